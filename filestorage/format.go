@@ -65,13 +65,13 @@ type txnHeader struct {
 }
 
 // headerLen returns the length of the header including the metadata.
-func (h txnHeader) headerLen() int64 {
+func (h *txnHeader) headerLen() int64 {
 	return txnHeaderLen + int64(h.userLen) + int64(h.descLen) + int64(h.extLen)
 }
 
-func (h txnHeader) records() int64 { return h.pos + h.headerLen() }
-func (h txnHeader) end() int64     { return h.pos + h.length }
-func (h txnHeader) next() int64    { return h.pos + h.length + trailerLen }
+func (h *txnHeader) records() int64 { return h.pos + h.headerLen() }
+func (h *txnHeader) end() int64     { return h.pos + h.length }
+func (h *txnHeader) next() int64    { return h.pos + h.length + trailerLen }
 
 // decodeTxnHeader decodes a header without validating it.
 func decodeTxnHeader(b []byte, pos int64) (h txnHeader, length uint64) {
@@ -141,10 +141,10 @@ func recordLen(size int64) int64 {
 }
 
 // length returns the length of the whole record.
-func (h recordHeader) length() int64 { return recordLen(h.size) }
+func (h *recordHeader) length() int64 { return recordLen(h.size) }
 
-func (h recordHeader) data() int64 { return h.pos + recordHeaderLen }
-func (h recordHeader) next() int64 { return h.pos + h.length() }
+func (h *recordHeader) data() int64 { return h.pos + recordHeaderLen }
+func (h *recordHeader) next() int64 { return h.pos + h.length() }
 
 // maxRecordHeaderLen is the most that parseRecordHeader reads.
 const maxRecordHeaderLen = recordHeaderLen + pointerLen
@@ -152,19 +152,22 @@ const maxRecordHeaderLen = recordHeaderLen + pointerLen
 // parseRecordHeader decodes and validates the header at pos, including any back pointer, from b.
 // The record must end at or before end. Pointers must point backwards, which guarantees that every
 // chain ends.
-func parseRecordHeader(b []byte, pos, end int64) (recordHeader, *defect) {
+func parseRecordHeader(b []byte, pos, end int64) (h recordHeader, bad *defect) {
+	bad = h.parse(b, pos, end)
+	return h, bad
+}
+
+// parse is parseRecordHeader in place. Copying a header costs as much as decoding it.
+func (h *recordHeader) parse(b []byte, pos, end int64) *defect {
+	*h = recordHeader{pos: pos}
 	if len(b) < recordHeaderLen || pos+recordHeaderLen+1 > end {
-		return recordHeader{pos: pos}, &defect{pos: pos, reason: "record header extends beyond its transaction"}
+		return &defect{pos: pos, reason: "record header extends beyond its transaction"}
 	}
-	h := recordHeader{
-		pos: pos,
-		oid: storage.OID(binary.BigEndian.Uint64(b)),
-		tid: storage.TID(binary.BigEndian.Uint64(b[8:])),
-	}
+	h.oid, h.tid = storage.OID(binary.BigEndian.Uint64(b)), storage.TID(binary.BigEndian.Uint64(b[8:]))
 	prev, txn := binary.BigEndian.Uint64(b[16:]), binary.BigEndian.Uint64(b[24:])
 	version, size := binary.BigEndian.Uint16(b[32:]), binary.BigEndian.Uint64(b[34:])
-	bad := func(reason string) (recordHeader, *defect) {
-		return h, &defect{pos: pos, oid: h.oid, tid: h.tid, reason: reason}
+	bad := func(reason string) *defect {
+		return &defect{pos: pos, oid: h.oid, tid: h.tid, reason: reason}
 	}
 	switch {
 	case version != 0:
@@ -178,7 +181,7 @@ func parseRecordHeader(b []byte, pos, end int64) (recordHeader, *defect) {
 	}
 	h.prev, h.txn, h.size = int64(prev), int64(txn), int64(size)
 	if size != 0 {
-		return h, nil
+		return nil
 	}
 	if len(b) < maxRecordHeaderLen || pos+maxRecordHeaderLen > end {
 		return bad("record extends beyond its transaction")
@@ -188,7 +191,7 @@ func parseRecordHeader(b []byte, pos, end int64) (recordHeader, *defect) {
 		return bad("back pointer does not point to an earlier record")
 	}
 	h.back = int64(back)
-	return h, nil
+	return nil
 }
 
 // pointsBack reports whether p is 0 or a possible position of a record before pos.

@@ -143,7 +143,7 @@ type packer struct {
 	later    *laterRefs // nil except in FindKept
 	mismatch *defect    // first checksum mismatch up to the pack time
 
-	scratch [maxRecordHeaderLen]byte // a local array would be allocated for each record
+	scratch [trailerLen]byte // a local array would be allocated for each transaction
 	out     *packWriter
 	sums    window // reads transactions for their checksums
 	copying int64  // old position of the transaction being copied
@@ -349,10 +349,10 @@ func (p *packer) report(n int64) {
 // records calls visit for each record of the transaction with header h.
 func (p *packer) records(h txnHeader, visit func(recordHeader) error) error {
 	const often = 4096
+	var rec recordHeader
 	for pos, n := h.records(), 1; pos < h.end(); n++ {
-		rec, bad, err := p.w.record(pos, h)
-		if err := p.s.readError(bad, err); err != nil {
-			return err
+		if bad, err := p.w.readRecord(&rec, pos, &h); bad != nil || err != nil {
+			return p.s.readError(bad, err)
 		}
 		if n%often == 0 {
 			if err := p.interrupted(); err != nil {

@@ -49,7 +49,7 @@ func (p *packer) copyToPackTime() error {
 func (p *packer) copyPacked(h txnHeader) error {
 	var newTxn int64
 	err := p.passRecords(h, func(rec recordHeader) error {
-		if !p.keeps(rec) {
+		if !p.keeps(&rec) {
 			return nil
 		}
 		if newTxn == 0 {
@@ -57,10 +57,6 @@ func (p *packer) copyPacked(h txnHeader) error {
 			if newTxn, err = p.copyHeader(h, storage.StatusPacked); err != nil {
 				return err
 			}
-		}
-		source, err := p.dataSource(rec)
-		if err != nil {
-			return err
 		}
 		pos := p.out.pos()
 		if len(p.kept) > 0 {
@@ -76,7 +72,7 @@ func (p *packer) copyPacked(h txnHeader) error {
 		case p.cur.Get(rec.oid) == 0: // an undone creation that a later back pointer refers to
 			p.entries = append(p.entries, oidindex.Entry{OID: rec.oid, Pos: pos})
 		}
-		return p.copyRecord(recordHeader{oid: rec.oid, tid: rec.tid, txn: newTxn, size: source.size}, source)
+		return p.copyWithData(&recordHeader{oid: rec.oid, tid: rec.tid, txn: newTxn}, &rec)
 	})
 	if err == nil && newTxn == 0 && p.decided && h.next() == p.packPos {
 		newTxn, err = p.copyHeader(h, storage.StatusPacked) // see storage.PackOptions
@@ -104,13 +100,13 @@ func (p *packer) copyHeader(h txnHeader, status storage.TxnStatus) (int64, error
 	if _, ok := checksum.Read(b[len(b)-h.extLen:]); ok {
 		p.header = append(p.header, b...)
 		p.header[statusOffset] = byte(status)
-		found, hasSum, matches, err := p.checksumWindow().verifyChecksum(h)
+		found, hasSum, matches, err := p.checksumOf(h)
 		if err != nil {
 			return 0, p.s.ioError("read", err)
 		}
 		p.copied, p.damaged = !hasSum || found.Copied, hasSum && !matches
+		p.out.beginSum()
 	}
-	p.out.sum = 0
 	return pos, p.out.failed()
 }
 
@@ -126,7 +122,7 @@ func (p *packer) endTxn(h txnHeader, pos int64) {
 	if n := len(p.header); n > 0 {
 		copy(p.header[8:], b)
 		packed := storage.TxnStatus(p.header[statusOffset]) == storage.StatusPacked
-		sum := p.out.sum
+		sum := p.out.endSum()
 		if p.damaged {
 			sum = ^sum // damaged data must not get a valid checksum
 		}
@@ -136,9 +132,18 @@ func (p *packer) endTxn(h txnHeader, pos int64) {
 	}
 }
 
-// copyRecord writes rec, followed by the data of source if there is any.
-func (p *packer) copyRecord(rec recordHeader, source recordHeader) error {
-	p.out.write(appendRecordHeader(p.scratch[:0], &rec))
+// copyWithData writes rec, followed by the data that old holds or points back to.
+func (p *packer) copyWithData(rec, old *recordHeader) error {
+	source := old
+	if old.back != 0 {
+		target, err := p.dataSource(*old)
+		if err != nil {
+			return err
+		}
+		source = &target
+	}
+	rec.size = source.size
+	p.out.writeRecordHeader(rec)
 	if rec.size > 0 && source.txn != p.copying && len(p.header) > 0 {
 		// This transaction's checksum does not cover data that comes from another transaction.
 		changed, err := p.sourceDamaged(source.txn)
@@ -175,7 +180,7 @@ func (p *packer) copyLater(pos, to int64) error {
 			return false, err
 		}
 		p.entries = p.entries[:0]
-		if err := p.records(h, func(rec recordHeader) error { return p.copyLaterRecord(rec, newTxn) }); err != nil {
+		if err := p.records(h, func(rec recordHeader) error { return p.copyLaterRecord(&rec, newTxn) }); err != nil {
 			return false, err
 		}
 		p.endTxn(h, newTxn)
@@ -192,21 +197,16 @@ func (p *packer) copyLater(pos, to int64) error {
 	return err
 }
 
-func (p *packer) copyLaterRecord(rec recordHeader, newTxn int64) error {
+func (p *packer) copyLaterRecord(rec *recordHeader, newTxn int64) error {
 	pos := p.out.pos()
 	p.entries = append(p.entries, oidindex.Entry{OID: rec.oid, Pos: pos})
-	moved := recordHeader{oid: rec.oid, tid: rec.tid, prev: p.index.Get(rec.oid), txn: newTxn, size: rec.size}
-	source := rec
-	if rec.size == 0 && rec.back != 0 {
-		if moved.back = p.moved(rec.back); moved.back == 0 {
-			var err error
-			if source, err = p.dataSource(rec); err != nil {
-				return err
-			}
-			moved.size = source.size
-		}
+	moved := recordHeader{oid: rec.oid, tid: rec.tid, prev: p.index.Get(rec.oid), txn: newTxn}
+	if rec.back != 0 {
+		moved.back = p.moved(rec.back)
 	}
-	if err := p.copyRecord(moved, source); err != nil {
+	if moved.back != 0 {
+		p.out.writeRecordHeader(&moved)
+	} else if err := p.copyWithData(&moved, rec); err != nil {
 		return err
 	}
 	if by := p.out.pos() - rec.next(); by != p.shifts[len(p.shifts)-1].by {
@@ -312,11 +312,14 @@ type packWriter struct {
 	sync bool
 	off  int64  // file offset of buf
 	buf  []byte // bytes not submitted yet
-	sum  uint32 // checksum of the bytes written since it was reset
 	free chan []byte
 	todo chan writeOp
 	done sync.WaitGroup // waits for the goroutine, which exits when todo is closed
 	err  atomic.Pointer[error]
+	// While summing is set, sum is the checksum of the bytes from beginSum up to buf[summed].
+	summing bool
+	sum     uint32
+	summed  int
 	// adopted is set when the storage has taken over f.
 	adopted bool
 	stopped bool // whether stop was called
@@ -333,7 +336,7 @@ type writeOp struct {
 
 const (
 	writeBuffers = 4
-	// syncEvery is the number of bytes written between two fsyncs. A commit's fsync may have to wait
+	// syncEvery is the most that is written but not synced yet. A commit's fsync may have to wait
 	// for that much.
 	syncEvery = 8 << 20
 )
@@ -349,27 +352,41 @@ func newPackWriter(f file, sync bool) *packWriter {
 }
 
 // run executes the requests. After an error, it only recycles buffers and replies.
+//
+// One half of syncEvery is written while the other is synced, so that the disk and the processor do
+// not wait for each other.
 func (o *packWriter) run() {
+	var syncing sync.WaitGroup
+	defer syncing.Wait()
 	unsynced := 0
 	for op := range o.todo {
-		err := o.failed()
-		if err == nil && len(op.b) > 0 {
-			_, err = o.f.WriteAt(op.b, op.off)
+		if o.failed() == nil && len(op.b) > 0 {
+			_, err := o.f.WriteAt(op.b, op.off)
+			o.fail(err)
 			unsynced += len(op.b)
-		}
-		if err == nil && (op.sync || o.sync && unsynced >= syncEvery) {
-			err = o.f.Sync()
-			unsynced = 0
-		}
-		if err != nil {
-			o.err.CompareAndSwap(nil, &err)
 		}
 		if op.reuse {
 			o.free <- op.b[:0]
 		}
-		if op.reply != nil {
-			op.reply <- err
+		if op.sync || o.sync && unsynced >= syncEvery/2 {
+			if syncing.Wait(); o.failed() == nil {
+				syncing.Go(func() { o.fail(o.f.Sync()) })
+			}
+			unsynced = 0
 		}
+		if op.sync {
+			syncing.Wait()
+		}
+		if op.reply != nil {
+			op.reply <- o.failed()
+		}
+	}
+}
+
+// fail records err if it is the first error.
+func (o *packWriter) fail(err error) {
+	if err != nil {
+		o.err.CompareAndSwap(nil, new(err))
 	}
 }
 
@@ -387,7 +404,6 @@ func (o *packWriter) pos() int64 { return o.off + int64(len(o.buf)) }
 
 // write appends b and does not retain it.
 func (o *packWriter) write(b []byte) {
-	o.sum = addSum(o.sum, b)
 	for len(b) > cap(o.buf)-len(o.buf) {
 		n := 0
 		if len(b) > cap(o.buf) {
@@ -400,7 +416,28 @@ func (o *packWriter) write(b []byte) {
 	o.buf = append(o.buf, b...)
 }
 
+// writeRecordHeader appends h.
+func (o *packWriter) writeRecordHeader(h *recordHeader) {
+	if cap(o.buf)-len(o.buf) < maxRecordHeaderLen {
+		o.submit()
+	}
+	o.buf = appendRecordHeader(o.buf, h)
+}
+
+// beginSum starts a checksum of the bytes that follow. It is computed in long runs, which is much
+// faster than for each write.
+func (o *packWriter) beginSum() { o.summing, o.sum, o.summed = true, 0, len(o.buf) }
+
+// endSum returns the checksum of the bytes since beginSum.
+func (o *packWriter) endSum() uint32 {
+	o.summing = false
+	return addSum(o.sum, o.buf[o.summed:])
+}
+
 func (o *packWriter) submit() {
+	if o.summing {
+		o.sum, o.summed = addSum(o.sum, o.buf[o.summed:]), 0
+	}
 	o.todo <- writeOp{off: o.off, b: o.buf, reuse: true}
 	o.off += int64(len(o.buf))
 	o.buf = <-o.free

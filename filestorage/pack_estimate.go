@@ -80,7 +80,7 @@ func (e *estimate) run() (nothing bool, err error) {
 func (e *estimate) packed(h txnHeader) (length int64, err error) {
 	stays := e.decided && h.next() == e.packPos // see storage.PackOptions
 	err = e.passRecords(h, func(rec recordHeader) error {
-		if !e.keeps(rec) {
+		if !e.keeps(&rec) {
 			return e.drop(rec)
 		}
 		source, err := e.dataSource(rec)
@@ -110,7 +110,7 @@ func (e *estimate) drop(rec recordHeader) error {
 	} else if err != nil {
 		return err
 	}
-	if held := e.sources.data(source); source.size > 0 && held != nil {
+	if held := e.sources.data(&source); source.size > 0 && held != nil {
 		data = held[:min(len(held), pickleref.MaxClassPickle)]
 	} else if source.size > 0 {
 		w := &e.w

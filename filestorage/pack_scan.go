@@ -1,6 +1,7 @@
 package filestorage
 
 import (
+	"github.com/zeoraid/raidstorage/internal/format/checksum"
 	"github.com/zeoraid/raidstorage/internal/format/oidindex"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -26,7 +27,7 @@ func (p *packer) readToPackTime() error {
 			return true, nil // invisible to readers; Python would resurrect it
 		}
 		return true, p.records(h, func(rec recordHeader) error {
-			p.sources.note(rec)
+			p.sources.note(&rec)
 			if rec.size != 0 || rec.back != 0 {
 				p.cur.Set(rec.oid, rec.pos)
 			} else {
@@ -91,7 +92,7 @@ func (p *packer) readLater(pos int64) error {
 			return false, err
 		}
 		return true, p.records(h, func(rec recordHeader) error {
-			if p.repeats(rec) {
+			if p.repeats(&rec) {
 				p.kept[rec.back] += 0 // keep a position that is already known
 				if p.repeated != nil {
 					p.repeated[rec.oid] = true
@@ -130,7 +131,7 @@ func (p *packer) readLater(pos int64) error {
 // repeats reports whether rec, which is after the pack time, points back to a retained record
 // before it. With garbage collection Python keeps all such targets, and otherwise only current
 // ones.
-func (p *packer) repeats(rec recordHeader) bool {
+func (p *packer) repeats(rec *recordHeader) bool {
 	if rec.size != 0 || rec.back == 0 || rec.back >= p.packPos {
 		return false
 	}
@@ -141,7 +142,7 @@ func (p *packer) repeats(rec recordHeader) bool {
 }
 
 // keeps reports whether rec, which is before the pack time, is copied.
-func (p *packer) keeps(rec recordHeader) bool {
+func (p *packer) keeps(rec *recordHeader) bool {
 	if p.cur.Get(rec.oid) == rec.pos && (p.marks == nil || p.marks.Has(rec.oid)) {
 		return true
 	}
@@ -165,18 +166,24 @@ func (p *packer) keeps(rec recordHeader) bool {
 // verifyChecksum returns a defect if the transaction h has a checksum that does not match. p.w is
 // positioned at h and reads its records next.
 func (p *packer) verifyChecksum(h txnHeader) (*defect, error) {
-	w := &p.w
-	if length := h.next() - h.pos; length > int64(len(w.buf)) {
-		w = p.checksumWindow()
-	} else if _, err := w.at(h.pos, int(length)); err != nil { // buffer the whole transaction
-		return nil, p.s.ioError("read", err)
-	}
-	_, hasSum, matches, err := w.verifyChecksum(h)
+	_, hasSum, matches, err := p.checksumOf(h)
 	if err != nil || !hasSum || matches {
 		return nil, p.s.readError(nil, err)
 	}
 	return &defect{pos: h.pos, tid: h.tid, reason: "transaction checksum mismatch, so garbage cannot be identified safely. " +
 		`If the disk has damaged it, run "zeoraid verify -repair". ` + rechecksumHint(p.s.path)}, nil
+}
+
+// checksumOf is window.verifyChecksum for the transaction at which p.w is. Unless the transaction is
+// large, it verifies the very bytes that the pack then uses.
+func (p *packer) checksumOf(h txnHeader) (found checksum.Footer, hasSum, matches bool, err error) {
+	w := &p.w
+	if length := h.next() - h.pos; length > int64(len(w.buf)) {
+		w = p.checksumWindow()
+	} else if _, err := w.at(h.pos, int(length)); err != nil { // buffer the whole transaction
+		return found, false, false, err
+	}
+	return w.verifyChecksum(h)
 }
 
 // checksumWindow returns a window for verifying checksums without moving p.w.

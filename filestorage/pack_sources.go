@@ -35,7 +35,7 @@ const (
 )
 
 // note remembers rec, which is before the pack time, if it is a back pointer.
-func (c *sourceCache) note(rec recordHeader) {
+func (c *sourceCache) note(rec *recordHeader) {
 	if rec.size == 0 && rec.back != 0 && int64(len(c.pointers))*sourceOverhead < c.limit {
 		c.pointers = append(c.pointers, backPointer{oidindex.Entry{OID: rec.oid, Pos: rec.pos}, rec.back})
 	}
@@ -66,7 +66,7 @@ func (c *sourceCache) begin(cur *oidindex.Index) {
 }
 
 // data returns the data of rec, or nil if the cache does not hold it.
-func (c *sourceCache) data(rec recordHeader) []byte {
+func (c *sourceCache) data(rec *recordHeader) []byte {
 	if held := c.targets[rec.pos]; held != nil {
 		return held.data
 	}

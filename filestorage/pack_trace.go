@@ -227,31 +227,29 @@ func (v *tracer) collect(e oidindex.Entry, b []byte) error {
 		v.refs = v.refs[:n]
 		return nil
 	}
-	refs := slices.DeleteFunc(v.refs[n:], func(oid storage.OID) bool { return !v.p.marks.Lacks(oid) })
-	slices.Sort(refs)
-	refs = slices.Compact(refs)
+	refs := v.refs[n:]
+	if len(refs) > 0 {
+		refs = slices.DeleteFunc(refs, func(oid storage.OID) bool { return !v.p.marks.Lacks(oid) })
+		slices.Sort(refs)
+		refs = slices.Compact(refs)
+	}
 	v.refs, v.collected = v.refs[:n+len(refs)], append(v.collected, collected{e, len(refs)})
 	return nil
 }
 
 // references appends the references of the record at e to v.refs. b holds the start of the record.
 func (v *tracer) references(e oidindex.Entry, b []byte) error {
-	rec, bad := parseRecordHeader(b, e.Pos, v.p.end)
+	var rec recordHeader
+	bad := rec.parse(b, e.Pos, v.p.end)
 	if bad == nil && rec.oid != e.OID {
 		bad = &defect{pos: e.Pos, oid: e.OID, tid: rec.tid, reason: "expected a record of this object, found a record of another object"}
 	}
 	if bad != nil {
 		return v.p.s.corrupt(bad)
 	}
-	source, err := v.p.dataSource(rec)
-	if err != nil || source.size == 0 {
+	data, err := v.data(&rec, b)
+	if data == nil || err != nil {
 		return err
-	}
-	var data []byte
-	if source.pos == rec.pos && int64(len(b)) >= recordHeaderLen+rec.size {
-		data = b[recordHeaderLen:][:rec.size]
-	} else if data, err = v.read(source); err != nil {
-		return v.p.s.ioError("read", err)
 	}
 	v.refs, err = v.scan.References(v.refs, data)
 	if pickleref.Encoded(data) || err != nil && pickleref.Opaque(data) {
@@ -263,10 +261,23 @@ func (v *tracer) references(e oidindex.Entry, b []byte) error {
 	return nil
 }
 
+// data returns the data of rec, or nil for a deletion. b holds the start of the record.
+func (v *tracer) data(rec *recordHeader, b []byte) ([]byte, error) {
+	if rec.size > 0 && int64(len(b)) >= recordHeaderLen+rec.size {
+		return b[recordHeaderLen:][:rec.size], nil
+	}
+	source, err := v.p.dataSource(*rec)
+	if err != nil || source.size == 0 {
+		return nil, err
+	}
+	data, err := v.read(source)
+	return data, v.p.s.readError(nil, err)
+}
+
 // read reads the data of a record that is not in v.buf. The result is valid until the next call.
 func (v *tracer) read(rec recordHeader) ([]byte, error) {
 	const keep = 1 << 20 // longer buffers are not retained
-	if b := v.p.sources.data(rec); b != nil {
+	if b := v.p.sources.data(&rec); b != nil {
 		return b, nil
 	}
 	b := v.long

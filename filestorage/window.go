@@ -141,12 +141,18 @@ func clip(b []byte) []byte {
 const reasonTIDMismatch = `record tid differs from its transaction's tid, as in a ZODB copy of a file with out-of-order tids; run "zeoraid fs recover" to write a copy with matching tids`
 
 // record reads the header of the record at pos in the transaction with header h.
-func (w *window) record(pos int64, h txnHeader) (recordHeader, *defect, error) {
+func (w *window) record(pos int64, h txnHeader) (rec recordHeader, bad *defect, err error) {
+	bad, err = w.readRecord(&rec, pos, &h)
+	return rec, bad, err
+}
+
+// readRecord is record in place, for loops over a whole log.
+func (w *window) readRecord(rec *recordHeader, pos int64, h *txnHeader) (*defect, error) {
 	b, err := w.at(pos, int(max(0, min(maxRecordHeaderLen, h.end()-pos))))
 	if err != nil {
-		return recordHeader{}, nil, err
+		return nil, err
 	}
-	rec, bad := parseRecordHeader(b, pos, h.end())
+	bad := rec.parse(b, pos, h.end())
 	switch {
 	case bad != nil:
 	case rec.txn != h.pos:
@@ -157,7 +163,7 @@ func (w *window) record(pos int64, h txnHeader) (recordHeader, *defect, error) {
 	if bad != nil && allZero(b) {
 		bad.torn = true // the file was extended, but these bytes were never written
 	}
-	return rec, bad, nil
+	return bad, nil
 }
 
 // trailer checks the length at the end of the transaction.
@@ -188,8 +194,9 @@ func (w *window) complete(pos int64) (txnHeader, *defect, error) {
 
 // eachRecord calls visit for each record of the transaction h. It stops at the first invalid one.
 func (w *window) eachRecord(h txnHeader, visit func(recordHeader)) (*defect, error) {
+	var rec recordHeader
 	for pos := h.records(); pos < h.end(); {
-		rec, bad, err := w.record(pos, h)
+		bad, err := w.readRecord(&rec, pos, &h)
 		if bad != nil || err != nil {
 			return bad, err
 		}
