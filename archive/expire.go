@@ -13,7 +13,6 @@ import (
 	"io/fs"
 	"maps"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/text/present"
@@ -114,10 +113,8 @@ func (a *Archive) expire(ctx context.Context, opts ExpireOptions, collect bool) 
 		}
 	}
 	var blobs []Object
-	// A missing part may name any blob, and the base that replaces it reuses them.
-	if bases := sv.timelines[0].bases; anchor != nil && !bases[len(bases)-1].lacksParts() && (collect || len(plan.manifests)+len(plan.segments) > 0) {
-		// Writers reuse the blobs since the newest base, which a wrong clock can date before the anchor (rule B6).
-		cutoff := slices.MinFunc([]time.Time{anchor.completed, bases[len(bases)-1].completed}, time.Time.Compare)
+	mayFreeBlobs := collect || len(plan.manifests)+len(plan.segments) > 0
+	if cutoff, ok := sv.timelines[0].blobCutoff(anchor); ok && mayFreeBlobs {
 		if blobs, err = a.unusedBlobs(ctx, plan.kept, cutoff); err != nil {
 			return report, err
 		}
@@ -144,6 +141,19 @@ func (a *Archive) expire(ctx context.Context, opts ExpireOptions, collect bool) 
 	return report, nil
 }
 
+// blobCutoff returns the time before which an unused blob may be deleted. ok is false if all blobs stay.
+func (h *history) blobCutoff(anchor *base) (cutoff time.Time, ok bool) {
+	if anchor == nil {
+		return cutoff, false
+	}
+	newest := h.bases[len(h.bases)-1]
+	if newest.lacksParts() { // a missing part may name any blob, and the base that replaces it reuses them
+		return cutoff, false
+	}
+	// Writers reuse the blobs since the newest base, which a wrong clock can date before the anchor (rule B6).
+	return slices.MinFunc([]time.Time{anchor.completed, newest.completed}, time.Time.Compare), true
+}
+
 // whyPostponed returns [ExpireReport.Postponed].
 func (a *Archive) whyPostponed(sv *survey, retention time.Duration) string {
 	h, now := sv.timelines[0], time.Now()
@@ -162,7 +172,10 @@ func (a *Archive) whyPostponed(sv *survey, retention time.Duration) string {
 // verified.
 func (h *history) anchor(isOld func(*base) bool, unchecked bool) *base {
 	for _, b := range slices.Backward(h.bases) {
-		if _, reach, _ := h.chain(b); (b.verified || unchecked && b.checked == 0) && isOld(b) && reach >= max(b.from(), b.Through.tid()) {
+		_, reach, _ := h.chain(b)
+		isRestorable := reach >= max(b.from(), b.Through.tid())
+		isTrusted := b.verified || (unchecked && b.checked == 0)
+		if isRestorable && isTrusted && isOld(b) {
 			return b
 		}
 	}
@@ -305,89 +318,6 @@ func (a *Archive) checkAnchor(ctx context.Context, anchor *base) error {
 		return errors.Join(fmt.Errorf("the earlier bases are kept: %w", damage), err)
 	}
 	return err
-}
-
-// expiryPlan lists what to delete, and the remaining segments that a restore can use.
-type expiryPlan struct {
-	manifests, segments, runs []Object
-	kept                      []segment
-}
-
-// abandoned reports whether b was interrupted, and a base of the current timeline was completed later.
-func (sv *survey) abandoned(b *base) bool {
-	return b.interrupted() && slices.ContainsFunc(sv.timelines[0].bases, func(later *base) bool {
-		return later.verified && later.completed.After(b.lastWrite()) && later.run >= b.run // not that of a fenced leader
-	})
-}
-
-// precedes returns a function that reports whether an object of r may have been stored after b. In an
-// earlier run, a date in the future does not show that.
-func (b *base) precedes(r *run) func(Object) bool {
-	earlier := runNumber(r.id) < b.run
-	return func(o Object) bool { return !o.Modified.Before(b.completed) && !(earlier && inFuture(o.Modified)) }
-}
-
-// planExpiry plans the expiry for an anchor, which may be nil.
-func (sv *survey) planExpiry(anchor *base) (plan expiryPlan) {
-	if anchor == nil {
-		for _, r := range sv.runs {
-			for _, b := range r.bases {
-				if sv.abandoned(b) {
-					plan.segments = slices.AppendSeq(plan.segments, maps.Values(b.objects))
-				}
-			}
-		}
-		return plan
-	}
-	needed := make(map[string]bool)
-	current := sv.timelines[0]
-	for _, p := range current.log {
-		needed[p.segment.Key] = p.through > anchor.Through.tid()
-	}
-	whole := make(map[*run]bool) // another timeline is kept or deleted as a whole
-	active, undecided := make(map[*history]bool), sv.undecided(current)
-	for r, h := range sv.of {
-		if h != current && !active[h] && (slices.Contains(undecided, h) || slices.ContainsFunc(r.objects(), anchor.precedes(r))) {
-			active[h] = true
-			for _, r := range h.runs {
-				whole[r] = true
-			}
-		}
-	}
-	expiring := true // runs are deleted from the oldest on, so that the others keep their ancestry
-	for _, r := range sv.runs {
-		recent := anchor.precedes(r)
-		kept := whole[r] || recent(Object{Modified: r.document.stored()})
-		for _, s := range r.segments {
-			// A merge after the anchor does not make the transactions before it recent.
-			if need, inLog := needed[s.Key]; whole[r] || need || !inLog && recent(s.Object) {
-				plan.kept, kept = append(plan.kept, s), true
-			} else {
-				plan.segments = append(plan.segments, s.Object)
-			}
-		}
-		for _, b := range r.bases {
-			objects := slices.Collect(maps.Values(b.objects))
-			completedLater := b.completed.After(anchor.completed) && recent(Object{Modified: b.completed})
-			// A late verification does not keep a base that the anchor has replaced.
-			if !sv.abandoned(b) && (whole[r] || b.manifest == nil && slices.ContainsFunc(objects, recent)) || b == anchor ||
-				b.manifest != nil && (completedLater || slices.Index(current.bases, b) > slices.Index(current.bases, anchor)) {
-				plan.kept, kept = append(plan.kept, b.segments()...), true
-				continue
-			}
-			for name, o := range b.objects {
-				if name == manifestName || strings.HasSuffix(name, copySuffix) {
-					plan.manifests = append(plan.manifests, o)
-				} else {
-					plan.segments = append(plan.segments, o)
-				}
-			}
-		}
-		if expiring = expiring && !kept; expiring {
-			plan.runs = append(plan.runs, r.document.objects()...)
-		}
-	}
-	return plan
 }
 
 // segments returns the parts of a complete base that are present.
