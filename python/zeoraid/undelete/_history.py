@@ -23,7 +23,6 @@ from ZODB.serialize import referencesf
 from ZODB.utils import get_pickle_metadata, p64, u64, z64
 
 from ._address import declares
-from ._text import Refused
 from ._tree import (
     CONTAINERS,
     Path,
@@ -32,7 +31,6 @@ from ._tree import (
     child,
     children,
     is_container,
-    join,
     split,
     walk,
 )
@@ -380,37 +378,3 @@ def at_path(database: Database, path: Path) -> Iterator[Deletion]:
 def newest(searches: Iterable[Iterable[Deletion]], oid: bytes | None = None) -> Deletion | None:
     found = (next((deletion for deletion in search if oid in (None, deletion.oid)), None) for search in searches)
     return max(filter(None, found), key=lambda deletion: deletion.tid, default=None)
-
-
-def select(sources: list[Database], path: str | None, tid: bytes | None, oid: bytes | None) -> list[Deletion]:
-    """Return the matching deletions of a transaction, or else the newest deletion of a path or an oid.
-
-    path can also be an address from a browser. If it is the exact path of a deletion, it has no other meaning.
-    """
-    from ._lookup import not_found, resolve, with_uid
-
-    if tid:
-        found = [deletion for database in sources for deletion in in_transaction(database, tid)]
-        if not found:
-            raise Refused(f"found no deletion in transaction {tid.hex()}", SOURCE_HINT)
-        chosen = [deletion for deletion in found if oid in (None, deletion.oid)]
-        if path is not None:
-            meant = split(path) if any(deletion.path == split(path) for deletion in found) else resolve(sources, path)
-            chosen = [deletion for deletion in chosen if deletion.path == meant]
-        if not chosen:
-            others = ", ".join(join(deletion.path) for deletion in found[:10])
-            raise Refused(f"transaction {tid.hex()} did not delete that object", f"it deleted {others}")
-        return chosen
-    if path is None:
-        if deletion := newest((Search(database) for database in sources), oid):
-            return [deletion]
-        hint = f"without -oid, the command lists the deletions; {SOURCE_HINT}"
-        raise Refused(f"found no deletion of object {(oid or z64).hex()}", hint)
-    if deletion := newest((at_path(database, split(path)) for database in sources), oid):
-        return [deletion]
-    if (deletion := with_uid(sources, path)) and oid in (None, deletion.oid):
-        return [deletion]
-    meant = resolve(sources, path)
-    if meant and (deletion := newest((at_path(database, meant) for database in sources), oid)):
-        return [deletion]
-    raise not_found(sources, path, meant)

@@ -9,7 +9,7 @@ from difflib import SequenceMatcher
 from itertools import islice
 from typing import Any
 
-from ZODB.utils import u64
+from ZODB.utils import u64, z64
 
 from ._address import readings
 from ._history import (
@@ -24,11 +24,10 @@ from ._history import (
     newest,
     occupants,
     revisions,
-    select,
 )
 from ._journal import UID, Journal
 from ._text import Refused
-from ._tree import Path, attribute, is_container, join
+from ._tree import Path, attribute, is_container, join, split
 
 SUGGESTED = 5
 SEARCHED = 5000  # the newest records, among which deletions in any container are suggested
@@ -166,3 +165,35 @@ def selected(sources: list[Database], paths: Sequence[str | None], tid: bytes | 
         gone.together = together.setdefault(number, set())
         together[number].update(contents_of(gone).values())
     return [chosen[key] for key in sorted(chosen)]
+
+
+def select(sources: list[Database], path: str | None, tid: bytes | None, oid: bytes | None) -> list[Deletion]:
+    """Return the matching deletions of a transaction, or else the newest deletion of a path or an oid.
+
+    path can also be an address from a browser. If it is the exact path of a deletion, it has no other meaning.
+    """
+    if tid:
+        found = [deletion for database in sources for deletion in in_transaction(database, tid)]
+        if not found:
+            raise Refused(f"found no deletion in transaction {tid.hex()}", SOURCE_HINT)
+        chosen = [deletion for deletion in found if oid in (None, deletion.oid)]
+        if path is not None:
+            meant = split(path) if any(deletion.path == split(path) for deletion in found) else resolve(sources, path)
+            chosen = [deletion for deletion in chosen if deletion.path == meant]
+        if not chosen:
+            others = ", ".join(join(deletion.path) for deletion in found[:10])
+            raise Refused(f"transaction {tid.hex()} did not delete that object", f"it deleted {others}")
+        return chosen
+    if path is None:
+        if deletion := newest((Search(database) for database in sources), oid):
+            return [deletion]
+        hint = f"without -oid, the command lists the deletions; {SOURCE_HINT}"
+        raise Refused(f"found no deletion of object {(oid or z64).hex()}", hint)
+    if deletion := newest((at_path(database, split(path)) for database in sources), oid):
+        return [deletion]
+    if (deletion := with_uid(sources, path)) and oid in (None, deletion.oid):
+        return [deletion]
+    meant = resolve(sources, path)
+    if meant and (deletion := newest((at_path(database, meant) for database in sources), oid)):
+        return [deletion]
+    raise not_found(sources, path, meant)
