@@ -81,7 +81,7 @@ func pages(t *testing.T) []string {
 	return names
 }
 
-// TestLinks checks that all link targets exist, and that each page is reachable from the README.
+// TestLinks checks that all link targets exist, and that each page is reachable from the README or the index.
 func TestLinks(t *testing.T) {
 	t.Parallel()
 	reached := make(map[string]bool)
@@ -96,12 +96,12 @@ func TestLinks(t *testing.T) {
 			} else if anchor != "" && !slices.Contains(anchors(read(t, target)), anchor) {
 				t.Errorf("%s: %s has no heading for #%s", name, target, anchor)
 			}
-			reached[target] = reached[target] || name == "README.md"
+			reached[target] = reached[target] || name == "README.md" || name == "docs/README.md"
 		}
 	}
 	for _, name := range pages(t) {
 		if name != "README.md" && !reached[name] {
-			t.Errorf("the README does not point to %s", name)
+			t.Errorf("the index of the manual does not point to %s", name)
 		}
 	}
 }
