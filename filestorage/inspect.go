@@ -18,6 +18,7 @@ const (
 	kindTID        = "tid"
 	kindRecord     = "record"
 	kindChecksum   = "checksum"
+	kindDamaged    = "damaged"
 	kindPrevious   = "previous"
 	kindBack       = "back"
 	kindIndex      = "index"
@@ -42,6 +43,7 @@ type Finding struct {
 	//	            if it was written that way, because such a file is usable)
 	//	record      bytes in a transaction do not form one of its records
 	//	checksum    a transaction fails its checksum but shows no other damage
+	//	damaged     a transaction was copied from one that failed its checksum
 	//	previous    a pointer to the object's previous record is wrong
 	//	back        a pointer to the record that holds the data is wrong
 	//	index       the index file does not match the data file (a warning if ZODB older
@@ -176,13 +178,19 @@ func (in *inspection) warn(f Finding) {
 	in.emit(f)
 }
 
-// checksumMismatch reports a finding and returns true if p fails its checksum but shows no other
-// damage. findings is the number of findings before p.
+// checksumMismatch reports a finding and returns true if p fails its checksum or has the damage mark, but
+// shows no other damage. findings is the number of findings before p.
 func (in *inspection) checksumMismatch(p *segment, findings int64) (bool, error) {
 	if p.damaged || in.report.Findings > findings {
 		return false, nil
 	}
 	in.sums.r, in.sums.end = in.w.r, in.w.end
+	if marked, err := in.sums.marked(p.txnHeader); err != nil {
+		return false, err
+	} else if marked {
+		in.found(Finding{Kind: kindDamaged, Offset: p.pos, Length: p.next - p.pos, TID: p.tid, Text: "transaction was copied from one with a checksum mismatch"})
+		return true, nil
+	}
 	_, hasSum, matches, err := in.sums.verifyChecksum(p.txnHeader)
 	if !hasSum || matches || err != nil {
 		return false, err

@@ -17,6 +17,9 @@ import (
 // [Storage.TruncateAfter] removes transactions concurrently, the iteration ends with a
 // [*storage.TIDOrderError], because transactions already yielded may no longer be in the
 // file.
+//
+// A transaction that fails its checksum is yielded with an additional key in its extension,
+// "zeoraid.damaged." and the tid, so that its copies count as damaged too.
 func (s *Storage) Iterate(ctx context.Context, from, through storage.TID) iter.Seq2[*storage.Transaction, error] {
 	return func(yield func(*storage.Transaction, error) bool) {
 		r, err := s.newLogReader(ctx)
@@ -26,6 +29,7 @@ func (s *Storage) Iterate(ctx context.Context, from, through storage.TID) iter.S
 		}
 		defer r.close()
 		r.verify, r.ignoreBlobs = checksum.IsVerifying(ctx), loadhint.IgnoresBlobs(ctx)
+		r.examines, r.salvage = r.verify || !loadhint.ReadsHeadersOnly(ctx), checksum.IsSalvaging(ctx)
 		r.intact = s.blobs != nil && !r.ignoreBlobs && loadhint.NeedsIntactRecords(ctx)
 		pos, err := r.find(from)
 		if err != nil {
@@ -76,7 +80,11 @@ type logReader struct {
 	blobs       logFilter        // see filterAt
 	ignoreBlobs bool             // see attachBlob
 	intact      bool             // see yieldIntact
-	verify      bool             // whether to verify checksums
+	verify      bool             // whether a damaged transaction is an error
+	examines    bool             // whether to look for damage
+	salvage     bool             // see checksum.Salvaging
+	salvaged    int64            // position of the damaged transaction that is being salvaged
+	sources     map[int64]bool   // whether the transactions that back pointers have led to are damaged
 	seekGen     int              // generation for seekIndex.add
 	check       *orderCheck      // nil if the order of the tids was known when the reader was created, or is now
 	noted       int64            // position of the last seek point that the reader has offered
@@ -169,14 +177,17 @@ func (r *logReader) transaction(pos int64) (txn *storage.Transaction, next int64
 			return nil, err
 		}
 		meta.Status = h.status
-		if r.verify {
-			if _, hasSum, matches, err := r.w.verifyChecksum(h); err != nil {
-				return nil, err
-			} else if hasSum && !matches {
-				return &defect{pos: pos, tid: h.tid, reason: checksum.Mismatch}, nil
-			}
+		if !r.examines {
+			return nil, nil
 		}
-		return nil, nil
+		damaged, bad, err := r.examine(&h)
+		if damaged && r.verify {
+			return &defect{pos: pos, tid: h.tid, reason: checksum.Mismatch}, nil
+		}
+		if damaged {
+			meta.TID, meta.Extension = h.tid, checksum.MarkDamaged(uint64(h.tid), meta.Extension)
+		}
+		return bad, err
 	})
 	if err != nil {
 		return nil, 0, err
@@ -216,7 +227,7 @@ func (r *logReader) records(h txnHeader) iter.Seq2[storage.Record, error] {
 			}
 		}
 		err := r.step(func() (*defect, error) { return r.w.trailer(h) })
-		if err != nil {
+		if err != nil && !(h.pos == r.salvaged && isCorrupt(err)) {
 			yield(storage.Record{}, err)
 		}
 	}
@@ -261,7 +272,7 @@ const (
 func (r *logReader) readBatch(batch []storage.Record, pos int64, h txnHeader) ([]storage.Record, int64, error) {
 	err := r.step(func() (*defect, error) {
 		for start := pos; pos < h.end() && pos-start < batchBytes && len(batch) < batchRecords; {
-			rec, bad, err := r.w.record(pos, h)
+			rec, bad, err := r.record(pos, h)
 			if bad != nil || err != nil {
 				return bad, err
 			}

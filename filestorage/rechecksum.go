@@ -105,11 +105,7 @@ func copyWithChecksums(ctx context.Context, out, in *os.File, size int64, offset
 		if err != nil {
 			return err
 		}
-		header := make([]byte, h.headerLen())
-		if err := w.read(header, pos); err != nil {
-			return err
-		}
-		sum, _, err := w.sumOfRecords(h, nil)
+		header, sum, err := w.headerAndSum(h)
 		if err != nil {
 			return err
 		}

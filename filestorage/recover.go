@@ -8,6 +8,7 @@ import (
 	"os"
 
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
+	"github.com/zeoraid/raidstorage/internal/format/checksum"
 	"github.com/zeoraid/raidstorage/internal/format/oidindex"
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
 	"github.com/zeoraid/raidstorage/storage"
@@ -23,7 +24,8 @@ import (
 //     lost (but see [InspectOptions.WholeOnly]). Bytes at the end of the file that no
 //     complete transaction follows are not copied, because that transaction never finished.
 //   - A transaction whose only fault is a checksum mismatch also counts as damaged, with
-//     all records readable. The copy has no checksums, so the mismatch is not reported again.
+//     all records readable. The copy has no checksums, so the transaction gets the damage mark
+//     of [Storage.Iterate].
 //   - A record whose data is not valid pickles is lost, unless opts.Opaque is true. The
 //     object reverts to its previous revision.
 //   - If a record reuses the data of a lost record, the object does not exist from that
@@ -279,6 +281,11 @@ func (s *salvager) transaction(ctx context.Context, p *segment, start int64, tid
 		}
 	}
 	meta.TID = tid
+	if hidden, err := s.hidesDamage(p); err != nil {
+		return err
+	} else if hidden {
+		meta.Extension = checksum.MarkDamaged(uint64(tid), meta.Extension)
+	}
 	if err := s.begin(p.txnHeader, &meta); err != nil {
 		return err
 	}
@@ -309,6 +316,27 @@ func (s *salvager) transaction(ctx context.Context, p *segment, start int64, tid
 		s.dropped++
 	}
 	return s.finish()
+}
+
+// hidesDamage reports whether p fails its checksum although its headers and pickles are well formed. There
+// is then nothing to correct or to leave out, and the copy has the damage too.
+func (s *salvager) hidesDamage(p *segment) (bool, error) {
+	if p.damaged || p.badMeta || s.opts.WholeOnly {
+		return false, nil
+	}
+	s.sums.r, s.sums.end = s.w.r, s.w.end
+	hidden, err := s.sums.damaged(p.txnHeader)
+	for pos := p.records(); hidden && pos < p.end(); {
+		rec, bad, err := s.sums.record(pos, p.txnHeader)
+		if bad == nil && err == nil && rec.size > 0 {
+			hidden, err = s.readable(rec)
+		}
+		if bad != nil || err != nil {
+			return false, err
+		}
+		pos = rec.next()
+	}
+	return hidden, err
 }
 
 // salvageStrays copies the intact records within a damaged region, which may span several

@@ -56,6 +56,9 @@ func (s *Storage) CheckRecord(record []byte) (whole bool, err error) {
 // MendRecord repairs a damaged record in place and returns the path of a backup of the damaged
 // data. It implements [storage.Mender].
 func (s *Storage) MendRecord(ctx context.Context, oid storage.OID, tid storage.TID, damaged, good []byte) (string, error) {
+	if oid == 0 && len(damaged)+len(good) == 0 {
+		return "", s.declareIntact(ctx, tid)
+	}
 	if len(good) == 0 || len(damaged) != len(good) || bytes.Equal(damaged, good) {
 		return "", &storage.InvalidError{Op: "repair record", Reason: "the damaged and the correct data must differ and have the same length"}
 	}
@@ -124,6 +127,7 @@ func (s *Storage) beginRepair(ctx context.Context) (end func(), err error) {
 		return nil, err
 	}
 	end = func() {
+		s.stamper.Renew() // the record cache may hold the damaged data (rule R8)
 		<-s.commit
 		<-s.packing
 		s.calls.Done()
@@ -174,7 +178,8 @@ func (s *Storage) patch(n *repairJournal) error {
 }
 
 // voidChecksum voids the checksum of the record's transaction unless it matches the good data. A
-// mismatch would make the next open treat the transaction as torn.
+// mismatch would make the next open treat the transaction as torn. But a mismatch that other records may
+// have caused must stay.
 func (s *Storage) voidChecksum(n *repairJournal) error {
 	w := window{r: s.f.file, end: s.end}
 	b, err := w.at(n.offset, recordHeaderLen)
@@ -192,6 +197,14 @@ func (s *Storage) voidChecksum(n *repairJournal) error {
 	if matches, err := w.checksumMatchesWith(h, found, &storage.Record{OID: n.oid, Data: n.good}); matches || err != nil {
 		return err
 	}
+	hasOthers := h.end()-h.records() > recordLen(int64(len(n.good)))
+	if matched, err := w.checksumMatchesWith(h, found, &storage.Record{OID: n.oid, Data: n.damaged}); !matched && hasOthers || err != nil {
+		return err
+	}
+	return s.voidFooter(h)
+}
+
+func (s *Storage) voidFooter(h txnHeader) error {
 	s.mu.Lock()
 	s.checksums.last = false // rule G1
 	s.mu.Unlock()

@@ -73,6 +73,8 @@ type tidSearch struct {
 	front, back int64
 	probes      window
 	badProbes   int
+	// Why an end of the range cannot be read.
+	frontErr, backErr error
 }
 
 // narrow shortens the range with h, which lies in it and was read through w.
@@ -82,25 +84,40 @@ func (s *tidSearch) narrow(h txnHeader, w *window) error {
 	}
 	s.r.addSeekPoint(h)
 	if h.tid >= s.from {
-		s.back = h.pos
+		s.back, s.backErr = h.pos, nil
 	} else {
-		s.front = h.next()
+		s.front, s.frontErr = h.next(), nil
 	}
 	return nil
 }
 
-// step reads one transaction at each end of the range, and returns the later one.
+// step reads one transaction at each end of the range, and returns the later one. If one end is
+// unreadable, the search continues from the other.
 func (s *tidSearch) step() (h txnHeader, err error) {
-	if h, err = s.r.header(s.front); err == nil {
-		err = s.narrow(h, &s.r.w)
+	if s.frontErr == nil {
+		if h, err = s.r.header(s.front); err == nil {
+			err = s.narrow(h, &s.r.w)
+		}
+		if isUnreadable(err) {
+			s.frontErr = err
+		} else if err != nil || s.front >= s.back {
+			return h, err
+		}
 	}
-	if err != nil || s.front >= s.back {
-		return h, err
+	if s.backErr == nil {
+		if h, err = s.r.before(s.back); err == nil {
+			err = s.narrow(h, &s.r.tail)
+		}
+		if !isUnreadable(err) {
+			return h, err
+		}
+		s.backErr = err
 	}
-	if h, err = s.r.before(s.back); err != nil {
-		return h, err
-	}
-	return h, s.narrow(h, &s.r.tail)
+	return txnHeader{}, s.frontErr
+}
+
+func isUnreadable(err error) bool {
+	return err != nil && (isCorrupt(err) || errors.Is(err, syscall.EIO))
 }
 
 // canDivide reports whether a probe is worth its reads.
@@ -208,7 +225,7 @@ func (s *tidSearch) try(read func(*window) (*defect, error)) (ok bool, err error
 		s.probes = window{r: s.r.w.r, end: s.r.end, buf: make([]byte, metaWindow)}
 	}
 	err = s.r.step(func() (*defect, error) { return read(&s.probes) })
-	if isCorrupt(err) || errors.Is(err, syscall.EIO) {
+	if isUnreadable(err) {
 		s.badProbes++
 		return false, nil
 	}

@@ -66,16 +66,22 @@ func (w *window) fill(off int64, n int) error {
 		return io.ErrUnexpectedEOF
 	}
 	size := w.readSize(off, n)
+	var overlap []byte // may be most of a transaction
+	if w.grows && !w.back && off >= w.off && off < w.off+int64(w.n) {
+		overlap = w.buf[off-w.off : w.n]
+	}
 	if size > len(w.buf) {
 		w.buf = make([]byte, size)
 	}
+	kept := copy(w.buf, overlap)
 	w.n = 0
 	start := off
 	if w.back {
 		// A header's metadata and first record follow it.
 		start = max(0, min(off, off+int64(n+min(size/8, metaWindow))-int64(size)))
 	}
-	size, err := w.r.ReadAt(w.buf[:min(int64(size), w.end-start)], start)
+	size, err := w.r.ReadAt(w.buf[kept:min(int64(size), w.end-start)], start+int64(kept))
+	size += kept
 	if start+int64(size) < off+int64(n) { // a failure beyond the requested bytes is left to a later read
 		return osfile.ShortRead(err)
 	}

@@ -113,8 +113,10 @@ func Read(extension []byte) (Footer, bool) {
 	return s, string(b[:len(mark)]) == mark && (s.Packed || status == statusPlain)
 }
 
-// Strip returns the extension as the client gave it.
-func Strip(extension []byte) []byte {
+// Strip returns the extension as the client gave it, with the damage mark if that still applies.
+func Strip(extension []byte) []byte { return stripCleared(stripFooter(extension)) }
+
+func stripFooter(extension []byte) []byte {
 	if _, ok := Read(extension); !ok {
 		return extension
 	}

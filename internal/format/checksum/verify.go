@@ -8,11 +8,21 @@ import (
 // Mismatch is the reason of the CorruptError for a transaction that fails its checksum.
 const Mismatch = "the transaction fails its checksum"
 
+type salvageKey struct{}
+
+// Salvaging returns a context with which a FileStorage's Iterate reads a damaged transaction despite
+// malformed fields that a copy does not need. If it cannot, it fails before it yields the transaction.
+func Salvaging(ctx context.Context) context.Context {
+	return context.WithValue(ctx, salvageKey{}, true)
+}
+
+// IsSalvaging reports whether ctx comes from [Salvaging].
+func IsSalvaging(ctx context.Context) bool { return ctx.Value(salvageKey{}) != nil }
+
 type verifyKey struct{}
 
-// Verifying returns a context with which a FileStorage's Iterate verifies each transaction's
-// checksum before it yields the transaction. A copy needs that, because it would give corrupted
-// data a valid checksum. Unlike a call of Prove for each transaction, it needs no search.
+// Verifying returns a context with which a FileStorage's Iterate fails at a damaged transaction,
+// instead of yielding it with the damage mark.
 func Verifying(ctx context.Context) context.Context {
 	return context.WithValue(ctx, verifyKey{}, new(atomic.Bool))
 }
