@@ -17,6 +17,8 @@ import (
 	"github.com/zeoraid/raidstorage/internal/disk/placement"
 	"github.com/zeoraid/raidstorage/internal/disk/rescue"
 	"github.com/zeoraid/raidstorage/internal/mirror/limits"
+	"github.com/zeoraid/raidstorage/internal/mirror/recordcache"
+	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 )
 
 // backend is one replica of a running mirror. Its supervisor goroutine (see supervise) opens,
@@ -178,6 +180,7 @@ func (b *backend) open(parent context.Context) (*session, error) {
 	}
 	ctx, cancel := opening.WithIdleTimeout(diskguard.WithTimeout(parent, m.readTimeout), m.tunables().Timeouts.Open)
 	defer cancel()
+	ctx = recordcache.With(ctx, m.cache)
 	ctx, found := placement.WithRequest(ctx, b.placementRequest(ctx))
 	ctx, file := m.rescues.Watch(ctx)
 	file.Report = b.reportRescue
@@ -211,6 +214,10 @@ func (b *backend) open(parent context.Context) (*session, error) {
 	case o := <-done:
 		if o.err != nil {
 			return nil, &BackendError{Backend: b.cfg.Name, Op: "open", Err: b.explainHold(o.err)}
+		}
+		_, nested := o.storage.(*Mirror) // it may get other backends later
+		if nested || !txlink.Copies(txlink.Of(o.storage), o.storage) {
+			txlink.SetCopier(&m.txLink, nil)
 		}
 		s := b.newSession(o.storage, *found, file)
 		s.cancel = func() {}

@@ -43,6 +43,12 @@ type Config struct {
 	// ReadPolicy selects the backend for each read.
 	ReadPolicy ReadPolicy
 
+	// CacheBytes limits the memory in which the mirror keeps recently loaded records. The file
+	// backends that are opened with the context of [Backend.Open] share it. Verification, resyncs
+	// and health checks always read the files. The default is 64 MiB, and a negative value
+	// disables the cache.
+	CacheBytes int64
+
 	// StateDir is the directory in which a [FileRegister] keeps the membership record and
 	// the high-water marks. Alternatively, Membership supplies another membership store,
 	// which the caller must close. One of the two must be set, because a restart needs the

@@ -22,6 +22,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/health"
 	"github.com/zeoraid/raidstorage/internal/mirror/limits"
+	"github.com/zeoraid/raidstorage/internal/mirror/recordcache"
 	"github.com/zeoraid/raidstorage/internal/mirror/siblings"
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 	"github.com/zeoraid/raidstorage/internal/mirror/verify"
@@ -66,6 +67,8 @@ type Mirror struct {
 
 	tids tidSource
 	oids oidSource
+
+	cache *recordcache.Cache // for the file backends; nil if it is off
 
 	removals removals // recent restores and packs
 
@@ -140,6 +143,8 @@ func Open(ctx context.Context, cfg Config) (*Mirror, error) {
 	siblings.Attach(&m.siblingsLink, cfg.Siblings)
 	txlink.SetStamp(&m.txLink, m.packStamp)
 	txlink.SetBlobRecordCheck(&m.txLink, m.checkBlobRecord)
+	txlink.SetCopier(&m.txLink, m) // until a backend is opened that does not copy
+	m.cache = recordcache.New(cfg.CacheBytes)
 	m.ctx, m.stop = context.WithCancel(context.Background())
 	m.view.Store(&view{})
 	m.tuning.Store(cfg.tunables())

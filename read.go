@@ -18,6 +18,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/multi"
 	"github.com/zeoraid/raidstorage/internal/base/pausetimer"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/recordcache"
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 )
 
@@ -74,13 +75,13 @@ func (m *Mirror) LoadBefore(ctx context.Context, oid OID, before TID) (Revision,
 // loadOptional returns a revision if a backend has it at hand. Its failures decide nothing, and
 // its refusals would distort the latencies, so it neither faults nor measures a backend.
 func (m *Mirror) loadOptional(ctx context.Context, v *view, oid OID, before TID) (Revision, error) {
-	rc := deadline.LazyContext{Context: ctx, Timeout: m.tunables().Timeouts.Read}
+	rc := m.readContext(ctx)
 	defer rc.Release()
 	for _, s := range v.sessions {
 		if s.dead.Load() {
 			continue
 		}
-		if rev, err := s.storage.LoadBefore(&rc, oid, before); err == nil {
+		if rev, err := s.storage.LoadBefore(rc, oid, before); err == nil {
 			if rev.Next > v.last {
 				rev.Next = 0
 			}
@@ -202,18 +203,30 @@ func read[T any](ctx context.Context, m *Mirror, v *view, op string, ask func(co
 
 func (m *Mirror) closing() bool { return m.ctx.Err() != nil }
 
+// readContext returns the context for a read on behalf of the application. It expires after Timeouts.Read, and
+// allows the record cache. The caller must release it.
+func (m *Mirror) readContext(ctx context.Context) *deadline.LazyContext {
+	both := new(struct { // one allocation
+		allowing recordcache.Allowing
+		timed    deadline.LazyContext
+	})
+	both.allowing.Context = ctx
+	both.timed.Context, both.timed.Timeout = &both.allowing, m.tunables().Timeouts.Read
+	return &both.timed
+}
+
 // call makes and counts one read, within Timeouts.Read. It measures every read for LeastLatency,
 // and a sample otherwise.
 func call[T any](ctx context.Context, m *Mirror, s *session, ask func(context.Context, *session) (T, error)) (T, error) {
-	rc := deadline.LazyContext{Context: ctx, Timeout: m.tunables().Timeouts.Read}
+	rc := m.readContext(ctx)
 	n := s.b.loads.Add(1)
 	if m.tunables().ReadPolicy != LeastLatency && n%latencySample != 0 {
-		value, err := ask(&rc, s)
+		value, err := ask(rc, s)
 		rc.Release()
 		return value, err
 	}
 	start := time.Now()
-	value, err := ask(&rc, s)
+	value, err := ask(rc, s)
 	took := time.Since(start)
 	rc.Release()
 	s.b.observeLatency(took)

@@ -56,6 +56,7 @@ func (b *builder) build(root *node) {
 		c.Storages = append(c.Storages, b.storage(n, c.Path))
 	}
 	b.nameUnnamed()
+	limitDefaultCaches(c.Storages)
 	b.checkCluster(cluster)
 	b.checkEndpoints(c.Storages, nil)
 	b.checkBackups()

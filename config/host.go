@@ -15,6 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/disk/tempdir"
+	"github.com/zeoraid/raidstorage/internal/mirror/recordcache"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
@@ -92,6 +93,7 @@ func (c *Config) Lend(logger *slog.Logger) (map[string]*cluster.Lender, error) {
 		if err := m.makeStateDir(); err != nil {
 			return nil, fmt.Errorf("state-dir: %w", err)
 		}
+		records := recordcache.New(m.CacheBytes) // it stays warm when the leader changes
 		for i, b := range m.Members {
 			if err := m.createBackendDir(b); err != nil {
 				return nil, err
@@ -102,6 +104,7 @@ func (c *Config) Lend(logger *slog.Logger) (map[string]*cluster.Lender, error) {
 				return nil, err
 			}
 			open = withReadTimeout(open, cmp.Or(m.Timeouts.Read, defaultReadTimeout))
+			open = withCache(open, records)
 			dirs := tempDirs(b)
 			if i == 0 { // one backend also cleans the mirror's own directories
 				dirs = append(dirs, m.ownTempDirs()...)
@@ -122,6 +125,11 @@ func withReadTimeout(open func(context.Context) (storage.Storage, error), timeou
 	return func(ctx context.Context) (storage.Storage, error) {
 		return open(diskguard.WithTimeout(ctx, func() time.Duration { return timeout }))
 	}
+}
+
+// withCache wraps open so that the storage uses records, as it uses the cache of a mirror that opens it directly.
+func withCache(open func(context.Context) (storage.Storage, error), records *recordcache.Cache) func(context.Context) (storage.Storage, error) {
+	return func(ctx context.Context) (storage.Storage, error) { return open(recordcache.With(ctx, records)) }
 }
 
 // withCleanup wraps open so that its first success removes the temporary files that a killed server

@@ -22,6 +22,8 @@ func keyEffects() []keyEffect {
 		{"temp-dir DIR/spool", "TempDirs", "[DIR/spool DIR/state/tmp]"},
 		{"write-quorum 2", "WriteQuorum", "2"},
 		{"start-quorum 2", "StartQuorum", "2"},
+		{"cache-size 1MB", "CacheBytes", "1048576"},
+		{"cache-size off", "CacheBytes", "-1"},
 		{"read-policy primary-first", "ReadPolicy", "primary first"},
 		{"auto-recover no", "AutoRecover", fmt.Sprint(raidstorage.AutoRecoverOff)},
 		{"spare-after 2h", "SpareAfter", "2h0m0s"},

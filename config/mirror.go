@@ -8,6 +8,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/mirror/autopack"
+	"github.com/zeoraid/raidstorage/internal/mirror/recordcache"
 )
 
 // Mirror is a <raidstorage> section. Zero numbers and durations select the defaults of
@@ -26,6 +27,8 @@ type Mirror struct {
 	StartQuorum int
 	ReadPolicy  raidstorage.ReadPolicy
 	AutoRecover bool
+	// CacheBytes sets [raidstorage.Config.CacheBytes]. Load lowers the default if there are many mirrors.
+	CacheBytes int64
 	// SpareAfter sets [raidstorage.Config.SpareAfter]. Zero selects the default.
 	SpareAfter time.Duration
 	CatchUp    raidstorage.CatchUp
@@ -61,6 +64,7 @@ func (m *Mirror) keys(cfg *raidstorage.Config) []mirrorKey {
 		key("write-quorum", m.readQuorum, &m.WriteQuorum, &cfg.WriteQuorum, live),
 		key("start-quorum", m.readQuorum, &m.StartQuorum, &cfg.StartQuorum, live),
 		key("read-policy", parsed(parseReadPolicy), &m.ReadPolicy, &cfg.ReadPolicy, live).shownAs(m.ReadPolicy.String()),
+		key("cache-size", parsed(parseThreshold), &m.CacheBytes, &cfg.CacheBytes, restart).shownAs(formatThreshold(m.CacheBytes)),
 		key("auto-recover", parsed(parseBool), &m.AutoRecover, nil, restart), // see Mirror.config
 		key("spare-after", parsed(between(parseInterval, time.Second, 100*day)), &m.SpareAfter, &cfg.SpareAfter, restart),
 		key("catch-up-ratio", parsed(m.parseCatchUpRatio), &m.CatchUp.Ratio, &cfg.CatchUp.Ratio, restart),
@@ -85,6 +89,22 @@ func (m *Mirror) keys(cfg *raidstorage.Config) []mirrorKey {
 		// Only a program can set these.
 		key("Timeouts.Register", nil, &m.Timeouts.Register, &cfg.Timeouts.Register, live),
 		key("Timeouts.PackSettle", nil, &m.Timeouts.PackSettle, &cfg.Timeouts.PackSettle, live),
+	}
+}
+
+// limitDefaultCaches keeps the memory of the caches that have no cache-size from growing with their number.
+func limitDefaultCaches(storages []Storage) {
+	const total = 4 * recordcache.DefaultBytes
+	var unset []*Mirror
+	for _, m := range mirrors(storages) {
+		if m.CacheBytes == 0 {
+			unset = append(unset, m)
+		}
+	}
+	for _, m := range unset {
+		if share := total / int64(len(unset)); share < recordcache.DefaultBytes {
+			m.CacheBytes = share
+		}
 	}
 }
 

@@ -40,6 +40,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/oidindex"
 	"github.com/zeoraid/raidstorage/internal/format/savedlog"
+	"github.com/zeoraid/raidstorage/internal/mirror/recordcache"
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -114,7 +115,7 @@ type Options struct {
 type Storage struct {
 	siblingsLink
 	txLink                 // for View and Transact
-	stamper txlink.Stamper // renewed under mu whenever f is replaced
+	stamper txlink.Stamper // renewed under mu whenever f is replaced or truncated, and after a repair
 
 	savedBlobs atomic.Pointer[savedlog.Blobs] // see findSavedBlobs
 
@@ -136,6 +137,7 @@ type Storage struct {
 	// For reads; see read_disk.go.
 	disk, blobDisk *diskguard.Guard
 	readTimeout    func() time.Duration // returns 0 if there is none
+	records        *recordcache.Cache   // shared by the backends of a mirror, or nil
 	parkedFilter   atomic.Pointer[logFilter]
 
 	// commit is the commit lock, held from a transaction's vote to its finish or abort. Like the

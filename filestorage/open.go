@@ -19,6 +19,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/disk/rescue"
 	"github.com/zeoraid/raidstorage/internal/format/oidindex"
 	"github.com/zeoraid/raidstorage/internal/format/savedlog"
+	"github.com/zeoraid/raidstorage/internal/mirror/recordcache"
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 	"github.com/zeoraid/raidstorage/storage"
@@ -69,6 +70,7 @@ func openWith(ctx context.Context, path string, opts Options, wrap func(file) fi
 	s := newStorage(path, opts)
 	s.oldFiles = olddata.New(path, opts.BlobDir, rescue.SpareOf(ctx))
 	s.readTimeout = diskguard.TimeoutOf(ctx)
+	s.records = recordcache.Of(ctx)
 	if !opts.ReadOnly {
 		if s.lock, err = lockFile(path+lockSuffix, path); err != nil {
 			return nil, err
@@ -144,6 +146,7 @@ func newStorage(path string, opts Options) *Storage {
 		txlink.SetStamp(&s.txLink, s.stamper.Stamp)
 		txlink.SetSavedBlobs(&s.txLink, func(from uint64) []string { return s.savedBlobDirs(storage.TID(from)) })
 	}
+	txlink.SetCopier(&s.txLink, s)
 	if s.clock == nil {
 		s.clock = time.Now
 	}

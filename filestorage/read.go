@@ -9,6 +9,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
+	"github.com/zeoraid/raidstorage/internal/mirror/recordcache"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -32,6 +33,13 @@ func (s *Storage) LoadBefore(ctx context.Context, oid storage.OID, before storag
 	if err := ctx.Err(); err != nil {
 		return storage.Revision{}, err
 	}
+	if s.records != nil && recordcache.Allowed(ctx) {
+		return s.loadThroughCache(ctx, oid, before)
+	}
+	return s.loadFromFile(ctx, oid, before)
+}
+
+func (s *Storage) loadFromFile(ctx context.Context, oid storage.OID, before storage.TID) (storage.Revision, error) {
 	sc := s.scratch()
 	defer s.scratches.Put(sc)
 	for {

@@ -112,6 +112,7 @@ func (s *Storage) truncateAt(r *logReader, pos int64) error {
 	s.packed.end, s.packed.through = 0, min(s.packed.through, last)
 	s.truncations.Add(1)
 	s.breaks.Add(1)
+	s.stamper.Renew() // other records will take these positions (rule R8)
 	s.f.seeks.truncate(pos)
 	s.f.order.Store(order)
 	s.mu.Unlock()

@@ -5,9 +5,12 @@ package storage_test
 import (
 	"bytes"
 	"encoding/binary"
+	"errors"
 	"math/rand/v2"
+	"os"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -15,6 +18,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -44,9 +48,11 @@ type mirrorSide struct {
 	s storage.Storage
 }
 
-func newMirrorSide(t *testing.T) mirrorSide {
+func newMirrorSide(t *testing.T) mirrorSide { return newMirrorSideWithCache(t, 0) }
+
+func newMirrorSideWithCache(t *testing.T, cacheBytes int64) mirrorSide {
 	dir := t.TempDir()
-	m, err := raidstorage.Open(t.Context(), raidstorage.Config{StateDir: dir + "/state", Backends: []storage.Backend{
+	m, err := raidstorage.Open(t.Context(), raidstorage.Config{StateDir: dir + "/state", CacheBytes: cacheBytes, Backends: []storage.Backend{
 		filestorage.Backend("a", dir+"/a.fs", filestorage.Options{}),
 		filestorage.Backend("b", dir+"/b.fs", filestorage.Options{}),
 	}})
@@ -183,21 +189,74 @@ func timeEach(t *testing.T, total, size int, step func(first int) error) time.Du
 	return time.Since(start) / time.Duration(total)
 }
 
-func TestSpeedOfReads(t *testing.T) {
-	ours, theirs := newMirrorSide(t), newBoltSide(t)
-	must(t, ours.load(0, speedObjects, make([]byte, speedBytes)))
-	must(t, theirs.load(0, speedObjects, make([]byte, speedBytes)))
+// fillForReads loads the objects into each side, and returns their keys in random order.
+func fillForReads(t *testing.T, sides ...database) []uint64 {
+	for _, db := range sides {
+		must(t, db.load(0, speedObjects, make([]byte, speedBytes)))
+	}
 	keys := make([]uint64, speedObjects)
 	for i, key := range rand.New(rand.NewPCG(1, 2)).Perm(speedObjects) {
 		keys[i] = uint64(key)
 	}
-	inViewsOf := func(size int) func(*testing.T, database) time.Duration {
-		return func(t *testing.T, db database) time.Duration {
-			return timeEach(t, len(keys), size, func(first int) error { return db.read(keys[first : first+size]) })
-		}
+	return keys
+}
+
+func inViewsOf(size int, keys []uint64) func(*testing.T, database) time.Duration {
+	return func(t *testing.T, db database) time.Duration {
+		return timeEach(t, len(keys), size, func(first int) error { return db.read(keys[first : first+size]) })
 	}
-	compareSides(t, "1 per view", ours, theirs, inViewsOf(1))
-	compareSides(t, "100 per view", ours, theirs, inViewsOf(100))
+}
+
+// besideWriter is like inViewsOf for 8 readers, while a writer changes random objects without pauses.
+func besideWriter(size int, keys []uint64) func(*testing.T, database) time.Duration {
+	const readers, passes = 8, 3
+	return func(t *testing.T, db database) time.Duration {
+		var writing, reading sync.WaitGroup
+		var done atomic.Bool
+		defer writing.Wait()
+		defer done.Store(true)
+		writing.Go(func() {
+			for !done.Load() {
+				if err := db.increment(rand.Uint64N(speedObjects)); err != nil {
+					t.Error(err)
+					return
+				}
+			}
+		})
+		start := time.Now()
+		for part := range slices.Chunk(keys, len(keys)/readers) {
+			reading.Go(func() {
+				for view := range slices.Chunk(slices.Repeat(part, passes), size) {
+					if err := db.read(view); err != nil {
+						t.Error(err)
+						return
+					}
+				}
+			})
+		}
+		reading.Wait()
+		return time.Since(start) / time.Duration(passes*len(keys))
+	}
+}
+
+func TestSpeedOfReads(t *testing.T) {
+	ours, theirs := newMirrorSide(t), newBoltSide(t)
+	keys := fillForReads(t, ours, theirs)
+	compareSides(t, "1 per view", ours, theirs, inViewsOf(1, keys))
+	compareSides(t, "100 per view", ours, theirs, inViewsOf(100, keys))
+	compareSides(t, "8 readers and a writer, 1 per view", ours, theirs, besideWriter(1, keys))
+	compareSides(t, "8 readers and a writer, 100 per view", ours, theirs, besideWriter(100, keys))
+}
+
+// The data has ten times the size of the cache, and no object is hot. The peer is a mirror without a cache.
+func TestSpeedOfCacheMisses(t *testing.T) {
+	ours, theirs := newMirrorSideWithCache(t, speedObjects*speedBytes/10), newMirrorSideWithCache(t, -1)
+	keys := fillForReads(t, ours, theirs)
+	compareSides(t, "each once", ours, theirs, inViewsOf(100, keys))
+	for i := range keys {
+		keys[i] = rand.Uint64N(speedObjects)
+	}
+	compareSides(t, "at random", ours, theirs, inViewsOf(100, keys))
 }
 
 func TestSpeedOfBulkLoads(t *testing.T) {
@@ -215,9 +274,46 @@ func TestSpeedOfBulkLoads(t *testing.T) {
 	compareSides(t, "Create 10000", creatingSide{newMirrorSide(t)}, newBoltSide(t), inCommitsOf(10_000))
 }
 
+// appendingSide is the bound for commits: it only appends to two files, and syncs them concurrently.
+type appendingSide struct {
+	database // only increment is implemented
+	files    [2]*os.File
+	queue    chan struct{} // a fair lock
+}
+
+func (a appendingSide) increment(uint64) error {
+	a.queue <- struct{}{}
+	defer func() { <-a.queue }()
+	errs := make(chan error, len(a.files))
+	for _, f := range a.files {
+		go func() {
+			_, err := f.Write(make([]byte, speedBytes+100)) // with headers and a checksum
+			errs <- errors.Join(err, osfile.Datasync(f))
+		}()
+	}
+	return errors.Join(<-errs, <-errs)
+}
+
+func TestSpeedOfPlainAppends(t *testing.T) {
+	ours := appendingSide{queue: make(chan struct{}, 1)}
+	dir := t.TempDir()
+	for i := range ours.files {
+		f, err := os.CreateTemp(dir, "")
+		must(t, err)
+		defer f.Close()
+		ours.files[i] = f
+	}
+	compareCommits(t, ours)
+}
+
 func TestSpeedOfOneKey(t *testing.T) {
-	ours, theirs := newMirrorSide(t), newBoltSide(t)
+	ours := newMirrorSide(t)
 	must(t, ours.load(1, 1, make([]byte, speedBytes)))
+	compareCommits(t, ours)
+}
+
+func compareCommits(t *testing.T, ours database) {
+	theirs := newBoltSide(t)
 	must(t, theirs.load(1, 1, make([]byte, speedBytes)))
 	const writers, each = 16, 50
 	contend := func(t *testing.T, db database) (longest, perCommit time.Duration) {

@@ -168,16 +168,20 @@ func (tx *Tx) TID() TID { return tx.tid }
 // Get returns a copy of the data of oid, or a [*NotFoundError] if the object does not exist.
 func (tx *Tx) Get(oid OID) ([]byte, error) {
 	var data []byte
+	copied := false
 	if o := tx.find(oid); o != nil && o.changed {
 		data = o.data
 	} else {
 		data = tx.load(oid).Data
+		copied = txlink.Copies(tx.link, tx.s)
 	}
 	switch {
 	case tx.err != nil:
 		return nil, tx.err
 	case data == nil:
 		return nil, &NotFoundError{OID: oid}
+	case copied:
+		return data, nil
 	}
 	return bytes.Clone(data), nil
 }

@@ -28,6 +28,14 @@ func (r *mixedRun) read(rng *rand.Rand) {
 	case 1, 2:
 		before = revs[rng.IntN(len(revs))].tid + raidstorage.TID(rng.IntN(2))
 	}
+	for range 1 + len(r.disks) { // so that one comes from the record cache, under any read policy
+		r.readAt(oid, before)
+	}
+}
+
+// readAt compares one load and its blob with the model.
+func (r *mixedRun) readAt(oid raidstorage.OID, before raidstorage.TID) {
+	last := r.model.last()
 	ctx, cancel := r.bounded()
 	defer cancel()
 	rev, err := r.m.LoadBefore(ctx, oid, before)

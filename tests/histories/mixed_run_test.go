@@ -65,6 +65,7 @@ func newMixedRun(t *testing.T, seed uint64, logs bool) *mixedRun {
 		WriteQuorum: 1 + min(rng.IntN(full), rng.IntN(full)),
 		ReadPolicy:  raidstorage.ReadPolicy(rng.IntN(3)),
 		AutoRecover: raidstorage.AutoRecover(rng.IntN(2)),
+		CacheBytes:  []int64{0, 0, 2 << 10, -1}[seed%4], // the small one evicts
 		RetryMin:    50 * time.Millisecond,
 		RetryMax:    time.Second,
 		SpareAfter:  time.Duration(1+rng.IntN(100)) * time.Millisecond,

@@ -3,6 +3,7 @@
 package interop_test
 
 import (
+	"context"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -91,6 +92,15 @@ func allCalls() []hungCall {
 	return slices.Concat(readCalls(), readCalls(), logCalls(), []hungCall{commitCall(), uploadCall()})
 }
 
+// hotLoadCall always loads the same object, so only a health check can notice the hang.
+func hotLoadCall() hungCall {
+	load := readCalls()[0]
+	return hungCall{name: "hot load", do: func(ctx context.Context, c *hungClient) error {
+		c.next = 0
+		return load.do(ctx, c)
+	}}
+}
+
 const hungBackup = "<backup safe>\n url %s/archive\n interval 1s\n</backup>\n"
 
 // TestHungDisk stops one disk of a mirror, with a cold page cache.
@@ -102,6 +112,7 @@ func TestHungDisk(t *testing.T) {
 		{name: "backend on a block device", layout: backend, calls: allCalls(), reports: dropped},
 		{name: "backend on a network mount", fault: lostNetwork, layout: backend, calls: allCalls(), reports: dropped},
 		{name: "backend without commits", layout: backend, calls: slices.Concat(readCalls(), logCalls()), reports: dropped},
+		{name: "backend whose records are cached", layout: hungLayout{data: "$DISK", cached: true}, calls: []hungCall{hotLoadCall()}, reports: dropped},
 		{name: "backend during a verification", layout: backend, calls: small, hang: hangDuringVerify, reports: dropped},
 		{name: "backend during a pack", layout: backend, calls: small, hang: hangDuringPack, reports: dropped},
 		{name: "backend during a scrub", fault: lostNetwork, setup: startScrub, calls: small, reports: dropped},
@@ -286,7 +297,7 @@ func startHungCluster(leader string, withState bool) func(*hungSite) {
 		one := c.hosts[0]
 		s.edit(c.conf, one.dir()+"/Data.fs", "$DISK/Data.fs")
 		s.edit(c.conf, one.dir()+"/blobs", "$DISK/blobs")
-		s.edit(c.conf, "<raidstorage 1>", fmt.Sprintf("<raidstorage 1>\n read-timeout %v\n read-policy primary-first", hungTimeout))
+		s.edit(c.conf, "<raidstorage 1>", fmt.Sprintf("<raidstorage 1>\n read-timeout %v\n read-policy primary-first\n cache-size off", hungTimeout))
 		s.edit(c.conf, "<host "+leader+">", "<host "+leader+">\n priority 2")
 		if withState {
 			s.check(os.Remove(one.dir()))

@@ -89,6 +89,7 @@ type hungLayout struct {
 	data, blobs string // the directories of backend of-one; $DIR by default
 	state       string // the parent of the state directory; $DIR by default
 	keys        string // more contents of <raidstorage>
+	cached      bool   // keeps the record cache, with which loads may not reach the disk
 }
 
 func (s *hungSite) expand(text string) string {
@@ -102,6 +103,9 @@ func (s *hungSite) serveMirror(l hungLayout) {
 		if *dir == "" {
 			*dir = "$DIR"
 		}
+	}
+	if !l.cached {
+		l.keys += "\ncache-size off"
 	}
 	conf := s.expand(fmt.Sprintf(`<zeo>
   address %s

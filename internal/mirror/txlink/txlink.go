@@ -13,6 +13,7 @@ import (
 type Link struct {
 	stamp  atomic.Pointer[func() Stamp]
 	queues queues
+	copier atomic.Pointer[any]
 
 	blobRecord func([]byte) error
 	savedBlobs func(from uint64) []string
@@ -43,7 +44,7 @@ type Stamp uint64
 // Stamper holds the stamp of a storage that only this process packs.
 type Stamper struct{ current atomic.Uint64 }
 
-// Renew changes the stamp. The caller holds the lock that hides the packed data from readers.
+// Renew changes the stamp. After a pack, the caller holds the lock that hides the packed data from readers.
 func (s *Stamper) Renew() { s.current.Store(rand.Uint64()) }
 
 // Stamp returns the stamp, which is 0 before the first Renew.
@@ -60,6 +61,20 @@ func StampOf(l *Link) Stamp {
 		}
 	}
 	return 0
+}
+
+// SetCopier declares that each load from s, the storage that embeds l, returns data that only its caller refers
+// to. A nil s withdraws that, and must precede the first load that may return other data.
+func SetCopier(l *Link, s any) { l.copier.Store(&s) }
+
+// Copies reports whether the data that s has returned so far belongs to its callers. l is the link of s, or
+// nil. The result is false for a wrapper, which may retain data.
+func Copies(l *Link, s any) bool {
+	if l == nil {
+		return false
+	}
+	copier := l.copier.Load()
+	return copier != nil && *copier == s
 }
 
 // SetBlobRecordCheck makes [CheckBlobRecord] call check. The storage must not be in use yet.

@@ -10,6 +10,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
+	"github.com/zeoraid/raidstorage/internal/mirror/recordcache"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -41,12 +42,13 @@ func readDisk[T any](ctx context.Context, d *disk, read func() (T, error), disca
 // loadBefore loads a record that is in memory in the caller's goroutine, because starting another
 // costs more than such a load.
 func (r *replica) loadBefore(ctx context.Context, oid storage.OID, before storage.TID) (storage.Revision, error) {
-	rev, err := r.storage.LoadBefore(loadhint.Optional(ctx), oid, before)
+	cached := &recordcache.Allowing{Context: ctx}
+	rev, err := r.storage.LoadBefore(loadhint.Optional(cached), oid, before)
 	if !errors.Is(err, loadhint.ErrWouldWait) || loadhint.IsOptional(ctx) {
 		return rev, err
 	}
 	return readDisk(ctx, r.disk, func() (storage.Revision, error) {
-		return r.storage.LoadBefore(ctx, oid, before)
+		return r.storage.LoadBefore(cached, oid, before)
 	}, nil)
 }
 

@@ -1,0 +1,40 @@
+package filestorage
+
+import (
+	"context"
+
+	"github.com/zeoraid/raidstorage/internal/mirror/recordcache"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// loadThroughCache is LoadBefore with the record cache (rule R8).
+func (s *Storage) loadThroughCache(ctx context.Context, oid storage.OID, before storage.TID) (storage.Revision, error) {
+	origin := s.originOf(oid)
+	if origin == 0 {
+		return s.loadFromFile(ctx, oid, before)
+	}
+	if rev, ok := s.records.Get(oid, origin, before); ok {
+		return rev, nil
+	}
+	rev, err := s.loadFromFile(ctx, oid, before)
+	// An origin never becomes current again, so one that still is was also the source of the read.
+	if err == nil && rev.Next == 0 && s.originOf(oid) == origin {
+		s.records.Offer(oid, origin, rev)
+	}
+	return rev, err
+}
+
+// originOf identifies the current record of oid. It returns 0 if there is none, or if the file may change
+// without a new stamp: another process can repair a read-only file, and a failed one may have been overwritten.
+func (s *Storage) originOf(oid storage.OID) recordcache.Origin {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	if s.closed || s.readOnly || s.broken != "" {
+		return 0
+	}
+	pos := s.index.Get(oid)
+	if pos == 0 {
+		return 0
+	}
+	return recordcache.Origin(s.stamper.Stamp()) + recordcache.Origin(pos)
+}

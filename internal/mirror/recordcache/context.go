@@ -1,0 +1,34 @@
+package recordcache
+
+import "context"
+
+type (
+	cacheKey   struct{}
+	allowedKey struct{}
+)
+
+// With returns a context for opening the backends that share c, which may be nil.
+func With(ctx context.Context, c *Cache) context.Context {
+	return context.WithValue(ctx, cacheKey{}, c)
+}
+
+// Of returns the cache for a storage that is opened with ctx, or nil.
+func Of(ctx context.Context) *Cache {
+	c, _ := ctx.Value(cacheKey{}).(*Cache)
+	return c
+}
+
+// Allowing is the context of an application's load, which a backend may answer from the cache. Any other
+// load reads the file and leaves the cache alone, so code that examines a backend need not know of it.
+type Allowing struct{ context.Context }
+
+// Value implements context.Context.
+func (a *Allowing) Value(key any) any {
+	if key == (allowedKey{}) {
+		return true
+	}
+	return a.Context.Value(key)
+}
+
+// Allowed reports whether ctx descends from an [Allowing].
+func Allowed(ctx context.Context) bool { return ctx.Value(allowedKey{}) != nil }
