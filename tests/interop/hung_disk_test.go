@@ -101,6 +101,15 @@ func hotLoadCall() hungCall {
 	}}
 }
 
+func hangAfterHotLoads(s *hungSite) (expect func()) {
+	loads := s.traffic(s.serving, []hungCall{hotLoadCall()})
+	loads.begin()
+	loads.expectProgress()
+	loads.stop()
+	s.hang()
+	return nil
+}
+
 const hungBackup = "<backup safe>\n url %s/archive\n interval 1s\n</backup>\n"
 
 // TestHungDisk stops one disk of a mirror, with a cold page cache.
@@ -112,7 +121,8 @@ func TestHungDisk(t *testing.T) {
 		{name: "backend on a block device", layout: backend, calls: allCalls(), reports: dropped},
 		{name: "backend on a network mount", fault: lostNetwork, layout: backend, calls: allCalls(), reports: dropped},
 		{name: "backend without commits", layout: backend, calls: slices.Concat(readCalls(), logCalls()), reports: dropped},
-		{name: "backend whose records are cached", layout: hungLayout{data: "$DISK", cached: true}, calls: []hungCall{hotLoadCall()}, reports: dropped},
+		{name: "cached backend without commits", layout: hungLayout{data: "$DISK", cached: true}, calls: []hungCall{hotLoadCall()},
+			hang: hangAfterHotLoads, reports: dropped},
 		{name: "backend during a verification", layout: backend, calls: small, hang: hangDuringVerify, reports: dropped},
 		{name: "backend during a pack", layout: backend, calls: small, hang: hangDuringPack, reports: dropped},
 		{name: "backend during a scrub", fault: lostNetwork, setup: startScrub, calls: small, reports: dropped},
