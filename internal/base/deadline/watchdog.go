@@ -3,6 +3,7 @@ package deadline
 import (
 	"context"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/pausetimer"
@@ -20,21 +21,51 @@ type Watchdog struct {
 	outer  *Progress // of the enclosing call, to which each step is progress; may be nil
 	own    *Progress // of the steps
 
+	armed atomic.Bool
+	// During a burst, steps neither lock nor read the clock. They all count as if they happened at its end.
+	burst atomic.Bool
+
 	// A log has a step for each record, so steps leave the timer running, and timedOut corrects it.
 	mu      sync.Mutex        // guards the fields below
 	timer   *pausetimer.Timer // nil until the first Arm
 	running bool              // timedOut will be called
-	armed   bool
-	later   bool          // the step began after the timer was set
-	began   time.Duration // of that step, since own.start
+	steps   int               // since the last burst
+	later   bool              // the step began after the timer was set
+	began   time.Duration     // of that step, since own.start
 	expired bool
 }
+
+// A burst begins after burstAfter steps, and lasts for burstTime, by which it may delay an expiry.
+const (
+	burstAfter = 64
+	burstTime  = 10 * time.Millisecond
+)
 
 // NewWatchdog returns a disarmed watchdog and the context that it cancels. The caller must call
 // Stop.
 func NewWatchdog(ctx context.Context, timeout time.Duration) (context.Context, *Watchdog) {
 	return watch(ctx, Policy{Timeout: timeout})
 }
+
+// Series makes consecutive calls under one watchdog, which costs less than [Do] for each.
+type Series struct{ w *Watchdog }
+
+// NewSeries returns a Series with the Timeout, Remote and Hint of p. The caller must call Stop.
+func NewSeries(ctx context.Context, p Policy) Series {
+	_, w := watch(ctx, p)
+	return Series{w}
+}
+
+// Do calls fn. Once a call has expired, later ones get a context that is done.
+func (s Series) Do(fn func(context.Context) error) error {
+	s.w.own.latest.Store(0) // an allowance ends with its call
+	s.w.Arm()
+	defer s.w.Disarm()
+	return s.w.explain(fn(s.w.ctx))
+}
+
+// Stop cancels the context of the calls.
+func (s Series) Stop() { s.w.Stop() }
 
 func watch(parent context.Context, p Policy) (context.Context, *Watchdog) {
 	w := &Watchdog{policy: p, parent: parent, outer: ProgressOf(parent)}
@@ -45,9 +76,36 @@ func watch(parent context.Context, p Policy) (context.Context, *Watchdog) {
 
 // Arm begins a step, or restarts the timeout of the current one.
 func (w *Watchdog) Arm() {
+	if w.burst.Load() {
+		if w.armed.Store(true); w.burst.Load() { // endBurst will see the step
+			return
+		}
+	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	switch w.armed, w.later = true, w.running; {
+	w.armed.Store(true)
+	w.beginStepLocked()
+	if w.steps++; w.steps == burstAfter && w.policy.Timeout >= 10*burstTime {
+		w.burst.Store(true)
+		time.AfterFunc(burstTime, w.endBurst)
+	}
+}
+
+func (w *Watchdog) endBurst() {
+	w.mu.Lock()
+	w.steps = 0
+	stopped := !w.burst.Swap(false)
+	if w.armed.Load() {
+		w.beginStepLocked()
+	}
+	w.mu.Unlock()
+	if !stopped {
+		w.outer.Report(0)
+	}
+}
+
+func (w *Watchdog) beginStepLocked() {
+	switch w.later = w.running; {
 	case w.running:
 		w.began = time.Since(w.own.start)
 	case w.timer == nil:
@@ -60,14 +118,19 @@ func (w *Watchdog) Arm() {
 
 // Disarm ends a step. The watchdog cannot expire until it is armed again.
 func (w *Watchdog) Disarm() {
+	if w.burst.Load() {
+		w.armed.Store(false)
+		return
+	}
 	w.outer.Report(0)
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.armed = false
+	w.armed.Store(false)
 }
 
 // Stop disarms the watchdog and cancels its context.
 func (w *Watchdog) Stop() {
+	w.burst.Store(false)
 	w.Disarm()
 	w.cancel()
 	w.mu.Lock()
@@ -88,7 +151,7 @@ func (w *Watchdog) Expired() bool {
 // overdueLocked reports whether a step has used up its timeout. Otherwise it sets the timer for the rest
 // of the step, if there is one. paused is the time in which the process did not run.
 func (w *Watchdog) overdueLocked(paused time.Duration) bool {
-	if !w.armed {
+	if !w.armed.Load() || w.burst.Load() { // endBurst sets the timer again
 		w.running = false
 		return false
 	}
