@@ -30,11 +30,18 @@ const (
 	meanTextBytes   = 150
 )
 
+// siteShape selects a variant of the site.
+type siteShape struct {
+	onlyBlobs bool // all parts of a document are blobs, and never change
+	packed    bool // the transactions that are older than a week have the status of packed ones
+}
+
 // largeSite writes the file format directly, because committing millions of transactions would take
 // longer than all measurements.
 type largeSite struct {
+	siteShape
 	dir       string
-	onlyBlobs bool // all parts of a document are blobs, and never change
+	status    storage.TxnStatus
 	blobs     int
 	random    *rand.Rand
 	text      []byte
@@ -49,10 +56,10 @@ type largeSite struct {
 
 // writeLargeSite creates Data.fs, its index and blobs in dir. The first three quarters of the log
 // are older than a week, and the rest is newer.
-func writeLargeSite(t *testing.T, dir string, objects int, onlyBlobs bool) (blobs int) {
+func writeLargeSite(t *testing.T, dir string, objects int, shape siteShape) (blobs int) {
 	t.Helper()
 	count := objects / documentObjects
-	s := &largeSite{dir: dir, onlyBlobs: onlyBlobs, random: rand.New(rand.NewPCG(1, 1)), text: make([]byte, 4<<20), end: 4}
+	s := &largeSite{dir: dir, siteShape: shape, random: rand.New(rand.NewPCG(1, 1)), text: make([]byte, 4<<20), end: 4}
 	for i := range s.text {
 		s.text[i] = byte('a' + s.random.IntN(26))
 	}
@@ -73,6 +80,9 @@ func writeLargeSite(t *testing.T, dir string, objects int, onlyBlobs bool) (blob
 	now, old := time.Now(), count*3/4
 	for n := range count {
 		age := time.Hour + 6*day/time.Duration(count-old)*time.Duration(count-n)
+		if s.status = storage.StatusNormal; n < old && s.packed {
+			s.status = storage.StatusPacked
+		}
 		if n < old {
 			age = 8*day + 1000*day/time.Duration(old)*time.Duration(old-n)
 		}
@@ -131,6 +141,7 @@ func (s *largeSite) commit(n int, at time.Time, last bool) error {
 	}
 	length := uint64(len(s.txn))
 	binary.BigEndian.PutUint64(s.txn[8:], length)
+	s.txn[16] = byte(s.status)
 	s.end += length + 8
 	_, err := s.out.Write(binary.BigEndian.AppendUint64(s.txn, length))
 	return err

@@ -44,13 +44,13 @@ type largeBench struct {
 // eighth of each file in the page cache. RAIDSTORAGE_SCALE multiplies its 300,000 objects and 2,000
 // blobs, which need 0.5 GB. RAIDSTORAGE_SLOW_DISKS=1 gives each backend a cloud volume's limits.
 func TestSpeedOfLargeDatabases(t *testing.T) {
-	b := newLargeBench(t, int(backupScale(t)*300_000), false)
+	b := newLargeBench(t, int(backupScale(t)*300_000), siteShape{})
 	b.firstStart()
 	b.run("cp", "-aT", b.dirs[0], b.dirs[1])
 	b.verify()
 	b.scrub()
 	b.pack()
-	b.fills()
+	b.fills(distant, nearby)
 	b.rejoin()
 	b.changesOfTheLeader()
 	b.cluster.stopAll(b.ctx)
@@ -59,14 +59,23 @@ func TestSpeedOfLargeDatabases(t *testing.T) {
 // TestSpeedOfFillsWithSmallBlobs repeats the fills with 4,000 objects, nearly all of which are blobs. It
 // has the same settings.
 func TestSpeedOfFillsWithSmallBlobs(t *testing.T) {
-	b := newLargeBench(t, int(backupScale(t)*4000), true)
+	b := newLargeBench(t, int(backupScale(t)*4000), siteShape{onlyBlobs: true})
 	b.run("cp", "-aT", b.dirs[0], b.dirs[1])
-	b.fills()
+	b.fills(distant, nearby)
+	b.cluster.stopAll(b.ctx)
+}
+
+// TestSpeedOfADistantFill measures only the fill over 20 ms of TestSpeedOfLargeDatabases, with the same
+// settings. Instead of running a pack, it marks the old transactions as packed.
+func TestSpeedOfADistantFill(t *testing.T) {
+	b := newLargeBench(t, int(backupScale(t)*300_000), siteShape{packed: true})
+	b.run("cp", "-aT", b.dirs[0], b.dirs[1])
+	b.fills(distant)
 	b.cluster.stopAll(b.ctx)
 }
 
 // newLargeBench creates the directories, and a database in the first.
-func newLargeBench(t *testing.T, objects int, onlyBlobs bool) *largeBench {
+func newLargeBench(t *testing.T, objects int, shape siteShape) *largeBench {
 	b := &largeBench{t: t, ctx: t.Context(), program: build(t.Context(), t), objects: objects}
 	b.samples = make(map[int]*samples)
 	for range 3 {
@@ -77,7 +86,7 @@ func newLargeBench(t *testing.T, objects int, onlyBlobs bool) *largeBench {
 		b.dirs = append(b.dirs, filepath.Join(dir, "db"))
 		b.run("mkdir", filepath.Join(dir, "db"))
 	}
-	blobs := writeLargeSite(t, b.dirs[0], b.objects, onlyBlobs)
+	blobs := writeLargeSite(t, b.dirs[0], b.objects, shape)
 	b.cacheBytes = b.fileSize() / 8
 	t.Logf("%d objects, %d blobs, %d MB", b.objects, blobs, b.fileSize()/1e6)
 	return b
@@ -311,9 +320,12 @@ func (b *largeBench) measureHosts(links []*slowLink, operation func()) consumpti
 	return c
 }
 
-// fills copies the database to the third host, with rsync and with a recovery, at two distances.
-func (b *largeBench) fills() {
-	roundTrips, peers := []time.Duration{20 * time.Millisecond, time.Millisecond}, map[time.Duration]consumption{}
+// The round trips of a fill.
+const distant, nearby = 20 * time.Millisecond, time.Millisecond
+
+// fills copies the database to the third host, with rsync and with a recovery, over each round trip.
+func (b *largeBench) fills(roundTrips ...time.Duration) {
+	peers := map[time.Duration]consumption{}
 	for _, roundTrip := range roundTrips {
 		peers[roundTrip] = b.rsync(roundTrip)
 		b.empty(b.dirs[2])
