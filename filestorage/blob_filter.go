@@ -15,6 +15,10 @@ import (
 type blobFilter struct {
 	dir    *blobDir
 	ranges map[storage.OID]*[256 / 8]byte
+	bare   map[storage.OID]bool // the groups of 256 ranges that have no directory, by oid>>16
+	// The range that lookup has found last, because most records follow one with a similar oid.
+	recentKey storage.OID
+	recent    oidRange
 }
 
 // maxFilterRanges bounds the memory of a blobFilter to about 30 MB, which covers 134 million oids. Beyond
@@ -25,7 +29,7 @@ func newBlobFilter(dir *blobDir) *blobFilter {
 	if dir == nil || dir.isLawn() { // a lawn may be one huge directory
 		return nil
 	}
-	return &blobFilter{dir: dir, ranges: make(map[storage.OID]*[256 / 8]byte)}
+	return &blobFilter{dir: dir, ranges: make(map[storage.OID]*[256 / 8]byte), bare: make(map[storage.OID]bool)}
 }
 
 // mayHave returns false only if oid has no blobs.
@@ -39,17 +43,25 @@ func (b *blobFilter) mayHave(oid storage.OID) bool {
 	return !b.excludes(oid)
 }
 
+// lookup makes the range of oid the recent one, and reports whether it has been read.
+func (b *blobFilter) lookup(oid storage.OID) bool {
+	bitmap, known := b.ranges[oid>>8]
+	b.recentKey, b.recent = oid>>8, oidRange{bitmap: bitmap, valid: known || b.bare[oid>>16]}
+	return b.recent.valid
+}
+
 // covers reports whether the range of oid has been read.
 func (b *blobFilter) covers(oid storage.OID) bool {
-	_, known := b.ranges[oid>>8]
-	return known
+	return b.recent.valid && b.recentKey == oid>>8 || b.lookup(oid)
 }
 
 // excludes reports whether oid is known to have no blobs.
 func (b *blobFilter) excludes(oid storage.OID) bool {
-	bitmap, known := b.ranges[oid>>8]
-	low := byte(oid)
-	return known && (bitmap == nil || bitmap[low/8]&(1<<(low%8)) == 0)
+	if !b.covers(oid) {
+		return false
+	}
+	bitmap, low := b.recent.bitmap, byte(oid)
+	return bitmap == nil || bitmap[low/8]&(1<<(low%8)) == 0
 }
 
 // remember caches r, the range of oid, if it is valid.
@@ -57,25 +69,40 @@ func (b *blobFilter) remember(oid storage.OID, r oidRange) {
 	if !r.valid {
 		return
 	}
-	if len(b.ranges) >= maxFilterRanges {
+	if b.size() >= maxFilterRanges {
 		clear(b.ranges)
+		clear(b.bare)
 	}
-	b.ranges[oid>>8] = r.bitmap
+	if b.recent.valid = false; r.bare {
+		b.bare[oid>>16] = true
+	} else {
+		b.ranges[oid>>8] = r.bitmap
+	}
+}
+
+func (b *blobFilter) size() int {
+	return len(b.ranges) + len(b.bare)
 }
 
 // oidRange lists which of 256 consecutive oids have a directory.
 type oidRange struct {
 	bitmap *[256 / 8]byte // nil if none has
 	valid  bool
+	bare   bool // no range of its group has a directory
 }
 
 // readRange reads the range of oid. If that fails, the lookup of a file reports the error.
 func (d *blobDir) readRange(oid storage.OID) oidRange {
-	entries, err := os.ReadDir(filepath.Dir(filepath.Join(d.path, d.oidDir(oid))))
+	path := filepath.Dir(filepath.Join(d.path, d.oidDir(oid)))
+	entries, err := os.ReadDir(path)
+	r := oidRange{valid: true}
+	if isMissing(err) {
+		_, err := os.Lstat(filepath.Dir(path))
+		r.bare = isMissing(err)
+	}
 	if ignoreMissing(err) != nil || err != nil && !d.isPresent() { // the directory may return
 		return oidRange{}
 	}
-	r := oidRange{valid: true}
 	if len(entries) > 0 {
 		r.bitmap = new([256 / 8]byte)
 	}
@@ -92,6 +119,8 @@ func (b *blobFilter) add(oid storage.OID) {
 	if b == nil {
 		return
 	}
+	delete(b.bare, oid>>16)
+	b.recent.valid = false
 	bitmap, known := b.ranges[oid>>8]
 	if !known {
 		return // mayHave will read the directory
@@ -123,7 +152,7 @@ const maxParkedTime = time.Minute
 
 // parkFilter offers the filter of an iteration that began at from to the next one.
 func (r *logReader) parkFilter(from int64) {
-	if f := r.blobs; f.blobFilter != nil && len(f.ranges) > 0 {
+	if f := r.blobs; f.blobFilter != nil && f.size() > 0 {
 		f.from, f.parked, r.blobs = from, time.Now(), logFilter{}
 		r.s.parkedFilter.Store(&f)
 	}

@@ -19,10 +19,14 @@ func (p *pending) installBlobs(ctx context.Context) error {
 		return nil
 	}
 	for i := range p.records {
+		r := &p.records[i]
+		if filter := p.t.s.orphanFilter; r.blob == nil && r.undone == 0 && filter != nil && filter.excludes(r.oid) {
+			continue // nearly all records
+		}
 		if err := ctx.Err(); err != nil {
 			return err
 		}
-		if err := p.installBlob(ctx, &p.records[i]); err != nil {
+		if err := p.installBlob(ctx, r); err != nil {
 			return err
 		}
 	}
