@@ -40,7 +40,7 @@ func (r *recovery) copyThrough(ctx context.Context, through TID, each time.Durat
 		return n, err
 	}
 	if r.writer == nil {
-		r.writer = logcopy.NewWriter(r.target.storage, true)
+		r.writer = logcopy.NewBatchWriter(r.target.storage)
 		// What is only in the network's buffers must not admit commits, or a slow target never catches up.
 		r.writer.Applied = func(weight int64) { r.m.throttle.copied(r.b.cfg.Name, weight) }
 	}
@@ -48,7 +48,7 @@ func (r *recovery) copyThrough(ctx context.Context, through TID, each time.Durat
 	defer func() {
 		r.m.ledger.addLost(lost)
 		r.b.raiseLastTID(r.last) // see knownLast
-		if err != nil && r.writer.Streams() {
+		if err != nil && (r.writer.Streams() || r.writer.Batches()) {
 			_ = deadline.Do(ctx, copyPolicy(each), r.writer.Wait) // the end of its log may be examined next
 		}
 	}()
@@ -160,6 +160,8 @@ func (r *recovery) copyChunk(ctx context.Context, source *session, through TID, 
 	if err := r.sources.resume(ctx, source, r.last); err != nil {
 		return &iterationError{source, err}
 	}
+	appends := deadline.NewSeries(ctx, copyPolicy(each))
+	defer appends.Stop()
 	var bytes int64
 	reading := startScan()
 	readCtx, asItIs := r.verifying(ctx, source)
@@ -168,7 +170,7 @@ func (r *recovery) copyChunk(ctx context.Context, source *session, through TID, 
 			return &iterationError{source, err}
 		}
 		reading.observe()
-		if err := r.copyOne(ctx, source, txn, each, &bytes, lost); err != nil {
+		if err := r.copyOne(ctx, source, txn, appends, &bytes, lost); err != nil {
 			return err
 		}
 		if *n++; asItIs {
@@ -190,7 +192,7 @@ func (r *recovery) copyChunk(ctx context.Context, source *session, through TID, 
 
 // copyOne copies txn with its own deadline, so that a hung target ends the recovery. It may
 // still be in flight on return, and its failure is then reported for a later transaction.
-func (r *recovery) copyOne(ctx context.Context, source *session, txn *Transaction, each time.Duration, bytes *int64, lost *verify.BlobList) error {
+func (r *recovery) copyOne(ctx context.Context, source *session, txn *Transaction, appends deadline.Series, bytes *int64, lost *verify.BlobList) error {
 	var size int64
 	var sourceErr error
 	counted, noteLost := *txn, func(id compare.BlobID) { lost.Append(id) }
@@ -205,8 +207,9 @@ func (r *recovery) copyOne(ctx context.Context, source *session, txn *Transactio
 			}
 		}
 	}
-	_, err := deadline.Call(ctx, copyPolicy(each), func(ctx context.Context) (int64, error) {
-		return r.writer.Append(ctx, &counted, r.last)
+	err := appends.Do(func(ctx context.Context) error {
+		_, err := r.writer.Append(ctx, &counted, r.last)
+		return err
 	})
 	if err != nil {
 		return cmp.Or(sourceErr, err) // a source that hangs also uses up the target's deadline

@@ -7,6 +7,7 @@ import (
 	"encoding/gob"
 	"errors"
 	"fmt"
+	"io"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
@@ -20,6 +21,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
+	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -371,7 +373,9 @@ func (w *crashWork) settles() {
 		n = 6
 	}
 	for range 3 {
-		for range n {
+		c.batch(n / 3)
+		c.batch(n / 3)
+		for range n - n/2 {
 			c.changed = nil
 			tid := c.transaction(true, false, c.store)
 			for _, oid := range c.changed {
@@ -382,6 +386,47 @@ func (w *crashWork) settles() {
 		c.acknowledge()
 	}
 	w.must(s.Close())
+}
+
+// batch copies n transactions that commit together.
+func (c *committer) batch(n int) {
+	ctx := context.Background()
+	last, err := c.s.LastTID(ctx)
+	c.w.must(err)
+	var txns []storage.Txn
+	for range n {
+		c.n++
+		last, c.changed = storage.NextTID(time.Now(), last), nil
+		name := fmt.Sprintf("%s-%d", c.name, c.n)
+		txn, err := c.s.Begin(ctx, storage.Meta{TID: last, Description: []byte(name), User: []byte("campaign"), Deferred: true})
+		c.w.must(err)
+		c.store(restoringTxn{txn, last})
+		for _, oid := range c.changed {
+			c.serials[oid] = last
+		}
+		txns, c.deferred = append(txns, txn), append(c.deferred, name)
+	}
+	c.w.must(txns[0].(logcopy.BatchTxn).CommitBatch(ctx, txns, func(storage.Vote) error {
+		for _, name := range c.deferred[len(c.deferred)-n:] {
+			c.w.mark("finish", name)
+		}
+		return nil
+	}))
+}
+
+// restoringTxn turns stores into restores.
+type restoringTxn struct {
+	storage.Txn
+	tid storage.TID
+}
+
+func (t restoringTxn) Store(ctx context.Context, oid storage.OID, _ storage.TID, data []byte) error {
+	return t.Restore(ctx, storage.Record{OID: oid, TID: t.tid, Data: data})
+}
+
+func (t restoringTxn) StoreBlob(ctx context.Context, oid storage.OID, _ storage.TID, data []byte, blob io.Reader) error {
+	open := func(context.Context) (io.ReadCloser, error) { return io.NopCloser(blob), nil }
+	return t.Restore(ctx, storage.Record{OID: oid, TID: t.tid, Data: data, OpenBlob: open})
 }
 
 // startedTxn is a finish that was started.

@@ -164,6 +164,9 @@ type Storage struct {
 
 	flushAfter int // the constant flushAfter; tests change it
 
+	// Memory that the transactions of a resync reuse; see batch.go.
+	batches, changeLists sync.Pool
+
 	// Index saving; see index.go.
 	saveAfter int64
 	saver     sync.WaitGroup

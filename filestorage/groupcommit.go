@@ -292,7 +292,7 @@ func (s *Storage) commitUnsynced(p *pending) error {
 // Deferred transactions, such as those of a recovery, are flushed in the background, so that
 // reading, writing and syncing overlap. Their committer waits only if the queue is too long, until
 // its front is durable. A crash therefore loses at most maxDeferred transactions or
-// maxDeferredBytes, and the queue needs only a few hundred bytes per transaction.
+// maxDeferredBytes and one batch, and the queue needs only a few hundred bytes per transaction.
 
 const (
 	// flushAfter and flushAfterBytes are the number and size of unsynced deferred transactions that

@@ -104,6 +104,11 @@ func (s *Storage) Begin(ctx context.Context, meta storage.Meta) (storage.Txn, er
 		return nil, err
 	}
 	t := &txn{s: s, meta: meta, explicitTID: meta.TID != 0}
+	if meta.Deferred {
+		if used, ok := s.changeLists.Get().(*[]change); ok {
+			t.changes = *used
+		}
+	}
 	if s.blobs != nil {
 		return blobTxn{t}, nil
 	}
@@ -177,10 +182,11 @@ func (t *txn) stage(ctx context.Context, op string, c change, data []byte) error
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	if err := t.s.enter(); err != nil {
-		return err
+	select {
+	case <-t.s.closing: // enter would contend with the committer for each record
+		return storage.ErrClosed
+	default:
 	}
-	defer t.s.calls.Done()
 	c.size = int64(len(data))
 	if t.inMemory+c.size <= spillAfter {
 		c.data = data
@@ -195,6 +201,10 @@ func (t *txn) stage(ctx context.Context, op string, c change, data []byte) error
 // spillData writes data to the spill file. A failure leaves the change unstaged,
 // and the data file is untouched.
 func (t *txn) spillData(c *change, data []byte) error {
+	if err := t.s.enter(); err != nil {
+		return err
+	}
+	defer t.s.calls.Done()
 	if t.spill == nil {
 		sp, err := newSpill(t.s.path)
 		if err != nil {

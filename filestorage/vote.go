@@ -81,7 +81,7 @@ func (t *txn) vote(ctx context.Context) (storage.Vote, error) {
 	if err == nil {
 		t.changes, p.byOID = nil, nil // the records have all that is still needed
 		if err = p.store(ctx); err != nil && osfile.IsFull(err) && probe {
-			p.unwritten, err = true, s.setVoted(p)
+			p.unwritten, err = true, s.setVoted(t, nil)
 		}
 		if err != nil {
 			p.removeInstalled()
@@ -109,7 +109,7 @@ func (p *pending) store(ctx context.Context) error {
 		err = s.adoptMagic(p)
 	}
 	if err == nil {
-		err = s.writePending(ctx, p)
+		err = s.writeVoted(ctx, p.t, p.records, func() error { return s.write(ctx, p) })
 	}
 	return err
 }
@@ -189,10 +189,8 @@ func (t *txn) prepare(ctx context.Context) (*pending, storage.TID, error) {
 	if err := t.chooseTID(last); err != nil {
 		return nil, 0, err
 	}
-	p := &pending{
-		t: t, pos: pos, tid: t.meta.TID, status: t.meta.Status, done: make(chan struct{}),
-		records: make([]pendingRecord, 0, len(t.changes)),
-	}
+	p := t.newPending(pos)
+	p.records = make([]pendingRecord, 0, len(t.changes))
 	known := s.readSerials(ctx, len(t.changes), func(i int) (storage.OID, bool) {
 		c := &t.changes[i]
 		return c.oid, c.kind != kindUndo && c.kind != kindRestore
@@ -213,6 +211,11 @@ func (t *txn) prepare(ctx context.Context) (*pending, storage.TID, error) {
 		return nil, 0, err
 	}
 	return p, last, nil
+}
+
+// newPending returns t at the position pos, without records. Its tid must have been chosen.
+func (t *txn) newPending(pos int64) *pending {
+	return &pending{t: t, pos: pos, tid: t.meta.TID, status: t.meta.Status, done: make(chan struct{})}
 }
 
 // apply validates one change and adds its records. serial is its element of serials.
@@ -252,12 +255,14 @@ func (c *change) validate(cur revision) error {
 }
 
 // put adds a record, replacing an earlier one of the same object.
-func (p *pending) put(r pendingRecord) {
-	if i, again := p.find(r.oid); again {
-		p.records[i] = r
-		return
+func (p *pending) put(r pendingRecord) { *p.recordFor(r.oid) = r }
+
+// recordFor returns the record of oid, and adds an empty one if there is none.
+func (p *pending) recordFor(oid storage.OID) *pendingRecord {
+	if i, again := p.find(oid); again {
+		return &p.records[i]
 	}
-	p.unordered = p.unordered || len(p.records) > 0 && r.oid < p.records[len(p.records)-1].oid
+	p.unordered = p.unordered || len(p.records) > 0 && oid < p.records[len(p.records)-1].oid
 	if p.byOID == nil && p.unordered && len(p.records) >= maxScannedRecords {
 		p.byOID = make(map[storage.OID]int, cap(p.records))
 		for i := range p.records {
@@ -265,13 +270,16 @@ func (p *pending) put(r pendingRecord) {
 		}
 	}
 	if p.byOID != nil {
-		p.byOID[r.oid] = len(p.records)
+		p.byOID[oid] = len(p.records)
 	}
-	p.records = append(p.records, r)
+	p.records = append(p.records, pendingRecord{})
+	r := &p.records[len(p.records)-1]
+	r.oid = oid
+	return r
 }
 
 // maxScannedRecords is the number of records up to which a scan is cheaper than a map.
-const maxScannedRecords = 32
+const maxScannedRecords = 64
 
 // find returns the index of the record of oid.
 func (p *pending) find(oid storage.OID) (i int, ok bool) {
@@ -344,19 +352,19 @@ func (p *pending) layOut() error {
 	return nil
 }
 
-// writePending appends the transaction with status 'c'. It is fsynced after Finish; see
-// groupcommit.go. After an error, the partial write is truncated.
-func (s *Storage) writePending(ctx context.Context, p *pending) error {
+// writeVoted calls write, which appends t, or a batch that begins with t, with status 'c'. It is fsynced
+// after Finish; see groupcommit.go. After an error, the partial write is truncated.
+func (s *Storage) writeVoted(ctx context.Context, t *txn, records []pendingRecord, write func() error) error {
 	var err error
 	if s.reserved.count.Load() > 0 { // it may be prepared, and must not fail
-		err = s.spare.retry(func() error { return s.write(ctx, p) })
+		err = s.spare.retry(write)
 	} else if err = s.holdSpare(); err != nil {
 		return err
 	} else {
-		err = s.write(ctx, p)
+		err = write()
 	}
 	if err == nil {
-		if err = s.setVoted(p); err == nil {
+		if err = s.setVoted(t, records); err == nil {
 			return nil
 		}
 	} else if (ctx.Err() == nil || !errors.Is(err, ctx.Err())) && !osfile.IsFull(err) {
@@ -369,16 +377,16 @@ func (s *Storage) writePending(ctx context.Context, p *pending) error {
 }
 
 // setVoted records that the transaction is written and holds the commit lock.
-func (s *Storage) setVoted(p *pending) error {
+func (s *Storage) setVoted(t *txn, records []pendingRecord) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.broken != "" {
 		// The queue has failed meanwhile, and the file was truncated before this transaction.
 		return &storage.ReadOnlyError{Storage: s.path, Reason: s.broken}
 	}
-	s.voted = p.t
-	for i := range p.records {
-		if oid := p.records[i].oid; oid <= storage.MaxGivenOID {
+	s.voted = t
+	for i := range records {
+		if oid := records[i].oid; oid <= storage.MaxGivenOID {
 			s.highestOID = max(s.highestOID, oid)
 		}
 	}

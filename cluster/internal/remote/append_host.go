@@ -1,13 +1,13 @@
 package remote
 
 import (
-	"bufio"
 	"bytes"
 	"cmp"
 	"context"
 	"encoding/binary"
 	"fmt"
 	"io"
+	"slices"
 	"sync"
 	"time"
 
@@ -25,9 +25,11 @@ const reportInterval = 100 * time.Millisecond
 type appendCall struct {
 	*rpcHandler
 	ctx     context.Context
-	in      *bufio.Reader // of the stream
-	payload []byte        // what is left of the latest message
-	slab    []byte        // memory for the next small byte strings
+	payload []byte // what is left of the latest message
+	// shares lets byte strings refer to their message instead of being copied. It is off for metadata and
+	// after a blob, where a few bytes would keep a whole message in memory.
+	shares  bool
+	oids    []storage.OID // of the current transaction
 	err     error         // the first failure to read the stream
 	aborted bool          // the leader has discarded the current transaction
 
@@ -42,14 +44,13 @@ func (h *rpcHandler) appendLog(req rpcRequest) error {
 		return &storage.UnsupportedError{Storage: h.session.Name(), Capability: capAppend}
 	}
 	a := &appendCall{rpcHandler: h, ctx: req.ctx}
-	a.in = bufio.NewReader(readerFunc(a.readPayloads))
 	a.step()
 	over := make(chan struct{})
 	var reporter sync.WaitGroup
 	reporter.Go(func() { a.report(over) })
 	defer reporter.Wait()
 	defer close(over)
-	w := logcopy.NewWriter(h.session, true)
+	w := logcopy.NewBatchWriter(h.session)
 	err := a.appendAll(w)
 	return cmp.Or(err, w.Flush(a.step()))
 }
@@ -93,33 +94,42 @@ func (a *appendCall) appendAll(w *logcopy.Writer) error {
 		} else if tag != tagTransaction {
 			return a.malformed()
 		}
+		a.shares = false
 		last := storage.TID(a.number())
 		meta := storage.Meta{TID: storage.TID(a.number()), Status: storage.TxnStatus(a.number()), User: a.bytes(), Description: a.bytes(), Extension: a.bytes()}
 		if a.err != nil || meta.TID == 0 {
 			return a.malformed()
 		}
-		inv := storage.Invalidation{TID: meta.TID}
-		a.aborted = false
-		weight, err := w.Append(a.step(), &storage.Transaction{Meta: meta, Records: func(yield func(storage.Record, error) bool) {
-			a.records(&inv, yield)
-		}}, last)
+		a.aborted, a.shares, a.oids = false, true, a.oids[:0]
+		ctx := a.step()
+		staged, err := w.Stage(ctx, &storage.Transaction{Meta: meta, Records: func(yield func(storage.Record, error) bool) {
+			a.records(meta.TID, yield)
+		}})
 		switch {
 		case a.aborted:
 			continue
 		case err != nil:
 			return err
 		}
-		if notify := a.session.streamed.Load(); notify != nil {
-			(*notify)(inv)
+		inv := storage.Invalidation{TID: meta.TID, OIDs: slices.Clone(a.oids)}
+		if err := w.Submit(ctx, staged, last, func(weight int64) { a.applied(inv, weight) }); err != nil {
+			return err
 		}
-		a.mu.Lock()
-		a.weights = append(a.weights, storage.OID(weight))
-		a.mu.Unlock()
 	}
 }
 
-// records yields the records of the current transaction, and adds their oids to inv.
-func (a *appendCall) records(inv *storage.Invalidation, yield func(storage.Record, error) bool) {
+// applied publishes a transaction that the backend has accepted.
+func (a *appendCall) applied(inv storage.Invalidation, weight int64) {
+	if notify := a.session.streamed.Load(); notify != nil {
+		(*notify)(inv)
+	}
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.weights = append(a.weights, storage.OID(weight))
+}
+
+// records yields the records of the current transaction, and adds their oids to a.oids.
+func (a *appendCall) records(tid storage.TID, yield func(storage.Record, error) bool) {
 	for {
 		tag := a.tag()
 		var rec storage.Record
@@ -131,18 +141,18 @@ func (a *appendCall) records(inv *storage.Invalidation, yield func(storage.Recor
 		case tagAbort:
 			err = a.abortTransaction()
 		case tagListSaved:
-			if err = a.listSaved(inv.TID); err == nil {
+			if err = a.listSaved(tid); err == nil {
 				continue
 			}
 		case tagRecord, tagBlob, tagSaved:
-			rec = storage.Record{OID: storage.OID(a.number()), TID: inv.TID, DataTID: storage.TID(a.number()), Data: a.bytes()}
-			inv.OIDs, err = append(inv.OIDs, rec.OID), a.err
+			rec = storage.Record{OID: storage.OID(a.number()), TID: tid, DataTID: storage.TID(a.number()), Data: a.bytes()}
+			a.oids, err = append(a.oids, rec.OID), a.err
 		default:
 			err = a.malformed()
 		}
 		if tag == tagBlob {
-			blob = &chunkReader{call: a}
-			rec.OpenBlob = func(context.Context) (io.ReadCloser, error) { return io.NopCloser(blob), nil }
+			blob, a.shares = &chunkReader{call: a}, false
+			rec.OpenBlob = blob.open
 		} else if tag == tagSaved {
 			rec.OpenBlob = a.saved.opener(rec.OID, rec.TID)
 		}
@@ -174,21 +184,39 @@ type readerFunc func([]byte) (int, error)
 
 func (f readerFunc) Read(p []byte) (int, error) { return f(p) }
 
-// readPayloads reads the payloads of the leader's messages.
-func (a *appendCall) readPayloads(p []byte) (int, error) {
+// awaitPayload waits until a.payload is not empty.
+func (a *appendCall) awaitPayload() error {
 	for len(a.payload) == 0 {
 		select {
 		case req := <-a.calls:
 			if req.Say != msgCallbackResult {
-				return 0, &storage.InvalidError{Op: opAppend, Reason: fmt.Sprintf("unexpected message %.40q", req.Say)}
+				return &storage.InvalidError{Op: opAppend, Reason: fmt.Sprintf("unexpected message %.40q", req.Say)}
 			}
 			a.payload = req.payload
 			a.progress.Report(0) // only this goroutine changes the field
 		case <-a.ctx.Done():
-			return 0, a.ctx.Err()
+			return a.ctx.Err()
 		case <-a.session.ctx.Done():
-			return 0, a.session.revoked()
+			return a.session.revoked()
 		}
+	}
+	return nil
+}
+
+// ReadByte implements io.ByteReader for the stream.
+func (a *appendCall) ReadByte() (byte, error) {
+	if err := a.awaitPayload(); err != nil {
+		return 0, err
+	}
+	c := a.payload[0]
+	a.payload = a.payload[1:]
+	return c, nil
+}
+
+// Read implements io.Reader for the stream.
+func (a *appendCall) Read(p []byte) (int, error) {
+	if err := a.awaitPayload(); err != nil {
+		return 0, err
 	}
 	n := copy(p, a.payload)
 	a.payload = a.payload[n:]
@@ -199,20 +227,25 @@ func (a *appendCall) readPayloads(p []byte) (int, error) {
 
 func (a *appendCall) tag() (tag byte) {
 	if a.err == nil {
-		tag, a.err = a.in.ReadByte()
+		tag, a.err = a.ReadByte()
 	}
 	return tag
 }
 
 func (a *appendCall) number() (n uint64) {
-	if a.err == nil {
-		n, a.err = binary.ReadUvarint(a.in)
+	if a.err != nil {
+		return 0
 	}
+	if n, size := binary.Uvarint(a.payload); size > 0 {
+		a.payload = a.payload[size:]
+		return n
+	}
+	n, a.err = binary.ReadUvarint(a)
 	return n
 }
 
 func (a *appendCall) bytes() (b []byte) {
-	const slabSize, maxTrusted = 32 << 10, 1 << 20
+	const maxTrusted = 1 << 20
 	n := a.number()
 	if a.err != nil || n == 0 {
 		return nil
@@ -223,17 +256,14 @@ func (a *appendCall) bytes() (b []byte) {
 		return nil
 	case n > maxTrusted:
 		var data bytes.Buffer // grows with the data, not with the claimed size
-		_, a.err = io.CopyN(&data, a.in, int64(n))
+		_, a.err = io.CopyN(&data, a, int64(n))
 		return data.Bytes()
-	case n == 0 || n > slabSize/8:
-		b = make([]byte, n)
-	default:
-		if uint64(len(a.slab)) < n {
-			a.slab = make([]byte, slabSize)
-		}
-		b, a.slab = a.slab[:n:n], a.slab[n:]
+	case n <= uint64(len(a.payload)) && a.shares:
+		b, a.payload = a.payload[:n:n], a.payload[n:]
+		return b
 	}
-	_, a.err = io.ReadFull(a.in, b)
+	b = make([]byte, n)
+	_, a.err = io.ReadFull(a, b)
 	return b
 }
 
@@ -244,12 +274,14 @@ type chunkReader struct {
 	complete bool
 }
 
+func (r *chunkReader) open(context.Context) (io.ReadCloser, error) { return io.NopCloser(r), nil }
+
 // Read implements io.Reader.
 func (r *chunkReader) Read(p []byte) (n int, _ error) {
 	a := r.call
 	if r.left == 0 && !r.complete && !a.aborted && a.err == nil {
 		var header [4]byte
-		_, a.err = io.ReadFull(a.in, header[:])
+		_, a.err = io.ReadFull(a, header[:])
 		r.left = binary.BigEndian.Uint32(header[:])
 		r.complete = r.left == 0 && a.err == nil
 	}
@@ -261,7 +293,7 @@ func (r *chunkReader) Read(p []byte) (n int, _ error) {
 	case r.left == abortedBlob:
 		return 0, a.abortTransaction()
 	}
-	n, a.err = a.in.Read(p[:min(uint64(len(p)), uint64(r.left))])
+	n, a.err = a.Read(p[:min(uint64(len(p)), uint64(r.left))])
 	r.left -= uint32(n)
 	return n, a.err
 }

@@ -420,6 +420,62 @@ func TestStreamOfAnEarlierLeaderIsFenced(t *testing.T) {
 	wantLastTID(t, dial(t, o), 1)
 }
 
+// stalledBatchFile is a file whose batches call stall when they have voted.
+type stalledBatchFile struct {
+	*filestorage.Storage
+	stall func(context.Context)
+}
+
+type stalledBatchTxn struct {
+	storage.FinishStarter
+	logcopy.BatchTxn
+	stall func(context.Context)
+}
+
+func (f stalledBatchFile) Begin(ctx context.Context, meta storage.Meta) (storage.Txn, error) {
+	txn, err := f.Storage.Begin(ctx, meta)
+	if err != nil {
+		return nil, err
+	}
+	return stalledBatchTxn{txn.(storage.FinishStarter), txn.(logcopy.BatchTxn), f.stall}, nil
+}
+
+func (t stalledBatchTxn) CommitBatch(ctx context.Context, txns []storage.Txn, voted func(storage.Vote) error) error {
+	var inner []storage.Txn
+	for _, txn := range txns {
+		inner = append(inner, txn.(stalledBatchTxn).FinishStarter)
+	}
+	return t.BatchTxn.CommitBatch(ctx, inner, func(vote storage.Vote) error {
+		t.stall(ctx)
+		return voted(vote)
+	})
+}
+
+func TestVotedBatchOfAnEarlierLeaderIsFenced(t *testing.T) {
+	t.Parallel()
+	open, stalled := fileWithBlobs(t), make(chan struct{})
+	o := new(fillLink).serve(t, func(ctx context.Context) (storage.Storage, error) {
+		s, err := open(ctx)
+		if err != nil {
+			return nil, err
+		}
+		return stalledBatchFile{s.(*filestorage.Storage), func(ctx context.Context) {
+			close(stalled)
+			<-ctx.Done()
+		}}, nil
+	})
+	w, done := logcopy.NewWriter(dial(t, o), true), make(chan error)
+	go func() { done <- appendChanges(t.Context(), w, 0, 1, 1, 2, 2, 3) }()
+	<-stalled
+	o.Term = 2
+	next := dial(t, o)
+	if err := <-done; err == nil {
+		t.Error("the stream of the earlier leader succeeded")
+	}
+	wantLastTID(t, next, 1)
+	noError(t, appendChanges(t.Context(), logcopy.NewWriter(next, true), 1, 2))
+}
+
 // A host that has restarted knows no term, and grants a session to a fenced leader too (rule H4).
 func TestStreamDoesNotUseAnUnconfirmedSession(t *testing.T) {
 	t.Parallel()

@@ -7,6 +7,8 @@ import (
 	"io"
 	"sync"
 
+	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -276,6 +278,51 @@ func (t *txn) Vote(ctx context.Context) (storage.Vote, error) {
 		return vote, t.session.revoked() // a revoked session aborts the transaction
 	}
 	return vote, t.session.checkError(ctx, err)
+}
+
+// Batchable implements logcopy.BatchTxn.
+func (t *txn) Batchable() bool {
+	inner, ok := t.inner.(logcopy.BatchTxn)
+	return ok && !t.registered && inner.Batchable()
+}
+
+func (t *txn) unwrap() *txn { return t }
+
+// CommitBatch implements logcopy.BatchTxn. The session does not settle before it returns, and a batch
+// that votes in a revoked session is aborted.
+func (t *txn) CommitBatch(ctx context.Context, txns []storage.Txn, voted func(storage.Vote) error) error {
+	s, inner := t.session, make([]storage.Txn, len(txns))
+	whole := &txn{session: s, inner: t.inner, registered: true, busy: 1} // stands for the batch
+	for i := range txns {
+		part, ok := txns[i].(interface{ unwrap() *txn })
+		if !ok || part.unwrap().session != s {
+			return &storage.InvalidError{Op: "vote", Reason: "a transaction of the batch belongs to another session"}
+		}
+		inner[i], whole.tid = part.unwrap().inner, part.unwrap().tid
+	}
+	if err := s.register(whole); err != nil {
+		return err
+	}
+	defer whole.leave(true)
+	whole.voteCtx.Context, whole.voteCtx.session = ctx, s
+	defer whole.voteCtx.end()
+	var refused error
+	err := t.inner.(logcopy.BatchTxn).CommitBatch(&whole.voteCtx, inner, func(vote storage.Vote) error {
+		if err := s.checkPredecessor(vote); err != nil {
+			return err
+		}
+		if refused = cmp.Or(s.revoked(), voted(vote)); refused == nil {
+			s.noteFinish(whole)
+		}
+		return refused
+	})
+	if refused != nil { // no fault of the backend
+		return refused
+	}
+	if errtype.Is[*storage.OutcomeUnknownError](err) {
+		whole.finished(err)
+	}
+	return s.checkError(ctx, err)
 }
 
 // Finish implements storage.Txn. The session does not settle before it returns.

@@ -32,10 +32,11 @@ func (w *Writer) send(ctx context.Context, txn *storage.Transaction, last storag
 	size, metered := &meter{progress: deadline.ProgressOf(ctx)}, *txn
 	metered.Records = func(yield func(storage.Record, error) bool) {
 		for rec, err := range txn.Records {
-			if !yield(size.record(rec), err) {
+			if size.record(&rec); !yield(rec, err) {
 				return
 			}
 		}
+		size.flush()
 	}
 	if err := w.stream.Append(ctx, &metered, last); err != nil {
 		return 0, err
@@ -43,6 +44,9 @@ func (w *Writer) send(ctx context.Context, txn *storage.Transaction, last storag
 	w.pending++
 	return MetaWeight(txn.Meta) + size.bytes.Load(), nil
 }
+
+// Batches reports whether transactions may be committed in the background; see [NewBatchWriter].
+func (w *Writer) Batches() bool { return w.batcher != nil }
 
 // Streams reports whether the target receives a stream. If a call was canceled or abandoned, such a
 // target may still be appending, and must be closed before its log is examined.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"io"
 	"sync/atomic"
+	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
@@ -37,15 +38,36 @@ func RecordWeight(size int, dataTID storage.TID) int64 {
 type meter struct {
 	records, bytes atomic.Int64
 	progress       *deadline.Progress // may be nil
+
+	// Small records in quick succession are added together. Only record and flush use these fields.
+	newRecords, newBytes int64
+	flushed              time.Time
 }
+
+// The limits of the records that a meter adds together.
+const (
+	meterBytes = 16 << 10
+	meterDelay = time.Millisecond
+)
 
 func (m *meter) add(records, bytes int64) {
 	m.progress.Report(deadline.Allowance(int(m.records.Add(records)), m.bytes.Add(bytes)))
 }
 
-// record weighs rec, and returns it with a blob that is weighed as it is read.
-func (m *meter) record(rec storage.Record) storage.Record {
-	m.add(1, RecordWeight(len(rec.Data), rec.DataTID))
+// flush must be called after the last record.
+func (m *meter) flush() {
+	m.add(m.newRecords, m.newBytes)
+	m.newRecords, m.newBytes = 0, 0
+}
+
+// record weighs rec, and gives it a blob that is weighed as it is read.
+func (m *meter) record(rec *storage.Record) {
+	m.newRecords++
+	m.newBytes += RecordWeight(len(rec.Data), rec.DataTID)
+	if m.newBytes >= meterBytes || m.flushed.IsZero() || time.Since(m.flushed) >= meterDelay {
+		m.flush()
+		m.flushed = time.Now()
+	}
 	if open := rec.OpenBlob; open != nil {
 		rec.OpenBlob = func(ctx context.Context) (io.ReadCloser, error) {
 			blob, err := open(ctx)
@@ -59,7 +81,6 @@ func (m *meter) record(rec storage.Record) storage.Record {
 			return &meteredBlob{blob, m}, nil
 		}
 	}
-	return rec
 }
 
 type meteredBlob struct {

@@ -6,6 +6,7 @@
 package logcopy
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -26,12 +27,14 @@ const StepsBackHint = "out-of-order transaction ids, typically left by a wrong c
 // Writer is not safe for concurrent use.
 type Writer struct {
 	// Applied, if set before the first Append, receives the weight of each transaction that the target
-	// has accepted. For a stream, it is called later than Append returns, and in another goroutine.
+	// has accepted. For a stream or a batch, it is called later than Append returns, and in another goroutine.
 	Applied func(weight int64)
 
 	target  storage.Storage
 	flusher storage.Flusher // nil unless fsync is deferred
 	stream  Stream          // nil unless Append uses it
+	batcher *batcher        // nil except after NewBatchWriter
+	last    storage.TID     // the latest transaction that was committed or passed to batcher
 
 	pending int                         // appended, but not known to be durable
 	wait    func(context.Context) error // waits for the finish in flight; nil if there is none
@@ -47,6 +50,17 @@ func NewWriter(target storage.Storage, deferSync bool) *Writer {
 	}
 	if streamer, ok := target.(Streamer); ok && deferSync {
 		w.stream = streamer.NewStream(w.applied)
+	}
+	return w
+}
+
+// NewBatchWriter returns a Writer that defers fsync, and commits small transactions in the background if
+// they are [BatchTxn]s. Append may then return the error of an earlier transaction. The caller must end
+// with Wait or Flush, even after an error.
+func NewBatchWriter(target storage.Storage) *Writer {
+	w := NewWriter(target, true)
+	if w.flusher != nil && w.stream == nil {
+		w.batcher = newBatcher()
 	}
 	return w
 }
@@ -69,13 +83,27 @@ func (w *Writer) Append(ctx context.Context, txn *storage.Transaction, last stor
 	}
 	staged, err := w.Stage(ctx, txn)
 	if err == nil {
-		err = w.Commit(ctx, staged, last)
+		err = w.Submit(ctx, staged, last, w.applied)
 	}
 	if err != nil {
 		return 0, err
 	}
-	w.applied(staged.Weight())
 	return staged.Weight(), nil
+}
+
+// Submit is like [Writer.Commit], but may leave s to a batch. It calls applied in place of Writer.Applied.
+func (w *Writer) Submit(ctx context.Context, s *Staged, last storage.TID, applied func(weight int64)) error {
+	if w.err == nil && w.canBatch(s, last) {
+		w.last = s.TID
+		w.pending++
+		w.err = w.batcher.add(ctx, queued{s, last, applied})
+		return w.err
+	}
+	if err := w.Commit(ctx, s, last); err != nil {
+		return err
+	}
+	applied(s.Weight())
+	return nil
 }
 
 // Staged is a copy of a transaction that has not voted. It must be passed to [Writer.Commit], or
@@ -106,18 +134,20 @@ func (w *Writer) Stage(ctx context.Context, txn *storage.Transaction) (*Staged, 
 	s := &Staged{TID: txn.TID, txn: t, meta: MetaWeight(meta), size: meter{progress: deadline.ProgressOf(ctx)}}
 	for rec, err := range txn.Records {
 		if err == nil {
-			err = restore(ctx, t, s.size.record(rec))
+			s.size.record(&rec)
+			err = restore(ctx, t, &rec)
 		}
 		if err != nil {
 			return nil, errors.Join(copyError(txn.TID, err), s.Abort(ctx))
 		}
 	}
+	s.size.flush()
 	return s, nil
 }
 
 // Commit is the second half of Append: it appends s, provided that the target's log ends at last.
 func (w *Writer) Commit(ctx context.Context, s *Staged, last storage.TID) error {
-	if w.err != nil {
+	if w.err = cmp.Or(w.err, w.batcher.drain(ctx)); w.err != nil {
 		return errors.Join(w.err, s.Abort(ctx))
 	}
 	if err := s.vote(ctx, last); err != nil {
@@ -130,7 +160,7 @@ func (w *Writer) Commit(ctx context.Context, s *Staged, last storage.TID) error 
 	if err := w.Wait(ctx); err != nil { // for the previous transaction
 		return err
 	}
-	if w.wait = wait; wait != nil || w.flusher != nil {
+	if w.last, w.wait = s.TID, wait; wait != nil || w.flusher != nil {
 		w.pending++
 	}
 	return nil
@@ -138,6 +168,7 @@ func (w *Writer) Commit(ctx context.Context, s *Staged, last storage.TID) error 
 
 // Wait waits until every appended transaction has finished. If it fails, so do all later calls.
 func (w *Writer) Wait(ctx context.Context) error {
+	w.err = cmp.Or(w.err, w.batcher.drain(ctx))
 	if w.stream != nil && w.wait == nil && w.err == nil {
 		if w.err = w.stream.Flush(ctx); w.err == nil {
 			w.pending = 0
@@ -178,22 +209,29 @@ func (s *Staged) vote(ctx context.Context, last storage.TID) error {
 		return copyError(s.TID, err)
 	}
 	s.size.add(0, 0) // the finish gets the same allowance as the vote
-	if vote.Last != last {
-		err := fmt.Errorf("resync target ends at %v, expected %v: another process is writing to it", vote.Last, last)
+	if err := checkLast(vote, last); err != nil {
 		return errors.Join(copyError(s.TID, err), s.Abort(ctx))
 	}
 	return nil
 }
 
+// checkLast returns an error unless vote follows the transaction last (rule V7).
+func checkLast(vote storage.Vote, last storage.TID) error {
+	if vote.Last != last {
+		return fmt.Errorf("resync target ends at %v, expected %v: another process is writing to it", vote.Last, last)
+	}
+	return nil
+}
+
 // restore stages rec in t. A record whose blob is lost is copied without it (rule V9).
-func restore(ctx context.Context, t storage.Txn, rec storage.Record) error {
-	err := t.Restore(ctx, rec)
+func restore(ctx context.Context, t storage.Txn, rec *storage.Record) error {
+	err := t.Restore(ctx, *rec)
 	if rec.OpenBlob == nil {
 		return err
 	}
 	if _, lost := errors.AsType[*storage.NotFoundError](err); lost {
 		rec.OpenBlob = nil
-		return t.Restore(ctx, rec)
+		return t.Restore(ctx, *rec)
 	}
 	if _, ok := errors.AsType[*storage.UnsupportedError](err); ok {
 		return fmt.Errorf("object %v has a blob, but this storage does not support blobs: configure a blob directory (blob-dir), "+

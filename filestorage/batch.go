@@ -1,0 +1,204 @@
+package filestorage
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// A resync commits small deferred transactions in batches, which share the commit lock, the check of the
+// file and one write (rule N3). The file gets the same bytes as from single votes, with status 'c', and
+// the queue finishes the transactions as usual. A crash therefore has the same outcomes.
+
+// batch is the state of one CommitBatch.
+type batch struct {
+	txns    []*pending
+	records []pendingRecord       // of all of txns
+	latest  map[storage.OID]int64 // the positions of those records
+	encoded []byte
+}
+
+// Batchable implements logcopy.BatchTxn. A back pointer needs its target in the file.
+func (t *txn) Batchable() bool {
+	copied := t.meta.Deferred && t.explicitTID && !t.meta.StepsBack
+	plain := t.spill == nil && !t.has(func(c change) bool { return c.kind != kindRestore || c.tid != 0 })
+	return t.state == stateOpen && t.s.sync && copied && plain
+}
+
+func (t *txn) unwrap() *txn { return t }
+
+// CommitBatch implements logcopy.BatchTxn.
+func (t *txn) CommitBatch(ctx context.Context, txns []storage.Txn, voted func(storage.Vote) error) error {
+	s := t.s
+	if err := s.enter(); err != nil {
+		return err
+	}
+	defer s.calls.Done()
+	own := make([]*txn, len(txns))
+	for i := range txns {
+		wrapped, ok := txns[i].(interface{ unwrap() *txn })
+		if !ok || wrapped.unwrap().s != s {
+			return &storage.InvalidError{Op: "vote", Reason: fmt.Sprintf("a transaction of the batch does not belong to %s", s.path)}
+		}
+		own[i] = wrapped.unwrap()
+	}
+	wait, err := s.queueBatch(ctx, own, voted)
+	for _, t := range own {
+		clear(t.changes)
+		s.changeLists.Put(new(t.changes[:0]))
+		t.end()
+	}
+	if err != nil || wait == nil {
+		return err
+	}
+	if err := s.await(context.WithoutCancel(ctx), wait); err != nil {
+		return &storage.OutcomeUnknownError{TID: t.meta.TID, Err: err}
+	}
+	return nil
+}
+
+// queueBatch writes and queues txns. It returns the transaction to wait for, or nil.
+func (s *Storage) queueBatch(ctx context.Context, txns []*txn, voted func(storage.Vote) error) (wait *pending, err error) {
+	// The index then has every earlier record, and enqueue publishes at once, so it keeps none of b.records.
+	if err := s.lockPublished(ctx); err != nil {
+		return nil, err
+	}
+	defer func() { <-s.commit }()
+	b, ok := s.batches.Get().(*batch)
+	if !ok {
+		b = &batch{latest: make(map[storage.OID]int64)}
+	}
+	defer s.releaseBatch(b)
+	last, err := s.voteBatch(ctx, b, txns)
+	if err != nil {
+		return nil, err
+	}
+	err = voted(storage.Vote{Last: last, TID: txns[0].meta.TID})
+	for i := 0; i < len(b.txns) && err == nil; i++ {
+		p := b.txns[i]
+		p.installed = nil // from here on, the transaction may commit
+		if wait, err = s.enqueue(p); err != nil {
+			err = &storage.OutcomeUnknownError{TID: p.tid, Err: err}
+		}
+	}
+	if err != nil {
+		_ = s.rollBack() // its failure blocks later votes
+		return nil, err
+	}
+	return cmp.Or(wait, s.pace(len(txns))), nil
+}
+
+// pace returns the transaction to wait for before n more are written, or nil. An fsync also covers the
+// transactions beyond its round, whose statuses then make the disk write their pages again. So no more
+// are written during a round than the next can finish, unless they need two writes in any case.
+func (s *Storage) pace(n int) *pending {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	if len(s.queue)+n > 2*maxBatch && len(s.queue) > 0 && s.queue[0].singleSync && s.blobs.backlog() == 0 {
+		return s.queue[0]
+	}
+	return nil
+}
+
+// voteBatch puts the blobs and records of txns on disk, and returns the tid that precedes them.
+func (s *Storage) voteBatch(ctx context.Context, b *batch, txns []*txn) (storage.TID, error) {
+	err := s.writable()
+	if err == nil {
+		err = s.checkFileIntact()
+	}
+	if err == nil {
+		err = s.completePostponed() // first, because a truncation changes the policy (rule G1)
+	}
+	if err != nil {
+		return 0, err
+	}
+	s.mu.RLock()
+	start, before, policy := s.tail, s.tailTID, s.checksumPolicyLocked()
+	s.mu.RUnlock()
+	pos, last := start, before
+	for _, t := range txns {
+		if err := t.chooseTID(last); err != nil {
+			return 0, err
+		}
+		p := t.newPending(pos)
+		if err := b.add(ctx, p, policy); err != nil {
+			return 0, err
+		}
+		pos, last, policy.last = p.next, p.tid, p.checksummed
+	}
+	if err := s.adoptMagic(b.txns[0]); err != nil {
+		return 0, err
+	}
+	return before, s.writeVoted(ctx, txns[0], b.records, func() error {
+		if _, err := s.f.WriteAt(b.encoded, start); err != nil {
+			return s.ioError("write", err)
+		}
+		return nil
+	})
+}
+
+// add lays out and encodes the next transaction, and installs its blobs.
+func (b *batch) add(ctx context.Context, p *pending, policy checksumPolicy) error {
+	s, changes, first := p.t.s, p.t.changes, len(b.records)
+	b.txns, b.records = append(b.txns, p), slices.Grow(b.records, len(changes))
+	p.records = b.records[first : first : first+len(changes)]
+	for i := range changes {
+		c := &changes[i]
+		r := p.recordFor(c.oid)
+		r.prev, r.size, r.body, r.blob = b.latest[c.oid], c.size, c.payload, c.blob
+	}
+	b.records = b.records[:first+len(p.records)]
+	s.mu.RLock()
+	for i := range p.records {
+		if r := &p.records[i]; r.prev == 0 {
+			r.prev = s.index.Get(r.oid)
+		}
+	}
+	s.mu.RUnlock()
+	p.addFooter(policy)
+	if err := p.layOut(); err != nil {
+		return err
+	}
+	for i := range p.records {
+		b.latest[p.records[i].oid] = p.records[i].pos
+	}
+	b.encoded = p.appendTo(b.encoded)
+	return p.installBlobs(ctx)
+}
+
+// appendTo appends the transaction as Storage.write writes it. Its data must be in memory.
+func (p *pending) appendTo(b []byte) []byte {
+	meta, length, start := p.t.meta, p.next-trailerLen-p.pos, len(b)
+	meta.Extension = p.extension
+	b = appendTxnHeader(b, statusCheckpoint, length, &meta)
+	records := len(b)
+	for i := range p.records {
+		r := &p.records[i]
+		b = append(appendRecordHeader(b, &r.recordHeader), r.body.data...)
+	}
+	b = appendLength(b, length)
+	if p.checksummed {
+		p.footer.Length = uint32(length)
+		writeFooter(b[start:records], p.footer, addSum(0, b[records:]))
+	}
+	return b
+}
+
+// releaseBatch ends the vote of b, and removes the blobs of the transactions that were not queued. The
+// caller holds the commit lock.
+func (s *Storage) releaseBatch(b *batch) {
+	for _, p := range b.txns {
+		p.removeInstalled()
+	}
+	s.mu.Lock()
+	s.voted = nil
+	s.mu.Unlock()
+	clear(b.txns)
+	clear(b.records)
+	clear(b.latest)
+	b.txns, b.records, b.encoded = b.txns[:0], b.records[:0], b.encoded[:0]
+	s.batches.Put(b)
+}
