@@ -16,7 +16,7 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// scatteredObjects is the number of objects in scatteredLog. No two share a parent blob directory.
+// scatteredObjects is the number of objects in scatteredLog. No two share a lookup in the blob directory.
 const scatteredObjects = 200
 
 // scatteredLog returns a storage in which each transaction changes all objects, as in a catalog.
@@ -27,7 +27,7 @@ func scatteredLog(t *testing.T, transactions int) *filestorage.Storage {
 	for i := range transactions {
 		commit(t, s, storage.Meta{TID: risingTIDs(i)}, func(txn storage.Txn) (err error) {
 			for n := storage.OID(0); n < scatteredObjects && err == nil; n++ {
-				err = txn.Restore(t.Context(), storage.Record{OID: n << 8, TID: risingTIDs(i), Data: []byte("bucket")})
+				err = txn.Restore(t.Context(), storage.Record{OID: n << 16, TID: risingTIDs(i), Data: []byte("bucket")})
 			}
 			return err
 		})
@@ -74,6 +74,22 @@ func TestIterationThatIgnoresBlobsListsNoDirectories(t *testing.T) {
 	_, with := readPart(t.Context(), t, s, 0, 1)
 	if _, without := readPart(loadhint.IgnoreBlobs(t.Context()), t, s, 0, 1); with < scatteredObjects || without > scatteredObjects/4 {
 		t.Errorf("%d disk accesses with blobs, and %d without", with, without)
+	}
+}
+
+func TestObjectsFarFromAnyBlobShareOneLookup(t *testing.T) {
+	t.Parallel()
+	s := scatteredLog(t, 0)
+	commit(t, s, storage.Meta{}, func(txn storage.Txn) (err error) {
+		for n := storage.OID(0); n < 258 && err == nil; n++ {
+			err = txn.Store(t.Context(), n<<8, 0, []byte("bucket"))
+		}
+		return err
+	})
+	const withBlob = 258 << 8
+	storeHiddenBlob(t, s, withBlob)
+	if blobs, accesses := readPart(t.Context(), t, s, 0, 2); accesses > 20 || !slices.Equal(blobs, []storage.OID{withBlob}) {
+		t.Errorf("%d disk accesses found the blobs of %v", accesses, blobs)
 	}
 }
 

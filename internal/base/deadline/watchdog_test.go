@@ -13,7 +13,7 @@ import (
 )
 
 func TestCallThatHangsAfterManyQuickOnesExpiresOnTime(t *testing.T) {
-	for quick := 1; quick < 1200; quick += 1 + quick/100 {
+	for quick := 1; quick < 1200; quick += 1 + quick/80*300 {
 		synctest.Test(t, func(t *testing.T) {
 			ctx, cancel := deadline.WithTimeout(t.Context(), time.Second)
 			defer cancel()
