@@ -104,7 +104,7 @@ func (f *follower) compare(ctx context.Context, s *session, opts RecoverOptions)
 	b := f.b
 	m := b.m
 	snap := b.snapshot()
-	opts.Full = opts.Full || snap.needsFullComparison()
+	opts.Full = opts.Full || snap.needsFullComparison() || opts.Rollback && len(m.damage.tids()) > 0
 	fresh := opts.Full
 	horizon := snap.record.PackHorizon
 	r := &recovery{m: m, b: b, target: s, opts: opts, differed: snap.apart}
@@ -222,7 +222,7 @@ func (f *follower) read(ctx context.Context, after, through TID, write func([]*s
 	defer func() { releaseAll(batch) }()
 	room, written := int64(batchBytes), false
 	reading := startScan()
-	for txn, err := range source.timed.Iterate(ctx, after+1, through) {
+	for txn, err := range f.from.intactLog(ctx, source, after+1, through) {
 		if err != nil {
 			return f.sourceFailed(ctx, v, source, err)
 		}

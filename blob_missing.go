@@ -203,19 +203,40 @@ func (r *recovery) restoreBlobs(ctx context.Context) error {
 	return nil
 }
 
+// noteUnreadBlob reports a blob that a read has found on no backend, if its record on s needs one. The
+// first loss is recorded at once. Others are left to the background check, so that reads cannot flood the
+// membership store.
+func (m *Mirror) noteUnreadBlob(ctx context.Context, s *session, id compare.BlobID) {
+	rev, err := s.timed.LoadBefore(ctx, id.OID, id.TID+1)
+	if err != nil || rev.Serial != id.TID || !compare.IsBlobRecord(rev.Data) {
+		return
+	}
+	m.verifier.SuspectBlob(id)
+	if m.ledger.current().LostBlobs != nil || m.packing.Load() || !m.losingBlob.CompareAndSwap(false, true) {
+		return
+	}
+	m.run(func() {
+		defer m.losingBlob.Store(false)
+		if m.checkStoreWritable(m.ctx) == nil {
+			m.ledger.saveLost(new(verify.BlobList).Append(id))
+		}
+	})
+}
+
 // addLost adds blobs to the membership record in the background, because the caller may hold the
 // commit slot.
 func (l *ledger) addLost(lost *verify.BlobList) {
-	m := l.m
-	if lost.Count == 0 {
-		return
+	if lost.Count > 0 {
+		l.m.run(func() { l.saveLost(lost) })
 	}
+}
+
+func (l *ledger) saveLost(lost *verify.BlobList) {
+	m := l.m
 	m.cfg.Logger.Warn("blobs are lost", "count", lost.Count, "reason", lost.String())
-	m.run(func() {
-		if err := l.setLost(m.ctx, func(old *verify.BlobList) *verify.BlobList { return old.Union(lost) }); err != nil {
-			m.cfg.Logger.Warn("cannot save lost blobs in the membership record", "err", err)
-		}
-	})
+	if err := l.setLost(m.ctx, func(old *verify.BlobList) *verify.BlobList { return old.Union(lost) }); err != nil {
+		m.cfg.Logger.Warn("cannot save lost blobs in the membership record", "err", err)
+	}
 }
 
 // setLost replaces the lost blobs in the membership record with the result of edit. It acquires the

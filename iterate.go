@@ -65,13 +65,26 @@ func (m *Mirror) iterateOne(ctx context.Context, v *view, from, through TID, res
 		ctx, _ = loadhint.DoubtBlobs(ctx)
 	}
 	var spare []OID
+	emit := func(s *session, txn *Transaction) bool {
+		out := *txn
+		out.Records = m.records(ctx, v, s, txn, &spare)
+		return yield(&out, nil)
+	}
+	emitIntact := func(txn *Transaction) bool {
+		if compare.IsDamaged(txn) {
+			s.noteMarked(txn.TID)
+			others := slices.DeleteFunc(slices.Clone(v.sessions), func(other *session) bool { return other == s })
+			for other, intact := range intactOn(ctx, others, txn) {
+				return emit(other, intact)
+			}
+		}
+		return emit(s, txn)
+	}
 	for txn, err := range s.timed.Iterate(ctx, from, through) {
 		if err != nil {
 			return next, &iterationError{s, err}
 		}
-		out := *txn
-		out.Records = m.records(ctx, v, s, txn, &spare)
-		if !yield(&out, nil) {
+		if !emitIntact(txn) {
 			return next, nil
 		}
 		next = txn.TID + 1
@@ -116,6 +129,7 @@ func (m *Mirror) iterationFailed(ctx context.Context, v **view, err error) error
 	if !ok || Classify(err) == ClassAnswer {
 		return err
 	}
+	failed.session.noteCorrupt(failed.err)
 	reported := failed.err
 	if Classify(err) != ClassRefusal { // after a refusal, as by a nested mirror, just try another backend
 		if ctx.Err() != nil {
@@ -378,10 +392,7 @@ func (m *Mirror) IterateVerified(ctx context.Context, from, through TID) iter.Se
 			if failure == nil {
 				return
 			}
-			if errtype.Is[*CorruptError](failure) {
-				m.cfg.Logger.Warn("backend has a damaged transaction", "backend", s.b.cfg.Name, "err", failure,
-					"hint", `run "zeoraid verify -repair"`)
-			}
+			s.noteCorrupt(failure)
 			failure = &BackendError{Backend: s.b.cfg.Name, Op: "iterate", Err: failure}
 		}
 		if ctx.Err() != nil {

@@ -85,6 +85,8 @@ type Mirror struct {
 	verifier      *verify.Verifier
 	blobWarningMu sync.Mutex // orders the updates of WarningBlobsMissing
 	hiddenBlobs   compare.HiddenBlobs
+	damage        knownDamage
+	losingBlob    atomic.Bool // see noteUnreadBlob
 
 	joined chan struct{} // signals that a backend has joined; capacity 1
 	ended  chan struct{} // closed when Close has completed
@@ -155,6 +157,7 @@ func Open(ctx context.Context, cfg Config) (*Mirror, error) {
 	m.inDoubt.m, m.inDoubt.tids = m, make(map[TID]bool)
 	m.oids.slot = make(chan struct{}, 1)
 	m.events.init(m)
+	m.damage.init(m)
 	m.verifier = newVerifier(m)
 	for _, b := range m.cfg.Backends {
 		m.backends = append(m.backends, newBackend(m, b, notOpened))
@@ -165,6 +168,8 @@ func Open(ctx context.Context, cfg Config) (*Mirror, error) {
 	if err := (&startup{m, opening.Decided(ctx)}).run(context.WithValue(ctx, startingKey{}, true)); err != nil {
 		return nil, errors.Join(err, m.Close())
 	}
+	m.damage.load(ctx)
+	m.run(m.damage.watch)
 	m.settleHolds(ctx)
 	m.resumeOverwritten(ctx)
 	for _, b := range m.backends {
@@ -247,6 +252,7 @@ func (m *Mirror) publishRecord(record *Membership) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.followInterimLocked(m.ledger.record.Swap(record), record)
+	m.damage.wake()
 	m.emitLocked(Event{Kind: EventMembership, Time: record.Time, Reason: record.Reason, Epoch: record.Epoch,
 		InSync: slices.Clone(record.InSync)})
 }

@@ -270,6 +270,9 @@ func (m *Mirror) OpenBlob(ctx context.Context, oid OID, serial TID) (io.ReadClos
 			return nil, failed
 		}
 	}
+	if errtype.Is[*NotFoundError](err) {
+		m.noteUnreadBlob(ctx, from, compare.BlobID{OID: oid, TID: serial})
+	}
 	if err != nil || len(v.sessions) == 1 {
 		return blob, err
 	}

@@ -149,7 +149,7 @@ func (b *backend) recover(ctx context.Context, opts RecoverOptions, as joinMode)
 	if err != nil {
 		return err
 	}
-	opts.Full = opts.Full || snap.needsFullComparison()
+	opts.Full = opts.Full || snap.needsFullComparison() || opts.Rollback && len(m.damage.tids()) > 0
 	m.exclusion.preempt()
 	r := &recovery{m: m, b: b, target: s, opts: opts, as: as}
 	if err = r.run(ctx); r.confirmed() {

@@ -60,7 +60,6 @@ func (r *recovery) copyThrough(ctx context.Context, through TID, each time.Durat
 		before := n
 		err = r.copyChunk(ctx, source, through, each, &n, lost)
 		switch failed, ok := errors.AsType[*iterationError](err); {
-		case ok && r.skipDamaged(source, failed.err):
 		case ok && ctx.Err() == nil:
 			v := r.m.view.Load()
 			if err := r.m.iterationFailed(ctx, &v, failed); err != nil {
@@ -164,8 +163,7 @@ func (r *recovery) copyChunk(ctx context.Context, source *session, through TID, 
 	defer appends.Stop()
 	var bytes int64
 	reading := startScan()
-	readCtx, asItIs := r.verifying(ctx, source)
-	for txn, err := range source.timed.Iterate(readCtx, r.last+1, through) {
+	for txn, err := range r.intactLog(ctx, source, r.last+1, through) {
 		if err != nil {
 			return &iterationError{source, err}
 		}
@@ -173,9 +171,7 @@ func (r *recovery) copyChunk(ctx context.Context, source *session, through TID, 
 		if err := r.copyOne(ctx, source, txn, appends, &bytes, lost); err != nil {
 			return err
 		}
-		if *n++; asItIs {
-			break // the next transaction is verified again
-		}
+		*n++
 		if *n%chunkTransactions != 0 && bytes <= chunkBytes {
 			continue
 		}

@@ -8,8 +8,10 @@ import (
 	"io"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/disk/tempdir"
 	"github.com/zeoraid/raidstorage/internal/inspect/past"
+	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 )
 
 var _ past.Mirror = healthMonitor{}
@@ -128,4 +130,21 @@ func (t *rewindTxn) Commit(ctx context.Context, meta Meta, locked past.Locked, v
 	}
 	t.m.pipeline.lastRewind.Store(uint64(vote.TID))
 	return t.finishOwn(ctx)
+}
+
+// CheckSource refuses a transaction that is damaged on any backend, because the data may have been loaded
+// from that one, and would get a valid checksum (rule V3).
+func (t *rewindTxn) CheckSource(ctx context.Context, tid TID) error {
+	for _, s := range t.m.view.Load().sessions {
+		if _, err := Can[Prover](s.storage); err != nil {
+			continue // a ZEO server would scan its file
+		}
+		for txn, err := range s.timed.Iterate(loadhint.IgnoreBlobs(ctx), tid, tid) {
+			if err == nil && compare.IsDamaged(txn) {
+				s.noteMarked(tid)
+				return &InvalidError{Op: "rewind", Reason: "transaction " + tid.String() + " is damaged on backend " + s.Name() + "; run zeoraid verify -repair"}
+			}
+		}
+	}
+	return nil
 }

@@ -207,7 +207,8 @@ const (
 	// WarningBlobsMissing means that blob files are missing on some or all backends.
 	WarningBlobsMissing = "blobs-missing"
 	// WarningDamage means that the last verification found damage or differences on backends
-	// that are still in sync, and did not repair them.
+	// that are still in sync, and did not repair them, or that any operation has found a damaged
+	// transaction that is still there.
 	WarningDamage = "damage-found"
 )
 

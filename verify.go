@@ -26,6 +26,9 @@ type VerifyOptions struct {
 	// checksums, by majority or, with two full backends, by which record is a valid pickle.
 	// If none of these decides, nothing is changed.
 	Repair bool
+	// AcceptDamage implies Repair. It also gives a new checksum to each transaction that fails its
+	// checksum and is intact in no in-sync backend or archive, so that it is no longer reported.
+	AcceptDamage bool
 	// KeepAll only reports differences. No backend is degraded or repaired.
 	KeepAll bool
 	// NoReferences skips the search for dangling references, which needs about 20 bytes of
@@ -77,6 +80,7 @@ const (
 	FindingBlob        FindingKind = "blob missing"        // the record exists, but its blob file is missing
 	FindingObject      FindingKind = "object differs"      // the object's current revision differs
 	FindingUnreadable  FindingKind = "cannot be read"      // the backend is damaged; the comparison continued without it
+	FindingChecksum    FindingKind = "checksum fails"      // the transaction fails its checksum, or is a copy of one that did
 	FindingArchive     FindingKind = "backup differs"      // an archive's copy of the blob matches that of no backend
 )
 
@@ -180,8 +184,8 @@ func (m *Mirror) Verify(ctx context.Context, opts VerifyOptions) (VerifyReport, 
 	}
 	defer m.exclusion.leave(shared)
 	run := verify.Options{
-		Blobs: opts.Blobs, BytesPerSecond: opts.BytesPerSecond, Repair: opts.Repair, KeepAll: opts.KeepAll,
-		MaxFindings: cmp.Or(opts.MaxFindings, 1000),
+		Blobs: opts.Blobs, BytesPerSecond: opts.BytesPerSecond, Repair: opts.Repair || opts.AcceptDamage, KeepAll: opts.KeepAll,
+		MaxFindings: cmp.Or(opts.MaxFindings, 1000), AcceptDamage: opts.AcceptDamage,
 	}
 	if !opts.NoReferences {
 		run.MaxObjects, run.Others = objgraph.LinksLimit, m.cfg.Siblings.Others()
@@ -199,9 +203,11 @@ func (m *Mirror) Verify(ctx context.Context, opts VerifyOptions) (VerifyReport, 
 
 // runVerification continues the verification that report describes. The caller excludes packs.
 func (m *Mirror) runVerification(ctx context.Context, opts verify.Options, report VerifyReport) (VerifyReport, error) {
+	opts.KnownDamage = m.damage.tids()
 	result, err := m.verifier.Run(ctx, opts, report.internal())
 	report = publicReport(result)
 	if err == nil {
+		m.damage.recheck(ctx)
 		m.updateDamageWarning(report)
 	}
 	return report, err
@@ -210,18 +216,23 @@ func (m *Mirror) runVerification(ctx context.Context, opts verify.Options, repor
 // updateDamageWarning raises or clears WarningDamage after a verification has completed. Missing
 // blobs have their own warning, and a degraded backend shows in the mirror's condition.
 func (m *Mirror) updateDamageWarning(r VerifyReport) {
-	i := slices.IndexFunc(r.Listed, func(f Finding) bool {
+	remains := func(f Finding) bool {
 		return !f.Repaired && f.Kind != FindingBlob && !slices.Contains(r.Degraded, f.Backend)
-	})
+	}
+	allKnown := r.Findings == r.Repaired || r.Findings == int64(len(r.Listed))
+	if allKnown && len(r.Unread) == 0 && !slices.ContainsFunc(r.Listed, remains) {
+		m.damage.edit(func(l *damageList) { l.More = false })
+	}
+	i := slices.IndexFunc(r.Listed, func(f Finding) bool { return remains(f) && f.Kind != FindingChecksum }) // m.damage lists those
 	switch {
 	case i >= 0:
 		hint := "run zeoraid verify -repair, or disable and recover the damaged backend"
 		if r.Listed[i].Kind == FindingArchive {
 			hint = "restore the backup elsewhere, and check which copy of the blob is intact"
 		}
-		m.SetWarning(Warning{Kind: WarningDamage, Message: "verification found a problem that was not repaired: " + r.Listed[i].String(), Hint: hint})
+		m.damage.setDifference(&Warning{Kind: WarningDamage, Message: "verification found a problem that was not repaired: " + r.Listed[i].String(), Hint: hint})
 	case len(r.Unread) == 0:
-		m.ClearWarning(WarningDamage, "")
+		m.damage.setDifference(nil)
 	}
 }
 
@@ -307,7 +318,7 @@ var (
 func newVerifier(m *Mirror) *verify.Verifier {
 	return verify.New(m.env(), verify.Config{
 		Clock: m.now, ProgressInterval: progressInterval, RetryDelay: m.cfg.RetryMin, CopyBlobs: m.cfg.AutoRecover == AutoRecoverOn,
-		Archives: m.archives, TempFile: func() (verify.TempFile, error) { return m.cfg.tempFile() },
+		Damaged: m.damage.note, Archives: m.archives, TempFile: func() (verify.TempFile, error) { return m.cfg.tempFile() },
 	})
 }
 

@@ -3,11 +3,12 @@ package raidstorage
 import (
 	"context"
 	"crypto/sha256"
+	"iter"
 
 	"github.com/zeoraid/raidstorage/internal/mirror/verify"
 )
 
-// Archive gives verifications access to the blobs of a backup; see [Config.Archives]. The
+// Archive gives verifications and resyncs access to a backup; see [Config.Archives]. The
 // Archiver of package archive has suitable methods.
 type Archive struct {
 	Name string // identifies the backup in reports
@@ -18,6 +19,8 @@ type Archive struct {
 	// Recheck, if not nil, is called when a verification ends, because blobs may have been
 	// repaired. It must not block.
 	Recheck func()
+	// Iterate, if not nil, yields archived transactions. They replace those that no backend has intact.
+	Iterate func(ctx context.Context, from, through TID) iter.Seq2[*Transaction, error]
 }
 
 // ArchivedBlobs is the set of blobs in an [Archive].
@@ -46,6 +49,7 @@ func (m *Mirror) archives() []verify.Archive {
 		return nil
 	}
 	return convertAll(m.cfg.Archives(), func(a Archive) verify.Archive {
-		return verify.Archive{Name: a.Name, Recheck: a.Recheck, Blobs: func(ctx context.Context) (verify.ArchivedBlobs, error) { return a.Blobs(ctx) }}
+		return verify.Archive{Name: a.Name, Recheck: a.Recheck, Iterate: a.Iterate,
+			Blobs: func(ctx context.Context) (verify.ArchivedBlobs, error) { return a.Blobs(ctx) }}
 	})
 }

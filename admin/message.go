@@ -51,6 +51,8 @@ type Request struct {
 	Blobs    bool   `json:"blobs,omitempty"`    // verify, like Repair and KeepAll: see [raidstorage.VerifyOptions]
 	Repair   bool   `json:"repair,omitempty"`
 	KeepAll  bool   `json:"keep_all,omitempty"`
+	// AcceptDamage applies to verify; see [raidstorage.VerifyOptions].
+	AcceptDamage bool `json:"accept_damage,omitempty"`
 	// BytesPerSecond limits the rate at which records are read or compared. Zero means no limit for
 	// verify, the configured limit for the comparison after a pack, and 50 MiB/s for usage and path.
 	BytesPerSecond int64 `json:"bytes_per_second,omitempty"`
@@ -120,6 +122,7 @@ func (r Request) validate(op Op) string {
 		{r.Through == 0 && r.Point == "" && op == OpRewind, nil, "rewind requires through"},
 		{r.AllowMissingBlobs, []Op{OpRewind}, "allow_missing_blobs applies only to rewind"},
 		{r.Blobs || r.Repair || r.KeepAll, []Op{OpVerify}, "blobs, repair and keep_all apply only to verify"},
+		{r.AcceptDamage, []Op{OpVerify}, "accept_damage applies only to verify"},
 		{r.NoReferences, []Op{OpVerify}, "no_references applies only to verify"},
 		{r.BytesPerSecond != 0, []Op{OpVerify, OpPack, OpUsage, OpPath}, "bytes_per_second applies only to verify, pack, usage and path"},
 		{r.DryRun, []Op{OpReload, OpPack, OpRewind}, "dry_run applies only to reload, pack and rewind"},

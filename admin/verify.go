@@ -166,6 +166,12 @@ func (r *Report) identical() bool {
 	return left == 0 || r.LostBlobs != nil && r.LostBlobs.Count*int64(len(r.Backends)) >= left
 }
 
+// onlyChecksums reports whether there are listed findings that remain, and all are failed checksums.
+func (r *Report) onlyChecksums() bool {
+	left := slices.DeleteFunc(slices.Clone(r.Listed), func(f Finding) bool { return f.Repaired })
+	return len(left) > 0 && !slices.ContainsFunc(left, func(f Finding) bool { return f.Kind != string(raidstorage.FindingChecksum) })
+}
+
 // sharedDamage returns the failure of a verification whose backends are identical.
 func (r *Report) sharedDamage() *Failure {
 	var texts, hints []string
@@ -203,6 +209,10 @@ func (r *Report) differences() *Failure {
 		return r.sharedDamage()
 	}
 	f := &Failure{Kind: KindDifferent, Text: fmt.Sprintf("the backends differ: %d findings", r.Findings)}
+	if r.onlyChecksums() {
+		f.Text = fmt.Sprintf("transactions are damaged: %d findings", r.Findings)
+		f.Hint = "run: zeoraid verify -repair; if that finds no intact copy, check the objects, then run: zeoraid verify -accept-damage"
+	}
 	if r.Repaired > 0 {
 		f.Text += fmt.Sprintf(", %d repaired", r.Repaired)
 	}
@@ -221,7 +231,8 @@ func (r *Report) differences() *Failure {
 func verifyMirror(ctx context.Context, m *raidstorage.Mirror, q Request, progress func(Verify)) (*Report, error) {
 	r, err := m.Verify(ctx, raidstorage.VerifyOptions{
 		Blobs: q.Blobs, Repair: q.Repair, KeepAll: q.KeepAll, NoReferences: q.NoReferences, BytesPerSecond: q.BytesPerSecond,
-		Progress: func(p raidstorage.VerifyProgress) { progress(verifyOf(p)) },
+		AcceptDamage: q.AcceptDamage,
+		Progress:     func(p raidstorage.VerifyProgress) { progress(verifyOf(p)) },
 	})
 	if err != nil {
 		return nil, err

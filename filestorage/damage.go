@@ -73,13 +73,13 @@ func (r *logReader) examine(h *txnHeader) (damaged bool, bad *defect, err error)
 
 // reusesDamage reports whether the back pointer of rec leads through a damaged transaction.
 func (r *logReader) reusesDamage(rec recordHeader) (found bool, err error) {
-	var buf [maxRecordHeaderLen]byte
 	for rec.back != 0 {
-		if rec, _, err = r.recordAt(rec.back, rec.pos, rec.oid, buf[:]); err != nil {
+		var malformed bool
+		if rec, malformed, err = r.target(rec); err != nil {
 			return false, err
 		}
 		damaged, known := r.sources[rec.txn]
-		if !known {
+		if !known && !malformed {
 			w := window{r: r.w.r, end: r.end, grows: true}
 			h, bad, err := w.header(rec.txn)
 			if damaged = bad != nil; !damaged && err == nil {
@@ -93,10 +93,55 @@ func (r *logReader) reusesDamage(rec recordHeader) (found bool, err error) {
 			}
 			r.sources[rec.txn] = damaged
 		}
-		found = found || damaged
+		found = found || damaged || malformed
 	}
 	deadline.Report(r.ctx)
 	return found, r.ctx.Err()
+}
+
+// target returns the record that the back pointer of rec leads to. If the reader salvages, and a checksum
+// confirms the pointer, that record may be malformed.
+func (r *logReader) target(rec recordHeader) (_ recordHeader, malformed bool, _ error) {
+	var buf [maxRecordHeaderLen]byte
+	to, _, failure := r.recordAt(rec.back, rec.pos, rec.oid, buf[:])
+	if !r.salvage || !isCorrupt(failure) {
+		return to, false, failure
+	}
+	w := window{r: r.w.r, end: r.end, grows: true}
+	h, bad, err := w.header(rec.txn)
+	if bad != nil || err != nil {
+		return to, false, failure
+	}
+	if _, _, confirmed, _ := w.verifyChecksum(h); !confirmed {
+		return to, false, failure
+	}
+	to, bad, err = w.recordAs(recordHeader{pos: rec.back, oid: rec.oid, txn: magicLen}, rec.pos)
+	if bad != nil || err != nil || to.size == 0 {
+		return to, false, failure
+	}
+	return to, true, nil
+}
+
+// salvageBack is like resolveBack for a chain that ends in a malformed record.
+func (r *logReader) salvageBack(out *storage.Record, rec recordHeader) (err error) {
+	for rec.back != 0 {
+		if rec, _, err = r.target(rec); err != nil {
+			return err
+		}
+	}
+	return r.fill(out, rec)
+}
+
+// recordAs completes known, a record that ends at or before end, with its stored length and back pointer.
+func (w *window) recordAs(known recordHeader, end int64) (recordHeader, *defect, error) {
+	b := make([]byte, min(maxRecordHeaderLen, end-known.pos))
+	if err := w.read(b, known.pos); err != nil {
+		return known, nil, err
+	}
+	const sizeOffset = recordHeaderLen - 8
+	copy(b, appendRecordHeader(nil, &known)[:sizeOffset])
+	rec, bad := parseRecordHeader(b, known.pos, end)
+	return rec, bad, nil
 }
 
 // record is like window.record. In a salvaged transaction, it ignores the fields that a copy does not need.
@@ -105,17 +150,14 @@ func (r *logReader) record(pos int64, h txnHeader) (recordHeader, *defect, error
 	if bad == nil || bad.torn || h.pos != r.salvaged || h.end()-pos < recordHeaderLen {
 		return rec, bad, err
 	}
-	b := make([]byte, min(maxRecordHeaderLen, h.end()-pos))
-	if err := r.w.read(b, pos); err != nil {
+	b, err := r.w.at(pos, recordHeaderLen)
+	if err != nil {
 		return rec, nil, err
 	}
 	if rec.tid != h.tid && binary.BigEndian.Uint64(b[24:]) != uint64(h.pos) {
 		return rec, bad, nil // nothing shows that a record begins here
 	}
-	const sizeOffset = recordHeaderLen - 8
-	copy(b[:sizeOffset], appendRecordHeader(nil, &recordHeader{oid: rec.oid, tid: h.tid, txn: h.pos}))
-	rec, bad = parseRecordHeader(b, pos, h.end())
-	return rec, bad, nil
+	return r.w.recordAs(recordHeader{pos: pos, oid: rec.oid, tid: h.tid, txn: h.pos}, h.end())
 }
 
 // correctTID gives h the tid of its first record, if the checksum then matches.

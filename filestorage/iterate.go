@@ -307,7 +307,10 @@ func (r *logReader) fill(out *storage.Record, rec recordHeader) error {
 	case rec.back != 0:
 		sc := r.s.scratch()
 		defer r.s.scratches.Put(sc)
-		return r.resolveBack(r.ctx, out, rec, sc.buf)
+		if err := r.resolveBack(r.ctx, out, rec, sc.buf); !r.salvage || !isCorrupt(err) {
+			return err
+		}
+		return r.salvageBack(out, rec)
 	}
 	return nil
 }

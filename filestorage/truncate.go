@@ -139,6 +139,9 @@ func (s *Storage) indexWithout(r *logReader, pos int64) (func(), error) {
 		if err != nil {
 			return nil, err
 		}
+		if damaged, err := r.w.damaged(h); damaged || err != nil { // its oids and pointers may be wrong
+			return s.rebuildIndex(r.ctx, pos)
+		}
 		records, err := r.lastRecords(at)
 		if err != nil {
 			return nil, err

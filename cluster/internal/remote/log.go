@@ -58,7 +58,8 @@ func (c *client) iterate(ctx context.Context, args logArgs) iter.Seq2[*storage.T
 // logArgsOf returns the arguments for an iteration under ctx.
 func logArgsOf(ctx context.Context, from, through storage.TID) logArgs {
 	return logArgs{From: from, Through: through, Headers: loadhint.ReadsHeadersOnly(ctx),
-		IgnoreBlobs: loadhint.IgnoresBlobs(ctx), CheckBlobs: loadhint.BlobCheckOf(ctx) != nil, Verify: checksum.Requested(ctx)}
+		IgnoreBlobs: loadhint.IgnoresBlobs(ctx), CheckBlobs: loadhint.BlobCheckOf(ctx) != nil, Verify: checksum.Requested(ctx),
+		Salvage: checksum.IsSalvaging(ctx)}
 }
 
 // logReader decodes a log. It is not safe for concurrent use, but the blobs that it yields are.

@@ -53,6 +53,7 @@ type logArgs struct {
 	IgnoreBlobs   bool // see loadhint.IgnoreBlobs
 	CheckBlobs    bool // see loadhint.CheckBlobs
 	Verify        bool // see checksum.Verifying
+	Salvage       bool `json:",omitempty"` // see checksum.Salvaging
 }
 
 // logWishes accompany the leader's grants. They save the host from reading what the caller skips.
@@ -87,6 +88,9 @@ func (h *rpcHandler) sendLog(req rpcRequest) error {
 	}
 	if w.args.Verify {
 		ctx = checksum.Verifying(ctx)
+	}
+	if w.args.Salvage {
+		ctx = checksum.Salvaging(ctx)
 	}
 	for txn, err := range h.session.Iterate(ctx, w.args.From, w.args.Through) {
 		if err == nil {

@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
 	"log/slog"
 	"maps"
 	"slices"
@@ -307,6 +308,13 @@ func (s *BackupSet) archives() (all []raidstorage.Archive) {
 					return nil, err
 				}
 				return archiver.Blobs(ctx)
+			},
+			Iterate: func(ctx context.Context, from, through storage.TID) iter.Seq2[*storage.Transaction, error] {
+				archiver, err := current()
+				if archiver == nil {
+					return func(yield func(*storage.Transaction, error) bool) { yield(nil, err) }
+				}
+				return archiver.Iterate(ctx, from, through)
 			},
 			Recheck: func() {
 				if archiver, _ := current(); archiver != nil {

@@ -69,6 +69,8 @@ type Txn interface {
 	// Stage stages a new revision of oid, with a blob unless that is nil. It does not keep the data
 	// of a large transaction in memory.
 	Stage(ctx context.Context, oid storage.OID, data []byte, blob io.Reader) error
+	// CheckSource returns an error if the data of transaction tid is not fit to be staged.
+	CheckSource(ctx context.Context, tid storage.TID) error
 	// Commit takes the commit lock and calls locked once, which may stage more. locked returns the last
 	// transaction that it has seen, and a function that returns the serial of a staged object as of
 	// that transaction. Commit fails if that is not the end of the log. It calls voted before the
@@ -86,6 +88,7 @@ type rewinder struct {
 	opts    RewindOptions
 	txn     Txn
 	objects map[storage.OID]object
+	checked map[storage.TID]bool // see Txn.CheckSource
 	users   map[string]int64
 	report  Report
 }
@@ -107,7 +110,7 @@ func Rewind(ctx context.Context, s storage.Storage, txn Txn, opts RewindOptions,
 	if err != nil {
 		return Report{}, err
 	}
-	r := &rewinder{moment: m, opts: opts, txn: txn, objects: make(map[storage.OID]object), users: make(map[string]int64)}
+	r := &rewinder{moment: m, opts: opts, txn: txn, objects: make(map[storage.OID]object), checked: make(map[storage.TID]bool), users: make(map[string]int64)}
 	r.report.To, r.report.From = m.tid, m.tid
 	for range maxRounds {
 		changed, err := r.catchUp(ctx)
@@ -203,7 +206,7 @@ func (r *rewinder) restore(ctx context.Context, oid storage.OID) (settled bool, 
 	case err == nil:
 		defer blob.Close()
 		r.report.Blobs++
-		return true, r.stage(ctx, oid, old.Data, blob)
+		return true, r.stage(ctx, oid, old, blob)
 	case !isNotFound(err) && !errors.Is(err, errors.ErrUnsupported):
 		return false, err
 	case isNotFound(err) && (isBlobRecord(old.Data) || r.objects[oid].blob && pickleref.Encoded(old.Data)):
@@ -217,15 +220,21 @@ func (r *rewinder) restore(ctx context.Context, oid storage.OID) (settled bool, 
 	if err != nil && !isNotFound(err) || err == nil && bytes.Equal(current.Data, old.Data) {
 		return false, err
 	}
-	return true, r.stage(ctx, oid, old.Data, nil)
+	return true, r.stage(ctx, oid, old, nil)
 }
 
-func (r *rewinder) stage(ctx context.Context, oid storage.OID, data []byte, blob io.Reader) error {
+func (r *rewinder) stage(ctx context.Context, oid storage.OID, old storage.Revision, blob io.Reader) error {
+	if !r.checked[old.Serial] {
+		if err := r.txn.CheckSource(ctx, old.Serial); err != nil {
+			return err
+		}
+		r.checked[old.Serial] = true
+	}
 	r.report.Objects++
 	if r.opts.DryRun {
 		return nil
 	}
-	return r.txn.Stage(ctx, oid, data, blob)
+	return r.txn.Stage(ctx, oid, old.Data, blob)
 }
 
 // ErrMissingBlob reports that a rewind was refused because a blob to restore is lost.

@@ -11,13 +11,13 @@ import (
 
 // Verified yields the transactions of s that open returns, and a [*storage.CorruptError] instead of
 // one that fails its checksum. A record that reuses the data of an earlier transaction is verified
-// with that transaction. Nothing is verified unless s is a [storage.Prover]. policy bounds each
-// call of Prove, if it has a timeout.
+// with that transaction. Only the damage mark is noticed unless s is a [storage.Prover]. policy bounds
+// each call of Prove, if it has a timeout.
 func Verified(ctx context.Context, s storage.Storage, policy deadline.Policy,
 	open func(context.Context) iter.Seq2[*storage.Transaction, error]) iter.Seq2[*storage.Transaction, error] {
 	prover, err := storage.Can[storage.Prover](s)
 	if err != nil {
-		return open(ctx)
+		return Undamaged(s, open(ctx))
 	}
 	prove := func(ctx context.Context, tid storage.TID) error {
 		proof, err := prover.Prove(ctx, tid, nil)
@@ -34,7 +34,7 @@ func Verified(ctx context.Context, s storage.Storage, policy deadline.Policy,
 	}
 	return func(yield func(*storage.Transaction, error) bool) {
 		ctx := checksum.Verifying(ctx)
-		for txn, err := range open(ctx) {
+		for txn, err := range Undamaged(s, open(ctx)) {
 			if err == nil && !checksum.Honored(ctx) {
 				err = verify(txn.TID)
 			}
@@ -45,6 +45,21 @@ func Verified(ctx context.Context, s storage.Storage, policy deadline.Policy,
 			out := *txn
 			out.Records = verifiedRecords(txn.Records, verify)
 			if !yield(&out, nil) {
+				return
+			}
+		}
+	}
+}
+
+// Undamaged yields log, which belongs to s, and a [*storage.CorruptError] instead of a transaction with
+// the damage mark.
+func Undamaged(s storage.Storage, log iter.Seq2[*storage.Transaction, error]) iter.Seq2[*storage.Transaction, error] {
+	return func(yield func(*storage.Transaction, error) bool) {
+		for txn, err := range log {
+			if err == nil && IsDamaged(txn) {
+				txn, err = nil, &storage.CorruptError{Storage: s.Name(), Offset: -1, TID: txn.TID, Reason: checksum.Mismatch}
+			}
+			if !yield(txn, err) || err != nil {
 				return
 			}
 		}

@@ -36,6 +36,8 @@ type Summary struct {
 	Records map[storage.OID]Digest     // each covers the data, and the blob unless its file is lost
 	Blobs   map[storage.OID]BlobRecord // for the records whose digest covers a blob
 
+	Damaged bool // see [IsDamaged]
+
 	lostBlobs []storage.OID
 	encoded   []storage.OID // the records that have no blob here, and would not show that it is lost
 }
@@ -48,7 +50,7 @@ type BlobRecord struct {
 
 // Summarize reads the records and blobs of txn, and returns their digests.
 func Summarize(ctx context.Context, txn *storage.Transaction) (Summary, error) {
-	s := Summary{TID: txn.TID, Records: make(map[storage.OID]Digest)}
+	s := Summary{TID: txn.TID, Damaged: IsDamaged(txn), Records: make(map[storage.OID]Digest)}
 	for r, err := range txn.Records {
 		if err == nil {
 			err = s.add(ctx, r)

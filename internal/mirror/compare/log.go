@@ -106,6 +106,15 @@ type forkSearch struct {
 	filter         func(*storage.Transaction) *storage.Transaction
 }
 
+// keeps reports whether the target can keep t, its version of the source's transaction s. In a full
+// comparison, an intact version prevails over a damaged one (rule V3).
+func (f *forkSearch) keeps(ctx context.Context, t, s Summary) (bool, error) {
+	if full := f.filter == nil; full && t.Damaged != s.Damaged {
+		return s.Damaged, nil
+	}
+	return f.same(ctx, t, s)
+}
+
 // continues reports whether the source has end, the target's last transaction, and returns the tid of
 // its next one, or 0. That is the usual case, and fingerprints show it without moving any records.
 func (f *forkSearch) continues(ctx context.Context, end storage.TID) (next storage.TID, ok bool, err error) {
@@ -154,7 +163,7 @@ func (f *forkSearch) from(ctx context.Context, from storage.TID) (fork Fork, err
 		var matches bool
 		switch {
 		case inTarget && inSource:
-			if matches, err = f.same(ctx, t, s); matches {
+			if matches, err = f.keeps(ctx, t, s); matches {
 				fork.Last, fork.Shared = t.TID, t.TID
 				for _, oid := range t.lostBlobs { // a third replica may have it even if the source does not
 					fork.LostBlobs = append(fork.LostBlobs, BlobID{oid, t.TID})

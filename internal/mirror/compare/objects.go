@@ -42,21 +42,28 @@ func Blames(err error, backend string) bool {
 
 // RecordAt returns the last record of oid in transaction tid of s, or a zero record if there is
 // none.
-func RecordAt(ctx context.Context, s storage.Storage, oid storage.OID, tid storage.TID) (found storage.Record, err error) {
+func RecordAt(ctx context.Context, s storage.Storage, oid storage.OID, tid storage.TID) (storage.Record, error) {
+	found, _, err := CheckedRecordAt(ctx, s, oid, tid)
+	return found, err
+}
+
+// CheckedRecordAt is like [RecordAt], and also reports whether the transaction is damaged.
+func CheckedRecordAt(ctx context.Context, s storage.Storage, oid storage.OID, tid storage.TID) (found storage.Record, damaged bool, err error) {
 	for txn, err := range s.Iterate(ctx, tid, tid) {
 		if err != nil {
-			return found, err
+			return found, damaged, err
 		}
+		damaged = IsDamaged(txn)
 		for r, err := range txn.Records {
 			if err != nil {
-				return found, err
+				return found, damaged, err
 			}
 			if r.OID == oid {
 				found = r
 			}
 		}
 	}
-	return found, nil
+	return found, damaged, nil
 }
 
 // SerialsAt returns, for each replica, the serial of its last revision of oid before a tid, or 0 if

@@ -17,6 +17,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"iter"
 	"maps"
 	"slices"
 	"sync"
@@ -41,6 +42,7 @@ type Archive struct {
 	Name    string
 	Blobs   func(context.Context) (ArchivedBlobs, error)
 	Recheck func()
+	Iterate func(ctx context.Context, from, through storage.TID) iter.Seq2[*storage.Transaction, error]
 }
 
 // ArchivedBlobs is the set of blobs in an archive.
@@ -358,3 +360,23 @@ func (t *timedWriter) Write(p []byte) (int, error) {
 }
 
 func (t *timedWriter) idle() time.Duration { return time.Since(t.began) - time.Duration(t.last.Load()) }
+
+// Archived returns the first transaction in a range from an archive that has it intact, or nil. name is
+// that archive, or one that has failed. The blobs of the result cannot be opened.
+func (vr *Verifier) Archived(ctx context.Context, from, through storage.TID, timeout time.Duration) (_ *compare.Version, name string, err error) {
+	if vr.cfg.Archives == nil {
+		return nil, "", nil
+	}
+	for _, a := range except(vr.cfg.Archives(), func(a Archive) bool { return a.Iterate == nil }) {
+		version, failure := deadline.Call(ctx, archivePolicy(timeout), func(ctx context.Context) (*compare.Version, error) {
+			return compare.FirstVersion(a.Iterate(ctx, from, through))
+		})
+		switch {
+		case failure != nil:
+			name, err = a.Name, failure
+		case version != nil && !version.Damaged && version.TID <= through:
+			return version, a.Name, nil
+		}
+	}
+	return nil, name, err
+}

@@ -68,6 +68,9 @@ func (v *verification) verifyTransaction(ctx context.Context, tid storage.TID) e
 	if err == nil {
 		err = v.repairTransaction(ctx, tid)
 	}
+	if err == nil && slices.ContainsFunc(v.sides, func(x *side) bool { return x.at(tid) && x.txn.Damaged }) {
+		err = v.settleDamage(ctx, tid)
+	}
 	if err != nil {
 		return err
 	}

@@ -116,6 +116,8 @@ type Config struct {
 	CopyBlobs bool
 	// Archives, if not nil, returns the archives of the mirror's backups.
 	Archives func() []Archive
+	// Damaged, if not nil, is called for each damaged transaction that is not repaired.
+	Damaged func(backend string, tid storage.TID)
 	// TempFile creates a file for a blob from an archive.
 	TempFile func() (TempFile, error)
 }

@@ -4,7 +4,8 @@ package verify
 // the commit lock. Only three kinds of evidence identify the correct copy, in this order:
 //
 //   - Checksums. All copies that are unchanged since their commit are equal. Or there is no such
-//     copy, and a changed transaction matches its checksum again with another replica's data.
+//     copy, and a changed transaction matches its checksum again with another replica's data. Or all
+//     copies are damaged, except for some that are equal.
 //     Replicas that were recovered from a damaged one therefore cannot outvote a good one.
 //   - Majority. More than half of the replicas that are in sync now hold the same bytes, and so do
 //     more than half of those that were compared. Neither a replica that has left nor one that has
@@ -286,6 +287,7 @@ type recordCopy struct {
 	replica  Replica
 	data     []byte
 	hasBlob  bool
+	damaged  bool          // its transaction is; see damage.go
 	checksum storage.Proof // of the record's transaction
 }
 
@@ -323,14 +325,14 @@ type recordCopies []recordCopy
 func readCopies(ctx context.Context, locked Locked, oid storage.OID, tid storage.TID) (copies recordCopies) {
 	live := locked.Live()
 	results := locked.Read(ctx, live, func(ctx context.Context, r Replica) (any, error) {
-		record, err := compare.RecordAt(ctx, r.Timed(), oid, tid)
+		record, damaged, err := compare.CheckedRecordAt(ctx, r.Timed(), oid, tid)
 		if err != nil {
 			return nil, err
 		}
 		if record.TID != tid {
 			return nil, &storage.NotFoundError{OID: oid, Serial: tid}
 		}
-		c := recordCopy{replica: r, data: record.Data, hasBlob: record.OpenBlob != nil}
+		c := recordCopy{replica: r, data: record.Data, hasBlob: record.OpenBlob != nil, damaged: damaged}
 		// The checksum does not cover data that the record shares with an earlier transaction.
 		if checker, err := storage.Can[storage.Prover](r.Storage()); err == nil && record.DataTID == 0 {
 			// The copy counts even if the check fails, as it does on a host with an older version.
@@ -376,7 +378,22 @@ func (copies recordCopies) correctByChecksum(ctx context.Context, locked Locked,
 			}
 		}
 	}
-	return nil
+	return copies.onlyUndamaged()
+}
+
+// onlyUndamaged returns the copy on which the undamaged replicas agree, if there are damaged ones. A
+// replica without checksums counts only against copied damage, which would otherwise outvote it.
+func (copies recordCopies) onlyUndamaged() *recordCopy {
+	rest := recordCopies(except(copies, func(c recordCopy) bool { return c.damaged }))
+	if len(rest) == 0 || len(rest) == len(copies) || len(rest.differingFrom(rest[0])) > 0 {
+		return nil
+	}
+	checked := slices.ContainsFunc(rest, func(c recordCopy) bool { return repairerOf(c.replica) != nil })
+	copied := slices.ContainsFunc(copies, func(c recordCopy) bool { return c.damaged && c.checksum != storage.ProofWrong })
+	if !checked && !copied {
+		return nil
+	}
+	return &rest[0]
 }
 
 // restoresChecksum reports whether the damaged transaction tid of r would match its checksum if it

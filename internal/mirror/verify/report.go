@@ -72,6 +72,7 @@ const (
 	BlobMissing        Kind = "blob missing"
 	ObjectDiffers      Kind = "object differs"
 	Unreadable         Kind = "cannot be read"
+	Damaged            Kind = "checksum fails"
 	ArchiveDiffers     Kind = "backup differs"
 )
 
@@ -108,13 +109,16 @@ const (
 // String describes the finding in one line.
 func (f Finding) String() string {
 	s := fmt.Sprintf("backend %s: %s: object %v, transaction %v", f.Backend, f.Kind, f.OID, f.TID)
+	if f.Kind == Damaged && f.OID == 0 { // a checksum covers a whole transaction
+		s = fmt.Sprintf("backend %s: %s: transaction %v", f.Backend, f.Kind, f.TID)
+	}
 	if f.Detail != "" {
 		s += ": " + f.Detail
 	}
 	if f.Repaired {
 		s += " (repaired)"
 	}
-	if !f.Wrong && f.Kind != BlobMissing && !strings.HasSuffix(f.Detail, detailOutvoted) {
+	if !f.Wrong && f.Kind != BlobMissing && f.Kind != Damaged && !strings.HasSuffix(f.Detail, detailOutvoted) {
 		s += " (correct copy unknown)"
 	}
 	return s

@@ -21,6 +21,10 @@ type Options struct {
 	MaxFindings    int   // the maximum length of [Report.Listed]
 	// MaxObjects, if not 0, adds a search for dangling references in a database of up to this many objects.
 	MaxObjects int
+	// AcceptDamage makes Repair declare a damaged transaction intact if there is no better version.
+	AcceptDamage bool
+	// KnownDamage lists transactions to examine on the asynchronous replicas too.
+	KnownDamage []storage.TID
 	// Others, if not nil, extends that search to the references from and to other databases.
 	Others objgraph.Others
 	// Unattended logs each listed finding and degrades a wrong replica immediately, instead of at
@@ -37,6 +41,7 @@ func (vr *Verifier) Run(ctx context.Context, opts Options, report Report) (Repor
 	v := &verification{
 		Verifier: vr, opts: opts, report: report, began: time.Now(),
 		wrong: make(map[string]bool), repairFailed: make(map[string]bool),
+		damage: damageState{unseen: except(opts.KnownDamage, func(tid storage.TID) bool { return tid <= report.TID })},
 	}
 	switch {
 	case opts.MaxObjects > 0 && opts.Others != nil:
@@ -76,6 +81,8 @@ type verification struct {
 	repairFailed map[string]bool // the backends to degrade at once, because a repair failed
 	kept         bool            // degrading was refused, because too few backends would remain
 	futile       int             // the number of records that were reread without result
+
+	damage damageState
 
 	lastLost     compare.BlobID // the last blob that was found to be lost on every replica
 	partialBlobs bool           // a blob is still missing on some of the replicas
@@ -131,6 +138,9 @@ func (v *verification) run(ctx context.Context) error {
 	var err error
 	if v.report.Phase != PhaseObjects {
 		err = v.compareLogs(ctx)
+	}
+	if err == nil {
+		err = v.settleKnownDamage(ctx)
 	}
 	v.archives = nil // their lists are large, and the other phases ignore blobs
 	if err == nil {
@@ -217,6 +227,9 @@ func (v *verification) progress(always bool) {
 func (v *verification) flushFindings(ctx context.Context) error {
 	wrong := false
 	for _, f := range slices.Concat(v.unreadable, v.found) {
+		if !f.Repaired && f.concernsLog() && slices.Contains(v.damage.outvoted, f.Backend) {
+			f.Wrong = false // it may hold the only intact copy of a transaction
+		}
 		v.report.Findings++
 		v.countMissingBlob(f)
 		if f.Kind == ArchiveDiffers {

@@ -1,0 +1,51 @@
+package archive
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"iter"
+
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// Iterate yields archived transactions of the source's timeline, for repairing the source. It uses the
+// oldest base whose log reaches from, because that is packed least. It may be called at any time.
+func (ar *Archiver) Iterate(ctx context.Context, from, through storage.TID) iter.Seq2[*storage.Transaction, error] {
+	return func(yield func(*storage.Transaction, error) bool) {
+		switch p, err := ar.pointWith(ctx, from); {
+		case err != nil:
+			yield(nil, fmt.Errorf("read archive %s: %w", ar.store.Name(), err))
+		case p != nil:
+			p.Iterate(ctx, from, through)(yield)
+		}
+	}
+}
+
+// pointWith returns a point that reaches tid, or nil.
+func (ar *Archiver) pointWith(ctx context.Context, tid storage.TID) (*Point, error) {
+	id, err := ar.state.ownRun()
+	if err != nil {
+		return nil, err
+	}
+	a, err := ar.open(ctx)
+	if err != nil {
+		return nil, err
+	}
+	sv, err := a.survey(ctx)
+	if err != nil || len(sv.timelines) == 0 {
+		return nil, err
+	}
+	// A new timeline may owe its start to the damage, and then cannot complete a base.
+	own := sv.history(cmp.Or(sv.byID[id], sv.timelines[0].head))
+	for _, h := range append([]*history{own}, sv.sinceAdoption()...) {
+		for _, b := range h.bases {
+			if pieces, reach, _ := h.chain(b); reach >= tid {
+				p := a.newPoint(h, b, pieces, reach)
+				p.detours, p.allowMissing = true, true
+				return p, nil
+			}
+		}
+	}
+	return nil, nil
+}

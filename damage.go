@@ -1,0 +1,224 @@
+package raidstorage
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+)
+
+// The logs themselves record damage (rule V3), but only a verification reads all of them. The mirror
+// therefore lists the damaged transactions that any operation has seen, keeps that list across restarts,
+// and raises WarningDamage for it. A transaction leaves the list only when it has been reread, and is
+// intact or gone on every backend.
+
+const (
+	damageNote = "damage"
+	// maxKnownDamage bounds the list.
+	maxKnownDamage = 100
+)
+
+// damageList is the stored form of the list.
+type damageList struct {
+	// Transactions names a backend that has the damage, or none if only an unavailable backend may have it.
+	Transactions map[TID]string `json:"transactions,omitempty"`
+	More         bool           `json:"more,omitempty"` // the list has overflowed since the last clean verification
+}
+
+// knownDamage owns the list and WarningDamage.
+type knownDamage struct {
+	m       *Mirror
+	changed chan struct{} // signals that the backends or their logs have changed; capacity 1
+	saving  sync.Mutex    // orders the writes of the note; acquired before Mirror.mu
+
+	// Guarded by Mirror.mu:
+	list       damageList
+	unsaved    bool
+	difference *Warning // about what the last verification left unrepaired, or nil
+}
+
+func (d *knownDamage) init(m *Mirror) {
+	d.m, d.changed, d.list.Transactions = m, make(chan struct{}, 1), make(map[TID]string)
+}
+
+// note adds a damaged transaction to the list. It does not block.
+func (d *knownDamage) note(backend string, tid TID) {
+	d.edit(func(l *damageList) {
+		if on, known := l.Transactions[tid]; known || len(l.Transactions) < maxKnownDamage {
+			l.Transactions[tid] = cmp.Or(on, backend)
+		} else {
+			l.More = true
+		}
+	})
+}
+
+// any reports whether an available backend is known to have a damaged transaction.
+func (d *knownDamage) any() bool {
+	d.m.mu.Lock()
+	defer d.m.mu.Unlock()
+	return d.list.describe() != ""
+}
+
+func (d *knownDamage) tids() []TID {
+	d.m.mu.Lock()
+	defer d.m.mu.Unlock()
+	return slices.Sorted(maps.Keys(d.list.Transactions))
+}
+
+// edit changes the list, and saves it in the background.
+func (d *knownDamage) edit(change func(*damageList)) {
+	d.m.mu.Lock()
+	defer d.m.mu.Unlock()
+	old := damageList{maps.Clone(d.list.Transactions), d.list.More}
+	change(&d.list)
+	if old.More == d.list.More && maps.Equal(old.Transactions, d.list.Transactions) {
+		return
+	}
+	d.unsaved = true
+	d.m.run(d.save)
+	d.warnLocked()
+}
+
+// describe returns the message of the warning, or "".
+func (l damageList) describe() string {
+	tids := slices.DeleteFunc(slices.Sorted(maps.Keys(l.Transactions)), func(tid TID) bool { return l.Transactions[tid] == "" })
+	switch {
+	case l.More:
+		return fmt.Sprintf("more than %d transactions were found to be damaged", maxKnownDamage)
+	case len(tids) == 0:
+		return ""
+	case len(tids) == 1:
+		return fmt.Sprintf("transaction %v is damaged on backend %s", tids[0], l.Transactions[tids[0]])
+	}
+	return fmt.Sprintf("%d transactions are damaged (first: %v on backend %s)", len(tids), tids[0], l.Transactions[tids[0]])
+}
+
+func (d *knownDamage) warnLocked() {
+	switch message := d.list.describe(); {
+	case d.difference != nil:
+		d.m.setWarningLocked(*d.difference)
+	case message != "":
+		d.m.setWarningLocked(Warning{Kind: WarningDamage, Message: message, Hint: "run zeoraid verify -repair"})
+	default:
+		d.m.clearWarningLocked(WarningDamage, "")
+	}
+}
+
+func (d *knownDamage) setDifference(w *Warning) {
+	d.m.mu.Lock()
+	defer d.m.mu.Unlock()
+	d.setDifferenceLocked(w)
+}
+
+func (d *knownDamage) setDifferenceLocked(w *Warning) {
+	d.difference = w
+	d.warnLocked()
+}
+
+// save stores the list if it has changed, even while the mirror closes. watch repeats a failed attempt.
+func (d *knownDamage) save() {
+	m := d.m
+	d.saving.Lock()
+	defer d.saving.Unlock()
+	m.mu.Lock()
+	note, err := json.Marshal(d.list)
+	unsaved := d.unsaved
+	d.unsaved = false
+	m.mu.Unlock()
+	if book, ok := m.Notebook(); ok && unsaved && err == nil {
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(m.ctx), m.tunables().Timeouts.Register)
+		defer cancel()
+		err = book.WriteNote(ctx, damageNote, note)
+	}
+	if err != nil {
+		m.cfg.Logger.Warn("cannot save the list of damaged transactions", "err", err)
+		m.mu.Lock()
+		d.unsaved = true
+		m.mu.Unlock()
+	}
+}
+
+// load adds the stored list.
+func (d *knownDamage) load(ctx context.Context) {
+	book, ok := d.m.Notebook()
+	if !ok {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, d.m.tunables().Timeouts.Register)
+	defer cancel()
+	var stored damageList
+	note, err := book.ReadNote(ctx, damageNote)
+	if err == nil && note != nil {
+		err = json.Unmarshal(note, &stored)
+	}
+	if err != nil {
+		d.m.cfg.Logger.Warn("cannot read the list of damaged transactions", "err", err, "hint", `run "zeoraid verify"`)
+	}
+	d.edit(func(l *damageList) {
+		maps.Copy(l.Transactions, stored.Transactions)
+		l.More = l.More || stored.More
+	})
+}
+
+// wake schedules a recheck.
+func (d *knownDamage) wake() {
+	select {
+	case d.changed <- struct{}{}:
+	default:
+	}
+}
+
+// watch rechecks the list after resyncs, packs and other changes of the membership record.
+func (d *knownDamage) watch() {
+	for m := d.m; ; d.save() {
+		select {
+		case <-m.ctx.Done():
+			return
+		case <-d.changed:
+		}
+		if len(d.tids()) > 0 && m.pipeline.lock(m.ctx) == nil {
+			m.pipeline.unlock() // the change is complete
+			d.recheck(m.ctx)
+		}
+	}
+}
+
+// recheck rereads the listed transactions.
+func (d *knownDamage) recheck(ctx context.Context) {
+	for _, tid := range d.tids() {
+		backend, complete, err := d.m.verifier.DamagedOn(ctx, tid)
+		if err != nil || len(d.m.view.Load().sessions) == 0 {
+			continue
+		}
+		d.edit(func(l *damageList) {
+			if _, listed := l.Transactions[tid]; listed && (backend != "" || !complete) {
+				l.Transactions[tid] = backend
+			} else {
+				delete(l.Transactions, tid)
+			}
+		})
+	}
+}
+
+// noteCorrupt reports the damaged transaction that err names, if any.
+func (s *session) noteCorrupt(err error) {
+	if corrupt, ok := errors.AsType[*CorruptError](err); ok && corrupt.TID != 0 {
+		s.noteDamage(corrupt.TID, err)
+	}
+}
+
+// noteDamage reports that transaction tid of s is damaged.
+func (s *session) noteDamage(tid TID, err error) {
+	known := s.m.damage.tids()
+	if len(known) < maxKnownDamage && !slices.Contains(known, tid) {
+		s.m.cfg.Logger.Warn("backend has a damaged transaction", "backend", s.b.cfg.Name, "err", err, "hint", `run "zeoraid verify -repair"`)
+	}
+	s.m.damage.note(s.b.cfg.Name, tid)
+	if _, err := Can[Mender](s.storage); err != nil && !slices.Contains(known, tid) {
+		s.m.damage.wake() // its mark outlasts an operator's acceptance
+	}
+}
