@@ -9,9 +9,10 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 )
 
-// The logs themselves record damage (rule V3), but only a verification reads all of them. The mirror
+// The logs themselves record damage (rule V16), but only a verification reads all of them. The mirror
 // therefore lists the damaged transactions that any operation has seen, keeps that list across restarts,
 // and raises WarningDamage for it. A transaction leaves the list only when it has been reread, and is
 // intact or gone on every backend.
@@ -33,12 +34,14 @@ type damageList struct {
 type knownDamage struct {
 	m       *Mirror
 	changed chan struct{} // signals that the backends or their logs have changed; capacity 1
-	saving  sync.Mutex    // orders the writes of the note; acquired before Mirror.mu
+	saving  sync.Mutex    // orders the writes of the note; acquired before mu
 
-	// Guarded by Mirror.mu:
-	list       damageList
-	unsaved    bool
-	difference *Warning // about what the last verification left unrepaired, or nil
+	mu      sync.Mutex // guards list and unsaved
+	list    damageList
+	unsaved bool
+
+	listed     atomic.Pointer[Warning] // about the list, or nil
+	difference atomic.Pointer[Warning] // about what the last verification left unrepaired, or nil
 }
 
 func (d *knownDamage) init(m *Mirror) {
@@ -57,22 +60,18 @@ func (d *knownDamage) note(backend string, tid TID) {
 }
 
 // any reports whether an available backend is known to have a damaged transaction.
-func (d *knownDamage) any() bool {
-	d.m.mu.Lock()
-	defer d.m.mu.Unlock()
-	return d.list.describe() != ""
-}
+func (d *knownDamage) any() bool { return d.listed.Load() != nil }
 
 func (d *knownDamage) tids() []TID {
-	d.m.mu.Lock()
-	defer d.m.mu.Unlock()
+	d.mu.Lock()
+	defer d.mu.Unlock()
 	return slices.Sorted(maps.Keys(d.list.Transactions))
 }
 
 // edit changes the list, and saves it in the background.
 func (d *knownDamage) edit(change func(*damageList)) {
-	d.m.mu.Lock()
-	defer d.m.mu.Unlock()
+	d.mu.Lock()
+	defer d.mu.Unlock()
 	old := damageList{maps.Clone(d.list.Transactions), d.list.More}
 	change(&d.list)
 	if old.More == d.list.More && maps.Equal(old.Transactions, d.list.Transactions) {
@@ -80,7 +79,12 @@ func (d *knownDamage) edit(change func(*damageList)) {
 	}
 	d.unsaved = true
 	d.m.run(d.save)
-	d.warnLocked()
+	var w *Warning
+	if message := d.list.describe(); message != "" {
+		w = &Warning{Kind: WarningDamage, Message: message, Hint: "run zeoraid verify -repair"}
+	}
+	d.listed.Store(w)
+	d.m.refreshDamageWarning()
 }
 
 // describe returns the message of the warning, or "".
@@ -97,26 +101,18 @@ func (l damageList) describe() string {
 	return fmt.Sprintf("%d transactions are damaged (first: %v on backend %s)", len(tids), tids[0], l.Transactions[tids[0]])
 }
 
+// warnLocked raises or clears the warning. The caller holds Mirror.mu.
 func (d *knownDamage) warnLocked() {
-	switch message := d.list.describe(); {
-	case d.difference != nil:
-		d.m.setWarningLocked(*d.difference)
-	case message != "":
-		d.m.setWarningLocked(Warning{Kind: WarningDamage, Message: message, Hint: "run zeoraid verify -repair"})
-	default:
+	if w := cmp.Or(d.difference.Load(), d.listed.Load()); w != nil {
+		d.m.setWarningLocked(*w)
+	} else {
 		d.m.clearWarningLocked(WarningDamage, "")
 	}
 }
 
 func (d *knownDamage) setDifference(w *Warning) {
-	d.m.mu.Lock()
-	defer d.m.mu.Unlock()
-	d.setDifferenceLocked(w)
-}
-
-func (d *knownDamage) setDifferenceLocked(w *Warning) {
-	d.difference = w
-	d.warnLocked()
+	d.difference.Store(w)
+	d.m.refreshDamageWarning()
 }
 
 // save stores the list if it has changed, even while the mirror closes. watch repeats a failed attempt.
@@ -124,11 +120,11 @@ func (d *knownDamage) save() {
 	m := d.m
 	d.saving.Lock()
 	defer d.saving.Unlock()
-	m.mu.Lock()
+	d.mu.Lock()
 	note, err := json.Marshal(d.list)
 	unsaved := d.unsaved
 	d.unsaved = false
-	m.mu.Unlock()
+	d.mu.Unlock()
 	if book, ok := m.Notebook(); ok && unsaved && err == nil {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(m.ctx), m.tunables().Timeouts.Register)
 		defer cancel()
@@ -136,9 +132,9 @@ func (d *knownDamage) save() {
 	}
 	if err != nil {
 		m.cfg.Logger.Warn("cannot save the list of damaged transactions", "err", err)
-		m.mu.Lock()
+		d.mu.Lock()
 		d.unsaved = true
-		m.mu.Unlock()
+		d.mu.Unlock()
 	}
 }
 

@@ -34,7 +34,7 @@ type Mirror struct {
 	// Lock order, outermost first:
 	//
 	//  1. pipeline.gate, and then the commit slot (pipeline.slot)
-	//  2. exclusion.mu, throttle.mu or blobWarningMu
+	//  2. exclusion.mu, throttle.mu, damage.mu or blobWarningMu
 	//  3. mu
 	//  4. events.mu, subscribers.mu, scrubbing.mu and routines.mu
 	//

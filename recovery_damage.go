@@ -17,7 +17,7 @@ import (
 
 // A source yields a transaction that fails its checksum with the damage mark. A recovery takes it from
 // another source or an archive instead. If none has it intact, redundancy matters more, and it is copied
-// with the mark (rule V3). The source stays in sync, because it may have the only intact copy of another
+// with the mark (rule V16). The source stays in sync, because it may have the only intact copy of another
 // transaction.
 
 // maxFutileSearches is the number of transactions without an intact copy after which a recovery stops

@@ -133,7 +133,7 @@ func (t *rewindTxn) Commit(ctx context.Context, meta Meta, locked past.Locked, v
 }
 
 // CheckSource refuses a transaction that is damaged on any backend, because the data may have been loaded
-// from that one, and would get a valid checksum (rule V3).
+// from that one, and would get a valid checksum (rule V16).
 func (t *rewindTxn) CheckSource(ctx context.Context, tid TID) error {
 	for _, s := range t.m.view.Load().sessions {
 		if _, err := Can[Prover](s.storage); err != nil {

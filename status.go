@@ -261,6 +261,12 @@ func (m *Mirror) SetWarning(w Warning) {
 	m.setWarningLocked(w)
 }
 
+func (m *Mirror) refreshDamageWarning() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.damage.warnLocked()
+}
+
 func (m *Mirror) setWarningLocked(w Warning) {
 	if m.storeWarningLocked(w) {
 		m.publishWarningLocked(m.warnings[len(m.warnings)-1], false)

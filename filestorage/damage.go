@@ -10,7 +10,7 @@ import (
 )
 
 // A transaction is damaged if it fails its checksum, or has the damage mark because it was copied from
-// one that did. Iterate yields both kinds with the mark, so no copy can hide the damage (rule V3).
+// one that did. Iterate yields both kinds with the mark, so no copy can hide the damage (rule V16).
 
 const (
 	// maxKnownSources bounds logReader.sources.

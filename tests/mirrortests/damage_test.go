@@ -209,7 +209,7 @@ func (b *bank) archived() (*archive.Archive, *archive.Archiver) {
 	return backup, archiver
 }
 
-// Without rule V3: a resync gives a damaged record a valid checksum. Once the old disk is replaced too,
+// Without rule V16: a resync gives a damaged record a valid checksum. Once the old disk is replaced too,
 // nothing shows that clients read a wrong value.
 func TestNoOperationHidesAFlippedBit(t *testing.T) {
 	t.Parallel()

@@ -8,7 +8,7 @@ import (
 )
 
 // A copy of a transaction gets a new checksum, or none, so the failure of the old one must travel with
-// it (rule V3). The damage mark is an item of the extension, which every storage, protocol and pack
+// it (rule V16). The damage mark is an item of the extension, which every storage, protocol and pack
 // preserves. Its key contains the tid, so that it applies to no other transaction. A file cannot shrink
 // a transaction, so a repair renames the key, and [Strip] removes the item.
 const (

@@ -107,7 +107,7 @@ type forkSearch struct {
 }
 
 // keeps reports whether the target can keep t, its version of the source's transaction s. In a full
-// comparison, an intact version prevails over a damaged one (rule V3).
+// comparison, an intact version prevails over a damaged one (rule V16).
 func (f *forkSearch) keeps(ctx context.Context, t, s Summary) (bool, error) {
 	if full := f.filter == nil; full && t.Damaged != s.Damaged {
 		return s.Damaged, nil

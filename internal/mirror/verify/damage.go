@@ -1,7 +1,7 @@
 package verify
 
 // A transaction is damaged on a replica if it fails its checksum there, or was copied from one that did
-// (rule V3). That is a finding even if all replicas agree. It ends when the transaction equals an intact
+// (rule V16). That is a finding even if all replicas agree. It ends when the transaction equals an intact
 // version, or when an operator accepts it. The intact version is, in this order:
 //
 //   - a copy that is unchanged since its commit;
