@@ -58,7 +58,10 @@ func (r *logReader) examine(h *txnHeader) (damaged bool, bad *defect, err error)
 	}
 	for pos := h.records(); pos < h.end() && bad == nil && err == nil; {
 		var rec recordHeader
-		if rec, bad, err = r.record(pos, *h); rec.back != 0 && bad == nil && err == nil {
+		if bad, err = r.w.readRecord(&rec, pos, h); bad != nil {
+			rec, bad, err = r.record(pos, *h)
+		}
+		if rec.back != 0 && bad == nil && err == nil {
 			var reuses bool
 			reuses, err = r.reusesDamage(rec)
 			damaged = damaged || reuses

@@ -272,7 +272,11 @@ const (
 func (r *logReader) readBatch(batch []storage.Record, pos int64, h txnHeader) ([]storage.Record, int64, error) {
 	err := r.step(func() (*defect, error) {
 		for start := pos; pos < h.end() && pos-start < batchBytes && len(batch) < batchRecords; {
-			rec, bad, err := r.record(pos, h)
+			var rec recordHeader
+			bad, err := r.w.readRecord(&rec, pos, &h)
+			if bad != nil {
+				rec, bad, err = r.record(pos, h)
+			}
 			if bad != nil || err != nil {
 				return bad, err
 			}
