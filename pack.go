@@ -412,7 +412,7 @@ func (p *packRun) awaitNonNativeStart(ctx context.Context, started bool) {
 // continue.
 func (p *packRun) packNatives(ctx context.Context) {
 	for i, s := range p.finders {
-		p.packAt(p.m.exclusion.packMeter.Rewrite(ctx, i), s, PackOptions{Through: p.through, Decided: true, Garbage: p.garbage})
+		p.packAt(p.m.exclusion.packMeter.Rewrite(ctx, i), s, PackOptions{Through: p.through, GC: p.opts.GC, Decided: true, Garbage: p.garbage})
 	}
 }
 

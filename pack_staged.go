@@ -191,7 +191,7 @@ func (w *cutWatchdog) explain(err error) error {
 // error if all of them fail.
 func (p *packRun) prepare(ctx context.Context, natives []*session) error {
 	p.progress(true, func(pp *PackProgress) { pp.Phase, pp.Garbage = PackPreparing, int64(len(p.garbage)) })
-	opts := PackOptions{Through: p.through, Decided: true, Garbage: p.garbage}
+	opts := PackOptions{Through: p.through, GC: p.opts.GC, Decided: true, Garbage: p.garbage}
 	var errs *multierror.Error
 	for i, s := range natives {
 		if s.dead.Load() || p.failed[s] != nil {

@@ -364,6 +364,7 @@ func (k noGCStorage) StagePack(ctx context.Context, opts storage.PackOptions) (s
 	if err := k.rejectGarbage(opts); err != nil {
 		return nil, err
 	}
+	opts.GC = false
 	return k.Storage.StagePack(ctx, opts)
 }
 

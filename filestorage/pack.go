@@ -57,7 +57,8 @@ import (
 //
 // With opts.GC, Pack returns a [*storage.InvalidError] if there are objects but no root
 // object, because all of them would be garbage, and a [*storage.CorruptError] if a
-// transaction fails its checksum. It returns a [*storage.TIDOrderError] if
+// transaction is damaged. A pack without garbage collection keeps such a transaction, and the
+// revisions that it replaces. Pack returns a [*storage.TIDOrderError] if
 // [Storage.TruncateAfter] removes transactions concurrently.
 //
 // A second Pack waits for the first to complete. Commits wait only during the switch to the
@@ -141,16 +142,19 @@ type packer struct {
 	// repeated holds the objects of the records in kept. It is set only when finding or estimating.
 	repeated map[storage.OID]bool
 	later    *laterRefs // nil except in FindKept
-	mismatch *defect    // first checksum mismatch up to the pack time
 
-	scratch [trailerLen]byte // a local array would be allocated for each transaction
-	out     *packWriter
-	sums    window // reads transactions for their checksums
-	copying int64  // old position of the transaction being copied
-	copied  bool   // whether that transaction is not known to be as it was committed
-	// damaged is true if that transaction is known to have changed on disk. damagedSources caches
-	// the same for the targets of back pointers, by their transactions' old positions.
-	damaged        bool
+	// See pack_damage.go.
+	intactReplica bool                 // the garbage was found on a replica without damage
+	refusal       error                // caused by the first damage up to the pack time
+	retained      map[storage.OID]bool // objects with records that are in kept because of damage
+	warned        bool                 // damage has been logged
+
+	scratch   [trailerLen]byte // a local array would be allocated for each transaction
+	out       *packWriter
+	sums      window    // reads transactions for their checksums
+	copying   int64     // old position of the transaction being copied
+	integrity integrity // of that transaction
+	// damagedSources caches sourceDamaged, by the transactions' old positions.
 	damagedSources map[int64]bool
 	header         []byte           // header of the transaction being copied, if it has a checksum
 	index          *oidindex.Index  // index of the new file; converted from cur, which becomes nil
@@ -190,6 +194,7 @@ func (s *Storage) newPacker(ctx context.Context, opts storage.PackOptions) (*pac
 		s: s, ctx: ctx, through: opts.Through, gc: opts.GC && !opts.Decided, garbage: opts.Garbage, decided: opts.Decided, src: s.pinLocked(), truncations: s.truncations.Load(), last: s.last,
 		kept: make(map[int64]int64), before: s.end, step: progress.StepOf(ctx), keepsOld: olddata.IsRepeating(ctx) && !s.dropOld,
 	}
+	p.intactReplica = opts.Decided && (opts.GC || len(opts.Garbage) > 0)
 	p.f = p.src.file
 	p.w = window{r: p.f, buf: make([]byte, packBuffer)}
 	p.earlier = window{r: p.f, grows: true}
@@ -270,8 +275,8 @@ func (p *packer) startMarks() error {
 	case p.decided && len(p.garbage) > 0:
 		p.marks = oidindex.NewMarks(p.cur)
 		p.marks.AddAllBut(p.garbage)
-	case p.gc && p.mismatch != nil:
-		return p.s.corrupt(p.mismatch)
+	case p.refusal != nil:
+		return p.refusal
 	case p.gc && p.cur.Len() > 0:
 		if p.cur.Get(0) == 0 {
 			return &storage.InvalidError{Op: "pack", Reason: "there was no root object at the pack time, so all objects would be garbage"}
@@ -369,21 +374,24 @@ func (p *packer) records(h txnHeader, visit func(recordHeader) error) error {
 
 // dataSource follows back pointers to the record that holds the data. The size of the result is 0
 // for a deletion.
-func (p *packer) dataSource(rec recordHeader) (recordHeader, error) {
-	for rec.size == 0 && rec.back != 0 {
-		var next recordHeader
-		var err error
-		if held := p.sources.targets[rec.back]; held != nil {
-			next = held.recordHeader
-		} else if next, err = p.recordIn(p.f, rec.back, rec.pos); err != nil {
-			return rec, err
-		}
-		if next.oid != rec.oid {
-			return rec, p.s.corrupt(&defect{pos: rec.back, oid: rec.oid, tid: next.tid, reason: "expected a record of this object, found a record of another object"})
-		}
-		rec = next
+func (p *packer) dataSource(rec recordHeader) (_ recordHeader, err error) {
+	for rec.back != 0 && err == nil {
+		rec, err = p.target(rec)
 	}
-	return rec, nil
+	return rec, err
+}
+
+// target returns the record to which the back pointer of rec points.
+func (p *packer) target(rec recordHeader) (next recordHeader, err error) {
+	if held := p.sources.targets[rec.back]; held != nil {
+		next = held.recordHeader
+	} else if next, err = p.recordIn(p.f, rec.back, rec.pos); err != nil {
+		return rec, err
+	}
+	if next.oid != rec.oid {
+		return rec, p.s.corrupt(&defect{pos: rec.back, oid: rec.oid, tid: next.tid, reason: "expected a record of this object, found a record of another object"})
+	}
+	return next, nil
 }
 
 // stableEnd is Storage.stableEndLocked for a caller that does not hold mu.

@@ -47,6 +47,9 @@ func (p *packer) copyToPackTime() error {
 // converts p.cur in place to the index of the new file. That is safe because a current record is
 // the object's last one before the pack time, so its old position is not needed again.
 func (p *packer) copyPacked(h txnHeader) error {
+	if err := p.beginCopy(h); err != nil {
+		return err
+	}
 	var newTxn int64
 	err := p.passRecords(h, func(rec recordHeader) error {
 		if !p.keeps(&rec) {
@@ -69,7 +72,7 @@ func (p *packer) copyPacked(h txnHeader) error {
 			p.entries = append(p.entries, oidindex.Entry{OID: rec.oid, Pos: pos}) // kept only for a back pointer
 		case p.cur.Get(rec.oid) == rec.pos:
 			p.cur.Set(rec.oid, pos)
-		case p.cur.Get(rec.oid) == 0: // an undone creation that a later back pointer refers to
+		case p.cur.Get(rec.oid) == 0: // a deleted object that is kept for a later back pointer, or because of damage
 			p.entries = append(p.entries, oidindex.Entry{OID: rec.oid, Pos: pos})
 		}
 		return p.copyWithData(&recordHeader{oid: rec.oid, tid: rec.tid, txn: newTxn}, &rec)
@@ -91,7 +94,6 @@ func (p *packer) copyHeader(h txnHeader, status storage.TxnStatus) (int64, error
 		return 0, p.s.ioError("read", err)
 	}
 	pos := p.out.pos()
-	p.copying = h.pos
 	p.out.write(b)
 	if status != h.status {
 		p.out.patch(pos+statusOffset, []byte{byte(status)})
@@ -100,11 +102,6 @@ func (p *packer) copyHeader(h txnHeader, status storage.TxnStatus) (int64, error
 	if _, ok := checksum.Read(b[len(b)-h.extLen:]); ok {
 		p.header = append(p.header, b...)
 		p.header[statusOffset] = byte(status)
-		found, hasSum, matches, err := p.checksumOf(h)
-		if err != nil {
-			return 0, p.s.ioError("read", err)
-		}
-		p.copied, p.damaged = !hasSum || found.Copied, hasSum && !matches
 		p.out.beginSum()
 	}
 	return pos, p.out.failed()
@@ -123,11 +120,11 @@ func (p *packer) endTxn(h txnHeader, pos int64) {
 		copy(p.header[8:], b)
 		packed := storage.TxnStatus(p.header[statusOffset]) == storage.StatusPacked
 		sum := p.out.endSum()
-		if p.damaged {
+		if p.integrity.mismatch {
 			sum = ^sum // damaged data must not get a valid checksum
 		}
 		// Everything before pos is durable by the time that the file is renamed.
-		writeFooter(p.header, checksum.Footer{Pos: pos, Length: uint32(length), Packed: packed, Copied: p.copied, DurableEnd: pos}, sum)
+		writeFooter(p.header, checksum.Footer{Pos: pos, Length: uint32(length), Packed: packed, Copied: p.integrity.copied, DurableEnd: pos}, sum)
 		p.out.patch(pos+int64(n-checksum.Len), p.header[n-checksum.Len:])
 	}
 }
@@ -136,7 +133,7 @@ func (p *packer) endTxn(h txnHeader, pos int64) {
 func (p *packer) copyWithData(rec, old *recordHeader) error {
 	source := old
 	if old.back != 0 {
-		target, err := p.dataSource(*old)
+		target, err := p.takeData(*old)
 		if err != nil {
 			return err
 		}
@@ -144,14 +141,6 @@ func (p *packer) copyWithData(rec, old *recordHeader) error {
 	}
 	rec.size = source.size
 	p.out.writeRecordHeader(rec)
-	if rec.size > 0 && source.txn != p.copying && len(p.header) > 0 {
-		// This transaction's checksum does not cover data that comes from another transaction.
-		changed, err := p.sourceDamaged(source.txn)
-		if err != nil {
-			return err
-		}
-		p.copied, p.damaged = true, p.damaged || changed
-	}
 	if data := p.sources.data(source); rec.size > 0 && data != nil {
 		p.out.write(data)
 		return p.out.failed()
@@ -175,6 +164,9 @@ func (p *packer) copyWithData(rec, old *recordHeader) error {
 // copyLater copies the transactions from pos up to to, which are all after the pack time.
 func (p *packer) copyLater(pos, to int64) error {
 	_, err := p.transactions(pos, to, func(h txnHeader) (bool, error) {
+		if err := p.beginCopy(h); err != nil {
+			return false, err
+		}
 		newTxn, err := p.copyHeader(h, h.status)
 		if err != nil {
 			return false, err

@@ -1,7 +1,6 @@
 package filestorage
 
 import (
-	"github.com/zeoraid/raidstorage/internal/format/checksum"
 	"github.com/zeoraid/raidstorage/internal/format/oidindex"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -19,19 +18,25 @@ func (p *packer) readToPackTime() error {
 		if rises && h.tid > p.through {
 			return false, nil
 		}
-		if err := p.recordMismatch(h); err != nil {
+		damaged, err := p.checkEarlier(h)
+		if err != nil {
 			return false, err
 		}
 		p.unpacked = p.unpacked || h.status != storage.StatusPacked
 		if h.status == statusUndone {
-			return true, nil // invisible to readers; Python would resurrect it
+			return true, p.checkUndone(h) // invisible to readers; Python would resurrect it
 		}
 		return true, p.records(h, func(rec recordHeader) error {
 			p.sources.note(&rec)
+			if damaged {
+				p.retain(&rec)
+			}
 			if rec.size != 0 || rec.back != 0 {
 				p.cur.Set(rec.oid, rec.pos)
-			} else {
-				p.cur.Remove(rec.oid)
+				return nil
+			}
+			if p.cur.Remove(rec.oid); p.retained[rec.oid] {
+				p.retain(&rec) // without its deletion, the object would return
 			}
 			return nil
 		})
@@ -86,9 +91,9 @@ func (p *packer) readLater(pos int64) error {
 	var batch, targets []oidindex.Entry // records to trace after and before the pack time
 	_, err := p.transactions(pos, p.end, func(h txnHeader) (bool, error) {
 		if h.status == statusUndone {
-			return true, nil
+			return true, p.checkUndone(h)
 		}
-		if err := p.requireChecksum(h); err != nil {
+		if err := p.checkLater(h); err != nil {
 			return false, err
 		}
 		return true, p.records(h, func(rec recordHeader) error {
@@ -151,89 +156,4 @@ func (p *packer) keeps(rec *recordHeader) bool {
 	}
 	_, ok := p.kept[rec.pos]
 	return ok
-}
-
-// Data that has changed on disk must not decide what is garbage (rule K8). The objects that it used
-// to refer to would be dropped, in a mirror from the healthy replicas too.
-//
-// A pack that determines the garbage therefore verifies the checksums of all transactions, and
-// fails at any mismatch. Verifying only the transactions that it traces would not suffice: if a
-// record's oid is damaged, an older revision with other references appears to be current.
-//
-// A pack that is given the garbage copies damaged data unchanged. A wrong checksum stays wrong in
-// the new file, so that the next pack does not trust the data.
-
-// verifyChecksum returns a defect if the transaction h has a checksum that does not match. p.w is
-// positioned at h and reads its records next.
-func (p *packer) verifyChecksum(h txnHeader) (*defect, error) {
-	_, hasSum, matches, err := p.checksumOf(h)
-	if err != nil || !hasSum || matches {
-		return nil, p.s.readError(nil, err)
-	}
-	return &defect{pos: h.pos, tid: h.tid, reason: "transaction checksum mismatch, so garbage cannot be identified safely. " +
-		`If the disk has damaged it, run "zeoraid verify -repair". ` + rechecksumHint(p.s.path)}, nil
-}
-
-// checksumOf is window.verifyChecksum for the transaction at which p.w is. Unless the transaction is
-// large, it verifies the very bytes that the pack then uses.
-func (p *packer) checksumOf(h txnHeader) (found checksum.Footer, hasSum, matches bool, err error) {
-	w := &p.w
-	if length := h.next() - h.pos; length > int64(len(w.buf)) {
-		w = p.checksumWindow()
-	} else if _, err := w.at(h.pos, int(length)); err != nil { // buffer the whole transaction
-		return found, false, false, err
-	}
-	return w.verifyChecksum(h)
-}
-
-// checksumWindow returns a window for verifying checksums without moving p.w.
-func (p *packer) checksumWindow() *window {
-	p.sums.r, p.sums.end = p.f, p.end
-	return &p.sums
-}
-
-// recordMismatch records the first checksum mismatch up to the pack time, if this pack determines
-// the garbage.
-func (p *packer) recordMismatch(h txnHeader) (err error) {
-	if p.gc && p.marks == nil && p.mismatch == nil {
-		p.mismatch, err = p.verifyChecksum(h)
-	}
-	return err
-}
-
-// requireChecksum returns an error if the transaction h, which is after the pack time, fails its
-// checksum and this pack determines the garbage.
-func (p *packer) requireChecksum(h txnHeader) error {
-	if p.marks == nil || p.decided {
-		return nil
-	}
-	bad, err := p.verifyChecksum(h)
-	if bad != nil {
-		return p.s.corrupt(bad)
-	}
-	return err
-}
-
-// sourceDamaged reports whether the transaction at pos, the target of a back pointer, has changed
-// on disk.
-func (p *packer) sourceDamaged(pos int64) (bool, error) {
-	if changed, known := p.damagedSources[pos]; known {
-		return changed, nil
-	}
-	w := p.checksumWindow()
-	h, bad, err := w.header(pos)
-	changed := bad != nil
-	if !changed && err == nil {
-		var hasSum, matches bool
-		_, hasSum, matches, err = w.verifyChecksum(h)
-		changed = hasSum && !matches
-	}
-	if err != nil {
-		return false, p.s.ioError("read", err)
-	}
-	if p.damagedSources == nil {
-		p.damagedSources = make(map[int64]bool)
-	}
-	p.damagedSources[pos] = changed
-	return changed, nil
 }

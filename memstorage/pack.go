@@ -5,6 +5,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/zeoraid/raidstorage/internal/format/checksum"
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
 	"github.com/zeoraid/raidstorage/internal/inspect/packtally"
 	"github.com/zeoraid/raidstorage/storage"
@@ -119,6 +120,11 @@ func (p *packer) read(ctx context.Context, log []*transaction) error {
 	}
 	if !p.gc {
 		return nil
+	}
+	for _, txn := range log {
+		if checksum.IsDamaged(uint64(txn.TID), txn.Extension) { // rule K8
+			return &storage.CorruptError{Storage: p.s.Name(), Offset: -1, TID: txn.TID, Reason: checksum.Mismatch}
+		}
 	}
 	if p.then == nil {
 		if err := p.reach(ctx, []storage.OID{0}); err != nil { // the root object

@@ -24,8 +24,9 @@ type PackOptions struct {
 
 	// Decided makes a [GarbageFinder] remove exactly the objects in Garbage, as of Through,
 	// instead of determining the garbage itself. Later writes do not preserve any of these
-	// objects, and GC is ignored. Storages with equal logs therefore end up with equal
-	// current records.
+	// objects, and GC adds none. Storages with equal logs therefore end up with equal
+	// current records. Set GC if Garbage is a result of FindGarbage: a replica is then known to be
+	// intact, so damaged old revisions need not be kept.
 	//
 	// The last transaction up to Through is kept even if it loses all its records, so that
 	// LastTID does not decrease, even after a restart. A storage that is not a GarbageFinder
