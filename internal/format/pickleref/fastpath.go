@@ -12,7 +12,7 @@ import (
 // step.
 func (m *machine) runFast() {
 	rec, pos, stack, floor := m.record, m.pos, m.stack, m.floor()
-	defer func() { m.pos, m.stack = pos, stack }()
+loop:
 	for pos < len(rec) {
 		n, length := len(stack), 1
 		switch op := rec[pos]; op {
@@ -20,40 +20,40 @@ func (m *machine) runFast() {
 			index := int(m.memoLen)
 			if op == pickle.BinPut {
 				if length = 2; len(rec)-pos < length {
-					return
+					break loop
 				}
 				index = int(rec[pos+1])
 			}
 			if n <= floor || !m.fastPut(index, stack[n-1]) {
-				return
+				break loop
 			}
 		case pickle.BinGet:
 			length = 2
 			if len(rec)-pos < length || int(rec[pos+1]) >= len(m.memo) || !m.memo[rec[pos+1]].set || n == cap(stack) {
-				return
+				break loop
 			}
 			stack = append(stack, m.memo[rec[pos+1]])
 			stack[n].set = false
 		case pickle.Mark:
 			if len(m.marks) == cap(m.marks) || len(m.marks) >= maxStack {
-				return
+				break loop
 			}
 			floor = n
 			m.marks = append(m.marks, uint32(n))
 		case pickle.Tuple2:
 			if n-2 < floor {
-				return
+				break loop
 			}
 			stack[n-2] = m.tuple(stack[n-2:])
 			stack = stack[:n-1]
 		case pickle.BinPersID:
 			if n-1 < floor || !m.fastReference(stack[n-1]) {
-				return
+				break loop
 			}
 			stack[n-1] = value{}
 		case pickle.Append, pickle.Build:
 			if n-1 <= floor {
-				return
+				break loop
 			}
 			if op == pickle.Append {
 				stack[n-2] = m.appended(stack[n-2], stack[n-1:])
@@ -61,33 +61,31 @@ func (m *machine) runFast() {
 			stack = stack[:n-1]
 		case pickle.SetItem:
 			if n-2 <= floor {
-				return
+				break loop
 			}
 			stack = stack[:n-2]
 		case pickle.SetItems:
-			if len(m.marks) == 0 {
-				return
-			}
-			outer := m.marks[:len(m.marks)-1]
-			if floor <= floorOf(outer) {
-				return
+			outer := m.marks[:max(0, len(m.marks)-1)]
+			if floor <= floorOf(outer) { // no mark, or no container below it
+				break loop
 			}
 			stack, m.marks, floor = stack[:floor], outer, floorOf(outer)
 		case pickle.Proto:
 			if length = 2; len(rec)-pos < length || rec[pos+1] > maxProtocol {
-				return
+				break loop
 			}
 		case pickle.Stop, pickle.Global:
-			return
+			break loop
 		default:
 			var v value
 			if v, length = literal(rec, pos); length == 0 || n == cap(stack) || n >= maxStack {
-				return
+				break loop
 			}
 			stack = append(stack, v)
 		}
 		pos += length
 	}
+	m.pos, m.stack = pos, stack
 }
 
 // fastPut is like put for an existing memo index or the next one. It reports whether it applied.
