@@ -308,6 +308,8 @@ type packWriter struct {
 	todo chan writeOp
 	done sync.WaitGroup // waits for the goroutine, which exits when todo is closed
 	err  atomic.Pointer[error]
+	// handedOver is the end of what startWriteback has started. Only the goroutine uses it.
+	handedOver int64
 	// While summing is set, sum is the checksum of the bytes from beginSum up to buf[summed].
 	summing bool
 	sum     uint32
@@ -356,6 +358,7 @@ func (o *packWriter) run() {
 			_, err := o.f.WriteAt(op.b, op.off)
 			o.fail(err)
 			unsynced += len(op.b)
+			o.startWriteback(op.off + int64(len(op.b)))
 		}
 		if op.reuse {
 			o.free <- op.b[:0]
@@ -372,6 +375,16 @@ func (o *packWriter) run() {
 		if op.reply != nil {
 			op.reply <- o.failed()
 		}
+	}
+}
+
+// startWriteback hands the file up to end to the disk, which would otherwise be idle between fsyncs.
+func (o *packWriter) startWriteback(end int64) {
+	const unit = 1 << 20
+	end -= end % unit
+	if f, ok := o.f.(diskFile); ok && o.sync && end > o.handedOver {
+		osfile.StartWriteback(f.File, o.handedOver, end-o.handedOver)
+		o.handedOver = end
 	}
 }
 
