@@ -241,6 +241,9 @@ func (p *packRun) attempt(ctx context.Context) error {
 	if p.through == 0 {
 		return nil
 	}
+	if err := m.refuseBlindCollection(p.opts, sessions...); err != nil {
+		return err
+	}
 	metered := len(finders)
 	if p.mixed { // non-native backends report no progress
 		metered = 0

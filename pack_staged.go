@@ -204,6 +204,7 @@ func (p *packRun) prepare(ctx context.Context, natives []*session) error {
 			return p.prepareWithoutGarbage(ctx, natives, s, err)
 		}
 		if err != nil {
+			s.notePackError(ctx, err)
 			p.recordResult(s, err)
 			errs = multi.Append(errs, p.failed[s])
 			continue

@@ -232,6 +232,7 @@ type garbageResult struct {
 // find finds the garbage on s and, if p.needKept is set, the objects that only later transactions
 // keep.
 func (p *packRun) find(ctx context.Context, s *session, decide func(context.Context) error) (f garbageResult, err error) {
+	defer func() { s.notePackError(ctx, err) }()
 	if p.needKept {
 		if finder, err := Can[KeptFinder](s.storage); err == nil {
 			f.garbage, f.kept, err = finder.FindKept(ctx, p.through, decide)
@@ -353,7 +354,7 @@ func (m *Mirror) hasFollower() bool {
 // packComparison is the result of the comparison after a pack (rule K4).
 type packComparison struct {
 	lacks map[*session]*DifferenceError // backends that lack objects which others have
-	keeps map[*session]*DifferenceError // backends that kept objects which the pack should have removed
+	keeps map[*session]*DifferenceError // backends that differ but stay in sync, as when they have kept garbage
 	older map[*session]bool             // backends that still hold garbage from an earlier pack
 	lost  map[*session]error            // backends that failed during the comparison
 	err   error                         // why the comparison did not complete
@@ -384,6 +385,7 @@ func (p *packRun) compare(ctx context.Context) *packComparison {
 		c.err = p.compareOnce(ctx, c, sessions)
 		i := slices.IndexFunc(sessions, func(s *session) bool { return compare.Blames(c.err, s.Name()) })
 		if i < 0 || ctx.Err() != nil {
+			c.excuseIntact(ctx, sessions)
 			return c
 		}
 		c.lost[sessions[i]] = c.err // the others can be compared without it
@@ -456,7 +458,7 @@ func (p *packRun) classify(c *packComparison, sessions []*session, oid OID, seri
 		}
 		return
 	}
-	// A backend cannot invent a revision, so the newest one is correct.
+	// Only damage invents a revision (see excuseIntact), so the newest one is correct.
 	newest := slices.Max(serials)
 	for i, s := range sessions {
 		if serials[i] != newest {

@@ -64,7 +64,7 @@ func (s *Storage) newPacker(ctx context.Context, h *handle, opts storage.PackOpt
 		p.references = func(data []byte) ([]storage.OID, error) { return pickleref.References(nil, data) }
 	}
 	if opts.Decided {
-		p.decided = true
+		p.decided, p.intactReplica = true, opts.GC || len(opts.Garbage) > 0
 		p.garbage = make(map[storage.OID]bool, len(opts.Garbage))
 		for _, oid := range opts.Garbage {
 			p.garbage[oid] = true
@@ -90,12 +90,13 @@ func packedLater(log []*transaction, through storage.TID) bool {
 
 // packer holds the state of one pack.
 type packer struct {
-	s          *Storage
-	h          *handle
-	through    storage.TID
-	gc         bool
-	decided    bool // see storage.PackOptions
-	references func([]byte) ([]storage.OID, error)
+	s             *Storage
+	h             *handle
+	through       storage.TID
+	gc            bool
+	decided       bool // see storage.PackOptions
+	intactReplica bool // the garbage was found on a replica without damage
+	references    func([]byte) ([]storage.OID, error)
 
 	packed  map[storage.OID]*record // the records that were current at through
 	keep    map[storage.OID]bool    // reachable objects, if gc is set
@@ -224,7 +225,8 @@ func (w *rewrite) add(log []*transaction) {
 		txn := old
 		if old.TID <= p.through {
 			last := n == len(log)-1 || p.decided && log[n+1].TID > p.through
-			if txn = p.shrink(old); len(txn.records) == 0 && !last {
+			showsDamage := !p.intactReplica && checksum.IsDamaged(uint64(old.TID), old.Extension) // rule K19
+			if txn = p.shrink(old); len(txn.records) == 0 && !last && !showsDamage {
 				continue
 			}
 		}

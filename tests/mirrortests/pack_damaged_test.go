@@ -3,6 +3,8 @@ package mirrortests
 import (
 	"errors"
 	"fmt"
+	"os"
+	"slices"
 	"strings"
 	"testing"
 
@@ -83,4 +85,70 @@ func TestCorruptReferenceLosesNoObjects(t *testing.T) {
 		}
 		mirrorfixture.WantData(t, d.storage("b1"), 0, root)
 	}
+}
+
+// startWithFolder opens a mirror with checksums. Only the returned record of object 2 refers to object 7.
+func (d *disks) startWithFolder() (m *raidstorage.Mirror, folder string) {
+	d.durability = filestorage.Sync
+	m, folder = mirrorfixture.Open(d.t, d.cfg), storagetest.Pickled("folder", 7)
+	storagetest.Commit(d.t, m, map[raidstorage.OID]string{0: storagetest.Pickled("old root")})
+	storagetest.Commit(d.t, m, map[raidstorage.OID]string{2: folder, 7: storagetest.Pickled("in use")})
+	for range 2 {
+		storagetest.Commit(d.t, m, map[raidstorage.OID]string{0: storagetest.Pickled("root", 2)})
+	}
+	return m, folder
+}
+
+func wantDamageWarning(t *testing.T, m *raidstorage.Mirror) {
+	t.Helper()
+	if all := m.Status().Warnings; !slices.ContainsFunc(all, func(w raidstorage.Warning) bool { return w.Kind == raidstorage.WarningDamage }) {
+		t.Errorf("the status has the warnings %v, want one of damage", all)
+	}
+}
+
+func TestDamageOnAllBackendsOutlastsPacks(t *testing.T) {
+	t.Parallel()
+	d := newDisks(t, 2)
+	m, folder := d.startWithFolder()
+	for i := range 2 {
+		d.corruptFile(i, folder, strings.Index(folder, "\x00\x00\x07")+2, "\x47")
+	}
+	if err := m.Pack(t.Context(), raidstorage.PackOptions{Through: raidstorage.MaxTID}); err != nil {
+		t.Fatal(err)
+	}
+	mirrorfixture.WantErr[*raidstorage.CorruptError](t, "Pack", m.Pack(t.Context(), raidstorage.PackOptions{Through: raidstorage.MaxTID, GC: true}))
+	mirrorfixture.WantData(t, m, 7, storagetest.Pickled("in use"))
+	wantDamageWarning(t, m)
+}
+
+// An index that was rebuilt from the damaged log has an object that the intact backend lacks.
+func TestFlippedOIDDoesNotDegradeTheIntactBackend(t *testing.T) {
+	t.Parallel()
+	d := newDisks(t, 2)
+	m, folder := d.startWithFolder()
+	storagetest.Commit(t, m, map[raidstorage.OID]string{2: storagetest.Pickled("renamed", 7)})
+	if err := errors.Join(m.Close(), os.Remove(d.file(1)+".index")); err != nil {
+		t.Fatal(err)
+	}
+	const oidFromData = -35
+	d.corruptFile(1, folder, oidFromData, "\x03")
+	m = mirrorfixture.Open(t, d.cfg)
+	mirrorfixture.WantErr[*raidstorage.DifferenceError](t, "Pack", m.Pack(t.Context(), raidstorage.PackOptions{Through: raidstorage.MaxTID, GC: true}))
+	tid := storagetest.Commit(t, m, map[raidstorage.OID]string{2: folder})
+	if last, err := d.storage("b1").LastTID(t.Context()); last != tid {
+		t.Errorf("the intact backend has missed a commit: %v", err)
+	}
+	wantDamageWarning(t, m)
+}
+
+func TestZEOServersCollectNoGarbageFromCopiedDamage(t *testing.T) {
+	scenarioIn(t, 2, func(t *testing.T, w *world) {
+		w.MakeZEOLike("b1", "b2")
+		m := w.Start()
+		w.tree(m)
+		mirrorfixture.CopyDamagedRoot(t, m)
+		verify(t, m, raidstorage.VerifyOptions{})
+		w.observe("b1", storagetest.CallFindGarbage, func() { t.Error("the server was packed") })
+		mirrorfixture.WantErr[*raidstorage.InvalidError](t, "Pack", m.Pack(t.Context(), raidstorage.PackOptions{Through: raidstorage.MaxTID, GC: true}))
+	})
 }
