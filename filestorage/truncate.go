@@ -133,6 +133,9 @@ func (s *Storage) truncateAt(r *logReader, pos int64) error {
 // indexWithout returns a function that reverts the index to its state at pos. The function must be
 // called under mu.
 func (s *Storage) indexWithout(r *logReader, pos int64) (func(), error) {
+	if pos == magicLen { // wrong pointers may be the reason for a full resync
+		return s.rebuildIndex(r.ctx, pos)
+	}
 	before := make(map[storage.OID]int64) // positions of the objects at pos
 	for at := pos; at < r.end; {
 		h, err := r.header(at)
