@@ -183,6 +183,7 @@ type recovery struct {
 
 	overruled bool // a forced start has discarded the target's log
 	differed  bool // the target holds other objects than the sources, and copying cannot fix that
+	flawed    bool // see checkFlaws
 	resynced  bool // the target's whole log was set aside
 
 	compared bool         // the target was compared and has not diverged
@@ -274,6 +275,11 @@ func (r *recovery) runFrom(ctx context.Context) error {
 // compare finds the position from which to copy. It rolls back or rejects a target that has extra
 // transactions.
 func (r *recovery) compare(ctx context.Context) error {
+	survey := compare.Survey[*session]{Env: r.m.env()}
+	defer survey.Close()
+	if r.opts.Full {
+		survey.Begin(ctx, []*session{r.target})
+	}
 	c, err := r.lastCommon(ctx)
 	if err == nil && c.Extra > 0 {
 		// The extra transactions may be in flight or in doubt. Settle them before judging the
@@ -281,6 +287,9 @@ func (r *recovery) compare(ctx context.Context) error {
 		if err = r.m.resolveInDoubt(ctx); err == nil {
 			c, err = r.lastCommon(ctx)
 		}
+	}
+	if err == nil {
+		err = r.checkFlaws(ctx, c, &survey)
 	}
 	if err != nil {
 		return err

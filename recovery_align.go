@@ -283,7 +283,7 @@ func (r *recovery) rollback(ctx context.Context, c compare.Fork) (compare.Fork, 
 	// A damaged target holds the same transactions as the sources, and gets them back.
 	overpacked := c.TargetHorizon > c.SourceHorizon || c.TargetHorizon > c.Last && !slices.Contains(r.record().Damaged, name)
 	switch {
-	case c.Shared == 0, r.mayResync() && (overpacked || r.differed && !r.resynced):
+	case c.Shared == 0, r.flawed, r.mayResync() && (overpacked || r.differed && !r.resynced):
 		r.m.cfg.Logger.Warn("full resync: setting the backend's log aside", "backend", name, "last", c.End)
 		r.resynced = true
 		return compare.Fork{Empty: true, SourceHorizon: c.SourceHorizon}, r.truncate(ctx, 0, c.End)

@@ -313,7 +313,8 @@ func (st *startup) adoptLog(ctx context.Context, next *Membership, intact []cand
 		if err != nil {
 			return err
 		}
-		if near && !c.coveredEarly && (c.end() == keep.end() || c.s.hold() == nil) { // rule O4
+		converted := c.last != nil && c.end() != keep.end() && HoldsPython2(c.s.storage) && holdsPython3(keep.s.storage)
+		if near && !converted && !c.coveredEarly && (c.end() == keep.end() || c.s.hold() == nil) { // rule O4
 			continue // resolve rolls it forward
 		}
 		if same, err := st.differsOnlyByPack(ctx, c, keep); err != nil {

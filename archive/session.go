@@ -9,7 +9,10 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
+	"reflect"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -25,6 +28,8 @@ type session struct {
 	run    *run
 	blobs  reusable
 	upkeep upkeep // used by one goroutine at a time
+
+	converted bool // it would continue a timeline, but for a conversion to Python 3
 
 	writing  chan struct{} // one slot, held while the log is written
 	archived atomic.Uint64 // the end of the run's log
@@ -105,7 +110,9 @@ func (ar *Archiver) connect(ctx context.Context, source Source) (*session, error
 	s.archived.Store(uint64(s.seen))
 	ar.state.started(s.run, parent)
 	ar.log.Info("backup run started", "run", s.run.id, "tid", s.seen, "new_timeline", parent == nil)
-	if len(sv.timelines) > 0 && parent != sv.timelines[0] {
+	if s.converted {
+		ar.log.Info("backup starts a new timeline: the database was converted to Python 3")
+	} else if len(sv.timelines) > 0 && parent != sv.timelines[0] {
 		left := sv.timelines[0].head
 		ar.log.Warn("backup starts a new timeline: the database lacks the last archived transaction", "archived", when(left.last),
 			"hint", "if the database was not meant to go back, restore the backup with -run "+left.id)
@@ -169,7 +176,38 @@ func (s *session) continues(ctx context.Context, h *history) (bool, error) {
 		s.log.Warn("backup cannot continue a damaged timeline", "run", h.head.id, "err", err)
 		return false, nil
 	}
-	return ok, err
+	if !ok || err != nil {
+		return false, err
+	}
+	converted, err := s.convertedSince(ctx, h)
+	s.converted = s.converted || converted
+	return !converted, err
+}
+
+// convertedSince reports whether the source was converted to Python 3 after the newest base of h began. A
+// restored file gets the marker of its first transaction, so that base cannot be continued.
+func (s *session) convertedSince(ctx context.Context, h *history) (bool, error) {
+	if source := s.source.Storage; !storage.Supports(source, reflect.TypeFor[storage.Python2Holder]()) || storage.HoldsPython2(source) {
+		return false, nil
+	}
+	var parts []segment
+	if n := len(h.bases); n > 0 {
+		parts = h.bases[n-1].segments()
+	} else if b, _ := h.resumable(); b != nil {
+		for _, name := range slices.Sorted(maps.Keys(b.objects)) {
+			if strings.HasSuffix(name, segmentSuffix) {
+				parts = append(parts, segment{Object: b.objects[name]})
+			}
+		}
+	}
+	if len(parts) == 0 {
+		return false, nil
+	}
+	c, err := s.a.readSegment(ctx, parts[0], false)
+	if isLost(err) { // a base that cannot be restored is replaced anyway
+		return false, nil
+	}
+	return err == nil && c.entries[0].Python2, err
 }
 
 // hasEnd reports whether the source has the last transaction of h, by content (rule V1). It returns
@@ -236,7 +274,7 @@ func (a *Archive) summarize(ctx context.Context, seg segment, tid storage.TID) (
 // the archive. Otherwise it is another database or an old copy, and would hide the latest state.
 func (s *session) checkRelated(ctx context.Context, sv *survey) error {
 	i := slices.IndexFunc(sv.timelines, func(h *history) bool { return len(h.bases) > 0 })
-	if s.source.ID != "" || i < 0 {
+	if s.source.ID != "" || s.converted || i < 0 {
 		return nil
 	}
 	h := sv.timelines[i]

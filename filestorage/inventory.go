@@ -1,7 +1,6 @@
 package filestorage
 
 import (
-	"cmp"
 	"context"
 	"slices"
 	"sync"
@@ -27,52 +26,97 @@ type fileInventory struct {
 	src         *source // not pinned
 	truncations uint64
 	then        storage.TID
+	digester    digester // used only by Digest
 
-	mu      sync.Mutex      // guards the fields below; taken before Storage.mu, and never held during I/O
-	txn     int64           // position of the transaction that is being read
-	next    int64           // position of its next record, or txn before the first one
-	seen    *oidindex.Index // see sighting
-	txns    []txnStart      // the transactions in which a record was confirmed
-	damaged bool            // the scan has stopped at a defect
+	mu       sync.Mutex      // guards the fields below; taken before Storage.mu, and never held during I/O
+	txn      int64           // position of the transaction that is being read
+	next     int64           // position of its next record, or txn before the first one
+	seen     *oidindex.Index // see sighting
+	txns     txnTable        // the transactions in which a record was confirmed
+	damaged  bool            // the scan has stopped at a defect
+	pointers pointerCheck
 }
 
-type txnStart struct {
-	pos int64
-	tid storage.TID
+// txnTable maps positions to transactions. A search of all of them for each object would miss the
+// processor's cache at most steps, so it first narrows the range by the block of the file.
+type txnTable struct {
+	starts []int64
+	tids   []storage.TID
+	blocks []int // for each block, the number of transactions that start before it
+}
+
+const txnTableBlock = 256 << 10
+
+// add appends a transaction, unless it is the last one already.
+func (t *txnTable) add(h *txnHeader) {
+	if n := len(t.starts); n > 0 && t.starts[n-1] == h.pos {
+		return
+	}
+	for int64(len(t.blocks)) <= h.pos/txnTableBlock {
+		t.blocks = append(t.blocks, len(t.starts))
+	}
+	t.starts, t.tids = append(t.starts, h.pos), append(t.tids, h.tid)
+}
+
+// tidAt returns the last transaction that starts before pos, or 0.
+func (t *txnTable) tidAt(pos int64) storage.TID {
+	from, to := t.before(pos/txnTableBlock), t.before(pos/txnTableBlock+1)
+	n, _ := slices.BinarySearch(t.starts[from:to], pos)
+	if from+n == 0 {
+		return 0
+	}
+	return t.tids[from+n-1]
+}
+
+func (t *txnTable) before(block int64) int {
+	if block < int64(len(t.blocks)) {
+		return t.blocks[block]
+	}
+	return len(t.starts)
 }
 
 // sighting is what the log has shown of an object so far. Two of them, for adjacent oids, take the
 // place of one position in fileInventory.seen.
-type sighting struct {
-	state uint32 // of its last record
-	then  bool   // the object existed at fileInventory.then
-}
+//
+// If the index pointed to the object's last record, the low bits are confirmedDeletion, or confirmedData plus
+// the record's inventory.Entry.Sum. Otherwise they are 0. sightingFlag says that the object existed at
+// fileInventory.then. An inventory without that time uses the flag for the results of superseded instead, so
+// that checking the pointers takes no memory.
+type sighting uint32
 
-// The states of a sighting.
 const (
-	unconfirmed       = iota // the index did not point to the record
-	confirmedDeletion        // it did, and the record is a deletion
-	confirmedData            // it did; the record's inventory.Entry.Sum is added to this value
+	confirmedDeletion sighting = 1
+	confirmedData     sighting = 2
 
 	sightingBits = 24
-	sightingThen = 1 << (sightingBits - 1)
+	sightingMask = 1<<sightingBits - 1
+	sightingFlag = 1 << (sightingBits - 1)
 )
 
-func (v *fileInventory) sightingOf(oid storage.OID) sighting {
-	bits := v.seen.Get(oid/2) >> (oid % 2 * sightingBits)
-	return sighting{state: uint32(bits & (sightingThen - 1)), then: bits&sightingThen != 0}
+// superseded returns the sighting of a record at pos to which the index does not point.
+func superseded(pos int64) sighting { return sightingFlag | sighting(shortPosition(pos)) }
+
+func (v *fileInventory) checksPointers() bool { return v.then == 0 }
+
+// sightingIn returns the sighting of oid, given its entry in fileInventory.seen.
+func sightingIn(pair int64, oid storage.OID) sighting {
+	return sighting(pair >> (oid % 2 * sightingBits) & sightingMask)
 }
 
-func (v *fileInventory) setSighting(oid storage.OID, s sighting) {
-	bits, shift := int64(s.state), oid%2*sightingBits
-	if s.then {
-		bits |= sightingThen
+// seenRecord is what an inventory needs to know of a record.
+type seenRecord struct {
+	oid             storage.OID
+	pos, next, prev int64
+	confirmed       sighting // its sighting if it is current
+	current         bool     // set by fileInventory.add
+}
+
+func newSeenRecord(rec *recordHeader, sum inventory.Checksum, deleted bool) seenRecord {
+	confirmed := confirmedData + sighting(sum.Sum())
+	if deleted {
+		confirmed = confirmedDeletion
 	}
-	if pair := v.seen.Get(oid/2)&^((1<<sightingBits-1)<<shift) | bits<<shift; pair != 0 {
-		v.seen.Set(oid/2, pair)
-	} else {
-		v.seen.Remove(oid / 2)
-	}
+	return seenRecord{oid: rec.oid, pos: rec.pos, next: rec.next(), prev: rec.prev, confirmed: confirmed}
 }
 
 // TakeInventory lets a mirror compare the current objects of its backends with one sequential read
@@ -121,9 +165,15 @@ func (r *logReader) sawTransaction(h txnHeader) {
 
 // sawRecord shows a record of the transaction h to the inventories. data is nil for a deletion.
 func (r *logReader) sawRecord(h txnHeader, rec recordHeader, data []byte) {
+	if len(r.s.openInventories()) > 0 && h.pos != r.salvaged { // salvaging drops pointers
+		r.sawRecords(&h, []seenRecord{newSeenRecord(&rec, inventory.Checksum(0).Add(data), data == nil)})
+	}
+}
+
+func (r *logReader) sawRecords(h *txnHeader, batch []seenRecord) {
 	for _, v := range r.s.openInventories() {
 		if v.appliesTo(&r.view) {
-			v.add(h, rec, inventory.Checksum(0).Add(data), data == nil)
+			v.add(h, batch)
 		}
 	}
 }
@@ -137,39 +187,65 @@ func (v *fileInventory) enter(h txnHeader) {
 	}
 }
 
-// add checks a record against the index, if it is the next one.
-func (v *fileInventory) add(h txnHeader, rec recordHeader, sum inventory.Checksum, deleted bool) {
+// add checks consecutive records against the index, from the one that is next.
+func (v *fileInventory) add(h *txnHeader, batch []seenRecord) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	if v.txn != h.pos || max(v.next, h.records()) != rec.pos {
+	next := max(v.next, h.records())
+	for len(batch) > 0 && batch[0].pos < next {
+		batch = batch[1:]
+	}
+	if v.txn != h.pos || len(batch) == 0 || batch[0].pos != next {
 		return
 	}
-	if v.next = rec.next(); v.next == h.end() {
+	if v.next = batch[len(batch)-1].next; v.next == h.end() {
 		v.txn, v.next = h.next(), h.next()
 	}
 	v.s.mu.RLock()
-	current := !v.s.closed && v.s.index.Get(rec.oid) == rec.pos
+	for i := range batch {
+		batch[i].current = !v.s.closed && v.s.index.Get(batch[i].oid) == batch[i].pos
+	}
 	v.s.mu.RUnlock()
-	seen := sighting{state: unconfirmed, then: !deleted}
-	if h.tid > v.then {
-		seen.then = v.sightingOf(rec.oid).then
+	for i := range batch {
+		v.seen.Get(batch[i].oid / 2) // in a short loop, the processor overlaps the cache misses
 	}
-	if current {
-		if seen.state = confirmedData + sum.Sum(); deleted {
-			seen.state = confirmedDeletion
-		}
-		if n := len(v.txns); n == 0 || v.txns[n-1].pos != h.pos {
-			v.txns = append(v.txns, txnStart{h.pos, h.tid})
-		}
+	for i := range batch {
+		v.sight(h, &batch[i])
 	}
-	v.setSighting(rec.oid, seen)
+}
+
+// sight replaces the sighting of an object with that of its next record.
+func (v *fileInventory) sight(h *txnHeader, rec *seenRecord) {
+	var seen sighting
+	if rec.current {
+		seen = rec.confirmed
+		v.txns.add(h)
+	}
+	pair := v.seen.Get(rec.oid / 2)
+	switch previous := sightingIn(pair, rec.oid); {
+	case v.checksPointers():
+		v.pointers.add(h, rec, previous)
+		if !rec.current {
+			seen = superseded(rec.pos)
+		}
+	case h.tid > v.then:
+		seen |= previous & sightingFlag
+	case rec.confirmed != confirmedDeletion:
+		seen |= sightingFlag
+	}
+	shift := rec.oid % 2 * sightingBits
+	if pair = pair&^(sightingMask<<shift) | int64(seen)<<shift; pair != 0 {
+		v.seen.Set(rec.oid/2, pair)
+	} else {
+		v.seen.Remove(rec.oid / 2)
+	}
 }
 
 // position returns where the scan continues. ok is false if it cannot.
 func (v *fileInventory) position(view *view) (txn, next int64, ok bool) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	return v.txn, v.next, !v.damaged && v.appliesTo(view)
+	return v.txn, v.next, !v.damaged && v.appliesTo(view) && slices.Contains(v.s.openInventories(), v)
 }
 
 // Scan implements inventory.Inventory. A defect in the log ends the scan without an error, because
@@ -181,10 +257,12 @@ func (v *fileInventory) Scan(ctx context.Context, limit inventory.Limit) (done i
 	}
 	defer r.close()
 	var h txnHeader
+	var batch []seenRecord
 	for began := time.Now(); ; {
 		txn, next, ok := v.position(&r.view)
 		if done.Left = r.end - next; !ok || done.Left <= 0 {
-			return inventory.Scanned{Read: done.Read}, nil
+			flaws, err := v.flaws(r)
+			return inventory.Scanned{Read: done.Read, Flaws: flaws}, err
 		}
 		if done.Read > 0 && (done.Read >= limit.Bytes || time.Since(began) >= limit.Time) {
 			return done, nil
@@ -194,7 +272,8 @@ func (v *fileInventory) Scan(ctx context.Context, limit inventory.Limit) (done i
 		}
 		reached := next
 		if err == nil {
-			reached, err = v.scanBatch(r, h, max(next, h.records()))
+			v.enter(h)
+			reached, err = r.scanBatch(&h, max(next, h.records()), &batch, nil)
 		}
 		switch {
 		case errtype.Is[*storage.CorruptError](err):
@@ -212,58 +291,68 @@ func (v *fileInventory) Scan(ctx context.Context, limit inventory.Limit) (done i
 	}
 }
 
-// scanBatch reads some records of the transaction h from pos on, and returns where it has stopped.
-func (v *fileInventory) scanBatch(r *logReader, h txnHeader, pos int64) (int64, error) {
-	if v.enter(h); h.status == statusUndone {
+// scanBatch shows some records of the transaction h from pos on to the inventories, and returns where it has
+// stopped. visit, if not nil, also receives them, with data that is valid until it returns. batch is reused.
+func (r *logReader) scanBatch(h *txnHeader, pos int64, batch *[]seenRecord, visit func(*storage.Record) error) (int64, error) {
+	if h.status == statusUndone {
 		return h.next(), nil
 	}
+	*batch = (*batch)[:0]
 	err := r.step(func() (*defect, error) {
-		for start := pos; pos < h.end() && pos-start < batchBytes; {
-			rec, bad, err := r.w.record(pos, h)
-			if bad != nil || err != nil {
+		var rec recordHeader
+		var out storage.Record
+		for start := pos; pos < h.end() && pos-start < batchBytes && len(*batch) < batchRecords; pos = rec.next() {
+			if bad, err := r.w.readRecord(&rec, pos, h); bad != nil || err != nil {
 				return bad, err
 			}
-			var out storage.Record
-			if rec.size == 0 {
-				if err := r.fill(&out, rec); err != nil {
-					return nil, err
-				}
+			out = storage.Record{OID: rec.oid, TID: rec.tid}
+			sum, err := r.sumOfData(&out, &rec, visit != nil)
+			if err == nil && visit != nil {
+				err = visit(&out)
 			}
-			sum := inventory.Checksum(0).Add(out.Data)
-			for at, end := rec.data(), rec.data()+rec.size; at < end; at += windowSize {
-				b, err := r.w.at(at, int(min(end-at, windowSize)))
-				if err != nil {
-					return nil, err
-				}
-				sum = sum.Add(b)
+			if err != nil {
+				return nil, err
 			}
-			v.add(h, rec, sum, rec.size == 0 && out.Data == nil)
-			pos = rec.next()
+			*batch = append(*batch, newSeenRecord(&rec, sum, out.Data == nil))
 		}
 		return nil, nil
 	})
+	r.sawRecords(h, *batch)
 	return pos, err
+}
+
+// sumOfData returns the checksum of the data of rec, and lends the data to out until the next read. Unless
+// entire is set, that is only the last part of a large record.
+func (r *logReader) sumOfData(out *storage.Record, rec *recordHeader, entire bool) (sum inventory.Checksum, err error) {
+	if rec.size == 0 || entire && rec.size > windowSize {
+		err = r.fill(out, *rec)
+		return sum.Add(out.Data), err
+	}
+	for at, end := rec.data(), rec.next(); at < end && err == nil; at += windowSize {
+		out.Data, err = r.w.at(at, int(min(end-at, windowSize)))
+		sum = sum.Add(out.Data)
+	}
+	return sum, err
 }
 
 // List implements inventory.Inventory.
 func (v *fileInventory) List(ctx context.Context, from storage.OID, limit inventory.Limit) ([]inventory.Entry, error) {
 	var entries []inventory.Entry
-	oids := make([]storage.OID, 0, oidBatch)
+	batch := make([]inventory.Entry, 0, oidBatch)
 	for began, read := time.Now(), int64(0); len(entries)+oidBatch <= inventory.MaxListed; {
 		err := ctx.Err()
 		if err == nil {
-			oids, err = v.s.oidsFrom(from, oids[:0])
+			batch, err = v.entriesFrom(from, batch[:0])
 		}
 		if err != nil {
 			return nil, err
 		}
-		if entries == nil && len(oids) == oidBatch {
+		if entries == nil && len(batch) == oidBatch {
 			entries = make([]inventory.Entry, 0, inventory.MaxListed)
 		}
-		for _, oid := range oids {
-			e := v.entry(oid)
+		for _, e := range batch {
 			if !e.Scanned {
-				rec, err := v.s.current(ctx, oid)
+				rec, err := v.s.current(ctx, e.OID)
 				if err != nil && len(entries) == 0 {
 					return nil, err
 				}
@@ -281,35 +370,51 @@ func (v *fileInventory) List(ctx context.Context, from storage.OID, limit invent
 				return entries, nil
 			}
 		}
-		if len(oids) < oidBatch || oids[oidBatch-1] == maxOID {
+		if len(batch) < oidBatch || batch[oidBatch-1].OID == maxOID {
 			break
 		}
-		from = oids[oidBatch-1] + 1
+		from = batch[oidBatch-1].OID + 1
 	}
 	return entries, nil
 }
 
-// entry returns what the scan has found out about an object.
-func (v *fileInventory) entry(oid storage.OID) inventory.Entry {
+// entriesFrom appends what the scan has found out about up to oidBatch objects with oid ≥ from.
+func (v *fileInventory) entriesFrom(from storage.OID, entries []inventory.Entry) ([]inventory.Entry, error) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	v.s.mu.RLock()
+	v.s.rlockSorted()
 	defer v.s.mu.RUnlock()
-	e, now := inventory.Entry{OID: oid}, v.s.viewLocked(context.Background())
-	if v.s.closed || !v.appliesTo(&now) {
-		return e
+	if v.s.closed {
+		return nil, storage.ErrClosed
 	}
-	pos, seen := v.s.index.Get(oid), v.sightingOf(oid)
-	if pos >= v.next {
-		return e
+	now := v.s.viewLocked(context.Background())
+	for at := range v.s.index.From(from) {
+		entries = append(entries, inventory.Entry{OID: at.OID})
+		if at.Pos < v.next && v.appliesTo(&now) {
+			v.describe(&entries[len(entries)-1], at.Pos)
+		}
+		if len(entries) == oidBatch {
+			break
+		}
 	}
-	if e.Then = inventory.Absent; seen.then {
-		e.Then = inventory.Present
+	return entries, nil
+}
+
+// describe completes the entry of an object whose position in the index the scan has passed.
+func (v *fileInventory) describe(e *inventory.Entry, pos int64) {
+	seen := sightingIn(v.seen.Get(e.OID/2), e.OID)
+	e.Then = inventory.Absent
+	if seen&sightingFlag != 0 {
+		if v.checksPointers() {
+			return
+		}
+		e.Then, seen = inventory.Present, seen&^sightingFlag
 	}
-	after, _ := slices.BinarySearchFunc(v.txns, pos, func(t txnStart, pos int64) int { return cmp.Compare(t.pos, pos) })
-	if seen.state != unconfirmed && after > 0 {
-		e.TID, e.Deleted, e.Scanned = v.txns[after-1].tid, seen.state == confirmedDeletion, true
-		e.Sum = max(seen.state, confirmedData) - confirmedData
+	if seen == 0 {
+		return
 	}
-	return e
+	if e.TID = v.txns.tidAt(pos); e.TID != 0 {
+		e.Deleted, e.Scanned = seen == confirmedDeletion, true
+		e.Sum = uint32(max(seen, confirmedData) - confirmedData)
+	}
 }

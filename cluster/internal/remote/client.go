@@ -27,9 +27,9 @@ type client struct {
 	streams   streamPool
 	// python2 is the Python version announced to the host. nonEmpty is set once the backend is
 	// known to hold a transaction, which fixes that version.
-	python2, nonEmpty atomic.Bool
-	ctx               context.Context // cancelled by Close
-	stop              context.CancelFunc
+	python2, announced, nonEmpty atomic.Bool
+	ctx                          context.Context // cancelled by Close
+	stop                         context.CancelFunc
 
 	mu          sync.Mutex // guards the fields below
 	closed      bool
@@ -269,7 +269,12 @@ func (c *client) AwaitDisk(ctx context.Context) error {
 }
 
 // Python2 implements storage.Python2Holder.
-func (c *client) Python2() bool { return c.offer.Load().has(capPython2) || c.python2.Load() }
+func (c *client) Python2() bool {
+	if c.announced.Load() { // the offer has the marker of the empty file
+		return c.python2.Load()
+	}
+	return c.offer.Load().has(capPython2)
+}
 
 // announcePython2 reports the Python version of an empty backend's first transaction to the host.
 // That transaction fixes the version of the database, and the ZEO protocol does not carry it. If a
@@ -277,7 +282,8 @@ func (c *client) Python2() bool { return c.offer.Load().has(capPython2) || c.pyt
 //
 // The version is part of the handshake, so this redials, once in the life of a replica.
 func (c *client) announcePython2(ctx context.Context, meta storage.Meta) error {
-	if meta.TID == 0 || meta.Python2 == c.python2.Load() || c.nonEmpty.Load() { // only a probe has no tid
+	agreed := meta.Python2 == c.python2.Load() && meta.Python2 == c.Python2()
+	if meta.TID == 0 || agreed || c.nonEmpty.Load() { // only a probe has no tid
 		return nil
 	}
 	last, err := c.zeo.Load().LastTID(ctx)
@@ -289,6 +295,7 @@ func (c *client) announcePython2(ctx context.Context, meta storage.Meta) error {
 		return nil
 	}
 	c.python2.Store(meta.Python2)
+	c.announced.Store(true)
 	return c.redial(ctx)
 }
 

@@ -31,7 +31,13 @@ type inventoryArgs struct {
 	Then  storage.TID
 	From  storage.OID
 	Limit inventory.Limit
+	// Digest makes a scan return a digestReply. A host of version 0.5 ignores it, scans a few records, and
+	// so returns no digests.
+	Digest *inventory.DigestRequest `json:",omitempty"`
 }
+
+// digestReply holds digests in the big-endian form of encoding/binary.
+type digestReply struct{ Digests []byte }
 
 // TakeInventory implements inventory.Taker.
 func (c *client) TakeInventory(ctx context.Context, then storage.TID) (inventory.Inventory, error) {
@@ -56,6 +62,32 @@ func (v remoteInventory) Scan(ctx context.Context, limit inventory.Limit) (done 
 		err = m.decode(&done)
 	}
 	return done, err
+}
+
+// Local implements inventory.Digester.
+func (v remoteInventory) Local() bool { return false }
+
+// Digest implements inventory.Digester.
+func (v remoteInventory) Digest(ctx context.Context, req inventory.DigestRequest) ([]inventory.Digest, error) {
+	var reply digestReply
+	m, err := v.step(ctx, opScanInventory, inventoryArgs{Digest: &req}, nil)
+	if err == nil {
+		err = m.decode(&reply)
+	}
+	if err != nil {
+		return nil, err
+	}
+	digests := make([]inventory.Digest, len(reply.Digests)/binary.Size(inventory.Digest{}))
+	_, err = binary.Decode(reply.Digests, binary.BigEndian, digests)
+	return digests, err
+}
+
+func serveDigests(ctx context.Context, d inventory.Digester, req inventory.DigestRequest) (reply digestReply, err error) {
+	digests, err := d.Digest(ctx, req)
+	if err == nil {
+		reply.Digests, err = binary.Append(nil, binary.BigEndian, digests)
+	}
+	return reply, err
 }
 
 // List implements inventory.Inventory.
@@ -142,7 +174,11 @@ func (h *rpcHandler) serveInventory(req rpcRequest) (with any, lists [][]storage
 	case opTakeInventory:
 		h.inventory, err = h.session.TakeInventory(req.ctx, args.Then)
 	case opScanInventory:
-		with, err = h.inventory.Scan(req.ctx, args.Limit)
+		if d, ok := h.inventory.(inventory.Digester); ok && args.Digest != nil {
+			with, err = serveDigests(req.ctx, d, *args.Digest)
+		} else {
+			with, err = h.inventory.Scan(req.ctx, args.Limit)
+		}
 	case opListInventory:
 		var entries []inventory.Entry
 		entries, err = h.inventory.List(req.ctx, args.From, args.Limit)
@@ -164,7 +200,11 @@ func (s *session) TakeInventory(ctx context.Context, then storage.TID) (inventor
 	if err != nil {
 		return nil, err
 	}
-	return &sessionInventory{s, inner, release}, nil
+	v := &sessionInventory{s, inner, release}
+	if d, ok := inner.(inventory.Digester); ok {
+		return sessionDigester{v, d}, nil
+	}
+	return v, nil
 }
 
 // sessionInventory is an inventory whose calls are refused once its session is revoked.
@@ -186,3 +226,14 @@ func (v *sessionInventory) List(ctx context.Context, from storage.OID, limit inv
 
 // Close implements inventory.Inventory.
 func (v *sessionInventory) Close() { v.release() }
+
+// sessionDigester is a sessionInventory that computes digests.
+type sessionDigester struct {
+	*sessionInventory
+	inventory.Digester
+}
+
+// Digest implements inventory.Digester.
+func (v sessionDigester) Digest(ctx context.Context, req inventory.DigestRequest) ([]inventory.Digest, error) {
+	return read(ctx, v.session, func(ctx context.Context) ([]inventory.Digest, error) { return v.Digester.Digest(ctx, req) })
+}

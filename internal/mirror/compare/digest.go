@@ -38,6 +38,8 @@ type Summary struct {
 
 	Damaged bool // see [IsDamaged]
 
+	packed    bool
+	extension []byte
 	lostBlobs []storage.OID
 	encoded   []storage.OID // the records that have no blob here, and would not show that it is lost
 }
@@ -59,6 +61,7 @@ func Summarize(ctx context.Context, txn *storage.Transaction) (Summary, error) {
 			return s, err
 		}
 	}
+	s.packed, s.extension = txn.Status == storage.StatusPacked, txn.Extension
 	h := newTxnHash(txn.Meta)
 	s.Meta = h.sum()
 	for _, oid := range slices.Sorted(maps.Keys(s.Records)) {
@@ -183,7 +186,7 @@ type Cursor struct {
 }
 
 // NewCursor returns a cursor over log. If filter is not nil, each transaction passes through it
-// before it is summarized. The caller must close the cursor.
+// before it is summarized, and is skipped if the result is nil. The caller must close the cursor.
 func NewCursor(ctx context.Context, log iter.Seq2[*storage.Transaction, error], filter func(*storage.Transaction) *storage.Transaction) *Cursor {
 	next, stop := iter.Pull2(func(yield func(Summary, error) bool) {
 		for txn, err := range log {
@@ -191,6 +194,9 @@ func NewCursor(ctx context.Context, log iter.Seq2[*storage.Transaction, error], 
 			if err == nil {
 				if filter != nil {
 					txn = filter(txn)
+				}
+				if txn == nil {
+					continue
 				}
 				s, err = Summarize(ctx, txn)
 			}

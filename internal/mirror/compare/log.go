@@ -109,8 +109,11 @@ type forkSearch struct {
 // keeps reports whether the target can keep t, its version of the source's transaction s. In a full
 // comparison, an intact version prevails over a damaged one (rule V16).
 func (f *forkSearch) keeps(ctx context.Context, t, s Summary) (bool, error) {
-	if full := f.filter == nil; full && t.Damaged != s.Damaged {
+	switch full := f.filter == nil; {
+	case full && t.Damaged != s.Damaged:
 		return s.Damaged, nil
+	case full && HeadersDiffer(&t, &s, max(f.target.horizon, f.source.horizon)):
+		return false, nil
 	}
 	return f.same(ctx, t, s)
 }

@@ -48,6 +48,7 @@ type Survey[R Replica] struct {
 type takenInventory struct {
 	inventory.Inventory
 	release context.CancelFunc
+	flaws   []inventory.Flaw
 }
 
 // Object is the current record of an object on one replica.
@@ -92,8 +93,32 @@ func (s *Survey[R]) take(ctx context.Context, r R) error {
 	if s.taken == nil {
 		s.taken = make(map[R]*takenInventory)
 	}
-	s.taken[r] = &takenInventory{taken, release}
+	s.taken[r] = &takenInventory{Inventory: taken, release: release}
 	return nil
+}
+
+// Digester returns the inventory that Begin has taken of r, or nil unless it computes digests.
+func (s *Survey[R]) Digester(r R) (d inventory.Digester) {
+	if taken := s.taken[r]; taken != nil {
+		d, _ = taken.Inventory.(inventory.Digester)
+	}
+	return d
+}
+
+// Flaws returns what a completed scan of r has found. Then must be 0.
+func (s *Survey[R]) Flaws(r R) []inventory.Flaw {
+	if taken := s.taken[r]; taken != nil {
+		return taken.flaws
+	}
+	return nil
+}
+
+// Discard releases the inventory of r after a failure: it may have lost its connection, or still be in a call.
+func (s *Survey[R]) Discard(r R) {
+	if taken := s.taken[r]; taken != nil {
+		taken.release()
+		delete(s.taken, r)
+	}
 }
 
 // Close releases the inventories.
@@ -111,7 +136,7 @@ func (s *Survey[R]) Close() {
 // If a replica fails or hangs, Walk returns a [*storage.BackendError] that names it. visit runs in
 // another goroutine, but never after Walk has returned.
 func (s *Survey[R]) Walk(ctx context.Context, replicas []R, from storage.OID, visit func(Row) error) error {
-	err := s.scan(ctx, replicas)
+	err := s.Scan(ctx, replicas)
 	if err == nil {
 		sides := make([]*walkSide, len(replicas))
 		for i, r := range replicas {
@@ -119,17 +144,16 @@ func (s *Survey[R]) Walk(ctx context.Context, replicas []R, from storage.OID, vi
 		}
 		err = walk(ctx, s.Env, sides, visit)
 	}
-	for r, taken := range s.taken {
-		if Blames(err, r.Name()) { // it may have lost its connection, or still be in a call
-			taken.release()
-			delete(s.taken, r)
+	for r := range s.taken {
+		if Blames(err, r.Name()) {
+			s.Discard(r)
 		}
 	}
 	return err
 }
 
-// scan completes the scans of the replicas, all at the same time.
-func (s *Survey[R]) scan(ctx context.Context, replicas []R) error {
+// Scan completes the scans of the replicas, all at the same time.
+func (s *Survey[R]) Scan(ctx context.Context, replicas []R) error {
 	for _, r := range replicas {
 		if err := s.take(ctx, r); err != nil && !errors.Is(err, errors.ErrUnsupported) {
 			return err
@@ -140,7 +164,7 @@ func (s *Survey[R]) scan(ctx context.Context, replicas []R) error {
 		results, errs := make([]inventory.Scanned, len(replicas)), make([]error, len(replicas))
 		var calls sync.WaitGroup
 		for i, r := range replicas {
-			taken, limit := s.taken[r], s.limit()
+			taken, limit := s.taken[r], s.Limit()
 			calls.Go(func() {
 				results[i], errs[i] = deadline.Call(ctx, s.Env.Detached(s.Env.ReadTimeout()), func(ctx context.Context) (inventory.Scanned, error) {
 					return taken.Scan(ctx, limit)
@@ -157,6 +181,7 @@ func (s *Survey[R]) scan(ctx context.Context, replicas []R) error {
 			if errs[i] != nil {
 				return failure(r.Name(), errs[i])
 			}
+			s.taken[r].flaws = results[i].Flaws
 			if most.Read, most.Left = max(most.Read, results[i].Read), max(most.Left, results[i].Left); results[i].Left > 0 {
 				unfinished = append(unfinished, r)
 			}
@@ -176,7 +201,8 @@ func (s *Survey[R]) Work(visited, objects int64) (done, total int64) {
 	return s.scanned + visited*ListedBytes, s.scanned + s.left + objects*ListedBytes
 }
 
-func (s *Survey[R]) limit() inventory.Limit {
+// Limit returns the limit of one call to an inventory.
+func (s *Survey[R]) Limit() inventory.Limit {
 	limit := inventory.Limit{Bytes: maxStepBytes, Time: min(maxStepTime, s.Env.ReadTimeout()/8)}
 	if s.Rate > 0 {
 		limit.Bytes = min(limit.Bytes, s.Rate/stepsPerSecond+1)
@@ -187,7 +213,7 @@ func (s *Survey[R]) limit() inventory.Limit {
 // batches returns the iterator of the objects of r. Each batch is valid until the next one.
 func (s *Survey[R]) batches(r R, from storage.OID) func(context.Context) iter.Seq2[[]Object, error] {
 	if taken := s.taken[r]; taken != nil {
-		limit := s.limit()
+		limit := s.Limit()
 		return func(ctx context.Context) iter.Seq2[[]Object, error] { return listed(ctx, taken, from, limit) }
 	}
 	return func(ctx context.Context) iter.Seq2[[]Object, error] { return loaded(ctx, r.Storage(), from) }
@@ -204,9 +230,9 @@ func listed(ctx context.Context, taken inventory.Inventory, from storage.OID, li
 			if err != nil || len(entries) == 0 {
 				return
 			}
-			batch = slices.Grow(batch[:0], len(entries))
-			for _, e := range entries {
-				batch = append(batch, Object{Entry: e})
+			batch = slices.Grow(batch[:0], len(entries))[:len(entries)]
+			for i := range entries {
+				batch[i].Entry = entries[i]
 			}
 			if from = entries[len(entries)-1].OID + 1; !yield(batch, nil) || from == 0 {
 				return

@@ -18,7 +18,7 @@ import (
 // [storage.Forwarder] hides, because a wrapper may change the records.
 type Taker interface {
 	// TakeInventory returns an inventory that has read nothing yet. then is the time to which
-	// [Entry.Then] refers. The caller must close the inventory.
+	// [Entry.Then] refers. If it is 0, the scan looks for flaws instead. The caller must close the inventory.
 	TakeInventory(ctx context.Context, then storage.TID) (Inventory, error)
 }
 
@@ -44,7 +44,19 @@ type Limit struct {
 type Scanned struct {
 	Read int64 // by this call
 	Left int64 // 0 if the scan is complete
+	// Flaws is set once the scan is complete. Hosts before version 0.6 report none.
+	Flaws []Flaw `json:",omitempty"`
 }
+
+// Flaw is damage that changes what clients get, and that an iteration of the log does not show.
+type Flaw struct {
+	OID    storage.OID
+	TID    storage.TID // 0 if it concerns the whole storage
+	Reason string
+}
+
+// MaxFlaws is the most records whose flaws a scan reports.
+const MaxFlaws = 100
 
 // MaxListed is the most entries that one call of [Inventory.List] returns.
 const MaxListed = 1 << 13
@@ -75,7 +87,7 @@ type Checksum uint32
 
 // Sums is the number of different results of [Checksum.Sum]. They are short, because an inventory holds
 // one for each object. They only have to show that a load returns a record of the log, whose contents a
-// verification compares by SHA-256.
+// verification compares by a full hash.
 const Sums = 1<<23 - 15 // a prime
 
 // Add continues the checksum.

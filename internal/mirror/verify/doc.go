@@ -6,9 +6,10 @@
 // [Verifier.Run] has three phases, during which reads and commits continue:
 //
 //  1. It reads all logs side by side, up to the transaction that was the last at the start, and
-//     compares the metadata and the digest of each record.
+//     compares the metadata and the digest of each record. digests.go has a shortcut for that.
 //  2. It compares the current record of every object, by serial and data. A replica that can take an
 //     inventory has checked its index during the first phase, and reads almost nothing here.
+//     It also reports wrong pointers between its records; see flaws.go.
 //  3. With [Options.MaxObjects], it searches for dangling references. They are not findings.
 //
 // Data that a pack of one replica may have removed is not a difference; see package compare. The

@@ -15,13 +15,16 @@ import (
 func (v *verification) compareLogs(ctx context.Context) error {
 	v.report.Phase = PhaseLog
 	v.gauge.begin(v.report.Progress)
-	for _, x := range v.active() {
-		defer x.closeLog()
-		v.advance(ctx, x)
-	}
+	defer v.closeLogs()
 	for {
+		if err := v.skipEqual(ctx); err != nil {
+			return err
+		}
 		var tid storage.TID
 		for _, x := range v.active() {
+			if !x.positioned {
+				v.advance(ctx, x)
+			}
 			if x.more && (tid == 0 || x.txn.TID < tid) {
 				tid = x.txn.TID
 			}
@@ -32,17 +35,20 @@ func (v *verification) compareLogs(ctx context.Context) error {
 		if err := v.verifyTransaction(ctx, tid); err != nil {
 			return err
 		}
-		v.report.TID = tid
-		v.report.Transactions++
-		if err := v.throttle(ctx); err != nil {
+		if err := v.completeTransaction(ctx, tid); err != nil {
 			return err
 		}
-		for _, x := range v.active() {
-			if x.at(tid) {
-				v.advance(ctx, x)
-			}
-		}
 	}
+}
+
+// completeTransaction moves the verification past transaction tid.
+func (v *verification) completeTransaction(ctx context.Context, tid storage.TID) error {
+	v.report.TID = tid
+	v.report.Transactions++
+	for _, x := range v.sides {
+		x.positioned = x.positioned && !x.at(tid)
+	}
+	return v.throttle(ctx)
 }
 
 // verifyTransaction compares one transaction on all sides, repairs it if possible, and reports the
@@ -84,6 +90,7 @@ func (v *verification) compareTransaction(ctx context.Context, tid storage.TID) 
 	}
 	sides := v.active()
 	inferMissingBlobs(sides, tid)
+	v.compareHeaders(sides, tid)
 	first := slices.IndexFunc(sides, func(x *side) bool { return x.at(tid) })
 	if first < 0 || !slices.ContainsFunc(sides, func(x *side) bool {
 		return !x.at(tid) || x.txn.Digest != sides[first].txn.Digest || len(x.missingBlob) > 0

@@ -31,9 +31,8 @@ func (v *verification) beginSurvey(ctx context.Context) {
 	if v.graph != nil && v.report.TID == 0 && len(sequential) > 0 {
 		v.mapped = sequential[0]
 	}
-	if len(sides) > 1 || v.mapped != nil {
-		v.survey.Begin(ctx, sides)
-	}
+	v.survey.Begin(ctx, sides)
+	v.beginDigests(sides)
 	v.gauge.work, v.gauge.sequential = v.survey.Work, len(sequential) == len(sides)
 }
 
@@ -48,7 +47,7 @@ func (v *verification) compareObjects(ctx context.Context) error {
 		sides := slices.DeleteFunc(v.active(), func(x *side) bool {
 			return !storage.Supports(x.Storage(), reflect.TypeFor[storage.RecordIterator]())
 		})
-		if len(sides) < 2 && !slices.Contains(sides, v.mapped) { // the graph needs its index checked
+		if len(sides) < 2 && !slices.ContainsFunc(sides, v.survey.Sequential) { // a scan needs nothing to compare with
 			return nil
 		}
 		err := v.walkObjects(ctx, sides)
@@ -70,6 +69,9 @@ func (v *verification) compareObjects(ctx context.Context) error {
 	return ctx.Err()
 }
 
+// listedPerReport spaces the looks at the clock, which takes longer than an object that needs no read.
+const listedPerReport = 256
+
 // errDegraded stops a walk that includes a replica that is no longer compared.
 var errDegraded = errors.New("a backend was degraded")
 
@@ -89,6 +91,9 @@ func (v *verification) walkObjects(ctx context.Context, sides []*side) error {
 		}
 		if row.Same() { // their blobs were compared with the logs
 			v.rememberObject(row, mapped)
+			if row.Read() == 0 && v.report.Objects%listedPerReport != 1 {
+				return nil
+			}
 		} else if err := v.verifyObject(ctx, sides, row); err != nil {
 			return err
 		}

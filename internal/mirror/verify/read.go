@@ -52,6 +52,8 @@ func (v *verification) readFailed(ctx context.Context, x *side, err error) {
 		f := Finding{Backend: x.Name(), Kind: Unreadable, OID: c.OID, TID: c.TID, Detail: err.Error(), Wrong: true}
 		if v.report.Phase == PhaseObjects { // its log was readable
 			f.Detail += "; only the index may be damaged: " + rebuildIndexHint
+		} else if len(v.active()) > 0 {
+			f.Detail += "; " + replaceHint
 		}
 		v.unreadable = append(v.unreadable, f)
 		return
@@ -67,6 +69,7 @@ func (v *verification) readFailed(ctx context.Context, x *side, err error) {
 // advance moves x to its first transaction after report.TID.
 func (v *verification) advance(ctx context.Context, x *side) {
 	var err error
+	x.positioned = true
 	x.txn, err = retry(ctx, v, x, func() (txn compare.Summary, err error) {
 		if x.cursor == nil {
 			x.cursor = v.openLog(ctx, x, v.report.TID+1, v.report.Through)
@@ -106,6 +109,9 @@ func (v *verification) openLog(ctx context.Context, x *side, from, through stora
 		ctx, check = loadhint.CheckBlobs(ctx)
 	}
 	return compare.NewCursor(ctx, x.Timed().Iterate(ctx, from, through), func(txn *storage.Transaction) *storage.Transaction {
+		if txn.TID <= v.skip.through {
+			return nil
+		}
 		x.missingBlob, x.encoded = nil, nil
 		out := *txn
 		out.Records = func(yield func(storage.Record, error) bool) {
@@ -121,13 +127,9 @@ func (v *verification) openLog(ctx context.Context, x *side, from, through stora
 						err = x.statBlob(ctx, r)
 					}
 				}
-				v.countRead(x, len(r.Data))
-				if x == v.mapped && err == nil {
+				v.countRecords(x, 1, int64(len(r.Data)))
+				if x == v.mapped && err == nil && !v.skip.enabled { // the digests have supplied later records
 					v.mapObject(r.OID, r.Data)
-				}
-				if x == v.sides[0] {
-					v.gauge.records++
-					v.gauge.data += int64(len(r.Data))
 				}
 				if !yield(r, err) {
 					return
@@ -136,6 +138,13 @@ func (v *verification) openLog(ctx context.Context, x *side, from, through stora
 		}
 		return &out
 	})
+}
+
+func (v *verification) closeLogs() {
+	for _, x := range v.sides {
+		x.closeLog()
+		x.positioned = false
+	}
 }
 
 func (x *side) closeLog() {
@@ -232,6 +241,16 @@ func (v *verification) countRead(x *side, n int) {
 	v.bytesRead += int64(n)
 	if x == v.sides[0] {
 		v.report.Bytes += int64(n)
+	}
+}
+
+// countRecords counts records of the log of x, with their data.
+func (v *verification) countRecords(x *side, records, bytes int64) {
+	v.bytesRead += bytes
+	if x == v.sides[0] {
+		v.report.Bytes += bytes
+		v.gauge.records += records
+		v.gauge.data += bytes
 	}
 }
 

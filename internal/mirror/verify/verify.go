@@ -70,6 +70,7 @@ type verification struct {
 	survey compare.Survey[*side]
 	graph  *objgraph.Links // the objects as of report.Through; nil without Options.MaxObjects
 	mapped *side           // the side whose log is read into graph, or nil
+	skip   skipping
 
 	unlisted []Archive      // the archives, until their blobs are first needed
 	archives []*openArchive // from then on, those that could be listed
@@ -107,6 +108,8 @@ type side struct {
 	collected      []storage.OID
 	collectedKnown bool
 
+	digests     digestQueue
+	positioned  bool            // txn and more describe the first transaction after report.TID
 	cursor      *compare.Cursor // nil if the log must be reopened after report.TID
 	txn         compare.Summary // the transaction at the cursor, if more is set
 	more        bool
@@ -146,9 +149,15 @@ func (v *verification) run(ctx context.Context) error {
 	if err == nil {
 		err = v.compareObjects(ctx)
 	}
-	v.survey.Close()
 	if err == nil {
-		err = v.flushFindings(ctx)
+		v.compareMarkers()
+	} else {
+		v.found, v.unreadable = nil, nil // a resumed verification finds them again, but does not scan for flaws
+	}
+	v.reportFlaws()
+	v.survey.Close()
+	if flushErr := v.flushFindings(ctx); err == nil {
+		err = flushErr
 	}
 	v.gauge.Reset() // the rest cannot be estimated
 	v.progress(true)

@@ -1,0 +1,124 @@
+package filestorage
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/zeoraid/raidstorage/internal/mirror/inventory"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+var _ inventory.Digester = (*fileInventory)(nil)
+
+// errUnordered ends the digests of a log whose tids step back. Only an iteration can place its transactions.
+var errUnordered = errors.New("transaction ids are out of order")
+
+// digester is the state that one call of Digest leaves to the next.
+type digester struct {
+	hasher *inventory.Hasher
+	last   storage.TID // the last transaction that was hashed
+	next   int64       // the position after it, or 0
+	blobs  logFilter
+	batch  []seenRecord
+}
+
+// Local implements inventory.Digester.
+func (v *fileInventory) Local() bool { return true }
+
+// Digest implements inventory.Digester. It hashes the records in the read buffer, and allocates nothing for them.
+func (v *fileInventory) Digest(ctx context.Context, req inventory.DigestRequest) (all []inventory.Digest, err error) {
+	r, err := v.s.newLogReader(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer r.close()
+	if !v.appliesTo(&r.view) || r.src.order.Load() != nil {
+		return nil, nil
+	}
+	d := &v.digester
+	if err := d.seek(r, req.After); err != nil {
+		return nil, err
+	}
+	r.blobs = d.blobs
+	defer func() { d.blobs = r.blobs }()
+	began, start := time.Now(), d.next
+	for d.next < r.end && d.last < req.Through && len(all) < inventory.MaxDigests {
+		digest, err := d.transaction(r, &req)
+		if err != nil {
+			break // the caller's iteration will report it
+		}
+		all = append(all, digest)
+		if d.next-start >= req.Limit.Bytes || time.Since(began) >= req.Limit.Time {
+			break
+		}
+	}
+	return all, nil
+}
+
+func (d *digester) seek(r *logReader, after storage.TID) (err error) {
+	if d.next != 0 && d.last == after {
+		return nil
+	}
+	if d.hasher, err = inventory.NewHasher(); err != nil {
+		return err
+	}
+	pos, err := r.find(after + 1)
+	if err == nil {
+		d.last, d.next = after, pos
+	}
+	return err
+}
+
+// transaction hashes the next transaction.
+func (d *digester) transaction(r *logReader, req *inventory.DigestRequest) (digest inventory.Digest, err error) {
+	txn, next, err := r.transaction(d.next)
+	for err == nil && txn.Status == statusUndone {
+		d.next = next
+		txn, next, err = r.transaction(d.next)
+	}
+	if err != nil {
+		return digest, err
+	}
+	if txn.StepsBack || txn.TID <= d.last || txn.TID > req.Through {
+		return digest, errUnordered
+	}
+	h, err := r.header(d.next)
+	if err != nil {
+		return digest, err
+	}
+	d.hasher.Begin(&txn.Meta)
+	err = r.step(func() (_ *defect, err error) {
+		if size := next - h.pos; size <= maxWindowSize {
+			_, _ = r.w.at(h.pos, int(size)) // one read serves both passes, which report its failure
+		}
+		digest.Examine, err = r.w.damaged(h)
+		return nil, err
+	})
+	visit := func(rec *storage.Record) error {
+		d.hasher.AddRecord(rec.OID, rec.Data)
+		digest.Records++
+		digest.Bytes += int64(len(rec.Data))
+		if req.Visit != nil {
+			req.Visit(rec.OID, rec.Data)
+		}
+		if digest.Examine {
+			return nil
+		}
+		err := r.s.attachBlob(r.ctx, rec, r.filterAt(h.pos))
+		digest.Examine = rec.OpenBlob != nil
+		return err
+	}
+	for pos := h.records(); pos < h.end() && err == nil; {
+		pos, err = r.scanBatch(&h, pos, &d.batch, visit)
+	}
+	if err == nil {
+		err = r.step(func() (*defect, error) { return r.w.trailer(h) })
+	}
+	if err != nil {
+		return digest, err
+	}
+	digest.TID, digest.Sum = h.tid, d.hasher.Sum()
+	d.last, d.next = h.tid, next
+	return digest, nil
+}
