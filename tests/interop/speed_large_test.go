@@ -69,7 +69,12 @@ func TestSpeedOfFillsWithSmallBlobs(t *testing.T) {
 // settings. Instead of running a pack, it marks the old transactions as packed.
 func TestSpeedOfADistantFill(t *testing.T) {
 	b := newLargeBench(t, int(backupScale(t)*300_000), siteShape{packed: true})
-	b.run("cp", "-aT", b.dirs[0], b.dirs[1])
+	b.run("cp", b.dirs[0]+"/Data.fs", b.dirs[0]+"/Data.fs.index", b.dirs[1])
+	copyBlobs := "-al"
+	if os.Getenv("RAIDSTORAGE_SLOW_DISKS") != "" { // hard links need one file system
+		copyBlobs = "-a"
+	}
+	b.run("cp", copyBlobs, b.dirs[0]+"/blobs", b.dirs[1])
 	b.fills(distant)
 	b.cluster.stopAll(b.ctx)
 }
@@ -328,13 +333,15 @@ func (b *largeBench) fills(roundTrips ...time.Duration) {
 	peers := map[time.Duration]consumption{}
 	for _, roundTrip := range roundTrips {
 		peers[roundTrip] = b.rsync(roundTrip)
+		b.setBlobsAside()
 		b.empty(b.dirs[2])
 	}
 	b.startCluster()
 	target := b.cluster.hosts[2]
 	for _, roundTrip := range roundTrips {
 		b.missCommit(target)
-		b.run("rm", "-rf", b.dirs[2]+"/Data.fs.index", b.dirs[2]+"/blobs/0x00")
+		b.setBlobsAside()
+		b.run("rm", "-f", b.dirs[2]+"/Data.fs.index")
 		b.run("truncate", "-s", "4", b.dirs[2]+"/Data.fs")
 		b.links[2].roundTrip.Store(int64(roundTrip))
 		evictBlobs(b.dirs[:2]...)
@@ -343,6 +350,16 @@ func (b *largeBench) fills(roundTrips ...time.Duration) {
 			b.awaitInSync()
 		})
 		b.t.Logf("fill at %v: %v; rsync and sync %v; ratio %.2f", roundTrip, ours, peers[roundTrip], ours.elapsed.Seconds()/peers[roundTrip].elapsed.Seconds())
+	}
+}
+
+// setBlobsAside moves the blobs out of the third directory. Deleting them would take minutes, and slow
+// down the next copy: ext4 without a journal searches past recently freed inodes for each new file.
+func (b *largeBench) setBlobsAside() {
+	aside, err := os.MkdirTemp(filepath.Dir(b.dirs[2]), "")
+	b.check(err)
+	if err := os.Rename(b.dirs[2]+"/blobs/0x00", aside+"/0x00"); !errors.Is(err, os.ErrNotExist) {
+		b.check(err)
 	}
 }
 
