@@ -68,7 +68,9 @@ func (m *meter) measure(disks int, operation func()) consumption {
 	started, done := time.Now(), make(chan struct{})
 	var sampler sync.WaitGroup
 	sampler.Go(func() {
-		for tick, evicted := time.Tick(20*time.Millisecond), int64(0); ; {
+		// A sample of three hosts takes over a millisecond from them, and a large cache fills slowly.
+		interval := min(max(20, time.Duration(m.cacheBytes/4e6)), 200) * time.Millisecond
+		for tick, evicted := time.Tick(interval), int64(0); ; {
 			select {
 			case <-done:
 				return
