@@ -4,8 +4,10 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"math/bits"
 	"slices"
 
+	"github.com/zeoraid/raidstorage/internal/format/oidindex"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -13,12 +15,36 @@ import (
 // file and one write (rule N3). The file gets the same bytes as from single votes, with status 'c', and
 // the queue finishes the transactions as usual. A crash therefore has the same outcomes.
 
+// maxReusedChanges keeps all lists in Storage.changeLists from growing to the size of the largest transaction.
+const maxReusedChanges = 128
+
 // batch is the state of one CommitBatch.
 type batch struct {
 	txns    []*pending
-	records []pendingRecord       // of all of txns
-	latest  map[storage.OID]int64 // the positions of those records
+	records []pendingRecord // of all of txns
+	latest  positionTable   // the positions of those records
 	encoded []byte
+}
+
+// positionTable is a hash table with linear probing. A map would take a quarter of a batch's time.
+type positionTable []oidindex.Entry
+
+// reset empties t, and makes room for n objects.
+func (t *positionTable) reset(n int) {
+	size := 2 << bits.Len(uint(n))
+	*t = slices.Grow((*t)[:0], size)[:size]
+	clear(*t)
+}
+
+// swap sets the position of oid, and returns the previous one or 0.
+func (t positionTable) swap(oid storage.OID, pos int64) (previous int64) {
+	const goldenRatio = 0x9e3779b97f4a7c15
+	i, _ := bits.Mul64(uint64(oid)*goldenRatio, uint64(len(t)))
+	for t[i].Pos != 0 && t[i].OID != oid {
+		i = (i + 1) & uint64(len(t)-1)
+	}
+	previous, t[i] = t[i].Pos, oidindex.Entry{OID: oid, Pos: pos}
+	return previous
 }
 
 // Batchable implements logcopy.BatchTxn. A back pointer needs its target in the file.
@@ -47,8 +73,10 @@ func (t *txn) CommitBatch(ctx context.Context, txns []storage.Txn, voted func(st
 	}
 	wait, err := s.queueBatch(ctx, own, voted)
 	for _, t := range own {
-		clear(t.changes)
-		s.changeLists.Put(new(t.changes[:0]))
+		if cap(t.changes) <= maxReusedChanges {
+			clear(t.changes)
+			s.changeLists.Put(new(t.changes[:0]))
+		}
 		t.end()
 	}
 	if err != nil || wait == nil {
@@ -69,7 +97,7 @@ func (s *Storage) queueBatch(ctx context.Context, txns []*txn, voted func(storag
 	defer func() { <-s.commit }()
 	b, ok := s.batches.Get().(*batch)
 	if !ok {
-		b = &batch{latest: make(map[storage.OID]int64)}
+		b = new(batch)
 	}
 	defer s.releaseBatch(b)
 	last, err := s.voteBatch(ctx, b, txns)
@@ -118,6 +146,12 @@ func (s *Storage) voteBatch(ctx context.Context, b *batch, txns []*txn) (storage
 	s.mu.RLock()
 	start, before, policy := s.tail, s.tailTID, s.checksumPolicyLocked()
 	s.mu.RUnlock()
+	changes := 0
+	for _, t := range txns {
+		changes += len(t.changes)
+	}
+	b.records = slices.Grow(b.records, changes)
+	b.latest.reset(changes)
 	pos, last := start, before
 	for _, t := range txns {
 		if err := t.chooseTID(last); err != nil {
@@ -143,28 +177,26 @@ func (s *Storage) voteBatch(ctx context.Context, b *batch, txns []*txn) (storage
 // add lays out and encodes the next transaction, and installs its blobs.
 func (b *batch) add(ctx context.Context, p *pending, policy checksumPolicy) error {
 	s, changes, first := p.t.s, p.t.changes, len(b.records)
-	b.txns, b.records = append(b.txns, p), slices.Grow(b.records, len(changes))
+	b.txns = append(b.txns, p)
 	p.records = b.records[first : first : first+len(changes)]
 	for i := range changes {
 		c := &changes[i]
 		r := p.recordFor(c.oid)
-		r.prev, r.size, r.body, r.blob = b.latest[c.oid], c.size, c.payload, c.blob
+		r.size, r.body, r.blob = c.size, c.payload, c.blob
 	}
 	b.records = b.records[:first+len(p.records)]
-	s.mu.RLock()
-	for i := range p.records {
-		if r := &p.records[i]; r.prev == 0 {
-			r.prev = s.index.Get(r.oid)
-		}
-	}
-	s.mu.RUnlock()
 	p.addFooter(policy)
 	if err := p.layOut(); err != nil {
 		return err
 	}
+	s.mu.RLock()
 	for i := range p.records {
-		b.latest[p.records[i].oid] = p.records[i].pos
+		r := &p.records[i]
+		if r.prev = b.latest.swap(r.oid, r.pos); r.prev == 0 {
+			r.prev = s.index.Get(r.oid)
+		}
 	}
+	s.mu.RUnlock()
 	b.encoded = p.appendTo(b.encoded)
 	return p.installBlobs(ctx)
 }
@@ -198,7 +230,6 @@ func (s *Storage) releaseBatch(b *batch) {
 	s.mu.Unlock()
 	clear(b.txns)
 	clear(b.records)
-	clear(b.latest)
 	b.txns, b.records, b.encoded = b.txns[:0], b.records[:0], b.encoded[:0]
 	s.batches.Put(b)
 }

@@ -1,6 +1,7 @@
 package filestorage
 
 import (
+	"bytes"
 	"context"
 	"io"
 	"os"
@@ -41,7 +42,7 @@ func (s *Storage) OpenBlob(ctx context.Context, oid storage.OID, serial storage.
 	if err != nil {
 		return nil, err
 	}
-	return s.openBlobFile(ctx, path, oid, serial)
+	return s.openBlobFile(ctx, path, oid, serial, false)
 }
 
 // BlobFolder returns the directory for the blobs of oid, whether or not it exists. Programs
@@ -135,17 +136,23 @@ func (s *Storage) findBlobFile(ctx context.Context, path string) error {
 	return err
 }
 
-func (s *Storage) openBlobFile(ctx context.Context, path string, oid storage.OID, serial storage.TID) (io.ReadCloser, error) {
-	f, err := onBlobDisk(ctx, s, func() (*os.File, error) {
+// openBlobFile opens the blob at path. ofLog is set for the reader of a log, which opens many.
+func (s *Storage) openBlobFile(ctx context.Context, path string, oid storage.OID, serial storage.TID, ofLog bool) (io.ReadCloser, error) {
+	timeout := s.readTimeout()
+	f, err := onBlobDisk(ctx, s, func() (io.ReadCloser, error) {
 		if err := s.blobs.awaitName(path); err != nil {
 			return nil, err
 		}
-		return os.Open(path)
-	}, func(late *os.File) { _ = late.Close() })
+		f, err := os.Open(path)
+		if err != nil || timeout <= 0 || !ofLog {
+			return f, err
+		}
+		return preload(f), nil
+	}, func(late io.ReadCloser) { _ = late.Close() })
 	if err != nil {
 		return nil, s.blobError(err, oid, serial)
 	}
-	if timeout := s.readTimeout(); timeout > 0 {
+	if _, onDisk := f.(*os.File); onDisk && timeout > 0 {
 		return s.blobDisk.Reader(context.Background(), timeout, f), nil // the reader outlives ctx
 	}
 	return f, nil
@@ -200,7 +207,7 @@ func (s *Storage) attachBlob(ctx context.Context, rec *storage.Record, known *bl
 			return nil, err
 		}
 		defer s.calls.Done()
-		return s.openBlobFile(ctx, path, oid, tid)
+		return s.openBlobFile(ctx, path, oid, tid, true)
 	}
 	return nil
 }
@@ -214,4 +221,22 @@ func needsBlob(data []byte, oid storage.OID, tid storage.TID, file func(storage.
 	dir := filepath.Dir(file(oid, tid))
 	_, err := os.Stat(dir)
 	return err == nil && dir != filepath.Dir(file(oid+1, tid)) // a caller's layout may be flat
+}
+
+// maxPreloaded is the size of the largest blob that preload reads.
+const maxPreloaded = 16 << 10
+
+// preload reads and closes a small file, which saves three calls under the guard. It returns any other
+// file as it is, and also one that fails, so that its reader gets the error.
+func preload(f *os.File) io.ReadCloser {
+	info, err := f.Stat()
+	if err != nil || !info.Mode().IsRegular() || info.Size() > maxPreloaded {
+		return f
+	}
+	contents := make([]byte, info.Size())
+	if _, err := f.ReadAt(contents, 0); err != nil {
+		return f
+	}
+	_ = f.Close() // it was only read
+	return io.NopCloser(bytes.NewReader(contents))
 }

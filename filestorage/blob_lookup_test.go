@@ -2,16 +2,20 @@ package filestorage_test
 
 import (
 	"context"
+	"errors"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/iotest"
+	"time"
 
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
+	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -90,6 +94,34 @@ func TestObjectsFarFromAnyBlobShareOneLookup(t *testing.T) {
 	storeHiddenBlob(t, s, withBlob)
 	if blobs, accesses := readPart(t.Context(), t, s, 0, 2); accesses > 20 || !slices.Equal(blobs, []storage.OID{withBlob}) {
 		t.Errorf("%d disk accesses found the blobs of %v", accesses, blobs)
+	}
+}
+
+func TestSmallAndLargeBlobsOfABackendsLogAreComplete(t *testing.T) {
+	t.Parallel()
+	path := filepath.Join(testutil.MemoryDir(t), "Data.fs")
+	ctx := diskguard.WithTimeout(t.Context(), func() time.Duration { return time.Minute })
+	s, err := filestorage.Open(ctx, path, filestorage.Options{BlobDir: path + ".blobs"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer s.Close()
+	for _, size := range []int{0, 1, 16 << 10, 16<<10 + 1} {
+		want := strings.Repeat("b", size)
+		tid := commit(t, s, storage.Meta{}, func(txn storage.Txn) error {
+			return storage.StoreBlob(ctx, txn, storage.OID(size), 0, []byte(blobPickle), strings.NewReader(want))
+		})
+		for txn := range s.Iterate(ctx, tid, tid) {
+			for rec := range txn.Records {
+				blob, err := rec.OpenBlob(ctx)
+				if err == nil {
+					err = errors.Join(iotest.TestReader(blob, []byte(want)), blob.Close())
+				}
+				if err != nil {
+					t.Errorf("%d bytes: %.200v", size, err)
+				}
+			}
+		}
 	}
 }
 

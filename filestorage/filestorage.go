@@ -164,8 +164,8 @@ type Storage struct {
 
 	flushAfter int // the constant flushAfter; tests change it
 
-	// Memory that the transactions of a resync reuse; see batch.go.
-	batches, changeLists sync.Pool
+	// Memory that the transactions of a resync reuse; see batch.go and status_write.go.
+	batches, changeLists, statusBuffers sync.Pool
 
 	// Index saving; see index.go.
 	saveAfter int64

@@ -225,7 +225,7 @@ const (
 	saveTransactions = 10_000
 	// bulkSaveFactor is how many times the size of the index file a copy appends between two saves. They
 	// would otherwise take half of the disk's bandwidth.
-	bulkSaveFactor = 16
+	bulkSaveFactor = 32
 	// saveBatch is the number of entries that the saver copies at a time under mu.
 	saveBatch = 2048
 )

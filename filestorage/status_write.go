@@ -13,15 +13,11 @@ const (
 
 // writeStatuses writes the statuses of a round's transactions.
 func (s *Storage) writeStatuses(batch []*pending) error {
-	var buf []byte
 	for len(batch) > 0 {
 		run := batch[:statusRun(batch)]
 		batch = batch[len(run):]
 		if len(run) >= minStatusRun {
-			if buf == nil {
-				buf = make([]byte, maxStatusRunBytes)
-			}
-			if err := s.rewriteRun(run, buf); err == nil {
+			if err := s.rewriteRun(run); err == nil {
 				continue
 			} else if !osfile.IsFull(err) { // with copy-on-write, single statuses need less space
 				return err
@@ -48,9 +44,14 @@ func statusRun(batch []*pending) int {
 }
 
 // rewriteRun rewrites the bytes from the first status of run through the last.
-func (s *Storage) rewriteRun(run []*pending, buf []byte) error {
+func (s *Storage) rewriteRun(run []*pending) error {
+	whole, ok := s.statusBuffers.Get().(*[maxStatusRunBytes]byte)
+	if !ok {
+		whole = new([maxStatusRunBytes]byte)
+	}
+	defer s.statusBuffers.Put(whole)
 	first := run[0].pos
-	buf = buf[:run[len(run)-1].pos-first+1]
+	buf := whole[:run[len(run)-1].pos-first+1]
 	if err := osfile.ReadFull(s.f, buf, first+statusOffset); err != nil {
 		return err
 	}

@@ -98,9 +98,7 @@ func (s *Storage) Begin(ctx context.Context, meta storage.Meta) (storage.Txn, er
 			return nil, err
 		}
 	}
-	s.mu.RLock()
-	defer s.mu.RUnlock()
-	if err := s.writableLocked(); err != nil {
+	if err := s.checkBegin(meta.Deferred); err != nil {
 		return nil, err
 	}
 	t := &txn{s: s, meta: meta, explicitTID: meta.TID != 0}
@@ -113,6 +111,19 @@ func (s *Storage) Begin(ctx context.Context, meta storage.Meta) (storage.Txn, er
 		return blobTxn{t}, nil
 	}
 	return t, nil
+}
+
+// checkBegin returns an error if the storage is not writable. A deferred transaction leaves that to its
+// vote rather than wait for the lock, which would keep a resync from reading while a batch is published.
+func (s *Storage) checkBegin(deferred bool) error {
+	if !deferred || s.readOnly {
+		return s.writable()
+	}
+	if !s.mu.TryRLock() {
+		return nil
+	}
+	defer s.mu.RUnlock()
+	return s.writableLocked()
 }
 
 func invalidMeta(meta *storage.Meta) string {

@@ -116,7 +116,7 @@ func (s *Storage) deliverLoop(ctx context.Context) {
 				if ctx.Err() != nil {
 					return
 				}
-			} else if !next.own && !next.fromLog {
+			} else if !next.own && !next.fromLog && s.notifier.hasSubscribers() {
 				s.notifier.deliver(storage.Invalidation{TID: next.tid, OIDs: distinct(next.oids)})
 			}
 			s.notifier.markDelivered(next.tid)

@@ -20,12 +20,14 @@ type BatchTxn interface {
 	CommitBatch(ctx context.Context, txns []storage.Txn, voted func(storage.Vote) error) error
 }
 
-// A batch is committed when it reaches one of these limits. The delay keeps a slow source from holding up
+// A batch is due when it reaches one of these limits. The delay keeps a slow source from holding up
 // the commits that wait for the progress of a resync (rule V5).
 const (
-	batchTransactions = 256
-	batchBytes        = 512 << 10
+	batchTransactions = 64
+	batchBytes        = 256 << 10
 	batchDelay        = 10 * time.Millisecond
+	// batchGrowth is the factor by which a batch may exceed them while the previous one commits.
+	batchGrowth = 4
 )
 
 // batcher commits one batch in a goroutine of its own while a Writer stages the next.
@@ -39,6 +41,7 @@ type batcher struct {
 	changed sync.Cond  // signaled when the queue is taken, and when running ends
 	queue   []queued
 	bytes   int64 // the weight of queue
+	isDue   bool  // due has been signaled for queue
 	running bool
 	err     error // permanent
 }
@@ -65,8 +68,11 @@ func (b *batcher) add(ctx context.Context, txn queued) error {
 		b.running = true
 		go b.run() // drain waits for it
 	}
-	if len(b.queue) >= batchTransactions || b.bytes >= batchBytes {
+	switch size := max(int64(len(b.queue))/batchTransactions, b.bytes/batchBytes); {
+	case size >= batchGrowth:
 		b.waitLocked(ctx, func() bool { return len(b.queue) == 0 })
+	case size > 0:
+		b.endDelayLocked()
 	}
 	return b.err
 }
@@ -89,12 +95,16 @@ func (b *batcher) drain(ctx context.Context) error {
 func (b *batcher) waitLocked(ctx context.Context, done func() bool) {
 	b.progress.Store(deadline.ProgressOf(ctx))
 	defer context.AfterFunc(ctx, b.cancel)()
-	select {
-	case b.due <- struct{}{}:
-	default:
-	}
+	b.endDelayLocked()
 	for !done() {
 		b.changed.Wait()
+	}
+}
+
+func (b *batcher) endDelayLocked() {
+	if !b.isDue && len(b.queue) > 0 {
+		b.isDue = true
+		b.due <- struct{}{}
 	}
 }
 
@@ -106,6 +116,9 @@ func (b *batcher) run() {
 		case <-time.After(batchDelay):
 		}
 		b.mu.Lock()
+		if b.isDue = false; len(b.due) > 0 { // the delay ended first
+			<-b.due
+		}
 		batch, err := b.queue, b.err
 		b.queue, b.bytes = make([]queued, 0, len(batch)), 0
 		b.changed.Signal()
