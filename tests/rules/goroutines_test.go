@@ -138,6 +138,7 @@ func starters() []string {
 		"cmd/zeoraid/internal/staging/blobs.go write",                       // finish waits
 		"internal/disk/rescue/rescue.go start",                              // Group.Wait waits, unless a disk hangs
 		"internal/mirror/compare/survey.go scan",                            // waits itself
+		"internal/mirror/logcopy/batch.go add",                              // Writer.Wait waits
 		"internal/disk/diskguard/diskguard.go Call",                         // waits itself, unless the disk hangs
 		"internal/disk/diskguard/diskguard.go Release",                      // waits itself, unless the disk hangs
 		"internal/disk/diskguard/diskguard.go Try",                          // Guard.Wait waits
