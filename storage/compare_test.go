@@ -274,36 +274,61 @@ func TestSpeedOfBulkLoads(t *testing.T) {
 	compareSides(t, "Create 10000", creatingSide{newMirrorSide(t)}, newBoltSide(t), inCommitsOf(10_000))
 }
 
-// appendingSide is the bound for commits: it only appends to two files, and syncs them concurrently.
+// appendingSide is a bound for commits: it only makes system calls, concurrently on two files.
 type appendingSide struct {
 	database // only increment is implemented
 	files    [2]*os.File
-	queue    chan struct{} // a fair lock
+	phases   []func(f *os.File, end int64) error // each completes on both files before the next starts
+	queue    chan struct{}                       // a fair lock
+	end      int64
 }
 
-func (a appendingSide) increment(uint64) error {
+const appendedBytes = speedBytes + 100 // with headers and a checksum
+
+func newAppendingSide(t *testing.T, phases ...func(*os.File, int64) error) *appendingSide {
+	a, dir := &appendingSide{phases: phases, queue: make(chan struct{}, 1)}, t.TempDir()
+	for i := range a.files {
+		f, err := os.CreateTemp(dir, "")
+		must(t, err)
+		t.Cleanup(func() { f.Close() })
+		a.files[i] = f
+	}
+	return a
+}
+
+func (a *appendingSide) increment(uint64) (err error) {
 	a.queue <- struct{}{}
 	defer func() { <-a.queue }()
 	errs := make(chan error, len(a.files))
-	for _, f := range a.files {
-		go func() {
-			_, err := f.Write(make([]byte, speedBytes+100)) // with headers and a checksum
-			errs <- errors.Join(err, osfile.Datasync(f))
-		}()
+	for _, phase := range a.phases {
+		for _, f := range a.files {
+			go func() { errs <- phase(f, a.end) }()
+		}
+		err = errors.Join(err, <-errs, <-errs)
 	}
-	return errors.Join(<-errs, <-errs)
+	a.end += appendedBytes
+	return err
 }
 
 func TestSpeedOfPlainAppends(t *testing.T) {
-	ours := appendingSide{queue: make(chan struct{}, 1)}
-	dir := t.TempDir()
-	for i := range ours.files {
-		f, err := os.CreateTemp(dir, "")
-		must(t, err)
-		defer f.Close()
-		ours.files[i] = f
+	compareCommits(t, newAppendingSide(t, func(f *os.File, end int64) error {
+		_, err := f.WriteAt(make([]byte, appendedBytes), end)
+		return errors.Join(err, osfile.Datasync(f))
+	}))
+}
+
+// As in a mirror, a vote checks that the file is still at its path and appends, and a finish sets the status.
+func TestSpeedOfPlainVotes(t *testing.T) {
+	vote := func(f *os.File, end int64) error {
+		_, missing := os.Stat(f.Name())
+		_, err := f.WriteAt(make([]byte, appendedBytes), end)
+		return errors.Join(missing, err)
 	}
-	compareCommits(t, ours)
+	finish := func(f *os.File, end int64) error {
+		_, err := f.WriteAt([]byte{byte(storage.StatusNormal)}, end)
+		return errors.Join(err, osfile.Datasync(f))
+	}
+	compareCommits(t, newAppendingSide(t, vote, finish))
 }
 
 func TestSpeedOfOneKey(t *testing.T) {
