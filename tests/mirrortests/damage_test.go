@@ -109,10 +109,12 @@ func (b *bank) must(err error) {
 }
 
 // flip changes a bit of f on the first disk.
-func (b *bank) flip(f logField) {
-	log, err := os.ReadFile(b.file(0))
+func (b *bank) flip(f logField) { b.flipOn(0, f) }
+
+func (b *bank) flipOn(disk int, f logField) {
+	log, err := os.ReadFile(b.file(disk))
 	b.must(err)
-	b.corruptFile(0, f.anchor, f.offset, string([]byte{log[bytes.LastIndex(log, []byte(f.anchor))+f.offset] ^ 8}))
+	b.corruptFile(disk, f.anchor, f.offset, string([]byte{log[bytes.LastIndex(log, []byte(f.anchor))+f.offset] ^ 8}))
 }
 
 // replace rebuilds disk i from nothing.
@@ -234,7 +236,11 @@ func TestNoOperationHidesAFlippedBit(t *testing.T) {
 			b.must(b.replace(1))
 			b.wantRight("b2")
 		}},
-		{"resync with another source", 3, func(b *bank, _ logField) {
+		{"resync with another source", 3, func(b *bank, f logField) {
+			b.must(b.replace(2))
+			b.wantRight("b3")
+			b = newBank(newDisks(b.t, 3)) // either source may be read first
+			b.flipOn(1, f)
 			b.must(b.replace(2))
 			b.wantRight("b3")
 		}},

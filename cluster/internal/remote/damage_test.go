@@ -1,0 +1,49 @@
+package remote_test
+
+import (
+	"bytes"
+	"errors"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
+	"github.com/zeoraid/raidstorage/storagetest"
+)
+
+func TestResyncBetweenHostsCarriesDamage(t *testing.T) {
+	t.Parallel()
+	for source := range 2 {
+		p, ctx := newPair(t), t.Context()
+		m := p.lead("one", nil)
+		target := m.Status().Backends[1-source].Name
+		_, err := mirrorfixture.Commit(m, 0, storagetest.Pickled("root"))
+		if err := errors.Join(err, m.Disable(ctx, target, "meanwhile")); err != nil {
+			t.Fatal(err)
+		}
+		for oid, text := range []string{"intact", "later"} {
+			if _, err := mirrorfixture.Commit(m, raidstorage.OID(oid+1), storagetest.Pickled(text)); err != nil {
+				t.Fatal(err)
+			}
+		}
+		f, err := os.OpenFile(filepath.Join(p.dirs[source], "Data.fs"), os.O_WRONLY, 0)
+		if err != nil {
+			t.Fatal(err)
+		}
+		log, readErr := os.ReadFile(f.Name())
+		_, err = f.WriteAt([]byte("broken"), int64(bytes.LastIndex(log, []byte("intact"))))
+		if err := errors.Join(readErr, err, f.Close(), m.Recover(ctx, target)); err != nil {
+			t.Fatal(err)
+		}
+		for _, step := range []struct {
+			accept             bool
+			findings, repaired int64
+		}{{false, 2, 0}, {true, 2, 2}, {false, 0, 0}} {
+			report, err := m.Verify(ctx, raidstorage.VerifyOptions{Repair: true, AcceptDamage: step.accept})
+			if err != nil || report.Findings != step.findings || report.Repaired != step.repaired {
+				t.Errorf("resync of %s: got %v (%v), want %+v", target, report.Listed, err, step)
+			}
+		}
+	}
+}
