@@ -495,6 +495,9 @@ func (f *follower) pack(ctx context.Context, s *session, p *scheduledPack) {
 // pack packs s, and reports whether it then holds the same objects as the other backends.
 func (p *scheduledPack) pack(ctx context.Context, m *Mirror, s *session) (done bool, err error) {
 	opts := p.opts
+	if err := m.refuseBlindCollection(opts, s); err != nil {
+		return false, err
+	}
 	switch exact := native(s); {
 	case exact && (p.before || p.behind): // align packs it, which need not end its old files
 		if !p.repeats {
