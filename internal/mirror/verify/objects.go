@@ -91,7 +91,7 @@ func (v *verification) walkObjects(ctx context.Context, sides []*side) error {
 		}
 		if row.Same() { // their blobs were compared with the logs
 			v.rememberObject(row, mapped)
-			if row.Read() == 0 && v.report.Objects%listedPerReport != 1 {
+			if n := v.report.Objects; row.Read() == 0 && n > listedPerReport && n%listedPerReport != 0 {
 				return nil
 			}
 		} else if err := v.verifyObject(ctx, sides, row); err != nil {
