@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"runtime"
 	"slices"
 	"time"
 
@@ -20,6 +21,13 @@ import (
 const (
 	chunkTransactions = 256
 	chunkBytes        = 8 << 20
+)
+
+// copyProcessors is the number of processors that a copy to a local file occupies. If there are no more, it
+// leaves one to clients that have loaded within clientsIdleAfter.
+const (
+	copyProcessors   = 2
+	clientsIdleAfter = time.Second
 )
 
 // copyDetached is copyThrough for a caller that does not hold the commit slot. A write to a disk that
@@ -178,6 +186,7 @@ func (r *recovery) copyChunk(ctx context.Context, source *session, through TID, 
 		if err := r.stillNeeded(); err != nil {
 			return err
 		}
+		r.writer.Serial = r.sources.serveClients(r.m.view.Load()) && runtime.GOMAXPROCS(0) <= copyProcessors
 		if !reading.shouldContinue() && r.sources.shouldRotate(r.m.view.Load()) {
 			break
 		}
@@ -250,7 +259,9 @@ type sources struct {
 	failed map[*session]bool // excluded from further reads
 	chosen *packState        // nil until the first source is chosen
 	turn   int
-	latest *session // the source of the previous chunk
+	latest *session  // the source of the previous chunk
+	loads  int64     // of all in-sync backends, at the latest serveClients
+	loaded time.Time // when that number last changed
 	damage sourceDamage
 }
 
@@ -297,6 +308,18 @@ func (r *recovery) findSources(ctx context.Context) error {
 func (f *sources) usable(s *session) bool {
 	_, known := f.known[s]
 	return known && !f.failed[s]
+}
+
+// serveClients reports whether the in-sync backends have served loads recently.
+func (f *sources) serveClients(v *view) bool {
+	var loads int64
+	for _, s := range v.sessions {
+		loads += s.b.loads.Load()
+	}
+	if loads != f.loads {
+		f.loads, f.loaded = loads, time.Now()
+	}
+	return time.Since(f.loaded) < clientsIdleAfter
 }
 
 // shouldRotate reports whether to leave the current source at the end of a chunk.

@@ -93,7 +93,10 @@ func TestBatchesWriteTheSameFileWithFewRequests(t *testing.T) {
 		a, pathA := emptyTarget(t, &singly, &singly.File)
 		b, pathB := emptyTarget(t, &together, &together.File)
 		mustCopy(t, logcopy.NewWriter(a, true), log, 0)
-		mustCopy(t, logcopy.NewBatchWriter(b), log, 0)
+		w := logcopy.NewBatchWriter(b)
+		mustCopy(t, w, log[:450], 0)
+		w.Serial = true
+		mustCopy(t, w, log, log[449].TID)
 		if together.calls > singly.calls/20 {
 			t.Errorf("%d writes, and %d without batches", together.calls, singly.calls)
 		}

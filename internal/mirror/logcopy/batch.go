@@ -60,7 +60,7 @@ func newBatcher() *batcher {
 }
 
 // add queues the successor of the previous transaction. It returns the error of any batch so far.
-func (b *batcher) add(ctx context.Context, txn queued) error {
+func (b *batcher) add(ctx context.Context, txn queued, serial bool) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.queue, b.bytes = append(b.queue, txn), b.bytes+txn.Weight()
@@ -69,6 +69,8 @@ func (b *batcher) add(ctx context.Context, txn queued) error {
 		go b.run() // drain waits for it
 	}
 	switch size := max(int64(len(b.queue))/batchTransactions, b.bytes/batchBytes); {
+	case size > 0 && serial:
+		b.waitLocked(ctx, func() bool { return !b.running })
 	case size >= batchGrowth:
 		b.waitLocked(ctx, func() bool { return len(b.queue) == 0 })
 	case size > 0:

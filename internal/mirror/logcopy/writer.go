@@ -29,6 +29,9 @@ type Writer struct {
 	// Applied, if set before the first Append, receives the weight of each transaction that the target
 	// has accepted. For a stream or a batch, it is called later than Append returns, and in another goroutine.
 	Applied func(weight int64)
+	// Serial makes Append wait for each batch that is due, so that the copy occupies only one processor.
+	// It may be changed between calls.
+	Serial bool
 
 	target  storage.Storage
 	flusher storage.Flusher // nil unless fsync is deferred
@@ -96,7 +99,7 @@ func (w *Writer) Submit(ctx context.Context, s *Staged, last storage.TID, applie
 	if w.err == nil && w.canBatch(s, last) {
 		w.last = s.TID
 		w.pending++
-		w.err = w.batcher.add(ctx, queued{s, last, applied})
+		w.err = w.batcher.add(ctx, queued{s, last, applied}, w.Serial)
 		return w.err
 	}
 	if err := w.Commit(ctx, s, last); err != nil {
