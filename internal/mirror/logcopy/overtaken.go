@@ -5,7 +5,6 @@ import (
 	"context"
 
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
-	"github.com/zeoraid/raidstorage/internal/format/checksum"
 	"github.com/zeoraid/raidstorage/internal/format/oidindex"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/storage"
@@ -91,7 +90,7 @@ func Deletions(ctx context.Context, target, source storage.Storage, tid storage.
 
 // eachRecord visits all records of s. It fails at damage, which could make an object seem absent.
 func eachRecord(ctx context.Context, s storage.Storage, visit func(storage.Record)) error {
-	for txn, err := range s.Iterate(loadhint.IgnoreBlobs(checksum.Verifying(ctx)), 0, storage.MaxTID) {
+	for txn, err := range compare.Undamaged(s, s.Iterate(loadhint.IgnoreBlobs(ctx), 0, storage.MaxTID)) {
 		if err != nil {
 			return err
 		}
