@@ -2,6 +2,7 @@ package filestorage
 
 import (
 	"context"
+	"runtime"
 	"slices"
 	"sync"
 	"time"
@@ -297,11 +298,12 @@ func (r *logReader) scanBatch(h *txnHeader, pos int64, batch *[]seenRecord, visi
 	if h.status == statusUndone {
 		return h.next(), nil
 	}
+	start := pos
 	*batch = (*batch)[:0]
 	err := r.step(func() (*defect, error) {
 		var rec recordHeader
 		var out storage.Record
-		for start := pos; pos < h.end() && pos-start < batchBytes && len(*batch) < batchRecords; pos = rec.next() {
+		for ; pos < h.end() && pos-start < batchBytes && len(*batch) < batchRecords; pos = rec.next() {
 			if bad, err := r.w.readRecord(&rec, pos, h); bad != nil || err != nil {
 				return bad, err
 			}
@@ -318,6 +320,9 @@ func (r *logReader) scanBatch(h *txnHeader, pos int64, batch *[]seenRecord, visi
 		return nil, nil
 	})
 	r.sawRecords(h, *batch)
+	if start/batchBytes != pos/batchBytes {
+		runtime.Gosched() // scans can occupy all processors, and each step of a commit would wait for a time slice
+	}
 	return pos, err
 }
 

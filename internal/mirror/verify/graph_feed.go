@@ -2,6 +2,7 @@ package verify
 
 import (
 	"context"
+	"runtime"
 
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -63,6 +64,7 @@ func (f *graphFeed) receive(sent <-chan struct{}, visit func(storage.OID, []byte
 		select {
 		case c := <-f.full:
 			f.free <- c.drain(visit)
+			runtime.Gosched() // or sender and receiver pass the processor to each other, ahead of loads and commits
 		case <-sent:
 			for range len(f.full) {
 				f.free <- (<-f.full).drain(visit)
