@@ -4,6 +4,7 @@ import (
 	"context"
 	"io"
 	"os"
+	"runtime"
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
@@ -171,6 +172,8 @@ type packer struct {
 	step     *progress.Step // nil if the caller does not follow the progress
 	advance  int64          // the work done, in bytes of the log
 	sweeping *progress.Step // follows the removal of blobs at the end of a staged pack
+
+	unyielded int64 // bytes of records since the pack last let other goroutines run
 
 	outcome       string
 	before, after int64
@@ -358,6 +361,10 @@ func (p *packer) records(h txnHeader, visit func(recordHeader) error) error {
 	for pos, n := h.records(), 1; pos < h.end(); n++ {
 		if bad, err := p.w.readRecord(&rec, pos, &h); bad != nil || err != nil {
 			return p.s.readError(bad, err)
+		}
+		if p.unyielded += rec.length(); p.unyielded >= packBuffer {
+			p.unyielded = 0
+			runtime.Gosched() // with few processors, a load would otherwise wait 10 ms for a preemption
 		}
 		if n%often == 0 {
 			if err := p.interrupted(); err != nil {

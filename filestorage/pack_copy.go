@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/binary"
 	"io"
+	"runtime"
 	"sort"
 	"sync"
 	"sync/atomic"
@@ -362,6 +363,7 @@ func (o *packWriter) run() {
 		}
 		if op.reuse {
 			o.free <- op.b[:0]
+			runtime.Gosched() // see packer.records
 		}
 		if op.sync || o.sync && unsynced >= syncEvery/2 {
 			if syncing.Wait(); o.failed() == nil {
