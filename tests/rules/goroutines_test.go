@@ -137,7 +137,9 @@ func starters() []string {
 		"cmd/zeoraid/internal/staging/blobs.go Find",                        // waits itself
 		"cmd/zeoraid/internal/staging/blobs.go write",                       // finish waits
 		"internal/disk/rescue/rescue.go start",                              // Group.Wait waits, unless a disk hangs
-		"internal/mirror/compare/survey.go scan",                            // waits itself
+		"internal/mirror/compare/survey.go Scan",                            // waits itself
+		"internal/mirror/verify/digests.go fillDigests",                     // waits itself
+		"internal/mirror/verify/digests.go readDigests",                     // waits itself
 		"internal/mirror/logcopy/batch.go add",                              // Writer.Wait waits
 		"internal/disk/diskguard/diskguard.go Call",                         // waits itself, unless the disk hangs
 		"internal/disk/diskguard/diskguard.go Release",                      // waits itself, unless the disk hangs
