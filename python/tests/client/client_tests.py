@@ -879,8 +879,9 @@ class Integration(Case):
         self.addCleanup(db.close)
         self.assertEqual(values(db), [0] * 20)
         self.assertEqual(remaining, {"connection_cache_size": "5"})
-        self.assertEqual(resolve(f"zeoraid://{hosts},[::1]:8100,[::1]?x=1")[1], {"x": "1"})
-        self.assertRaisesRegex(ValueError, "empty entry", resolve, f"zeoraid://{hosts},")
+        self.assertEqual(resolve(f"zeoraid://{hosts},[::1]:8100?x=1")[1], {"x": "1"})
+        for slip in ",", ",8100", ",localhost", ",zeoraid://localhost:8100", "/2":
+            self.assertRaisesRegex(ValueError, "zeoraid:// URI", resolve, f"zeoraid://{hosts}{slip}")
 
     def test_manual(self):
         """Runs each example of docs/client.md in its own process."""

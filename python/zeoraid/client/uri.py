@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import re
 from typing import Any, Callable
-from urllib.parse import parse_qsl, urlsplit
+from urllib.parse import parse_qsl, unquote, urlsplit
 
 from zodburi.resolvers import ClientStorageURIResolver
 
@@ -21,10 +21,19 @@ class _Options(ClientStorageURIResolver):  # type: ignore[misc]
 
 
 def _address(host: str) -> tuple[str, int]:
-    if not host:
-        raise ValueError("a zeoraid:// URI has an empty entry in its list of hosts")
     parts = urlsplit("//" + host)
     return parts.hostname or "", parts.port or DEFAULT_PORT
+
+
+def _addresses(hosts: str, path: str) -> list[tuple[str, int]]:
+    """Parses a list strictly, because a wrong entry would otherwise show only in a failover."""
+    entries = [unquote(host).strip() for host in hosts.split(",")]
+    for entry in entries:
+        if not re.fullmatch(r"\S+:\d+", entry):
+            raise ValueError(f"zeoraid:// URI: {entry!r} in the list of hosts is not HOST:PORT")
+    if path.strip("/"):
+        raise ValueError(f"zeoraid:// URI: unexpected path {path!r}; name a storage with ?storage=NAME")
+    return [_address(entry) for entry in entries]
 
 
 def resolve(uri: str) -> tuple[Callable[[], ClientStorage], dict[str, Any]]:
@@ -33,8 +42,7 @@ def resolve(uri: str) -> tuple[Callable[[], ClientStorage], dict[str, Any]]:
     authority = re.match(r"[^:]*://([^/?#]+)", uri)  # urlsplit rejects a list with IPv6 addresses
     if authority:
         parts = urlsplit("//host" + uri[authority.end() :])
-        hosts = [_address(host.strip()) for host in authority[1].split(",")]
-        address = hosts if len(hosts) > 1 else hosts[0]  # ZEO derives the storage's name from it
+        address = _addresses(authority[1], parts.path) if "," in authority[1] else _address(authority[1])
     else:
         parts = urlsplit(uri)
         address = os.path.normpath(parts.path)
