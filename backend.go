@@ -16,6 +16,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/disk/placement"
 	"github.com/zeoraid/raidstorage/internal/disk/rescue"
+	"github.com/zeoraid/raidstorage/internal/format/checksum"
 	"github.com/zeoraid/raidstorage/internal/mirror/limits"
 	"github.com/zeoraid/raidstorage/internal/mirror/recordcache"
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
@@ -181,6 +182,7 @@ func (b *backend) open(parent context.Context) (*session, error) {
 	ctx, cancel := opening.WithIdleTimeout(diskguard.WithTimeout(parent, m.readTimeout), m.tunables().Timeouts.Open)
 	defer cancel()
 	ctx = recordcache.With(ctx, m.cache)
+	ctx = checksum.WithReporter(ctx, func(tid uint64) { m.damage.note(b.cfg.Name, TID(tid)) })
 	ctx, found := placement.WithRequest(ctx, b.placementRequest(ctx))
 	ctx, file := m.rescues.Watch(ctx)
 	file.Report = b.reportRescue

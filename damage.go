@@ -35,6 +35,7 @@ type knownDamage struct {
 	m       *Mirror
 	changed chan struct{} // signals that the backends or their logs have changed; capacity 1
 	saving  sync.Mutex    // orders the writes of the note; acquired before mu
+	loaded  atomic.Bool   // until then, saving would overwrite the stored list
 
 	mu      sync.Mutex // guards list and unsaved
 	list    damageList
@@ -66,6 +67,20 @@ func (d *knownDamage) tids() []TID {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return slices.Sorted(maps.Keys(d.list.Transactions))
+}
+
+// ranges returns the first and last tid of each part of the log that may be damaged.
+func (d *knownDamage) ranges() map[TID]TID {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.list.More {
+		return map[TID]TID{0: d.m.view.Load().last}
+	}
+	ranges := make(map[TID]TID)
+	for tid := range d.list.Transactions {
+		ranges[tid] = tid
+	}
+	return ranges
 }
 
 // edit changes the list, and saves it in the background.
@@ -117,6 +132,9 @@ func (d *knownDamage) setDifference(w *Warning) {
 
 // save stores the list if it has changed, even while the mirror closes. watch repeats a failed attempt.
 func (d *knownDamage) save() {
+	if !d.loaded.Load() {
+		return
+	}
 	m := d.m
 	d.saving.Lock()
 	defer d.saving.Unlock()
@@ -158,6 +176,8 @@ func (d *knownDamage) load(ctx context.Context) {
 		maps.Copy(l.Transactions, stored.Transactions)
 		l.More = l.More || stored.More
 	})
+	d.loaded.Store(true)
+	d.m.run(d.save)
 }
 
 // wake schedules a recheck.

@@ -90,6 +90,9 @@ func (m *Mirror) findOnOneBackend(ctx context.Context, through TID, decide func(
 	ctx, last := context.WithCancel(ctx)
 	defer last()
 	return compare.TryFinders(ctx, m.env(), able, func(ctx context.Context, s *session) error {
+		if err := s.checkKnownDamage(ctx); err != nil {
+			return err
+		}
 		decided := false
 		err := find(s, through, func(ctx context.Context) error {
 			decided = true
@@ -98,6 +101,7 @@ func (m *Mirror) findOnOneBackend(ctx context.Context, through TID, decide func(
 			}
 			return mayDecide(m.view.Load(), s)
 		})
+		s.notePackError(ctx, err)
 		if decided {
 			last() // decide may run only once, so try no other backend
 		}

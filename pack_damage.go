@@ -3,9 +3,12 @@ package raidstorage
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 
+	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 )
 
 // Native backends themselves refuse to find garbage in a damaged log (rule K8). This file applies that
@@ -20,6 +23,20 @@ func (m *Mirror) refuseBlindCollection(opts PackOptions, sessions ...*session) e
 	}
 	return &InvalidError{Op: "pack", Reason: "a transaction is damaged, so backends that collect garbage themselves, such as ZEO servers, " +
 		`could remove objects that are in use; run "zeoraid verify -repair"`}
+}
+
+// checkKnownDamage returns an error unless s has the transactions intact that are damaged anywhere. It
+// precedes a search for garbage, because a host with an older version ignores the damage mark.
+func (s *session) checkKnownDamage(ctx context.Context) error {
+	for from, through := range s.m.damage.ranges() {
+		for _, err := range s.verified(loadhint.IgnoreBlobs(ctx), from, through) {
+			if err != nil {
+				return fmt.Errorf(`%w, so garbage cannot be identified safely; run "zeoraid verify -repair"`, err)
+			}
+			deadline.Report(ctx)
+		}
+	}
+	return nil
 }
 
 // confirmDamage rereads transaction tid of s, and reports whether it is damaged. The status then shows it.

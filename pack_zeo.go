@@ -233,6 +233,9 @@ type garbageResult struct {
 // keep.
 func (p *packRun) find(ctx context.Context, s *session, decide func(context.Context) error) (f garbageResult, err error) {
 	defer func() { s.notePackError(ctx, err) }()
+	if err := s.checkKnownDamage(ctx); err != nil {
+		return f, err
+	}
 	if p.needKept {
 		if finder, err := Can[KeptFinder](s.storage); err == nil {
 			f.garbage, f.kept, err = finder.FindKept(ctx, p.through, decide)

@@ -28,17 +28,25 @@ const maxFutileSearches = 100
 type sourceDamage struct {
 	futile      int
 	archiveHung bool
+	gap         error // why the transaction that was copied last could not be read, or nil
 }
 
 // intactLog yields a part of the log of source, with intact transactions in the place of damaged ones.
 // It ends early after a transaction that source cannot read at all.
 func (r *recovery) intactLog(ctx context.Context, source *session, from, through TID) iter.Seq2[*Transaction, error] {
 	return func(yield func(*Transaction, error) bool) {
+		if txn, err := r.restOfGap(ctx, source, from, through); txn != nil || err != nil {
+			yield(txn, err)
+			return
+		}
 		next := from
 		for txn, err := range source.timed.Iterate(checksum.Salvaging(ctx), from, through) {
 			switch {
 			case err != nil:
-				yield(r.replaceUnreadable(ctx, source, next, through, err))
+				if txn, _ = r.replaceUnreadable(ctx, source, next, through, err); txn != nil {
+					err = nil
+				}
+				yield(txn, err)
 				return
 			case compare.IsDamaged(txn):
 				if !r.yieldIntact(ctx, source, txn, yield) {
@@ -100,7 +108,7 @@ func (r *recovery) replaceDamaged(ctx context.Context, source *session, damaged 
 	if damaged.TID >= r.m.view.Load().last {
 		return nil // the ends of the logs must be equal (rule V8)
 	}
-	archived := r.archived(ctx, damaged.TID, damaged.TID)
+	archived, _ := r.archived(ctx, damaged.TID, damaged.TID) // a failure is logged
 	if archived == nil || archived.Status == StatusPacked && damaged.Status != StatusPacked {
 		return nil
 	}
@@ -108,10 +116,10 @@ func (r *recovery) replaceDamaged(ctx context.Context, source *session, damaged 
 	if meta.Status = damaged.Status; meta.Status == StatusPacked { // the archive may have what a pack has removed
 		records = nil
 		for kept, err := range damaged.Records {
-			if err != nil || archived.Record(kept.OID).TID == 0 {
+			record := archived.Record(kept.OID)
+			if err != nil || record.TID == 0 || len(record.Data) != len(kept.Data) { // the oid may be damaged
 				return nil
 			}
-			record := archived.Record(kept.OID)
 			record.DataTID = 0
 			records = append(records, record)
 		}
@@ -119,26 +127,92 @@ func (r *recovery) replaceDamaged(ctx context.Context, source *session, damaged 
 	return source.withBlobs(meta, records)
 }
 
-// replaceUnreadable returns the archived version of the first transaction in a range, which the only
-// source has failed to read. Otherwise it returns that failure.
+// restOfGap returns the transaction that follows an unreadable one, if source would skip it. A search
+// does that when a bad sector ends in a tid.
+func (r *recovery) restOfGap(ctx context.Context, source *session, from, through TID) (*Transaction, error) {
+	failure := r.sources.damage.gap
+	if failure == nil {
+		return nil, nil
+	}
+	r.sources.damage.gap = nil
+	found, _, err := compare.FirstFrom(ctx, source.timed, from, through)
+	if err != nil || found == from {
+		return nil, nil // the iteration meets the same error
+	}
+	if found > from {
+		through = found - 1
+	}
+	return r.replaceUnreadable(ctx, source, from, through, failure)
+}
+
+// replaceUnreadable returns the archived version of the first transaction in a range that the only source
+// has failed to read, or nil if the archives have none. It returns that failure if they cannot stand in.
 func (r *recovery) replaceUnreadable(ctx context.Context, source *session, from, through TID, failure error) (*Transaction, error) {
-	mayBePacked := from <= r.sources.known[source].horizon // the archive cannot show what the pack has kept
-	if !isUnreadable(failure) || mayBePacked || len(r.otherSources(source)) > 0 {
+	if !isUnreadable(failure) || len(r.otherSources(source)) > 0 {
 		return nil, failure
 	}
-	archived := r.archived(ctx, from, through)
-	if archived == nil || archived.Status == StatusPacked || archived.StepsBack {
-		return nil, failure
-	}
-	for _, record := range archived.Records { // after a restore, the archive may still have another history
-		rev, err := source.timed.LoadBefore(ctx, record.OID, record.TID+1)
-		if record.Data != nil && rev.Serial != record.TID && !isUnreadable(err) {
+	state := r.sources.known[source]
+	for from <= through {
+		archived, err := r.archived(ctx, from, through)
+		if err != nil {
 			return nil, failure
+		}
+		if archived == nil {
+			break
+		}
+		meta, packed := archived.Meta, archived.TID <= state.horizon
+		mayLackRecords := meta.Status == StatusPacked && !(packed && state.even)
+		if mayLackRecords || meta.StepsBack {
+			return nil, failure
+		}
+		records, ok := source.heldRecords(ctx, archived.Records, packed)
+		if !ok {
+			return nil, failure
+		}
+		if packed {
+			meta.Status = StatusPacked
+		}
+		if len(records) > 0 || meta.TID >= state.horizon {
+			r.sources.damage.gap = failure
+			source.noteDamage(meta.TID, failure)
+			return source.withBlobs(meta, records), nil
+		}
+		from = meta.TID + 1
+	}
+	return nil, nil
+}
+
+// heldRecords returns the archived records without those that a pack has removed from s. Its index still leads
+// to every record that was kept, or into the damage. At worst, old revisions of a kept object return.
+// ok is false if s contradicts the archive, which may have another history after a restore.
+func (s *session) heldRecords(ctx context.Context, archived []Record, packed bool) (held []Record, ok bool) {
+	for _, record := range archived {
+		if packed {
+			record.DataTID = 0
+		}
+		rev, err := s.timed.LoadBefore(ctx, record.OID, record.TID+1)
+		switch absent := errtype.Is[*NotFoundError](err); {
+		case rev.Serial == record.TID, isUnreadable(err), absent && record.Data == nil && !packed:
+			held = append(held, record)
+		case absent && s.hasRevision(ctx, record, err):
+			held = append(held, record)
+		case !absent || !packed:
+			return nil, false
 		}
 		deadline.Report(ctx)
 	}
-	source.noteDamage(archived.TID, failure)
-	return source.withBlobs(archived.Meta, archived.Records), nil
+	return held, true
+}
+
+// hasRevision reports whether s may have record although its load has returned notFound. A record whose
+// length is zeroed looks like a deletion.
+func (s *session) hasRevision(ctx context.Context, record Record, notFound error) bool {
+	if e, ok := errors.AsType[*NotFoundError](notFound); ok && e.Later {
+		return false
+	}
+	_, err := s.timed.LoadBefore(ctx, record.OID, 1)
+	e, ok := errors.AsType[*NotFoundError](err)
+	return !ok || e.Later // otherwise the index lacks the object
 }
 
 func isUnreadable(err error) bool {
@@ -146,9 +220,9 @@ func isUnreadable(err error) bool {
 }
 
 // archived returns the first archived transaction in a range, or nil.
-func (r *recovery) archived(ctx context.Context, from, through TID) *compare.Version {
+func (r *recovery) archived(ctx context.Context, from, through TID) (*compare.Version, error) {
 	if r.sources.damage.archiveHung {
-		return nil
+		return nil, context.DeadlineExceeded
 	}
 	version, name, err := r.m.verifier.Archived(ctx, from, through, r.m.readTimeout())
 	if err != nil && ctx.Err() == nil {
@@ -156,7 +230,7 @@ func (r *recovery) archived(ctx context.Context, from, through TID) *compare.Ver
 		r.m.cfg.Logger.Warn("resync cannot read a backup", "backup", name, "err", err)
 	}
 	deadline.Report(ctx)
-	return version
+	return version, err
 }
 
 // withBlobs returns a transaction of archived records, with the blobs that s has for them.

@@ -221,7 +221,7 @@ func (q *request) result(j *job, done string) Message {
 		end.Text = j.report.verdict()
 	}
 	if f := end.Failure; f != nil && f.Kind == KindFailed && f.Hint == "" && (q.op == OpRecover || q.op == OpPromote) {
-		f.Hint = "check that the server or disk of " + q.backend + " is available, then retry"
+		f.Hint = recoveryHint(q.backend, j.err)
 	}
 	if f, p := end.Failure, q.packProgress; f != nil && f.Hint == "" && p != nil && len(p.Packed) > 0 {
 		f.Hint = "the history is already removed from " + strings.Join(p.Packed, ", ") + "; fix the error, then pack again"

@@ -220,6 +220,9 @@ func (r *Report) differences() *Failure {
 		f.Text += fmt.Sprintf(", degraded %v", r.Degraded)
 		f.Hint = "check or replace its disk, then run: " + cmdline.OnBackend("recover", r.Degraded[0], "-rollback", "-wait")
 	}
+	if hint := r.unreadableHint(); hint != "" {
+		f.Hint = hint
+	}
 	if r.Kept != "" {
 		f.Text += "; the faulty backends were not degraded: " + r.Kept
 	}

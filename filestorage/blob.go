@@ -76,6 +76,11 @@ func (s *Storage) BlobPath(ctx context.Context, oid storage.OID, serial storage.
 	if err == nil && !found {
 		found, err = s.hasRecord(ctx, oid, serial)
 	}
+	if isUnreadable(err) { // the blob outlasts its record, which a resync can take from a backup
+		var last storage.TID
+		last, err = s.LastTID(ctx)
+		found = serial <= last
+	}
 	if err == nil && !found {
 		err = &storage.NotFoundError{OID: oid, Serial: serial}
 	}

@@ -19,7 +19,19 @@ const (
 	maxBuffered = 4 << 20
 	// maxWalked is the size up to which it looks for back pointers. The page cache may not hold more.
 	maxWalked = 8 * spillAfter
+	// maxReported bounds scanner.damaged. It is more than a mirror lists.
+	maxReported = 1000
 )
+
+// reportDamage tells the mirror of a damaged transaction, and logs the first one of an operation.
+func (s *Storage) reportDamage(tid storage.TID, first bool) {
+	if first {
+		s.log.Warn("backend has a damaged transaction", "backend", s.path, "tid", tid, "hint", `run "zeoraid verify -repair"`)
+	}
+	if s.onDamage != nil {
+		s.onDamage(uint64(tid))
+	}
+}
 
 // damaged reports whether the transaction h fails its checksum or has the damage mark.
 func (w *window) damaged(h txnHeader) (bool, error) {
@@ -67,6 +79,9 @@ func (r *logReader) examine(h *txnHeader) (damaged bool, bad *defect, err error)
 			damaged = damaged || reuses
 		}
 		pos = rec.next()
+	}
+	if r.salvage && h.pos != r.salvaged && bad == nil && err == nil {
+		bad, err = r.w.trailer(*h) // without a checksum, nothing else may show that the data is lost
 	}
 	if !r.salvage && (bad != nil || isCorrupt(err)) {
 		return damaged, nil, nil

@@ -130,6 +130,7 @@ type Storage struct {
 	blobs    *blobDir // nil if there is no blob directory
 	repaired *Repair
 	oldFiles *olddata.Lister
+	onDamage func(tid uint64) // see checksum.WithReporter; may be nil
 	// packInterrupted means that Open has found a pack's sweep pending, and no pack has started since. It
 	// is guarded by packing.
 	packInterrupted bool

@@ -17,6 +17,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/disk/olddata"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/disk/rescue"
+	"github.com/zeoraid/raidstorage/internal/format/checksum"
 	"github.com/zeoraid/raidstorage/internal/format/oidindex"
 	"github.com/zeoraid/raidstorage/internal/format/savedlog"
 	"github.com/zeoraid/raidstorage/internal/mirror/recordcache"
@@ -71,6 +72,7 @@ func openWith(ctx context.Context, path string, opts Options, wrap func(file) fi
 	s.oldFiles = olddata.New(path, opts.BlobDir, rescue.SpareOf(ctx))
 	s.readTimeout = diskguard.TimeoutOf(ctx)
 	s.records = recordcache.Of(ctx)
+	s.onDamage = checksum.Reporter(ctx)
 	if !opts.ReadOnly {
 		if s.lock, err = lockFile(path+lockSuffix, path); err != nil {
 			return nil, err
@@ -279,6 +281,11 @@ func (s *Storage) load(ctx context.Context, size int64) error {
 	}
 	s.tail, s.tailTID = s.end, s.last
 	s.f.setOrder(sc.order)
+	if !rewritten {
+		for i, tid := range sc.damaged {
+			s.reportDamage(tid, i == 0)
+		}
+	}
 	if s.last > storage.MaxGivenTID {
 		s.log.Error("commits are impossible: the last transaction id is too large", "hint", "to write a copy that accepts commits, run: "+cmdline.Salvage("recover", s.path), "backend", s.path, "tid", s.last)
 	} else if now := storage.TIDFromTime(s.clock()); s.last > now {
@@ -300,6 +307,7 @@ func (s *Storage) readLog(ctx context.Context, size int64) (*scanner, *defect, e
 	s.f.check.Store(nil)
 	s.loadIndex(ctx, size)
 	sc := &scanner{s: s, index: s.index, last: s.last, order: s.f.orderAfter(s.last), from: s.end, w: window{r: s.f.file, end: size}}
+	sc.verifies = !s.readOnly
 	end, torn, err := sc.scan(ctx, s.end)
 	if err != nil {
 		return nil, nil, err

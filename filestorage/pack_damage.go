@@ -125,10 +125,8 @@ func (p *packer) beginCopy(h txnHeader) (err error) {
 	if p.integrity, err = p.integrityOf(h); err != nil || !p.integrity.damaged() {
 		return err
 	}
-	if !p.warned {
-		p.warned = true
-		p.s.log.Warn("backend has a damaged transaction", "backend", p.s.path, "tid", h.tid, "hint", `run "zeoraid verify -repair"`)
-	}
+	p.s.reportDamage(h.tid, !p.warned)
+	p.warned = true
 	return p.records(h, p.checkOID)
 }
 

@@ -32,6 +32,9 @@ type scanner struct {
 	finishBefore int64
 	finishStatus storage.TxnStatus
 	finished     []txnHeader
+	// If verifies is set, damaged lists the first damaged transactions. Their oids may mislead the index.
+	verifies bool
+	damaged  []storage.TID
 }
 
 // openProgress reports the progress of Open, so that a watchdog can distinguish a long scan from a
@@ -153,6 +156,11 @@ func (sc *scanner) transaction(pos int64) (txnHeader, *defect, error) {
 		}
 		sc.entries = append(sc.entries, oidindex.Entry{OID: rec.oid, Pos: pos})
 		pos = rec.next()
+	}
+	if sc.verifies && len(sc.damaged) < maxReported {
+		if damaged, _ := sc.w.damaged(h); damaged { // indexing does not need readable data
+			sc.damaged = append(sc.damaged, h.tid)
+		}
 	}
 	sc.last = h.tid
 	sc.order.add(h.tid)

@@ -116,6 +116,7 @@ func TestDamageOnAllBackendsOutlastsPacks(t *testing.T) {
 	if err := m.Pack(t.Context(), raidstorage.PackOptions{Through: raidstorage.MaxTID}); err != nil {
 		t.Fatal(err)
 	}
+	wantDamageWarning(t, m)
 	mirrorfixture.WantErr[*raidstorage.CorruptError](t, "Pack", m.Pack(t.Context(), raidstorage.PackOptions{Through: raidstorage.MaxTID, GC: true}))
 	mirrorfixture.WantData(t, m, 7, storagetest.Pickled("in use"))
 	wantDamageWarning(t, m)
@@ -133,6 +134,7 @@ func TestFlippedOIDDoesNotDegradeTheIntactBackend(t *testing.T) {
 	const oidFromData = -35
 	d.corruptFile(1, folder, oidFromData, "\x03")
 	m = mirrorfixture.Open(t, d.cfg)
+	wantDamageWarning(t, m)
 	mirrorfixture.WantErr[*raidstorage.DifferenceError](t, "Pack", m.Pack(t.Context(), raidstorage.PackOptions{Through: raidstorage.MaxTID, GC: true}))
 	tid := storagetest.Commit(t, m, map[raidstorage.OID]string{2: folder})
 	if last, err := d.storage("b1").LastTID(t.Context()); last != tid {
@@ -150,5 +152,17 @@ func TestZEOServersCollectNoGarbageFromCopiedDamage(t *testing.T) {
 		verify(t, m, raidstorage.VerifyOptions{})
 		w.observe("b1", storagetest.CallFindGarbage, func() { t.Error("the server was packed") })
 		mirrorfixture.WantErr[*raidstorage.InvalidError](t, "Pack", m.Pack(t.Context(), raidstorage.PackOptions{Through: raidstorage.MaxTID, GC: true}))
+	})
+}
+
+// A host with an older version would ignore the mark, and take the objects for garbage.
+func TestBackendWithKnownDamageIsNotAskedForGarbage(t *testing.T) {
+	scenarioIn(t, 2, func(t *testing.T, w *world) {
+		m := w.Start()
+		w.tree(m)
+		mirrorfixture.CopyDamagedRoot(t, m)
+		verify(t, m, raidstorage.VerifyOptions{})
+		w.observe("b2", storagetest.CallFindGarbage, func() { t.Error("the backend was asked") })
+		mirrorfixture.WantErr[*raidstorage.CorruptError](t, "Pack", m.Pack(t.Context(), raidstorage.PackOptions{Through: raidstorage.MaxTID, GC: true}))
 	})
 }

@@ -24,13 +24,20 @@ func Find[TID ~uint64](packed Packed[TID], end TID) (TID, error) {
 	if end == 0 {
 		return 0, nil
 	}
-	known, more, err := probe(packed(1, end), probeSize)
+	sample := func(from TID) (TID, bool, error) {
+		last, more, err := probe(packed(from, end), probeSize)
+		if err != nil && last != 0 { // a later probe may get past the damage
+			return last, true, nil
+		}
+		return last, more, err
+	}
+	known, more, err := sample(1)
 	// The first probes stay near the end, where a ZEO server finds transactions faster.
 	low, high, span := known, end, TID(0)
 	for err == nil && more && low < high {
 		from := max(low+(high-low+1)/2, min(end-min(span, end), high))
 		span = max(firstSpan, min(span, math.MaxInt64/spanGrowth)*spanGrowth)
-		last, further, failed := probe(packed(from, end), probeSize)
+		last, further, failed := sample(from)
 		if err = failed; last == 0 {
 			high = from - 1
 		} else {
@@ -47,7 +54,7 @@ func Find[TID ~uint64](packed Packed[TID], end TID) (TID, error) {
 func probe[TID ~uint64](tids iter.Seq2[TID, error], n int) (last TID, more bool, err error) {
 	for tid, err := range tids {
 		if err != nil {
-			return 0, false, err
+			return last, false, err
 		}
 		if n == 0 {
 			return last, true, nil

@@ -115,13 +115,13 @@ func (v *verification) settleKnownDamage(ctx context.Context) error {
 // of its differences. It revises v.found, which holds the findings about those.
 func (v *verification) settleDamage(ctx context.Context, tid storage.TID) error {
 	v.damage.unseen = except(v.damage.unseen, func(known storage.TID) bool { return known == tid })
-	replicas, _ := v.mirror.BlobReplicas(replicasOf(v.active()), tid)
+	replicas, complete := v.mirror.BlobReplicas(replicasOf(v.active()), tid)
 	copies, failed := v.readTransaction(ctx, replicas, tid)
 	details := make(map[string]string)
 	if len(stillDamaged(copies)) > 0 {
 		v.protectIntact(copies)
 		if v.repairs() {
-			v.repairDamage(ctx, tid, copies, details)
+			v.repairDamage(ctx, tid, copies, complete && len(failed) == 0, details)
 		}
 	}
 	if err := ctx.Err(); err != nil {
@@ -171,14 +171,14 @@ func (v *verification) protectIntact(copies []*txnCopy) {
 }
 
 // repairDamage makes the damaged copies equal to an intact version, and declares them intact. It
-// explains in details, by backend, why it could not.
-func (v *verification) repairDamage(ctx context.Context, tid storage.TID, copies []*txnCopy, details map[string]string) {
+// explains in details, by backend, why it could not. complete means that every backend was read.
+func (v *verification) repairDamage(ctx context.Context, tid storage.TID, copies []*txnCopy, complete bool, details map[string]string) {
 	for _, c := range copies {
 		c.suspect = c.Damaged || c.proof != storage.ProofRight && slices.ContainsFunc(copies, func(other *txnCopy) bool {
 			return other.proof == storage.ProofWrong && other.Within(c.Version) && !v.wasRepaired(other.replica.Name())
 		})
 	}
-	intact, reason, archived := v.intactVersion(ctx, tid, copies)
+	intact, reason, archived := v.intactVersion(ctx, tid, copies, complete)
 	for _, c := range copies {
 		name := c.replica.Name()
 		details[name] = reason
@@ -201,7 +201,7 @@ func (v *verification) repairDamage(ctx context.Context, tid storage.TID, copies
 }
 
 // intactVersion returns the version that the copies must equal, or nil, and the reason.
-func (v *verification) intactVersion(ctx context.Context, tid storage.TID, copies []*txnCopy) (_ *compare.Version, reason string, archived bool) {
+func (v *verification) intactVersion(ctx context.Context, tid storage.TID, copies []*txnCopy, complete bool) (_ *compare.Version, reason string, archived bool) {
 	intact := except(copies, func(c *txnCopy) bool { return c.suspect })
 	if i := slices.IndexFunc(intact, func(c *txnCopy) bool { return c.proof == storage.ProofRight }); i >= 0 {
 		return intact[i].Version, "restored from backend " + intact[i].replica.Name(), false
@@ -223,8 +223,11 @@ func (v *verification) intactVersion(ctx context.Context, tid storage.TID, copie
 		return nil, "no backend has it intact, and a backup cannot be read", false
 	case !v.opts.AcceptDamage:
 		return nil, "no intact copy was found; it has " + fullest.Objects(), false
+	case !complete:
+		return nil, "not accepted, because a backend that was not read may have it intact: " +
+			"recover the backends that are not in sync, or remove them from the configuration", false
 	case slices.ContainsFunc(copies, func(c *txnCopy) bool { return !c.Within(fullest.Version) }):
-		return nil, "the copies differ: disable the backends whose copy you do not accept", false
+		return nil, "the copies differ: disable each backend whose copy you do not accept, " + replaceHint, false
 	}
 	return fullest.Version, "accepted as it is", false
 }

@@ -50,7 +50,7 @@ func (p *Plan) checkBlobDirs(ctx context.Context) error {
 		if !isBareFile {
 			continue
 		}
-		for rec, err := range records(ctx, s.log, s.End, false) {
+		for rec, err := range records(ctx, s.log, s.End, func() {}) {
 			if err != nil {
 				break
 			} else if pickleref.IsBlob(rec.Data) {
@@ -98,7 +98,7 @@ func (m *Mirror) lacksServedBlob(ctx context.Context) (bool, error) {
 		brief, cancel := context.WithTimeoutCause(ctx, servedBlobsTimeout, errors.New("the log is too long for a preview"))
 		defer cancel()
 		gaps := make(staging.Gaps)
-		err := gaps.Find(dir, records(brief, log, last, false))
+		err := gaps.Find(dir, records(brief, log, last, func() {}))
 		if err != nil {
 			err = cmp.Or(context.Cause(brief), err)
 		}
@@ -200,7 +200,7 @@ func (m *Mirror) copyChosen(ctx context.Context, job transfer.Job, step func(str
 		return err
 	}
 	// A copy that was reused has reported nothing.
-	if err = gaps.Find(staged.BlobDir, records(ctx, log, m.Choice.End, false)); err == nil {
+	if err = gaps.Find(staged.BlobDir, records(ctx, log, m.Choice.End, func() {})); err == nil {
 		err = m.completeBlobs(ctx, log, staged.BlobDir, gaps, job, step)
 	}
 	if _ = log.Close(); err != nil && ctx.Err() == nil {

@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"iter"
+	"sync"
 
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
@@ -109,7 +110,13 @@ func (p *Plan) stageChosen(ctx context.Context, m *Mirror, job transfer.Job, ste
 	}
 	defer log.Close()
 	step(fmt.Sprintf("mirror %s: verifying %v", m.Name, s))
-	if err := gaps.Find(dir, records(ctx, log, c.End, mustBeIntact)); err != nil && (mustBeIntact || ctx.Err() != nil) {
+	var tolerate func()
+	if !mustBeIntact {
+		tolerate = sync.OnceFunc(func() {
+			job.Warn(fmt.Sprintf("mirror %s: %v has damaged transactions; afterwards, run: %s", m.Name, s, p.repairCommand(m)))
+		})
+	}
+	if err := gaps.Find(dir, records(ctx, log, c.End, tolerate)); err != nil && (mustBeIntact || ctx.Err() != nil) {
 		return err
 	} else if err != nil {
 		job.Warn(fmt.Sprintf("mirror %s: cannot check all blobs of %v: %v", m.Name, s, err))
@@ -123,12 +130,22 @@ func (p *Plan) stageChosen(ctx context.Context, m *Mirror, job transfer.Job, ste
 	return err
 }
 
-// records yields the records of log up to through, without their blobs. verify checks the checksums too.
-func records(ctx context.Context, log storage.Storage, through storage.TID, verify bool) iter.Seq2[storage.Record, error] {
+// records yields the records of log up to through, without their blobs. It calls tolerate for each
+// damaged transaction. If that is nil, damage is an error.
+func records(ctx context.Context, log storage.Storage, through storage.TID, tolerate func()) iter.Seq2[storage.Record, error] {
 	ctx = loadhint.IgnoreBlobs(ctx)
 	open := func(ctx context.Context) iter.Seq2[*storage.Transaction, error] { return log.Iterate(ctx, 0, through) }
-	transactions := open(ctx)
-	if verify {
+	transactions := func(yield func(*storage.Transaction, error) bool) {
+		for txn, err := range open(ctx) {
+			if err == nil && compare.IsDamaged(txn) {
+				tolerate()
+			}
+			if !yield(txn, err) {
+				return
+			}
+		}
+	}
+	if tolerate == nil {
 		transactions = compare.Verified(ctx, log, deadline.Policy{}, open)
 	}
 	return func(yield func(storage.Record, error) bool) {

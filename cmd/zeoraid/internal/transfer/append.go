@@ -75,6 +75,9 @@ func (c *copier) stageRange(ctx context.Context, after, through storage.TID, w *
 		if err != nil {
 			return fmt.Errorf("read %v: %w", c.Source, err)
 		}
+		if compare.IsDamaged(txn) {
+			c.warnOnce(fmt.Sprintf(`%v has damaged transactions, which are copied as they are; "zeoraid fs check" or "zeoraid verify" lists them`, c.Source))
+		}
 		done += logcopy.MetaWeight(txn.Meta)
 		blobs := c.result.Blobs
 		staged, err := w.Stage(ctx, d.observe(c.guardBlobs(txn, &done)))

@@ -1,0 +1,49 @@
+package admin
+
+import (
+	"errors"
+	"slices"
+	"syscall"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/text/cmdline"
+)
+
+// recoveryHint advises on err, which has ended the recovery of target.
+func recoveryHint(target string, err error) string {
+	if failed, ok := errors.AsType[*raidstorage.BackendError](err); ok {
+		corrupt := errtype.Is[*raidstorage.CorruptError](failed)
+		switch {
+		case failed.Backend == target && corrupt:
+			return replaceHint(target)
+		case failed.Backend != target && (corrupt || errors.Is(failed, syscall.EIO)):
+			return "the source " + failed.Backend + " is damaged: " + salvageHint
+		}
+		target = failed.Backend
+	}
+	if corrupt, ok := errors.AsType[*raidstorage.CorruptError](err); ok {
+		return corrupt.Storage + " is damaged; if no other backend is in sync, " + salvageHint
+	}
+	return "check that the server or disk of " + target + " is available, then retry"
+}
+
+const salvageHint = `stop the server, then restore the backup with "zeoraid restore", or copy the readable data with "zeoraid fs recover"`
+
+// replaceHint advises on a backend whose log cannot be read, and therefore cannot be rolled back.
+func replaceHint(backend string) string {
+	return "check the disk of " + backend + ", move its data file and index elsewhere and keep them, then run: " +
+		cmdline.OnBackend("recover", backend, "-wait")
+}
+
+// unreadableHint advises on the first backend that the verification could not read, or returns "".
+func (r *Report) unreadableHint() string {
+	i := slices.IndexFunc(r.Listed, func(f Finding) bool { return f.Kind == string(raidstorage.FindingUnreadable) })
+	switch {
+	case i >= 0 && slices.Contains(r.Degraded, r.Listed[i].Backend):
+		return replaceHint(r.Listed[i].Backend)
+	case i >= 0 && len(r.Backends) == 1:
+		return "recover another backend; if that fails, " + salvageHint
+	}
+	return ""
+}

@@ -1,0 +1,85 @@
+package main
+
+import (
+	"bytes"
+	"errors"
+	"os"
+	"testing"
+
+	"github.com/zeoraid/raidstorage/storage"
+	"github.com/zeoraid/raidstorage/storagetest"
+)
+
+// rottingSite is a server with the backends a and b, and without a backup.
+type rottingSite struct {
+	*server
+	t    *testing.T
+	a, b string // the data files
+}
+
+func newRottingSite(t *testing.T) rottingSite {
+	dir := t.TempDir()
+	conf := writeBackupConfig(t, dir, "<filestorage b>\npath DIR/b.fs\nblob-dir DIR/b\n</filestorage>")
+	s, _ := startServer(t, "serve", "-config", conf, "-admin", "127.0.0.1:0")
+	c := client(t, s.zeo)
+	for oid, text := range []string{"root", "balance", "later", "last"} {
+		storagetest.Commit(t, c, map[storage.OID]string{storage.OID(oid): storagetest.Pickled(text)})
+	}
+	return rottingSite{s, t, dir + "/disk/Data.fs", dir + "/b.fs"}
+}
+
+func (s rottingSite) expect(status int, text string, args ...string) {
+	s.t.Helper()
+	expectOutput(s.t, status, text, append(args, "-admin", s.admin)...)
+}
+
+// flip changes a bit at a distance from the data of the second transaction.
+func (s rottingSite) flip(path string, distance int) {
+	log, readErr := os.ReadFile(path)
+	f, err := os.OpenFile(path, os.O_WRONLY, 0)
+	if err := errors.Join(readErr, err); err != nil {
+		s.t.Fatal(err)
+	}
+	at := bytes.LastIndex(log, []byte(storagetest.Pickled("balance"))) + distance
+	_, err = f.WriteAt([]byte{log[at] ^ 1}, int64(at))
+	if err := errors.Join(err, f.Close()); err != nil {
+		s.t.Fatal(err)
+	}
+}
+
+func TestDamageIsAcceptedOnlyWithAllBackends(t *testing.T) {
+	t.Parallel()
+	s := newRottingSite(t)
+	text := bytes.Index([]byte(storagetest.Pickled("balance")), []byte("balance"))
+	s.flip(s.a, text)
+	s.flip(s.b, text)
+	dir := t.TempDir()
+	expectOutput(t, exitClean, "has damaged transactions", "copy", "-blob-dir", dir+"/blobs", s.zeo, dir+"/copy.fs")
+
+	s.expect(exitClean, "disabled", "disable", "b")
+	s.expect(exitFindings, "recover the backends that are not in sync", "verify", "-accept-damage")
+	s.expect(exitClean, "in sync", "recover", "-wait", "b")
+	s.expect(exitFindings, "no intact copy was found", "verify", "-repair")
+	s.expect(exitClean, "accepted as it is", "verify", "-accept-damage")
+	s.expect(exitClean, "identical", "verify")
+}
+
+func TestHintsForAnUnreadableLog(t *testing.T) {
+	t.Parallel()
+	const recordLength = -4
+	s := newRottingSite(t)
+	moveAway := func() {
+		if err := errors.Join(os.Remove(s.b), os.RemoveAll(s.b+".index")); err != nil {
+			t.Fatal(err)
+		}
+	}
+	s.flip(s.b, recordLength)
+	s.expect(exitFindings, "disk of b, move its data file", "verify", "-repair")
+	moveAway()
+	s.expect(exitClean, "in sync", "recover", "-wait", "b")
+
+	s.expect(exitClean, "disabled", "disable", "b")
+	moveAway()
+	s.flip(s.a, recordLength)
+	s.expect(exitFindings, "the source a is damaged: stop the server, then restore", "recover", "-wait", "b")
+}
