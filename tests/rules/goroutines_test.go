@@ -178,6 +178,7 @@ func starters() []string {
 		"filestorage/pack_trace.go runTracers",                              // waits itself
 		"filestorage/groupcommit.go scheduleFlushLocked",                    // Storage.Close waits
 		"filestorage/pack_copy.go newPackWriter",                            // packWriter.stop waits; Pack always calls it
+		"filestorage/pack_copy.go run",                                      // waits itself
 	}
 }
 
