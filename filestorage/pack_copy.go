@@ -351,6 +351,8 @@ func newPackWriter(f file, sync bool) *packWriter {
 // One half of syncEvery is written while the other is synced, so that the disk and the processor do
 // not wait for each other.
 func (o *packWriter) run() {
+	var syncer osfile.Syncer
+	defer syncer.Close()
 	var syncing sync.WaitGroup
 	defer syncing.Wait()
 	unsynced := 0
@@ -367,7 +369,11 @@ func (o *packWriter) run() {
 		}
 		if op.sync || o.sync && unsynced >= syncEvery/2 {
 			if syncing.Wait(); o.failed() == nil {
-				syncing.Go(func() { o.fail(o.f.Sync()) })
+				sync := o.f.Sync
+				if f, ok := o.f.(diskFile); ok && !op.sync { // the pack occupies one processor, and loads need another
+					sync = func() error { return syncer.Sync(f.File) }
+				}
+				syncing.Go(func() { o.fail(sync()) })
 			}
 			unsynced = 0
 		}
