@@ -7,6 +7,7 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -102,4 +103,27 @@ func TestBulkLoadRunsAgainIfWhatItReadHasChanged(t *testing.T) {
 		return errors.Join(putRange(tx, 0, 100), tx.Put(201, []byte("saw "+seen)))
 	})
 	wantObjects(t, s, objects{90: "bulk", 201: "saw new"})
+}
+
+// headersOnly refuses the iterations for which a file would read whole transactions.
+type headersOnly struct{ storage.Forwarder }
+
+func (h headersOnly) Iterate(ctx context.Context, from, through storage.TID) iter.Seq2[*storage.Transaction, error] {
+	if loadhint.ReadsHeadersOnly(ctx) {
+		return h.Inner.Iterate(ctx, from, through)
+	}
+	return func(yield func(*storage.Transaction, error) bool) {
+		yield(nil, errors.New("the records were read too"))
+	}
+}
+
+func TestViewOfAClientMakesTheServerReadOnlyHeaders(t *testing.T) {
+	t.Parallel()
+	s := openClientWithCache(t, headersOnly{storage.Forwarder{Inner: memstorage.New("mem")}}, 0)
+	write(t, s, objects{1: "old"})
+	must(t, storage.View(t.Context(), s, func(tx *storage.Tx) error {
+		write(t, s, objects{1: "new"})
+		wantIn(t, tx, objects{1: "old"})
+		return nil
+	}))
 }

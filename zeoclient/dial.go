@@ -25,6 +25,7 @@ type serverInfo struct {
 	readAhead                             bool
 	blobFlags                             bool // see [zeowire.BlobFlags]
 	intactRecords                         bool // see [zeowire.IntactRecords]
+	headersOnly                           bool // see [zeowire.HeadersOnly]
 	historical                            bool // the storage is a view of an earlier state
 	search                                bool // see [zeowire.SearchStart]
 	progress                              bool // see [zeowire.Progress]
@@ -208,7 +209,7 @@ func (c *conn) getInfo(ctx context.Context) (serverInfo, error) {
 		info.objects, info.bytes = number("length"), number("size")
 		info.undo, info.records = yes("supportsUndo"), yes("supports_record_iternext")
 		info.readAhead, info.blobFlags, info.search = offersReadAhead(v), yes(zeowire.BlobFlags), yes(zeowire.SearchStart)
-		info.progress, info.intactRecords = yes(zeowire.Progress), yes(zeowire.IntactRecords)
+		info.progress, info.intactRecords, info.headersOnly = yes(zeowire.Progress), yes(zeowire.IntactRecords), yes(zeowire.HeadersOnly)
 		// A view is named NAME@TIME. Unlike a database of such a name, it cannot list its objects.
 		named, _ := v.Get("name")
 		title, _ := named.Text()

@@ -265,6 +265,12 @@ func (it *iteration) begin(ctx context.Context, from, through storage.TID) error
 	if err == nil && it.c.info.intactRecords && loadhint.NeedsIntactRecords(ctx) {
 		err = it.c.send(ctx, asyncCall(zeowire.IntactRecords, zeowire.Int(it.startMain.value)))
 	}
+	if err == nil && it.c.info.headersOnly && it.headers {
+		err = it.c.send(ctx, func(w *zeowire.Writer) error {
+			return errors.Join(w.Message(zeowire.AsyncCall(zeowire.HeadersOnly, zeowire.Int(it.startScout.value))),
+				w.Message(zeowire.AsyncCall(zeowire.HeadersOnly, zeowire.Int(it.startMain.value))))
+		})
+	}
 	return err
 }
 

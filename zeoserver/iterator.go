@@ -76,6 +76,7 @@ type iterator struct {
 	records       bool
 	blobFlags     bool              // see [zeowire.BlobFlags]
 	intact        bool              // see [zeowire.IntactRecords]
+	headersOnly   bool              // see [zeowire.HeadersOnly]
 	status        storage.TxnStatus // of the last transaction returned, or of the records' transaction
 	search        *txnsearch.Filter // if set, it yields batches; see [zeowire.SearchStart]
 	from, through storage.TID
@@ -136,6 +137,9 @@ func (c *conn) resume(i *iterator) {
 		if !i.records || !i.blobFlags {
 			ctx = loadhint.IgnoreBlobs(ctx)
 		}
+		if i.headersOnly && !i.records && i.search == nil {
+			ctx = loadhint.HeadersOnly(ctx)
+		}
 		if i.intact {
 			ctx = loadhint.IntactRecords(ctx)
 		}
@@ -168,6 +172,10 @@ func (c *conn) flagBlobs(k call, args *arguments) error {
 
 func (c *conn) requireIntactRecords(k call, args *arguments) error {
 	return c.setOption(k, args, func(i *iterator) { i.intact = true })
+}
+
+func (c *conn) readHeadersOnly(k call, args *arguments) error {
+	return c.setOption(k, args, func(i *iterator) { i.headersOnly = true })
 }
 
 // setOption changes an iterator. It ignores an unknown id, on which the next call fails.

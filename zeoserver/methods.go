@@ -53,6 +53,7 @@ func methodTable() map[string]method {
 		zeowire.IteratorGC:          {1, 1, main, reads, (*conn).iteratorGC},
 		zeowire.BlobFlags:           {1, 1, main, reads, (*conn).flagBlobs},
 		zeowire.IntactRecords:       {1, 1, main, reads, (*conn).requireIntactRecords},
+		zeowire.HeadersOnly:         {1, 1, main, reads, (*conn).readHeadersOnly},
 		zeowire.SearchStart:         {4, 4, main, reads, (*conn).searchStart},
 
 		zeowire.NewOIDs:            {0, 1, main, writes, (*conn).newOIDs},

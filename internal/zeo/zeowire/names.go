@@ -78,6 +78,10 @@ const BlobFlags = "raidstorage_blob_flags"
 // fails if a pack has changed their transaction since its header was sent.
 const IntactRecords = "raidstorage_intact_records"
 
+// HeadersOnly is offered and called like [IntactRecords]. The iterator then does not read whole transactions
+// to verify their checksums, so its headers may lack the damage mark.
+const HeadersOnly = "raidstorage_headers_only"
+
 // SearchStart is a method of package zeoserver, which offers it under the same key in the reply to
 // get_info. It takes the bounds of iterator_start and the user and text of a txnsearch.Filter, and
 // returns the id of an iterator. For that, iterator_next returns None at the end, and otherwise the
