@@ -243,7 +243,8 @@ func releaseBlobs(blobs []TakenBlob) {
 	}
 }
 
-// TakeBlobs implements [storage.BlobTaker]. Every in-sync backend stages the blobs that it can.
+// TakeBlobs serves package zeoserver, as a [storage.BlobTaker]. Every in-sync backend stages the
+// blobs that it can.
 func (m *Mirror) TakeBlobs(ctx context.Context, blobs []NewBlob) ([]TakenBlob, error) {
 	if err := supports[BlobLoader](m); err != nil {
 		return nil, err

@@ -37,8 +37,8 @@
 // [Update] work with explicit serials and undo. Package archive makes continuous backups,
 // and package zeoserver serves a mirror to Python.
 //
-// The other types serve operations, such as [Mirror.Verify] and [Mirror.Change], or are aliases
-// for the contract, which package [storage] defines and documents.
+// The documentation of [Mirror] groups its methods by task. The other types serve those methods, or
+// are aliases for the contract, which package [storage] defines and documents.
 //
 // # Guarantees
 //

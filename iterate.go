@@ -359,10 +359,10 @@ func (u *unacknowledged) look(ctx context.Context, s *session, from OID) error {
 	return nil
 }
 
-// IterateVerified is like [Mirror.Iterate], but verifies the checksum of each transaction on the
-// backends that have checksums. It replaces a transaction that fails with another backend's, and
-// yields a [*CorruptError] if no backend has it intact. It never degrades a backend, so that a
-// backup cannot affect commits.
+// IterateVerified serves package archive and packs across databases. It is like [Mirror.Iterate], but
+// verifies the checksum of each transaction on the backends that have checksums. It replaces a
+// transaction that fails with another backend's, and yields a [*CorruptError] if no backend has it
+// intact. It never degrades a backend, so that a backup cannot affect commits.
 func (m *Mirror) IterateVerified(ctx context.Context, from, through TID) iter.Seq2[*Transaction, error] {
 	return func(yield func(*Transaction, error) bool) {
 		v := m.view.Load()

@@ -341,8 +341,8 @@ type Notebook interface {
 	ReadNote(ctx context.Context, name string) (json.RawMessage, error)
 }
 
-// Notebook returns the mirror's membership store, and reports whether it can hold notes. It is
-// usable until the mirror is closed.
+// Notebook serves the background jobs of the zeoraid server. It returns the mirror's membership
+// store, and reports whether that can hold notes. The store is usable until the mirror is closed.
 func (m *Mirror) Notebook() (Notebook, bool) {
 	book, ok := m.ledger.register.(Notebook)
 	return book, ok

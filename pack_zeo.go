@@ -164,7 +164,8 @@ func (t *mirrorTxn) finishOwn(ctx context.Context) (TID, error) {
 
 var _ KeptFinder = (*Mirror)(nil)
 
-// FindKept implements [storage.KeptFinder] by delegating to one backend, like [Mirror.FindGarbage].
+// FindKept serves a mirror that has this one as a backend. It implements [storage.KeptFinder] by
+// delegating to one backend.
 func (m *Mirror) FindKept(ctx context.Context, through TID, decide func(context.Context) error) (garbage, kept []OID, err error) {
 	if err := supports[KeptFinder](m); err != nil {
 		return nil, nil, err
@@ -361,6 +362,12 @@ type packComparison struct {
 	older map[*session]bool             // backends that still hold garbage from an earlier pack
 	lost  map[*session]error            // backends that failed during the comparison
 	err   error                         // why the comparison did not complete
+}
+
+// foundEqual reports whether the comparison was completed, and found no difference in s.
+func (c *packComparison) foundEqual(s *session) bool {
+	differs := c.lacks[s] != nil || c.keeps[s] != nil || c.older[s]
+	return c.err == nil && !differs
 }
 
 // missingObjectsHint advises an operator about a backend that lacks objects.

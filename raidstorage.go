@@ -28,8 +28,19 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/verify"
 )
 
-// Mirror is a [Storage] that keeps a full replica on each of several backends. Use [Open] to
-// create one.
+// Mirror is a [Storage] that keeps a full replica on each of several backends. Create one with [Open],
+// read and write with [View] and [Transact], and stop it with [Mirror.Close]. Its other tasks are:
+//
+//   - Health: [Mirror.Status], [Mirror.Watch] and [Mirror.WaitFor].
+//   - Maintenance: [Mirror.Pack], [Mirror.EstimatePack] and [Mirror.Verify].
+//   - Failed backends: [Mirror.Disable], [Mirror.Recover] and [Mirror.Retry].
+//   - Reconfiguration: [Mirror.Add], [Mirror.Remove] and [Mirror.Replace], or [Mirror.Change] for
+//     several changes at once.
+//   - Asynchronous and spare backends: [Mirror.Promote], [Mirror.Demote] and [Mirror.Stale].
+//   - Earlier transactions: [Mirror.History], [Mirror.UndoLog] and [Mirror.Iterate].
+//
+// Applications do not need the methods whose documentation begins with "serves". They exist for
+// this module's server, monitor and backup, or for a mirror that has this one as a backend.
 type Mirror struct {
 	// Lock order, outermost first:
 	//

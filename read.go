@@ -355,8 +355,8 @@ func (m *Mirror) Size(ctx context.Context) (objects, bytes int64, err error) {
 	return size[0], size[1], err
 }
 
-// Python2 implements [storage.Python2Holder]. It reports whether any in-sync backend holds a Python
-// 2 database.
+// Python2 serves package zeoserver, as a [storage.Python2Holder]. It reports whether any in-sync
+// backend holds a Python 2 database.
 func (m *Mirror) Python2() bool {
 	return slices.ContainsFunc(m.view.Load().sessions, func(s *session) bool { return HoldsPython2(s.storage) })
 }
@@ -394,9 +394,9 @@ type startedLoads struct {
 
 var _ LoadStarter = (*Mirror)(nil)
 
-// StartLoad implements [storage.LoadStarter]. It starts a load only if the backend selected for the
-// read is a LoadStarter. The result arrives within [Timeouts.Read] for each backend that is
-// tried.
+// StartLoad serves package zeoserver, as a [storage.LoadStarter]; applications use [Mirror.LoadBefore].
+// It starts a load only if the backend selected for the read is a LoadStarter. The result arrives
+// within [Timeouts.Read] for each backend that is tried.
 func (m *Mirror) StartLoad(oid OID, before TID, to LoadAnswer) (held LoadSender, begun bool) {
 	v := m.view.Load()
 	if len(v.sessions) == 0 {

@@ -251,10 +251,11 @@ func (w Warning) log(l *slog.Logger, cleared bool) {
 	l.Warn("warning raised", attrs...)
 }
 
-// SetWarning raises w: it is logged, sent to watchers as an [EventWarning], and listed in
-// [Status] until it is cleared. If a warning with the same Kind and Backend is already
-// active, only its Message and Hint are updated, without an event. A warning about a backend
-// that the mirror does not have is ignored. SetWarning does not block.
+// SetWarning serves the zeoraid server and package monitor, which raise their warnings with it. w is
+// logged, sent to watchers as an [EventWarning], and listed in [Status] until it is cleared. If a
+// warning with the same Kind and Backend is already active, only its Message and Hint are updated,
+// without an event. A warning about a backend that the mirror does not have is ignored. SetWarning
+// does not block.
 func (m *Mirror) SetWarning(w Warning) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -294,7 +295,8 @@ func (m *Mirror) orphanedLocked(w Warning) bool {
 	return w.Backend != "" && m.backendNamedLocked(w.Backend) == nil
 }
 
-// ClearWarning clears the warning with this kind and backend, if it is active.
+// ClearWarning serves the zeoraid server and package monitor. It clears the warning with this kind
+// and backend, if it is active.
 func (m *Mirror) ClearWarning(kind, backend string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -309,7 +311,7 @@ func (m *Mirror) clearWarningLocked(kind, backend string) {
 	}
 }
 
-// TellRoom raises or clears the [WarningDiskLow] of a backend. Package monitor calls it. The
+// TellRoom serves package monitor. It raises or clears the [WarningDiskLow] of a backend. The
 // change is logged, added to the backend's history, and sent to watchers as an [EventRoom]
 // instead of an [EventWarning].
 func (m *Mirror) TellRoom(name string, low bool, reason string) {
@@ -356,8 +358,8 @@ func (h healthMonitor) Block(cause error) { h.m.inDoubt.blocked.swap(cause) }
 
 func (h healthMonitor) Clear(kind string) { h.m.ClearWarning(kind, "") }
 
-// AskRoom returns the disk usage of the named backend. It uses [RoomTeller], and falls back
-// to the partial information from [Sizer]. It may block for as long as the disk hangs, but
+// AskRoom serves package monitor. It returns the disk usage of the named backend from [RoomTeller],
+// or else the partial information from [Sizer]. It may block for as long as the disk hangs, but
 // does not block other operations.
 //
 // AskRoom returns an [*InvalidError] for an unknown name. Other errors are a

@@ -44,7 +44,7 @@ func Load(ctx context.Context, s Storage, oid OID) (Revision, error) {
 // changes: use [Txn.CheckCurrent] for objects that it only reads. Update returns the last conflict
 // after 200 attempts, which takes about half a minute. Use ctx to give up earlier.
 //
-// The changes are committed at most once, and the error tells whether they were:
+// The changes are committed at most once, and the error shows whether they were:
 //
 //   - nil: the transaction was committed.
 //   - An [*OutcomeUnknownError]: the transaction may have been committed.
