@@ -311,7 +311,9 @@ func (b *backend) lacksBlobs(record *Membership) bool {
 
 func (s snapshot) lacksBlobs(record *Membership) bool {
 	known := record.BlobPlaces[s.name]
-	return s.blobs.ID != "" && (known == "" && s.blobs.Missed || known != "" && known != s.blobs.ID)
+	missedBlobs := known == "" && s.blobs.Missed
+	hasMoved := known != "" && known != s.blobs.ID
+	return s.blobs.ID != "" && (missedBlobs || hasMoved)
 }
 
 // lacksBlobsOf reports whether the formerly in-sync backend b lacks blobs that one of others has. A

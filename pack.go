@@ -56,8 +56,8 @@ import (
 
 var _ GarbageFinder = (*Mirror)(nil)
 
-// FindGarbage implements [storage.GarbageFinder] by delegating to one backend. It allows a mirror to
-// be a backend of another mirror.
+// FindGarbage serves a mirror that has this one as a backend. It implements [storage.GarbageFinder]
+// by delegating to one backend.
 func (m *Mirror) FindGarbage(ctx context.Context, through TID, decide func(context.Context) error) (garbage []OID, err error) {
 	if err := supports[GarbageFinder](m); err != nil {
 		return nil, err
@@ -240,7 +240,8 @@ func (p *packRun) attempt(ctx context.Context) error {
 	sessions := v.sessions
 	finders := slices.DeleteFunc(slices.Clone(sessions), func(s *session) bool { return !native(s) })
 	p.natives, p.mixed = len(finders) > 0, len(finders) > 0 && len(finders) < len(sessions)
-	p.needKept = p.opts.GC && !p.opts.Decided && p.natives && (p.mixed || m.hasFollower())
+	findsGarbage := p.opts.GC && !p.opts.Decided && p.natives
+	p.needKept = findsGarbage && (p.mixed || m.hasFollower())
 	p.garbage, p.finder, p.found, p.gcMayDiffer, p.staged, p.order, p.search = nil, nil, 0, false, nil, nil, nil
 	if p.through == 0 {
 		return nil
@@ -488,7 +489,7 @@ func (p *packRun) end(ctx context.Context, c *packComparison) error {
 		case p.through < p.lastHorizon && slices.Contains(p.prevUnpacked, s.b.cfg.Name):
 			// This pack does not make up for the missed one, which had a later pack time.
 		case len(alone) > 0: // after an external pack, any backend may differ from the rest
-		case c.err == nil && c.lacks[s] == nil && c.keeps[s] == nil && !c.older[s] && !s.dead.Load():
+		case c.foundEqual(s) && !s.dead.Load():
 			intact[s.b.cfg.Name] = true
 		}
 	}
@@ -865,7 +866,9 @@ func (p *packRun) applyLimit(ctx context.Context) error {
 		return err
 	}
 	if archived < need {
-		if u := m.unfinished(); unchecked || p.opts.Decided || u != nil && archived < u.Through {
+		unfinished := m.unfinished()
+		mustFinishLaterPack := unfinished != nil && archived < unfinished.Through
+		if unchecked || p.opts.Decided || mustFinishLaterPack {
 			return packRefusal(fmt.Errorf("the backup has reached %v, but must reach %v", archived, need))
 		}
 		if m.hasNonNative(v) { // such a backend rounds the pack time up

@@ -36,8 +36,9 @@ const (
 	maxPreparedBytes = 4 << 20
 )
 
-// CanPrepare implements [storage.Preparer]. A mirror prepares transactions if all in-sync backends are
-// Reservers, one of them could fail without stopping commits, and no recovery is copying.
+// CanPrepare serves package zeoserver, as a [storage.Preparer]. A mirror prepares transactions if all
+// in-sync backends are Reservers, one of them could fail without stopping commits, and no recovery is
+// copying.
 func (m *Mirror) CanPrepare() bool {
 	sessions := m.view.Load().sessions
 	return len(sessions) > m.commitQuorum() && // rule A5
@@ -125,8 +126,12 @@ func (m *Mirror) reserveAll(ctx context.Context, plans []Plan, size int64) (all 
 		last = before.tid
 	}
 	// While transactions are in flight, only the oldest may call needsResolve.
-	if before == nil && d.needsResolve() || d.pending.Load() || d.foreign.Load() || d.stopped.Load() != nil || d.blocked.load() != nil ||
-		view.last == 0 || !m.covers(view) || !m.CanPrepare() {
+	isInDoubt := (before == nil && d.needsResolve()) || d.pending.Load() || d.foreign.Load()
+	isHalted := d.stopped.Load() != nil || d.blocked.load() != nil
+	if isInDoubt || isHalted {
+		return nil, false, nil
+	}
+	if isEmpty := view.last == 0; isEmpty || !m.covers(view) || !m.CanPrepare() {
 		return nil, false, nil
 	}
 	m.pipeline.reserved = view.sessions

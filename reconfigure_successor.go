@@ -37,8 +37,10 @@ type successor struct {
 // canSucceed reports whether b can be resynced to replace old while old keeps serving.
 func canSucceed(old snapshot, b Backend, inPlace []string) bool {
 	identity := old.backend.cfg.Identity
-	return old.serving() && old.role == MemberRole{} && b.Role == RoleFull &&
-		identity != "" && b.Identity != "" && identity != b.Identity && !slices.Contains(inPlace, b.Name)
+	bothAreFull := old.role == MemberRole{} && b.Role == RoleFull
+	isOtherStorage := identity != "" && b.Identity != "" && identity != b.Identity
+	canOpenBoth := isOtherStorage && !slices.Contains(inPlace, b.Name)
+	return old.serving() && bothAreFull && canOpenBoth
 }
 
 // mayServe reports whether the backend is worth keeping until its successor is in sync.

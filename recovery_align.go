@@ -39,7 +39,8 @@ import (
 func (r *recovery) mustAlign() bool {
 	m := r.m
 	unpacked := slices.Contains(m.ledger.current().Unpacked, r.b.cfg.Name)
-	return !r.aligned && !r.empty && (r.opts.Full || r.uneven || unpacked || r.found.TargetHorizon != r.found.SourceHorizon)
+	packedDifferently := r.uneven || unpacked || r.found.TargetHorizon != r.found.SourceHorizon
+	return !r.aligned && !r.empty && (r.opts.Full || packedDifferently)
 }
 
 // staysUnpacked reports whether the recovered target may hold garbage that a pack has removed elsewhere.
@@ -188,7 +189,9 @@ func (r *recovery) mayLack(ctx context.Context, source *session, lacks []OID) (e
 // revisions.
 func (r *recovery) cameBack(ctx context.Context, sessions []*session, row compare.Row, horizon TID) (bool, error) {
 	current, theirs := row.Objects[0], row.Objects[1]
-	if current == nil || current.TID <= horizon || current.Then == inventory.Absent || theirs != nil && theirs.Then == inventory.Present {
+	writtenSince := current != nil && current.TID > horizon
+	existedOnSource := theirs != nil && theirs.Then == inventory.Present
+	if !writtenSince || current.Then == inventory.Absent || existedOnSource {
 		return false, nil
 	}
 	serials, err := compare.SerialsAt(ctx, r.m.env(), sessions, current.OID, horizon+1)
@@ -281,9 +284,11 @@ func (r *recovery) rollback(ctx context.Context, c compare.Fork) (compare.Fork, 
 	}
 	// A pack has dropped revisions that the sources still have, or that a cut would make current.
 	// A damaged target holds the same transactions as the sources, and gets them back.
-	overpacked := c.TargetHorizon > c.SourceHorizon || c.TargetHorizon > c.Last && !slices.Contains(r.record().Damaged, name)
+	packedBeyondFork := c.TargetHorizon > c.Last && !slices.Contains(r.record().Damaged, name)
+	overpacked := c.TargetHorizon > c.SourceHorizon || packedBeyondFork
+	objectsDiffer := r.differed && !r.resynced
 	switch {
-	case c.Shared == 0, r.flawed, r.mayResync() && (overpacked || r.differed && !r.resynced):
+	case c.Shared == 0, r.flawed, r.mayResync() && (overpacked || objectsDiffer):
 		r.m.cfg.Logger.Warn("full resync: setting the backend's log aside", "backend", name, "last", c.End)
 		r.resynced = true
 		return compare.Fork{Empty: true, SourceHorizon: c.SourceHorizon}, r.truncate(ctx, 0, c.End)
@@ -369,7 +374,10 @@ func (r *recovery) checkRollback(ctx context.Context, c compare.Fork, overruled 
 // when it left (V12). A packed transaction is never cut automatically: the revisions that it
 // replaced are gone.
 func wasInFlight(c compare.Fork, inFlight Tail) bool {
-	return c.Shared > 0 && c.Extra <= limits.PipelineDepth && c.First > inFlight.After && c.End <= inFlight.Through && c.TargetHorizon <= c.Last
+	fitPipeline := c.Extra <= limits.PipelineDepth
+	areInTail := c.First > inFlight.After && c.End <= inFlight.Through
+	areUnpacked := c.TargetHorizon <= c.Last
+	return c.Shared > 0 && fitPipeline && areInTail && areUnpacked
 }
 
 // isReplica reports whether the target holds a copy of this database, even if a pack of the

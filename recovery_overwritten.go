@@ -52,7 +52,9 @@ func (r *recovery) warnIfRewound(ctx context.Context, c compare.Fork) error {
 func (st *startup) noteRestoredRecord(ctx context.Context, next *Membership, all []candidate, keep candidate) {
 	for _, c := range all {
 		_, doubtful := st.m.ledger.doubtful[c.s.b]
-		if c.end() == 0 || c.end() >= keep.end() || c.s.hold() != nil || doubtful || slices.Contains(next.New, c.name()) {
+		isBehind := c.end() != 0 && c.end() < keep.end()
+		isNew := slices.Contains(next.New, c.name())
+		if !isBehind || c.s.hold() != nil || doubtful || isNew {
 			continue
 		}
 		horizon, err := onWorker(ctx, st.m, "inspect", c.s, func(ctx context.Context) (TID, error) { return compare.PackHorizon(ctx, c.s.timed) })

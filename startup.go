@@ -440,11 +440,17 @@ func (st *startup) newest(ctx context.Context) (*session, error) {
 		if err != nil {
 			return nil, &BackendError{Backend: b.cfg.Name, Op: "last tid", Err: err}
 		}
-		if source == nil || last > newest || last == newest && source.b.lacksBlobs(st.m.ledger.current()) && !b.lacksBlobs(st.m.ledger.current()) {
+		if source == nil || last > newest || (last == newest && st.hasMoreBlobs(b, source.b)) {
 			source, newest = s, last
 		}
 	}
 	return source, nil
+}
+
+// hasMoreBlobs reports whether other lacks blobs, and b does not.
+func (st *startup) hasMoreBlobs(b, other *backend) bool {
+	record := st.m.ledger.current()
+	return other.lacksBlobs(record) && !b.lacksBlobs(record)
 }
 
 // equalToSource reports whether s holds the same log as source. A proper prefix is unequal but not
@@ -475,7 +481,7 @@ func (st *startup) equalToSource(ctx context.Context, s, source *session) (bool,
 	if c.TargetHorizon != c.SourceHorizon || !st.sameSize(ctx, s, source) {
 		return false, nil
 	}
-	return c.First == 0 && !s.b.notForced() && (!s.b.lacksBlobs(st.m.ledger.current()) || source.b.lacksBlobs(st.m.ledger.current())), nil
+	return c.First == 0 && !s.b.notForced() && !st.hasMoreBlobs(source.b, s.b), nil
 }
 
 // sameSize reports whether the storages hold the same number of objects. It returns true if a count

@@ -79,7 +79,9 @@ func (st *startup) forceWasApplied(force []string) bool {
 func (st *startup) forgetsForce() bool {
 	_, clustered := termOf(st.m.ledger.register)
 	record := st.m.ledger.current()
-	return len(st.m.cfg.Force) == 0 && !clustered && !st.decided && len(record.Forced)+len(record.Obeyed) > 0
+	isUnforced := len(st.m.cfg.Force) == 0 && !st.decided
+	wasForced := len(record.Forced)+len(record.Obeyed) > 0
+	return isUnforced && wasForced && !clustered
 }
 
 // recordForce stores the Force of this start in next. A decision leaves the history of the flag alone,
@@ -101,9 +103,13 @@ func (st *startup) recordForce(next *Membership, force []string) {
 // earlier versions did not track Force, so it may be a leftover. With such a record, it applies at
 // once only if it names in-sync backends alone.
 func (st *startup) appliesForce() bool {
-	force := st.force()
-	return len(force) > 0 && !st.forceWasApplied(force) &&
-		(st.decided || st.m.ledger.current().Last != nil || !slices.ContainsFunc(force, func(name string) bool { return !slices.Contains(st.m.ledger.current().InSync, name) }))
+	force, record := st.force(), st.m.ledger.current()
+	if len(force) == 0 || st.forceWasApplied(force) {
+		return false
+	}
+	recordTracksForce := record.Last != nil
+	namesStaleBackend := slices.ContainsFunc(force, func(name string) bool { return !slices.Contains(record.InSync, name) })
+	return st.decided || recordTracksForce || !namesStaleBackend
 }
 
 // byRecord performs a normal start, based on the membership record.
@@ -186,17 +192,28 @@ func (st *startup) forcedRecord(ctx context.Context, force []string) (Membership
 	}
 	for _, c := range out {
 		next.Overruled[c.name()], m.ledger.seen[c.s.b] = c.end(), c.end()
-		if slices.Contains(m.ledger.current().InSync, c.name()) && !c.s.b.identityChanged() && !c.s.b.lacksBlobs(m.ledger.current()) && c.last != nil && keep.last != nil &&
-			c.last.TID == keep.last.TID && c.last.Digest == keep.last.Digest && st.sameSize(ctx, c.s, keep.s) {
-			if packed, err := st.packedTo(ctx, c); err != nil || packed != horizon {
-				continue // it needs a recovery
-			}
+		if st.survivesForce(ctx, c, keep, horizon) {
 			next.Unpacked = withoutNames(next.Unpacked, c.name())
 			next.InSync = append(next.InSync, c.name())
 			in = append(in, c)
 		}
 	}
 	return next, st.recordLandmarks(ctx, &next, in, keep)
+}
+
+// survivesForce reports whether c stays in sync although it was not forced. keep is the forced log,
+// and horizon its last packed transaction.
+func (st *startup) survivesForce(ctx context.Context, c, keep candidate, horizon TID) bool {
+	record := st.m.ledger.current()
+	wasInSync := slices.Contains(record.InSync, c.name())
+	isReplaced := c.s.b.identityChanged() || c.s.b.lacksBlobs(record)
+	bothHaveData := c.last != nil && keep.last != nil
+	hasSameEnd := bothHaveData && c.last.TID == keep.last.TID && c.last.Digest == keep.last.Digest
+	if !wasInSync || isReplaced || !hasSameEnd || !st.sameSize(ctx, c.s, keep.s) {
+		return false
+	}
+	packed, err := st.packedTo(ctx, c)
+	return err == nil && packed == horizon
 }
 
 // checkDiscarded returns a reason if s holds a log that Force discarded: it lacks l, the end of the

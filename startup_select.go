@@ -314,7 +314,8 @@ func (st *startup) adoptLog(ctx context.Context, next *Membership, intact []cand
 			return err
 		}
 		converted := c.last != nil && c.end() != keep.end() && HoldsPython2(c.s.storage) && holdsPython3(keep.s.storage)
-		if near && !converted && !c.coveredEarly && (c.end() == keep.end() || c.s.hold() == nil) { // rule O4
+		heldBehind := c.end() != keep.end() && c.s.hold() != nil // rule O4
+		if near && !converted && !c.coveredEarly && !heldBehind {
 			continue // resolve rolls it forward
 		}
 		if same, err := st.differsOnlyByPack(ctx, c, keep); err != nil {

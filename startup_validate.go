@@ -196,9 +196,14 @@ type checkpoint struct {
 // commit, in tid order, and does no I/O.
 func (l *ledger) advanceCheckpoint(t *mirrorTxn) {
 	log := &t.log
-	if log.file != nil || log.memory > checkpointMaxBytes || len(log.ops) == 0 || len(log.ops) > checkpointMaxRecords ||
-		len(t.voters[0].vote.Changed) > 0 || log.undos() > 0 || !slices.ContainsFunc(log.ops, func(o op) bool { return o.kind != opCheck }) {
-		return // the backends derived some of its records, or it is too large or empty
+	if isTooLarge := log.file != nil || log.memory > checkpointMaxBytes || len(log.ops) > checkpointMaxRecords; isTooLarge {
+		return
+	}
+	if hasRecords := slices.ContainsFunc(log.ops, func(o op) bool { return o.kind != opCheck }); !hasRecords {
+		return
+	}
+	if backendsDerivedRecords := len(t.voters[0].vote.Changed) > 0 || log.undos() > 0; backendsDerivedRecords {
+		return
 	}
 	k := &l.checkpoint
 	k.mu.Lock()

@@ -25,7 +25,9 @@ import (
 func (p *packer) removeBlobs() error {
 	s := p.s
 	switched := p.out != nil && p.out.adopted
-	if s.blobs == nil || !switched && (!p.rollbacks || p.packPos <= magicLen || s.truncations.Load() != p.truncations) {
+	mayFindRollbacks := p.rollbacks && p.packPos > magicLen && s.truncations.Load() == p.truncations
+	mayFreeBlobs := switched || mayFindRollbacks
+	if s.blobs == nil || !mayFreeBlobs {
 		return nil
 	}
 	names, err := s.blobs.list(p.ctx)
@@ -365,7 +367,9 @@ func (p *packer) rolledBack(names []blobName, unknown []int) ([]int, error) {
 	}
 	gone := slices.DeleteFunc(unknown, func(i int) bool {
 		tid := names[i].tid
-		return logged[tid] || tid < first || tid > p.through && p.through < p.last
+		predatesLog := tid < first
+		isBeyondPack := tid > p.through && p.through < p.last
+		return logged[tid] || predatesLog || isBeyondPack
 	})
 	if len(gone) > 0 {
 		p.s.log.Info("removing blobs of rolled-back transactions", "backend", p.s.path, "blobs", len(gone))

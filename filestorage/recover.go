@@ -195,7 +195,9 @@ func (s *salvager) tidOf(ctx context.Context, p *segment, start int64) (storage.
 		if it.garbage {
 			continue
 		}
-		if n == 0 && it.tid == p.tid && (p.inOrder || p.tid > storage.MaxGivenTID && it.txn == p.pos) {
+		confirmsHeader := n == 0 && it.tid == p.tid
+		isHugeButLinked := p.tid > storage.MaxGivenTID && it.txn == p.pos
+		if confirmsHeader && (p.inOrder || isHugeButLinked) {
 			return p.tid, nil // the usual case
 		}
 		if agreed != 0 && agreed != it.tid {

@@ -142,10 +142,12 @@ func (p *packer) read(ctx context.Context, log []*transaction) error {
 				return err
 			}
 			todo = append(todo, refs...)
-			if rec.dataTID != 0 && rec.dataTID <= p.through {
+			repeatsPacked := rec.dataTID != 0 && rec.dataTID <= p.through
+			isDeletion := rec.dataTID == 0 && rec.data == nil
+			if repeatsPacked {
 				p.repeated[rec.oid] = true
 			}
-			if rec.dataTID != 0 && rec.dataTID <= p.through || rec.dataTID == 0 && rec.data == nil {
+			if repeatsPacked || isDeletion {
 				p.repeats = append(p.repeats, rec)
 			}
 		}
@@ -204,8 +206,9 @@ func (p *packer) stays(rec *record) bool {
 	if rec.tid > p.through {
 		return true
 	}
-	return rec.data != nil && p.packed[rec.oid] == rec && !p.garbage[rec.oid] &&
-		(!p.gc || p.keep[rec.oid] || p.repeated[rec.oid])
+	wasCurrent := rec.data != nil && p.packed[rec.oid] == rec
+	isUnreachable := p.gc && !p.keep[rec.oid] && !p.repeated[rec.oid]
+	return wasCurrent && !p.garbage[rec.oid] && !isUnreachable
 }
 
 // rewrite holds the packed log and objects. It is built concurrently with reads, and installed

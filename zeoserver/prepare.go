@@ -14,16 +14,23 @@ import (
 // A transaction that the storage declines, for example because of a conflict, waits for the
 // exclusive lock and votes as usual.
 
-// newQueueEntry returns the queue entry for the first vote of t, which is shared if t may be
-// prepared. Legacy clients need the tid in the reply, and clients that supply the tid, such as
-// mirrors, need the preceding one. Staging a blob consumes its file, so it cannot be tried twice.
+// newQueueEntry returns the queue entry for the first vote of t.
 func (t *txn) newQueueEntry() *queueEntry {
+	return &queueEntry{conn: t.c, ready: len(t.log.blobs) == 0, shared: t.mayBePrepared()}
+}
+
+// mayBePrepared reports whether t may share the commit lock.
+func (t *txn) mayBePrepared() bool {
 	st := t.c.store
-	return &queueEntry{
-		conn: t.c, ready: len(t.log.blobs) == 0,
-		shared: st.preparer != nil && t.c.legacy == "" && !t.c.exclusive && t.meta.TID == 0 && len(t.log.blobs) == 0 &&
-			t.log.file == nil && st.publisher.lastTID() != 0 && st.preparer.CanPrepare(),
+	if st.preparer == nil {
+		return false
 	}
+	// Legacy clients need the tid in the reply, and clients that supply the tid, such as mirrors,
+	// need the preceding one.
+	needsExclusiveLock := t.c.legacy != "" || t.c.exclusive || t.meta.TID != 0
+	// Staging a blob consumes its file, so it cannot be tried twice.
+	hasFiles := len(t.log.blobs) > 0 || t.log.file != nil
+	return !needsExclusiveLock && !hasFiles && st.publisher.lastTID() != 0 && st.preparer.CanPrepare()
 }
 
 // prepare replays the transaction on the storage and reports whether it is prepared there.

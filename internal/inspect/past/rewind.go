@@ -209,7 +209,7 @@ func (r *rewinder) restore(ctx context.Context, oid storage.OID) (settled bool, 
 		return true, r.stage(ctx, oid, old, blob)
 	case !isNotFound(err) && !errors.Is(err, errors.ErrUnsupported):
 		return false, err
-	case isNotFound(err) && (isBlobRecord(old.Data) || r.objects[oid].blob && pickleref.Encoded(old.Data)):
+	case isNotFound(err) && r.needsBlob(oid, old.Data):
 		r.report.MissingBlobs++
 		if !r.opts.DryRun && !r.opts.AllowMissingBlobs {
 			return false, fmt.Errorf("%w (transaction %v)", ErrMissingBlob, old.Serial)
@@ -217,10 +217,18 @@ func (r *rewinder) restore(ctx context.Context, oid storage.OID) (settled bool, 
 		return true, nil
 	}
 	current, err := r.base.LoadBefore(ctx, oid, r.report.From+1)
-	if err != nil && !isNotFound(err) || err == nil && bytes.Equal(current.Data, old.Data) {
+	hasFailed := err != nil && !isNotFound(err)
+	isUnchanged := err == nil && bytes.Equal(current.Data, old.Data)
+	if hasFailed || isUnchanged {
 		return false, err
 	}
 	return true, r.stage(ctx, oid, old, nil)
+}
+
+// needsBlob reports whether a record of oid must have a blob. An encoded record may hide its class,
+// so the later revisions of the object decide.
+func (r *rewinder) needsBlob(oid storage.OID, record []byte) bool {
+	return isBlobRecord(record) || (r.objects[oid].blob && pickleref.Encoded(record))
 }
 
 func (r *rewinder) stage(ctx context.Context, oid storage.OID, old storage.Revision, blob io.Reader) error {

@@ -54,7 +54,8 @@ func (v *View) Supports(capability reflect.Type) bool { return storage.Supports(
 // reports that the read returned data that later transactions have replaced.
 func (v *View) checked(ctx context.Context, replaced bool, err error) error {
 	packed := v.checkHorizon()
-	if packed == nil && (isNotFound(err) || err == nil && replaced && v.mirror == nil) {
+	mayHaveMissedPack := err == nil && replaced && v.mirror == nil
+	if packed == nil && (isNotFound(err) || mayHaveMissedPack) {
 		packed = v.probe(ctx)
 	}
 	if packed != nil {

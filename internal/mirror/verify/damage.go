@@ -183,7 +183,10 @@ func (v *verification) repairDamage(ctx context.Context, tid storage.TID, copies
 		name := c.replica.Name()
 		details[name] = reason
 		decided := v.differs(name) && !archived || v.repairFailed[name] // by the repair of differences
-		if intact == nil || decided || !c.suspect || !c.Damaged && c.Within(intact) {
+		if intact == nil || decided || !c.suspect {
+			continue
+		}
+		if isCorrect := !c.Damaged && c.Within(intact); isCorrect {
 			continue
 		}
 		f := Finding{Backend: name, Kind: Damaged, TID: tid, Detail: reason, Wrong: true, Repaired: true}

@@ -266,7 +266,9 @@ func judge(votes []vote, template Finding) (found []Finding) {
 		}
 	}
 	for _, b := range votes {
-		if b.missing != "" && absent || b.missing == "" && correct != nil && b.digest == *correct {
+		isRightlyAbsent := b.missing != "" && absent
+		hasCorrectData := b.missing == "" && correct != nil && b.digest == *correct
+		if isRightlyAbsent || hasCorrectData {
 			continue
 		}
 		f := template

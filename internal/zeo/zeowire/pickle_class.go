@@ -111,7 +111,9 @@ func globalOf(path string) (what int, ok bool) {
 // isPath reports whether b consists of the characters of a dotted name.
 func isPath(b []byte) bool {
 	return len(b) > 0 && !slices.ContainsFunc(b, func(c byte) bool {
-		return !(c == '.' || c == '_' || c >= '0' && c <= '9' || c >= 'a' && c <= 'z' || c >= 'A' && c <= 'Z')
+		isLetter := (c >= 'a' && c <= 'z') || (c >= 'A' && c <= 'Z')
+		isDigit := c >= '0' && c <= '9'
+		return !(isLetter || isDigit || c == '.' || c == '_')
 	})
 }
 
