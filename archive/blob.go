@@ -76,7 +76,10 @@ func (a *Archive) checkedBlob(plain io.Reader, ref blobRef) io.Reader {
 		}
 		n, err := plain.Read(p)
 		sum.Write(p[:n])
-		if left -= int64(n); left < 0 || left > 0 && err == io.EOF || left == 0 && !a.keys.lacksSecrets() && a.keys.blobHash(sum.Sum(nil)) != ref.name().hash {
+		left -= int64(n)
+		hasWrongSize := left < 0 || (left > 0 && err == io.EOF)
+		hasWrongHash := left == 0 && !a.keys.lacksSecrets() && a.keys.blobHash(sum.Sum(nil)) != ref.name().hash
+		if hasWrongSize || hasWrongHash {
 			n, err = 0, errBlobChanged
 		}
 		end = err

@@ -243,7 +243,9 @@ func (a *Archive) staleClaims(ctx context.Context, sv *survey) ([]Object, error)
 	objects, err := a.list(ctx, claimPrefix)
 	adoption := findOwner(sv.runs).adoption
 	return slices.DeleteFunc(objects, func(o Object) bool {
-		return o.Key == claimsMarker || time.Since(o.Modified) < week || o.Key == claimPrefix+sv.timelines[0].head.id+unrelatedSuffix ||
-			adoption != nil && strings.HasPrefix(o.Key, claimPrefix+adoption.id)
+		mayBeInUse := time.Since(o.Modified) < week
+		concernsTimeline := o.Key == claimPrefix+sv.timelines[0].head.id+unrelatedSuffix
+		concernsAdoption := adoption != nil && strings.HasPrefix(o.Key, claimPrefix+adoption.id)
+		return o.Key == claimsMarker || mayBeInUse || concernsTimeline || concernsAdoption
 	}), err
 }

@@ -67,7 +67,9 @@ func (d *dirStore) file(key string) (string, error) {
 
 func validName(name string) bool {
 	return name != "" && name[0] != '.' && !strings.ContainsFunc(name, func(r rune) bool {
-		return !('a' <= r && r <= 'z' || 'A' <= r && r <= 'Z' || '0' <= r && r <= '9' || r == '-' || r == '.')
+		isLetter := ('a' <= r && r <= 'z') || ('A' <= r && r <= 'Z')
+		isDigit := '0' <= r && r <= '9'
+		return !(isLetter || isDigit || r == '-' || r == '.')
 	})
 }
 

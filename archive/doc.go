@@ -18,6 +18,24 @@
 //
 // docs/archive-format.md specifies the stored objects.
 //
+// # Deletion
+//
+// An object is deleted only for one of these reasons. With [Config.NoExpire], an archiver deletes none.
+//
+//   - It has expired (expire.go). A verified base is older than the retention period, and no restore
+//     from that base on needs the object. A blob expires once no remaining segment names it.
+//     expire_plan.go lists the reasons to keep segments, bases and runs.
+//   - It has been merged (merge.go). A segment that is an hour old, and has been read back, has the same
+//     transactions. If that segment is corrupt and the originals are complete, it is deleted instead.
+//   - It is part of an interrupted base (base.go), and the next attempt does not reuse it, or the
+//     store seems full and has a complete base. Expiry deletes the rest once a later base is verified.
+//   - It is damaged, and an intact version is about to replace it: a document from its other copy
+//     (document.go), or a blob from the database (audit.go).
+//   - It holds no data: a claim or objection that is withdrawn or stale (claim.go), or the object that was
+//     written to read the store's clock (expire.go).
+//
+// Stores also remove their own unfinished uploads.
+//
 // # Identity
 //
 // An archive belongs to the [Source.ID] of its newest run, and refuses other sources until

@@ -206,7 +206,11 @@ func (a *Archive) documentsOf(h *history) []*document {
 // or without a copy. If all is set, it downloads the others too. repaired is called concurrently.
 func (a *Archive) repairDocuments(ctx context.Context, h *history, all, mayDelete bool, repaired func(key string)) error {
 	return parallel(ctx, a.documentsOf(h), func(ctx context.Context, d *document) error {
-		if d.data == nil || !all && d.key != headerKey && d.damage == nil && d.hasCopy(d.data) {
+		if d.data == nil {
+			return nil
+		}
+		mustDownload := all || d.key == headerKey
+		if !mustDownload && d.damage == nil && d.hasCopy(d.data) {
 			return nil
 		}
 		keys, err := a.repairDocument(ctx, d, mayDelete)

@@ -34,7 +34,7 @@ type keepRules struct {
 	sv      *survey
 	anchor  *base
 	current *history
-	// afterAnchor has the keys of the current timeline's log, and tells which have transactions after the anchor.
+	// afterAnchor maps each key of the current timeline's log to whether it has transactions after the anchor.
 	afterAnchor map[string]bool
 	// onKeptTimeline has the runs of the other timelines that stay. Each is kept or deleted as a whole.
 	onKeptTimeline map[*run]bool

@@ -126,7 +126,8 @@ func (m *merger) deleteReplaced(ctx context.Context, r *run) error {
 				reach = max(reach, r.segments[i].through)
 			}
 		}
-		if len(keys) == 0 || time.Since(cover.Modified) < mergeGrace && !inFuture(cover.Modified) {
+		mayHaveReaders := time.Since(cover.Modified) < mergeGrace && !inFuture(cover.Modified)
+		if len(keys) == 0 || mayHaveReaders {
 			continue
 		}
 		err := m.a.checkSegment(ctx, cover)

@@ -144,7 +144,9 @@ func (s *session) checkOwner(ctx context.Context, sv *survey) error {
 	current, offered := found == last, o.adoption != nil && !o.void
 	former := slices.Contains(formerOwners(sv.runs, o.owner.Source), s.source.ID)
 	// A copy that is left running must not take an adoption that is meant for the owner's replacement.
-	if s.source.ID != "" && !former && hasObjection(o.claims, "", claimant(s.source.ID)) && (!offered || !current || s.isCopy) {
+	ranBesideOwner := s.source.ID != "" && !former && hasObjection(o.claims, "", claimant(s.source.ID))
+	mayBeReplacement := offered && current && !s.isCopy
+	if ranBesideOwner && !mayBeReplacement {
 		s.isCopy = true
 		return refuse(copyHint, ", which has been running beside the owner")
 	}

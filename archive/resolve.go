@@ -171,10 +171,14 @@ func (a *Archive) resolveTime(ctx context.Context, s *survey, target Target) (be
 			best, bestSince = p, since
 		}
 	}
+	if damage != nil {
+		return nil, damage
+	}
 	// Between the end of one timeline and the first restorable transaction of the next, the state
 	// is unknown.
-	if damage != nil || covering == 1 && candidates > 1 && best.history == active && target.At > active.head.last {
-		return nil, damage
+	onlyActiveCovers := covering == 1 && candidates > 1 && best.history == active
+	if onlyActiveCovers && target.At > active.head.last {
+		return nil, nil
 	}
 	return best, nil
 }

@@ -44,23 +44,34 @@ func (ar *Archiver) Blobs(ctx context.Context) (_ *Blobs, err error) {
 			err = fmt.Errorf("read archive %s: %w", ar.store.Name(), err)
 		}
 	}()
-	id, err := ar.state.ownRun()
-	if err != nil {
+	a, sv, own, err := ar.surveyOwn(ctx)
+	if a == nil {
 		return nil, err
 	}
-	a, err := ar.open(ctx)
-	if err != nil {
-		return nil, err
-	}
-	sv, err := a.survey(ctx)
-	if err != nil || len(sv.timelines) == 0 {
+	if own == nil {
 		return &Blobs{a: a}, err
 	}
 	stored, err := a.listBlobs(ctx, blobPrefix, time.Time{})
 	if err != nil {
 		return nil, err
 	}
-	return a.indexBlobs(ctx, sv, sv.history(cmp.Or(sv.byID[id], sv.timelines[0].head)), stored)
+	return a.indexBlobs(ctx, sv, own, stored)
+}
+
+// surveyOwn opens and surveys the archive, unless it belongs to another database. own is the history of
+// the archiver's run, or else the current timeline. It is nil if there is none, and after an error.
+func (ar *Archiver) surveyOwn(ctx context.Context) (a *Archive, sv *survey, own *history, err error) {
+	id, err := ar.state.ownRun()
+	if err != nil {
+		return nil, nil, nil, err
+	}
+	if a, err = ar.open(ctx); err != nil {
+		return nil, nil, nil, err
+	}
+	if sv, err = a.survey(ctx); err != nil || len(sv.timelines) == 0 {
+		return a, nil, nil, err
+	}
+	return a, sv, sv.history(cmp.Or(sv.byID[id], sv.timelines[0].head)), nil
 }
 
 // OpenBlob streams the blob that a transaction stored, or returns a [*storage.NotFoundError]. If the
