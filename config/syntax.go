@@ -278,13 +278,15 @@ func cutName(s string) (name, rest string) {
 
 // isBasicKey reports whether s has ZConfig's datatype basic-key.
 func isBasicKey(s string) bool {
-	for i, r := range []byte(s) {
-		letter := 'a' <= r|0x20 && r|0x20 <= 'z'
-		if !letter && (i == 0 || !('0' <= r && r <= '9' || r == '-' || r == '.' || r == '_')) {
-			return false
-		}
-	}
-	return s != ""
+	odd := func(r rune) bool { return !isNameChar(r) }
+	return s != "" && isASCIILetter(rune(s[0])) && !strings.ContainsFunc(s, odd)
+}
+
+func isASCIILetter(r rune) bool { return ('a' <= r && r <= 'z') || ('A' <= r && r <= 'Z') }
+
+func isNameChar(r rune) bool {
+	isDigit := '0' <= r && r <= '9'
+	return isASCIILetter(r) || isDigit || strings.ContainsRune("-._", r)
 }
 
 // isSpace matches Python's white space: that of Unicode, and the four ASCII separators.

@@ -49,8 +49,11 @@ func (e *explorer) alive(s *state) (mask uint8) {
 func (e *explorer) commitSteps(s state) {
 	holder := e.holder(&s)
 	inDoubt := s.inDoubt && !e.cfg.Broken.StartInDoubt
-	if holder == 0 && s.prepared == 0 && int(s.next) <= e.cfg.Txns && !inDoubt && e.alive(&s) == s.believed &&
-		int(s.queue.len()) < e.cfg.Depth && bits.OnesCount8(s.believed) >= e.cfg.Quorum {
+	slotIsFree := holder == 0 && s.prepared == 0
+	isResolved := !inDoubt && e.alive(&s) == s.believed
+	withinLimits := int(s.next) <= e.cfg.Txns && int(s.queue.len()) < e.cfg.Depth
+	hasQuorum := bits.OnesCount8(s.believed) >= e.cfg.Quorum
+	if slotIsFree && isResolved && withinLimits && hasQuorum {
 		n := s
 		t := s.next
 		n.txn[t], n.next = voted, t+1

@@ -93,8 +93,10 @@ func (c *lossCheck) isForced() bool {
 
 func (c *lossCheck) checkMirror(ctx context.Context, inv *inventory) error {
 	chosen := inv.chosen()
+	startsAnew := inv.record == nil && !inv.mayRestore()
+	mayHaveHadData := len(inv.archives) > 0 || c.refounded
 	switch {
-	case chosen == nil && inv.record == nil && !inv.mayRestore() && (len(inv.archives) > 0 || c.refounded):
+	case chosen == nil && startsAnew && mayHaveHadData:
 		return unreadable(inv) // the mirror would wait for the backends, and start without this check
 	case chosen == nil, chosen.blank && inv.mayRestore():
 		return nil // the mirror or the restorer decides
@@ -163,15 +165,22 @@ func (c *lossCheck) replacesOwner(ctx context.Context, inv *inventory, b *backup
 // checkAnyData keeps a cluster that has lost its membership records from starting again without any data,
 // even if no archive shows what is missing.
 func (c *lossCheck) checkAnyData() error {
-	if !c.refounded && !c.forcedTakeover || slices.ContainsFunc(c.all, func(inv *inventory) bool {
-		return inv.record != nil || len(inv.force) > 0 && !c.forcedTakeover || inv.mayRestore() || inv.chosen() == nil || inv.newest((*replica).hasData) != nil
-	}) {
+	mayHaveLostRecords := c.refounded || c.forcedTakeover
+	if !mayHaveLostRecords || slices.ContainsFunc(c.all, c.justifiesStart) {
 		return nil
 	}
 	inv := c.all[0]
 	return refuse("the membership records are lost, and no reachable backend holds data",
 		"Start the hosts that have the database, mount any missing disk, or restore a backup into a backend",
 		"To start with empty databases, restart the host of backend "+inv.chosen().Name+" once with "+c.forceFlag(inv, inv.chosen().Name))
+}
+
+// justifiesStart reports whether inv is a reason for checkAnyData to let the cluster start.
+func (c *lossCheck) justifiesStart(inv *inventory) bool {
+	hasSurvived := inv.record != nil || inv.newest((*replica).hasData) != nil
+	isForcedByName := len(inv.force) > 0 && !c.forcedTakeover
+	isDecidedElsewhere := inv.mayRestore() || inv.chosen() == nil // see checkMirror
+	return hasSurvived || isForcedByName || isDecidedElsewhere
 }
 
 // checkUnqualified refuses a name in -force that was probably meant for another mirror (rule O6).
@@ -210,7 +219,9 @@ func (inv *inventory) supersedes(name string) *replica {
 // checkForeign keeps the database of another mirror from replacing this one's (rule O5).
 func (c *lossCheck) checkForeign(ctx context.Context, inv *inventory, chosen *replica) error {
 	own := slices.DeleteFunc(slices.Clone(inv.replicas), func(r *replica) bool { return r == chosen || slices.Contains(inv.force, r.Name) || !r.hasData() })
-	if len(c.all) == 1 || len(own) == 0 && len(inv.archives) == 0 && (inv.record == nil || inv.record.Last == nil) {
+	hasCommitted := inv.record != nil && inv.record.Last != nil
+	hasOwnHistory := len(own) > 0 || len(inv.archives) > 0 || hasCommitted
+	if len(c.all) == 1 || !hasOwnHistory {
 		return nil // nothing would be replaced
 	}
 	other := c.origin(ctx, inv, chosen, own)

@@ -110,7 +110,9 @@ func (r *restorer) prepare(ctx context.Context, a *archive.Archive) error {
 	}
 	i := slices.IndexFunc(r.replicas, func(b *replica) bool {
 		f := r.files()[b.Name]
-		return f != nil && !f.ReadOnly && b.Role == storage.RoleFull && (len(r.local.Force) == 0 || slices.Contains(r.local.Force, b.Name))
+		isWritableFile := f != nil && !f.ReadOnly
+		isOverruled := len(r.local.Force) > 0 && !slices.Contains(r.local.Force, b.Name)
+		return isWritableFile && b.Role == storage.RoleFull && !isOverruled
 	})
 	if i < 0 {
 		return errors.New("this machine has no <filestorage> backend with the role full to restore into")

@@ -107,7 +107,11 @@ func (p *Plan) history(ctx context.Context, m *Mirror) consistent.Mirror {
 // isStale reports whether the chosen source may have ended at another moment than those of other mirrors.
 func (m *Mirror) isStale() bool {
 	s := m.Chosen
-	return s.Kind == Other || s.Kind == Backend && !m.inSync(s) && (m.record.Mirror != "" || s.member.Role != storage.RoleFull)
+	if s.Kind == Backend && !m.inSync(s) {
+		hasRecord := m.record.Mirror != "" // without one, any full backend may have been in sync
+		return hasRecord || s.member.Role != storage.RoleFull
+	}
+	return s.Kind == Other
 }
 
 // isOwnHistory reports whether a backup, or an in-sync backend on this machine, has the end of the chosen history.

@@ -44,8 +44,10 @@ func (p *Plan) isWayBack() bool {
 func (m *Mirror) lastServed() (best *Source) {
 	isKnown := m.has(func(s *Source) bool { return m.inSync(s) && s.hasData() })
 	for _, s := range m.Sources {
-		isCandidate := s.Kind == Backend && s.hasData() && (m.inSync(s) || !isKnown && s != m.Chosen)
-		if isCandidate && (best == nil || s.Last > best.Last || s.Last == best.Last && s == m.target) {
+		mayHaveServed := m.inSync(s) || (!isKnown && s != m.Chosen)
+		isCandidate := s.Kind == Backend && s.hasData() && mayHaveServed
+		isBetter := best == nil || s.Last > best.Last || (s.Last == best.Last && s == m.target)
+		if isCandidate && isBetter {
 			best = s
 		}
 	}

@@ -1,5 +1,14 @@
 package restore
 
+// The source of a mirror is chosen in these steps:
+//
+//  1. choose continues an unfinished restore, and leaves a healthy site alone unless the request selects data.
+//  2. chooseNamed takes a source that -from names, because the operator has decided.
+//  3. chooseFor decides whether each other mirror is restored. One that serves the requested history keeps it.
+//  4. chooseNewest drops the sources that Request.excludes. It keeps those with the latest state at the
+//     requested time, because they lose the fewest commits, and takes the first by Mirror.cost that opens.
+//  5. checkNewest and checkUndecided refuse that choice if it would give up another history.
+
 import (
 	"cmp"
 	"context"
@@ -62,7 +71,7 @@ func (p *Plan) chooseFor(ctx context.Context, m *Mirror) error {
 	earlier, served := p.Earlier.Choice(m.Name), p.servedBackend(m)
 	isRequested := p.covers(m) && (len(p.From) == 0 || p.At.TID != 0)
 	isPending := p.Earlier.Active() && earlier != nil && (p.halfRestored || m.end() <= earlier.Seen)
-	cannotStart := p.Refound || p.covers(m) && !p.mayStart(m)
+	cannotStart := p.Refound || (p.covers(m) && !p.mayStart(m))
 	switch {
 	case m.byName:
 		return p.open(ctx, m)
@@ -242,10 +251,13 @@ func (q Request) excludes(m *Mirror, s *Source) bool {
 	lacksState := s.End == 0
 	wouldEraseData := s.Blank && m.end() != 0 // rule O5
 	// A history that was set aside counts only for a time, at which clients saw it.
-	wasSetAside := s.Kind == Saved && !s.Rescued && q.At.TID == 0
+	isGivenUp := s.wasSetAside() && q.At.TID == 0
 	hasNoRuns := s.Kind != Backup && q.Options.Run != ""
-	return lacksState || wouldEraseData || wasSetAside || hasNoRuns
+	return lacksState || wouldEraseData || isGivenUp || hasNoRuns
 }
+
+// wasSetAside reports whether s is a history that a restore, forced start or rollback has replaced.
+func (s *Source) wasSetAside() bool { return s.Kind == Saved && !s.Rescued }
 
 // chooseNewest chooses the source with the latest state at the requested time.
 func (p *Plan) chooseNewest(ctx context.Context, m *Mirror) error {
@@ -267,17 +279,7 @@ func (p *Plan) chooseNewest(ctx context.Context, m *Mirror) error {
 		return nil
 	}
 	var err error
-	newest := slices.MaxFunc(candidates, func(a, b *Source) int { return cmp.Compare(a.End, b.End) }).End
-	candidates = slices.DeleteFunc(candidates, func(s *Source) bool { return s.End != newest })
-	for _, s := range m.Sources {
-		if s.archive != nil && s.End != newest && p.At.TID != 0 { // an old timeline covers no time after its last transaction
-			exact := &Source{Kind: s.Kind, Name: s.Name, place: s.place}
-			exact.place.Run = p.Options.Run
-			if exact = exact.examineArchive(ctx, newest); exact.End == newest {
-				*s, candidates = *exact, append(candidates, s)
-			}
-		}
-	}
+	candidates = p.withLatestState(ctx, m, candidates)
 	slices.SortStableFunc(candidates, m.byCost)
 	for i, s := range candidates {
 		m.Chosen, m.equals = s, candidates[i+1:]
@@ -286,6 +288,23 @@ func (p *Plan) chooseNewest(ctx context.Context, m *Mirror) error {
 		}
 	}
 	return err
+}
+
+// withLatestState returns the candidates that have the latest state, and the archives that have it too. An old
+// timeline covers no time after its last transaction, so archives are examined again for that exact tid.
+func (p *Plan) withLatestState(ctx context.Context, m *Mirror, candidates []*Source) []*Source {
+	newest := slices.MaxFunc(candidates, func(a, b *Source) int { return cmp.Compare(a.End, b.End) }).End
+	latest := filter(candidates, func(s *Source) bool { return s.End == newest })
+	for _, s := range m.Sources {
+		if s.archive != nil && s.End != newest && p.At.TID != 0 {
+			exact := &Source{Kind: s.Kind, Name: s.Name, place: s.place}
+			exact.place.Run = p.Options.Run
+			if exact = exact.examineArchive(ctx, newest); exact.End == newest {
+				*s, latest = *exact, append(latest, s)
+			}
+		}
+	}
+	return latest
 }
 
 // open makes the chosen source readable, or refuses it.
@@ -333,11 +352,12 @@ func (p *Plan) checkNewest(ctx context.Context, m *Mirror) error {
 			p.warn("mirror %s: %v cannot be read, and may have later transactions", m.Name, s)
 		case s.Kind == Saved && s.Last > chosen.Last && p.takesNewest(m):
 			p.warn("mirror %s: %v has later transactions; to restore it instead, name it with -from", m.Name, s)
-		case !s.isLive():
+		case !s.isLive(): // it has no history to give up
 		case continuesWithoutState && mayEndEarly:
 			return location.Refuse("choose another time with -at or, to accept that end, run: "+p.withSource(m, chosen),
 				"%v ends at %s; %v continues, but lacks the requested state", chosen, when(chosen.Last), s)
-		case !p.takesNewest(m) || chosen.mayHaveHad(ctx, s.Last):
+		case !p.takesNewest(m): // the operator has selected the data
+		case chosen.mayHaveHad(ctx, s.Last): // s is equal, or only behind
 		case chosen.Foreign:
 			return p.refuseForeign(m, chosen)
 		case s.Foreign:

@@ -23,7 +23,13 @@ func (p *Plan) unapplied() (*decision.Decision, error) {
 func (p *Plan) overtaken() (bool, error) {
 	now, err := p.unapplied()
 	was := p.Earlier
-	return err == nil && ((now == nil) != (was == nil) || now != nil && (now.ID != was.ID || now.State != was.State)), err
+	switch {
+	case err != nil:
+		return false, err
+	case now == nil || was == nil:
+		return now != was, nil
+	}
+	return now.ID != was.ID || now.State != was.State, nil
 }
 
 // isHalfRestored reports whether the earlier decision has begun, and no other host has superseded it (rule O2).

@@ -187,7 +187,11 @@ func endedTogether(ctx context.Context, a, b History) bool {
 // takesJoint reports whether m is restored to its part of Plan.Together.
 func (m *Mirror) takesJoint() bool {
 	h, s := m.joint, m.Chosen
-	return h != nil && s != nil && (s.Last == h.Last || s == h.in && s.place.Run == h.Run)
+	if h == nil || s == nil {
+		return false
+	}
+	isSameRun := s == h.in && s.place.Run == h.Run
+	return s.Last == h.Last || isSameRun
 }
 
 func (m *Mirror) leavesJoint() bool { return m.joint != nil && !m.takesJoint() }

@@ -249,7 +249,7 @@ func (p *Plan) checkCluster(context.Context) error {
 	case p.self == nil && !quorum && c.Embedded():
 		p.warn("the restore needs most hosts, or all if they are new; if most are lost for good, start this one and repeat the command")
 	case p.self == nil || p.self.Quorum:
-	case p.leader != nil && p.leader.Quorum && p.self.Store != "" && p.leader.Store != p.self.Store && p.wantsNewest():
+	case p.leaderHasRefounded() && p.wantsNewest():
 		p.Refound = true
 		p.warn("host %s leads a refounded cluster; this host joins it", p.leader.name)
 	case quorum || !c.Embedded():
@@ -269,4 +269,11 @@ func (p *Plan) checkCluster(context.Context) error {
 		}
 	}
 	return nil
+}
+
+// leaderHasRefounded reports whether a leader has a quorum in another store than that of this host, which
+// must have answered.
+func (p *Plan) leaderHasRefounded() bool {
+	hasLeader := p.leader != nil && p.leader.Quorum
+	return hasLeader && p.self.Store != "" && p.leader.Store != p.self.Store
 }

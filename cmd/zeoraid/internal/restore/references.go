@@ -142,7 +142,8 @@ func (p *Plan) cutBefore(ctx context.Context, b *dangling.Break) error {
 	if s == nil {
 		return refuse("to take that mirror back too, run: " + p.including(m))
 	}
-	isWanted := m.byName || s.Kind == Saved && !s.Rescued || s.archive != nil && p.Options.Run != ""
+	isNamedRun := s.archive != nil && p.Options.Run != ""
+	isWanted := m.byName || s.wasSetAside() || isNamedRun
 	switch {
 	case p.splitsJoint():
 		return refuse(p.togetherLine())

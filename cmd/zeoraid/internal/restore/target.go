@@ -98,12 +98,12 @@ func (p *Plan) assign(context.Context) error {
 func (p *Plan) assignMirror(m *Mirror) error {
 	s := m.Chosen
 	best := m.chooseTarget()
-	// A backend that cannot serve is only copied.
-	isCopied := s.Kind != Backend || s.End != 0 && s.place.Target != "" && !m.isUsable(s) && best != nil && m.isUsable(best)
 	c := m.Choice // when a damaged source is replaced, the adoptions and the way back stay
-	c.Mirror, c.End, c.Seen, c.Staged, c.Newest = m.Name, s.End, m.end(), isCopied, p.takesNewest(m)
+	c.Mirror, c.End, c.Seen, c.Staged, c.Newest = m.Name, s.End, m.end(), m.mustCopy(s, best), p.takesNewest(m)
 	// A backend that is out of sync may be resynced before the decision applies, and must then be cut back.
-	c.Cut = c.Staged || s.End < s.Last || s.End != 0 && s.file() != nil && (p.At.TID != 0 || !c.Newest && !m.inSync(s))
+	mustKeepEnd := p.At.TID != 0 || (!c.Newest && !m.inSync(s))
+	canBeCut := s.End != 0 && s.file() != nil
+	c.Cut = c.Staged || s.End < s.Last || (mustKeepEnd && canBeCut)
 	if m.target = s; c.Staged {
 		m.target = best
 	}
@@ -129,6 +129,16 @@ func (p *Plan) assignMirror(m *Mirror) error {
 	c.Backend = m.target.Name
 	m.Choice = c
 	return nil
+}
+
+// mustCopy reports whether s is copied to target, which may be nil, instead of being served where it is.
+func (m *Mirror) mustCopy(s, target *Source) bool {
+	if s.Kind != Backend {
+		return true
+	}
+	canBeCopied := s.End != 0 && s.place.Target != ""
+	onlyTargetCanServe := !m.isUsable(s) && target != nil && m.isUsable(target)
+	return canBeCopied && onlyTargetCanServe
 }
 
 // checkTarget refuses a target that is not usable. If the restore is possible nowhere else, it accepts a disabled

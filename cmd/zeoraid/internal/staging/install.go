@@ -147,7 +147,12 @@ func (in *installer) saveBlobs() error {
 		return err
 	}
 	hidden, saved := in.hiddenBlobs()+in.Suffix, in.saved()+savedlog.BlobsSuffix
-	if exists(saved) || !exists(hidden) && !exists(in.saved()) && (len(names) == 0 || slices.Equal(names, []string{blobdir.Marker})) {
+	if exists(saved) {
+		return nil
+	}
+	hasBegunSaving := exists(hidden) || exists(in.saved())
+	hasNoBlobs := len(names) == 0 || slices.Equal(names, []string{blobdir.Marker})
+	if hasNoBlobs && !hasBegunSaving {
 		return nil
 	}
 	if err := in.makeBlobDir(hidden); err != nil {
