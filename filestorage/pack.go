@@ -9,7 +9,6 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/progress"
-	"github.com/zeoraid/raidstorage/internal/disk/olddata"
 	"github.com/zeoraid/raidstorage/internal/format/oidindex"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -77,7 +76,7 @@ func (s *Storage) Pack(ctx context.Context, opts storage.PackOptions) error {
 	}
 	defer leave()
 	start := time.Now()
-	p, err := s.newPacker(s.resumePack(ctx), opts)
+	p, err := s.resumePack(ctx, opts)
 	if p == nil || err != nil {
 		return err
 	}
@@ -195,7 +194,7 @@ func (s *Storage) newPacker(ctx context.Context, opts storage.PackOptions) (*pac
 	}
 	p := &packer{
 		s: s, ctx: ctx, through: opts.Through, gc: opts.GC && !opts.Decided, garbage: opts.Garbage, decided: opts.Decided, src: s.pinLocked(), truncations: s.truncations.Load(), last: s.last,
-		kept: make(map[int64]int64), before: s.end, step: progress.StepOf(ctx), keepsOld: olddata.IsRepeating(ctx) && !s.dropOld,
+		kept: make(map[int64]int64), before: s.end, step: progress.StepOf(ctx),
 	}
 	p.intactReplica = opts.Decided && (opts.GC || len(opts.Garbage) > 0)
 	p.f = p.src.file

@@ -7,19 +7,25 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/disk/olddata"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // Data.fs.old and BlobDir.old end at the next pack, whatever the options are by then. A pack that writes a
 // new file removes them first, to make room. Any other removes them when it ends. The exception is a pack
 // that only repeats the one which has left them; see olddata.Repeating.
 
-// resumePack completes the sweep of an interrupted pack, and returns the context for the next one, which
-// then counts as its repetition. The caller holds s.packing.
-func (s *Storage) resumePack(ctx context.Context) context.Context {
+// resumePack completes the sweep of an interrupted pack, and returns the packer for the next one, which
+// then counts as its repetition. Like newPacker, it may return nil. The caller holds s.packing.
+func (s *Storage) resumePack(ctx context.Context, opts storage.PackOptions) (*packer, error) {
 	interrupted := s.packInterrupted || exists(s.path+unsweptSuffix)
 	s.packInterrupted = false
 	s.resumeSweep(ctx)
-	return olddata.Repeating(ctx, interrupted)
+	p, err := s.newPacker(ctx, opts)
+	if p != nil {
+		repeats := interrupted || olddata.IsRepeating(ctx)
+		p.keepsOld = repeats && !s.dropOld
+	}
+	return p, err
 }
 
 // removeOld removes the files from before the previous pack.

@@ -49,7 +49,7 @@ func (s *Storage) StagePack(ctx context.Context, opts storage.PackOptions) (stor
 }
 
 func (t *stagedPack) stage(ctx context.Context) error {
-	p, err := t.s.newPacker(t.s.resumePack(ctx), t.opts)
+	p, err := t.s.resumePack(ctx, t.opts)
 	if p == nil || err != nil {
 		return err
 	}
