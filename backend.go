@@ -12,7 +12,7 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
-	"github.com/zeoraid/raidstorage/internal/base/opening"
+	"github.com/zeoraid/raidstorage/internal/base/silence"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/disk/placement"
 	"github.com/zeoraid/raidstorage/internal/disk/rescue"
@@ -66,9 +66,9 @@ type session struct {
 	remote    Remote          // the storage if it is a Remote, or nil
 	blobs     BlobPlace       // the blob location when the storage was opened
 	started   startedLoads
-	calls     chan job        // queue of the call worker, which runs calls in order
-	waits     chan job        // queue of the wait worker, which waits for started finishes
-	progress  *deadline.Queue // of the call worker
+	calls     chan job       // queue of the call worker, which runs calls in order
+	waits     chan job       // queue of the wait worker, which waits for started finishes
+	progress  *silence.Queue // of the call worker
 	quit      chan struct{}
 	stalled   atomic.Pointer[time.Time] // since when a full queue has made no progress, or nil
 	idle      chan struct{}             // closed when the call worker has exited
@@ -98,7 +98,7 @@ func (b *backend) newSession(storage Storage, found placement.State, file *rescu
 		m: m, b: b, storage: storage, placement: found, file: file,
 		calls:    make(chan job, callBuffer),
 		waits:    make(chan job, waitBuffer),
-		progress: deadline.NewQueue(),
+		progress: silence.NewQueue(),
 		quit:     make(chan struct{}),
 		faulted:  make(chan struct{}),
 		idle:     make(chan struct{}),
@@ -179,7 +179,7 @@ func (b *backend) open(parent context.Context) (*session, error) {
 	if n := b.storages.Load(); n >= maxStorages {
 		return nil, &BackendError{Backend: b.cfg.Name, Op: "open", Err: fmt.Errorf("%d earlier attempts are still hanging: %w", n, context.DeadlineExceeded)}
 	}
-	ctx, cancel := opening.WithIdleTimeout(diskguard.WithTimeout(parent, m.readTimeout), m.tunables().Timeouts.Open)
+	ctx, cancel := deadline.WithTimeout(diskguard.WithTimeout(parent, m.readTimeout), m.tunables().Timeouts.Open)
 	defer cancel()
 	ctx = recordcache.With(ctx, m.cache)
 	ctx = checksum.WithReporter(ctx, func(tid uint64) { m.damage.note(b.cfg.Name, TID(tid)) })

@@ -14,6 +14,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/pausetimer"
 	"github.com/zeoraid/raidstorage/internal/base/readers"
+	"github.com/zeoraid/raidstorage/internal/base/silence"
 	"github.com/zeoraid/raidstorage/internal/mirror/limits"
 )
 
@@ -55,7 +56,7 @@ type result[T any] struct {
 type job struct {
 	round task
 	index int
-	call  *deadline.Tracker
+	call  *silence.Tracker
 }
 
 // task is the work that a job refers to. A worker calls execute with the job's index.
@@ -74,7 +75,7 @@ const (
 // slot holds one backend's answer. A late answer may race with the end of the round, and the first
 // to arrive wins.
 type slot[T any] struct {
-	ctx   deadline.Tracker // the context of the call
+	ctx   silence.Tracker // the context of the call
 	state int
 	value T
 	err   error
@@ -166,7 +167,7 @@ func newRound[T any](ctx context.Context, sessions []*session, timeout time.Dura
 }
 
 // context returns the context of call i.
-func (r *roundOf[T]) context(i int) *deadline.Tracker { return &r.slots[i].ctx }
+func (r *roundOf[T]) context(i int) *silence.Tracker { return &r.slots[i].ctx }
 
 // send queues call i on worker.
 func (r *roundOf[T]) send(i int, worker chan job) { r.sendAs(r, i, worker) }

@@ -48,8 +48,7 @@ func (o *Opened) findPoint(ctx context.Context, limits points.Point) (points.Poi
 		return ends, "", err
 	}
 	var warning string
-	abandoning := deadline.Policy{Timeout: pointSearchTimeout, Start: func(call func()) bool { go call(); return true }} // a disk may hang
-	ends, err := deadline.Call(ctx, abandoning, func(ctx context.Context) (ends points.Point, err error) {
+	ends, err := deadline.Call(ctx, deadline.Abandoning(pointSearchTimeout), func(ctx context.Context) (ends points.Point, err error) {
 		for i, m := range all {
 			if all[i].Archives, err = o.backups[m.Name].Open(ctx); err != nil {
 				return nil, err

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/zeoraid/raidstorage/internal/base/opening"
+	"github.com/zeoraid/raidstorage/internal/base/silence"
 )
 
 // Backend configures one replica of a mirror.
@@ -52,14 +53,14 @@ func MustExist(ctx context.Context) bool {
 // raidstorage.Timeouts.Open timer. ctx must be the context passed to Open, or be derived from it.
 // StillOpening does nothing if the caller of Open does not track progress.
 func StillOpening(ctx context.Context) {
-	opening.Progress(ctx)
+	silence.Of(ctx).Report(0)
 }
 
 // ForOpening returns a context for calling [Backend.Open] on behalf of a mirror, as a host
 // does when it opens a backend for a mirror on another host. With this context, [MustExist]
 // returns exists, and [StillOpening] calls progress, which must not block.
 func ForOpening(ctx context.Context, exists bool, progress func()) context.Context {
-	return opening.WithMustExist(opening.Observe(ctx, progress), exists)
+	return opening.WithMustExist(silence.ObserveWork(ctx, progress), exists)
 }
 
 // Role determines how a mirror uses a backend.

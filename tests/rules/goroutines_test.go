@@ -43,10 +43,9 @@ func starters() []string {
 		"cmd/zeoraid/internal/daemon/restore.go keepAlive",                  // stop waits
 		"cmd/zeoraid/internal/daemon/inventory.go takeInventory",            // waits itself
 		"cmd/zeoraid/internal/daemon/inventory.go examineBackends",          // waits itself
-		"internal/base/opening/abandon.go OrAbandon",                        // abandoned on a hung disk; it closes what it opens
+		"internal/base/deadline/deadline.go Abandoning",                     // deadline.Call waits, unless a disk hangs
 		"internal/disk/fileproc/process.go start",                           // Process.Close waits, unless a disk hangs
 		"internal/disk/fileproc/serve.go Serve",                             // the process ends
-		"cmd/zeoraid/internal/examine/examine.go abandoning",                // abandoned on a hung disk; it only reads
 		"cmd/zeoraid/internal/daemon/loss_check.go checkLoss",               // waits itself
 		"cmd/zeoraid/internal/daemon/loss_check.go examineInventories",      // waits itself
 		"cmd/zeoraid/internal/daemon/admission.go askHosts",                 // waits itself
@@ -126,7 +125,6 @@ func starters() []string {
 		"config/internal/jobs/backup.go Start",                              // BackupSet.Close waits
 		"config/internal/jobs/backup.go replace",                            // BackupSet.Close waits, unless a disk hangs
 		"config/internal/jobs/backup.go watchClaims",                        // waits itself
-		"config/run_points.go findPoint",                                    // abandoned on a hung disk; it only reads
 		"internal/inspect/past/together.go RewindAll",                       // waits itself
 		"config/internal/jobs/backup.go runWithKey",                         // waits itself
 		"config/run_term.go stand",                                          // waits itself

@@ -3,11 +3,11 @@
 // [Call] makes one call under a [Policy], and [Iterate] bounds each step of an iterator. [Wrap]
 // applies both to a storage. A caller whose steps have another shape arms a [Watchdog] itself.
 // The mirror's commits and loads cannot afford a timer or a goroutine per call; they use
-// [LazyContext], and commits also a [Tracker] for each backend.
+// [LazyContext], and commits also a [silence.Tracker] for each backend.
 //
 // Every timeout here measures silence, never the amount of work (rule N1): it restarts when the call
-// reports progress with [Report]. Package diskguard does so after each system call, and the protocols
-// between hosts pass it on. Work that cannot report, such as an fsync, gets an [Allowance], and a
+// reports progress with [Report] or [storage.StillOpening]. Package diskguard does so after each system call, and the
+// protocols between hosts pass it on. Work that cannot report, such as an fsync, gets an [Allowance], and a
 // remote backend may report that it is busy. Time in which this process did not run counts against
 // no backend, so all timers come from package pausetimer.
 package deadline
@@ -47,6 +47,16 @@ type Policy struct {
 	Grace time.Duration
 	// Abort, if set together with Start, cancels the call when it is closed.
 	Abort <-chan struct{}
+	// Late, if set together with Start, gets the result of an abandoned call that succeeds after all.
+	Late func(result any)
+}
+
+// Abandoning returns the policy for a call that may hang on a disk, and that no owner has to wait for.
+func Abandoning(timeout time.Duration) Policy {
+	return Policy{Timeout: timeout, Start: func(call func()) bool {
+		go call()
+		return true
+	}}
 }
 
 // ReadPolicy returns the policy for a read from a backend. remote may be nil.
@@ -125,7 +135,8 @@ func detach[T any](ctx, bounded context.Context, p Policy, callback func() error
 	var zero T
 	bounded, cancel := context.WithCancel(bounded)
 	defer cancel()
-	done, requests := make(chan result, 1), make(chan chan<- error)
+	done, requests, returned := make(chan result), make(chan chan<- error), make(chan struct{})
+	defer close(returned)
 	request := func(ctx context.Context) error {
 		reply := make(chan error, 1)
 		select {
@@ -139,15 +150,21 @@ func detach[T any](ctx, bounded context.Context, p Policy, callback func() error
 	}
 	if !p.Start(func() {
 		value, err := fn(bounded, request)
-		done <- result{value, err}
+		select {
+		case done <- result{value, err}:
+		case <-returned:
+			if err == nil && p.Late != nil {
+				p.Late(value)
+			}
+		}
 	}) {
 		return zero, storage.ErrClosed
 	}
-	canceled, abort, aborted := bounded.Done(), p.Abort, false
+	results, canceled, abort, aborted := done, bounded.Done(), p.Abort, false
 	var grace <-chan struct{}
 	for {
 		select {
-		case r := <-done:
+		case r := <-results:
 			if r.err != nil && aborted && ctx.Err() == nil {
 				r.err = errAborted
 			} else if r.err != nil && bounded.Err() != nil && ctx.Err() == nil {
@@ -161,6 +178,9 @@ func detach[T any](ctx, bounded context.Context, p Policy, callback func() error
 			cancel()
 		case <-canceled:
 			canceled, abort = nil, nil
+			if p.Grace == 0 { // a result that the cancellation has cut short must not beat the timer
+				results = nil
+			}
 			timer := pausetimer.NewTimer(p.Grace)
 			defer timer.Stop()
 			grace = timer.C

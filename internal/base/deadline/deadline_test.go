@@ -11,7 +11,6 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
-	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -121,7 +120,7 @@ func TestBusyRemoteRestartsTheTimeout(t *testing.T) {
 
 func TestProgressReachesEnclosingCallsAndOpen(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		ctx, cancel := opening.WithIdleTimeout(t.Context(), 10*time.Second)
+		ctx, cancel := deadline.WithTimeout(t.Context(), 10*time.Second)
 		defer cancel()
 		p := deadline.Policy{Timeout: 10 * time.Second, SinceProgress: true}
 		err := deadline.Do(ctx, p, func(ctx context.Context) error {
@@ -137,6 +136,61 @@ func TestProgressReachesEnclosingCallsAndOpen(t *testing.T) {
 			t.Error(err)
 		}
 	})
+}
+
+func TestStillOpeningPostponesEveryEnclosingTimeout(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		outer, cancel := deadline.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		inner, cancel := deadline.WithTimeout(outer, time.Hour)
+		defer cancel()
+		began := time.Now()
+		for range 5 {
+			time.Sleep(50 * time.Second)
+			storage.StillOpening(inner)
+			if end, _ := inner.Deadline(); time.Until(end) != time.Minute {
+				t.Errorf("after a report, the deadline is in %v, want a minute", time.Until(end))
+			}
+		}
+		<-inner.Done()
+		if took, want := time.Since(began), 310*time.Second; took != want || inner.Err() != context.DeadlineExceeded {
+			t.Errorf("ended after %v with %v, want a timeout after %v", took, inner.Err(), want)
+		}
+	})
+}
+
+func TestWaitingForABusyServerIsNoProgressOfATakeover(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		ctx := storage.ForOpening(t.Context(), false, func() { t.Error("progress was reported") })
+		p := deadline.ReadPolicy(10*time.Second, busyRemote{until: time.Now().Add(time.Minute)})
+		if err := deadline.Do(ctx, p, hang); err == nil {
+			t.Error("the call succeeded")
+		}
+	})
+}
+
+func TestResultGoesEitherToTheCallerOrToLate(t *testing.T) {
+	for name, c := range map[string]struct {
+		work           func(context.Context) error
+		returned, late int
+	}{
+		"in time":          {work: func(context.Context) error { return nil }, returned: 1},
+		"after a hang":     {work: func(context.Context) error { time.Sleep(time.Minute); return nil }, late: 1},
+		"cut short":        {work: func(ctx context.Context) error { <-ctx.Done(); return nil }, late: 1},
+		"late, and failed": {work: hang},
+	} {
+		t.Run(name, func(t *testing.T) {
+			simulate(t, func(t *testing.T) {
+				p, late := deadline.Abandoning(time.Second), make(chan any, 1)
+				p.Late = func(result any) { late <- result }
+				got, err := deadline.Call(t.Context(), p, func(ctx context.Context) (int, error) { return 1, c.work(ctx) })
+				time.Sleep(time.Hour)
+				if got != c.returned || len(late) != c.late {
+					t.Errorf("got %d (%v) and %d late results, want %d and %d", got, err, len(late), c.returned, c.late)
+				}
+			})
+		})
+	}
 }
 
 func TestAbandonedCallCannotRunItsCallback(t *testing.T) {

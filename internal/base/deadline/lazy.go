@@ -4,6 +4,8 @@ import (
 	"context"
 	"sync/atomic"
 	"time"
+
+	"github.com/zeoraid/raidstorage/internal/base/silence"
 )
 
 // LazyContext is like [WithTimeout], but costs nothing until its Done or Deadline method is called or
@@ -54,7 +56,7 @@ func (c *LazyContext) Err() error {
 
 // Value implements context.Context.
 func (c *LazyContext) Value(key any) any {
-	if key == (progressKey{}) && c.Timeout != 0 {
+	if key == (silence.Key{}) && c.Timeout != 0 {
 		return c.start().Value(key)
 	}
 	return c.Context.Value(key)

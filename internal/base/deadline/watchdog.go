@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/pausetimer"
+	"github.com/zeoraid/raidstorage/internal/base/silence"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -31,7 +32,7 @@ type Watchdog struct {
 	running bool              // timedOut will be called
 	steps   int               // since the last burst
 	later   bool              // the step began after the timer was set
-	began   time.Duration     // of that step, since own.start
+	began   time.Duration     // of that step, as own.Elapsed
 	expired bool
 }
 
@@ -58,7 +59,7 @@ func NewSeries(ctx context.Context, p Policy) Series {
 
 // Do calls fn. Once a call has expired, later ones get a context that is done.
 func (s Series) Do(fn func(context.Context) error) error {
-	s.w.own.latest.Store(0) // an allowance ends with its call
+	s.w.own.Reset() // an allowance ends with its call
 	s.w.Arm()
 	defer s.w.Disarm()
 	return s.w.explain(fn(s.w.ctx))
@@ -68,7 +69,7 @@ func (s Series) Do(fn func(context.Context) error) error {
 func (s Series) Stop() { s.w.Stop() }
 
 func watch(parent context.Context, p Policy) (context.Context, *Watchdog) {
-	w := &Watchdog{policy: p, parent: parent, outer: ProgressOf(parent)}
+	w := &Watchdog{policy: p, parent: parent, outer: silence.ForWatchdog(parent)}
 	w.ctx, w.cancel = context.WithCancel(parent)
 	w.ctx, w.own = WithProgress(w.ctx, p.Timeout)
 	return w.ctx, w
@@ -107,7 +108,7 @@ func (w *Watchdog) endBurst() {
 func (w *Watchdog) beginStepLocked() {
 	switch w.later = w.running; {
 	case w.running:
-		w.began = time.Since(w.own.start)
+		w.began = w.own.Elapsed()
 	case w.timer == nil:
 		w.timer = pausetimer.AfterFunc(w.policy.Timeout, w.timedOut)
 	default:
@@ -155,7 +156,7 @@ func (w *Watchdog) overdueLocked(paused time.Duration) bool {
 		w.running = false
 		return false
 	}
-	left := w.policy.Timeout - max(0, time.Since(w.own.start)-w.began-paused)
+	left := w.policy.Timeout - max(0, w.own.Elapsed()-w.began-paused)
 	if !w.later || left <= 0 {
 		return true
 	}

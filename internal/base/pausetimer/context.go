@@ -12,13 +12,14 @@ func WithTimeout(parent context.Context, d time.Duration) (context.Context, cont
 }
 
 // WithExtensibleTimeout is like [WithTimeout], but whenever the time is up, it first asks more, unless
-// that is nil, how much longer to wait. more gets the result of [Timer.Paused].
+// that is nil, how much longer to wait. more gets the result of [Timer.Paused]. The context's Deadline
+// calls it too, with 0.
 func WithExtensibleTimeout(parent context.Context, d time.Duration, more func(paused time.Duration) time.Duration) (context.Context, context.CancelFunc) {
 	if d <= 0 {
 		return context.WithTimeout(parent, d)
 	}
 	inner, cancel := context.WithCancelCause(parent)
-	c := &timeoutContext{Context: parent, inner: inner, timer: new(Timer)}
+	c := &timeoutContext{Context: parent, inner: inner, timer: new(Timer), more: more}
 	c.timer.f = func() {
 		if more != nil && inner.Err() == nil {
 			if left := more(c.timer.Paused()); left > 0 {
@@ -46,11 +47,17 @@ type timeoutContext struct {
 	context.Context // the parent
 	inner           context.Context
 	timer           *Timer
+	more            func(paused time.Duration) time.Duration // may be nil
 }
 
 // Deadline implements context.Context.
 func (c *timeoutContext) Deadline() (time.Time, bool) {
 	own := c.timer.deadline()
+	if c.more != nil && c.inner.Err() == nil {
+		if extended := time.Now().Add(c.more(0)); extended.After(own) {
+			own = extended
+		}
+	}
 	if parent, ok := c.Context.Deadline(); ok && parent.Before(own) {
 		return parent, true
 	}

@@ -17,7 +17,7 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/restore"
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/base/background"
-	"github.com/zeoraid/raidstorage/internal/base/opening"
+	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 )
 
@@ -159,12 +159,12 @@ func (d *daemon) finishInstallations(ctx context.Context, mirror string, m *conf
 			continue
 		}
 		// On a slow disk, the abandoned call still finishes.
-		_, _ = opening.OrAbandon(ctx, stateDirTimeout, func(ctx context.Context) (any, error) {
+		_ = deadline.Do(ctx, deadline.Abandoning(stateDirTimeout), func(ctx context.Context) error {
 			if b := restore.Staging(f); b.Installing() {
 				saved, err := b.Install(context.WithoutCancel(ctx))
 				d.logger.Warn("resumed the installation of a superseded restore", "storage", mirror, "backend", v.Name, "kept", saved, "err", err)
 			}
-			return nil, nil
+			return nil
 		})
 	}
 }

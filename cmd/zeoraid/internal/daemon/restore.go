@@ -25,7 +25,7 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/transfer"
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/base/background"
-	"github.com/zeoraid/raidstorage/internal/base/opening"
+	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/progress"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/disk/placement"
@@ -191,7 +191,7 @@ func removeEmptyFile(ctx context.Context, b storage.Backend, path string) error 
 	if _, err := os.Lstat(path); errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
-	ctx, cancel := opening.WithIdleTimeout(ctx, examine.Timeout)
+	ctx, cancel := deadline.WithTimeout(ctx, examine.Timeout)
 	defer cancel()
 	ctx, _ = placement.WithRequest(ctx, placement.Request{Override: true}) // the unfinished restore beside it is resumed next
 	s, err := b.Open(ctx)

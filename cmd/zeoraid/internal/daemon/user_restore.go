@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/config"
-	"github.com/zeoraid/raidstorage/internal/base/opening"
+	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/disk/mounts"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 )
@@ -49,7 +49,7 @@ func ReadAsServer(ctx context.Context, cfg *config.Config) (end func() error, _ 
 	if os.Geteuid() != 0 {
 		return stay, nil
 	}
-	a, err := opening.OrAbandon(ctx, accountTimeout, func(context.Context) (account, error) {
+	a, err := deadline.Call(ctx, deadline.Abandoning(accountTimeout), func(context.Context) (account, error) {
 		a, err := serverAccount(cfg)
 		if slices.ContainsFunc(previewedFiles(cfg), a.isKeptOutByRoot) {
 			return account{}, nil

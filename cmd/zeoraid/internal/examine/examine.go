@@ -13,7 +13,6 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
-	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
@@ -39,7 +38,9 @@ type Log struct {
 
 // Open calls open, and finds the end of the log. It abandons a disk that hangs.
 func Open(ctx context.Context, open func(context.Context) (storage.Storage, error)) (l Log, err error) {
-	if l.Storage, err = opening.OrAbandon(ctx, Timeout, open); err != nil {
+	policy := deadline.Abandoning(Timeout)
+	policy.Late = func(opened any) { _ = opened.(storage.Storage).Close() } // nothing was written
+	if l.Storage, err = deadline.Call(ctx, policy, open); err != nil {
 		return Log{}, err
 	}
 	_, l.Missing = l.Storage.(missingFile)
@@ -105,7 +106,7 @@ func BackupLocation(b config.Backup) location.Location {
 
 // OpenArchive opens an archive, and finds its end. contact bounds the wait for its first answer.
 func OpenArchive(ctx context.Context, place location.Location, contact time.Duration) (a Archive, err error) {
-	if a.Archive, err = deadline.Call(ctx, abandoning(contact), place.OpenArchive); err != nil {
+	if a.Archive, err = deadline.Call(ctx, deadline.Abandoning(contact), place.OpenArchive); err != nil {
 		return Archive{}, err
 	}
 	if a.Timelines, err = Ask(ctx, a.Archive.Timelines); err != nil {
@@ -129,9 +130,5 @@ func Relate(ctx context.Context, a *archive.Archive, log storage.Storage) archiv
 // Ask bounds a call to an archive, whose disk may hang. Its end counts as progress of a takeover.
 func Ask[T any](ctx context.Context, call func(context.Context) (T, error)) (T, error) {
 	defer storage.StillOpening(ctx)
-	return deadline.Call(ctx, abandoning(ArchiveTimeout), call)
-}
-
-func abandoning(timeout time.Duration) deadline.Policy {
-	return deadline.Policy{Timeout: timeout, Start: func(call func()) bool { go call(); return true }}
+	return deadline.Call(ctx, deadline.Abandoning(ArchiveTimeout), call)
 }

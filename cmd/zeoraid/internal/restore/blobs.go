@@ -17,8 +17,8 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/staging"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/transfer"
+	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
-	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
@@ -94,7 +94,7 @@ func (m *Mirror) lacksServedBlob(ctx context.Context) (bool, error) {
 	if dir == "" {
 		return false, nil
 	}
-	return opening.OrAbandon(ctx, examine.Timeout, func(ctx context.Context) (bool, error) {
+	return deadline.Call(ctx, deadline.Abandoning(examine.Timeout), func(ctx context.Context) (bool, error) {
 		brief, cancel := context.WithTimeoutCause(ctx, servedBlobsTimeout, errors.New("the log is too long for a preview"))
 		defer cancel()
 		gaps := make(staging.Gaps)

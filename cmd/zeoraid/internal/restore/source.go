@@ -16,7 +16,6 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/txnlog"
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
-	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/disk/mounts"
 	"github.com/zeoraid/raidstorage/internal/format/savedlog"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
@@ -209,10 +208,10 @@ func localSources(ctx context.Context, cfg *config.Config, mirror string, here *
 		s.place = location.Location{Kind: location.File, Target: f.Path, Options: location.Options{BlobDir: f.BlobDir}}
 		all = append(all, s.examine(ctx, at, s.openPlace))
 		var err error
-		if s.Unwritable, err = opening.OrAbandon(ctx, examine.Timeout, func(context.Context) (string, error) { return whyUnwritable(f), nil }); err != nil {
+		if s.Unwritable, err = deadline.Call(ctx, deadline.Abandoning(examine.Timeout), func(context.Context) (string, error) { return whyUnwritable(f), nil }); err != nil {
 			s.Unwritable = "its disk does not respond"
 		}
-		paths, _ := opening.OrAbandon(ctx, examine.Timeout, func(context.Context) ([]string, error) {
+		paths, _ := deadline.Call(ctx, deadline.Abandoning(examine.Timeout), func(context.Context) ([]string, error) {
 			if s.isInstalling() { // the blobs of its saved histories are being moved too
 				return nil, nil
 			}

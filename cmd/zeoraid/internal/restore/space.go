@@ -13,8 +13,8 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/examine"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/staging"
+	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
-	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -42,7 +42,7 @@ func (s *Source) horizon(ctx context.Context) (tid storage.TID) {
 		return a.Point.Horizon
 	}
 	if log := s.log; log != nil {
-		tid, _ = opening.OrAbandon(ctx, examine.Timeout, func(ctx context.Context) (storage.TID, error) { return compare.PackHorizon(ctx, log) })
+		tid, _ = deadline.Call(ctx, deadline.Abandoning(examine.Timeout), func(ctx context.Context) (storage.TID, error) { return compare.PackHorizon(ctx, log) })
 	}
 	return tid
 }
@@ -109,7 +109,7 @@ func (p *Plan) planRefills(ctx context.Context, m *Mirror, byHost map[string]ref
 	if place := m.Chosen.place; place.Kind == location.Server || place.Target == "" {
 		ctx = loadhint.IgnoreBlobs(ctx) // a server shows the size of a blob only by sending it
 	}
-	weighed, err := opening.OrAbandon(ctx, examine.Timeout, func(ctx context.Context) ([]staging.Refill, error) {
+	weighed, err := deadline.Call(ctx, deadline.Abandoning(examine.Timeout), func(ctx context.Context) ([]staging.Refill, error) {
 		return staging.Weigh(ctx, log, end, kept)
 	})
 	if err != nil {
@@ -132,7 +132,7 @@ func shortage(ctx context.Context, wanted refills, sources map[string][]*Source)
 			}
 		}
 	}
-	return opening.OrAbandon(ctx, examine.Timeout, func(ctx context.Context) (string, error) {
+	return deadline.Call(ctx, deadline.Abandoning(examine.Timeout), func(ctx context.Context) (string, error) {
 		var disks staging.Disks
 		for _, add := range adds {
 			add(ctx, &disks)

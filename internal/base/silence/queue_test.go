@@ -1,4 +1,4 @@
-package deadline_test
+package silence_test
 
 import (
 	"testing"
@@ -6,19 +6,20 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/base/silence"
 )
 
 func TestAQueuedCallIsSilentOnlyWhileTheCallAheadIs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		q := deadline.NewQueue()
-		var first, second, beside deadline.Tracker
-		for _, call := range []*deadline.Tracker{&first, &second, &beside} {
+		q := silence.NewQueue()
+		var first, second, beside silence.Tracker
+		for _, call := range []*silence.Tracker{&first, &second, &beside} {
 			call.Init(t.Context(), q)
 		}
 		first.Enqueue()
 		second.Enqueue()
 		first.Begin()
-		want := func(call *deadline.Tracker, elapsed, silence time.Duration) {
+		want := func(call *silence.Tracker, elapsed, silence time.Duration) {
 			t.Helper()
 			if got := call.Silence(elapsed); got != silence {
 				t.Errorf("silent for %v, want %v", got, silence)

@@ -1,4 +1,4 @@
-package deadline
+package silence
 
 import (
 	"context"
@@ -39,8 +39,8 @@ func (t *Tracker) Init(parent context.Context, q *Queue) {
 
 // Value implements context.Context.
 func (t *Tracker) Value(key any) any {
-	if key == (progressKey{}) {
-		t.linked.Do(func() { t.progress.link(t.Context) })
+	if key == (Key{}) {
+		t.linked.Do(func() { t.progress.outer = Of(t.Context) })
 		return &t.progress
 	}
 	return t.Context.Value(key)
