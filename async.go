@@ -61,7 +61,7 @@ func (f *follower) step() (more bool, err error) {
 		return false, nil
 	}
 	defer cancel()
-	s, err := b.openToFill(ctx)
+	s, err := b.openToFill(ctx, bySupervisor)
 	if err != nil {
 		return false, err
 	}
@@ -151,7 +151,7 @@ func (f *follower) resume(ctx context.Context, r *recoverRequest) error {
 	}
 	defer cancel()
 	b.unpark()
-	s, err := b.openToFill(ctx)
+	s, err := b.openToFill(ctx, r.by)
 	if err != nil || f.session == s && !opts.Full && !opts.Rollback {
 		return err
 	}

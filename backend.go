@@ -174,7 +174,7 @@ const maxStorages = 8
 
 // open opens the storage of b. It gives up Timeouts.Open after the last call of StillOpening, even
 // if the opener ignores its context. A storage that arrives later is closed.
-func (b *backend) open(parent context.Context) (*session, error) {
+func (b *backend) open(parent context.Context, by initiator) (*session, error) {
 	m := b.m
 	if n := b.storages.Load(); n >= maxStorages {
 		return nil, &BackendError{Backend: b.cfg.Name, Op: "open", Err: fmt.Errorf("%d earlier attempts are still hanging: %w", n, context.DeadlineExceeded)}
@@ -183,7 +183,7 @@ func (b *backend) open(parent context.Context) (*session, error) {
 	defer cancel()
 	ctx = recordcache.With(ctx, m.cache)
 	ctx = checksum.WithReporter(ctx, func(tid uint64) { m.damage.note(b.cfg.Name, TID(tid)) })
-	ctx, found := placement.WithRequest(ctx, b.placementRequest(ctx))
+	ctx, found := placement.WithRequest(ctx, b.placementRequest(by))
 	ctx, file := m.rescues.Watch(ctx)
 	file.Report = b.reportRescue
 	type opened struct {
@@ -524,7 +524,7 @@ func (b *backend) supervise() {
 		case state == StateSuspect:
 			err = b.settleSuspect(attempts.Current() > 0)
 		case snap.recoversAutomatically():
-			if err = b.recover(m.ctx, RecoverOptions{}, joinMode{}); err != nil && !m.closing() {
+			if err = b.recover(m.ctx, RecoverOptions{}, joinMode{}, bySupervisor); err != nil && !m.closing() {
 				m.cfg.Logger.Info("recovery failed", "backend", b.cfg.Name, "err", err)
 			}
 		case state == StateDisabled:
@@ -610,7 +610,7 @@ func (b *backend) close() error {
 }
 
 // ensureOpen returns the live session of b, and opens or reopens the storage if there is none.
-func (b *backend) ensureOpen(ctx context.Context) (*session, error) {
+func (b *backend) ensureOpen(ctx context.Context, by initiator) (*session, error) {
 	snap := b.snapshot()
 	if snap.connected() {
 		return snap.session, nil
@@ -618,12 +618,12 @@ func (b *backend) ensureOpen(ctx context.Context) (*session, error) {
 	if err := b.close(); err != nil {
 		return nil, err
 	}
-	return b.connect(snap.record.expecting(ctx, b))
+	return b.connect(snap.record.expecting(ctx, b), by)
 }
 
 // connect opens the storage of b and makes it b's session. A failure becomes b's reason.
-func (b *backend) connect(ctx context.Context) (*session, error) {
-	s, err := b.open(ctx)
+func (b *backend) connect(ctx context.Context, by initiator) (*session, error) {
+	s, err := b.open(ctx, by)
 	if err != nil {
 		b.setReason(err.Error())
 		return nil, err
@@ -645,7 +645,7 @@ func (b *backend) settleSuspect(reopen bool) error {
 			return nil
 		}
 		defer cancel()
-		if _, err := b.ensureOpen(ctx); err != nil {
+		if _, err := b.ensureOpen(ctx, bySupervisor); err != nil {
 			return err
 		}
 	}

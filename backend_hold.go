@@ -11,35 +11,75 @@ import (
 )
 
 // A backend is held if a restore lies beside it (rule O4), or one of its disks is not mounted (rule
-// O10). Its opener then creates nothing, and no automatic resync writes to it. The supervisor keeps
-// retrying, so the backend returns by itself when the cause is gone.
+// O10). Its opener then creates nothing, and no automatic resync writes to it. The mirror notices
+// both by comparing the backend's surroundings with those that the record has accepted
+// (Membership.Placements).
 //
-// The hold also ends when the record accepts the backend's surroundings (Membership.Placements):
-// when an operator recovers it, or when it is in sync without any copying. The latter covers a
-// forced start, a restore that is served as a new site, and files that were moved to another disk.
+// A hold is lifted when the record accepts the new surroundings, for one of these reasons:
+//
+//	byRecover             An operator recovers the backend. A replacement that turns out to be the
+//	                      same file also ends with a call of Recover.
+//	byPromoteOfSpare      An operator promotes it while it is a spare, which Recover would not fill.
+//	inSyncWithoutCopying  The mirror serves its log as it is.
+//	hasServedRestore      The mirror has started from the same restore on another backend.
+//
+// It also lapses when there is no difference any more:
+//
+//	the cause is gone     The disk is mounted, or the restore removed. The supervisor keeps retrying.
+//	it is removed         The record forgets its mounts. A restore holds it again if it is added.
+//
+// Nothing else lifts it: no restart, retry, swap with a spare, or Promote of any other backend.
 
-// overrideKey marks the context of a recovery that an operator has requested.
-type overrideKey struct{}
+// initiator is what has asked for a backend to be opened or filled.
+type initiator int
 
-func withOverride(ctx context.Context) context.Context {
-	return context.WithValue(ctx, overrideKey{}, true)
+const (
+	bySupervisor     initiator = iota // the running mirror itself
+	byStartup                         // Open, which compares held backends too, but fills none
+	byRecover                         // Mirror.Recover
+	byPromote                         // Mirror.Promote, of a backend that is no spare
+	byPromoteOfSpare                  // Mirror.Promote
+)
+
+// initiator returns the initiator of r, for a backend in the given role.
+func (r *recoverRequest) initiator(role Role) initiator {
+	switch {
+	case !r.promote:
+		return byRecover
+	case role == RoleSpare:
+		return byPromoteOfSpare
+	}
+	return byPromote
 }
 
-func overrides(ctx context.Context) bool { return ctx.Value(overrideKey{}) != nil }
+// liftsHold reports whether a held backend may be created and overwritten.
+func (by initiator) liftsHold() bool { return by == byRecover || by == byPromoteOfSpare }
+
+// inSyncWithoutCopying reports whether a held backend has been found complete: after a forced start, as
+// a restore that is served as a new site, or after a move to another disk. The record's in-sync set does
+// not show that, because a startup updates the record before it validates the backends.
+func (s snapshot) inSyncWithoutCopying() bool { return s.serving() }
+
+// hasServedRestore reports whether s has a finished restore that ends where the mirror has started, so
+// that a resync undoes nothing.
+func (s *session) hasServedRestore(ctx context.Context, held *placement.HeldError) bool {
+	if !held.Restored {
+		return false
+	}
+	last, err := s.timed.LastTID(ctx)
+	return err == nil && last == s.m.pipeline.startedAt
+}
 
 // placementRequest returns the request for opening b.
-func (b *backend) placementRequest(ctx context.Context) placement.Request {
+func (b *backend) placementRequest(by initiator) placement.Request {
 	record, name := b.m.ledger.current(), b.cfg.Name
 	return placement.Request{
 		Accepted:  record.Placements[name],
-		Resync:    ctx.Value(startingKey{}) == nil && !slices.Contains(record.InSync, name),
-		Override:  overrides(ctx),
+		Resync:    by != byStartup && !slices.Contains(record.InSync, name),
+		Override:  by.liftsHold(),
 		Redundant: b.redundant(),
 	}
 }
-
-// startingKey marks the context with which a startup opens backends. It compares held ones too.
-type startingKey struct{}
 
 // hold returns why s is held, or nil.
 func (s *session) hold() *placement.HeldError {
@@ -71,17 +111,17 @@ func (b *backend) forceHint() string {
 	return hint
 }
 
-// openToFill is like ensureOpen, for a resync. It fails and closes the storage if b is held, unless an
-// operator has requested the resync.
-func (b *backend) openToFill(ctx context.Context) (*session, error) {
-	s, err := b.ensureOpen(ctx)
+// openToFill is like ensureOpen, for a resync. It fails and closes the storage if b is held, unless the
+// initiator lifts the hold.
+func (b *backend) openToFill(ctx context.Context, by initiator) (*session, error) {
+	s, err := b.ensureOpen(ctx, by)
 	if err != nil {
 		return nil, err
 	}
 	held := s.hold()
 	switch snap := b.snapshot(); {
 	case slices.Contains(snap.record.InSync, snap.name): // nothing will be copied
-	case held != nil && !overrides(ctx):
+	case held != nil && !by.liftsHold():
 		err = b.explainHold(held)
 		b.setReason(err.Error())
 		return nil, errors.Join(err, b.close())
@@ -107,11 +147,14 @@ func (s *session) acceptPlacement(ctx context.Context, held bool) error {
 }
 
 // recordPlacements records the surroundings of the open in-sync backends, except those already changed
-// in next. A held backend must be serving, because a startup updates the record before it validates.
+// in next.
 func (l *ledger) recordPlacements(next *Membership) {
 	for _, s := range l.m.snapshots() {
-		if s.connected() && slices.Contains(next.InSync, s.name) && next.Placements[s.name].Equal(s.record.Placements[s.name]) &&
-			(s.serving() || s.session.hold() == nil) {
+		alreadyChanged := !next.Placements[s.name].Equal(s.record.Placements[s.name])
+		if alreadyChanged || !s.connected() || !slices.Contains(next.InSync, s.name) {
+			continue
+		}
+		if s.session.hold() == nil || s.inSyncWithoutCopying() {
 			next.setPlacement(s.name, s.session.placement)
 		}
 	}
@@ -126,23 +169,20 @@ func (m *Mirror) settleHolds(ctx context.Context) {
 		}
 		switch held := s.session.hold(); {
 		case held == nil:
-		case !s.serving() && held.Restored && s.session.endsAt(ctx, m.pipeline.startedAt): // the same restore is served
-			_ = s.session.acceptPlacement(ctx, false)
-		case !s.serving():
-			s.backend.setReason(s.backend.explainHold(held).Error())
-		case !m.ledger.unstored.Load():
+		case s.inSyncWithoutCopying():
+			if m.ledger.unstored.Load() {
+				continue
+			}
 			if !held.Restored {
 				m.cfg.Logger.Warn("backend is complete, although its surroundings have changed", "backend", s.name, "reason", held.Reason)
 			}
 			_ = s.backend.amend(ctx, s.record.Reason, func(*Membership) {}) // see recordPlacements
+		case s.session.hasServedRestore(ctx, held):
+			_ = s.session.acceptPlacement(ctx, false)
+		default:
+			s.backend.setReason(s.backend.explainHold(held).Error())
 		}
 	}
-}
-
-// endsAt reports whether tid is known to be the last transaction of s.
-func (s *session) endsAt(ctx context.Context, tid TID) bool {
-	last, err := s.timed.LastTID(ctx)
-	return err == nil && last == tid
 }
 
 // setPlacement stores the surroundings of a backend. Records share the map, so it is copied on write.

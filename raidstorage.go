@@ -52,7 +52,8 @@ type Mirror struct {
 	// The locks of levels 2 to 4 guard memory only. They are never held during a call to a backend,
 	// the membership store, a logger or a subscriber.
 
-	healthLink // for package zeoserver
+	healthLink  // for package zeoserver
+	privateLink // for package config
 	siblingsLink
 	txLink // for View and Transact
 
@@ -144,6 +145,10 @@ var (
 // The error is an [*InvalidError], a [*StartError], a [*DivergedError], or an error from the
 // [Register].
 func Open(ctx context.Context, cfg Config) (*Mirror, error) {
+	return openMirror(ctx, cfg, opening.Start{})
+}
+
+func openMirror(ctx context.Context, cfg Config, start opening.Start) (*Mirror, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
 	}
@@ -176,7 +181,7 @@ func Open(ctx context.Context, cfg Config) (*Mirror, error) {
 	if err := m.ledger.open(m); err != nil {
 		return nil, err
 	}
-	if err := (&startup{m, opening.Decided(ctx)}).run(context.WithValue(ctx, startingKey{}, true)); err != nil {
+	if err := (&startup{m, start.Decided}).run(ctx); err != nil {
 		return nil, errors.Join(err, m.Close())
 	}
 	m.damage.load(ctx)

@@ -65,7 +65,7 @@ func (s *successor) run() {
 				return // the new backend's supervisor takes over
 			}
 		}
-		err := s.resync(m.ctx, RecoverOptions{})
+		err := s.resync(m.ctx, RecoverOptions{}, bySupervisor)
 		if err == nil || m.closing() {
 			return
 		}
@@ -88,7 +88,7 @@ func (s *successor) run() {
 
 // resync fills the new storage and swaps it in. It resumes after an interruption by a
 // reconfiguration.
-func (s *successor) resync(ctx context.Context, opts RecoverOptions) error {
+func (s *successor) resync(ctx context.Context, opts RecoverOptions, by initiator) error {
 	m := s.fresh.m
 	select {
 	case s.slot <- struct{}{}:
@@ -107,7 +107,7 @@ func (s *successor) resync(ctx context.Context, opts RecoverOptions) error {
 			return s.err
 		default:
 		}
-		interrupted, err := s.resyncOnce(ctx, opts)
+		interrupted, err := s.resyncOnce(ctx, opts, by)
 		if err != nil && s.lockedByOld(err) {
 			if err := s.replaceInPlace(ctx, opts.NoWait); err != nil {
 				return err
@@ -121,7 +121,7 @@ func (s *successor) resync(ctx context.Context, opts RecoverOptions) error {
 }
 
 // resyncOnce makes one attempt. interrupted reports that it yielded to a reconfiguration.
-func (s *successor) resyncOnce(ctx context.Context, opts RecoverOptions) (interrupted bool, err error) {
+func (s *successor) resyncOnce(ctx context.Context, opts RecoverOptions, by initiator) (interrupted bool, err error) {
 	m := s.fresh.m
 	name := s.old.cfg.Name
 	ctx, cancel := context.WithCancel(ctx)
@@ -146,14 +146,14 @@ func (s *successor) resyncOnce(ctx context.Context, opts RecoverOptions) (interr
 			s.resyncFailed(err)
 		}
 	}()
-	target, err := s.fresh.connect(ctx)
+	target, err := s.fresh.connect(ctx, by)
 	if err != nil {
 		return false, err
 	}
 	opts.Full = opts.Full || !s.compared
 	r := &recovery{m: m, b: s.fresh, target: target, opts: opts}
 	r.as.place = func(ctx context.Context, last TID) error { return s.takePlace(ctx, r, last) }
-	if held := target.hold(); held != nil && !overrides(ctx) {
+	if held := target.hold(); held != nil && !by.liftsHold() {
 		err = s.fresh.explainHold(held)
 	} else {
 		err = r.run(ctx)

@@ -69,7 +69,7 @@ func (m *Mirror) Recover(ctx context.Context, name string) error {
 // RecoverWith is like [Mirror.Recover], but takes options.
 func (m *Mirror) RecoverWith(ctx context.Context, name string, opts RecoverOptions) error {
 	acknowledged := m.acknowledgeOverwritten(ctx, name)
-	return cmp.Or(m.requestRecovery(withOverride(ctx), recoverRequest{op: "recover", opts: opts}, name), acknowledged)
+	return cmp.Or(m.requestRecovery(ctx, recoverRequest{op: "recover", opts: opts}, name), acknowledged)
 }
 
 // requestRecovery has the named backend's supervisor carry out r, and waits for the result.
@@ -91,17 +91,14 @@ func (m *Mirror) requestRecovery(ctx context.Context, r recoverRequest, name str
 
 func (m *Mirror) recoverBackend(ctx context.Context, r recoverRequest, b *backend) error {
 	snap := b.snapshot()
-	r.disabled = snap.disabled
-	if snap.role.Actual == RoleSpare { // Recover does not fill a spare, so only Promote can end its hold
-		ctx = withOverride(ctx)
-	}
+	r.disabled, r.by = snap.disabled, r.initiator(snap.role.Actual)
 	if next := snap.successor; next != nil && !r.promote { // recover the replacement storage instead
 		if !snap.mayServe() {
 			if err := next.replaceInPlace(ctx, r.opts.NoWait); err != nil {
 				return err
 			}
 		}
-		return next.resync(ctx, r.opts)
+		return next.resync(ctx, r.opts, r.by)
 	}
 	for {
 		err := b.requestRecovery(ctx, r)
@@ -128,14 +125,14 @@ func (m *Mirror) Recoveries() []RecoveryProgress {
 
 // recover runs one recovery of b, on its supervisor. A disabled backend must go through readmit
 // first.
-func (b *backend) recover(ctx context.Context, opts RecoverOptions, as joinMode) (err error) {
+func (b *backend) recover(ctx context.Context, opts RecoverOptions, as joinMode, by initiator) (err error) {
 	m := b.m
 	ctx, cancel := b.startTask(ctx, func(s backendState) bool { return s.state != StateDisabled })
 	if ctx == nil {
 		return &InvalidError{Op: "recover", Reason: fmt.Sprintf("backend %s was disabled or removed during the operation", b.cfg.Name)}
 	}
 	defer cancel()
-	s, err := b.openToFill(ctx)
+	s, err := b.openToFill(ctx, by)
 	if err != nil {
 		return err
 	}
@@ -414,6 +411,7 @@ type recoverRequest struct {
 	op       string
 	promote  bool // make the backend full
 	disabled int  // backendState.disabled at the time of the request
+	by       initiator
 	ctx      context.Context
 	opts     RecoverOptions
 	done     chan error
@@ -449,7 +447,7 @@ func (b *backend) serve(r *recoverRequest, f *follower) error {
 			return err
 		}
 	}
-	return b.recover(ctx, r.opts, joinMode{promotes: role != RoleFull})
+	return b.recover(ctx, r.opts, joinMode{promotes: role != RoleFull}, r.by)
 }
 
 // confirm verifies that the in-sync backend b holds the expected log. If it does not, it leaves the
@@ -496,7 +494,7 @@ func (b *backend) readmit(ctx context.Context, r *recoverRequest) error {
 		return b.checkSuperseded(r)
 	}
 	defer cancel()
-	if _, err := b.ensureOpen(opening); err != nil {
+	if _, err := b.ensureOpen(opening, r.by); err != nil {
 		return cmp.Or(b.checkSuperseded(r), err)
 	}
 	return b.enable(ctx, r, b.becomeEnabled)

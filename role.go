@@ -146,7 +146,7 @@ func (b *backend) spare() (again time.Duration, err error) {
 	}
 	defer func() { b.unclaim(err) }()
 	m.cfg.Logger.Warn("activating spare", "backend", b.cfg.Name, "instead", out.cfg.Name)
-	err = b.recover(m.ctx, RecoverOptions{}, joinMode{promotes: true, instead: out})
+	err = b.recover(m.ctx, RecoverOptions{}, joinMode{promotes: true, instead: out}, bySupervisor)
 	if errors.Is(err, errNotNeeded) {
 		m.cfg.Logger.Info("spare is no longer needed", "backend", b.cfg.Name, "instead", out.cfg.Name)
 		b.becomeStandby()

@@ -36,7 +36,7 @@ const notOpened = "not opened yet"
 // startup groups the steps of one startup.
 type startup struct {
 	m       *Mirror
-	decided bool // Force comes from a decision; see opening.WithDecision
+	decided bool // Force comes from a decision; see opening.Start
 }
 
 // run performs the startup. Only the sessions' goroutines run concurrently with it.
@@ -298,7 +298,7 @@ func (o *openers) begin(ctx context.Context) {
 		o.pending[b] = true
 		expecting := m.ledger.current().expecting(ctx, b)
 		go func() {
-			s, err := b.open(expecting)
+			s, err := b.open(expecting, byStartup)
 			o.ended <- opened{b, s, err}
 		}()
 	}

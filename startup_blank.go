@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 )
 
@@ -16,7 +15,7 @@ import (
 // unreachable backend is assumed to hold what the membership record has seen, because it would be
 // emptied on its return.
 func (st *startup) checkNotBlank(ctx context.Context, chosen candidate) error {
-	if opening.Decided(ctx) { // the operator has seen what it discards, and may have chosen a time before the first data
+	if st.decided { // the operator has seen what it discards, and may have chosen a time before the first data
 		return nil
 	}
 	if blank, err := st.isBlank(ctx, chosen.s); err != nil || !blank {

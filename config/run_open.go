@@ -22,6 +22,7 @@ import (
 	"github.com/zeoraid/raidstorage/config/internal/jobs"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/disk/rescue"
 	"github.com/zeoraid/raidstorage/internal/disk/tempdir"
 	"github.com/zeoraid/raidstorage/internal/format/savedlog"
@@ -46,6 +47,8 @@ type Opened struct {
 	Monitors map[string]*monitor.Monitor
 	// Schedulers holds the [PackScheduler] of each mirror, for admin.Config.Schedulers.
 	Schedulers map[string]*autopack.Scheduler
+
+	privateLink // for the zeoraid server
 
 	files   []*rescue.File // of storages outside mirrors, which have no other replica
 	rescues rescue.Group
@@ -79,6 +82,10 @@ func newOpened(term Term, exporters map[string]*cluster.Lender) *Opened {
 // Open returns the errors of the storages, or a [*storage.InvalidError] for a Config that [Load] would
 // not produce or that has a [Cluster].
 func (c *Config) Open(ctx context.Context, logger *slog.Logger) (*Opened, error) {
+	return c.open(ctx, logger, opening.Start{})
+}
+
+func (c *Config) open(ctx context.Context, logger *slog.Logger, start opening.Start) (*Opened, error) {
 	logger = cmp.Or(logger, slog.New(slog.DiscardHandler))
 	if c.Cluster != nil {
 		return nil, &storage.InvalidError{Op: "configuration", Reason: "only the leader can open the mirrors of a cluster"}
@@ -94,7 +101,7 @@ func (c *Config) Open(ctx context.Context, logger *slog.Logger) (*Opened, error)
 	o := newOpened(nil, nil)
 	o.siblings = c.newSiblings()
 	for _, v := range c.Storages {
-		s, err := o.open(ctx, v, logger.With("storage", v.Name))
+		s, err := o.open(ctx, v, logger.With("storage", v.Name), start)
 		if err != nil {
 			return nil, errors.Join(fmt.Errorf("storage %s: %w", v.Name, err), o.Close())
 		}
@@ -135,7 +142,7 @@ func (o *Opened) startJobs(name string, k *Mirror, host string, logger *slog.Log
 	return o.startScheduler(name, k, logger)
 }
 
-func (o *Opened) open(ctx context.Context, v Storage, logger *slog.Logger) (storage.Storage, error) {
+func (o *Opened) open(ctx context.Context, v Storage, logger *slog.Logger, start opening.Start) (storage.Storage, error) {
 	if slices.ContainsFunc(o.storages, func(r resource) bool { return r.storage == v.Name }) {
 		return nil, &storage.InvalidError{Op: "configuration", Reason: "two storages have this name"}
 	}
@@ -143,7 +150,7 @@ func (o *Opened) open(ctx context.Context, v Storage, logger *slog.Logger) (stor
 		return client.openWaiting(ctx, logger)
 	}
 	dirs := tempDirs(v)
-	open, err := o.opener(v, logger, dirs)
+	open, err := o.opener(v, logger, dirs, start)
 	if err != nil {
 		return nil, err
 	}
@@ -174,7 +181,7 @@ func (o *Opened) open(ctx context.Context, v Storage, logger *slog.Logger) (stor
 }
 
 // opener returns a function that opens a served storage.
-func (o *Opened) opener(v Storage, logger *slog.Logger, temp []string) (func(context.Context) (storage.Storage, error), error) {
+func (o *Opened) opener(v Storage, logger *slog.Logger, temp []string, start opening.Start) (func(context.Context) (storage.Storage, error), error) {
 	k, ok := v.Kind.(*Mirror)
 	if !ok {
 		return opener(v, nil, logger, temp)
@@ -183,7 +190,7 @@ func (o *Opened) opener(v Storage, logger *slog.Logger, temp []string) (func(con
 	if err != nil {
 		return nil, err
 	}
-	return k.opener(v.Name, logger, backups, o.siblingsOf(v))
+	return k.opener(v.Name, logger, backups, o.siblingsOf(v), start)
 }
 
 // Close closes the pack schedulers, then the monitors and backups, and then the storages. It returns their errors, joined.
@@ -239,13 +246,13 @@ func opener(v Storage, in *Mirror, logger *slog.Logger, temp []string) (func(con
 			return k.open(ctx, in.clientOptions(firstResponsive(disks, temp), logger))
 		}, nil
 	case *Mirror:
-		return k.opener(v.Name, logger, nil, nil)
+		return k.opener(v.Name, logger, nil, nil, opening.Start{})
 	}
 	return nil, &storage.InvalidError{Op: "configuration", Reason: fmt.Sprintf("storage %s has no kind", v.Name)}
 }
 
 // opener returns a function that opens the mirror. backups and others may be nil.
-func (m *Mirror) opener(name string, logger *slog.Logger, backups *jobs.BackupSet, others *siblings.Siblings) (func(context.Context) (storage.Storage, error), error) {
+func (m *Mirror) opener(name string, logger *slog.Logger, backups *jobs.BackupSet, others *siblings.Siblings, start opening.Start) (func(context.Context) (storage.Storage, error), error) {
 	cfg, err := m.config(name, logger)
 	if err != nil {
 		return nil, err
@@ -263,7 +270,7 @@ func (m *Mirror) opener(name string, logger *slog.Logger, backups *jobs.BackupSe
 			return nil, m.explainCorruptRecord(err)
 		}
 		cfg.TempDir = firstResponsive(new(tempdir.Disks), m.ownTempDirs())
-		opened, err := raidstorage.Open(ctx, cfg)
+		opened, err := startMirror(ctx, cfg, start)
 		if err != nil {
 			return nil, m.explainCorruptRecord(err) // avoid a typed nil
 		}

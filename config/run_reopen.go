@@ -10,6 +10,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/mirror/points"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -58,7 +59,11 @@ func partition(all []resource, names []string) (named, others []resource) {
 
 // ReopenMirrors opens the mirrors that [Opened.CloseMirrors] has closed, as c describes them. It has the same
 // precondition, and the errors of [Config.Open]. On error, they all stay closed.
-func (o *Opened) ReopenMirrors(ctx context.Context, c *Config, logger *slog.Logger) (err error) {
+func (o *Opened) ReopenMirrors(ctx context.Context, c *Config, logger *slog.Logger) error {
+	return o.reopenMirrors(ctx, c, logger, opening.Start{})
+}
+
+func (o *Opened) reopenMirrors(ctx context.Context, c *Config, logger *slog.Logger, start opening.Start) (err error) {
 	logger = cmp.Or(logger, slog.New(slog.DiscardHandler))
 	if o.term != nil {
 		return &storage.InvalidError{Op: "reopen", Reason: "the mirrors of a cluster open only with a new term"}
@@ -79,7 +84,7 @@ func (o *Opened) ReopenMirrors(ctx context.Context, c *Config, logger *slog.Logg
 		}
 	}()
 	o.cloneMaps()
-	if err := o.reopen(ctx, closed, logger); err != nil {
+	if err := o.reopen(ctx, closed, logger, start); err != nil {
 		return err
 	}
 	c.noteServerDir(logger)
@@ -93,25 +98,25 @@ func (o *Opened) ReopenMirrors(ctx context.Context, c *Config, logger *slog.Logg
 }
 
 // reopen replaces closed mirrors in Storages, among the siblings and for the consistent points.
-func (o *Opened) reopen(ctx context.Context, closed []Storage, logger *slog.Logger) error {
+func (o *Opened) reopen(ctx context.Context, closed []Storage, logger *slog.Logger, start opening.Start) error {
 	if o.siblings != nil {
 		o.siblings.Reopening()
 		defer o.siblings.Opened(o.Storages)
 	}
-	start := make(points.Point)
+	ends := make(points.Point)
 	for _, v := range closed {
-		s, err := o.open(ctx, v, logger.With("storage", v.Name))
+		s, err := o.open(ctx, v, logger.With("storage", v.Name), start)
 		if err != nil {
 			return fmt.Errorf("storage %s: %w", v.Name, err)
 		}
 		o.Storages[v.Name], o.storages = s, append(o.storages, resource{s, v.Name})
-		if start[v.Name], err = s.LastTID(ctx); err != nil {
+		if ends[v.Name], err = s.LastTID(ctx); err != nil {
 			return fmt.Errorf("storage %s: %w", v.Name, err)
 		}
 	}
 	if o.tracker != nil {
-		o.tracker.Restart(start)
-		o.attachTracker(start)
+		o.tracker.Restart(ends)
+		o.attachTracker(ends)
 	}
 	return nil
 }

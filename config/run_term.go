@@ -47,6 +47,10 @@ type reforcer interface{ ForcedAnew() bool }
 // local backends from exporters, the result of [Config.Lend], and remote backends from the cluster
 // ports of their hosts.
 func (c *Config) OpenTerm(ctx context.Context, term Term, exporters map[string]*cluster.Lender, logger *slog.Logger) (*Opened, error) {
+	return c.openTerm(ctx, term, exporters, logger, opening.Start{})
+}
+
+func (c *Config) openTerm(ctx context.Context, term Term, exporters map[string]*cluster.Lender, logger *slog.Logger, start opening.Start) (*Opened, error) {
 	o := newOpened(term, exporters)
 	o.siblings = c.newSiblings()
 	configs := make([]raidstorage.Config, len(c.Storages))
@@ -67,7 +71,7 @@ func (c *Config) OpenTerm(ctx context.Context, term Term, exporters map[string]*
 		cfg.Siblings = o.siblingsOf(v)
 		configs[i] = cfg
 	}
-	if err := o.openMirrors(ctx, c.Storages, configs); err != nil {
+	if err := o.openMirrors(ctx, c.Storages, configs, start); err != nil {
 		return nil, errors.Join(err, o.Close())
 	}
 	o.trackPoints(ctx, c.Storages)
@@ -99,11 +103,11 @@ func (c *Config) Backends(mirror string, term Term, exporters map[string]*cluste
 
 // openMirrors opens the mirrors concurrently, because after the loss of a host each waits for its backend
 // there. It returns the error of the first mirror that has one.
-func (o *Opened) openMirrors(ctx context.Context, all []Storage, configs []raidstorage.Config) (first error) {
+func (o *Opened) openMirrors(ctx context.Context, all []Storage, configs []raidstorage.Config, start opening.Start) (first error) {
 	mirrors, errs := make([]*raidstorage.Mirror, len(all)), make([]error, len(all))
 	var group sync.WaitGroup
 	for i := range all {
-		group.Go(func() { mirrors[i], errs[i] = raidstorage.Open(ctx, configs[i]) })
+		group.Go(func() { mirrors[i], errs[i] = startMirror(ctx, configs[i], start) })
 	}
 	group.Wait()
 	var refused []string

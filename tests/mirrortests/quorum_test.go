@@ -15,7 +15,7 @@ func startDecided(t *testing.T, w *world) *raidstorage.Mirror {
 	t.Helper()
 	cfg := w.Config
 	cfg.Force = []string{"b1"}
-	m, err := raidstorage.Open(opening.WithDecision(t.Context()), cfg)
+	m, err := opening.Private[*raidstorage.Mirror]().Open(t.Context(), cfg, opening.Start{Decided: true})
 	if err != nil {
 		t.Fatal(err)
 	}

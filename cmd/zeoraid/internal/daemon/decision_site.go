@@ -276,11 +276,14 @@ func (inv *inventory) cut(ctx context.Context, d *decision.Decision, c decision.
 	return file.TruncateAfter(ctx, c.End, last)
 }
 
+// start returns the arguments with which the mirrors are opened.
+func (env startEnv) start() opening.Start { return opening.Start{Decided: env.decision != nil} }
+
 // Open implements [decision.Site].
 func (s *site) Open(ctx context.Context, d *decision.Decision) (err error) {
 	env := s.env
 	if d != nil {
-		env.cfg, env.decision, ctx = env.cfg.Trusting(noBackends), d, opening.WithDecision(ctx)
+		env.cfg, env.decision = env.cfg.Trusting(noBackends), d
 		for _, v := range env.cfg.Storages {
 			if c := d.Choice(v.Name); c != nil {
 				v.Kind.(*config.Mirror).Force = []string{c.Backend}

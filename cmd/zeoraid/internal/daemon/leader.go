@@ -130,7 +130,7 @@ func (h *host) openTerm(ctx context.Context, t *cluster.Tenure, env startEnv) (*
 	if err := h.prepareStart(ctx, env); err != nil {
 		return nil, h.noteRefusal(t, err)
 	}
-	opened, err := env.cfg.OpenTerm(ctx, t, h.exporters, h.logger)
+	opened, err := opening.Private[*config.Opened]().OpenTerm(ctx, env.cfg, t, h.exporters, h.logger, env.start())
 	if refused, ok := errors.AsType[*opening.RefusedError](err); ok && env.decision == nil && t.ForcedAnew() && !(h.ForceExact && t.ForcedAtStart()) {
 		forced, failed := h.forceRefused(ctx, env, refused.Mirrors)
 		if failed != nil {

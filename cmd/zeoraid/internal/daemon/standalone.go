@@ -15,6 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/base/background"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/disk/rescue"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -100,13 +101,15 @@ func (d *daemon) openStandalone(ctx context.Context) (*config.Opened, error) {
 	if latest.Active() { // after a reopening, systemd's watchdog is armed already
 		defer background.Go(ctx, func(ctx context.Context) { d.systemd.feedWatchdog(ctx, func() {}) })()
 	}
-	open := func(ctx context.Context, cfg *config.Config) (*config.Opened, error) { return cfg.Open(ctx, d.logger) }
+	open := func(ctx context.Context, env startEnv) (*config.Opened, error) {
+		return opening.Private[*config.Opened]().Open(ctx, env.cfg, d.logger, env.start())
+	}
 	return d.standaloneSite(ctx, cfg, cfg.Trusts() || latest.Active(), open).start(ctx, "", latest)
 }
 
 // standaloneSite returns a site that opens its mirrors with open. An ordinary start need not read their records.
 func (d *daemon) standaloneSite(ctx context.Context, cfg *config.Config, readRecords bool,
-	open func(context.Context, *config.Config) (*config.Opened, error)) *site {
+	open func(context.Context, startEnv) (*config.Opened, error)) *site {
 	s := &site{daemon: d, Barriers: d.decisions.dir, release: func(context.Context, string, string) error { return nil }}
 	s.env = startEnv{
 		cfg: cfg,
@@ -126,7 +129,7 @@ func (d *daemon) standaloneSite(ctx context.Context, cfg *config.Config, readRec
 		if err := d.prepareStart(ctx, env); err != nil {
 			return nil, err
 		}
-		opened, err := open(ctx, env.cfg)
+		opened, err := open(ctx, env)
 		d.explainNoRestore(err)
 		return opened, d.offerBackups(ctx, env, err)
 	}

@@ -1,0 +1,34 @@
+package config
+
+import (
+	"context"
+	"log/slog"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/cluster"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
+)
+
+// privateAPI is the result of opening.Private[*Opened].
+type privateAPI struct{}
+
+type privateLink = opening.Link[privateAPI]
+
+// Open is [Config.Open] with the server's arguments.
+func (privateAPI) Open(ctx context.Context, c *Config, logger *slog.Logger, start opening.Start) (*Opened, error) {
+	return c.open(ctx, logger, start)
+}
+
+// OpenTerm is [Config.OpenTerm] with the server's arguments.
+func (privateAPI) OpenTerm(ctx context.Context, c *Config, term Term, exporters map[string]*cluster.Lender, logger *slog.Logger, start opening.Start) (*Opened, error) {
+	return c.openTerm(ctx, term, exporters, logger, start)
+}
+
+// ReopenMirrors is [Opened.ReopenMirrors] with the server's arguments.
+func (privateAPI) ReopenMirrors(ctx context.Context, o *Opened, c *Config, logger *slog.Logger, start opening.Start) error {
+	return o.reopenMirrors(ctx, c, logger, start)
+}
+
+func startMirror(ctx context.Context, cfg raidstorage.Config, start opening.Start) (*raidstorage.Mirror, error) {
+	return opening.Private[*raidstorage.Mirror]().Open(ctx, cfg, start)
+}
