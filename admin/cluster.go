@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/cluster"
+	"github.com/zeoraid/raidstorage/internal/setup/diagnosis"
 )
 
 // A cluster host has one permanent Server without mirrors. For each term in which the host leads,
@@ -36,6 +37,8 @@ type Cluster struct {
 	Led    time.Time `json:"led,omitzero"` // when the leader was elected
 	// PreviousFailure is, during a takeover, the reason why the previous attempt failed.
 	PreviousFailure string `json:"previous_failure,omitempty"`
+	// OwnFailure is, while there is no leader, why the responding host's last attempt to lead has failed.
+	OwnFailure string `json:"own_failure,omitempty"`
 	// Startup lists, during a takeover, the long steps that are running.
 	Startup []StartupTask `json:"startup,omitempty"`
 	// LeaseLeft is the time left on the lease if the responding host is the leader. No other host can
@@ -56,6 +59,10 @@ type Cluster struct {
 	// fault but the configuration, such as a single host.
 	NoFailover         string `json:"no_failover,omitempty"`
 	NoFailoverByConfig bool   `json:"no_failover_by_config,omitempty"`
+	// EtcdObstacle is the problem in EtcdWarning that rules out a failover, and EtcdBrief is that warning
+	// without this conclusion. Both are empty if there is no such problem.
+	EtcdObstacle string `json:"etcd_obstacle,omitempty"`
+	EtcdBrief    string `json:"etcd_brief,omitempty"`
 }
 
 // ClusterHost is the status of one host of a cluster.
@@ -110,14 +117,15 @@ func (s *Server) clusterStatus() *Cluster {
 	}
 	st := s.cfg.Cluster.Status()
 	v := &Cluster{
-		Host: s.cfg.Host, Role: string(st.Role), Reason: oneLine(st.Reason), Since: st.Since,
+		Host: s.cfg.Host, Role: string(st.Role), Reason: oneLine(st.Reason), OwnFailure: oneLine(st.OwnFailure), Since: st.Since,
 		Leader: st.Leader.Name, Term: st.Leader.Term, Led: st.Leader.Led, LeaseLeft: st.LeaseLeft,
 		TakeOvers: st.TakeOvers, TookOver: st.TookOver, EtcdErrors: st.SeatErrors, Error: oneLine(st.Err), Hosts: []ClusterHost{},
 	}
 	if st.Role == cluster.TakingOver {
 		v.PreviousFailure, v.Startup = v.Reason, s.startupTasks()
 	}
-	v.EtcdWarning = oneLine(s.etcdWarning())
+	etcd := diagnosis.Of(s.cfg.Cluster, s.etcdWarning())
+	v.EtcdWarning, v.EtcdObstacle, v.EtcdBrief = oneLine(etcd.Text), oneLine(etcd.Obstacle), oneLine(etcd.Brief)
 	seen := make(map[string]bool)
 	for _, h := range st.Hosts {
 		seen[h.Name] = true

@@ -29,9 +29,8 @@ func (s *Server) noFailover(st cluster.Status, c *Cluster) (reason string, byCon
 	if host, ok := s.cfg.Cluster.(interface{ FailoverObstacle() string }); ok {
 		other = host.FailoverObstacle()
 	}
-	etcd, _ := present.EtcdObstacle(c.EtcdWarning)
-	if etcd != "" || st.Err != "" || st.LeaseLeft <= 0 { // the list of hosts may be stale
-		return cmp.Or(other, etcd, "host "+c.Leader+" cannot reach etcd"), false
+	if c.EtcdObstacle != "" || st.Err != "" || st.LeaseLeft <= 0 { // the list of hosts may be stale
+		return cmp.Or(other, c.EtcdObstacle, "host "+c.Leader+" cannot reach etcd"), false
 	}
 	if reason := cmp.Or(standby, backends); reason != "" {
 		return reason, false
@@ -122,7 +121,7 @@ func backendObstacle(name string, m *raidstorage.Mirror, st cluster.Status, c *C
 func backendHost(mirror, backend, place string, st cluster.Status, c *Cluster) ClusterHost {
 	var exporter ClusterHost
 	for _, h := range c.Hosts {
-		if strings.HasSuffix(place, " on "+h.Name) {
+		if strings.HasSuffix(place, present.OnHost(h.Name)) {
 			return h
 		}
 		if slices.ContainsFunc(st.Hosts, func(v cluster.Host) bool { return v.Name == h.Name && slices.Contains(v.Lends, mirror+"/"+backend) }) {

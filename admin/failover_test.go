@@ -12,6 +12,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/cluster"
+	"github.com/zeoraid/raidstorage/internal/setup/diagnosis"
 	"github.com/zeoraid/raidstorage/internal/text/present"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storagetest"
@@ -34,6 +35,11 @@ type obstructedHost struct {
 }
 
 func (h obstructedHost) FailoverObstacle() string { return h.obstacle }
+
+// Diagnosis applies if the warning is "reworded".
+func (obstructedHost) Diagnosis() diagnosis.Report {
+	return diagnosis.Report{Text: "reworded", Obstacle: "etcd is full", Brief: "reworded"}
+}
 
 // leader returns the admin server of host one.
 func (v topology) leader(t *testing.T) *admin.Server {
@@ -110,6 +116,7 @@ func TestLeaderReportsWhyItsLossWouldNotBeSurvived(t *testing.T) {
 		{topology{hosts: three, backends: two, faulty: "two", neverLead: "three"}, "host two cannot serve clients", false},
 		{topology{hosts: three, backends: two, etcdErr: "timeout"}, "host one cannot reach etcd", false},
 		{topology{hosts: three, backends: two, warning: "a member is down; etcd is full, so failover is not possible; compact it"}, "etcd is full", false},
+		{topology{hosts: three, backends: two, warning: "reworded"}, "etcd is full", false},
 		{topology{hosts: "one", backends: "one"}, "the cluster has only one host", true},
 		{topology{hosts: two, backends: two, neverLead: "two"}, "host two is configured never to lead", true},
 		{topology{hosts: two, backends: two, obstacle: present.TwoVoters}, present.TwoVoters, true},

@@ -34,6 +34,7 @@ func (s *Server) hintTarget(r *http.Request, mirror string) cmdline.Target {
 func (st *Status) completeHints(t cmdline.Target) {
 	if c := st.Cluster; c != nil {
 		c.Reason, c.EtcdWarning = t.Complete(c.Reason), t.Complete(c.EtcdWarning)
+		c.OwnFailure, c.EtcdBrief = t.Complete(c.OwnFailure), t.Complete(c.EtcdBrief)
 	}
 	for i := range st.Mirrors {
 		m := &st.Mirrors[i]

@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -10,6 +11,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/base/advice"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
@@ -172,6 +174,8 @@ type Message struct {
 	// Took is set in the last message. It is the time since the operation started, even if another
 	// client started it.
 	Took time.Duration `json:"took_ns,omitempty"`
+	// PackTime is set in the last message of a pack. It is the requested time; see also [Pack.Limited].
+	PackTime TID `json:"pack_time,omitzero"`
 	// Freed is set in the last message of a pack. It is the number of bytes by which each backend
 	// shrank, excluding blobs, or nil if that is unknown.
 	Freed   *int64   `json:"freed_bytes,omitempty"`
@@ -219,12 +223,6 @@ const (
 	KindFailed      Kind = "failed"      // any other failure
 )
 
-// hintedError is an error that has better advice than its kind suggests.
-type hintedError interface {
-	error
-	Hint() string
-}
-
 // failureOf classifies err and adds a hint. It returns nil for nil.
 func failureOf(err error) *Failure {
 	if err == nil {
@@ -248,9 +246,7 @@ func failureOf(err error) *Failure {
 	case errors.Is(err, storage.ErrClosed), errors.Is(err, context.Canceled):
 		f.Kind, f.Hint = KindClosed, "the server is shutting down; retry after it has restarted"
 	}
-	if hinted, ok := errors.AsType[hintedError](err); ok {
-		f.Hint = hinted.Hint()
-	}
+	f.Hint = cmp.Or(advice.Of(err), f.Hint)
 	return f
 }
 

@@ -26,6 +26,7 @@ func (s *Server) pack(q *request) {
 		s.estimate(q, opts, s.retentionWarnings(q.name, min(through, last), now))
 		return
 	}
+	q.packTime = TID(through)
 	events := q.mirror.Watch(q.ctx)
 	q.run(s.ctx, events, "packed to "+opts.Through.String(), func(ctx context.Context, j *job) {
 		_, before, unknown := q.mirror.Size(ctx)

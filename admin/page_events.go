@@ -22,6 +22,9 @@ func recentEvents(m Mirror, events []pageEvent) []pageEvent {
 // the start of a resync, and merges repetitions.
 func stateEvents(b Backend) (all []pageEvent) {
 	for i, c := range b.History {
+		if isReenabling(b.History, i) {
+			continue
+		}
 		last := i == len(b.History)-1
 		n := pageEvent{At: c.Time, Times: 1}
 		if n.Tone, n.Text = describeChange(b.Name, c); n.Text == "" || c.To == present.Suspect && !last && b.History[i+1].To == present.Failed {
@@ -36,17 +39,19 @@ func stateEvents(b Backend) (all []pageEvent) {
 	return all
 }
 
-// reenabledReason is the reason with which a backend that is enabled again passes through the state failed,
-// before its recovery starts. Nothing has gone wrong.
-const reenabledReason = "re-enabled by an operator; resync pending"
+// isReenabling reports whether entry i is the step with which a backend that is enabled again passes through
+// the state failed, before its recovery starts. Nothing has gone wrong. Only the entry before it shows that,
+// so the oldest entry gets the benefit of the doubt.
+func isReenabling(history []Change, i int) bool {
+	endsRecovery := history[i].From == present.Recovering && history[i].To == present.Failed
+	return endsRecovery && (i == 0 || history[i-1].From == present.Disabled)
+}
 
 func describeChange(name string, c Change) (present.Tone, string) {
 	why := trimReason(name, c.Reason)
 	name = plain(name)
 	switch {
 	case c.From == c.To, c.To == present.Recovering: // a repair is recorded separately; a resync is shown by its outcome
-		return "", ""
-	case c.To == present.Failed && c.Reason == reenabledReason:
 		return "", ""
 	case c.To == present.InSync && c.From == present.Recovering:
 		return present.OK, name + " has recovered and is in sync"

@@ -57,7 +57,7 @@ func clusterViewOf(st Status, mirrors []mirrorView, clients *clientCounts) *clus
 	warning := c.EtcdWarning
 	if c.NoFailover != "" {
 		v.Notes = append(v.Notes, sentence("failover is not possible: "+c.NoFailover))
-		_, warning = present.EtcdObstacle(warning)
+		warning = cmp.Or(c.EtcdBrief, warning)
 	}
 	if c.Role == string(cluster.Leads) {
 		warning = cmp.Or(warning, c.Error)

@@ -124,6 +124,8 @@ func TestPageEventListHasNoDuplicates(t *testing.T) {
 	add("failed", "recovering", "recovery")
 	add("recovering", "in sync", "recovered")
 	add("in sync", "disabled", "by \x1b[2J")
+	add("disabled", "recovering", "requested")
+	add("recovering", "failed", "enabled again") // no failure
 	want := []string{
 		"1 b is in sync",
 		"1 b failed: load: no such disk",

@@ -169,7 +169,7 @@ func concernsBackup(m Mirror, w raidstorage.Warning) bool {
 // backupNotes returns the warnings about backups that their cards do not show.
 func backupNotes(m Mirror) (all []string) {
 	for _, w := range m.Warnings {
-		onCard := func(b Backup) bool { return w.Message == oneLine("backup "+b.Name+": "+b.Reason) }
+		onCard := func(b Backup) bool { return w.Message == oneLine(present.BackupWarning(b.Name, b.Reason)) }
 		if concernsBackup(m, w) && !slices.ContainsFunc(m.Backups, onCard) {
 			all = append(all, warningNote(w))
 		}
@@ -198,9 +198,9 @@ func sentence(s string) string {
 func plain(s string) string { return plaintext.Line(s) }
 
 // trimReason removes the prefixes of a backend's reason that its place on the page makes redundant.
-func trimReason(backend, s string) string {
-	s = strings.TrimPrefix(s, "recovery: ")
-	return plain(strings.TrimPrefix(s, "backend "+backend+": "))
+func trimReason(backend, reason string) string {
+	reason = strings.TrimPrefix(reason, "recovery: ")
+	return plain(strings.TrimPrefix(reason, "backend "+backend+": "))
 }
 
 func capitalize(s string) string {

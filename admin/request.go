@@ -38,6 +38,7 @@ type request struct {
 	body         Request
 	backend      string
 	packProgress *Pack          // the latest progress of a pack
+	packTime     TID            // the time that a pack was requested for
 	hint         string         // for the last message, if the operation succeeds
 	target       cmdline.Target // of the commands in hints
 	audit        *slog.Logger   // see [audit]
@@ -198,7 +199,7 @@ func (q *request) stream(j *job, events <-chan raidstorage.Event, detach <-chan 
 // result returns the last message for a finished job. done is its text if the job has succeeded.
 func (q *request) result(j *job, done string) Message {
 	end := Message{Type: TypeEnd, Text: done, Took: q.s.cfg.Clock().Sub(j.started), Pack: q.packProgress, Freed: j.freed, Failure: failureOf(j.err), Report: j.report, Difference: j.difference, Estimate: j.estimate}
-	end.Usage, end.Path = j.usage, j.path
+	end.Usage, end.Path, end.PackTime = j.usage, j.path, q.packTime
 	if j.estimate != nil {
 		end.Text = j.estimate.String()
 	}

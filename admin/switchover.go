@@ -5,12 +5,12 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
+	"github.com/zeoraid/raidstorage/internal/text/legacy"
 )
 
 // switchover is a leadership transfer, as the former leader follows it.
@@ -65,14 +65,14 @@ func (w *switchover) check(ctx context.Context) (done bool, failure string) {
 	}
 	// This host polls etcd too rarely to see every short term, so it also asks the successor.
 	theirs := w.statusOf(ctx, successor)
-	if _, cause, ok := strings.Cut(theirs.Cluster.Reason, "this host"+couldNotLead); ok {
-		return false, "host " + successor + couldNotLead + cause
+	if cause := cmp.Or(theirs.Cluster.OwnFailure, legacy.OwnFailure(theirs.Cluster.Reason)); cause != "" {
+		return false, "host " + successor + " could not lead: " + cause
 	}
 	late := time.Now().After(w.deadline)
 	switch {
 	case leader.Failure != "":
 		return false, leader.Failure
-	case leader.Name == "" && (late || strings.Contains(st.Reason, couldNotLead)):
+	case leader.Name == "" && (late || st.LeadFailed):
 		return false, "no leader has been elected yet: " + st.Reason
 	case leader.Name == "":
 	case !elected:
@@ -92,9 +92,6 @@ func (w *switchover) check(ctx context.Context) (done bool, failure string) {
 	}
 	return false, ""
 }
-
-// couldNotLead separates the host from the cause where package cluster reports a failed takeover.
-const couldNotLead = " could not lead: "
 
 // checkMirrors is check for a successor that leads.
 func (w *switchover) checkMirrors(st Status) (done bool, failure string) {

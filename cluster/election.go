@@ -71,6 +71,10 @@ type Host struct {
 	// Fault explains why the host cannot serve clients properly, for example a full disk. Such a
 	// host leads only while no other host can. The text must not change while the fault lasts.
 	Fault string `json:"fault,omitempty"`
+	// DiskHung reports that the fault is a disk that does not respond. LeadHung, which the Runner sets,
+	// reports that it is an attempt to lead that has not returned. Versions up to 0.5.0 send neither.
+	DiskHung bool `json:"disk_hung,omitempty"`
+	LeadHung bool `json:"lead_hung,omitempty"`
 }
 
 // Leader describes the leader of a term. The zero value means that there is no leader.

@@ -11,6 +11,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
+	"github.com/zeoraid/raidstorage/internal/setup/diagnosis"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -117,8 +118,8 @@ type Runner struct {
 	vacancyErr error   // why this host does not lead although there is no leader, or nil
 	previous   Leader  // the last leader, while there is none
 	force      forceRequest
-	failures   int    // consecutive failed attempts to lead
-	warning    string // see Warner
+	failures   int              // consecutive failed attempts to lead
+	warning    diagnosis.Report // see Warner
 }
 
 // New returns a host that joins the cluster when [Runner.Run] is called. If cfg is invalid, New
@@ -230,7 +231,7 @@ func (r *Runner) Me() Host {
 	h := r.cfg.Host()
 	h.Since = r.since
 	if h.Fault == "" && r.hung.Load() {
-		h.Fault = hungFault
+		h.Fault, h.LeadHung = hungFault, true
 	}
 	if h.Leftover == "" && r.unusedForce.Load() {
 		h.Leftover = "the flag -force had no effect at this start; remove it, and restart the server"

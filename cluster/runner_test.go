@@ -264,7 +264,7 @@ func TestHostThatFailsToLeadYieldsTheLock(t *testing.T) {
 		})
 		t.advance(5 * time.Minute)
 		s := one.Status()
-		if s.Role != cluster.NoLeader || s.Reason != "this host could not lead: port 8100 is taken" {
+		if s.Role != cluster.NoLeader || s.Reason != "this host could not lead: port 8100 is taken" || !s.LeadFailed || s.OwnFailure != "port 8100 is taken" {
 			t.Errorf("one %+v", s)
 		}
 		if s.TakeOvers != 0 {

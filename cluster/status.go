@@ -11,6 +11,8 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
+	"github.com/zeoraid/raidstorage/internal/setup/diagnosis"
+	"github.com/zeoraid/raidstorage/internal/text/legacy"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -25,7 +27,11 @@ const (
 	NoLeader   Role = "no leader"   // no host is known to serve clients; see Status.Reason
 )
 
-var errCouldNotLead = errors.New("this host could not lead")
+// leadError reports that this host's attempt to lead has failed.
+type leadError struct{ cause error }
+
+func (e *leadError) Error() string { return fmt.Sprintf("this host could not lead: %v", e.cause) }
+func (e *leadError) Unwrap() error { return e.cause }
 
 // Status describes a host and its view of the cluster. Callers must not modify the slices and maps
 // in it.
@@ -33,6 +39,10 @@ type Status struct {
 	Role   Role      `json:"role"`
 	Reason string    `json:"reason,omitempty"` // why no host serves clients; during a takeover, why the previous one failed
 	Since  time.Time `json:"since"`            // when the host entered Role
+	// LeadFailed reports that there is no leader because the last attempt to lead has failed. OwnFailure
+	// is the cause, if that attempt was this host's.
+	LeadFailed bool   `json:"lead_failed,omitempty"`
+	OwnFailure string `json:"own_failure,omitempty"`
 	// Leader is the leader known to this host, or the zero value if there is none.
 	Leader Leader `json:"leader"`
 	// LeaseLeft is, on the leader, how long no other host can acquire the leader lock. It falls to
@@ -69,6 +79,7 @@ func (r *Runner) setRoleLocked(role Role, reason string) {
 		r.status.Since = time.Now()
 	}
 	r.status.Role, r.status.Reason = role, reason
+	r.status.LeadFailed, r.status.OwnFailure = false, ""
 }
 
 // recordPoll records the result of a poll: the leader or, if there is none, the previous one, and
@@ -82,7 +93,9 @@ func (r *Runner) recordPoll(leader, previous Leader, hosts []Host) {
 			return !h.Since.Equal(r.since)
 		}
 		known := r.status.Hosts[i]
-		return len(h.Unreachable) < len(known.Unreachable) || h.Fault == "" && known.Fault != "" && known.Fault != hungFault
+		leadHung := known.LeadHung || legacy.LeadHung(known.Fault)
+		repaired := h.Fault == "" && known.Fault != "" && !leadHung
+		return repaired || len(h.Unreachable) < len(known.Unreachable)
 	})
 	arrived = arrived || r.tenure == nil && r.status.Err != "" // the election service itself
 	if arrived && (r.status.Role == TakingOver || r.status.Role == NoLeader && r.failures > 0) {
@@ -117,8 +130,9 @@ func (r *Runner) recordVacancyLocked() {
 	} else if r.hung.Load() {
 		reasons = append(reasons, "this host cannot lead: "+hungFault)
 	}
+	own, failedHere := errors.AsType[*leadError](r.vacancyErr)
 	switch last := r.previous; {
-	case errors.Is(r.vacancyErr, errCouldNotLead): // other hosts fail for the same reason, as a rule
+	case failedHere: // other hosts fail for the same reason, as a rule
 	case last.Failure != "":
 		reasons = append(reasons, last.Failure)
 	case len(reasons) > 0:
@@ -130,6 +144,10 @@ func (r *Runner) recordVacancyLocked() {
 		reasons = append(reasons, "an election is in progress")
 	}
 	r.setRoleLocked(NoLeader, strings.Join(reasons, "; "))
+	r.status.LeadFailed = failedHere || r.previous.Failure != ""
+	if failedHere {
+		r.status.OwnFailure = fmt.Sprint(own.cause)
+	}
 }
 
 // recordAcquireError records that the leader lock could not be acquired. Polls may still succeed,
@@ -236,7 +254,7 @@ func (r *Runner) recordTermEnd(t *Tenure, cause, err error) {
 		r.failures++
 	}
 	if cause == nil {
-		r.vacancyErr = fmt.Errorf("%w: %w", errCouldNotLead, err)
+		r.vacancyErr = &leadError{err}
 	}
 	r.recordVacancyLocked()
 	r.mu.Unlock()
@@ -288,7 +306,10 @@ const warningInterval = 2 * time.Second
 
 // Warning returns the current warning of the election service, such as a lost quorum, or "" if
 // there is none. Every host checks for itself, whatever its role.
-func (r *Runner) Warning() string {
+func (r *Runner) Warning() string { return r.Diagnosis().Text }
+
+// Diagnosis serves only zeoraid's server and package admin. It returns the facts behind [Runner.Warning].
+func (r *Runner) Diagnosis() diagnosis.Report {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.warning
@@ -309,9 +330,10 @@ func (r *Runner) warningLoop(ctx context.Context) {
 		if suspect = text != ""; suspect && !confirmed {
 			continue
 		}
+		report := diagnosis.Of(seat, text)
 		r.mu.Lock()
-		changed := text != r.warning
-		r.warning = text
+		changed := text != r.warning.Text
+		r.warning = report
 		r.mu.Unlock()
 		switch {
 		case changed && text != "":

@@ -132,7 +132,8 @@ func (t *Tenure) resign(cause, failure error) {
 	defer t.describing.Unlock()
 	served := t.isServing()
 	me, next := t.me, ""
-	me.Fault = t.r.cfg.Host().Fault
+	current := t.r.cfg.Host()
+	me.Fault, me.DiskHung, me.LeadHung = current.Fault, current.DiskHung, false
 	switch {
 	case cause == nil:
 		text := "host " + me.Name + " could not lead: " + failure.Error()

@@ -187,6 +187,7 @@ func (b *builder) localHost(pos Pos, v *Cluster) string {
 	}
 	if !slices.Contains(v.names(), name) {
 		b.l.faults.unknown(pos, fmt.Sprintf("%s: there is no host %s in <cluster>", what, quote(name)), name, v.names())
+		b.l.faults.unknownHosts = append(b.l.faults.unknownHosts, name)
 	}
 	return name
 }
@@ -221,6 +222,7 @@ func (b *builder) backendHost(s *section) {
 		s.fault(s.pos, "%s needs the key host, which names the host of this backend; %s", s.title(), suggest("", names))
 	case !slices.Contains(names, v.Host):
 		b.l.faults.unknown(pos, fmt.Sprintf("host: there is no host %s in <cluster>", quote(v.Host)), v.Host, names)
+		b.l.faults.unknownHosts = append(b.l.faults.unknownHosts, v.Host)
 	}
 }
 

@@ -41,6 +41,8 @@ type Error struct {
 	Err error
 	// Late reports whether missing directories are the only problem. Their disks may be mounted later.
 	Late bool
+	// UnknownHosts lists the hosts that are referred to, but missing from <cluster>.
+	UnknownHosts []string
 }
 
 // Error returns one line for each fault.
@@ -59,10 +61,11 @@ const maxFaults = 100
 
 // faults collects the errors or warnings of a configuration.
 type faults struct {
-	all         []Fault
-	dropped     int            // number of faults beyond maxFaults
-	missingDirs int            // number of faults that are missing directories
-	order       map[string]int // rank of each file, by its first fault
+	all          []Fault
+	dropped      int            // number of faults beyond maxFaults
+	missingDirs  int            // number of faults that are missing directories
+	unknownHosts []string       // see Error.UnknownHosts
+	order        map[string]int // rank of each file, by its first fault
 	// secret marks the positions of values that come from the environment. They may be passwords,
 	// and messages are logged.
 	secret map[Pos]bool

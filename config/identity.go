@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"path/filepath"
 	"strings"
+
+	"github.com/zeoraid/raidstorage/internal/text/present"
 )
 
 // identity returns storage.Backend.Identity, which distinguishes a backend's storage from
@@ -30,7 +32,7 @@ func location(v Storage) string {
 	if v.Host != "" {
 		host := v.Host
 		v.Host = ""
-		return location(v) + " on " + host
+		return location(v) + present.OnHost(host)
 	}
 	switch k := v.Kind.(type) {
 	case *FileStorage:

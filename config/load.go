@@ -51,7 +51,7 @@ func (l *loader) load(path string) (*Config, error) {
 		return nil, err
 	}
 	if f := &b.l.faults; len(f.all) > 0 {
-		return nil, &Error{Faults: f.sorted(), Late: f.missingDirs == len(f.all)+f.dropped}
+		return nil, &Error{Faults: f.sorted(), Late: f.missingDirs == len(f.all)+f.dropped, UnknownHosts: f.unknownHosts}
 	}
 	b.config.Warnings = b.warnings.sorted()
 	return b.config, nil

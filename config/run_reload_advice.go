@@ -6,18 +6,10 @@ import (
 	"strings"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/base/advice"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/storage"
 )
-
-// hintedError is an error with advice, which the admin API shows instead of the usual advice for its kind.
-type hintedError struct {
-	error
-	hint string
-}
-
-func (e hintedError) Unwrap() error { return e.error }
-func (e hintedError) Hint() string  { return e.hint }
 
 // explainRefusal adds the remedy to err, with which the running mirror has refused the change c from the
 // settings from to m. Too few in-sync backends usually call for a recovery, but not if c itself takes them out.
@@ -40,8 +32,8 @@ func (m *Mirror) explainRefusal(err error, name string, running *raidstorage.Mir
 	if running.Status().Condition != raidstorage.Optimal {
 		return err
 	}
-	return hintedError{err, "a new or changed backend counts only after its resync; add or change one backend per reload, " +
-		"and wait until the mirror is optimal before the next step, or lower the quorums"}
+	return advice.With(err, "a new or changed backend counts only after its resync; add or change one backend per reload, "+
+		"and wait until the mirror is optimal before the next step, or lower the quorums")
 }
 
 // staysInSyncAtRestart reports whether a start recognizes next as the backend was. See recordNewBlobDirs.

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/cluster"
+	"github.com/zeoraid/raidstorage/internal/setup/diagnosis"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 )
 
@@ -58,6 +59,17 @@ type probe struct {
 // need not be reachable from this host, so the member is reported only if an earlier call reached
 // it.
 func (s *Seat) Warning(ctx context.Context) (string, error) {
+	report, err := s.diagnose(ctx)
+	s.latest.Store(&report)
+	return report.Text, err
+}
+
+// Diagnosis serves only package cluster. It returns the facts behind the last result of [Seat.Warning].
+func (s *Seat) Diagnosis() diagnosis.Report {
+	return *cmp.Or(s.latest.Load(), new(diagnosis.Report))
+}
+
+func (s *Seat) diagnose(ctx context.Context) (report diagnosis.Report, err error) {
 	endpoints, _, _ := s.client.current()
 	bounded, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
@@ -75,44 +87,41 @@ func (s *Seat) Warning(ctx context.Context) (string, error) {
 	down := s.unlisted.check(bounded, s.client)
 	group.Wait()
 	if err := ctx.Err(); err != nil {
-		return "", err
+		return report, err
 	}
 	s.unlisted.update(endpoints, probes)
 
 	var quorum, responds bool
 	var refused error
-	var space string
+	var space diagnosis.Report
 	for i, p := range probes {
 		quorum, responds = quorum || p.quorum, responds || p.responds
 		refused = errors.Join(refused, p.refused)
 		if !p.quorum && !p.learner && p.refused == nil {
 			down = append(down, endpoints[i])
 		}
-		if space == "" {
+		if space.Text == "" {
 			space = p.status.spaceWarning()
 		}
 	}
-	for i, endpoint := range down {
-		down[i] = s.client.opts.Describe(endpoint)
+	var names []string
+	for _, endpoint := range down {
+		names = append(names, s.client.opts.Describe(endpoint))
 	}
-	slices.Sort(down)
-	var warnings []string
+	slices.Sort(names)
 	switch {
 	case !quorum && refused != nil:
-		return "", refused
+		return report, refused
 	case !responds:
-		warnings = append(warnings, "etcd has no quorum or is unreachable, so failover is not possible: no endpoint responds")
+		report = diagnosis.NoFailover("etcd has no quorum or is unreachable", ": no endpoint responds")
 	case !quorum:
-		warnings = append(warnings, "etcd has no quorum, so failover is not possible")
+		report = diagnosis.NoFailover("etcd has no quorum", "")
 	case len(down) == 1:
-		warnings = append(warnings, "etcd member "+down[0]+" is down or unreachable")
+		report = diagnosis.Report{Text: "etcd member " + names[0] + " is down or unreachable", Down: down}
 	case len(down) > 1:
-		warnings = append(warnings, "etcd members "+strings.Join(down, ", ")+" are down or unreachable")
+		report = diagnosis.Report{Text: "etcd members " + strings.Join(names, ", ") + " are down or unreachable", Down: down}
 	}
-	if space != "" {
-		warnings = append(warnings, space)
-	}
-	return strings.Join(warnings, "; "), nil
+	return diagnosis.Join(report, space), nil
 }
 
 // probe checks one endpoint without failing over to another.
@@ -209,17 +218,18 @@ func (u *unlistedMembers) update(endpoints []string, probes []probe) {
 // defaultQuota is etcd's default storage quota. Versions before 3.6 do not report theirs.
 const defaultQuota = 2 << 30
 
-// spaceWarning reports that etcd is running out of space, or returns "". Etcd keeps every earlier
+// spaceWarning reports that etcd is running out of space, if it is. Etcd keeps every earlier
 // value of a key until it is compacted, and a full etcd cannot elect a leader. Compaction is left
 // to the operator, because other applications may need the earlier values.
-func (m memberStatus) spaceWarning() string {
+func (m memberStatus) spaceWarning() diagnosis.Report {
 	if strings.Contains(strings.Join(m.Errors, " "), "NOSPACE") {
-		return "etcd is full and rejects writes, so failover is not possible; compact it, defragment it, and disarm its alarm"
+		return diagnosis.NoFailover("etcd is full and rejects writes", "; compact it, defragment it, and disarm its alarm")
 	}
 	quota := cmp.Or(m.Quota, defaultQuota)
 	if m.Used <= quota/2 || m.Used > quota { // the quota is not the default
-		return ""
+		return diagnosis.Report{}
 	}
-	return fmt.Sprintf("etcd has used more than half of its %s quota, and failover is not possible once it is full; compact it, and start it with --auto-compaction-retention=1h",
+	text := fmt.Sprintf("etcd has used more than half of its %s quota, and failover is not possible once it is full; compact it, and start it with --auto-compaction-retention=1h",
 		plaintext.Size(int64(quota)))
+	return diagnosis.Report{Text: text}
 }

@@ -49,6 +49,9 @@ func TestWarningReportsLostMembersAndQuorum(t *testing.T) {
 	nodes[2].kill(t)
 	for _, s := range []*etcd.Seat{all, first} {
 		awaitWarning(t, s, "etcd member "+nodes[2].url+" is down or unreachable")
+		if down := s.Diagnosis().Down; !slices.Equal(down, urls(nodes[2:])) {
+			t.Errorf("the members %q count as down", down)
+		}
 	}
 	nodes[1].kill(t)
 	awaitWarning(t, all, "etcd has no quorum, so failover is not possible")

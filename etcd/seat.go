@@ -10,10 +10,12 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
+	"github.com/zeoraid/raidstorage/internal/setup/diagnosis"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -29,6 +31,7 @@ type Seat struct {
 	heartbeat chan announcement
 	unlisted  *unlistedMembers // a pointer, so that Seat stays comparable
 	outages   *outages
+	latest    *atomic.Pointer[diagnosis.Report] // of the last warning
 }
 
 // announcement is a host's key, its value, and the lease that keeps it alive.
@@ -46,7 +49,7 @@ func New(o Options) (*Seat, error) {
 	if err := o.validate(); err != nil {
 		return nil, err
 	}
-	s := &Seat{client: newClient(o), prefix: "/zeoraid/" + url.PathEscape(o.Cluster) + "/", heartbeat: make(chan announcement, 1), unlisted: new(unlistedMembers)}
+	s := &Seat{latest: new(atomic.Pointer[diagnosis.Report]), client: newClient(o), prefix: "/zeoraid/" + url.PathEscape(o.Cluster) + "/", heartbeat: make(chan announcement, 1), unlisted: new(unlistedMembers)}
 	s.outages = &outages{lease: s.client.opts.Lease, answered: time.Now()}
 	s.heartbeat <- announcement{}
 	return s, nil

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
-	"github.com/zeoraid/raidstorage/internal/inspect/past"
+	"github.com/zeoraid/raidstorage/internal/text/legacy"
 	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -113,7 +113,7 @@ func (c *conn) mapError(name string, err error) error {
 	if !ok {
 		return err
 	}
-	if e.exc.Class == zeowire.ClassUnsupported && strings.Contains(e.exc.State().String(), loadhint.ErrPacked.Error()) {
+	if e.exc.Class == zeowire.ClassUnsupported && legacy.PackedWhileRead(e.exc.State().String()) {
 		return loadhint.ErrPacked
 	}
 	if c.tap != nil {
@@ -123,7 +123,7 @@ func (c *conn) mapError(name string, err error) error {
 		return &storage.ReadOnlyError{Storage: c.server, Reason: "the server rejects writes"}
 	}
 	failure := &ServerError{Server: c.server, Call: name, Class: e.exc.Class, State: e.exc.State().String()}
-	if e.exc.Class == zeowire.ClassStorage && strings.Contains(failure.State, past.PackedText) {
+	if e.exc.Class == zeowire.ClassStorage && legacy.PackedView(failure.State) {
 		return packedViewError{failure}
 	}
 	return failure

@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/base/advice"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 )
@@ -174,11 +175,6 @@ func worseStatus(a, b int) int {
 	return max(a, b)
 }
 
-// hintedError is an error with advice that is printed on a separate line.
-type hintedError struct{ text, hint string }
-
-func (e *hintedError) Error() string { return e.text }
-
 // checkRegular rejects a path that is not a regular file. Opening a named pipe would block until it
 // has a writer.
 func checkRegular(path string) error {
@@ -187,9 +183,9 @@ func checkRegular(path string) error {
 	case err != nil:
 		return nil // opening the file reports the error
 	case info.IsDir():
-		return &hintedError{"is a directory", "specify the data file, usually " + filepath.Join(path, "Data.fs")}
+		return advice.With(errors.New("is a directory"), "specify the data file, usually "+filepath.Join(path, "Data.fs"))
 	case !info.Mode().IsRegular():
-		return &hintedError{"not a regular file", "specify a Data.fs file"}
+		return advice.With(errors.New("not a regular file"), "specify a Data.fs file")
 	}
 	return nil
 }
@@ -206,15 +202,14 @@ func checkCopyPaths(source, path string) error {
 	case err != nil:
 		return err
 	}
-	return &hintedError{path + " already exists", "existing files are never overwritten: specify a new path"}
+	return advice.With(errors.New(path+" already exists"), "existing files are never overwritten: specify a new path")
 }
 
 // hintFor returns advice for the operator about err, or "" if there is none.
 func hintFor(err error) string {
-	hinted, ok := errors.AsType[*hintedError](err)
-	switch {
-	case ok:
-		return hinted.hint
+	switch hint := advice.Of(err); {
+	case hint != "":
+		return hint
 	case errtype.Is[*filestorage.LockedError](err):
 		return "stop the process that has the file open, and try again"
 	case errors.Is(err, fs.ErrNotExist):

@@ -9,6 +9,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/internal/mirror/siblings"
+	"github.com/zeoraid/raidstorage/internal/text/legacy"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 	"github.com/zeoraid/raidstorage/internal/text/pointintime"
 	"github.com/zeoraid/raidstorage/storage"
@@ -49,8 +50,10 @@ func (e env) pack(ctx context.Context, args []string) int {
 // backends that are not packed yet.
 func (f *adminFlags) packSummary(ctx context.Context, q admin.Request, end *admin.Message) string {
 	to := storage.TIDFromTime(end.Time.Add(-end.Took - time.Duration(q.Days)*24*time.Hour))
-	if tid, err := storage.ParseTID(strings.TrimPrefix(end.Text, "packed to ")); err == nil {
-		to = tid // exact, unlike the estimate from the clock
+	if end.PackTime != 0 { // exact, unlike the estimate from the clock
+		to = storage.TID(end.PackTime)
+	} else if tid, err := storage.ParseTID(legacy.PackTime(end.Text)); err == nil {
+		to = tid
 	}
 	if end.Pack != nil && end.Pack.Limited {
 		to = storage.TID(end.Pack.Through)

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"flag"
@@ -12,6 +13,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/cluster"
+	"github.com/zeoraid/raidstorage/internal/text/legacy"
 	"github.com/zeoraid/raidstorage/internal/text/present"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -199,7 +201,7 @@ func clusterSummary(st *admin.Status) string {
 	reason := c.NoFailover
 	c.NoFailover = ""
 	led, warning := describeLeader(&c, st.Time, summaryState), "warning: failover is not possible: "+reason
-	switch etcd, _ := present.EtcdObstacle(c.EtcdWarning); {
+	switch etcd, _ := etcdObstacle(&c); {
 	case reason == "" || reason == etcd || c.NoFailoverByConfig:
 		return led
 	case worstCondition(st.Mirrors) != raidstorage.Optimal.String(): // next to the problems of the mirrors
@@ -298,6 +300,14 @@ func summaryState(h admin.ClusterHost) string {
 	return h.State
 }
 
+// etcdObstacle returns c.EtcdObstacle and c.EtcdBrief, also for a server that does not send them.
+func etcdObstacle(c *admin.Cluster) (cause, brief string) {
+	if c.EtcdObstacle != "" {
+		return c.EtcdObstacle, c.EtcdBrief
+	}
+	return legacy.EtcdObstacle(c.EtcdWarning)
+}
+
 // describeLeader summarizes the leader and the standbys. It returns "" if there is no cluster.
 func describeLeader(c *admin.Cluster, now time.Time, name func(admin.ClusterHost) string) string {
 	if c == nil {
@@ -324,7 +334,8 @@ func describeLeader(c *admin.Cluster, now time.Time, name func(admin.ClusterHost
 	warning := c.EtcdWarning
 	if c.NoFailover != "" {
 		text += "; failover is not possible: " + c.NoFailover
-		_, warning = present.EtcdObstacle(warning)
+		_, brief := etcdObstacle(c)
+		warning = cmp.Or(brief, warning)
 	}
 	if warning != "" {
 		text += "; warning: " + warning

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/zeoraid/raidstorage/internal/disk/placement"
+	"github.com/zeoraid/raidstorage/internal/text/legacy"
 )
 
 // The handshake carries the exchange of package placement, because only the host sees its disks.
@@ -17,16 +18,13 @@ import (
 
 const (
 	placementWord = "placement="
-	// The beginnings of the text after "failed" for a [*placement.HeldError].
+	// The tags after "failed" for a [*placement.HeldError]. They are no part of its message.
 	heldPrefix     = "held: "
 	restoredPrefix = "restored: "
-	// The beginnings of that text if the host does not know a word of the request: since 0.3.0, and in 0.2.0.
-	unknownOption = "unknown request option"
-	unknownWord   = "this host does not know the word"
 )
 
 // errUnknownOption reports that the host has an earlier version.
-var errUnknownOption = errors.New(unknownOption)
+var errUnknownOption = errors.New("unknown request option")
 
 // withPlacement appends v to a line of the handshake, unless the line would become too long.
 func withPlacement(line string, v any) string {
@@ -72,10 +70,8 @@ func parseFailure(text string) error {
 	if reason, ok := strings.CutPrefix(text, restoredPrefix); ok {
 		return &placement.HeldError{Reason: reason, Restored: true}
 	}
-	for _, prefix := range []string{unknownOption, unknownWord} {
-		if rest, ok := strings.CutPrefix(text, prefix); ok {
-			return fmt.Errorf("%w%s", errUnknownOption, rest)
-		}
+	if rest, ok := legacy.UnknownOption(text); ok {
+		return fmt.Errorf("%w%s", errUnknownOption, rest)
 	}
 	return errors.New(text)
 }

@@ -21,6 +21,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/disk/tempdir"
 	"github.com/zeoraid/raidstorage/internal/setup/archiveurl"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
+	"github.com/zeoraid/raidstorage/internal/text/present"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -382,7 +383,7 @@ func (s *BackupSet) Refresh() []BackupStatus {
 			if w.Message != "" {
 				w.Message += "; "
 			}
-			active[kind] = raidstorage.Warning{Kind: kind, Message: w.Message + "backup " + st.Name + ": " + a.Text, Hint: cmp.Or(w.Hint, a.Hint)}
+			active[kind] = raidstorage.Warning{Kind: kind, Message: w.Message + present.BackupWarning(st.Name, a.Text), Hint: cmp.Or(w.Hint, a.Hint)}
 		}
 	}
 	for _, kind := range slices.Sorted(maps.Keys(active)) {

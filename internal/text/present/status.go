@@ -2,7 +2,6 @@ package present
 
 import (
 	"slices"
-	"strings"
 	"time"
 )
 
@@ -123,16 +122,11 @@ func Lag(state string, transactions int64, lag time.Duration) (brief, full strin
 	return brief, brief
 }
 
-// EtcdObstacle returns the cause for which an etcd warning rules out a failover, or "". rest is the
-// warning without that conclusion, for outputs that state it elsewhere.
-func EtcdObstacle(warning string) (cause, rest string) {
-	before, after, found := strings.Cut(warning, ", so failover is not possible")
-	if !found {
-		return "", warning
-	}
-	clauses := strings.Split(before, "; ")
-	return clauses[len(clauses)-1], before + after
-}
+// OnHost returns the end of the place of each backend on a host.
+func OnHost(host string) string { return " on " + host }
+
+// BackupWarning returns the message of a mirror's warning about a backup.
+func BackupWarning(name, reason string) string { return "backup " + name + ": " + reason }
 
 // StartHost returns the advice for a cluster host that is down.
 func StartHost(name string) string {

@@ -45,6 +45,7 @@ class Job:
     done: int = 0
     failed: list[Step] = field(default_factory=list)  # a repeated command tries these again
     errors: list[str] = field(default_factory=list)  # and why they have failed
+    lost_blobs: list[str] = field(default_factory=list)  # the losses that are blobs
 
     @property
     def attached(self) -> bool:
@@ -70,6 +71,10 @@ class Journal:
 
     def read(self, entry: Any) -> Job:
         lists: dict[str, Any] = {name: list(entry[name]) for name in ("losses", "withdrawn", "warnings", "failed", "errors")}
+        if "lost_blobs" in entry:
+            lists["lost_blobs"] = list(entry["lost_blobs"])
+        else:  # version 0.5.0 stored only the text
+            lists["lost_blobs"] = [loss for loss in entry["losses"] if loss.startswith("the blob of ")]
         others = {name: entry[name] for name in ("item", "path", "items", "hidden", "done")}
         return Job(Deletion(self.database, *entry["deletion"]), steps=entry["steps"].data, **lists, **others)
 
@@ -89,7 +94,7 @@ class Journal:
 
     def update(self, job: Job) -> None:
         entry = self.root[self.key(job.deletion)]
-        names = "item", "path", "items", "hidden", "done", "losses", "withdrawn", "warnings", "failed", "errors"
+        names = "item", "path", "items", "hidden", "done", "losses", "withdrawn", "warnings", "failed", "errors", "lost_blobs"
         entry.update({name: getattr(job, name) for name in names})
         if job.attached:
             entry.pop("members", None)

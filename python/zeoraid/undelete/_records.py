@@ -48,6 +48,7 @@ class Records:
         self.seen: set[bytes] = set()
         self.paths: dict[bytes, str] = {}  # of the items, for messages
         self.losses: list[str] = []  # what cannot return
+        self.lost_blobs: list[str] = []  # the losses that are blobs
 
     def old(self, oid: bytes, before: bytes | None = None) -> tuple[bytes, bytes]:
         """Return the data and the serial before the deletion. Both are empty if there was no such object."""
@@ -132,6 +133,7 @@ class Records:
             hint = "use another -source or -blob-dir, or add -allow-missing-blobs"
             raise Refused(f"the source lacks the blob of {item} (object {oid.hex()})", hint)
         self.losses.append(f"the blob of {item} (object {oid.hex()}) is lost, and is replaced by an empty file; upload it again")
+        self.lost_blobs.append(self.losses[-1])
         return io.BytesIO()
 
     def store_blob(self, oid: bytes, serial: bytes, data: bytes, old_serial: bytes, item: str) -> None:

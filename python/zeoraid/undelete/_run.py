@@ -176,7 +176,9 @@ class Return:
                 if not is_unpacked(database, tid):  # objects that a pack has removed look as if they had never existed
                     raise packed
                 # The records of an interrupted start no longer show which blobs were lost.
-                job.losses += [loss for loss in (interrupted.losses if interrupted else ()) if loss.startswith("the blob of ")]
+                earlier = interrupted.lost_blobs if interrupted else []
+                job.losses += earlier
+                job.lost_blobs = attempt.records.lost_blobs + earlier
                 self.planned, self.members = None, attempt.returning()
                 self.journal.remove(job)
                 if not self.shared.commit or (job.items + len(job.steps) <= SMALL and number < TRIES and not self.suspects):

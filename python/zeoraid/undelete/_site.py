@@ -310,6 +310,7 @@ class Site:
         if not marked:
             noLongerProvides(obj, optional("Products.CMFEditions.interfaces", "IVersioned"))
         self.job.losses += records.losses
+        self.job.lost_blobs += records.lost_blobs
         return True
 
     def compare(self, obj: Any, translation: Ref) -> None:

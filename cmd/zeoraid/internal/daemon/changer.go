@@ -37,8 +37,8 @@ func (c *changer) adminConfig(s *service) admin.Config {
 	cfg.Reload = func(ctx context.Context, dryRun bool) ([]string, error) {
 		lines, err := reload(ctx, dryRun)
 		// A file without the local host does not even load.
-		if invalid, ok := errors.AsType[*storage.InvalidError](err); ok && strings.Contains(invalid.Reason, fmt.Sprintf("no host %q", c.name)) {
-			invalid.Reason += "; " + hintLeaderChanges
+		if faults, ok := errors.AsType[*config.Error](err); ok && slices.Contains(faults.UnknownHosts, c.name) {
+			err = fmt.Errorf("%w; %s", err, hintLeaderChanges)
 		}
 		return lines, err
 	}

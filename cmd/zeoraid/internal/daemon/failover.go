@@ -142,11 +142,11 @@ func (e electorate) missingVote(name string, next cluster.Host) string {
 // externalObstacle reports an external etcd that would lose its majority with this machine. It can judge only
 // a configuration that lists the members, under the addresses of their hosts.
 func (h *host) externalObstacle() string {
-	c, warning := h.Config.Cluster, h.Warning()
+	c, found := h.Config.Cluster, h.Diagnosis()
 	self, _ := c.This() // it succeeded at startup
 	var local, down int
 	for _, endpoint := range c.Etcd.URLs {
-		if strings.Contains(warning, strings.TrimRight(endpoint, "/")) {
+		if slices.Contains(found.Down, strings.TrimRight(endpoint, "/")) {
 			down++
 		} else if u, err := url.Parse(endpoint); err == nil && h.addresses.ListenHost(u.Hostname()) == h.addresses.ListenHost(self.Address.Host) {
 			local++

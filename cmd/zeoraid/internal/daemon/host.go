@@ -19,6 +19,7 @@ import (
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/member"
 	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/setup/diagnosis"
 	"github.com/zeoraid/raidstorage/internal/setup/hostaddr"
 	"github.com/zeoraid/raidstorage/internal/zeo/gateway"
 )
@@ -50,6 +51,7 @@ type host struct {
 	service   atomic.Pointer[service]       // nil unless this host leads
 	started   atomic.Bool                   // runner is set
 	fault     atomic.Value                  // a string; see cluster.Host.Fault
+	diskHung  atomic.Bool                   // see cluster.Host.DiskHung
 	portInUse atomic.Bool                   // see cluster.Host.PortInUse
 	outdated  atomic.Pointer[string]        // see cluster.Host.Outdated
 }
@@ -240,6 +242,9 @@ func (h *host) Status() cluster.Status {
 
 // Warning returns the current problem of etcd, if any, for the admin API.
 func (h *host) Warning() string { return h.runner.Warning() }
+
+// Diagnosis implements [diagnosis.Source].
+func (h *host) Diagnosis() diagnosis.Report { return h.runner.Diagnosis() }
 
 // HandOver implements [admin.ClusterMember].
 func (h *host) HandOver(ctx context.Context, next string) error { return h.runner.HandOver(ctx, next) }

@@ -10,6 +10,8 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/monitor"
 )
 
@@ -39,7 +41,7 @@ func (h *host) announcement() cluster.Host {
 	}
 	me.ZEO, me.Admin = cfg.Reached(self)
 	me.Config, me.Lends, me.Reaches, me.Fault = cfg.Digest(), h.exports, h.reachableBackends(), h.currentFault()
-	me.SortedConfig = sortedDigest(cfg)
+	me.SortedConfig, me.DiskHung = sortedDigest(cfg), h.diskHung.Load()
 	me.Backups, me.PackSchedules = backupDigests(cfg), packSchedules(cfg)
 	me.Leftover, me.Checks = h.leftover(), h.announcedChecks()
 	me.Unreachable, me.Latency = h.links.current()
@@ -115,8 +117,8 @@ func (h *host) followLeaderConfig() {
 func (h *host) probeDisks(ctx context.Context) {
 	probe := h.cfg.Load().DiskProbe()
 	poll(ctx, diskProbeInterval, func() {
-		fault := ""
-		if err := probe(); err != nil {
+		fault, err := "", probe()
+		if err != nil {
 			fault = strings.ReplaceAll(err.Error(), "\n", "; ")
 		}
 		switch before := h.currentFault(); {
@@ -126,6 +128,7 @@ func (h *host) probeDisks(ctx context.Context) {
 		default:
 			h.logger.Warn("host cannot serve clients", "reason", fault)
 		}
+		h.diskHung.Store(errtype.Is[*diskguard.HungError](err))
 		h.fault.Store(fault)
 	})
 }

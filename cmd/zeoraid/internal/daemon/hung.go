@@ -5,13 +5,12 @@ package daemon
 
 import (
 	"context"
-	"strings"
 	"sync"
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/mirror/limits"
+	"github.com/zeoraid/raidstorage/internal/text/legacy"
 )
 
 // trialVoteTimeout outlasts the silence after which a vote drops a backend.
@@ -23,10 +22,11 @@ func (l *leadership) dropHungBackends(ctx context.Context) {
 	poll(ctx, hostPollInterval, func() {
 		due := false
 		for _, v := range l.runner.Status().Hosts {
+			diskHung := v.DiskHung || legacy.DiskHung(v.Fault)
 			if v.Name == l.name {
-				v.Fault = l.currentFault() // its heartbeat is older
+				diskHung = l.diskHung.Load() // its heartbeat is older
 			}
-			hangs := len(v.Lends) > 0 && strings.Contains(v.Fault, diskguard.NotResponding)
+			hangs := diskHung && len(v.Lends) > 0
 			due, hung[v.Name] = due || hangs && !hung[v.Name], hangs
 		}
 		if !due {

@@ -162,6 +162,14 @@ type reloader struct {
 	slot    chan struct{} // one slot, held for a whole reload
 }
 
+// loadError refuses a reload because the file does not load. Unlike a plain refusal, it keeps the cause.
+type loadError struct {
+	*storage.InvalidError
+	cause error
+}
+
+func (e *loadError) Unwrap() []error { return []error{e.InvalidError, e.cause} }
+
 // reload implements [admin.Config.Reload].
 func (r *reloader) reload(ctx context.Context, dryRun bool) ([]string, error) {
 	select {
@@ -172,7 +180,7 @@ func (r *reloader) reload(ctx context.Context, dryRun bool) ([]string, error) {
 	}
 	cfg, err := r.load()
 	if err != nil {
-		return nil, &storage.InvalidError{Op: "reload", Reason: plaintext.Line(err.Error())}
+		return nil, &loadError{&storage.InvalidError{Op: "reload", Reason: plaintext.Line(err.Error())}, err}
 	}
 	if !dryRun {
 		defer r.systemd.reloading()()

@@ -12,6 +12,8 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/zeoraid/raidstorage/internal/setup/diagnosis"
 )
 
 // corruptionInterval separates etcd's comparisons of the members.
@@ -20,13 +22,13 @@ const corruptionInterval = time.Minute
 var errDiverged = errors.New("the member's data differs from that of most other members")
 
 // corruptionWarning returns the way out of an alarm that the hosts cannot resolve.
-func (v view) corruptionWarning(voters int) string {
-	const text = "the etcd members hold different data, so failover is not possible; "
+func (v view) corruptionWarning(voters int) diagnosis.Report {
+	const obstacle = "the etcd members hold different data"
 	const replace = "stop a host that is not the leader, rename the directory " + dataName + " in its state directory, "
 	if len(v.quorate()) > voters/2 { // enough remain to admit it again
-		return text + "if this lasts, " + replace + "and start it"
+		return diagnosis.NoFailover(obstacle, "; if this lasts, "+replace+"and start it")
 	}
-	return text + "start the hosts that are down; if there are none or they are lost for good, " + replace + "restart all hosts with -refound, and " + hintForce
+	return diagnosis.NoFailover(obstacle, "; start the hosts that are down; if there are none or they are lost for good, "+replace+"restart all hosts with -refound, and "+hintForce)
 }
 
 func (m *member) corruptionAlarms() []*pb.AlarmMember {

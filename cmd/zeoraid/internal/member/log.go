@@ -28,9 +28,9 @@ type errorLog struct{ p *process }
 func (l errorLog) Write(entry []byte) (int, error) {
 	// These are no faults: an abandoned request, a failed start that the caller handles, and two steps of a join.
 	routine := []string{"context canceled", "bootstrap failed", "learner is not ready", "missing term information"}
-	text := strings.TrimSpace(string(entry))
-	if !l.p.stopping.Load() && !slices.ContainsFunc(routine, func(s string) bool { return strings.Contains(text, s) }) {
-		l.p.log("etcd reports an error", "err", fmt.Sprintf("%.1000s", text))
+	message := strings.TrimSpace(string(entry))
+	if !l.p.stopping.Load() && !slices.ContainsFunc(routine, func(s string) bool { return strings.Contains(message, s) }) {
+		l.p.log("etcd reports an error", "err", fmt.Sprintf("%.1000s", message))
 	}
 	return len(entry), nil
 }

@@ -14,6 +14,7 @@ import (
 	"go.etcd.io/etcd/server/v3/etcdserver/api/membership"
 
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
+	"github.com/zeoraid/raidstorage/internal/setup/diagnosis"
 )
 
 // staleAfter is how long a message of the server counts as its current state.
@@ -23,6 +24,15 @@ var (
 	errStopped    = errors.New("etcd has stopped, as it does when its member is removed")
 	errSuperseded = errors.New("another host has replaced the store with -refound")
 )
+
+// isOrderly reports whether err ends the process only so that the next one can rejoin. It does not if a
+// failure is joined to it.
+func isOrderly(err error) bool {
+	if joined, ok := err.(interface{ Unwrap() []error }); ok {
+		return len(joined.Unwrap()) == 1 && isOrderly(joined.Unwrap()[0])
+	}
+	return slices.Contains([]error{errStopped, errSuperseded, errReverted, errDiverged}, err)
+}
 
 // maintain keeps the members in line with the hosts, until ctx is done or m stops.
 func (p *process) maintain(ctx context.Context, m *member) error {
@@ -50,6 +60,7 @@ func (p *process) maintain(ctx context.Context, m *member) error {
 		}
 		attached = attached || members != nil && pending == "" || p.restarted && !unused
 		faults := append(v.faults(), p.reconcile(ctx, m, members)...)
+		var corruption diagnosis.Report
 		if members == nil {
 			if !unused {
 				pending = cmp.Or(v.emptyMajorityWarning(), pending)
@@ -59,18 +70,18 @@ func (p *process) maintain(ctx context.Context, m *member) error {
 			if err := p.resolveCorruption(ctx, m, v, voters(members)); err != nil {
 				return err
 			}
-			pending = v.corruptionWarning(voters(members))
+			pending, corruption = "", v.corruptionWarning(voters(members))
 		}
 		p.placeRaftLeader(ctx, m, v)
 		if v.me.Closed && !p.restarted && v.rival() == "" {
-			pending = "-refound has replaced the store; " + hintForce
+			pending, corruption = "-refound has replaced the store; "+hintForce, diagnosis.Report{}
 		}
 		if pending != "" {
 			faults = append(faults, pending)
 		}
-		p.report(v, attached, strings.Join(faults, "; "))
+		p.report(v, attached, diagnosis.Join(diagnosis.Report{Text: strings.Join(faults, "; ")}, corruption))
 		interval := idleInterval
-		if !attached || pending != "" {
+		if !attached || pending != "" || corruption.Text != "" {
 			interval = busyInterval
 		}
 		select {

@@ -24,6 +24,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
+	"github.com/zeoraid/raidstorage/internal/setup/diagnosis"
 	"github.com/zeoraid/raidstorage/internal/setup/hostaddr"
 )
 
@@ -107,6 +108,9 @@ func run(in io.Reader, out io.Writer, step func(stateDir, string)) error {
 	select {
 	case err := <-done:
 		if ctx.Err() == nil {
+			if isOrderly(err) {
+				p.send(report{OrderlyExit: true})
+			}
 			return err
 		}
 	case <-ctx.Done():
@@ -291,7 +295,7 @@ func (p *process) becomeMember(ctx context.Context) (*member, error) {
 			return m, err
 		}
 		if d.action != adopt && d.action != refuse {
-			p.report(v, false, d.reason)
+			p.report(v, false, diagnosis.Report{Text: d.reason})
 			backoff.Sleep(ctx, busyInterval)
 		}
 	}
@@ -409,7 +413,7 @@ func (p *process) publish(m *member, s store) {
 }
 
 // report sends the state to the server, if it has changed. With attach, the server may use the store.
-func (p *process) report(v view, attach bool, warning string) {
+func (p *process) report(v view, attach bool, warning diagnosis.Report) {
 	me, _ := p.snapshot()
 	r := report{Store: me.Store, Warning: warning, Rival: v.rival(), Reverted: me.Reverted, Voters: v.voters()}
 	if attach {

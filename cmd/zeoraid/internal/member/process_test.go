@@ -4,6 +4,7 @@ import (
 	"context"
 	"flag"
 	"fmt"
+	"io"
 	"log/slog"
 	"maps"
 	"net"
@@ -55,10 +56,21 @@ type site struct {
 
 type siteHost struct {
 	*Supervisor
-	spec  Spec
-	leads atomic.Bool
-	hosts map[string]string // if not nil, the only hosts that it sees
-	stop  func()
+	spec    Spec
+	leads   atomic.Bool
+	hosts   map[string]string // if not nil, the only hosts that it sees
+	stop    func()
+	stopped logWatch
+}
+
+// logWatch notes that the log has reported an orderly exit.
+type logWatch struct{ atomic.Bool }
+
+func (w *logWatch) Write(line []byte) (int, error) {
+	if strings.Contains(string(line), "etcd member has stopped") {
+		w.Store(true)
+	}
+	return len(line), nil
 }
 
 func newSite(t *testing.T, names ...string) *site {
@@ -88,7 +100,7 @@ func reservePorts(t *testing.T) string {
 func (s *site) start(names ...string) {
 	for _, name := range names {
 		h := s.hosts[name]
-		supervisor, err := NewSupervisor(h.spec, slog.New(slog.NewTextHandler(s.t.Output(), nil)).With("host", name))
+		supervisor, err := NewSupervisor(h.spec, slog.New(slog.NewTextHandler(io.MultiWriter(s.t.Output(), &h.stopped), nil)).With("host", name))
 		if err != nil {
 			s.t.Fatal(err)
 		}
@@ -148,7 +160,7 @@ func (s *site) awaitWarning(name, text string) {
 	s.await(name+" warns: "+text, func() bool {
 		h.mu.Lock()
 		defer h.mu.Unlock()
-		return strings.Contains(h.warning, text)
+		return strings.Contains(h.warning.Text, text)
 	})
 }
 
@@ -321,6 +333,7 @@ func TestARunningMemberRetiresWhenItSeesALaterStore(t *testing.T) {
 		id, err := stateDir(s.hosts["b"].spec.StateDir).identity()
 		return err == nil && id.Retired
 	})
+	s.await("b logs the exit as orderly", s.hosts["b"].stopped.Load)
 	s.awaitWarning("b", "run zeoraid restore -config FILE on this host")
 }
 

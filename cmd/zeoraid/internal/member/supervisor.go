@@ -2,7 +2,6 @@ package member
 
 import (
 	"bufio"
-	"cmp"
 	"context"
 	"crypto/tls"
 	"encoding/json"
@@ -13,7 +12,6 @@ import (
 	"os"
 	"os/exec"
 	"runtime"
-	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -21,7 +19,9 @@ import (
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/etcd"
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
+	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
+	"github.com/zeoraid/raidstorage/internal/setup/diagnosis"
 	"github.com/zeoraid/raidstorage/internal/setup/hostaddr"
 	"github.com/zeoraid/raidstorage/internal/setup/hostkey"
 )
@@ -76,14 +76,17 @@ type message struct {
 	Stop    bool
 }
 
-// report is a line from the member process: an entry for the log if Info or Warn is set, or else its state.
+// report is a line from the member process: an entry for the log if Info or Warn is set, the notice of an
+// orderly exit, or else its state.
 type report struct {
 	Info, Warn string
 	Attrs      []string // alternating keys and values
 
+	OrderlyExit bool // see isOrderly
+
 	Store     store
 	Endpoints []string // empty while the server must not use the store
-	Warning   string
+	Warning   diagnosis.Report
 	Rival     string            // see view.rival
 	Names     map[string]string // of the hosts, by endpoint
 	Voters    map[string][]string
@@ -95,14 +98,16 @@ type Supervisor struct {
 	logger *slog.Logger
 	tls    *tls.Config
 
-	mu             sync.Mutex // guards the fields below
-	spec           Spec
-	store          store
-	endpoints      []string
-	warning, rival string
-	names          map[string]string
-	voters         map[string][]string
-	reverted       bool
+	mu        sync.Mutex // guards the fields below
+	spec      Spec
+	store     store
+	endpoints []string
+	warning   diagnosis.Report // of the member
+	latest    diagnosis.Report // the last warning of the seat
+	rival     string
+	names     map[string]string
+	voters    map[string][]string
+	reverted  bool
 }
 
 // NewSupervisor returns a supervisor that has not started its process yet.
@@ -181,19 +186,29 @@ func (s seat) Take(ctx context.Context, host cluster.Host, after uint64) (cluste
 }
 
 // Warning implements [cluster.Warner].
-func (s seat) Warning(ctx context.Context) (string, error) {
+func (s seat) Warning(ctx context.Context) (text string, err error) {
 	s.s.mu.Lock()
-	own, attached := s.s.warning, len(s.s.endpoints) > 0
+	found, attached := s.s.warning, len(s.s.endpoints) > 0
 	s.s.mu.Unlock()
-	if !attached {
-		return own, nil
+	if attached {
+		text, err = s.Seat.Warning(ctx)
+		found = diagnosis.Join(diagnosis.Of(s.Seat, text), found)
 	}
-	text, err := s.Seat.Warning(ctx)
-	if own != "" && text != "" {
-		return text + "; " + own, nil
-	}
-	return cmp.Or(text, own), err
+	s.s.mu.Lock()
+	defer s.s.mu.Unlock()
+	s.s.latest = found
+	return found.Text, err
 }
+
+// Diagnosis implements [diagnosis.Source].
+func (s seat) Diagnosis() diagnosis.Report {
+	s.s.mu.Lock()
+	defer s.s.mu.Unlock()
+	return s.s.latest
+}
+
+// orderlyExit is the cause of an exit that the member process has announced as orderly.
+type orderlyExit struct{ error }
 
 // Run keeps the member process running until ctx is done, and then stops it. state must not block.
 func (s *Supervisor) Run(ctx context.Context, state func() Cluster) {
@@ -212,11 +227,10 @@ func (s *Supervisor) Run(ctx context.Context, state func() Cluster) {
 		if showsLostLog(err) {
 			id, _ := stateDir(s.spec.StateDir).identity() // the process reports a damaged file
 			s.mu.Lock()
-			s.spec.LostLog, err = id.Member, errReverted
+			s.spec.LostLog, err = id.Member, orderlyExit{errReverted}
 			s.mu.Unlock()
 		}
-		is := func(e error) bool { return fmt.Sprint(err) == e.Error() }
-		if slices.ContainsFunc([]error{errStopped, errSuperseded, errReverted, errDiverged}, is) { // the next process says what follows
+		if errtype.Is[orderlyExit](err) { // the next process says what follows
 			s.logger.Info("etcd member has stopped", "reason", err)
 			backoff.Sleep(ctx, delay)
 			continue
@@ -227,7 +241,7 @@ func (s *Supervisor) Run(ctx context.Context, state func() Cluster) {
 			s.logger.Warn("etcd member process has exited", "err", err, "next_attempt_in", delay, "hint", hint)
 		}
 		s.mu.Lock()
-		s.warning = fmt.Sprintf("the etcd member of host %s is not running: %v; %s", s.spec.Name, err, hint)
+		s.warning = diagnosis.Report{Text: fmt.Sprintf("the etcd member of host %s is not running: %v; %s", s.spec.Name, err, hint)}
 		s.mu.Unlock()
 		backoff.Sleep(ctx, delay)
 	}
@@ -273,18 +287,26 @@ func (s *Supervisor) runOnce(ctx context.Context, state func() Cluster) (err err
 		case <-running.Done():
 		}
 	})
+	orderly := false
 	for reports := json.NewDecoder(out); ; {
 		var r report
 		if reports.Decode(&r) != nil {
 			break
 		}
-		s.receive(r)
+		if r.OrderlyExit {
+			orderly = true
+		} else {
+			s.receive(r)
+		}
 	}
 	exited()
 	cmd.Process.Kill() // in case its output was invalid
 	group.Wait()
 	if err = cmd.Wait(); cause != "" {
-		return errors.New(cause)
+		err = errors.New(cause)
+	}
+	if orderly && err != nil {
+		return orderlyExit{err}
 	}
 	return err
 }
