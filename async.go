@@ -292,7 +292,7 @@ func (f *follower) postpone(ctx context.Context, err error) error {
 	if ctx.Err() != nil {
 		return nil
 	}
-	f.b.setReason(err.Error())
+	f.b.setCause(err)
 	return err
 }
 

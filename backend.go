@@ -625,10 +625,10 @@ func (b *backend) ensureOpen(ctx context.Context, by initiator) (*session, error
 func (b *backend) connect(ctx context.Context, by initiator) (*session, error) {
 	s, err := b.open(ctx, by)
 	if err != nil {
-		b.setReason(err.Error())
+		b.setCause(err)
 		return nil, err
 	}
-	if !b.attach(s, "") {
+	if !b.attach(s, nil) {
 		return nil, errors.Join(ErrClosed, s.close())
 	}
 	return s, nil

@@ -86,6 +86,9 @@ func (s *session) hold() *placement.HeldError {
 	return s.placement.Hold(s.m.ledger.current().Placements[s.b.cfg.Name])
 }
 
+// errHeld is wrapped by the cause of every held backend.
+var errHeld = errors.New("only recover fills this backend")
+
 // explainHold adds the ways out to err, if it reports that b is held.
 func (b *backend) explainHold(err error) error {
 	held, ok := errors.AsType[*placement.HeldError](err)
@@ -93,9 +96,9 @@ func (b *backend) explainHold(err error) error {
 	case !ok || b.m.ledger.current().Epoch == 0: // without a record, there is no server to recover it
 		return err
 	case held.Restored:
-		return fmt.Errorf("%w; to make it the database, %s; otherwise, %s", err, b.forceHint(), placement.OnlyRecover)
+		return fmt.Errorf("%w; to make it the database, %s; otherwise, %w", err, b.forceHint(), errHeld)
 	}
-	return fmt.Errorf("%w; until then, %s", err, placement.OnlyRecover)
+	return fmt.Errorf("%w; until then, %w", err, errHeld)
 }
 
 // forceHint describes how to start from b.
@@ -123,7 +126,7 @@ func (b *backend) openToFill(ctx context.Context, by initiator) (*session, error
 	case slices.Contains(snap.record.InSync, snap.name): // nothing will be copied
 	case held != nil && !by.liftsHold():
 		err = b.explainHold(held)
-		b.setReason(err.Error())
+		b.setCause(err)
 		return nil, errors.Join(err, b.close())
 	case !s.placement.Notable().Equal(snap.record.Placements[snap.name]):
 		err = s.acceptPlacement(ctx, held != nil)
@@ -180,7 +183,7 @@ func (m *Mirror) settleHolds(ctx context.Context) {
 		case s.session.hasServedRestore(ctx, held):
 			_ = s.session.acceptPlacement(ctx, false)
 		default:
-			s.backend.setReason(s.backend.explainHold(held).Error())
+			s.backend.setCause(s.backend.explainHold(held))
 		}
 	}
 }

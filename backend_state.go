@@ -14,6 +14,7 @@ package raidstorage
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -29,6 +30,7 @@ const historyLength = 20
 type backendState struct {
 	state   State
 	reason  string    // why the backend is not in sync, or may be lost
+	cause   error     // the error that reason describes, or nil; see setReasonLocked
 	since   time.Time // of the last change of state
 	history []Event   // oldest first; entries are never modified
 
@@ -62,13 +64,13 @@ type backendState struct {
 }
 
 // newBackend returns a failed backend whose storage is closed.
-func newBackend(m *Mirror, cfg Backend, reason string) *backend {
+func newBackend(m *Mirror, cfg Backend, cause error) *backend {
 	return &backend{
 		m: m, cfg: cfg,
 		kick: make(chan struct{}, 1), requests: make(chan *recoverRequest),
 		left: make(chan struct{}), ended: make(chan struct{}),
 		backendState: backendState{
-			reason: reason, since: m.now(), droppedAt: -1,
+			reason: cause.Error(), cause: cause, since: m.now(), droppedAt: -1,
 			role: MemberRole{Configured: cfg.Role, Actual: cfg.Role}, bandwidth: cfg.Bandwidth,
 			outSince: time.Now(), spareRetries: m.newBackoff(),
 		},
@@ -80,6 +82,9 @@ func (s backendState) connected() bool { return s.session != nil && !s.session.d
 
 // serving reports whether the backend takes part in commits and reads.
 func (s backendState) serving() bool { return s.state == StateInSync && s.connected() }
+
+// unexamined reports whether the startup has neither accepted the backend nor found a fault in it.
+func (s backendState) unexamined() bool { return errors.Is(s.cause, errNotOpened) }
 
 // Queries.
 
@@ -151,6 +156,16 @@ func (m *Mirror) fullStatesLocked() (states []State) {
 
 // Steps that the transitions share.
 
+// setReasonLocked sets the reason of b. A transition that keeps the reason also keeps its cause.
+func (b *backend) setReasonLocked(reason string) {
+	if reason != b.reason {
+		b.reason, b.cause = reason, nil
+	}
+}
+
+// setCauseLocked makes err the reason of b.
+func (b *backend) setCauseLocked(err error) { b.reason, b.cause = err.Error(), err }
+
 // setStateLocked applies event to b and reports whether it changed the state. If b enters or
 // leaves StateInSync, the caller publishes the view.
 func (b *backend) setStateLocked(event healthEvent, reason string) bool {
@@ -160,9 +175,11 @@ func (b *backend) setStateLocked(event healthEvent, reason string) bool {
 	if !ok {
 		return false
 	}
-	b.state, b.reason, b.since = to, reason, m.now()
+	b.state, b.since = to, m.now()
+	b.setReasonLocked(reason)
 	if to == StateInSync || to == StateFollowing {
-		b.reason, b.parked, b.apart, b.recovery = "", false, false, nil
+		b.setReasonLocked("")
+		b.parked, b.apart, b.recovery = false, false, nil
 	}
 	if to != StateDisabled {
 		b.releaseLocked()
@@ -236,15 +253,18 @@ func (m *Mirror) wakeSparesLocked() {
 
 // Opening and closing.
 
-// attach makes s the session of b, and replaces the reason unless that is empty. It reports false
+// attach makes s the session of b, and replaces the cause unless that is nil. It reports false
 // if the mirror has closed; the caller must then close s, because Close has missed it.
-func (b *backend) attach(s *session, reason string) bool {
+func (b *backend) attach(s *session, cause error) bool {
 	b.m.mu.Lock()
 	defer b.m.mu.Unlock()
 	if b.m.view.Load().closed {
 		return false
 	}
-	b.session, b.blobs, b.reason = s, s.blobs, cmp.Or(reason, b.reason)
+	b.session, b.blobs = s, s.blobs
+	if cause != nil {
+		b.setCauseLocked(cause)
+	}
 	return true
 }
 
@@ -261,12 +281,12 @@ func (b *backend) detach(force bool) *session {
 	return s
 }
 
-// setReason records why b is not in sync. A disabled backend keeps the operator's reason.
-func (b *backend) setReason(reason string) {
+// setCause records why b is not in sync. A disabled backend keeps the operator's reason.
+func (b *backend) setCause(err error) {
 	b.m.mu.Lock()
 	defer b.m.mu.Unlock()
 	if b.state != StateDisabled {
-		b.reason = reason
+		b.setCauseLocked(err)
 	}
 }
 
@@ -290,13 +310,15 @@ func (m *Mirror) setInitialStates() {
 	for _, b := range m.backends {
 		switch {
 		case slices.Contains(m.ledger.current().Disabled, b.cfg.Name):
-			b.state, b.reason = StateDisabled, "disabled by an operator before startup"
+			b.state = StateDisabled
+			b.setReasonLocked("disabled by an operator before startup")
 		case b.role.Actual == RoleSpare:
-			b.state, b.reason = StateStandby, ""
+			b.state = StateStandby
+			b.setReasonLocked("")
 		case b.role.Actual == RoleAsync:
-			b.reason = "not reached yet"
-		case b.state == StateFailed && b.session != nil && b.reason == notOpened:
-			b.reason = "not in sync: missing transactions or not listed in the membership record"
+			b.setReasonLocked("not reached yet")
+		case b.state == StateFailed && b.session != nil && b.unexamined():
+			b.setReasonLocked("not in sync: missing transactions or not listed in the membership record")
 		}
 		b.since = m.now()
 	}
@@ -339,8 +361,8 @@ func (s *session) faultLocked(reason error) {
 // already failed, as all have during startup, only takes the new reason.
 func (b *backend) failLocked(reason error) bool {
 	changed := b.setStateLocked(eventFault, reason.Error())
-	if b.state == StateFailed {
-		b.reason = reason.Error()
+	if changed || b.state == StateFailed {
+		b.setCauseLocked(reason)
 	}
 	return changed
 }
@@ -365,10 +387,10 @@ func (s *session) applyProbe(err error, keep, keepIfLast bool) {
 			s.faultLocked(err)
 		}
 	case err == nil:
-		b.reason = ""
+		b.setReasonLocked("")
 	case keep || keepIfLast && s.isLastLocked():
 		if reason := "kept in sync because no better copy exists: " + err.Error(); reason != b.reason {
-			b.reason = reason
+			b.setReasonLocked(reason)
 			b.faults.Add(1)
 			b.emitLocked(Event{Kind: EventState, From: StateInSync, Reason: reason})
 		}
@@ -580,7 +602,9 @@ func (b *backend) endRecovery(err error) {
 	defer b.m.mu.Unlock()
 	b.cancelTask, b.recovery = nil, nil
 	if err != nil {
-		b.setStateLocked(eventRecoveryEnded, "recovery: "+err.Error())
+		if b.setStateLocked(eventRecoveryEnded, "recovery: "+err.Error()) {
+			b.cause = err
+		}
 		b.parkLocked(err)
 	}
 }
@@ -588,6 +612,20 @@ func (b *backend) endRecovery(err error) {
 // needsOperator reports whether a comparison that failed with err would fail again on a retry.
 func needsOperator(err error) bool {
 	return errtype.Is[*DivergedError](err) || errtype.Is[*DifferenceError](err)
+}
+
+// errDoubtful is wrapped by the cause of a backend that may have diverged.
+var errDoubtful = errors.New("either outdated or diverged")
+
+// needsRollback reports whether a recovery with rollback would overcome err, and a plain one would not.
+func needsRollback(err error) bool {
+	if e, ok := errors.AsType[*DivergedError](err); ok {
+		return e.NeedsRollback
+	}
+	if e, ok := errors.AsType[*DifferenceError](err); ok {
+		return e.NeedsRollback
+	}
+	return errors.Is(err, errDoubtful)
 }
 
 // parkLocked suspends automatic retries if err needs an operator, and resumes them otherwise.
@@ -634,7 +672,8 @@ func (b *backend) replicated(last TID, transactions, bytes int64) {
 	b.commits.Add(transactions)
 	b.m.mu.Lock()
 	defer b.m.mu.Unlock()
-	b.lastTID, b.reason = last, ""
+	b.lastTID = last
+	b.setReasonLocked("")
 	b.lag.transactions -= transactions
 	b.lag.bytes -= bytes
 	b.resetLagIfCurrentLocked()

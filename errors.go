@@ -13,6 +13,8 @@ type StartError struct {
 	Membership Membership        // the membership record
 	Backends   map[string]string // by backend name: what it holds, or why it cannot be used
 	Hint       string            // advice for the operator; may have several lines
+	// Forcible reports that the start depends on an operator's choice of a backend; see [Config.Force].
+	Forcible bool
 
 	why   string
 	cause error
@@ -65,6 +67,8 @@ type DivergedError struct {
 	// otherwise hold the same transactions.
 	Damaged bool
 	Hint    string
+	// NeedsRollback reports that a recovery with [RecoverOptions.Rollback] would overcome the error.
+	NeedsRollback bool
 }
 
 func (e *DivergedError) Error() string {
@@ -89,6 +93,8 @@ type DifferenceError struct {
 	Serial  TID   // serial of the backend's revision, or 0 if it has none
 	Others  TID   // serial of the other backends' revision, or 0 if they have none
 	Hint    string
+	// NeedsRollback reports that a recovery with [RecoverOptions.Rollback] would overcome the error.
+	NeedsRollback bool
 }
 
 func (e *DifferenceError) Error() string {

@@ -122,6 +122,8 @@ type Membership struct {
 	// Interim lowers the default quorums to one. A restore or a move into a cluster sets it, and it
 	// is cleared when more backends are in sync than the default write quorum.
 	Interim bool `json:"interim,omitempty"`
+	// MovedAt is the epoch with which the record was moved into a cluster. The next update clears it.
+	MovedAt uint64 `json:"moved_at,omitempty"`
 	// Overruled holds, for each backend, the tid up to which an operator has discarded its
 	// transactions with [Config.Force]. Up to that tid, a resync may truncate the
 	// transactions that only this backend holds. It saves them next to the storage.
@@ -562,6 +564,7 @@ func (l *ledger) set(ctx context.Context, next Membership) error {
 	l.recordBlobPlaces(&next)
 	l.recordPlacements(&next)
 	next.Interim = next.Interim && !next.outgrewInterim()
+	next.MovedAt = 0
 	err := l.register.CompareAndSet(ctx, next)
 	if l.full.skips(err) {
 		next.Epoch--

@@ -20,6 +20,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/disk/olddata"
 	"github.com/zeoraid/raidstorage/internal/inspect/past"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/health"
 	"github.com/zeoraid/raidstorage/internal/mirror/siblings"
 )
 
@@ -906,5 +907,5 @@ func (p *packRun) awaitBackup(ctx context.Context, need TID) (TID, error) {
 // packRefusal names the way out in its text, because a ZEO client can be sent no separate hint. It gives
 // no command, which would lack the server and the pack time.
 func packRefusal(cause error) error {
-	return &UnavailableError{Err: fmt.Errorf("pack refused: %w; repair the backup, or repeat the pack through the admin API with -ignore-backup", cause)}
+	return &UnavailableError{Err: fmt.Errorf("%w: %w; repair the backup, or repeat the pack through the admin API with -ignore-backup", health.ErrPackNeedsBackup, cause)}
 }

@@ -176,7 +176,7 @@ func openMirror(ctx context.Context, cfg Config, start opening.Start) (*Mirror, 
 	m.damage.init(m)
 	m.verifier = newVerifier(m)
 	for _, b := range m.cfg.Backends {
-		m.backends = append(m.backends, newBackend(m, b, notOpened))
+		m.backends = append(m.backends, newBackend(m, b, errNotOpened))
 	}
 	if err := m.ledger.open(m); err != nil {
 		return nil, err

@@ -1,6 +1,7 @@
 package raidstorage
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -128,7 +129,7 @@ func (m *Mirror) planLocked(c Change) (*changePlan, error) {
 		if old != nil {
 			reason = "storage replaced; the new storage needs a resync"
 		}
-		fresh := newBackend(m, b, reason)
+		fresh := newBackend(m, b, errors.New(reason))
 		if old != nil && canSucceed(old.snapshotLocked(), b, c.InPlace) {
 			p.diff.Replaced, p.diff.Staying = append(p.diff.Replaced, b.Name), append(p.diff.Staying, b.Name)
 			p.successors = append(p.successors, &successor{old: old, fresh: fresh, slot: make(chan struct{}, 1), done: make(chan struct{})})

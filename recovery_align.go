@@ -68,6 +68,7 @@ func (r *recovery) align(ctx context.Context) error {
 	r.progress(true, func(p *RecoveryProgress) { p.Phase = PhaseAlign })
 	garbage, gone, err := r.onlyTarget(ctx, source, horizon)
 	if d, ok := errors.AsType[*DifferenceError](err); ok && !even && d.Serial == 0 {
+		d.NeedsRollback = false
 		d.Hint = "the last pack did not complete on the other backends: pack again, then recover this backend; use the same pack time, " +
 			"because a later time removes more history"
 	}
@@ -158,6 +159,7 @@ func (r *recovery) onlyTarget(ctx context.Context, source *session, horizon TID)
 // differs returns the error for an object whose serials on the target and the source differ.
 func (r *recovery) differs(oid OID, serials []TID) *DifferenceError {
 	e := &DifferenceError{Backend: r.b.cfg.Name, OID: oid, Count: 1, Serial: serials[0], Others: serials[1], Hint: "backend was packed at a different time or is damaged: " + r.resyncHint()}
+	e.NeedsRollback = Supports(r.target.storage, reflect.TypeFor[Truncater]())
 	if serials[0] == 0 && r.found.TargetHorizon > r.found.SourceHorizon {
 		e.Hint = fmt.Sprintf("backend was packed to %v, later than the other backends, and is missing objects that may be in use: %s", r.found.TargetHorizon, r.resyncHint())
 	}
@@ -357,9 +359,11 @@ func (r *recovery) checkRollback(ctx context.Context, c compare.Fork, overruled 
 			"restart the server once the other backends have found it too; to make them look now, run: " + cmdline.Build("verify")
 	case slices.Contains(record.Damaged, name) && c.End <= record.Left[name]:
 		diverged.Damaged = true // all that it holds was on the others, too
+		diverged.NeedsRollback = true
 		diverged.Hint = fmt.Sprintf("verification found damage at that point; recover it with rollback to copy these %d transactions "+
 			"again from the other backends and save the old ones next to its storage", c.Extra)
 	default:
+		diverged.NeedsRollback = true
 		diverged.Hint = fmt.Sprintf("only this backend holds these %d transactions, starting %s; "+
 			"recover it with rollback to remove them and save them next to its storage",
 			c.Extra, formatTime(first))

@@ -22,7 +22,7 @@ func (r *recovery) checkFlaws(ctx context.Context, c compare.Fork, survey *compa
 	if c.Shared == 0 || !Supports(r.target.storage, reflect.TypeFor[Truncater]()) {
 		return nil
 	}
-	diverged := &DivergedError{Backend: r.b.cfg.Name, Common: c.Shared, First: c.Shared}
+	diverged := &DivergedError{Backend: r.b.cfg.Name, Common: c.Shared, First: c.Shared, NeedsRollback: true}
 	var python2, python3 bool // what the in-sync backends hold
 	for _, s := range r.m.view.Load().sessions {
 		python2, python3 = python2 || HoldsPython2(s.storage), python3 || holdsPython3(s.storage)

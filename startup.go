@@ -2,6 +2,7 @@ package raidstorage
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -30,8 +31,8 @@ import (
 // Crash points: before step 4, no backend and no in-sync set has changed. After it, the crash
 // points of resolve apply. Either way, the next startup begins again at step 1.
 
-// notOpened is the reason of a backend that has not been examined yet.
-const notOpened = "not opened yet"
+// errNotOpened is the cause of a backend that has not been examined yet.
+var errNotOpened = errors.New("not opened yet")
 
 // startup groups the steps of one startup.
 type startup struct {
@@ -309,15 +310,15 @@ func (o *openers) end(a opened) {
 	delete(o.pending, a.b)
 	if a.err == nil {
 		a.session.timed.remember(true)
-		a.b.attach(a.session, notOpened) // the mirror cannot close before Open returns
+		a.b.attach(a.session, errNotOpened) // the mirror cannot close before Open returns
 		return
 	}
 	o.failed[a.b] = true
 	if o.canceled {
-		a.b.setReason(slowOpenReason)
+		a.b.setCause(errors.New(slowOpenReason))
 		return
 	}
-	a.b.setReason(a.err.Error())
+	a.b.setCause(a.err)
 	a.b.faults.Add(1)
 }
 

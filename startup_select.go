@@ -166,7 +166,7 @@ func (st *startup) exclude(next *Membership, c candidate, reason string) {
 	if c.invalid != blobDirReplaced {
 		st.m.ledger.seen[c.s.b] = c.end()
 	}
-	c.s.b.setReason(reason)
+	c.s.b.setCause(errors.New(reason))
 }
 
 // holdsMore reports whether the last transaction of c is missing from the log of keep. A pack of
@@ -248,11 +248,11 @@ func (st *startup) writtenByOthers(ctx context.Context, c, keep candidate, intac
 	// missing, so serve them, and leave this backend to an operator.
 	if own, err = st.holdsMore(ctx, c, keep, st.lastOwnTID()); !own && err == nil {
 		m.ledger.doubtful[c.s.b] = c.end()
-		reason := fmt.Sprintf("backend ends at %s and is either outdated or diverged, "+
+		cause := fmt.Errorf("backend ends at %s and is %w, "+
 			"which cannot be determined because the other backends were packed since; recover it with rollback to overwrite it, "+
-			"or restart with -force %s if it is a backup that you want to restore", formatTime(c.end()), m.forceName(name))
-		m.cfg.Logger.Warn("backend will not be resynced automatically", "backend", name, "storage", c.s.storage.Name(), "reason", reason)
-		c.s.b.setReason(reason)
+			"or restart with -force %s if it is a backup that you want to restore", formatTime(c.end()), errDoubtful, m.forceName(name))
+		m.cfg.Logger.Warn("backend will not be resynced automatically", "backend", name, "storage", c.s.storage.Name(), "reason", cause.Error())
+		c.s.b.setCause(cause)
 	}
 	return own, err
 }
@@ -489,6 +489,7 @@ func (st *startup) refuse(ctx context.Context, cause error) error {
 		best := slices.MaxFunc(copies, func(a, b candidate) int {
 			return cmp.Or(cmp.Compare(a.end(), b.end()), cmp.Compare(st.rank(a), st.rank(b)))
 		})
+		e.Forcible = true
 		e.Hint += fmt.Sprintf("\nTo continue without it, start once with -force %s (Config.Force), the most recent available backend: "+
 			"clients lose all transactions that it is missing.%s\n%s", st.m.forceName(best.name()), st.unfinishedCopyHint(ctx, best), rollbackHint)
 	}
@@ -532,7 +533,7 @@ func (st *startup) rank(c candidate) int {
 	switch {
 	case slices.Contains(st.m.ledger.current().Damaged, name) || b.lacksBlobs(st.m.ledger.current()):
 		return 0
-	case slices.Contains(st.m.ledger.current().InSync, name) && !b.identityChanged() && b.bareReason() == notOpened:
+	case slices.Contains(st.m.ledger.current().InSync, name) && !b.identityChanged() && b.snapshot().unexamined():
 		return 2
 	}
 	return 1
@@ -553,7 +554,7 @@ func (b *backend) describeStanding() string {
 		return fmt.Sprintf("recorded as in sync with storage %s, but now configured with %s", m.ledger.current().Identities[b.cfg.Name], b.cfg.Identity)
 	case inSync && (s == nil || s.dead.Load()):
 		return fmt.Sprintf("recorded as in sync, but failed (%s): %s", b.place(), reason)
-	case inSync && reason != notOpened:
+	case inSync && !snap.unexamined():
 		return "recorded as in sync, but incomplete: " + reason
 	case inSync:
 		return "recorded as in sync, and reachable"
@@ -572,6 +573,7 @@ func (st *startup) refuseDiverged(ctx context.Context, copies []candidate) error
 	for _, c := range copies {
 		e.Backends[c.name()] = st.describe(ctx, c, copies)
 	}
+	e.Forcible = true
 	e.Hint = fmt.Sprintf("No backend was changed. Start once with %s (Config.Force) to continue with that backend's log.\n%s", st.forceChoices(copies), rollbackHint)
 	return e
 }
@@ -584,6 +586,7 @@ func (st *startup) refuseFirst(ctx context.Context, why string, cause error) err
 		e.Backends[b.cfg.Name] = cmp.Or(held[b.cfg.Name], "failed: "+b.bareReason())
 	}
 	if e.Hint = st.slowHint(func(*backend) bool { return true }); e.Hint == "" && len(copies) > 0 {
+		e.Forcible = true
 		e.Hint = fmt.Sprintf("Start once with %s (Config.Force) to start from that backend.\nThe other backends lose nothing: "+
 			"a copy of the same database is resynced, and transactions that only it holds are saved in a file next to it; "+
 			"a different database is left unchanged and stays out of the mirror", st.forceChoices(copies))

@@ -3,6 +3,7 @@ package raidstorage
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"slices"
@@ -56,6 +57,10 @@ type BackendStatus struct {
 	// The old storage is needed until Successor is empty.
 	Successor string  `json:"successor,omitempty"`
 	History   []Event `json:"history"` // recent state changes, repairs and disk space events, oldest first
+	// Held reports that the backend has failed, and that only [Mirror.Recover] fills it, because its disk
+	// is missing or was restored. NeedsRollback reports that its recovery needs [RecoverOptions.Rollback].
+	Held          bool `json:"held,omitempty"`
+	NeedsRollback bool `json:"needs_rollback,omitempty"`
 }
 
 // MayBeLost reports whether the backend has a fault but is kept in sync because there is no
@@ -131,8 +136,10 @@ func (b *backend) statusLocked() BackendStatus {
 			Faults:     b.faults.Load(),
 			Repairs:    b.repairs.Load(),
 		},
-		History:   slices.Clone(snap.history),
-		Successor: snap.successorReason,
+		History:       slices.Clone(snap.history),
+		Successor:     snap.successorReason,
+		Held:          snap.state == StateFailed && errors.Is(snap.cause, errHeld),
+		NeedsRollback: snap.state == StateFailed && needsRollback(snap.cause),
 	}
 	if snap.state == StateInSync {
 		s.LastTID = last

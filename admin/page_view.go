@@ -281,7 +281,7 @@ func nextStep(b Backend, host string, level access) string {
 	switch {
 	case present.MayBeLost(b.State, b.Reason):
 		return capitalize(hintLastCopy) + "."
-	case b.State == present.Failed && isHeld(b.Reason):
+	case b.Held:
 		return "Do what the error above says. Only to overwrite this backend where it is now, " + then
 	case b.State == present.Failed && b.RoomWarning != "":
 		return "Free space on its disk, fix any other error shown above, then " + then

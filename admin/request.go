@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/mirror/health"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 	"github.com/zeoraid/raidstorage/internal/text/nearest"
 )
@@ -227,7 +228,7 @@ func (q *request) result(j *job, done string) Message {
 	if f, p := end.Failure, q.packProgress; f != nil && f.Hint == "" && p != nil && len(p.Packed) > 0 {
 		f.Hint = "the history is already removed from " + strings.Join(p.Packed, ", ") + "; fix the error, then pack again"
 	}
-	if f := end.Failure; f != nil && q.op == OpPack && strings.Contains(f.Text, "-ignore-backup") {
+	if f := end.Failure; f != nil && q.op == OpPack && errors.Is(j.err, health.ErrPackNeedsBackup) {
 		f.Hint = ignoreBackupHint(q.body)
 	}
 	if errors.Is(j.err, context.Canceled) && q.s.ctx.Err() == nil && q.backend != "" {

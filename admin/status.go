@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/disk/placement"
 	"github.com/zeoraid/raidstorage/internal/mirror/packtime"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 	"github.com/zeoraid/raidstorage/internal/text/nearest"
@@ -118,6 +117,7 @@ type Backend struct {
 	State           string               `json:"state"`           // in sync, suspect, failed, recovering, disabled, following, standby
 	Reason          string               `json:"reason,omitempty"`
 	Hint            string               `json:"hint,omitempty"` // advice for the operator
+	Held            bool                 `json:"held,omitempty"` // see [raidstorage.BackendStatus.Held]
 	Since           time.Time            `json:"since"`
 	LastTID         TID                  `json:"last_tid"`
 	LagTransactions int64                `json:"lag_transactions"` // -1 if unknown
@@ -328,7 +328,7 @@ func backendOf(b raidstorage.BackendStatus, usage monitor.Room) Backend {
 		hint = "free space on its disk and fix any other reported error, then run: " + cmdline.OnBackend("recover", b.Name, "-wait")
 	}
 	return Backend{
-		Name: b.Name, Place: b.Place, Role: b.Role.String(), Configured: b.Configured.String(), State: b.State.String(), Reason: oneLine(b.Reason), Successor: oneLine(b.Successor), Hint: hint, Since: b.Since, LastTID: TID(b.LastTID),
+		Name: b.Name, Place: b.Place, Role: b.Role.String(), Configured: b.Configured.String(), State: b.State.String(), Reason: oneLine(b.Reason), Successor: oneLine(b.Successor), Hint: hint, Since: b.Since, Held: b.Held, LastTID: TID(b.LastTID),
 		LagTransactions: b.LagTransactions, LagBytes: b.LagBytes, Lag: b.Lag, Counters: b.Counters, Latency: b.Latency,
 		Recovery: recoveryOf(b.Recovery), History: changesOf(b.History), SizeBytes: usage.Size(), FreeBytes: usage.Free, DiskBytes: usage.Disk, RoomWarning: oneLine(usage.Low),
 	}
@@ -348,18 +348,12 @@ const hintLowSpace = "delete unneeded files, such as a Data.fs.old from an earli
 // hintLastCopy is the advice for a faulty backend that is the last one in sync.
 const hintLastCopy = "recover or add another backend before you stop the server: stopping it may lose the data on this backend"
 
-// isHeld reports whether the mirror declines to fill a failed backend, so that recovering it is no routine step.
-func isHeld(reason string) bool { return strings.Contains(reason, placement.OnlyRecover) }
-
-// needsRollback reports whether a recovery was refused with the advice to roll back, so that a plain one would fail again.
-func needsRollback(reason string) bool { return strings.Contains(reason, " with rollback") }
-
 // hintFor returns advice for the operator about a backend, or "".
 func hintFor(b raidstorage.BackendStatus) string {
-	if b.State == raidstorage.StateFailed && isHeld(b.Reason) {
+	if b.Held {
 		return "do what the reason says; only to overwrite this backend where it is now, run: " + cmdline.OnBackend("recover", b.Name, "-wait")
 	}
-	if b.State == raidstorage.StateFailed && needsRollback(b.Reason) {
+	if b.NeedsRollback {
 		return "inspect the data that only this backend has; to set it aside and resync the backend, run: " + cmdline.OnBackend("recover", b.Name, "-rollback", "-wait")
 	}
 	if b.Role != storage.RoleFull && b.State == raidstorage.StateFailed {

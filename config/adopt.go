@@ -14,6 +14,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/disk/portablefs"
+	"github.com/zeoraid/raidstorage/internal/text/legacy"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -95,8 +96,8 @@ func (c *Config) Adopt(ctx context.Context, mirror string, to raidstorage.Regist
 	switch {
 	case stored.Epoch > 0 && stored.Mirror != record.Mirror:
 		return &storage.InvalidError{Op: "adopt", Reason: fmt.Sprintf("the cluster already has a different mirror named %s; if the membership record in %s is obsolete, move that directory away; if the cluster's record is obsolete, rename the cluster, as in <cluster new>, and move the state directories of its other hosts away", mirror, plaintext.Line(m.StateDir))}
-	case stored.Epoch == 0 || strings.HasPrefix(stored.Reason, movedReason):
-		// A leader first changes the record. So if it still has movedReason, no host has led with
+	case stored.Epoch == 0 || stored.MovedAt == stored.Epoch || legacy.Moved(stored.Reason):
+		// A leader first changes the record. So if the move was its last change, no host has led with
 		// it, and this server may have continued standalone since the earlier attempt.
 		if err := standalone.moveRecord(ctx, record, stored.Epoch+1, from, to, c.Cluster.Self); err != nil {
 			return err
@@ -119,9 +120,6 @@ func (m *Mirror) standalone(host string) *Mirror {
 	return &v
 }
 
-// movedReason starts the Reason of a record that was moved.
-const movedReason = "moved to the cluster"
-
 // moveRecord stores the record of the standalone mirror m in the cluster's membership store, with
 // the given epoch.
 func (m *Mirror) moveRecord(ctx context.Context, record raidstorage.Membership, epoch uint64, from *raidstorage.FileRegister, to raidstorage.Register, host string) error {
@@ -141,9 +139,9 @@ func (m *Mirror) moveRecord(ctx context.Context, record raidstorage.Membership, 
 	if _, err := to.Reserve(ctx, marks, raidstorage.Marks{}); err != nil { // a record must not exist without its marks
 		return err
 	}
-	record.Reason = fmt.Sprintf("%s, at epoch %d", movedReason, record.Epoch)
+	record.Reason = fmt.Sprintf("moved to the cluster, at epoch %d", record.Epoch)
 	record.Interim = true // the backends of the other hosts are empty (rule O11)
-	record.Epoch, record.Time = epoch, time.Now().UTC()
+	record.Epoch, record.MovedAt, record.Time = epoch, epoch, time.Now().UTC()
 	return to.CompareAndSet(ctx, record)
 }
 

@@ -103,7 +103,7 @@ func (c *Config) open(ctx context.Context, logger *slog.Logger, start opening.St
 	for _, v := range c.Storages {
 		s, err := o.open(ctx, v, logger.With("storage", v.Name), start)
 		if err != nil {
-			return nil, errors.Join(fmt.Errorf("storage %s: %w", v.Name, err), o.Close())
+			return nil, errors.Join(&opening.StorageError{Name: v.Name, Err: err}, o.Close())
 		}
 		o.Storages[v.Name], o.storages = s, append(o.storages, resource{s, v.Name})
 	}

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"io"
 	"log/slog"
 	"maps"
@@ -107,11 +106,11 @@ func (o *Opened) reopen(ctx context.Context, closed []Storage, logger *slog.Logg
 	for _, v := range closed {
 		s, err := o.open(ctx, v, logger.With("storage", v.Name), start)
 		if err != nil {
-			return fmt.Errorf("storage %s: %w", v.Name, err)
+			return &opening.StorageError{Name: v.Name, Err: err}
 		}
 		o.Storages[v.Name], o.storages = s, append(o.storages, resource{s, v.Name})
 		if ends[v.Name], err = s.LastTID(ctx); err != nil {
-			return fmt.Errorf("storage %s: %w", v.Name, err)
+			return &opening.StorageError{Name: v.Name, Err: err}
 		}
 	}
 	if o.tracker != nil {

@@ -115,7 +115,7 @@ func (o *Opened) openMirrors(ctx context.Context, all []Storage, configs []raids
 		if errs[i] == nil {
 			o.Storages[v.Name], o.storages = mirrors[i], append(o.storages, resource{mirrors[i], v.Name})
 		} else if first == nil {
-			first = fmt.Errorf("storage %s: %w", v.Name, errs[i])
+			first = &opening.StorageError{Name: v.Name, Err: errs[i]}
 		}
 		if errtype.Is[*raidstorage.StartError](errs[i]) {
 			refused = append(refused, v.Name)

@@ -223,6 +223,7 @@ type Storage struct {
 
 	spills   map[*spill]struct{}
 	broken   string // why the storage has become read-only
+	brokenBy error  // the error in broken
 	closed   bool
 	closeErr error
 	done     chan struct{} // closed when Close has completed
@@ -448,6 +449,7 @@ func (s *Storage) fail(reason string, err error) {
 	first := s.broken == ""
 	if first {
 		s.broken = reason + ": " + err.Error() + "; fix the cause, then reopen the storage"
+		s.brokenBy = err
 	}
 	s.mu.Unlock()
 	if first {

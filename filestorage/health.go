@@ -9,7 +9,6 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"strings"
 	"syscall"
 	"time"
 
@@ -116,20 +115,21 @@ func (s *Storage) pathMatches() (bool, error) {
 	return err == nil && os.SameFile(*open, there), err
 }
 
-const replacedReason = "the path no longer refers to the open data file"
+// errReplaced follows the path of the data file.
+var errReplaced = errors.New("was renamed, removed or replaced while it was open")
 
 // wasReplaced reports whether failReplaced has made the storage read-only.
 func (s *Storage) wasReplaced() bool {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	return strings.HasPrefix(s.broken, replacedReason)
+	return errors.Is(s.brokenBy, errReplaced)
 }
 
 // failReplaced makes the storage read-only because its file was replaced, and returns the error.
 func (s *Storage) failReplaced() error {
-	err := fmt.Errorf("%s was renamed, removed or replaced while it was open: this server still has the old file open and no longer writes to it", s.path)
+	err := fmt.Errorf("%s %w: this server still has the old file open and no longer writes to it", s.path, errReplaced)
 	if !s.readOnly {
-		s.fail(replacedReason, err)
+		s.fail("the path no longer refers to the open data file", err)
 	}
 	return err
 }

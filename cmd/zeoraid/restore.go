@@ -191,7 +191,7 @@ func (e env) restoreSite(ctx context.Context, f *restoreFlags) int {
 		sayClosing()
 		return e.runRestore(ctx, f, plan, newDirs)
 	case plan.Empty() && plan.Earlier != nil:
-		f.say(e, decision.Advice("to withdraw the earlier restore", confirmed))
+		f.say(e, restore.Advice(plan.Config, "to withdraw the earlier restore", confirmed))
 	case !plan.Empty():
 		if len(newDirs) > 0 {
 			f.say(e, "these directories will be created, so mount their disks first: "+strings.Join(newDirs, ", "))
@@ -203,7 +203,7 @@ func (e env) restoreSite(ctx context.Context, f *restoreFlags) int {
 			}
 			f.say(e, "the server is running: the restore also discards what clients commit"+where+" until then, and they reconnect")
 		}
-		f.say(e, "nothing was changed; "+decision.Advice("to restore", confirmed))
+		f.say(e, "nothing was changed; "+restore.Advice(plan.Config, "to restore", confirmed))
 	}
 	sayClosing()
 	return exitClean
@@ -265,7 +265,7 @@ func (e env) runRestore(ctx context.Context, f *restoreFlags, plan *restore.Plan
 	case err != nil:
 		return e.restoreFailed(f, location.Refuse("to see its state, run: "+restore.Command(plan.Config), "the restore is stored, but its result is unknown: %v", err))
 	case d.Problem != "":
-		return e.restoreFailed(f, location.Refuse(decision.Advice("to preview it again", d.Command), "the restore is %s: %s", d.State, d.Problem))
+		return e.restoreFailed(f, location.Refuse(restore.Advice(plan.Config, "to preview it again", d.Command), "the restore is %s: %s", d.State, d.Problem))
 	case d.Active() && plan.Running:
 		return e.restoreFailed(f, location.Refuse("see the server's log; start any stopped host, and restart a server that was upgraded while it ran",
 			"the restore is stored, but the server has not applied it yet"))
@@ -296,7 +296,7 @@ func (e env) runRestore(ctx context.Context, f *restoreFlags, plan *restore.Plan
 	report := jsonRestore{Type: "report", State: d.State}
 	if d.Before() != 0 {
 		report.Back = restore.Back(plan.Config, d)
-		f.say(e, decision.Advice("to take it back", report.Back))
+		f.say(e, restore.Advice(plan.Config, "to take it back", report.Back))
 	} else if plan.Discards() {
 		f.say(e, "the resync saves what is discarded; to list the saved histories for -from, run: "+restore.Command(plan.Config))
 	}

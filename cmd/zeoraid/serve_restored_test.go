@@ -87,3 +87,21 @@ func TestRestoredVolumeWarnsUntilAcknowledged(t *testing.T) {
 	s, _ = serveMachine(t, dir)
 	awaitStatusText(t, s, exitClean, "optimal")
 }
+
+func TestRefusedStartOffersThePreviewOfARecovery(t *testing.T) {
+	t.Parallel()
+	dir := emptyMachine(t, "open-timeout 1m")
+	s, stop := serveMachine(t, dir)
+	commitOne(t, s.zeo, 0)
+	awaitStatusText(t, s, exitClean, "optimal")
+	expectOutput(t, exitClean, "disabled", "disable", "-admin", s.admin, "a")
+	commitOne(t, s.zeo, 1)
+	stop()
+	conf, err := os.ReadFile(dir + "/zeo.conf")
+	impatient := strings.Replace(string(conf), "open-timeout 1m", "open-timeout 2s", 1)
+	must(t, err, os.WriteFile(dir+"/zeo.conf", []byte(impatient), 0o600), os.Remove(dir+"/b/Data.fs"))
+	status, _, errs := runContext(t.Context(), "serve", "-config", dir+"/zeo.conf", "-admin", "none")
+	if status == exitClean || !strings.Contains(errs, "preview a recovery, run: zeoraid restore") {
+		t.Errorf("status %d\n%s", status, errs)
+	}
+}

@@ -2,6 +2,15 @@ package opening
 
 import "strings"
 
+// StorageError reports which storage of a configuration has failed to open.
+type StorageError struct {
+	Name string
+	Err  error
+}
+
+func (e *StorageError) Error() string { return "storage " + e.Name + ": " + e.Err.Error() }
+func (e *StorageError) Unwrap() error { return e.Err }
+
 // RefusedError reports which mirrors of a leader have refused to start. Err is the error of the first
 // mirror that has failed.
 type RefusedError struct {

@@ -38,10 +38,7 @@ func New(path string) *Guard {
 // HungError reports that a disk does not respond. It matches [context.DeadlineExceeded].
 type HungError struct{ Path string }
 
-// NotResponding ends the text of a [HungError]. Hosts of a cluster see only the text of each other's faults.
-const NotResponding = " is not responding"
-
-func (e *HungError) Error() string { return "the disk of " + e.Path + NotResponding }
+func (e *HungError) Error() string { return "the disk of " + e.Path + " is not responding" }
 func (e *HungError) Unwrap() error { return context.DeadlineExceeded }
 
 // Hung reports whether a call has timed out and is still running.

@@ -71,9 +71,6 @@ func (s State) unmounted(accepted State) string {
 	return ""
 }
 
-// OnlyRecover is part of the reason of every held backend, whose status needs a hint of its own.
-const OnlyRecover = "only recover fills this backend"
-
 // HeldError reports that a backend is not created or filled without an operator.
 type HeldError struct {
 	Reason   string

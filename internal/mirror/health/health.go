@@ -3,10 +3,14 @@
 package health
 
 import (
+	"errors"
 	"time"
 
 	"github.com/zeoraid/raidstorage/storage"
 )
+
+// ErrPackNeedsBackup is wrapped by the refusal of a pack that could remove history which a backup lacks.
+var ErrPackNeedsBackup = errors.New("pack refused")
 
 // Monitor is the health of a mirror.
 type Monitor interface {

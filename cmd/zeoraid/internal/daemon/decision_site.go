@@ -65,9 +65,9 @@ func (s *site) Save(d *decision.Decision) error {
 	switch {
 	case err != nil:
 	case d.State == decision.Suspended:
-		s.logger.Warn("restore suspended", "reason", d.Problem, "hint", decision.Advice("to preview it again", d.Command))
+		s.logger.Warn("restore suspended", "reason", d.Problem, "hint", restore.Advice(s.env.cfg, "to preview it again", d.Command))
 	case d.State == decision.Applied && d.Before() != 0:
-		s.logger.Warn("restore applied", "command", d.Command, "hint", decision.Advice("to take it back", restore.Back(s.env.cfg, d)))
+		s.logger.Warn("restore applied", "command", d.Command, "hint", restore.Advice(s.env.cfg, "to take it back", restore.Back(s.env.cfg, d)))
 	case d.State == decision.Applied:
 		s.logger.Warn("restore applied", "command", d.Command)
 	}

@@ -114,7 +114,7 @@ func (s *standalone) whyIncomplete() string {
 	if len(closed) == 0 {
 		return ""
 	}
-	return "mirror " + strings.Join(closed, " and mirror ") + " cannot be served after a failed restore; " + decision.Advice("to see why, and repeat it", restore.Command(s.Config))
+	return "mirror " + strings.Join(closed, " and mirror ") + " cannot be served after a failed restore; " + restore.Advice(s.Config, "to see why, and repeat it", restore.Command(s.Config))
 }
 
 // rereadMirrors takes the sections of the named mirrors from the file, as the command has done. The operator may

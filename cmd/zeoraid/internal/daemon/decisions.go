@@ -120,7 +120,7 @@ func (s *decisions) isFresh(d *decision.Decision) bool {
 // leftover describes what remains of a recovery and needs an operator, or returns "".
 func (d *daemon) leftover() string {
 	if latest := d.decisions.latest.Load(); latest != nil && latest.State == decision.Suspended {
-		return "a restore was not applied: " + latest.Problem + "; " + decision.Advice("to repeat or withdraw it", restore.Command(d.Config))
+		return "a restore was not applied: " + latest.Problem + "; " + restore.Advice(d.Config, "to repeat or withdraw it", restore.Command(d.Config))
 	}
 	if err := d.decisions.failure.Load(); err != nil && errors.Is(*err, decision.ErrDamaged) {
 		return (*err).Error()

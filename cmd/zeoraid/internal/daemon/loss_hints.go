@@ -4,6 +4,7 @@ package daemon
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -11,7 +12,6 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/restore"
 	"github.com/zeoraid/raidstorage/config"
-	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 	"github.com/zeoraid/raidstorage/storage"
@@ -69,17 +69,19 @@ func (c *lossCheck) backupHint(inv *inventory, b *backup) string {
 // offerBackups adds to a mirror's refusal how far its archives reach. The refusal suggests a stale backend,
 // and the mirror does not know that an archive may have more.
 func (d *daemon) offerBackups(ctx context.Context, env startEnv, err error) error {
-	if !errtype.Is[*raidstorage.StartError](err) {
+	refusal, refused := errors.AsType[*raidstorage.StartError](err)
+	mirror, named := errors.AsType[*opening.StorageError](err)
+	if !refused || !named {
 		return err
 	}
 	all, failed := d.takeInventory(env)
 	c := &lossCheck{startEnv: env, all: all, unqualified: d.UnqualifiedForce}
 	for _, inv := range all {
-		if failed != nil || !strings.HasPrefix(err.Error(), "storage "+inv.name+": ") {
+		if failed != nil || inv.name != mirror.Name {
 			continue
 		}
 		inv.openArchives(ctx, archiveContactTimeout)
-		if len(inv.archives) == 0 && env.cfg.Path != "" && strings.Contains(err.Error(), "-force") {
+		if len(inv.archives) == 0 && env.cfg.Path != "" && refusal.Forcible {
 			err = fmt.Errorf("%w\nTo compare the backends and preview a recovery%s, run: %s", err, onThisHost(env.cfg), restore.Command(env.cfg))
 		}
 		for _, b := range inv.archives {

@@ -30,10 +30,9 @@ func (d Dir) SetHost(name string) error {
 }
 
 // Advice returns the advice to run the command line of a restore for a purpose, such as "to take it back". In a
-// cluster, it names the host.
-func Advice(purpose, command string) string {
-	if _, rest, ok := strings.Cut(command, " -host "); ok {
-		host, _, _ := strings.Cut(rest, " ")
+// cluster, host is the host to run it on; otherwise it is empty.
+func Advice(purpose, host, command string) string {
+	if host != "" {
 		purpose = "on host " + host + ", " + purpose
 	}
 	return purpose + ", run: " + command

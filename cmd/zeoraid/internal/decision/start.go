@@ -110,7 +110,7 @@ func apply(ctx context.Context, site Site, host string, d *Decision) error {
 
 func (b Barrier) refusal(host string) error {
 	if b.Host == host {
-		return fmt.Errorf("a restore is unfinished; %s", Advice("to preview its completion", b.Command))
+		return fmt.Errorf("a restore is unfinished; %s", Advice("to preview its completion", host, b.Command))
 	}
 	command := strings.Replace(b.Command, " -host "+b.Host, " -host "+host, 1)
 	return fmt.Errorf("host %s has not finished a restore; start it or, if it is lost, run on host %s: %s", b.Host, host, command)

@@ -33,7 +33,8 @@ type History struct {
 	// Command previews its restore. It is empty if the archive cannot restore any of it, or is another mirror's.
 	Command string `json:"command,omitempty"`
 
-	in *Source
+	in   *Source
+	host string // the host to run Command on
 }
 
 // String returns the source and any run.
@@ -51,8 +52,9 @@ func (h History) isUndecided() bool { return h.Missing && h.Run != "" }
 func (p *Plan) listHistories(ctx context.Context) error {
 	for _, m := range p.Mirrors {
 		for _, s := range m.Sources {
+			host := cmp.Or(m.hostFor(s), localHost(p.Config))
 			if s.Foreign {
-				h := History{Source: s.String(), Last: s.Last, Foreign: true, in: s}
+				h := History{Source: s.String(), Last: s.Last, Foreign: true, in: s, host: host}
 				if owner, err := examine.Ask(ctx, s.archive.Ownership); err != nil || !p.hasMirror(owner.ID) {
 					h.Command = p.offer(m, s) // the server may have been started empty by mistake
 				}
@@ -60,10 +62,10 @@ func (p *Plan) listHistories(ctx context.Context) error {
 				continue
 			}
 			if s.hasData() && p.isUnserved(ctx, m, s) {
-				m.Histories = append(m.Histories, History{Source: s.String(), Last: s.Last, Missing: s.isBackup(), Command: p.offer(m, s), in: s})
+				m.Histories = append(m.Histories, History{Source: s.String(), Last: s.Last, Missing: s.isBackup(), Command: p.offer(m, s), in: s, host: host})
 			}
 			for _, t := range s.timelines[min(1, len(s.timelines)):] {
-				m.Histories = append(m.Histories, History{Source: s.String(), Run: t.Run, Last: t.Last, Missing: t.Undecided, Command: p.offerRun(m, s, t), in: s})
+				m.Histories = append(m.Histories, History{Source: s.String(), Run: t.Run, Last: t.Last, Missing: t.Undecided, Command: p.offerRun(m, s, t), in: s, host: host})
 			}
 		}
 	}
@@ -118,13 +120,18 @@ func (p *Plan) offer(m *Mirror, s *Source, flags ...string) string {
 	return p.commandFor(m, s, flags)
 }
 
-// commandFor returns a command for a host that can restore s: one that can read it, and has a backend of m.
-func (p *Plan) commandFor(m *Mirror, s *Source, flags []string) string {
+// hostFor returns a host that can restore s: one that can read it, and has a backend of m. "" means this one.
+func (m *Mirror) hostFor(s *Source) string {
 	if other := find(m.Sources, (*Source).isOnRunningHost); s.isBackup() && m.chooseTarget() == nil && other != nil {
-		s = other
+		return other.Host
 	}
-	if s.Host != "" {
-		return command(p.Config, s.Host, flags)
+	return s.Host
+}
+
+// commandFor returns a command for a host that can restore s.
+func (p *Plan) commandFor(m *Mirror, s *Source, flags []string) string {
+	if host := m.hostFor(s); host != "" {
+		return command(p.Config, host, flags)
 	}
 	if p.Options.KeyFile != "" {
 		flags = append(flags, "-key-file", p.Options.KeyFile)
@@ -163,6 +170,7 @@ func (p *Plan) offerTogether(ctx context.Context) {
 		last, flags, runs = m, append(flags, "-mirror", m.Name, "-from", m.argument(m.joint.in)), append(runs, m.joint.Run)
 	}
 	if len(runs) > 1 {
+		p.togetherHost = last.joint.host
 		p.Together = p.commandFor(last, last.joint.in, append(flags, "-run", strings.Join(runs, runSeparator)))
 	}
 }
@@ -316,11 +324,11 @@ func (m *Mirror) historyLines() (lines []string) {
 		}
 		switch {
 		case h.Foreign && h.Command != "":
-			label, advice = "foreign", "it holds another database, so check its url; "+decision.Advice("to preview replacing this mirror's by it", h.Command)
+			label, advice = "foreign", "it holds another database, so check its url; "+decision.Advice("to preview replacing this mirror's by it", h.host, h.Command)
 		case h.Foreign:
 			label, advice = "foreign", "it holds the database of another mirror, so check its url"
 		case h.Command != "":
-			advice = decision.Advice("to preview it", h.Command)
+			advice = decision.Advice("to preview it", h.host, h.Command)
 		}
 		lines = append(lines, fmt.Sprintf("  %-9s %v ends at %s; %s", label, h, when(h.Last), advice))
 	}
@@ -333,5 +341,5 @@ func (p *Plan) togetherLine() string {
 	if slices.ContainsFunc(p.Mirrors, func(m *Mirror) bool { return m.joint != nil && m.joint.Missing }) {
 		label = "missing"
 	}
-	return decision.Advice("to preview the "+label+" histories together, which splits no transaction", p.Together)
+	return decision.Advice("to preview the "+label+" histories together, which splits no transaction", p.togetherHost, p.Together)
 }

@@ -53,10 +53,20 @@ func (q Request) withSource(m *Mirror, s *Source) string { return q.With("-from"
 
 // Command returns the command line of a restore on the machine that has loaded cfg.
 func Command(cfg *config.Config, flags ...string) string {
-	if cfg.Cluster != nil {
-		return command(cfg, cfg.Cluster.Self, flags)
+	return command(cfg, localHost(cfg), flags)
+}
+
+// Advice is [decision.Advice] for a command on the machine that has loaded cfg.
+func Advice(cfg *config.Config, purpose, command string) string {
+	return decision.Advice(purpose, localHost(cfg), command)
+}
+
+// localHost returns the name of the host that has loaded cfg, or "" outside a cluster.
+func localHost(cfg *config.Config) string {
+	if cfg.Cluster == nil {
+		return ""
 	}
-	return command(cfg, "", flags)
+	return cfg.Cluster.Self
 }
 
 func command(cfg *config.Config, host string, flags []string) string {
@@ -101,6 +111,7 @@ type Plan struct {
 	halfRestored   bool                   // by Earlier
 	aligned        bool                   // all mirrors end at a consistent point
 	checked        map[string]storage.TID // how far the references of each storage have been read
+	togetherHost   string                 // the host to run Together on
 }
 
 // Make examines the site for p.Request, and fills in the other fields. After an error, they show the sources that
