@@ -23,7 +23,7 @@ const (
 	maxReported = 1000
 )
 
-// reportDamage tells the mirror of a damaged transaction, and logs the first one of an operation.
+// reportDamage notifies the mirror of a damaged transaction, and logs the first one of an operation.
 func (s *Storage) reportDamage(tid storage.TID, first bool) {
 	if first {
 		s.log.Warn("backend has a damaged transaction", "backend", s.path, "tid", tid, "hint", `run "zeoraid verify -repair"`)
@@ -33,13 +33,13 @@ func (s *Storage) reportDamage(tid storage.TID, first bool) {
 	}
 }
 
-// damaged reports whether the transaction h fails its checksum or has the damage mark.
+// damaged reports whether the transaction h has the damage mark, or fails a checksum that is not stale.
 func (w *window) damaged(h txnHeader) (bool, error) {
 	if marked, err := w.marked(h); marked || err != nil {
 		return marked, err
 	}
 	_, hasSum, matches, err := w.verifyChecksum(h)
-	return hasSum && !matches && err == nil, err
+	return hasSum && !matches && err == nil && !w.stale(h), err
 }
 
 func (w *window) marked(h txnHeader) (bool, error) {
@@ -202,6 +202,14 @@ func (w *window) headerAndSum(h txnHeader) (header []byte, sum uint32, err error
 		sum, _, err = w.sumOfRecords(h, nil)
 	}
 	return header, sum, err
+}
+
+// certifier keeps txlink.Certifier out of the API of a Storage.
+type certifier struct{ s *Storage }
+
+// Certify implements txlink.Certifier.
+func (c certifier) Certify(ctx context.Context, tid uint64) error {
+	return c.s.declareIntact(ctx, storage.TID(tid))
 }
 
 // declareIntact clears the damage mark of transaction tid, and recomputes its checksum. A crash

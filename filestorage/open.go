@@ -149,6 +149,7 @@ func newStorage(path string, opts Options) *Storage {
 		txlink.SetSavedBlobs(&s.txLink, func(from uint64) []string { return s.savedBlobDirs(storage.TID(from)) })
 	}
 	txlink.SetCopier(&s.txLink, s)
+	txlink.SetCertifier(&s.txLink, certifier{s})
 	if s.clock == nil {
 		s.clock = time.Now
 	}

@@ -29,6 +29,7 @@ type integrity struct {
 	copied   bool // it is not known to be as it was committed
 	mismatch bool
 	marked   bool
+	stale    bool // its mismatch is no damage, but too uncertain for finding garbage
 }
 
 func (i integrity) damaged() bool { return i.mismatch || i.marked }
@@ -50,7 +51,11 @@ func (p *packer) integrityOf(h txnHeader) (integrity, error) {
 		return integrity{}, p.s.ioError("read", err)
 	}
 	found, hasSum, matches, err := w.verifyChecksum(h)
-	return integrity{copied: !hasSum || found.Copied, mismatch: hasSum && !matches, marked: marked}, p.s.readError(nil, err)
+	mismatch := hasSum && !matches
+	if mismatch && err == nil && p.checksumWindow().stale(h) {
+		return integrity{copied: true, marked: marked, stale: true}, nil
+	}
+	return integrity{copied: !hasSum || found.Copied, mismatch: mismatch, marked: marked}, p.s.readError(nil, err)
 }
 
 // checksumWindow returns a window for verifying checksums without moving p.w.
@@ -75,10 +80,12 @@ func (p *packer) checkEarlier(h txnHeader) (retain bool, err error) {
 	}
 	found, err := p.integrityOf(h)
 	switch {
-	case err != nil || !found.damaged():
+	case err != nil:
 		return false, err
-	case p.gc:
+	case p.gc && (found.damaged() || found.stale):
 		p.refusal = p.damageError(h.pos, h.tid, garbageUnknown)
+	case !found.damaged():
+		return false, nil
 	case len(p.kept) > maxRetained:
 		p.refusal = p.damageError(h.pos, h.tid, "too many old revisions cannot be identified safely")
 	}
@@ -103,7 +110,7 @@ func (p *packer) checkLater(h txnHeader) error {
 		return nil
 	}
 	found, err := p.integrityOf(h)
-	if err == nil && found.damaged() {
+	if err == nil && (found.damaged() || found.stale) {
 		return p.damageError(h.pos, h.tid, garbageUnknown)
 	}
 	return err

@@ -56,9 +56,6 @@ func (s *Storage) CheckRecord(record []byte) (whole bool, err error) {
 // MendRecord repairs a damaged record in place and returns the path of a backup of the damaged
 // data. It implements [storage.Mender].
 func (s *Storage) MendRecord(ctx context.Context, oid storage.OID, tid storage.TID, damaged, good []byte) (string, error) {
-	if oid == 0 && len(damaged)+len(good) == 0 {
-		return "", s.declareIntact(ctx, tid)
-	}
 	if len(good) == 0 || len(damaged) != len(good) || bytes.Equal(damaged, good) {
 		return "", &storage.InvalidError{Op: "repair record", Reason: "the damaged and the correct data must differ and have the same length"}
 	}

@@ -28,9 +28,6 @@ type Mender interface {
 	// MendRecord returns the location of the saved damaged data. It also returns an
 	// [*InvalidError] if the record has no data of its own and points to an earlier record.
 	// ctx applies only until the first byte is replaced.
-	//
-	// With oid 0 and no data, MendRecord declares the whole transaction intact: a storage with
-	// checksums stops reporting it as damaged. Other storages may refuse that.
 	MendRecord(ctx context.Context, oid OID, tid TID, damaged, good []byte) (kept string, err error)
 	// BlobStamp returns a value that identifies the current version of a blob file. The
 	// value changes whenever the file is modified through the operating system. It is empty

@@ -154,6 +154,7 @@ const (
 	capPython2    = "python2"       // the backend holds a Python 2 database
 	capPipelining = "FinishStarter" // see session_pipeline.go
 	capDisk       = "disk"          // the host holds the data itself; it does not forward to a ZEO server
+	capCertify    = "certify"       // see txlink.Certifier
 	capReadLog    = "log"           // see log_host.go
 )
 
@@ -195,6 +196,9 @@ func (g *grant) offer() string {
 	}
 	if txlink.SavedBlobs(txlink.Of(g.session.storage), 0) != nil { // a leader redials after a truncation
 		line += " " + capSavedBlobs
+	}
+	if txlink.CertifierOf(g.session.storage) != nil {
+		line += " " + capCertify
 	}
 	if !g.session.remote {
 		line += " " + capDisk

@@ -66,6 +66,7 @@ const (
 	opEndPack      = "end"
 
 	opRepairRecord   = "mend record"
+	opCertify        = "certify"
 	opBlobStamp      = "blob stamp"
 	opVerifyChecksum = "prove"
 	opStageBlob      = "stage blob" // later calls on the connection refer to the staged blob

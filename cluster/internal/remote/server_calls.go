@@ -160,7 +160,7 @@ func (h *rpcHandler) dispatch(req rpcRequest) (with any, lists [][]storage.OID, 
 		return nil, nil, h.appendLog(req)
 	case opTruncate:
 		return nil, nil, h.truncate(req)
-	case opRepairRecord, opBlobStamp, opVerifyChecksum, opStageBlob, opPlaceBlob:
+	case opRepairRecord, opCertify, opBlobStamp, opVerifyChecksum, opStageBlob, opPlaceBlob:
 		with, err = h.repair(req)
 		return with, nil, err
 	case opTakeInventory, opScanInventory, opListInventory:
@@ -276,6 +276,8 @@ func (h *rpcHandler) repair(req rpcRequest) (with any, err error) {
 			return h.session.Prove(req.ctx, r.TID, nil)
 		}
 		return h.session.Prove(req.ctx, r.TID, &storage.Record{OID: r.OID, Data: req.payload})
+	case opCertify:
+		return nil, h.session.Certify(req.ctx, uint64(r.TID))
 	case opRepairRecord:
 		half := len(req.payload) / 2
 		return h.session.MendRecord(req.ctx, r.OID, r.TID, req.payload[:half], req.payload[half:])

@@ -1,6 +1,7 @@
 // Package txlink holds what the transactions of View and Transact share through a storage, without
 // adding to its public API: a pack stamp, queues for contended objects, and a check of the records of
-// blobs. It also shows a resync where the storage has saved blobs. All are optional.
+// blobs. It also shows a resync where the storage has saved blobs, and gives a repair its
+// [Certifier]. All are optional.
 package txlink
 
 import (
@@ -17,6 +18,7 @@ type Link struct {
 
 	blobRecord func([]byte) error
 	savedBlobs func(from uint64) []string
+	certifier  Certifier
 }
 
 func (l *Link) link() *Link { return l }

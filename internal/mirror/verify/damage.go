@@ -5,7 +5,7 @@ package verify
 // version, or when an operator accepts it. The intact version is, in this order:
 //
 //   - a copy that is unchanged since its commit;
-//   - the version in an archive, which takes no damaged transactions;
+//   - the version in an archive, unless it has the damage mark;
 //   - any other copy without damage, unless it equals one that fails its checksum. Older releases
 //     copied damage without marking it.
 
@@ -20,6 +20,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -273,7 +274,11 @@ func (v *verification) rewrite(ctx context.Context, c *txnCopy, intact *compare.
 		f.Detail += "; previous content saved in " + saved
 		v.mapObject(r.OID, nil) // the graph may have the wrong copy
 	}
-	if _, err := write(func(ctx context.Context) (string, error) { return repairer.MendRecord(ctx, 0, c.TID, nil, nil) }); err != nil {
+	certifier := txlink.CertifierOf(c.replica.Storage())
+	if certifier == nil {
+		return errors.New("the backend cannot clear a damage mark")
+	}
+	if _, err := write(func(ctx context.Context) (string, error) { return "", certifier.Certify(ctx, uint64(c.TID)) }); err != nil {
 		return err
 	}
 	if c.Damaged = false; !v.wasRepaired(f.Backend) {
