@@ -322,6 +322,9 @@ func (r *recovery) lastCommon(ctx context.Context) (compare.Fork, error) {
 	if err == nil {
 		return c, nil
 	}
+	if r.needsNoComparison(ctx, err) {
+		return compare.Fork{Empty: true, SourceHorizon: r.sources.known[source].horizon}, nil
+	}
 	r.probeSource(ctx, source)
 	if errtype.Is[*compare.TargetError](err) {
 		return c, &BackendError{Backend: r.b.cfg.Name, Op: "compare", Err: err}
@@ -670,9 +673,13 @@ func (r *recovery) copyLast(ctx context.Context, last TID, free func()) (inTime 
 // sameEnd verifies, under the target's commit lock, that its last transaction equals the source's
 // (rule V8).
 func (r *recovery) sameEnd(ctx context.Context, source *session, last TID) error {
-	want, err := onWorker(ctx, r.m, "compare", source, func(ctx context.Context) (compare.Digest, error) {
+	copied := last > r.found.Last
+	want, err := onWorker(ctx, r.m, "compare", source, func(ctx context.Context) (*compare.Digest, error) {
 		d, _, err := compare.DigestAt(ctx, source.timed, last)
-		return d, err
+		if copied && r.mustBridge(err) { // the target has the only readable version
+			return nil, nil
+		}
+		return &d, err
 	})
 	if err != nil {
 		return err
@@ -683,9 +690,9 @@ func (r *recovery) sameEnd(ctx context.Context, source *session, last TID) error
 	}
 	defer r.m.abortAll(ctx, []voter{tails[0].voter})
 	if last <= max(r.found.TargetHorizon, r.found.SourceHorizon, r.m.ledger.current().PackHorizon) {
-		want = tails[0].digest // a pack may have removed records; it was compared earlier
+		want = nil // a pack may have removed records; it was compared earlier
 	}
-	if tails[0].last != last || tails[0].digest != want {
+	if differs := want != nil && tails[0].digest != *want; differs || tails[0].last != last {
 		return fmt.Errorf("resync target ends at %v, but the other backends end at %v", tails[0].last, last)
 	}
 	r.m.oids.raise(tails[0].oid) // rule C9

@@ -284,7 +284,7 @@ func (r *recovery) findSources(ctx context.Context) error {
 		if _, known := r.sources.known[s]; known || r.sources.failed[s] {
 			continue
 		}
-		horizon, err := compare.PackHorizon(ctx, s.timed)
+		horizon, err := r.horizonOf(ctx, s)
 		if err != nil {
 			if ctx.Err() != nil {
 				return ctx.Err()

@@ -60,6 +60,30 @@ func (r *recovery) intactLog(ctx context.Context, source *session, from, through
 	}
 }
 
+// mustBridge reports whether err shows that a part of the only in-sync backend is unreadable.
+func (r *recovery) mustBridge(err error) bool {
+	return isUnreadable(err) && len(r.m.view.Load().sessions) == 1
+}
+
+// horizonOf returns the last packed transaction of s, or the recorded pack time if a bad sector hides it.
+func (r *recovery) horizonOf(ctx context.Context, s *session) (TID, error) {
+	horizon, err := compare.PackHorizon(ctx, s.timed)
+	if record := r.m.ledger.current(); r.mustBridge(err) && !slices.Contains(record.Unpacked, s.b.cfg.Name) {
+		return record.PackHorizon, nil
+	}
+	return horizon, err
+}
+
+// needsNoComparison reports whether the target is empty, and failure, the error of its comparison, is a bad
+// sector that the copy may bridge.
+func (r *recovery) needsNoComparison(ctx context.Context, failure error) bool {
+	if !r.mustBridge(failure) || errtype.Is[*compare.TargetError](failure) {
+		return false
+	}
+	end, err := r.target.timed.LastTID(ctx)
+	return end == 0 && err == nil
+}
+
 // otherSources returns the sessions that can stand in for source.
 func (r *recovery) otherSources(source *session) []*session {
 	return slices.DeleteFunc(slices.Clone(r.m.view.Load().sessions), func(s *session) bool {
@@ -106,10 +130,12 @@ func intactOn(ctx context.Context, sessions []*session, damaged *Transaction) it
 // replaceDamaged returns the archived version of a damaged transaction, or nil.
 func (r *recovery) replaceDamaged(ctx context.Context, source *session, damaged *Transaction) *Transaction {
 	if damaged.TID >= r.m.view.Load().last {
-		return nil // the ends of the logs must be equal (rule V8)
+		if _, _, err := compare.DigestAt(ctx, source.timed, damaged.TID); !r.mustBridge(err) {
+			return nil // the ends of the logs must be equal (rule V8)
+		}
 	}
 	archived, _ := r.archived(ctx, damaged.TID, damaged.TID) // a failure is logged
-	if archived == nil || archived.Status == StatusPacked && damaged.Status != StatusPacked {
+	if archived == nil || archived.Damaged || archived.Status == StatusPacked && damaged.Status != StatusPacked {
 		return nil
 	}
 	meta, records := archived.Meta, archived.Records
@@ -146,18 +172,18 @@ func (r *recovery) restOfGap(ctx context.Context, source *session, from, through
 }
 
 // replaceUnreadable returns the archived version of the first transaction in a range that the only source
-// has failed to read, or nil if the archives have none. It returns that failure if they cannot stand in.
+// has failed to read, or nil if the archives show that there is none. It returns that failure if they cannot stand in.
 func (r *recovery) replaceUnreadable(ctx context.Context, source *session, from, through TID, failure error) (*Transaction, error) {
 	if !isUnreadable(failure) || len(r.otherSources(source)) > 0 {
 		return nil, failure
 	}
 	state := r.sources.known[source]
 	for from <= through {
-		archived, err := r.archived(ctx, from, through)
-		if err != nil {
+		archived, err := r.archived(ctx, from, MaxTID)
+		if err != nil || archived == nil { // an archive that ends here may lack a part of the gap
 			return nil, failure
 		}
-		if archived == nil {
+		if archived.TID > through {
 			break
 		}
 		meta, packed := archived.Meta, archived.TID <= state.horizon
@@ -171,6 +197,9 @@ func (r *recovery) replaceUnreadable(ctx context.Context, source *session, from,
 		}
 		if packed {
 			meta.Status = StatusPacked
+		}
+		if archived.Damaged {
+			meta.Extension = checksum.MarkDamaged(uint64(meta.TID), meta.Extension)
 		}
 		if len(records) > 0 || meta.TID >= state.horizon {
 			r.sources.damage.gap = failure
@@ -219,12 +248,12 @@ func isUnreadable(err error) bool {
 	return errtype.Is[*CorruptError](err) || errors.Is(err, syscall.EIO)
 }
 
-// archived returns the first archived transaction in a range, or nil.
+// archived returns the first archived transaction in a range, which may be damaged, or nil.
 func (r *recovery) archived(ctx context.Context, from, through TID) (*compare.Version, error) {
 	if r.sources.damage.archiveHung {
 		return nil, context.DeadlineExceeded
 	}
-	version, name, err := r.m.verifier.Archived(ctx, from, through, r.m.readTimeout())
+	version, name, err := r.m.verifier.BestArchived(ctx, from, through, r.m.readTimeout())
 	if err != nil && ctx.Err() == nil {
 		r.sources.damage.archiveHung = errors.Is(err, context.DeadlineExceeded)
 		r.m.cfg.Logger.Warn("resync cannot read a backup", "backup", name, "err", err)
@@ -247,4 +276,32 @@ func (s *session) withBlobs(meta Meta, records []Record) *Transaction {
 			}
 		}
 	}}
+}
+
+// Salvage implements health.Salvager.
+func (h healthMonitor) Salvage(ctx context.Context, from, through TID) iter.Seq2[*Transaction, error] {
+	return func(yield func(*Transaction, error) bool) {
+		v := h.m.view.Load()
+		ctx, through := checksum.Salvaging(ctx), min(through, v.last)
+		var readable *session
+		for _, s := range v.sessions {
+			for txn, err := range s.timed.Iterate(ctx, from, through) {
+				if err == nil && compare.IsDamaged(txn) {
+					readable = s
+				} else if !isUnreadable(err) { // it may have the transaction intact
+					return
+				}
+				break
+			}
+		}
+		if readable == nil {
+			return
+		}
+		for txn, err := range readable.timed.Iterate(ctx, from, through) {
+			if err == nil {
+				yield(&Transaction{Meta: txn.Meta, Size: txn.Size, Records: verifiedRecords(ctx, v, readable, txn)}, nil)
+			}
+			return
+		}
+	}
 }

@@ -364,6 +364,15 @@ func (t *timedWriter) idle() time.Duration { return time.Since(t.began) - time.D
 // Archived returns the first transaction in a range from an archive that has it intact, or nil. name is
 // that archive, or one that has failed. The blobs of the result cannot be opened.
 func (vr *Verifier) Archived(ctx context.Context, from, through storage.TID, timeout time.Duration) (_ *compare.Version, name string, err error) {
+	version, name, err := vr.BestArchived(ctx, from, through, timeout)
+	if version != nil && version.Damaged {
+		version = nil
+	}
+	return version, name, err
+}
+
+// BestArchived is like [Verifier.Archived], but returns a damaged version if it finds no other.
+func (vr *Verifier) BestArchived(ctx context.Context, from, through storage.TID, timeout time.Duration) (damaged *compare.Version, name string, err error) {
 	if vr.cfg.Archives == nil {
 		return nil, "", nil
 	}
@@ -374,9 +383,12 @@ func (vr *Verifier) Archived(ctx context.Context, from, through storage.TID, tim
 		switch {
 		case failure != nil:
 			name, err = a.Name, failure
-		case version != nil && !version.Damaged && version.TID <= through:
+		case version == nil || version.TID > through:
+		case version.Damaged:
+			damaged = version
+		default:
 			return version, a.Name, nil
 		}
 	}
-	return nil, name, err
+	return damaged, name, err
 }
