@@ -34,7 +34,8 @@ type findings struct {
 	stored  *blobListing
 	missing map[blobName]blobUse // or corrupt
 	summary Summary
-	damage  error // what only a new base can repair
+	marked  []storage.TID // the transactions with the damage mark, sorted
+	damage  error         // what only a new base can repair
 }
 
 // audit checks that the segments and blobs of the latest state are present, uploads missing blobs
@@ -63,6 +64,7 @@ func (s *session) audit(ctx context.Context, sv *survey, h *history) (*findings,
 	}
 	s.upkeep.audited, s.upkeep.chainBytes = time.Now(), f.summary.Bytes
 	s.state.update(func(st *state) { st.LostBlobs = f.summary.LostBlobs })
+	s.state.auditedMarks(f.marked, h.head.last)
 	return f, nil
 }
 
@@ -84,7 +86,7 @@ func (a *Archive) examine(ctx context.Context, h *history) (f *findings, err err
 		}
 	}
 	pieces, reach, _ := h.chain(b)
-	f.summary, err = a.newPoint(h, b, pieces, reach).summarize(ctx, func(tid storage.TID, ref blobRef) bool {
+	f.summary, f.marked, err = a.newPoint(h, b, pieces, reach).summarize(ctx, func(tid storage.TID, ref blobRef) bool {
 		name, use := ref.name(), blobUse{ref, hexTID(tid)} // the latest use is the least likely to be packed
 		if blob := f.stored.find(name); blob.holds(ref) {
 			blob.mark(blobNamed)

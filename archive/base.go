@@ -25,6 +25,8 @@ type draft struct {
 	// that an earlier run has started.
 	limit storage.TID
 	known *Blobs // the blobs that are not read again (rule B10)
+	// replaces describes what a restore reads without this base. It is nil if that is incomplete.
+	replaces *findings
 }
 
 // after returns the last transaction in the stored parts, or 0.
@@ -57,16 +59,19 @@ func (d *draft) addPart(o Object, c *contents) {
 
 // writeBase copies the source's log up to the end of h, or completes an interrupted base, while the
 // log of the run continues. Packs continue too: the base is valid from the pack horizon at its
-// completion. stored is the listing of an audit that followed sv.
-func (s *session) writeBase(ctx context.Context, sv *survey, h *history, stored *blobListing) error {
+// completion. audit is the result of an audit that followed sv.
+func (s *session) writeBase(ctx context.Context, sv *survey, h *history, audit *findings) error {
 	s.state.update(func(st *state) { st.BaseRunning = true })
 	defer s.state.update(func(st *state) { st.BaseRunning = false })
 	d, err := s.newDraft(ctx, h)
 	if err == nil {
-		d.known, err = s.a.indexBlobs(ctx, sv, h, stored)
+		d.known, err = s.a.indexBlobs(ctx, sv, h, audit.stored)
 	}
 	if err != nil {
 		return fmt.Errorf("write base: %w", err)
+	}
+	if h.newestBase() != nil && audit.damage == nil {
+		d.replaces = audit
 	}
 	s.log.Info("backup base started", "run", s.run.id, "tid", d.Through.tid(), "resumed_parts", len(d.Parts))
 	s.removeInterrupted(ctx, sv, d)
@@ -213,6 +218,9 @@ func (s *session) copyParts(ctx context.Context, d *draft) error {
 				skip = 0
 			}
 			continue
+		}
+		if err := s.checkNotWorse(d, txn); err != nil {
+			return err
 		}
 		d.note(txn.Meta)
 		c.earlier, c.known = parts, d.known

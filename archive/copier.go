@@ -8,12 +8,10 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"iter"
 
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/sync/semaphore"
 
-	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/base/readers"
@@ -28,22 +26,6 @@ const (
 	segmentBlobBytes = 1 << 30
 	segmentBlobs     = 2048
 )
-
-// mirror is a source with several backends.
-type mirror interface {
-	IterateVerified(context.Context, storage.TID, storage.TID) iter.Seq2[*storage.Transaction, error]
-}
-
-// verifiedLog iterates over s and verifies the transaction checksums that s has. A mirror
-// replaces a damaged transaction with another backend's.
-func verifiedLog(ctx context.Context, s storage.Storage, from, through storage.TID) iter.Seq2[*storage.Transaction, error] {
-	if v, ok := s.(mirror); ok {
-		return v.IterateVerified(ctx, from, through)
-	}
-	return compare.Verified(ctx, s, deadline.Policy{}, func(ctx context.Context) iter.Seq2[*storage.Transaction, error] {
-		return s.Iterate(ctx, from, through)
-	})
-}
 
 // copier copies transactions of the source into one segment, and uploads their blobs.
 type copier struct {
@@ -90,6 +72,9 @@ func (c *copier) full() bool {
 }
 
 func (c *copier) add(ctx context.Context, txn *storage.Transaction) error {
+	if compare.IsDamaged(txn) {
+		c.s.state.noteMarked(txn.TID)
+	}
 	e := newEntry(txn.Meta)
 	for r, err := range txn.Records {
 		omit := false

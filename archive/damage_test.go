@@ -228,7 +228,7 @@ func TestPackDuringABaseOmitsRemovedBlobs(t *testing.T) {
 
 // Without rule B9: The backup gives corrupted data a valid checksum, and outlives the intact
 // replica.
-func TestCorruptionInTheSourceIsNeverArchived(t *testing.T) {
+func TestCorruptionInTheSourceIsNeverArchivedAsIntact(t *testing.T) {
 	t.Parallel()
 	s, dir := newSite(t, archive.Options{}), t.TempDir()
 	m := fileMirror(t, dir)
@@ -254,9 +254,8 @@ func TestCorruptionInTheSourceIsNeverArchived(t *testing.T) {
 	flip("a.fs", "second")
 	s = newSite(t, archive.Options{})
 	ar := s.archiver()
-	if err := ar.Sync(t.Context(), archive.Source{Storage: m}); err == nil {
-		t.Fatal("a transaction that no backend has intact was archived")
-	}
+	s.ok(ar.Sync(t.Context(), archive.Source{Storage: m}))
+	s.restoresMarks(false, true, false)
 	s.alerts(ar, archive.AlertCorrupt)
 	if got := m.Status().Condition; got != raidstorage.Optimal {
 		t.Errorf("the backup has left the mirror %v", got)

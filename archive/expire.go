@@ -112,6 +112,9 @@ func (a *Archive) expire(ctx context.Context, opts ExpireOptions, collect bool) 
 			return report, err
 		}
 	}
+	if err := a.checkIntactKept(ctx, plan); err != nil {
+		return report, err
+	}
 	var blobs []Object
 	mayFreeBlobs := collect || len(plan.manifests)+len(plan.segments) > 0
 	if cutoff, ok := sv.timelines[0].blobCutoff(anchor); ok && mayFreeBlobs {

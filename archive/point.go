@@ -61,7 +61,7 @@ func (p *Point) Check(ctx context.Context) (Summary, error) {
 		return Summary{}, err
 	}
 	var example string
-	sum, err := p.summarize(ctx, func(tid storage.TID, ref blobRef) bool {
+	sum, _, err := p.summarize(ctx, func(tid storage.TID, ref blobRef) bool {
 		present := stored.holder(ref) != nil
 		if !present && example == "" {
 			example = fmt.Sprintf("%s of object %.16s at %s", ref.Key, ref.OID, when(tid))
@@ -75,9 +75,13 @@ func (p *Point) Check(ctx context.Context) (Summary, error) {
 	return sum, err
 }
 
-// summarize reads the metadata, and calls present for each archived blob.
-func (p *Point) summarize(ctx context.Context, present func(storage.TID, blobRef) bool) (sum Summary, err error) {
+// summarize reads the metadata, and calls present for each archived blob. It also returns the
+// transactions with the damage mark, sorted.
+func (p *Point) summarize(ctx context.Context, present func(storage.TID, blobRef) bool) (sum Summary, marked []storage.TID, err error) {
 	err = p.walk(ctx, 0, p.TID, false, func(_ *contents, e *entry, _ int64) bool {
+		if e.marked() {
+			marked = append(marked, e.TID.tid())
+		}
 		sum.Transactions++
 		sum.Bytes += fileSize(e)
 		for _, ref := range e.Blobs {
@@ -91,7 +95,8 @@ func (p *Point) summarize(ctx context.Context, present func(storage.TID, blobRef
 		}
 		return true
 	})
-	return sum, err
+	slices.Sort(marked)
+	return sum, marked, err
 }
 
 // fileSize returns about how many bytes a transaction takes in a Data.fs.

@@ -22,7 +22,7 @@ func (ar *Archiver) Iterate(ctx context.Context, from, through storage.TID) iter
 	}
 }
 
-// pointWith returns a point that reaches tid, or nil.
+// pointWith returns a point that reaches tid, or nil. It prefers one that has no damage mark there.
 func (ar *Archiver) pointWith(ctx context.Context, tid storage.TID) (*Point, error) {
 	id, err := ar.state.ownRun()
 	if err != nil {
@@ -38,14 +38,33 @@ func (ar *Archiver) pointWith(ctx context.Context, tid storage.TID) (*Point, err
 	}
 	// A new timeline may owe its start to the damage, and then cannot complete a base.
 	own := sv.history(cmp.Or(sv.byID[id], sv.timelines[0].head))
+	var marked *Point
 	for _, h := range append([]*history{own}, sv.sinceAdoption()...) {
 		for _, b := range h.bases {
 			if pieces, reach, _ := h.chain(b); reach >= tid {
 				p := a.newPoint(h, b, pieces, reach)
 				p.detours, p.allowMissing = true, true
-				return p, nil
+				first, err := p.firstFrom(ctx, tid)
+				switch {
+				case err != nil:
+					return nil, err
+				case marked != nil && first.TID.tid() != tid: // a pack has removed it from this base
+				case first.marked():
+					marked, tid = cmp.Or(marked, p), first.TID.tid()
+				default:
+					return p, nil
+				}
 			}
 		}
 	}
-	return nil, nil
+	return marked, nil
+}
+
+// firstFrom returns the first transaction from tid on.
+func (p *Point) firstFrom(ctx context.Context, tid storage.TID) (first entry, err error) {
+	err = p.walk(ctx, tid, p.TID, false, func(_ *contents, e *entry, _ int64) bool {
+		first = *e
+		return false
+	})
+	return first, err
 }

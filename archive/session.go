@@ -235,6 +235,9 @@ func (s *session) hasEnd(ctx context.Context, h *history) (bool, error) {
 		return true, nil
 	}
 	stored, storedPacked, err := s.a.summarize(ctx, p.segment, tid)
+	if err == nil && isDamagedPair(live, stored) {
+		return true, nil
+	}
 	// A base may have been read while its last transaction was being packed.
 	storedPacked = storedPacked || p.inBase && livePacked
 	return err == nil && live.Meta == stored.Meta && (storedPacked || hasRecords(stored, live)) && (livePacked || hasRecords(live, stored)), err

@@ -76,11 +76,12 @@ type state struct {
 
 	mu sync.Mutex // guards the fields below
 	Status
-	isEmpty      bool      // the source has no transaction
-	behindSince  time.Time // zero if everything is archived
-	verifyDue    time.Time // zero if there is no base
-	failingSince time.Time // of taskUpkeep
-	failures     [2]error  // by task
+	isEmpty      bool        // the source has no transaction
+	behindSince  time.Time   // zero if everything is archived
+	verifyDue    time.Time   // zero if there is no base
+	failingSince time.Time   // of taskUpkeep
+	failures     [2]error    // by task
+	marked       storage.TID // the last transaction that a restore yields with the damage mark, or 0
 	damage       error
 	clones       error
 	differing    error
@@ -165,8 +166,7 @@ func (st *state) advanced(tid storage.TID, lostBlobs int64) {
 // report records the result of an attempt, and logs the first of consecutive failures.
 func (st *state) report(task int, err error) {
 	if errtype.Is[*storage.CorruptError](err) {
-		err = &hintedError{kind: errors.Join(err, errCorruptSource), text: err.Error(),
-			hint: `repair the database with "zeoraid verify -repair"; if another tool has rewritten the file, see "zeoraid fs rechecksum"`}
+		err = &hintedError{kind: errors.Join(err, errCorruptSource), text: err.Error(), hint: repairSourceHint}
 	}
 	var before error
 	st.update(func(st *state) {
@@ -247,7 +247,11 @@ func (st *state) alertsLocked(s Status) (alerts []Alert) {
 	if upkeep != nil && s.Run != "" && s.Restorable.From == 0 {
 		add(AlertNoBase, fmt.Errorf("the latest state cannot be restored: %w", upkeep))
 	}
-	add(AlertCorrupt, failure(errCorruptSource))
+	if err := failure(errCorruptSource); err != nil {
+		add(AlertCorrupt, err)
+	} else if st.marked != 0 {
+		add(AlertCorrupt, newError(nil, repairSourceHint, "transaction %v was damaged when it was archived, and a restore has that damage", st.marked))
+	}
 	add(AlertDamaged, st.damage)
 	if s.LostBlobs > 0 {
 		add(AlertLostBlobs, newError(nil, `"zeoraid verify" lists them`, "the backup lacks %s that the database has lost", present.Count(s.LostBlobs, "blob", "blobs")))

@@ -85,7 +85,7 @@ func (s *session) maintainUntil(ctx context.Context) error {
 		}
 		s.upkeep.progress = false
 		recheck := s.recheck
-		if len(s.upkeep.differing) == 0 && s.Status().LostBlobs == 0 {
+		if len(s.upkeep.differing) == 0 && s.Status().LostBlobs == 0 && !s.state.hasMarks() {
 			recheck = nil
 		}
 		select {
@@ -232,7 +232,7 @@ func (s *session) ensureBase(ctx context.Context, scheduled bool) (*survey, erro
 	if time.Now().Before(u.nextBase) && h.newestBase() != nil {
 		return sv, u.postponed
 	}
-	if err := s.writeBase(ctx, sv, h, f.stored); err != nil {
+	if err := s.writeBase(ctx, sv, h, f); err != nil {
 		return sv, err
 	}
 	if f.damage != nil { // a store that keeps damaging data must not receive a base every hour
@@ -271,7 +271,9 @@ func (s *session) needBase(ctx context.Context, sv *survey, h *history, schedule
 			return nil, f.damage
 		}
 	}
-	if due || f.damage != nil || scheduled && found { // segments never change, so only a base can add a blob
+	// Segments never change, so only a base can add a blob or remove a damage mark.
+	improves := scheduled && (found || s.anyRepaired(ctx, f.marked))
+	if due || f.damage != nil || improves {
 		return f, nil
 	}
 	return nil, nil

@@ -253,7 +253,7 @@ func (v *verifier) recheckBlobs(ctx context.Context) error {
 // checkFile restores the point without its blobs, and checks the file.
 func (v *verifier) checkFile(ctx context.Context) error {
 	p := v.point
-	sum, err := p.summarize(ctx, func(storage.TID, blobRef) bool { return true })
+	sum, _, err := p.summarize(ctx, func(storage.TID, blobRef) bool { return true })
 	if err != nil {
 		return err
 	}
@@ -266,10 +266,11 @@ func (v *verifier) checkFile(ctx context.Context) error {
 	if err := v.writeFile(ctx, p, path); err != nil {
 		return err
 	}
-	// Unreadable pickles and dangling references would be faults of the source, not of the archive.
+	// Unreadable pickles, dangling references and damage marks are faults of the source, not of the archive.
+	const kindMarked = "damaged"
 	var finding error
 	_, err = filestorage.Check(ctx, path, filestorage.InspectOptions{Opaque: true, Found: func(f filestorage.Finding) {
-		if !f.Warning && finding == nil {
+		if !f.Warning && f.Kind != kindMarked && finding == nil {
 			finding = newError(ErrDamaged, "", "the restored file is damaged: %s", f.Text)
 		}
 	}})
@@ -365,7 +366,7 @@ func compareLogs(ctx context.Context, restored, source storage.Storage, p *Point
 		}
 		if g.Digest == w.Digest && !more {
 			return nil
-		} else if g.Digest == w.Digest {
+		} else if g.Digest == w.Digest || isDamagedPair(g, w) {
 			continue
 		}
 		tid := min(cmp.Or(g.TID, w.TID), cmp.Or(w.TID, g.TID))
