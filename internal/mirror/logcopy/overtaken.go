@@ -19,7 +19,7 @@ func PackedAfter(ctx context.Context, s storage.Storage, tid storage.TID) (bool,
 	return packed, err
 }
 
-// PackGuard detects a pack that overtakes an iteration, and tells it from a gap that the log had before.
+// PackGuard detects a pack that overtakes an iteration, and distinguishes it from a gap that the log had before.
 type PackGuard struct {
 	source  storage.Storage
 	horizon storage.TID

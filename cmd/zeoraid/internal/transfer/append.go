@@ -70,13 +70,13 @@ func (c *copier) stageRange(ctx context.Context, after, through storage.TID, w *
 	} else if after == 0 {
 		size = c.size
 	}
-	log := c.source.Iterate(blobdir.WithReusable(checksum.Verifying(ctx), c.reusable), after+1, through)
+	log := c.source.Iterate(blobdir.WithReusable(ctx, c.reusable), after+1, through)
 	for txn, err := range c.bridgeGap(ctx, after, c.guardPacks(ctx, after, log)) {
+		if err == nil {
+			err = c.checkDamage(ctx, txn)
+		}
 		if err != nil {
 			return fmt.Errorf("read %v: %w", c.Source, err)
-		}
-		if compare.IsDamaged(txn) {
-			c.warnOnce(fmt.Sprintf(`%v has damaged transactions, which are copied as they are; "zeoraid fs check" or "zeoraid verify" lists them`, c.Source))
 		}
 		done += logcopy.MetaWeight(txn.Meta)
 		blobs := c.result.Blobs
@@ -97,6 +97,25 @@ func (c *copier) stageRange(ctx context.Context, after, through storage.TID, w *
 			return err
 		}
 	}
+	return nil
+}
+
+// checkDamage warns if txn has the damage mark, which the copy keeps. It refuses a wrong checksum in a source
+// file, for which "fs recover" is the tool, and any damage of a file for which a restore may have another source.
+func (c *copier) checkDamage(ctx context.Context, txn *storage.Transaction) error {
+	if !compare.IsDamaged(txn) {
+		return nil
+	}
+	if file, err := storage.Can[storage.Prover](c.source); err == nil {
+		proof, err := file.Prove(ctx, txn.TID, nil)
+		if err != nil {
+			return err
+		}
+		if proof == storage.ProofWrong || c.Staging {
+			return &storage.CorruptError{Storage: c.source.Name(), Offset: -1, TID: txn.TID, Reason: checksum.Mismatch}
+		}
+	}
+	c.warnOnce(fmt.Sprintf(`%v has damaged transactions, which are copied as they are; "zeoraid fs check" or "zeoraid verify" lists them`, c.Source))
 	return nil
 }
 

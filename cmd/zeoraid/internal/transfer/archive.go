@@ -9,7 +9,6 @@ import (
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
-	"github.com/zeoraid/raidstorage/internal/format/checksum"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
 	"github.com/zeoraid/raidstorage/storage"
@@ -127,14 +126,14 @@ func (t *tap) Iterate(ctx context.Context, from, through storage.TID) iter.Seq2[
 			t.after, t.c.written = 0, new(written)
 		}
 		previous := max(from, 1) - 1
-		for txn, err := range t.Storage.Iterate(checksum.Verifying(ctx), from, min(through, t.through)) {
+		for txn, err := range t.Storage.Iterate(ctx, from, min(through, t.through)) {
 			if err == nil {
 				if txn.TID > t.after {
-					txn = t.watch(txn, previous)
+					txn, err = t.watch(txn, previous), t.c.checkDamage(ctx, txn)
 				}
 				previous = txn.TID
 			}
-			if !yield(txn, err) {
+			if !yield(txn, err) || err != nil {
 				return
 			}
 		}

@@ -7,6 +7,7 @@ import (
 	"iter"
 
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
+	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
@@ -62,7 +63,11 @@ func (c *copier) bridgeGap(ctx context.Context, last storage.TID, log transactio
 		for txn, err := range log {
 			if err == nil && first && txn.Status == storage.StatusPacked {
 				var deletions *storage.Transaction
-				if deletions, err = c.missedDeletions(ctx, last, txn.TID); deletions != nil && !yield(deletions, nil) {
+				switch deletions, err = c.missedDeletions(ctx, last); {
+				case deletions == nil:
+				case deletions.TID >= txn.TID: // no tid is free
+					txn = withDeletions(txn, deletions)
+				case !yield(deletions, nil):
 					return
 				}
 			}
@@ -74,19 +79,31 @@ func (c *copier) bridgeGap(ctx context.Context, last storage.TID, log transactio
 	}
 }
 
-// missedDeletions returns the transaction to insert between last and next, or nil.
-func (c *copier) missedDeletions(ctx context.Context, last, next storage.TID) (*storage.Transaction, error) {
+// withDeletions adds the records of deletions to the packed transaction txn. A comparison takes them for
+// records that the pack has removed from the source.
+func withDeletions(txn, deletions *storage.Transaction) *storage.Transaction {
+	out := *txn
+	out.Records = func(yield func(storage.Record, error) bool) {
+		for rec, err := range deletions.Records {
+			if rec.TID = txn.TID; !yield(rec, err) {
+				return
+			}
+		}
+		txn.Records(yield)
+	}
+	return &out
+}
+
+// missedDeletions returns the transaction to insert after last, or nil.
+func (c *copier) missedDeletions(ctx context.Context, last storage.TID) (*storage.Transaction, error) {
 	// A destination that ends with a packed transaction may be an interrupted copy of the same pack.
 	if _, packed, _ := compare.FirstFrom(ctx, c.dest, last, last); !packed {
 		c.Warn(fmt.Sprintf("%v was packed beyond the end of %v, which will lack part of the history after %s", c.Source, c.Dest, describe(last)))
 	}
 	deletions, err := logcopy.Deletions(ctx, c.dest, c.source, last+1)
-	if deletions != nil && deletions.TID >= next {
-		hint := newDestHint
-		if c.unfinished != nil {
-			hint = restartHint
-		}
-		return nil, location.Refuse(hint, "a pack has removed objects that %v still has, and no tid is free for deleting them", c.Dest)
+	if errtype.Is[*storage.CorruptError](err) { // damaged data must not decide what is deleted
+		c.Warn(fmt.Sprintf("%v may keep objects that a pack has removed from %v: %v", c.Dest, c.Source, err))
+		return nil, nil
 	}
 	return deletions, err
 }

@@ -1,13 +1,16 @@
 package transfer
 
 import (
+	"context"
 	"maps"
 	"strings"
+	"sync"
 	"testing"
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -122,4 +125,69 @@ func TestResumedCopyDeletesWhatAPackHasRemoved(t *testing.T) {
 	_, err := Run(t.Context(), job)
 	check(t, err)
 	wantSameObjects(t, create(t, job.Dest), source)
+}
+
+func TestOvertakenCopyDeletesWithoutAFreeTID(t *testing.T) {
+	dir := t.TempDir()
+	job := newJob(file(dir, "db"), file(dir, "copy"))
+	source := create(t, job.Source)
+	put(t, source, 1, "one")
+	last := put(t, source, 2, "two")
+	_, err := Run(t.Context(), job)
+	check(t, err)
+	storagetest.Transact(t, source, storage.Meta{TID: last + 1}, func(txn storage.Txn) error {
+		return txn.Store(t.Context(), 3, 0, []byte(storagetest.Pickled("three")))
+	})
+	deleteAndPack(t, source, 1)
+	for range 2 { // the second run compares what the first has left
+		_, err = Run(t.Context(), job)
+		check(t, err)
+	}
+	wantSameObjects(t, create(t, job.Dest), source)
+}
+
+// overtaking continues each iteration in the current log, as a mirror does when it changes backends.
+type overtaking struct {
+	storage.Forwarder
+	after storage.TID
+	pack  func() // called when the records of that transaction have been read
+}
+
+func (s overtaking) Iterate(ctx context.Context, from, through storage.TID) transactions {
+	return func(yield func(*storage.Transaction, error) bool) {
+		for txn, err := range s.Inner.Iterate(ctx, from, through) {
+			if !yield(txn, err) || err != nil {
+				return
+			}
+			if txn.TID == s.after && !loadhint.ReadsHeadersOnly(ctx) {
+				s.pack()
+				s.Inner.Iterate(ctx, s.after+1, through)(yield)
+				return
+			}
+		}
+	}
+}
+
+func TestServerPackedInTheMiddleOfACopy(t *testing.T) {
+	dir := t.TempDir()
+	source := create(t, file(dir, "db"))
+	put(t, source, 1, "deleted later")
+	middle := put(t, source, 2, "two")
+	_, err := storage.Transact(t.Context(), source, storage.Meta{}, func(tx *storage.Tx) error { return tx.Delete(1) })
+	check(t, err)
+	last := put(t, source, 0, "root")
+	pack := sync.OnceFunc(func() {
+		if err := source.Pack(t.Context(), storage.PackOptions{Through: last}); err != nil {
+			t.Error(err)
+		}
+	})
+	job, warnings := newJob(serve(t, source), file(dir, "copy")), ""
+	job.Warn = func(text string) { warnings += text }
+	// A real connection reads ahead, so the moment of the pack could not be chosen.
+	c := &copier{Job: job, source: overtaking{storage.Forwarder{Inner: source}, middle, pack}}
+	check(t, c.catchUp(t.Context()))
+	check(t, c.publish())
+	if wantSameObjects(t, create(t, job.Dest), source); !strings.Contains(warnings, "will lack part of the history") {
+		t.Errorf("warnings: %q", warnings)
+	}
 }
