@@ -104,7 +104,8 @@ func (s *session) interrupted(ctx context.Context, d *draft, progress, optional 
 	if u.stalls++; progress {
 		u.stalls, u.progress = 0, true
 	}
-	if !optional || s.cfg.NoExpire || !osfile.IsFull(cause) && u.stalls < maxStalls {
+	seemsFull := osfile.IsFull(cause) || u.stalls >= maxStalls
+	if !optional || s.cfg.NoExpire || !seemsFull {
 		return
 	}
 	objects, err := s.a.list(ctx, d.prefix) // also a part whose upload seemed to fail
@@ -170,16 +171,23 @@ func (s *session) removeInterrupted(ctx context.Context, sv *survey, d *draft) {
 	for _, r := range sv.runs {
 		for _, b := range r.bases {
 			for name, o := range b.objects {
-				if _, ok := parsePartName(name); ok && b.interrupted() &&
-					(b.prefix != d.prefix || !slices.ContainsFunc(d.Parts, func(p part) bool { return p.Name == name })) {
+				if _, isPart := parsePartName(name); isPart && b.interrupted() && !d.reuses(b, name) {
 					keys = append(keys, o.Key)
 				}
 			}
 		}
 	}
-	if len(keys) > 0 && !s.cfg.NoExpire && s.clones(sv) == nil && s.isNewestRun(ctx) {
+	if len(keys) == 0 || s.cfg.NoExpire {
+		return
+	}
+	if isOnlyWriter := s.clones(sv) == nil && s.isNewestRun(ctx); isOnlyWriter {
 		_ = s.a.deleteAll(ctx, keys)
 	}
+}
+
+// reuses reports whether d has taken over the named part of b.
+func (d *draft) reuses(b *base, name string) bool {
+	return b.prefix == d.prefix && slices.ContainsFunc(d.Parts, func(p part) bool { return p.Name == name })
 }
 
 // writeParts stores the parts that d lacks, and completes its manifest.

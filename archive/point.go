@@ -211,7 +211,9 @@ func (p *Point) Iterate(ctx context.Context, from, through storage.TID) iter.Seq
 func (p *Point) walk(ctx context.Context, from, through storage.TID, records bool, visit func(*contents, *entry, int64) bool) error {
 	through = min(through, p.TID)
 	pieces := slices.DeleteFunc(slices.Clone(p.pieces), func(x piece) bool {
-		return x.through < from && from > 1 || x.after >= through && through < p.TID || from > through
+		isBefore := x.through < from && from > 1
+		isAfter := x.after >= through && through < p.TID
+		return isBefore || isAfter || from > through
 	})
 	var stopped, complete, unordered bool
 	salvaged := make(salvagedBlobs)

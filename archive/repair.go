@@ -24,20 +24,11 @@ func (ar *Archiver) Iterate(ctx context.Context, from, through storage.TID) iter
 
 // pointWith returns a point that reaches tid, or nil. It prefers one that has no damage mark there.
 func (ar *Archiver) pointWith(ctx context.Context, tid storage.TID) (*Point, error) {
-	id, err := ar.state.ownRun()
-	if err != nil {
-		return nil, err
-	}
-	a, err := ar.open(ctx)
-	if err != nil {
-		return nil, err
-	}
-	sv, err := a.survey(ctx)
-	if err != nil || len(sv.timelines) == 0 {
+	a, sv, own, err := ar.surveyOwn(ctx)
+	if err != nil || own == nil {
 		return nil, err
 	}
 	// A new timeline may owe its start to the damage, and then cannot complete a base.
-	own := sv.history(cmp.Or(sv.byID[id], sv.timelines[0].head))
 	var marked *Point
 	for _, h := range append([]*history{own}, sv.sinceAdoption()...) {
 		for _, b := range h.bases {

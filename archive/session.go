@@ -238,9 +238,14 @@ func (s *session) hasEnd(ctx context.Context, h *history) (bool, error) {
 	if err == nil && isDamagedPair(live, stored) {
 		return true, nil
 	}
+	if err != nil || live.Meta != stored.Meta {
+		return false, err
+	}
 	// A base may have been read while its last transaction was being packed.
-	storedPacked = storedPacked || p.inBase && livePacked
-	return err == nil && live.Meta == stored.Meta && (storedPacked || hasRecords(stored, live)) && (livePacked || hasRecords(live, stored)), err
+	storedPacked = storedPacked || (p.inBase && livePacked)
+	storedIsComplete := storedPacked || hasRecords(stored, live)
+	liveIsComplete := livePacked || hasRecords(live, stored)
+	return storedIsComplete && liveIsComplete, nil
 }
 
 // hasRecords reports whether a has all records of b.

@@ -76,7 +76,7 @@ func (b *builder) etcd(s *section, c *Cluster) {
 		for text := range strings.FieldsSeq(e.value) {
 			u, err := url.Parse(text)
 			switch {
-			case err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Host == "" || u.User != nil || strings.Trim(u.Path, "/") != "" || u.RawQuery != "" || u.Fragment != "":
+			case err != nil || !isEtcdURL(u):
 				s.fault(e.pos, "etcd: %s is not a valid etcd URL; write it as http://HOST:2379, and separate several URLs with spaces", quote(text))
 			case len(v.URLs) == maxEtcdURLs:
 				s.fault(e.pos, "etcd: there are more than %d addresses", maxEtcdURLs)
@@ -101,6 +101,13 @@ func (b *builder) etcd(s *section, c *Cluster) {
 	}
 	b.checkPrivate(passwordPos, "etcd-password-file: the file", v.PasswordFile)
 	etcdTLS(s, v)
+}
+
+// isEtcdURL reports whether u names an HTTP server and nothing else.
+func isEtcdURL(u *url.URL) bool {
+	isHTTP := u.Scheme == "http" || u.Scheme == "https"
+	hasOtherParts := u.User != nil || strings.Trim(u.Path, "/") != "" || u.RawQuery != "" || u.Fragment != ""
+	return isHTTP && u.Host != "" && !hasOtherParts
 }
 
 // etcdTLS reads the keys for https endpoints and checks their files.
@@ -195,9 +202,7 @@ func (b *builder) localHost(pos Pos, v *Cluster) string {
 // checkName rejects a name that is not a single plain word. Names are embedded in etcd keys and in
 // lines of the cluster protocol.
 func (b *builder) checkName(pos Pos, what, name string) {
-	odd := func(r rune) bool {
-		return !('a' <= r && r <= 'z' || 'A' <= r && r <= 'Z' || '0' <= r && r <= '9' || strings.ContainsRune("-_.", r))
-	}
+	odd := func(r rune) bool { return !isNameChar(r) }
 	if strings.ContainsFunc(name, odd) || len(name) > maxName || strings.Trim(name, ".") == "" {
 		b.l.faults.add(pos, fmt.Sprintf("%s must consist of at most %d letters, digits and the characters - _ . but is %s", what, maxName, quote(name)), "")
 	}

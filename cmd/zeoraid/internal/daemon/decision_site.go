@@ -149,9 +149,12 @@ func (inv *inventory) end() (last storage.TID) {
 // mayHaveCommitted reports whether the mirror may have transactions that d has not given up. Without an in-sync
 // backend to ask, any later activity counts.
 func (inv *inventory) mayHaveCommitted(d *decision.Decision) bool {
-	if record := inv.record; record != nil && inv.newest(inv.isCurrent) == nil &&
-		(record.Time.After(d.Stored) || record.Last != nil && record.Last.TID > d.Through) {
-		return true
+	if record := inv.record; record != nil && inv.newest(inv.isCurrent) == nil {
+		changedSince := record.Time.After(d.Stored)
+		committedSince := record.Last != nil && record.Last.TID > d.Through
+		if changedSince || committedSince {
+			return true
+		}
 	}
 	return inv.end() > d.Through
 }

@@ -131,7 +131,7 @@ func (h *host) openTerm(ctx context.Context, t *cluster.Tenure, env startEnv) (*
 		return nil, h.noteRefusal(t, err)
 	}
 	opened, err := opening.Private[*config.Opened]().OpenTerm(ctx, env.cfg, t, h.exporters, h.logger, env.start())
-	if refused, ok := errors.AsType[*opening.RefusedError](err); ok && env.decision == nil && t.ForcedAnew() && !(h.ForceExact && t.ForcedAtStart()) {
+	if refused, ok := errors.AsType[*opening.RefusedError](err); ok && env.decision == nil && h.mayDiscardCommits(t) {
 		forced, failed := h.forceRefused(ctx, env, refused.Mirrors)
 		if failed != nil {
 			return nil, h.noteRefusal(t, failed)
@@ -147,6 +147,12 @@ func (h *host) openTerm(ctx context.Context, t *cluster.Tenure, env startEnv) (*
 	}
 	h.forgetForce()
 	return opened, nil
+}
+
+// mayDiscardCommits reports whether an operator has just forced this takeover, and has left the choice of
+// the backends to the host.
+func (h *host) mayDiscardCommits(t *cluster.Tenure) bool {
+	return t.ForcedAnew() && !(h.ForceExact && t.ForcedAtStart())
 }
 
 func (h *host) startEnv(ctx context.Context, cfg *config.Config, t *cluster.Tenure) startEnv {

@@ -99,6 +99,7 @@ func TestEachReasonDecidesTheSource(t *testing.T) {
 		"forked":             {func(s site) { endAt(s.disk, first-1) }, "have different histories"},
 		"state is nowhere":   {func(s site) { s.disk.End, s.vault.End = 0, 0 }, "no source has the requested state"},
 		"may end early":      {func(s site) { s.vault.End, s.vault.Last = 0, last+1 }, "continues, but lacks"},
+		"passes the time":    {func(s site) { s.At.TID, s.disk.End, s.vault.End, s.vault.Last = first, first, 0, last+1 }, "chose disk"},
 		"only a silent one":  {func(s site) { s.main.Sources = []*Source{{Kind: Backup, Problem: "timeout"}} }, "cannot be read"},
 	} {
 		disk := &Source{Kind: Backend, Name: "disk", End: last, Last: last, log: log}

@@ -108,7 +108,7 @@ func (t *tap) LastTID(ctx context.Context) (storage.TID, error) {
 	return last, nil
 }
 
-// LoadBefore tells the archiver whether a pack has removed a record whose blob is missing. That
+// LoadBefore shows the archiver whether a pack has removed a record whose blob is missing. That
 // cannot happen to a record that is read from an archive.
 func (t *tap) LoadBefore(ctx context.Context, oid storage.OID, before storage.TID) (storage.Revision, error) {
 	if t.c.Source.Kind == location.Archive {
