@@ -122,8 +122,8 @@ func TestResyncSkipsNothingThatTheBackupLacks(t *testing.T) {
 		for oid := range raidstorage.OID(4) {
 			storagetest.Commit(t, b.m, map[raidstorage.OID]string{10 + oid: storagetest.Pickled("not archived")})
 		}
-		start := strings.Index(string(archived), "auditor") - 23 // the last archived transaction, and the next tid
-		if b.rebuildPast(start, len(archived)+8) == nil {
+		start := strings.Index(string(archived), "auditor") - 23 // the last archived transaction, and a part of the next tid
+		if b.rebuildPast(start, len(archived)+3) == nil {
 			mirrorfixture.WantData(t, b.storage("b2"), 10, storagetest.Pickled("not archived"))
 		}
 	})
