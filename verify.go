@@ -12,6 +12,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/inspect/objgraph"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/verify"
+	"github.com/zeoraid/raidstorage/internal/text/legacy"
 )
 
 // VerifyOptions configures [Mirror.Verify].
@@ -97,6 +98,11 @@ type Finding struct {
 	Wrong bool `json:"wrong"`
 	// Repaired is true if the difference was repaired.
 	Repaired bool `json:"repaired,omitempty"`
+	// Outvoted is true if a checksum or a backup shows that another copy is correct, but the backend
+	// stays in service until a repair.
+	Outvoted bool `json:"outvoted,omitempty"`
+	// Lost is true if the finding concerns a blob that no in-sync backend has.
+	Lost bool `json:"lost,omitempty"`
 }
 
 // String describes the finding in one line.
@@ -290,11 +296,13 @@ func publicProgress(p verify.Progress) VerifyProgress {
 }
 
 func (f Finding) internal() verify.Finding {
-	return verify.Finding{Backend: f.Backend, Kind: verify.Kind(f.Kind), OID: f.OID, TID: f.TID, Detail: f.Detail, Wrong: f.Wrong, Repaired: f.Repaired}
+	return verify.Finding{Backend: f.Backend, Kind: verify.Kind(f.Kind), OID: f.OID, TID: f.TID, Detail: f.Detail, Wrong: f.Wrong, Repaired: f.Repaired,
+		Outvoted: f.Outvoted || legacy.Outvoted(f.Detail), Lost: f.Lost || legacy.BlobLost(f.Detail)}
 }
 
 func publicFinding(f verify.Finding) Finding {
-	return Finding{Backend: f.Backend, Kind: FindingKind(f.Kind), OID: f.OID, TID: f.TID, Detail: f.Detail, Wrong: f.Wrong, Repaired: f.Repaired}
+	return Finding{Backend: f.Backend, Kind: FindingKind(f.Kind), OID: f.OID, TID: f.TID, Detail: f.Detail, Wrong: f.Wrong, Repaired: f.Repaired,
+		Outvoted: f.Outvoted, Lost: f.Lost}
 }
 
 // convertAll converts each element of from. The result is nil if from is empty.

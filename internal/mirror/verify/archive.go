@@ -224,10 +224,10 @@ func (v *verification) restoreLost(ctx context.Context, b compare.BlobID, found 
 	}
 	archived := detailArchived + archives[0].name + " has it"
 	if !slices.ContainsFunc(found, func(f Finding) bool { return repairerOf(v.sideNamed(f.Backend)) != nil }) {
-		return withDetail(found, archived+": these backends cannot be repaired, so restore the backup elsewhere and copy the file"), nil
+		return withArchive(found, archived+": these backends cannot be repaired, so restore the backup elsewhere and copy the file"), nil
 	}
 	if !v.repairs() {
-		return withDetail(found, archived+": run verify with repair to restore it"), nil
+		return withArchive(found, archived+": run verify with repair to restore it"), nil
 	}
 	blob, err := v.download(ctx, b, archives)
 	if err != nil {
@@ -244,11 +244,24 @@ func (v *verification) restoreLost(ctx context.Context, b compare.BlobID, found 
 	if !restored {
 		for i := range found {
 			found[i].Detail = detailArchived + blob.archive + " has it: " + found[i].Detail
+			found[i].archived = true
 		}
 		return found, nil
 	}
+	for i := range found {
+		found[i].Lost = false
+	}
 	v.SuspectBlob(b) // for asynchronous replicas
 	return found, v.throttle(ctx)
+}
+
+// withArchive is like withDetail, for a lost blob that an archive has.
+func withArchive(found []Finding, detail string) []Finding {
+	found = withDetail(found, detail)
+	for i := range found {
+		found[i].archived = true
+	}
+	return found
 }
 
 // restoreTo stores a downloaded blob on the replica of f, and records the outcome in f. A failure
@@ -284,7 +297,7 @@ func (v *verification) restoreTo(ctx context.Context, f *Finding, blob downloade
 		f.Detail = fmt.Sprintf("repair failed (%v)", err)
 		return nil
 	}
-	f.Wrong, f.Detail = true, fmt.Sprintf("restored from backup %s, SHA-256 %x", blob.archive, blob.sum.SHA256)
+	f.Wrong, f.Lost, f.Detail = true, false, fmt.Sprintf("restored from backup %s, SHA-256 %x", blob.archive, blob.sum.SHA256)
 	return v.recordRepair(ctx, locked, f, "", nil)
 }
 

@@ -20,7 +20,7 @@ const (
 func (v *verification) reportFlaws() {
 	sides := except(v.active(), func(x *side) bool { return v.wrong[x.Name()] })
 	replaceable := slices.ContainsFunc(sides, func(x *side) bool {
-		suspect := slices.ContainsFunc(v.report.Listed, func(f Finding) bool { return f.Backend == x.Name() && !f.Repaired && !f.lostEverywhere() })
+		suspect := slices.ContainsFunc(v.report.Listed, func(f Finding) bool { return f.Backend == x.Name() && !f.Repaired && !f.Lost })
 		return !suspect && len(v.survey.Flaws(x)) == 0
 	})
 	for _, x := range sides {

@@ -147,7 +147,7 @@ func (v *verification) compareRecord(ctx context.Context, sides []*side, oid sto
 		v.probeBlob(ctx, votes, compare.BlobID{OID: oid, TID: tid})
 	}
 	found := judge(votes, Finding{Kind: RecordDiffers, OID: oid, TID: tid})
-	if v.localErr != nil && slices.ContainsFunc(found, Finding.lostEverywhere) { // the excluded replica may have it
+	if v.localErr != nil && slices.ContainsFunc(found, func(f Finding) bool { return f.Lost }) { // the excluded replica may have it
 		return fmt.Errorf("look for the blob of object %v, transaction %v: %w", oid, tid, v.localErr)
 	}
 	v.found = append(v.found, found...)
@@ -248,7 +248,7 @@ func judge(votes []vote, template Finding) (found []Finding) {
 	if len(counts) == 0 && anyBlobMissing(votes) {
 		for _, b := range votes {
 			f := template
-			f.Backend, f.Kind, f.Detail = b.side.Name(), BlobMissing, detailLostEverywhere
+			f.Backend, f.Kind, f.Lost, f.Detail = b.side.Name(), BlobMissing, true, detailLostEverywhere
 			found = append(found, f)
 		}
 		return found

@@ -72,7 +72,7 @@ func (v *verification) examines(ctx context.Context, f Finding) bool {
 		return false
 	}
 	restorable := f.Kind == BlobMissing && f.Wrong && !v.opts.KeepAll
-	return v.repairs() || restorable || f.lostEverywhere() || v.archivesCanJudge(ctx, compare.BlobID{OID: f.OID, TID: f.TID})
+	return v.repairs() || restorable || f.Lost || v.archivesCanJudge(ctx, compare.BlobID{OID: f.OID, TID: f.TID})
 }
 
 // abortRepairs reports the completed repairs and returns err. It discards the other pending
@@ -86,7 +86,7 @@ func (v *verification) abortRepairs(ctx context.Context, err error) error {
 // repairRecord repairs the wrong copies of a record whose data or blob differs. It returns the
 // findings that replace found.
 func (v *verification) repairRecord(ctx context.Context, oid storage.OID, tid storage.TID, found []Finding) ([]Finding, error) {
-	if found[0].lostEverywhere() {
+	if found[0].Lost {
 		return v.restoreLost(ctx, compare.BlobID{OID: oid, TID: tid}, found)
 	}
 	if !v.repairs() {
@@ -275,7 +275,7 @@ func (v *verification) judgeByChecksums(ctx context.Context, oid storage.OID, ti
 		f.Backend = c.replica.Name()
 		f.Wrong = slices.ContainsFunc(found, func(o Finding) bool { return o.Backend == f.Backend && o.Wrong })
 		if !f.Wrong {
-			f.Detail = detailChecksumWrong
+			f.Outvoted, f.Detail = true, detailChecksumWrong
 		}
 		decided = append(decided, f)
 	}

@@ -86,7 +86,7 @@ func (v *verification) repairBlob(ctx context.Context, oid storage.OID, tid stor
 				majority, c.sum.Size, c.sum.SHA256, correct.Size, correct.SHA256)
 		}
 		if archive != "" && !v.repairs() { // the replica stays in service, awaiting a repair
-			f.Wrong, f.Detail = false, f.Detail+detailOutvoted
+			f.Wrong, f.Outvoted, f.Detail = false, true, f.Detail+detailOutvoted
 		} else if v.repairs() || c.sum == nil && !v.opts.KeepAll {
 			if err := v.replaceBlob(ctx, &f, c, voters, archive != ""); err != nil {
 				return decided, err

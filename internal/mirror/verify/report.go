@@ -6,7 +6,6 @@ package verify
 import (
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/zeoraid/raidstorage/storage"
@@ -85,9 +84,13 @@ type Finding struct {
 	Detail   string
 	Wrong    bool // the other backends show that this backend is wrong
 	Repaired bool
+	Outvoted bool // another copy is known to be correct, but the backend stays in service
+	Lost     bool // no in-sync backend has the blob
+
+	archived bool // an archive has the lost blob
 }
 
-// Details that the code also uses to recognize a finding.
+// Details that several findings share.
 const (
 	detailLost           = "no in-sync backend has the blob" // a prefix
 	detailLostEverywhere = detailLost + ": it can only be restored from a backup"
@@ -118,22 +121,17 @@ func (f Finding) String() string {
 	if f.Repaired {
 		s += " (repaired)"
 	}
-	if !f.Wrong && f.Kind != BlobMissing && f.Kind != Damaged && !strings.HasSuffix(f.Detail, detailOutvoted) {
+	if !f.Wrong && f.Kind != BlobMissing && f.Kind != Damaged && !f.Outvoted {
 		s += " (correct copy unknown)"
 	}
 	return s
 }
 
-// lostEverywhere reports whether f concerns a blob that no replica has.
-func (f Finding) lostEverywhere() bool {
-	return f.Kind == BlobMissing && strings.HasPrefix(f.Detail, detailLost)
-}
-
-// withDetail returns a copy of found in which every finding has the given detail.
+// withDetail returns a copy of found in which every finding has the given detail, and none is outvoted.
 func withDetail(found []Finding, detail string) []Finding {
 	found = slices.Clone(found)
 	for i := range found {
-		found[i].Detail = detail
+		found[i].Detail, found[i].Outvoted = detail, false
 	}
 	return found
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/inspect/objgraph"
@@ -332,13 +331,13 @@ func (v *verification) countMissingBlob(f Finding) {
 	b := compare.BlobID{OID: f.OID, TID: f.TID}
 	switch {
 	case f.Kind != BlobMissing || f.Repaired:
-	case !f.lostEverywhere():
+	case !f.Lost:
 		v.partialBlobs = true
 		v.SuspectBlob(b)
 	case v.lastLost != b:
 		v.lastLost = b
 		v.report.LostBlobs = v.report.LostBlobs.Append(b)
-		if strings.HasPrefix(f.Detail, detailArchived) {
+		if f.archived {
 			v.report.Archives.Restorable++
 		}
 	}

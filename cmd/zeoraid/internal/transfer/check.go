@@ -8,11 +8,11 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"strings"
 	"time"
 
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
+	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
@@ -24,17 +24,33 @@ import (
 
 const (
 	newDestHint = "copy to a new file or an empty storage instead"
-	restartHint = "it is left from an interrupted copy: remove it and its blobs" + startAgain
-	startAgain  = " to start again" // ends the hint of every refusal to resume
+	restartHint = "it is left from an interrupted copy: remove it and its blobs to start again"
 )
+
+// resumeError is a refusal that removing the partial file would overcome.
+type resumeError struct{ error }
+
+func (e resumeError) Unwrap() error { return e.error }
+
+// refuseResume is like [location.Refuse], for a partial file that cannot be continued.
+func refuseResume(hint, format string, args ...any) error {
+	return resumeError{location.Refuse(hint, format, args...)}
+}
+
+// refuseDest refuses to continue the destination, which may be a partial file.
+func (c *copier) refuseDest(format string, args ...any) error {
+	if c.unfinished != nil {
+		return refuseResume(restartHint, format, args...)
+	}
+	return location.Refuse(newDestHint, format, args...)
+}
 
 // MustRestart reports whether job has failed with err because its partial file cannot be continued.
 func MustRestart(job Job, err error) bool {
 	if damage, ok := errors.AsType[*storage.CorruptError](err); ok {
 		return damage.Storage == newFile{path: job.Dest.Target}.partial()
 	}
-	refusal, ok := errors.AsType[*location.Refusal](err)
-	return errors.Is(err, ErrDiffers) || ok && strings.HasSuffix(refusal.Hint, startAgain)
+	return errors.Is(err, ErrDiffers) || errtype.Is[resumeError](err)
 }
 
 func describe(tid storage.TID) string { return pointintime.Describe(tid, time.Local) }
@@ -197,24 +213,21 @@ func (c *copier) checkPrefix(ctx context.Context, dest storage.Storage, through 
 	if err != nil {
 		return 0, err
 	}
-	name, hint := dest.Name(), newDestHint
-	if c.unfinished != nil {
-		hint = restartHint
-	}
+	name := dest.Name()
 	if !shared || own != other { // a pack may explain that
 		fork, err := compare.LastCommon(ctx, dest, lenient{c.source}, storage.MaxTID, false)
 		switch {
 		case err != nil:
 			return 0, err
 		case fork.Shared == 0 && (fork.Extra > 0 || !c.related):
-			return 0, location.Refuse(hint, "%s is not a copy of %v: they have no transaction in common", name, c.Source)
+			return 0, c.refuseDest("%s is not a copy of %v: they have no transaction in common", name, c.Source)
 		case fork.Extra > 0:
-			return 0, location.Refuse(hint, "%s has diverged from %v, or is ahead of it: its transactions after %s are not in the source",
+			return 0, c.refuseDest("%s has diverged from %v, or is ahead of it: its transactions after %s are not in the source",
 				name, c.Source, describe(fork.Last))
 		}
 	}
 	if last > through && c.at != 0 {
-		return 0, location.Refuse(hint, "%s already ends at %s, after the requested time", name, describe(last))
+		return 0, c.refuseDest("%s already ends at %s, after the requested time", name, describe(last))
 	}
 	c.related = true
 	return last, nil
@@ -241,11 +254,11 @@ func (c *copier) checkHorizon(ctx context.Context, last storage.TID) (err error)
 	c.repacked = c.repacked || (last != 0 && horizon != noted)
 	switch {
 	case err != nil && !errors.Is(err, fs.ErrNotExist) && last != 0:
-		return location.Refuse(restartHint, "read %s: %w", f.horizonNote(), err)
+		return refuseResume(restartHint, "read %s: %w", f.horizonNote(), err)
 	case horizon == noted:
 		return nil
 	case last != 0 && last < noted && (horizon < noted || isArchive):
-		return location.Refuse(restartHint, "%s was started from a state that was packed to %s, and cannot be continued from another one",
+		return refuseResume(restartHint, "%s was started from a state that was packed to %s, and cannot be continued from another one",
 			f.partial(), describe(noted))
 	}
 	return writeDurably(f.horizonNote(), horizon.String())

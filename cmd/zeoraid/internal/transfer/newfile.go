@@ -57,7 +57,7 @@ func (f newFile) check() error {
 	}
 	if exists(f.partial()) {
 		if exists(f.differsNote()) {
-			return location.Refuse(restartHint, "%s has failed its comparison with the source", f.partial())
+			return refuseResume(restartHint, "%s has failed its comparison with the source", f.partial())
 		}
 		switch noted, err := os.ReadFile(f.blobNote()); {
 		case errors.Is(err, fs.ErrNotExist):
@@ -66,7 +66,7 @@ func (f newFile) check() error {
 		case string(noted) == f.blobDir:
 			return nil
 		default:
-			return location.Refuse("use the same directory to resume, or remove "+f.partial()+startAgain,
+			return refuseResume("use the same directory to resume, or remove "+f.partial()+" to start again",
 				"the interrupted copy %s has its blobs in %s", f.partial(), noted)
 		}
 	}

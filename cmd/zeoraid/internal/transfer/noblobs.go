@@ -55,9 +55,9 @@ func (c *copier) checkSameOmission(last storage.TID) error {
 	case f.blobDir == "" || exists(marker) == c.NoBlobs:
 		return nil
 	case last != 0 && c.NoBlobs:
-		return location.Refuse("omit the flag to resume; "+restartHint, "%s was started without -no-blobs", f.partial())
+		return refuseResume("omit the flag to resume; "+restartHint, "%s was started without -no-blobs", f.partial())
 	case last != 0:
-		return location.Refuse("add the flag to resume; "+restartHint, "%s was started with -no-blobs", f.partial())
+		return refuseResume("add the flag to resume; "+restartHint, "%s was started with -no-blobs", f.partial())
 	case c.NoBlobs:
 		return writeDurably(marker, "This database was copied with -no-blobs.\n")
 	}
