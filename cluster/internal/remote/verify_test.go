@@ -44,6 +44,10 @@ func (f versionedFile) TakeInventory(ctx context.Context, then storage.TID) (inv
 	return v, err
 }
 
+// Check always succeeds. A periodic health check would degrade a backend whose marker or last transaction
+// is damaged at that moment, before a verification can read it.
+func (versionedFile) Check(context.Context) error { return nil }
+
 func (p *twoFiles) must(err error) {
 	p.t.Helper()
 	if err != nil {
