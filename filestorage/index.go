@@ -339,7 +339,11 @@ func (s *Storage) trySnapshot() (*indexSnapshot, error) {
 		return nil, nil
 	}
 	s.attemptedEnd, s.unsaved = s.end, 0
-	s.index.BeginSnapshot()
+	select {
+	case <-s.saveDue: // commits have repeated the request that this snapshot answers
+	default:
+	}
+	s.index.BeginSnapshot(s.end)
 	return &indexSnapshot{s.index, s.end, s.truncations.Load()}, nil
 }
 

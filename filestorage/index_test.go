@@ -19,6 +19,7 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
+	"github.com/zeoraid/raidstorage/storagetest"
 )
 
 // onSave is a log handler that calls a function, in the saver's goroutine, after each attempt to
@@ -464,4 +465,24 @@ func TestCopySpendsLittleOnSavingTheIndex(t *testing.T) {
 	}
 	put(t, s, 0, "the first commit after the copy")
 	testutil.Eventually(t, time.Minute, time.Millisecond, "a saved index", func() bool { return saves.Load() > 0 })
+}
+
+// The saver waits for the deferred transactions of a fill, while further ones request the same save.
+func TestFillSavesTheIndexOnlyWhenDue(t *testing.T) {
+	t.Parallel()
+	const every = 100_000
+	var previous int64
+	var saves atomic.Int64
+	s := savingStorage(t, every, func(_ string, end int64) {
+		if end-previous < every {
+			t.Errorf("the index was saved at %d and again at %d", previous, end)
+		}
+		previous = end
+		saves.Add(1)
+	})
+	for tid := storage.TID(1); saves.Load() < 20; tid++ {
+		storagetest.Transact(t, s, storage.Meta{TID: tid, Deferred: true}, func(txn storage.Txn) error {
+			return txn.Restore(t.Context(), storage.Record{OID: 1, TID: tid, Data: make([]byte, 1000)})
+		})
+	}
 }

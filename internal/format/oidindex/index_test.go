@@ -197,7 +197,7 @@ func TestSnapshotHidesLaterChanges(t *testing.T) {
 	t.Parallel()
 	want := map[uint64]int64{1: 100, 2: 200}
 	x := indexOf(want)
-	x.BeginSnapshot()
+	x.BeginSnapshot(300)
 	x.Set(1, 300)
 	x.Set(1, 400)
 	x.Set(3, 500)
@@ -212,6 +212,23 @@ func TestSnapshotHidesLaterChanges(t *testing.T) {
 	}
 	if x.Remove(2); !x.SnapshotLost() {
 		t.Error("the snapshot survived a removal")
+	}
+	x.BeginSnapshot(600)
+	if x.Set(1, 300); !x.SnapshotLost() {
+		t.Error("the snapshot survived a truncation")
+	}
+}
+
+// A fill adds millions of objects while a large index is saved.
+func TestSnapshotSurvivesAnyNumberOfNewObjects(t *testing.T) {
+	t.Parallel()
+	x := indexOf(map[uint64]int64{0: 100})
+	x.BeginSnapshot(200)
+	for oid := range storage.OID(2 << 20) {
+		x.Set(oid, 200+int64(oid))
+	}
+	if x.SnapshotLost() {
+		t.Error("the snapshot is lost")
 	}
 }
 
