@@ -20,7 +20,7 @@ import (
 // A staged pack is used when all native backends are StagedPackers (rule K2):
 //
 //	find     One backend finds the garbage as of the pack time. Commits continue.
-//	prepare  Each backend in turn prepares its packed state. Commits continue.
+//	prepare  Each backend prepares its packed state (pack_idle.go). Commits continue.
 //	relink   The finder reads the transactions committed since. Garbage that they reference
 //	         is removed from the set, and all backends prepare again.
 //	cut      Holding the commit slot, it reads the few remaining transactions. If they
@@ -50,6 +50,7 @@ func canStage(s *session) bool {
 // in it, in an earlier pack. If the finder fails, the garbage is found again.
 func (p *packRun) packStaged(ctx context.Context, natives []*session) error {
 	p.staged, p.order, p.began = make(map[*session]*serialPack), natives, time.Now()
+	p.callsBefore = p.clientCalls()
 	for attempt := range maxPrepares {
 		if p.needsGarbage() && p.finder == nil {
 			if err := p.findForAll(ctx); err != nil {
@@ -100,7 +101,7 @@ func (p *packRun) findForAll(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	able = slices.DeleteFunc(slices.Clone(able), func(s *session) bool { return s.dead.Load() || p.failed[s] != nil })
+	able = slices.DeleteFunc(slices.Clone(able), p.hasFailed)
 	if len(able) == 0 {
 		return p.failures()
 	}
@@ -109,6 +110,8 @@ func (p *packRun) findForAll(ctx context.Context) error {
 	}
 	return p.searchSiblings(ctx)
 }
+
+func (p *packRun) hasFailed(s *session) bool { return s.dead.Load() || p.failed[s] != nil }
 
 // failures returns the errors that explain why no backend is left.
 func (p *packRun) failures() error {
@@ -193,13 +196,15 @@ func (p *packRun) prepare(ctx context.Context, natives []*session) error {
 	p.progress(true, func(pp *PackProgress) { pp.Phase, pp.Garbage = PackPreparing, int64(len(p.garbage)) })
 	opts := PackOptions{Through: p.through, GC: p.opts.GC, Decided: true, Garbage: p.garbage}
 	var errs *multierror.Error
+	outcomes := p.prepareTogether(ctx, slices.DeleteFunc(slices.Clone(natives), p.hasFailed), opts)
 	for i, s := range natives {
-		if s.dead.Load() || p.failed[s] != nil {
-			continue
+		err, tried := outcomes[s]
+		if !tried && !p.hasFailed(s) {
+			var staged StagedPack
+			if staged, err = p.stage(p.m.exclusion.packMeter.Rewrite(ctx, i), ctx, s, opts); err == nil {
+				p.staged[s] = newSerialPack(staged)
+			}
 		}
-		staged, err := deadline.Call(p.m.exclusion.packMeter.Rewrite(ctx, i), s.detached(p.m.tunables().Timeouts.Pack), func(ctx context.Context) (StagedPack, error) {
-			return stage(ctx, s, opts)
-		})
 		if keepsGarbage := p.needsGarbage() && len(p.garbage) > 0 && errtype.Is[*InvalidError](err); keepsGarbage && !p.mixed {
 			return p.prepareWithoutGarbage(ctx, natives, s, err)
 		}
@@ -207,9 +212,7 @@ func (p *packRun) prepare(ctx context.Context, natives []*session) error {
 			s.notePackError(ctx, err)
 			p.recordResult(s, err)
 			errs = multi.Append(errs, p.failed[s])
-			continue
 		}
-		p.staged[s] = newSerialPack(staged)
 	}
 	if err := ctx.Err(); err != nil {
 		return err
@@ -232,8 +235,19 @@ func (p *packRun) prepareWithoutGarbage(ctx context.Context, natives []*session,
 	return p.prepare(ctx, natives)
 }
 
-// stage calls StagePack, and discards a result that arrives after ctx is done.
-func stage(ctx context.Context, s *session, opts PackOptions) (StagedPack, error) {
+// stage prepares the pack of s. The end of wanted cancels the call, but unlike that of ctx does not abandon
+// it, so the backend is then ready for another.
+func (p *packRun) stage(ctx, wanted context.Context, s *session, opts PackOptions) (StagedPack, error) {
+	return deadline.Call(ctx, s.detached(p.m.tunables().Timeouts.Pack), func(ctx context.Context) (StagedPack, error) {
+		ctx, cancel := context.WithCancel(ctx)
+		defer cancel()
+		defer context.AfterFunc(wanted, cancel)()
+		return stagePack(ctx, s, opts)
+	})
+}
+
+// stagePack calls StagePack, and discards a result that arrives after ctx is done.
+func stagePack(ctx context.Context, s *session, opts PackOptions) (StagedPack, error) {
 	packer, err := Can[StagedPacker](s.storage)
 	if err != nil {
 		return nil, err

@@ -11,13 +11,14 @@ import (
 // examples. The comment on each entry names the function that waits for the goroutine.
 func starters() []string {
 	return []string{
-		"raidstorage.go start",      // Mirror.run: Close waits
-		"raidstorage.go Close",      // waits itself
-		"pack_staged.go switchAll",  // waits itself
-		"register_file.go withLock", // FileRegister.Close waits
-		"startup.go begin",          // open waits
-		"startup.go bootstrap",      // waits itself
-		"startup_select.go inspect", // waits itself
+		"raidstorage.go start",         // Mirror.run: Close waits
+		"raidstorage.go Close",         // waits itself
+		"pack_idle.go prepareTogether", // waits itself
+		"pack_staged.go switchAll",     // waits itself
+		"register_file.go withLock",    // FileRegister.Close waits
+		"startup.go begin",             // open waits
+		"startup.go bootstrap",         // waits itself
+		"startup_select.go inspect",    // waits itself
 
 		"admin/conflict_paths.go startPathSearch",                           // Server.Shutdown waits
 		"admin/jobs.go startJob",                                            // Server.Shutdown waits

@@ -1,0 +1,69 @@
+package raidstorage
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"github.com/zeoraid/raidstorage/internal/base/backoff"
+	"github.com/zeoraid/raidstorage/internal/base/progress"
+)
+
+// A pack rewrites one backend at a time, so that it never slows down or fills all the disks that clients
+// use. Without clients, it rewrites them together. When one appears, all rewrites but the first are
+// canceled, and repeated in turn.
+
+const (
+	// minPackIdle is how long a pack must have run without clients.
+	minPackIdle  = 250 * time.Millisecond
+	packIdlePoll = 20 * time.Millisecond
+)
+
+// clientCalls returns a number that changes with each load and commit on the backends of the pack.
+func (p *packRun) clientCalls() (n int64) {
+	for _, s := range p.order {
+		n += s.b.loads.Load() + s.b.commits.Load()
+	}
+	return n
+}
+
+func (p *packRun) idle() bool {
+	return time.Since(p.began) >= minPackIdle && p.clientCalls() == p.callsBefore
+}
+
+// prepareTogether prepares the backends of an idle mirror, and returns their outcomes. A backend without
+// an outcome must still be prepared.
+func (p *packRun) prepareTogether(ctx context.Context, natives []*session, opts PackOptions) map[*session]error {
+	if len(natives) < 2 || !p.idle() {
+		return nil
+	}
+	whileIdle, endIdle := context.WithCancel(ctx)
+	var watcher, rewrites sync.WaitGroup
+	defer watcher.Wait()
+	defer endIdle()
+	watcher.Go(func() {
+		defer endIdle()
+		for p.idle() && backoff.Sleep(whileIdle, packIdlePoll) == nil {
+		}
+	})
+
+	packs, errs := make([]StagedPack, len(natives)), make([]error, len(natives))
+	for i := 1; i < len(natives); i++ {
+		rewrites.Go(func() { packs[i], errs[i] = p.stage(progress.WithStep(ctx, nil), whileIdle, natives[i], opts) })
+	}
+	packs[0], errs[0] = p.stage(p.m.exclusion.packMeter.Rewrite(ctx, 0), ctx, natives[0], opts)
+	rewrites.Wait()
+
+	outcomes := make(map[*session]error)
+	for i, s := range natives {
+		switch err := errs[i]; {
+		case err == nil:
+			p.staged[s], outcomes[s] = newSerialPack(packs[i]), nil
+		case i > 0 && whileIdle.Err() != nil && !isTimeout(err): // canceled
+		case isDiskFull(err): // a shared disk may have room for one of them
+		default:
+			outcomes[s] = err
+		}
+	}
+	return outcomes
+}
