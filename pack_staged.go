@@ -238,26 +238,18 @@ func (p *packRun) prepareWithoutGarbage(ctx context.Context, natives []*session,
 // stage prepares the pack of s. The end of wanted cancels the call, but unlike that of ctx does not abandon
 // it, so the backend is then ready for another.
 func (p *packRun) stage(ctx, wanted context.Context, s *session, opts PackOptions) (StagedPack, error) {
-	return deadline.Call(ctx, s.detached(p.m.tunables().Timeouts.Pack), func(ctx context.Context) (StagedPack, error) {
+	policy := s.detached(p.m.tunables().Timeouts.Pack)
+	policy.Late = func(staged any) { _ = staged.(StagedPack).End(context.WithoutCancel(ctx)) } // nothing was changed
+	return deadline.Call(ctx, policy, func(ctx context.Context) (StagedPack, error) {
+		packer, err := Can[StagedPacker](s.storage)
+		if err != nil {
+			return nil, err
+		}
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()
 		defer context.AfterFunc(wanted, cancel)()
-		return stagePack(ctx, s, opts)
+		return packer.StagePack(ctx, opts)
 	})
-}
-
-// stagePack calls StagePack, and discards a result that arrives after ctx is done.
-func stagePack(ctx context.Context, s *session, opts PackOptions) (StagedPack, error) {
-	packer, err := Can[StagedPacker](s.storage)
-	if err != nil {
-		return nil, err
-	}
-	staged, err := packer.StagePack(ctx, opts)
-	if err == nil && ctx.Err() != nil {
-		_ = staged.End(context.WithoutCancel(ctx)) // nothing was changed, and the caller is gone
-		return nil, ctx.Err()
-	}
-	return staged, err
 }
 
 // drop records err for a backend that failed before its switch, and discards its prepared pack.
