@@ -104,7 +104,7 @@ func starters() []string {
 		"cluster/internal/remote/server_calls.go handle",                    // waits itself
 		"cluster/internal/remote/stream.go start",                           // client.Close waits
 		"cluster/internal/remote/session.go revoke",                         // Exporter.Close waits
-		"etcd/health.go Warning",                                            // waits itself
+		"etcd/health.go diagnose",                                           // waits itself
 		"etcd/client.go race",                                               // waits itself
 		"internal/setup/hostaddr/hostaddr.go Dial",                          // waits itself
 		"cmd/zeoraid/internal/daemon/names.go resolveNames",                 // stop waits
