@@ -24,7 +24,6 @@ type batch struct {
 	records []pendingRecord // of all of txns
 	latest  positionTable   // the positions of those records
 	encoded []byte
-	oids    []storage.OID // reused by add
 }
 
 // positionTable is a hash table with linear probing. A map would take a quarter of a batch's time.
@@ -190,12 +189,7 @@ func (b *batch) add(ctx context.Context, p *pending, policy checksumPolicy) erro
 	if err := p.layOut(); err != nil {
 		return err
 	}
-	b.oids = b.oids[:0]
-	for i := range p.records {
-		b.oids = append(b.oids, p.records[i].oid)
-	}
 	s.mu.RLock()
-	s.index.Prefetch(b.oids)
 	for i := range p.records {
 		r := &p.records[i]
 		if r.prev = b.latest.swap(r.oid, r.pos); r.prev == 0 {

@@ -188,7 +188,7 @@ func (v *fileInventory) enter(h txnHeader) {
 	}
 }
 
-// add checks up to batchRecords consecutive records against the index, from the one that is next.
+// add checks consecutive records against the index, from the one that is next.
 func (v *fileInventory) add(h *txnHeader, batch []seenRecord) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -202,19 +202,14 @@ func (v *fileInventory) add(h *txnHeader, batch []seenRecord) {
 	if v.next = batch[len(batch)-1].next; v.next == h.end() {
 		v.txn, v.next = h.next(), h.next()
 	}
-	var oids, pairs [batchRecords]storage.OID
-	for i := range batch {
-		oids[i], pairs[i] = batch[i].oid, batch[i].oid/2
-	}
 	v.s.mu.RLock()
-	if !v.s.closed {
-		v.s.index.Prefetch(oids[:len(batch)])
-	}
 	for i := range batch {
 		batch[i].current = !v.s.closed && v.s.index.Get(batch[i].oid) == batch[i].pos
 	}
 	v.s.mu.RUnlock()
-	v.seen.Prefetch(pairs[:len(batch)])
+	for i := range batch {
+		v.seen.Get(batch[i].oid / 2) // in a short loop, the processor overlaps the cache misses
+	}
 	for i := range batch {
 		v.sight(h, &batch[i])
 	}

@@ -357,11 +357,7 @@ func (p *packer) report(n int64) {
 func (p *packer) records(h txnHeader, visit func(recordHeader) error) error {
 	const often = 4096
 	var rec recordHeader
-	var prefetched int64
 	for pos, n := h.records(), 1; pos < h.end(); n++ {
-		if pos >= prefetched {
-			prefetched = p.prefetch(pos, h.end())
-		}
 		if bad, err := p.w.readRecord(&rec, pos, &h); bad != nil || err != nil {
 			return p.s.readError(bad, err)
 		}
@@ -380,22 +376,6 @@ func (p *packer) records(h txnHeader, visit func(recordHeader) error) error {
 		pos = rec.next()
 	}
 	return nil
-}
-
-// prefetch prepares the index for some of the buffered records from pos up to end, and returns where it
-// has stopped. Cache misses would otherwise take a quarter of a pack's time.
-func (p *packer) prefetch(pos, end int64) int64 {
-	index := p.index
-	if beforePackTime := p.packPos == 0 || pos < p.packPos; beforePackTime {
-		index = p.cur
-	}
-	if index == nil {
-		return end
-	}
-	var buf [batchRecords]storage.OID
-	oids, next := p.w.peekOIDs(buf[:0], pos, end)
-	index.Prefetch(oids)
-	return next
 }
 
 // dataSource follows back pointers to the record that holds the data. The size of the result is 0

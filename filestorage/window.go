@@ -174,22 +174,6 @@ func (w *window) readRecord(rec *recordHeader, pos int64, h *txnHeader) (*defect
 	return bad, nil
 }
 
-// peekOIDs fills oids from the buffered records between pos and end, and returns where it has stopped. It
-// validates nothing, so the result is only a hint.
-func (w *window) peekOIDs(oids []storage.OID, pos, end int64) ([]storage.OID, int64) {
-	last := min(end, w.off+int64(w.n)) - recordHeaderLen
-	for w.off <= pos && pos <= last && len(oids) < cap(oids) {
-		header := w.buf[pos-w.off:][:recordHeaderLen]
-		oids = append(oids, storage.OID(binary.BigEndian.Uint64(header)))
-		if size := binary.BigEndian.Uint32(header[recordHeaderLen-4:]); size > 0 {
-			pos += recordHeaderLen + int64(size)
-		} else {
-			pos += maxRecordHeaderLen
-		}
-	}
-	return oids, pos
-}
-
 // trailer checks the length at the end of the transaction.
 func (w *window) trailer(h txnHeader) (*defect, error) {
 	b, err := w.at(h.end(), trailerLen)

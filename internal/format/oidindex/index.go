@@ -61,25 +61,6 @@ func (x *Index) Get(oid storage.OID) int64 {
 	return getPos(p.packed[rank*posBytes:])
 }
 
-// Prefetch brings the entries of oids into the processor's cache. Its loops are short and hardly branch, so
-// the cache misses overlap, unlike those of calls of Get between other work. The result has no meaning, but
-// keeps the compiler from omitting the reads.
-//
-//go:noinline
-func (x *Index) Prefetch(oids []storage.OID) (sum int) {
-	for _, oid := range oids {
-		if p := x.pages.get(uint64(oid) >> pageBits); p != nil {
-			sum += len(p.packed)
-		}
-	}
-	for _, oid := range oids {
-		if p := x.pages.get(uint64(oid) >> pageBits); p != nil && len(p.packed) > 0 {
-			sum += int(p.packed[len(p.packed)*int(uint8(oid))/pageSize]) // exact for a full page
-		}
-	}
-	return sum
-}
-
 // Set sets the position of oid's record, which must be between 1 and MaxPos.
 func (x *Index) Set(oid storage.OID, pos int64) {
 	if x.changes != nil {
