@@ -13,19 +13,19 @@ import (
 // A backend is held if a restore lies beside it (rule O4), or one of its disks is not mounted (rule
 // O10). Its opener then creates nothing, and no automatic resync writes to it. The mirror notices
 // both by comparing the backend's surroundings with those that the record has accepted
-// (Membership.Placements).
+// (Membership.Placements). For a backend without data or recorded mounts, /etc/fstab takes their place.
 //
 // A hold is lifted when the record accepts the new surroundings, for one of these reasons:
 //
-//	byRecover             An operator recovers the backend. A replacement that turns out to be the
-//	                      same file also ends with a call of Recover.
+//	byRecover             An operator recovers the backend.
 //	byPromoteOfSpare      An operator promotes it while it is a spare, which Recover would not fill.
 //	inSyncWithoutCopying  The mirror serves its log as it is.
-//	hasServedRestore      The mirror has started from the same restore on another backend.
+//	hasServedRestore      Its finished restore ends at the tid at which the mirror has started.
 //
 // It also lapses when there is no difference any more:
 //
-//	the cause is gone     The disk is mounted, or the restore removed. The supervisor keeps retrying.
+//	the cause is gone     The disk is mounted or no longer expected, or the restored file is removed or
+//	                      changes its size. The supervisor keeps retrying.
 //	it is removed         The record forgets its mounts. A restore holds it again if it is added.
 //
 // Nothing else lifts it: no restart, retry, swap with a spare, or Promote of any other backend.
@@ -44,6 +44,8 @@ const (
 // initiator returns the initiator of r, for a backend in the given role.
 func (r *recoverRequest) initiator(role Role) initiator {
 	switch {
+	case r.automatic:
+		return bySupervisor
 	case !r.promote:
 		return byRecover
 	case role == RoleSpare:

@@ -37,7 +37,7 @@
 // [Update] work with explicit serials and undo. Package archive makes continuous backups,
 // and package zeoserver serves a mirror to Python.
 //
-// The documentation of [Mirror] groups its methods by task. The other types serve those methods, or
+// The documentation of [Mirror] groups its main methods by task. The other types serve those methods, or
 // are aliases for the contract, which package [storage] defines and documents.
 //
 // # Guarantees

@@ -39,7 +39,7 @@ import (
 //   - Asynchronous and spare backends: [Mirror.Promote], [Mirror.Demote] and [Mirror.Stale].
 //   - Earlier transactions: [Mirror.History], [Mirror.UndoLog] and [Mirror.Iterate].
 //
-// Applications do not need the methods whose documentation begins with "serves". They exist for
+// Applications do not need the methods whose first sentence says whom they serve. They exist for
 // this module's server, monitor and backup, or for a mirror that has this one as a backend.
 type Mirror struct {
 	// Lock order, outermost first:

@@ -102,7 +102,7 @@ func (s *successor) resync(ctx context.Context, opts RecoverOptions, by initiato
 		select {
 		case <-s.done:
 			if s.inPlace {
-				return m.RecoverWith(ctx, s.old.cfg.Name, opts)
+				return m.requestRecovery(ctx, recoverRequest{op: "recover", opts: opts, automatic: by == bySupervisor}, s.old.cfg.Name)
 			}
 			return s.err
 		default:

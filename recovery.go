@@ -411,13 +411,14 @@ func (b *backend) requestRecovery(ctx context.Context, r recoverRequest) error {
 
 // recoverRequest asks a supervisor for a recovery.
 type recoverRequest struct {
-	op       string
-	promote  bool // make the backend full
-	disabled int  // backendState.disabled at the time of the request
-	by       initiator
-	ctx      context.Context
-	opts     RecoverOptions
-	done     chan error
+	op        string
+	promote   bool // make the backend full
+	disabled  int  // backendState.disabled at the time of the request
+	automatic bool // no operator has requested it
+	by        initiator
+	ctx       context.Context
+	opts      RecoverOptions
+	done      chan error
 }
 
 // serve carries out r, on the supervisor.

@@ -23,10 +23,12 @@
 // An object is deleted only for one of these reasons. With [Config.NoExpire], an archiver deletes none.
 //
 //   - It has expired (expire.go). A verified base is older than the retention period, and no restore
-//     from that base on needs the object. A blob expires once no remaining segment names it.
-//     expire_plan.go lists the reasons to keep segments, bases and runs.
+//     from that base on needs the object. A blob expires once no remaining segment names it, if it
+//     predates that base and the newest one. Nothing expires if that would leave only a damaged version
+//     of a transaction (marked.go). expire_plan.go lists the reasons to keep segments, bases and runs.
 //   - It has been merged (merge.go). A segment that is an hour old, and has been read back, has the same
-//     transactions. If that segment is corrupt and the originals are complete, it is deleted instead.
+//     transactions. If that segment is corrupt and the originals are complete, it is deleted instead,
+//     whatever its age.
 //   - It is part of an interrupted base (base.go), and the next attempt does not reuse it, or the
 //     store seems full and has a complete base. Expiry deletes the rest once a later base is verified.
 //   - It is damaged, and an intact version is about to replace it: a document from its other copy

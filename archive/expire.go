@@ -2,8 +2,8 @@ package archive
 
 // Expiry keeps the anchor: the newest verified base of the current timeline whose confirmed
 // age has reached the retention period. It deletes only data that is older than the anchor, and
-// that no restore from the anchor on needs. Without an anchor it deletes only the parts of
-// abandoned bases (rule B8).
+// that no restore from the anchor on needs. The parts of abandoned bases (rule B8), stale claims
+// and clock objects are deleted regardless of the anchor.
 
 import (
 	"cmp"

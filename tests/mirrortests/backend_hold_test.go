@@ -11,6 +11,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/disk/mounts"
 	"github.com/zeoraid/raidstorage/internal/disk/placement"
+	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
 )
 
 // The rows follow the list in backend_hold.go.
@@ -129,4 +130,26 @@ func TestRecoverLiftsNoHoldInsideANestedMirror(t *testing.T) {
 			t.Fatal(err)
 		}
 	})
+}
+
+func TestReplacementByTheSameFileLiftsNoHold(t *testing.T) {
+	t.Parallel()
+	d := newDisks(t, 3)
+	d.cfg.Backends[1].Identity = "one name"
+	m := mirrorfixture.Open(t, d.cfg)
+	renamed, reopened := d.cfg.Backends[1], make(chan placement.Request, 1)
+	renamed.Identity = "another name"
+	renamed.Open = func(ctx context.Context) (raidstorage.Storage, error) {
+		s, err := d.cfg.Backends[1].Open(ctx)
+		if err == nil {
+			reopened <- placement.RequestOf(ctx)
+		}
+		return s, err
+	}
+	if err := m.Replace(t.Context(), "b2", renamed); err != nil {
+		t.Fatal(err)
+	}
+	if request := <-reopened; request.Override {
+		t.Error("the backend may be overwritten although it is held")
+	}
 }

@@ -7,6 +7,7 @@ package restore
 //  3. chooseFor decides whether each other mirror is restored. One that serves the requested history keeps it.
 //  4. chooseNewest drops the sources that Request.excludes. It keeps those with the latest state at the
 //     requested time, because they lose the fewest commits, and takes the first by Mirror.cost that opens.
+//     If only another host has that state, the command refuses and names that host.
 //  5. checkNewest and checkUndecided refuse that choice if it would give up another history.
 
 import (

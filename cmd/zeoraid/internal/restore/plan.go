@@ -3,9 +3,9 @@
 // has, and leaves a decision for the server.
 //
 // The source of a mirror is the one that -from names. Otherwise it has the latest state at the requested time, and
-// among equals the lowest cost (choose.go). Only a pack (packs.go) or damage (stage.go) replaces it, by one of those
-// equals. Its end may then move back, to split no transaction (align.go) and to break no reference (references.go).
-// A mirror that would get what it serves already is left out (scope.go).
+// among equals the lowest cost (choose.go). An equal replaces it if a pack may have removed objects (packs.go), or if
+// staging fails (stage.go). Its end may move back, to split no transaction (align.go) and to break no reference
+// (references.go). If the newest state is requested, a mirror that serves it and needs no cut is left out (scope.go).
 package restore
 
 import (
