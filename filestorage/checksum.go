@@ -118,7 +118,6 @@ func (s *Storage) Prove(ctx context.Context, tid storage.TID, with *storage.Reco
 		matches, err := r.w.checksumMatchesWith(h, found, with)
 		switch {
 		case err != nil: // a read that fails proves nothing
-		case !matches && r.w.stale(h):
 		case !matches:
 			proof = storage.ProofWrong
 		case !found.Copied:

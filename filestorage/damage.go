@@ -33,13 +33,13 @@ func (s *Storage) reportDamage(tid storage.TID, first bool) {
 	}
 }
 
-// damaged reports whether the transaction h has the damage mark, or fails a checksum that is not stale.
+// damaged reports whether the transaction h fails its checksum or has the damage mark.
 func (w *window) damaged(h txnHeader) (bool, error) {
 	if marked, err := w.marked(h); marked || err != nil {
 		return marked, err
 	}
 	_, hasSum, matches, err := w.verifyChecksum(h)
-	return hasSum && !matches && err == nil && !w.stale(h), err
+	return hasSum && !matches && err == nil, err
 }
 
 func (w *window) marked(h txnHeader) (bool, error) {

@@ -29,7 +29,6 @@ type integrity struct {
 	copied   bool // it is not known to be as it was committed
 	mismatch bool
 	marked   bool
-	stale    bool // its mismatch is no damage, but too uncertain for finding garbage
 }
 
 func (i integrity) damaged() bool { return i.mismatch || i.marked }
@@ -51,11 +50,7 @@ func (p *packer) integrityOf(h txnHeader) (integrity, error) {
 		return integrity{}, p.s.ioError("read", err)
 	}
 	found, hasSum, matches, err := w.verifyChecksum(h)
-	mismatch := hasSum && !matches
-	if mismatch && err == nil && p.checksumWindow().stale(h) {
-		return integrity{copied: true, marked: marked, stale: true}, nil
-	}
-	return integrity{copied: !hasSum || found.Copied, mismatch: mismatch, marked: marked}, p.s.readError(nil, err)
+	return integrity{copied: !hasSum || found.Copied, mismatch: hasSum && !matches, marked: marked}, p.s.readError(nil, err)
 }
 
 // checksumWindow returns a window for verifying checksums without moving p.w.
@@ -80,12 +75,10 @@ func (p *packer) checkEarlier(h txnHeader) (retain bool, err error) {
 	}
 	found, err := p.integrityOf(h)
 	switch {
-	case err != nil:
+	case err != nil || !found.damaged():
 		return false, err
-	case p.gc && (found.damaged() || found.stale):
+	case p.gc:
 		p.refusal = p.damageError(h.pos, h.tid, garbageUnknown)
-	case !found.damaged():
-		return false, nil
 	case len(p.kept) > maxRetained:
 		p.refusal = p.damageError(h.pos, h.tid, "too many old revisions cannot be identified safely")
 	}
@@ -110,7 +103,7 @@ func (p *packer) checkLater(h txnHeader) error {
 		return nil
 	}
 	found, err := p.integrityOf(h)
-	if err == nil && (found.damaged() || found.stale) {
+	if err == nil && found.damaged() {
 		return p.damageError(h.pos, h.tid, garbageUnknown)
 	}
 	return err

@@ -462,3 +462,10 @@ func (f *slowSync) Sync() error {
 	}
 	return f.File.Sync()
 }
+
+func TestMendRecordWithoutDataIsRefused(t *testing.T) {
+	t.Parallel()
+	s := unindexed(t)
+	_, err := s.MendRecord(t.Context(), 0, put(t, s, 0, "root"), nil, nil)
+	wantErr[*storage.InvalidError](t, err)
+}

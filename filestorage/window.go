@@ -22,8 +22,6 @@ type window struct {
 	grows bool
 	size  int   // of the last read, if grows is set
 	next  int64 // end of the last read
-
-	finder *staleFinder // nil until a checksum does not match
 }
 
 const (
