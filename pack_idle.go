@@ -2,16 +2,18 @@ package raidstorage
 
 import (
 	"context"
+	"math"
 	"sync"
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
+	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/progress"
 )
 
 // A pack rewrites one backend at a time, so that it never slows down or fills all the disks that clients
-// use. Without clients, it rewrites them together. When one appears, all rewrites but the first are
-// canceled, and repeated in turn.
+// use. Without clients, and with ample space, it rewrites them together. When a client appears, all
+// rewrites but the first are canceled, and repeated in turn.
 
 const (
 	// minPackIdle is how long a pack must have run without clients.
@@ -31,10 +33,25 @@ func (p *packRun) idle() bool {
 	return time.Since(p.began) >= minPackIdle && p.clientCalls() == p.callsBefore
 }
 
+// haveRoomForAll reports whether each disk could take the new files of all backends, which may share it.
+func (p *packRun) haveRoomForAll(ctx context.Context, natives []*session) bool {
+	needed, free := int64(0), int64(math.MaxInt64)
+	for _, s := range natives {
+		room, err := deadline.Call(ctx, s.detached(p.m.readTimeout()), func(ctx context.Context) (Room, error) {
+			return roomOf(ctx, s.storage, false)
+		})
+		if err != nil || room.Data < 0 {
+			return false
+		}
+		needed, free = needed+room.Data, min(free, room.Free)
+	}
+	return needed < free
+}
+
 // prepareTogether prepares the backends of an idle mirror, and returns their outcomes. A backend without
 // an outcome must still be prepared.
 func (p *packRun) prepareTogether(ctx context.Context, natives []*session, opts PackOptions) map[*session]error {
-	if len(natives) < 2 || !p.idle() {
+	if len(natives) < 2 || !p.idle() || !p.haveRoomForAll(ctx, natives) {
 		return nil
 	}
 	whileIdle, endIdle := context.WithCancel(ctx)
@@ -60,7 +77,6 @@ func (p *packRun) prepareTogether(ctx context.Context, natives []*session, opts 
 		case err == nil:
 			p.staged[s], outcomes[s] = newSerialPack(packs[i]), nil
 		case i > 0 && whileIdle.Err() != nil && !isTimeout(err): // canceled
-		case isDiskFull(err): // a shared disk may have room for one of them
 		default:
 			outcomes[s] = err
 		}
