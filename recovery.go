@@ -329,6 +329,9 @@ func (r *recovery) lastCommon(ctx context.Context) (compare.Fork, error) {
 	if errtype.Is[*compare.TargetError](err) {
 		return c, &BackendError{Backend: r.b.cfg.Name, Op: "compare", Err: err}
 	}
+	if r.mustBridge(err) {
+		err = fmt.Errorf("%w; to rebuild %s with the help of a backup, disable it, move its files aside, and recover it", err, r.b.cfg.Name)
+	}
 	return c, fmt.Errorf("compare with %s: %w", source.b.cfg.Name, err)
 }
 

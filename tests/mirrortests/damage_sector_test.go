@@ -1,10 +1,12 @@
 package mirrortests
 
 import (
+	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
+	"iter"
 	"os"
 	"strings"
 	"testing"
@@ -126,5 +128,19 @@ func TestResyncSkipsNothingThatTheBackupLacks(t *testing.T) {
 		if b.rebuildPast(start, len(archived)+3) == nil {
 			mirrorfixture.WantData(t, b.storage("b2"), 10, storagetest.Pickled("not archived"))
 		}
+	})
+}
+
+func TestResyncSkipsNothingThatOnlyTheSecondBackupHas(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		b := newBank(newDisks(t, 2))
+		b.backup = true
+		b.partial = func(ctx context.Context, from, through raidstorage.TID) iter.Seq2[*raidstorage.Transaction, error] {
+			return b.intact.Iterate(ctx, max(from, b.tids[2]), through)
+		}
+		b.flip(logField{name: "length", anchor: "teller", offset: -8})
+		b.must(b.replace(1))
+		b.wantRight("b2")
 	})
 }

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
 	"os"
 	"path/filepath"
 	"slices"
@@ -64,6 +65,8 @@ type bank struct {
 	*disks
 	intact *memstorage.Storage // a copy from before any damage
 	backup bool                // whether the mirror has intact as its archive
+	// partial, if not nil, is the log of an archive that is asked before that one.
+	partial func(ctx context.Context, from, through raidstorage.TID) iter.Seq2[*raidstorage.Transaction, error]
 }
 
 func newBank(d *disks) *bank {
@@ -75,7 +78,11 @@ func newBank(d *disks) *bank {
 			return nil
 		}
 		noBlobs := func(context.Context) (raidstorage.ArchivedBlobs, error) { return new(archive.Blobs), nil }
-		return []raidstorage.Archive{{Name: "offsite", Iterate: b.intact.Iterate, Blobs: noBlobs}}
+		archives := []raidstorage.Archive{{Name: "offsite", Iterate: b.intact.Iterate, Blobs: noBlobs}}
+		if b.partial != nil {
+			archives = slices.Insert(archives, 0, raidstorage.Archive{Name: "partial", Iterate: b.partial, Blobs: noBlobs})
+		}
+		return archives
 	}
 	d.m = mirrorfixture.Open(t, d.cfg)
 	commit := func(meta raidstorage.Meta, stage func(raidstorage.Txn) error) {

@@ -384,11 +384,13 @@ func (vr *Verifier) Archived(ctx context.Context, from, through storage.TID, tim
 	return version, name, err
 }
 
-// BestArchived is like [Verifier.Archived], but returns a damaged version if it finds no other.
-func (vr *Verifier) BestArchived(ctx context.Context, from, through storage.TID, timeout time.Duration) (damaged *compare.Version, name string, err error) {
+// BestArchived is like [Verifier.Archived], but returns a damaged version if it finds no other. It asks all
+// archives, because one may lack the first transaction, after a pack or on another timeline.
+func (vr *Verifier) BestArchived(ctx context.Context, from, through storage.TID, timeout time.Duration) (best *compare.Version, name string, err error) {
 	if vr.cfg.Archives == nil {
 		return nil, "", nil
 	}
+	var holder string
 	for _, a := range except(vr.cfg.Archives(), func(a Archive) bool { return a.Iterate == nil }) {
 		version, failure := deadline.Call(ctx, archivePolicy(timeout), func(ctx context.Context) (*compare.Version, error) {
 			return compare.FirstVersion(a.Iterate(ctx, from, through))
@@ -397,11 +399,14 @@ func (vr *Verifier) BestArchived(ctx context.Context, from, through storage.TID,
 		case failure != nil:
 			name, err = a.Name, failure
 		case version == nil || version.TID > through:
-		case version.Damaged:
-			damaged = version
-		default:
+		case version.TID == from && !version.Damaged:
 			return version, a.Name, nil
+		case best == nil, version.TID < best.TID, version.TID == best.TID && best.Damaged:
+			best, holder = version, a.Name
 		}
 	}
-	return damaged, name, err
+	if best != nil && !best.Damaged {
+		return best, holder, nil
+	}
+	return best, name, err
 }
