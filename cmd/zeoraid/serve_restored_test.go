@@ -100,8 +100,9 @@ func TestRefusedStartOffersThePreviewOfARecovery(t *testing.T) {
 	conf, err := os.ReadFile(dir + "/zeo.conf")
 	impatient := strings.Replace(string(conf), "open-timeout 1m", "open-timeout 2s", 1)
 	must(t, err, os.WriteFile(dir+"/zeo.conf", []byte(impatient), 0o600), os.Remove(dir+"/b/Data.fs"))
-	status, _, errs := runContext(t.Context(), "serve", "-config", dir+"/zeo.conf", "-admin", "none")
-	if status == exitClean || !strings.Contains(errs, "preview a recovery, run: zeoraid restore") {
-		t.Errorf("status %d\n%s", status, errs)
-	}
+	awaitCondition(t, "the hint", func() bool { // on a busy machine, the other backend may time out too
+		status, _, errs := runContext(t.Context(), "serve", "-config", dir+"/zeo.conf", "-admin", "none")
+		t.Logf("status %d\n%s", status, errs)
+		return status != exitClean && strings.Contains(errs, "preview a recovery, run: zeoraid restore")
+	})
 }

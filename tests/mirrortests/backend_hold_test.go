@@ -5,6 +5,7 @@ import (
 	"errors"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/zeoraid/raidstorage"
@@ -134,22 +135,25 @@ func TestRecoverLiftsNoHoldInsideANestedMirror(t *testing.T) {
 
 func TestReplacementByTheSameFileLiftsNoHold(t *testing.T) {
 	t.Parallel()
-	d := newDisks(t, 3)
-	d.cfg.Backends[1].Identity = "one name"
-	m := mirrorfixture.Open(t, d.cfg)
-	renamed, reopened := d.cfg.Backends[1], make(chan placement.Request, 1)
-	renamed.Identity = "another name"
-	renamed.Open = func(ctx context.Context) (raidstorage.Storage, error) {
-		s, err := d.cfg.Backends[1].Open(ctx)
-		if err == nil {
-			reopened <- placement.RequestOf(ctx)
+	synctest.Test(t, func(t *testing.T) {
+		d := newDisks(t, 3)
+		d.cfg.AutoRecover, d.cfg.RetryMax, d.cfg.Backends[1].Identity = raidstorage.AutoRecoverOn, time.Minute, "one name"
+		d.m = mirrorfixture.Open(t, d.cfg)
+		renamed := d.cfg.Backends[1]
+		renamed.Identity = "another name"
+		renamed.Open = func(ctx context.Context) (raidstorage.Storage, error) {
+			s, err := d.cfg.Backends[1].Open(ctx)
+			if err == nil && !placement.RequestOf(ctx).Override {
+				return nil, errors.Join(&placement.HeldError{Reason: "nothing is mounted"}, s.Close())
+			}
+			return s, err
 		}
-		return s, err
-	}
-	if err := m.Replace(t.Context(), "b2", renamed); err != nil {
-		t.Fatal(err)
-	}
-	if request := <-reopened; request.Override {
-		t.Error("the backend may be overwritten although it is held")
-	}
+		if err := d.m.Replace(t.Context(), "b2", renamed); err != nil {
+			t.Fatal(err)
+		}
+		<-time.After(10 * time.Second)
+		if b := d.m.Status().Backends[1]; !b.Held {
+			t.Errorf("the backend is not held: %+v", b)
+		}
+	})
 }
