@@ -73,7 +73,10 @@ func fillDistinct(t *testing.T, v reflect.Value, counter *int) {
 		v.SetMapIndex(key, value)
 	case v.Kind() == reflect.Struct:
 		for i := range v.NumField() {
-			fillDistinct(t, v.Field(i), counter)
+			// A finding's field archived survives as a count, in Archives.Restorable.
+			if v.Type().Field(i).Name != "archived" {
+				fillDistinct(t, v.Field(i), counter)
+			}
 		}
 	case v.CanFloat():
 		v.SetFloat(0.5)
