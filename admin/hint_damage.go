@@ -28,7 +28,8 @@ func recoveryHint(target string, err error) string {
 	return "check that the server or disk of " + target + " is available, then retry"
 }
 
-const salvageHint = `stop the server, then restore the backup with "zeoraid restore", or copy the readable data with "zeoraid fs recover"`
+const salvageHint = `stop the server, copy the readable data with "zeoraid fs recover", and give that copy to "zeoraid restore" with -from; ` +
+	`a restore of the backup alone loses the commits that it lacks`
 
 // replaceHint advises on a backend whose log cannot be read, and therefore cannot be rolled back.
 func replaceHint(backend string) string {

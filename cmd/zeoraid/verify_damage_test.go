@@ -81,5 +81,5 @@ func TestHintsForAnUnreadableLog(t *testing.T) {
 	s.expect(exitClean, "disabled", "disable", "b")
 	moveAway()
 	s.flip(s.a, recordLength)
-	s.expect(exitFindings, "the source a is damaged: stop the server, then restore", "recover", "-wait", "b")
+	s.expect(exitFindings, "the source a is damaged: stop the server, copy the readable data", "recover", "-wait", "b")
 }
