@@ -63,6 +63,16 @@ func (d *knownDamage) note(backend string, tid TID) {
 // any reports whether an available backend is known to have a damaged transaction.
 func (d *knownDamage) any() bool { return d.listed.Load() != nil }
 
+// on returns a backend on which transaction tid is known to be damaged, or "".
+func (d *knownDamage) on(tid TID) string {
+	if !d.any() {
+		return ""
+	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.list.Transactions[tid]
+}
+
 func (d *knownDamage) tids() []TID {
 	d.mu.Lock()
 	defer d.mu.Unlock()

@@ -69,7 +69,27 @@ func (m *Mirror) LoadBefore(ctx context.Context, oid OID, before TID) (Revision,
 	if err != nil && len(v.sessions) > 1 && errtype.Is[*NotFoundError](err) {
 		return m.confirmMissing(ctx, v, oid, before, err)
 	}
+	if damaged := m.damage.on(rev.Serial); damaged != "" && err == nil {
+		rev.Data = m.loadAvoiding(ctx, v, damaged, oid, rev)
+	}
 	return rev, err
+}
+
+// loadAvoiding returns the data of rev from a backend other than the damaged one, if there is any. A client
+// would write wrong data back with its next change, where no repair finds it (rule V16).
+func (m *Mirror) loadAvoiding(ctx context.Context, v *view, damaged string, oid OID, rev Revision) []byte {
+	for _, s := range v.sessions {
+		if s.b.cfg.Name == damaged || s.dead.Load() {
+			continue
+		}
+		other, err := call(ctx, m, s, func(ctx context.Context, s *session) (Revision, error) {
+			return s.storage.LoadBefore(ctx, oid, rev.Serial+1)
+		})
+		if err == nil && other.Serial == rev.Serial {
+			return other.Data
+		}
+	}
+	return rev.Data
 }
 
 // loadOptional returns a revision if a backend has it at hand. Its failures decide nothing, and
@@ -81,7 +101,7 @@ func (m *Mirror) loadOptional(ctx context.Context, v *view, oid OID, before TID)
 		if s.dead.Load() {
 			continue
 		}
-		if rev, err := s.storage.LoadBefore(rc, oid, before); err == nil {
+		if rev, err := s.storage.LoadBefore(rc, oid, before); err == nil && m.damage.on(rev.Serial) == "" {
 			if rev.Next > v.last {
 				rev.Next = 0
 			}
@@ -399,7 +419,7 @@ var _ LoadStarter = (*Mirror)(nil)
 // within [Timeouts.Read] for each backend that is tried.
 func (m *Mirror) StartLoad(oid OID, before TID, to LoadAnswer) (held LoadSender, begun bool) {
 	v := m.view.Load()
-	if len(v.sessions) == 0 {
+	if len(v.sessions) == 0 || m.damage.any() { // LoadBefore avoids the damage
 		return nil, false
 	}
 	s := v.sessions[m.firstReader(v)]

@@ -420,3 +420,21 @@ func TestReadOfALostBlobShowsInTheStatus(t *testing.T) {
 		}
 	})
 }
+
+func TestLoadsAvoidKnownDamage(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		b := newBank(newDisks(t, 2))
+		b.backup = true
+		b.flip(balanceField())
+		b.must(b.replace(1))
+		for _, when := range []string{"the resync", "a restart"} {
+			for range 4 { // the backends take turns
+				if rev, err := b.m.LoadBefore(t.Context(), 1, raidstorage.MaxTID); string(rev.Data) != account() {
+					t.Errorf("after %s, a client reads %q (%v)", when, rev.Data, err)
+				}
+			}
+			b.restart()
+		}
+	})
+}
