@@ -221,6 +221,9 @@ func (q *request) result(j *job, done string) Message {
 	if end.Failure == nil && j.report != nil {
 		end.Failure = j.report.differences()
 		end.Text = j.report.verdict()
+		if q.body.AcceptDamage && j.report.Repaired > 0 {
+			q.hint = "accepted transactions count as repaired, but their data is unchanged: check it in the application"
+		}
 	}
 	if f := end.Failure; f != nil && f.Kind == KindFailed && f.Hint == "" && (q.op == OpRecover || q.op == OpPromote) {
 		f.Hint = recoveryHint(q.backend, j.err)

@@ -60,7 +60,7 @@ func TestDamageIsAcceptedOnlyWithAllBackends(t *testing.T) {
 	s.expect(exitFindings, "recover the backends that are not in sync", "verify", "-accept-damage")
 	s.expect(exitClean, "in sync", "recover", "-wait", "b")
 	s.expect(exitFindings, "no intact copy was found", "verify", "-repair")
-	s.expect(exitClean, "accepted as it is", "verify", "-accept-damage")
+	s.expect(exitClean, "accepted as it is\n", "verify", "-accept-damage")
 	s.expect(exitClean, "identical", "verify")
 }
 

@@ -118,7 +118,7 @@ func (f Finding) String() string {
 	if f.Detail != "" {
 		s += ": " + f.Detail
 	}
-	if f.Repaired {
+	if f.Repaired && f.Kind != Damaged { // its detail says whether it was restored or only accepted
 		s += " (repaired)"
 	}
 	if !f.Wrong && f.Kind != BlobMissing && f.Kind != Damaged && !f.Outvoted {
