@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 )
@@ -25,9 +26,10 @@ const (
 
 // damageList is the stored form of the list.
 type damageList struct {
-	// Transactions names a backend that has the damage, or none if only an unavailable backend may have it.
-	Transactions map[TID]string `json:"transactions,omitempty"`
-	More         bool           `json:"more,omitempty"` // the list has overflowed since the last clean verification
+	// Transactions names the backends that have the damage, or none if only an unavailable backend may have it.
+	// The slices are never modified.
+	Transactions map[TID][]string `json:"transactions,omitempty"`
+	More         bool             `json:"more,omitempty"` // the list has overflowed since the last clean verification
 }
 
 // knownDamage owns the list and WarningDamage.
@@ -41,21 +43,24 @@ type knownDamage struct {
 	list    damageList
 	unsaved bool
 
-	listed     atomic.Pointer[Warning] // about the list, or nil
-	difference atomic.Pointer[Warning] // about what the last verification left unrepaired, or nil
+	published  atomic.Pointer[map[TID][]string] // a copy of list.Transactions, so that loads need no lock
+	listed     atomic.Pointer[Warning]          // about the list, or nil
+	difference atomic.Pointer[Warning]          // about what the last verification left unrepaired, or nil
 }
 
 func (d *knownDamage) init(m *Mirror) {
-	d.m, d.changed, d.list.Transactions = m, make(chan struct{}, 1), make(map[TID]string)
+	d.m, d.changed, d.list.Transactions = m, make(chan struct{}, 1), make(map[TID][]string)
+	d.published.Store(new(map[TID][]string))
 }
 
 // note adds a damaged transaction to the list. It does not block.
 func (d *knownDamage) note(backend string, tid TID) {
 	d.edit(func(l *damageList) {
-		if on, known := l.Transactions[tid]; known || len(l.Transactions) < maxKnownDamage {
-			l.Transactions[tid] = cmp.Or(on, backend)
-		} else {
+		switch on, known := l.Transactions[tid]; {
+		case !known && len(l.Transactions) >= maxKnownDamage:
 			l.More = true
+		case !slices.Contains(on, backend):
+			l.Transactions[tid] = append(slices.Clone(on), backend)
 		}
 	})
 }
@@ -63,14 +68,19 @@ func (d *knownDamage) note(backend string, tid TID) {
 // any reports whether an available backend is known to have a damaged transaction.
 func (d *knownDamage) any() bool { return d.listed.Load() != nil }
 
-// on returns a backend on which transaction tid is known to be damaged, or "".
-func (d *knownDamage) on(tid TID) string {
-	if !d.any() {
-		return ""
+// has reports whether transaction tid is known to be damaged on the backend of s.
+func (d *knownDamage) has(s *session, tid TID) bool {
+	return d.any() && slices.Contains((*d.published.Load())[tid], s.b.cfg.Name)
+}
+
+// isAvoidable reports whether s has a damaged transaction that one of others may have intact.
+func (d *knownDamage) isAvoidable(s *session, others []*session) bool {
+	for tid := range *d.published.Load() {
+		if d.has(s, tid) && slices.ContainsFunc(others, func(other *session) bool { return !d.has(other, tid) }) {
+			return true
+		}
 	}
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	return d.list.Transactions[tid]
+	return false
 }
 
 func (d *knownDamage) tids() []TID {
@@ -99,9 +109,10 @@ func (d *knownDamage) edit(change func(*damageList)) {
 	defer d.mu.Unlock()
 	old := damageList{maps.Clone(d.list.Transactions), d.list.More}
 	change(&d.list)
-	if old.More == d.list.More && maps.Equal(old.Transactions, d.list.Transactions) {
+	if old.More == d.list.More && maps.EqualFunc(old.Transactions, d.list.Transactions, slices.Equal) {
 		return
 	}
+	d.published.Store(new(maps.Clone(d.list.Transactions)))
 	d.unsaved = true
 	d.m.run(d.save)
 	var w *Warning
@@ -114,16 +125,18 @@ func (d *knownDamage) edit(change func(*damageList)) {
 
 // describe returns the message of the warning, or "".
 func (l damageList) describe() string {
-	tids := slices.DeleteFunc(slices.Sorted(maps.Keys(l.Transactions)), func(tid TID) bool { return l.Transactions[tid] == "" })
+	tids := slices.DeleteFunc(slices.Sorted(maps.Keys(l.Transactions)), func(tid TID) bool { return len(l.Transactions[tid]) == 0 })
 	switch {
 	case l.More:
 		return fmt.Sprintf("more than %d transactions were found to be damaged", maxKnownDamage)
 	case len(tids) == 0:
 		return ""
-	case len(tids) == 1:
-		return fmt.Sprintf("transaction %v is damaged on backend %s", tids[0], l.Transactions[tids[0]])
 	}
-	return fmt.Sprintf("%d transactions are damaged (first: %v on backend %s)", len(tids), tids[0], l.Transactions[tids[0]])
+	backends := "backend " + strings.Join(l.Transactions[tids[0]], " and backend ")
+	if len(tids) == 1 {
+		return fmt.Sprintf("transaction %v is damaged on %s", tids[0], backends)
+	}
+	return fmt.Sprintf("%d transactions are damaged (first: %v on %s)", len(tids), tids[0], backends)
 }
 
 // warnLocked raises or clears the warning. The caller holds Mirror.mu.
@@ -216,13 +229,16 @@ func (d *knownDamage) watch() {
 // recheck rereads the listed transactions.
 func (d *knownDamage) recheck(ctx context.Context) {
 	for _, tid := range d.tids() {
-		backend, complete, err := d.m.verifier.DamagedOn(ctx, tid)
+		backends, complete, err := d.m.verifier.DamagedOn(ctx, tid)
 		if err != nil || len(d.m.view.Load().sessions) == 0 {
+			for _, backend := range backends { // a backend that was not read stays listed
+				d.note(backend, tid)
+			}
 			continue
 		}
 		d.edit(func(l *damageList) {
-			if _, listed := l.Transactions[tid]; listed && (backend != "" || !complete) {
-				l.Transactions[tid] = backend
+			if _, listed := l.Transactions[tid]; listed && (len(backends) > 0 || !complete) {
+				l.Transactions[tid] = backends
 			} else {
 				delete(l.Transactions, tid)
 			}

@@ -60,7 +60,9 @@ func (m *Mirror) LoadBefore(ctx context.Context, oid OID, before TID) (Revision,
 	if loadhint.IsOptional(ctx) {
 		return m.loadOptional(ctx, v, oid, before)
 	}
+	var from *session
 	rev, err := read(ctx, m, v, "load", func(ctx context.Context, s *session) (Revision, error) {
+		from = s
 		return s.storage.LoadBefore(ctx, oid, before)
 	})
 	if rev.Next > v.last {
@@ -69,17 +71,17 @@ func (m *Mirror) LoadBefore(ctx context.Context, oid OID, before TID) (Revision,
 	if err != nil && len(v.sessions) > 1 && errtype.Is[*NotFoundError](err) {
 		return m.confirmMissing(ctx, v, oid, before, err)
 	}
-	if damaged := m.damage.on(rev.Serial); damaged != "" && err == nil {
-		rev.Data = m.loadAvoiding(ctx, v, damaged, oid, rev)
+	if err == nil && m.damage.has(from, rev.Serial) {
+		rev.Data = m.loadIntact(ctx, v, oid, rev)
 	}
 	return rev, err
 }
 
-// loadAvoiding returns the data of rev from a backend other than the damaged one, if there is any. A client
+// loadIntact returns the data of rev from a backend without its known damage, if there is any. A client
 // would write wrong data back with its next change, where no repair finds it (rule V16).
-func (m *Mirror) loadAvoiding(ctx context.Context, v *view, damaged string, oid OID, rev Revision) []byte {
+func (m *Mirror) loadIntact(ctx context.Context, v *view, oid OID, rev Revision) []byte {
 	for _, s := range v.sessions {
-		if s.b.cfg.Name == damaged || s.dead.Load() {
+		if m.damage.has(s, rev.Serial) || s.dead.Load() {
 			continue
 		}
 		other, err := call(ctx, m, s, func(ctx context.Context, s *session) (Revision, error) {
@@ -101,7 +103,7 @@ func (m *Mirror) loadOptional(ctx context.Context, v *view, oid OID, before TID)
 		if s.dead.Load() {
 			continue
 		}
-		if rev, err := s.storage.LoadBefore(rc, oid, before); err == nil && m.damage.on(rev.Serial) == "" {
+		if rev, err := s.storage.LoadBefore(rc, oid, before); err == nil && !m.damage.has(s, rev.Serial) {
 			if rev.Next > v.last {
 				rev.Next = 0
 			}

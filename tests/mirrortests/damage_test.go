@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -433,6 +434,30 @@ func TestLoadsAvoidKnownDamage(t *testing.T) {
 				if rev, err := b.m.LoadBefore(t.Context(), 1, raidstorage.MaxTID); string(rev.Data) != account() {
 					t.Errorf("after %s, a client reads %q (%v)", when, rev.Data, err)
 				}
+			}
+			b.restart()
+		}
+	})
+}
+
+func TestLoadsFindTheOnlyIntactBackend(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		b := newBank(newDisks(t, 3))
+		b.disable("b3")
+		b.flip(balanceField())
+		b.must(b.replace(1)) // copies the damage
+		b.must(b.m.Recover(t.Context(), "b3"))
+		for _, when := range []string{"the resync", "a restart"} {
+			synctest.Wait()
+			b.wantInSync("b1", "b2", "b3")
+			for range 6 { // the backends take turns
+				if rev, err := b.m.LoadBefore(t.Context(), 1, raidstorage.MaxTID); string(rev.Data) != account() {
+					t.Errorf("after %s, a client reads %q (%v)", when, rev.Data, err)
+				}
+			}
+			if warnings := fmt.Sprint(b.m.Status().Warnings); !strings.Contains(warnings, "backend b1 and backend b2") {
+				t.Errorf("after %s, the warnings are %s", when, warnings)
 			}
 			b.restart()
 		}

@@ -77,25 +77,26 @@ func stillDamaged(copies []*txnCopy) []*txnCopy {
 	})
 }
 
-// DamagedOn returns the name of a backend on which transaction tid is damaged, or "". complete reports
-// whether all backends were available.
-func (vr *Verifier) DamagedOn(ctx context.Context, tid storage.TID) (backend string, complete bool, err error) {
+// DamagedOn returns the backends on which transaction tid is damaged, even if reading another one has
+// failed. complete reports whether all backends were available.
+func (vr *Verifier) DamagedOn(ctx context.Context, tid storage.TID) (backends []string, complete bool, err error) {
 	replicas, complete := vr.mirror.BlobReplicas(vr.mirror.View().Serving, tid)
 	copies, failed := vr.readTransaction(ctx, replicas, tid)
-	if damaged := stillDamaged(copies); len(damaged) > 0 {
-		return damaged[0].replica.Name(), complete, nil
+	for _, c := range stillDamaged(copies) {
+		backends = append(backends, c.replica.Name())
 	}
-	mustHave := len(copies) > 0 && tid > vr.mirror.Membership().PackHorizon
+	anyIntact := len(copies) > len(backends) // a damaged copy may have a wrong tid
+	mustHave := anyIntact && tid > vr.mirror.Membership().PackHorizon
 	for _, r := range replicas {
 		has := slices.ContainsFunc(copies, func(c *txnCopy) bool { return c.replica == r })
 		switch failure := failed[r.Name()]; {
 		case errtype.Is[*storage.CorruptError](failure), failure == nil && mustHave && !has:
-			return r.Name(), complete, nil
+			backends = append(backends, r.Name())
 		case failure != nil:
 			err = failure
 		}
 	}
-	return "", complete, err
+	return backends, complete, err
 }
 
 // settleKnownDamage examines the known damage that the comparison of the logs has not met, such as

@@ -76,6 +76,10 @@ type term struct {
 
 // newSite starts three hosts, of which the first leads. change may be nil.
 func newSite(t testing.TB, change func(*gateway.Config)) *site {
+	return newSiteWith(t, filestorage.NoSync, change)
+}
+
+func newSiteWith(t testing.TB, durability filestorage.Durability, change func(*gateway.Config)) *site {
 	s := &site{TB: t, seat: clustertest.New(time.Hour), logger: slog.New(slog.DiscardHandler)}
 	if _, isTest := t.(*testing.T); isTest {
 		s.logger = slog.New(slog.NewTextHandler(t.Output(), nil))
@@ -103,7 +107,7 @@ func newSite(t testing.TB, change func(*gateway.Config)) *site {
 		for _, name := range s.storages {
 			dir := testutil.PreallocatingDir(t) // so that votes can be prepared
 			h.lenders[name] = cluster.NewLender(func(ctx context.Context) (storage.Storage, error) {
-				return filestorage.Open(ctx, filepath.Join(dir, "Data.fs"), filestorage.Options{BlobDir: filepath.Join(dir, "blobs"), Durability: filestorage.NoSync})
+				return filestorage.Open(ctx, filepath.Join(dir, "Data.fs"), filestorage.Options{BlobDir: filepath.Join(dir, "blobs"), Durability: durability})
 			})
 			backend, timeout := h.name, time.Duration(0)
 			if given := cfg.Replicas[name]; given != nil {

@@ -126,8 +126,8 @@ type Txn interface {
 
 // Replicas is implemented by the health monitor of a mirror.
 type Replicas interface {
-	// Readable reports whether the named backend is in sync, and so holds every visible transaction.
-	// It does not block.
+	// Readable reports whether the named backend is in sync, and so holds every visible transaction,
+	// and has no known damage that the mirror's own loads would avoid. It does not block.
 	Readable(backend string) bool
 }
 
