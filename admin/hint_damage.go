@@ -48,3 +48,17 @@ func (r *Report) unreadableHint() string {
 	}
 	return ""
 }
+
+// damageHint keeps an operator who replaces a disk from discarding the only intact copy of damaged data.
+func (q *request) damageHint() string {
+	if q.op != OpDisable && q.op != OpRecover {
+		return ""
+	}
+	for _, w := range q.mirror.Status().Warnings {
+		if w.Kind == raidstorage.WarningDamage {
+			return "the mirror has reported damage; keep the old files of " + q.backend +
+				`, which may be the only intact copy, until "zeoraid verify -repair" succeeds`
+		}
+	}
+	return ""
+}

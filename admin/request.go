@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -222,7 +223,7 @@ func (q *request) result(j *job, done string) Message {
 		end.Failure = j.report.differences()
 		end.Text = j.report.verdict()
 		if q.body.AcceptDamage && j.report.Repaired > 0 {
-			q.hint = "accepted transactions count as repaired, but their data is unchanged: check it in the application"
+			q.hint = `a transaction that was "accepted as it is" counts as repaired, but its data is unchanged`
 		}
 	}
 	if f := end.Failure; f != nil && f.Kind == KindFailed && f.Hint == "" && (q.op == OpRecover || q.op == OpPromote) {
@@ -240,7 +241,7 @@ func (q *request) result(j *job, done string) Message {
 	if end.Failure != nil {
 		end.Text = end.Failure.Text
 	} else {
-		end.Hint = q.hint
+		end.Hint = cmp.Or(q.hint, q.damageHint())
 	}
 	return end
 }

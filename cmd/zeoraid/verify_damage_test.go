@@ -83,3 +83,15 @@ func TestHintsForAnUnreadableLog(t *testing.T) {
 	s.flip(s.a, recordLength)
 	s.expect(exitFindings, "the source a is damaged: stop the server, copy the readable data", "recover", "-wait", "b")
 }
+
+func TestReplacingTheOnlyIntactDiskAdvisesKeepingIt(t *testing.T) {
+	t.Parallel()
+	s := newRottingSite(t)
+	s.flip(s.a, bytes.Index([]byte(storagetest.Pickled("balance")), []byte("balance")))
+	s.expect(exitFindings, "record differs", "verify", "-keep-all")
+	s.expect(exitClean, "keep the old files of b", "disable", "b")
+	if err := errors.Join(os.Remove(s.b), os.RemoveAll(s.b+".index")); err != nil {
+		t.Fatal(err)
+	}
+	s.expect(exitClean, "keep the old files of b", "recover", "-wait", "b")
+}
