@@ -125,6 +125,9 @@ func (s *Storage) Prove(ctx context.Context, tid storage.TID, with *storage.Reco
 		}
 		return nil, err
 	})
+	if proof == storage.ProofWrong && with == nil && !s.readOnly {
+		s.stamper.Renew() // the record cache must not hide the data that an operator is about to accept
+	}
 	return proof, err
 }
 

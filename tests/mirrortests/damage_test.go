@@ -463,3 +463,26 @@ func TestLoadsFindTheOnlyIntactBackend(t *testing.T) {
 		}
 	})
 }
+
+// An operator checks the objects of a damaged transaction before accepting it.
+func TestRecordCacheDoesNotHideReportedDamage(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		b := newBank(newDisks(t, 1))
+		load := func() string {
+			rev, err := b.m.LoadBefore(t.Context(), 1, raidstorage.MaxTID)
+			b.must(err)
+			return string(rev.Data)
+		}
+		load()
+		if b.flip(balanceField()); load() != account() {
+			t.Fatal("the record was not cached")
+		}
+		b.repair()
+		checked := load()
+		verify(t, b.m, raidstorage.VerifyOptions{AcceptDamage: true})
+		if b.restart(); load() != checked {
+			t.Errorf("the operator saw %q, but has accepted %q", checked, load())
+		}
+	})
+}
