@@ -53,7 +53,7 @@ type Mirror struct {
 	// the membership store, a logger or a subscriber.
 
 	healthLink  // for package zeoserver
-	privateLink // for package config
+	privateLink //lint:ignore U1000 package config uses it through opening.Private
 	siblingsLink
 	txLink // for View and Transact
 

@@ -48,7 +48,7 @@ type Opened struct {
 	// Schedulers holds the [PackScheduler] of each mirror, for admin.Config.Schedulers.
 	Schedulers map[string]*autopack.Scheduler
 
-	privateLink // for the zeoraid server
+	privateLink //lint:ignore U1000 the zeoraid server uses it through opening.Private
 
 	files   []*rescue.File // of storages outside mirrors, which have no other replica
 	rescues rescue.Group
