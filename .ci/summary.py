@@ -5,7 +5,8 @@
 Prints a line per package, and all output of what failed; of the race detector's reports
 all, first, as go test may count one to a test that passed. Appends the names of the
 tests that passed to the file PASSED, and the last messages of those that did not to CAUSES.
-Exits with 1 if a test failed or was skipped, a package did not build, or nothing was tested.
+Exits with 1 if a test failed, was skipped or did not finish, a package did not build, or
+nothing was tested.
 """
 
 import collections
@@ -16,13 +17,14 @@ import sys
 # A report stands between two such lines. Lines of other tests may come in between.
 RACE = re.compile(r"^={18}\n.*?^={18}$", re.MULTILINE | re.DOTALL)
 # The first line of a message. A test may print long logs after the one that made it fail.
-MESSAGE = re.compile(r"^(?: {4}\S+\.go:\d+: |panic: ).{0,300}", re.MULTILINE)
+MESSAGE = re.compile(r"^(?: {4}\S+\.go:\d+: |panic: |fatal error: |SIG[A-Z]+: ).{0,300}", re.MULTILINE)
 
 
 def main(events, passed, causes):
     output = collections.defaultdict(list)
     results = collections.defaultdict(collections.Counter)
     bad = []
+    running = set()
     with open(events) as f, open(passed, "a") as names:
         for line in f:
             event = json.loads(line)
@@ -30,9 +32,14 @@ def main(events, passed, causes):
             package = event.get("Package") or event.get("ImportPath", "?")
             if action in ("output", "build-output"):
                 output[package, test].append(event["Output"])
+            elif action in ("run", "cont"):
+                running.add((package, test))
+            elif action == "pause":
+                running.discard((package, test))
             elif action == "build-fail":
                 bad.append((package, test, "does not build"))
             elif action in ("pass", "fail", "skip") and test:
+                running.discard((package, test))
                 results[package][action] += 1
                 if action == "pass":
                     names.write("%s %s\n" % (package, test))
@@ -42,6 +49,8 @@ def main(events, passed, causes):
                 print("%-4s %-60s %5d tests %6.1f s" % (
                     action, package, results[package]["pass"], event.get("Elapsed", 0)))
                 if action == "fail":
+                    # go test attributes the output of a crash to one of the running tests.
+                    bad += [(p, t, "did not finish") for p, t in sorted(running) if p == package]
                     bad.append((package, None, "failed"))
     total = sum(r["pass"] for r in results.values())
     if bad:
