@@ -207,7 +207,8 @@ func (s *session) checkArchive(ctx context.Context) error {
 // its run has no later transactions, as it has if the machine resumes from a snapshot of its memory.
 //
 // When ctx is done, Run uploads the remaining transactions within [Config.FlushTimeout], and returns
-// an error if it could not. Close the source after Run has returned. Run may be called again.
+// an error if it could not. Within the same time, it waits for the writes to a [Dir] that it has
+// interrupted. Close the source after Run has returned. Run may be called again.
 func (ar *Archiver) Run(ctx context.Context, source Source) error {
 	if err := source.validate(); err != nil {
 		return err
@@ -223,6 +224,9 @@ func (ar *Archiver) Run(ctx context.Context, source Source) error {
 			return
 		}
 		err := ar.run(ctx, work, source)
+		if dir, ok := ar.store.(*dirStore); ok {
+			dir.awaitWrites(work) // last, so that it takes no time from the final upload
+		}
 		<-ar.busy
 		done <- err
 	}()

@@ -18,6 +18,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/base/readers"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
@@ -43,6 +44,7 @@ type dirStore struct {
 	root    string
 	guard   *diskguard.Guard // all calls return when their context is done, even if the disk hangs
 	mounted atomic.Bool      // the header has been seen
+	writes  atomic.Int32     // running calls of write, including abandoned ones
 	sweep   sync.Once
 	chunks  sync.Pool // of *chunk
 }
@@ -101,6 +103,27 @@ func (d *dirStore) statSome(ctx context.Context, prefix string, names []string) 
 	return diskguard.Call(ctx, d.guard, dirTimeout, func() ([]fileproc.Info, error) { return d.disk().StatSome(dir, names) }, nil)
 }
 
+// write runs fn, which changes the directory. Once it has started, fn can outlast the call.
+func (d *dirStore) write(ctx context.Context, timeout time.Duration, fn func() error) error {
+	return d.guard.Do(ctx, timeout, func() error {
+		d.writes.Add(1)
+		defer d.writes.Add(-1)
+		if err := ctx.Err(); err != nil { // awaitWrites may have returned already
+			return err
+		}
+		return fn()
+	})
+}
+
+// awaitWrites returns when no write is running, or ctx is done. A process that exits during an
+// abandoned write leaves its incomplete file behind.
+func (d *dirStore) awaitWrites(ctx context.Context) {
+	const poll = 5 * time.Millisecond
+	for d.writes.Load() > 0 && ctx.Err() == nil {
+		_ = backoff.Sleep(ctx, poll)
+	}
+}
+
 // Put implements [Store]. If it is abandoned, the object may still appear, as after a request that has
 // timed out.
 func (d *dirStore) Put(ctx context.Context, key string, body io.Reader, size int64) error {
@@ -113,7 +136,7 @@ func (d *dirStore) Put(ctx context.Context, key string, body io.Reader, size int
 	}
 	lent := &revocableReader{r: body}
 	defer lent.revoke()
-	return d.guard.Do(ctx, 0, func() error { return d.put(ctx, key, file, lent, size) })
+	return d.write(ctx, 0, func() error { return d.put(ctx, key, file, lent, size) })
 }
 
 // revocableReader keeps an abandoned Put from reading the caller's body.
@@ -355,7 +378,7 @@ func (d *dirStore) Delete(ctx context.Context, key string) error {
 	if err := d.check(ctx); err != nil {
 		return err
 	}
-	return d.guard.Do(ctx, dirTimeout, func() error { return d.removeObject(key, file) })
+	return d.write(ctx, dirTimeout, func() error { return d.removeObject(key, file) })
 }
 
 func (d *dirStore) removeObject(key, file string) error {

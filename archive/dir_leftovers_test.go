@@ -1,0 +1,92 @@
+package archive_test
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/zeoraid/raidstorage/archive"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
+	"github.com/zeoraid/raidstorage/storage"
+	"github.com/zeoraid/raidstorage/storagetest"
+)
+
+// archivedInDir returns an archiver that has archived its source in store.
+func archivedInDir(t *testing.T, store archive.Store) (*archive.Archiver, archive.Source) {
+	s := &site{T: t, db: newDB(t)}
+	storagetest.Transact(t, s.db, storage.Meta{}, func(txn storage.Txn) error {
+		return txn.Store(t.Context(), 0, 0, []byte(storagetest.Pickled("root")))
+	})
+	opts, source := archive.Options{TempDir: t.TempDir()}, archive.Source{Storage: s.db, ID: "site"}
+	_, err := archive.Init(t.Context(), store, opts)
+	s.ok(err)
+	ar, err := archive.NewArchiver(store, archive.Config{Options: opts, Interval: 10 * time.Millisecond})
+	s.ok(err)
+	s.ok(ar.Sync(t.Context(), source))
+	return ar, source
+}
+
+func filesLike(t *testing.T, pattern string) []string {
+	t.Helper()
+	files, err := filepath.Glob(pattern)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return files
+}
+
+func TestStoppedArchiverLeavesNoIncompleteFile(t *testing.T) {
+	t.Parallel()
+	for range 10 {
+		s, root := &site{T: t}, t.TempDir()
+		ar, source := archivedInDir(t, archive.Dir(root))
+		ctx, stop := context.WithCancel(t.Context())
+		done := make(chan error, 1)
+		go func() { done <- ar.Run(ctx, source) }()
+		await := func(pattern string) {
+			testutil.Eventually(t, time.Minute, time.Millisecond, pattern, func() bool { return filesLike(t, root+pattern) != nil })
+		}
+		await("/base/*/verified-*")
+		s.ok(os.MkdirAll(root+"/claims", 0o700))
+		for i := range 500 { // the objections keep it writing
+			s.ok(os.WriteFile(fmt.Sprintf("%s/claims/c%d.claim", root, i), nil, 0o600))
+		}
+		await("/claims/*.objection")
+		stop()
+		s.ok(<-done)
+		if left := filesLike(t, root+"/.tmp/*"); left != nil {
+			t.Fatalf("after Run has returned, the archive has %v", left)
+		}
+	}
+}
+
+func TestHungWriteBlocksNeitherTheFinalUploadNorTheStop(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		s, store, resume := &site{T: t}, archive.Dir(t.TempDir()), make(chan struct{})
+		defer close(resume)
+		ar, source := archivedInDir(t, store)
+		archive.HangWrite(store, resume)
+		last := s.commit(source.Storage, "last")
+		ctx, stop := context.WithCancel(t.Context())
+		stop()
+		stopped := time.Now()
+		s.ok(ar.Run(ctx, source))
+		if took := time.Since(stopped); took > archive.DefaultFlushTimeout {
+			t.Errorf("the stop took %v", took)
+		}
+		a, err := archive.Open(t.Context(), store, archive.Options{})
+		s.ok(err)
+		p, err := a.Resolve(t.Context(), archive.Target{})
+		s.ok(err)
+		restored, err := s.copyOf(p.Iterate(t.Context(), 0, storage.MaxTID))
+		s.ok(err)
+		if got, err := restored.LastTID(t.Context()); got != last {
+			t.Errorf("the restore ends at %v (%v), want %v", got, err, last)
+		}
+	})
+}
