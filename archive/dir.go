@@ -26,8 +26,9 @@ import (
 )
 
 const (
-	dirTemp       = ".tmp"         // holds incomplete files; not a valid key
-	dirTempMaxAge = 24 * time.Hour // an older incomplete file was left by a crash
+	dirTemp        = ".tmp"         // holds incomplete files; not a valid key
+	dirTempMaxAge  = 24 * time.Hour // an older incomplete file was left by a crash
+	dirSweepPeriod = time.Hour      // the least time between two searches for such files
 	// dirTimeout limits all calls but the writing of an object, whose fsync can take minutes.
 	dirTimeout = time.Minute
 	// dirReadSize is the smallest read. Each one is a round trip to another goroutine or process.
@@ -42,11 +43,11 @@ func Dir(root string) Store { return &dirStore{root: filepath.Clean(root), guard
 type dirStore struct {
 	fileproc.User
 	root    string
-	guard   *diskguard.Guard // all calls return when their context is done, even if the disk hangs
-	mounted atomic.Bool      // the header has been seen
-	writes  atomic.Int32     // running calls of write, including abandoned ones
-	sweep   sync.Once
-	chunks  sync.Pool // of *chunk
+	guard   *diskguard.Guard          // all calls return when their context is done, even if the disk hangs
+	mounted atomic.Bool               // the header has been seen
+	writes  atomic.Int32              // running calls of write, including abandoned ones
+	swept   atomic.Pointer[time.Time] // the start of the last sweep
+	chunks  sync.Pool                 // of *chunk
 }
 
 // chunk is the buffer through which an object is written.
@@ -204,12 +205,11 @@ func (d *dirStore) writeTemp(ctx context.Context, body io.Reader, size int64) (s
 	if err := d.mkdirs(dirTemp); err != nil {
 		return "", err
 	}
-	dir := filepath.Join(d.root, dirTemp)
-	d.sweep.Do(func() { d.removeOlder(dir, dirTempMaxAge) })
-	f, err := d.disk().CreateTemp(dir, "put-")
+	f, err := d.disk().CreateTemp(filepath.Join(d.root, dirTemp), "put-")
 	if err != nil {
 		return "", err
 	}
+	d.sweep(f.Name())
 	_ = d.disk().ChownLike(f.Name(), d.root) // so that a command run as root does not lock the server out
 	buf := take[chunk](&d.chunks)
 	defer d.chunks.Put(buf)
@@ -227,12 +227,25 @@ func (d *dirStore) writeTemp(ctx context.Context, body io.Reader, size int64) (s
 	return f.Name(), nil
 }
 
-// removeOlder removes the entries of dir that have not changed for age, as far as possible.
-func (d *dirStore) removeOlder(dir string, age time.Duration) {
+// sweep removes the incomplete files that crashes have left, if that is due. It measures their age
+// against the new file fresh, because a file server's clock can differ from this host's.
+func (d *dirStore) sweep(fresh string) {
+	last := d.swept.Load()
+	due := last == nil || time.Since(*last) >= dirSweepPeriod
+	if !due || !d.swept.CompareAndSwap(last, new(time.Now())) {
+		return
+	}
+	if info, err := d.disk().Lstat(fresh); err == nil {
+		d.removeOlder(filepath.Dir(fresh), info.Modified.Add(-dirTempMaxAge))
+	}
+}
+
+// removeOlder removes the entries of dir that have not changed since cutoff, as far as possible.
+func (d *dirStore) removeOlder(dir string, cutoff time.Time) {
 	names, _ := d.disk().ReadDir(dir)
 	for _, name := range names {
 		file := filepath.Join(dir, name)
-		if info, err := d.disk().Lstat(file); err == nil && time.Since(info.Modified) > age {
+		if info, err := d.disk().Lstat(file); err == nil && info.Modified.Before(cutoff) {
 			d.disk().Remove(file)
 		}
 	}

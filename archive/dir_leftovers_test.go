@@ -5,9 +5,12 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/google/go-cmp/cmp"
 
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
@@ -89,4 +92,31 @@ func TestHungWriteBlocksNeitherTheFinalUploadNorTheStop(t *testing.T) {
 			t.Errorf("the restore ends at %v (%v), want %v", got, err, last)
 		}
 	})
+}
+
+// A server restarts within seconds of a crash, when the file that it was writing is still new.
+func TestRunningServerRemovesTheIncompleteFileOfACrash(t *testing.T) {
+	t.Parallel()
+	dayAgo := time.Now().Add(-day - time.Minute) // by the disk's clock, which differs from the simulated one
+	for name, skew := range map[string]time.Duration{"clock behind": -10 * day, "clock right": 0, "clock ahead": 10 * day} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				pass(time.Until(dayAgo) + skew)
+				s, root := &site{T: t}, t.TempDir()
+				crashed, inUse := filepath.Join(root, ".tmp", "put-1"), filepath.Join(root, ".tmp", "put-2")
+				s.ok(os.Mkdir(filepath.Dir(crashed), 0o700))
+				s.ok(os.WriteFile(crashed, []byte("half a blob"), 0o600))
+				store := archive.Dir(root)
+				s.ok(store.Put(t.Context(), "first", strings.NewReader("x"), 1))
+
+				pass(day)
+				s.ok(os.Chtimes(crashed, dayAgo, dayAgo))
+				s.ok(os.WriteFile(inUse, []byte("another writer's"), 0o600))
+				s.ok(store.Put(t.Context(), "second", strings.NewReader("x"), 1))
+				if diff := cmp.Diff([]string{inUse}, filesLike(t, root+"/.tmp/*")); diff != "" {
+					t.Errorf("incomplete files (-want +got):\n%s", diff)
+				}
+			})
+		})
+	}
 }
