@@ -177,15 +177,19 @@ func (s *site) awaitStatus(name, text string) int {
 	defer cancel()
 	again := time.NewTicker(50 * time.Millisecond)
 	defer again.Stop()
+	var last string
 	for {
 		status, out, errors := runContext(ctx, "status", "-admin", s.ports[name+" admin"])
 		if strings.Contains(out, text) {
 			return status
 		}
+		if ctx.Err() == nil || last == "" { // an interrupted command reports only the deadline
+			last = out + errors
+		}
 		select {
 		case <-again.C:
 		case <-ctx.Done():
-			s.t.Fatalf("the status of host %s lacks %q: %s%s", name, text, out, errors)
+			s.t.Fatalf("the status of host %s lacks %q: %s", name, text, last)
 		}
 	}
 }
