@@ -20,6 +20,10 @@ const (
 	DefaultFlushTimeout = 10 * time.Second
 )
 
+// cleanupGrace lets the writes that the flush timeout interrupts remove their incomplete files. It is
+// short, because clients wait for it in a switchover.
+const cleanupGrace = 500 * time.Millisecond
+
 // Config configures an [Archiver]. A zero duration selects its default.
 type Config struct {
 	Options
@@ -207,14 +211,16 @@ func (s *session) checkArchive(ctx context.Context) error {
 // its run has no later transactions, as it has if the machine resumes from a snapshot of its memory.
 //
 // When ctx is done, Run uploads the remaining transactions within [Config.FlushTimeout], and returns
-// an error if it could not. Within the same time, it waits for the writes to a [Dir] that it has
-// interrupted. Close the source after Run has returned. Run may be called again.
+// an error if it could not. Until half a second after that timeout, it waits for the writes to a [Dir]
+// that it has interrupted. Close the source after Run has returned. Run may be called again.
 func (ar *Archiver) Run(ctx context.Context, source Source) error {
 	if err := source.validate(); err != nil {
 		return err
 	}
 	work, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
+	cleanup, endCleanup := context.WithCancel(context.WithoutCancel(ctx))
+	defer endCleanup()
 	done := make(chan error, 1)
 	go func() { // abandoned only if a disk hangs
 		select {
@@ -225,7 +231,7 @@ func (ar *Archiver) Run(ctx context.Context, source Source) error {
 		}
 		err := ar.run(ctx, work, source)
 		if dir, ok := ar.store.(*dirStore); ok {
-			dir.awaitWrites(work) // last, so that it takes no time from the final upload
+			dir.awaitWrites(cleanup) // last, so that it takes no time from the final upload
 		}
 		<-ar.busy
 		done <- err
@@ -233,6 +239,7 @@ func (ar *Archiver) Run(ctx context.Context, source Source) error {
 	<-ctx.Done()
 	const grace = 5 * time.Second
 	defer time.AfterFunc(ar.cfg.FlushTimeout, cancel).Stop()
+	defer time.AfterFunc(ar.cfg.FlushTimeout+cleanupGrace, endCleanup).Stop()
 	var err error
 	select {
 	case err = <-done:

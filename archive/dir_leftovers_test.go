@@ -79,7 +79,7 @@ func TestHungWriteBlocksNeitherTheFinalUploadNorTheStop(t *testing.T) {
 		stop()
 		stopped := time.Now()
 		s.ok(ar.Run(ctx, source))
-		if took := time.Since(stopped); took > archive.DefaultFlushTimeout {
+		if took := time.Since(stopped); took >= archive.DefaultFlushTimeout+time.Second {
 			t.Errorf("the stop took %v", took)
 		}
 		a, err := archive.Open(t.Context(), store, archive.Options{})
@@ -90,6 +90,24 @@ func TestHungWriteBlocksNeitherTheFinalUploadNorTheStop(t *testing.T) {
 		s.ok(err)
 		if got, err := restored.LastTID(t.Context()); got != last {
 			t.Errorf("the restore ends at %v (%v), want %v", got, err, last)
+		}
+	})
+}
+
+// A stop during the first base uses all of its time, and only then interrupts the uploads.
+func TestStopWaitsForAWriteThatEndsJustAfterTheFlushTimeout(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		s, store := &site{T: t}, archive.Dir(t.TempDir())
+		ar, source := archivedInDir(t, store)
+		write, end := context.WithTimeout(t.Context(), archive.DefaultFlushTimeout+100*time.Millisecond)
+		defer end()
+		archive.HangWrite(store, write.Done())
+		ctx, stop := context.WithCancel(t.Context())
+		stop()
+		s.ok(ar.Run(ctx, source))
+		if write.Err() == nil {
+			t.Error("Run has returned during the write")
 		}
 	})
 }
