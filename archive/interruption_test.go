@@ -2,6 +2,7 @@ package archive_test
 
 import (
 	"fmt"
+	"log/slog"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -10,6 +11,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/archive"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -67,6 +69,40 @@ func TestInterruptedBaseContinuesWithItsNextPart(t *testing.T) {
 			})
 		})
 	}
+}
+
+// restartDuringFirstBase interrupts a base of db before its first part, and returns the warnings of the next run.
+func (s *site) restartDuringFirstBase(db storage.Storage) string {
+	s.failPart(0, errStore)
+	s.fails(s.sync(db, "site"), errStore, "")
+	s.store.setHook(nil)
+	var log testutil.Buffer
+	s.cfg.Logger = slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelWarn}))
+	s.ok(s.sync(db, "site"))
+	s.restores(archive.Target{}, db)
+	return log.String()
+}
+
+func TestRestartDuringTheFirstBaseReportsNoLoss(t *testing.T) {
+	withSite(t, func(s *site) {
+		s.commit(s.db, "first")
+		if warnings := s.restartDuringFirstBase(s.db); warnings != "" {
+			s.Errorf("the database has lost nothing, but the log has:\n%s", warnings)
+		}
+	})
+}
+
+func TestRestartAfterALossNamesTheRunThatHasTheLostCommits(t *testing.T) {
+	withSite(t, func(s *site) {
+		reverted := s.clone(s.commit(s.db, "first"))
+		s.commit(s.db, "lost")
+		s.ok(s.sync(s.db, "site"))
+		run := s.timelines()[0].Run
+		if warnings := s.restartDuringFirstBase(reverted); !strings.Contains(warnings, "restore the backup with -run "+run) {
+			s.Errorf("no warning advises run %s:\n%s", run, warnings)
+		}
+		s.restores(archive.Target{Run: run}, s.db)
+	})
 }
 
 func TestBaseThatCannotBeResumedLeavesNoParts(t *testing.T) {

@@ -96,6 +96,10 @@ func (ar *Archiver) connect(ctx context.Context, source Source) (*session, error
 	if err != nil {
 		return nil, err
 	}
+	lacking, err := s.findLacking(ctx, sv, parent)
+	if err != nil {
+		return nil, err
+	}
 	s.run.list(sv, undecided)
 	err = s.putRun(ctx, sv)
 	ar.state.wentBack(undecided) // only now can the commands in its hint see the list; a full store must not hide it
@@ -112,8 +116,8 @@ func (ar *Archiver) connect(ctx context.Context, source Source) (*session, error
 	ar.log.Info("backup run started", "run", s.run.id, "tid", s.seen, "new_timeline", parent == nil)
 	if s.converted {
 		ar.log.Info("backup starts a new timeline: the database was converted to Python 3")
-	} else if len(sv.timelines) > 0 && parent != sv.timelines[0] {
-		left := sv.timelines[0].head
+	} else if lacking != nil {
+		left := lacking.head
 		ar.log.Warn("backup starts a new timeline: the database lacks the last archived transaction", "archived", when(left.last),
 			"hint", "if the database was not meant to go back, restore the backup with -run "+left.id)
 	}
@@ -160,6 +164,20 @@ func (s *session) findParent(ctx context.Context, sv *survey) (*history, error) 
 			continue
 		}
 		if ok, err := s.continues(ctx, h); err != nil || ok {
+			return h, err
+		}
+	}
+	return nil, nil
+}
+
+// findLacking returns the newest of the latest timelines after parent whose last transaction the source
+// lacks, or nil. A new timeline alone shows no loss: a first base without any part is not continued.
+func (s *session) findLacking(ctx context.Context, sv *survey, parent *history) (*history, error) {
+	for _, h := range sv.latest() {
+		if h == parent {
+			break
+		}
+		if held, err := s.holds(ctx, h); err != nil || !held {
 			return h, err
 		}
 	}
