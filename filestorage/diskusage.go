@@ -56,10 +56,8 @@ func (s *Storage) Room(ctx context.Context, countBlobs bool) (storage.Room, erro
 
 // reclaimable returns the size of the file at path if deleting it would free that space, or else 0.
 func reclaimable(path string) int64 {
-	if info, err := os.Lstat(path); err == nil {
-		if st, ok := info.Sys().(*syscall.Stat_t); ok && st.Nlink == 1 {
-			return info.Size()
-		}
+	if info, err := os.Lstat(path); err == nil && osfile.HasOneName(info) {
+		return info.Size()
 	}
 	return 0
 }

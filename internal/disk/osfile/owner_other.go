@@ -18,3 +18,6 @@ func SameDevice(_, _ fs.FileInfo) bool { return true }
 
 // IsUnlinked always reports false on this platform.
 func IsUnlinked(fs.FileInfo) bool { return false }
+
+// HasOneName always reports false, because this platform's file information has no link count.
+func HasOneName(fs.FileInfo) bool { return false }
