@@ -13,13 +13,18 @@ import (
 // TestAPI checks that programs written against a release still compile and keep their meaning.
 func TestAPI(t *testing.T) {
 	t.Parallel()
-	var now []string
+	keep(t, "api", publicAPI(t))
+}
+
+// publicAPI lists the API of all public packages.
+func publicAPI(t *testing.T) (lines []string) {
+	t.Helper()
 	for _, pkg := range checked(t) {
 		if !internal(pkg) && pkg.Name() != "main" {
-			now = append(now, exported(pkg)...)
+			lines = append(lines, exported(pkg)...)
 		}
 	}
-	keep(t, "api", now)
+	return lines
 }
 
 // exported lists a package's API, so that any package with a superset of the lines can replace it.
@@ -61,6 +66,9 @@ func describe(o *types.TypeName, add func(format string, args ...any)) {
 	if o.IsAlias() && (named == nil || named.Obj().Name() != o.Name() || !inModule(named.Obj().Pkg())) {
 		add("type %s = %s", o.Name(), word(types.Unalias(o.Type())))
 		internalFields(o.Name(), o.Type(), nil, add)
+		if named != nil && unlisted(named) {
+			methods(named, o.Name(), add)
+		}
 		return
 	}
 	head := o.Name() + parameters(named.TypeParams())
@@ -95,15 +103,49 @@ func describe(o *types.TypeName, add func(format string, args ...any)) {
 				add("%s", line)
 			}
 		}
+		promotedFields(named, u, nil, add)
 	default:
 		add("type %s %s", head, word(u))
 	}
-	for _, receiver := range []types.Type{named, types.NewPointer(named)} {
+	methods(named, word(named), add)
+}
+
+// unlisted reports whether a type is private to this module, and so has no lines of its own.
+func unlisted(t *types.Named) bool {
+	pkg := t.Obj().Pkg()
+	return pkg != nil && !t.Obj().Exported() || inModule(pkg) && internal(pkg)
+}
+
+// methods lists the exported methods of a type and of its pointer, under the given name.
+func methods(named *types.Named, name string, add func(format string, args ...any)) {
+	for prefix, receiver := range map[string]types.Type{"": named, "*": types.NewPointer(named)} {
 		for m := range types.NewMethodSet(receiver).Methods() {
 			if m.Obj().Exported() {
-				add("method (%s) %s%s", word(receiver), m.Obj().Name(), strings.TrimPrefix(word(m.Type()), "func"))
+				add("method (%s%s) %s%s", prefix, name, m.Obj().Name(), strings.TrimPrefix(word(m.Type()), "func"))
 			}
 		}
+	}
+}
+
+// promotedFields lists the exported fields that owner gets from the [unlisted] structs that u embeds.
+// outer holds the enclosing structs, and ends the descent into a recursive one.
+func promotedFields(owner *types.Named, u *types.Struct, outer []*types.Struct, add func(format string, args ...any)) {
+	for embedded := range u.Fields() {
+		t := types.Unalias(embedded.Type())
+		if pointer, ok := t.(*types.Pointer); ok {
+			t = types.Unalias(pointer.Elem())
+		}
+		named, _ := t.(*types.Named)
+		inner, ok := t.Underlying().(*types.Struct)
+		if !embedded.Embedded() || !ok || slices.Contains(outer, inner) || named != nil && !unlisted(named) {
+			continue
+		}
+		for f := range inner.Fields() {
+			if found, _, _ := types.LookupFieldOrMethod(owner, true, nil, f.Name()); f.Exported() && found == f {
+				add("field %s.%s %s", owner.Obj().Name(), f.Name(), word(f.Type()))
+			}
+		}
+		promotedFields(owner, inner, append(slices.Clip(outer), inner), add)
 	}
 }
 
@@ -220,20 +262,22 @@ func TestAPIListingDetectsBreakingChanges(t *testing.T) {
 		{"a method of a value that needs a pointer", "type T int\nfunc (T) M() {}", "type T int\nfunc (*T) M() {}", true},
 		{"a method of a pointer that takes a value", "type T int\nfunc (*T) M() {}", "type T int\nfunc (T) M() {}", false},
 		{"a promoted method that goes", "type T struct { e }\ntype e int\nfunc (e) M() {}", "type T struct { e }\ntype e int", true},
+		{"a promoted field that goes", "type T struct { *e }\ntype e struct { *e; A int }", "type T struct { *e }\ntype e struct { *e }", true},
 		{"another constraint", "func F[T any](T) {}", "func F[T comparable](T) {}", true},
 		{"an unexported type", "type t int\nfunc F()", "func F()", false},
 	} {
-		list := func(text string) []string {
-			text = "package p\n" + strings.ReplaceAll(text, "\n", "\n\n")
-			fset := token.NewFileSet()
-			pkg, err := check(fset, importer.Default(), "p", []string{"p.go"}, text)
-			if err != nil {
-				t.Fatalf("%s: %v", c.name, err)
-			}
-			return exported(pkg)
-		}
-		if lines := gone(list(c.old), list(c.new), nil); (len(lines) > 0) != c.breaks {
+		if lines := gone(apiOf(t, c.old), apiOf(t, c.new), nil); (len(lines) > 0) != c.breaks {
 			t.Errorf("%s: gone is %q, want some: %v", c.name, lines, c.breaks)
 		}
 	}
+}
+
+// apiOf lists the API of a package p that has the given declarations.
+func apiOf(t *testing.T, declarations string) []string {
+	t.Helper()
+	pkg, err := check(token.NewFileSet(), importer.Default(), "p", []string{"p.go"}, "package p\n"+declarations)
+	if err != nil {
+		t.Fatalf("%q: %v", declarations, err)
+	}
+	return exported(pkg)
 }

@@ -61,6 +61,55 @@ func TestArchive(t *testing.T) {
 	}
 }
 
+// TestUndecidedTimeline continues an archive in which a release has noticed that the database went back in time.
+// The lost commit must stay restorable, and the alert raised, until an operator decides.
+func TestUndecidedTimeline(t *testing.T) {
+	t.Parallel()
+	if dir := recording(); dir != "" {
+		makeUndecided(t, filepath.Join(dir, "undecided"))
+	}
+	for _, fixture := range released(t, "undecided") {
+		t.Run(filepath.Base(filepath.Dir(fixture)), func(t *testing.T) {
+			a := copyArchive(t, fixture+"/archive")
+			source := a.restore(listing(t, fixture+"/current.txt"))
+
+			// A pack would explain the loss, so that only the release's list shows it.
+			last := storagetest.Commit(t, source, map[raidstorage.OID]string{0: storagetest.Pickled("new")})
+			must(t, source.Pack(t.Context(), raidstorage.PackOptions{Through: last}))
+			ar := newArchiver(t, a.dir, a.opts)
+			syncArchive(t, ar, source)
+			status := ar.Status()
+			if !slices.ContainsFunc(status.Alerts, func(a archive.Alert) bool { return a.Kind == "went-back" }) {
+				t.Fatalf("the status is %+v", status)
+			}
+			a.restore(listing(t, fixture+"/lost.txt"), "-run", status.UndecidedRun)
+		})
+	}
+}
+
+// makeUndecided archives a database, and then a copy that lacks its last commit.
+func makeUndecided(t *testing.T, to string) {
+	t.Helper()
+	must(t, os.RemoveAll(to))
+	_, err := archive.Init(t.Context(), archive.Dir(to+"/archive"), archive.Options{})
+	must(t, err)
+	dir, image := t.TempDir(), t.TempDir()
+	s := openFile(t, dir)
+	commit := func(text string) { storagetest.Commit(t, s, map[raidstorage.OID]string{0: storagetest.Pickled(text)}) }
+	commit("kept")
+	must(t, os.CopyFS(image, os.DirFS(dir)))
+	ar := newArchiver(t, to+"/archive", archive.Options{})
+	syncArchive(t, ar, s)
+	commit("lost")
+	syncArchive(t, ar, s)
+	writeListing(t, to+"/lost.txt", contents(t, s))
+
+	s = openFile(t, image)
+	commit("after the return")
+	syncArchive(t, newArchiver(t, to+"/archive", archive.Options{}), s)
+	writeListing(t, to+"/current.txt", contents(t, s))
+}
+
 // transactionEnds returns the number of lines up to the end of each transaction in the result of contents.
 func transactionEnds(lines []string) (ends []int) {
 	for i := range lines {

@@ -110,6 +110,7 @@ func TestRoutes(t *testing.T) {
 			{"POST /mirrors/main/pack", `{"days": 1, "no_gc": true, "bytes_per_second": 1000000}`, ""},
 			{"POST /mirrors/main/verify", `{"blobs": true, "repair": true, "keep_all": true, "bytes_per_second": 1000000}`, ""},
 			{"POST /mirrors/main/verify", `{"no_references": true}`, ""},
+			{"POST /mirrors/main/verify", `{"accept_damage": true}`, ""},
 			{"POST /mirrors/main/pack", `{"days": 1, "no_gc": true, "ignore_backup": true}`, ""},
 			{"POST /reload", `{"dry_run": true}`, ""},
 		} {

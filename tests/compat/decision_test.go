@@ -52,6 +52,7 @@ func TestClusterDecision(t *testing.T) {
 			kept := listing(t, filepath.Join(fixture, "kept.txt"))
 			checkHistory(t, contents(t, c.connect()), kept, listing(t, filepath.Join(fixture, "discarded.txt")))
 			keep(t, "questions", c.questions())
+			keep(t, "announcement", c.announcement())
 		})
 	}
 }
@@ -98,7 +99,7 @@ func makeDecision(t *testing.T, to string) {
 // questions sends the questions of other hosts and of "zeoraid restore" to host one, the leader, and lists the answers.
 func (c *testCluster) questions() (lines []string) {
 	t := c.t
-	volatile := regexp.MustCompile(`\b(address|run|reason|mirror|in_sync|first|last|end|count|at_least) = .*`)
+	volatile := regexp.MustCompile(`\b(address|run|reason|mirror|in_sync|first|last|end|count|at_least|horizons\.main\.a|shortage) = .*`)
 	list := func(what string, answer any) {
 		for _, field := range jsonFields("", answer) {
 			lines = append(lines, what+": "+volatile.ReplaceAllString(field, "$1 is set"))
@@ -131,12 +132,24 @@ func (c *testCluster) questions() (lines []string) {
 	must(t, conn.SetDeadline(time.Now().Add(time.Minute)))
 	lines = append(lines, "survey: "+text)
 	answers := json.NewDecoder(conn)
-	for _, request := range []string{`{}`, `{"main": 1}`} {
+	for _, request := range []string{`{}`, `{"main": 1}`, `{"main": {"a": {"kept": 1, "log": 1000000000000000000, "blobs": [[1, 2, 3]]}}}`} {
 		_, err := fmt.Fprintln(conn, request)
 		must(t, err)
 		var answer any
 		must(t, answers.Decode(&answer))
 		list("survey "+request, answer)
+	}
+	return lines
+}
+
+// announcement lists the fields with which host one announces its configuration and the results of its checks.
+func (c *testCluster) announcement() (lines []string) {
+	var host map[string]any
+	eventually(c.t, "the checks of host one", func() bool {
+		return json.Unmarshal([]byte(c.keys()["/zeoraid/main/hosts/one"].Value), &host) == nil && host["checks"] != nil
+	})
+	for _, field := range []string{"config", "sorted_config", "checks"} {
+		lines = append(lines, fmt.Sprintf("%s is a %T", field, host[field]))
 	}
 	return lines
 }

@@ -1,10 +1,11 @@
 // Package compat contains only tests. They check that everything a release offered still
 // works: the Go and Python APIs, commands, flags, exit statuses, the status line, admin routes,
-// JSON, metrics, the audit trail, on-event calls, configuration keys, stored files, backup archives
-// and their consistent points, the decisions, staged data and saved histories of a restore, the state of
-// a cluster and of its embedded etcd, the certificates derived from its secret and their limits,
-// zeoraid-undelete and its journal, the proofs of the admin token, and the protocols between hosts, for
-// caching proxies and for read-ahead. The tests of clusters and of Python need the build tag interop.
+// JSON, metrics, the audit trail, on-event calls, configuration keys, stored files and their damage marks,
+// the server's state directory, backup archives with their consistent points and undecided timelines,
+// the decisions, staged data and saved histories of a restore, the state of a cluster and of its embedded
+// etcd, the certificates derived from its secret and their limits, zeoraid-undelete and its journal, the
+// proofs of the admin token, and the protocols between hosts, for caching proxies and for read-ahead.
+// The tests of clusters and of Python need the build tag interop.
 //
 // Each directory in testdata is named after a release and was produced by that release.
 // It holds listings, with one promise per line, and stored state. Additions pass, except for
@@ -18,6 +19,7 @@
 //	7f20e3d  0.3.0
 //	816529c  0.4.0
 //	4aebd6a  0.5.0
+//	d1719e9  0.6.0
 //
 // # Adding a release
 //

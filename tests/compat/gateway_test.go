@@ -80,7 +80,9 @@ func TestStandbyProtocol(t *testing.T) {
 	wire.awaitZEO(t, "gateway_state", fmt.Sprint("horizon = ", uint64(root)))
 	stepDown()
 	wire.awaitZEO(t, "gateway_state", "drained = true")
-	keep(t, "standby-wire", gatewayListing(t, wire, names))
+	// Whether the report during the step-down has the disconnected client again depends on timing.
+	returned := regexp.MustCompile(`gateway_report: \[0\]\.(ID = "[a-z0-9]+"|(Commits|Conflicts) = 0)$`)
+	keep(t, "standby-wire", slices.DeleteFunc(gatewayListing(t, wire, names), returned.MatchString))
 }
 
 // TestProxyProtocol is like TestStandbyProtocol for a caching proxy, which connects to the ZEO address
@@ -117,6 +119,32 @@ func TestKeptVoteProtocol(t *testing.T) {
 	awaitTID(t, mirror, tid)
 	wire.awaitZEO(t, "gateway_end", "True")
 	keep(t, "kept-vote-wire", only(`gateway_end: |gateway_follow: (votes|claims|kept) `, gatewayListing(t, wire, symbols{})))
+}
+
+// TestLastReportProtocol lists the report with which a gateway that stops releases a switchover from waiting for it.
+func TestLastReportProtocol(t *testing.T) {
+	t.Parallel()
+	wire := &wiretap{}
+	_, address := serveZEO(t, zeoserver.Config{Storages: map[string]raidstorage.Storage{"main": newMirror(t)}})
+	address = wire.listen(t, address)
+	var lines []string
+	eventually(t, "the last report", func() bool { // a gateway that is short of processor time omits it
+		ctx, stop := context.WithCancel(t.Context())
+		defer stop()
+		l, served := listen(t), make(chan error, 1)
+		go func() { served <- door.Serve(ctx, l, door.Options{Servers: []string{address}, CacheBytes: 1 << 20}) }()
+		must(t, connect(t, l.Addr().String(), "app").Close())
+		stop()
+		must(t, <-served)
+		_, messages := wire.zeoMessages(t)
+		for _, m := range messages {
+			if m.fromClient && m.method == "gateway_report" {
+				lines = append(lines, prefixed("gateway: "+m.kind+" gateway_report: ", symbols{}.lines(m.value))...)
+			}
+		}
+		return len(lines) > 0
+	})
+	keep(t, "last-report-wire", lines)
 }
 
 // serveProxy runs a caching proxy for a server until the test ends, and returns its address.

@@ -77,6 +77,20 @@ func testPending(s *site, h siteHistory) {
 	runIn(s.t, s.dir, 0, "rewind", "-config", ownConf, "-to", point, "-yes")
 	s.stop()
 	keep(s.t, "audit", auditListing(s.log.String()))
+	keep(s.t, "restore-notes", s.notes())
+}
+
+// notes lists the fields of the files in which a server that has stopped describes its mirrors to a later restore.
+func (s *site) notes() (lines []string) {
+	for _, name := range []string{"halt.json", "mirrors.json"} {
+		var note any
+		readJSON(s.t, s.dir+"/main/state/"+name, &note)
+		for _, field := range jsonFields("", note) {
+			key, _, _ := strings.Cut(field, " = ")
+			lines = append(lines, name+" has "+key)
+		}
+	}
+	return lines
 }
 
 // testInterrupted starts a server that has truncated catalog, and has set the file of main aside but not its blobs.

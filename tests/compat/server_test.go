@@ -85,6 +85,7 @@ func TestServerWithBackup(t *testing.T) {
 		{"certificate -config DIR/cluster.conf -read-only -storage 1 DIR/report", 0}, {"certificate -config DIR/cluster.conf -storage none DIR/none", 2},
 		{"restore -config DIR/zeo.conf", 0}, {"restore -config DIR/zeo.conf -mirror main -from main/local -at FIRST", 0},
 		{"restore -config DIR/zeo.conf -mirror none", 3}, {"restore -config DIR/none.conf", 3}, {"restore DIR/archive DIR/none.fs -yes", 3},
+		{"restore -config DIR/zeo.conf -keep-all", 0},
 		{"clients -config DIR/zeo.conf", 0}, {"clients -config DIR/none.conf", 3},
 		{"fs rechecksum DIR/copy.fs DIR/fresh.fs", 0}, {"fs rechecksum DIR/copy.fs DIR/fresh.fs", 3},
 		{"backup", 3}, {"backup init DIR/empty", 0}, {"backup init DIR/a", 2}, {"backup init", 3},

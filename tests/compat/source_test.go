@@ -2,6 +2,7 @@ package compat
 
 import (
 	"bytes"
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -15,7 +16,9 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"sync"
 	"testing"
+	"time"
 )
 
 // root is the module's directory, relative to this package.
@@ -23,21 +26,32 @@ const root = "../.."
 
 const modulePath = "github.com/zeoraid/raidstorage"
 
-// checked type-checks the module's packages, excluding examples and tests.
+// module type-checks the packages once for all tests.
+var module = sync.OnceValues(checkModule)
+
+// checked returns the module's packages, excluding examples and tests.
 func checked(t *testing.T) []*types.Package {
 	t.Helper()
+	all, err := module()
+	must(t, err)
+	return all
+}
+
+func checkModule() ([]*types.Package, error) {
 	type listed struct {
 		ImportPath, Dir, Export string
 		GoFiles                 []string
 		Module                  *struct{ Main bool }
 	}
-	cmd := exec.CommandContext(t.Context(), "go", "list", "-export", "-deps", "-json=ImportPath,Dir,Export,GoFiles,Module", "./...")
+	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Minute) // it may have to compile everything
+	defer cancel()
+	cmd := exec.CommandContext(ctx, "go", "list", "-export", "-deps", "-json=ImportPath,Dir,Export,GoFiles,Module", "./...")
 	cmd.Dir = root
 	var stderr bytes.Buffer
 	cmd.Stderr = &stderr
 	out, err := cmd.Output()
 	if err != nil {
-		t.Fatalf("go list: %v\n%s", err, &stderr)
+		return nil, fmt.Errorf("go list: %w\n%s", err, &stderr)
 	}
 	exports := make(map[string]string)
 	var ours []listed
@@ -46,7 +60,7 @@ func checked(t *testing.T) []*types.Package {
 		if err := d.Decode(&p); errors.Is(err, io.EOF) {
 			break
 		} else if err != nil {
-			t.Fatalf("go list: %v", err)
+			return nil, fmt.Errorf("go list: %w", err)
 		}
 		exports[p.ImportPath] = p.Export
 		if p.Module != nil && p.Module.Main && !strings.Contains(p.ImportPath, "/examples/") {
@@ -57,17 +71,21 @@ func checked(t *testing.T) []*types.Package {
 	from := importer.ForCompiler(fset, "gc", func(path string) (io.ReadCloser, error) { return os.Open(exports[path]) })
 	var all []*types.Package
 	for _, p := range ours {
+		// The cache of go test does not see what go list reads, and would miss a new file or package.
+		if _, err := os.ReadDir(p.Dir); err != nil {
+			return nil, err
+		}
 		var files []string
 		for _, name := range p.GoFiles {
 			files = append(files, filepath.Join(p.Dir, name))
 		}
 		pkg, err := check(fset, from, p.ImportPath, files, nil)
 		if err != nil {
-			t.Fatal(err)
+			return nil, err
 		}
 		all = append(all, pkg)
 	}
-	return all
+	return all, nil
 }
 
 // check type-checks a package that consists of files, or of the single source text src.

@@ -66,6 +66,7 @@ func TestExitStatuses(t *testing.T) {
 		{"details -admin " + well, 0}, {"details -admin " + soon, 1}, {"details -admin " + bad, 2}, {"details -admin " + gone.URL, 3},
 		{"status -mirror other -admin " + well, 3},
 		{"verify -admin " + well, 0}, {"reload -admin " + well, 0}, {"pack -dry-run -admin " + well, 0},
+		{"verify -accept-damage -admin " + well, 0}, {"pack -to 2200-01-01 -admin " + well, 3},
 		{"recover nobody -admin " + well, 3}, {"recover -admin " + well, 3},
 		{"disable a -admin " + well, 0}, {"disable b -admin " + well, 2}, {"recover a -wait -admin " + well, 0},
 		{"demote a -admin " + well, 0}, {"promote a -wait -admin " + well, 0},

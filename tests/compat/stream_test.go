@@ -18,9 +18,11 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/disk/mounts"
 	"github.com/zeoraid/raidstorage/internal/disk/placement"
+	"github.com/zeoraid/raidstorage/internal/format/checksum"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/inventory"
 	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
+	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -28,23 +30,9 @@ import (
 // is a real one, and the log has fixed tids, so that the listing can hold the binary encodings.
 func TestStreamProtocol(t *testing.T) {
 	t.Parallel()
-	ctx, wire, dir := t.Context(), &wiretap{fixedTIDs: true}, t.TempDir()
-	s, err := cluster.Borrow(ctx, export(t, wire, func(ctx context.Context) (raidstorage.Storage, error) {
-		return filestorage.Open(ctx, filepath.Join(dir, "Data.fs"), filestorage.Options{BlobDir: filepath.Join(dir, "blobs")})
-	}))
-	must(t, err)
-	defer s.Close()
-
-	source := fixedLog(t)
-	var applied atomic.Int64
-	stream, last := s.(logcopy.Streamer).NewStream(func(weight int64) { applied.Add(weight) }), raidstorage.TID(0)
-	for txn, err := range source.Iterate(ctx, 0, raidstorage.MaxTID) {
-		must(t, err)
-		must(t, stream.Append(ctx, txn, last))
-		last = txn.TID
-	}
-	must(t, stream.Flush(ctx))
-	wire.decoded("leader got the weight", applied.Load())
+	ctx, wire := t.Context(), &wiretap{fixedTIDs: true}
+	s, source := remoteFile(t, wire), fixedLog(t)
+	wire.decoded("leader got the weight", streamLog(t, s, source))
 	same(t, "the streamed log", contents(t, s), contents(t, source))
 
 	fingerprint, err := s.(compare.Inspector).FingerprintAt(ctx, 200)
@@ -63,10 +51,67 @@ func TestStreamProtocol(t *testing.T) {
 	entries, err := objects.List(ctx, 0, limit)
 	must(t, err)
 	wire.decoded("leader got the inventory", scanned, entries)
+	keep(t, "stream-wire", streamListing(t, wire))
+}
 
-	// Heartbeats, and how the host divides its reports of an append, depend on timing.
+// TestMaintenanceProtocol is like TestStreamProtocol for a resync that reuses the blobs which the host has set
+// aside, for the digests of a verification, and for the calls that read and accept damage.
+func TestMaintenanceProtocol(t *testing.T) {
+	t.Parallel()
+	ctx, wire := t.Context(), &wiretap{fixedTIDs: true}
+	s, source := remoteFile(t, wire), fixedLog(t)
+	streamLog(t, s, source)
+	must(t, can[raidstorage.Truncater](t, s).TruncateAfter(ctx, 0, 400))
+	streamLog(t, s, source)
+	same(t, "the log after the resync", contents(t, s), contents(t, source))
+
+	objects, err := s.(inventory.Taker).TakeInventory(ctx, 100)
+	must(t, err)
+	defer objects.Close()
+	digests, err := objects.(inventory.Digester).Digest(ctx, inventory.DigestRequest{
+		After: 100, Through: 400, Limit: inventory.Limit{Bytes: 1 << 20, Time: time.Hour},
+	})
+	must(t, err)
+	wire.decoded("leader got the digests", digests)
+
+	for _, err := range s.Iterate(checksum.Salvaging(ctx), 0, raidstorage.MaxTID) {
+		must(t, err)
+	}
+	must(t, s.(txlink.Certifier).Certify(ctx, 200))
+	keep(t, "maintenance-wire", only(`^(append|scan inventory|certify|leader got)|Salvage|NAME (saved|certify)$`, streamListing(t, wire)))
+}
+
+// remoteFile returns an empty file storage on another host, which is closed when the test ends.
+func remoteFile(t *testing.T, wire *wiretap) raidstorage.Storage {
+	t.Helper()
+	dir := t.TempDir()
+	s, err := cluster.Borrow(t.Context(), export(t, wire, func(ctx context.Context) (raidstorage.Storage, error) {
+		return filestorage.Open(ctx, filepath.Join(dir, "Data.fs"), filestorage.Options{BlobDir: filepath.Join(dir, "blobs")})
+	}))
+	must(t, err)
+	t.Cleanup(func() { s.Close() })
+	return s
+}
+
+// streamLog appends the log of source to the empty storage s, and returns the weight that its host has reported.
+func streamLog(t *testing.T, s, source raidstorage.Storage) int64 {
+	t.Helper()
+	var applied atomic.Int64
+	stream, last := s.(logcopy.Streamer).NewStream(func(weight int64) { applied.Add(weight) }), raidstorage.TID(0)
+	for txn, err := range source.Iterate(t.Context(), 0, raidstorage.MaxTID) {
+		must(t, err)
+		must(t, stream.Append(t.Context(), txn, last))
+		last = txn.TID
+	}
+	must(t, stream.Flush(t.Context()))
+	return applied.Load()
+}
+
+// streamListing omits heartbeats, and how the host divides its reports of an append, which depend on timing.
+func streamListing(t *testing.T, wire *wiretap) []string {
+	t.Helper()
 	timed := regexp.MustCompile(`: host: (wait|stuck)|^append: host: appended: (listed|followed by|with\.)`)
-	keep(t, "stream-wire", slices.DeleteFunc(wire.listing(t), timed.MatchString))
+	return slices.DeleteFunc(wire.listing(t), timed.MatchString)
 }
 
 // fixedLog returns a log with a packed transaction, a blob, a deletion, and a record that refers to earlier data.

@@ -19,6 +19,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 )
 
 // TestClusterProtocol has a leader make every call to a backend on another host. The listing
@@ -124,6 +125,9 @@ func TestClusterProtocol(t *testing.T) {
 	defer s.Close()
 	if n := len(contents(t, s)); n != streamed {
 		t.Errorf("the log has %d entries without a stream, and %d with one", n, streamed)
+	}
+	for _, err := range s.Iterate(loadhint.HeadersOnly(ctx), 0, raidstorage.MaxTID) {
+		must(t, err)
 	}
 
 	stale, unknown := opts, opts

@@ -106,6 +106,9 @@ def list_client(host, port):
     uri = f"zeoraid://{host}:{port}"
     for query in "", "?server_timeout=5", "?server_timeout=invalid":
         print(f"zeoraid://HOST:PORT{query}:", outcome(zeoraid.client.uri.resolve(uri + query)[0]))
+    for rest in f",{host}:{port}", f",{host}":
+        label = rest.replace(host, "HOST").replace(f":{port}", ":PORT")
+        print(f"zeoraid://HOST:PORT{label}:", outcome(lambda r=rest: zeoraid.client.uri.resolve(uri + r)[0]()))
     for parameter in (*URI_PARAMETERS, "connection_cache_size=5"):
         remaining = zeoraid.client.uri.resolve(f"{uri}?{parameter}")[1]
         print(f"zeoraid://HOST:PORT?{parameter} is for the", "database" if remaining else "storage")
