@@ -9,7 +9,7 @@
 //
 // Each directory in testdata is named after a release and was produced by that release.
 // It holds listings, with one promise per line, and stored state. Additions pass, except for
-// new calls that an older peer would reject. A line that no longer holds fails a test. To break
+// new Go names, and new calls that an older peer would reject. A line that no longer holds fails a test. To break
 // a promise deliberately, copy its line to testdata/withdrawn.txt below a comment that gives the
 // reason, and mention it in the changelog. Never edit a release's directory, or a testdata/*.conf
 // file that it lists.
@@ -20,6 +20,13 @@
 //	816529c  0.4.0
 //	4aebd6a  0.5.0
 //	d1719e9  0.6.0
+//
+// # Adding a Go name
+//
+// testdata/next-api.txt lists the part of the Go API that no release has yet, in the format of a release's
+// api.txt. TestNewAPIIsListed fails, and prints the lines to add or remove, unless the list is exact. It covers
+// the constants, variables, functions, types, fields and methods of every package that another module can
+// import, except the examples. A listed name may change until it is released.
 //
 // # Adding a release
 //
@@ -38,5 +45,6 @@
 //
 // Check that the new directory is small and contains no path of the machine that made it.
 // Stored state must also work on any later date, and on an earlier one.
-// Then set newestCommit in cluster_upgrade_test.go of package interop, whose tests run released programs.
+// Then remove the released lines from testdata/next-api.txt, and add the previous release to the older ones
+// in .ci/full-only. Set newestCommit in cluster_upgrade_test.go of package interop, whose tests run released programs.
 package compat
