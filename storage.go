@@ -249,6 +249,11 @@ func Follow(ctx context.Context, s Storage, after TID) iter.Seq2[*Transaction, e
 	return storage.Follow(ctx, s, after)
 }
 
+// FollowSince is like [Follow], but starts at a time. See [storage.FollowSince].
+func FollowSince(ctx context.Context, s Storage, t time.Time) iter.Seq2[*Transaction, error] {
+	return storage.FollowSince(ctx, s, t)
+}
+
 // Cursor is the position of a feed that can also resume within the packed part of the log. See
 // [storage.Cursor].
 type Cursor = storage.Cursor

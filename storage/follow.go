@@ -24,10 +24,8 @@ const (
 // Follow is a change feed. It yields every transaction of s that is later than after, once and in
 // commit order, and then waits for more. The values are valid as long as those of [Storage.Iterate].
 //
-// after is the tid of a transaction, the [TIDFromTime] of any time, one of these minus 1, or 0 to start at
-// the beginning of the log. Any other tid that the log lacks is taken for that of a transaction that was
-// rolled back. A time is recognized if it is a whole second, or among the latest 4096 results of TIDFromTime
-// in this process. To save a position that is a time, save the time itself, or cut it to a whole second.
+// after is the tid of a transaction, that tid minus 1, or 0 to start at the beginning of the log. A tid that
+// the log lacks is taken for that of a transaction that was rolled back. To start at a time, use [FollowSince].
 //
 // The feed reads the log, so a slow consumer neither loses transactions nor delays commits. A consumer
 // that has caught up receives a commit within about 100 ms, also from a file that is open read-only.
@@ -46,6 +44,17 @@ func Follow(ctx context.Context, s Storage, after TID) iter.Seq2[*Transaction, e
 	return func(yield func(*Transaction, error) bool) { (&Cursor{After: after}).Follow(ctx, s)(yield) }
 }
 
+// FollowSince is like [Follow], but yields the transactions whose tids are later than the time t, which may be
+// in the future. The zero time is the beginning of the log.
+//
+// A time does not reveal a restore. Once a transaction has been handled, resume with Follow and its tid.
+func FollowSince(ctx context.Context, s Storage, t time.Time) iter.Seq2[*Transaction, error] {
+	return func(yield func(*Transaction, error) bool) {
+		c := &Cursor{After: encodeTime(t)}
+		c.follow(ctx, s, c.After != 0, yield)
+	}
+}
+
 // Cursor is the position of a feed that can resume anywhere, even within the packed part of the log.
 // A tid alone does not allow that, because it does not show whether the consumer has read the earlier
 // transactions before or after the pack. The zero value is the beginning of the log.
@@ -59,24 +68,27 @@ type Cursor struct {
 // Follow is like the function [Follow], but also accepts the packed transactions up to c.Horizon. If
 // another pack has passed both c.Horizon and c.After, it fails before it yields anything.
 func (c *Cursor) Follow(ctx context.Context, s Storage) iter.Seq2[*Transaction, error] {
-	return func(yield func(*Transaction, error) bool) {
-		f := feed{s: s, cursor: c, after: c.After, atTime: isTime(c.After), horizon: c.Horizon, previous: new(loadhint.Head), yield: yield}
-		delays := backoff.Backoff{Min: minFollowDelay, Max: maxFollowDelay}
-		for {
-			before := f.after
-			err := f.poll(ctx)
-			if f.after != before {
-				delays.Reset()
+	return func(yield func(*Transaction, error) bool) { c.follow(ctx, s, isTime(c.After), yield) }
+}
+
+// follow runs a feed. If atTime is set, c.After is a time, which the log need not contain.
+func (c *Cursor) follow(ctx context.Context, s Storage, atTime bool, yield func(*Transaction, error) bool) {
+	f := feed{s: s, cursor: c, after: c.After, atTime: atTime, horizon: c.Horizon, previous: new(loadhint.Head), yield: yield}
+	delays := backoff.Backoff{Min: minFollowDelay, Max: maxFollowDelay}
+	for {
+		before := f.after
+		err := f.poll(ctx)
+		if f.after != before {
+			delays.Reset()
+		}
+		if err == nil {
+			err = f.wait(ctx, &delays)
+		}
+		if err != nil {
+			if err != errStopped {
+				yield(nil, err)
 			}
-			if err == nil {
-				err = f.wait(ctx, &delays)
-			}
-			if err != nil {
-				if err != errStopped {
-					yield(nil, err)
-				}
-				return
-			}
+			return
 		}
 	}
 }

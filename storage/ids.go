@@ -98,8 +98,7 @@ const minute = uint64(time.Minute)
 // TIDFromTime returns the tid for time t, rounded down to a multiple of 60/2^32 s (14 ns).
 // It returns 0 for times before 1900, and [MaxTID] for times after about the year 5000.
 //
-// [Follow] recognizes the result as a time, and does not expect a transaction with that tid. To choose the
-// tid of a transaction, use [NextTID].
+// To start a feed at a time, use [FollowSince]. To choose the tid of a transaction, use [NextTID].
 func TIDFromTime(t time.Time) TID {
 	tid := encodeTime(t)
 	recentTimes.add(tid)

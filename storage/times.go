@@ -5,7 +5,8 @@ import (
 	"time"
 )
 
-// recentTimes holds the latest results of [TIDFromTime].
+// recentTimes holds the latest results of [TIDFromTime], for programs that predate [FollowSince] and pass
+// such a result to [Follow].
 //
 // A feed that starts at a tid which the log lacks must continue if the tid is a time, and fail if it is a
 // lost transaction. Every tid can be either, and a restored file keeps no trace of what it has lost, so only
