@@ -2,6 +2,7 @@ package storagetest
 
 import (
 	"fmt"
+	"math/rand/v2"
 	"slices"
 
 	"github.com/google/go-cmp/cmp"
@@ -336,7 +337,9 @@ func recordRules() []rule {
 				if objects != 3 || small <= empty {
 					e.Errorf("after storing 3 objects, Size = %d, %d; it was 0, %d", objects, small, empty)
 				}
-				e.commit(objs(1, string(make([]byte, 10000))))
+				noise := make([]byte, 10000) // a storage may compress its records
+				_, _ = rand.NewChaCha8([32]byte{}).Read(noise)
+				e.commit(objs(1, string(noise)))
 				if objects, large := e.size(); objects != 3 || large < small+10000 {
 					e.Errorf("after storing 10000 bytes, Size = %d, %d; it was 3, %d", objects, large, small)
 				}
