@@ -39,6 +39,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/disk/olddata"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/oidindex"
+	"github.com/zeoraid/raidstorage/internal/format/pickleref"
 	"github.com/zeoraid/raidstorage/internal/format/savedlog"
 	"github.com/zeoraid/raidstorage/internal/mirror/recordcache"
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
@@ -93,6 +94,13 @@ type Options struct {
 	// PackDropOld makes [Storage.Pack] delete the pre-pack file. By default that file is kept as
 	// Data.fs.old, as in Python. In both cases, a pack deletes what the previous one has kept.
 	PackDropOld bool
+	// References returns the oids that a record references, for garbage collection. By default, records
+	// are parsed as ZODB pickles. It receives a copy of the record as it is stored, so below a wrapper it
+	// must first reverse the wrapper's transformation. It is called from several goroutines at once.
+	//
+	// An object that References omits can be removed, so it must return an error for a record that it
+	// cannot read. If it fails or panics on a record that a pack must follow, the pack removes nothing.
+	References func(record []byte) ([]storage.OID, error)
 	// UseUmask creates a missing data file and blob directory with the permissions that the
 	// process's umask allows, as Python does. By default only the owner has access. Other files
 	// inherit their permissions from these two.
@@ -152,6 +160,7 @@ type Storage struct {
 	staged       *stagedPack   // guarded by packing; Close uses it after all calls have returned
 	dir          dirOps
 	dropOld      bool
+	references   pickleref.Finder // nil if records are pickles
 	// blobsMissed is the Missed field of storage.BlobPlace.
 	blobsMissed bool
 	closing     chan struct{} // closed by Close, to wake goroutines that wait for a lock

@@ -137,7 +137,7 @@ func newStorage(path string, opts Options) *Storage {
 		path: path, readOnly: opts.ReadOnly, sync: opts.Durability == Sync, clock: opts.Clock, log: opts.Logger,
 		commit: make(chan struct{}, 1), syncing: make(chan struct{}, 1), following: make(chan struct{}, 1),
 		packing: make(chan struct{}, 1), closing: make(chan struct{}), done: make(chan struct{}),
-		realPath: path, dir: osDir{path}, dropOld: opts.PackDropOld, flushAfter: flushAfter,
+		realPath: path, dir: osDir{path}, dropOld: opts.PackDropOld, references: opts.References, flushAfter: flushAfter,
 		saveAfter: opts.SaveIndexAfter, saveDue: make(chan struct{}, 1), renaming: make(chan struct{}, 1),
 		spills: make(map[*spill]struct{}), replaced: make(map[*source]struct{}), queuedAt: make(map[storage.OID]int64),
 		index: oidindex.New(), end: magicLen, tail: magicLen,

@@ -156,6 +156,7 @@ func (p *packer) runTracers(batch []oidindex.Entry, visit visitRecord) ([]*trace
 	var wg sync.WaitGroup
 	for i := range n {
 		part := batch[i*len(batch)/n : (i+1)*len(batch)/n]
+		errs[i] = errTracerExited // stays if Options.References calls runtime.Goexit, as testing.T.Fatal does
 		work := func() { errs[i] = p.tracers[i].run(part, visit) }
 		if i == n-1 {
 			work()
@@ -166,6 +167,8 @@ func (p *packer) runTracers(batch []oidindex.Entry, visit visitRecord) ([]*trace
 	wg.Wait()
 	return p.tracers[:n], errors.Join(errs...)
 }
+
+var errTracerExited = errors.New("cannot collect garbage: the References function did not return")
 
 // visitRecord handles the record at e. b holds the start of the record.
 type visitRecord func(v *tracer, e oidindex.Entry, b []byte) error
@@ -251,9 +254,20 @@ func (v *tracer) references(e oidindex.Entry, b []byte) error {
 	if data == nil || err != nil {
 		return err
 	}
-	v.refs, err = v.scan.References(v.refs, data)
+	cause := storage.CorruptError{Storage: v.p.s.path, Offset: e.Pos, OID: rec.oid, TID: rec.tid}
+	if finder := v.p.s.references; finder != nil {
+		refs, err := finder.Find(data)
+		if err != nil {
+			cause.Reason = "cannot read the record's references: " + err.Error()
+			return &pickleref.OpaqueError{Cause: cause, Finder: err}
+		}
+		v.refs = append(v.refs, refs...)
+		return nil
+	}
+	v.refs, err = v.scan.StrictReferences(v.refs, data)
 	if pickleref.Encoded(data) || err != nil && pickleref.Opaque(data) {
-		return &pickleref.OpaqueError{Cause: storage.CorruptError{Storage: v.p.s.path, Offset: e.Pos, OID: rec.oid, TID: rec.tid, Reason: "the record is not a pickle"}}
+		cause.Reason = "the record is not a pickle"
+		return &pickleref.OpaqueError{Cause: cause}
 	}
 	if err != nil {
 		return v.p.s.corrupt(&defect{pos: e.Pos, oid: rec.oid, tid: rec.tid, reason: "cannot read the record's references: " + err.Error()})

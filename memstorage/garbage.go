@@ -72,7 +72,7 @@ func (p *packer) withoutPythons(ctx context.Context, kept []storage.OID) ([]stor
 		return nil, nil
 	}
 	stay := make(map[storage.OID][]storage.TID) // Python keeps only these revisions
-	python := &packer{s: p.s, h: p.h, references: p.references, packed: p.packed, keep: maps.Clone(p.then)}
+	python := &packer{s: p.s, h: p.h, packed: p.packed, keep: maps.Clone(p.then)}
 	var todo []storage.OID
 	for _, rec := range p.repeats {
 		tids := stay[rec.oid]
@@ -112,7 +112,7 @@ var _ storage.Referrer = (*Storage)(nil)
 // RefersTo implements [storage.Referrer].
 func (s *Storage) RefersTo(data []byte) ([]storage.OID, error) {
 	if s.References != nil {
-		return s.References(data)
+		return pickleref.Finder(s.References).Find(data)
 	}
-	return pickleref.References(nil, data)
+	return new(pickleref.Scanner).StrictReferences(nil, data)
 }

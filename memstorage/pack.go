@@ -58,11 +58,8 @@ func (s *Storage) newPacker(ctx context.Context, h *handle, opts storage.PackOpt
 	}
 	log, last := h.db.log, h.db.last
 	h.db.mu.RUnlock()
-	p := &packer{s: s, h: h, through: min(opts.Through, last), gc: opts.GC && !opts.Decided && !packedLater(log, opts.Through), references: s.References,
+	p := &packer{s: s, h: h, through: min(opts.Through, last), gc: opts.GC && !opts.Decided && !packedLater(log, opts.Through),
 		packed: make(map[storage.OID]*record), keep: make(map[storage.OID]bool), repeated: make(map[storage.OID]bool)}
-	if p.references == nil {
-		p.references = func(data []byte) ([]storage.OID, error) { return pickleref.References(nil, data) }
-	}
 	if opts.Decided {
 		p.decided, p.intactReplica = true, opts.GC || len(opts.Garbage) > 0
 		p.garbage = make(map[storage.OID]bool, len(opts.Garbage))
@@ -96,7 +93,6 @@ type packer struct {
 	gc            bool
 	decided       bool // see storage.PackOptions
 	intactReplica bool // the garbage was found on a replica without damage
-	references    func([]byte) ([]storage.OID, error)
 
 	packed  map[storage.OID]*record // the records that were current at through
 	keep    map[storage.OID]bool    // reachable objects, if gc is set
@@ -189,11 +185,14 @@ func (p *packer) follow(ctx context.Context, rec *record) ([]storage.OID, error)
 	if rec.data == nil {
 		return nil, nil
 	}
-	refs, err := p.references(rec.data)
+	refs, err := p.s.RefersTo(rec.data)
 	if err != nil {
 		cause := storage.CorruptError{Storage: p.s.Name(), Offset: -1, OID: rec.oid, TID: rec.tid,
 			Reason: "cannot read object references: " + err.Error()}
-		if p.s.References == nil && pickleref.Opaque(rec.data) {
+		if p.s.References != nil {
+			return nil, &pickleref.OpaqueError{Cause: cause, Finder: err}
+		}
+		if pickleref.Opaque(rec.data) {
 			return nil, &pickleref.OpaqueError{Cause: cause}
 		}
 		return nil, &cause

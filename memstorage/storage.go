@@ -32,7 +32,8 @@ type Storage struct {
 	// Clock returns the time of each transaction. The default is [time.Now].
 	Clock func() time.Time
 	// References returns the oids that a record references, for garbage
-	// collection in Pack. By default, records are parsed as ZODB pickles.
+	// collection in Pack. By default, records are parsed as ZODB pickles. It has
+	// the same contract as filestorage.Options.References.
 	References func(record []byte) ([]storage.OID, error)
 
 	name   string

@@ -9,11 +9,12 @@ type Packer interface {
 	// time nor from a record written later. Transactions up to opts.Through become
 	// [StatusPacked]. Reads and commits continue during the pack.
 	//
-	// Garbage collection needs records that are ZODB pickles, and the root object, whose oid
-	// is 0. If the references of a record cannot be read, Pack removes nothing and returns an
-	// error that wraps a [*CorruptError] for the record. A storage that was already packed to
-	// a later time is left unchanged, because reachability at the earlier time can no longer
-	// be determined. (ZODB: pack.)
+	// Garbage collection needs the root object, whose oid is 0, and records that are ZODB
+	// pickles, unless the storage was given a function that finds their references. If the
+	// references of a record cannot be read, Pack removes nothing and returns an error that
+	// wraps a [*CorruptError] for the record. A storage that was already packed to a later
+	// time is left unchanged, because reachability at the earlier time can no longer be
+	// determined. (ZODB: pack.)
 	Pack(ctx context.Context, opts PackOptions) error
 }
 

@@ -1,18 +1,52 @@
 package pickleref
 
 import (
+	"bytes"
 	"fmt"
 
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// OpaqueError reports that garbage collection has met an [Opaque] record. It wraps the error that
-// [storage.Packer] specifies for unreadable references, without calling the storage damaged.
-type OpaqueError struct{ Cause storage.CorruptError }
-
-func (e *OpaqueError) Error() string {
-	return fmt.Sprintf("storage %s: cannot collect garbage: the record of object %v is not a ZODB pickle, or the client has encrypted it; "+
-		"pack without garbage collection (pack-gc false)", e.Cause.Storage, e.Cause.OID)
+// OpaqueError reports that garbage collection has met an [Opaque] record, or one that a [Finder] has failed
+// to read. It wraps the error that [storage.Packer] specifies for unreadable references, without calling the
+// storage damaged.
+type OpaqueError struct {
+	Cause  storage.CorruptError
+	Finder error // the failure of the Finder; nil if the storage has none
 }
 
+func (e *OpaqueError) Error() string {
+	prefix := fmt.Sprintf("storage %s: cannot collect garbage: ", e.Cause.Storage)
+	if e.Finder != nil {
+		return prefix + fmt.Sprintf("the References function failed on the record of object %v in transaction %v: %v", e.Cause.OID, e.Cause.TID, e.Finder)
+	}
+	return prefix + fmt.Sprintf("the record of object %v is not a ZODB pickle, or the client has encrypted it; "+
+		"pack without garbage collection (pack-gc false), or, in a Go program, give the storage a References function", e.Cause.OID)
+}
+
+// Unwrap omits e.Finder, whose type must not decide how a mirror classifies the failure.
 func (e *OpaqueError) Unwrap() error { return &e.Cause }
+
+// Finder is a program's own function that finds the references of a record.
+type Finder func(record []byte) ([]storage.OID, error)
+
+// Find calls f, and converts a panic to an error, because a pack runs on goroutines that the program does not
+// own. f gets a copy of record: decrypting in place would otherwise change what the pack keeps.
+func (f Finder) Find(record []byte) (refs []storage.OID, err error) {
+	defer func() {
+		if p := recover(); p != nil {
+			refs, err = nil, fmt.Errorf("panic: %v", p)
+		}
+	}()
+	return f(bytes.Clone(record))
+}
+
+// StrictReferences is like [Scanner.References], but rejects data that only happens to begin with two pickles,
+// as some ciphertexts do. Garbage collection would find no references in it, and remove live objects.
+func (s *Scanner) StrictReferences(dst []storage.OID, record []byte) ([]storage.OID, error) {
+	dst, err := s.References(dst, record)
+	if err == nil && s.m.pos < s.size && Opaque(record) {
+		err = &Error{Offset: s.m.pos, Reason: "the record has no class, and data follows its pickles"}
+	}
+	return dst, err
+}

@@ -52,7 +52,10 @@ func References(dst []storage.OID, record []byte) ([]storage.OID, error) {
 
 // Scanner finds the references of many records and reuses its memory between them. The zero value
 // is ready to use. A Scanner must not be copied after first use and is not safe for concurrent use.
-type Scanner struct{ m machine }
+type Scanner struct {
+	m    machine
+	size int // of the last record, uncompressed
+}
 
 // References is like the function [References].
 func (s *Scanner) References(dst []storage.OID, record []byte) ([]storage.OID, error) {
@@ -60,7 +63,7 @@ func (s *Scanner) References(dst []storage.OID, record []byte) ([]storage.OID, e
 	if err := m.init(record); err != nil {
 		return dst, err
 	}
-	m.refs = dst
+	m.refs, s.size = dst, len(m.record)
 	defer func() { m.record, m.refs = nil, nil }()
 	for range 2 { // class and state
 		if _, err := m.run(); err != nil {
