@@ -3,7 +3,8 @@
 // storage.
 //
 // The wrapper embeds a [storage.Forwarder], and overrides only the methods that
-// carry record data. The test uses storagetest.Run to check that it satisfies
+// carry record data. The inner storage packs, and collects garbage with
+// [References]. The tests use storagetest.Run to check that the wrapper satisfies
 // the storage contract.
 package wrap
 
@@ -29,21 +30,26 @@ type Compressed struct {
 }
 
 // Compress returns a storage that keeps its records compressed in inner, which must
-// be empty or have been filled by a Compressed. Closing it closes inner.
+// be empty or have been filled by a Compressed. Closing it closes inner. To collect
+// garbage, inner needs [References].
 func Compress(inner storage.Storage) *Compressed {
 	w, _ := flate.NewWriter(nil, flate.BestSpeed) // fails only for an invalid level
 	return &Compressed{Forwarder: storage.Forwarder{Inner: inner}, flate: w}
 }
 
 // Supports implements [storage.Wrapper]. A wrapper that transforms data lists the
-// interfaces that it has considered. For example, the inner storage could neither
-// pack nor repair compressed records, because it cannot parse them.
+// interfaces that it has considered. For example, the inner storage could not
+// repair compressed records, because it cannot parse them. Sizes and pack estimates
+// describe the compressed records.
 func (c *Compressed) Supports(capability reflect.Type) bool {
 	switch capability {
 	case reflect.TypeFor[storage.Undoer](), reflect.TypeFor[storage.Historian](),
 		reflect.TypeFor[storage.BlobLoader](), reflect.TypeFor[storage.BlobsBeside](),
 		reflect.TypeFor[storage.Notifier](), reflect.TypeFor[storage.Truncater](),
-		reflect.TypeFor[storage.Checker](), reflect.TypeFor[storage.Wrapper]():
+		reflect.TypeFor[storage.Checker](), reflect.TypeFor[storage.Wrapper](),
+		reflect.TypeFor[storage.Packer](), reflect.TypeFor[storage.GarbageFinder](),
+		reflect.TypeFor[storage.KeptFinder](), reflect.TypeFor[storage.StagedPacker](),
+		reflect.TypeFor[storage.PackEstimator](), reflect.TypeFor[storage.Sizer]():
 		return c.Forwarder.Supports(capability)
 	}
 	return false

@@ -20,7 +20,8 @@ import (
 )
 
 // forwardedCapabilities is the set of optional interfaces that a Compressed forwards from its inner storage.
-const forwardedCapabilities = storagetest.Undoer | storagetest.Historian | storagetest.BlobLoader | storagetest.Notifier | storagetest.Truncater
+const forwardedCapabilities = storagetest.Undoer | storagetest.Historian | storagetest.BlobLoader | storagetest.Notifier | storagetest.Truncater |
+	storagetest.Packer | storagetest.GarbageFinder | storagetest.KeptFinder | storagetest.StagedPacker | storagetest.PackEstimator | storagetest.Sizer
 
 // TestCompressedConforms runs the conformance suite on the wrapper. Your own storage needs only the
 // same few lines.
@@ -32,7 +33,11 @@ func TestCompressedConforms(t *testing.T) {
 	}
 	over := func(m *memstorage.Storage) raidstorage.Storage { return &pair{wrap.Compress(m), m} }
 	storagetest.Run(t, storagetest.Fixture{
-		Open: func(testing.TB) raidstorage.Storage { return over(memstorage.New("mem")) },
+		Open: func(testing.TB) raidstorage.Storage {
+			m := memstorage.New("mem")
+			m.References = wrap.References
+			return over(m)
+		},
 		Reopen: func(t testing.TB, s raidstorage.Storage) raidstorage.Storage {
 			if err := s.Close(); err != nil {
 				t.Fatal(err)
@@ -48,13 +53,13 @@ func TestCompressedConforms(t *testing.T) {
 
 func TestCompressedHasTheCapabilitiesOfTheInnerStorage(t *testing.T) {
 	t.Parallel()
-	// A mirror can neither pack nor truncate here, and supports undo only if its backends do.
+	// A mirror can neither truncate nor stage a pack, and supports undo only if its backends do.
 	mirror := open(t, memstorage.New("a"), memstorage.New("b"))
-	if got, want := storagetest.CapabilitiesOf(wrap.Compress(mirror)), forwardedCapabilities&^storagetest.Truncater; got != want {
+	if got, want := storagetest.CapabilitiesOf(wrap.Compress(mirror)), forwardedCapabilities&^(storagetest.Truncater|storagetest.StagedPacker); got != want {
 		t.Errorf("over a mirror: %v, want %v", got, want)
 	}
-	if _, err := raidstorage.Can[raidstorage.Packer](wrap.Compress(memstorage.New("c"))); !errors.Is(err, errors.ErrUnsupported) {
-		t.Errorf("pack over compressed records: %v", err)
+	if _, err := raidstorage.Can[storage.Referrer](wrap.Compress(memstorage.New("c"))); !errors.Is(err, errors.ErrUnsupported) {
+		t.Errorf("an interface that the wrapper has not considered: %v", err)
 	}
 }
 
@@ -70,7 +75,7 @@ func TestCompressedBackendMirrorsAPlainOne(t *testing.T) {
 	if c := mirror.Status().Condition; c != raidstorage.Optimal {
 		t.Errorf("the mirror is %v: %s", c, mirror.Status().Reason)
 	}
-	if diff := cmp.Diff(log(t, plain), log(t, wrap.Compress(packed))); diff != "" {
+	if diff := cmp.Diff(logOf(t, plain), logOf(t, wrap.Compress(packed))); diff != "" {
 		t.Errorf("the logs differ (-plain +compressed):\n%s", diff)
 	}
 	small, large := size(t, packed), size(t, plain)
@@ -125,7 +130,7 @@ func store(t *testing.T, s raidstorage.Storage, oid raidstorage.OID, data string
 	storagetest.Commit(t, s, map[raidstorage.OID]string{oid: data})
 }
 
-func log(t *testing.T, s raidstorage.Storage) []storagetest.LogTransaction {
+func logOf(t *testing.T, s raidstorage.Storage) []storagetest.LogTransaction {
 	t.Helper()
 	l, err := storagetest.Log(t.Context(), s)
 	if err != nil {
