@@ -152,8 +152,8 @@ func (p *pending) removeInstalled() {
 func (p *pending) removeOrphan(ctx context.Context, r *pendingRecord) error {
 	s := p.t.s
 	path := s.blobs.file(r.oid, p.tid)
-	if _, err := os.Lstat(path); isMissing(err) {
-		return nil // the usual case
+	if _, err := os.Lstat(path); err != nil {
+		return nil // usually it is missing; an unreadable directory must not stop the commits that have no blobs
 	}
 	if lost, err := p.isBlob(ctx, r); lost || err != nil {
 		return err

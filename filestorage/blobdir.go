@@ -54,6 +54,7 @@ type blobDir struct {
 	id     string // content of blobIDFile; may be empty if read-only or the disk is full
 	isNew  bool   // whether the directory was unused before this open
 	sync   bool
+	opened fs.FileInfo // of path at the open; nil if read-only
 	// session distinguishes the temporary files of this open from older ones; empty if read-only.
 	session string
 	// wrongMarker and mixed are the results of detectLayout.
@@ -99,6 +100,9 @@ func openBlobDir(path string, readOnly, sync bool) (*blobDir, error) {
 	}
 	d.session = rand.Text()[:8]
 	if err := d.makeDir(path, privateDir); err != nil {
+		return nil, err
+	}
+	if d.opened, err = os.Stat(path); err != nil {
 		return nil, err
 	}
 	if err := d.initialize(marked); err != nil && !(marked && osfile.IsFull(err)) {
@@ -164,6 +168,15 @@ func (d *blobDir) isPresent() bool {
 	}
 	unused, err := blobdir.IsNew(d.path)
 	return err == nil && !unused
+}
+
+// isForbidden reports whether the path still refers to this directory, but this process may no longer read it.
+func (d *blobDir) isForbidden() bool {
+	if _, err := d.readID(); d.opened == nil || !errors.Is(err, fs.ErrPermission) {
+		return false
+	}
+	now, err := os.Stat(d.path)
+	return err == nil && os.SameFile(d.opened, now)
 }
 
 func (d *blobDir) temp() string { return filepath.Join(d.path, blobTempDir) }

@@ -76,7 +76,8 @@ func (s *Storage) Check(ctx context.Context) error {
 
 // probeBlobDisk checks that the blob directory is present, and that its disk responds and is writable.
 func (s *Storage) probeBlobDisk() error {
-	if !s.blobs.isPresent() {
+	// A change of the owner tends to hit all replicas at once, and they can still commit what has no blobs.
+	if !s.blobs.isPresent() && !s.blobs.isForbidden() {
 		return fmt.Errorf("storage %s: the blob directory %s is missing or its disk is not mounted", s.path, s.blobs.path)
 	}
 	marker := filepath.Join(s.blobs.path, blobdir.Marker)

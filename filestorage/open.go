@@ -146,6 +146,7 @@ func newStorage(path string, opts Options) *Storage {
 	if !s.readOnly { // otherwise another process may pack the file, and remove its blobs
 		s.stamper.Renew()
 		txlink.SetStamp(&s.txLink, s.stamper.Stamp)
+		txlink.SetPrompt(&s.txLink, s) // rule D2
 		txlink.SetSavedBlobs(&s.txLink, func(from uint64) []string { return s.savedBlobDirs(storage.TID(from)) })
 	}
 	txlink.SetCopier(&s.txLink, s)
