@@ -6,6 +6,7 @@ import (
 	"io"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/readers"
 	"github.com/zeoraid/raidstorage/internal/disk/tempdir"
 	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
@@ -115,10 +116,8 @@ func (s *Storage) OpenBlob(ctx context.Context, oid storage.OID, serial storage.
 		return nil, err
 	}
 	defer c.leaveDownload(d)
-	select {
-	case <-d.done:
-	case <-ctx.Done():
-		return nil, ctx.Err()
+	if err := c.awaitDownload(ctx, d); err != nil {
+		return nil, err
 	}
 	if isNotFound(d.err) {
 		return nil, &storage.NotFoundError{OID: oid, Serial: serial}
@@ -131,6 +130,29 @@ func (s *Storage) OpenBlob(ctx context.Context, oid storage.OID, serial storage.
 		return nil, tempFileError(err)
 	}
 	return downloadedBlob{file.Reader()}, nil
+}
+
+// progressInterval is how often a wait for a blob reports the progress of the transfer.
+const progressInterval = 20 * time.Millisecond
+
+// awaitDownload waits until d is done. A large blob takes long, and so do those that the server sends
+// before it, so each chunk is progress of ctx (rule N1).
+func (c *conn) awaitDownload(ctx context.Context, d *download) error {
+	ticker := time.NewTicker(progressInterval)
+	defer ticker.Stop()
+	for chunks := c.blobChunks.Load(); ; {
+		select {
+		case <-d.done:
+			return nil
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-ticker.C:
+		}
+		if now := c.blobChunks.Load(); now != chunks {
+			chunks = now
+			deadline.Report(ctx)
+		}
+	}
 }
 
 // downloadedBlob reads the temporary file of a download, whose failures are not the server's.
