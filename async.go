@@ -15,6 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/readers"
 	"github.com/zeoraid/raidstorage/internal/disk/olddata"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/guard"
 	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
 )
 
@@ -263,7 +264,7 @@ func (f *follower) sourceFailed(ctx context.Context, v *view, source *session, e
 		return errors.Join(err, ctx.Err())
 	}
 	f.from.sources.exclude(source)
-	if failed := f.b.m.iterationFailed(ctx, &v, &iterationError{source, err}); failed != nil {
+	if failed := f.b.m.sourceFailed(ctx, &v, &iterationError{source, err}); failed != nil {
 		return failed
 	}
 	return err // retried after a backoff
@@ -312,7 +313,7 @@ func (s *session) spool(ctx context.Context, txn *Transaction, room int64) (*spo
 	one.weight = logcopy.MetaWeight(txn.Meta)
 	for rec, err := range txn.Records {
 		if err == nil {
-			err = one.add(ctx, s.anyBlob(ctx, rec, nil))
+			err = one.add(ctx, s.anyBlob(ctx, guard.Serve, rec, nil))
 		}
 		if err != nil {
 			one.log.release()
@@ -364,11 +365,7 @@ func (one *spooled) records(ctx context.Context, p *deadline.Limiter) iter.Seq2[
 			}
 			if o.blob != nil {
 				rec.OpenBlob = func(ctx context.Context) (io.ReadCloser, error) {
-					blob, err := o.blob.openFor(ctx, nil)
-					if err != nil {
-						return nil, err
-					}
-					return &pacedBlob{blob, ctx, p}, nil
+					return &pacedBlob{o.blob.open(nil), ctx, p}, nil
 				}
 			}
 			if !yield(rec, err) || err != nil {
@@ -501,7 +498,7 @@ func (p *scheduledPack) pack(ctx context.Context, m *Mirror, s *session) (done b
 	switch exact := native(s); {
 	case exact && (p.before || p.behind): // align packs it, which need not end its old files
 		if !p.repeats {
-			err = s.pack(ctx, onlyOldFiles())
+			err = s.storage.Pack(ctx, onlyOldFiles())
 		}
 		return false, err
 	case exact && p.decided:
@@ -515,7 +512,7 @@ func (p *scheduledPack) pack(ctx context.Context, m *Mirror, s *session) (done b
 	if opts.Through == 0 {
 		return true, nil
 	}
-	return opts.Through == p.opts.Through && !p.earlier && !p.behind, s.pack(olddata.Repeating(ctx, p.repeats), opts)
+	return opts.Through == p.opts.Through && !p.earlier && !p.behind, s.storage.Pack(olddata.Repeating(ctx, p.repeats), opts)
 }
 
 func (f *follower) recordPacked(ctx context.Context) error {
@@ -560,10 +557,10 @@ func (f *follower) align(ctx context.Context, s *session) (more bool, err error)
 // alignWith compares the target of r with a source that was packed to horizon, and packs it to
 // match.
 func (f *follower) alignWith(ctx context.Context, r *recovery, source *session, horizon TID) (err error) {
-	if r.found.TargetHorizon, err = compare.PackHorizon(ctx, r.target.timed); err != nil {
+	if r.found.TargetHorizon, err = compare.PackHorizon(ctx, r.target.storage); err != nil {
 		return err
 	}
-	if r.found.SourceHorizon, err = compare.PackHorizon(ctx, source.timed); err != nil {
+	if r.found.SourceHorizon, err = compare.PackHorizon(ctx, source.storage); err != nil {
 		return err
 	}
 	garbage, gone, err := r.onlyTarget(ctx, source, horizon)
@@ -665,7 +662,7 @@ func (s *staleStorage) LoadBefore(ctx context.Context, oid OID, before TID) (Rev
 		return Revision{}, err
 	}
 	s.b.loads.Add(1)
-	rev, err := from.timed.LoadBefore(ctx, oid, min(before, last+1))
+	rev, err := from.storage.LoadBefore(ctx, oid, min(before, last+1))
 	if rev.Next > last {
 		rev.Next = 0 // replicated after the snapshot
 	}
@@ -680,7 +677,7 @@ func (s *staleStorage) Iterate(ctx context.Context, from, through TID) iter.Seq2
 			yield(nil, err)
 			return
 		}
-		for txn, err := range source.timed.Iterate(ctx, from, min(through, last)) {
+		for txn, err := range source.storage.Iterate(ctx, from, min(through, last)) {
 			if !yield(txn, s.failed("stale iterate", err)) {
 				return
 			}
@@ -694,15 +691,14 @@ func (s *staleStorage) OpenBlob(ctx context.Context, oid OID, serial TID) (io.Re
 	if err != nil {
 		return nil, err
 	}
-	blobs, err := Can[BlobLoader](from.storage)
-	if err != nil {
+	if _, err := Can[BlobLoader](from.storage); err != nil {
 		return nil, err
 	}
 	if serial > last {
 		return nil, &NotFoundError{OID: oid, Serial: serial}
 	}
 	s.b.loads.Add(1)
-	blob, err := blobs.OpenBlob(ctx, oid, serial)
+	blob, err := from.storage.OpenBlob(ctx, oid, serial)
 	return blob, s.failed("stale open blob", err)
 }
 

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
-	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
+	"github.com/zeoraid/raidstorage/internal/mirror/guard"
 )
 
 // minFollowerRate is the slowest transfer, in bytes per second, that a follower's write deadline
@@ -23,8 +23,7 @@ const (
 // is durable on the follower.
 type delivery struct {
 	f       *follower
-	to      *session
-	writer  *logcopy.Writer
+	writer  *guard.Writer
 	end     TID       // the last transaction that was sent
 	pending []sentTxn // those that are not known to be durable
 	began   time.Time
@@ -39,7 +38,7 @@ type sentTxn struct {
 
 func (f *follower) newDelivery(to *session) *delivery {
 	now := time.Now()
-	return &delivery{f: f, to: to, writer: logcopy.NewWriter(to.storage, true), end: f.last, began: now, flushed: now}
+	return &delivery{f: f, writer: to.replica.NewWriter(), end: f.last, began: now, flushed: now}
 }
 
 // shouldContinue reports whether further batches should share the next flush.
@@ -68,11 +67,10 @@ func (d *delivery) write(ctx context.Context, one *spooled) error {
 	f := d.f
 	t := f.b.m.tunables().Timeouts
 	timeout := t.Vote + t.Finish + deadline.TransferTime(one.weight, minFollowerRate) + f.pace.Delay(one.weight)
-	pace, last := f.pace, d.end // copies, because the call may be abandoned
-	err := deadline.Do(ctx, d.to.detached(timeout), func(ctx context.Context) error {
-		_, err := d.writer.Append(ctx, &Transaction{Meta: one.meta, Records: one.records(ctx, &pace)}, last)
-		return err
-	})
+	pace := f.pace // a copy, because the call may be abandoned
+	err := d.writer.Append(ctx, timeout, func(ctx context.Context) *Transaction {
+		return &Transaction{Meta: one.meta, Records: one.records(ctx, &pace)}
+	}, d.end)
 	if err == nil {
 		f.pace = pace
 	}
@@ -84,7 +82,7 @@ func (d *delivery) flush(ctx context.Context) {
 	if d.err != nil || len(d.pending) == 0 {
 		return
 	}
-	if d.err = deadline.Do(ctx, d.to.detached(d.f.b.m.tunables().Timeouts.Finish), d.writer.Flush); d.err == nil {
+	if d.err = d.writer.Flush(ctx, d.f.b.m.tunables().Timeouts.Finish); d.err == nil {
 		d.flushed = time.Now()
 		d.recordDurable()
 	}

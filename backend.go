@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"reflect"
 	"runtime/debug"
 	"slices"
 	"sync/atomic"
@@ -12,12 +13,11 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
-	"github.com/zeoraid/raidstorage/internal/base/silence"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/disk/placement"
 	"github.com/zeoraid/raidstorage/internal/disk/rescue"
 	"github.com/zeoraid/raidstorage/internal/format/checksum"
-	"github.com/zeoraid/raidstorage/internal/mirror/limits"
+	"github.com/zeoraid/raidstorage/internal/mirror/guard"
 	"github.com/zeoraid/raidstorage/internal/mirror/recordcache"
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 )
@@ -37,6 +37,8 @@ type backend struct {
 	loads, loadErrors, commits, faults, repairs, latency atomic.Int64 // latency in ns
 	retryNow                                             atomic.Bool  // set by Mirror.Retry: the supervisor resets its backoff
 	storages                                             atomic.Int32 // storages that are open, opening or not yet closed
+
+	reads guard.History
 
 	backendState // guarded by Mirror.mu; accessed only in backend_state.go
 }
@@ -58,114 +60,37 @@ func (b *backend) hasLeft() bool {
 type session struct {
 	m         *Mirror
 	b         *backend
-	storage   Storage
+	replica   *guard.Replica  // makes all calls to the storage
+	storage   *guard.Storage  // for the mirror's own work; see serving for a caller's reads
+	remote    Remote          // storage if it is a Remote, or nil
 	placement placement.State // the surroundings of the storage when it was opened
 	file      *rescue.File    // the data file, if the storage has one
-	timed     *timedStorage   // storage with a deadline per step, for all reads but client loads
-	starter   LoadStarter     // the storage if it is a LoadStarter, or nil
-	remote    Remote          // the storage if it is a Remote, or nil
 	blobs     BlobPlace       // the blob location when the storage was opened
-	started   startedLoads
-	calls     chan job       // queue of the call worker, which runs calls in order
-	waits     chan job       // queue of the wait worker, which waits for started finishes
-	progress  *silence.Queue // of the call worker
-	quit      chan struct{}
-	stalled   atomic.Pointer[time.Time] // since when a full queue has made no progress, or nil
-	idle      chan struct{}             // closed when the call worker has exited
-	waited    chan struct{}             // closed when the wait worker has exited
 	dead      atomic.Bool
 	faulted   chan struct{} // closed when a fault sets dead
 	timedOut  atomic.Bool   // that fault was a timeout, or a refused start has seen one
 	lost      atomic.Bool   // a health check has shown that it is no longer a replica
-	packs     atomic.Bool   // a Pack call is running
 	reserves  atomic.Bool   // the storage is a Reserver, and has not refused for good
-	cancel    func()        // cancels the subscription, if any
 
 	spoolReads atomic.Int32        // reads of temporary files in progress for this backend
 	releases   *semaphore.Weighted // one unit per blob release in progress; see awaitReleases
 }
 
-// callBuffer is the capacity of a session's call queue. Commits are serial, but canceled calls pile
-// up while a disk stalls, and a call that does not fit is never made.
-const callBuffer = 1024
-
-// waitBuffer is the capacity of the wait queue: the finishes in flight, and as many abandoned ones.
-const waitBuffer = 2 * limits.PipelineDepth
-
-func (b *backend) newSession(storage Storage, found placement.State, file *rescue.File) *session {
-	m := b.m
-	s := &session{
-		m: m, b: b, storage: storage, placement: found, file: file,
-		calls:    make(chan job, callBuffer),
-		waits:    make(chan job, waitBuffer),
-		progress: silence.NewQueue(),
-		quit:     make(chan struct{}),
-		faulted:  make(chan struct{}),
-		idle:     make(chan struct{}),
-		waited:   make(chan struct{}),
-	}
-	s.timed = &timedStorage{Storage: deadline.Wrap(storage, m.readTimeout), s: s}
-	s.blobs = placeOf(storage)
-	s.releases = semaphore.NewWeighted(allReleases)
-	s.starter, _ = Can[LoadStarter](storage)
-	s.remote, _ = Can[Remote](storage)
-	_, err := Can[Reserver](storage)
-	s.reserves.Store(err == nil)
-	if !m.run(func() { s.work(s.calls, s.idle) }) { // the mirror has closed, and this session will too
-		close(s.idle)
-	}
-	if !m.run(func() { s.work(s.waits, s.waited) }) {
-		close(s.waited)
-	}
-	m.run(func() { s.healthCheckLoop() })
+func (b *backend) newSession(opened Storage, found placement.State, file *rescue.File) *session {
+	s := &session{m: b.m, b: b, placement: found, file: file, faulted: make(chan struct{}), releases: semaphore.NewWeighted(allReleases)}
+	s.replica = guard.New(opened, s, &b.reads)
+	s.storage = s.replica.For(guard.Maintain)
+	s.blobs = s.storage.BlobPlace()
+	s.remote, _ = Can[Remote](s.storage)
+	s.reserves.Store(s.replica.Supports(reflect.TypeFor[Reserver]()))
+	b.m.run(s.healthCheckLoop)
 	return s
-}
-
-// work runs the jobs in calls until the session is closed.
-func (s *session) work(calls chan job, ended chan struct{}) {
-	defer close(ended)
-	for {
-		select {
-		case c := <-calls:
-			if s.stalled.Load() != nil {
-				s.stalled.Store(nil)
-			}
-			s.execute(c)
-		case <-s.quit:
-			s.drain(calls)
-			return
-		}
-	}
-}
-
-// execute runs one job. A panic fails the call instead of the process, whose other backends are
-// healthy.
-func (s *session) execute(c job) {
-	defer func() {
-		if p := recover(); p != nil {
-			c.round.fail(c.index, s.b.panicked(p))
-		}
-	}()
-	c.call.Begin()
-	c.round.execute(c.index)
 }
 
 // panicked logs a panic of b's storage and returns it as an error.
 func (b *backend) panicked(p any) error {
 	b.m.cfg.Logger.Error("bug: a backend panicked", "backend", b.cfg.Name, "reason", fmt.Sprint(p), "stack", string(debug.Stack()))
 	return fmt.Errorf("backend panicked: %v", p)
-}
-
-// drain runs the jobs that are still queued when the storage has been closed.
-func (s *session) drain(calls chan job) {
-	for {
-		select {
-		case c := <-calls:
-			s.execute(c)
-		default:
-			return
-		}
-	}
 }
 
 // maxStorages limits how many of a backend's storages may hang in open or close. Each may occupy a
@@ -221,12 +146,7 @@ func (b *backend) open(parent context.Context, by initiator) (*session, error) {
 		if nested || !txlink.Copies(txlink.Of(o.storage), o.storage) {
 			txlink.SetCopier(&m.txLink, nil)
 		}
-		s := b.newSession(o.storage, *found, file)
-		s.cancel = func() {}
-		if n, err := Can[Notifier](o.storage); err == nil {
-			s.cancel = n.Subscribe(func(inv Invalidation) { s.foreign(inv) })
-		}
-		return s, nil
+		return b.newSession(o.storage, *found, file), nil
 	case <-ctx.Done():
 		return nil, &BackendError{Backend: b.cfg.Name, Op: "open", Err: ctx.Err()}
 	}
@@ -265,41 +185,7 @@ func (m *Mirror) canMirror(ctx context.Context, s Storage) error {
 // For closing, see saveIfLast.
 func (s *session) close(closing ...*session) error {
 	s.dead.Store(true)
-	done := make(chan error, 1)
-	end := func() {
-		s.cancel()
-		s.saveIfLast(closing)
-		err := s.storage.Close() // first, because it interrupts running calls
-		s.started.end()
-		close(s.quit)
-		<-s.idle
-		<-s.waited
-		s.b.storages.Add(-1)
-		done <- err
-	}
-	if !s.m.run(end) {
-		end()
-	}
-	select {
-	case err := <-done:
-		if err != nil && !errors.Is(err, ErrClosed) {
-			return &BackendError{Backend: s.b.cfg.Name, Op: "close", Err: err}
-		}
-		return nil
-	case <-time.After(s.m.tunables().Timeouts.Open):
-		return &BackendError{Backend: s.b.cfg.Name, Op: "close", Err: context.DeadlineExceeded}
-	}
-}
-
-// faultOnRead is like fault, but for a failed read. It spares the last serving backend, whose error
-// goes to the caller. It also spares a Remote that timed out but may only be busy. A Remote that
-// was silent for most of the timeout, while others respond, is hung and would delay the next commit
-// as well.
-func (s *session) faultOnRead(reason error) {
-	if s.remote != nil && isTimeout(reason) && (time.Since(s.remote.Heard()) < s.m.tunables().Timeouts.Read/2 || !s.othersLive()) {
-		return
-	}
-	s.faultUnlessLast(reason)
+	return s.replica.Close(func() { s.saveIfLast(closing) }, func() { s.b.storages.Add(-1) })
 }
 
 // wakeAll wakes all supervisors.
@@ -659,9 +545,9 @@ func (b *backend) settleSuspect(reopen bool) error {
 	return m.inDoubt.resolve(m.ctx)
 }
 
-// foreign receives a backend's invalidations, which announce other clients' commits. It must not
+// Notify receives a backend's invalidations, which announce other clients' commits. It must not
 // block.
-func (s *session) foreign(inv Invalidation) {
+func (s *session) Notify(inv Invalidation) {
 	if inv.TID <= s.m.view.Load().last || s.dead.Load() || s.b.snapshot().role.Actual != RoleFull {
 		return
 	}

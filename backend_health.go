@@ -1,14 +1,12 @@
 package raidstorage
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"reflect"
 	"slices"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/mirror/limits"
 )
 
@@ -43,7 +41,7 @@ func (s *session) healthCheckLoop() {
 	for !s.dead.Load() {
 		select {
 		case <-ticker.C:
-		case <-s.quit:
+		case <-s.replica.Quit():
 			return
 		case <-s.m.ctx.Done():
 			return
@@ -73,52 +71,15 @@ func (s *session) healthCheckLoop() {
 // serves reports whether s is in the current read view.
 func (s *session) serves() bool { return slices.Contains(s.m.view.Load().sessions, s) }
 
-// probe makes a health check call to s, which may ignore its context. Unless patient is set, a
-// timeout is passed to handleProbe at once, but no further check starts until the call has
-// returned.
-func probe[T any](s *session, op string, timeout time.Duration, patient bool, fn func(context.Context) (T, error)) (T, error) {
-	wrap := func(err error) error {
-		if errors.Is(err, context.DeadlineExceeded) {
-			err = fmt.Errorf("no heartbeat for %v: %w", timeout, err)
-		}
-		return &BackendError{Backend: s.b.cfg.Name, Op: op, Err: err}
-	}
-	return deadline.Call(s.m.ctx, deadline.Policy{Timeout: timeout}, func(ctx context.Context) (T, error) {
-		reported := make(chan struct{})
-		stop := context.AfterFunc(ctx, func() {
-			defer close(reported)
-			if !patient {
-				s.handleProbe(wrap(ctx.Err()))
-			}
-		})
-		value, err := fn(ctx)
-		if !stop() {
-			<-reported
-			err = ctx.Err()
-		}
-		if err != nil {
-			err = wrap(err)
-		}
-		return value, err
-	})
+// checkTimeout returns the timeout of a Check.
+func checkTimeout(t *Timeouts) time.Duration {
+	return max(healthCheckTimeout, silenceOf(max(t.Vote, t.Finish)))
 }
 
-// checkStorage calls Check, if the storage is a Checker. Its timeout is at least minimum.
+// checkStorage calls Check, if the storage is a Checker. Its timeout is at least minimum. A timeout is
+// passed to handleProbe at once, but no further check starts until the call has returned.
 func (s *session) checkStorage(minimum time.Duration) error {
-	c, err := Can[Checker](s.storage)
-	if err != nil {
-		return nil
-	}
-	timeouts := s.m.tunables().Timeouts
-	within := max(minimum, healthCheckTimeout, silenceOf(max(timeouts.Vote, timeouts.Finish)))
-	_, err = probe(s, "check", within, false, func(ctx context.Context) (struct{}, error) {
-		err := c.Check(ctx)
-		if exported, ok := s.storage.(exportedDisk); ok && err == nil && exported.IsDisk() {
-			_ = exported.AwaitDisk(ctx) // only its timeout counts, which probe notices
-		}
-		return struct{}{}, err
-	})
-	return err
+	return s.replica.CheckHealth(s.m.ctx, max(minimum, s.Timeouts().Check), s.handleProbe)
 }
 
 // checkEnd compares the last transaction of s with the mirror's.
@@ -126,7 +87,11 @@ func (s *session) checkEnd() error {
 	m := s.m
 	seen := m.view.Load().last
 	patient := Supports(s.storage, reflect.TypeFor[Checker]()) // Check has just shown that it is alive
-	last, err := probe(s, "last tid", m.tunables().Timeouts.Read, patient, s.storage.LastTID)
+	last, err := s.replica.CheckLastTID(m.ctx, func(overdue error) {
+		if !patient {
+			s.handleProbe(overdue)
+		}
+	})
 	switch {
 	case patient && isTimeout(err):
 		return nil
@@ -160,13 +125,4 @@ func (s *session) othersLive() bool {
 	return slices.ContainsFunc(s.m.view.Load().sessions, func(o *session) bool {
 		return o != s && (o.remote == nil || time.Since(o.remote.Heard()) < limits.Silence)
 	})
-}
-
-// isTimeout reports whether err is a timeout.
-func isTimeout(err error) bool {
-	timeout, ok := errors.AsType[interface {
-		error
-		Timeout() bool
-	}](err)
-	return ok && timeout.Timeout()
 }

@@ -68,7 +68,7 @@ func (s *session) hasServedRestore(ctx context.Context, held *placement.HeldErro
 	if !held.Restored {
 		return false
 	}
-	last, err := s.timed.LastTID(ctx)
+	last, err := s.storage.LastTID(ctx)
 	return err == nil && last == s.m.pipeline.startedAt
 }
 

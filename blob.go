@@ -8,12 +8,12 @@ import (
 	"math"
 	"os"
 	"reflect"
-	"sync"
 	"sync/atomic"
 
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/readers"
 	"github.com/zeoraid/raidstorage/internal/disk/tempdir"
+	"github.com/zeoraid/raidstorage/internal/mirror/guard"
 )
 
 // This file stages blobs on the backends before their transaction acquires the commit slot, because
@@ -87,13 +87,18 @@ func (b *blobSpool) close() error {
 }
 
 // openFor returns the blob for a transaction of s.
-func (b *blobSpool) openFor(ctx context.Context, s *session) (io.ReadCloser, error) {
-	if taken := b.copies.at(s); taken != nil {
+func (b *blobSpool) openFor(ctx context.Context, s *session, d guard.Direct) io.ReadCloser {
+	if taken := b.copies.at(s).In(d); taken != nil {
 		if blob, err := taken.Open(ctx); err == nil { // otherwise send the bytes again
-			return blob, nil
+			return blob
 		}
 	}
-	return &readers.Retained{Spooled: readers.Spooled{Bytes: s.fromSpool(b.bytes)}}, nil
+	return b.open(s)
+}
+
+// open returns a reader of the spooled bytes for s, which may be nil.
+func (b *blobSpool) open(s *session) io.ReadCloser {
+	return &readers.Retained{Spooled: readers.Spooled{Bytes: s.fromSpool(b.bytes)}}
 }
 
 // fromSpool returns a reader of spooled bytes for s, which may be nil. The time that s waits for them does
@@ -121,14 +126,13 @@ var _ BlobTaker = (*Mirror)(nil)
 
 // blobCopies holds the staged copies of one blob.
 type blobCopies struct {
-	m  *Mirror
-	of map[*session]TakenBlob // immutable after staging
+	of map[*session]guard.Held[TakenBlob] // immutable after staging
 }
 
-// at returns the copy on s, or nil.
-func (c *blobCopies) at(s *session) TakenBlob {
+// at returns the copy on s, if there is one.
+func (c *blobCopies) at(s *session) (none guard.Held[TakenBlob]) {
 	if c == nil {
-		return nil
+		return none
 	}
 	return c.of[s]
 }
@@ -140,11 +144,11 @@ func (c *blobCopies) release() {
 	}
 	for s, taken := range c.of {
 		counted := s.releases.TryAcquire(1) // fails while awaitReleases is waiting
-		c.m.run(func() {                    // if the mirror has closed, so have its backends
-			taken.Release()
+		s.replica.Background(func(d guard.Direct) {
 			if counted {
-				s.releases.Release(1)
+				defer s.releases.Release(1)
 			}
+			taken.In(d).Release()
 		})
 	}
 }
@@ -184,13 +188,13 @@ func (m *Mirror) takeBlobs(ctx context.Context, blobs []NewBlob, spools []*blobS
 	}
 	var takers []*session
 	for _, s := range m.view.Load().sessions {
-		if Supports(s.storage, reflect.TypeFor[BlobTaker]()) {
+		if s.replica.Supports(reflect.TypeFor[BlobTaker]()) {
 			takers = append(takers, s)
 		}
 	}
 	var bytes int64
 	for i, b := range blobs {
-		spools[i].copies = &blobCopies{m: m, of: make(map[*session]TakenBlob, len(takers))}
+		spools[i].copies = &blobCopies{of: make(map[*session]guard.Held[TakenBlob], len(takers))}
 		bytes += b.Bytes.Size()
 	}
 	if len(takers) == 0 {
@@ -199,29 +203,26 @@ func (m *Mirror) takeBlobs(ctx context.Context, blobs []NewBlob, spools []*blobS
 	bound := m.tunables().Timeouts.Vote
 	work := deadline.Allowance(len(blobs), m.stagingBytes.Add(bytes)) // a server may stage them sequentially
 	defer m.stagingBytes.Add(-bytes)
-	r := newRound(ctx, takers, bound+work, func(ctx context.Context, _ int, s *session) ([]TakenBlob, error) {
-		return s.takeBlobs(ctx, blobs, s == takers[0])
-	}, releaseBlobs)
-	r.grace, r.need, r.spoolFailed = silenceOf(bound)+work, 1, make(chan struct{}, 1)
-	for i := range takers { // bypass the workers, which run other commits
-		if !m.run(func() { r.execute(i) }) {
-			r.answer(i, nil, ErrClosed)
-		}
-	}
-	r.wait(ctx, m, bound+work)
-	for _, answer := range r.results("take blobs") {
-		for i, taken := range answer.value {
+	r := guard.NewRound(ctx, takers, func(ctx context.Context, i int, d guard.Direct) ([]TakenBlob, error) {
+		return stageBlobs(ctx, d.Storage(), blobs, i == 0)
+	}, func(late []TakenBlob, _ guard.Direct) { releaseBlobs(late) })
+	r.Grace, r.Need = silenceOf(bound)+work, 1
+	r.EndIfSpoolFails()
+	r.SendUnordered()
+	r.Wait(ctx, bound+work)
+	for _, answer := range r.Results("take blobs") {
+		for i, taken := range answer.Value {
 			if taken != nil {
-				spools[i].copies.of[answer.session] = taken
+				spools[i].copies.of[answer.Member] = guard.Hold(taken)
 			}
 		}
 	}
 }
 
-// takeBlobs stages blobs on s, each with its own reader. files allows s to link the files instead
+// stageBlobs stages blobs on s, each with its own reader. files allows s to link the files instead
 // of copying them. Only one backend may do so, because two links to a file are not two replicas.
-func (s *session) takeBlobs(ctx context.Context, blobs []NewBlob, files bool) ([]TakenBlob, error) {
-	taker, err := Can[BlobTaker](s.storage)
+func stageBlobs(ctx context.Context, s Storage, blobs []NewBlob, files bool) ([]TakenBlob, error) {
+	taker, err := Can[BlobTaker](s)
 	if err != nil {
 		return nil, err
 	}
@@ -285,93 +286,3 @@ type takenReader struct {
 
 // Close implements io.Closer.
 func (r *takenReader) Close() error { return nil }
-
-// failoverBlob reads a blob, and continues on another backend after a read error such as a bad
-// sector. The reader may be halfway through, and a ZEO client cannot start over.
-type failoverBlob struct {
-	ctx    context.Context
-	from   *session
-	others []*session // not tried yet
-	oid    OID
-	tid    TID
-	offset int64 // bytes read so far
-
-	mu     sync.Mutex // guards the fields below, because Close may race with Read
-	blob   io.ReadCloser
-	closed bool
-}
-
-func (b *failoverBlob) current() (blob io.ReadCloser, closed bool) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.blob, b.closed
-}
-
-// Read implements io.Reader.
-func (b *failoverBlob) Read(p []byte) (int, error) {
-	blob, _ := b.current()
-	n, err := blob.Read(p)
-	b.offset += int64(n)
-	if err == nil || err == io.EOF || b.ctx.Err() != nil {
-		return n, err
-	}
-	if _, closed := b.current(); closed {
-		return n, err
-	}
-	b.from.b.loadErrors.Add(1)
-	b.from.m.cfg.Logger.Warn("blob read failed midway", "backend", b.from.b.cfg.Name, "oid", b.oid, "tid", b.tid, "err", err)
-	switch {
-	case !b.next():
-		return n, err
-	case n > 0:
-		return n, nil
-	}
-	return b.Read(p)
-}
-
-// next reopens the blob at the current offset on another backend, and reports whether it succeeded.
-func (b *failoverBlob) next() bool {
-	for len(b.others) > 0 {
-		s := b.others[0]
-		b.others = b.others[1:]
-		blob, err := openBlob(b.ctx, s, b.oid, b.tid)
-		if err != nil {
-			continue
-		}
-		if _, err := io.CopyN(io.Discard, blob, b.offset); err != nil {
-			_ = blob.Close() // read-only
-			continue
-		}
-		return b.switchTo(s, blob)
-	}
-	return false
-}
-
-// switchTo continues with blob, from s. It returns false if b has been closed.
-func (b *failoverBlob) switchTo(s *session, blob io.ReadCloser) bool {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if b.closed {
-		_ = blob.Close() // read-only
-		return false
-	}
-	_ = b.blob.Close() // read-only
-	b.blob, b.from = blob, s
-	return true
-}
-
-// Close implements io.Closer.
-func (b *failoverBlob) Close() error {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	b.closed = true
-	return b.blob.Close()
-}
-
-func openBlob(ctx context.Context, s *session, oid OID, tid TID) (io.ReadCloser, error) {
-	blobs, err := Can[BlobLoader](s.storage)
-	if err != nil {
-		return nil, err
-	}
-	return blobs.OpenBlob(ctx, oid, tid)
-}

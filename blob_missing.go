@@ -1,20 +1,18 @@
 package raidstorage
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"io"
 	"maps"
+	"reflect"
 	"slices"
 
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
-	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
-	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
+	"github.com/zeoraid/raidstorage/internal/mirror/guard"
 	"github.com/zeoraid/raidstorage/internal/mirror/verify"
-	"github.com/zeoraid/raidstorage/storage"
 )
 
 // Real sites have blobs whose files are lost: a disk was full, or a directory was not copied with
@@ -60,68 +58,46 @@ func publicLostBlobs(l *verify.BlobList) *LostBlobs {
 	return &LostBlobs{Count: l.Count, Last: l.Last, First: convertAll(l.First, func(b compare.BlobID) LostBlob { return LostBlob(b) })}
 }
 
-// anyBlob returns r, a record of s, with a blob that is opened on another backend if s lacks it. If
+// anyBlob returns r, a record of s, with a blob that is read from another backend if s lacks it or fails. If
 // no backend has it, opening calls lost, unless that is nil, and returns a *NotFoundError.
-func (s *session) anyBlob(ctx context.Context, r Record, lost func(compare.BlobID)) Record {
-	open, id := r.OpenBlob, compare.BlobID{OID: r.OID, TID: r.TID} // capturing r would allocate for each record
+func (s *session) anyBlob(ctx context.Context, purpose guard.Purpose, r Record, lost func(compare.BlobID)) Record {
 	if class := s.m.hiddenBlobs.Class(r.Data); class != nil && !loadhint.IgnoresBlobs(ctx) {
-		if open == nil && s.othersHaveBlob(ctx, r, class) {
-			open = func(context.Context) (io.ReadCloser, error) { return nil, &NotFoundError{OID: id.OID, Serial: id.TID} }
+		if r.OpenBlob == nil && s.othersHaveBlob(ctx, purpose, r, class) {
+			r.OpenBlob = missingBlob(r.OID, r.TID)
 		}
-		if open != nil {
+		if r.OpenBlob != nil {
 			class.Found()
 		}
 	}
-	if open == nil {
-		return r
-	}
-	r.OpenBlob = func(ctx context.Context) (io.ReadCloser, error) {
-		blob, err := open(ctx)
-		if !errtype.Is[*NotFoundError](err) {
-			return blob, err
-		}
-		s.m.verifier.SuspectBlob(id)
-		blob, conclusive, otherErr := s.m.blobElsewhere(ctx, s.m.view.Load(), s, id.OID, id.TID)
-		switch {
-		case blob != nil:
-			return blob, nil
-		case !conclusive: // the backend that failed may have it
-			return nil, otherErr
-		case lost != nil:
-			lost(id)
-		}
-		return nil, err
-	}
-	return r
+	return s.withBlobFallback(purpose, r, lost)
+}
+
+// missingBlob returns the OpenBlob of a record whose blob is on another backend.
+func missingBlob(oid OID, tid TID) func(context.Context) (io.ReadCloser, error) {
+	return func(context.Context) (io.ReadCloser, error) { return nil, &NotFoundError{OID: oid, Serial: tid} }
 }
 
 // withOwnBlob prepares r for anyBlob if s has lost its blob, and r is not a ZODB Blob (rule E9). It asks the
 // other backends only if r is no pickle, or s has doubted it, which excludes the records of a ZODB site.
 func (s *session) withOwnBlob(ctx context.Context, r Record, doubted bool) Record {
 	class := s.m.hiddenBlobs.Own(r.Data, doubted)
-	if class == nil || r.OpenBlob == nil && !supportsBlobs(s) {
+	if class == nil || r.OpenBlob == nil && !s.replica.Supports(reflect.TypeFor[BlobLoader]()) {
 		return r
 	}
 	if r.OpenBlob != nil || doubted {
 		class.Found()
 	}
-	if r.OpenBlob == nil && s.othersHaveBlob(ctx, r, class) {
+	if r.OpenBlob == nil && s.othersHaveBlob(ctx, guard.Serve, r, class) {
 		class.Found()
-		missing := &NotFoundError{OID: r.OID, Serial: r.TID}
-		r.OpenBlob = func(context.Context) (io.ReadCloser, error) { return nil, missing }
+		r.OpenBlob = missingBlob(r.OID, r.TID)
 	}
 	return r
-}
-
-func supportsBlobs(s *session) bool {
-	_, err := Can[BlobLoader](s.storage)
-	return err == nil
 }
 
 // checkBlobRecord returns an error if a backend would not keep a blob with the given record.
 func (m *Mirror) checkBlobRecord(record []byte) error {
 	for _, s := range m.view.Load().sessions {
-		if err := txlink.CheckBlobRecord(txlink.Of(s.storage), record); err != nil {
+		if err := s.replica.CheckBlobRecord(record); err != nil {
 			return err
 		}
 	}
@@ -130,39 +106,17 @@ func (m *Mirror) checkBlobRecord(record []byte) error {
 
 // othersHaveBlob reports whether another backend has a blob for r, which is not a Blob pickle. If s has
 // lost that blob, nothing in r shows it. A backend that fails is ignored, because s is in sync.
-func (s *session) othersHaveBlob(ctx context.Context, r Record, class *compare.LengthClass) bool {
+func (s *session) othersHaveBlob(ctx context.Context, purpose guard.Purpose, r Record, class *compare.LengthClass) bool {
 	for _, o := range s.m.view.Load().sessions {
-		if o == s || o.remote != nil && !class.WorthARoundTrip() {
+		if o == s || o.replica.Stalled(guard.OpBlob) || o.remote != nil && !class.WorthARoundTrip() {
 			continue
 		}
-		if blob, err := (storage.Forwarder{Inner: o.storage}).OpenBlob(ctx, r.OID, r.TID); err == nil {
+		if blob, err := o.replica.For(purpose).OpenBlob(ctx, r.OID, r.TID); err == nil {
 			_ = blob.Close() // it was not read
 			return true
 		}
 	}
 	return false
-}
-
-// blobElsewhere opens a blob on any session of v other than s, which may be nil. If it returns no
-// blob, conclusive reports that no session has it; otherwise err is the failure of one that may.
-func (m *Mirror) blobElsewhere(ctx context.Context, v *view, s *session, oid OID, tid TID) (blob io.ReadCloser, conclusive bool, err error) {
-	for _, o := range v.sessions {
-		if o == s {
-			continue
-		}
-		loader, unsupported := Can[BlobLoader](o.storage)
-		if unsupported != nil {
-			continue
-		}
-		blob, failed := loader.OpenBlob(ctx, oid, tid)
-		if failed == nil {
-			return blob, true, nil
-		}
-		if !errtype.Is[*NotFoundError](failed) {
-			err = &BackendError{Backend: o.b.cfg.Name, Op: "open blob", Err: failed}
-		}
-	}
-	return nil, err == nil, err
 }
 
 // restoreBlobs restores the blobs that the target has lost, if its storage is a Mender. Otherwise
@@ -185,9 +139,10 @@ func (r *recovery) restoreBlobs(ctx context.Context) error {
 	count := 0
 	for _, b := range lost {
 		restored, err := verify.RestoreBlob(ctx, repairer, b, func() (io.ReadCloser, error) {
-			blob, _, err := m.blobElsewhere(ctx, m.view.Load(), nil, b.OID, b.TID)
-			if blob == nil {
-				return nil, cmp.Or(err, error(&NotFoundError{OID: b.OID, Serial: b.TID}))
+			search := blobSearch{m: m, purpose: guard.Serve, id: b, expected: true}
+			blob, err := search.open(ctx)
+			if err != nil {
+				return nil, err
 			}
 			return deadline.ProgressReader(ctx, blob), nil
 		})
@@ -203,14 +158,10 @@ func (r *recovery) restoreBlobs(ctx context.Context) error {
 	return nil
 }
 
-// noteUnreadBlob reports a blob that a read has found on no backend, if its record on s needs one. The
+// noteUnreadBlob reports a blob that a read has found on no backend, although its record needs one. The
 // first loss is recorded at once. Others are left to the background check, so that reads cannot flood the
 // membership store.
-func (m *Mirror) noteUnreadBlob(ctx context.Context, s *session, id compare.BlobID) {
-	rev, err := s.timed.LoadBefore(ctx, id.OID, id.TID+1)
-	if err != nil || rev.Serial != id.TID || !compare.IsBlobRecord(rev.Data) {
-		return
-	}
+func (m *Mirror) noteUnreadBlob(id compare.BlobID) {
 	m.verifier.SuspectBlob(id)
 	if m.ledger.current().LostBlobs != nil || m.packing.Load() || !m.losingBlob.CompareAndSwap(false, true) {
 		return
@@ -286,14 +237,6 @@ func (m *Mirror) updateBlobWarning() {
 // complete log but no blobs. The record therefore holds the location in which each backend last had
 // all its blobs. A backend with a different location leaves the in-sync set if another backend can
 // serve. It is then compared in full, and its blobs are restored.
-
-// placeOf returns the blob location of s, or the zero value if s has none.
-func placeOf(s Storage) (p BlobPlace) {
-	if s, err := Can[BlobsBeside](s); err == nil {
-		p = s.BlobPlace()
-	}
-	return p
-}
 
 // blobDirReplaced is the reason for excluding a backend whose log is complete.
 const blobDirReplaced = "blob directory is new or was replaced; check that its disk is mounted"

@@ -11,6 +11,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/multi"
 	"github.com/zeoraid/raidstorage/internal/mirror/blobundo"
+	"github.com/zeoraid/raidstorage/internal/mirror/guard"
 )
 
 // The commit protocol (rules C1-C8 in docs/rules.md). I is the in-sync set and W the write quorum.
@@ -203,8 +204,10 @@ func (t *mirrorTxn) voteOnce(ctx context.Context, before *flight) (v Vote, again
 func (t *mirrorTxn) voteRound(ctx context.Context, meta Meta, v *view, before *flight, after TID) (voters []voter, again bool, err error) {
 	m := t.m
 	results := commitRound(ctx, t, "vote", v.sessions, m.tunables().Timeouts.Vote,
-		func(ctx context.Context, _ int, s *session) (voter, error) { return t.voteAt(ctx, s, meta) },
-		func(late voter) { late.txn.Abort(context.WithoutCancel(ctx)) })
+		func(ctx context.Context, i int, d guard.Direct) (voter, error) {
+			return t.voteAt(ctx, v.sessions[i], d, meta)
+		},
+		func(late voter, d guard.Direct) { late.txn.In(d).Abort(context.WithoutCancel(ctx)) })
 	if before != nil && !unanimous(after, results) {
 		if err := m.pipeline.drainBeforeArbitration(ctx, v, results); err != nil {
 			return nil, err == errVoteAgain, err
@@ -278,16 +281,16 @@ func unavailable(err error) error {
 }
 
 // voteAt replays the transaction on s and votes. It runs on the session's worker.
-func (t *mirrorTxn) voteAt(ctx context.Context, s *session, meta Meta) (voter, error) {
+func (t *mirrorTxn) voteAt(ctx context.Context, s *session, d guard.Direct, meta Meta) (voter, error) {
 	if !t.log.acquire() {
 		return voter{}, context.Canceled // the transaction ended while this call was queued
 	}
 	defer t.log.release()
-	txn, err := s.storage.Begin(ctx, meta)
+	txn, err := d.Storage().Begin(ctx, meta)
 	if err != nil {
 		return voter{}, err
 	}
-	if err := t.log.replay(ctx, s, meta, txn); err != nil {
+	if err := t.log.replay(ctx, s, d, meta, txn); err != nil {
 		txn.Abort(context.WithoutCancel(ctx)) // err is the more useful error
 		return voter{}, err
 	}
@@ -295,13 +298,13 @@ func (t *mirrorTxn) voteAt(ctx context.Context, s *session, meta Meta) (voter, e
 	if err != nil {
 		return voter{}, err
 	}
-	return voter{session: s, txn: txn, vote: vote}, nil
+	return voter{session: s, txn: guard.Hold(txn), vote: vote}, nil
 }
 
 // abortAll aborts the voters' transactions to release their commit locks. A failed abort is a
 // fault, because only reopening the storage is then sure to release the lock.
 func (m *Mirror) abortAll(ctx context.Context, voters []voter) {
-	if len(voters) == 0 || voters[0].txn == nil { // a prepared transaction holds no lock on them
+	if len(voters) == 0 || voters[0].txn.IsZero() { // a prepared transaction holds no lock on them
 		return
 	}
 	sessions := make([]*session, len(voters))
@@ -310,13 +313,13 @@ func (m *Mirror) abortAll(ctx context.Context, voters []voter) {
 	}
 	ctx = context.WithoutCancel(ctx)
 	timeout := m.tunables().Timeouts.Finish
-	r := newRound(ctx, sessions, timeout, func(ctx context.Context, i int, _ *session) (struct{}, error) {
-		return struct{}{}, voters[i].txn.Abort(ctx)
+	r := guard.NewRound(ctx, sessions, func(ctx context.Context, i int, d guard.Direct) (struct{}, error) {
+		return struct{}{}, voters[i].txn.In(d).Abort(ctx)
 	}, nil)
-	r.grace, r.need = silenceOf(timeout), 1
-	for _, r := range r.run(ctx, m, "abort") {
-		if r.err != nil {
-			r.session.fault(r.err)
+	r.Grace, r.Need = silenceOf(timeout), 1
+	for _, r := range runRound(ctx, m, "abort", r, timeout) {
+		if r.Err != nil {
+			r.Member.fault(r.Err)
 		}
 	}
 }
@@ -425,12 +428,12 @@ func (m *Mirror) finish(ctx context.Context, t *mirrorTxn, f *flight, ended func
 	defer m.pipeline.unlock()
 	sessions := t.sessions()
 	results := commitRound(ctx, t, "finish", sessions, m.tunables().Timeouts.Finish,
-		func(ctx context.Context, i int, s *session) (none struct{}, err error) {
-			return none, t.finishAt(ctx, s, t.voters[i].txn)
+		func(ctx context.Context, i int, d guard.Direct) (none struct{}, err error) {
+			return none, t.finishAt(ctx, sessions[i], t.voters[i].txn.In(d))
 		}, nil)
 	errs := make([]error, len(results))
 	for i, r := range results {
-		errs[i] = r.err
+		errs[i] = r.Err
 	}
 	err := m.conclude(ctx, t, errs)
 	ended(err)

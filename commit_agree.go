@@ -17,6 +17,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/base/multi"
 	"github.com/zeoraid/raidstorage/internal/base/readers"
+	"github.com/zeoraid/raidstorage/internal/mirror/guard"
 )
 
 // This file arbitrates between the backends' answers to a vote (rules C3 and C4).
@@ -44,29 +45,29 @@ type ballot struct {
 func newBallot(m *Mirror, log *opLog, last TID, results []result[voter]) *ballot {
 	b := &ballot{m: m, log: log, last: last, voted: make(map[string][]*session)}
 	for _, r := range results {
-		if order, ok := errors.AsType[*TIDOrderError](r.err); ok {
+		if order, ok := errors.AsType[*TIDOrderError](r.Err); ok {
 			b.uneven = order
 		}
-		if r.err != nil {
+		if r.Err != nil {
 			continue
 		}
-		b.voters = append(b.voters, r.value)
-		key := fmt.Sprint("voted, changed ", r.value.vote.Changed)
-		b.voted[key] = append(b.voted[key], r.session)
-		if got := r.value.vote.Last; got != last {
-			b.uneven = &BackendError{Backend: r.session.b.cfg.Name, Op: "vote", Err: &TIDOrderError{TID: last, Last: got}}
+		b.voters = append(b.voters, r.Value)
+		key := fmt.Sprint("voted, changed ", r.Value.vote.Changed)
+		b.voted[key] = append(b.voted[key], r.Member)
+		if got := r.Value.vote.Last; got != last {
+			b.uneven = &BackendError{Backend: r.Member.b.cfg.Name, Op: "vote", Err: &TIDOrderError{TID: last, Last: got}}
 		}
 	}
 	for _, r := range results {
-		if r.err == nil {
+		if r.Err == nil {
 			continue
 		}
-		if c := Classify(r.err); c == ClassAnswer || c == ClassRefusal && len(b.voters) == 0 {
-			b.refused = append(b.refused, r.session)
-			b.answer = cmp.Or(b.answer, withoutBackend(r.err))
+		if c := Classify(r.Err); c == ClassAnswer || c == ClassRefusal && len(b.voters) == 0 {
+			b.refused = append(b.refused, r.Member)
+			b.answer = cmp.Or(b.answer, withoutBackend(r.Err))
 		} else {
-			b.failed = append(b.failed, r.session)
-			b.errs = multi.Append(b.errs, r.err)
+			b.failed = append(b.failed, r.Member)
+			b.errs = multi.Append(b.errs, r.Err)
 		}
 	}
 	return b
@@ -87,8 +88,8 @@ func localFailure(ctx context.Context, results []result[voter]) error {
 		return err
 	}
 	for _, r := range results {
-		if readers.IsLocal(r.err) {
-			return withoutBackend(r.err)
+		if readers.IsLocal(r.Err) {
+			return withoutBackend(r.Err)
 		}
 	}
 	return nil
@@ -101,7 +102,7 @@ func (m *Mirror) arbitrate(ctx context.Context, log *opLog, last TID, results []
 	if unanimous(last, results) {
 		voters := make([]voter, len(results))
 		for i, r := range results {
-			voters[i] = r.value
+			voters[i] = r.Value
 		}
 		return voters, nil
 	}
@@ -164,7 +165,7 @@ func (b *ballot) failedEverywhere(ctx context.Context) error {
 func (b *ballot) faultHanging() {
 	for _, s := range b.failed {
 		err := errorOf(s, b.errs)
-		if !errors.Is(err, context.DeadlineExceeded) || len(s.calls) > 0 {
+		if !errors.Is(err, context.DeadlineExceeded) || s.replica.HasBacklog() {
 			s.fault(err)
 		}
 	}
@@ -182,7 +183,7 @@ func (b *ballot) allDisksFull() bool {
 // unanimous reports whether all backends voted identically, which is the common case.
 func unanimous(last TID, results []result[voter]) bool {
 	for _, r := range results {
-		if r.err != nil || r.value.vote.Last != last || !slices.Equal(r.value.vote.Changed, results[0].value.vote.Changed) {
+		if r.Err != nil || r.Value.vote.Last != last || !slices.Equal(r.Value.vote.Changed, results[0].Value.vote.Changed) {
 			return false
 		}
 	}
@@ -214,14 +215,14 @@ func (b *ballot) recheckVoters(ctx context.Context) error {
 	}
 	var err error
 	for i, r := range round(ctx, b.m, "last tid", sessions, b.m.tunables().Timeouts.Read,
-		func(ctx context.Context, _ int, s *session) (TID, error) { return s.storage.LastTID(ctx) }, nil) {
-		if r.err == nil && r.value != b.voters[i].vote.Last {
-			r.err = &BackendError{Backend: r.session.b.cfg.Name, Op: "last tid", Err: &TIDOrderError{TID: b.voters[i].vote.Last, Last: r.value}}
+		func(ctx context.Context, _ int, d guard.Direct) (TID, error) { return d.Storage().LastTID(ctx) }) {
+		if r.Err == nil && r.Value != b.voters[i].vote.Last {
+			r.Err = &BackendError{Backend: r.Member.b.cfg.Name, Op: "last tid", Err: &TIDOrderError{TID: b.voters[i].vote.Last, Last: r.Value}}
 		}
-		if r.err != nil && ctx.Err() == nil {
-			r.session.fault(r.err)
+		if r.Err != nil && ctx.Err() == nil {
+			r.Member.fault(r.Err)
 		}
-		err = errors.Join(err, r.err)
+		err = errors.Join(err, r.Err)
 	}
 	return err
 }
@@ -315,8 +316,10 @@ func (b *ballot) oidsOf(ctx context.Context, sessions []*session) []OID {
 			continue
 		}
 		for _, r := range round(ctx, b.m, "read", sessions, b.m.tunables().Timeouts.Read,
-			func(ctx context.Context, _ int, s *session) ([]OID, error) { return oidsAt(ctx, s.storage, o.serial) }, nil) {
-			oids = append(oids, r.value...)
+			func(ctx context.Context, _ int, d guard.Direct) ([]OID, error) {
+				return oidsAt(ctx, d.Storage(), o.serial)
+			}) {
+			oids = append(oids, r.Value...)
 		}
 	}
 	slices.Sort(oids)
@@ -388,34 +391,34 @@ func (e evidence) agrees(from TID) bool {
 // that reports corruption. A backend that fails to respond is not judged.
 func (m *Mirror) damagedAt(ctx context.Context, oid OID, last TID, sessions []*session) []*session {
 	loaded := round(ctx, m, "load", sessions, m.tunables().Timeouts.Read,
-		func(ctx context.Context, _ int, s *session) (e evidence, err error) {
-			e.rev, err = s.storage.LoadBefore(ctx, oid, last+1)
+		func(ctx context.Context, _ int, d guard.Direct) (e evidence, err error) {
+			e.rev, err = d.Storage().LoadBefore(ctx, oid, last+1)
 			if e.missing = errtype.Is[*NotFoundError](err); e.missing {
 				err = nil
 			}
 			return e, err
-		}, nil)
+		})
 	var from TID // no need to search before the latest revision that was loaded
 	for _, r := range loaded {
-		from = max(from, r.value.rev.Serial)
+		from = max(from, r.Value.rev.Serial)
 	}
 	found := round(ctx, m, "read", sessions, m.tunables().Timeouts.Read,
-		func(ctx context.Context, i int, s *session) (e evidence, err error) {
-			if err := loaded[i].err; err != nil {
+		func(ctx context.Context, i int, d guard.Direct) (e evidence, err error) {
+			if err := loaded[i].Err; err != nil {
 				return e, err
 			}
-			e = loaded[i].value
-			e.tid, e.data, err = lastLogged(ctx, s.storage, oid, from, last)
+			e = loaded[i].Value
+			e.tid, e.data, err = lastLogged(ctx, d.Storage(), oid, from, last)
 			return e, err
-		}, nil)
+		})
 	var newest TID
 	for _, r := range found {
-		newest = max(newest, r.value.tid)
+		newest = max(newest, r.Value.tid)
 	}
 	var damaged []*session
 	for _, r := range found {
-		if errtype.Is[*CorruptError](r.err) || r.err == nil && (!r.value.agrees(from) || r.value.tid < newest) {
-			damaged = append(damaged, r.session)
+		if errtype.Is[*CorruptError](r.Err) || r.Err == nil && (!r.Value.agrees(from) || r.Value.tid < newest) {
+			damaged = append(damaged, r.Member)
 		}
 	}
 	if ctx.Err() != nil {

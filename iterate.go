@@ -4,12 +4,13 @@ import (
 	"context"
 	"errors"
 	"iter"
+	"reflect"
 	"slices"
 
-	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/guard"
 )
 
 // Iterate implements [Storage]. It yields transactions up to the last acknowledged one. If a
@@ -55,9 +56,10 @@ func (m *Mirror) iterateOne(ctx context.Context, v *view, from, through TID, res
 		return from, &UnavailableError{Need: 1}
 	}
 	s := v.sessions[m.nearest(v)]
+	st := s.serving(len(v.sessions) == 1)
 	next = from
 	if resumes {
-		if err := s.locate(ctx, from-1); err != nil {
+		if err := locate(ctx, st, from-1); err != nil {
 			return next, &iterationError{s, err}
 		}
 	}
@@ -80,7 +82,7 @@ func (m *Mirror) iterateOne(ctx context.Context, v *view, from, through TID, res
 		}
 		return emit(s, txn)
 	}
-	for txn, err := range s.timed.Iterate(ctx, from, through) {
+	for txn, err := range st.Iterate(ctx, from, through) {
 		if err != nil {
 			return next, &iterationError{s, err}
 		}
@@ -95,14 +97,14 @@ func (m *Mirror) iterateOne(ctx context.Context, v *view, from, through TID, res
 // locate prepares s to continue after the transaction tid, which was read elsewhere. A file that has
 // yet to check the order of its tids does not find one that is ahead of its neighbours, and would skip
 // all that follow it with lower tids. Reading the log up to tid shows it the true position.
-func (s *session) locate(ctx context.Context, tid TID) error {
-	if tid == 0 || !native(s) {
+func locate(ctx context.Context, s *guard.Storage, tid TID) error {
+	if tid == 0 || !s.Supports(reflect.TypeFor[GarbageFinder]()) {
 		return nil
 	}
-	if found, _, err := compare.FirstFrom(ctx, s.timed, tid, tid); found == tid || err != nil {
+	if found, _, err := compare.FirstFrom(ctx, s, tid, tid); found == tid || err != nil {
 		return err
 	}
-	for _, err := range s.timed.Iterate(loadhint.HeadersOnly(ctx), 0, tid) {
+	for _, err := range s.Iterate(loadhint.HeadersOnly(ctx), 0, tid) {
 		if err != nil {
 			return err
 		}
@@ -113,17 +115,28 @@ func (s *session) locate(ctx context.Context, tid TID) error {
 // nearest returns the index of the session to use for a long sequence of reads.
 func (m *Mirror) nearest(v *view) int {
 	if i := slices.IndexFunc(v.sessions, func(s *session) bool { return s.b.cfg.Near }); i >= 0 {
-		return i
+		if m.ledger.current().uneven() {
+			return i
+		}
+		return v.unstalled(i, guard.OpIterate)
 	}
 	if m.ledger.current().uneven() { // successive iterations must not see a pack come and go (rule E7)
 		return 0
 	}
-	return m.firstReader(v)
+	return m.firstReader(v, guard.OpIterate)
 }
 
-// iterationFailed handles an error from one backend's iteration. It faults the backend if
-// appropriate and replaces *v with a view that excludes it. It returns an error if the iteration
-// cannot continue.
+// sourceFailed is like iterationFailed, for a resync or a replication. They read for maintenance, because they can get
+// past some failures. One that remains has the same consequence as for a caller.
+func (m *Mirror) sourceFailed(ctx context.Context, v **view, failed *iterationError) error {
+	if guard.IsFailure(ctx, failed.err) {
+		failed.session.serving(len((*v).sessions) == 1).Blame(guard.OpIterate, failed.err)
+	}
+	return m.iterationFailed(ctx, v, failed)
+}
+
+// iterationFailed handles an error from one backend's iteration. It replaces *v with a view that excludes
+// the backend, or returns an error if the iteration cannot continue.
 func (m *Mirror) iterationFailed(ctx context.Context, v **view, err error) error {
 	failed, ok := errors.AsType[*iterationError](err)
 	if !ok || Classify(err) == ClassAnswer {
@@ -139,9 +152,6 @@ func (m *Mirror) iterationFailed(ctx context.Context, v **view, err error) error
 			return ErrClosed
 		}
 		reported = &BackendError{Backend: failed.session.b.cfg.Name, Op: "iterate", Err: failed.err}
-		if len((*v).sessions) > 1 {
-			failed.session.faultOnRead(reported)
-		}
 		if newer := m.view.Load(); !slices.Contains(newer.sessions, failed.session) {
 			*v = &view{last: (*v).last, sessions: newer.sessions, closed: newer.closed} // keep the snapshot's tid
 			return nil
@@ -172,7 +182,7 @@ func (m *Mirror) records(ctx context.Context, v *view, s *session, txn *Transact
 				if doubts != nil {
 					r = s.withOwnBlob(ctx, r, doubts.Found(uint64(r.OID), uint64(r.TID)))
 				}
-				if !yield(s.anyBlob(ctx, r, nil), nil) {
+				if !yield(s.anyBlob(ctx, guard.Serve, r, nil), nil) {
 					return
 				}
 				done = append(done, r.OID)
@@ -242,18 +252,20 @@ func (m *Mirror) currentFromOne(ctx context.Context, v *view, from OID, yield fu
 	if len(v.sessions) == 0 {
 		return from, &UnavailableError{Need: 1}
 	}
-	s := v.sessions[m.firstReader(v)]
-	ri, err := Can[RecordIterator](s.storage)
-	if err != nil {
+	s := v.sessions[m.firstReader(v, guard.OpCurrentRecords)]
+	st := s.serving(len(v.sessions) == 1)
+	if _, err := Can[RecordIterator](st); err != nil {
 		return from, err
 	}
+	// emit gives the blob of a record the other backends to fall back on.
+	emit := func(r Record) bool { return yield(s.withBlobFallback(guard.Serve, r, nil), nil) }
 	hidden := unacknowledged{seen: v.last}
 	next = from
 	// show yields the objects up to through that were deleted after the snapshot. It runs after the
 	// backend has skipped them, because only then is the deletion sure to be in its log.
 	show := func(through OID) (more bool, err error) {
-		if err := hidden.look(ctx, s, next); err != nil {
-			return false, err
+		if err := hidden.look(ctx, st, next); err != nil {
+			return false, &iterationError{s, err}
 		}
 		for len(hidden.oids) > 0 && hidden.oids[0] <= through {
 			oid := hidden.oids[0]
@@ -265,16 +277,16 @@ func (m *Mirror) currentFromOne(ctx context.Context, v *view, from OID, yield fu
 			if err != nil {
 				return false, err
 			}
-			if r, err := recordOf(ctx, s, oid, rev); err != nil || !yield(r, nil) {
-				return false, err
+			if r, err := recordOf(ctx, st, oid, rev); err != nil {
+				return false, &iterationError{s, err}
+			} else if !emit(r) {
+				return false, nil
 			}
 			next = oid + 1
 		}
 		return true, nil
 	}
-	for r, err := range deadline.Iterate(ctx, deadline.ReadPolicy(m.readTimeout(), s.remote), func(ctx context.Context) iter.Seq2[Record, error] {
-		return ri.CurrentRecords(ctx, from)
-	}) {
+	for r, err := range st.CurrentRecords(ctx, from) {
 		if err != nil {
 			return next, &iterationError{s, err}
 		}
@@ -293,12 +305,12 @@ func (m *Mirror) currentFromOne(ctx context.Context, v *view, from OID, yield fu
 				return next, err
 			}
 			if found {
-				if r, err = recordOf(ctx, s, r.OID, rev); err != nil {
-					return next, err
+				if r, err = recordOf(ctx, st, r.OID, rev); err != nil {
+					return next, &iterationError{s, err}
 				}
 			}
 		}
-		if found && !yield(r, nil) {
+		if found && !emit(r) {
 			return next, nil
 		}
 		if next = r.OID + 1; next == 0 {
@@ -311,21 +323,12 @@ func (m *Mirror) currentFromOne(ctx context.Context, v *view, from OID, yield fu
 
 // recordOf returns the record of a loaded revision. If a pack has removed the record since, the
 // result has no blob.
-func recordOf(ctx context.Context, s *session, oid OID, rev Revision) (Record, error) {
-	r, err := recordAt(ctx, s, oid, rev.Serial)
+func recordOf(ctx context.Context, s Storage, oid OID, rev Revision) (Record, error) {
+	r, err := compare.RecordAt(ctx, s, oid, rev.Serial)
 	if err == nil && r.TID == 0 {
 		r = Record{OID: oid, TID: rev.Serial, Data: rev.Data}
 	}
 	return r, err
-}
-
-// recordAt returns the record of oid in transaction serial, or the zero Record if there is none.
-func recordAt(ctx context.Context, s *session, oid OID, serial TID) (Record, error) {
-	r, err := compare.RecordAt(ctx, s.timed, oid, serial)
-	if err != nil {
-		return r, &iterationError{s, err}
-	}
-	return r, nil
 }
 
 // unacknowledged holds, in ascending order, the oids that a backend's transactions wrote after a
@@ -336,15 +339,15 @@ type unacknowledged struct {
 }
 
 // look examines new transactions, and adds their oids that are at least from.
-func (u *unacknowledged) look(ctx context.Context, s *session, from OID) error {
+func (u *unacknowledged) look(ctx context.Context, s Storage, from OID) error {
 	known := len(u.oids)
-	for txn, err := range s.timed.Iterate(loadhint.IgnoreBlobs(ctx), u.seen+1, MaxTID) {
+	for txn, err := range s.Iterate(loadhint.IgnoreBlobs(ctx), u.seen+1, MaxTID) {
 		if err != nil {
-			return &iterationError{s, err}
+			return err
 		}
 		for r, err := range txn.Records {
 			if err != nil {
-				return &iterationError{s, err}
+				return err
 			}
 			if r.OID >= from {
 				u.oids = append(u.oids, r.OID)
@@ -403,8 +406,7 @@ func (m *Mirror) IterateVerified(ctx context.Context, from, through TID) iter.Se
 }
 
 func (s *session) verified(ctx context.Context, from, through TID) iter.Seq2[*Transaction, error] {
-	return compare.Verified(ctx, s.storage, deadline.ReadPolicy(s.m.readTimeout(), s.remote),
-		func(ctx context.Context) iter.Seq2[*Transaction, error] { return s.timed.Iterate(ctx, from, through) })
+	return compare.Verified(ctx, s.storage, func(ctx context.Context) iter.Seq2[*Transaction, error] { return s.storage.Iterate(ctx, from, through) })
 }
 
 // verifiedRecords yields the records of txn. If s fails, the rest comes from another backend that
@@ -419,7 +421,7 @@ func verifiedRecords(ctx context.Context, v *view, s *session, txn *Transaction)
 					return err
 				}
 				if i++; i > done {
-					if done++; !yield(s.anyBlob(ctx, r, nil), nil) {
+					if done++; !yield(s.anyBlob(ctx, guard.Maintain, r, nil), nil) {
 						break
 					}
 				}

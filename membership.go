@@ -682,7 +682,7 @@ func (s *session) recordLogEnd(ctx context.Context, diverged bool) {
 	if s.dead.Load() {
 		return
 	}
-	end, err := s.timed.LastTID(ctx)
+	end, err := s.storage.LastTID(ctx)
 	if err != nil || m.pipeline.lock(ctx) != nil {
 		return
 	}

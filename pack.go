@@ -14,12 +14,12 @@ import (
 	"github.com/hashicorp/go-multierror"
 
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
-	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/multi"
 	"github.com/zeoraid/raidstorage/internal/disk/olddata"
 	"github.com/zeoraid/raidstorage/internal/inspect/past"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/guard"
 	"github.com/zeoraid/raidstorage/internal/mirror/health"
 	"github.com/zeoraid/raidstorage/internal/mirror/siblings"
 )
@@ -63,11 +63,8 @@ func (m *Mirror) FindGarbage(ctx context.Context, through TID, decide func(conte
 	if err := supports[GarbageFinder](m); err != nil {
 		return nil, err
 	}
-	err = m.findOnOneBackend(ctx, through, decide, func(s *session, through TID, decide func(context.Context) error) error {
-		finder, err := Can[GarbageFinder](s.storage)
-		if err == nil {
-			garbage, err = finder.FindGarbage(ctx, through, decide)
-		}
+	err = m.findOnOneBackend(ctx, through, decide, func(s *session, through TID, decide func(context.Context) error) (err error) {
+		garbage, err = s.storage.FindGarbage(ctx, through, decide)
 		return err
 	})
 	return garbage, err
@@ -84,7 +81,7 @@ func (m *Mirror) findOnOneBackend(ctx context.Context, through TID, decide func(
 		return &UnavailableError{Need: 1}
 	}
 	through = min(through, v.last)
-	able, err := compare.EligibleFinders(ctx, m.env(), v.sessions, through, v.last)
+	able, err := compare.EligibleFinders(ctx, v.sessions, through, v.last)
 	if err != nil {
 		return err
 	}
@@ -189,10 +186,10 @@ type packRun struct {
 	lastHorizon  TID
 	search       *siblings.Search // of the other storages' references to garbage; nil if there is none
 
-	staged map[*session]*serialPack // prepared packs that have not ended
-	order  []*session               // the native backends of a staged pack
-	found  TID                      // the last tid when a staged pack found the garbage
-	began  time.Time                // when a staged pack began
+	staged map[*session]*guard.StagedPack // prepared packs that have not ended
+	order  []*session                     // the native backends of a staged pack
+	found  TID                            // the last tid when a staged pack found the garbage
+	began  time.Time                      // when a staged pack began
 	// callsBefore is the result of clientCalls at that time.
 	callsBefore int64
 
@@ -294,7 +291,7 @@ func (p *packRun) attempt(ctx context.Context) error {
 
 // native reports whether s can pack by a garbage set that another backend has found.
 func native(s *session) bool {
-	return Supports(s.storage, reflect.TypeFor[GarbageFinder]())
+	return s.replica.Supports(reflect.TypeFor[GarbageFinder]())
 }
 
 // decideAt finds the garbage on s and makes the cut. It acquires the commit slot when s has nearly
@@ -303,17 +300,14 @@ func (p *packRun) decideAt(ctx context.Context, s *session) (err error) {
 	m := p.m
 	w := p.newCutWatchdog(ctx)
 	defer w.close()
-	decide := func() error {
+	decide := func(context.Context) error {
 		if err := w.blockCommits(); err != nil {
 			return err
 		}
 		w.Arm() // commits are blocked now
 		return mayDecide(m.view.Load(), s)
 	}
-	found, err := deadline.CallWithCallback(m.exclusion.packMeter.Find(w.ctx), s.detached(m.tunables().Timeouts.Pack), decide,
-		func(ctx context.Context, ask func(context.Context) error) (garbageResult, error) {
-			return p.find(ctx, s, ask)
-		})
+	found, err := p.find(m.exclusion.packMeter.Find(w.ctx), s, decide)
 	if err = w.explain(err); err != nil {
 		return err
 	}
@@ -460,22 +454,6 @@ func (p *packRun) failure(s *session) error {
 	return p.failed[s]
 }
 
-// pack packs the storage of s. An abandoned call may still take effect later, so no other pack
-// starts on s until that call returns.
-func (s *session) pack(ctx context.Context, opts PackOptions) error {
-	packer, err := Can[Packer](s.storage)
-	if err != nil {
-		return err
-	}
-	if !s.packs.CompareAndSwap(false, true) {
-		return fmt.Errorf("an earlier pack of this backend is still running")
-	}
-	return deadline.Do(ctx, s.detached(s.m.tunables().Timeouts.Pack), func(ctx context.Context) error {
-		defer s.packs.Store(false)
-		return packer.Pack(ctx, opts)
-	})
-}
-
 // end removes the lock from the membership record and degrades the backends that lack objects.
 func (p *packRun) end(ctx context.Context, c *packComparison) error {
 	m := p.m
@@ -549,7 +527,7 @@ func (p *packRun) packedAlready(ctx context.Context, v *view, natives []*session
 	if p.opts.Decided || !p.natives {
 		return false, nil
 	}
-	later, failed := compare.PackedLater(ctx, p.m.env(), natives, p.through, v.last)
+	later, failed := compare.PackedLater(ctx, natives, p.through, v.last)
 	if err := ctx.Err(); err != nil {
 		return false, err
 	}
@@ -561,7 +539,7 @@ func (p *packRun) packedAlready(ctx context.Context, v *view, natives []*session
 		return false, multi.Values(failed)
 	}
 	others := slices.DeleteFunc(slices.Clone(v.sessions), native)
-	later, failed = compare.PackedLater(ctx, p.m.env(), others, p.through, v.last)
+	later, failed = compare.PackedLater(ctx, others, p.through, v.last)
 	for _, s := range others {
 		switch {
 		case failed[s] != nil:
@@ -591,7 +569,7 @@ func (s *session) packWhenFree(ctx context.Context, opts PackOptions) error {
 	m := s.m
 	attempts, until := m.newBackoff(), time.Now().Add(m.tunables().Timeouts.Pack)
 	for {
-		err := s.pack(ctx, opts)
+		err := s.storage.Pack(ctx, opts)
 		if !errtype.Is[*BusyError](err) || s.dead.Load() || time.Now().After(until) {
 			return err
 		}
@@ -614,9 +592,7 @@ func (p *packRun) packedExternally(ctx context.Context, c *packComparison) map[*
 		if native(s) { // no other process can open it
 			continue
 		}
-		horizon, err := deadline.Call(ctx, s.detached(p.m.tunables().Timeouts.Pack), func(ctx context.Context) (TID, error) {
-			return compare.PackHorizon(ctx, s.storage)
-		})
+		horizon, err := s.storage.PackHorizon(ctx)
 		if err != nil || horizon <= p.through {
 			continue
 		}

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
-	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/progress"
+	"github.com/zeoraid/raidstorage/internal/mirror/guard"
 )
 
 // A pack rewrites one backend at a time, so that it never slows down or fills all the disks that clients
@@ -37,9 +37,7 @@ func (p *packRun) idle() bool {
 func (p *packRun) haveRoomForAll(ctx context.Context, natives []*session) bool {
 	needed, free := int64(0), int64(math.MaxInt64)
 	for _, s := range natives {
-		room, err := deadline.Call(ctx, s.detached(p.m.readTimeout()), func(ctx context.Context) (Room, error) {
-			return roomOf(ctx, s.storage, false)
-		})
+		room, err := s.room(ctx, false)
 		if err != nil || room.Data < 0 {
 			return false
 		}
@@ -64,18 +62,18 @@ func (p *packRun) prepareTogether(ctx context.Context, natives []*session, opts 
 		}
 	})
 
-	packs, errs := make([]StagedPack, len(natives)), make([]error, len(natives))
+	packs, errs := make([]*guard.StagedPack, len(natives)), make([]error, len(natives))
 	for i := 1; i < len(natives); i++ {
-		rewrites.Go(func() { packs[i], errs[i] = p.stage(progress.WithStep(ctx, nil), whileIdle, natives[i], opts) })
+		rewrites.Go(func() { packs[i], errs[i] = natives[i].storage.Stage(progress.WithStep(ctx, nil), whileIdle, opts) })
 	}
-	packs[0], errs[0] = p.stage(p.m.exclusion.packMeter.Rewrite(ctx, 0), ctx, natives[0], opts)
+	packs[0], errs[0] = natives[0].storage.Stage(p.m.exclusion.packMeter.Rewrite(ctx, 0), ctx, opts)
 	rewrites.Wait()
 
 	outcomes := make(map[*session]error)
 	for i, s := range natives {
 		switch err := errs[i]; {
 		case err == nil:
-			p.staged[s], outcomes[s] = newSerialPack(packs[i]), nil
+			p.staged[s], outcomes[s] = packs[i], nil
 		case i > 0 && whileIdle.Err() != nil && !isTimeout(err): // canceled
 		default:
 			outcomes[s] = err

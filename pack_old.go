@@ -3,7 +3,6 @@ package raidstorage
 import (
 	"context"
 
-	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/multi"
 	"github.com/zeoraid/raidstorage/internal/disk/olddata"
 )
@@ -19,13 +18,10 @@ func (p *packRun) removeOldFiles(ctx context.Context) error {
 	}
 	m := p.m
 	pack := func(ctx context.Context, s *session) error {
-		packer, err := Can[Packer](s.storage)
-		if err != nil || !native(s) {
+		if !native(s) {
 			return nil
 		}
-		return deadline.Do(ctx, s.detached(m.tunables().Timeouts.Pack), func(ctx context.Context) error {
-			return packer.Pack(ctx, onlyOldFiles())
-		})
+		return s.storage.Pack(ctx, onlyOldFiles())
 	}
 	for _, b := range m.snapshots() {
 		if s := b.session; s != nil && b.state == StateFollowing {

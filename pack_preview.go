@@ -7,10 +7,10 @@ import (
 
 	"github.com/hashicorp/go-multierror"
 
-	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/multi"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/guard"
 	"github.com/zeoraid/raidstorage/internal/mirror/siblings"
 )
 
@@ -46,7 +46,7 @@ func (m *Mirror) estimatePack(ctx context.Context, opts PackOptions, preview *si
 	if opts.Through = min(opts.Through, v.last); opts.Through == 0 {
 		return PackEstimate{}, nil
 	}
-	able, err := compare.EligibleFinders(ctx, m.env(), able, opts.Through, v.last)
+	able, err := compare.EligibleFinders(ctx, able, opts.Through, v.last)
 	if err != nil {
 		return PackEstimate{}, err
 	}
@@ -54,10 +54,8 @@ func (m *Mirror) estimatePack(ctx context.Context, opts PackOptions, preview *si
 		return PackEstimate{}, err
 	}
 	var errs *multierror.Error
-	for _, s := range compare.LargestFirst(ctx, m.env(), able) {
-		estimate, err := deadline.Call(ctx, s.detached(m.tunables().Timeouts.Pack), func(ctx context.Context) (PackEstimate, error) {
-			return estimateAt(ctx, s.storage, opts)
-		})
+	for _, s := range compare.LargestFirst(ctx, able) {
+		estimate, err := estimateAt(ctx, s.storage, opts)
 		if m.closing() {
 			return PackEstimate{}, ErrClosed
 		}
@@ -73,24 +71,16 @@ func (m *Mirror) estimatePack(ctx context.Context, opts PackOptions, preview *si
 }
 
 // estimateAt estimates a pack of s. Like the mirror's pack, it finds the garbage first.
-func estimateAt(ctx context.Context, s Storage, opts PackOptions) (PackEstimate, error) {
+func estimateAt(ctx context.Context, s *guard.Storage, opts PackOptions) (_ PackEstimate, err error) {
 	if !opts.Decided {
 		opts.Decided, opts.Garbage = true, nil
 		if opts.GC {
-			finder, err := Can[GarbageFinder](s)
-			if err != nil {
-				return PackEstimate{}, err
-			}
-			if opts.Garbage, err = finder.FindGarbage(ctx, opts.Through, func(context.Context) error { return nil }); err != nil {
+			if opts.Garbage, err = s.FindGarbage(ctx, opts.Through, func(context.Context) error { return nil }); err != nil {
 				return PackEstimate{}, err
 			}
 		}
 	}
-	estimator, err := Can[PackEstimator](s)
-	if err != nil {
-		return PackEstimate{}, err
-	}
-	return estimator.EstimatePack(ctx, opts)
+	return s.EstimatePack(ctx, opts)
 }
 
 // canEstimate reports whether s can estimate a pack by a given garbage set.
@@ -124,9 +114,7 @@ func (m *Mirror) refusesGarbage(ctx context.Context, sessions []*session) bool {
 		if !canEstimate(s) {
 			continue
 		}
-		_, err := deadline.Call(ctx, s.detached(m.tunables().Timeouts.Pack), func(ctx context.Context) (PackEstimate, error) {
-			return estimateAt(ctx, s.storage, PackOptions{Decided: true, Garbage: []OID{1}})
-		})
+		_, err := estimateAt(ctx, s.storage, PackOptions{Decided: true, Garbage: []OID{1}})
 		if refused := errtype.Is[*InvalidError](err); refused || err == nil {
 			return refused
 		}

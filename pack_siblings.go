@@ -74,12 +74,12 @@ func (p *packRun) reached(ctx context.Context) (kept []OID, err error) {
 		return reached, nil
 	}
 	packed := v.sessions[i]
-	later, failed := compare.PackedLater(ctx, p.m.env(), []*session{packed}, record.PackHorizon, v.last)
+	later, failed := compare.PackedLater(ctx, []*session{packed}, record.PackHorizon, v.last)
 	if later[packed] || failed[packed] != nil { // a pack outside the mirror may have removed objects in use
 		return reached, ctx.Err()
 	}
 	for _, oid := range reached {
-		_, err := packed.timed.LoadBefore(ctx, oid, p.through+1)
+		_, err := packed.storage.LoadBefore(ctx, oid, p.through+1)
 		if !errtype.Is[*NotFoundError](err) {
 			kept = append(kept, oid)
 		}

@@ -14,6 +14,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/multi"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/guard"
 	"github.com/zeoraid/raidstorage/internal/mirror/siblings"
 )
 
@@ -49,7 +50,7 @@ func canStage(s *session) bool {
 // check for new references: another backend may have lost some of the garbage, and the references
 // in it, in an earlier pack. If the finder fails, the garbage is found again.
 func (p *packRun) packStaged(ctx context.Context, natives []*session) error {
-	p.staged, p.order, p.began = make(map[*session]*serialPack), natives, time.Now()
+	p.staged, p.order, p.began = make(map[*session]*guard.StagedPack), natives, time.Now()
 	p.callsBefore = p.clientCalls()
 	for attempt := range maxPrepares {
 		if p.needsGarbage() && p.finder == nil {
@@ -126,15 +127,13 @@ func (p *packRun) findOnly(ctx context.Context, s *session) error {
 	w := p.newCutWatchdog(ctx)
 	defer w.close()
 	last := TID(0)
-	found, err := deadline.CallWithCallback(p.m.exclusion.packMeter.Find(w.ctx), s.detached(p.m.tunables().Timeouts.Pack), func() error {
+	found, err := p.find(p.m.exclusion.packMeter.Find(w.ctx), s, func(context.Context) error {
 		v := p.m.view.Load()
 		last = v.last    // the backend has read at least this far
 		if !p.needKept { // finding the kept objects starts now, and may take as long again
 			w.Arm()
 		}
 		return mayDecide(v, s)
-	}, func(ctx context.Context, ask func(context.Context) error) (garbageResult, error) {
-		return p.find(ctx, s, ask)
 	})
 	err = w.explain(err)
 	if err == nil && s.dead.Load() {
@@ -200,9 +199,9 @@ func (p *packRun) prepare(ctx context.Context, natives []*session) error {
 	for i, s := range natives {
 		err, tried := outcomes[s]
 		if !tried && !p.hasFailed(s) {
-			var staged StagedPack
-			if staged, err = p.stage(p.m.exclusion.packMeter.Rewrite(ctx, i), ctx, s, opts); err == nil {
-				p.staged[s] = newSerialPack(staged)
+			var staged *guard.StagedPack
+			if staged, err = s.storage.Stage(p.m.exclusion.packMeter.Rewrite(ctx, i), ctx, opts); err == nil {
+				p.staged[s] = staged
 			}
 		}
 		if keepsGarbage := p.needsGarbage() && len(p.garbage) > 0 && errtype.Is[*InvalidError](err); keepsGarbage && !p.mixed {
@@ -235,23 +234,6 @@ func (p *packRun) prepareWithoutGarbage(ctx context.Context, natives []*session,
 	return p.prepare(ctx, natives)
 }
 
-// stage prepares the pack of s. The end of wanted cancels the call, but unlike that of ctx does not abandon
-// it, so the backend is then ready for another.
-func (p *packRun) stage(ctx, wanted context.Context, s *session, opts PackOptions) (StagedPack, error) {
-	policy := s.detached(p.m.tunables().Timeouts.Pack)
-	policy.Late = func(staged any) { _ = staged.(StagedPack).End(context.WithoutCancel(ctx)) } // nothing was changed
-	return deadline.Call(ctx, policy, func(ctx context.Context) (StagedPack, error) {
-		packer, err := Can[StagedPacker](s.storage)
-		if err != nil {
-			return nil, err
-		}
-		ctx, cancel := context.WithCancel(ctx)
-		defer cancel()
-		defer context.AfterFunc(wanted, cancel)()
-		return packer.StagePack(ctx, opts)
-	})
-}
-
 // drop records err for a backend that failed before its switch, and discards its prepared pack.
 func (p *packRun) drop(ctx context.Context, s *session, err error) {
 	p.recordResult(s, err)
@@ -269,18 +251,16 @@ func (p *packRun) endStaged(ctx context.Context) {
 func (p *packRun) endOne(ctx context.Context, s *session) {
 	staged := p.staged[s]
 	delete(p.staged, s)
-	if staged.busy() { // waiting here would block every operation that waits for packs
+	if staged.Busy() { // waiting here would block every operation that waits for packs
 		p.m.cfg.Logger.Warn("call from a cancelled pack has not returned yet", "backend", s.b.cfg.Name)
-		p.m.run(func() {
-			if err := staged.End(context.WithoutCancel(ctx)); err != nil {
+		staged.EndLater(context.WithoutCancel(ctx), func(err error) {
+			if err != nil {
 				p.m.cfg.Logger.Warn("cannot discard prepared pack", "backend", s.b.cfg.Name, "err", err)
 			}
 		})
 		return
 	}
-	err := deadline.Do(context.WithoutCancel(ctx), s.detached(p.m.tunables().Timeouts.Pack), func(ctx context.Context) error {
-		return staged.End(ctx)
-	})
+	err := staged.End(context.WithoutCancel(ctx))
 	if err != nil && p.cut != 0 && p.failure(s) == nil {
 		p.recordResult(s, err)
 	} else if err != nil {
@@ -322,8 +302,7 @@ func (p *packRun) cutAndSwitch(ctx context.Context, first bool) (linked []OID, e
 // catchUp lets the prepared backends copy the concurrent commits, and drops those that fail.
 func (p *packRun) catchUp(ctx context.Context) {
 	for _, s := range p.prepared() {
-		err := deadline.Do(ctx, s.detached(p.m.tunables().Timeouts.Pack), p.staged[s].CatchUp)
-		if err != nil {
+		if err := p.staged[s].CatchUp(ctx); err != nil {
 			p.drop(ctx, s, err)
 		}
 	}
@@ -332,13 +311,11 @@ func (p *packRun) catchUp(ctx context.Context) {
 // relinkedSoFar returns the garbage that was referenced again, without blocking commits. It drops a
 // finder that fails.
 func (p *packRun) relinkedSoFar(ctx context.Context) []OID {
-	staged, after := p.staged[p.finder], p.found
+	staged := p.staged[p.finder]
 	if staged == nil {
 		return nil
 	}
-	linked, err := deadline.Call(ctx, p.finder.detached(p.m.tunables().Timeouts.Pack), func(ctx context.Context) ([]OID, error) {
-		return staged.Relinked(ctx, after, func(context.Context) error { return nil })
-	})
+	linked, err := staged.Relinked(ctx, p.found, func(context.Context) error { return nil })
 	if err != nil {
 		p.drop(ctx, p.finder, err)
 		return nil
@@ -361,7 +338,7 @@ func (p *packRun) cutBy(ctx context.Context, s *session) (linked []OID, refused 
 	m := p.m
 	w := p.newCutWatchdog(ctx)
 	defer w.close()
-	decide := func() error {
+	decide := func(context.Context) error {
 		err := w.blockCommits()
 		if err == nil {
 			err = p.undoneSince()
@@ -373,13 +350,9 @@ func (p *packRun) cutBy(ctx context.Context, s *session) (linked []OID, refused 
 		return err
 	}
 	if !p.opts.GC || p.opts.Decided {
-		err = decide()
+		err = decide(ctx)
 	} else {
-		staged := p.staged[s]
-		linked, err = deadline.CallWithCallback(w.ctx, s.detached(m.tunables().Timeouts.Pack), decide,
-			func(ctx context.Context, ask func(context.Context) error) ([]OID, error) {
-				return staged.Relinked(ctx, p.found, ask)
-			})
+		linked, err = p.staged[s].Relinked(w.ctx, p.found, decide)
 		if !refused {
 			err = w.explain(err)
 		}
@@ -424,10 +397,8 @@ func (p *packRun) switchAll(ctx context.Context) error {
 
 // switchOne switches one backend. As with a finish, a timeout is a fault, because the backend's
 // state is then unknown.
-func (p *packRun) switchOne(ctx context.Context, s *session, staged *serialPack) {
-	err := deadline.Do(context.WithoutCancel(ctx), p.m.detached(p.m.tunables().Timeouts.Finish), func(ctx context.Context) error {
-		return staged.Switch(ctx)
-	})
+func (p *packRun) switchOne(ctx context.Context, s *session, staged *guard.StagedPack) {
+	err := staged.Switch(context.WithoutCancel(ctx))
 	if errtype.Is[*deadline.AbandonedError](err) {
 		s.fault(fmt.Errorf("switch to the packed storage: %w", err))
 	}
@@ -441,41 +412,4 @@ func mayDecide(v *view, s *session) error {
 		return nil
 	}
 	return errors.New("backend is no longer in sync")
-}
-
-// serialPack serializes the calls to a StagedPack. A call that was abandoned on a hung disk may
-// still be running when the pack is ended.
-type serialPack struct {
-	slot   chan struct{} // a mutex that busy can inspect
-	staged StagedPack
-}
-
-func newSerialPack(staged StagedPack) *serialPack { return &serialPack{make(chan struct{}, 1), staged} }
-
-// busy reports whether an abandoned call is still running.
-func (o *serialPack) busy() bool { return len(o.slot) > 0 }
-
-func (o *serialPack) lock() (unlock func()) {
-	o.slot <- struct{}{}
-	return func() { <-o.slot }
-}
-
-func (o *serialPack) Relinked(ctx context.Context, after TID, decide func(context.Context) error) ([]OID, error) {
-	defer o.lock()()
-	return o.staged.Relinked(ctx, after, decide)
-}
-
-func (o *serialPack) CatchUp(ctx context.Context) error {
-	defer o.lock()()
-	return o.staged.CatchUp(ctx)
-}
-
-func (o *serialPack) Switch(ctx context.Context) error {
-	defer o.lock()()
-	return o.staged.Switch(ctx)
-}
-
-func (o *serialPack) End(ctx context.Context) error {
-	defer o.lock()()
-	return o.staged.End(ctx)
 }

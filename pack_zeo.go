@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"reflect"
 	"slices"
 	"time"
 
@@ -170,11 +171,8 @@ func (m *Mirror) FindKept(ctx context.Context, through TID, decide func(context.
 	if err := supports[KeptFinder](m); err != nil {
 		return nil, nil, err
 	}
-	err = m.findOnOneBackend(ctx, through, decide, func(s *session, through TID, decide func(context.Context) error) error {
-		finder, err := Can[KeptFinder](s.storage)
-		if err == nil {
-			garbage, kept, err = finder.FindKept(ctx, through, decide)
-		}
+	err = m.findOnOneBackend(ctx, through, decide, func(s *session, through TID, decide func(context.Context) error) (err error) {
+		garbage, kept, err = s.storage.FindKept(ctx, through, decide)
 		return err
 	})
 	return garbage, kept, err
@@ -237,16 +235,10 @@ func (p *packRun) find(ctx context.Context, s *session, decide func(context.Cont
 	if err := s.checkKnownDamage(ctx); err != nil {
 		return f, err
 	}
-	if p.needKept {
-		if finder, err := Can[KeptFinder](s.storage); err == nil {
-			f.garbage, f.kept, err = finder.FindKept(ctx, p.through, decide)
-			f.all = true
-			return f, err
-		}
-	}
-	finder, err := Can[GarbageFinder](s.storage)
-	if err == nil {
-		f.garbage, err = finder.FindGarbage(ctx, p.through, decide)
+	if f.all = p.needKept && s.replica.Supports(reflect.TypeFor[KeptFinder]()); f.all {
+		f.garbage, f.kept, err = s.storage.FindKept(ctx, p.through, decide)
+	} else {
+		f.garbage, err = s.storage.FindGarbage(ctx, p.through, decide)
 	}
 	return f, err
 }
@@ -302,7 +294,7 @@ func (p *packRun) faultLacking(ctx context.Context, kept []OID) error {
 	v := m.view.Load()
 	lacks := make(map[*session]*DifferenceError)
 	for _, oid := range kept[:min(len(kept), maxLookedUp)] {
-		serials, err := compare.SerialsAt(ctx, m.env(), v.sessions, oid, v.last+1)
+		serials, err := compare.SerialsAt(ctx, v.sessions, oid, v.last+1)
 		if err != nil {
 			return err
 		}
@@ -408,7 +400,7 @@ func (p *packRun) compare(ctx context.Context) *packComparison {
 func (p *packRun) compareOnce(ctx context.Context, c *packComparison, sessions []*session) error {
 	compared, pace := int64(0), deadline.Limiter{Rate: p.compareRate()}
 	step := p.m.exclusion.packMeter.Compare()
-	total, _ := compare.SizeOf(ctx, p.m.env(), sessions[0])
+	total, _ := compare.SizeOf(ctx, sessions[0])
 	defer func() { p.progress(true, func(pp *PackProgress) { pp.Compared = compared }) }()
 	survey := compare.Survey[*session]{Env: p.m.env(), Rate: pace.Rate}
 	defer survey.Close()
@@ -428,7 +420,7 @@ func (p *packRun) compareOnce(ctx context.Context, c *packComparison, sessions [
 			return nil
 		}
 		// Commits continue, so only a difference as of the cut counts.
-		serials, err := compare.SerialsOf(ctx, p.m.env(), sessions, row, p.cut+1)
+		serials, err := compare.SerialsOf(ctx, sessions, row, p.cut+1)
 		if err == nil {
 			p.classify(c, sessions, row.OID, serials)
 		}

@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/sync/semaphore"
 
+	"github.com/zeoraid/raidstorage/internal/mirror/guard"
 	"github.com/zeoraid/raidstorage/internal/mirror/limits"
 	"github.com/zeoraid/raidstorage/internal/mirror/points"
 )
@@ -116,11 +117,12 @@ type pipeline struct {
 type flight struct {
 	t        *mirrorTxn
 	tid      TID
-	sessions []*session                    // the sessions on which the finish was started
-	waits    *roundOf[struct{}]            // completes when each session has finished or failed
-	waiting  []func(context.Context) error // the results of StartFinish
-	errs     []error                       // the result for each session; set before done is closed
-	done     chan struct{}                 // closed when the transaction has completed
+	before   *flight                                   // the previous transaction in flight, until this one has waited for it (rule L8)
+	sessions []*session                                // the sessions on which the finish was started
+	waits    *guard.Round[*session, struct{}]          // completes when each session has finished or failed
+	waiting  []guard.Held[func(context.Context) error] // the results of StartFinish
+	errs     []error                                   // the result for each session; set before done is closed
+	done     chan struct{}                             // closed when the transaction has completed
 }
 
 // lockVote acquires the commit slot once no transaction is prepared. Other transactions may still
@@ -310,8 +312,8 @@ func (p *pipeline) drainBeforeArbitration(ctx context.Context, v *view, results 
 	}
 	var voters []voter
 	for _, r := range results {
-		if r.err == nil {
-			voters = append(voters, r.value)
+		if r.Err == nil {
+			voters = append(voters, r.Value)
 		}
 	}
 	p.m.abortAll(ctx, voters)
@@ -327,23 +329,23 @@ func (p *pipeline) drainBeforeArbitration(ctx context.Context, v *view, results 
 // a failed start (rules L7 and A8).
 func (p *pipeline) startFinish(ctx context.Context, t *mirrorTxn) *flight {
 	for _, v := range t.voters {
-		if _, ok := v.txn.(FinishStarter); !ok && t.prepared == nil {
+		if !guard.Implements[FinishStarter](v.txn) && t.prepared == nil {
 			return nil
 		}
 	}
 	f := &flight{t: t, tid: t.meta.TID, sessions: t.sessions(), done: make(chan struct{})}
-	f.waiting = make([]func(context.Context) error, len(t.voters))
-	f.waits = newRound(ctx, f.sessions, 0, func(ctx context.Context, i int, _ *session) (none struct{}, err error) {
-		return none, f.waiting[i](ctx)
+	f.waiting = make([]guard.Held[func(context.Context) error], len(t.voters))
+	f.waits = guard.NewRound(ctx, f.sessions, func(ctx context.Context, i int, d guard.Direct) (none struct{}, err error) {
+		return none, f.waiting[i].In(d)(ctx)
 	}, nil)
 	if !p.enqueue(f) {
 		return nil
 	}
 	for i, v := range t.voters {
 		if v.failed != nil {
-			f.fail(i, v.failed)
+			f.Fail(i, v.failed)
 		} else {
-			f.waits.sendAs(f, i, v.session.calls)
+			f.waits.SendTask(f, i)
 		}
 	}
 	if t.prepared == nil {
@@ -357,30 +359,40 @@ func (p *pipeline) startFinish(ctx context.Context, t *mirrorTxn) *flight {
 	return f
 }
 
-// execute starts the finish on the call worker of session i, and hands the wait to its wait worker.
-func (f *flight) execute(i int) {
+// Execute starts the finish on the call worker of session i, and hands the wait to its wait worker.
+func (f *flight) Execute(i int, d guard.Direct) {
 	var err error
-	txn := f.t.voters[i].txn
+	txn := f.t.voters[i].txn.In(d)
 	if txn == nil {
-		if txn, err = f.votePrepared(i); err != nil {
-			f.fail(i, err)
+		if txn, err = f.votePrepared(i, d); err != nil {
+			f.Fail(i, err)
 			return
 		}
 	}
 	starter, ok := txn.(FinishStarter)
 	if !ok {
-		f.waits.answer(i, struct{}{}, f.t.finishAt(f.waits.context(i), f.sessions[i], txn))
+		f.waits.Answer(i, struct{}{}, f.t.finishAt(f.waits.Context(i), f.sessions[i], txn))
 		return
 	}
-	if f.waiting[i], err = starter.StartFinish(f.waits.context(i)); err != nil {
-		f.fail(i, err)
+	wait, err := starter.StartFinish(f.waits.Context(i))
+	if err != nil {
+		f.Fail(i, err)
 		return
 	}
-	f.waits.send(i, f.sessions[i].waits)
+	f.waiting[i] = guard.Hold(wait)
+	f.waits.SendWait(i)
 }
 
-// fail implements task.
-func (f *flight) fail(i int, err error) { f.waits.fail(i, err) }
+// Fail implements guard.Task.
+func (f *flight) Fail(i int, err error) { f.waits.Fail(i, err) }
+
+// failureOf returns the error with which s has failed to finish f, or nil. f has completed.
+func (f *flight) failureOf(s *session) error {
+	if i := slices.Index(f.sessions, s); i >= 0 {
+		return withoutBackend(f.errs[i])
+	}
+	return nil
+}
 
 // enqueue appends f to the pipeline. It returns false if an earlier outcome is in doubt (rule L3).
 func (p *pipeline) enqueue(f *flight) bool {
@@ -391,7 +403,7 @@ func (p *pipeline) enqueue(f *flight) bool {
 		return false
 	}
 	if n := len(p.flights); n > 0 {
-		f.waits.behind = p.flights[n-1]
+		f.before = p.flights[n-1]
 	}
 	p.flights = append(slices.Clone(p.flights), f)
 	return true
@@ -413,15 +425,17 @@ func (p *pipeline) drainBeforeFinish(ctx context.Context, t *mirrorTxn) error {
 // awaitFinish waits for f and its predecessors, and then concludes f.
 func (p *pipeline) awaitFinish(ctx context.Context, f *flight, ended func(error)) error {
 	m := p.m
-	if before := f.waits.behind; before != nil {
-		<-before.done // bounded by its timeout
+	if before := f.before; before != nil {
+		f.before = nil // otherwise flights would keep all their predecessors in memory
+		<-before.done  // bounded by its timeout
+		f.waits.WaitBehind(ctx, before.done, before.failureOf)
 	}
 	timeout, work := m.tunables().Timeouts.Finish, f.t.work()
-	f.waits.grace, f.waits.need = silenceOf(timeout)+work, m.tunables().WriteQuorum
-	f.waits.wait(ctx, m, timeout+work)
+	f.waits.Grace, f.waits.Need = silenceOf(timeout)+work, m.tunables().WriteQuorum
+	f.waits.Wait(ctx, timeout+work)
 	f.errs = make([]error, len(f.sessions))
-	for i, r := range f.waits.results("finish") {
-		f.errs[i] = r.err
+	for i, r := range f.waits.Results("finish") {
+		f.errs[i] = r.Err
 	}
 	if f.t.prepared != nil {
 		p.prepared.Leave(f.t.prepared)

@@ -10,6 +10,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/multi"
+	"github.com/zeoraid/raidstorage/internal/mirror/guard"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -43,7 +44,7 @@ func (m *Mirror) CanPrepare() bool {
 	sessions := m.view.Load().sessions
 	return len(sessions) > m.commitQuorum() && // rule A5
 		!m.throttle.active.Load() && !m.packing.Load() &&
-		!slices.ContainsFunc(sessions, func(s *session) bool { return !s.reserves.Load() || s.packs.Load() })
+		!slices.ContainsFunc(sessions, func(s *session) bool { return !s.reserves.Load() || s.replica.Packing() })
 }
 
 // Prepare implements [storage.PrepareTxn].
@@ -108,11 +109,7 @@ func (t *mirrorTxn) plan() *preparedTxn {
 // check in Begin.
 func (t *mirrorTxn) acceptsExtension(ctx context.Context) bool {
 	return len(t.meta.Extension) == 0 || !slices.ContainsFunc(t.m.view.Load().sessions, func(s *session) bool {
-		if s.remote == nil {
-			return false
-		}
-		txn, err := s.storage.Begin(ctx, t.meta)
-		return err != nil || txn.Abort(ctx) != nil
+		return s.remote != nil && !s.serving(true).Accepts(ctx, t.meta)
 	})
 }
 
@@ -142,19 +139,19 @@ func (m *Mirror) reserveAll(ctx context.Context, plans []Plan, size int64) (all 
 		return nil, false, nil
 	}
 	timeout, work := m.tunables().Timeouts.Vote, deadline.Allowance(len(plans), 0)
-	r := newRound(ctx, view.sessions, timeout+work, func(ctx context.Context, _ int, s *session) (Reservation, error) {
-		return s.storage.(Reserver).Reserve(ctx, s.storage, plans, size)
-	}, func(late Reservation) { late.Release() })
-	r.grace, r.need = silenceOf(timeout)+work, m.tunables().WriteQuorum
+	r := guard.NewRound(ctx, view.sessions, func(ctx context.Context, _ int, d guard.Direct) (Reservation, error) {
+		return d.Storage().(Reserver).Reserve(ctx, d.Storage(), plans, size)
+	}, func(late Reservation, _ guard.Direct) { late.Release() })
+	r.Grace, r.Need = silenceOf(timeout)+work, m.tunables().WriteQuorum
 	late := ballot{m: m}
-	for _, r := range r.run(ctx, m, "vote") {
+	for _, r := range runRound(ctx, m, "vote", r, timeout+work) {
 		switch {
-		case r.err == nil:
-			all = append(all, r.value)
-		case errors.Is(r.err, errors.ErrUnsupported):
-			r.session.reserves.Store(false)
-		case ctx.Err() == nil && isTimeout(r.err):
-			late.failed, late.errs = append(late.failed, r.session), multi.Append(late.errs, r.err)
+		case r.Err == nil:
+			all = append(all, r.Value)
+		case errors.Is(r.Err, errors.ErrUnsupported):
+			r.Member.reserves.Store(false)
+		case ctx.Err() == nil && isTimeout(r.Err):
+			late.failed, late.errs = append(late.failed, r.Member), multi.Append(late.errs, r.Err)
 		}
 	}
 	if len(late.failed) == len(view.sessions) {
@@ -210,12 +207,12 @@ func expectedVoters(serving, suspects []*session, quorum int) (voters []voter, u
 
 // votePrepared votes for a prepared transaction on session i. It returns the backend's transaction
 // only if that may be finished without regard to the other backends (rule A8).
-func (f *flight) votePrepared(i int) (Txn, error) {
-	t, ctx := f.t, f.waits.context(i)
-	if !f.waits.isPending(i) {
+func (f *flight) votePrepared(i int, d guard.Direct) (Txn, error) {
+	t, ctx := f.t, f.waits.Context(i)
+	if !f.waits.IsPending(i) {
 		return nil, context.Canceled
 	}
-	v, err := t.voteAt(ctx, f.sessions[i], t.meta)
+	v, err := t.voteAt(ctx, f.sessions[i], d, t.meta)
 	switch {
 	case err != nil:
 		return nil, err
@@ -223,12 +220,12 @@ func (f *flight) votePrepared(i int) (Txn, error) {
 		err = &TIDOrderError{TID: t.after, Last: v.vote.Last}
 	case len(v.vote.Changed) > 0:
 		err = fmt.Errorf("the vote of a prepared transaction changed the objects %v", v.vote.Changed)
-	case !f.waits.isPending(i): // checked under the backend's commit lock, which resolve needs
+	case !f.waits.IsPending(i): // checked under the backend's commit lock, which resolve needs
 		err = context.Canceled
 	default:
-		return v.txn, nil
+		return v.txn.In(d), nil
 	}
-	return nil, errors.Join(err, v.txn.Abort(context.WithoutCancel(ctx)))
+	return nil, errors.Join(err, v.txn.In(d).Abort(context.WithoutCancel(ctx)))
 }
 
 // Foretell always returns false.

@@ -62,7 +62,6 @@ type Mirror struct {
 	stop     context.CancelFunc
 	rescues  rescue.Group // saves deleted files
 	routines routines
-	timers   sync.Pool // of *pausetimer.Timer, for rounds
 	events   eventQueue
 	// backends is in configured order. The slice is never modified. It is replaced with both the
 	// commit slot and mu held, so either lock is enough to read it.
@@ -161,6 +160,7 @@ func openMirror(ctx context.Context, cfg Config, start opening.Start) (*Mirror, 
 	siblings.Attach(&m.siblingsLink, cfg.Siblings)
 	txlink.SetStamp(&m.txLink, m.packStamp)
 	txlink.SetBlobRecordCheck(&m.txLink, m.checkBlobRecord)
+	txlink.SetPrompt(&m.txLink, m)
 	txlink.SetCopier(&m.txLink, m) // until a backend is opened that does not copy
 	m.cache = recordcache.New(cfg.CacheBytes)
 	m.ctx, m.stop = context.WithCancel(context.Background())
@@ -290,7 +290,7 @@ func (m *Mirror) Supports(capability reflect.Type) bool {
 		return false
 	}
 	if capability == reflect.TypeFor[Python2Holder]() { // false if no backend is in sync
-		return slices.ContainsFunc(m.view.Load().sessions, func(s *session) bool { return Supports(s.storage, capability) })
+		return slices.ContainsFunc(m.view.Load().sessions, func(s *session) bool { return s.replica.Supports(capability) })
 	}
 	// With no backend in sync, report support, so that the call fails as unavailable rather than as
 	// unsupported.
@@ -298,7 +298,7 @@ func (m *Mirror) Supports(capability reflect.Type) bool {
 		return len(sessions) == 0 || slices.ContainsFunc(sessions, canEstimate) // one is enough
 	}
 	return !slices.ContainsFunc(m.view.Load().sessions, func(s *session) bool {
-		return !Supports(s.storage, capability)
+		return !s.replica.Supports(capability)
 	})
 }
 
@@ -313,7 +313,7 @@ func (m *Mirror) logLostCapabilities() {
 	for _, s := range sessions {
 		var lost []string
 		for _, feature := range features {
-			has := func(s *session) bool { return Supports(s.storage, feature) }
+			has := func(s *session) bool { return s.replica.Supports(feature) }
 			if !has(s) && slices.ContainsFunc(sessions, has) {
 				lost = append(lost, feature.Name())
 			}

@@ -3,31 +3,51 @@ package raidstorage
 import (
 	"cmp"
 	"context"
-	"fmt"
-	"io"
 	"math"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/hashicorp/go-multierror"
 
-	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/base/multi"
-	"github.com/zeoraid/raidstorage/internal/base/pausetimer"
-	"github.com/zeoraid/raidstorage/internal/mirror/compare"
-	"github.com/zeoraid/raidstorage/internal/mirror/recordcache"
+	"github.com/zeoraid/raidstorage/internal/mirror/guard"
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 )
 
 // latencySample is the sampling interval, in reads, for measuring latency.
 const latencySample = 64
 
-// firstReader returns the index of the session that the read policy selects. After a failure, the
-// following sessions are tried in order.
-func (m *Mirror) firstReader(v *view) int {
+// firstReader returns the index of the session for a read. After a failure, the following sessions are tried
+// in order.
+func (m *Mirror) firstReader(v *view, op guard.Op) int { return v.unstalled(m.readersTurn(v), op) }
+
+// unstalled returns i or, if that session has recently timed out in op, the next one that has not.
+func (v *view) unstalled(i int, op guard.Op) int {
+	for skip := range v.sessions {
+		if next := (i + skip) % len(v.sessions); !v.sessions[next].replica.Stalled(op) {
+			return next
+		}
+	}
+	return i
+}
+
+// promptFirst returns sessions, with those at the end that have recently timed out in op.
+func promptFirst(sessions []*session, op guard.Op) []*session {
+	var prompt, stalled []*session
+	for _, s := range sessions {
+		if s.replica.Stalled(op) {
+			stalled = append(stalled, s)
+		} else {
+			prompt = append(prompt, s)
+		}
+	}
+	return append(prompt, stalled...)
+}
+
+// readersTurn returns the index of the session that the read policy selects.
+func (m *Mirror) readersTurn(v *view) int {
 	n := len(v.sessions)
 	if n == 1 {
 		return 0
@@ -61,9 +81,9 @@ func (m *Mirror) LoadBefore(ctx context.Context, oid OID, before TID) (Revision,
 		return m.loadOptional(ctx, v, oid, before)
 	}
 	var from *session
-	rev, err := read(ctx, m, v, "load", func(ctx context.Context, s *session) (Revision, error) {
+	rev, err := read(ctx, m, v, guard.OpLoad, func(s *session, st *guard.Storage) (Revision, error) {
 		from = s
-		return s.storage.LoadBefore(ctx, oid, before)
+		return st.LoadBefore(ctx, oid, before)
 	})
 	if rev.Next > v.last {
 		rev.Next = 0 // finished on that backend, but not acknowledged yet
@@ -84,9 +104,7 @@ func (m *Mirror) loadIntact(ctx context.Context, v *view, oid OID, rev Revision)
 		if m.damage.has(s, rev.Serial) || s.dead.Load() {
 			continue
 		}
-		other, err := call(ctx, m, s, func(ctx context.Context, s *session) (Revision, error) {
-			return s.storage.LoadBefore(ctx, oid, rev.Serial+1)
-		})
+		other, err := s.loadAgain(ctx, oid, rev.Serial+1)
 		if err == nil && other.Serial == rev.Serial {
 			return other.Data
 		}
@@ -94,16 +112,19 @@ func (m *Mirror) loadIntact(ctx context.Context, v *view, oid OID, rev Revision)
 	return rev.Data
 }
 
+// loadAgain loads from s what another backend has answered in a doubtful way.
+func (s *session) loadAgain(ctx context.Context, oid OID, before TID) (Revision, error) {
+	return counted(s, false, func(_ *session, st *guard.Storage) (Revision, error) { return st.LoadBefore(ctx, oid, before) })
+}
+
 // loadOptional returns a revision if a backend has it at hand. Its failures decide nothing, and
 // its refusals would distort the latencies, so it neither faults nor measures a backend.
 func (m *Mirror) loadOptional(ctx context.Context, v *view, oid OID, before TID) (Revision, error) {
-	rc := m.readContext(ctx)
-	defer rc.Release()
 	for _, s := range v.sessions {
-		if s.dead.Load() {
+		if s.dead.Load() || s.replica.Stalled(guard.OpLoad) {
 			continue
 		}
-		if rev, err := s.storage.LoadBefore(rc, oid, before); err == nil && !m.damage.has(s, rev.Serial) {
+		if rev, err := s.serving(true).LoadBefore(ctx, oid, before); err == nil && !m.damage.has(s, rev.Serial) {
 			if rev.Next > v.last {
 				rev.Next = 0
 			}
@@ -119,9 +140,11 @@ func (m *Mirror) confirmMissing(ctx context.Context, v *view, oid OID, before TI
 	var have []*session
 	var revs []Revision // by index in have
 	for _, s := range v.sessions {
-		rev, err := call(ctx, m, s, func(ctx context.Context, s *session) (Revision, error) {
-			return s.storage.LoadBefore(ctx, oid, before)
-		})
+		try := func(ctx context.Context, st *guard.Storage) { _, _ = st.LoadBefore(ctx, oid, before) }
+		if s.dead.Load() || !s.replica.Responds(ctx, guard.OpLoad, try) { // it may have cost a timeout already
+			continue
+		}
+		rev, err := s.loadAgain(ctx, oid, before)
 		if rev.Next > v.last {
 			rev.Next = 0
 		}
@@ -158,7 +181,7 @@ type txLink = txlink.Link
 // has none, or while they may be packed differently: the log of one then proves nothing about another.
 func (m *Mirror) packStamp() (sum txlink.Stamp) {
 	for _, s := range m.view.Load().sessions {
-		stamp := txlink.StampOf(txlink.Of(s.storage))
+		stamp := s.replica.PackStamp()
 		if stamp == 0 {
 			return 0
 		}
@@ -173,7 +196,7 @@ func (m *Mirror) packStamp() (sum txlink.Stamp) {
 // read tries the backends of v in turn until one gives a valid answer. A failure faults the
 // backend, unless it is the last one, whose error is returned. A refusal, such as that of a nested
 // mirror without a quorum, is returned only if all backends refuse.
-func read[T any](ctx context.Context, m *Mirror, v *view, op string, ask func(context.Context, *session) (T, error)) (T, error) {
+func read[T any](ctx context.Context, m *Mirror, v *view, op guard.Op, ask func(*session, *guard.Storage) (T, error)) (T, error) {
 	var none T
 	n := len(v.sessions)
 	if n == 0 {
@@ -184,13 +207,13 @@ func read[T any](ctx context.Context, m *Mirror, v *view, op string, ask func(co
 	}
 	var errs *multierror.Error
 	var refusal error
-	first := m.firstReader(v)
+	first := m.firstReader(v, op)
 	for i := range n {
 		s := v.sessions[(first+i)%n]
 		if s.dead.Load() && i < n-1 {
 			continue
 		}
-		value, err := call(ctx, m, s, ask)
+		value, err := counted(s, i == n-1, ask)
 		if err == nil {
 			return value, nil
 		}
@@ -205,13 +228,9 @@ func read[T any](ctx context.Context, m *Mirror, v *view, op string, ask func(co
 			return none, ctx.Err()
 		}
 		s.b.loadErrors.Add(1)
-		err = &BackendError{Backend: s.b.cfg.Name, Op: op, Err: err}
-		errs = multi.Append(errs, err)
+		errs = multi.Append(errs, &BackendError{Backend: s.b.cfg.Name, Op: op.String(), Err: err})
 		if m.closing() {
 			return none, ErrClosed
-		}
-		if i < n-1 {
-			s.faultOnRead(err)
 		}
 	}
 	if newer := m.view.Load(); newer != v && !slices.Equal(newer.sessions, v.sessions) {
@@ -225,33 +244,15 @@ func read[T any](ctx context.Context, m *Mirror, v *view, op string, ask func(co
 
 func (m *Mirror) closing() bool { return m.ctx.Err() != nil }
 
-// readContext returns the context for a read on behalf of the application. It expires after Timeouts.Read, and
-// allows the record cache. The caller must release it.
-func (m *Mirror) readContext(ctx context.Context) *deadline.LazyContext {
-	both := new(struct { // one allocation
-		allowing recordcache.Allowing
-		timed    deadline.LazyContext
-	})
-	both.allowing.Context = ctx
-	both.timed.Context, both.timed.Timeout = &both.allowing, m.tunables().Timeouts.Read
-	return &both.timed
-}
-
-// call makes and counts one read, within Timeouts.Read. It measures every read for LeastLatency,
-// and a sample otherwise.
-func call[T any](ctx context.Context, m *Mirror, s *session, ask func(context.Context, *session) (T, error)) (T, error) {
-	rc := m.readContext(ctx)
-	n := s.b.loads.Add(1)
-	if m.tunables().ReadPolicy != LeastLatency && n%latencySample != 0 {
-		value, err := ask(rc, s)
-		rc.Release()
-		return value, err
+// counted makes and counts one read. It measures every read for LeastLatency, and a sample otherwise. last is as
+// for [session.serving].
+func counted[T any](s *session, last bool, ask func(*session, *guard.Storage) (T, error)) (T, error) {
+	if n := s.b.loads.Add(1); s.m.tunables().ReadPolicy != LeastLatency && n%latencySample != 0 {
+		return ask(s, s.serving(last))
 	}
 	start := time.Now()
-	value, err := ask(rc, s)
-	took := time.Since(start)
-	rc.Release()
-	s.b.observeLatency(took)
+	value, err := ask(s, s.serving(last))
+	s.b.observeLatency(time.Since(start))
 	return value, err
 }
 
@@ -264,56 +265,14 @@ func (b *backend) observeLatency(d time.Duration) {
 	b.latency.Store(max(took, 1))
 }
 
-// OpenBlob implements [BlobLoader].
-func (m *Mirror) OpenBlob(ctx context.Context, oid OID, serial TID) (io.ReadCloser, error) {
-	v := m.view.Load()
-	if serial > v.last {
-		return nil, &NotFoundError{OID: oid, Serial: serial}
-	}
-	if err := supports[BlobLoader](m); err != nil {
-		return nil, err
-	}
-	if r := loadhint.ReplicaOf(ctx); r != nil && len(v.sessions) > 0 {
-		if r.Count = len(v.sessions); r.Index < 0 {
-			return nil, &NotFoundError{OID: oid, Serial: serial}
-		}
-		return openBlob(loadhint.WithReplica(ctx, nil), v.sessions[r.Index%r.Count], oid, serial)
-	}
-	var from *session
-	blob, err := read(ctx, m, v, "open blob", func(_ context.Context, s *session) (io.ReadCloser, error) {
-		from = s
-		return openBlob(ctx, s, oid, serial) // the caller's context, because reading continues after this returns
-	})
-	if errtype.Is[*NotFoundError](err) && len(v.sessions) > 1 { // only one backend may have lost it
-		if other, all, failed := m.blobElsewhere(ctx, v, nil, oid, serial); other != nil {
-			m.verifier.SuspectBlob(compare.BlobID{OID: oid, TID: serial})
-			return other, nil
-		} else if !all {
-			return nil, failed
-		}
-	}
-	if errtype.Is[*NotFoundError](err) {
-		m.noteUnreadBlob(ctx, from, compare.BlobID{OID: oid, TID: serial})
-	}
-	if err != nil || len(v.sessions) == 1 {
-		return blob, err
-	}
-	others := slices.DeleteFunc(slices.Clone(v.sessions), func(s *session) bool { return s == from })
-	return &failoverBlob{blob: blob, ctx: ctx, from: from, others: others, oid: oid, tid: serial}, nil
-}
-
 // History implements [Historian].
 func (m *Mirror) History(ctx context.Context, oid OID, limit int) ([]TxnInfo, error) {
 	if err := supports[Historian](m); err != nil {
 		return nil, err
 	}
 	v := m.view.Load()
-	infos, err := read(ctx, m, v, "history", func(ctx context.Context, s *session) ([]TxnInfo, error) {
-		h, err := Can[Historian](s.storage)
-		if err != nil {
-			return nil, err
-		}
-		return historyThrough(ctx, h, oid, limit, v.last)
+	infos, err := read(ctx, m, v, guard.OpHistory, func(_ *session, st *guard.Storage) ([]TxnInfo, error) {
+		return historyThrough(ctx, st, oid, limit, v.last)
 	})
 	if err == nil && len(infos) == 0 && limit > 0 { // the object exists only in unacknowledged transactions
 		err = &NotFoundError{OID: oid}
@@ -344,19 +303,8 @@ func (m *Mirror) UndoLog(ctx context.Context, skip, limit int, match func(TxnInf
 		return nil, err
 	}
 	v := m.view.Load()
-	return read(ctx, m, v, "undo log", func(_ context.Context, s *session) ([]TxnInfo, error) {
-		u, err := Can[Undoer](s.storage)
-		if err != nil {
-			return nil, err
-		}
-		// Neither a long log nor a slow match is a fault, so the deadline applies to each step from
-		// one transaction to the next.
-		ctx, watchdog := deadline.NewWatchdog(ctx, m.readTimeout())
-		defer watchdog.Stop()
-		watchdog.Arm()
-		return u.UndoLog(ctx, skip, limit, func(i TxnInfo) bool {
-			watchdog.Disarm()
-			defer watchdog.Arm()
+	return read(ctx, m, v, guard.OpUndoLog, func(_ *session, st *guard.Storage) ([]TxnInfo, error) {
+		return st.UndoLog(ctx, skip, limit, func(i TxnInfo) bool {
 			return i.TID <= v.last && i.TID > m.ledger.current().PackHorizon && (match == nil || match(i))
 		})
 	})
@@ -367,11 +315,8 @@ func (m *Mirror) Size(ctx context.Context) (objects, bytes int64, err error) {
 	if err := supports[Sizer](m); err != nil {
 		return 0, 0, err
 	}
-	size, err := read(ctx, m, m.view.Load(), "size", func(ctx context.Context, s *session) (size [2]int64, err error) {
-		sizer, err := Can[Sizer](s.storage)
-		if err == nil {
-			size[0], size[1], err = sizer.Size(ctx)
-		}
+	size, err := read(ctx, m, m.view.Load(), guard.OpSize, func(_ *session, st *guard.Storage) (size [2]int64, err error) {
+		size[0], size[1], err = st.Size(ctx)
 		return size, err
 	})
 	return size[0], size[1], err
@@ -389,29 +334,12 @@ func (m *Mirror) Python2() bool {
 
 // startedLoad is an asynchronous load in progress on one backend.
 type startedLoad struct {
-	m      *Mirror
+	guard.StartedLoad
 	s      *session
 	v      *view
 	oid    OID
 	before TID
 	to     LoadAnswer
-	since  time.Time
-	passed bool // the answer was forwarded, so Flush must be too; used only by the backend's callbacks
-
-	// The links in the session's list, oldest first, guarded by s.started.mu.
-	next, prev *startedLoad
-	listed     bool
-}
-
-// startedLoads lists a session's pending loads. The goroutine that removes a load from the list
-// answers it, so each is answered exactly once.
-type startedLoads struct {
-	mu       sync.Mutex // guards the fields below and the loads' links
-	first    *startedLoad
-	last     *startedLoad
-	watchdog *pausetimer.Timer // runs while there are loads
-	running  bool
-	ended    bool // the session is closed
 }
 
 var _ LoadStarter = (*Mirror)(nil)
@@ -424,154 +352,39 @@ func (m *Mirror) StartLoad(oid OID, before TID, to LoadAnswer) (held LoadSender,
 	if len(v.sessions) == 0 || m.damage.any() { // LoadBefore avoids the damage
 		return nil, false
 	}
-	s := v.sessions[m.firstReader(v)]
-	if s.starter != nil && !s.dead.Load() {
-		l := &startedLoad{m: m, s: s, v: v, oid: oid, before: min(before, v.last+1), to: to, since: time.Now()}
-		if m.trackLoad(l) {
-			held, begun = s.starter.StartLoad(oid, l.before, l)
-			if begun || !s.started.take(l) { // if take fails, the watchdog has already answered
-				s.b.loads.Add(1)
-				return held, true
-			}
+	s := v.sessions[m.firstReader(v, guard.OpLoad)]
+	if s.replica.StartsLoads() && !s.dead.Load() {
+		l := &startedLoad{s: s, v: v, oid: oid, before: min(before, v.last+1), to: to}
+		if held, begun = l.Start(s.serving(len(v.sessions) == 1), oid, l.before, l); begun {
+			s.b.loads.Add(1)
+			return held, true
 		}
 	}
 	m.readCounter.Add(^uint64(0)) // let LoadBefore select the same backend
 	return nil, false
 }
 
-// trackLoad adds l to its session's list. It returns false if the session is closed.
-func (m *Mirror) trackLoad(l *startedLoad) bool {
-	q := &l.s.started
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	if q.ended {
-		return false
-	}
-	l.listed, l.prev = true, q.last
-	if q.last == nil {
-		q.first = l
-	} else {
-		q.last.next = l
-	}
-	q.last = l
-	if !q.running {
-		q.running = true
-		if timeout := m.tunables().Timeouts.Read; q.watchdog == nil {
-			q.watchdog = pausetimer.AfterFunc(timeout, func() { l.s.watchLoads() })
-		} else {
-			q.watchdog.Reset(timeout)
-		}
-	}
-	return true
-}
-
-// take removes l from the list. It returns false if another goroutine already has.
-func (q *startedLoads) take(l *startedLoad) bool {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	return q.takeLocked(l)
-}
-
-func (q *startedLoads) takeLocked(l *startedLoad) bool {
-	if !l.listed {
-		return false
-	}
-	l.listed = false
-	if l.prev == nil {
-		q.first = l.next
-	} else {
-		l.prev.next = l.next
-	}
-	if l.next == nil {
-		q.last = l.prev
-	} else {
-		l.next.prev = l.prev
-	}
-	l.next, l.prev = nil, nil
-	return true
-}
-
-// watchLoads is the session's watchdog, which fails overdue loads. It is rearmed only while loads
-// are pending.
-func (s *session) watchLoads() {
-	timeout := s.m.tunables().Timeouts.Read
-	q := &s.started
-	var late []*startedLoad
-	q.mu.Lock()
-	paused := q.watchdog.Paused()
-	for l := q.first; l != nil; l = l.next {
-		l.since = l.since.Add(min(paused, time.Since(l.since)))
-	}
-	for q.first != nil && time.Since(q.first.since) >= timeout {
-		l := q.first
-		q.takeLocked(l)
-		late = append(late, l)
-	}
-	if q.running = q.first != nil && !q.ended; q.running {
-		q.watchdog.Reset(timeout - time.Since(q.first.since))
-	}
-	q.mu.Unlock()
-	for _, l := range late {
-		l.follow(fmt.Errorf("no answer for %v: %w", timeout, context.DeadlineExceeded))
-	}
-}
-
-// end fails the pending loads of a closed session, and rejects new ones.
-func (q *startedLoads) end() {
-	q.mu.Lock()
-	q.ended = true
-	if q.watchdog != nil {
-		q.watchdog.Stop()
-	}
-	var left []*startedLoad
-	for q.first != nil {
-		left = append(left, q.first)
-		q.takeLocked(q.first)
-	}
-	q.mu.Unlock()
-	for _, l := range left {
-		l.follow(ErrClosed)
-	}
-}
-
-// Loaded implements LoadAnswer, for the backend.
-func (l *startedLoad) Loaded(rev Revision, err error) {
-	if !l.s.started.take(l) {
-		return // already timed out or closed
-	}
-	if err != nil {
-		l.follow(err)
-		return
-	}
-	l.s.b.observeLatency(time.Since(l.since))
+// Loaded implements guard.LoadReceiver.
+func (l *startedLoad) Loaded(rev Revision, took time.Duration) {
+	l.s.b.observeLatency(took)
 	if rev.Next > l.v.last {
 		rev.Next = 0 // finished on that backend, but not acknowledged yet (rule R1)
 	}
-	l.passed = true
 	l.to.Loaded(rev, nil)
 }
 
-// Flush implements LoadAnswer, for the backend.
-func (l *startedLoad) Flush() {
-	if l.passed {
-		l.to.Flush()
-	}
-}
+// Flush implements guard.LoadReceiver.
+func (l *startedLoad) Flush() { l.to.Flush() }
 
-// follow handles a failed load in a new goroutine, because that may block.
-func (l *startedLoad) follow(err error) {
-	if !l.m.run(func() { l.answer(l.m.followUp(l, err)) }) {
-		l.answer(Revision{}, ErrClosed)
-	}
-}
-
-func (l *startedLoad) answer(rev Revision, err error) {
-	l.to.Loaded(rev, err)
+// Failed implements guard.LoadReceiver.
+func (l *startedLoad) Failed(err error) {
+	l.to.Loaded(l.followUp(err))
 	l.to.Flush()
 }
 
-// followUp continues a load after err, as read and LoadBefore would.
-func (m *Mirror) followUp(l *startedLoad, err error) (Revision, error) {
+// followUp continues the load after err, as read and LoadBefore would.
+func (l *startedLoad) followUp(err error) (Revision, error) {
+	m := l.s.m
 	if Classify(err) == ClassAnswer {
 		if len(l.v.sessions) > 1 && errtype.Is[*NotFoundError](err) {
 			return m.confirmMissing(m.ctx, l.v, l.oid, l.before, err)
@@ -583,12 +396,8 @@ func (m *Mirror) followUp(l *startedLoad, err error) (Revision, error) {
 	}
 	if Classify(err) == ClassFailure {
 		l.s.b.loadErrors.Add(1)
-		err = &BackendError{Backend: l.s.b.cfg.Name, Op: "load", Err: err}
-		switch {
-		case len(l.v.sessions) > 1:
-			l.s.faultOnRead(err)
-		case slices.Equal(m.view.Load().sessions, l.v.sessions):
-			return Revision{}, multi.Append(nil, err) // the last backend's failure goes to the caller
+		if len(l.v.sessions) == 1 && slices.Equal(m.view.Load().sessions, l.v.sessions) { // the last backend's failure goes to the caller
+			return Revision{}, multi.Append(nil, &BackendError{Backend: l.s.b.cfg.Name, Op: "load", Err: err})
 		}
 	}
 	return m.LoadBefore(m.ctx, l.oid, l.before)

@@ -13,6 +13,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/base/progress"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/guard"
 	"github.com/zeoraid/raidstorage/internal/mirror/limits"
 	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
 )
@@ -174,7 +175,7 @@ type recovery struct {
 	lastEvent time.Time
 	sources   sources
 	as        joinMode
-	writer    *logcopy.Writer // nil until the first copy
+	writer    guard.Held[*logcopy.Writer] // none until the first copy
 
 	late bool // an attempt to join took too long
 
@@ -193,8 +194,8 @@ type recovery struct {
 	unpacked  bool
 }
 
-// run performs the recovery. It starts over when it must switch to differently packed sources,
-// which terminates because each switch loses a source. It starts over once more if a full resync
+// run performs the recovery. It starts over when it must switch to differently packed sources, or a source
+// fails, which terminates because each switch loses a source. It starts over once more if a full resync
 // turns out to be needed.
 func (r *recovery) run(ctx context.Context) error {
 	if r.m.ledger.unstored.Load() { // the stored record may still list the target
@@ -211,6 +212,8 @@ func (r *recovery) run(ctx context.Context) error {
 		case errtype.Is[*DifferenceError](err) && r.mayResync() && !r.differed && !r.resynced:
 			r.m.cfg.Logger.Warn("backend needs a full resync", "backend", r.b.cfg.Name, "err", err)
 			r.differed = true
+		case r.avoidFailedSource(ctx, err):
+			r.m.cfg.Logger.Warn("resyncing from another backend", "backend", r.b.cfg.Name, "err", err)
 		default:
 			return err
 		}
@@ -256,6 +259,11 @@ func (r *recovery) runFrom(ctx context.Context) error {
 				return err
 			}
 			continue
+		}
+		if n == 0 {
+			if err := r.probeTarget(ctx); err != nil {
+				return err
+			}
 		}
 		if n <= limits.JoinLag {
 			joined, err := r.join(ctx)
@@ -313,11 +321,11 @@ func (r *recovery) lastCommon(ctx context.Context) (compare.Fork, error) {
 	last, known := r.m.view.Load().last, r.b.knownLast()
 	var c compare.Fork
 	if known == 0 { // another program may have written to it; only a shared prefix is known to be ours
-		c, err = compare.LastCommon(ctx, r.target.timed, source.timed, last, r.opts.Full)
+		c, err = compare.LastCommon(ctx, r.target.storage, source.storage, last, r.opts.Full)
 		known = c.Shared
 	}
 	if err == nil {
-		c, err = compare.LastCommonKnown(ctx, r.target.timed, source.timed, last, known, r.opts.Full)
+		c, err = compare.LastCommonKnown(ctx, r.target.storage, source.storage, last, known, r.opts.Full)
 	}
 	if err == nil {
 		return c, nil
@@ -325,7 +333,7 @@ func (r *recovery) lastCommon(ctx context.Context) (compare.Fork, error) {
 	if r.needsNoComparison(ctx, err) {
 		return compare.Fork{Empty: true, SourceHorizon: r.sources.known[source].horizon}, nil
 	}
-	r.probeSource(ctx, source)
+	r.probeSource(ctx, source, err)
 	if errtype.Is[*compare.TargetError](err) {
 		return c, &BackendError{Backend: r.b.cfg.Name, Op: "compare", Err: err}
 	}
@@ -378,7 +386,7 @@ type logSize struct {
 func (s *session) measure(ctx context.Context, from, through TID) (size logSize, complete bool) {
 	ctx, cancel := context.WithTimeout(ctx, measureTimeout)
 	defer cancel()
-	for txn, err := range s.timed.Iterate(loadhint.HeadersOnly(ctx), from, through) {
+	for txn, err := range s.storage.Iterate(loadhint.HeadersOnly(ctx), from, through) {
 		if err != nil || ctx.Err() != nil {
 			return size, false
 		}
@@ -471,14 +479,14 @@ func (b *backend) confirm(ctx context.Context) error {
 		return m.inDoubt.resolve(ctx)
 	}
 	reason, err := onWorker(ctx, m, "inspect", s, func(ctx context.Context) (string, error) {
-		end, err := s.timed.LastTID(ctx)
+		end, err := s.storage.LastTID(ctx)
 		if err == nil && end != last {
 			return fmt.Sprintf("%s ends at %v, expected %v", s.storage.Name(), end, last), nil
 		}
 		if err != nil {
 			return "", err
 		}
-		return m.ledger.current().lacks(ctx, s.timed, m.ledger.current().Last)
+		return m.ledger.current().lacks(ctx, s.storage, m.ledger.current().Last)
 	})
 	if err == nil && reason == "" || ctx.Err() != nil {
 		return ctx.Err()
@@ -603,6 +611,22 @@ func (r *recovery) progress(always bool, update func(*RecoveryProgress)) {
 	})
 }
 
+// probeTarget votes on an empty transaction. If there was nothing to copy, the join would otherwise be the first to write
+// to the target, and would hold up commits while that hangs.
+func (r *recovery) probeTarget(ctx context.Context) error {
+	_, err := writeOnWorker(ctx, r.m, "lock", r.target, func(ctx context.Context, target guard.Direct) (none struct{}, _ error) {
+		txn, err := target.Storage().Begin(ctx, Meta{})
+		if err != nil {
+			return none, err
+		}
+		if _, err := txn.Vote(ctx); err != nil {
+			return none, err
+		}
+		return none, txn.Abort(ctx)
+	})
+	return err
+}
+
 // join adds the target to the in-sync set. It holds the commit slot, so no commit is running.
 // joined is false if the target must catch up or be aligned first.
 func (r *recovery) join(ctx context.Context) (joined bool, err error) {
@@ -621,7 +645,7 @@ func (r *recovery) join(ctx context.Context) (joined bool, err error) {
 		return false, err
 	}
 	left, err := onWorker(ctx, m, "count", source, func(ctx context.Context) (left int, err error) {
-		for _, err := range source.timed.Iterate(loadhint.HeadersOnly(ctx), r.last+1, last) {
+		for _, err := range source.storage.Iterate(loadhint.HeadersOnly(ctx), r.last+1, last) {
 			if left++; err != nil || left > limits.JoinLag {
 				return left, err
 			}
@@ -666,8 +690,8 @@ const minJoinCopyTime = time.Second
 // it calls free to release the commit slot, completes the copy and returns false.
 func (r *recovery) copyLast(ctx context.Context, last TID, free func()) (inTime bool, err error) {
 	timer := time.AfterFunc(max(r.m.cfg.CatchUp.MaxDelay, minJoinCopyTime), free)
-	_, err = onWorker(ctx, r.m, "join", r.target, func(ctx context.Context) (int, error) {
-		return r.copyThrough(ctx, last, r.m.tunables().Timeouts.Vote)
+	_, err = writeOnWorker(ctx, r.m, "join", r.target, func(ctx context.Context, target guard.Direct) (int, error) {
+		return r.copyThrough(ctx, target, last, r.m.tunables().Timeouts.Vote)
 	})
 	inTime = timer.Stop()
 	r.late = r.late || !inTime
@@ -679,7 +703,7 @@ func (r *recovery) copyLast(ctx context.Context, last TID, free func()) (inTime 
 func (r *recovery) sameEnd(ctx context.Context, source *session, last TID) error {
 	copied := last > r.found.Last
 	want, err := onWorker(ctx, r.m, "compare", source, func(ctx context.Context) (*compare.Digest, error) {
-		d, _, err := compare.DigestAt(ctx, source.timed, last)
+		d, _, err := compare.DigestAt(ctx, source.storage, last)
 		if copied && r.mustBridge(err) { // the target has the only readable version
 			return nil, nil
 		}

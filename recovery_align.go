@@ -7,7 +7,6 @@ import (
 	"reflect"
 	"slices"
 
-	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/disk/olddata"
@@ -73,7 +72,7 @@ func (r *recovery) align(ctx context.Context) error {
 			"because a later time removes more history"
 	}
 	if err != nil {
-		r.probeSource(ctx, source)
+		r.probeSource(ctx, source, err)
 		return err
 	}
 	keeps := len(garbage) > 0
@@ -129,7 +128,7 @@ func (r *recovery) onlyTarget(ctx context.Context, source *session, horizon TID)
 		var serials []TID
 		var err error
 		if !row.SameSerials() {
-			serials, err = compare.SerialsOf(ctx, r.m.env(), sessions, row, r.last+1)
+			serials, err = compare.SerialsOf(ctx, sessions, row, r.last+1)
 		}
 		switch {
 		case err != nil:
@@ -177,7 +176,7 @@ func (r *recovery) mayLack(ctx context.Context, source *session, lacks []OID) (e
 	if err != nil || len(used) == 0 {
 		return err
 	}
-	serials, err := compare.SerialsAt(ctx, r.m.env(), []*session{r.target, source}, used[0], r.last+1)
+	serials, err := compare.SerialsAt(ctx, []*session{r.target, source}, used[0], r.last+1)
 	if err != nil {
 		return err
 	}
@@ -196,7 +195,7 @@ func (r *recovery) cameBack(ctx context.Context, sessions []*session, row compar
 	if !writtenSince || current.Then == inventory.Absent || existedOnSource {
 		return false, nil
 	}
-	serials, err := compare.SerialsAt(ctx, r.m.env(), sessions, current.OID, horizon+1)
+	serials, err := compare.SerialsAt(ctx, sessions, current.OID, horizon+1)
 	if err != nil || serials[0] == 0 || serials[1] != 0 {
 		return false, err
 	}
@@ -293,26 +292,13 @@ func (r *recovery) rollback(ctx context.Context, c compare.Fork) (compare.Fork, 
 	case c.Shared == 0, r.flawed, r.mayResync() && (overpacked || objectsDiffer):
 		r.m.cfg.Logger.Warn("full resync: setting the backend's log aside", "backend", name, "last", c.End)
 		r.resynced = true
-		return compare.Fork{Empty: true, SourceHorizon: c.SourceHorizon}, r.truncate(ctx, 0, c.End)
+		return compare.Fork{Empty: true, SourceHorizon: c.SourceHorizon}, r.target.storage.TruncateAfter(ctx, 0, c.End)
 	case cut:
 		r.m.cfg.Logger.Warn("rolling back transactions", "backend", name, "after", c.Last, "first", c.First, "last", c.End, "count", c.Extra)
 		c.TargetHorizon = min(c.TargetHorizon, c.Last)
-		return c, r.truncate(ctx, c.Last, c.End)
+		return c, r.target.storage.TruncateAfter(ctx, c.Last, c.End)
 	}
 	return c, nil
-}
-
-// truncate removes the target's transactions after tid, provided that its log still ends at end.
-func (r *recovery) truncate(ctx context.Context, tid, end TID) error {
-	truncater, err := Can[Truncater](r.target.storage)
-	if err != nil {
-		return err
-	}
-	// The storage copies what it removes, which may be as much as a pack writes.
-	err = deadline.Do(ctx, r.target.detached(r.m.tunables().Timeouts.Pack), func(ctx context.Context) error {
-		return truncater.TruncateAfter(ctx, tid, end)
-	})
-	return err
 }
 
 // checkRollback returns a *DivergedError if the target holds transactions that the recovery
@@ -330,7 +316,7 @@ func (r *recovery) checkRollback(ctx context.Context, c compare.Fork, overruled 
 	truncates := Supports(r.target.storage, reflect.TypeFor[Truncater]())
 	var covered TID
 	if truncates && c.Extra == 1 {
-		if covered, err = compare.Covered(ctx, r.target.timed, c.End); err != nil {
+		if covered, err = compare.Covered(ctx, r.target.storage, c.End); err != nil {
 			return err
 		}
 	}
@@ -392,7 +378,7 @@ func (r *recovery) isReplica(ctx context.Context, c compare.Fork) (bool, error) 
 	}
 	record := r.record()
 	if held := record.Held[r.b.cfg.Name]; held != nil {
-		own, err := landmarkAt(ctx, r.target.timed, held.TID)
+		own, err := landmarkAt(ctx, r.target.storage, held.TID)
 		if err != nil || own != nil && own.Digest == held.Digest {
 			return err == nil, err
 		}
@@ -400,7 +386,7 @@ func (r *recovery) isReplica(ctx context.Context, c compare.Fork) (bool, error) 
 	// Nothing proves it for an old backup. An operator's word counts if the target lies
 	// entirely in the part of this database's history that was packed away.
 	if r.opts.Rollback && record.First != nil && c.End <= c.SourceHorizon {
-		reason, err := record.checkSameDatabase(ctx, r.target.timed, c.End)
+		reason, err := record.checkSameDatabase(ctx, r.target.storage, c.End)
 		return reason == "", err
 	}
 	return false, nil
@@ -431,12 +417,12 @@ func (r *recovery) mayDrop(ctx context.Context, source *session, drop, gone []OI
 	if needed && len(drop) > len(gone) {
 		// The rest of drop was stored again after the pack, as by an undelete. The search has followed
 		// the old revisions of those objects, which are removed too.
-		needed, err = objgraph.Needed(loadhint.IgnoreBlobs(ctx), r.target.timed, drop, horizon)
+		needed, err = objgraph.Needed(loadhint.IgnoreBlobs(ctx), r.target.storage, drop, horizon)
 	}
 	if !needed {
 		return false, err
 	}
-	serials, err := compare.SerialsAt(ctx, r.m.env(), []*session{r.target, source}, used[0], r.last+1)
+	serials, err := compare.SerialsAt(ctx, []*session{r.target, source}, used[0], r.last+1)
 	if err != nil {
 		return false, err
 	}

@@ -10,7 +10,9 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/guard"
 	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
 	"github.com/zeoraid/raidstorage/internal/mirror/verify"
 )
@@ -35,29 +37,32 @@ const (
 // recovery would throttle commits, and exclude packs and reloads, for as long as the disk hangs.
 func (r *recovery) copyDetached(ctx context.Context, through TID) (int, error) {
 	t := r.m.tunables().Timeouts
-	p := r.target.detached(t.Vote + t.Read) // the deadlines of the single steps come first
-	p.SinceProgress, p.Hint = true, "the resync makes no progress"
-	return deadline.Call(ctx, p, func(ctx context.Context) (int, error) { return r.copyThrough(ctx, through, t.Vote) })
+	timeout := t.Vote + t.Read // the deadlines of the single steps come first
+	return guard.Detach(ctx, r.target.replica, timeout, "the resync makes no progress", func(ctx context.Context, target guard.Direct) (int, error) {
+		return r.copyThrough(ctx, target, through, t.Vote)
+	})
 }
 
 // copyThrough copies the transactions after r.last up to through, and returns their number. If a
 // source fails, another takes over. A Flusher may defer its fsyncs during the copy, but on success
 // everything is durable, because the record must not list a target that could lose it (rule V4).
-func (r *recovery) copyThrough(ctx context.Context, through TID, each time.Duration) (n int, err error) {
+func (r *recovery) copyThrough(ctx context.Context, target guard.Direct, through TID, each time.Duration) (n int, err error) {
 	if err := r.restoreBlobs(ctx); err != nil {
 		return n, err
 	}
-	if r.writer == nil {
-		r.writer = logcopy.NewBatchWriter(r.target.storage)
+	writer := r.writer.In(target)
+	if writer == nil {
+		writer = logcopy.NewBatchWriter(target.Storage())
+		r.writer = guard.Hold(writer)
 		// What is only in the network's buffers must not admit commits, or a slow target never catches up.
-		r.writer.Applied = func(weight int64) { r.m.throttle.copied(r.b.cfg.Name, weight) }
+		writer.Applied = func(weight int64) { r.m.throttle.copied(r.b.cfg.Name, weight) }
 	}
 	lost := new(verify.BlobList)
 	defer func() {
 		r.m.ledger.addLost(lost)
 		r.b.raiseLastTID(r.last) // see knownLast
-		if err != nil && (r.writer.Streams() || r.writer.Batches()) {
-			_ = deadline.Do(ctx, copyPolicy(each), r.writer.Wait) // the end of its log may be examined next
+		if err != nil && (writer.Streams() || writer.Batches()) {
+			_ = deadline.Do(ctx, copyPolicy(each), writer.Wait) // the end of its log may be examined next
 		}
 	}()
 	for r.last < through {
@@ -66,11 +71,11 @@ func (r *recovery) copyThrough(ctx context.Context, through TID, each time.Durat
 			return n, err
 		}
 		before := n
-		err = r.copyChunk(ctx, source, through, each, &n, lost)
+		err = r.copyChunk(ctx, writer, source, through, each, &n, lost)
 		switch failed, ok := errors.AsType[*iterationError](err); {
 		case ok && ctx.Err() == nil:
 			v := r.m.view.Load()
-			if err := r.m.iterationFailed(ctx, &v, failed); err != nil {
+			if err := r.m.sourceFailed(ctx, &v, failed); err != nil {
 				return n, err
 			}
 			r.sources.exclude(source)
@@ -80,10 +85,10 @@ func (r *recovery) copyThrough(ctx context.Context, through TID, each time.Durat
 			return n, fmt.Errorf("the log of %s ends before %v", source.b.cfg.Name, through)
 		}
 	}
-	if err := deadline.Do(ctx, copyPolicy(each), r.writer.Wait); err != nil {
+	if err := deadline.Do(ctx, copyPolicy(each), writer.Wait); err != nil {
 		return n, err
 	}
-	return n, deadline.Do(ctx, deadline.Policy{Timeout: each}, r.writer.Flush)
+	return n, deadline.Do(ctx, deadline.Policy{Timeout: each}, writer.Flush)
 }
 
 // copyPolicy returns the policy for copying one transaction, whose size is not known in advance.
@@ -163,7 +168,7 @@ func (b *backend) knownLast() TID {
 }
 
 // copyChunk copies up to a chunk from one source.
-func (r *recovery) copyChunk(ctx context.Context, source *session, through TID, each time.Duration, n *int, lost *verify.BlobList) error {
+func (r *recovery) copyChunk(ctx context.Context, writer *logcopy.Writer, source *session, through TID, each time.Duration, n *int, lost *verify.BlobList) error {
 	if err := r.sources.resume(ctx, source, r.last); err != nil {
 		return &iterationError{source, err}
 	}
@@ -176,7 +181,7 @@ func (r *recovery) copyChunk(ctx context.Context, source *session, through TID, 
 			return &iterationError{source, err}
 		}
 		reading.observe()
-		if err := r.copyOne(ctx, source, txn, appends, &bytes, lost); err != nil {
+		if err := r.copyOne(ctx, writer, source, txn, appends, &bytes, lost); err != nil {
 			return err
 		}
 		*n++
@@ -186,7 +191,7 @@ func (r *recovery) copyChunk(ctx context.Context, source *session, through TID, 
 		if err := r.stillNeeded(); err != nil {
 			return err
 		}
-		r.writer.Serial = r.sources.serveClients(r.m.view.Load()) && runtime.GOMAXPROCS(0) <= copyProcessors
+		writer.Serial = r.sources.serveClients(r.m.view.Load()) && runtime.GOMAXPROCS(0) <= copyProcessors
 		if !reading.shouldContinue() && r.sources.shouldRotate(r.m.view.Load()) {
 			break
 		}
@@ -197,7 +202,7 @@ func (r *recovery) copyChunk(ctx context.Context, source *session, through TID, 
 
 // copyOne copies txn with its own deadline, so that a hung target ends the recovery. It may
 // still be in flight on return, and its failure is then reported for a later transaction.
-func (r *recovery) copyOne(ctx context.Context, source *session, txn *Transaction, appends deadline.Series, bytes *int64, lost *verify.BlobList) error {
+func (r *recovery) copyOne(ctx context.Context, writer *logcopy.Writer, source *session, txn *Transaction, appends deadline.Series, bytes *int64, lost *verify.BlobList) error {
 	var size int64
 	var sourceErr error
 	counted, noteLost := *txn, func(id compare.BlobID) { lost.Append(id) }
@@ -207,13 +212,13 @@ func (r *recovery) copyOne(ctx context.Context, source *session, txn *Transactio
 				sourceErr = &iterationError{source, err}
 			}
 			size += int64(len(rec.Data))
-			if !yield(source.anyBlob(ctx, rec, noteLost), err) {
+			if !yield(source.anyBlob(ctx, guard.Serve, rec, noteLost), err) {
 				return
 			}
 		}
 	}
 	err := appends.Do(func(ctx context.Context) error {
-		_, err := r.writer.Append(ctx, &counted, r.last)
+		_, err := writer.Append(ctx, &counted, r.last)
 		return err
 	})
 	if err != nil {
@@ -268,7 +273,7 @@ type sources struct {
 // resume prepares s for a chunk that follows the transaction last.
 func (f *sources) resume(ctx context.Context, s *session, last TID) error {
 	if s != f.latest {
-		if err := s.locate(ctx, last); err != nil {
+		if err := locate(ctx, s.storage, last); err != nil {
 			return err
 		}
 	}
@@ -289,7 +294,7 @@ func (r *recovery) findSources(ctx context.Context) error {
 			if ctx.Err() != nil {
 				return ctx.Err()
 			}
-			r.probeSource(ctx, s)
+			r.probeSource(ctx, s, err)
 			last = &BackendError{Backend: s.b.cfg.Name, Op: "iterate", Err: err}
 			continue // retried in the next round
 		}
@@ -396,13 +401,36 @@ func (r *recovery) source() (*session, error) {
 	return other, nil
 }
 
-// probeSource calls source after a failure that may be its fault, so that a broken source is
+// probeSource calls source after err, which may be its fault, so that a broken source is
 // degraded and reopened. Without reads or commits, nothing else might notice, and every attempt
 // would fail in the same way. The caller must not hold the commit slot.
-func (r *recovery) probeSource(ctx context.Context, source *session) {
-	if ctx.Err() == nil {
+func (r *recovery) probeSource(ctx context.Context, source *session, err error) {
+	switch {
+	case ctx.Err() != nil:
+	case isTimeout(err) && source.replica.Caused(err): // the probe would cost another timeout
+		source.serving(false).Blame(guard.OpIterate, err)
+	default:
 		_, _ = onWorker(ctx, r.m, "read", source, source.storage.LastTID)
 	}
+}
+
+// avoidFailedSource excludes the source whose failure err is, and reports whether the recovery can start over
+// with another.
+func (r *recovery) avoidFailedSource(ctx context.Context, err error) bool {
+	if !guard.IsFailure(ctx, err) || r.target.dead.Load() || errtype.Is[*deadline.AbandonedError](err) {
+		return false
+	}
+	for s := range r.sources.known {
+		if r.sources.failed[s] || !s.replica.Caused(err) && !compare.Blames(err, s.Name()) {
+			continue
+		}
+		if isTimeout(err) && !s.dead.Load() {
+			s.serving(false).Blame(guard.OpIterate, err)
+		}
+		r.sources.exclude(s)
+		return slices.ContainsFunc(r.m.view.Load().sessions, r.sources.usable)
+	}
+	return false
 }
 
 // exclude stops the use of s as a source.

@@ -12,7 +12,6 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/format/checksum"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
-	"github.com/zeoraid/raidstorage/storage"
 )
 
 // A source yields a transaction that fails its checksum with the damage mark. A recovery takes it from
@@ -40,7 +39,7 @@ func (r *recovery) intactLog(ctx context.Context, source *session, from, through
 			return
 		}
 		next := from
-		for txn, err := range source.timed.Iterate(checksum.Salvaging(ctx), from, through) {
+		for txn, err := range source.storage.Iterate(checksum.Salvaging(ctx), from, through) {
 			switch {
 			case err != nil:
 				if txn, _ = r.replaceUnreadable(ctx, source, next, through, err); txn != nil {
@@ -67,7 +66,7 @@ func (r *recovery) mustBridge(err error) bool {
 
 // horizonOf returns the last packed transaction of s, or the recorded pack time if a bad sector hides it.
 func (r *recovery) horizonOf(ctx context.Context, s *session) (TID, error) {
-	horizon, err := compare.PackHorizon(ctx, s.timed)
+	horizon, err := compare.PackHorizon(ctx, s.storage)
 	if record := r.m.ledger.current(); r.mustBridge(err) && !slices.Contains(record.Unpacked, s.b.cfg.Name) {
 		return record.PackHorizon, nil
 	}
@@ -80,7 +79,7 @@ func (r *recovery) needsNoComparison(ctx context.Context, failure error) bool {
 	if !r.mustBridge(failure) || errtype.Is[*compare.TargetError](failure) {
 		return false
 	}
-	end, err := r.target.timed.LastTID(ctx)
+	end, err := r.target.storage.LastTID(ctx)
 	return end == 0 && err == nil
 }
 
@@ -117,7 +116,7 @@ func (s *session) noteMarked(tid TID) {
 func intactOn(ctx context.Context, sessions []*session, damaged *Transaction) iter.Seq2[*session, *Transaction] {
 	return func(yield func(*session, *Transaction) bool) {
 		for _, s := range sessions {
-			for txn, err := range s.timed.Iterate(ctx, damaged.TID, damaged.TID) {
+			for txn, err := range s.storage.Iterate(ctx, damaged.TID, damaged.TID) {
 				intact := err == nil && txn.TID == damaged.TID && txn.Status == damaged.Status && !compare.IsDamaged(txn)
 				if intact && !yield(s, txn) {
 					return
@@ -130,7 +129,7 @@ func intactOn(ctx context.Context, sessions []*session, damaged *Transaction) it
 // replaceDamaged returns the archived version of a damaged transaction, or nil.
 func (r *recovery) replaceDamaged(ctx context.Context, source *session, damaged *Transaction) *Transaction {
 	if damaged.TID >= r.m.view.Load().last {
-		if _, _, err := compare.DigestAt(ctx, source.timed, damaged.TID); !r.mustBridge(err) {
+		if _, _, err := compare.DigestAt(ctx, source.storage, damaged.TID); !r.mustBridge(err) {
 			return nil // the ends of the logs must be equal (rule V8)
 		}
 	}
@@ -161,7 +160,7 @@ func (r *recovery) restOfGap(ctx context.Context, source *session, from, through
 		return nil, nil
 	}
 	r.sources.damage.gap = nil
-	found, _, err := compare.FirstFrom(ctx, source.timed, from, through)
+	found, _, err := compare.FirstFrom(ctx, source.storage, from, through)
 	if err != nil || found == from {
 		return nil, nil // the iteration meets the same error
 	}
@@ -219,7 +218,7 @@ func (s *session) heldRecords(ctx context.Context, archived []Record, packed boo
 		if packed {
 			record.DataTID = 0
 		}
-		rev, err := s.timed.LoadBefore(ctx, record.OID, record.TID+1)
+		rev, err := s.storage.LoadBefore(ctx, record.OID, record.TID+1)
 		switch absent := errtype.Is[*NotFoundError](err); {
 		case rev.Serial == record.TID, isUnreadable(err), absent && record.Data == nil && !packed:
 			held = append(held, record)
@@ -239,7 +238,7 @@ func (s *session) hasRevision(ctx context.Context, record Record, notFound error
 	if e, ok := errors.AsType[*NotFoundError](notFound); ok && e.Later {
 		return false
 	}
-	_, err := s.timed.LoadBefore(ctx, record.OID, 1)
+	_, err := s.storage.LoadBefore(ctx, record.OID, 1)
 	e, ok := errors.AsType[*NotFoundError](err)
 	return !ok || e.Later // otherwise the index lacks the object
 }
@@ -268,7 +267,7 @@ func (s *session) withBlobs(meta Meta, records []Record) *Transaction {
 		for _, r := range records {
 			if r.OpenBlob != nil {
 				r.OpenBlob = func(ctx context.Context) (io.ReadCloser, error) {
-					return storage.Forwarder{Inner: s.storage}.OpenBlob(ctx, r.OID, r.TID)
+					return s.storage.OpenBlob(ctx, r.OID, r.TID)
 				}
 			}
 			if !yield(r, nil) {
@@ -285,7 +284,7 @@ func (h healthMonitor) Salvage(ctx context.Context, from, through TID) iter.Seq2
 		ctx, through := checksum.Salvaging(ctx), min(through, v.last)
 		var readable *session
 		for _, s := range v.sessions {
-			for txn, err := range s.timed.Iterate(ctx, from, through) {
+			for txn, err := range s.storage.Iterate(ctx, from, through) {
 				if err == nil && compare.IsDamaged(txn) {
 					readable = s
 				} else if !isUnreadable(err) { // it may have the transaction intact
@@ -297,7 +296,7 @@ func (h healthMonitor) Salvage(ctx context.Context, from, through TID) iter.Seq2
 		if readable == nil {
 			return
 		}
-		for txn, err := range readable.timed.Iterate(ctx, from, through) {
+		for txn, err := range readable.storage.Iterate(ctx, from, through) {
 			if err == nil {
 				yield(&Transaction{Meta: txn.Meta, Size: txn.Size, Records: verifiedRecords(ctx, v, readable, txn)}, nil)
 			}

@@ -57,7 +57,7 @@ func (st *startup) noteRestoredRecord(ctx context.Context, next *Membership, all
 		if !isBehind || c.s.hold() != nil || doubtful || isNew {
 			continue
 		}
-		horizon, err := onWorker(ctx, st.m, "inspect", c.s, func(ctx context.Context) (TID, error) { return compare.PackHorizon(ctx, c.s.timed) })
+		horizon, err := onWorker(ctx, st.m, "inspect", c.s, func(ctx context.Context) (TID, error) { return compare.PackHorizon(ctx, c.s.storage) })
 		if err == nil && next.rewound(c.end(), horizon, keep.end()) && !st.writtenWithoutChecksums(ctx, keep, c.end()) {
 			next.setOverwritten(c.name(), c.end())
 			delete(next.Reached, c.name())
@@ -73,7 +73,7 @@ func (st *startup) writtenWithoutChecksums(ctx context.Context, c candidate, aft
 		return false
 	}
 	without, _ := onWorker(ctx, st.m, "inspect", c.s, func(ctx context.Context) (bool, error) {
-		first, _, err := compare.FirstFrom(ctx, c.s.timed, after+1, c.end())
+		first, _, err := compare.FirstFrom(ctx, c.s.storage, after+1, c.end())
 		for _, tid := range []TID{first, c.end()} {
 			if proof, failed := prover.Prove(ctx, tid, nil); failed != nil || proof != ProofNone {
 				return false, err

@@ -14,6 +14,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/base/multi"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/guard"
 	"github.com/zeoraid/raidstorage/internal/mirror/limits"
 	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
 )
@@ -179,7 +180,7 @@ func (d *inDoubt) revalidate(ctx context.Context, tails []tail) (intact []tail, 
 			continue
 		}
 		reason, err := onWorker(ctx, m, "inspect", s, func(ctx context.Context) (string, error) {
-			return m.ledger.current().lacks(ctx, s.timed, must)
+			return m.ledger.current().lacks(ctx, s.storage, must)
 		})
 		if err == nil && reason == "" && s.b.lacksBlobsOf(tails) {
 			reason = blobDirReplaced
@@ -219,9 +220,9 @@ func (d *inDoubt) rollForward(ctx context.Context, tails, behind []tail) error {
 	keep := d.longest(tails)
 	source := keep.voter.session
 	for _, t := range behind {
-		_, err := onWorker(ctx, d.m, "roll forward", t.voter.session, func(ctx context.Context) (struct{}, error) {
-			last, w := t.last, logcopy.NewWriter(t.voter.session.storage, false)
-			for txn, err := range source.timed.Iterate(ctx, last+1, keep.last) {
+		_, err := writeOnWorker(ctx, d.m, "roll forward", t.voter.session, func(ctx context.Context, target guard.Direct) (struct{}, error) {
+			last, w := t.last, logcopy.NewWriter(target.Storage(), false)
+			for txn, err := range source.storage.Iterate(ctx, last+1, keep.last) {
 				if err != nil {
 					return struct{}{}, &iterationError{source, err}
 				}
@@ -280,7 +281,7 @@ func (s *session) invalidationsThrough(ctx context.Context, last TID) ([]Invalid
 		return nil, nil // there are no subscribers during startup
 	}
 	return onWorker(ctx, s.m, "read", s, func(ctx context.Context) (fresh []Invalidation, err error) {
-		for txn, err := range s.timed.Iterate(loadhint.IgnoreBlobs(ctx), old+1, last) {
+		for txn, err := range s.storage.Iterate(loadhint.IgnoreBlobs(ctx), old+1, last) {
 			if err != nil {
 				return nil, err
 			}
@@ -382,8 +383,8 @@ func (m *Mirror) inSyncSessions() (live []*session, dead []*backend) {
 // order, so that two mirrors cannot deadlock (rule M1).
 func (m *Mirror) lockAll(ctx context.Context, sessions []*session) (tails []tail, failed []*backend) {
 	horizon, starting := m.ledger.current().PackHorizon, !m.started // read now: a late worker runs without the commit slot
-	lock := func(ctx context.Context, _ int, s *session) (tail, error) {
-		txn, err := s.storage.Begin(ctx, Meta{})
+	lock := func(ctx context.Context, s *session, d guard.Direct) (tail, error) {
+		txn, err := d.Storage().Begin(ctx, Meta{})
 		if err != nil {
 			return tail{}, err
 		}
@@ -391,10 +392,10 @@ func (m *Mirror) lockAll(ctx context.Context, sessions []*session) (tails []tail
 		if err != nil {
 			return tail{}, err
 		}
-		t := tail{voter: voter{session: s, txn: txn, vote: vote}, last: vote.Last}
-		log := s.storage // s.timed would extend the round for as long as a remote backend answers checks
+		t := tail{voter: voter{session: s, txn: guard.Hold(txn), vote: vote}, last: vote.Last}
+		log := d.Storage() // s.storage would extend the round for as long as a remote backend answers checks
 		if starting {
-			log = s.timed // it remembers the digest
+			log = s.storage // it remembers the digest
 		}
 		var ok bool
 		if t.digest, ok, err = compare.DigestAt(ctx, log, t.last); err == nil && t.last <= horizon {
@@ -405,7 +406,7 @@ func (m *Mirror) lockAll(ctx context.Context, sessions []*session) (tails []tail
 		}
 		var oids []OID
 		if err == nil {
-			oids, err = s.storage.NewOIDs(ctx, 1)
+			oids, err = d.Storage().NewOIDs(ctx, 1)
 		}
 		if err != nil {
 			txn.Abort(context.WithoutCancel(ctx))
@@ -416,18 +417,18 @@ func (m *Mirror) lockAll(ctx context.Context, sessions []*session) (tails []tail
 		}
 		return t, nil
 	}
-	late := func(t tail) { t.voter.txn.Abort(context.WithoutCancel(ctx)) }
+	late := func(t tail, d guard.Direct) { t.voter.txn.In(d).Abort(context.WithoutCancel(ctx)) }
 	settings := m.tunables()
 	for _, s := range sessions {
-		one := newRound(ctx, []*session{s}, settings.Timeouts.Vote, lock, late)
+		one := guard.NewRound(ctx, []*session{s}, func(ctx context.Context, _ int, d guard.Direct) (tail, error) { return lock(ctx, s, d) }, late)
 		if starting { // a disk that opens but hangs on writes must not hold up a takeover
-			one.grace, one.need, one.others = silenceOf(one.timeout), max(settings.WriteQuorum, m.floor()), len(sessions)-len(failed)-1
+			one.Grace, one.Need, one.Others = silenceOf(settings.Timeouts.Vote), max(settings.WriteQuorum, m.floor()), len(sessions)-len(failed)-1
 		}
-		switch r := one.run(ctx, m, "lock")[0]; {
-		case r.err == nil:
-			tails = append(tails, r.value)
+		switch r := runRound(ctx, m, "lock", one, settings.Timeouts.Vote)[0]; {
+		case r.Err == nil:
+			tails = append(tails, r.Value)
 		case ctx.Err() == nil:
-			s.fault(r.err)
+			s.fault(r.Err)
 			failed = append(failed, s.b)
 		}
 	}
@@ -531,14 +532,14 @@ func (d *inDoubt) missing(ctx context.Context, short, keep tail) (n int, reason,
 	}
 	source, horizon := keep.voter.session, d.m.ledger.current().PackHorizon
 	n, err = onWorker(ctx, d.m, "compare", source, func(ctx context.Context) (n int, err error) {
-		d, ok, err := compare.DigestAt(ctx, source.timed, short.last)
+		d, ok, err := compare.DigestAt(ctx, source.storage, short.last)
 		if short.last <= horizon {
 			d = compare.Digest{}
 		}
 		if err != nil || !ok || d != short.digest {
 			return -1, err
 		}
-		for _, err := range source.timed.Iterate(loadhint.HeadersOnly(ctx), short.last+1, keep.last) {
+		for _, err := range source.storage.Iterate(loadhint.HeadersOnly(ctx), short.last+1, keep.last) {
 			if n++; err != nil || n > limits.PipelineDepth {
 				return n, err
 			}

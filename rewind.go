@@ -12,6 +12,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/disk/tempdir"
 	"github.com/zeoraid/raidstorage/internal/inspect/past"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/guard"
 )
 
 var _ past.Mirror = healthMonitor{}
@@ -139,7 +140,10 @@ func (t *rewindTxn) CheckSource(ctx context.Context, tid TID) error {
 		if _, err := Can[Prover](s.storage); err != nil {
 			continue // a ZEO server would scan its file
 		}
-		for txn, err := range s.timed.Iterate(loadhint.IgnoreBlobs(ctx), tid, tid) {
+		if s.replica.Stalled(guard.OpIterate) {
+			continue // it would cost a timeout for each transaction
+		}
+		for txn, err := range s.storage.Iterate(loadhint.IgnoreBlobs(ctx), tid, tid) {
 			if err == nil && compare.IsDamaged(txn) {
 				s.noteMarked(tid)
 				return &InvalidError{Op: "rewind", Reason: "transaction " + tid.String() + " is damaged on backend " + s.Name() + "; run zeoraid verify -repair"}

@@ -9,7 +9,6 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 )
@@ -84,7 +83,7 @@ func (st *startup) run(ctx context.Context) error {
 	}
 	for _, snap := range m.snapshots() {
 		if snap.session != nil {
-			snap.session.timed.remember(false)
+			snap.session.replica.RememberFingerprints(false)
 		}
 	}
 	m.setInitialStates()
@@ -309,7 +308,7 @@ func (o *openers) begin(ctx context.Context) {
 func (o *openers) end(a opened) {
 	delete(o.pending, a.b)
 	if a.err == nil {
-		a.session.timed.remember(true)
+		a.session.replica.RememberFingerprints(true)
 		a.b.attach(a.session, errNotOpened) // the mirror cannot close before Open returns
 		return
 	}
@@ -437,7 +436,7 @@ func (st *startup) newest(ctx context.Context) (*session, error) {
 		if b.notForced() || s == nil {
 			continue
 		}
-		last, err := s.timed.LastTID(ctx)
+		last, err := s.storage.LastTID(ctx)
 		if err != nil {
 			return nil, &BackendError{Backend: b.cfg.Name, Op: "last tid", Err: err}
 		}
@@ -461,11 +460,11 @@ func (st *startup) equalToSource(ctx context.Context, s, source *session) (bool,
 	if s == source {
 		return true, nil
 	}
-	end, err := source.timed.LastTID(ctx)
+	end, err := source.storage.LastTID(ctx)
 	if err != nil {
 		return false, &BackendError{Backend: source.b.cfg.Name, Op: "last tid", Err: err}
 	}
-	c, err := compare.LastCommon(ctx, s.timed, source.timed, end, false)
+	c, err := compare.LastCommon(ctx, s.storage, source.storage, end, false)
 	if err != nil {
 		return false, &BackendError{Backend: s.b.cfg.Name, Op: "compare", Err: err}
 	}
@@ -490,13 +489,8 @@ func (st *startup) equalToSource(ctx context.Context, s, source *session) (bool,
 func (st *startup) sameSize(ctx context.Context, sessions ...*session) bool {
 	var counts []int64
 	for _, s := range sessions {
-		if sizer, err := Can[Sizer](s.storage); err == nil {
-			if n, err := deadline.Call(ctx, deadline.Policy{Timeout: st.m.readTimeout()}, func(ctx context.Context) (int64, error) {
-				n, _, err := sizer.Size(ctx)
-				return n, err
-			}); err == nil {
-				counts = append(counts, n)
-			}
+		if n, _, err := s.storage.Size(ctx); err == nil {
+			counts = append(counts, n)
 		}
 	}
 	return len(counts) < len(sessions) || slices.Min(counts) == slices.Max(counts)
@@ -545,15 +539,9 @@ func (m *Mirror) respondingStale(ctx context.Context) (n int) {
 		return 0
 	}
 	for _, s := range m.resyncable(m.ledger.current().InSync) {
-		if s.remote == nil {
-			n++
-			continue
-		}
-		bounded, cancel := context.WithTimeout(ctx, healthCheckTimeout)
-		if s.remote.Check(bounded) == nil {
+		if s.remote == nil || s.remote.Check(ctx) == nil {
 			n++
 		}
-		cancel()
 	}
 	return n
 }

@@ -37,7 +37,7 @@ func (st *startup) checkNotBlank(ctx context.Context, chosen candidate) error {
 }
 
 func (st *startup) isBlank(ctx context.Context, s *session) (bool, error) {
-	return onWorker(ctx, st.m, "inspect", s, func(ctx context.Context) (bool, error) { return compare.Blank(ctx, s.timed) })
+	return onWorker(ctx, st.m, "inspect", s, func(ctx context.Context) (bool, error) { return compare.Blank(ctx, s.storage) })
 }
 
 func (st *startup) refuseBlank(ctx context.Context, chosen candidate, holder string) error {

@@ -18,11 +18,11 @@ func coveredBy(ctx context.Context, s *session, last *Landmark) (*Landmark, erro
 	if last == nil || len(last.OIDs) > 0 {
 		return nil, nil
 	}
-	tid, err := compare.Covered(ctx, s.timed, last.TID)
+	tid, err := compare.Covered(ctx, s.storage, last.TID)
 	if err != nil {
 		return nil, err
 	}
-	return landmarkAt(ctx, s.timed, tid)
+	return landmarkAt(ctx, s.storage, tid)
 }
 
 // withoutCovering returns c as it was before its covering transaction, if it ends with one.
@@ -49,7 +49,7 @@ func (st *startup) ignoreEarlyCoverings(ctx context.Context, all []candidate, ke
 		if keep.end() >= c.end() {
 			var err error
 			covered, err = onWorker(ctx, st.m, "compare", keep.s, func(ctx context.Context) (TID, error) {
-				return compare.Covered(ctx, keep.s.timed, c.end())
+				return compare.Covered(ctx, keep.s.storage, c.end())
 			})
 			if err != nil {
 				return err

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
@@ -243,7 +244,7 @@ func (st *startup) promoteForced() {
 
 // packedTo returns the last packed transaction of c.
 func (st *startup) packedTo(ctx context.Context, c candidate) (TID, error) {
-	return onWorker(ctx, st.m, "inspect", c.s, func(ctx context.Context) (TID, error) { return compare.PackHorizon(ctx, c.s.timed) })
+	return onWorker(ctx, st.m, "inspect", c.s, func(ctx context.Context) (TID, error) { return compare.PackHorizon(ctx, c.s.storage) })
 }
 
 // adoptHistory makes next describe the history of the forced backends: how far they were packed,
@@ -289,7 +290,7 @@ func (st *startup) overruleReplicas(ctx context.Context, next *Membership, sourc
 		if s == nil || !b.notForced() {
 			continue
 		}
-		c, err := compare.LastCommon(ctx, s.timed, source.timed, MaxTID, false)
+		c, err := compare.LastCommon(ctx, s.storage, source.storage, MaxTID, false)
 		if err != nil {
 			return &BackendError{Backend: b.cfg.Name, Op: "compare", Err: err}
 		}
@@ -311,7 +312,7 @@ const (
 // skipLostIDs prepares a first start on restored data for clients of a predecessor whose membership record and
 // marks were lost. They may know later transactions than log, and hold oids that it does not show.
 func (st *startup) skipLostIDs(ctx context.Context, next *Membership, log candidate) error {
-	oids, err := log.s.timed.NewOIDs(ctx, 1)
+	oids, err := log.s.storage.NewOIDs(ctx, 1)
 	if err != nil {
 		return &BackendError{Backend: log.name(), Op: "new oids", Err: err}
 	}
@@ -367,7 +368,7 @@ func (m *Mirror) commitAfterForce() {
 // for minutes after it.
 func (m *Mirror) awaitWriteQuorum() bool {
 	for len(m.view.Load().sessions) < m.tunables().WriteQuorum {
-		if backoff.Sleep(m.ctx, pollInterval) != nil {
+		if backoff.Sleep(m.ctx, time.Second) != nil {
 			return false
 		}
 	}

@@ -1,6 +1,7 @@
 package raidstorage
 
 import (
+	"context"
 	"testing"
 	"testing/synctest"
 
@@ -47,6 +48,7 @@ func TestEachReasonDropsABackendThatWasNotForced(t *testing.T) {
 	type state struct {
 		record        Membership
 		other, forced candidate
+		otherData     Storage
 		horizon       TID
 	}
 	put := func(t *testing.T, s Storage, oid OID) {
@@ -61,14 +63,16 @@ func TestEachReasonDropsABackendThatWasNotForced(t *testing.T) {
 		"empty forced log": func(_ *testing.T, s *state) { s.forced.last = nil },
 		"another last tid": func(_ *testing.T, s *state) { s.other.last.TID++ },
 		"other contents":   func(_ *testing.T, s *state) { s.other.last = &Landmark{TID: s.other.end()} },
-		"more objects":     func(t *testing.T, s *state) { put(t, s.other.s.storage, 1) },
+		"more objects":     func(t *testing.T, s *state) { put(t, s.otherData, 1) },
 		"another pack":     func(_ *testing.T, s *state) { s.horizon++ },
 		"other blobs": func(_ *testing.T, s *state) {
 			s.other.s.b.blobs.ID, s.record.BlobPlaces = "new", map[string]string{"b": "former"}
 		},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			m, err := Open(t.Context(), Config{Membership: &MemoryRegister{}, Backends: []Backend{memstorage.Backend("a"), memstorage.Backend("b")}})
+			data := memstorage.New("b")
+			b := Backend{Name: "b", Identity: "current", Open: func(context.Context) (Storage, error) { return data, nil }}
+			m, err := Open(t.Context(), Config{Membership: &MemoryRegister{}, Backends: []Backend{memstorage.Backend("a"), b}})
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -76,7 +80,7 @@ func TestEachReasonDropsABackendThatWasNotForced(t *testing.T) {
 			put(t, m, 0)
 			st := startup{m: m}
 			in, out := st.inspect(t.Context(), []string{"a"})
-			s := state{record: *m.ledger.current(), other: out[0], forced: in[0]}
+			s := state{record: *m.ledger.current(), other: out[0], forced: in[0], otherData: data}
 			if !st.survivesForce(t.Context(), s.other, s.forced, s.horizon) {
 				t.Fatal("an equal backend is dropped")
 			}

@@ -70,7 +70,7 @@ func (st *startup) inspect(ctx context.Context, inSync []string) (in, out []cand
 					c.covered, err = coveredBy(ctx, s, c.last)
 				}
 				if err == nil && counts {
-					c.invalid, err = record.lacks(ctx, s.timed, record.Last)
+					c.invalid, err = record.lacks(ctx, s.storage, record.Last)
 				}
 				if err == nil && counts && c.invalid == "" {
 					c.invalid, err = record.endsEarly(ctx, c, closedAt)
@@ -97,11 +97,11 @@ func (st *startup) inspect(ctx context.Context, inSync []string) (in, out []cand
 
 // lastOf returns the last transaction of s, or nil if s is empty.
 func lastOf(ctx context.Context, s *session) (*Landmark, error) {
-	end, err := s.timed.LastTID(ctx)
+	end, err := s.storage.LastTID(ctx)
 	if err != nil {
 		return nil, err
 	}
-	last, err := landmarkAt(ctx, s.timed, end)
+	last, err := landmarkAt(ctx, s.storage, end)
 	if err == nil && end != 0 && last == nil {
 		err = lastTxnNotFound(s.storage, end)
 	}
@@ -180,11 +180,11 @@ func (st *startup) holdsMore(ctx context.Context, c, keep candidate, made TID) (
 		return false, err
 	}
 	return onWorker(ctx, st.m, "compare", keep.s, func(ctx context.Context) (bool, error) {
-		lacks, err := st.m.ledger.current().lacks(ctx, keep.s.timed, c.last)
+		lacks, err := st.m.ledger.current().lacks(ctx, keep.s.storage, c.last)
 		if lacks != "" || err != nil || c.end() <= made {
 			return lacks != "", err
 		}
-		own, err := landmarkAt(ctx, keep.s.timed, c.end())
+		own, err := landmarkAt(ctx, keep.s.storage, c.end())
 		return own == nil, err
 	})
 }
@@ -215,7 +215,7 @@ func (st *startup) writtenByOthers(ctx context.Context, c, keep candidate, intac
 	another := ok && known == 0 // its earlier contents are unknown; see below
 	if held := m.ledger.current().Held[name]; held != nil && c.end() <= known && c.end() > 0 {
 		lacks, err := onWorker(ctx, m, "inspect", c.s, func(ctx context.Context) (string, error) {
-			return m.ledger.current().lacks(ctx, c.s.timed, held)
+			return m.ledger.current().lacks(ctx, c.s.storage, held)
 		})
 		if err != nil {
 			return false, nil // a fault, but c is not in sync anyway
@@ -272,7 +272,7 @@ func (st *startup) continues(ctx context.Context, c, keep candidate) (bool, erro
 		return false, nil
 	}
 	own, err := onWorker(ctx, m, "inspect", c.s, func(ctx context.Context) (*Landmark, error) {
-		return landmarkAt(ctx, c.s.timed, m.ledger.current().Last.TID)
+		return landmarkAt(ctx, c.s.storage, m.ledger.current().Last.TID)
 	})
 	if err != nil || own == nil || own.Digest != m.ledger.current().Last.Digest {
 		return false, err
@@ -289,14 +289,14 @@ func (st *startup) isIntendedDatabase(ctx context.Context, c, keep candidate) (b
 		return c.last != nil, nil
 	}
 	first, err := onWorker(ctx, st.m, "inspect", keep.s, func(ctx context.Context) (TID, error) {
-		tid, _, err := compare.FirstFrom(ctx, keep.s.timed, 1, keep.end())
+		tid, _, err := compare.FirstFrom(ctx, keep.s.storage, 1, keep.end())
 		return tid, err
 	})
 	if err != nil || first != keep.end() {
 		return false, err
 	}
 	return onWorker(ctx, st.m, "inspect", c.s, func(ctx context.Context) (bool, error) {
-		same, err := landmarkAt(ctx, c.s.timed, keep.end())
+		same, err := landmarkAt(ctx, c.s.storage, keep.end())
 		return same == nil, err
 	})
 }
@@ -388,14 +388,14 @@ func (st *startup) recordLandmarks(ctx context.Context, next *Membership, intact
 		return nil
 	}
 	first, err := onWorker(ctx, m, "inspect", keep.s, func(ctx context.Context) (TID, error) {
-		tid, _, err := compare.FirstFrom(ctx, keep.s.timed, 1, keep.end())
+		tid, _, err := compare.FirstFrom(ctx, keep.s.storage, 1, keep.end())
 		return tid, err
 	})
 	if err != nil || next.First != nil && next.First.TID <= first {
 		return err
 	}
 	next.First, err = onWorker(ctx, m, "inspect", keep.s, func(ctx context.Context) (*Landmark, error) {
-		return landmarkAt(ctx, keep.s.timed, first)
+		return landmarkAt(ctx, keep.s.storage, first)
 	})
 	return err
 }
@@ -405,13 +405,13 @@ func (st *startup) recordLandmarks(ctx context.Context, next *Membership, intact
 func (st *startup) inFlight(ctx context.Context, c, keep candidate) (bool, error) {
 	return onWorker(ctx, st.m, "compare", keep.s, func(ctx context.Context) (bool, error) {
 		if c.last != nil {
-			own, err := landmarkAt(ctx, keep.s.timed, c.end())
+			own, err := landmarkAt(ctx, keep.s.storage, c.end())
 			if err != nil || own == nil || c.end() > st.m.ledger.current().PackHorizon && own.Digest != c.last.Digest { // packed away
 				return false, err
 			}
 		}
 		n := 0
-		for _, err := range keep.s.timed.Iterate(loadhint.HeadersOnly(ctx), c.end()+1, MaxTID) {
+		for _, err := range keep.s.storage.Iterate(loadhint.HeadersOnly(ctx), c.end()+1, MaxTID) {
 			if n++; err != nil || n > limits.PipelineDepth {
 				return false, err
 			}
@@ -429,7 +429,7 @@ func (st *startup) differsOnlyByPack(ctx context.Context, c, keep candidate) (bo
 		return false, nil
 	}
 	return onWorker(ctx, st.m, "compare", keep.s, func(ctx context.Context) (bool, error) {
-		return compare.SameAt(ctx, c.s.timed, keep.s.timed, c.end())
+		return compare.SameAt(ctx, c.s.storage, keep.s.storage, c.end())
 	})
 }
 
@@ -502,7 +502,7 @@ func (st *startup) unfinishedCopyHint(ctx context.Context, c candidate) string {
 	if last := st.m.ledger.current().Last; last == nil || c.end() >= last.TID {
 		return ""
 	}
-	if _, packed, _ := compare.FirstFrom(ctx, c.s.timed, c.end(), c.end()); !packed {
+	if _, packed, _ := compare.FirstFrom(ctx, c.s.storage, c.end(), c.end()); !packed {
 		return ""
 	}
 	return fmt.Sprintf(" But %s ends with a packed transaction, so it is probably an unfinished copy, which lacks objects of any age: "+
@@ -638,7 +638,7 @@ func (st *startup) describe(ctx context.Context, c candidate, all []candidate) s
 		if o.s == c.s || o.last == nil {
 			continue
 		}
-		found, err := compare.LastCommon(ctx, c.s.timed, o.s.timed, MaxTID, false)
+		found, err := compare.LastCommon(ctx, c.s.storage, o.s.storage, MaxTID, false)
 		switch {
 		case err != nil && ctx.Err() != nil:
 			text += fmt.Sprintf("; comparison with %s timed out", o.name())

@@ -425,7 +425,7 @@ func (m Membership) endsEarly(ctx context.Context, c candidate, closedAt TID) (r
 	if c.end() >= closedAt || closedAt <= m.PackHorizon { // a later pack may remove what an earlier one emptied
 		return "", nil
 	}
-	horizon, err := compare.PackHorizon(ctx, c.s.timed)
+	horizon, err := compare.PackHorizon(ctx, c.s.storage)
 	if err != nil || !m.rewound(c.end(), horizon, closedAt) {
 		return "", err
 	}

@@ -6,10 +6,12 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"reflect"
 	"slices"
 	"sync/atomic"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/mirror/guard"
 	"github.com/zeoraid/raidstorage/internal/mirror/health"
 )
 
@@ -368,8 +370,8 @@ func (h healthMonitor) Block(cause error) { h.m.inDoubt.blocked.swap(cause) }
 func (h healthMonitor) Clear(kind string) { h.m.ClearWarning(kind, "") }
 
 // AskRoom serves package monitor. It returns the disk usage of the named backend from [RoomTeller],
-// or else the partial information from [Sizer]. It may block for as long as the disk hangs, but
-// does not block other operations.
+// or else the partial information from [Sizer]. It waits for [Timeouts.Read], or with countBlobs for
+// [Timeouts.Pack], and does not block other operations.
 //
 // AskRoom returns an [*InvalidError] for an unknown name. Other errors are a
 // [*BackendError], which wraps [ErrClosed] while the backend's storage is not open.
@@ -381,45 +383,52 @@ func (m *Mirror) AskRoom(ctx context.Context, name string, countBlobs bool) (Roo
 	err := ErrClosed
 	if s := b.snapshot().session; s != nil {
 		var room Room
-		if room, err = roomOf(ctx, s.storage, countBlobs); err == nil {
+		if room, err = s.room(ctx, countBlobs); err == nil {
 			return room, nil
 		}
 	}
 	return Room{}, &BackendError{Backend: name, Op: "room", Err: err}
 }
 
-func roomOf(ctx context.Context, s Storage, countBlobs bool) (Room, error) {
-	if t, err := Can[RoomTeller](s); err == nil {
-		return t.Room(ctx, countBlobs)
+// room returns the disk usage of s.
+func (s *session) room(ctx context.Context, countBlobs bool) (room Room, err error) {
+	if s.replica.Supports(reflect.TypeFor[RoomTeller]()) {
+		return s.storage.Room(ctx, countBlobs)
 	}
-	room := Room{Data: -1, Blobs: -1, Free: -1, Disk: -1}
-	sizer, err := Can[Sizer](s)
-	if err != nil {
-		return room, nil
+	room = Room{Data: -1, Blobs: -1, Free: -1, Disk: -1}
+	if s.replica.Supports(reflect.TypeFor[Sizer]()) {
+		_, room.Data, err = s.storage.Size(ctx)
 	}
-	_, room.Data, err = sizer.Size(ctx)
 	return room, err
 }
 
 // Room implements [RoomTeller]. It returns the highest usage and the lowest free space among
-// the in-sync backends.
+// the in-sync backends that answer, and an error only if none does.
 func (m *Mirror) Room(ctx context.Context, countBlobs bool) (Room, error) {
 	if err := supports[RoomTeller](m); err != nil {
 		return Room{}, err
 	}
-	all := Room{Data: -1, Blobs: -1, Free: -1, Disk: -1}
-	for _, s := range m.view.Load().sessions {
-		one, err := roomOf(ctx, s.storage, countBlobs)
-		if err != nil {
-			return Room{}, &BackendError{Backend: s.b.cfg.Name, Op: "room", Err: err}
+	all, answered := Room{Data: -1, Blobs: -1, Free: -1, Disk: -1}, false
+	var failure error
+	for _, s := range promptFirst(m.view.Load().sessions, guard.OpRoom) {
+		if answered && s.replica.Stalled(guard.OpRoom) {
+			break
 		}
-		all.Data, all.Blobs = max(all.Data, one.Data), max(all.Blobs, one.Blobs)
+		one, err := s.room(ctx, countBlobs)
+		if err != nil {
+			failure = cmp.Or(failure, error(&BackendError{Backend: s.b.cfg.Name, Op: "room", Err: err}))
+			continue
+		}
+		all.Data, all.Blobs, answered = max(all.Data, one.Data), max(all.Blobs, one.Blobs), true
 		if one.Free >= 0 && (all.Free < 0 || one.Free < all.Free) {
 			all.Free, all.Disk, all.Path = one.Free, one.Disk, one.Path
 		}
 		if one.Inodes > 0 && (all.Inodes == 0 || one.FreeInodes < all.FreeInodes) {
 			all.FreeInodes, all.Inodes, all.InodePath = one.FreeInodes, one.Inodes, one.InodePath
 		}
+	}
+	if failure != nil && (!answered || ctx.Err() != nil) {
+		return Room{}, failure
 	}
 	return all, nil
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/readers"
 	"github.com/zeoraid/raidstorage/internal/disk/tempdir"
+	"github.com/zeoraid/raidstorage/internal/mirror/guard"
 	"github.com/zeoraid/raidstorage/internal/mirror/points"
 )
 
@@ -51,7 +52,7 @@ type mirrorTxn struct {
 // transaction votes on the backends as part of its finish (rule A8), so its voters have no txn.
 type voter struct {
 	session *session
-	txn     Txn
+	txn     guard.Held[Txn]
 	vote    Vote
 	failed  error // why a prepared transaction is not sent to this backend, or nil
 }
@@ -324,7 +325,7 @@ func (l *opLog) addSpool(o op, spool *blobSpool) error {
 }
 
 // replay stages all operations in txn, a transaction of s.
-func (l *opLog) replay(ctx context.Context, s *session, meta Meta, txn Txn) error {
+func (l *opLog) replay(ctx context.Context, s *session, d guard.Direct, meta Meta, txn Txn) error {
 	spool := l.spooled(s)
 	for i := range l.ops {
 		o := &l.ops[i]
@@ -344,11 +345,11 @@ func (l *opLog) replay(ctx context.Context, s *session, meta Meta, txn Txn) erro
 		case opRestore:
 			r := Record{OID: o.oid, TID: meta.TID, Data: data, DataTID: o.dataTID}
 			if o.blob != nil {
-				r.OpenBlob = func(ctx context.Context) (io.ReadCloser, error) { return o.blob.openFor(ctx, s) }
+				r.OpenBlob = func(ctx context.Context) (io.ReadCloser, error) { return o.blob.openFor(ctx, s, d), nil }
 			}
 			err = txn.Restore(ctx, r)
 		case opBlob:
-			err = o.storeBlob(ctx, s, txn, data)
+			err = o.storeBlob(ctx, s, d, txn, data)
 		}
 		if err != nil {
 			return err
@@ -376,11 +377,8 @@ func (o *op) read(spool io.Reader) ([]byte, error) {
 	return data, err
 }
 
-func (o *op) storeBlob(ctx context.Context, s *session, txn Txn, data []byte) error {
-	r, err := o.blob.openFor(ctx, s)
-	if err != nil {
-		return err
-	}
+func (o *op) storeBlob(ctx context.Context, s *session, d guard.Direct, txn Txn, data []byte) error {
+	r := o.blob.openFor(ctx, s, d)
 	return errors.Join(StoreBlob(ctx, txn, o.oid, o.serial, data, r), r.Close())
 }
 

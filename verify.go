@@ -11,6 +11,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/inspect/objgraph"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/guard"
 	"github.com/zeoraid/raidstorage/internal/mirror/verify"
 	"github.com/zeoraid/raidstorage/internal/text/legacy"
 )
@@ -422,14 +423,14 @@ func (l lockedMirror) Live() []verify.Replica {
 func (l lockedMirror) Read(ctx context.Context, replicas []verify.Replica, read func(context.Context, verify.Replica) (any, error)) []verify.Result {
 	sessions := convertAll(replicas, func(r verify.Replica) *session { return r.(*session) })
 	results := round(ctx, l.m, "compare", sessions, l.m.readTimeout(),
-		func(ctx context.Context, _ int, s *session) (any, error) { return read(ctx, s) }, nil)
-	return convertAll(results, func(r result[any]) verify.Result { return verify.Result{Value: r.value, Err: r.err} })
+		func(ctx context.Context, i int, _ guard.Direct) (any, error) { return read(ctx, sessions[i]) })
+	return convertAll(results, func(r result[any]) verify.Result { return verify.Result{Value: r.Value, Err: r.Err} })
 }
 
 func (l lockedMirror) Write(ctx context.Context, target verify.Replica, write func(context.Context) (string, error)) (string, error) {
 	r := round(context.WithoutCancel(ctx), l.m, "mend", []*session{target.(*session)}, l.m.tunables().Timeouts.Vote,
-		func(ctx context.Context, _ int, _ *session) (string, error) { return write(ctx) }, nil)[0]
-	return r.value, r.err
+		func(ctx context.Context, _ int, _ guard.Direct) (string, error) { return write(ctx) })[0]
+	return r.Value, r.Err
 }
 
 func (l lockedMirror) Degrade(ctx context.Context, names []string, reason func(name string) string) (kept string, err error) {
@@ -469,7 +470,6 @@ func (l lockedMirror) Repaired(name, reason string) {
 
 func (s *session) Name() string                      { return s.b.cfg.Name }
 func (s *session) Storage() Storage                  { return s.storage }
-func (s *session) Timed() Storage                    { return s.timed }
 func (s *session) Failed() bool                      { return s.dead.Load() }
 func (s *session) Fail(reason error)                 { s.fault(reason) }
 func (s *session) AwaitReleases(ctx context.Context) { s.awaitReleases(ctx) }

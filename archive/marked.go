@@ -10,7 +10,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/format/checksum"
@@ -76,7 +75,7 @@ func logUntilDamage(ctx context.Context, s storage.Storage, from, through storag
 	if _, err := storage.Can[storage.Prover](s); err != nil {
 		return s.Iterate(ctx, from, through)
 	}
-	return compare.Verified(ctx, s, deadline.Policy{}, func(ctx context.Context) transactions { return s.Iterate(ctx, from, through) })
+	return compare.Verified(ctx, s, func(ctx context.Context) transactions { return s.Iterate(ctx, from, through) })
 }
 
 func salvagedLog(ctx context.Context, s storage.Storage, from, through storage.TID) transactions {

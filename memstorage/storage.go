@@ -139,6 +139,7 @@ func (s *Storage) handle() *handle {
 func (s *Storage) open(db *database) {
 	if s.opened.CompareAndSwap(nil, newHandle(db, s.Clock)) {
 		txlink.SetStamp(&s.txLink, db.stamper.Stamp)
+		txlink.SetPrompt(&s.txLink, s)
 	}
 }
 

@@ -90,6 +90,9 @@ func Open(ctx context.Context, opts Options) (*Storage, error) {
 		reconnectNow: make(chan struct{}, 1), attempt: make(chan struct{}),
 	}
 	txlink.SetBlobRecordCheck(&s.txLink, s.checkBlobRecord)
+	if opts.SharedBlobDir == "" { // opening a file there ignores the context
+		txlink.SetPrompt(&s.txLink, s)
+	}
 	s.opts.tap = gatewayproto.TapOf(ctx)
 	s.notifier.init()
 	s.oids.slot = make(chan struct{}, 1)

@@ -20,6 +20,9 @@ func starters() []string {
 		"startup.go bootstrap",         // waits itself
 		"startup_select.go inspect",    // waits itself
 
+		"internal/mirror/guard/abandon.go abandonable", // the caller waits, or else Replica.Close
+		"internal/mirror/guard/iterate.go pulled",      // the caller waits, or else Replica.Close
+
 		"admin/conflict_paths.go startPathSearch",                           // Server.Shutdown waits
 		"admin/jobs.go startJob",                                            // Server.Shutdown waits
 		"admin/page_history.go startRecording",                              // Server.Shutdown waits

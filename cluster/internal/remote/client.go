@@ -158,6 +158,9 @@ func (c *client) Supports(capability reflect.Type) bool {
 	return c.zeo.Load().Supports(capability)
 }
 
+// IsPrompt implements txlink.Prompt. The end of a context ends the wait for the host.
+func (c *client) IsPrompt() bool { return true }
+
 // Subscribe implements storage.Notifier.
 func (c *client) Subscribe(notify func(storage.Invalidation)) (cancel func()) {
 	if c.offer.Load().has(capAppend) { // it has no other writers, and would report the leader's own streams

@@ -1,7 +1,7 @@
 // Package deadline bounds calls to backends, which may hang whatever they promise.
 //
-// [Call] makes one call under a [Policy], and [Iterate] bounds each step of an iterator. [Wrap]
-// applies both to a storage. A caller whose steps have another shape arms a [Watchdog] itself.
+// [Call] makes one call under a [Policy], and [Iterate] bounds each step of an iterator. A caller
+// whose steps have another shape arms a [Watchdog] itself. Package guard applies them to a mirror's backends.
 // The mirror's commits and loads cannot afford a timer or a goroutine per call; they use
 // [LazyContext], and commits also a [silence.Tracker] for each backend.
 //
@@ -109,10 +109,10 @@ func CallWithCallback[T any](ctx context.Context, p Policy, callback func() erro
 	var bounded context.Context
 	if p.Remote != nil || p.SinceProgress {
 		var w *Watchdog
-		bounded, w = watch(ctx, p)
+		bounded, w = Watch(ctx, p)
 		w.Arm()
 		defer w.Stop()
-		defer func() { err = w.explain(err) }()
+		defer func() { err = w.Explain(err) }()
 	} else {
 		var cancel context.CancelFunc
 		bounded, cancel = WithTimeout(ctx, p.Timeout)

@@ -8,7 +8,6 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
-	"github.com/zeoraid/raidstorage/storage"
 )
 
 // slowly yields three values, one every nine seconds, and then hangs.
@@ -41,36 +40,5 @@ func wantTimeoutAtFourthStep[T any](t *testing.T, seq iter.Seq2[T, error]) {
 func TestIterateBoundsEachStep(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		wantTimeoutAtFourthStep(t, deadline.Iterate(t.Context(), deadline.ReadPolicy(10*time.Second, nil), slowly[int]))
-	})
-}
-
-// slowStorage has one transaction, whose records come from slowly.
-type slowStorage struct{ storage.Storage }
-
-func (slowStorage) Name() string { return "slow" }
-
-func (slowStorage) LastTID(ctx context.Context) (storage.TID, error) { return 0, hang(ctx) }
-
-func (slowStorage) Iterate(ctx context.Context, _, _ storage.TID) iter.Seq2[*storage.Transaction, error] {
-	return func(yield func(*storage.Transaction, error) bool) {
-		yield(&storage.Transaction{Records: slowly[storage.Record](ctx)}, nil)
-	}
-}
-
-func TestWrapAppliesTheCurrentReadTimeout(t *testing.T) {
-	simulate(t, func(t *testing.T) {
-		timeout := time.Second
-		s := deadline.Wrap(slowStorage{}, func() time.Duration { return timeout })
-		start := time.Now()
-		_, err := s.LastTID(t.Context())
-		wantTimeout(t, err, "context deadline exceeded", start, time.Second)
-
-		timeout = 10 * time.Second
-		for txn, err := range s.Iterate(t.Context(), 1, storage.MaxTID) {
-			if err != nil {
-				t.Fatal(err)
-			}
-			wantTimeoutAtFourthStep(t, txn.Records)
-		}
 	})
 }

@@ -45,7 +45,7 @@ const (
 // NewWatchdog returns a disarmed watchdog and the context that it cancels. The caller must call
 // Stop.
 func NewWatchdog(ctx context.Context, timeout time.Duration) (context.Context, *Watchdog) {
-	return watch(ctx, Policy{Timeout: timeout})
+	return Watch(ctx, Policy{Timeout: timeout})
 }
 
 // Series makes consecutive calls under one watchdog, which costs less than [Do] for each.
@@ -53,7 +53,7 @@ type Series struct{ w *Watchdog }
 
 // NewSeries returns a Series with the Timeout, Remote and Hint of p. The caller must call Stop.
 func NewSeries(ctx context.Context, p Policy) Series {
-	_, w := watch(ctx, p)
+	_, w := Watch(ctx, p)
 	return Series{w}
 }
 
@@ -62,13 +62,14 @@ func (s Series) Do(fn func(context.Context) error) error {
 	s.w.own.Reset() // an allowance ends with its call
 	s.w.Arm()
 	defer s.w.Disarm()
-	return s.w.explain(fn(s.w.ctx))
+	return s.w.Explain(fn(s.w.ctx))
 }
 
 // Stop cancels the context of the calls.
 func (s Series) Stop() { s.w.Stop() }
 
-func watch(parent context.Context, p Policy) (context.Context, *Watchdog) {
+// Watch is like [NewWatchdog], with the Timeout, Remote and Hint of p.
+func Watch(parent context.Context, p Policy) (context.Context, *Watchdog) {
 	w := &Watchdog{policy: p, parent: parent, outer: silence.ForWatchdog(parent)}
 	w.ctx, w.cancel = context.WithCancel(parent)
 	w.ctx, w.own = WithProgress(w.ctx, p.Timeout)
@@ -195,8 +196,8 @@ func (w *Watchdog) timedOut() {
 	w.cancel()
 }
 
-// explain replaces an error that the expiry caused, which would only say "context canceled".
-func (w *Watchdog) explain(err error) error {
+// Explain replaces an error that the expiry caused, which would only say "context canceled".
+func (w *Watchdog) Explain(err error) error {
 	if err != nil && w.Expired() {
 		return &storage.LateError{After: w.policy.Timeout, Hint: w.policy.Hint}
 	}

@@ -4,33 +4,24 @@ import (
 	"context"
 	"iter"
 
-	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/format/checksum"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
 // Verified yields the transactions of s that open returns, and a [*storage.CorruptError] instead of
 // one that fails its checksum. A record that reuses the data of an earlier transaction is verified
-// with that transaction. Only the damage mark is noticed unless s is a [storage.Prover]. policy bounds
-// each call of Prove, if it has a timeout.
-func Verified(ctx context.Context, s storage.Storage, policy deadline.Policy,
-	open func(context.Context) iter.Seq2[*storage.Transaction, error]) iter.Seq2[*storage.Transaction, error] {
+// with that transaction. Only the damage mark is noticed unless s is a [storage.Prover].
+func Verified(ctx context.Context, s storage.Storage, open func(context.Context) iter.Seq2[*storage.Transaction, error]) iter.Seq2[*storage.Transaction, error] {
 	prover, err := storage.Can[storage.Prover](s)
 	if err != nil {
 		return Undamaged(s, open(ctx))
 	}
-	prove := func(ctx context.Context, tid storage.TID) error {
+	verify := func(tid storage.TID) error {
 		proof, err := prover.Prove(ctx, tid, nil)
 		if err == nil && proof == storage.ProofWrong {
 			err = &storage.CorruptError{Storage: s.Name(), Offset: -1, TID: tid, Reason: checksum.Mismatch}
 		}
 		return err
-	}
-	verify := func(tid storage.TID) error {
-		if policy.Timeout == 0 {
-			return prove(ctx, tid)
-		}
-		return deadline.Do(ctx, policy, func(ctx context.Context) error { return prove(ctx, tid) })
 	}
 	return func(yield func(*storage.Transaction, error) bool) {
 		ctx := checksum.Verifying(ctx)

@@ -114,7 +114,6 @@ func replicas(storages ...storage.Storage) (all []*replica) {
 type env struct{}
 
 func (env) ReadTimeout() time.Duration { return time.Minute }
-func (env) PackTimeout() time.Duration { return time.Hour }
 func (env) LastTID() storage.TID       { return storage.MaxTID }
 func (env) Logger() *slog.Logger       { return slog.New(slog.DiscardHandler) }
 

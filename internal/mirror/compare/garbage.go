@@ -19,7 +19,6 @@ import (
 
 	"github.com/hashicorp/go-multierror"
 
-	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/base/multi"
 	"github.com/zeoraid/raidstorage/storage"
@@ -48,7 +47,7 @@ func InUse[R Replica](ctx context.Context, env Env, r R, others []R, oids []stor
 	}
 	for _, o := range append(slices.Clone(others), r) {
 		if referrer, err := storage.Can[storage.Referrer](o.Storage()); err == nil {
-			return referenced(ctx, env, r, referrer, oids, visit)
+			return referenced(ctx, r, referrer, oids, visit)
 		}
 	}
 	return oids, nil
@@ -57,7 +56,7 @@ func InUse[R Replica](ctx context.Context, env Env, r R, others []R, oids []stor
 // referenced returns the objects among oids to which a current record of r refers. It returns all
 // of them if they include the root object, or if a current record cannot be parsed. It reads the log,
 // because loads in oid order would be random reads (rule N3).
-func referenced[R Replica](ctx context.Context, env Env, r R, referrer storage.Referrer, oids []storage.OID,
+func referenced[R Replica](ctx context.Context, r R, referrer storage.Referrer, oids []storage.OID,
 	visit func(*storage.Record) error) ([]storage.OID, error) {
 	if oids[0] == 0 {
 		return oids, nil
@@ -68,7 +67,7 @@ func referenced[R Replica](ctx context.Context, env Env, r R, referrer storage.R
 	}
 	// The objects whose latest record so far refers to one of oids, or cannot be parsed.
 	referrers, unparsable := make(map[storage.OID][]storage.OID), make(map[storage.OID]bool)
-	log := deadline.Wrap(r.Storage(), env.ReadTimeout).Iterate(loadhint.IgnoreBlobs(ctx), 0, storage.MaxTID)
+	log := r.Storage().Iterate(loadhint.IgnoreBlobs(ctx), 0, storage.MaxTID)
 	for txn, err := range log {
 		if err != nil {
 			return nil, failure(r.Name(), err)
@@ -111,7 +110,7 @@ func Except(oids, others []storage.OID) []storage.OID {
 // Garbage returns the objects that are garbage as of horizon, according to the first of finders
 // that can determine them.
 func Garbage[R Replica](ctx context.Context, env Env, finders []R, horizon storage.TID) (garbage []storage.OID, err error) {
-	finders, err = EligibleFinders(ctx, env, finders, horizon, env.LastTID())
+	finders, err = EligibleFinders(ctx, finders, horizon, env.LastTID())
 	if err != nil {
 		return nil, err
 	}
@@ -120,9 +119,7 @@ func Garbage[R Replica](ctx context.Context, env Env, finders []R, horizon stora
 		if err != nil {
 			return err
 		}
-		garbage, err = deadline.Call(ctx, env.Detached(env.PackTimeout()), func(ctx context.Context) ([]storage.OID, error) {
-			return finder.FindGarbage(ctx, horizon, func(context.Context) error { return nil })
-		})
+		garbage, err = finder.FindGarbage(ctx, horizon, func(context.Context) error { return nil })
 		return err
 	})
 	return garbage, err
@@ -133,17 +130,13 @@ func Garbage[R Replica](ctx context.Context, env Env, finders []R, horizon stora
 //
 // PackedLater consults the logs, because the membership record does not know about packs that
 // bypassed the mirror or preceded it.
-func PackedLater[R Replica](ctx context.Context, env Env, replicas []R, through, last storage.TID) (later map[R]bool, failed map[R]error) {
+func PackedLater[R Replica](ctx context.Context, replicas []R, through, last storage.TID) (later map[R]bool, failed map[R]error) {
 	later, failed = make(map[R]bool), make(map[R]error)
 	if through >= last {
 		return later, failed
 	}
 	for _, r := range replicas {
-		// The storage may have to scan its entire log to find the position, as a pack does.
-		packed, err := deadline.Call(ctx, env.Detached(env.PackTimeout()), func(ctx context.Context) (bool, error) {
-			_, packed, err := FirstFrom(ctx, r.Storage(), through+1, last)
-			return packed, err
-		})
+		_, packed, err := FirstFrom(ctx, r.Storage(), through+1, last)
 		if err != nil {
 			failed[r] = &storage.BackendError{Backend: r.Name(), Op: "iterate", Err: err}
 		} else if packed {
@@ -157,8 +150,8 @@ func PackedLater[R Replica](ctx context.Context, env Env, replicas []R, through,
 // that was packed to a later time cannot, because the path to an object may be gone. If that
 // applies to all replicas, EligibleFinders returns them all. It fails if no replica is eligible and
 // some could not be queried.
-func EligibleFinders[R Replica](ctx context.Context, env Env, replicas []R, through, last storage.TID) ([]R, error) {
-	later, failed := PackedLater(ctx, env, replicas, through, last)
+func EligibleFinders[R Replica](ctx context.Context, replicas []R, through, last storage.TID) ([]R, error) {
+	later, failed := PackedLater(ctx, replicas, through, last)
 	eligible := slices.DeleteFunc(slices.Clone(replicas), func(r R) bool { return later[r] || failed[r] != nil })
 	switch {
 	case len(eligible) > 0:
@@ -180,7 +173,7 @@ type Conclusive interface {
 // a replica fails.
 func TryFinders[R Replica](ctx context.Context, env Env, finders []R, find func(context.Context, R) error) error {
 	var errs *multierror.Error
-	for _, r := range LargestFirst(ctx, env, finders) {
+	for _, r := range LargestFirst(ctx, finders) {
 		err := find(ctx, r)
 		if _, conclusive := errors.AsType[Conclusive](err); err == nil || conclusive {
 			if errs != nil { // the failure may indicate damage, and is not reported anywhere else
@@ -205,27 +198,23 @@ func ShouldTryAnother(ctx context.Context, err error) bool {
 
 // LargestFirst returns replicas by descending number of objects. After an interrupted pack, the
 // first is then a replica that was not packed and still has the garbage.
-func LargestFirst[R Replica](ctx context.Context, env Env, replicas []R) []R {
+func LargestFirst[R Replica](ctx context.Context, replicas []R) []R {
 	count := make(map[R]int64)
 	for _, r := range replicas {
-		count[r], _ = SizeOf(ctx, env, r)
+		count[r], _ = SizeOf(ctx, r)
 	}
 	return slices.SortedStableFunc(slices.Values(replicas), func(a, b R) int { return cmp.Compare(count[b], count[a]) })
 }
 
 // SizeOf returns the number of objects and bytes of r, or zeros if they are unknown. A failure is
 // not held against r.
-func SizeOf[R Replica](ctx context.Context, env Env, r R) (objects, bytes int64) {
+func SizeOf[R Replica](ctx context.Context, r R) (objects, bytes int64) {
 	sizer, err := storage.Can[storage.Sizer](r.Storage())
 	if err != nil {
 		return 0, 0
 	}
-	size, err := deadline.Call(ctx, env.Detached(env.ReadTimeout()), func(ctx context.Context) (size [2]int64, err error) {
-		size[0], size[1], err = sizer.Size(ctx)
-		return size, err
-	})
-	if err != nil {
+	if objects, bytes, err = sizer.Size(ctx); err != nil {
 		return 0, 0
 	}
-	return size[0], size[1]
+	return objects, bytes
 }

@@ -16,7 +16,7 @@ type Replica interface {
 	comparable
 	// Name returns the name of the backend, by which errors identify it.
 	Name() string
-	// Storage returns the storage, with its optional interfaces and without deadlines.
+	// Storage returns the storage, with its optional interfaces and a timeout on each call.
 	Storage() storage.Storage
 }
 
@@ -25,8 +25,6 @@ type Replica interface {
 type Env interface {
 	// ReadTimeout returns the timeout of a single read.
 	ReadTimeout() time.Duration
-	// PackTimeout returns the timeout of a call that may read an entire storage.
-	PackTimeout() time.Duration
 	// Detached returns the policy for a call that may ignore its context. Its Start field is set.
 	Detached(timeout time.Duration) deadline.Policy
 	// LastTID returns the last acknowledged transaction.
@@ -68,22 +66,20 @@ func CheckedRecordAt(ctx context.Context, s storage.Storage, oid storage.OID, ti
 
 // SerialsAt returns, for each replica, the serial of its last revision of oid before a tid, or 0 if
 // it has none.
-func SerialsAt[R Replica](ctx context.Context, env Env, replicas []R, oid storage.OID, before storage.TID) ([]storage.TID, error) {
-	return SerialsOf(ctx, env, replicas, Row{OID: oid}, before)
+func SerialsAt[R Replica](ctx context.Context, replicas []R, oid storage.OID, before storage.TID) ([]storage.TID, error) {
+	return SerialsOf(ctx, replicas, Row{OID: oid}, before)
 }
 
 // SerialsOf is like [SerialsAt] for a row of a walk over replicas. It loads only what the row does
 // not show.
-func SerialsOf[R Replica](ctx context.Context, env Env, replicas []R, row Row, before storage.TID) ([]storage.TID, error) {
+func SerialsOf[R Replica](ctx context.Context, replicas []R, row Row, before storage.TID) ([]storage.TID, error) {
 	serials := make([]storage.TID, len(replicas))
 	for i, r := range replicas {
 		var known bool
 		if serials[i], known = row.SerialBefore(i, before); known {
 			continue
 		}
-		rev, err := deadline.Call(ctx, env.Detached(env.ReadTimeout()), func(ctx context.Context) (storage.Revision, error) {
-			return r.Storage().LoadBefore(ctx, row.OID, before)
-		})
+		rev, err := r.Storage().LoadBefore(ctx, row.OID, before)
 		if err != nil && !errtype.Is[*storage.NotFoundError](err) {
 			return nil, &storage.BackendError{Backend: r.Name(), Op: "load", Err: err}
 		}

@@ -30,7 +30,7 @@ func TestWalkAlignsRecordsByOID(t *testing.T) {
 				serials[i] = r.TID
 			}
 		}
-		if loaded, err := compare.SerialsAt(t.Context(), env{}, all, oid, storage.MaxTID); err != nil || !slices.Equal(loaded, serials) {
+		if loaded, err := compare.SerialsAt(t.Context(), all, oid, storage.MaxTID); err != nil || !slices.Equal(loaded, serials) {
 			t.Errorf("object %v: SerialsAt returned %v, %v; want %v", oid, loaded, err, serials)
 		}
 		got = append(got, serials)
@@ -99,10 +99,10 @@ func TestReplicaPackedLaterIsNotEligible(t *testing.T) {
 	t.Parallel()
 	txns := []txn{put(1, 0, "first"), put(2, 0, "second"), put(3, 0, "third")}
 	all := replicas(packed(t, newLog(t, txns...), 2), newLog(t, txns...))
-	if got, err := compare.EligibleFinders(t.Context(), env{}, all, tid(1), tid(3)); err != nil || !slices.Equal(got, all[1:]) {
+	if got, err := compare.EligibleFinders(t.Context(), all, tid(1), tid(3)); err != nil || !slices.Equal(got, all[1:]) {
 		t.Errorf("got %v, %v; want only the unpacked replica", got, err)
 	}
-	if got, err := compare.EligibleFinders(t.Context(), env{}, all[:1], tid(1), tid(3)); err != nil || !slices.Equal(got, all[:1]) {
+	if got, err := compare.EligibleFinders(t.Context(), all[:1], tid(1), tid(3)); err != nil || !slices.Equal(got, all[:1]) {
 		t.Errorf("no replica is eligible: got %v, %v; want all of them", got, err)
 	}
 }

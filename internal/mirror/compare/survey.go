@@ -9,7 +9,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/mirror/inventory"
 	"github.com/zeoraid/raidstorage/storage"
@@ -47,8 +46,7 @@ type Survey[R Replica] struct {
 
 type takenInventory struct {
 	inventory.Inventory
-	release context.CancelFunc
-	flaws   []inventory.Flaw
+	flaws []inventory.Flaw
 }
 
 // Object is the current record of an object on one replica.
@@ -74,26 +72,18 @@ func (s *Survey[R]) take(ctx context.Context, r R) error {
 	if s.taken[r] != nil || !s.Sequential(r) {
 		return nil
 	}
-	wanted, release := context.WithCancel(context.Background())
-	taken, err := deadline.Call(ctx, s.Env.Detached(s.Env.ReadTimeout()), func(ctx context.Context) (inventory.Inventory, error) {
-		taker, err := storage.Can[inventory.Taker](r.Storage())
-		if err != nil {
-			return nil, err
-		}
-		taken, err := taker.TakeInventory(ctx, s.Then)
-		if err == nil {
-			context.AfterFunc(wanted, taken.Close) // also if this call was abandoned
-		}
-		return taken, err
-	})
+	taker, err := storage.Can[inventory.Taker](r.Storage())
 	if err != nil {
-		release()
+		return failure(r.Name(), err)
+	}
+	taken, err := taker.TakeInventory(ctx, s.Then)
+	if err != nil {
 		return failure(r.Name(), err)
 	}
 	if s.taken == nil {
 		s.taken = make(map[R]*takenInventory)
 	}
-	s.taken[r] = &takenInventory{Inventory: taken, release: release}
+	s.taken[r] = &takenInventory{Inventory: taken}
 	return nil
 }
 
@@ -116,7 +106,7 @@ func (s *Survey[R]) Flaws(r R) []inventory.Flaw {
 // Discard releases the inventory of r after a failure: it may have lost its connection, or still be in a call.
 func (s *Survey[R]) Discard(r R) {
 	if taken := s.taken[r]; taken != nil {
-		taken.release()
+		taken.Close()
 		delete(s.taken, r)
 	}
 }
@@ -124,7 +114,7 @@ func (s *Survey[R]) Discard(r R) {
 // Close releases the inventories.
 func (s *Survey[R]) Close() {
 	for _, taken := range s.taken {
-		taken.release()
+		taken.Close()
 	}
 	clear(s.taken)
 }
@@ -165,11 +155,7 @@ func (s *Survey[R]) Scan(ctx context.Context, replicas []R) error {
 		var calls sync.WaitGroup
 		for i, r := range replicas {
 			taken, limit := s.taken[r], s.Limit()
-			calls.Go(func() {
-				results[i], errs[i] = deadline.Call(ctx, s.Env.Detached(s.Env.ReadTimeout()), func(ctx context.Context) (inventory.Scanned, error) {
-					return taken.Scan(ctx, limit)
-				})
-			})
+			calls.Go(func() { results[i], errs[i] = taken.Scan(ctx, limit) })
 		}
 		calls.Wait()
 		if err := ctx.Err(); err != nil {

@@ -36,41 +36,35 @@ func (scriptedInventory) List(context.Context, storage.OID, inventory.Limit) ([]
 
 func (v scriptedInventory) Close() { v.open.Add(-1) }
 
-// A scan that fails or hangs is blamed on its replica. The next walk takes a new inventory of it.
+// A scan that fails is blamed on its replica. The next walk takes a new inventory of it.
 func TestSurveyReplacesAnInventoryThatFails(t *testing.T) {
 	t.Parallel()
-	for _, hangs := range []bool{false, true} {
-		synctest.Test(t, func(t *testing.T) {
-			log, release := newLog(t, put(1, 0, "root")), make(chan struct{})
-			var scans atomic.Int64
-			taker := &scriptedTaker{Storage: log, scan: func() error {
-				if scans.Add(1) > 1 {
-					return nil
-				}
-				if hangs {
-					<-release
-				}
-				return errors.New("connection lost")
-			}}
-			all, survey := replicas(log, taker), compare.Survey[*replica]{Env: env{}}
-			wantOpen := func(n int64) {
-				t.Helper()
-				if synctest.Wait(); taker.open.Load() != n {
-					t.Errorf("%d inventories are open, want %d", taker.open.Load(), n)
-				}
+	synctest.Test(t, func(t *testing.T) {
+		log := newLog(t, put(1, 0, "root"))
+		var scans atomic.Int64
+		taker := &scriptedTaker{Storage: log, scan: func() error {
+			if scans.Add(1) > 1 {
+				return nil
 			}
-			visit := func(compare.Row) error { return nil }
-			if err := survey.Walk(t.Context(), all, 0, visit); !compare.Blames(err, "b") {
-				t.Errorf("got %v, want a failure of backend b", err)
+			return errors.New("connection lost")
+		}}
+		all, survey := replicas(log, taker), compare.Survey[*replica]{Env: env{}}
+		wantOpen := func(n int64) {
+			t.Helper()
+			if synctest.Wait(); taker.open.Load() != n {
+				t.Errorf("%d inventories are open, want %d", taker.open.Load(), n)
 			}
-			close(release)
-			wantOpen(0)
-			if err := survey.Walk(t.Context(), all, 0, visit); err != nil {
-				t.Error(err)
-			}
-			wantOpen(1)
-			survey.Close()
-			wantOpen(0)
-		})
-	}
+		}
+		visit := func(compare.Row) error { return nil }
+		if err := survey.Walk(t.Context(), all, 0, visit); !compare.Blames(err, "b") {
+			t.Errorf("got %v, want a failure of backend b", err)
+		}
+		wantOpen(0)
+		if err := survey.Walk(t.Context(), all, 0, visit); err != nil {
+			t.Error(err)
+		}
+		wantOpen(1)
+		survey.Close()
+		wantOpen(0)
+	})
 }

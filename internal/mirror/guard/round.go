@@ -1,11 +1,10 @@
-package raidstorage
+package guard
 
 import (
 	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -16,53 +15,17 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/readers"
 	"github.com/zeoraid/raidstorage/internal/base/silence"
 	"github.com/zeoraid/raidstorage/internal/mirror/limits"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
-// Any call to a backend may hang, so every call has a timeout, which its progress restarts (rule N1).
-// Commits, and other calls that must be ordered with them, run in rounds. A round makes one call on
-// several backends concurrently, each on its session's worker, so the mirror can stop waiting for a
-// backend that ignores its context. Client loads run in the client's goroutine (see read). All other
-// calls go through package deadline, directly or by way of session.timed.
+// Member is a backend that takes part in a round.
+type Member interface{ Replica() *Replica }
 
-// silenceOf returns the silence tolerated in a call with this timeout. It grows with the timeout,
-// because a long timeout indicates disks that are known to stall.
-func silenceOf(timeout time.Duration) time.Duration { return max(limits.Silence, timeout/6) }
-
-// readTimeout returns the current Timeouts.Read.
-func (m *Mirror) readTimeout() time.Duration { return m.tunables().Timeouts.Read }
-
-// detached returns the policy for a call that may ignore its context. The call runs in a goroutine
-// of the mirror, and is abandoned if it has not returned Timeouts.Read after its cancellation.
-func (m *Mirror) detached(timeout time.Duration) deadline.Policy {
-	return deadline.Policy{Timeout: timeout, Start: m.run, Grace: m.readTimeout()}
-}
-
-// detached is like Mirror.detached for a call to s, which is also canceled when s is faulted. A pack
-// may take a day, but must not wait that long for a disk that hangs.
-func (s *session) detached(timeout time.Duration) deadline.Policy {
-	p := s.m.detached(timeout)
-	p.Abort = s.faulted
-	return p
-}
-
-// result is one backend's answer in a round.
-type result[T any] struct {
-	session *session
-	value   T
-	err     error
-}
-
-// job is one worker's part of a round.
-type job struct {
-	round task
-	index int
-	call  *silence.Tracker
-}
-
-// task is the work that a job refers to. A worker calls execute with the job's index.
-type task interface {
-	execute(index int)
-	fail(index int, err error) // called if execute has panicked
+// Result is one backend's answer in a round.
+type Result[M Member, T any] struct {
+	Member M
+	Value  T
+	Err    error // nil or a *storage.BackendError
 }
 
 // The states of a slot. It leaves pending once: by an answer, or by the end of the round.
@@ -81,137 +44,116 @@ type slot[T any] struct {
 	err   error
 }
 
-// roundOf is the state of one round.
-type roundOf[T any] struct {
-	ctx      deadline.LazyContext // the parent of the calls' contexts; wait expires it
-	timeout  time.Duration
-	sessions []*session
-	fn       func(context.Context, int, *session) (T, error)
-	late     func(T)
-	mu       sync.Mutex // guards the elements of slots
-	slots    []slot[T]
-	few      [3]slot[T] // avoids an allocation for up to three backends
-	left     atomic.Int32
-	done     chan struct{} // closed when all have answered
-	// grace, if not 0, is the time after which silent backends are abandoned, provided that at
-	// least need others have answered. See hangs.
-	grace  time.Duration
-	need   int
-	others int           // backends outside the round that count as having answered
-	waited time.Duration // the shortest silence of an unanswered call, as of the last timer tick
-	hung   bool          // the round ended early because of grace
-	// behind, if not nil, is the last transaction in flight whose calls are queued before this round's.
-	// The timeout starts when it has completed (rule L8).
-	behind *flight
-	// spoolFailed, if not nil, ends the round when a call cannot read the transaction. The vote then
-	// fails without blaming a backend, so the other answers do not matter. It has capacity 1.
-	spoolFailed chan struct{}
+// Round makes one call on several backends concurrently, each on its worker. Commits, and the calls that must be
+// ordered with them, run in rounds. The caller sends the calls, waits, and then takes the results.
+type Round[M Member, T any] struct {
+	// Grace, if not 0, is the time after which silent backends are abandoned, provided that at
+	// least Need others have answered. Others is the number outside the round that count as having answered.
+	Grace        time.Duration
+	Need, Others int
+
+	ctx     deadline.LazyContext // the parent of the calls' contexts; Wait expires it
+	members []M
+	fn      func(context.Context, int, Direct) (T, error)
+	late    func(T, Direct)
+	mu      sync.Mutex // guards the elements of slots
+	slots   []slot[T]
+	few     [3]slot[T] // avoids an allocation for up to three backends
+	left    atomic.Int32
+	done    chan struct{} // closed when all have answered
+	waited  time.Duration // the shortest silence of an unanswered call, as of the last timer tick
+	hung    bool          // the round ended early because of Grace
+
+	spoolFailed chan struct{} // see EndIfSpoolFails; it has capacity 1
 }
 
-// round calls fn concurrently for each session, and waits until all have answered or been
-// silent for timeout, or ctx is done. If late is not nil, the worker passes it a successful result that
-// arrives after the round has ended.
-func round[T any](ctx context.Context, m *Mirror, op string, sessions []*session, timeout time.Duration,
-	fn func(context.Context, int, *session) (T, error), late func(T)) []result[T] {
-	return newRound(ctx, sessions, timeout, fn, late).run(ctx, m, op)
-}
-
-// commitRound is a round for one step of a commit. The timeout grows with the size of t. A backend
-// that stays silent for a few seconds is abandoned if a write quorum has answered.
-func commitRound[T any](ctx context.Context, t *mirrorTxn, op string, sessions []*session, timeout time.Duration,
-	fn func(context.Context, int, *session) (T, error), late func(T)) []result[T] {
-	work := t.work()
-	r := newRound(ctx, sessions, timeout+work, fn, late)
-	r.grace, r.need = t.grace(timeout, work), t.m.tunables().WriteQuorum
-	if op == "vote" && (t.log.file != nil || t.log.blobs) {
-		r.spoolFailed = make(chan struct{}, 1)
-	}
-	return r.run(ctx, t.m, op)
-}
-
-// onWorker makes one call on the worker of s, so that a hung backend costs only a timeout even if
-// it ignores its context. A failure is a fault of s, unless ctx is done.
-func onWorker[T any](ctx context.Context, m *Mirror, op string, s *session, fn func(context.Context) (T, error)) (T, error) {
-	r := round(ctx, m, op, []*session{s}, m.tunables().Timeouts.Vote, func(ctx context.Context, _ int, _ *session) (T, error) { return fn(ctx) }, nil)[0]
-	if r.err != nil && ctx.Err() == nil && Classify(r.err) == ClassFailure && !errtype.Is[*iterationError](r.err) {
-		s.fault(r.err)
-	}
-	return r.value, r.err
-}
-
-// run sends the calls to the workers and waits for the results.
-func (r *roundOf[T]) run(ctx context.Context, m *Mirror, op string) []result[T] {
-	r.behind = m.pipeline.newest()
-	for i, s := range r.sessions {
-		r.send(i, s.calls)
-	}
-	r.wait(ctx, m, r.timeout)
-	return r.results(op)
-}
-
-// newRound returns a round whose calls have not been sent yet.
-func newRound[T any](ctx context.Context, sessions []*session, timeout time.Duration,
-	fn func(context.Context, int, *session) (T, error), late func(T)) *roundOf[T] {
-	r := &roundOf[T]{sessions: sessions, fn: fn, late: late, done: make(chan struct{})}
-	r.ctx.Context, r.timeout = ctx, timeout
+// NewRound returns a round whose calls have not been sent yet. fn gets the index of a member. If late is not nil,
+// the worker passes it a successful result that arrives after the round has ended.
+func NewRound[M Member, T any](ctx context.Context, members []M, fn func(context.Context, int, Direct) (T, error), late func(T, Direct)) *Round[M, T] {
+	r := &Round[M, T]{members: members, fn: fn, late: late, done: make(chan struct{})}
+	r.ctx.Context = ctx
 	r.slots = r.few[:0]
-	if len(sessions) > len(r.few) {
-		r.slots = make([]slot[T], 0, len(sessions))
+	if len(members) > len(r.few) {
+		r.slots = make([]slot[T], 0, len(members))
 	}
-	r.slots = r.slots[:len(sessions)]
-	for i, s := range sessions {
-		r.slots[i].ctx.Init(&r.ctx, s.progress)
+	r.slots = r.slots[:len(members)]
+	for i, m := range members {
+		r.slots[i].ctx.Init(&r.ctx, m.Replica().workers.progress)
 	}
-	r.left.Store(int32(len(sessions)))
+	r.left.Store(int32(len(members)))
 	return r
 }
 
-// context returns the context of call i.
-func (r *roundOf[T]) context(i int) *silence.Tracker { return &r.slots[i].ctx }
+// EndIfSpoolFails makes the round end when a call cannot read the transaction. The vote then fails without blaming
+// a backend, so the other answers do not matter (rule D4).
+func (r *Round[M, T]) EndIfSpoolFails() { r.spoolFailed = make(chan struct{}, 1) }
 
-// send queues call i on worker.
-func (r *roundOf[T]) send(i int, worker chan job) { r.sendAs(r, i, worker) }
+// Context returns the context of call i.
+func (r *Round[M, T]) Context(i int) context.Context { return &r.slots[i].ctx }
 
-// sendAs is like send, but queues another task, which must eventually answer for i.
-func (r *roundOf[T]) sendAs(call task, i int, worker chan job) {
-	var none T
-	s := r.sessions[i]
-	select {
-	case <-s.quit:
-		r.answer(i, none, ErrClosed)
-		return
-	default:
+// Send queues all calls on the call workers.
+func (r *Round[M, T]) Send() {
+	for i := range r.members {
+		r.SendTask(r, i)
 	}
-	if worker == s.calls {
-		r.context(i).Enqueue()
-	}
-	select {
-	case worker <- job{call, i, r.context(i)}:
-	default: // the queue may be full of canceled calls; if it stays full, the backend hangs
-		now := time.Now()
-		if s.stalled.CompareAndSwap(nil, &now); now.Sub(*cmp.Or(s.stalled.Load(), &now)) >= limits.Silence {
-			r.answer(i, none, fmt.Errorf("%d calls are waiting: %w", cap(worker), context.DeadlineExceeded))
+}
+
+// SendTask queues another task than the call on the call worker of member i. It must eventually answer for i.
+func (r *Round[M, T]) SendTask(task Task, i int) {
+	r.send(task, i, r.members[i].Replica().workers.calls)
+}
+
+// SendWait queues call i on the wait worker, where it does not delay later calls.
+func (r *Round[M, T]) SendWait(i int) { r.send(r, i, r.members[i].Replica().workers.waits) }
+
+// SendUnordered starts all calls in goroutines of their own, because the workers run other commits.
+func (r *Round[M, T]) SendUnordered() {
+	for i, m := range r.members {
+		if replica := m.Replica(); !replica.owner.Start(func() { replica.execute(job{r, i, &r.slots[i].ctx}) }) {
+			r.Fail(i, storage.ErrClosed)
 		}
 	}
 }
 
-// execute makes call i, on the session's worker.
-func (r *roundOf[T]) execute(i int) {
-	value, err := r.fn(r.context(i), i, r.sessions[i])
-	if !r.answer(i, value, err) && err == nil && r.late != nil {
-		r.late(value)
+func (r *Round[M, T]) send(call Task, i int, worker chan job) {
+	var none T
+	s := &r.members[i].Replica().workers
+	select {
+	case <-s.quit:
+		r.Answer(i, none, storage.ErrClosed)
+		return
+	default:
+	}
+	if worker == s.calls {
+		r.slots[i].ctx.Enqueue()
+	}
+	select {
+	case worker <- job{call, i, &r.slots[i].ctx}:
+	default: // the queue may be full of canceled calls; if it stays full, the backend hangs
+		now := time.Now()
+		if s.stalled.CompareAndSwap(nil, &now); now.Sub(*cmp.Or(s.stalled.Load(), &now)) >= limits.Silence {
+			r.Answer(i, none, fmt.Errorf("%d calls are waiting: %w", cap(worker), context.DeadlineExceeded))
+		}
 	}
 }
 
-// fail implements task.
-func (r *roundOf[T]) fail(i int, err error) {
-	var none T
-	r.answer(i, none, err)
+// Execute implements [Task]. It makes call i.
+func (r *Round[M, T]) Execute(i int, d Direct) {
+	value, err := r.fn(r.Context(i), i, d)
+	if !r.Answer(i, value, err) && err == nil && r.late != nil {
+		r.late(value, d)
+	}
 }
 
-// answer records the answer to call i. It returns false if the call was already answered or
+// Fail implements [Task]. It answers call i with an error.
+func (r *Round[M, T]) Fail(i int, err error) {
+	var none T
+	r.Answer(i, none, err)
+}
+
+// Answer records the answer to call i. It returns false if the call was already answered or
 // abandoned.
-func (r *roundOf[T]) answer(i int, value T, err error) bool {
+func (r *Round[M, T]) Answer(i int, value T, err error) bool {
 	r.mu.Lock()
 	s := &r.slots[i]
 	first := s.state == pending
@@ -233,20 +175,18 @@ func (r *roundOf[T]) answer(i int, value T, err error) bool {
 	return true
 }
 
-// wait blocks until all calls are answered or have been silent for timeout, or ctx is done. It uses
+// Wait blocks until all calls are answered or have been silent for timeout, or ctx is done. It uses
 // a pooled timer, so that the round's context need not allocate one.
-func (r *roundOf[T]) wait(ctx context.Context, m *Mirror, timeout time.Duration) {
-	if r.behind != nil {
-		r.waitBehind(ctx)
-	}
+func (r *Round[M, T]) Wait(ctx context.Context, timeout time.Duration) {
 	if r.left.Load() == 0 {
 		return
 	}
 	next := timeout
-	if r.grace != 0 {
-		next = min(r.grace, timeout)
+	if r.Grace != 0 {
+		next = min(r.Grace, timeout)
 	}
-	timer, ok := m.timers.Get().(*pausetimer.Timer)
+	timers := &r.members[0].Replica().timers
+	timer, ok := timers.Get().(*pausetimer.Timer)
 	if ok {
 		timer.Reset(next)
 	} else {
@@ -262,11 +202,11 @@ func (r *roundOf[T]) wait(ctx context.Context, m *Mirror, timeout time.Duration)
 			waits = false
 		case <-timer.C:
 			r.waited = r.silence(next)
-			r.hung = r.grace != 0 && r.waited < timeout && r.hangs()
+			r.hung = r.Grace != 0 && r.waited < timeout && r.hangs()
 			if waits = r.waited < timeout && !r.hung; waits {
 				next = min(pollInterval, timeout-r.waited)
-				if r.grace != 0 && r.waited < r.grace {
-					next = min(next, r.grace-r.waited)
+				if r.Grace != 0 && r.waited < r.Grace {
+					next = min(next, r.Grace-r.waited)
 				}
 				timer.Reset(next)
 			} else {
@@ -275,40 +215,39 @@ func (r *roundOf[T]) wait(ctx context.Context, m *Mirror, timeout time.Duration)
 		}
 	}
 	timer.Stop()
-	m.timers.Put(timer)
+	timers.Put(timer)
 }
 
 // silence returns the shortest time for which an unanswered call has made no progress. elapsed is the
 // time waited since it was last called.
-func (r *roundOf[T]) silence(elapsed time.Duration) time.Duration {
+func (r *Round[M, T]) silence(elapsed time.Duration) time.Duration {
 	shortest := r.waited + elapsed
 	for i := range r.slots {
-		if r.isPending(i) {
-			shortest = min(shortest, r.context(i).Silence(elapsed))
+		if r.IsPending(i) {
+			shortest = min(shortest, r.slots[i].ctx.Silence(elapsed))
 		}
 	}
 	return shortest
 }
 
-// waitBehind waits until r.behind has completed, unless the round ends earlier. It then fails the
-// calls to backends that failed for that transaction, so that a hung backend costs only one timeout.
-func (r *roundOf[T]) waitBehind(ctx context.Context) {
-	f := r.behind
-	r.behind = nil // otherwise flights would keep all their predecessors in memory
+// WaitBehind waits until done is closed, unless the round ends earlier. It precedes Wait if the calls are queued
+// behind those of a transaction in flight (rule L8). It then fails the calls to the members for which failure
+// returns an error, so that a hung backend costs only one timeout.
+func (r *Round[M, T]) WaitBehind(ctx context.Context, done <-chan struct{}, failure func(M) error) {
 	select {
 	case <-r.done:
 	case <-ctx.Done():
-	case <-f.done:
-		for j, err := range f.errs {
-			if i := slices.Index(r.sessions, f.sessions[j]); err != nil && i >= 0 {
-				r.fail(i, withoutBackend(err))
+	case <-done:
+		for i, m := range r.members {
+			if err := failure(m); err != nil {
+				r.Fail(i, err)
 			}
 		}
 	}
 }
 
-// isPending reports whether call i has been neither answered nor abandoned.
-func (r *roundOf[T]) isPending(i int) bool {
+// IsPending reports whether call i has been neither answered nor abandoned.
+func (r *Round[M, T]) IsPending(i int) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.slots[i].state == pending
@@ -319,65 +258,43 @@ const pollInterval = time.Second
 
 // hangs reports whether the unanswered calls should be abandoned: enough backends have answered,
 // and nothing explains the silence.
-func (r *roundOf[T]) hangs() bool {
-	answers := r.others
+func (r *Round[M, T]) hangs() bool {
+	answers := r.Others
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for i := range r.slots {
-		s := r.sessions[i]
+		owner := r.members[i].Replica().owner
 		if r.slots[i].state == answered {
-			if err := r.slots[i].err; err == nil || Classify(err) == ClassAnswer {
+			if err := r.slots[i].err; err == nil || storage.Classify(err) == storage.ClassAnswer {
 				answers++
 			}
-		} else if !s.dead.Load() && (r.waited < r.grace || s.mayBeBusy(r.waited-r.grace)) {
+		} else if !owner.Failed() && (r.waited < r.Grace || owner.MayBeBusy(r.waited-r.Grace)) {
 			return false
 		}
 	}
-	return answers >= max(r.need, 1)
+	return answers >= max(r.Need, 1)
 }
 
-// mayBeBusy reports whether other work can explain that s has been silent for overdue beyond the grace
-// period: a pack, a wait for a temporary file (rule D4), the other clients of a ZEO server, or blobs
-// that share the connection to a host. The health check detects a ZEO server that is dead.
-func (s *session) mayBeBusy(overdue time.Duration) bool {
-	switch {
-	case s.packs.Load(), s.spoolReads.Load() > 0:
-		return true
-	case s.remote == nil:
-		return false
-	}
-	exported, ok := s.storage.(exportedDisk)
-	return !ok || !exported.IsDisk() || overdue < deadline.Allowance(0, s.m.stagingBytes.Load())
-}
-
-// exportedDisk is a backend on another host of a cluster.
-type exportedDisk interface {
-	// IsDisk reports whether that host holds the data itself, so that the mirror is its only writer.
-	IsDisk() bool
-	// AwaitDisk returns when that host has read from its disk.
-	AwaitDisk(ctx context.Context) error
-}
-
-// results ends the round and returns its answers.
-func (r *roundOf[T]) results(op string) []result[T] {
-	results := make([]result[T], len(r.slots))
+// Results ends the round and returns its answers.
+func (r *Round[M, T]) Results(op string) []Result[M, T] {
+	results := make([]Result[M, T], len(r.slots))
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for i := range r.slots {
 		s := &r.slots[i]
-		results[i].session = r.sessions[i]
+		results[i].Member = r.members[i]
 		if s.state == pending {
 			s.state = abandoned
-			results[i].err = cmp.Or(r.ctx.Context.Err(), context.DeadlineExceeded)
+			results[i].Err = cmp.Or(r.ctx.Context.Err(), context.DeadlineExceeded)
 		} else {
-			results[i].value, results[i].err = s.value, s.err
+			results[i].Value, results[i].Err = s.value, s.err
 		}
-		if err := results[i].err; r.waited != 0 && r.ctx.Context.Err() == nil &&
-			(errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled)) && !errtype.Is[*LateError](err) && !readers.IsLocal(err) {
-			results[i].err = &LateError{After: r.waited, Hint: hintFor(op, r.hung)}
+		if err := results[i].Err; r.waited != 0 && r.ctx.Context.Err() == nil &&
+			(errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled)) && !errtype.Is[*storage.LateError](err) && !readers.IsLocal(err) {
+			results[i].Err = &storage.LateError{After: r.waited, Hint: hintFor(op, r.hung)}
 		}
-		if err := results[i].err; err != nil {
-			results[i].err = &BackendError{Backend: r.sessions[i].b.cfg.Name, Op: op, Err: err}
+		if err := results[i].Err; err != nil {
+			results[i].Err = r.members[i].Replica().named(op, err)
 			r.ctx.Expire() // the call may still be queued
 		}
 	}

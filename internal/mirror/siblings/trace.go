@@ -136,7 +136,7 @@ func (m *member) transactions(ctx context.Context, from storage.TID) iter.Seq2[*
 	if mirror, ok := m.storage.(verifier); ok {
 		return mirror.IterateVerified(ctx, from, storage.MaxTID)
 	}
-	return compare.Verified(ctx, m.storage, deadline.Policy{}, func(ctx context.Context) iter.Seq2[*storage.Transaction, error] {
+	return compare.Verified(ctx, m.storage, func(ctx context.Context) iter.Seq2[*storage.Transaction, error] {
 		return m.storage.Iterate(ctx, from, storage.MaxTID)
 	})
 }

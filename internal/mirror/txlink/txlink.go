@@ -15,6 +15,7 @@ type Link struct {
 	stamp  atomic.Pointer[func() Stamp]
 	queues queues
 	copier atomic.Pointer[any]
+	prompt atomic.Pointer[any]
 
 	blobRecord func([]byte) error
 	savedBlobs func(from uint64) []string
@@ -77,6 +78,27 @@ func Copies(l *Link, s any) bool {
 	}
 	copier := l.copier.Load()
 	return copier != nil && *copier == s
+}
+
+// SetPrompt declares that the reads of s, the storage that embeds l, never panic, and return when their context is done
+// or by a timeout of their own, even if a disk or a network hangs.
+func SetPrompt(l *Link, s any) { l.prompt.Store(&s) }
+
+// Prompt makes the same declaration as [SetPrompt], for a storage of a private type that has no link of its own.
+type Prompt interface{ IsPrompt() bool }
+
+// IsPrompt reports whether s has declared that its reads are prompt. The result is false for a wrapper, which may block.
+// S is as for [Of].
+func IsPrompt[S any](s S) bool {
+	if p, ok := any(s).(Prompt); ok {
+		return p.IsPrompt()
+	}
+	l := Of(s)
+	if l == nil {
+		return false
+	}
+	prompt := l.prompt.Load()
+	return prompt != nil && *prompt == any(s)
 }
 
 // SetBlobRecordCheck makes [CheckBlobRecord] call check. The storage must not be in use yet.

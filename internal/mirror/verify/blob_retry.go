@@ -229,7 +229,7 @@ func (p *blobPass) check(ctx context.Context, blobs []compare.BlobID) (checked [
 		}
 		p.incomplete = p.incomplete || !complete
 		if len(b.lacking) > 0 {
-			r, err := compare.RecordAt(ctx, b.lacking[0].Timed(), id.OID, id.TID)
+			r, err := compare.RecordAt(ctx, b.lacking[0].Storage(), id.OID, id.TID)
 			if err != nil {
 				return nil, err
 			}

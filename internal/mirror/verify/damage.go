@@ -45,7 +45,7 @@ func (vr *Verifier) readTransaction(ctx context.Context, replicas []Replica, tid
 	failed = make(map[string]error)
 	for _, r := range replicas {
 		c, err := deadline.Call(ctx, vr.damagePolicy(), func(ctx context.Context) (*txnCopy, error) {
-			version, err := compare.FirstVersion(r.Timed().Iterate(loadhint.IgnoreBlobs(ctx), tid, tid))
+			version, err := compare.FirstVersion(r.Storage().Iterate(loadhint.IgnoreBlobs(ctx), tid, tid))
 			c := &txnCopy{Version: version, replica: r}
 			if prover, unsupported := storage.Can[storage.Prover](r.Storage()); unsupported == nil && version != nil {
 				c.proof, _ = prover.Prove(ctx, tid, nil) // it fails on a host with an older version

@@ -34,7 +34,6 @@ type fakeReplica struct {
 
 func (r *fakeReplica) Name() string                  { return r.name }
 func (r *fakeReplica) Storage() storage.Storage      { return r.FaultyStorage }
-func (r *fakeReplica) Timed() storage.Storage        { return r.FaultyStorage }
 func (r *fakeReplica) Failed() bool                  { return r.failure != nil }
 func (r *fakeReplica) Fail(reason error)             { r.failure = reason }
 func (r *fakeReplica) AwaitReleases(context.Context) {}

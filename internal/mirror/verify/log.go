@@ -157,7 +157,7 @@ func (v *verification) compareRecord(ctx context.Context, sides []*side, oid sto
 // explainMissingRecord returns the kind of difference for a record that x lacks. It returns an
 // empty kind if x abstains from the vote, typically because a pack may have removed the record.
 func (v *verification) explainMissingRecord(ctx context.Context, x *side, oid storage.OID, tid storage.TID, reported map[*side]bool) Kind {
-	removed, err := retry(ctx, v, x, func() (bool, error) { return compare.Superseded(ctx, x.Timed(), oid, tid, x.horizon) })
+	removed, err := retry(ctx, v, x, func() (bool, error) { return compare.Superseded(ctx, x.Storage(), oid, tid, x.horizon) })
 	if err != nil {
 		v.readFailed(ctx, x, err)
 	}
@@ -190,7 +190,7 @@ func (v *verification) survivedPack(ctx context.Context, oid storage.OID, tid st
 		if x.unpacked || tid > x.horizon {
 			continue
 		}
-		_, err := retry(ctx, v, x, func() (storage.Revision, error) { return x.Timed().LoadBefore(ctx, oid, x.horizon+1) })
+		_, err := retry(ctx, v, x, func() (storage.Revision, error) { return x.Storage().LoadBefore(ctx, oid, x.horizon+1) })
 		switch {
 		case err == nil:
 			return true, true

@@ -13,6 +13,8 @@ import (
 // Mirror is the mirror whose replicas are verified. Its methods are safe for concurrent use.
 type Mirror interface {
 	compare.Env
+	// PackTimeout returns the timeout of a call that may read an entire storage.
+	PackTimeout() time.Duration
 	// View returns the replicas that serve reads now.
 	View() View
 	// Membership returns the current membership record.
@@ -73,10 +75,8 @@ type Result struct {
 type Replica interface {
 	// Name returns the name of the backend.
 	Name() string
-	// Storage returns the storage, with its optional interfaces and without deadlines.
+	// Storage returns the storage, with its optional interfaces and a timeout on each call.
 	Storage() storage.Storage
-	// Timed returns the storage with the read timeout on each step, and no optional interfaces.
-	Timed() storage.Storage
 	// Failed reports whether the mirror has stopped using the replica.
 	Failed() bool
 	// Fail takes the replica out of service, without marking it as damaged.

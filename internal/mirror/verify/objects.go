@@ -173,7 +173,7 @@ func (v *verification) revisionOf(ctx context.Context, x *side, row compare.Row,
 	case alone:
 		return storage.Revision{Serial: serial}, nil
 	}
-	return retry(ctx, v, x, func() (storage.Revision, error) { return x.Timed().LoadBefore(ctx, row.OID, before) })
+	return retry(ctx, v, x, func() (storage.Revision, error) { return x.Storage().LoadBefore(ctx, row.OID, before) })
 }
 
 // revisionDigest returns a digest of the data and the serial of a revision.
@@ -213,7 +213,7 @@ func (v *verification) blameIndex(ctx context.Context, votes []vote, serials []s
 	latest := slices.Max(serials)
 	var data []byte
 	for i, b := range votes {
-		r, err := retry(ctx, v, b.side, func() (storage.Record, error) { return compare.RecordAt(ctx, b.side.Timed(), oid, latest) })
+		r, err := retry(ctx, v, b.side, func() (storage.Record, error) { return compare.RecordAt(ctx, b.side.Storage(), oid, latest) })
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}

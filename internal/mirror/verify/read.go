@@ -108,7 +108,7 @@ func (v *verification) openLog(ctx context.Context, x *side, from, through stora
 	if !v.opts.Blobs {
 		ctx, check = loadhint.CheckBlobs(ctx)
 	}
-	return compare.NewCursor(ctx, x.Timed().Iterate(ctx, from, through), func(txn *storage.Transaction) *storage.Transaction {
+	return compare.NewCursor(ctx, x.Storage().Iterate(ctx, from, through), func(txn *storage.Transaction) *storage.Transaction {
 		if txn.TID <= v.skip.through {
 			return nil
 		}

@@ -79,7 +79,7 @@ func (v *verification) loadObject(ctx context.Context, oid storage.OID) ([]byte,
 		if v.wrong[x.Name()] {
 			continue
 		}
-		rev, err := x.Timed().LoadBefore(ctx, oid, v.report.Through+1)
+		rev, err := x.Storage().LoadBefore(ctx, oid, v.report.Through+1)
 		switch {
 		case err == nil:
 			return rev.Data, v.pace(ctx, int64(len(rev.Data)))

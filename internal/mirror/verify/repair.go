@@ -310,7 +310,7 @@ func (c recordCopy) overwrite(ctx context.Context, locked Locked, good []byte, o
 		if err != nil {
 			return saved, err
 		}
-		now, err := compare.RecordAt(ctx, c.replica.Timed(), oid, tid)
+		now, err := compare.RecordAt(ctx, c.replica.Storage(), oid, tid)
 		if err == nil && !bytes.Equal(now.Data, good) {
 			err = &storage.CorruptError{Storage: c.replica.Storage().Name(), Offset: -1, OID: oid, TID: tid, Reason: "record still differs after repair"}
 		}
@@ -325,7 +325,7 @@ type recordCopies []recordCopy
 func readCopies(ctx context.Context, locked Locked, oid storage.OID, tid storage.TID) (copies recordCopies) {
 	live := locked.Live()
 	results := locked.Read(ctx, live, func(ctx context.Context, r Replica) (any, error) {
-		record, damaged, err := compare.CheckedRecordAt(ctx, r.Timed(), oid, tid)
+		record, damaged, err := compare.CheckedRecordAt(ctx, r.Storage(), oid, tid)
 		if err != nil {
 			return nil, err
 		}

@@ -177,7 +177,7 @@ func readBlobCopy(ctx context.Context, r Replica, oid storage.OID, tid storage.T
 			return c, err
 		}
 	}
-	record, err := compare.RecordAt(ctx, r.Timed(), oid, tid)
+	record, err := compare.RecordAt(ctx, r.Storage(), oid, tid)
 	if err != nil {
 		return c, err
 	}

@@ -134,7 +134,7 @@ func (v *verification) run(ctx context.Context) error {
 		return err
 	}
 	if v.opts.Progress != nil {
-		v.gauge.objects, v.gauge.bytes = compare.SizeOf(ctx, v.mirror, v.sides[0].Replica)
+		v.gauge.objects, v.gauge.bytes = compare.SizeOf(ctx, v.sides[0].Replica)
 	}
 	v.beginSurvey(ctx)
 	var err error
@@ -194,7 +194,7 @@ func (v *verification) start(ctx context.Context) error {
 		v.report.Backends = append(v.report.Backends, r.Name())
 		x := &side{Replica: r, unpacked: slices.Contains(membership.Unpacked, r.Name())}
 		v.sides = append(v.sides, x)
-		horizon, err := retry(ctx, v, x, func() (storage.TID, error) { return compare.PackHorizon(ctx, x.Timed()) })
+		horizon, err := retry(ctx, v, x, func() (storage.TID, error) { return compare.PackHorizon(ctx, x.Storage()) })
 		if err != nil {
 			v.readFailed(ctx, x, err)
 		}

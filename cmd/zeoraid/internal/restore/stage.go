@@ -12,7 +12,6 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/staging"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/transfer"
 	"github.com/zeoraid/raidstorage/config"
-	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/format/savedlog"
@@ -146,7 +145,7 @@ func records(ctx context.Context, log storage.Storage, through storage.TID, tole
 		}
 	}
 	if tolerate == nil {
-		transactions = compare.Verified(ctx, log, deadline.Policy{}, open)
+		transactions = compare.Verified(ctx, log, open)
 	}
 	return func(yield func(storage.Record, error) bool) {
 		for rec, err := range staging.Records(transactions) {

@@ -1,0 +1,208 @@
+package raidstorage
+
+import (
+	"context"
+	"errors"
+	"io"
+	"slices"
+
+	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/base/loadhint"
+	"github.com/zeoraid/raidstorage/internal/base/readers"
+	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/guard"
+)
+
+// A blob is read from any backend that has it (rule V9). A backend that hangs is faulted as in any read. One that
+// returns an error is faulted only if another backend does better: the blobs can be unreadable everywhere, as after
+// a change of their owner, and commits without blobs must then continue.
+
+// OpenBlob implements [BlobLoader]. If a backend fails or lacks the blob, even in the middle of it, another one
+// continues. [Timeouts.Read] applies to the opening and to each read.
+func (m *Mirror) OpenBlob(ctx context.Context, oid OID, serial TID) (io.ReadCloser, error) {
+	v := m.view.Load()
+	if serial > v.last {
+		return nil, &NotFoundError{OID: oid, Serial: serial}
+	}
+	if err := supports[BlobLoader](m); err != nil {
+		return nil, err
+	}
+	if r := loadhint.ReplicaOf(ctx); r != nil && len(v.sessions) > 0 {
+		if r.Count = len(v.sessions); r.Index < 0 {
+			return nil, &NotFoundError{OID: oid, Serial: serial}
+		}
+		return v.sessions[r.Index%r.Count].storage.OpenBlob(loadhint.WithReplica(ctx, nil), oid, serial)
+	}
+	search := &blobSearch{m: m, purpose: guard.Serve, id: compare.BlobID{OID: oid, TID: serial}}
+	blob, err := read(ctx, m, v, guard.OpBlob, func(s *session, st *guard.Storage) (io.ReadCloser, error) {
+		blob, err := st.OpenBlob(ctx, oid, serial)
+		search.note(s, err)
+		return blob, err
+	})
+	switch {
+	case err == nil:
+		return search.found(ctx, blob), nil
+	case !errtype.Is[*NotFoundError](err) || search.lacking == nil:
+		return nil, err
+	}
+	search.expected = search.needsBlob(ctx)
+	if blob, err = search.open(ctx); search.expected && errtype.Is[*NotFoundError](err) {
+		m.noteUnreadBlob(search.id)
+	}
+	return blob, err
+}
+
+// withBlobFallback returns r, a record of s, with a blob that is read from another backend if s lacks it or fails. If no
+// backend has it, opening calls lost, unless that is nil.
+func (s *session) withBlobFallback(purpose guard.Purpose, r Record, lost func(compare.BlobID)) Record {
+	open, id := r.OpenBlob, compare.BlobID{OID: r.OID, TID: r.TID} // capturing r would allocate for each record
+	if open == nil {
+		return r
+	}
+	r.OpenBlob = func(ctx context.Context) (io.ReadCloser, error) {
+		search := &blobSearch{m: s.m, purpose: purpose, id: id, expected: true, source: s, openSource: open}
+		blob, err := search.open(ctx)
+		if errtype.Is[*NotFoundError](err) {
+			if s.m.verifier.SuspectBlob(id); lost != nil {
+				lost(id)
+			}
+		}
+		return blob, err
+	}
+	return r
+}
+
+// blobSearch is the reading of one blob. It asks each backend at most once.
+type blobSearch struct {
+	m        *Mirror
+	purpose  guard.Purpose
+	id       compare.BlobID
+	expected bool // the record is known to have a blob
+
+	// The backend that has supplied the record, if any, and the record's own function.
+	source     *session
+	openSource func(context.Context) (io.ReadCloser, error)
+
+	asked   []*session // the last one supplies the blob, if any does
+	lacking *session   // a backend that has answered that it has no such blob
+	failed  []blobFailure
+}
+
+type blobFailure struct {
+	s   *session
+	err error
+}
+
+// note records the result of opening the blob on s.
+func (q *blobSearch) note(s *session, err error) {
+	q.asked = append(q.asked, s)
+	switch {
+	case errtype.Is[*NotFoundError](err):
+		q.lacking = s
+	case err != nil && !errors.Is(err, errors.ErrUnsupported):
+		q.failed = append(q.failed, blobFailure{s, err})
+	}
+}
+
+// needsBlob reports whether the record shows that it has a blob.
+func (q *blobSearch) needsBlob(ctx context.Context) bool {
+	sessions := promptFirst(q.m.view.Load().sessions, guard.OpLoad)
+	for i, s := range sessions {
+		rev, err := s.serving(i == len(sessions)-1).LoadBefore(ctx, q.id.OID, q.id.TID+1)
+		if err == nil || Classify(err) == ClassAnswer {
+			return rev.Serial == q.id.TID && compare.IsBlobRecord(rev.Data)
+		}
+	}
+	return false
+}
+
+// open returns the blob from a backend that has not been asked yet. If none has it, the error is a *NotFoundError, unless
+// one that may have it has failed.
+func (q *blobSearch) open(ctx context.Context) (io.ReadCloser, error) {
+	if blob := q.next(ctx); blob != nil {
+		return q.found(ctx, blob), nil
+	}
+	switch {
+	case ctx.Err() != nil:
+		return nil, ctx.Err()
+	case q.m.closing():
+		return nil, ErrClosed
+	case q.lacking == nil && len(q.failed) == 0:
+		return nil, &UnavailableError{Need: 1}
+	}
+	for _, f := range q.failed {
+		if q.lacking == nil || q.mayBeLost() || readers.IsLocal(f.err) {
+			return nil, &BackendError{Backend: f.s.b.cfg.Name, Op: guard.OpBlob.String(), Err: f.err}
+		}
+	}
+	q.blame(ctx) // the answer of an in-sync backend stands
+	return nil, &NotFoundError{OID: q.id.OID, Serial: q.id.TID}
+}
+
+// mayBeLost reports whether there is a reason to doubt the backend that has no such blob.
+func (q *blobSearch) mayBeLost() bool {
+	return q.expected || q.m.ledger.current().BlobPlaces[q.lacking.b.cfg.Name] == partialBlobs
+}
+
+// next opens the blob on another backend, or returns nil.
+func (q *blobSearch) next(ctx context.Context) io.ReadCloser {
+	sessions := q.m.view.Load().sessions
+	switch {
+	case q.source == nil:
+	case q.source.dead.Load(): // it may still have the only copy
+		sessions = append(slices.Clone(sessions), q.source)
+	default:
+		sessions = append([]*session{q.source}, sessions...)
+	}
+	for _, s := range promptFirst(sessions, guard.OpBlob) {
+		onlyConfirms := q.lacking != nil && !q.mayBeLost()
+		if slices.Contains(q.asked, s) || ctx.Err() != nil || onlyConfirms && !s.replica.Responds(ctx, guard.OpBlob, q.try) {
+			continue
+		}
+		blob, err := q.openOn(ctx, s)
+		if q.note(s, err); err == nil {
+			return blob
+		}
+	}
+	return nil
+}
+
+func (q *blobSearch) try(ctx context.Context, st *guard.Storage) {
+	if blob, err := st.OpenBlob(ctx, q.id.OID, q.id.TID); err == nil {
+		_ = blob.Close() // it was not read
+	}
+}
+
+func (q *blobSearch) openOn(ctx context.Context, s *session) (io.ReadCloser, error) {
+	if s == q.source {
+		return q.openSource(ctx)
+	}
+	return s.replica.For(q.purpose).OpenBlob(ctx, q.id.OID, q.id.TID)
+}
+
+// found returns a reader of blob, which the backend that was asked last has opened.
+func (q *blobSearch) found(ctx context.Context, blob io.ReadCloser) io.ReadCloser {
+	if q.lacking != nil {
+		q.m.verifier.SuspectBlob(q.id)
+	}
+	q.blame(ctx)
+	q.expected = true
+	return guard.Resuming(blob, func(failure error) io.ReadCloser {
+		if ctx.Err() != nil {
+			return nil
+		}
+		from := q.asked[len(q.asked)-1]
+		from.b.loadErrors.Add(1)
+		q.m.cfg.Logger.Warn("blob read failed midway", "backend", from.b.cfg.Name, "oid", q.id.OID, "tid", q.id.TID, "err", failure)
+		return q.next(ctx)
+	})
+}
+
+// blame faults the backends that have returned an error where another has given a valid answer.
+func (q *blobSearch) blame(ctx context.Context) {
+	for _, f := range q.failed {
+		if guard.IsFailure(ctx, f.err) && !isTimeout(f.err) && !f.s.dead.Load() {
+			f.s.replica.For(q.purpose).Blame(guard.OpBlob, f.err)
+		}
+	}
+}

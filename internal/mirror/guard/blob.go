@@ -1,0 +1,195 @@
+package guard
+
+import (
+	"context"
+	"io"
+	"io/fs"
+	"os"
+	"sync"
+	"sync/atomic"
+
+	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+var _ storage.BlobLoader = (*Storage)(nil)
+
+// OpenBlob implements [storage.BlobLoader]. The timeout applies to the call, and to each read of the blob.
+func (s *Storage) OpenBlob(ctx context.Context, oid storage.OID, serial storage.TID) (io.ReadCloser, error) {
+	loader, err := storage.Can[storage.BlobLoader](s.r.raw)
+	if err != nil {
+		return nil, err
+	}
+	return s.openBlob(ctx, func(ctx context.Context) (io.ReadCloser, error) { return loader.OpenBlob(ctx, oid, serial) })
+}
+
+// openBlob calls open with a context that lasts until the blob is closed, because its reads may depend on it.
+func (s *Storage) openBlob(ctx context.Context, open func(context.Context) (io.ReadCloser, error)) (io.ReadCloser, error) {
+	policy := s.patientPolicy()
+	if s.purpose != Maintain { // a download reports its progress, and a server that only answers checks is of no use
+		policy.Remote = nil
+	}
+	st := s.newStream(ctx, OpBlob, policy)
+	st.watchdog.Arm()
+	raw, err := await(st.ctx, s.r, OpBlob, open, func(late io.ReadCloser) { _ = late.Close() }) // it was not read
+	st.watchdog.Disarm()
+	if err = st.judge(err); err != nil {
+		st.watchdog.Stop()
+		return nil, err
+	}
+	_, plainFile := raw.(*os.File) // its reads have no timeout
+	return &blob{stream: st, raw: raw, prompt: s.r.prompt && !plainFile}, nil
+}
+
+// blob is an open blob of a backend. Close may be called during a Read.
+type blob struct {
+	*stream
+	raw     io.ReadCloser
+	prompt  bool
+	closed  atomic.Bool
+	running atomic.Int32 // reads in other goroutines
+	buf     []byte       // for reads that may be abandoned
+	hung    error        // of such a read, which may still use buf
+}
+
+// maxBlobRead limits the buffer of a blob.
+const maxBlobRead = 256 << 10
+
+// Read implements [io.Reader].
+func (b *blob) Read(p []byte) (n int, err error) {
+	switch {
+	case b.closed.Load():
+		return 0, fs.ErrClosed
+	case b.hung != nil:
+		return 0, b.hung
+	}
+	b.watchdog.Arm()
+	if b.prompt {
+		n, err = b.raw.Read(p)
+	} else {
+		n, err = b.readAbandonable(p)
+	}
+	b.watchdog.Disarm()
+	switch {
+	case err == nil || err == io.EOF:
+		return n, err
+	case b.closed.Load():
+		return n, fs.ErrClosed
+	}
+	if err = b.judge(err); b.running.Load() > 0 {
+		b.hung = err
+	}
+	return n, err
+}
+
+func (b *blob) readAbandonable(p []byte) (int, error) {
+	ctx, cancel := b.waitContext()
+	defer cancel()
+	if size := min(len(p), maxBlobRead); cap(b.buf) < size {
+		b.buf = make([]byte, size)
+	}
+	buf := b.buf[:min(len(p), cap(b.buf))]
+	b.running.Add(1)
+	n, err := abandonable(ctx, b.s.r, OpBlob, func(context.Context) (int, error) {
+		defer b.running.Add(-1)
+		return b.raw.Read(buf)
+	}, nil)
+	return copy(p, buf[:n]), err
+}
+
+// waitContext returns the context that limits a wait for the blob. A blob outlives the context that has opened it.
+func (b *blob) waitContext() (context.Context, context.CancelFunc) {
+	if b.caller.Err() == nil {
+		return b.ctx, func() {}
+	}
+	return deadline.WithTimeout(context.WithoutCancel(b.caller), b.s.r.owner.Timeouts().Read)
+}
+
+// Close implements [io.Closer]. The blob was only read, so the caller neither needs the result nor waits long for it.
+func (b *blob) Close() error {
+	if b.closed.Swap(true) {
+		return nil
+	}
+	b.watchdog.Stop()
+	if b.prompt {
+		_ = b.raw.Close()
+	} else {
+		_, _ = abandonable(b.ctx, b.s.r, OpBlob, func(context.Context) (none struct{}, _ error) { return none, b.raw.Close() }, nil)
+	}
+	return nil
+}
+
+// Resuming returns a reader of first that continues with another copy of the blob after a failure, such as a bad
+// sector. The reader may be halfway through, and a ZEO client cannot start over. next is told the failure, and
+// opens the next copy. It returns nil if there is none.
+func Resuming(first io.ReadCloser, next func(failure error) io.ReadCloser) io.ReadCloser {
+	return &resuming{blob: first, next: next}
+}
+
+type resuming struct {
+	next   func(error) io.ReadCloser
+	offset int64 // bytes read so far
+
+	mu     sync.Mutex // guards the fields below, because Close may race with Read
+	blob   io.ReadCloser
+	closed bool
+}
+
+func (b *resuming) current() (blob io.ReadCloser, closed bool) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.blob, b.closed
+}
+
+// Read implements [io.Reader].
+func (b *resuming) Read(p []byte) (int, error) {
+	for {
+		blob, _ := b.current()
+		n, err := blob.Read(p)
+		b.offset += int64(n)
+		if err == nil || err == io.EOF || !b.resume(err) {
+			return n, err
+		}
+		if n > 0 {
+			return n, nil
+		}
+	}
+}
+
+// resume reopens the blob at the current offset, and reports whether it has succeeded.
+func (b *resuming) resume(failure error) bool {
+	for {
+		if _, closed := b.current(); closed {
+			return false
+		}
+		blob := b.next(failure)
+		if blob == nil {
+			return false
+		}
+		if _, failure = io.CopyN(io.Discard, blob, b.offset); failure == nil {
+			return b.switchTo(blob)
+		}
+		_ = blob.Close() // it was only read
+	}
+}
+
+// switchTo continues with blob. It returns false if b has been closed.
+func (b *resuming) switchTo(blob io.ReadCloser) bool {
+	b.mu.Lock()
+	unused, open := blob, !b.closed
+	if open {
+		unused, b.blob = b.blob, blob
+	}
+	b.mu.Unlock()
+	_ = unused.Close() // it was only read
+	return open
+}
+
+// Close implements [io.Closer].
+func (b *resuming) Close() error {
+	b.mu.Lock()
+	b.closed = true
+	blob := b.blob
+	b.mu.Unlock()
+	return blob.Close()
+}

@@ -1,0 +1,74 @@
+package guard
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// Health checks run in the caller's goroutine, so that none starts while an earlier one hangs. They pass a
+// timeout to a function, overdue, as soon as it occurs.
+
+// exportedDisk is a backend on another host of a cluster.
+type exportedDisk interface {
+	// IsDisk reports whether that host holds the data itself, so that the mirror is its only writer.
+	IsDisk() bool
+	// AwaitDisk returns when that host has read from its disk.
+	AwaitDisk(ctx context.Context) error
+}
+
+// IsExportedDisk reports whether the backend is on another host of a cluster, and has no other writer.
+func (r *Replica) IsExportedDisk() bool {
+	exported, ok := r.raw.(exportedDisk)
+	return ok && exported.IsDisk()
+}
+
+// CheckHealth calls Check, if the storage is a [storage.Checker].
+func (r *Replica) CheckHealth(ctx context.Context, timeout time.Duration, overdue func(error)) error {
+	checker, err := storage.Can[storage.Checker](r.raw)
+	if err != nil {
+		return nil
+	}
+	_, err = probe(ctx, r, "check", timeout, overdue, func(ctx context.Context) (none struct{}, _ error) {
+		err := checker.Check(ctx)
+		if err == nil && r.IsExportedDisk() {
+			_ = r.raw.(exportedDisk).AwaitDisk(ctx) // only its timeout counts, which probe notices
+		}
+		return none, err
+	})
+	return err
+}
+
+// CheckLastTID calls LastTID, with Timeouts.Read.
+func (r *Replica) CheckLastTID(ctx context.Context, overdue func(error)) (storage.TID, error) {
+	return probe(ctx, r, "last tid", r.owner.Timeouts().Read, overdue, r.raw.LastTID)
+}
+
+func probe[T any](ctx context.Context, r *Replica, op string, timeout time.Duration, overdue func(error), fn func(context.Context) (T, error)) (T, error) {
+	wrap := func(err error) error {
+		if errors.Is(err, context.DeadlineExceeded) {
+			err = fmt.Errorf("no heartbeat for %v: %w", timeout, err)
+		}
+		return r.named(op, err)
+	}
+	return deadline.Call(ctx, deadline.Policy{Timeout: timeout}, func(ctx context.Context) (T, error) {
+		reported := make(chan struct{})
+		stop := context.AfterFunc(ctx, func() {
+			defer close(reported)
+			overdue(wrap(ctx.Err()))
+		})
+		value, err := protect(r, func() (T, error) { return fn(ctx) })
+		if !stop() {
+			<-reported
+			err = ctx.Err()
+		}
+		if err != nil {
+			err = wrap(err)
+		}
+		return value, err
+	})
+}

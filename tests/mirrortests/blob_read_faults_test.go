@@ -1,0 +1,166 @@
+package mirrortests
+
+import (
+	"context"
+	"errors"
+	"io"
+	"net"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/base/backoff"
+	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/base/readers"
+	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
+	"github.com/zeoraid/raidstorage/storagetest"
+	"github.com/zeoraid/raidstorage/zeoclient"
+	"github.com/zeoraid/raidstorage/zeoserver"
+)
+
+// Package faultmatrix has the faults of a single backend. These tests add second faults, and ZEO servers.
+
+const zodbBlobRecord = "\x80\x03cZODB.blob\nBlob\nq\x00.\x80\x03Nq\x01."
+
+func commitOneBlob(t *testing.T, m *raidstorage.Mirror, record, contents string) raidstorage.TID {
+	t.Helper()
+	return storagetest.Transact(t, m, raidstorage.Meta{}, func(txn raidstorage.Txn) error {
+		return raidstorage.StoreBlob(t.Context(), txn, 1, 0, []byte(record), strings.NewReader(contents))
+	})
+}
+
+func TestBlobsThatNoBackendCanReadDoNotCostTheQuorum(t *testing.T) {
+	scenario(t, 3, func(t *testing.T, w *world) {
+		m := w.Start()
+		tid := commitOneBlob(t, m, zodbBlobRecord, "contents")
+		for _, name := range []string{"b1", "b2", "b3"} {
+			w.Backend(name).Inject(storagetest.Fault{Call: storagetest.CallOpenBlob, Err: syscall.EACCES},
+				storagetest.Fault{Call: storagetest.CallNext, Err: syscall.EACCES, Times: 1})
+		}
+		w.SetDown(true, "b1", "b2", "b3") // they could not be reopened
+		if _, err := m.OpenBlob(t.Context(), 1, tid); !errors.Is(err, syscall.EACCES) {
+			t.Errorf("the download returned %v", err)
+		}
+		for _, err := range m.Iterate(t.Context(), 0, tid) {
+			if !errors.Is(err, syscall.EACCES) {
+				t.Errorf("the iteration returned %v", err)
+			}
+		}
+		w.MustCommit(m, 2, "without a blob")
+		w.WantInSync("b1", "b2", "b3")
+	})
+}
+
+// The backend that fails may have the only copy. Its error must not become "no such blob", and it must stay in sync.
+func TestBlobIsNotReportedMissingWhileItsOnlyHolderFails(t *testing.T) {
+	for _, lacking := range []int{0, 1} {
+		t.Run(mirrorfixture.Name(lacking), func(t *testing.T) {
+			scenario(t, 2, func(t *testing.T, w *world) {
+				w.Config.ReadPolicy = raidstorage.PrimaryFirst
+				m := w.Start()
+				tid := commitOneBlob(t, m, zodbBlobRecord, "contents")
+				w.Backend(mirrorfixture.Name(lacking)).Inject(storagetest.Fault{Call: storagetest.CallOpenBlob, Err: &raidstorage.NotFoundError{OID: 1}})
+				w.Backend(mirrorfixture.Name(1 - lacking)).Inject(storagetest.Fault{Call: storagetest.CallOpenBlob, Times: 1})
+				if _, err := m.OpenBlob(t.Context(), 1, tid); !errors.Is(err, storagetest.ErrInjected) || errtype.Is[*raidstorage.NotFoundError](err) {
+					t.Errorf("got %v, want the failure", err)
+				}
+				if got, err := mirrorfixture.ReadBlob(m.OpenBlob(t.Context(), 1, tid)); got != "contents" {
+					t.Errorf("afterwards read %q, %v", got, err)
+				}
+			})
+		})
+	}
+}
+
+// A backend that has timed out is asked last for a while. Once it answers again, it must still be asked before a blob
+// counts as absent, or Put would drop a blob that only it has.
+func TestBackendThatHungIsAskedBeforeABlobIsDropped(t *testing.T) {
+	scenario(t, 2, func(t *testing.T, w *world) {
+		w.Config.ReadPolicy = raidstorage.PrimaryFirst
+		m := w.Start()
+		tid := commitOneBlob(t, m, "any record", "contents")
+		w.Backend("b1").Inject(storagetest.Fault{Call: storagetest.CallOpenBlob, Kind: storagetest.Hang})
+		if got, err := mirrorfixture.ReadBlob(m.OpenBlob(t.Context(), 1, tid)); got != "contents" {
+			t.Fatalf("read %q, %v", got, err)
+		}
+		w.WaitState(m, "b1", raidstorage.StateInSync)
+		w.Backend("b2").Inject(storagetest.Fault{Call: storagetest.CallOpenBlob, Err: &raidstorage.NotFoundError{OID: 1}})
+		if got, err := mirrorfixture.ReadBlob(m.OpenBlob(t.Context(), 1, tid)); got != "contents" {
+			t.Errorf("read %q, %v", got, err)
+		}
+	})
+}
+
+// behindServer puts backend i behind a ZEO server that answers health checks.
+func behindServer(t *testing.T, w *mirrorfixture.World, i int, served raidstorage.Storage) {
+	t.Helper()
+	server, err := zeoserver.New(zeoserver.Config{Storages: map[string]raidstorage.Storage{"1": served}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	go server.Serve(l)
+	t.Cleanup(func() { server.Close() })
+	w.Config.Backends[i] = zeoclient.Backend(mirrorfixture.Name(i), zeoclient.Options{Addresses: []string{l.Addr().String()}})
+}
+
+func TestServerThatHangsOnlyInBlobsCostsOneTimeout(t *testing.T) {
+	t.Parallel()
+	w := mirrorfixture.NewWorld(t, 2)
+	w.Config.ReadPolicy, w.Config.Timeouts.Read = raidstorage.PrimaryFirst, time.Second
+	served := storagetest.Faulty(w.Disks[0])
+	behindServer(t, w, 0, served)
+	m := w.Start()
+	tid := commitOneBlob(t, m, zodbBlobRecord, "contents")
+	served.Inject(storagetest.Fault{Call: storagetest.CallOpenBlob, Kind: storagetest.Hang})
+	defer served.Release()
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	for range 3 {
+		if got, err := mirrorfixture.ReadBlob(m.OpenBlob(ctx, 1, tid)); got != "contents" {
+			t.Fatalf("read %q, %v", got, err)
+		}
+	}
+}
+
+// slowBlobs is a storage with a slow link, over which a blob takes 10 ms for each read.
+type slowBlobs struct{ *storagetest.FaultyStorage }
+
+type slowReads struct {
+	ctx context.Context
+	r   io.Reader
+}
+
+func (r slowReads) Read(p []byte) (int, error) {
+	if err := backoff.Sleep(r.ctx, 10*time.Millisecond); err != nil {
+		return 0, err
+	}
+	return r.r.Read(p[:min(len(p), 32<<10)])
+}
+
+func (s slowBlobs) OpenBlob(ctx context.Context, oid raidstorage.OID, serial raidstorage.TID) (io.ReadCloser, error) {
+	blob, err := s.FaultyStorage.OpenBlob(ctx, oid, serial)
+	if err != nil {
+		return nil, err
+	}
+	return readers.WithCloser(slowReads{ctx, blob}, blob), nil
+}
+
+// A ZEO client downloads a whole blob when it opens it.
+func TestDownloadThatOutlastsTheReadTimeoutIsNoFault(t *testing.T) {
+	t.Parallel()
+	w := mirrorfixture.NewWorld(t, 1)
+	w.Config.Timeouts.Read = 2 * time.Second
+	behindServer(t, w, 0, slowBlobs{storagetest.Faulty(w.Disks[0])})
+	m := w.Start()
+	contents := strings.Repeat("x", 300*32<<10) // 3 s
+	tid := commitOneBlob(t, m, zodbBlobRecord, contents)
+	if got, err := mirrorfixture.ReadBlob(m.OpenBlob(t.Context(), 1, tid)); got != contents {
+		t.Errorf("read %d of %d bytes, %v", len(got), len(contents), err)
+	}
+}
