@@ -1,6 +1,7 @@
 // Package tests groups the tests that span several packages. Nothing in or below it is public API.
 //
 //	mirrortests    black-box tests of the mirror
+//	faultmatrix    each public operation, with each fault of each call to a backend
 //	librarytests   View, Transact, Follow and Copy on every kind of storage
 //	histories      random histories of a mirror, compared with a model
 //	interop        Python's ZODB and ZEO, Zope, and the procedures of the manual
