@@ -85,7 +85,9 @@ func TestBackendThatHungIsAskedBeforeABlobIsDropped(t *testing.T) {
 		if got, err := mirrorfixture.ReadBlob(m.OpenBlob(t.Context(), 1, tid)); got != "contents" {
 			t.Fatalf("read %q, %v", got, err)
 		}
-		w.WaitState(m, "b1", raidstorage.StateInSync)
+		if err := m.Recover(t.Context(), "b1"); err != nil {
+			t.Fatal(err)
+		}
 		w.Backend("b2").Inject(storagetest.Fault{Call: storagetest.CallOpenBlob, Err: &raidstorage.NotFoundError{OID: 1}})
 		if got, err := mirrorfixture.ReadBlob(m.OpenBlob(t.Context(), 1, tid)); got != "contents" {
 			t.Errorf("read %q, %v", got, err)
