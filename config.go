@@ -157,7 +157,7 @@ type Timeouts struct {
 	Open     time.Duration // opening a backend without reported progress, or closing it; default 30 s
 	Vote     time.Duration // begin, stores and vote; default 30 s
 	Finish   time.Duration // finish, with the write of a prepared transaction, or abort; default 30 s
-	Read     time.Duration // one read; default 10 s
+	Read     time.Duration // one read, or one step of an iteration or of a blob; default 10 s
 	Register time.Duration // one operation of the membership store; default 10 s
 	// PackSettle is how long commits are blocked after a pack was requested from backends
 	// that determine their own garbage, such as ZEO servers. All of them must have started

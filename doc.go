@@ -54,6 +54,8 @@
 //     delays one commit by at most one timeout. It is removed from the in-sync set before
 //     that commit is acknowledged. It rejoins only through a resync, which copies the
 //     missing transactions while commits continue.
+//   - Such a backend delays a read by at most [Timeouts.Read], even if it ignores its context.
+//     Another backend then continues the read.
 //   - A commit whose outcome cannot be determined returns an [*OutcomeUnknownError]. The
 //     outcome is resolved, identically on all backends, before anything else commits.
 //

@@ -50,8 +50,9 @@ func MustExist(ctx context.Context) bool {
 }
 
 // StillOpening reports progress from within [Backend.Open], which restarts the
-// raidstorage.Timeouts.Open timer. ctx must be the context passed to Open, or be derived from it.
-// StillOpening does nothing if the caller of Open does not track progress.
+// raidstorage.Timeouts.Open timer. It does the same for any other long call of a mirror, such as
+// [BlobLoader.OpenBlob]. ctx must be the context of that call, or be derived from it.
+// StillOpening does nothing if the caller does not track progress.
 func StillOpening(ctx context.Context) {
 	silence.Of(ctx).Report(0)
 }

@@ -41,7 +41,9 @@ type BlobTxn interface {
 // BlobLoader is a storage that stores blobs. Its transactions implement [BlobTxn].
 type BlobLoader interface {
 	// OpenBlob opens the blob of the revision of oid that transaction serial wrote. It
-	// returns a [*NotFoundError] if there is no such blob. (ZODB: loadBlob.)
+	// returns a [*NotFoundError] if there is no such blob. A mirror limits the silence of this call and
+	// of each read, so a storage that downloads the whole blob first calls [StillOpening] meanwhile.
+	// (ZODB: loadBlob.)
 	OpenBlob(ctx context.Context, oid OID, serial TID) (io.ReadCloser, error)
 }
 
