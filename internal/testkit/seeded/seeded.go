@@ -1,4 +1,4 @@
-// Package seeded provides seeds for randomized tests. The default seed is fixed, so that a new
+// Package seeded provides seeds and sample sizes for randomized tests. The default seed is fixed, so that a new
 // failure points to the last change. RAIDSTORAGE_SEED selects another.
 package seeded
 
@@ -43,6 +43,14 @@ func Seed(t testing.TB) uint64 {
 	seed := Number(t, variable, 1)
 	t.Logf("%s=%d", variable, seed)
 	return seed
+}
+
+// Size returns the size of a test's sample: long with the build tag long, and otherwise plain.
+func Size(plain, long uint64) uint64 {
+	if longRun {
+		return long
+	}
+	return plain
 }
 
 // Histories returns how many random histories to run, and the first seed. If the environment

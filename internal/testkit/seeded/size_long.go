@@ -1,0 +1,5 @@
+//go:build long
+
+package seeded
+
+const longRun = true
