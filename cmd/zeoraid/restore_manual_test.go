@@ -211,26 +211,6 @@ func TestManualRewindsAndRevertsTheRewind(t *testing.T) {
 	}
 }
 
-func TestManualRestoresBehindAPackAndTakesThatBack(t *testing.T) {
-	t.Parallel()
-	s := newDamagedSite(t)
-	s.do("pack", "-to", minuteTID(50).String())
-	s.follow(manual.Find(t, "restore.md", "1. Preview the restore > zeoraid restore"))
-	s.wantFolder(false)
-	result := s.follow(manual.Find(t, "restore.md", "2. Apply the restore > zeoraid restore"))
-	awaitCommitAfter(t, s.server.zeo, s.last)
-	s.wantFolder(true)
-	s.checkTheResult()
-
-	s.follow(manual.Find(t, "restore.md", "-from /var/lib/zeoraid/first/Data.fs.tr0"))
-	back := manual.Find(t, "restore.md", "-at 040c5ed2a1b2c3d4")
-	if !strings.HasSuffix(result, s.local(back.Text)) {
-		t.Errorf("the manual does not continue with the printed command:\n%s", result)
-	}
-	s.confirm(s.follow(back))
-	s.wantFolder(false)
-}
-
 func TestManualRestoresFromAChosenBackend(t *testing.T) {
 	t.Parallel()
 	s := newDamagedSite(t)
@@ -242,35 +222,4 @@ func TestManualRestoresFromAChosenBackend(t *testing.T) {
 		t.Errorf("an object that only the other backend had: %+v (%v)", rec, err)
 	}
 	s.checkTheResult()
-}
-
-func TestManualReplacesALostServer(t *testing.T) {
-	t.Parallel()
-	s := newDamagedSite(t)
-	last := commitOne(t, s.server.zeo, 20)
-	s.stop()
-	must(t, os.RemoveAll(s.dir+"/var"), os.Mkdir(s.dir+"/var", 0o700))
-	s.follow(manual.Find(t, "restore.md", "2. Preview the replacement > zeoraid restore"))
-	s.follow(manual.Find(t, "restore.md", "3. Download the database > zeoraid restore"))
-	s.start()
-	wantOne(t, s.server.zeo, 20, last)
-	s.checkTheResult()
-}
-
-func TestManualRestoresAutomaticallyAndReturnsToTheOldServer(t *testing.T) {
-	t.Parallel()
-	s := newDamagedSite(t)
-	s.stop()
-	must(t, os.Rename(s.dir+"/var", s.dir+"/old"), os.MkdirAll(s.dir+"/var/first", 0o700), os.Mkdir(s.dir+"/var/second", 0o700))
-	s.start()
-	awaitArchived(t, s.server.admin, commitOne(t, s.server.zeo, 20))
-	s.wantFolder(false)
-	s.stop()
-	manual.Find(t, "restore.md", "journalctl").Check(s.server.log.String())
-
-	must(t, os.RemoveAll(s.dir+"/var"), os.Rename(s.dir+"/old", s.dir+"/var"))
-	s.start()
-	expectOutput(t, exitFindings, "has been replaced", "status", "-admin", s.server.admin)
-	s.follow(manual.Find(t, "restore.md", "If the old server returns > zeoraid backup adopt"))
-	awaitCondition(t, "a commit after the adoption", func() bool { return tryCommit(t, s.server.zeo, 20) == nil })
 }

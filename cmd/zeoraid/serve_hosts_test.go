@@ -1,77 +1,14 @@
+//go:build long || interop
+
 package main
 
 import (
-	"os"
-	"path/filepath"
-	"regexp"
 	"strings"
 	"testing"
 	"time"
 
-	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/cluster/clustertest"
-	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/daemon"
-	"github.com/zeoraid/raidstorage/config"
 )
-
-// changingSite is a site of three hosts, each with its own copy of the file. Host one is preferred as
-// the leader, and then host two.
-type changingSite struct {
-	*site
-	all   string // the file with all hosts
-	seats map[string]*clustertest.Seat
-}
-
-func newChangingSite(t *testing.T, n int) *changingSite {
-	s := &changingSite{site: newSite(t, n, "three"), seats: make(map[string]*clustertest.Seat)}
-	s.election = clustertest.New(time.Minute) // no lease expires by chance
-	addKey(t, s.conf, "<host one>", "priority 3")
-	addKey(t, s.conf, "<host two>", "priority 2")
-	text, err := os.ReadFile(s.conf)
-	if err != nil {
-		t.Fatal(err)
-	}
-	s.all = string(text)
-	return s
-}
-
-func (s *changingSite) without(host string) string {
-	return regexp.MustCompile(`(?s)<host `+host+`>.*?</host>|<filestorage of-`+host+`>.*?</filestorage>`).ReplaceAllString(s.all, "")
-}
-
-func (s *changingSite) file(host string) string { return filepath.Join(s.dir, host+".conf") }
-
-func (s *changingSite) install(text string, hosts ...string) {
-	s.t.Helper()
-	for _, host := range hosts {
-		if err := os.WriteFile(s.file(host), []byte(text), 0o600); err != nil {
-			s.t.Fatal(err)
-		}
-	}
-}
-
-func (s *changingSite) start(host string) *runningHost {
-	return s.startWith(host, s.election.Another())
-}
-
-func (s *changingSite) startWith(host string, seat *clustertest.Seat) *runningHost {
-	own := *s.site
-	own.conf, s.seats[host] = s.file(host), seat
-	h := own.start(host, func(o *daemon.Options) {
-		o.Election = func(*config.Cluster) (cluster.Seat, error) { return seat, nil }
-	})
-	h.awaitLine("zeoraid: host " + host)
-	return h
-}
-
-// wantCommand runs a command against a host, and checks its exit status and output.
-func (s *changingSite) wantCommand(host string, status int, text string, args ...string) {
-	s.t.Helper()
-	got, out, errors := runContext(s.t.Context(), append(args, "-admin", s.ports[host+" admin"])...)
-	if got != status || !strings.Contains(out+errors, text) {
-		s.t.Fatalf("%v: exit status %d, want %d and %q:\n%s%s", args, got, status, text, out, errors)
-	}
-}
 
 // The leader dies after each write of a change. The standby, whose file is never updated, takes over
 // with the backends of the membership record.

@@ -1,3 +1,5 @@
+//go:build long
+
 package main
 
 import (
@@ -5,15 +7,6 @@ import (
 	"strings"
 	"testing"
 )
-
-// awaitStatusText waits until zeoraid status has the exit status, and prints text.
-func awaitStatusText(t *testing.T, s *server, status int, text string) {
-	t.Helper()
-	awaitCondition(t, "a status with "+text, func() bool {
-		got, out, errs := runContext(t.Context(), "status", "-admin", s.admin)
-		return got == status && strings.Contains(out+errs, text)
-	})
-}
 
 // Without rule O4: An operator restores B1 to the time before an accident, and the supervisor starts
 // the server. B1 is resynced, which undoes hours of restoring. On a new machine, the restore is

@@ -1,3 +1,5 @@
+//go:build long
+
 package main
 
 import (
@@ -17,19 +19,6 @@ func (s *site) switchTo(next *runningHost) {
 		s.t.Fatalf("switchover: %d, %s%s", status, out, errors)
 	}
 	next.awaitLine("zeoraid: ready: zeo " + s.ports[next.name+" zeo"])
-}
-
-// startBoth starts two hosts, and returns when one of them leads.
-func (s *site) startBoth() (leader, standby *runningHost) {
-	one, two := s.start("one", nil), s.start("two", nil)
-	one.awaitLine("zeoraid: host one")
-	two.awaitLine("zeoraid: host two")
-	select {
-	case <-one.lines:
-		return one, two
-	case <-two.lines:
-		return two, one
-	}
 }
 
 func (h *runningHost) awaitLog(text string) {

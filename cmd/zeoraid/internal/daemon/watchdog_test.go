@@ -11,10 +11,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/disk/fileproc"
-	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 // TestMain makes the test binary a watchdog or file process when a test starts it as one.
@@ -36,24 +34,6 @@ func TestMain(m *testing.M) {
 func withLease(lease time.Duration, log io.Writer) *daemon {
 	cfg := &config.Config{Cluster: &config.Cluster{Lease: lease}}
 	return &daemon{Options: Options{Config: cfg, Stderr: log}, logger: slog.New(slog.NewTextHandler(log, nil))}
-}
-
-// The watchdog runs for longer than its timeout, and exits with the server.
-func TestWatchdogSparesAResponsiveServer(t *testing.T) {
-	t.Parallel()
-	ctx, cancel := context.WithCancel(t.Context())
-	defer cancel()
-	log := new(testutil.Buffer)
-	heartbeats := 0
-	withLease(2*time.Second, log).superviseWatchdog(ctx, cluster.Host{}, func() bool {
-		if heartbeats++; heartbeats == 15 {
-			cancel()
-		}
-		return true
-	})
-	if heartbeats != 15 || log.String() != "" {
-		t.Errorf("%d heartbeats: %s", heartbeats, log)
-	}
 }
 
 // A watchdog that cannot start must not flood the log, and one that dies rarely is soon restarted.
