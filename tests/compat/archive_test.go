@@ -1,3 +1,5 @@
+//go:build long || interop
+
 package compat
 
 import (
@@ -169,15 +171,6 @@ func (a *testArchive) timeline() archive.Timeline {
 		a.t.Fatalf("timelines %+v, %v", all, err)
 	}
 	return all[0]
-}
-
-// openFile opens Data.fs and blobs in dir until the test ends.
-func openFile(t *testing.T, dir string) *filestorage.Storage {
-	t.Helper()
-	s, err := filestorage.Open(t.Context(), filepath.Join(dir, "Data.fs"), filestorage.Options{BlobDir: filepath.Join(dir, "blobs")})
-	must(t, err)
-	t.Cleanup(func() { s.Close() })
-	return s
 }
 
 func newArchiver(t *testing.T, dir string, opts archive.Options) *archive.Archiver {

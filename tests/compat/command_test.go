@@ -1,10 +1,14 @@
+//go:build long || interop
+
 package compat
 
 import (
 	"bytes"
 	"context"
+	"encoding/json"
 	"errors"
 	"flag"
+	"os"
 	"os/exec"
 	"regexp"
 	"strings"
@@ -62,14 +66,6 @@ func runIn(t *testing.T, dir string, want int, args ...string) (stdout, stderr s
 	return out.String(), errs.String()
 }
 
-// must ends the test if err is not nil.
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
-
 // program returns a function that runs the command at path.
 func program(t *testing.T, path string) func(args ...string) (status int, stdout string) {
 	return func(args ...string) (int, string) {
@@ -118,4 +114,15 @@ func TestFlags(t *testing.T) {
 	}
 	list()
 	keep(t, "flags", now)
+}
+
+func readJSON(t *testing.T, path string, into any) {
+	t.Helper()
+	text, err := os.ReadFile(path)
+	if err == nil {
+		err = json.Unmarshal(text, into)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
 }

@@ -5,7 +5,7 @@
 // the decisions, staged data and saved histories of a restore, the state of a cluster and of its embedded
 // etcd, the certificates derived from its secret and their limits, zeoraid-undelete and its journal, the
 // proofs of the admin token, and the protocols between hosts, for caching proxies and for read-ahead.
-// The tests of clusters and of Python need the build tag interop.
+// The tests that run zeoraid need the build tag long or interop, and those of clusters and of Python need interop.
 //
 // Each directory in testdata is named after a release and was produced by that release.
 // It holds listings, with one promise per line, and stored state. Additions pass, except for

@@ -1,7 +1,6 @@
 package compat
 
 import (
-	"encoding/json"
 	"os"
 	"path/filepath"
 	"slices"
@@ -99,17 +98,6 @@ func listing(t *testing.T, path string) (lines []string) {
 		}
 	}
 	return lines
-}
-
-func readJSON(t *testing.T, path string, into any) {
-	t.Helper()
-	text, err := os.ReadFile(path)
-	if err == nil {
-		err = json.Unmarshal(text, into)
-	}
-	if err != nil {
-		t.Fatal(err)
-	}
 }
 
 // TestWithdrawnLinesWereReleased rejects exceptions that match no released line.
