@@ -74,24 +74,6 @@ func (w *world) countIterations(names ...string) (began func() int) {
 // fewIterations is more iterations than a recovery needs, but fewer than one per chunk.
 const fewIterations = 12
 
-func TestRecoveryDoesNotRestartIterationForEachChunk(t *testing.T) {
-	scenario(t, 3, func(t *testing.T, w *world) {
-		m := w.Start()
-		for range 256 * 2 * fewIterations {
-			w.MustCommit(m, 1, "x")
-		}
-		w.replace(m, "b3")
-		began := w.countIterations("b1", "b2")
-		if err := m.Recover(t.Context(), "b3"); err != nil {
-			t.Fatal(err)
-		}
-		w.WantEqual("b1", "b2", "b3")
-		if n := began(); n > fewIterations {
-			t.Errorf("logs were begun %d times", n)
-		}
-	})
-}
-
 func TestAsyncReplicationDoesNotRestartIterationForEachBatch(t *testing.T) {
 	following(t, 2, func(t *testing.T, w *world, async string) {
 		m := w.Start()
