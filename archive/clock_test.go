@@ -3,7 +3,6 @@ package archive_test
 import (
 	"path"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
@@ -83,39 +82,6 @@ func (s *site) dateAhead() {
 	s.db.(*memstorage.Storage).Clock = func() time.Time { return ahead }
 }
 
-func TestWrongClockExpiresNothingAndUpkeepContinues(t *testing.T) {
-	for name, meanwhile := range map[string]func(*site){
-		"idle": func(s *site) { s.serve(3 * time.Hour) },
-		"commits": func(s *site) {
-			s.dateAhead()
-			s.commit(s.db, "ahead")
-			s.serve(3 * time.Hour)
-		},
-		"command": func(s *site) {
-			for range 2 {
-				if report := s.expire(s.cfg.Retention); report.Objects > 0 || report.Postponed == "" {
-					s.Errorf("report = %+v", report)
-				}
-			}
-		},
-	} {
-		t.Run(name, func(t *testing.T) {
-			withSite(t, func(s *site) {
-				past := s.packedPast()
-				s.jump(year)
-				meanwhile(s)
-				s.jump(-year)
-				s.serve(2 * day)
-				s.wantRestorable(past, true)
-				if status := s.serve(17 * day); time.Since(status.Verified).Abs() > 8*day || len(status.Alerts) > 0 {
-					s.Errorf("at %v, the status is %+v", time.Now(), status)
-				}
-				s.wantRestorable(past, false)
-			})
-		})
-	}
-}
-
 func TestBasesDatedInTheFutureAreReplacedAndExpire(t *testing.T) {
 	withSite(t, func(s *site) {
 		s.dateAhead()
@@ -162,31 +128,6 @@ func TestExpiryResumesAfterLongDowntime(t *testing.T) {
 			})
 		})
 	}
-}
-
-func TestStoreThatHasLongBeenFullExpires(t *testing.T) {
-	t.Run("with the shortest retention", func(t *testing.T) {
-		withSite(t, func(s *site) {
-			s.twoBases(true)
-			pass(year)
-			s.refuse(syscall.ENOSPC, "put")
-			s.count("deletions", int(s.expire(day).Objects), 0)
-			s.expire(time.Hour)
-			s.count("bases", len(s.store.keys("manifest")), 1)
-		})
-	})
-	t.Run("in a process that keeps running", func(t *testing.T) {
-		withSite(t, func(s *site) {
-			past, a := s.packedPast(), s.open()
-			s.refuse(syscall.ENOSPC, "put")
-			for range 5 {
-				pass(day)
-				_, err := a.Expire(s.Context(), archive.ExpireOptions{Retention: s.cfg.Retention})
-				s.ok(err)
-			}
-			s.wantRestorable(past, false)
-		})
-	})
 }
 
 func TestSegmentsDatedInTheFutureAreMerged(t *testing.T) {

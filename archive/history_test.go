@@ -25,7 +25,7 @@ import (
 // exactly, and that no other restores wrongly. RAIDSTORAGE_ARCHIVE_HISTORIES sets their number.
 func TestRandomHistories(t *testing.T) {
 	t.Parallel()
-	count, first := seeded.Histories(t, "RAIDSTORAGE_ARCHIVE_HISTORIES", 3)
+	count, first := seeded.Histories(t, "RAIDSTORAGE_ARCHIVE_HISTORIES", seeded.Size(1, 3))
 	for seed := first; seed < first+count; seed++ {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

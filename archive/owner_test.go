@@ -273,7 +273,7 @@ func TestSourceThatAPackHasLeftNoArchivedTransactionKeepsItsArchive(t *testing.T
 // commits, restarts and has outages. No adoption is made during an outage, so production must win.
 func TestOwnerHistories(t *testing.T) {
 	t.Parallel()
-	count, first := seeded.Histories(t, "RAIDSTORAGE_ARCHIVE_HISTORIES", 10)
+	count, first := seeded.Histories(t, "RAIDSTORAGE_ARCHIVE_HISTORIES", seeded.Size(2, 10))
 	for seed := first; seed < first+min(count, 200); seed++ {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) { playOwners(newSite(t, archive.Options{}), rand.New(rand.NewPCG(seed, 2))) })

@@ -3,31 +3,19 @@ package cluster_test
 import (
 	"context"
 	"errors"
-	"flag"
 	"fmt"
 	"log/slog"
-	"os"
 	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 
-	"go.uber.org/goleak"
-
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/cluster/clustertest"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
-
-func TestMain(m *testing.M) {
-	if role := os.Getenv(watchdogRoleEnv); role != "" {
-		os.Exit(runRole(role))
-	}
-	_ = flag.Set("test.parallel", "8") // the watchdog tests only wait; the command line overrides this
-	goleak.VerifyTestMain(m)
-}
 
 const lease = 3 * time.Second
 

@@ -1,12 +1,18 @@
+//go:build long
+
 package cluster_test
 
 import (
 	"context"
+	"flag"
 	"fmt"
 	"io"
 	"os"
 	"os/exec"
+	"testing"
 	"time"
+
+	"go.uber.org/goleak"
 
 	"github.com/zeoraid/raidstorage/cluster"
 )
@@ -15,6 +21,14 @@ import (
 const watchdogRoleEnv = "RAIDSTORAGE_KEPT"
 
 const watchdogTimeout = 2 * time.Second
+
+func TestMain(m *testing.M) {
+	if role := os.Getenv(watchdogRoleEnv); role != "" {
+		os.Exit(runRole(role))
+	}
+	_ = flag.Set("test.parallel", "8") // the watchdog tests only wait; the command line overrides this
+	goleak.VerifyTestMain(m)
+}
 
 // runRole is the main function of such a process. A server prints a line for each heartbeat, and
 // exits when its standard input is closed. A "resting" server is allowed to hang.

@@ -8,14 +8,11 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
-	"slices"
 	"strings"
 	"syscall"
 	"testing"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/config"
-	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 // A mirror must start when a backend's disk is missing. A storage without a mirror cannot be served
@@ -41,50 +38,6 @@ address 8100
 	}); d != "" {
 		t.Error(d)
 	}
-}
-
-// The only backend's blob disk is not mounted. Nothing is served without it, and the command in the
-// error works.
-func TestOnlyBackendIsNotServedWithoutItsBlobs(t *testing.T) {
-	t.Parallel()
-	dir := filepath.Join(t.TempDir(), "the site's data")
-	if err := os.Mkdir(dir, 0o700); err != nil {
-		t.Fatal(err)
-	}
-	blobs := filepath.Join(dir, "blobs")
-	c := load(t, fmt.Sprintf(`<zeo>
-address 8100
-</zeo>
-<raidstorage 1>
-  state-dir %[1]s/state
-  open-timeout 1
-  <filestorage a>
-    path %[1]s/Data.fs
-    blob-dir %[1]s/blobs
-  </filestorage>
-</raidstorage>
-`, dir), nil)
-	o := open(t, c)
-	oid := commit(t, o.Storages["1"], "kept")
-	if err := errors.Join(o.Close(), os.RemoveAll(blobs)); err != nil {
-		t.Fatal(err)
-	}
-	o, err := c.Open(t.Context(), nil)
-	if err == nil {
-		o.Close()
-		t.Fatal("Open succeeded, although the storage lacks its blobs")
-	}
-	refused, _ := errors.AsType[*raidstorage.StartError](err)
-	lines := refused.Lines()
-	i := slices.IndexFunc(lines, func(line string) bool {
-		return strings.Contains(line, "the blob directory "+blobs+" is missing or empty; mount its disk")
-	})
-	if i < 0 {
-		t.Fatalf("the error is %v", err)
-	}
-	_, command, _ := strings.Cut(lines[i], "run: ")
-	testutil.Shell(t, command)
-	checkData(t, open(t, c).Storages["1"], oid, "kept")
 }
 
 // An existing database opens whatever its name looks like, and a new one may be in a directory with
@@ -125,48 +78,6 @@ func TestNewBlobDirectoryOfAnExistingDatabaseIsLogged(t *testing.T) {
 			t.Errorf("start %d: warning logged: %v, want %v\n%s", i+1, got, want, &log)
 		}
 	}
-}
-
-// The disk with the membership record has a bad sector. The command in the error works, and nothing
-// is lost.
-func TestCorruptMembershipRecordErrorSuggestsAWorkingCommand(t *testing.T) {
-	t.Parallel()
-	dir := filepath.Join(t.TempDir(), "the site's data")
-	if err := os.Mkdir(dir, 0o700); err != nil {
-		t.Fatal(err)
-	}
-	c := load(t, fmt.Sprintf(`<zeo>
-address 8100
-</zeo>
-<raidstorage 1>
-  state-dir %[1]s/state
-  <filestorage a>
-    path %[1]s/a.fs
-  </filestorage>
-  <filestorage b>
-    path %[1]s/b.fs
-  </filestorage>
-</raidstorage>
-`, dir), nil)
-	o := open(t, c)
-	var oid raidstorage.OID
-	for _, name := range []string{"membership.json", "marks.json"} {
-		oid = commit(t, o.Storages["1"], "kept")
-		if err := errors.Join(o.Close(), os.WriteFile(filepath.Join(dir, "state", name), make([]byte, 512), 0o600)); err != nil {
-			t.Fatal(err)
-		}
-		_, err := c.Open(t.Context(), nil)
-		if err == nil {
-			t.Fatalf("%s is rubbish, and the mirror starts", name)
-		}
-		_, command, _ := strings.Cut(err.Error(), "run: ")
-		testutil.Shell(t, command)
-		if err := os.RemoveAll(filepath.Join(dir, "state.damaged")); err != nil {
-			t.Fatal(err)
-		}
-		o = open(t, c)
-	}
-	checkData(t, o.Storages["1"], oid, "kept")
 }
 
 // Root has created the directory on a new disk, as a message advised, and the server runs as

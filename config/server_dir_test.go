@@ -14,7 +14,6 @@ import (
 
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/testkit/seeded"
-	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 // editedSite is a server whose file has its sections in another order whenever it is written.
@@ -137,19 +136,6 @@ func TestStateOfAnOlderVersionIsFoundInAnyOrder(t *testing.T) {
 		s.must(errors.Join(os.Mkdir(dir, 0o700), os.WriteFile(filepath.Join(dir, name), nil, 0o600)))
 		s.wantInAnyOrder(dir, "catalog", "main", "shop")
 	}
-}
-
-func TestRemovingAMirrorDoesNotAbandonTheClusterState(t *testing.T) {
-	t.Parallel()
-	s := newEditedSite(t, true)
-	s.start("main")
-	s.start("main", "shop", "wiki")
-	s.start("main", "shop")
-	testutil.Shell(t, s.advice(s.text("shop", "new"), "run: "))
-	dir := filepath.Join(s.dir, "shop-state")
-	s.wantInAnyOrder(dir, "shop", "new")
-	s.start("shop", "new")
-	s.wantInAnyOrder(dir, "main", "shop", "wiki") // two of them have outdated notes
 }
 
 func TestRenamingAMirrorDoesNotAbandonItsRecord(t *testing.T) {

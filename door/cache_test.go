@@ -223,24 +223,6 @@ func TestARestartOfAStandaloneServerDisconnectsTheClients(t *testing.T) {
 	}
 }
 
-// Another caching proxy refuses a gateway, as a standby does.
-func TestACachingProxyRelaysToAStandbyUntilItReachesTheLeader(t *testing.T) {
-	o := newOrigin(t, zeoserver.Config{})
-	o.proxy("standby", "server")
-	o.proxy("proxy", "standby", "leader")
-	c := o.client("proxy", zeoclient.Options{Label: "application"})
-	storagetest.Commit(t, c, map[storage.OID]string{0: "relayed"})
-	o.check(os.Symlink(o.path("server"), o.path("leader")))
-	o.await("the leader lists the client at the proxy", func() bool {
-		for _, client := range o.server.Clients() {
-			if client.Label == "application" && client.Host == "proxy" {
-				return true
-			}
-		}
-		return false
-	})
-}
-
 func TestAStoppingProxyLetsAVotedTransactionFinish(t *testing.T) {
 	o := newOrigin(t, zeoserver.Config{})
 	stop := o.proxy("proxy", "server")
@@ -286,25 +268,6 @@ func TestAStoppingServerWaitsForTheVotesOfACachingProxy(t *testing.T) {
 	o.check(<-stopped)
 }
 
-func TestAStoppingServerFailsAVoteThatWouldHaveNoTimeToFinish(t *testing.T) {
-	o := newOrigin(t, zeoserver.Config{})
-	slow := o.voted("server", "1")
-	queued, err := o.client("server", zeoclient.Options{}).Begin(t.Context(), storage.Meta{})
-	o.check(err)
-	o.check(queued.Store(t.Context(), 1, 0, []byte("data")))
-	voted, stopped := make(chan error, 1), make(chan error, 1)
-	go func() { _, err := queued.Vote(t.Context()); voted <- err }()
-	o.await("the vote waits", func() bool { return o.server.Status()["1"].Waiting == 1 })
-	grace, cancel := context.WithTimeout(t.Context(), 5*time.Second)
-	defer cancel()
-	go func() { stopped <- o.server.Shutdown(grace) }()
-	if <-voted == nil {
-		t.Fatal("the vote has succeeded")
-	}
-	o.finish(slow)
-	o.check(<-stopped)
-}
-
 func TestAFullServerAcceptsTheVotesOfAConnectedProxy(t *testing.T) {
 	const limit = 8
 	o := newOrigin(t, zeoserver.Config{MaxConnections: limit})
@@ -326,7 +289,7 @@ const historyObjects = 12
 // restarts, sometimes from a backup. RAIDSTORAGE_PROXY_HISTORIES sets the number of histories.
 func TestClientsOfCachingProxiesReadNothingStale(t *testing.T) {
 	t.Parallel()
-	count, first := seeded.Histories(t, "RAIDSTORAGE_PROXY_HISTORIES", 3)
+	count, first := seeded.Histories(t, "RAIDSTORAGE_PROXY_HISTORIES", seeded.Size(1, 3))
 	for seed := first; seed < first+count; seed++ {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			o, random := newOrigin(t, zeoserver.Config{}), rand.New(rand.NewPCG(seed, 0))

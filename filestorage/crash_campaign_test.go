@@ -1,4 +1,4 @@
-//go:build linux
+//go:build long && linux
 
 package filestorage_test
 
@@ -215,7 +215,7 @@ func (tr *crashTrial) fail(t *testing.T, err error) {
 	if saveErr := saveRecord(kept, tr.ops); saveErr != nil {
 		err = errors.Join(err, saveErr)
 	}
-	t.Errorf("workload %s, seed %d: %v\nagain: %s=%s %s=%s %s=%d go test -run '^TestCrashCampaign$' ./filestorage",
+	t.Errorf("workload %s, seed %d: %v\nagain: %s=%s %s=%s %s=%d go test -tags long -run '^TestCrashCampaign$' ./filestorage",
 		tr.workload, tr.seed, err, envReplay, kept, envWorkload, tr.workload, envSeed, tr.seed)
 }
 

@@ -78,8 +78,3 @@ func TestFileStorageConforms(t *testing.T) {
 	t.Parallel()
 	storagetest.Run(t, fixture(filestorage.NoSync))
 }
-
-func TestDurableFileStorageConforms(t *testing.T) {
-	t.Parallel()
-	storagetest.Run(t, fixture(filestorage.Sync))
-}

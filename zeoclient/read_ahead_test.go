@@ -176,7 +176,7 @@ const ringSize = 60
 
 func TestReadAheadMatchesTheStorage(t *testing.T) {
 	t.Parallel()
-	count, first := seeded.Histories(t, "RAIDSTORAGE_READ_AHEAD", 2)
+	count, first := seeded.Histories(t, "RAIDSTORAGE_READ_AHEAD", seeded.Size(1, 2))
 	for seed := first; seed < first+count; seed++ {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) { runAheadHistory(t, seed) })
 	}

@@ -46,7 +46,7 @@ func TestWriteOnceBucketConfirmsOnlyTheSameContents(t *testing.T) {
 // overtake the archive, so that bases are interrupted too.
 func TestWriteOnceHistories(t *testing.T) {
 	t.Parallel()
-	count, first := seeded.Histories(t, "RAIDSTORAGE_ARCHIVE_HISTORIES", 3)
+	count, first := seeded.Histories(t, "RAIDSTORAGE_ARCHIVE_HISTORIES", seeded.Size(1, 3))
 	for seed := first; seed < first+count; seed++ {
 		withBucket(t, fmt.Sprint("seed ", seed), func(t *testing.T, b *bucket) { newHistory(t, b, seed).play() })
 	}

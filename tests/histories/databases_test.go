@@ -27,7 +27,6 @@ import (
 // RAIDSTORAGE_PACK_HISTORIES sets the number of histories, and RAIDSTORAGE_PACK_SEED replays one.
 
 const (
-	dbHistories    = 12                     // the default number
 	dbStep         = 100 * time.Millisecond // the usual simulated time between two events
 	dbStall        = 30 * time.Second       // the longest for which a pack is stalled
 	dbRecoveryTime = 30 * time.Second       // for failed backends to return, and interrupted packs to be repeated
@@ -35,7 +34,7 @@ const (
 
 func TestPropertyDatabases(t *testing.T) {
 	t.Parallel()
-	count, first := seeded.Histories(t, "RAIDSTORAGE_PACK_HISTORIES", dbHistories)
+	count, first := seeded.Histories(t, "RAIDSTORAGE_PACK_HISTORIES", seeded.Size(2, 12))
 	if seed, ok := seeded.Env(t, "RAIDSTORAGE_PACK_SEED"); ok {
 		count, first = 1, seed
 	}

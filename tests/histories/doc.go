@@ -16,7 +16,8 @@
 //	kill_*      processes that are killed while they commit or pack
 //	link_*      an asynchronous replica behind a slow, lossy link
 //
-// By default, each test plays a fixed sample of at most a hundred seeds. RAIDSTORAGE_HISTORIES,
+// The kills and the slow scenarios need the build tag long. By default, each test plays a fixed sample
+// of at most a hundred seeds, and a smaller one without that tag. RAIDSTORAGE_HISTORIES,
 // RAIDSTORAGE_PACK_HISTORIES, RAIDSTORAGE_PIPELINES and RAIDSTORAGE_KILLS lengthen the runs, as in
 // .ci/run. A failing history prints the setting that replays it:
 //

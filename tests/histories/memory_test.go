@@ -26,9 +26,6 @@ import (
 // seed and the current state, but goroutine scheduling is not deterministic, so a failure may need
 // several runs of its seed to reproduce.
 
-// propDefault is the default number of histories, starting at seed 1.
-const propDefault = 50
-
 // propHistoryTimeout is the time limit for a history, which normally takes milliseconds.
 const propHistoryTimeout = 30 * time.Second
 
@@ -130,7 +127,7 @@ func TestPropertyHistories(t *testing.T) {
 		t.Logf("the whole history:\n%s", strings.Join(trace, "\n"))
 		return
 	}
-	count, first := seeded.Histories(t, "RAIDSTORAGE_HISTORIES", propDefault)
+	count, first := seeded.Histories(t, "RAIDSTORAGE_HISTORIES", seeded.Size(20, 50))
 	t.Logf("%d histories from RAIDSTORAGE_SEED=%d on", count, first)
 	var next atomic.Uint64
 	for worker := range runtime.GOMAXPROCS(0) {

@@ -28,12 +28,9 @@ import (
 // faults are removed. RAIDSTORAGE_PACK_HISTORIES sets the number of histories, and
 // RAIDSTORAGE_PACK_SEED replays one.
 
-// packHistories is the default number of histories.
-const packHistories = 8
-
 func TestPropertyPacks(t *testing.T) {
 	t.Parallel()
-	count, first := seeded.Histories(t, "RAIDSTORAGE_PACK_HISTORIES", packHistories)
+	count, first := seeded.Histories(t, "RAIDSTORAGE_PACK_HISTORIES", seeded.Size(1, 8))
 	if seed, ok := seeded.Env(t, "RAIDSTORAGE_PACK_SEED"); ok {
 		count, first = 1, seed
 	}

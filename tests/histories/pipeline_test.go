@@ -321,7 +321,7 @@ func (r *pipeRun) play() {
 // TestPipelineHistories plays random histories of commits that overlap.
 func TestPipelineHistories(t *testing.T) {
 	t.Parallel()
-	count, first := seeded.Histories(t, "RAIDSTORAGE_PIPELINES", 40)
+	count, first := seeded.Histories(t, "RAIDSTORAGE_PIPELINES", seeded.Size(10, 40))
 	if seed, ok := seeded.Env(t, "RAIDSTORAGE_SEED"); ok {
 		count, first = 1, seed
 	}

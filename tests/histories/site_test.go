@@ -318,7 +318,7 @@ func TestPropertySites(t *testing.T) {
 		t.Logf("the whole history:\n%s", strings.Join(trace, "\n"))
 		return
 	}
-	count, first := seeded.Histories(t, "RAIDSTORAGE_HISTORIES", 30)
+	count, first := seeded.Histories(t, "RAIDSTORAGE_HISTORIES", seeded.Size(10, 30))
 	t.Logf("%d histories from RAIDSTORAGE_SEED=%d on", count, first)
 	var next atomic.Uint64
 	for worker := range 2 {

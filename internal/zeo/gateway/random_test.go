@@ -30,7 +30,7 @@ import (
 // sets the number of histories.
 func TestRandomHistories(t *testing.T) {
 	t.Parallel()
-	count, first := seeded.Histories(t, "RAIDSTORAGE_GATEWAY_HISTORIES", 4)
+	count, first := seeded.Histories(t, "RAIDSTORAGE_GATEWAY_HISTORIES", seeded.Size(1, 4))
 	for seed := first; seed < first+count; seed++ {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			t.Parallel()
