@@ -31,6 +31,7 @@ func TestPlainTestsStartNoProcesses(t *testing.T) {
 	}
 	exceptions := map[string]string{
 		"tests/compat/source_test.go":      "go list provides the exported API",
+		"tests/maintenance/bench_test.go":  "it has only a benchmark",
 		"tests/rules/dependencies_test.go": "go list provides the imports",
 		"tests/rules/module_test.go":       "go list provides the packages",
 	}
