@@ -81,8 +81,43 @@ func dial(t testing.TB, o remote.DialOptions) raidstorage.Storage {
 // remoteCapabilities are the capabilities of a ZEO server.
 const remoteCapabilities = storagetest.All &^ storagetest.Truncater &^ storagetest.GarbageFinder &^ storagetest.StagedPacker &^ storagetest.PackEstimator &^ storagetest.KeptFinder
 
+// conformRemotely runs the conformance suite on backends that are accessed through the ZEO
+// protocol.
+func conformRemotely(t *testing.T, f storagetest.Fixture, alone bool) {
+	for _, c := range f.Cases() {
+		rule := c.Subject + "/" + c.Name
+		if beyondProtocol(rule, f.Capabilities) || alone && c.Subject == "notify" { // there is no other writer
+			continue
+		}
+		t.Run(rule, func(t *testing.T) {
+			t.Parallel()
+			c.Run(t)
+		})
+	}
+}
+
 // rpcOnlyCapabilities are the additional capabilities of a remote file.
 const rpcOnlyCapabilities = storagetest.Truncater | storagetest.GarbageFinder | storagetest.StagedPacker | storagetest.PackEstimator | storagetest.KeptFinder
+
+// A remote leader gets the capabilities of a ZEO server, and more.
+func TestRemoteBackendConforms(t *testing.T) {
+	t.Parallel()
+	for name, fresh := range map[string]func(testing.TB) exported{"memory": freshMemory, "file": freshFile} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			conformRemotely(t, exportFixture(remoteCapabilities|rpcOnlyCapabilities,
+				func(t testing.TB) exported {
+					l := fresh(t)
+					l.address = serve(t, nil, map[string]*remote.Exporter{"main/a": l.exporter})
+					return l
+				},
+				func(t testing.TB, l exported) raidstorage.Storage {
+					t.Helper()
+					return dial(t, dialOptions(t, l.address, l.term))
+				}), name == "file")
+		})
+	}
+}
 
 // viaZEO serves db with a plain ZEO server, and returns an opener that connects to it.
 func viaZEO(t testing.TB, db *memstorage.Storage) opener {
@@ -104,6 +139,15 @@ func viaZEO(t testing.TB, db *memstorage.Storage) opener {
 	})
 	o := zeoclient.Options{Addresses: []string{l.Addr().String()}, TempDir: t.TempDir()}
 	return func(ctx context.Context) (raidstorage.Storage, error) { return zeoclient.Open(ctx, o) }
+}
+
+// beyondProtocol reports whether the ZEO protocol cannot satisfy a conformance case. Its packs have
+// no argument for garbage collection and a time resolution of 240 ns, and its extensions are dicts.
+// A truncation fails open transactions with an error other than a conflict.
+func beyondProtocol(rule string, has storagetest.Capability) bool {
+	packs := strings.HasPrefix(rule, "pack/") || strings.HasPrefix(rule, "garbage collection/")
+	return packs && !has.Has(storagetest.GarbageFinder) || rule == "restore/a copied log is identical" ||
+		rule == "truncate/a transaction that began earlier is still checked afterwards"
 }
 
 // The former leader is fenced whatever it still sends, and however often it reconnects.
