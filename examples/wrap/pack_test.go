@@ -116,6 +116,23 @@ func TestPackKeepsOnlyLiveObjectsAndBlobs(t *testing.T) {
 	wantBlobFiles(t, path, 1)
 }
 
+func TestBackendThatMissedAPackIsResynced(t *testing.T) {
+	t.Parallel()
+	late := newPath(t)
+	mirror, err := raidstorage.Open(t.Context(), raidstorage.Config{Membership: &raidstorage.MemoryRegister{},
+		Backends: []raidstorage.Backend{compressedBackend("one", newPath(t)), compressedBackend("late", late)}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer mirror.Close()
+	opts := fill(t, mirror)
+	if err := errors.Join(mirror.Disable(t.Context(), "late", "for a test"), mirror.Pack(t.Context(), opts), mirror.Recover(t.Context(), "late"), mirror.Close()); err != nil {
+		t.Fatal(err)
+	}
+	file := openFile(t, late, wrap.References)
+	wantObjects(t, wrap.Compress(file), 0, 1, 2)
+}
+
 func TestMirrorPacksCompressedAndPlainFilesAlike(t *testing.T) {
 	t.Parallel()
 	for name, find := range map[string]references{"with References": wrap.References, "only the plain file can find garbage": nil} {

@@ -49,7 +49,8 @@ func (c *Compressed) Supports(capability reflect.Type) bool {
 		reflect.TypeFor[storage.Checker](), reflect.TypeFor[storage.Wrapper](),
 		reflect.TypeFor[storage.Packer](), reflect.TypeFor[storage.GarbageFinder](),
 		reflect.TypeFor[storage.KeptFinder](), reflect.TypeFor[storage.StagedPacker](),
-		reflect.TypeFor[storage.PackEstimator](), reflect.TypeFor[storage.Sizer]():
+		reflect.TypeFor[storage.PackEstimator](), reflect.TypeFor[storage.Sizer](),
+		reflect.TypeFor[storage.RecordIterator]():
 		return c.Forwarder.Supports(capability)
 	}
 	return false
@@ -86,8 +87,20 @@ func (c *Compressed) Iterate(ctx context.Context, from, through storage.TID) ite
 // transaction returns txn with its records decompressed.
 func (c *Compressed) transaction(txn *storage.Transaction) *storage.Transaction {
 	plain := *txn
-	plain.Records = func(yield func(storage.Record, error) bool) {
-		for rec, err := range txn.Records {
+	plain.Records = c.records(txn.Records)
+	return &plain
+}
+
+// CurrentRecords implements [storage.RecordIterator]. A mirror needs it to resync a
+// backend that has missed a pack.
+func (c *Compressed) CurrentRecords(ctx context.Context, from storage.OID) iter.Seq2[storage.Record, error] {
+	return c.records(c.Forwarder.CurrentRecords(ctx, from))
+}
+
+// records yields the decompressed records.
+func (c *Compressed) records(compressed iter.Seq2[storage.Record, error]) iter.Seq2[storage.Record, error] {
+	return func(yield func(storage.Record, error) bool) {
+		for rec, err := range compressed {
 			if err == nil {
 				rec.Data, err = c.decompress(rec.OID, rec.TID, rec.Data)
 			}
@@ -96,7 +109,6 @@ func (c *Compressed) transaction(txn *storage.Transaction) *storage.Transaction 
 			}
 		}
 	}
-	return &plain
 }
 
 // History implements [storage.Historian]. The inner storage knows only the

@@ -20,7 +20,7 @@ import (
 )
 
 // forwardedCapabilities is the set of optional interfaces that a Compressed forwards from its inner storage.
-const forwardedCapabilities = storagetest.Undoer | storagetest.Historian | storagetest.BlobLoader | storagetest.Notifier | storagetest.Truncater |
+const forwardedCapabilities = storagetest.RecordIterator | storagetest.Undoer | storagetest.Historian | storagetest.BlobLoader | storagetest.Notifier | storagetest.Truncater |
 	storagetest.Packer | storagetest.GarbageFinder | storagetest.KeptFinder | storagetest.StagedPacker | storagetest.PackEstimator | storagetest.Sizer
 
 // TestCompressedConforms runs the conformance suite on the wrapper. Your own storage needs only the
