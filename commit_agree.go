@@ -118,8 +118,12 @@ func (m *Mirror) arbitrate(ctx context.Context, log *opLog, last TID, results []
 	switch {
 	case len(b.voters) < m.tunables().WriteQuorum && b.answer == nil && b.allDisksFull():
 		return b.voters, &UnavailableError{Err: b.errs.ErrorOrNil()}
+	case len(b.voters)+len(b.refused) < m.tunables().WriteQuorum && b.mayFailOnlyBlobs():
+		m.abortAll(ctx, b.voters)
+		return nil, cmp.Or(b.answer, b.blobsFailed(ctx))
 	case len(b.voters) == 0 && b.answer == nil:
-		return nil, b.failedEverywhere(ctx)
+		b.faultHanging()
+		return nil, b.noQuorum()
 	case len(b.voters) == 0:
 		b.faultFailed()
 		return nil, b.answer // all that answered reject it, though perhaps with different errors
@@ -130,30 +134,33 @@ func (m *Mirror) arbitrate(ctx context.Context, log *opLog, last TID, results []
 	return b.contradiction(ctx, len(results))
 }
 
-// warningUploads is raised while every backend fails to store blobs.
+// warningUploads is raised while too few backends can store blobs.
 const warningUploads = "uploads-failing"
 
-// failedEverywhere handles a vote that failed on every backend, and returns the error for the caller.
-// Backends may be unable to write blobs and nothing else, as after a change of their directories' owner.
-// Those that still vote on an empty transaction then stay in sync, and only this transaction fails.
-func (b *ballot) failedEverywhere(ctx context.Context) error {
-	m := b.m
+func (b *ballot) noQuorum() error {
+	return &UnavailableError{InSync: len(b.voters), Need: b.m.tunables().WriteQuorum, Err: b.errs.ErrorOrNil()}
+}
+
+// mayFailOnlyBlobs reports whether the failed backends may be unable to write blobs and nothing else, as after a change
+// of their directories' owner.
+func (b *ballot) mayFailOnlyBlobs() bool {
 	mayWriteBlobs := b.log.blobs || slices.ContainsFunc(b.log.ops, func(o op) bool { return o.kind == opUndo })
-	timedOut := slices.ContainsFunc(b.errs.WrappedErrors(), isTimeout)
-	noQuorum := &UnavailableError{InSync: 0, Need: m.tunables().WriteQuorum, Err: b.errs.ErrorOrNil()}
-	if !mayWriteBlobs || timedOut {
-		b.faultHanging()
-		return noQuorum
-	}
+	return mayWriteBlobs && len(b.failed) > 0 && !slices.ContainsFunc(b.errs.WrappedErrors(), isTimeout)
+}
+
+// blobsFailed handles such a vote that lacks a quorum, and returns the error for the caller. The backends that still vote on
+// an empty transaction stay in sync, and only this transaction fails.
+func (b *ballot) blobsFailed(ctx context.Context) error {
+	m := b.m
 	working, _ := m.lockAll(ctx, b.failed) // faults the others
 	for _, t := range working {
 		m.abortAll(ctx, []voter{t.voter})
 	}
 	if len(working) == 0 {
-		return noQuorum
+		return b.noQuorum()
 	}
 	if b.log.blobs {
-		m.SetWarning(Warning{Kind: warningUploads, Message: "no backend can store blobs: " + b.errs.Error(),
+		m.SetWarning(Warning{Kind: warningUploads, Message: "too few backends can store blobs: " + b.errs.Error(),
 			Hint: "check the owner and the permissions of the blob directories; the next successful upload ends this warning"})
 	}
 	return &UnavailableError{Err: b.errs}
@@ -195,7 +202,7 @@ func unanimous(last TID, results []result[voter]) bool {
 func (b *ballot) dropFailed(ctx context.Context) error {
 	m := b.m
 	if len(b.voters) < m.tunables().WriteQuorum {
-		return &UnavailableError{InSync: len(b.voters), Need: m.tunables().WriteQuorum, Err: b.errs.ErrorOrNil()}
+		return b.noQuorum()
 	}
 	if len(b.failed) == 0 {
 		return nil
