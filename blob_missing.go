@@ -108,7 +108,7 @@ func (m *Mirror) checkBlobRecord(record []byte) error {
 // lost that blob, nothing in r shows it. A backend that fails is ignored, because s is in sync.
 func (s *session) othersHaveBlob(ctx context.Context, purpose guard.Purpose, r Record, class *compare.LengthClass) bool {
 	for _, o := range s.m.view.Load().sessions {
-		if o == s || o.replica.Stalled(guard.OpBlob) || o.remote != nil && !class.WorthARoundTrip() {
+		if o == s || o.replica.Hangs(guard.OpBlob) || o.remote != nil && !class.WorthARoundTrip() {
 			continue
 		}
 		if blob, err := o.replica.For(purpose).OpenBlob(ctx, r.OID, r.TID); err == nil {

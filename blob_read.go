@@ -14,8 +14,8 @@ import (
 )
 
 // A blob is read from any backend that has it (rule V9). A backend that hangs is faulted as in any read. One that
-// returns an error is faulted only if another backend does better: the blobs can be unreadable everywhere, as after
-// a change of their owner, and commits without blobs must then continue.
+// returns an error is faulted only if another backend has the blob, and a quorum remains: the blobs can become
+// unreadable everywhere, as during a change of their owner, and commits without blobs must then continue.
 
 // OpenBlob implements [BlobLoader]. If a backend fails or lacks the blob, even in the middle of it, another one
 // continues. [Timeouts.Read] applies to the opening and to each read.
@@ -135,13 +135,14 @@ func (q *blobSearch) open(ctx context.Context) (io.ReadCloser, error) {
 			return nil, &BackendError{Backend: f.s.b.cfg.Name, Op: guard.OpBlob.String(), Err: f.err}
 		}
 	}
-	q.blame(ctx) // the answer of an in-sync backend stands
-	return nil, &NotFoundError{OID: q.id.OID, Serial: q.id.TID}
+	return nil, &NotFoundError{OID: q.id.OID, Serial: q.id.TID} // the answer of an in-sync backend stands
 }
 
 // mayBeLost reports whether there is a reason to doubt the backend that has no such blob.
 func (q *blobSearch) mayBeLost() bool {
-	return q.expected || q.m.ledger.current().BlobPlaces[q.lacking.b.cfg.Name] == partialBlobs
+	partial := q.m.verifier.PartialBlobs()
+	knownPartial := partial != nil && slices.Contains(partial.First, q.id)
+	return q.expected || knownPartial || q.m.ledger.current().BlobPlaces[q.lacking.b.cfg.Name] == partialBlobs
 }
 
 // next opens the blob on another backend, or returns nil.
@@ -155,8 +156,7 @@ func (q *blobSearch) next(ctx context.Context) io.ReadCloser {
 		sessions = append([]*session{q.source}, sessions...)
 	}
 	for _, s := range promptFirst(sessions, guard.OpBlob) {
-		onlyConfirms := q.lacking != nil && !q.mayBeLost()
-		if slices.Contains(q.asked, s) || ctx.Err() != nil || onlyConfirms && !s.replica.Responds(ctx, guard.OpBlob, q.try) {
+		if slices.Contains(q.asked, s) || ctx.Err() != nil {
 			continue
 		}
 		blob, err := q.openOn(ctx, s)
@@ -165,12 +165,6 @@ func (q *blobSearch) next(ctx context.Context) io.ReadCloser {
 		}
 	}
 	return nil
-}
-
-func (q *blobSearch) try(ctx context.Context, st *guard.Storage) {
-	if blob, err := st.OpenBlob(ctx, q.id.OID, q.id.TID); err == nil {
-		_ = blob.Close() // it was not read
-	}
 }
 
 func (q *blobSearch) openOn(ctx context.Context, s *session) (io.ReadCloser, error) {
@@ -198,10 +192,12 @@ func (q *blobSearch) found(ctx context.Context, blob io.ReadCloser) io.ReadClose
 	})
 }
 
-// blame faults the backends that have returned an error where another has given a valid answer.
+// blame faults the backends that have returned an error for a blob that another has opened, as far as commits
+// can do without them.
 func (q *blobSearch) blame(ctx context.Context) {
 	for _, f := range q.failed {
-		if guard.IsFailure(ctx, f.err) && !isTimeout(f.err) && !f.s.dead.Load() {
+		dispensable := len(q.m.view.Load().sessions) > q.m.commitQuorum()
+		if dispensable && guard.IsFailure(ctx, f.err) && !isTimeout(f.err) && !f.s.dead.Load() {
 			f.s.replica.For(q.purpose).Blame(guard.OpBlob, f.err)
 		}
 	}

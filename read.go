@@ -114,14 +114,14 @@ func (m *Mirror) loadIntact(ctx context.Context, v *view, oid OID, rev Revision)
 
 // loadAgain loads from s what another backend has answered in a doubtful way.
 func (s *session) loadAgain(ctx context.Context, oid OID, before TID) (Revision, error) {
-	return counted(s, false, func(_ *session, st *guard.Storage) (Revision, error) { return st.LoadBefore(ctx, oid, before) })
+	return counted(s, s.replica.For(guard.Confirm), func(_ *session, st *guard.Storage) (Revision, error) { return st.LoadBefore(ctx, oid, before) })
 }
 
 // loadOptional returns a revision if a backend has it at hand. Its failures decide nothing, and
 // its refusals would distort the latencies, so it neither faults nor measures a backend.
 func (m *Mirror) loadOptional(ctx context.Context, v *view, oid OID, before TID) (Revision, error) {
 	for _, s := range v.sessions {
-		if s.dead.Load() || s.replica.Stalled(guard.OpLoad) {
+		if s.dead.Load() || s.replica.Hangs(guard.OpLoad) {
 			continue
 		}
 		if rev, err := s.serving(true).LoadBefore(ctx, oid, before); err == nil && !m.damage.has(s, rev.Serial) {
@@ -140,8 +140,7 @@ func (m *Mirror) confirmMissing(ctx context.Context, v *view, oid OID, before TI
 	var have []*session
 	var revs []Revision // by index in have
 	for _, s := range v.sessions {
-		try := func(ctx context.Context, st *guard.Storage) { _, _ = st.LoadBefore(ctx, oid, before) }
-		if s.dead.Load() || !s.replica.Responds(ctx, guard.OpLoad, try) { // it may have cost a timeout already
+		if s.dead.Load() { // it may have cost this load a timeout already
 			continue
 		}
 		rev, err := s.loadAgain(ctx, oid, before)
@@ -213,7 +212,7 @@ func read[T any](ctx context.Context, m *Mirror, v *view, op guard.Op, ask func(
 		if s.dead.Load() && i < n-1 {
 			continue
 		}
-		value, err := counted(s, i == n-1, ask)
+		value, err := counted(s, s.serving(i == n-1), ask)
 		if err == nil {
 			return value, nil
 		}
@@ -244,14 +243,13 @@ func read[T any](ctx context.Context, m *Mirror, v *view, op guard.Op, ask func(
 
 func (m *Mirror) closing() bool { return m.ctx.Err() != nil }
 
-// counted makes and counts one read. It measures every read for LeastLatency, and a sample otherwise. last is as
-// for [session.serving].
-func counted[T any](s *session, last bool, ask func(*session, *guard.Storage) (T, error)) (T, error) {
+// counted makes and counts one read. It measures every read for LeastLatency, and a sample otherwise.
+func counted[T any](s *session, st *guard.Storage, ask func(*session, *guard.Storage) (T, error)) (T, error) {
 	if n := s.b.loads.Add(1); s.m.tunables().ReadPolicy != LeastLatency && n%latencySample != 0 {
-		return ask(s, s.serving(last))
+		return ask(s, st)
 	}
 	start := time.Now()
-	value, err := ask(s, s.serving(last))
+	value, err := ask(s, st)
 	s.b.observeLatency(time.Since(start))
 	return value, err
 }

@@ -137,6 +137,13 @@ func (b *backend) recover(ctx context.Context, opts RecoverOptions, as joinMode,
 	if err != nil {
 		return err
 	}
+	if needed := len(m.view.Load().sessions) < m.tunables().WriteQuorum; by == bySupervisor && !needed {
+		if err := s.replica.Recheck(ctx); err != nil {
+			b.setCause(err)
+			b.close()
+			return err
+		}
+	}
 	urgent := !opts.NoWait && (!as.promotes || as.instead != nil) // it restores lost redundancy
 	shared, err := m.exclusion.beginRecovery(ctx, b, urgent)
 	if err != nil {
@@ -622,7 +629,7 @@ func (r *recovery) probeTarget(ctx context.Context) error {
 		if _, err := txn.Vote(ctx); err != nil {
 			return none, err
 		}
-		return none, txn.Abort(ctx)
+		return none, txn.Abort(context.WithoutCancel(ctx))
 	})
 	return err
 }

@@ -260,14 +260,15 @@ type packState struct {
 
 // sources tracks the backends that a recovery may read from. It is not safe for concurrent use.
 type sources struct {
-	known  map[*session]packState
-	failed map[*session]bool // excluded from further reads
-	chosen *packState        // nil until the first source is chosen
-	turn   int
-	latest *session  // the source of the previous chunk
-	loads  int64     // of all in-sync backends, at the latest serveClients
-	loaded time.Time // when that number last changed
-	damage sourceDamage
+	known   map[*session]packState
+	failed  map[*session]bool // excluded from further reads
+	avoided map[*session]bool // those of failed for which the recovery has started over
+	chosen  *packState        // nil until the first source is chosen
+	turn    int
+	latest  *session  // the source of the previous chunk
+	loads   int64     // of all in-sync backends, at the latest serveClients
+	loaded  time.Time // when that number last changed
+	damage  sourceDamage
 }
 
 // resume prepares s for a chunk that follows the transaction last.
@@ -407,8 +408,8 @@ func (r *recovery) source() (*session, error) {
 func (r *recovery) probeSource(ctx context.Context, source *session, err error) {
 	switch {
 	case ctx.Err() != nil:
-	case isTimeout(err) && source.replica.Caused(err): // the probe would cost another timeout
-		source.serving(false).Blame(guard.OpIterate, err)
+	case isTimeout(err) && source.replica.Caused(err) && len(r.m.view.Load().sessions) > 1: // a probe would cost another timeout
+		r.sources.exclude(source)
 	default:
 		_, _ = onWorker(ctx, r.m, "read", source, source.storage.LastTID)
 	}
@@ -421,13 +422,14 @@ func (r *recovery) avoidFailedSource(ctx context.Context, err error) bool {
 		return false
 	}
 	for s := range r.sources.known {
-		if r.sources.failed[s] || !s.replica.Caused(err) && !compare.Blames(err, s.Name()) {
+		if r.sources.avoided[s] || !s.replica.Caused(err) && !compare.Blames(err, s.Name()) {
 			continue
 		}
-		if isTimeout(err) && !s.dead.Load() {
-			s.serving(false).Blame(guard.OpIterate, err)
-		}
 		r.sources.exclude(s)
+		if r.sources.avoided == nil {
+			r.sources.avoided = make(map[*session]bool)
+		}
+		r.sources.avoided[s] = true
 		return slices.ContainsFunc(r.m.view.Load().sessions, r.sources.usable)
 	}
 	return false

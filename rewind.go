@@ -140,7 +140,7 @@ func (t *rewindTxn) CheckSource(ctx context.Context, tid TID) error {
 		if _, err := Can[Prover](s.storage); err != nil {
 			continue // a ZEO server would scan its file
 		}
-		if s.replica.Stalled(guard.OpIterate) {
+		if s.replica.Hangs(guard.OpIterate) {
 			continue // it would cost a timeout for each transaction
 		}
 		for txn, err := range s.storage.Iterate(loadhint.IgnoreBlobs(ctx), tid, tid) {

@@ -411,8 +411,8 @@ func (m *Mirror) Room(ctx context.Context, countBlobs bool) (Room, error) {
 	all, answered := Room{Data: -1, Blobs: -1, Free: -1, Disk: -1}, false
 	var failure error
 	for _, s := range promptFirst(m.view.Load().sessions, guard.OpRoom) {
-		if answered && s.replica.Stalled(guard.OpRoom) {
-			break
+		if answered && s.replica.Hangs(guard.OpRoom) {
+			continue
 		}
 		one, err := s.room(ctx, countBlobs)
 		if err != nil {

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
@@ -45,6 +46,39 @@ func TestBlobsThatNoBackendCanReadDoNotCostTheQuorum(t *testing.T) {
 	})
 }
 
+// A chown -R reaches the directories one after another, while clients upload and download.
+func TestBlobDirectoriesThatFailInTurnDoNotCostTheQuorum(t *testing.T) {
+	for name, use := range map[string]func(*testing.T, *raidstorage.Mirror, raidstorage.TID){
+		"upload": func(t *testing.T, m *raidstorage.Mirror, tid raidstorage.TID) {
+			_, _ = raidstorage.Transact(t.Context(), m, raidstorage.Meta{}, func(tx *raidstorage.Tx) error {
+				return tx.PutBlob(77, []byte(zodbBlobRecord), strings.NewReader("new"), 3)
+			})
+		},
+		"upload that conflicts after the first": func(t *testing.T, m *raidstorage.Mirror, _ raidstorage.TID) { _ = commitBlobs(t.Context(), m) },
+		"download": func(t *testing.T, m *raidstorage.Mirror, tid raidstorage.TID) {
+			_, _ = mirrorfixture.ReadBlob(m.OpenBlob(t.Context(), 77, tid))
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			scenario(t, 3, func(t *testing.T, w *world) {
+				w.Config.ReadPolicy = raidstorage.PrimaryFirst
+				m := w.Start()
+				tid := storagetest.Transact(t, m, raidstorage.Meta{}, func(txn raidstorage.Txn) error {
+					return raidstorage.StoreBlob(t.Context(), txn, 77, 0, []byte(zodbBlobRecord), strings.NewReader("contents"))
+				})
+				for _, name := range []string{"b1", "b2", "b3"} {
+					w.SetDown(true, name) // it could not be reopened
+					w.Backend(name).Inject(storagetest.Fault{Call: storagetest.CallOpenBlob, Err: syscall.EACCES},
+						storagetest.Fault{Call: storagetest.CallStoreBlob, Err: syscall.EACCES})
+					use(t, m, tid)
+					w.MustCommit(m, 78, "without a blob")
+				}
+				w.WantInSync("b2", "b3")
+			})
+		})
+	}
+}
+
 // The backend that fails may have the only copy. Its error must not become "no such blob", and it must stay in sync.
 func TestBlobIsNotReportedMissingWhileItsOnlyHolderFails(t *testing.T) {
 	for _, lacking := range []int{0, 1} {
@@ -80,6 +114,7 @@ func TestBackendThatHungIsAskedBeforeABlobIsDropped(t *testing.T) {
 		if err := m.Recover(t.Context(), "b1"); err != nil {
 			t.Fatal(err)
 		}
+		w.Backend("b1").Inject(storagetest.Fault{Call: storagetest.CallOpenBlob, Kind: storagetest.Observe, Delay: time.Second})
 		w.Backend("b2").Inject(storagetest.Fault{Call: storagetest.CallOpenBlob, Err: &raidstorage.NotFoundError{OID: 1}})
 		if got, err := mirrorfixture.ReadBlob(m.OpenBlob(t.Context(), 1, tid)); got != "contents" {
 			t.Errorf("read %q, %v", got, err)

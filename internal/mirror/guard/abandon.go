@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/pausetimer"
 )
@@ -18,6 +19,7 @@ type abandonedReads struct {
 	mu       sync.Mutex // orders the changes of byOp
 	returned sync.Cond
 	byOp     [ops]atomic.Int32
+	moved    [ops]time.Time // when the first of them was abandoned, or the latest has returned; guarded by mu
 }
 
 // add counts a read if abandon, which runs under the lock, returns true.
@@ -27,7 +29,9 @@ func (a *abandonedReads) add(op Op, abandon func() bool) bool {
 	if !abandon() {
 		return false
 	}
-	a.byOp[op].Add(1)
+	if a.byOp[op].Add(1) == 1 {
+		a.moved[op] = time.Now()
+	}
 	return true
 }
 
@@ -35,7 +39,15 @@ func (a *abandonedReads) done(op Op) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.byOp[op].Add(-1)
+	a.moved[op] = time.Now()
 	a.returned.Broadcast()
+}
+
+// stuckFor returns for how long none of the reads of a kind has returned.
+func (a *abandonedReads) stuckFor(op Op) time.Duration {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return time.Since(a.moved[op])
 }
 
 // wait returns when the reads have, which may be never.
@@ -49,13 +61,12 @@ func (a *abandonedReads) wait() {
 	}
 }
 
-// admit returns an error if too many calls are hanging.
+// admit returns an error if too many reads are hanging. Those that impatient callers have left on a slow backend do not
+// count until they are overdue.
 func (r *Replica) admit(op Op) error {
-	limit := int32(maxAbandoned)
-	if op == OpRoom { // it is polled, and each call asks the same
-		limit = 1
-	}
-	if n := r.abandoned.byOp[op].Load(); n >= limit {
+	n := r.abandoned.byOp[op].Load()
+	polled := op == OpRoom // each call asks the same
+	if polled && n > 0 || n >= maxAbandoned && r.abandoned.stuckFor(op) >= r.owner.Timeouts().Read {
 		return fmt.Errorf("%d earlier calls are still hanging: %w", n, context.DeadlineExceeded)
 	}
 	return nil

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"io/fs"
-	"sync/atomic"
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
@@ -37,50 +36,26 @@ func (op Op) String() string {
 	return [ops]string{"load", "iterate", "iterate", "open blob", "history", "undo log", "size", "room", "check", "inspect", "inventory"}[op]
 }
 
-// History is what is known about the reads of a backend. It outlasts a reopening, because a backend whose log is
-// intact returns at once, even if its reads still hang. The zero value is ready to use.
-type History struct {
-	timedOut [ops]atomic.Pointer[time.Time] // nil if a read has been answered since
-}
-
-const (
-	// maxGrace limits the wait for a read that should be over at once, such as one whose context is done.
-	maxGrace = 100 * time.Millisecond
-	// stallTimeouts is for how many read timeouts a timeout is remembered.
-	stallTimeouts = 6
-)
-
-// Stalled reports whether the latest read of this kind has timed out, and not long ago. Not every timeout is a
-// fault. A caller with a choice asks another backend first, so that it does not wait again.
-func (r *Replica) Stalled(op Op) bool {
-	at := r.history.timedOut[op].Load()
-	return at != nil && time.Since(*at) < stallTimeouts*r.owner.Timeouts().Read
-}
-
-// Responds reports whether a read of this kind is worth waiting for. If the backend is stalled, that takes a
-// brief attempt, which try makes. It is for a caller that needs the backend's answer, but can do without.
-func (r *Replica) Responds(ctx context.Context, op Op, try func(context.Context, *Storage)) bool {
-	if r.Stalled(op) {
-		brief, cancel := context.WithTimeout(ctx, r.grace())
-		defer cancel()
-		try(brief, r.For(ServeLast))
-	}
-	return !r.Stalled(op)
-}
+// maxGrace limits the wait for a read whose context is done.
+const maxGrace = 100 * time.Millisecond
 
 // grace returns the time in which a backend that does not hang is expected to react.
 func (r *Replica) grace() time.Duration { return min(maxGrace, r.owner.Timeouts().Read/10) }
 
 // read makes one call that changes nothing.
-func read[T any](ctx context.Context, s *Storage, op Op, fn func(context.Context) (T, error)) (value T, err error) {
-	if s.purpose == Maintain {
-		value, err = deadline.Call(ctx, s.patientPolicy(), func(ctx context.Context) (T, error) { return await(ctx, s.r, op, fn, nil) })
-	} else {
-		timed := s.clientContext(ctx)
-		value, err = await(timed, s.r, op, fn, nil)
-		timed.Release()
-	}
+func read[T any](ctx context.Context, s *Storage, op Op, fn func(context.Context) (T, error)) (T, error) {
+	value, err := timed(ctx, s, op, fn)
 	return value, s.judge(ctx, op, err)
+}
+
+// timed makes a read whose outcome the caller must judge.
+func timed[T any](ctx context.Context, s *Storage, op Op, fn func(context.Context) (T, error)) (T, error) {
+	if s.purpose == Maintain {
+		return deadline.Call(ctx, s.patientPolicy(), func(ctx context.Context) (T, error) { return await(ctx, s.r, op, fn, nil) })
+	}
+	limited := s.clientContext(ctx)
+	defer limited.Release()
+	return await(limited, s.r, op, fn, nil)
 }
 
 // readAs is like read, for a method of the optional interface C.
@@ -128,14 +103,14 @@ func await[T any](ctx context.Context, r *Replica, op Op, fn func(context.Contex
 func (s *Storage) judge(ctx context.Context, op Op, err error) error {
 	timedOut := &s.r.history.timedOut[op]
 	if !IsFailure(ctx, err) {
-		if timedOut.Load() != nil && (err == nil || storage.Classify(err) == storage.ClassAnswer) {
+		if err == nil && timedOut.Load() != nil {
 			timedOut.Store(nil)
 		}
 		return err
 	}
 	hangs := IsTimeout(err)
 	if hangs {
-		timedOut.Store(new(time.Now()))
+		timedOut.Store(&timeout{time.Now(), s.r})
 	}
 	// The blobs can be unreadable on every backend, which must not cost the quorum; see Storage.Blame. An iteration
 	// looks for them too, and needs no permission to read a log that is open.
@@ -164,7 +139,7 @@ func (r *Replica) Caused(err error) bool {
 // Blame applies the consequence of a failed read. A Storage calls it itself, except for a blob that it cannot
 // open or read in spite of a timely answer. The caller does that once another backend has done better.
 func (s *Storage) Blame(op Op, err error) {
-	if s.purpose == Serve {
+	if s.purpose == Serve || s.purpose == Confirm && IsTimeout(err) {
 		s.r.owner.FailRead(s.r.named(op.String(), err))
 	}
 }

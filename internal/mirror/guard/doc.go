@@ -18,6 +18,7 @@
 //	replica.go     opening, closing, and the description of a backend
 //	call.go        the timeout and the classification of a read
 //	abandon.go     reads that ignore their context
+//	stall.go       the memory of timeouts
 //	storage.go     Storage and its single reads
 //	iterate.go     iterations
 //	blob.go        the reading of blobs

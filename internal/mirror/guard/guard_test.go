@@ -302,8 +302,14 @@ func TestHangingReadsAreLimitedInNumber(t *testing.T) {
 	simulate(t, func(t *testing.T, f *fixture) {
 		f.hangs.Store(true)
 		for range 64 {
-			wantTimeout(t, timeout, f.lastTID(t.Context()))
+			impatient, cancel := context.WithTimeout(t.Context(), time.Millisecond)
+			wantTimeout(t, time.Millisecond, f.lastTID(impatient))
+			cancel()
 		}
+		if n := f.owner.faults.Load(); n > 0 {
+			t.Errorf("the impatience of callers has caused %d faults", n)
+		}
+		wantTimeout(t, timeout, f.lastTID(t.Context()))
 		wantTimeout(t, 0, f.lastTID(t.Context()))
 		f.hangs.Store(false)
 		blob, err := f.serve.OpenBlob(t.Context(), 1, 1)
@@ -326,4 +332,23 @@ func TestShorterCopyOfABlobDoesNotEndIt(t *testing.T) {
 	if string(contents) != "012345" || err != nil {
 		t.Errorf("read %q, %v", contents, err)
 	}
+}
+
+// remoteBackend answers health checks with step.
+type remoteBackend struct{ *backend }
+
+func (b remoteBackend) Check(ctx context.Context) error { return b.step(ctx) }
+func (remoteBackend) Server() string                    { return "server" }
+func (remoteBackend) Heard() time.Time                  { return time.Time{} }
+
+func TestCheckOfABusyServerIsLimitedToo(t *testing.T) {
+	simulate(t, func(t *testing.T, f *fixture) {
+		f.hangs.Store(true)
+		f.replica.Close(func() {}, func() {})
+		f.replica = guard.New(remoteBackend{f.backend}, f.owner, new(guard.History))
+		wantTimeout(t, 2*timeout, func() error {
+			_, err := f.replica.For(guard.Maintain).LastTID(t.Context())
+			return err
+		})
+	})
 }

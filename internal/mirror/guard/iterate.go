@@ -2,6 +2,7 @@ package guard
 
 import (
 	"context"
+	"errors"
 	"io"
 	"iter"
 	"sync/atomic"
@@ -43,6 +44,8 @@ func (st *stream) judge(err error) error {
 	return st.s.judge(st.caller, st.op, st.watchdog.Explain(err))
 }
 
+var errFaulted = errors.New("backend failed during the operation")
+
 // steps yields what the iterator of open does, and ends after an error.
 func steps[T any](st *stream, open func() iter.Seq2[T, error], yield func(T, error) bool) {
 	st.watchdog.Arm()
@@ -56,6 +59,11 @@ func steps[T any](st *stream, open func() iter.Seq2[T, error], yield func(T, err
 	for value, err := range seq {
 		st.watchdog.Disarm()
 		more := yield(value, st.judge(err))
+		if more && err == nil && st.s.purpose == Serve && st.s.r.owner.Failed() { // the next step could cost another timeout
+			var none T
+			yield(none, &failure{errFaulted, st.s.r})
+			more = false
+		}
 		if st.watchdog.Arm(); !more || err != nil {
 			return
 		}
@@ -143,8 +151,8 @@ func (p *producer[T]) stop(st *stream) {
 // records yields the records of open, with guarded blobs.
 func (st *stream) records(open func() iter.Seq2[storage.Record, error], yield func(storage.Record, error) bool) {
 	steps(st, open, func(r storage.Record, err error) bool {
-		if open, s := r.OpenBlob, st.s; open != nil {
-			r.OpenBlob = func(ctx context.Context) (io.ReadCloser, error) { return s.openBlob(ctx, open) }
+		if open, s, oid, tid := r.OpenBlob, st.s, r.OID, r.TID; open != nil {
+			r.OpenBlob = func(ctx context.Context) (io.ReadCloser, error) { return s.openBlob(ctx, oid, tid, open) }
 		}
 		return yield(r, err)
 	})

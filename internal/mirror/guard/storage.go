@@ -18,6 +18,9 @@ const (
 	// ServeLast is for a caller's read without an alternative, or one that is optional. A failure only goes to
 	// the caller.
 	ServeLast
+	// Confirm is for a caller's read that checks another backend's answer. That one may be the damaged one, so only
+	// a timeout is a fault.
+	Confirm
 	// Maintain is for the mirror's own work, and for backups. It bypasses the record cache (rule R8), and waits for
 	// a remote backend that is only busy. A failure goes to the operation, which must not affect commits unless
 	// its own rules say so.
@@ -62,14 +65,15 @@ func (s *Storage) Close() error {
 }
 
 // LoadBefore implements [storage.Storage].
-func (s *Storage) LoadBefore(ctx context.Context, oid storage.OID, before storage.TID) (storage.Revision, error) {
-	if s.r.prompt && s.purpose != Maintain { // as in read, without the allocation of a closure
-		timed := s.clientContext(ctx)
-		rev, err := s.r.raw.LoadBefore(timed, oid, before)
-		timed.Release()
-		return rev, s.judge(ctx, OpLoad, err)
+func (s *Storage) LoadBefore(ctx context.Context, oid storage.OID, before storage.TID) (rev storage.Revision, err error) {
+	if s.r.prompt && s.purpose != Maintain { // as in timed, without the allocation of a closure
+		limited := s.clientContext(ctx)
+		rev, err = s.r.raw.LoadBefore(limited, oid, before)
+		limited.Release()
+	} else {
+		rev, err = timed(ctx, s, OpLoad, func(ctx context.Context) (storage.Revision, error) { return s.r.raw.LoadBefore(ctx, oid, before) })
 	}
-	return read(ctx, s, OpLoad, func(ctx context.Context) (storage.Revision, error) { return s.r.raw.LoadBefore(ctx, oid, before) })
+	return rev, s.judgeRequest(ctx, OpLoad, oid, before, err)
 }
 
 // LastTID implements [storage.Storage].
