@@ -11,6 +11,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/mirror/inventory"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
@@ -25,12 +26,13 @@ const (
 	callCloseBlob  storagetest.Call = "closeblob"
 	callBlobStamp  storagetest.Call = "blobstamp"
 	callProve      storagetest.Call = "prove"
+	callInventory  storagetest.Call = "inventory"
 	callReserve    storagetest.Call = "reserve"
 	callStartLoad  storagetest.Call = "startload"
 )
 
 func extraCalls() []storagetest.Call {
-	return []storagetest.Call{callOpen, callRecord, callRecordBlob, callReadBlob, callCloseBlob, callBlobStamp, callProve, callReserve, callStartLoad}
+	return []storagetest.Call{callOpen, callRecord, callRecordBlob, callReadBlob, callCloseBlob, callBlobStamp, callProve, callInventory, callReserve, callStartLoad}
 }
 
 // disk is the data of one backend, and its fault. Both outlast a reopening.
@@ -276,6 +278,13 @@ func (c *connection) Prove(ctx context.Context, tid storage.TID, with *storage.R
 		return storage.ProofNone, err
 	}
 	return c.FaultyStorage.Prove(ctx, tid, with)
+}
+
+func (c *connection) TakeInventory(ctx context.Context, then storage.TID) (inventory.Inventory, error) {
+	if err := c.d.pass(ctx, callInventory); err != nil {
+		return nil, err
+	}
+	return c.FaultyStorage.TakeInventory(ctx, then)
 }
 
 // Reserve accepts every plan, because no operation of the matrix has a rival.

@@ -73,12 +73,15 @@ func (r row) fault() storagetest.Fault {
 // The distance between the rows of a sample has no factor in common with the number of kinds of fault.
 const (
 	plainStride = 29
-	longStride  = 11
+	longStride  = 13
 )
 
 // isBasic reports whether r is a row that the long sample always has. Together they notice any missing timeout.
 func (r row) isBasic() bool {
-	return r.kind == storagetest.Hang && r.after == 0 && r.layout.backends == 2
+	if r.layout.backends == 2 {
+		return r.kind == storagetest.Hang && r.after == 0
+	}
+	return r.kind == storagetest.Hang && r.backend == 0
 }
 
 // outcome is what an operation does without a fault.
@@ -175,12 +178,25 @@ func check(t *testing.T, op operation, r row, want outcome) (fired bool) {
 			t.Errorf("the healthy backend %s was faulted: %s", b.Name, b.Reason)
 		}
 	}
+	if r.call == storagetest.CallCheck && fired && op.idles {
+		s.wantNoticed(broken.name)
+	}
 	s.heal()
 	s.awaitRecovery(broken.name)
 	if state := s.state(op); state != want.state && err == nil {
 		t.Errorf("afterwards the database is\n%s\nwant\n%s", state, want.state)
 	}
 	return fired
+}
+
+// wantNoticed checks that a health check faults a backend, which no caller would notice in time.
+func (s *site) wantNoticed(name string) {
+	<-time.After(timeout + slack)
+	for _, b := range s.m.Status().Backends {
+		if b.Name == name && b.Counters.Faults == 0 {
+			s.t.Errorf("%s fails its health checks, and is not faulted", name)
+		}
+	}
 }
 
 // awaitRecovery waits until a backend that has failed is back, which needs no operator.

@@ -29,6 +29,8 @@ type operation struct {
 	covers string // the public functions and methods that it tests, separated by spaces
 	files  bool   // it needs what only file backends have
 	opaque bool   // the database has the object wrapped
+	packs  bool   // it makes calls that Timeouts.Pack limits
+	idles  bool   // it leaves time for health checks
 	// repeats makes it run three times, which together may cost only one timeout.
 	repeats bool
 	// about, if set, reports whether the operation concerns the named backend itself. An error is then the right result.
@@ -298,13 +300,14 @@ func commits() []operation {
 				return txn.(filestorage.BlobMover).MoveBlob(s.ctx, file, s.tids[1], []byte(blobRecord), path)
 			})
 		}},
-		{name: "commit after health checks", files: true, run: func(s *site) (string, error) {
+		{name: "commit after health checks", files: true, idles: true, run: func(s *site) (string, error) {
 			if err := backoff.Sleep(s.ctx, timeout/2); err != nil {
 				return "", err
 			}
 			return put(s, page, "third")
 		}},
 		{name: "commit with a follower", prepare: addFollower, run: func(s *site) (string, error) { return put(s, page, "third") }},
+		{name: "replication to a follower", about: onlyExtra, prepare: addFollower, run: replicate},
 		{name: "rewind", run: func(s *site) (string, error) {
 			_, err := health.Of(s.m).(past.Mirror).Rewind(s.ctx, past.RewindOptions{To: s.tids[0]})
 			return done(err)
@@ -335,6 +338,21 @@ func addFollower(s *site) {
 	s.must(s.m.WaitForBackend(s.ctx, "extra", raidstorage.StateFollowing))
 }
 
+// replicate commits, and waits until the follower has the commit or has failed.
+func replicate(s *site) (string, error) {
+	_, err := put(s, page, "third")
+	for ; err == nil; err = backoff.Sleep(s.ctx, slack/4) {
+		status := s.m.Status()
+		switch follower := status.Backends[len(status.Backends)-1]; {
+		case follower.State != raidstorage.StateFollowing:
+			return "", errors.New(follower.Reason)
+		case follower.LastTID == status.LastTID:
+			return done(nil)
+		}
+	}
+	return "", err
+}
+
 func addExtra(s *site) {
 	s.must(s.m.Add(s.ctx, s.extra.backend()))
 	s.must(s.m.WaitFor(s.ctx, raidstorage.Optimal))
@@ -359,28 +377,28 @@ func maintenance() []operation {
 	pack := storage.PackOptions{Through: storage.MaxTID, GC: true}
 	proceed := func(context.Context) error { return nil }
 	return []operation{
-		{name: "Pack", covers: "Mirror.Pack", about: anyBackend, run: func(s *site) (string, error) { return done(s.m.Pack(s.ctx, pack)) }},
-		{name: "Pack to an earlier time", files: true, about: anyBackend, run: func(s *site) (string, error) {
+		{name: "Pack", packs: true, covers: "Mirror.Pack", about: anyBackend, run: func(s *site) (string, error) { return done(s.m.Pack(s.ctx, pack)) }},
+		{name: "Pack to an earlier time", packs: true, files: true, about: anyBackend, run: func(s *site) (string, error) {
 			return done(s.m.Pack(s.ctx, storage.PackOptions{Through: s.tids[1], GC: true}))
 		}},
-		{name: "Pack without staging", about: anyBackend, prepare: func(s *site) {
+		{name: "Pack without staging", packs: true, about: anyBackend, prepare: func(s *site) {
 			for _, d := range s.disks {
 				d.unstaged.Store(true)
 			}
 		}, run: func(s *site) (string, error) { return done(s.m.Pack(s.ctx, pack)) }},
-		{name: "EstimatePack", covers: "Mirror.EstimatePack", timeouts: 2, run: func(s *site) (string, error) {
+		{name: "EstimatePack", packs: true, covers: "Mirror.EstimatePack", timeouts: 2, run: func(s *site) (string, error) {
 			estimate, err := s.m.EstimatePack(s.ctx, pack)
 			return fmt.Sprint(estimate), err
 		}},
-		{name: "FindGarbage", covers: "Mirror.FindGarbage", decides: true, timeouts: 2, run: func(s *site) (string, error) {
+		{name: "FindGarbage", packs: true, covers: "Mirror.FindGarbage", decides: true, timeouts: 2, run: func(s *site) (string, error) {
 			oids, err := s.m.FindGarbage(s.ctx, storage.MaxTID, proceed)
 			return fmt.Sprint(oids), err
 		}},
-		{name: "FindKept", covers: "Mirror.FindKept", decides: true, timeouts: 2, run: func(s *site) (string, error) {
+		{name: "FindKept", packs: true, covers: "Mirror.FindKept", decides: true, timeouts: 2, run: func(s *site) (string, error) {
 			oids, kept, err := s.m.FindKept(s.ctx, storage.MaxTID, proceed)
 			return fmt.Sprint(oids, kept), err
 		}},
-		{name: "AskRoom", covers: "Mirror.AskRoom", files: true, about: anyBackend, run: func(s *site) (string, error) {
+		{name: "AskRoom", packs: true, covers: "Mirror.AskRoom", files: true, about: anyBackend, run: func(s *site) (string, error) {
 			if _, err := s.m.AskRoom(s.ctx, "diskA", false); err != nil {
 				return "", err
 			}
@@ -423,11 +441,11 @@ func changes() []operation {
 		}},
 		{name: "Promote", covers: "Mirror.Promote", about: onlyExtra, prepare: addFollower, run: func(s *site) (string, error) { return done(s.m.Promote(s.ctx, "extra")) }},
 		{name: "Recover", covers: "Mirror.Recover", about: onlyExtra, prepare: disableExtra, run: func(s *site) (string, error) { return done(s.m.Recover(s.ctx, "extra")) }},
-		{name: "Recover after a pack", about: onlyExtra, timeouts: 2, prepare: func(s *site) {
+		{name: "Recover after a pack", packs: true, about: onlyExtra, timeouts: 2, prepare: func(s *site) {
 			disableExtra(s)
 			s.must(s.m.Pack(s.ctx, storage.PackOptions{Through: s.tids[2], GC: true}))
 		}, run: func(s *site) (string, error) { return done(s.m.Recover(s.ctx, "extra")) }},
-		{name: "RecoverWith a rollback", covers: "Mirror.RecoverWith", about: onlyExtra, prepare: func(s *site) {
+		{name: "RecoverWith a rollback", packs: true, covers: "Mirror.RecoverWith", about: onlyExtra, prepare: func(s *site) {
 			disableExtra(s)
 			storagetest.Transact(s.t, s.extra.memory, storage.Meta{}, func(txn storage.Txn) error { return txn.Store(s.ctx, absent, 0, []byte("foreign")) })
 		}, run: func(s *site) (string, error) {

@@ -63,6 +63,9 @@ func newSite(t *testing.T, l layout, op operation) *site {
 		Membership: &raidstorage.MemoryRegister{}, ReadPolicy: raidstorage.PrimaryFirst, Logger: slog.New(slog.DiscardHandler),
 		Timeouts: raidstorage.Timeouts{Open: timeout, Vote: timeout + slack/2, Finish: timeout + slack/2, Read: timeout, Pack: timeout},
 	}
+	if !op.packs { // it must not be what ends a wait
+		s.cfg.Timeouts.Pack = 0
+	}
 	for i := range l.backends {
 		s.disks = append(s.disks, newDisk("disk"+string(rune('A'+i)), dir, l.prompt))
 		s.cfg.Backends = append(s.cfg.Backends, s.disks[i].backend())
