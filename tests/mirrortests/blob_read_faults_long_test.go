@@ -80,12 +80,13 @@ func (s slowBlobs) OpenBlob(ctx context.Context, oid raidstorage.OID, serial rai
 // A ZEO client downloads a whole blob when it opens it.
 func TestDownloadThatOutlastsTheReadTimeoutIsNoFault(t *testing.T) {
 	t.Parallel()
-	w := mirrorfixture.NewWorld(t, 1)
-	w.Config.Timeouts.Read = 2 * time.Second
+	w := mirrorfixture.NewWorld(t, 2)
+	w.Config.ReadPolicy, w.Config.Timeouts.Read = raidstorage.PrimaryFirst, 2 * time.Second
 	behindServer(t, w, 0, slowBlobs{storagetest.Faulty(w.Disks[0])})
 	m := w.Start()
 	contents := strings.Repeat("x", 300*32<<10) // 3 s
 	tid := commitOneBlob(t, m, zodbBlobRecord, contents)
+	w.Backend("b2").Inject(storagetest.Fault{Call: storagetest.CallOpenBlob}) // it must not be needed
 	if got, err := mirrorfixture.ReadBlob(m.OpenBlob(t.Context(), 1, tid)); got != contents {
 		t.Errorf("read %d of %d bytes, %v", len(got), len(contents), err)
 	}
