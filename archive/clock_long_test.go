@@ -67,3 +67,29 @@ func TestStoreThatHasLongBeenFullExpires(t *testing.T) {
 		})
 	})
 }
+
+func (s *site) expire(retention time.Duration) archive.ExpireReport {
+	s.Helper()
+	report, err := s.open().Expire(s.Context(), archive.ExpireOptions{Retention: retention})
+	s.ok(err)
+	return report
+}
+
+func TestExpiryResumesAfterLongDowntime(t *testing.T) {
+	for name, step := range map[string]func(*site){
+		"a server that runs an hour a day": func(s *site) { s.serve(time.Hour); pass(23 * time.Hour) },
+		"a daily command":                  func(s *site) { s.expire(s.cfg.Retention); pass(day) },
+		"a weekly command":                 func(s *site) { s.expire(s.cfg.Retention); pass(7 * day) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			withSite(t, func(s *site) {
+				past := s.packedPast()
+				pass(year)
+				for range 5 {
+					step(s)
+				}
+				s.wantRestorable(past, false)
+			})
+		})
+	}
+}

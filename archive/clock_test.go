@@ -50,13 +50,6 @@ func (s *site) serve(d time.Duration) archive.Status {
 	return status
 }
 
-func (s *site) expire(retention time.Duration) archive.ExpireReport {
-	s.Helper()
-	report, err := s.open().Expire(s.Context(), archive.ExpireOptions{Retention: retention})
-	s.ok(err)
-	return report
-}
-
 // packedPast returns a transaction that a pack has removed. The base without it is about a day old.
 func (s *site) packedPast() storage.TID {
 	s.cfg.Retention = 4 * day
@@ -109,25 +102,6 @@ func TestBaseDatedInThePastExpiresNothing(t *testing.T) {
 		s.serve(day)
 		s.wantRestorable(past, true)
 	})
-}
-
-func TestExpiryResumesAfterLongDowntime(t *testing.T) {
-	for name, step := range map[string]func(*site){
-		"a server that runs an hour a day": func(s *site) { s.serve(time.Hour); pass(23 * time.Hour) },
-		"a daily command":                  func(s *site) { s.expire(s.cfg.Retention); pass(day) },
-		"a weekly command":                 func(s *site) { s.expire(s.cfg.Retention); pass(7 * day) },
-	} {
-		t.Run(name, func(t *testing.T) {
-			withSite(t, func(s *site) {
-				past := s.packedPast()
-				pass(year)
-				for range 5 {
-					step(s)
-				}
-				s.wantRestorable(past, false)
-			})
-		})
-	}
 }
 
 func TestSegmentsDatedInTheFutureAreMerged(t *testing.T) {

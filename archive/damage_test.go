@@ -5,7 +5,6 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -197,33 +196,6 @@ func TestBlobLostInTheMirrorIsRecordedAsLost(t *testing.T) {
 	if err != nil || report.LostBlobs != 1 || report.Blobs != 1 || !report.Recorded {
 		t.Errorf("Verify = %+v, %v", report, err)
 	}
-}
-
-func TestPackDuringABaseOmitsRemovedBlobs(t *testing.T) {
-	t.Parallel()
-	s := newSite(t, archive.Options{})
-	s.db = fileMirror(t, t.TempDir())
-	var last storage.TID
-	for i := range 60 { // more than are uploaded in parallel
-		last = s.storeBlob(strings.Repeat("x", i+1))
-	}
-	pack := sync.OnceValue(func() error {
-		return s.db.(storage.Packer).Pack(t.Context(), storage.PackOptions{Through: last})
-	})
-	s.store.setHook(func(op, key string) error {
-		if op == "put" && strings.HasPrefix(key, "blobs/") {
-			return pack()
-		}
-		return nil
-	})
-	ar := s.archiver()
-	s.ok(ar.Sync(t.Context(), archive.Source{Storage: s.db}))
-	s.alerts(ar)
-	if got := ar.Status().Restorable; got != (archive.Range{From: last, Through: last}) {
-		t.Errorf("restorable = %v, want only %v", got, last)
-	}
-	_, err := s.open().Verify(t.Context(), archive.VerifyOptions{Full: true, Source: s.db})
-	s.ok(err)
 }
 
 // Without rule B9: The backup gives corrupted data a valid checksum, and outlives the intact

@@ -259,3 +259,60 @@ func TestRepairDoesNotFillAFullStoreRepeatedly(t *testing.T) {
 		}
 	})
 }
+
+func TestVerificationContinuesAfterAnOutage(t *testing.T) {
+	withSite(t, func(s *site) {
+		const blobs = 20
+		for i := range blobs {
+			s.commit(s.db, "a", fmt.Sprint("blob ", i))
+		}
+		var requests atomic.Int64
+		s.store.setHook(func(op, key string) error {
+			if op == "get" && strings.HasPrefix(key, "blobs/") && requests.Add(1)%8 == 0 {
+				return errStore
+			}
+			return nil
+		})
+		ar, _ := s.run()
+		if pass(12 * time.Hour); ar.Status().Verified.IsZero() {
+			s.Errorf("no verification after %d requests for %d blobs", requests.Load(), blobs)
+		}
+	})
+}
+
+func (s *site) packNoGC(db storage.Storage, through storage.TID) {
+	s.ok(db.(storage.Packer).Pack(s.Context(), storage.PackOptions{Through: through}))
+}
+
+// rewrite stores the blobs of fillPart(n) again.
+func (s *site) rewrite(n int, serial storage.TID) storage.TID {
+	pass(time.Second)
+	return storagetest.Transact(s, s.db, storage.Meta{}, func(txn storage.Txn) error {
+		for i := range 2048 {
+			if err := storage.StoreBlob(s.Context(), txn, storage.OID(10+n*2048+i), serial, []byte(blobRecord), strings.NewReader("again")); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
+func TestBaseResumedOnALessPackedSourceKeepsItsHorizon(t *testing.T) {
+	withSite(t, func(s *site) {
+		s.commit(s.db, "root 1")
+		s.fillPart(0)
+		pass(time.Second)
+		mid := storagetest.Commit(s, s.db, map[storage.OID]string{9: storagetest.Pickled("x")})
+		last := s.commit(s.db, "root 2")
+		unpacked := s.clone(last)
+		s.packNoGC(s.db, last)
+		s.failPart(1, errStore)
+		s.fails(s.sync(s.db, "site"), errStore, "")
+		s.store.setHook(nil)
+		s.ok(s.sync(unpacked, "site"))
+		_, err := s.restore(archive.Target{At: mid})
+		s.fails(err, archive.ErrOutOfRange, "")
+		_, err = s.restore(archive.Target{})
+		s.ok(err)
+	})
+}

@@ -39,31 +39,6 @@ func TestRestoreBridgesALostRunThatHasNoCopy(t *testing.T) {
 	})
 }
 
-func TestRebuiltManifestIgnoresThePartsOfAnEarlierAttempt(t *testing.T) {
-	withSite(t, func(s *site) {
-		s.cfg.NoExpire = true
-		first := s.fillPart(0)
-		second := s.rewrite(0, first)
-		s.commit(s.db, "last")
-		s.failPart(1, errStore)
-		s.fails(s.sync(s.db, "site"), errStore, "")
-		s.packNoGC(s.db, second)
-		s.store.setHook(nil)
-		s.ok(s.sync(s.db, "site"))
-		s.verify()
-		for _, key := range s.store.keys("base/") {
-			if strings.HasSuffix(key, "manifest.json") || strings.HasSuffix(key, ".copy") {
-				s.store.set(key, nil)
-			}
-		}
-		db, err := s.restore(archive.Target{})
-		s.ok(err)
-		if rev, err := db.LoadBefore(s.Context(), 10, storage.MaxTID); rev.Serial != second {
-			s.Errorf("restored serial %v, %v; want %v", rev.Serial, err, second)
-		}
-	})
-}
-
 func TestRestoreEndsAtACorruptSegmentThatWasMergedMeanwhile(t *testing.T) {
 	withSite(t, func(s *site) {
 		s.threeSegments()

@@ -12,41 +12,6 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-func TestExpireMergesTheSegmentsOfAnArchiverThatMayNotDelete(t *testing.T) {
-	withSite(t, func(s *site) {
-		s.cfg.NoExpire, s.cfg.Retention = true, 2*time.Hour
-		s.commit(s.db, "base")
-		ar, _ := s.run()
-		var tids []storage.TID
-		for _, text := range []string{"a", "b", "c"} {
-			tids = append(tids, s.commit(s.db, text, "blob "+text))
-			pass(2 * time.Minute)
-		}
-		expire := func(dryRun bool, want archive.ExpireReport, segments int) {
-			s.Helper()
-			got, err := s.open().Expire(s.Context(), archive.ExpireOptions{Retention: day, DryRun: dryRun})
-			if err != nil || got != want {
-				s.Fatalf("Expire = %+v, %v; want %+v", got, err, want)
-			}
-			s.count("segments", len(s.store.keys("log/")), segments)
-		}
-		pass(2 * time.Hour)
-		expire(true, archive.ExpireReport{}, 3)
-		expire(false, archive.ExpireReport{Merged: 3}, 4)
-		expire(false, archive.ExpireReport{}, 4)
-		pass(time.Hour)
-		expire(false, archive.ExpireReport{Replaced: 3}, 1)
-		s.commit(s.db, "d")
-		pass(2 * time.Hour)
-		s.alerts(ar)
-		s.count("bases", len(s.store.keys("manifest")), 1)
-		for _, tid := range tids {
-			s.restores(archive.Target{At: tid}, s.clone(tid))
-		}
-		s.restores(archive.Target{}, s.db)
-	})
-}
-
 // packedTwice commits object 1, and packs twice to the same time. Only the second pack removes the object, as
 // when another database has stopped referring to it. between runs before that pack.
 func (s *site) packedTwice(between func()) {
@@ -106,22 +71,4 @@ func (r *repairable) OpenBlob(ctx context.Context, oid storage.OID, tid storage.
 		return r.Storage.(storage.BlobLoader).OpenBlob(ctx, oid, tid)
 	}
 	return nil, &storage.NotFoundError{OID: oid}
-}
-
-func TestBlobRepairedInTheSourceIsArchived(t *testing.T) {
-	withSite(t, func(s *site) {
-		s.cfg.NoExpire, s.cfg.Retention = true, 2*time.Hour // the audit is hourly, and all bases stay
-		s.commit(s.db, "a", "blob")
-		source := &repairable{Storage: s.db}
-		ar, _ := s.start(archive.Source{Storage: source, ID: "site"})
-		pass(2 * time.Hour)
-		s.alerts(ar, archive.AlertLostBlobs)
-		s.count("bases", len(s.store.keys("manifest")), 1)
-		source.repaired.Store(true)
-		pass(2 * time.Hour)
-		s.alerts(ar)
-		s.restores(archive.Target{}, s.db)
-		pass(2 * time.Hour)
-		s.count("bases", len(s.store.keys("manifest")), 2)
-	})
 }

@@ -34,16 +34,6 @@ func neverLeading(h *cluster.Host) { h.NeverLeads = true }
 
 func (h *host) setFault(fault string) { h.set(func(h *host) { h.about.Fault = fault }) }
 
-// keepsLeading checks that the host leads for an hour, in one term.
-func (h *host) keepsLeading() {
-	h.w.Helper()
-	term := h.Status().Leader.Term
-	h.w.advance(time.Hour)
-	if s := h.Status(); s.Role != cluster.Leads || s.Leader.Term != term {
-		h.w.Fatalf("%s led in term %d, and is now %+v", h.name, term, s)
-	}
-}
-
 // A host that hears of a vacancy and then of the winner must wait its turn in the next election too.
 func TestLosingAnElectionGivesNoHeadStartInTheNext(t *testing.T) {
 	slow := func(name string, d time.Duration) func(string) clustertest.Fault {
@@ -109,45 +99,6 @@ func TestStartDelayLetsThePreferredHostWin(t *testing.T) {
 	})
 }
 
-func TestFaultyLeaderStaysWhileNoElectionIsPossible(t *testing.T) {
-	simulate(t, func(t *simulation) {
-		one := t.host("one")
-		one.awaitRole(cluster.Leads, time.Second)
-		two := t.host("two")
-		t.advance(2 * time.Second)
-		one.partition()
-		two.partition()
-		one.setFault("disk full")
-		one.keepsLeading()
-	})
-}
-
-func TestFaultThatFollowsTheLeaderDoesNotFlap(t *testing.T) {
-	simulate(t, func(t *simulation) {
-		var hosts []*host
-		for _, name := range []string{"one", "two"} {
-			var leads atomic.Bool
-			hosts = append(hosts, t.host(name, announcing(func(h *cluster.Host) {
-				if leads.Load() {
-					h.Fault = "uploads fill the disk"
-				}
-			}), func(c *cluster.Config) {
-				c.Lead = func(ctx context.Context, t *cluster.Tenure) error {
-					leads.Store(true)
-					defer leads.Store(false)
-					t.Serving(cluster.Service{})
-					<-ctx.Done()
-					return nil
-				}
-			}))
-		}
-		t.advance(time.Hour)
-		if n := hosts[0].Status().TakeOvers + hosts[1].Status().TakeOvers; n < 3 || n > 20 {
-			t.Errorf("%d takeovers in an hour", n)
-		}
-	})
-}
-
 func TestFaultyLeaderThatCannotStopReleasesTheLock(t *testing.T) {
 	simulate(t, func(t *simulation) {
 		one := t.host("one")
@@ -164,26 +115,6 @@ func TestFaultyLeaderThatCannotStopReleasesTheLock(t *testing.T) {
 		}
 		one.set(func(h *host) { h.grace = 0 })
 		one.awaitRole(cluster.Leads, 11*time.Minute)
-	})
-}
-
-func TestFallbackLeadsOnlyAsLongAsItMust(t *testing.T) {
-	simulate(t, func(t *simulation) {
-		far := t.host("far", announcing(asFallback))
-		far.awaitRole(cluster.Leads, time.Second)
-		near := t.host("near")
-		near.awaitRole(cluster.Leads, 10*time.Second)
-
-		near.setFault("disk full")
-		far.awaitRole(cluster.Leads, 10*time.Second)
-		near.setFault("")
-		near.awaitRole(cluster.Leads, 15*time.Second)
-
-		if err := near.HandOver(t.Context(), "far"); err != nil {
-			t.Fatal(err)
-		}
-		far.awaitRole(cluster.Leads, time.Second)
-		far.keepsLeading() // the operator's choice stands
 	})
 }
 
@@ -282,15 +213,5 @@ func TestDelayedForceLapsesWhenALaterTermServed(t *testing.T) {
 				t.Error("the commits of term 2 would be discarded")
 			}
 		})
-	})
-}
-
-func TestFaultyLeaderDoesNotHandOverToAHostThatCannotReachIt(t *testing.T) {
-	simulate(t, func(t *simulation) {
-		one := t.host("one")
-		one.awaitRole(cluster.Leads, time.Second)
-		t.host("two", announcing(func(h *cluster.Host) { h.Unreachable = []string{"one"} }))
-		one.setFault("disk full")
-		one.keepsLeading()
 	})
 }

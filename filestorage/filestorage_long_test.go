@@ -13,3 +13,8 @@ func TestDurableFileStorageConforms(t *testing.T) {
 	t.Parallel()
 	storagetest.Run(t, fixture(filestorage.Sync))
 }
+
+func TestFileStorageConforms(t *testing.T) {
+	t.Parallel()
+	storagetest.Run(t, fixture(filestorage.NoSync))
+}

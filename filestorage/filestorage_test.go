@@ -73,8 +73,3 @@ func fixture(durability filestorage.Durability) storagetest.Fixture {
 			storagetest.RecordIterator,
 	}
 }
-
-func TestFileStorageConforms(t *testing.T) {
-	t.Parallel()
-	storagetest.Run(t, fixture(filestorage.NoSync))
-}

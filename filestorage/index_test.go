@@ -52,18 +52,6 @@ func savingStorage(t *testing.T, after int64, saved func(path string, end int64)
 	return openFor(t, path, filestorage.Options{SaveIndexAfter: after, Logger: log})
 }
 
-// readCounter counts the bytes read from a file.
-type readCounter struct {
-	filestorage.File
-	bytes atomic.Int64
-}
-
-func (f *readCounter) ReadAt(b []byte, off int64) (int, error) {
-	n, err := f.File.ReadAt(b, off)
-	f.bytes.Add(int64(n))
-	return n, err
-}
-
 // abandon copies the files as a killed process leaves them.
 func abandon(t *testing.T, path string) string {
 	t.Helper()
@@ -71,57 +59,6 @@ func abandon(t *testing.T, path string) string {
 	copyFile(t, path, left)
 	copyFile(t, path+".index", left+".index")
 	return left
-}
-
-// After a kill, Open uses the last saved index and reads only the later transactions.
-func TestAfterAKillOnlyTheTailIsScanned(t *testing.T) {
-	t.Parallel()
-	ends := make(chan int64, 100)
-	s := savingStorage(t, 3_000_000, func(_ string, end int64) { ends <- end })
-	fill(t, s, 4000, 100, 1000)
-	end := <-ends
-	for oid := range storage.OID(3) {
-		put(t, s, 10_000+oid, "the tail")
-	}
-	left := abandon(t, s.Name())
-	info, err := os.Stat(left)
-	if err != nil {
-		t.Fatal(err)
-	}
-	counted := &readCounter{}
-	again, err := filestorage.OpenWith(t.Context(), left, filestorage.Options{ReadOnly: true}, func(f filestorage.File) filestorage.File {
-		counted.File = f
-		return counted
-	})
-	if err != nil {
-		t.Fatal(err)
-	}
-	opened := counted.bytes.Load()
-	if got, want := mustDump(t, again), mustDump(t, s); got != want {
-		t.Errorf("the storage is another one after the kill:\n%.500s\nwas\n%.500s", got, want)
-	}
-	if err := again.Close(); err != nil {
-		t.Error(err)
-	}
-	if err := os.Remove(left + ".index"); err != nil {
-		t.Fatal(err)
-	}
-	counted.bytes.Store(0)
-	again, err = filestorage.OpenWith(t.Context(), left, filestorage.Options{ReadOnly: true}, func(f filestorage.File) filestorage.File {
-		counted.File = f
-		return counted
-	})
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Logf("index to %d of %d bytes: %d were read, %d without it", end, info.Size(), opened, counted.bytes.Load())
-	// A long transaction may be read twice, because its end is read first.
-	if opened > 2*(info.Size()-end)+1<<20 || opened >= counted.bytes.Load()*2/3 {
-		t.Errorf("%d bytes were read at open, %d without an index", opened, counted.bytes.Load())
-	}
-	if err := again.Close(); err != nil {
-		t.Error(err)
-	}
 }
 
 // Regardless of concurrent commits, a saved index equals the one rebuilt from the log up to its
@@ -344,60 +281,6 @@ func TestFailedIndexSaveKeepsTheOldIndexAndAllowsCommits(t *testing.T) {
 			t.Errorf("after %v failed: %v", dir.what.Load(), err)
 		} else {
 			wantIndexOf(t, path, end)
-		}
-	}
-}
-
-// An index is rejected if it maps an object to a wrong record or an earlier revision. Open checks
-// the objects of the last transactions, or all if there are few.
-func TestAnIndexWithAWrongPositionIsRebuilt(t *testing.T) {
-	t.Parallel()
-	s := temp(t)
-	for oid := range storage.OID(100) {
-		put(t, s, oid, "first")
-	}
-	for oid := range storage.OID(60) {
-		put(t, s, oid, "second")
-	}
-	want := mustDump(t, s)
-	if err := s.Close(); err != nil {
-		t.Fatal(err)
-	}
-	good := read(t, s.Name()+".index")
-	entries, end, err := filestorage.ReadIndex(bytes.NewReader(good), int64(len(good)))
-	if err != nil {
-		t.Fatal(err)
-	}
-	sample := sampler(t, 8)
-	for oid := range uint64(100) {
-		if !sample() {
-			continue
-		}
-		pos := entries[oid]
-		for _, wrong := range []int64{entries[(oid+1)%100], pos - 1, 27, end - 1} {
-			if wrong == pos {
-				continue
-			}
-			entries[oid] = wrong
-			var b bytes.Buffer
-			if err := filestorage.WriteIndex(&b, entries, end); err != nil {
-				t.Fatal(err)
-			}
-			entries[oid] = pos
-			write(t, s.Name()+".index", b.Bytes())
-			if got := dumpFile(t, s.Name()); got != want {
-				t.Fatalf("object %d at %d was believed", oid, wrong)
-			}
-			again, err := filestorage.Open(t.Context(), s.Name(), filestorage.Options{Durability: filestorage.NoSync})
-			if err != nil {
-				t.Fatal(err)
-			}
-			if err := again.Close(); err != nil {
-				t.Fatal(err)
-			}
-			if !bytes.Equal(read(t, s.Name()+".index"), good) {
-				t.Fatalf("object %d at %d: the index was not rebuilt", oid, wrong)
-			}
 		}
 	}
 }

@@ -358,28 +358,3 @@ func iterateUnderPack(t *testing.T, s *filestorage.Storage, done chan struct{}) 
 		}
 	}
 }
-
-// logTxn is a transaction of a log in memory.
-type logTxn struct {
-	Meta    storage.Meta
-	Records []storage.Record
-}
-
-func readLog(tb testing.TB, s *filestorage.Storage) []logTxn {
-	tb.Helper()
-	var log []logTxn
-	for txn, err := range s.Iterate(tb.Context(), 0, storage.MaxTID) {
-		if err != nil {
-			tb.Fatal(err)
-		}
-		lt := logTxn{Meta: txn.Meta}
-		for rec, err := range txn.Records {
-			if err != nil {
-				tb.Fatal(err)
-			}
-			lt.Records = append(lt.Records, rec)
-		}
-		log = append(log, lt)
-	}
-	return log
-}

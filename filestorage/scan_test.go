@@ -80,20 +80,6 @@ func reopen(t *testing.T, content []byte, wantEnd int, wantDump string) {
 	put(t, s, 3, "it goes on")
 }
 
-func TestAFileCutAtAnyByteHoldsAllEarlierTransactions(t *testing.T) {
-	t.Parallel()
-	content, ends, dumps := history(t)
-	sample := sampler(t, 5)
-	for i := 1; i < len(ends); i++ {
-		for size := ends[i-1]; size < ends[i]; size++ {
-			if size == ends[i-1] || size == ends[i]-1 || sample() {
-				reopen(t, content[:size], ends[i-1], dumps[i-1])
-			}
-		}
-	}
-	reopen(t, content, len(content), dumps[len(dumps)-1])
-}
-
 func TestTransactionsThatWereNotFinishedAreCut(t *testing.T) {
 	t.Parallel()
 	content, ends, dumps := history(t)

@@ -3,7 +3,6 @@ package filestorage_test
 import (
 	"bytes"
 	"encoding/binary"
-	"fmt"
 	"path/filepath"
 	"slices"
 	"testing"
@@ -74,32 +73,6 @@ func (l *rawLog) wantFound(t testing.TB, s storage.Storage, i int) {
 	for _, from := range []storage.TID{l.tids[i], l.tids[i-1] + 1} {
 		if got := firstFrom(t, s, from); got != l.tids[i] {
 			t.Fatalf("transaction %d: the search for %v found %v, want %v", i, from, got, l.tids[i])
-		}
-	}
-}
-
-func TestFindingATIDDoesNotScanTheLog(t *testing.T) {
-	t.Parallel()
-	for name, object := range map[string]func(int) int{
-		"new objects":        newObjects,
-		"no current records": func(i int) int { return i % 200 },
-	} {
-		for _, n := range []int{2000, 16_000} {
-			t.Run(fmt.Sprint(name, "/", n), func(t *testing.T) {
-				t.Parallel()
-				l := newRawLog(n, 1000, object, risingTIDs)
-				s, f := openCounted(t, l.save(t))
-				for _, i := range []int{n / 2, n / 5, n - n/7, 1, n - 1} {
-					before := f.n.Load()
-					l.wantFound(t, s, i)
-					if got := f.n.Load() - before; got > 1<<20 {
-						t.Errorf("%d of %d bytes were read to find transaction %d", got, len(l.data), i)
-					}
-				}
-				for i := 1; i < n; i += 97 {
-					l.wantFound(t, s, i)
-				}
-			})
 		}
 	}
 }

@@ -3,11 +3,14 @@
 package filestorage_test
 
 import (
+	"context"
 	"fmt"
+	"path/filepath"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -54,5 +57,35 @@ func TestASlowDiskThatMakesProgressIsNotDropped(t *testing.T) {
 				})
 			})
 		}
+	}
+}
+
+// The index of 62 million objects takes longer to load than a cluster's open-timeout.
+func TestLoadingALargeIndexReportsProgress(t *testing.T) {
+	t.Parallel()
+	reports := func(objects storage.OID) (n int) {
+		path := filepath.Join(t.TempDir(), "Data.fs")
+		for _, ctx := range []context.Context{t.Context(), storage.ForOpening(t.Context(), true, func() { n++ })} {
+			s, err := filestorage.Open(ctx, path, filestorage.Options{Durability: filestorage.NoSync})
+			if err != nil {
+				t.Fatal(err)
+			}
+			if !storage.MustExist(ctx) {
+				storagetest.Transact(t, s, storage.Meta{}, func(txn storage.Txn) (err error) {
+					for oid := storage.OID(0); oid < objects && err == nil; oid++ {
+						err = txn.Store(ctx, oid, 0, []byte("x"))
+					}
+					return err
+				})
+				storagetest.Transact(t, s, storage.Meta{}, func(txn storage.Txn) error { return txn.Store(ctx, objects, 0, []byte("x")) })
+			}
+			if err := s.Close(); err != nil {
+				t.Fatal(err)
+			}
+		}
+		return n
+	}
+	if small, large := reports(1), reports(150_000); large <= small {
+		t.Errorf("%d reports for a large index, and %d for a small one", large, small)
 	}
 }

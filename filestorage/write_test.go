@@ -2,15 +2,12 @@ package filestorage_test
 
 import (
 	"bytes"
-	"context"
 	"errors"
 	"fmt"
 	"math"
 	"os"
 	"path/filepath"
-	"runtime"
 	"strings"
-	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -110,47 +107,6 @@ func TestCuttingIntoPackedTransactionsRebuildsTheIndex(t *testing.T) {
 	if objects, _, err := s.Size(t.Context()); err != nil || objects != 1 {
 		t.Errorf("%d objects (%v), want 1", objects, err)
 	}
-}
-
-// Readers and iterators run while transactions are truncated and others are written.
-func TestReadsDuringTruncationsAreRight(t *testing.T) {
-	t.Parallel()
-	s := temp(t)
-	first := put(t, s, 1, "stays")
-	ctx, cancel := context.WithCancel(t.Context())
-	var wg sync.WaitGroup
-	for range 2 {
-		wg.Go(func() {
-			for ctx.Err() == nil {
-				rev, err := s.LoadBefore(context.Background(), 1, storage.MaxTID)
-				if err != nil || string(rev.Data) != "stays" && !strings.HasPrefix(string(rev.Data), "goes") {
-					t.Errorf("object 1 is %q (%v)", rev.Data, err)
-					return
-				}
-				runtime.Gosched() // otherwise the writer waits for preemption after each fsync
-			}
-		})
-		wg.Go(func() {
-			for ctx.Err() == nil {
-				_, err := dump(context.Background(), s)
-				if _, cut := errors.AsType[*storage.TIDOrderError](err); err != nil && !cut {
-					t.Error(err)
-					return
-				}
-				runtime.Gosched()
-			}
-		})
-	}
-	for i := range sized(50, 15) {
-		put(t, s, 1, "goes"+strings.Repeat("!", i*100))
-		put(t, s, 2, "x")
-		last := put(t, s, 1, "goes, too")
-		if err := s.TruncateAfter(t.Context(), first, last); err != nil {
-			t.Error(err)
-		}
-	}
-	cancel()
-	wg.Wait()
 }
 
 // One transaction undoes two, newest first. Each undo sees the result of the previous one.

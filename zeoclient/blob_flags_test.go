@@ -1,3 +1,5 @@
+//go:build long || interop
+
 package zeoclient_test
 
 import (

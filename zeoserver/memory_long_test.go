@@ -63,3 +63,17 @@ func TestManyCallsThatWaitTakeLittleMemory(t *testing.T) {
 		t.Errorf("%d calls that wait take %d bytes", calls, grown)
 	}
 }
+
+// The test is not parallel, because it measures the memory of the process.
+func TestALongLabelIsNotKept(t *testing.T) {
+	c := serve(t, zeoserver.Config{}).connect(t)
+	const size = 32 << 20
+	c.must("set_client_label", text(strings.Repeat("x", size)))
+	c.must("ping")
+	var after runtime.MemStats
+	runtime.GC()
+	runtime.ReadMemStats(&after)
+	if after.HeapAlloc > size/2 {
+		t.Errorf("%d bytes after a label of %d", after.HeapAlloc, size)
+	}
+}

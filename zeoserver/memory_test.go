@@ -2,7 +2,6 @@ package zeoserver_test
 
 import (
 	"encoding/binary"
-	"runtime"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -22,18 +21,4 @@ func TestStalledLargeMessageDoesNotBlockOthersForever(t *testing.T) {
 		other.commit(write{1, 0, strings.Repeat("x", 4<<20)})
 		stuck.closed()
 	})
-}
-
-// The test is not parallel, because it measures the memory of the process.
-func TestALongLabelIsNotKept(t *testing.T) {
-	c := serve(t, zeoserver.Config{}).connect(t)
-	const size = 32 << 20
-	c.must("set_client_label", text(strings.Repeat("x", size)))
-	c.must("ping")
-	var after runtime.MemStats
-	runtime.GC()
-	runtime.ReadMemStats(&after)
-	if after.HeapAlloc > size/2 {
-		t.Errorf("%d bytes after a label of %d", after.HeapAlloc, size)
-	}
 }

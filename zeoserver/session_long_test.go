@@ -3,6 +3,7 @@
 package zeoserver_test
 
 import (
+	"strings"
 	"testing"
 
 	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
@@ -31,4 +32,28 @@ func TestUnreadLoadsApplyBackpressure(t *testing.T) {
 			t.Fatalf("%v", m.Args)
 		}
 	}
+}
+
+func TestNonReadingClientIsDroppedWithoutDelayingOthers(t *testing.T) {
+	t.Parallel()
+	srv := serve(t, zeoserver.Config{SendBufferBytes: 4 << 10})
+	stuck, other := srv.connectUnix(t), srv.connect(t)
+	var writes []write
+	for i := range 5000 {
+		writes = append(writes, write{uint64(i + 1), 0, "x"})
+	}
+	last := storage.TID(0)
+	for range 1000 {
+		for i := range writes {
+			writes[i].serial = last
+		}
+		last = other.commit(writes...)
+		if srv.Status()["1"].Connections == 1 {
+			break
+		}
+	}
+	srv.until(t, "one connection, and why", func(st zeoserver.Status) bool {
+		return st.Connections == 1 && strings.Contains(srv.log.String(), "is not reading")
+	})
+	stuck.closed()
 }

@@ -3,9 +3,15 @@
 package main
 
 import (
+	"io"
+	"net/http"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
+
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/daemon"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 func TestStatusShowsTheLostFileOfAnIdleStandby(t *testing.T) {
@@ -29,5 +35,72 @@ func TestStatusShowsTheLostFileOfAnIdleStandby(t *testing.T) {
 				t.Error("the status is healthy")
 			}
 		})
+	}
+}
+
+func TestStatusWarnsOfWhatARestartWouldLose(t *testing.T) {
+	t.Parallel()
+	dir := testutil.ShortDir(t)
+	path := writeCheckedConfig(t, dir, "</raidstorage>", "</raidstorage>\n<filestorage plain>\npath DIR/plain.fs\n</filestorage>")
+	s, _ := startServer(t, "serve", "-config", path)
+	move := func(from, to string) {
+		if err := os.Rename(filepath.Join(dir, from), filepath.Join(dir, to)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	move("new/state", "away")
+	writeText(t, filepath.Join(dir, "token"), "fedcba9876543210")
+	awaitStatusText(t, s, exitRecovering, "lacks the membership record")
+	awaitStatusText(t, s, exitRecovering, "token-file: the file has changed")
+	for _, c := range []struct{ route, want string }{
+		{"/", "lacks the membership record"}, {"/", "plain is not mirrored"}, {"/metrics", `kind="check-state"`},
+	} {
+		request, _ := http.NewRequestWithContext(t.Context(), http.MethodGet, s.admin+c.route, nil)
+		request.Close = true
+		response, err := http.DefaultClient.Do(request)
+		if err != nil {
+			t.Fatal(err)
+		}
+		body, err := io.ReadAll(response.Body)
+		response.Body.Close()
+		if !strings.Contains(string(body), c.want) {
+			t.Errorf("%s lacks %q: %v", c.route, c.want, err)
+		}
+	}
+	move("away", "new/state")
+	writeText(t, filepath.Join(dir, "token"), "0123456789abcdef")
+	awaitStatusText(t, s, exitClean, "note: storage plain is not mirrored")
+}
+
+func TestStatusWarnsOfAMistypedPathUntilItIsApplied(t *testing.T) {
+	t.Parallel()
+	dir := testutil.ShortDir(t)
+	s, _ := startServer(t, "serve", "-config", writeCheckedConfig(t, dir))
+	writeCheckedConfig(t, dir, "b/Data.fs", "b/Date.fs", "b/blobs", "b/blods")
+	awaitStatusText(t, s, exitRecovering, "the path of backend")
+	awaitStatusText(t, s, exitRecovering, "the blob-dir of backend")
+	runExpecting(t, exitClean, "applied", "reload", "-token-file", dir+"/token", "-admin", s.admin)
+	awaitStatusText(t, s, exitClean, "optimal")
+}
+
+func TestStatusWarnsOfAReadOnlyStandby(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, 177)
+	leader, standby := s.startBoth()
+	standby.stop()
+	s.start(standby.name, func(o *daemon.Options) { o.Config.Server.ReadOnly = true })
+	s.awaitStatus(leader.name, "on host "+standby.name+", <zeo> has read-only")
+}
+
+func TestLeaderShowsTheFindingsOfAStandby(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, 174)
+	leader, standby := s.startBoth()
+	s.awaitStatus(leader.name, "standing by")
+	if err := os.Remove(filepath.Join(s.stateDir(standby.name), "lock")); err != nil {
+		t.Fatal(err)
+	}
+	if s.awaitStatus(leader.name, "warning: on host "+standby.name+", state-dir") == exitClean {
+		t.Error("the status is healthy")
 	}
 }

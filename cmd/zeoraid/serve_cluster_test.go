@@ -1,3 +1,5 @@
+//go:build long || interop
+
 package main
 
 import (
@@ -23,15 +25,6 @@ import (
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/zeoclient"
 )
-
-// site is a cluster of the hosts one and two, each with a file, on this machine.
-type site struct {
-	t        *testing.T
-	dir      string
-	conf     string
-	election *clustertest.Seat
-	ports    map[string]string // by host and listener
-}
 
 // newSite creates a site whose hosts use the address 127.44.0.n, if the system supports it. No
 // other process gets a port there by chance, so the ports stay free while a host is down.
@@ -163,30 +156,6 @@ func (h *runningHost) stop() {
 	}
 }
 
-// awaitStatus waits until a host's status contains text, and returns the exit status.
-func (s *site) awaitStatus(name, text string) int {
-	s.t.Helper()
-	ctx, cancel := context.WithTimeout(s.t.Context(), time.Minute)
-	defer cancel()
-	again := time.NewTicker(50 * time.Millisecond)
-	defer again.Stop()
-	var last string
-	for {
-		status, out, errors := runContext(ctx, "status", "-admin", s.ports[name+" admin"])
-		if strings.Contains(out, text) {
-			return status
-		}
-		if ctx.Err() == nil || last == "" { // an interrupted command reports only the deadline
-			last = out + errors
-		}
-		select {
-		case <-again.C:
-		case <-ctx.Done():
-			s.t.Fatalf("the status of host %s lacks %q: %s", name, text, last)
-		}
-	}
-}
-
 // A leader that shuts down hands over, and the other host serves its commits.
 // With standbys-serve false, a standby does not listen.
 func TestLeaderShutdownHandsOverToTheStandby(t *testing.T) {
@@ -278,17 +247,5 @@ func TestAStandbyServesAndIsListedWithItsClients(t *testing.T) {
 	}
 	if _, out, _ := runContext(t.Context(), "clients", "-admin", s.ports[leader+" admin"]); !regexp.MustCompile(`(?m)VIA$[\s\S]*worker .* ` + standby + `$`).MatchString(out) {
 		t.Errorf("zeoraid clients printed:\n%s", out)
-	}
-}
-
-// addKey adds a line to the section that begins with header in a configuration file.
-func addKey(t *testing.T, path, header, line string) {
-	t.Helper()
-	text, err := os.ReadFile(path)
-	if err == nil {
-		err = os.WriteFile(path, []byte(strings.Replace(string(text), header, header+"\n"+line, 1)), 0o600)
-	}
-	if err != nil {
-		t.Fatal(err)
 	}
 }

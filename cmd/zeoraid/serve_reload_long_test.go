@@ -4,6 +4,7 @@ package main
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 
 	"github.com/zeoraid/raidstorage/cluster/clustertest"
@@ -52,5 +53,28 @@ func TestRepeatingAReloadCompletesItAfterAFailover(t *testing.T) {
 			s.wantCommand("two", exitClean, "mirror 2: add backend of-three", "reload")
 			s.wantCommand("two", exitClean, "no changes", "reload")
 		})
+	}
+}
+
+func (s *changingSite) addSecondMirror() {
+	_, mirror, _ := strings.Cut(s.all, "<raidstorage 1>")
+	s.all += "<raidstorage 2>" + strings.NewReplacer("Data.fs", "Other.fs", "/blobs", "/other", "$(STATE)", "$(STATE)2").Replace(mirror)
+}
+
+func TestOneReloadChangesSeveralMirrorsOfACluster(t *testing.T) {
+	t.Parallel()
+	s := newChangingSite(t, 231)
+	s.addSecondMirror()
+	s.install(s.without("three"), "one", "two")
+	s.start("one")
+	s.start("two")
+	s.awaitStatus("one", "led by one")
+	for _, keys := range [][2]string{
+		{"timeout 20", "timeout 20"}, {"write-quorum 1", "timeout 21"}, {"start-quorum 1", "start-quorum 1"}, // starts the agreement
+		{"start-quorum 1\ntimeout 22", "start-quorum 1\ntimeout 22"}, {"", "start-quorum 1"},
+	} {
+		s.install(strings.NewReplacer("<raidstorage 1>", "<raidstorage 1>\n"+keys[0], "<raidstorage 2>", "<raidstorage 2>\n"+keys[1]).Replace(s.without("three")), "one", "two")
+		s.wantCommand("one", exitClean, "mirror 2: ", "reload")
+		s.wantCommand("one", exitClean, "no changes", "reload")
 	}
 }

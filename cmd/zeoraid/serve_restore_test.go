@@ -1,7 +1,8 @@
+//go:build long || interop
+
 package main
 
 import (
-	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -11,7 +12,6 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/archive"
-	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 	"github.com/zeoraid/raidstorage/zeoclient"
@@ -39,13 +39,6 @@ func emptyMachine(t *testing.T, section string) string {
 	}
 	must(t, os.WriteFile(dir+"/zeo.conf", []byte(text+"</raidstorage>\n"), 0o600))
 	return dir
-}
-
-func must(t *testing.T, errs ...error) {
-	t.Helper()
-	if err := errors.Join(errs...); err != nil {
-		t.Fatal(err)
-	}
 }
 
 func serveMachine(t *testing.T, dir string, flags ...string) (s *server, stop func()) {
@@ -103,11 +96,6 @@ func awaitCommitAfter(t *testing.T, address string, lost storage.TID) {
 		last, _ := c.LastTID(t.Context())
 		return last > lost
 	})
-}
-
-func awaitCondition(t *testing.T, what string, holds func() bool) {
-	t.Helper()
-	testutil.Eventually(t, time.Minute, 20*time.Millisecond, what, holds)
 }
 
 func TestEmptyServerRestoresItselfAndContinuesTheArchive(t *testing.T) {

@@ -1,3 +1,5 @@
+//go:build long
+
 package main
 
 // startBoth starts two hosts, and returns when one of them leads.

@@ -13,6 +13,8 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/admin"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/daemon"
+	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/filestorage"
 )
 
@@ -120,4 +122,20 @@ func TestScheduledPackSurvivesFailover(t *testing.T) {
 		after := st.Mirrors[0].PackSchedule
 		return after.Last != nil && after.Last.Ended.Equal(before.Last.Ended) && after.Next.Equal(before.Next)
 	})
+}
+
+func TestWarningOfHostsWithOtherPackSchedules(t *testing.T) {
+	s := newSite(t, 33)
+	addKey(t, s.conf, "<host one>", "priority 2")
+	without, err := s.load("two")
+	if err != nil {
+		t.Fatal(err)
+	}
+	addKey(t, s.conf, "<raidstorage 1>", "pack-schedule sun 03:00 UTC\npack-retention 7d")
+	s.start("one", nil)
+	s.start("two", func(o *daemon.Options) {
+		o.Config, o.Load = without, func() (*config.Config, error) { return without, nil }
+	})
+	s.awaitStatus("one", "pack schedule or retention of host")
+	s.awaitStatus("one", "standing by") // the difference does not prevent a failover
 }

@@ -6,26 +6,8 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/admin"
-	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/daemon"
-	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/mirror/autopack"
 )
-
-func TestWarningOfHostsWithOtherPackSchedules(t *testing.T) {
-	s := newSite(t, 33)
-	addKey(t, s.conf, "<host one>", "priority 2")
-	without, err := s.load("two")
-	if err != nil {
-		t.Fatal(err)
-	}
-	addKey(t, s.conf, "<raidstorage 1>", "pack-schedule sun 03:00 UTC\npack-retention 7d")
-	s.start("one", nil)
-	s.start("two", func(o *daemon.Options) {
-		o.Config, o.Load = without, func() (*config.Config, error) { return without, nil }
-	})
-	s.awaitStatus("one", "pack schedule or retention of host")
-	s.awaitStatus("one", "standing by") // the difference does not prevent a failover
-}
 
 func TestStatusShowsRunningJobs(t *testing.T) {
 	t.Parallel()

@@ -2,8 +2,6 @@ package main
 
 import (
 	"fmt"
-	"io"
-	"net/http"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -82,56 +80,6 @@ func (d *databases) expect(command string, texts ...string) {
 			d.t.Errorf("%s: want %q to appear: %v, in:\n%s", command, text, !absent, out)
 		}
 	}
-}
-
-func TestReferencesBetweenDatabasesAreChecked(t *testing.T) {
-	t.Parallel()
-	d, record := newDatabases(t, "", "main", "catalog"), storagetest.Pickled
-	storagetest.Commit(t, d.mirrors["main"], recordsByOID{0: record("", 1), 1: referenceTo("catalog", 0x90)}) // an old revision
-	storagetest.Commit(t, d.mirrors["main"], recordsByOID{
-		0: record("", 1, 2, 3), 1: referenceTo("catalog", 5), 2: referenceTo("catalog", 0x91), 3: referenceTo("elsewhere", 0x92),
-		// Only main's reference to 5 leads back to 6.
-		6: record("moved", 7, 0x93), 7: referenceTo("catalog", 0x94),
-		8: record("garbage", 0x95), 9: referenceTo("catalog", 0x96),
-	})
-	storagetest.Commit(t, d.mirrors["catalog"], recordsByOID{
-		0: record("", 1), 1: referenceTo("main", 0x97), 5: referenceTo("renamed", 6), 10: referenceTo("main", 8),
-	})
-	for _, command := range []string{"verify", "usage"} {
-		d.expect(command, "dangling reference: object 0x2 (m.C) refers to the missing object 0x91 in database catalog", "-mirror main -oid 0x2",
-			"object 0x3 (m.C) refers to object 0x92 in database elsewhere, which no other storage has: a dangling reference, unless",
-			"missing object 0x93", "missing object 0x94 in database catalog", "!0x90", "!0x95", "!0x96", "!object 0x5", "!not all")
-		d.expect(command+" -json", `"dangling":3`, `"unresolved":1`, `"from_class":"m.C","database":"catalog"`)
-	}
-	d.expect("verify -mirror catalog", "missing object 0x97 in database main")
-	d.expect("usage -oid 7", "object 0x7 (m.C) is reachable only from object 0x5 of storage catalog", "0x6 (from catalog)", "usage -oid 0x5 -admin "+d.url+" -mirror catalog", "!garbage")
-	d.expect("usage -oid 0x93", "a dangling reference to it is at the end of this path from object 0x5 of storage catalog")
-	d.expect("usage -oid 0x97", "object 0x1 of storage catalog has a dangling reference to it, if the database main is this mirror")
-	d.expect("usage -oid 8", "is garbage")
-	d.expect("usage "+d.dir+"/main.fs", "refers to other databases, which were not read", "!dangling")
-	d.expect("usage "+d.dir+"/main.fs -oid 7", "refers to other databases, which were not read", "!is garbage")
-	page := d.page("verification")
-	if !strings.Contains(page, "0x91</code> in database catalog") || !strings.Contains(page, "0x92</code> in database elsewhere") {
-		t.Errorf("the page lacks references:\n%s", page)
-	}
-
-	d.mirrors["catalog"].Close()
-	d.expect("verify", "not all references were checked: storage catalog cannot be read", "!dangling")
-	d.expect("usage -oid 7", "may be from another storage", "storage catalog cannot be read", "!garbage")
-	d.expect("usage", "with -no-gc,", "a pack would fail: ", "storage catalog", "!dangling")
-	d.run(exitFindings, "pack -dry-run")
-	d.run(exitFindings, "pack -yes")
-}
-
-func (d *databases) page(view string) string {
-	d.t.Helper()
-	response, err := http.Get(d.url + "/?mirror=main&view=" + view)
-	if err != nil {
-		d.t.Fatal(err)
-	}
-	defer response.Body.Close()
-	body, _ := io.ReadAll(response.Body) // the caller notices what is missing
-	return string(body)
 }
 
 func TestReferencesOfASingleStorageLeadElsewhere(t *testing.T) {

@@ -47,23 +47,6 @@ func (s rottingSite) flip(path string, distance int) {
 	}
 }
 
-func TestDamageIsAcceptedOnlyWithAllBackends(t *testing.T) {
-	t.Parallel()
-	s := newRottingSite(t)
-	text := bytes.Index([]byte(storagetest.Pickled("balance")), []byte("balance"))
-	s.flip(s.a, text)
-	s.flip(s.b, text)
-	dir := t.TempDir()
-	expectOutput(t, exitClean, "has damaged transactions", "copy", "-blob-dir", dir+"/blobs", s.zeo, dir+"/copy.fs")
-
-	s.expect(exitClean, "disabled", "disable", "b")
-	s.expect(exitFindings, "recover the backends that are not in sync", "verify", "-accept-damage")
-	s.expect(exitClean, "in sync", "recover", "-wait", "b")
-	s.expect(exitFindings, "no intact copy was found", "verify", "-repair")
-	s.expect(exitClean, "accepted as it is\n", "verify", "-accept-damage")
-	s.expect(exitClean, "identical", "verify")
-}
-
 func TestReplacingTheOnlyIntactDiskAdvisesKeepingIt(t *testing.T) {
 	t.Parallel()
 	s := newRottingSite(t)

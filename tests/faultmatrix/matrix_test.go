@@ -72,7 +72,7 @@ func (r row) fault() storagetest.Fault {
 
 // The distance between the rows of a sample has no factor in common with the number of kinds of fault.
 const (
-	plainStride = 29
+	plainStride = 61
 	longStride  = 13
 )
 

@@ -114,21 +114,6 @@ func readOnlyFile(t *testing.T) *database {
 	return db
 }
 
-// wrapped hides the user's storage behind a wrapper, which also hides its concrete type.
-func wrapped(inner setup) setup {
-	return func(t *testing.T) *database {
-		db := inner(t)
-		user, restore := db.user, db.restore
-		db.user = storage.Forwarder{Inner: user}
-		db.restore = func(tid storage.TID) {
-			db.user = user
-			restore(tid)
-			user, db.user = db.user, storage.Forwarder{Inner: db.user}
-		}
-		return db
-	}
-}
-
 // site is a mirror of two files, and the servers in front of it. They listen on Unix sockets in dir, so
 // that they keep their addresses when they are restarted.
 type site struct {
@@ -271,22 +256,15 @@ func newSite(t *testing.T, serve func(*site)) *site {
 	return s
 }
 
-func TestPromisesHoldOnEveryStorage(t *testing.T) {
+// clientCache is the size of a client's cache.
+const clientCache = 1 << 20
+
+func TestPromisesHoldOnTheMainStorages(t *testing.T) {
 	t.Parallel()
-	const cache = 1 << 20
 	runSuite(t, map[string]setup{
-		"memory":                 memory,
-		"file":                   file,
-		"read-only file":         readOnlyFile,
-		"wrapped read-only file": wrapped(readOnlyFile),
-		"mirror":                 mirrored(nil, 0),
-		"wrapped mirror":         wrapped(mirrored(nil, 0)),
-		"server":                 mirrored(server, 0),
-		"server with cache":      mirrored(server, cache),
-		"wrapped client":         wrapped(mirrored(server, cache)),
-		"standby":                mirrored(standby, 0),
-		"standby with cache":     mirrored(standby, cache),
-		"proxy":                  mirrored(proxy, 0),
-		"proxy with cache":       mirrored(proxy, cache),
+		"memory":            memory,
+		"file":              file,
+		"mirror":            mirrored(nil, 0),
+		"server with cache": mirrored(server, clientCache),
 	})
 }

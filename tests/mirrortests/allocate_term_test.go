@@ -35,60 +35,6 @@ func (r termStore) Reserve(ctx context.Context, floor, step raidstorage.Marks) (
 	return r.Register.Reserve(ctx, floor, step)
 }
 
-// The membership store is down for ten minutes under load. Commits and oid allocation continue, and
-// the next leader reuses none of the ids, although its clock is behind (rule H15).
-//
-// Without rule H15: Two leaders give the same tid to different transactions (C2).
-func TestH15CommitsContinueDuringAMembershipStoreOutage(t *testing.T) {
-	scenario(t, 2, func(t *testing.T, w *world) {
-		var out atomic.Bool
-		late := time.Duration(0)
-		w.Config.Clock = func() time.Time { return time.Now().Add(-late) }
-		tids, oids := make(map[raidstorage.TID]bool), make(map[raidstorage.OID]bool)
-		work := func(m *raidstorage.Mirror, patience time.Duration) {
-			t.Helper()
-			began := time.Now()
-			tid := w.MustCommit(m, 1, "x")
-			if tids[tid] {
-				t.Fatalf("tid %v was given twice", tid)
-			}
-			tids[tid] = true
-			got, err := m.NewOIDs(t.Context(), 10)
-			if err != nil {
-				t.Fatal(err)
-			}
-			for _, oid := range got {
-				if oids[oid] {
-					t.Fatalf("oid %v was given twice", oid)
-				}
-				oids[oid] = true
-			}
-			if took := time.Since(began); took > patience {
-				t.Errorf("a commit and new oids took %v", took)
-			}
-		}
-		for term := range uint64(3) {
-			w.Config.Membership = termStore{Register: w.Register, term: term, out: out.Load}
-			m := w.Start()
-			for range 100 {
-				work(m, 0)
-				<-time.After(time.Second) // simulated time
-			}
-			out.Store(true)
-			for i := range 200 {
-				work(m, 2*time.Second)
-				if i > 15 { // the outage has been detected by now
-					work(m, 0)
-				}
-				<-time.After(3 * time.Second)
-			}
-			w.Crash(m)
-			out.Store(false)
-			late += time.Hour
-		}
-	})
-}
-
 // The membership store goes down after a failover, before any client has requested oids.
 func TestH15OIDsAreReservedBeforeAMembershipStoreOutage(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {

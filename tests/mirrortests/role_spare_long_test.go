@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/zeoraid/raidstorage"
@@ -120,4 +121,60 @@ func TestSparesReplaceBackendsOneToOne(t *testing.T) {
 func withSparesIn(t *testing.T, full, spares int, what string, f func(t *testing.T, w *world, m *raidstorage.Mirror)) {
 	t.Helper()
 	t.Run(what, func(t *testing.T) { withSpares(t, full, spares, f) })
+}
+
+// A spare does not replace a backend that an operator has disabled, or any backend when AutoRecover
+// is off.
+func TestNoSpareIsUsedForADisabledBackendOrWithoutAutoRecover(t *testing.T) {
+	withSpares(t, 2, 1, func(t *testing.T, w *world, m *raidstorage.Mirror) {
+		if err := m.Disable(t.Context(), "b1", "new disk"); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(3 * spareAfter)
+		w.untouched("b3")
+		w.WantInSync("b2")
+		m.Close()
+		w.Config.AutoRecover = raidstorage.AutoRecoverOff
+		w.SetDown(true, "b1")
+		m = w.Start()
+		if err := m.Recover(t.Context(), "b1"); err == nil {
+			t.Error("b1 is there")
+		}
+		time.Sleep(3 * spareAfter)
+		w.untouched("b3")
+		w.WantInSync("b2")
+		if err := m.Promote(t.Context(), "b3"); err != nil {
+			t.Fatal(err)
+		}
+		w.WantInSync("b2", "b3")
+		w.wantRole(m, "b3", spare, full)
+	})
+}
+
+// The backend that a spare is about to replace is removed from the configuration, so the spare is
+// not needed.
+func TestSpareIsNotUsedIfTheFailedBackendIsRemoved(t *testing.T) {
+	withSpares(t, 3, 1, func(t *testing.T, w *world, m *raidstorage.Mirror) {
+		w.OnOpen(func(name string, f *storagetest.FaultyStorage) {
+			if name == "b4" {
+				f.Inject(storagetest.Fault{Call: storagetest.CallFinish, After: 10, Times: 1, Kind: storagetest.Hang})
+			}
+		})
+		w.lose(m, "b1")
+		time.Sleep(spareAfter + time.Second)
+		done := make(chan error, 1)
+		go func() { done <- m.Remove(t.Context(), "b1") }()
+		synctest.Wait()
+		if err := m.Disable(t.Context(), "b1", "it is to go"); err != nil {
+			t.Fatal(err)
+		}
+		w.Backend("b4").Release()
+		if err := <-done; err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(2 * spareAfter)
+		w.WantInSync("b2", "b3")
+		w.wantRole(m, "b4", spare, spare)
+		w.MustCommit(m, 1, "on b2 and b3")
+	})
 }

@@ -7,7 +7,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/zeoraid/raidstorage"
@@ -206,34 +205,6 @@ func TestUnconfirmedSpareSwapIsRetried(t *testing.T) {
 	}
 }
 
-// A spare does not replace a backend that an operator has disabled, or any backend when AutoRecover
-// is off.
-func TestNoSpareIsUsedForADisabledBackendOrWithoutAutoRecover(t *testing.T) {
-	withSpares(t, 2, 1, func(t *testing.T, w *world, m *raidstorage.Mirror) {
-		if err := m.Disable(t.Context(), "b1", "new disk"); err != nil {
-			t.Fatal(err)
-		}
-		time.Sleep(3 * spareAfter)
-		w.untouched("b3")
-		w.WantInSync("b2")
-		m.Close()
-		w.Config.AutoRecover = raidstorage.AutoRecoverOff
-		w.SetDown(true, "b1")
-		m = w.Start()
-		if err := m.Recover(t.Context(), "b1"); err == nil {
-			t.Error("b1 is there")
-		}
-		time.Sleep(3 * spareAfter)
-		w.untouched("b3")
-		w.WantInSync("b2")
-		if err := m.Promote(t.Context(), "b3"); err != nil {
-			t.Fatal(err)
-		}
-		w.WantInSync("b2", "b3")
-		w.wantRole(m, "b3", spare, full)
-	})
-}
-
 // Configuration changes remove a spare that has replaced a backend, the replaced backend, and a
 // spare that is being resynced.
 func TestSparesAndReplacedBackendsCanBeRemoved(t *testing.T) {
@@ -269,34 +240,6 @@ func TestSparesAndReplacedBackendsCanBeRemoved(t *testing.T) {
 		if r := w.Record(); r.Roles["b1"] != (raidstorage.MemberRole{}) || slices.Contains(r.Members, "b1") {
 			t.Errorf("the record still has b1: %+v", r)
 		}
-	})
-}
-
-// The backend that a spare is about to replace is removed from the configuration, so the spare is
-// not needed.
-func TestSpareIsNotUsedIfTheFailedBackendIsRemoved(t *testing.T) {
-	withSpares(t, 3, 1, func(t *testing.T, w *world, m *raidstorage.Mirror) {
-		w.OnOpen(func(name string, f *storagetest.FaultyStorage) {
-			if name == "b4" {
-				f.Inject(storagetest.Fault{Call: storagetest.CallFinish, After: 10, Times: 1, Kind: storagetest.Hang})
-			}
-		})
-		w.lose(m, "b1")
-		time.Sleep(spareAfter + time.Second)
-		done := make(chan error, 1)
-		go func() { done <- m.Remove(t.Context(), "b1") }()
-		synctest.Wait()
-		if err := m.Disable(t.Context(), "b1", "it is to go"); err != nil {
-			t.Fatal(err)
-		}
-		w.Backend("b4").Release()
-		if err := <-done; err != nil {
-			t.Fatal(err)
-		}
-		time.Sleep(2 * spareAfter)
-		w.WantInSync("b2", "b3")
-		w.wantRole(m, "b4", spare, spare)
-		w.MustCommit(m, 1, "on b2 and b3")
 	})
 }
 

@@ -310,7 +310,8 @@ func inBubbles() []string {
 		"tests/histories/memory_end_test.go", "tests/histories/memory_faults_test.go",
 		"tests/histories/site_events_test.go", "tests/histories/site_pack_test.go",
 		"tests/mirrortests/backend_open_long_test.go", "tests/mirrortests/rewind_long_test.go",
-		"tests/mirrortests/role_spare_long_test.go", "internal/mirror/autopack/autopack_long_test.go",
+		"tests/mirrortests/role_spare_test.go", "tests/mirrortests/startup_select_restored_long_test.go",
+		"internal/mirror/autopack/autopack_long_test.go",
 		"zeoclient/reconnect_test.go", "archive/unavailable_test.go"}
 }
 

@@ -3,11 +3,13 @@
 package remote_test
 
 import (
+	"reflect"
 	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
@@ -42,4 +44,30 @@ func TestRoundTripsOfAFillDoNotGrow(t *testing.T) {
 			t.Error("unexpected round trips")
 		}
 	}
+}
+
+func TestBrokenStreamLeavesAPrefixAndResumes(t *testing.T) {
+	t.Parallel()
+	source := fillSource(t, 4, 90<<10) // the messages end within records and blobs
+	want, longest := mustLog(t, source), 0
+	for at := int64(1); ; at += 70 << 10 {
+		link := new(fillLink)
+		link.cutAt.Store(at)
+		var target atomic.Value
+		o := link.serve(t, keepOpened(fileWithBlobs(t), &target))
+		broken := dial(t, o)
+		if _, err := logcopy.Copy(t.Context(), broken, source, false); err == nil {
+			break
+		}
+		noError(t, broken.Close()) // as a mirror does, or it would reconnect and revoke the next session
+		s := dial(t, o)
+		got := mustLog(t, target.Load().(storage.Storage))
+		if longest = max(longest, len(got)); len(got) > 0 && !reflect.DeepEqual(want[:len(got)], got) {
+			t.Fatalf("cut after %d bytes: the log is no prefix", at)
+		}
+		_, err := logcopy.Copy(t.Context(), s, source, false)
+		noError(t, err)
+		wantSameLog(t, source, target.Load().(storage.Storage))
+	}
+	t.Logf("the longest prefix had %d transactions", longest)
 }

@@ -1,7 +1,8 @@
+//go:build long
+
 package remote_test
 
 import (
-	"context"
 	"slices"
 	"testing"
 	"time"
@@ -22,21 +23,6 @@ func unsyncedFile(t *testing.T) *storagetest.FaultyStorage {
 		t.Fatal(err)
 	}
 	return storagetest.Faulty(s)
-}
-
-func opened(s storage.Storage) opener {
-	return func(context.Context) (raidstorage.Storage, error) { return s, nil }
-}
-
-// storeObjects commits the n objects from oid first on.
-func storeObjects(t *testing.T, s storage.Storage, first, n storage.OID) storage.TID {
-	t.Helper()
-	return storagetest.Transact(t, s, storage.Meta{}, func(txn storage.Txn) (err error) {
-		for oid := first; oid < first+n && err == nil; oid++ {
-			err = txn.Store(t.Context(), oid, 0, []byte(storagetest.Pickled(oid.String())))
-		}
-		return err
-	})
 }
 
 func loads(s *storagetest.FaultyStorage) (n int) {

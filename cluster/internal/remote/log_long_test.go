@@ -27,3 +27,15 @@ func TestRemoteRecordsCanBeReadAgain(t *testing.T) {
 		t.Errorf("despite a hint: %v", err)
 	}
 }
+
+func TestReadingALogTakesFewRequests(t *testing.T) {
+	t.Parallel()
+	for _, n := range []int{10, 10_000} {
+		for _, log := range []*madeUpLog{{txns: 1, records: n, size: 200}, {txns: n, records: 1, size: 200}, {txns: n, records: 1, size: 20, blob: 200}} {
+			h := dialLog(t, log)
+			if err := log.checkAll(t.Context(), h, 1); err != nil || h.requests.Load() > 30 {
+				t.Errorf("%d transactions of %d records, blobs of %d bytes: %d requests, %v", log.txns, log.records, log.blob, h.requests.Load(), err)
+			}
+		}
+	}
+}

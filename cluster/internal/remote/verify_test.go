@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -119,34 +118,6 @@ func (p *twoFiles) findings() []raidstorage.Finding {
 		p.t.Fatalf("report %+v, error %v", r, err)
 	}
 	return r.Listed
-}
-
-func TestResyncReplacesWhatCannotBeRepaired(t *testing.T) {
-	t.Parallel()
-	const previousFromData = 26
-	for what, damage := range map[string]func(p *twoFiles, log []byte){
-		"previous revision": func(p *twoFiles, log []byte) {
-			p.write("far", bytes.Index(log, []byte("revision 2"))-previousFromData, make([]byte, 8)...)
-		},
-		"extension": func(p *twoFiles, log []byte) { p.write("far", bytes.Index(log, []byte("value")), 'V') },
-		"Python 2": func(p *twoFiles, _ []byte) {
-			p.stop()
-			p.write("far", 0, []byte("FS21")...)
-			p.start()
-		},
-	} {
-		p := newTwoFiles(t, false)
-		damage(p, p.read("far"))
-		if found := fmt.Sprint(p.findings()); !strings.Contains(found, what) || !strings.Contains(found, "-rollback") {
-			t.Errorf("%s: findings: %s", what, found)
-		}
-		p.must(p.Disable(t.Context(), "far", "test"))
-		p.must(p.RecoverWith(t.Context(), "far", raidstorage.RecoverOptions{Full: true, Rollback: true}))
-		history, err := p.History(t.Context(), 0, 10)
-		if found := p.findings(); len(found) > 0 || len(history) != 4 || err != nil {
-			t.Errorf("%s: after the resync: findings %v, %d revisions, error %v", what, found, len(history), err)
-		}
-	}
 }
 
 func TestBackendWithAWrongPointerStaysOutUntilItIsCopiedAgain(t *testing.T) {

@@ -3,6 +3,7 @@
 package staging
 
 import (
+	"context"
 	"errors"
 	"os"
 	"path/filepath"
@@ -10,6 +11,7 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/transfer"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/disk/placement"
 )
@@ -95,4 +97,35 @@ func crashInstall(t *testing.T, shape string, steps int) (crashed bool) {
 		t.Fatal("the blob directory has lost its id")
 	}
 	return crashed
+}
+
+func TestStageResumesOnlyTheSameHistory(t *testing.T) {
+	s, a, b := newSite(t), newSite(t), newSite(t)
+	early, endA, endB := a.add(1), a.add(2), b.add(2)
+	interrupt := func() {
+		check(t, s.Discard())
+		j := job(a.live(), endA)
+		j.BeforePublish = func() error { return context.Canceled }
+		_, err := s.Stage(t.Context(), j)
+		wantError(t, err, "canceled")
+		if last, err := s.Staged(t.Context()); last != 0 || err != nil {
+			t.Fatalf("staged %v, %v", last, err)
+		}
+	}
+	interrupt()
+	if result := s.mustStage(a.live(), endA); result.Transactions != 0 {
+		t.Errorf("copied again: %+v", result)
+	}
+	again := job(a.live(), endA)
+	again.Progress = func(transfer.Result) { t.Error("complete data was not reused") }
+	_, err := s.Stage(t.Context(), again)
+	check(t, err)
+	interrupt()
+	s.mustStage(a.live(), early)
+	interrupt()
+	s.mustStage(b.live(), endB)
+	if saved := s.restore(a.live(), endA); saved != "" {
+		t.Errorf("an empty backend was saved as %s", saved)
+	}
+	wantContents(t, s.live(), contents(t, a.live()))
 }

@@ -142,37 +142,6 @@ func TestStagingLeavesARunningBackendAlone(t *testing.T) {
 	wantContents(t, s.live(), want)
 }
 
-func TestStageResumesOnlyTheSameHistory(t *testing.T) {
-	s, a, b := newSite(t), newSite(t), newSite(t)
-	early, endA, endB := a.add(1), a.add(2), b.add(2)
-	interrupt := func() {
-		check(t, s.Discard())
-		j := job(a.live(), endA)
-		j.BeforePublish = func() error { return context.Canceled }
-		_, err := s.Stage(t.Context(), j)
-		wantError(t, err, "canceled")
-		if last, err := s.Staged(t.Context()); last != 0 || err != nil {
-			t.Fatalf("staged %v, %v", last, err)
-		}
-	}
-	interrupt()
-	if result := s.mustStage(a.live(), endA); result.Transactions != 0 {
-		t.Errorf("copied again: %+v", result)
-	}
-	again := job(a.live(), endA)
-	again.Progress = func(transfer.Result) { t.Error("complete data was not reused") }
-	_, err := s.Stage(t.Context(), again)
-	check(t, err)
-	interrupt()
-	s.mustStage(a.live(), early)
-	interrupt()
-	s.mustStage(b.live(), endB)
-	if saved := s.restore(a.live(), endA); saved != "" {
-		t.Errorf("an empty backend was saved as %s", saved)
-	}
-	wantContents(t, s.live(), contents(t, a.live()))
-}
-
 func TestArchiveIsRestoredIntoMissingDirectories(t *testing.T) {
 	ctx, source, dir := t.Context(), newSite(t), t.TempDir()
 	at, store := source.add(2), location.Location{Kind: location.Archive, Target: t.TempDir()}
