@@ -81,7 +81,7 @@ func (s slowBlobs) OpenBlob(ctx context.Context, oid raidstorage.OID, serial rai
 func TestDownloadThatOutlastsTheReadTimeoutIsNoFault(t *testing.T) {
 	t.Parallel()
 	w := mirrorfixture.NewWorld(t, 2)
-	w.Config.ReadPolicy, w.Config.Timeouts.Read = raidstorage.PrimaryFirst, 2 * time.Second
+	w.Config.ReadPolicy, w.Config.Timeouts.Read = raidstorage.PrimaryFirst, 2*time.Second
 	behindServer(t, w, 0, slowBlobs{storagetest.Faulty(w.Disks[0])})
 	m := w.Start()
 	contents := strings.Repeat("x", 300*32<<10) // 3 s
