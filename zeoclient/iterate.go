@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"iter"
+	"slices"
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
@@ -65,6 +66,7 @@ func (p *pendingTxn) missed() bool {
 
 // iteration is the state of one pair of iterators. Only the caller's goroutine uses it.
 type iteration struct {
+	lost       bool // the server has closed the file of the main iterator
 	s          *Storage
 	c          *conn
 	startScout *future[int64]
@@ -315,6 +317,12 @@ func (it *iteration) recordsOf(ctx context.Context, p *pendingTxn) iter.Seq2[sto
 		}
 		for i := 0; ; i++ {
 			r, err := it.record(ctx, p, i)
+			if err == errLogChanged && i == 0 {
+				it.refetch(ctx, p.meta, yield)
+				return
+			} else if err == errLogChanged {
+				err = loadhint.ErrPacked
+			}
 			if err != nil {
 				yield(storage.Record{}, err)
 				return
@@ -392,11 +400,20 @@ func (it *iteration) record(ctx context.Context, p *pendingTxn, i int) (*storage
 
 // pump processes the replies that have arrived, and sends further requests in one write.
 func (it *iteration) pump(ctx context.Context) error {
+	if it.lost {
+		return errLogChanged
+	}
 	if err := it.harvestScout(); err != nil {
 		return err
 	}
 	for i, p := range it.window {
 		if err := it.harvest(p); err != nil {
+			// After a pack between the two iterators, the main one can reach its end while earlier records are unread.
+			e, ok := errors.AsType[*ServerError](err)
+			fileClosed := ok && e.Class == zeowire.ClassValueError
+			if it.lost = fileClosed && slices.ContainsFunc(it.window, (*pendingTxn).missed); it.lost {
+				return errLogChanged
+			}
 			return err
 		}
 		it.requestRecord(p, i == 0)
