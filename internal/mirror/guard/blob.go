@@ -120,7 +120,7 @@ func (b *blob) Close() error {
 }
 
 // Resuming returns a reader of first that continues with another copy of the blob after a failure, such as a bad
-// sector. The reader may be halfway through, and a ZEO client cannot start over. next is told the failure, and
+// sector. The reader may be halfway through, and a ZEO client cannot start over. next receives the failure, and
 // opens the next copy. It returns nil if there is none.
 func Resuming(first io.ReadCloser, next func(failure error) io.ReadCloser) io.ReadCloser {
 	return &resuming{blob: first, next: next}
