@@ -56,6 +56,12 @@ func (b *builder) build(root *node) {
 		c.Storages = append(c.Storages, b.storage(n, c.Path))
 	}
 	b.nameUnnamed()
+	for _, n := range s.sections("site") {
+		c.Sites = append(c.Sites, b.site(n))
+	}
+	for _, f := range c.siteFaults() {
+		b.l.faults.add(f.Pos, f.Message, f.Hint)
+	}
 	limitDefaultCaches(c.Storages)
 	b.checkCluster(cluster)
 	b.checkEndpoints(c.Storages, nil)

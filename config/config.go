@@ -18,6 +18,8 @@ type Config struct {
 	Path     string
 	Server   Server
 	Storages []Storage // the served storages, in file order; names are unique
+	// Sites declares which storages belong to one application. A storage in no site may refer to any other.
+	Sites []Site
 	// Cluster configures failover among several hosts. If it is set, all Storages are mirrors. Nil means a
 	// standalone server.
 	Cluster *Cluster

@@ -90,7 +90,7 @@ func (c *Config) open(ctx context.Context, logger *slog.Logger, start opening.St
 	if c.Cluster != nil {
 		return nil, &storage.InvalidError{Op: "configuration", Reason: "only the leader can open the mirrors of a cluster"}
 	}
-	if err := c.checkBackupLinks(); err != nil {
+	if err := cmp.Or(c.checkSites(), c.checkBackupLinks()); err != nil {
 		return nil, err
 	}
 	for name, m := range mirrors(c.Storages) { // only one has the files of a host, and no other may open before it

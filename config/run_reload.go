@@ -25,17 +25,19 @@ type Difference struct {
 	// Hosts lists the changes to the hosts of a cluster. They can be applied if the new configuration
 	// comes from [Config.Following].
 	Hosts []string
+	// Sites lists the changes to the <site> sections, which can be applied.
+	Sites []string
 	// Fixed lists the changes that cannot be applied while the server runs, each with the reason.
 	Fixed []string
 }
 
 // Empty reports whether there are no changes.
-func (d Difference) Empty() bool { return len(d.Changes)+len(d.Hosts)+len(d.Fixed) == 0 }
+func (d Difference) Empty() bool { return len(d.Changes)+len(d.Hosts)+len(d.Sites)+len(d.Fixed) == 0 }
 
 // Diff compares two configurations. A backend whose storage settings differ is replaced: it is reopened and
 // resynced.
 func Diff(old, new *Config) Difference {
-	var d Difference
+	d := Difference{Sites: siteChanges(old.Sites, new.Sites)}
 	fixed := func(what string, from, to any, why string) {
 		if !reflect.DeepEqual(from, to) {
 			d.Fixed = append(d.Fixed, what+": "+why)
@@ -51,7 +53,7 @@ func Diff(old, new *Config) Difference {
 		why = "a changed secret file requires a restart"
 	}
 	fixed("cluster", oldCluster, newCluster, why)
-	for _, field := range unexplained(old, new, &new.Server, &new.Log, &new.Admin, &new.Runner, &new.Cluster, &new.Storages,
+	for _, field := range unexplained(old, new, &new.Server, &new.Log, &new.Admin, &new.Runner, &new.Cluster, &new.Storages, &new.Sites,
 		&new.Path, &new.Warnings, &new.SharedAddress) { // the last three are not settings
 		d.Fixed = append(d.Fixed, field+": changes require a restart")
 	}
@@ -295,9 +297,12 @@ func (o *Opened) Reload(ctx context.Context, old, new *Config, logger *slog.Logg
 	if len(d.Fixed) > 0 {
 		return d, &storage.InvalidError{Op: "reload", Reason: strings.Join(d.Fixed, "; ")}
 	}
-	var err error
-	if d.Mirror != "" {
+	err := new.checkSites()
+	if err == nil && d.Mirror != "" {
 		err = o.reloadMirror(ctx, d.Mirror, old, new, logger.With("storage", d.Mirror), dryRun)
+	}
+	if err == nil && !dryRun && o.siblings != nil {
+		o.siblings.Declare(new.SiteMap())
 	}
 	if err == nil && !dryRun && o.term != nil {
 		o.backends.setHosts(new.Cluster.Hosts)

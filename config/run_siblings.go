@@ -23,7 +23,9 @@ func (c *Config) newSiblings() *siblings.Set {
 	if len(c.Storages) < 2 {
 		return nil
 	}
-	return siblings.NewSet()
+	set := siblings.NewSet()
+	set.Declare(c.SiteMap())
+	return set
 }
 
 // joinSiblings lets packs begin. All storages are open, and their votes are being tracked.

@@ -51,6 +51,9 @@ func (c *Config) OpenTerm(ctx context.Context, term Term, exporters map[string]*
 }
 
 func (c *Config) openTerm(ctx context.Context, term Term, exporters map[string]*cluster.Lender, logger *slog.Logger, start opening.Start) (*Opened, error) {
+	if err := c.checkSites(); err != nil {
+		return nil, err
+	}
 	o := newOpened(term, exporters)
 	o.siblings = c.newSiblings()
 	configs := make([]raidstorage.Config, len(c.Storages))

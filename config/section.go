@@ -202,7 +202,7 @@ func (s *section) end() {
 			s.l.faults.unknown(n.pos, fmt.Sprintf("unknown section <%s> in %s", quoteName(n.typ), s.title()), n.typ, s.types)
 			continue
 		}
-		if n.name == "" || n.typ == "cluster" { // a cluster may have the name of its mirror
+		if n.name == "" || n.typ == "cluster" || n.typ == "site" { // a cluster or site may have the name of its mirror
 			continue
 		}
 		if slices.Contains(s.known, n.name) {

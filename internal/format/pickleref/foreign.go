@@ -10,6 +10,16 @@ func (s *Scanner) Foreign() []storage.OID { return s.m.foreign }
 // client can resolve. A long name is cut.
 func (s *Scanner) ForeignDatabase(i int) string { return s.m.databases[i] }
 
+// ForeignClass returns the class in reference i of [Scanner.Foreign], as [ClassName] does for a record. It
+// returns "" if the reference has none. The record must not have changed.
+func (s *Scanner) ForeignClass(i int) string {
+	if s.m.classes[i] == 0 {
+		return ""
+	}
+	n := s.m.nodes[s.m.classes[i]-1]
+	return displayName(string(s.m.text(n.first)), string(s.m.text(n.second)))
+}
+
 const maxDatabaseName = 100
 
 // appended returns list after items have been appended to it. Only a list of the form [text, tuple] can
@@ -49,6 +59,7 @@ func (m *machine) noteForeign(id value) {
 			if name = name[:min(len(name), maxDatabaseName)]; string(name) != m.database {
 				m.database = string(name)
 			}
+			m.classes = append(m.classes[:len(m.foreign)], args.end)
 			m.foreign, m.databases = append(m.foreign, oid), append(m.databases[:len(m.foreign)], m.database)
 		}
 	}

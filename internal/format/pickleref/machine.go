@@ -17,7 +17,7 @@ const (
 	kindText                     // record[start:end]; UTF-8
 	kindScratchBytes             // scratch[start:end], likewise
 	kindScratchText
-	kindTuple  // nodes[start] has its first two items; other tuples are opaque
+	kindTuple  // nodes[start] has its first two items, and nodes[end-1] any class that is the third; other tuples are opaque
 	kindGlobal // nodes[start] has module and name
 	kindList   // end is its length, up to listOther; nodes[start] has the items of a shorter one
 )
@@ -65,7 +65,8 @@ type machine struct {
 	anyID   bool // accept persistent ids of any form
 
 	databases []string // the names for foreign
-	database  string   // the last one, which most references repeat
+	classes   []uint32 // their classes, as the end of a tuple
+	database  string   // the last name, which most references repeat
 
 	// These arrays back the slices above, and suffice for typical records.
 	stack0 [48]value
@@ -86,7 +87,7 @@ func (m *machine) init(record []byte) error {
 	m.record, m.pos, m.memoLen, m.omitted = record, 0, 0, false
 	if m.stack == nil || max(cap(m.stack), cap(m.marks), cap(m.memo), cap(m.nodes), cap(m.scratch), cap(m.foreign)) > maxKept {
 		m.stack, m.marks, m.memo, m.nodes, m.scratch, m.foreign = m.stack0[:], m.marks0[:], m.memo0[:], m.nodes0[:], nil, nil
-		m.databases = nil
+		m.databases, m.classes = nil, nil
 	}
 	m.stack, m.marks, m.memo = m.stack[:0], m.marks[:0], m.memo[:0]
 	m.nodes, m.scratch, m.foreign = m.nodes[:0], m.scratch[:0], m.foreign[:0]
@@ -216,7 +217,11 @@ func (m *machine) tuple(items []value) value {
 	if len(items) > 1 {
 		n.second = items[1]
 	}
-	return m.node(kindTuple, n)
+	v := m.node(kindTuple, n)
+	if len(items) == 3 && items[2].kind == kindGlobal {
+		v.end = items[2].start + 1
+	}
+	return v
 }
 
 func (m *machine) node(k kind, n node) value {

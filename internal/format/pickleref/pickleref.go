@@ -64,7 +64,11 @@ func (s *Scanner) References(dst []storage.OID, record []byte) ([]storage.OID, e
 		return dst, err
 	}
 	m.refs, s.size = dst, len(m.record)
-	defer func() { m.record, m.refs = nil, nil }()
+	defer func() {
+		if m.refs = nil; len(m.foreign) == 0 { // otherwise ForeignClass needs the record
+			m.record = nil
+		}
+	}()
 	for range 2 { // class and state
 		if _, err := m.run(); err != nil {
 			return m.refs, err
@@ -115,7 +119,14 @@ const (
 // [MaxClassPickle] bytes of the record.
 func ClassName(record []byte) string {
 	module, name, err := Class(record[:min(len(record), MaxClassPickle)])
-	if err != nil || module == "" || name == "" || len(module)+1+len(name) > maxClassName {
+	if err != nil {
+		return ""
+	}
+	return displayName(module, name)
+}
+
+func displayName(module, name string) string {
+	if module == "" || name == "" || len(module)+1+len(name) > maxClassName {
 		return ""
 	}
 	class := module + "." + name

@@ -15,6 +15,7 @@ import (
 	"slices"
 	"sync/atomic"
 
+	"github.com/zeoraid/raidstorage/internal/mirror/sites"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -22,7 +23,19 @@ import (
 const UnreadableHint = "its records are encrypted, damaged or not pickles; if it does not refer to this mirror, set pack-gc true on this mirror's backends"
 
 // Set is the storages of one server. It is safe for concurrent use.
-type Set struct{ current atomic.Pointer[roster] }
+type Set struct {
+	current  atomic.Pointer[roster]
+	declared atomic.Pointer[sites.Map]
+}
+
+// Declare replaces the sites of the server.
+func (s *Set) Declare(m *sites.Map) { s.declared.Store(m) }
+
+// Sites returns the current sites of the server.
+func (s *Set) Sites() *sites.Map { return s.declared.Load() }
+
+// Sites is like [Set.Sites].
+func (s *Siblings) Sites() *sites.Map { return s.set.Sites() }
 
 // roster is the storages of a [Set] until one of them is reopened.
 type roster struct {

@@ -1,0 +1,153 @@
+// Package sites resolves cross-database references (rules K13 and K20).
+//
+// A reference holds the name that clients use for a database, which the server learns only from the <site>
+// sections of its configuration. Packs, verifications, restores and rewinds all ask a [Map] which storages a
+// reference can mean, and whether that is certain. An uncertain answer may keep data and cause a warning. It
+// never justifies refusing or discarding a commit.
+//
+// The package does no I/O. Its callers collect the [Evidence] that can contradict a declaration.
+package sites
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/zeoraid/raidstorage/internal/text/plaintext"
+)
+
+// DeclareHint advises an operator whose server has uncertain references.
+const DeclareHint = `declare the databases of every site in a <site> section; "zeoraid check" suggests the sections`
+
+// Site is the databases of one application.
+type Site struct {
+	Name      string
+	Line      string // where it is declared, as FILE:LINE
+	Databases []Database
+}
+
+// Database gives the storage behind a name that the clients of a site use.
+type Database struct {
+	Name, Storage string
+	Line          string
+}
+
+// Map holds the storages of a server and their sites. It is immutable.
+type Map struct {
+	storages []string         // ascending
+	sites    map[string]*Site // by storage
+}
+
+// New returns the map of a server. No storage may be in two sites.
+func New(storages []string, declared []Site) *Map {
+	m := &Map{storages: slices.Sorted(slices.Values(storages)), sites: make(map[string]*Site)}
+	for _, site := range declared {
+		for _, d := range site.Databases {
+			m.sites[d.Storage] = &site
+		}
+	}
+	return m
+}
+
+// Declared reports whether a storage is in a site.
+func (m *Map) Declared(storage string) bool { return m.sites[storage] != nil }
+
+// Together reports whether one transaction may write to both storages. The storages outside all sites count as
+// one site.
+func (m *Map) Together(a, b string) bool { return m.sites[a] == m.sites[b] }
+
+// Groups partitions storages into those that are [Map.Together], and keeps their order.
+func (m *Map) Groups(storages []string) (groups [][]string) {
+	for _, s := range storages {
+		if i := slices.IndexFunc(groups, func(g []string) bool { return m.Together(g[0], s) }); i >= 0 {
+			groups[i] = append(groups[i], s)
+		} else {
+			groups = append(groups, []string{s})
+		}
+	}
+	return groups
+}
+
+// Related reports whether two different storages may refer to each other, unless the data contradicts their
+// declarations. A storage outside all sites may have been forgotten in any of them.
+func (m *Map) Related(a, b string) bool {
+	return a != b && (m.Together(a, b) || !m.Declared(a) || !m.Declared(b))
+}
+
+// Target is what the references of one storage to one name can mean.
+type Target struct {
+	Storages []string // ascending; empty if the database can only be on another server
+	Certain  bool     // Storages is exactly the one that they mean
+	// Mistake, if not empty, names the line of the configuration that the data contradicts, and the cause.
+	Mistake string
+}
+
+// Includes reports whether the references may mean a storage.
+func (t Target) Includes(storage string) bool { return slices.Contains(t.Storages, storage) }
+
+// Evidence describes a sample of the objects that one storage refers to under one name. An object that could not
+// be looked up in a storage counts as neither found nor missing there.
+type Evidence struct {
+	Objects        int
+	Found, Missing map[string]int // by storage
+}
+
+func (e Evidence) isMost(objects int) bool { return 2*objects > e.Objects }
+
+// Resolve returns the target of the references of storage from to the database name, by the configuration alone.
+func (m *Map) Resolve(from, name string) Target { return m.Weigh(from, name, Evidence{}) }
+
+// Weigh is like [Map.Resolve], but does not trust a declaration that e contradicts. Evidence only ever adds
+// storages to a target, because unrelated databases have equal oids and classes.
+func (m *Map) Weigh(from, name string, e Evidence) Target {
+	site := m.sites[from]
+	if site == nil {
+		return Target{Storages: m.others(from, func(string) bool { return true }), Certain: len(m.storages) == 2}
+	}
+	subject := fmt.Sprintf("storage %s refers to the database %q", plaintext.Line(from), name)
+	holders := m.others(from, func(s string) bool { return e.isMost(e.Found[s]) })
+	i := slices.IndexFunc(site.Databases, func(d Database) bool { return d.Name == name })
+	if i >= 0 && site.Databases[i].Storage != from {
+		d := site.Databases[i]
+		t := m.weighDeclared(from, d.Storage, e)
+		if e.isMost(e.Missing[d.Storage]) && len(holders) > 0 {
+			t.Mistake = fmt.Sprintf("%s: %s, whose objects are not in storage %s, but in %s", d.Line, subject, plaintext.Line(d.Storage), anyOf(holders))
+		}
+		return t
+	}
+	t := Target{Storages: m.others(from, func(s string) bool { return m.Related(from, s) || e.Found[s] > 0 })}
+	switch {
+	case i >= 0: // ZODB writes no name into a reference within one database
+		t.Mistake = fmt.Sprintf("%s: %s, so that cannot be its own name", site.Databases[i].Line, subject)
+	case len(holders) > 0: // otherwise the database is on another server, or no longer exists
+		t.Mistake = fmt.Sprintf("%s: %s, which <site %s> lacks; its objects are in %s", site.Line, subject, plaintext.Line(site.Name), anyOf(holders))
+	}
+	return t
+}
+
+// weighDeclared adds the storages that fit the references better than the declared one. That of another site must
+// fit far better, or a few old dangling references would tie two sites together.
+func (m *Map) weighDeclared(from, declared string, e Evidence) Target {
+	missing := e.Missing[declared]
+	storages := m.others(from, func(s string) bool {
+		fitsBetter := e.Found[s] > e.Objects-missing
+		fitsFarBetter := e.isMost(missing) && e.isMost(e.Found[s])
+		return s == declared || fitsFarBetter || fitsBetter && m.Related(from, s)
+	})
+	return Target{Storages: storages, Certain: len(storages) == 1}
+}
+
+// IsLocal reports whether the database name of storage from appears to be on this server. It only chooses how a
+// reference is reported whose object none of the possible storages has.
+func (m *Map) IsLocal(from, name string) bool {
+	t := m.Resolve(from, name)
+	return t.Certain && m.Declared(from) || t.Includes(name)
+}
+
+func (m *Map) others(from string, keep func(string) bool) []string {
+	return slices.DeleteFunc(slices.Clone(m.storages), func(s string) bool { return s == from || !keep(s) })
+}
+
+func anyOf(storages []string) string {
+	return "storage " + plaintext.Line(strings.Join(storages, " or "))
+}
