@@ -259,6 +259,9 @@ func (p *packRun) attempt(ctx context.Context) error {
 		if err := past.CheckPackTime(ctx, m, p.through); err != nil {
 			return err
 		}
+		if err := m.refuseUnsearched(ctx); err != nil {
+			return err
+		}
 	}
 	if nothing, err := p.packedAlready(ctx, v, finders); nothing || err != nil {
 		return err
@@ -269,7 +272,7 @@ func (p *packRun) attempt(ctx context.Context) error {
 	if len(finders) > 0 && !slices.ContainsFunc(finders, func(s *session) bool { return !canStage(s) }) {
 		return p.packStaged(ctx, finders)
 	}
-	if p.needsGarbage() && p.natives && m.cfg.Siblings != nil { // commits cannot wait for that search
+	if p.needsGarbage() && p.natives && m.cfg.Siblings.Any() { // commits cannot wait for that search
 		if err := p.findForAll(ctx); err != nil {
 			return err
 		}

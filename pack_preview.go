@@ -93,8 +93,8 @@ var _ siblings.Previewer = healthMonitor{}
 func (h healthMonitor) PreviewGarbage(ctx context.Context, through TID, unreached []OID) (siblings.Preview, error) {
 	sessions := h.m.view.Load().sessions
 	switch {
-	case !slices.ContainsFunc(sessions, native): // ZEO servers alone ignore siblings
-		return siblings.Preview{Garbage: unreached}, nil
+	case !slices.ContainsFunc(sessions, native):
+		return siblings.Preview{Garbage: unreached}, h.m.refuseUnsearched(ctx)
 	case h.m.refusesGarbage(ctx, sessions):
 		return siblings.Preview{NoGC: true}, nil
 	}
@@ -128,17 +128,17 @@ func (m *Mirror) previewSiblings(ctx context.Context, through TID, garbage []OID
 	if search == nil || err != nil {
 		return siblings.Preview{Garbage: garbage}, err
 	}
-	preview := siblings.Preview{Garbage: search.Garbage(), Kept: search.Kept(), Unreadable: search.Unreadable()}
+	preview := siblings.Preview{Garbage: search.Garbage(), Outcome: search.Outcome()}
 	mixed := slices.ContainsFunc(m.view.Load().sessions, func(s *session) bool { return !native(s) })
 	if mixed && len(preview.Garbage) < len(garbage) {
-		return preview, referencedRefusal(compare.Except(garbage, preview.Garbage)[0])
+		return preview, referencedRefusal(compare.Except(garbage, preview.Garbage)[0], preview.Outcome)
 	}
 	return preview, nil
 }
 
 // withoutReferenced returns the options with which one backend removes what the mirror's pack would.
 func (m *Mirror) withoutReferenced(ctx context.Context, finders []*session, opts PackOptions, preview *siblings.Preview) (PackOptions, error) {
-	if m.cfg.Siblings == nil || !opts.GC || opts.Decided {
+	if !m.cfg.Siblings.Any() || !opts.GC || opts.Decided {
 		return opts, nil
 	}
 	garbage, err := compare.Garbage(ctx, m.env(), finders, opts.Through)

@@ -36,6 +36,8 @@ type PackProgress struct {
 	Kept map[string]int64 `json:"kept,omitempty"`
 	// Unreadable names a storage of the server whose references cannot be read. No garbage is removed then.
 	Unreadable string `json:"unreadable,omitempty"`
+	// Advice says why more garbage may stay than other storages use, and gives the remedy.
+	Advice string `json:"advice,omitempty"`
 	// Done estimates the fraction of the work that is done, and Left the time left. Each is 0 if unknown.
 	// They are set in [Status], but not in events.
 	Done float64       `json:"done,omitempty"`

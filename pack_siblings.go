@@ -1,6 +1,7 @@
 package raidstorage
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -13,7 +14,7 @@ import (
 )
 
 // On a server with several storages, a pack subtracts from its garbage what the others reach (rules K13 to
-// K18). Package siblings does the search. The pack never removes more than it would alone, so a backend
+// K21). Package siblings does the search. The pack never removes more than it would alone, so a backend
 // that misses it still finds the removed objects unreachable (rule K9).
 
 // siblingsLink is embedded under this name to keep the field unexported.
@@ -29,10 +30,26 @@ func (h healthMonitor) Settle(ctx context.Context) error {
 	return err
 }
 
+func (h healthMonitor) Notebook() siblings.Notebook {
+	book, _ := h.m.Notebook()
+	return book
+}
+
+// refuseUnsearched rejects a pack in which only non-native backends would collect garbage, because the native
+// ones are out of service, while another storage may refer to the mirror (rule K18).
+func (m *Mirror) refuseUnsearched(ctx context.Context) error {
+	referrer, err := deadline.Call(ctx, m.detached(m.tunables().Timeouts.Pack), m.cfg.Siblings.AnyReferrer)
+	if referrer == "" {
+		return err
+	}
+	return &UnavailableError{Err: fmt.Errorf("storage %s may refer to objects that the in-sync backends would remove, because they collect garbage "+
+		"themselves; recover a file backend first, or, if that storage belongs to another site, declare both in <site> sections", referrer)}
+}
+
 // searchSiblings searches the other storages for references to garbage. It returns nil if there is
 // nothing to search.
 func (m *Mirror) searchSiblings(ctx context.Context, through TID, garbage []OID) (*siblings.Search, error) {
-	if m.cfg.Siblings == nil || len(garbage) == 0 {
+	if !m.cfg.Siblings.Any() || len(garbage) == 0 {
 		return nil, nil
 	}
 	return deadline.Call(ctx, m.detached(m.tunables().Timeouts.Pack), func(ctx context.Context) (*siblings.Search, error) {
@@ -42,7 +59,7 @@ func (m *Mirror) searchSiblings(ctx context.Context, through TID, garbage []OID)
 
 // searchSiblings subtracts from p.garbage what other storages reach.
 func (p *packRun) searchSiblings(ctx context.Context) (err error) {
-	if p.search = nil; p.m.cfg.Siblings == nil || len(p.garbage) == 0 {
+	if p.search = nil; !p.m.cfg.Siblings.Any() || len(p.garbage) == 0 {
 		return nil
 	}
 	p.progress(true, func(pp *PackProgress) { pp.Reason = "references from other storages" })
@@ -57,7 +74,7 @@ func (p *packRun) searchSiblings(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	if p.search.Unreadable() != "" { // the comparison must not take what is left of earlier garbage for live
+	if p.search.Unknown() != nil { // the comparison must not take what is left of earlier garbage for live
 		p.opts.GC, p.finder = false, nil
 	}
 	return nil
@@ -70,7 +87,7 @@ func (p *packRun) reached(ctx context.Context) (kept []OID, err error) {
 	reached := compare.Except(p.garbage, p.search.Garbage())
 	record, v := p.m.ledger.current(), p.m.view.Load()
 	i := slices.IndexFunc(v.sessions, func(s *session) bool { return native(s) && !slices.Contains(record.Unpacked, s.Name()) })
-	if len(reached) == 0 || !record.uneven() || i < 0 || p.search.Unreadable() != "" {
+	if len(reached) == 0 || !record.uneven() || i < 0 || p.search.Unknown() != nil {
 		return reached, nil
 	}
 	packed := v.sessions[i]
@@ -94,7 +111,7 @@ func (p *packRun) subtract(reached []OID) error {
 		return nil
 	}
 	if p.mixed {
-		return referencedRefusal(reached[0])
+		return referencedRefusal(reached[0], p.search.Outcome())
 	}
 	p.garbage, p.gcMayDiffer = compare.Except(p.garbage, reached), true
 	return nil
@@ -125,7 +142,7 @@ func (p *packRun) subtractLater(ctx context.Context) error {
 
 // subtractAtCut is like subtractLater for a pack that is not staged. The caller holds the commit slot.
 func (p *packRun) subtractAtCut(ctx context.Context) error {
-	if p.search == nil && p.m.cfg.Siblings != nil {
+	if p.search == nil && p.m.cfg.Siblings.Any() {
 		p.garbage = nil // the first finder had none, so these objects were not searched for
 	}
 	reached, err := p.reachedSince(ctx, (*siblings.Search).UpdateOwn)
@@ -147,20 +164,26 @@ func (p *packRun) reportKept() {
 		p.m.cfg.Siblings.SetComplete(p.needsGarbage())
 		return
 	}
-	kept, unreadable := p.search.Kept(), p.search.Unreadable()
-	p.m.cfg.Siblings.SetComplete(len(kept) == 0 && unreadable == "")
-	p.progress(false, func(pp *PackProgress) { pp.Kept, pp.Unreadable = kept, unreadable })
-	if unreadable != "" {
-		p.m.cfg.Logger.Warn("pack removes no garbage, because the references of a storage cannot be read", "unreadable", unreadable,
-			"hint", siblings.UnreadableHint)
+	o, logger := p.search.Outcome(), p.m.cfg.Logger
+	p.m.cfg.Siblings.SetComplete(o.IsComplete())
+	p.progress(false, func(pp *PackProgress) { pp.Kept, pp.Unreadable, pp.Advice = o.Kept, o.Unreadable, o.Advice })
+	if o.Unreadable != "" {
+		logger.Warn("pack removes no garbage, because the references of a storage cannot be read", "unreadable", o.Unreadable, "hint", o.Advice)
+	} else if o.Advice != "" {
+		logger.Warn("pack keeps objects for references whose target is uncertain", "hint", o.Advice)
 	}
-	for _, name := range slices.Sorted(maps.Keys(kept)) {
-		p.m.cfg.Logger.Info("pack keeps objects that another storage refers to", "referrer", name, "objects", kept[name])
+	for _, name := range slices.Sorted(maps.Keys(o.Kept)) {
+		logger.Info("pack keeps objects that another storage refers to", "referrer", name, "objects", o.Kept[name])
 	}
 }
 
-// referencedRefusal rejects the pack of a mixed mirror whose garbage another storage may refer to.
-func referencedRefusal(oid OID) error {
+// referencedRefusal rejects the pack of a mixed mirror whose garbage another storage may refer to. It names the
+// way out in its text, because a ZEO client can be sent no separate hint.
+func referencedRefusal(oid OID, o siblings.Outcome) error {
+	remedy := cmp.Or(o.Advice, "set pack-gc false on all backends and their servers")
+	if o.Unreadable != "" {
+		remedy = o.Reason()
+	}
 	return &InvalidError{Op: "pack", Reason: fmt.Sprintf("another storage may refer to object %v, which backends that collect garbage themselves, "+
-		"such as ZEO servers, would remove; set pack-gc false on all backends and their servers", oid)}
+		"such as ZEO servers, would remove; %s", oid, remedy)}
 }

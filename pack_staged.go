@@ -271,7 +271,7 @@ func (p *packRun) endOne(ctx context.Context, s *session) {
 // cutAndSwitch makes the cut and switches all backends, or returns the garbage that was referenced
 // again. It releases the commit slot before returning.
 func (p *packRun) cutAndSwitch(ctx context.Context, first bool) (linked []OID, err error) {
-	// With three storages, new references to equal oids never cease, so they may cost only one preparation.
+	// Uncertain references to equal oids may never cease, so they may cost only one preparation.
 	if first || p.undoneAfterSearch() {
 		if linked, err = p.reachedSince(ctx, (*siblings.Search).Update); len(linked) > 0 || err != nil {
 			return linked, err

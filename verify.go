@@ -195,7 +195,7 @@ func (m *Mirror) Verify(ctx context.Context, opts VerifyOptions) (VerifyReport, 
 		MaxFindings: cmp.Or(opts.MaxFindings, 1000), AcceptDamage: opts.AcceptDamage,
 	}
 	if !opts.NoReferences {
-		run.MaxObjects, run.Others = objgraph.LinksLimit, m.cfg.Siblings.Others()
+		run.MaxObjects, run.Others = objgraph.LinksLimit, m.cfg.Siblings.Others(ctx)
 	}
 	if opts.Progress != nil {
 		run.Progress = func(r verify.Report) { opts.Progress(publicProgress(r.Progress)) }

@@ -28,6 +28,7 @@ const (
 	OpPromote Op = "promote" // make a backend a full backend
 	OpDemote  Op = "demote"  // remove a backend from the full backends
 	OpPack    Op = "pack"
+	OpForget  Op = "forget" // stop keeping garbage for a storage that is gone
 	OpRewind  Op = "rewind" // commit a transaction that restores an earlier state
 	OpVerify  Op = "verify"
 	OpUsage   Op = "usage"  // scan the log to explain the size of the database
@@ -73,6 +74,8 @@ type Request struct {
 	AllowMissingBlobs bool `json:"allow_missing_blobs,omitempty"`
 	// IgnoreBackup lets a pack remove history that the backup has not copied yet.
 	IgnoreBackup bool `json:"ignore_backup,omitempty"`
+	// Storage is the name of the storage to forget.
+	Storage string `json:"storage,omitempty"`
 	// Client is the ID of the ZEO client to disconnect.
 	Client string `json:"client,omitempty"`
 
@@ -130,6 +133,7 @@ func (r Request) validate(op Op) string {
 		{r.DryRun, []Op{OpReload, OpPack, OpRewind}, "dry_run applies only to reload, pack and rewind"},
 		{r.Client != "", []Op{OpDisconnect}, client},
 		{r.Client == "" && op == OpDisconnect, nil, client},
+		{(r.Storage != "") != (op == OpForget), nil, "forget requires storage, which applies to no other operation"},
 		{r.Host != "", []Op{OpLead}, "host applies only to lead"},
 		{r.BytesPerSecond != 0 && r.DryRun, nil, "bytes_per_second does not apply to a dry run"},
 		{r.BytesPerSecond < 0, nil, "bytes_per_second must not be negative"},

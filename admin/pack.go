@@ -43,6 +43,12 @@ func (s *Server) pack(q *request) {
 	})
 }
 
+func (s *Server) forget(q *request) {
+	q.run(q.ctx, nil, "packs no longer keep garbage for storage "+q.body.Storage, func(ctx context.Context, j *job) {
+		j.err = siblings.Of(q.mirror).Forget(ctx, q.body.Storage)
+	})
+}
+
 // retentionWarnings returns the warning for a pack that goes beyond the mirror's retention, or nil.
 func (s *Server) retentionWarnings(mirror string, through storage.TID, now time.Time) []string {
 	if warning := packtime.BeyondRetention(through, now, s.cfg.Schedulers[mirror].Retention()); warning != "" {
@@ -101,9 +107,10 @@ type Estimate struct {
 	RevisionBytes int64           `json:"revision_bytes"`
 	Bytes         int64           `json:"bytes"`   // how much each backend would shrink
 	Classes       []EstimateClass `json:"classes"` // sorted by bytes, largest first
-	// Kept and Unreadable are as in [Pack].
+	// Kept, Unreadable and Advice are as in [Pack].
 	Kept       map[string]int64 `json:"kept,omitempty"`
 	Unreadable string           `json:"unreadable,omitempty"`
+	Advice     string           `json:"advice,omitempty"`
 }
 
 // EstimateClass is the JSON form of [storage.PackClass].
@@ -116,9 +123,10 @@ type EstimateClass struct {
 
 // String returns the totals on one line.
 func (e *Estimate) String() string {
-	kept := siblings.DescribeKept(e.Kept)
+	outcome := siblings.Outcome{Kept: e.Kept, Unreadable: e.Unreadable, Advice: e.Advice}
+	kept := outcome.DescribeKept()
 	if e.Unreadable != "" {
-		kept = "; it would remove no garbage, because " + siblings.DescribeUnreadable(e.Unreadable)
+		kept = "; it would remove no garbage, because " + outcome.Reason()
 	}
 	return fmt.Sprintf("a pack to %v would drop %d garbage objects and %d revisions; each backend would shrink by %d bytes%s; nothing was changed",
 		e.Through.Dated(), e.Objects, e.Revisions, e.Bytes, kept)
@@ -141,7 +149,7 @@ func (s *Server) estimate(q *request, opts storage.PackOptions, warnings []strin
 		p, preview, err := previewerOf(q.mirror).PreviewPack(ctx, opts)
 		if err == nil {
 			j.estimate, j.warnings = estimateOf(p), warnings
-			j.estimate.Kept, j.estimate.Unreadable = preview.Kept, preview.Unreadable
+			j.estimate.Kept, j.estimate.Unreadable, j.estimate.Advice = preview.Kept, preview.Unreadable, preview.Advice
 		} else if errors.Is(err, errors.ErrUnsupported) {
 			err = fmt.Errorf("cannot estimate the pack: a dry run requires an in-sync file storage backend, because ZEO servers do not report what they would drop: %w", err)
 		}

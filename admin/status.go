@@ -180,6 +180,8 @@ type Pack struct {
 	Kept map[string]int64 `json:"kept,omitempty"`
 	// Unreadable names a storage whose references cannot be read, so that no garbage is removed.
 	Unreadable string `json:"unreadable,omitempty"`
+	// Advice says why more garbage may stay than other storages use, and gives the remedy.
+	Advice string `json:"advice,omitempty"`
 	// Done estimates the fraction of the work that is done, and Left the time left. Each is 0 if unknown.
 	// If the backends report no progress, Left is based on the last scheduled pack.
 	Done float64       `json:"done,omitempty"`
@@ -394,7 +396,7 @@ func packOf(p *raidstorage.PackProgress) *Pack {
 	return &Pack{
 		Phase: string(p.Phase), Started: p.Started, Reason: oneLine(p.Reason), Through: TID(p.Through), Cut: TID(p.Cut),
 		Garbage: p.Garbage, Packed: p.Packed, Failed: p.Failed, Compared: p.Compared, Limited: p.Limited, Done: p.Done, Left: p.Left,
-		Kept: p.Kept, Unreadable: p.Unreadable,
+		Kept: p.Kept, Unreadable: p.Unreadable, Advice: p.Advice,
 	}
 }
 

@@ -122,7 +122,7 @@ func (s *Server) usage(q *request) {
 		ctx, cancel := context.WithCancelCause(ctx)
 		defer cancel(nil)
 		s.scans.update(q.name, func(u *usageScan) { u.Running, u.cancel = &UsageProgress{Phase: usage.PhaseLog}, cancel })
-		j.usage, j.err = betweenPacks(ctx, q.mirror, s.scanOptions(q.mirror, j, func(p *UsageProgress) {
+		j.usage, j.err = betweenPacks(ctx, q.mirror, s.scanOptions(ctx, q.mirror, j, func(p *UsageProgress) {
 			s.scans.update(q.name, func(u *usageScan) { u.Running = p })
 		}), usage.Scan)
 		s.scans.update(q.name, func(u *usageScan) { u.Running, u.cancel, u.Last = nil, nil, cmp.Or(j.usage, u.Last) })
@@ -133,7 +133,7 @@ func (s *Server) usage(q *request) {
 func (s *Server) path(q *request) {
 	oid, _ := storage.ParseOID(q.body.OID) // validated
 	q.run(q.ctx, nil, "the search is complete", func(ctx context.Context, j *job) {
-		j.path, j.err = betweenPacks(ctx, q.mirror, s.scanOptions(q.mirror, j, func(*UsageProgress) {}),
+		j.path, j.err = betweenPacks(ctx, q.mirror, s.scanOptions(ctx, q.mirror, j, func(*UsageProgress) {}),
 			func(ctx context.Context, m storage.Storage, opts usage.Options) (*ObjectPath, error) {
 				return usage.FindPath(ctx, m, oid, opts)
 			})
@@ -141,12 +141,12 @@ func (s *Server) path(q *request) {
 }
 
 // scanOptions returns the options that j has requested. Progress goes to its client and to observe.
-func (s *Server) scanOptions(m *raidstorage.Mirror, j *job, observe func(*UsageProgress)) usage.Options {
+func (s *Server) scanOptions(ctx context.Context, m *raidstorage.Mirror, j *job, observe func(*UsageProgress)) usage.Options {
 	r := j.request
 	return usage.Options{
 		Days: r.Days, Since: storage.TID(r.Since), NoBlobs: r.NoBlobs, Clock: s.cfg.Clock,
 		MaxObjects: objgraph.ServerLimit, BytesPerSecond: cmp.Or(r.BytesPerSecond, defaultUsageRate),
-		Others: siblings.Of(m).Others(),
+		Others: siblings.Of(m).Others(ctx),
 		Decide: func(ctx context.Context, through storage.TID, unreached []storage.OID) usage.Decision {
 			return decisionOf(previewerOf(m).PreviewGarbage(ctx, through, unreached))
 		},
@@ -166,9 +166,9 @@ func decisionOf(p siblings.Preview, err error) usage.Decision {
 	case p.NoGC:
 		return usage.Decision{Reason: "pack-gc is false"}
 	case p.Unreadable != "":
-		return usage.Decision{Reason: siblings.DescribeUnreadable(p.Unreadable)}
+		return usage.Decision{Reason: p.Reason()}
 	}
-	return usage.Decision{Garbage: p.Garbage, Kept: p.Kept}
+	return usage.Decision{Garbage: p.Garbage, Kept: p.Kept, Advice: p.Advice}
 }
 
 // betweenPacks returns the result of a call of read that no pack of m has overlapped. A pack removes

@@ -56,8 +56,8 @@ type Opened struct {
 	closers, storages, locks []resource
 
 	backups  map[string]*jobs.BackupSet // by mirror name
-	siblings *siblings.Set              // nil if there is only one storage
-	tracker  *points.Tracker            // nil unless there are several mirrors
+	siblings *siblings.Set
+	tracker  *points.Tracker // nil unless there are several mirrors
 	// These fields are set only by OpenTerm.
 	backends termBackends
 	term     Term
@@ -99,7 +99,7 @@ func (c *Config) open(ctx context.Context, logger *slog.Logger, start opening.St
 		}
 	}
 	o := newOpened(nil, nil)
-	o.siblings = c.newSiblings()
+	o.siblings = c.newSiblings(logger)
 	for _, v := range c.Storages {
 		s, err := o.open(ctx, v, logger.With("storage", v.Name), start)
 		if err != nil {

@@ -10,7 +10,6 @@ import (
 	"strings"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirror/siblings"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -347,7 +346,7 @@ func (o *Opened) reloadMirror(ctx context.Context, name string, old, new *Config
 	o.Monitors[name].SetLeastFree(to.LeastFree)
 	o.Monitors[name].SetProgram(to.OnEvent)
 	o.backups[name].Replace(backups)
-	siblings.Of(m).SkipUnreadable(to.PackGCSet)
+	o.siblingsOf(new.Storages[indexOf(new.Storages, name)])
 	return o.Schedulers[name].Set(to.PackSchedule)
 }
 

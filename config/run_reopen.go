@@ -98,10 +98,8 @@ func (o *Opened) reopenMirrors(ctx context.Context, c *Config, logger *slog.Logg
 
 // reopen replaces closed mirrors in Storages, among the siblings and for the consistent points.
 func (o *Opened) reopen(ctx context.Context, closed []Storage, logger *slog.Logger, start opening.Start) error {
-	if o.siblings != nil {
-		o.siblings.Reopening()
-		defer o.siblings.Opened(o.Storages)
-	}
+	o.siblings.Reopening()
+	defer o.siblings.Opened(o.Storages)
 	ends := make(points.Point)
 	for _, v := range closed {
 		s, err := o.open(ctx, v, logger.With("storage", v.Name), start)

@@ -7,49 +7,79 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/siblings"
 )
 
-// siblingsOf returns the other storages whose references a pack of v must respect, or nil if there are none.
+// siblingsOf describes v to the set of storages, and returns those whose references its packs must respect.
 func (o *Opened) siblingsOf(v Storage) *siblings.Siblings {
-	if o.siblings == nil {
-		return nil
-	}
 	s := o.siblings.Of(v.Name)
 	m, isMirror := v.Kind.(*Mirror)
 	s.SkipUnreadable(!isMirror || m.PackGCSet)
+	opts := siblings.Options{Passive: !findsGarbage(v), Volatile: !isDurable(v)}
+	if f, isFile := v.Kind.(*FileStorage); isFile && !f.ReadOnly {
+		opts.Path = absolute(f.Path)
+	}
+	s.Configure(opts)
 	return s
 }
 
-// newSiblings returns the set of the storages, or nil if there is only one.
-func (c *Config) newSiblings() *siblings.Set {
-	if len(c.Storages) < 2 {
-		return nil
+// findsGarbage reports whether this server determines the garbage of v, or of one of its backends.
+func findsGarbage(v Storage) bool {
+	switch k := v.Kind.(type) {
+	case *Mirror:
+		return slices.ContainsFunc(k.Members, findsGarbage)
+	case *FileStorage:
+		return k.PackGC
+	case *ZEOClient:
+		return false
 	}
+	return true
+}
+
+// isDurable reports whether v keeps its data across restarts.
+func isDurable(v Storage) bool {
+	switch k := v.Kind.(type) {
+	case *Mirror:
+		return slices.ContainsFunc(k.Members, isDurable)
+	case *MemStorage, *TemporaryStorage:
+		return false
+	}
+	return true
+}
+
+// newSiblings returns the set of the storages. Even a single one needs it, because another may be absent.
+func (c *Config) newSiblings(logger *slog.Logger) *siblings.Set {
 	set := siblings.NewSet()
+	set.Logger = logger
 	set.Declare(c.SiteMap())
 	return set
 }
 
 // joinSiblings lets packs begin. All storages are open, and their votes are being tracked.
 func (o *Opened) joinSiblings(c *Config, logger *slog.Logger) {
-	if o.siblings == nil {
-		return
-	}
+	hasMirror := false
 	for _, v := range c.Storages {
-		if _, isFile := v.Kind.(*FileStorage); isFile {
-			siblings.Attach(o.Storages[v.Name], o.siblingsOf(v))
+		others := o.siblingsOf(v)
+		switch v.Kind.(type) {
+		case *FileStorage:
+			siblings.Attach(o.Storages[v.Name], others)
+		case *Mirror:
+			hasMirror = true
 		}
 		if c.packsBlindly(v) {
 			logger.Warn("packs of this storage ignore references from other databases", "storage", v.Name, "hint", blindPackHint)
 		}
 	}
 	o.siblings.Opened(o.Storages)
+	if hasMirror { // otherwise there is no status, and each start would read all logs again
+		o.closers = append(o.closers, resource{Closer: o.siblings.Watch()})
+	}
 }
 
 const blindPackHint = "if one site mounts several of these databases, set pack-gc false on its ZEO servers"
 
-// packsBlindly reports whether v is one of several storages, and only ZEO servers determine its garbage.
+// packsBlindly reports whether another storage may refer to v, whose garbage only ZEO servers determine.
 func (c *Config) packsBlindly(v Storage) bool {
 	isZEO := func(v Storage) bool { _, ok := v.Kind.(*ZEOClient); return ok }
 	m, isMirror := v.Kind.(*Mirror)
 	onlyZEO := isZEO(v) || isMirror && len(m.Members) > 0 && !slices.ContainsFunc(m.Members, func(v Storage) bool { return !isZEO(v) })
-	return onlyZEO && len(c.Storages) > 1
+	sites := c.SiteMap()
+	return onlyZEO && slices.ContainsFunc(c.Storages, func(other Storage) bool { return sites.Related(other.Name, v.Name) })
 }

@@ -55,7 +55,7 @@ func (c *Config) openTerm(ctx context.Context, term Term, exporters map[string]*
 		return nil, err
 	}
 	o := newOpened(term, exporters)
-	o.siblings = c.newSiblings()
+	o.siblings = c.newSiblings(logger)
 	configs := make([]raidstorage.Config, len(c.Storages))
 	for i, v := range c.Storages {
 		k, ok := v.Kind.(*Mirror)

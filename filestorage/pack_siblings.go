@@ -1,7 +1,11 @@
 package filestorage
 
 import (
+	"cmp"
 	"context"
+	"maps"
+	"slices"
+	"strings"
 
 	"github.com/zeoraid/raidstorage/internal/mirror/siblings"
 	"github.com/zeoraid/raidstorage/storage"
@@ -14,7 +18,7 @@ type siblingsLink = siblings.Link
 // server refers to its garbage. Removing only the rest would take a cut, as a mirror's pack has.
 func (s *Storage) spareReferenced(ctx context.Context, opts storage.PackOptions) (storage.PackOptions, error) {
 	others := siblings.Of(&s.siblingsLink)
-	if others == nil || !opts.GC || opts.Decided {
+	if !others.Any() || !opts.GC || opts.Decided {
 		return opts, nil
 	}
 	last, err := s.LastTID(ctx)
@@ -22,10 +26,11 @@ func (s *Storage) spareReferenced(ctx context.Context, opts storage.PackOptions)
 		return opts, err
 	}
 	opts.Through = min(opts.Through, last) // what a later commit unlinks is not searched for
-	var referrer string
-	if opts.GC, referrer, err = others.MayCollect(ctx, s, opts.Through); err == nil && !opts.GC {
+	o, err := others.SearchAtOnce(ctx, s, opts.Through)
+	if opts.GC = o.IsComplete(); !opts.GC {
+		referrer := cmp.Or(o.Unreadable, strings.Join(slices.Sorted(maps.Keys(o.Kept)), ", "))
 		s.log.Warn("pack removes no garbage, because another storage refers to some of it", "backend", s.path, "referrer", referrer,
-			"hint", "only a <raidstorage> collects garbage across databases")
+			"hint", cmp.Or(o.Advice, "only a <raidstorage> collects garbage across databases"))
 	}
 	return opts, err
 }

@@ -18,7 +18,7 @@ import (
 // isRisky reports whether a command or flag discards data, reduces redundancy, disconnects clients or skips a
 // confirmation. Such a name is never offered as the correction of a typo.
 func isRisky(name string) bool {
-	return slices.Contains([]string{"pack", "rewind", "allow-missing-blobs", "disable", "demote", "disconnect", "switchover", "lead", "force", "rollback", "repair", "adopt", "expire", "ignore-backup", "yes"}, name)
+	return slices.Contains([]string{"pack", "forget", "rewind", "allow-missing-blobs", "disable", "demote", "disconnect", "switchover", "lead", "force", "rollback", "repair", "adopt", "expire", "ignore-backup", "yes"}, name)
 }
 
 // registerYes adds the flag -yes to a command that can discard data.
@@ -60,6 +60,8 @@ func describeLoss(op admin.Op, q admin.Request, m *admin.Mirror, now time.Time) 
 	switch {
 	case op == admin.OpRecover && q.Rollback:
 		return fmt.Sprintf("This removes from backend %s of mirror %s the transactions that no other backend has. If that is not enough, its whole log is set aside and copied again.", q.Backend, m.Name)
+	case op == admin.OpForget:
+		return fmt.Sprintf("The next pack of mirror %s permanently removes the objects that only storage %s refers to, such as content that was moved there.", m.Name, q.Storage)
 	case op != admin.OpPack || q.DryRun:
 		return ""
 	}

@@ -128,6 +128,7 @@ func (e env) execute(ctx context.Context, args []string) int {
 		{"switchover", "transfer cluster leadership to another host", e.switchover},
 		{summary: "Maintain and back up"},
 		{"pack", "remove old revisions and unreachable objects", e.pack},
+		{"forget", "stop keeping garbage for a storage that is gone", e.forget},
 		{"verify", "compare the backends of a mirror", e.verify},
 		{"fs", "check, dump and recover FileStorage files", e.fs},
 		{"backup", "create, inspect, verify, adopt and expire archives", e.backup},

@@ -46,6 +46,20 @@ func (e env) pack(ctx context.Context, args []string) int {
 	return e.operate(ctx, &f, admin.OpPack, q)
 }
 
+func (e env) forget(ctx context.Context, args []string) int {
+	f := adminFlags{env: e}
+	set := e.newFlagSet("zeoraid forget", "STORAGE", "Confirms that STORAGE, which has referred to the mirror and is now missing or has lost its\n"+
+		"history, will not return. The next pack removes the objects that only it referred to.\n"+
+		"Exit status: 0 forgotten, 2 refused, 3 server unreachable or usage error.")
+	f.register(set)
+	registerYes(set, &f.yes)
+	names, status, ok := e.parseMixed(set, args, 1, 1)
+	if !ok {
+		return status
+	}
+	return e.operate(ctx, &f, admin.OpForget, admin.Request{Storage: names[0]})
+}
+
 // packSummary describes a completed pack: its pack time, its duration, the space freed and the
 // backends that are not packed yet.
 func (f *adminFlags) packSummary(ctx context.Context, q admin.Request, end *admin.Message) string {
@@ -75,10 +89,11 @@ func (f *adminFlags) packSummary(ctx context.Context, q admin.Request, end *admi
 
 // keptSummary describes the garbage that a pack has kept for other storages.
 func keptSummary(p *admin.Pack) string {
+	outcome := siblings.Outcome{Kept: p.Kept, Unreadable: p.Unreadable, Advice: p.Advice}
 	if p.Unreadable != "" {
-		return "; removed no garbage, because " + siblings.DescribeUnreadable(p.Unreadable)
+		return "; removed no garbage, because " + outcome.Reason()
 	}
-	return siblings.DescribeKept(p.Kept)
+	return outcome.DescribeKept()
 }
 
 // printEstimate prints the result of a dry run as a table.

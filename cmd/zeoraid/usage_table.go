@@ -110,9 +110,9 @@ func (e env) printUsageTotals(r *admin.Usage) {
 			blobs = " and " + plaintext.Size(p.BlobBytes) + " of blobs"
 		}
 		if p.Bytes+p.BlobBytes == 0 {
-			printLine(e.stdout, "%s would free nothing%s", pack, siblings.DescribeKept(p.Kept))
+			printLine(e.stdout, "%s would free nothing%s", pack, siblings.Outcome{Kept: p.Kept, Advice: p.Advice}.DescribeKept())
 		} else {
-			printLine(e.stdout, "%s would free about %s (%d%%)%s%s", pack, plaintext.Size(p.Bytes), p.Bytes*100/max(1, r.Bytes), blobs, siblings.DescribeKept(p.Kept))
+			printLine(e.stdout, "%s would free about %s (%d%%)%s%s", pack, plaintext.Size(p.Bytes), p.Bytes*100/max(1, r.Bytes), blobs, siblings.Outcome{Kept: p.Kept, Advice: p.Advice}.DescribeKept())
 		}
 	}
 	if len(r.Packs) > 0 && !r.Packs[0].GC {

@@ -28,12 +28,14 @@ func (r *dbRun) edit(kinds string) {
 		return slices.Clone(r.oracle.at(o, raidstorage.MaxTID).refs)
 	}
 	link := func(from, to dbObject, weak bool) { changes[from] = append(refsOf(from), dbRef{to, weak}) }
-	a, b := r.anyOf(live), r.anyOf(live)
+	a := r.anyOf(live)
+	live = slices.DeleteFunc(live, func(o dbObject) bool { return r.siteOf[o.db] != r.siteOf[a.db] })
+	b := r.anyOf(live)
 	switch kind := kinds[r.rng.IntN(len(kinds))]; kind {
-	case 'c', 'x': // create a child in the same database, or in any
+	case 'c', 'x': // create a child in the same database, or in any of the site
 		child := dbObject{db: a.db}
 		if kind == 'x' {
-			child.db = r.rng.IntN(len(r.dbs))
+			child.db = r.anyOf(slices.DeleteFunc(slices.Clone(live), func(o dbObject) bool { return o.oid != 0 })).db
 		}
 		r.dbs[child.db].lastOID++
 		child.oid = r.dbs[child.db].lastOID

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"iter"
+	"maps"
 	"path/filepath"
 	"slices"
 	"sync/atomic"
@@ -72,6 +73,10 @@ func (r *dbRun) newDatabase(index int) *database {
 	d := &database{World: mirrorfixture.NewWorld(r.t, 2), index: index, paths: map[string]*atomic.Value{}}
 	d.Config.Name, d.Config.AutoRecover, d.Config.RetryMin = d.String(), raidstorage.AutoRecoverOn, time.Second
 	d.Config.Timeouts = raidstorage.Timeouts{Vote: 2 * dbStall, Finish: 2 * dbStall, Read: 2 * dbStall}
+	d.Config.Membership = struct {
+		raidstorage.Register
+		raidstorage.Notebook
+	}{d.Config.Membership, new(raidstorage.MemoryRegister)}
 	d.Config.Logger = r.logger().With("storage", d.String())
 	for i, b := range d.Config.Backends {
 		d.paths[b.Name] = new(atomic.Value)
@@ -123,16 +128,21 @@ func (r *dbRun) start() {
 	for _, d := range r.dbs {
 		d.unavailable = false
 		d.cutOff.Store(false)
-		d.Config.Siblings = set.Of(d.String())
-		d.mirror = d.Start()
-		storages[d.String()] = d.mirror
+		if d.Config.Siblings = set.Of(d.String()); d == r.absent {
+			d.Config.Siblings = nil
+		}
+		if d.mirror = d.Start(); d != r.absent {
+			storages[d.String()] = d.mirror
+		}
 		ends[d.String()], _ = d.mirror.LastTID(r.ctx)
 	}
 	tracker := points.New(ends, false)
 	for _, d := range r.dbs {
 		health.Of(d.mirror).(points.Tracked).Track(tracker.Mirror(d.String()))
 	}
+	set.Declare(r.siteMap(slices.Collect(maps.Keys(storages))))
 	set.Opened(storages)
+	r.watch = set.Watch()
 }
 
 // crash restarts the server. A transaction that has finished in only some databases stays so.
@@ -149,6 +159,7 @@ func (r *dbRun) crash() {
 		d.Crash(d.mirror)
 	}
 	r.tasks.Wait()
+	_ = r.watch.Close() // it never fails
 	r.start()
 }
 
@@ -176,7 +187,7 @@ func (r *dbRun) overtakePack(d *database, edits string) {
 		r.finishAll()
 	}
 	var reads atomic.Int32
-	at := 1 + r.rng.Int32N(10)
+	at := 1 + r.rng.Int32N(24)
 	stall, resume := context.WithTimeout(r.ctx, dbStall) // the pack may hold the commit lock
 	defer resume()
 	r.startPack(context.WithValue(r.ctx, beforeIterate{}, func() {

@@ -3,6 +3,7 @@ package histories_test
 import (
 	"context"
 	"errors"
+	"io"
 	"math/rand/v2"
 	"os"
 	"slices"
@@ -15,15 +16,17 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/mirror/sites"
 	"github.com/zeoraid/raidstorage/internal/testkit/seeded"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// These histories create, link, move and delete objects in two or three databases, and undo and rewind,
+// These histories create, link, move and delete objects in the databases of one or two sites, and undo and rewind,
 // while the mirrors are being packed. Transactions finish in their databases at different times, backends
 // miss packs, mirrors become unavailable, and the server crashes. Every revision that a client can still
-// reach must be served, and two rounds of packs must remove all other objects.
+// reach must be served, and two rounds of packs must remove all other objects. Objects with equal oids may stay only
+// if the sites are not declared, or with a mistake.
 // RAIDSTORAGE_PACK_HISTORIES sets the number of histories, and RAIDSTORAGE_PACK_SEED replays one.
 
 const (
@@ -34,7 +37,7 @@ const (
 
 func TestPropertyDatabases(t *testing.T) {
 	t.Parallel()
-	count, first := seeded.Histories(t, "RAIDSTORAGE_PACK_HISTORIES", seeded.Size(2, 12))
+	count, first := seeded.Histories(t, "RAIDSTORAGE_PACK_HISTORIES", seeded.Size(4, 12))
 	if seed, ok := seeded.Env(t, "RAIDSTORAGE_PACK_SEED"); ok {
 		count, first = 1, seed
 	}
@@ -42,13 +45,14 @@ func TestPropertyDatabases(t *testing.T) {
 	for seed := first; seed < first+count && !t.Failed(); seed++ {
 		synctest.Test(t, func(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), 24*time.Hour)
-			r := &dbRun{t: t, ctx: ctx, rng: rand.New(rand.NewPCG(seed, 0xdb5)), dir: dir}
+			r := &dbRun{t: t, ctx: ctx, rng: rand.New(rand.NewPCG(seed, 0xdb5)), dir: dir, declaration: seed % declarationKinds}
 			defer func() {
 				cancel()
 				for _, d := range r.dbs {
 					r.abort(d)
 				}
 				r.tasks.Wait()
+				_ = r.watch.Close() // it never fails
 				if r.failed() || t.Failed() {
 					t.Errorf("%s\nRAIDSTORAGE_PACK_SEED=%d: %v", strings.Join(r.soFar(), "\n"), seed, r.err)
 				}
@@ -71,6 +75,12 @@ type dbRun struct {
 
 	dbs          []*database
 	clientNames  []string
+	siteOf       []int // by database
+	declaration  uint64
+	declared     []sites.Site
+	absent       *database // it is not among the siblings
+	dangled      bool
+	watch        io.Closer
 	oracle       dbOracle
 	commits      int
 	lateFinishes int            // in percent
@@ -79,12 +89,10 @@ type dbRun struct {
 }
 
 func (r *dbRun) play() {
-	n := 2 + r.rng.IntN(2)
+	r.chooseSites()
+	n := len(r.siteOf)
 	r.oracle = dbOracle{keepsAll: make([]bool, n), revisions: map[dbObject][]dbRevision{}}
 	r.oracle.keepsAll[r.rng.IntN(n)] = r.rng.IntN(6) == 0
-	for _, i := range r.rng.Perm(4)[:n] {
-		r.clientNames = append(r.clientNames, string(rune('A'+i)))
-	}
 	r.note("pack-gc false: %v; the client's names: %v", r.oracle.keepsAll, r.clientNames)
 	roots := map[dbObject][]dbRef{}
 	for i := range n {
@@ -95,7 +103,7 @@ func (r *dbRun) play() {
 	// Each history has its own mix, because a race needs many events of few kinds.
 	growth := r.choose("ccx", "cxx", "c")
 	edits := r.choose("cccmmmddlw", "cxxmmdddl", "m", "mmmmc", "xdd")
-	events := r.choose("eeeeeppuf", "eeeppuuuf", "eeeeeppppf", "eeeeppurf") + r.choose("", "", "b", "o", "ci", "eeppfboci")
+	events := r.choose("eeeeeppuf", "eeeppuuuf", "eeeeeppppf", "eeeeppurf") + r.choose("", "", "b", "o", "ci", "eeeea", "eeppfboci")
 	steps := 50
 	if r.rng.IntN(3) == 0 {
 		growth, edits, events, steps = "x", r.choose("m", "xxd"), "es", 24
@@ -138,6 +146,8 @@ func (r *dbRun) event(kind byte, edits string) {
 		r.toggleOutage(d)
 	case 'c':
 		r.crash()
+	case 'a':
+		r.packWithout(d)
 	case 'i':
 		r.interruptPack(d)
 	}
@@ -194,6 +204,8 @@ func (r *dbRun) floors() (floors []raidstorage.TID) {
 
 // check loads every revision that a client can reach, now or after undos and rewinds.
 func (r *dbRun) check() {
+	r.noteDangling()
+	r.checkWarnings()
 	floors := r.floors()
 	for _, o := range r.oracle.reachable(floors, false) {
 		d := r.dbs[o.db]
@@ -231,11 +243,15 @@ func (r *dbRun) end() {
 	}
 	hadFaults := r.disturbed.Swap(false)
 	r.check()
-	for _, i := range append(r.rng.Perm(len(r.dbs)), r.rng.Perm(len(r.dbs))...) {
+	rounds := append(r.rng.Perm(len(r.dbs)), r.rng.Perm(len(r.dbs))...)
+	if r.declaration == lineForgotten { // only the forgotten storage's own pack can break a cycle through it
+		rounds = append(rounds, r.rng.Perm(len(r.dbs))...)
+	}
+	for _, i := range rounds {
 		r.finalPack(r.dbs[i], hadFaults)
 		r.check()
 	}
-	needed, allowed := r.oracle.live(false), r.oracle.live(true)
+	needed, allowed := r.oracle.live(false), r.oracle.live(!r.isExact())
 	for _, o := range r.oracle.objects {
 		for _, b := range r.dbs[o.db].Config.Backends {
 			_, err := r.dbs[o.db].Backend(b.Name).LoadBefore(r.ctx, o.oid, raidstorage.MaxTID)

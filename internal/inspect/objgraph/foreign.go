@@ -6,15 +6,16 @@ import (
 	"slices"
 
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
+	"github.com/zeoraid/raidstorage/internal/mirror/sites"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
 // Others is the other storages of a database's server.
 type Others interface {
-	// Named reports whether one of them has this name.
-	Named(ctx context.Context, name string) bool
-	// Has reports whether one of them has the object now. It fails if none has, and one cannot be read.
-	Has(ctx context.Context, oid storage.OID, pace Pace) (bool, error)
+	// IsLocal reports whether a name in the database's references appears to mean one of them.
+	IsLocal(database string) bool
+	// Has reports whether one that the name can mean has the object now. It fails if none has, and one cannot be read.
+	Has(ctx context.Context, database string, oid storage.OID, pace Pace) (bool, error)
 	// AwaitVotes waits until the transactions that have voted in them are aborted or visible.
 	AwaitVotes(ctx context.Context) error
 	// StillRefers reports whether the current revision of the database's own object from refers to an
@@ -32,6 +33,7 @@ type Entry struct {
 	Storage  string
 	From, To storage.OID
 	Database string // the name in the reference
+	Certain  bool   // it can mean no other storage
 }
 
 // foreignRef is a strong cross-database reference.
@@ -107,7 +109,7 @@ func NewLinksAcross() *Links {
 // references into other databases, and the objects that are reachable only through them. If others fail,
 // the result still covers all references between the objects that the root reaches.
 func (l *Links) SearchAcross(ctx context.Context, load Loader, others Others, pace Pace) (References, error) {
-	a := &across{l: l, load: load, others: others, pace: pace, exists: make(map[storage.OID]bool)}
+	a := &across{l: l, load: load, others: others, pace: pace, exists: make(map[foreignRef]bool)}
 	complete := l.Len() > 0 // otherwise the objects are only known as they are loaded
 	if err := l.reach(ctx, []storage.OID{0}, load, func(from storage.OID, missing []storage.OID) { a.check(ctx, from, missing) }); err != nil {
 		return a.found, err
@@ -137,9 +139,9 @@ type across struct {
 	pace   Pace
 
 	found   References
-	exists  map[storage.OID]bool // in any other storage
-	awaited bool                 // their votes
-	failed  error                // they are not queried again
+	exists  map[foreignRef]bool // in the other storages
+	awaited bool                // their votes
+	failed  error               // they are not queried again
 }
 
 // check records the defects of a reachable object.
@@ -147,11 +149,11 @@ func (a *across) check(ctx context.Context, from storage.OID, missing []storage.
 	class := func() string { return classOf(ctx, from, a.load) }
 	a.found.add(from, a.l.unreadable(from), missing, class)
 	for _, ref := range a.l.foreign.of(from) {
-		if !a.lacks(ctx, ref.oid) {
+		if !a.lacks(ctx, ref) {
 			continue
 		}
 		count, listed := &a.found.Unresolved, &a.found.ListedUnresolved
-		if a.others.Named(ctx, ref.database) {
+		if a.others.IsLocal(ref.database) {
 			count, listed = &a.found.Dangling, &a.found.Listed
 		}
 		if len(*listed) < MaxListed {
@@ -166,25 +168,25 @@ func (a *across) check(ctx context.Context, from storage.OID, missing []storage.
 	}
 }
 
-// lacks reports whether it is certain that no other storage has oid.
-func (a *across) lacks(ctx context.Context, oid storage.OID) bool {
+// lacks reports whether it is certain that no storage that ref can mean has its object.
+func (a *across) lacks(ctx context.Context, ref foreignRef) bool {
 	if a.failed != nil {
 		return false
 	}
-	exists, known := a.exists[oid]
+	exists, known := a.exists[ref]
 	if known {
 		return !exists
 	}
-	exists, a.failed = a.others.Has(ctx, oid, a.pace)
+	exists, a.failed = a.others.Has(ctx, ref.database, ref.oid, a.pace)
 	if !exists && a.failed == nil && !a.awaited {
 		// A transaction finishes in one database after the other, but has voted in all before.
 		a.awaited, a.failed = true, a.others.AwaitVotes(ctx)
-		return a.lacks(ctx, oid)
+		return a.lacks(ctx, ref)
 	}
 	if len(a.exists) >= maxRemembered {
 		clear(a.exists)
 	}
-	a.exists[oid] = exists
+	a.exists[ref] = exists
 	return !exists && a.failed == nil
 }
 
@@ -207,7 +209,7 @@ func (a *across) anyUnreachedDefect(ctx context.Context) (bool, error) {
 				return err == nil, err
 			}
 		}
-		if slices.ContainsFunc(a.l.foreign.of(oid), func(r foreignRef) bool { return a.lacks(ctx, r.oid) }) {
+		if slices.ContainsFunc(a.l.foreign.of(oid), func(r foreignRef) bool { return a.lacks(ctx, r) }) {
 			return true, nil
 		}
 	}
@@ -216,13 +218,14 @@ func (a *across) anyUnreachedDefect(ctx context.Context) (bool, error) {
 
 // Database is a storage with the confirmed [NewLinksAcross] of all its objects.
 type Database struct {
-	Name  string
-	Links *Links
+	Name    string
+	Links   *Links
+	Resolve func(name string) sites.Target // for its references
 }
 
 // FindEntries follows the references from the roots of all databases. It returns those that lead from the
 // others to an oid for which want is true, one for each oid, storage and name. As in a pack, a
-// cross-database reference counts for its oid in all databases except the one that holds it.
+// cross-database reference counts for its oid in all databases that it can mean.
 func FindEntries(ctx context.Context, own Database, others []Database, want func(storage.OID) bool) (entries []Entry, err error) {
 	all, seen := append([]Database{own}, others...), make(map[Entry]bool)
 	roots := make([][]storage.OID, len(all))
@@ -239,12 +242,14 @@ func FindEntries(ctx context.Context, own Database, others []Database, want func
 		roots[i] = nil
 		err := db.Links.reach(ctx, start, absent, func(from storage.OID, _ []storage.OID) {
 			for _, ref := range db.Links.foreign.of(from) {
+				target := db.Resolve(ref.database)
 				for j, to := range all {
-					if j != i && to.Links.Has(ref.oid) && !to.Links.reached(ref.oid) {
+					if target.Includes(to.Name) && to.Links.Has(ref.oid) && !to.Links.reached(ref.oid) {
 						roots[j] = append(roots[j], ref.oid)
 					}
 				}
-				if e := (Entry{Storage: db.Name, To: ref.oid, Database: ref.database}); i > 0 && !seen[e] && want(e.To) {
+				e := Entry{Storage: db.Name, To: ref.oid, Database: ref.database, Certain: target.Certain}
+				if target.Includes(own.Name) && !seen[e] && want(e.To) {
 					seen[e] = true
 					e.From = from
 					entries = append(entries, e)

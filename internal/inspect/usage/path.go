@@ -119,8 +119,7 @@ func FindPath(ctx context.Context, s storage.Storage, target storage.OID, opts O
 
 // findEntry continues walk from the objects that other storages refer to. It returns the path to target, or nil.
 func (p *Path) findEntry(ctx context.Context, pacer *pacer, graph *objgraph.Graph, walk *objgraph.Walk, target storage.OID) ([]storage.OID, error) {
-	others := pacer.opts.Others
-	entries, incomplete := others.Entries(ctx, func(oid storage.OID) bool {
+	entries, incomplete := pacer.opts.Others.Entries(ctx, func(oid storage.OID) bool {
 		id, known := graph.Lookup(oid)
 		return !known || !walk.Reached(id)
 	}, pacer.read)
@@ -129,7 +128,7 @@ func (p *Path) findEntry(ctx context.Context, pacer *pacer, graph *objgraph.Grap
 		if err != nil {
 			return nil, err
 		}
-		if meantForAnother := !exists && e.Database != e.Storage && others.Named(ctx, e.Database); meantForAnother {
+		if meantForAnother := !exists && !e.Certain; meantForAnother {
 			continue
 		}
 		if oids, err := walk.FindFrom(ctx, e.To, target); oids != nil || err != nil {

@@ -123,6 +123,8 @@ type Pack struct {
 	Refused bool   `json:"refused,omitempty"` // only a pack without garbage collection would run
 	// Kept counts the objects that stay only because another storage refers to them, by that storage.
 	Kept map[string]int64 `json:"kept,omitempty"`
+	// Advice says why more garbage may stay than other storages use, and gives the remedy.
+	Advice string `json:"advice,omitempty"`
 }
 
 // References describes the broken references of the reachable objects.

@@ -48,6 +48,7 @@ type Options struct {
 type Decision struct {
 	Garbage []storage.OID // the objects that the pack removes, in ascending order
 	Kept    map[string]int64
+	Advice  string
 	Reason  string
 	Refused bool
 }

@@ -16,7 +16,7 @@ func TestCopiedDamageStopsCollectionInAllDatabases(t *testing.T) {
 		opts := storage.PackOptions{Through: storage.MaxTID, GC: true}
 		mirrorfixture.WantErr[*storage.CorruptError](s.T, "pack of the damaged database", b.Pack(s.Context(), opts))
 		s.must(b.Pack(s.Context(), storage.PackOptions{Through: storage.MaxTID}))
-		mirrorfixture.WantErr[*storage.UnavailableError](s.T, "pack of its sibling", a.Pack(s.Context(), opts))
+		wantUnknown(a, "b")
 		mirrorfixture.WantData(s.T, a.Mirror, 1, near())
 		mirrorfixture.WantData(s.T, b.Mirror, 2, near())
 	})

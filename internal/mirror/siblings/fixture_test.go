@@ -131,6 +131,19 @@ func (db *database) pack() error {
 	return db.Pack(db.T.Context(), storage.PackOptions{Through: storage.MaxTID, GC: true})
 }
 
+// packed packs db, and returns what the pack has reported at its cut.
+func (db *database) packed() (p raidstorage.PackProgress) {
+	db.T.Helper()
+	db.before(storagetest.CallSwitch, func() { p = *db.Status().Pack })
+	if err := db.pack(); err != nil {
+		db.T.Fatal(err)
+	}
+	return p
+}
+
+// keepNotes gives db a membership store that can hold notes.
+func (db *database) keepNotes() { db.Config.Membership = new(raidstorage.MemoryRegister) }
+
 // startPack returns when the pack has ended, or waits for something.
 func (db *database) startPack() (wait func() error) {
 	result := make(chan error, 1)

@@ -1,6 +1,7 @@
 package siblings
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -12,10 +13,9 @@ import (
 
 // Preview is what a mirror's pack would do with the objects that its own database does not reach.
 type Preview struct {
-	Garbage    []storage.OID    // the objects that it would remove
-	Kept       map[string]int64 // see [Search.Kept]
-	Unreadable string           // see [Search.Unreadable]
-	NoGC       bool             // the backends never remove garbage
+	Garbage []storage.OID // the objects that it would remove
+	NoGC    bool          // the backends never remove garbage
+	Outcome
 }
 
 // Previewer is implemented by the health.Monitor of a mirror. Its methods fail if the pack would.
@@ -26,15 +26,32 @@ type Previewer interface {
 	PreviewPack(ctx context.Context, opts storage.PackOptions) (storage.PackEstimate, Preview, error)
 }
 
-// DescribeKept returns a clause for each storage in the result of [Search.Kept].
-func DescribeKept(kept map[string]int64) (text string) {
-	for _, name := range slices.Sorted(maps.Keys(kept)) {
-		text += fmt.Sprintf("; objects kept for storage %s: %d", plaintext.Line(name), kept[name])
-	}
-	return text
+// Outcome is the garbage that stays for other storages.
+type Outcome struct {
+	Kept       map[string]int64 // the objects, by the storage from which the path to them comes
+	Unreadable string           // an [Unknown] storage, for which all garbage stays
+	Advice     string           // why more may stay than is in use, and the remedy
 }
 
-// DescribeUnreadable returns why the result of [Search.Unreadable] keeps all garbage.
-func DescribeUnreadable(name string) string {
-	return fmt.Sprintf("storage %s may refer to it: %s", plaintext.Line(name), UnreadableHint)
+// IsComplete reports whether no garbage stays.
+func (o Outcome) IsComplete() bool { return len(o.Kept) == 0 && o.Unreadable == "" }
+
+// Reason returns why all garbage stays, if o.Unreadable is set.
+func (o Outcome) Reason() string {
+	return describeUnknown(o.Unreadable, cmp.Or(o.Advice, unreadableAdvice)) // release 0.6.0 sends no advice
+}
+
+func describeUnknown(name, advice string) string {
+	return plaintext.Line(fmt.Sprintf("storage %s may refer to it: %s", name, advice))
+}
+
+// DescribeKept returns a clause for each storage in o.Kept, and one for the advice.
+func (o Outcome) DescribeKept() (text string) {
+	for _, name := range slices.Sorted(maps.Keys(o.Kept)) {
+		text += fmt.Sprintf("; objects kept for storage %s: %d", plaintext.Line(name), o.Kept[name])
+	}
+	if o.Advice != "" {
+		text += "; " + plaintext.Line(o.Advice)
+	}
+	return text
 }

@@ -10,21 +10,30 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
 	"github.com/zeoraid/raidstorage/internal/inspect/objgraph"
+	"github.com/zeoraid/raidstorage/internal/mirror/sites"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
 // Unlike a Search, the diagnosis of references concerns only the current state of the databases.
 
-// Others returns the siblings for package objgraph, or nil if s is nil.
-func (s *Siblings) Others() objgraph.Others {
+// Others returns the siblings for one use by package objgraph. It returns nil if s is nil, or the server has no
+// other storage.
+func (s *Siblings) Others(ctx context.Context) objgraph.Others {
 	if s == nil {
 		return nil
 	}
-	return others{s}
+	r, err := s.newRound(ctx)
+	if err != nil || len(r.members) == 1 { // the caller notices the end of ctx
+		return nil
+	}
+	return others{r, r.resolver(r.own)}
 }
 
 // others implements objgraph.Others, which documents its methods.
-type others struct{ *Siblings }
+type others struct {
+	*round
+	resolve func(name string) sites.Target
+}
 
 const (
 	loadTimeout = time.Minute
@@ -32,18 +41,11 @@ const (
 	recordCost = 42
 )
 
-func (o others) Named(ctx context.Context, name string) bool {
-	members, err := o.members(ctx)
-	return err == nil && slices.ContainsFunc(members[1:], func(m *member) bool { return m.name == name })
-}
+func (o others) IsLocal(database string) bool { return o.sites.IsLocal(o.own.name, database) }
 
-func (o others) Has(ctx context.Context, oid storage.OID, pace objgraph.Pace) (bool, error) {
-	members, failed := o.members(ctx)
-	if failed != nil {
-		return false, failed
-	}
-	for _, m := range members[1:] {
-		data, err := m.load(ctx, oid)
+func (o others) Has(ctx context.Context, database string, oid storage.OID, pace objgraph.Pace) (_ bool, failed error) {
+	for _, name := range o.resolve(database).Storages {
+		data, err := o.member(name).load(ctx, oid)
 		if err != nil {
 			failed = err
 		} else if err := pace(ctx, int64(recordCost+len(data))); err != nil || data != nil {
@@ -69,13 +71,9 @@ func (m *member) unread(cause error) error {
 }
 
 func (o others) AwaitVotes(ctx context.Context) error {
-	members, err := o.members(ctx)
-	if err != nil {
-		return err
-	}
 	ctx, cancel := context.WithTimeout(ctx, voteTimeout)
 	defer cancel()
-	for _, m := range members[1:] {
+	for _, m := range o.siblingsOf(o.own) {
 		if err := m.awaitVotes(ctx); err != nil {
 			return fmt.Errorf("wait for the transactions that have voted in storage %s: %w", m.name, err)
 		}
@@ -84,11 +82,12 @@ func (o others) AwaitVotes(ctx context.Context) error {
 }
 
 func (o others) StillRefers(ctx context.Context, from, to storage.OID) (bool, error) {
-	members, err := o.members(ctx)
-	if err != nil {
-		return false, err
-	}
-	data, err := members[0].load(ctx, from)
+	return o.own.refers(ctx, from, to)
+}
+
+// refers reports whether the current revision of from refers to an object to of another database.
+func (m *member) refers(ctx context.Context, from, to storage.OID) (bool, error) {
+	data, err := m.load(ctx, from)
 	if data == nil {
 		return false, err
 	}
@@ -98,34 +97,31 @@ func (o others) StillRefers(ctx context.Context, from, to storage.OID) (bool, er
 }
 
 func (o others) Entries(ctx context.Context, want func(storage.OID) bool, pace objgraph.Pace) ([]objgraph.Entry, error) {
-	members, incomplete := o.members(ctx)
-	if incomplete != nil {
-		return nil, incomplete
-	}
+	var incomplete error
 	var related []objgraph.Database
 	room := objgraph.LinksLimit
-	for _, m := range members[1:] {
+	for _, m := range o.siblingsOf(o.own) {
 		var links *objgraph.Links
 		refers, err := m.refersOut(ctx, pace)
 		if refers {
 			links, err = m.links(ctx, room, pace)
 		}
 		switch {
-		case errors.Is(err, errOpaque) && o.skipUnreadable.Load():
+		case errors.Is(err, errOpaque) && o.own.view.skipUnreadable.Load():
 		case err != nil:
 			incomplete = m.unread(err)
 		case refers:
-			related, room = append(related, objgraph.Database{Name: m.name, Links: links}), room-links.Len()
+			related, room = append(related, objgraph.Database{Name: m.name, Links: links, Resolve: o.resolver(m)}), room-links.Len()
 		}
 	}
 	if len(related) == 0 {
 		return nil, incomplete
 	}
-	own, err := members[0].links(ctx, room, pace) // a path may lead out and back several times
+	own, err := o.own.links(ctx, room, pace) // a path may lead out and back several times
 	if err != nil {
 		return nil, err
 	}
-	entries, err := objgraph.FindEntries(ctx, objgraph.Database{Name: o.name, Links: own}, related, want)
+	entries, err := objgraph.FindEntries(ctx, objgraph.Database{Name: o.own.name, Links: own, Resolve: o.resolve}, related, want)
 	if err != nil {
 		return nil, err
 	}
@@ -163,7 +159,7 @@ func (m *member) refersOut(ctx context.Context, pace objgraph.Pace) (bool, error
 			}
 		}
 		if readable {
-			m.unrelated.Store(max(m.unrelated.Load(), uint64(txn.TID)))
+			m.markUnrelated(txn.TID)
 		}
 	}
 	return false, nil

@@ -26,7 +26,7 @@ func newReferrer(t *testing.T) *referrer {
 	r, set := &referrer{own: memstorage.New("own"), other: storagetest.Faulty(memstorage.New("other")), links: objgraph.NewLinksAcross()}, siblings.NewSet()
 	set.Opened(map[string]storage.Storage{"own": r.own, "other": r.other})
 	records := map[storage.OID]string{0: storagetest.Pickled("", 1, 2), 1: toSeven, 2: toSeven, 3: storagetest.Pickled("garbage", 1)}
-	r.through, r.others = storagetest.Commit(t, r.own, records), set.Of("own").Others()
+	r.through, r.others = storagetest.Commit(t, r.own, records), set.Of("own").Others(t.Context())
 	for oid, data := range records {
 		r.links.Set(oid, []byte(data))
 		r.links.Confirm(oid)

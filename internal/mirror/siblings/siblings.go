@@ -1,5 +1,5 @@
 // Package siblings finds the garbage of one storage that the other storages of its server, its siblings,
-// still refer to (rules K13 to K18).
+// still refer to (rules K13 to K18, K20 and K21). Package sites decides which storages a reference can mean.
 //
 // Each storage has a floor, before which no client can view it or undo: the pack time for the storage that
 // is being packed, and the time of its last pack for a sibling. Its candidates are the objects that it
@@ -7,95 +7,140 @@
 // candidates. Those that it does not reach are garbage in every database, at every retained time.
 //
 // A search takes no lock, and delays no commit. votes.go has what it waits for, and trace.go how it reads.
+// Before it, survey.go checks the declared sites against the data, and referrers.go that no storage is absent.
 package siblings
 
 import (
-	"context"
+	"log/slog"
 	"maps"
 	"slices"
+	"sync"
 	"sync/atomic"
 
 	"github.com/zeoraid/raidstorage/internal/mirror/sites"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// UnreadableHint advises an operator about [Search.Unreadable].
-const UnreadableHint = "its records are encrypted, damaged or not pickles; if it does not refer to this mirror, set pack-gc true on this mirror's backends"
-
 // Set is the storages of one server. It is safe for concurrent use.
 type Set struct {
+	// Logger may be replaced before the first use.
+	Logger *slog.Logger
+
 	current  atomic.Pointer[roster]
 	declared atomic.Pointer[sites.Map]
+	changed  chan struct{} // wakes the watcher
+	views    sync.Map      // the *Siblings, by name
 }
-
-// Declare replaces the sites of the server.
-func (s *Set) Declare(m *sites.Map) { s.declared.Store(m) }
-
-// Sites returns the current sites of the server.
-func (s *Set) Sites() *sites.Map { return s.declared.Load() }
-
-// Sites is like [Set.Sites].
-func (s *Siblings) Sites() *sites.Map { return s.set.Sites() }
 
 // roster is the storages of a [Set] until one of them is reopened.
 type roster struct {
 	opened  chan struct{} // closed when members is complete
-	members []*member     // by name
+	members []*member     // by name; until then, those of the previous roster
 }
 
 // member is a storage of a [Set].
 type member struct {
 	name    string
 	storage storage.Storage
+	view    *Siblings
 	// unrelated is a tid up to which the log has no cross-database reference, and no unreadable record.
 	// No pack changes that, so unrelated databases are read once.
 	unrelated atomic.Uint64
+	survey    atomic.Pointer[survey] // nil until the saved one has been looked for
+	saved     atomic.Uint64          // survey.Through of the saved one
+	memory    memory
 }
+
+// markUnrelated raises m.unrelated. A lost race only causes more reading.
+func (m *member) markUnrelated(tid storage.TID) {
+	m.unrelated.Store(max(m.unrelated.Load(), uint64(tid)))
+}
+
+func (m *member) options() *Options { return m.view.options.Load() }
 
 // NewSet returns a set whose storages are being opened. Searches wait for [Set.Opened], because a
 // mirror repeats an interrupted pack as soon as it is open itself.
 func NewSet() *Set {
-	s := new(Set)
-	s.Reopening()
+	s := &Set{Logger: slog.New(slog.DiscardHandler), changed: make(chan struct{}, 1)}
+	s.current.Store(&roster{opened: make(chan struct{})})
 	return s
 }
 
+// Declare replaces the sites of the server, which has none at first. m must have the storages of the set.
+func (s *Set) Declare(m *sites.Map) {
+	s.declared.Store(m)
+	s.wake()
+}
+
+// Sites returns the current sites of the server.
+func (s *Set) Sites() *sites.Map { return s.declared.Load() }
+
+func (s *Set) wake() {
+	select {
+	case s.changed <- struct{}{}:
+	default:
+	}
+}
+
 // Reopening makes new searches wait for the next [Set.Opened]. A search that has begun with a storage that is
-// now closed fails.
-func (s *Set) Reopening() { s.current.Store(&roster{opened: make(chan struct{})}) }
+// now closed keeps all garbage.
+func (s *Set) Reopening() {
+	s.current.Store(&roster{opened: make(chan struct{}), members: s.current.Load().members})
+}
 
 // Opened supplies all storages, once after [NewSet] and after each [Set.Reopening].
 func (s *Set) Opened(storages map[string]storage.Storage) {
-	r := s.current.Load()
-	for _, name := range slices.Sorted(maps.Keys(storages)) {
-		r.members = append(r.members, &member{name: name, storage: storages[name]})
+	r, names := s.current.Load(), slices.Sorted(maps.Keys(storages))
+	previous := r.members
+	r.members = nil
+	for _, name := range names {
+		m := &member{name: name, storage: storages[name], view: s.Of(name), memory: memory{lock: make(chan struct{}, 1)}}
+		if i := slices.IndexFunc(previous, func(p *member) bool { return p.storage == m.storage }); i >= 0 {
+			m = previous[i]
+		}
+		r.members = append(r.members, m)
 	}
+	s.declared.CompareAndSwap(nil, sites.New(names, nil))
 	close(r.opened)
+	s.wake()
 }
 
 // Of returns the siblings of the named storage.
-func (s *Set) Of(name string) *Siblings { return &Siblings{set: s, name: name} }
+func (s *Set) Of(name string) *Siblings {
+	fresh := &Siblings{set: s, name: name}
+	fresh.Configure(Options{})
+	view, _ := s.views.LoadOrStore(name, fresh)
+	return view.(*Siblings)
+}
 
 // Siblings is a [Set] as one of its storages sees it. Its methods are safe for concurrent use.
 type Siblings struct {
 	set            *Set
 	name           string
+	options        atomic.Pointer[Options]
 	skipUnreadable atomic.Bool
 	complete       atomic.Bool
+	alone          atomic.Bool // the server has no other storage, and none is missing
 }
 
-// members returns the storage itself, followed by its siblings.
-func (s *Siblings) members(ctx context.Context) ([]*member, error) {
-	r := s.set.current.Load()
-	select {
-	case <-r.opened:
-	case <-ctx.Done():
-		return nil, ctx.Err()
-	}
-	all := r.members
-	own := slices.IndexFunc(all, func(m *member) bool { return m.name == s.name })
-	return slices.Concat(all[own:own+1], all[:own], all[own+1:]), nil
+// Options describes a storage.
+type Options struct {
+	// Passive means that this server never determines its garbage: it has pack-gc false, or only ZEO servers.
+	Passive bool
+	// Volatile means that it is empty after each restart.
+	Volatile bool
+	// Path is the data file of a writable storage outside a mirror.
+	Path string
 }
+
+// Configure describes the storage.
+func (s *Siblings) Configure(o Options) { s.options.Store(&o) }
+
+// Sites is like [Set.Sites].
+func (s *Siblings) Sites() *sites.Map { return s.set.Sites() }
+
+// Any reports whether a pack may have to consider other storages. Once false, it stays so. s may be nil.
+func (s *Siblings) Any() bool { return s != nil && !s.alone.Load() }
 
 // SkipUnreadable sets whether searches assume that the unreadable records of siblings refer to nothing.
 // s may be nil.
@@ -114,7 +159,7 @@ func (s *Siblings) SetComplete(complete bool) {
 
 // MayHaveKept reports whether a pack to the time of the last one may remove more, because siblings have
 // changed. s may be nil.
-func (s *Siblings) MayHaveKept() bool { return s != nil && !s.complete.Load() }
+func (s *Siblings) MayHaveKept() bool { return s.Any() && !s.complete.Load() }
 
 // Link is embedded in a storage so that [Of] finds its siblings. It adds no exported method.
 type Link struct{ siblings atomic.Pointer[Siblings] }

@@ -10,7 +10,6 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/mirror/autopack"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
@@ -104,19 +103,20 @@ func TestAnIdleClusterCanBePackedAfterATakeover(t *testing.T) {
 	})
 }
 
-func TestAVoteThatNeverEndsFailsThePack(t *testing.T) {
+func TestAVoteThatNeverEndsKeepsAllGarbage(t *testing.T) {
 	simulate(t, func(s *site, a, b *database) {
 		second := moved(a, b)
-		wantUnavailable(s.T, a.pack(), "storage b")
+		wantUnknown(a, "b")
 		a.want(1, 2)
 		s.must(second.Abort(s.Context()))
 	})
 }
 
-func wantUnavailable(t *testing.T, err error, name string) {
-	t.Helper()
-	if _, ok := errors.AsType[*storage.UnavailableError](err); !ok || !strings.Contains(err.Error(), name) || !strings.Contains(err.Error(), "-no-gc") {
-		t.Errorf("the pack returned %v", err)
+// wantUnknown packs db, which must name the storage that it cannot search.
+func wantUnknown(db *database, name string) {
+	db.T.Helper()
+	if p := db.packed(); p.Unreadable != name || p.Advice == "" {
+		db.T.Errorf("the pack names the storage %q, with the advice %q", p.Unreadable, p.Advice)
 	}
 }
 
@@ -127,10 +127,13 @@ func TestAReferenceThatMovesDuringTheSearchIsFound(t *testing.T) {
 		a.put(objects{1: near(), 2: near()})
 		c.put(objects{0: far(1)})
 		var second storage.Txn
-		c.before(storagetest.CallIterate, func() {
-			second = b.vote(far(1))
-			c.put(objects{0: near()})
-			s.must(c.pack())
+		s.must(s.set.Watch().Close()) // the surveys are complete, so that only the search reads b
+		b.before(storagetest.CallIterate, func() {
+			c.before(storagetest.CallIterate, func() {
+				second = b.vote(far(1))
+				c.put(objects{0: near()})
+				s.must(c.pack())
+			})
 		})
 		wait := a.startPack()
 		_, err := second.Finish(s.Context())
@@ -190,12 +193,14 @@ func TestAnItemThatIsLinkedAgainDuringThePackStays(t *testing.T) {
 // Without rule K18: The pack takes a database that is down for one without references.
 func TestNoGarbageLeavesWhileASiblingIsDown(t *testing.T) {
 	simulate(t, func(s *site, a, b *database) {
-		a.put(objects{1: near()})
+		replaced := a.put(objects{0: near(), 1: near()})
 		b.put(objects{0: far(1)})
 		b.Backend("b1").CutOff()
 		b.Backend("b2").CutOff()
-		wantUnavailable(s.T, a.pack(), "storage b")
-		s.must(a.Pack(s.Context(), storage.PackOptions{Through: storage.MaxTID}))
+		wantUnknown(a, "b")
+		if rev, _ := a.LoadBefore(s.Context(), 0, replaced); rev.Data != nil {
+			s.Error("the pack has kept an old revision")
+		}
 		a.want(1)
 	})
 }
@@ -317,7 +322,7 @@ func TestAnUnrelatedDatabaseIsReadOnce(t *testing.T) {
 }
 
 func TestTheScheduleCollectsTheGarbageOfAnIdleMirror(t *testing.T) {
-	simulateWith(t, func(db *database) { db.Config.Membership = new(raidstorage.MemoryRegister) }, func(s *site, a, b *database) {
+	simulateWith(t, (*database).keepNotes, func(s *site, a, b *database) {
 		a.put(objects{1: far(1)})
 		b.put(objects{1: far(1)})
 		s.must(errors.Join(a.pack(), b.pack()))

@@ -1,6 +1,7 @@
 package siblings
 
 import (
+	"cmp"
 	"context"
 	"iter"
 	"slices"
@@ -10,6 +11,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
 	"github.com/zeoraid/raidstorage/internal/inspect/objgraph"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/sites"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -30,6 +32,7 @@ const unreached logID = 0
 // log is the state of one storage in a search.
 type log struct {
 	*member
+	resolve    func(name string) sites.Target
 	id         logID
 	floor      storage.TID
 	candidates []storage.OID // ascending
@@ -58,7 +61,6 @@ func (l *log) appendNodes(nodes []node, oids []storage.OID) []node {
 type graph struct {
 	referrers []logID // for each node, the last other log on the path to it
 	pending   []node  // reached, but not followed yet
-	opaque    string  // a sibling whose records are not pickles
 
 	scanner     pickleref.Scanner
 	refs, nodes []storage.OID
@@ -119,7 +121,7 @@ func (s *Search) readLog(ctx context.Context, l *log) error {
 			}
 		}
 		if l.read = txn.TID; adjoins && !l.related && !l.skipped {
-			l.unrelated.Store(max(l.unrelated.Load(), uint64(l.read))) // a lost race only causes more reading
+			l.markUnrelated(l.read)
 		}
 		deadline.Report(ctx)
 	}
@@ -152,7 +154,7 @@ func (s *Search) add(l *log, r storage.Record) (more bool) {
 				return false
 			}
 		case sibling && pickleref.Opaque(r.Data):
-			s.opaque = l.name
+			s.unknown = &Unknown{Storage: l.name, Advice: unreadableAdvice}
 			return false
 		default:
 			l.related, s.nodes = true, append(s.nodes, l.anything())
@@ -177,17 +179,24 @@ func (s *Search) scan(l *log, record []byte) (readable bool) {
 	}
 	s.nodes = l.appendNodes(s.nodes, s.refs)
 	foreign := s.scanner.Foreign()
-	if len(foreign) == 0 {
-		return true
-	}
-	l.related = true
-	for _, other := range s.logs { // the names of databases belong to clients (rule K13)
-		if other != l {
-			s.nodes = other.appendNodes(s.nodes, foreign)
+	for i := range foreign {
+		target, before := l.resolve(s.scanner.ForeignDatabase(i)), len(s.nodes)
+		for _, other := range s.logs {
+			if target.Includes(other.name) {
+				s.nodes = other.appendNodes(s.nodes, foreign[i:i+1])
+			}
+		}
+		if l.related = true; target.Includes(s.logs[0].name) {
+			s.referrer = l.name
+		}
+		if len(s.nodes) > before && !target.Certain {
+			s.doubt = cmp.Or(target.Mistake, s.doubt, uncertainAdvice)
 		}
 	}
 	return true
 }
+
+const uncertainAdvice = "some of these references may mean another storage: " + sites.DeclareHint
 
 // root reaches what the objects of l that are no candidates refer to as of the floor, once.
 func (s *Search) root(l *log) {

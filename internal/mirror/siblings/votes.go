@@ -18,10 +18,18 @@ type Mirror interface {
 	PackHorizon() storage.TID
 	// Settle waits for the commit lock, and resolves any in-doubt transaction.
 	Settle(context.Context) error
+	// Notebook returns the membership store if that can hold notes, and otherwise nil.
+	Notebook() Notebook
+}
+
+// mirror returns nil unless m is a mirror.
+func (m *member) mirror() Mirror {
+	mirror, _ := health.Of(m.storage).(Mirror)
+	return mirror
 }
 
 func (m *member) packHorizon(ctx context.Context) (storage.TID, error) {
-	if mirror, ok := health.Of(m.storage).(Mirror); ok {
+	if mirror := m.mirror(); mirror != nil {
 		return mirror.PackHorizon(), nil
 	}
 	return compare.PackHorizon(ctx, m.storage)
@@ -35,26 +43,25 @@ const (
 
 // awaitVotes waits until the transactions that have voted are aborted or visible. A move may have finished
 // in its source before the floor, and not yet in its target (rule K15).
-func (s *Search) awaitVotes(ctx context.Context) error {
+func awaitVotes(ctx context.Context, members ...*member) error {
 	limited, cancel := context.WithTimeout(ctx, voteTimeout)
 	defer cancel()
-	for _, l := range s.logs {
-		err := l.awaitVotes(limited)
+	for _, m := range members {
+		err := m.awaitVotes(limited)
 		if err != nil && limited.Err() != nil {
 			err = fmt.Errorf("a transaction has not finished within %v of its vote", voteTimeout)
 		}
 		if err != nil {
-			return l.unavailable(ctx, err)
+			return m.unavailable(ctx, err)
 		}
 	}
 	return nil
 }
 
 func (m *member) awaitVotes(ctx context.Context) error {
-	mirror, isMirror := health.Of(m.storage).(Mirror)
-	tracker := points.Of(m.storage)
+	mirror, tracker := m.mirror(), points.Of(m.storage)
 	switch {
-	case !isMirror:
+	case mirror == nil:
 		return m.awaitCommitLock(ctx)
 	case tracker == nil: // the only mirror of a standalone server
 		return mirror.Settle(ctx)

@@ -94,6 +94,8 @@ type Evidence struct {
 
 func (e Evidence) isMost(objects int) bool { return 2*objects > e.Objects }
 
+func (e Evidence) lacksMost(storage string) bool { return e.Missing[storage] > e.Found[storage] }
+
 // Resolve returns the target of the references of storage from to the database name, by the configuration alone.
 func (m *Map) Resolve(from, name string) Target { return m.Weigh(from, name, Evidence{}) }
 
@@ -110,7 +112,7 @@ func (m *Map) Weigh(from, name string, e Evidence) Target {
 	if i >= 0 && site.Databases[i].Storage != from {
 		d := site.Databases[i]
 		t := m.weighDeclared(from, d.Storage, e)
-		if e.isMost(e.Missing[d.Storage]) && len(holders) > 0 {
+		if e.lacksMost(d.Storage) && len(holders) > 0 {
 			t.Mistake = fmt.Sprintf("%s: %s, whose objects are not in storage %s, but in %s", d.Line, subject, plaintext.Line(d.Storage), anyOf(holders))
 		}
 		return t
@@ -128,10 +130,9 @@ func (m *Map) Weigh(from, name string, e Evidence) Target {
 // weighDeclared adds the storages that fit the references better than the declared one. That of another site must
 // fit far better, or a few old dangling references would tie two sites together.
 func (m *Map) weighDeclared(from, declared string, e Evidence) Target {
-	missing := e.Missing[declared]
 	storages := m.others(from, func(s string) bool {
-		fitsBetter := e.Found[s] > e.Objects-missing
-		fitsFarBetter := e.isMost(missing) && e.isMost(e.Found[s])
+		fitsBetter := e.Found[s] > e.Objects-e.Missing[declared]
+		fitsFarBetter := e.lacksMost(declared) && e.isMost(e.Found[s])
 		return s == declared || fitsFarBetter || fitsBetter && m.Related(from, s)
 	})
 	return Target{Storages: storages, Certain: len(storages) == 1}

@@ -197,7 +197,7 @@ func syntaxOf(verb string) (syntax, bool) {
 		return syntax{mirror: true}, true
 	case "verify", "pack", "rewind", "usage", "clients", "conflicts":
 		return syntax{mirror: true, token: true}, true
-	case "recover", "disable", "promote", "demote":
+	case "recover", "disable", "promote", "demote", "forget":
 		return syntax{mirror: true, token: true, arguments: 1}, true
 	case "reload", "switchover":
 		return syntax{token: true}, true

@@ -1,0 +1,244 @@
+package siblings
+
+// A survey samples the cross-database references of one storage. It shows whether the storage's declaration
+// is contradicted (rule K20), and which storages must remember it (rule K21). Each transaction is read once.
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/format/pickleref"
+	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/sites"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// surveysNote is the note in which a mirror saves its survey, and those of the storages outside mirrors.
+const surveysNote = "references"
+
+// survey is not modified once it is published, so that a stalled reader delays no other. It is stored, so
+// it may only gain fields.
+type survey struct {
+	Through    storage.TID   `json:"through"`              // the last transaction that was read
+	Unreadable bool          `json:"unreadable,omitempty"` // a record is not a valid pickle
+	Samples    sites.Samples `json:"samples,omitempty"`
+
+	complete bool        // it has reached the end of the log once
+	end      storage.TID // the storage's last tid then, whose transaction a pack may have removed
+	encoded  bool        // a client's wrapper encodes the whole database, so further reading is useless
+}
+
+// surveyed returns the current survey, which may be empty.
+func (m *member) surveyed() *survey {
+	if v := m.survey.Load(); v != nil {
+		return v
+	}
+	return new(survey)
+}
+
+// amendSurvey publishes what change makes of a copy of the survey, even with an error, unless another goroutine
+// has read further meanwhile.
+func (m *member) amendSurvey(change func(*survey) error) error {
+	next := *m.surveyed()
+	next.Samples = next.Samples.Clone()
+	err := change(&next)
+	for {
+		current := m.survey.Load()
+		if isOvertaken := current.Through > next.Through; isOvertaken || m.survey.CompareAndSwap(current, &next) {
+			return err
+		}
+	}
+}
+
+// update brings the survey of m up to date, as far as r allows.
+func (r *round) update(ctx context.Context, m *member) error {
+	if m.survey.Load() == nil {
+		m.survey.CompareAndSwap(nil, r.loadSurvey(ctx, m))
+	}
+	if before := m.surveyed(); r.thorough && r.hasStaleDoubt(ctx, m) {
+		m.survey.CompareAndSwap(before, new(survey))
+	}
+	return m.amendSurvey(func(v *survey) error {
+		before := v.Through
+		err := r.call(ctx, m, func(ctx context.Context) error { return m.readOn(ctx, v, r.slice) })
+		if hasNews := r.thorough || v.Through > before; hasNews && r.sites.Declared(m.name) {
+			for name := range v.Samples {
+				err = errors.Join(err, r.collectEvidence(ctx, m, v.Samples, name))
+			}
+		}
+		r.surveys[m] = v
+		return err
+	})
+}
+
+// readOn adds the transactions after v.Through to v. It stops after slice, unless that is 0.
+func (m *member) readOn(ctx context.Context, v *survey, slice time.Duration) error {
+	last, err := m.storage.LastTID(ctx)
+	if isCurrent := v.complete && v.end == last; err != nil || isCurrent || v.encoded {
+		return err
+	}
+	var scanner pickleref.Scanner
+	var refs []storage.OID
+	// A saved survey does not shorten a search, because the file may have been rewritten since.
+	began, adjoins := time.Now(), v.Through <= storage.TID(m.unrelated.Load())
+	for txn, err := range m.transactions(ctx, v.Through+1) {
+		if err != nil {
+			return err
+		}
+		for r, err := range txn.Records {
+			if err != nil {
+				return err
+			}
+			if deadline.Report(ctx); r.Data == nil {
+				continue
+			}
+			if refs, err = scanner.References(refs[:0], r.Data); err == nil {
+				v.Samples.Add(&scanner, r.OID, txn.TID)
+			} else if v.Unreadable = true; pickleref.Encoded(r.Data) {
+				v.encoded, v.complete = true, true
+				return nil
+			}
+		}
+		if v.Through = txn.TID; adjoins && len(v.Samples) == 0 && !v.Unreadable {
+			m.markUnrelated(v.Through)
+		}
+		if slice > 0 && time.Since(began) > slice {
+			return nil
+		}
+	}
+	v.end, v.complete = last, true
+	return nil
+}
+
+// collectEvidence looks for the objects that m refers to under a name: in the declared storage, and only if that
+// lacks some, in the others.
+func (r *round) collectEvidence(ctx context.Context, m *member, samples sites.Samples, name string) error {
+	var declared *member
+	if t := r.sites.Resolve(m.name, name); t.Certain {
+		declared = r.member(t.Storages[0])
+		err := r.call(ctx, declared, func(ctx context.Context) error { return r.lookUpDeclared(ctx, m, declared, samples[name]) })
+		if err != nil || samples.Evidence(name).Missing[declared.name] == 0 {
+			return err
+		}
+	}
+	for _, other := range r.members {
+		if other == m || other == declared {
+			continue
+		}
+		err := r.call(ctx, other, func(ctx context.Context) error {
+			return r.lookUp(ctx, other, samples[name], func(*sites.Sample) (bool, error) { return true, nil })
+		})
+		if err != nil && r.needs(other) {
+			return err
+		}
+	}
+	return nil
+}
+
+// lookUpDeclared does not count an object as missing while it is being committed, or after an undo has removed
+// it together with the reference.
+func (r *round) lookUpDeclared(ctx context.Context, from, in *member, samples []sites.Sample) error {
+	anyMissing := false
+	err := r.lookUp(ctx, in, samples, func(s *sites.Sample) (bool, error) {
+		_, known := s.Has[in.name]
+		anyMissing = anyMissing || !known
+		return false, nil
+	})
+	if err != nil || !anyMissing {
+		return err
+	}
+	if err := errors.Join(in.awaitVotes(ctx), from.awaitVotes(ctx)); err != nil {
+		return err
+	}
+	return r.lookUp(ctx, in, samples, func(s *sites.Sample) (bool, error) { return from.refers(ctx, s.From, s.To) })
+}
+
+// lookUp notes which of the objects m has, and those that it lacks if countsAsMissing agrees. An object that
+// was found once stays found, because its removal by a pack or a restore says nothing about a declaration.
+func (r *round) lookUp(ctx context.Context, m *member, samples []sites.Sample, countsAsMissing func(*sites.Sample) (bool, error)) error {
+	for i := range samples {
+		s := &samples[i]
+		if has, known := s.Has[m.name]; has || known && !r.thorough {
+			continue
+		}
+		record, err := m.load(ctx, s.To)
+		counts := record != nil
+		if err == nil && !counts {
+			counts, err = countsAsMissing(s)
+		}
+		if err != nil {
+			return err
+		}
+		if deadline.Report(ctx); counts {
+			s.Note(m.name, record)
+		}
+	}
+	return nil
+}
+
+// hasStaleDoubt reports whether the evidence against the declaration of m includes a reference that a pack has
+// removed. A database that was given up would otherwise be missed for ever.
+func (r *round) hasStaleDoubt(ctx context.Context, m *member) bool {
+	for name, samples := range m.surveyed().Samples {
+		t := r.target(m, name)
+		if hasEffect := t.Mistake != "" || len(t.Storages) > 0; t.Certain || !hasEffect || !r.sites.Declared(m.name) {
+			continue
+		}
+		for _, s := range samples {
+			err := r.call(ctx, m, func(ctx context.Context) error {
+				_, err := m.storage.LoadBefore(ctx, s.From, s.TID+1)
+				return err
+			})
+			if err != nil {
+				return errtype.Is[*storage.NotFoundError](err)
+			}
+		}
+	}
+	return false
+}
+
+// keeperOf returns the mirror that saves the survey of m, or nil.
+func (r *round) keeperOf(m *member) *member {
+	for _, keeper := range append([]*member{m}, r.members...) {
+		if keeper.mirror() != nil {
+			return keeper
+		}
+	}
+	return nil
+}
+
+// loadSurvey returns the saved survey of m if that belongs to its log, and otherwise an empty one.
+func (r *round) loadSurvey(ctx context.Context, m *member) *survey {
+	var saved map[string]*survey
+	if keeper := r.keeperOf(m); keeper == nil || keeper.readNote(ctx, surveysNote, &saved) != nil || saved[m.name] == nil {
+		return new(survey)
+	}
+	v, found := saved[m.name], storage.TID(0)
+	err := r.call(ctx, m, func(ctx context.Context) (err error) {
+		found, _, err = compare.FirstFrom(ctx, m.storage, v.Through, v.Through)
+		return err
+	})
+	if err != nil || found == 0 {
+		return new(survey)
+	}
+	m.saved.Store(uint64(v.Through))
+	return v
+}
+
+// saveSurveys saves the surveys that keeper holds, if one has advanced. A failure costs only another read.
+func (r *round) saveSurveys(ctx context.Context, keeper *member) {
+	all, advanced := make(map[string]*survey), false
+	for _, m := range r.members {
+		if v := m.surveyed(); r.keeperOf(m) == keeper && !m.options().Volatile {
+			all[m.name], advanced = v, advanced || uint64(v.Through) != m.saved.Load()
+		}
+	}
+	if advanced && keeper.writeNote(ctx, surveysNote, all) == nil {
+		for name, v := range all {
+			r.member(name).saved.Store(uint64(v.Through))
+		}
+	}
+}

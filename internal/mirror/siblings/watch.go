@@ -1,0 +1,133 @@
+package siblings
+
+// The surveys follow the logs in the background. A mistake in a declaration then shows before a pack depends on
+// it, and a storage that leaves before the first pack is remembered.
+
+import (
+	"context"
+	"io"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/zeoraid/raidstorage/internal/base/background"
+	"github.com/zeoraid/raidstorage/internal/mirror/health"
+)
+
+const (
+	// Each log is read for at most watchSlice after each pause, so that the first pass leaves the disks to clients.
+	watchPause = 5 * time.Second
+	watchSlice = watchPause / 10
+	// thoroughInterval is how often the results are checked again and saved, and failed storages are retried.
+	thoroughInterval = 5 * time.Minute
+	// finalTimeout bounds the round at a stop, for which a successor may be waiting.
+	finalTimeout = 500 * time.Millisecond
+
+	// warningSite is the kind of the warning that the data contradicts a <site> section.
+	warningSite = "site-mismatch"
+	siteHint    = "correct the section according to the site's zope.conf, and reload; until then, packs keep whatever these references can mean"
+)
+
+// watcher is the state of [Set.Watch].
+type watcher struct {
+	set  *Set
+	stop func()
+	// These storages have failed since the last thorough round, with their logs or with their notes.
+	failed, failedNotes map[*member]bool
+}
+
+// Watch keeps the surveys, the referrers and the warnings of the mirrors up to date, until the result is closed.
+// That must precede the closing of the storages.
+func (s *Set) Watch() io.Closer {
+	w := &watcher{set: s, failed: make(map[*member]bool), failedNotes: make(map[*member]bool)}
+	w.stop = background.Go(context.Background(), w.run)
+	return w
+}
+
+func (w *watcher) run(ctx context.Context) {
+	ticker := time.NewTicker(thoroughInterval)
+	defer ticker.Stop()
+	for {
+		thorough, save := true, false
+		select {
+		case <-w.set.changed:
+		case <-ticker.C:
+			save = true
+		case <-time.After(watchPause):
+			thorough = false
+		case <-ctx.Done():
+			return
+		}
+		r, err := w.set.newRound(ctx)
+		if err != nil {
+			return
+		}
+		r.thorough, r.slice = thorough, watchSlice
+		if w.play(ctx, r); save {
+			for _, m := range r.members {
+				r.saveSurveys(ctx, m)
+			}
+		}
+	}
+}
+
+// play makes one round. It reports no failure: the storage has its own status, and a pack names the cause.
+func (w *watcher) play(ctx context.Context, r *round) {
+	if r.thorough {
+		clear(w.failed)
+		clear(w.failedNotes)
+	}
+	for _, m := range r.members {
+		if len(r.members) > 1 && !w.failed[m] {
+			w.failed[m] = r.update(ctx, m) != nil && ctx.Err() == nil
+		}
+	}
+	r.reportMistakes()
+	for _, m := range r.members {
+		if m.notebook() != nil && !w.failedNotes[m] && ctx.Err() == nil {
+			_, err := r.remember(ctx, m)
+			w.failedNotes[m] = err != nil && ctx.Err() == nil
+		}
+	}
+}
+
+// Close adds the last commits, because the next start may lack their storage.
+func (w *watcher) Close() error {
+	w.stop()
+	ctx, cancel := context.WithTimeout(context.Background(), finalTimeout)
+	defer cancel()
+	if r, err := w.set.newRound(ctx); err == nil {
+		// Only a storage outside a mirror can return as an older copy, so only its last transaction matters.
+		r.thorough = slices.ContainsFunc(r.members, func(m *member) bool { return m.mirror() == nil })
+		r.slice = finalTimeout / time.Duration(2*len(r.members))
+		w.play(ctx, r)
+	}
+	return nil
+}
+
+// reportMistakes warns on the mirror whose references contradict its declaration. For another kind of storage,
+// it warns on the mirrors that they can mean.
+func (r *round) reportMistakes() {
+	mistakes := make(map[string][]string)
+	for _, m := range r.members {
+		for _, t := range r.targets(m) {
+			if m.mirror() != nil {
+				t.Storages = []string{m.name}
+			}
+			for _, name := range t.Storages {
+				if t.Mistake != "" {
+					mistakes[name] = append(mistakes[name], t.Mistake)
+				}
+			}
+		}
+	}
+	for _, m := range r.members {
+		switch monitor := health.Of(m.storage); {
+		case monitor == nil:
+		case len(mistakes[m.name]) > 0:
+			monitor.Warn(warningSite, strings.Join(mistakes[m.name], "; "), siteHint, time.Time{})
+		default:
+			monitor.Clear(warningSite)
+		}
+	}
+}
