@@ -224,3 +224,14 @@ func TestRecordWithoutMarkerIsReadable(t *testing.T) {
 		t.Errorf("the record is %q, %v", rev.Data, err)
 	}
 }
+
+func TestFreeSpaceOfACompressedFileCanBeMonitored(t *testing.T) {
+	t.Parallel()
+	disk, err := storage.Can[storage.RoomTeller](wrap.Compress(openFile(t, newPath(t), wrap.References)))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if room, err := disk.Room(t.Context(), false); err != nil || room.Free <= 0 {
+		t.Errorf("the disk usage is %+v, %v", room, err)
+	}
+}

@@ -50,7 +50,7 @@ func (c *Compressed) Supports(capability reflect.Type) bool {
 		reflect.TypeFor[storage.Packer](), reflect.TypeFor[storage.GarbageFinder](),
 		reflect.TypeFor[storage.KeptFinder](), reflect.TypeFor[storage.StagedPacker](),
 		reflect.TypeFor[storage.PackEstimator](), reflect.TypeFor[storage.Sizer](),
-		reflect.TypeFor[storage.RecordIterator]():
+		reflect.TypeFor[storage.RecordIterator](), reflect.TypeFor[storage.RoomTeller]():
 		return c.Forwarder.Supports(capability)
 	}
 	return false
