@@ -12,6 +12,7 @@ import (
 
 // recoveryHint advises on err, which has ended the recovery of target.
 func recoveryHint(target string, err error) string {
+	andSource := ", and that of the backend from which it is resynced" // unless err blames one
 	if failed, ok := errors.AsType[*raidstorage.BackendError](err); ok {
 		corrupt := errtype.Is[*raidstorage.CorruptError](failed)
 		switch {
@@ -20,12 +21,12 @@ func recoveryHint(target string, err error) string {
 		case failed.Backend != target && (corrupt || errors.Is(failed, syscall.EIO)):
 			return "the source " + failed.Backend + " is damaged: " + salvageHint
 		}
-		target = failed.Backend
+		target, andSource = failed.Backend, ""
 	}
 	if corrupt, ok := errors.AsType[*raidstorage.CorruptError](err); ok {
 		return corrupt.Storage + " is damaged; if no other backend is in sync, " + salvageHint
 	}
-	return "check that the server or disk of " + target + " is available, then retry"
+	return "check that the server or disk of " + target + " is available" + andSource + ", then retry"
 }
 
 const salvageHint = `stop the server, copy the readable data with "zeoraid fs recover", and give that copy to "zeoraid restore" with -from; ` +
