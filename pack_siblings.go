@@ -160,12 +160,11 @@ func (p *packRun) undoneAfterSearch() bool {
 
 // reportKept publishes what the pack has kept for other storages.
 func (p *packRun) reportKept() {
+	p.m.cfg.Siblings.Packed(p.needsGarbage(), p.search)
 	if p.search == nil {
-		p.m.cfg.Siblings.SetComplete(p.needsGarbage())
 		return
 	}
 	o, logger := p.search.Outcome(), p.m.cfg.Logger
-	p.m.cfg.Siblings.SetComplete(o.IsComplete())
 	p.progress(false, func(pp *PackProgress) { pp.Kept, pp.Unreadable, pp.Advice = o.Kept, o.Unreadable, o.Advice })
 	if o.Unreadable != "" {
 		logger.Warn("pack removes no garbage, because the references of a storage cannot be read", "unreadable", o.Unreadable, "hint", o.Advice)

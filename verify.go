@@ -147,7 +147,7 @@ type ReferenceReport struct {
 	FirstUnreadable OID    `json:"first_unreadable"`
 	Error           string `json:"error,omitempty"` // why the search is incomplete
 	// Unresolved counts the cross-database references whose object no other storage has, and whose
-	// database none is named after. They dangle unless that database is on another server.
+	// database is neither declared nor the name of a storage. They dangle unless that database is on another server.
 	Unresolved       int64               `json:"unresolved,omitempty"`
 	ListedUnresolved []DanglingReference `json:"listed_unresolved,omitempty"` // the first 100 of them
 }

@@ -50,6 +50,7 @@ func TestEveryOperationIsAudited(t *testing.T) {
 		"promote":    {`{"backend":"c"}`, "backend=c outcome=refused"},
 		"demote":     {`{"backend":"b"}`, "backend=b outcome=started"},
 		"pack":       {`{"days":7}`, "mirror=main days=7 pack_time="},
+		"forget":     {`{"storage":"files"}`, "storage=files outcome=started"},
 		"rewind":     {`{"through":"0300000000000000"}`, "through=0300000000000000 outcome=failed"},
 		"verify":     {`{"repair":true}`, "repair=true outcome=succeeded"},
 		"usage":      {`{"cancel":true}`, "cancel=true outcome=succeeded"},

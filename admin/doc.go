@@ -13,7 +13,7 @@
 //	GET  /conflicts   the objects that make transactions fail (see Conflicts); takes mirror and limit
 //	GET  /mirrors/NAME/transactions  search the latest transactions (see Transactions)
 //	POST /disconnect  close the connection of a ZEO client
-//	POST /mirrors/NAME/recover, disable, promote, demote, pack, rewind, verify, usage, path
+//	POST /mirrors/NAME/recover, disable, promote, demote, pack, forget, rewind, verify, usage, path
 //	GET  /mirrors/NAME/usage  the running usage scan and the last result (see UsageState)
 //	POST /reload      apply an edited configuration, or preview the changes
 //	POST /lead        transfer the leadership of a cluster

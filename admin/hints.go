@@ -59,6 +59,22 @@ func (m *Message) completeHints(t cmdline.Target) {
 	if m.Hint = t.Complete(m.Hint); m.Failure != nil {
 		m.Text, m.Failure = t.Complete(m.Text), m.Failure.completed(t)
 	}
+	// Other clients may share these results, so they are copied.
+	if m.Pack != nil {
+		m.Pack = new(*m.Pack)
+		m.Pack.Advice = t.Complete(m.Pack.Advice)
+	}
+	if m.Estimate != nil {
+		m.Estimate = new(*m.Estimate)
+		m.Text, m.Estimate.Advice = t.Complete(m.Text), t.Complete(m.Estimate.Advice)
+	}
+	if m.Usage != nil {
+		m.Usage = new(*m.Usage)
+		m.Usage.Packs = slices.Clone(m.Usage.Packs)
+		for i, p := range m.Usage.Packs {
+			m.Usage.Packs[i].Reason = t.Complete(p.Reason)
+		}
+	}
 }
 
 // completed returns a copy of f with t added to its commands.

@@ -50,7 +50,8 @@ func (e env) forget(ctx context.Context, args []string) int {
 	f := adminFlags{env: e}
 	set := e.newFlagSet("zeoraid forget", "STORAGE", "Confirms that STORAGE, which has referred to the mirror and is now missing or has lost its\n"+
 		"history, will not return. The next pack removes the objects that only it referred to.\n"+
-		"Exit status: 0 forgotten, 2 refused, 3 server unreachable or usage error.")
+		"Exit status: 0 forgotten, 2 failed, 3 no such storage is missing, server unreachable or\n"+
+		"usage error.")
 	f.register(set)
 	registerYes(set, &f.yes)
 	names, status, ok := e.parseMixed(set, args, 1, 1)

@@ -100,9 +100,9 @@ func TestReferencesBetweenDatabasesAreChecked(t *testing.T) {
 	d.mirrors["catalog"].Close()
 	d.expect("verify", "not all references were checked: storage catalog cannot be read", "!dangling")
 	d.expect("usage -oid 7", "may be from another storage", "storage catalog cannot be read", "!garbage")
-	d.expect("usage", "with -no-gc,", "a pack would fail: ", "storage catalog", "!dangling")
-	d.run(exitFindings, "pack -dry-run")
-	d.run(exitFindings, "pack -yes")
+	d.expect("usage", "garbage counts as live, because storage catalog may refer to it: it cannot be searched", "!dangling")
+	d.expect("pack -dry-run", "would drop 0 garbage objects and 2 revisions")
+	d.expect("pack -yes", "removed no garbage, because storage catalog")
 }
 
 func (d *databases) page(view string) string {

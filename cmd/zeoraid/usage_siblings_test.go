@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"path/filepath"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -24,6 +25,7 @@ type databases struct {
 	t        *testing.T
 	dir, url string
 	mirrors  map[string]*raidstorage.Mirror
+	stop     func()
 }
 
 type recordsByOID = map[storage.OID]string
@@ -31,8 +33,17 @@ type recordsByOID = map[storage.OID]string
 // newDatabases opens mirrors whose backends have the given keys.
 func newDatabases(t *testing.T, keys string, names ...string) *databases {
 	t.Helper()
-	d := &databases{t: t, dir: t.TempDir(), mirrors: make(map[string]*raidstorage.Mirror)}
-	text := "<zeo>\naddress 127.0.0.1:0\n</zeo>\n"
+	d := &databases{t: t, dir: t.TempDir(), stop: func() {}}
+	d.restart(keys, "", names...)
+	return d
+}
+
+// restart is like newDatabases in the same directory, with further sections.
+func (d *databases) restart(keys, sections string, names ...string) {
+	t := d.t
+	t.Helper()
+	d.stop()
+	text := "<zeo>\naddress 127.0.0.1:0\n</zeo>\n" + sections
 	for _, name := range names {
 		path := filepath.Join(d.dir, name)
 		backend := func(name, file string) string {
@@ -49,12 +60,9 @@ func newDatabases(t *testing.T, keys string, names ...string) *databases {
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { opened.Close() })
-	for name, s := range opened.Storages {
-		d.mirrors[name] = s.(*raidstorage.Mirror)
-	}
+	d.mirrors, d.stop = opened.Mirrors, sync.OnceFunc(func() { opened.Close() })
+	t.Cleanup(d.stop)
 	d.url = serveAdmin(t, d.mirrors)
-	return d
 }
 
 // run returns the output of a command on the mirror main, with single spaces.

@@ -147,6 +147,7 @@ func starters() []string {
 		"internal/disk/diskguard/diskguard.go Release",                      // waits itself, unless the disk hangs
 		"internal/disk/diskguard/diskguard.go Try",                          // Guard.Wait waits
 		"internal/base/logwriter/logwriter.go Write",                        // waits itself, unless the log hangs
+		"internal/mirror/siblings/watch.go Watch",                           // watcher.Close waits
 		"config/internal/jobs/state_dir.go WatchStateDir",                   // stateDirWatch.Close waits
 		"internal/inspect/usage/scan.go Scan",                               // waits itself
 		"internal/mirror/verify/archive.go listArchives",                    // waits itself

@@ -27,7 +27,7 @@ type References struct {
 	Unreadable      int64
 	FirstUnreadable storage.OID
 	// Unresolved counts the cross-database references whose object no other storage has, and whose
-	// database none is named after. They dangle unless that database is on another server.
+	// database is neither declared nor the name of a storage. They dangle unless that database is on another server.
 	Unresolved       int64
 	ListedUnresolved []Dangling
 }

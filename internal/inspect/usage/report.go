@@ -137,7 +137,7 @@ type References struct {
 	// Error is the reason why not all references could be checked.
 	Error string `json:"error,omitempty"`
 	// Unresolved counts the cross-database references whose object no other storage has, and whose
-	// database none is named after. They dangle unless that database is on another server.
+	// database is neither declared nor the name of a storage. They dangle unless that database is on another server.
 	Unresolved       int64      `json:"unresolved,omitempty"`
 	ListedUnresolved []Dangling `json:"listed_unresolved,omitempty"` // the first 100 of them
 }

@@ -322,12 +322,14 @@ func (r *runner) finish(run Run) {
 // problem returns the message of the mirror's warning, or "". A manual pack makes up for a run that
 // did not succeed.
 func (r *runner) problem() string {
-	st, last := r.Mirror.Status(), r.state.Last
+	st, last, unsearched := r.Mirror.Status(), r.state.Last, siblings.Of(r.Mirror).Failure()
 	switch {
 	case last != nil && last.Result == ResultFailed && !packed(st, last.Through):
 		return "the scheduled pack failed: " + last.Reason
 	case last != nil && last.Result == ResultMissed && !packed(st, last.Through):
 		return "the scheduled pack was missed: " + last.Reason
+	case last != nil && unsearched != nil:
+		return "the last pack removed no garbage, because " + unsearched.Error()
 	case st.LastTID > storage.TIDFromTime(r.Clock().Add(largeJump)) && r.state.Clock.expired(r.Schedule.Retention) == 0:
 		return "scheduled packs keep all recent history: the last transaction is dated in the future, " + pointintime.Format(st.LastTID, time.UTC)
 	}
@@ -338,7 +340,8 @@ func (r *runner) problem() string {
 func (r *runner) publish(st Status, problem string) {
 	if st.Failing = problem != ""; st.Failing {
 		hint := "fix the cause, then wait for the next attempt"
-		if s := r.state; s != nil && s.Last != nil && s.Last.Through != 0 && !packed(r.Mirror.Status(), s.Last.Through) {
+		s, keptGarbage := r.state, siblings.Of(r.Mirror).Failure() != nil
+		if hasRun := s != nil && s.Last != nil && s.Last.Through != 0; hasRun && (keptGarbage || !packed(r.Mirror.Status(), s.Last.Through)) {
 			hint += ", or run: " + cmdline.Build("pack", "-to", s.Last.Through.String()) // it keeps what the schedule keeps
 		} else if s != nil && len(s.Clock.Marks) > 0 {
 			hint = "check the clock; if it is right, this warning ends after one pack-retention"

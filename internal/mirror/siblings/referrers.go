@@ -187,7 +187,7 @@ func (r *round) reportAbsent(m *member, all map[string]referrer) *Unknown {
 // Forget acknowledges that an absent storage will not return with its data, so that packs remove what only it
 // referred to. It returns a [*storage.InvalidError] for any other name. s may be nil.
 func (s *Siblings) Forget(ctx context.Context, name string) error {
-	refusal := &storage.InvalidError{Op: "forget", Reason: fmt.Sprintf("the mirror does not miss a storage named %q", name)}
+	refusal := &storage.InvalidError{Op: fmt.Sprintf("storage %q", name), Reason: "it is not a missing referrer of this mirror"}
 	if s == nil {
 		return refusal
 	}

@@ -20,6 +20,7 @@ const unreadableAdvice = "its records are encrypted, damaged or not pickles; if 
 type Unknown struct {
 	Storage string
 	Advice  string // the cause and the remedy
+	failed  bool   // it has returned an error, and is neither encrypted nor absent
 }
 
 func (u *Unknown) Error() string { return describeUnknown(u.Storage, u.Advice) }
@@ -127,7 +128,7 @@ func (r *round) prepare(ctx context.Context) error {
 	case errtype.Is[*Unknown](err), ctx.Err() != nil:
 		return cmp.Or(ctx.Err(), err)
 	case err != nil:
-		return &Unknown{Storage: r.own.name, Advice: fmt.Sprintf("the list of its referrers is unavailable: %v; "+
+		return &Unknown{Storage: r.own.name, failed: true, Advice: fmt.Sprintf("the list of its referrers is unavailable: %v; "+
 			"if that file is damaged, delete it while all storages are present", err)}
 	case absent != nil:
 		return absent
@@ -323,5 +324,5 @@ func (m *member) unavailable(ctx context.Context, cause error) error {
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}
-	return &Unknown{Storage: m.name, Advice: fmt.Sprintf("it cannot be searched: %v; repair it, or, if it belongs to another site, declare both in <site> sections", cause)}
+	return &Unknown{Storage: m.name, failed: true, Advice: fmt.Sprintf("it cannot be searched: %v; repair it, or, if it belongs to another site, declare both in <site> sections", cause)}
 }

@@ -120,7 +120,8 @@ type Siblings struct {
 	options        atomic.Pointer[Options]
 	skipUnreadable atomic.Bool
 	complete       atomic.Bool
-	alone          atomic.Bool // the server has no other storage, and none is missing
+	unknown        atomic.Pointer[Unknown] // of the last pack
+	alone          atomic.Bool             // the server has no other storage, and none is missing
 }
 
 // Options describes a storage.
@@ -150,11 +151,28 @@ func (s *Siblings) SkipUnreadable(skip bool) {
 	}
 }
 
-// SetComplete records whether the last pack has removed all garbage of the storage. s may be nil.
-func (s *Siblings) SetComplete(complete bool) {
-	if s != nil {
-		s.complete.Store(complete)
+// Packed records the cut of a pack, which has looked for garbage if collects is set. s and search may be nil.
+func (s *Siblings) Packed(collects bool, search *Search) {
+	switch {
+	case s == nil:
+	case search != nil:
+		s.complete.Store(search.Outcome().IsComplete())
+		s.unknown.Store(search.Unknown())
+	default:
+		s.complete.Store(collects)
+		s.unknown.Store(nil)
 	}
+}
+
+// Failure returns the failure of another storage for which the last pack has kept all garbage, or nil. s may be nil.
+func (s *Siblings) Failure() error {
+	if s == nil {
+		return nil
+	}
+	if u := s.unknown.Load(); u != nil && u.failed {
+		return u
+	}
+	return nil
 }
 
 // MayHaveKept reports whether a pack to the time of the last one may remove more, because siblings have

@@ -327,12 +327,34 @@ func TestTheScheduleCollectsTheGarbageOfAnIdleMirror(t *testing.T) {
 		b.put(objects{1: far(1)})
 		s.must(errors.Join(a.pack(), b.pack()))
 		a.want(1)
-		calendar, err := autopack.ParseCalendar("daily 01:05 UTC") // simulated time starts at midnight
-		s.must(err)
-		scheduler, err := autopack.New(autopack.Config{Mirror: a.Mirror, Schedule: autopack.Schedule{Calendar: calendar, Retention: time.Hour}})
-		s.must(err)
-		defer scheduler.Close()
-		time.Sleep(70 * time.Minute)
+		defer s.awaitScheduledPack(a).Close()
 		a.want()
+	})
+}
+
+func (s *site) awaitScheduledPack(db *database) *autopack.Scheduler {
+	calendar, err := autopack.ParseCalendar("daily 01:05 UTC") // simulated time starts at midnight
+	s.must(err)
+	scheduler, err := autopack.New(autopack.Config{Mirror: db.Mirror, Schedule: autopack.Schedule{Calendar: calendar, Retention: time.Hour}})
+	s.must(err)
+	<-time.After(70 * time.Minute)
+	return scheduler
+}
+
+func TestAScheduledPackThatCannotSearchASiblingWarns(t *testing.T) {
+	simulateWith(t, (*database).keepNotes, func(s *site, a, b *database) {
+		a.put(objects{1: near()})
+		s.must(s.dbs["c"].Close())
+		scheduler := s.awaitScheduledPack(a)
+		defer scheduler.Close()
+		if a.want(1); !scheduler.Status().Failing {
+			s.Error("the garbage grows without a warning")
+		}
+		s.declareRightly()
+		s.must(a.pack())
+		<-time.After(2 * time.Minute)
+		if a.want(); scheduler.Status().Failing {
+			s.Error("the warning has outlasted its cause")
+		}
 	})
 }
