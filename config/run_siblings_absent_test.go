@@ -4,6 +4,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/zeoraid/raidstorage"
@@ -138,4 +139,30 @@ func TestASessionStorageStartsEmptyWithoutAWarning(t *testing.T) {
 	r.wantPack(true, false)
 	r.restart(nil, sessions)
 	r.wantPack(false, false)
+}
+
+func TestAPackOfAReferrerIsNoLossOfItsHistory(t *testing.T) {
+	for name, other := range map[string]string{"file": fileSection("other"), "mirror": durableMirror("other")} {
+		t.Run(name, func(t *testing.T) {
+			r := newRestarts(t, durableMirror("packed"), other)
+			r.put("other", records{0: referenceToOne})
+			r.put("other", records{2: storagetest.Pickled("garbage")}) // the pack removes the last transaction
+			r.wantPack(true, false)
+			survivesPack(t, r.Storages["other"])
+			r.wantPack(true, false)
+			r.put("other", records{0: storagetest.Pickled("")})
+			survivesPack(t, r.Storages["other"])
+			r.wantPack(false, false)
+		})
+	}
+}
+
+func TestAStorageThatRefersOnlyThroughAnotherIsMissedToo(t *testing.T) {
+	const site = "<site s>\ndatabase db packed\ndatabase md middle\n"
+	r := newRestarts(t, durableMirror("packed"), durableMirror("middle"), durableMirror("other"), site+"database o other\n</site>\n")
+	r.put("middle", records{0: storagetest.Pickled(""), 1: referenceToOne})
+	r.put("other", records{0: strings.Replace(referenceToOne, "db", "md", 1)})
+	survivesPack(t, r.Storages["middle"])
+	r.restart(nil, durableMirror("middle"), site+"</site>\n")
+	r.wantPack(true, true)
 }

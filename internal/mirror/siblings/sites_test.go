@@ -159,6 +159,7 @@ func TestMissingObjectsOfAHealthySiteAreNoContradiction(t *testing.T) {
 			s.must(errors.Join(b.pack(), a.pack()))
 			a.want()
 			b.want(1)
+			b.put(objects{0: far(2)}) // with a dangling reference, the removed object would make a majority
 		},
 		"the creation was undone": func(s *site, a, b *database) {
 			a.undo(a.put(objects{1: near()}))
