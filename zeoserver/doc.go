@@ -84,7 +84,6 @@
 //	last_tid.go      the last tid, and its order with a vote
 //	undo_blob.go     refusing undos that would discard the contents of a blob
 //	references.go    refusing references to objects that a restore or a pack has removed
-//	removals.go      which restores and packs a transaction is checked against
 //	conflict.go      merging conflicts and blocked undos
 //	conflict_*.go    what makes transactions fail, and the statistics of conflicts
 //	clients.go       the list of clients

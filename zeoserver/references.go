@@ -23,6 +23,9 @@ import (
 // it therefore commits objects that the transaction has read again, unchanged. A retry reads those
 // revisions and passes, on any connection and at any leader, while every request from before the
 // removal is still refused, however similar it is.
+//
+// References to other databases are not checked: a missing object there may be a new one, which the other
+// half of the same commit creates.
 
 // renewalDescription marks the transaction that precedes a refusal.
 const renewalDescription = "after a reference to a removed object was refused: objects are written again, unchanged"
@@ -37,37 +40,46 @@ type referenceCheck struct {
 
 // removedReference is a reference to a removed object.
 type removedReference struct {
-	from *servedStorage // where it was
-	oid  storage.OID
+	oid storage.OID
 	// renew holds the objects that the retry will read: the first that the transaction changes, and the
 	// first that it only checks, which is the tree if the changed bucket differs in each attempt.
 	renew []storage.OID
-	// isAmbiguous means that the reference may lead to a third storage instead.
-	isAmbiguous bool
 }
 
 // refuse prepares the retry of t, and returns a read conflict, which makes ZODB drop the removed object from
 // its caches. The caller holds the exclusive commit lock, and has no vote on the storage.
 func (t *txn) refuse(ctx context.Context, ref *removedReference) error {
-	t.c.logger().Warn("refused a reference to an object that a restore or a pack has removed", "storage", t.c.store.name,
-		"oid", ref.oid.String(), "removed_from", ref.from.name)
+	t.c.logger().Warn("refused a reference to an object that a restore or a pack has removed", "storage", t.c.store.name, "oid", ref.oid.String())
 	if err := t.renew(ctx, ref); err != nil {
 		t.c.logger().Warn("cannot prepare the retry of a refused transaction", "storage", t.c.store.name, "err", err)
 	}
-	if ref.from != t.c.store { // the client would take the oid for one of this database
-		return &storage.ReadConflictError{OID: ref.renew[0]}
-	}
 	return &storage.ReadConflictError{OID: ref.oid}
+}
+
+// uncheckedRemovals returns the removals that t may have begun before, and has not been checked against.
+func (t *txn) uncheckedRemovals() (unchecked []*health.Removal) {
+	remover, ok := t.c.store.health.(health.Remover)
+	copies := t.meta.TID != 0                    // the client copies a log, or is a mirror
+	readsNothing := t.references.newestRead == 0 // an undo, or new objects that nothing reaches
+	if !ok || copies || readsNothing {
+		return nil
+	}
+	for _, r := range remover.Removals() {
+		if t.references.newestRead <= r.Through && !slices.Contains(t.references.passed, r) {
+			unchecked = append(unchecked, r)
+		}
+	}
+	return unchecked
 }
 
 // findRemoved returns a reference of t that must be refused, or nil.
 func (t *txn) findRemoved(ctx context.Context) (*removedReference, error) {
 	for _, r := range t.uncheckedRemovals() {
-		s := referenceSearch{log: &t.log, own: t.c.store, served: t.c.srv.storages(), removal: r}
-		if ref, err := s.run(ctx); err != nil || ref != nil && !t.isRetry(r, ref) {
+		s := referenceSearch{log: &t.log, storage: t.c.store.storage, removal: r}
+		if ref, err := s.run(ctx); ref != nil || err != nil {
 			return ref, err
 		}
-		t.references.passed = append(t.references.passed, r.Removal)
+		t.references.passed = append(t.references.passed, r)
 	}
 	return nil, nil
 }
@@ -75,12 +87,10 @@ func (t *txn) findRemoved(ctx context.Context) (*removedReference, error) {
 // referenceSearch checks one transaction against one removal.
 type referenceSearch struct {
 	log     *opLog
-	own     *servedStorage // the storage of the transaction
-	served  map[string]*servedStorage
-	removal removal
+	storage storage.Storage
+	removal *health.Removal
 	scanner pickleref.Scanner
 	refs    []storage.OID // the buffer of suspectsIn
-	isNamed bool          // a reference has had the name of the storage of the removal
 }
 
 func isStore(o *op) bool { return o.kind == opStore || o.kind == opBlob }
@@ -90,9 +100,12 @@ func (s *referenceSearch) run(ctx context.Context) (*removedReference, error) {
 	if len(added) == 0 || err != nil {
 		return nil, err
 	}
-	// An unreadable sibling must not stop this database. Its objects count as removed, so a retry passes.
-	if err := s.dropExisting(ctx, added); err != nil && !s.inSibling() {
-		return nil, err
+	for oid := range added {
+		if _, removed, err := s.load(ctx, oid, storage.MaxTID); err != nil {
+			return nil, err
+		} else if !removed {
+			delete(added, oid)
+		}
 	}
 	if len(added) == 0 {
 		return nil, nil
@@ -102,21 +115,6 @@ func (s *referenceSearch) run(ctx context.Context) (*removedReference, error) {
 		return nil, err
 	}
 	return s.refusal(ctx, slices.Min(slices.Collect(maps.Keys(added))))
-}
-
-// inSibling reports whether the objects were removed from another database than the transaction's.
-func (s *referenceSearch) inSibling() bool { return s.removal.from != s.own }
-
-// dropExisting removes from oids the objects that have survived the removal.
-func (s *referenceSearch) dropExisting(ctx context.Context, oids map[storage.OID]bool) error {
-	for oid := range oids {
-		if _, removed, err := s.load(ctx, s.removal.from, oid, storage.MaxTID); err != nil {
-			return err
-		} else if !removed {
-			delete(oids, oid)
-		}
-	}
-	return nil
 }
 
 // addedReferences returns the objects that the removal may include, that the transaction does not store,
@@ -136,7 +134,7 @@ func (s *referenceSearch) addedReferences(ctx context.Context) (added map[storag
 				}
 				added = make(map[storage.OID]bool)
 			}
-			if _, ok := stored[oid]; !ok || s.inSibling() {
+			if _, ok := stored[oid]; !ok {
 				own[oid] = true
 			}
 		}
@@ -152,7 +150,7 @@ func (s *referenceSearch) dropInherited(ctx context.Context, o *op, oids map[sto
 	if len(oids) == 0 || !isStore(o) || o.serial == 0 {
 		return nil
 	}
-	previous, _, err := s.load(ctx, s.own, o.oid, o.serial+1)
+	previous, _, err := s.load(ctx, o.oid, o.serial+1)
 	for _, oid := range s.suspectsIn(previous.Data) {
 		delete(oids, oid)
 	}
@@ -169,41 +167,14 @@ func (s *referenceSearch) suspectsIn(record []byte) []storage.OID {
 	if err != nil {
 		return nil
 	}
-	if s.inSibling() {
-		s.refs = s.refs[:0]
-		for i, oid := range s.scanner.Foreign() {
-			database := s.scanner.ForeignDatabase(i)
-			s.isNamed = s.isNamed || database == s.removal.from.name
-			if !s.namesThirdStorage(database) {
-				s.refs = append(s.refs, oid)
-			}
-		}
-	}
 	return slices.DeleteFunc(s.refs, func(oid storage.OID) bool { return !s.removal.MayInclude(oid) })
-}
-
-// namesThirdStorage reports whether a database has the name of a storage that is not involved. Clients choose
-// these names, so any other one may mean the storage of the removal.
-func (s *referenceSearch) namesThirdStorage(database string) bool {
-	named := s.served[database]
-	return named != nil && named != s.own && named != s.removal.from
-}
-
-// hasThirdMirror reports whether the server has more mirrors than those of the transaction and the removal.
-func (s *referenceSearch) hasThirdMirror() bool {
-	for _, st := range s.served {
-		if _, isMirror := st.health.(health.Remover); isMirror && st != s.own && st != s.removal.from {
-			return true
-		}
-	}
-	return false
 }
 
 // load returns a revision, or reports that it is missing or about to be removed. A damaged revision has no
 // data, and is no error, because a commit may replace it.
-func (s *referenceSearch) load(ctx context.Context, st *servedStorage, oid storage.OID, before storage.TID) (rev storage.Revision, removed bool, err error) {
-	rev, err = st.storage.LoadBefore(ctx, oid, before)
-	isGarbage := st == s.removal.from && s.removal.Garbage != nil && s.removal.MayInclude(oid) // a pack may still be writing its file
+func (s *referenceSearch) load(ctx context.Context, oid storage.OID, before storage.TID) (rev storage.Revision, removed bool, err error) {
+	rev, err = s.storage.LoadBefore(ctx, oid, before)
+	isGarbage := s.removal.Garbage != nil && s.removal.MayInclude(oid) // a pack may still be writing its file
 	switch {
 	case errtype.Is[*storage.NotFoundError](err), err == nil && isGarbage && rev.Serial <= s.removal.Through:
 		return storage.Revision{}, true, nil
@@ -216,14 +187,14 @@ func (s *referenceSearch) load(ctx context.Context, st *servedStorage, oid stora
 // refusal describes the refusal of a reference to missing. It returns nil if no retry could pass, because
 // the transaction has read only blobs, which cannot lead to that reference.
 func (s *referenceSearch) refusal(ctx context.Context, missing storage.OID) (*removedReference, error) {
-	ref := &removedReference{from: s.removal.from, oid: missing, isAmbiguous: !s.isNamed && s.hasThirdMirror()}
+	ref := &removedReference{oid: missing}
 	var revived []storage.OID // removed objects that the transaction stores
 	found := make(map[opKind]bool)
 	err := s.log.each(func(_ int, o *op) error {
 		if o.serial == 0 || o.kind != opStore && o.kind != opCheck || found[o.kind] {
 			return nil
 		}
-		rev, removed, err := s.load(ctx, s.own, o.oid, storage.MaxTID)
+		rev, removed, err := s.load(ctx, o.oid, storage.MaxTID)
 		switch {
 		case removed && o.kind == opStore:
 			revived = append(revived, o.oid)
@@ -238,7 +209,7 @@ func (s *referenceSearch) refusal(ctx context.Context, missing storage.OID) (*re
 	case len(ref.renew) > 0:
 		return ref, nil
 	case len(revived) > 0:
-		ref.from, ref.oid = s.own, revived[0] // once the client has dropped it, no retry can change it
+		ref.oid = revived[0] // once the client has dropped it, no retry can change it
 		return ref, nil
 	}
 	return nil, nil
@@ -262,7 +233,11 @@ func (t *txn) renew(ctx context.Context, ref *removedReference) error {
 		return err
 	}
 	defer abort(tx)
-	since, staged := t.retryThreshold(ref), false
+	var since storage.TID
+	for _, r := range t.uncheckedRemovals() { // one retry must pass them all
+		since = max(since, r.Through)
+	}
+	staged := false
 	for _, oid := range ref.renew {
 		rev, err := st.storage.LoadBefore(ctx, oid, storage.MaxTID)
 		if err == nil && rev.Serial <= since {

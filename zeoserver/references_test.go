@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"compress/zlib"
 	"context"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -208,6 +209,42 @@ func TestHarmlessReferencesCommitAfterARestore(t *testing.T) {
 				c.queue("storea", oid(pageOID), tid(s.created), data(linking(lostOID)), number(1))
 				c.must("vote", number(1))
 				c.must("tpc_finish", number(1))
+			}
+		})
+	}
+}
+
+// linkingAcross returns a record that refers to an object of another database.
+func linkingAcross(database string, oid storage.OID) string {
+	raw := oid.Bytes()
+	id := "](U\x01nU" + string(byte(len(database))) + database + "C\x08" + string(raw[:]) + "\x86e"
+	return strings.TrimSuffix(linking(), ".") + "U\x03far" + id + "Qs."
+}
+
+// The missing object may belong to an unrelated site, or be created by the other half of the same commit.
+func TestRemovalFromAnotherDatabaseRefusesNoCommit(t *testing.T) {
+	t.Parallel()
+	for name, remove := range map[string]func(*linkedSite){
+		"restore":   func(s *linkedSite) { s.restore(s.created) },
+		"pack":      func(s *linkedSite) { s.unlinkImage(); s.pack() },
+		"suspended": func(s *linkedSite) { s.restore(s.created) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			site, other := newLinkedSite(t), newLinkedSite(t)
+			remove(other)
+			site.server.Close()
+			srv := serve(t, zeoserver.Config{Storages: map[string]storage.Storage{"1": site, "other": other}})
+			if name == "suspended" {
+				if err := srv.Suspend(t.Context(), "other"); err != nil {
+					t.Fatal(err)
+				}
+			}
+			c := srv.connect(t)
+			c.commit(write{pageOID, site.created, linkingAcross("files", imageOID)})
+			last := c.commit(write{otherPageOID, site.created, linkingAcross("other", imageOID)})
+			if site.last() != last {
+				t.Error("the server has committed a transaction of its own")
 			}
 		})
 	}

@@ -38,7 +38,6 @@ type servedStorage struct {
 	sizes         sizeCache
 	temp          tempDirs
 	watchdog      watchdog
-	siblings      siblingRemovals
 	unsubscribe   []func()
 }
 

@@ -5,11 +5,9 @@ import (
 	"crypto/rand"
 	"errors"
 	"maps"
-	"math"
 	"slices"
 	"strings"
 
-	"github.com/zeoraid/raidstorage/internal/mirror/health"
 	"github.com/zeoraid/raidstorage/internal/zeo/gatewayproto"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -24,12 +22,10 @@ type lifetime struct {
 	drainCtx    context.Context // canceled when its transactions get no more time
 	cancelDrain context.CancelFunc
 	replaced    chan struct{} // closed by Resume
-	// removal stands for whatever the successor lacks, until that is known (rule C10).
-	removal *health.Removal
 }
 
 func (s *Server) newLifetime() *lifetime {
-	l := &lifetime{id: rand.Text(), replaced: make(chan struct{}), removal: &health.Removal{MaxOID: math.MaxUint64}}
+	l := &lifetime{id: rand.Text(), replaced: make(chan struct{})}
 	l.ctx, l.cancel = context.WithCancel(s.ctx)
 	l.drainCtx, l.cancelDrain = context.WithCancel(s.drainCtx)
 	return l
