@@ -59,7 +59,11 @@ func (c *Config) siteFaults() (all []Fault) {
 			case first < j:
 				add(d.Pos, "", "database: the site has two databases named %s, the first in line %d", quote(d.Name), site.Databases[first].Pos.Line)
 			case isTaken:
-				add(d.Pos, "if several sites really share it, declare none of them", "database: storage %s is already declared in line %d", quote(d.Storage), line)
+				hint := ""
+				if !slices.ContainsFunc(site.Databases[:j], func(other Database) bool { return other.Storage == d.Storage }) {
+					hint = "if several sites really share it, declare none of them"
+				}
+				add(d.Pos, hint, "database: storage %s is already declared in line %d", quote(d.Storage), line)
 			default:
 				owners[d.Storage] = d.Pos.Line
 			}
