@@ -14,11 +14,12 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-func (e env) check(_ context.Context, args []string) int {
+func (e env) check(ctx context.Context, args []string) int {
 	set := e.newFlagSet("zeoraid check", "", "Validates a configuration file, and the files and directories that it names. It starts,\n"+
 		"creates and locks nothing and opens no connection, so the server may be running. Run it as\n"+
 		"the user who starts the server. Errors prevent a start; warnings do not. It also lists\n"+
-		"the server's ports, and who can use each.\n"+
+		"the server's ports, and who can use each. With several storages, it samples the references\n"+
+		"between them, to suggest <site> sections and to test the existing ones.\n"+
 		"To check a database instead, use \"zeoraid verify\" or \"zeoraid fs check\".\n"+
 		"Exit status: 0 valid, 1 warnings with -strict, 2 errors, 3 unreadable file or usage error.")
 	var path string
@@ -27,6 +28,7 @@ func (e env) check(_ context.Context, args []string) int {
 	host := set.String("host", "", "`NAME` of this host in the <cluster>, as for serve")
 	strict := set.Bool("strict", false, "exit with 1 if there are warnings")
 	asJSON := set.Bool("json", false, "print the result as JSON")
+	sampleTime := set.Duration("sample-time", defaultSampleTime, "read references between databases for at most this `DURATION`; 0 reads none")
 	rest, status, ok := e.parseMixed(set, args, 0, len(args))
 	if !ok {
 		return status
@@ -35,6 +37,12 @@ func (e env) check(_ context.Context, args []string) int {
 		return usageError(set, "name a configuration file with -config; for a Data.fs, run: zeoraid fs check FILE")
 	}
 	r, err := checkConfig(path, *host)
+	var advice siteAdvice
+	if err == nil {
+		var contradicted []config.Fault
+		advice, contradicted = checkSites(ctx, r.Config, *sampleTime)
+		r.Warnings = append(r.Warnings, contradicted...)
+	}
 	if err != nil {
 		r, status = &config.Report{Errors: faultsOf(err)}, exitUnknown
 	} else if len(r.Errors) > 0 {
@@ -50,7 +58,8 @@ func (e env) check(_ context.Context, args []string) int {
 			Errors   []faultJSON `json:"errors"`
 			Warnings []faultJSON `json:"warnings"`
 			Ports    []port      `json:"ports"`
-		}{path, len(r.Errors) == 0, faultsJSON(r.Errors), faultsJSON(r.Warnings), portsOf(r.Config)})
+			siteAdvice
+		}{path, len(r.Errors) == 0, faultsJSON(r.Errors), faultsJSON(r.Warnings), portsOf(r.Config), advice})
 	case err != nil:
 		printLine(e.stderr, "zeoraid check: %v", err)
 	default:
@@ -58,6 +67,7 @@ func (e env) check(_ context.Context, args []string) int {
 		printFaults(e.stdout, "error", r.Errors)
 		printFaults(e.stdout, "warning", r.Warnings)
 		printLowQuorums(e.stdout, r.Config)
+		advice.print(e.stdout, path)
 		verdict := "valid"
 		if len(r.Errors) > 0 {
 			verdict = "invalid"
