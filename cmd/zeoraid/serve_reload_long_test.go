@@ -78,3 +78,30 @@ func TestOneReloadChangesSeveralMirrorsOfACluster(t *testing.T) {
 		s.wantCommand("one", exitClean, "no changes", "reload")
 	}
 }
+
+func TestReloadedSitesSurviveAFailoverAndNeverPreventOne(t *testing.T) {
+	t.Parallel()
+	s := newChangingSite(t, 235)
+	s.addSecondMirror()
+	s.install(s.all, "one", "two", "three")
+	s.start("one")
+	two := s.start("two")
+	s.start("three")
+	s.awaitStatus("one", "led by one")
+	switchTo := func(host string) {
+		awaitCondition(t, "the switchover", func() bool { // a backend may still be catching up
+			status, _, _ := runContext(t.Context(), "switchover", host, "-admin", s.ports[host+" admin"])
+			return status == exitClean
+		})
+	}
+
+	s.install(s.all+intranetSection, "one")
+	s.install("<site intranet>\ndatabase catalog 2\ndatabase main 1\n</site>\n"+s.all, "two")
+	s.wantCommand("one", exitClean, "add the declaration of storage 2", "reload")
+	awaitCondition(t, "the standby's reload", func() bool { return strings.Contains(two.log.String(), "applied the leader's configuration") })
+	s.awaitStatus("one", "the <site> sections of host three differ")
+	switchTo("two")
+	s.wantCommand("two", exitClean, "no changes", "reload")
+	switchTo("three")
+	s.awaitStatus("three", "the <site> sections of host one and host two differ")
+}

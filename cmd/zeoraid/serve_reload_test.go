@@ -46,3 +46,21 @@ func TestLeftoverWriteQuorumIsPointedOut(t *testing.T) {
 		t.Errorf("the log lacks %q:\n%s", note, s.log)
 	}
 }
+
+func TestReloadAppliesSites(t *testing.T) {
+	t.Parallel()
+	conf := filepath.Join(t.TempDir(), "zeo.conf")
+	const storages = "<zeo>\naddress 127.0.0.1:0\n</zeo>\n<raidstorage 1>\n<mappingstorage a/>\n<mappingstorage b/>\n</raidstorage>\n<mappingstorage 2/>\n<mappingstorage shop/>\n"
+	writeText(t, conf, storages)
+	s, _ := startServer(t, "serve", "-config", conf, "-admin", "127.0.0.1:0")
+	const line = " the declaration of storage 2 as database catalog of site intranet"
+	writeText(t, conf, storages+intranetSection+shopSection)
+	runExpecting(t, exitClean, "add"+line, "reload", "-dry-run", "-admin", s.admin)
+	runExpecting(t, exitClean, "add"+line, "reload", "-admin", s.admin)
+	writeText(t, conf, storages+"<site a>\ndatabase main 3\n</site>\n")
+	runExpecting(t, exitFindings, "zeo.conf:11: database: there is no storage", "reload", "-admin", s.admin)
+	writeText(t, conf, shopSection+intranetSection+storages)
+	runExpecting(t, exitClean, "no changes", "reload", "-admin", s.admin)
+	writeText(t, conf, storages)
+	runExpecting(t, exitClean, "remove"+line, "reload", "-admin", s.admin)
+}

@@ -48,6 +48,8 @@ type Result struct {
 	Archives map[string]string `json:"archives,omitempty"`
 	// ReadOnly means that the host may lead, but would refuse commits.
 	ReadOnly bool `json:"read_only,omitempty"`
+	// Sites is a [Digest] of the <site> sections in effect, or empty if there are none.
+	Sites string `json:"sites,omitempty"`
 }
 
 // Server describes a running server, which may differ from what its files now say.

@@ -31,7 +31,9 @@ func (h *host) follow(a *cluster.Agreed) {
 	case a.InForce(): // the previous version may have omitted this host or its backends, with their settings
 		base = h.file
 	case a != nil && base.Cluster.Agreed.InForce(): // dissolved by a forced takeover
-		base, h.file = h.Config, h.Config
+		started := *h.Config
+		started.Sites = base.Sites // a reload may have corrected them
+		base, h.file = &started, &started
 	}
 	cfg, err := base.Following(a)
 	if err != nil {

@@ -80,3 +80,22 @@ func TestStandbyFollowsChangesToTwoMirrors(t *testing.T) {
 		t.Error("another temp-dir, or the removal of a mirror, needs no restart")
 	}
 }
+
+func TestForcedTakeoverKeepsReloadedSites(t *testing.T) {
+	t.Parallel()
+	started := loadCluster(t, t.TempDir(), 1, 2)
+	h := &host{daemon: &daemon{logger: slog.New(slog.DiscardHandler)}, name: "h1", file: started}
+	h.Config = started
+	h.cfg.Store(started)
+	agreed, err := started.Propose(started, func(string) int { return 2 })
+	if err != nil {
+		t.Fatal(err)
+	}
+	h.follow(agreed)
+	reloaded := *started
+	reloaded.Sites = []config.Site{{Name: "shop", Databases: []config.Database{{Name: "main", Storage: "1"}}}}
+	h.useFile(&reloaded)
+	if h.follow(agreed.Next("", nil)); sitesDigest(h.cfg.Load()) != sitesDigest(&reloaded) {
+		t.Error("the host has returned to the sites of its start")
+	}
+}

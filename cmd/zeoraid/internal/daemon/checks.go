@@ -255,6 +255,7 @@ func (h *host) announcedChecks() string {
 	result := h.checkResult()
 	self, _ := h.Config.Cluster.This() // it succeeded at startup
 	result.ReadOnly = (result.ReadOnly || h.Config.Server.ReadOnly) && !self.NeverLead
+	result.Sites = sitesDigest(h.cfg.Load())
 	for _, secret := range h.Config.Cluster.Secrets {
 		result.Secrets = append(result.Secrets, readiness.Digest(secret))
 	}

@@ -80,13 +80,14 @@ func (h *host) reachableBackends() []string {
 
 // followLeaderConfig rereads the configuration file if the leader's digest differs from this
 // host's, and applies the file if it matches the leader's. Until it does, this host must not take
-// over, and the status names it. The leader's backups and pack schedules are followed in the same way.
+// over, and the status names it. The leader's backups, pack schedules and sites are followed in the same way.
 func (h *host) followLeaderConfig() {
 	st := h.runner.Status()
 	have := h.cfg.Load()
 	sameJobs := func(cfg *config.Config) bool { // only the leader's heartbeat has its current ones
 		return !slices.ContainsFunc(st.Hosts, func(v cluster.Host) bool {
-			return v.Name == st.Leader.Name && !(maps.Equal(v.Backups, backupDigests(cfg)) && maps.Equal(v.PackSchedules, packSchedules(cfg)))
+			return v.Name == st.Leader.Name && !(maps.Equal(v.Backups, backupDigests(cfg)) && maps.Equal(v.PackSchedules, packSchedules(cfg)) &&
+				announcedSites(v) == sitesDigest(cfg))
 		})
 	}
 	sameMirrors := func(cfg *config.Config) bool {
@@ -139,8 +140,8 @@ func (h *host) currentFault() string {
 }
 
 // watchHosts runs on the leader until ctx is done. It starts the resync of a host's backends as soon
-// as the host returns or its fault is gone, and warns about hosts with a fault, failed checks, other
-// backups or other pack schedules.
+// as the host returns or its fault is gone, and warns about hosts with a fault, failed checks, or other
+// backups, pack schedules or sites.
 func (h *host) watchHosts(ctx context.Context, opened *config.Opened) {
 	var before map[string]cluster.Host
 	linked, checks := time.Now(), newCheckWarnings(opened)
@@ -176,6 +177,7 @@ func (h *host) watchHosts(ctx context.Context, opened *config.Opened) {
 			warnOfLeftover(m, strings.Join(leftovers, "; "))
 			warnOfOtherBackups(m, name, now[h.name], now)
 			warnOfOtherSchedules(m, name, now[h.name], now)
+			warnOfOtherSites(m, now[h.name], now)
 			warnIf(m, len(faults) > 0, raidstorage.Warning{Kind: warningHostFault, Message: strings.Join(faults, "; "),
 				Hint: "free space on the disk or repair it; until then other hosts are preferred"})
 		}

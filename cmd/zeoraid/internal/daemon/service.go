@@ -194,7 +194,7 @@ func (r *reloader) reload(ctx context.Context, dryRun bool) ([]string, error) {
 }
 
 func differenceLines(d config.Difference) []string {
-	lines := d.Hosts
+	lines := slices.Concat(d.Hosts, d.Sites)
 	for _, change := range d.Changes {
 		lines = append(lines, "mirror "+d.Mirror+": "+change)
 	}
