@@ -28,6 +28,8 @@ func starters() []string {
 		"admin/page_history.go startRecording",                              // Server.Shutdown waits
 		"admin/page_hosts.go startCount",                                    // Server.Shutdown waits
 		"archive/s3/limit.go wait",                                          // waits itself
+		"cmd/zeoraid/check_sites.go sampleStorages",                         // waits itself
+		"cmd/zeoraid/check_sites.go open",                                   // waits itself
 		"cmd/zeoraid/proxy.go proxy",                                        // waits itself
 		"cmd/zeoraid/main.go main",                                          // waits itself
 		"cmd/zeoraid/internal/subtree/walk.go loadAll",                      // waits itself
