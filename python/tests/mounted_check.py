@@ -1,8 +1,8 @@
-"""Packs a Plone site with a mounted folder and a mounted catalog. It needs Plone, and zeoraid on the PATH:
+"""Packs two Plone sites on one server, one with a mounted folder and catalog. It needs Plone, and zeoraid on the PATH:
 
     python python/tests/mounted_check.py
 
-Before each round of packs, an editor moves files between the databases, and deletes others.
+Before each round of packs, editors move files, also between the databases, and delete others.
 """
 
 from __future__ import annotations
@@ -20,6 +20,8 @@ from pathlib import Path
 from typing import Any
 
 import transaction
+import ZEO
+import ZODB
 import Zope2
 from AccessControl.SecurityManagement import newSecurityManager
 from Testing.makerequest import makerequest
@@ -28,6 +30,19 @@ from zope.globalrequest import setRequest
 from Zope2.Startup.run import make_wsgi_app
 
 MOUNTS = {"main": "/", "files": "/Plone/files", "catalog": "/Plone/portal_catalog"}
+STORAGES = {"main": "1", "files": "2", "catalog": "3"}
+SHOP = "files"  # the other site's storage has a misleading name
+SITES = """
+<site intranet>
+  database main 1
+  database files 2
+  database catalog 3
+</site>
+<site shop>
+  database main files
+</site>
+"""
+MIRRORS = [*STORAGES.values(), SHOP]
 MIRROR = """
 <raidstorage {db}>
   state-dir {dir}/disks/{db}-state
@@ -46,7 +61,7 @@ DATABASE = """
   mount-point {at}
   <zeoclient>
     server {dir}/zeo.sock
-    storage {db}
+    storage {storage}
     blob-dir {dir}/cache/{db}
   </zeoclient>
 </zodb_db>
@@ -54,9 +69,9 @@ DATABASE = """
 
 
 @contextmanager
-def request() -> Iterator[Any]:
+def request(db: Any) -> Iterator[Any]:
     """Yield the root object to an administrator, and commit."""
-    app = makerequest(Zope2.app())
+    app = makerequest(Zope2.app(db.open()))
     app.REQUEST["PARENTS"] = [app]
     setRequest(app.REQUEST)
     newSecurityManager(None, app.acl_users.getUser("admin").__of__(app.acl_users))
@@ -101,33 +116,104 @@ def content(name: str) -> bytes:
     return f"\0content of {name}\0".encode()
 
 
-class MountedSite(unittest.TestCase):
+def blob(name: str) -> Any:
+    from plone.namedfile.file import NamedBlobFile
+
+    return NamedBlobFile(content(name), "application/octet-stream", "file.bin")
+
+
+class Editor:
+    """Changes the files of one site."""
+
+    def __init__(self, test: unittest.TestCase, db: Any) -> None:
+        from plone import api
+
+        self.test, self.db = test, db
+        self.live: dict[str, str] = {}  # the folder of each file
+        with request(db) as app:
+            if "files" in db.databases:
+                test.assertIsNot(app.Plone.files._p_jar, app._p_jar)
+            else:
+                api.content.create(app.Plone, "Folder", "files")
+        self.add("local", "anchor")
+
+    def add(self, folder: str, name: str) -> None:
+        from plone import api
+
+        with request(self.db) as app:
+            api.content.create(app.Plone[folder], "File", name, title(name), file=blob(name))
+        self.relate(folder, name)
+
+    def relate(self, folder: str, name: str) -> None:
+        """Make a file a related item of the file anchor."""
+        from plone import api
+
+        with request(self.db) as app:
+            api.relation.create(app.Plone.local.anchor, app.Plone[folder][name], "relatedItems")
+        self.live[name] = folder
+
+    def move(self, source: str, name: str, target: str) -> None:
+        from plone import api
+
+        with request(self.db) as app:
+            item = api.content.move(app.Plone[source][name], app.Plone[target])
+            self.test.assertIs(item._p_jar, app.Plone[source]._p_jar)
+        self.live[name] = target
+
+    def delete(self, folder: str, name: str) -> None:
+        """Delete a file. It must have no related items, or Plone's IntIds would refer to it for ever."""
+        from plone import api
+
+        with request(self.db) as app:
+            api.content.delete(app.Plone[folder][name], check_linkintegrity=False)
+        del self.live[name]
+
+    def check(self) -> None:
+        """Check that the catalog finds exactly the live files, in their folders and with their data."""
+        with request(self.db) as app:
+            files = [brain.getObject() for brain in app.Plone.portal_catalog(portal_type="File")]
+            self.test.assertEqual({file.id: file.getPhysicalPath()[2] for file in files}, self.live)
+            for file in files:
+                self.test.assertEqual((file.title, file.file.data), (title(file.id), content(file.id)))
+            related = [item for item in app.Plone.local.anchor.relatedItems if not item.isBroken()]
+            self.test.assertEqual({item.to_object.id for item in related}, self.live.keys())
+
+
+class TwoSites(unittest.TestCase):
     def setUp(self) -> None:
         self.dir = Path(tempfile.mkdtemp(prefix="mounted-"))
         self.addCleanup(shutil.rmtree, self.dir, ignore_errors=True)
         self.config = self.dir / "zeo.conf"
         self.start_server()
-        databases = "".join(DATABASE.format(dir=self.dir, db=db, at=at) for db, at in MOUNTS.items())
+        databases = "".join(DATABASE.format(dir=self.dir, db=db, at=at, storage=STORAGES[db]) for db, at in MOUNTS.items())
         (self.dir / "zope.conf").write_text(f"instancehome {self.dir}\nclienthome {self.dir}\n{databases}")
         (self.dir / "inituser").write_text("admin:admin")
         warnings.simplefilter("ignore")
         make_wsgi_app({}, str(self.dir / "zope.conf"))
         logging.disable(logging.WARNING)
-        from Products.CMFCore.indexing import processQueue
+        from plone import api
         from Products.CMFCore.interfaces import ICatalogTool
         from Products.CMFPlone.factory import addPloneSite
 
-        with request() as app:
-            site = addPloneSite(app, "Plone", extension_ids=["plone.app.contenttypes:default"])
-            processQueue()
-            transaction.savepoint()
+        with request(Zope2.DB) as app:
+            addPloneSite(app, "Plone", extension_ids=["plone.app.contenttypes:default"])
+        with request(Zope2.DB) as app:
+            folder = api.content.create(app.Plone, "Folder", "local")
+            api.content.create(folder, "File", "twin", title("twin"))  # empty, because ZEO's client copies no blobs
+        # A copy is faster than a second installation, and has exactly the same oids and classes.
+        shop = ZEO.client(str(self.dir / "zeo.sock"), storage=SHOP, blob_dir=str(self.dir / "cache" / "shop"))
+        self.addCleanup(shop.close)
+        shop.copyTransactionsFrom(Zope2.DB.storage)
+        self.sites = {"intranet": Zope2.DB, "shop": ZODB.DB(shop, database_name="main")}
+        with request(Zope2.DB) as app:
+            site = app.Plone
             mount(site, "portal_catalog")
             mount(site, "files")
             site.getSiteManager().registerUtility(site.portal_catalog.aq_base, ICatalogTool)
 
     def start_server(self) -> None:
         (self.dir / "disks").mkdir()
-        mirrors = "".join(MIRROR.format(dir=self.dir, db=db) for db in MOUNTS)
+        mirrors = "".join(MIRROR.format(dir=self.dir, db=db) for db in MIRRORS) + SITES
         self.config.write_text(f"<zeo>\naddress {self.dir}/zeo.sock\n</zeo>\n<admin>\naddress {self.dir}/admin.sock\n</admin>\n{mirrors}")
         with (self.dir / "log").open("w") as log:
             server = subprocess.Popen(["zeoraid", "serve", "-config", self.config], stdout=subprocess.PIPE, stderr=log)
@@ -135,13 +221,15 @@ class MountedSite(unittest.TestCase):
         self.addCleanup(server.terminate)
         assert server.stdout and server.stdout.readline(), (self.dir / "log").read_text()
 
+    def zeoraid(self, *args: str) -> None:
+        done = subprocess.run(["zeoraid", *args, "-config", self.config], capture_output=True, text=True, timeout=120, check=False)
+        self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
+
     def pack(self) -> None:
         """Pack every database, and empty the caches, which would stand in for what was removed."""
-        for db in MOUNTS:
-            command = ["zeoraid", "pack", "-config", str(self.config), "-mirror", db, "-yes"]
-            done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
-            self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
-        for database in Zope2.DB.databases.values():
+        for mirror in MIRRORS:
+            self.zeoraid("pack", "-mirror", mirror, "-yes")
+        for database in (*Zope2.DB.databases.values(), self.sites["shop"]):
             database.cacheMinimize()
             database.storage._cache.clear()
         for file in (self.dir / "cache").rglob("*.blob"):
@@ -151,68 +239,42 @@ class MountedSite(unittest.TestCase):
         files = (file for file in (self.dir / "disks").rglob("*") if file.is_file())
         return [os.path.relpath(file, self.dir) for file in files if data in file.read_bytes()]
 
-    def add(self, folder: str, name: str) -> None:
-        """Add a file, and make it a related item of the file anchor."""
-        from plone import api
-        from plone.namedfile.file import NamedBlobFile
-
-        with request() as app:
-            blob = NamedBlobFile(content(name), "application/octet-stream", "file.bin")
-            api.content.create(app.Plone[folder], "File", name, title(name), file=blob)
-        with request() as app:
-            api.relation.create(app.Plone.local.anchor, app.Plone[folder][name], "relatedItems")
-
-    def move(self, source: str, name: str, target: str) -> None:
-        from plone import api
-
-        with request() as app:
-            item = api.content.move(app.Plone[source][name], app.Plone[target])
-            self.assertIsNot(item._p_jar, app.Plone[target]._p_jar)
-
-    def delete(self, folder: str, name: str) -> None:
-        """Delete a file. It must have no related items, or Plone's IntIds would refer to it for ever."""
-        from plone import api
-
-        with request() as app:
-            api.content.delete(app.Plone[folder][name], check_linkintegrity=False)
-        self.assertTrue(self.places(content(name)) and self.places(title(name).encode()))
-
-    def check(self, expected: dict[str, str]) -> None:
-        """Check that the catalog finds exactly these files, in their folders and with their data."""
-        with request() as app:
-            files = [brain.getObject() for brain in app.Plone.portal_catalog(portal_type="File")]
-            self.assertEqual({file.id: file.getPhysicalPath()[2] for file in files}, expected)
-            for file in files:
-                self.assertEqual((file.title, file.file.data), (title(file.id), content(file.id)))
-            related = [item for item in app.Plone.local.anchor.relatedItems if not item.isBroken()]
-            self.assertEqual({item.to_object.id for item in related}, expected.keys())
-
     def test_packs_keep_moved_files_and_remove_deleted_ones(self) -> None:
-        from plone import api
-
-        with request() as app:
-            api.content.create(app.Plone, "Folder", "local")
-        self.add("local", "anchor")
-        live = {"anchor": "local"}
-        deleted: dict[str, int] = {}
+        editors = {site: Editor(self, db) for site, db in self.sites.items()}
+        # The intranet gets a reference to the oid and class of a file that the shop deletes.
+        for site, data in ("intranet", "twin"), ("shop", "order"):
+            with request(self.sites[site]) as app:
+                app.Plone.local.twin.file = blob(data)
+            editors[site].relate("local", "twin")
+        editors["intranet"].move("local", "twin", "files")
+        editors["shop"].delete("local", "twin")
+        self.assertTrue(self.places(content("order")))
+        deleted = {"order": 0}
         for week in range(4):
-            for source, target in ("files", "local"), ("local", "files"):
-                moved, gone, both = (f"{fate}-{source}-{week}" for fate in ("moved", "deleted", "moved-and-deleted"))
-                self.add(source, moved)
-                self.move(source, moved, target)
-                live[moved] = target
+            moves = [("intranet", "files", "local"), ("intranet", "local", "files")]
+            if week == 0:
+                moves.append(("shop", "local", "files"))
+            for site, source, target in moves:
+                editor = editors[site]
+                moved, gone, both = (f"{site}-{fate}-{source}-{week}" for fate in ("moved", "deleted", "moved-and-deleted"))
+                editor.add(source, moved)
+                editor.move(source, moved, target)
                 if week < 2:
-                    self.add(source, gone)
-                    self.delete(source, gone)
-                    self.add(source, both)
-                    self.move(source, both, target)
-                    self.delete(target, both)
-                    deleted[gone] = deleted[both] = week
+                    editor.add(source, gone)
+                    editor.delete(source, gone)
+                    editor.add(source, both)
+                    editor.move(source, both, target)
+                    editor.delete(target, both)
+                    for name in gone, both:
+                        self.assertTrue(self.places(content(name)) and self.places(title(name).encode()))
+                        deleted[name] = week
             self.pack()
-            self.check(live)
+            for editor in editors.values():
+                editor.check()
             # Two rounds remove a file from the databases, and the third replaces their old files.
             for name in (name for name, since in deleted.items() if week >= since + 2):
                 self.assertEqual(self.places(content(name)) + self.places(title(name).encode()), [], name)
+        self.zeoraid("check", "-strict")
 
 
 if __name__ == "__main__":
