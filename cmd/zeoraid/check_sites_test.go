@@ -71,7 +71,7 @@ func TestCheckSuggestsSitesThatCanBePasted(t *testing.T) {
 	manual.Find(t, "configuration.md", "zeoraid check -config sites.conf").Check(out)
 	d.wantNoAdvice(suggestedSections(out))
 	d.wantAdvice(d.checkWith("", exitClean, "-json"), `"  database catalog 2"`)
-	d.wantAdvice(d.checkWith("<temporarystorage temp/>\n", exitClean), suggestedSections(out)+"# Storage temp was not read")
+	d.wantAdvice(d.checkWith("<temporarystorage temp/>\n", exitClean), suggestedSections(out)+"# The references of storage temp are unknown")
 }
 
 func TestCheckDoesNotChooseBetweenEqualStorages(t *testing.T) {

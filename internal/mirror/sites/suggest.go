@@ -157,7 +157,7 @@ func (s *suggester) write(d *draft) {
 	case len(d.storages) == 1 && slices.Contains(s.listed, first):
 		return
 	case len(d.storages) == 1 && s.surveys[first].Unread:
-		s.line("# Storage %s was not read. Add it to the site that uses it, or give it a section of its own.", first)
+		s.line("# The references of storage %s are unknown. Add it to the site that uses it, or give it a section of its own.", first)
 		return
 	default:
 		s.line("<site %s>", claim(&s.titles, first))
