@@ -383,7 +383,7 @@ func (b *backend) supervised(m *Mirror) func() {
 //	in sync   Resolve any in-doubt transaction.
 func (b *backend) supervise() {
 	m := b.m
-	attempts := m.newBackoff()
+	attempts, relapses := m.newBackoff(), relapses{b: b, backoff: m.newBackoff()}
 	f := &follower{b: b}
 	for m.ctx.Err() == nil && !b.hasLeft() {
 		select {
@@ -392,6 +392,7 @@ func (b *backend) supervise() {
 		}
 		if b.retryNow.Swap(false) {
 			attempts.Shorten()
+			relapses.cancel()
 		}
 		snap := b.snapshot()
 		if snap.role.Actual != RoleAsync {
@@ -410,7 +411,11 @@ func (b *backend) supervise() {
 		case state == StateSuspect:
 			err = b.settleSuspect(attempts.Current() > 0)
 		case snap.recoversAutomatically():
-			if err = b.recover(m.ctx, RecoverOptions{}, joinMode{}, bySupervisor); err != nil && !m.closing() {
+			if pause := relapses.pause(); pause > 0 {
+				b.idle(f, pause, false)
+			} else if err = b.recover(m.ctx, RecoverOptions{}, joinMode{}, bySupervisor); err == nil {
+				relapses.rejoined()
+			} else if !m.closing() {
 				m.cfg.Logger.Info("recovery failed", "backend", b.cfg.Name, "err", err)
 			}
 		case state == StateDisabled:

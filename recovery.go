@@ -137,7 +137,7 @@ func (b *backend) recover(ctx context.Context, opts RecoverOptions, as joinMode,
 	if err != nil {
 		return err
 	}
-	if needed := len(m.view.Load().sessions) < m.tunables().WriteQuorum; by == bySupervisor && !needed {
+	if by == bySupervisor && !m.lacksWriteQuorum() {
 		if err := s.replica.Recheck(ctx); err != nil {
 			b.setCause(err)
 			b.close()

@@ -27,12 +27,15 @@ const (
 	callBlobStamp  storagetest.Call = "blobstamp"
 	callProve      storagetest.Call = "prove"
 	callInventory  storagetest.Call = "inventory"
+	callDigest     storagetest.Call = "digest"
+	callDiscard    storagetest.Call = "discardblob"
 	callReserve    storagetest.Call = "reserve"
 	callStartLoad  storagetest.Call = "startload"
 )
 
 func extraCalls() []storagetest.Call {
-	return []storagetest.Call{callOpen, callRecord, callRecordBlob, callReadBlob, callCloseBlob, callBlobStamp, callProve, callInventory, callReserve, callStartLoad}
+	return []storagetest.Call{callOpen, callRecord, callRecordBlob, callReadBlob, callCloseBlob, callBlobStamp, callProve, callInventory,
+		callDigest, callDiscard, callReserve, callStartLoad}
 }
 
 // disk is the data of one backend, and its fault. Both outlast a reopening.
@@ -42,6 +45,7 @@ type disk struct {
 	dir      string
 	prompt   bool        // the mirror trusts its reads to obey their context
 	unstaged atomic.Bool // it is no StagedPacker
+	digests  atomic.Bool // its inventory is a Digester
 
 	// An extra call takes the fate of a LastTID of its gate.
 	gates map[storagetest.Call]*storagetest.FaultyStorage
@@ -284,7 +288,45 @@ func (c *connection) TakeInventory(ctx context.Context, then storage.TID) (inven
 	if err := c.d.pass(ctx, callInventory); err != nil {
 		return nil, err
 	}
-	return c.FaultyStorage.TakeInventory(ctx, then)
+	if !c.d.digests.Load() {
+		return c.FaultyStorage.TakeInventory(ctx, then)
+	}
+	taken, err := c.Unwrap().(inventory.Taker).TakeInventory(ctx, then)
+	if digester, ok := taken.(inventory.Digester); ok {
+		taken = gatedInventory{taken, digester, c.d}
+	}
+	return taken, err
+}
+
+type gatedInventory struct {
+	inventory.Inventory
+	inventory.Digester
+	d *disk
+}
+
+func (v gatedInventory) Digest(ctx context.Context, req inventory.DigestRequest) ([]inventory.Digest, error) {
+	if err := v.d.pass(ctx, callDigest); err != nil {
+		return nil, err
+	}
+	return v.Digester.Digest(ctx, req)
+}
+
+func (c *connection) StageBlob(ctx context.Context, oid storage.OID, tid storage.TID, good storage.BlobSum, blob io.Reader) (storage.BlobMend, error) {
+	staged, err := c.FaultyStorage.StageBlob(ctx, oid, tid, good, blob)
+	if err != nil {
+		return nil, err
+	}
+	return gatedRepair{staged, c.d}, nil
+}
+
+type gatedRepair struct {
+	storage.BlobMend
+	d *disk
+}
+
+func (r gatedRepair) Discard() {
+	defer r.BlobMend.Discard()
+	_ = r.d.pass(context.Background(), callDiscard) // it can only hang or panic
 }
 
 // Reserve accepts every plan, because no operation of the matrix has a rival.

@@ -96,6 +96,7 @@ func (s *site) run(op operation) (result string, took time.Duration, err error) 
 	start := time.Now()
 	result, err = op.run(s)
 	for i := 0; op.repeats && i < 2 && err == nil; i++ {
+		synctest.Wait() // a backend that can rejoin has done so
 		var again string
 		again, err = op.run(s)
 		result += again
@@ -152,6 +153,9 @@ func check(t *testing.T, op operation, r row, want outcome) (fired bool) {
 	timeouts := max(op.timeouts, 1)
 	if concerned {
 		timeouts = max(timeouts, ownTimeouts)
+	}
+	if r.call == callStartLoad { // no resync makes this call, so the backend rejoins once before its backoff begins
+		timeouts++
 	}
 	limit := want.took + time.Duration(timeouts)*(timeout+slack)
 	rescue := time.AfterFunc(10*limit, s.heal) // fail the row instead of the run

@@ -407,6 +407,11 @@ func maintenance() []operation {
 		}},
 		{name: "Verify", covers: "Mirror.Verify", about: anyBackend, timeouts: 6, run: verify(raidstorage.VerifyOptions{Blobs: true})},
 		{name: "Verify on files", files: true, about: anyBackend, timeouts: 6, run: verify(raidstorage.VerifyOptions{})},
+		{name: "Verify by digests", files: true, about: anyBackend, timeouts: 6, prepare: func(s *site) {
+			for _, d := range s.disks {
+				d.digests.Store(true)
+			}
+		}, run: verify(raidstorage.VerifyOptions{})},
 		{name: "Verify with a repair", files: true, damaged: "diskA", about: anyBackend, timeouts: 6, prepare: loseBlobs,
 			run: verify(raidstorage.VerifyOptions{Blobs: true, Repair: true})},
 	}

@@ -20,11 +20,11 @@ func (s *Storage) OpenBlob(ctx context.Context, oid storage.OID, serial storage.
 	if err != nil {
 		return nil, err
 	}
-	return s.openBlob(ctx, oid, serial, func(ctx context.Context) (io.ReadCloser, error) { return loader.OpenBlob(ctx, oid, serial) })
+	return s.openBlob(ctx, request{oid: oid, tid: serial}, func(ctx context.Context) (io.ReadCloser, error) { return loader.OpenBlob(ctx, oid, serial) })
 }
 
 // openBlob calls open with a context that lasts until the blob is closed, because its reads may depend on it.
-func (s *Storage) openBlob(ctx context.Context, oid storage.OID, serial storage.TID, open func(context.Context) (io.ReadCloser, error)) (io.ReadCloser, error) {
+func (s *Storage) openBlob(ctx context.Context, req request, open func(context.Context) (io.ReadCloser, error)) (io.ReadCloser, error) {
 	policy := s.patientPolicy()
 	if s.purpose == Serve || s.purpose == Confirm { // a download reports its progress, and there is another backend
 		policy.Remote = nil
@@ -33,7 +33,7 @@ func (s *Storage) openBlob(ctx context.Context, oid storage.OID, serial storage.
 	st.watchdog.Arm()
 	raw, err := await(st.ctx, s.r, OpBlob, open, func(late io.ReadCloser) { _ = late.Close() }) // it was not read
 	st.watchdog.Disarm()
-	if err = s.judgeRequest(ctx, OpBlob, oid, serial, st.watchdog.Explain(err)); err != nil {
+	if err = s.judgeRequest(ctx, OpBlob, req, st.watchdog.Explain(err)); err != nil {
 		st.watchdog.Stop()
 		return nil, err
 	}

@@ -277,6 +277,32 @@ func TestAbandonedReadLeavesTheCallersBufferAlone(t *testing.T) {
 	})
 }
 
+func TestABlobThatOutlivesItsContextIsLimitedToo(t *testing.T) {
+	simulate(t, func(t *testing.T, f *fixture) {
+		ctx, cancel := context.WithCancel(t.Context())
+		blob, err := f.serve.OpenBlob(ctx, 1, 1)
+		if cancel(); err != nil {
+			t.Fatal(err)
+		}
+		defer blob.Close()
+		f.hangs.Store(true)
+		wantTimeout(t, timeout, func() error {
+			_, err := io.ReadAll(blob)
+			return err
+		})
+	})
+}
+
+func TestAHangingProbeIsReportedBeforeItReturns(t *testing.T) {
+	simulate(t, func(t *testing.T, f *fixture) {
+		f.hangs.Store(true)
+		wantTimeout(t, timeout, func() error {
+			_, err := f.replica.CheckLastTID(t.Context(), func(error) { f.release <- struct{}{} })
+			return err
+		})
+	})
+}
+
 func TestWhatArrivesTooLateIsClosed(t *testing.T) {
 	simulate(t, func(t *testing.T, f *fixture) {
 		taken, err := f.serve.TakeInventory(t.Context(), 0)

@@ -151,8 +151,9 @@ func (p *producer[T]) stop(st *stream) {
 // records yields the records of open, with guarded blobs.
 func (st *stream) records(open func() iter.Seq2[storage.Record, error], yield func(storage.Record, error) bool) {
 	steps(st, open, func(r storage.Record, err error) bool {
-		if open, s, oid, tid := r.OpenBlob, st.s, r.OID, r.TID; open != nil {
-			r.OpenBlob = func(ctx context.Context) (io.ReadCloser, error) { return s.openBlob(ctx, oid, tid, open) }
+		if open, s := r.OpenBlob, st.s; open != nil {
+			req := request{oid: r.OID, tid: r.TID, viaRecord: true}
+			r.OpenBlob = func(ctx context.Context) (io.ReadCloser, error) { return s.openBlob(ctx, req, open) }
 		}
 		return yield(r, err)
 	})

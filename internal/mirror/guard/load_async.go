@@ -49,7 +49,7 @@ func (r *Replica) StartsLoads() bool { return r.starter != nil }
 // Start is like [storage.LoadStarter.StartLoad], for a backend that [Replica.StartsLoads]. The result arrives
 // within Timeouts.Read.
 func (l *StartedLoad) Start(s *Storage, oid storage.OID, before storage.TID, to LoadReceiver) (held storage.LoadSender, begun bool) {
-	l.s, l.load, l.to, l.since = s, request{oid, before}, to, time.Now()
+	l.s, l.load, l.to, l.since = s, request{oid: oid, tid: before}, to, time.Now()
 	if !s.r.trackLoad(l) {
 		return nil, false
 	}
@@ -157,7 +157,7 @@ func (q *startedLoads) end() {
 
 // fail handles an error in a new goroutine, because that may block.
 func (l *StartedLoad) fail(err error) {
-	if !l.s.r.owner.Start(func() { l.to.Failed(l.s.judgeRequest(context.Background(), OpLoad, l.load.oid, l.load.tid, err)) }) {
+	if !l.s.r.owner.Start(func() { l.to.Failed(l.s.judgeRequest(context.Background(), OpLoad, l.load, err)) }) {
 		l.to.Failed(storage.ErrClosed)
 	}
 }

@@ -3,6 +3,7 @@ package guard
 import (
 	"cmp"
 	"context"
+	"io"
 	"sync/atomic"
 	"time"
 
@@ -27,6 +28,8 @@ type timeout struct {
 type request struct {
 	oid storage.OID
 	tid storage.TID
+	// viaRecord means that an iteration has supplied the blob. A backend may reach it in another way then.
+	viaRecord bool
 }
 
 // stallTimeouts is for how many read timeouts a backend is stalled.
@@ -47,9 +50,9 @@ func (r *Replica) Hangs(op Op) bool {
 }
 
 // judgeRequest is judge for a read that Recheck can repeat.
-func (s *Storage) judgeRequest(ctx context.Context, op Op, oid storage.OID, tid storage.TID, err error) error {
+func (s *Storage) judgeRequest(ctx context.Context, op Op, req request, err error) error {
 	if IsFailure(ctx, err) && IsTimeout(err) {
-		s.r.history.hung[op].Store(&request{oid, tid}) // before the fault, which starts the resync
+		s.r.history.hung[op].Store(new(req)) // before the fault, which starts the resync
 	}
 	return s.judge(ctx, op, err)
 }
@@ -76,7 +79,26 @@ func (s *Storage) repeat(ctx context.Context, op Op, req request) error {
 		_, err := s.LoadBefore(ctx, req.oid, req.tid)
 		return err
 	}
-	blob, err := s.OpenBlob(ctx, req.oid, req.tid)
+	if !req.viaRecord {
+		return closeBlob(s.OpenBlob(ctx, req.oid, req.tid))
+	}
+	for txn, err := range s.Iterate(ctx, req.tid, req.tid) {
+		if err != nil {
+			return err
+		}
+		for r, err := range txn.Records {
+			if err != nil {
+				return err
+			}
+			if r.OID == req.oid && r.OpenBlob != nil {
+				return closeBlob(r.OpenBlob(ctx))
+			}
+		}
+	}
+	return nil
+}
+
+func closeBlob(blob io.Closer, err error) error {
 	if err != nil {
 		return err
 	}

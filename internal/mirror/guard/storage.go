@@ -73,7 +73,7 @@ func (s *Storage) LoadBefore(ctx context.Context, oid storage.OID, before storag
 	} else {
 		rev, err = timed(ctx, s, OpLoad, func(ctx context.Context) (storage.Revision, error) { return s.r.raw.LoadBefore(ctx, oid, before) })
 	}
-	return rev, s.judgeRequest(ctx, OpLoad, oid, before, err)
+	return rev, s.judgeRequest(ctx, OpLoad, request{oid: oid, tid: before}, err)
 }
 
 // LastTID implements [storage.Storage].
