@@ -10,18 +10,18 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// needsLocked returns the entry of Tracker.needs for the next point, cut, which adds the given numbers of queued
+// needsLocked returns the entry of site.needs for the next point, cut, which adds the given numbers of queued
 // commits.
-func (t *Tracker) needsLocked(cut vector, counts []int) []vector {
+func (s *site) needsLocked(cut vector, counts []int) []vector {
 	var all []vector // it is copied before each change
-	if n := len(t.needs); n > 0 {
-		all = t.needs[n-1]
+	if n := len(s.needs); n > 0 {
+		all = s.needs[n-1]
 	} else {
 		all = slices.Repeat([]vector{make(vector, len(cut))}, len(cut))
 	}
 	// The parts of what is committed during a hold are unknown, and may be any commit of this point.
-	held := slices.ContainsFunc(t.mirrors, func(m *Mirror) bool { return t.floor[m.index] > m.end })
-	for i, m := range t.mirrors {
+	held := slices.ContainsFunc(s.mirrors, func(m *Mirror) bool { return s.floor[m.index] > m.end })
+	for i, m := range s.mirrors {
 		for _, v := range m.queue[:counts[i]] {
 			parts := v.needs
 			if held {
@@ -39,7 +39,7 @@ func (t *Tracker) needsLocked(cut vector, counts []int) []vector {
 	return all
 }
 
-// Needs returns how far the other mirrors must reach to have every possible part of the transaction tid. It
+// Needs returns how far the site's other mirrors must reach to have every possible part of the transaction tid. It
 // omits those that have none, and is nil if the parts are unknown. m may be nil.
 func (m *Mirror) Needs(tid storage.TID) Point {
 	if m == nil {
@@ -48,7 +48,7 @@ func (m *Mirror) Needs(tid storage.TID) Point {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	i := sort.Search(len(m.points), func(i int) bool { return m.points[i][m.index] >= tid })
-	if tid <= m.start || i == len(m.points) {
+	if tid <= m.start || i == len(m.points) || len(m.mirrors) == 1 {
 		return nil
 	}
 	needs := make(Point)
@@ -63,11 +63,11 @@ func (m *Mirror) Needs(tid storage.TID) Point {
 // Halt describes the log of a mirror that no longer commits. It is stored and sent, so it may only gain fields.
 type Halt struct {
 	Last storage.TID `json:"last"`
-	// Shared holds, for each other mirror, the last transaction of this one that may have a part there.
+	// Shared holds, for each other mirror of its site, the last transaction of this one that may have a part there.
 	Shared Point `json:"shared"`
 	// Failed is false if the server has stopped.
 	Failed bool `json:"failed,omitempty"`
-	// Others describes the other mirrors at the same moment, if this one has failed. They may have committed since.
+	// Others describes those mirrors at the same moment, if this one has failed. They may have committed since.
 	Others map[string]*Halt `json:"others,omitempty"`
 }
 

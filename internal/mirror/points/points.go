@@ -7,7 +7,8 @@
 //
 //	x has voted, y has voted, x starts to finish, x is committed, y starts to finish
 //
-// A point includes both or neither of each such pair. No method waits or does I/O.
+// A point includes both or neither of each such pair. Each site has its own points, because no transaction writes
+// to two sites. No method waits or does I/O.
 package points
 
 import (
@@ -21,11 +22,12 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/mirror/health"
+	"github.com/zeoraid/raidstorage/internal/mirror/sites"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
 const (
-	maxPoints = 1 << 16 // in memory
+	maxPoints = 1 << 16 // in memory, for each site
 	maxQueued = 128     // commits of a mirror that no point includes; beyond that, some are merged
 )
 
@@ -43,7 +45,7 @@ func Latest(p Point) (latest storage.TID) {
 // Compare orders the names of storages as the sort keys of ZEO's client do.
 func Compare(a, b string) int { return strings.Compare(a+":", b+":") }
 
-// vector holds a tid for each mirror, in the order of [Compare].
+// vector holds a tid for each mirror of a site, in the order of [Compare].
 type vector []storage.TID
 
 func (v vector) raise(other vector) {
@@ -61,7 +63,7 @@ func (v vector) within(limit vector) bool {
 	return true
 }
 
-// Finder returns the last point within limits, or else limits and a warning.
+// Finder returns the last point within the limits of one site's mirrors, or else limits and a warning.
 type Finder func(ctx context.Context, limits Point) (ends Point, warning string, err error)
 
 // Tracker observes the commits of all mirrors of a server. It is safe for concurrent use.
@@ -71,14 +73,23 @@ type Tracker struct {
 
 	seed    maphash.Seed
 	started time.Time
-	mirrors []*Mirror
+	byName  map[string]*Mirror
 
-	mu      sync.Mutex // guards the fields below, and those of the mirrors and votes
-	clock   uint64     // orders the events
-	holds   int        // reservations, and the votes that repeat them
-	claimed bool       // no further reservation is expected
-	floor   vector     // every further point must include it
-	points  []vector   // ascending in every mirror
+	mu       sync.Mutex        // guards the fields below, and those of the sites, mirrors and votes
+	clock    uint64            // orders the events
+	claimed  bool              // no further reservation is expected
+	current  func() *sites.Map // may be nil
+	declared *sites.Map
+	sites    []*site
+}
+
+// site holds the points of the mirrors that one transaction may write to.
+type site struct {
+	tracker *Tracker
+	mirrors []*Mirror
+	holds   int      // reservations, and the votes that repeat them
+	floor   vector   // every further point must include it
+	points  []vector // ascending in every mirror
 	// needs holds, for each point and mirror, the last possible parts in the other mirrors of that mirror's
 	// commits since the start. Consecutive points share an entry while it does not change.
 	needs [][]vector
@@ -87,8 +98,9 @@ type Tracker struct {
 // Mirror is the part of a [Tracker] that observes one mirror.
 type Mirror struct {
 	*Tracker
+	*site
 	name     string
-	index    int
+	index    int                // in its site
 	reserved int                // see Hold
 	open     map[*Vote]struct{} // not ended yet
 	queue    []*Vote            // the commits after the newest point, in the order of the log
@@ -121,38 +133,83 @@ func Of(s storage.Storage) *Mirror {
 	return nil
 }
 
-// New returns a tracker for mirrors that end at start. After a takeover, that is not a point yet,
+// New returns a tracker for mirrors that end at start, and form one site. After a takeover, that is not a point yet,
 // because standbys may still repeat the votes of the previous leader.
 func New(start Point, takeover bool) *Tracker {
-	t := &Tracker{seed: maphash.MakeSeed(), started: time.Now(), claimed: !takeover}
-	for i, name := range slices.SortedFunc(maps.Keys(start), Compare) {
-		t.mirrors = append(t.mirrors, &Mirror{Tracker: t, name: name, index: i, open: make(map[*Vote]struct{}), end: start[name], start: start[name]})
-		t.floor = append(t.floor, start[name])
+	t := &Tracker{seed: maphash.MakeSeed(), started: time.Now(), claimed: !takeover, byName: make(map[string]*Mirror)}
+	for name, end := range start {
+		t.byName[name] = &Mirror{Tracker: t, name: name, open: make(map[*Vote]struct{}), end: end}
 	}
-	t.advanceLocked()
+	t.groupLocked(sites.New(nil, nil))
 	return t
 }
 
-// Restart continues after some mirrors have been closed and opened again, with histories that end at start. It
-// forgets the earlier points, which may not belong to those. The other mirrors may be committing.
+// Follow divides the mirrors into sites, now and whenever a vote finds that current returns another map. A site
+// whose mirrors change forgets its points. current must not wait.
+func (t *Tracker) Follow(current func() *sites.Map) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.current = current
+	t.groupLocked(current())
+}
+
+func (t *Tracker) groupLocked(declared *sites.Map) {
+	if declared == t.declared {
+		return
+	}
+	t.declared, t.sites = declared, nil
+	for _, names := range declared.Groups(slices.SortedFunc(maps.Keys(t.byName), Compare)) {
+		s := t.byName[names[0]].site
+		if s == nil || !slices.EqualFunc(s.mirrors, names, func(m *Mirror, name string) bool { return m.name == name }) {
+			s = t.newSiteLocked(names)
+		}
+		t.sites = append(t.sites, s)
+	}
+}
+
+// newSiteLocked moves mirrors into a new site. Their open votes count as held, because their other parts are unknown.
+func (t *Tracker) newSiteLocked(names []string) *site {
+	s := &site{tracker: t}
+	for i, name := range names {
+		m := t.byName[name]
+		last := m.lastLocked()
+		m.site, m.index, m.queue, m.end, m.start = s, i, nil, last, last
+		for v := range m.open {
+			v.held, v.earlier, v.needs = true, nil, make(vector, len(names))
+		}
+		s.mirrors, s.floor = append(s.mirrors, m), append(s.floor, last)
+		s.holds += m.reserved + len(m.open)
+	}
+	s.advanceLocked()
+	return s
+}
+
+// Restart continues after some mirrors have been closed and opened again, with histories that end at start. Their
+// sites forget the earlier points, which may not belong to those. The other mirrors may be committing.
 func (t *Tracker) Restart(start Point) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for i, m := range t.mirrors {
-		if last, isReopened := start[m.name]; isReopened {
-			clear(m.open)
-			m.queue, m.end, t.floor[i] = nil, last, last
-			t.forgetPartsLocked(i)
+	reopened := make(map[*site]bool)
+	for name, last := range start {
+		m := t.byName[name]
+		for v := range m.open {
+			m.closeLocked(v, 0)
 		}
-		m.start = m.end
+		m.queue, m.end, m.floor[m.index], reopened[m.site] = nil, last, last, true
+		m.forgetPartsLocked(m.index)
 	}
-	t.points, t.needs = nil, nil
-	t.advanceLocked()
+	for s := range reopened {
+		for _, m := range s.mirrors {
+			m.start = m.end
+		}
+		s.points, s.needs = nil, nil
+		s.advanceLocked()
+	}
 }
 
 // forgetPartsLocked makes no transaction wait for a part in the mirror with the given index.
-func (t *Tracker) forgetPartsLocked(index int) {
-	for _, m := range t.mirrors {
+func (s *site) forgetPartsLocked(index int) {
+	for _, m := range s.mirrors {
 		for _, v := range slices.AppendSeq(slices.Clone(m.queue), maps.Keys(m.open)) {
 			v.needs[index] = 0
 		}
@@ -160,9 +217,7 @@ func (t *Tracker) forgetPartsLocked(index int) {
 }
 
 // Mirror returns the observer of a mirror that was passed to [New].
-func (t *Tracker) Mirror(name string) *Mirror {
-	return t.mirrors[slices.IndexFunc(t.mirrors, func(m *Mirror) bool { return m.name == name })]
-}
+func (t *Tracker) Mirror(name string) *Mirror { return t.byName[name] }
 
 // Hold stands for a vote that an earlier leader has answered, and whose other parts are unknown. No
 // point separates the transactions that are committed until release has been called, and the votes
@@ -183,14 +238,20 @@ func (m *Mirror) Hold() (release func()) {
 
 // Voted records a successful vote, before its client learns of it. The caller must call [Vote.End].
 func (m *Mirror) Voted(user, description []byte) *Vote {
-	v := &Vote{m: m, key: 31*maphash.Bytes(m.seed, user) + maphash.Bytes(m.seed, description), needs: make(vector, len(m.mirrors))}
+	v := &Vote{m: m, key: 31*maphash.Bytes(m.seed, user) + maphash.Bytes(m.seed, description)}
 	m.mu.Lock()
 	defer m.mu.Unlock()
+	if m.current != nil {
+		m.groupLocked(m.current())
+	}
+	v.needs = make(vector, len(m.mirrors))
 	if v.held = m.reserved > 0; v.held {
 		m.holds++
 	} else if !m.claimed { // a leader admits new votes only after the standbys' claims (rule W13)
 		m.claimed = true
-		m.advanceLocked()
+		for _, s := range m.sites {
+			s.advanceLocked()
+		}
 	}
 	m.clock++
 	v.voted, m.open[v] = m.clock, struct{}{}
@@ -250,9 +311,13 @@ func (v *Vote) End(tid storage.TID) {
 	m := v.m
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if v.ended {
-		return
+	if !v.ended {
+		m.closeLocked(v, tid)
+		m.advanceLocked()
 	}
+}
+
+func (m *Mirror) closeLocked(v *Vote, tid storage.TID) {
 	delete(m.open, v)
 	for _, x := range v.earlier {
 		x.awaited--
@@ -264,7 +329,6 @@ func (v *Vote) End(tid storage.TID) {
 	if v.held {
 		m.holds--
 	}
-	m.advanceLocked()
 }
 
 func (m *Mirror) commitLocked(x *Vote, tid storage.TID) {
@@ -292,76 +356,80 @@ func (m *Mirror) commitLocked(x *Vote, tid storage.TID) {
 
 // advanceLocked records the latest point, if it is new. It starts with all commits, and shortens each
 // log to before the first one that may lack a part, until none does.
-func (t *Tracker) advanceLocked() {
-	if t.holds > 0 || !t.claimed {
+func (s *site) advanceLocked() {
+	if s.holds > 0 || !s.tracker.claimed {
 		return
 	}
-	cut, counts := make(vector, len(t.mirrors)), make([]int, len(t.mirrors))
+	cut, counts := make(vector, len(s.mirrors)), make([]int, len(s.mirrors))
 	keep := func(m *Mirror, n int) {
 		if counts[m.index], cut[m.index] = n, m.end; n > 0 {
 			cut[m.index] = m.queue[n-1].needs[m.index]
 		}
 	}
-	for _, m := range t.mirrors {
+	for _, m := range s.mirrors {
 		keep(m, len(m.queue))
 	}
 	for shortened := true; shortened; {
 		shortened = false
-		for i, m := range t.mirrors {
+		for i, m := range s.mirrors {
 			if n := slices.IndexFunc(m.queue[:counts[i]], func(v *Vote) bool { return v.awaited > 0 || !v.needs.within(cut) }); n >= 0 {
 				keep(m, n)
 				shortened = true
 			}
 		}
 	}
-	if !t.floor.within(cut) || len(t.points) > 0 && slices.Max(counts) == 0 {
+	if !s.floor.within(cut) || len(s.points) > 0 && slices.Max(counts) == 0 {
 		return
 	}
-	t.needs = append(t.needs, t.needsLocked(cut, counts))
-	for i, m := range t.mirrors {
+	if len(s.mirrors) == 1 { // every commit is a point
+		s.points, s.needs = s.points[:0], s.needs[:0]
+	}
+	s.needs = append(s.needs, s.needsLocked(cut, counts))
+	for i, m := range s.mirrors {
 		m.end, m.queue = cut[i], slices.Delete(m.queue, 0, counts[i])
 	}
-	if t.points = append(t.points, cut); len(t.points) == maxPoints {
-		t.thinLocked()
+	if s.points = append(s.points, cut); len(s.points) == maxPoints {
+		s.thinLocked()
 	}
 }
 
 // thinLocked frees at least a quarter of the points. Except among the newest quarter, it keeps only the
 // last one of each second, and then forgets the oldest.
-func (t *Tracker) thinLocked() {
+func (s *site) thinLocked() {
 	const kept, second = maxPoints / 4 * 3, 1 << 32 / 60
-	thinned, needs := t.points[:0], t.needs[:0]
-	for i, p := range t.points {
-		if i >= kept || slices.Max(p)/second != slices.Max(t.points[i+1])/second {
-			thinned, needs = append(thinned, p), append(needs, t.needs[i])
+	thinned, needs := s.points[:0], s.needs[:0]
+	for i, p := range s.points {
+		if i >= kept || slices.Max(p)/second != slices.Max(s.points[i+1])/second {
+			thinned, needs = append(thinned, p), append(needs, s.needs[i])
 		}
 	}
 	forgotten := max(0, len(thinned)-kept)
-	t.points, t.needs = slices.Delete(thinned, 0, forgotten), slices.Delete(needs, 0, forgotten)
+	s.points, s.needs = slices.Delete(thinned, 0, forgotten), slices.Delete(needs, 0, forgotten)
 }
 
-func (t *Tracker) named(v vector) Point {
+func (s *site) named(v vector) Point {
 	p := make(Point, len(v))
-	for i, m := range t.mirrors {
+	for i, m := range s.mirrors {
 		p[m.name] = v[i]
 	}
 	return p
 }
 
-// Last returns the last remembered point within limits, or nil. A mirror without an entry has no limit.
-func (t *Tracker) Last(limits Point) Point {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	n := sort.Search(len(t.points), func(i int) bool {
-		return slices.ContainsFunc(t.mirrors, func(m *Mirror) bool {
-			limit, ok := limits[m.name]
-			return ok && t.points[i][m.index] > limit
+// Last returns the last remembered point of the mirror's site within limits, or nil. A mirror without an entry has
+// no limit. A site with one mirror has no points.
+func (m *Mirror) Last(limits Point) Point {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	n := sort.Search(len(m.points), func(i int) bool {
+		return slices.ContainsFunc(m.mirrors, func(other *Mirror) bool {
+			limit, ok := limits[other.name]
+			return ok && m.points[i][other.index] > limit
 		})
 	})
-	if n == 0 {
+	if n == 0 || len(m.mirrors) == 1 {
 		return nil
 	}
-	return t.named(t.points[n-1])
+	return m.named(m.points[n-1])
 }
 
 // At returns the first point at which this mirror ends with tid. The result is empty if there is none
@@ -374,6 +442,8 @@ func (m *Mirror) At(tid storage.TID) Point {
 	defer m.mu.Unlock()
 	i := sort.Search(len(m.points), func(i int) bool { return m.points[i][m.index] >= tid })
 	switch {
+	case len(m.mirrors) == 1:
+		return nil
 	case i < len(m.points) && m.points[i][m.index] == tid:
 		return m.named(m.points[i])
 	case i == 0:

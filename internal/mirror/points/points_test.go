@@ -6,6 +6,7 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/zeoraid/raidstorage/internal/mirror/sites"
 	"github.com/zeoraid/raidstorage/internal/testkit/seeded"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -53,13 +54,13 @@ func TestNoPointSplitsATransaction(t *testing.T) {
 		for _, step := range slices.Concat(writers...) {
 			step()
 		}
-		if got := tracker.Last(nil); !maps.Equal(got, last) {
+		if got := tracker.Mirror("1").Last(nil); !maps.Equal(got, last) {
 			t.Fatalf("the quiet server ends at %v, but its last point is %v", last, got)
 		}
 		for _, parts := range commits {
 			for name, tid := range parts {
 				m := tracker.Mirror(name)
-				before, needs, shared := tracker.Last(Point{name: tid - 1}), m.Needs(tid), m.Halt(false).Shared
+				before, needs, shared := m.Last(Point{name: tid - 1}), m.Needs(tid), m.Halt(false).Shared
 				for other, part := range parts {
 					if other != name && (needs[other] < part || shared[other] < tid) {
 						t.Fatalf("in mirror %s, transaction %v needs %v, and the last shared ones are %v", name, parts, needs, shared)
@@ -90,10 +91,10 @@ func TestMemoryIsBounded(t *testing.T) {
 	for range 3 * maxQueued {
 		commit(first.Voted(nil, nil))
 	}
-	if len(first.queue) > maxQueued || len(tracker.points) > maxPoints || tracker.Last(Point{"1": tid / 10}) == nil {
-		t.Errorf("%d queued commits and %d points, from %v", len(first.queue), len(tracker.points), tracker.points[0])
+	if len(first.queue) > maxQueued || len(first.points) > maxPoints || first.Last(Point{"1": tid / 10}) == nil {
+		t.Errorf("%d queued commits and %d points, from %v", len(first.queue), len(first.points), first.points[0])
 	}
-	if hung.End(0); tracker.Last(nil)["1"] != tid {
+	if hung.End(0); first.Last(nil)["1"] != tid {
 		t.Error("the points have not resumed")
 	}
 }
@@ -105,12 +106,54 @@ func TestRestartOfOneMirrorSplitsNoTransactionOfTheOthers(t *testing.T) {
 	a.Finishing()
 	a.End(6)
 	tracker.Restart(Point{"restored": 2})
-	if got := tracker.Last(nil); !maps.Equal(got, Point{"a": 5, "b": 5, "restored": 2}) {
+	if got := tracker.Mirror("a").Last(nil); !maps.Equal(got, Point{"a": 5, "b": 5, "restored": 2}) {
 		t.Errorf("the point during the transaction is %v", got)
 	}
 	b.Finishing()
 	b.End(7)
-	if got := tracker.Last(nil); !maps.Equal(got, Point{"a": 6, "b": 7, "restored": 2}) {
+	if got := tracker.Mirror("a").Last(nil); !maps.Equal(got, Point{"a": 6, "b": 7, "restored": 2}) {
 		t.Errorf("the point after the transaction is %v", got)
+	}
+}
+
+// declare returns a map in which the named mirror is a site of its own.
+func declare(name string) *sites.Map {
+	return sites.New(nil, []sites.Site{{Databases: []sites.Database{{Storage: name}}}})
+}
+
+func TestAnotherSiteHoldsBackNoPoint(t *testing.T) {
+	t.Parallel()
+	tracker, declared := New(Point{"a": 5, "b": 5, "shop": 5}, false), declare("shop")
+	tracker.Follow(func() *sites.Map { return declared })
+	a, shop := tracker.Mirror("a"), tracker.Mirror("shop")
+	v := a.Voted(nil, nil)
+	shop.Voted(nil, nil) // it looks like a part of v, and never ends
+	shop.Hold()
+	v.Finishing()
+	v.End(6)
+	tracker.Restart(Point{"shop": 2})
+	declared = declare("shop") // a reload
+	a.Voted(nil, nil)
+	for _, want := range []Point{{"a": 5, "b": 5}, {"a": 6, "b": 5}} {
+		if got := a.Last(want); !maps.Equal(got, want) {
+			t.Errorf("got point %v, want %v", got, want)
+		}
+	}
+}
+
+func TestReloadOfTheSitesSplitsNoTransaction(t *testing.T) {
+	t.Parallel()
+	tracker, declared := New(Point{"a": 5, "b": 5, "shop": 5}, false), declare("a")
+	tracker.Follow(func() *sites.Map { return declared })
+	a := tracker.Mirror("a")
+	x, y := a.Voted(nil, nil), tracker.Mirror("b").Voted(nil, nil)
+	x.Finishing()
+	x.End(6)
+	declared = declare("shop")
+	tracker.Mirror("shop").Voted(nil, nil)
+	y.Finishing()
+	y.End(7)
+	if during, after := a.Last(Point{"b": 6}), a.Last(nil); during != nil || !maps.Equal(after, Point{"a": 6, "b": 7}) {
+		t.Errorf("the point is %v during the transaction, and %v after it", during, after)
 	}
 }
