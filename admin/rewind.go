@@ -64,7 +64,6 @@ func (s *Server) rewind(q *request) {
 		if q.body.AllMirrors {
 			j.publish(Message{Type: TypeProgress, Text: "reading the changes of all mirrors"})
 			j.err = s.rewindAll(ctx, j, opts)
-			j.warnings = append(j.warnings, s.omittedWarnings(s.mirrorNames()...)...)
 			return
 		}
 		j.publish(Message{Type: TypeProgress, Text: "reading the changes since " + q.body.Through.Dated()})

@@ -11,15 +11,28 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/packtime"
 	"github.com/zeoraid/raidstorage/internal/mirror/points"
+	"github.com/zeoraid/raidstorage/internal/mirror/siblings"
+	"github.com/zeoraid/raidstorage/internal/mirror/sites"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// rewindAll returns all mirrors to one consistent point (rule O12).
+// rewindSites returns the sites of the server.
+func (s *Server) rewindSites() *sites.Map {
+	for _, m := range s.cfg.Mirrors {
+		if others := siblings.Of(m); others != nil && others.Sites() != nil {
+			return others.Sites()
+		}
+	}
+	return sites.New(s.mirrorNames(), nil)
+}
+
+// rewindAll returns the mirrors of each site to one consistent point (rule O12).
 func (s *Server) rewindAll(ctx context.Context, j *job, opts past.RewindOptions) error {
 	ends, err := s.rewindPoint(ctx, j)
 	if err != nil {
 		return err
 	}
+	j.warnings = append(j.warnings, s.omittedWarnings(slices.Collect(maps.Keys(ends))...)...)
 	mirrors := make(map[string]past.Mirror)
 	for name, m := range s.cfg.Mirrors {
 		if ends[name] != 0 { // an empty mirror has nothing to revert
@@ -42,10 +55,27 @@ func (s *Server) rewindPoint(ctx context.Context, j *job) (points.Point, error) 
 	if j.request.Point != "" {
 		return s.exactPoint(ctx, j.request.Point)
 	}
+	all, declared := make(points.Point), s.rewindSites()
+	for _, names := range declared.Groups(s.mirrorNames()) {
+		ends, warnings, err := s.sitePoint(ctx, names, storage.TID(j.request.Through))
+		if err != nil {
+			return nil, err
+		}
+		maps.Copy(all, ends)
+		j.warnings = slices.Compact(append(j.warnings, warnings...))
+	}
+	if warning := declared.SplitWarning(s.mirrorNames()); warning != "" {
+		j.warnings = append(j.warnings, warning)
+	}
+	return all, nil
+}
+
+// sitePoint returns the consistent point of one site's mirrors at a time.
+func (s *Server) sitePoint(ctx context.Context, names []string, at storage.TID) (_ points.Point, warnings []string, _ error) {
 	// While tids are ahead of the clock, each mirror counts its own.
 	const nameEachMirror = "name a transaction of each mirror with -to MIRROR=TID,MIRROR=TID"
-	limits, at, now := make(points.Point), storage.TID(j.request.Through), s.cfg.Clock()
-	for _, name := range s.mirrorNames() {
+	limits, now := make(points.Point), s.cfg.Clock()
+	for _, name := range names {
 		last, err := s.cfg.Mirrors[name].LastTID(ctx)
 		if limits[name] = 0; err == nil && last != 0 {
 			limits[name], err = past.Locate(ctx, s.cfg.Mirrors[name], at, now)
@@ -55,36 +85,36 @@ func (s *Server) rewindPoint(ctx context.Context, j *job) (points.Point, error) 
 			err = fmt.Errorf("%w; %s", err, nameEachMirror)
 		}
 		if err != nil {
-			return nil, fmt.Errorf("mirror %s: %w", name, err)
+			return nil, nil, fmt.Errorf("mirror %s: %w", name, err)
 		}
 		if misdated && packtime.Ahead(at, now) && limits[name] != at {
-			j.warnings = append(j.warnings, fmt.Sprintf("%v is dated in the future, so it may denote another moment in mirror %s; %s", at, name, nameEachMirror))
+			warnings = append(warnings, fmt.Sprintf("%v is dated in the future, so it may denote another moment in mirror %s; %s", at, name, nameEachMirror))
 		}
 	}
-	tracker := points.Of(s.cfg.Mirrors[j.key.mirror])
+	tracker := points.Of(s.cfg.Mirrors[names[0]])
 	if tracker == nil {
 		if len(limits) > 1 {
-			j.warnings = append(j.warnings, points.Unknown)
+			warnings = append(warnings, points.Unknown)
 		}
-		return limits, nil
+		return limits, warnings, nil
 	}
 	ends, warning, err := tracker.Find(ctx, limits)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	if warning != "" {
-		j.warnings = append(j.warnings, warning)
+		warnings = append(warnings, warning)
 	}
-	for _, name := range s.mirrorNames() {
+	for _, name := range names {
 		if ends[name] != limits[name] {
-			j.warnings = append(j.warnings, fmt.Sprintf("to keep the databases consistent, mirror %s returns to %s instead of %s",
+			warnings = append(warnings, fmt.Sprintf("to keep the databases consistent, mirror %s returns to %s instead of %s",
 				name, TID(ends[name]).Dated(), TID(limits[name]).Dated()))
 		}
 	}
-	return ends, nil
+	return ends, warnings, nil
 }
 
-// exactPoint parses a point, which must name a transaction of every mirror that has any.
+// exactPoint parses a point, which must name a transaction of every mirror that has any. It may omit whole sites.
 func (s *Server) exactPoint(ctx context.Context, text string) (points.Point, error) {
 	refuse := func(reason string) (points.Point, error) {
 		return nil, &storage.InvalidError{Op: "cannot rewind", Reason: reason}
@@ -98,30 +128,49 @@ func (s *Server) exactPoint(ctx context.Context, text string) (points.Point, err
 			return refuse(s.noMirror(name))
 		}
 	}
-	for _, name := range s.mirrorNames() {
-		if found, _, err := compare.FirstFrom(ctx, s.cfg.Mirrors[name], max(ends[name], 1), storage.MaxTID); err != nil {
+	isOmitted := func(site []string) bool {
+		return !slices.ContainsFunc(site, func(name string) bool { return ends[name] != 0 })
+	}
+	for _, name := range slices.Concat(slices.DeleteFunc(s.rewindSites().Groups(s.mirrorNames()), isOmitted)...) {
+		found, _, err := compare.FirstFrom(ctx, s.cfg.Mirrors[name], max(ends[name], 1), storage.MaxTID)
+		if err != nil {
 			return nil, err
 		} else if found != ends[name] {
 			return refuse("the point names no transaction of mirror " + name)
 		}
+		ends[name] = found // an empty mirror had no entry
 	}
 	return ends, nil
 }
 
 // aloneWarnings returns the warnings for a rewind of only the named mirror, which was requested to asked.
 func (s *Server) aloneWarnings(ctx context.Context, name string, asked, to storage.TID) (warnings []string) {
-	if len(s.cfg.Mirrors) == 1 {
-		return nil
-	}
-	for _, other := range s.mirrorNames() {
+	declared := s.rewindSites()
+	related := slices.DeleteFunc(s.mirrorNames(), func(other string) bool { return !declared.Related(name, other) })
+	for _, other := range related {
 		if found, _, _ := compare.FirstFrom(ctx, s.cfg.Mirrors[other], asked, asked); found == asked && to != asked {
 			warnings = append(warnings, fmt.Sprintf("transaction %v belongs to mirror %s, so it counts only as a time in mirror %s", asked, other, name))
 		}
 	}
-	return append(warnings, "the other mirrors keep their parts of transactions that wrote to several databases; omit -mirror to rewind all to one consistent point")
+	const split = "the other mirrors keep their parts of transactions that wrote to several databases"
+	site := slices.DeleteFunc(s.mirrorNames(), func(other string) bool { return !declared.Together(name, other) })
+	switch {
+	case len(related) == 0:
+		return nil
+	case len(site) == len(s.cfg.Mirrors):
+		return append(warnings, split+"; omit -mirror to rewind all to one consistent point")
+	}
+	// Without -mirror, the other sites would go back too.
+	ends, caveats, err := s.sitePoint(ctx, site, asked)
+	if maps.DeleteFunc(ends, func(_ string, tid storage.TID) bool { return tid == 0 }); err != nil || len(ends) < 2 {
+		return append(warnings, split)
+	}
+	advice := "to rewind the whole site, omit -mirror and give -to " + points.Format(ends)
+	return append(warnings, strings.Join(append([]string{split, advice}, caveats...), "; "))
 }
 
-// omittedWarnings names the storages, mirrored or not, that a rewind of the given mirrors leaves as they are.
+// omittedWarnings names the storages, mirrored or not, that a rewind of the given mirrors leaves as they are,
+// except those of other sites.
 func (s *Server) omittedWarnings(rewound ...string) (warnings []string) {
 	names := s.mirrorNames()
 	if s.cfg.Server != nil {
@@ -129,7 +178,7 @@ func (s *Server) omittedWarnings(rewound ...string) (warnings []string) {
 	}
 	for _, name := range slices.Compact(slices.Sorted(slices.Values(names))) {
 		switch {
-		case slices.Contains(rewound, name):
+		case slices.Contains(rewound, name), !s.rewindSites().Concerns(name, rewound):
 		case s.cfg.Mirrors[name] != nil:
 			warnings = append(warnings, "mirror "+name+" stays as it is")
 		default:

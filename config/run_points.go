@@ -27,6 +27,7 @@ func (o *Opened) trackPoints(ctx context.Context, storages []Storage) {
 		start[name], _ = o.Storages[name].LastTID(ctx) // after an error, no point is usable until its first commit
 	}
 	o.tracker = points.New(start, o.term != nil)
+	o.tracker.Follow(o.siblings.Sites)
 	o.tracker.Find = o.findPoint
 	o.attachTracker(start)
 }
@@ -38,27 +39,25 @@ func (o *Opened) attachTracker(start points.Point) {
 }
 
 // findPoint is a [points.Finder]. It reads the archives only for a point that is no longer in memory,
-// and their failure causes only a warning.
+// and their failure causes only a warning. A rewind removes no object, so no reference can dangle.
 func (o *Opened) findPoint(ctx context.Context, limits points.Point) (points.Point, string, error) {
 	var all []consistent.Mirror
 	for name, limit := range limits {
-		all = append(all, consistent.Mirror{Name: name, Log: o.Storages[name], Limit: limit})
+		all = append(all, consistent.Mirror{Name: name, Log: o.Storages[name], Limit: limit, Resolve: o.siblings.Sites().Resolve})
 	}
-	if ends, warning, err := consistent.Find(ctx, all); warning == "" {
-		return ends, "", err
+	if found, err := consistent.Find(ctx, all); found.Warning == "" {
+		return found.Ends, "", err
 	}
-	var warning string
-	ends, err := deadline.Call(ctx, deadline.Abandoning(pointSearchTimeout), func(ctx context.Context) (ends points.Point, err error) {
+	found, err := deadline.Call(ctx, deadline.Abandoning(pointSearchTimeout), func(ctx context.Context) (_ consistent.Result, err error) {
 		for i, m := range all {
 			if all[i].Archives, err = o.backups[m.Name].Open(ctx); err != nil {
-				return nil, err
+				return consistent.Result{}, err
 			}
 		}
-		ends, warning, err = consistent.Find(ctx, all)
-		return ends, err
+		return consistent.Find(ctx, all)
 	})
 	if err != nil {
 		return limits, fmt.Sprintf("%s (%v)", points.Unknown, err), ctx.Err()
 	}
-	return ends, warning, nil
+	return found.Ends, found.Warning, nil
 }

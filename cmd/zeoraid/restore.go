@@ -281,14 +281,7 @@ func (e env) runRestore(ctx context.Context, f *restoreFlags, plan *restore.Plan
 	default:
 		f.say(e, "restored; the other backends are resynced in the background")
 	}
-	if d.State == decision.Applied {
-		if err := plan.CheckLateCommits(ctx); err != nil {
-			job.Warn("cannot check the references that clients have committed during the restore: " + err.Error())
-		}
-	}
-	if err := plan.CheckPackedReferences(ctx, d.State == decision.Applied, func(step string) { f.say(e, step) }); err != nil {
-		job.Warn("cannot check whether a pack has removed objects that another database refers to: " + err.Error())
-	}
+	checkRestoredReferences(ctx, plan, d.State == decision.Applied, func(step string) { f.say(e, step) }, job.Warn)
 	for _, fault := range remainingFaults(plan) {
 		f.say(e, fault)
 		status = exitRecovering
@@ -304,6 +297,22 @@ func (e env) runRestore(ctx context.Context, f *restoreFlags, plan *restore.Plan
 		e.printJSON(report)
 	}
 	return status
+}
+
+// checkRestoredReferences runs the checks that follow a restore.
+func checkRestoredReferences(ctx context.Context, plan *restore.Plan, applied bool, step, warn func(string)) {
+	shown := len(plan.Warnings)
+	if applied {
+		if err := plan.CheckLateCommits(ctx); err != nil {
+			warn("cannot check the references that clients have committed during the restore: " + err.Error())
+		}
+	}
+	if err := plan.CheckPackedReferences(ctx, applied, step); err != nil {
+		warn("cannot check whether a pack has removed objects that another database refers to: " + err.Error())
+	}
+	for _, warning := range plan.Warnings[shown:] {
+		warn(warning)
+	}
 }
 
 // remainingFaults returns what keeps a restore from being a success.

@@ -20,14 +20,14 @@ func (e env) rewind(ctx context.Context, args []string) int {
 	set := e.newFlagSet("zeoraid rewind", "", "Returns the database to its state at an earlier time, by committing one transaction that\n"+
 		"restores every object and blob changed since. Clients stay connected. No history is\n"+
 		"removed, so the rewind can itself be rewound until the next pack.\n"+
-		"Without -mirror, several mirrors return to one consistent point.\n"+
+		"Without -mirror, all mirrors go back, those of each site to one consistent point.\n"+
 		"Without -yes, it is a dry run that reports the transactions, users and objects affected.\n"+
 		"The rewind continues on the server if this command is interrupted.\n"+
 		"Exit status: 0 rewound or dry run completed, 2 refused or failed, 3 time not available,\n"+
 		"server unreachable or usage error.")
 	f.register(set)
 	var q admin.Request
-	set.Func("to", "return to the state at `TIME` (required):\n"+pointintime.Syntax+";\nfor all mirrors, also MIRROR=TID,MIRROR=TID", func(text string) error {
+	set.Func("to", "return to the state at `TIME` (required):\n"+pointintime.Syntax+";\nfor whole sites, also MIRROR=TID,MIRROR=TID", func(text string) error {
 		if strings.Contains(text, "=") {
 			_, err := points.Parse(text)
 			q.Point, q.AllMirrors = text, true

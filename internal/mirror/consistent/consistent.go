@@ -1,4 +1,4 @@
-// Package consistent chooses the moment to which several mirrors of one server return, so that no
+// Package consistent chooses the moment to which several mirrors of one site return, so that no
 // transaction over several databases is split (rules O12 and O14). Package points records the candidates.
 package consistent
 
@@ -12,6 +12,7 @@ import (
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/points"
+	"github.com/zeoraid/raidstorage/internal/mirror/sites"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -36,6 +37,17 @@ type Mirror struct {
 	// Complete means that the mirror has never committed beyond Limit. Shared is [points.Halt.Shared], or nil.
 	Complete bool
 	Shared   points.Point
+	// Resolve is [sites.Map.Resolve], or a refinement. It is called only if the answer can matter.
+	Resolve func(from, name string) sites.Target
+}
+
+// Result is what [Find] has chosen.
+type Result struct {
+	Ends    points.Point // the last transaction that each mirror keeps
+	Warning string       // if it is not empty, no point was used
+	// MayDangle means that a kept commit may refer to an object that another mirror loses. Only a certain
+	// reference is a reason to omit a commit.
+	MayDangle bool
 }
 
 // history is a Mirror during a search.
@@ -56,31 +68,33 @@ type search []*history
 // or a later one that is known to need nothing that another mirror loses. If there is no such point, or it would
 // omit too much, it returns the limits and a warning. It fails if a log or an archive does not respond, but
 // tolerates damage in an archive.
-func Find(ctx context.Context, mirrors []Mirror) (ends map[string]storage.TID, warning string, err error) {
+func Find(ctx context.Context, mirrors []Mirror) (Result, error) {
 	limits := make(points.Point)
 	var s search
 	for _, m := range mirrors {
 		limits[m.Name], s = m.Limit, append(s, &history{Mirror: m})
 	}
-	if !slices.ContainsFunc(s, func(h *history) bool { return !s.keeps(h, commit{refers: true}, limits) }) {
-		return limits, "", nil
+	if len(s) < 2 || !slices.ContainsFunc(s, func(h *history) bool { return !h.Complete }) {
+		return Result{Ends: limits}, nil
 	}
 	best, err := s.run(ctx, limits)
 	if err != nil {
-		return nil, "", fmt.Errorf("find a consistent point: %w", err)
+		return Result{}, fmt.Errorf("find a consistent point: %w", err)
 	}
 	if best == nil || slices.ContainsFunc(s, func(h *history) bool {
 		return !h.observed && best[h.Name] < h.Limit && h.Limit.Time().Sub(points.Latest(best).Time()) > maxUnobserved
 	}) {
+		r := Result{Ends: limits, MayDangle: true}
 		if slices.ContainsFunc(s, func(h *history) bool { return !s.keeps(h, commit{}, limits) }) {
-			warning = points.Unknown
+			r.Warning = points.Unknown
 		}
-		return limits, warning, nil
+		return r, nil
 	}
-	if ends, err = s.extend(ctx, best, limits); err != nil {
-		return nil, "", fmt.Errorf("examine the transactions after the consistent point: %w", err)
+	r, err := s.extend(ctx, best, limits)
+	if err != nil {
+		return Result{}, fmt.Errorf("examine the transactions after the consistent point: %w", err)
 	}
-	return ends, "", nil
+	return r, nil
 }
 
 func (s search) run(ctx context.Context, limits points.Point) (best points.Point, err error) {
@@ -153,7 +167,8 @@ func failure(err error) error {
 func (s search) improve(ctx context.Context, best points.Point, h *history, a archived) (_ points.Point, err error) {
 	rejected := 0
 	readErr := a.ConsistentPoints(ctx, func(tid storage.TID, p points.Point) bool {
-		h.observed = h.observed || tid == h.Limit && p != nil
+		wasOtherSite := len(p) > 0 && slices.ContainsFunc(s, func(h *history) bool { _, ok := p[h.Name]; return !ok })
+		h.observed = h.observed || tid == h.Limit && p != nil && !wasOtherSite
 		if s.reaches(p) {
 			if slices.ContainsFunc(s, func(h *history) bool { return p[h.Name] < best[h.Name] }) {
 				return false

@@ -80,9 +80,9 @@ func TestFindGoesBackOnlyWithReason(t *testing.T) {
 		"backup outage":             {logOf(0, 10000, 20000, 20500), 20500, 20001, 20500, true},
 		"another timeline":          {logOf(0, 10000, 20005), 20005, 20001, 20005, true},
 	} {
-		ends, warning, err := Find(ctx, []Mirror{{Name: "1", Archives: archives["1"], Log: c.log, Limit: at(c.first)}, {Name: "2", Archives: archives["2"], Limit: at(c.second)}})
-		if want := (points.Point{"1": at(c.want), "2": at(c.second)}); err != nil || !maps.Equal(ends, want) || (warning != "") != c.warns {
-			t.Errorf("%s: got %v, %q, %v; want %v", name, ends, warning, err, want)
+		r, err := Find(ctx, []Mirror{{Name: "1", Archives: archives["1"], Log: c.log, Limit: at(c.first)}, {Name: "2", Archives: archives["2"], Limit: at(c.second)}})
+		if want := (points.Point{"1": at(c.want), "2": at(c.second)}); err != nil || !maps.Equal(r.Ends, want) || (r.Warning != "") != c.warns {
+			t.Errorf("%s: got %v, %q, %v; want %v", name, r.Ends, r.Warning, err, want)
 		}
 	}
 }

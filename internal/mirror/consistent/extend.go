@@ -9,6 +9,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
 	"github.com/zeoraid/raidstorage/internal/mirror/points"
+	"github.com/zeoraid/raidstorage/internal/mirror/sites"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -16,7 +17,7 @@ import (
 type commit struct {
 	tid    storage.TID
 	needs  points.Point // see [points.Mirror.Needs]
-	refers bool         // to another database, and possibly to an object that a lost transaction has created
+	refers []string     // the names of other databases, in which a lost transaction may have created its objects
 }
 
 // keeps reports whether h can keep c if the other mirrors end at ends (rule O14).
@@ -24,21 +25,33 @@ func (s search) keeps(h *history, c commit, ends points.Point) bool {
 	return !slices.ContainsFunc(s, func(other *history) bool {
 		end := ends[other.Name]
 		shared, halted := other.Shared[h.Name]
-		losesNothing := other.Complete && end == other.Limit
 		losesNothingShared := halted && shared <= end
 		hasAllParts := c.needs != nil && c.needs[other.Name] <= end
-		independent := !c.refers && (losesNothingShared || hasAllParts)
-		return other != h && !losesNothing && !independent
-	})
+		return other != h && other.mayLose(ends) && !losesNothingShared && !hasAllParts
+	}) && !slices.ContainsFunc(s.endangered(h, c, ends), func(t sites.Target) bool { return t.Certain })
+}
+
+func (h *history) mayLose(ends points.Point) bool { return !h.Complete || ends[h.Name] != h.Limit }
+
+// endangered returns the targets of the references of c that include a mirror which may lose a transaction.
+func (s search) endangered(h *history, c commit, ends points.Point) (all []sites.Target) {
+	for _, name := range c.refers {
+		if slices.ContainsFunc(s, func(other *history) bool {
+			return other != h && other.mayLose(ends) && h.Resolve(h.Name, name).Includes(other.Name)
+		}) {
+			all = append(all, h.Resolve(h.Name, name))
+		}
+	}
+	return all
 }
 
 // extend returns the latest ends, from point to limits, with which every mirror can keep all of its commits.
-func (s search) extend(ctx context.Context, point, limits points.Point) (points.Point, error) {
+func (s search) extend(ctx context.Context, point, limits points.Point) (Result, error) {
 	tails := make([][]commit, len(s))
 	for i, h := range s {
 		var err error
 		if tails[i], err = h.tail(ctx, point[h.Name]); failure(err) != nil {
-			return nil, err
+			return Result{}, err
 		}
 	}
 	ends := maps.Clone(limits)
@@ -57,7 +70,12 @@ func (s search) extend(ctx context.Context, point, limits points.Point) (points.
 			}
 		}
 	}
-	return ends, nil
+	r := Result{Ends: ends}
+	for i, h := range s {
+		mayDangle := func(c commit) bool { return c.tid <= ends[h.Name] && s.endangered(h, c, ends) != nil }
+		r.MayDangle = r.MayDangle || slices.ContainsFunc(tails[i], mayDangle)
+	}
+	return r, nil
 }
 
 // tail returns the commits that follow after, up to Limit. With an error, it returns those that it has read.
@@ -79,13 +97,19 @@ func (h *history) tail(ctx context.Context, after storage.TID) (all []commit, _ 
 		if c.needs == nil {
 			c.needs = archived[txn.TID]
 		}
+		names := make(map[string]bool)
 		for r, err := range txn.Records {
 			if err != nil {
 				return all, err
 			}
-			refs, err = scanner.References(refs[:0], r.Data) // an encrypted record shows no reference
-			c.refers = c.refers || err == nil && len(scanner.Foreign()) > 0
+			if refs, err = scanner.References(refs[:0], r.Data); err != nil {
+				continue // an encrypted record shows no reference
+			}
+			for i := range scanner.Foreign() {
+				names[scanner.ForeignDatabase(i)] = true
+			}
 		}
+		c.refers = slices.Collect(maps.Keys(names))
 		all = append(all, c)
 	}
 	return all, nil

@@ -6,6 +6,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/mirror/health"
 	"github.com/zeoraid/raidstorage/internal/mirror/points"
+	"github.com/zeoraid/raidstorage/internal/mirror/sites"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
@@ -19,17 +20,17 @@ func TestEachReasonKeepsACommit(t *testing.T) {
 		want   bool
 	}{
 		"nothing is known":            {commit{}, Mirror{Limit: 5}, false},
-		"the other loses nothing":     {commit{refers: true}, Mirror{Limit: 5, Complete: true}, true},
+		"the other loses nothing":     {commit{refers: []string{"files"}}, Mirror{Limit: 5, Complete: true}, true},
 		"the other is cut":            {commit{}, Mirror{Limit: 6, Complete: true}, false},
 		"it loses nothing shared":     {commit{}, Mirror{Limit: 5, Shared: points.Point{"1": 5}}, true},
 		"it loses a shared commit":    {commit{}, Mirror{Limit: 5, Shared: points.Point{"1": 6}}, false},
 		"the commit has no part":      {commit{needs: points.Point{}}, Mirror{Limit: 5}, true},
 		"its part is kept":            {commit{needs: points.Point{"2": 5}}, Mirror{Limit: 5}, true},
 		"its part is lost":            {commit{needs: points.Point{"2": 6}}, Mirror{Limit: 5}, false},
-		"it may refer to what's lost": {commit{needs: points.Point{}, refers: true}, Mirror{Limit: 5}, false},
+		"it may refer to what's lost": {commit{needs: points.Point{}, refers: []string{"files"}}, Mirror{Limit: 5}, false},
 	} {
 		c.other.Name = "2"
-		s := search{{Mirror: Mirror{Name: "1"}}, {Mirror: c.other}}
+		s := search{{Mirror: Mirror{Name: "1", Resolve: sites.New([]string{"1", "2"}, nil).Resolve}}, {Mirror: c.other}}
 		if got := s.keeps(s[0], c.commit, points.Point{"2": 5}); got != c.want {
 			t.Errorf("%s: kept is %v", name, got)
 		}
@@ -66,11 +67,18 @@ func TestCutsSpreadOnlyThroughPartsAndReferences(t *testing.T) {
 	limits := commit(plain, "1", "2")
 	maps.Copy(want, commit(plain, "4"))
 	limits["3"], limits["4"] = want["3"], commit(reference, "4")["4"]
-	var all []Mirror
-	for name, limit := range limits {
-		all = append(all, Mirror{Name: name, Log: logs[name], Limit: limit})
-	}
-	if ends, warning, err := Find(t.Context(), all); err != nil || warning != "" || !maps.Equal(ends, want) {
-		t.Errorf("got %v, %q, %v; want %v", ends, warning, err, want)
+	site := sites.Site{Databases: []sites.Database{{Name: "main", Storage: "4"}, {Name: "3", Storage: "3"}}}
+	for _, declared := range [][]sites.Site{{site}, nil} {
+		var all []Mirror
+		for name, limit := range limits {
+			all = append(all, Mirror{Name: name, Log: logs[name], Limit: limit, Resolve: sites.New([]string{"1", "2", "3", "4"}, declared).Resolve})
+		}
+		isUncertain := declared == nil
+		if isUncertain {
+			want["4"] = limits["4"]
+		}
+		if r, err := Find(t.Context(), all); err != nil || r.Warning != "" || !maps.Equal(r.Ends, want) || r.MayDangle != isUncertain {
+			t.Errorf("with the sites %v: got %+v, %v; want %v", declared, r, err, want)
+		}
 	}
 }

@@ -96,7 +96,7 @@ func restoreMissing(ctx context.Context, mirrors []*inventory) error {
 	if err := each((*restorer).ask); err != nil {
 		return err
 	}
-	if err := choosePoint(ctx, mirrors, all); err != nil {
+	if err := choosePoints(ctx, mirrors, all); err != nil {
 		return err
 	}
 	return each((*restorer).restore)

@@ -1,6 +1,6 @@
 package daemon
 
-// With several mirrors, restore-if-missing ends at their last consistent point (rule O12). The point
+// With several mirrors, restore-if-missing ends at each site's last consistent point (rule O12). The point
 // depends only on the archives, whose logs do not change until all mirrors have started. Any host
 // therefore finds it again after an interruption.
 
@@ -12,12 +12,18 @@ import (
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/examine"
 	"github.com/zeoraid/raidstorage/internal/mirror/consistent"
-	"github.com/zeoraid/raidstorage/internal/mirror/points"
+	"github.com/zeoraid/raidstorage/internal/mirror/sites"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// archivedPoint returns the last consistent point of the archives that have restore-if-missing.
-func archivedPoint(ctx context.Context, mirrors []*inventory) (ends points.Point, warning string, err error) {
+// siteIn returns those of the mirrors that are in the site of inv.
+func (inv *inventory) siteIn(mirrors []*inventory) []*inventory {
+	declared := inv.env.cfg.SiteMap()
+	return slices.DeleteFunc(slices.Clone(mirrors), func(other *inventory) bool { return !declared.Together(inv.name, other.name) })
+}
+
+// archivedPoint returns the last consistent point of a site's archives that have restore-if-missing.
+func archivedPoint(ctx context.Context, mirrors []*inventory) (consistent.Result, error) {
 	var all []consistent.Mirror
 	for _, inv := range mirrors {
 		b := inv.restoringBackup()
@@ -26,12 +32,12 @@ func archivedPoint(ctx context.Context, mirrors []*inventory) (ends points.Point
 		}
 		a, err := examine.BackupLocation(*b).OpenArchive(ctx)
 		if err != nil {
-			return nil, "", err
+			return consistent.Result{}, err
 		}
 		if p, err := a.Resolve(ctx, archive.Target{}); err == nil {
-			all = append(all, consistent.Mirror{Name: inv.name, Archives: []*archive.Archive{a}, Limit: p.TID})
+			all = append(all, consistent.Mirror{Name: inv.name, Archives: []*archive.Archive{a}, Limit: p.TID, Resolve: inv.env.cfg.SiteMap().Resolve})
 		} else if !errors.Is(err, archive.ErrOutOfRange) {
-			return nil, "", err
+			return consistent.Result{}, err
 		}
 	}
 	return consistent.Find(ctx, all)
@@ -40,7 +46,7 @@ func archivedPoint(ctx context.Context, mirrors []*inventory) (ends points.Point
 // restoredToPoint reports whether a log that ends at last is behind its archive only because an
 // interrupted start has restored it to the consistent point.
 func (inv *inventory) restoredToPoint(ctx context.Context, mirrors []*inventory, last storage.TID) bool {
-	if len(mirrors) < 2 || !inv.mayRestore() {
+	if mirrors = inv.siteIn(mirrors); len(mirrors) < 2 || !inv.mayRestore() {
 		return false
 	}
 	restored, err := examine.Ask(ctx, func(ctx context.Context) (bool, error) {
@@ -51,35 +57,63 @@ func (inv *inventory) restoredToPoint(ctx context.Context, mirrors []*inventory,
 		if owner, err := a.Ownership(ctx); err != nil || !owner.Adopted {
 			return false, err
 		}
-		ends, _, err := archivedPoint(ctx, mirrors)
-		return ends[inv.name] == last, err
+		found, err := archivedPoint(ctx, mirrors)
+		return found.Ends[inv.name] == last, err
 	})
 	return err == nil && restored
 }
 
-// choosePoint sets the ends of the restores, and logs what they omit. If a mirror has survived with
-// another state, going back would not fit it either, so the others keep all that is archived.
-func choosePoint(ctx context.Context, mirrors []*inventory, lost []*restorer) error {
-	if len(mirrors) < 2 || len(lost) == 0 {
+const mayBeInconsistent = "the restored databases may be inconsistent"
+
+// choosePoints calls choosePoint for each site that has lost a mirror.
+func choosePoints(ctx context.Context, mirrors []*inventory, lost []*restorer) error {
+	if len(lost) == 0 {
 		return nil
 	}
+	var names []string
+	for _, inv := range mirrors {
+		names = append(names, inv.name)
+	}
+	declared := lost[0].env.cfg.SiteMap()
+	if warning := declared.SplitWarning(names); warning != "" {
+		lost[0].logger.Warn(mayBeInconsistent, "reason", warning)
+	}
+	for _, site := range declared.Groups(names) {
+		own := slices.DeleteFunc(slices.Clone(lost), func(r *restorer) bool { return !slices.Contains(site, r.name) })
+		if len(site) < 2 || len(own) == 0 {
+			continue
+		}
+		if err := choosePoint(ctx, own[0].siteIn(mirrors), own); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// choosePoint sets the ends of a site's restores, and logs what they omit. If a mirror has survived with
+// another state, going back would not fit it either, so the others keep all that is archived.
+func choosePoint(ctx context.Context, mirrors []*inventory, lost []*restorer) error {
 	const survived = "another mirror has kept its data: a transaction that wrote to several databases may be kept in only some of them"
-	ends, warning := points.Point(nil), survived
+	found := consistent.Result{Warning: survived}
 	if !slices.ContainsFunc(mirrors, func(inv *inventory) bool { return inv.record != nil }) {
 		var err error
-		if ends, warning, err = archivedPoint(ctx, mirrors); err != nil {
+		if found, err = archivedPoint(ctx, mirrors); err != nil {
 			return lost[0].explain(err)
 		}
 	}
 	for _, inv := range mirrors {
-		if kept := inv.newest((*replica).hasData); kept != nil && kept.last != ends[inv.name] {
-			warning = survived
+		if kept := inv.newest((*replica).hasData); kept != nil && kept.last != found.Ends[inv.name] {
+			found.Warning = survived
 		}
 	}
+	if found.MayDangle && found.Warning == "" {
+		lost[0].logger.Warn(mayBeInconsistent, "reason", "a restored commit may refer to an object that another backup lacks",
+			"hint", `run "zeoraid verify" for each mirror; `+sites.DeclareHint)
+	}
 	for _, r := range lost {
-		if warning != "" {
-			r.logger.Warn("the restored databases may be inconsistent", "reason", warning)
-		} else if err := r.endAt(ctx, ends[r.name]); err != nil {
+		if found.Warning != "" {
+			r.logger.Warn(mayBeInconsistent, "reason", found.Warning)
+		} else if err := r.endAt(ctx, found.Ends[r.name]); err != nil {
 			return r.explain(err)
 		}
 	}

@@ -2,30 +2,38 @@
 //
 // A reference breaks if its target is given up, or if it returns without its target. Both concern only the
 // transactions since the histories have parted, so the search reads no others. A reference that dangles
-// already does not count.
+// already does not count. Package sites decides which databases a reference can mean.
 package dangling
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/examine"
 	"github.com/zeoraid/raidstorage/internal/mirror/packtime"
+	"github.com/zeoraid/raidstorage/internal/mirror/sites"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
 // maxSkew exceeds the time by which the tids of two databases differ at one moment, after several restarts.
 const maxSkew = 5 * time.Minute
 
-// Database is one storage of a server.
+// glanceTimeout bounds the search for references between two sites, which only a wrong declaration can have.
+const glanceTimeout = 5 * time.Second
+
+// Database is one storage of a server. Without any history, it is known to be empty.
 type Database struct {
 	Name string
 	// Old is the history that clients have seen, or zero if it is lost. New replaces it, and may be the same.
 	Old, New History
 	// Trusted means that the references in New are known to be intact, and need not be read.
 	Trusted bool
+	// Live means that clients keep committing to it, so that it may have objects that New lacks.
+	Live bool
 	// Reverted is the history that a return to a disk image has undone, or zero. Old has used its oids again.
 	// Returns means that New is that history.
 	Reverted History
@@ -34,13 +42,18 @@ type Database struct {
 
 // Break describes the first transaction of a database that has a broken reference.
 type Break struct {
-	From, To string // the names of the databases
+	From, To string // the names of the storages
+	Name     string // by which From refers to To
 	TID      storage.TID
 	OID      storage.OID // in To
+	Certain  bool        // otherwise Name may mean another storage
 }
 
 // String describes b for an operator.
 func (b Break) String() string {
+	if !b.Certain {
+		return fmt.Sprintf("transaction %v of storage %s refers to the database %q, and so possibly to object %v of storage %s", b.TID, b.From, b.Name, b.OID, b.To)
+	}
 	return fmt.Sprintf("transaction %v of storage %s refers to object %v of storage %s", b.TID, b.From, b.OID, b.To)
 }
 
@@ -50,28 +63,60 @@ type change struct {
 	fork storage.TID // the last transaction that Old and New share, or the end of New if Old is lost
 }
 
-// Find returns a break that remains in the last state of the new histories, or nil.
-func Find(ctx context.Context, databases []Database) (*Break, error) {
-	var all []*change
-	for _, d := range databases {
-		c := &change{Database: d, fork: d.New.End}
-		if !c.isLost() {
-			c.fork = d.Old.lastShared(ctx, d.New)
-		}
-		all = append(all, c)
-	}
-	for i, c := range all {
-		if c.Trusted {
-			continue
-		}
-		if b, err := c.findBreak(ctx, slices.Concat(all[:i], all[i+1:])); b != nil || err != nil {
-			return b, err
-		}
-	}
-	return nil, ctx.Err()
+// Report describes the broken references that remain in the last state of the new histories.
+type Report struct {
+	// Break is a reference that dangles whichever storage it means, or nil. A certain one takes precedence.
+	Break *Break
+	// Doubts dangle only if they mean the storage To. Another candidate has, or may have, their objects.
+	Doubts []Break
+	// Mistakes name the lines of the configuration that the references contradict.
+	Mistakes []string
+	// Err is the first reason why the search was incomplete.
+	Err error
+
+	sites   *sites.Map
+	weighed map[[2]string]sites.Target // by storage and name
 }
 
-func (c *change) isLost() bool { return c.Old.Log == nil }
+// Resolve is like [sites.Map.Resolve], but considers the references that were read.
+func (r *Report) Resolve(from, name string) sites.Target {
+	if t, ok := r.weighed[[2]string{from, name}]; ok {
+		return t
+	}
+	return r.sites.Resolve(from, name)
+}
+
+type search struct {
+	Report
+	all []*change
+}
+
+// Find searches the databases. A storage of the map that is not among them may have any object.
+func Find(ctx context.Context, declared *sites.Map, databases []Database) *Report {
+	s := &search{Report: Report{sites: declared, weighed: make(map[[2]string]sites.Target)}}
+	for _, d := range databases {
+		c := &change{Database: d, fork: d.New.End}
+		if !c.isLost() && d.Old != d.New {
+			c.fork = d.Old.lastShared(ctx, d.New)
+		}
+		s.all = append(s.all, c)
+	}
+	referrers := filter(s.all, func(c *change) bool { return !c.Trusted })
+	for _, c := range referrers {
+		s.Err = cmp.Or(s.Err, s.check(ctx, c, true))
+	}
+	glance, cancel := context.WithTimeout(ctx, glanceTimeout)
+	defer cancel()
+	for _, c := range referrers {
+		if !c.New.isArchived() {
+			_ = s.check(glance, c, false) // a damaged or slow storage must not affect another site
+		}
+	}
+	s.Err = cmp.Or(s.Err, ctx.Err())
+	return &s.Report
+}
+
+func (c *change) isLost() bool { return c.Old.Log == nil && c.New.Log != nil }
 
 // lossBegins returns a tid up to which no other database can refer to an object that c gives up.
 func (c *change) lossBegins(ctx context.Context) storage.TID {
@@ -86,97 +131,61 @@ func (c *change) lossBegins(ctx context.Context) storage.TID {
 	return storage.TIDFromTime(first.Time().Add(-maxSkew))
 }
 
-func (c *change) findBreak(ctx context.Context, others []*change) (*Break, error) {
-	since := c.fork
+// check reads the references of c that the changes in its own site can break, or else those in the other sites.
+func (s *search) check(ctx context.Context, c *change, ownSite bool) error {
+	since := storage.MaxTID
+	if ownSite {
+		since = c.fork
+	}
+	others := filter(s.all, func(other *change) bool { return other != c })
 	for _, other := range others {
-		since = min(since, other.lossBegins(ctx))
+		if s.sites.Related(c.Name, other.Name) == ownSite {
+			since = min(since, other.lossBegins(ctx))
+		}
 	}
 	byName, err := c.New.references(ctx, since)
 	if err != nil {
-		return nil, fmt.Errorf("storage %s: %w", c.Name, err)
+		return fmt.Errorf("storage %s: %w", c.Name, err)
 	}
-	var first *Break
-	remains := false
-	for name, refs := range byName {
-		targets, err := c.targets(ctx, name, refs, others)
-		if err != nil {
-			return nil, err
+	for _, name := range slices.Sorted(maps.Keys(byName)) {
+		var targets []*target
+		for _, other := range others {
+			targets = append(targets, &target{change: other, from: c, refs: byName[name], had: map[storage.OID]object{}, keeps: map[storage.OID]object{}})
+		}
+		meant := s.resolve(ctx, c.Name, name, byName[name], targets)
+		targets = filter(targets, func(t *target) bool { return meant.Includes(t.Name) })
+		changesElsewhere := func(t *target) bool { return t.Old != t.New && !s.sites.Related(c.Name, t.Name) }
+		if !ownSite && !slices.ContainsFunc(targets, changesElsewhere) {
+			continue
+		}
+		if s.weighed[[2]string{c.Name, name}] = meant; meant.Mistake != "" {
+			s.Mistakes = append(s.Mistakes, meant.Mistake)
 		}
 		for _, t := range targets {
-			for _, r := range refs {
-				if !c.breaks(ctx, r, t) {
-					continue
-				}
-				remains = remains || r.isCurrent
-				if first == nil || r.first < first.TID {
-					first = &Break{From: c.Name, To: t.Name, TID: r.first, OID: r.to}
-				}
-			}
+			s.judge(ctx, t, meant, targets)
+			err = cmp.Or(err, t.err)
 		}
 	}
-	if !remains {
-		return nil, nil
+	return err
+}
+
+// judge reports what breaks if the references lead to t, which is one of the candidates.
+func (s *search) judge(ctx context.Context, t *target, meant sites.Target, candidates []*target) {
+	broken := t.broken(ctx)
+	if broken == nil {
+		return
 	}
-	return first, nil
-}
-
-// breaks reports whether r dangles in the new histories, and is not known to have done so before.
-func (c *change) breaks(ctx context.Context, r *reference, t target) bool {
-	return !t.keeps[r.to] && (t.had[r.to] || c.isNew(ctx, r, t.change))
-}
-
-// isNew reports whether r was added after the last state at which both databases can still be compared.
-func (c *change) isNew(ctx context.Context, r *reference, t *change) bool {
-	knownUntil := c.fork
-	if t.isLost() {
-		knownUntil = min(knownUntil, t.fork)
+	describe := func(r *reference) *Break {
+		return &Break{From: t.from.Name, To: t.Name, Name: r.database, TID: r.first, OID: r.to, Certain: meant.Certain}
 	}
-	return r.first > knownUntil && !c.Old.refers(ctx, r.link, knownUntil)
-}
-
-// target is a database that references may lead to, with those of their objects that it has in each history.
-type target struct {
-	*change
-	had, keeps map[storage.OID]bool
-	matches    int // the references whose objects it has in either
-}
-
-// targets returns the databases that a name may denote. Clients choose these names, so one that is not the name of a
-// storage means whichever has the most of its objects, or one that is lost.
-func (c *change) targets(ctx context.Context, name string, refs []*reference, others []*change) (all []target, _ error) {
-	if i := slices.IndexFunc(others, func(other *change) bool { return other.Name == name }); i >= 0 {
-		others = others[i : i+1]
-	}
-	most := 0
-	for _, other := range others {
-		t, err := c.lookUp(ctx, refs, other)
-		if err != nil {
-			return nil, fmt.Errorf("storage %s: %w", other.Name, err)
+	b := describe(broken[0])
+	if meant.Certain {
+		if known := s.Break; known == nil || !known.Certain || known.From == b.From && b.TID < known.TID {
+			s.Break = b
 		}
-		all, most = append(all, t), max(most, t.matches)
+	} else if r := t.orphan(ctx, broken, candidates); r != nil && len(candidates) == len(meant.Storages) {
+		s.Break = cmp.Or(s.Break, describe(r))
+	} else {
+		s.Doubts = append(s.Doubts, *b)
 	}
-	return slices.DeleteFunc(all, func(t target) bool { return t.matches < most && !t.isLost() }), nil
-}
-
-func (c *change) lookUp(ctx context.Context, refs []*reference, in *change) (t target, err error) {
-	t.change = in
-	kept := in.New
-	switch bothReverted := c.Reverted.Log != nil && in.Reverted.Log != nil; {
-	case in.isLost(): // no other reference counts, and each may cost a download
-		refs = slices.DeleteFunc(slices.Clone(refs), func(r *reference) bool { return !c.isNew(ctx, r, in) })
-	case bothReverted && c.Returns != in.Returns: // a later oid denotes another object than c means
-		kept = History{in.Old.Log, in.Old.lastShared(ctx, in.Reverted)}
-	case kept.isArchived() && in.fork == kept.End && !in.Old.isPackedAfter(ctx, in.fork): // this saves a download
-		kept.Log = in.Old.Log
-	}
-	if t.had, err = in.Old.objects(ctx, refs); err != nil {
-		return t, err
-	}
-	t.keeps, err = kept.objects(ctx, refs)
-	for _, r := range refs {
-		if t.had[r.to] || t.keeps[r.to] {
-			t.matches++
-		}
-	}
-	return t, err
 }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"unique"
 
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/examine"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
@@ -33,8 +34,24 @@ type link struct {
 // reference is a link in a part of a history.
 type reference struct {
 	link
+	class       string      // of its object, or ""
 	first, last storage.TID // the revisions that have it
 	isCurrent   bool        // no later revision has dropped it
+}
+
+// object is the result of a lookup.
+type object struct {
+	exists bool
+	class  unique.Handle[string]
+}
+
+func objectOf(record []byte) object {
+	return object{len(record) > 0, unique.Make(pickleref.ClassName(record))}
+}
+
+// fits reports whether r may mean o.
+func (o object) fits(r *reference) bool {
+	return o.exists && (r.class == "" || o.class.Value() == "" || o.class.Value() == r.class)
 }
 
 // linksIn returns the links in the record of an object. An encrypted or damaged record shows none.
@@ -96,7 +113,8 @@ func (h History) eachRecord(ctx context.Context, after storage.TID, visit func(s
 	return nil
 }
 
-// references returns those in the transactions that follow after, by the name of the database that they lead to.
+// references returns those in the transactions that follow after, by the name of the database that they lead to,
+// in the order of their first revisions.
 func (h History) references(ctx context.Context, after storage.TID) (map[string][]*reference, error) {
 	var scanner pickleref.Scanner
 	byName, byLink := make(map[string][]*reference), make(map[link]*reference)
@@ -106,9 +124,9 @@ func (h History) references(ctx context.Context, after storage.TID) (map[string]
 		if len(links) > 0 || serials[rec.OID] != 0 {
 			serials[rec.OID] = tid
 		}
-		for _, l := range links {
+		for i, l := range links {
 			if byLink[l] == nil {
-				byLink[l] = &reference{link: l, first: tid}
+				byLink[l] = &reference{link: l, class: unique.Make(scanner.ForeignClass(i)).Value(), first: tid}
 				byName[l.database] = append(byName[l.database], byLink[l])
 			}
 			byLink[l].last = tid
@@ -144,36 +162,36 @@ func (h History) refers(ctx context.Context, l link, at storage.TID) bool {
 	return err == nil && slices.Contains(linksIn(new(pickleref.Scanner), l.from, record), l)
 }
 
-// objects reports for the target of each reference whether h has it.
-func (h History) objects(ctx context.Context, refs []*reference) (map[storage.OID]bool, error) {
-	exists := make(map[storage.OID]bool)
+// objects looks up the object of each reference.
+func (h History) objects(ctx context.Context, refs []*reference) (map[storage.OID]object, error) {
+	found := make(map[storage.OID]object)
 	for _, r := range refs {
-		exists[r.to] = false
+		found[r.to] = object{}
 	}
 	if h.isArchived() {
-		return exists, h.findInArchive(ctx, exists)
+		return found, h.findInArchive(ctx, found)
 	}
-	for oid := range exists {
+	for oid := range found {
 		record, err := h.load(ctx, oid, h.End)
 		if err != nil {
 			return nil, err
 		}
-		exists[oid] = len(record) > 0
+		found[oid] = objectOf(record)
 	}
-	return exists, nil
+	return found, nil
 }
 
-// findInArchive sets the values of exists. An archive has no index, so it is read in full unless its last minutes
+// findInArchive sets the values of found. An archive has no index, so it is read in full unless its last minutes
 // have all the objects.
-func (h History) findInArchive(ctx context.Context, exists map[storage.OID]bool) error {
-	unknown := maps.Clone(exists)
+func (h History) findInArchive(ctx context.Context, found map[storage.OID]object) error {
+	unknown := maps.Clone(found)
 	for _, after := range []storage.TID{storage.TIDFromTime(h.End.Time().Add(-maxSkew)), 0} {
 		if len(unknown) == 0 {
 			break
 		}
 		err := h.eachRecord(ctx, after, func(_ storage.TID, rec storage.Record) error {
-			if _, isWanted := exists[rec.OID]; isWanted {
-				exists[rec.OID] = len(rec.Data) > 0
+			if _, isWanted := found[rec.OID]; isWanted {
+				found[rec.OID] = objectOf(rec.Data)
 				delete(unknown, rec.OID)
 			}
 			return nil

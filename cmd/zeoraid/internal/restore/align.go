@@ -4,32 +4,67 @@ import (
 	"cmp"
 	"context"
 	"slices"
+	"sync"
 
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/dangling"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/examine"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/internal/mirror/consistent"
+	"github.com/zeoraid/raidstorage/internal/mirror/sites"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
 // align moves the ends of the chosen histories back as far as it takes to split no transaction (rules O12 and O14).
 func (p *Plan) align(ctx context.Context) error {
-	mirrors := p.restored()
+	for _, m := range p.Mirrors {
+		m.current = m.findCurrent()
+	}
+	for _, s := range p.sites {
+		if err := p.alignSite(ctx, s); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// resolver returns a [consistent.Mirror.Resolve] that does not trust a declaration which the data contradicts. If
+// all the data would have to be downloaded for that, it does.
+func (p *Plan) resolver(ctx context.Context) func(from, name string) sites.Target {
+	report := sync.OnceValue(func() *dangling.Report {
+		plain, closePlain := openFiles(ctx, p.plainFiles())
+		defer closePlain()
+		return dangling.Find(ctx, p.siteMap, append(p.databases(ctx), plain...))
+	})
+	canWeigh := len(p.Config.Storages) > 2 && slices.ContainsFunc(p.Mirrors, func(m *Mirror) bool { return m.current != nil })
+	return func(from, name string) sites.Target {
+		if t := p.siteMap.Resolve(from, name); !t.Certain || !canWeigh {
+			return t
+		}
+		return report().Resolve(from, name)
+	}
+}
+
+func (p *Plan) alignSite(ctx context.Context, site *site) error {
+	mirrors := filter(p.restored(), func(m *Mirror) bool { return m.site == site })
 	if !p.needsPoint(ctx, mirrors) {
 		return nil
 	}
 	var all []consistent.Mirror
+	resolve := p.resolver(ctx)
 	for _, m := range mirrors {
-		all = append(all, p.history(ctx, m))
+		h := p.history(ctx, m)
+		h.Resolve = resolve
+		all = append(all, h)
 	}
-	ends, warning, err := consistent.Find(ctx, all)
-	cut := filter(mirrors, func(m *Mirror) bool { return ends[m.Name] != 0 && ends[m.Name] < m.Chosen.End })
+	found, err := consistent.Find(ctx, all)
+	cut := filter(mirrors, func(m *Mirror) bool { return found.Ends[m.Name] != 0 && found.Ends[m.Name] < m.Chosen.End })
 	if err != nil {
 		return err
 	}
-	if warning != "" {
-		p.warn("%s", warning)
+	if found.Warning != "" {
+		p.warn("%s", found.Warning)
 	}
-	p.aligned = warning == "" && len(mirrors) == len(p.Mirrors) && !p.KeepAll
+	site.aligned = !found.MayDangle && len(mirrors) == len(site.mirrors) && !p.KeepAll
 	if len(cut) == 0 {
 		return nil
 	}
@@ -39,14 +74,14 @@ func (p *Plan) align(ctx context.Context) error {
 	}
 	keepAll := "to keep everything, at the risk of splitting a transaction, run: " + p.With("-keep-all")
 	for _, m := range cut {
-		s, end := m.Chosen, ends[m.Name]
+		s, end := m.Chosen, found.Ends[m.Name]
 		if s.Host != "" {
 			return location.Refuse(p.elsewhere(s.Host)+"; or, "+keepAll, "mirror %s must return to a consistent point, which is in %v", m.Name, s)
 		}
 		p.warn("mirror %s: to split no transaction between the databases, the restore also omits %s", m.Name, count(ctx, s.log, end, s.End))
 		s.End = end
 	}
-	if slices.ContainsFunc(cut, func(m *Mirror) bool { return m.served }) && slices.ContainsFunc(p.Mirrors, (*Mirror).isSpared) {
+	if slices.ContainsFunc(cut, func(m *Mirror) bool { return m.served }) && site.has((*Mirror).isSpared) {
 		p.warn("a transaction that clients commit to several databases from now on may be split")
 	}
 	p.warn("%s", keepAll)

@@ -69,7 +69,9 @@ func (p *Plan) listHistories(ctx context.Context) error {
 			}
 		}
 	}
-	p.offerTogether(ctx)
+	for _, s := range p.sites {
+		p.offerTogether(ctx, s)
+	}
 	for _, m := range p.Mirrors {
 		if p.wantsNewest() && p.covers(m) {
 			m.advanceBackups(ctx)
@@ -150,11 +152,11 @@ func (p *Plan) offerRun(m *Mirror, s *Source, t archive.Timeline) string {
 	return p.offer(m, s, "-run", t.Run)
 }
 
-// offerTogether sets Plan.Together and Mirror.joint if several mirrors have left a timeline at once. Their
+// offerTogether sets site.together and Mirror.joint if several mirrors of s have left a timeline at once. Their
 // archives lag by different amounts, and only a common restore finds a consistent point.
-func (p *Plan) offerTogether(ctx context.Context) {
+func (p *Plan) offerTogether(ctx context.Context, s *site) {
 	var all []History
-	for _, m := range p.Mirrors {
+	for _, m := range s.mirrors {
 		if runs := filter(m.Histories, func(h History) bool { return h.Run != "" && h.Command != "" }); len(runs) > 0 {
 			m.joint = new(slices.MaxFunc(runs, byUrgency))
 			all = append(all, *m.joint)
@@ -162,7 +164,7 @@ func (p *Plan) offerTogether(ctx context.Context) {
 	}
 	var flags, runs []string
 	var last *Mirror
-	for _, m := range p.Mirrors {
+	for _, m := range s.mirrors {
 		if m.joint == nil || !endedTogether(ctx, *m.joint, slices.MaxFunc(all, byUrgency)) {
 			m.joint = nil
 			continue
@@ -170,8 +172,9 @@ func (p *Plan) offerTogether(ctx context.Context) {
 		last, flags, runs = m, append(flags, "-mirror", m.Name, "-from", m.argument(m.joint.in)), append(runs, m.joint.Run)
 	}
 	if len(runs) > 1 {
-		p.togetherHost = last.joint.host
-		p.Together = p.commandFor(last, last.joint.in, append(flags, "-run", strings.Join(runs, runSeparator)))
+		s.togetherHost = last.joint.host
+		s.together = p.commandFor(last, last.joint.in, append(flags, "-run", strings.Join(runs, runSeparator)))
+		p.Together = cmp.Or(p.Together, s.together)
 	}
 }
 
@@ -192,7 +195,7 @@ func endedTogether(ctx context.Context, a, b History) bool {
 	return current != nil && !hasClientCommit(ctx, current, a.Last, b.Last)
 }
 
-// takesJoint reports whether m is restored to its part of Plan.Together.
+// takesJoint reports whether m is restored to its part of site.together.
 func (m *Mirror) takesJoint() bool {
 	h, s := m.joint, m.Chosen
 	if h == nil || s == nil {
@@ -204,32 +207,30 @@ func (m *Mirror) takesJoint() bool {
 
 func (m *Mirror) leavesJoint() bool { return m.joint != nil && !m.takesJoint() }
 
-// splitsJoint reports whether the plan restores only some parts of Plan.Together.
-func (p *Plan) splitsJoint() bool {
-	return slices.ContainsFunc(p.Mirrors, (*Mirror).takesJoint) && slices.ContainsFunc(p.Mirrors, (*Mirror).leavesJoint)
-}
+// splitsJoint reports whether the plan restores only some parts of site.together.
+func (s *site) splitsJoint() bool { return s.has((*Mirror).takesJoint) && s.has((*Mirror).leavesJoint) }
 
 // reviseOffers drops the offers that the plan fulfils, and sets Plan.Closing.
 func (p *Plan) reviseOffers(ctx context.Context) error {
-	var left []string
 	for _, m := range p.Mirrors {
 		s := m.Chosen
 		m.Histories = slices.DeleteFunc(m.Histories, func(h History) bool {
 			return s != nil && h.Missing && h.Run == "" && h.in != s && s.has(ctx, h.Last)
 		})
-		if m.leavesJoint() {
-			left = append(left, m.Name)
-		}
 	}
-	switch {
-	case p.Together == "":
-	case len(left) == 0:
-		p.Together = ""
-	case p.splitsJoint():
-		p.Closing = fmt.Sprintf("such a history also exists for mirror %s, and without it, references between the databases can lead to wrong objects; %s",
-			strings.Join(left, " and mirror "), p.togetherLine())
-	case p.Empty() && p.LacksCommits():
-		p.Closing = p.togetherLine()
+	p.Together = ""
+	for _, s := range p.sites {
+		switch left := namesOf(filter(s.mirrors, (*Mirror).leavesJoint)); {
+		case len(left) == 0:
+			s.together = ""
+		case s.together == "" || p.Closing != "":
+		case s.splitsJoint():
+			p.Closing, s.closes = fmt.Sprintf("such a history also exists for mirror %s, and without it, references between the databases can lead to wrong objects; %s",
+				strings.Join(left, " and mirror "), s.togetherLine()), true
+		case p.Empty() && s.has((*Mirror).lacksCommits):
+			p.Closing, s.closes = s.togetherLine(), true
+		}
+		p.Together = cmp.Or(p.Together, s.together)
 	}
 	return nil
 }
@@ -291,7 +292,11 @@ func (p *Plan) warnOfUndecided(ctx context.Context) error {
 }
 
 // LacksCommits reports whether a mirror lacks archived commits that no operator has given up.
-func (p *Plan) LacksCommits() bool { return p.lists(func(h History) bool { return h.Missing }) }
+func (p *Plan) LacksCommits() bool { return slices.ContainsFunc(p.Mirrors, (*Mirror).lacksCommits) }
+
+func (m *Mirror) lacksCommits() bool {
+	return slices.ContainsFunc(m.Histories, func(h History) bool { return h.Missing })
+}
 
 // LeavesCommits reports whether a mirror that the request covers stays as it is, and lacks such commits.
 func (p *Plan) LeavesCommits() bool {
@@ -301,15 +306,14 @@ func (p *Plan) LeavesCommits() bool {
 	}
 	return slices.ContainsFunc(p.Mirrors, func(m *Mirror) bool {
 		stays := m.Chosen == nil && !p.isCarried(m.Name)
-		return p.covers(m) && stays && slices.ContainsFunc(m.Histories, func(h History) bool { return h.Missing })
+		return p.covers(m) && stays && m.lacksCommits()
 	})
 }
 
 // HasForeign reports whether a backup holds another database than its mirror.
-func (p *Plan) HasForeign() bool { return p.lists(func(h History) bool { return h.Foreign }) }
-
-func (p *Plan) lists(is func(History) bool) bool {
-	return slices.ContainsFunc(p.Mirrors, func(m *Mirror) bool { return slices.ContainsFunc(m.Histories, is) })
+func (p *Plan) HasForeign() bool {
+	isForeign := func(h History) bool { return h.Foreign }
+	return slices.ContainsFunc(p.Mirrors, func(m *Mirror) bool { return slices.ContainsFunc(m.Histories, isForeign) })
 }
 
 // historyLines returns the lines of the preview for m.Histories.
@@ -335,11 +339,11 @@ func (m *Mirror) historyLines() (lines []string) {
 	return lines
 }
 
-// togetherLine returns the line of the preview for p.Together.
-func (p *Plan) togetherLine() string {
+// togetherLine returns the line of the preview for s.together.
+func (s *site) togetherLine() string {
 	label := "other"
-	if slices.ContainsFunc(p.Mirrors, func(m *Mirror) bool { return m.joint != nil && m.joint.Missing }) {
+	if s.has(func(m *Mirror) bool { return m.joint != nil && m.joint.Missing }) {
 		label = "missing"
 	}
-	return decision.Advice("to preview the "+label+" histories together, which splits no transaction", p.togetherHost, p.Together)
+	return decision.Advice("to preview the "+label+" histories together, which splits no transaction", s.togetherHost, s.together)
 }

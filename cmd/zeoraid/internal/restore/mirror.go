@@ -26,10 +26,11 @@ type Mirror struct {
 
 	here    *config.Mirror   // with only the backends of this machine
 	members []config.Storage // the backends of all hosts
+	site    *site
 	record  Record
 	target  *Source
 	current *Source   // see findCurrent
-	joint   *History  // its part of Plan.Together, or nil
+	joint   *History  // its part of site.together, or nil
 	byName  bool      // -from has chosen the source
 	served  bool      // Chosen is a backend from which clients are being served
 	equals  []*Source // otherwise, the others that have the same state, best first

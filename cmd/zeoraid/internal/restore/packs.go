@@ -15,12 +15,9 @@ import (
 
 // avoidPacks replaces each chosen source that may lack such objects by one with the same state, or warns.
 func (p *Plan) avoidPacks(ctx context.Context) error {
-	if len(p.Mirrors) < 2 {
-		return nil
-	}
-	packed := filter(p.restored(), func(m *Mirror) bool { return p.mayBePackedBeyond(ctx, m) })
+	packed := filter(p.restored(), func(m *Mirror) bool { return p.related(m) != nil && p.mayBePackedBeyond(ctx, m) })
 	for _, m := range p.Mirrors {
-		referrer := find(packed, func(other *Mirror) bool { return other != m })
+		referrer := find(packed, func(other *Mirror) bool { return p.siteMap.Related(other.Name, m.Name) })
 		if referrer == nil || m.end() == 0 && (m.Chosen == nil || !m.Chosen.hasData()) {
 			continue
 		}
@@ -35,7 +32,7 @@ func (p *Plan) avoidPacks(ctx context.Context) error {
 		switch {
 		case len(complete) == 0:
 			for _, other := range packed {
-				other.exposed = other.exposed || other != m
+				other.exposed = other.exposed || p.siteMap.Related(other.Name, m.Name)
 			}
 			p.warn("mirror %s: a pack may have removed objects that only mirror %s referred to at that time; "+
 				"if they refer to each other, look for dangling references with zeoraid verify afterwards", m.Name, referrer.Name)

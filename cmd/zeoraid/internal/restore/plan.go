@@ -20,6 +20,7 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/decision"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/mirror/sites"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -92,7 +93,8 @@ type Plan struct {
 	Running  bool               `json:"running"` // the server on this machine
 	Refound  bool               `json:"refound"`
 	Warnings []string           `json:"warnings,omitempty"`
-	// Together is the command for the timelines that several mirrors have left at once, or "".
+	// Together is the command for the timelines that several mirrors have left at once, or "". If several
+	// sites have one, it is the first.
 	Together string `json:"together,omitempty"`
 	// Closing is the last line of the preview if the operator should rather run that command, or "".
 	Closing string `json:"closing,omitempty"`
@@ -101,6 +103,8 @@ type Plan struct {
 	// Dangling describes a reference between databases that the restore breaks, or is "".
 	Dangling string `json:"dangling,omitempty"`
 
+	siteMap   *sites.Map
+	sites     []*site
 	dir       decision.Dir
 	serverDir string // the result of lockedDir at the survey
 	peers     []*peer
@@ -109,9 +113,7 @@ type Plan struct {
 	// silentMajority is the refusal to give up most hosts, if the plan does that.
 	silentMajority error
 	halfRestored   bool                   // by Earlier
-	aligned        bool                   // all mirrors end at a consistent point
 	checked        map[string]storage.TID // how far the references of each storage have been read
-	togetherHost   string                 // the host to run Together on
 }
 
 // Make examines the site for p.Request, and fills in the other fields. After an error, they show the sources that
@@ -195,7 +197,11 @@ func (p *Plan) survey(ctx context.Context) (err error) {
 	if p.Options.BaseBefore = storage.MaxTID; len(p.Mirrors) > 1 && p.At.TID != 0 { // rule O13
 		p.Options.BaseBefore = p.At.TID
 	}
+	p.groupMirrors()
 	for _, m := range p.Mirrors {
+		if p.ignores(m) {
+			continue
+		}
 		for _, b := range m.here.Backups {
 			m.Sources = append(m.Sources, p.examineBackup(ctx, m, b))
 		}

@@ -31,7 +31,7 @@ func (s Span) String() string {
 // Lines returns the preview, without the warnings. The lines contain the user's text.
 func (p *Plan) Lines() (lines []string) {
 	for _, m := range p.Mirrors {
-		if len(m.Sources) > 0 {
+		if len(m.Sources) > 0 && !p.ignores(m) {
 			lines = append(append(lines, "mirror "+m.Name+":"), m.lines()...)
 		}
 		if slices.Contains(p.Untouched, m.Name) {
@@ -43,8 +43,10 @@ func (p *Plan) Lines() (lines []string) {
 			lines = append(lines, "storage "+name+" is not a mirror, and stays as it is")
 		}
 	}
-	if p.Together != "" && p.Closing == "" {
-		lines = append(lines, p.togetherLine())
+	for _, s := range p.sites {
+		if s.together != "" && !s.closes {
+			lines = append(lines, s.togetherLine())
+		}
 	}
 	if d := p.Earlier; d != nil {
 		lines = append(lines, fmt.Sprintf("an earlier restore is %s: %s", d.State, d.Command))

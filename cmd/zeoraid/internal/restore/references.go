@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/dangling"
@@ -16,6 +17,7 @@ import (
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/mirror/points"
+	"github.com/zeoraid/raidstorage/internal/mirror/sites"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -24,13 +26,10 @@ import (
 const finishTime = 2 * time.Second
 
 // keepReferences ends each mirror before its first reference that would dangle, if the request allows that, and
-// otherwise refuses. With -keep-all, it only sets Plan.Dangling.
+// otherwise refuses. With -keep-all, it only sets Plan.Dangling. An uncertain reference cuts nothing.
 func (p *Plan) keepReferences(ctx context.Context) error {
 	if len(p.restored()) == 0 || len(p.Config.Storages) < 2 {
 		return nil
-	}
-	for _, m := range p.Mirrors {
-		m.current = m.findCurrent()
 	}
 	plain, closePlain := openFiles(ctx, p.plainFiles())
 	defer closePlain()
@@ -40,22 +39,47 @@ func (p *Plan) keepReferences(ctx context.Context) error {
 		for _, d := range all {
 			p.checked[d.Name] = d.New.End
 		}
-		b, err := dangling.Find(ctx, all)
-		switch {
-		case err != nil:
-			p.warn("cannot check the references between the databases: %v; %s", err, p.verifyAdvice())
-			return nil
+		report := dangling.Find(ctx, p.siteMap, all)
+		switch b := report.Break; {
 		case b == nil:
-			return nil
 		case p.KeepAll:
 			p.noteDangling(b)
 			p.warn("with -keep-all, %s", p.Dangling)
-			return nil
+		case b.Certain:
+			if err := p.cutBefore(ctx, b); err != nil {
+				return err
+			}
+			continue
+		default:
+			remedy := sites.DeclareHint
+			if len(report.Mistakes) > 0 {
+				remedy = "correct " + strings.Join(slices.Compact(report.Mistakes), "; and ")
+			}
+			return location.Refuse("to accept dangling references, add -keep-all; otherwise, "+remedy,
+				"%v, which would be missing after the restore; no other storage has it", b)
 		}
-		if err := p.cutBefore(ctx, b); err != nil {
-			return err
+		if p.warnOfDoubts(report); report.Err != nil {
+			p.warn("cannot check the references between the databases: %v; %s", report.Err, p.verifyAdvice())
 		}
+		return nil
 	}
+}
+
+// warnOfDoubts warns of the uncertain references that may dangle, and of wrong declarations.
+func (p *Plan) warnOfDoubts(report *dangling.Report) {
+	for _, mistake := range report.Mistakes {
+		p.warn("%s", mistake)
+	}
+	for _, b := range report.Doubts {
+		p.warn("%v, which is missing after the restore; the reference dangles unless it means another storage; %s", b, sites.DeclareHint)
+	}
+}
+
+// isTrusted reports whether the consistent point has covered every storage that m can refer to. With more than one,
+// it relies on the declared names, which may be mixed up.
+func (p *Plan) isTrusted(m *Mirror) bool {
+	related := p.related(m)
+	return m.site.aligned && (len(related) == 1 || !slices.ContainsFunc(related, p.siteMap.Declared))
 }
 
 func (p *Plan) verifyAdvice() string {
@@ -69,7 +93,7 @@ func (p *Plan) noteDangling(b *dangling.Break) {
 // databases returns the histories of the mirrors before and after the restore.
 func (p *Plan) databases(ctx context.Context) (all []dangling.Database) {
 	for _, m := range p.Mirrors {
-		d := dangling.Database{Name: m.Name}
+		d := dangling.Database{Name: m.Name, Live: p.isServing() && (m.Chosen == nil || m.isSpared())}
 		if s := m.current; s != nil && !p.isCarried(m.Name) {
 			d.Old = dangling.History{Log: s.log, End: s.Last}
 		} else if m.Chosen == nil && m.has(m.isCurrent) { // it is served from another host
@@ -78,15 +102,20 @@ func (p *Plan) databases(ctx context.Context) (all []dangling.Database) {
 		d.New = d.Old
 		if s := m.Chosen; s != nil {
 			d.New = dangling.History{Log: s.log, End: s.End}
-			d.Trusted = p.aligned && s.archive != nil // reading it would double the download
+			d.Trusted = p.isTrusted(m) && s.archive != nil // reading it would double the download
+			h := m.halt()
+			returnsInFull := d.Old.Log == nil && h != nil && h.Last == s.End && !m.isStale()
+			if returnsInFull || m.isSpared() { // the backends of a busy mirror only seem to differ
+				d.Old = d.New
+			}
 		}
 		if h := m.joint; h != nil && h.Missing {
 			d.Reverted.Log, d.Reverted.End = h.in.resolveRun(ctx, h.Run, 0)
 			d.Returns = m.takesJoint()
 		}
-		if d.New.Log != nil {
+		if isEmpty := m.end() == 0 && !m.has((*Source).unreadable); d.New.Log != nil || isEmpty {
 			all = append(all, d)
-		} else if m.end() != 0 {
+		} else if m.end() != 0 && p.concerns(m.Name) {
 			p.warn("mirror %s: this machine cannot check its references; %s", m.Name, p.verifyAdvice())
 		}
 	}
@@ -145,8 +174,8 @@ func (p *Plan) cutBefore(ctx context.Context, b *dangling.Break) error {
 	isNamedRun := s.archive != nil && p.Options.Run != ""
 	isWanted := m.byName || s.wasSetAside() || isNamedRun
 	switch {
-	case p.splitsJoint():
-		return refuse(p.togetherLine())
+	case m.site.splitsJoint():
+		return refuse(m.site.togetherLine())
 	case isWanted: // a cut would remove what it was chosen for
 		return refuse(p.adviceForBoth(m, p.mirror(b.To)))
 	case !slices.Contains(p.Only, m.Name) && !p.isWayBack():
@@ -155,7 +184,7 @@ func (p *Plan) cutBefore(ctx context.Context, b *dangling.Break) error {
 	if err := s.findEnd(ctx, b.TID-1); err != nil {
 		return refuse(fmt.Sprintf("%v cannot end before it: %v", s, err))
 	}
-	m.Chosen, p.aligned = s, false
+	m.Chosen, m.site.aligned = s, false
 	p.warn("mirror %s: to leave no dangling reference into storage %s, the restore also omits %s", m.Name, b.To, count(ctx, s.log, s.End, p.checked[m.Name]))
 	return nil
 }
@@ -173,7 +202,7 @@ func (p *Plan) adviceForBoth(m, target *Mirror) string {
 			at = next
 		}
 	}
-	both := Plan{Request: Request{Config: p.Config, Flags: []string{"-at", at.String()}}, Mirrors: p.Mirrors}
+	both := Plan{Request: Request{Config: p.Config, Flags: []string{"-at", at.String()}}, Mirrors: m.site.mirrors}
 	return "to restore both mirrors to that time, run: " + both.including(target)
 }
 
@@ -190,6 +219,7 @@ func (p *Plan) including(m *Mirror) string {
 
 // CheckPackedReferences sets Plan.Dangling if a restored mirror refers to an object that a pack has removed from
 // another (rule O13). That takes a pass over its whole log, so it follows the restore instead of delaying it.
+// It may add to Plan.Warnings.
 func (p *Plan) CheckPackedReferences(ctx context.Context, applied bool, step func(string)) error {
 	if p.Dangling != "" || !slices.ContainsFunc(p.restored(), func(m *Mirror) bool { return m.exposed }) {
 		return nil
@@ -197,8 +227,11 @@ func (p *Plan) CheckPackedReferences(ctx context.Context, applied bool, step fun
 	step("checking the references between the databases")
 	all, closeAll := openFiles(ctx, p.resultFiles(applied))
 	defer closeAll()
-	if len(all) < len(p.Mirrors)+len(p.plainFiles()) {
-		return errors.New("this machine does not have all databases; " + p.verifyAdvice())
+	exposed := namesOf(filter(p.restored(), func(m *Mirror) bool { return m.exposed }))
+	for _, name := range slices.AppendSeq(namesOf(p.Mirrors), maps.Keys(p.plainFiles())) {
+		if p.siteMap.Concerns(name, exposed) && !slices.ContainsFunc(all, func(d dangling.Database) bool { return d.Name == name }) {
+			return errors.New("this machine does not have all databases; " + p.verifyAdvice())
+		}
 	}
 	for i := range all {
 		d, m := &all[i], p.mirror(all[i].Name)
@@ -208,11 +241,11 @@ func (p *Plan) CheckPackedReferences(ctx context.Context, applied bool, step fun
 		}
 		d.Trusted = !isRestored || !m.exposed
 	}
-	b, err := dangling.Find(ctx, all)
-	if b != nil {
-		p.noteDangling(b)
+	report := dangling.Find(ctx, p.siteMap, all)
+	if p.warnOfDoubts(report); report.Break != nil {
+		p.noteDangling(report.Break)
 	}
-	return err
+	return report.Err
 }
 
 // resultFiles returns the local files that have the databases once the decision is stored or applied, by storage.
@@ -231,32 +264,35 @@ func (p *Plan) resultFiles(applied bool) map[string]string {
 }
 
 // CheckLateCommits sets Plan.Dangling if the restore, which has been applied, has broken a reference that clients
-// have committed to another storage since the preview.
+// have committed to another storage since the preview. It may add to Plan.Warnings.
 func (p *Plan) CheckLateCommits(ctx context.Context) error {
-	if !slices.ContainsFunc(p.Untouched, func(name string) bool { return p.checked[name] != 0 }) {
+	if !slices.ContainsFunc(p.Untouched, func(name string) bool { return p.checked[name] != 0 && p.concerns(name) }) {
 		return nil
 	}
-	suspect, err := p.findLateBreak(ctx)
-	if suspect == nil {
-		return err
+	first := p.findLateBreaks(ctx)
+	if first.Break == nil && len(first.Doubts) == 0 {
+		return first.Err
 	}
 	if err := backoff.Sleep(ctx, finishTime); err != nil { // its object may be about to be committed
 		return err
 	}
-	b, err := p.findLateBreak(ctx)
-	if b != nil && b.TID == suspect.TID {
+	second := p.findLateBreaks(ctx)
+	if b := second.Break; b != nil && first.Break != nil && b.TID == first.Break.TID {
 		p.noteDangling(b)
 	}
-	return err
+	p.warnOfDoubts(second)
+	return second.Err
 }
 
-func (p *Plan) findLateBreak(ctx context.Context) (*dangling.Break, error) {
+func (p *Plan) findLateBreaks(ctx context.Context) *dangling.Report {
 	all, closeAll := openFiles(ctx, p.resultFiles(true))
 	defer closeAll()
 	for i, d := range all {
-		if slices.Contains(p.Untouched, d.Name) {
+		if slices.Contains(p.Untouched, d.Name) && p.concerns(d.Name) {
 			all[i].Old.End = p.checked[d.Name]
 		}
 	}
-	return dangling.Find(ctx, all)
+	report := dangling.Find(ctx, p.siteMap, all)
+	report.Doubts = filter(report.Doubts, func(b dangling.Break) bool { return !slices.Contains(p.Untouched, b.To) })
+	return report
 }

@@ -52,8 +52,10 @@ func (p *Plan) isServing() bool {
 
 // awaitNotice gives a running server the time to notice a lost mirror, and to note where its log has ended.
 func (p *Plan) awaitNotice(ctx context.Context) error {
-	unnoticed := func(m *Mirror) bool { return !m.wouldReopen() && decision.Dir(m.here.StateDir).Halt() == nil }
-	isUnknown := func(m *Mirror) bool { return !m.wouldReopen() && m.record.Halt == nil }
+	unnoticed := func(m *Mirror) bool {
+		return !p.ignores(m) && !m.wouldReopen() && decision.Dir(m.here.StateDir).Halt() == nil
+	}
+	isUnknown := func(m *Mirror) bool { return !p.ignores(m) && !m.wouldReopen() && m.record.Halt == nil }
 	if p.Config.Cluster != nil || !p.Running || len(p.Mirrors) < 2 || !slices.ContainsFunc(p.Mirrors, isUnknown) {
 		return nil
 	}
@@ -72,7 +74,9 @@ func (m *Mirror) isSpared() bool { return m.served && m.Chosen.End == m.Chosen.L
 
 // narrow takes the mirrors that need no change out of the plan, and sets Plan.Untouched.
 func (p *Plan) narrow(ctx context.Context) error {
-	if n := len(p.restored()) + len(p.Carried); n > 0 && n < len(p.Mirrors) {
+	included := namesOf(filter(p.Mirrors, func(m *Mirror) bool { return m.Chosen != nil || p.isCarried(m.Name) }))
+	isLeftOut := func(name string) bool { return !slices.Contains(included, name) && p.siteMap.Concerns(name, included) }
+	if slices.ContainsFunc(namesOf(p.Mirrors), isLeftOut) {
 		p.warn("the other mirrors stay as they are, so a transaction that wrote to several databases may be split")
 	}
 	for _, m := range p.Mirrors {
@@ -82,6 +86,9 @@ func (p *Plan) narrow(ctx context.Context) error {
 	}
 	if p.Empty() {
 		return nil
+	}
+	if warning := p.siteMap.SplitWarning(included); warning != "" {
+		p.warn("%s", warning)
 	}
 	for _, v := range p.Config.Storages {
 		if m := p.mirror(v.Name); m == nil || m.Chosen == nil && !p.isCarried(v.Name) {
@@ -113,7 +120,10 @@ func (p *Plan) checkUntouched(context.Context) error {
 // prepared one mirror at a time.
 func (p *Plan) blocksServer(m *Mirror) bool {
 	if p.isServing() {
-		return !m.wouldReopen()
+		// The server reopens everything for a mirror that is new to it.
+		mayBeNew := func(other *Mirror) bool { return p.covers(other) && other.record.Mirror == "" }
+		isLeftAlone := p.ignores(m) && !slices.ContainsFunc(p.Mirrors, mayBeNew)
+		return !isLeftAlone && !m.wouldReopen()
 	}
 	return p.Running && m.isLost()
 }
