@@ -166,7 +166,7 @@ func (s *Server) aloneWarnings(ctx context.Context, name string, asked, to stora
 		return append(warnings, split)
 	}
 	advice := "to rewind the whole site, omit -mirror and give -to " + points.Format(ends)
-	return append(warnings, strings.Join(append([]string{split, advice}, caveats...), "; "))
+	return append(warnings, strings.Join(slices.Concat([]string{split}, caveats, []string{advice}), "; "))
 }
 
 // omittedWarnings names the storages, mirrored or not, that a rewind of the given mirrors leaves as they are,

@@ -123,8 +123,8 @@ func wantNone(t *testing.T, out, pattern string) {
 	}
 }
 
-// Without rule O22: The restore of a small site is refused, because its oids occur in the references of another.
-// The hint discards the commits of that one.
+// The oids of a small site also occur in the references of another. That must not refuse its restore, or lead to
+// a hint that discards the commits of the other.
 func TestRestoreAsksWhichStorageAReferenceMeans(t *testing.T) {
 	t.Parallel()
 	s := newSharedServer(t, "")
