@@ -31,17 +31,22 @@ import (
 //     application fails during a restore.
 //   - After a restore, every object, blob and reference between databases is readable, and the mirrors become optimal.
 type history struct {
-	*host     // where the operator works
-	random    *rand.Rand
-	apps      []*site
-	destroyed map[string]keys // by database, the commits of which no copy need exist
+	*host      // where the operator works
+	random     *rand.Rand
+	apps       []*site
+	destroyed  map[string]keys // by database, the commits of which no copy need exist
+	isDeclared bool            // each application has a <site> section
 }
 
-// Any nine consecutive seeds begin with every kind of incident. Every third such group has a cluster.
+// Any nine consecutive seeds begin with every kind of incident. Every third such group has a cluster. Odd
+// seeds declare the sites.
 func TestRestoresAfterIncidentsHarmNothingElse(t *testing.T) {
 	eachSeed(t, 8, func(t *testing.T, seed uint64) {
 		s := newSite(t, []layout{standalone, standalone, withWitness}[seed/9%3], "shop")
-		h := &history{s.hosts[0], rand.New(rand.NewPCG(seed, 1)), []*site{s, s.application("shop")}, map[string]keys{}}
+		h := &history{s.hosts[0], rand.New(rand.NewPCG(seed, 1)), []*site{s, s.application("shop")}, map[string]keys{}, false}
+		if seed%2 == 1 {
+			h.declareSites()
+		}
 		incidents := []func(){
 			h.revert,
 			func() { h.loseData(whileRunning, lagging) },
@@ -62,6 +67,28 @@ func TestRestoresAfterIncidentsHarmNothingElse(t *testing.T) {
 			h.bringBackAll()
 		}
 	})
+}
+
+// declareSites restarts the hosts with a <site> section for each application, unless they have those.
+func (h *history) declareSites() {
+	if h.isDeclared {
+		return
+	}
+	const sections = "<site intranet>\ndatabase main main\ndatabase catalog catalog\n</site>\n<site shop>\ndatabase shop shop\n</site>\n"
+	archiveAll(h.apps)
+	stop(h.hosts...)
+	for _, v := range h.hosts {
+		path := filepath.Join(v.dir, "zeoraid.conf")
+		text, err := os.ReadFile(path)
+		check(h.t, err)
+		check(h.t, os.WriteFile(path, append(text, sections...), 0o600))
+	}
+	h.isDeclared = true
+	h.startAll()
+	h.awaitHealthy()
+	for _, app := range h.apps {
+		app.awaitCommits()
+	}
 }
 
 func (h *history) toss() bool { return pick(h.random, false, true) }
@@ -128,6 +155,7 @@ func (h *history) watchCommits(apps ...*site) (expectNoFailure func()) {
 // goBack returns one application to an earlier time, while both commit. The operator names only its last database,
 // which any other refers to.
 func (h *history) goBack() {
+	h.declareSites() // only a certain reference leads to a hint that includes its mirror
 	i := h.random.IntN(len(h.apps))
 	app, other := h.apps[i], h.apps[1-i]
 	h.step("incident: a mistake in %v", app.databases)
@@ -194,8 +222,8 @@ func (h *history) loseData(when moment, left remains) {
 
 	line := restore
 	// A running server must refuse to restore only one of two broken applications, and say how to include the other.
-	// A mirror whose log survives, or is refilled, is not broken in that sense.
-	if h.toss() && (when == whileRunning && left == lagging || len(hit) == 1) {
+	// A mirror whose log survives, or is refilled, is not broken in that sense. A declared site can be restored alone.
+	if h.toss() && (when == whileRunning && left == lagging && !h.isDeclared || len(hit) == 1) {
 		line += only(hit[0].databases)
 	}
 	output := h.apply(line)
@@ -211,7 +239,7 @@ func (h *history) loseData(when moment, left remains) {
 	for _, app := range spared {
 		// Only the server knows that a commit which was not archived is unrelated, and a host only until it stops.
 		isUnknown := when == afterCrash || when == afterStop && h.isCluster()
-		if isUnknown && strings.Contains(output, " -keep-all") {
+		if isUnknown && !h.isDeclared && strings.Contains(output, " -keep-all") {
 			app.expectAtLeast(archived[app])
 		} else {
 			app.expectUnchanged()
@@ -305,11 +333,17 @@ func (h *history) revert() {
 		h.startAll()
 		h.awaitWarnings(dbs)
 	}
-	pattern := `missing .* to preview it, run: (.*)`
-	if len(dbs) > 1 {
-		pattern = `missing histories together.* run: (.*)`
+	groups := [][]string{dbs}
+	if h.isDeclared && len(hit) > 1 { // each site has its own command, and the shop is last
+		groups = [][]string{dbs[:len(dbs)-1], {"shop"}}
 	}
-	h.apply(h.find(pattern, h.listing()))
+	for _, group := range groups {
+		pattern := `missing .* to preview it, run: (.*)`
+		if len(group) > 1 {
+			pattern = `missing histories together.* run: (.*)`
+		}
+		h.apply(h.find(pattern, h.listing()))
+	}
 	for _, app := range hit {
 		app.expect(archived[app], time.Now())
 	}
