@@ -444,8 +444,7 @@ func (h *history) bringBackAll() {
 		for _, db := range app.databases {
 			for owed := h.owed(app, db); len(owed) > 0; {
 				want, listing := latest(owed), h.listing()
-				returns := func(o offer) bool {
-					h.apply(o.command)
+				isServed := func() bool {
 					var r reply
 					h.await("a read of "+db, func() (err error) {
 						r, err = app.clients[0].ask("fetch")
@@ -454,7 +453,9 @@ func (h *history) bringBackAll() {
 					owed = filter(owed, func(c commit) bool { return !r.Keys[db][c.key] })
 					return r.Keys[db][want.key]
 				}
-				if !slices.ContainsFunc(h.offers(listing, db, want), returns) {
+				returns := func(o offer) bool { h.apply(o.command); return isServed() }
+				// A hint may have restored this database together with the previous one.
+				if !isServed() && !slices.ContainsFunc(h.offers(listing, db, want), returns) {
 					h.t.Fatalf("no listed command brings back commit %s of %s, at %v:\n%s", want.key, db, want.first, listing)
 				}
 			}
