@@ -89,7 +89,7 @@ func (c *Config) storageNames() (names []string) {
 
 // SiteMap returns the resolver of cross-database references. Only the zeoraid server needs it.
 func (c *Config) SiteMap() *sites.Map {
-	line := func(p Pos) string { return fmt.Sprintf("%s:%d", p.File, p.Line) }
+	line := func(p Pos) string { return sites.Line(p.File, p.Line) }
 	var all []sites.Site
 	for _, v := range c.Sites {
 		site := sites.Site{Name: v.Name, Line: line(v.Pos)}

@@ -54,8 +54,8 @@ func checkSites(ctx context.Context, cfg *config.Config, limit time.Duration) (a
 			undeclared = append(undeclared, s.Name)
 		}
 		for _, name := range slices.Sorted(maps.Keys(s.Samples)) {
-			if mistake := declared.Weigh(s.Name, name, s.Samples.Evidence(name)).Mistake; mistake != "" && name != "" {
-				warnings = append(warnings, siteFault(cfg, mistake))
+			if t := declared.Weigh(s.Name, name, s.Samples.Evidence(name)); t.Cause != "" && name != "" {
+				warnings = append(warnings, siteFault(cfg, t))
 			}
 		}
 	}
@@ -82,14 +82,14 @@ func checkSites(ctx context.Context, cfg *config.Config, limit time.Duration) (a
 	return advice, warnings
 }
 
-// siteFault converts a [sites.Target.Mistake], which begins with the position of a line of cfg.
-func siteFault(cfg *config.Config, mistake string) config.Fault {
-	f := config.Fault{Message: mistake, Hint: "compare the section with the site's zope.conf"}
+// siteFault returns the warning about the line of cfg that t contradicts.
+func siteFault(cfg *config.Config, t sites.Target) config.Fault {
+	f := config.Fault{Message: t.Cause, Hint: "compare the section with the site's zope.conf"}
 	for _, site := range cfg.Sites {
 		for _, d := range site.Databases {
 			for _, pos := range []config.Pos{site.Pos, d.Pos} {
-				if cause, ok := strings.CutPrefix(mistake, config.Fault{Pos: pos}.String()); ok {
-					f.Pos, f.Message = pos, cause
+				if t.Line == sites.Line(pos.File, pos.Line) {
+					f.Pos = pos
 				}
 			}
 		}

@@ -184,7 +184,7 @@ func (r *round) lookUp(ctx context.Context, m *member, samples []sites.Sample, c
 func (r *round) hasStaleDoubt(ctx context.Context, m *member) bool {
 	for name, samples := range m.surveyed().Samples {
 		t := r.target(m, name)
-		if hasEffect := t.Mistake != "" || len(t.Storages) > 0; t.Certain || !hasEffect || !r.sites.Declared(m.name) {
+		if hasEffect := t.Mistake() != "" || len(t.Storages) > 0; t.Certain || !hasEffect || !r.sites.Declared(m.name) {
 			continue
 		}
 		for _, s := range samples {

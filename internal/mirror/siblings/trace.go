@@ -190,7 +190,7 @@ func (s *Search) scan(l *log, record []byte) (readable bool) {
 			s.referrer = l.name
 		}
 		if len(s.nodes) > before && !target.Certain {
-			s.doubt = cmp.Or(target.Mistake, s.doubt, uncertainAdvice)
+			s.doubt = cmp.Or(target.Mistake(), s.doubt, uncertainAdvice)
 		}
 	}
 	return true

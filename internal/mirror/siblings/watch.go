@@ -115,8 +115,8 @@ func (r *round) reportMistakes() {
 				t.Storages = []string{m.name}
 			}
 			for _, name := range t.Storages {
-				if t.Mistake != "" {
-					mistakes[name] = append(mistakes[name], t.Mistake)
+				if t.Mistake() != "" {
+					mistakes[name] = append(mistakes[name], t.Mistake())
 				}
 			}
 		}

@@ -22,7 +22,7 @@ const DeclareHint = `declare the databases of every site in a <site> section; "z
 // Site is the databases of one application.
 type Site struct {
 	Name      string
-	Line      string // where it is declared, as FILE:LINE
+	Line      string // where it is declared; see [Line]
 	Databases []Database
 }
 
@@ -31,6 +31,9 @@ type Database struct {
 	Name, Storage string
 	Line          string
 }
+
+// Line identifies a line of the configuration.
+func Line(file string, number int) string { return fmt.Sprintf("%s:%d", file, number) }
 
 // Map holds the storages of a server and their sites. It is immutable.
 type Map struct {
@@ -78,8 +81,16 @@ func (m *Map) Related(a, b string) bool {
 type Target struct {
 	Storages []string // ascending; empty if the database can only be on another server
 	Certain  bool     // Storages is exactly the one that they mean
-	// Mistake, if not empty, names the line of the configuration that the data contradicts, and the cause.
-	Mistake string
+	// Cause, if not empty, says how the data contradicts the configuration at Line.
+	Line, Cause string
+}
+
+// Mistake returns the contradicted line with the cause, or "".
+func (t Target) Mistake() string {
+	if t.Cause == "" {
+		return ""
+	}
+	return t.Line + ": " + t.Cause
 }
 
 // Includes reports whether the references may mean a storage.
@@ -113,16 +124,16 @@ func (m *Map) Weigh(from, name string, e Evidence) Target {
 		d := site.Databases[i]
 		t := m.weighDeclared(from, d.Storage, e)
 		if e.lacksMost(d.Storage) && len(holders) > 0 {
-			t.Mistake = fmt.Sprintf("%s: %s, whose objects are not in storage %s, but in %s", d.Line, subject, plaintext.Line(d.Storage), anyOf(holders))
+			t.Line, t.Cause = d.Line, fmt.Sprintf("%s, whose objects are not in storage %s, but in %s", subject, plaintext.Line(d.Storage), anyOf(holders))
 		}
 		return t
 	}
 	t := Target{Storages: m.others(from, func(s string) bool { return m.Related(from, s) || e.Found[s] > 0 })}
 	switch {
 	case i >= 0: // ZODB writes no name into a reference within one database
-		t.Mistake = fmt.Sprintf("%s: %s, so that cannot be its own name", site.Databases[i].Line, subject)
+		t.Line, t.Cause = site.Databases[i].Line, fmt.Sprintf("%s, so that cannot be its own name", subject)
 	case len(holders) > 0: // otherwise the database is on another server, or no longer exists
-		t.Mistake = fmt.Sprintf("%s: %s, which <site %s> lacks; its objects are in %s", site.Line, subject, plaintext.Line(site.Name), anyOf(holders))
+		t.Line, t.Cause = site.Line, fmt.Sprintf("%s, which <site %s> lacks; its objects are in %s", subject, plaintext.Line(site.Name), anyOf(holders))
 	}
 	return t
 }

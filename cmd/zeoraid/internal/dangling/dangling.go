@@ -158,8 +158,8 @@ func (s *search) check(ctx context.Context, c *change, ownSite bool) error {
 		if !ownSite && !slices.ContainsFunc(targets, changesElsewhere) {
 			continue
 		}
-		if s.weighed[[2]string{c.Name, name}] = meant; meant.Mistake != "" {
-			s.Mistakes = append(s.Mistakes, meant.Mistake)
+		if s.weighed[[2]string{c.Name, name}] = meant; meant.Mistake() != "" {
+			s.Mistakes = append(s.Mistakes, meant.Mistake())
 		}
 		for _, t := range targets {
 			s.judge(ctx, t, meant, targets)
