@@ -43,7 +43,8 @@ func (m *Mirror) refuseUnsearched(ctx context.Context) error {
 		return err
 	}
 	return &UnavailableError{Err: fmt.Errorf("storage %s may refer to objects that the in-sync backends would remove, because they collect garbage "+
-		"themselves; recover a file backend first, or, if that storage belongs to another site, declare both in <site> sections", referrer)}
+		"themselves; recover a file backend first, or set pack-gc false on all backends and their servers; "+
+		"if that storage belongs to another site, declare both in <site> sections", referrer)}
 }
 
 // searchSiblings searches the other storages for references to garbage. It returns nil if there is
@@ -68,26 +69,32 @@ func (p *packRun) searchSiblings(ctx context.Context) (err error) {
 		return err
 	}
 	reached, err := p.reached(ctx)
-	if err == nil {
-		err = p.subtract(reached)
-	}
 	if err != nil {
 		return err
 	}
-	if p.search.Unknown() != nil { // the comparison must not take what is left of earlier garbage for live
-		p.opts.GC, p.finder = false, nil
+	return p.subtract(reached)
+}
+
+// keepAll turns garbage collection off, because a storage cannot be searched, and returns all of p.garbage.
+func (p *packRun) keepAll() ([]OID, error) {
+	if p.mixed {
+		return nil, referencedRefusal(p.garbage[0], p.search.Outcome())
 	}
-	return nil
+	p.opts.GC, p.finder = false, nil // the comparison must not take what is left of earlier garbage for live
+	return p.garbage, nil
 }
 
 // reached returns the objects of p.garbage that the search has reached. It omits those that are left over
 // on a backend where the last pack has failed: that pack found them unreachable, so what refers to their
 // oids now means another database, and keeping them would degrade the backends that lack them.
 func (p *packRun) reached(ctx context.Context) (kept []OID, err error) {
+	if p.search.Unknown() != nil {
+		return p.keepAll()
+	}
 	reached := compare.Except(p.garbage, p.search.Garbage())
 	record, v := p.m.ledger.current(), p.m.view.Load()
 	i := slices.IndexFunc(v.sessions, func(s *session) bool { return native(s) && !slices.Contains(record.Unpacked, s.Name()) })
-	if len(reached) == 0 || !record.uneven() || i < 0 || p.search.Unknown() != nil {
+	if len(reached) == 0 || !record.uneven() || i < 0 {
 		return reached, nil
 	}
 	packed := v.sessions[i]

@@ -33,7 +33,7 @@ func (m *member) readNote(ctx context.Context, name string, into any) error {
 	if book == nil {
 		return nil
 	}
-	note, err := deadline.Call(ctx, deadline.Abandoning(briefTimeout), func(ctx context.Context) (json.RawMessage, error) { return book.ReadNote(ctx, name) })
+	note, err := deadline.Call(ctx, abandoning(briefTimeout), func(ctx context.Context) (json.RawMessage, error) { return book.ReadNote(ctx, name) })
 	if err == nil && note != nil {
 		err = json.Unmarshal(note, into)
 	}
@@ -47,7 +47,7 @@ func (m *member) writeNote(ctx context.Context, name string, value any) error {
 	book := m.notebook()
 	note, err := json.Marshal(value)
 	if err == nil && book != nil {
-		err = deadline.Do(ctx, deadline.Abandoning(briefTimeout), func(ctx context.Context) error { return book.WriteNote(ctx, name, note) })
+		err = deadline.Do(ctx, abandoning(briefTimeout), func(ctx context.Context) error { return book.WriteNote(ctx, name, note) })
 	}
 	if err != nil {
 		return fmt.Errorf("write the note %q of storage %s: %w", name, m.name, err)

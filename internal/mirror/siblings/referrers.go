@@ -28,6 +28,8 @@ type referrer struct {
 	Held storage.TID `json:"held"` // a recent transaction of its log
 	// Lost means that the storage was seen without that history, so that no later pack explains the gap.
 	Lost bool `json:"lost,omitempty"`
+	// Misplaced means that it has referred although it is declared in another site.
+	Misplaced bool `json:"misplaced,omitempty"`
 }
 
 // memory is the referrers of one storage, by name.
@@ -75,13 +77,20 @@ func (r *round) remember(ctx context.Context, m *member) (*Unknown, error) {
 	current := r.referrersOf(m)
 	return r.withMemory(ctx, m, func(all map[string]referrer) error {
 		for _, other := range r.members {
-			_, isKnown := all[other.name]
-			mayStillRefer := isKnown && !r.surveyOf(other).complete
-			refers := (mayStillRefer || slices.Contains(current, other)) && !other.options().Volatile
+			known, isKnown := all[other.name]
+			isApart := !r.sites.Related(other.name, m.name)
+			if known.Misplaced && isApart && !r.surveyOf(other).complete { // the evidence against the declaration may be lost
+				if m == r.own {
+					return &Unknown{Storage: other.name, failed: true, Advice: "it cannot be searched, and has referred to this storage " +
+						"although it is declared in another site; repair it, and correct the <site> sections"}
+				}
+				continue
+			}
+			refers := slices.Contains(current, other) && !other.options().Volatile
 			if isDue := isKnown != refers || isKnown && r.thorough; !isDue {
 				continue
 			}
-			err := r.call(ctx, other, func(ctx context.Context) error { return other.updateEntry(ctx, all, refers) })
+			err := r.call(ctx, other, func(ctx context.Context) error { return other.updateEntry(ctx, all, refers, isApart) })
 			if err != nil && isKnown && r.needs(other) {
 				return other.unavailable(ctx, err)
 			}
@@ -107,7 +116,7 @@ func (r *round) referrersOf(m *member) []*member {
 }
 
 // updateEntry updates the entry of m among the referrers of another storage.
-func (m *member) updateEntry(ctx context.Context, all map[string]referrer, refers bool) error {
+func (m *member) updateEntry(ctx context.Context, all map[string]referrer, refers, isApart bool) error {
 	if known, isKnown := all[m.name]; isKnown {
 		if intact, err := m.hasHistory(ctx, known); err != nil {
 			return err
@@ -126,7 +135,7 @@ func (m *member) updateEntry(ctx context.Context, all map[string]referrer, refer
 	}
 	for tid, err := range compare.Backward(ctx, m.storage, last) { // a pack may have removed the last ones
 		if err == nil {
-			all[m.name] = referrer{Held: tid}
+			all[m.name] = referrer{Held: tid, Misplaced: isApart}
 		}
 		return err
 	}

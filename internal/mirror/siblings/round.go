@@ -14,6 +14,14 @@ import (
 // briefTimeout bounds the silence of a storage whose answer is not essential, such as one of another site.
 const briefTimeout = 5 * time.Second
 
+// abandoning returns the policy for work that may hang on a disk. Work that is merely canceled gets time to end,
+// so that it does not outlast its server.
+func abandoning(timeout time.Duration) deadline.Policy {
+	policy := deadline.Abandoning(timeout)
+	policy.Grace = 500 * time.Millisecond
+	return policy
+}
+
 // round is one use of a [Set], with the storages and sites that it had at the beginning. One goroutine owns it.
 type round struct {
 	members []*member // by name

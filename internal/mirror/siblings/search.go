@@ -102,13 +102,16 @@ func (r *round) prepare(ctx context.Context) error {
 		if isIrrelevant := m == r.own && !r.sites.Declared(m.name); isIrrelevant || len(r.members) == 1 {
 			continue
 		}
-		isEssential := r.needs(m) && len(r.siblingsOf(r.own)) > 0
-		if isEssential && r.sites.Declared(m.name) { // the first reference under a name may be in flight
+		if isEssential := r.needs(m) && len(r.siblingsOf(r.own)) > 0; !isEssential {
+			_ = r.tryUpdate(ctx, m)
+			continue
+		}
+		if r.sites.Declared(m.name) { // the first reference under a name may be in flight
 			if err := awaitVotes(ctx, m); err != nil {
 				return err
 			}
 		}
-		if err := r.update(ctx, m); err != nil && isEssential {
+		if err := r.update(ctx, m); err != nil {
 			return m.unavailable(ctx, err)
 		}
 	}

@@ -8,8 +8,10 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/mirror/siblings"
 	"github.com/zeoraid/raidstorage/internal/mirror/sites"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
+	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -249,5 +251,74 @@ func TestAMixedMirrorWithoutItsFileCollectsOnlyIfNothingRefersToIt(t *testing.T)
 		s.must(c.pack())
 		_, err := c.LoadBefore(s.Context(), 1, storage.MaxTID)
 		mirrorfixture.WantErr[*storage.NotFoundError](s.T, "load of garbage", err)
+	})
+}
+
+func TestReferencesThatWerePackedAwayDoNotHideAMistake(t *testing.T) {
+	for _, deleted := range []storage.OID{1, 500} { // 500 displace the remaining one from the sample
+		t.Run(deleted.String(), func(t *testing.T) {
+			simulate(t, func(s *site, a, b *database) {
+				items, references := objects{1: near()}, objects{0: far(1)}
+				for i := range deleted {
+					items[10+i], references[10+i] = near(), far(10+i)
+				}
+				a.put(items)
+				b.put(references)
+				s.must(errors.Join(a.pack(), b.pack(), a.pack()))
+				s.declare("main=b else=c")
+				s.must(a.pack())
+				a.want(1)
+			})
+		})
+	}
+}
+
+func TestAFailedReferrerCountsOnlyIfItHasContradictedItsSite(t *testing.T) {
+	simulateWith(t, (*database).keepNotes, func(s *site, a, b *database) {
+		c := s.dbs["c"]
+		a.put(objects{1: near()})
+		b.put(objects{0: far(1)})
+		c.put(objects{2: near()})
+		s.must(s.set.Watch().Close()) // without sites, both remember b
+		s.declare("main=b", "else=a", "main=c")
+		s.must(a.pack())
+		s.restart(false)
+		s.declare("main=b", "else=a", "main=c")
+		s.must(errors.Join(b.Close(), a.pack(), c.pack()))
+		a.want(1)
+		c.want()
+	})
+}
+
+func TestASiblingThatFailsDuringThePackDegradesNoBackend(t *testing.T) {
+	simulate(t, func(s *site, a, b *database) {
+		a.put(objects{1: near()})
+		a.Backend("b2").Inject(storagetest.Fault{Call: storagetest.CallStagePack, Times: 1})
+		if a.pack() == nil {
+			s.Fatal("the pack has not failed")
+		}
+		a.put(objects{0: near()})
+		a.before(storagetest.CallStagePack, func() { _ = b.Close() })
+		err := a.pack()
+		if a.WantInSync("b1", "b2"); err != nil {
+			s.Error(err)
+		}
+	})
+}
+
+func TestAHungFileOfAnotherSiteBlocksNeitherASearchNorAStop(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		s, hung := &site{T: t, set: siblings.NewSet()}, storagetest.Faulty(memstorage.New("c"))
+		hung.Inject(storagetest.Fault{Call: storagetest.CallIterate, Kind: storagetest.HangHard})
+		defer hung.Release()
+		s.declareRightly()
+		s.set.Opened(map[string]storage.Storage{"a": memstorage.New("a"), "b": memstorage.New("b"), "c": hung})
+		watch, began := s.set.Watch(), time.Now()
+		search, err := s.set.Of("a").Search(t.Context(), 1, []storage.OID{1})
+		s.must(errors.Join(err, watch.Close()))
+		if took := time.Since(began); len(search.Garbage()) != 1 || took > 10*time.Second {
+			t.Errorf("after %v, the garbage is %v", took, search.Garbage())
+		}
 	})
 }

@@ -4,8 +4,11 @@ package siblings
 // is contradicted (rule K20), and which storages must remember it (rule K21). Each transaction is read once.
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"maps"
+	"slices"
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
@@ -26,7 +29,7 @@ type survey struct {
 	Unreadable bool          `json:"unreadable,omitempty"` // a record is not a valid pickle
 	Samples    sites.Samples `json:"samples,omitempty"`
 
-	complete bool        // it has reached the end of the log once
+	complete bool        // it has reached the end of the log, and has not failed since
 	end      storage.TID // the storage's last tid then, whose transaction a pack may have removed
 	encoded  bool        // a client's wrapper encodes the whole database, so further reading is useless
 }
@@ -39,16 +42,11 @@ func (m *member) surveyed() *survey {
 	return new(survey)
 }
 
-// amendSurvey publishes what change makes of a copy of the survey, even with an error, unless another goroutine
-// has read further meanwhile.
-func (m *member) amendSurvey(change func(*survey) error) error {
-	next := *m.surveyed()
-	next.Samples = next.Samples.Clone()
-	err := change(&next)
+// publish makes v the survey of m, unless another goroutine has read further meanwhile.
+func (m *member) publish(v *survey) {
 	for {
-		current := m.survey.Load()
-		if isOvertaken := current.Through > next.Through; isOvertaken || m.survey.CompareAndSwap(current, &next) {
-			return err
+		if current := m.survey.Load(); current.Through > v.Through || m.survey.CompareAndSwap(current, v) {
+			return
 		}
 	}
 }
@@ -56,37 +54,73 @@ func (m *member) amendSurvey(change func(*survey) error) error {
 // update brings the survey of m up to date, as far as r allows.
 func (r *round) update(ctx context.Context, m *member) error {
 	if m.survey.Load() == nil {
-		m.survey.CompareAndSwap(nil, r.loadSurvey(ctx, m))
+		saved, err := r.loadSurvey(ctx, m)
+		if err != nil {
+			return err
+		}
+		m.survey.CompareAndSwap(nil, saved)
 	}
-	if before := m.surveyed(); r.thorough && r.hasStaleDoubt(ctx, m) {
-		m.survey.CompareAndSwap(before, new(survey))
+	isStale, err := r.advance(ctx, m, *m.surveyed())
+	if isStale {
+		m.survey.Store(new(survey))
+		_, err = r.advance(ctx, m, survey{})
 	}
-	return m.amendSurvey(func(v *survey) error {
-		before := v.Through
-		err := r.call(ctx, m, func(ctx context.Context) error { return m.readOn(ctx, v, r.slice) })
-		if hasNews := r.thorough || v.Through > before; hasNews && r.sites.Declared(m.name) {
-			for name := range v.Samples {
-				err = errors.Join(err, r.collectEvidence(ctx, m, v.Samples, name))
+	return err
+}
+
+// tryUpdate is like update for a storage that r does not depend on. It abandons one that ignores its context, as
+// a read-only file on a hung disk does.
+func (r *round) tryUpdate(ctx context.Context, m *member) error {
+	detached := *r
+	detached.surveys, detached.silent = make(map[*member]*survey), maps.Clone(r.silent)
+	policy := abandoning(briefTimeout + time.Second) // a call that obeys its context times out first
+	err := deadline.Do(ctx, policy, func(ctx context.Context) error { return detached.update(ctx, m) })
+	if errtype.Is[*deadline.AbandonedError](err) {
+		r.silent[m] = err
+	} else {
+		r.surveys[m] = detached.surveys[m]
+	}
+	return err
+}
+
+// advance continues v with the new transactions of m and their evidence, and publishes the result.
+// It reports whether the survey must start over.
+func (r *round) advance(ctx context.Context, m *member, v survey) (isStale bool, err error) {
+	v.Samples = v.Samples.Clone()
+	before := v.Through
+	err = r.call(ctx, m, func(ctx context.Context) error { return m.readOn(ctx, &v, r.slice) })
+	if hasNews := r.thorough || v.Through > before; hasNews && r.sites.Declared(m.name) {
+		for name := range v.Samples {
+			if err = cmp.Or(err, r.collectEvidence(ctx, m, v.Samples, name)); err == nil && r.thorough {
+				isStale = r.prune(ctx, m, v.Samples, name) || isStale
 			}
 		}
-		r.surveys[m] = v
-		return err
-	})
+	}
+	if err != nil && ctx.Err() == nil {
+		v.complete = false
+	}
+	r.surveys[m] = &v
+	m.publish(&v)
+	return isStale, err
 }
 
 // readOn adds the transactions after v.Through to v. It stops after slice, unless that is 0.
 func (m *member) readOn(ctx context.Context, v *survey, slice time.Duration) error {
 	last, err := m.storage.LastTID(ctx)
-	if isCurrent := v.complete && v.end == last; err != nil || isCurrent || v.encoded {
+	if isCurrent := v.complete && (v.end == last || v.encoded); err != nil || isCurrent {
 		return err
 	}
 	var scanner pickleref.Scanner
 	var refs []storage.OID
+	var until time.Time
 	// A saved survey does not shorten a search, because the file may have been rewritten since.
 	began, adjoins := time.Now(), v.Through <= storage.TID(m.unrelated.Load())
 	for txn, err := range m.transactions(ctx, v.Through+1) {
 		if err != nil {
 			return err
+		}
+		if until.IsZero() { // a Python server scans its file to find the start, which must not dominate
+			until = time.Now().Add(max(slice, 10*time.Since(began)))
 		}
 		for r, err := range txn.Records {
 			if err != nil {
@@ -105,7 +139,7 @@ func (m *member) readOn(ctx context.Context, v *survey, slice time.Duration) err
 		if v.Through = txn.TID; adjoins && len(v.Samples) == 0 && !v.Unreadable {
 			m.markUnrelated(v.Through)
 		}
-		if slice > 0 && time.Since(began) > slice {
+		if slice > 0 && time.Now().After(until) {
 			return nil
 		}
 	}
@@ -142,10 +176,11 @@ func (r *round) collectEvidence(ctx context.Context, m *member, samples sites.Sa
 // it together with the reference.
 func (r *round) lookUpDeclared(ctx context.Context, from, in *member, samples []sites.Sample) error {
 	anyMissing := false
-	err := r.lookUp(ctx, in, samples, func(s *sites.Sample) (bool, error) {
-		_, known := s.Has[in.name]
-		anyMissing = anyMissing || !known
-		return false, nil
+	err := r.lookUp(ctx, in, samples, func(s *sites.Sample) (_ bool, err error) {
+		if _, known := s.Has[in.name]; !known && !anyMissing {
+			anyMissing, err = from.refers(ctx, s.From, s.To)
+		}
+		return false, err
 	})
 	if err != nil || !anyMissing {
 		return err
@@ -179,53 +214,54 @@ func (r *round) lookUp(ctx context.Context, m *member, samples []sites.Sample, c
 	return nil
 }
 
-// hasStaleDoubt reports whether the evidence against the declaration of m includes a reference that a pack has
-// removed. A database that was given up would otherwise be missed for ever.
-func (r *round) hasStaleDoubt(ctx context.Context, m *member) bool {
-	for name, samples := range m.surveyed().Samples {
-		t := r.target(m, name)
-		if hasEffect := t.Mistake() != "" || len(t.Storages) > 0; t.Certain || !hasEffect || !r.sites.Declared(m.name) {
-			continue
+// prune drops the samples whose references a pack has removed, unless they confirm the declaration. They would
+// outvote the others, or keep a doubt alive for ever. It reports instead if too few would be left.
+func (r *round) prune(ctx context.Context, m *member, samples sites.Samples, name string) (tooFew bool) {
+	t := r.sites.Resolve(m.name, name)
+	left := slices.DeleteFunc(slices.Clone(samples[name]), func(s sites.Sample) bool {
+		if t.Certain && s.Has[t.Storages[0]] {
+			return false
 		}
-		for _, s := range samples {
-			err := r.call(ctx, m, func(ctx context.Context) error {
-				_, err := m.storage.LoadBefore(ctx, s.From, s.TID+1)
-				return err
-			})
-			if err != nil {
-				return errtype.Is[*storage.NotFoundError](err)
-			}
-		}
+		return errtype.Is[*storage.NotFoundError](r.call(ctx, m, func(ctx context.Context) error {
+			_, err := m.storage.LoadBefore(ctx, s.From, s.TID+1)
+			return err
+		}))
+	})
+	if tooFew = 2*len(left) < len(samples[name]); !tooFew {
+		samples[name] = left
 	}
-	return false
+	return tooFew
 }
 
-// keeperOf returns the mirror that saves the survey of m, or nil.
+// keeperOf returns the storage that saves the survey of m, or nil.
 func (r *round) keeperOf(m *member) *member {
 	for _, keeper := range append([]*member{m}, r.members...) {
 		if keeper.mirror() != nil {
 			return keeper
 		}
 	}
+	if r.sites.Declared(m.name) { // after a restart, the packs of other sites would have to read it again
+		return m
+	}
 	return nil
 }
 
 // loadSurvey returns the saved survey of m if that belongs to its log, and otherwise an empty one.
-func (r *round) loadSurvey(ctx context.Context, m *member) *survey {
+func (r *round) loadSurvey(ctx context.Context, m *member) (*survey, error) {
 	var saved map[string]*survey
 	if keeper := r.keeperOf(m); keeper == nil || keeper.readNote(ctx, surveysNote, &saved) != nil || saved[m.name] == nil {
-		return new(survey)
+		return new(survey), ctx.Err()
 	}
 	v, found := saved[m.name], storage.TID(0)
 	err := r.call(ctx, m, func(ctx context.Context) (err error) {
 		found, _, err = compare.FirstFrom(ctx, m.storage, v.Through, v.Through)
 		return err
 	})
-	if err != nil || found == 0 {
-		return new(survey)
+	if found == 0 {
+		return new(survey), err
 	}
 	m.saved.Store(uint64(v.Through))
-	return v
+	return v, nil
 }
 
 // saveSurveys saves the surveys that keeper holds, if one has advanced. A failure costs only another read.

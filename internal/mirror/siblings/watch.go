@@ -11,17 +11,20 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/background"
+	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/mirror/health"
 )
 
 const (
-	// Each log is read for at most watchSlice after each pause, so that the first pass leaves the disks to clients.
+	// A round reads each log for about watchSlice. The pause is at least idleFactor times as long as the round,
+	// so that the first pass leaves the disks to clients.
 	watchPause = 5 * time.Second
-	watchSlice = watchPause / 10
+	watchSlice = 500 * time.Millisecond
+	idleFactor = 9
 	// thoroughInterval is how often the results are checked again and saved, and failed storages are retried.
 	thoroughInterval = 5 * time.Minute
 	// finalTimeout bounds the round at a stop, for which a successor may be waiting.
-	finalTimeout = 500 * time.Millisecond
+	finalTimeout = time.Second
 
 	// warningSite is the kind of the warning that the data contradicts a <site> section.
 	warningSite = "site-mismatch"
@@ -47,13 +50,13 @@ func (s *Set) Watch() io.Closer {
 func (w *watcher) run(ctx context.Context) {
 	ticker := time.NewTicker(thoroughInterval)
 	defer ticker.Stop()
-	for {
+	for pause := watchPause; ; {
 		thorough, save := true, false
 		select {
 		case <-w.set.changed:
 		case <-ticker.C:
 			save = true
-		case <-time.After(watchPause):
+		case <-time.After(pause):
 			thorough = false
 		case <-ctx.Done():
 			return
@@ -63,7 +66,9 @@ func (w *watcher) run(ctx context.Context) {
 			return
 		}
 		r.thorough, r.slice = thorough, watchSlice
-		if w.play(ctx, r); save {
+		began := time.Now()
+		w.play(ctx, r)
+		if pause = max(watchPause, idleFactor*time.Since(began)); save {
 			for _, m := range r.members {
 				r.saveSurveys(ctx, m)
 			}
@@ -73,13 +78,18 @@ func (w *watcher) run(ctx context.Context) {
 
 // play makes one round. It reports no failure: the storage has its own status, and a pack names the cause.
 func (w *watcher) play(ctx context.Context, r *round) {
+	hasUse := func(m *member) bool { return !m.options().Passive || r.sites.Declared(m.name) }
+	if !slices.ContainsFunc(r.members, hasUse) {
+		r.reportMistakes() // a reload may have removed the sites
+		return
+	}
 	if r.thorough {
 		clear(w.failed)
 		clear(w.failedNotes)
 	}
 	for _, m := range r.members {
-		if len(r.members) > 1 && !w.failed[m] {
-			w.failed[m] = r.update(ctx, m) != nil && ctx.Err() == nil
+		if len(r.members) > 1 && !w.failed[m] && ctx.Err() == nil {
+			w.failed[m] = r.tryUpdate(ctx, m) != nil && ctx.Err() == nil
 		}
 	}
 	r.reportMistakes()
@@ -91,18 +101,26 @@ func (w *watcher) play(ctx context.Context, r *round) {
 	}
 }
 
-// Close adds the last commits, because the next start may lack their storage.
+// Close never fails. It does not wait for a disk that hangs.
 func (w *watcher) Close() error {
-	w.stop()
 	ctx, cancel := context.WithTimeout(context.Background(), finalTimeout)
 	defer cancel()
+	_ = deadline.Do(ctx, abandoning(finalTimeout), func(ctx context.Context) error {
+		w.stop()
+		w.finish(ctx)
+		return nil
+	})
+	return nil
+}
+
+// finish adds the last commits, because the next start may lack their storage.
+func (w *watcher) finish(ctx context.Context) {
 	if r, err := w.set.newRound(ctx); err == nil {
 		// Only a storage outside a mirror can return as an older copy, so only its last transaction matters.
 		r.thorough = slices.ContainsFunc(r.members, func(m *member) bool { return m.mirror() == nil })
 		r.slice = finalTimeout / time.Duration(2*len(r.members))
 		w.play(ctx, r)
 	}
-	return nil
 }
 
 // reportMistakes warns on the mirror whose references contradict its declaration. For another kind of storage,

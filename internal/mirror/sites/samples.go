@@ -47,7 +47,7 @@ func (s Samples) Add(scanner *pickleref.Scanner, from storage.OID, tid storage.T
 		all := s[name]
 		at, known := slices.BinarySearchFunc(all, rank(to), func(s Sample, r uint64) int { return cmp.Compare(rank(s.To), r) })
 		if known {
-			all[at].From, all[at].TID = from, tid
+			all[at].From, all[at].TID, all[at].Class = from, tid, scanner.ForeignClass(i) // a migration may rename it
 		} else if at < maxSamples {
 			s[name] = slices.Insert(all[:min(len(all), maxSamples-1)], at, Sample{From: from, TID: tid, To: to, Class: scanner.ForeignClass(i)})
 		}
