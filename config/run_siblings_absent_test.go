@@ -157,12 +157,20 @@ func TestAPackOfAReferrerIsNoLossOfItsHistory(t *testing.T) {
 	}
 }
 
-func TestAStorageThatRefersOnlyThroughAnotherIsMissedToo(t *testing.T) {
-	const site = "<site s>\ndatabase db packed\ndatabase md middle\n"
+func TestAStorageThatRefersOnlyThroughAnotherKeepsItsObjects(t *testing.T) {
+	const site = "<site s>\ndatabase md middle\n"
 	r := newRestarts(t, durableMirror("packed"), durableMirror("middle"), durableMirror("other"), site+"database o other\n</site>\n")
 	r.put("middle", records{0: storagetest.Pickled(""), 1: referenceToOne})
 	r.put("other", records{0: strings.Replace(referenceToOne, "db", "md", 1)})
 	survivesPack(t, r.Storages["middle"])
 	r.restart(nil, durableMirror("middle"), site+"</site>\n")
+	r.wantPack(true, false)
+}
+
+// A crash may precede the survey of its first reference.
+func TestADeclaredDatabaseIsMissedBeforeItIsSeenToRefer(t *testing.T) {
+	r := newRestarts(t, durableMirror("packed"), durableMirror("other"), "<site s>\ndatabase db packed\ndatabase o other\n</site>\n")
+	r.put("other", records{0: storagetest.Pickled("")})
+	r.restart(nil)
 	r.wantPack(true, true)
 }

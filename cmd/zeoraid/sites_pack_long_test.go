@@ -26,6 +26,11 @@ func TestDiagnosesFollowTheDeclaredSites(t *testing.T) {
 	d.expect("usage -mirror files -oid 1", "reachable only from object 0x1 of storage main")
 	d.expect("pack -dry-run -mirror shop", "would drop 3 garbage objects", "!kept")
 	d.expect("verify", "refers to the missing object 0x3 in database shop")
+	// Most references of files dangle, so that they fit the shop better.
+	storagetest.Commit(t, d.mirrors["shop"], recordsByOID{9: record("")})
+	storagetest.Commit(t, d.mirrors["files"], recordsByOID{0: referenceTo("main", 9)})
+	d.expect("pack -dry-run -mirror shop", "whose objects are not in storage main, but in storage shop")
+	d.expect("verify -mirror files", "refers to the missing object 0x9 in database main")
 	d.mirrors["shop"].Close()
 	d.expect("verify", "missing object 0x3", "!not all")
 	d.expect("pack -yes -mirror files", "objects kept for storage main: 2", "!<site>")

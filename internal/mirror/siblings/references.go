@@ -44,7 +44,11 @@ const (
 func (o others) IsLocal(database string) bool { return o.sites.IsLocal(o.own.name, database) }
 
 func (o others) Has(ctx context.Context, database string, oid storage.OID, pace objgraph.Pace) (_ bool, failed error) {
+	isDeclared := o.sites.Resolve(o.own.name, database).Certain
 	for _, name := range o.resolve(database).Storages {
+		if isDeclared && !o.needs(o.member(name)) { // the equal oids of another site must not hide a loss
+			continue
+		}
 		data, err := o.member(name).load(ctx, oid)
 		if err != nil {
 			failed = err

@@ -99,20 +99,15 @@ func (r *round) remember(ctx context.Context, m *member) (*Unknown, error) {
 	})
 }
 
-// referrersOf returns the storages from which references lead to m, directly or through others. One whose
-// references are unknown counts if it may have any.
+// referrersOf returns the storages that have referred to m, or whose references are unknown. Those of its
+// declared site always count, because a crash may hide their first reference from the survey.
 func (r *round) referrersOf(m *member) []*member {
-	found := []*member{m}
-	for i := 0; i < len(found); i++ {
-		for _, other := range r.siblingsOf(m) {
-			v := r.surveyOf(other)
-			isUnknown := !v.complete || v.Unreadable && !m.view.skipUnreadable.Load()
-			if !slices.Contains(found, other) && (isUnknown || r.hasReferred(other, found[i])) {
-				found = append(found, other)
-			}
-		}
-	}
-	return found[1:]
+	return slices.DeleteFunc(r.siblingsOf(m), func(other *member) bool {
+		v := r.surveyOf(other)
+		isUnknown := !v.complete || v.Unreadable && !m.view.skipUnreadable.Load()
+		isOfItsSite := r.sites.Declared(m.name) && r.sites.Together(m.name, other.name)
+		return !isUnknown && !isOfItsSite && !r.hasReferred(other, m)
+	})
 }
 
 // updateEntry updates the entry of m among the referrers of another storage.

@@ -32,6 +32,7 @@ type round struct {
 	slice    time.Duration // if not 0, how long a survey reads each log
 
 	surveys map[*member]*survey // as the round has updated or first used them
+	lacking []*member           // the siblings one of whose own referrers may be absent
 	silent  map[*member]error   // the storages that have timed out, and are not asked again
 }
 

@@ -122,8 +122,12 @@ func (r *round) prepare(ctx context.Context) error {
 		}
 	}
 	for _, m := range r.siblingsOf(r.own) {
-		if m.notebook() != nil { // after this pack, m could no longer see that the storage has lost its history
-			_, _ = r.remember(ctx, m) // its own pack reports a failure
+		if m.notebook() == nil {
+			continue
+		}
+		// This must precede the pack, after which m could no longer see that the storage has lost its history.
+		if absent, err := r.remember(ctx, m); absent != nil || err != nil {
+			r.lacking = append(r.lacking, m)
 		}
 	}
 	absent, err := r.remember(ctx, r.own)
@@ -158,8 +162,9 @@ func (r *round) trace(ctx context.Context, through storage.TID, garbage []storag
 		if l.floor, err = m.packHorizon(ctx); err != nil {
 			return search, search.absorb(m.unavailable(ctx, err))
 		}
-		// A storage that is not read may use any object of a sibling.
-		if earlier != nil && earlier.logs[i+1].related && !slices.ContainsFunc(r.siblingsOf(m), isUnread) {
+		// A storage that is absent or not read may use any object of a sibling.
+		knowsAllUses := !slices.Contains(r.lacking, m) && !slices.ContainsFunc(r.siblingsOf(m), isUnread)
+		if earlier != nil && earlier.logs[i+1].related && knowsAllUses {
 			l.candidates = m.findGarbage(ctx, l.floor)
 		}
 		if len(l.candidates) == 0 { // only its cross-database references matter

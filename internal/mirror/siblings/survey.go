@@ -77,7 +77,7 @@ func (r *round) tryUpdate(ctx context.Context, m *member) error {
 	err := deadline.Do(ctx, policy, func(ctx context.Context) error { return detached.update(ctx, m) })
 	if errtype.Is[*deadline.AbandonedError](err) {
 		r.silent[m] = err
-	} else {
+	} else if ctx.Err() == nil { // otherwise it may be abandoned too
 		r.surveys[m] = detached.surveys[m]
 	}
 	return err

@@ -28,7 +28,8 @@ const (
 
 	// warningSite is the kind of the warning that the data contradicts a <site> section.
 	warningSite = "site-mismatch"
-	siteHint    = "correct the section according to the site's zope.conf, and reload; until then, packs keep whatever these references can mean"
+	siteHint    = "correct the section according to the site's zope.conf, and reload; until then, packs keep whatever these references can mean. " +
+		`If the section is right, the references dangle, and "zeoraid verify" lists them`
 )
 
 // watcher is the state of [Set.Watch].
