@@ -233,6 +233,9 @@ address 127.0.0.1:8180
 path STDERR
 </logfile>
 </eventlog>
+<site intranet>
+database main main
+</site>
 <raidstorage main>
 pack-schedule sun 03:00 UTC
 pack-retention 7d

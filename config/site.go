@@ -119,6 +119,9 @@ func siteChanges(from, to []Site) (changes []string) {
 
 func siteLines(all []Site) (lines []string) {
 	for _, site := range all {
+		if len(site.Databases) == 0 { // only a program can make one
+			lines = append(lines, "the empty site "+site.Name)
+		}
 		for _, d := range site.Databases {
 			lines = append(lines, fmt.Sprintf("the declaration of storage %s as database %s of site %s", d.Storage, d.Name, site.Name))
 		}
