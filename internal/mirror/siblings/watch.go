@@ -18,7 +18,7 @@ import (
 const (
 	// A round reads each log for about watchSlice. The pause is at least idleFactor times as long as the round,
 	// so that the first pass leaves the disks to clients.
-	watchPause = 5 * time.Second
+	watchPause = time.Second
 	watchSlice = 500 * time.Millisecond
 	idleFactor = 9
 	// thoroughInterval is how often the results are checked again and saved, and failed storages are retried.
