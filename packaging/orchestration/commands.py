@@ -38,6 +38,7 @@ def check_server_commands(site: Site, server: Container) -> None:
     ):
         zeoraid(line)
     require("no client" in zeoraid("disconnect 999999", 3), "disconnect does not reach the server")
+    require("not a missing referrer" in zeoraid("forget files -yes", 3), "forget does not reach the server")
     require("reachable" in zeoraid(f"undelete 127.0.0.1:8100 -oid {oid} -before {site.tid}", 2, 3), "undelete does not reach the server")
     zeoraid(f"rewind -to {tid} -yes")
     site.require_last_commit_discarded()
