@@ -95,7 +95,8 @@ func (s *Set) Opened(storages map[string]storage.Storage) {
 	r.members = nil
 	for _, name := range names {
 		m := &member{name: name, storage: storages[name], view: s.Of(name), memory: memory{lock: make(chan struct{}, 1)}}
-		if i := slices.IndexFunc(previous, func(p *member) bool { return p.storage == m.storage }); i >= 0 {
+		isSame := func(p *member) bool { return p.name == name && p.mirror() == m.mirror() } // only mirrors are reopened
+		if i := slices.IndexFunc(previous, isSame); i >= 0 {
 			m = previous[i]
 		}
 		r.members = append(r.members, m)

@@ -19,7 +19,7 @@ import (
 // maxReferences keeps the memory of a search below a gigabyte.
 const maxReferences = 4 << 20
 
-// History is a log up to a transaction. The zero value is empty.
+// History is a log up to a transaction. The zero value is empty. Log must be comparable.
 type History struct {
 	Log storage.Storage
 	End storage.TID

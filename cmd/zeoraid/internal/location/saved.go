@@ -53,7 +53,7 @@ func (l Location) openSaved(ctx context.Context) (storage.Storage, error) {
 	if err != nil {
 		return nil, cmp.Or(ctx.Err(), err)
 	}
-	return h, nil
+	return &h, nil // comparable, like any other log
 }
 
 // resolver finds the parts of a history among a Data.fs and its saved logs.
