@@ -125,7 +125,7 @@ func (s *Storage) queueBatch(ctx context.Context, txns []*txn, voted func(storag
 func (s *Storage) pace(n int) *pending {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	if len(s.queue)+n > 2*maxBatch && len(s.queue) > 0 && s.queue[0].singleSync && s.blobs.backlog() == 0 {
+	if len(s.queue)+n > 2*maxBatch && len(s.queue) > 0 && s.queue[0].singleSync && s.blobs.Backlog() == 0 {
 		return s.queue[0]
 	}
 	return nil

@@ -5,12 +5,9 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"path/filepath"
 	"slices"
-	"syscall"
 
-	"github.com/zeoraid/raidstorage/internal/disk/osfile"
-	"github.com/zeoraid/raidstorage/internal/format/blobdir"
+	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -30,7 +27,7 @@ func (p *packer) removeBlobs() error {
 	if s.blobs == nil || !mayFreeBlobs {
 		return nil
 	}
-	names, err := s.blobs.list(p.ctx)
+	names, err := s.blobs.List(p.ctx)
 	if err != nil {
 		return s.ioError("pack: list blobs", err)
 	}
@@ -46,7 +43,7 @@ func (p *packer) removeBlobs() error {
 // sweep removes the blobs among names that the storage no longer needs, and returns their number.
 // If switched is set, p reads the pre-pack file instead of the current one. If keep is set, the
 // blobs are moved to BlobDir.old where possible.
-func (p *packer) sweep(names []blobName, switched, keep bool) (n int, err error) {
+func (p *packer) sweep(names []blobstore.Name, switched, keep bool) (n int, err error) {
 	s := p.s
 	before, needed := make([]bool, len(names)), liveBlobs{names: names, marks: make([]bool, len(names)), pos: magicLen}
 	if len(names) > 0 { // otherwise neither file has to be read
@@ -79,77 +76,54 @@ func (p *packer) sweep(names []blobName, switched, keep bool) (n int, err error)
 		return 0, err
 	}
 	gone = append(gone, rolledBack...)
-	doomed := make([]blobName, len(gone))
+	doomed := make([]blobstore.Name, len(gone))
 	for i, at := range gone {
 		doomed[i] = names[at]
 	}
-	if err := s.blobs.detachLinks(p.ctx, s.blobs, doomed); err != nil {
-		return 0, s.ioError("pack: replace links to removed blobs", err)
-	}
-	if keep && (switched || len(gone) > 0) {
-		if keep, err = s.makeOldBlobs(switched); err != nil {
-			return 0, err
-		}
+	sweep, err := s.blobs.BeginSweep(p.ctx, doomed, switched, keep)
+	if err != nil {
+		return 0, err
 	}
 	total := len(gone)
-	if keep {
+	if sweep.Keeps() {
 		total += len(stay)
 	}
 	for some := range slices.Chunk(gone, blobRemoveBatch) {
-		removed, err := needed.remove(some, keep)
+		removed, err := needed.remove(sweep, some)
 		if n += removed; err != nil {
 			return n, err
 		}
 		p.sweeping.Report(int64(n), int64(total))
 	}
-	if keep {
-		err = p.linkOld(names, stay, total)
+	if sweep.Keeps() {
+		err = p.linkOld(sweep, names, stay, total)
 	}
 	return n, err
 }
 
-// makeOldBlobs creates BlobDir.old and reports whether blobs can be kept there.
-func (s *Storage) makeOldBlobs(empty bool) (bool, error) {
-	can, err := s.blobs.makeOld(empty)
-	if err != nil {
-		return false, s.ioError("pack: keep the old blobs", err)
-	}
-	if !can {
-		s.log.Warn("not keeping blobs removed by pack: the blob directory is a separate volume", "backend", s.path, "directory", s.blobs.path)
-	}
-	return can, nil
-}
-
-// linksPerSync bounds the new directories that wait to be written. Each takes a disk request, and a
-// commit's fsync may be queued behind all of them.
-const linksPerSync = 256
-
 // linkOld hard-links the remaining blobs into BlobDir.old. They are the last of total blobs.
-func (p *packer) linkOld(names []blobName, stay []int, total int) error {
+func (p *packer) linkOld(sweep *blobstore.Sweep, names []blobstore.Name, stay []int, total int) error {
 	for n, i := range stay {
 		p.sweeping.Report(int64(total-len(stay)+n), int64(total))
 		if err := p.interrupted(); err != nil {
 			return err
 		}
-		if err := p.s.blobs.discard(names[i], true, true); err != nil {
-			return p.s.ioError("pack: keep a blob", err)
-		}
-		if d := p.s.blobs; d.sync && (n+1)%linksPerSync == 0 {
-			d.bulk.writeBack(d.path)
+		if err := sweep.LinkOld(names[i]); err != nil {
+			return err
 		}
 	}
 	return nil
 }
 
 // markBlob sets marks[i] if names[i] belongs to rec.
-func markBlob(names []blobName, marks []bool, rec recordHeader) {
-	if i, found := slices.BinarySearchFunc(names, blobName{rec.oid, rec.tid}, compareNames); found {
+func markBlob(names []blobstore.Name, marks []bool, rec recordHeader) {
+	if i, found := slices.BinarySearchFunc(names, blobstore.Name{OID: rec.oid, TID: rec.tid}, blobstore.Compare); found {
 		marks[i] = true
 	}
 }
 
 // markBefore marks the blobs whose records are in the pre-pack file.
-func (p *packer) markBefore(names []blobName, marks []bool) error {
+func (p *packer) markBefore(names []blobstore.Name, marks []bool) error {
 	p.rewind()
 	_, err := p.transactions(magicLen, p.end, func(h txnHeader) (bool, error) {
 		return true, p.records(h, func(rec recordHeader) error {
@@ -161,7 +135,7 @@ func (p *packer) markBefore(names []blobName, marks []bool) error {
 }
 
 // markBlobs marks the blobs whose records are in the log at or after pos.
-func (r *logReader) markBlobs(pos int64, names []blobName, marks []bool) error {
+func (r *logReader) markBlobs(pos int64, names []blobstore.Name, marks []bool) error {
 	for pos < r.end {
 		h, err := r.header(pos)
 		if err != nil {
@@ -178,83 +152,12 @@ func (r *logReader) markBlobs(pos int64, names []blobName, marks []bool) error {
 	return nil
 }
 
-// old returns the directory that keeps the blobs that a pack removes.
-func (d *blobDir) old() *blobDir {
-	return &blobDir{path: d.path + oldSuffix, layout: d.layout, sync: d.sync, mkdirLock: make(chan struct{}, 1), syncFile: d.syncFile}
-}
-
-// makeOld creates the directory for the blobs that a pack removes. If empty is set, it first
-// deletes those of the previous pack. It returns false if the blob directory is a separate volume:
-// the blobs would have to be copied, which could fill another, possibly small, disk.
-func (d *blobDir) makeOld(empty bool) (bool, error) {
-	old := d.old()
-	var err error
-	if empty {
-		err = os.RemoveAll(old.path)
-	}
-	made := !exists(old.path)
-	if err == nil && made {
-		if err = os.Mkdir(old.path, d.mode()); err == nil {
-			err = d.chown(old.path)
-		}
-	}
-	if osfile.IsDenied(err) {
-		return false, nil
-	}
-	if err == nil && made {
-		err = old.writeMarker(blobdir.Marker, old.layout)
-	}
-	if err != nil {
-		return false, err
-	}
-	probe := filepath.Join(old.path, blobTempPrefix+blobTempSuffix)
-	if err := os.Link(filepath.Join(d.path, blobIDFile), probe); !errors.Is(err, syscall.EXDEV) {
-		return true, ignoreMissing(os.Remove(probe))
-	}
-	if made {
-		err = os.RemoveAll(old.path)
-	}
-	return false, err
-}
-
-// discard removes a blob unless it is needed. If keep is set, it moves the blob to the old
-// directory instead, or links it there if it is needed. Blobs on another file system are not kept;
-// see makeOld.
-func (d *blobDir) discard(name blobName, needed, keep bool) error {
-	from := d.file(name.oid, name.tid)
-	if keep {
-		old := d.old()
-		old.sync = false // a crash may lose these discarded blobs
-		to := old.file(name.oid, name.tid)
-		if err := old.makeDir(filepath.Dir(to), 0o777); err != nil {
-			return err
-		}
-		if needed {
-			if err := os.Link(from, to); err == nil || errors.Is(err, syscall.EXDEV) {
-				return nil
-			}
-			return ignoreMissing(d.link(from, to))
-		}
-		if err := os.Rename(from, to); err != nil && !errors.Is(err, syscall.EXDEV) {
-			return ignoreMissing(err)
-		}
-	}
-	if needed {
-		return nil
-	}
-	if err := ignoreMissing(os.Remove(from)); err != nil {
-		return err
-	}
-	d.removeEmpty(name.oid)
-	return nil
-}
-
 // liveBlobs tracks which of a set of blobs the log refers to. An unused blob can become live again,
 // because a recovery restores transactions that the file had before. Votes install blobs under the
 // commit lock, so a blob is checked again under that lock before it is removed.
 type liveBlobs struct {
 	r     *logReader
-	names []blobName // sorted by oid and tid
+	names []blobstore.Name // sorted by oid and tid
 	marks []bool
 	pos   int64 // end of the part of the log that has been read
 }
@@ -287,8 +190,8 @@ func (b *liveBlobs) catchUp() error {
 }
 
 // remove removes the blobs at the given indexes of names if they are still unused, and returns
-// their number. See discard for keep.
-func (b *liveBlobs) remove(places []int, keep bool) (n int, err error) {
+// their number.
+func (b *liveBlobs) remove(sweep *blobstore.Sweep, places []int) (n int, err error) {
 	if err := b.catchUp(); err != nil { // leaves little to read under the commit lock
 		return 0, err
 	}
@@ -305,8 +208,8 @@ func (b *liveBlobs) remove(places []int, keep bool) (n int, err error) {
 		return 0, err
 	}
 	for _, i := range places {
-		if err := s.blobs.discard(b.names[i], b.marks[i], keep); err != nil {
-			return n, s.ioError("pack: remove blob", err)
+		if err := sweep.Remove(b.names[i], b.marks[i]); err != nil {
+			return n, err
 		}
 		if !b.marks[i] {
 			n++
@@ -333,13 +236,13 @@ func (s *Storage) ownsBlobDir() bool {
 
 // rolledBack filters unknown, the indexes in names of blobs without a record, down to the blobs of
 // rolled-back transactions.
-func (p *packer) rolledBack(names []blobName, unknown []int) ([]int, error) {
+func (p *packer) rolledBack(names []blobstore.Name, unknown []int) ([]int, error) {
 	if !p.rollbacks || len(unknown) == 0 {
 		return nil, nil
 	}
 	tids := make([]storage.TID, len(unknown))
 	for i, at := range unknown {
-		tids[i] = names[at].tid
+		tids[i] = names[at].TID
 	}
 	slices.Sort(tids)
 	tids = slices.Compact(tids)
@@ -361,12 +264,12 @@ func (p *packer) rolledBack(names []blobName, unknown []int) ([]int, error) {
 	}
 	if len(unknown) == len(names) || len(borders) >= maxRollbacks {
 		p.s.log.Warn("keeping orphaned blobs: they may belong to another database", "backend", p.s.path,
-			"directory", p.s.blobs.path, "blobs", len(unknown),
-			"hint", "to list them, run: "+cmdline.Build("fs", "check", "-live", "-blob-dir", cmdline.Path(p.s.blobs.path), cmdline.Path(p.s.path)))
+			"directory", p.s.blobs.Dir(), "blobs", len(unknown),
+			"hint", "to list them, run: "+cmdline.Build("fs", "check", "-live", "-blob-dir", cmdline.Path(p.s.blobs.Dir()), cmdline.Path(p.s.path)))
 		return nil, nil
 	}
 	gone := slices.DeleteFunc(unknown, func(i int) bool {
-		tid := names[i].tid
+		tid := names[i].TID
 		predatesLog := tid < first
 		isBeyondPack := tid > p.through && p.through < p.last
 		return logged[tid] || predatesLog || isBeyondPack
@@ -513,7 +416,7 @@ func (s *Storage) sweepOldFile(ctx context.Context, old string) (n int, err erro
 	}
 	p := &packer{s: s, ctx: ctx, f: f, w: window{r: f, buf: make([]byte, packBuffer)}}
 	p.grow(info.Size())
-	names, err := s.blobs.list(ctx)
+	names, err := s.blobs.List(ctx)
 	if err != nil {
 		return 0, err
 	}

@@ -6,11 +6,10 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
-	"path/filepath"
 	"slices"
 
+	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
 	"github.com/zeoraid/raidstorage/internal/base/readers"
-	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 	"github.com/zeoraid/raidstorage/internal/format/oidindex"
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
 	"github.com/zeoraid/raidstorage/storage"
@@ -37,7 +36,7 @@ func Check(ctx context.Context, path string, opts InspectOptions) (report *Repor
 		if blobs, err = listBlobs(ctx, opts.BlobDir, opts.Live); err != nil {
 			return nil, err
 		}
-		opts.BlobFile = blobs.dir.file
+		opts.BlobFile = blobs.Path
 	}
 	in, err := inspect(path, opts)
 	if err != nil {
@@ -54,7 +53,7 @@ func Check(ctx context.Context, path string, opts InspectOptions) (report *Repor
 			return &in.report, err
 		}
 		if blobs != nil {
-			c.temps = append(c.temps, blobs.temps...)
+			c.temps = append(c.temps, blobs.Temps...)
 		}
 	}
 	switch {
@@ -304,11 +303,9 @@ func (c *checker) checkContent(ctx context.Context, it *recordSpan, p *segment) 
 			c.reportSpan(it, p, kindPickle, err.Error())
 		}
 	}
-	if c.opts.BlobFile != nil && needsBlob(c.data, it.oid, it.tid, c.opts.BlobFile) {
-		if path := c.opts.BlobFile(it.oid, it.tid); path != "" {
-			if _, err := os.Stat(path); err != nil {
-				c.reportSpan(it, p, kindBlob, "blob file is missing: "+err.Error())
-			}
+	if files := blobstore.Locator(c.opts.BlobFile); files != nil && files.Needs(it.oid, it.tid, c.data) {
+		if err := files.Stat(it.oid, it.tid); err != nil {
+			c.reportSpan(it, p, kindBlob, "blob file is missing: "+err.Error())
 		}
 	}
 	return nil
@@ -381,51 +378,21 @@ func (c *checker) compareIndex(pos int64) {
 }
 
 // blobCheck finds orphaned files in a blob directory. A crash leaves a few harmless ones (see
-// blob.go), but many or old orphans may indicate a problem. The directory is listed before the log
+// blobstore), but many or old orphans may indicate a problem. The directory is listed before the log
 // is read, so that the blobs of later transactions are not mistaken for orphans.
 type blobCheck struct {
-	dir   *blobDir
-	names []blobName // sorted
-	used  []bool
-	temps []string // paths of temporary files
+	*blobstore.Listing
+	used []bool // by index in Names
 }
 
 // listBlobs lists the blob directory at path. If live is set, temporary files may be in use and are
 // ignored.
 func listBlobs(ctx context.Context, path string, live bool) (*blobCheck, error) {
-	dir, err := openBlobDir(path, true, false)
+	listing, err := blobstore.List(ctx, path, live)
 	if err != nil {
 		return nil, err
 	}
-	b := &blobCheck{dir: dir}
-	if !live {
-		if b.temps, err = dir.temps(); err != nil {
-			return nil, err
-		}
-	}
-	if b.names, err = dir.list(ctx); err != nil {
-		return nil, err
-	}
-	b.used = make([]bool, len(b.names))
-	return b, nil
-}
-
-// temps returns the paths of the directory's temporary files, including Python's.
-func (d *blobDir) temps() (paths []string, err error) {
-	entries, err := os.ReadDir(d.temp())
-	if ignoreMissing(err) != nil {
-		return nil, err
-	}
-	for _, e := range entries {
-		paths = append(paths, filepath.Join(d.temp(), e.Name()))
-	}
-	marker := filepath.Join(d.path, blobdir.Marker+blobTempSuffix)
-	if _, err := os.Lstat(marker); err == nil {
-		paths = append(paths, marker)
-	} else if !isMissing(err) {
-		return nil, err
-	}
-	return paths, nil
+	return &blobCheck{listing, make([]bool, len(listing.Names))}, nil
 }
 
 // dataTemps returns the temporary files of a pack or an index save that exist next to the data file
@@ -445,7 +412,7 @@ func dataTemps(path string) (paths []string, err error) {
 // use marks the blob of rec as used, unless rec is a deletion.
 func (b *blobCheck) use(rec recordHeader) {
 	if b != nil && (rec.size > 0 || rec.back != 0) {
-		markBlob(b.names, b.used, rec)
+		markBlob(b.Names, b.used, rec)
 	}
 }
 
@@ -462,19 +429,18 @@ func (c *checker) reportLeftovers(ctx context.Context, last storage.TID) error {
 	if c.report.LostBytes > 0 {
 		reason += "; the record may be in the damaged part of the file"
 	}
-	for i, name := range b.names {
-		if b.used[i] || c.opts.Live && name.tid > last {
+	for i, name := range b.Names {
+		if b.used[i] || c.opts.Live && name.TID > last {
 			continue
 		}
 		if err := ctx.Err(); err != nil {
 			return err
 		}
-		path := b.dir.file(name.oid, name.tid)
-		if _, err := os.Lstat(path); isMissing(err) {
+		if b.IsGone(name) {
 			continue // removed meanwhile by an abort or a pack
 		}
-		c.warn(Finding{Kind: kindOrphan, Offset: -1, OID: name.oid, Object: true, TID: name.tid,
-			Text: fmt.Sprintf("orphaned blob file %s: %s", path, reason)})
+		c.warn(Finding{Kind: kindOrphan, Offset: -1, OID: name.OID, Object: true, TID: name.TID,
+			Text: fmt.Sprintf("orphaned blob file %s: %s", b.Path(name.OID, name.TID), reason)})
 	}
 	return nil
 }

@@ -17,7 +17,7 @@ func (s *Storage) offerRescue(ctx context.Context) {
 	}
 	offer := rescue.Source{Path: mounts.Resolve(s.path), Log: s.log, Closed: s.done, Deleted: s.deletedFile}
 	if s.blobs != nil {
-		offer.BlobDir = mounts.Resolve(s.blobs.path)
+		offer.BlobDir = mounts.Resolve(s.blobs.Dir())
 	}
 	rescue.Offer(ctx, offer)
 }

@@ -17,6 +17,10 @@ import (
 
 var _ storage.RoomTeller = (*Storage)(nil)
 
+// countPause is the ratio of pauses to work while blobs are measured. That stats every file, and there may
+// be millions on a slow, shared disk.
+const countPause = 4
+
 // Room returns the disk usage and free space. It implements [storage.RoomTeller]. Close
 // does not wait for a call to Room, so that a hung disk cannot block it.
 func (s *Storage) Room(ctx context.Context, countBlobs bool) (storage.Room, error) {
@@ -29,7 +33,7 @@ func (s *Storage) Room(ctx context.Context, countBlobs bool) (storage.Room, erro
 	if s.blobs == nil {
 		room.Blobs = 0
 	} else {
-		paths = append(paths, s.blobs.path)
+		paths = append(paths, s.blobs.Dir())
 	}
 	if err := leastFreeSpace(&room, paths, osfile.DiskSpace); err != nil {
 		return storage.Room{}, err
@@ -45,11 +49,10 @@ func (s *Storage) Room(ctx context.Context, countBlobs bool) (storage.Room, erro
 		room.OldFiles = s.oldFiles.List(ctx)
 		return room, nil
 	}
-	room.OldFiles = s.oldFiles.Measure(ctx, func(took time.Duration) {
-		_ = backoff.Sleep(ctx, countPause*took) // Measure checks ctx
-	})
+	pause := func(worked time.Duration) { _ = backoff.Sleep(ctx, countPause*worked) } // its callers check ctx
+	room.OldFiles = s.oldFiles.Measure(ctx, pause)
 	if s.blobs != nil {
-		room.Blobs, err = s.blobs.totalSize(ctx)
+		room.Blobs, err = s.blobs.TotalSize(ctx, pause)
 	}
 	return room, err
 }
@@ -103,36 +106,4 @@ func explainNoSpace(err error, count func(path string) (free, total int64)) erro
 		return fmt.Errorf("%w (the file system is out of inodes)", err)
 	}
 	return err
-}
-
-// Measuring blobs stats every file, and there may be millions on a slow, shared disk. After each
-// countSlice of work, totalSize pauses countPause times as long.
-const (
-	countSlice = 10 * time.Millisecond
-	countPause = 4
-)
-
-// totalSize returns the size of all blobs, ignoring those that are removed concurrently.
-func (d *blobDir) totalSize(ctx context.Context) (total int64, err error) {
-	start := time.Now()
-	for name, err := range d.all() {
-		if err == nil {
-			err = ctx.Err()
-		}
-		if err != nil {
-			return 0, err
-		}
-		if took := time.Since(start); took > countSlice {
-			_ = backoff.Sleep(ctx, countPause*took) // the next round checks ctx
-			start = time.Now()
-		}
-		info, err := os.Lstat(d.file(name.oid, name.tid))
-		if ignoreMissing(err) != nil {
-			return 0, err
-		}
-		if err == nil {
-			total += info.Size()
-		}
-	}
-	return total, nil
 }

@@ -3,7 +3,6 @@ package filestorage
 import (
 	"context"
 	"io"
-	"os"
 	"sync/atomic"
 
 	"github.com/zeoraid/raidstorage/internal/format/oidindex"
@@ -145,12 +144,6 @@ func (l *SeekIndex) Around(from storage.TID, start, end int64) (front, back int6
 func ExplainNoSpace(err error, free int64) error {
 	return explainNoSpace(err, func(string) (int64, int64) { return free, 1000 })
 }
-
-// SetBlobSync replaces the fsync of blob files and directories. The storage must not be in use.
-func SetBlobSync(s *Storage, sync func(*os.File) error) { s.blobs.syncFile = sync }
-
-// CopyBlob copies a blob file, as on a file system without hard links.
-func CopyBlob(s *Storage, from, to string) error { return s.blobs.copyFile(from, to) }
 
 // DirOps is the set of directory operations that Pack uses.
 type DirOps = dirOps

@@ -138,7 +138,4 @@ func ignoreMissing(err error) error {
 }
 
 // Default permissions. Files next to an existing data file inherit its permissions instead.
-const (
-	privateFile = 0o600
-	privateDir  = 0o700
-)
+const privateFile = 0o600

@@ -34,13 +34,13 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/disk/olddata"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/oidindex"
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
-	"github.com/zeoraid/raidstorage/internal/format/savedlog"
 	"github.com/zeoraid/raidstorage/internal/mirror/recordcache"
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 	"github.com/zeoraid/raidstorage/storage"
@@ -125,17 +125,15 @@ type Storage struct {
 	txLink                 // for View and Transact
 	stamper txlink.Stamper // renewed under mu whenever f is replaced or truncated, and after a repair
 
-	savedBlobs atomic.Pointer[savedlog.Blobs] // see findSavedBlobs
-
 	path     string
 	realPath string // path with a symbolic link resolved, so that a pack keeps the link
 	readOnly bool
 	sync     bool
 	clock    func() time.Time
 	log      *slog.Logger
-	f        *source  // replaced only with commit and mu held
-	lock     *os.File // nil if read-only
-	blobs    *blobDir // nil if there is no blob directory
+	f        *source          // replaced only with commit and mu held
+	lock     *os.File         // nil if read-only
+	blobs    *blobstore.Store // nil if there is no blob directory
 	repaired *Repair
 	oldFiles *olddata.Lister
 	onDamage func(tid uint64) // see checksum.WithReporter; may be nil
@@ -144,29 +142,26 @@ type Storage struct {
 	packInterrupted bool
 
 	// For reads; see read_disk.go.
-	disk, blobDisk *diskguard.Guard
-	readTimeout    func() time.Duration // returns 0 if there is none
-	records        *recordcache.Cache   // shared by the backends of a mirror, or nil
-	parkedFilter   atomic.Pointer[logFilter]
+	disk         *diskguard.Guard
+	readTimeout  func() time.Duration // returns 0 if there is none
+	records      *recordcache.Cache   // shared by the backends of a mirror, or nil
+	parkedFilter atomic.Pointer[logFilter]
 
 	// commit is the commit lock, held from a transaction's vote to its finish or abort. Like the
 	// other locks that are held across I/O, it is a channel with one slot.
-	commit       chan struct{}
-	writer       *offsetWriter // guarded by commit
-	headers      window        // for stateOf; guarded by commit
-	orphanFilter *blobFilter   // for removeOrphan; guarded by commit
-	copying      bool          // see copyingSuffix; guarded by commit
-	packing      chan struct{} // lock held during a pack or a repair
-	staged       *stagedPack   // guarded by packing; Close uses it after all calls have returned
-	dir          dirOps
-	dropOld      bool
-	references   pickleref.Finder // nil if records are pickles
-	// blobsMissed is the Missed field of storage.BlobPlace.
-	blobsMissed bool
-	closing     chan struct{} // closed by Close, to wake goroutines that wait for a lock
-	syncing     chan struct{} // lock held by the goroutine that runs group commit rounds
-	contended   bool          // whether other commits overlapped the last fsync; guarded by syncing
-	delay       delayPolicy   // guarded by syncing
+	commit     chan struct{}
+	writer     *offsetWriter // guarded by commit
+	headers    window        // for stateOf; guarded by commit
+	copying    bool          // see copyingSuffix; guarded by commit
+	packing    chan struct{} // lock held during a pack or a repair
+	staged     *stagedPack   // guarded by packing; Close uses it after all calls have returned
+	dir        dirOps
+	dropOld    bool
+	references pickleref.Finder // nil if records are pickles
+	closing    chan struct{}    // closed by Close, to wake goroutines that wait for a lock
+	syncing    chan struct{}    // lock held by the goroutine that runs group commit rounds
+	contended  bool             // whether other commits overlapped the last fsync; guarded by syncing
+	delay      delayPolicy      // guarded by syncing
 
 	reserved  reserved
 	spare     spareSpace
@@ -196,8 +191,6 @@ type Storage struct {
 	truncations atomic.Uint64
 	// breaks counts the truncations and, in a read-only storage, the reloads; see loadhint.Head.
 	breaks atomic.Uint64
-	// blobRepairs counts the blobs that were installed for earlier transactions.
-	blobRepairs atomic.Uint64
 	// inventories lists the open inventories. It is replaced under mu, and never modified.
 	inventories atomic.Pointer[[]*fileInventory]
 
@@ -336,6 +329,7 @@ func (s *Storage) Close() error {
 	}
 	s.closed = true
 	s.mu.Unlock()
+	s.blobs.Stop()
 	close(s.closing)
 	s.disk.Stop() // a mirror that has dropped this backend repeats the reads elsewhere
 	s.calls.Wait()
@@ -349,7 +343,7 @@ func (s *Storage) Close() error {
 	}
 	// A mirror limits the storages that are still closing, and thereby the abandoned reads.
 	s.disk.Wait()
-	s.blobDisk.Wait()
+	s.blobs.Wait()
 	// From here on, Close has exclusive access, because all calls are refused.
 	defer close(s.done)
 	s.closeErr = s.release()
@@ -394,11 +388,7 @@ func (s *Storage) release() error {
 			}
 		}
 	}
-	if !s.readOnly && s.blobs != nil {
-		errs = append(errs, s.blobs.removeTemps()) // left by open transactions
-		_ = s.blobs.syncDeferred()                 // only aborted transactions have left any
-		s.blobs.bulk.close()
-	}
+	errs = append(errs, s.blobs.Close())
 	for src := range s.replaced {
 		errs = append(errs, src.close())
 	}

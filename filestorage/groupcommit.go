@@ -92,7 +92,7 @@ func (s *Storage) enqueue(p *pending) (wait *pending, err error) {
 	if err := s.writableLocked(); err != nil {
 		return nil, err // an earlier round has failed
 	}
-	s.blobs.nameLater(p)
+	s.blobs.Finish(p.t.blobs)
 	// A deferred transaction must not become visible before its predecessors.
 	p.published = p.t.meta.Deferred && s.end == s.tail
 	s.queue = append(s.queue, p)
@@ -192,7 +192,7 @@ func (s *Storage) batchLocked() int {
 
 // syncBatch writes the statuses of batch and fsyncs the file.
 func (s *Storage) syncBatch(batch []*pending) error {
-	if err := s.blobs.syncDeferred(); err != nil { // rule G9
+	if err := s.blobs.SyncDeferred(); err != nil { // rule G9
 		return s.ioError("finish: fsync blobs", err)
 	}
 	if err := s.writeStatuses(batch); err != nil {
@@ -257,7 +257,7 @@ func (s *Storage) Flush(ctx context.Context) error {
 	}
 	defer func() { <-s.commit }()
 	if s.blobs != nil {
-		s.blobs.bulk.flushed()
+		s.blobs.Flushed()
 	}
 	err := s.writable()
 	if err == nil {
@@ -311,7 +311,7 @@ func (s *Storage) scheduleFlushLocked(p *pending) (wait *pending) {
 		s.flushing = true
 		s.calls.Go(s.flushDeferred) // returns when no round is due
 	}
-	if s.blobs.backlog() >= maxBlobBytes {
+	if s.blobs.Backlog() >= maxBlobBytes {
 		return p
 	}
 	if len(s.queue) >= maxDeferred || p.next-s.queue[0].pos >= maxDeferredBytes {
@@ -325,7 +325,7 @@ func (s *Storage) scheduleFlushLocked(p *pending) (wait *pending) {
 func (s *Storage) shouldFlushLocked() bool {
 	n := len(s.queue)
 	return s.synced > 0 || n-s.synced >= s.flushAfter || n > s.synced &&
-		(s.tail-s.queue[s.synced].pos >= flushAfterBytes || s.blobs.backlog() >= flushAfterBlobBytes)
+		(s.tail-s.queue[s.synced].pos >= flushAfterBytes || s.blobs.Backlog() >= flushAfterBlobBytes)
 }
 
 // flushDeferred runs rounds for as long as they are due.

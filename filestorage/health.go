@@ -8,12 +8,10 @@ import (
 	"io"
 	"io/fs"
 	"os"
-	"path/filepath"
 	"syscall"
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
-	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -24,12 +22,7 @@ var (
 
 // BlobPlace returns the location of the blob directory. It implements
 // [storage.BlobsBeside].
-func (s *Storage) BlobPlace() (p storage.BlobPlace) {
-	if s.blobs != nil {
-		p = storage.BlobPlace{ID: s.blobs.id, Used: !s.blobs.isNew, Missed: s.blobsMissed}
-	}
-	return p
-}
+func (s *Storage) BlobPlace() (p storage.BlobPlace) { return s.blobs.Place() }
 
 // Check verifies that the path still refers to the open file, that the file still ends as
 // expected, and that its disk and the blob directory are still present. It implements
@@ -69,23 +62,7 @@ func (s *Storage) Check(ctx context.Context) error {
 		return s.ioError("check", err)
 	}
 	if s.blobs != nil {
-		return s.probeBlobDisk()
-	}
-	return nil
-}
-
-// probeBlobDisk checks that the blob directory is present, and that its disk responds and is writable.
-func (s *Storage) probeBlobDisk() error {
-	// A change of the owner tends to hit all replicas at once, and they can still commit what has no blobs.
-	if !s.blobs.isPresent() && !s.blobs.isForbidden() {
-		return fmt.Errorf("storage %s: the blob directory %s is missing or its disk is not mounted", s.path, s.blobs.path)
-	}
-	marker := filepath.Join(s.blobs.path, blobdir.Marker)
-	if _, err := osfile.ReadUncached(marker, 1); errors.Is(err, syscall.EIO) { // an old directory has no marker
-		return s.ioError("check", err)
-	}
-	if !s.readOnly && osfile.OnReadOnlyDisk(marker) {
-		return s.ioError("check", &fs.PathError{Op: "write", Path: s.blobs.path, Err: syscall.EROFS})
+		return s.blobs.Probe()
 	}
 	return nil
 }

@@ -24,7 +24,7 @@ func (r *logReader) yieldIntact(batch []storage.Record, h txnHeader, yield func(
 	}
 	filter := r.filterAt(h.pos)
 	for _, rec := range batch {
-		if rec.OpenBlob == nil && rec.Data != nil && filter != nil && filter.covers(rec.OID) && !filter.excludes(rec.OID) {
+		if rec.OpenBlob == nil && rec.Data != nil && filter.Includes(rec.OID) {
 			loadhint.BlobDoubtOf(r.ctx).Report(uint64(rec.OID), uint64(rec.TID))
 		}
 		if !yield(rec, nil) {

@@ -7,12 +7,12 @@ import (
 	"io/fs"
 	"log/slog"
 	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"syscall"
 	"time"
 
+	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/disk/olddata"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
@@ -88,17 +88,7 @@ func openWith(ctx context.Context, path string, opts Options, wrap func(file) fi
 		s.recoverJournal()
 	}
 	if err == nil && opts.BlobDir != "" {
-		s.blobs, err = openBlobDir(opts.BlobDir, s.readOnly, s.sync)
-		s.orphanFilter = newBlobFilter(s.blobs)
-		s.findSavedBlobs()
-		s.blobsMissed = err == nil && s.blobs.isNew && s.tail > magicLen
-		if err == nil && s.blobs.id == "" && !s.readOnly && storage.MustExist(ctx) {
-			// A mirror recognizes a replaced directory by its id (rule S12).
-			err = s.blobs.initialize(true)
-		}
-		if err == nil {
-			err = s.unifyLayout(ctx)
-		}
+		err = s.openBlobs(ctx, opts.BlobDir, s.tail > magicLen)
 	}
 	if err == nil {
 		if s.readOnly {
@@ -141,13 +131,13 @@ func newStorage(path string, opts Options) *Storage {
 		saveAfter: opts.SaveIndexAfter, saveDue: make(chan struct{}, 1), renaming: make(chan struct{}, 1),
 		spills: make(map[*spill]struct{}), replaced: make(map[*source]struct{}), queuedAt: make(map[storage.OID]int64),
 		index: oidindex.New(), end: magicLen, tail: magicLen,
-		disk: diskguard.New(path), blobDisk: diskguard.New(opts.BlobDir), readTimeout: diskguard.NoTimeout,
+		disk: diskguard.New(path), readTimeout: diskguard.NoTimeout,
 	}
 	if !s.readOnly { // otherwise another process may pack the file, and remove its blobs
 		s.stamper.Renew()
 		txlink.SetStamp(&s.txLink, s.stamper.Stamp)
 		txlink.SetPrompt(&s.txLink, s) // rule D2
-		txlink.SetSavedBlobs(&s.txLink, func(from uint64) []string { return s.savedBlobDirs(storage.TID(from)) })
+		txlink.SetSavedBlobs(&s.txLink, func(from uint64) []string { return s.blobs.SavedDirs(storage.TID(from)) })
 	}
 	txlink.SetCopier(&s.txLink, s)
 	txlink.SetCertifier(&s.txLink, certifier{s})
@@ -387,8 +377,7 @@ func createWithUmask(path string, opts Options) error {
 	if opts.BlobDir == "" {
 		return nil
 	}
-	d := blobDir{path: filepath.Clean(opts.BlobDir), sync: opts.Durability == Sync, syncFile: (*os.File).Sync}
-	return d.makeDir(d.path, 0o777)
+	return blobstore.CreateWithUmask(opts.BlobDir, opts.Durability == Sync)
 }
 
 var _ storage.Python2Holder = (*Storage)(nil)

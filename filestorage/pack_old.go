@@ -2,10 +2,7 @@ package filestorage
 
 import (
 	"context"
-	"os"
-	"path/filepath"
 
-	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/disk/olddata"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -38,32 +35,7 @@ func (p *packer) removeOld() error {
 	if s.blobs == nil {
 		return nil
 	}
-	old := s.blobs.old().path
-	if err := p.removeTree(old); err != nil {
-		if err := p.interrupted(); err != nil {
-			return err
-		}
-		// Another user may own some of them, which must not prevent packs.
-		s.log.Warn("failed to remove the blobs of the previous pack", "backend", s.path, "directory", old, "err", err)
-	}
-	return nil
-}
-
-// removeTree is os.RemoveAll for a tree that is too large to be removed without interruption.
-func (p *packer) removeTree(path string) error {
-	if err := p.interrupted(); err != nil {
-		return err
-	}
-	deadline.Report(p.ctx)
-	if info, err := os.Lstat(path); err == nil && info.IsDir() {
-		entries, _ := os.ReadDir(path) // RemoveAll reports the error
-		for _, e := range entries {
-			if e.IsDir() && p.removeTree(filepath.Join(path, e.Name())) != nil && p.interrupted() != nil {
-				return p.interrupted()
-			}
-		}
-	}
-	return os.RemoveAll(path)
+	return s.blobs.RemoveOld(p.ctx, p.interrupted)
 }
 
 // repeatsInVain reports whether p repeats a pack that has left an old file, and would free nothing.

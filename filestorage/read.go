@@ -7,6 +7,7 @@ import (
 	"iter"
 	"slices"
 
+	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/mirror/recordcache"
@@ -242,10 +243,10 @@ func (s *Storage) oidsFrom(from storage.OID, oids []storage.OID) ([]storage.OID,
 	return oids, nil
 }
 
-// recordFilter guards a blobFilter against records that are newer than it.
+// recordFilter guards a blobstore.Filter against records that are newer than it.
 type recordFilter struct {
 	s           *Storage
-	filter      *blobFilter
+	filter      *blobstore.Filter
 	last        storage.TID // last tid when the filter was created
 	truncations uint64
 	blobRepairs uint64
@@ -255,16 +256,16 @@ type recordFilter struct {
 func (s *Storage) newRecordFilter() recordFilter {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	return recordFilter{s, newBlobFilter(s.blobs), s.last, s.truncations.Load(), s.blobRepairs.Load(), filterAfter}
+	return recordFilter{s, s.blobs.NewFilter(), s.last, s.truncations.Load(), s.blobs.Repairs(), filterAfter}
 }
 
 // filterAfter saves callers that want only a few records from reading directories.
 const filterAfter = 8
 
 // of returns the filter that applies to rec, or nil if the filter may be outdated.
-func (r *recordFilter) of(rec *storage.Record) *blobFilter {
+func (r *recordFilter) of(rec *storage.Record) *blobstore.Filter {
 	r.skip--
-	if r.skip >= 0 || rec.TID > r.last || r.s.truncations.Load() != r.truncations || r.s.blobRepairs.Load() != r.blobRepairs {
+	if r.skip >= 0 || rec.TID > r.last || r.s.truncations.Load() != r.truncations || r.s.blobs.Repairs() != r.blobRepairs {
 		return nil
 	}
 	return r.filter

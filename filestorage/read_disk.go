@@ -8,7 +8,6 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
-	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 )
 
@@ -109,12 +108,4 @@ type guardedFile struct {
 
 func (g guardedFile) ReadAt(b []byte, off int64) (int, error) {
 	return g.s.disk.ReadAt(g.ctx, g.s.readTimeout(), g.f, b, off)
-}
-
-// onBlobDisk runs fn, which only reads the blob directory, as [diskguard.Call] does.
-func onBlobDisk[T any](ctx context.Context, s *Storage, fn func() (T, error), discard func(T)) (T, error) {
-	if s.readOnly {
-		return fn()
-	}
-	return diskguard.Call(ctx, s.blobDisk, s.readTimeout(), fn, discard)
 }

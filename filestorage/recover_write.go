@@ -3,15 +3,11 @@ package filestorage
 import (
 	"context"
 	"encoding/binary"
-	"errors"
 	"io"
-	"io/fs"
-	"os"
 	"slices"
 	"sort"
 
-	"github.com/zeoraid/raidstorage/internal/disk/osfile"
-	"github.com/zeoraid/raidstorage/internal/format/blobdir"
+	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
 	"github.com/zeoraid/raidstorage/internal/format/oidindex"
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
 	"github.com/zeoraid/raidstorage/storage"
@@ -270,17 +266,15 @@ func (s *salvager) movedTo(pos int64) int64 {
 
 // blobSalvage transfers blobs to a new directory.
 type blobSalvage struct {
-	file    func(storage.OID, storage.TID) string // returns the old path of a blob
-	filter  *blobFilter
-	fresh   *blobDir
+	*blobstore.Salvage
 	pending []salvagedBlob // blobs of the transaction being written
 }
 
 // salvagedBlob is the blob of a copied record.
 type salvagedBlob struct {
-	blobName
-	from    string // empty if the blob is missing
-	missing Finding
+	name    blobstore.Name
+	from    storage.TID // names the file in the old directory
+	missing *Finding    // set if there is no such file
 }
 
 // newBlobSalvage creates opts.FreshBlobDir with the layout of the old directory. It returns nil if
@@ -289,50 +283,11 @@ func newBlobSalvage(opts *InspectOptions) (*blobSalvage, error) {
 	if opts.FreshBlobDir == "" && opts.BlobDir == "" && opts.BlobFile == nil {
 		return nil, nil
 	}
-	invalid := func(reason string) error { return &storage.InvalidError{Op: "recover", Reason: reason} }
-	if opts.FreshBlobDir == "" {
-		return nil, invalid("no blob directory was given for the new file")
-	}
-	b := &blobSalvage{file: opts.BlobFile}
-	lawn := false
-	if opts.BlobDir != "" {
-		old, err := openBlobDir(opts.BlobDir, true, false)
-		if err != nil {
-			return nil, err
-		}
-		b.file, b.filter, lawn = old.file, newBlobFilter(old), old.isLawn()
-	}
-	if b.file == nil {
-		return nil, invalid("no source blob directory was given")
-	}
-	if err := os.Mkdir(opts.FreshBlobDir, privateDir); err != nil {
-		if errors.Is(err, fs.ErrExist) {
-			err = errors.Join(invalid(opts.FreshBlobDir+" already exists"), err)
-		}
+	salvage, err := blobstore.NewSalvage(opts.BlobDir, opts.BlobFile, opts.FreshBlobDir)
+	if err != nil {
 		return nil, err
 	}
-	var err error
-	if old, missing := os.Stat(opts.BlobDir); missing == nil { // keep the owner and permissions
-		err = errors.Join(os.Chmod(opts.FreshBlobDir, old.Mode().Perm()), osfile.ChownLike(opts.FreshBlobDir, old))
-	}
-	if err == nil {
-		err = b.open(opts.FreshBlobDir, lawn)
-	}
-	if err != nil {
-		return nil, errors.Join(err, os.RemoveAll(opts.FreshBlobDir))
-	}
-	return b, nil
-}
-
-func (b *blobSalvage) open(path string, lawn bool) (err error) {
-	if lawn {
-		d := blobDir{path: path, sync: true, syncFile: (*os.File).Sync}
-		if err := d.writeMarker(blobdir.Marker, blobdir.Lawn); err != nil {
-			return err
-		}
-	}
-	b.fresh, err = openBlobDir(path, false, true)
-	return err
+	return &blobSalvage{Salvage: salvage}, nil
 }
 
 // remove removes the new directory after an error.
@@ -340,23 +295,22 @@ func (b *blobSalvage) remove() error {
 	if b == nil {
 		return nil
 	}
-	return os.RemoveAll(b.fresh.path)
+	return b.Discard()
 }
 
 // blobOf finds the blob of a copied record. The file is normally named after the transaction's tid,
 // but the record's tid is tried too, in case they differ.
 func (s *salvager) blobOf(ctx context.Context, it *recordSpan) error {
 	b := s.blobs
-	name := blobName{it.oid, s.txn.tid}
-	if b.filter.mayHave(it.oid) {
+	name := blobstore.Name{OID: it.oid, TID: s.txn.tid}
+	if b.MayHave(it.oid) {
 		for _, tid := range []storage.TID{s.txn.tid, it.tid} {
-			path := b.file(it.oid, tid)
-			if path == "" {
+			if b.Source(it.oid, tid) == "" {
 				return nil
 			}
-			_, err := os.Stat(path)
+			err := b.Source.Stat(it.oid, tid)
 			if err == nil {
-				b.pending = append(b.pending, salvagedBlob{blobName: name, from: osfile.RealPath(path)})
+				b.pending = append(b.pending, salvagedBlob{name: name, from: tid})
 				return nil
 			}
 			if !isMissing(err) {
@@ -366,7 +320,7 @@ func (s *salvager) blobOf(ctx context.Context, it *recordSpan) error {
 	}
 	is, err := s.isBlob(ctx, it)
 	if is {
-		b.pending = append(b.pending, salvagedBlob{blobName: name, missing: Finding{
+		b.pending = append(b.pending, salvagedBlob{name: name, missing: &Finding{
 			Kind: kindBlob, Offset: it.pos, TID: s.txn.tid, OID: it.oid, Object: true,
 			Text: "blob file is missing; the record was copied without it",
 		}})
@@ -383,7 +337,7 @@ func (s *salvager) isBlob(ctx context.Context, it *recordSpan) (bool, error) {
 	if err := s.load(source, source.size); err != nil {
 		return false, err
 	}
-	return needsBlob(s.data, it.oid, it.tid, s.blobs.file), nil
+	return s.blobs.Source.Needs(it.oid, it.tid, s.data), nil
 }
 
 // linkBlobs links the blobs of a completed transaction into the new directory.
@@ -392,11 +346,11 @@ func (s *salvager) linkBlobs() error {
 		return nil
 	}
 	for _, b := range s.blobs.pending {
-		if b.from == "" {
-			s.found(b.missing)
+		if b.missing != nil {
+			s.found(*b.missing)
 			continue
 		}
-		if err := s.blobs.fresh.linkDurably(b.from, b.blobName); err != nil {
+		if err := s.blobs.Transfer(b.from, b.name); err != nil {
 			return err
 		}
 		s.report.Blobs++

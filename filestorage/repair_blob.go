@@ -3,51 +3,11 @@ package filestorage
 import (
 	"context"
 	"errors"
-	"fmt"
 	"io"
-	"io/fs"
-	"os"
-	"path/filepath"
-	"syscall"
 
-	"github.com/zeoraid/raidstorage/internal/disk/osfile"
-	"github.com/zeoraid/raidstorage/internal/format/blobdir"
+	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
 	"github.com/zeoraid/raidstorage/storage"
 )
-
-// A blob is repaired in two steps. StageBlob holds no lock while it copies the good blob to tmp,
-// fsyncs it and reads it back. Place holds the commit lock for a few system calls, independent of
-// the blob's size: it durably links the damaged file into the subdirectory "damaged", and then
-// renames the new file over it. A crash leaves either the old or the new file. Stamps detect files
-// that have changed in between.
-
-// damagedBlobDir is the subdirectory for at most maxBackups damaged blobs. Like tmp, it is not an
-// object directory to either Python or this package.
-const damagedBlobDir = "damaged"
-
-// stampOf identifies a file and its version by its metadata.
-func stampOf(info fs.FileInfo) string {
-	return fmt.Sprintf("%d bytes, changed %d%s", info.Size(), info.ModTime().UnixNano(), osfile.Identity(info))
-}
-
-// stamp returns the stamp of the file at path, or "" if the file is missing but the blob directory
-// is present. A symbolic link has the stamp of its target, so links to one file count as one copy.
-func (d *blobDir) stamp(path string) (string, error) {
-	info, err := os.Stat(path)
-	switch {
-	case err == nil && !info.Mode().IsRegular():
-		return "", &storage.InvalidError{Op: "stat blob", Reason: path + " is not a regular file"}
-	case err == nil:
-		return stampOf(info), nil
-	case !isMissing(err):
-		return "", err
-	}
-	// In an unmounted directory, every file is missing.
-	if _, err := os.Stat(filepath.Join(d.path, blobdir.Marker)); err != nil {
-		return "", fmt.Errorf("the blob directory is missing: %w", err)
-	}
-	return "", nil
-}
 
 // BlobStamp returns a string that identifies the current state of a blob file, so that a
 // repair can detect concurrent changes. It implements [storage.Mender].
@@ -59,20 +19,15 @@ func (s *Storage) BlobStamp(ctx context.Context, oid storage.OID, tid storage.TI
 	if s.blobs == nil {
 		return "", &storage.UnsupportedError{Storage: s.path, Capability: "BlobLoader"}
 	}
-	stamp, err := onBlobDisk(ctx, s, func() (string, error) { return s.blobs.stamp(s.blobs.file(oid, tid)) }, nil)
-	if err != nil {
-		return "", s.ioError("stat blob", err)
-	}
-	return stamp, nil
+	return s.blobs.Stamp(ctx, oid, tid)
 }
 
 // blobRepair implements storage.BlobMend.
 type blobRepair struct {
-	s     *Storage
-	oid   storage.OID
-	tid   storage.TID
-	temp  string
-	stamp string // stamp of temp when it was verified
+	*blobstore.Repair
+	s   *Storage
+	oid storage.OID
+	tid storage.TID
 }
 
 // StageBlob copies the replacement for a damaged blob to a temporary file. It implements
@@ -81,50 +36,16 @@ func (s *Storage) StageBlob(ctx context.Context, oid storage.OID, tid storage.TI
 	if s.blobs == nil {
 		return nil, &storage.UnsupportedError{Storage: s.path, Capability: "BlobLoader"}
 	}
-	t := &txn{s: s} // reuses the staging code of transactions
-	f, err := t.createBlob(ctx, oid)
+	repair, err := s.blobs.StageRepair(ctx, oid, tid, good, blob)
 	if err != nil {
 		return nil, err
 	}
-	m := &blobRepair{s: s, oid: oid, tid: tid, temp: f.Name()}
-	if err = t.copyBlob(ctx, oid, f, blob); err == nil {
-		err = t.syncBlob(oid, f)
-	}
-	if err = errors.Join(err, f.Close()); err == nil {
-		err = m.check(ctx, good)
-	}
-	if err != nil {
-		m.Discard()
-		return nil, err
-	}
-	return m, nil
-}
-
-// check verifies the staged copy.
-func (m *blobRepair) check(ctx context.Context, good storage.BlobSum) error {
-	f, err := os.Open(m.temp)
-	if err != nil {
-		return m.s.ioError("repair blob", err)
-	}
-	defer f.Close()
-	got, err := storage.SumBlob(ctx, f)
-	if err != nil {
-		return m.s.ioError("repair blob: read the staged copy", err)
-	}
-	if got != good {
-		return &storage.InvalidError{Op: "repair blob", Reason: "the staged copy does not match the expected size and checksum"}
-	}
-	info, err := f.Stat()
-	if err != nil {
-		return m.s.ioError("repair blob", err)
-	}
-	m.stamp = stampOf(info)
-	return nil
+	return &blobRepair{repair, s, oid, tid}, nil
 }
 
 // Place implements storage.BlobMend.
 func (m *blobRepair) Place(ctx context.Context, damaged string) (kept string, err error) {
-	s, d := m.s, m.s.blobs
+	s := m.s
 	end, err := s.beginRepair(ctx)
 	if err != nil {
 		return "", err
@@ -133,71 +54,9 @@ func (m *blobRepair) Place(ctx context.Context, damaged string) (kept string, er
 	if _, err := s.findRecord(ctx, m.oid, m.tid); err != nil {
 		return "", err
 	}
-	final := d.file(m.oid, m.tid)
-	for path, want := range map[string]string{final: damaged, m.temp: m.stamp} {
-		switch now, err := d.stamp(path); {
-		case err != nil:
-			return "", s.ioError("repair blob", err)
-		case now != want:
-			return "", &storage.InvalidError{Op: "repair blob", Reason: path + " changed during the repair"}
-		}
+	kept, err = m.Repair.Place(ctx, damaged)
+	if full, ok := errors.AsType[*blobstore.BackupsError](err); ok {
+		err = s.ioError("repair blob: back up the damaged file", tooManyBackups(full.Pattern))
 	}
-	if err := ctx.Err(); err != nil {
-		return "", err
-	}
-	if damaged != "" {
-		if kept, err = d.backUpDamaged(final, m.oid, m.tid); err != nil {
-			return "", s.ioError("repair blob: back up the damaged file", err)
-		}
-	}
-	s.orphanFilter.add(m.oid)
-	err = d.place(m.oid, false, func() error { return d.move(m.temp, final) })
-	s.blobRepairs.Add(1)
-	if err == nil {
-		err = errors.Join(d.syncDir(filepath.Dir(final)), d.syncDeferred())
-	}
-	if err != nil {
-		err = s.ioError("repair blob", err)
-		s.fail("blob repair failed", err)
-		return kept, err
-	}
-	s.log.Warn("repaired a damaged blob", "backend", s.path, "oid", m.oid, "tid", m.tid, "kept", kept)
-	return kept, nil
-}
-
-// Discard implements storage.BlobMend.
-func (m *blobRepair) Discard() {
-	if m.s.enter() != nil {
-		return // the next open removes it
-	}
-	defer m.s.calls.Done()
-	m.s.removeTempBlob(m.temp)
-}
-
-// backUpDamaged durably links or copies a damaged blob into damagedBlobDir, and returns the new
-// path.
-func (d *blobDir) backUpDamaged(path string, oid storage.OID, tid storage.TID) (string, error) {
-	dir := filepath.Join(d.path, damagedBlobDir)
-	if err := d.makeDir(dir, 0o777); err != nil {
-		return "", err
-	}
-	entries, err := os.ReadDir(dir)
-	if err != nil {
-		return "", err
-	}
-	for i := 0; len(entries) < maxBackups; i++ {
-		kept := filepath.Join(dir, fmt.Sprintf("%v-%v.%d", oid, tid, i))
-		err := os.Link(osfile.RealPath(path), kept)
-		if exists(kept) && err != nil && i < maxBackups {
-			continue
-		}
-		if errors.Is(err, syscall.EXDEV) || errors.Is(err, syscall.EPERM) { // the target of a symbolic link may have another owner
-			err = d.copyFile(path, kept)
-		}
-		if err != nil {
-			return "", err
-		}
-		return kept, d.syncDir(dir)
-	}
-	return "", tooManyBackups(filepath.Join(dir, "*"))
+	return kept, err
 }

@@ -7,10 +7,8 @@ import (
 	"io"
 	"math"
 	"os"
-	"path/filepath"
-	"syscall"
 
-	"github.com/zeoraid/raidstorage/internal/disk/mounts"
+	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/checksum"
 	"github.com/zeoraid/raidstorage/internal/format/oidindex"
@@ -69,12 +67,12 @@ func (s *Storage) TruncateAfter(ctx context.Context, tid, last storage.TID) erro
 	if err != nil {
 		return err
 	}
-	s.findSavedBlobs()
+	s.blobs.FindSaved()
 	s.log.Warn("truncating transactions", "backend", s.path, "tid", tid, "last", last, "kept", kept)
 	if err := s.truncateAt(r, pos); err != nil {
 		return err
 	}
-	s.dropBlobs(blobs)
+	s.blobs.RemoveTruncated(blobs)
 	return nil
 }
 
@@ -227,16 +225,16 @@ func saveLog(path string, note *savedlog.Note, fill func(*os.File) error) (strin
 	if err = keepOrRemove(f, err); err == nil {
 		err = savedlog.WriteNote(name, *note)
 	}
-	if blobs := name + savedlog.BlobsSuffix; err != nil {
-		return "", errors.Join(err, os.RemoveAll(name), os.RemoveAll(osfile.RealPath(blobs)), os.RemoveAll(blobs), os.RemoveAll(name+savedlog.NoteSuffix))
+	if err != nil {
+		return "", errors.Join(err, os.RemoveAll(name), blobstore.DiscardSaved(name), os.RemoveAll(name+savedlog.NoteSuffix))
 	}
 	return name, nil
 }
 
 // backUpTransactions durably copies the transactions starting at from, with their blobs, to a new
 // FileStorage. It returns the path of that storage and the blobs.
-func (s *Storage) backUpTransactions(ctx context.Context, from storage.TID, note savedlog.Note) (string, []blobName, error) {
-	var blobs []blobName
+func (s *Storage) backUpTransactions(ctx context.Context, from storage.TID, note savedlog.Note) (string, []blobstore.Name, error) {
+	var blobs []blobstore.Name
 	for _, err := range s.Iterate(checksum.Verifying(ctx), from, math.MaxUint64) {
 		note.Damaged = err != nil // it is saved anyway
 	}
@@ -251,7 +249,7 @@ func (s *Storage) backUpTransactions(ctx context.Context, from storage.TID, note
 			note.Sum, err = savedlog.Sum(f.Name())
 		}
 		if err == nil && len(blobs) > 0 {
-			err = s.blobs.backUpBlobs(ctx, f.Name(), blobs)
+			err = s.blobs.Save(ctx, f.Name(), blobs)
 		}
 		return err
 	})
@@ -262,7 +260,7 @@ func (s *Storage) backUpTransactions(ctx context.Context, from storage.TID, note
 }
 
 // copyTo restores the transactions starting at from into out, and returns their blobs.
-func (s *Storage) copyTo(ctx context.Context, out *Storage, from storage.TID) (blobs []blobName, err error) {
+func (s *Storage) copyTo(ctx context.Context, out *Storage, from storage.TID) (blobs []blobstore.Name, err error) {
 	for t, err := range s.Iterate(ctx, from, math.MaxUint64) {
 		if err != nil {
 			return nil, err
@@ -274,7 +272,7 @@ func (s *Storage) copyTo(ctx context.Context, out *Storage, from storage.TID) (b
 	return blobs, nil
 }
 
-func copyTransaction(ctx context.Context, out *Storage, t *storage.Transaction, blobs *[]blobName) (err error) {
+func copyTransaction(ctx context.Context, out *Storage, t *storage.Transaction, blobs *[]blobstore.Name) (err error) {
 	txn, err := out.Begin(ctx, t.Meta)
 	if err != nil {
 		return err
@@ -285,7 +283,7 @@ func copyTransaction(ctx context.Context, out *Storage, t *storage.Transaction, 
 			return err
 		}
 		if rec.OpenBlob != nil {
-			*blobs = append(*blobs, blobName{rec.OID, rec.TID})
+			*blobs = append(*blobs, blobstore.Name{OID: rec.OID, TID: rec.TID})
 			rec.OpenBlob = nil
 		}
 		if err := txn.Restore(ctx, rec); err != nil {
@@ -297,63 +295,4 @@ func copyTransaction(ctx context.Context, out *Storage, t *storage.Transaction, 
 	}
 	_, err = txn.Finish(ctx)
 	return err
-}
-
-// makeSavedDir durably creates the blob directory of the saved log at path. If that is on another file system,
-// the directory stays within d, behind a symbolic link, because copies of the blobs could fill the other disk.
-func (d *blobDir) makeSavedDir(path string) error {
-	prefix := savedlog.HiddenBlobs(d.path)
-	hidden, saved := prefix+filepath.Ext(path), path+savedlog.BlobsSuffix
-	if exists(hidden) { // its saved log was deleted
-		hidden = prefix + savedlog.NextSuffix(prefix)
-	}
-	if !d.isPresent() || d.makeDir(hidden, d.mode()) != nil { // through d, to get its owner
-		return d.makeDir(saved, d.mode())
-	}
-	err := os.Rename(hidden, saved)
-	if errors.Is(err, syscall.EXDEV) {
-		err = os.Symlink(mounts.Resolve(hidden), saved)
-	}
-	if err != nil { // for example, a file system without symbolic links
-		return errors.Join(os.Remove(hidden), d.makeDir(saved, d.mode()))
-	}
-	return errors.Join(d.syncDir(d.path), d.syncDir(filepath.Dir(saved)))
-}
-
-// backUpBlobs links the named blobs into a new blob directory for the saved log at path.
-func (d *blobDir) backUpBlobs(ctx context.Context, path string, names []blobName) error {
-	if err := d.makeSavedDir(path); err != nil {
-		return err
-	}
-	kept, err := openBlobDir(path+savedlog.BlobsSuffix, false, d.sync)
-	if err != nil {
-		return err
-	}
-	for _, name := range names {
-		if err := ctx.Err(); err != nil {
-			return err
-		}
-		from := osfile.RealPath(d.file(name.oid, name.tid))
-		if _, err := os.Lstat(from); isMissing(err) {
-			continue // already missing
-		}
-		if err := kept.linkDurably(from, name); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// dropBlobs removes the blobs of truncated transactions. A failure is only logged, because orphaned
-// files are harmless.
-func (s *Storage) dropBlobs(names []blobName) {
-	if err := s.blobs.detachLinks(context.Background(), s.blobs, names); err != nil {
-		s.log.Warn("keeping the blobs of truncated transactions: other blobs may link to them", "backend", s.path, "err", err)
-		return
-	}
-	for _, name := range names {
-		if err := s.blobs.discard(name, false, false); err != nil {
-			s.log.Warn("failed to remove the blob of a truncated transaction", "backend", s.path, "oid", name.oid, "tid", name.tid, "err", err)
-		}
-	}
 }

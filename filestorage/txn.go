@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"sync"
 
+	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/checksum"
 	"github.com/zeoraid/raidstorage/storage"
@@ -28,7 +29,7 @@ type txn struct {
 	changes     []change
 	inMemory    int64
 	spill       *spill
-	blobs       []*stagedBlob
+	blobs       []*blobstore.Staged
 	pending     *pending // set by the vote
 }
 
@@ -66,8 +67,8 @@ const (
 type change struct {
 	kind changeKind
 	oid  storage.OID
-	tid  storage.TID // the serial that was read, a restored record's DataTID, or the tid to undo
-	blob *stagedBlob // nil if there is none
+	tid  storage.TID       // the serial that was read, a restored record's DataTID, or the tid to undo
+	blob *blobstore.Staged // nil if there is none
 	payload
 }
 

@@ -8,6 +8,7 @@ import (
 	"io"
 	"slices"
 
+	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/checksum"
@@ -28,7 +29,7 @@ type pending struct {
 	unordered bool                // records is not in the order of the oids
 	changed   []storage.OID
 	// installed lists the blobs that Vote has renamed into place and that an abort removes.
-	installed   []blobName
+	installed   []blobstore.Name
 	published   bool          // whether readers see it while it is still queued
 	done        chan struct{} // closed when it leaves the queue
 	err         error         // the outcome; set before done is closed
@@ -42,8 +43,8 @@ type pending struct {
 type pendingRecord struct {
 	recordHeader
 	body   payload
-	blob   *stagedBlob // nil if the record has no new blob
-	undone storage.TID // the undone transaction; the record gets the blob of its back pointer's target
+	blob   *blobstore.Staged // nil if the record has no new blob
+	undone storage.TID       // the undone transaction; the record gets the blob of its back pointer's target
 }
 
 // Vote implements storage.Txn.

@@ -174,10 +174,10 @@ func starters() []string {
 		"zeoserver/server.go Shutdown",                                      // waits itself
 		"zeoserver/gateways_receipts.go AwaitReceipts",                      // waits itself
 		"zeoserver/publish.go scheduleFlushLocked",                          // Server.Close waits
-		"filestorage/blob_bulk.go acquire",                                  // Close waits
-		"filestorage/blob_deferred.go syncDeferred",                         // waits itself
+		"filestorage/internal/blobstore/bulk.go acquire",                    // Close waits
+		"filestorage/internal/blobstore/deferred.go syncDeferred",           // waits itself
 		"filestorage/blob_pack.go startSweep",                               // Storage.Close waits
-		"filestorage/blob_stage.go copyToTemp",                              // Storage.Close waits
+		"filestorage/internal/blobstore/stage.go copyToTemp",                // Storage.Close waits
 		"filestorage/index.go requestSaveLocked",                            // Storage.Close waits
 		"filestorage/tidcheck.go startOrderCheck",                           // Storage.Close waits
 		"filestorage/pack_trace.go runTracers",                              // waits itself

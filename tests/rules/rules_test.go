@@ -37,6 +37,8 @@ func mayImport(from, to string) bool {
 		return in(from, "cluster", "etcd", "monitor", "internal/mirror/autopack", "storagetest", "internal/testkit/mirrorfixture", "internal/testkit/lineartest", "internal/zeo/loadgen")
 	case from == "": // the mirror knows no backend, file format or protocol
 		return in(to, "internal") && !in(to, "internal/zeo", "internal/format/pickle", "internal/format/pickleref", "internal/format/btrees")
+	case in(to, "filestorage/internal"):
+		return in(from, "filestorage")
 	case in(to, "internal"):
 		return true
 	case to == "archive": // stores implement its interface, and it holds the consistent points

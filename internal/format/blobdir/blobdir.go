@@ -1,5 +1,5 @@
 // Package blobdir implements the directory layouts of Python's ZODB.blob, for storages and for
-// clients that share a server's blob directory. filestorage/blobdir.go describes the layouts.
+// clients that share a server's blob directory. filestorage/internal/blobstore describes the layouts.
 package blobdir
 
 import (

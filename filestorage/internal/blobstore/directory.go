@@ -1,4 +1,4 @@
-package filestorage
+package blobstore
 
 import (
 	"bytes"
@@ -6,7 +6,6 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
-	"fmt"
 	"io"
 	"io/fs"
 	"iter"
@@ -44,11 +43,11 @@ const (
 // for the directories of a round.
 const maxBackgroundSyncs = 32
 
-// maxSyncedParents bounds blobDir.syncedParents. A forgotten directory costs one more fsync.
+// maxSyncedParents bounds directory.syncedParents. A forgotten directory costs one more fsync.
 const maxSyncedParents = 1 << 14
 
-// blobDir is an open blob directory. It is safe for concurrent use.
-type blobDir struct {
+// directory is an open blob directory. It is safe for concurrent use.
+type directory struct {
 	path   string
 	layout string // blobdir.Bushy or blobdir.Lawn
 	id     string // content of blobIDFile; may be empty if read-only or the disk is full
@@ -72,14 +71,14 @@ type blobDir struct {
 	bulk          bulkSync
 	// syncSlots has an element for each staged blob that is being fsynced in the background.
 	syncSlots chan struct{}
-	buffers   sync.Pool // of *[windowSize]byte, for copyBlob
+	buffers   sync.Pool // of *[bufferSize]byte, for copyBlob
 	// syncFile fsyncs a file or directory. Tests replace it.
 	syncFile func(*os.File) error
 }
 
-// openBlobDir opens or creates the blob directory at path. A read-only directory must exist and is
+// openDirectory opens or creates the blob directory at path. A read-only directory must exist and is
 // not modified.
-func openBlobDir(path string, readOnly, sync bool) (*blobDir, error) {
+func openDirectory(path string, readOnly, sync bool) (*directory, error) {
 	path = filepath.Clean(path) // sibling names are formed by appending a suffix
 	layout, marked, err := blobdir.LayoutOf(path)
 	if err != nil && (readOnly || !isMissing(err)) {
@@ -91,7 +90,7 @@ func openBlobDir(path string, readOnly, sync bool) (*blobDir, error) {
 			return nil, err
 		}
 	}
-	d := &blobDir{path: path, layout: layout, isNew: isNew, sync: sync, mkdirLock: make(chan struct{}, 1), syncFile: (*os.File).Sync}
+	d := &directory{path: path, layout: layout, isNew: isNew, sync: sync, mkdirLock: make(chan struct{}, 1), syncFile: (*os.File).Sync}
 	d.syncSlots = make(chan struct{}, maxBackgroundSyncs)
 	d.bulk.after, d.bulk.allowed, d.bulk.syncFS = bulkAfter, osfile.CanSyncFS, osfile.SyncFS
 	d.wrongMarker = d.detectLayout() && marked
@@ -116,7 +115,7 @@ func openBlobDir(path string, readOnly, sync bool) (*blobDir, error) {
 
 // initialize creates the markers and tmp. On a full disk, a marked directory can do without: tmp is
 // created when it is needed, and the rest at the next open.
-func (d *blobDir) initialize(marked bool) error {
+func (d *directory) initialize(marked bool) error {
 	if !marked || d.wrongMarker { // first: unmarked, tmp would look like a lawn
 		if err := d.writeMarker(blobdir.Marker, d.layout); err != nil {
 			return err
@@ -133,7 +132,7 @@ func (d *blobDir) initialize(marked bool) error {
 }
 
 // writeMarker writes a hidden file atomically, because an empty marker would make Python fail.
-func (d *blobDir) writeMarker(name, content string) error {
+func (d *directory) writeMarker(name, content string) error {
 	f, err := os.OpenFile(filepath.Join(d.path, name+blobTempSuffix), os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o666)
 	if err != nil {
 		return err
@@ -151,17 +150,17 @@ func (d *blobDir) writeMarker(name, content string) error {
 	return d.syncDir(d.path)
 }
 
-func (d *blobDir) isLawn() bool { return d.layout == blobdir.Lawn }
+func (d *directory) isLawn() bool { return d.layout == blobdir.Lawn }
 
 // readID returns the directory's id, or "" if it has none.
-func (d *blobDir) readID() (string, error) {
+func (d *directory) readID() (string, error) {
 	b, err := os.ReadFile(filepath.Join(d.path, blobIDFile))
 	return string(bytes.TrimSpace(b)), ignoreMissing(err)
 }
 
 // isPresent reports whether the path still refers to this directory. Its file system may have been
 // unmounted, or another one mounted over it.
-func (d *blobDir) isPresent() bool {
+func (d *directory) isPresent() bool {
 	if d.id != "" {
 		id, err := d.readID()
 		return err == nil && id == d.id
@@ -171,7 +170,7 @@ func (d *blobDir) isPresent() bool {
 }
 
 // isForbidden reports whether the path still refers to this directory, but this process may no longer read it.
-func (d *blobDir) isForbidden() bool {
+func (d *directory) isForbidden() bool {
 	if _, err := d.readID(); d.opened == nil || !errors.Is(err, fs.ErrPermission) {
 		return false
 	}
@@ -179,13 +178,13 @@ func (d *blobDir) isForbidden() bool {
 	return err == nil && os.SameFile(d.opened, now)
 }
 
-func (d *blobDir) temp() string { return filepath.Join(d.path, blobTempDir) }
+func (d *directory) temp() string { return filepath.Join(d.path, blobTempDir) }
 
 // oidDir returns the directory of oid's blobs, relative to the blob directory.
-func (d *blobDir) oidDir(oid storage.OID) string { return blobdir.Folder(d.layout, oid) }
+func (d *directory) oidDir(oid storage.OID) string { return blobdir.Folder(d.layout, oid) }
 
 // file returns the path of the blob of the revision of oid that tid wrote.
-func (d *blobDir) file(oid storage.OID, tid storage.TID) string {
+func (d *directory) file(oid storage.OID, tid storage.TID) string {
 	return filepath.Join(d.path, blobdir.File(d.layout, oid, tid))
 }
 
@@ -207,36 +206,36 @@ func parseBlobFile(name string) (tid storage.TID, ok bool) {
 	return storage.TID(v), ok && blob
 }
 
-// blobName identifies a blob file.
-type blobName struct {
-	oid storage.OID
-	tid storage.TID
+// Name identifies a blob file.
+type Name struct {
+	OID storage.OID
+	TID storage.TID
 }
 
 // all yields the blob files in no particular order, and stops after an error. It may miss files
 // that are added or removed concurrently. It follows symbolic links to directories, skips other
 // files, and removes stale temporary files.
-func (d *blobDir) all() iter.Seq2[blobName, error] {
+func (d *directory) all() iter.Seq2[Name, error] {
 	levels := 8
 	if d.isLawn() {
 		levels = 1
 	}
-	return func(yield func(blobName, error) bool) { d.walk(d.path, 0, levels, yield) }
+	return func(yield func(Name, error) bool) { d.walk(d.path, 0, levels, yield) }
 }
 
 // walk yields the blobs that are the given number of levels below dir. oid is the oid prefix that
 // dir represents.
-func (d *blobDir) walk(dir string, oid storage.OID, levels int, yield func(blobName, error) bool) bool {
+func (d *directory) walk(dir string, oid storage.OID, levels int, yield func(Name, error) bool) bool {
 	entries, err := os.ReadDir(dir)
 	if ignoreMissing(err) != nil {
-		yield(blobName{}, err)
+		yield(Name{}, err)
 		return false
 	}
 	for _, e := range entries {
 		name := e.Name()
 		if levels == 0 {
 			d.removeIfStale(dir, e)
-			if tid, ok := parseBlobFile(name); ok && (!d.linksOnly || e.Type() == fs.ModeSymlink) && !yield(blobName{oid, tid}, nil) {
+			if tid, ok := parseBlobFile(name); ok && (!d.linksOnly || e.Type() == fs.ModeSymlink) && !yield(Name{oid, tid}, nil) {
 				return false
 			}
 			continue
@@ -262,7 +261,7 @@ func isDirOrDirLink(dir string, e fs.DirEntry) bool {
 }
 
 // mode returns the permissions of the blob directory, which sibling directories inherit.
-func (d *blobDir) mode() fs.FileMode {
+func (d *directory) mode() fs.FileMode {
 	info, err := os.Stat(d.path)
 	if err != nil {
 		return privateDir
@@ -272,7 +271,7 @@ func (d *blobDir) mode() fs.FileMode {
 
 // makeOIDDir creates the directory for oid's blobs and returns its path. If deferred is set, it
 // leaves the fsyncs to syncDeferred.
-func (d *blobDir) makeOIDDir(oid storage.OID, deferred bool) (path string, err error) {
+func (d *directory) makeOIDDir(oid storage.OID, deferred bool) (path string, err error) {
 	d.mkdirLock <- struct{}{}
 	defer func() {
 		d.mu.Lock()
@@ -308,7 +307,7 @@ func (d *blobDir) makeOIDDir(oid storage.OID, deferred bool) (path string, err e
 
 // isDurable reports whether the existing directory of oid and its parents are known to be durable.
 // It does not wait for the creation of other directories.
-func (d *blobDir) isDurable(oid storage.OID) bool {
+func (d *directory) isDurable(oid storage.OID) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for dir := d.oidDir(oid); dir != "."; dir = filepath.Dir(dir) {
@@ -320,7 +319,7 @@ func (d *blobDir) isDurable(oid storage.OID) bool {
 }
 
 // syncParent fsyncs the directory at path and updates syncedParents. The caller holds mkdirLock.
-func (d *blobDir) syncParent(path string) error {
+func (d *directory) syncParent(path string) error {
 	err := d.syncDir(path)
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -333,12 +332,12 @@ func (d *blobDir) syncParent(path string) error {
 
 // makeDir durably creates path and its missing parents. Subdirectories can rely on the umask,
 // because the permissions of the blob directory control access.
-func (d *blobDir) makeDir(path string, mode fs.FileMode) error {
+func (d *directory) makeDir(path string, mode fs.FileMode) error {
 	return d.makeDirWith(path, func(path string) error { return os.Mkdir(path, mode) }, d.syncDir)
 }
 
 // makeDirWith is like makeDir, and calls syncDir for the parent of each directory that mkdir creates.
-func (d *blobDir) makeDirWith(path string, mkdir, syncDir func(string) error) error {
+func (d *directory) makeDirWith(path string, mkdir, syncDir func(string) error) error {
 	err := mkdir(path)
 	if isMissing(err) {
 		if err := d.makeDirWith(filepath.Dir(path), mkdir, syncDir); err != nil {
@@ -360,7 +359,7 @@ func (d *blobDir) makeDirWith(path string, mkdir, syncDir func(string) error) er
 
 // chown transfers a file that root has created to the owner of the blob directory, so that the
 // owner can still use it.
-func (d *blobDir) chown(path string) error {
+func (d *directory) chown(path string) error {
 	if os.Geteuid() != 0 {
 		return nil
 	}
@@ -372,7 +371,7 @@ func (d *blobDir) chown(path string) error {
 }
 
 // syncDir fsyncs the directory at path.
-func (d *blobDir) syncDir(path string) error {
+func (d *directory) syncDir(path string) error {
 	if !d.sync {
 		return nil
 	}
@@ -385,96 +384,13 @@ func (d *blobDir) syncDir(path string) error {
 }
 
 // removeEmpty removes the empty directories of oid. A concurrent vote recreates them; see place.
-func (d *blobDir) removeEmpty(oid storage.OID) {
+func (d *directory) removeEmpty(oid storage.OID) {
 	for rel := d.oidDir(oid); rel != "."; rel = filepath.Dir(rel) {
 		path := filepath.Join(d.path, rel)
 		if info, err := os.Lstat(path); err != nil || !info.IsDir() || os.Remove(path) != nil { // missing, a symlink, or not empty
 			return
 		}
 	}
-}
-
-// The layout marker is a hidden file that copies often lose, after which Python writes "lawn" into a
-// bushy directory. Trusting it would make every blob look lost, so the files decide.
-
-// otherLayout returns a read-only view of the directory in the other layout.
-func (d *blobDir) otherLayout() *blobDir {
-	if d.isLawn() {
-		return &blobDir{path: d.path, layout: blobdir.Bushy}
-	}
-	return &blobDir{path: d.path, layout: blobdir.Lawn}
-}
-
-// hasBlobs reports whether a blob is found in the layout of d.
-func (d *blobDir) hasBlobs() bool {
-	for _, err := range d.all() {
-		return err == nil
-	}
-	return false
-}
-
-// detectLayout switches to the other layout if only that one has blobs, and reports whether it did.
-// It sets d.mixed if both layouts have blobs.
-func (d *blobDir) detectLayout() bool {
-	other := d.otherLayout()
-	if !other.hasBlobs() {
-		return false
-	}
-	if d.mixed = d.hasBlobs(); !d.mixed {
-		d.layout = other.layout
-	}
-	return !d.mixed
-}
-
-// unifyLayout logs a wrong marker. If both layouts have blobs, it moves them all to the layout that
-// the marker names. An interrupted move continues at the next open.
-func (s *Storage) unifyLayout(ctx context.Context) error {
-	d := s.blobs
-	if d.wrongMarker {
-		s.log.Warn("blob layout marker does not match the files; using the layout of the files", "backend", s.path, "directory", d.path, "layout", d.layout)
-	}
-	if !d.mixed {
-		return nil
-	}
-	if s.readOnly {
-		s.log.Warn("blob directory has files in both layouts; serving only one layout until it is opened for writing", "backend", s.path, "directory", d.path, "layout", d.layout)
-		return nil
-	}
-	other, moved := d.otherLayout(), 0
-	names, err := other.list(ctx)
-	if err == nil {
-		err = errors.Join(other.detachLinks(ctx, other, names), d.detachLinks(ctx, other, names))
-	}
-	if err != nil {
-		return fmt.Errorf("blob directory %s has files in both layouts: %w", d.path, err)
-	}
-	for name, err := range other.all() {
-		storage.StillOpening(ctx)
-		if err = errors.Join(err, ctx.Err()); err == nil && !exists(d.file(name.oid, name.tid)) {
-			err = d.adopt(other, name)
-			moved++
-		}
-		if err != nil {
-			return fmt.Errorf("blob directory %s has files in both layouts: move them to layout %s: %w", d.path, d.layout, err)
-		}
-	}
-	if moved > 0 {
-		s.log.Warn("blob directory had files in both layouts; moved them to one layout", "backend", s.path, "directory", d.path, "layout", d.layout, "blobs", moved)
-	}
-	return nil
-}
-
-// adopt moves a blob from the other layout. Its new name is durable before the old one is removed.
-func (d *blobDir) adopt(other *blobDir, name blobName) error {
-	from := other.file(name.oid, name.tid)
-	if err := d.linkDurably(osfile.RealPath(from), name); err != nil {
-		return err
-	}
-	if err := os.Remove(from); err != nil {
-		return err
-	}
-	other.removeEmpty(name.oid)
-	return nil
 }
 
 // placeAttempts bounds how often a directory is recreated after a pack has removed it.
@@ -484,7 +400,7 @@ const placeAttempts = 10
 // is missing, because a concurrent pack removes empty directories. A directory that exists may
 // have just been created by another transaction, so place also makes it durable; see makeOIDDir for
 // deferred.
-func (d *blobDir) place(oid storage.OID, deferred bool, f func() error) error {
+func (d *directory) place(oid storage.OID, deferred bool, f func() error) error {
 	var err error
 	for range placeAttempts {
 		if err = f(); err == nil && !d.isDurable(oid) {
@@ -502,9 +418,9 @@ func (d *blobDir) place(oid storage.OID, deferred bool, f func() error) error {
 }
 
 // linkDurably makes the file at from the blob with the given name, and fsyncs its directory.
-func (d *blobDir) linkDurably(from string, name blobName) error {
-	to := d.file(name.oid, name.tid)
-	if err := d.place(name.oid, false, func() error { return d.link(from, to) }); err != nil {
+func (d *directory) linkDurably(from string, name Name) error {
+	to := d.file(name.OID, name.TID)
+	if err := d.place(name.OID, false, func() error { return d.link(from, to) }); err != nil {
 		return err
 	}
 	return d.syncDir(filepath.Dir(to))
@@ -512,7 +428,7 @@ func (d *blobDir) linkDurably(from string, name blobName) error {
 
 // link hard-links the blob at from to the path to. If the file system cannot link it, link copies
 // it.
-func (d *blobDir) link(from, to string) error {
+func (d *directory) link(from, to string) error {
 	err := os.Link(from, to)
 	if errors.Is(err, fs.ErrExist) { // left by a crash
 		if err = os.Remove(to); err == nil {
@@ -526,7 +442,7 @@ func (d *blobDir) link(from, to string) error {
 }
 
 // copyFile copies the blob at from to the path to. The content is durable, but the name is not yet.
-func (d *blobDir) copyFile(from, to string) error {
+func (d *directory) copyFile(from, to string) error {
 	in, err := os.Open(from)
 	if err != nil {
 		return err
@@ -556,8 +472,8 @@ func (d *blobDir) copyFile(from, to string) error {
 }
 
 // list returns all blobs, sorted by oid and tid.
-func (d *blobDir) list(ctx context.Context) ([]blobName, error) {
-	var names []blobName
+func (d *directory) list(ctx context.Context) ([]Name, error) {
+	var names []Name
 	for name, err := range d.all() {
 		if storage.StillOpening(ctx); err == nil {
 			err = ctx.Err()
@@ -567,10 +483,28 @@ func (d *blobDir) list(ctx context.Context) ([]blobName, error) {
 		}
 		names = append(names, name)
 	}
-	slices.SortFunc(names, compareNames)
+	slices.SortFunc(names, Compare)
 	return names, nil
 }
 
-func compareNames(a, b blobName) int {
-	return cmp.Or(cmp.Compare(a.oid, b.oid), cmp.Compare(a.tid, b.tid))
+// Compare orders names by oid and tid.
+func Compare(a, b Name) int {
+	return cmp.Or(cmp.Compare(a.OID, b.OID), cmp.Compare(a.TID, b.TID))
+}
+
+// privateDir is the mode of a new blob directory.
+const privateDir = 0o700
+
+func isMissing(err error) bool { return errors.Is(err, fs.ErrNotExist) }
+
+func exists(path string) bool {
+	_, err := os.Lstat(path)
+	return err == nil
+}
+
+func ignoreMissing(err error) error {
+	if isMissing(err) {
+		return nil
+	}
+	return err
 }

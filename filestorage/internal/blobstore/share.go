@@ -1,4 +1,4 @@
-package filestorage
+package blobstore
 
 import (
 	"bytes"
@@ -10,23 +10,22 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
-	"github.com/zeoraid/raidstorage/internal/format/savedlog"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
 // fillBlob gives the empty temporary file f the contents of blob. The file of another blob directory
 // is shared if possible: by a reflink, or else by a hard link. In that case fillBlob removes f and
 // returns the link, whose owner and mode must not be changed.
-func (t *txn) fillBlob(ctx context.Context, oid storage.OID, f *os.File, blob io.Reader) (link *os.File, _ error) {
+func (s *Store) fillBlob(ctx context.Context, oid storage.OID, f *os.File, blob io.Reader) (link *os.File, _ error) {
 	if existing, ok := blob.(*blobdir.Existing); ok {
 		if !existing.Own && osfile.Reflink(f, existing.File) == nil { // only a link shows that the space is shared
 			return nil, nil
 		}
-		if link = t.linkExisting(oid, f, existing); link != nil {
+		if link = s.linkExisting(oid, f, existing); link != nil {
 			return link, errors.Join(f.Close(), os.Remove(f.Name()))
 		}
 	}
-	return nil, t.copyBlob(ctx, oid, f, blob)
+	return nil, s.copyBlob(ctx, oid, f, blob)
 }
 
 // linkExisting returns a hard link to existing beside the temporary file f, or nil if that is unsafe
@@ -36,8 +35,8 @@ func (t *txn) fillBlob(ctx context.Context, oid storage.OID, f *os.File, blob io
 // directories. They must therefore be those that a copy would get, which include no write permission.
 // The file must also be world-readable, so that a later chown of one directory does not lock out
 // the server of the other. None of that matters between the histories of one backend.
-func (t *txn) linkExisting(oid storage.OID, f *os.File, existing *blobdir.Existing) *os.File {
-	if t.protectBlob(oid, f) != nil {
+func (s *Store) linkExisting(oid storage.OID, f *os.File, existing *blobdir.Existing) *os.File {
+	if s.protectBlob(oid, f) != nil {
 		return nil
 	}
 	want, errWant := f.Stat()
@@ -48,7 +47,7 @@ func (t *txn) linkExisting(oid storage.OID, f *os.File, existing *blobdir.Existi
 	if public := have.Mode() == want.Mode() && have.Mode()&0o004 != 0 && osfile.SameOwner(have, want); !public && !existing.Own {
 		return nil
 	}
-	path, err := t.link(existing.Name(), filepath.Dir(f.Name()))
+	path, err := s.link(existing.Name(), filepath.Dir(f.Name()))
 	if err != nil {
 		return nil
 	}
@@ -58,34 +57,18 @@ func (t *txn) linkExisting(oid storage.OID, f *os.File, existing *blobdir.Existi
 		}
 		_ = link.Close() // it was not used
 	}
-	t.s.removeTempBlob(path)
-	return nil
-}
-
-// findSavedBlobs looks for the directories of savedBlobDirs. A resync follows an open or a truncation.
-func (s *Storage) findSavedBlobs() {
-	if s.blobs != nil && !s.readOnly {
-		s.savedBlobs.Store(new(savedlog.BlobsOf(s.path, s.blobs.path)))
-	}
-}
-
-// savedBlobDirs returns the directories in which truncations and packs may have left blobs of the transaction
-// from or a later one. It does no I/O.
-func (s *Storage) savedBlobDirs(from storage.TID) []string {
-	if saved := s.savedBlobs.Load(); saved != nil {
-		return saved.From(from)
-	}
+	s.removeTempBlob(path)
 	return nil
 }
 
 // preferSaved returns the file that the storage has set aside for a restored revision, if it has the same
 // bytes as blob, so that a resync needs no space for it (rule V15). Otherwise the result reads like blob.
-func (t *txn) preferSaved(ctx context.Context, oid storage.OID, tid storage.TID, blob io.Reader) (_ io.Reader, release func()) {
+func (s *Store) preferSaved(ctx context.Context, oid storage.OID, tid storage.TID, blob io.Reader) (_ io.Reader, release func()) {
 	switch blob.(type) {
 	case *blobdir.Existing, *prestagedReader: // it is shared already
 		return blob, func() {}
 	}
-	path, info := blobdir.Find(t.s.savedBlobDirs(tid), oid, tid)
+	path, info := blobdir.Find(s.SavedDirs(tid), oid, tid)
 	if info == nil {
 		return blob, func() {}
 	}
@@ -99,7 +82,7 @@ func (t *txn) preferSaved(ctx context.Context, oid storage.OID, tid storage.TID,
 // sameOrOther reads blob as far as it equals saved. It returns saved if that is to the end of both, and
 // otherwise a reader that starts blob over.
 func sameOrOther(ctx context.Context, saved *blobdir.Existing, blob io.Reader) io.Reader {
-	size := min(saved.Size+1, windowSize)
+	size := min(saved.Size+1, bufferSize)
 	theirs, ours := make([]byte, size), make([]byte, size)
 	for matched := int64(0); ; {
 		n, err := blob.Read(theirs)

@@ -1,4 +1,4 @@
-package filestorage
+package blobstore
 
 import (
 	"testing"
@@ -10,7 +10,7 @@ import (
 func TestBlobFilterCoversALargeDatabase(t *testing.T) {
 	t.Parallel()
 	const objects = 62_000_000
-	filter := &blobFilter{ranges: make(map[storage.OID]*[256 / 8]byte)}
+	filter := &Filter{ranges: make(map[storage.OID]*[256 / 8]byte)}
 	for oid := storage.OID(0); oid < objects; oid += 256 {
 		filter.remember(oid, oidRange{valid: true})
 	}

@@ -1,4 +1,4 @@
-package filestorage
+package blobstore
 
 import (
 	"io/fs"
@@ -13,7 +13,7 @@ import (
 )
 
 // deferredDirs holds the blob directories that deferred transactions have changed without an fsync, and
-// their bulk blobs (blob_bulk.go). Every group commit round syncs them before it writes a status (rule
+// their bulk blobs (bulk.go). Every group commit round syncs them before it writes a status (rule
 // G9).
 type deferredDirs struct {
 	mu        sync.Mutex // guards the fields below; never held across I/O
@@ -27,7 +27,7 @@ type deferredDirs struct {
 }
 
 // syncLater leaves the fsync of the directory at path to the next syncDeferred.
-func (d *blobDir) syncLater(path string) {
+func (d *directory) syncLater(path string) {
 	if !d.sync {
 		return
 	}
@@ -41,19 +41,25 @@ func (d *blobDir) syncLater(path string) {
 
 // syncParentsLater calls syncLater for each parent of dir, which is relative to the blob directory.
 // It includes those that already existed, because a killed process may have left them unsynced.
-func (d *blobDir) syncParentsLater(dir string) {
+func (d *directory) syncParentsLater(dir string) {
 	for dir != "." {
 		dir = filepath.Dir(dir)
 		d.syncLater(filepath.Join(d.path, dir))
 	}
 }
 
-// syncDeferred makes the bulk blobs of finished transactions durable, and the directories that were
-// passed to syncLater. d may be nil.
-func (d *blobDir) syncDeferred() error {
-	if d == nil {
+// SyncDeferred makes the blobs of all finished transactions durable. It must precede the write of their
+// statuses (rule G9). An error is permanent. s may be nil.
+func (s *Store) SyncDeferred() error {
+	if s == nil {
 		return nil
 	}
+	return s.dir.syncDeferred()
+}
+
+// syncDeferred makes the bulk blobs of finished transactions durable, and the directories that were
+// passed to syncLater.
+func (d *directory) syncDeferred() error {
 	q := &d.deferred
 	q.syncing.Lock()
 	defer q.syncing.Unlock()

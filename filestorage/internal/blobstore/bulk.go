@@ -1,4 +1,4 @@
-package filestorage
+package blobstore
 
 import (
 	"errors"
@@ -37,10 +37,6 @@ const (
 	cleanFor          = 5 * time.Second
 	// blobOverhead is added to the size of a blob for its inode, its directory and their seeks.
 	blobOverhead = 16 << 10
-	// flushAfterBlobBytes of waiting blobs start a background round, and at maxBlobBytes their committer
-	// waits for it.
-	flushAfterBlobBytes = 16 << 20
-	maxBlobBytes        = 64 << 20
 )
 
 // bulkSync decides which blobs are staged in bulk, and syncs their file system.
@@ -53,7 +49,7 @@ type bulkSync struct {
 	staged, stagedBefore atomic.Int64 // deferred blobs since the last Flush, and between the last two
 	unsynced             atomic.Int64 // about the bytes of bulk blobs that were written since the last sync
 
-	mu      sync.Mutex // guards the fields below; held across I/O, so never taken under Storage.mu
+	mu      sync.Mutex // guards the fields below; held across I/O, so Finish and Backlog do not take it
 	users   int        // bulk blobs that are neither durable nor dropped
 	dir     *os.File   // open while there are users, because only later errors are reported to it
 	info    fs.FileInfo
@@ -155,8 +151,8 @@ func (b *bulkSync) closeIfUnusedLocked() {
 // close removes the users that open transactions have left. The storage is closed.
 func (b *bulkSync) close() { b.release(b.users) }
 
-// flushed records a Flush.
-func (b *bulkSync) flushed() { b.stagedBefore.Store(b.staged.Swap(0)) }
+// Flushed records a Flush of the storage; see bulkAfter.
+func (s *Store) Flushed() { s.dir.bulk.stagedBefore.Store(s.dir.bulk.staged.Swap(0)) }
 
 // sync makes the file system durable, and returns the blob directory. The caller is a user.
 func (b *bulkSync) sync() (fs.FileInfo, error) {
@@ -172,50 +168,51 @@ func (b *bulkSync) sync() (fs.FileInfo, error) {
 	return info, err
 }
 
-// beginBulk returns the blob directory if the next blob of t may be staged in bulk, or else nil. The
+// beginBulk returns the blob directory if the next blob may be staged in bulk, or else nil. The
 // caller must then pass it to endBulk.
-func (t *txn) beginBulk() fs.FileInfo {
-	if !t.meta.Deferred || !t.s.blobs.sync || t.s.enter() != nil {
+func (s *Store) beginBulk(deferred bool) fs.FileInfo {
+	if !deferred || !s.dir.sync || s.enter() != nil {
 		return nil
 	}
-	defer t.s.calls.Done()
-	return t.s.blobs.bulk.acquire(t.s.blobs.path, &t.s.calls)
+	defer s.calls.Done()
+	return s.dir.bulk.acquire(s.dir.path, &s.calls)
 }
 
 // endBulk returns f as a bulk blob. It returns nil if f is nil, or not on the file system of dir.
-func (t *txn) endBulk(dir fs.FileInfo, oid storage.OID, f *os.File) *bulkBlob {
-	if dir == nil || t.s.enter() != nil {
+func (s *Store) endBulk(dir fs.FileInfo, oid storage.OID, f *os.File) *bulkBlob {
+	if dir == nil || s.enter() != nil {
 		return nil
 	}
-	defer t.s.calls.Done()
+	defer s.calls.Done()
 	if f != nil {
 		if info, err := f.Stat(); err == nil && osfile.SameDevice(dir, info) {
 			blob := &bulkBlob{oid: oid, temp: f.Name(), bytes: info.Size() + blobOverhead}
-			t.s.blobs.bulk.unsynced.Add(blob.bytes)
+			s.dir.bulk.unsynced.Add(blob.bytes)
 			return blob
 		}
 	}
-	t.s.blobs.bulk.release(1)
+	s.dir.bulk.release(1)
 	return nil
 }
 
 // releaseBulk must be called for a staged blob that is dropped.
-func (t *txn) releaseBulk(b *stagedBlob) {
-	if b.bulk != nil && t.s.enter() == nil { // otherwise Close releases it
-		defer t.s.calls.Done()
-		t.s.blobs.bulk.release(1)
+func (s *Store) releaseBulk(b *Staged) {
+	if b.bulk != nil && s.enter() == nil { // otherwise Close releases it
+		defer s.calls.Done()
+		s.dir.bulk.release(1)
 	}
 }
 
-// nameLater leaves the bulk blobs of a finishing transaction to the next syncDeferred. d may be nil.
-func (d *blobDir) nameLater(p *pending) {
-	if len(p.t.blobs) == 0 {
+// Finish leaves the bulk blobs of a finishing transaction to the next SyncDeferred. It waits for no I/O.
+// s may be nil if there are no blobs.
+func (s *Store) Finish(blobs []*Staged) {
+	if len(blobs) == 0 {
 		return
 	}
-	q := &d.deferred
+	q := &s.dir.deferred
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	for _, staged := range p.t.blobs {
+	for _, staged := range blobs {
 		if b := staged.bulk; b != nil && b.final != "" { // otherwise a later change has replaced it
 			if q.unnamed == nil {
 				q.unnamed = make(map[string]struct{})
@@ -227,16 +224,16 @@ func (d *blobDir) nameLater(p *pending) {
 	}
 }
 
-// backlog returns the bytes of the bulk blobs that wait for the next round. d may be nil.
-func (d *blobDir) backlog() int64 {
-	if d == nil {
+// Backlog returns the bytes of the bulk blobs that wait for SyncDeferred. s may be nil.
+func (s *Store) Backlog() int64 {
+	if s == nil {
 		return 0
 	}
-	return d.deferred.blobBytes.Load()
+	return s.dir.deferred.blobBytes.Load()
 }
 
 // nameBlobs takes the first two steps for bulk blobs.
-func (d *blobDir) nameBlobs(blobs []*bulkBlob) error {
+func (d *directory) nameBlobs(blobs []*bulkBlob) error {
 	if _, err := d.bulk.sync(); err != nil {
 		return err
 	}
@@ -259,7 +256,7 @@ func (d *blobDir) nameBlobs(blobs []*bulkBlob) error {
 }
 
 // awaitName returns when the blob of a finished transaction, if there is one, is at path.
-func (d *blobDir) awaitName(path string) error {
+func (d *directory) awaitName(path string) error {
 	d.deferred.mu.Lock()
 	_, unnamed := d.deferred.unnamed[path]
 	d.deferred.mu.Unlock()

@@ -1,4 +1,4 @@
-package filestorage
+package blobstore
 
 import (
 	"context"
@@ -20,24 +20,24 @@ const maxLinkHops = 40
 
 // detachLinks durably replaces with regular files the symbolic links in d that depend on one of the
 // named blobs in from, which are about to be removed.
-func (d *blobDir) detachLinks(ctx context.Context, from *blobDir, names []blobName) error {
+func (d *directory) detachLinks(ctx context.Context, from *directory, names []Name) error {
 	if len(names) == 0 {
 		return nil
 	}
-	links, err := (&blobDir{path: d.path, layout: d.layout, linksOnly: true}).list(ctx)
+	links, err := (&directory{path: d.path, layout: d.layout, linksOnly: true}).list(ctx)
 	if err != nil || len(links) == 0 {
 		return err
 	}
 	doomed := make(map[string]bool, len(names))
 	for _, name := range names {
-		doomed[resolveParent(from.file(name.oid, name.tid))] = true
+		doomed[resolveParent(from.file(name.OID, name.TID))] = true
 	}
 	for _, link := range links {
 		storage.StillOpening(ctx)
 		if err := ctx.Err(); err != nil {
 			return err
 		}
-		if path := d.file(link.oid, link.tid); leadsThrough(path, doomed) {
+		if path := d.file(link.OID, link.TID); leadsThrough(path, doomed) {
 			if err := ignoreMissing(d.detach(path)); err != nil { // it may be dangling already
 				return err
 			}
@@ -78,7 +78,7 @@ func leadsThrough(path string, files map[string]bool) bool {
 }
 
 // detach atomically replaces the symbolic link at path with a hard link to its target, or a copy.
-func (d *blobDir) detach(path string) error {
+func (d *directory) detach(path string) error {
 	if _, err := os.Stat(path); err != nil {
 		return err
 	}

@@ -1,0 +1,47 @@
+// Package blobstore owns the blob directory of a FileStorage. Every access to a blob file goes through
+// it. It knows nothing of the log: its caller says which revisions exist.
+//
+// # Commits
+//
+//  1. [Store.Stage] copies the blob to a file in tmp and fsyncs it. A deferred transaction leaves the
+//     fsync to a goroutine, for which the next step waits.
+//  2. The vote, which knows the tid, calls [Store.Install] before it writes the transaction. That renames
+//     the file to its final name and fsyncs the directory. A deferred transaction leaves that fsync to
+//     [Store.SyncDeferred], which precedes the write of its status. A finished transaction on disk
+//     therefore implies that its blobs are durable.
+//  3. The transaction calls [Store.Finish] or [Store.RemoveAborted], and in either case [Store.Drop].
+//
+// In a long run of deferred transactions, SyncDeferred also syncs and renames the files; see bulk.go.
+//
+// A file under its final name is complete, and never changes. An undo can therefore hard-link the earlier
+// blob where Python copies it. A crash before the status is durable leaves an orphaned file, so the caller
+// serves a blob only if the log has its revision.
+//
+// # When a blob file may be deleted
+//
+// A file under its final name is deleted only when no committed or queued transaction can refer to it. A
+// resync can bring a tid back, so the caller holds its commit lock. All four cases are in remove.go:
+//
+//   - [Store.RemoveAborted]: its transaction has voted, and certainly does not commit.
+//   - [Store.RemoveOrphan]: a crash has left it, and a transaction with the same tid is about to write a
+//     record of that object that cannot be a blob.
+//   - [Store.RemoveTruncated]: [Store.Save] has durably linked it beside a saved log, and its transaction
+//     has then been durably truncated.
+//   - [Sweep.Remove]: a pack has durably dropped its record, or has found that it belongs to a
+//     transaction that was rolled back (rule K10). The file may move to BlobDir.old, which
+//     [Store.RemoveOld] deletes at the next pack.
+//
+// The mere lack of a record is never a reason: the log may be an older backup or an unfinished copy, and
+// the file the last copy of its blob. In the last two cases, symbolic links that depend on the file become
+// regular files first.
+//
+// A file is replaced only by [Repair.Place], which keeps the damaged one, and by a vote that finds an orphan
+// under the name of its blob. [Open] may move files to the other layout. Temporary files of this package are
+// deleted by their transaction, at Open and at Close; Python's are left alone.
+//
+// # Locks
+//
+// A Store is safe for concurrent use, except that methods which mention the commit lock must not run
+// concurrently with each other. Its own locks come after that lock, in the order deferredDirs.syncing,
+// then directory.mkdirLock or bulkSync.mu. The others are never held across I/O or while taking a lock.
+package blobstore

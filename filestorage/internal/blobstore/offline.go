@@ -1,0 +1,157 @@
+package blobstore
+
+import (
+	"context"
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
+	"github.com/zeoraid/raidstorage/internal/format/blobdir"
+	"github.com/zeoraid/raidstorage/internal/format/pickleref"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// Locator returns the path of a revision's blob file, or "" if the blob is to be ignored. Its methods call the
+// disk directly, and do not see bulk blobs that wait for their names.
+type Locator func(storage.OID, storage.TID) string
+
+// Locator returns the store's locator.
+func (s *Store) Locator() Locator { return s.dir.file }
+
+// Stat returns the error of looking up a revision's blob file.
+func (file Locator) Stat(oid storage.OID, tid storage.TID) (err error) {
+	if path := file(oid, tid); path != "" {
+		_, err = os.Stat(path)
+	}
+	return err
+}
+
+// Needs reports whether a record must have a blob file. An encoded record hides its class, but only an
+// object that is a blob has its own directory.
+func (file Locator) Needs(oid storage.OID, tid storage.TID, data []byte) bool {
+	if !pickleref.MayBeEncodedBlob(data) {
+		return pickleref.IsBlob(data)
+	}
+	dir := filepath.Dir(file(oid, tid))
+	_, err := os.Stat(dir)
+	return err == nil && dir != filepath.Dir(file(oid+1, tid)) // a caller's layout may be flat
+}
+
+// Listing is the contents of a blob directory, for a check that does not open the storage.
+type Listing struct {
+	Path  Locator
+	Names []Name   // sorted by Compare
+	Temps []string // paths of temporary files
+}
+
+// List lists the blob directory at path, and does not modify it. If live is set, temporary files may be in
+// use and are ignored.
+func List(ctx context.Context, path string, live bool) (*Listing, error) {
+	dir, err := openDirectory(path, true, false)
+	if err != nil {
+		return nil, err
+	}
+	b := &Listing{Path: dir.file}
+	if !live {
+		if b.Temps, err = dir.temps(); err != nil {
+			return nil, err
+		}
+	}
+	if b.Names, err = dir.list(ctx); err != nil {
+		return nil, err
+	}
+	return b, nil
+}
+
+// temps returns the paths of the directory's temporary files, including Python's.
+func (d *directory) temps() (paths []string, err error) {
+	entries, err := os.ReadDir(d.temp())
+	if ignoreMissing(err) != nil {
+		return nil, err
+	}
+	for _, e := range entries {
+		paths = append(paths, filepath.Join(d.temp(), e.Name()))
+	}
+	marker := filepath.Join(d.path, blobdir.Marker+blobTempSuffix)
+	if _, err := os.Lstat(marker); err == nil {
+		paths = append(paths, marker)
+	} else if !isMissing(err) {
+		return nil, err
+	}
+	return paths, nil
+}
+
+// IsGone reports whether a listed file has been removed since.
+func (l *Listing) IsGone(name Name) bool {
+	_, err := os.Lstat(l.Path(name.OID, name.TID))
+	return isMissing(err)
+}
+
+// Salvage transfers the blobs of a damaged storage to a new directory. It does not modify the source.
+type Salvage struct {
+	Source Locator
+	filter *Filter
+	fresh  *directory
+}
+
+// NewSalvage creates the directory fresh with the layout of the directory from. If from is empty, source
+// locates the blobs.
+func NewSalvage(from string, source Locator, fresh string) (*Salvage, error) {
+	invalid := func(reason string) error { return &storage.InvalidError{Op: "recover", Reason: reason} }
+	if fresh == "" {
+		return nil, invalid("no blob directory was given for the new file")
+	}
+	b := &Salvage{Source: source}
+	lawn := false
+	if from != "" {
+		old, err := openDirectory(from, true, false)
+		if err != nil {
+			return nil, err
+		}
+		b.Source, b.filter, lawn = old.file, newFilter(old), old.isLawn()
+	}
+	if b.Source == nil {
+		return nil, invalid("no source blob directory was given")
+	}
+	if err := os.Mkdir(fresh, privateDir); err != nil {
+		if errors.Is(err, fs.ErrExist) {
+			err = errors.Join(invalid(fresh+" already exists"), err)
+		}
+		return nil, err
+	}
+	var err error
+	if old, missing := os.Stat(from); missing == nil { // keep the owner and permissions
+		err = errors.Join(os.Chmod(fresh, old.Mode().Perm()), osfile.ChownLike(fresh, old))
+	}
+	if err == nil {
+		err = b.open(fresh, lawn)
+	}
+	if err != nil {
+		return nil, errors.Join(err, os.RemoveAll(fresh))
+	}
+	return b, nil
+}
+
+func (b *Salvage) open(path string, lawn bool) (err error) {
+	if lawn {
+		d := directory{path: path, sync: true, syncFile: (*os.File).Sync}
+		if err := d.writeMarker(blobdir.Marker, blobdir.Lawn); err != nil {
+			return err
+		}
+	}
+	b.fresh, err = openDirectory(path, false, true)
+	return err
+}
+
+// MayHave returns false only if the source has no blobs of oid.
+func (b *Salvage) MayHave(oid storage.OID) bool { return b.filter.mayHave(oid) }
+
+// Transfer durably links or copies the object's blob that has the tid from in the source.
+func (b *Salvage) Transfer(from storage.TID, name Name) error {
+	return b.fresh.linkDurably(osfile.RealPath(b.Source(name.OID, from)), name)
+}
+
+// Discard removes the new directory.
+func (b *Salvage) Discard() error { return os.RemoveAll(b.fresh.path) }

@@ -1,0 +1,118 @@
+package blobstore
+
+import (
+	"bytes"
+	"context"
+	"io"
+	"os"
+	"path/filepath"
+
+	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
+	"github.com/zeoraid/raidstorage/internal/format/pickleref"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// Find returns a [*storage.NotFoundError] if a revision has no blob file. Like Open and Expects, it returns
+// when ctx is done or the read timeout expires, even if the disk hangs (rule D2).
+func (s *Store) Find(ctx context.Context, oid storage.OID, tid storage.TID) error {
+	if err := s.findBlobFile(ctx, s.dir.file(oid, tid)); err != nil {
+		return s.blobError(err, oid, tid)
+	}
+	return nil
+}
+
+// findBlobFile returns the error of looking up path in the blob directory.
+func (s *Store) findBlobFile(ctx context.Context, path string) error {
+	_, err := onDisk(ctx, s, func() (os.FileInfo, error) {
+		if err := s.dir.awaitName(path); err != nil {
+			return nil, err
+		}
+		return os.Stat(path)
+	}, nil)
+	return err
+}
+
+// Open opens the blob of a revision. ofLog is set for the reader of a log, which opens many. The result
+// stays valid after Close.
+func (s *Store) Open(ctx context.Context, oid storage.OID, serial storage.TID, ofLog bool) (io.ReadCloser, error) {
+	path, timeout := s.dir.file(oid, serial), s.opts.ReadTimeout()
+	f, err := onDisk(ctx, s, func() (io.ReadCloser, error) {
+		if err := s.dir.awaitName(path); err != nil {
+			return nil, err
+		}
+		f, err := os.Open(path)
+		if err != nil || timeout <= 0 || !ofLog {
+			return f, err
+		}
+		return preload(f), nil
+	}, func(late io.ReadCloser) { _ = late.Close() })
+	if err != nil {
+		return nil, s.blobError(err, oid, serial)
+	}
+	if _, isFile := f.(*os.File); isFile && timeout > 0 {
+		return s.disk.Reader(context.Background(), timeout, f), nil // the reader outlives ctx
+	}
+	return f, nil
+}
+
+func (s *Store) blobError(err error, oid storage.OID, serial storage.TID) error {
+	if isMissing(err) {
+		return &storage.NotFoundError{OID: oid, Serial: serial}
+	}
+	return s.opts.IOError("open blob", err)
+}
+
+// Expects reports whether the record with the given data has a blob file, or ought to have one. known may be nil.
+func (s *Store) Expects(ctx context.Context, oid storage.OID, tid storage.TID, data []byte, known *Filter) (bool, error) {
+	if pickleref.IsBlob(data) {
+		return true, nil
+	}
+	if known != nil {
+		if !known.covers(oid) {
+			// The call may be abandoned, so it must not change the filter.
+			r, err := onDisk(ctx, s, func() (oidRange, error) { return s.dir.readRange(oid), nil }, nil)
+			if err != nil {
+				return false, s.opts.IOError("list blobs", err)
+			}
+			known.remember(oid, r)
+		}
+		if known.excludes(oid) {
+			return false, nil
+		}
+	}
+	path := s.dir.file(oid, tid)
+	err := s.findBlobFile(ctx, path)
+	if isMissing(err) && pickleref.MayBeEncodedBlob(data) {
+		err = s.findBlobFile(ctx, filepath.Dir(path)) // see Locator.Needs
+	}
+	if ignoreMissing(err) != nil {
+		return false, s.opts.IOError("stat blob", err)
+	}
+	return err == nil, nil
+}
+
+// maxPreloaded is the size of the largest blob that preload reads.
+const maxPreloaded = 16 << 10
+
+// preload reads and closes a small file, which saves three calls under the guard. It returns any other
+// file as it is, and also one that fails, so that its reader gets the error.
+func preload(f *os.File) io.ReadCloser {
+	info, err := f.Stat()
+	if err != nil || !info.Mode().IsRegular() || info.Size() > maxPreloaded {
+		return f
+	}
+	contents := make([]byte, info.Size())
+	if _, err := f.ReadAt(contents, 0); err != nil {
+		return f
+	}
+	_ = f.Close() // it was only read
+	return io.NopCloser(bytes.NewReader(contents))
+}
+
+// onDisk runs fn, which only reads the blob directory, as [diskguard.Call] does.
+func onDisk[T any](ctx context.Context, s *Store, fn func() (T, error), discard func(T)) (T, error) {
+	if s.opts.ReadOnly {
+		return fn()
+	}
+	return diskguard.Call(ctx, s.disk, s.opts.ReadTimeout(), fn, discard)
+}

@@ -1,0 +1,186 @@
+package blobstore
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
+	"github.com/zeoraid/raidstorage/internal/format/blobdir"
+	"github.com/zeoraid/raidstorage/internal/format/savedlog"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// Options configures a [Store]. All fields of function or pointer type are required.
+type Options struct {
+	// DataFile is the path of the storage's log. It names the storage in messages, and locates its saved logs.
+	DataFile string
+	ReadOnly bool
+	// Sync enables fsyncs.
+	Sync bool
+	// HasHistory means that the log has transactions, whose blobs a new directory would lack.
+	HasHistory bool
+	Log        *slog.Logger
+	// ReadTimeout returns how long a read waits for the disk, or 0 for no limit.
+	ReadTimeout func() time.Duration
+	// IOError adds the storage and the operation to err.
+	IOError func(op string, err error) error
+	// Fail is called when the durability of a name is unknown, so that the storage must refuse further writes.
+	Fail func(reason string, err error)
+}
+
+// Store is an open blob directory. A nil Store stands for a storage without blobs where a method says so.
+type Store struct {
+	dir  *directory
+	opts Options
+	disk *diskguard.Guard // for reads
+
+	orphans *Filter                        // for RemoveOrphan; guarded by the caller's commit lock
+	saved   atomic.Pointer[savedlog.Blobs] // see FindSaved
+	repairs atomic.Uint64
+
+	mu      sync.RWMutex // guards stopped
+	stopped bool
+	calls   sync.WaitGroup // the steps of staging that are in progress; see enter
+}
+
+// Open opens or creates the blob directory at path. A read-only one must exist, and is not modified. For
+// any other, the caller holds the lock of the data file.
+func Open(ctx context.Context, path string, opts Options) (*Store, error) {
+	d, err := openDirectory(path, opts.ReadOnly, opts.Sync)
+	if err != nil {
+		return nil, err
+	}
+	s := &Store{dir: d, opts: opts, disk: diskguard.New(path), orphans: newFilter(d)}
+	s.FindSaved()
+	if d.id == "" && !opts.ReadOnly && storage.MustExist(ctx) {
+		// A mirror recognizes a replaced directory by its id (rule S12).
+		if err := d.initialize(true); err != nil {
+			return nil, err
+		}
+	}
+	if err := s.unifyLayout(ctx); err != nil {
+		return nil, err
+	}
+	return s, nil
+}
+
+// CreateWithUmask creates a missing directory with the permissions that the umask allows, whereas [Open]
+// would make it private.
+func CreateWithUmask(path string, sync bool) error {
+	d := directory{path: filepath.Clean(path), sync: sync, syncFile: (*os.File).Sync}
+	return d.makeDir(d.path, 0o777)
+}
+
+// enter begins a step that Wait must wait for. The caller ends it with s.calls.Done.
+func (s *Store) enter() error {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	if s.stopped {
+		return storage.ErrClosed
+	}
+	s.calls.Add(1)
+	return nil
+}
+
+// Stop makes staging fail with [storage.ErrClosed]. Voted transactions can still be completed. s may be nil.
+func (s *Store) Stop() {
+	if s != nil {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		s.stopped = true
+	}
+}
+
+// Wait follows Stop. It waits for the system calls of staging and of reads, including abandoned ones, but
+// not for the source of a blob. s may be nil.
+func (s *Store) Wait() {
+	if s != nil {
+		s.calls.Wait()
+		s.disk.Wait()
+	}
+}
+
+// Close follows Wait, and the SyncDeferred of the last finished transaction. It removes what open
+// transactions have staged. s may be nil.
+func (s *Store) Close() error {
+	if s == nil || s.opts.ReadOnly {
+		return nil
+	}
+	err := s.dir.removeTemps()
+	_ = s.dir.syncDeferred() // only aborted transactions have left any
+	s.dir.bulk.close()
+	return err
+}
+
+// Dir returns the path of the blob directory.
+func (s *Store) Dir() string { return s.dir.path }
+
+// Path returns the path of a revision's blob, whether or not it exists. It is for other programs that
+// share the directory.
+func (s *Store) Path(oid storage.OID, tid storage.TID) string { return s.dir.file(oid, tid) }
+
+// Place identifies the directory. s may be nil.
+func (s *Store) Place() storage.BlobPlace {
+	if s == nil {
+		return storage.BlobPlace{}
+	}
+	return storage.BlobPlace{ID: s.dir.id, Used: !s.dir.isNew, Missed: s.dir.isNew && s.opts.HasHistory}
+}
+
+// List returns all blobs, sorted by [Compare].
+func (s *Store) List(ctx context.Context) ([]Name, error) { return s.dir.list(ctx) }
+
+// Probe checks that the blob directory is present, and that its disk responds and is writable.
+func (s *Store) Probe() error {
+	// A change of the owner tends to hit all replicas at once, and they can still commit what has no blobs.
+	if !s.dir.isPresent() && !s.dir.isForbidden() {
+		return fmt.Errorf("storage %s: the blob directory %s is missing or its disk is not mounted", s.opts.DataFile, s.dir.path)
+	}
+	marker := filepath.Join(s.dir.path, blobdir.Marker)
+	if _, err := osfile.ReadUncached(marker, 1); errors.Is(err, syscall.EIO) { // an old directory has no marker
+		return s.opts.IOError("check", err)
+	}
+	if !s.opts.ReadOnly && osfile.OnReadOnlyDisk(marker) {
+		return s.opts.IOError("check", &fs.PathError{Op: "write", Path: s.dir.path, Err: syscall.EROFS})
+	}
+	return nil
+}
+
+// countSlice is how long TotalSize works between two pauses.
+const countSlice = 10 * time.Millisecond
+
+// TotalSize returns the size of all blobs, ignoring those that are removed concurrently. It calls pause
+// after each slice of work.
+func (s *Store) TotalSize(ctx context.Context, pause func(worked time.Duration)) (total int64, err error) {
+	start := time.Now()
+	for name, err := range s.dir.all() {
+		if err == nil {
+			err = ctx.Err()
+		}
+		if err != nil {
+			return 0, err
+		}
+		if took := time.Since(start); took > countSlice {
+			pause(took) // the next round checks ctx
+			start = time.Now()
+		}
+		info, err := os.Lstat(s.dir.file(name.OID, name.TID))
+		if ignoreMissing(err) != nil {
+			return 0, err
+		}
+		if err == nil {
+			total += info.Size()
+		}
+	}
+	return total, nil
+}
