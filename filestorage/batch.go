@@ -7,6 +7,8 @@ import (
 	"math/bits"
 	"slices"
 
+	"github.com/zeoraid/raidstorage/filestorage/internal/commitqueue"
+	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
 	"github.com/zeoraid/raidstorage/internal/format/oidindex"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -15,7 +17,7 @@ import (
 // file and one write (rule N3). The file gets the same bytes as from single votes, with status 'c', and
 // the queue finishes the transactions as usual. A crash therefore has the same outcomes.
 
-// maxReusedChanges keeps all lists in Storage.changeLists from growing to the size of the largest transaction.
+// maxReusedChanges keeps all lists in voter.changeLists from growing to the size of the largest transaction.
 const maxReusedChanges = 128
 
 // batch is the state of one CommitBatch.
@@ -24,6 +26,8 @@ type batch struct {
 	records []pendingRecord // of all of txns
 	latest  positionTable   // the positions of those records
 	encoded []byte
+	places  []logfile.Txn
+	entries []oidindex.Entry // memory for enqueue
 }
 
 // positionTable is a hash table with linear probing. A map would take a quarter of a batch's time.
@@ -75,27 +79,27 @@ func (t *txn) CommitBatch(ctx context.Context, txns []storage.Txn, voted func(st
 	for _, t := range own {
 		if cap(t.changes) <= maxReusedChanges {
 			clear(t.changes)
-			s.changeLists.Put(new(t.changes[:0]))
+			s.voter.changeLists.Put(new(t.changes[:0]))
 		}
 		t.end()
 	}
 	if err != nil || wait == nil {
 		return err
 	}
-	if err := s.await(context.WithoutCancel(ctx), wait); err != nil {
+	if err := s.queue.Await(context.WithoutCancel(ctx), wait); err != nil {
 		return &storage.OutcomeUnknownError{TID: t.meta.TID, Err: err}
 	}
 	return nil
 }
 
 // queueBatch writes and queues txns. It returns the transaction to wait for, or nil.
-func (s *Storage) queueBatch(ctx context.Context, txns []*txn, voted func(storage.Vote) error) (wait *pending, err error) {
-	// The index then has every earlier record, and enqueue publishes at once, so it keeps none of b.records.
-	if err := s.lockPublished(ctx); err != nil {
+func (s *Storage) queueBatch(ctx context.Context, txns []*txn, voted func(storage.Vote) error) (wait *commitqueue.Txn, err error) {
+	// The index then has every earlier record, and enqueue publishes at once, so it keeps none of b.entries.
+	if err := s.queue.LockPublished(ctx); err != nil {
 		return nil, err
 	}
-	defer func() { <-s.commit }()
-	b, ok := s.batches.Get().(*batch)
+	defer s.queue.Unlock()
+	b, ok := s.voter.batches.Get().(*batch)
 	if !ok {
 		b = new(batch)
 	}
@@ -107,28 +111,16 @@ func (s *Storage) queueBatch(ctx context.Context, txns []*txn, voted func(storag
 	err = voted(storage.Vote{Last: last, TID: txns[0].meta.TID})
 	for i := 0; i < len(b.txns) && err == nil; i++ {
 		p := b.txns[i]
-		p.installed = nil // from here on, the transaction may commit
-		if wait, err = s.enqueue(p); err != nil {
+		b.entries = slices.Grow(b.entries, len(p.records))
+		if wait, err = p.enqueue(b.entries); err != nil {
 			err = &storage.OutcomeUnknownError{TID: p.tid, Err: err}
 		}
 	}
 	if err != nil {
-		_ = s.rollBack() // its failure blocks later votes
+		_ = s.queue.RollBack() // its failure blocks later votes
 		return nil, err
 	}
-	return cmp.Or(wait, s.pace(len(txns))), nil
-}
-
-// pace returns the transaction to wait for before n more are written, or nil. An fsync also covers the
-// transactions beyond its round, whose statuses then make the disk write their pages again. So no more
-// are written during a round than the next can finish, unless they need two writes in any case.
-func (s *Storage) pace(n int) *pending {
-	s.mu.RLock()
-	defer s.mu.RUnlock()
-	if len(s.queue)+n > 2*maxBatch && len(s.queue) > 0 && s.queue[0].singleSync && s.blobs.Backlog() == 0 {
-		return s.queue[0]
-	}
-	return nil
+	return cmp.Or(wait, s.queue.Pace(len(txns))), nil
 }
 
 // voteBatch puts the blobs and records of txns on disk, and returns the tid that precedes them.
@@ -138,36 +130,36 @@ func (s *Storage) voteBatch(ctx context.Context, b *batch, txns []*txn) (storage
 		err = s.checkFileIntact()
 	}
 	if err == nil {
-		err = s.completePostponed() // first, because a truncation changes the policy (rule G1)
+		err = s.completePostponed() // first, because a truncation changes the tail (rule G1)
 	}
 	if err != nil {
 		return 0, err
 	}
-	s.mu.RLock()
-	start, before, policy := s.tail, s.tailTID, s.checksumPolicyLocked()
-	s.mu.RUnlock()
+	tail := s.queue.Tail()
 	changes := 0
 	for _, t := range txns {
 		changes += len(t.changes)
 	}
 	b.records = slices.Grow(b.records, changes)
 	b.latest.reset(changes)
-	pos, last := start, before
+	before := tail.TID
 	for _, t := range txns {
-		if err := t.chooseTID(last); err != nil {
+		if err := t.chooseTID(tail.TID); err != nil {
 			return 0, err
 		}
-		p := t.newPending(pos)
-		if err := b.add(ctx, p, policy); err != nil {
+		p := t.newPending(tail.End)
+		if err := b.add(ctx, p, tail); err != nil {
 			return 0, err
 		}
-		pos, last, policy.last = p.next, p.tid, p.checksummed
+		tail.End, tail.TID, tail.Checksummed = p.next, p.tid, p.checksummed
 	}
 	if err := s.adoptMagic(b.txns[0]); err != nil {
 		return 0, err
 	}
-	return before, s.writeVoted(ctx, txns[0], b.records, func() error {
-		if _, err := s.f.WriteAt(b.encoded, start); err != nil {
+	return before, s.writeVoted(ctx, b.records, func() error {
+		w := s.f.Append(ctx, b.places...)
+		_, _ = w.Write(b.encoded) // Flush repeats the error
+		if err := w.Flush(); err != nil {
 			return s.ioError("write", err)
 		}
 		return nil
@@ -175,7 +167,7 @@ func (s *Storage) voteBatch(ctx context.Context, b *batch, txns []*txn) (storage
 }
 
 // add lays out and encodes the next transaction, and installs its blobs.
-func (b *batch) add(ctx context.Context, p *pending, policy checksumPolicy) error {
+func (b *batch) add(ctx context.Context, p *pending, tail commitqueue.Tail) error {
 	s, changes, first := p.t.s, p.t.changes, len(b.records)
 	b.txns = append(b.txns, p)
 	p.records = b.records[first : first : first+len(changes)]
@@ -185,7 +177,7 @@ func (b *batch) add(ctx context.Context, p *pending, policy checksumPolicy) erro
 		r.size, r.body, r.blob = c.size, c.payload, c.blob
 	}
 	b.records = b.records[:first+len(p.records)]
-	p.addFooter(policy)
+	p.addFooter(tail)
 	if err := p.layOut(); err != nil {
 		return err
 	}
@@ -197,7 +189,7 @@ func (b *batch) add(ctx context.Context, p *pending, policy checksumPolicy) erro
 		}
 	}
 	s.mu.RUnlock()
-	b.encoded = p.appendTo(b.encoded)
+	b.encoded, b.places = p.appendTo(b.encoded), append(b.places, p.place())
 	return p.installBlobs(ctx)
 }
 
@@ -219,17 +211,14 @@ func (p *pending) appendTo(b []byte) []byte {
 	return b
 }
 
-// releaseBatch ends the vote of b, and removes the blobs of the transactions that were not queued. The
+// releaseBatch recycles b, and removes the blobs of the transactions that were not queued. The
 // caller holds the commit lock.
 func (s *Storage) releaseBatch(b *batch) {
 	for _, p := range b.txns {
 		p.removeInstalled()
 	}
-	s.mu.Lock()
-	s.voted = nil
-	s.mu.Unlock()
 	clear(b.txns)
 	clear(b.records)
-	b.txns, b.records, b.encoded = b.txns[:0], b.records[:0], b.encoded[:0]
-	s.batches.Put(b)
+	b.txns, b.records, b.encoded, b.places = b.txns[:0], b.records[:0], b.encoded[:0], b.places[:0]
+	s.voter.batches.Put(b)
 }

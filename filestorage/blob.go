@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
+	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -21,7 +22,7 @@ var (
 func (s *Storage) openBlobs(ctx context.Context, dir string, hasHistory bool) (err error) {
 	s.blobs, err = blobstore.Open(ctx, dir, blobstore.Options{
 		DataFile: s.path, ReadOnly: s.readOnly, Sync: s.sync, HasHistory: hasHistory,
-		Log: s.log, ReadTimeout: s.readTimeout, IOError: s.ioError, Fail: s.fail,
+		Log: s.log, ReadTimeout: diskguard.TimeoutOf(ctx), IOError: s.ioError, Fail: s.queue.Fail,
 	})
 	return err
 }
@@ -91,7 +92,7 @@ func (s *Storage) hasRecord(ctx context.Context, oid storage.OID, serial storage
 
 // hasRevision reports whether transaction serial is committed and wrote oid.
 func (s *Storage) hasRevision(ctx context.Context, oid storage.OID, serial storage.TID) (bool, error) {
-	sc := s.scratch()
+	sc := s.scratches.get()
 	defer s.scratches.Put(sc)
 	for {
 		pos, v, err := s.locate(ctx, oid, sc)

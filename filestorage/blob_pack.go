@@ -8,6 +8,8 @@ import (
 	"slices"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
+	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
+	"github.com/zeoraid/raidstorage/filestorage/internal/vfs"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -21,7 +23,7 @@ import (
 // does so even if the pack freed nothing.
 func (p *packer) removeBlobs() error {
 	s := p.s
-	switched := p.out != nil && p.out.adopted
+	switched := p.out.Installed()
 	mayFindRollbacks := p.rollbacks && p.packPos > magicLen && s.truncations.Load() == p.truncations
 	mayFreeBlobs := switched || mayFindRollbacks
 	if s.blobs == nil || !mayFreeBlobs {
@@ -31,7 +33,7 @@ func (p *packer) removeBlobs() error {
 	if err != nil {
 		return s.ioError("pack: list blobs", err)
 	}
-	if _, err := p.sweep(names, switched, !s.dropOld); err != nil || !switched {
+	if _, err := p.sweep(names, switched, !s.packs.dropOld); err != nil || !switched {
 		return err
 	}
 	if err := s.finishSweep(); err != nil {
@@ -170,12 +172,13 @@ const blobRemoveBatch = 16
 // fails if the log was truncated.
 func (b *liveBlobs) catchUp() error {
 	s, r := b.r.s, b.r
+	queued := s.queue.Queued() // first, because a transaction leaves the queue only after it is published
 	s.mu.RLock()
-	end, queue := s.end, s.queue
+	end := s.end
 	s.mu.RUnlock()
-	for _, p := range queue {
-		for i := range p.records {
-			markBlob(b.names, b.marks, p.records[i].recordHeader)
+	for _, t := range queued {
+		for _, r := range t.Records {
+			markBlob(b.names, b.marks, recordHeader{oid: r.OID, tid: t.TID})
 		}
 	}
 	r.end, r.w.end, r.w.n = end, end, 0
@@ -196,10 +199,10 @@ func (b *liveBlobs) remove(sweep *blobstore.Sweep, places []int) (n int, err err
 		return 0, err
 	}
 	s := b.r.s
-	if err := s.lockCommit(b.r.ctx); err != nil {
+	if err := s.queue.Lock(b.r.ctx); err != nil {
 		return 0, err
 	}
-	defer func() { <-s.commit }()
+	defer s.queue.Unlock()
 	// After a failed fsync, the next open may find transactions that the log lacks now.
 	if err := s.writable(); err != nil {
 		return 0, err
@@ -294,11 +297,11 @@ const unsweptSuffix = ".unswept"
 // writeSweepMarker records that the blobs of the old file must be swept. The packed file is still
 // named Data.fs.pack.
 func (s *Storage) writeSweepMarker() error {
-	f, err := s.dir.Create(s.path + unsweptSuffix)
+	f, err := s.data.FS.Create(s.path + unsweptSuffix)
 	if err != nil {
 		return err
 	}
-	if last, err := lastTIDOf(s.realPath + packSuffix); err == nil {
+	if last, err := lastTIDOf(s.data.RealPath() + packSuffix); err == nil {
 		_, _ = f.WriteAt([]byte(last.String()), 0) // optional, so that a full disk can be packed
 	}
 	return f.Close()
@@ -315,20 +318,17 @@ func (s *Storage) lastPacked() (storage.TID, error) {
 	if last, err := storage.ParseTID(string(marker)); err == nil {
 		return last, nil
 	}
-	return lastTIDOf(s.realPath + oldSuffix)
+	return lastTIDOf(s.data.RealPath() + oldSuffix)
 }
 
 // lastTIDOf returns the last tid of the data file at path.
 func lastTIDOf(path string) (last storage.TID, err error) {
-	f, err := os.Open(path)
+	f, err := logfile.OpenReader(path)
 	if err != nil {
 		return 0, err
 	}
 	defer func() { err = errors.Join(err, f.Close()) }()
-	info, err := f.Stat()
-	if err != nil {
-		return 0, err
-	}
+	info := f.Info()
 	w := window{r: f, end: info.Size(), back: true}
 	h, bad, err := w.before(info.Size())
 	if bad != nil {
@@ -360,12 +360,12 @@ func (s *Storage) checkPackedLog(ctx context.Context) error {
 
 // finishSweep removes the sweep marker, and the old file unless it is to be kept.
 func (s *Storage) finishSweep() error {
-	if s.dropOld {
-		if err := removeIfExists(s.dir, s.realPath+oldSuffix); err != nil {
+	if s.packs.dropOld {
+		if err := vfs.RemoveIfExists(s.data.FS, s.data.RealPath()+oldSuffix); err != nil {
 			return err
 		}
 	}
-	return removeIfExists(s.dir, s.path+unsweptSuffix)
+	return vfs.RemoveIfExists(s.data.FS, s.path+unsweptSuffix)
 }
 
 // startSweep resumes the sweep of an interrupted pack in the background.
@@ -373,23 +373,23 @@ func (s *Storage) startSweep() {
 	if !exists(s.path + unsweptSuffix) {
 		return
 	}
-	s.packInterrupted = true
+	s.packs.interrupted = true
 	s.calls.Go(func() { // returns soon after Close is called
 		select {
-		case s.packing <- struct{}{}:
-			defer func() { <-s.packing }()
+		case s.packs.lock <- struct{}{}:
+			defer func() { <-s.packs.lock }()
 			s.resumeSweep(context.Background())
 		case <-s.closing:
 		}
 	})
 }
 
-// resumeSweep removes the blobs that an interrupted pack left behind. The caller holds s.packing.
+// resumeSweep removes the blobs that an interrupted pack left behind. The caller holds s.packs.lock.
 func (s *Storage) resumeSweep(ctx context.Context) {
 	if !exists(s.path+unsweptSuffix) || s.blobs == nil {
 		return
 	}
-	n, err := s.sweepOldFile(ctx, s.realPath+oldSuffix)
+	n, err := s.sweepOldFile(ctx, s.data.RealPath()+oldSuffix)
 	if err == nil || isMissing(err) {
 		err = s.finishSweep()
 	}
@@ -402,7 +402,7 @@ func (s *Storage) resumeSweep(ctx context.Context) {
 
 // sweepOldFile removes the blobs that only the file at old refers to, and returns their number.
 func (s *Storage) sweepOldFile(ctx context.Context, old string) (n int, err error) {
-	f, err := os.Open(old)
+	f, err := logfile.OpenReader(old)
 	if err != nil {
 		return 0, err
 	}
@@ -410,10 +410,7 @@ func (s *Storage) sweepOldFile(ctx context.Context, old string) (n int, err erro
 	if err := s.checkPackedLog(ctx); err != nil {
 		return 0, err
 	}
-	info, err := f.Stat()
-	if err != nil {
-		return 0, err
-	}
+	info := f.Info()
 	p := &packer{s: s, ctx: ctx, f: f, w: window{r: f, buf: make([]byte, packBuffer)}}
 	p.grow(info.Size())
 	names, err := s.blobs.List(ctx)

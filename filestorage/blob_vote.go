@@ -8,13 +8,6 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-const (
-	// flushAfterBlobBytes of waiting blobs start a background round, and at maxBlobBytes their committer
-	// waits for it.
-	flushAfterBlobBytes = 16 << 20
-	maxBlobBytes        = 64 << 20
-)
-
 // installBlobs gives the transaction's blobs their final names, which are durable unless the
 // transaction is deferred. Bulk blobs are renamed later. The caller holds the commit lock.
 func (p *pending) installBlobs(ctx context.Context) error {

@@ -9,6 +9,7 @@ import (
 	"slices"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
+	"github.com/zeoraid/raidstorage/filestorage/internal/indexsaver"
 	"github.com/zeoraid/raidstorage/internal/base/readers"
 	"github.com/zeoraid/raidstorage/internal/format/oidindex"
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
@@ -398,7 +399,7 @@ func listBlobs(ctx context.Context, path string, live bool) (*blobCheck, error) 
 // dataTemps returns the temporary files of a pack or an index save that exist next to the data file
 // at path.
 func dataTemps(path string) (paths []string, err error) {
-	for _, suffix := range []string{packSuffix, packIndexTemp, indexTemp} {
+	for _, suffix := range []string{packSuffix, indexsaver.StagedSuffix, indexsaver.TempSuffix} {
 		switch _, err := os.Lstat(path + suffix); {
 		case err == nil:
 			paths = append(paths, path+suffix)

@@ -5,6 +5,7 @@ import (
 	"hash/crc32"
 	"slices"
 
+	"github.com/zeoraid/raidstorage/filestorage/internal/commitqueue"
 	"github.com/zeoraid/raidstorage/internal/format/checksum"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -18,39 +19,21 @@ func addSum(sum uint32, b []byte) uint32 {
 	return crc32.Update(sum, crc32.MakeTable(crc32.Castagnoli), b) // the table is built only once
 }
 
-// checksumState is the state on which the next transaction's checksum footer depends; see package
-// checksum.
-type checksumState struct {
-	durableEnd  int64 // end of the prefix known to be finished and durable; 0 if unknown
-	last        bool  // whether the last transaction in the queue or file has a checksum
-	truncations int   // number of voted transactions that were truncated
-	synced      int   // number of those truncations that an fsync has covered
-}
-
-// checksumPolicy is the checksumState at the start of a vote.
-type checksumPolicy struct {
-	checksumState
-	enabled bool // whether this storage writes checksums
-}
-
-// checksumPolicyLocked returns the policy for the next vote. A NoSync storage guarantees no
-// durability and writes no checksums, so its files match Python's byte for byte.
-func (s *Storage) checksumPolicyLocked() checksumPolicy { return checksumPolicy{s.checksums, s.sync} }
-
-// addFooter adds a checksum footer to the transaction's extension, if it can have one.
-func (p *pending) addFooter(now checksumPolicy) {
+// addFooter adds a checksum footer to the transaction's extension, if it can have one. A NoSync storage
+// guarantees no durability and writes no checksums, so its files match Python's byte for byte.
+func (p *pending) addFooter(tail commitqueue.Tail) {
 	meta := &p.t.meta
 	p.extension = meta.Extension
 	at := len(meta.User) + len(meta.Description)
-	if !now.enabled || p.t.spill != nil || at+len(meta.Extension) > maxChecksummedMeta {
+	if !p.t.s.sync || p.t.spill != nil || at+len(meta.Extension) > maxChecksummedMeta {
 		return
 	}
 	copied := p.t.has(func(c change) bool { return c.kind == kindRestore })
 	packed := p.status == storage.StatusPacked
-	p.footer = checksum.Footer{Pos: p.pos, DurableEnd: now.durableEnd, Packed: packed, Copied: copied || packed}
+	p.footer = checksum.Footer{Pos: p.pos, DurableEnd: tail.DurableEnd, Packed: packed, Copied: copied || packed}
 	p.extension = checksum.Extend(meta.Extension, p.pos+txnHeaderLen+int64(at), p.footer)
 	p.checksummed = true
-	p.singleSync = now.last && now.truncations == now.synced && !packed
+	p.singleSync = tail.AllowsSingleSync() && !packed
 }
 
 // header returns the header and metadata as they are written. The records must have been laid out.

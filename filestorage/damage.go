@@ -237,7 +237,7 @@ func (s *Storage) declareIntact(ctx context.Context, tid storage.TID) error {
 		return s.ioError("read", err)
 	}
 	if err := s.rewriteExtension(h, header, sum); err != nil {
-		s.fail("record repair failed", err)
+		s.queue.Fail("record repair failed", err)
 		return s.ioError("repair transaction", err)
 	}
 	return nil
@@ -271,7 +271,7 @@ func (r *logReader) wellFormed(tid storage.TID) (txnHeader, error) {
 // rewriteExtension performs the writes of declareIntact. The checksum is void while the mark changes.
 func (s *Storage) rewriteExtension(h txnHeader, header []byte, sum uint32) error {
 	write := func(from, to int) error {
-		if _, err := s.f.WriteAt(header[from:to], h.pos+int64(from)); err != nil {
+		if err := s.f.Overwrite(header[from:to], h.pos+int64(from)); err != nil {
 			return err
 		}
 		return s.f.Sync()

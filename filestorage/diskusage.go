@@ -29,7 +29,7 @@ func (s *Storage) Room(ctx context.Context, countBlobs bool) (storage.Room, erro
 		return storage.Room{}, err
 	}
 	room := storage.Room{Data: data, Blobs: -1, Free: -1, Disk: -1}
-	paths := []string{s.realPath}
+	paths := []string{s.data.RealPath()}
 	if s.blobs == nil {
 		room.Blobs = 0
 	} else {
@@ -42,15 +42,15 @@ func (s *Storage) Room(ctx context.Context, countBlobs bool) (storage.Room, erro
 		room.Path = path // the reader may have another working directory
 	}
 	fewestInodes(&room, paths, osfile.DiskInodes)
-	if free, _, err := osfile.DiskSpace(s.realPath); err == nil {
-		room.PackSpace = free + reclaimable(s.realPath+oldSuffix)
+	if free, _, err := osfile.DiskSpace(s.data.RealPath()); err == nil {
+		room.PackSpace = free + reclaimable(s.data.RealPath()+oldSuffix)
 	}
 	if !countBlobs {
-		room.OldFiles = s.oldFiles.List(ctx)
+		room.OldFiles = s.packs.oldFiles.List(ctx)
 		return room, nil
 	}
 	pause := func(worked time.Duration) { _ = backoff.Sleep(ctx, countPause*worked) } // its callers check ctx
-	room.OldFiles = s.oldFiles.Measure(ctx, pause)
+	room.OldFiles = s.packs.oldFiles.Measure(ctx, pause)
 	if s.blobs != nil {
 		room.Blobs, err = s.blobs.TotalSize(ctx, pause)
 	}

@@ -5,12 +5,14 @@ import (
 	"io"
 	"sync/atomic"
 
+	"github.com/zeoraid/raidstorage/filestorage/internal/commitqueue"
+	"github.com/zeoraid/raidstorage/filestorage/internal/vfs"
 	"github.com/zeoraid/raidstorage/internal/format/oidindex"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
 // File is what fault tests wrap.
-type File = file
+type File = vfs.File
 
 // OpenWith is Open with a wrapped file.
 func OpenWith(ctx context.Context, path string, opts Options, wrap func(File) File) (*Storage, error) {
@@ -99,26 +101,18 @@ func (f *FailingFile) Sync() error {
 }
 
 // SaveIndexNow saves the index as the background saver would.
-func SaveIndexNow(s *Storage) (int64, error) { return s.saveSnapshot() }
+func SaveIndexNow(s *Storage) (int64, error) { return s.saver.SaveSnapshot() }
 
 // Queued returns how many transactions wait for the disk.
-func Queued(s *Storage) int {
-	s.mu.RLock()
-	defer s.mu.RUnlock()
-	return len(s.queue)
-}
+func Queued(s *Storage) int { return len(s.queue.Queued()) }
 
 // SetSettleAfter sets the number of deferred transactions that starts a round.
-func SetSettleAfter(s *Storage, n int) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.flushAfter = n
-}
+func SetSettleAfter(s *Storage, n int) { s.queue.SetFlushAfter(n) }
 
 // Limits of a group commit.
 const (
-	MaxBatch    = maxBatch
-	MaxDeferred = maxDeferred
+	MaxBatch    = commitqueue.MaxBatch
+	MaxDeferred = commitqueue.MaxDeferred
 )
 
 // SeekIndex exposes a file's seek index.
@@ -146,16 +140,16 @@ func ExplainNoSpace(err error, free int64) error {
 }
 
 // DirOps is the set of directory operations that Pack uses.
-type DirOps = dirOps
+type DirOps = vfs.FS
 
 // OSDir returns the real file system.
-func OSDir() DirOps { return osDir{} }
+func OSDir() DirOps { return vfs.OS("") }
 
 // SetDir replaces the storage's file system.
-func (s *Storage) SetDir(dir DirOps) { s.dir = dir }
+func (s *Storage) SetDir(dir DirOps) { s.data.FS, s.saver.FS = dir, dir }
 
 // LoseSpare frees the spare space, as if another process had taken it after its release.
-func LoseSpare(s *Storage) { _ = s.spare.f.Truncate(0) }
+func LoseSpare(s *Storage) { s.f.FreeSpare() }
 
 // OrderKnown reports whether the check of the order of the tids has ended.
 func OrderKnown(s *Storage) bool { return s.orderCheck() == nil }

@@ -29,18 +29,16 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"os"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
+	"github.com/zeoraid/raidstorage/filestorage/internal/commitqueue"
+	"github.com/zeoraid/raidstorage/filestorage/internal/indexsaver"
+	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
-	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
-	"github.com/zeoraid/raidstorage/internal/disk/olddata"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
-	"github.com/zeoraid/raidstorage/internal/format/oidindex"
-	"github.com/zeoraid/raidstorage/internal/format/pickleref"
 	"github.com/zeoraid/raidstorage/internal/mirror/recordcache"
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 	"github.com/zeoraid/raidstorage/storage"
@@ -119,117 +117,46 @@ type Options struct {
 
 // Storage is an open Data.fs. It implements [storage.Storage].
 //
-// Its internal locks are acquired in the order commit, syncing, renaming, mu.
+// It holds the state that readers see, and coordinates four private parts: the log file, the blob store,
+// the commit queue and the index saver. Locks are acquired in this order: the pack lock, the commit lock,
+// the saver's lock for renames, the queue's other locks, the published state, and last those that the saver,
+// the log file and the blob store hold only within their own methods.
 type Storage struct {
 	siblingsLink
-	txLink                 // for View and Transact
-	stamper txlink.Stamper // renewed under mu whenever f is replaced or truncated, and after a repair
+	txLink // for View and Transact
 
+	data  *logfile.Log
+	blobs *blobstore.Store // nil if there is no blob directory
+	queue *commitqueue.Queue
+	saver *indexsaver.Saver
+	published
+
+	voter    voter
+	packs    packState
+	follower follower
+	spills   sync.Map // the *spill of open transactions, as keys
+
+	// These do not change after Open.
 	path     string
-	realPath string // path with a symbolic link resolved, so that a pack keeps the link
 	readOnly bool
 	sync     bool
 	clock    func() time.Time
 	log      *slog.Logger
-	f        *source          // replaced only with commit and mu held
-	lock     *os.File         // nil if read-only
-	blobs    *blobstore.Store // nil if there is no blob directory
 	repaired *Repair
-	oldFiles *olddata.Lister
-	onDamage func(tid uint64) // see checksum.WithReporter; may be nil
-	// packInterrupted means that Open has found a pack's sweep pending, and no pack has started since. It
-	// is guarded by packing.
-	packInterrupted bool
+	onDamage func(tid uint64)   // see checksum.WithReporter; may be nil
+	records  *recordcache.Cache // shared by the backends of a mirror, or nil
 
-	// For reads; see read_disk.go.
-	disk         *diskguard.Guard
-	readTimeout  func() time.Duration // returns 0 if there is none
-	records      *recordcache.Cache   // shared by the backends of a mirror, or nil
+	scratches    scratchPool
 	parkedFilter atomic.Pointer[logFilter]
 
-	// commit is the commit lock, held from a transaction's vote to its finish or abort. Like the
-	// other locks that are held across I/O, it is a channel with one slot.
-	commit     chan struct{}
-	writer     *offsetWriter // guarded by commit
-	headers    window        // for stateOf; guarded by commit
-	copying    bool          // see copyingSuffix; guarded by commit
-	packing    chan struct{} // lock held during a pack or a repair
-	staged     *stagedPack   // guarded by packing; Close uses it after all calls have returned
-	dir        dirOps
-	dropOld    bool
-	references pickleref.Finder // nil if records are pickles
-	closing    chan struct{}    // closed by Close, to wake goroutines that wait for a lock
-	syncing    chan struct{}    // lock held by the goroutine that runs group commit rounds
-	contended  bool             // whether other commits overlapped the last fsync; guarded by syncing
-	delay      delayPolicy      // guarded by syncing
-
-	reserved  reserved
-	spare     spareSpace
-	postponed postponed
-
-	flushAfter int // the constant flushAfter; tests change it
-
-	// Memory that the transactions of a resync reuse; see batch.go and status_write.go.
-	batches, changeLists, statusBuffers sync.Pool
-
-	// Index saving; see index.go.
-	saveAfter int64
-	saver     sync.WaitGroup
-	saveDue   chan struct{} // wakes the saver
-	renaming  chan struct{} // lock held while the index file is replaced or removed
-
-	following   chan struct{} // lock held by Follow
-	subscribers subscribers
-	undecidedAt int64 // the file's size when Follow last stopped at a voted transaction; guarded by following
-
-	scratches sync.Pool // of *scratch
-	nextShard atomic.Uint32
-	python2   atomic.Bool    // whether the file has Python 2's magic
-	calls     sync.WaitGroup // calls in progress, except reads that source counts; see enter
-	// truncations counts the truncations of committed transactions. A reader that sees it change
-	// may have read bytes that are no longer part of the file, and must read again.
-	truncations atomic.Uint64
-	// breaks counts the truncations and, in a read-only storage, the reloads; see loadhint.Head.
-	breaks atomic.Uint64
-	// inventories lists the open inventories. It is replaced under mu, and never modified.
-	inventories atomic.Pointer[[]*fileInventory]
-
-	mu     sync.RWMutex    // guards the fields below; never held across I/O
-	index  *oidindex.Index // covers the published transactions
-	end    int64           // end of the published transactions; queued and voted ones follow
-	last   storage.TID
-	packed struct { // end and last tid of the file after the last pack; see lastLocked
-		end  int64
-		last storage.TID
-		// through is the last transaction that a pack has reached since Open, even if it was removed.
-		through storage.TID
-	}
-	highestOID   storage.OID // highest oid allocated or stored, up to MaxGivenOID
-	savedEnd     int64       // position that the index file covers; 0 if there is none
-	autosave     bool        // whether the index is saved in the background
-	saverStarted bool
-	attemptedEnd int64                // position of the last save attempt
-	unsaved      int                  // transactions published since that attempt
-	voted        *txn                 // the transaction that holds commit
-	replaced     map[*source]struct{} // replaced files that iterators still read
-	// queue holds the finished transactions that may not be durable yet; see groupcommit.go.
-	queue     []*pending
-	flushing  bool // whether flushDeferred is running
-	synced    int  // length of the queue prefix that is durable except for its statuses
-	target    batchTarget
-	queuedAt  map[storage.OID]int64 // positions of queued, unpublished records
-	deferred  []deferredStatus      // queued transactions that are already published
-	tail      int64                 // end of the queue; equals end if it is empty
-	tailTID   storage.TID           // last tid of the queue; equals last if it is empty
-	checksums checksumState
-
-	spills   map[*spill]struct{}
-	broken   string // why the storage has become read-only
-	brokenBy error  // the error in broken
-	closed   bool
+	calls    sync.WaitGroup // calls in progress, except the reads that the log file counts; see enter
+	closing  chan struct{}  // closed by Close, to wake goroutines that wait for a lock
+	done     chan struct{}  // closed when Close has completed
 	closeErr error
-	done     chan struct{} // closed when Close has completed
 }
+
+// txLink is embedded under this name to keep the field unexported.
+type txLink = txlink.Link
 
 // Name returns the path that was passed to [Open].
 func (s *Storage) Name() string { return s.path }
@@ -251,33 +178,18 @@ func (s *Storage) LastTID(ctx context.Context) (storage.TID, error) {
 			return 0, err
 		}
 	}
-	last, before, err := s.lastTID()
-	if err != nil || before == nil {
-		return last, err
+	if err := s.queue.AwaitPredecessors(ctx); err != nil {
+		return 0, err
 	}
-	select {
-	case <-before.done:
-	case <-ctx.Done():
-		return 0, ctx.Err()
-	}
-	last, _, err = s.lastTID()
-	return last, err
-}
-
-// lastTID returns the last tid and the transaction that LastTID waits for.
-func (s *Storage) lastTID() (last storage.TID, before *pending, err error) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	if s.closed {
-		return 0, nil, storage.ErrClosed
-	}
-	if s.voted != nil && s.last != s.tailTID {
-		before = s.queue[len(s.queue)-1]
+		return 0, storage.ErrClosed
 	}
 	if s.readOnly { // a read-only storage cannot call appendCoveringTxn
-		return max(s.f.greatestTID(s.last), s.packed.through), before, nil
+		return max(s.f.greatestTID(s.last), s.packed.through), nil
 	}
-	return s.last, before, nil
+	return s.last, nil
 }
 
 // NewOIDs allocates n unused oids. It implements [storage.Storage].
@@ -331,18 +243,14 @@ func (s *Storage) Close() error {
 	s.mu.Unlock()
 	s.blobs.Stop()
 	close(s.closing)
-	s.disk.Stop() // a mirror that has dropped this backend repeats the reads elsewhere
+	s.data.Interrupt() // a mirror that has dropped this backend repeats the reads elsewhere
 	s.calls.Wait()
-	if s.staged != nil {
-		s.staged.release()
+	if s.packs.staged != nil {
+		s.packs.staged.release()
 	}
-	s.saver.Wait() // no new saver can start
-	s.f.wait()
-	for src := range s.replaced {
-		src.wait()
-	}
+	s.saver.Stop()
 	// A mirror limits the storages that are still closing, and thereby the abandoned reads.
-	s.disk.Wait()
+	s.data.Wait()
 	s.blobs.Wait()
 	// From here on, Close has exclusive access, because all calls are refused.
 	defer close(s.done)
@@ -353,53 +261,42 @@ func (s *Storage) Close() error {
 // release frees all resources, continuing after errors.
 func (s *Storage) release() error {
 	var errs []error
-	for sp := range s.spills {
-		errs = append(errs, sp.close())
+	for sp := range s.spills.Range {
+		errs = append(errs, sp.(*spill).close())
 	}
-	sound := !s.readOnly && s.broken == ""
-	if sound && s.voted != nil && !s.voted.pending.unwritten {
-		errs = append(errs, s.spare.retry(func() error { return s.f.Truncate(s.tail) }))
-		s.voted.pending.removeInstalled()
-	}
-	// Complete deferred transactions and started finishes even if the storage has failed, because a
-	// caller may wait for them.
-	for len(s.queue) > 0 {
-		s.round()
-	}
+	sound := !s.readOnly && s.queue.Err() == nil
+	s.queue.Close()
 	if sound {
-		if s.broken != "" {
-			errs = append(errs, &storage.ReadOnlyError{Storage: s.path, Reason: s.broken})
-		}
-		// Sync before the index is saved. Open would reject an index that is ahead of the data, and
-		// scan the whole file.
-		errs = append(errs, s.f.Sync())
-		if s.savedEnd != s.end && !s.postponed.rewrite && errors.Join(errs...) == nil {
-			named, err := s.pathMatches()
-			if err == nil && named {
-				end, last := s.lastLocked()
-				named, err = endsWith(s.f.file, end, last)
-			}
-			if named || err != nil { // otherwise the index would be paired with another file
-				if err := s.saveIndex(); osfile.IsFull(err) { // the next open is only slower
-					s.log.Warn("failed to save the index", "backend", s.path, "err", err)
-				} else {
-					errs = append(errs, err)
-				}
-			}
-		}
+		errs = append(errs, s.closeLog())
 	}
-	errs = append(errs, s.blobs.Close())
-	for src := range s.replaced {
-		errs = append(errs, src.close())
+	return errors.Join(append(errs, s.blobs.Close(), s.data.Close())...)
+}
+
+// closeLog aborts the voted transaction, and makes the log and its index durable.
+func (s *Storage) closeLog() error {
+	err := s.queue.Err()
+	if p := s.voter.voted; p != nil && !p.unwritten {
+		err = errors.Join(err, s.f.Truncate(s.end))
+		p.removeInstalled()
 	}
-	errs = append(errs, s.f.close())
-	if s.spare.f != nil {
-		_ = s.spare.f.Close() // it has no content
+	// Sync before the index is saved. Open would reject an index that is ahead of the data, and
+	// scan the whole file.
+	if err = errors.Join(err, s.f.Sync()); err != nil || s.saver.Saved() == s.end || s.voter.rewrite.postponed {
+		return err
 	}
-	if s.lock != nil {
-		errs = append(errs, unlockFile(s.lock))
+	named, err := s.pathMatches()
+	if err == nil && named {
+		end, last := s.lastLocked()
+		named, err = endsWith(s.f, end, last)
 	}
-	return errors.Join(errs...)
+	if !named && err == nil { // the index would be paired with another file
+		return nil
+	}
+	if err = s.saveIndex(); osfile.IsFull(err) { // the next open is only slower
+		s.log.Warn("failed to save the index", "backend", s.path, "err", err)
+		return nil
+	}
+	return err
 }
 
 // writable is writableLocked for a caller that does not hold mu.
@@ -416,10 +313,8 @@ func (s *Storage) writableLocked() error {
 		return storage.ErrClosed
 	case s.readOnly:
 		return &storage.ReadOnlyError{Storage: s.path}
-	case s.broken != "":
-		return &storage.ReadOnlyError{Storage: s.path, Reason: s.broken}
 	}
-	return nil
+	return s.queue.Err()
 }
 
 // enter begins a call that Close must wait for. The caller ends it with s.calls.Done. Only enter,
@@ -440,20 +335,6 @@ func (s *Storage) enterContext(ctx context.Context) error {
 		return err
 	}
 	return s.enter()
-}
-
-// fail makes the storage read-only. Only the first reason is kept.
-func (s *Storage) fail(reason string, err error) {
-	s.mu.Lock()
-	first := s.broken == ""
-	if first {
-		s.broken = reason + ": " + err.Error() + "; fix the cause, then reopen the storage"
-		s.brokenBy = err
-	}
-	s.mu.Unlock()
-	if first {
-		s.log.Error("storage became read-only", "backend", s.path, "reason", reason, "err", err)
-	}
 }
 
 // corrupt converts a defect to a *storage.CorruptError.

@@ -19,6 +19,13 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
+// follower is the state of a read-only storage that follows another process.
+type follower struct {
+	subscribers subscribers
+	lock        chan struct{} // held by Follow; guards undecidedAt
+	undecidedAt int64         // the file's size when Follow last stopped at a voted transaction
+}
+
 // Follow updates a read-only storage with the transactions that another process, Go or Python,
 // has committed since [Open] or the previous Follow, and notifies subscribers of them. It
 // reads only the new transactions. An incomplete or unfinished transaction is left for the
@@ -44,13 +51,13 @@ func (s *Storage) follow(ctx context.Context, pathOptional bool) error {
 	}
 	defer s.calls.Done()
 	select {
-	case s.following <- struct{}{}:
+	case s.follower.lock <- struct{}{}:
 	case <-ctx.Done():
 		return ctx.Err()
 	case <-s.closing:
 		return storage.ErrClosed
 	}
-	defer func() { <-s.following }()
+	defer func() { <-s.follower.lock }()
 	before := s.last // only Follow changes it
 	err := s.catchUp(ctx, pathOptional)
 	// The writer runs concurrently, so apparent damage may be a transaction that was finished or aborted
@@ -89,13 +96,12 @@ func isCorrupt(err error) bool {
 	return ok
 }
 
-// catchUp reads the appended transactions. The caller holds s.following.
+// catchUp reads the appended transactions. The caller holds s.follower.lock.
 func (s *Storage) catchUp(ctx context.Context, pathOptional bool) error {
-	f, ok := s.f.file.(diskFile)
-	if !ok {
+	here, err := s.f.Stat()
+	if errors.Is(err, errors.ErrUnsupported) {
 		return nil
 	}
-	here, err := f.Stat()
 	if err != nil {
 		return s.ioError("follow", err)
 	}
@@ -123,10 +129,10 @@ func (s *Storage) catchUp(ctx context.Context, pathOptional bool) error {
 
 // readAppended reads the finished transactions in the first size bytes.
 func (s *Storage) readAppended(ctx context.Context, size int64) error {
-	if size <= s.end || size == s.undecidedAt && s.nextIsUndecided() {
+	if size <= s.end || size == s.follower.undecidedAt && s.nextIsUndecided() {
 		return nil
 	}
-	sc := &scanner{s: s, index: oidindex.New(), last: s.last, order: s.f.orderAfter(s.last), w: window{r: s.f.file, end: size}}
+	sc := &scanner{s: s, index: oidindex.New(), last: s.last, order: s.f.orderAfter(s.last), w: window{r: s.f, end: size}}
 	end, _, err := sc.scan(ctx, s.end)
 	if err == nil && s.end == magicLen && end > magicLen {
 		err = s.readMagic("follow") // the first transaction sets the magic
@@ -141,7 +147,7 @@ func (s *Storage) readAppended(ctx context.Context, size int64) error {
 	for e := range sc.index.From(0) {
 		s.index.Set(e.OID, e.Pos)
 	}
-	s.end, s.last, s.highestOID, s.undecidedAt = end, sc.last, s.index.HighestGiven(), size
+	s.end, s.last, s.highestOID, s.follower.undecidedAt = end, sc.last, s.index.HighestGiven(), size
 	return nil
 }
 
@@ -149,7 +155,7 @@ func (s *Storage) readAppended(ctx context.Context, size int64) error {
 // from scanning a large one at each poll.
 func (s *Storage) nextIsUndecided() bool {
 	var b [statusOffset + 1]byte
-	return osfile.ReadFull(s.f.file, b[:], s.end) == nil && isUndecided(b[:])
+	return osfile.ReadFull(s.f, b[:], s.end) == nil && isUndecided(b[:])
 }
 
 // endsAsBefore reports whether the last transaction that was read is still in place.
@@ -157,7 +163,7 @@ func (s *Storage) endsAsBefore(size int64) (bool, error) {
 	if s.end == magicLen || size < s.end {
 		return s.end == magicLen, nil
 	}
-	w := &window{r: s.f.file, end: s.end, back: true}
+	w := &window{r: s.f, end: s.end, back: true}
 	h, bad, err := w.before(s.end)
 	if err != nil {
 		return false, s.ioError("follow", err)
@@ -171,10 +177,10 @@ func (s *Storage) reload(ctx context.Context, cut bool) error {
 	if err := checkNotInstalling(s.path); err != nil {
 		return err
 	}
-	next := newStorage(s.path, Options{ReadOnly: true, Clock: s.clock, Logger: s.log})
-	if err := next.openFile(ctx, Options{ReadOnly: true}, func(f file) file { return f }); err != nil {
+	next := newStorage(s.path, Options{ReadOnly: true, Clock: s.clock, Logger: s.log}, s.data)
+	if err := next.openFile(ctx, Options{ReadOnly: true}, nil); err != nil {
 		if next.f != nil {
-			err = errors.Join(err, next.f.close())
+			err = errors.Join(err, next.f.Retire())
 		}
 		return err
 	}
@@ -183,8 +189,9 @@ func (s *Storage) reload(ctx context.Context, cut bool) error {
 	if !cut {
 		through = s.packedInto(ctx, next)
 	}
+	s.data.SetCurrent(next.f.File)
 	s.replace(next.f, func() {
-		s.packed.through, s.undecidedAt = through, 0
+		s.packed.through, s.follower.undecidedAt = through, 0
 		s.breaks.Add(1)
 		s.index, s.end, s.last, s.highestOID = next.index, next.end, next.last, next.index.HighestGiven()
 		if cut {
@@ -232,10 +239,10 @@ func (s *Storage) lacks(ctx context.Context, oid storage.OID, before storage.TID
 	return errtype.Is[*storage.NotFoundError](err)
 }
 
-// notify calls the subscribers for each transaction later than after. The caller holds s.following,
+// notify calls the subscribers for each transaction later than after. The caller holds s.follower.lock,
 // which keeps the notifications in order.
 func (s *Storage) notify(ctx context.Context, after storage.TID) error {
-	if s.last <= after || s.subscribers.empty() {
+	if s.last <= after || s.follower.subscribers.empty() {
 		return nil
 	}
 	r, err := s.newLogReader(ctx)
@@ -260,7 +267,7 @@ func (s *Storage) notify(ctx context.Context, after storage.TID) error {
 		for i := range records {
 			inv.OIDs[i] = records[i].oid
 		}
-		s.subscribers.call(inv)
+		s.follower.subscribers.call(inv)
 	}
 	return err
 }
@@ -269,7 +276,7 @@ func (s *Storage) notify(ctx context.Context, after storage.TID) error {
 // implements [storage.Notifier] for a read-only storage. No other process can change a
 // storage that is open for writing.
 func (s *Storage) Subscribe(notify func(storage.Invalidation)) (cancel func()) {
-	return s.subscribers.add(notify)
+	return s.follower.subscribers.add(notify)
 }
 
 // Supports reports whether the storage provides an optional interface. It implements

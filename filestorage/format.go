@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -29,7 +30,7 @@ const (
 	pointerLen      = 8
 	minTxnLen       = txnHeaderLen + trailerLen
 	firstRecordPos  = magicLen + txnHeaderLen
-	statusOffset    = 16 // offset of the status byte in a transaction
+	statusOffset    = logfile.StatusOffset
 )
 
 // Statuses that occur only in the file. Package storage defines the others.

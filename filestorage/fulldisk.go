@@ -10,13 +10,6 @@ import (
 // overwriting and truncating need space. Such writes are postponed, and every vote fails until they
 // have succeeded, so no commit builds on a state that they have yet to make durable.
 
-// postponed lists the writes that did not fit. It is guarded by Storage.commit.
-type postponed struct {
-	truncate   bool  // an undecided transaction follows Storage.tail in the file
-	rewrite    bool  // syncTail has failed, and nothing was queued since
-	durableEnd int64 // the argument of syncTail
-}
-
 // syncTailIfSpace is syncTail, but postpones the rewriting if the disk is full. Statuses that the
 // scan has finished cannot wait, because readers need them.
 func (s *Storage) syncTailIfSpace(finished []txnHeader, durableEnd int64) error {
@@ -24,7 +17,7 @@ func (s *Storage) syncTailIfSpace(finished []txnHeader, durableEnd int64) error 
 	if !osfile.IsFull(err) || len(finished) > 0 {
 		return err
 	}
-	if s.savedEnd != s.end { // a killed process may have left data in the page cache
+	if s.saver.Saved() != s.end { // a killed process may have left data in the page cache
 		if errors.Is(err, errSyncFailed) { // a second fsync could falsely report success
 			return err
 		}
@@ -32,7 +25,7 @@ func (s *Storage) syncTailIfSpace(finished []txnHeader, durableEnd int64) error 
 			return s.ioError("open: fsync", err)
 		}
 	}
-	s.postponed.rewrite, s.postponed.durableEnd = true, durableEnd
+	s.voter.rewrite.postponed, s.voter.rewrite.durableEnd = true, durableEnd
 	s.log.Warn("disk is full; commits fail until there is space", "backend", s.path, "err", err)
 	return nil
 }
@@ -42,17 +35,17 @@ var errSyncFailed = errors.New("fsync")
 
 // completePostponed makes the postponed writes. The caller holds the commit lock.
 func (s *Storage) completePostponed() error {
-	p := &s.postponed
+	p := &s.voter.rewrite
 	var err error
-	if p.truncate {
-		err = s.rollBack()
+	if s.queue.MustRollBack() {
+		err = s.queue.RollBack()
 	}
-	if err == nil && p.rewrite {
+	if err == nil && p.postponed {
 		// A pack or a truncation may have shortened the file. Rewriting changes no byte in any case.
 		if err = s.syncTail(nil, min(p.durableEnd, s.end)); err != nil && !osfile.IsFull(err) {
-			s.fail("rewriting the last transactions failed", err)
+			s.queue.Fail("rewriting the last transactions failed", err)
 		}
-		p.rewrite = err != nil
+		p.postponed = err != nil
 	}
 	return err
 }

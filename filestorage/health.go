@@ -6,12 +6,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"io/fs"
-	"os"
-	"syscall"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -33,24 +29,14 @@ func (s *Storage) Check(ctx context.Context) error {
 		return err
 	}
 	defer s.calls.Done()
-	named, err := s.pathMatches()
-	if err == nil && !named {
-		// A pack may be renaming its new file into place.
-		select {
-		case s.renaming <- struct{}{}:
-			named, err = s.pathMatches()
-			<-s.renaming
-		case <-ctx.Done():
-			return ctx.Err()
-		}
-	}
+	named, err := s.data.AtPath(ctx)
 	if err != nil {
 		return s.ioError("check", err)
 	}
 	if !named {
 		return s.failReplaced()
 	}
-	if s.wasReplaced() { // the storage stays read-only, so it must not look healthy
+	if s.queue.FailedWith(errReplaced) { // the storage stays read-only, so it must not look healthy
 		return fmt.Errorf("%s is back after it was renamed while it was open: this server does not write to it until it reopens the file, as at a restart", s.path)
 	}
 	if ends, err := s.tailIntact(); err != nil {
@@ -68,46 +54,16 @@ func (s *Storage) Check(ctx context.Context) error {
 }
 
 // pathMatches reports whether s.path still refers to the open file.
-func (s *Storage) pathMatches() (bool, error) {
-	s.mu.Lock()
-	src := s.pinLocked()
-	s.mu.Unlock()
-	defer s.unpin(src)
-	f, ok := src.file.(diskFile)
-	if !ok {
-		return true, nil
-	}
-	open := src.identity.Load()
-	if open == nil {
-		info, err := f.Stat()
-		if err != nil {
-			return false, err
-		}
-		open = &info
-		src.identity.Store(open)
-	}
-	there, err := os.Stat(s.path)
-	if isMissing(err) {
-		return false, nil
-	}
-	return err == nil && os.SameFile(*open, there), err
-}
+func (s *Storage) pathMatches() (bool, error) { return s.data.AtPath(context.Background()) }
 
 // errReplaced follows the path of the data file.
 var errReplaced = errors.New("was renamed, removed or replaced while it was open")
-
-// wasReplaced reports whether failReplaced has made the storage read-only.
-func (s *Storage) wasReplaced() bool {
-	s.mu.RLock()
-	defer s.mu.RUnlock()
-	return errors.Is(s.brokenBy, errReplaced)
-}
 
 // failReplaced makes the storage read-only because its file was replaced, and returns the error.
 func (s *Storage) failReplaced() error {
 	err := fmt.Errorf("%s %w: this server still has the old file open and no longer writes to it", s.path, errReplaced)
 	if !s.readOnly {
-		s.fail("the path no longer refers to the open data file", err)
+		s.queue.Fail("the path no longer refers to the open data file", err)
 	}
 	return err
 }
@@ -121,11 +77,11 @@ func (s *Storage) tailIntact() (bool, error) {
 		src, truncations := s.pinLocked(), s.truncations.Load()
 		end, last := s.lastLocked()
 		s.mu.Unlock()
-		ends, err := endsWith(src.file, end, last)
+		ends, err := endsWith(src, end, last)
 		s.mu.RLock()
 		moved := s.f != src || s.truncations.Load() != truncations // by a pack or TruncateAfter
 		s.mu.RUnlock()
-		s.unpin(src)
+		src.Unpin()
 		if ends || !moved {
 			return ends, err
 		}
@@ -175,7 +131,7 @@ func tidBefore(f io.ReaderAt, end int64) (storage.TID, error) {
 func (s *Storage) failOverwritten() error {
 	err := fmt.Errorf("%s was emptied or overwritten while it was open: this server no longer writes to it", s.path)
 	if !s.readOnly {
-		s.fail("the data file no longer ends with the last transaction", err)
+		s.queue.Fail("the data file no longer ends with the last transaction", err)
 	}
 	return err
 }
@@ -200,7 +156,7 @@ func (s *Storage) checkPath() error {
 		_ = s.failReplaced()
 		return &storage.ReadOnlyError{Storage: s.path, Reason: "the file was renamed, removed or replaced while it was open"}
 	}
-	s.reserved.pathChecked = began
+	s.voter.pathChecked = began
 	return nil
 }
 
@@ -220,15 +176,12 @@ func (s *Storage) checkTail() error {
 // probeDisk reads the file's magic past the page cache, and checks that the file system is
 // writable.
 func (s *Storage) probeDisk() error {
-	b, err := osfile.ReadUncached(s.path, magicLen)
+	b, err := s.data.Probe(magicLen)
 	if err != nil {
 		return err
 	}
 	if m := string(b); m != magic && m != magicPython2 {
 		return fmt.Errorf("the file is no longer a FileStorage file: it starts with %q", b)
-	}
-	if !s.readOnly && osfile.OnReadOnlyDisk(s.path) {
-		return &fs.PathError{Op: "check", Path: s.path, Err: syscall.EROFS}
 	}
 	return nil
 }

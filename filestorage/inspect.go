@@ -4,6 +4,8 @@ import (
 	"errors"
 	"os"
 
+	"github.com/zeoraid/raidstorage/filestorage/internal/indexsaver"
+	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -113,7 +115,7 @@ type Report struct {
 
 // checkAbsent returns an error if a data file or an index file exists at path.
 func checkAbsent(op, path string) error {
-	for _, name := range []string{path, path + indexSuffix} {
+	for _, name := range []string{path, path + indexsaver.Suffix} {
 		if _, err := os.Lstat(name); !isMissing(err) {
 			return errors.Join(&storage.InvalidError{Op: op, Reason: name + " already exists"}, err)
 		}
@@ -124,7 +126,7 @@ func checkAbsent(op, path string) error {
 // inspection is the state that Check, Dump and Recover share.
 type inspection struct {
 	walker
-	f        *os.File
+	f        *logfile.Reader
 	opts     InspectOptions
 	report   Report
 	passes   int64  // number of times that the file is read
@@ -135,16 +137,13 @@ type inspection struct {
 
 // inspect opens the file at path.
 func inspect(path string, opts InspectOptions) (*inspection, error) {
-	f, err := os.Open(path)
+	f, err := logfile.OpenReader(path)
 	if err != nil {
 		return nil, err
 	}
-	info, err := f.Stat()
-	if err == nil && info.IsDir() {
-		err = &storage.InvalidError{Op: "inspect", Reason: path + " is a directory"}
-	}
-	if err != nil {
-		return nil, errors.Join(err, f.Close())
+	info := f.Info()
+	if info.IsDir() {
+		return nil, errors.Join(&storage.InvalidError{Op: "inspect", Reason: path + " is a directory"}, f.Close())
 	}
 	in := &inspection{f: f, opts: opts, report: Report{Size: info.Size()}, passes: 1}
 	in.walker = walker{w: window{r: f, end: info.Size()}, end: info.Size(), live: opts.Live, found: in.emit}

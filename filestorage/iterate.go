@@ -7,6 +7,7 @@ import (
 	"iter"
 	"slices"
 
+	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/format/checksum"
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
@@ -72,7 +73,7 @@ func (r *logReader) transactions(pos int64, through storage.TID, yield func(*sto
 type logReader struct {
 	view
 	last        storage.TID
-	deferred    []deferredStatus
+	deferred    []logfile.Txn
 	w           window
 	tail        window           // reads backwards
 	batch       []storage.Record // reused by readBatch
@@ -113,15 +114,15 @@ func (s *Storage) newLogReader(ctx context.Context) (*logReader, error) {
 		return nil, storage.ErrClosed
 	}
 	src := s.pinLocked()
-	v, f := s.viewLocked(ctx), s.scanner(ctx, src)
+	v, f := s.viewLocked(ctx), src.Scanner(ctx)
 	return &logReader{
-		view: v, last: s.last, deferred: s.deferred,
+		view: v, last: s.last, deferred: s.queue.Deferred(),
 		w: window{r: f, end: v.end, grows: true}, tail: window{r: f, end: v.end, grows: true, back: true},
 		seekGen: src.seeks.generation(), check: src.check.Load(),
 	}, nil
 }
 
-func (r *logReader) close() { r.s.unpin(r.src) }
+func (r *logReader) close() { r.src.Unpin() }
 
 // step runs read, a short operation on the file, unless the storage is closed or truncated or the
 // context is done.
@@ -309,7 +310,7 @@ func (r *logReader) fill(out *storage.Record, rec recordHeader) error {
 		out.Data, r.slab = r.slab[:n:n], r.slab[n:]
 		return r.w.read(out.Data, rec.data())
 	case rec.back != 0:
-		sc := r.s.scratch()
+		sc := r.s.scratches.get()
 		defer r.s.scratches.Put(sc)
 		if err := r.resolveBack(r.ctx, out, rec, sc.buf); !r.salvage || !isCorrupt(err) {
 			return err
@@ -329,12 +330,12 @@ func (r *logReader) resolveStatus(h *txnHeader) {
 
 // finalStatus returns the status that the deferred transaction at pos will get, or 'c' if there is
 // no such transaction.
-func finalStatus(all []deferredStatus, pos int64) storage.TxnStatus {
-	i, found := slices.BinarySearchFunc(all, pos, func(u deferredStatus, pos int64) int { return cmp.Compare(u.pos, pos) })
+func finalStatus(all []logfile.Txn, pos int64) storage.TxnStatus {
+	i, found := slices.BinarySearchFunc(all, pos, func(u logfile.Txn, pos int64) int { return cmp.Compare(u.Pos, pos) })
 	if !found {
 		return statusCheckpoint
 	}
-	return all[i].status
+	return all[i].Status
 }
 
 // findRecord returns the last record of oid in transaction tid. It searches the log, not the index.

@@ -1,6 +1,7 @@
 package filestorage
 
 import (
+	"errors"
 	"os"
 
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
@@ -42,7 +43,7 @@ func (r *logReader) checkNotSwept(batch []storage.Record, tid storage.TID) error
 		return err
 	}
 	s.mu.RLock()
-	replaced, through := r.src.retired, s.packed.through
+	replaced, through := r.src != s.f, s.packed.through
 	s.mu.RUnlock()
 	if !replaced || through != 0 && tid > through {
 		return nil
@@ -69,12 +70,12 @@ func (r *logReader) noticeReplacement() error {
 		return nil
 	}
 	s.mu.RLock()
-	f, ok := s.f.file.(diskFile)
+	f := s.f
 	s.mu.RUnlock()
-	if !ok {
+	here, err := f.Stat()
+	if errors.Is(err, errors.ErrUnsupported) {
 		return nil
 	}
-	here, err := f.Stat()
 	there, pathErr := os.Stat(s.path)
 	if isMissing(pathErr) || err == nil && pathErr == nil && os.SameFile(here, there) {
 		return nil

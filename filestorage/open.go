@@ -4,15 +4,17 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
 	"log/slog"
 	"os"
 	"slices"
 	"strings"
-	"syscall"
 	"time"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
+	"github.com/zeoraid/raidstorage/filestorage/internal/commitqueue"
+	"github.com/zeoraid/raidstorage/filestorage/internal/indexsaver"
+	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
+	"github.com/zeoraid/raidstorage/filestorage/internal/vfs"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/disk/olddata"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
@@ -33,7 +35,7 @@ import (
 // Open returns a [*LockedError] if another process has the file open for writing, and a
 // [*storage.CorruptError] for damage that a torn write does not explain.
 func Open(ctx context.Context, path string, opts Options) (*Storage, error) {
-	return openWith(ctx, path, opts, func(f file) file { return f })
+	return openWith(ctx, path, opts, nil)
 }
 
 // validate rejects what no state of the disk could make usable.
@@ -48,7 +50,7 @@ func (o Options) validate(path string) error {
 }
 
 // openWith is like Open, but lets tests wrap the file.
-func openWith(ctx context.Context, path string, opts Options, wrap func(file) file) (*Storage, error) {
+func openWith(ctx context.Context, path string, opts Options, wrap func(vfs.File) vfs.File) (*Storage, error) {
 	if err := opts.validate(path); err != nil {
 		return nil, err
 	}
@@ -68,14 +70,13 @@ func openWith(ctx context.Context, path string, opts Options, wrap func(file) fi
 			return nil, err
 		}
 	}
-	s := newStorage(path, opts)
-	s.oldFiles = olddata.New(path, opts.BlobDir, rescue.SpareOf(ctx))
-	s.readTimeout = diskguard.TimeoutOf(ctx)
+	s := newStorage(path, opts, logfile.New(path, opts.ReadOnly, diskguard.TimeoutOf(ctx)))
+	s.packs.oldFiles = olddata.New(path, opts.BlobDir, rescue.SpareOf(ctx))
 	s.records = recordcache.Of(ctx)
 	s.onDamage = checksum.Reporter(ctx)
 	if !opts.ReadOnly {
-		if s.lock, err = lockFile(path+lockSuffix, path); err != nil {
-			return nil, err
+		if err := s.data.Lock(path); err != nil {
+			return nil, publicLockError(err)
 		}
 	}
 	if err = checkNotInstalling(path); err == nil { // again, with the lock
@@ -88,14 +89,14 @@ func openWith(ctx context.Context, path string, opts Options, wrap func(file) fi
 		s.recoverJournal()
 	}
 	if err == nil && opts.BlobDir != "" {
-		err = s.openBlobs(ctx, opts.BlobDir, s.tail > magicLen)
+		err = s.openBlobs(ctx, opts.BlobDir, s.end > magicLen)
 	}
 	if err == nil {
 		if s.readOnly {
 			return s, nil
 		}
 		s.offerRescue(ctx)
-		s.startAutosave()
+		s.saver.Start(s.progressLocked())
 		s.startOrderCheck()
 		s.startSweep()
 		if err := s.appendCoveringTxn(ctx); err != nil {
@@ -103,14 +104,7 @@ func openWith(ctx context.Context, path string, opts Options, wrap func(file) fi
 		}
 		return s, nil
 	}
-	errs := []error{err}
-	if s.f != nil {
-		errs = append(errs, s.f.close())
-	}
-	if s.lock != nil {
-		errs = append(errs, unlockFile(s.lock))
-	}
-	return nil, errors.Join(errs...)
+	return nil, errors.Join(err, s.data.Close())
 }
 
 // checkNotInstalling returns an error while a restore is replacing the file at path and its blobs.
@@ -122,16 +116,13 @@ func checkNotInstalling(path string) error {
 }
 
 // newStorage returns a storage that has no file yet.
-func newStorage(path string, opts Options) *Storage {
+func newStorage(path string, opts Options, data *logfile.Log) *Storage {
 	s := &Storage{
 		path: path, readOnly: opts.ReadOnly, sync: opts.Durability == Sync, clock: opts.Clock, log: opts.Logger,
-		commit: make(chan struct{}, 1), syncing: make(chan struct{}, 1), following: make(chan struct{}, 1),
-		packing: make(chan struct{}, 1), closing: make(chan struct{}), done: make(chan struct{}),
-		realPath: path, dir: osDir{path}, dropOld: opts.PackDropOld, references: opts.References, flushAfter: flushAfter,
-		saveAfter: opts.SaveIndexAfter, saveDue: make(chan struct{}, 1), renaming: make(chan struct{}, 1),
-		spills: make(map[*spill]struct{}), replaced: make(map[*source]struct{}), queuedAt: make(map[storage.OID]int64),
-		index: oidindex.New(), end: magicLen, tail: magicLen,
-		disk: diskguard.New(path), readTimeout: diskguard.NoTimeout,
+		data: data, published: published{index: oidindex.New(), end: magicLen},
+		packs:    packState{dropOld: opts.PackDropOld, references: opts.References, lock: make(chan struct{}, 1)},
+		follower: follower{lock: make(chan struct{}, 1)},
+		closing:  make(chan struct{}), done: make(chan struct{}),
 	}
 	if !s.readOnly { // otherwise another process may pack the file, and remove its blobs
 		s.stamper.Renew()
@@ -147,45 +138,33 @@ func newStorage(path string, opts Options) *Storage {
 	if s.log == nil {
 		s.log = slog.New(slog.DiscardHandler)
 	}
+	s.saver = indexsaver.New(indexsaver.Config{Path: path, Log: s.log, Sync: s.sync, After: opts.SaveIndexAfter, Snapshot: s.snapshotIndex})
+	s.queue = commitqueue.New(commitqueue.Config{
+		Name: path, Log: s.log, Sync: s.sync, Closing: s.closing, Publish: s.publish, Describe: s.ioError,
+		SyncBlobs:     func() error { return s.blobs.SyncDeferred() }, // the blob store is opened later
+		UnsyncedBlobs: func() int64 { return s.blobs.Backlog() },
+	})
 	return s
 }
 
-func (s *Storage) openFile(ctx context.Context, opts Options, wrap func(file) file) error {
-	flags := os.O_RDWR
-	if !opts.MustExist {
-		flags |= os.O_CREATE
+// openFile opens the data file and indexes it. wrap may be nil.
+func (s *Storage) openFile(ctx context.Context, opts Options, wrap func(vfs.File) vfs.File) error {
+	how := logfile.OpenOptions{Create: privateFile, Wrap: wrap}
+	if opts.MustExist {
+		how.Create = 0
+	} else if opts.UseUmask {
+		how.Create = 0o666
 	}
-	if s.readOnly {
-		flags = os.O_RDONLY
-	}
-	mode := fs.FileMode(privateFile)
-	if opts.UseUmask {
-		mode = 0o666
-	}
-	f, err := os.OpenFile(s.path, flags, mode)
+	f, size, err := s.data.Open(how)
 	if err != nil {
-		return err
+		return publicLockError(err)
 	}
-	s.realPath = osfile.RealPath(s.path)
-	s.attach(wrap(diskFile{f}))
-	if !s.readOnly {
-		if err := lockData(f); err != nil {
-			return err
-		}
-	}
-	info, err := f.Stat()
-	if err != nil {
-		return err
-	}
-	if size := info.Size(); size > magicLen {
+	s.f = &source{File: f}
+	if size > magicLen {
 		return s.load(ctx, size)
 	}
-	return s.initEmpty(info.Size())
-}
-
-func (s *Storage) attach(f file) {
-	s.f = newSource(f)
-	s.writer = newOffsetWriter(f)
+	s.resetQueue(0)
+	return s.initEmpty(size)
 }
 
 // initEmpty initializes a file of at most magicLen bytes. Such a file is either an empty storage or
@@ -207,7 +186,7 @@ func (s *Storage) initEmpty(size int64) error {
 	if s.readOnly {
 		return nil
 	}
-	if _, err := s.f.WriteAt([]byte(magic), 0); err != nil {
+	if err := s.f.Overwrite([]byte(magic), 0); err != nil {
 		return s.ioError("create", err)
 	}
 	return s.syncCreated()
@@ -221,7 +200,7 @@ func (s *Storage) syncCreated() error {
 	if err := s.f.Sync(); err != nil {
 		return s.ioError("create", err)
 	}
-	if err := osfile.SyncParent(s.realPath); err != nil {
+	if err := osfile.SyncParent(s.data.RealPath()); err != nil {
 		return s.ioError("create", err)
 	}
 	return nil
@@ -259,7 +238,7 @@ func (s *Storage) load(ctx context.Context, size int64) error {
 			tear = torn
 		}
 	}
-	indexed := s.savedEnd != 0 && !rewritten // keeps a later Open from taking reordered records for torn
+	indexed := s.saver.Saved() != 0 && !rewritten // keeps a later Open from taking reordered records for torn
 	if tear != nil {
 		if err := s.checkInFlight(sc, tear, size); err != nil {
 			return err
@@ -268,10 +247,10 @@ func (s *Storage) load(ctx context.Context, size int64) error {
 			return err
 		}
 	}
+	s.resetQueue(0)
 	if err := s.syncTailIfSpace(sc.finished, durableEnd); err != nil {
 		return err
 	}
-	s.tail, s.tailTID = s.end, s.last
 	s.f.setOrder(sc.order)
 	if !rewritten {
 		for i, tid := range sc.damaged {
@@ -283,7 +262,7 @@ func (s *Storage) load(ctx context.Context, size int64) error {
 	} else if now := storage.TIDFromTime(s.clock()); s.last > now {
 		s.log.Warn("last transaction id is in the future", "backend", s.path, "tid", s.last)
 	}
-	if !indexed && !s.readOnly && s.end > magicLen && !s.postponed.rewrite {
+	if !indexed && !s.readOnly && s.end > magicLen && !s.voter.rewrite.postponed {
 		if err := s.saveIndex(); err != nil {
 			// The only consequence is a slower next open.
 			s.log.Warn("failed to save the index", "backend", s.path, "err", err)
@@ -295,10 +274,11 @@ func (s *Storage) load(ctx context.Context, size int64) error {
 // readLog loads the index file if it is valid, and scans the rest of the first size bytes. It
 // returns the defect of a torn tail, or nil.
 func (s *Storage) readLog(ctx context.Context, size int64) (*scanner, *defect, error) {
-	s.index, s.end, s.last, s.savedEnd = oidindex.New(), magicLen, 0, 0
+	s.index, s.end, s.last = oidindex.New(), magicLen, 0
+	s.saver.SetSaved(0)
 	s.f.check.Store(nil)
 	s.loadIndex(ctx, size)
-	sc := &scanner{s: s, index: s.index, last: s.last, order: s.f.orderAfter(s.last), from: s.end, w: window{r: s.f.file, end: size}}
+	sc := &scanner{s: s, index: s.index, last: s.last, order: s.f.orderAfter(s.last), from: s.end, w: window{r: s.f, end: size}}
 	sc.verifies = !s.readOnly
 	end, torn, err := sc.scan(ctx, s.end)
 	if err != nil {
@@ -324,12 +304,10 @@ func (s *Storage) syncTail(finished []txnHeader, durableEnd int64) error {
 	if s.readOnly || s.end == magicLen || !s.sync && len(finished) == 0 {
 		return nil
 	}
-	w := &window{r: s.f.file, end: s.end, back: true, buf: make([]byte, rewriteWindow)}
-	s.mu.RLock()
-	savedEnd := s.savedEnd
-	s.mu.RUnlock()
+	w := &window{r: s.f, end: s.end, back: true, buf: make([]byte, rewriteWindow)}
+	savedEnd := s.saver.Saved()
 	var last []txnHeader
-	for pos := s.end; pos > magicLen && len(last) < maxBatch && (pos > savedEnd || len(last) < rewriteIndexed); {
+	for pos := s.end; pos > magicLen && len(last) < commitqueue.MaxBatch && (pos > savedEnd || len(last) < rewriteIndexed); {
 		h, bad, err := w.before(pos)
 		if err != nil {
 			return s.ioError("open", err)
@@ -344,21 +322,19 @@ func (s *Storage) syncTail(finished []txnHeader, durableEnd int64) error {
 	}
 	slices.Reverse(last)
 	if s.sync && durableEnd < s.end {
-		if err := s.rewriteRange(durableEnd, s.end); err != nil {
-			return err
+		if err := s.f.Rewrite(durableEnd, s.end); err != nil {
+			return s.ioError("rewrite the last transactions", err)
 		}
 	}
 	for _, h := range append(finished, last...) {
-		if _, err := s.f.WriteAt([]byte{byte(h.status)}, h.pos+statusOffset); err != nil {
+		if err := s.f.Finish([]logfile.Txn{{Pos: h.pos, End: h.next(), Status: h.status}}, false); err != nil {
 			return s.ioError("rewrite the last transactions", err)
 		}
 	}
 	if err := s.f.Sync(); err != nil {
 		return s.ioError("open", fmt.Errorf("%w: %w", errSyncFailed, err))
 	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.checksums.durableEnd = s.end
+	s.queue.MarkDurable(s.end)
 	return nil
 }
 
@@ -366,7 +342,7 @@ func (s *Storage) syncTail(finished []txnHeader, durableEnd int64) error {
 // umask allows. See Options.UseUmask.
 func createWithUmask(path string, opts Options) error {
 	if !exists(path) { // otherwise the lock file inherits the data file's permissions
-		f, err := os.OpenFile(path+lockSuffix, os.O_RDWR|os.O_CREATE, 0o666)
+		f, err := os.OpenFile(path+logfile.LockSuffix, os.O_RDWR|os.O_CREATE, 0o666)
 		if err != nil {
 			return err
 		}
@@ -412,15 +388,12 @@ func (s *Storage) adoptMagic(p *pending) error {
 	if python2 {
 		m = magicPython2
 	}
-	if _, err := s.f.WriteAt([]byte(m), 0); err != nil {
+	if err := s.f.Overwrite([]byte(m), 0); err != nil {
 		return s.ioError("vote", err)
 	}
 	s.python2.Store(python2)
 	return nil
 }
-
-// lockSuffix is the suffix of the lock file.
-const lockSuffix = ".lock"
 
 // LockedError indicates that the file is already open for writing, either in another process
 // (Python or Go) or by another [Storage] in this process.
@@ -436,59 +409,12 @@ func (e *LockedError) Error() string {
 func (e *LockedError) Unwrap() error { return e.Err }
 
 // LockedFile returns the path of the data file.
-func (e *LockedError) LockedFile() string { return strings.TrimSuffix(e.Path, lockSuffix) }
+func (e *LockedError) LockedFile() string { return strings.TrimSuffix(e.Path, logfile.LockSuffix) }
 
-// lockFile takes the same lock as Python's zc.lockfile: an exclusive flock on the lock file. The
-// file is never removed, because two processes could then lock different files of the same name. A
-// new lock file gets the owner and permissions of the file at like.
-func lockFile(path, like string) (*os.File, error) {
-	f, err := osfile.CreateLike(path, os.O_RDWR, like)
-	if err != nil {
-		return nil, err
+// publicLockError converts the error of package logfile to a *LockedError, and returns others unchanged.
+func publicLockError(err error) error {
+	if locked, ok := errors.AsType[*logfile.LockedError](err); ok {
+		return (*LockedError)(locked)
 	}
-	if err := osfile.Lock(f); err != nil {
-		_ = f.Close() // nothing was written
-		if errors.Is(err, syscall.EWOULDBLOCK) {
-			return nil, &LockedError{Path: path, Err: err}
-		}
-		return nil, err
-	}
-	content := fmt.Sprintf(" %d\n", os.Getpid())
-	if _, err = f.WriteAt([]byte(content), 0); err == nil {
-		err = f.Truncate(int64(len(content)))
-	}
-	if osfile.IsFull(err) { // the pid only serves error messages
-		_ = f.Truncate(0)
-	} else if err != nil {
-		_ = f.Close() // report the first error
-		return nil, err
-	}
-	return f, nil
+	return err
 }
-
-// lockData also locks the data file itself, in case the lock file is removed while the storage is
-// open. Python ignores this lock, so its readers and tools are unaffected. The lock is skipped if
-// the file system does not support it, or if it would block readers such as backups and Check, as
-// on SMB shares.
-func lockData(f *os.File) error {
-	err := osfile.Lock(f)
-	if errors.Is(err, syscall.EWOULDBLOCK) {
-		return &LockedError{Path: f.Name(), Err: err}
-	}
-	if err != nil {
-		return nil
-	}
-	reader, err := os.Open(f.Name())
-	if err != nil {
-		return nil // not caused by the lock
-	}
-	defer reader.Close()
-	if _, err := reader.Read(make([]byte, 1)); errors.Is(err, syscall.EACCES) {
-		return osfile.Unlock(f)
-	}
-	return nil
-}
-
-// unlockFile releases the lock and closes f. Closing alone is not enough while a child process that
-// is being started holds a copy of the descriptor.
-func unlockFile(f *os.File) error { return errors.Join(osfile.Unlock(f), f.Close()) }

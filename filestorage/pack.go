@@ -3,13 +3,15 @@ package filestorage
 import (
 	"context"
 	"io"
-	"os"
 	"runtime"
 	"time"
 
+	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/progress"
+	"github.com/zeoraid/raidstorage/internal/disk/olddata"
 	"github.com/zeoraid/raidstorage/internal/format/oidindex"
+	"github.com/zeoraid/raidstorage/internal/format/pickleref"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -80,7 +82,7 @@ func (s *Storage) Pack(ctx context.Context, opts storage.PackOptions) error {
 	if p == nil || err != nil {
 		return err
 	}
-	defer s.unpin(p.src)
+	defer p.src.Unpin()
 	p.rollbacks = s.ownsBlobDir()
 	if err := p.pack(); err != nil {
 		return p.explain(err)
@@ -93,14 +95,14 @@ func (s *Storage) Pack(ctx context.Context, opts storage.PackOptions) error {
 	return nil
 }
 
-// enterPack begins a call and acquires s.packing. leave undoes both.
+// enterPack begins a call and acquires s.packs.lock. leave undoes both.
 func (s *Storage) enterPack(ctx context.Context) (leave func(), err error) {
 	if err := s.enterContext(ctx); err != nil {
 		return nil, err
 	}
 	select {
-	case s.packing <- struct{}{}:
-		return func() { <-s.packing; s.calls.Done() }, nil
+	case s.packs.lock <- struct{}{}:
+		return func() { <-s.packs.lock; s.calls.Done() }, nil
 	case <-ctx.Done():
 		err = ctx.Err()
 	case <-s.closing:
@@ -108,6 +110,18 @@ func (s *Storage) enterPack(ctx context.Context) (leave func(), err error) {
 	}
 	s.calls.Done()
 	return nil, err
+}
+
+// packState is what a storage keeps between packs.
+type packState struct {
+	dropOld    bool
+	references pickleref.Finder // nil if records are pickles
+	oldFiles   *olddata.Lister
+
+	lock   chan struct{} // held during a pack or a repair; guards the fields below
+	staged *stagedPack   // Close uses it after all calls have returned
+	// interrupted means that Open has found a pack's sweep pending, and no pack has started since.
+	interrupted bool
 }
 
 // packer is the state of one pack.
@@ -149,8 +163,8 @@ type packer struct {
 	retained      map[storage.OID]bool // objects with records that are in kept because of damage
 	warned        bool                 // damage has been logged
 
-	scratch   [trailerLen]byte // a local array would be allocated for each transaction
-	out       *packWriter
+	scratch   [maxRecordHeaderLen]byte // a local array would be allocated for each transaction
+	out       *logfile.Replacement
 	sums      window    // reads transactions for their checksums
 	copying   int64     // old position of the transaction being copied
 	integrity integrity // of that transaction
@@ -161,8 +175,7 @@ type packer struct {
 	newPackPos     int64            // position in the new file that corresponds to packPos
 	shifts         []shift          // displacements of the records after packPos
 	entries        []oidindex.Entry // records of the transaction being copied
-	indexed        int64            // position that the new file's saved index covers
-	oldIndex       *os.File         // the removed index file, until the commit lock is released
+	indexed        bool             // whether the index of the new file is staged
 
 	keepsOld  bool // whether to keep the old files unless the pack frees something; see pack_old.go
 	rollbacks bool // whether to remove the blobs of rolled-back transactions
@@ -197,7 +210,7 @@ func (s *Storage) newPacker(ctx context.Context, opts storage.PackOptions) (*pac
 		kept: make(map[int64]int64), before: s.end, step: progress.StepOf(ctx),
 	}
 	p.intactReplica = opts.Decided && (opts.GC || len(opts.Garbage) > 0)
-	p.f = p.src.file
+	p.f = p.src
 	p.w = window{r: p.f, buf: make([]byte, packBuffer)}
 	p.earlier = window{r: p.f, grows: true}
 	p.sources.limit = sourceCacheBytes + sourceCachePerObject*int64(s.index.Len())
@@ -208,8 +221,8 @@ func (s *Storage) newPacker(ctx context.Context, opts storage.PackOptions) (*pac
 // stableEndLocked returns the end of the transactions whose status is final in the file. It
 // excludes deferred transactions, which are visible but still have status 'c'.
 func (s *Storage) stableEndLocked() int64 {
-	if len(s.deferred) > 0 {
-		return s.deferred[0].pos
+	if deferred := s.queue.Deferred(); len(deferred) > 0 {
+		return min(deferred[0].Pos, s.end)
 	}
 	return s.end
 }
@@ -308,7 +321,7 @@ func (p *packer) interrupted() error {
 // truncation, and not the apparent damage.
 func (p *packer) explain(err error) error {
 	s := p.s
-	if s.truncations.Load() == p.truncations || p.out != nil && p.out.adopted {
+	if s.truncations.Load() == p.truncations || p.out.Installed() {
 		return err
 	}
 	s.mu.RLock()

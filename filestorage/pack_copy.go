@@ -4,10 +4,7 @@ import (
 	"bytes"
 	"encoding/binary"
 	"io"
-	"runtime"
 	"sort"
-	"sync"
-	"sync/atomic"
 
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/checksum"
@@ -29,10 +26,10 @@ func (p *packer) copyToPackTime() error {
 	if err != nil {
 		return p.s.ioError("read", err)
 	}
-	p.out.write(b)
+	p.out.Append(b)
 	p.entries = p.entries[:0]
 	err = p.passToPackTime(p.copyPacked)
-	p.newPackPos = p.out.pos()
+	p.newPackPos = p.out.Pos()
 	p.shifts = append(p.shifts[:0], shift{p.packPos, p.newPackPos - p.packPos})
 	if p.marks != nil {
 		p.cur.Retain(p.marks)
@@ -62,7 +59,7 @@ func (p *packer) copyPacked(h txnHeader) error {
 				return err
 			}
 		}
-		pos := p.out.pos()
+		pos := p.out.Pos()
 		if len(p.kept) > 0 {
 			if _, later := p.kept[rec.pos]; later {
 				p.kept[rec.pos] = pos
@@ -94,39 +91,39 @@ func (p *packer) copyHeader(h txnHeader, status storage.TxnStatus) (int64, error
 	if err != nil {
 		return 0, p.s.ioError("read", err)
 	}
-	pos := p.out.pos()
-	p.out.write(b)
+	pos := p.out.Pos()
+	p.out.Append(b)
 	if status != h.status {
-		p.out.patch(pos+statusOffset, []byte{byte(status)})
+		p.out.Patch(pos+statusOffset, []byte{byte(status)})
 	}
 	p.header = p.header[:0]
 	if _, ok := checksum.Read(b[len(b)-h.extLen:]); ok {
 		p.header = append(p.header, b...)
 		p.header[statusOffset] = byte(status)
-		p.out.beginSum()
+		p.out.BeginSum()
 	}
-	return pos, p.out.failed()
+	return pos, p.out.Err()
 }
 
 // endTxn writes the trailer of the transaction that begins at pos in the new file, and corrects its
 // length and checksum.
 func (p *packer) endTxn(h txnHeader, pos int64) {
-	length := p.out.pos() - pos
+	length := p.out.Pos() - pos
 	b := binary.BigEndian.AppendUint64(p.scratch[:0], uint64(length))
-	p.out.write(b)
+	p.out.Append(b)
 	if length != h.length {
-		p.out.patch(pos+8, b)
+		p.out.Patch(pos+8, b)
 	}
 	if n := len(p.header); n > 0 {
 		copy(p.header[8:], b)
 		packed := storage.TxnStatus(p.header[statusOffset]) == storage.StatusPacked
-		sum := p.out.endSum()
+		sum := p.out.EndSum()
 		if p.integrity.mismatch {
 			sum = ^sum // damaged data must not get a valid checksum
 		}
 		// Everything before pos is durable by the time that the file is renamed.
 		writeFooter(p.header, checksum.Footer{Pos: pos, Length: uint32(length), Packed: packed, Copied: p.integrity.copied, DurableEnd: pos}, sum)
-		p.out.patch(pos+int64(n-checksum.Len), p.header[n-checksum.Len:])
+		p.out.Patch(pos+int64(n-checksum.Len), p.header[n-checksum.Len:])
 	}
 }
 
@@ -141,10 +138,10 @@ func (p *packer) copyWithData(rec, old *recordHeader) error {
 		source = &target
 	}
 	rec.size = source.size
-	p.out.writeRecordHeader(rec)
+	p.writeRecordHeader(rec)
 	if data := p.sources.data(source); rec.size > 0 && data != nil {
-		p.out.write(data)
-		return p.out.failed()
+		p.out.Append(data)
+		return p.out.Err()
 	}
 	for done := int64(0); done < rec.size; {
 		n := min(rec.size-done, copyChunk)
@@ -156,10 +153,10 @@ func (p *packer) copyWithData(rec, old *recordHeader) error {
 		if err != nil {
 			return p.s.ioError("read", err)
 		}
-		p.out.write(piece)
+		p.out.Append(piece)
 		done += n
 	}
-	return p.out.failed()
+	return p.out.Err()
 }
 
 // copyLater copies the transactions from pos up to to, which are all after the pack time.
@@ -191,18 +188,18 @@ func (p *packer) copyLater(pos, to int64) error {
 }
 
 func (p *packer) copyLaterRecord(rec *recordHeader, newTxn int64) error {
-	pos := p.out.pos()
+	pos := p.out.Pos()
 	p.entries = append(p.entries, oidindex.Entry{OID: rec.oid, Pos: pos})
 	moved := recordHeader{oid: rec.oid, tid: rec.tid, prev: p.index.Get(rec.oid), txn: newTxn}
 	if rec.back != 0 {
 		moved.back = p.moved(rec.back)
 	}
 	if moved.back != 0 {
-		p.out.writeRecordHeader(&moved)
+		p.writeRecordHeader(&moved)
 	} else if err := p.copyWithData(&moved, rec); err != nil {
 		return err
 	}
-	if by := p.out.pos() - rec.next(); by != p.shifts[len(p.shifts)-1].by {
+	if by := p.out.Pos() - rec.next(); by != p.shifts[len(p.shifts)-1].by {
 		p.shifts = append(p.shifts, shift{rec.next(), by})
 	}
 	return nil
@@ -228,7 +225,7 @@ func (p *packer) resolveBackPointers(pos int64) error {
 				return nil
 			}
 			if !flushed {
-				if err := p.out.flush(false); err != nil {
+				if err := p.out.Flush(false); err != nil {
 					return err
 				}
 				flushed = true
@@ -250,7 +247,7 @@ func (p *packer) resolveBackPointer(rec recordHeader) error {
 	if err != nil {
 		return err
 	}
-	copied, err := p.recordIn(p.out.f, pos, p.newPackPos)
+	copied, err := p.recordIn(p.out, pos, p.newPackPos)
 	if err != nil || copied.tid != old.tid {
 		return err
 	}
@@ -263,7 +260,7 @@ func (p *packer) resolveBackPointer(rec recordHeader) error {
 	if err := osfile.ReadFull(p.f, a, source.data()); err != nil {
 		return p.s.ioError("read", err)
 	}
-	if err := osfile.ReadFull(p.out.f, b, copied.data()); err != nil {
+	if err := osfile.ReadFull(p.out, b, copied.data()); err != nil {
 		return p.s.ioError("pack: read", err)
 	}
 	if bytes.Equal(a, b) {
@@ -277,7 +274,7 @@ func (p *packer) resolveBackPointer(rec recordHeader) error {
 func (p *packer) packedPos(oid storage.OID) (int64, error) {
 	pos := p.index.Get(oid)
 	for pos >= p.newPackPos {
-		h, err := p.recordIn(p.out.f, pos, p.out.pos())
+		h, err := p.recordIn(p.out, pos, p.out.Pos())
 		if err != nil {
 			return 0, err
 		}
@@ -298,184 +295,6 @@ func (p *packer) recordIn(r io.ReaderAt, pos, end int64) (recordHeader, error) {
 	return h, p.s.readError(bad, nil)
 }
 
-// packWriter writes a new file sequentially. A background goroutine does the writes and fsyncs
-// periodically, so that little remains to be synced under the commit lock.
-type packWriter struct {
-	f    file
-	sync bool
-	off  int64  // file offset of buf
-	buf  []byte // bytes not submitted yet
-	free chan []byte
-	todo chan writeOp
-	done sync.WaitGroup // waits for the goroutine, which exits when todo is closed
-	err  atomic.Pointer[error]
-	// handedOver is the end of what startWriteback has started. Only the goroutine uses it.
-	handedOver int64
-	// While summing is set, sum is the checksum of the bytes from beginSum up to buf[summed].
-	summing bool
-	sum     uint32
-	summed  int
-	// adopted is set when the storage has taken over f.
-	adopted bool
-	stopped bool // whether stop was called
-}
-
-// writeOp is a request to the goroutine.
-type writeOp struct {
-	off   int64
-	b     []byte
-	reuse bool // whether to return b to the free list
-	sync  bool
-	reply chan error // if not nil, receives the result of all requests so far
-}
-
-const (
-	writeBuffers = 4
-	// syncEvery is the most that is written but not synced yet. A commit's fsync may have to wait
-	// for that much.
-	syncEvery = 8 << 20
-)
-
-func newPackWriter(f file, sync bool) *packWriter {
-	o := &packWriter{f: f, sync: sync, free: make(chan []byte, writeBuffers), todo: make(chan writeOp, writeBuffers)}
-	for range writeBuffers - 1 {
-		o.free <- make([]byte, 0, packBuffer)
-	}
-	o.buf = make([]byte, 0, packBuffer)
-	o.done.Go(o.run) // stop waits
-	return o
-}
-
-// run executes the requests. After an error, it only recycles buffers and replies.
-//
-// One half of syncEvery is written while the other is synced, so that the disk and the processor do
-// not wait for each other.
-func (o *packWriter) run() {
-	var syncer osfile.Syncer
-	defer syncer.Close()
-	var syncing sync.WaitGroup
-	defer syncing.Wait()
-	unsynced := 0
-	for op := range o.todo {
-		if o.failed() == nil && len(op.b) > 0 {
-			_, err := o.f.WriteAt(op.b, op.off)
-			o.fail(err)
-			unsynced += len(op.b)
-			o.startWriteback(op.off + int64(len(op.b)))
-		}
-		if op.reuse {
-			o.free <- op.b[:0]
-			runtime.Gosched() // see packer.records
-		}
-		if op.sync || o.sync && unsynced >= syncEvery/2 {
-			if syncing.Wait(); o.failed() == nil {
-				sync := o.f.Sync
-				if f, ok := o.f.(diskFile); ok && !op.sync { // the pack occupies one processor, and loads need another
-					sync = func() error { return syncer.Sync(f.File) }
-				}
-				syncing.Go(func() { o.fail(sync()) })
-			}
-			unsynced = 0
-		}
-		if op.sync {
-			syncing.Wait()
-		}
-		if op.reply != nil {
-			op.reply <- o.failed()
-		}
-	}
-}
-
-// startWriteback hands the file up to end to the disk, which would otherwise be idle between fsyncs.
-func (o *packWriter) startWriteback(end int64) {
-	const unit = 1 << 20
-	end -= end % unit
-	if f, ok := o.f.(diskFile); ok && o.sync && end > o.handedOver {
-		osfile.StartWriteback(f.File, o.handedOver, end-o.handedOver)
-		o.handedOver = end
-	}
-}
-
-// fail records err if it is the first error.
-func (o *packWriter) fail(err error) {
-	if err != nil {
-		o.err.CompareAndSwap(nil, new(err))
-	}
-}
-
-// failed returns the first write or fsync error. Callers poll it, because write and patch return no
-// errors.
-func (o *packWriter) failed() error {
-	if err := o.err.Load(); err != nil {
-		return *err
-	}
-	return nil
-}
-
-// pos returns the offset of the next byte.
-func (o *packWriter) pos() int64 { return o.off + int64(len(o.buf)) }
-
-// write appends b and does not retain it.
-func (o *packWriter) write(b []byte) {
-	for len(b) > cap(o.buf)-len(o.buf) {
-		n := 0
-		if len(b) > cap(o.buf) {
-			n = cap(o.buf) - len(o.buf) // split only long data; short data may be patched
-		}
-		o.buf = append(o.buf, b[:n]...)
-		b = b[n:]
-		o.submit()
-	}
-	o.buf = append(o.buf, b...)
-}
-
-// writeRecordHeader appends h.
-func (o *packWriter) writeRecordHeader(h *recordHeader) {
-	if cap(o.buf)-len(o.buf) < maxRecordHeaderLen {
-		o.submit()
-	}
-	o.buf = appendRecordHeader(o.buf, h)
-}
-
-// beginSum starts a checksum of the bytes that follow. It is computed in long runs, which is much
-// faster than for each write.
-func (o *packWriter) beginSum() { o.summing, o.sum, o.summed = true, 0, len(o.buf) }
-
-// endSum returns the checksum of the bytes since beginSum.
-func (o *packWriter) endSum() uint32 {
-	o.summing = false
-	return addSum(o.sum, o.buf[o.summed:])
-}
-
-func (o *packWriter) submit() {
-	if o.summing {
-		o.sum, o.summed = addSum(o.sum, o.buf[o.summed:]), 0
-	}
-	o.todo <- writeOp{off: o.off, b: o.buf, reuse: true}
-	o.off += int64(len(o.buf))
-	o.buf = <-o.free
-}
-
-// patch overwrites bytes at pos that a single call of write has appended.
-func (o *packWriter) patch(pos int64, b []byte) {
-	if pos >= o.off {
-		copy(o.buf[pos-o.off:], b)
-		return
-	}
-	o.todo <- writeOp{off: pos, b: append([]byte(nil), b...)}
-}
-
-// flush waits until everything is written and, if sync is set, durable.
-func (o *packWriter) flush(sync bool) error {
-	o.submit()
-	answer := make(chan error, 1)
-	o.todo <- writeOp{sync: sync, reply: answer}
-	return <-answer
-}
-
-// stop stops the goroutine and leaves the file open. Nothing may be written afterwards.
-func (o *packWriter) stop() {
-	o.stopped = true
-	close(o.todo)
-	o.done.Wait()
+func (p *packer) writeRecordHeader(h *recordHeader) {
+	p.out.Append(appendRecordHeader(p.scratch[:0], h))
 }

@@ -28,7 +28,7 @@ func (s *Storage) EstimatePack(ctx context.Context, opts storage.PackOptions) (s
 	if p == nil || err != nil {
 		return none, err
 	}
-	defer s.unpin(p.src)
+	defer p.src.Unpin()
 	p.repeated = make(map[storage.OID]bool)
 	nothing, err := p.read()
 	if err == nil && !nothing && p.marks != nil && !p.decided {

@@ -13,15 +13,15 @@ func FindGarbageWithin(ctx context.Context, s *Storage, through storage.TID, lim
 	if err != nil {
 		return nil, err
 	}
-	defer s.unpin(p.src)
+	defer p.src.Unpin()
 	p.finding, p.repeated, p.referenceLimit = true, make(map[storage.OID]bool), limit
 	return p.find(func(context.Context) error { return nil })
 }
 
 // WritePackIndex writes the index file of a pack with n objects.
 func WritePackIndex(s *Storage, n storage.OID) error {
-	return s.writeIndexFile(packIndexTemp, func(yield func(oidindex.Entry) bool) {
+	return s.saver.Stage(s.encodeIndex(func(yield func(oidindex.Entry) bool) {
 		for oid := storage.OID(0); oid < n && yield(oidindex.Entry{OID: oid, Pos: magicLen}); oid++ {
 		}
-	}, magicLen)
+	}, magicLen))
 }

@@ -33,7 +33,7 @@ func (s *Storage) findGarbage(ctx context.Context, through storage.TID, decide f
 	if p == nil { // there are no objects
 		return nil, nil, decide(ctx)
 	}
-	defer s.unpin(p.src)
+	defer p.src.Unpin()
 	p.finding, p.repeated, p.later = true, make(map[storage.OID]bool), later
 	garbage, err = p.find(decide)
 	if failed, ok := errors.AsType[*decideError](err); ok {

@@ -12,15 +12,15 @@ import (
 // that only repeats the one which has left them; see olddata.Repeating.
 
 // resumePack completes the sweep of an interrupted pack, and returns the packer for the next one, which
-// then counts as its repetition. Like newPacker, it may return nil. The caller holds s.packing.
+// then counts as its repetition. Like newPacker, it may return nil. The caller holds s.packs.lock.
 func (s *Storage) resumePack(ctx context.Context, opts storage.PackOptions) (*packer, error) {
-	interrupted := s.packInterrupted || exists(s.path+unsweptSuffix)
-	s.packInterrupted = false
+	interrupted := s.packs.interrupted || exists(s.path+unsweptSuffix)
+	s.packs.interrupted = false
 	s.resumeSweep(ctx)
 	p, err := s.newPacker(ctx, opts)
 	if p != nil {
 		repeats := interrupted || olddata.IsRepeating(ctx)
-		p.keepsOld = repeats && !s.dropOld
+		p.keepsOld = repeats && !s.packs.dropOld
 	}
 	return p, err
 }
@@ -28,7 +28,7 @@ func (s *Storage) resumePack(ctx context.Context, opts storage.PackOptions) (*pa
 // removeOld removes the files from before the previous pack.
 func (p *packer) removeOld() error {
 	s := p.s
-	defer s.oldFiles.Forget()
+	defer s.packs.oldFiles.Forget()
 	if err := p.removeReal(oldSuffix); err != nil {
 		return s.ioError("pack: remove the old file", err)
 	}
@@ -40,7 +40,7 @@ func (p *packer) removeOld() error {
 
 // repeatsInVain reports whether p repeats a pack that has left an old file, and would free nothing.
 func (p *packer) repeatsInVain() (bool, error) {
-	if !p.keepsOld || !exists(p.s.realPath+oldSuffix) {
+	if !p.keepsOld || !exists(p.s.data.RealPath()+oldSuffix) {
 		return false, nil
 	}
 	step, advance := p.step, p.advance
@@ -51,8 +51,8 @@ func (p *packer) repeatsInVain() (bool, error) {
 
 // cleanUp is the last step of a pack that has succeeded.
 func (p *packer) cleanUp() error {
-	defer p.s.oldFiles.Forget()
-	switched := p.out != nil && p.out.adopted
+	defer p.s.packs.oldFiles.Forget()
+	switched := p.out.Installed()
 	unswept := exists(p.s.path + unsweptSuffix) // the old file may then be the only complete one
 	if !switched && !p.keepsOld && !unswept {
 		if err := p.removeOld(); err != nil {

@@ -108,7 +108,7 @@ func (p *packer) passRecords(h txnHeader, visit func(recordHeader) error) error 
 			}
 			held.data, c.held = slices.Clone(b), c.held+rec.size
 		}
-		if p.out == nil || p.out.stopped {
+		if p.out == nil || p.out.Closed() {
 			return nil
 		}
 		_, err := p.sourceDamaged(h.pos) // the copy needs this, and the transaction is cached now

@@ -15,7 +15,7 @@ import (
 // step 7, or removes Data.fs.pack. Relinked repeats steps 1 and 2 for the garbage alone, to find
 // the garbage objects that later transactions refer to.
 
-// stagedPack implements storage.StagedPack. It holds Storage.packing from StagePack until release.
+// stagedPack implements storage.StagedPack. It holds the pack lock from StagePack until release.
 type stagedPack struct {
 	s        *Storage
 	opts     storage.PackOptions
@@ -38,9 +38,9 @@ func (s *Storage) StagePack(ctx context.Context, opts storage.PackOptions) (stor
 	if _, err := s.enterPack(ctx); err != nil {
 		return nil, err
 	}
-	defer s.calls.Done() // s.packing stays held
+	defer s.calls.Done() // s.packs.lock stays held
 	t := &stagedPack{s: s, opts: opts, start: time.Now()}
-	s.staged = t
+	s.packs.staged = t
 	if err := t.stage(ctx); err != nil {
 		t.release()
 		return nil, err
@@ -272,7 +272,7 @@ func (t *stagedPack) End(ctx context.Context) error {
 		return nil
 	}
 	var err error
-	if t.ready && t.p.out.adopted || t.done && t.p != nil {
+	if t.ready && t.p.out.Installed() || t.done && t.p != nil {
 		t.p.ctx, t.p.sweeping = ctx, progress.StepOf(ctx)
 		err = t.p.cleanUp()
 	}
@@ -285,8 +285,8 @@ func (t *stagedPack) release() {
 	t.ended = true
 	if t.p != nil {
 		t.p.discard()
-		t.s.unpin(t.p.src)
+		t.p.src.Unpin()
 	}
-	t.s.staged = nil
-	<-t.s.packing
+	t.s.packs.staged = nil
+	<-t.s.packs.lock
 }

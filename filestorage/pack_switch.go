@@ -5,15 +5,14 @@ import (
 	"os"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/disk/portablefs"
+	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
+	"github.com/zeoraid/raidstorage/filestorage/internal/vfs"
 )
 
-// Suffixes of a pack's files. The first two are the same as in Python.
+// Suffixes of a pack's files, as in Python.
 const (
-	packSuffix = ".pack"
+	packSuffix = logfile.ReplacementSuffix
 	oldSuffix  = ".old"
-	// packIndexTemp is the suffix of the packed file's index before the switch.
-	packIndexTemp = ".pack.index"
 )
 
 // Concurrent commits are copied without the commit lock until at most smallBacklog bytes remain.
@@ -38,21 +37,10 @@ func (p *packer) rewrite() (again bool, err error) {
 
 // discard stops the writer, and removes the new file unless the storage has adopted it.
 func (p *packer) discard() {
-	if p.oldIndex != nil {
-		_ = p.oldIndex.Close() // not used
-		p.oldIndex = nil
+	if p.out != nil {
+		p.out.Close()
+		_ = p.s.saver.Unstage() // the next open tries again
 	}
-	if p.out == nil || p.out.stopped {
-		return
-	}
-	p.out.stop()
-	if p.out.adopted {
-		return
-	}
-	// Errors are harmless, because the next open removes these files.
-	_ = p.out.f.Close()
-	_ = p.removeReal(packSuffix)
-	_ = p.remove(packIndexTemp)
 }
 
 // copyAll copies the known part of the log to the new file, and reports whether there is nothing to
@@ -66,11 +54,11 @@ func (p *packer) copyAll() (nothing bool, err error) {
 	if err := p.removeOld(); err != nil { // frees the space first, as Python does
 		return false, err
 	}
-	f, err := s.dir.Create(s.realPath + packSuffix)
+	out, err := s.data.NewReplacement(s.sync)
 	if err != nil {
 		return false, s.ioError("pack: create", err)
 	}
-	p.out, p.index, p.indexed = newPackWriter(f, s.sync), nil, 0
+	p.out, p.index, p.indexed = out, nil, false
 	for pos := range p.kept {
 		p.kept[pos] = 0
 	}
@@ -80,14 +68,14 @@ func (p *packer) copyAll() (nothing bool, err error) {
 	}
 	if p.newPackPos == p.packPos {
 		p.leaveUnchanged("nothing to free")
-		return true, p.writeError(p.out.failed())
+		return true, p.writeError(p.out.Err())
 	}
 	return false, p.writeError(p.copyLater(p.packPos, p.end))
 }
 
 // writeError adds the storage's name to an error of the pack writer.
 func (p *packer) writeError(err error) error {
-	if err != nil && err == p.out.failed() {
+	if err != nil && err == p.out.Err() {
 		return p.s.ioError("pack: write", err)
 	}
 	return err
@@ -107,17 +95,17 @@ func (p *packer) catchUp() (again bool, err error) {
 	}
 	// Sync now, so that little remains to be synced under the commit lock. The index is not saved
 	// again then, because it may end before the data.
-	if err := p.out.flush(s.sync); err != nil {
+	if err := p.out.Flush(s.sync); err != nil {
 		return false, p.writeError(err)
 	}
 	p.index.Sort()
-	if p.indexed != 0 {
+	if p.indexed {
 		return false, nil
 	}
-	if err := s.writeIndexFile(packIndexTemp, p.index.From(0), p.out.pos()); err != nil {
+	if err := s.saver.Stage(s.encodeIndex(p.index.From(0), p.out.Pos())); err != nil {
 		return false, s.ioError("pack: save the index", err)
 	}
-	if p.indexed = p.out.pos(); p.stableEnd()-p.end <= smallBacklog {
+	if p.indexed = true; p.stableEnd()-p.end <= smallBacklog {
 		return false, nil
 	}
 	return p.catchUp() // the backlog has grown with the size of the index
@@ -126,10 +114,10 @@ func (p *packer) catchUp() (again bool, err error) {
 // switchOver copies the backlog under the commit lock and switches to the new file.
 func (p *packer) switchOver() (again bool, err error) {
 	s := p.s
-	if err := s.lockDrained(p.ctx); err != nil {
+	if err := s.queue.LockDrained(p.ctx); err != nil {
 		return false, err
 	}
-	defer func() { <-s.commit }()
+	defer s.queue.Unlock()
 	start := time.Now()
 	defer func() { p.locked += time.Since(start) }()
 	s.mu.RLock()
@@ -141,7 +129,7 @@ func (p *packer) switchOver() (again bool, err error) {
 	if again, err := p.copyBacklog(end); again || err != nil {
 		return again, err
 	}
-	if err := p.out.flush(s.sync); err != nil {
+	if err := p.out.Flush(s.sync); err != nil {
 		return false, p.writeError(err)
 	}
 	if s.truncations.Load() != p.truncations {
@@ -178,62 +166,52 @@ func (p *packer) copyBacklog(end int64) (again bool, err error) {
 // switchFiles replaces the old file with the new one. The caller holds the commit lock.
 func (p *packer) switchFiles() error {
 	s := p.s
-	defer s.lockRenames()()                                  // see X3 in index.go
 	if named, err := s.pathMatches(); !named || err != nil { // do not overwrite an unrelated file
 		return errors.Join(err, s.failReplaced())
 	}
-	// The old index could appear valid for the new file. While it is open, its removal does not wait
-	// for its space to be freed.
-	if info, err := os.Lstat(s.path + indexSuffix); err == nil && info.Mode().IsRegular() {
-		p.oldIndex, _ = portablefs.Open(s.path + indexSuffix) // optional
-	}
-	if err := p.remove(indexSuffix); err != nil {
+	s.saver.HoldOpen()
+	done, err := s.saver.Invalidate() // the old index could appear valid for the new file
+	if err != nil {
 		return s.ioError("pack: remove the index", err)
 	}
-	s.mu.Lock()
-	s.savedEnd, s.attemptedEnd = 0, 0
-	s.mu.Unlock()
+	defer done()
 	kept, err := p.keepOld()
 	if err != nil {
 		return err
 	}
-	if err = s.dir.SyncDir(s.path); err == nil && s.realPath != s.path {
-		err = s.dir.SyncDir(s.realPath)
+	if err = s.data.FS.SyncDir(s.path); err == nil && s.data.RealPath() != s.path {
+		err = s.data.FS.SyncDir(s.data.RealPath())
 	}
-	if f, ok := p.out.f.(diskFile); ok && err == nil {
-		err = lockData(f.File)
-	}
+	next := new(source)
 	if err == nil {
-		err = s.dir.Rename(s.realPath+packSuffix, s.realPath)
+		next.File, err = p.out.Install()
 	}
 	if err != nil {
 		if kept {
 			_ = p.removeReal(oldSuffix) // only a second link to the data file
 			_ = p.remove(unsweptSuffix)
 		}
-		return s.ioError("pack: switch", err)
+		return s.ioError("pack: switch", publicLockError(err))
 	}
 	// The new file has the name now, so all further writes must go to it.
-	p.out.adopted = true
-	err = s.dir.SyncDir(s.realPath)
+	err = s.data.FS.SyncDir(s.data.RealPath())
 	if err != nil {
 		err = s.ioError("pack: switch", err)
-		s.fail("the rename of the packed file may not be durable", err)
+		s.queue.Fail("the rename of the packed file may not be durable", err)
 	}
-	end := p.out.pos()
+	end := p.out.Pos()
 	p.index.Sort()
-	next := newSource(p.out.f)
 	next.order.Store(p.src.order.Load())      // may still cover dropped transactions, which is harmless
-	last, _ := tidBefore(p.out.f, end)        // the next Check reports a read error
+	last, _ := tidBefore(p.out, end)          // the next Check reports a read error
 	through, _ := tidBefore(p.src, p.packPos) // 0 is always safe
 	s.replace(next, func() {
-		s.index, s.end, s.tail, s.checksums = p.index, end, end, checksumState{durableEnd: end}
+		s.index, s.end = p.index, end
 		s.packed.end, s.packed.last, s.packed.through = end, last, max(s.packed.through, through)
 	})
-	s.reserved.end = 0 // an offset in the old file
+	s.resetQueue(end)
 	p.outcome, p.after = "packed", end
 	if err == nil {
-		p.installIndex()
+		s.saver.InstallStaged()
 	}
 	return err
 }
@@ -242,12 +220,12 @@ func (p *packer) switchFiles() error {
 // blobs.
 func (p *packer) keepOld() (kept bool, err error) {
 	s := p.s
-	if s.dropOld && s.blobs == nil {
+	if s.packs.dropOld && s.blobs == nil {
 		return false, nil
 	}
-	err = s.dir.Link(s.realPath, s.realPath+oldSuffix)
+	err = s.data.FS.Link(s.data.RealPath(), s.data.RealPath()+oldSuffix)
 	switch {
-	case err != nil && s.dropOld:
+	case err != nil && s.packs.dropOld:
 		return false, nil // without hard links, a crash may leave obsolete blobs
 	case err != nil:
 		return false, s.ioError("pack: keep the old file as a hard link (set pack-keep-old false to pack without it)", err)
@@ -260,28 +238,18 @@ func (p *packer) keepOld() (kept bool, err error) {
 	return true, nil
 }
 
-// installIndex renames the new file's index into place.
-func (p *packer) installIndex() {
-	s := p.s
-	if err := s.dir.Rename(s.path+packIndexTemp, s.path+indexSuffix); err != nil {
-		s.log.Warn("failed to save the index", "backend", s.path, "err", err)
-		return
-	}
-	s.mu.Lock()
-	s.savedEnd = p.indexed
-	s.mu.Unlock()
-}
-
 // remove removes the file with the given suffix, if it exists.
-func (p *packer) remove(suffix string) error { return removeIfExists(p.s.dir, p.s.path+suffix) }
+func (p *packer) remove(suffix string) error { return vfs.RemoveIfExists(p.s.data.FS, p.s.path+suffix) }
 
 // removeReal is like remove, but appends the suffix to the path with a symbolic link resolved.
-func (p *packer) removeReal(suffix string) error { return removeIfExists(p.s.dir, p.s.realPath+suffix) }
+func (p *packer) removeReal(suffix string) error {
+	return vfs.RemoveIfExists(p.s.data.FS, p.s.data.RealPath()+suffix)
+}
 
 // keepNewerPack renames Data.fs.pack if it holds transactions that the data file lacks. The data
 // file was then deleted or replaced after the pack, and Data.fs.pack may be their only copy.
 func (s *Storage) keepNewerPack() error {
-	path := s.realPath + packSuffix
+	path := s.data.RealPath() + packSuffix
 	info, err := os.Lstat(path)
 	if err != nil || !info.Mode().IsRegular() || info.Size() <= magicLen {
 		return nil
@@ -289,11 +257,11 @@ func (s *Storage) keepNewerPack() error {
 	if last, err := lastTIDOf(path); s.end > magicLen && (err != nil || last <= s.f.greatestTID(s.last)) {
 		return nil
 	}
-	kept, err := createNumbered(s.realPath, "pack")
+	kept, err := createNumbered(s.data.RealPath(), "pack")
 	if err != nil {
 		return err
 	}
-	if err := errors.Join(kept.Close(), s.dir.Rename(path, kept.Name())); err != nil {
+	if err := errors.Join(kept.Close(), s.data.FS.Rename(path, kept.Name())); err != nil {
 		return err
 	}
 	s.log.Warn("kept the output of an interrupted pack: it is newer than the data file", "backend", s.path, "kept", kept.Name())
@@ -306,17 +274,15 @@ func (s *Storage) removePackLeftovers() error {
 	if err := s.keepNewerPack(); err != nil {
 		return err
 	}
-	for _, path := range []string{s.realPath + packSuffix, s.path + packIndexTemp} {
-		if err := removeIfExists(s.dir, path); err != nil {
-			return err
-		}
+	if err := errors.Join(vfs.RemoveIfExists(s.data.FS, s.data.RealPath()+packSuffix), s.saver.Unstage()); err != nil {
+		return err
 	}
 	data, err := os.Stat(s.path)
 	if err != nil {
 		return err
 	}
-	if old, err := os.Lstat(s.realPath + oldSuffix); err == nil && os.SameFile(data, old) {
-		return errors.Join(removeIfExists(s.dir, s.realPath+oldSuffix), removeIfExists(s.dir, s.path+unsweptSuffix))
+	if old, err := os.Lstat(s.data.RealPath() + oldSuffix); err == nil && os.SameFile(data, old) {
+		return errors.Join(vfs.RemoveIfExists(s.data.FS, s.data.RealPath()+oldSuffix), vfs.RemoveIfExists(s.data.FS, s.path+unsweptSuffix))
 	}
 	return nil
 }

@@ -255,7 +255,7 @@ func (v *tracer) references(e oidindex.Entry, b []byte) error {
 		return err
 	}
 	cause := storage.CorruptError{Storage: v.p.s.path, Offset: e.Pos, OID: rec.oid, TID: rec.tid}
-	if finder := v.p.s.references; finder != nil {
+	if finder := v.p.s.packs.references; finder != nil {
 		refs, err := finder.Find(data)
 		if err != nil {
 			cause.Reason = "cannot read the record's references: " + err.Error()

@@ -6,8 +6,11 @@ import (
 	"fmt"
 	"iter"
 	"slices"
+	"sync"
+	"sync/atomic"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
+	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/mirror/recordcache"
@@ -18,6 +21,9 @@ import (
 // call returns both header and data.
 const readSize = 2 << 10
 
+// maxOptionalSize limits the record of an optional load, whose caller may only discard it.
+const maxOptionalSize = 1 << 20
+
 // view is a snapshot of the storage: the published transactions and the file that holds them. A
 // view that locate returns counts as a read in progress until leave is called.
 type view struct {
@@ -26,6 +32,14 @@ type view struct {
 	end         int64
 	truncations uint64
 	ctx         context.Context // of the single read that the view serves; nil in a commit, which reads directly
+}
+
+// ReadAt reads a record or its metadata. It implements io.ReaderAt.
+func (v *view) ReadAt(b []byte, off int64) (int, error) {
+	if v.ctx == nil {
+		return v.src.ReadAt(b, off)
+	}
+	return v.src.Load(v.ctx, b, off)
 }
 
 // LoadBefore returns the last revision of oid written before the given tid. It implements
@@ -41,7 +55,7 @@ func (s *Storage) LoadBefore(ctx context.Context, oid storage.OID, before storag
 }
 
 func (s *Storage) loadFromFile(ctx context.Context, oid storage.OID, before storage.TID) (storage.Revision, error) {
-	sc := s.scratch()
+	sc := s.scratches.get()
 	defer s.scratches.Put(sc)
 	for {
 		pos, v, err := s.locate(ctx, oid, sc)
@@ -63,7 +77,7 @@ func (s *Storage) locate(ctx context.Context, oid storage.OID, sc *scratch) (int
 		return 0, view{}, storage.ErrClosed
 	}
 	v := s.viewLocked(ctx)
-	v.src.calls[sc.shard].Add(1)
+	v.src.BeginRead(sc.shard)
 	pos := s.index.Get(oid)
 	s.mu.RUnlock()
 	return pos, v, nil
@@ -77,7 +91,7 @@ func (s *Storage) viewLocked(ctx context.Context) view {
 // must be repeated.
 func (v *view) leave(sc *scratch) (again bool) {
 	again = v.s.truncations.Load() != v.truncations
-	v.src.calls[sc.shard].Done()
+	v.src.EndRead(sc.shard)
 	return again
 }
 
@@ -274,7 +288,7 @@ func (r *recordFilter) of(rec *storage.Record) *blobstore.Filter {
 // current returns the current record of oid without its blob. Data is nil if the object is deleted
 // or does not exist.
 func (s *Storage) current(ctx context.Context, oid storage.OID) (storage.Record, error) {
-	sc := s.scratch()
+	sc := s.scratches.get()
 	defer s.scratches.Put(sc)
 	for {
 		if err := ctx.Err(); err != nil {
@@ -333,7 +347,7 @@ func (s *Storage) History(ctx context.Context, oid storage.OID, limit int) ([]st
 	if err := ctx.Err(); err != nil {
 		return nil, err
 	}
-	sc := s.scratch()
+	sc := s.scratches.get()
 	defer s.scratches.Put(sc)
 	for {
 		pos, v, err := s.locate(ctx, oid, sc)
@@ -377,9 +391,7 @@ func (v *view) metaAt(pos int64) (storage.Meta, error) {
 	if err != nil || meta.Status != statusCheckpoint {
 		return meta, err
 	}
-	v.s.mu.RLock()
-	meta.Status = finalStatus(v.s.deferred, pos)
-	v.s.mu.RUnlock()
+	meta.Status = finalStatus(v.s.queue.Deferred(), pos)
 	if meta.Status == statusCheckpoint { // the status was written after the first read
 		return v.rawMeta(pos)
 	}
@@ -401,3 +413,23 @@ func (v *view) rawMeta(pos int64) (storage.Meta, error) {
 
 // metaWindow is the read size for a transaction's metadata, which is usually shorter.
 const metaWindow = 512
+
+// scratch is the memory of one read.
+type scratch struct {
+	buf   []byte
+	shard int // for logfile.File.BeginRead; the pool keeps it local to a processor
+}
+
+// scratchPool recycles the memory of reads.
+type scratchPool struct {
+	sync.Pool
+	made atomic.Uint32
+}
+
+// get returns memory that the caller returns with Put.
+func (p *scratchPool) get() *scratch {
+	if sc, ok := p.Get().(*scratch); ok {
+		return sc
+	}
+	return &scratch{buf: make([]byte, readSize), shard: int(p.made.Add(1) % logfile.Shards)}
+}

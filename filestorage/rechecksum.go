@@ -7,6 +7,7 @@ import (
 	"io"
 	"os"
 
+	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/checksum"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
@@ -29,13 +30,13 @@ func Rechecksum(ctx context.Context, path, fresh string, opts InspectOptions) (r
 	if err := checkAbsent("rechecksum", fresh); err != nil {
 		return 0, err
 	}
-	f, err := os.Open(path)
+	f, err := logfile.OpenReader(path)
 	if err != nil {
 		return 0, err
 	}
-	defer func() { err = errors.Join(err, diskFile{f}.Close()) }()
-	if err := lockData(f); err != nil { // the copy would lack later commits
-		return 0, err
+	defer func() { err = errors.Join(err, f.Close()) }()
+	if err := f.ExcludeWriters(); err != nil { // the copy would lack later commits
+		return 0, publicLockError(err)
 	}
 	wrong, size, err := wrongChecksums(ctx, path, opts)
 	if err != nil {
@@ -83,13 +84,13 @@ func wrongChecksums(ctx context.Context, path string, opts InspectOptions) (offs
 }
 
 // copyWithChecksums makes out a durable copy of in, with new checksums for the transactions at offsets.
-func copyWithChecksums(ctx context.Context, out, in *os.File, size int64, offsets []int64) error {
+func copyWithChecksums(ctx context.Context, out *os.File, in io.ReaderAt, size int64, offsets []int64) error {
 	const piece = 16 << 20
 	for left := size; left > 0; left -= piece {
 		if err := ctx.Err(); err != nil {
 			return err
 		}
-		if _, err := io.CopyN(out, in, min(left, piece)); err != nil {
+		if _, err := io.CopyN(out, io.NewSectionReader(in, size-left, left), min(left, piece)); err != nil {
 			return err
 		}
 	}

@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"os"
 
+	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
+	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/checksum"
 	"github.com/zeoraid/raidstorage/internal/format/oidindex"
@@ -59,9 +61,9 @@ func Recover(ctx context.Context, damaged, fresh string, opts InspectOptions) (r
 	if err := checkAbsent("recover", fresh); err != nil {
 		return nil, err
 	}
-	lock, err := lockFile(fresh+lockSuffix, damaged)
-	if err != nil {
-		return nil, err
+	lock := logfile.New(fresh, false, diskguard.NoTimeout)
+	if err := lock.Lock(damaged); err != nil {
+		return nil, publicLockError(err)
 	}
 	defer func() { err = errors.Join(err, lock.Close()) }()
 	blobs, err := newBlobSalvage(&opts)

@@ -78,7 +78,7 @@ func (s *Storage) MendRecord(ctx context.Context, oid storage.OID, tid storage.T
 	case rec.size != int64(len(damaged)):
 		return "", &storage.InvalidError{Op: "repair record", Reason: "the stored record has a different length"}
 	}
-	if err := osfile.ReadFull(s.f.file, now, rec.data()); err != nil {
+	if err := osfile.ReadFull(s.f, now, rec.data()); err != nil {
 		return "", s.ioError("repair record: read", err)
 	}
 	if !bytes.Equal(now, damaged) {
@@ -100,7 +100,7 @@ func (s *Storage) MendRecord(ctx context.Context, oid storage.OID, tid storage.T
 		err = s.archiveJournal(kept)
 	}
 	if err != nil { // the next open replays the journal
-		s.fail("record repair failed", err)
+		s.queue.Fail("record repair failed", err)
 		return "", s.ioError("repair record", err)
 	}
 	s.log.Warn("repaired a damaged record", "backend", s.path, "oid", oid, "tid", tid, "offset", rec.data(), "kept", kept)
@@ -113,20 +113,20 @@ func (s *Storage) beginRepair(ctx context.Context) (end func(), err error) {
 		return nil, err
 	}
 	select {
-	case s.packing <- struct{}{}:
+	case s.packs.lock <- struct{}{}:
 	default:
 		s.calls.Done()
 		return nil, &storage.BusyError{Op: "repair", Holder: "pack", Since: time.Now()}
 	}
-	if err := s.lockDrained(ctx); err != nil {
-		<-s.packing
+	if err := s.queue.LockDrained(ctx); err != nil {
+		<-s.packs.lock
 		s.calls.Done()
 		return nil, err
 	}
 	end = func() {
 		s.stamper.Renew() // the record cache may hold the damaged data (rule R8)
-		<-s.commit
-		<-s.packing
+		s.queue.Unlock()
+		<-s.packs.lock
 		s.calls.Done()
 	}
 	if err := s.writable(); err != nil {
@@ -158,14 +158,14 @@ func (s *Storage) patch(n *repairJournal) error {
 	}
 	first, last := n.span()
 	at := n.data() + int64(first)
-	if _, err := s.f.WriteAt(n.good[first:last], at); err != nil {
+	if err := s.f.Overwrite(n.good[first:last], at); err != nil {
 		return err
 	}
 	if err := s.f.Sync(); err != nil {
 		return err
 	}
 	got := make([]byte, len(n.good))
-	if err := osfile.ReadFull(s.f.file, got, n.data()); err != nil {
+	if err := osfile.ReadFull(s.f, got, n.data()); err != nil {
 		return fmt.Errorf("read back: %w", err)
 	}
 	if !bytes.Equal(got, n.good) {
@@ -178,7 +178,7 @@ func (s *Storage) patch(n *repairJournal) error {
 // mismatch would make the next open treat the transaction as torn. But a mismatch that other records may
 // have caused must stay.
 func (s *Storage) voidChecksum(n *repairJournal) error {
-	w := window{r: s.f.file, end: s.end}
+	w := window{r: s.f, end: s.end}
 	b, err := w.at(n.offset, recordHeaderLen)
 	if err != nil {
 		return err
@@ -202,10 +202,8 @@ func (s *Storage) voidChecksum(n *repairJournal) error {
 }
 
 func (s *Storage) voidFooter(h txnHeader) error {
-	s.mu.Lock()
-	s.checksums.last = false // rule G1
-	s.mu.Unlock()
-	if _, err := s.f.WriteAt(make([]byte, checksum.PosLen), h.records()-checksum.Len+checksum.PosOffset); err != nil {
+	s.queue.DistrustChecksum()
+	if err := s.f.Overwrite(make([]byte, checksum.PosLen), h.records()-checksum.Len+checksum.PosOffset); err != nil {
 		return err
 	}
 	return s.f.Sync()
@@ -347,7 +345,7 @@ func (s *Storage) repairState(n *repairJournal) (int, error) {
 		return repairSuperseded, nil
 	}
 	b := make([]byte, end-n.offset)
-	if err := osfile.ReadFull(s.f.file, b, n.offset); err != nil {
+	if err := osfile.ReadFull(s.f, b, n.offset); err != nil {
 		return 0, err
 	}
 	rec, bad := parseRecordHeader(b, n.offset, s.end)

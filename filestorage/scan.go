@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"io"
 
+	"github.com/zeoraid/raidstorage/filestorage/internal/commitqueue"
 	"github.com/zeoraid/raidstorage/internal/base/progress"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/oidindex"
@@ -174,7 +175,7 @@ func (sc *scanner) transaction(pos int64) (txnHeader, *defect, error) {
 
 // findFinished reports whether the transactions with status 'c' from pos on belong to a round that
 // a power failure interrupted, which is the case if a finished transaction directly follows them
-// (rules G1 to G3). A round writes at most maxBatch statuses, so if more transactions follow, the
+// (rules G1 to G3). A round writes at most commitqueue.MaxBatch statuses, so if more transactions follow, the
 // 'c' is a corrupted status.
 func (sc *scanner) findFinished(ctx context.Context, pos int64) (bool, error) {
 	w := window{r: sc.w.r, end: sc.w.end}
@@ -193,7 +194,7 @@ func (sc *scanner) findFinished(ctx context.Context, pos int64) (bool, error) {
 			break
 		}
 		if h.status != statusCheckpoint {
-			if n >= maxBatch {
+			if n >= commitqueue.MaxBatch {
 				return false, nil
 			}
 			through, as = h.pos, h.status

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/zeoraid/raidstorage/filestorage/internal/commitqueue"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -101,10 +102,10 @@ func (l *seekIndex) truncate(pos int64) {
 	l.points = slices.DeleteFunc(l.points, func(p seekPoint) bool { return p.pos >= pos })
 }
 
-// addSeekPointLocked adds p, which is being published, if it reaches a multiple of seekSpacing.
-func (s *Storage) addSeekPointLocked(p *pending) {
-	if p.pos/seekSpacing != p.next/seekSpacing && s.f.order.Load() == nil {
-		s.f.seeks.add(p.tid, p.pos, s.f.seeks.generation())
+// addSeekPoint adds t, which is being published, if it reaches a multiple of seekSpacing.
+func (src *source) addSeekPoint(t *commitqueue.Txn) {
+	if t.Pos/seekSpacing != t.End/seekSpacing && src.order.Load() == nil {
+		src.seeks.add(t.TID, t.Pos, src.seeks.generation())
 	}
 }
 

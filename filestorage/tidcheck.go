@@ -12,6 +12,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/zeoraid/raidstorage/filestorage/internal/indexsaver"
 	"github.com/zeoraid/raidstorage/internal/format/oidindex"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -137,7 +138,7 @@ func (r *logReader) scanOrder() error {
 	if err := c.refuse(nil); err != nil {
 		return err
 	}
-	if r.end > defaultSaveAfter {
+	if r.end > indexsaver.DefaultAfter {
 		r.s.log.Info("scanning all transaction ids: the index does not record whether they are in order", "backend", r.s.path, "bytes", r.end)
 	}
 	st, renumbered, err := r.readOrder(r.end)
@@ -166,8 +167,7 @@ func (r *logReader) endCheck(st tidOrder) error {
 		r.src.check.Store(nil) // only now, because readers load it first
 	}
 	if first && c.late { // record the result in the index file
-		s.savedEnd, s.attemptedEnd, s.unsaved = 0, 0, saveTransactions
-		s.requestSaveLocked()
+		s.saver.Outdate()
 	}
 	s.mu.Unlock()
 	r.check = nil
@@ -286,7 +286,7 @@ func (s *Storage) startOrderCheck() {
 func (s *Storage) openReader(ctx context.Context, end int64) *logReader {
 	return &logReader{
 		view: view{s: s, src: s.f, end: end, ctx: ctx}, check: s.f.check.Load(),
-		w: window{r: s.f.file, end: end, grows: true}, tail: window{r: s.f.file, end: end, grows: true, back: true},
+		w: window{r: s.f, end: end, grows: true}, tail: window{r: s.f, end: end, grows: true, back: true},
 	}
 }
 
@@ -333,7 +333,7 @@ func (s *Storage) checkBeforeTail(ctx context.Context, sc *scanner) error {
 	if st := s.f.order.Load(); st != nil { // damage may have kept it from reaching the tail
 		sc.order = tidOrder{least: min(st.least, sc.order.least), peak: max(st.peak, sc.order.peak), greatest: max(st.greatest, sc.order.greatest)}
 	}
-	s.savedEnd = 0
+	s.saver.SetSaved(0)
 	return nil
 }
 

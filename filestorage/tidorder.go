@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"os"
 
+	"github.com/zeoraid/raidstorage/filestorage/internal/vfs"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/oidindex"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
@@ -237,20 +238,20 @@ const copyingSuffix = ".copying"
 
 // writeCopyMarker creates that marker file. The caller holds the commit lock.
 func (s *Storage) writeCopyMarker() error {
-	if s.copying {
+	if s.voter.copying {
 		return nil
 	}
-	f, err := s.dir.Create(s.path + copyingSuffix)
+	f, err := s.data.FS.Create(s.path + copyingSuffix)
 	if err == nil {
 		err = f.Close()
 	}
 	if err == nil {
-		err = s.dir.SyncDir(s.path)
+		err = s.data.FS.SyncDir(s.path)
 	}
 	if err != nil {
 		return s.ioError("vote", err)
 	}
-	s.copying = true
+	s.voter.copying = true
 	return nil
 }
 
@@ -288,10 +289,10 @@ func (s *Storage) appendCoveringTxn(ctx context.Context) error {
 		return nil
 	}
 	if st.greatest <= s.last {
-		return removeIfExists(s.dir, s.path+copyingSuffix)
+		return vfs.RemoveIfExists(s.data.FS, s.path+copyingSuffix)
 	}
 	if _, err := os.Lstat(s.path + copyingSuffix); !isMissing(err) {
-		s.copying = true
+		s.voter.copying = true
 		return err
 	}
 	s.log.Warn("transaction ids are out of order; appending an empty transaction with a later id", "backend", s.path,

@@ -9,6 +9,7 @@ import (
 	"os"
 	"slices"
 
+	"github.com/zeoraid/raidstorage/filestorage/internal/indexsaver"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
@@ -65,8 +66,8 @@ func (sc *scanner) provesDurable(h txnHeader, pos int64) (bool, error) {
 // durable, which includes everything before from. It returns that boundary and the first
 // transaction with a checksum mismatch, or nil.
 func (s *Storage) findTorn(ctx context.Context, from, end int64) (durableEnd int64, torn *defect, err error) {
-	w := window{r: s.f.file, end: end, back: true}
-	data := window{r: s.f.file, end: end}
+	w := window{r: s.f, end: end, back: true}
+	data := window{r: s.f, end: end}
 	for pos := end; pos > from; {
 		storage.StillOpening(ctx)
 		if err := ctx.Err(); err != nil {
@@ -105,7 +106,7 @@ func (s *Storage) durableBefore(size int64) (int64, error) {
 	if size-s.end < txnHeaderLen {
 		return 0, nil
 	}
-	w := window{r: s.f.file, end: size}
+	w := window{r: s.f, end: size}
 	b, err := w.at(s.end, txnHeaderLen)
 	if err != nil {
 		return 0, s.ioError("read", err)
@@ -122,7 +123,7 @@ func (s *Storage) durableBefore(size int64) (int64, error) {
 // checkInFlight returns an error if a crash cannot explain the defective bytes from s.end to size
 // (rule G7).
 func (s *Storage) checkInFlight(sc *scanner, torn *defect, size int64) error {
-	w := window{r: s.f.file, end: size}
+	w := window{r: s.f, end: size}
 	h, bad, err := w.header(s.end)
 	if err != nil {
 		return s.ioError("read", err)
@@ -139,7 +140,7 @@ func (s *Storage) checkInFlight(sc *scanner, torn *defect, size int64) error {
 		// Without group commit a transaction is durable before the next one is written.
 		why = "it was finished before the bytes that follow it were written"
 	} else if end := s.indexedEnd(size); end > s.end {
-		why = fmt.Sprintf("%s shows that the file was durable up to offset %d", s.path+indexSuffix, end)
+		why = fmt.Sprintf("%s shows that the file was durable up to offset %d", s.path+indexsaver.Suffix, end)
 	} else {
 		return nil
 	}
@@ -152,7 +153,7 @@ func (s *Storage) checkInFlight(sc *scanner, torn *defect, size int64) error {
 // although it belongs to this file, that is, it agrees with the log up to s.end. Otherwise it
 // returns 0. A stale index next to a restored backup extends beyond size or disagrees with the log.
 func (s *Storage) indexedEnd(size int64) int64 {
-	if info, err := os.Stat(s.path + indexSuffix); s.savedEnd != 0 || err != nil || !info.Mode().IsRegular() {
+	if info, err := os.Stat(s.path + indexsaver.Suffix); s.saver.Saved() != 0 || err != nil || !info.Mode().IsRegular() {
 		return 0
 	}
 	x, end, err := readIndexFile(s.path)
@@ -181,23 +182,6 @@ func (s *Storage) isBeingRepaired(h txnHeader) bool {
 	return err == nil && journal.offset > h.pos && journal.offset < h.next()
 }
 
-// rewriteRange writes the bytes between two offsets again. After a failed fsync, the page cache may
-// hold data that never reaches the disk, and no commit may build on it.
-func (s *Storage) rewriteRange(from, to int64) error {
-	buf := make([]byte, min(to-from, 1<<20))
-	for from < to {
-		b := buf[:min(to-from, int64(len(buf)))]
-		if err := osfile.ReadFull(s.f.file, b, from); err != nil {
-			return s.ioError("open", err)
-		}
-		if _, err := s.f.WriteAt(b, from); err != nil {
-			return s.ioError("rewrite the last transactions", err)
-		}
-		from += int64(len(b))
-	}
-	return nil
-}
-
 // Repair describes the torn tail that [Open] truncated from the file or, for a read-only
 // storage, ignored.
 type Repair struct {
@@ -216,7 +200,7 @@ func (s *Storage) truncateTorn(torn *defect, size int64) error {
 		r.Kept, err = s.backUpBytes(s.end, size)
 		// On a full disk, skip the backup of an unacknowledged transaction and postpone its
 		// truncation, because the operator needs the storage to free space.
-		w := window{r: s.f.file, end: size}
+		w := window{r: s.f, end: size}
 		h, _, _ := w.header(s.end)
 		undecided := h.status == statusCheckpoint
 		if err != nil && !(undecided && osfile.IsFull(err)) {
@@ -225,7 +209,8 @@ func (s *Storage) truncateTorn(torn *defect, size int64) error {
 		if err = s.f.Truncate(s.end); err == nil {
 			err = s.f.Sync()
 		} else if undecided && osfile.IsFull(err) {
-			s.postponed.truncate, err = true, nil
+			s.queue.PostponeRollBack()
+			err = nil
 		}
 		if err != nil {
 			return s.ioError("truncate the torn tail", err)
@@ -299,7 +284,7 @@ func (m mismatch) reorderable() bool { return m.sorted && !m.damaged }
 // and torn is the first later transaction with a mismatch. The result reports whether the log is
 // intact; if not, it must be truncated at torn. An error means that the file is refused.
 func (s *Storage) classifyMismatches(ctx context.Context, from, durableEnd int64, torn *defect) (intact bool, err error) {
-	w := window{r: s.f.file, end: s.end}
+	w := window{r: s.f, end: s.end}
 	progress := openProgress{ctx: ctx}
 	var first *defect
 	wrong, durable := 0, 0

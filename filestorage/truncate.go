@@ -9,6 +9,8 @@ import (
 	"os"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
+	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
+	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/checksum"
 	"github.com/zeoraid/raidstorage/internal/format/oidindex"
@@ -30,10 +32,10 @@ func (s *Storage) TruncateAfter(ctx context.Context, tid, last storage.TID) erro
 		return err
 	}
 	defer s.calls.Done()
-	if err := s.lockDrained(ctx); err != nil {
+	if err := s.queue.LockDrained(ctx); err != nil {
 		return err
 	}
-	defer func() { <-s.commit }()
+	defer s.queue.Unlock()
 	s.mu.RLock()
 	err, now := s.writableLocked(), s.last
 	s.mu.RUnlock()
@@ -97,16 +99,17 @@ func (s *Storage) truncateAt(r *logReader, pos int64) error {
 	}
 	// Remove the index file first. Later transactions could make it appear valid again, although
 	// objects have moved.
-	release := s.lockRenames()
-	if err := s.removeIndex(); err != nil {
+	release, err := s.saver.Invalidate()
+	if err != nil {
+		return s.ioError("truncate", err)
+	}
+	if err := s.data.FS.SyncDir(s.path); err != nil { // even if the index was missing, since that may not be durable
 		release()
 		return s.ioError("truncate", err)
 	}
 	s.mu.Lock()
 	change()
-	s.end, s.last, s.savedEnd, s.attemptedEnd = pos, last, 0, 0
-	s.tail, s.tailTID = pos, last
-	s.checksums = checksumState{durableEnd: pos}
+	s.end, s.last = pos, last
 	s.packed.end, s.packed.through = 0, min(s.packed.through, last)
 	s.truncations.Add(1)
 	s.breaks.Add(1)
@@ -115,14 +118,15 @@ func (s *Storage) truncateAt(r *logReader, pos int64) error {
 	s.f.order.Store(order)
 	s.mu.Unlock()
 	release()
+	s.resetQueue(pos)
 	if err := s.f.Truncate(pos); err != nil {
 		err = s.ioError("truncate", err)
-		s.fail("transaction truncation failed", err)
+		s.queue.Fail("transaction truncation failed", err)
 		return err
 	}
 	if err := s.f.Sync(); err != nil {
 		err = s.ioError("truncate: fsync", err)
-		s.fail("transaction truncation failed", err)
+		s.queue.Fail("transaction truncation failed", err)
 		return err
 	}
 	return nil
@@ -171,20 +175,12 @@ func (s *Storage) indexWithout(r *logReader, pos int64) (func(), error) {
 }
 
 func (s *Storage) rebuildIndex(ctx context.Context, pos int64) (func(), error) {
-	sc := &scanner{s: s, index: oidindex.New(), w: window{r: s.f.file, end: pos}}
+	sc := &scanner{s: s, index: oidindex.New(), w: window{r: s.f, end: pos}}
 	_, torn, err := sc.scan(ctx, magicLen)
 	if err == nil && torn != nil {
 		err = s.corrupt(torn)
 	}
 	return func() { s.index = sc.index }, err
-}
-
-func (s *Storage) removeIndex() error {
-	if err := removeIfExists(s.dir, s.path+indexSuffix); err != nil {
-		return err
-	}
-	return s.dir.SyncDir(s.path) // even if it was missing, since that may not be durable
-
 }
 
 // noteBefore describes the log that precedes pos (rule O8). Damage there must not prevent a truncation,
@@ -239,13 +235,12 @@ func (s *Storage) backUpTransactions(ctx context.Context, from storage.TID, note
 		note.Damaged = err != nil // it is saved anyway
 	}
 	name, err := saveLog(s.path, &note, func(f *os.File) error {
-		out := newStorage(f.Name(), Options{Durability: NoSync, Clock: s.clock})
-		out.attach(diskFile{f})
-		err := out.initEmpty(0)
+		out := newStorage(f.Name(), Options{Durability: NoSync, Clock: s.clock}, logfile.New(f.Name(), false, diskguard.NoTimeout))
+		err := out.openFile(ctx, Options{MustExist: true}, nil)
 		if err == nil {
 			blobs, err = s.copyTo(ctx, out, from)
 		}
-		if err == nil {
+		if err = errors.Join(err, out.data.Close()); err == nil { // saveLog syncs the file
 			note.Sum, err = savedlog.Sum(f.Name())
 		}
 		if err == nil && len(blobs) > 0 {

@@ -10,8 +10,10 @@ import (
 	"sync"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
+	"github.com/zeoraid/raidstorage/filestorage/internal/commitqueue"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/checksum"
+	"github.com/zeoraid/raidstorage/internal/format/oidindex"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -104,7 +106,7 @@ func (s *Storage) Begin(ctx context.Context, meta storage.Meta) (storage.Txn, er
 	}
 	t := &txn{s: s, meta: meta, explicitTID: meta.TID != 0}
 	if meta.Deferred {
-		if used, ok := s.changeLists.Get().(*[]change); ok {
+		if used, ok := s.voter.changeLists.Get().(*[]change); ok {
 			t.changes = *used
 		}
 	}
@@ -222,9 +224,7 @@ func (t *txn) spillData(c *change, data []byte) error {
 		if err != nil {
 			return t.s.ioError("stage", err)
 		}
-		t.s.mu.Lock()
-		t.s.spills[sp] = struct{}{}
-		t.s.mu.Unlock()
+		t.s.spills.Store(sp, nil)
 		t.spill = sp
 	}
 	var err error
@@ -260,7 +260,7 @@ func (t *txn) Abort(context.Context) error {
 	if t.state != stateVoted || t.pending.unwritten {
 		return nil
 	}
-	if err := t.s.rollBack(); !t.s.postponed.truncate {
+	if err := t.s.queue.RollBack(); !t.s.queue.MustRollBack() {
 		return err
 	}
 	return nil
@@ -270,18 +270,14 @@ func (t *txn) Abort(context.Context) error {
 func (t *txn) end() {
 	if t.state == stateVoted {
 		t.pending.removeInstalled() // before another transaction with the same tid can vote
-		t.s.mu.Lock()
-		t.s.voted = nil
-		t.s.mu.Unlock()
-		<-t.s.commit
+		t.s.voter.voted = nil
+		t.s.queue.Unlock()
 	}
 	t.state = stateEnded
 	t.changes, t.pending = nil, nil
 	t.dropBlobs()
 	if t.spill != nil {
-		t.s.mu.Lock()
-		delete(t.s.spills, t.spill)
-		t.s.mu.Unlock()
+		t.s.spills.Delete(t.spill)
 		_ = t.spill.close() // the file is unlinked and no longer needed
 		t.spill = nil
 	}
@@ -323,13 +319,7 @@ func (t *txn) StartFinish(ctx context.Context) (wait func(context.Context) error
 			return nil, err
 		}
 	}
-	p.installed = nil // from here on, the transaction may commit
-	var last *pending // the transaction to wait for
-	if s.sync {
-		last, err = s.enqueue(p)
-	} else {
-		err = s.commitUnsynced(p)
-	}
+	last, err := p.enqueue(make([]oidindex.Entry, 0, len(p.records)))
 	t.end()
 	if err != nil {
 		return nil, &storage.OutcomeUnknownError{TID: tid, Err: err}
@@ -346,19 +336,32 @@ func (t *txn) StartFinish(ctx context.Context) (wait func(context.Context) error
 	}, nil
 }
 
-// awaitQueued is like await for a caller that has not called enter. If the storage is closing, it
+// enqueue finishes the voted transaction, and returns the one to wait for, or nil. entries is memory for
+// the positions of its records.
+func (p *pending) enqueue(entries []oidindex.Entry) (*commitqueue.Txn, error) {
+	s := p.t.s
+	p.installed = nil // from here on, the transaction may commit
+	if err := s.queue.Err(); err != nil {
+		return nil, err
+	}
+	for i := range p.records {
+		entries = append(entries, oidindex.Entry{OID: p.records[i].oid, Pos: p.records[i].pos})
+	}
+	s.blobs.Finish(p.t.blobs)
+	return s.queue.Enqueue(&commitqueue.Txn{
+		Txn: p.place(), TID: p.tid, Records: entries,
+		Deferred: p.t.meta.Deferred, Checksummed: p.checksummed, SingleSync: p.singleSync,
+	})
+}
+
+// awaitQueued is like Queue.Await for a caller that has not called enter. If the storage is closing, it
 // waits for Close to process the queue.
-func (s *Storage) awaitQueued(ctx context.Context, p *pending) error {
+func (s *Storage) awaitQueued(ctx context.Context, t *commitqueue.Txn) error {
 	if s.enter() == nil {
 		defer s.calls.Done()
-		return s.await(ctx, p)
+		return s.queue.Await(ctx, t)
 	}
-	select {
-	case <-p.done:
-		return p.err
-	case <-ctx.Done():
-		return ctx.Err()
-	}
+	return t.Wait(ctx)
 }
 
 // spill is a temporary file for the data of a large transaction. It is unlinked, so it does not
@@ -395,4 +398,33 @@ func (s *spill) add(data []byte) (int64, error) {
 func (s *spill) close() error {
 	s.once.Do(func() { s.err = s.f.Close() })
 	return s.err
+}
+
+// Flush waits until the finished transactions are durable. It implements
+// [storage.Flusher].
+func (s *Storage) Flush(ctx context.Context) error {
+	if err := s.enter(); err != nil {
+		return err
+	}
+	defer s.calls.Done()
+	if err := s.queue.LockDrained(ctx); err != nil { // empties the queue
+		return err
+	}
+	defer s.queue.Unlock()
+	if s.blobs != nil {
+		s.blobs.Flushed()
+	}
+	err := s.writable()
+	if err == nil {
+		err = s.completePostponed()
+	}
+	if err != nil || s.sync {
+		return err
+	}
+	if err := s.f.Sync(); err != nil {
+		err = s.ioError("flush", err)
+		s.queue.Fail("transaction fsync failed", err)
+		return err
+	}
+	return nil
 }

@@ -21,8 +21,8 @@ func (s *Storage) stateOf(ctx context.Context, oid storage.OID) (objectState, er
 		return objectState{}, nil
 	}
 	// Objects that change together were often last written together, so one read serves several.
-	w := &s.headers
-	w.r, w.end = s.f.file, min(end, max((pos/minWindowSize+1)*minWindowSize, pos+maxRecordHeaderLen))
+	w := &s.voter.headers
+	w.r, w.end = s.f, min(end, max((pos/minWindowSize+1)*minWindowSize, pos+maxRecordHeaderLen))
 	if b, err := w.at(pos, int(max(0, min(maxRecordHeaderLen, end-pos)))); err == nil && len(b) >= recordHeaderLen {
 		if h, bad := parseRecordHeader(b, pos, end); bad == nil && h.oid == oid && h.size > 0 {
 			return objectState{h, h}, nil
@@ -32,17 +32,16 @@ func (s *Storage) stateOf(ctx context.Context, oid storage.OID) (objectState, er
 }
 
 // forgetHeaders makes stateOf read from the file again. Each vote and reservation starts with it.
-func (s *Storage) forgetHeaders() { s.headers.n = 0 }
+func (s *Storage) forgetHeaders() { s.voter.headers.n = 0 }
 
 // positionOf returns the position of the record that stateOf reads, or 0, and the end of the log.
 func (s *Storage) positionOf(oid storage.OID) (pos, end int64) {
+	if pos, end = s.queue.PositionOf(oid); pos != 0 {
+		return pos, end
+	}
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	pos, queued := s.queuedAt[oid]
-	if !queued {
-		pos = s.index.Get(oid)
-	}
-	return pos, s.tail
+	return s.index.Get(oid), end
 }
 
 // committerView returns a view for the holder of the commit lock, under which the file cannot
@@ -51,7 +50,7 @@ func (s *Storage) committerView(end int64) view { return view{s: s, src: s.f, en
 
 func (s *Storage) stateAt(ctx context.Context, oid storage.OID, pos, end int64) (objectState, error) {
 	defer deadline.Report(ctx)
-	sc := s.scratch()
+	sc := s.scratches.get()
 	defer s.scratches.Put(sc)
 	v, buf := s.committerView(end), sc.buf[:maxRecordHeaderLen]
 	h, b, err := v.recordAt(pos, end, oid, buf)

@@ -4,11 +4,13 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"errors"
 	"io"
 	"slices"
+	"sync"
+	"time"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
+	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/checksum"
@@ -16,8 +18,21 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// pending is a transaction between vote and commit. It belongs first to the holder of the commit
-// lock, and then to the goroutine that processes the queue.
+// voter is the state that only the holder of the commit lock uses.
+type voter struct {
+	voted       *pending  // for Close to abort
+	headers     window    // for stateOf
+	copying     bool      // see copyingSuffix
+	pathChecked time.Time // when checkPath last succeeded
+	rewrite     struct {
+		postponed  bool  // syncTail has found the disk full, and nothing was queued since
+		durableEnd int64 // the argument of syncTail
+	}
+	// Memory that the transactions of a resync reuse; see batch.go. The pools need no lock.
+	batches, changeLists sync.Pool
+}
+
+// pending is a transaction from its vote until it is queued. It belongs to the holder of the commit lock.
 type pending struct {
 	t         *txn
 	status    storage.TxnStatus
@@ -30,10 +45,7 @@ type pending struct {
 	changed   []storage.OID
 	// installed lists the blobs that Vote has renamed into place and that an abort removes.
 	installed   []blobstore.Name
-	published   bool          // whether readers see it while it is still queued
-	done        chan struct{} // closed when it leaves the queue
-	err         error         // the outcome; set before done is closed
-	extension   []byte        // as written, including any checksum footer
+	extension   []byte // as written, including any checksum footer
 	checksummed bool
 	footer      checksum.Footer
 	unwritten   bool // the vote of a lock probe found the disk full
@@ -66,12 +78,12 @@ func (t *txn) Vote(ctx context.Context) (storage.Vote, error) {
 
 func (t *txn) vote(ctx context.Context) (storage.Vote, error) {
 	s := t.s
-	lock := s.lockCommit
+	lock := s.queue.Lock
 	switch {
 	case t.has(func(c change) bool { return c.kind == kindUndo }):
-		lock = s.lockDrained
+		lock = s.queue.LockDrained
 	case t.has(func(c change) bool { return c.kind == kindRestore && c.tid != 0 }):
-		lock = s.lockPublished
+		lock = s.queue.LockPublished // the targets of back pointers are looked up in the published log
 	}
 	if err := lock(ctx); err != nil {
 		return storage.Vote{}, err
@@ -82,24 +94,24 @@ func (t *txn) vote(ctx context.Context) (storage.Vote, error) {
 	if err == nil {
 		t.changes, p.byOID = nil, nil // the records have all that is still needed
 		if err = p.store(ctx); err != nil && osfile.IsFull(err) && probe {
-			p.unwritten, err = true, s.setVoted(t, nil)
+			p.unwritten, err = true, s.queue.MarkVoted()
 		}
 		if err != nil {
 			p.removeInstalled()
 		}
 	}
 	if err != nil {
-		<-s.commit
+		s.queue.Unlock()
 		return storage.Vote{}, err
 	}
-	t.state, t.pending = stateVoted, p
+	t.state, t.pending, s.voter.voted = stateVoted, p, p
 	return storage.Vote{Changed: p.changed, Last: last, TID: p.tid}, nil
 }
 
 // store puts the transaction's blobs and records on disk.
 func (p *pending) store(ctx context.Context) error {
 	s := p.t.s
-	if s.postponed.truncate || p.unwritten { // a truncation follows addFooter (rule G1)
+	if s.queue.MustRollBack() || p.unwritten { // a truncation follows addFooter (rule G1)
 		p.singleSync = false
 	}
 	err := s.completePostponed()
@@ -110,78 +122,19 @@ func (p *pending) store(ctx context.Context) error {
 		err = s.adoptMagic(p)
 	}
 	if err == nil {
-		err = s.writeVoted(ctx, p.t, p.records, func() error { return s.write(ctx, p) })
+		err = s.writeVoted(ctx, p.records, func() error { return s.write(ctx, p) })
 	}
 	return err
 }
 
 func (t *txn) has(is func(change) bool) bool { return slices.ContainsFunc(t.changes, is) }
 
-// lockCommit acquires the commit lock. Waiters are served in FIFO order.
-func (s *Storage) lockCommit(ctx context.Context) error {
-	if err := ctx.Err(); err != nil { // otherwise select could still choose the lock
-		return err
-	}
-	select {
-	case s.commit <- struct{}{}:
-		return nil
-	default: // ctx.Done may allocate, so avoid it on the fast path
-	}
-	select {
-	case s.commit <- struct{}{}:
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	case <-s.closing:
-		return storage.ErrClosed
-	}
-}
-
-// lockPublished acquires the commit lock and waits until all queued transactions are published,
-// because the targets of back pointers are looked up in the published log. Deferred transactions
-// are published at once, so a recovery does not wait for an fsync here.
-func (s *Storage) lockPublished(ctx context.Context) error {
-	if err := s.lockCommit(ctx); err != nil {
-		return err
-	}
-	s.mu.RLock()
-	published := s.end == s.tail
-	s.mu.RUnlock()
-	if published {
-		return nil
-	}
-	return s.drainLocked(ctx)
-}
-
-// lockDrained acquires the commit lock and waits until the queue is empty. The file then ends with
-// the last committed transaction, and the caller is its only writer.
-func (s *Storage) lockDrained(ctx context.Context) error {
-	if err := s.lockCommit(ctx); err != nil {
-		return err
-	}
-	return s.drainLocked(ctx)
-}
-
-// drainLocked drains the queue for a caller that has just acquired the commit lock. It releases the
-// lock if it returns an error.
-func (s *Storage) drainLocked(ctx context.Context) error {
-	// A failure belongs to other transactions. The caller will find the storage read-only.
-	_ = s.drain(ctx)
-	if err := ctx.Err(); err != nil {
-		<-s.commit
-		return err
-	}
-	return nil
-}
-
 // prepare validates the staged changes against earlier transactions, and lays out the records.
 func (t *txn) prepare(ctx context.Context) (*pending, storage.TID, error) {
 	s := t.s
-	s.mu.RLock()
-	err, pos, last := s.writableLocked(), s.tail, s.tailTID
-	before := s.checksumPolicyLocked()
-	s.mu.RUnlock()
-	if err != nil {
+	before := s.queue.Tail()
+	pos, last := before.End, before.TID
+	if err := s.writable(); err != nil {
 		return nil, 0, err
 	}
 	if err := s.checkBeforeVote(t.meta.Deferred); err != nil {
@@ -216,8 +169,11 @@ func (t *txn) prepare(ctx context.Context) (*pending, storage.TID, error) {
 
 // newPending returns t at the position pos, without records. Its tid must have been chosen.
 func (t *txn) newPending(pos int64) *pending {
-	return &pending{t: t, pos: pos, tid: t.meta.TID, status: t.meta.Status, done: make(chan struct{})}
+	return &pending{t: t, pos: pos, tid: t.meta.TID, status: t.meta.Status}
 }
+
+// place describes the transaction, which has been laid out, to the log file.
+func (p *pending) place() logfile.Txn { return logfile.Txn{Pos: p.pos, End: p.next, Status: p.status} }
 
 // apply validates one change and adds its records. serial is its element of serials.
 func (p *pending) apply(ctx context.Context, c *change, serial storage.TID) error {
@@ -353,39 +309,13 @@ func (p *pending) layOut() error {
 	return nil
 }
 
-// writeVoted calls write, which appends t, or a batch that begins with t, with status 'c'. It is fsynced
-// after Finish; see groupcommit.go. After an error, the partial write is truncated.
-func (s *Storage) writeVoted(ctx context.Context, t *txn, records []pendingRecord, write func() error) error {
-	var err error
-	if s.reserved.count.Load() > 0 { // it may be prepared, and must not fail
-		err = s.spare.retry(write)
-	} else if err = s.holdSpare(); err != nil {
+// writeVoted calls write, which appends transactions with the given records; see Queue.Vote.
+func (s *Storage) writeVoted(ctx context.Context, records []pendingRecord, write func() error) error {
+	if err := s.queue.Vote(ctx, write); err != nil {
 		return err
-	} else {
-		err = write()
 	}
-	if err == nil {
-		if err = s.setVoted(t, records); err == nil {
-			return nil
-		}
-	} else if (ctx.Err() == nil || !errors.Is(err, ctx.Err())) && !osfile.IsFull(err) {
-		s.fail("writing a transaction failed", err)
-	}
-	if cut := s.rollBack(); cut != nil && osfile.IsFull(err) {
-		err = errors.Join(err, cut)
-	}
-	return err
-}
-
-// setVoted records that the transaction is written and holds the commit lock.
-func (s *Storage) setVoted(t *txn, records []pendingRecord) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.broken != "" {
-		// The queue has failed meanwhile, and the file was truncated before this transaction.
-		return &storage.ReadOnlyError{Storage: s.path, Reason: s.broken}
-	}
-	s.voted = t
 	for i := range records {
 		if oid := records[i].oid; oid <= storage.MaxGivenOID {
 			s.highestOID = max(s.highestOID, oid)
@@ -395,20 +325,15 @@ func (s *Storage) setVoted(t *txn, records []pendingRecord) error {
 }
 
 func (s *Storage) write(ctx context.Context, p *pending) error {
-	w := s.writer.start(p.pos)
+	w := s.f.Append(ctx, p.place())
 	length := p.next - trailerLen - p.pos
 	var scratch [maxRecordHeaderLen]byte
 	if _, err := w.Write(p.header()); err != nil {
 		return s.ioError("write", err)
 	}
-	written := p.pos
 	for i := range p.records {
 		if err := ctx.Err(); err != nil {
 			return err
-		}
-		if s.writer.off != written {
-			written = s.writer.off
-			deadline.Report(ctx)
 		}
 		r := &p.records[i]
 		if _, err := w.Write(appendRecordHeader(scratch[:0], &r.recordHeader)); err != nil {
@@ -436,25 +361,4 @@ func (t *txn) copyTo(w io.Writer, p payload) error {
 	t.spill.section = *io.NewSectionReader(t.spill.f, p.at, p.size)
 	_, err := io.Copy(w, &t.spill.section)
 	return err
-}
-
-// rollBack truncates the voted transaction from the file. If the machine crashes before the
-// truncation is durable, the next open removes the transaction, because its status is 'c'. See also
-// rule G1.
-func (s *Storage) rollBack() error {
-	s.mu.RLock()
-	end := s.tail
-	s.mu.RUnlock()
-	err := s.spare.retry(func() error { return s.f.Truncate(end) }) // it zeroes the rest of the last block
-	s.mu.Lock()
-	s.checksums.truncations++ // only now: an fsync that began earlier does not cover it
-	s.mu.Unlock()
-	if s.postponed.truncate = osfile.IsFull(err); err != nil {
-		if err = s.ioError("abort", err); !s.postponed.truncate {
-			s.fail("removing an aborted transaction failed", err)
-		}
-		return err
-	}
-	s.reserveAgain(end)
-	return nil
 }

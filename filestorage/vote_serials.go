@@ -5,8 +5,8 @@ import (
 	"context"
 	"slices"
 
+	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
-	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -46,15 +46,14 @@ func (s *Storage) readSerials(ctx context.Context, n int, object func(i int) (st
 	}
 	slices.SortFunc(records, func(a, b record) int { return cmp.Compare(a.pos, b.pos) })
 	found, ahead := make(serials, n), 0
-	f, onDisk := s.f.file.(diskFile)
 	for at, r := range records {
-		for onDisk && ahead < min(at+serialsAhead, len(records)) {
+		for ahead < min(at+serialsAhead, len(records)) {
 			from := records[ahead].pos
 			to := from
-			for ; ahead < len(records) && records[ahead].pos < min(to+maxWindowGap, from+prefetchSize-2*minWindowSize); ahead++ {
+			for ; ahead < len(records) && records[ahead].pos < min(to+maxWindowGap, from+logfile.PrefetchSize-2*minWindowSize); ahead++ {
 				to = records[ahead].pos
 			}
-			osfile.Prefetch(f.File, from, to-from+maxRecordHeaderLen)
+			s.f.Prefetch(from, to-from+maxRecordHeaderLen)
 			deadline.Report(ctx)
 		}
 		oid, _ := object(r.i)

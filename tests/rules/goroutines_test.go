@@ -178,12 +178,12 @@ func starters() []string {
 		"filestorage/internal/blobstore/deferred.go syncDeferred",           // waits itself
 		"filestorage/blob_pack.go startSweep",                               // Storage.Close waits
 		"filestorage/internal/blobstore/stage.go copyToTemp",                // Storage.Close waits
-		"filestorage/index.go requestSaveLocked",                            // Storage.Close waits
+		"filestorage/internal/indexsaver/saver.go update",                   // Storage.Close waits
 		"filestorage/tidcheck.go startOrderCheck",                           // Storage.Close waits
 		"filestorage/pack_trace.go runTracers",                              // waits itself
-		"filestorage/groupcommit.go scheduleFlushLocked",                    // Storage.Close waits
-		"filestorage/pack_copy.go newPackWriter",                            // packWriter.stop waits; Pack always calls it
-		"filestorage/pack_copy.go run",                                      // waits itself
+		"filestorage/internal/commitqueue/deferred.go deferLocked",          // Storage.Close waits
+		"filestorage/internal/logfile/replacement.go NewReplacement",        // Close waits; Pack always calls it
+		"filestorage/internal/logfile/replacement.go run",                   // waits itself
 	}
 }
 

@@ -1,0 +1,278 @@
+// Package indexsaver decides when the index of a FileStorage is written, and writes it.
+//
+// The index is written:
+//
+//   - in the background, when enough has been committed; see [Config.After]
+//   - by [Saver.Save], when the storage opens without a usable index, and when it closes with an outdated one
+//   - by [Saver.Stage], for the file that a pack writes
+//
+// Commits and reads continue during a background save. It writes a [Snapshot] with two properties:
+//
+//   - X1: The snapshot has the objects exactly as they were at one log position, which the file
+//     records. An entry of a later transaction would be wrong, although Open scans the log from that
+//     position: a deferred transaction can be lost in a crash, and another one written in its place.
+//     Python rejects such a file too.
+//   - X2: Everything before that position is durable. A crash therefore cannot leave the log shorter
+//     than the index.
+//
+// The file is written under a temporary name, fsynced and renamed. A crash leaves the old or the
+// new file, and both are valid:
+//
+//   - X3: An index file stays valid until data before its position is truncated or moved. That happens
+//     only within [Saver.Invalidate], which removes the file first. A save holds the same lock while it
+//     checks for such a change and renames, so a stale index never appears afterwards.
+//
+// Failures in the background are only logged, because they merely slow down the next open.
+package indexsaver
+
+import (
+	"errors"
+	"io"
+	"io/fs"
+	"log/slog"
+	"os"
+	"sync"
+
+	"github.com/zeoraid/raidstorage/filestorage/internal/vfs"
+	"github.com/zeoraid/raidstorage/internal/disk/portablefs"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// Suffixes of the index files.
+const (
+	Suffix       = ".index"
+	TempSuffix   = ".index.index_tmp" // the name that Python uses
+	StagedSuffix = ".pack.index"
+)
+
+const (
+	// DefaultAfter bounds the bytes that Open scans after a crash, unless the index file itself is larger.
+	DefaultAfter = 64 << 20
+	// afterTransactions is the number of transactions that trigger a save, provided that they are
+	// larger than the index file.
+	afterTransactions = 10_000
+	// bulkFactor is how many times the size of the index file a copy appends between two saves. They
+	// would otherwise take half of the disk's bandwidth.
+	bulkFactor = 32
+)
+
+// Config is all that a saver knows of its storage.
+type Config struct {
+	Path string // of the data file
+	Log  *slog.Logger
+	Sync bool
+	// After is the number of committed bytes that starts a background save. Zero means DefaultAfter or
+	// 10,000 transactions, but at least the size of the index. A negative value disables these saves.
+	After int64
+	// Snapshot takes a snapshot for a background save. There is at most one at a time.
+	Snapshot func() (_ Snapshot, release func(), _ error)
+}
+
+// Snapshot is the index as of one position of the log.
+type Snapshot struct {
+	End   int64
+	Write func(io.Writer) error
+	// Stale, if not nil, returns an error once the snapshot no longer describes the log.
+	Stale func() error
+}
+
+// Progress describes the published part of the log.
+type Progress struct {
+	End  int64
+	Size int64 // about the number of bytes that a save writes
+	Bulk bool  // whether a copy is being appended
+}
+
+// Saver owns the index file. It acquires renaming before mu, and calls nothing while it holds mu.
+type Saver struct {
+	FS vfs.FS // tests replace it
+
+	cfg  Config
+	due  chan struct{} // wakes the goroutine; closed by Stop
+	loop sync.WaitGroup
+
+	renaming chan struct{} // lock held while the index file is replaced or removed
+
+	// Only the running pack uses these.
+	stagedEnd int64
+	removed   *os.File // see HoldOpen
+
+	mu           sync.Mutex // guards the fields below
+	enabled      bool       // whether the index is saved in the background
+	running      bool       // whether the goroutine was started
+	log          Progress
+	savedEnd     int64
+	attemptedEnd int64 // position of the last attempt
+	unsaved      int   // transactions published since that attempt
+}
+
+// New returns a saver that saves nothing by itself until Start.
+func New(cfg Config) *Saver {
+	return &Saver{FS: vfs.OS(cfg.Path), cfg: cfg, due: make(chan struct{}, 1), renaming: make(chan struct{}, 1)}
+}
+
+// Start enables background saves. After a crash, one may be due at once.
+func (s *Saver) Start(log Progress) {
+	s.update(func() { s.enabled, s.log = s.cfg.After >= 0, log })
+}
+
+// Stop ends the background saves, and waits for the one in progress.
+func (s *Saver) Stop() {
+	s.update(func() { s.enabled = false })
+	close(s.due)
+	s.loop.Wait()
+}
+
+// Published reports n new transactions.
+func (s *Saver) Published(n int, log Progress) {
+	s.update(func() { s.log, s.unsaved = log, s.unsaved+n })
+}
+
+// Outdate reports that the index file lacks something other than transactions.
+func (s *Saver) Outdate() {
+	s.update(func() { s.savedEnd, s.attemptedEnd, s.unsaved = 0, 0, afterTransactions })
+}
+
+// SetSaved reports that the index file covers the log up to end.
+func (s *Saver) SetSaved(end int64) { s.update(func() { s.savedEnd = end }) }
+
+// Saved returns the position that the index file covers, or 0 if there is no current one.
+func (s *Saver) Saved() int64 {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.savedEnd
+}
+
+// update calls change under mu, and wakes the goroutine if a save is then due.
+func (s *Saver) update(change func()) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if change(); !s.dueLocked() {
+		return
+	}
+	if !s.running {
+		s.running = true
+		s.loop.Go(s.run) // Stop waits
+	}
+	select {
+	case s.due <- struct{}{}:
+	default: // already requested
+	}
+}
+
+func (s *Saver) dueLocked() bool {
+	grown, least := s.log.End-max(s.savedEnd, s.attemptedEnd), s.log.Size
+	switch {
+	case !s.enabled:
+		return false
+	case s.cfg.After > 0:
+		return grown >= s.cfg.After
+	case s.log.Bulk:
+		least *= bulkFactor
+	}
+	return (grown >= DefaultAfter || s.unsaved >= afterTransactions) && grown >= least
+}
+
+func (s *Saver) run() {
+	for range s.due {
+		s.mu.Lock()
+		due := s.dueLocked() // the previous save may have answered the request
+		s.mu.Unlock()
+		if !due {
+			continue
+		}
+		end, err := s.SaveSnapshot()
+		if err == nil {
+			s.cfg.Log.Debug("saved the index", "backend", s.cfg.Path, "offset", end)
+		} else if !errors.Is(err, storage.ErrClosed) {
+			s.cfg.Log.Warn("failed to save the index", "backend", s.cfg.Path, "err", err)
+		}
+	}
+}
+
+// SaveSnapshot makes one background save, and returns the position that it covers.
+func (s *Saver) SaveSnapshot() (int64, error) {
+	snap, release, err := s.cfg.Snapshot()
+	if err != nil {
+		return 0, err
+	}
+	defer release()
+	s.update(func() { s.attemptedEnd, s.unsaved = min(snap.End, s.log.End), 0 }) // the log may have shrunk since
+	return snap.End, s.Save(snap)
+}
+
+// Save replaces the index file. No background save may be running.
+func (s *Saver) Save(snap Snapshot) error {
+	temp := s.cfg.Path + TempSuffix
+	err := vfs.WriteFile(s.FS, temp, s.cfg.Sync, snap.Write)
+	if err == nil {
+		err = s.installUnlessStale(snap)
+	}
+	if err != nil {
+		return errors.Join(err, vfs.RemoveIfExists(s.FS, temp))
+	}
+	return nil
+}
+
+func (s *Saver) installUnlessStale(snap Snapshot) error {
+	s.renaming <- struct{}{}
+	defer func() { <-s.renaming }()
+	if snap.Stale != nil {
+		if err := snap.Stale(); err != nil {
+			return err
+		}
+	}
+	return s.install(TempSuffix, snap.End)
+}
+
+func (s *Saver) install(suffix string, end int64) error {
+	err := s.FS.Rename(s.cfg.Path+suffix, s.cfg.Path+Suffix)
+	if err == nil {
+		s.SetSaved(end)
+	}
+	return err
+}
+
+// Invalidate removes the index file, and lets no save complete until done is called (rule X3). In between,
+// the caller syncs the directory, and then makes the snapshots stale.
+func (s *Saver) Invalidate() (done func(), err error) {
+	s.renaming <- struct{}{}
+	if err := vfs.RemoveIfExists(s.FS, s.cfg.Path+Suffix); err != nil {
+		<-s.renaming
+		return nil, err
+	}
+	s.update(func() { s.savedEnd, s.attemptedEnd, s.log.End = 0, 0, 0 })
+	return func() { <-s.renaming }, nil
+}
+
+// Stage writes the index of a packed file that has not replaced the log yet. The caller ends with Unstage.
+func (s *Saver) Stage(snap Snapshot) error {
+	s.stagedEnd = snap.End
+	return vfs.WriteFile(s.FS, s.cfg.Path+StagedSuffix, s.cfg.Sync, snap.Write)
+}
+
+// HoldOpen keeps the index file open until Unstage, so that Invalidate does not wait for its space to be freed.
+func (s *Saver) HoldOpen() {
+	if info, err := os.Lstat(s.cfg.Path + Suffix); err == nil && info.Mode().IsRegular() {
+		s.removed, _ = portablefs.Open(s.cfg.Path + Suffix) // optional
+	}
+}
+
+// InstallStaged makes the staged index the index file, before the function of Invalidate is called.
+func (s *Saver) InstallStaged() {
+	if err := s.install(StagedSuffix, s.stagedEnd); err != nil {
+		s.cfg.Log.Warn("failed to save the index", "backend", s.cfg.Path, "err", err)
+	}
+}
+
+// Unstage removes the staged index, if there is one.
+func (s *Saver) Unstage() error {
+	if s.removed != nil {
+		_ = s.removed.Close() // not used
+		s.removed = nil
+	}
+	if _, err := os.Lstat(s.cfg.Path + StagedSuffix); errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	return vfs.RemoveIfExists(s.FS, s.cfg.Path+StagedSuffix)
+}

@@ -1,0 +1,115 @@
+package logfile
+
+import (
+	"errors"
+	"io/fs"
+	"os"
+	"sync"
+	"sync/atomic"
+
+	"github.com/zeoraid/raidstorage/filestorage/internal/vfs"
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
+)
+
+// File is an open data file: the current one, or a replaced one that a reader still needs.
+type File struct {
+	log      *Log
+	raw      vfs.File
+	disk     *os.File                    // raw, unless a test has wrapped it
+	cache    *osfile.CacheReader         // nil if disk is
+	identity atomic.Pointer[os.FileInfo] // for os.SameFile; set by the first AtPath
+	syncer   osfile.Syncer
+	sharers  atomic.Int32 // see ShareIfUnlinked
+	buffers  sync.Pool    // for rewriteRun
+	appender appender
+
+	reads [Shards]shard
+
+	// Guarded by log.mu:
+	pins    int
+	retired bool
+}
+
+// Shards is the number of counters of reads in progress. One would cause contention between processors.
+const Shards = 16
+
+type shard struct {
+	sync.WaitGroup
+	_ [112]byte // prevents false sharing
+}
+
+func (l *Log) newFile(raw vfs.File) *File {
+	f := &File{log: l, raw: raw}
+	if d, ok := raw.(vfs.DiskFile); ok {
+		f.disk, f.cache = d.File, osfile.NewCacheReader(d.File)
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.open[f] = struct{}{}
+	return f
+}
+
+// Stat describes the open file. It returns [errors.ErrUnsupported] if a test has wrapped it.
+func (f *File) Stat() (fs.FileInfo, error) {
+	if f.disk == nil {
+		return nil, errors.ErrUnsupported
+	}
+	return f.disk.Stat()
+}
+
+// BeginRead keeps f open for a short read, until EndRead. It must precede Retire and [Log.Wait].
+func (f *File) BeginRead(shard int) { f.reads[shard].Add(1) }
+
+// EndRead ends what BeginRead has begun.
+func (f *File) EndRead(shard int) { f.reads[shard].Done() }
+
+// Pin keeps f open for an iterator or a pack, until Unpin or [Log.Close]. It must precede Retire.
+func (f *File) Pin() {
+	f.log.mu.Lock()
+	defer f.log.mu.Unlock()
+	f.pins++
+}
+
+// Unpin reverses Pin.
+func (f *File) Unpin() {
+	_ = f.closeIfUnusedAfter(func() { f.pins-- }) // it was only read
+}
+
+// Retire closes a file that was replaced, as soon as its readers have finished.
+func (f *File) Retire() error {
+	if f.disk != nil {
+		_ = osfile.Unlock(f.disk) // it may now be opened as a separate storage
+	}
+	return f.closeIfUnusedAfter(func() { f.retired = true })
+}
+
+func (f *File) closeIfUnusedAfter(change func()) error {
+	l := f.log
+	l.mu.Lock()
+	change()
+	unused := f.pins == 0 && f.retired && l.open != nil
+	if unused {
+		delete(l.open, f)
+	}
+	l.mu.Unlock()
+	if !unused {
+		return nil
+	}
+	f.wait()
+	return f.close()
+}
+
+func (f *File) wait() {
+	for i := range f.reads {
+		f.reads[i].Wait()
+	}
+}
+
+// close closes the file, or leaves that to its last sharer.
+func (f *File) close() error {
+	if f.sharers.Add(-1) >= 0 {
+		return nil
+	}
+	f.syncer.Close()
+	return f.raw.Close()
+}

@@ -1,0 +1,103 @@
+package logfile
+
+import (
+	"context"
+	"errors"
+	"io"
+	"time"
+
+	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/base/loadhint"
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
+)
+
+// Loads and iterations return when their context is done or the storage's read timeout expires, even if
+// the disk hangs (rule D2). The file is never mapped into memory, because a page fault that hangs
+// stops the garbage collector, and with it the whole process (rule D1).
+//
+// Writes, and the reads that belong to them, call the disk directly. Abandoning one would leave the
+// file in an unknown state, so a mirror runs them on workers of its own.
+
+const (
+	// optionalWait bounds an optional load where the page cache cannot be read by itself.
+	optionalWait = 100 * time.Millisecond
+	// PrefetchSize is the aligned block that a load brings into the page cache. Objects that are used
+	// together were often written together.
+	PrefetchSize = 128 << 10
+)
+
+// ReadAt reads directly, and cannot be abandoned. It implements [io.ReaderAt].
+func (f *File) ReadAt(b []byte, off int64) (int, error) { return f.raw.ReadAt(b, off) }
+
+// Load is ReadAt for a random read that can be abandoned. If ctx marks it as optional, it returns
+// [loadhint.ErrWouldWait] instead of waiting for the disk.
+func (f *File) Load(ctx context.Context, b []byte, off int64) (int, error) {
+	cached, err := false, errors.ErrUnsupported
+	if f.cache != nil {
+		cached, err = f.cache.Read(b, off)
+	}
+	if cached {
+		return len(b), nil
+	}
+	return f.readDisk(ctx, b, off, err == nil)
+}
+
+// readDisk reads what was not available from the page cache. missing is false if the cache was not asked.
+func (f *File) readDisk(ctx context.Context, b []byte, off int64, missing bool) (int, error) {
+	l, optional := f.log, loadhint.IsOptional(ctx)
+	switch {
+	case optional && missing:
+		size := len(b)
+		l.disk.Try(func() { f.prefetchAround(off, size) })
+		return 0, loadhint.ErrWouldWait
+	case optional:
+		soon, cancel := context.WithTimeout(ctx, optionalWait)
+		defer cancel()
+		n, err := l.disk.ReadAt(soon, 0, f.raw, b, off)
+		if errors.Is(err, context.DeadlineExceeded) {
+			err = loadhint.ErrWouldWait
+		}
+		return n, err
+	case missing:
+		return l.disk.ReadAt(ctx, l.timeout(), prefetcher{f}, b, off)
+	}
+	return l.disk.ReadAt(ctx, l.timeout(), f.raw, b, off)
+}
+
+// prefetcher reads a file, and brings the surrounding blocks into the page cache.
+type prefetcher struct{ f *File }
+
+func (p prefetcher) ReadAt(b []byte, off int64) (int, error) {
+	p.f.prefetchAround(off, len(b))
+	return p.f.raw.ReadAt(b, off)
+}
+
+func (f *File) prefetchAround(off int64, n int) {
+	from, to := off/PrefetchSize, (off+int64(n))/PrefetchSize+1
+	f.Prefetch(from*PrefetchSize, (to-from)*PrefetchSize)
+}
+
+// Prefetch asks the disk for n bytes at off. It may block.
+func (f *File) Prefetch(off, n int64) {
+	if f.disk != nil {
+		osfile.Prefetch(f.disk, off, n)
+	}
+}
+
+// Scanner returns the reader for an iteration. It does not try the page cache first, because a
+// sequential read starts the kernel's read-ahead, which can block.
+func (f *File) Scanner(ctx context.Context) io.ReaderAt { return scanner{ctx, f} }
+
+type scanner struct {
+	ctx context.Context
+	f   *File
+}
+
+func (s scanner) ReadAt(b []byte, off int64) (int, error) {
+	l := s.f.log
+	if l.readOnly { // not a backend, so there is no other replica to continue with
+		defer deadline.Report(s.ctx)
+		return s.f.raw.ReadAt(b, off)
+	}
+	return l.disk.ReadAt(s.ctx, l.timeout(), s.f.raw, b, off)
+}

@@ -1,0 +1,232 @@
+package logfile
+
+import (
+	"hash/crc32"
+	"runtime"
+	"sync"
+	"sync/atomic"
+
+	"github.com/zeoraid/raidstorage/filestorage/internal/vfs"
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
+)
+
+// ReplacementSuffix is the suffix of a replacement until it is installed. It is the same as in Python.
+const ReplacementSuffix = ".pack"
+
+// Replacement writes a new file sequentially. A background goroutine does the writes and fsyncs
+// periodically, so that little remains to be synced under the commit lock.
+type Replacement struct {
+	log  *Log
+	f    vfs.File
+	sync bool
+	off  int64  // file offset of buf
+	buf  []byte // bytes not submitted yet
+	free chan []byte
+	todo chan writeOp
+	done sync.WaitGroup // waits for the goroutine, which exits when todo is closed
+	err  atomic.Pointer[error]
+	// handedOver is the end of what startWriteback has started. Only the goroutine uses it.
+	handedOver int64
+	// While summing is set, sum is the checksum of the bytes from BeginSum up to buf[summed].
+	summing           bool
+	sum               uint32
+	summed            int
+	installed, closed bool
+}
+
+// writeOp is a request to the goroutine.
+type writeOp struct {
+	off   int64
+	b     []byte
+	reuse bool // whether to return b to the free list
+	sync  bool
+	reply chan error // if not nil, receives the result of all requests so far
+}
+
+const (
+	writeBuffers = 4
+	bufferSize   = 256 << 10
+)
+
+// NewReplacement creates an empty replacement, which the caller must close. Without sync, it is never fsynced
+// in the background.
+func (l *Log) NewReplacement(sync bool) (*Replacement, error) {
+	f, err := l.FS.Create(l.realPath + ReplacementSuffix)
+	if err != nil {
+		return nil, err
+	}
+	o := &Replacement{log: l, f: f, sync: sync, free: make(chan []byte, writeBuffers), todo: make(chan writeOp, writeBuffers)}
+	for range writeBuffers - 1 {
+		o.free <- make([]byte, 0, bufferSize)
+	}
+	o.buf = make([]byte, 0, bufferSize)
+	o.done.Go(o.run) // Close waits
+	return o, nil
+}
+
+// run executes the requests. After an error, it only recycles buffers and replies.
+//
+// One half of vfs.SyncEvery is written while the other is synced, so that the disk and the processor do
+// not wait for each other.
+func (o *Replacement) run() {
+	var syncer osfile.Syncer
+	defer syncer.Close()
+	var syncing sync.WaitGroup
+	defer syncing.Wait()
+	unsynced := 0
+	for op := range o.todo {
+		if o.Err() == nil && len(op.b) > 0 {
+			_, err := o.f.WriteAt(op.b, op.off)
+			o.fail(err)
+			unsynced += len(op.b)
+			o.startWriteback(op.off + int64(len(op.b)))
+		}
+		if op.reuse {
+			o.free <- op.b[:0]
+			runtime.Gosched() // with few processors, a load would otherwise wait for a preemption
+		}
+		if op.sync || o.sync && unsynced >= vfs.SyncEvery/2 {
+			if syncing.Wait(); o.Err() == nil {
+				sync := o.f.Sync
+				if f, ok := o.f.(vfs.DiskFile); ok && !op.sync { // the pack occupies one processor, and loads need another
+					sync = func() error { return syncer.Sync(f.File) }
+				}
+				syncing.Go(func() { o.fail(sync()) })
+			}
+			unsynced = 0
+		}
+		if op.sync {
+			syncing.Wait()
+		}
+		if op.reply != nil {
+			op.reply <- o.Err()
+		}
+	}
+}
+
+// startWriteback hands the file up to end to the disk, which would otherwise be idle between fsyncs.
+func (o *Replacement) startWriteback(end int64) {
+	const unit = 1 << 20
+	end -= end % unit
+	if f, ok := o.f.(vfs.DiskFile); ok && o.sync && end > o.handedOver {
+		osfile.StartWriteback(f.File, o.handedOver, end-o.handedOver)
+		o.handedOver = end
+	}
+}
+
+// fail records err if it is the first error.
+func (o *Replacement) fail(err error) {
+	if err != nil {
+		o.err.CompareAndSwap(nil, new(err))
+	}
+}
+
+// Err returns the first write or fsync error. Callers poll it, because Append and Patch return no
+// errors.
+func (o *Replacement) Err() error {
+	if err := o.err.Load(); err != nil {
+		return *err
+	}
+	return nil
+}
+
+// Pos returns the offset of the next byte.
+func (o *Replacement) Pos() int64 { return o.off + int64(len(o.buf)) }
+
+// Append appends b and does not retain it.
+func (o *Replacement) Append(b []byte) {
+	for len(b) > cap(o.buf)-len(o.buf) {
+		n := 0
+		if len(b) > cap(o.buf) {
+			n = cap(o.buf) - len(o.buf) // split only long data; short data may be patched
+		}
+		o.buf = append(o.buf, b[:n]...)
+		b = b[n:]
+		o.submit()
+	}
+	o.buf = append(o.buf, b...)
+}
+
+// BeginSum starts a checksum of the bytes that follow. It is computed in long runs, which is much
+// faster than for each write.
+func (o *Replacement) BeginSum() { o.summing, o.sum, o.summed = true, 0, len(o.buf) }
+
+// EndSum returns the checksum of the bytes since BeginSum.
+func (o *Replacement) EndSum() uint32 {
+	o.summing = false
+	return addSum(o.sum, o.buf[o.summed:])
+}
+
+func (o *Replacement) submit() {
+	if o.summing {
+		o.sum, o.summed = addSum(o.sum, o.buf[o.summed:]), 0
+	}
+	o.todo <- writeOp{off: o.off, b: o.buf, reuse: true}
+	o.off += int64(len(o.buf))
+	o.buf = <-o.free
+}
+
+// Patch overwrites bytes at pos that a single call of Append has appended.
+func (o *Replacement) Patch(pos int64, b []byte) {
+	if pos >= o.off {
+		copy(o.buf[pos-o.off:], b)
+		return
+	}
+	o.todo <- writeOp{off: pos, b: append([]byte(nil), b...)}
+}
+
+// Flush waits until everything is written and, if sync is set, durable.
+func (o *Replacement) Flush(sync bool) error {
+	o.submit()
+	answer := make(chan error, 1)
+	o.todo <- writeOp{sync: sync, reply: answer}
+	return <-answer
+}
+
+// ReadAt reads what was flushed. It implements [io.ReaderAt].
+func (o *Replacement) ReadAt(b []byte, off int64) (int, error) { return o.f.ReadAt(b, off) }
+
+// Install renames the flushed replacement to the log's path, and returns it as the current file. The
+// caller must sync the directory before it acknowledges a commit to that file.
+func (o *Replacement) Install() (*File, error) {
+	l := o.log
+	if f, ok := o.f.(vfs.DiskFile); ok {
+		if err := lockData(f.File); err != nil {
+			return nil, err
+		}
+	}
+	l.switching <- struct{}{}
+	defer func() { <-l.switching }()
+	if err := l.FS.Rename(l.realPath+ReplacementSuffix, l.realPath); err != nil {
+		return nil, err
+	}
+	o.installed = true
+	f := l.newFile(o.f)
+	l.SetCurrent(f)
+	return f, nil
+}
+
+// Installed reports whether Install has succeeded. o may be nil.
+func (o *Replacement) Installed() bool { return o != nil && o.installed }
+
+// Closed reports whether Close was called.
+func (o *Replacement) Closed() bool { return o.closed }
+
+// Close stops the goroutine, and removes the file unless it was installed. It may be called again.
+func (o *Replacement) Close() {
+	if o.closed {
+		return
+	}
+	o.closed = true
+	close(o.todo)
+	o.done.Wait()
+	if !o.installed { // errors are harmless, because the next open removes the file
+		_ = o.f.Close()
+		_ = o.log.FS.Remove(o.log.realPath + ReplacementSuffix)
+	}
+}
+
+// addSum continues a CRC-32C.
+func addSum(sum uint32, b []byte) uint32 {
+	return crc32.Update(sum, crc32.MakeTable(crc32.Castagnoli), b) // the table is built only once
+}

@@ -1,0 +1,128 @@
+package logfile
+
+import (
+	"bufio"
+	"context"
+
+	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// StatusOffset is the offset of the status byte in a transaction.
+const StatusOffset = 16
+
+// Txn is the place of a transaction, and the status that it gets when it is finished.
+type Txn struct {
+	Pos, End int64
+	Status   storage.TxnStatus
+}
+
+// Append returns the writer for adjacent voted transactions, which the caller flushes. It is valid until
+// the next call. Each write to the disk is progress of the call that ctx belongs to.
+func (f *File) Append(ctx context.Context, txns ...Txn) *bufio.Writer {
+	a := &f.appender
+	if a.buffer == nil {
+		a.f, a.buffer = f, bufio.NewWriterSize(a, 64<<10)
+	}
+	a.off, a.progress = txns[0].Pos, deadline.ProgressOf(ctx)
+	a.buffer.Reset(a)
+	return a.buffer
+}
+
+// appender is the state of an Append.
+type appender struct {
+	f        *File
+	buffer   *bufio.Writer
+	off      int64
+	progress *deadline.Progress
+}
+
+// Write is called only by the buffer.
+func (a *appender) Write(b []byte) (int, error) {
+	n, err := a.f.raw.WriteAt(b, a.off)
+	a.off += int64(n)
+	a.progress.Report(0)
+	return n, err
+}
+
+// Finish writes the statuses of adjacent transactions. With together, it rewrites the bytes between
+// them too, which takes one disk request instead of one each. They must then span less than [MaxRun].
+func (f *File) Finish(txns []Txn, together bool) error {
+	if together {
+		if err := f.rewriteRun(txns); !osfile.IsFull(err) { // with copy-on-write, single statuses need less space
+			return err
+		}
+	}
+	for _, t := range txns {
+		err := f.WithSpare(func() error {
+			_, err := f.raw.WriteAt([]byte{byte(t.Status)}, t.Pos+StatusOffset)
+			return err
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// MaxRun bounds the distance between the statuses that Finish writes together.
+const MaxRun = 1 << 20
+
+// rewriteRun rewrites the bytes from the first status of run through the last.
+func (f *File) rewriteRun(run []Txn) error {
+	whole, ok := f.buffers.Get().(*[MaxRun]byte)
+	if !ok {
+		whole = new([MaxRun]byte)
+	}
+	defer f.buffers.Put(whole)
+	first := run[0].Pos
+	buf := whole[:run[len(run)-1].Pos-first+1]
+	if err := osfile.ReadFull(f.raw, buf, first+StatusOffset); err != nil {
+		return err
+	}
+	for _, t := range run {
+		buf[t.Pos-first] = byte(t.Status)
+	}
+	_, err := f.raw.WriteAt(buf, first+StatusOffset)
+	return err
+}
+
+// Overwrite changes the magic or finished transactions.
+func (f *File) Overwrite(b []byte, off int64) error {
+	_, err := f.raw.WriteAt(b, off)
+	return err
+}
+
+// Rewrite writes the bytes between two offsets again. After a failed fsync, the page cache may hold data
+// that would otherwise never reach the disk.
+func (f *File) Rewrite(from, to int64) error {
+	buf := make([]byte, min(to-from, 1<<20))
+	for from < to {
+		b := buf[:min(to-from, int64(len(buf)))]
+		if err := osfile.ReadFull(f.raw, b, from); err != nil {
+			return err
+		}
+		if _, err := f.raw.WriteAt(b, from); err != nil {
+			return err
+		}
+		from += int64(len(b))
+	}
+	return nil
+}
+
+// Truncate removes the bytes from size on. That can need space, because it zeroes the rest of a block.
+func (f *File) Truncate(size int64) error {
+	return f.WithSpare(func() error { return f.raw.Truncate(size) })
+}
+
+// Sync makes the file's data and length durable.
+func (f *File) Sync() error { return f.raw.Sync() }
+
+// SyncAsync is like Sync, but leaves the thread to other goroutines while it waits.
+func (f *File) SyncAsync() error {
+	if f.disk == nil {
+		return f.Sync()
+	}
+	return f.syncer.Sync(f.disk)
+}

@@ -1,0 +1,104 @@
+package filestorage
+
+import (
+	"sync"
+	"sync/atomic"
+
+	"github.com/zeoraid/raidstorage/filestorage/internal/commitqueue"
+	"github.com/zeoraid/raidstorage/filestorage/internal/indexsaver"
+	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
+	"github.com/zeoraid/raidstorage/internal/format/oidindex"
+	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// published is the state that readers see.
+type published struct {
+	stamper txlink.Stamper // renewed under mu whenever f is replaced or truncated, and after a repair
+	python2 atomic.Bool    // whether the file has Python 2's magic
+	// truncations counts the truncations of committed transactions. A reader that sees it change
+	// may have read bytes that are no longer part of the file, and must read again.
+	truncations atomic.Uint64
+	// breaks counts the truncations and, in a read-only storage, the reloads; see loadhint.Head.
+	breaks atomic.Uint64
+	// inventories lists the open inventories. It is replaced under mu, and never modified.
+	inventories atomic.Pointer[[]*fileInventory]
+
+	mu     sync.RWMutex // guards the fields below; never held across I/O
+	f      *source      // the holder of the commit lock may read it without mu
+	index  *oidindex.Index
+	end    int64 // queued and voted transactions follow
+	last   storage.TID
+	packed struct { // end and last tid of the file after the last pack; see lastLocked
+		end  int64
+		last storage.TID
+		// through is the last transaction that a pack has reached since Open, even if it was removed.
+		through storage.TID
+	}
+	highestOID storage.OID // highest oid allocated or stored, up to MaxGivenOID
+	closed     bool
+}
+
+// source is a data file with what is known about its transactions.
+type source struct {
+	*logfile.File
+	seeks seekIndex
+	order atomic.Pointer[tidOrder]   // nil if all tids increase
+	check atomic.Pointer[orderCheck] // nil unless order is only an assumption
+}
+
+// publish implements commitqueue.Config.Publish.
+func (s *Storage) publish(txns []*commitqueue.Txn) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, t := range txns {
+		for _, r := range t.Records {
+			s.index.Set(r.OID, r.Pos)
+		}
+		s.end, s.last = t.End, t.TID
+		s.f.addSeekPoint(t)
+	}
+	s.saver.Published(len(txns), s.progressLocked())
+}
+
+func (s *Storage) progressLocked() indexsaver.Progress {
+	return indexsaver.Progress{End: s.end, Size: oidindex.EntrySize * int64(s.index.Len()), Bulk: len(s.queue.Deferred()) > 0}
+}
+
+// resetQueue makes the next transaction follow the published ones. The caller has drained the queue.
+func (s *Storage) resetQueue(durableEnd int64) {
+	s.queue.Reset(s.f.File, commitqueue.Position{End: s.end, TID: s.last}, durableEnd)
+}
+
+// rlockSorted acquires mu for reading, with the index sorted.
+func (s *published) rlockSorted() {
+	s.mu.RLock()
+	for !s.index.Sorted() { // rare, because new oids mostly arrive in order
+		s.mu.RUnlock()
+		s.mu.Lock()
+		s.index.Sort()
+		s.mu.Unlock()
+		s.mu.RLock()
+	}
+}
+
+// pinLocked returns the current source, which stays open until its Unpin or Storage.Close.
+func (s *published) pinLocked() *source {
+	s.f.Pin()
+	return s.f
+}
+
+// replace makes next the storage's file. It calls take under mu to update the dependent fields. Readers
+// and iterators of the old file finish there, with positions from the old index. The caller has drained
+// the queue or, in a read-only storage, holds the follower's lock.
+func (s *Storage) replace(next *source, take func()) {
+	s.mu.Lock()
+	old := s.f
+	s.stamper.Renew()
+	s.f = next
+	take()
+	s.mu.Unlock()
+	if err := old.Retire(); err != nil {
+		s.log.Warn("failed to close the replaced data file", "backend", s.path, "err", err)
+	}
+}
