@@ -20,6 +20,7 @@ type Link struct {
 	blobRecord func([]byte) error
 	savedBlobs func(from uint64) []string
 	certifier  Certifier
+	sumKeeper  SumKeeper
 }
 
 func (l *Link) link() *Link { return l }

@@ -1,0 +1,104 @@
+// Package heal connects a file backend to the other copies of its data, so that a read which fails its
+// checksum can be repaired before it returns.
+//
+// A file backend has a sum for each block of its log and for each chunk of a blob. After a mismatch or a
+// read error, it rebuilds the data from each [Source] in turn, and accepts only a result that satisfies its
+// own sum. A source therefore needs no trust: it may be stale, damaged or unrelated. The sums of one backend
+// never decide anything about another.
+package heal
+
+import (
+	"context"
+	"io"
+	"iter"
+
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// Source is another copy of the data. Its calls return within a timeout, wait for no lock that a commit,
+// pack or start holds, and pass on the [Mode] of their context.
+//
+// A [*storage.NotFoundError], [*storage.CorruptError] or [*storage.UnsupportedError] means that the source
+// has no intact copy. After any other error it counts as unreachable.
+type Source interface {
+	Name() string
+	Iterate(ctx context.Context, from, through storage.TID) iter.Seq2[*storage.Transaction, error]
+	LoadBefore(ctx context.Context, oid storage.OID, before storage.TID) (storage.Revision, error)
+	OpenBlob(ctx context.Context, oid storage.OID, serial storage.TID) (io.ReadCloser, error)
+}
+
+// Peers is what the owner of a file backend provides. The backend may call it from within any of its own
+// methods, and before its opening has returned.
+type Peers interface {
+	// Sources yields the other copies, the cheapest first. Each is valid until the loop continues. An error
+	// stands for a copy that may be intact but is unreachable, and does not end the sequence.
+	Sources(ctx context.Context) iter.Seq2[Source, error]
+	// Report receives each fault. It must not block.
+	Report(Fault)
+}
+
+// Fault describes adjacent blocks of a log, or one blob, that failed a check or could not be read.
+type Fault struct {
+	Path           string // of the damaged file
+	Offset, Length int64
+	Blob           bool
+	OID            storage.OID // of a blob
+	TID            storage.TID // of a blob, or of a transaction at that place; 0 if unknown
+	ReadError      bool        // whether the disk reported an error, instead of returning wrong bytes
+	Outcome        Outcome
+	Source         string // the name of the source that had the data, if any
+}
+
+// Outcome is the result of an attempted repair.
+type Outcome string
+
+const (
+	// Repaired means that the reader got the committed bytes, and the file has them again.
+	Repaired Outcome = "repaired"
+	// Postponed means that the read failed, because a copy that may be intact is unreachable.
+	Postponed Outcome = "postponed"
+	// Unrepairable means that a source is intact, but this file could not be rebuilt from it or rewritten.
+	// The reader got the committed bytes or a [*storage.CorruptError], and the backend needs a resync.
+	Unrepairable Outcome = "unrepairable"
+	// Lost means that no copy is intact. The reader got whatever the disk returns.
+	Lost Outcome = "lost"
+)
+
+type peersKey struct{}
+
+// With returns a context for opening a file backend that repairs itself from peers, which may be nil.
+func With(ctx context.Context, peers Peers) context.Context {
+	return context.WithValue(ctx, peersKey{}, peers)
+}
+
+// Of returns the peers of [With], or nil.
+func Of(ctx context.Context) Peers {
+	peers, _ := ctx.Value(peersKey{}).(Peers)
+	return peers
+}
+
+// Mode selects what a read does about a mismatch. It travels in the context, because it must pass
+// through the methods of [storage.Storage].
+type Mode uint8
+
+const (
+	// Repairing is the default.
+	Repairing Mode = iota
+	// Strict fails with a [*storage.CorruptError]. A repair reads its sources so, and therefore starts no other.
+	Strict
+	// Unchecked returns what the disk returns, and changes nothing.
+	Unchecked
+)
+
+type modeKey struct{}
+
+// WithMode returns a context whose reads have the given mode.
+func WithMode(ctx context.Context, mode Mode) context.Context {
+	return context.WithValue(ctx, modeKey{}, mode)
+}
+
+// ModeOf returns the mode of [WithMode].
+func ModeOf(ctx context.Context) Mode {
+	mode, _ := ctx.Value(modeKey{}).(Mode)
+	return mode
+}

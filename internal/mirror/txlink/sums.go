@@ -1,0 +1,52 @@
+package txlink
+
+import "context"
+
+// SumKeeper manages the sums with which a file backend checks its reads; see package heal.
+type SumKeeper interface {
+	// Coverage reports how much of the log has sums. It does not read the disk.
+	Coverage(ctx context.Context) (Coverage, error)
+	// Adopt records sums for a part of the data that has none. The caller repeats it, with the returned
+	// cursor, until the result is Done; the sums have then been saved. No pack may run in between.
+	Adopt(ctx context.Context, a Adoption) (Adopted, error)
+}
+
+// Coverage describes the sums of one backend.
+type Coverage struct {
+	Bytes, Covered int64 // of the log
+	// Uncompared means that the backend has data that another program or an earlier version has written or
+	// rewritten, and that no adoption with Agreed and Blobs has been completed since.
+	Uncompared bool
+}
+
+// Adoption describes what a verification has established about one backend.
+type Adoption struct {
+	Through uint64 // the last transaction that was verified
+	// Agreed means that another backend has the same transactions, and that the pointers of this one are
+	// right. Otherwise only transactions that pass their own checksum are adopted.
+	Agreed bool
+	Blobs  bool     // whether the contents of the blobs were compared too
+	Except []uint64 // sorted tids for which Agreed does not hold
+	Cursor int64    // from the previous call, or 0
+}
+
+// Adopted is the result of one call of [SumKeeper.Adopt], which reads a few MiB, or one large transaction.
+type Adopted struct {
+	Cursor int64
+	Bytes  int64 // that were read, for a rate limit
+	Done   bool
+}
+
+// SetSumKeeper makes [SumKeeperOf] return k. The storage must not be in use yet.
+func SetSumKeeper(l *Link, k SumKeeper) { l.sumKeeper = k }
+
+// SumKeeperOf returns the keeper of the sums of s, or nil if s has none. S is as for [Of].
+func SumKeeperOf[S any](s S) SumKeeper {
+	if k, ok := any(s).(SumKeeper); ok {
+		return k
+	}
+	if l := Of(s); l != nil {
+		return l.sumKeeper
+	}
+	return nil
+}
