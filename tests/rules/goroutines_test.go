@@ -105,7 +105,11 @@ func starters() []string {
 		"cluster/internal/remote/server.go admit",                           // Server.Close waits
 		"cluster/internal/remote/server.go grant",                           // waits itself
 		"cluster/internal/remote/server.go watchDisconnect",                 // stop waits
-		"cluster/internal/remote/server_calls.go serveRPC",                  // Server.Close waits
+		"cluster/internal/remote/server_calls.go serve",                     // Server.Close or client.Close waits
+		"cluster/internal/remote/exporter.go NewExporter",                   // Exporter.Close waits
+		"cluster/internal/remote/peers.go providePeers",                     // client.Close waits
+		"cluster/internal/remote/peers.go keepSpare",                        // client.Close waits
+		"cluster/internal/remote/sums.go Loaded",                            // client.Close waits
 		"cluster/internal/remote/server_calls.go handle",                    // waits itself
 		"cluster/internal/remote/stream.go start",                           // client.Close waits
 		"cluster/internal/remote/session.go revoke",                         // Exporter.Close waits

@@ -4,11 +4,13 @@ import (
 	"context"
 	"io"
 	"iter"
+	"net"
 	"reflect"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoclient"
 )
@@ -30,6 +32,12 @@ type client struct {
 	python2, announced, nonEmpty atomic.Bool
 	ctx                          context.Context // cancelled by Close
 	stop                         context.CancelFunc
+
+	peers     heal.Peers  // of the backend, from the leader's mirror; may be nil
+	providing atomic.Bool // keepSpare is running
+	// reverse replaces dialing in a client with which a host calls its leader, and source is its message.Source.
+	reverse func(context.Context) (net.Conn, error)
+	source  string
 
 	mu          sync.Mutex // guards the fields below
 	closed      bool
@@ -127,13 +135,18 @@ func (c *client) replaceZEO(ctx context.Context) error {
 	return nil
 }
 
-// Close implements storage.Storage.
-func (c *client) Close() error {
+// endCalls cancels all RPCs and streams, and waits for them.
+func (c *client) endCalls() {
 	c.mu.Lock()
 	c.closed = true
 	c.mu.Unlock()
 	c.stop()
 	c.calls.Wait()
+}
+
+// Close implements storage.Storage.
+func (c *client) Close() error {
+	c.endCalls()
 	c.reserved.close()
 	c.keepAppendConn(nil)
 	select {
@@ -186,12 +199,17 @@ func (c *client) Name() string { return c.zeo.Load().Name() }
 
 // LoadBefore implements storage.Storage.
 func (c *client) LoadBefore(ctx context.Context, oid storage.OID, before storage.TID) (storage.Revision, error) {
-	return c.zeo.Load().LoadBefore(ctx, oid, before)
+	if !c.needsStream(ctx) {
+		if rev, err := c.zeo.Load().LoadBefore(ctx, oid, before); !c.mayBePostponed(err) {
+			return rev, err
+		}
+	}
+	return c.loadFromStream(ctx, oid, before)
 }
 
 // StartLoad implements storage.LoadStarter.
 func (c *client) StartLoad(oid storage.OID, before storage.TID, to storage.LoadAnswer) (storage.LoadSender, bool) {
-	return c.zeo.Load().StartLoad(oid, before, to)
+	return c.zeo.Load().StartLoad(oid, before, &startedLoad{to, c, oid, before})
 }
 
 // LastTID implements storage.Storage.
@@ -229,7 +247,12 @@ func (c *client) History(ctx context.Context, oid storage.OID, limit int) ([]sto
 
 // OpenBlob implements storage.BlobLoader.
 func (c *client) OpenBlob(ctx context.Context, oid storage.OID, serial storage.TID) (io.ReadCloser, error) {
-	return c.zeo.Load().OpenBlob(ctx, oid, serial)
+	if !c.needsStream(ctx) {
+		if blob, err := c.zeo.Load().OpenBlob(ctx, oid, serial); !c.mayBePostponed(err) {
+			return blob, err
+		}
+	}
+	return c.blobFromStream(ctx, oid, serial)
 }
 
 // TakeBlobs implements storage.BlobTaker.

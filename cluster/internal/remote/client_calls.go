@@ -234,14 +234,19 @@ func (c *client) Prove(ctx context.Context, tid storage.TID, with *storage.Recor
 	return query[storage.Proof](ctx, c, opVerifyChecksum, recordArgs{OID: with.OID, TID: tid, With: true}, with.Data)
 }
 
-// query makes a read-only RPC. A verification makes many of them, so the connection is reused. If
-// the idle connection turns out to be dead, the query is repeated on a new one.
+// query makes a read-only RPC about a record.
 func query[T any](ctx context.Context, c *client, op string, r recordArgs, data []byte) (value T, err error) {
 	m, err := newMessage(op, r)
 	if err != nil {
 		return value, err
 	}
 	m.payload, m.Size = data, len(data)
+	return repeatable[T](ctx, c, capRepair, m)
+}
+
+// repeatable makes an RPC that may run twice. A verification makes many of them, so the connection is reused. If
+// the idle connection turns out to be dead, the call is repeated on a new one.
+func repeatable[T any](ctx context.Context, c *client, capability string, m message) (value T, err error) {
 	result, err := withCall(ctx, c, func(ctx context.Context) (message, error) {
 		select {
 		case conn := <-c.idle:
@@ -251,7 +256,7 @@ func query[T any](ctx context.Context, c *client, op string, r recordArgs, data 
 			}
 		default:
 		}
-		conn, err := c.dialRPC(ctx, capRepair)
+		conn, err := c.dialRPC(ctx, capability)
 		if err != nil {
 			return m, err
 		}
@@ -263,7 +268,7 @@ func query[T any](ctx context.Context, c *client, op string, r recordArgs, data 
 	return value, err
 }
 
-// callAndKeep makes a read-only RPC, and keeps the connection as the idle one if it succeeds.
+// callAndKeep makes a repeatable RPC, and keeps the connection as the idle one if it succeeds.
 func (c *client) callAndKeep(ctx context.Context, conn *rpcConn, m message) (message, error) {
 	result, err := conn.call(ctx, m, nil)
 	if err == nil {

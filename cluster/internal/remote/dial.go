@@ -12,6 +12,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/progress"
 	"github.com/zeoraid/raidstorage/internal/disk/placement"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/setup/hostaddr"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 	"github.com/zeoraid/raidstorage/storage"
@@ -70,9 +71,10 @@ func Dial(ctx context.Context, o DialOptions) (storage.Storage, error) {
 		o.Silence = defaultSilence
 	}
 	c := newClient(o)
+	c.peers = heal.Of(ctx)
 	zeo, err := c.open(ctx, storage.MustExist(ctx))
 	if err != nil {
-		c.stop()
+		c.endCalls()
 		return nil, err
 	}
 	c.zeo.Store(zeo)
@@ -133,13 +135,16 @@ func (c *client) dialZEO(ctx context.Context, exists bool) (net.Conn, error) {
 		err := c.opts.Confirm(ctx)
 		if err == nil { // RPCs and streams use the session from now on
 			c.offer.Store(parseOffer(offer))
+			if c.offer.Load().has(capSums) {
+				c.providePeers()
+			}
 		}
 		return err
 	}
-	nc, err := c.opts.handshake(ctx, req, accepted)
+	nc, err := c.handshake(ctx, req, accepted)
 	if req.placement != nil && errors.Is(err, errUnknownOption) {
 		req.placement = nil
-		return c.opts.handshake(ctx, req, accepted)
+		return c.handshake(ctx, req, accepted)
 	}
 	return nc, err
 }
@@ -150,23 +155,32 @@ func (c *client) dialRPC(ctx context.Context, capability string) (*rpcConn, erro
 	if !offer.has(capability) {
 		return nil, &storage.UnsupportedError{Storage: c.Name(), Capability: capability}
 	}
-	nc, err := c.opts.handshake(ctx, request{sessionID: offer.sessionID}, func(string) error { return nil })
+	var nc net.Conn
+	var err error
+	if c.reverse != nil {
+		nc, err = c.reverse(ctx)
+	} else {
+		nc, err = c.handshake(ctx, request{sessionID: offer.sessionID}, func(string) error { return nil })
+	}
 	if err != nil {
 		return nil, err
 	}
-	return newRPCConn(nc, c.opts.Silence), nil
+	conn := newRPCConn(nc, c.opts.Silence)
+	conn.modeOf = c.modeOf
+	return conn, nil
 }
 
-// handshake connects and sends req for the backend and term of o. When the host has accepted it,
+// handshake connects and sends req for the backend and term of c. When the host has accepted it,
 // handshake calls accepted with the offer.
-func (o *DialOptions) handshake(ctx context.Context, req request, accepted func(offer string) error) (net.Conn, error) {
+func (c *client) handshake(ctx context.Context, req request, accepted func(offer string) error) (net.Conn, error) {
+	o := &c.opts
 	nc, err := o.connect(ctx)
 	if err != nil {
 		return nil, err
 	}
 	stop := context.AfterFunc(ctx, func() { _ = closeNow(nc) })
 	req.term, req.host, req.backend = o.Term, o.Host, o.Member
-	offer, err := o.negotiate(ctx, nc, req)
+	offer, err := c.negotiate(ctx, nc, req)
 	if err == nil {
 		err = accepted(offer)
 	}
@@ -205,7 +219,8 @@ func (o *DialOptions) connect(ctx context.Context) (net.Conn, error) {
 }
 
 // negotiate sends the request and waits until the host accepts it. It returns the text after "ok".
-func (o *DialOptions) negotiate(ctx context.Context, nc net.Conn, req request) (offer string, err error) {
+func (c *client) negotiate(ctx context.Context, nc net.Conn, req request) (offer string, err error) {
+	o := &c.opts
 	if err := writeLine(nc, req.String()); err != nil {
 		return "", err
 	}
@@ -226,6 +241,9 @@ func (o *DialOptions) negotiate(ctx context.Context, nc net.Conn, req request) (
 			title, done := parseTask(rest, o.Address)
 			relay.Show(ctx, title, done)
 		case "stuck":
+			if rest == peersWord {
+				c.providePeers()
+			}
 		case "ok":
 			return rest, nc.SetDeadline(time.Time{})
 		case "no":

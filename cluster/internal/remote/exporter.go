@@ -9,6 +9,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/progress"
 	"github.com/zeoraid/raidstorage/internal/disk/placement"
 	"github.com/zeoraid/raidstorage/internal/disk/rescue"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -19,8 +20,9 @@ type Exporter struct {
 	open func(context.Context) (storage.Storage, error)
 	ctx  context.Context // cancelled by Close
 	stop context.CancelFunc
-	wg   sync.WaitGroup // sessions that are settling, and the opening of the backend
+	wg   sync.WaitGroup // sessions that are settling, the opening of the backend, and the delivery of faults
 
+	peers    *leaderPeers
 	rewrites rewrites
 	rescues  rescue.Group // saves deleted files (rule O8)
 
@@ -35,8 +37,9 @@ type Exporter struct {
 // NewExporter returns an Exporter for the storage that open returns. It first calls open when a
 // leader requests the backend. The caller must close the Exporter.
 func NewExporter(open func(context.Context) (storage.Storage, error)) *Exporter {
-	e := &Exporter{open: open}
+	e := &Exporter{open: open, peers: newLeaderPeers()}
 	e.ctx, e.stop = context.WithCancel(context.Background())
+	e.wg.Go(func() { e.peers.deliver(e.ctx) })
 	return e
 }
 
@@ -83,6 +86,7 @@ func (e *Exporter) trySession(ctx context.Context, leader string, term uint64) (
 	if await, err := e.fenceLocked(leader, term); await != nil || err != nil {
 		return nil, await, err
 	}
+	e.peers.follow(term, leader == "", heal.Of(ctx), nil) // for the opening
 	if previous := e.session; previous != nil {
 		e.session = nil
 		abandoned := previous.term == term && !previous.redialing.Load() && !previous.unused()
@@ -98,6 +102,8 @@ func (e *Exporter) trySession(ctx context.Context, leader string, term uint64) (
 	}
 	e.session = newSession(&e.wg, e.backend.storage, term)
 	e.session.rewrites, e.session.placement = &e.rewrites, *e.backend.found
+	e.session.peers, e.session.unchecked = e.peers, leader == "" && heal.Of(ctx) == nil
+	e.peers.follow(term, leader == "", heal.Of(ctx), e.session.ctx.Done())
 	return e.session, nil, nil
 }
 
@@ -217,7 +223,7 @@ func (e *Exporter) openLocked(ctx context.Context) {
 	request := placement.RequestOf(ctx)
 	request.Exported = true
 	ctx, b.found = placement.WithRequest(storage.ForOpening(e.ctx, storage.MustExist(ctx), b.reportProgress), request)
-	ctx = progress.WithBoard(ctx, &b.tasks)
+	ctx = heal.With(progress.WithBoard(ctx, &b.tasks), e.peers)
 	ctx, b.file = e.rescues.Watch(ctx)
 	e.wg.Go(func() {
 		if previous != nil {

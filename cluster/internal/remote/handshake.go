@@ -26,6 +26,7 @@ import (
 //	term 57 one main/a python2   the same, and an empty backend will hold a Python 2 database
 //	term 57 one main/a placement=… the same, with what the record knows of its disks; see placement.go
 //	term 57 one main/a use=ID    the leader wants an RPC connection to its session ID
+//	term 57 one main/a peers     the leader provides the other copies; see peers.go
 //
 // The host sends one of the first two lines every second, so that the leader notices a partition,
 // and then one of the others:
@@ -33,6 +34,7 @@ import (
 //	wait                         the request is making progress
 //	wait 0.4 TITLE               the same, with the fraction of a long task that is done
 //	stuck                        there has been no progress since the last line
+//	stuck peers                  the backend needs the other copies in order to open
 //	ok ID Truncater ...          the session and its capabilities; the ZEO protocol follows
 //	ok                           the RPC connection is accepted; see rpc.go
 //	no 58                        term 58 has begun
@@ -54,6 +56,7 @@ type request struct {
 	backend   string
 	mustExist bool
 	python2   bool
+	peers     bool
 	placement *placement.Request // nil if it is not sent
 	sessionID string             // set for an RPC connection
 }
@@ -66,6 +69,9 @@ func (req request) String() string {
 	}
 	if req.python2 {
 		line += " python2"
+	}
+	if req.peers {
+		line += " " + peersWord
 	}
 	if req.sessionID != "" {
 		line += " use=" + req.sessionID
@@ -99,6 +105,8 @@ func parseRequest(line string) (req request, err error) {
 			req.mustExist = true
 		case word == "python2":
 			req.python2 = true
+		case word == peersWord:
+			req.peers = true
 		case parsePlacement(word, &req.placement):
 		default:
 			return req, fmt.Errorf("%w %q: the hosts have different versions", errUnknownOption, word)
@@ -201,7 +209,7 @@ func (g *grant) offer() string {
 		line += " " + capCertify
 	}
 	if !g.session.remote {
-		line += " " + capDisk
+		line += " " + capDisk + " " + capSums
 	}
 	if found := g.session.placement; !found.Equal(placement.State{}) {
 		line = withPlacement(line, found)

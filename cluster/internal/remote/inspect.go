@@ -26,7 +26,10 @@ func (c *client) PackHorizon(ctx context.Context) (storage.TID, error) {
 
 // inspect calls op. Without a stream, it applies fallback to the ZEO client instead.
 func inspect[T any](ctx context.Context, c *client, op string, args any, fallback func(storage.Storage) (T, error)) (value T, err error) {
-	s := c.openStream(ctx, capReadLog, op, args, 0)
+	s, err := c.openStream(ctx, op, args, 0)
+	if err != nil {
+		return value, err
+	}
 	if s == nil {
 		return fallback(c.zeo.Load())
 	}

@@ -14,6 +14,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/format/checksum"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -37,7 +38,11 @@ func (c *client) iterate(ctx context.Context, args logArgs) iter.Seq2[*storage.T
 		if args.Headers {
 			window = firstHeadersWindow
 		}
-		s := c.openStream(ctx, capReadLog, opReadLog, args, window)
+		s, err := c.openStream(ctx, opReadLog, args, window)
+		if err != nil {
+			yield(nil, err)
+			return
+		}
 		if s == nil {
 			c.zeo.Load().Iterate(ctx, args.From, args.Through)(yield)
 			return
@@ -194,7 +199,7 @@ func (r *logReader) record() (rec storage.Record) {
 		rec.Data = []byte{}
 	}
 	if flags&flagBlob != 0 {
-		blob := &inlineBlob{client: r.client, oid: rec.OID, tid: rec.TID, noBlobs: r.noBlobs}
+		blob := &inlineBlob{client: r.client, oid: rec.OID, tid: rec.TID, mode: heal.ModeOf(r.ctx), noBlobs: r.noBlobs}
 		if rec.OpenBlob = blob.open; flags&flagInline != 0 {
 			r.keepBlob(blob, r.string())
 		}
@@ -219,6 +224,7 @@ type inlineBlob struct {
 	client  *client
 	oid     storage.OID
 	tid     storage.TID
+	mode    heal.Mode              // in which data was read
 	data    atomic.Pointer[[]byte] // nil if it was not sent, or has been dropped
 	opened  atomic.Bool
 	noBlobs *atomic.Bool // the reader's
@@ -227,7 +233,7 @@ type inlineBlob struct {
 func (b *inlineBlob) open(ctx context.Context) (io.ReadCloser, error) {
 	b.opened.Store(true)
 	b.noBlobs.Store(false)
-	if data := b.data.Load(); data != nil && ctx.Err() == nil {
+	if data := b.data.Load(); data != nil && ctx.Err() == nil && heal.ModeOf(ctx) == b.mode {
 		return io.NopCloser(bytes.NewReader(*data)), nil
 	}
 	return b.client.OpenBlob(ctx, b.oid, b.tid)

@@ -10,6 +10,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/format/checksum"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -65,7 +66,7 @@ type logWishes struct {
 // logSender writes a log to a stream.
 type logSender struct {
 	*streamWriter
-	session *session
+	session *session // nil on a leader
 	args    logArgs
 	wishes  logWishes
 	begun   int64  // the number of transactions
@@ -74,7 +75,7 @@ type logSender struct {
 }
 
 // sendLog executes opReadLog.
-func (h *rpcHandler) sendLog(req rpcRequest) error {
+func (h *rpcHandler) sendLog(req rpcRequest, from heal.Source) error {
 	w := &logSender{streamWriter: h.newStreamWriter(req), session: h.session}
 	if err := req.decode(&w.args); err != nil {
 		return err
@@ -92,7 +93,7 @@ func (h *rpcHandler) sendLog(req rpcRequest) error {
 	if w.args.Salvage {
 		ctx = checksum.Salvaging(ctx)
 	}
-	for txn, err := range h.session.Iterate(ctx, w.args.From, w.args.Through) {
+	for txn, err := range from.Iterate(ctx, w.args.From, w.args.Through) {
 		if err == nil {
 			err = w.transaction(ctx, txn)
 		}
@@ -137,7 +138,7 @@ func (w *logSender) transaction(ctx context.Context, txn *storage.Transaction) e
 func (w *logSender) record(ctx context.Context, tid storage.TID, r storage.Record) {
 	inline := r.OpenBlob != nil && !w.args.IgnoreBlobs && !w.args.CheckBlobs && !w.wishes.NoBlobs && w.readBlob(ctx, r)
 	flags := flagIf(r.Data != nil, flagData) | flagIf(r.OpenBlob != nil, flagBlob) | flagIf(inline, flagInline)
-	if r.OpenBlob != nil && w.args.CheckBlobs {
+	if r.OpenBlob != nil && w.args.CheckBlobs && w.session != nil {
 		stamp, err := w.session.BlobStamp(ctx, r.OID, r.TID) // after an error, the leader asks again
 		flags |= flagIf(err == nil && stamp != "", flagFound)
 	}

@@ -15,6 +15,9 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/base/readers"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -99,6 +102,9 @@ type message struct {
 	// Progress is set in a heartbeat if the call has made progress since the last one. Hosts up to
 	// version 0.4 never set it.
 	Progress bool `json:"progress,omitempty"`
+	// Mode applies to the reads of a call; see [message.mode]. Source is the key of what a host reads at its leader.
+	Mode   *heal.Mode `json:"mode,omitempty"`
+	Source string     `json:"source,omitempty"`
 }
 
 // newMessage returns a message with the given arguments or result, which may be nil.
@@ -138,7 +144,8 @@ type truncateArgs struct{ TID, Last storage.TID }
 type rpcConn struct {
 	net.Conn
 	in          *bufio.Reader
-	readTimeout time.Duration // how long the peer may be silent; 0 means no limit
+	readTimeout time.Duration                    // how long the peer may be silent; 0 means no limit
+	modeOf      func(context.Context) *heal.Mode // returns message.Mode for call; may be nil
 
 	mu  sync.Mutex // held while a message is written
 	out *bufio.Writer
@@ -253,6 +260,8 @@ type wireError struct {
 	Type string          `json:"type,omitempty"`
 	Text string          `json:"text"`
 	With json.RawMessage `json:"with,omitempty"` // the fields of the typed error
+	// Unavailable marks a *storage.UnavailableError, whose cause JSON cannot carry. It overrides Type.
+	Unavailable bool `json:"unavailable,omitempty"`
 }
 
 // typedErrors lists the error types that are preserved, with their names on the wire. The first
@@ -277,6 +286,7 @@ func encodeError(err error) *wireError {
 	}
 	text := plaintext.Line(err.Error())
 	w := &wireError{Text: text[:min(len(text), maxReason)]}
+	w.Unavailable = errtype.Is[*storage.UnavailableError](err) && !readers.IsLocal(err) // the temporary files are part of the host
 	for _, known := range typedErrors() {
 		found := reflect.New(known.typ)
 		if !errors.As(err, found.Interface()) {
@@ -306,6 +316,10 @@ func (w *wireError) decode() error {
 		return nil
 	}
 	e := &remoteError{text: plaintext.Line(w.Text)}
+	if w.Unavailable {
+		e.cause = &storage.UnavailableError{Err: errors.New(e.text)}
+		return e
+	}
 	for _, known := range typedErrors() {
 		if known.name != w.Type {
 			continue
@@ -341,6 +355,9 @@ func (e *noResponseError) Unwrap() error { return e.err }
 // call sends m and waits for the result. back serves the host's callbacks, and may be nil. If ctx
 // is done, call cancels the request and waits up to readTimeout for the host to confirm that.
 func (c *rpcConn) call(ctx context.Context, m message, back callback) (message, error) {
+	if c.modeOf != nil {
+		m.Mode = c.modeOf(ctx)
+	}
 	var late *time.Timer
 	cancelled := make(chan struct{})
 	stop := context.AfterFunc(ctx, func() {

@@ -234,6 +234,9 @@ func (s *Server) handshake(nc net.Conn) (*grant, error) {
 	if question, ok := strings.CutPrefix(line, askPrefix); ok && s.cfg.Answer != nil {
 		return nil, s.answer(nc, question)
 	}
+	if req, err := parseRequest(line); err == nil && req.peers {
+		return nil, s.acceptSpare(nc, req)
+	}
 	g, err := s.grant(nc, line)
 	reply := "ok"
 	if err == nil && g.sessionID == "" {
@@ -293,14 +296,16 @@ func (s *Server) grant(nc net.Conn, line string) (*grant, error) {
 	ticker := time.NewTicker(heartbeatInterval)
 	defer ticker.Stop()
 	for {
+		word := "stuck"
 		select {
 		case r := <-done:
 			return r.grant, r.err
+		case <-e.peers.wanted:
+			word += " " + peersWord
 		case <-ticker.C:
-		}
-		word := "stuck"
-		if progressed.Swap(false) {
-			word = waitLine(tasks.Newest())
+			if progressed.Swap(false) {
+				word = waitLine(tasks.Newest())
+			}
 		}
 		if writeLine(nc, word) != nil {
 			cancel()

@@ -12,6 +12,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/disk/olddata"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/inventory"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoserver"
@@ -20,7 +21,9 @@ import (
 // rpcHandler executes the calls of one RPC connection, one at a time.
 type rpcHandler struct {
 	*rpcConn
-	session    *session
+	life       context.Context   // of the session or client; its cause ends a stream
+	session    *session          // nil on a leader
+	peers      heal.Peers        // only on a leader; see peers.go
 	zeo        *zeoserver.Config // of the server on which the session's transactions vote
 	calls      chan rpcRequest
 	staged     storage.StagedPack // the pack staged on this connection, if any
@@ -40,10 +43,17 @@ type rpcRequest struct {
 
 // serveRPC executes calls until the connection ends or the session is revoked.
 func (s *Server) serveRPC(nc net.Conn, sess *session) {
-	ctx, cancel := context.WithCancel(s.ctx)
+	h := &rpcHandler{rpcConn: newRPCConn(nc, 0), life: sess.ctx, session: sess, zeo: &s.cfg.ZEO}
+	h.serve(s.ctx, &s.wg)
+}
+
+// serve executes calls until the connection, ctx or h.life ends. The caller must then close the connection, which
+// ends the goroutine that owner waits for.
+func (h *rpcHandler) serve(ctx context.Context, owner *sync.WaitGroup) {
+	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	h := &rpcHandler{rpcConn: newRPCConn(nc, 0), session: sess, zeo: &s.cfg.ZEO, calls: make(chan rpcRequest)}
-	s.wg.Go(func() {
+	h.calls = make(chan rpcRequest)
+	owner.Go(func() {
 		defer cancel()
 		h.readLoop(ctx)
 	})
@@ -65,7 +75,7 @@ func (s *Server) serveRPC(nc net.Conn, sess *session) {
 			if h.send(h.handle(req)) != nil {
 				return
 			}
-		case <-sess.ctx.Done():
+		case <-h.life.Done():
 			return
 		case <-ctx.Done():
 			return
@@ -106,7 +116,7 @@ func (h *rpcHandler) readLoop(ctx context.Context) {
 // handle executes a call and returns its result. It sends heartbeats meanwhile.
 func (h *rpcHandler) handle(req rpcRequest) message {
 	var progressed atomic.Bool
-	req.ctx = deadline.Observe(req.ctx, func() { progressed.Store(true) })
+	req.ctx = deadline.Observe(heal.WithMode(req.ctx, req.mode()), func() { progressed.Store(true) })
 	over := make(chan struct{})
 	var heartbeats sync.WaitGroup
 	heartbeats.Go(func() {
@@ -122,6 +132,9 @@ func (h *rpcHandler) handle(req rpcRequest) message {
 		}
 	})
 	with, lists, err := h.dispatch(req)
+	if h.session != nil && req.mode() == heal.Repairing && (req.examines() || req.Say == opAdopt) {
+		h.session.peers.flush(req.ctx) // a verification reports what its reads have repaired
+	}
 	close(over)
 	heartbeats.Wait()
 	m, failed := newMessage(msgResult, with, lists...)
@@ -150,9 +163,20 @@ func (h *rpcHandler) decide(ctx context.Context) error {
 
 // dispatch executes a call and returns the contents of its result.
 func (h *rpcHandler) dispatch(req rpcRequest) (with any, lists [][]storage.OID, err error) {
+	if h.peers != nil {
+		with, err = h.servePeers(req)
+		return with, nil, err
+	}
 	switch req.Say {
-	case opReadLog:
-		return nil, nil, h.sendLog(req)
+	case opReadLog, opLoad, opReadBlob:
+		with, err = h.read(req, h.session)
+		return with, nil, err
+	case opCoverage:
+		with, err = h.session.Coverage(req.ctx)
+		return with, nil, err
+	case opAdopt:
+		with, err = h.adopt(req)
+		return with, nil, err
 	case opFingerprint, opPackHorizon:
 		with, err = h.inspect(req)
 		return with, nil, err

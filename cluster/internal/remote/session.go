@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 
 	"github.com/zeoraid/raidstorage/internal/disk/placement"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -35,6 +36,8 @@ type session struct {
 	owner     *sync.WaitGroup
 	rewrites  *rewrites       // of the backend; fixed before first use
 	placement placement.State // likewise
+	peers     *leaderPeers    // likewise
+	unchecked bool            // a local leader provides no peers; see [message.mode]
 	failed    atomic.Bool     // the backend must be reopened
 	draining  atomic.Bool     // the host is shutting down: new votes are refused
 	redialing atomic.Bool     // the leader will redial, which does not indicate a fault
@@ -335,6 +338,9 @@ func (s *session) NewOIDs(ctx context.Context, n int) ([]storage.OID, error) {
 
 // Iterate implements storage.Storage.
 func (s *session) Iterate(ctx context.Context, from, through storage.TID) iter.Seq2[*storage.Transaction, error] {
+	if s.unchecked && heal.ModeOf(ctx) == heal.Repairing {
+		ctx = heal.WithMode(ctx, heal.Unchecked)
+	}
 	return iterate(ctx, s, func(ctx context.Context) iter.Seq2[*storage.Transaction, error] {
 		return s.storage.Iterate(ctx, from, through)
 	})

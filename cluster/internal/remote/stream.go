@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/pausetimer"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -52,6 +53,31 @@ func newStreamPool() streamPool {
 	return streamPool{open: make(chan struct{}, maxStreams), idle: make(chan *streamConn, maxIdleStreams)}
 }
 
+// acquire waits for a place in p.open. Its timeout is no fault of the backend.
+func (p *streamPool) acquire(ctx context.Context) error {
+	timer := pausetimer.NewTimer(defaultSilence)
+	defer timer.Stop()
+	select {
+	case p.open <- struct{}{}:
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	case <-timer.C:
+		return &storage.UnavailableError{Err: errors.New("too many concurrent reads from another host")}
+	}
+}
+
+func (p *streamPool) discardIdle() {
+	for {
+		select {
+		case conn := <-p.idle:
+			conn.discard()
+		default:
+			return
+		}
+	}
+}
+
 // streamConn is a connection that carries one stream after another. Closing the client closes it.
 type streamConn struct {
 	*rpcConn
@@ -91,28 +117,58 @@ type stream struct {
 // openStream calls op with a first window of the given size, which is 0 if op sends no bytes. It waits
 // for the first bytes or the result. The caller must close the stream.
 //
-// It returns nil if the host lacks the capability or does not answer, or if too many streams are open.
-// The caller then uses the ZEO client, which reconnects, or reports why the host is unavailable.
-func (c *client) openStream(ctx context.Context, capability, op string, args any, window int) *stream {
-	m, err := newMessage(op, args)
-	if err != nil || !c.offer.Load().has(capability) {
-		return nil
+// Unless the read needs a stream, it returns nil if the host has no streams or does not answer, or if too many
+// are open. The caller then uses the ZEO client, which reconnects, or reports why the host is unavailable.
+func (c *client) openStream(ctx context.Context, op string, args any, window int) (s *stream, _ error) {
+	if c.needsStream(ctx) {
+		return c.requireStream(ctx, op, args, window)
 	}
-	m.Credit = window
-	select {
-	case c.streams.open <- struct{}{}:
-	default:
-		return nil
+	if c.offer.Load().has(capReadLog) {
+		select {
+		case c.streams.open <- struct{}{}:
+			s, _ = c.tryStream(ctx, capReadLog, op, args, window)
+		default:
+		}
 	}
+	return s, nil
+}
+
+// requireStream is openStream for a call that the ZEO client cannot replace. It waits while too many streams are
+// open, and tries twice, because a kept connection may be dead.
+func (c *client) requireStream(ctx context.Context, op string, args any, window int) (*stream, error) {
+	for retried := false; ; retried = true {
+		if err := c.streams.acquire(ctx); err != nil {
+			return nil, err
+		}
+		s, err := c.tryStream(ctx, capSums, op, args, window)
+		if err == nil || retried {
+			return s, err
+		}
+		c.streams.discardIdle()
+		if c.reverse == nil {
+			if _, err := c.LastTID(ctx); err != nil { // it reconnects
+				return nil, err
+			}
+		}
+	}
+}
+
+// tryStream makes one attempt to open a stream. It takes over the caller's place in c.streams.open.
+func (c *client) tryStream(ctx context.Context, capability, op string, args any, window int) (*stream, error) {
 	s := &stream{client: c, ctx: ctx, window: window, unconsumed: window, credit: window, wake: make(chan struct{}, 1)}
-	if err = s.start(capability, m); err == nil {
+	m, err := newMessage(op, args)
+	if err == nil {
+		m.Credit, m.Mode, m.Source = window, c.modeOf(ctx), c.source
+		err = s.start(capability, m)
+	}
+	if err == nil {
 		err = s.fill()
 	}
-	if _, lost := errors.AsType[*noResponseError](err); lost || err != nil && s.conn == nil {
+	if errtype.Is[*noResponseError](err) || err != nil && s.conn == nil {
 		s.close()
-		return nil
+		return nil, err
 	}
-	return s
+	return s, nil
 }
 
 // start sends the request m and starts the receiver.
@@ -190,10 +246,7 @@ func (s *stream) receive() {
 			s.conn.abort()
 		}
 		if ended != nil || m.Say == msgData {
-			select {
-			case s.wake <- struct{}{}:
-			default:
-			}
+			signal(s.wake)
 		}
 	}
 }

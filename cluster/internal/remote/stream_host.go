@@ -35,10 +35,7 @@ func newCredit(bytes int) *credit {
 func (c *credit) add(m message) {
 	c.wishes.Store(&m.With)
 	c.bytes.Add(int64(m.Credit))
-	select {
-	case c.granted <- struct{}{}:
-	default:
-	}
+	signal(c.granted)
 }
 
 // streamWriter is the host's end of a stream. After an error, it discards all bytes.
@@ -80,13 +77,19 @@ func (w *streamWriter) write(p []byte) {
 	}
 }
 
+// Write implements io.Writer. Each call is an item.
+func (w *streamWriter) Write(p []byte) (int, error) {
+	w.write(p)
+	return len(p), w.step()
+}
+
 func (w *streamWriter) awaitCredit() {
 	select {
 	case <-w.credit.granted:
 	case <-w.ctx.Done():
 		w.err = w.ctx.Err()
-	case <-w.handler.session.ctx.Done():
-		w.err = w.handler.session.revoked()
+	case <-w.handler.life.Done():
+		w.err = context.Cause(w.handler.life)
 	}
 }
 

@@ -1,0 +1,234 @@
+package remote
+
+// This file carries the checks of a backend's reads between hosts: the heal.Mode of each call, the loads and
+// blobs for which the ZEO protocol cannot express it, and txlink.SumKeeper.
+
+import (
+	"cmp"
+	"context"
+	"io"
+	"io/fs"
+	"sync"
+
+	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
+	"github.com/zeoraid/raidstorage/storage"
+	"github.com/zeoraid/raidstorage/zeoclient"
+)
+
+// These values, those of heal.Mode, and the field names of the arguments and results are part of the protocol.
+const (
+	capSums = "sums" // the host has these calls, obeys message.Mode, and accepts the connections of peers.go
+
+	opLoad     = "load"      // a stream of the data; the result is the rest of the storage.Revision
+	opReadBlob = "read blob" // a stream of the contents
+	opCoverage = "coverage"
+	opAdopt    = "adopt" // Adoption.Except is sent as a list
+)
+
+var (
+	_ txlink.SumKeeper = (*client)(nil)
+	_ txlink.SumKeeper = (*session)(nil)
+)
+
+// modeOf returns message.Mode for a call under ctx.
+func (c *client) modeOf(ctx context.Context) *heal.Mode {
+	mode := heal.ModeOf(ctx)
+	if !c.offer.Load().has(capSums) || mode == heal.Repairing && c.peers == nil {
+		return nil
+	}
+	return &mode
+}
+
+// mode returns the mode in which to execute m. A leader that provides no peers, such as one of version 0.6,
+// must see damage in order to find and repair it in its own way. Its packs stay checked, or they would give
+// valid sums to the damage.
+func (m message) mode() heal.Mode {
+	switch {
+	case m.Mode != nil:
+		return *m.Mode
+	case m.examines():
+		return heal.Unchecked
+	}
+	return heal.Repairing
+}
+
+// examines reports whether m is a call with which a leader compares or verifies backends.
+func (m message) examines() bool {
+	switch m.Say {
+	case opReadLog, opFingerprint, opPackHorizon, opVerifyChecksum, opRepairRecord, opTakeInventory, opScanInventory, opListInventory:
+		return true
+	}
+	return false
+}
+
+// needsStream reports whether a read under ctx must not use the ZEO client.
+func (c *client) needsStream(ctx context.Context) bool {
+	return c.reverse != nil || heal.ModeOf(ctx) != heal.Repairing && c.offer.Load().has(capSums)
+}
+
+// mayBePostponed reports whether a read that has failed with err must be repeated as a stream, which keeps the
+// type of an error. ZEO has one exception for a failed disk and for a repair that waits for another copy.
+func (c *client) mayBePostponed(err error) bool {
+	return err != nil && c.peers != nil && errtype.Is[*zeoclient.ServerError](err) && c.offer.Load().has(capSums)
+}
+
+// startedLoad repeats an asynchronous load that may be postponed.
+type startedLoad struct {
+	storage.LoadAnswer
+	client *client
+	oid    storage.OID
+	before storage.TID
+}
+
+func (l *startedLoad) Loaded(rev storage.Revision, err error) {
+	c := l.client
+	if !c.mayBePostponed(err) || c.beginCall(c.ctx) != nil {
+		l.LoadAnswer.Loaded(rev, err)
+		return
+	}
+	go func() {
+		defer c.calls.Done()
+		l.LoadAnswer.Loaded(c.loadFromStream(c.ctx, l.oid, l.before))
+		l.Flush()
+	}()
+}
+
+func (c *client) loadFromStream(ctx context.Context, oid storage.OID, before storage.TID) (rev storage.Revision, err error) {
+	s, err := c.requireStream(ctx, opLoad, recordArgs{OID: oid, TID: before}, maxWindow)
+	if err != nil {
+		return rev, err
+	}
+	defer s.close()
+	data, err := io.ReadAll(s)
+	if err != nil {
+		return rev, err
+	}
+	err = s.result.decode(&rev)
+	rev.Data = data
+	return rev, err
+}
+
+// blobFromStream returns a blob that outlives ctx, as that of any storage does.
+func (c *client) blobFromStream(ctx context.Context, oid storage.OID, serial storage.TID) (io.ReadCloser, error) {
+	reading, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	defer context.AfterFunc(ctx, cancel)()
+	s, err := c.requireStream(reading, opReadBlob, recordArgs{OID: oid, TID: serial}, blobChunkSize)
+	if err == nil {
+		if err = s.fill(); err == nil || err == io.EOF {
+			return &streamedBlob{cancel: cancel, stream: s}, nil
+		}
+		s.close()
+	}
+	cancel()
+	return nil, cmp.Or(ctx.Err(), err)
+}
+
+// streamedBlob is the result of opReadBlob. Close may be called during a Read.
+type streamedBlob struct {
+	cancel context.CancelFunc
+
+	mu     sync.Mutex // held during a Read
+	stream *stream    // nil once it is closed
+}
+
+func (b *streamedBlob) Read(p []byte) (int, error) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.stream == nil {
+		return 0, fs.ErrClosed
+	}
+	return b.stream.Read(p)
+}
+
+func (b *streamedBlob) Close() error {
+	b.cancel()
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.stream != nil {
+		b.stream.close()
+		b.stream = nil
+	}
+	return nil
+}
+
+// read executes opReadLog, opLoad and opReadBlob.
+func (h *rpcHandler) read(req rpcRequest, from heal.Source) (with any, err error) {
+	if req.Say == opReadLog {
+		return nil, h.sendLog(req, from)
+	}
+	var args recordArgs
+	if err := req.decode(&args); err != nil {
+		return nil, err
+	}
+	w := h.newStreamWriter(req)
+	if req.Say == opLoad {
+		rev, err := from.LoadBefore(w.ctx, args.OID, args.TID)
+		w.write(rev.Data)
+		rev.Data = nil
+		return rev, w.end(err)
+	}
+	blob, err := from.OpenBlob(w.ctx, args.OID, args.TID)
+	if err != nil {
+		return nil, err
+	}
+	defer blob.Close()
+	_, err = io.Copy(w, blob)
+	return nil, w.end(err)
+}
+
+// Coverage implements txlink.SumKeeper. Like Adopt, it returns a [*storage.UnsupportedError] if the backend has no sums.
+func (c *client) Coverage(ctx context.Context) (txlink.Coverage, error) {
+	if !c.offer.Load().has(capSums) {
+		return txlink.Coverage{}, &storage.UnsupportedError{Storage: c.Name(), Capability: capSums}
+	}
+	return repeatable[txlink.Coverage](ctx, c, capSums, message{Say: opCoverage})
+}
+
+// Adopt implements txlink.SumKeeper.
+func (c *client) Adopt(ctx context.Context, a txlink.Adoption) (txlink.Adopted, error) {
+	if !c.offer.Load().has(capSums) {
+		return txlink.Adopted{}, &storage.UnsupportedError{Storage: c.Name(), Capability: capSums}
+	}
+	except := make([]storage.OID, len(a.Except))
+	for i, tid := range a.Except {
+		except[i] = storage.OID(tid)
+	}
+	a.Except = nil
+	m, err := newMessage(opAdopt, a, except)
+	if err != nil {
+		return txlink.Adopted{}, err
+	}
+	return repeatable[txlink.Adopted](ctx, c, capSums, m)
+}
+
+// adopt executes opAdopt.
+func (h *rpcHandler) adopt(req rpcRequest) (with any, err error) {
+	var a txlink.Adoption
+	if err := req.decode(&a); err != nil {
+		return nil, err
+	}
+	for _, tid := range req.list(0) {
+		a.Except = append(a.Except, uint64(tid))
+	}
+	return h.session.Adopt(req.ctx, a)
+}
+
+// Coverage implements txlink.SumKeeper.
+func (s *session) Coverage(ctx context.Context) (txlink.Coverage, error) {
+	keeper := txlink.SumKeeperOf(s.storage)
+	if keeper == nil {
+		return txlink.Coverage{}, &storage.UnsupportedError{Storage: s.Name(), Capability: capSums}
+	}
+	return read(ctx, s, keeper.Coverage)
+}
+
+// Adopt implements txlink.SumKeeper.
+func (s *session) Adopt(ctx context.Context, a txlink.Adoption) (txlink.Adopted, error) {
+	keeper := txlink.SumKeeperOf(s.storage)
+	if keeper == nil {
+		return txlink.Adopted{}, &storage.UnsupportedError{Storage: s.Name(), Capability: capSums}
+	}
+	return write(ctx, s, func(ctx context.Context) (txlink.Adopted, error) { return keeper.Adopt(ctx, a) })
+}
