@@ -18,6 +18,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/disk/rescue"
 	"github.com/zeoraid/raidstorage/internal/format/checksum"
 	"github.com/zeoraid/raidstorage/internal/mirror/guard"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/recordcache"
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 )
@@ -38,7 +39,8 @@ type backend struct {
 	retryNow                                             atomic.Bool  // set by Mirror.Retry: the supervisor resets its backoff
 	storages                                             atomic.Int32 // storages that are open, opening or not yet closed
 
-	reads guard.History
+	reads  guard.History
+	checks backendChecks
 
 	backendState // guarded by Mirror.mu; accessed only in backend_state.go
 }
@@ -72,6 +74,8 @@ type session struct {
 	lost      atomic.Bool   // a health check has shown that it is no longer a replica
 	reserves  atomic.Bool   // the storage is a Reserver, and has not refused for good
 
+	coverage atomic.Pointer[txlink.Coverage] // nil if it has no sums
+
 	spoolReads atomic.Int32        // reads of temporary files in progress for this backend
 	releases   *semaphore.Weighted // one unit per blob release in progress; see awaitReleases
 }
@@ -84,6 +88,9 @@ func (b *backend) newSession(opened Storage, found placement.State, file *rescue
 	s.remote, _ = Can[Remote](s.storage)
 	s.reserves.Store(s.replica.Supports(reflect.TypeFor[Reserver]()))
 	b.m.run(s.healthCheckLoop)
+	if s.replica.KeepsSums() {
+		b.m.run(s.watchSums)
+	}
 	return s
 }
 
@@ -106,7 +113,7 @@ func (b *backend) open(parent context.Context, by initiator) (*session, error) {
 	}
 	ctx, cancel := deadline.WithTimeout(diskguard.WithTimeout(parent, m.readTimeout), m.tunables().Timeouts.Open)
 	defer cancel()
-	ctx = recordcache.With(ctx, m.cache)
+	ctx = heal.With(recordcache.With(ctx, m.cache), b)
 	ctx = checksum.WithReporter(ctx, func(tid uint64) { m.damage.note(b.cfg.Name, TID(tid)) })
 	ctx, found := placement.WithRequest(ctx, b.placementRequest(by))
 	ctx, file := m.rescues.Watch(ctx)
@@ -402,6 +409,9 @@ func (b *backend) supervise() {
 		more := false
 		var again time.Duration
 		switch state := snap.state; {
+		case state == StateFailed && snap.role.Actual != RoleSpare && b.retired():
+			b.setCause(errWornOut)
+			again, err = healthCheckInterval, b.close() // it may be needed again
 		case state != StateDisabled && snap.role.Actual == RoleAsync:
 			if !snap.parked {
 				more, err = f.step()
@@ -442,7 +452,7 @@ func (b *backend) supervise() {
 
 // recoversAutomatically reports whether the backend has failed and needs no operator to recover.
 func (s snapshot) recoversAutomatically() bool {
-	return s.state == StateFailed && !s.parked && s.backend.m.cfg.AutoRecover == AutoRecoverOn
+	return s.state == StateFailed && !s.parked && s.backend.m.cfg.AutoRecover == AutoRecoverOn && !s.backend.retired()
 }
 
 // Retry cancels the retry backoff of a failed backend, so that it is reopened and resynced now.

@@ -178,6 +178,10 @@ func (q *blobSearch) openOn(ctx context.Context, s *session) (io.ReadCloser, err
 func (q *blobSearch) found(ctx context.Context, blob io.ReadCloser) io.ReadCloser {
 	if q.lacking != nil {
 		q.m.verifier.SuspectBlob(q.id)
+		// Blobs are rarely lost alone. A running pack explains the loss, and a ZEO server cannot get them back.
+		if _, err := Can[Mender](q.lacking.storage); err == nil && q.m.exclusion.packProgress() == nil {
+			q.m.scrubbing.hurry()
+		}
 	}
 	q.blame(ctx)
 	q.expected = true

@@ -46,6 +46,7 @@ type knownDamage struct {
 	published  atomic.Pointer[map[TID][]string] // a copy of list.Transactions, so that loads need no lock
 	listed     atomic.Pointer[Warning]          // about the list, or nil
 	difference atomic.Pointer[Warning]          // about what the last verification left unrepaired, or nil
+	unhealed   atomic.Pointer[Warning]          // about what checked reads could not repair, or nil
 }
 
 func (d *knownDamage) init(m *Mirror) {
@@ -141,7 +142,7 @@ func (l damageList) describe() string {
 
 // warnLocked raises or clears the warning. The caller holds Mirror.mu.
 func (d *knownDamage) warnLocked() {
-	if w := cmp.Or(d.difference.Load(), d.listed.Load()); w != nil {
+	if w := cmp.Or(d.difference.Load(), d.listed.Load(), d.unhealed.Load()); w != nil {
 		d.m.setWarningLocked(*w)
 	} else {
 		d.m.clearWarningLocked(WarningDamage, "")

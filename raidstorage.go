@@ -20,6 +20,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/disk/rescue"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/health"
 	"github.com/zeoraid/raidstorage/internal/mirror/limits"
 	"github.com/zeoraid/raidstorage/internal/mirror/recordcache"
@@ -45,7 +46,7 @@ type Mirror struct {
 	// Lock order, outermost first:
 	//
 	//  1. pipeline.gate, and then the commit slot (pipeline.slot)
-	//  2. exclusion.mu, throttle.mu, damage.mu or blobWarningMu
+	//  2. exclusion.mu, throttle.mu, damage.mu, healing.mu or blobWarningMu
 	//  3. mu
 	//  4. events.mu, subscribers.mu, scrubbing.mu and routines.mu
 	//
@@ -97,6 +98,7 @@ type Mirror struct {
 	blobWarningMu sync.Mutex // orders the updates of WarningBlobsMissing
 	hiddenBlobs   compare.HiddenBlobs
 	damage        knownDamage
+	healing       healing
 	losingBlob    atomic.Bool // see noteUnreadBlob
 
 	joined chan struct{} // signals that a backend has joined; capacity 1
@@ -174,6 +176,7 @@ func openMirror(ctx context.Context, cfg Config, start opening.Start) (*Mirror, 
 	m.oids.slot = make(chan struct{}, 1)
 	m.events.init(m)
 	m.damage.init(m)
+	m.healing.outer, m.scrubbing.woken = heal.Of(ctx), make(chan struct{}, 1)
 	m.verifier = newVerifier(m)
 	for _, b := range m.cfg.Backends {
 		m.backends = append(m.backends, newBackend(m, b, errNotOpened))
@@ -184,6 +187,7 @@ func openMirror(ctx context.Context, cfg Config, start opening.Start) (*Mirror, 
 	if err := (&startup{m, start.Decided}).run(ctx); err != nil {
 		return nil, errors.Join(err, m.Close())
 	}
+	m.healing.started.Store(true)
 	m.damage.load(ctx)
 	m.run(m.damage.watch)
 	m.settleHolds(ctx)

@@ -287,17 +287,20 @@ func (r *recovery) runFrom(ctx context.Context) error {
 // compare finds the position from which to copy. It rolls back or rejects a target that has extra
 // transactions.
 func (r *recovery) compare(ctx context.Context) error {
+	if err := r.rebuild(ctx); err != nil {
+		return err
+	}
 	survey := compare.Survey[*session]{Env: r.m.env()}
 	defer survey.Close()
 	if r.opts.Full {
 		survey.Begin(ctx, []*session{r.target})
 	}
-	c, err := r.lastCommon(ctx)
+	c, err := r.lastCommon(ctx, r.opts.Full)
 	if err == nil && c.Extra > 0 {
 		// The extra transactions may be in flight or in doubt. Settle them before judging the
 		// target.
 		if err = r.m.resolveInDoubt(ctx); err == nil {
-			c, err = r.lastCommon(ctx)
+			c, err = r.lastCommon(ctx, r.opts.Full)
 		}
 	}
 	if err == nil {
@@ -316,11 +319,14 @@ func (r *recovery) compare(ctx context.Context) error {
 	if err := r.warnIfRewound(ctx, found); err != nil {
 		return err
 	}
+	if c.Empty {
+		r.b.editChecks((*backendChecks).forgetFaults)
+	}
 	r.last, r.found, r.empty, r.compared, r.collected = c.Last, c, c.Empty, true, false
 	return nil
 }
 
-func (r *recovery) lastCommon(ctx context.Context) (compare.Fork, error) {
+func (r *recovery) lastCommon(ctx context.Context, full bool) (compare.Fork, error) {
 	source, err := r.source()
 	if err != nil {
 		return compare.Fork{}, err
@@ -328,11 +334,11 @@ func (r *recovery) lastCommon(ctx context.Context) (compare.Fork, error) {
 	last, known := r.m.view.Load().last, r.b.knownLast()
 	var c compare.Fork
 	if known == 0 { // another program may have written to it; only a shared prefix is known to be ours
-		c, err = compare.LastCommon(ctx, r.target.storage, source.storage, last, r.opts.Full)
+		c, err = compare.LastCommon(ctx, r.target.storage, source.storage, last, full)
 		known = c.Shared
 	}
 	if err == nil {
-		c, err = compare.LastCommonKnown(ctx, r.target.storage, source.storage, last, known, r.opts.Full)
+		c, err = compare.LastCommonKnown(ctx, r.target.storage, source.storage, last, known, full)
 	}
 	if err == nil {
 		return c, nil
@@ -444,6 +450,9 @@ func (b *backend) serve(r *recoverRequest, f *follower) error {
 	ctx, cancel := context.WithCancel(r.ctx)
 	defer cancel()
 	defer context.AfterFunc(b.m.ctx, cancel)()
+	if !r.automatic {
+		b.editChecks((*backendChecks).pardon)
+	}
 	if b.snapshot().state == StateSuspect {
 		if err := b.settleSuspect(true); err != nil {
 			return err

@@ -9,14 +9,16 @@ package raidstorage
 // Even without Scrub.Interval, it runs once where a backend may have a defect that no recovery
 // looks for: after a first start with existing copies, of which only the ends were compared, and
 // when a backend returns with blobs that another had to do without. That run is repeated when a
-// backend joins that it has not covered.
+// backend joins that it has not covered. It also runs once for data that has no sums yet.
 
 import (
 	"context"
 	"encoding/json"
 	"log/slog"
+	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
@@ -27,13 +29,14 @@ import (
 // disables it.
 type Scrub struct {
 	// Interval is the time between the end of one verification and the start of the next. A
-	// value of 0 disables the scrub.
+	// value of 0 disables the scrub. Damage or a missing blob that a read finds brings the next one forward.
 	Interval time.Duration
 	// BytesPerSecond limits the average read rate on each backend. The default is 10 MiB per
 	// second.
 	BytesPerSecond int64
-	// Repair enables repairs, like [VerifyOptions.Repair]. By default, the scrub only
-	// reports differences and degrades backends. Replicas that were resynced from a damaged
+	// Repair enables repairs, like [VerifyOptions.Repair]. By default, the scrub repairs only what
+	// a file backend's own checksums prove, and otherwise reports differences and degrades backends.
+	// Replicas that were resynced from a damaged
 	// backend can form a majority, so an operator may be a better judge of which is correct.
 	Repair bool
 }
@@ -47,6 +50,10 @@ const (
 	scrubTries = 3
 	// scrubSaveInterval is how often the scrub saves its progress.
 	scrubSaveInterval = time.Minute
+	// scrubDelay precedes a run that was not scheduled, so that a start or an accident in progress can end first.
+	scrubDelay = 5 * time.Second
+	// earlyScrubPause separates the runs that faults bring forward, so that a bad disk is not read all the time.
+	earlyScrubPause = time.Hour
 )
 
 // ScrubStatus describes the state of the background verification.
@@ -69,10 +76,27 @@ type ScrubStatus struct {
 	Repaired int64 `json:"repaired"`
 }
 
-// scrubProgress holds the part of a ScrubStatus that changes.
+// scrubProgress holds the part of a ScrubStatus that changes, and the requests to the scrubber.
 type scrubProgress struct {
 	mu     sync.Mutex
 	status ScrubStatus
+
+	hurried atomic.Bool
+	woken   chan struct{} // capacity 1
+}
+
+// hurry brings the next scheduled run forward. It does not block.
+func (p *scrubProgress) hurry() {
+	p.hurried.Store(true)
+	p.wake()
+}
+
+// wake makes the scrubber check whether a run is due.
+func (p *scrubProgress) wake() {
+	select {
+	case p.woken <- struct{}{}:
+	default:
+	}
 }
 
 // scrubNote is the name under which the Notebook holds the scrub's progress.
@@ -88,6 +112,12 @@ type scrubState struct {
 	Lacking map[string]string `json:"lacking,omitempty"`
 	// Tries counts the one-time runs that did not cover all backends.
 	Tries int `json:"tries,omitempty"`
+	// Since is when the wait for the first run began. A server that restarts often would otherwise never get one.
+	Since time.Time `json:"since,omitzero"`
+	// Early is set if a fault has brought the next or the current run forward.
+	Early bool `json:"early,omitempty"`
+	// Missed names the backends that a part of Run has not compared.
+	Missed []string `json:"missed,omitempty"`
 }
 
 // scrubber is the state of the scrub goroutine.
@@ -96,6 +126,9 @@ type scrubber struct {
 	state scrubState
 	saved time.Time
 	seen  bool // the current in-sync set has been compared; wait for a backend to join
+
+	earlyEnded time.Time // of the last run that was brought forward and could compare backends
+	adoptions  int       // runs that were started for data without sums
 }
 
 // scrub runs until the mirror closes.
@@ -116,6 +149,7 @@ func (m *Mirror) scrub() {
 				return
 			}
 			s.state.Run, s.state.Lacking = &VerifyReport{Started: m.now()}, m.backendsMissingBlobs()
+			s.state.Missed = nil
 		}
 		if err := s.run(); err != nil && !m.closing() {
 			m.cfg.Logger.Info("scrub cannot continue yet", "err", err)
@@ -127,16 +161,18 @@ func (m *Mirror) scrub() {
 // pause waits until the next run is due.
 func (s *scrubber) pause() bool {
 	m := s.m
-	var due <-chan time.Time
-	if m.cfg.Scrub.Interval > 0 {
-		wait := m.cfg.Scrub.Interval
-		if s.state.Last != nil {
-			// A run that a wrong clock has dated in the future must not postpone the next at every restart.
-			wait -= m.now().Sub(s.state.Last.Ended).Abs()
+	var due, adoption <-chan time.Time
+	var dueAt time.Time
+	schedule := func(wait time.Duration) {
+		if at := time.Now().Add(wait); due == nil || at.Before(dueAt) {
+			due, dueAt = time.After(wait), at
+			next := m.now().Add(max(wait, 0))
+			s.status(func(st *ScrubStatus) { st.Running, st.Next, st.Last = nil, next, s.state.Last })
 		}
-		next := m.now().Add(max(wait, 0))
-		s.status(func(st *ScrubStatus) { st.Running, st.Next, st.Last = nil, next, s.state.Last })
-		due = time.After(wait)
+	}
+	if m.cfg.Scrub.Interval > 0 {
+		// A time that a wrong clock has put in the future must not postpone the next run at every restart.
+		schedule(m.cfg.Scrub.Interval - m.now().Sub(s.idleSince()).Abs())
 	}
 	for {
 		if m.cfg.AutoRecover == AutoRecoverOn && !s.seen && len(m.view.Load().sessions) > 1 {
@@ -144,15 +180,58 @@ func (s *scrubber) pause() bool {
 				return true
 			}
 		}
+		if adoption == nil && s.canAdopt() {
+			adoption = time.After(scrubDelay)
+		}
+		if m.cfg.Scrub.Interval > 0 && s.isEarly() {
+			schedule(max(scrubDelay, earlyScrubPause-time.Since(s.earlyEnded)))
+		}
 		select {
 		case <-m.joined:
-			s.seen = false
+			if s.seen = false; slices.ContainsFunc(m.view.Load().sessions, (*session).hasFaultsLeft) {
+				m.scrubbing.hurry() // it may have the intact copy
+			}
+		case <-m.scrubbing.woken:
+		case <-adoption:
+			if adoption = nil; s.canAdopt() {
+				s.adoptions++
+				return true
+			}
 		case <-due:
 			return true
 		case <-m.ctx.Done():
+			s.isEarly() // for the next process
 			return false
 		}
 	}
+}
+
+// idleSince returns the time from which Scrub.Interval counts.
+func (s *scrubber) idleSince() time.Time {
+	if s.state.Last != nil {
+		return s.state.Last.Ended
+	}
+	if s.state.Since.IsZero() {
+		s.state.Since = s.m.now()
+		s.save()
+	}
+	return s.state.Since
+}
+
+// isEarly reports whether a fault has brought the next scheduled run forward, and stores that.
+func (s *scrubber) isEarly() bool {
+	if s.m.scrubbing.hurried.Swap(false) && !s.state.Early && s.m.cfg.Scrub.Interval > 0 {
+		s.state.Early = true
+		s.save()
+	}
+	return s.state.Early
+}
+
+// canAdopt reports whether a run would give sums to data that has none.
+func (s *scrubber) canAdopt() bool {
+	sessions := s.m.view.Load().sessions
+	return s.m.cfg.AutoRecover == AutoRecoverOn && s.adoptions < scrubTries && len(sessions) > 1 &&
+		slices.ContainsFunc(sessions, (*session).needsAdoption)
 }
 
 // run continues the current run until it completes or must yield.
@@ -170,7 +249,7 @@ func (s *scrubber) run() error {
 	}
 	report, err := m.runVerification(ctx, verify.Options{
 		Blobs: true, Repair: m.cfg.Scrub.Repair, BytesPerSecond: m.cfg.Scrub.BytesPerSecond, MaxFindings: scrubFindings, Unattended: true,
-		Progress: func(r verify.Report) { s.checkpoint(publicReport(r)) },
+		Missed: slices.Clone(s.state.Missed), Progress: func(r verify.Report) { s.checkpoint(publicReport(r)) },
 	}, *s.state.Run)
 	m.exclusion.leave(shared)
 	s.state.Run = &report
@@ -186,6 +265,7 @@ func (s *scrubber) run() error {
 	if report.Findings == report.Repaired+report.Archives.Findings && len(report.Unread) == 0 {
 		m.recordBlobsRestored(report.Backends, s.state.Lacking)
 	}
+	s.noteCompleted(report)
 	s.seen = true
 	for name, place := range m.backendsMissingBlobs() {
 		s.seen = s.seen && s.state.Lacking[name] == place // otherwise the run did not cover it from the start
@@ -206,6 +286,14 @@ func (s *scrubber) run() error {
 	return nil
 }
 
+// noteCompleted limits the unscheduled runs that can follow a completed one.
+func (s *scrubber) noteCompleted(report VerifyReport) {
+	s.m.scrubbing.hurried.Store(false) // the run has reported those faults itself
+	if s.state.Early && len(report.Backends) > 1 {
+		s.earlyEnded = time.Now()
+	}
+}
+
 // sawAll reports whether a run has compared all full backends completely.
 func (s *scrubber) sawAll(report VerifyReport) bool {
 	return len(report.Unread) == 0 && !slices.ContainsFunc(s.m.snapshots(), func(b snapshot) bool {
@@ -223,6 +311,9 @@ func (s *scrubber) status(change func(*ScrubStatus)) {
 // checkpoint publishes the progress of the current run, and saves its report if that is due. The
 // findings are saved with the position, because a run that resumes there does not repeat them.
 func (s *scrubber) checkpoint(run VerifyReport) {
+	missed := slices.Concat(s.state.Missed, run.LeftOut, run.Degraded, slices.Collect(maps.Keys(run.Unread)))
+	slices.Sort(missed)
+	s.state.Missed = slices.Compact(missed)
 	p := run.VerifyProgress
 	s.status(func(st *ScrubStatus) {
 		before := VerifyProgress{}

@@ -63,6 +63,9 @@ type BackendStatus struct {
 	// is missing or was restored. NeedsRollback reports that its recovery needs [RecoverOptions.Rollback].
 	Held          bool `json:"held,omitempty"`
 	NeedsRollback bool `json:"needs_rollback,omitempty"`
+	// Checked is the fraction of the log whose reads are checked, as of a few seconds ago. A verification extends it to
+	// data that another program has written. It is nil if the backend is not open, or is not a file.
+	Checked *float64 `json:"checked,omitempty"`
 }
 
 // MayBeLost reports whether the backend has a fault but is kept in sync because there is no
@@ -76,7 +79,9 @@ type Counters struct {
 	LoadErrors int64 `json:"load_errors"`
 	Commits    int64 `json:"commits"`
 	Faults     int64 `json:"faults"`
-	Repairs    int64 `json:"repairs"` // records and blobs repaired by verifications
+	Repairs    int64 `json:"repairs"` // records, blocks and blobs repaired by reads and verifications
+	// ChecksumErrors counts how often a part of a file backend has failed its checksum, or its disk could not read it.
+	ChecksumErrors int64 `json:"checksum_errors"`
 }
 
 // Status returns the state of the mirror and its backends. A closed mirror is [Failed].
@@ -132,16 +137,20 @@ func (b *backend) statusLocked() BackendStatus {
 		LastTID: snap.lastTID,
 		Latency: time.Duration(b.latency.Load()),
 		Counters: Counters{
-			Loads:      b.loads.Load(),
-			LoadErrors: b.loadErrors.Load(),
-			Commits:    b.commits.Load(),
-			Faults:     b.faults.Load(),
-			Repairs:    b.repairs.Load(),
+			Loads:          b.loads.Load(),
+			LoadErrors:     b.loadErrors.Load(),
+			Commits:        b.commits.Load(),
+			Faults:         b.faults.Load(),
+			Repairs:        b.repairs.Load(),
+			ChecksumErrors: b.checks.errors.Load(),
 		},
 		History:       slices.Clone(snap.history),
 		Successor:     snap.successorReason,
 		Held:          snap.state == StateFailed && errors.Is(snap.cause, errHeld),
 		NeedsRollback: snap.state == StateFailed && needsRollback(snap.cause),
+	}
+	if snap.session != nil {
+		s.Checked = coveredShare(snap.session.coverage.Load())
 	}
 	if snap.state == StateInSync {
 		s.LastTID = last
@@ -216,8 +225,8 @@ const (
 	// WarningBlobsMissing means that blob files are missing on some or all backends.
 	WarningBlobsMissing = "blobs-missing"
 	// WarningDamage means that the last verification found damage or differences on backends
-	// that are still in sync, and did not repair them, or that any operation has found a damaged
-	// transaction that is still there.
+	// that are still in sync, and did not repair them, or that any operation has found damaged
+	// data that is still there.
 	WarningDamage = "damage-found"
 )
 

@@ -12,6 +12,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/inspect/objgraph"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/guard"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/verify"
 	"github.com/zeoraid/raidstorage/internal/text/legacy"
 )
@@ -172,6 +173,9 @@ type DanglingReference struct {
 // overrule two backends that agree. With [VerifyOptions.Repair], a blob that all backends have
 // lost is restored from an archive.
 //
+// Unless [VerifyOptions.KeepAll] is set, a file backend repairs what fails its own checksums, as in any
+// read, and then records checksums for the verified data that has none.
+//
 // Differences are not errors. An error means that the verification did not complete, and the
 // report then shows how far it got.
 func (m *Mirror) Verify(ctx context.Context, opts VerifyOptions) (VerifyReport, error) {
@@ -210,12 +214,18 @@ func (m *Mirror) Verify(ctx context.Context, opts VerifyOptions) (VerifyReport, 
 
 // runVerification continues the verification that report describes. The caller excludes packs.
 func (m *Mirror) runVerification(ctx context.Context, opts verify.Options, report VerifyReport) (VerifyReport, error) {
+	if opts.KeepAll {
+		ctx = heal.WithMode(ctx, heal.Unchecked)
+	}
 	opts.KnownDamage = m.damage.tids()
 	result, err := m.verifier.Run(ctx, opts, report.internal())
 	report = publicReport(result)
 	if err == nil {
 		m.damage.recheck(ctx)
 		m.updateDamageWarning(report)
+	}
+	if err == nil && !opts.KeepAll {
+		m.settleFaults(ctx, opts, report)
 	}
 	return report, err
 }
@@ -362,7 +372,7 @@ func (e mirrorEnv) Membership() verify.Membership {
 }
 
 func (e mirrorEnv) Lock(ctx context.Context) (verify.Locked, error) {
-	if err := e.m.pipeline.lockResolved(ctx); err != nil {
+	if err := e.m.pipeline.lockResolved(checked(ctx)); err != nil {
 		return nil, err
 	}
 	return lockedMirror(e), nil
@@ -397,8 +407,11 @@ func (e mirrorEnv) BlobReplicas(serving []verify.Replica, tid TID) (replicas []v
 func (e mirrorEnv) LostBlobs() *verify.BlobList { return e.m.ledger.current().LostBlobs.internal() }
 
 func (e mirrorEnv) UpdateLostBlobs(ctx context.Context, edit func(*verify.BlobList) *verify.BlobList) error {
-	return e.m.ledger.setLost(ctx, edit)
+	return e.m.ledger.setLost(checked(ctx), edit)
 }
+
+// checked returns the context for work that may copy an in-doubt transaction, which [VerifyOptions.KeepAll] must not affect.
+func checked(ctx context.Context) context.Context { return heal.WithMode(ctx, heal.Repairing) }
 
 // notIn returns the names of the backends that do not serve v.
 func (m *Mirror) notIn(v *view) (names []string) {

@@ -273,10 +273,17 @@ func backendMetrics() []metric[raidstorage.BackendStatus] {
 		def(prometheus.GaugeValue, "latency_seconds", "Smoothed latency of recent reads; absent if unknown.", func(b raidstorage.BackendStatus) (float64, bool) {
 			return b.Latency.Seconds(), b.Latency > 0
 		}),
+		def(prometheus.GaugeValue, "checked_ratio", "Fraction of the data file whose reads are checked; absent if unknown.", func(b raidstorage.BackendStatus) (float64, bool) {
+			if b.Checked == nil {
+				return 0, false
+			}
+			return *b.Checked, true
+		}),
+		counter("checksum_errors_total", "Checksum mismatches and read errors of the disk.", func(c raidstorage.Counters) int64 { return c.ChecksumErrors }),
 		counter("loads_total", "Reads that the backend served.", func(c raidstorage.Counters) int64 { return c.Loads }),
 		counter("load_errors_total", "Reads that failed.", func(c raidstorage.Counters) int64 { return c.LoadErrors }),
 		counter("commits_total", "Transactions that the backend finished.", func(c raidstorage.Counters) int64 { return c.Commits }),
-		counter("repairs_total", "Records and blobs that were repaired.", func(c raidstorage.Counters) int64 { return c.Repairs }),
+		counter("repairs_total", "Records, blocks and blobs that were repaired.", func(c raidstorage.Counters) int64 { return c.Repairs }),
 		counter("faults_total", "Faults that marked the backend as suspect.", func(c raidstorage.Counters) int64 { return c.Faults }),
 	}
 }

@@ -136,7 +136,8 @@ type Backend struct {
 	RoomWarning string    `json:"room_warning,omitempty"`
 	Recovery    *Recovery `json:"recovery,omitempty"`
 	Successor   string    `json:"successor,omitempty"`
-	History     []Change  `json:"history"` // oldest first
+	History     []Change  `json:"history"`           // oldest first
+	Checked     *float64  `json:"checked,omitempty"` // see [raidstorage.BackendStatus.Checked]
 }
 
 // Change is an entry in a backend's history. For an entry that is not a state change, From equals
@@ -331,7 +332,7 @@ func backendOf(b raidstorage.BackendStatus, usage monitor.Room) Backend {
 	}
 	return Backend{
 		Name: b.Name, Place: b.Place, Role: b.Role.String(), Configured: b.Configured.String(), State: b.State.String(), Reason: oneLine(b.Reason), Successor: oneLine(b.Successor), Hint: hint, Since: b.Since, Held: b.Held, LastTID: TID(b.LastTID),
-		LagTransactions: b.LagTransactions, LagBytes: b.LagBytes, Lag: b.Lag, Counters: b.Counters, Latency: b.Latency,
+		LagTransactions: b.LagTransactions, LagBytes: b.LagBytes, Lag: b.Lag, Counters: b.Counters, Latency: b.Latency, Checked: b.Checked,
 		Recovery: recoveryOf(b.Recovery), History: changesOf(b.History), SizeBytes: usage.Size(), FreeBytes: usage.Free, DiskBytes: usage.Disk, RoomWarning: oneLine(usage.Low),
 	}
 }

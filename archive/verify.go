@@ -48,6 +48,9 @@ type VerifyReport struct {
 	// a base with a recorded success lets earlier data expire.
 	Recorded bool     `json:"recorded"`
 	Problems []string `json:"problems,omitempty"` // the first 100
+	// Marked lists the restored transactions that were already damaged in the source. They are not damage of
+	// the archive, so they cause no error.
+	Marked []storage.TID `json:"marked,omitempty"`
 }
 
 const (
@@ -253,7 +256,7 @@ func (v *verifier) recheckBlobs(ctx context.Context) error {
 // checkFile restores the point without its blobs, and checks the file.
 func (v *verifier) checkFile(ctx context.Context) error {
 	p := v.point
-	sum, _, err := p.summarize(ctx, func(storage.TID, blobRef) bool { return true })
+	sum, marked, err := p.summarize(ctx, func(storage.TID, blobRef) bool { return true })
 	if err != nil {
 		return err
 	}
@@ -276,6 +279,7 @@ func (v *verifier) checkFile(ctx context.Context) error {
 	}})
 	if err = cmp.Or(scratchError(err), finding); err == nil {
 		v.report.TID, v.report.Transactions, v.report.LostBlobs = p.TID, sum.Transactions, sum.LostBlobs
+		v.report.Marked = marked
 	}
 	return err
 }

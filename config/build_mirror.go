@@ -18,13 +18,16 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-const maxTimeout = 24 * time.Hour
+const (
+	maxTimeout           = 24 * time.Hour
+	defaultScrubInterval = 30 * 24 * time.Hour
+)
 
 // mirror reads a <raidstorage>. Its default state directory is next to the path scope.
 func (b *builder) mirror(n *node, scope string) *Mirror {
 	s := b.section(n)
 	defer s.end()
-	v := &Mirror{AutoRecover: true}
+	v := &Mirror{AutoRecover: true, Scrub: raidstorage.Scrub{Interval: defaultScrubInterval}}
 	b.backendKeys(s)
 	keys := v.keys(new(raidstorage.Config))
 	keys[0].read(s) // state-dir: the backends depend on it, and the other keys on them

@@ -32,14 +32,17 @@ const (
 	WarningCleared    = "warning-cleared"    // such a warning has ended
 )
 
+// memberRepaired is the event for a backend whose disk has returned damaged data, which was repaired.
+const memberRepaired = "member-repaired"
+
 // String describes the alert in one sentence.
 func (n News) String() string {
 	texts := map[string]string{
 		MirrorFailed: "is not accepting commits", MirrorWorks: "is accepting commits again",
 		MemberFailed: "has failed", MemberDisabled: "was disabled", MemberWorks: "has recovered",
 		DiskLow: "is low on disk space", DiskEnough: "has enough disk space again",
-		VerificationFound: "failed verification",
-		WarningRaised:     "has the warning " + n.Warning, WarningCleared: "no longer has the warning " + n.Warning,
+		VerificationFound: "failed verification", memberRepaired: "was repaired",
+		WarningRaised: "has the warning " + n.Warning, WarningCleared: "no longer has the warning " + n.Warning,
 	}
 	target := "the mirror"
 	if n.Member != "" {
@@ -60,6 +63,7 @@ const (
 	subjectMirror       = "mirror"
 	subjectBackend      = "member"
 	subjectDisk         = "disk"
+	subjectRepair       = "repair"
 	subjectVerification = "verification"
 	subjectWarning      = "warning:" // followed by its kind
 )
@@ -126,6 +130,9 @@ func subjects(st raidstorage.Status, usage func(backend string) Room) (order []s
 		} else {
 			add(subjectDisk, b.Name, DiskEnough, "", "")
 		}
+		if e, ok := lastRepair(b); ok { // one incident can take thousands of repairs, so the value changes only once an hour
+			add(subjectRepair, b.Name, memberRepaired, e.Time.Truncate(time.Hour).String(), e.Reason+"; check the disk")
+		}
 	}
 	if st.Scrub != nil && st.Scrub.Last != nil && st.Scrub.Last.Findings > 0 {
 		last := st.Scrub.Last
@@ -144,6 +151,16 @@ func subjects(st raidstorage.Status, usage func(backend string) Room) (order []s
 		}
 	}
 	return order, states
+}
+
+// lastRepair returns the latest repair of a backend that has had checksum errors.
+func lastRepair(b raidstorage.BackendStatus) (raidstorage.Event, bool) {
+	for _, e := range slices.Backward(b.History) {
+		if e.Kind == raidstorage.EventRepair {
+			return e, b.Counters.ChecksumErrors > 0
+		}
+	}
+	return raidstorage.Event{}, false
 }
 
 // warningState returns the subject and state of an active warning. A warning that was cleared and

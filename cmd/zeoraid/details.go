@@ -167,8 +167,12 @@ func (d details) backend(b admin.Backend, old []admin.OldData) {
 	}
 	d.field("counters", "%s (%d failed), %s, %s", plural(b.Counters.Loads, "load", "loads"), b.Counters.LoadErrors,
 		plural(b.Counters.Commits, "commit", "commits"), plural(b.Counters.Faults, "fault", "faults"))
-	if n := b.Counters.Repairs; n > 0 {
-		d.field("repairs", "%d; the replaced data is preserved, see the history", n)
+	d.field("checked reads", "%s", present.Coverage(b.Checked))
+	if c := b.Counters; c.ChecksumErrors > 0 {
+		d.field("checksum errors", "%d; check the disk", c.ChecksumErrors)
+		d.field("repairs", "%d", c.Repairs)
+	} else if c.Repairs > 0 {
+		d.field("repairs", "%d; the replaced data is preserved, see the history", c.Repairs)
 	}
 	if b.Latency > 0 {
 		d.field("latency", "%v", b.Latency)

@@ -49,6 +49,8 @@ func contextKeys() map[string]string {
 		// parameter for them, and through its users' wrappers. Do not add to them.
 		"checksum.salvageKey":   "Storage.Iterate: read a damaged transaction as far as a copy needs it",
 		"checksum.verifyKey":    "Storage.Iterate: fail at a damaged transaction",
+		"heal.modeKey":          "any read: what to do about data that fails its sum",
+		"heal.peersKey":         "Backend.Open: the other copies, from which the storage repairs itself",
 		"loadhint.headKey":      "Storage.LastTID: look for new commits, and describe the result",
 		"loadhint.intactKey":    "Storage.Iterate: fail if a pack overtakes the iteration",
 		"loadhint.replicaKey":   "OpenBlob: read one backend's copy",

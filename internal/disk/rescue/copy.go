@@ -224,6 +224,7 @@ func (j *job) free(p *partial) bool {
 	}
 	if _, err := os.Lstat(j.Path); errors.Is(err, os.ErrNotExist) {
 		_ = os.Remove(j.Path + ".index") // it describes no file, and a fragmented copy needs a few more blocks
+		_ = os.Remove(j.Path + ".sums")
 	}
 	_ = j.in.Sync() // a journal reuses the space only after its commit
 	return err == nil

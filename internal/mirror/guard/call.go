@@ -7,7 +7,9 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/recordcache"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -148,6 +150,9 @@ func (s *Storage) Blame(op Op, err error) {
 // neither is a refusal or the effect of the caller's cancellation.
 func IsFailure(ctx context.Context, err error) bool {
 	if err == nil || ctx.Err() != nil || errors.Is(err, loadhint.ErrPacked) || errors.Is(err, loadhint.ErrWouldWait) {
+		return false
+	}
+	if errtype.Is[*storage.CorruptError](err) && heal.ModeOf(ctx) == heal.Strict { // any other read would repair it
 		return false
 	}
 	class := storage.Classify(err)

@@ -26,6 +26,7 @@
 //	inspect.go     fingerprints and inventories
 //	pack.go        packs and truncations
 //	repair.go      repairs
+//	source.go      sources and sums for checked reads
 //	health.go      health checks
 //	direct.go      Direct, Held, Detach and Writer
 //	worker.go      the goroutines that run rounds

@@ -53,6 +53,7 @@ type Replica struct {
 	prompt  bool                // its reads are known to return when their context is done
 	remote  bool                // it is a storage.Remote
 	starter storage.LoadStarter // nil if it is none
+	inner   *Replica            // for reads of the storage below a wrapper; may be nil
 
 	views       [purposes]Storage
 	history     *History
@@ -67,6 +68,19 @@ type Replica struct {
 
 // New takes over s, which the caller must not use any more. The replica must be closed.
 func New(s storage.Storage, owner Owner, history *History) *Replica {
+	r := newReader(s, owner, history)
+	if inner := unwrapped(s); inner != nil {
+		r.inner = newReader(inner, owner, new(History))
+	}
+	r.startWorkers()
+	if n, err := storage.Can[storage.Notifier](s); err == nil {
+		r.unsubscribe = n.Subscribe(owner.Notify)
+	}
+	return r
+}
+
+// newReader returns a replica that is only read, and needs no closing.
+func newReader(s storage.Storage, owner Owner, history *History) *Replica {
 	r := &Replica{raw: s, owner: owner, history: history, prompt: txlink.IsPrompt(s), unsubscribe: func() {}}
 	for purpose := range purposes {
 		r.views[purpose] = Storage{r, purpose}
@@ -75,10 +89,6 @@ func New(s storage.Storage, owner Owner, history *History) *Replica {
 	r.remote = err == nil
 	r.starter, _ = storage.Can[storage.LoadStarter](s)
 	r.abandoned.returned.L = &r.abandoned.mu
-	r.startWorkers()
-	if n, err := storage.Can[storage.Notifier](s); err == nil {
-		r.unsubscribe = n.Subscribe(owner.Notify)
-	}
 	return r
 }
 
@@ -110,6 +120,9 @@ func (r *Replica) Close(before, after func()) error {
 		r.started.end()
 		r.workers.stop()
 		r.abandoned.wait()
+		if r.inner != nil {
+			r.inner.abandoned.wait()
+		}
 		after()
 		done <- err
 	}

@@ -65,8 +65,9 @@ type openArchive struct {
 	wasted time.Duration // waited in vain since the last successful download
 }
 
-func (v *verification) archiveTimeout() time.Duration {
-	return archiveTimeoutFactor * v.mirror.ReadTimeout()
+// ArchiveTimeout returns how long an archive may be silent.
+func (vr *Verifier) ArchiveTimeout() time.Duration {
+	return archiveTimeoutFactor * vr.mirror.ReadTimeout()
 }
 
 // archivePolicy is the deadline of a call to an archive. The mirror does not own the goroutine,
@@ -98,7 +99,7 @@ func (v *verification) votingArchives(ctx context.Context, b compare.BlobID) []*
 func (v *verification) listArchives(ctx context.Context) {
 	lists, errs := make([]ArchivedBlobs, len(v.unlisted)), make([]error, len(v.unlisted))
 	var listing sync.WaitGroup
-	policy := archivePolicy(v.archiveTimeout())
+	policy := archivePolicy(v.ArchiveTimeout())
 	policy.SinceProgress = true // millions of blobs take minutes
 	for i, a := range v.unlisted {
 		listing.Go(func() { lists[i], errs[i] = deadline.Call(ctx, policy, a.Blobs) })
@@ -313,7 +314,7 @@ type downloadedBlob struct {
 // list the same contents. It skips an archive whose failures have taken as long as its timeout.
 func (v *verification) download(ctx context.Context, b compare.BlobID, archives []*openArchive) (blob downloadedBlob, err error) {
 	for _, a := range archives {
-		if a.wasted >= v.archiveTimeout() {
+		if a.wasted >= v.ArchiveTimeout() {
 			err = fmt.Errorf("backup %s lists it, but does not respond", a.name)
 			continue
 		}
@@ -338,7 +339,7 @@ func (v *verification) download(ctx context.Context, b compare.BlobID, archives 
 // fetch writes the archive's copy of blob b to w.
 func (v *verification) fetch(ctx context.Context, a *openArchive, b compare.BlobID, w io.Writer) (storage.BlobSum, error) {
 	policy := archivePolicy(v.mirror.PackTimeout())
-	policy.Step = v.archiveTimeout()
+	policy.Step = v.ArchiveTimeout()
 	timed := &timedWriter{w: w, began: time.Now()}
 	sum, err := deadline.Call(ctx, policy, func(ctx context.Context) (storage.BlobSum, error) {
 		blob, err := deadline.Step(ctx, func(ctx context.Context) (io.ReadCloser, error) { return a.OpenBlob(ctx, b.OID, b.TID) })

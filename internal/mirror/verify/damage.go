@@ -212,7 +212,7 @@ func (v *verification) intactVersion(ctx context.Context, tid storage.TID, copie
 		return intact[i].Version, "restored from backend " + intact[i].replica.Name(), false
 	}
 	if d := &v.damage; d.failure == nil && (d.misses < maxFutile || v.opts.AcceptDamage) {
-		version, name, err := v.Archived(ctx, tid, tid, v.archiveTimeout())
+		version, name, err := v.Archived(ctx, tid, tid, v.ArchiveTimeout())
 		if version != nil {
 			return version, "restored from backup " + name, true
 		}

@@ -30,6 +30,8 @@
 //
 // The archives of backups supply lost blobs, and have a vote on blobs that differ; see archive.go.
 //
+// A replica with sums repairs itself as it is read, and adopts the verified data at the end; see sums.go.
+//
 // # Missing blobs
 //
 // [Verifier.RetryMissingBlobs] periodically checks the blobs that are known or suspected to be

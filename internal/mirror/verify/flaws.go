@@ -18,10 +18,13 @@ const (
 // reportFlaws adds the findings for the flaws that the scans have found. A side with a flaw is wrong only if
 // there is one without any finding to copy from.
 func (v *verification) reportFlaws() {
+	for _, x := range v.sides {
+		x.flawed = len(v.survey.Flaws(x)) > 0
+	}
 	sides := except(v.active(), func(x *side) bool { return v.wrong[x.Name()] })
 	replaceable := slices.ContainsFunc(sides, func(x *side) bool {
 		suspect := slices.ContainsFunc(v.report.Listed, func(f Finding) bool { return f.Backend == x.Name() && !f.Repaired && !f.Lost })
-		return !suspect && len(v.survey.Flaws(x)) == 0
+		return !suspect && !x.flawed
 	})
 	for _, x := range sides {
 		for _, flaw := range v.survey.Flaws(x) {

@@ -132,6 +132,8 @@ type Verifier struct {
 	mu      sync.Mutex
 	suspect *BlobList // reported since the last pass began, and not yet checked
 	partial *BlobList // present on some replicas and missing on others
+
+	faultLogs []*faultLog // of the running verifications; guarded by mu
 }
 
 // New returns a verifier for mirror.

@@ -24,6 +24,8 @@ type Options struct {
 	AcceptDamage bool
 	// KnownDamage lists transactions to examine on the asynchronous replicas too.
 	KnownDamage []storage.TID
+	// Missed names the backends that an earlier part of a resumed verification has not compared.
+	Missed []string
 	// Others, if not nil, extends that search to the references from and to other databases.
 	Others objgraph.Others
 	// Unattended logs each listed finding and degrades a wrong replica immediately, instead of at
@@ -38,7 +40,7 @@ type Options struct {
 // the verification.
 func (vr *Verifier) Run(ctx context.Context, opts Options, report Report) (Report, error) {
 	v := &verification{
-		Verifier: vr, opts: opts, report: report, began: time.Now(),
+		Verifier: vr, opts: opts, report: report, began: time.Now(), disputes: disputesOf(report),
 		wrong: make(map[string]bool), repairFailed: make(map[string]bool),
 		damage: damageState{unseen: except(opts.KnownDamage, func(tid storage.TID) bool { return tid <= report.TID })},
 	}
@@ -56,7 +58,12 @@ func (vr *Verifier) Run(ctx context.Context, opts Options, report Report) (Repor
 			defer a.Recheck()
 		}
 	}
+	reportFaults := v.collectFaults()
 	err := v.run(ctx)
+	before := v.report.Findings
+	if reportFaults(); v.report.Findings != before {
+		v.progress(true)
+	}
 	return v.report, err
 }
 
@@ -82,7 +89,8 @@ type verification struct {
 	kept         bool            // degrading was refused, because too few backends would remain
 	futile       int             // the number of records that were reread without result
 
-	damage damageState
+	damage   damageState
+	disputes disputes
 
 	lastLost     compare.BlobID // the last blob that was found to be lost on every replica
 	partialBlobs bool           // a blob is still missing on some of the replicas
@@ -98,6 +106,7 @@ type verification struct {
 type side struct {
 	Replica
 	excluded bool // it could not be read or was degraded, and is no longer compared
+	flawed   bool // its scan has found a flaw
 
 	horizon  storage.TID // its last packed transaction
 	unpacked bool        // the mirror's last pack skipped it, so it may hold what the others removed
@@ -165,6 +174,9 @@ func (v *verification) run(ctx context.Context) error {
 	}
 	if err == nil && !v.opts.KeepAll {
 		err = v.degrade(ctx, v.wrong)
+	}
+	if err == nil && !v.opts.KeepAll {
+		err = v.adopt(ctx)
 	}
 	if err == nil { // last, so that it cannot delay the removal of a wrong replica
 		err = v.checkReferences(ctx)
@@ -240,6 +252,7 @@ func (v *verification) flushFindings(ctx context.Context) error {
 		}
 		v.report.Findings++
 		v.countMissingBlob(f)
+		v.disputes.add(f)
 		if f.Kind == ArchiveDiffers {
 			v.report.Archives.Findings++
 		}

@@ -44,3 +44,11 @@ func Task(title string, done float64, left time.Duration) string {
 	}
 	return title + ": " + Percent(done) + Left(left)
 }
+
+// Coverage describes the fraction of a backend whose reads are checked, or returns "" for nil. It rounds down.
+func Coverage(checked *float64) string {
+	if checked == nil {
+		return ""
+	}
+	return fmt.Sprintf("%d%% of the data file", int(*checked*100))
+}

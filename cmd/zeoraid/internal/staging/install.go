@@ -24,6 +24,7 @@ import (
 const (
 	emptyFileBytes = 4
 	indexSuffix    = ".index"
+	sumsSuffix     = ".sums"
 )
 
 // journal is the state of an installation. Each phase can be repeated until the next one is recorded.
@@ -116,7 +117,7 @@ func (in *installer) saveFile() error {
 		}
 	}
 	// These files describe the old log, and must not be applied to the new one.
-	for _, suffix := range []string{indexSuffix, ".mending", ".copying", ".unswept"} {
+	for _, suffix := range []string{indexSuffix, sumsSuffix, ".mending", ".copying", ".unswept"} {
 		for _, path := range []string{in.Path, real} {
 			if exists(saved) {
 				if err := in.move(path+suffix, path+in.Suffix+suffix); err != nil {
@@ -187,14 +188,16 @@ func (in *installer) installFile() error {
 	if !exists(in.file()) && sizeOf(in.real()) != in.journal.Staged.Size {
 		return fmt.Errorf("%s is missing", in.file())
 	}
-	err := in.move(in.file()+indexSuffix, in.Path+indexSuffix)
-	if errors.Is(err, syscall.EXDEV) { // the index lies beside the symbolic link
-		if err = copyFile(in.file()+indexSuffix, in.Path+indexSuffix); err != nil {
-			err = remove(in.Path + indexSuffix) // the next open is only slower
+	for _, suffix := range []string{indexSuffix, sumsSuffix} {
+		err := in.move(in.file()+suffix, in.Path+suffix)
+		if errors.Is(err, syscall.EXDEV) { // the file lies beside the symbolic link
+			if err = copyFile(in.file()+suffix, in.Path+suffix); err != nil {
+				err = remove(in.Path + suffix) // the server builds it again
+			}
 		}
-	}
-	if err != nil {
-		return err
+		if err != nil {
+			return err
+		}
 	}
 	return in.move(in.file(), in.real())
 }
@@ -205,7 +208,7 @@ func (in *installer) cleanUp() error { return errors.Join(remove(in.blobs()), re
 // journal may have written since a crash.
 func (in *installer) move(from, to string) error {
 	if _, err := os.Lstat(from); err == nil {
-		if sizeOf(to) > emptyFileBytes && !strings.HasSuffix(to, indexSuffix) {
+		if sizeOf(to) > emptyFileBytes && !strings.HasSuffix(to, indexSuffix) && !strings.HasSuffix(to, sumsSuffix) {
 			return fmt.Errorf("another program has created %s during the restore: move it away", in.real())
 		}
 		if err := in.rename(from, to); err != nil {

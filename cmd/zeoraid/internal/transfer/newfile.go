@@ -125,12 +125,14 @@ func (f newFile) publish() error {
 	if exists(f.path) {
 		return location.Refuse("the complete copy is "+f.partial(), "%s was created by another process during the copy", f.path)
 	}
-	// The index goes first, so that an index left by an earlier file never describes this one.
-	if err := remove(f.path + ".index"); err != nil {
-		return err
-	}
-	if err := os.Rename(f.partial()+".index", f.path+".index"); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return err
+	// The index and the sums go first, so that those of an earlier file never describe this one.
+	for _, suffix := range []string{".index", ".sums"} {
+		if err := remove(f.path + suffix); err != nil {
+			return err
+		}
+		if err := os.Rename(f.partial()+suffix, f.path+suffix); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
 	}
 	if err := f.mark(); err != nil {
 		return err
@@ -174,7 +176,7 @@ func (f newFile) mark() error {
 
 // discard removes the closed partial file and the files that accompany it.
 func (f newFile) discard() (err error) {
-	for _, suffix := range []string{"", ".index", ".blob-dir", ".horizon", ".digests", ".missing", ".at", ".auto", ".lock"} {
+	for _, suffix := range []string{"", ".index", ".sums", ".blob-dir", ".horizon", ".digests", ".missing", ".at", ".auto", ".lock"} {
 		err = errors.Join(err, remove(f.partial()+suffix))
 	}
 	// Each crash can leave a torn tail, which has since been copied again.

@@ -1,0 +1,59 @@
+package compare
+
+import (
+	"context"
+	"slices"
+
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// FirstBetter reads the log and the blobs of source up to through. It returns the first transaction of which target may
+// have a better copy, or 0, and the one before that. It skips what target fails to read with an error that isDamage
+// accepts, and what only one side has, as after different packs.
+func FirstBetter(ctx context.Context, target, source storage.Storage, through storage.TID, isDamage func(error) bool) (before, tid storage.TID, err error) {
+	theirs := NewCursor(ctx, source.Iterate(ctx, 0, through), nil)
+	defer theirs.Close()
+	strict := heal.WithMode(ctx, heal.Strict)
+	open := func(from storage.TID) *Cursor { return NewCursor(strict, target.Iterate(strict, from, through), nil) }
+	ours := open(0)
+	defer func() { ours.Close() }()
+	var own Summary
+	for {
+		other, more, err := theirs.Next()
+		if !more {
+			return before, 0, err
+		}
+		for more && own.TID < other.TID {
+			own, more, err = ours.Next()
+		}
+		switch {
+		case err != nil && !isDamage(err):
+			return before, 0, err
+		case err != nil:
+			ours.Close()
+			ours, own = open(other.TID+1), Summary{}
+		case own.TID == other.TID && own.mayBeBetter(other):
+			return before, own.TID, nil
+		}
+		before = other.TID
+	}
+}
+
+// mayBeBetter reports whether s is not known to be damaged, and has something that other lacks or has differently.
+func (s Summary) mayBeBetter(other Summary) bool {
+	for oid := range s.Blobs {
+		if slices.Contains(other.lostBlobs, oid) || slices.Contains(other.encoded, oid) {
+			return true
+		}
+	}
+	if s.Damaged {
+		return false
+	}
+	for oid := range s.Records {
+		if _, has := other.Records[oid]; has && !s.sameRecord(other, oid) || !has && !other.packed {
+			return true
+		}
+	}
+	return other.Damaged || s.Meta != other.Meta
+}
