@@ -17,6 +17,9 @@ import (
 // noticeTimeout outlasts the time that a server needs to notice the loss of a mirror's files.
 const noticeTimeout = 10 * time.Second
 
+// surveyInterval is the time between surveys that wait for that. Each also reads the archives.
+const surveyInterval = 500 * time.Millisecond
+
 // shared returns what the report of a failed mirror says about the parts of the commits of m, or nil if m has
 // committed since. Without that, cutting m would also cut every mirror whose last commits are not yet archived.
 func (p *Plan) shared(m *Mirror) points.Point {
@@ -52,11 +55,14 @@ func (p *Plan) isServing() bool {
 
 // awaitNotice gives a running server the time to notice a lost mirror, and to note where its log has ended.
 func (p *Plan) awaitNotice(ctx context.Context) error {
+	if p.Config.Cluster != nil {
+		return p.awaitLeadersNotice(ctx)
+	}
 	unnoticed := func(m *Mirror) bool {
 		return !p.ignores(m) && !m.wouldReopen() && decision.Dir(m.here.StateDir).Halt() == nil
 	}
 	isUnknown := func(m *Mirror) bool { return !p.ignores(m) && !m.wouldReopen() && m.record.Halt == nil }
-	if p.Config.Cluster != nil || !p.Running || len(p.Mirrors) < 2 || !slices.ContainsFunc(p.Mirrors, isUnknown) {
+	if !p.Running || len(p.Mirrors) < 2 || !slices.ContainsFunc(p.Mirrors, isUnknown) {
 		return nil
 	}
 	for start := time.Now(); time.Since(start) < noticeTimeout && slices.ContainsFunc(p.Mirrors, unnoticed); {
@@ -64,6 +70,32 @@ func (p *Plan) awaitNotice(ctx context.Context) error {
 			return err
 		}
 	}
+	return p.surveyAgain(ctx)
+}
+
+// awaitLeadersNotice waits while a leader has not reported a mirror that has no data left. The cluster would
+// pass for healthy.
+func (p *Plan) awaitLeadersNotice(ctx context.Context) error {
+	isUnaware := func(leader *peer) bool {
+		return slices.ContainsFunc(p.Mirrors, func(surveyed *Mirror) bool {
+			m := *surveyed
+			m.record = leader.Records[m.Name]
+			isReported := m.hasFailed() || len(p.Mirrors) == 1 && !leader.Commits // a single mirror has no halt
+			return len(m.record.InSync) > 0 && !m.has(m.isCurrent) && !isReported
+		})
+	}
+	for start := time.Now(); time.Since(start) < noticeTimeout && slices.ContainsFunc(p.peers, isUnaware); {
+		if err := backoff.Sleep(ctx, surveyInterval); err != nil {
+			return err
+		}
+		if err := p.surveyAgain(ctx); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (p *Plan) surveyAgain(ctx context.Context) error {
 	p.Close()
 	p.Mirrors = nil
 	return p.survey(ctx)
