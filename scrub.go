@@ -127,7 +127,7 @@ type scrubber struct {
 	saved time.Time
 	seen  bool // the current in-sync set has been compared; wait for a backend to join
 
-	earlyEnded time.Time // of the last run that was brought forward and could compare backends
+	earlyEnded time.Time // of the last run that was brought forward, unless all other backends were absent
 	adoptions  int       // runs that were started for data without sums
 }
 
@@ -289,7 +289,7 @@ func (s *scrubber) run() error {
 // noteCompleted limits the unscheduled runs that can follow a completed one.
 func (s *scrubber) noteCompleted(report VerifyReport) {
 	s.m.scrubbing.hurried.Store(false) // the run has reported those faults itself
-	if s.state.Early && len(report.Backends) > 1 {
+	if s.state.Early && (len(report.Backends) > 1 || len(report.LeftOut) == 0) {
 		s.earlyEnded = time.Now()
 	}
 }

@@ -32,7 +32,7 @@ type Mirror struct {
 	// SpareAfter sets [raidstorage.Config.SpareAfter]. Zero selects the default.
 	SpareAfter time.Duration
 	CatchUp    raidstorage.CatchUp
-	Scrub      raidstorage.Scrub
+	Scrub      raidstorage.Scrub // Load defaults its Interval to 30 days
 	Timeouts   raidstorage.Timeouts
 	// CompareBytesPerSecond sets [raidstorage.Config.CompareBytesPerSecond].
 	CompareBytesPerSecond int64

@@ -36,3 +36,10 @@ var ErrHangs = errProgramBlocked
 func WatchHostWith(ctx context.Context, read func() HostState, call func(context.Context, News) error) {
 	watchHost(ctx, slog.New(slog.DiscardHandler), read, func(ctx context.Context, _ string, n News) error { return call(ctx, n) })
 }
+
+// RepairAlert is like Verified, for the repairs of a backend.
+func RepairAlert(st raidstorage.Status, name string) (value, text string) {
+	_, states := subjects(st, (*Monitor)(nil).Room)
+	v := states[subject{subjectRepair, name}]
+	return v.value, v.alert.String()
+}

@@ -118,6 +118,13 @@ groups:
           summary: "the backends of mirror {{ $labels.mirror }} differ"
           description: "A scrub (background verification) found differences. On {{ $labels.instance }}, run: zeoraid details"
 
+      - alert: ZeoraidChecksumErrors
+        expr: increase(zeoraid_backend_checksum_errors_total[1h]) > 0 or (zeoraid_backend_checksum_errors_total > 0 unless zeoraid_backend_checksum_errors_total offset 1h)
+        labels: {severity: warning}
+        annotations:
+          summary: "backend {{ $labels.backend }} of mirror {{ $labels.mirror }} has checksum errors"
+          description: "Its disk has returned damaged data or read errors. On {{ $labels.instance }}, run: zeoraid details"
+
       - alert: ZeoraidCommitLockHeld
         expr: zeoraid_zeo_lock_time_seconds > 60
         for: 1m

@@ -159,6 +159,22 @@ tests:
               description: "A scrub (background verification) found differences. On db1, run: zeoraid details"
       - {alertname: ZeoraidMembersDiffer, eval_time: 80m}
 
+  - name: a disk that returns damaged data
+    interval: 1m
+    input_series:
+      - series: 'zeoraid_backend_checksum_errors_total{instance="db1", mirror="main", backend="first"}'
+        values: '0x10 2x100'
+    alert_rule_test:
+      - {alertname: ZeoraidChecksumErrors, eval_time: 10m}
+      - alertname: ZeoraidChecksumErrors
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: db1, mirror: main, backend: first}
+            exp_annotations:
+              summary: backend first of mirror main has checksum errors
+              description: "Its disk has returned damaged data or read errors. On db1, run: zeoraid details"
+      - {alertname: ZeoraidChecksumErrors, eval_time: 80m}
+
   - name: a client that holds the commit lock
     interval: 1m
     input_series:

@@ -12,6 +12,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/mirror/inventory"
+	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
@@ -31,11 +32,12 @@ const (
 	callDiscard    storagetest.Call = "discardblob"
 	callReserve    storagetest.Call = "reserve"
 	callStartLoad  storagetest.Call = "startload"
+	callAdopt      storagetest.Call = "adopt"
 )
 
 func extraCalls() []storagetest.Call {
 	return []storagetest.Call{callOpen, callRecord, callRecordBlob, callReadBlob, callCloseBlob, callBlobStamp, callProve, callInventory,
-		callDigest, callDiscard, callReserve, callStartLoad}
+		callDigest, callDiscard, callReserve, callStartLoad, callAdopt}
 }
 
 // disk is the data of one backend, and its fault. Both outlast a reopening.
@@ -349,4 +351,12 @@ func (c *connection) StartLoad(oid storage.OID, before storage.TID, to storage.L
 		to.Loaded(c.Unwrap().LoadBefore(context.Background(), oid, before))
 	}()
 	return nil, true
+}
+
+func (c *connection) Coverage(context.Context) (txlink.Coverage, error) {
+	return txlink.Coverage{}, nil
+}
+
+func (c *connection) Adopt(ctx context.Context, _ txlink.Adoption) (txlink.Adopted, error) {
+	return txlink.Adopted{Done: true}, c.d.pass(ctx, callAdopt)
 }

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/zeoraid/raidstorage"
@@ -140,6 +141,12 @@ func askSources(ctx context.Context, peers heal.Peers) string {
 	return strings.Join(answers, " ")
 }
 
+// letPass advances the simulated time.
+func letPass(d time.Duration) {
+	time.Sleep(d)
+	synctest.Wait()
+}
+
 func warnsOfDamage(m *raidstorage.Mirror) bool {
 	return slices.ContainsFunc(m.Status().Warnings, func(w raidstorage.Warning) bool { return w.Kind == raidstorage.WarningDamage })
 }
@@ -213,7 +220,7 @@ func TestOneIncidentIsCountedAndBringsTheScrubForwardOnce(t *testing.T) {
 		w.MustCommit(m, 1, "data")
 		for block := range 1000 {
 			disks[0].report(block, heal.Repaired)
-			time.Sleep(time.Second)
+			letPass(time.Second)
 		}
 		st := m.Status()
 		b := st.Backends[0]
@@ -233,7 +240,7 @@ func TestDiskThatKeepsFailingStaysOutUntilItIsNeededOrRecovered(t *testing.T) {
 		for range 10 {
 			disks[0].report(0, heal.Repaired)
 		}
-		time.Sleep(10 * time.Minute)
+		letPass(10 * time.Minute)
 		w.WantInSync("b2")
 		_, reason := mirrorfixture.State(m, "b1")
 		wantSame(t, reason, strings.Contains(reason, "replace the disk"), true)
@@ -244,7 +251,7 @@ func TestDiskThatKeepsFailingStaysOutUntilItIsNeededOrRecovered(t *testing.T) {
 		w.WaitState(m, "b1", raidstorage.StateFailed)
 
 		wantSame(t, "recover", m.Recover(t.Context(), "b1"), nil)
-		time.Sleep(time.Minute)
+		letPass(time.Minute)
 		wantSame(t, "condition", m.Status().Condition, raidstorage.Optimal)
 	})
 }
@@ -257,10 +264,10 @@ func TestUnrepairableBackendIsCopiedAgain(t *testing.T) {
 				w.Config.Backends[1].Role = role
 				m := w.Start()
 				w.Fill(m, 20)
-				time.Sleep(time.Minute)
+				letPass(time.Minute)
 				disks[1].onReads(func(context.Context) error { return &raidstorage.CorruptError{} })
 				disks[1].report(0, heal.Unrepairable)
-				time.Sleep(10 * time.Minute)
+				letPass(10 * time.Minute)
 				wantSame(t, "resyncs", disks[1].get().resyncs, 1)
 				wantSame(t, "reason", m.Status().Backends[1].Reason, "")
 				wantSame(t, "warnings", len(m.Status().Warnings), 0)
@@ -279,7 +286,7 @@ func TestUnrepairableBackendKeepsTheOnlyIntactCopy(t *testing.T) {
 		w.Fill(m, 20)
 		disks[0].set(func(s *checkedState) { s.rotten = tid })
 		disks[1].report(0, heal.Unrepairable)
-		time.Sleep(10 * time.Minute)
+		letPass(10 * time.Minute)
 		wantSame(t, "resyncs", disks[1].get().resyncs, 0)
 		wantSame(t, "needs a rollback", m.Status().Backends[1].NeedsRollback, true)
 		wantSame(t, "rollback", m.RecoverWith(t.Context(), "b2", raidstorage.RecoverOptions{Rollback: true}), nil)
@@ -334,10 +341,10 @@ func TestDataWithoutSumsGetsOneScrubWhenItCanBeCompared(t *testing.T) {
 		w.MustCommit(m, 1, "data")
 		wantSame(t, "disable", m.Disable(t.Context(), "b2", "test"), nil)
 		disks[0].set(func(s *checkedState) { s.uncompared = true })
-		time.Sleep(10 * time.Minute)
+		letPass(10 * time.Minute)
 		wantSame(t, "adoptions with one backend", len(disks[0].get().adoptions), 0)
 		wantSame(t, "recover", m.Recover(t.Context(), "b2"), nil)
-		time.Sleep(10 * time.Minute)
+		letPass(10 * time.Minute)
 		wantSame(t, "adoptions", len(disks[0].get().adoptions), 1)
 	})
 }
@@ -348,7 +355,7 @@ func TestRestartDoesNotPostponeTheScrub(t *testing.T) {
 		w.Config.Membership, w.Config.StateDir, w.Config.Scrub.Interval = nil, t.TempDir(), 15*time.Minute
 		for i, want := range []int64{0, 1, 1} { // the first run is due, and then one that a fault has brought forward
 			m := w.Start()
-			time.Sleep(8 * time.Minute)
+			letPass(8 * time.Minute)
 			wantSame(t, fmt.Sprint("runs of process ", i), m.Status().Scrub.Runs, want)
 			if i == 1 {
 				disks[0].report(0, heal.Repaired)
