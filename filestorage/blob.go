@@ -7,6 +7,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -22,7 +23,7 @@ var (
 func (s *Storage) openBlobs(ctx context.Context, dir string, hasHistory bool) (err error) {
 	s.blobs, err = blobstore.Open(ctx, dir, blobstore.Options{
 		DataFile: s.path, ReadOnly: s.readOnly, Sync: s.sync, HasHistory: hasHistory,
-		Log: s.log, ReadTimeout: diskguard.TimeoutOf(ctx), IOError: s.ioError, Fail: s.queue.Fail,
+		Peers: heal.Of(ctx), Log: s.log, ReadTimeout: diskguard.TimeoutOf(ctx), IOError: s.ioError, Fail: s.queue.Fail,
 	})
 	return err
 }
@@ -30,7 +31,7 @@ func (s *Storage) openBlobs(ctx context.Context, dir string, hasHistory bool) (e
 // OpenBlob opens the blob of a revision for reading. It implements [storage.BlobLoader].
 // The returned reader stays valid after the storage is closed or packed.
 func (s *Storage) OpenBlob(ctx context.Context, oid storage.OID, serial storage.TID) (io.ReadCloser, error) {
-	if _, err := s.BlobPath(ctx, oid, serial); err != nil {
+	if err := s.findBlob(ctx, oid, serial); err != nil {
 		return nil, err
 	}
 	return s.blobs.Open(ctx, oid, serial, false)
@@ -51,16 +52,36 @@ func (s *Storage) BlobFolder(oid storage.OID) (string, error) {
 // wrote. The caller must not modify the file, and a pack may remove it. BlobPath returns a
 // [*storage.NotFoundError] if there is no such blob. It corresponds to ZODB's loadBlob.
 func (s *Storage) BlobPath(ctx context.Context, oid storage.OID, serial storage.TID) (string, error) {
-	if err := s.enterContext(ctx); err != nil {
+	err := s.findBlob(ctx, oid, serial)
+	if err == nil {
+		err = s.blobs.Verify(ctx, oid, serial)
+	}
+	if err != nil {
 		return "", err
+	}
+	return s.blobs.Path(oid, serial), nil
+}
+
+// adoptBlob records the checksums of a blob that exists and has none, and returns the bytes that it has read.
+func (s *Storage) adoptBlob(ctx context.Context, oid storage.OID, tid storage.TID) (int64, error) {
+	if s.blobs == nil {
+		return 0, nil
+	}
+	return s.blobs.Adopt(ctx, oid, tid)
+}
+
+// findBlob returns an error unless the revision is committed and has a blob file.
+func (s *Storage) findBlob(ctx context.Context, oid storage.OID, serial storage.TID) error {
+	if err := s.enterContext(ctx); err != nil {
+		return err
 	}
 	defer s.calls.Done()
 	if s.blobs == nil {
-		return "", &storage.UnsupportedError{Storage: s.path, Capability: "BlobLoader"}
+		return &storage.UnsupportedError{Storage: s.path, Capability: "BlobLoader"}
 	}
 	// Check the file first, which is cheaper than finding the revision.
 	if err := s.blobs.Find(ctx, oid, serial); err != nil {
-		return "", err
+		return err
 	}
 	found, err := s.hasRevision(ctx, oid, serial)
 	if err == nil && !found {
@@ -74,7 +95,7 @@ func (s *Storage) BlobPath(ctx context.Context, oid storage.OID, serial storage.
 	if err == nil && !found {
 		err = &storage.NotFoundError{OID: oid, Serial: serial}
 	}
-	return s.blobs.Path(oid, serial), err
+	return err
 }
 
 // hasRecord reports whether transaction serial is in the log and has a record of oid. A pack keeps

@@ -33,6 +33,9 @@ func (p *packer) removeBlobs() error {
 	if err != nil {
 		return s.ioError("pack: list blobs", err)
 	}
+	if err := s.blobs.PruneSums(names, p.interrupted); err != nil {
+		return err
+	}
 	if _, err := p.sweep(names, switched, !s.packs.dropOld); err != nil || !switched {
 		return err
 	}

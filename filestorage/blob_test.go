@@ -107,11 +107,11 @@ func wantNoBlob(t testing.TB, s *filestorage.Storage, oid storage.OID, tid stora
 	wantErr[*storage.NotFoundError](t, err)
 }
 
-// filesIn returns the relative paths of the files under dir, except for .raidstorage-id.
+// filesIn returns the relative paths of the files under dir, except for .raidstorage-id and the checksums.
 func filesIn(t testing.TB, dir string) (names []string) {
 	t.Helper()
 	err := filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
-		if err == nil && !d.IsDir() && d.Name() != ".raidstorage-id" {
+		if err == nil && !d.IsDir() && d.Name() != ".raidstorage-id" && d.Name() != ".raidstorage-sums" {
 			name, _ := filepath.Rel(dir, path)
 			names = append(names, name)
 		}

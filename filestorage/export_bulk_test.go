@@ -1,6 +1,11 @@
 package filestorage
 
-import "os"
+import (
+	"context"
+	"os"
+
+	"github.com/zeoraid/raidstorage/storage"
+)
 
 // SetBulkSync makes the storage stage deferred blobs in bulk, on any file system, once there are more
 // than after of them. syncFS syncs the file system. The storage must not be in use.
@@ -20,3 +25,8 @@ func SetBlobSync(s *Storage, sync func(*os.File) error) { s.blobs.Hooks().SetSyn
 
 // CopyBlob copies a blob file, as on a file system without hard links.
 func CopyBlob(s *Storage, from, to string) error { return s.blobs.Hooks().Copy(from, to) }
+
+// AdoptBlob records the checksums of a blob that has none.
+func AdoptBlob(ctx context.Context, s *Storage, oid storage.OID, tid storage.TID) (int64, error) {
+	return s.adoptBlob(ctx, oid, tid)
+}

@@ -180,6 +180,7 @@ func starters() []string {
 		"zeoserver/publish.go scheduleFlushLocked",                          // Server.Close waits
 		"filestorage/internal/blobstore/bulk.go acquire",                    // Close waits
 		"filestorage/internal/blobstore/deferred.go syncDeferred",           // waits itself
+		"filestorage/internal/blobstore/sums.go sumAndSync",                 // waits itself
 		"filestorage/blob_pack.go startSweep",                               // Storage.Close waits
 		"filestorage/internal/blobstore/stage.go copyToTemp",                // Storage.Close waits
 		"filestorage/internal/indexsaver/saver.go update",                   // Storage.Close waits

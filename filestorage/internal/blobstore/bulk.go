@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
-	"github.com/zeoraid/raidstorage/storage"
 )
 
 // Bulk blobs.
@@ -62,9 +61,12 @@ type bulkSync struct {
 
 // bulkBlob is a staged blob that has not been fsynced. It is a user of the bulkSync.
 type bulkBlob struct {
-	oid         storage.OID
-	temp, final string // final is set by the vote
-	bytes       int64
+	temp  string
+	bytes int64
+	// The vote sets these.
+	name  Name
+	final string
+	sums  *sums
 }
 
 // acquire adds a user if the next deferred blob is to be staged in bulk, and then returns the blob
@@ -179,14 +181,14 @@ func (s *Store) beginBulk(deferred bool) fs.FileInfo {
 }
 
 // endBulk returns f as a bulk blob. It returns nil if f is nil, or not on the file system of dir.
-func (s *Store) endBulk(dir fs.FileInfo, oid storage.OID, f *os.File) *bulkBlob {
+func (s *Store) endBulk(dir fs.FileInfo, f *os.File) *bulkBlob {
 	if dir == nil || s.enter() != nil {
 		return nil
 	}
 	defer s.calls.Done()
 	if f != nil {
 		if info, err := f.Stat(); err == nil && osfile.SameDevice(dir, info) {
-			blob := &bulkBlob{oid: oid, temp: f.Name(), bytes: info.Size() + blobOverhead}
+			blob := &bulkBlob{temp: f.Name(), bytes: info.Size() + blobOverhead}
 			s.dir.bulk.unsynced.Add(blob.bytes)
 			return blob
 		}
@@ -241,11 +243,12 @@ func (d *directory) nameBlobs(blobs []*bulkBlob) error {
 		move := func() error { return d.move(b.temp, b.final) }
 		err := move()
 		if isMissing(err) { // a pack has removed the empty directory
-			err = d.place(b.oid, true, move)
+			err = d.place(b.name.OID, true, move)
 		}
 		if err != nil {
 			return err
 		}
+		d.table.report(d.table.put(b.name, b.sums))
 	}
 	d.deferred.mu.Lock()
 	defer d.deferred.mu.Unlock()

@@ -25,6 +25,7 @@ import (
 //
 //	.layout                              the word "bushy" or "lawn", without a newline
 //	.raidstorage-id                      unique id of the directory; Python does not write it
+//	.raidstorage-sums                    checksums of the blobs (table.go); nor does Python write this
 //	tmp/                                 files that are not part of a transaction yet
 //	0x00/0x00/.../0x00/0x2a/0x03f1.blob  bushy: one level for each byte of the oid
 //	0x2a/0x03f1.blob                     lawn: one directory for each oid
@@ -71,7 +72,7 @@ type directory struct {
 	bulk          bulkSync
 	// syncSlots has an element for each staged blob that is being fsynced in the background.
 	syncSlots chan struct{}
-	buffers   sync.Pool // of *[bufferSize]byte, for copyBlob
+	table     *table // nil unless it belongs to a writable Store
 	// syncFile fsyncs a file or directory. Tests replace it.
 	syncFile func(*os.File) error
 }

@@ -35,13 +35,21 @@
 // the file the last copy of its blob. In the last two cases, symbolic links that depend on the file become
 // regular files first.
 //
-// A file is replaced only by [Repair.Place], which keeps the damaged one, and by a vote that finds an orphan
-// under the name of its blob. [Open] may move files to the other layout. Temporary files of this package are
-// deleted by their transaction, at Open and at Close; Python's are left alone.
+// A file is replaced only by [Repair.Place], which keeps the damaged one, by a read that restores its recorded
+// contents, and by a vote that finds an orphan under the name of its blob. [Open] may move files to the other
+// layout. Temporary files of this package are deleted by their transaction, at Open and at Close; Python's
+// are left alone.
+//
+// # Checksums
+//
+// Staging computes a blob's size and a CRC-32C for each MiB, which are recorded when the file gets its name
+// (table.go). [Store.Adopt] adds those of other blobs. With [Options.Peers], [Store.Open] checks the size, and
+// then each chunk before it leaves (checked.go). A mismatch or a bad sector starts a repair (heal.go).
 //
 // # Locks
 //
 // A Store is safe for concurrent use, except that methods which mention the commit lock must not run
-// concurrently with each other. Its own locks come after that lock, in the order deferredDirs.syncing,
-// then directory.mkdirLock or bulkSync.mu. The others are never held across I/O or while taking a lock.
+// concurrently with each other. Its own locks come after that lock, in the order Store.healing,
+// Store.replacing, deferredDirs.syncing, and then one of directory.mkdirLock, bulkSync.mu and table.mu. The
+// others are never held across I/O or while taking a lock.
 package blobstore

@@ -16,7 +16,7 @@ import (
 // the commit lock.
 func (s *Store) Install(ctx context.Context, blob *Staged, name Name, deferred bool) (placed bool, err error) {
 	if blob.bulk != nil {
-		blob.bulk.final = s.dir.file(name.OID, name.TID)
+		blob.bulk.name, blob.bulk.sums, blob.bulk.final = name, blob.sums, s.dir.file(name.OID, name.TID)
 		s.orphans.add(name.OID)
 		return false, nil
 	}
@@ -25,17 +25,19 @@ func (s *Store) Install(ctx context.Context, blob *Staged, name Name, deferred b
 			return false, err
 		}
 	}
-	blob.installed, err = s.install(ctx, name, deferred, func(final string) error { return s.dir.move(blob.temp, final) })
+	blob.installed, err = s.install(ctx, name, blob.sums, deferred, func(final string) error { return s.dir.move(blob.temp, final) })
 	return blob.installed, err
 }
 
 // InstallEarlier is Install for an undo, which reuses the blob of an earlier revision of the object.
 func (s *Store) InstallEarlier(ctx context.Context, earlier storage.TID, name Name, deferred bool) (placed bool, err error) {
+	// A backup has the blob only under its earlier name. If the repair fails, the inherited sums still show the damage.
+	_ = s.Verify(ctx, name.OID, earlier)
 	from := s.dir.file(name.OID, earlier)
-	return s.install(ctx, name, deferred, func(final string) error { return s.dir.link(from, final) })
+	return s.install(ctx, name, s.dir.table.get(Name{name.OID, earlier}), deferred, func(final string) error { return s.dir.link(from, final) })
 }
 
-func (s *Store) install(ctx context.Context, name Name, deferred bool, put func(final string) error) (placed bool, _ error) {
+func (s *Store) install(ctx context.Context, name Name, sum *sums, deferred bool, put func(final string) error) (placed bool, _ error) {
 	d, final := s.dir, s.dir.file(name.OID, name.TID)
 	s.orphans.add(name.OID)
 	if err := d.place(name.OID, deferred, func() error { err := put(final); placed = err == nil; return err }); err != nil {
@@ -54,5 +56,6 @@ func (s *Store) install(ctx context.Context, name Name, deferred bool, put func(
 		}
 		return true, err
 	}
+	d.table.report(d.table.put(name, sum))
 	return true, nil
 }

@@ -35,12 +35,12 @@ func (s *Store) findBlobFile(ctx context.Context, path string) error {
 // Open opens the blob of a revision. ofLog is set for the reader of a log, which opens many. The result
 // stays valid after Close.
 func (s *Store) Open(ctx context.Context, oid storage.OID, serial storage.TID, ofLog bool) (io.ReadCloser, error) {
-	path, timeout := s.dir.file(oid, serial), s.opts.ReadTimeout()
+	if s.checks(ctx) {
+		return s.openChecked(ctx, Name{oid, serial}, ofLog)
+	}
+	timeout := s.opts.ReadTimeout()
 	f, err := onDisk(ctx, s, func() (io.ReadCloser, error) {
-		if err := s.dir.awaitName(path); err != nil {
-			return nil, err
-		}
-		f, err := os.Open(path)
+		f, err := s.dir.open(Name{oid, serial})
 		if err != nil || timeout <= 0 || !ofLog {
 			return f, err
 		}
@@ -53,6 +53,14 @@ func (s *Store) Open(ctx context.Context, oid storage.OID, serial storage.TID, o
 		return s.disk.Reader(context.Background(), timeout, f), nil // the reader outlives ctx
 	}
 	return f, nil
+}
+
+func (d *directory) open(name Name) (*os.File, error) {
+	path := d.file(name.OID, name.TID)
+	if err := d.awaitName(path); err != nil {
+		return nil, err
+	}
+	return os.Open(path)
 }
 
 func (s *Store) blobError(err error, oid storage.OID, serial storage.TID) error {

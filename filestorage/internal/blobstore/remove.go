@@ -18,6 +18,7 @@ import (
 // caller holds the commit lock. s may be nil if there are no names.
 func (s *Store) RemoveAborted(names []Name) {
 	for _, name := range names {
+		s.dir.table.free(name)
 		if err := ignoreMissing(os.Remove(s.dir.file(name.OID, name.TID))); err != nil {
 			s.opts.Log.Warn("failed to remove the blob of an aborted transaction", "backend", s.opts.DataFile, "oid", name.OID, "tid", name.TID, "err", err)
 		}
@@ -43,6 +44,7 @@ func (s *Store) RemoveOrphan(name Name, mayBeBlob func() (bool, error)) error {
 	if lost, err := mayBeBlob(); lost || err != nil {
 		return err
 	}
+	s.dir.table.free(name)
 	err := os.Remove(path)
 	if err == nil {
 		err = s.dir.syncDir(filepath.Dir(path))
@@ -64,10 +66,22 @@ func (s *Store) RemoveTruncated(names []Name) {
 		return
 	}
 	for _, name := range names {
-		if err := s.dir.discard(name, false, false); err != nil {
+		if err := s.discard(name, false, false); err != nil {
 			s.opts.Log.Warn("failed to remove the blob of a truncated transaction", "backend", s.opts.DataFile, "oid", name.OID, "tid", name.TID, "err", err)
 		}
 	}
+	s.dir.table.report(s.dir.table.sync()) // a resync may store other contents under these names
+}
+
+// discard is directory.discard that excludes repairs, and frees the sums of a removed blob.
+func (s *Store) discard(name Name, needed, keep bool) error {
+	s.replacing.Lock()
+	defer s.replacing.Unlock()
+	err := s.dir.discard(name, needed, keep)
+	if err == nil && !needed {
+		s.dir.table.free(name)
+	}
+	return err
 }
 
 // Sweep is the removal of blobs at the end of a pack. Only one may be in use at a time.
@@ -101,7 +115,7 @@ func (w *Sweep) Keeps() bool { return w.keep }
 // transaction. The caller holds the commit lock. Under it, the caller has found the storage writable, and has
 // determined needed from the log and the queued transactions.
 func (w *Sweep) Remove(name Name, needed bool) error {
-	if err := w.s.dir.discard(name, needed, w.keep); err != nil {
+	if err := w.s.discard(name, needed, w.keep); err != nil {
 		return w.s.opts.IOError("pack: remove blob", err)
 	}
 	return nil

@@ -81,6 +81,7 @@ type Repair struct {
 	oid   storage.OID
 	tid   storage.TID
 	temp  string
+	sums  sums
 	stamp string // stamp of temp when it was verified
 }
 
@@ -91,7 +92,7 @@ func (s *Store) StageRepair(ctx context.Context, oid storage.OID, tid storage.TI
 		return nil, err
 	}
 	m := &Repair{s: s, oid: oid, tid: tid, temp: f.Name()}
-	if err = s.copyBlob(ctx, oid, f, blob); err == nil {
+	if err = s.copyBlob(ctx, oid, f, blob, &m.sums); err == nil {
 		err = s.syncBlob(oid, f)
 	}
 	if err = errors.Join(err, f.Close()); err == nil {
@@ -130,6 +131,8 @@ func (m *Repair) check(ctx context.Context, good storage.BlobSum) error {
 // commit lock, excludes packs, and has found the revision in the log.
 func (m *Repair) Place(ctx context.Context, damaged string) (kept string, err error) {
 	s, d := m.s, m.s.dir
+	s.replacing.Lock()
+	defer s.replacing.Unlock()
 	final := d.file(m.oid, m.tid)
 	for path, want := range map[string]string{final: damaged, m.temp: m.stamp} {
 		switch now, err := d.stamp(path); {
@@ -147,6 +150,10 @@ func (m *Repair) Place(ctx context.Context, damaged string) (kept string, err er
 			return "", s.opts.IOError("repair blob: back up the damaged file", err)
 		}
 	}
+	name := Name{m.oid, m.tid}
+	if !m.sums.equal(d.table.get(name)) { // first, or after a crash a read could undo the repair
+		d.table.report(d.table.put(name, nil))
+	}
 	s.orphans.add(m.oid)
 	err = d.place(m.oid, false, func() error { return d.move(m.temp, final) })
 	s.repairs.Add(1)
@@ -158,6 +165,7 @@ func (m *Repair) Place(ctx context.Context, damaged string) (kept string, err er
 		s.opts.Fail("blob repair failed", err)
 		return kept, err
 	}
+	d.table.report(d.table.put(name, &m.sums))
 	s.opts.Log.Warn("repaired a damaged blob", "backend", s.opts.DataFile, "oid", m.oid, "tid", m.tid, "kept", kept)
 	return kept, nil
 }

@@ -16,16 +16,19 @@ import (
 // fillBlob gives the empty temporary file f the contents of blob. The file of another blob directory
 // is shared if possible: by a reflink, or else by a hard link. In that case fillBlob removes f and
 // returns the link, whose owner and mode must not be changed.
-func (s *Store) fillBlob(ctx context.Context, oid storage.OID, f *os.File, blob io.Reader) (link *os.File, _ error) {
+func (s *Store) fillBlob(ctx context.Context, oid storage.OID, f *os.File, blob io.Reader) (link *os.File, sum *sums, err error) {
 	if existing, ok := blob.(*blobdir.Existing); ok {
 		if !existing.Own && osfile.Reflink(f, existing.File) == nil { // only a link shows that the space is shared
-			return nil, nil
+			sum, err = s.sumFile(ctx, existing.File)
+			return nil, sum, err
 		}
 		if link = s.linkExisting(oid, f, existing); link != nil {
-			return link, errors.Join(f.Close(), os.Remove(f.Name()))
+			sum, err = s.sumFile(ctx, link)
+			return link, sum, errors.Join(err, f.Close(), os.Remove(f.Name()))
 		}
 	}
-	return nil, s.copyBlob(ctx, oid, f, blob)
+	sum = new(sums)
+	return nil, sum, s.copyBlob(ctx, oid, f, blob, sum)
 }
 
 // linkExisting returns a hard link to existing beside the temporary file f, or nil if that is unsafe

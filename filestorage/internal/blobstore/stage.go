@@ -21,7 +21,8 @@ type Staged struct {
 	synced    <-chan error // the result of a background fsync, if there is one
 	bulk      *bulkBlob    // set if a round syncs and renames the file
 	temp      string       // path of the file
-	installed bool         // whether the file has its final name, or a round will rename it
+	sums      *sums
+	installed bool // whether the file has its final name, or a round will rename it
 }
 
 // Upload describes a blob that is to be staged.
@@ -42,11 +43,11 @@ func (s *Store) Stage(ctx context.Context, u Upload, blob io.Reader, accept func
 		blob, release = s.preferSaved(ctx, u.OID, u.Restored, blob)
 		defer release()
 	}
-	var staged *Staged
-	if path, linked := s.linkPrestaged(blob); linked {
-		staged = &Staged{temp: path}
-	} else if staged, err = s.copyToTemp(ctx, u, blob); err != nil {
-		return err
+	staged, linked := s.linkPrestaged(blob)
+	if !linked {
+		if staged, err = s.copyToTemp(ctx, u, blob); err != nil {
+			return err
+		}
 	}
 	if err := accept(staged); err != nil {
 		s.releaseBulk(staged)
@@ -61,14 +62,14 @@ func (s *Store) copyToTemp(ctx context.Context, u Upload, blob io.Reader) (*Stag
 	oid, bulkDir := u.OID, s.beginBulk(u.Deferred)
 	f, err := s.createBlob(ctx, oid, u.Deferred)
 	if err != nil {
-		s.endBulk(bulkDir, oid, nil)
+		s.endBulk(bulkDir, nil)
 		return nil, err
 	}
-	link, err := s.fillBlob(ctx, oid, f, blob)
+	link, sum, err := s.fillBlob(ctx, oid, f, blob)
 	if link != nil {
 		f = link
 	}
-	staged := &Staged{temp: f.Name(), bulk: s.endBulk(bulkDir, oid, f)}
+	staged := &Staged{temp: f.Name(), sums: sum, bulk: s.endBulk(bulkDir, f)}
 	complete := func(err error) error {
 		if err == nil && link == nil {
 			err = s.protectBlob(oid, f)
@@ -119,20 +120,18 @@ const bufferSize = 64 << 10
 // maxEmptyReads bounds the consecutive reads that may return neither data nor an error.
 const maxEmptyReads = 100
 
-// copyBlob copies blob to f. Wait does not wait for the reader, which belongs to the
+// copyBlob copies blob to f, and adds it to sum. Wait does not wait for the reader, which belongs to the
 // caller and may block.
-func (s *Store) copyBlob(ctx context.Context, oid storage.OID, f *os.File, blob io.Reader) error {
-	buf, ok := s.dir.buffers.Get().(*[bufferSize]byte)
-	if !ok {
-		buf = new([bufferSize]byte)
-	}
-	defer s.dir.buffers.Put(buf)
+func (s *Store) copyBlob(ctx context.Context, oid storage.OID, f *os.File, blob io.Reader, sum *sums) error {
+	buf := s.buffers.get(bufferSize)
+	defer s.buffers.put(buf)
 	for empty := 0; ; {
 		if err := ctx.Err(); err != nil {
 			return err
 		}
-		n, readErr := blob.Read(buf[:])
-		if err := s.writeBlob(f, buf[:n]); err != nil {
+		n, readErr := blob.Read(*buf)
+		sum.add((*buf)[:n])
+		if err := s.writeBlob(f, (*buf)[:n]); err != nil {
 			return err
 		}
 		if empty++; n > 0 {
@@ -242,21 +241,14 @@ func (s *Store) StageFile(ctx context.Context, u Upload, path string, accept fun
 	if err != nil { // probably on another file system
 		return errors.Join(ignoreMissing(os.Remove(temp)), s.copyAndRemove(ctx, u, path, accept))
 	}
-	if err = s.syncMoved(u.OID, temp); err == nil {
-		err = accept(&Staged{temp: temp})
+	sum, err := s.sumAndSync(ctx, u.OID, temp)
+	if err == nil {
+		err = accept(&Staged{temp: temp, sums: sum})
 	}
 	if err != nil {
 		return errors.Join(err, os.Rename(temp, path), os.Chmod(path, info.Mode().Perm()))
 	}
 	return nil
-}
-
-func (s *Store) syncMoved(oid storage.OID, temp string) error {
-	f, err := os.Open(temp)
-	if err != nil {
-		return err
-	}
-	return errors.Join(s.syncBlob(oid, f), f.Close())
 }
 
 func (s *Store) copyAndRemove(ctx context.Context, u Upload, path string, accept func(*Staged) error) error {
@@ -279,18 +271,16 @@ func (s *Store) copyAndRemove(ctx context.Context, u Upload, path string, accept
 type prestagedBlob struct {
 	s    *Store
 	path string
+	sums *sums
 }
 
 // Take durably stages blobs that belong to no transaction yet. Stage recognizes their readers.
 func (s *Store) Take(ctx context.Context, blobs []storage.NewBlob) ([]storage.TakenBlob, error) {
 	all := make([]storage.TakenBlob, len(blobs))
 	for i, b := range blobs {
-		path, err := s.linkFile(b)
+		staged, err := s.linkFile(ctx, b)
 		if err != nil { // for example, on another file system
-			var staged *Staged
-			if staged, err = s.copyToTemp(ctx, Upload{Op: "take blob", OID: b.OID}, b.Reader()); err == nil {
-				path = staged.temp
-			}
+			staged, err = s.copyToTemp(ctx, Upload{Op: "take blob", OID: b.OID}, b.Reader())
 		}
 		if err != nil {
 			for _, taken := range all[:i] {
@@ -298,32 +288,29 @@ func (s *Store) Take(ctx context.Context, blobs []storage.NewBlob) ([]storage.Ta
 			}
 			return nil, err
 		}
-		all[i] = &prestagedBlob{s, path}
+		all[i] = &prestagedBlob{s, staged.temp, staged.sums}
 	}
 	return all, nil
 }
 
 // linkFile hard-links the file of b into the staging directory and fsyncs it.
-func (s *Store) linkFile(b storage.NewBlob) (string, error) {
+func (s *Store) linkFile(ctx context.Context, b storage.NewBlob) (*Staged, error) {
 	if b.Path == "" {
-		return "", fs.ErrNotExist
+		return nil, fs.ErrNotExist
 	}
 	dir, err := s.dir.stagingDir(b.OID, false)
 	if err != nil {
-		return "", err
+		return nil, err
 	}
 	path, err := s.link(b.Path, dir)
 	if err != nil {
-		return "", err
+		return nil, err
 	}
-	f, err := os.Open(path)
-	if err == nil {
-		err = errors.Join(s.syncBlob(b.OID, f), f.Close())
-	}
+	sum, err := s.sumAndSync(ctx, b.OID, path)
 	if err != nil {
-		return "", errors.Join(err, os.Remove(path))
+		return nil, errors.Join(err, os.Remove(path))
 	}
-	return path, nil
+	return &Staged{temp: path, sums: sum}, nil
 }
 
 // link hard-links a file to a temporary name in dir.
@@ -373,13 +360,13 @@ type prestagedReader struct {
 // linkPrestaged hard-links a blob that this storage has prestaged to a temporary name for the
 // transaction. It returns false for other blobs and if linking fails; the caller then copies the
 // blob.
-func (s *Store) linkPrestaged(blob io.Reader) (path string, linked bool) {
+func (s *Store) linkPrestaged(blob io.Reader) (_ *Staged, linked bool) {
 	r, ok := blob.(*prestagedReader)
 	if !ok || r.blob.s != s {
-		return "", false
+		return nil, false
 	}
 	path, err := s.link(r.blob.path, filepath.Dir(r.blob.path))
-	return path, err == nil
+	return &Staged{temp: path, sums: r.blob.sums}, err == nil
 }
 
 // A blob is staged in tmp and renamed into place. Where a symbolic link leads a part of the tree to

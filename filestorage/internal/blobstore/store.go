@@ -17,6 +17,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 	"github.com/zeoraid/raidstorage/internal/format/savedlog"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -32,6 +33,8 @@ type Options struct {
 	Log        *slog.Logger
 	// ReadTimeout returns how long a read waits for the disk, or 0 for no limit.
 	ReadTimeout func() time.Duration
+	// Peers provides the other copies. If it is nil, sums are recorded, but reads are not checked.
+	Peers heal.Peers
 	// IOError adds the storage and the operation to err.
 	IOError func(op string, err error) error
 	// Fail is called when the durability of a name is unknown, so that the storage must refuse further writes.
@@ -40,9 +43,15 @@ type Options struct {
 
 // Store is an open blob directory. A nil Store stands for a storage without blobs where a method says so.
 type Store struct {
-	dir  *directory
-	opts Options
-	disk *diskguard.Guard // for reads
+	dir     *directory
+	opts    Options
+	disk    *diskguard.Guard                           // for reads and their repairs
+	readAt  func(*os.File, []byte, int64) (int, error) // for checked reads; tests replace it
+	buffers buffers
+
+	healing sync.Map // see lockBlob
+	// replacing is held while a committed file is replaced or removed, so that no repair brings one back.
+	replacing sync.Mutex
 
 	orphans *Filter                        // for RemoveOrphan; guarded by the caller's commit lock
 	saved   atomic.Pointer[savedlog.Blobs] // see FindSaved
@@ -60,7 +69,7 @@ func Open(ctx context.Context, path string, opts Options) (*Store, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &Store{dir: d, opts: opts, disk: diskguard.New(path), orphans: newFilter(d)}
+	s := &Store{dir: d, opts: opts, disk: diskguard.New(path), readAt: (*os.File).ReadAt, orphans: newFilter(d)}
 	s.FindSaved()
 	if d.id == "" && !opts.ReadOnly && storage.MustExist(ctx) {
 		// A mirror recognizes a replaced directory by its id (rule S12).
@@ -70,6 +79,11 @@ func Open(ctx context.Context, path string, opts Options) (*Store, error) {
 	}
 	if err := s.unifyLayout(ctx); err != nil {
 		return nil, err
+	}
+	if !opts.ReadOnly {
+		d.table = openTable(d, func(err error) {
+			opts.Log.Warn("failed to use the file of blob checksums; some blobs are read unchecked", "backend", opts.DataFile, "err", err)
+		})
 	}
 	return s, nil
 }
@@ -119,6 +133,7 @@ func (s *Store) Close() error {
 	err := s.dir.removeTemps()
 	_ = s.dir.syncDeferred() // only aborted transactions have left any
 	s.dir.bulk.close()
+	s.dir.table.close()
 	return err
 }
 

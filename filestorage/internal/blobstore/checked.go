@@ -1,0 +1,243 @@
+package blobstore
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"io"
+	"io/fs"
+	"os"
+	"sync/atomic"
+	"syscall"
+
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// summedFile is an open blob with its sums.
+type summedFile struct {
+	*os.File
+	name Name
+	info fs.FileInfo
+	want *sums // nil if it is read unchecked
+	// preloaded holds the contents of a small blob that has passed its check. The file is then closed.
+	preloaded []byte
+}
+
+// checks reports whether the reads of ctx are checked.
+func (s *Store) checks(ctx context.Context) bool {
+	return s.opts.Peers != nil && !s.opts.ReadOnly && heal.ModeOf(ctx) != heal.Unchecked
+}
+
+// openSummed opens a blob and looks up its sums.
+func (s *Store) openSummed(ctx context.Context, name Name, preloads bool) (*summedFile, error) {
+	f, err := onDisk(ctx, s, func() (_ *summedFile, err error) {
+		f := &summedFile{name: name}
+		if f.File, err = s.dir.open(name); err != nil {
+			return nil, err
+		}
+		if f.info, err = f.Stat(); err != nil {
+			return nil, errors.Join(err, f.Close())
+		}
+		if !f.info.Mode().IsRegular() {
+			return f, nil
+		}
+		f.want = s.dir.table.get(name)
+		if size := f.info.Size(); preloads && size <= maxPreloaded && f.hasRightSize() {
+			b := make([]byte, size)
+			if _, err := s.readAt(f.File, b, 0); err == nil && (f.want == nil || size == 0 || f.want.matches(0, b)) {
+				f.preloaded, _ = b, f.Close() // it was only read
+			}
+		}
+		return f, nil
+	}, func(late *summedFile) { _ = late.Close() })
+	if err != nil {
+		return nil, s.blobError(err, name.OID, name.TID)
+	}
+	return f, nil
+}
+
+func (f *summedFile) hasRightSize() bool { return f.want == nil || f.want.size == f.info.Size() }
+
+// release closes a file that was only read, without waiting for a hung disk.
+func (s *Store) release(f *os.File) { _ = s.disk.Release(f.Close) }
+
+// openChecked is Open for checked reads.
+func (s *Store) openChecked(ctx context.Context, name Name, ofLog bool) (io.ReadCloser, error) {
+	if s.opts.ReadTimeout() <= 0 { // the caller gets the file itself
+		f, err := s.openIntact(ctx, name, nil)
+		if err != nil {
+			return nil, err
+		}
+		return f.File, nil
+	}
+	f, err := s.openSummed(ctx, name, ofLog)
+	if err == nil && !f.hasRightSize() {
+		s.release(f.File)
+		f, err = s.openIntact(ctx, name, nil)
+	}
+	switch {
+	case err != nil:
+		return nil, err
+	case f.preloaded != nil:
+		return io.NopCloser(bytes.NewReader(f.preloaded)), nil
+	case f.want == nil:
+		return s.disk.Reader(context.Background(), s.opts.ReadTimeout(), f.File), nil
+	}
+	r := &checkedReader{s: s, f: f}
+	r.ctx, r.cancel = context.WithCancel(context.WithoutCancel(ctx)) // the reader outlives ctx
+	r.open.Store(f.File)
+	return r, nil
+}
+
+// Verify checks and repairs a whole blob as a read would, for a caller that passes on the file's name.
+func (s *Store) Verify(ctx context.Context, oid storage.OID, tid storage.TID) error {
+	if !s.checks(ctx) {
+		return nil
+	}
+	f, err := s.openIntact(ctx, Name{oid, tid}, nil)
+	if err == nil {
+		s.release(f.File)
+	}
+	return err
+}
+
+// checkedReader returns no byte of a chunk before all of it has passed its sum, because a ZEO client cannot
+// take back a part of a download. Close may be called during a Read.
+type checkedReader struct {
+	s      *Store
+	ctx    context.Context
+	cancel func()
+	open   atomic.Pointer[os.File] // the file of f, until it is closed
+
+	f    *summedFile
+	next int // the chunk that follows rest
+	buf  *[]byte
+	rest []byte // the unread part of buf
+	err  error  // follows rest
+}
+
+// Read implements io.Reader.
+func (r *checkedReader) Read(p []byte) (int, error) {
+	if r.ctx.Err() != nil {
+		return 0, fs.ErrClosed
+	}
+	if len(r.rest) == 0 && r.err == nil {
+		r.err = r.fill()
+	}
+	if len(r.rest) == 0 {
+		return 0, r.err
+	}
+	n := copy(p, r.rest)
+	if r.rest = r.rest[n:]; len(r.rest) == 0 {
+		r.s.buffers.put(r.buf)
+	}
+	return n, nil
+}
+
+// fill reads the next chunk, and returns the error that follows it.
+func (r *checkedReader) fill() error {
+	for repaired := false; ; repaired = true {
+		f, i, size := r.f, r.next, r.f.info.Size()
+		off := int64(i) * chunkSize
+		if off >= size {
+			return io.EOF
+		}
+		r.buf = r.s.buffers.get(size) // an abandoned read keeps it
+		b := (*r.buf)[:min(chunkSize, size-off)]
+		intact, err := onDisk(r.ctx, r.s, func() (bool, error) {
+			_, err := r.s.readAt(f.File, b, off)
+			intact := err == nil && (f.want == nil || f.want.matches(i, b))
+			if intact && off+chunkSize >= size && r.open.Swap(nil) != nil {
+				_ = f.Close() // saves a call under the guard
+			}
+			return intact, err
+		}, nil)
+		switch {
+		case intact:
+			r.rest, r.next = b, i+1
+			return nil
+		case err != nil && err != io.EOF && (f.want == nil || !isBadSector(err)):
+			return err
+		case repaired || f.want == nil:
+			return r.s.corrupt(f.name, "the blob file changes between reads")
+		}
+		if err := r.reopen(); err != nil {
+			return err
+		}
+	}
+}
+
+// reopen continues with the repaired file.
+func (r *checkedReader) reopen() error {
+	f, err := r.s.openIntact(r.ctx, r.f.name, r.f.want.crcs[:r.next])
+	if err != nil {
+		return err
+	}
+	r.f = f
+	if r.swap(f.File); r.ctx.Err() != nil { // Close may have missed it
+		r.swap(nil)
+	}
+	return nil
+}
+
+func (r *checkedReader) swap(f *os.File) {
+	if old := r.open.Swap(f); old != nil {
+		r.s.release(old)
+	}
+}
+
+// Close implements io.Closer.
+func (r *checkedReader) Close() error {
+	r.cancel()
+	r.swap(nil)
+	return nil
+}
+
+// isBadSector reports whether the disk or its file system has found the data damaged.
+func isBadSector(err error) bool {
+	return errors.Is(err, syscall.EIO) || errors.Is(err, syscall.EBADMSG)
+}
+
+func (s *Store) corrupt(name Name, reason string) error {
+	return &storage.CorruptError{Storage: s.opts.DataFile, Offset: -1, OID: name.OID, TID: name.TID, Reason: reason}
+}
+
+// scanned is what a file holds.
+type scanned struct {
+	have      sums         // meaningless after a read error
+	bad       map[int]bool // the recorded chunks that it lacks
+	readError bool
+}
+
+// scan reads all of f, and compares it with its sums if it has any.
+func (s *Store) scan(ctx context.Context, f *summedFile) (scanned, error) {
+	found, want := scanned{bad: make(map[int]bool)}, cmp.Or(f.want, new(sums))
+	size := max(want.size, f.info.Size())
+	buf := s.buffers.get(size)
+	for i := 0; int64(i)*chunkSize < size; i++ {
+		b, err := s.readChunk(ctx, f.File, *buf, i)
+		if isBadSector(err) {
+			found.readError = true
+		} else if err != nil {
+			return found, err
+		}
+		if found.have.add(b); i < len(want.crcs) && !want.matches(i, b) {
+			found.bad[i] = true
+		}
+	}
+	s.buffers.put(buf)
+	return found, nil
+}
+
+// readChunk returns what f has of chunk i. After an error that is not a bad sector, buf may still be in use.
+func (s *Store) readChunk(ctx context.Context, f *os.File, buf []byte, i int) ([]byte, error) {
+	return onDisk(ctx, s, func() ([]byte, error) {
+		n, err := s.readAt(f, buf, int64(i)*chunkSize)
+		if err == io.EOF {
+			err = nil
+		}
+		return buf[:n], err
+	}, nil)
+}

@@ -1,0 +1,160 @@
+package blobstore
+
+import (
+	"context"
+	"errors"
+	"hash/crc32"
+	"io"
+	"os"
+	"slices"
+	"sync"
+
+	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// chunkSize is the part of a blob that one CRC-32C covers. It is part of the table's format.
+const chunkSize = 1 << 20
+
+// sums holds the size of a blob and the CRC-32C of each chunk. The zero value describes an empty blob, and
+// a nil pointer one that has no sums.
+type sums struct {
+	size int64
+	crcs []uint32
+}
+
+func extendCRC(crc uint32, b []byte) uint32 {
+	return crc32.Update(crc, crc32.MakeTable(crc32.Castagnoli), b) // the library caches the table
+}
+
+// add appends b to the blob.
+func (m *sums) add(b []byte) {
+	for len(b) > 0 {
+		used := int(m.size % chunkSize)
+		if used == 0 {
+			m.crcs = append(m.crcs, 0)
+		}
+		n, last := min(len(b), chunkSize-used), &m.crcs[len(m.crcs)-1]
+		*last = extendCRC(*last, b[:n])
+		m.size, b = m.size+int64(n), b[n:]
+	}
+}
+
+// chunkLen returns the length of chunk i.
+func (m *sums) chunkLen(i int) int { return int(min(chunkSize, m.size-int64(i)*chunkSize)) }
+
+// matches reports whether b begins with chunk i.
+func (m *sums) matches(i int, b []byte) bool {
+	return i < len(m.crcs) && len(b) >= m.chunkLen(i) && extendCRC(0, b[:m.chunkLen(i)]) == m.crcs[i]
+}
+
+// equal reports whether both sums exist and are the same.
+func (m *sums) equal(other *sums) bool {
+	return m != nil && other != nil && m.size == other.size && slices.Equal(m.crcs, other.crcs)
+}
+
+// buffers recycles the memory of copies and reads.
+type buffers struct{ small, large sync.Pool }
+
+func (b *buffers) class(size int64) (*sync.Pool, int) {
+	if size <= bufferSize {
+		return &b.small, bufferSize
+	}
+	return &b.large, chunkSize
+}
+
+// get returns a buffer for any chunk of a blob of the given size.
+func (b *buffers) get(size int64) *[]byte {
+	pool, n := b.class(size)
+	if buf, ok := pool.Get().(*[]byte); ok {
+		return buf
+	}
+	return new(make([]byte, n))
+}
+
+func (b *buffers) put(buf *[]byte) {
+	pool, _ := b.class(int64(len(*buf)))
+	pool.Put(buf)
+}
+
+// sumFile reads a file that is staged without a copy. It has just been written or compared, so it is
+// normally in the page cache.
+func (s *Store) sumFile(ctx context.Context, f *os.File) (*sums, error) {
+	buf, sum := s.buffers.get(bufferSize), new(sums)
+	defer s.buffers.put(buf)
+	for ctx.Err() == nil {
+		n, err := f.ReadAt(*buf, sum.size)
+		if sum.add((*buf)[:n]); err == io.EOF {
+			return sum, nil
+		} else if err != nil {
+			return nil, s.opts.IOError("stage blob", err)
+		}
+		deadline.Report(ctx)
+	}
+	return nil, ctx.Err()
+}
+
+// sumAndSync combines sumFile and syncBlob, so that the one runs while the other waits for the disk.
+func (s *Store) sumAndSync(ctx context.Context, oid storage.OID, path string) (sum *sums, err error) {
+	f, err := os.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	var summing sync.WaitGroup
+	if info, _ := f.Stat(); info != nil && info.Size() <= bufferSize { // quicker than waking a thread
+		sum, err = s.sumFile(ctx, f)
+	} else {
+		summing.Go(func() { sum, err = s.sumFile(ctx, f) })
+	}
+	synced := s.syncBlob(oid, f)
+	summing.Wait()
+	return sum, errors.Join(synced, err, f.Close())
+}
+
+// Adopt records the sums of a blob that exists and has none, and returns how many bytes it has read. The
+// caller has established that the contents are right. See SyncSums for their durability.
+func (s *Store) Adopt(ctx context.Context, oid storage.OID, tid storage.TID) (int64, error) {
+	name := Name{oid, tid}
+	known, err := onDisk(ctx, s, func() (bool, error) { return s.opts.ReadOnly || s.dir.table.get(name) != nil, nil }, nil)
+	if known || err != nil {
+		return 0, err
+	}
+	f, err := s.openSummed(ctx, name, false)
+	if _, missing := errors.AsType[*storage.NotFoundError](err); missing {
+		return 0, nil
+	} else if err != nil {
+		return 0, err
+	}
+	defer s.release(f.File)
+	if f.want != nil || !f.info.Mode().IsRegular() {
+		return 0, nil
+	}
+	found, err := s.scan(ctx, f)
+	if err == nil && !found.readError { // the next verification reports an unreadable blob
+		err = s.ifUnchanged(ctx, f, func() error { return s.dir.table.put(name, &found.have) })
+	}
+	if err != nil && !errors.Is(err, errChanged) {
+		return found.have.size, s.opts.IOError("record blob checksums", err)
+	}
+	return found.have.size, nil
+}
+
+// SyncSums makes the recorded sums durable, which otherwise the kernel or Close does. s may be nil.
+func (s *Store) SyncSums() error {
+	if s == nil || s.opts.ReadOnly {
+		return nil
+	}
+	return s.dir.table.sync()
+}
+
+// PruneSums frees the entries of blobs that another program has removed, and damaged ones. listed is a recent
+// result of List. PruneSums returns only the errors of interrupted, which it calls regularly.
+func (s *Store) PruneSums(listed []Name, interrupted func() error) error {
+	return s.dir.table.prune(interrupted, func(name Name) bool {
+		if _, found := slices.BinarySearchFunc(listed, name, Compare); found {
+			return false
+		}
+		_, err := os.Lstat(s.dir.file(name.OID, name.TID))
+		return isMissing(err) && s.dir.isPresent()
+	})
+}
