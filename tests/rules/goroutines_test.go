@@ -106,7 +106,7 @@ func starters() []string {
 		"cluster/internal/remote/server.go grant",                           // waits itself
 		"cluster/internal/remote/server.go watchDisconnect",                 // stop waits
 		"cluster/internal/remote/server_calls.go serve",                     // Server.Close or client.Close waits
-		"cluster/internal/remote/exporter.go NewExporter",                   // Exporter.Close waits
+		"cluster/internal/remote/peers_host.go deliverLocked",               // Exporter.Close waits
 		"cluster/internal/remote/peers.go providePeers",                     // client.Close waits
 		"cluster/internal/remote/peers.go keepSpare",                        // client.Close waits
 		"cluster/internal/remote/sums.go Loaded",                            // client.Close waits

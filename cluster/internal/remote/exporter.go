@@ -20,7 +20,7 @@ type Exporter struct {
 	open func(context.Context) (storage.Storage, error)
 	ctx  context.Context // cancelled by Close
 	stop context.CancelFunc
-	wg   sync.WaitGroup // sessions that are settling, the opening of the backend, and the delivery of faults
+	wg   sync.WaitGroup // sessions that are settling, and the opening of the backend
 
 	peers    *leaderPeers
 	rewrites rewrites
@@ -37,9 +37,9 @@ type Exporter struct {
 // NewExporter returns an Exporter for the storage that open returns. It first calls open when a
 // leader requests the backend. The caller must close the Exporter.
 func NewExporter(open func(context.Context) (storage.Storage, error)) *Exporter {
-	e := &Exporter{open: open, peers: newLeaderPeers()}
+	e := &Exporter{open: open}
 	e.ctx, e.stop = context.WithCancel(context.Background())
-	e.wg.Go(func() { e.peers.deliver(e.ctx) })
+	e.peers = newLeaderPeers(e.ctx)
 	return e
 }
 
@@ -192,6 +192,7 @@ func (e *Exporter) Close() error {
 	e.mu.Unlock()
 	e.stop()
 	e.wg.Wait()
+	e.peers.wait()
 	if e.backend == nil || e.backend.storage == nil { // no goroutine is left to change it
 		return e.rescues.Wait()
 	}

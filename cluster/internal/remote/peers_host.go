@@ -33,9 +33,10 @@ var errNoPeers = errors.New("no leader provides the other copies")
 // leaderPeers is the heal.Peers of an exported backend. It outlasts the leaders, and passes each call on to the
 // latest one. See peers.go.
 type leaderPeers struct {
-	wanted     chan struct{} // signals that a call waits for a spare connection
-	due        chan struct{} // signals that pending faults may be deliverable
-	delivering chan struct{} // a semaphore for flush
+	ctx        context.Context // the Exporter's
+	wanted     chan struct{}   // signals that a call waits for a spare connection
+	deliveries sync.WaitGroup  // added to with mu held
+	flushing   chan struct{}   // a semaphore for flush
 
 	mu      sync.Mutex // guards the fields below
 	term    uint64
@@ -44,13 +45,13 @@ type leaderPeers struct {
 	spare   net.Conn        // of a leader on another host
 	absent  bool            // no spare is expected, so nothing waits for one
 	changed chan struct{}   // closed and replaced when a leader or a spare arrives
-	pending []heal.Fault
+
+	pending    []heal.Fault
+	delivering bool
 }
 
-func newLeaderPeers() *leaderPeers {
-	return &leaderPeers{
-		wanted: make(chan struct{}, 1), due: make(chan struct{}, 1), delivering: make(chan struct{}, 1), changed: make(chan struct{}),
-	}
+func newLeaderPeers(ctx context.Context) *leaderPeers {
+	return &leaderPeers{ctx: ctx, wanted: make(chan struct{}, 1), flushing: make(chan struct{}, 1), changed: make(chan struct{})}
 }
 
 func signal(c chan<- struct{}) {
@@ -74,7 +75,7 @@ func (p *leaderPeers) follow(term uint64, here bool, local heal.Peers, ended <-c
 func (p *leaderPeers) wakeLocked() {
 	close(p.changed)
 	p.changed = make(chan struct{})
-	signal(p.due)
+	p.deliverLocked()
 }
 
 func (p *leaderPeers) setSpareLocked(nc net.Conn) {
@@ -237,7 +238,7 @@ func (p *leaderPeers) Report(f heal.Fault) {
 	local := p.localLocked()
 	if local == nil && len(p.pending) < limit && (f.Outcome == heal.Repaired || !slices.Contains(p.pending, f)) { // each read repeats the others
 		p.pending = append(p.pending, f)
-		signal(p.due)
+		p.deliverLocked()
 	}
 	p.mu.Unlock()
 	if local != nil {
@@ -245,17 +246,30 @@ func (p *leaderPeers) Report(f heal.Fault) {
 	}
 }
 
-// deliver passes the pending faults on until ctx is done.
-func (p *leaderPeers) deliver(ctx context.Context) {
-	for {
-		select {
-		case <-p.due:
-			if !p.flush(ctx) {
-				_ = backoff.Sleep(ctx, acceptRetryDelay) // each attempt makes a new spare arrive
-			}
-		case <-ctx.Done():
-			return
+// deliverLocked passes the pending faults on in the background, for as long as a leader may take them.
+func (p *leaderPeers) deliverLocked() {
+	if p.delivering || len(p.pending) == 0 || p.absent && p.localLocked() == nil || p.ctx.Err() != nil {
+		return
+	}
+	p.delivering = true
+	p.deliveries.Go(func() {
+		if !p.flush(p.ctx) {
+			_ = backoff.Sleep(p.ctx, acceptRetryDelay)
 		}
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		p.delivering = false
+		p.deliverLocked()
+	})
+}
+
+// wait waits for the last delivery. p.ctx must be done.
+func (p *leaderPeers) wait() {
+	p.mu.Lock()
+	delivering := p.delivering
+	p.mu.Unlock()
+	if delivering {
+		p.deliveries.Wait()
 	}
 }
 
@@ -263,8 +277,8 @@ func (p *leaderPeers) deliver(ctx context.Context) {
 // confirmation is lost is reported twice.
 func (p *leaderPeers) flush(ctx context.Context) bool {
 	select {
-	case p.delivering <- struct{}{}:
-		defer func() { <-p.delivering }()
+	case p.flushing <- struct{}{}:
+		defer func() { <-p.flushing }()
 	case <-ctx.Done():
 		return false
 	}
