@@ -399,7 +399,7 @@ func listBlobs(ctx context.Context, path string, live bool) (*blobCheck, error) 
 // dataTemps returns the temporary files of a pack or an index save that exist next to the data file
 // at path.
 func dataTemps(path string) (paths []string, err error) {
-	for _, suffix := range []string{packSuffix, indexsaver.StagedSuffix, indexsaver.TempSuffix} {
+	for _, suffix := range []string{packSuffix, indexsaver.StagedSuffix, indexsaver.TempSuffix, indexsaver.SumsStagedSuffix, indexsaver.SumsTempSuffix, indexsaver.SumsAloneSuffix} {
 		switch _, err := os.Lstat(path + suffix); {
 		case err == nil:
 			paths = append(paths, path+suffix)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/binary"
 
+	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/format/checksum"
 	"github.com/zeoraid/raidstorage/storage"
@@ -42,6 +43,20 @@ func (w *window) damaged(h txnHeader) (bool, error) {
 	return hasSum && !matches && err == nil, err
 }
 
+// damaged is like window.damaged, but also consults the block sums.
+func (r *logReader) damaged(h txnHeader) (bool, error) {
+	damaged, err := r.w.damaged(h)
+	if damaged || err != nil || !r.src.Checks() {
+		return damaged, err
+	}
+	if unread := h.next()-h.pos > maxBuffered; unread && r.src.FirstUncovered(h.pos, h.end()) > h.pos {
+		if _, hasSum, _ := r.w.footer(h); !hasSum {
+			_, _, _ = r.w.sumOfRecords(h, nil) // checks the blocks; the iteration reports a failure
+		}
+	}
+	return r.src.lost.has(h.pos), nil
+}
+
 func (w *window) marked(h txnHeader) (bool, error) {
 	if h.extLen == 0 || h.records() > w.end {
 		return false, nil
@@ -56,7 +71,7 @@ func (r *logReader) examine(h *txnHeader) (damaged bool, bad *defect, err error)
 	if size := h.next() - h.pos; size <= maxBuffered {
 		_, _ = r.w.at(h.pos, int(size)) // one read serves all passes, which report its failure
 	}
-	if damaged, err = r.w.damaged(*h); err != nil || damaged && !r.salvage {
+	if damaged, err = r.damaged(*h); err != nil || damaged && !r.salvage {
 		return damaged, nil, err
 	}
 	if damaged {
@@ -102,6 +117,7 @@ func (r *logReader) reusesDamage(rec recordHeader) (found bool, err error) {
 			h, bad, err := w.header(rec.txn)
 			if damaged = bad != nil; !damaged && err == nil {
 				damaged, err = w.damaged(h)
+				damaged = damaged || r.src.lost.has(h.pos)
 			}
 			if err != nil {
 				return false, err
@@ -229,7 +245,8 @@ func (s *Storage) declareIntact(ctx context.Context, tid storage.TID) error {
 	if err != nil {
 		return err
 	}
-	if damaged, err := r.w.damaged(h); !damaged {
+	_, _, _ = r.w.sumOfRecords(h, nil) // checks the blocks; headerAndSum reports a failure
+	if damaged, err := r.damaged(h); !damaged {
 		return s.readError(nil, err)
 	}
 	header, sum, err := r.w.headerAndSum(h)
@@ -240,6 +257,10 @@ func (s *Storage) declareIntact(ctx context.Context, tid storage.TID) error {
 		s.queue.Fail("record repair failed", err)
 		return s.ioError("repair transaction", err)
 	}
+	if err := s.f.Accept(h.pos, h.next()); err != nil {
+		return s.ioError("repair transaction", err)
+	}
+	s.f.lost.forget(h.pos-logfile.BlockSize, h.next()+logfile.BlockSize) // a read adds those again that have other damage
 	return nil
 }
 

@@ -2,7 +2,8 @@
 // and Go can open the same Data.fs, one at a time.
 //
 // Data.fs.lock is the lock file, which Python also uses. Data.fs.index avoids a full scan when
-// the file is opened, and is rebuilt if it is lost. Data that [Open] or
+// the file is opened, and is rebuilt if it is lost. Data.fs.sums has a checksum of each block, with
+// which the backend of a mirror checks its reads. Data that [Open] or
 // [Storage.TruncateAfter] removes from the end of the file is saved as Data.fs.torn0,
 // Data.fs.tr0 and so on.
 //
@@ -39,6 +40,7 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/recordcache"
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 	"github.com/zeoraid/raidstorage/storage"
@@ -144,6 +146,7 @@ type Storage struct {
 	log      *slog.Logger
 	repaired *Repair
 	onDamage func(tid uint64)   // see checksum.WithReporter; may be nil
+	peers    heal.Peers         // nil if reads are not checked
 	records  *recordcache.Cache // shared by the backends of a mirror, or nil
 
 	scratches    scratchPool
@@ -266,6 +269,7 @@ func (s *Storage) release() error {
 	}
 	sound := !s.readOnly && s.queue.Err() == nil
 	s.queue.Close()
+	s.f.Check(nil) // a repair would need the guard, which has stopped
 	if sound {
 		errs = append(errs, s.closeLog())
 	}
@@ -281,15 +285,22 @@ func (s *Storage) closeLog() error {
 	}
 	// Sync before the index is saved. Open would reject an index that is ahead of the data, and
 	// scan the whole file.
-	if err = errors.Join(err, s.f.Sync()); err != nil || s.saver.Saved() == s.end || s.voter.rewrite.postponed {
+	if err = errors.Join(err, s.f.Sync()); err != nil || s.voter.rewrite.postponed {
 		return err
 	}
 	named, err := s.pathMatches()
 	if err == nil && named {
 		end, last := s.lastLocked()
 		named, err = endsWith(s.f, end, last)
+		if !named && s.peers != nil && s.f.Coverage().Covered > 0 {
+			s.trySaveSums() // the end may only be damaged; the next Open decides
+		}
 	}
 	if !named && err == nil { // the index would be paired with another file
+		return nil
+	}
+	if s.saver.Saved() == s.end {
+		s.trySaveSums()
 		return nil
 	}
 	if err = s.saveIndex(); osfile.IsFull(err) { // the next open is only slower

@@ -22,8 +22,8 @@ import (
 // last 8 bytes. This file only encodes and decodes; it does no I/O.
 const (
 	magicLen        = 4
-	magic           = "FS30" // written by Python 3
-	magicPython2    = "FS21" // written by Python 2; only the pickles differ
+	magic           = logfile.Magic
+	magicPython2    = logfile.MagicPython2
 	txnHeaderLen    = 23
 	recordHeaderLen = 42
 	trailerLen      = 8
@@ -32,6 +32,15 @@ const (
 	firstRecordPos  = magicLen + txnHeaderLen
 	statusOffset    = logfile.StatusOffset
 )
+
+func isMagic(b []byte) bool { return string(b) == magic || string(b) == magicPython2 }
+
+func magicFor(python2 bool) string {
+	if python2 {
+		return magicPython2
+	}
+	return magic
+}
 
 // Statuses that occur only in the file. Package storage defines the others.
 const (

@@ -6,8 +6,10 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"syscall"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -77,7 +79,12 @@ func (s *Storage) tailIntact() (bool, error) {
 		src, truncations := s.pinLocked(), s.truncations.Load()
 		end, last := s.lastLocked()
 		s.mu.Unlock()
-		ends, err := endsWith(src, end, last)
+		ends, err := endsWith(src.Raw(), end, last)
+		if !ends && src.Checks() {
+			if repaired, _ := endsWith(src, end, last); repaired { // the end was only damaged
+				ends, err = true, nil
+			}
+		}
 		s.mu.RLock()
 		moved := s.f != src || s.truncations.Load() != truncations // by a pack or TruncateAfter
 		s.mu.RUnlock()
@@ -177,10 +184,19 @@ func (s *Storage) checkTail() error {
 // writable.
 func (s *Storage) probeDisk() error {
 	b, err := s.data.Probe(magicLen)
+	if s.peers != nil && (errors.Is(err, syscall.EIO) || err == nil && !isMagic(b)) {
+		s.mu.RLock()
+		src := s.pinLocked()
+		s.mu.RUnlock()
+		defer src.Unpin()
+		if osfile.ReadFull(src, make([]byte, magicLen), 0) == nil { // repairs the block
+			b, err = s.data.Probe(magicLen)
+		}
+	}
 	if err != nil {
 		return err
 	}
-	if m := string(b); m != magic && m != magicPython2 {
+	if !isMagic(b) {
 		return fmt.Errorf("the file is no longer a FileStorage file: it starts with %q", b)
 	}
 	return nil

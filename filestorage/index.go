@@ -8,8 +8,11 @@ import (
 	"os"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/indexsaver"
+	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
+	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/progress"
 	"github.com/zeoraid/raidstorage/internal/format/oidindex"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -48,7 +51,12 @@ func (s *Storage) useIndex(ctx context.Context, f *os.File, size int64) error {
 	if err != nil {
 		return err
 	}
-	last, err := s.validateIndex(x, end)
+	last, err := s.validateIndex(s.committerView(end), x, end)
+	if summed, summedLast := s.f.Committed(); summed == end && s.peers != nil {
+		if last = summedLast; err != nil && s.failsByDamage(ctx, x, end) {
+			err = nil // the sums show that this is the file which was indexed
+		}
+	}
 	if err != nil {
 		return err
 	}
@@ -57,6 +65,15 @@ func (s *Storage) useIndex(ctx context.Context, f *os.File, size int64) error {
 		s.saver.SetSaved(end)
 	}
 	return nil
+}
+
+// failsByDamage reports whether the validation of x reaches a damaged block before it finds a fault of x.
+func (s *Storage) failsByDamage(ctx context.Context, x *oidindex.Index, end int64) bool {
+	err := s.whileChecking(func() error {
+		_, err := s.validateIndex(view{s: s, src: s.f, end: end, ctx: heal.WithMode(ctx, heal.Strict)}, x, end)
+		return err
+	})
+	return errtype.Is[*logfile.BlockError](err)
 }
 
 // Limits on how much of the data file is compared with a loaded index.
@@ -74,9 +91,9 @@ const (
 // validateIndex checks that x can be the index of the file up to end, and returns the last tid.
 // Like ZODB's _check_sanity, it compares the last transactions, including at least one with
 // records. It also compares a sample of the objects.
-func (s *Storage) validateIndex(x *oidindex.Index, end int64) (storage.TID, error) {
+func (s *Storage) validateIndex(log view, x *oidindex.Index, end int64) (storage.TID, error) {
 	var last storage.TID
-	v := &indexValidation{f: s.f, x: x, seen: make(map[storage.OID]struct{})}
+	v := &indexValidation{f: &log, x: x, seen: make(map[storage.OID]struct{})}
 	w, seen := &window{r: v, end: end, back: true, grows: true}, v.seen
 	for pos, n := end, 0; pos > magicLen && len(seen) < validateEnough && !v.spent(); n++ {
 		h, bad, err := w.before(pos)
@@ -106,7 +123,7 @@ func (s *Storage) validateIndex(x *oidindex.Index, end int64) (storage.TID, erro
 	if len(seen) == 0 && x.Len() > 0 {
 		return 0, fmt.Errorf("%w: the index has objects, but the data file has none", oidindex.ErrInvalid)
 	}
-	return last, s.validateSample(x, end, last)
+	return last, s.validateSample(log, x, end, last)
 }
 
 // indexValidation is the state of validateIndex. It reads the data file, and counts the bytes.
@@ -156,8 +173,8 @@ func (v *indexValidation) transaction(h txnHeader) error {
 // validateSample checks the positions of all objects in a small index, or of an even sample in a
 // large one. An index of a log with out-of-order tids is usable only if it records that; see
 // tidorder.go.
-func (s *Storage) validateSample(x *oidindex.Index, end int64, last storage.TID) error {
-	v, buf := s.committerView(end), make([]byte, maxRecordHeaderLen)
+func (s *Storage) validateSample(v view, x *oidindex.Index, end int64, last storage.TID) error {
+	buf := make([]byte, maxRecordHeaderLen)
 	for e := range x.Sample(validateObjects) {
 		h, _, err := v.recordAt(e.Pos, end, e.OID, buf)
 		if err != nil {

@@ -21,6 +21,7 @@ var errStaleSnapshot = errors.New("transactions were truncated or packed, or too
 // old positions of changed objects, which the snapshot restores.
 type indexSnapshot struct {
 	s           *Storage
+	src         *source
 	index       *oidindex.Index
 	end         int64
 	truncations uint64
@@ -40,7 +41,7 @@ func (s *Storage) snapshotIndex() (_ indexsaver.Snapshot, release func(), _ erro
 		return indexsaver.Snapshot{}, nil, err
 	}
 	snap := s.encodeIndex(m.entries, m.end)
-	snap.Stale = m.stale
+	snap.Sums, snap.Stale = m.src.WriteSums, m.stale
 	return snap, m.release, nil
 }
 
@@ -56,7 +57,7 @@ func (m *indexSnapshot) begin() error {
 		return errStaleSnapshot
 	}
 	s.index.BeginSnapshot(s.end)
-	m.index, m.end, m.truncations = s.index, s.end, s.truncations.Load()
+	m.src, m.index, m.end, m.truncations = s.f, s.index, s.end, s.truncations.Load()
 	return nil
 }
 
@@ -64,6 +65,7 @@ func (m *indexSnapshot) release() {
 	m.s.mu.Lock()
 	defer m.s.mu.Unlock()
 	m.index.EndSnapshot()
+	m.src.savedSums.Store(nil) // this save may have overtaken a newer one
 }
 
 // stale returns an error if the snapshot can no longer be saved. That state is permanent.
@@ -127,6 +129,7 @@ func (s *Storage) encodeIndex(entries iter.Seq[oidindex.Entry], end int64) index
 // saveIndex saves the index of all committed transactions. The caller has exclusive access to the
 // storage.
 func (s *Storage) saveIndex() error {
+	s.trySaveSums()
 	s.index.Sort()
 	return s.saver.Save(s.encodeIndex(s.index.From(0), s.end))
 }

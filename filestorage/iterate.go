@@ -6,11 +6,13 @@ import (
 	"errors"
 	"iter"
 	"slices"
+	"syscall"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/format/checksum"
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -33,6 +35,9 @@ func (s *Storage) Iterate(ctx context.Context, from, through storage.TID) iter.S
 		r.examines, r.salvage = r.verify || !loadhint.ReadsHeadersOnly(ctx), checksum.IsSalvaging(ctx)
 		r.intact = s.blobs != nil && !r.ignoreBlobs && loadhint.NeedsIntactRecords(ctx)
 		pos, err := r.find(from)
+		if damaged := isCorrupt(err) || errors.Is(err, syscall.EIO); damaged && heal.ModeOf(ctx) != heal.Repairing && r.src.order.Load() == nil {
+			pos, err = r.findAmidDamage(from)
+		}
 		if err != nil {
 			yield(nil, err)
 			return

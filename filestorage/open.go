@@ -22,6 +22,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/format/checksum"
 	"github.com/zeoraid/raidstorage/internal/format/oidindex"
 	"github.com/zeoraid/raidstorage/internal/format/savedlog"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/recordcache"
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
@@ -75,6 +76,7 @@ func openWith(ctx context.Context, path string, opts Options, wrap func(vfs.File
 	s.records = recordcache.Of(ctx)
 	s.onDamage = checksum.Reporter(ctx)
 	if !opts.ReadOnly {
+		s.peers = heal.Of(ctx)
 		if err := s.data.Lock(path); err != nil {
 			return nil, publicLockError(err)
 		}
@@ -95,6 +97,7 @@ func openWith(ctx context.Context, path string, opts Options, wrap func(vfs.File
 		if s.readOnly {
 			return s, nil
 		}
+		s.checkReads(s.f)
 		s.offerRescue(ctx)
 		s.saver.Start(s.progressLocked())
 		s.startOrderCheck()
@@ -127,6 +130,7 @@ func newStorage(path string, opts Options, data *logfile.Log) *Storage {
 	if !s.readOnly { // otherwise another process may pack the file, and remove its blobs
 		s.stamper.Renew()
 		txlink.SetStamp(&s.txLink, s.stamper.Stamp)
+		txlink.SetSumKeeper(&s.txLink, &sumKeeper{s: s})
 		txlink.SetPrompt(&s.txLink, s) // rule D2
 		txlink.SetSavedBlobs(&s.txLink, func(from uint64) []string { return s.blobs.SavedDirs(storage.TID(from)) })
 	}
@@ -160,11 +164,18 @@ func (s *Storage) openFile(ctx context.Context, opts Options, wrap func(vfs.File
 		return publicLockError(err)
 	}
 	s.f = &source{File: f}
+	if err := s.loadSums(ctx, size); err != nil {
+		return s.ioError("open", err)
+	}
 	if size > magicLen {
 		return s.load(ctx, size)
 	}
 	s.resetQueue(0)
-	return s.initEmpty(size)
+	if err := s.initEmpty(size); err != nil || s.readOnly {
+		return err
+	}
+	s.f.AdoptMagic()
+	return nil
 }
 
 // initEmpty initializes a file of at most magicLen bytes. Such a file is either an empty storage or
@@ -174,7 +185,7 @@ func (s *Storage) initEmpty(size int64) error {
 	if err := osfile.ReadFull(s.f, b, 0); err != nil {
 		return s.ioError("open", err)
 	}
-	if string(b) == magic || string(b) == magicPython2 {
+	if isMagic(b) {
 		s.python2.Store(string(b) == magicPython2)
 		return nil
 	}
@@ -209,8 +220,10 @@ func (s *Storage) syncCreated() error {
 // load loads the index file if it is valid, scans the rest of the file of size bytes, and truncates
 // a torn tail.
 func (s *Storage) load(ctx context.Context, size int64) error {
-	if err := s.readMagic("open"); err != nil {
-		return err
+	if s.readMagic("open") != nil {
+		if err := s.whileChecking(func() error { return s.readMagic("open") }); err != nil {
+			return err
+		}
 	}
 	sc, tear, err := s.readLog(ctx, size)
 	if err != nil {
@@ -247,10 +260,12 @@ func (s *Storage) load(ctx context.Context, size int64) error {
 			return err
 		}
 	}
+	summed, _ := s.f.Committed()
 	s.resetQueue(0)
 	if err := s.syncTailIfSpace(sc.finished, durableEnd); err != nil {
 		return err
 	}
+	s.adoptScanned(ctx, summed, sc.from)
 	s.f.setOrder(sc.order)
 	if !rewritten {
 		for i, tid := range sc.damaged {
@@ -280,7 +295,18 @@ func (s *Storage) readLog(ctx context.Context, size int64) (*scanner, *defect, e
 	s.loadIndex(ctx, size)
 	sc := &scanner{s: s, index: s.index, last: s.last, order: s.f.orderAfter(s.last), from: s.end, w: window{r: s.f, end: size}}
 	sc.verifies = !s.readOnly
-	end, torn, err := sc.scan(ctx, s.end)
+	var end int64
+	var torn *defect
+	scan := func() (err error) {
+		end, torn, err = sc.scan(ctx, s.end)
+		return err
+	}
+	var err error
+	if summed, _ := s.f.Committed(); s.end < summed { // damage would mislead the index
+		err = s.whileChecking(scan)
+	} else {
+		err = scan()
+	}
 	if err != nil {
 		return nil, nil, err
 	}
@@ -369,7 +395,7 @@ func (s *Storage) readMagic(op string) error {
 	if err := osfile.ReadFull(s.f, m[:], 0); err != nil {
 		return s.ioError(op, err)
 	}
-	if string(m[:]) != magic && string(m[:]) != magicPython2 {
+	if !isMagic(m[:]) {
 		return s.corrupt(&defect{reason: "not a FileStorage file"})
 	}
 	s.python2.Store(string(m[:]) == magicPython2)
@@ -384,11 +410,7 @@ func (s *Storage) adoptMagic(p *pending) error {
 	if p.pos != magicLen || python2 == s.python2.Load() {
 		return nil
 	}
-	m := magic
-	if python2 {
-		m = magicPython2
-	}
-	if err := s.f.Overwrite([]byte(m), 0); err != nil {
+	if err := s.f.Overwrite([]byte(magicFor(python2)), 0); err != nil {
 		return s.ioError("vote", err)
 	}
 	s.python2.Store(python2)

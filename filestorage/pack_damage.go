@@ -193,3 +193,12 @@ func (p *packer) sourceDamaged(pos int64) (bool, error) {
 	p.damagedSources[pos] = damaged
 	return damaged, nil
 }
+
+// checkNoneLost returns an error if only the block sums show that a transaction is damaged. The new file
+// would have sums of the damaged bytes.
+func (p *packer) checkNoneLost() error {
+	if h, found := p.src.lost.first(); found {
+		return p.s.corrupt(&defect{pos: h.pos, tid: h.tid, reason: `a block fails its checksum, and a pack would hide that; run "zeoraid verify -repair"`})
+	}
+	return nil
+}

@@ -39,6 +39,9 @@ func (s *Storage) findGarbage(ctx context.Context, through storage.TID, decide f
 	if failed, ok := errors.AsType[*decideError](err); ok {
 		return nil, nil, failed.err
 	}
+	if err == nil {
+		err = p.checkNoneLost()
+	}
 	if err == nil && later != nil && p.marks != nil {
 		kept, err = p.keptByLater()
 	}

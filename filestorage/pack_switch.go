@@ -2,6 +2,7 @@ package filestorage
 
 import (
 	"errors"
+	"io"
 	"os"
 	"time"
 
@@ -54,7 +55,7 @@ func (p *packer) copyAll() (nothing bool, err error) {
 	if err := p.removeOld(); err != nil { // frees the space first, as Python does
 		return false, err
 	}
-	out, err := s.data.NewReplacement(s.sync)
+	out, err := s.data.NewReplacement(s.sync, p.src.Coverage().Uncompared || !p.src.Checks())
 	if err != nil {
 		return false, s.ioError("pack: create", err)
 	}
@@ -70,7 +71,10 @@ func (p *packer) copyAll() (nothing bool, err error) {
 		p.leaveUnchanged("nothing to free")
 		return true, p.writeError(p.out.Err())
 	}
-	return false, p.writeError(p.copyLater(p.packPos, p.end))
+	if err := p.copyLater(p.packPos, p.end); err != nil {
+		return false, p.writeError(err)
+	}
+	return false, p.checkNoneLost()
 }
 
 // writeError adds the storage's name to an error of the pack writer.
@@ -102,7 +106,12 @@ func (p *packer) catchUp() (again bool, err error) {
 	if p.indexed {
 		return false, nil
 	}
-	if err := s.saver.Stage(s.encodeIndex(p.index.From(0), p.out.Pos())); err != nil {
+	snap := s.encodeIndex(p.index.From(0), p.out.Pos())
+	snap.Sums = func(w io.Writer) error {
+		last, err := tidBefore(p.out, snap.End)
+		return errors.Join(err, p.out.WriteSums(w, last))
+	}
+	if err := s.saver.Stage(snap); err != nil {
 		return false, s.ioError("pack: save the index", err)
 	}
 	if p.indexed = true; p.stableEnd()-p.end <= smallBacklog {
@@ -204,6 +213,7 @@ func (p *packer) switchFiles() error {
 	next.order.Store(p.src.order.Load())      // may still cover dropped transactions, which is harmless
 	last, _ := tidBefore(p.out, end)          // the next Check reports a read error
 	through, _ := tidBefore(p.src, p.packPos) // 0 is always safe
+	s.checkReads(next)
 	s.replace(next, func() {
 		s.index, s.end = p.index, end
 		s.packed.end, s.packed.last, s.packed.through = end, last, max(s.packed.through, through)

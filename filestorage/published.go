@@ -1,6 +1,7 @@
 package filestorage
 
 import (
+	"hash/crc32"
 	"sync"
 	"sync/atomic"
 
@@ -45,6 +46,9 @@ type source struct {
 	seeks seekIndex
 	order atomic.Pointer[tidOrder]   // nil if all tids increase
 	check atomic.Pointer[orderCheck] // nil unless order is only an assumption
+	lost  lostTxns
+
+	savedSums atomic.Pointer[logfile.SumsVersion] // a version that the file of sums is known to include
 }
 
 // publish implements commitqueue.Config.Publish.
@@ -62,11 +66,13 @@ func (s *Storage) publish(txns []*commitqueue.Txn) {
 }
 
 func (s *Storage) progressLocked() indexsaver.Progress {
-	return indexsaver.Progress{End: s.end, Size: oidindex.EntrySize * int64(s.index.Len()), Bulk: len(s.queue.Deferred()) > 0}
+	size := oidindex.EntrySize*int64(s.index.Len()) + s.end/logfile.BlockSize*crc32.Size
+	return indexsaver.Progress{End: s.end, Size: size, Bulk: len(s.queue.Deferred()) > 0}
 }
 
 // resetQueue makes the next transaction follow the published ones. The caller has drained the queue.
 func (s *Storage) resetQueue(durableEnd int64) {
+	s.f.Commit(s.lastLocked())
 	s.queue.Reset(s.f.File, commitqueue.Position{End: s.end, TID: s.last}, durableEnd)
 }
 

@@ -11,6 +11,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
 	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
+	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/mirror/recordcache"
@@ -20,6 +21,9 @@ import (
 // readSize is the size of the first read of a record. Most ZODB records are smaller, so one system
 // call returns both header and data.
 const readSize = 2 << 10
+
+// smallRecord is a length that most records do not exceed. If it fits into a block, the next one is not checked in vain.
+const smallRecord = 512
 
 // maxOptionalSize limits the record of an optional load, whose caller may only discard it.
 const maxOptionalSize = 1 << 20
@@ -134,8 +138,11 @@ func (v *view) recordAt(pos, end int64, oid storage.OID, buf []byte) (recordHead
 		return recordHeader{}, nil, v.s.corrupt(&defect{pos: pos, oid: oid, reason: "record pointer is beyond the end of the file"})
 	}
 	b := buf[:min(int64(len(buf)), end-pos)]
+	if rest := int(logfile.BlockSize - pos%logfile.BlockSize); rest >= smallRecord && v.src.Checks() {
+		b = b[:min(len(b), rest)]
+	}
 	n, err := v.ReadAt(b, pos)
-	if n < recordHeaderLen {
+	if n < recordHeaderLen || n < maxRecordHeaderLen && errtype.Is[*logfile.BlockError](err) {
 		return recordHeader{}, nil, v.readFailed(err)
 	}
 	h, bad := parseRecordHeader(b[:n], pos, end)

@@ -3,6 +3,7 @@ package filestorage
 import (
 	"context"
 
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/recordcache"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -18,7 +19,7 @@ func (s *Storage) loadThroughCache(ctx context.Context, oid storage.OID, before 
 	}
 	rev, err := s.loadFromFile(ctx, oid, before)
 	// An origin never becomes current again, so one that still is was also the source of the read.
-	if err == nil && rev.Next == 0 && s.originOf(oid) == origin {
+	if err == nil && rev.Next == 0 && s.originOf(oid) == origin && heal.ModeOf(ctx) != heal.Unchecked {
 		s.records.Offer(oid, origin, rev)
 	}
 	return rev, err
@@ -26,10 +27,11 @@ func (s *Storage) loadThroughCache(ctx context.Context, oid storage.OID, before 
 
 // originOf identifies the current record of oid. It returns 0 if there is none, or if the file may change
 // without a new stamp: another process can repair a read-only file, and a failed one may have been overwritten.
+// The cache also takes nothing from a file that has returned damaged bytes.
 func (s *Storage) originOf(oid storage.OID) recordcache.Origin {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	if s.closed || s.readOnly || s.queue.Err() != nil {
+	if s.closed || s.readOnly || s.queue.Err() != nil || s.f.Doubtful() {
 		return 0
 	}
 	pos := s.index.Get(oid)

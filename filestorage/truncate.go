@@ -1,6 +1,7 @@
 package filestorage
 
 import (
+	"bufio"
 	"context"
 	"encoding/hex"
 	"errors"
@@ -10,6 +11,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
 	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
+	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/checksum"
@@ -53,6 +55,9 @@ func (s *Storage) TruncateAfter(ctx context.Context, tid, last storage.TID) erro
 	}
 	defer r.close()
 	pos, err := r.find(tid + 1)
+	if tid == 0 && errtype.Is[*logfile.BlockError](err) {
+		pos, err = magicLen, nil
+	}
 	if err == nil && r.check != nil && pos < r.check.end {
 		if err = r.continueCheck(wholeCheck); err == nil {
 			pos, err = r.find(tid + 1)
@@ -66,6 +71,9 @@ func (s *Storage) TruncateAfter(ctx context.Context, tid, last storage.TID) erro
 		return err
 	}
 	kept, blobs, err := s.backUpTransactions(ctx, tid+1, note)
+	if pos == magicLen && errtype.Is[*logfile.BlockError](err) {
+		kept, blobs, err = s.backUpFile(ctx)
+	}
 	if err != nil {
 		return err
 	}
@@ -74,6 +82,7 @@ func (s *Storage) TruncateAfter(ctx context.Context, tid, last storage.TID) erro
 	if err := s.truncateAt(r, pos); err != nil {
 		return err
 	}
+	s.trySaveSums()
 	s.blobs.RemoveTruncated(blobs)
 	return nil
 }
@@ -107,6 +116,8 @@ func (s *Storage) truncateAt(r *logReader, pos int64) error {
 		release()
 		return s.ioError("truncate", err)
 	}
+	s.f.Uncommit(pos)
+	s.f.lost.forget(pos, math.MaxInt64)
 	s.mu.Lock()
 	change()
 	s.end, s.last = pos, last
@@ -117,9 +128,14 @@ func (s *Storage) truncateAt(r *logReader, pos int64) error {
 	s.f.seeks.truncate(pos)
 	s.f.order.Store(order)
 	s.mu.Unlock()
-	release()
 	s.resetQueue(pos)
-	if err := s.f.Truncate(pos); err != nil {
+	release()
+	err = s.f.Truncate(pos)
+	if err == nil && pos == magicLen && s.f.Coverage().Covered == 0 { // the first block may be damaged
+		err = s.f.Overwrite([]byte(magicFor(s.Python2())), 0)
+		s.f.AdoptMagic()
+	}
+	if err != nil {
 		err = s.ioError("truncate", err)
 		s.queue.Fail("transaction truncation failed", err)
 		return err
@@ -250,6 +266,31 @@ func (s *Storage) backUpTransactions(ctx context.Context, from storage.TID, note
 	})
 	if err != nil {
 		return "", nil, s.ioError("back up the truncated transactions", err)
+	}
+	return name, blobs, nil
+}
+
+// backUpFile is backUpTransactions for a whole log that cannot be iterated. It copies the bytes, with
+// zeros for the unreadable blocks.
+func (s *Storage) backUpFile(ctx context.Context) (_ string, blobs []blobstore.Name, err error) {
+	if s.blobs != nil {
+		if blobs, err = s.blobs.List(ctx); err != nil {
+			return "", nil, err
+		}
+	}
+	note := savedlog.Note{Damaged: true}
+	name, err := saveLog(s.path, &note, func(f *os.File) error {
+		_, err := io.CopyN(f, bufio.NewReaderSize(io.NewSectionReader(s.f.Readable(ctx), 0, s.end), packBuffer), s.end)
+		if err == nil {
+			note.Sum, err = savedlog.Sum(f.Name())
+		}
+		if err == nil && len(blobs) > 0 {
+			err = s.blobs.Save(ctx, f.Name(), blobs)
+		}
+		return err
+	})
+	if err != nil {
+		return "", nil, s.ioError("back up the damaged file", err)
 	}
 	return name, blobs, nil
 }

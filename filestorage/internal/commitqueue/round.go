@@ -43,6 +43,7 @@ func (q *Queue) commitUnsynced(t *Txn) error {
 		q.Fail("transaction finish failed", err)
 		return err
 	}
+	q.file.Commit(t.End, t.TID)
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.publishLocked([]*Txn{t})
@@ -114,15 +115,17 @@ func (q *Queue) round() {
 	q.mu.Lock()
 	q.contended = q.voted || len(q.txns) > n
 	q.delay.observe(q.waitingLocked(), time.Since(began))
+	if len(batch) > 0 {
+		last := batch[len(batch)-1]
+		q.file.Commit(last.End, last.TID)
+		q.tail.DurableEnd = last.End
+	}
 	published := min(len(q.Deferred()), len(batch)) // they are at the front
 	if published > 0 {
 		q.deferred.Store(new(q.Deferred()[published:]))
 	}
 	if published < len(batch) {
 		q.publishLocked(batch[published:])
-	}
-	if len(batch) > 0 {
-		q.tail.DurableEnd = batch[len(batch)-1].End
 	}
 	q.txns, q.synced, q.tail.syncedRollbacks = q.txns[len(batch):], n-len(batch), rollbacks
 	q.mu.Unlock()

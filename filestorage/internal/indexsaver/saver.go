@@ -1,4 +1,5 @@
-// Package indexsaver decides when the index of a FileStorage is written, and writes it.
+// Package indexsaver decides when the index of a FileStorage is written, and writes it. The block sums
+// of the log are saved and removed with it.
 //
 // The index is written:
 //
@@ -28,7 +29,6 @@ package indexsaver
 import (
 	"errors"
 	"io"
-	"io/fs"
 	"log/slog"
 	"os"
 	"sync"
@@ -43,6 +43,11 @@ const (
 	Suffix       = ".index"
 	TempSuffix   = ".index.index_tmp" // the name that Python uses
 	StagedSuffix = ".pack.index"
+
+	SumsSuffix       = ".sums"
+	SumsTempSuffix   = ".sums.tmp"
+	SumsAloneSuffix  = ".sums.new"
+	SumsStagedSuffix = ".pack.sums"
 )
 
 const (
@@ -70,8 +75,9 @@ type Config struct {
 
 // Snapshot is the index as of one position of the log.
 type Snapshot struct {
-	End   int64
-	Write func(io.Writer) error
+	End int64
+	// Write and Sums write the two files. One that is nil leaves its file unchanged.
+	Write, Sums func(io.Writer) error
 	// Stale, if not nil, returns an error once the snapshot no longer describes the log.
 	Stale func() error
 }
@@ -83,7 +89,7 @@ type Progress struct {
 	Bulk bool  // whether a copy is being appended
 }
 
-// Saver owns the index file. It acquires renaming before mu, and calls nothing while it holds mu.
+// Saver owns the index file. It acquires saving, renaming and mu in that order, and calls nothing while it holds mu.
 type Saver struct {
 	FS vfs.FS // tests replace it
 
@@ -91,11 +97,12 @@ type Saver struct {
 	due  chan struct{} // wakes the goroutine; closed by Stop
 	loop sync.WaitGroup
 
+	saving   chan struct{} // lock held by SaveSums
 	renaming chan struct{} // lock held while the index file is replaced or removed
 
 	// Only the running pack uses these.
-	stagedEnd int64
-	removed   *os.File // see HoldOpen
+	staged  Snapshot
+	removed *os.File // see HoldOpen
 
 	mu           sync.Mutex // guards the fields below
 	enabled      bool       // whether the index is saved in the background
@@ -108,7 +115,7 @@ type Saver struct {
 
 // New returns a saver that saves nothing by itself until Start.
 func New(cfg Config) *Saver {
-	return &Saver{FS: vfs.OS(cfg.Path), cfg: cfg, due: make(chan struct{}, 1), renaming: make(chan struct{}, 1)}
+	return &Saver{FS: vfs.OS(cfg.Path), cfg: cfg, due: make(chan struct{}, 1), saving: make(chan struct{}, 1), renaming: make(chan struct{}, 1)}
 }
 
 // Start enables background saves. After a crash, one may be due at once.
@@ -201,20 +208,47 @@ func (s *Saver) SaveSnapshot() (int64, error) {
 	return snap.End, s.Save(snap)
 }
 
-// Save replaces the index file. No background save may be running.
+// Save replaces the files. No background save may be running.
 func (s *Saver) Save(snap Snapshot) error {
-	temp := s.cfg.Path + TempSuffix
-	err := vfs.WriteFile(s.FS, temp, s.cfg.Sync, snap.Write)
-	if err == nil {
-		err = s.installUnlessStale(snap)
-	}
-	if err != nil {
-		return errors.Join(err, vfs.RemoveIfExists(s.FS, temp))
-	}
-	return nil
+	return s.save(snap, SumsTempSuffix)
 }
 
-func (s *Saver) installUnlessStale(snap Snapshot) error {
+// SaveSums replaces only the sums. It does not wait for a background save, which may then install older ones.
+func (s *Saver) SaveSums(write func(io.Writer) error, stale func() error) error {
+	s.saving <- struct{}{}
+	defer func() { <-s.saving }()
+	return s.save(Snapshot{Sums: write, Stale: stale}, SumsAloneSuffix)
+}
+
+func (s *Saver) save(snap Snapshot, sums string) error {
+	err := s.write(snap, TempSuffix, sums)
+	if err == nil {
+		err = s.installUnlessStale(snap, sums)
+	}
+	switch {
+	case err == nil:
+		return nil
+	case snap.Write == nil:
+		return errors.Join(err, vfs.RemoveIfExists(s.FS, s.cfg.Path+sums))
+	}
+	return errors.Join(err, s.remove(TempSuffix, sums))
+}
+
+func (s *Saver) write(snap Snapshot, index, sums string) (err error) {
+	if snap.Write != nil {
+		err = vfs.WriteFile(s.FS, s.cfg.Path+index, s.cfg.Sync, snap.Write)
+	}
+	if snap.Sums != nil && err == nil {
+		err = vfs.WriteFile(s.FS, s.cfg.Path+sums, s.cfg.Sync, snap.Sums)
+	}
+	return err
+}
+
+func (s *Saver) remove(index, sums string) error {
+	return errors.Join(vfs.RemoveIfExists(s.FS, s.cfg.Path+index), vfs.RemoveIfExists(s.FS, s.cfg.Path+sums))
+}
+
+func (s *Saver) installUnlessStale(snap Snapshot, sums string) error {
 	s.renaming <- struct{}{}
 	defer func() { <-s.renaming }()
 	if snap.Stale != nil {
@@ -222,13 +256,19 @@ func (s *Saver) installUnlessStale(snap Snapshot) error {
 			return err
 		}
 	}
-	return s.install(TempSuffix, snap.End)
+	return s.install(snap, TempSuffix, sums)
 }
 
-func (s *Saver) install(suffix string, end int64) error {
-	err := s.FS.Rename(s.cfg.Path+suffix, s.cfg.Path+Suffix)
-	if err == nil {
-		s.SetSaved(end)
+// install renames the sums first, because Open extends them only over what the index does not cover.
+func (s *Saver) install(snap Snapshot, index, sums string) (err error) {
+	if snap.Sums != nil {
+		err = s.FS.Rename(s.cfg.Path+sums, s.cfg.Path+SumsSuffix)
+	}
+	if snap.Write == nil || err != nil {
+		return err
+	}
+	if err = s.FS.Rename(s.cfg.Path+index, s.cfg.Path+Suffix); err == nil {
+		s.SetSaved(snap.End)
 	}
 	return err
 }
@@ -237,7 +277,7 @@ func (s *Saver) install(suffix string, end int64) error {
 // the caller syncs the directory, and then makes the snapshots stale.
 func (s *Saver) Invalidate() (done func(), err error) {
 	s.renaming <- struct{}{}
-	if err := vfs.RemoveIfExists(s.FS, s.cfg.Path+Suffix); err != nil {
+	if err := s.remove(Suffix, SumsSuffix); err != nil {
 		<-s.renaming
 		return nil, err
 	}
@@ -247,8 +287,8 @@ func (s *Saver) Invalidate() (done func(), err error) {
 
 // Stage writes the index of a packed file that has not replaced the log yet. The caller ends with Unstage.
 func (s *Saver) Stage(snap Snapshot) error {
-	s.stagedEnd = snap.End
-	return vfs.WriteFile(s.FS, s.cfg.Path+StagedSuffix, s.cfg.Sync, snap.Write)
+	s.staged = snap
+	return s.write(snap, StagedSuffix, SumsStagedSuffix)
 }
 
 // HoldOpen keeps the index file open until Unstage, so that Invalidate does not wait for its space to be freed.
@@ -260,7 +300,7 @@ func (s *Saver) HoldOpen() {
 
 // InstallStaged makes the staged index the index file, before the function of Invalidate is called.
 func (s *Saver) InstallStaged() {
-	if err := s.install(StagedSuffix, s.stagedEnd); err != nil {
+	if err := s.install(s.staged, StagedSuffix, SumsStagedSuffix); err != nil {
 		s.cfg.Log.Warn("failed to save the index", "backend", s.cfg.Path, "err", err)
 	}
 }
@@ -271,8 +311,6 @@ func (s *Saver) Unstage() error {
 		_ = s.removed.Close() // not used
 		s.removed = nil
 	}
-	if _, err := os.Lstat(s.cfg.Path + StagedSuffix); errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
-	return vfs.RemoveIfExists(s.FS, s.cfg.Path+StagedSuffix)
+	s.staged = Snapshot{}
+	return s.remove(StagedSuffix, SumsStagedSuffix)
 }

@@ -20,8 +20,12 @@ type File struct {
 	identity atomic.Pointer[os.FileInfo] // for os.SameFile; set by the first AtPath
 	syncer   osfile.Syncer
 	sharers  atomic.Int32 // see ShareIfUnlinked
-	buffers  sync.Pool    // for rewriteRun
+	runs     sync.Pool    // for rewriteRun
 	appender appender
+	sums     *sums
+	checker
+
+	greatestSize atomic.Int64 // that the file may have had since it was opened
 
 	reads [Shards]shard
 
@@ -38,8 +42,10 @@ type shard struct {
 	_ [112]byte // prevents false sharing
 }
 
-func (l *Log) newFile(raw vfs.File) *File {
-	f := &File{log: l, raw: raw}
+func (l *Log) newFile(raw vfs.File, size int64, sums *sums) *File {
+	f := &File{log: l, raw: raw, sums: sums}
+	f.repairing, f.changing, f.unrepaired = make(chan struct{}, 1), make(chan struct{}, 1), make(map[int64]attempt)
+	f.greatestSize.Store(size)
 	if d, ok := raw.(vfs.DiskFile); ok {
 		f.disk, f.cache = d.File, osfile.NewCacheReader(d.File)
 	}

@@ -1,5 +1,7 @@
 // Package logfile makes every read, write, truncation, sync and replacement of a Data.fs. Of the
-// format, it knows only where a transaction has its status.
+// format, it knows only the magic, and where a transaction has its status.
+//
+// It keeps a sum of each block that it writes (sums.go), and checks and repairs the blocks that it reads (check.go).
 //
 // A [Log] stands for the path, and a [File] for one of the files that have had it: a pack writes a
 // [Replacement], and readers finish on the file on which they began.
@@ -85,7 +87,7 @@ func (l *Log) Open(opts OpenOptions) (*File, int64, error) {
 	if err != nil {
 		return nil, 0, errors.Join(err, raw.Close())
 	}
-	file, realPath := l.newFile(raw), osfile.RealPath(l.path)
+	file, realPath := l.newFile(raw, info.Size(), new(sums)), osfile.RealPath(l.path)
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.current == nil {

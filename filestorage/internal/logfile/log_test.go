@@ -35,7 +35,7 @@ func open(t *testing.T, contents string, wrap func(vfs.File) vfs.File) (*logfile
 func TestReaderFinishesOnAReplacedFile(t *testing.T) {
 	l, old := open(t, "old", nil)
 	old.Pin()
-	next, err := l.NewReplacement(false)
+	next, err := l.NewReplacement(false, false)
 	must(t, err)
 	next.Append([]byte("now"))
 	must(t, next.Flush(false))

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"syscall"
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
@@ -27,11 +28,28 @@ const (
 )
 
 // ReadAt reads directly, and cannot be abandoned. It implements [io.ReaderAt].
-func (f *File) ReadAt(b []byte, off int64) (int, error) { return f.raw.ReadAt(b, off) }
+func (f *File) ReadAt(b []byte, off int64) (int, error) {
+	return f.readChecked(context.Background(), (*File).readDirectly, b, off, 0)
+}
+
+func (f *File) readDirectly(_ context.Context, b []byte, off int64) (int, error) {
+	return f.raw.ReadAt(b, off)
+}
+
+// Raw is ReadAt without checks, for a caller that compares the bytes with what it knows.
+func (f *File) Raw() io.ReaderAt { return rawReader{f} }
+
+type rawReader struct{ f *File }
+
+func (r rawReader) ReadAt(b []byte, off int64) (int, error) { return r.f.raw.ReadAt(b, off) }
 
 // Load is ReadAt for a random read that can be abandoned. If ctx marks it as optional, it returns
 // [loadhint.ErrWouldWait] instead of waiting for the disk.
 func (f *File) Load(ctx context.Context, b []byte, off int64) (int, error) {
+	return f.readChecked(ctx, (*File).load, b, off, 0)
+}
+
+func (f *File) load(ctx context.Context, b []byte, off int64) (int, error) {
 	cached, err := false, errors.ErrUnsupported
 	if f.cache != nil {
 		cached, err = f.cache.Read(b, off)
@@ -86,18 +104,51 @@ func (f *File) Prefetch(off, n int64) {
 
 // Scanner returns the reader for an iteration. It does not try the page cache first, because a
 // sequential read starts the kernel's read-ahead, which can block.
-func (f *File) Scanner(ctx context.Context) io.ReaderAt { return scanner{ctx, f} }
+func (f *File) Scanner(ctx context.Context) io.ReaderAt { return reader{ctx, f, 0} }
 
-type scanner struct {
-	ctx context.Context
-	f   *File
+// Unchecked is Scanner without checks.
+func (f *File) Unchecked(ctx context.Context) io.ReaderAt { return reader{ctx, f, -1} }
+
+type reader struct {
+	ctx   context.Context
+	f     *File
+	depth int // see readChecked; negative if nothing is checked
 }
 
-func (s scanner) ReadAt(b []byte, off int64) (int, error) {
-	l := s.f.log
-	if l.readOnly { // not a backend, so there is no other replica to continue with
-		defer deadline.Report(s.ctx)
-		return s.f.raw.ReadAt(b, off)
+func (r reader) ReadAt(b []byte, off int64) (int, error) {
+	if r.depth < 0 {
+		return r.f.scan(r.ctx, b, off)
 	}
-	return l.disk.ReadAt(s.ctx, l.timeout(), s.f.raw, b, off)
+	return r.f.readChecked(r.ctx, (*File).scan, b, off, r.depth)
+}
+
+func (f *File) scan(ctx context.Context, b []byte, off int64) (int, error) {
+	if f.log.readOnly { // not a backend, so there is no other replica to continue with
+		defer deadline.Report(ctx)
+		return f.raw.ReadAt(b, off)
+	}
+	return f.log.disk.ReadAt(ctx, f.log.timeout(), f.raw, b, off)
+}
+
+// Readable is like Unchecked, but returns zeros for the blocks that fail with EIO.
+func (f *File) Readable(ctx context.Context) io.ReaderAt { return readable{f.Unchecked(ctx)} }
+
+type readable struct{ r io.ReaderAt }
+
+func (r readable) ReadAt(b []byte, off int64) (int, error) {
+	n, err := r.r.ReadAt(b, off)
+	if !errors.Is(err, syscall.EIO) {
+		return n, err
+	}
+	for n < len(b) {
+		at := off + int64(n)
+		part := b[n:min(int64(len(b)), blockStart(at)+BlockSize-off)]
+		if got, err := r.r.ReadAt(part, at); errors.Is(err, syscall.EIO) {
+			clear(part)
+		} else if err != nil {
+			return n + got, err
+		}
+		n += len(part)
+	}
+	return n, nil
 }

@@ -2,12 +2,14 @@ package logfile
 
 import (
 	"hash/crc32"
+	"io"
 	"runtime"
 	"sync"
 	"sync/atomic"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/vfs"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // ReplacementSuffix is the suffix of a replacement until it is installed. It is the same as in Python.
@@ -18,6 +20,7 @@ const ReplacementSuffix = ".pack"
 type Replacement struct {
 	log  *Log
 	f    vfs.File
+	sums *sums
 	sync bool
 	off  int64  // file offset of buf
 	buf  []byte // bytes not submitted yet
@@ -49,13 +52,13 @@ const (
 )
 
 // NewReplacement creates an empty replacement, which the caller must close. Without sync, it is never fsynced
-// in the background.
-func (l *Log) NewReplacement(sync bool) (*Replacement, error) {
+// in the background. uncompared is that field of its coverage.
+func (l *Log) NewReplacement(sync, uncompared bool) (*Replacement, error) {
 	f, err := l.FS.Create(l.realPath + ReplacementSuffix)
 	if err != nil {
 		return nil, err
 	}
-	o := &Replacement{log: l, f: f, sync: sync, free: make(chan []byte, writeBuffers), todo: make(chan writeOp, writeBuffers)}
+	o := &Replacement{log: l, sums: &sums{uncompared: uncompared}, f: f, sync: sync, free: make(chan []byte, writeBuffers), todo: make(chan writeOp, writeBuffers)}
 	for range writeBuffers - 1 {
 		o.free <- make([]byte, 0, bufferSize)
 	}
@@ -76,8 +79,7 @@ func (o *Replacement) run() {
 	unsynced := 0
 	for op := range o.todo {
 		if o.Err() == nil && len(op.b) > 0 {
-			_, err := o.f.WriteAt(op.b, op.off)
-			o.fail(err)
+			o.fail(o.write(op))
 			unsynced += len(op.b)
 			o.startWriteback(op.off + int64(len(op.b)))
 		}
@@ -102,6 +104,23 @@ func (o *Replacement) run() {
 			op.reply <- o.Err()
 		}
 	}
+}
+
+// write appends a buffer or applies a patch.
+func (o *Replacement) write(op writeOp) error {
+	if !op.reuse {
+		return o.sums.overwrite(o.f, op.b, op.off)
+	}
+	o.sums.add(op.b, true)
+	o.sums.commit(op.off+int64(len(op.b)), 0)
+	_, err := o.f.WriteAt(op.b, op.off)
+	return err
+}
+
+// WriteSums is [File.WriteSums] for a flushed replacement that ends with the transaction last.
+func (o *Replacement) WriteSums(w io.Writer, last storage.TID) error {
+	o.sums.commit(o.Pos(), last)
+	return o.sums.writeTo(w)
 }
 
 // startWriteback hands the file up to end to the disk, which would otherwise be idle between fsyncs.
@@ -201,7 +220,7 @@ func (o *Replacement) Install() (*File, error) {
 		return nil, err
 	}
 	o.installed = true
-	f := l.newFile(o.f)
+	f := l.newFile(o.f, o.Pos(), o.sums)
 	l.SetCurrent(f)
 	return f, nil
 }

@@ -26,6 +26,9 @@ func (f *File) Append(ctx context.Context, txns ...Txn) *bufio.Writer {
 		a.f, a.buffer = f, bufio.NewWriterSize(a, 64<<10)
 	}
 	a.off, a.progress = txns[0].Pos, deadline.ProgressOf(ctx)
+	a.txns, a.current = append(a.txns[:0], txns...), 0
+	f.sums.rewind(a.off) // an earlier attempt may have failed
+	f.greatestSize.Store(max(f.greatestSize.Load(), txns[len(txns)-1].End))
 	a.buffer.Reset(a)
 	return a.buffer
 }
@@ -35,15 +38,36 @@ type appender struct {
 	f        *File
 	buffer   *bufio.Writer
 	off      int64
+	txns     []Txn
+	current  int // the index of the one at off
+	status   [1]byte
 	progress *deadline.Progress
 }
 
 // Write is called only by the buffer.
 func (a *appender) Write(b []byte) (int, error) {
 	n, err := a.f.raw.WriteAt(b, a.off)
-	a.off += int64(n)
+	a.sum(b[:n])
 	a.progress.Report(0)
 	return n, err
+}
+
+// sum adds b to the sums as it will be once the statuses are written, and advances a.off.
+func (a *appender) sum(b []byte) {
+	for len(b) > 0 {
+		t := a.txns[a.current]
+		part := b[:min(int64(len(b)), t.End-a.off)]
+		switch status := t.Pos + StatusOffset; {
+		case a.off < status:
+			part = part[:min(int64(len(part)), status-a.off)]
+		case a.off == status:
+			part = append(a.status[:0], byte(t.Status))
+		}
+		b, a.off = b[len(part):], a.off+int64(len(part))
+		if a.f.sums.add(part, a.off == t.End); a.off == t.End {
+			a.current++
+		}
+	}
 }
 
 // Finish writes the statuses of adjacent transactions. With together, it rewrites the bytes between
@@ -71,11 +95,11 @@ const MaxRun = 1 << 20
 
 // rewriteRun rewrites the bytes from the first status of run through the last.
 func (f *File) rewriteRun(run []Txn) error {
-	whole, ok := f.buffers.Get().(*[MaxRun]byte)
+	whole, ok := f.runs.Get().(*[MaxRun]byte)
 	if !ok {
 		whole = new([MaxRun]byte)
 	}
-	defer f.buffers.Put(whole)
+	defer f.runs.Put(whole)
 	first := run[0].Pos
 	buf := whole[:run[len(run)-1].Pos-first+1]
 	if err := osfile.ReadFull(f.raw, buf, first+StatusOffset); err != nil {
@@ -90,8 +114,8 @@ func (f *File) rewriteRun(run []Txn) error {
 
 // Overwrite changes the magic or finished transactions.
 func (f *File) Overwrite(b []byte, off int64) error {
-	_, err := f.raw.WriteAt(b, off)
-	return err
+	defer f.beginChange()()
+	return f.sums.overwrite(f.raw, b, off)
 }
 
 // Rewrite writes the bytes between two offsets again. After a failed fsync, the page cache may hold data
@@ -111,8 +135,25 @@ func (f *File) Rewrite(from, to int64) error {
 	return nil
 }
 
+// Uncommit drops the sums from size on. Truncate includes it, but a caller that excludes saves of the sums
+// (rule X3) need not hold that lock for the truncation itself.
+func (f *File) Uncommit(size int64) {
+	if end, _ := f.Committed(); size >= end {
+		f.sums.rewind(size)
+		return
+	}
+	defer f.beginChange()()
+	off := blockStart(size)
+	old := f.sums.of(off)
+	f.sums.rewind(size)
+	if b := make([]byte, old.n); osfile.ReadFull(f.raw, b, off) == nil && old.matches(off, b) {
+		f.sums.set(off, blockSum{}.extend(off, b[:min(old.n, size-off)]))
+	}
+}
+
 // Truncate removes the bytes from size on. That can need space, because it zeroes the rest of a block.
 func (f *File) Truncate(size int64) error {
+	f.Uncommit(size)
 	return f.WithSpare(func() error { return f.raw.Truncate(size) })
 }
 

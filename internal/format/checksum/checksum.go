@@ -12,6 +12,7 @@ package checksum
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/binary"
 )
 
@@ -32,6 +33,8 @@ const (
 	// sectorSlack is the number of bytes after a footer that share its sector. They include the
 	// first record's tid.
 	sectorSlack = 16
+	// MaxPadding is the length of the longest padding.
+	MaxPadding = Len + sectorSlack - 1
 	// MaxGrowth is the most that Extend adds to an extension.
 	MaxGrowth = len(empty) + Len + sectorSlack + Len
 	empty     = "}." // the pickle of an empty dictionary
@@ -58,19 +61,22 @@ type Footer struct {
 // extension's offset in the file. Padding keeps the footer in one sector with the start of the
 // following data, so that if the sector is lost, the transaction is recognizably torn.
 func Extend(extension []byte, at int64, s Footer) []byte {
-	flags := byte(flagSeal)
+	if in := (at + int64(cmp.Or(len(extension), len(empty)))) % sector; in >= sector-MaxPadding {
+		return ExtendPadded(extension, int(sector-in), s)
+	}
+	return ExtendPadded(extension, 0, s)
+}
+
+// ExtendPadded is like [Extend], with a given length of the padding.
+func ExtendPadded(extension []byte, zeros int, s Footer) []byte {
+	flags := byte(flagSeal | zeros)
 	b := make([]byte, 0, len(extension)+MaxGrowth)
 	b = append(b, extension...)
 	if len(extension) == 0 {
 		b = append(b, empty...)
 		flags |= flagEmpty
 	}
-	if in := (at + int64(len(b))) % sector; in > sector-Len-sectorSlack {
-		zeros := sector - in
-		b = append(b, make([]byte, zeros)...)
-		flags |= byte(zeros)
-	}
-	b = append(b, make([]byte, Len-1)...)
+	b = append(b, make([]byte, zeros+Len-1)...)
 	b = append(b, flags)
 	Set(b, s)
 	return b

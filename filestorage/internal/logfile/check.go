@@ -1,0 +1,317 @@
+package logfile
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"io"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"github.com/zeoraid/raidstorage/internal/base/loadhint"
+	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// Every read of a block that has a sum is checked, once [File.Check] was called (rule H2). After a
+// mismatch or EIO, the reader itself has the block rebuilt, and writes it back.
+//
+// That write needs no journal and no fsync. It has only the bytes that satisfy the sum, so after a crash
+// the block is either right or fails again.
+
+// Rebuilder supplies the contents of damaged blocks.
+type Rebuilder interface {
+	// Rebuild looks for bytes that fit d. It returns them with the outcome [heal.Repaired], or nil with another
+	// outcome. An empty outcome means that d.Data is right, and the sum outdated. An error decides nothing.
+	Rebuild(ctx context.Context, d *Damage) ([]byte, heal.Fault, error)
+	// Report receives the result for each read of a damaged block.
+	Report(heal.Fault)
+}
+
+// Damage is a block that fails its sum or cannot be read.
+type Damage struct {
+	Offset     int64
+	Data       []byte // as read, or zeros
+	Unreadable bool
+	// Before reads the part of the file that precedes the block, and repairs it if necessary.
+	Before io.ReaderAt
+
+	sum blockSum
+}
+
+// Fits reports whether b satisfies the block's sum.
+func (d *Damage) Fits(b []byte) bool { return d.sum.matches(d.Offset, b) }
+
+const (
+	// maxCheckedRead bounds the buffer of a checked read.
+	maxCheckedRead = 1 << 20
+	// maxNestedRepairs bounds the earlier blocks that one repair repairs first.
+	maxNestedRepairs = 1024
+	// retryAfter is how long a block that could not be repaired fails without another attempt.
+	retryAfter = 10 * time.Second
+	// maxUnrepaired bounds checker.unrepaired.
+	maxUnrepaired = 1 << 16
+)
+
+// checker is the state of a file's checked reads. repairing is acquired before changing.
+type checker struct {
+	rebuilder Rebuilder // nil if reads are not checked
+	buffers   sync.Pool // of *[]byte
+	doubtful  atomic.Bool
+
+	repairing  chan struct{}     // lock held during a repair; guards unrepaired
+	unrepaired map[int64]attempt // by offset
+
+	changing chan struct{} // lock held while committed bytes or their sums change
+	changes  atomic.Uint64 // counts the truncations and overwrites
+}
+
+// attempt is a repair that has failed.
+type attempt struct {
+	heal.Fault
+	at      time.Time
+	changes uint64
+}
+
+// Check makes all reads check their blocks, or none if r is nil. No read may be running.
+func (f *File) Check(r Rebuilder) { f.rebuilder = r }
+
+// Checks reports whether reads are checked.
+func (f *File) Checks() bool { return f.rebuilder != nil }
+
+// Doubtful reports whether a read has returned bytes that fail their sum, because no copy was intact.
+func (f *File) Doubtful() bool { return f.doubtful.Load() }
+
+// access is a way to read the file without a check.
+type access func(f *File, ctx context.Context, b []byte, off int64) (int, error)
+
+// readChecked fills b through read. After an error, it returns the bytes that precede the failed block.
+// depth is the number of repairs that this read is part of.
+func (f *File) readChecked(ctx context.Context, read access, b []byte, off int64, depth int) (n int, err error) {
+	if f.rebuilder == nil {
+		return read(f, ctx, b, off)
+	}
+	for more := 0; n < len(b) && err == nil; n += more {
+		more, err = f.readBlocks(ctx, read, b[n:min(len(b), n+maxCheckedRead-2*BlockSize)], off+int64(n), depth)
+	}
+	return n, err
+}
+
+func (f *File) readBlocks(ctx context.Context, read access, b []byte, off int64, depth int) (int, error) {
+	start, end := blockStart(off), off+int64(len(b))
+	want, covered := make([]blockSum, 0, 4), false
+	f.sums.mu.RLock() // before the read, because only bytes that were committed then are final
+	for at := start; at < off+int64(len(b)); at += BlockSize {
+		sum := f.sums.ofLocked(at)
+		want, covered, end = append(want, sum), covered || sum.n > 0, max(end, at+sum.n)
+	}
+	f.sums.mu.RUnlock()
+	if !covered {
+		return read(f, ctx, b, off)
+	}
+	pooled, ok := f.buffers.Get().(*[]byte)
+	if !ok || int64(len(*pooled)) < end-start {
+		pooled = new(make([]byte, blockStart(end-start)+2*BlockSize))
+	}
+	defer f.buffers.Put(pooled)
+	buf := (*pooled)[:end-start]
+	got, err := read(f, ctx, buf, start)
+	switch {
+	case got == len(buf), errors.Is(err, syscall.EIO):
+	case errors.Is(err, io.EOF): // the file was truncated, which the caller detects
+		return read(f, ctx, b, off)
+	default:
+		return 0, err
+	}
+	for i, sum := range want {
+		at, block := start+int64(i)*BlockSize, buf[i*BlockSize:min(len(buf), (i+1)*BlockSize)]
+		if wasRead := i*BlockSize+len(block) <= got; wasRead && sum.matches(at, block) {
+			continue
+		}
+		if err := f.readAgain(ctx, block, at, depth); err != nil {
+			return copy(b, buf[off-start:max(off, at)-start]), err
+		}
+	}
+	return copy(b, buf[off-start:]), nil
+}
+
+// readAgain fills b from the block at off, which has failed a check or was not read.
+func (f *File) readAgain(ctx context.Context, b []byte, off int64, depth int) error {
+	mode := heal.ModeOf(ctx)
+	switch {
+	case loadhint.IsOptional(ctx):
+		return loadhint.ErrWouldWait
+	case mode == heal.Unchecked:
+		return osfile.ReadFull(f.Unchecked(ctx), b, off)
+	case mode == heal.Repairing && depth == 0:
+		select {
+		case f.repairing <- struct{}{}:
+			defer func() { <-f.repairing }()
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+	d := &Damage{Offset: off, Before: reader{ctx, f, depth + 1}}
+	var changes uint64
+	readErr := f.whileUnchanged(ctx, func() error { // the first read may have overlapped a change or a repair
+		d.sum, changes = f.sums.of(off), f.changes.Load()
+		d.Data = make([]byte, d.sum.n)
+		return osfile.ReadFull(f.Unchecked(ctx), d.Data, off)
+	})
+	if d.Unreadable = errors.Is(readErr, syscall.EIO); readErr != nil && !d.Unreadable {
+		return readErr
+	}
+	if d.Unreadable || !d.Fits(d.Data) {
+		if mode == heal.Strict || depth > maxNestedRepairs {
+			return f.mismatch(d, "")
+		}
+		if err := f.repair(ctx, d, changes, readErr); err != nil {
+			return err
+		}
+	}
+	n := copy(b, d.Data)
+	return osfile.ReadFull(f.Unchecked(ctx), b[n:], off+int64(n)) // these bytes have no sum
+}
+
+// repair sets d.Data to what the reader gets (rule H3). The caller holds f.repairing.
+func (f *File) repair(ctx context.Context, d *Damage, changes uint64, readErr error) error {
+	last, tried := f.unrepaired[d.Offset]
+	stillHolds := tried && last.Outcome != heal.Postponed && last.changes == changes && time.Since(last.at) < retryAfter
+	if !stillHolds {
+		if own, err := f.hasOwnSize(ctx); !own {
+			return cmp.Or(err, f.mismatch(d, ", and another program has changed the size of the file"))
+		}
+		good, fault, err := f.rebuilder.Rebuild(ctx, d)
+		if err != nil {
+			return err
+		}
+		if fault.Outcome == "" {
+			return f.unlessChanged(ctx, changes, func() error { f.sums.set(d.Offset, blockSum{}.extend(d.Offset, d.Data)); return nil })
+		}
+		fault.Path, fault.Offset, fault.Length, fault.ReadError = f.log.path, d.Offset, d.sum.n, d.Unreadable
+		if good != nil && d.Fits(good) {
+			d.Data = good[:d.sum.n]
+			return f.writeBack(ctx, d, changes, fault)
+		}
+		if len(f.unrepaired) >= maxUnrepaired {
+			clear(f.unrepaired)
+		}
+		last = attempt{fault, time.Now(), changes}
+		f.unrepaired[d.Offset] = last
+	}
+	f.rebuilder.Report(last.Fault)
+	switch last.Outcome {
+	case heal.Lost:
+		f.doubtful.Store(true)
+		return readErr
+	case heal.Postponed:
+		// A refusal, which does not cost a mirror this backend.
+		cause := errors.New(f.mismatch(d, ", and a copy that may be intact is unreachable").Error())
+		return &BlockError{&storage.UnavailableError{Err: cause}, true}
+	}
+	return f.mismatch(d, ", and could not be rebuilt")
+}
+
+// BlockError reports a damaged block. It wraps a [*storage.CorruptError] or, if the repair is postponed, a
+// [*storage.UnavailableError].
+type BlockError struct {
+	error
+	postponed bool
+}
+
+func (e *BlockError) Unwrap() error { return e.error }
+
+// IsPostponed reports whether err is due to a repair that must wait for an unreachable copy.
+func IsPostponed(err error) bool {
+	e, ok := errors.AsType[*BlockError](err)
+	return ok && e.postponed
+}
+
+func (f *File) writeBack(ctx context.Context, d *Damage, changes uint64, fault heal.Fault) error {
+	delete(f.unrepaired, d.Offset)
+	err := f.unlessChanged(ctx, changes, func() error {
+		_, err := f.raw.WriteAt(d.Data, d.Offset)
+		return err
+	})
+	switch {
+	case err == nil:
+	case ctx.Err() != nil, errors.Is(err, storage.ErrClosed):
+		return err
+	case osfile.IsFull(err): // no reason for a resync (rule D5)
+		fault.Outcome = heal.Postponed
+	default:
+		fault.Outcome = heal.Unrepairable
+	}
+	f.rebuilder.Report(fault)
+	return nil
+}
+
+// hasOwnSize reports whether the size is one that this process has given the file. Otherwise an operator
+// has copied another file over it, which a repair must not touch.
+func (f *File) hasOwnSize(ctx context.Context) (bool, error) {
+	if f.disk == nil {
+		return true, nil
+	}
+	least, _ := f.Committed()
+	info, err := diskguard.Call(ctx, f.log.disk, f.log.timeout(), f.disk.Stat, nil)
+	return err == nil && least <= info.Size() && info.Size() <= f.greatestSize.Load(), err
+}
+
+func (f *File) mismatch(d *Damage, consequence string) error {
+	reason := "the block fails its checksum"
+	if d.Unreadable {
+		reason = "the block cannot be read (" + syscall.EIO.Error() + ")"
+	}
+	return &BlockError{error: &storage.CorruptError{Storage: f.log.path, Offset: d.Offset, Reason: reason + consequence}}
+}
+
+// whileUnchanged calls fn with f.changing held.
+func (f *File) whileUnchanged(ctx context.Context, fn func() error) error {
+	if f.log.disk.Hung() { // an abandoned write may hold the lock
+		return &diskguard.HungError{Path: f.log.path}
+	}
+	select {
+	case f.changing <- struct{}{}:
+		defer func() { <-f.changing }()
+		return fn()
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+// unlessChanged calls fn unless committed bytes have changed since f.changes was read. An abandoned fn keeps
+// the lock, so that it cannot overwrite what a later truncation makes room for.
+func (f *File) unlessChanged(ctx context.Context, changes uint64, fn func() error) error {
+	return f.log.disk.Do(ctx, f.log.timeout(), func() error {
+		return f.whileUnchanged(ctx, func() error {
+			if f.changes.Load() != changes {
+				return nil
+			}
+			return fn()
+		})
+	})
+}
+
+// beginChange excludes repairs from writing until end is called, and discards those in progress.
+func (f *File) beginChange() (end func()) {
+	f.changing <- struct{}{}
+	f.changes.Add(1)
+	return func() { <-f.changing }
+}
+
+// Accept gives the blocks between two offsets the sums of what they now hold.
+func (f *File) Accept(from, to int64) error {
+	defer f.beginChange()()
+	for off := blockStart(from); off < to; off += BlockSize {
+		b := make([]byte, f.sums.of(off).n)
+		if err := osfile.ReadFull(f.raw, b, off); err != nil {
+			return err
+		}
+		f.sums.set(off, blockSum{}.extend(off, b))
+	}
+	return nil
+}

@@ -1,0 +1,261 @@
+package filestorage
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"syscall"
+
+	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
+	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// A damaged block is rebuilt from the transactions of another copy (rule H3). That copy may be a ZEO server
+// or an archive, and even another file has other bytes, so the transactions are encoded again; see
+// rebuild_encode.go. Only the block's own sum decides whether the result is right.
+
+// rebuilder implements logfile.Rebuilder for one file.
+type rebuilder struct {
+	s   *Storage
+	src *source
+}
+
+// checkReads makes the reads of src check their blocks, if the storage has peers.
+func (s *Storage) checkReads(src *source) {
+	if s.peers != nil {
+		src.Check(rebuilder{s, src})
+	}
+}
+
+// Report implements logfile.Rebuilder.
+func (r rebuilder) Report(fault heal.Fault) { r.s.peers.Report(fault) }
+
+// rebuild is the state of the repair of one block.
+type rebuild struct {
+	*logfile.Damage
+	rebuilder
+	ctx    context.Context
+	end    int64  // of the block
+	before window // reads the checked bytes before the block
+	disk   window // reads the whole file as it is
+
+	start    int64     // position of the first transaction that has bytes in the block
+	first    txnHeader // its header, if that precedes the block
+	previous txnHeader // the transaction before it, if any
+	// If the metadata of first precedes the block too, resume is the position of its first record that does
+	// not, or of its trailer. skipped is the number of records before that.
+	resume  int64
+	skipped int
+}
+
+// Rebuild implements logfile.Rebuilder.
+func (r rebuilder) Rebuild(ctx context.Context, d *logfile.Damage) ([]byte, heal.Fault, error) {
+	end, _ := r.src.Committed()
+	b := &rebuild{
+		Damage: d, rebuilder: r, ctx: ctx, end: d.Offset + int64(len(d.Data)),
+		before: window{r: d.Before, end: d.Offset, buf: make([]byte, logfile.BlockSize)},
+	}
+	b.disk = window{r: b, end: end}
+	located := b.locate()
+	switch {
+	case logfile.IsPostponed(located):
+		return nil, heal.Fault{Outcome: heal.Postponed}, nil
+	case isCorrupt(located): // an earlier block could not be rebuilt
+		return nil, heal.Fault{Outcome: heal.Unrepairable}, nil
+	case located != nil && !errtype.Is[*defect](located) && !errors.Is(located, syscall.EIO):
+		return nil, heal.Fault{}, located
+	}
+	suspects, explained := b.suspects()
+	if located == nil && len(suspects) == 0 && !explained { // for example, after a repair by an earlier version
+		return nil, heal.Fault{}, nil
+	}
+	good, fault := b.fromPeers()
+	if len(suspects) > 0 {
+		fault.TID = suspects[0].tid
+	}
+	switch {
+	case good != nil:
+		r.src.lost.forget(d.Offset, b.end)
+	case ctx.Err() != nil:
+		return nil, fault, ctx.Err()
+	case fault.Outcome == heal.Lost && !explained:
+		r.src.lost.add(suspects)
+	}
+	return good, fault, nil
+}
+
+// ReadAt reads the file without checks, and without touching the damaged block again.
+func (b *rebuild) ReadAt(p []byte, off int64) (n int, err error) {
+	for more := 0; n < len(p) && err == nil; n += more {
+		switch at := off + int64(n); {
+		case at < b.Offset:
+			more, err = b.src.Unchecked(b.ctx).ReadAt(p[n:min(int64(len(p)), b.Offset-off)], at)
+		case at < b.end:
+			more = copy(p[n:], b.Data[at-b.Offset:])
+		default:
+			more, err = b.src.Unchecked(b.ctx).ReadAt(p[n:], at)
+		}
+	}
+	return n, err
+}
+
+// locate finds the transaction and the record in which the block begins.
+func (b *rebuild) locate() (err error) {
+	if b.start, err = b.txnBefore(b.Offset); err != nil {
+		return err
+	}
+	for b.start+txnHeaderLen <= b.Offset {
+		h, err := b.headerAt(b.start)
+		if err != nil {
+			return err
+		}
+		if h.next() > b.Offset {
+			b.first = h
+			break
+		}
+		b.start, b.previous = h.next(), h
+	}
+	if b.start > magicLen {
+		b.previous, _, _ = b.before.before(b.start) // otherwise only the guesses are worse
+	}
+	if b.first.pos == 0 || b.first.records() > b.Offset {
+		return nil
+	}
+	for b.resume = b.first.records(); b.resume < b.first.end() && b.resume+maxRecordHeaderLen <= b.Offset; b.skipped++ {
+		rec, bad, err := b.before.record(b.resume, b.first)
+		if bad != nil {
+			return bad
+		}
+		if err != nil || rec.next() > b.Offset {
+			return err
+		}
+		b.resume = rec.next()
+	}
+	return nil
+}
+
+// headerAt reads a header before the block. Its transaction may end anywhere. A defect is an error.
+func (b *rebuild) headerAt(pos int64) (txnHeader, error) {
+	raw, err := b.before.at(pos, txnHeaderLen)
+	if err != nil {
+		return txnHeader{}, err
+	}
+	h, bad := parseTxnHeader(raw, pos, b.disk.end)
+	if bad != nil {
+		return h, bad
+	}
+	return h, nil
+}
+
+func (b *rebuild) txnBefore(pos int64) (int64, error) {
+	return txnBefore(b.Before, pos, b.disk.end)
+}
+
+// suspects returns the transactions in the block that no checksum confirms. explained is true if the
+// damage shows without the block's sum, as a malformed header or a failed checksum.
+func (b *rebuild) suspects() (suspects []txnHeader, explained bool) {
+	for pos := b.start; pos < b.end; {
+		h, bad, err := b.disk.header(pos)
+		if bad != nil || err != nil || h.status == statusCheckpoint {
+			return suspects, true
+		}
+		_, hasSum, matches, err := b.disk.verifyChecksum(h)
+		if err != nil || hasSum && !matches {
+			return []txnHeader{h}, true
+		}
+		if !hasSum {
+			suspects = append(suspects, h)
+		}
+		pos = h.next()
+	}
+	return suspects, b.Unreadable || b.Offset == 0 && !isMagic(b.Data[:magicLen])
+}
+
+// fromPeers tries each source, first with its own checks and then without: two copies may have different
+// damage in the same transactions.
+func (b *rebuild) fromPeers() ([]byte, heal.Fault) {
+	fault := heal.Fault{Outcome: heal.Lost}
+	for from, err := range b.s.peers.Sources(b.ctx) {
+		for _, mode := range []heal.Mode{heal.Strict, heal.Unchecked} {
+			if err != nil && !isCorrupt(err) || from == nil {
+				break
+			}
+			e := newBlockEncoder(b, from, mode)
+			err = e.fetch()
+			if good := e.search(); good != nil {
+				return good, heal.Fault{Outcome: heal.Repaired, Source: from.Name()}
+			}
+			if err = cmp.Or(err, e.lookupErr); err == nil {
+				if e.sourceIsBetter() {
+					fault = heal.Fault{Outcome: heal.Unrepairable, Source: from.Name()}
+				}
+				break
+			}
+		}
+		if isUnreachable(err) && fault.Outcome == heal.Lost {
+			fault.Outcome = heal.Postponed
+		}
+	}
+	return nil, fault
+}
+
+// isUnreachable reports whether a source that has returned err may still have an intact copy.
+func isUnreachable(err error) bool {
+	return err != nil && !isCorrupt(err) && !errtype.Is[*storage.NotFoundError](err) && !errtype.Is[*storage.UnsupportedError](err)
+}
+
+// lostTxns holds the transactions without a checksum that lie in a block of which no copy is intact. They
+// count as damaged (rule V16).
+type lostTxns struct {
+	any atomic.Bool
+	mu  sync.Mutex
+	all map[int64]txnHeader // by position
+}
+
+// maxLostTxns bounds lostTxns.
+const maxLostTxns = 1 << 16
+
+func (l *lostTxns) add(txns []txnHeader) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.all == nil {
+		l.all = make(map[int64]txnHeader)
+	}
+	for _, h := range txns[:min(len(txns), maxLostTxns-len(l.all))] {
+		l.all[h.pos] = h
+	}
+	l.any.Store(len(l.all) > 0)
+}
+
+// forget removes the transactions that have bytes between two offsets.
+func (l *lostTxns) forget(from, to int64) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	maps.DeleteFunc(l.all, func(_ int64, h txnHeader) bool { return h.pos < to && h.next() > from })
+	l.any.Store(len(l.all) > 0)
+}
+
+func (l *lostTxns) has(pos int64) bool {
+	if !l.any.Load() {
+		return false
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	_, found := l.all[pos]
+	return found
+}
+
+func (l *lostTxns) first() (h txnHeader, found bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if len(l.all) == 0 {
+		return h, false
+	}
+	return l.all[slices.Min(slices.Collect(maps.Keys(l.all)))], true
+}

@@ -1,0 +1,397 @@
+package filestorage
+
+import (
+	"bytes"
+	"cmp"
+	"encoding/binary"
+	"math/bits"
+	"slices"
+
+	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
+	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/format/checksum"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// Another copy supplies the contents of transactions, but not how this file has stored them: the pointers,
+// and the checksum footer with its padding. The encoder guesses each of these, from what is left of the block,
+// from the index and from the preceding transaction. It then tries other choices, the most likely first, until
+// the block's sum matches.
+
+const (
+	// maxCandidates and maxEncoded bound a search to about a second. A wrong candidate passes the sum with a
+	// probability of 2⁻³², and must also continue into the next block.
+	maxCandidates = 1 << 14
+	maxEncoded    = 256 << 20
+	// maxFetched bounds the data that is kept of one transaction. Beyond the block, only its checksum needs
+	// data, and a larger one has none.
+	maxFetched = spillAfter + logfile.BlockSize
+)
+
+// fetchedTxn is a transaction of a source.
+type fetchedTxn struct {
+	storage.Meta
+	records []storage.Record
+	omitted int64 // the length of further records
+}
+
+// blockEncoder searches for the contents of a block with the transactions of one source.
+type blockEncoder struct {
+	*rebuild
+	pointerFinder
+	txns      []fetchedTxn
+	doubtful  bool   // whether the source may be damaged too
+	following []byte // the first bytes after the block, if they pass their sum
+
+	reached, differs    bool // whether the first candidate fills the block, and has other bytes than the disk
+	candidates, encoded int
+	thorough            bool // false in a first search, which omits the options that a packed file never needs
+
+	// The state of one candidate:
+	choices []choice // where it departs from the first guesses
+	arities []int    // the number of options at each point so far
+	base    int64    // the offset of out
+	out     []byte
+	placed  []recordHeader  // the records of its earlier transactions
+	starts  []int64         // the positions of its transactions
+	footer  checksum.Footer // of the preceding transaction; zero if that has none
+}
+
+// choice selects an option other than the first at a point of the encoding.
+type choice struct{ point, option int }
+
+func newBlockEncoder(b *rebuild, from heal.Source, mode heal.Mode) *blockEncoder {
+	e := &blockEncoder{rebuild: b, pointerFinder: newPointerFinder(b, from, mode), doubtful: mode == heal.Unchecked}
+	if next := min(b.end+64, b.disk.end); b.src.FirstUncovered(b.end, next) == next {
+		e.following = make([]byte, next-b.end)
+		n, _ := b.src.Scanner(heal.WithMode(b.ctx, heal.Strict)).ReadAt(e.following, b.end)
+		e.following = e.following[:n]
+	}
+	return e
+}
+
+// fetch reads at least the transactions that can have bytes in the block.
+func (e *blockEncoder) fetch() error {
+	least := cmp.Or(e.resume, e.start) // the end of what was read, in its shortest encoding
+	_, last := e.src.Committed()
+	ctx, cancel := e.sourceContext()
+	defer cancel()
+	for t, err := range e.from.Iterate(ctx, cmp.Or(e.first.tid, e.previous.tid+1), e.src.greatestTID(last)) {
+		if err != nil {
+			return err
+		}
+		got, skip, kept := fetchedTxn{Meta: t.Meta}, 0, 0
+		resumes := len(e.txns) == 0 && e.resume != 0
+		if resumes {
+			skip = e.skipped
+		} else {
+			least += txnHeaderLen + int64(len(t.User)+len(t.Description))
+		}
+		if checksum.IsDamaged(uint64(t.TID), t.Extension) {
+			e.doubtful, got.Extension = true, checksum.Unmarked(uint64(t.TID), t.Extension)
+		}
+		for rec, err := range t.Records {
+			if deadline.Report(e.ctx); err != nil {
+				return err
+			}
+			if skip--; skip >= 0 {
+				continue
+			}
+			length := recordLen(int64(len(rec.Data)))
+			if rec.DataTID != 0 {
+				length = recordLen(0)
+			}
+			if least >= e.end && (resumes || kept > maxFetched) {
+				if got.omitted += length; resumes {
+					break
+				}
+				continue
+			}
+			got.records, kept, least = append(got.records, rec), kept+len(rec.Data), least+min(length, recordLen(int64(len(rec.Data))))
+		}
+		if e.txns, least = append(e.txns, got), least+trailerLen; least >= e.end {
+			break
+		}
+	}
+	return nil
+}
+
+// sourceIsBetter reports whether the source has intact data that the block lacks. A source that is only
+// being filled, and has nothing but the block's undamaged beginning, does not.
+func (e *blockEncoder) sourceIsBetter() bool { return !e.doubtful && (e.reached || e.differs) }
+
+// search returns the contents of the block, or nil.
+func (e *blockEncoder) search() []byte {
+	const maxCost = 24
+	for _, e.thorough = range []bool{false, true} {
+		e.candidates, e.encoded = 0, 0
+		for budget, tried := 0, 0; budget <= maxCost && len(e.txns) > 0; budget++ {
+			before := e.candidates
+			if block := e.try(nil, budget); block != nil {
+				return block
+			}
+			if e.candidates-before == tried { // there are no further candidates
+				break
+			}
+			tried = e.candidates - before
+		}
+	}
+	return nil
+}
+
+// try encodes the candidate with the given choices, and those with further ones that cost at most budget.
+func (e *blockEncoder) try(choices []choice, budget int) []byte {
+	if e.candidates >= maxCandidates || e.encoded >= maxEncoded || e.ctx.Err() != nil {
+		return nil
+	}
+	deadline.Report(e.ctx)
+	if block := e.encode(choices); block != nil || budget == 0 {
+		return block
+	}
+	arities, first := slices.Clone(e.arities), 0
+	if len(choices) > 0 {
+		first = choices[len(choices)-1].point + 1
+	}
+	for point := first; point < len(arities); point++ {
+		for option := 1; option < arities[point] && optionCost(option) <= budget; option++ {
+			if block := e.try(append(choices, choice{point, option}), budget-optionCost(option)); block != nil {
+				return block
+			}
+		}
+	}
+	return nil
+}
+
+// optionCost makes one unlikely option cheaper than several likely ones, of which there are more combinations.
+func optionCost(option int) int { return 1 + bits.Len(uint(option))/4 }
+
+// choose returns which of n options the candidate takes at the next point.
+func (e *blockEncoder) choose(n int) (option int) {
+	if len(e.choices) > 0 && e.choices[0].point == len(e.arities) {
+		option, e.choices = min(e.choices[0].option, n-1), e.choices[1:]
+	}
+	e.arities = append(e.arities, n)
+	return option
+}
+
+// oneOf is choose for a few values, which may repeat.
+func oneOf[T comparable](e *blockEncoder, options ...T) T {
+	distinct := options[:0]
+	for _, option := range options {
+		if !slices.Contains(distinct, option) {
+			distinct = append(distinct, option)
+		}
+	}
+	return distinct[e.choose(len(distinct))]
+}
+
+func (e *blockEncoder) pos() int64 { return e.base + int64(len(e.out)) }
+
+// onDisk returns the n bytes at pos until the next call, or nil.
+func (e *blockEncoder) onDisk(pos int64, n int) []byte {
+	b, _ := e.disk.at(pos, n) // they are only a guess
+	return b
+}
+
+// encode returns the block if the candidate fits.
+func (e *blockEncoder) encode(choices []choice) []byte {
+	e.choices, e.arities, e.out, e.placed, e.starts = choices, e.arities[:0], e.out[:0], e.placed[:0], e.starts[:0]
+	e.base, e.footer = cmp.Or(e.resume, e.start), e.earlierFooter
+	if e.Offset == 0 {
+		e.base, e.out = 0, append(e.out, magicFor(e.txns[0].Python2)...)
+		if isMagic(e.Data[:magicLen]) {
+			copy(e.out, e.Data)
+		}
+	}
+	for i := 0; i < len(e.txns) && e.pos() < e.end; i++ {
+		if i == 0 && e.resume != 0 {
+			e.starts = append(e.starts, e.start)
+			e.appendRecords(&e.txns[0], e.first)
+		} else {
+			e.appendTxn(&e.txns[i])
+		}
+	}
+	e.candidates, e.encoded = e.candidates+1, e.encoded+len(e.out)
+	block := e.out[min(e.Offset, e.pos())-e.base:]
+	if len(choices) == 0 {
+		e.reached, e.differs = len(block) >= len(e.Data), !bytes.HasPrefix(e.Data, block)
+	}
+	if len(block) < len(e.Data) { // the source is behind
+		block = append(block, e.Data[len(block):]...)
+	}
+	beyond := block[len(e.Data):]
+	if n := min(len(beyond), len(e.following)); e.Fits(block) && (e.doubtful || bytes.Equal(beyond[:n], e.following[:n])) {
+		return block[:len(e.Data)]
+	}
+	return nil
+}
+
+func (e *blockEncoder) appendTxn(t *fetchedTxn) {
+	start, pos, meta := len(e.out), e.pos(), t.Meta
+	e.starts = append(e.starts, pos)
+	old, isOld := txnHeader{}, false
+	if b := e.onDisk(pos, txnHeaderLen); b != nil {
+		old, _ = decodeTxnHeader(b, pos)
+		isOld = old.tid == t.TID
+	}
+	if isOld && (old.status == storage.StatusNormal || old.status == storage.StatusPacked) {
+		meta.Status = oneOf(e, old.status, t.Status)
+	}
+	computesFooter := false
+	if b := e.onDisk(pos, int(old.headerLen())); isOld && b != nil && e.choose(2) == 0 {
+		e.out = append(e.out, b...)
+		e.out[start+statusOffset] = byte(meta.Status)
+		e.footer, _ = checksum.Read(b)
+	} else {
+		meta.Extension, computesFooter = e.extension(t, meta.Status)
+		e.out = appendTxnHeader(e.out, meta.Status, 0, &meta)
+	}
+	records := len(e.out)
+	length := e.appendRecords(t, txnHeader{pos: pos, status: meta.Status})
+	binary.BigEndian.PutUint64(e.out[start+8:], uint64(length))
+	if computesFooter {
+		e.footer.Length = uint32(length)
+		writeFooter(e.out[start:records], e.footer, addSum(0, e.out[records:]))
+	}
+}
+
+// extension returns the stored extension of t, which begins at e.pos(). If it has a footer, that is e.footer.
+func (e *blockEncoder) extension(t *fetchedTxn, status storage.TxnStatus) (_ []byte, hasFooter bool) {
+	pos, previous := e.pos(), e.footer
+	at := pos + txnHeaderLen + int64(len(t.User)+len(t.Description))
+	bare, unpadded := len(t.Extension), len(checksum.ExtendPadded(t.Extension, 0, previous))
+	natural := len(checksum.Extend(t.Extension, at, previous))
+	lengths := []int{natural, unpadded, bare}
+	if previous.Pos == 0 {
+		lengths = []int{bare, natural, unpadded}
+	}
+	for n := unpadded + 1; n <= unpadded+checksum.MaxPadding; n++ { // a pack keeps the padding of the old position
+		lengths = append(lengths, n)
+	}
+	if shown := e.shownLength(t, at, lengths); shown >= 0 {
+		if lengths = []int{shown}; e.thorough {
+			lengths = append(lengths, natural, bare)
+		}
+	}
+	length := oneOf(e, lengths...)
+	if length == bare {
+		e.footer = checksum.Footer{}
+		return t.Extension, false
+	}
+	guess := previous
+	if previous.DurableEnd == previous.Pos { // one committer, or a pack
+		guess.DurableEnd = pos
+	}
+	if old, ok := checksum.Read(e.onDisk(at, length)); ok && old.Pos == pos {
+		guess = old
+	}
+	e.footer = checksum.Footer{Pos: pos, Packed: status == storage.StatusPacked, Copied: oneOf(e, guess.Copied, !guess.Copied)}
+	ends := []int64{guess.DurableEnd, pos, previous.DurableEnd}
+	for _, start := range slices.Backward(e.starts) {
+		if start > previous.DurableEnd {
+			ends = append(ends, start)
+		}
+	}
+	const earlier = -1
+	if previous.DurableEnd < e.start && len(e.earlierStarts()) > 0 {
+		ends = append(ends, earlier)
+	}
+	if !e.thorough {
+		e.footer.DurableEnd = guess.DurableEnd
+	} else if e.footer.DurableEnd = oneOf(e, append(ends, 0)...); e.footer.DurableEnd == earlier {
+		e.footer.DurableEnd = e.earlierStarts()[e.choose(len(e.earlierStarts()))]
+	}
+	return checksum.ExtendPadded(t.Extension, length-unpadded, e.footer), true
+}
+
+// shownLength returns the one of the possible lengths of the extension at offset at that the positions of the
+// records of t imply, or -1.
+func (e *blockEncoder) shownLength(t *fetchedTxn, at int64, possible []int) int {
+	const maxRecords = 8
+	for _, rec := range t.records[:min(len(t.records), maxRecords)] {
+		for _, pos := range e.knownPositions(rec.OID) {
+			if slices.ContainsFunc(possible, func(n int) bool { return at+int64(n) == pos }) {
+				return int(pos - at)
+			}
+		}
+		identity := appendRecordHeader(nil, &recordHeader{oid: rec.OID, tid: t.TID})[:16]
+		if n := bytes.Index(e.onDisk(at, int(min(int64(slices.Max(possible)+16), max(0, e.disk.end-at)))), identity); slices.Contains(possible, n) {
+			return n
+		}
+		if rec.DataTID != 0 {
+			break
+		}
+		at += recordLen(int64(len(rec.Data)))
+	}
+	return -1
+}
+
+// appendRecords appends the records and the trailer of t, whose position and status are in h, and returns its length.
+func (e *blockEncoder) appendRecords(t *fetchedTxn, h txnHeader) int64 {
+	placed := e.placed
+	for i := range t.records {
+		data, rec := t.records[i].Data, e.recordHeader(&t.records[i], h)
+		if placed, e.out = append(placed, rec), appendRecordHeader(e.out, &rec); rec.size == 0 {
+			continue
+		}
+		if e.doubtful {
+			if old := e.onDisk(rec.data(), len(data)); old != nil {
+				data = e.merge(data, old)
+			}
+		}
+		e.out = append(e.out, data...)
+	}
+	e.placed = placed
+	length := e.pos() + t.omitted - h.pos
+	if t.omitted == 0 {
+		e.out = appendLength(e.out, length)
+	}
+	return length
+}
+
+// merge chooses between two damaged versions of a record's data, at each place where they differ.
+func (e *blockEncoder) merge(theirs, own []byte) []byte {
+	const gap = 8 // equal bytes that separate two places
+	merged, keep, last := slices.Clone(theirs), false, -gap-1
+	for i := range merged {
+		if merged[i] == own[i] {
+			continue
+		}
+		if at := e.pos() + int64(i); at < e.Offset || at >= e.end {
+			keep = true
+		} else if i-last > gap || at == e.Offset {
+			keep = e.choose(2) == 1
+		}
+		if last = i; keep {
+			merged[i] = own[i]
+		}
+	}
+	return merged
+}
+
+// recordHeader returns the header of rec at e.pos().
+func (e *blockEncoder) recordHeader(rec *storage.Record, txn txnHeader) recordHeader {
+	h := recordHeader{pos: e.pos(), oid: rec.OID, tid: rec.TID, txn: txn.pos, size: int64(len(rec.Data))}
+	old, bad := parseRecordHeader(e.onDisk(h.pos, int(max(0, min(maxRecordHeaderLen, e.disk.end-h.pos)))), h.pos, e.disk.end)
+	sameRecord := bad == nil && old.oid == h.oid && old.tid == h.tid && old.txn == h.txn
+	if sameRecord && (old.size == h.size || old.size == 0) && (h.pos >= e.end || e.choose(2) == 0) {
+		return old
+	}
+	if h.pos >= e.end+maxGuessed {
+		return h
+	}
+	if packed := txn.status == storage.StatusPacked; !packed || e.thorough && e.choose(2) == 1 { // a copy of a packed log has pointers
+		h.prev = e.previousRecord(rec, e.placed)
+	}
+	if rec.DataTID != 0 {
+		if back := e.recordOf(rec.OID, rec.DataTID, e.placed); back != 0 && e.choose(2) == 0 {
+			h.size, h.back = 0, back
+		}
+	}
+	return h
+}
+
+// maxGuessed is how far beyond the block pointers are looked up. A wrong guess of the layout would otherwise
+// cause a lookup for every record of a large transaction.
+const maxGuessed = 128 << 10

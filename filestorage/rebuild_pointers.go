@@ -1,0 +1,183 @@
+package filestorage
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"math"
+	"slices"
+
+	"github.com/zeoraid/raidstorage/filestorage/internal/commitqueue"
+	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/base/loadhint"
+	"github.com/zeoraid/raidstorage/internal/format/checksum"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+const (
+	// maxChainSteps bounds the records that are read to follow one object from the index to a damaged block.
+	maxChainSteps = 256
+	// maxBackwardScan bounds the search for a previous record that the source cannot name.
+	maxBackwardScan = 64 << 20
+)
+
+// pointerFinder finds the positions that a damaged block has held. Its results are guesses, so a failed
+// read yields 0. It remembers them, because every candidate asks again.
+type pointerFinder struct {
+	b             *rebuild
+	from          heal.Source
+	mode          heal.Mode
+	lookupErr     error           // the source has become unreachable
+	earlierFooter checksum.Footer // the last one before the block
+
+	previousOf map[storage.OID]int64
+	positions  map[objectRevision]int64
+	chains     map[storage.OID][]int64
+	scanned    map[storage.OID]int64 // see scanBackwards
+	earlier    []int64               // see earlierStarts
+}
+
+type objectRevision struct {
+	oid storage.OID
+	tid storage.TID
+}
+
+func newPointerFinder(b *rebuild, from heal.Source, mode heal.Mode) pointerFinder {
+	p := pointerFinder{
+		b: b, from: from, mode: mode,
+		previousOf: make(map[storage.OID]int64), positions: make(map[objectRevision]int64), chains: make(map[storage.OID][]int64),
+	}
+	last := b.previous
+	if b.resume != 0 {
+		last = b.first
+	}
+	p.earlierFooter, _, _ = b.before.footer(last)
+	return p
+}
+
+// sourceContext returns a context that ends with the reader's, but has none of its hints.
+func (p *pointerFinder) sourceContext() (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancel(loadhint.IgnoreBlobs(heal.WithMode(context.Background(), p.mode)))
+	stop := context.AfterFunc(p.b.ctx, cancel)
+	return ctx, func() { stop(); cancel() }
+}
+
+// previousRecord returns the position of the record that rec replaces. placed holds the records since the
+// start of the block.
+func (p *pointerFinder) previousRecord(rec *storage.Record, placed []recordHeader) int64 {
+	for _, h := range slices.Backward(placed) {
+		if h.oid == rec.OID {
+			return h.pos
+		}
+	}
+	pos, known := p.previousOf[rec.OID]
+	if known || p.lookupErr != nil {
+		return pos
+	}
+	ctx, cancel := p.sourceContext()
+	defer cancel()
+	rev, err := p.from.LoadBefore(ctx, rec.OID, rec.TID)
+	deadline.Report(p.b.ctx)
+	switch missing, _ := errors.AsType[*storage.NotFoundError](err); {
+	case err == nil:
+		pos = p.recordOf(rec.OID, rev.Serial, nil)
+	case isUnreachable(err):
+		p.lookupErr = err
+	case missing == nil || !missing.Later: // the object was deleted, or the source has no index
+		pos = p.scanBackwards()[rec.OID]
+	}
+	p.previousOf[rec.OID] = pos
+	return pos
+}
+
+// recordOf returns the position of the last record of oid in transaction tid.
+func (p *pointerFinder) recordOf(oid storage.OID, tid storage.TID, placed []recordHeader) int64 {
+	for _, h := range slices.Backward(placed) {
+		if h.oid == oid && h.tid == tid {
+			return h.pos
+		}
+	}
+	pos, known := p.positions[objectRevision{oid, tid}]
+	if !known {
+		near, _, _ := bisectFile(p.b.Before, tid+1, p.b.Offset, p.b.disk.end)
+		p.eachRecordFrom(cmp.Or(near, p.b.start), tid, func(rec recordHeader) {
+			if rec.oid == oid && rec.tid == tid {
+				pos = rec.pos
+			}
+		})
+		p.positions[objectRevision{oid, tid}] = pos
+	}
+	return pos
+}
+
+// eachRecordFrom visits the records before the block, from the transaction at pos through the tid last.
+func (p *pointerFinder) eachRecordFrom(pos int64, last storage.TID, visit func(recordHeader)) {
+	w := window{r: p.b.Before, end: p.b.Offset, grows: true}
+	for pos < p.b.start {
+		h, bad, err := w.header(pos)
+		if bad != nil || err != nil || h.tid > last {
+			return
+		}
+		_, _ = w.eachRecord(h, visit)
+		pos = h.next()
+	}
+	if first := p.b.first; p.b.resume != 0 && first.tid <= last {
+		first.length = p.b.resume - first.pos
+		_, _ = w.eachRecord(first, visit)
+	}
+}
+
+// scanBackwards returns the last position of each object in the part of the file that precedes the block.
+func (p *pointerFinder) scanBackwards() map[storage.OID]int64 {
+	if p.scanned == nil {
+		p.scanned = make(map[storage.OID]int64)
+		if pos, err := p.b.txnBefore(p.b.Offset - maxBackwardScan); err == nil {
+			p.eachRecordFrom(pos, storage.MaxTID, func(rec recordHeader) { p.scanned[rec.oid] = rec.pos })
+		}
+	}
+	return p.scanned
+}
+
+// knownPositions returns the positions near the block to which the index and later records of oid point.
+func (p *pointerFinder) knownPositions(oid storage.OID) []int64 {
+	chain, known := p.chains[oid]
+	if known {
+		return chain
+	}
+	s := p.b.s
+	s.mu.RLock()
+	pos := s.index.Get(oid)
+	s.mu.RUnlock()
+	var raw [maxRecordHeaderLen]byte
+	for steps := 0; pos >= p.b.start && steps < maxChainSteps; steps++ {
+		if pos < p.b.end+maxGuessed {
+			chain = append(chain, pos)
+		}
+		n, _ := p.b.ReadAt(raw[:], pos)
+		h, bad := parseRecordHeader(raw[:n], pos, math.MaxInt64)
+		if pos = h.prev; bad != nil || h.oid != oid {
+			break
+		}
+	}
+	p.chains[oid] = chain
+	return chain
+}
+
+// earlierStarts returns the positions before the block up to which the file may have become durable while
+// the block was written, the latest first.
+func (p *pointerFinder) earlierStarts() []int64 {
+	if p.earlier != nil {
+		return p.earlier
+	}
+	p.earlier = []int64{}
+	w := window{r: p.b.Before, end: p.b.Offset, back: true, grows: true}
+	for pos := p.b.start; p.earlierFooter.Pos != 0 && pos > magicLen && len(p.earlier) < commitqueue.MaxDeferred; {
+		h, bad, err := w.before(pos)
+		if pos = h.pos; bad != nil || err != nil || pos <= p.earlierFooter.DurableEnd {
+			break
+		}
+		p.earlier = append(p.earlier, pos)
+	}
+	return p.earlier
+}

@@ -1,0 +1,282 @@
+package filestorage
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"sync/atomic"
+
+	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
+	"github.com/zeoraid/raidstorage/filestorage/internal/indexsaver"
+	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
+	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// This file loads and saves the block sums of package logfile, and extends them to data that this
+// process has not written.
+
+const (
+	// sumsSample is the number of blocks that Open compares with their sums.
+	sumsSample = 16
+	// maxAdoptedAtOpen bounds the scanned tail that Open reads again for its sums. A scrub adopts a longer one.
+	maxAdoptedAtOpen = 4 * indexsaver.DefaultAfter
+	// adoptionStep is about the number of bytes that one call of Adopt reads.
+	adoptionStep = 4 << 20
+)
+
+// loadSums loads the sums, unless they are damaged or another program has rewritten the file of size bytes.
+// A file without sums counts as uncompared, so their removal also records the need to compare it (rule H4).
+func (s *Storage) loadSums(ctx context.Context, size int64) error {
+	path := s.path + indexsaver.SumsSuffix
+	if info, err := os.Stat(path); s.readOnly || err != nil || !info.Mode().IsRegular() {
+		return nil
+	}
+	f, err := os.Open(path)
+	if err == nil {
+		err = s.f.LoadSums(&openReader{openProgress: openProgress{ctx: ctx}, r: f})
+		_ = f.Close() // only read
+	}
+	switch {
+	case err != nil:
+		s.log.Warn("ignoring the block checksums; the next verification records new ones", "backend", s.path, "reason", err)
+	case s.wasRewritten(ctx, size):
+		s.log.Info("another program has rewritten the data file; the next verification records new block checksums", "backend", s.path)
+		s.f.DropSums()
+	default:
+		s.f.savedSums.Store(new(s.f.SumsVersion()))
+		return nil
+	}
+	if s.data.FS.Remove(path) != nil { // the next Open comes to the same result
+		return nil
+	}
+	return s.data.FS.SyncDir(path)
+}
+
+// wasRewritten reports whether the sums belong to an earlier state of the file. Removing or resizing
+// anything moves the last transaction, whereas damage is isolated, and leaves no other well-formed log.
+func (s *Storage) wasRewritten(ctx context.Context, size int64) bool {
+	end, last := s.f.Committed()
+	if size < end {
+		return true
+	}
+	if same, err := endsWith(s.f, end, last); !same && err == nil && s.isWellFormedAt(end, size) {
+		return true
+	}
+	sampled, failed := 0, 0
+	for off := end - 1; off >= 0; off -= max(end/sumsSample, logfile.BlockSize) {
+		storage.StillOpening(ctx)
+		covered, fails := s.f.Fails(off)
+		if covered && !fails {
+			return false
+		}
+		if sampled++; fails {
+			failed++
+		}
+	}
+	return sampled >= sumsSample && failed > sampled/2
+}
+
+// isWellFormedAt reports whether complete transactions, or a voted one, extend over the byte before end.
+func (s *Storage) isWellFormedAt(end, size int64) bool {
+	pos, err := txnBefore(s.f, end, size)
+	for w := (window{r: s.f, end: size, grows: true}); err == nil && pos < end; {
+		h, bad, err := w.complete(pos)
+		if bad != nil || err != nil {
+			return h.status == statusCheckpoint && h.tid != 0 && pos+txnHeaderLen <= size && bad != nil && bad.torn
+		}
+		if _, hasSum, matches, _ := w.verifyChecksum(h); hasSum && !matches {
+			return false
+		}
+		pos = h.next()
+	}
+	return err == nil
+}
+
+// whileChecking calls read with checked reads. Open otherwise reads the file as it is, because the other
+// copies may not be open yet, and most damage does not concern it.
+func (s *Storage) whileChecking(read func() error) error {
+	s.checkReads(s.f)
+	defer s.f.Check(nil)
+	err := read()
+	if logfile.IsPostponed(err) {
+		return fmt.Errorf("%w; if no other copy is left, delete %s to open the file as it is", err, s.path+indexsaver.SumsSuffix)
+	}
+	return err
+}
+
+// adoptScanned extends the sums, which end at summed, to the transactions that Open has scanned.
+func (s *Storage) adoptScanned(ctx context.Context, summed, scanned int64) {
+	if s.readOnly {
+		return
+	}
+	from := min(max(summed, scanned), s.end)
+	if s.end-from <= maxAdoptedAtOpen {
+		r := s.openReader(ctx, s.end)
+		for err := error(nil); from < s.end && err == nil; storage.StillOpening(ctx) {
+			from, err = r.adopt(from, &txlink.Adoption{}) // a scrub adopts the rest
+		}
+	}
+	if summed < scanned || s.f.FirstUncovered(summed, s.end) < s.end {
+		s.f.SetUncompared(true)
+	}
+}
+
+// adopt gives sums to some of the transactions from pos on that a or their checksums confirm (rule H5). It
+// returns the position at which to continue.
+func (r *logReader) adopt(pos int64, a *txlink.Adoption) (int64, error) {
+	run := pos // the start of the confirmed bytes
+	if pos == magicLen {
+		run = 0
+	}
+	for limit := min(pos+adoptionStep, r.end); pos < limit; {
+		h, bad, err := r.w.header(pos)
+		if bad != nil { // the verification has reported it
+			return r.end, r.src.Adopt(r.ctx, run, pos)
+		}
+		confirmed := false
+		if err == nil {
+			confirmed, err = r.confirms(h, a)
+		}
+		if err == nil && !confirmed {
+			err = r.src.Adopt(r.ctx, run, pos)
+			run = h.next()
+		}
+		if err != nil {
+			return pos, err
+		}
+		pos = h.next()
+	}
+	return pos, r.src.Adopt(r.ctx, run, pos)
+}
+
+func (r *logReader) confirms(h txnHeader, a *txlink.Adoption) (bool, error) {
+	if _, hasSum, matches, err := r.w.verifyChecksum(h); hasSum || err != nil {
+		return matches && h.status != statusCheckpoint, err
+	}
+	return isAgreed(a, h.tid), nil
+}
+
+func isAgreed(a *txlink.Adoption, tid storage.TID) bool {
+	_, differs := slices.BinarySearch(a.Except, uint64(tid))
+	return a.Agreed && uint64(tid) <= a.Through && !differs
+}
+
+// sumKeeper implements txlink.SumKeeper. A positive cursor is a position in the log. A negative one is the
+// complement of an index in blobs.
+type sumKeeper struct {
+	s     *Storage
+	blobs atomic.Pointer[[]blobstore.Name] // during an adoption
+}
+
+// Coverage implements txlink.SumKeeper.
+func (k *sumKeeper) Coverage(context.Context) (txlink.Coverage, error) {
+	k.s.mu.RLock()
+	defer k.s.mu.RUnlock()
+	return k.s.f.Coverage(), nil
+}
+
+// Adopt implements txlink.SumKeeper.
+func (k *sumKeeper) Adopt(ctx context.Context, a txlink.Adoption) (done txlink.Adopted, _ error) {
+	r, err := k.s.newLogReader(ctx)
+	if err != nil {
+		return done, err
+	}
+	defer r.close()
+	err = r.step(func() (_ *defect, err error) {
+		if a.Cursor >= 0 {
+			done, err = r.adoptLog(&a)
+			return nil, err
+		}
+		if done, err = k.adoptBlobs(ctx, &a); !done.Done {
+			return nil, err
+		}
+		if a.Agreed && (a.Blobs || k.s.blobs == nil) {
+			r.src.SetUncompared(false)
+		}
+		return nil, errors.Join(k.s.blobs.SyncSums(), k.s.saveSums())
+	})
+	return done, err
+}
+
+func (r *logReader) adoptLog(a *txlink.Adoption) (txlink.Adopted, error) {
+	committed, _ := r.src.Committed()
+	r.end = min(r.end, committed)
+	pos := max(a.Cursor, magicLen)
+	uncovered := r.src.FirstUncovered(pos, r.end)
+	if uncovered == r.end {
+		return txlink.Adopted{Cursor: ^0}, nil
+	}
+	if uncovered-pos > adoptionStep {
+		near, err := txnBefore(r.w.r, uncovered, r.end)
+		if err != nil {
+			return txlink.Adopted{}, err
+		}
+		pos = max(pos, near)
+	}
+	next, err := r.adopt(pos, a)
+	if next == r.end { // later commits may never end
+		return txlink.Adopted{Cursor: ^0, Bytes: next - pos}, err
+	}
+	return txlink.Adopted{Cursor: next, Bytes: next - pos}, err
+}
+
+func (k *sumKeeper) adoptBlobs(ctx context.Context, a *txlink.Adoption) (done txlink.Adopted, _ error) {
+	const maxBlobs = 1024 // per call
+	if !a.Agreed || !a.Blobs || k.s.blobs == nil {
+		return txlink.Adopted{Done: true}, nil
+	}
+	names, i := k.blobs.Load(), int(^a.Cursor)
+	if names == nil || i == 0 {
+		all, err := k.s.blobs.List(ctx)
+		if err != nil {
+			return done, err
+		}
+		names = &all
+		k.blobs.Store(names)
+	}
+	for limit := min(i+maxBlobs, len(*names)); i < limit && done.Bytes < adoptionStep; i++ {
+		if name := (*names)[i]; isAgreed(a, name.TID) {
+			n, err := k.s.adoptBlob(ctx, name.OID, name.TID)
+			if done.Bytes += n; err != nil {
+				return done, err
+			}
+		}
+	}
+	if done.Cursor, done.Done = ^int64(i), i >= len(*names); done.Done {
+		k.blobs.Store(nil)
+	}
+	return done, nil
+}
+
+// saveSums saves the sums without the index, if they have changed.
+func (s *Storage) saveSums() error {
+	s.mu.RLock()
+	src, truncations := s.f, s.truncations.Load()
+	s.mu.RUnlock()
+	version := src.SumsVersion()
+	if saved := src.savedSums.Load(); saved != nil && *saved == version {
+		return nil
+	}
+	err := s.saver.SaveSums(src.WriteSums, func() error {
+		s.mu.RLock()
+		defer s.mu.RUnlock()
+		if s.f != src || s.truncations.Load() != truncations {
+			return errStaleSnapshot
+		}
+		return nil
+	})
+	if err == nil {
+		src.savedSums.Store(&version)
+	}
+	return err
+}
+
+// trySaveSums is saveSums for a caller that succeeds without it.
+func (s *Storage) trySaveSums() {
+	if err := s.saveSums(); err != nil {
+		s.log.Warn("failed to save the block checksums", "backend", s.path, "err", err)
+	}
+}
