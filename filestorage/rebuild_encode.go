@@ -283,6 +283,9 @@ func (e *blockEncoder) extension(t *fetchedTxn, status storage.TxnStatus) (_ []b
 	if previous.DurableEnd == previous.Pos { // one committer, or a pack
 		guess.DurableEnd = pos
 	}
+	if !e.thorough { // a pack marks single undos as copied
+		guess.Copied = e.earlierFooter.Copied
+	}
 	if old, ok := checksum.Read(e.onDisk(at, length)); ok && old.Pos == pos {
 		guess = old
 	}
@@ -383,6 +386,9 @@ func (e *blockEncoder) recordHeader(rec *storage.Record, txn txnHeader) recordHe
 	}
 	if packed := txn.status == storage.StatusPacked; !packed || e.thorough && e.choose(2) == 1 { // a copy of a packed log has pointers
 		h.prev = e.previousRecord(rec, e.placed)
+	}
+	if rec.Data == nil && h.prev != 0 && e.choose(2) == 1 { // an undo that points back to a deletion
+		h.back = e.replacedBy(h.prev, e.placed)
 	}
 	if rec.DataTID != 0 {
 		if back := e.recordOf(rec.OID, rec.DataTID, e.placed); back != 0 && e.choose(2) == 0 {

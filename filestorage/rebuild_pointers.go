@@ -91,6 +91,16 @@ func (p *pointerFinder) previousRecord(rec *storage.Record, placed []recordHeade
 	return pos
 }
 
+// replacedBy returns the position of the record that the one at pos has replaced.
+func (p *pointerFinder) replacedBy(pos int64, placed []recordHeader) int64 {
+	if i := slices.IndexFunc(placed, func(h recordHeader) bool { return h.pos == pos }); i >= 0 {
+		return placed[i].prev
+	}
+	raw, _ := p.b.before.at(pos, recordHeaderLen)
+	h, _ := parseRecordHeader(raw, pos, math.MaxInt64)
+	return h.prev
+}
+
 // recordOf returns the position of the last record of oid in transaction tid.
 func (p *pointerFinder) recordOf(oid storage.OID, tid storage.TID, placed []recordHeader) int64 {
 	for _, h := range slices.Backward(placed) {

@@ -52,7 +52,7 @@ func TestLargeTransactionsGoThroughATemporaryFile(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, name := range names {
-		if !slices.Contains([]string{"Data.fs", "Data.fs.lock", "Data.fs.index", "Data.fs.index.index_tmp"}, name.Name()) {
+		if !slices.Contains([]string{"Data.fs", "Data.fs.lock", "Data.fs.index", "Data.fs.index.index_tmp", "Data.fs.sums", "Data.fs.sums.tmp"}, name.Name()) {
 			t.Errorf("there is %v", name)
 		}
 	}
