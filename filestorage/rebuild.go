@@ -16,7 +16,7 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// A damaged block is rebuilt from the transactions of another copy (rule H3). That copy may be a ZEO server
+// A damaged block is rebuilt from the transactions of another copy (rule Q3). That copy may be a ZEO server
 // or an archive, and even another file has other bytes, so the transactions are encoded again; see
 // rebuild_encode.go. Only the block's own sum decides whether the result is right.
 

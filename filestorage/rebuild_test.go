@@ -219,7 +219,7 @@ func (l *checkedLog) asOtherProgram(change func(*filestorage.Storage)) {
 	l.must(errors.Join(s.Close(), os.WriteFile(l.path+".sums", sums, 0o600)))
 }
 
-// Without rule H2: an iteration yields what the disk returns, and a load follows a damaged pointer.
+// Without rule Q2: an iteration yields what the disk returns, and a load follows a damaged pointer.
 func TestEveryBlockIsRebuiltFromACopyWithOtherBytes(t *testing.T) {
 	t.Parallel()
 	allTried, allLeft := 0, 0
@@ -289,7 +289,7 @@ func accounts(t *testing.T) (l, other *checkedLog) {
 	return l, l.replica()
 }
 
-// Without rule H3: the damaged record of the other copy overwrites an intact one.
+// Without rule Q3: the damaged record of the other copy overwrites an intact one.
 func TestCopiesWithDifferentDamageRepairEachOther(t *testing.T) {
 	t.Parallel()
 	l, other := accounts(t)
@@ -355,7 +355,7 @@ func TestDamageWhileClosedIsRepaired(t *testing.T) {
 	}
 }
 
-// Without rule H1: the sums include an aborted transaction or the status 'c', and intact blocks fail them.
+// Without rule Q1: the sums include an aborted transaction or the status 'c', and intact blocks fail them.
 func TestSumsFollowAbortsTruncationsAndCrashes(t *testing.T) {
 	t.Parallel()
 	l := newCheckedLog(t, filestorage.Sync)
@@ -376,7 +376,7 @@ func TestSumsFollowAbortsTruncationsAndCrashes(t *testing.T) {
 	l.wantData(1, "first balance")
 }
 
-// Without rule H4: after Python's pack, every block of a healthy file fails its sum.
+// Without rule Q4: after Python's pack, every block of a healthy file fails its sum.
 func TestChangesByOtherProgramsRaiseNoAlarm(t *testing.T) {
 	t.Parallel()
 	for name, change := range map[string]func(*checkedLog, *filestorage.Storage){
@@ -405,7 +405,7 @@ func TestChangesByOtherProgramsRaiseNoAlarm(t *testing.T) {
 	}
 }
 
-// Without rule H5: data that no second copy has confirmed counts as checked.
+// Without rule Q5: data that no second copy has confirmed counts as checked.
 func TestOnlyConfirmedTransactionsAreAdopted(t *testing.T) {
 	t.Parallel()
 	l, other := accounts(t)

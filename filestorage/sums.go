@@ -28,7 +28,7 @@ const (
 )
 
 // loadSums loads the sums, unless they are damaged or another program has rewritten the file of size bytes.
-// A file without sums counts as uncompared, so their removal also records the need to compare it (rule H4).
+// A file without sums counts as uncompared, so their removal also records the need to compare it (rule Q4).
 func (s *Storage) loadSums(ctx context.Context, size int64) error {
 	path := s.path + indexsaver.SumsSuffix
 	if info, err := os.Stat(path); s.readOnly || err != nil || !info.Mode().IsRegular() {
@@ -124,7 +124,7 @@ func (s *Storage) adoptScanned(ctx context.Context, summed, scanned int64) {
 	}
 }
 
-// adopt gives sums to some of the transactions from pos on that a or their checksums confirm (rule H5). It
+// adopt gives sums to some of the transactions from pos on that a or their checksums confirm (rule Q5). It
 // returns the position at which to continue.
 func (r *logReader) adopt(pos int64, a *txlink.Adoption) (int64, error) {
 	run := pos // the start of the confirmed bytes

@@ -17,7 +17,7 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// Every read of a block that has a sum is checked, once [File.Check] was called (rule H2). After a
+// Every read of a block that has a sum is checked, once [File.Check] was called (rule Q2). After a
 // mismatch or EIO, the reader itself has the block rebuilt, and writes it back.
 //
 // That write needs no journal and no fsync. It has only the bytes that satisfy the sum, so after a crash
@@ -177,7 +177,7 @@ func (f *File) readAgain(ctx context.Context, b []byte, off int64, depth int) er
 	return osfile.ReadFull(f.Unchecked(ctx), b[n:], off+int64(n)) // these bytes have no sum
 }
 
-// repair sets d.Data to what the reader gets (rule H3). The caller holds f.repairing.
+// repair sets d.Data to what the reader gets (rule Q3). The caller holds f.repairing.
 func (f *File) repair(ctx context.Context, d *Damage, changes uint64, readErr error) error {
 	last, tried := f.unrepaired[d.Offset]
 	stillHolds := tried && last.Outcome != heal.Postponed && last.changes == changes && time.Since(last.at) < retryAfter

@@ -57,7 +57,7 @@ func (m mark) known() bool { return m.sum.n == m.end%BlockSize }
 const chunkBlocks = 1024
 
 // sums holds the block sums of one file. They are computed from the bytes that are written, with their
-// final status, and apply from the commit on (rule H1).
+// final status, and apply from the commit on (rule Q1).
 type sums struct {
 	mu sync.RWMutex // guards all fields; never held across I/O
 	// whole has the sums of complete blocks, also beyond committed. 0 stands for none.
