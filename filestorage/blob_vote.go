@@ -68,7 +68,7 @@ func (p *pending) earlierBlob(ctx context.Context, r *pendingRecord) (storage.TI
 			return 0, s.ioError("vote: look up the earlier blob", err)
 		}
 		if state.back == 0 {
-			return 0, p.checkNotBlob(r.undone, state)
+			return 0, p.checkNotBlob(ctx, r.undone, state)
 		}
 		pos = state.back
 	}
@@ -78,11 +78,11 @@ func (p *pending) earlierBlob(ctx context.Context, r *pendingRecord) (storage.TI
 const maxBlobRecord = 1 << 10
 
 // checkNotBlob returns an *UndoError if the revision is of the blob class.
-func (p *pending) checkNotBlob(undone storage.TID, state objectState) error {
+func (p *pending) checkNotBlob(ctx context.Context, undone storage.TID, state objectState) error {
 	if state.size > maxBlobRecord {
 		return nil
 	}
-	v := p.t.s.committerView(p.pos)
+	v := p.t.s.committerView(ctx, p.pos)
 	data, err := v.bytesAt(state.recordHeader)
 	if err == nil && p.t.s.blobs.Locator().Needs(state.oid, state.tid, data) {
 		return &storage.UndoError{TID: undone, OID: state.oid, Reason: "the blob to restore is missing"}
@@ -109,7 +109,7 @@ func (p *pending) isBlob(ctx context.Context, r *pendingRecord) (bool, error) {
 	if err != nil || state.source.size > maxBlobRecord {
 		return false, err
 	}
-	v := p.t.s.committerView(p.pos)
+	v := p.t.s.committerView(ctx, p.pos)
 	data, err := v.bytesAt(state.source)
 	return err == nil && (pickleref.IsBlob(data) || pickleref.MayBeEncodedBlob(data)), err
 }

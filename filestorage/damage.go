@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/binary"
 
-	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/format/checksum"
 	"github.com/zeoraid/raidstorage/storage"
@@ -46,15 +45,15 @@ func (w *window) damaged(h txnHeader) (bool, error) {
 // damaged is like window.damaged, but also consults the block sums.
 func (r *logReader) damaged(h txnHeader) (bool, error) {
 	damaged, err := r.w.damaged(h)
-	if damaged || err != nil || !r.src.Checks() {
+	if damaged || err != nil {
 		return damaged, err
 	}
-	if unread := h.next()-h.pos > maxBuffered; unread && r.src.FirstUncovered(h.pos, h.end()) > h.pos {
+	if unread := h.next()-h.pos > maxBuffered; unread && r.src.Checks() && r.src.FirstUncovered(h.pos, h.end()) > h.pos {
 		if _, hasSum, _ := r.w.footer(h); !hasSum {
 			_, _, _ = r.w.sumOfRecords(h, nil) // checks the blocks; the iteration reports a failure
 		}
 	}
-	return r.src.lost.has(h.pos), nil
+	return r.src.lost.has(h), nil
 }
 
 func (w *window) marked(h txnHeader) (bool, error) {
@@ -117,7 +116,7 @@ func (r *logReader) reusesDamage(rec recordHeader) (found bool, err error) {
 			h, bad, err := w.header(rec.txn)
 			if damaged = bad != nil; !damaged && err == nil {
 				damaged, err = w.damaged(h)
-				damaged = damaged || r.src.lost.has(h.pos)
+				damaged = damaged || r.src.lost.has(h)
 			}
 			if err != nil {
 				return false, err
@@ -257,10 +256,11 @@ func (s *Storage) declareIntact(ctx context.Context, tid storage.TID) error {
 		s.queue.Fail("record repair failed", err)
 		return s.ioError("repair transaction", err)
 	}
-	if err := s.f.Accept(h.pos, h.next()); err != nil {
-		return s.ioError("repair transaction", err)
+	for _, block := range s.f.lost.certify(h) {
+		if err := s.f.Accept(block); err != nil {
+			return s.ioError("repair transaction", err)
+		}
 	}
-	s.f.lost.forget(h.pos-logfile.BlockSize, h.next()+logfile.BlockSize) // a read adds those again that have other damage
 	return nil
 }
 

@@ -46,6 +46,9 @@ func (s *Storage) Check(ctx context.Context) error {
 	} else if !ends {
 		return s.failOverwritten()
 	}
+	if err := s.recheckIndexed(ctx); err != nil {
+		return err
+	}
 	if err := s.probeDisk(); err != nil {
 		return s.ioError("check", err)
 	}
@@ -81,7 +84,7 @@ func (s *Storage) tailIntact() (bool, error) {
 		s.mu.Unlock()
 		ends, err := endsWith(src.Raw(), end, last)
 		if !ends && src.Checks() {
-			if repaired, _ := endsWith(src, end, last); repaired { // the end was only damaged
+			if repaired, failure := endsWith(src, end, last); repaired || awaitsResync(failure) { // the end was only damaged
 				ends, err = true, nil
 			}
 		}
@@ -189,7 +192,9 @@ func (s *Storage) probeDisk() error {
 		src := s.pinLocked()
 		s.mu.RUnlock()
 		defer src.Unpin()
-		if osfile.ReadFull(src, make([]byte, magicLen), 0) == nil { // repairs the block
+		if failure := osfile.ReadFull(src, make([]byte, magicLen), 0); awaitsResync(failure) {
+			return nil
+		} else if failure == nil { // the read has repaired the block
 			b, err = s.data.Probe(magicLen)
 		}
 	}

@@ -51,7 +51,7 @@ func (s *Storage) useIndex(ctx context.Context, f *os.File, size int64) error {
 	if err != nil {
 		return err
 	}
-	last, err := s.validateIndex(s.committerView(end), x, end)
+	last, err := s.validateIndex(s.committerView(ctx, end), x, end)
 	if summed, summedLast := s.f.Committed(); summed == end && s.peers != nil {
 		if last = summedLast; err != nil && s.failsByDamage(ctx, x, end) {
 			err = nil // the sums show that this is the file which was indexed

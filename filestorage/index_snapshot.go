@@ -42,6 +42,9 @@ func (s *Storage) snapshotIndex() (_ indexsaver.Snapshot, release func(), _ erro
 	}
 	snap := s.encodeIndex(m.entries, m.end)
 	snap.Sums, snap.Stale = m.src.WriteSums, m.stale
+	if m.src.lost.mayMisleadIndex() {
+		snap.Write = nil
+	}
 	return snap, m.release, nil
 }
 
@@ -130,6 +133,15 @@ func (s *Storage) encodeIndex(entries iter.Seq[oidindex.Entry], end int64) index
 // storage.
 func (s *Storage) saveIndex() error {
 	s.trySaveSums()
+	if s.f.lost.mayMisleadIndex() {
+		return nil
+	}
 	s.index.Sort()
 	return s.saver.Save(s.encodeIndex(s.index.From(0), s.end))
+}
+
+// invalidateIndex is Saver.Invalidate for the holder of the commit lock.
+func (s *Storage) invalidateIndex() (done func(), err error) {
+	defer s.f.savedSums.Store(nil)
+	return s.saver.Invalidate()
 }

@@ -8,6 +8,7 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
@@ -221,7 +222,7 @@ func (s *Storage) syncCreated() error {
 // a torn tail.
 func (s *Storage) load(ctx context.Context, size int64) error {
 	if s.readMagic("open") != nil {
-		if err := s.whileChecking(func() error { return s.readMagic("open") }); err != nil {
+		if err := s.whileChecking(func() error { return s.readMagic("open") }); err != nil && !awaitsResync(err) {
 			return err
 		}
 	}
@@ -304,6 +305,7 @@ func (s *Storage) readLog(ctx context.Context, size int64) (*scanner, *defect, e
 	var err error
 	if summed, _ := s.f.Committed(); s.end < summed { // damage would mislead the index
 		err = s.whileChecking(scan)
+		s.f.lost.markIndexed()
 	} else {
 		err = scan()
 	}
@@ -335,6 +337,9 @@ func (s *Storage) syncTail(finished []txnHeader, durableEnd int64) error {
 	var last []txnHeader
 	for pos := s.end; pos > magicLen && len(last) < commitqueue.MaxBatch && (pos > savedEnd || len(last) < rewriteIndexed); {
 		h, bad, err := w.before(pos)
+		if errors.Is(err, syscall.EIO) && pos <= savedEnd && s.peers != nil {
+			break // the first read of that sector repairs it
+		}
 		if err != nil {
 			return s.ioError("open", err)
 		}

@@ -144,7 +144,13 @@ func (p *packer) switchOver() (again bool, err error) {
 	if s.truncations.Load() != p.truncations {
 		return false, errTruncated
 	}
-	return false, p.switchFiles()
+	if err := p.checkNoneLost(); err != nil {
+		return false, err
+	}
+	if err = p.switchFiles(); err != nil && s.writable() == nil {
+		s.trySaveSums() // they were removed
+	}
+	return false, err
 }
 
 // errTruncated is internal to a pack: packer.explain replaces it.
@@ -179,7 +185,7 @@ func (p *packer) switchFiles() error {
 		return errors.Join(err, s.failReplaced())
 	}
 	s.saver.HoldOpen()
-	done, err := s.saver.Invalidate() // the old index could appear valid for the new file
+	done, err := s.invalidateIndex() // the old index could appear valid for the new file
 	if err != nil {
 		return s.ioError("pack: remove the index", err)
 	}

@@ -46,7 +46,7 @@ type source struct {
 	seeks seekIndex
 	order atomic.Pointer[tidOrder]   // nil if all tids increase
 	check atomic.Pointer[orderCheck] // nil unless order is only an assumption
-	lost  lostTxns
+	lost  lostBlocks
 
 	savedSums atomic.Pointer[logfile.SumsVersion] // a version that the file of sums is known to include
 }

@@ -35,13 +35,14 @@ type view struct {
 	src         *source
 	end         int64
 	truncations uint64
-	ctx         context.Context // of the single read that the view serves; nil in a commit, which reads directly
+	ctx         context.Context // of the single read that the view serves
+	direct      bool            // in a commit, whose reads cannot be abandoned
 }
 
 // ReadAt reads a record or its metadata. It implements io.ReaderAt.
 func (v *view) ReadAt(b []byte, off int64) (int, error) {
-	if v.ctx == nil {
-		return v.src.ReadAt(b, off)
+	if v.direct {
+		return v.src.ReadDirectly(v.ctx, b, off)
 	}
 	return v.src.Load(v.ctx, b, off)
 }
@@ -190,7 +191,7 @@ func (v *view) bytesAt(h recordHeader) ([]byte, error) {
 		return nil, nil
 	}
 	data := make([]byte, h.size)
-	if err := osfile.ReadFull(v.src, data, h.data()); err != nil {
+	if err := osfile.ReadFull(v, data, h.data()); err != nil {
 		return nil, v.s.ioError("read", err)
 	}
 	return data, nil

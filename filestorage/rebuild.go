@@ -4,10 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"maps"
-	"slices"
-	"sync"
-	"sync/atomic"
 	"syscall"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
@@ -52,6 +48,8 @@ type rebuild struct {
 	// not, or of its trailer. skipped is the number of records before that.
 	resume  int64
 	skipped int
+
+	changesIndex bool // whether the repair corrects an oid or a status
 }
 
 // Rebuild implements logfile.Rebuilder.
@@ -64,28 +62,36 @@ func (r rebuilder) Rebuild(ctx context.Context, d *logfile.Damage) ([]byte, heal
 	b.disk = window{r: b, end: end}
 	located := b.locate()
 	switch {
-	case logfile.IsPostponed(located):
+	case logfile.OutcomeOf(located) == heal.Postponed:
 		return nil, heal.Fault{Outcome: heal.Postponed}, nil
 	case isCorrupt(located): // an earlier block could not be rebuilt
 		return nil, heal.Fault{Outcome: heal.Unrepairable}, nil
 	case located != nil && !errtype.Is[*defect](located) && !errors.Is(located, syscall.EIO):
 		return nil, heal.Fault{}, located
 	}
-	suspects, explained := b.suspects()
-	if located == nil && len(suspects) == 0 && !explained { // for example, after a repair by an earlier version
+	suspects, explained := []txnHeader(nil), true
+	if located == nil {
+		suspects, explained = b.suspects()
+	}
+	if len(suspects) == 0 && !explained { // for example, after a repair by an earlier version
 		return nil, heal.Fault{}, nil
 	}
-	good, fault := b.fromPeers()
+	good, fault := b.fromPeers(located == nil)
 	if len(suspects) > 0 {
 		fault.TID = suspects[0].tid
 	}
 	switch {
 	case good != nil:
-		r.src.lost.forget(d.Offset, b.end)
+		if wasIndexed := r.src.lost.remove(d.Offset); wasIndexed && b.changesIndex {
+			r.s.queue.Fail("the index is wrong", errMisindexed)
+			r.src.lost.misled.Store(true)
+		}
 	case ctx.Err() != nil:
 		return nil, fault, ctx.Err()
-	case fault.Outcome == heal.Lost && !explained:
-		r.src.lost.add(suspects)
+	case fault.Outcome == heal.Lost && explained:
+		r.src.lost.add(d.Offset, nil)
+	case fault.Outcome == heal.Lost:
+		r.src.lost.add(d.Offset, suspects)
 	}
 	return good, fault, nil
 }
@@ -179,9 +185,12 @@ func (b *rebuild) suspects() (suspects []txnHeader, explained bool) {
 
 // fromPeers tries each source, first with its own checks and then without: two copies may have different
 // damage in the same transactions.
-func (b *rebuild) fromPeers() ([]byte, heal.Fault) {
+func (b *rebuild) fromPeers(located bool) ([]byte, heal.Fault) {
 	fault := heal.Fault{Outcome: heal.Lost}
 	for from, err := range b.s.peers.Sources(b.ctx) {
+		if !located { // what precedes the block is lost too
+			return nil, heal.Fault{Outcome: heal.Unrepairable}
+		}
 		for _, mode := range []heal.Mode{heal.Strict, heal.Unchecked} {
 			if err != nil && !isCorrupt(err) || from == nil {
 				break
@@ -189,10 +198,14 @@ func (b *rebuild) fromPeers() ([]byte, heal.Fault) {
 			e := newBlockEncoder(b, from, mode)
 			err = e.fetch()
 			if good := e.search(); good != nil {
+				b.changesIndex = e.correctsIndexedBytes(good)
 				return good, heal.Fault{Outcome: heal.Repaired, Source: from.Name()}
 			}
 			if err = cmp.Or(err, e.lookupErr); err == nil {
 				if e.sourceIsBetter() {
+					if b.Offset == 0 && !isMagic(b.Data[:magicLen]) {
+						b.s.python2.Store(e.txns[0].Python2) // Open continues without the magic
+					}
 					fault = heal.Fault{Outcome: heal.Unrepairable, Source: from.Name()}
 				}
 				break
@@ -205,57 +218,11 @@ func (b *rebuild) fromPeers() ([]byte, heal.Fault) {
 	return nil, fault
 }
 
+// awaitsResync reports whether err is due to damage that the peers know of, and will replace with a full resync.
+// The storage must stay open for that.
+func awaitsResync(err error) bool { return logfile.OutcomeOf(err) == heal.Unrepairable }
+
 // isUnreachable reports whether a source that has returned err may still have an intact copy.
 func isUnreachable(err error) bool {
 	return err != nil && !isCorrupt(err) && !errtype.Is[*storage.NotFoundError](err) && !errtype.Is[*storage.UnsupportedError](err)
-}
-
-// lostTxns holds the transactions without a checksum that lie in a block of which no copy is intact. They
-// count as damaged (rule V16).
-type lostTxns struct {
-	any atomic.Bool
-	mu  sync.Mutex
-	all map[int64]txnHeader // by position
-}
-
-// maxLostTxns bounds lostTxns.
-const maxLostTxns = 1 << 16
-
-func (l *lostTxns) add(txns []txnHeader) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.all == nil {
-		l.all = make(map[int64]txnHeader)
-	}
-	for _, h := range txns[:min(len(txns), maxLostTxns-len(l.all))] {
-		l.all[h.pos] = h
-	}
-	l.any.Store(len(l.all) > 0)
-}
-
-// forget removes the transactions that have bytes between two offsets.
-func (l *lostTxns) forget(from, to int64) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	maps.DeleteFunc(l.all, func(_ int64, h txnHeader) bool { return h.pos < to && h.next() > from })
-	l.any.Store(len(l.all) > 0)
-}
-
-func (l *lostTxns) has(pos int64) bool {
-	if !l.any.Load() {
-		return false
-	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	_, found := l.all[pos]
-	return found
-}
-
-func (l *lostTxns) first() (h txnHeader, found bool) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if len(l.all) == 0 {
-		return h, false
-	}
-	return l.all[slices.Min(slices.Collect(maps.Keys(l.all)))], true
 }

@@ -108,6 +108,7 @@ func (e *blockEncoder) fetch() error {
 				}
 				continue
 			}
+			e.wanted[rec.OID] = true
 			got.records, kept, least = append(got.records, rec), kept+len(rec.Data), least+min(length, recordLen(int64(len(rec.Data))))
 		}
 		if e.txns, least = append(e.txns, got), least+trailerLen; least >= e.end {
@@ -120,6 +121,15 @@ func (e *blockEncoder) fetch() error {
 // sourceIsBetter reports whether the source has intact data that the block lacks. A source that is only
 // being filled, and has nothing but the block's undamaged beginning, does not.
 func (e *blockEncoder) sourceIsBetter() bool { return !e.doubtful && (e.reached || e.differs) }
+
+// correctsIndexedBytes reports whether block, the last candidate, has another oid or status than the disk.
+func (e *blockEncoder) correctsIndexedBytes(block []byte) bool {
+	differs := func(pos, n int64) bool {
+		from, to := max(pos, e.Offset)-e.Offset, min(pos+n, e.end)-e.Offset
+		return from < to && !bytes.Equal(block[from:to], e.Data[from:to])
+	}
+	return slices.ContainsFunc(e.placed, func(h recordHeader) bool { return differs(h.pos, 8) || differs(h.txn+statusOffset, 1) })
+}
 
 // search returns the contents of the block, or nil.
 func (e *blockEncoder) search() []byte {

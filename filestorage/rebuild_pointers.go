@@ -10,6 +10,7 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage/internal/commitqueue"
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
+	"github.com/zeoraid/raidstorage/internal/base/silence"
 	"github.com/zeoraid/raidstorage/internal/format/checksum"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/storage"
@@ -31,6 +32,8 @@ type pointerFinder struct {
 	lookupErr     error           // the source has become unreachable
 	earlierFooter checksum.Footer // the last one before the block
 
+	wanted     map[storage.OID]bool // the objects of the block
+	searched   map[storage.TID]bool // the transactions whose records of those are in positions
 	previousOf map[storage.OID]int64
 	positions  map[objectRevision]int64
 	chains     map[storage.OID][]int64
@@ -45,7 +48,7 @@ type objectRevision struct {
 
 func newPointerFinder(b *rebuild, from heal.Source, mode heal.Mode) pointerFinder {
 	p := pointerFinder{
-		b: b, from: from, mode: mode,
+		b: b, from: from, mode: mode, wanted: make(map[storage.OID]bool), searched: make(map[storage.TID]bool),
 		previousOf: make(map[storage.OID]int64), positions: make(map[objectRevision]int64), chains: make(map[storage.OID][]int64),
 	}
 	last := b.previous
@@ -56,9 +59,9 @@ func newPointerFinder(b *rebuild, from heal.Source, mode heal.Mode) pointerFinde
 	return p
 }
 
-// sourceContext returns a context that ends with the reader's, but has none of its hints.
+// sourceContext returns a context that ends with the reader's and reports its progress, but has none of its hints.
 func (p *pointerFinder) sourceContext() (context.Context, context.CancelFunc) {
-	ctx, cancel := context.WithCancel(loadhint.IgnoreBlobs(heal.WithMode(context.Background(), p.mode)))
+	ctx, cancel := context.WithCancel(loadhint.IgnoreBlobs(heal.WithMode(silence.Share(context.Background(), p.b.ctx), p.mode)))
 	stop := context.AfterFunc(p.b.ctx, cancel)
 	return ctx, func() { stop(); cancel() }
 }
@@ -108,17 +111,16 @@ func (p *pointerFinder) recordOf(oid storage.OID, tid storage.TID, placed []reco
 			return h.pos
 		}
 	}
-	pos, known := p.positions[objectRevision{oid, tid}]
-	if !known {
+	if !p.searched[tid] {
+		p.searched[tid] = true
 		near, _, _ := bisectFile(p.b.Before, tid+1, p.b.Offset, p.b.disk.end)
 		p.eachRecordFrom(cmp.Or(near, p.b.start), tid, func(rec recordHeader) {
-			if rec.oid == oid && rec.tid == tid {
-				pos = rec.pos
+			if p.wanted[rec.oid] {
+				p.positions[objectRevision{rec.oid, rec.tid}] = rec.pos
 			}
 		})
-		p.positions[objectRevision{oid, tid}] = pos
 	}
-	return pos
+	return p.positions[objectRevision{oid, tid}]
 }
 
 // eachRecordFrom visits the records before the block, from the transaction at pos through the tid last.
@@ -143,7 +145,11 @@ func (p *pointerFinder) scanBackwards() map[storage.OID]int64 {
 	if p.scanned == nil {
 		p.scanned = make(map[storage.OID]int64)
 		if pos, err := p.b.txnBefore(p.b.Offset - maxBackwardScan); err == nil {
-			p.eachRecordFrom(pos, storage.MaxTID, func(rec recordHeader) { p.scanned[rec.oid] = rec.pos })
+			p.eachRecordFrom(pos, storage.MaxTID, func(rec recordHeader) {
+				if p.wanted[rec.oid] {
+					p.scanned[rec.oid] = rec.pos
+				}
+			})
 		}
 	}
 	return p.scanned

@@ -328,11 +328,44 @@ func TestDamageWithoutAnIntactCopyIsServedButNeverHidden(t *testing.T) {
 		}
 	}
 	pack := storage.PackOptions{Through: storage.MaxTID}
-	if err := l.Pack(t.Context(), pack); !errtype.Is[*storage.CorruptError](err) {
-		t.Errorf("pack: %v", err)
+	for _, oid := range []storage.OID{8, 2, 9, 1} { // all that share the block
+		if err := l.Pack(t.Context(), pack); !errtype.Is[*storage.CorruptError](err) {
+			t.Fatalf("pack before object %v is accepted: %v", oid, err)
+		}
+		history, err := l.History(t.Context(), oid, 2)
+		l.must(errors.Join(err, txlink.CertifierOf[storage.Storage](l.Storage).Certify(t.Context(), uint64(history[len(history)-1].TID))))
 	}
-	l.must(txlink.CertifierOf[storage.Storage](l.Storage).Certify(t.Context(), uint64(rev.Serial)))
+	sums := read(t, l.path+".sums") // as a crash leaves them
+	l.restart(func() { l.must(os.WriteFile(l.path+".sums", sums, 0o600)) })
 	l.must(l.Pack(t.Context(), pack))
+}
+
+func TestBadSectorDoesNotPreventAnOpen(t *testing.T) {
+	t.Parallel()
+	_, l := accounts(t)
+	for off := 0; off < len(read(t, l.path)); off += logfile.BlockSize {
+		l.restart(func() { l.sector.at.Store(int64(off)) })
+		_, err := l.contents()
+		l.must(errors.Join(err, l.Check(t.Context())))
+	}
+}
+
+func TestIndexFromADamagedBlockEndsWithItsRepair(t *testing.T) {
+	t.Parallel()
+	l, _ := accounts(t)
+	put(t, l.Storage, 1, "newer balance")
+	other := l.replica()
+	l.copies = nil
+	l.restart(func() {
+		l.write(bytes.Index(read(t, l.path), []byte("newer"))-35, []byte{5}) // the oid
+		l.must(os.Remove(l.path + ".index"))
+	})
+	l.copies = append(l.copies, other.Storage)
+	if l.Check(t.Context()) == nil {
+		t.Error("a mirror would keep reading the old revision")
+	}
+	l.restart(func() {})
+	l.wantData(1, "newer balance")
 }
 
 func TestDamageWhileClosedIsRepaired(t *testing.T) {

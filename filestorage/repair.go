@@ -123,9 +123,13 @@ func (s *Storage) beginRepair(ctx context.Context) (end func(), err error) {
 		s.calls.Done()
 		return nil, err
 	}
+	src, changes := s.f, s.f.Changes()
 	end = func() {
 		s.stamper.Renew() // the record cache may hold the damaged data (rule R8)
 		s.queue.Unlock()
+		if src.Changes() != changes && s.queue.Err() == nil {
+			s.trySaveSums() // after a crash, the old ones would reject the repair
+		}
 		<-s.packs.lock
 		s.calls.Done()
 	}

@@ -16,6 +16,10 @@ func txnBefore(r io.ReaderAt, pos, fileEnd int64) (int64, error) {
 	w := window{r: r, end: pos, back: true, grows: true}
 	for at := pos - recordHeaderLen; at >= firstRecordPos; at-- {
 		raw, err := w.at(at, recordHeaderLen)
+		if err != nil && w.grows { // the damage may precede what is needed
+			w.grows, w.buf = false, make([]byte, sectorSize)
+			raw, err = w.at(at, recordHeaderLen)
+		}
 		if err != nil {
 			return magicLen, err
 		}

@@ -11,6 +11,7 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
 	"github.com/zeoraid/raidstorage/filestorage/internal/indexsaver"
 	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -101,7 +102,7 @@ func (s *Storage) whileChecking(read func() error) error {
 	s.checkReads(s.f)
 	defer s.f.Check(nil)
 	err := read()
-	if logfile.IsPostponed(err) {
+	if logfile.OutcomeOf(err) == heal.Postponed {
 		return fmt.Errorf("%w; if no other copy is left, delete %s to open the file as it is", err, s.path+indexsaver.SumsSuffix)
 	}
 	return err

@@ -341,7 +341,7 @@ func (s *Storage) checkBeforeTail(ctx context.Context, sc *scanner) error {
 // positions. It leaves invalid entries to validateSample.
 func (r *logReader) sampleInOrder(x *oidindex.Index) bool {
 	sample := slices.SortedFunc(x.Sample(validateObjects), func(a, b oidindex.Entry) int { return cmp.Compare(a.Pos, b.Pos) })
-	v, buf := r.s.committerView(r.end), make([]byte, maxRecordHeaderLen)
+	v, buf := r.s.committerView(r.ctx, r.end), make([]byte, maxRecordHeaderLen)
 	var last storage.TID
 	for _, e := range sample {
 		storage.StillOpening(r.ctx)

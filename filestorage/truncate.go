@@ -108,7 +108,7 @@ func (s *Storage) truncateAt(r *logReader, pos int64) error {
 	}
 	// Remove the index file first. Later transactions could make it appear valid again, although
 	// objects have moved.
-	release, err := s.saver.Invalidate()
+	release, err := s.invalidateIndex()
 	if err != nil {
 		return s.ioError("truncate", err)
 	}
@@ -117,7 +117,7 @@ func (s *Storage) truncateAt(r *logReader, pos int64) error {
 		return s.ioError("truncate", err)
 	}
 	s.f.Uncommit(pos)
-	s.f.lost.forget(pos, math.MaxInt64)
+	s.f.lost.truncate(pos)
 	s.mu.Lock()
 	change()
 	s.end, s.last = pos, last

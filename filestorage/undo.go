@@ -22,7 +22,7 @@ func (s *Storage) stateOf(ctx context.Context, oid storage.OID) (objectState, er
 	}
 	// Objects that change together were often last written together, so one read serves several.
 	w := &s.voter.headers
-	w.r, w.end = s.f, min(end, max((pos/minWindowSize+1)*minWindowSize, pos+maxRecordHeaderLen))
+	w.end = min(end, max((pos/minWindowSize+1)*minWindowSize, pos+maxRecordHeaderLen))
 	if b, err := w.at(pos, int(max(0, min(maxRecordHeaderLen, end-pos)))); err == nil && len(b) >= recordHeaderLen {
 		if h, bad := parseRecordHeader(b, pos, end); bad == nil && h.oid == oid && h.size > 0 {
 			return objectState{h, h}, nil
@@ -32,7 +32,10 @@ func (s *Storage) stateOf(ctx context.Context, oid storage.OID) (objectState, er
 }
 
 // forgetHeaders makes stateOf read from the file again. Each vote and reservation starts with it.
-func (s *Storage) forgetHeaders() { s.voter.headers.n = 0 }
+func (s *Storage) forgetHeaders(ctx context.Context) {
+	v := &s.voter
+	v.view, v.headers.r, v.headers.n = s.committerView(ctx, 0), &v.view, 0
+}
 
 // positionOf returns the position of the record that stateOf reads, or 0, and the end of the log.
 func (s *Storage) positionOf(oid storage.OID) (pos, end int64) {
@@ -46,13 +49,15 @@ func (s *Storage) positionOf(oid storage.OID) (pos, end int64) {
 
 // committerView returns a view for the holder of the commit lock, under which the file cannot
 // change before end.
-func (s *Storage) committerView(end int64) view { return view{s: s, src: s.f, end: end} }
+func (s *Storage) committerView(ctx context.Context, end int64) view {
+	return view{s: s, src: s.f, end: end, ctx: ctx, direct: true}
+}
 
 func (s *Storage) stateAt(ctx context.Context, oid storage.OID, pos, end int64) (objectState, error) {
 	defer deadline.Report(ctx)
 	sc := s.scratches.get()
 	defer s.scratches.Put(sc)
-	v, buf := s.committerView(end), sc.buf[:maxRecordHeaderLen]
+	v, buf := s.committerView(ctx, end), sc.buf[:maxRecordHeaderLen]
 	h, b, err := v.recordAt(pos, end, oid, buf)
 	if err != nil {
 		return objectState{}, err
@@ -147,7 +152,7 @@ func (p *pending) unchangedSince(ctx context.Context, cur objectState, target re
 		return false, err // a deletion: the object may have existed in between
 	}
 	if staged && p.records[i].size != 0 {
-		return p.sameData(undone, p.records[i].body)
+		return p.sameData(ctx, undone, p.records[i].body)
 	}
 	now := cur
 	if staged {
@@ -164,12 +169,12 @@ func (p *pending) unchangedSince(ctx context.Context, cur objectState, target re
 	if now.source.size != undone.source.size {
 		return false, nil
 	}
-	v := s.committerView(p.pos)
+	v := s.committerView(ctx, p.pos)
 	data, err := v.bytesAt(now.source)
 	if err != nil {
 		return false, err
 	}
-	return p.sameData(undone, payload{data: data, size: int64(len(data))})
+	return p.sameData(ctx, undone, payload{data: data, size: int64(len(data))})
 }
 
 // undoable returns the position of transaction tid, or an *UndoError if it is missing or packed.

@@ -22,6 +22,7 @@ import (
 type voter struct {
 	voted       *pending  // for Close to abort
 	headers     window    // for stateOf
+	view        view      // what headers reads
 	copying     bool      // see copyingSuffix
 	pathChecked time.Time // when checkPath last succeeded
 	rewrite     struct {
@@ -88,7 +89,7 @@ func (t *txn) vote(ctx context.Context) (storage.Vote, error) {
 	if err := lock(ctx); err != nil {
 		return storage.Vote{}, err
 	}
-	s.forgetHeaders()
+	s.forgetHeaders(ctx)
 	probe := t.isLockProbe()
 	p, last, err := t.prepare(ctx)
 	if err == nil {
@@ -269,7 +270,7 @@ func (p *pending) restore(ctx context.Context, c *change) error {
 			return err
 		}
 		if from.pos != 0 && from.source.size == c.size {
-			same, err := p.sameData(from, c.payload)
+			same, err := p.sameData(ctx, from, c.payload)
 			if err != nil {
 				return err
 			}
@@ -283,12 +284,12 @@ func (p *pending) restore(ctx context.Context, c *change) error {
 }
 
 // sameData reports whether rev has the same data as other.
-func (p *pending) sameData(rev objectState, other payload) (bool, error) {
+func (p *pending) sameData(ctx context.Context, rev objectState, other payload) (bool, error) {
 	data, err := p.t.bytes(other)
 	if err != nil {
 		return false, err
 	}
-	v := p.t.s.committerView(p.pos)
+	v := p.t.s.committerView(ctx, p.pos)
 	here, err := v.bytesAt(rev.source)
 	return bytes.Equal(data, here), err
 }

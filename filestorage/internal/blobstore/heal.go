@@ -15,6 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/readers"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -188,6 +189,9 @@ func (r *rebuild) run(ctx context.Context) (usable bool, err error) {
 		return false, ctx.Err()
 	case interrupted:
 		return false, s.opts.IOError("repair blob", err)
+	case osfile.IsFull(err): // no reason for a resync (rule D5)
+		r.report(heal.Postponed, err)
+		return false, s.postponed(f.name, "it cannot be rewritten: "+err.Error())
 	case err != nil:
 		r.report(heal.Unrepairable, err)
 		return false, s.corrupt(f.name, "the blob file does not match its checksum, and cannot be rewritten: "+err.Error())

@@ -212,8 +212,11 @@ func TestFailedRewriteFailsTheRead(t *testing.T) {
 	overwrite(t, a.path(), "evil")
 	a.Hooks().SetSync(func(*os.File) error { return syscall.ENOSPC })
 	_, err := read(t.Context(), a.Store, one)
+	wantError[*storage.UnavailableError](t, err)
+	a.Hooks().SetSync(func(*os.File) error { return syscall.EIO })
+	_, err = read(t.Context(), a.Store, one)
 	wantError[*storage.CorruptError](t, err)
-	a.want(t, "evil", heal.Unrepairable)
+	a.want(t, "evil", heal.Postponed, heal.Unrepairable)
 }
 
 func TestBlobThatAnotherProgramHasReplacedRaisesNoAlarm(t *testing.T) {

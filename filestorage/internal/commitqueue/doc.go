@@ -2,7 +2,7 @@
 // group commit, the status writes and the reserved space.
 //
 // A commit is durable once an fsync has returned that began after its status was written. [Queue.Await]
-// returns nil only then.
+// returns nil only then. Without [Config.Sync], no commit waits for that.
 //
 // [Queue.Vote] appends a transaction with status 'c' and does not fsync it. The committer then calls
 // [Queue.Enqueue] and releases the commit lock, so the next transaction is checked and written

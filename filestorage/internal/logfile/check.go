@@ -10,6 +10,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
@@ -51,8 +52,11 @@ const (
 	maxCheckedRead = 1 << 20
 	// maxNestedRepairs bounds the earlier blocks that one repair repairs first.
 	maxNestedRepairs = 1024
-	// retryAfter is how long a block that could not be repaired fails without another attempt.
-	retryAfter = 10 * time.Second
+	// After a failed repair, its outcome holds for retryFactor times as long as it took, up to maxRetryDelay.
+	retryFactor   = 10
+	maxRetryDelay = 10 * time.Second
+	// waitReportInterval is how often a reader reports progress while it waits for the repair of another.
+	waitReportInterval = 100 * time.Millisecond
 	// maxUnrepaired bounds checker.unrepaired.
 	maxUnrepaired = 1 << 16
 )
@@ -73,12 +77,18 @@ type checker struct {
 // attempt is a repair that has failed.
 type attempt struct {
 	heal.Fault
-	at      time.Time
+	until   time.Time
 	changes uint64
 }
 
 // Check makes all reads check their blocks, or none if r is nil. No read may be running.
-func (f *File) Check(r Rebuilder) { f.rebuilder = r }
+func (f *File) Check(r Rebuilder) {
+	f.rebuilder = r
+	clear(f.unrepaired)
+}
+
+// Changes counts the truncations and overwrites of committed bytes.
+func (f *File) Changes() uint64 { return f.changes.Load() }
 
 // Checks reports whether reads are checked.
 func (f *File) Checks() bool { return f.rebuilder != nil }
@@ -148,12 +158,10 @@ func (f *File) readAgain(ctx context.Context, b []byte, off int64, depth int) er
 	case mode == heal.Unchecked:
 		return osfile.ReadFull(f.Unchecked(ctx), b, off)
 	case mode == heal.Repairing && depth == 0:
-		select {
-		case f.repairing <- struct{}{}:
-			defer func() { <-f.repairing }()
-		case <-ctx.Done():
-			return ctx.Err()
+		if err := f.lockRepairs(ctx); err != nil {
+			return err
 		}
+		defer func() { <-f.repairing }()
 	}
 	d := &Damage{Offset: off, Before: reader{ctx, f, depth + 1}}
 	var changes uint64
@@ -177,14 +185,29 @@ func (f *File) readAgain(ctx context.Context, b []byte, off int64, depth int) er
 	return osfile.ReadFull(f.Unchecked(ctx), b[n:], off+int64(n)) // these bytes have no sum
 }
 
+// lockRepairs acquires f.repairing. Every step of its holder has a timeout, so waiting is no sign of a hung disk.
+func (f *File) lockRepairs(ctx context.Context) error {
+	for {
+		select {
+		case f.repairing <- struct{}{}:
+			return nil
+		case <-time.After(waitReportInterval):
+			deadline.Report(ctx)
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+}
+
 // repair sets d.Data to what the reader gets (rule Q3). The caller holds f.repairing.
 func (f *File) repair(ctx context.Context, d *Damage, changes uint64, readErr error) error {
 	last, tried := f.unrepaired[d.Offset]
-	stillHolds := tried && last.Outcome != heal.Postponed && last.changes == changes && time.Since(last.at) < retryAfter
+	stillHolds := tried && last.Outcome != heal.Postponed && last.changes == changes && time.Now().Before(last.until)
 	if !stillHolds {
 		if own, err := f.hasOwnSize(ctx); !own {
 			return cmp.Or(err, f.mismatch(d, ", and another program has changed the size of the file"))
 		}
+		began := time.Now()
 		good, fault, err := f.rebuilder.Rebuild(ctx, d)
 		if err != nil {
 			return err
@@ -200,7 +223,7 @@ func (f *File) repair(ctx context.Context, d *Damage, changes uint64, readErr er
 		if len(f.unrepaired) >= maxUnrepaired {
 			clear(f.unrepaired)
 		}
-		last = attempt{fault, time.Now(), changes}
+		last = attempt{fault, time.Now().Add(min(retryFactor*time.Since(began), maxRetryDelay)), changes}
 		f.unrepaired[d.Offset] = last
 	}
 	f.rebuilder.Report(last.Fault)
@@ -211,24 +234,26 @@ func (f *File) repair(ctx context.Context, d *Damage, changes uint64, readErr er
 	case heal.Postponed:
 		// A refusal, which does not cost a mirror this backend.
 		cause := errors.New(f.mismatch(d, ", and a copy that may be intact is unreachable").Error())
-		return &BlockError{&storage.UnavailableError{Err: cause}, true}
+		return &BlockError{&storage.UnavailableError{Err: cause}, heal.Postponed}
 	}
-	return f.mismatch(d, ", and could not be rebuilt")
+	return &BlockError{f.mismatch(d, ", and could not be rebuilt"), heal.Unrepairable}
 }
 
 // BlockError reports a damaged block. It wraps a [*storage.CorruptError] or, if the repair is postponed, a
 // [*storage.UnavailableError].
 type BlockError struct {
 	error
-	postponed bool
+	outcome heal.Outcome // empty if no repair was tried
 }
 
 func (e *BlockError) Unwrap() error { return e.error }
 
-// IsPostponed reports whether err is due to a repair that must wait for an unreachable copy.
-func IsPostponed(err error) bool {
-	e, ok := errors.AsType[*BlockError](err)
-	return ok && e.postponed
+// OutcomeOf returns the outcome of the repair that has ended with err, or "".
+func OutcomeOf(err error) heal.Outcome {
+	if e, ok := errors.AsType[*BlockError](err); ok {
+		return e.outcome
+	}
+	return ""
 }
 
 func (f *File) writeBack(ctx context.Context, d *Damage, changes uint64, fault heal.Fault) error {
@@ -303,15 +328,13 @@ func (f *File) beginChange() (end func()) {
 	return func() { <-f.changing }
 }
 
-// Accept gives the blocks between two offsets the sums of what they now hold.
-func (f *File) Accept(from, to int64) error {
+// Accept gives the block at off the sum of what it now holds.
+func (f *File) Accept(off int64) error {
 	defer f.beginChange()()
-	for off := blockStart(from); off < to; off += BlockSize {
-		b := make([]byte, f.sums.of(off).n)
-		if err := osfile.ReadFull(f.raw, b, off); err != nil {
-			return err
-		}
+	b := make([]byte, f.sums.of(off).n)
+	err := osfile.ReadFull(f.raw, b, off)
+	if err == nil {
 		f.sums.set(off, blockSum{}.extend(off, b))
 	}
-	return nil
+	return err
 }

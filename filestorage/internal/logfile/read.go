@@ -29,11 +29,16 @@ const (
 
 // ReadAt reads directly, and cannot be abandoned. It implements [io.ReaderAt].
 func (f *File) ReadAt(b []byte, off int64) (int, error) {
-	return f.readChecked(context.Background(), (*File).readDirectly, b, off, 0)
+	return f.ReadDirectly(context.Background(), b, off)
 }
 
 func (f *File) readDirectly(_ context.Context, b []byte, off int64) (int, error) {
 	return f.raw.ReadAt(b, off)
+}
+
+// ReadDirectly is ReadAt with a context, which applies only to a repair.
+func (f *File) ReadDirectly(ctx context.Context, b []byte, off int64) (int, error) {
+	return f.readChecked(ctx, (*File).readDirectly, b, off, 0)
 }
 
 // Raw is ReadAt without checks, for a caller that compares the bytes with what it knows.

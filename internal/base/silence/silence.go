@@ -36,6 +36,11 @@ func Of(ctx context.Context) *Progress {
 	return p
 }
 
+// Share returns ctx with the Progress of other.
+func Share(ctx, other context.Context) context.Context {
+	return context.WithValue(ctx, Key{}, Of(other))
+}
+
 // Observe returns a context whose progress also calls observe, possibly concurrently.
 func Observe(ctx context.Context, observe func()) context.Context {
 	ctx, p := With(ctx, 0)

@@ -1,0 +1,142 @@
+package filestorage
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"sync"
+	"sync/atomic"
+
+	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
+)
+
+// lostBlocks holds the blocks of which no copy is intact. The transactions without a checksum in such a block
+// count as damaged (rule V16), unless another one's checksum explains the damage.
+type lostBlocks struct {
+	any    atomic.Bool // whether a block was ever added
+	misled atomic.Bool // see errMisindexed
+
+	mu     sync.Mutex
+	blocks map[int64]*lostBlock // by offset
+}
+
+type lostBlock struct {
+	suspects []txnHeader // that have not been certified
+	indexed  bool        // whether Open has built the index from it
+}
+
+// maxLostBlocks bounds lostBlocks.
+const maxLostBlocks = 1 << 14
+
+// errMisindexed follows a repair that shows the index to be wrong. That index is never saved, so reopening corrects it.
+var errMisindexed = errors.New("the index was built from a block that was damaged, and has since been repaired")
+
+func (l *lostBlocks) add(off int64, suspects []txnHeader) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if !l.any.Swap(true) {
+		l.blocks = make(map[int64]*lostBlock)
+	}
+	if l.blocks[off] == nil && len(l.blocks) < maxLostBlocks {
+		l.blocks[off] = &lostBlock{suspects: suspects}
+	}
+}
+
+// each calls visit for every block, and removes those for which it returns true.
+func (l *lostBlocks) each(visit func(off int64, b *lostBlock) (remove bool)) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	maps.DeleteFunc(l.blocks, visit)
+}
+
+// remove forgets a block that was repaired.
+func (l *lostBlocks) remove(off int64) (wasIndexed bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	b := l.blocks[off]
+	delete(l.blocks, off)
+	return b != nil && b.indexed
+}
+
+func (l *lostBlocks) truncate(pos int64) {
+	l.each(func(off int64, b *lostBlock) bool {
+		b.suspects = slices.DeleteFunc(b.suspects, func(h txnHeader) bool { return h.pos >= pos })
+		return off >= pos || pos == magicLen
+	})
+}
+
+// certify records that h is intact, and returns its blocks in which no suspect is left.
+func (l *lostBlocks) certify(h txnHeader) (cleared []int64) {
+	l.each(func(off int64, b *lostBlock) bool {
+		b.suspects = slices.DeleteFunc(b.suspects, func(other txnHeader) bool { return other.pos == h.pos })
+		if overlaps := off < h.next() && h.pos < off+logfile.BlockSize; !overlaps || len(b.suspects) > 0 {
+			return false
+		}
+		cleared = append(cleared, off)
+		return true
+	})
+	return cleared
+}
+
+// has reports whether h is a suspect.
+func (l *lostBlocks) has(h txnHeader) bool {
+	if !l.any.Load() {
+		return false
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for off := h.pos - h.pos%logfile.BlockSize; off < h.next(); off += logfile.BlockSize {
+		if b := l.blocks[off]; b != nil && slices.ContainsFunc(b.suspects, func(other txnHeader) bool { return other.pos == h.pos }) {
+			return true
+		}
+	}
+	return false
+}
+
+// first returns the earliest suspect.
+func (l *lostBlocks) first() (h txnHeader, found bool) {
+	l.each(func(_ int64, b *lostBlock) bool {
+		if len(b.suspects) > 0 && (!found || b.suspects[0].pos < h.pos) {
+			h, found = b.suspects[0], true
+		}
+		return false
+	})
+	return h, found
+}
+
+func (l *lostBlocks) markIndexed() {
+	l.each(func(_ int64, b *lostBlock) bool { b.indexed = true; return false })
+}
+
+// anyIndexed returns a random block from which the index was built.
+func (l *lostBlocks) anyIndexed() (offset int64, found bool) {
+	l.each(func(off int64, b *lostBlock) bool {
+		if b.indexed {
+			offset, found = off, true
+		}
+		return false
+	})
+	return offset, found
+}
+
+func (l *lostBlocks) mayMisleadIndex() bool {
+	_, found := l.anyIndexed()
+	return found || l.misled.Load()
+}
+
+// recheckIndexed tries to repair a block from which the index was built. No load would do so if a wrong oid
+// hides its record.
+func (s *Storage) recheckIndexed(ctx context.Context) error {
+	s.mu.RLock()
+	src := s.pinLocked()
+	s.mu.RUnlock()
+	defer src.Unpin()
+	if off, found := src.lost.anyIndexed(); found {
+		_, _ = src.Load(ctx, make([]byte, 1), off) // the peers receive the outcome
+	}
+	if src.lost.misled.Load() {
+		return s.ioError("check", errMisindexed)
+	}
+	return nil
+}
