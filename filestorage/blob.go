@@ -25,6 +25,9 @@ func (s *Storage) openBlobs(ctx context.Context, dir string, hasHistory bool) (e
 		DataFile: s.path, ReadOnly: s.readOnly, Sync: s.sync, HasHistory: hasHistory,
 		Peers: heal.Of(ctx), Log: s.log, ReadTimeout: diskguard.TimeoutOf(ctx), IOError: s.ioError, Fail: s.queue.Fail,
 	})
+	if disk, ok := s.peers.(heal.TestDisk); ok && err == nil {
+		s.blobs.Hooks().SetReadAt(disk.ReadAt)
+	}
 	return err
 }
 

@@ -78,6 +78,9 @@ func openWith(ctx context.Context, path string, opts Options, wrap func(vfs.File
 	s.onDamage = checksum.Reporter(ctx)
 	if !opts.ReadOnly {
 		s.peers = heal.Of(ctx)
+		if disk, ok := s.peers.(heal.TestDisk); ok {
+			s.data.ReadAt = disk.ReadAt
+		}
 		if err := s.data.Lock(path); err != nil {
 			return nil, publicLockError(err)
 		}

@@ -48,12 +48,23 @@ func (l *Log) newFile(raw vfs.File, size int64, sums *sums) *File {
 	f.greatestSize.Store(size)
 	if d, ok := raw.(vfs.DiskFile); ok {
 		f.disk, f.cache = d.File, osfile.NewCacheReader(d.File)
+		if l.ReadAt != nil {
+			f.raw, f.cache = hookedFile{d, l}, nil
+		}
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.open[f] = struct{}{}
 	return f
 }
+
+// hookedFile reads with [Log.ReadAt].
+type hookedFile struct {
+	vfs.DiskFile
+	log *Log
+}
+
+func (f hookedFile) ReadAt(b []byte, off int64) (int, error) { return f.log.ReadAt(f.File, b, off) }
 
 // Stat describes the open file. It returns [errors.ErrUnsupported] if a test has wrapped it.
 func (f *File) Stat() (fs.FileInfo, error) {

@@ -29,6 +29,8 @@ import (
 // Log is the path of a data file, with its disk and its open files.
 type Log struct {
 	FS vfs.FS // tests replace it
+	// ReadAt, which only tests set, replaces the system call for the files that are opened afterwards.
+	ReadAt func(*os.File, []byte, int64) (int, error)
 
 	path     string
 	realPath string

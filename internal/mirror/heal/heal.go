@@ -11,6 +11,7 @@ import (
 	"context"
 	"io"
 	"iter"
+	"os"
 
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -35,6 +36,11 @@ type Peers interface {
 	Sources(ctx context.Context) iter.Seq2[Source, error]
 	// Report receives each fault. It must not block.
 	Report(Fault)
+}
+
+// TestDisk lets tests inject read errors. If its [Peers] implement it, a backend reads its log and blobs with it.
+type TestDisk interface {
+	ReadAt(f *os.File, b []byte, off int64) (int, error)
 }
 
 // Fault describes adjacent blocks of a log, or one blob, that failed a check or could not be read.
