@@ -11,6 +11,7 @@
 //	databases_* TestPropertyDatabases: packs of two or three databases that refer to each other
 //	pipeline_*  TestPipelineHistories: concurrent committers, over disks with fsync latency
 //	prepared_*  TestPreparedHistories: two-phase commits to two mirrors, during maintenance
+//	rot_*       TestPropertyRot: flipped bits, lost blocks and read errors on one file backend at a time
 //	changes_*   reconfigurations, with crashes and a failing membership store
 //	deaths_*    a simulated crash at each call to a storage
 //	kill_*      processes that are killed while they commit or pack
