@@ -3,6 +3,7 @@ package histories_test
 import (
 	"bytes"
 	"cmp"
+	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -182,9 +183,15 @@ func (r *rotRun) packIn(all ...raidstorage.Storage) {
 	r.tids, r.modelLog = r.tids[1+r.rng.IntN(len(r.tids)-2):], nil
 	opts := raidstorage.PackOptions{Through: r.tids[0], GC: r.oneIn(2)}
 	r.note("pack through %v, GC %v", opts.Through, opts.GC)
-	for _, s := range append(all, r.model) {
+	for _, s := range all {
 		r.must("pack", s.(storage.Packer).Pack(r.ctx, opts))
 	}
+	if opts.GC && r.m != nil { // as a mirror packs its backends, which keeps fewer revisions than Python
+		garbage, err := r.model.FindGarbage(r.ctx, opts.Through, func(context.Context) error { return nil })
+		r.must("find the model's garbage", err)
+		opts.Decided, opts.Garbage = true, garbage
+	}
+	r.must("pack the model", r.model.Pack(r.ctx, opts))
 }
 
 // fill adds an empty backend. If there is no damage, it may then remove the oldest.
