@@ -21,6 +21,7 @@ import (
 	"github.com/zeoraid/raidstorage/cluster/clustertest"
 	"github.com/zeoraid/raidstorage/cluster/internal/remote"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
@@ -33,6 +34,7 @@ type pair struct {
 	dirs      []string
 	exporters map[string]*remote.Exporter // by host name
 	links     map[string]*connTracker     // the connections to each host
+	unchecked bool                        // files that are opened from now on do not check their reads
 
 	mu    sync.Mutex        // guards ports
 	ports map[string]string // addresses by host name; "" if the host is down
@@ -58,7 +60,12 @@ func newPairIn(t *testing.T, newDir func(testing.TB) string) *pair {
 // start makes a host export the file in dir.
 func (p *pair) start(host, dir string) {
 	p.Helper()
-	p.exporters[host] = newExporter(p, inFile(dir, filestorage.Options{BlobDir: filepath.Join(dir, "blobs")}))
+	p.exporters[host] = newExporter(p, func(ctx context.Context) (storage.Storage, error) {
+		if p.unchecked {
+			ctx = heal.With(ctx, nil)
+		}
+		return inFile(dir, filestorage.Options{BlobDir: filepath.Join(dir, "blobs")})(ctx)
+	})
 	p.links[host] = &connTracker{}
 	address := serve(p, p.links[host].wrap, map[string]*remote.Exporter{"main/" + host: p.exporters[host]})
 	p.mu.Lock()
@@ -412,6 +419,7 @@ func TestHostThatFailsDuringAPackRejoinsPacked(t *testing.T) {
 func TestAVerificationUsesAnotherHostsChecksums(t *testing.T) {
 	t.Parallel()
 	p := newPair(t)
+	p.unchecked = true
 	m := p.lead("one", nil)
 	txn, err := m.Begin(t.Context(), raidstorage.Meta{})
 	if err != nil {

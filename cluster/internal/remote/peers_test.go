@@ -302,3 +302,15 @@ func TestLeaderKeepsTheSumsOfABackend(t *testing.T) {
 		}
 	})
 }
+
+// Otherwise it could neither supply its intact data nor be resynced.
+func TestBackendWithADamagedLastTransactionCanBeOpened(t *testing.T) {
+	withEachLeader(t, func(t *testing.T, h *healingHost) {
+		backend := newEcho("", &storage.CorruptError{})
+		last := storeObjects(t, backend.Inner, 1, 1)
+		h.backend = backend
+		s := h.lead(1, &mirrorPeers{})
+		wantLastTID(t, s, last)
+		wantEqual(t, "corrupt corrupt corrupt", readEcho(t.Context(), s.(heal.Source)))
+	})
+}

@@ -8,7 +8,9 @@ import (
 	"context"
 	"io"
 	"io/fs"
+	"iter"
 	"sync"
+	"sync/atomic"
 
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
@@ -61,6 +63,43 @@ func (m message) examines() bool {
 		return true
 	}
 	return false
+}
+
+// connectingSession is a session as its ZEO server sees it. A ZEO client that connects first looks for the last tid in
+// the log. That must succeed even if the transaction cannot be repaired, or the backend could never be resynced.
+type connectingSession struct {
+	*session
+	last atomic.Uint64 // the tid at the start of the session; 0 after the first iteration
+}
+
+// forZEO returns the storage for the session's ZEO server.
+func (s *session) forZEO(ctx context.Context) storage.Storage {
+	if _, starts := s.storage.(storage.LoadStarter); starts || s.remote {
+		return s.asStorage()
+	}
+	last, _ := s.LastTID(ctx) // the server reports an error
+	c := &connectingSession{session: s}
+	c.last.Store(uint64(last))
+	return c
+}
+
+// Iterate implements storage.Storage.
+func (c *connectingSession) Iterate(ctx context.Context, from, through storage.TID) iter.Seq2[*storage.Transaction, error] {
+	if uint64(from) != c.last.Swap(0) || from == 0 {
+		return c.session.Iterate(ctx, from, through)
+	}
+	return func(yield func(*storage.Transaction, error) bool) {
+		for txn, err := range c.session.Iterate(heal.WithMode(ctx, heal.Strict), from, through) {
+			if errtype.Is[*storage.CorruptError](err) {
+				unreadable := func(yield func(storage.Record, error) bool) { yield(storage.Record{}, err) }
+				yield(&storage.Transaction{Meta: storage.Meta{TID: from, Status: storage.StatusNormal}, Records: unreadable}, nil)
+				return
+			}
+			if !yield(txn, err) {
+				return
+			}
+		}
+	}
 }
 
 // needsStream reports whether a read under ctx must not use the ZEO client.
