@@ -14,6 +14,8 @@ func TestAStandbyAvoidsTheKnownDamageOfItsBackend(t *testing.T) {
 	t.Parallel()
 	s := newSiteWith(t, filestorage.Sync, nil) // for checksums
 	standby := s.hosts[1]
+	standby.unchecked.Store(true)
+	s.restart(s.hosts[0])
 	c := s.client(standby)
 	s.commit(c, 1, "balance=1000")
 	s.commit(c, 2, "later")
@@ -26,7 +28,7 @@ func TestAStandbyAvoidsTheKnownDamageOfItsBackend(t *testing.T) {
 	s.check(err)
 	_, err = file.WriteAt([]byte("balance=9"), int64(bytes.LastIndex(log, []byte("balance=1"))))
 	s.check(errors.Join(err, file.Close()))
-	s.wantData(c, 1, "balance=9000") // loads verify no checksums
+	s.wantData(c, 1, "balance=9000")
 
 	_, err = s.mirror().Verify(t.Context(), raidstorage.VerifyOptions{KeepAll: true})
 	s.check(err)

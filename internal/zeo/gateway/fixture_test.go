@@ -23,6 +23,7 @@ import (
 	"github.com/zeoraid/raidstorage/cluster/clustertest"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/health"
 	"github.com/zeoraid/raidstorage/internal/mirror/points"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
@@ -59,12 +60,16 @@ type host struct {
 	*gateway.Gateway
 	name     string
 	lenders  map[string]*cluster.Lender // by storage
+	port     string                     // its cluster port; if it is empty, leaders use the lenders directly
 	address  atomic.Value               // a string; the latest listener
 	isolated atomic.Bool                // no new wire reaches or leaves it
 	refused  atomic.Int64               // its attempts to open a wire that have failed
 	loads    atomic.Int64               // that its gateway has sent to its own backend
 	damaged  atomic.Bool                // those loads find nothing
 	stall    atomic.Pointer[stall]      // set while its disk hangs
+
+	unchecked  atomic.Bool  // after a restart, its backend does not check reads
+	endedLoads atomic.Int64 // that its backend has answered or failed
 }
 
 // term is one host's leadership.
@@ -107,6 +112,9 @@ func newSiteWith(t testing.TB, durability filestorage.Durability, change func(*g
 		for _, name := range s.storages {
 			dir := testutil.PreallocatingDir(t) // so that votes can be prepared
 			h.lenders[name] = cluster.NewLender(func(ctx context.Context) (storage.Storage, error) {
+				if h.unchecked.Load() {
+					ctx = heal.With(ctx, nil)
+				}
 				return filestorage.Open(ctx, filepath.Join(dir, "Data.fs"), filestorage.Options{BlobDir: filepath.Join(dir, "blobs"), Durability: durability})
 			})
 			backend, timeout := h.name, time.Duration(0)
@@ -150,7 +158,11 @@ func (w watched) LoadBefore(ctx context.Context, oid storage.OID, before storage
 	if w.h.loads.Add(1); w.h.damaged.Load() {
 		return storage.Revision{}, &storage.NotFoundError{OID: oid}
 	}
-	return w.Inner.LoadBefore(ctx, oid, before)
+	rev, err := w.Inner.LoadBefore(ctx, oid, before)
+	if !errors.Is(err, loadhint.ErrWouldWait) {
+		w.h.endedLoads.Add(1)
+	}
+	return rev, err
 }
 
 func (h *host) listen(context.Context) ([]net.Listener, error) {
@@ -199,8 +211,8 @@ func (s *site) awaitServing() {
 	s.await("all hosts serve", func() bool { return !slices.ContainsFunc(s.hosts, func(h *host) bool { return !h.Serving() }) })
 }
 
-// open starts a term and opens its mirrors, which fences the previous leader.
-func (s *site) open(h *host, force []string) *term {
+// elect starts a term.
+func (s *site) elect(h *host) cluster.Term {
 	s.Helper()
 	ctx := s.Context()
 	if last, err := s.seat.Leader(ctx); err == nil && last.Name != "" {
@@ -208,6 +220,14 @@ func (s *site) open(h *host, force []string) *term {
 	}
 	held, err := s.seat.Take(ctx, cluster.Host{Name: h.name}, cluster.AnyTerm)
 	s.check(err)
+	return held
+}
+
+// open starts a term and opens its mirrors, which fences the previous leader.
+func (s *site) open(h *host, force []string) *term {
+	s.Helper()
+	ctx, held := s.Context(), s.elect(h)
+	var err error
 	start := make(points.Point)
 	t := &term{Term: held, host: h, mirrors: make(map[string]*raidstorage.Mirror)}
 	for _, name := range s.storages {
@@ -215,6 +235,10 @@ func (s *site) open(h *host, force []string) *term {
 			RetryMin: 5 * time.Millisecond, RetryMax: 20 * time.Millisecond, Logger: s.logger.With("leader", h.name)}
 		for _, owner := range s.hosts {
 			cfg.Backends = append(cfg.Backends, storage.Backend{Name: owner.name, Open: func(ctx context.Context) (storage.Storage, error) {
+				if owner != h && owner.port != "" {
+					return cluster.Borrow(ctx, cluster.BorrowOptions{Address: owner.port, Member: name, Host: h.name, Term: held.Number(),
+						Confirm: held.Confirm, Client: zeoclient.Options{TempDir: cfg.TempDir}})
+				}
 				return owner.lenders[name].Lend(ctx, held.Number())
 			}})
 		}
@@ -273,6 +297,18 @@ func (s *site) failOver(next *host, between func(*raidstorage.Mirror)) {
 	}
 	s.lead(next, t)
 	old.host.isolated.Store(false)
+}
+
+// restart closes all backends, and has next open them again.
+func (s *site) restart(next *host) {
+	old := s.leader.Load()
+	s.check(old.host.StepDown(s.Context()))
+	old.close()
+	between := s.elect(next).Number()
+	for _, h := range s.hosts {
+		s.check(h.lenders["1"].Release(s.Context(), between))
+	}
+	s.lead(next, s.open(next, nil))
 }
 
 func (s *site) isolate(h *host) {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/inspect/txnsearch"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/zeo/gatewayproto"
 	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
@@ -55,8 +56,8 @@ func (from *source) lost() bool {
 // LoadBefore implements [storage.Storage].
 func (s *servedStorage) LoadBefore(ctx context.Context, oid storage.OID, before storage.TID) (storage.Revision, error) {
 	if v := s.view.Load(); v.loadsLocally(before) {
-		rev, err := v.local.loadBefore(ctx, oid, min(before, v.last+1)) // rule W1
-		if err == nil && v.localValid() {                               // rules R2, W3
+		rev, err := v.local.loadBefore(v.forLocalRead(ctx), oid, min(before, v.last+1)) // rule W1
+		if err == nil && v.localValid() {                                               // rules R2, W3
 			if rev.Next > v.last {
 				rev.Next = 0
 			}
@@ -85,6 +86,15 @@ func (s *servedStorage) Loads() (local, forwarded int64) {
 // than was relayed has learned of it elsewhere, and must not get an older state.
 func (v *view) loadsLocally(before storage.TID) bool {
 	return v.local != nil && !v.local.disk.hung() && (before <= v.last+1 || before >= storage.MaxTID)
+}
+
+// forLocalRead returns the context of a read from the local backend. Without a leader, damaged data must wait
+// for the next one: while that starts, it has not opened the other copies, and the data would pass for lost.
+func (v *view) forLocalRead(ctx context.Context) context.Context {
+	if v.usable() {
+		return ctx
+	}
+	return heal.WithMode(ctx, heal.Strict)
 }
 
 // StartLoad implements [storage.LoadStarter].
@@ -131,7 +141,7 @@ func (s *servedStorage) OpenBlob(ctx context.Context, oid storage.OID, serial st
 	v := s.view.Load()
 	reopen := func() (io.ReadCloser, error) { return atLeader(ctx, s, bulkChannel, open) }
 	if v.local != nil && serial <= v.last {
-		if blob, err := v.local.openBlob(ctx, oid, serial); err == nil && v.localValid() {
+		if blob, err := v.local.openBlob(v.forLocalRead(ctx), oid, serial); err == nil && v.localValid() {
 			return &resumedBlob{ReadCloser: blob, reopen: reopen}, nil
 		} else if err == nil {
 			_ = blob.Close()
