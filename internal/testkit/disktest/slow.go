@@ -3,6 +3,7 @@
 package disktest
 
 import (
+	"errors"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -25,7 +26,7 @@ func NewSlow(t testing.TB, size int64) *Disk {
 	d.run("mkfs.ext4", "-q", "-b", "4096", "-m", "0", "-E", "lazy_journal_init=1", image)
 
 	before := d.deviceOf(device)
-	daemon := exec.Command(program, image, device)
+	daemon := exec.Command(program, image, device, badSector)
 	daemon.Stderr, daemon.SysProcAttr = os.Stderr, &syscall.SysProcAttr{Setpgid: true}
 	d.check(daemon.Start())
 	d.daemon = daemon.Process
@@ -40,4 +41,22 @@ func NewSlow(t testing.TB, size int64) *Disk {
 	// Without direct I/O, the loop device would make one request at a time.
 	d.run("sh", "-c", `losetup --direct-io=on "$(findmnt -no SOURCE "$0")"`, d.Dir)
 	return d
+}
+
+// badSector is the beginning of a sector that slowfile refuses to read.
+const badSector = "\x01bad\x02\x03"
+
+// BreakSector makes the device of a disk from [NewSlow] fail to read one sector of a file, until that is
+// rewritten. The sector's contents are lost, and the file must have six bytes in it.
+func (d *Disk) BreakSector(path string, offset int64) {
+	d.t.Helper()
+	f, err := os.OpenFile(path, os.O_RDWR, 0)
+	d.check(err)
+	defer f.Close()
+	_, err = f.WriteAt([]byte(badSector), offset&^511)
+	d.check(err)
+	d.check(evict(path))
+	if _, err := f.ReadAt(make([]byte, 1), offset); !errors.Is(err, syscall.EIO) {
+		d.t.Fatalf("read the bad sector of %s: got error %v, want EIO", path, err)
+	}
 }

@@ -3,18 +3,22 @@
 // Command slowfile mounts a file on another one, with the limits of a cloud volume: 125 MB/s, 3,000
 // requests a second and a latency of 0.5 ms. It runs until the target is unmounted.
 //
-//	slowfile SOURCE TARGET
+//	slowfile SOURCE TARGET MARK
+//
+// A sector that begins with MARK cannot be read, until it is overwritten.
 //
 // Package disktest puts a loop device on the target. The FUSE server needs a process of its own,
 // because a process cannot exit while one of its threads waits for that device.
 package main
 
 import (
+	"bytes"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"log"
 	"os"
+	"slices"
 	"sync"
 	"time"
 
@@ -26,6 +30,7 @@ const (
 	requestsPerSecond = 3000
 	latency           = 500 * time.Microsecond
 	maxRequest        = 256 << 10 // larger transfers count as several requests
+	sectorSize        = 512
 	// burst is the unused time that later requests may spend. It makes up for late wake-ups.
 	burst = 50 * time.Millisecond
 )
@@ -67,21 +72,22 @@ type server struct {
 	device  int
 	source  *os.File
 	size    int64
+	mark    []byte
 	idleAt  time.Time // when the queue will be empty
 	replies sync.WaitGroup
 }
 
 func main() {
-	if len(os.Args) != 3 {
-		log.Fatal("usage: slowfile SOURCE TARGET")
+	if len(os.Args) != 4 {
+		log.Fatal("usage: slowfile SOURCE TARGET MARK")
 	}
-	if err := serve(os.Args[1], os.Args[2]); err != nil {
+	if err := serve(os.Args[1], os.Args[2], os.Args[3]); err != nil {
 		log.Fatal(err)
 	}
 }
 
-func serve(source, target string) (err error) {
-	s := &server{}
+func serve(source, target, mark string) (err error) {
+	s := &server{mark: []byte(mark)}
 	if s.source, err = os.OpenFile(source, os.O_RDWR, 0); err != nil {
 		return err
 	}
@@ -154,6 +160,12 @@ func (s *server) transfer(id uint64, op uint32, offset int64, size uint32, data 
 	if op == opRead {
 		out = make([]byte, size)
 		_, err = s.source.ReadAt(out, offset)
+		for sector := range slices.Chunk(out, sectorSize) {
+			if bytes.HasPrefix(sector, s.mark) {
+				s.reply(id, unix.EIO, nil)
+				return
+			}
+		}
 	} else {
 		out = binary.NativeEndian.AppendUint32(binary.NativeEndian.AppendUint32(nil, size), 0)
 		_, err = s.source.WriteAt(data[:size], offset)
