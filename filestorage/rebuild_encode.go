@@ -22,7 +22,7 @@ import (
 const (
 	// maxCandidates and maxEncoded bound a search to about a second. A wrong candidate passes the sum with a
 	// probability of 2⁻³², and must also continue into the next block.
-	maxCandidates = 1 << 14
+	maxCandidates = 1 << 13
 	maxEncoded    = 256 << 20
 	// maxFetched bounds the data that is kept of one transaction. Beyond the block, only its checksum needs
 	// data, and a larger one has none.
@@ -46,17 +46,27 @@ type blockEncoder struct {
 
 	reached, differs    bool // whether the first candidate fills the block, and has other bytes than the disk
 	candidates, encoded int
-	thorough            bool // false in a first search, which omits the options that a packed file never needs
+	writer              writer
 
 	// The state of one candidate:
-	choices []choice // where it departs from the first guesses
-	arities []int    // the number of options at each point so far
-	base    int64    // the offset of out
-	out     []byte
-	placed  []recordHeader  // the records of its earlier transactions
-	starts  []int64         // the positions of its transactions
-	footer  checksum.Footer // of the preceding transaction; zero if that has none
+	choices      []choice // where it departs from the first guesses
+	arities      []int    // the number of options at each point so far
+	base         int64    // the offset of out
+	out          []byte
+	placed       []recordHeader  // the records of its earlier transactions
+	starts       []int64         // the positions of its transactions
+	footer       checksum.Footer // of the preceding transaction; zero if that has none
+	packedCopied bool            // whether most transactions of a pack are marked as copied
 }
+
+// writer is what a search assumes to have written the block. Each of the first two rules out most options.
+type writer int
+
+const (
+	byCommits writer = iota // or by a resync
+	byPack
+	byBoth
+)
 
 // choice selects an option other than the first at a point of the encoding.
 type choice struct{ point, option int }
@@ -134,7 +144,11 @@ func (e *blockEncoder) correctsIndexedBytes(block []byte) bool {
 // search returns the contents of the block, or nil.
 func (e *blockEncoder) search() []byte {
 	const maxCost = 24
-	for _, e.thorough = range []bool{false, true} {
+	writers := []writer{byCommits, byPack, byBoth}
+	if len(e.txns) > 0 && e.txns[0].Status == storage.StatusPacked {
+		writers = []writer{byPack, byCommits, byBoth}
+	}
+	for _, e.writer = range writers {
 		e.candidates, e.encoded = 0, 0
 		for budget, tried := 0, 0; budget <= maxCost && len(e.txns) > 0; budget++ {
 			before := e.candidates
@@ -208,6 +222,9 @@ func (e *blockEncoder) onDisk(pos int64, n int) []byte {
 func (e *blockEncoder) encode(choices []choice) []byte {
 	e.choices, e.arities, e.out, e.placed, e.starts = choices, e.arities[:0], e.out[:0], e.placed[:0], e.starts[:0]
 	e.base, e.footer = cmp.Or(e.resume, e.start), e.earlierFooter
+	if e.writer == byPack {
+		e.packedCopied = oneOf(e, e.footer.Copied, !e.footer.Copied)
+	}
 	if e.Offset == 0 {
 		e.base, e.out = 0, append(e.out, magicFor(e.txns[0].Python2)...)
 		if isMagic(e.Data[:magicLen]) {
@@ -280,42 +297,63 @@ func (e *blockEncoder) extension(t *fetchedTxn, status storage.TxnStatus) (_ []b
 		lengths = append(lengths, n)
 	}
 	if shown := e.shownLength(t, at, lengths); shown >= 0 {
-		if lengths = []int{shown}; e.thorough {
+		if lengths = []int{shown}; e.writer == byBoth {
 			lengths = append(lengths, natural, bare)
 		}
+	}
+	if e.writer == byCommits {
+		lengths = append(slices.DeleteFunc(lengths, func(n int) bool { return n != natural && n != bare }), natural)
 	}
 	length := oneOf(e, lengths...)
 	if length == bare {
 		e.footer = checksum.Footer{}
 		return t.Extension, false
 	}
-	guess := previous
-	if previous.DurableEnd == previous.Pos { // one committer, or a pack
-		guess.DurableEnd = pos
+	old, _ := checksum.Read(e.onDisk(at, length))
+	e.footer = e.chooseFooter(old)
+	e.footer.Pos, e.footer.Packed = pos, status == storage.StatusPacked
+	return checksum.ExtendPadded(t.Extension, length-unpadded, e.footer), true
+}
+
+// chooseFooter returns the fields Copied and DurableEnd for the transaction at e.pos(). old is what the disk has.
+func (e *blockEncoder) chooseFooter(old checksum.Footer) checksum.Footer {
+	pos, previous := e.pos(), e.footer
+	options := make([]checksum.Footer, 0, 16)
+	add := func(copied bool, ends ...int64) {
+		for _, end := range ends {
+			options = append(options, checksum.Footer{Copied: copied, DurableEnd: end})
+		}
 	}
-	if !e.thorough { // a pack marks single undos as copied
-		guess.Copied = e.earlierFooter.Copied
+	if old.Pos == pos {
+		add(old.Copied, old.DurableEnd)
+		add(!old.Copied, old.DurableEnd)
 	}
-	if old, ok := checksum.Read(e.onDisk(at, length)); ok && old.Pos == pos {
-		guess = old
+	switch {
+	case e.writer == byPack: // it marks single undos as copied
+		add(e.packedCopied, pos)
+		add(!e.packedCopied, pos)
+		return oneOf(e, options...)
+	case previous.Pos == 0: // the first commit to a file
+		add(false, 0, pos)
+	case previous.DurableEnd == previous.Pos, !previous.Copied && previous.DurableEnd == 0: // a lone committer
+		add(previous.Copied, pos)
 	}
-	e.footer = checksum.Footer{Pos: pos, Packed: status == storage.StatusPacked, Copied: oneOf(e, guess.Copied, !guess.Copied)}
-	ends := []int64{guess.DurableEnd, pos, previous.DurableEnd}
+	add(previous.Copied, previous.DurableEnd, pos)
+	add(!previous.Copied, pos, previous.DurableEnd)
 	for _, start := range slices.Backward(e.starts) {
 		if start > previous.DurableEnd {
-			ends = append(ends, start)
+			add(previous.Copied, start)
 		}
 	}
 	const earlier = -1
 	if previous.DurableEnd < e.start && len(e.earlierStarts()) > 0 {
-		ends = append(ends, earlier)
+		add(previous.Copied, earlier)
 	}
-	if !e.thorough {
-		e.footer.DurableEnd = guess.DurableEnd
-	} else if e.footer.DurableEnd = oneOf(e, append(ends, 0)...); e.footer.DurableEnd == earlier {
-		e.footer.DurableEnd = e.earlierStarts()[e.choose(len(e.earlierStarts()))]
+	footer := oneOf(e, options...)
+	if footer.DurableEnd == earlier {
+		footer.DurableEnd = e.earlierStarts()[e.choose(len(e.earlierStarts()))]
 	}
-	return checksum.ExtendPadded(t.Extension, length-unpadded, e.footer), true
+	return footer
 }
 
 // shownLength returns the one of the possible lengths of the extension at offset at that the positions of the
@@ -394,7 +432,7 @@ func (e *blockEncoder) recordHeader(rec *storage.Record, txn txnHeader) recordHe
 	if h.pos >= e.end+maxGuessed {
 		return h
 	}
-	if packed := txn.status == storage.StatusPacked; !packed || e.thorough && e.choose(2) == 1 { // a copy of a packed log has pointers
+	if packed := txn.status == storage.StatusPacked; !packed || e.writer == byCommits || e.writer == byBoth && e.choose(2) == 1 {
 		h.prev = e.previousRecord(rec, e.placed)
 	}
 	if rec.Data == nil && h.prev != 0 && e.choose(2) == 1 { // an undo that points back to a deletion

@@ -52,9 +52,10 @@ const (
 	maxCheckedRead = 1 << 20
 	// maxNestedRepairs bounds the earlier blocks that one repair repairs first.
 	maxNestedRepairs = 1024
-	// After a failed repair, its outcome holds for retryFactor times as long as it took, up to maxRetryDelay.
-	retryFactor   = 10
-	maxRetryDelay = 10 * time.Second
+	// retryDelay is how long the outcome of a failed repair holds. That of a lost block holds at most
+	// lostRetryFactor times as long as the attempt took.
+	retryDelay      = 10 * time.Second
+	lostRetryFactor = 10
 	// waitReportInterval is how often a reader reports progress while it waits for the repair of another.
 	waitReportInterval = 100 * time.Millisecond
 	// maxUnrepaired bounds checker.unrepaired.
@@ -223,7 +224,11 @@ func (f *File) repair(ctx context.Context, d *Damage, changes uint64, readErr er
 		if len(f.unrepaired) >= maxUnrepaired {
 			clear(f.unrepaired)
 		}
-		last = attempt{fault, time.Now().Add(min(retryFactor*time.Since(began), maxRetryDelay)), changes}
+		delay := retryDelay
+		if fault.Outcome == heal.Lost { // readers get the damage meanwhile, although a copy may have appeared
+			delay = min(delay, lostRetryFactor*time.Since(began))
+		}
+		last = attempt{fault, time.Now().Add(delay), changes}
 		f.unrepaired[d.Offset] = last
 	}
 	f.rebuilder.Report(last.Fault)
