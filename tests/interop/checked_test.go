@@ -81,6 +81,14 @@ func (s *checkedSite) await(what string, done func(admin.Mirror) bool) {
 	}
 }
 
+// awaitResync waits until damage that the first backend has found is gone.
+func (s *checkedSite) awaitResync() {
+	s.t.Helper()
+	s.await("the resync", func(m admin.Mirror) bool {
+		return m.Backends[0].Counters.ChecksumErrors > 0 && m.Condition == "optimal" && len(m.Warnings) == 0
+	})
+}
+
 // python runs steps of checked.py on a directory or a server.
 func (s *checkedSite) python(place string, steps ...string) {
 	s.t.Helper()
@@ -129,9 +137,19 @@ func (s *checkedSite) remember(path string) func() {
 	}
 }
 
-// wantHealing starts the server, which must adopt the data without an alarm. It then zeroes a block and cuts a
-// blob of "write:name", which a client must not notice.
-func (s *checkedSite) wantHealing(name string) {
+// zero clears the aligned size bytes of the log that contain offset.
+func (s *checkedSite) zero(offset, size int) {
+	s.t.Helper()
+	f, err := os.OpenFile(s.file, os.O_WRONLY, 0)
+	check(s.t, err)
+	defer f.Close()
+	_, err = f.WriteAt(make([]byte, size), int64(offset/size*size))
+	check(s.t, err)
+}
+
+// wantHealing starts the server, which must adopt the data without an alarm. It then zeroes size bytes at a
+// record of "write:name" and cuts its blob, which a client must not notice.
+func (s *checkedSite) wantHealing(name string, size int) {
 	s.t.Helper()
 	s.start()
 	s.server.expect(s.ctx, s.t, 0, "identical", "verify", "-blobs")
@@ -140,11 +158,7 @@ func (s *checkedSite) wantHealing(name string) {
 	offset, blob := s.locate(name)
 	defer s.remember(s.file)()
 	defer s.remember(blob)()
-	f, err := os.OpenFile(s.file, os.O_WRONLY, 0)
-	check(s.t, err)
-	defer f.Close()
-	_, err = f.WriteAt(make([]byte, 4096), int64(offset&^4095))
-	check(s.t, err)
+	s.zero(offset, size)
 	check(s.t, os.Chmod(blob, 0o600))
 	check(s.t, os.Truncate(blob, 100))
 
@@ -162,11 +176,21 @@ func TestDataThatPythonWritesBetweenRunsHeals(t *testing.T) {
 	s.stop()
 
 	s.python(s.dir, "write:appended")
-	s.wantHealing("appended")
+	s.wantHealing("appended", 4096)
 
 	s.python(second, "pack")
 	s.python(s.dir, "pack", "write:longer", "write:than before")
-	s.wantHealing("ours")
+	s.wantHealing("ours", 1)
+
+	// Python's pack has kept the outdated checksums of our transactions. No other copy can supply those
+	// bytes, so the loss of a whole block takes a resync.
+	s.start()
+	offset, _ := s.locate("ours")
+	s.zero(offset, 4096)
+	s.python(s.server.zeo, "read:ours")
+	s.awaitResync()
+	s.stop()
+	s.python(s.dir, "read:ours", "read:longer")
 }
 
 func TestDataWrittenDuringADowngradeHeals(t *testing.T) {
@@ -181,7 +205,7 @@ func TestDataWrittenDuringADowngradeHeals(t *testing.T) {
 	s.python(s.server.zeo, "write:appended")
 	s.wantRepairs(0)
 	s.stop()
-	s.wantHealing("appended")
+	s.wantHealing("appended", 4096)
 
 	s.startProgram(old)
 	s.server.expect(s.ctx, t, 0, "", "pack", "-days", "0")
@@ -191,7 +215,7 @@ func TestDataWrittenDuringADowngradeHeals(t *testing.T) {
 	s.python(s.server.zeo, "write:longer", "write:than before")
 	s.wantRepairs(0)
 	s.stop()
-	s.wantHealing("ours")
+	s.wantHealing("ours", 4096)
 }
 
 func TestFileHealsFromAPythonServer(t *testing.T) {
@@ -201,44 +225,60 @@ func TestFileHealsFromAPythonServer(t *testing.T) {
 	s.python(python.dir, "write:packed", "pack", "write:later")
 	check(t, os.CopyFS(s.dir, os.DirFS(python.dir)))
 	python.start(s.ctx, t)
-	s.wantHealing("packed")
-	s.wantHealing("later")
+	s.wantHealing("packed", 4096)
+	s.wantHealing("later", 4096)
 }
 
-// The errors come from the device below ext4, so the kernel's read-ahead and partial writes meet them too.
+// newBadSectorSite returns a running site with data. Read errors come from the device below ext4, so the
+// kernel's read-ahead and partial writes meet them too.
+func newBadSectorSite(t *testing.T) (*checkedSite, *disktest.Disk) {
+	disk := disktest.NewSlow(t, 512<<20)
+	s := newCheckedSite(t, disk.Dir, checkedFile("second", t.TempDir()))
+	s.start()
+	s.python(s.server.zeo, "write:ours")
+	return s, disk
+}
+
 func TestBadSectorsAreRewritten(t *testing.T) {
 	t.Parallel()
-	for _, place := range []string{"record", "blob", "end of the log", "end of the log while stopped"} {
-		t.Run(place, func(t *testing.T) {
-			disk := disktest.NewSlow(t, 512<<20)
-			s := newCheckedSite(t, disk.Dir, checkedFile("second", t.TempDir()))
+	s, disk := newBadSectorSite(t)
+	offset, blob := s.locate("ours")
+	for _, stopped := range []bool{false, true} {
+		if stopped {
+			s.stop()
+		}
+		wantSameLog, wantSameBlob := s.remember(s.file), s.remember(blob)
+		disk.BreakSector(s.file, int64(offset))
+		disk.BreakSector(blob, 5000)
+		if stopped {
 			s.start()
-			s.python(s.server.zeo, "write:ours")
-			stopped := strings.HasSuffix(place, "stopped")
-			if stopped {
+		}
+		s.python(s.server.zeo, "read:ours")
+		s.wantRepairs(2)
+		disk.Evict()
+		wantSameLog()
+		wantSameBlob()
+	}
+}
+
+// The kernel must read a block to overwrite a part of it, so the last block cannot be repaired in place.
+func TestBadSectorsAtTheEndOfTheLogCostOnlyAResync(t *testing.T) {
+	t.Parallel()
+	for _, state := range []string{"running", "stopped"} {
+		t.Run(state, func(t *testing.T) {
+			s, disk := newBadSectorSite(t)
+			if state == "stopped" {
 				s.stop()
 			}
-			offset, path := s.locate("ours")
-			switch place {
-			case "record":
-				path = s.file
-			case "blob":
-				offset = 5000
-			default:
-				path, offset = s.file, len(read(t, s.file))-8
-			}
-			wantSame := s.remember(path)
-			disk.BreakSector(path, int64(offset))
-			if stopped {
+			disk.BreakSector(s.file, int64(len(read(t, s.file))-8))
+			if state == "stopped" {
 				s.start()
 			}
-			s.python(s.server.zeo, "read:ours")
-			s.wantRepairs(1)
-			disk.Evict()
-			wantSame()
-			s.python(s.server.zeo, "write:more")
-			s.wantRepairs(1)
+			s.python(s.server.zeo, "read:ours", "write:more")
+			s.awaitResync()
 			s.stop()
+			disk.Evict()
+			s.python(s.dir, "read:ours", "read:more")
 		})
 	}
 }

@@ -1,6 +1,6 @@
 //go:build linux
 
-// Package disktest gives tests real file systems that they can fill, freeze and hang.
+// Package disktest gives tests real file systems that they can fill, freeze, hang and damage.
 //
 // It needs root, loop devices, FUSE and the programs that .ci/disks installs, so only tests with the
 // tag interop use it. Create a disk before the processes that use it: cleanups run in reverse order.
