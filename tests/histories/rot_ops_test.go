@@ -186,10 +186,10 @@ func (r *rotRun) packIn(all ...raidstorage.Storage) {
 	for _, s := range all {
 		r.must("pack", s.(storage.Packer).Pack(r.ctx, opts))
 	}
-	if opts.GC && r.m != nil { // as a mirror packs its backends, which keeps fewer revisions than Python
+	if opts.Decided = r.m != nil; opts.Decided && opts.GC { // as a mirror packs its backends, which keeps fewer revisions than Python
 		garbage, err := r.model.FindGarbage(r.ctx, opts.Through, func(context.Context) error { return nil })
 		r.must("find the model's garbage", err)
-		opts.Decided, opts.Garbage = true, garbage
+		opts.Garbage = garbage
 	}
 	r.must("pack the model", r.model.Pack(r.ctx, opts))
 }
