@@ -292,8 +292,8 @@ func (s *Storage) closeLog() error {
 	if err == nil && named {
 		end, last := s.lastLocked()
 		named, err = endsWith(s.f, end, last)
-		if !named && s.peers != nil && s.f.Coverage().Covered > 0 {
-			s.trySaveSums() // the end may only be damaged; the next Open decides
+		if !named && s.peers != nil {
+			named = s.endIsDamaged()
 		}
 	}
 	if !named && err == nil { // the index would be paired with another file

@@ -52,10 +52,15 @@ func (s *Storage) useIndex(ctx context.Context, f *os.File, size int64) error {
 		return err
 	}
 	last, err := s.validateIndex(s.committerView(ctx, end), x, end)
-	if summed, summedLast := s.f.Committed(); summed == end && s.peers != nil {
-		if last = summedLast; err != nil && s.failsByDamage(ctx, x, end) {
-			err = nil // the sums show that this is the file which was indexed
-		}
+	switch summed, summedLast := s.f.Committed(); {
+	case s.peers == nil || summed < end:
+	case summed == end && (err == nil || s.failsByDamage(ctx, x, end)): // the sums show that this file was indexed
+		last, err = summedLast, nil
+	case err != nil: // a repair is much quicker than a scan, which would need it too
+		err = s.whileChecking(func() (err error) {
+			last, err = s.validateIndex(s.committerView(ctx, end), x, end)
+			return err
+		})
 	}
 	if err != nil {
 		return err

@@ -103,7 +103,7 @@ func openWith(ctx context.Context, path string, opts Options, wrap func(vfs.File
 		}
 		s.checkReads(s.f)
 		s.offerRescue(ctx)
-		s.saver.Start(s.progressLocked())
+		s.saver.Start(s.progressLocked(), s.peers != nil)
 		s.startOrderCheck()
 		s.startSweep()
 		if err := s.appendCoveringTxn(ctx); err != nil {

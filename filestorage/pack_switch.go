@@ -228,6 +228,7 @@ func (p *packer) switchFiles() error {
 	p.outcome, p.after = "packed", end
 	if err == nil {
 		s.saver.InstallStaged()
+		s.saver.Published(0, s.progressLocked()) // the commit lock excludes changes
 	}
 	return err
 }

@@ -293,10 +293,9 @@ func (e *blockEncoder) extension(t *fetchedTxn, status storage.TxnStatus) (_ []b
 	if previous.Pos == 0 {
 		lengths = []int{bare, natural, unpadded}
 	}
-	for n := unpadded + 1; n <= unpadded+checksum.MaxPadding; n++ { // a pack keeps the padding of the old position
-		lengths = append(lengths, n)
-	}
-	if shown := e.shownLength(t, at, lengths); shown >= 0 {
+	const padded = -1 // a pack keeps the padding of the old position
+	lengths = append(lengths, padded)
+	if shown := e.shownLength(t, at, unpadded); shown >= 0 {
 		if lengths = []int{shown}; e.writer == byBoth {
 			lengths = append(lengths, natural, bare)
 		}
@@ -305,6 +304,9 @@ func (e *blockEncoder) extension(t *fetchedTxn, status storage.TxnStatus) (_ []b
 		lengths = append(slices.DeleteFunc(lengths, func(n int) bool { return n != natural && n != bare }), natural)
 	}
 	length := oneOf(e, lengths...)
+	if length == padded {
+		length = unpadded + 1 + e.choose(checksum.MaxPadding)
+	}
 	if length == bare {
 		e.footer = checksum.Footer{}
 		return t.Extension, false
@@ -356,18 +358,20 @@ func (e *blockEncoder) chooseFooter(old checksum.Footer) checksum.Footer {
 	return footer
 }
 
-// shownLength returns the one of the possible lengths of the extension at offset at that the positions of the
+// shownLength returns the length of the extension at offset at that the positions of the
 // records of t imply, or -1.
-func (e *blockEncoder) shownLength(t *fetchedTxn, at int64, possible []int) int {
+func (e *blockEncoder) shownLength(t *fetchedTxn, at int64, unpadded int) int {
+	longest := int64(unpadded + checksum.MaxPadding)
+	possible := func(n int64) bool { return n == int64(len(t.Extension)) || int64(unpadded) <= n && n <= longest }
 	const maxRecords = 8
 	for _, rec := range t.records[:min(len(t.records), maxRecords)] {
 		for _, pos := range e.knownPositions(rec.OID) {
-			if slices.ContainsFunc(possible, func(n int) bool { return at+int64(n) == pos }) {
+			if possible(pos - at) {
 				return int(pos - at)
 			}
 		}
-		identity := appendRecordHeader(nil, &recordHeader{oid: rec.OID, tid: t.TID})[:16]
-		if n := bytes.Index(e.onDisk(at, int(min(int64(slices.Max(possible)+16), max(0, e.disk.end-at)))), identity); slices.Contains(possible, n) {
+		identity := appendRecordHeader(make([]byte, 0, maxRecordHeaderLen), &recordHeader{oid: rec.OID, tid: t.TID})[:16]
+		if n := bytes.Index(e.onDisk(at, int(min(longest+16, max(0, e.disk.end-at)))), identity); possible(int64(n)) {
 			return n
 		}
 		if rec.DataTID != 0 {

@@ -80,6 +80,13 @@ func (s *Storage) wasRewritten(ctx context.Context, size int64) bool {
 	return sampled >= sumsSample && failed > sampled/2
 }
 
+// endIsDamaged reports whether a file that does not end as expected is still the one that was written.
+func (s *Storage) endIsDamaged() bool {
+	info, err := s.f.Stat()
+	sameSize := err == nil && info.Size() == s.end
+	return sameSize && s.f.Coverage().Covered > 0 && !s.wasRewritten(context.Background(), s.end)
+}
+
 // isWellFormedAt reports whether complete transactions, or a voted one, extend over the byte before end.
 func (s *Storage) isWellFormedAt(end, size int64) bool {
 	pos, err := txnBefore(s.f, end, size)

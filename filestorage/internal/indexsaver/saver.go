@@ -3,7 +3,7 @@
 //
 // The index is written:
 //
-//   - in the background, when enough has been committed; see [Config.After]
+//   - in the background, when enough has been committed; see [Config.After] and [Saver.Start]
 //   - by [Saver.Save], when the storage opens without a usable index, and when it closes with an outdated one
 //   - by [Saver.Stage], for the file that a pack writes
 //
@@ -32,6 +32,7 @@ import (
 	"log/slog"
 	"os"
 	"sync"
+	"time"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/vfs"
 	"github.com/zeoraid/raidstorage/internal/disk/portablefs"
@@ -59,6 +60,9 @@ const (
 	// bulkFactor is how many times the size of the index file a copy appends between two saves. They
 	// would otherwise take half of the disk's bandwidth.
 	bulkFactor = 32
+	// MinPeriod and periodicRate, in bytes per second, limit the periodic saves.
+	MinPeriod    = 10 * time.Second
+	periodicRate = 32 << 10
 )
 
 // Config is all that a saver knows of its storage.
@@ -106,11 +110,14 @@ type Saver struct {
 
 	mu           sync.Mutex // guards the fields below
 	enabled      bool       // whether the index is saved in the background
-	running      bool       // whether the goroutine was started
+	periodic     bool
+	running      bool // whether the goroutine was started
 	log          Progress
 	savedEnd     int64
-	attemptedEnd int64 // position of the last attempt
-	unsaved      int   // transactions published since that attempt
+	attemptedEnd int64       // position of the last attempt
+	unsaved      int         // transactions published since that attempt
+	period       *time.Timer // runs from the first growth after that attempt
+	periodEnded  bool
 }
 
 // New returns a saver that saves nothing by itself until Start.
@@ -118,14 +125,15 @@ func New(cfg Config) *Saver {
 	return &Saver{FS: vfs.OS(cfg.Path), cfg: cfg, due: make(chan struct{}, 1), saving: make(chan struct{}, 1), renaming: make(chan struct{}, 1)}
 }
 
-// Start enables background saves. After a crash, one may be due at once.
-func (s *Saver) Start(log Progress) {
-	s.update(func() { s.enabled, s.log = s.cfg.After >= 0, log })
+// Start enables background saves. After a crash, one may be due at once. With periodic, even a little growth is
+// saved after some time, because a crash loses the unsaved sums.
+func (s *Saver) Start(log Progress, periodic bool) {
+	s.update(func() { s.enabled, s.periodic, s.log = s.cfg.After >= 0, periodic, log })
 }
 
 // Stop ends the background saves, and waits for the one in progress.
 func (s *Saver) Stop() {
-	s.update(func() { s.enabled = false })
+	s.update(func() { s.enabled = false; s.resetPeriodLocked() })
 	close(s.due)
 	s.loop.Wait()
 }
@@ -154,7 +162,12 @@ func (s *Saver) Saved() int64 {
 func (s *Saver) update(change func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if change(); !s.dueLocked() {
+	change()
+	if unsaved := s.log.End > max(s.savedEnd, s.attemptedEnd); unsaved && s.periodic && s.enabled && s.period == nil {
+		period := max(MinPeriod, time.Duration(s.log.Size/periodicRate)*time.Second)
+		s.period = time.AfterFunc(period, func() { s.update(func() { s.periodEnded = true }) })
+	}
+	if !s.dueLocked() {
 		return
 	}
 	if !s.running {
@@ -167,11 +180,20 @@ func (s *Saver) update(change func()) {
 	}
 }
 
+func (s *Saver) resetPeriodLocked() {
+	if s.period != nil {
+		s.period.Stop()
+	}
+	s.period, s.periodEnded = nil, false
+}
+
 func (s *Saver) dueLocked() bool {
 	grown, least := s.log.End-max(s.savedEnd, s.attemptedEnd), s.log.Size
 	switch {
 	case !s.enabled:
 		return false
+	case s.periodEnded && grown > 0:
+		return true
 	case s.cfg.After > 0:
 		return grown >= s.cfg.After
 	case s.log.Bulk:
@@ -204,7 +226,10 @@ func (s *Saver) SaveSnapshot() (int64, error) {
 		return 0, err
 	}
 	defer release()
-	s.update(func() { s.attemptedEnd, s.unsaved = min(snap.End, s.log.End), 0 }) // the log may have shrunk since
+	s.update(func() {
+		s.attemptedEnd, s.unsaved = min(snap.End, s.log.End), 0 // the log may have shrunk since
+		s.resetPeriodLocked()
+	})
 	return snap.End, s.Save(snap)
 }
 

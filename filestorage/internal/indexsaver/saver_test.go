@@ -51,7 +51,7 @@ func TestIndexIsSavedWhenEnoughWasCommitted(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			s, contents := newSaver(t, c.after, c.log.End)
-			s.Start(indexsaver.Progress{})
+			s.Start(indexsaver.Progress{}, false)
 			s.Published(c.txns, c.log)
 			synctest.Wait()
 			if saved := contents() == fmt.Sprint(c.log.End); saved != c.saved {
