@@ -184,7 +184,13 @@ func (r *rotRun) packIn(all ...raidstorage.Storage) {
 	opts := raidstorage.PackOptions{Through: r.tids[0], GC: r.oneIn(2)}
 	r.note("pack through %v, GC %v", opts.Through, opts.GC)
 	for _, s := range all {
-		r.must("pack", s.(storage.Packer).Pack(r.ctx, opts))
+		err := s.(storage.Packer).Pack(r.ctx, opts)
+		if corrupt, ok := errors.AsType[*storage.CorruptError](err); ok && corrupt.Storage == r.file(r.victim) {
+			r.note("the pack must wait for a resync: %v", err)
+			r.settle()
+			err = r.m.Pack(r.ctx, opts)
+		}
+		r.must("pack", err)
 	}
 	if opts.Decided = r.m != nil; opts.Decided && opts.GC { // as a mirror packs its backends, which keeps fewer revisions than Python
 		garbage, err := r.model.FindGarbage(r.ctx, opts.Through, func(context.Context) error { return nil })
@@ -237,7 +243,9 @@ func (r *rotRun) snapshot(paths ...string) (restore func()) {
 // kill stops the idle mirror, and reverts what it writes while it closes.
 func (r *rotRun) kill() {
 	r.note("crash")
-	r.torn = append(r.torn, r.victim)
+	if r.victim != "" {
+		time.Sleep(11 * time.Second) // the guarantees exclude damage to the last 10 s before a crash
+	}
 	synctest.Wait()
 	paths, err := filepath.Glob(filepath.Join(r.cfg.StateDir, "*"))
 	r.must("list the state", err)

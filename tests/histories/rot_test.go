@@ -85,7 +85,6 @@ type rotRun struct {
 	badSectors bool            // whether the backends read through rotDisk
 	victim     string          // the backend that may have damage now
 	suspects   map[string]bool // the victims since the mirror was opened
-	torn       []string        // the victims during crashes
 }
 
 // rotAbort is the panic that ends a history at its first violation.
@@ -108,7 +107,7 @@ func rotPick[T any](r *rotRun, from ...T) T { return from[r.rng.IntN(len(from))]
 
 func (r *rotRun) run(t *testing.T) {
 	defer os.RemoveAll(r.dir)
-	dog := time.AfterFunc(propHistoryTimeout, func() {
+	dog := time.AfterFunc(4*propHistoryTimeout, func() { // each failing search for a block takes up to seconds
 		panic(fmt.Sprintf("RAIDSTORAGE_SEED=%d hangs after\n%s", r.seed, strings.Join(propHead(r.soFar()), "\n")))
 	})
 	defer dog.Stop()
@@ -249,10 +248,7 @@ func (r *rotRun) stop() {
 
 func (r *rotRun) wantNoWarning() {
 	for _, w := range r.m.Status().Warnings {
-		// After a crash, a damaged last transaction looks like a torn one, and its backend like an older copy.
-		if w.Kind != "backend-overwritten" || !slices.Contains(r.torn, w.Backend) {
-			r.fatalf("warning without damage: %+v", w)
-		}
+		r.fatalf("warning without damage: %+v", w)
 	}
 }
 
