@@ -32,6 +32,7 @@ import (
 	"log/slog"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
@@ -272,6 +273,8 @@ func (s *Storage) release() error {
 	s.f.Check(nil) // a repair would need the guard, which has stopped
 	if sound {
 		errs = append(errs, s.closeLog())
+	} else if s.peers != nil && s.queue.FailedWith(syscall.EIO) {
+		s.trySaveSums() // they cover only durable data, and the next Open needs them to get past a bad sector
 	}
 	return errors.Join(append(errs, s.blobs.Close(), s.data.Close())...)
 }

@@ -204,7 +204,7 @@ func TestBackendReadsTheSourcesOfTheLatestLeader(t *testing.T) {
 	})
 }
 
-// An empty sequence would mean that no copy is intact, and the backend would serve its damage.
+// Without rule H27: an empty sequence means that no copy is intact, and the backend serves its damage.
 func TestWithoutALeaderTheOtherCopiesAreUnreachable(t *testing.T) {
 	withEachLeader(t, func(t *testing.T, h *healingHost) {
 		ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)

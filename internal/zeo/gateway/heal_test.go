@@ -220,6 +220,7 @@ func (startingPeers) Sources(context.Context) iter.Seq2[heal.Source, error] {
 	return func(func(heal.Source, error) bool) {}
 }
 
+// Without rule W18: a starting leader offers no other copy, and the standby serves its damage.
 func TestAStandbyServesNoDamageDuringATakeover(t *testing.T) {
 	t.Parallel()
 	s := newRottingSite(t, 1)
