@@ -375,6 +375,7 @@ func (b *backend) supervised(m *Mirror) func() {
 		b.supervise()
 		if b.hasLeft() {
 			b.close()
+			b.editChecks((*backendChecks).forgetFaults)
 		}
 	}
 }

@@ -147,7 +147,7 @@ func (b *backend) editChecks(edit func(*backendChecks)) {
 	b.m.publishFaultsLocked()
 }
 
-// forgetFaults is for a backend whose data is about to be copied again.
+// forgetFaults is for a backend that was removed, or whose data is about to be copied again.
 func (c *backendChecks) forgetFaults() {
 	c.left, c.repaired = nil, nil
 	c.unrepairable.Store(false)

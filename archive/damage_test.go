@@ -11,6 +11,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
 	"github.com/zeoraid/raidstorage/internal/text/pointintime"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
@@ -158,7 +159,7 @@ func fileMirror(t *testing.T, dir string) *raidstorage.Mirror {
 	cfg := raidstorage.Config{Membership: &raidstorage.MemoryRegister{}}
 	for _, name := range []string{"a", "b"} {
 		path := filepath.Join(dir, name)
-		cfg.Backends = append(cfg.Backends, filestorage.Backend(name, path+".fs", filestorage.Options{BlobDir: path}))
+		cfg.Backends = append(cfg.Backends, mirrorfixture.Unchecked(filestorage.Backend(name, path+".fs", filestorage.Options{BlobDir: path})))
 	}
 	m, err := raidstorage.Open(t.Context(), cfg)
 	if err != nil {

@@ -69,6 +69,11 @@ func TestVerifyRepairsBlobsFromTheBackup(t *testing.T) {
 	verify(exitClean, "restored from backup offsite", "-repair")
 	wantOne(t, s.zeo, 1, lost)
 
+	damageBlob(t, dir, rotted, "contenT")
+	verify(exitClean, "repaired from backup offsite", "-blobs")
+	expectOutput(t, exitClean, "checksum errors", "details", "-admin", s.admin)
+
+	dropBlobSums(t, dir)
 	damageBlob(t, dir+"/disk", rotted, "contenT")
 	verify(exitFindings, "differs from backend b and backup offsite", "-blobs")
 	verify(exitClean, "previous content saved", "-blobs", "-repair")
@@ -76,6 +81,7 @@ func TestVerifyRepairsBlobsFromTheBackup(t *testing.T) {
 	expectOutput(t, exitClean, "optimal", "status", "-admin", s.admin)
 
 	// Two backends are not overruled, until the operator removes their files.
+	dropBlobSums(t, dir)
 	damageBlob(t, dir, rotted, "contenT")
 	verify(exitFindings, "the backends are identical, but their blobs differ from a backup", "-blobs", "-repair")
 	r, err := http.Get(s.admin)
@@ -94,6 +100,20 @@ func TestVerifyRepairsBlobsFromTheBackup(t *testing.T) {
 		t.Fatal(err)
 	}
 	verify(exitClean, "backup offsite could not be read", "-blobs", "-repair")
+}
+
+// dropBlobSums makes the blobs below dir like those that Python has written.
+func dropBlobSums(t *testing.T, dir string) {
+	t.Helper()
+	err := filepath.WalkDir(dir, func(path string, e os.DirEntry, _ error) error {
+		if e != nil && e.Name() == ".raidstorage-sums" {
+			return os.Truncate(path, 0)
+		}
+		return nil
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
 }
 
 func TestVerifyRestoresABlobInAMirrorWithAZEOBackend(t *testing.T) {

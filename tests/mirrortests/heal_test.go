@@ -364,3 +364,14 @@ func TestRestartDoesNotPostponeTheScrub(t *testing.T) {
 		}
 	})
 }
+
+func TestWarningLeavesWithTheDamagedBackend(t *testing.T) {
+	scenario(t, 2, func(t *testing.T, w *world) {
+		disks := w.checkedDisks()
+		m := w.Start()
+		disks[0].report(0, heal.Lost)
+		wantSame(t, "remove", m.Remove(t.Context(), "b1"), nil)
+		letPass(time.Second)
+		wantSame(t, "warning", warnsOfDamage(m), false)
+	})
+}

@@ -19,6 +19,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
@@ -26,7 +27,8 @@ import (
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
-// disks is a set of file storages with blobs, with helpers that corrupt their files.
+// disks is a set of file storages with blobs, with helpers that corrupt their files. Their reads are
+// not checked, like those of data without sums.
 type disks struct {
 	t    *testing.T
 	cfg  raidstorage.Config
@@ -52,7 +54,7 @@ func newDisks(t *testing.T, n int) *disks {
 	for i := range n {
 		d.dirs = append(d.dirs, t.TempDir())
 		d.cfg.Backends = append(d.cfg.Backends, raidstorage.Backend{Name: mirrorfixture.Name(i), Open: func(ctx context.Context) (raidstorage.Storage, error) {
-			s, err := filestorage.Open(ctx, d.file(i), filestorage.Options{BlobDir: filepath.Join(d.dirs[i], "blobs"), Durability: d.durability})
+			s, err := filestorage.Open(heal.With(ctx, nil), d.file(i), filestorage.Options{BlobDir: filepath.Join(d.dirs[i], "blobs"), Durability: d.durability})
 			if err != nil {
 				return nil, err
 			}
