@@ -54,6 +54,15 @@ func (b *backend) Sources(ctx context.Context) iter.Seq2[heal.Source, error] {
 	}
 }
 
+// reading returns the context in which the start examines the open backends. A single one has no source yet. It would
+// take its damage for lost, and serve that to the first clients although a backup or an absent backend is intact.
+func (st *startup) reading(ctx context.Context) context.Context {
+	if open := slices.DeleteFunc(st.m.snapshots(), func(s snapshot) bool { return s.session == nil }); len(open) < 2 {
+		return heal.WithMode(ctx, heal.Unchecked)
+	}
+	return ctx
+}
+
 // peers returns the other backends, the cheapest first.
 func (b *backend) peers(ctx context.Context, starting bool) []snapshot {
 	if starting {

@@ -66,14 +66,14 @@ func (st *startup) run(ctx context.Context) error {
 	st.allocateAbove(from)
 	left := st.open(ctx, func() []*backend { return st.awaited(st.floor(record.InSync)) })
 	if record.Epoch == 0 {
-		err = st.bootstrap(ctx)
+		err = st.bootstrap(st.reading(ctx))
 	} else {
-		err = st.restart(ctx)
+		err = st.restart(st.reading(ctx))
 	}
 	if errtype.Is[*UnavailableError](err) && slices.ContainsFunc(left, (*backend).namedInSync) {
 		// The backends that opened are incomplete, so the slow ones are needed after all.
 		st.open(ctx, func() []*backend { return st.awaited(len(m.ledger.current().InSync)) })
-		err = st.restart(ctx)
+		err = st.restart(st.reading(ctx))
 	}
 	if err == nil {
 		err = st.endFullStart(ctx)

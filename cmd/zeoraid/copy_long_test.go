@@ -72,8 +72,8 @@ func TestCopyResumesAfterAMissingBlob(t *testing.T) {
 	}
 	wantRefusal(t, d, "has its blobs in", append(args, "-dest-blob-dir", d+"/elsewhere")...)
 	out := runExpecting(t, 1, "missing blob: oid 0000000000000006", append(args, "-allow-missing-blobs")...)
-	if left, _ := filepath.Glob(d + "/b.fs*"); !strings.Contains(out, " 1 transaction ") || len(left) != 2 {
-		t.Errorf("want a resumed copy that leaves a file and its index, got %q:\n%s", left, out)
+	if left, _ := filepath.Glob(d + "/b.fs*"); !strings.Contains(out, " 1 transaction ") || len(left) != 3 {
+		t.Errorf("want a resumed copy that leaves a file, its index and its sums, got %q:\n%s", left, out)
 	}
 	runExpecting(t, 1, "1 blob is missing", args...)
 	runExpecting(t, 1, "missing blob: oid 0000000000000006", "copy", d+"/a.fs", "-blob-dir", d+"/a", emptyArchive(t, d+"/archive", nil), "-allow-missing-blobs")

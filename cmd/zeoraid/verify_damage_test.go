@@ -10,7 +10,7 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// rottingSite is a server with the backends a and b, and without a backup.
+// rottingSite is a server with the backends a and b, and without a backup. Its data has no sums yet, as after an upgrade.
 type rottingSite struct {
 	*server
 	t    *testing.T
@@ -19,12 +19,18 @@ type rottingSite struct {
 
 func newRottingSite(t *testing.T) rottingSite {
 	dir := t.TempDir()
-	conf := writeBackupConfig(t, dir, "<filestorage b>\npath DIR/b.fs\nblob-dir DIR/b\n</filestorage>")
-	s, _ := startServer(t, "serve", "-config", conf, "-admin", "127.0.0.1:0")
+	conf := writeBackupConfig(t, dir, "<filestorage b>\npath DIR/b.fs\nblob-dir DIR/b\n</filestorage>\nauto-recover off")
+	s, stop := startServer(t, "serve", "-config", conf, "-admin", "127.0.0.1:0")
 	c := client(t, s.zeo)
 	for oid, text := range []string{"root", "balance", "later", "last"} {
 		storagetest.Commit(t, c, map[storage.OID]string{storage.OID(oid): storagetest.Pickled(text)})
 	}
+	stop()
+	s.exitStatus(t)
+	if err := errors.Join(os.Remove(dir+"/disk/Data.fs.sums"), os.Remove(dir+"/b.fs.sums")); err != nil {
+		t.Fatal(err)
+	}
+	s, _ = startServer(t, "serve", "-config", conf, "-admin", "127.0.0.1:0")
 	return rottingSite{s, t, dir + "/disk/Data.fs", dir + "/b.fs"}
 }
 

@@ -15,9 +15,12 @@ func (e *exampleServer) logoFile(disk int, minute int) string {
 	return e.disk(disk) + "/blobs/0x00/0x00/0x00/0x00/0x00/0x00/0x03/0x10/0x" + minuteTID(minute).String() + ".blob"
 }
 
-// damageNews changes one byte of the newest revision in the second backend.
+// damageNews changes one byte of the newest revision in the second backend, which loses its sums first.
 func (e *exampleServer) damageNews() {
 	path := e.disk(2) + "/Data.fs"
+	e.stop()
+	must(e.t, os.Remove(path+".sums"))
+	e.start()
 	f, err := os.OpenFile(path, os.O_WRONLY, 0)
 	must(e.t, err)
 	_, err = f.WriteAt([]byte("!"), int64(strings.LastIndex(readText(e.t, path), " text")))

@@ -140,6 +140,8 @@ func TestFileThatCannotRepairItselfEndsIdentical(t *testing.T) {
 		d.wantObjectAndBlob()
 		letPass(10 * time.Minute)
 		wantSame(t, "reason", m.Status().Reason, "")
+		saved, _ := filepath.Glob(d.file(0) + ".tr*")
+		wantSame(t, "the old log is saved", len(saved) > 0, true)
 		wantSame(t, "warnings", fmt.Sprint(m.Status().Warnings), "[]")
 		wantSame(t, "findings", verify(t, m, raidstorage.VerifyOptions{Blobs: true, KeepAll: true}).Findings, 0)
 	})
@@ -172,4 +174,15 @@ func (s otherExtensions) Iterate(ctx context.Context, from, through raidstorage.
 			}
 		}
 	}
+}
+
+func TestStartWithoutTheIntactBackendServesNoDamage(t *testing.T) {
+	onCheckedFiles(t, 2, func(t *testing.T, d *disks) {
+		wantSame(t, "close", d.fill().Close(), nil)
+		d.rot(0)
+		d.cfg.StartQuorum = 1
+		d.cfg.Backends[1].Open = func(context.Context) (raidstorage.Storage, error) { return nil, os.ErrNotExist }
+		_, err := mirrorfixture.Open(t, d.cfg).LoadBefore(t.Context(), 2, raidstorage.MaxTID)
+		mirrorfixture.WantErr[*raidstorage.UnavailableError](t, "load", err)
+	})
 }

@@ -35,6 +35,8 @@ func DescribeFault(f heal.Fault) string {
 		return text + ": repaired"
 	case f.Outcome == heal.Repaired:
 		return text + ": repaired from " + f.Source
+	case f.Outcome == heal.Postponed && f.Source != "":
+		return text + ": " + f.Source + " has an intact copy, but it could not be written yet"
 	case f.Outcome == heal.Postponed:
 		return text + ": a copy that may be intact is unreachable"
 	case f.Outcome == heal.Unrepairable:
