@@ -21,7 +21,20 @@ const latencySample = 64
 
 // firstReader returns the index of the session for a read. After a failure, the following sessions are tried
 // in order.
-func (m *Mirror) firstReader(v *view, op guard.Op) int { return v.unstalled(m.readersTurn(v), op) }
+func (m *Mirror) firstReader(v *view, op guard.Op) int {
+	return v.unstalled(m.undamaged(v, m.readersTurn(v)), op)
+}
+
+// undamaged returns i or, if that session has known damage that another lacks, the next one without any. The serial of a
+// revision does not show that it is intact, because an undo reuses the data of an earlier transaction (rule V16).
+func (m *Mirror) undamaged(v *view, i int) int {
+	for skip := 0; m.damage.any() && skip < len(v.sessions); skip++ {
+		if next := (i + skip) % len(v.sessions); !m.damage.isAvoidable(v.sessions[next], v.sessions) {
+			return next
+		}
+	}
+	return i
+}
 
 // unstalled returns i or, if that session has recently timed out in op, the next one that has not.
 func (v *view) unstalled(i int, op guard.Op) int {
@@ -121,7 +134,7 @@ func (s *session) loadAgain(ctx context.Context, oid OID, before TID) (Revision,
 // its refusals would distort the latencies, so it neither faults nor measures a backend.
 func (m *Mirror) loadOptional(ctx context.Context, v *view, oid OID, before TID) (Revision, error) {
 	for _, s := range v.sessions {
-		if s.dead.Load() || s.replica.Hangs(guard.OpLoad) {
+		if s.dead.Load() || s.replica.Hangs(guard.OpLoad) || m.damage.any() && m.damage.isAvoidable(s, v.sessions) {
 			continue
 		}
 		if rev, err := s.serving(true).LoadBefore(ctx, oid, before); err == nil && !m.damage.has(s, rev.Serial) {

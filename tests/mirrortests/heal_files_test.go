@@ -186,3 +186,17 @@ func TestStartWithoutTheIntactBackendServesNoDamage(t *testing.T) {
 		mirrorfixture.WantErr[*raidstorage.UnavailableError](t, "load", err)
 	})
 }
+
+func TestUndoIsNotReadFromABackendWithKnownDamage(t *testing.T) {
+	t.Parallel()
+	d := newDisks(t, 2)
+	d.durability, d.cfg.ReadPolicy, d.cfg.CacheBytes = filestorage.Sync, raidstorage.PrimaryFirst, -1
+	m := d.fill()
+	storagetest.Transact(t, m, raidstorage.Meta{}, func(txn raidstorage.Txn) error {
+		return txn.(raidstorage.UndoTxn).Undo(t.Context(), d.tids[2])
+	})
+	d.corruptFile(0, "the first revision", 0, "T")
+	for range m.Iterate(t.Context(), d.tids[1], d.tids[1]) { // notices the damage, but not that the undo reuses it
+	}
+	mirrorfixture.WantData(t, m, 1, storagetest.Pickled("the first revision", 2))
+}
