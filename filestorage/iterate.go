@@ -283,6 +283,10 @@ func (r *logReader) readBatch(batch []storage.Record, pos int64, h txnHeader) ([
 			if bad != nil {
 				rec, bad, err = r.record(pos, h)
 			}
+			if bad != nil && heal.ModeOf(r.ctx) == heal.Skipping {
+				pos, err = r.w.nextRecord(pos, h)
+				return nil, err
+			}
 			if bad != nil || err != nil {
 				return bad, err
 			}

@@ -19,7 +19,7 @@ func (s *Storage) loadThroughCache(ctx context.Context, oid storage.OID, before 
 	}
 	rev, err := s.loadFromFile(ctx, oid, before)
 	// An origin never becomes current again, so one that still is was also the source of the read.
-	if err == nil && rev.Next == 0 && s.originOf(oid) == origin && heal.ModeOf(ctx) != heal.Unchecked {
+	if err == nil && rev.Next == 0 && s.originOf(oid) == origin && heal.ModeOf(ctx) == heal.Repairing {
 		s.records.Offer(oid, origin, rev)
 	}
 	return rev, err

@@ -46,8 +46,9 @@ type rebuild struct {
 	previous txnHeader // the transaction before it, if any
 	// If the metadata of first precedes the block too, resume is the position of its first record that does
 	// not, or of its trailer. skipped is the number of records before that.
-	resume  int64
-	skipped int
+	resume      int64
+	skipped     int
+	lastSkipped storage.OID
 
 	changesIndex bool // whether the repair corrects an oid or a status
 }
@@ -141,7 +142,7 @@ func (b *rebuild) locate() (err error) {
 		if err != nil || rec.next() > b.Offset {
 			return err
 		}
-		b.resume = rec.next()
+		b.resume, b.lastSkipped = rec.next(), rec.oid
 	}
 	return nil
 }
@@ -183,39 +184,49 @@ func (b *rebuild) suspects() (suspects []txnHeader, explained bool) {
 	return suspects, b.Unreadable || b.Offset == 0 && !isMagic(b.Data[:magicLen])
 }
 
-// fromPeers tries each source, first with its own checks and then without: two copies may have different
-// damage in the same transactions.
+// fromPeers tries each source. located is false if what precedes the block is lost too.
 func (b *rebuild) fromPeers(located bool) ([]byte, heal.Fault) {
 	fault := heal.Fault{Outcome: heal.Lost}
 	for from, err := range b.s.peers.Sources(b.ctx) {
-		if !located { // what precedes the block is lost too
+		if !located {
 			return nil, heal.Fault{Outcome: heal.Unrepairable}
 		}
-		for _, mode := range []heal.Mode{heal.Strict, heal.Unchecked} {
-			if err != nil && !isCorrupt(err) || from == nil {
-				break
-			}
-			e := newBlockEncoder(b, from, mode)
-			err = e.fetch()
-			if good := e.search(); good != nil {
-				b.changesIndex = e.correctsIndexedBytes(good)
-				return good, heal.Fault{Outcome: heal.Repaired, Source: from.Name()}
-			}
-			if err = cmp.Or(err, e.lookupErr); err == nil {
-				if e.sourceIsBetter() {
-					if b.Offset == 0 && !isMagic(b.Data[:magicLen]) {
-						b.s.python2.Store(e.txns[0].Python2) // Open continues without the magic
-					}
-					fault = heal.Fault{Outcome: heal.Unrepairable, Source: from.Name()}
-				}
-				break
-			}
+		var good []byte
+		better := false
+		if err == nil {
+			good, better, err = b.fromSource(from, heal.Strict)
 		}
-		if isUnreachable(err) && fault.Outcome == heal.Lost {
+		if good == nil && isCorrupt(err) && from != nil { // two copies may have different damage in the same transactions
+			good, _, err = b.fromSource(from, heal.Skipping)
+		}
+		switch {
+		case good != nil:
+			return good, heal.Fault{Outcome: heal.Repaired, Source: from.Name()}
+		case better:
+			fault = heal.Fault{Outcome: heal.Unrepairable, Source: from.Name()}
+		case isUnreachable(err) && fault.Outcome == heal.Lost:
 			fault.Outcome = heal.Postponed
 		}
 	}
 	return nil, fault
+}
+
+// fromSource returns the contents of the block, or else whether the source has a better version of its data.
+func (b *rebuild) fromSource(from heal.Source, mode heal.Mode) (good []byte, better bool, err error) {
+	e := newBlockEncoder(b, from, mode)
+	err = e.fetch()
+	if good = e.search(); good != nil {
+		b.changesIndex = e.correctsIndexedBytes(good)
+		return good, true, nil
+	}
+	if err = cmp.Or(err, e.lookupErr); err != nil || !e.sourceIsBetter() {
+		return nil, false, err
+	}
+	if b.Offset == 0 && !isMagic(b.Data[:magicLen]) {
+		b.s.python2.Store(e.txns[0].Python2) // Open continues without the magic
+	}
+	good, err = b.fromUnpacked(from)
+	return good, !isUnreachable(err), err
 }
 
 // awaitsResync reports whether err is due to damage that the peers know of, and will replace with a full resync.

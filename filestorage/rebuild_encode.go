@@ -46,6 +46,7 @@ type blockEncoder struct {
 
 	reached, differs    bool // whether the first candidate fills the block, and has other bytes than the disk
 	candidates, encoded int
+	limit               int // of candidates
 	writer              writer
 
 	// The state of one candidate:
@@ -72,7 +73,7 @@ const (
 type choice struct{ point, option int }
 
 func newBlockEncoder(b *rebuild, from heal.Source, mode heal.Mode) *blockEncoder {
-	e := &blockEncoder{rebuild: b, pointerFinder: newPointerFinder(b, from, mode), doubtful: mode == heal.Unchecked}
+	e := &blockEncoder{rebuild: b, pointerFinder: newPointerFinder(b, from, mode), doubtful: mode != heal.Strict, limit: maxCandidates}
 	if next := min(b.end+64, b.disk.end); b.src.FirstUncovered(b.end, next) == next {
 		e.following = make([]byte, next-b.end)
 		n, _ := b.src.Scanner(heal.WithMode(b.ctx, heal.Strict)).ReadAt(e.following, b.end)
@@ -106,6 +107,9 @@ func (e *blockEncoder) fetch() error {
 				return err
 			}
 			if skip--; skip >= 0 {
+				if e.mode == heal.Skipping && rec.OID == e.lastSkipped { // the source may have omitted some
+					skip = 0
+				}
 				continue
 			}
 			length := recordLen(int64(len(rec.Data)))
@@ -166,7 +170,7 @@ func (e *blockEncoder) search() []byte {
 
 // try encodes the candidate with the given choices, and those with further ones that cost at most budget.
 func (e *blockEncoder) try(choices []choice, budget int) []byte {
-	if e.candidates >= maxCandidates || e.encoded >= maxEncoded || e.ctx.Err() != nil {
+	if e.candidates >= e.limit || e.encoded >= maxEncoded || e.ctx.Err() != nil {
 		return nil
 	}
 	deadline.Report(e.ctx)

@@ -18,7 +18,7 @@ import (
 
 const (
 	// maxChainSteps bounds the records that are read to follow one object from the index to a damaged block.
-	maxChainSteps = 256
+	maxChainSteps = 1024
 	// maxBackwardScan bounds the search for a previous record that the source cannot name.
 	maxBackwardScan = 64 << 20
 )
@@ -29,6 +29,7 @@ type pointerFinder struct {
 	b             *rebuild
 	from          heal.Source
 	mode          heal.Mode
+	near          int64           // see knownPositions
 	lookupErr     error           // the source has become unreachable
 	earlierFooter checksum.Footer // the last one before the block
 
@@ -48,7 +49,7 @@ type objectRevision struct {
 
 func newPointerFinder(b *rebuild, from heal.Source, mode heal.Mode) pointerFinder {
 	p := pointerFinder{
-		b: b, from: from, mode: mode, wanted: make(map[storage.OID]bool), searched: make(map[storage.TID]bool),
+		b: b, from: from, mode: mode, near: b.end + maxGuessed, wanted: make(map[storage.OID]bool), searched: make(map[storage.TID]bool),
 		previousOf: make(map[storage.OID]int64), positions: make(map[objectRevision]int64), chains: make(map[storage.OID][]int64),
 	}
 	last := b.previous
@@ -155,7 +156,7 @@ func (p *pointerFinder) scanBackwards() map[storage.OID]int64 {
 	return p.scanned
 }
 
-// knownPositions returns the positions near the block to which the index and later records of oid point.
+// knownPositions returns the positions from the block up to p.near to which the index and later records of oid point.
 func (p *pointerFinder) knownPositions(oid storage.OID) []int64 {
 	chain, known := p.chains[oid]
 	if known {
@@ -167,7 +168,7 @@ func (p *pointerFinder) knownPositions(oid storage.OID) []int64 {
 	s.mu.RUnlock()
 	var raw [maxRecordHeaderLen]byte
 	for steps := 0; pos >= p.b.start && steps < maxChainSteps; steps++ {
-		if pos < p.b.end+maxGuessed {
+		if pos < p.near {
 			chain = append(chain, pos)
 		}
 		n, _ := p.b.ReadAt(raw[:], pos)

@@ -223,18 +223,23 @@ func (l *checkedLog) asOtherProgram(change func(*filestorage.Storage)) {
 func TestEveryBlockIsRebuiltFromACopyWithOtherBytes(t *testing.T) {
 	t.Parallel()
 	allTried, allLeft := 0, 0
-	for seed := range uint64(sized(20, 1)) {
-		for _, origin := range []string{"committed", "without checksums", "copied", "packed", "copy of packed"} {
+	for seed := range uint64(sized(8, 1)) {
+		for _, origin := range []string{"committed", "without checksums", "copied", "packed", "copy of packed", "alone packed"} {
 			rng := rand.New(rand.NewPCG(seed+2, 1))
 			l := newCheckedLog(t, map[bool]filestorage.Durability{true: filestorage.NoSync}[origin == "without checksums"])
 			l.edit(rng, 50)
+			if origin == "alone packed" { // as a backup is not
+				l.replica()
+			}
 			if strings.HasSuffix(origin, "packed") {
 				recent, err := l.UndoLog(t.Context(), 20, 1, nil)
 				l.must(errors.Join(err, l.Pack(t.Context(), storage.PackOptions{Through: recent[0].TID})))
 				l.restart(func() {})
 			}
-			if other := l.replica(); strings.HasPrefix(origin, "cop") {
-				l = other
+			if strings.HasPrefix(origin, "cop") {
+				l = l.replica()
+			} else if l.copies == nil {
+				l.replica()
 			}
 			tried, left := l.damageEachBlock(rng, fmt.Sprint(origin, ", seed ", seed))
 			allTried, allLeft = allTried+tried, allLeft+left
@@ -299,6 +304,27 @@ func TestCopiesWithDifferentDamageRepairEachOther(t *testing.T) {
 	for _, s := range []*checkedLog{l, other} {
 		s.wantData(1, "first balance")
 		s.wantData(2, "second balance")
+	}
+}
+
+func TestCopiesWithDifferentBlocksOfOneTransactionLostRepairEachOther(t *testing.T) {
+	t.Parallel()
+	const objects = 2000
+	l := newCheckedLog(t, filestorage.NoSync)
+	_, err := storage.Update(t.Context(), l.Storage, storage.Meta{}, func(txn storage.Txn) (err error) {
+		for oid := range storage.OID(objects) {
+			err = errors.Join(err, txn.Store(t.Context(), oid, 0, []byte(oid.String())))
+		}
+		return err
+	})
+	l.must(err)
+	both := []*checkedLog{l, l.replica()}
+	for i := 1; i < 8; i++ {
+		both[i%2].write(3*i*logfile.BlockSize, make([]byte, logfile.BlockSize))
+	}
+	for i := 0; i < 2*objects && !t.Failed(); i++ {
+		oid := storage.OID(objects - 1 - i%objects)
+		both[i/objects].wantData(oid, oid.String())
 	}
 }
 

@@ -86,3 +86,14 @@ func (r *logReader) findAmidDamage(from storage.TID) (found int64, _ error) {
 	})
 	return found, err
 }
+
+// nextRecord returns the position of the first record of h after the malformed one at pos, or the end of h.
+func (w *window) nextRecord(pos int64, h txnHeader) (int64, error) {
+	for pos++; pos+recordHeaderLen < h.end(); pos++ {
+		raw, err := w.at(pos, recordHeaderLen)
+		if err != nil || binary.BigEndian.Uint64(raw[8:]) == uint64(h.tid) && binary.BigEndian.Uint64(raw[24:]) == uint64(h.pos) {
+			return pos, err
+		}
+	}
+	return h.end(), nil
+}

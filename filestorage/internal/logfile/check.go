@@ -156,6 +156,8 @@ func (f *File) readAgain(ctx context.Context, b []byte, off int64, depth int) er
 	switch {
 	case loadhint.IsOptional(ctx):
 		return loadhint.ErrWouldWait
+	case mode == heal.Skipping:
+		return osfile.ReadFull(f.Readable(ctx), b, off)
 	case mode == heal.Unchecked:
 		return osfile.ReadFull(f.Unchecked(ctx), b, off)
 	case mode == heal.Repairing && depth == 0:

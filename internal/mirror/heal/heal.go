@@ -94,6 +94,8 @@ const (
 	Strict
 	// Unchecked returns what the disk returns, and changes nothing.
 	Unchecked
+	// Skipping is Unchecked for a log, except that an iteration omits the records that it cannot read.
+	Skipping
 )
 
 type modeKey struct{}

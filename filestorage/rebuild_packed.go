@@ -1,0 +1,136 @@
+package filestorage
+
+import (
+	"cmp"
+	"context"
+	"iter"
+	"slices"
+
+	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// A backup, or a backend that has missed a pack, still has the records that the pack has removed from this
+// file. The index shows which objects have a record near the damaged block, and a pack keeps only the last.
+
+const (
+	// maxUnpackedRecords bounds the records of a source that are examined for one block.
+	maxUnpackedRecords = 1 << 20
+	// maxPackTimes bounds the pack times that are tried for a block in which the packed part may end.
+	maxPackTimes = 32
+)
+
+// packedSource is a source whose transactions near the block were packed as this file's.
+type packedSource struct {
+	heal.Source
+	txns    []fetchedTxn // with the records of the objects that the file has there
+	through storage.TID
+}
+
+// fromUnpacked rebuilds a packed block from a source that was packed less, or returns nil.
+func (b *rebuild) fromUnpacked(from heal.Source) ([]byte, error) {
+	if known := cmp.Or(b.first.status, b.previous.status); known != storage.StatusPacked && known != 0 {
+		return nil, nil
+	}
+	later := b.laterTxn()
+	finder := newPointerFinder(b, from, heal.Strict)
+	txns, err := finder.fetchPresent(later)
+	if err != nil {
+		return nil, err
+	}
+	times := []storage.TID{storage.MaxTID}
+	if later.status != storage.StatusPacked {
+		for _, t := range slices.Backward(txns[max(0, len(txns)-maxPackTimes):]) {
+			times = append(times, t.TID, t.TID+1) // only a mirror keeps the last transaction if it becomes empty
+		}
+	}
+	for _, through := range times {
+		e := newBlockEncoder(b, packedSource{from, txns, through}, heal.Strict)
+		e.limit /= len(times)
+		if err := e.fetch(); err != nil {
+			return nil, err
+		}
+		if good := e.search(); good != nil {
+			b.changesIndex = e.correctsIndexedBytes(good)
+			return good, nil
+		}
+	}
+	return nil, nil
+}
+
+// laterTxn returns the header of a transaction that begins soon after the block, or one that stands for the
+// end of the file.
+func (b *rebuild) laterTxn() txnHeader {
+	w := window{r: b.src.Readable(b.ctx), end: b.disk.end, grows: true}
+	for gap := int64(sectorSize); b.end+gap < w.end; gap *= 2 {
+		pos, _ := txnBefore(w.r, b.end+gap, w.end)
+		if h, bad, err := w.header(pos); pos >= b.end && bad == nil && err == nil {
+			return h
+		}
+	}
+	_, last := b.src.Committed()
+	return txnHeader{pos: w.end, tid: last + 1}
+}
+
+// fetchPresent reads the transactions from the block up to later, without the objects of which the file
+// has no record there. It returns nil if they are too many.
+func (p *pointerFinder) fetchPresent(later txnHeader) (txns []fetchedTxn, _ error) {
+	ctx, cancel := p.sourceContext()
+	defer cancel()
+	p.near = later.pos
+	examined, kept := 0, 0
+	for t, err := range p.from.Iterate(ctx, cmp.Or(p.b.first.tid, p.b.previous.tid+1), later.tid-1) {
+		if err != nil {
+			return nil, err
+		}
+		got := fetchedTxn{Meta: t.Meta}
+		for rec, err := range t.Records {
+			if examined++; err != nil || examined > maxUnpackedRecords || kept > 2*maxFetched {
+				return nil, err
+			}
+			if deadline.Report(ctx); len(p.knownPositions(rec.OID)) > 0 {
+				got.records, kept = append(got.records, rec), kept+len(rec.Data)
+			}
+		}
+		if len(got.records) > 0 || later.status != storage.StatusPacked {
+			txns = append(txns, got)
+		}
+	}
+	return txns, nil
+}
+
+// Iterate yields all of s.txns that remain.
+func (s packedSource) Iterate(context.Context, storage.TID, storage.TID) iter.Seq2[*storage.Transaction, error] {
+	current := make(map[storage.OID]storage.TID)
+	for _, t := range s.txns {
+		for _, rec := range t.records {
+			if t.TID <= s.through {
+				current[rec.OID] = t.TID
+			}
+		}
+	}
+	return func(yield func(*storage.Transaction, error) bool) {
+		for _, t := range s.txns {
+			if t.TID <= s.through {
+				t.Status = storage.StatusPacked
+				t.records = slices.DeleteFunc(slices.Clone(t.records), func(rec storage.Record) bool { return current[rec.OID] != t.TID || rec.Data == nil })
+			}
+			if remains := len(t.records) > 0 || t.TID >= s.through; remains && !yield(&storage.Transaction{Meta: t.Meta, Records: t.all}, nil) {
+				return
+			}
+		}
+	}
+}
+
+// all yields the records of t. Packed ones have their own data.
+func (t fetchedTxn) all(yield func(storage.Record, error) bool) {
+	for _, rec := range t.records {
+		if t.Status == storage.StatusPacked {
+			rec.DataTID = 0
+		}
+		if !yield(rec, nil) {
+			return
+		}
+	}
+}
