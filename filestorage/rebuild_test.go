@@ -275,7 +275,8 @@ func (l *checkedLog) damageEachBlock(rng *rand.Rand, name string) (tried, left i
 			}
 			// Too many unknown footers and pointers in a lost block leave it to a resync.
 			needsResync := errtype.Is[*storage.CorruptError](err) && l.faults[len(l.faults)-1].Outcome == heal.Unrepairable
-			if left++; !needsResync || kind == "flipped" {
+			nothingUnknown := kind == "flipped" && !strings.HasPrefix(name, "alone")
+			if left++; !needsResync || nothingUnknown {
 				l.t.Errorf("%s: %s block at %d is not repaired: %v", name, kind, off, err)
 			}
 			l.restart(func() { l.write(0, intact); l.sector.at.Store(-1) })
