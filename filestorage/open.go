@@ -238,6 +238,10 @@ func (s *Storage) load(ctx context.Context, size int64) error {
 		return err
 	}
 	durableEnd, torn, err := s.findTorn(ctx, max(sc.from, durableEnd), s.end)
+	if summed, _ := s.f.Committed(); errors.Is(err, syscall.EIO) && summed > sc.from {
+		// The scan has passed a bad sector that it could not rewrite. What has sums was durable, so it is not torn.
+		durableEnd, torn, err = s.findTorn(ctx, min(summed, s.end), s.end)
+	}
 	if err != nil {
 		return err
 	}
@@ -340,7 +344,7 @@ func (s *Storage) syncTail(finished []txnHeader, durableEnd int64) error {
 	var last []txnHeader
 	for pos := s.end; pos > magicLen && len(last) < commitqueue.MaxBatch && (pos > savedEnd || len(last) < rewriteIndexed); {
 		h, bad, err := w.before(pos)
-		if errors.Is(err, syscall.EIO) && pos <= savedEnd && s.peers != nil {
+		if errors.Is(err, syscall.EIO) && s.peers != nil && (pos <= savedEnd || s.f.FirstUncovered(pos-1, pos) == pos) {
 			break // the first read of that sector repairs it
 		}
 		if err != nil {
