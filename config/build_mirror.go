@@ -18,16 +18,13 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-const (
-	maxTimeout           = 24 * time.Hour
-	defaultScrubInterval = 30 * 24 * time.Hour
-)
+const maxTimeout = 24 * time.Hour
 
 // mirror reads a <raidstorage>. Its default state directory is next to the path scope.
 func (b *builder) mirror(n *node, scope string) *Mirror {
 	s := b.section(n)
 	defer s.end()
-	v := &Mirror{AutoRecover: true, Scrub: raidstorage.Scrub{Interval: defaultScrubInterval}}
+	v := &Mirror{AutoRecover: true}
 	b.backendKeys(s)
 	keys := v.keys(new(raidstorage.Config))
 	keys[0].read(s) // state-dir: the backends depend on it, and the other keys on them
@@ -177,8 +174,8 @@ func (m *Mirror) parseCatchUpRatio(text string) (float64, error) {
 	return ratio, err
 }
 
-func parseScrubInterval(text string) (time.Duration, error) {
-	if lower(text) == "off" {
+func (m *Mirror) parseScrubInterval(text string) (time.Duration, error) {
+	if m.ScrubOff = lower(text) == "off"; m.ScrubOff {
 		return 0, nil
 	}
 	d, err := parsePeriod(text)

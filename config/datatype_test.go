@@ -77,7 +77,6 @@ func TestTheDefaultIsAMirrorOfTwoFiles(t *testing.T) {
 		}}},
 		Admin: config.Admin{Address: &config.Address{Host: "127.0.0.1", Port: 8180}},
 	}
-	want.Storages[0].Kind.(*config.Mirror).Scrub.Interval = 30 * 24 * time.Hour
 	if d := diff(c, want); d != "" {
 		t.Error(d)
 	}

@@ -31,6 +31,7 @@ func keyEffects() []keyEffect {
 		{"catch-up-ratio off", "CatchUp.Off", "true"},
 		{"catch-up-max-delay 7s", "CatchUp.MaxDelay", "7s"},
 		{"scrub-interval 1d", "Scrub.Interval", "24h0m0s"},
+		{"scrub-interval off", "Scrub.Interval", "0s"},
 		{"scrub-rate 2KB", "Scrub.BytesPerSecond", "2048"},
 		{"scrub-repair yes", "Scrub.Repair", "true"},
 		{"timeout 1h", "Timeouts.Vote", "1h0m0s"},
@@ -114,6 +115,16 @@ func TestEveryMirrorKeyTakesEffect(t *testing.T) {
 				t.Errorf("with %q, %s is %s, want %s", k.line, k.field, got, k.want)
 			}
 		})
+	}
+}
+
+func TestScrubIsMonthlyWhileItsParsedIntervalStaysZero(t *testing.T) {
+	t.Parallel()
+	for line, want := range map[string]string{"": "720h0m0s", "scrub-interval off": "0s"} {
+		c := mirrorWith(t, t.TempDir(), line)
+		if got, parsed := setting(t, c, open(t, c), "Scrub.Interval"), mirrorOf(c).Scrub.Interval; got != want || parsed != 0 {
+			t.Errorf("with %q, the interval is %s and was parsed as %v, want %s and 0s", line, got, parsed, want)
+		}
 	}
 }
 

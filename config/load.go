@@ -119,7 +119,6 @@ func Default(dataDir, listen, admin, storageName string) (*Config, error) {
 		return nil, err
 	}
 	mirror := &Mirror{StateDir: filepath.Join(dataDir, "state"), AutoRecover: true}
-	mirror.Scrub.Interval = defaultScrubInterval
 	for _, name := range []string{"1", "2"} {
 		mirror.Members = append(mirror.Members, Storage{Name: name, Kind: &FileStorage{
 			Path:        filepath.Join(dataDir, name, "Data.fs"),

@@ -93,7 +93,7 @@ func TestConfigurationFromTheTalkLoadsUnchanged(t *testing.T) {
 		},
 		Storages: []config.Storage{{Name: "main", Kind: &config.Mirror{
 			Members:  []config.Storage{client("1", 8100), client("2", 8101)},
-			StateDir: "testdata/main-state", AutoRecover: true, Scrub: raidstorage.Scrub{Interval: 30 * 24 * time.Hour},
+			StateDir: "testdata/main-state", AutoRecover: true,
 		}}},
 	}
 	if d := diff(c, want); d != "" {

@@ -32,8 +32,10 @@ type Mirror struct {
 	// SpareAfter sets [raidstorage.Config.SpareAfter]. Zero selects the default.
 	SpareAfter time.Duration
 	CatchUp    raidstorage.CatchUp
-	Scrub      raidstorage.Scrub // Load defaults its Interval to 30 days
+	Scrub      raidstorage.Scrub // an Interval of zero selects 30 days, unless ScrubOff is set
 	Timeouts   raidstorage.Timeouts
+	// ScrubOff disables the default schedule of the scrub, as "scrub-interval off" does.
+	ScrubOff bool
 	// CompareBytesPerSecond sets [raidstorage.Config.CompareBytesPerSecond].
 	CompareBytesPerSecond int64
 	// LeastFree is the free space threshold of the mirror's monitor (monitor.Config.LeastFree). Zero
@@ -70,7 +72,8 @@ func (m *Mirror) keys(cfg *raidstorage.Config) []mirrorKey {
 		key("catch-up-ratio", parsed(m.parseCatchUpRatio), &m.CatchUp.Ratio, &cfg.CatchUp.Ratio, restart),
 		key("catch-up-ratio", nil, &m.CatchUp.Off, &cfg.CatchUp.Off, restart),
 		key("catch-up-max-delay", parsed(between(parseInterval, time.Millisecond, day)), &m.CatchUp.MaxDelay, &cfg.CatchUp.MaxDelay, restart),
-		key("scrub-interval", parsed(between(parseScrubInterval, 0, 3650*day)), &m.Scrub.Interval, &cfg.Scrub.Interval, restart),
+		key("scrub-interval", parsed(between(m.parseScrubInterval, 0, 3650*day)), &m.Scrub.Interval, nil, restart).shownAs(m.scrubInterval().String()),
+		key("scrub-interval", nil, &m.ScrubOff, nil, restart).shownAs("part of the row above"),
 		key("scrub-rate", parsed(between(parseRate, 1<<10, 1<<40)), &m.Scrub.BytesPerSecond, &cfg.Scrub.BytesPerSecond, restart),
 		key("scrub-repair", parsed(parseBool), &m.Scrub.Repair, &cfg.Scrub.Repair, restart),
 		key("timeout", m.readAllTimeouts, new(time.Duration), nil, live),
@@ -90,6 +93,14 @@ func (m *Mirror) keys(cfg *raidstorage.Config) []mirrorKey {
 		key("Timeouts.Register", nil, &m.Timeouts.Register, &cfg.Timeouts.Register, live),
 		key("Timeouts.PackSettle", nil, &m.Timeouts.PackSettle, &cfg.Timeouts.PackSettle, live),
 	}
+}
+
+// scrubInterval returns the value for [raidstorage.Scrub.Interval], where zero means no schedule.
+func (m *Mirror) scrubInterval() time.Duration {
+	if m.Scrub.Interval == 0 && !m.ScrubOff {
+		return 30 * 24 * time.Hour
+	}
+	return m.Scrub.Interval
 }
 
 // limitDefaultCaches keeps the memory of the caches that have no cache-size from growing with their number.

@@ -488,7 +488,7 @@ func (m *Mirror) config(name string, logger *slog.Logger) (raidstorage.Config, e
 	if err := m.checkBlobSettings(); err != nil {
 		return cfg, err
 	}
-	cfg.Restored = m.restoresIfMissing()
+	cfg.Restored, cfg.Scrub.Interval = m.restoresIfMissing(), m.scrubInterval()
 	if !m.AutoRecover {
 		cfg.AutoRecover = raidstorage.AutoRecoverOff
 	}
