@@ -3,7 +3,10 @@ package main
 import (
 	"bytes"
 	"errors"
+	"io"
+	"net/http"
 	"os"
+	"regexp"
 	"testing"
 
 	"github.com/zeoraid/raidstorage/storage"
@@ -63,4 +66,32 @@ func TestReplacingTheOnlyIntactDiskAdvisesKeepingIt(t *testing.T) {
 		t.Fatal(err)
 	}
 	s.expect(exitClean, "keep the old files of b", "recover", "-wait", "b")
+}
+
+func TestDetailsAndMetricsCountChecksumErrorsAndRepairs(t *testing.T) {
+	t.Parallel()
+	s := newRottingSite(t)
+	s.expect(exitClean, "identical", "verify") // records the sums
+	s.flip(s.a, 3)
+	s.expect(exitClean, "repaired from", "verify")
+	for _, line := range []string{"checked reads     100%", "checksum errors   1; check the disk", "repairs           1\n"} {
+		s.expect(exitClean, line, "details")
+	}
+	response, err := http.Get(s.admin + "/metrics")
+	if err != nil {
+		t.Fatal(err)
+	}
+	metrics, err := io.ReadAll(response.Body)
+	if err := errors.Join(err, response.Body.Close()); err != nil {
+		t.Fatal(err)
+	}
+	for _, want := range []struct{ metric, backend, value string }{
+		{"checksum_errors_total", "a", "1"}, {"repairs_total", "a", "1"}, {"checked_ratio", "a", "1"},
+		{"checksum_errors_total", "b", "0"}, {"repairs_total", "b", "0"}, {"checked_ratio", "b", "1"},
+	} {
+		got := regexp.MustCompile(`_` + want.metric + `\{.*="` + want.backend + `".*\} (.*)`).FindSubmatch(metrics)
+		if got == nil || string(got[1]) != want.value {
+			t.Errorf("got %q, want %v", got, want)
+		}
+	}
 }
