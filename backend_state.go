@@ -198,6 +198,7 @@ func (b *backend) setStateLocked(event healthEvent, reason string) bool {
 	b.emitLocked(Event{Kind: EventState, Time: b.since, From: from, Reason: reason})
 	if from == StateInSync && to == StateDisabled { // an operator has chosen between differing backends
 		m.damage.difference.Store(nil)
+		m.damage.blobDifference.Store(nil)
 		m.damage.warnLocked()
 	}
 	return true

@@ -47,6 +47,8 @@ type knownDamage struct {
 	listed     atomic.Pointer[Warning]          // about the list, or nil
 	difference atomic.Pointer[Warning]          // about what the last verification left unrepaired, or nil
 	unhealed   atomic.Pointer[Warning]          // about what checked reads could not repair, or nil
+	// blobDifference is like difference, for the last verification that has compared the blobs.
+	blobDifference atomic.Pointer[Warning]
 }
 
 func (d *knownDamage) init(m *Mirror) {
@@ -142,7 +144,7 @@ func (l damageList) describe() string {
 
 // warnLocked raises or clears the warning. The caller holds Mirror.mu.
 func (d *knownDamage) warnLocked() {
-	if w := cmp.Or(d.difference.Load(), d.listed.Load(), d.unhealed.Load()); w != nil {
+	if w := cmp.Or(d.difference.Load(), d.listed.Load(), d.blobDifference.Load(), d.unhealed.Load()); w != nil {
 		d.m.setWarningLocked(*w)
 	} else {
 		d.m.clearWarningLocked(WarningDamage, "")
@@ -259,6 +261,7 @@ func (s *session) noteDamage(tid TID, err error) {
 	known := s.m.damage.tids()
 	if len(known) < maxKnownDamage && !slices.Contains(known, tid) {
 		s.m.cfg.Logger.Warn("backend has a damaged transaction", "backend", s.b.cfg.Name, "err", err, "hint", `run "zeoraid verify -repair"`)
+		s.m.scrubbing.hurry()
 	}
 	s.m.damage.note(s.b.cfg.Name, tid)
 	if _, err := Can[Mender](s.storage); err != nil && !slices.Contains(known, tid) {

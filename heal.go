@@ -133,6 +133,9 @@ func (m *Mirror) publishFaultsLocked() {
 		if c.damaged.Store(len(c.left) > 0); w == nil && len(c.left) > 0 {
 			w = &Warning{Kind: WarningDamage, Message: fmt.Sprintf("backend %s: %s", s.name, verify.DescribeFault(c.left[0])),
 				Hint: "recover the backends that are not in sync, then run zeoraid verify -blobs -repair"}
+			if f := c.left[0]; f.Blob && f.Outcome == heal.Lost {
+				w.Hint = "replace the file with an intact copy and run zeoraid verify -blobs, or check its contents and run zeoraid verify -accept-damage -blobs"
+			}
 		}
 	}
 	m.damage.unhealed.Store(w)

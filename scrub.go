@@ -35,7 +35,7 @@ type Scrub struct {
 	// second.
 	BytesPerSecond int64
 	// Repair enables repairs, like [VerifyOptions.Repair]. By default, the scrub repairs only what
-	// a file backend's own checksums prove, and otherwise reports differences and degrades backends.
+	// the checksums of file backends prove, and otherwise reports differences and degrades backends.
 	// Replicas that were resynced from a damaged
 	// backend can form a majority, so an operator may be a better judge of which is correct.
 	Repair bool
@@ -118,6 +118,8 @@ type scrubState struct {
 	Early bool `json:"early,omitempty"`
 	// Missed names the backends that a part of Run has not compared.
 	Missed []string `json:"missed,omitempty"`
+	// Uncovered is the number of bytes that Last has left without sums, if it had only one backend.
+	Uncovered int64 `json:"uncovered,omitempty"`
 }
 
 // scrubber is the state of the scrub goroutine.
@@ -142,6 +144,9 @@ func (m *Mirror) scrub() {
 		m.cfg.Logger.Info("backend logs end identically; scrub will compare them in full")
 		s.state.Run, s.state.Once = nil, true
 		s.save()
+	}
+	if last := s.state.Last; last != nil && slices.ContainsFunc(last.differences(), func(f Finding) bool { return f.Kind == FindingRecord }) {
+		m.scrubbing.hurry() // the restart has ended the warning, but perhaps not the difference
 	}
 	for m.ctx.Err() == nil {
 		if s.state.Run == nil {
@@ -230,8 +235,26 @@ func (s *scrubber) isEarly() bool {
 // canAdopt reports whether a run would give sums to data that has none.
 func (s *scrubber) canAdopt() bool {
 	sessions := s.m.view.Load().sessions
-	return s.m.cfg.AutoRecover == AutoRecoverOn && s.adoptions < scrubTries && len(sessions) > 1 &&
-		slices.ContainsFunc(sessions, (*session).needsAdoption)
+	if s.m.cfg.AutoRecover != AutoRecoverOn || s.adoptions >= scrubTries || !slices.ContainsFunc(sessions, (*session).needsAdoption) {
+		return false
+	}
+	if len(sessions) > 1 {
+		return true
+	}
+	// A backend that has no other to wait for adopts what passes its transaction's checksum. It stays
+	// uncompared, which must not cause a run at every start.
+	n := s.uncoveredAlone()
+	return n > 0 && n != s.state.Uncovered && s.adoptions == 0
+}
+
+// uncoveredAlone returns the number of bytes without sums in the log of the only full backend, or 0 if there are several.
+func (s *scrubber) uncoveredAlone() int64 {
+	if sessions := s.m.view.Load().sessions; len(sessions) == 1 && s.m.env().Membership().FullBackends == 1 {
+		if c := sessions[0].coverage.Load(); c != nil {
+			return c.Bytes - c.Covered
+		}
+	}
+	return 0
 }
 
 // run continues the current run until it completes or must yield.
@@ -271,6 +294,7 @@ func (s *scrubber) run() error {
 		s.seen = s.seen && s.state.Lacking[name] == place // otherwise the run did not cover it from the start
 	}
 	s.state = scrubState{Last: &report, Once: s.state.Once && !s.sawAll(report) && s.state.Tries < scrubTries, Tries: s.state.Tries + 1}
+	s.state.Uncovered = s.uncoveredAlone()
 	if !s.state.Once {
 		s.state.Tries = 0
 	}

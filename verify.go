@@ -31,6 +31,7 @@ type VerifyOptions struct {
 	Repair bool
 	// AcceptDamage implies Repair. It also gives a new checksum to each transaction that fails its
 	// checksum and is intact in no in-sync backend or archive, so that it is no longer reported.
+	// With Blobs, it does the same for each such blob whose copies are equal.
 	AcceptDamage bool
 	// KeepAll only reports differences. No backend is degraded or repaired.
 	KeepAll bool
@@ -222,7 +223,7 @@ func (m *Mirror) runVerification(ctx context.Context, opts verify.Options, repor
 	report = publicReport(result)
 	if err == nil {
 		m.damage.recheck(ctx)
-		m.updateDamageWarning(report)
+		m.updateDamageWarning(ctx, report, opts.Blobs)
 	}
 	if err == nil && !opts.KeepAll {
 		m.settleFaults(ctx, opts, report)
@@ -231,26 +232,52 @@ func (m *Mirror) runVerification(ctx context.Context, opts verify.Options, repor
 }
 
 // updateDamageWarning raises or clears WarningDamage after a verification has completed. Missing
-// blobs have their own warning, and a degraded backend shows in the mirror's condition.
-func (m *Mirror) updateDamageWarning(r VerifyReport) {
-	remains := func(f Finding) bool {
-		return !f.Repaired && f.Kind != FindingBlob && !slices.Contains(r.Degraded, f.Backend)
-	}
+// blobs have their own warning, and a degraded backend shows in the mirror's condition. Only a
+// verification that has compared the blobs ends a warning about their contents.
+func (m *Mirror) updateDamageWarning(ctx context.Context, r VerifyReport, comparedBlobs bool) {
 	allKnown := r.Findings == r.Repaired || r.Findings == int64(len(r.Listed))
-	if allKnown && len(r.Unread) == 0 && !slices.ContainsFunc(r.Listed, remains) {
+	if allKnown && len(r.Unread) == 0 && !slices.ContainsFunc(r.Listed, r.remains) {
 		m.damage.edit(func(l *damageList) { l.More = false })
 	}
-	i := slices.IndexFunc(r.Listed, func(f Finding) bool { return remains(f) && f.Kind != FindingChecksum }) // m.damage lists those
-	switch {
-	case i >= 0:
-		hint := "run zeoraid verify -repair, or disable and recover the damaged backend"
-		if r.Listed[i].Kind == FindingArchive {
-			hint = "restore the backup elsewhere, and check which copy of the blob is intact"
+	left := r.differences()
+	if comparedBlobs {
+		i := slices.IndexFunc(left, func(f Finding) bool {
+			return f.Kind == FindingArchive || f.Kind == FindingRecord && m.verifier.MayHaveBlob(ctx, compare.BlobID{OID: f.OID, TID: f.TID})
+		})
+		switch {
+		case i >= 0, len(left) > 0 && !allKnown:
+			m.damage.blobDifference.Store(differenceWarning(left[max(i, 0)], true))
+		case len(r.Unread) == 0:
+			m.damage.blobDifference.Store(nil)
 		}
-		m.damage.setDifference(&Warning{Kind: WarningDamage, Message: "verification found a problem that was not repaired: " + r.Listed[i].String(), Hint: hint})
+	}
+	switch {
+	case len(left) > 0:
+		m.damage.setDifference(differenceWarning(left[0], m.damage.blobDifference.Load() != nil))
 	case len(r.Unread) == 0:
 		m.damage.setDifference(nil)
 	}
+}
+
+// remains reports whether f is damage that a backend in service still has.
+func (r VerifyReport) remains(f Finding) bool {
+	return !f.Repaired && f.Kind != FindingBlob && !slices.Contains(r.Degraded, f.Backend)
+}
+
+// differences returns the listed findings that remain, except for failed checksums, which Mirror.damage tracks.
+func (r VerifyReport) differences() []Finding {
+	return slices.DeleteFunc(slices.Clone(r.Listed), func(f Finding) bool { return !r.remains(f) || f.Kind == FindingChecksum })
+}
+
+func differenceWarning(f Finding, blobsDiffer bool) *Warning {
+	hint := "run zeoraid verify -repair, or disable and recover the damaged backend"
+	switch {
+	case f.Kind == FindingArchive:
+		hint = "restore the backup elsewhere, and check which copy of the blob is intact; then run zeoraid verify -repair -blobs"
+	case blobsDiffer:
+		hint = "run zeoraid verify -repair -blobs, or disable and recover the damaged backend"
+	}
+	return &Warning{Kind: WarningDamage, Message: "verification found a problem that was not repaired: " + f.String(), Hint: hint}
 }
 
 // Package verify cannot import the public report types, and an alias would hide the documentation

@@ -67,6 +67,12 @@ func (vr *Verifier) locateBlob(ctx context.Context, replicas []Replica, id compa
 	return b, nil
 }
 
+// MayHaveBlob reports whether a serving replica has a file for b, or cannot be asked.
+func (vr *Verifier) MayHaveBlob(ctx context.Context, b compare.BlobID) bool {
+	located, err := vr.locateBlob(ctx, vr.mirror.View().Serving, b)
+	return err != nil || len(located.files) > 0
+}
+
 // blobStamp is [storage.Mender.BlobStamp] for any storage. If a storage has no stamps, all of its
 // existing files have the same one.
 func blobStamp(ctx context.Context, r Replica, b compare.BlobID) (string, error) {

@@ -29,6 +29,7 @@ type damageState struct {
 	unseen   []storage.TID // known to the mirror, and not yet examined
 	outvoted []string      // backends with an intact transaction that at least as many have damaged
 	misses   int           // searches of the archives that were in vain
+	refusals int           // failed attempts of repairProven
 	failure  error         // of an archive; they are not searched again
 }
 
@@ -203,6 +204,41 @@ func (v *verification) repairDamage(ctx context.Context, tid storage.TID, copies
 			return f.Kind == RecordDiffers && !f.Repaired && (!v.opts.Blobs || intact.Record(f.OID).OpenBlob == nil)
 		})
 	}
+}
+
+// repairProven is the repair that a scrub makes without [Options.Repair]. It rewrites the copies of transaction tid that
+// fail their checksum, if the copies that are unchanged since their commit agree. The comparison reports what is left.
+func (v *verification) repairProven(ctx context.Context, tid storage.TID) error {
+	damaged := func(x *side) bool { return x.at(tid) && x.txn.Damaged }
+	if !v.opts.Unattended || v.opts.Repair || v.opts.KeepAll || v.damage.refusals >= maxFutile || !slices.ContainsFunc(v.sides, damaged) {
+		return nil
+	}
+	copies, _ := v.readTransaction(ctx, replicasOf(v.active()), tid)
+	proven := except(copies, func(c *txnCopy) bool { return c.proof != storage.ProofRight || c.Damaged })
+	if len(proven) == 0 || slices.ContainsFunc(proven, func(c *txnCopy) bool { return !c.Within(proven[0].Version) }) {
+		return nil
+	}
+	intact := proven[0]
+	unproven := func(r storage.Record) bool { // a checksum does not cover the data of an earlier transaction
+		good := intact.Record(r.OID)
+		return (r.DataTID != 0 || good.DataTID != 0) && !bytes.Equal(r.Data, good.Data)
+	}
+	for _, c := range copies {
+		if c.proof != storage.ProofWrong || !c.SameShape(intact.Version) || slices.ContainsFunc(c.Records, unproven) {
+			continue
+		}
+		f := Finding{Backend: c.replica.Name(), Kind: Damaged, TID: tid, Detail: "restored from backend " + intact.replica.Name(), Wrong: true, Repaired: true}
+		if err := v.rewrite(ctx, c, intact.Version, &f); err != nil {
+			v.damage.refusals++
+			v.mirror.Logger().Warn("cannot repair a damaged transaction", "backend", f.Backend, "tid", tid, "err", err)
+			continue
+		}
+		v.found = append(v.found, f)
+		if x := v.sideNamed(f.Backend); x.at(tid) {
+			v.reread(ctx, x)
+		}
+	}
+	return v.flushFindings(ctx)
 }
 
 // intactVersion returns the version that the copies must equal, or nil, and the reason.

@@ -55,6 +55,9 @@ func (v *verification) completeTransaction(ctx context.Context, tid storage.TID)
 // findings. A transaction that differs is read again first, so that a transient read error is not
 // taken for damage.
 func (v *verification) verifyTransaction(ctx context.Context, tid storage.TID) error {
+	if err := v.repairProven(ctx, tid); err != nil {
+		return err
+	}
 	err := v.compareTransaction(ctx, tid)
 	if err == nil && len(v.found) > 0 {
 		v.found = v.found[:0]

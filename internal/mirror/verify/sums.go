@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 	"github.com/zeoraid/raidstorage/storage"
@@ -49,6 +50,8 @@ func DescribeFault(f heal.Fault) string {
 type faultLog struct {
 	repairs        map[string]int64 // by backend; not yet in the report
 	repaired, left []backendFault
+	// hopeless names the backends that have found no intact copy of a blob. It is nil unless those are to be accepted.
+	hopeless map[compare.BlobID][]string
 }
 
 type backendFault struct {
@@ -67,6 +70,7 @@ func (vr *Verifier) NoteFault(backend string, f heal.Fault) {
 	defer vr.mu.Unlock()
 	for _, log := range vr.faultLogs {
 		log.left = slices.DeleteFunc(log.left, func(o backendFault) bool { return o.backend == backend && o.Path == f.Path && o.Offset == f.Offset })
+		log.noteHopeless(backend, f)
 		list := &log.left
 		if f.Outcome == heal.Repaired {
 			log.repairs[backend]++
@@ -81,6 +85,9 @@ func (vr *Verifier) NoteFault(backend string, f heal.Fault) {
 // collectFaults collects faults until the returned function adds them to the report.
 func (v *verification) collectFaults() (report func()) {
 	log := &faultLog{repairs: make(map[string]int64)}
+	if v.faults = log; v.opts.AcceptDamage && v.opts.Blobs && v.repairs() {
+		log.hopeless = make(map[compare.BlobID][]string)
+	}
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	v.faultLogs = append(v.faultLogs, log)
@@ -104,7 +111,8 @@ func (v *verification) reportFaults(log *faultLog) {
 	left := except(log.left, func(f backendFault) bool {
 		return slices.ContainsFunc(r.Listed, func(o Finding) bool {
 			sameBlob := o.OID == f.OID && o.TID == f.TID
-			return o.Backend == f.backend && (f.Blob && sameBlob || !f.Blob && o.concernsLog())
+			_, isBlob := log.hopeless[compare.BlobID{OID: o.OID, TID: o.TID}]
+			return o.Backend == f.backend && (f.Blob && sameBlob || !f.Blob && !isBlob && o.concernsLog())
 		})
 	})
 	for _, f := range slices.Concat(left, log.repaired) {

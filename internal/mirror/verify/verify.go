@@ -20,7 +20,7 @@ type Options struct {
 	MaxFindings    int   // the maximum length of [Report.Listed]
 	// MaxObjects, if not 0, adds a search for dangling references in a database of up to this many objects.
 	MaxObjects int
-	// AcceptDamage makes Repair declare a damaged transaction intact if there is no better version.
+	// AcceptDamage makes Repair declare a damaged transaction or blob intact if there is no better version.
 	AcceptDamage bool
 	// KnownDamage lists transactions to examine on the asynchronous replicas too.
 	KnownDamage []storage.TID
@@ -30,6 +30,7 @@ type Options struct {
 	Others objgraph.Others
 	// Unattended logs each listed finding and degrades a wrong replica immediately, instead of at
 	// the end. It suits a verification that runs for days with no caller waiting for its report.
+	// Even without Repair, it repairs what the checksums of transactions prove.
 	Unattended bool
 	// Progress, if not nil, is called periodically and at the end. It must not modify the report.
 	Progress func(Report)
@@ -91,6 +92,7 @@ type verification struct {
 
 	damage   damageState
 	disputes disputes
+	faults   *faultLog
 
 	lastLost     compare.BlobID // the last blob that was found to be lost on every replica
 	partialBlobs bool           // a blob is still missing on some of the replicas
@@ -152,6 +154,9 @@ func (v *verification) run(ctx context.Context) error {
 	}
 	if err == nil {
 		err = v.settleKnownDamage(ctx)
+	}
+	if err == nil {
+		err = v.acceptBlobs(ctx)
 	}
 	v.archives = nil // their lists are large, and the other phases ignore blobs
 	if err == nil {
