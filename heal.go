@@ -78,14 +78,19 @@ func overlap(a, b heal.Fault) bool {
 // Report implements heal.Peers.
 func (b *backend) Report(f heal.Fault) {
 	m, c := b.m, &b.checks
-	c.errors.Add(1)
 	m.verifier.NoteFault(b.cfg.Name, f)
 	m.healing.mu.Lock()
 	defer m.healing.mu.Unlock()
 	same := func(other heal.Fault) bool { return overlap(f, other) }
-	switch i := slices.IndexFunc(c.left, same); {
+	i := slices.IndexFunc(c.left, same)
+	if i < 0 { // lasting damage counts once
+		c.errors.Add(1)
+	}
+	switch {
 	case f.Outcome == heal.Repaired:
-		c.left = slices.DeleteFunc(c.left, same)
+		if c.left = slices.DeleteFunc(c.left, same); len(c.left) == 0 {
+			c.unrepairable.Store(false)
+		}
 		b.noteRepairLocked(f)
 	case i >= 0: // each read of lasting damage would otherwise ask for another scrub
 		c.left[i] = f

@@ -25,8 +25,14 @@ func (r *recovery) rebuild(ctx context.Context) error {
 		return err
 	}
 	if !r.opts.Rollback {
-		if err := r.checkSuperfluous(ctx, end); err != nil {
+		damaged := false
+		err := r.checkSuperfluous(ctx, end, func(err error) bool { damaged = true; return isUnreadable(err) })
+		if err != nil {
 			return err
+		}
+		if !damaged { // an operator has replaced the files, or the sector can be read again
+			r.b.editChecks((*backendChecks).forgetFaults)
+			return nil
 		}
 	}
 	if err := r.m.resolveInDoubt(ctx); err != nil {
@@ -61,13 +67,14 @@ func (r *recovery) checkDiscardable(ctx context.Context, end TID) error {
 	return err
 }
 
-// checkSuperfluous returns a *DivergedError if the target may have the only intact copy of some data.
-func (r *recovery) checkSuperfluous(ctx context.Context, end TID) error {
+// checkSuperfluous returns a *DivergedError if the target may have the only intact copy of some data. isDamage
+// judges the target's errors.
+func (r *recovery) checkSuperfluous(ctx context.Context, end TID, isDamage func(error) bool) error {
 	source, err := r.source()
 	if err != nil {
 		return err
 	}
-	before, tid, err := compare.FirstBetter(ctx, r.target.storage, source.storage, end, isUnreadable)
+	before, tid, err := compare.FirstBetter(ctx, r.target.storage, source.storage, end, isDamage)
 	switch {
 	case err != nil && !isUnreadable(err):
 		return err

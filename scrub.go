@@ -312,7 +312,15 @@ func (s *scrubber) run() error {
 
 // noteCompleted limits the unscheduled runs that can follow a completed one.
 func (s *scrubber) noteCompleted(report VerifyReport) {
-	s.m.scrubbing.hurried.Store(false) // the run has reported those faults itself
+	// Damage may have appeared behind a long run. One that was itself brought forward gets no successor, which
+	// lasting damage would repeat for ever.
+	if s.state.Early || report.Ended.Sub(report.Started) < time.Minute {
+		s.m.scrubbing.hurried.Store(false)
+	}
+	uncompared := func(s *session) bool { c := s.coverage.Load(); return c != nil && c.Uncompared }
+	if !slices.ContainsFunc(s.m.view.Load().sessions, uncompared) {
+		s.adoptions = 0
+	}
 	if s.state.Early && (len(report.Backends) > 1 || len(report.LeftOut) == 0) {
 		s.earlyEnded = time.Now()
 	}

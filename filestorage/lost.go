@@ -14,8 +14,9 @@ import (
 // lostBlocks holds the blocks of which no copy is intact. The transactions without a checksum in such a block
 // count as damaged (rule V16), unless another one's checksum explains the damage.
 type lostBlocks struct {
-	any    atomic.Bool // whether a block was ever added
-	misled atomic.Bool // see errMisindexed
+	any    atomic.Bool   // whether a block was ever added
+	misled atomic.Bool   // see errMisindexed
+	checks atomic.Uint32 // see recheckIndexed
 
 	mu     sync.Mutex
 	blocks map[int64]*lostBlock // by offset
@@ -132,7 +133,10 @@ func (s *Storage) recheckIndexed(ctx context.Context) error {
 	src := s.pinLocked()
 	s.mu.RUnlock()
 	defer src.Unpin()
-	if off, found := src.lost.anyIndexed(); found {
+	// Most copies become reachable soon after a start. Later attempts would keep reading the backups.
+	const often = 64
+	n := src.lost.checks.Add(1)
+	if off, found := src.lost.anyIndexed(); found && (n < often || n%often == 0) {
 		_, _ = src.Load(ctx, make([]byte, 1), off) // the peers receive the outcome
 	}
 	if src.lost.misled.Load() {

@@ -277,6 +277,19 @@ func TestUnrepairableBackendIsCopiedAgain(t *testing.T) {
 	}
 }
 
+func TestBackendWhoseDamageHasGoneIsNotCopiedAgain(t *testing.T) {
+	scenario(t, 2, func(t *testing.T, w *world) {
+		disks := w.checkedDisks()
+		m := w.Start()
+		w.Fill(m, 20)
+		disks[1].report(0, heal.Unrepairable)
+		letPass(10 * time.Minute)
+		wantSame(t, "resyncs", disks[1].get().resyncs, 0)
+		wantSame(t, "condition", m.Status().Condition, raidstorage.Optimal)
+	})
+}
+
+// Without rule Q6: the resync replaces the last intact copy of a transaction with a damaged one.
 func TestUnrepairableBackendKeepsTheOnlyIntactCopy(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		disks := w.checkedDisks()

@@ -189,7 +189,7 @@ func (r *rebuild) run(ctx context.Context) (usable bool, err error) {
 		return false, ctx.Err()
 	case interrupted:
 		return false, s.opts.IOError("repair blob", err)
-	case osfile.IsFull(err): // no reason for a resync (rule D5)
+	case osfile.IsRefused(err): // no reason for a resync (rule D5)
 		r.report(heal.Postponed, err)
 		return false, s.postponed(f.name, "it cannot be rewritten: "+err.Error())
 	case err != nil:

@@ -14,6 +14,7 @@ import (
 	"sync/atomic"
 
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
+	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -36,7 +37,7 @@ import (
 // Slots are written without an fsync. A blob has sums only if all its slots are intact, so any part of the
 // file may be lost or damaged.
 const (
-	tableFile    = ".raidstorage-sums"
+	tableFile    = blobdir.Sums
 	slotLen      = 64
 	keyLen       = 20
 	sumsPerSlot  = 7

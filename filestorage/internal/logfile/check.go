@@ -273,7 +273,7 @@ func (f *File) writeBack(ctx context.Context, d *Damage, changes uint64, fault h
 	case err == nil:
 	case ctx.Err() != nil, errors.Is(err, storage.ErrClosed):
 		return err
-	case osfile.IsFull(err): // no reason for a resync (rule D5)
+	case osfile.IsRefused(err): // no reason for a resync (rule D5)
 		fault.Outcome = heal.Postponed
 	default:
 		fault.Outcome = heal.Unrepairable

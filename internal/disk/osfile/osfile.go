@@ -88,3 +88,9 @@ func ReadFull(r io.ReaderAt, b []byte, off int64) error {
 	}
 	return ShortRead(err)
 }
+
+// IsRefused reports whether a write has failed for a cause that says nothing about the stored data: a full or
+// read-only disk, or wrong permissions.
+func IsRefused(err error) bool {
+	return IsFull(err) || errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.EROFS)
+}

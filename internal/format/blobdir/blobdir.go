@@ -105,3 +105,6 @@ func ShortHex(b [8]byte) string {
 	}
 	return "0x" + hex.EncodeToString(digits)
 }
+
+// Sums is the file in a blob directory that holds the checksums of its blobs.
+const Sums = ".raidstorage-sums"

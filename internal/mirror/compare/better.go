@@ -30,6 +30,8 @@ func FirstBetter(ctx context.Context, target, source storage.Storage, through st
 		switch {
 		case err != nil && !isDamage(err):
 			return before, 0, err
+		case err != nil && (other.Damaged || len(other.lostBlobs) > 0): // the rest of the transaction may be intact on target
+			return before, other.TID, nil
 		case err != nil:
 			ours.Close()
 			ours, own = open(other.TID+1), Summary{}

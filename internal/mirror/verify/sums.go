@@ -1,9 +1,7 @@
 package verify
 
-// A replica with sums repairs itself while a verification reads it, so the comparison sees no difference; see package
-// heal. This file adds those faults to the report, and has the replicas record sums for the data that was verified.
-
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -12,8 +10,10 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
-	"github.com/zeoraid/raidstorage/storage"
 )
+
+// A replica with sums repairs itself while a verification reads it, so the comparison sees no difference; see package
+// heal. This file adds those faults to the report, and has the replicas record sums for the data that was verified.
 
 const (
 	// maxListedFaults bounds the listed faults of each kind, repaired or not, so that they displace no other findings.
@@ -171,29 +171,23 @@ func (v *verification) agrees(x *side) bool {
 // adopt has each replica record sums for its verified data. A failure leaves that data as it was, so it is only logged.
 func (v *verification) adopt(ctx context.Context) error {
 	disputed := slices.Compact(slices.Sorted(slices.Values(v.disputes.tids)))
-	for _, x := range v.active() {
-		// After a resumption, report.Through may be later than what was compared.
-		a := txlink.Adoption{Through: uint64(v.report.TID), Agreed: v.agrees(x), Blobs: v.opts.Blobs, Except: disputed}
-		err := v.adoptOn(ctx, x.Storage(), a)
-		if ctx.Err() != nil {
-			return ctx.Err()
-		}
-		if err != nil && !errors.Is(err, errors.ErrUnsupported) {
-			v.mirror.Logger().Warn("cannot record the checksums of verified data", "backend", x.Name(), "err", err)
-		}
-	}
-	return nil
-}
-
-func (v *verification) adoptOn(ctx context.Context, s storage.Storage, a txlink.Adoption) error {
-	for keeper := txlink.SumKeeperOf(s); keeper != nil && ctx.Err() == nil; {
-		step, err := keeper.Adopt(ctx, a)
-		if err != nil || step.Done {
-			return err
-		}
-		a.Cursor = step.Cursor
-		v.bytesRead += step.Bytes * int64(len(v.sides)) // the limit applies to each replica
-		if err := v.throttle(ctx); err != nil {
+	cursors := make(map[*side]int64)
+	// The replicas take turns, because the rate limit applies to each.
+	for sides := v.active(); len(sides) > 0; {
+		sides = except(sides, func(x *side) (done bool) {
+			keeper := txlink.SumKeeperOf(x.Storage())
+			if keeper == nil {
+				return true
+			}
+			// After a resumption, report.Through may be later than what was compared.
+			step, err := keeper.Adopt(ctx, txlink.Adoption{Through: uint64(v.report.TID), Agreed: v.agrees(x), Blobs: v.opts.Blobs, Except: disputed, Cursor: cursors[x]})
+			if err != nil && ctx.Err() == nil && !errors.Is(err, errors.ErrUnsupported) {
+				v.mirror.Logger().Warn("cannot record the checksums of verified data", "backend", x.Name(), "err", err)
+			}
+			cursors[x], v.bytesRead = step.Cursor, v.bytesRead+step.Bytes
+			return err != nil || step.Done
+		})
+		if err := cmp.Or(ctx.Err(), v.throttle(ctx)); err != nil {
 			return err
 		}
 	}

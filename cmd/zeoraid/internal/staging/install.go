@@ -152,7 +152,7 @@ func (in *installer) saveBlobs() error {
 		return nil
 	}
 	hasBegunSaving := exists(hidden) || exists(in.saved())
-	hasNoBlobs := len(names) == 0 || slices.Equal(names, []string{blobdir.Marker})
+	hasNoBlobs := !slices.ContainsFunc(names, func(name string) bool { return !accompaniesBlobs(name) })
 	if hasNoBlobs && !hasBegunSaving {
 		return nil
 	}
@@ -244,12 +244,14 @@ func blobEntries(dir string) (names []string, _ error) {
 	}
 	entries, err := os.ReadDir(dir)
 	for _, e := range entries {
-		if name := e.Name(); strings.HasPrefix(name, "0x") || name == blobdir.Marker || transfer.DescribesBlobs(name) {
+		if name := e.Name(); strings.HasPrefix(name, "0x") || accompaniesBlobs(name) || transfer.DescribesBlobs(name) {
 			names = append(names, name)
 		}
 	}
 	return names, err
 }
+
+func accompaniesBlobs(name string) bool { return name == blobdir.Marker || name == blobdir.Sums }
 
 // checkMovable refuses a backend of which a part is a mount point, which cannot be renamed.
 func (b Backend) checkMovable() error {

@@ -3,6 +3,7 @@ package staging
 import (
 	"context"
 	"fmt"
+	"os"
 	"path/filepath"
 	"strings"
 	"sync/atomic"
@@ -185,5 +186,13 @@ func TestStagingDoesNotFillTheDisk(t *testing.T) {
 	wantError(t, err, "does not fit")
 	if exists(s.blobs()) || exists(filepath.Dir(s.file())) {
 		t.Error("the staged data still takes space")
+	}
+}
+
+func TestRestoredBlobsKeepTheirChecksums(t *testing.T) {
+	from, to := newSite(t), newSite(t)
+	to.restore(from.live(), from.add(3))
+	if info, err := os.Stat(filepath.Join(to.BlobDir, ".raidstorage-sums")); err != nil || info.Size() == 0 {
+		t.Errorf("the restored blobs are read unchecked: %v", err)
 	}
 }
