@@ -31,12 +31,5 @@ func exists(path string) bool {
 	return err == nil
 }
 
-func ignoreMissing(err error) error {
-	if isMissing(err) {
-		return nil
-	}
-	return err
-}
-
 // Default permissions. Files next to an existing data file inherit its permissions instead.
 const privateFile = 0o600

@@ -180,14 +180,29 @@ func (r *rotRun) packIn(all ...raidstorage.Storage) {
 	if len(r.tids) < 3 {
 		return
 	}
-	r.tids, r.modelLog = r.tids[1+r.rng.IntN(len(r.tids)-2):], nil
-	opts := raidstorage.PackOptions{Through: r.tids[0], GC: r.oneIn(2)}
+	rest := r.tids[1+r.rng.IntN(len(r.tids)-2):]
+	if r.m == nil && !r.storesReachable(rest[0]) {
+		return // another program would remove that transaction, and a mirror that knows it would then refuse to start
+	}
+	r.tids = rest
+	r.packWith(raidstorage.PackOptions{Through: r.tids[0], GC: r.oneIn(2)}, all...)
+}
+
+func (r *rotRun) storesReachable(tid raidstorage.TID) bool {
+	txns, err := storagetest.LogRange(r.ctx, r.model, tid, tid)
+	r.must("read the model", err)
+	return slices.ContainsFunc(txns[0].Records, func(rec storagetest.LogRecord) bool { return rec.OID <= rotReachable })
+}
+
+func (r *rotRun) packWith(opts raidstorage.PackOptions, all ...raidstorage.Storage) {
+	r.modelLog = nil
 	r.note("pack through %v, GC %v", opts.Through, opts.GC)
 	for _, s := range all {
 		err := s.(storage.Packer).Pack(r.ctx, opts)
 		if corrupt, ok := errors.AsType[*storage.CorruptError](err); ok && corrupt.Storage == r.file(r.victim) {
 			r.note("the pack must wait for a resync: %v", err)
 			r.settle()
+			defer r.packWith(opts, r.m) // another backend may be packed already, and a second pack finds more garbage
 			err = r.m.Pack(r.ctx, opts)
 		}
 		r.must("pack", err)

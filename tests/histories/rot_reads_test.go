@@ -112,13 +112,24 @@ func (r *rotRun) readHistories(s raidstorage.Storage) {
 
 func (r *rotRun) log(s raidstorage.Storage) ([]storagetest.LogTransaction, error) {
 	if s != r.model {
-		return storagetest.Log(r.ctx, s)
+		return r.comparableLog(s)
 	}
 	var err error
 	if r.modelLog == nil {
-		r.modelLog, err = storagetest.Log(r.ctx, s)
+		r.modelLog, err = r.comparableLog(s)
 	}
 	return r.modelLog, err
+}
+
+// comparableLog omits packed deletions. A pack keeps one that points back to another, but not its copy.
+func (r *rotRun) comparableLog(s raidstorage.Storage) ([]storagetest.LogTransaction, error) {
+	txns, err := storagetest.Log(r.ctx, s)
+	for i, t := range txns {
+		if t.Status == "p" {
+			txns[i].Records = slices.DeleteFunc(t.Records, func(rec storagetest.LogRecord) bool { return rec.Deleted })
+		}
+	}
+	return slices.DeleteFunc(txns, func(t storagetest.LogTransaction) bool { return t.Status == "p" && len(t.Records) == 0 }), err
 }
 
 func (r *rotRun) readLog(s raidstorage.Storage) { rotSame(r, "log", s, r.log) }
