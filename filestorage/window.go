@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"io"
 
+	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/checksum"
 	"github.com/zeoraid/raidstorage/storage"
@@ -79,6 +80,8 @@ func (w *window) fill(off int64, n int) error {
 	if w.back {
 		// A header's metadata and first record follow it.
 		start = max(0, min(off, off+int64(n+min(size/8, metaWindow))-int64(size)))
+	} else if !w.grows && size >= max(packBuffer, n+logfile.BlockSize) {
+		start -= off % logfile.BlockSize // whole blocks are checked without a copy
 	}
 	size, err := w.r.ReadAt(w.buf[kept:min(int64(size), w.end-start)], start+int64(kept))
 	size += kept

@@ -124,12 +124,15 @@ func (f *File) readBlocks(ctx context.Context, read access, b []byte, off int64,
 	if !covered {
 		return read(f, ctx, b, off)
 	}
-	pooled, ok := f.buffers.Get().(*[]byte)
-	if !ok || int64(len(*pooled)) < end-start {
-		pooled = new(make([]byte, blockStart(end-start)+2*BlockSize))
+	buf := b
+	if aligned := end-start == int64(len(b)); !aligned {
+		pooled, ok := f.buffers.Get().(*[]byte)
+		if !ok || int64(len(*pooled)) < end-start {
+			pooled = new(make([]byte, blockStart(end-start)+2*BlockSize))
+		}
+		defer f.buffers.Put(pooled)
+		buf = (*pooled)[:end-start]
 	}
-	defer f.buffers.Put(pooled)
-	buf := (*pooled)[:end-start]
 	got, err := read(f, ctx, buf, start)
 	switch {
 	case got == len(buf), errors.Is(err, syscall.EIO):
