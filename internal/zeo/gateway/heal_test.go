@@ -3,6 +3,7 @@ package gateway_test
 import (
 	"bytes"
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
@@ -148,9 +149,25 @@ func (s *rottingSite) rot(path string, change func([]byte) []byte) {
 	s.check(err)
 	data, err := io.ReadAll(f)
 	s.check(err)
-	data = change(data)
+	if filepath.Ext(path) == ".fs" { // a new leader may be voting and aborting at its end
+		data = withoutVoted(data)
+	}
+	size := len(data)
+	if data = change(data); len(data) < size {
+		s.check(f.Truncate(int64(len(data))))
+	}
 	_, err = f.WriteAt(data, 0)
-	s.check(errors.Join(err, f.Truncate(int64(len(data))), f.Close()))
+	s.check(errors.Join(err, f.Close()))
+}
+
+// withoutVoted returns the finished transactions of an intact log.
+func withoutVoted(log []byte) []byte {
+	const magic, length, status, trailer = 4, 8, 16, 8
+	end := magic
+	for end+status < len(log) && log[end+status] != 'c' {
+		end += int(binary.BigEndian.Uint64(log[end+length:])) + trailer
+	}
+	return log[:end]
 }
 
 // rotObjects damages a record and a blob of h.
@@ -267,9 +284,8 @@ func TestNoClientReadsRandomDamage(t *testing.T) {
 				}
 				s.awaitInSync()
 				report, err := s.mirror().Verify(t.Context(), raidstorage.VerifyOptions{Blobs: true})
-				if err != nil || !s.identical() {
-					t.Fatalf("the copies differ after a verification: %+v, %v", report, err)
-				}
+				s.check(err)
+				s.await(fmt.Sprintf("identical copies after %+v", report), s.identical)
 			}
 		})
 	}
