@@ -80,6 +80,12 @@ func (l *lostBlocks) certify(h txnHeader) (cleared []int64) {
 	return cleared
 }
 
+func (l *lostBlocks) hasBlock(off int64) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.blocks[off] != nil
+}
+
 // has reports whether h is a suspect.
 func (l *lostBlocks) has(h txnHeader) bool {
 	if !l.any.Load() {

@@ -133,8 +133,12 @@ func (e *blockEncoder) fetch() error {
 }
 
 // sourceIsBetter reports whether the source has intact data that the block lacks. A source that is only
-// being filled, and has nothing but the block's undamaged beginning, does not.
-func (e *blockEncoder) sourceIsBetter() bool { return !e.doubtful && (e.reached || e.differs) }
+// being filled, and has nothing but the block's undamaged beginning, does not. Nor does one on which an
+// operator has just accepted the same damage.
+func (e *blockEncoder) sourceIsBetter() bool {
+	mayHaveBetterHeaders := e.reached && !e.src.lost.hasBlock(e.Offset)
+	return !e.doubtful && (e.differs || mayHaveBetterHeaders)
+}
 
 // correctsIndexedBytes reports whether block, the last candidate, has another oid or status than the disk.
 func (e *blockEncoder) correctsIndexedBytes(block []byte) bool {
@@ -246,7 +250,7 @@ func (e *blockEncoder) encode(choices []choice) []byte {
 	e.candidates, e.encoded = e.candidates+1, e.encoded+len(e.out)
 	block := e.out[min(e.Offset, e.pos())-e.base:]
 	if len(choices) == 0 {
-		e.reached, e.differs = len(block) >= len(e.Data), !bytes.HasPrefix(e.Data, block)
+		e.reached, e.differs = len(block) >= len(e.Data), !bytes.HasPrefix(e.Data, block[:min(len(block), len(e.Data))])
 	}
 	if len(block) < len(e.Data) { // the source is behind
 		block = append(block, e.Data[len(block):]...)

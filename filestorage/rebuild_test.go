@@ -14,6 +14,7 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
+	"testing/synctest"
 
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
@@ -367,6 +368,30 @@ func TestDamageWithoutAnIntactCopyIsServedButNeverHidden(t *testing.T) {
 	l.must(l.Pack(t.Context(), pack))
 }
 
+func TestDamageOnEveryCopyCanBeAcceptedOnEach(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, acceptOnEach) // no time passes, so each read asks the peers again
+}
+
+func acceptOnEach(t *testing.T) {
+	_, l := accounts(t)
+	both := []*checkedLog{l, l.replica()}
+	for _, s := range both {
+		s.rot("first")
+	}
+	for _, s := range both {
+		s.wantData(1, "#irst balance")
+	}
+	rev, _ := l.LoadBefore(t.Context(), 1, storage.MaxTID)
+	for _, s := range both {
+		s.must(txlink.CertifierOf[storage.Storage](s.Storage).Certify(t.Context(), uint64(rev.Serial)))
+		s.faults = nil
+		if s.wantData(1, "#irst balance"); len(s.faults) > 0 {
+			t.Errorf("faults: %v", s.faults)
+		}
+	}
+}
+
 func TestBadSectorDoesNotPreventAnOpen(t *testing.T) {
 	t.Parallel()
 	_, l := accounts(t)
@@ -427,6 +452,8 @@ func TestSumsFollowAbortsTruncationsAndCrashes(t *testing.T) {
 	l.must(l.TruncateAfter(t.Context(), first, put(t, l.Storage, 3, "truncated")))
 	sums := read(t, l.path+".sums")
 	put(t, l.Storage, 4, strings.Repeat("after the save", 1000))
+	_, err = l.LoadBefore(heal.WithMode(t.Context(), heal.Strict), 4, storage.MaxTID)
+	l.must(err)
 	l.replica()
 	l.restart(func() { l.must(errors.Join(os.Remove(l.path+".index"), os.WriteFile(l.path+".sums", sums, 0o600))) })
 	if c := l.coverage(); c.Covered != c.Bytes || c.Uncompared {
