@@ -20,7 +20,7 @@ import (
 // scrub forward. Damage that is left raises WarningDamage. A backend that cannot repair itself is copied again
 // (recovery_rebuild.go), and one whose disk keeps producing errors is retired: it waits for an operator.
 //
-// The number of faults does not tell such a disk from one accident, which can hit thousands of blobs that are found
+// The number of faults does not distinguish such a disk from one accident, which can hit thousands of blobs that are found
 // over days. Incidents do. A new one begins when a place fails again after its repair, or after a complete scrub.
 
 const (

@@ -338,7 +338,7 @@ func TestAdoptionExcludesWhatNoOtherBackendConfirms(t *testing.T) {
 		disks[1].set(func(s *checkedState) { s.rotten = rotten })
 		began := time.Now()
 		_, both := m.Verify(t.Context(), raidstorage.VerifyOptions{Blobs: true, BytesPerSecond: 1 << 20})
-		wantSame(t, "it obeys the rate", time.Since(began) >= time.Second, true)
+		wantSame(t, "it keeps to the rate", time.Since(began) >= time.Second, true)
 		disabled := m.Disable(t.Context(), "b2", "test")
 		_, alone := m.Verify(t.Context(), raidstorage.VerifyOptions{})
 		wantSame(t, "error", errors.Join(both, disabled, alone), nil)

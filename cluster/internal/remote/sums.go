@@ -21,7 +21,7 @@ import (
 
 // These values, those of heal.Mode, and the field names of the arguments and results are part of the protocol.
 const (
-	capSums = "sums" // the host has these calls, obeys message.Mode, and accepts the connections of peers.go
+	capSums = "sums" // the host has these calls, applies message.Mode, and accepts the connections of peers.go
 
 	opLoad     = "load"      // a stream of the data; the result is the rest of the storage.Revision
 	opReadBlob = "read blob" // a stream of the contents

@@ -278,7 +278,7 @@ func (r *rebuild) fetch(ctx context.Context, source heal.Source) (*sums, error) 
 	return nil, ctx.Err()
 }
 
-// readFull fills buf. Unlike io.ReadFull, it tells the end of a blob from that of a broken stream.
+// readFull fills buf. Unlike io.ReadFull, it distinguishes the end of a blob from that of a broken stream.
 func readFull(ctx context.Context, blob io.Reader, buf []byte) (_ []byte, err error) {
 	filled := 0
 	for n, empty := 0, 0; filled < len(buf) && err == nil; filled += n {

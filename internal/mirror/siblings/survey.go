@@ -73,7 +73,7 @@ func (r *round) update(ctx context.Context, m *member) error {
 func (r *round) tryUpdate(ctx context.Context, m *member) error {
 	detached := *r
 	detached.surveys, detached.silent = make(map[*member]*survey), maps.Clone(r.silent)
-	policy := abandoning(briefTimeout + time.Second) // a call that obeys its context times out first
+	policy := abandoning(briefTimeout + time.Second) // a call that checks its context times out first
 	err := deadline.Do(ctx, policy, func(ctx context.Context) error { return detached.update(ctx, m) })
 	if errtype.Is[*deadline.AbandonedError](err) {
 		r.silent[m] = err
