@@ -629,6 +629,12 @@ func needsRollback(err error) bool {
 	return errors.Is(err, errDoubtful)
 }
 
+// isTooDamagedToOpen reports whether err is the failure to open a damaged backend.
+func isTooDamagedToOpen(err error) bool {
+	failed, ok := errors.AsType[*BackendError](err)
+	return ok && failed.Op == "open" && errtype.Is[*CorruptError](failed)
+}
+
 // parkLocked suspends automatic retries if err needs an operator, and resumes them otherwise.
 func (b *backend) parkLocked(err error) {
 	b.parked, b.apart = needsOperator(err), errtype.Is[*DifferenceError](err)

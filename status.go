@@ -63,6 +63,8 @@ type BackendStatus struct {
 	// is missing or was restored. NeedsRollback reports that its recovery needs [RecoverOptions.Rollback].
 	Held          bool `json:"held,omitempty"`
 	NeedsRollback bool `json:"needs_rollback,omitempty"`
+	// Unreadable reports that the backend has failed because its data is too damaged to open.
+	Unreadable bool `json:"unreadable,omitempty"`
 	// Checked is the fraction of the log whose reads are checked, as of a few seconds ago. A verification extends it to
 	// data that another program has written. It is nil if the backend is not open, or is not a file.
 	Checked *float64 `json:"checked,omitempty"`
@@ -148,6 +150,7 @@ func (b *backend) statusLocked() BackendStatus {
 		Successor:     snap.successorReason,
 		Held:          snap.state == StateFailed && errors.Is(snap.cause, errHeld),
 		NeedsRollback: snap.state == StateFailed && needsRollback(snap.cause),
+		Unreadable:    snap.state == StateFailed && isTooDamagedToOpen(snap.cause),
 	}
 	if snap.session != nil {
 		s.Checked = coveredShare(snap.session.coverage.Load())

@@ -34,7 +34,7 @@ const salvageHint = `stop the server, copy the readable data with "zeoraid fs re
 
 // replaceHint advises on a backend whose log cannot be read, and therefore cannot be rolled back.
 func replaceHint(backend string) string {
-	return "check the disk of " + backend + ", move its data file and index elsewhere and keep them, then run: " +
+	return "do not salvage a file that the mirror can resync: check the disk of " + backend + ", move its data file and index elsewhere and keep them, then run: " +
 		cmdline.OnBackend("recover", backend, "-wait")
 }
 

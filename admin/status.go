@@ -310,9 +310,10 @@ func (s *Server) mirrorOf(name string, st raidstorage.Status) Mirror {
 		w.Message, w.Hint = oneLine(w.Message), oneLine(w.Hint)
 		m.Warnings = append(m.Warnings, w)
 	}
+	hasSource := slices.ContainsFunc(st.Backends, func(b raidstorage.BackendStatus) bool { return b.State == raidstorage.StateInSync })
 	for _, b := range st.Backends {
 		usage := s.cfg.Monitors[name].Room(b.Name)
-		m.Backends = append(m.Backends, backendOf(b, usage))
+		m.Backends = append(m.Backends, backendOf(b, usage, hasSource))
 		if s.cfg.Monitors[name] != nil {
 			m.OldData = append(m.OldData, oldDataOf(b, r, usage)...)
 		}
@@ -321,9 +322,12 @@ func (s *Server) mirrorOf(name string, st raidstorage.Status) Mirror {
 	return m
 }
 
-func backendOf(b raidstorage.BackendStatus, usage monitor.Room) Backend {
+// backendOf describes b. hasSource reports whether any backend is in sync.
+func backendOf(b raidstorage.BackendStatus, usage monitor.Room, hasSource bool) Backend {
 	hint := hintFor(b)
 	switch {
+	case b.Unreadable && hasSource:
+		hint = replaceHint(b.Name)
 	case usage.Low == "":
 	case hint == "":
 		hint = hintLowSpace

@@ -141,6 +141,7 @@ func (s *Storage) readAppended(ctx context.Context, size int64) error {
 		return err
 	}
 	s.f.setOrder(sc.order)
+	s.f.addFinished(sc.finished)
 	sc.index.Sort()
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -26,6 +26,7 @@ const (
 	magicPython2    = logfile.MagicPython2
 	txnHeaderLen    = 23
 	recordHeaderLen = 42
+	recordTxnOffset = 24 // of the transaction's position in a record
 	trailerLen      = 8
 	pointerLen      = 8
 	minTxnLen       = txnHeaderLen + trailerLen

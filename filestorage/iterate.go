@@ -121,7 +121,7 @@ func (s *Storage) newLogReader(ctx context.Context) (*logReader, error) {
 	src := s.pinLocked()
 	v, f := s.viewLocked(ctx), src.Scanner(ctx)
 	return &logReader{
-		view: v, last: s.last, deferred: s.queue.Deferred(),
+		view: v, last: s.last, deferred: v.unwrittenStatuses(),
 		w: window{r: f, end: v.end, grows: true}, tail: window{r: f, end: v.end, grows: true, back: true},
 		seekGen: src.seeks.generation(), check: src.check.Load(),
 	}, nil

@@ -264,7 +264,7 @@ func (s *Storage) load(ctx context.Context, size int64) error {
 		if err := s.checkInFlight(sc, tear, size); err != nil {
 			return err
 		}
-		if err := s.truncateTorn(tear, size); err != nil {
+		if err := s.truncateTorn(tear, size, sc.inFlight); err != nil {
 			return err
 		}
 	}
@@ -275,6 +275,9 @@ func (s *Storage) load(ctx context.Context, size int64) error {
 	}
 	s.adoptScanned(ctx, summed, sc.from)
 	s.f.setOrder(sc.order)
+	if s.readOnly {
+		s.f.addFinished(sc.finished)
+	}
 	if !rewritten {
 		for i, tid := range sc.damaged {
 			s.reportDamage(tid, i == 0)

@@ -49,6 +49,27 @@ type source struct {
 	lost  lostBlocks
 
 	savedSums atomic.Pointer[logfile.SumsVersion] // a version that the file of sums is known to include
+	// finished lists the committed transactions whose status a read-only storage cannot correct (rule G2).
+	finished atomic.Pointer[[]logfile.Txn]
+}
+
+// addFinished extends src.finished. Readers keep the earlier list.
+func (src *source) addFinished(txns []txnHeader) {
+	for _, h := range txns {
+		var all []logfile.Txn
+		if known := src.finished.Load(); known != nil {
+			all = *known
+		}
+		src.finished.Store(new(append(all, logfile.Txn{Pos: h.pos, End: h.next(), Status: h.status})))
+	}
+}
+
+// unwrittenStatuses returns the published transactions that have status 'c' in the file.
+func (v *view) unwrittenStatuses() []logfile.Txn {
+	if finished := v.src.finished.Load(); finished != nil {
+		return *finished
+	}
+	return v.s.queue.Deferred()
 }
 
 // publish implements commitqueue.Config.Publish.

@@ -399,7 +399,7 @@ func (v *view) metaAt(pos int64) (storage.Meta, error) {
 	if err != nil || meta.Status != statusCheckpoint {
 		return meta, err
 	}
-	meta.Status = finalStatus(v.s.queue.Deferred(), pos)
+	meta.Status = finalStatus(v.unwrittenStatuses(), pos)
 	if meta.Status == statusCheckpoint { // the status was written after the first read
 		return v.rawMeta(pos)
 	}

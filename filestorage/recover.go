@@ -25,6 +25,7 @@ import (
 //   - The readable records of a damaged transaction are copied, even if its header is
 //     lost (but see [InspectOptions.WholeOnly]). Bytes at the end of the file that no
 //     complete transaction follows are not copied, because that transaction never finished.
+//   - Transactions after a gap in the file are copied.
 //   - A transaction whose only fault is a checksum mismatch also counts as damaged, with
 //     all records readable. The copy has no checksums, so the transaction gets the damage mark
 //     of [Storage.Iterate].

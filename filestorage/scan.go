@@ -2,12 +2,11 @@ package filestorage
 
 import (
 	"context"
-	"encoding/binary"
+	"errors"
 	"io"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/commitqueue"
 	"github.com/zeoraid/raidstorage/internal/base/progress"
-	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/oidindex"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -17,7 +16,7 @@ import (
 // that was acknowledged. Corruption is different, because acknowledged transactions may follow it.
 // ZODB's read_index truncates at the first transaction that has status 'c' or appears to extend
 // beyond the file, and can lose everything after it. This package truncates only if no later data
-// shows that the defect was once durable (see torn.go), and it backs up what it removes.
+// shows that the defect was once durable (see torn.go and gap.go), and it backs up what it removes.
 
 // scanner reads transactions and adds their records to an index.
 type scanner struct {
@@ -33,6 +32,7 @@ type scanner struct {
 	finishBefore int64
 	finishStatus storage.TxnStatus
 	finished     []txnHeader
+	inFlight     bool // the scan has stopped at what may be a commit in progress
 	// If verifies is set, damaged lists the first damaged transactions. Their oids may mislead the index.
 	verifies bool
 	damaged  []storage.TID
@@ -97,31 +97,56 @@ func (sc *scanner) scan(ctx context.Context, pos int64) (int64, *defect, error) 
 				return 0, nil, sc.s.ioError("read", err)
 			}
 		}
-		if !bad.torn {
-			return 0, nil, sc.s.corrupt(bad)
-		}
-		if h.status == statusCheckpoint && pos >= sc.finishBefore {
+		if bad.torn && h.status == statusCheckpoint && pos >= sc.finishBefore {
 			found, err := sc.findFinished(ctx, pos)
 			switch {
 			case err != nil:
 				return 0, nil, err
-			case found && sc.s.readOnly:
-				return pos, bad, nil // left for a writer to finish
-			case found:
+			case found && pos < sc.finishBefore:
 				continue
+			case found: // left for a writer to finish
+				return pos, bad, sc.checkNotShifted(ctx, pos, bad)
 			}
 		}
-		follows, err := sc.durableAfter(ctx, pos, bad.undecided)
-		if err != nil {
-			return 0, nil, err
-		}
-		if follows {
-			bad.reason += ", and complete transactions follow"
-			return 0, nil, sc.s.corrupt(bad)
-		}
-		return pos, bad, nil
+		sc.inFlight = h.status == statusCheckpoint
+		return pos, bad, sc.checkTorn(ctx, pos, bad)
 	}
 	return pos, nil, nil
+}
+
+// checkTorn returns an error unless a crash can have left the file from pos on, where a transaction has the
+// defect bad (rules G7 and G10).
+func (sc *scanner) checkTorn(ctx context.Context, pos int64, bad *defect) error {
+	next, err := searchTail(sc.w.r, pos, sc.w.end, sc.last).proof(ctx, bad.undecided)
+	switch {
+	case next != nil && (bad.torn || next.shifted()):
+		return sc.refuseGap(pos, bad, next)
+	case !bad.torn:
+		return sc.s.refuse(*bad)
+	}
+	return sc.searchError(ctx, err)
+}
+
+// checkNotShifted is checkTorn for an undecided transaction that finished ones may follow.
+func (sc *scanner) checkNotShifted(ctx context.Context, pos int64, bad *defect) error {
+	next, err := searchTail(sc.w.r, pos, sc.w.end, sc.last).first(ctx, (*foundTxn).shifted)
+	if next != nil {
+		return sc.refuseGap(pos, bad, next)
+	}
+	return sc.searchError(ctx, err)
+}
+
+func (sc *scanner) refuseGap(pos int64, bad *defect, next *foundTxn) error {
+	gap := *bad
+	gap.reason += "; " + describeGap(pos, sc.last, next)
+	return sc.s.refuse(gap)
+}
+
+func (sc *scanner) searchError(ctx context.Context, err error) error {
+	if err == nil || errors.Is(err, ctx.Err()) {
+		return err
+	}
+	return sc.s.ioError("read", err)
 }
 
 // transaction reads the transaction at pos and, if it is valid, indexes its records.
@@ -176,10 +201,10 @@ func (sc *scanner) transaction(pos int64) (txnHeader, *defect, error) {
 // findFinished reports whether the transactions with status 'c' from pos on belong to a round that
 // a power failure interrupted, which is the case if a finished transaction directly follows them
 // (rules G1 to G3). A round writes at most commitqueue.MaxBatch statuses, so if more transactions follow, the
-// 'c' is a corrupted status.
+// 'c' is a corrupted status. A read-only storage finishes only those that a later footer shows to be durable.
 func (sc *scanner) findFinished(ctx context.Context, pos int64) (bool, error) {
 	w := window{r: sc.w.r, end: sc.w.end}
-	through, last := pos, sc.last
+	through, durable, last := pos, pos, sc.last
 	var as storage.TxnStatus
 	progress := openProgress{ctx: ctx}
 	for n := 0; pos < w.end; n++ {
@@ -198,47 +223,20 @@ func (sc *scanner) findFinished(ctx context.Context, pos int64) (bool, error) {
 				return false, nil
 			}
 			through, as = h.pos, h.status
+			if footer, applies, _ := w.footer(h); applies { // an unreadable one proves nothing
+				durable = max(durable, footer.DurableEnd)
+			}
 		}
 		pos, last = h.next(), h.tid
 	}
 	if as == 0 {
 		return false, nil
 	}
+	if sc.s.readOnly {
+		through = min(through, durable)
+	}
 	sc.finishBefore, sc.finishStatus = through, as
 	return true, nil
-}
-
-// durableAfter reports whether a complete transaction anywhere after pos proves that the data at
-// pos was durable. Records hold the position of their transaction, so data that merely resembles
-// one, such as a FileStorage stored in an object, does not count. After an undecided transaction,
-// other undecided ones prove nothing: a copy of a live file may have the first from before its
-// status was written, and the next from a later time.
-func (sc *scanner) durableAfter(ctx context.Context, pos int64, undecided bool) (bool, error) {
-	const step = windowSize - txnHeaderLen
-	w := window{r: sc.w.r, end: sc.w.end}
-	progress := openProgress{ctx: ctx}
-	for from := pos + 1; from+minTxnLen <= w.end; from += step {
-		if err := progress.at(from); err != nil {
-			return false, err
-		}
-		b, err := w.at(from, int(min(windowSize, w.end-from)))
-		if err != nil {
-			return false, sc.s.ioError("read", err)
-		}
-		for i := 0; i+txnHeaderLen <= len(b) && i < step; i++ {
-			if !mayBeTxnHeader(b[i:]) || undecided && isUndecided(b[i:]) {
-				continue
-			}
-			h, whole, err := sc.isComplete(b[i:], from+int64(i))
-			if whole && err == nil {
-				whole, err = sc.provesDurable(h, pos)
-			}
-			if whole || err != nil {
-				return whole, err
-			}
-		}
-	}
-	return false, nil
 }
 
 // mayBeTxnHeader is a cheap test of whether a transaction header can begin at b[0].
@@ -252,25 +250,3 @@ func mayBeTxnHeader(b []byte) bool {
 
 // isUndecided reports whether the transaction header at b[0] has status 'c'.
 func isUndecided(b []byte) bool { return storage.TxnStatus(b[statusOffset]) == statusCheckpoint }
-
-// isComplete reports whether the transaction with header b at pos is complete, judging by its
-// lengths and its first record.
-func (sc *scanner) isComplete(b []byte, pos int64) (txnHeader, bool, error) {
-	h, bad := parseTxnHeader(b, pos, sc.w.end)
-	if bad != nil || h.records() == h.end() {
-		return h, false, nil
-	}
-	var buf [maxRecordHeaderLen]byte
-	if err := osfile.ReadFull(sc.w.r, buf[:trailerLen], h.end()); err != nil {
-		return h, false, sc.s.ioError("read", err)
-	}
-	if binary.BigEndian.Uint64(buf[:]) != uint64(h.length) {
-		return h, false, nil
-	}
-	n := min(maxRecordHeaderLen, h.end()-h.records())
-	if err := osfile.ReadFull(sc.w.r, buf[:n], h.records()); err != nil {
-		return h, false, sc.s.ioError("read", err)
-	}
-	rec, bad := parseRecordHeader(buf[:n], h.records(), h.end())
-	return h, bad == nil && rec.txn == pos && rec.tid == h.tid, nil
-}

@@ -63,7 +63,7 @@ func (s *Storage) wasRewritten(ctx context.Context, size int64) bool {
 	if size < end {
 		return true
 	}
-	if same, err := endsWith(s.f, end, last); !same && err == nil && s.isWellFormedAt(end, size) {
+	if same, err := endsWith(s.f, end, last); !same && err == nil && (s.isWellFormedAt(end, size) || s.endIsShifted(ctx, end, size)) {
 		return true
 	}
 	sampled, failed := 0, 0

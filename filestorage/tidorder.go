@@ -3,6 +3,7 @@ package filestorage
 import (
 	"context"
 	"encoding/binary"
+	"fmt"
 	"os"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/vfs"
@@ -95,10 +96,11 @@ func (r *logReader) tidOrderBefore(pos int64) (*tidOrder, error) {
 	return &st, nil
 }
 
-// readOrder reads all transaction headers before end. It stops at an error or at a renumbered
-// transaction, and then returns the state up to there.
+// readOrder reads all transaction headers before end. It stops at an error or at a renumbered or
+// misplaced transaction, and then returns the state up to there.
 func (r *logReader) readOrder(end int64) (st tidOrder, renumbered *defect, err error) {
 	progress := openProgress{ctx: r.ctx}
+	var previous txnHeader
 	for pos := int64(magicLen); pos < end; {
 		if err := progress.at(pos); err != nil {
 			return st, nil, err
@@ -112,10 +114,34 @@ func (r *logReader) readOrder(end int64) (st tidOrder, renumbered *defect, err e
 		} else if is {
 			return st, &defect{pos: h.records(), tid: h.tid, reason: reasonTIDMismatch}, nil
 		}
+		if h.tid <= previous.tid {
+			if bad, err := r.misplaced(previous, h); bad != nil || err != nil {
+				return st, bad, err
+			}
+		}
 		st.add(h.tid)
-		pos = h.next()
+		pos, previous = h.next(), h
 	}
 	return st, nil, nil
+}
+
+// misplaced returns a defect if the tids step back from previous to h because parts of the file have changed
+// places (rule G10). The file then has the size and the end that its index expects.
+func (r *logReader) misplaced(previous, h txnHeader) (bad *defect, _ error) {
+	err := r.step(func() (*defect, error) {
+		for _, h := range []txnHeader{previous, h} {
+			t, err := r.w.txnAt(h.pos)
+			if err != nil {
+				return nil, err
+			}
+			// An empty transaction has only its footer, which a pack by Python leaves outdated.
+			if t != nil && t.shifted() && h.records() < h.end() {
+				bad = &defect{pos: h.pos, tid: h.tid, reason: fmt.Sprintf("parts of the file are out of order: this transaction was written at offset %d", t.origin)}
+			}
+		}
+		return nil, nil
+	})
+	return bad, err
 }
 
 // findUnordered implements find for out-of-order tids. It returns the position after transaction

@@ -48,20 +48,6 @@ func (sc *scanner) mayBeTorn(pos int64) (bool, error) {
 	return hasSum, err
 }
 
-// provesDurable reports whether the complete transaction h proves that the earlier data at pos was
-// durable.
-func (sc *scanner) provesDurable(h txnHeader, pos int64) (bool, error) {
-	w := window{r: sc.w.r, end: sc.w.end, buf: make([]byte, maxRecordHeaderLen)}
-	found, hasSum, err := w.footer(h)
-	if err != nil {
-		return false, err
-	}
-	if h.status == storage.StatusPacked {
-		return true, nil
-	}
-	return hasSum && found.DurableEnd > pos || !hasSum && h.status != statusCheckpoint, nil
-}
-
 // findTorn verifies transactions backwards from end until it reaches data that is known to be
 // durable, which includes everything before from. It returns that boundary and the first
 // transaction with a checksum mismatch, or nil.
@@ -145,8 +131,15 @@ func (s *Storage) checkInFlight(sc *scanner, torn *defect, size int64) error {
 		return nil
 	}
 	refused := *torn
-	refused.reason += ", which a crash does not explain: " + why + "; the file was not changed; to copy the readable data, run: " + cmdline.Salvage("recover", s.path)
-	return s.corrupt(&refused)
+	refused.reason += ", which a crash does not explain: " + why
+	return s.refuse(refused)
+}
+
+// refuse returns the error for a file that cannot be opened, with the ways on.
+func (s *Storage) refuse(bad defect) error {
+	bad.reason += "; the file was not changed. If a mirror has an intact backend, move this file away and resync from that backend. " +
+		"Otherwise restore a complete backup or, to copy the readable data, run: " + cmdline.Salvage("recover", s.path)
+	return s.corrupt(&bad)
 }
 
 // indexedEnd returns the position that the index file covers if Open has rejected the index
@@ -189,12 +182,14 @@ type Repair struct {
 	Bytes  int64  // number of bytes removed
 	Kept   string // path of their backup; empty if read-only, or if the disk is full and they were never committed
 	Reason string // why the bytes were invalid
+	// Undecided is true if the bytes begin with a transaction that was never finished, as during a commit.
+	Undecided bool
 }
 
 // truncateTorn backs up and truncates the torn tail from s.end to size. A read-only storage only
 // records it.
-func (s *Storage) truncateTorn(torn *defect, size int64) error {
-	r := &Repair{Offset: s.end, Bytes: size - s.end, Reason: torn.reason}
+func (s *Storage) truncateTorn(torn *defect, size int64, inFlight bool) error {
+	r := &Repair{Offset: s.end, Bytes: size - s.end, Reason: torn.reason, Undecided: inFlight}
 	if !s.readOnly {
 		var err error
 		r.Kept, err = s.backUpBytes(s.end, size)

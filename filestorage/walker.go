@@ -17,7 +17,7 @@ import (
 //   - A transaction's length is stored at both ends. If the two differ, the records decide, because
 //     each holds the position of its transaction.
 //   - If that yields no end, the bytes up to the next complete transaction are lost. A transaction is
-//     complete if its lengths agree and its first record points to it.
+//     complete if its lengths agree and its first record points to it, or it follows a gap (see gap.go).
 //   - The tid is stored in the header and in every record. If tids do not increase, the following
 //     transactions decide which one is wrong.
 //
@@ -33,6 +33,8 @@ type walker struct {
 	live  bool        // see InspectOptions.Live
 	found func(Finding)
 	small [maxRecordHeaderLen]byte // buffer for reads before the window
+	// unshifted is the range that shiftedAfter has last searched in vain.
+	unshifted struct{ from, to int64 }
 }
 
 // segment is a part of the file: a transaction or a damaged region.
@@ -55,8 +57,8 @@ func (w *walker) next(ctx context.Context, pos int64) (segment, error) {
 		return p, err
 	}
 	if w.end-pos < minTxnLen {
-		w.markLost(&p, w.end, true)
-		return p, nil
+		err := w.markTail(ctx, &p)
+		return p, err
 	}
 	b, err := w.peek(pos, txnHeaderLen)
 	if err != nil {
@@ -64,14 +66,23 @@ func (w *walker) next(ctx context.Context, pos int64) (segment, error) {
 	}
 	var length uint64
 	p.txnHeader, length = decodeTxnHeader(b, pos)
-	known, err := w.extent(ctx, &p, length)
+	known, err := w.lengthsAgree(&p, length)
+	if !known && err == nil {
+		var gap bool
+		if gap, err = w.skipGap(ctx, &p); gap || err != nil {
+			return p, err
+		}
+		known, err = w.extent(ctx, &p)
+	}
 	if err != nil {
 		return p, err
 	}
 	if !known {
 		next, err := w.resync(ctx, pos+1)
-		if err == nil {
-			w.markLost(&p, max(next, 0), next < 0)
+		if err == nil && next < 0 {
+			err = w.markTail(ctx, &p)
+		} else if err == nil {
+			w.markLost(&p, next, "no complete transaction between this offset and the next transaction")
 		}
 		return p, err
 	}
@@ -79,33 +90,67 @@ func (w *walker) next(ctx context.Context, pos int64) (segment, error) {
 	return p, w.checkHeader(ctx, &p)
 }
 
-// markLost makes p a damaged region that extends to next or, if tail is set, to the end of the
-// file.
-func (w *walker) markLost(p *segment, next int64, tail bool) {
-	p.next, p.tail, p.damaged = next, tail, true
-	f := Finding{Kind: kindLength, Offset: p.pos, TID: p.tid, Text: "no complete transaction between this offset and the next transaction"}
-	if tail {
-		p.next = w.end
-		f.Kind, f.Text = kindTruncated, "the file ends with bytes that do not form a complete transaction"
+// shiftedAfter returns the next finished transaction after the one at pos if it is shifted, or else nil.
+func (w *walker) shiftedAfter(ctx context.Context, pos int64) (*foundTxn, error) {
+	if w.unshifted.from <= pos && pos < w.unshifted.to {
+		return nil, nil
 	}
-	f.Length = p.next - p.pos
-	if !tail || !w.live {
-		w.found(f)
+	next, err := searchTail(w.w.r, pos, w.end, w.last).first(ctx, func(t *foundTxn) bool { return t.pos > pos && t.finished() })
+	if err != nil || next != nil && next.shifted() {
+		return next, err
 	}
+	if w.unshifted.from, w.unshifted.to = pos, w.end; next != nil {
+		w.unshifted.to = next.pos
+	}
+	return nil, nil
 }
 
-// extent determines the end of a transaction whose header claims length, and reports whether it
-// succeeded.
-func (w *walker) extent(ctx context.Context, p *segment, length uint64) (bool, error) {
-	fits := length >= uint64(minTxnLen-trailerLen) && length <= uint64(w.end-p.pos-trailerLen)
-	if fits {
-		p.length = int64(length)
-		same, err := w.trailerIs(p.pos+p.length, length)
-		if same || err != nil {
-			// If the metadata does not fit, firstSpan reports its lengths as wrong.
-			return same, err
-		}
+// skipGap reports whether the log continues at a shifted position, and then makes p the region before that.
+// The lengths in p would lead past it.
+func (w *walker) skipGap(ctx context.Context, p *segment) (bool, error) {
+	next, err := w.shiftedAfter(ctx, p.pos)
+	if next != nil {
+		w.markLost(p, next.pos, describeGap(p.pos, w.last, next))
 	}
+	return next != nil, err
+}
+
+// markLost makes p a damaged region that extends to next.
+func (w *walker) markLost(p *segment, next int64, text string) {
+	p.next, p.damaged = next, true
+	w.found(Finding{Kind: kindLength, Offset: p.pos, Length: next - p.pos, TID: p.tid, Text: text})
+}
+
+// markTail extends p, which no finished transaction follows, to the end of the file.
+func (w *walker) markTail(ctx context.Context, p *segment) error {
+	p.next, p.tail, p.damaged = w.end, true, true
+	f := Finding{Kind: kindTruncated, Offset: p.pos, Length: w.end - p.pos, TID: p.tid, Text: "the file ends with bytes that do not form a complete transaction"}
+	if p.complete {
+		f.Kind, f.Text = kindUnfinished, "the transaction was voted but not finished; the next open for writing removes it"
+	}
+	next, err := searchTail(w.w.r, p.pos, w.end, w.last).proof(ctx, p.status == statusCheckpoint)
+	switch {
+	case next != nil:
+		w.markLost(p, w.end, describeGap(p.pos, w.last, next))
+	case err == nil && !w.live:
+		w.found(f)
+	}
+	return err
+}
+
+// lengthsAgree reports whether the trailer of p confirms the length in its header. It sets p.length if that
+// fits the file. If the metadata does not fit, firstSpan reports its lengths as wrong.
+func (w *walker) lengthsAgree(p *segment, length uint64) (bool, error) {
+	if length < txnHeaderLen || length > uint64(w.end-p.pos-trailerLen) {
+		return false, nil
+	}
+	p.length = int64(length)
+	return w.trailerIs(p.end(), length)
+}
+
+// extent determines the end of a transaction whose lengths differ, and reports whether it succeeded.
+func (w *walker) extent(ctx context.Context, p *segment) (bool, error) {
+	fits := p.length != 0
 	wrong := func(text string) {
 		p.damaged = true
 		w.found(Finding{Kind: kindLength, Offset: p.pos, TID: p.tid, Text: text})
@@ -200,11 +245,11 @@ func (w *walker) checkHeader(ctx context.Context, p *segment) error {
 			return err
 		}
 		if next < 0 {
-			p.tail, p.next = true, w.end
-			if p.damaged = true; !w.live {
-				report(kindUnfinished, "the transaction was voted but not finished; the next open for writing removes it")
+			if shifted, err := w.shiftedAfter(ctx, p.pos); err != nil {
+				return err
+			} else if shifted == nil {
+				return w.markTail(ctx, p)
 			}
-			return nil
 		}
 		report(kindStatus, "unfinished transaction is followed by other transactions")
 	default:
@@ -389,7 +434,6 @@ func readBuffered(look *window, b []byte, off int64) error {
 // nextRecord returns the position of the first valid record of p at or after from, or -1 if there
 // is none. It searches for the transaction's position, which every record holds.
 func (w *walker) nextRecord(ctx context.Context, from int64, p *segment) (int64, error) {
-	const txnOffset = 24 // offset of that position in a record
 	var want [8]byte
 	binary.BigEndian.PutUint64(want[:], uint64(p.pos))
 	look := window{r: w.w.r, end: p.end()}
@@ -402,13 +446,13 @@ func (w *walker) nextRecord(ctx context.Context, from int64, p *segment) (int64,
 		if err != nil {
 			return 0, err
 		}
-		for i := txnOffset; ; i++ {
+		for i := recordTxnOffset; ; i++ {
 			hit := bytes.Index(b[i:], want[:])
 			if hit < 0 {
 				break
 			}
 			i += hit
-			pos := from + int64(i-txnOffset)
+			pos := from + int64(i-recordTxnOffset)
 			var head [maxRecordHeaderLen]byte
 			part := head[:min(maxRecordHeaderLen, p.end()-pos)]
 			if err := readBuffered(&look, part, pos); err != nil {
@@ -421,7 +465,7 @@ func (w *walker) nextRecord(ctx context.Context, from int64, p *segment) (int64,
 		if n < windowSize {
 			break
 		}
-		from += windowSize - txnOffset - int64(len(want)) + 1
+		from += windowSize - recordTxnOffset - int64(len(want)) + 1
 	}
 	return -1, nil
 }

@@ -66,7 +66,7 @@ func checkSites(ctx context.Context, cfg *config.Config, limit time.Duration) (a
 	for _, s := range all {
 		if errors.Is(s.err, context.DeadlineExceeded) {
 			advice.Notes = append(advice.Notes, fmt.Sprintf("storage %s was searched only in part for references between databases; if its disk responds, raise -sample-time from %v", s.Name, limit))
-		} else if s.err != nil && suggests {
+		} else if s.err != nil && suggests || errtype.Is[*storage.CorruptError](s.err) {
 			advice.Notes = append(advice.Notes, fmt.Sprintf("cannot search storage %s for references between databases: %v", s.Name, s.err))
 		}
 	}

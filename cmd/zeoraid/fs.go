@@ -301,6 +301,8 @@ func (e env) fsRecover(ctx context.Context, args []string) int {
 	set := e.newFlagSet("zeoraid fs recover", "DAMAGED FRESH", "Copies the readable data of the FileStorage DAMAGED to a new file, FRESH, and reports\n"+
 		"the damage and the data lost. DAMAGED is only read. A record whose blob is missing is\n"+
 		"copied without the blob.\n"+
+		"With a mirror, salvaging one backend is almost never right: \"zeoraid recover\" resyncs it\n"+
+		"from an intact backend, and loses nothing.\n"+
 		"Exit status: 0 no damage or loss, 2 damage or loss found, 3 the copy failed.")
 	common.register(set)
 	whole := set.Bool("whole", false, "skip damaged transactions instead of copying their readable records")
@@ -328,8 +330,15 @@ func (e env) fsRecover(ctx context.Context, args []string) int {
 	if err != nil {
 		return exitUnknown // there is no new file
 	}
+	if report.Findings > 0 {
+		e.printHint(resyncHint)
+	}
 	return status
 }
+
+// resyncHint keeps an operator from putting a salvaged file into a mirror that still has all the data.
+const resyncHint = `if the file belongs to a mirror with an intact backend, do not use a salvaged copy: run "zeoraid verify -repair" or, ` +
+	`if its backend has failed, move the file and its index elsewhere, and resync with "zeoraid recover NAME -wait"`
 
 func (e env) fsRechecksum(ctx context.Context, args []string) int {
 	set := e.newFlagSet("zeoraid fs rechecksum", "FILE FRESH", "Copies the FileStorage FILE to a new file, FRESH, and recomputes wrong transaction checksums.\n"+

@@ -284,7 +284,7 @@ func TestRecover(t *testing.T) {
 	status, out, err := runCommand(t, "fs", "recover", file, fresh)
 	out = strings.ReplaceAll(out, fresh, "FRESH")
 	want(t, status, out, err, file, 2, "FILE: status at 4 (90 bytes), tid 0405ed5815555555: transaction status is 'x'\n"+
-		"FILE: 2 transactions, 2 records copied to FRESH; 1 finding, 0 bytes lost\n", "")
+		"FILE: 2 transactions, 2 records copied to FRESH; 1 finding, 0 bytes lost\n", "hint: "+resyncHint+"\n")
 	if status, out, _ := runCommand(t, "fs", "check", fresh); status != 0 {
 		t.Errorf("the new file: status %d: %s", status, out)
 	}

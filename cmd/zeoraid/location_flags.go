@@ -76,7 +76,7 @@ func describeTID(tid storage.TID) string { return pointintime.Describe(tid, time
 func sourceHint(err error, locations ...location.Location) string {
 	if corrupt, ok := errors.AsType[*storage.CorruptError](err); ok {
 		if info, err := os.Stat(corrupt.Storage); err == nil && info.Mode().IsRegular() {
-			return "to list the damage, run: " + cmdline.Build("fs", "check", cmdline.Path(corrupt.Storage)) +
+			return resyncHint + "; to list the damage, run: " + cmdline.Build("fs", "check", cmdline.Path(corrupt.Storage)) +
 				"; to copy what is readable, run: " + cmdline.Salvage("recover", corrupt.Storage)
 		}
 		return `"zeoraid fs check" lists the damage in a file, and "zeoraid fs recover" copies what is readable`

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/archive"
+	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/mirror/packtime"
 	"github.com/zeoraid/raidstorage/internal/text/pointintime"
 	"github.com/zeoraid/raidstorage/storage"
@@ -39,9 +40,30 @@ func (m Moment) ClockWarning(last storage.TID) string {
 }
 
 // CheckReach refuses a tid that is after the end of s, which was opened from l. For such a time it
-// returns a warning, and for any time if transactions are dated in the future.
+// returns a warning, and for any time if transactions are dated in the future, or s has an [UnreadTail].
 // An archive must have been opened at m, or at its end.
 func (l Location) CheckReach(ctx context.Context, s storage.Storage, m Moment) (warning string, _ error) {
+	warning, err := l.checkMoment(ctx, s, m)
+	unread := UnreadTail(s)
+	if warning != "" && unread != "" {
+		warning += "; "
+	}
+	return warning + unread, err
+}
+
+// UnreadTail returns a warning if s is a file whose end is ignored, and is no commit in progress. A copy
+// that was cut short cannot be told from a crash, so it is no error.
+func UnreadTail(s storage.Storage) string {
+	file, ok := s.(*filestorage.Storage)
+	if !ok || file.Repaired() == nil || file.Repaired().Undecided {
+		return ""
+	}
+	tail := file.Repaired()
+	return fmt.Sprintf("the last %d bytes of %s are not read (at offset %d: %s); unless its server has crashed, the file is incomplete",
+		tail.Bytes, file.Name(), tail.Offset, tail.Reason)
+}
+
+func (l Location) checkMoment(ctx context.Context, s storage.Storage, m Moment) (warning string, _ error) {
 	last, err := s.LastTID(ctx)
 	accepted := last // the latest moment that s reaches
 	if m.Before {

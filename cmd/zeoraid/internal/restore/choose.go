@@ -199,6 +199,9 @@ func (p *Plan) chooseNamed(ctx context.Context, from string) error {
 			found.Kind = Saved
 		} else {
 			found.examine(ctx, p.At.TID, found.openPlace)
+			if unread := location.UnreadTail(found.log); unread != "" {
+				p.warn("%s", unread)
+			}
 		}
 		owner.Sources = append(owner.Sources, found)
 	}

@@ -74,6 +74,7 @@ func checkDistinct(job Job) error {
 func (c *copier) end(ctx context.Context) (storage.TID, error) {
 	last, err := c.source.LastTID(ctx)
 	if err != nil || c.at == 0 {
+		c.warnOnce(location.UnreadTail(c.source))
 		return last, err
 	}
 	if c.Source.Kind != location.Archive { // an archive was opened at that time
