@@ -51,14 +51,14 @@ func TestHeadlines(t *testing.T) {
 		{mirrorWith("optimal", 1, "in sync", "in sync"), "well", "Healthy", "Both backends hold every commit."},
 		{mirrorWith("optimal", 2, "in sync", "in sync", "in sync"), "well", "Healthy", "All 3 backends hold every commit."},
 		{mirrorWith("optimal", 1, "in sync"), "well", "Healthy", "There is only one backend. Add a second one to protect against disk failure."},
-		{mirrorWith("degraded", 1, "in sync", "failed"), "warn", "b is down", "The database is available, but a is the only in-sync backend."},
-		{mirrorWith("degraded", 1, "disabled", "in sync", "in sync", "suspect"), "warn", "d is down, a is disabled", "The database is available, and every commit is stored on b and c."},
-		{mirrorWith("recovering", 1, "in sync", "recovering", "failed"), "work", "c is down, b is resyncing", "The database is available, but a is the only in-sync backend."},
-		{mirrorWith("failed", 2, "in sync", "failed"), "bad", "Commits are failing: b is down", "The write quorum is 2, but only a is in sync. Reads still work."},
-		{mirrorWith("failed", 1, "failed", "failed"), "bad", "Commits are failing: a and b are down", "No backend is in sync: the database is unavailable."},
+		{mirrorWith("degraded", 1, "in sync", "failed"), "warn", "backend b is down", "The database is available, but only backend a is in sync."},
+		{mirrorWith("degraded", 1, "disabled", "in sync", "in sync", "suspect"), "warn", "backend d is down, backend a is disabled", "The database is available, and every commit is stored on backends b and c."},
+		{mirrorWith("recovering", 1, "in sync", "recovering", "failed"), "work", "backend c is down, backend b is resyncing", "The database is available, but only backend a is in sync."},
+		{mirrorWith("failed", 2, "in sync", "failed"), "bad", "Commits are failing: backend b is down", "The write quorum is 2, but only backend a is in sync. Reads still work."},
+		{mirrorWith("failed", 1, "failed", "failed"), "bad", "Commits are failing: backends a and b are down", "No backend is in sync: the database is unavailable."},
 		{stopped, "bad", "Commits are failing", "Backends contradict each other. Verify the backends, then disable the faulty one."},
 		{blocked, "bad", "Commits are failing", "Register: no space left on device. Reads still work. Commits resume as soon as this is fixed."},
-		{follower, "warn", "Operational, but c is down", "Both backends hold every commit."},
+		{follower, "warn", "Operational, but backend c is down", "Both backends hold every commit."},
 	} {
 		if tone, head, lead := admin.Headline(c.m); tone != c.tone || head != c.head || lead != c.lead {
 			t.Errorf("%s, got\n%s: %s. %s want\n%s: %s. %s", c.m.Condition, tone, head, lead, c.tone, c.head, c.lead)
@@ -335,10 +335,10 @@ func TestFoundDifferencesAreNotForgotten(t *testing.T) {
 		head, last string
 	}{
 		{[]raidstorage.VerifyReport{same}, well, "well: Scrub finished: the backends are identical: a, b"},
-		{[]raidstorage.VerifyReport{alone}, well, "calm: Scrub finished: only a is in sync and readable: nothing to compare it with"},
+		{[]raidstorage.VerifyReport{alone}, well, "calm: Scrub finished: only backend a is in sync and readable: nothing to compare it with"},
 		{[]raidstorage.VerifyReport{unread}, well, "warn: Scrub finished: not all backends could be compared; b: no such disk"},
 		{[]raidstorage.VerifyReport{differ}, wrong, "bad: Scrub finished: the backends differ: 2 findings"},
-		{[]raidstorage.VerifyReport{differ, alone}, wrong, "calm: Scrub finished: only a is in sync and readable: nothing to compare it with"},
+		{[]raidstorage.VerifyReport{differ, alone}, wrong, "calm: Scrub finished: only backend a is in sync and readable: nothing to compare it with"},
 		{[]raidstorage.VerifyReport{differ, unread}, wrong, "warn: Scrub finished: not all backends could be compared; b: no such disk"},
 		{[]raidstorage.VerifyReport{differ, same}, well, "well: Scrub finished: the backends are identical: a, b"},
 		{[]raidstorage.VerifyReport{differ, mended}, well, "well: Scrub finished: the backends are identical: a, b; 2 findings were repaired: check the disks"},
@@ -371,8 +371,8 @@ func TestPageWarnsOfALastReplicaAtRisk(t *testing.T) {
 	t.Parallel()
 	const reason = "kept in sync because no better copy exists: the file was removed"
 	for head, m := range map[string]admin.Mirror{
-		"Operational, but a may be lost": mirrorWith("optimal", 1, "in sync"),
-		"b is down":                      mirrorWith("degraded", 1, "in sync", "failed"),
+		"Operational, but backend a may be lost": mirrorWith("optimal", 1, "in sync"),
+		"Backend b is down":                      mirrorWith("degraded", 1, "in sync", "failed"),
 	} {
 		m.Backends[0].Reason = reason
 		got, notes := admin.Top(m)
@@ -435,7 +435,7 @@ func TestPageWarnsBeforeADiskIsFull(t *testing.T) {
 	defer server.Shutdown(t.Context())
 	w := httptest.NewRecorder()
 	server.Handler().ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), "GET", "http://127.0.0.1:8180/", nil))
-	for _, want := range []string{"<h1>Operational, but the disk of a is nearly full</h1>", ">Only ", " are free at ", "Delete unneeded files"} {
+	for _, want := range []string{"<h1>Operational, but the disk of backend a is nearly full</h1>", ">Only ", " are free at ", "Delete unneeded files"} {
 		if !strings.Contains(w.Body.String(), want) {
 			t.Errorf("the page lacks %q:\n%s", want, w.Body)
 		}

@@ -28,9 +28,9 @@ func headline(m Mirror, hosts map[string]ClusterHost) (t present.Tone, head, lea
 			synced = append(synced, plain(b.Name))
 		}
 	}
-	safe := fmt.Sprintf("The database is available, and every commit is stored on %s.", joinNames(synced))
+	safe := fmt.Sprintf("The database is available, and every commit is stored on %s.", nameBackends(synced))
 	if len(synced) == 1 {
-		safe = fmt.Sprintf("The database is available, but %s is the only in-sync backend.", synced[0])
+		safe = fmt.Sprintf("The database is available, but only backend %s is in sync.", synced[0])
 	}
 	trouble := describeProblems(full, hosts)
 	switch m.Condition {
@@ -50,7 +50,7 @@ func headline(m Mirror, hosts map[string]ClusterHost) (t present.Tone, head, lea
 	case m.Blocked != "":
 		lead = capitalize(plain(m.Blocked)) + ". Reads still work. Commits resume as soon as this is fixed."
 	case len(synced) < m.WriteQuorum:
-		lead = fmt.Sprintf("The write quorum is %d, but only %s %s in sync. Reads still work.", m.WriteQuorum, joinNames(synced), are(len(synced)))
+		lead = fmt.Sprintf("The write quorum is %d, but only %s %s in sync. Reads still work.", m.WriteQuorum, nameBackends(synced), are(len(synced)))
 	default:
 		lead = capitalize(plain(m.Reason)) + ". " + resolutionHint(m)
 	}
@@ -103,7 +103,7 @@ func describeProblems(all []Backend, hosts map[string]ClusterHost) string {
 			}
 		}
 		if len(names) > 0 {
-			parts = append(parts, fmt.Sprintf("%s %s %s", joinNames(names), are(len(names)), v.what))
+			parts = append(parts, fmt.Sprintf("%s %s %s", nameBackends(names), are(len(names)), v.what))
 		}
 	}
 	return strings.Join(parts, ", ")
@@ -142,14 +142,14 @@ func notesOf(m Mirror, vc viewContext) (all []string) {
 	}
 	for _, b := range m.Backends {
 		if present.MayBeLost(b.State, b.Reason) {
-			all = append(all, fmt.Sprintf("%s: %s. %s.", plain(b.Name), trimReason(b.Name, b.Reason), capitalize(hintLastCopy)))
+			all = append(all, fmt.Sprintf("Backend %s: %s. %s.", plain(b.Name), trimReason(b.Name, b.Reason), capitalize(hintLastCopy)))
 		}
 	}
 	if c := m.CatchUp; c.Backend != "" {
-		all = append(all, fmt.Sprintf("Commits may be delayed briefly to let %s catch up.", plain(c.Backend)))
+		all = append(all, fmt.Sprintf("Commits may be delayed briefly to let backend %s catch up.", plain(c.Backend)))
 	}
 	if names := m.Membership.Unpacked; len(names) > 0 && m.Pack == nil {
-		all = append(all, fmt.Sprintf("%s %s not yet packed to the same point as the other backends. The next pack corrects this.", plain(joinNames(names)), are(len(names))))
+		all = append(all, fmt.Sprintf("%s %s not yet packed to the same point as the other backends. The next pack corrects this.", capitalize(plain(nameBackends(names))), are(len(names))))
 	}
 	return all
 }
@@ -211,6 +211,11 @@ func capitalize(s string) string {
 }
 
 func are(n int) string { return present.Form(n, "is", "are") }
+
+// nameBackends says what the names denote, because by default a mirror and a backend are both called 1.
+func nameBackends(names []string) string {
+	return present.Form(len(names), "backend ", "backends ") + joinNames(names)
+}
 
 // joinNames formats names as "a, b and c".
 func joinNames(names []string) string {

@@ -5,7 +5,6 @@ import (
 	"net/http"
 	"path/filepath"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
@@ -151,9 +150,7 @@ func (s *Server) view(r *http.Request) pageView {
 func mirrorViewOf(m Mirror, vc viewContext) mirrorView {
 	v := mirrorView{Key: m.Name, Name: plain(m.Name), Condition: m.Condition, Schedule: m.PackSchedule, Notes: notesOf(m, vc), BackupNotes: backupNotes(m)}
 	v.Tone, v.Head, v.Lead = headline(m, vc.hosts)
-	if strings.HasPrefix(v.Head, "host ") || strings.HasPrefix(v.Head, "hosts ") { // the name of a backend keeps its case
-		v.Head = capitalize(v.Head)
-	}
+	v.Head = capitalize(v.Head)
 	var lowSpace, caveats []string
 	for _, b := range m.Backups {
 		card := backupViewOf(b)
@@ -174,11 +171,11 @@ func mirrorViewOf(m Mirror, vc viewContext) mirrorView {
 			lowSpace = append(lowSpace, plain(b.Name))
 		}
 		if present.MayBeLost(b.State, b.Reason) {
-			caveats = append(caveats, plain(b.Name)+" may be lost")
+			caveats = append(caveats, "backend "+plain(b.Name)+" may be lost")
 		}
 	}
 	if len(lowSpace) > 0 {
-		caveats = append(caveats, fmt.Sprintf("the disk of %s is nearly full", joinNames(lowSpace)))
+		caveats = append(caveats, fmt.Sprintf("the disk of %s is nearly full", nameBackends(lowSpace)))
 	}
 	if n := len(pageWarnings(m)); n > 0 {
 		caveats = append(caveats, fmt.Sprintf("there %s %s", are(n), present.Count(n, "warning", "warnings")))

@@ -173,7 +173,7 @@ func TestPageEscapes(t *testing.T) {
 	if a.StatusCode != 200 || !strings.HasPrefix(a.Header.Get("Content-Type"), "text/html") {
 		t.Errorf("%s %v", a.Status, a.Header)
 	}
-	for _, want := range []string{"a is disabled", "<b>disabled</b>", "&lt;script&gt;alert(1)", "Clients"} {
+	for _, want := range []string{"<h1>Backend a is disabled", "Mirror main: degraded", "<b>disabled</b>", "&lt;script&gt;alert(1)", "Clients"} {
 		if !strings.Contains(text, want) {
 			t.Errorf("the page lacks %q:\n%s", want, text)
 		}
