@@ -21,6 +21,7 @@ import (
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/internal/base/progress"
 	"github.com/zeoraid/raidstorage/internal/mirror/autopack"
+	"github.com/zeoraid/raidstorage/internal/setup/serverid"
 	"github.com/zeoraid/raidstorage/monitor"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoserver"
@@ -69,6 +70,8 @@ type Config struct {
 	// Startup lists the long tasks of a start; only the zeoraid server needs it. A cluster's host shows them
 	// while it takes over. Without Cluster, the Server reports that the process is starting.
 	Startup *progress.Board
+	// Identity answers GET /identity; only the zeoraid server needs it.
+	Identity func() serverid.Identity
 	// Token, if not empty, is the bearer token that every POST must send in the Authorization header.
 	// So must a GET whose response can contain personal data.
 	Token string
@@ -280,7 +283,7 @@ func (s *Server) routes() http.Handler {
 	mux.HandleFunc("GET /mirrors/{mirror}/transactions", s.private(s.listTransactions))
 	s.mux = mux
 	if s.isStarting() {
-		return s.guard(s.whileStarting(mux))
+		return s.guard(s.withIdentity(s.whileStarting(mux)))
 	}
-	return s.guard(s.route(mux))
+	return s.guard(s.withIdentity(s.route(mux)))
 }

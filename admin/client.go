@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/setup/serverid"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 )
 
@@ -48,6 +49,8 @@ type Client struct {
 	TLS *tls.Config
 	// Direct ignores the proxies in the environment, and follows no redirects, unless HTTP is set.
 	Direct bool
+	// Expect, if not nil, is compared with the server before each request; only the zeoraid command needs it.
+	Expect *serverid.Identity
 }
 
 // UnreachableError reports that the admin API could not be reached, or that the response did not
@@ -162,6 +165,9 @@ var errTimeout = errors.New("timed out waiting for a response")
 // roundTrip sends a request and passes the response to read, which calls alive to restart the
 // timeout.
 func (c Client) roundTrip(ctx context.Context, method, path string, body []byte, read func(r *http.Response, alive func()) error) error {
+	if err := c.checkServer(ctx); err != nil {
+		return err
+	}
 	base, limit := cmp.Or(c.URL, DefaultURL), cmp.Or(c.Patience, defaultClientTimeout)
 	requestCtx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)

@@ -173,7 +173,7 @@ func (s *Server) requiresCertificate() bool {
 
 // checkTLS rejects a request that lacks what [Config.TLS] requires, and returns nil otherwise.
 func (s *Server) checkTLS(r *http.Request) *Failure {
-	open := isMonitoring(r) || r.Method != http.MethodPost && r.URL.Path == "/status"
+	open := isMonitoring(r) || r.Method != http.MethodPost && (r.URL.Path == "/status" || r.URL.Path == identityPath)
 	switch {
 	case s.cfg.TLS == nil, open, onSocket(r):
 		return nil

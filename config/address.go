@@ -118,6 +118,9 @@ func (a Address) String() string {
 	return net.JoinHostPort(a.Host, strconv.Itoa(a.Port))
 }
 
+// isAbstract reports whether a is a Unix socket without a file.
+func (a Address) isAbstract() bool { return strings.HasPrefix(a.Path, "@") }
+
 // Network returns "unix" or "tcp".
 func (a Address) Network() string {
 	if a.Path != "" {

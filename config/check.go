@@ -78,6 +78,7 @@ func checks() []check {
 	return []check{
 		{readiness.Config, checker.settings}, // first, because it passes on the faults of Load
 		{readiness.Config, checker.auxiliaryFiles},
+		{readiness.Config, checker.programsInUse},
 		{readiness.Config, checker.cluster},
 		{readiness.Config, checker.garbageCollection},
 		{readiness.Address, checker.addresses},

@@ -8,7 +8,6 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/zeoraid/raidstorage/internal/setup/hostaddr"
 	"github.com/zeoraid/raidstorage/internal/setup/readiness"
@@ -27,7 +26,9 @@ func (c checker) addresses() {
 			c.key(c.fail, section, "address", fmt.Errorf("%s is used twice", quote(a.String())))
 		}
 		taken = append(taken, a)
-		c.key(report, section, "address", c.checkFile(a.Path, fs.ModeSocket))
+		if !a.isAbstract() {
+			c.key(report, section, "address", c.checkFile(a.Path, fs.ModeSocket))
+		}
 	}
 	for _, a := range cfg.Server.Addresses {
 		listen(zeo, a)
@@ -38,6 +39,9 @@ func (c checker) addresses() {
 	}
 	if a := cfg.Admin.Address; a != nil && !c.watch.Server.AdminFlag {
 		listen(admin, *a)
+		if a.isAbstract() {
+			c.key(c.fail, admin, "address", errors.New("an abstract socket has no permissions to protect the admin API; use a path or a port"))
+		}
 		c.key(c.fail, admin, "address", checkOwnIP(c.resolve(a.Host)))
 	}
 	if self, ok := c.self(); ok && c.running { // a command may check the file of another machine
@@ -118,39 +122,49 @@ func checkOwnIP(host string) error {
 }
 
 func (c checker) certificates() {
-	c.certificate(c.report.Position("zeo", "certificate"), c.config.Server.TLS)
-	c.certificate(c.report.Position("admin", "certificate"), c.config.Admin.TLS)
-	if v := c.config.Cluster; v != nil {
-		c.certificate(c.report.Position("cluster", ""), v.TLS)
-		c.certificate(c.report.Position("cluster", "etcd"), &TLS{Certificate: v.Etcd.Certificate, Key: v.Etcd.Key, Authenticate: v.Etcd.CA})
-	}
-	for _, v := range withBackends(c.config.Here()) {
-		if client, ok := v.Kind.(*ZEOClient); ok {
-			c.certificate(v.Pos, client.TLS)
+	var named []readiness.TLSFiles
+	c.eachTLS(func(pos Pos, t *TLS) {
+		if mayBeUnused := t == c.config.Admin.TLS && c.watch.Server.AdminFlag; !mayBeUnused {
+			named = append(named, t.paths())
+			c.certificate(pos, t)
+		}
+	})
+	for _, files := range c.watch.Server.TLS {
+		if !slices.Contains(named, files) {
+			c.certificateInUse(files)
 		}
 	}
 }
 
-// certificate checks the files of t, which may be nil.
-func (c checker) certificate(pos Pos, t *TLS) {
-	if t == nil {
-		return
+// eachTLS visits the TLS settings of this host.
+func (c checker) eachTLS(f func(Pos, *TLS)) {
+	visit := func(pos Pos, t *TLS) {
+		if t != nil {
+			f(pos, t)
+		}
 	}
+	visit(c.report.Position("zeo", "certificate"), c.config.Server.TLS)
+	visit(c.report.Position("admin", "certificate"), c.config.Admin.TLS)
+	if v := c.config.Cluster; v != nil {
+		visit(c.report.Position("cluster", ""), v.TLS)
+		visit(c.report.Position("cluster", "etcd"), &TLS{Certificate: v.Etcd.Certificate, Key: v.Etcd.Key, Authenticate: v.Etcd.CA})
+	}
+	for _, v := range withBackends(c.config.Here()) {
+		if client, ok := v.Kind.(*ZEOClient); ok {
+			visit(v.Pos, client.TLS)
+		}
+	}
+}
+
+// certificate checks the files of t.
+func (c checker) certificate(pos Pos, t *TLS) {
 	if _, err := loadCredentials(t.Certificate, t.Key, t.Authenticate); err != nil {
 		if c.report.Config != nil { // otherwise Load has probably reported it
 			c.fail(pos, err)
 		}
 		return
 	}
-	files := readiness.ReadCredentials(t.Certificate, t.Authenticate)
-	c.risk(pos, files.CheckDates(time.Now()))
-	// The two ends may have different CAs, so only a change suggests a wrong file.
-	if pair := t.Certificate + "\n" + t.Authenticate; files.Trusted() {
-		c.watch.Trusted[pair] = true
-	} else if c.watch.Trusted[pair] {
-		c.risk(pos, fmt.Errorf("%s no longer has the issuer of %s, so new connections may fail; correct the files, or restart the server if that is intended",
-			quote(t.Authenticate), quote(t.Certificate)))
-	}
+	c.validity(c.risk, pos, t.paths())
 }
 
 func (c checker) secrets() {

@@ -15,6 +15,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/archive"
+	"github.com/zeoraid/raidstorage/internal/disk/portablefs"
 	"github.com/zeoraid/raidstorage/internal/disk/tempdir"
 	"github.com/zeoraid/raidstorage/internal/format/statefile"
 	"github.com/zeoraid/raidstorage/internal/setup/archiveurl"
@@ -107,15 +108,12 @@ func checkLeftByRoot(dir string) error {
 	}
 	entries, _ := os.ReadDir(dir) // readState has checked it
 	for _, e := range entries {
-		if info, err := e.Info(); err == nil && owner(info) == 0 && info.Mode()&0o004 == 0 && e.Name() != lostAndFound {
+		if info, err := e.Info(); err == nil && owner(info) == 0 && info.Mode()&0o004 == 0 && !portablefs.IsSystemEntry(e.Name()) {
 			return fmt.Errorf("%s belongs to root, so the directory's owner cannot use it; run: chown -R %d %s", quote(e.Name()), owner(parent), plaintext.Typed(dir))
 		}
 	}
 	return nil
 }
-
-// lostAndFound is root's directory at the top of a file system.
-const lostAndFound = "lost+found"
 
 // checkTree checks that path, if it exists, and depth levels below it can be read and written.
 func checkTree(path string, depth int) error {
@@ -124,7 +122,7 @@ func checkTree(path string, depth int) error {
 	}
 	entries, _ := os.ReadDir(path) // it may be a file
 	for _, e := range entries {
-		if err := checkTree(filepath.Join(path, e.Name()), depth-1); err != nil && e.Name() != lostAndFound {
+		if err := checkTree(filepath.Join(path, e.Name()), depth-1); err != nil && !portablefs.IsSystemEntry(e.Name()) {
 			return err
 		}
 	}
@@ -254,12 +252,9 @@ const archiveTimeout = 5 * time.Second
 func (c checker) archiveDir(dir string, open func() error) error {
 	header, err := inspect(c, dir, func() (string, error) {
 		header, _ := secretfile.Read(filepath.Join(dir, "archive.json")) // open reports it, unless a copy is left
-		entries, _ := os.ReadDir(dir)
 		err := cmp.Or(checkDir(dir), checkExisting(dir, accessRead))
-		for _, e := range entries {
-			if foreign := e.Name() == lostAndFound || e.Name()[0] == '.'; e.IsDir() && !foreign {
-				err = cmp.Or(err, checkDir(filepath.Join(dir, e.Name())))
-			}
+		for _, name := range []string{".tmp", "base", "blobs", "claims", "clock", "header", "log", "runs"} { // a share may hold more
+			err = cmp.Or(err, checkDir(filepath.Join(dir, name)))
 		}
 		return header, err
 	})

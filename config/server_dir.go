@@ -30,6 +30,8 @@ type serverNote struct {
 	ServerDir string `json:"server_dir"`
 	// Generation rises when that directory changes. A mirror that was not configured then has an outdated note.
 	Generation int `json:"generation"`
+	// Config is the absolute path of the configuration file, if there was one.
+	Config string `json:"config,omitempty"`
 }
 
 // readNote returns the note in dir. One that is unreadable, or from before a conversion to or from a cluster,
@@ -126,7 +128,8 @@ func (c *Config) noteServerDir(logger *slog.Logger) {
 		}
 		for name, m := range mirrors(c.Storages) {
 			rel, err := filepath.Rel(absolute(m.StateDir), dir)
-			n := serverNote{Mirror: name, Backends: m.identities(m.StateDir), Cluster: c.Cluster != nil, ServerDir: rel, Generation: generation}
+			n := serverNote{Mirror: name, Backends: m.identities(m.StateDir), Cluster: c.Cluster != nil, ServerDir: rel, Generation: generation,
+				Config: absoluteOrEmpty(c.Path)}
 			if err == nil && !reflect.DeepEqual(n, c.readNote(m.StateDir)) {
 				err = n.write(m.StateDir)
 			}

@@ -54,7 +54,7 @@ const (
 // A host with an embedded etcd member keeps no state in the Debian package's configuration directory,
 // which the service cannot write. It keeps its directory if it later drops the member or the cluster.
 func (b *builder) defaultStateDir(s *section, scope, name string) string {
-	beside := filepath.Join(filepath.Dir(scope), name+"-state")
+	beside := stateDirBeside(scope, name)
 	if filepath.Dir(absolute(scope)) == serviceConfigDir && !pathExists(beside) {
 		moved := filepath.Join(serviceStateDir, name+"-state")
 		if c := b.config.Cluster; c != nil && c.Embedded() || pathExists(filepath.Join(moved, "etcd.lock")) {
@@ -79,6 +79,10 @@ func (b *builder) defaultStateDir(s *section, scope, name string) string {
 		return persistent
 	}
 	return beside
+}
+
+func stateDirBeside(scope, name string) string {
+	return filepath.Join(filepath.Dir(scope), name+"-state")
 }
 
 // buildoutPart returns ROOT and PART if path is below ROOT/parts/PART, and empty strings otherwise.

@@ -51,7 +51,8 @@ func (f *adminFlags) registerServer(set *flag.FlagSet) {
 		"$"+adminEnvVar+" overrides the default. If the default address refuses the connection,\n"+
 		"reload and commands on a terminal use the server of the installed package")
 	set.StringVar(&f.config, "config", "", "take the admin address, the token and the server's certificate from this configuration\n"+
-		"`FILE`; by default $"+configEnvVar+", or the file of the installed package")
+		"`FILE`; by default $"+configEnvVar+", or the file of the installed package.\n"+
+		"A server with other data than the file describes is refused")
 	set.Func("token-file", "`FILE` with the admin API token, if the server's <admin> section sets token-file", func(path string) (err error) {
 		f.tokenFile = path
 		f.token, err = config.ReadToken(path)
@@ -70,7 +71,7 @@ func (f *adminFlags) client() admin.Client {
 		address = adminDisabled // reportUnknown explains it
 	}
 	// A file's token must not go to $HTTP_PROXY, or follow a redirect.
-	return admin.Client{URL: address, Patience: f.timeout, Token: cmp.Or(f.token, s.token), TLS: secure, Direct: s.token != ""}
+	return admin.Client{URL: address, Patience: f.timeout, Token: cmp.Or(f.token, s.token), TLS: secure, Direct: s.token != "", Expect: s.expect}
 }
 
 // tls returns the HTTPS settings from the flags and the configuration file, or nil if there are none.

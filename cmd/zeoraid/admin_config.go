@@ -12,6 +12,8 @@ import (
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/daemon"
 	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
+	"github.com/zeoraid/raidstorage/internal/setup/serverid"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 )
 
@@ -52,7 +54,12 @@ type adminSettings struct {
 	err      error  // why the file that should select the server cannot
 	ssl      *config.TLS
 	token    string
-	tokenErr error // matters only if the server asks for the token
+	tokenErr error              // matters only if the server asks for the token
+	expect   *serverid.Identity // nil unless the user means the server of this file
+}
+
+func (s *adminSettings) expectOwnServer() {
+	s.expect = new(opening.Private[*config.Opened]().LoadIdentity(s.path))
 }
 
 // configured reads the configuration file at its first call, which must follow the parsing of the flags.
@@ -63,6 +70,9 @@ func (f *adminFlags) configured() *adminSettings {
 	s := &adminSettings{path: cmp.Or(f.config, f.env.site.path())}
 	if f.settings = s; s.path == "" {
 		return s
+	}
+	if f.config != "" {
+		s.expectOwnServer()
 	}
 	address, named := f.givenAddress()
 	selects := f.config != "" && !f.adminGiven() || f.env.site.named != "" && !named
@@ -86,6 +96,10 @@ func (f *adminFlags) configured() *adminSettings {
 		}
 	default:
 		return s
+	}
+	byVariable := f.env.site.named != "" && !f.adminGiven()
+	if s.expect == nil && (byVariable || s.address != "") {
+		s.expectOwnServer()
 	}
 	s.ssl = section.TLS
 	if f.tokenFile == "" && section.TokenFile != "" {

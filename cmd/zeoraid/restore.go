@@ -24,7 +24,8 @@ const restoreCommand = "zeoraid restore"
 const restoreHelp = "With -config and no arguments, recovers a server or cluster, running or not. It previews\n" +
 	"what each mirror keeps and discards; -yes applies that. The default is the newest history\n" +
 	"in any backend or backup. What it discards is saved, and the same command brings it back.\n" +
-	"It also exits with 1 if references dangle afterwards, or archived commits are still missing.\n\n" +
+	"It also exits with 1 if references dangle afterwards, archived commits are still missing, or\n" +
+	"a mirror stays as it is although its backup holds another database.\n\n" +
 	"With arguments, restores the last archived state, or the one that -at selects, to the new\n" +
 	"FileStorage FILE, with its index and blobs. ARCHIVE is a directory or s3://BUCKET/PREFIX.\n" +
 	"With -config, it is the name of a <backup> section. Nothing is overwritten, and nothing is\n" +
@@ -206,11 +207,15 @@ func (e env) restoreSite(ctx context.Context, f *restoreFlags) int {
 		f.say(e, "nothing was changed; "+restore.Advice(plan.Config, "to restore", confirmed))
 	}
 	sayClosing()
+	if f.yes && remainingFaults(plan) != nil {
+		return exitRecovering
+	}
 	return exitClean
 }
 
 const (
 	lacksCommitsAdvice = "a backup has commits that the served history lacks; to get them back, choose a history that is marked missing"
+	foreignAdvice      = "a backup holds another database; check its url or, if the server was started empty by mistake, choose the history that is marked foreign"
 	lacksBlobsAdvice   = `blobs are missing; to bring them back, run the command in each line "lacks"`
 )
 
@@ -220,7 +225,7 @@ func whyNoRestore(plan *restore.Plan) string {
 	case plan.LacksCommits():
 		return "nothing was changed, but " + lacksCommitsAdvice
 	case plan.HasForeign():
-		return "nothing was changed, but a backup holds another database; check its url or, if the server was started empty by mistake, choose the history that is marked foreign"
+		return "nothing was changed, but " + foreignAdvice
 	case plan.LacksBlobs():
 		return "nothing was changed, but " + lacksBlobsAdvice
 	}
@@ -233,7 +238,7 @@ func (e env) runRestore(ctx context.Context, f *restoreFlags, plan *restore.Plan
 		return e.restoreFailed(f, err)
 	}
 	p, job, status := e.newProgress(restoreCommand, f.quiet), f.job, exitClean
-	if plan.LacksBlobs() || plan.LeavesCommits() {
+	if plan.LacksBlobs() || plan.LeavesCommits() || plan.LeavesForeign() {
 		status = exitRecovering
 	}
 	job.Progress = func(r transfer.Result) {
@@ -322,6 +327,9 @@ func remainingFaults(plan *restore.Plan) (lines []string) {
 	}
 	if plan.LeavesCommits() {
 		lines = append(lines, "in another mirror, "+lacksCommitsAdvice)
+	}
+	if plan.LeavesForeign() {
+		lines = append(lines, "in another mirror, "+foreignAdvice)
 	}
 	if plan.Dangling != "" {
 		lines = append(lines, plan.Dangling)

@@ -6,6 +6,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -224,4 +225,37 @@ func TestWayBackFromSwappedArchives(t *testing.T) {
 	d.commitBoth(2)
 	d.restoreSite(exitClean, "prepared", append(back, "-yes")...)
 	d.wantServed()
+}
+
+func TestRestoreThatLeavesABackupOfAnotherDatabaseIsNoSuccess(t *testing.T) {
+	t.Parallel()
+	d := newTwoDatabases(t)
+	d.empty("main/a")
+	d.empty("main/b")
+	must(t, os.RemoveAll(d.dir+"/main-state"))
+	conf := readText(t, d.dir+"/zeo.conf")
+	writeText(t, d.dir+"/zeo.conf", regexp.MustCompile(`(?s)<backup.*?</backup>`).ReplaceAllString(conf, ""))
+	s, stop := serveMachine(t, d.dir)
+	defer stop()
+	commitTo(t, s.zeo, "main", 0)
+	commitTo(t, s.zeo, "main", 1)
+	writeText(t, d.dir+"/zeo.conf", conf)
+	d.restoreSite(exitRecovering, "nothing was changed, but a backup holds another database", "-yes")
+	d.restoreSite(exitClean, "", "-mirror", "catalog", "-yes")
+}
+
+func TestRestoreOfAnotherDatabaseWarnsThatTheBackupStops(t *testing.T) {
+	t.Parallel()
+	d := newTwoDatabases(t)
+	must(t, os.CopyFS(d.dir+"/old", os.DirFS(d.dir+"/main/a")))
+	d.commitBoth(2)
+	for from, stops := range map[string]bool{
+		d.file("catalog/a"): true, d.archives + "/catalog": true,
+		d.file("old"): false, d.archives + "/main": false, "main/offsite": false, "main/a": false,
+	} {
+		out := d.restoreSite(exitClean, "", "-mirror", "main", "-from", from)
+		if strings.Contains(out, "the backup will stop, and with it all packs") != stops {
+			t.Errorf("from %s:\n%s", from, out)
+		}
+	}
 }

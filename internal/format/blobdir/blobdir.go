@@ -13,6 +13,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/zeoraid/raidstorage/internal/disk/portablefs"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -66,11 +67,11 @@ func IsNew(path string) (bool, error) {
 	return empty, err
 }
 
-// isEmpty reports whether the directory holds only hidden files and lost+found.
+// isEmpty reports whether the directory holds only hidden files and entries of the file system.
 func isEmpty(path string) (bool, error) {
 	entries, err := os.ReadDir(path)
 	return !slices.ContainsFunc(entries, func(e fs.DirEntry) bool {
-		return !strings.HasPrefix(e.Name(), ".") && e.Name() != "lost+found"
+		return !strings.HasPrefix(e.Name(), ".") && !portablefs.IsSystemEntry(e.Name())
 	}), err
 }
 

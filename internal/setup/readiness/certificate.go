@@ -14,7 +14,8 @@ import (
 )
 
 const (
-	// expiryNotice is below the 30 days at which ACME clients renew.
+	// expiryNotice is the longest notice. It is also at most a quarter of the life, because ACME clients
+	// renew when a third is left.
 	expiryNotice = 21 * 24 * time.Hour
 	// A certificate that is valid for at most shortLife is renewed by a program. It is reported only in
 	// the last fifth of its life.
@@ -90,8 +91,9 @@ func (c Credentials) CheckDates(now time.Time) error {
 
 func checkDates(c *x509.Certificate, path string, now time.Time) error {
 	const layout = "2006-01-02 15:04 UTC"
-	notice := expiryNotice
-	if life := c.NotAfter.Sub(c.NotBefore); life <= shortLife {
+	life := c.NotAfter.Sub(c.NotBefore)
+	notice := min(expiryNotice, life/4)
+	if life <= shortLife {
 		notice = life / 5
 	}
 	switch end := c.NotAfter.UTC().Format(layout); {

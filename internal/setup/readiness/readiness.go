@@ -74,7 +74,13 @@ type Server struct {
 	Records map[string]string
 	// StateFiles and Sockets must exist while it runs.
 	StateFiles, Sockets []string
+	// TLS and Programs are the certificates and the on-event programs in use.
+	TLS      []TLSFiles
+	Programs []string
 }
+
+// TLSFiles are the paths of one end of a connection. Each may be empty.
+type TLSFiles struct{ Certificate, Key, CA string }
 
 // Watch is the state of the repeated checks of a server. It serves one round at a time.
 type Watch struct {

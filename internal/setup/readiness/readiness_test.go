@@ -24,6 +24,10 @@ func TestExpiryIsAnnouncedInTime(t *testing.T) {
 	}{
 		"before the usual renewal": {Credentials{chain: days(-60, 30)}, "<nil>"},
 		"in three weeks":           {Credentials{chain: days(-70, 20)}, "expires on"},
+		"45 days, due":             {Credentials{chain: days(-31, 14)}, "<nil>"},
+		"45 days, overdue":         {Credentials{chain: days(-35, 10)}, "expires on"},
+		"160 hours, due":           {Credentials{chain: days(-4.5, 2.2)}, "<nil>"},
+		"160 hours, overdue":       {Credentials{chain: days(-5.7, 1)}, "expires on"},
 		"intermediate":             {Credentials{chain: days(-1, 90, -900, -1)}, "expired on"},
 		"not yet valid":            {Credentials{chain: days(1, 90)}, "not valid before"},
 		"renewed daily":            {Credentials{chain: days(-0.7, 0.3)}, "<nil>"},

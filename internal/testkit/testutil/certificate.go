@@ -20,13 +20,15 @@ type Certificate struct {
 	Key  *ecdsa.PrivateKey
 }
 
-// NewCertificate returns a certificate with a new key, valid from an hour ago for two hours. The
+// NewCertificate returns a certificate with a new key, by default valid from an hour ago for two hours. The
 // template gives its names and uses. It is self-signed if issuer is nil.
 func NewCertificate(t testing.TB, template x509.Certificate, issuer *Certificate) *Certificate {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	check(t, err)
-	template.NotBefore, template.NotAfter = time.Now().Add(-time.Hour), time.Now().Add(time.Hour)
+	if template.NotAfter.IsZero() {
+		template.NotBefore, template.NotAfter = time.Now().Add(-time.Hour), time.Now().Add(time.Hour)
+	}
 	if issuer == nil {
 		issuer = &Certificate{Leaf: &template, Key: key}
 	}

@@ -17,6 +17,7 @@ import (
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/disk/fileproc"
 	"github.com/zeoraid/raidstorage/internal/setup/readiness"
@@ -160,6 +161,7 @@ func (s *standalone) describeStandalone(v *readiness.Server) {
 		}
 	}
 	slices.Sort(v.StateFiles)
+	opening.Private[*config.Opened]().DescribeFiles(s.current.Load(), v)
 	v.Sockets = socketPaths(s.Config)
 }
 
@@ -196,6 +198,7 @@ func (h *host) runHostChecks(ctx context.Context) {
 			v.Shared = cfg.Shared()
 		}
 		v.Places = dataPlaces(h.Config) // a host opens its backends as its file was at the start
+		opening.Private[*config.Opened]().DescribeFiles(h.cfg.Load(), v)
 		v.Election = readiness.Election(h.Config.Cluster.Name, h.Config.Cluster.Etcd.URLs)
 		if h.turns.term.Load() == nil { // the leader's mirrors check its own backends
 			v.BackendFaults = h.backendFaults(ctx, guards)

@@ -11,6 +11,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/disk/mounts"
+	"github.com/zeoraid/raidstorage/internal/disk/portablefs"
 )
 
 // handover changes the owner of root's files to the user that the server will run as. Earlier
@@ -111,7 +112,10 @@ func (h *handover) chownTree(path string, siblings bool) error {
 		if info, err := dir.Lstat(name); err != nil || info.Mode().Type() == fs.ModeSymlink {
 			continue
 		}
-		errs = append(errs, fs.WalkDir(dir.FS(), name, func(name string, _ fs.DirEntry, err error) error {
+		errs = append(errs, fs.WalkDir(dir.FS(), name, func(name string, e fs.DirEntry, err error) error {
+			if err == nil && e.IsDir() && e.Name() != "lost+found" && portablefs.IsSystemEntry(e.Name()) { // a snapshot is read-only
+				return fs.SkipDir
+			}
 			if err == nil {
 				err = h.chown(dir, name)
 			}
@@ -185,7 +189,7 @@ func isDedicated(dir string, cfg *config.Config) bool {
 	entries, err := os.ReadDir(dir)
 	return err == nil && !slices.ContainsFunc(entries, func(e os.DirEntry) bool {
 		path := filepath.Join(absolute(dir), e.Name())
-		return e.Name() != "lost+found" && !slices.ContainsFunc(known, func(k string) bool {
+		return !portablefs.IsSystemEntry(e.Name()) && !slices.ContainsFunc(known, func(k string) bool {
 			return path == k || strings.HasPrefix(path, k+".") || strings.HasPrefix(k, path+"/") && e.IsDir() && isDedicated(path, cfg)
 		})
 	})

@@ -214,7 +214,7 @@ func (h *host) openAdmin(ctx context.Context) (_ net.Listener, err error) {
 	if h.token, h.adminTLS, err = h.adminCredentials(); err != nil {
 		return nil, err
 	}
-	if h.api, err = h.newAdmin(admin.Config{StateDirs: stateDirs(h.Config), Startup: &h.startup}); err != nil {
+	if h.api, err = h.newAdmin(admin.Config{StateDirs: stateDirs(h.Config), Startup: &h.startup, Identity: identityOf(h.cfg.Load)}); err != nil {
 		return nil, err
 	}
 	return h.listenAdmin(ctx)

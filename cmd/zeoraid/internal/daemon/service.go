@@ -15,7 +15,9 @@ import (
 
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/setup/readiness"
+	"github.com/zeoraid/raidstorage/internal/setup/serverid"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 	"github.com/zeoraid/raidstorage/storage"
@@ -85,6 +87,11 @@ func (s *service) adminConfig(apply applyFunc) admin.Config {
 		cfg.ZEOAddress = addresses[0].String()
 	}
 	return cfg
+}
+
+// identityOf returns [admin.Config.Identity] for the configuration in effect.
+func identityOf(current func() *config.Config) func() serverid.Identity {
+	return func() serverid.Identity { return opening.Private[*config.Opened]().Identity(current()) }
 }
 
 // goServe runs serve in group, and passes its error to fail at once.

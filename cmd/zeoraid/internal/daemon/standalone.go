@@ -172,7 +172,7 @@ func (s *standalone) standaloneAdmin(ctx context.Context) (api *admin.Server, l 
 		}
 		return reloadMirrors(ctx, s.opened, s.current.Load(), file, s.logger, dryRun, s.current.Store)
 	})
-	cfg.StateDirs = s.openStateDirs()
+	cfg.StateDirs, cfg.Identity = s.openStateDirs(), identityOf(s.current.Load)
 	notes := unmirroredNotes(s.Config)
 	cfg.Notes = func() []string { return notes }
 	if cfg.Token, cfg.TLS, err = s.adminCredentials(); err != nil {

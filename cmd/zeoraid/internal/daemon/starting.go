@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/admin"
+	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/base/background"
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
 )
@@ -25,7 +26,8 @@ func (d *daemon) serveStartup(ctx context.Context) (stop func()) {
 		if err != nil {
 			return
 		}
-		api, err := admin.New(admin.Config{Startup: &d.startup, Token: token, TLS: secure, Logger: d.logger})
+		identity := identityOf(func() *config.Config { return d.Config })
+		api, err := admin.New(admin.Config{Identity: identity, Startup: &d.startup, Token: token, TLS: secure, Logger: d.logger})
 		if err != nil {
 			return
 		}

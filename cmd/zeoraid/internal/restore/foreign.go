@@ -77,3 +77,24 @@ func (p *Plan) checkForeign(ctx context.Context) error {
 	}
 	return nil
 }
+
+// warnOfStoppedBackups names the backups that will refuse the restored database.
+func (p *Plan) warnOfStoppedBackups(ctx context.Context) error {
+	for _, m := range p.restored() {
+		for _, s := range m.Sources {
+			if s.isBackup() && s.refuses(ctx, m.Chosen) {
+				p.warn("mirror %s: %v holds another database than the restored one, so the backup will stop, and with it all packs; "+
+					"give it the url of a new archive, create that with zeoraid backup init, and reload", m.Name, s)
+			}
+		}
+	}
+	return nil
+}
+
+// refuses reports whether s is an archive that is shown to hold another database than chosen.
+func (s *Source) refuses(ctx context.Context, chosen *Source) bool {
+	if s == chosen || s.archive == nil || !s.hasData() || chosen.log == nil {
+		return false
+	}
+	return chosen.Foreign && !s.Foreign || examine.Relate(ctx, s.archive, chosen.log) == archive.Unrelated
+}

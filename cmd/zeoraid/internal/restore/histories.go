@@ -299,21 +299,27 @@ func (m *Mirror) lacksCommits() bool {
 }
 
 // LeavesCommits reports whether a mirror that the request covers stays as it is, and lacks such commits.
-func (p *Plan) LeavesCommits() bool {
+func (p *Plan) LeavesCommits() bool { return p.leaves((*Mirror).lacksCommits) }
+
+// LeavesForeign is like LeavesCommits for a mirror whose backup holds another database.
+func (p *Plan) LeavesForeign() bool { return p.leaves((*Mirror).hasForeign) }
+
+func (p *Plan) leaves(hasFault func(*Mirror) bool) bool {
 	// The leader has decided about the data, but may not have adopted the archives yet.
 	if onlyJoins := p.Refound && p.leader != nil && p.leader != p.self && len(p.restored()) == 0; onlyJoins {
 		return false
 	}
 	return slices.ContainsFunc(p.Mirrors, func(m *Mirror) bool {
 		stays := m.Chosen == nil && !p.isCarried(m.Name)
-		return p.covers(m) && stays && m.lacksCommits()
+		return p.covers(m) && stays && hasFault(m)
 	})
 }
 
 // HasForeign reports whether a backup holds another database than its mirror.
-func (p *Plan) HasForeign() bool {
-	isForeign := func(h History) bool { return h.Foreign }
-	return slices.ContainsFunc(p.Mirrors, func(m *Mirror) bool { return slices.ContainsFunc(m.Histories, isForeign) })
+func (p *Plan) HasForeign() bool { return slices.ContainsFunc(p.Mirrors, (*Mirror).hasForeign) }
+
+func (m *Mirror) hasForeign() bool {
+	return slices.ContainsFunc(m.Histories, func(h History) bool { return h.Foreign })
 }
 
 // historyLines returns the lines of the preview for m.Histories.

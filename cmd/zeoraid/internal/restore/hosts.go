@@ -27,7 +27,9 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/decision"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/mirror/points"
+	"github.com/zeoraid/raidstorage/internal/setup/serverid"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -56,6 +58,8 @@ type Host struct {
 	Shortage string                            `json:"shortage,omitempty"`
 	// Halts describes how the mirrors ended in its last term.
 	Halts map[string]*points.Halt `json:"halts,omitempty"`
+	// Identity is empty before version 0.7.0.
+	Identity serverid.Identity `json:"identity,omitzero"`
 }
 
 // Record is what a restore needs of a membership record.
@@ -85,6 +89,7 @@ func ServeSurvey(ctx context.Context, nc net.Conn, cfg *config.Config, describe 
 		return
 	}
 	me := describe(ctx)
+	me.Identity = opening.Private[*config.Opened]().Identity(cfg)
 	me.Sources, me.Horizons = make(map[string][]*Source), make(map[string]map[string]storage.TID)
 	for _, v := range cfg.Here() {
 		if m, ok := v.Kind.(*config.Mirror); ok && !q.Local {

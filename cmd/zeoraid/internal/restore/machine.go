@@ -12,7 +12,10 @@ import (
 
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
+	"github.com/zeoraid/raidstorage/internal/setup/serverid"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 )
@@ -24,6 +27,25 @@ func (p *Plan) checkHost(context.Context) error {
 		return nil
 	}
 	return location.Refuse(p.elsewhere(c.Self), "this machine is host %s, not %s, according to %s", name, c.Self, p.dir.HostFile())
+}
+
+// checkServers refuses a configuration that leads to the server of another site: through a state directory, where
+// that server would find the decision, or through the address of a host.
+func (p *Plan) checkServers(ctx context.Context) error {
+	api := opening.Private[*config.Opened]()
+	if err := api.CheckStateOwner(ctx, p.Config); err != nil {
+		return location.Refuse("give each site its own state-dir; if this file replaces the other, move it to that path", "%v", err)
+	}
+	own := api.Identity(p.Config)
+	for _, v := range p.peers {
+		if v.Identity.File == own.File { // after a loss, this host's copy may be the first to name the new disks
+			continue
+		}
+		if err := own.Check(ctx, v.Identity); errtype.Is[*serverid.MismatchError](err) {
+			return location.Refuse("correct its address in <cluster>; if it is this site's host, restart it with the current file", "host %s: %v", v.name, err)
+		}
+	}
+	return nil
 }
 
 // checkDirs refuses a configuration that does not mean the files of this machine's server.

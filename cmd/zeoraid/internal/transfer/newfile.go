@@ -15,6 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/disk/placement"
+	"github.com/zeoraid/raidstorage/internal/disk/portablefs"
 )
 
 // newFile is a FileStorage under construction. It has a temporary name until it is complete, so that
@@ -193,7 +194,7 @@ func holdsBlobs(dir string) (bool, error) {
 		return false, nil
 	}
 	return slices.ContainsFunc(entries, func(e fs.DirEntry) bool {
-		return !strings.HasPrefix(e.Name(), ".") && e.Name() != "tmp" && e.Name() != "lost+found"
+		return !strings.HasPrefix(e.Name(), ".") && e.Name() != "tmp" && !portablefs.IsSystemEntry(e.Name())
 	}), err
 }
 

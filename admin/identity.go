@@ -1,0 +1,78 @@
+package admin
+
+import (
+	"context"
+	"encoding/json"
+	"io"
+	"net/http"
+	"path/filepath"
+	"strings"
+
+	"github.com/zeoraid/raidstorage/internal/setup/serverid"
+	"github.com/zeoraid/raidstorage/internal/text/present"
+)
+
+const identityPath = "/identity"
+
+const hintOtherSite = "nothing was changed; give each site its own address in <admin>, and check that this site's server runs; " +
+	"to call the other server, name only its own file with -config, or only its address with -admin"
+
+// withIdentity answers for this process in any role, so that a command can identify a host without a leader.
+func (s *Server) withIdentity(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.Method != http.MethodGet || r.URL.Path != identityPath || s.cfg.Identity == nil {
+			next.ServeHTTP(w, r)
+			return
+		}
+		w.Header().Set("Content-Type", "application/json")
+		writeJSON(w, s.cfg.Identity())
+	})
+}
+
+// checkServer enforces [Client.Expect]. It sends no token.
+func (c Client) checkServer(ctx context.Context) error {
+	file := c.Expect
+	if file == nil {
+		return nil
+	}
+	c.Expect, c.Token = nil, ""
+	var server serverid.Identity
+	err := c.roundTrip(ctx, http.MethodGet, identityPath, nil, func(r *http.Response, _ func()) error {
+		if r.StatusCode == http.StatusOK {
+			_ = json.NewDecoder(io.LimitReader(r.Body, maxLine)).Decode(&server) // Status diagnoses other responses
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	if server.Machine == (serverid.Machine{}) {
+		st, err := c.Status(ctx)
+		if err != nil {
+			return err
+		}
+		server = st.identity()
+	}
+	if err = file.Check(ctx, server); err != nil && ctx.Err() == nil {
+		return &UnreachableError{URL: c.URL, Err: err, Hint: hintOtherSite}
+	}
+	return ctx.Err()
+}
+
+// identity returns what the status reveals about a server before version 0.7.0, which lacks identityPath.
+func (st *Status) identity() (id serverid.Identity) {
+	for _, m := range st.Mirrors {
+		var s serverid.Storage
+		for _, b := range m.Backends {
+			place := b.Place
+			if i := strings.LastIndex(place, present.OnHost("")); i >= 0 && st.Cluster != nil {
+				place = place[:i]
+			}
+			if filepath.IsAbs(place) || strings.Contains(place, ":") { // neither in memory nor a nested mirror
+				s.Untyped = append(s.Untyped, place)
+			}
+		}
+		id.Add(s)
+	}
+	return id
+}

@@ -1,0 +1,135 @@
+package config
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"path/filepath"
+	"slices"
+
+	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/setup/serverid"
+)
+
+// Identity describes a server that runs with c in this process.
+func (privateAPI) Identity(c *Config) serverid.Identity {
+	id := serverid.Identity{File: absoluteOrEmpty(c.Path), Machine: serverid.ThisMachine()}
+	if c.Cluster != nil {
+		for _, h := range c.Cluster.Hosts {
+			id.Hosts = append(id.Hosts, h.Address.String())
+		}
+	}
+	for _, v := range c.Storages {
+		var s serverid.Storage
+		for _, part := range withBackends([]Storage{v}) {
+			switch k := part.Kind.(type) {
+			case *Mirror:
+				s.StateDir = cmp.Or(s.StateDir, absoluteOrEmpty(k.StateDir))
+			case *FileStorage:
+				s.Files = append(s.Files, absolute(k.Path))
+			case *ZEOClient:
+				s.Servers = append(s.Servers, location(Storage{Kind: k}))
+			}
+		}
+		id.Add(s)
+	}
+	return id
+}
+
+// LoadIdentity describes the server of the file at path. Like [LoadAdmin], it ignores faults, and looks at no
+// path that a key names. It omits the values that it cannot determine.
+func (privateAPI) LoadIdentity(path string) serverid.Identity {
+	r := identityReader{newLoader(Options{}), serverid.Identity{File: absolute(path), Machine: serverid.ThisMachine()}}
+	r.l.partial = true
+	root, _, err := r.l.parseFile(path)
+	if err != nil {
+		return r.id
+	}
+	for _, n := range root.descendants("host") {
+		if a, err := parseAddress(n.value("address"), ""); err == nil {
+			r.id.Hosts = append(r.id.Hosts, a.String())
+		}
+	}
+	r.storages(root)
+	return r.id
+}
+
+// value returns the value of a key, or "" if it is missing or faulty.
+func (n *node) value(key string) string {
+	if e := n.first(key); !e.bad {
+		return e.value
+	}
+	return ""
+}
+
+type identityReader struct {
+	l  *loader
+	id serverid.Identity
+}
+
+// storages adds the storages in n at any depth, because an earlier section may not be closed.
+func (r *identityReader) storages(n *node) {
+	var s serverid.Storage
+	if n.typ != "raidstorage" {
+		r.backend(n, &s)
+		r.id.Add(s)
+		for _, sub := range n.subs {
+			r.storages(sub)
+		}
+		return
+	}
+	backends := slices.Concat(n.descendants("filestorage"), n.descendants("zeoclient"), n.descendants("clientstorage"))
+	for _, sub := range backends {
+		r.backend(sub, &s)
+	}
+	unknown := len(backends) > 0 && len(s.Files)+len(s.Servers) == 0
+	if s.StateDir = r.path(n, "state-dir"); n.first("state-dir").key == "" && !unknown {
+		s.StateDir = stateDirBeside(r.id.File, cmp.Or(n.name, "1"))
+	}
+	r.id.Add(s)
+}
+
+func (r *identityReader) backend(n *node, s *serverid.Storage) {
+	switch n.typ {
+	case "filestorage":
+		if path := r.path(n, "path"); path != "" {
+			s.Files = append(s.Files, path)
+		}
+	case "zeoclient", "clientstorage":
+		client := &ZEOClient{Storage: cmp.Or(n.value("storage"), "1")}
+		for _, e := range n.keys {
+			if a, err := parseAddress(e.value, "127.0.0.1"); e.key == "server" && !e.bad && err == nil {
+				client.Servers = append(client.Servers, a)
+			}
+		}
+		if client.Servers != nil {
+			s.Servers = append(s.Servers, location(Storage{Kind: client}))
+		}
+	}
+}
+
+func (r *identityReader) path(n *node, key string) string {
+	text := n.value(key)
+	if text == "" {
+		return ""
+	}
+	fromEnvironment := r.l.faults.secret[n.first(key).pos]
+	r.id.Variable = r.id.Variable || fromEnvironment
+	return filepath.Clean(r.l.expandHome(text))
+}
+
+// CheckStateOwner returns an error if a state directory of c belongs to the server of another file, which has
+// other data. A copy of such a directory does not, because that file does not name it.
+func (api privateAPI) CheckStateOwner(ctx context.Context, c *Config) error {
+	for _, dir := range c.stateDirs() {
+		file := c.readNote(dir).Config
+		if file == "" || file == absolute(c.Path) {
+			continue
+		}
+		owner := api.LoadIdentity(file)
+		if owner.UsesStateDir(absolute(dir)) && errtype.Is[*serverid.MismatchError](owner.Check(ctx, api.Identity(c))) {
+			return fmt.Errorf("%w; both have the state directory %s", &serverid.MismatchError{File: api.Identity(c), Server: owner}, dir)
+		}
+	}
+	return nil
+}

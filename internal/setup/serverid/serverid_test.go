@@ -1,0 +1,72 @@
+package serverid
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+)
+
+func TestFileIsDistinguishedFromThatOfAnotherSite(t *testing.T) {
+	root := t.TempDir()
+	for _, path := range []string{"live/a", "live/b", "live/state/lock", "copy/a", "copy/state/lock"} {
+		path = filepath.Join(root, path)
+		if err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, nil, 0o600)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if err := errors.Join(os.Symlink("live", root+"/link"), os.Link(root+"/live/b", root+"/copy/b")); err != nil {
+		t.Fatal(err)
+	}
+	// The words are the file, the state directory and the backends.
+	site := func(text string, changes ...func(*Identity)) Identity {
+		words := strings.Fields(strings.ReplaceAll(" "+text, " /", " "+root+"/"))
+		id := Identity{File: words[0], Machine: Machine{Name: "here"}, Storages: []Storage{{StateDir: words[1], Files: words[2:]}}}
+		for _, change := range changes {
+			change(&id)
+		}
+		return id
+	}
+	remote := func(id *Identity) { id.Machine.Name = "there" }
+	variable := func(id *Identity) { id.Variable = true }
+	older := func(id *Identity) { *id = Identity{Storages: []Storage{{Untyped: id.Storages[0].Files}}} }
+	common := func(id *Identity) { id.Add(Storage{Servers: []string{"common:1"}}) }
+	memory := func(id *Identity) { id.Add(Storage{StateDir: root + "/sessions"}) }
+	hosts := func(all ...string) func(*Identity) { return func(id *Identity) { id.Hosts = all } }
+	const live, staging, away = "/live/conf /live/state /live/a /live/b", "/copy/conf /copy/state /copy/a /copy/b", "/x/conf /x/state /x/a"
+	for name, c := range map[string]struct {
+		file, server Identity
+		dir          string
+		accepted     bool
+	}{
+		"copy":                        {site(staging), site(live), "", false},
+		"copy, older server":          {site(staging, memory), site(live, older), "", false},
+		"copy, same state directory":  {site("/live/other /live/state /copy/a /copy/b"), site(live), "", false},
+		"copy, one path forgotten":    {site("/copy/conf /copy/state /copy/a /live/b"), site(live), "", false},
+		"copy, one common database":   {site(staging, common), site(live, common), "", false},
+		"copy, relative":              {site("/copy/conf state a b"), site(live), "live", false},
+		"copy, relative, older":       {site("/copy/conf state a b"), site(live, older), "live", false},
+		"no copy yet, relative":       {site("/new/conf state a b"), site(live), "live", false},
+		"cloned machine":              {site(live), site(live, remote), "", false},
+		"cloned cluster":              {site(live, hosts("c:1")), site(live, remote, hosts("a:1")), "", false},
+		"one file, other environment": {site("/live/conf /copy/state /copy/a", variable), site(live), "", false},
+		"one file, other directory":   {site("/live/conf state a b"), site(live), "copy", false},
+
+		"edited":                {site("/link/conf /new/state /new/a"), site(live), "", true},
+		"edited, variables":     {site("/live/conf /live/state /new/a", variable), site(live), "", true},
+		"edited, older server":  {site("/live/conf /live/state /live/a /new/b", common), site(live, older), "", true},
+		"draft":                 {site("/live/draft /live/state /live/a /new/b"), site(live), "", true},
+		"file elsewhere":        {site("/home/conf /home/state /link/a /link/b"), site(live), "", true},
+		"relative":              {site("/live/conf state a b"), site(live), "", true},
+		"relative, older":       {site("/etc/conf state a b"), site(live, older), "", true},
+		"workstation":           {site(away), site(away, remote), "", true},
+		"other host":            {site("/copy/conf /copy/state /live/a /new/b", hosts("a:1", "c:1")), site(live, remote, hosts("a:1", "b:1")), "", true},
+		"older, without leader": {site(live), Identity{}, "", true},
+	} {
+		t.Chdir(filepath.Join(root, c.dir))
+		if err := c.file.Check(t.Context(), c.server); (err == nil) != c.accepted {
+			t.Errorf("%s: got %v", name, err)
+		}
+	}
+}
