@@ -24,7 +24,8 @@ import (
 //	compare  Find the last transaction that the target shares with the in-sync backends, by
 //	         content. Roll back what follows it, or reject the target (recovery_align.go).
 //	copy     Append the missing transactions verbatim, each on condition that the target still
-//	         ends at its predecessor. Repeat as the log grows (recovery_copy.go).
+//	         ends at its predecessor. Repeat as the log grows (recovery_copy.go). Between
+//	         files, most of them are first copied as bytes (recovery_bytes.go).
 //	align    If the target was packed differently, pack it to match, or reject it
 //	         (recovery_align.go).
 //	join     Holding the commit slot, copy the last few transactions unless that takes too
@@ -240,6 +241,9 @@ func (r *recovery) runFrom(ctx context.Context) error {
 		return err
 	}
 	if err := r.compare(ctx); err != nil {
+		return err
+	}
+	if err := r.copyBytes(ctx); err != nil {
 		return err
 	}
 	for {
@@ -597,6 +601,8 @@ func (p *RecoveryProgress) String() string {
 	s := fmt.Sprintf("%s: %d transactions, %d bytes copied up to %v", p.Phase, p.Transactions, p.Bytes, p.TID)
 	if p.TransactionsToDo >= 0 {
 		s += fmt.Sprintf(", %d remaining", p.TransactionsToDo)
+	} else if p.BytesToDo > 0 {
+		s += fmt.Sprintf(", %d bytes remaining", p.BytesToDo)
 	}
 	if p.Left > 0 {
 		s += fmt.Sprintf(", %v left", p.Left.Round(time.Second))
@@ -617,6 +623,8 @@ func (r *recovery) progress(always bool, update func(*RecoveryProgress)) {
 			p.Rate = float64(p.Bytes) / seconds
 			if p.Transactions > 0 && p.TransactionsToDo > 0 {
 				p.Left = progress.Left(now.Sub(p.Started), float64(p.Transactions)/float64(p.Transactions+p.TransactionsToDo))
+			} else if p.Bytes > 0 && p.BytesToDo > 0 {
+				p.Left = progress.Left(now.Sub(p.Started), float64(p.Bytes)/float64(p.Bytes+p.BytesToDo))
 			}
 		}
 		if !always && now.Sub(r.lastEvent) < progressInterval {

@@ -32,13 +32,16 @@ const (
 	clientsIdleAfter = time.Second
 )
 
+// resyncStalled is the hint for an abandoned copy.
+const resyncStalled = "the resync makes no progress"
+
 // copyDetached is copyThrough for a caller that does not hold the commit slot. A write to a disk that
 // hangs ignores its deadline, so the copy is abandoned if it stops making progress. Otherwise the
 // recovery would throttle commits, and exclude packs and reloads, for as long as the disk hangs.
 func (r *recovery) copyDetached(ctx context.Context, through TID) (int, error) {
 	t := r.m.tunables().Timeouts
 	timeout := t.Vote + t.Read // the deadlines of the single steps come first
-	return guard.Detach(ctx, r.target.replica, timeout, "the resync makes no progress", func(ctx context.Context, target guard.Direct) (int, error) {
+	return guard.Detach(ctx, r.target.replica, timeout, resyncStalled, func(ctx context.Context, target guard.Direct) (int, error) {
 		return r.copyThrough(ctx, target, through, t.Vote)
 	})
 }

@@ -187,7 +187,7 @@ func (b *backend) statusLocked() BackendStatus {
 // last counted appear as one transaction until its next round.
 func leftToCopy(p *RecoveryProgress, last TID) (transactions, bytes int64) {
 	if p.TransactionsToDo < 0 {
-		return -1, -1
+		return -1, p.BytesToDo // a byte copy knows only that
 	}
 	if last > p.Target {
 		return p.TransactionsToDo + 1, p.BytesToDo

@@ -89,7 +89,7 @@ func openWith(ctx context.Context, path string, opts Options, wrap func(vfs.File
 		err = s.openFile(ctx, opts, wrap)
 	}
 	if err == nil && !opts.ReadOnly {
-		err = s.removePackLeftovers()
+		err = errors.Join(s.removePackLeftovers(), s.removeFillJournal())
 	}
 	if err == nil {
 		s.recoverJournal()
@@ -135,6 +135,7 @@ func newStorage(path string, opts Options, data *logfile.Log) *Storage {
 		s.stamper.Renew()
 		txlink.SetStamp(&s.txLink, s.stamper.Stamp)
 		txlink.SetSumKeeper(&s.txLink, &sumKeeper{s: s})
+		txlink.SetByteCopier(&s.txLink, s, byteCopier{s})
 		txlink.SetPrompt(&s.txLink, s) // rule D2
 		txlink.SetSavedBlobs(&s.txLink, func(from uint64) []string { return s.blobs.SavedDirs(storage.TID(from)) })
 	}
@@ -273,7 +274,7 @@ func (s *Storage) load(ctx context.Context, size int64) error {
 	if err := s.syncTailIfSpace(sc.finished, durableEnd); err != nil {
 		return err
 	}
-	s.adoptScanned(ctx, summed, sc.from)
+	s.adoptScanned(ctx, s.adoptFilled(ctx, summed), sc.from)
 	s.f.setOrder(sc.order)
 	if s.readOnly {
 		s.f.addFinished(sc.finished)

@@ -17,6 +17,7 @@ import (
 type published struct {
 	stamper txlink.Stamper // renewed under mu whenever f is replaced or truncated, and after a repair
 	python2 atomic.Bool    // whether the file has Python 2's magic
+	filling atomic.Bool    // whether a byte copy is being appended
 	// truncations counts the truncations of committed transactions. A reader that sees it change
 	// may have read bytes that are no longer part of the file, and must read again.
 	truncations atomic.Uint64
@@ -88,7 +89,7 @@ func (s *Storage) publish(txns []*commitqueue.Txn) {
 
 func (s *Storage) progressLocked() indexsaver.Progress {
 	size := oidindex.EntrySize*int64(s.index.Len()) + s.end/logfile.BlockSize*crc32.Size
-	return indexsaver.Progress{End: s.end, Size: size, Bulk: len(s.queue.Deferred()) > 0}
+	return indexsaver.Progress{End: s.end, Size: size, Bulk: len(s.queue.Deferred()) > 0 || s.filling.Load()}
 }
 
 // resetQueue makes the next transaction follow the published ones. The caller has drained the queue.

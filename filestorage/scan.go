@@ -92,6 +92,9 @@ func (sc *scanner) scan(ctx context.Context, pos int64) (int64, *defect, error) 
 			pos = h.next()
 			continue
 		}
+		if h.status == statusCheckpoint && sc.s.isFilling() {
+			return pos, bad, nil // rule V18
+		}
 		if !bad.torn {
 			if bad.torn, err = sc.mayBeTorn(pos); err != nil {
 				return 0, nil, sc.s.ioError("read", err)

@@ -13,6 +13,7 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/mirror/inventory"
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
+	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
@@ -33,11 +34,12 @@ const (
 	callReserve    storagetest.Call = "reserve"
 	callStartLoad  storagetest.Call = "startload"
 	callAdopt      storagetest.Call = "adopt"
+	callBytes      storagetest.Call = "bytes" // a step of a byte copy
 )
 
 func extraCalls() []storagetest.Call {
 	return []storagetest.Call{callOpen, callRecord, callRecordBlob, callReadBlob, callCloseBlob, callBlobStamp, callProve, callInventory,
-		callDigest, callDiscard, callReserve, callStartLoad, callAdopt}
+		callDigest, callDiscard, callReserve, callStartLoad, callAdopt, callBytes}
 }
 
 // disk is the data of one backend, and its fault. Both outlast a reopening.
@@ -99,6 +101,10 @@ func (d *disk) backend() raidstorage.Backend {
 				fault.After = 0
 			}
 			f.Inject(fault)
+		}
+		if d.memory == nil {
+			gate := func(ctx context.Context) error { return d.pass(ctx, callBytes) }
+			return &fileConnection{connection{f, d}, mirrorfixture.GatedCopier{File: s, Gate: gate}}, nil
 		}
 		return &connection{f, d}, nil
 	}}
@@ -186,6 +192,11 @@ func (d *disk) countCalls() map[storagetest.Call]int {
 type connection struct {
 	*storagetest.FaultyStorage
 	d *disk
+}
+
+type fileConnection struct {
+	connection
+	mirrorfixture.GatedCopier
 }
 
 func (c *connection) IsPrompt() bool { return c.d.prompt }

@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"testing/synctest"
 	"time"
 
 	"github.com/zeoraid/raidstorage"
@@ -18,6 +19,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/inspect/past"
 	"github.com/zeoraid/raidstorage/internal/mirror/health"
+	"github.com/zeoraid/raidstorage/internal/mirror/limits"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
@@ -446,6 +448,12 @@ func changes() []operation {
 		}},
 		{name: "Promote", covers: "Mirror.Promote", about: onlyExtra, prepare: addFollower, run: func(s *site) (string, error) { return done(s.m.Promote(s.ctx, "extra")) }},
 		{name: "Recover", covers: "Mirror.Recover", about: onlyExtra, prepare: disableExtra, run: func(s *site) (string, error) { return done(s.m.Recover(s.ctx, "extra")) }},
+		{name: "Recover with a byte copy", files: true, about: onlyExtra, prepare: func(s *site) {
+			disableExtra(s)
+			synctest.Wait()
+			s.must(os.Remove(s.extra.path()))
+			s.commit(func(tx *storage.Tx) { tx.Put(garbage, make([]byte, limits.MinByteCopy)) })
+		}, run: func(s *site) (string, error) { return done(s.m.Recover(s.ctx, "extra")) }},
 		{name: "Recover after a pack", packs: true, about: onlyExtra, timeouts: 2, prepare: func(s *site) {
 			disableExtra(s)
 			s.must(s.m.Pack(s.ctx, storage.PackOptions{Through: s.tids[2], GC: true}))

@@ -97,6 +97,7 @@ type killOrder struct {
 	Sync      bool            // whether to fsync, which must not matter for a kill
 	Away      string          // the backend that cannot be opened the first AwayOpens times
 	AwayOpens int32
+	ByRecords bool // whether to prevent byte copies to the last backend
 }
 
 // All goroutines increment these four objects.
@@ -133,6 +134,9 @@ func killConfig(o killOrder) raidstorage.Config {
 			}
 			return filestorage.Open(ctx, killFile(o.Dir, i), opts)
 		}})
+	}
+	if o.ByRecords {
+		cfg.Backends[2] = mirrorfixture.Unchecked(cfg.Backends[2])
 	}
 	return cfg
 }

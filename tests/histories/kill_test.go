@@ -41,6 +41,29 @@ func TestKillDuringCommitsLosesNoCommit(t *testing.T) {
 	killRounds(t).checkEnd()
 }
 
+// TestKillDuringFillsLosesNoCommit kills the process while it fills a new disk with each method, and again
+// when it has resumed.
+func TestKillDuringFillsLosesNoCommit(t *testing.T) {
+	t.Parallel()
+	k, round := newKiller(t), 0
+	live := func(byRecords bool, text string, goal int) {
+		round++
+		order := killOrder{Dir: k.dir, Seed: k.rng.Uint64(), Round: round, From: k.ledger.next, Sync: true, ByRecords: byRecords}
+		k.live(order, killMoment{text, func(line string) int { return strings.Count(line, text) }, goal, time.Duration(k.rng.IntN(2000)) * time.Microsecond})
+	}
+	live(false, "ack ", 400)
+	for n := range min(seeded.Number(t, "RAIDSTORAGE_KILLS", 8)/2, 12) {
+		k.loseDisk(mirrorfixture.Name(2))
+		if byRecords := n%2 == 1; byRecords {
+			live(true, "copy: ", 1)
+		} else {
+			live(false, "bytes remaining", 1)
+		}
+		live(n%2 == 1, "ack ", 1+k.rng.IntN(40))
+		k.checkEnd()
+	}
+}
+
 func makeKillDir(t *testing.T) string {
 	t.Helper()
 	dir := t.TempDir()
@@ -52,11 +75,14 @@ func makeKillDir(t *testing.T) string {
 	return dir
 }
 
+func newKiller(t *testing.T) *killer {
+	return &killer{t: t, dir: makeKillDir(t), rng: rand.New(rand.NewPCG(seeded.Seed(t), 0)), ledger: newKillLedger(), moments: map[string]int{}, mayDiverge: map[string]bool{}}
+}
+
 // killRounds runs all rounds, and returns the killer with its ledger.
 func killRounds(t *testing.T) *killer {
 	t.Helper()
-	rounds, seed := int(seeded.Number(t, "RAIDSTORAGE_KILLS", 8)), seeded.Seed(t)
-	k := &killer{t: t, dir: makeKillDir(t), rng: rand.New(rand.NewPCG(seed, 0)), ledger: newKillLedger(), moments: map[string]int{}, mayDiverge: map[string]bool{}}
+	rounds, k := int(seeded.Number(t, "RAIDSTORAGE_KILLS", 8)), newKiller(t)
 	start := time.Now()
 	for n := range rounds {
 		k.round(n)

@@ -13,6 +13,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
@@ -114,7 +115,24 @@ func (d *mixedDisk) open(ctx context.Context, g *propGen) (raidstorage.Storage, 
 	if g.killed() { // killed during the open
 		d.handle.CutOff()
 	}
-	return reservingHandle{d.handle, s}, nil
+	h := reservingHandle{d.handle, s}
+	if d.kind == "file" {
+		gate := func(ctx context.Context) error { _, err := h.LastTID(ctx); return err }
+		return fileHandle{h, mirrorfixture.GatedCopier{File: s, Gate: gate}}, nil
+	}
+	return h, nil
+}
+
+// fileHandle allows byte copies.
+type fileHandle struct {
+	reservingHandle
+	mirrorfixture.GatedCopier
+}
+
+// Size exaggerates, so that a few transactions justify a byte copy.
+func (h fileHandle) Size(ctx context.Context) (objects, bytes int64, err error) {
+	objects, bytes, err = h.reservingHandle.Size(ctx)
+	return objects, bytes * 200, err
 }
 
 // reservingHandle lets the mirror prepare transactions. Faults strike at the vote that follows.

@@ -11,6 +11,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
 	"testing/synctest"
 	"time"
@@ -18,6 +19,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/mirror/blobundo"
+	"github.com/zeoraid/raidstorage/internal/mirror/limits"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -218,6 +220,12 @@ func (r *rotRun) packWith(opts raidstorage.PackOptions, all ...raidstorage.Stora
 // fill adds an empty backend. If there is no damage, it may then remove the oldest.
 func (r *rotRun) fill() {
 	name := string(r.names[len(r.names)-1][0] + 1)
+	if asBytes := r.seed%2 == 0; asBytes {
+		txn := r.newTxn(rotReachable)
+		txn.writes[0].data = []byte(storagetest.Pickled(strings.Repeat("x", limits.MinByteCopy-1)))
+		r.must("commit", r.apply(txn, r.m))
+		r.acknowledge(txn)
+	}
 	r.note("fill %s", name)
 	r.must("mkdir", os.Mkdir(filepath.Join(r.dir, name), 0o700))
 	r.must("add", r.m.Add(r.ctx, r.backend(name)))

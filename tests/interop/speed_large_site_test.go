@@ -34,6 +34,7 @@ const (
 type siteShape struct {
 	onlyBlobs bool // all parts of a document are blobs, and never change
 	packed    bool // the transactions that are older than a week have the status of packed ones
+	summed    bool // the file and the blobs have checksums
 }
 
 // largeSite writes the file format directly, because committing millions of transactions would take

@@ -19,7 +19,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/testkit/disktest"
+	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoclient"
@@ -38,6 +40,8 @@ type largeBench struct {
 	objects int
 	cluster *clusterRig
 	links   []*slowLink
+
+	onlyPrepared bool // see mirrorfixture.Generate
 }
 
 // TestSpeedOfLargeDatabases measures starts, maintenance and failovers beside ZODB and rsync, with an
@@ -59,24 +63,32 @@ func TestSpeedOfLargeDatabases(t *testing.T) {
 // TestSpeedOfFillsWithSmallBlobs repeats the fills with 4,000 objects, nearly all of which are blobs. It
 // has the same settings.
 func TestSpeedOfFillsWithSmallBlobs(t *testing.T) {
-	b := newLargeBench(t, int(backupScale(t)*4000), siteShape{onlyBlobs: true})
+	b := newLargeBench(t, int(backupScale(t)*4000), siteShape{onlyBlobs: true, summed: true})
 	b.run("cp", "-aT", b.dirs[0], b.dirs[1])
 	b.fills(distant, nearby)
 	b.cluster.stopAll(b.ctx)
 }
 
 // TestSpeedOfADistantFill measures only the fill over 20 ms of TestSpeedOfLargeDatabases, with the same
-// settings. Instead of running a pack, it marks the old transactions as packed.
+// settings. Instead of running a pack, it marks the old transactions as packed. RAIDSTORAGE_PREPARE and
+// RAIDSTORAGE_PREPARED apply as in tests/maintenance.
 func TestSpeedOfADistantFill(t *testing.T) {
-	b := newLargeBench(t, int(backupScale(t)*300_000), siteShape{packed: true})
-	b.run("cp", b.dirs[0]+"/Data.fs", b.dirs[0]+"/Data.fs.index", b.dirs[1])
+	b := newLargeBench(t, int(backupScale(t)*300_000), siteShape{packed: true, summed: true})
+	if b.onlyPrepared {
+		return
+	}
+	b.run("cp", b.dirs[0]+"/Data.fs", b.dirs[0]+"/Data.fs.index", b.dirs[0]+"/Data.fs.sums", b.dirs[1])
 	copyBlobs := "-al"
 	if os.Getenv("RAIDSTORAGE_SLOW_DISKS") != "" { // hard links need one file system
 		copyBlobs = "-a"
 	}
 	b.run("cp", copyBlobs, b.dirs[0]+"/blobs", b.dirs[1])
+	b.run("cp", "--remove-destination", b.dirs[0]+"/blobs/.raidstorage-sums", b.dirs[1]+"/blobs")
 	b.fills(distant)
 	b.cluster.stopAll(b.ctx)
+	b.setBlobsAside()
+	b.empty(b.dirs[2])
+	t.Logf("rsync and sync afterwards: %v", b.rsync(distant))
 }
 
 // newLargeBench creates the directories, and a database in the first.
@@ -89,11 +101,18 @@ func newLargeBench(t *testing.T, objects int, shape siteShape) *largeBench {
 			dir = disktest.NewSlow(t, 1<<30+int64(backupScale(t)*600e6)).Dir
 		}
 		b.dirs = append(b.dirs, filepath.Join(dir, "db"))
-		b.run("mkdir", filepath.Join(dir, "db"))
 	}
-	blobs := writeLargeSite(t, b.dirs[0], b.objects, shape)
-	b.cacheBytes = b.fileSize() / 8
-	t.Logf("%d objects, %d blobs, %d MB", b.objects, blobs, b.fileSize()/1e6)
+	b.run("mkdir", b.dirs[1], b.dirs[2])
+	b.onlyPrepared = !mirrorfixture.Generate(t, fmt.Sprint(t.Name(), "-", objects), b.dirs[0], func() {
+		if t.Logf("%d blobs", writeLargeSite(t, b.dirs[0], objects, shape)); shape.summed {
+			mirrorfixture.Adopt(t, filestorage.Backend("new", b.dirs[0]+"/Data.fs", filestorage.Options{BlobDir: b.dirs[0] + "/blobs"}))
+			b.check(os.Remove(b.dirs[0] + "/blobs/.raidstorage-id")) // each copy gets its own
+		}
+	})
+	if !b.onlyPrepared {
+		b.cacheBytes = b.fileSize() / 8
+		t.Logf("%d objects, %d MB", objects, b.fileSize()/1e6)
+	}
 	return b
 }
 
@@ -341,7 +360,7 @@ func (b *largeBench) fills(roundTrips ...time.Duration) {
 	for _, roundTrip := range roundTrips {
 		b.missCommit(target)
 		b.setBlobsAside()
-		b.run("rm", "-f", b.dirs[2]+"/Data.fs.index")
+		b.run("rm", "-f", b.dirs[2]+"/Data.fs.index", b.dirs[2]+"/Data.fs.sums")
 		b.run("truncate", "-s", "4", b.dirs[2]+"/Data.fs")
 		b.links[2].roundTrip.Store(int64(roundTrip))
 		evictBlobs(b.dirs[:2]...)

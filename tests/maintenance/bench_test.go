@@ -3,6 +3,7 @@ package maintenance
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"math/rand/v2"
 	"os"
 	"os/exec"
@@ -21,17 +22,20 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
 func BenchmarkMaintenance(b *testing.B) {
 	objects, err := strconv.Atoi(cmp.Or(os.Getenv("RAIDSTORAGE_OBJECTS"), "200000"))
 	must(b, err)
-	db := &database{dir: filepath.Join(b.TempDir(), "db"), objects: objects}
+	db := &database{dir: filepath.Join(b.TempDir(), "db"), objects: objects, summed: true}
 	defer db.remove(b)
-	b.Run("fill", func(b *testing.B) { db.measure(b, generated, &db.copyTime, db.fill) })
-	b.Run("verify", func(b *testing.B) { db.measure(b, filled, &db.cmpTime, db.verify) })
-	b.Run("pack", func(b *testing.B) { db.measure(b, filled, &db.copyTime, db.pack) })
+	b.Run("fill", func(b *testing.B) { db.measure(b, generated, db.copyTime, db.fill) })
+	b.Run("verify", func(b *testing.B) { db.measure(b, filled, db.cmpTime, db.verify) })
+	b.Run("pack", func(b *testing.B) { db.measure(b, filled, db.copyTime, db.pack) })
+	db.summed, db.stage = false, packed // it is generated again
+	b.Run("records", func(b *testing.B) { db.measure(b, generated, db.copyTime, db.fill) })
 }
 
 // stage is how far a database has come. Each operation continues with what the previous one has left.
@@ -44,12 +48,12 @@ const (
 )
 
 type database struct {
-	dir               string
-	objects           int
-	mirror            *raidstorage.Mirror
-	stage             stage
-	packTime          storage.TID
-	copyTime, cmpTime time.Duration // the baselines
+	dir     string
+	objects int
+	mirror  *raidstorage.Mirror
+	stage   stage
+	summed  bool  // whether the generated file has block sums, which a byte copy needs
+	size    int64 // of that file
 }
 
 func must(b *testing.B, err error) {
@@ -66,26 +70,47 @@ func (db *database) remove(b *testing.B) {
 	must(b, os.RemoveAll(db.dir))
 }
 
-// generate writes the first backend, measures the baselines with it, and opens the mirror.
-func (db *database) generate(b *testing.B) {
+func (db *database) file(name string) string { return filepath.Join(db.dir, name, "Data.fs") }
+
+// generate writes the first backend and opens the mirror. It returns false if it was only to prepare the file.
+func (db *database) generate(b *testing.B) bool {
 	db.remove(b)
-	must(b, os.Mkdir(db.dir, 0o700))
-	first, second := filepath.Join(db.dir, "first.fs"), filepath.Join(db.dir, "second.fs")
-	var err error
-	db.packTime, err = writeSite(first, db.objects)
+	cfg := raidstorage.Config{Membership: &raidstorage.MemoryRegister{}, AutoRecover: raidstorage.AutoRecoverOff}
+	for _, name := range []string{"first", "second"} {
+		cfg.Backends = append(cfg.Backends, filestorage.Backend(name, db.file(name), filestorage.Options{BlobDir: filepath.Join(db.dir, name, "blobs")}))
+	}
+	first := filepath.Join(db.dir, "first")
+	must(b, os.MkdirAll(filepath.Join(db.dir, "second"), 0o700))
+	if !mirrorfixture.Generate(b, fmt.Sprint("maintenance-", db.objects, "-", db.summed), first, func() {
+		if must(b, writeSite(db.file("first"), db.objects)); db.summed {
+			mirrorfixture.Adopt(b, cfg.Backends[0])
+		}
+	}) {
+		return false
+	}
+	info, err := os.Stat(db.file("first"))
 	must(b, err)
-	db.copyTime = timeCommand(b, "cp", "--reflink=never", first, second) + timeCommand(b, "sync", second)
-	db.cmpTime = timeCommand(b, "cmp", first, second)
-	must(b, os.Remove(second))
-	db.mirror, err = raidstorage.Open(b.Context(), raidstorage.Config{
-		Membership: &raidstorage.MemoryRegister{}, AutoRecover: raidstorage.AutoRecoverOff,
-		Backends: []raidstorage.Backend{
-			filestorage.Backend("first", first, filestorage.Options{BlobDir: first + ".blobs"}),
-			filestorage.Backend("second", second, filestorage.Options{BlobDir: second + ".blobs"}),
-		},
-	})
+	db.mirror, err = raidstorage.Open(b.Context(), cfg)
 	must(b, err)
-	db.stage = generated
+	db.stage, db.size = generated, info.Size()
+	return true
+}
+
+// copyTime measures a copy of the unpacked file.
+func (db *database) copyTime(b *testing.B) time.Duration {
+	from, to := db.file("first"), filepath.Join(db.dir, "copy")
+	if db.stage == packed {
+		from += ".old"
+	}
+	timeCommand(b, "cat", from) // into the page cache
+	timeCommand(b, "sync")
+	defer os.Remove(to)
+	return timeCommand(b, "cp", "--reflink=never", from, to) + timeCommand(b, "sync", to)
+}
+
+// cmpTime measures a comparison of the files, which may differ in later commits.
+func (db *database) cmpTime(b *testing.B) time.Duration {
+	return timeCommand(b, "cmp", "-n", fmt.Sprint(db.size), db.file("first"), db.file("second"))
 }
 
 func timeCommand(b *testing.B, name string, args ...string) time.Duration {
@@ -109,24 +134,28 @@ func (db *database) verify(b *testing.B) {
 }
 
 func (db *database) pack(b *testing.B) {
-	must(b, db.mirror.Pack(b.Context(), storage.PackOptions{Through: db.packTime, GC: true}))
+	must(b, db.mirror.Pack(b.Context(), storage.PackOptions{Through: tidOfItem(db.objects / (partsPerItem + 1) * 3 / 4), GC: true}))
 	db.stage = packed
 }
 
-// measure times an operation on a database in the given stage.
-func (db *database) measure(b *testing.B, from stage, baseline *time.Duration, operation func(*testing.B)) {
+// measure times an operation on a database in the given stage, between two runs of its baseline.
+func (db *database) measure(b *testing.B, from stage, baseline func(*testing.B) time.Duration, operation func(*testing.B)) {
 	b.StopTimer()
+	var before, after time.Duration
 	for range b.N {
-		if db.mirror == nil || db.stage > from {
-			db.generate(b)
+		if (db.mirror == nil || db.stage > from) && !db.generate(b) {
+			return
 		}
 		if db.stage < from {
 			db.fill(b)
 		}
+		before += baseline(b)
 		db.observe(b, operation)
+		after += baseline(b)
 	}
-	b.ReportMetric(baseline.Seconds(), "baseline-s")
-	b.ReportMetric(b.Elapsed().Seconds()/float64(b.N)/baseline.Seconds(), "ratio")
+	b.ReportMetric(before.Seconds()/float64(b.N), "baseline-before-s")
+	b.ReportMetric(after.Seconds()/float64(b.N), "baseline-after-s")
+	b.ReportMetric(2*b.Elapsed().Seconds()/(before+after).Seconds(), "ratio")
 }
 
 // observe runs an operation, and reports its effect on the heap and on clients.
@@ -153,6 +182,7 @@ func (db *database) observe(b *testing.B, operation func(*testing.B)) {
 		observers.Wait()
 		b.ReportMetric(float64(heap)/float64(db.objects), "peak-heap-B/object")
 		if len(commits) > 0 && len(loads) > 0 {
+			b.ReportMetric(commits[len(commits)/2].Seconds()*1e3, "p50-commit-ms")
 			b.ReportMetric(slices.Max(commits).Seconds()*1e3, "max-commit-ms")
 			b.ReportMetric(loads[len(loads)/2].Seconds()*1e3, "p50-load-ms")
 			b.ReportMetric(loads[len(loads)*99/100].Seconds()*1e3, "p99-load-ms")

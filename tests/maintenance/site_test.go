@@ -38,11 +38,14 @@ type folder struct {
 	children []uint64
 }
 
-// writeSite creates the file, and returns the tid at three quarters of its log.
-func writeSite(path string, objects int) (packTime storage.TID, err error) {
+func tidOfItem(i int) storage.TID {
+	return storage.TIDFromTime(time.Date(2020, 1, 1, 0, 0, 10*i, 0, time.UTC))
+}
+
+func writeSite(path string, objects int) error {
 	f, err := os.Create(path)
 	if err != nil {
-		return 0, err
+		return err
 	}
 	s := &site{random: rand.New(rand.NewPCG(1, 2)), text: make([]byte, 1<<20), pos: 4, index: []uint64{0}}
 	for i := range s.text {
@@ -50,12 +53,8 @@ func writeSite(path string, objects int) (packTime storage.TID, err error) {
 	}
 	out := bufio.NewWriterSize(f, 1<<20)
 	out.WriteString("FS30")
-	items, start := objects/(partsPerItem+1), time.Date(2020, 1, 1, 0, 0, 0, 0, time.UTC)
-	for i := range items {
-		s.tid = storage.TIDFromTime(start.Add(time.Duration(i) * 10 * time.Second))
-		if i == items*3/4 {
-			packTime = s.tid
-		}
+	for i := range objects / (partsPerItem + 1) {
+		s.tid = tidOfItem(i)
 		s.txn = append(appendNumbers(s.txn[:0], uint64(s.tid), 0), " \x00\x06\x00\x05\x00\x00editor/edit"...)
 		s.addItem(i)
 		length := uint64(len(s.txn))
@@ -63,7 +62,7 @@ func writeSite(path string, objects int) (packTime storage.TID, err error) {
 		out.Write(appendNumbers(s.txn, length))
 		s.pos += length + 8
 	}
-	return packTime, errors.Join(out.Flush(), f.Sync(), f.Close())
+	return errors.Join(out.Flush(), f.Sync(), f.Close())
 }
 
 func (s *site) addItem(n int) {

@@ -98,7 +98,7 @@ func starters() []string {
 		"cluster/lease.go next",                                             // lead waits
 		"cluster/lease.go confirmTerm",                                      // lead waits
 		"cluster/internal/remote/append.go begin",                           // Flush or client.Close waits
-		"cluster/internal/remote/append_host.go appendLog",                  // waits itself
+		"cluster/internal/remote/append_host.go beginAppend",                // the function that it returns waits
 		"cluster/internal/remote/exporter.go openLocked",                    // Exporter.Close waits
 		"cluster/internal/remote/reserve.go Reserve",                        // waits itself
 		"cluster/internal/remote/server.go Shutdown",                        // waits itself
@@ -184,6 +184,8 @@ func starters() []string {
 		"filestorage/blob_pack.go startSweep",                               // Storage.Close waits
 		"filestorage/internal/blobstore/stage.go copyToTemp",                // Storage.Close waits
 		"filestorage/internal/indexsaver/saver.go update",                   // Storage.Close waits
+		"filestorage/bytes_append.go startRound",                            // AppendBytes waits
+		"filestorage/bytes_read.go ReadBytes",                               // waits itself
 		"filestorage/tidcheck.go startOrderCheck",                           // Storage.Close waits
 		"filestorage/pack_trace.go runTracers",                              // waits itself
 		"filestorage/internal/commitqueue/deferred.go deferLocked",          // Storage.Close waits

@@ -65,6 +65,7 @@ type appendConn struct {
 // appendStream implements logcopy.Stream. Each Flush ends a call, and the next Append begins one.
 type appendStream struct {
 	client   *client
+	op       string // opAppend or opAppendBytes
 	applied  func(weight int64)
 	progress atomic.Pointer[deadline.Progress] // of the latest Append or Flush
 	err      error                             // permanent
@@ -83,7 +84,7 @@ func (c *client) NewStream(applied func(weight int64)) logcopy.Stream {
 	if !c.offer.Load().has(capAppend) {
 		return nil
 	}
-	return &appendStream{client: c, applied: applied}
+	return &appendStream{client: c, op: opAppend, applied: applied}
 }
 
 // begin starts a call, unless one is in progress.
@@ -114,7 +115,7 @@ func (s *appendStream) begin(ctx context.Context, first storage.Meta) error {
 			conn.abort() // releases a blocked sender
 		}
 	})
-	return s.send(ctx, message{Say: opAppend})
+	return s.send(ctx, message{Say: s.op})
 }
 
 // appendConn returns the connection of the previous call, or a new one.
@@ -218,13 +219,20 @@ func (s *appendStream) put(ctx context.Context, tag byte, numbers []uint64, stri
 			continue
 		}
 		c.buf = binary.AppendUvarint(c.buf, uint64(len(b))+1)
-		for len(b) > 0 {
-			if err := s.reserve(ctx, 1); err != nil {
-				return err
-			}
-			n := min(len(b), appendChunkSize-len(c.buf))
-			c.buf, b = append(c.buf, b[:n]...), b[n:]
+		if err := s.putBytes(ctx, b); err != nil {
+			return err
 		}
+	}
+	return nil
+}
+
+func (s *appendStream) putBytes(ctx context.Context, b []byte) error {
+	for c := s.conn; len(b) > 0; {
+		if err := s.reserve(ctx, 1); err != nil {
+			return err
+		}
+		n := min(len(b), appendChunkSize-len(c.buf))
+		c.buf, b = append(c.buf, b[:n]...), b[n:]
 	}
 	return nil
 }

@@ -43,16 +43,24 @@ func (h *rpcHandler) appendLog(req rpcRequest) error {
 	if !h.session.pipelined {
 		return &storage.UnsupportedError{Storage: h.session.Name(), Capability: capAppend}
 	}
-	a := &appendCall{rpcHandler: h, ctx: req.ctx}
-	a.step()
-	over := make(chan struct{})
-	var reporter sync.WaitGroup
-	reporter.Go(func() { a.report(over) })
-	defer reporter.Wait()
-	defer close(over)
+	a, _, end := h.beginAppend(req)
+	defer end()
 	w := logcopy.NewBatchWriter(h.session)
 	err := a.appendAll(w)
 	return cmp.Or(err, w.Flush(a.step()))
+}
+
+// beginAppend returns a call that reports its progress until end, and the context of its first step.
+func (h *rpcHandler) beginAppend(req rpcRequest) (a *appendCall, ctx context.Context, end func()) {
+	a = &appendCall{rpcHandler: h, ctx: req.ctx}
+	ctx = a.step()
+	over := make(chan struct{})
+	var reporter sync.WaitGroup
+	reporter.Go(func() { a.report(over) })
+	return a, ctx, func() {
+		close(over)
+		reporter.Wait()
+	}
 }
 
 // step returns the context for a transaction or the final flush. The allowance of a large

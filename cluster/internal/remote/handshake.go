@@ -15,6 +15,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/disk/placement"
 	"github.com/zeoraid/raidstorage/internal/mirror/inventory"
+	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -207,6 +208,9 @@ func (g *grant) offer() string {
 	}
 	if txlink.CertifierOf(g.session.storage) != nil {
 		line += " " + capCertify
+	}
+	if g.session.pipelined && logcopy.ByteCopierOf(g.session.storage) != nil {
+		line += " " + capBytes
 	}
 	if !g.session.remote {
 		line += " " + capDisk + " " + capSums

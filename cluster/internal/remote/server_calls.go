@@ -182,6 +182,9 @@ func (h *rpcHandler) dispatch(req rpcRequest) (with any, lists [][]storage.OID, 
 		return with, nil, err
 	case opAppend:
 		return nil, nil, h.appendLog(req)
+	case opPrefix, opReadBytes, opAppendBytes:
+		with, err = h.copyBytes(req)
+		return with, nil, err
 	case opTruncate:
 		return nil, nil, h.truncate(req)
 	case opRepairRecord, opCertify, opBlobStamp, opVerifyChecksum, opStageBlob, opPlaceBlob:

@@ -25,6 +25,9 @@ type Staged struct {
 	installed bool // whether the file has its final name, or a round will rename it
 }
 
+// Weight returns about the number of bytes that the disk writes for the blob.
+func (b *Staged) Weight() int64 { return b.sums.size + blobOverhead }
+
 // Upload describes a blob that is to be staged.
 type Upload struct {
 	Op  string // names the operation in errors

@@ -47,8 +47,9 @@ type writeOp struct {
 }
 
 const (
-	writeBuffers = 4
-	bufferSize   = 256 << 10
+	writeBuffers  = 4
+	bufferSize    = 256 << 10
+	writebackUnit = 1 << 20
 )
 
 // NewReplacement creates an empty replacement, which the caller must close. Without sync, it is never fsynced
@@ -125,8 +126,7 @@ func (o *Replacement) WriteSums(w io.Writer, last storage.TID) error {
 
 // startWriteback hands the file up to end to the disk, which would otherwise be idle between fsyncs.
 func (o *Replacement) startWriteback(end int64) {
-	const unit = 1 << 20
-	end -= end % unit
+	end -= end % writebackUnit
 	if f, ok := o.f.(vfs.DiskFile); ok && o.sync && end > o.handedOver {
 		osfile.StartWriteback(f.File, o.handedOver, end-o.handedOver)
 		o.handedOver = end

@@ -66,8 +66,16 @@ func (s *sums) writeTo(out io.Writer) error {
 	hash := crc32.New(crc32.MakeTable(crc32.Castagnoli))
 	w := io.MultiWriter(out, hash)
 	err := errors.Join(binary.Write(w, binary.BigEndian, h), binary.Write(w, binary.BigEndian, partials))
+	if err := cmp.Or(err, s.writeWhole(w, blockStart(h.End))); err != nil {
+		return err
+	}
+	return binary.Write(out, binary.BigEndian, hash.Sum32())
+}
+
+// writeWhole writes the sums of the complete blocks before end.
+func (s *sums) writeWhole(w io.Writer, end int64) (err error) {
 	b := make([]byte, 0, 4*chunkBlocks)
-	for off, end := int64(0), blockStart(h.End); off < end && err == nil; {
+	for off := int64(0); off < end && err == nil; {
 		s.mu.RLock()
 		for b = b[:0]; len(b) < cap(b) && off < end; off += BlockSize {
 			b = binary.BigEndian.AppendUint32(b, s.wholeLocked(off))
@@ -75,10 +83,7 @@ func (s *sums) writeTo(out io.Writer) error {
 		s.mu.RUnlock()
 		_, err = w.Write(b)
 	}
-	if err != nil {
-		return err
-	}
-	return binary.Write(out, binary.BigEndian, hash.Sum32())
+	return err
 }
 
 var errDamagedSums = errors.New("the file of checksums is damaged")

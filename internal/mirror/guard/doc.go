@@ -21,6 +21,7 @@
 //	stall.go       the memory of timeouts
 //	storage.go     Storage and its single reads
 //	iterate.go     iterations
+//	bytes.go       the reads of a byte copy
 //	blob.go        the reading of blobs
 //	load_async.go  loads without a waiting goroutine
 //	inspect.go     fingerprints and inventories

@@ -151,12 +151,16 @@ func (p *producer[T]) stop(st *stream) {
 // records yields the records of open, with guarded blobs.
 func (st *stream) records(open func() iter.Seq2[storage.Record, error], yield func(storage.Record, error) bool) {
 	steps(st, open, func(r storage.Record, err error) bool {
-		if open, s := r.OpenBlob, st.s; open != nil {
-			req := request{oid: r.OID, tid: r.TID, viaRecord: true}
-			r.OpenBlob = func(ctx context.Context) (io.ReadCloser, error) { return s.openBlob(ctx, req, open) }
-		}
+		st.s.guardBlob(&r)
 		return yield(r, err)
 	})
+}
+
+func (s *Storage) guardBlob(r *storage.Record) {
+	if open := r.OpenBlob; open != nil {
+		req := request{oid: r.OID, tid: r.TID, viaRecord: true}
+		r.OpenBlob = func(ctx context.Context) (io.ReadCloser, error) { return s.openBlob(ctx, req, open) }
+	}
 }
 
 // Iterate implements [storage.Storage]. It waits for a busy remote backend for any purpose, because a

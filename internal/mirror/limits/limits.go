@@ -10,6 +10,8 @@ const (
 	// JoinLag is the number of transactions that a resync may leave to be copied under the commit
 	// lock.
 	JoinLag = 4
+	// MinByteCopy is the number of missing bytes from which a resync tries to copy a file as bytes.
+	MinByteCopy = 64 << 10
 	// Silence is how long a backend may show no progress after the others have responded. Calls with a
 	// long timeout allow more.
 	Silence = 5 * time.Second

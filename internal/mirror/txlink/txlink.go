@@ -21,6 +21,7 @@ type Link struct {
 	savedBlobs func(from uint64) []string
 	certifier  Certifier
 	sumKeeper  SumKeeper
+	bytes      struct{ owner, copier any }
 }
 
 func (l *Link) link() *Link { return l }
@@ -123,4 +124,15 @@ func SavedBlobs(l *Link, from uint64) []string {
 		return nil
 	}
 	return l.savedBlobs(from)
+}
+
+// SetByteCopier gives s, the storage that embeds l, a logcopy.ByteCopier. The storage must not be in use yet.
+func SetByteCopier(l *Link, s, copier any) { l.bytes.owner, l.bytes.copier = s, copier }
+
+// ByteCopier returns the copier of s, or nil if s only wraps the storage of l. l may be nil.
+func ByteCopier(l *Link, s any) any {
+	if l == nil || l.bytes.owner != s {
+		return nil
+	}
+	return l.bytes.copier
 }

@@ -117,7 +117,7 @@ func (in *installer) saveFile() error {
 		}
 	}
 	// These files describe the old log, and must not be applied to the new one.
-	for _, suffix := range []string{indexSuffix, sumsSuffix, ".mending", ".copying", ".unswept"} {
+	for _, suffix := range []string{indexSuffix, sumsSuffix, ".mending", ".copying", ".filling", ".unswept"} {
 		for _, path := range []string{in.Path, real} {
 			if exists(saved) {
 				if err := in.move(path+suffix, path+in.Suffix+suffix); err != nil {

@@ -1,0 +1,164 @@
+package remote
+
+import (
+	"cmp"
+	"context"
+	"iter"
+
+	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// This file carries logcopy.ByteCopier between hosts. Pieces (bytes_wire.go) reach the leader as in stream.go, and
+// leave it as in append.go.
+const (
+	capBytes = "bytes"
+
+	opPrefix      = "prefix"
+	opReadBytes   = "read bytes"
+	opAppendBytes = "append bytes"
+)
+
+var (
+	_ logcopy.ByteCopier = (*client)(nil)
+	_ logcopy.ByteCopier = (*session)(nil)
+)
+
+// bytesArgs are the arguments of opReadBytes.
+type bytesArgs struct {
+	After   logcopy.Prefix
+	Through storage.TID
+}
+
+// Prefix implements logcopy.ByteCopier. A host that has saved blobs gets records, which spare the network those blobs.
+func (c *client) Prefix(ctx context.Context) (logcopy.Prefix, error) {
+	if offer := c.offer.Load(); !offer.has(capBytes) || offer.has(capSavedBlobs) {
+		return logcopy.Prefix{}, nil
+	}
+	return repeatable[logcopy.Prefix](ctx, c, capBytes, message{Say: opPrefix})
+}
+
+// ReadBytes implements logcopy.ByteCopier.
+func (c *client) ReadBytes(ctx context.Context, after logcopy.Prefix, through storage.TID) iter.Seq2[logcopy.Piece, error] {
+	return func(yield func(logcopy.Piece, error) bool) {
+		if !c.offer.Load().has(capBytes) || c.peers == nil {
+			return
+		}
+		s, err := c.requireStream(ctx, opReadBytes, bytesArgs{after, through}, maxWindow)
+		if err == nil {
+			defer s.close()
+			err = readPieces(s, func(p logcopy.Piece) bool { return yield(p, nil) })
+		}
+		if err != nil {
+			yield(logcopy.Piece{}, err)
+		}
+	}
+}
+
+// AppendBytes implements logcopy.ByteCopier. Like TruncateAfter, it redials afterwards.
+func (c *client) AppendBytes(ctx context.Context, pieces iter.Seq[logcopy.Piece]) (storage.TID, error) {
+	s := &appendStream{client: c, op: opAppendBytes, applied: func(int64) {}}
+	s.progress.Store(deadline.ProgressOf(ctx))
+	w := pieceWriter{to: writerFunc(func(b []byte) (int, error) { return len(b), s.putBytes(ctx, b) })}
+	for p := range pieces {
+		if err := s.begin(ctx, storage.Meta{}); err != nil {
+			return 0, err
+		}
+		if err := w.write(ctx, p); err != nil {
+			_ = s.fail(ctx) // the first error counts
+			return 0, err
+		}
+	}
+	if s.conn != nil {
+		if err := s.Flush(ctx); err != nil {
+			return 0, err
+		}
+		c.announced.Store(false) // the next offer has the marker of the copy
+		if err := c.redial(ctx); err != nil {
+			return 0, err
+		}
+	}
+	return c.LastTID(ctx)
+}
+
+type writerFunc func([]byte) (int, error)
+
+func (f writerFunc) Write(p []byte) (int, error) { return f(p) }
+
+// copyBytes executes the calls of a byte copy.
+func (h *rpcHandler) copyBytes(req rpcRequest) (with any, err error) {
+	switch req.Say {
+	case opPrefix:
+		return h.session.Prefix(req.ctx)
+	case opReadBytes:
+		return nil, h.sendBytes(req)
+	}
+	a, ctx, end := h.beginAppend(req)
+	defer end()
+	var readErr error
+	_, err = h.session.AppendBytes(ctx, func(yield func(logcopy.Piece) bool) { readErr = readPieces(a, yield) })
+	if err = cmp.Or(err, readErr); err == nil {
+		h.session.redialing.Store(true)
+	}
+	return nil, err
+}
+
+func (h *rpcHandler) sendBytes(req rpcRequest) error {
+	var args bytesArgs
+	if err := req.decode(&args); err != nil {
+		return err
+	}
+	out := h.newStreamWriter(req)
+	w := pieceWriter{to: out}
+	for p, err := range h.session.ReadBytes(out.ctx, args.After, args.Through) {
+		if err == nil {
+			err = w.write(out.ctx, p)
+		}
+		if err != nil {
+			return out.end(err)
+		}
+	}
+	out.write([]byte{tagEnd})
+	return out.end(nil)
+}
+
+// Prefix implements logcopy.ByteCopier.
+func (s *session) Prefix(ctx context.Context) (logcopy.Prefix, error) {
+	if copier := logcopy.ByteCopierOf(s.storage); copier != nil {
+		return read(ctx, s, copier.Prefix)
+	}
+	return logcopy.Prefix{}, nil
+}
+
+// ReadBytes implements logcopy.ByteCopier.
+func (s *session) ReadBytes(ctx context.Context, after logcopy.Prefix, through storage.TID) iter.Seq2[logcopy.Piece, error] {
+	copier := logcopy.ByteCopierOf(s.storage)
+	if copier == nil || s.unchecked {
+		return func(func(logcopy.Piece, error) bool) {}
+	}
+	return iterate(ctx, s, func(ctx context.Context) iter.Seq2[logcopy.Piece, error] {
+		return copier.ReadBytes(ctx, after, through)
+	})
+}
+
+// AppendBytes implements logcopy.ByteCopier. The next session waits for it (rule H3).
+func (s *session) AppendBytes(ctx context.Context, pieces iter.Seq[logcopy.Piece]) (storage.TID, error) {
+	copier := logcopy.ByteCopierOf(s.storage)
+	if copier == nil {
+		return 0, &storage.UnsupportedError{Storage: s.Name(), Capability: capBytes}
+	}
+	return write(ctx, s, func(ctx context.Context) (storage.TID, error) {
+		s.lastFinish.Store(0)
+		return copier.AppendBytes(ctx, func(yield func(logcopy.Piece) bool) {
+			for p := range pieces {
+				if p.Last != 0 {
+					s.rewrites.appended.Store(uint64(p.Last))
+				}
+				if !yield(p) {
+					return
+				}
+			}
+		})
+	})
+}

@@ -1,0 +1,381 @@
+package filestorage
+
+import (
+	"bufio"
+	"cmp"
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"iter"
+	"maps"
+	"os"
+	"slices"
+	"sync"
+
+	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
+	"github.com/zeoraid/raidstorage/filestorage/internal/commitqueue"
+	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
+	"github.com/zeoraid/raidstorage/filestorage/internal/vfs"
+	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
+	"github.com/zeoraid/raidstorage/internal/format/oidindex"
+	"github.com/zeoraid/raidstorage/internal/format/pickleref"
+	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// A byte copy appends to the log itself, so an interruption leaves a prefix, as that of any resync does. It
+// commits runs of transactions (rule V18):
+//
+//  1. Write the run. Its first transaction has the status 'c', and so has a header after its end.
+//  2. Make the run and its blobs durable.
+//  3. Write the first status. The next fsync commits the run.
+//
+// Whatever a crash can tear therefore follows a durable 'c', at which Python stops reading. So does Open while
+// the journal exists, although finished transactions follow. The journal also lists the pieces with their
+// checksums, from which Open restores the block sums that were not saved.
+const fillJournalSuffix = ".filling"
+
+// A run ends at one of these sizes. One is written while the previous one is synced.
+const (
+	runBytes     = vfs.SyncEvery / 2
+	runBlobBytes = 32 << 20
+)
+
+// journaledPiece is an entry of the journal.
+type journaledPiece struct {
+	Pos       int64
+	Size, Sum uint32
+	Complete  bool // a transaction ends with it
+}
+
+// copiedRun holds transactions that are written but not published.
+type copiedRun struct {
+	txns    []*commitqueue.Txn
+	entries []oidindex.Entry // memory for their records
+	highest storage.OID
+}
+
+// byteWriter is the state of AppendBytes.
+type byteWriter struct {
+	s       *Storage
+	ctx     context.Context
+	journal vfs.File // nil before the first piece
+	entries io.Writer
+
+	tail      commitqueue.Position // of the complete transactions
+	written   int64
+	fence     int64             // position of the latest 'c'
+	status    storage.TxnStatus // that replaces it
+	synced    int64             // written, at the start of the latest round
+	blobBytes int64             // staged since then
+	staged    map[blobstore.Name]*blobstore.Staged
+	run       copiedRun
+
+	round   sync.WaitGroup // guards the fields below
+	decided copiedRun      // has its status
+	spare   copiedRun      // is published
+	failure error
+}
+
+// AppendBytes implements logcopy.ByteCopier.
+func (c byteCopier) AppendBytes(ctx context.Context, pieces iter.Seq[logcopy.Piece]) (last storage.TID, err error) {
+	s := c.s
+	if err := s.enter(); err != nil {
+		return 0, err
+	}
+	defer s.calls.Done()
+	if err := s.queue.LockDrained(ctx); err != nil {
+		return 0, err
+	}
+	defer s.queue.Unlock()
+	w := &byteWriter{s: s, ctx: ctx, tail: s.queue.Tail().Position, staged: make(map[blobstore.Name]*blobstore.Staged)}
+	w.written, w.synced = w.tail.End, w.tail.End
+	defer func() { err = cmp.Or(err, w.end()) }()
+	for p := range pieces {
+		switch err = cmp.Or(ctx.Err(), s.writable()); {
+		case err != nil:
+		case p.Record == nil:
+			err = w.append(p)
+		case p.Record.OpenBlob != nil && s.blobs == nil:
+			err = &storage.UnsupportedError{Storage: s.path, Capability: "BlobTxn"}
+		case p.Record.OpenBlob != nil:
+			err = w.stageBlob(p.Record)
+		}
+		if err != nil {
+			return 0, err
+		}
+		deadline.Report(ctx)
+	}
+	return w.tail.TID, nil
+}
+
+// begin makes the journal and the first 'c' durable.
+func (w *byteWriter) begin(python2 bool) (err error) {
+	s := w.s
+	if err := s.checkFileIntact(); err != nil {
+		return err
+	}
+	if err := s.completePostponed(); err != nil {
+		return err
+	}
+	if w.written == magicLen {
+		if err := s.f.Overwrite([]byte(magicFor(python2)), 0); err != nil {
+			return s.ioError("copy", err)
+		}
+		s.python2.Store(python2)
+		s.f.AdoptMagic()
+	}
+	s.trySaveSums() // the journal continues them
+	if w.journal, err = s.data.FS.Create(s.path + fillJournalSuffix); err != nil {
+		return s.ioError("copy", err)
+	}
+	w.entries = io.NewOffsetWriter(w.journal, 0)
+	s.filling.Store(true)
+	if err := cmp.Or(s.data.FS.SyncDir(s.path), w.writeFence()); err != nil {
+		return s.ioError("copy", err)
+	}
+	w.commit(copiedRun{})
+	return w.failure
+}
+
+func (w *byteWriter) writeFence() error {
+	w.fence = w.tail.End
+	return w.s.f.WriteAhead(appendTxnHeader(nil, statusCheckpoint, 0, &storage.Meta{}), w.fence)
+}
+
+// stageBlob receives the blob of rec, unless it is lost (rule V9).
+func (w *byteWriter) stageBlob(rec *storage.Record) error {
+	name := blobstore.Name{OID: rec.OID, TID: rec.TID}
+	if w.staged[name] != nil { // a transaction can have several records of an object
+		return nil
+	}
+	blob, err := rec.OpenBlob(w.ctx)
+	if errtype.Is[*storage.NotFoundError](err) {
+		return nil
+	} else if err != nil {
+		return fmt.Errorf("open the blob of object %v: %w", rec.OID, err)
+	}
+	defer blob.Close() // only read
+	u := blobstore.Upload{Op: "restore", OID: rec.OID, Restored: rec.TID, Deferred: true}
+	return w.s.blobs.Stage(w.ctx, u, deadline.ProgressReader(w.ctx, blob), func(staged *blobstore.Staged) error {
+		w.staged[name] = staged
+		w.blobBytes += staged.Weight()
+		return nil
+	})
+}
+
+// append writes the bytes of p.
+func (w *byteWriter) append(p logcopy.Piece) (err error) {
+	s, starts := w.s, p.Pos == w.tail.End
+	switch {
+	case p.Pos != w.written: // rule V7
+		return fmt.Errorf("resync target ends at offset %d, expected %d: another process is writing to it", w.written, p.Pos)
+	case addSum(0, p.Data) != p.Sum || starts && len(p.Data) < minTxnLen:
+		return fmt.Errorf("copy to %s: the bytes for offset %d were damaged in transit", s.path, p.Pos)
+	case w.journal == nil:
+		err = w.begin(p.Python2)
+	case starts && p.Last == 0, w.written-w.synced >= runBytes, w.blobBytes >= runBlobBytes: // a large transaction begins a run
+		err = w.startRound()
+	}
+	if err != nil {
+		return err
+	}
+	if p.Pos == w.fence {
+		w.status = storage.TxnStatus(p.Data[statusOffset])
+	}
+	if err = s.f.AppendCopied(p.Data, p.Pos, p.Pos == w.fence); err == nil {
+		err = binary.Write(w.entries, binary.BigEndian, journaledPiece{p.Pos, uint32(len(p.Data)), p.Sum, p.Last != 0})
+	}
+	if err != nil {
+		return s.ioError("write", err)
+	}
+	if w.written += int64(len(p.Data)); s.sync {
+		s.f.StartWriteback(p.Pos, w.written)
+	}
+	if p.Last == 0 {
+		return nil
+	}
+	from := window{r: s.f.Raw(), end: w.written}
+	if starts {
+		from.buf, from.off, from.n = p.Data, p.Pos, len(p.Data)
+	}
+	return w.index(&from)
+}
+
+// index adds the transactions that a piece has completed to the run, or none of them.
+func (w *byteWriter) index(from *window) error {
+	run, tail := w.run, w.tail
+	var rec recordHeader
+	for tail.End < w.written {
+		h, bad, err := from.header(tail.End)
+		if bad != nil || err != nil {
+			return w.s.readError(bad, err)
+		}
+		if h.tid <= tail.TID {
+			return &storage.TIDOrderError{TID: h.tid, Last: tail.TID}
+		}
+		first := len(run.entries)
+		for pos := h.records(); pos < h.end(); pos = rec.next() {
+			if bad, err := from.readRecord(&rec, pos, &h); bad != nil || err != nil {
+				return w.s.readError(bad, err)
+			}
+			if err := w.removeOrphan(from, &rec); err != nil {
+				return err
+			}
+			if run.entries = append(run.entries, oidindex.Entry{OID: rec.oid, Pos: pos}); rec.oid <= storage.MaxGivenOID {
+				run.highest = max(run.highest, rec.oid)
+			}
+			if len(run.entries)%batchRecords == 0 && from.off > h.pos { // a large transaction is read from the file
+				deadline.Report(w.ctx)
+			}
+		}
+		if h.pos == w.fence {
+			h.status = w.status
+		}
+		place := logfile.Txn{Pos: h.pos, End: h.next(), Status: h.status}
+		run.txns = append(run.txns, &commitqueue.Txn{Txn: place, TID: h.tid, Records: run.entries[first:]})
+		tail = commitqueue.Position{End: h.next(), TID: h.tid}
+	}
+	for name, blob := range w.staged {
+		if _, err := w.s.blobs.Install(w.ctx, blob, name, true); err != nil {
+			return err
+		}
+		w.s.blobs.Finish([]*blobstore.Staged{blob})
+		delete(w.staged, name)
+	}
+	w.run, w.tail = run, tail
+	return nil
+}
+
+// removeOrphan keeps a file that an uncommitted transaction has left from becoming the blob of rec.
+func (w *byteWriter) removeOrphan(from *window, rec *recordHeader) error {
+	blobs, name := w.s.blobs, blobstore.Name{OID: rec.oid, TID: rec.tid}
+	if blobs == nil || blobs.HasNoOrphan(rec.oid) || w.staged[name] != nil {
+		return nil
+	}
+	return blobs.RemoveOrphan(name, func() (bool, error) {
+		data, err := from.at(rec.data(), int(min(rec.size, maxBlobRecord)))
+		return rec.back != 0 || pickleref.IsBlob(data) || pickleref.MayBeEncodedBlob(data), err
+	})
+}
+
+// startRound ends the run, and commits it in the background.
+func (w *byteWriter) startRound() error {
+	if w.round.Wait(); w.failure != nil {
+		return w.failure
+	}
+	run := w.run
+	if len(run.txns) > 0 {
+		if err := w.writeFence(); err != nil {
+			return w.s.ioError("write", err)
+		}
+	}
+	w.run, w.spare = copiedRun{txns: w.spare.txns[:0], entries: w.spare.entries[:0]}, copiedRun{}
+	w.synced, w.blobBytes = w.written, 0
+	w.round.Go(func() { w.commit(run) })
+	return nil
+}
+
+// commit makes one fsync, after which it decides run, and publishes the previous one.
+func (w *byteWriter) commit(run copiedRun) {
+	s := w.s
+	if w.failure != nil {
+		return
+	}
+	err := s.blobs.SyncDeferred() // rule G9
+	if err == nil && s.sync {
+		err = s.f.SyncAsync()
+	}
+	if err == nil && len(run.txns) > 0 {
+		err = s.f.Finish([]logfile.Txn{run.txns[0].Txn}, false)
+	}
+	if err != nil {
+		w.fail(err)
+		return
+	}
+	if txns := w.decided.txns; len(txns) > 0 {
+		s.mu.Lock()
+		s.highestOID = max(s.highestOID, w.decided.highest)
+		s.mu.Unlock()
+		s.f.Commit(txns[len(txns)-1].End, txns[len(txns)-1].TID)
+		s.publish(txns)
+	}
+	w.spare, w.decided = w.decided, run
+	deadline.Report(w.ctx)
+}
+
+// fail makes the storage read-only, because the page cache and the disk may differ (rule G4).
+func (w *byteWriter) fail(err error) {
+	w.failure = w.s.ioError("copy", err)
+	w.s.queue.Fail("committing copied transactions failed", w.failure)
+}
+
+// end commits the complete transactions, and removes the rest.
+func (w *byteWriter) end() error {
+	s := w.s
+	s.blobs.Drop(slices.Collect(maps.Values(w.staged)))
+	if w.journal == nil {
+		return nil
+	}
+	w.round.Wait()
+	_ = w.journal.Close() // Open checks its entries
+	if err := s.f.Truncate(w.tail.End); err != nil {
+		w.fail(err)
+	}
+	w.commit(w.run)
+	s.filling.Store(false) // the index is due with the last run
+	w.commit(copiedRun{})
+	if s.resetQueue(s.end); w.failure != nil {
+		return errors.Join(w.failure, s.f.Truncate(s.end))
+	}
+	return s.removeFillJournal()
+}
+
+// isFilling reports whether a byte copy to the file is running, or was interrupted by a crash.
+func (s *Storage) isFilling() bool { return exists(s.path + fillJournalSuffix) }
+
+// removeFillJournal ends a byte copy whose unfinished part is durably truncated.
+func (s *Storage) removeFillJournal() error {
+	if s.readOnly || s.queue.MustRollBack() || !s.isFilling() {
+		return nil
+	}
+	s.trySaveSums()
+	if err := cmp.Or(s.data.FS.Remove(s.path+fillJournalSuffix), s.data.FS.SyncDir(s.path)); err != nil {
+		return s.ioError("copy", err)
+	}
+	return nil
+}
+
+// adoptFilled extends the sums, which end at summed, to the pieces that match the journal. It returns the end
+// of the last transaction among them.
+func (s *Storage) adoptFilled(ctx context.Context, summed int64) int64 {
+	if s.readOnly {
+		return summed
+	}
+	f, err := os.Open(s.path + fillJournalSuffix)
+	if err != nil {
+		return summed
+	}
+	defer f.Close() // only read
+	var p journaledPiece
+	buf, complete := make([]byte, logcopy.MaxPiece), summed
+	for r := bufio.NewReader(f); binary.Read(r, binary.BigEndian, &p) == nil; storage.StillOpening(ctx) {
+		end := p.Pos + int64(p.Size)
+		if end <= summed {
+			continue
+		}
+		follows := p.Pos <= summed && end <= s.end && p.Size <= logcopy.MaxPiece
+		matches := follows && osfile.ReadFull(s.f.Raw(), buf[:p.Size], p.Pos) == nil && addSum(0, buf[:p.Size]) == p.Sum
+		if !matches || s.f.Adopt(ctx, summed, end) != nil {
+			break
+		}
+		if summed = end; p.Complete {
+			complete = end
+		}
+	}
+	return complete
+}

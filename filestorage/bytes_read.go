@@ -1,0 +1,258 @@
+package filestorage
+
+import (
+	"context"
+	"errors"
+	"iter"
+	"slices"
+	"sync"
+
+	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
+	"github.com/zeoraid/raidstorage/internal/format/pickleref"
+	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// This file is the source of a byte copy (rule V17), and bytes_append.go its target.
+
+const (
+	// pieceSize is small enough for the passes over a piece to stay in the processor's cache.
+	pieceSize = 256 << 10
+	// pieceBlobs is the number of blobs that ends a piece, because the target cannot commit them before that.
+	pieceBlobs = 16
+)
+
+// byteCopier keeps logcopy.ByteCopier out of the API of a Storage.
+type byteCopier struct{ s *Storage }
+
+// Prefix implements logcopy.ByteCopier.
+func (c byteCopier) Prefix(ctx context.Context) (logcopy.Prefix, error) {
+	r, err := c.s.newLogReader(ctx)
+	if err != nil {
+		return logcopy.Prefix{}, err
+	}
+	defer r.close()
+	return r.prefix(r.end, r.last)
+}
+
+// prefix describes the log up to end, or returns the zero value if that cannot be part of a byte copy.
+func (r *logReader) prefix(end int64, last storage.TID) (p logcopy.Prefix, err error) {
+	covered := end == magicLen || magicLen < end && end <= r.end && r.src.FirstUncovered(0, end) == end
+	if !covered || r.s.peers == nil || r.src.order.Load() != nil {
+		return p, nil
+	}
+	p.End, p.Last = end, last
+	err = r.step(func() (_ *defect, err error) {
+		p.Digest, err = r.src.Digest(r.ctx, end)
+		return nil, err
+	})
+	return p, err
+}
+
+// ReadBytes implements logcopy.ByteCopier. It reads a piece while the caller writes the previous one.
+func (c byteCopier) ReadBytes(ctx context.Context, after logcopy.Prefix, through storage.TID) iter.Seq2[logcopy.Piece, error] {
+	return func(yield func(logcopy.Piece, error) bool) {
+		var reading sync.WaitGroup
+		defer reading.Wait()
+		ctx, cancel := context.WithCancel(ctx)
+		defer cancel()
+		r, err := c.s.newLogReader(ctx)
+		if err != nil {
+			yield(logcopy.Piece{}, err)
+			return
+		}
+		b := byteReader{logReader: r, pieces: make(chan logcopy.Piece), through: through, sent: after.End, pos: after.End, tid: after.Last}
+		reading.Go(func() {
+			defer close(b.pieces)
+			defer r.close()
+			err = b.run(after)
+		})
+		for p := range b.pieces {
+			if !yield(p, nil) {
+				return
+			}
+		}
+		if err != nil && !errors.Is(err, errEndOfBytes) {
+			yield(logcopy.Piece{}, err)
+		}
+	}
+}
+
+// errEndOfBytes ends ReadBytes without a failure.
+var errEndOfBytes = errors.New("end of the byte copy")
+
+// byteReader is the state of ReadBytes. The bytes from sent to pos are accepted transactions, and are in the window
+// unless they are a single large one.
+type byteReader struct {
+	*logReader
+	pieces  chan logcopy.Piece // unbuffered, so the caller has finished one when it takes the next
+	through storage.TID
+	lent    bool   // whether the caller may be reading the window
+	spare   []byte // the other buffer of the window
+
+	sent, pos    int64
+	tid          storage.TID // ends at pos
+	transactions uint32      // since sent
+	blobCount    int         // since sent
+}
+
+func (b *byteReader) run(after logcopy.Prefix) error {
+	if own, err := b.prefix(after.End, after.Last); err != nil || own != after || own.End == 0 {
+		return err
+	}
+	covered := b.src.FirstUncovered(b.pos, b.end)
+	for b.pos+minTxnLen <= covered {
+		if err := b.buffer(txnHeaderLen); err != nil {
+			return err
+		}
+		h, err := b.header(b.pos)
+		if err != nil {
+			return err
+		}
+		finished := h.status == storage.StatusNormal || h.status == storage.StatusPacked
+		if !finished || h.tid <= b.tid || h.tid > b.through || h.next() > covered {
+			break
+		}
+		if intact, err := b.accept(h); err != nil {
+			return err
+		} else if !intact {
+			break
+		}
+	}
+	return b.flush()
+}
+
+// buffer brings n bytes at b.pos into the window.
+func (b *byteReader) buffer(n int64) error {
+	if b.holds(b.pos, b.pos+n) {
+		return nil
+	}
+	if err := b.flush(); err != nil {
+		return err
+	}
+	return b.load(n)
+}
+
+func (b *byteReader) holds(from, to int64) bool { return b.w.off <= from && to <= b.w.off+int64(b.w.n) }
+
+// reclaim must precede a move of the window.
+func (b *byteReader) reclaim() {
+	if b.lent {
+		b.w.buf, b.spare, b.w.n, b.lent = b.spare, b.w.buf, 0, false
+	}
+}
+
+// load moves the window to at least n bytes at b.sent. It reads whole blocks, which are checked without a copy.
+func (b *byteReader) load(n int64) error {
+	const mask = logfile.BlockSize - 1
+	b.reclaim()
+	w, from := &b.w, b.sent&^mask
+	size := int(min(max(from+pieceSize, (b.sent+n+mask)&^mask), b.end) - from)
+	w.buf, w.off, w.n = slices.Grow(w.buf[:0], size)[:size], from, size
+	return b.step(func() (*defect, error) { return nil, osfile.ReadFull(w.r, w.buf, from) })
+}
+
+// accept adds the transaction h, and yields its blobs. It leaves a damaged one to a resync by records (rule V16).
+func (b *byteReader) accept(h txnHeader) (intact bool, err error) {
+	large := h.next()-h.pos > logcopy.MaxPiece-2*logfile.BlockSize
+	if large {
+		err = b.flush()
+		b.reclaim()
+	} else {
+		err = b.buffer(h.next() - h.pos)
+	}
+	if err != nil {
+		return false, err
+	}
+	var blobs []storage.Record
+	err = b.step(func() (bad *defect, _ error) {
+		damaged, err := b.w.damaged(h)
+		if intact = !damaged; intact && err == nil {
+			blobs, bad, err = b.findBlobs(&h)
+		}
+		return bad, err
+	})
+	if err != nil || !intact {
+		return false, err
+	}
+	for i := range blobs {
+		if blobs[i].OpenBlob != nil {
+			b.blobCount++
+		}
+		if err := b.emit(logcopy.Piece{Record: &blobs[i]}); err != nil {
+			return false, err
+		}
+	}
+	b.addSeekPoint(h)
+	b.pos, b.tid, b.transactions = h.next(), h.tid, b.transactions+1
+	if large || b.blobCount >= pieceBlobs {
+		err = b.flush()
+	}
+	return true, err
+}
+
+// findBlobs checks the structure of the transaction h, and returns its values of logcopy.Piece.Record.
+func (b *byteReader) findBlobs(h *txnHeader) (found []storage.Record, bad *defect, err error) {
+	var rec recordHeader
+	filter := b.filterAt(h.pos)
+	for pos := h.records(); pos < h.end(); pos = rec.next() {
+		if bad, err = b.w.readRecord(&rec, pos, h); bad != nil || err != nil {
+			return nil, bad, err
+		}
+		out := storage.Record{OID: rec.oid, TID: rec.tid}
+		if rec.size > 0 {
+			out.Data, err = b.w.at(rec.data(), int(min(rec.size, windowSize))) // the start shows the class
+		} else {
+			err = b.fill(&out, rec)
+		}
+		if err == nil {
+			err = b.s.attachBlob(b.ctx, &out, filter)
+		}
+		switch {
+		case err != nil:
+			return nil, nil, err
+		case pickleref.MayBeEncodedBlob(out.Data):
+			found = append(found, storage.Record{OID: rec.oid, TID: rec.tid, OpenBlob: out.OpenBlob, Data: slices.Clone(out.Data)})
+		case out.OpenBlob != nil:
+			found = append(found, storage.Record{OID: rec.oid, TID: rec.tid, OpenBlob: out.OpenBlob})
+		}
+	}
+	bad, err = b.w.trailer(*h)
+	return found, bad, err
+}
+
+// flush yields the accepted transactions.
+func (b *byteReader) flush() error {
+	for b.sent < b.pos {
+		if !b.holds(b.sent, b.pos) {
+			if err := b.load(0); err != nil {
+				return err
+			}
+		}
+		end := min(b.pos, b.w.off+int64(b.w.n))
+		p := logcopy.Piece{Data: b.w.buf[b.sent-b.w.off : end-b.w.off]}
+		p.Extent = logcopy.Extent{Pos: b.sent, Left: b.end - end, Sum: addSum(0, p.Data), Python2: b.s.python2.Load()}
+		if b.sent = end; end == b.pos {
+			p.Last, p.Transactions, b.transactions, b.blobCount = b.tid, b.transactions, 0, 0
+		}
+		if err := b.emit(p); err != nil {
+			return err
+		}
+		b.lent = true
+	}
+	return nil
+}
+
+// emit yields p, unless a read has returned bytes that fail their sum. The target would give them a valid one.
+func (b *byteReader) emit(p logcopy.Piece) error {
+	if b.src.Doubtful() {
+		return errEndOfBytes
+	}
+	select {
+	case b.pieces <- p:
+		return nil
+	case <-b.ctx.Done():
+		return b.ctx.Err()
+	}
+}

@@ -1,0 +1,34 @@
+package guard
+
+import (
+	"context"
+	"iter"
+
+	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// CopiesBytes reports whether the backend is a [logcopy.ByteCopier], which the methods below require.
+func (r *Replica) CopiesBytes() bool { return logcopy.ByteCopierOf(r.raw) != nil }
+
+// Prefix is that method of [logcopy.ByteCopier].
+func (s *Storage) Prefix(ctx context.Context) (logcopy.Prefix, error) {
+	return read(ctx, s, opInspect, logcopy.ByteCopierOf(s.r.raw).Prefix)
+}
+
+// ReadBytes is that method of [logcopy.ByteCopier].
+func (s *Storage) ReadBytes(ctx context.Context, after logcopy.Prefix, through storage.TID) iter.Seq2[logcopy.Piece, error] {
+	return func(yield func(logcopy.Piece, error) bool) {
+		st := s.newStream(ctx, OpIterate, s.patientPolicy())
+		defer st.watchdog.Stop()
+		open := func() iter.Seq2[logcopy.Piece, error] {
+			return logcopy.ByteCopierOf(s.r.raw).ReadBytes(st.ctx, after, through)
+		}
+		steps(st, open, func(p logcopy.Piece, err error) bool {
+			if p.Record != nil {
+				s.guardBlob(p.Record)
+			}
+			return yield(p, err)
+		})
+	}
+}
