@@ -17,7 +17,7 @@ from typing import Any, Callable, Dict, Iterator, Optional, Tuple
 
 from ZODB.utils import maxtid, p64, u64
 
-from zeoraid.client.interrupt import is_interrupt
+from zeoraid.client.interrupt import is_interrupt, safe_lock
 
 logger = logging.getLogger("zeoraid.client")
 
@@ -52,7 +52,7 @@ class TieredCache:
     def __init__(self, file: Any, on_close: Callable[[], None]) -> None:
         self._on_close = on_close  # ZEO's I/O thread reports in no other way that it is closing
         self._file = file
-        self._lock = file._lock  # ZEO takes it by this name
+        self._lock = file._lock = safe_lock(file._lock)  # ZEO takes it by this name
         self.getLastTid = file.getLastTid
         self.limit: int = min(getattr(file, "maxsize", MAX_MEMORY), MAX_MEMORY)
         self.persistent = bool(getattr(file, "path", None))

@@ -14,7 +14,7 @@ import time
 from typing import Any, NoReturn, cast
 
 from zeoraid.client.cache import Revisions, TieredCache
-from zeoraid.client.interrupt import is_interrupt
+from zeoraid.client.interrupt import is_interrupt, safe_lock
 
 logger = logging.getLogger("zeoraid.client")
 
@@ -132,7 +132,7 @@ class ChannelPool:
         self._family = main.sm_protocol.transport.get_extra_info("socket").family
         self._report_at = 0  # the value of cache.released at which to send the cache's contents
 
-        self._lock = threading.RLock()  # guards the attributes below, and the closing of sockets
+        self._lock = safe_lock(threading.RLock())  # guards the attributes below, and the closing of sockets
         self._channels: set[_Channel] = set()  # idle, reserved, in use, or being opened
         self._idle: list[_Channel] = []
         self._reserved: list[_Channel] = []  # at most one, which only probes use

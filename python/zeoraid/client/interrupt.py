@@ -5,13 +5,22 @@ thread therefore follows three rules:
 
 - It handles no exception for which is_interrupt is true.
 - It calls nothing that does so, such as logging.
-- It guards shared state with plain locks in with statements. Condition and Event are written in
-  Python, and an interrupt can leave them locked.
+- It guards shared state with locks from safe_lock in with statements. Condition and Event are
+  written in Python, and an interrupt can leave them locked.
 """
 
 from __future__ import annotations
 
+import _thread
+import sys
 import threading
+from typing import Any
+
+import ZODB.mvccadapter
+
+# In these versions, an interrupt right after an __enter__ that is written in C skips __exit__
+# (python/cpython#148874).
+_WITH_LEAKS_LOCKS = (3, 14) <= sys.version_info < (3, 15, 1)
 
 # The modules that define the errors of sockets, of the cache file and of unpickling.
 _ERROR_MODULES = frozenset({"builtins", "socket", "ssl", "_pickle", "greenlet", "zeoraid.client.channel"})
@@ -47,6 +56,30 @@ def is_interrupt(error: Exception) -> bool:
     return False
 
 
+class _SafeLock(_thread.RLock):  # type: ignore[misc]
+    """No interrupt follows the return from a Python function. __exit__ stays in C, where none precedes it."""
+
+    def __enter__(self: Any) -> bool:
+        depth = self._recursion_count()
+        try:
+            self.acquire()
+        except BaseException:
+            if self._recursion_count() > depth:
+                self.release()
+            raise
+        return True
+
+
+def safe_lock(lock: Any) -> Any:
+    """Returns an unused lock, or a replacement if an interrupt in a with statement could leave it held."""
+    native = type(lock).__module__ == "_thread"  # gevent's locks must stay, because they switch greenlets
+    return _SafeLock() if _WITH_LEAKS_LOCKS and native else lock
+
+
+if _WITH_LEAKS_LOCKS:  # each transaction takes these locks, and the I/O thread needs them for invalidations
+    ZODB.mvccadapter.Lock = lambda: safe_lock(threading.Lock())
+
+
 class CommitLock:
     """A lock that belongs to a transaction, so that an interrupted commit can always be aborted.
 
@@ -58,7 +91,7 @@ class CommitLock:
     def __init__(self) -> None:
         self.caller = threading.local()  # its attribute "transaction" is the argument that ZEO's acquire lacks
         self._holder: dict[None, object] = {}  # setdefault takes the lock and records the holder in one step
-        self._releasing = threading.Lock()
+        self._releasing = safe_lock(threading.Lock())
         self._wake_up = threading.Lock()
 
     def acquire(self) -> None:
