@@ -261,6 +261,7 @@ type subscribers struct {
 type subscriber struct {
 	mu     sync.Mutex // held while notify runs, so that no call is running after cancel returns
 	notify func(Invalidation)
+	packed func(objects, bytes int64) // set instead of notify
 	// committer is nil unless the subscription is to the commits of the mirror's other users.
 	committer any
 }
@@ -282,6 +283,22 @@ func (h healthMonitor) SubscribeDirect(committer any, notify func(Invalidation))
 	return h.m.subscribers.add(&subscriber{notify: notify, committer: committer})
 }
 
+func (h healthMonitor) SubscribePacks(notify func(objects, bytes int64)) (cancel func()) {
+	return h.m.onPack.add(&subscriber{packed: notify})
+}
+
+// notifyPacked reports the new size to the servers of the mirror.
+func (m *Mirror) notifyPacked(ctx context.Context) {
+	for _, s := range m.onPack.list() {
+		objects, bytes, err := m.Size(ctx)
+		s.mu.Lock()
+		if err == nil && s.packed != nil {
+			s.packed(objects, bytes)
+		}
+		s.mu.Unlock()
+	}
+}
+
 func (subs *subscribers) add(s *subscriber) (cancel func()) {
 	subs.mu.Lock()
 	defer subs.mu.Unlock()
@@ -291,7 +308,7 @@ func (subs *subscribers) add(s *subscriber) (cancel func()) {
 		subs.all = slices.DeleteFunc(slices.Clone(subs.all), func(o *subscriber) bool { return o == s })
 		subs.mu.Unlock()
 		s.mu.Lock()
-		s.notify = nil
+		s.notify, s.packed = nil, nil
 		s.mu.Unlock()
 	}
 }

@@ -228,6 +228,7 @@ func (p *packRun) run(ctx context.Context) error {
 	}
 	p.nonNative.Wait()
 	m.packing.Store(false)
+	m.notifyPacked(ctx)
 	return p.end(ctx, p.compareYielding(ctx))
 }
 

@@ -105,6 +105,7 @@ type Mirror struct {
 	ended  chan struct{} // closed when Close has completed
 
 	subscribers subscribers
+	onPack      subscribers
 	scrubbing   scrubProgress
 
 	// mu guards the state of all backends (backend_state.go), the transactions in the pipeline and

@@ -122,6 +122,9 @@ func (s *Server) pack(st *servedStorage, through storage.TID, who caller) (err e
 
 // sendSize reports a size to all clients.
 func (st *servedStorage) sendSize(objects, bytes int64) {
+	st.sizes.mu.Lock()
+	st.sizes.known = [2]int64{objects, bytes} // or the next commit could report the old size
+	st.sizes.mu.Unlock()
 	info := sizeInfo(objects, bytes)
 	for _, c := range st.publisher.allConns() {
 		c.out.push(func(w *zeowire.Writer) error { return w.Message(info) })

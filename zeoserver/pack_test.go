@@ -106,3 +106,19 @@ func TestMirrorOfAServerPacksToMaxTID(t *testing.T) {
 		t.Errorf("%d revisions are left, want 1: %v", left(), err)
 	}
 }
+
+func TestClientsGetTheSizeAfterTheMirrorsOwnPack(t *testing.T) {
+	t.Parallel()
+	m := storagetest.NewMirror(t, "a", "b")
+	storagetest.Commit(t, m, map[storage.OID]string{0: storagetest.Pickled("root"), 1: storagetest.Pickled("garbage")})
+	last := storagetest.Commit(t, m, map[storage.OID]string{0: storagetest.Pickled("later")})
+	c := serve(t, serving(m)).connect(t)
+	if err := m.Pack(t.Context(), storage.PackOptions{Through: last, GC: true}); err != nil {
+		t.Fatal(err)
+	}
+	_, bytes, err := m.Size(t.Context())
+	want := zeowire.Tuple(zeowire.Dict(zeowire.Entry("length", number(1)), zeowire.Entry("size", number(bytes))))
+	if got := c.nextAsync(zeowire.Info).Args; err != nil || !got.Equal(want) {
+		t.Errorf("the client got %v, want %v (%v)", got, want, err)
+	}
+}

@@ -78,7 +78,7 @@ func serveStorage(ctx context.Context, name string, s storage.Storage, cfg *Conf
 		st.unsubscribe = append(st.unsubscribe, n.Subscribe(st.publisher.foreign))
 	}
 	if mirrored {
-		st.unsubscribe = append(st.unsubscribe, m.SubscribeDirect(st, st.publisher.foreign))
+		st.unsubscribe = append(st.unsubscribe, m.SubscribeDirect(st, st.publisher.foreign), m.SubscribePacks(st.sendSize))
 	}
 	last, err := s.LastTID(ctx)
 	if err != nil {
@@ -141,6 +141,7 @@ func (st *servedStorage) reportsPython() bool {
 	return storage.Supports(st.storage, reflect.TypeFor[storage.Python2Holder]())
 }
 
+// python2Refusal returns a message that clients recognize with [zeowire.RefusesPython3].
 func python2Refusal(name string) string {
 	return fmt.Sprintf("storage %s is a Python 2 database, which this Python 3 client would misread and damage; "+
 		"convert it with zodbupdate --convert-py3, or set allow-python2-data", name)

@@ -14,6 +14,8 @@ type DirectNotifier interface {
 	// Subscribe omits: those whose Finish succeeds on the mirror itself. It skips a transaction that
 	// was finished with a context from [WithCommitter] for the same committer, which must not be nil.
 	SubscribeDirect(committer any, notify func(storage.Invalidation)) (cancel func())
+	// SubscribePacks reports the size of the mirror after each pack. notify must not block.
+	SubscribePacks(notify func(objects, bytes int64)) (cancel func())
 }
 
 type committerKey struct{}

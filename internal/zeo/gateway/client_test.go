@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
@@ -24,6 +25,7 @@ type client struct {
 	nc      net.Conn
 	replies chan zeowire.Message
 	ids     int64
+	size    atomic.Int64 // from the last info message
 
 	mu   sync.Mutex
 	tids []storage.TID // from the registration, invalidations and finishes
@@ -84,6 +86,11 @@ func (c *client) read() {
 		m, err := decoder.Message(body)
 		if err != nil {
 			panic(err)
+		}
+		if args, _ := m.Args.Items(); m.Name == zeowire.Info {
+			size, _ := args[0].Get("size")
+			bytes, _ := size.Int()
+			c.size.Store(bytes)
 		}
 		tid := m.Args
 		if args, _ := m.Args.Items(); m.Name == zeowire.InvalidateTransaction {

@@ -214,6 +214,7 @@ func (s *servedStorage) lead(ctx context.Context, leader *Leader) error {
 }
 
 // subscribeTo reports the transactions of own that the gateway's server does not commit itself (rule R3).
+// It also passes the size after each pack to that server.
 func (s *servedStorage) subscribeTo(own storage.Storage, notify func(storage.Invalidation)) (cancel func()) {
 	cancelForeign := storage.Forwarder{Inner: own}.Subscribe(notify)
 	m, ok := health.Of(own).(health.DirectNotifier)
@@ -221,9 +222,17 @@ func (s *servedStorage) subscribeTo(own storage.Storage, notify func(storage.Inv
 		return cancelForeign
 	}
 	cancelDirect := m.SubscribeDirect(s, notify)
+	cancelPacks := m.SubscribePacks(func(objects, bytes int64) {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		if s.front != nil {
+			s.front.Packed(gatewayproto.Size{Objects: objects, Bytes: bytes, Known: true})
+		}
+	})
 	return func() {
 		cancelForeign()
 		cancelDirect()
+		cancelPacks()
 	}
 }
 

@@ -413,7 +413,7 @@ func (c *connection) Called(method string, args []zeowire.Value) error {
 			return err
 		}
 		if l.following && state.Horizon > l.state.Horizon {
-			c.Packed() // only a pack by a client is reported with a size
+			c.Packed() // a leader of 0.6.0 reports a size only after a pack by a client
 		}
 		l.state = state
 		l.applyStateLocked()

@@ -7,6 +7,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/zeo/gateway"
 	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -40,4 +41,18 @@ func TestAPackTimeInTheFutureIsRefusedThroughAnyGateway(t *testing.T) {
 	_, err := clients[2].call(zeowire.Pack, zeowire.Float(float64(time.Now().Add(time.Minute).Unix())), zeowire.Bool(false))
 	s.check(err)
 	s.await("the pack to the present", func() bool { return !hasFirst() })
+}
+
+func TestClientsOfAnyGatewayGetTheSizeAfterTheLeadersOwnPack(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, nil)
+	clients := []*client{s.client(s.hosts[0]), s.client(s.hosts[1]), s.client(s.startProxy("proxy"))}
+	s.commit(clients[0], 0, storagetest.Pickled("the first revision"))
+	last := s.commit(clients[0], 0, storagetest.Pickled("last"))
+	s.check(s.mirror().Pack(t.Context(), storage.PackOptions{Through: last, GC: true}))
+	_, want, err := s.mirror().Size(t.Context())
+	s.check(err)
+	for _, c := range clients {
+		s.await("the new size", func() bool { return c.size.Load() == want })
+	}
 }
