@@ -243,7 +243,7 @@ func opener(v Storage, in *Mirror, logger *slog.Logger, temp []string) (func(con
 	case *ZEOClient:
 		disks := new(tempdir.Disks)
 		return func(ctx context.Context) (storage.Storage, error) {
-			return k.open(ctx, in.clientOptions(firstResponsive(disks, temp), logger))
+			return k.open(ctx, in.clientOptions(firstResponsive(disks, temp), logger), opening.Client{Replica: v.Role == raidstorage.RoleAsync})
 		}, nil
 	case *Mirror:
 		return k.opener(v.Name, logger, nil, nil, opening.Start{})
@@ -421,7 +421,7 @@ func (m *Mirror) clientOptions(temp string, logger *slog.Logger) zeoclient.Optio
 }
 
 // open connects to the server. It adds the settings of the section to opts.
-func (z *ZEOClient) open(ctx context.Context, opts zeoclient.Options) (storage.Storage, error) {
+func (z *ZEOClient) open(ctx context.Context, opts zeoclient.Options, as opening.Client) (storage.Storage, error) {
 	opts.Storage, opts.ReadOnly, opts.ReadOnlyFallback = z.Storage, z.ReadOnly, z.ReadOnlyFallback
 	opts.CacheBytes, opts.Label, opts.SharedBlobDir = z.CacheBytes, z.Label, z.SharedBlobDir
 	opts.Addresses = z.addresses()
@@ -431,7 +431,7 @@ func (z *ZEOClient) open(ctx context.Context, opts zeoclient.Options) (storage.S
 			return nil, fmt.Errorf("ssl: %w", err)
 		}
 	}
-	s, err := zeoclient.Open(ctx, opts)
+	s, err := opening.Private[*zeoclient.Storage]().Open(ctx, opts, as)
 	if _, refused := errors.AsType[*storage.InvalidError](err); refused {
 		return nil, fmt.Errorf("%w; the key storage is %q, but must name a storage section on that server", err, z.Storage)
 	}
@@ -455,12 +455,12 @@ const redialInterval = 500 * time.Millisecond
 // Backends do not wait, because a mirror can start without them.
 func (z *ZEOClient) openWaiting(ctx context.Context, logger *slog.Logger) (storage.Storage, error) {
 	if !z.Wait {
-		return z.open(ctx, zeoclient.Options{Logger: logger})
+		return z.open(ctx, zeoclient.Options{Logger: logger}, opening.Client{})
 	}
 	wait := time.NewTimer(z.WaitTimeout)
 	defer wait.Stop()
 	for {
-		s, err := z.open(ctx, zeoclient.Options{Logger: logger})
+		s, err := z.open(ctx, zeoclient.Options{Logger: logger}, opening.Client{})
 		if err == nil || isPermanent(err) {
 			return s, err
 		}

@@ -98,15 +98,22 @@ func (o *Options) register(ctx context.Context, server, prefix string) (*probeCo
 	if err != nil {
 		return nil, err
 	}
-	l, err := o.connect(ctx, server, deadline)
-	if err != nil {
-		return nil, err
-	}
-	if err := l.register(prefix + storage); err != nil {
+	for python2 := false; ; python2 = true {
+		l, err := o.connect(ctx, server, deadline)
+		if err != nil {
+			return nil, err
+		}
+		if python2 {
+			l.encoding = zeowire.Pickle2
+		}
+		if err = l.register(prefix + storage); err == nil {
+			return l, nil
+		}
 		l.close()
-		return nil, err
+		if python2 || !zeowire.NeedsPython2(err) {
+			return nil, err
+		}
 	}
-	return l, nil
 }
 
 // storageName returns the name of one storage. The server then closes the connection.
@@ -183,6 +190,9 @@ func (l *probeConn) awaitReply() (zeowire.Value, error) {
 		}
 		if err != nil {
 			return zeowire.None(), err
+		}
+		if registering := l.lastID == 1; registering && l.encoding != zeowire.Pickle2 && zeowire.FromPython2(l.encoding, body) {
+			return zeowire.None(), zeowire.ErrPython2
 		}
 		m, err := decoder.Message(body)
 		if err != nil {

@@ -30,11 +30,12 @@ type serverInfo struct {
 	search                                bool // see [zeowire.SearchStart]
 	progress                              bool // see [zeowire.Progress]
 	python                                bool // it is the Python server; see recentTIDs and txn.begin
+	holdsPython2                          bool // see [zeowire.HoldsPython2]
+	asPython2                             bool // the client is connected as Python 2
 }
 
-// connect returns a registered connection to one server. The reader calls adopt with the last tid
-// from the reply to register; an error from adopt fails the connection.
-func (o *Options) connect(ctx context.Context, address string, readOnly bool, events eventSink, adopt func(*conn, storage.TID) error) (*conn, error) {
+// connectAs is one attempt of connect.
+func (o *Options) connectAs(ctx context.Context, python2 bool, address string, readOnly bool, events eventSink, adopt func(*conn, storage.TID) error) (*conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, o.DialTimeout)
 	defer cancel()
 	nc, err := o.dial(ctx, address)
@@ -42,7 +43,7 @@ func (o *Options) connect(ctx context.Context, address string, readOnly bool, ev
 		return nil, err
 	}
 	in := bufio.NewReaderSize(nc, 64<<10)
-	frames, encoding, err := o.handshake(ctx, nc, in)
+	frames, encoding, err := o.handshake(ctx, nc, in, python2)
 	if err != nil {
 		_ = nc.Close()
 		return nil, err
@@ -101,7 +102,7 @@ func (o *Options) dial(ctx context.Context, address string) (net.Conn, error) {
 }
 
 // handshake accepts the encoding that the server prefers.
-func (o *Options) handshake(ctx context.Context, nc net.Conn, in *bufio.Reader) (*zeowire.FrameReader, zeowire.Encoding, error) {
+func (o *Options) handshake(ctx context.Context, nc net.Conn, in *bufio.Reader, python2 bool) (*zeowire.FrameReader, zeowire.Encoding, error) {
 	if deadline, ok := ctx.Deadline(); ok {
 		if err := nc.SetDeadline(deadline); err != nil {
 			return nil, 0, err
@@ -116,10 +117,13 @@ func (o *Options) handshake(ctx context.Context, nc net.Conn, in *bufio.Reader) 
 	}
 	encoding, err := zeowire.ParseAnnouncement(body)
 	if err != nil {
-		return nil, 0, &ProtocolError{Server: nc.RemoteAddr().String(), Reason: "not a ZEO server", Err: err}
+		return nil, 0, &ProtocolError{Server: nc.RemoteAddr().String(), Reason: "not a ZEO server, or one before ZEO 5", Err: err}
 	}
 	if o.tap != nil { // MessagePack would lose the types of what the gateway passes on
 		encoding = zeowire.Pickle
+	}
+	if python2 {
+		encoding = zeowire.Pickle2
 	}
 	answer := &zeowire.Writer{}
 	if err := answer.Raw(encoding.Handshake()); err != nil {
@@ -210,6 +214,7 @@ func (c *conn) getInfo(ctx context.Context) (serverInfo, error) {
 		info.undo, info.records = yes("supportsUndo"), yes("supports_record_iternext")
 		info.readAhead, info.blobFlags, info.search = offersReadAhead(v), yes(zeowire.BlobFlags), yes(zeowire.SearchStart)
 		info.progress, info.intactRecords, info.headersOnly = yes(zeowire.Progress), yes(zeowire.IntactRecords), yes(zeowire.HeadersOnly)
+		info.holdsPython2, info.asPython2 = yes(zeowire.HoldsPython2), c.encoding == zeowire.Pickle2
 		// A view is named NAME@TIME. Unlike a database of such a name, it cannot list its objects.
 		named, _ := v.Get("name")
 		title, _ := named.Text()

@@ -2,6 +2,7 @@ package zeoclient
 
 import (
 	"context"
+	"slices"
 
 	"github.com/zeoraid/raidstorage/internal/format/checksum"
 	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
@@ -32,12 +33,16 @@ func (s *Storage) UndoLog(ctx context.Context, skip, limit int, match func(stora
 		return c.undoLog(ctx, skip, limit)
 	}
 	var found []storage.TxnInfo
+	var reached storage.TID // the last entry of the previous batch
 	for first, size := 0, undoBatch; ; first, size = first+size, min(2*size, maxUndoBatch) {
 		batch, err := c.undoLog(ctx, first, size)
 		if err != nil {
 			return nil, err
 		}
-		for _, t := range batch {
+		// Each commit since then has moved an entry of that batch into this one.
+		repeated := 1 + slices.IndexFunc(batch, func(t storage.TxnInfo) bool { return reached != 0 && t.TID == reached })
+		for _, t := range batch[repeated:] {
+			reached = t.TID
 			if !match(t) {
 				continue
 			}
@@ -57,19 +62,28 @@ func (s *Storage) UndoLog(ctx context.Context, skip, limit int, match func(stora
 
 func (c *conn) undoLog(ctx context.Context, first, limit int) ([]storage.TxnInfo, error) {
 	infos, err := request(ctx, c, zeowire.UndoLog, func(v zeowire.Value) ([]storage.TxnInfo, error) {
-		return decodeTxnInfos(v, "id", decodeUndoID)
+		return c.decodeTxnInfos(v, "id", decodeUndoID)
 	}, zeowire.Int(int64(first)), zeowire.Int(int64(-limit)))
 	if e, ok := asException(err, zeowire.ClassUndo); ok { // the Python server raises this during a pack
 		return nil, &storage.UndoError{Reason: e.State().String()}
 	}
 	if err != nil {
-		return nil, c.mapError(zeowire.UndoLog, err)
+		return nil, c.listError(zeowire.UndoLog, err)
 	}
 	return infos[:min(len(infos), limit)], nil
 }
 
+// listError converts an error of undoLog or history. A list that is too long for package zeoserver is the
+// caller's error, for which a mirror must not drop the backend.
+func (c *conn) listError(method string, err error) error {
+	if e, ok := asException(err, zeowire.ClassValueError); ok && !c.info.python && c.tap == nil {
+		return &storage.InvalidError{Op: method, Reason: e.State().String()}
+	}
+	return c.mapError(method, err)
+}
+
 // decodeTxnInfos decodes the reply to undoLog or history.
-func decodeTxnInfos(v zeowire.Value, tidKey string, tid func(zeowire.Value) (storage.TID, bool)) ([]storage.TxnInfo, error) {
+func (c *conn) decodeTxnInfos(v zeowire.Value, tidKey string, tid func(zeowire.Value) (storage.TID, bool)) ([]storage.TxnInfo, error) {
 	items, ok := v.Items()
 	if !ok {
 		return nil, violation("expected a list")
@@ -77,7 +91,7 @@ func decodeTxnInfos(v zeowire.Value, tidKey string, tid func(zeowire.Value) (sto
 	infos := make([]storage.TxnInfo, len(items))
 	for i, item := range items {
 		var err error
-		if infos[i], err = decodeTxnInfo(item, tidKey, tid); err != nil {
+		if infos[i], err = c.decodeTxnInfo(item, tidKey, tid); err != nil {
 			return nil, err
 		}
 	}
@@ -105,28 +119,32 @@ func (s *Storage) History(ctx context.Context, oid storage.OID, limit int) ([]st
 func (c *conn) history(ctx context.Context, oid storage.OID, limit int) ([]storage.TxnInfo, error) {
 	limit = max(limit, 0)
 	infos, err := request(ctx, c, zeowire.History, func(v zeowire.Value) ([]storage.TxnInfo, error) {
-		return decodeTxnInfos(v, "tid", zeowire.Value.TID)
+		return c.decodeTxnInfos(v, "tid", zeowire.Value.TID)
 	}, zeowire.OID(oid), zeowire.Int(int64(limit)))
 	if isNotFound(err) {
 		return nil, &storage.NotFoundError{OID: oid}
 	}
 	if err != nil {
-		return nil, c.mapError(zeowire.History, err)
+		return nil, c.listError(zeowire.History, err)
 	}
 	return infos[:min(len(infos), limit)], nil
 }
 
 // An extension is a pickled dict in a storage, but a dict on the wire. There an empty dict and a
 // missing extension look the same, and both are returned as missing. Other dicts are pickled by
-// zeowire.AppendPickle, with protocol 3 and no memo.
+// zeowire.AppendPickleAs, without a memo.
 
 // wireExtension returns the dict in a pickled extension, or the pickle itself if it cannot be
 // decoded. It returns a *storage.InvalidError if the extension is not a dict.
-func wireExtension(pickled []byte) (zeowire.Value, error) {
+func wireExtension(pickled []byte, python2 bool) (zeowire.Value, error) {
 	if len(pickled) == 0 {
 		return zeowire.Dict(), nil
 	}
-	v, err := (&zeowire.Decoder{Encoding: zeowire.Pickle}).Value(pickled)
+	decoder := zeowire.Decoder{Encoding: zeowire.Pickle}
+	if python2 {
+		decoder.Encoding = zeowire.Pickle2
+	}
+	v, err := decoder.Value(pickled)
 	if err != nil {
 		return zeowire.Bytes(pickled), nil
 	}
@@ -137,7 +155,7 @@ func wireExtension(pickled []byte) (zeowire.Value, error) {
 }
 
 // storedExtension pickles an extension that the server sent.
-func storedExtension(v zeowire.Value) ([]byte, error) {
+func (c *conn) storedExtension(v zeowire.Value) ([]byte, error) {
 	if v.IsNone() {
 		return nil, nil
 	}
@@ -155,7 +173,7 @@ func storedExtension(v zeowire.Value) ([]byte, error) {
 	if len(pairs) == 0 {
 		return nil, nil
 	}
-	pickled, err := zeowire.AppendPickle(nil, v)
+	pickled, err := zeowire.AppendPickleAs(c.encoding, nil, v)
 	if err != nil {
 		return nil, violation("extension cannot be pickled")
 	}
@@ -174,7 +192,7 @@ func bytesOrText(v zeowire.Value) ([]byte, bool) {
 // decodeTxnInfo decodes an entry of an undo log or a history. The tid is under tidKey, and unknown
 // keys form the extension. In the undo log of Python's FileStorage an extension can overwrite a
 // known key, so values of the wrong type are ignored.
-func decodeTxnInfo(v zeowire.Value, tidKey string, tid func(zeowire.Value) (storage.TID, bool)) (storage.TxnInfo, error) {
+func (c *conn) decodeTxnInfo(v zeowire.Value, tidKey string, tid func(zeowire.Value) (storage.TID, bool)) (storage.TxnInfo, error) {
 	var t storage.TxnInfo
 	pairs, ok := v.Pairs()
 	if !ok {
@@ -204,6 +222,6 @@ func decodeTxnInfo(v zeowire.Value, tidKey string, tid func(zeowire.Value) (stor
 	}
 	t.Status = storage.StatusNormal
 	var err error
-	t.Extension, err = storedExtension(zeowire.Dict(rest...))
+	t.Extension, err = c.storedExtension(zeowire.Dict(rest...))
 	return t, err
 }

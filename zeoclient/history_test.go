@@ -87,3 +87,28 @@ func TestCopyOfAnOldUndoIsSentInFull(t *testing.T) {
 		t.Errorf("what is long ago is looked for: %v", got)
 	}
 }
+
+func TestCommitsDuringASearchOfTheUndoLogRepeatNoEntry(t *testing.T) {
+	t.Parallel()
+	const all = undoBatch + 10
+	f, last := startFake(t), int64(all)
+	s := connectTo(t, f, nil)
+	f.setHook(func(c *fakeConn, m zeowire.Message) bool {
+		if m.Name != zeowire.UndoLog {
+			return false
+		}
+		args, _ := m.Args.Items()
+		first, _ := args[0].Int()
+		count, _ := args[1].Int()
+		var entries []zeowire.Value
+		for n := first; n < min(first-count, last); n++ {
+			entries = append(entries, zeowire.Dict(zeowire.Entry("id", zeowire.UndoID(storage.TID(last-n)))))
+		}
+		last += 3
+		c.reply(m, zeowire.List(entries...))
+		return true
+	})
+	if log, err := s.UndoLog(bounded(t), 0, 2*all, func(storage.TxnInfo) bool { return true }); err != nil || len(log) != all {
+		t.Errorf("%d entries, want %d; error %v", len(log), all, err)
+	}
+}

@@ -425,7 +425,7 @@ func (it *iteration) pump(ctx context.Context) error {
 		return err
 	}
 	if it.scout == nil && !it.scoutEnded && len(it.window) < maxWindow {
-		it.scout = newFuture(it.c, zeowire.IteratorNext, decodeTxnHeader)
+		it.scout = newFuture(it.c, zeowire.IteratorNext, it.c.decodeTxnHeader)
 		it.enqueue(it.scout.call, zeowire.Int(it.startScout.value))
 	}
 	return it.flush(ctx)
@@ -449,7 +449,7 @@ func (it *iteration) harvestScout() error {
 	it.s.observe(f.value.TID)
 	p := &pendingTxn{
 		meta:  *f.value,
-		next:  newFuture(it.c, zeowire.IteratorNext, decodeTxnHeader),
+		next:  newFuture(it.c, zeowire.IteratorNext, it.c.decodeTxnHeader),
 		start: newStart(it.c, zeowire.IteratorRecordStart),
 	}
 	main := zeowire.Int(it.startMain.value)
@@ -628,7 +628,7 @@ func decodeIteratorID(v zeowire.Value) (int64, error) {
 }
 
 // decodeTxnHeader decodes (tid, status, user, description, extension), or None at the end.
-func decodeTxnHeader(v zeowire.Value) (txnHeader, error) {
+func (c *conn) decodeTxnHeader(v zeowire.Value) (txnHeader, error) {
 	if v.IsNone() {
 		return nil, nil
 	}
@@ -636,7 +636,7 @@ func decodeTxnHeader(v zeowire.Value) (txnHeader, error) {
 	if len(items) != 5 {
 		return nil, violation("expected a transaction")
 	}
-	m := &storage.Meta{}
+	m := &storage.Meta{Python2: c.encoding == zeowire.Pickle2}
 	var isTID, isUser, isDescription bool
 	m.TID, isTID = items[0].TID()
 	status, isStatus := bytesOrText(items[1])
@@ -647,7 +647,7 @@ func decodeTxnHeader(v zeowire.Value) (txnHeader, error) {
 	}
 	m.Status = storage.TxnStatus(status[0])
 	var err error
-	m.Extension, err = storedExtension(items[4])
+	m.Extension, err = c.storedExtension(items[4])
 	return m, err
 }
 

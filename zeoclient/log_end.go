@@ -97,7 +97,7 @@ func (c *conn) lastFrom(ctx context.Context, from storage.TID, through zeowire.V
 	id, err := request(ctx, c, zeowire.IteratorStart, decodeIteratorID, zeowire.TID(from), through)
 	for err == nil {
 		var h txnHeader
-		if h, err = request(ctx, c, zeowire.IteratorNext, decodeTxnHeader, zeowire.Int(id)); err != nil || h == nil {
+		if h, err = request(ctx, c, zeowire.IteratorNext, c.decodeTxnHeader, zeowire.Int(id)); err != nil || h == nil {
 			break
 		}
 		end = h.TID

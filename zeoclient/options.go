@@ -12,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/zeo/gatewayproto"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -85,6 +86,7 @@ type Options struct {
 	// Logger records connects and disconnects. If it is nil, nothing is logged.
 	Logger *slog.Logger
 
+	as               opening.Client   // see private.go
 	tap              gatewayproto.Tap // see gateway.go
 	writableRetry    time.Duration    // how often a read-only fallback looks for a writable server
 	closeTimeout     time.Duration    // how long the server may take to close its side

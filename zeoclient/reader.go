@@ -13,7 +13,7 @@ import (
 // read is the reader goroutine. It exits when the connection closes. limit is the maximum size of a
 // message.
 func (c *conn) read(frames *zeowire.FrameReader, limit int64) {
-	decoder := &zeowire.Decoder{Encoding: c.encoding, MaxItems: maxItems, MaxBytes: limit}
+	decoder := &zeowire.Decoder{Encoding: c.encoding, MaxBytes: limit}
 	defer c.flushAnswers()
 	begun, part := false, false // a large message has begun; it is a blob chunk
 	frames.OnLarge(func(int64) error {
@@ -29,11 +29,14 @@ func (c *conn) read(frames *zeowire.FrameReader, limit int64) {
 		c.lastChunkAt.Store(max(int64(time.Since(c.connected)), 1)) // monotonic, unlike lastContact
 		return nil
 	})
-	for {
+	for first := true; ; first = false {
 		if n := len(c.unflushed); n >= maxUnflushed || n > 0 && !zeowire.FrameBuffered(c.in) {
 			c.flushAnswers()
 		}
 		body, err := frames.Next()
+		if first && err == nil {
+			err = c.checkPython(body)
+		}
 		if err != nil {
 			c.fail(err)
 			return
@@ -46,6 +49,7 @@ func (c *conn) read(frames *zeowire.FrameReader, limit int64) {
 		c.lastContact.Store(time.Now().UnixNano())
 		c.lastChunkAt.Store(0)
 		begun = false
+		decoder.MaxItems = max(maxItems, len(body)/minItemBytes)
 		message, err := decoder.Message(body)
 		if err != nil {
 			c.fail(&ProtocolError{Server: c.server, Reason: "cannot decode message", Err: err})
@@ -67,8 +71,12 @@ func (c *conn) read(frames *zeowire.FrameReader, limit int64) {
 	}
 }
 
-// maxItems limits the values in a message, such as the oids of an invalidation.
-const maxItems = 4 << 20
+// maxItems limits the values in a message, such as the oids of an invalidation. A long message, such
+// as a whole history, may have one value for each minItemBytes.
+const (
+	maxItems     = 4 << 20
+	minItemBytes = 4
+)
 
 // handleReply completes a call.
 func (c *conn) handleReply(m zeowire.Message) error {

@@ -26,6 +26,7 @@ import (
 // The client keeps reconnecting in the background.
 type Storage struct {
 	txLink // queues for Transact, and no pack stamp: the server packs without notice
+	privateLink
 
 	opts       Options
 	cache      *cache     // nil if disabled
@@ -219,6 +220,8 @@ func (s *Storage) Supports(capability reflect.Type) bool {
 		return info.blobs
 	case reflect.TypeFor[storage.RecordIterator]():
 		return info.records
+	case reflect.TypeFor[storage.Python2Holder]():
+		return info.asPython2
 	}
 	return reflect.TypeFor[*Storage]().Implements(capability)
 }

@@ -39,6 +39,8 @@ type op struct {
 	// a blob only as such a store.
 	current bool
 	dropped bool // superseded by a later op
+	// replaces is the serial over which a restored record is stored instead, or 0; see findReplaced.
+	replaces storage.TID
 }
 
 type txnState int
@@ -117,7 +119,7 @@ func (s *Storage) Begin(ctx context.Context, meta storage.Meta) (storage.Txn, er
 	if meta.TID != 0 && !s.capabilities().restore {
 		return nil, &storage.UnsupportedError{Storage: s.opts.Name, Capability: "a transaction with a given tid"}
 	}
-	extension, err := wireExtension(meta.Extension)
+	extension, err := wireExtension(meta.Extension, s.Python2())
 	if err != nil {
 		return nil, err
 	}
@@ -277,6 +279,7 @@ func (t *txn) Restore(ctx context.Context, record storage.Record) error {
 		}
 		o.kind, o.current = opStore, true
 	}
+	t.keepSuperseded(o.oid)
 	t.change(o)
 	return nil
 }

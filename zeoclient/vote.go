@@ -345,6 +345,13 @@ func (t *txn) writeOp(w *zeowire.Writer, o *op) error {
 	case opUndo:
 		return w.Message(zeowire.AsyncCall(zeowire.UndoA, zeowire.UndoID(o.tid), id))
 	}
+	if o.replaces != 0 {
+		// Only a restore writes a back pointer, which keeps a pack from removing what an undo has brought
+		// back. It then supersedes the store.
+		if err := w.StoreA(o.oid, o.replaces, o.data, t.id); err != nil || o.dataTID == 0 {
+			return err
+		}
+	}
 	data, from := zeowire.None(), zeowire.None()
 	if o.data != nil {
 		data = zeowire.Bytes(o.data)
@@ -546,6 +553,9 @@ func (t *txn) prepare(ctx context.Context) error {
 			}
 		}
 	}
+	if err := t.findReplaced(ctx); err != nil {
+		return err
+	}
 	return answers()
 }
 
@@ -557,14 +567,8 @@ func (t *txn) needsQueries() bool {
 // querySerial requests the current serial of an object, which is 0 if it never existed. The
 // returned function waits for the reply.
 func (t *txn) querySerial(ctx context.Context, oid storage.OID, serial *storage.TID) (func() error, error) {
-	var tid storage.TID
-	k := t.c.newCall(zeowire.GetTID, func(v zeowire.Value) error {
-		var ok bool
-		if tid, ok = v.TID(); !ok {
-			return violation("expected a tid")
-		}
-		return nil
-	})
+	tid := newFuture(t.c, zeowire.GetTID, decodeSerial)
+	k := tid.call
 	if err := t.c.start(ctx, k, zeowire.OID(oid)); err != nil {
 		return nil, err
 	}
@@ -577,7 +581,7 @@ func (t *txn) querySerial(ctx context.Context, oid storage.OID, serial *storage.
 		if err != nil {
 			return t.c.mapError(k.name, err)
 		}
-		*serial = tid
+		*serial = tid.value
 		return nil
 	}, nil
 }

@@ -129,6 +129,9 @@ func (c *conn) getInfo(k call, args *arguments) error {
 			zeowire.Entry("interfaces", zeowire.Tuple(interfaces...)),
 			zeowire.Entry("raidstorage", zeowire.Bool(true)),
 		}
+		if st.holdsPython2() && st.publisher.lastTID() != 0 {
+			info = append(info, zeowire.Entry(zeowire.HoldsPython2, zeowire.Bool(true)))
+		}
 		if c.legacy != "" {
 			info = append(info, zeowire.Entry("supportsVersions", zeowire.Bool(false)), zeowire.Entry("extensionMethods", zeowire.Dict()))
 		} else {

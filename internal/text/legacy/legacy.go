@@ -75,3 +75,9 @@ func PackedWhileRead(message string) bool {
 func PackedView(message string) bool {
 	return strings.Contains(message, "is no longer available, because the database was packed")
 }
+
+// Python2Refusal reports whether a server has refused a client because its database is of Python 2. ZEO's
+// exceptions have no field for that, so servers keep sending this text.
+func Python2Refusal(message string) bool {
+	return strings.Contains(message, " is a Python 2 database, which ")
+}

@@ -90,6 +90,10 @@ func dial(ctx context.Context, target Target) (*conn, error) {
 	defer context.AfterFunc(ctx, c.close)()
 	if err := c.register(target, time.Now().Add(target.timeout())); err != nil {
 		c.close()
+		if target.Encoding == 0 && zeowire.NeedsPython2(err) {
+			target.Encoding = zeowire.Pickle2
+			return dial(ctx, target)
+		}
 		return nil, c.at(target, cmp.Or(ctx.Err(), err)) // a cancellation closes the connection
 	}
 	return c, nil
@@ -157,6 +161,9 @@ func (c *conn) call(name string, args ...zeowire.Value) (zeowire.Value, error) {
 		var body []byte
 		if body, err = c.next(); err != nil {
 			break
+		}
+		if name == zeowire.Register && c.out.Encoding != zeowire.Pickle2 && zeowire.FromPython2(c.out.Encoding, body) {
+			return zeowire.Value{}, zeowire.ErrPython2
 		}
 		got, v, answers, failed := c.reply(body)
 		if failed == nil && answers && got != id {

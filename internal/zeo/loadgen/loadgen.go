@@ -118,10 +118,10 @@ func Run(ctx context.Context, target Target, objects *Objects, work Work) (Resul
 	return measure(ctx, target, clients, work.Duration)
 }
 
-// record returns a valid object record of about n bytes.
+// record returns a valid object record of about n bytes, which Python 2 can read too.
 func record(n int) []byte {
-	const class = "\x80\x03cpersistent.mapping\nPersistentMapping\nq\x01."
+	const class = "\x80\x02cpersistent.mapping\nPersistentMapping\nq\x01."
 	state := make([]byte, max(0, min(n-len(class)-8, 255)))
-	data := append([]byte(class+"\x80\x03}X\x01\x00\x00\x00dC"), byte(len(state)))
+	data := append([]byte(class+"\x80\x02}X\x01\x00\x00\x00dU"), byte(len(state)))
 	return append(append(data, state...), "s."...)
 }

@@ -35,7 +35,12 @@ const MaxHandshake = 64
 const protocolVersion = "5"
 
 // Handshake returns the body of the first frame in either direction: "Z5" or "M5".
-func (e Encoding) Handshake() []byte { return append([]byte{byte(e)}, protocolVersion...) }
+func (e Encoding) Handshake() []byte {
+	if e == Pickle2 {
+		e = Pickle
+	}
+	return append([]byte{byte(e)}, protocolVersion...)
+}
 
 // ParseAnnouncement parses the first frame of a server and returns the encoding that it prefers, or
 // a [*HandshakeError]. The client's answer decides the encoding. Versions after 5 are accepted,

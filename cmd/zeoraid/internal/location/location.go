@@ -17,6 +17,7 @@ import (
 	"github.com/zeoraid/raidstorage/archive/s3"
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/disk/fileproc"
 	"github.com/zeoraid/raidstorage/internal/setup/archiveurl"
 	"github.com/zeoraid/raidstorage/storage"
@@ -63,6 +64,10 @@ type Location struct {
 	TempDir string
 	// Files, if set, accesses the directory of an archive.
 	Files *fileproc.Process
+	// Python2 makes the first commit to an empty server create a Python 2 database.
+	Python2 bool
+	// Replica means that other clients may read a server while transactions are copied to it.
+	Replica bool
 }
 
 // Parse interprets text, which has one of these forms:
@@ -200,7 +205,11 @@ func (l Location) connect(ctx context.Context, write bool) (_ storage.Storage, e
 			return nil, fmt.Errorf("load TLS configuration: %w", err)
 		}
 	}
-	s, err := zeoclient.Open(ctx, opts)
+	as := opening.Client{Python: opening.AnyPython, Replica: l.Replica}
+	if l.Python2 {
+		as.Python = opening.Python2
+	}
+	s, err := opening.Private[*zeoclient.Storage]().Open(ctx, opts, as)
 	if err != nil {
 		return nil, err
 	}

@@ -123,7 +123,7 @@ func (c *copier) openDest(ctx context.Context, through storage.TID) (err error) 
 	if c.NewFile {
 		return errExists(c.Dest.Target)
 	}
-	if !c.related {
+	if !c.related || c.Dest.Kind == location.Server && c.result.Last == 0 { // see matchDest
 		if err := c.checkExisting(ctx, through); err != nil {
 			return err
 		}
@@ -173,6 +173,9 @@ func (c *copier) checkExisting(ctx context.Context, through storage.TID) error {
 	}
 	defer dest.Close()
 	after, err := c.checkPrefix(ctx, dest, through)
+	if err == nil {
+		err = c.matchDest(ctx, dest, after, through)
+	}
 	if err != nil {
 		return err
 	}

@@ -227,6 +227,10 @@ func (c *copier) round(ctx context.Context) error {
 	if c.verified = verified && through == c.result.Last; c.verified {
 		return nil
 	}
+	// The first commit has decided the Python version, as which connections are made.
+	if connected := c.Source.Kind == location.Server || c.Dest.Kind == location.Server; connected && verified && c.result.Last == 0 {
+		return errors.Join(c.close(), c.round(ctx))
+	}
 	if c.Dest.Kind == location.Archive {
 		err = c.archiveRange(ctx, through)
 	} else {

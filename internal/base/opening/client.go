@@ -1,0 +1,21 @@
+package opening
+
+// Client holds the arguments of a ZEO client that only this module can pass. See private.go in package
+// zeoclient.
+type Client struct {
+	Python Python
+	// Replica makes Python's server invalidate its other clients' caches for restored records. That
+	// costs a round trip for each transaction.
+	Replica bool
+}
+
+// Python is the version of Python as which a client connects. A server admits only clients of its
+// database's version, and the first commit decides that of a new database.
+type Python int
+
+// The versions.
+const (
+	Python3 Python = iota
+	Python2
+	AnyPython // that of the database, for a client that writes no pickles of its own
+)
