@@ -11,6 +11,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
 	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
+	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
@@ -388,6 +389,7 @@ func (v *view) history(ctx context.Context, oid storage.OID, pos int64, limit in
 			return nil, err
 		}
 		infos = append(infos, storage.TxnInfo{Meta: meta, Size: h.size})
+		deadline.Report(ctx)
 		pos = h.prev
 	}
 	return infos, nil

@@ -93,16 +93,18 @@ func (c *conn) history(k call, args *arguments) error {
 		return args.err
 	}
 	return c.slowLane.add(k.method, func() {
-		k.replyLatest(func() (latestReply, error) { return c.listHistory(oid, int(min(max(size, 0), maxHistory))) })
+		var held memoryShare
+		defer c.srv.memory.shrink(&held, 0)
+		k.replyLatest(func() (latestReply, error) { return c.listHistory(&held, oid, size) })
 	})
 }
 
-func (c *conn) listHistory(oid storage.OID, limit int) (latestReply, error) {
+func (c *conn) listHistory(held *memoryShare, oid storage.OID, limit int64) (latestReply, error) {
 	h, err := storage.Can[storage.Historian](c.store.storage)
 	if err != nil {
 		return latestReply{}, err
 	}
-	infos, err := h.History(c.scans.ctx, oid, limit)
+	infos, err := c.srv.memory.listWithin(held, limit, func(n int) ([]storage.TxnInfo, error) { return h.History(c.scans.ctx, oid, n) })
 	items := make([]zeowire.Value, 0, len(infos))
 	var serial storage.TID
 	for _, i := range infos {
@@ -120,9 +122,6 @@ func (c *conn) listHistory(oid storage.OID, limit int) (latestReply, error) {
 
 // maxSpec limits the pickled filter of undoInfo, which is a dict of a few strings.
 const maxSpec = 16 << 10
-
-// maxHistory limits the entries of a history or an undo log.
-const maxHistory = 1 << 16
 
 // undoInfo lists transactions from index first up to index last or, if last is negative, at most
 // -last of them. It also serves undoLog, which has no filter.
@@ -145,7 +144,7 @@ func (c *conn) undoInfo(k call, args *arguments) error {
 	}
 	limit := last - first
 	if last < 0 {
-		limit = -last
+		limit = -max(last, -math.MaxInt64)
 	}
 	return c.slowLane.add(k.method, func() {
 		u, err := storage.Can[storage.Undoer](c.store.storage)
@@ -159,19 +158,21 @@ func (c *conn) undoInfo(k call, args *arguments) error {
 			return
 		}
 		pairs, _ := v.Pairs()
-		k.finish(c.listUndo(c.scans.ctx, u, int(min(first, math.MaxInt32)), int(min(max(limit, 0), maxHistory)), pairs))
+		var held memoryShare
+		defer c.srv.memory.shrink(&held, 0)
+		k.finish(c.listUndo(c.scans.ctx, &held, u, int(min(first, math.MaxInt32)), limit, pairs))
 	})
 }
 
-func (c *conn) listUndo(ctx context.Context, u storage.Undoer, skip, limit int, spec []zeowire.Value) (zeowire.Value, error) {
-	if limit == 0 {
+func (c *conn) listUndo(ctx context.Context, held *memoryShare, u storage.Undoer, skip int, limit int64, spec []zeowire.Value) (zeowire.Value, error) {
+	if limit <= 0 {
 		return zeowire.List(), nil
 	}
 	var match func(storage.TxnInfo) bool
 	if len(spec) > 0 {
 		match = func(i storage.TxnInfo) bool { return matches(c.undoEntry(i), spec) }
 	}
-	infos, err := u.UndoLog(ctx, skip, limit, match)
+	infos, err := c.srv.memory.listWithin(held, limit, func(n int) ([]storage.TxnInfo, error) { return u.UndoLog(ctx, skip, n, match) })
 	if err != nil {
 		return zeowire.Value{}, err
 	}

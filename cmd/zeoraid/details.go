@@ -127,6 +127,9 @@ func (d details) scrub(s *admin.Scrub) {
 			d.field(name, "%s", findingText(f))
 			name = ""
 		}
+		if more := r.Findings - int64(min(len(r.Listed), historyShown)); more > 0 && name == "" {
+			d.field(name, "and %d more", more)
+		}
 	}
 }
 

@@ -44,7 +44,7 @@ func (e env) usage(ctx context.Context, args []string) int {
 		return err
 	})
 	set.Func("rate", "limit reading to `MIB` per second, or give a unit, as in 500KB;\nby default 50 on a mirror, and no limit for a SOURCE", rateFlag(&r.BytesPerSecond, 1<<20))
-	set.IntVar(&q.top, "top", 10, "show up to `N` rows of each table")
+	set.IntVar(&q.top, "top", 10, "show up to `N` rows of each table; a scan keeps 100 classes, and the 20 largest objects,\ntransactions, users and paths")
 	set.BoolVar(&q.last, "last", false, "show the result of the server's last scan")
 	set.BoolVar(&r.Cancel, "cancel", false, "cancel the server's scan")
 	set.BoolVar(&q.quiet, "quiet", false, "show no progress")

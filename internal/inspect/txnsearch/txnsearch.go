@@ -106,7 +106,13 @@ func readWindow(ctx context.Context, s storage.Storage, f Filter, from, until st
 	return w, ctx.Err()
 }
 
-func prefix(text []byte) string { return string(text[:min(len(text), maxText)]) }
+func prefix(text []byte) string {
+	const mark = "..."
+	if len(text) > maxText {
+		return string(text[:maxText-len(mark)]) + mark
+	}
+	return string(text)
+}
 
 // Measure returns the number of records of transaction tid and the size of their data, without
 // blobs. Both are 0 if the transaction cannot be read before ctx is done.

@@ -182,6 +182,7 @@ def select(sources: list[Database], path: str | None, tid: bytes | None, oid: by
             chosen = [deletion for deletion in chosen if deletion.path == meant]
         if not chosen:
             others = ", ".join(join(deletion.path) for deletion in found[:10])
+            others += f" and {len(found) - 10} more" * (len(found) > 10)
             raise Refused(f"transaction {tid.hex()} did not delete that object", f"it deleted {others}")
         return chosen
     if path is None:
