@@ -18,9 +18,9 @@ from typing import Any
 
 import ZODB.mvccadapter
 
-# In these versions, an interrupt right after an __enter__ that is written in C skips __exit__
-# (python/cpython#148874).
-_WITH_LEAKS_LOCKS = (3, 14) <= sys.version_info < (3, 15, 1)
+# A with statement skips __exit__ after an interrupt at the end of its block in the older of these
+# versions, and at its start in the newer (python/cpython#148874).
+_WITH_LEAKS_LOCKS = sys.version_info < (3, 10) or (3, 14) <= sys.version_info < (3, 15, 1)
 
 # The modules that define the errors of sockets, of the cache file and of unpickling.
 _ERROR_MODULES = frozenset({"builtins", "socket", "ssl", "_pickle", "greenlet", "zeoraid.client.channel"})
@@ -56,24 +56,20 @@ def is_interrupt(error: Exception) -> bool:
     return False
 
 
-class _SafeLock(_thread.RLock):  # type: ignore[misc]
-    """No interrupt follows the return from a Python function. __exit__ stays in C, where none precedes it."""
-
-    def __enter__(self: Any) -> bool:
-        depth = self._recursion_count()
-        try:
-            self.acquire()
-        except BaseException:
-            if self._recursion_count() > depth:
-                self.release()
-            raise
-        return True
-
-
 def safe_lock(lock: Any) -> Any:
-    """Returns an unused lock, or a replacement if an interrupt in a with statement could leave it held."""
+    """Returns an unused lock, or a replacement if an interrupt in a with statement could leave it held.
+
+    A with statement keeps __exit__ on the interpreter's stack, and drops it at the end even if it skips the
+    call. The replacement's __exit__ is therefore a new object each time, whose finalizer releases the lock.
+    All methods are built-in functions, because an interrupt can stop Python code.
+    """
     native = type(lock).__module__ == "_thread"  # gevent's locks must stay, because they switch greenlets
-    return _SafeLock() if _WITH_LEAKS_LOCKS and native else lock
+    if not (_WITH_LEAKS_LOCKS and native):
+        return lock
+    owned = _thread.RLock()  # it refuses the release that follows an interrupted wait
+    return_none, return_false = {0: 0}.get, "".format
+    releaser = type("Releaser", (), {"__init__": return_none, "__call__": return_false, "__del__": owned.release})
+    return type("SafeLock", (), {"__enter__": owned.acquire, "__exit__": property(releaser)})()
 
 
 if _WITH_LEAKS_LOCKS:  # each transaction takes these locks, and the I/O thread needs them for invalidations
