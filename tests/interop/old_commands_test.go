@@ -31,10 +31,11 @@ print folder._p_oid.encode("hex"), folder._p_serial.encode("hex"), db.lastTransa
 db.close()
 `
 
-// compareFiles fails unless Python 2 opens all files, and finds the same transactions in them.
+// compareFiles fails unless Python 2 opens all files, and finds the same transactions in them. ZEO 5.2 writes
+// the record of a blob twice.
 const compareFiles = `
 import sys, ZODB.FileStorage
-logs = [repr([(t.tid, t.description, t.extension, sorted((r.oid, r.data) for r in t))
+logs = [repr([(t.tid, t.description, t.extension, sorted({r.oid: r.data for r in t}.items()))
     for t in ZODB.FileStorage.FileStorage(path, read_only=True).iterator()]) for path in sys.argv[1:]]
 assert len(set(logs)) == 1, logs
 `
@@ -53,13 +54,13 @@ func python2ClientCommands() []python2Command {
 		{"export $ZEO -oid $OID -before $DELETED -o folder.zexp", 0, ""},
 		{"undelete $ZEO -oid $OID -before $DELETED -yes", 0, ""},
 		{"usage $ZEO", 0, "PersistentMapping"},
-		{"copy $ZEO copy.fs -blob-dir copy", 0, "1 blob"},
+		{"copy $ZEO copy.fs -blob-dir copy", 0, "4 transactions"},
 		{"copy $ZEO copy.fs -blob-dir copy", 0, "up to date"},
 		{"backup init archive", 0, ""},
 		{"copy $ZEO archive", 0, ""},
 		{"backup verify -full archive", 0, ""},
 		{"restore archive restored.fs -blob-dir restored", 0, ""},
-		{"copy archive $EMPTY", 0, "1 blob"},
+		{"copy archive $EMPTY", 0, "4 transactions"},
 		{"copy $ZEO $EMPTY", 0, "up to date"},
 		{"fs check copy.fs", 0, ""},
 		{"fs dump copy.fs", 0, "PersistentMapping"},
@@ -165,13 +166,13 @@ func TestCommandsWorkOnAPython2Site(t *testing.T) {
 		must(t, dir, s.python, "-c", compareFiles, "left.fs")
 	})
 	t.Run("no command is missing", func(t *testing.T) {
-		known := strings.Fields("serve proxy bench" + // run above
-			" certificate disconnect switchover forget version completion man") // these use no record and no ZEO client
+		known := strings.Fields("serve proxy door bench" + // run above
+			" certificate disconnect switchover lead forget version completion man") // these use no record and no ZEO client
 		for _, c := range slices.Concat(python2ClientCommands(), python2AdminCommands()) {
 			known = append(known, strings.Fields(c.line)[0])
 		}
 		var listed []string
-		for _, m := range regexp.MustCompile(`(?m)^  ([a-z]+)  +\S`).FindAllStringSubmatch(must(t, t.TempDir(), build(ctx, t), "help"), -1) {
+		for _, m := range regexp.MustCompile(`(?m)^  ([a-z]+) +\S`).FindAllStringSubmatch(must(t, t.TempDir(), build(ctx, t), "help"), -1) {
 			listed = append(listed, m[1])
 		}
 		slices.Sort(known)

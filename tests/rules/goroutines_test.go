@@ -165,7 +165,7 @@ func starters() []string {
 		"zeoclient/conn.go terminateLocked",                                 // conn.close waits
 		"zeoclient/conn.go spawn",                                           // conn.close waits
 		"zeoclient/load.go watchLoads",                                      // conn.close waits
-		"zeoclient/dial.go connect",                                         // conn.close waits
+		"zeoclient/dial.go connectAs",                                       // conn.close waits
 		"zeoclient/storage.go Open",                                         // Storage.Close waits
 		"zeoserver/conn.go serve",                                           // waits itself
 		"zeoserver/conn.go spawn",                                           // conn.serve waits
