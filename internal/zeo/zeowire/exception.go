@@ -3,6 +3,7 @@ package zeowire
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"unicode/utf8"
 
 	"github.com/zeoraid/raidstorage/storage"
@@ -74,6 +75,9 @@ func exceptionOf(v Value) (*Exception, bool) {
 		return nil, false
 	}
 	e := NewException(string(pair[0].data))
+	if name, ok := strings.CutPrefix(e.Class, "exceptions."); ok { // Python 2's module
+		e.Class = "builtins." + name
+	}
 	switch state := pair[1]; state.kind {
 	case KindDict:
 		e.Attrs = state
