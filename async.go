@@ -106,7 +106,7 @@ func (f *follower) compare(ctx context.Context, s *session, opts RecoverOptions)
 	m := b.m
 	snap := b.snapshot()
 	opts.Full = opts.Full || snap.needsFullComparison() || opts.Rollback && len(m.damage.tids()) > 0
-	fresh := opts.Full
+	fresh := opts.Full || slices.Contains(snap.record.Uncompared, b.cfg.Name)
 	horizon := snap.record.PackHorizon
 	r := &recovery{m: m, b: b, target: s, opts: opts, differed: snap.apart}
 	err := r.findSources(ctx)
@@ -173,6 +173,7 @@ func (f *follower) recordCompared(ctx context.Context) error {
 	return f.amend(ctx, f.b.cfg.Name+" compared", func(next *Membership, is func(string) bool) {
 		next.New = slices.DeleteFunc(next.New, is)
 		next.Damaged = slices.DeleteFunc(next.Damaged, is)
+		next.Uncompared = slices.DeleteFunc(next.Uncompared, is)
 		f.b.keepBlobPlace(next)
 	})
 }
@@ -501,6 +502,8 @@ func (p *scheduledPack) pack(ctx context.Context, m *Mirror, s *session) (done b
 			err = s.storage.Pack(ctx, onlyOldFiles())
 		}
 		return false, err
+	case exact && p.decided && !s.isOwnGarbage(ctx, opts):
+		return false, ctx.Err()
 	case exact && p.decided:
 		opts.Decided = true
 	case !exact && p.gcMayDiffer:

@@ -547,9 +547,11 @@ func (b *backend) settleSuspect(reopen bool) error {
 			return nil
 		}
 		defer cancel()
-		if _, err := b.ensureOpen(ctx, bySupervisor); err != nil {
+		s, err := b.ensureOpen(ctx, bySupervisor)
+		if err != nil {
 			return err
 		}
+		s.vetReopened(ctx)
 	}
 	if err := m.pipeline.lock(m.ctx); err != nil {
 		return err

@@ -102,7 +102,7 @@ type Config struct {
 	// Scrub configures background verification of the backends.
 	Scrub Scrub
 
-	// CompareBytesPerSecond limits the rate at which the comparison after a pack reads
+	// CompareBytesPerSecond limits the rate at which the comparisons of a pack read
 	// from each backend. A value of 0 means no limit.
 	CompareBytesPerSecond int64
 

@@ -106,6 +106,9 @@ func (e *DifferenceError) Error() string {
 	}
 	msg := fmt.Sprintf("backend %s holds different objects than the other backends: object %v has revision %s on this backend and %s on the others",
 		e.Backend, e.OID, has(e.Serial), has(e.Others))
+	if e.Serial == e.Others && e.Serial != 0 {
+		msg = fmt.Sprintf("backend %s and another backend hold different data for revision %v of object %v", e.Backend, e.Serial, e.OID)
+	}
 	if e.Count > 1 {
 		msg += fmt.Sprintf("; %d objects differ", e.Count)
 	}

@@ -77,6 +77,9 @@ type Membership struct {
 	// New names the backends that no resync has compared yet. They are also compared in
 	// full.
 	New []string `json:"new,omitempty"`
+	// Uncompared names the backends that were not in sync when the mirror accepted a log that
+	// another program had rewritten. Their logs are compared in full too.
+	Uncompared []string `json:"uncompared,omitempty"`
 	// Roles holds the roles of the backends whose actual or configured role is not
 	// [RoleFull]. InSync contains only full backends.
 	Roles map[string]MemberRole `json:"roles,omitempty"`
@@ -175,6 +178,7 @@ func (m Membership) next(now time.Time, reason string) Membership {
 	m.Disabled = slices.Clone(m.Disabled)
 	m.Unpacked = slices.Clone(m.Unpacked)
 	m.Damaged = slices.Clone(m.Damaged)
+	m.Uncompared = slices.Clone(m.Uncompared)
 	m.New = slices.Clone(m.New)
 	m.Identities = maps.Clone(m.Identities)
 	m.Roles = maps.Clone(m.Roles)
@@ -254,6 +258,7 @@ func (m Membership) renamed(backends []*backend) Membership {
 	}
 	m.Members, m.InSync, m.Disabled = renameAll(m.Members, names), renameAll(m.InSync, names), renameAll(m.Disabled, names)
 	m.Unpacked, m.Damaged, m.New = renameAll(m.Unpacked, names), renameAll(m.Damaged, names), renameAll(m.New, names)
+	m.Uncompared = renameAll(m.Uncompared, names)
 	m.Forced, m.Obeyed = slices.Sorted(slices.Values(renameAll(m.Forced, names))), slices.Clone(m.Obeyed)
 	for i, force := range m.Obeyed {
 		m.Obeyed[i] = slices.Sorted(slices.Values(renameAll(force, names)))

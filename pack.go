@@ -32,6 +32,7 @@ import (
 //
 //	wait     Wait for running recoveries, and let no new one start (rule V6). Some of the
 //	         later steps yield to a recovery (pack_yield.go).
+//	agree    Stop unless the backends agree on what stays (pack_agree.go).
 //	find     A native backend finds the garbage as of the pack time, while commits continue.
 //	         If non-native backends would remove more, stop or restart (pack_zeo.go). Subtract
 //	         what other databases reach (pack_siblings.go).
@@ -40,7 +41,8 @@ import (
 //	         Start the non-native packs, and give them Timeouts.PackSettle to begin (rule K3).
 //	pack     Commits continue. Native backends pack one at a time, all by the same set. If
 //	         all are StagedPackers, they prepare first and switch at the cut (pack_staged.go).
-//	compare  Compare the objects that the backends hold as of the cut (rule K4).
+//	compare  Compare the objects that the backends hold as of the cut (rule K4), unless
+//	         they are native and were identical.
 //	end      Remove the lock from the record. Backends that failed or were absent stay marked
 //	         unpacked. Backends that lack an object which the others have are degraded.
 //
@@ -124,6 +126,9 @@ func (m *Mirror) findOnOneBackend(ctx context.Context, through TID, decide func(
 // archived transaction and sets [PackProgress.Limited]. It returns an [*UnavailableError] if that
 // transaction is unknown, or if an earlier pack time would not protect the backup.
 //
+// Pack first compares the in-sync backends. If they differ in an object that would stay, and no earlier
+// pack explains that, it changes nothing and returns a [*DifferenceError].
+//
 // A backend whose pack fails stays in sync and is named in the returned error, which may
 // combine several errors. A backend that afterwards lacks an object that the others have is
 // degraded.
@@ -186,6 +191,8 @@ type packRun struct {
 	lastHorizon  TID
 	search       *siblings.Search // of the other storages' references to garbage; nil if there is none
 
+	agreement packAgreement
+
 	staged map[*session]*guard.StagedPack // prepared packs that have not ended
 	order  []*session                     // the native backends of a staged pack
 	found  TID                            // the last tid when a staged pack found the garbage
@@ -212,13 +219,14 @@ func (p *packRun) run(ctx context.Context) error {
 	defer m.packing.Store(false)
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+	defer p.agreement.scans.Close()
 	m.exclusion.allowYield(cancel)
 	if err := p.decide(ctx); err != nil || p.cut == 0 {
 		if err == nil {
 			err = p.removeOldFiles(ctx)
 		}
 		p.yielded = m.exclusion.pinPack()
-		return err
+		return p.agreement.withFailures(err)
 	}
 	if p.staged == nil {
 		p.packNatives(ctx)
@@ -229,7 +237,7 @@ func (p *packRun) run(ctx context.Context) error {
 	p.nonNative.Wait()
 	m.packing.Store(false)
 	m.notifyPacked(ctx)
-	return p.end(ctx, p.compareYielding(ctx))
+	return p.agreement.withFailures(p.end(ctx, p.compareYielding(ctx)))
 }
 
 // attempt chooses a pack time, finds the garbage and makes the cut.
@@ -264,7 +272,11 @@ func (p *packRun) attempt(ctx context.Context) error {
 			return err
 		}
 	}
-	if nothing, err := p.packedAlready(ctx, v, finders); nothing || err != nil {
+	nothing, err := p.packedAlready(ctx, v, finders)
+	if err != nil {
+		return err
+	}
+	if err := p.agree(ctx, v); nothing || err != nil { // even a pack with nothing to do removes the old files
 		return err
 	}
 	if p.opts.Decided {
@@ -421,6 +433,10 @@ func (p *packRun) awaitNonNativeStart(ctx context.Context, started bool) {
 // continue.
 func (p *packRun) packNatives(ctx context.Context) {
 	for i, s := range p.finders {
+		if !slices.Contains(p.agreement.sessions, s) {
+			p.recordResult(s, errNotCompared)
+			continue
+		}
 		p.packAt(p.m.exclusion.packMeter.Rewrite(ctx, i), s, PackOptions{Through: p.through, GC: p.opts.GC, Decided: true, Garbage: p.garbage})
 	}
 }
@@ -653,7 +669,7 @@ func (m *Mirror) finishPack() {
 func (m *Mirror) packBackoff(attempts *backoff.Backoff, err error) time.Duration {
 	attempts.Min, attempts.Max = m.cfg.RetryMin, max(m.cfg.RetryMax, maxPackBackoff)
 	switch {
-	case isDiskFull(err), errtype.Is[*CorruptError](err):
+	case isDiskFull(err), errtype.Is[*CorruptError](err), errtype.Is[*DifferenceError](err):
 		attempts.Min = minFullDiskBackoff
 	case errtype.Is[*UnavailableError](err), errtype.Is[*BusyError](err): // the pack did not start
 		attempts.Max = m.cfg.RetryMax

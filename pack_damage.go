@@ -50,6 +50,12 @@ func (s *session) confirmDamage(ctx context.Context, tid TID) bool {
 	return false
 }
 
+// isProvenDamage reports whether transaction tid fails its checksum on one of sessions. The others must then be able to
+// join, because a repair needs them.
+func isProvenDamage(ctx context.Context, sessions []*session, tid TID) bool {
+	return slices.ContainsFunc(sessions, func(s *session) bool { return s.confirmDamage(ctx, tid) })
+}
+
 // notePackError reports the damage that has stopped the pack of s. An encrypted record causes the same
 // type of error, and is no damage.
 func (s *session) notePackError(ctx context.Context, err error) {

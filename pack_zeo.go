@@ -368,6 +368,10 @@ const missingObjectsHint = "backend was packed at a different time or is damaged
 // compare compares the backends' objects as of the cut.
 func (p *packRun) compare(ctx context.Context) *packComparison {
 	c := &packComparison{lost: make(map[*session]error)}
+	if objects, ok := p.staysIdentical(ctx); ok {
+		p.progress(true, func(pp *PackProgress) { pp.Phase, pp.Compared = PackComparing, objects })
+		return c
+	}
 	m := p.m
 	var sessions []*session
 	for _, s := range p.sessions {

@@ -185,7 +185,7 @@ func openMirror(ctx context.Context, cfg Config, start opening.Start) (*Mirror, 
 	if err := m.ledger.open(m); err != nil {
 		return nil, err
 	}
-	if err := (&startup{m, start.Decided}).run(ctx); err != nil {
+	if err := (&startup{m: m, decided: start.Decided}).run(ctx); err != nil {
 		return nil, errors.Join(err, m.Close())
 	}
 	m.healing.started.Store(true)

@@ -307,7 +307,7 @@ func (p *changePlan) record(now Membership, t time.Time) Membership {
 	gone := func(name string) bool {
 		return slices.ContainsFunc(p.gone, func(b *backend) bool { return b.cfg.Name == name })
 	}
-	for _, list := range []*[]string{&next.Members, &next.InSync, &next.Disabled, &next.Unpacked, &next.Damaged, &next.New} {
+	for _, list := range []*[]string{&next.Members, &next.InSync, &next.Disabled, &next.Unpacked, &next.Damaged, &next.New, &next.Uncompared} {
 		*list = slices.DeleteFunc(*list, gone)
 	}
 	next.forget(gone)

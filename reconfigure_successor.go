@@ -181,7 +181,7 @@ func (s *successor) takePlace(ctx context.Context, r *recovery, last TID) error 
 	}
 	backends[i] = s.fresh
 	next := m.ledger.current().next(m.now(), "replacement storage of "+name+" is in sync and active")
-	for _, list := range []*[]string{&next.Unpacked, &next.Damaged, &next.New} {
+	for _, list := range []*[]string{&next.Unpacked, &next.Damaged, &next.New, &next.Uncompared} {
 		*list = slices.DeleteFunc(*list, func(n string) bool { return n == name })
 	}
 	if r.staysUnpacked() {

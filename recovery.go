@@ -190,6 +190,7 @@ type recovery struct {
 	overruled bool // a forced start has discarded the target's log
 	differed  bool // the target holds other objects than the sources, and copying cannot fix that
 	flawed    bool // see checkFlaws
+	rewritten bool // another program has rewritten the target
 	resynced  bool // the target's whole log was set aside
 
 	compared bool         // the target was compared and has not diverged
@@ -310,6 +311,9 @@ func (r *recovery) compare(ctx context.Context) error {
 	if err == nil {
 		err = r.checkFlaws(ctx, c, &survey)
 	}
+	if err == nil {
+		err = r.checkRewritten(ctx, c)
+	}
 	if err != nil {
 		return err
 	}
@@ -322,6 +326,9 @@ func (r *recovery) compare(ctx context.Context) error {
 	}
 	if err := r.warnIfRewound(ctx, found); err != nil {
 		return err
+	}
+	if r.rewritten {
+		r.target.trust(ctx)
 	}
 	if c.Empty {
 		r.b.editChecks((*backendChecks).forgetFaults)

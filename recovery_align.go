@@ -133,6 +133,8 @@ func (r *recovery) onlyTarget(ctx context.Context, source *session, horizon TID)
 		switch {
 		case err != nil:
 			return err
+		case serials == nil && !row.Same() && !isProvenDamage(ctx, sessions, row.Objects[0].TID): // rule K22
+			return r.differs(oid, []TID{row.Objects[0].TID, row.Objects[1].TID})
 		case serials == nil || serials[0] == serials[1]:
 			came, err := r.cameBack(ctx, sessions, row, horizon)
 			if came {

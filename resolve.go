@@ -180,7 +180,10 @@ func (d *inDoubt) revalidate(ctx context.Context, tails []tail) (intact []tail, 
 			continue
 		}
 		reason, err := onWorker(ctx, m, "inspect", s, func(ctx context.Context) (string, error) {
-			return m.ledger.current().lacks(ctx, s.storage, must)
+			if reason, err := m.ledger.current().lacks(ctx, s.storage, must); reason != "" || err != nil {
+				return reason, err
+			}
+			return s.rewrittenAmong(ctx, m.ledger.current().InSync)
 		})
 		if err == nil && reason == "" && s.b.lacksBlobsOf(tails) {
 			reason = blobDirReplaced

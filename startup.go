@@ -35,8 +35,9 @@ var errNotOpened = errors.New("not opened yet")
 
 // startup groups the steps of one startup.
 type startup struct {
-	m       *Mirror
-	decided bool // Force comes from a decision; see opening.Start
+	m         *Mirror
+	decided   bool              // Force comes from a decision; see opening.Start
+	rewritten map[*session]bool // see rewritten.go
 }
 
 // run performs the startup. Only the sessions' goroutines run concurrently with it.
@@ -86,6 +87,7 @@ func (st *startup) run(ctx context.Context) error {
 			snap.session.replica.RememberFingerprints(false)
 		}
 	}
+	st.trustServing(ctx)
 	m.setInitialStates()
 	m.started, m.pipeline.startedAt = true, m.view.Load().last
 	st.rememberRestore()
@@ -118,6 +120,7 @@ func (st *startup) activate(ctx context.Context, next Membership) error {
 	if len(next.InSync) == 0 || len(next.InSync) < floor && len(next.InSync) < before {
 		return st.refuse(ctx, &UnavailableError{InSync: len(next.InSync), Need: floor})
 	}
+	st.markUncompared(&next)
 	// Rule F3: fence off any update that the predecessor sent.
 	if err := m.ledger.set(ctx, next); err != nil {
 		return err
@@ -221,6 +224,7 @@ func (st *startup) open(parent context.Context, needed func() []*backend) (left 
 			st.m.cfg.Logger.Warn(slowOpenReason, "backend", a.b.cfg.Name)
 		}
 	}
+	st.findRewritten(parent)
 	return left
 }
 
@@ -394,6 +398,9 @@ func (st *startup) bootstrap(ctx context.Context) error {
 		if equal[i] {
 			next.InSync = append(next.InSync, b.cfg.Name)
 		}
+	}
+	if err := st.vetFirst(ctx, &next); err != nil {
+		return err
 	}
 	if err := st.overruleReplicas(ctx, &next, source); err != nil {
 		return err

@@ -175,6 +175,9 @@ func (st *startup) forcedRecord(ctx context.Context, force []string) (Membership
 			return next, st.refuseDiverged(ctx, in)
 		}
 	}
+	if err := st.checkRewrittenAlike(ctx, in); err != nil {
+		return next, err
+	}
 	horizon, err := st.adoptHistory(ctx, &next, in, keep)
 	if err != nil {
 		return next, err
@@ -210,7 +213,8 @@ func (st *startup) survivesForce(ctx context.Context, c, keep candidate, horizon
 	isReplaced := c.s.b.identityChanged() || c.s.b.lacksBlobs(record)
 	bothHaveData := c.last != nil && keep.last != nil
 	hasSameEnd := bothHaveData && c.last.TID == keep.last.TID && c.last.Digest == keep.last.Digest
-	if !wasInSync || isReplaced || !hasSameEnd || !st.sameSize(ctx, c.s, keep.s) {
+	needsComparison := st.isRewritten(c) || st.isRewritten(keep)
+	if !wasInSync || isReplaced || needsComparison || !hasSameEnd || !st.sameSize(ctx, c.s, keep.s) {
 		return false
 	}
 	packed, err := st.packedTo(ctx, c)
@@ -294,7 +298,8 @@ func (st *startup) overruleReplicas(ctx context.Context, next *Membership, sourc
 		if err != nil {
 			return &BackendError{Backend: b.cfg.Name, Op: "compare", Err: err}
 		}
-		if c.Shared > 0 && (c.Extra > 0 || c.TargetHorizon > c.SourceHorizon) {
+		mayDiffer := c.Extra > 0 || c.TargetHorizon > c.SourceHorizon || st.rewritten[s] || st.rewritten[source]
+		if c.Shared > 0 && mayDiffer {
 			ensureMap(&next.Overruled)
 			next.Overruled[b.cfg.Name] = c.End
 		}

@@ -28,6 +28,7 @@ import (
 //  3. If two logs have diverged, the start is refused, and an operator chooses with Force.
 //  4. The same applies if another program has written to a backend since it left the in-sync set,
 //     and the selected log lacks those transactions.
+//  5. A log that another program has rewritten is compared whole, or left to a recovery (rewritten.go).
 //
 // A refused start changes nothing.
 
@@ -156,7 +157,11 @@ func (st *startup) selectLog(ctx context.Context, next *Membership) error {
 			m.ledger.seen[c.s.b] = c.end() // all of its log is accounted for
 		}
 	}
-	return st.adoptLog(ctx, next, intact, keep)
+	intact, err := st.vetRewritten(ctx, next, intact)
+	if err != nil {
+		return err
+	}
+	return st.adoptLog(ctx, next, intact, longestLog(intact))
 }
 
 // exclude removes c from next.InSync.

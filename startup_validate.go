@@ -391,6 +391,9 @@ func (l *ledger) complete(next *Membership) {
 	intact := func(name string, _ TID) bool { return slices.Contains(next.InSync, name) }
 	maps.DeleteFunc(next.Overruled, intact)
 	maps.DeleteFunc(next.Told, intact)
+	if next.Uncompared = withoutNames(next.Uncompared, next.InSync...); len(next.Uncompared) == 0 {
+		next.Uncompared = nil
+	}
 }
 
 // tails returns Membership.Tails for next. given is the last allocated tid. A commit up to that tid

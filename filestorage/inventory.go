@@ -28,6 +28,7 @@ type fileInventory struct {
 	truncations uint64
 	then        storage.TID
 	digester    digester // used only by Digest
+	prescan     *prescan // guarded by Storage.packs.lock
 
 	mu       sync.Mutex      // guards the fields below; taken before Storage.mu, and never held during I/O
 	txn      int64           // position of the transaction that is being read

@@ -180,6 +180,7 @@ func (s *Storage) openFile(ctx context.Context, opts Options, wrap func(vfs.File
 		return err
 	}
 	s.f.AdoptMagic()
+	_ = s.unmarkRewritten() // a marker that stays costs only a comparison
 	return nil
 }
 

@@ -145,6 +145,8 @@ type packer struct {
 	unpacked bool            // whether a transaction before packPos is not packed yet
 	cur      *oidindex.Index // records that were current at the pack time; see also copyPacked
 	marks    *oidindex.Marks // reachable objects of cur; nil if nothing is collected
+	summer   *recordSummer   // nil except in a prescan
+	plainEnd int64           // from a prescan, or 0
 	tracers  []*tracer
 	search   search
 	sources  sourceCache
@@ -183,6 +185,7 @@ type packer struct {
 	// A pack makes two passes: it reads the log, and then follows the references or copies the log.
 	step     *progress.Step // nil if the caller does not follow the progress
 	advance  int64          // the work done, in bytes of the log
+	skipped  int64          // the work that belongs to another call; see pack_prescan.go
 	sweeping *progress.Step // follows the removal of blobs at the end of a staged pack
 
 	unyielded int64 // bytes of records since the pack last let other goroutines run
@@ -281,7 +284,7 @@ func (p *packer) read() (nothing bool, err error) {
 	if err := p.startMarks(); err != nil {
 		return false, err
 	}
-	return false, p.readLater(p.packPos)
+	return false, p.readLater(max(p.packPos, p.plainEnd))
 }
 
 // startMarks marks the root object or, if the garbage is decided, all other objects.
@@ -363,7 +366,7 @@ func (p *packer) report(n int64) {
 		deadline.Report(p.ctx)
 	}
 	p.advance += n
-	p.step.Report(p.advance, 2*p.end)
+	p.step.Report(p.advance, 2*p.end-p.skipped)
 }
 
 // records calls visit for each record of the transaction with header h.

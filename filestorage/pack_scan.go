@@ -7,6 +7,13 @@ import (
 
 // readToPackTime indexes the records up to the pack time, and sets p.packPos.
 func (p *packer) readToPackTime() error {
+	if p.usePrescan() {
+		return nil
+	}
+	return p.scanToPackTime()
+}
+
+func (p *packer) scanToPackTime() error {
 	p.rewind()
 	p.cur, p.sources.pointers = oidindex.New(), nil
 	end, err := p.endOfPackTime()
@@ -27,6 +34,11 @@ func (p *packer) readToPackTime() error {
 			return true, p.checkUndone(h) // invisible to readers; Python would resurrect it
 		}
 		return true, p.records(h, func(rec recordHeader) error {
+			if p.summer != nil {
+				if err := p.sumRecord(&rec); err != nil {
+					return err
+				}
+			}
 			p.sources.note(&rec)
 			if damaged {
 				p.retain(&rec)

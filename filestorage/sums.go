@@ -11,6 +11,8 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
 	"github.com/zeoraid/raidstorage/filestorage/internal/indexsaver"
 	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
+	"github.com/zeoraid/raidstorage/filestorage/internal/vfs"
+	"github.com/zeoraid/raidstorage/internal/format/savedlog"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 	"github.com/zeoraid/raidstorage/storage"
@@ -32,6 +34,7 @@ const (
 // A file without sums counts as uncompared, so their removal also records the need to compare it (rule Q4).
 func (s *Storage) loadSums(ctx context.Context, size int64) error {
 	path := s.path + indexsaver.SumsSuffix
+	s.rewritten.Store(!s.readOnly && exists(s.path+savedlog.RewrittenSuffix))
 	if info, err := os.Stat(path); s.readOnly || err != nil || !info.Mode().IsRegular() {
 		return nil
 	}
@@ -43,14 +46,17 @@ func (s *Storage) loadSums(ctx context.Context, size int64) error {
 	switch {
 	case err != nil:
 		s.log.Warn("ignoring the block checksums; the next verification records new ones", "backend", s.path, "reason", err)
+		err = s.data.FS.Remove(path)
 	case s.wasRewritten(ctx, size):
 		s.log.Info("another program has rewritten the data file; the next verification records new block checksums", "backend", s.path)
 		s.f.DropSums()
+		s.rewritten.Store(true)
+		err = s.markRewritten()
 	default:
 		s.f.savedSums.Store(new(s.f.SumsVersion()))
 		return nil
 	}
-	if s.data.FS.Remove(path) != nil { // the next Open comes to the same result
+	if err != nil { // the next Open comes to the same result
 		return nil
 	}
 	return s.data.FS.SyncDir(path)
@@ -183,7 +189,9 @@ type sumKeeper struct {
 func (k *sumKeeper) Coverage(context.Context) (txlink.Coverage, error) {
 	k.s.mu.RLock()
 	defer k.s.mu.RUnlock()
-	return k.s.f.Coverage(), nil
+	c := k.s.f.Coverage()
+	c.Rewritten = k.s.rewritten.Load()
+	return c, nil
 }
 
 // Adopt implements txlink.SumKeeper.
@@ -193,6 +201,9 @@ func (k *sumKeeper) Adopt(ctx context.Context, a txlink.Adoption) (done txlink.A
 		return done, err
 	}
 	defer r.close()
+	if a.Trust {
+		return txlink.Adopted{Done: true}, k.s.unmarkRewritten()
+	}
 	err = r.step(func() (_ *defect, err error) {
 		if a.Cursor >= 0 {
 			done, err = r.adoptLog(&a)
@@ -287,4 +298,17 @@ func (s *Storage) trySaveSums() {
 	if err := s.saveSums(); err != nil {
 		s.log.Warn("failed to save the block checksums", "backend", s.path, "err", err)
 	}
+}
+
+// markRewritten turns the outdated sums into the marker of a rewritten file, which is atomic and needs no space.
+func (s *Storage) markRewritten() error {
+	return s.data.FS.Rename(s.path+indexsaver.SumsSuffix, s.path+savedlog.RewrittenSuffix)
+}
+
+// unmarkRewritten removes the marker. If a crash brings it back, the file is compared again.
+func (s *Storage) unmarkRewritten() error {
+	if !s.rewritten.Swap(false) {
+		return nil
+	}
+	return vfs.RemoveIfExists(s.data.FS, s.path+savedlog.RewrittenSuffix)
 }

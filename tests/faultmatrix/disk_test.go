@@ -317,6 +317,13 @@ type gatedInventory struct {
 	d *disk
 }
 
+func (v gatedInventory) ScanForPack(ctx context.Context, req inventory.PackScanRequest) (inventory.LogSum, error) {
+	if err := v.d.pass(ctx, callDigest); err != nil {
+		return inventory.LogSum{}, err
+	}
+	return inventory.ScanForPack(ctx, v.Inventory, req)
+}
+
 func (v gatedInventory) Digest(ctx context.Context, req inventory.DigestRequest) ([]inventory.Digest, error) {
 	if err := v.d.pass(ctx, callDigest); err != nil {
 		return nil, err

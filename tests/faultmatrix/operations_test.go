@@ -383,6 +383,11 @@ func maintenance() []operation {
 		{name: "Pack to an earlier time", packs: true, files: true, about: anyBackend, run: func(s *site) (string, error) {
 			return done(s.m.Pack(s.ctx, storage.PackOptions{Through: s.tids[1], GC: true}))
 		}},
+		{name: "Pack by sums", packs: true, files: true, about: anyBackend, prepare: func(s *site) {
+			for _, d := range s.disks {
+				d.digests.Store(true)
+			}
+		}, run: func(s *site) (string, error) { return done(s.m.Pack(s.ctx, pack)) }},
 		{name: "Pack without staging", packs: true, about: anyBackend, prepare: func(s *site) {
 			for _, d := range s.disks {
 				d.unstaged.Store(true)

@@ -12,6 +12,7 @@
 // Environment variables name the interpreters: RAIDSTORAGE_PYTHON has the packages of
 // .ci/requirements.txt, RAIDSTORAGE_PYTHON5 those of .ci/requirements-zeo5.txt, and
 // RAIDSTORAGE_ZOPE those of .ci/requirements-zope.txt. A test fails if its interpreter is missing.
+// TestOfflineTools needs rsync, and RAIDSTORAGE_TOOLS with .ci/requirements-tools.txt.
 // RAIDSTORAGE_LOG=1 shows the servers' logs.
 //
 // TestTheManualTakesPloneToProduction follows docs/production.md on machines made of namespaces. It

@@ -52,8 +52,8 @@ func TestDamageOfOneBackendBlocksNoPack(t *testing.T) {
 	}
 }
 
-// Objects that the intact replicas reference survive this pack and the next one, when the damaged
-// backend has also been packed.
+// Objects that the intact replicas reference survive the pack during which the damage appears, and the next
+// one is refused.
 //
 // Without rule K8: One flipped bit on one disk removes live objects from every backend.
 func TestCorruptReferenceLosesNoObjects(t *testing.T) {
@@ -71,10 +71,16 @@ func TestCorruptReferenceLosesNoObjects(t *testing.T) {
 		commit(7, storagetest.Pickled("in use"))
 		commit(9, storagetest.Pickled("garbage"))
 		commit(0, root)
-		d.corruptFile(0, root, strings.Index(root, "\x00\x00\x07")+2, "\x47")
+		d.faulty("b1").Inject(storagetest.Fault{Call: storagetest.CallFindGarbage, Kind: storagetest.Observe, Times: 1,
+			Hook: func() { d.corruptFile(0, root, strings.Index(root, "\x00\x00\x07")+2, "\x47") }}) // after the first comparison
 		for k := range 2 {
 			commit(8, storagetest.Pickled(fmt.Sprint("garbage ", k)))
-			mustPack(t, m, raidstorage.MaxTID)
+			if k == 0 {
+				mustPack(t, m, raidstorage.MaxTID)
+			} else {
+				err := m.Pack(t.Context(), raidstorage.PackOptions{Through: raidstorage.MaxTID, GC: true})
+				wantSame(t, "damaged backend", mirrorfixture.WantErr[*raidstorage.DifferenceError](t, "Pack", err).Backend, "b1")
+			}
 			for i := range n {
 				mirrorfixture.WantData(t, d.storage(mirrorfixture.Name(i)), 7, storagetest.Pickled("in use"))
 				mirrorfixture.WantData(t, d.storage(mirrorfixture.Name(i)), 9, "")

@@ -22,7 +22,7 @@ func (w *world) interruptPack() {
 	w.T.Helper()
 	m := w.Start()
 	through := w.tree(m)[2]
-	w.observe("b1", storagetest.CallCurrentRecords, func() {
+	w.observe("b2", storagetest.CallEndPack, func() {
 		w.Register.Cut()
 		for _, b := range []string{"b1", "b2"} {
 			w.Backend(b).CutOff()

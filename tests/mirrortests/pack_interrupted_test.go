@@ -148,12 +148,14 @@ func TestPackIsComparedAfterACrash(t *testing.T) {
 		w.Config.AutoRecover = raidstorage.AutoRecoverOn
 		m := w.Start()
 		through := w.tree(m)[2]
-		w.packExternally(2, raidstorage.PackOptions{Through: through, Decided: true, Garbage: []raidstorage.OID{0}})
-		w.observe("b1", storagetest.CallCurrentRecords, func() {
-			w.Register.Cut()
-			for _, b := range []string{"b1", "b2", "b3"} {
-				w.Backend(b).CutOff()
-			}
+		w.observe("b3", storagetest.CallStagePack, func() { // after the first comparison
+			w.packExternally(2, raidstorage.PackOptions{Through: through, Decided: true, Garbage: []raidstorage.OID{0}})
+			w.observe("b1", storagetest.CallCurrentRecords, func() {
+				w.Register.Cut()
+				for _, b := range []string{"b1", "b2", "b3"} {
+					w.Backend(b).CutOff()
+				}
+			})
 		})
 		if err := m.Pack(t.Context(), raidstorage.PackOptions{Through: through, GC: true}); err == nil {
 			t.Fatal("the pack of a dead process succeeded")

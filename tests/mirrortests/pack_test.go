@@ -201,11 +201,10 @@ func TestK4BackendThatLacksAnObjectIsDegraded(t *testing.T) {
 		w.Config.AutoRecover = raidstorage.AutoRecoverOn
 		m := w.Start()
 		tids := w.tree(m)
-		err := w.Disks[1].Another("operator").Pack(t.Context(), raidstorage.PackOptions{Through: tids[0], Decided: true, Garbage: []raidstorage.OID{0}})
-		if err != nil {
-			t.Fatal(err)
-		}
-		err = m.Pack(t.Context(), raidstorage.PackOptions{Through: tids[2], GC: true})
+		w.observe("b2", storagetest.CallStagePack, func() { // after the first comparison
+			w.packExternally(1, raidstorage.PackOptions{Through: tids[0], Decided: true, Garbage: []raidstorage.OID{0}})
+		})
+		err := m.Pack(t.Context(), raidstorage.PackOptions{Through: tids[2], GC: true})
 		if d := mirrorfixture.WantErr[*raidstorage.DifferenceError](t, "Pack", err); d.Backend != "b2" || d.OID != 0 || d.Serial != 0 || d.Others == 0 {
 			t.Errorf("the difference is %v", d)
 		}

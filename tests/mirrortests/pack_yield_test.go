@@ -85,10 +85,14 @@ func TestInterruptedComparisonIsRepeated(t *testing.T) {
 		m := w.Start()
 		tids := w.tree(m)
 		w.mustDisable(m, "b3")
+		w.packExternally(1, raidstorage.PackOptions{Through: tids[2], GC: true}) // identical backends need no second comparison
+		switching := make(chan struct{})
+		w.observe("b1", storagetest.CallSwitch, func() { close(switching) })
 		packed := make(chan error, 1)
 		go func() {
 			packed <- m.Pack(t.Context(), raidstorage.PackOptions{Through: tids[2], GC: true, NoWait: true, CompareBytesPerSecond: 1})
 		}()
+		<-switching
 		<-time.After(5 * time.Second) // simulated
 		if p := m.Status().Pack; p == nil || p.Phase != raidstorage.PackComparing {
 			t.Fatalf("the pack is not comparing: %v", p)

@@ -86,7 +86,8 @@ func TestPackDoesNotGiveCorruptDataAValidChecksum(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	d.corruptFile(0, "another object", 3, "#")
+	d.faulty("b1").Inject(storagetest.Fault{Call: storagetest.CallStagePack, Kind: storagetest.Observe, Times: 1,
+		Hook: func() { d.corruptFile(0, "another object", 3, "#") }}) // after the first comparison
 	if err := d.m.Pack(t.Context(), raidstorage.PackOptions{Through: last, GC: true}); err != nil {
 		t.Fatal(err)
 	}

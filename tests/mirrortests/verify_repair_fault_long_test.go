@@ -13,6 +13,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -39,7 +40,8 @@ func TestScrubRepairsWhileTheDatabaseIsUsed(t *testing.T) {
 	}
 	users.Go(func() {
 		for ctx.Err() == nil {
-			if err := m.Pack(ctx, raidstorage.PackOptions{Through: d.tids[0], NoWait: true}); err != nil && ctx.Err() == nil {
+			err := m.Pack(ctx, raidstorage.PackOptions{Through: d.tids[0], NoWait: true})
+			if awaitsRepair := errtype.Is[*raidstorage.DifferenceError](err); err != nil && !awaitsRepair && ctx.Err() == nil {
 				t.Errorf("pack: %v", err)
 				return
 			}

@@ -13,6 +13,7 @@ func starters() []string {
 	return []string{
 		"raidstorage.go start",         // Mirror.run: Close waits
 		"raidstorage.go Close",         // waits itself
+		"pack_agree.go haveEqualSums",  // waits itself
 		"pack_idle.go prepareTogether", // waits itself
 		"pack_staged.go switchAll",     // waits itself
 		"register_file.go withLock",    // FileRegister.Close waits

@@ -34,6 +34,8 @@ type inventoryArgs struct {
 	// Digest makes a scan return a digestReply. A host of version 0.5 ignores it, scans a few records, and
 	// so returns no digests.
 	Digest *inventory.DigestRequest `json:",omitempty"`
+	// Pack makes a scan return an inventory.LogSum. Hosts before version 0.7 ignore it in the same way.
+	Pack *inventory.PackScanRequest `json:",omitempty"`
 }
 
 // digestReply holds digests in the big-endian form of encoding/binary.
@@ -62,6 +64,15 @@ func (v remoteInventory) Scan(ctx context.Context, limit inventory.Limit) (done 
 		err = m.decode(&done)
 	}
 	return done, err
+}
+
+// ScanForPack implements inventory.PackScanner.
+func (v remoteInventory) ScanForPack(ctx context.Context, req inventory.PackScanRequest) (sum inventory.LogSum, err error) {
+	m, err := v.step(ctx, opScanInventory, inventoryArgs{Pack: &req}, nil)
+	if err == nil {
+		err = m.decode(&sum)
+	}
+	return sum, err
 }
 
 // Local implements inventory.Digester.
@@ -176,6 +187,8 @@ func (h *rpcHandler) serveInventory(req rpcRequest) (with any, lists [][]storage
 	case opScanInventory:
 		if d, ok := h.inventory.(inventory.Digester); ok && args.Digest != nil {
 			with, err = serveDigests(req.ctx, d, *args.Digest)
+		} else if args.Pack != nil {
+			with, err = inventory.ScanForPack(req.ctx, h.inventory, *args.Pack)
 		} else {
 			with, err = h.inventory.Scan(req.ctx, args.Limit)
 		}
@@ -217,6 +230,11 @@ type sessionInventory struct {
 // Scan implements inventory.Inventory.
 func (v *sessionInventory) Scan(ctx context.Context, limit inventory.Limit) (inventory.Scanned, error) {
 	return read(ctx, v.session, func(ctx context.Context) (inventory.Scanned, error) { return v.inner.Scan(ctx, limit) })
+}
+
+// ScanForPack implements inventory.PackScanner.
+func (v *sessionInventory) ScanForPack(ctx context.Context, req inventory.PackScanRequest) (inventory.LogSum, error) {
+	return read(ctx, v.session, func(ctx context.Context) (inventory.LogSum, error) { return inventory.ScanForPack(ctx, v.inner, req) })
 }
 
 // List implements inventory.Inventory.

@@ -9,23 +9,36 @@ const (
 	compareWeight = 0.5
 )
 
-// Pack is the Meter of a mirror's pack, which finds the garbage, rewrites the backends one at a
-// time, and compares them. Only the goroutine that runs the pack may call its own methods.
+// Pack is the Meter of a mirror's pack, which compares the backends, finds the garbage, rewrites them one at a
+// time, and may compare them again. Only the goroutine that runs the pack may call its own methods.
 type Pack struct {
 	Meter
-	backends float64
-	gc       bool
+	backends  float64
+	gc        bool
+	agreed    float64 // the weight of the first comparison, once it has begun
+	identical bool    // there will be no second one
 }
 
 // Plan starts an attempt to pack the given number of backends. With 0, the progress is unknown until
 // the comparison, as it must be if some backends pack on their own.
 func (p *Pack) Plan(backends int, findsGarbage bool) {
 	p.Reset()
-	p.backends, p.gc = float64(backends), findsGarbage
+	p.backends, p.gc, p.agreed, p.identical = float64(backends), findsGarbage, 0, false
 }
 
+// Agree returns the context for the call that precedes the search for garbage, if there is one.
+func (p *Pack) Agree(ctx context.Context) context.Context {
+	p.agreed = compareWeight
+	return p.step(ctx, 0, p.agreed/p.total())
+}
+
+// SkipComparison removes the last step from the plan.
+func (p *Pack) SkipComparison() { p.identical = true }
+
 // Find returns the context for the call that finds the garbage.
-func (p *Pack) Find(ctx context.Context) context.Context { return p.step(ctx, 0, p.after(0)) }
+func (p *Pack) Find(ctx context.Context) context.Context {
+	return p.step(ctx, p.agreed/p.total(), p.after(0))
+}
 
 // Rewrite returns the context for the call that rewrites backend i, counting from 0.
 func (p *Pack) Rewrite(ctx context.Context, i int) context.Context {
@@ -49,13 +62,19 @@ func (p *Pack) step(ctx context.Context, from, to float64) context.Context {
 }
 
 // after returns the fraction that is done after the search for garbage and the work of n rewrites.
-func (p *Pack) after(n float64) float64 {
-	var find, compare float64
+func (p *Pack) after(n float64) float64 { return (p.beforeRewrites() + n) / p.total() }
+
+func (p *Pack) beforeRewrites() float64 {
 	if p.gc {
-		find = findWeight
+		return p.agreed + findWeight
 	}
-	if p.backends != 1 {
-		compare = compareWeight
+	return p.agreed
+}
+
+func (p *Pack) total() float64 {
+	total := p.beforeRewrites() + p.backends*(1+cleanUpWeight)
+	if p.backends != 1 && !p.identical {
+		total += compareWeight
 	}
-	return (find + n) / (find + p.backends*(1+cleanUpWeight) + compare)
+	return total
 }

@@ -31,6 +31,10 @@ const (
 // and its blobs may not belong together then, so it is neither opened nor created.
 const InstallingSuffix = ".installing"
 
+// RewrittenSuffix marks a data file that another program has rewritten, or that a restore has replaced, until a mirror
+// trusts it (rule S15). The contents of the marker do not matter.
+const RewrittenSuffix = ".rewritten"
+
 const infix = ".tr"
 
 // Note describes a saved log. The zero value describes a whole history.

@@ -21,6 +21,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/base/multi"
+	"github.com/zeoraid/raidstorage/internal/format/pickleref"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -45,18 +46,33 @@ func InUse[R Replica](ctx context.Context, env Env, r R, others []R, oids []stor
 		}
 		return Except(oids, garbage), nil
 	}
-	for _, o := range append(slices.Clone(others), r) {
-		if referrer, err := storage.Can[storage.Referrer](o.Storage()); err == nil {
-			return referenced(ctx, r, referrer, oids, visit)
-		}
+	if referrer := firstReferrer(append(slices.Clone(others), r), nil); referrer != nil {
+		return referenced(ctx, r, referrer, oids, storage.MaxTID, visit)
 	}
 	return oids, nil
 }
 
-// referenced returns the objects among oids to which a current record of r refers. It returns all
+// firstReferrer returns the first of replicas that can parse records, or fallback.
+func firstReferrer[R Replica](replicas []R, fallback storage.Referrer) storage.Referrer {
+	for _, r := range replicas {
+		if referrer, err := storage.Can[storage.Referrer](r.Storage()); err == nil {
+			return referrer
+		}
+	}
+	return fallback
+}
+
+// pickles is the Referrer for files, which are none themselves.
+type pickles struct{ scanner pickleref.Scanner }
+
+func (p *pickles) RefersTo(data []byte) ([]storage.OID, error) {
+	return p.scanner.StrictReferences(nil, data)
+}
+
+// referenced returns the objects among oids to which a record of r refers that is current at a tid. It returns all
 // of them if they include the root object, or if a current record cannot be parsed. It reads the log,
 // because loads in oid order would be random reads (rule N3).
-func referenced[R Replica](ctx context.Context, r R, referrer storage.Referrer, oids []storage.OID,
+func referenced[R Replica](ctx context.Context, r R, referrer storage.Referrer, oids []storage.OID, at storage.TID,
 	visit func(*storage.Record) error) ([]storage.OID, error) {
 	if oids[0] == 0 {
 		return oids, nil
@@ -67,7 +83,7 @@ func referenced[R Replica](ctx context.Context, r R, referrer storage.Referrer, 
 	}
 	// The objects whose latest record so far refers to one of oids, or cannot be parsed.
 	referrers, unparsable := make(map[storage.OID][]storage.OID), make(map[storage.OID]bool)
-	log := r.Storage().Iterate(loadhint.IgnoreBlobs(ctx), 0, storage.MaxTID)
+	log := r.Storage().Iterate(loadhint.IgnoreBlobs(ctx), 0, at)
 	for txn, err := range log {
 		if err != nil {
 			return nil, failure(r.Name(), err)

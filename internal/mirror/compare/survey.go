@@ -95,6 +95,14 @@ func (s *Survey[R]) Digester(r R) (d inventory.Digester) {
 	return d
 }
 
+// PackScanner returns the inventory that Begin has taken of r, or nil unless it can scan for a pack.
+func (s *Survey[R]) PackScanner(r R) (p inventory.PackScanner) {
+	if taken := s.taken[r]; taken != nil {
+		p, _ = taken.Inventory.(inventory.PackScanner)
+	}
+	return p
+}
+
 // Flaws returns what a completed scan of r has found. Then must be 0.
 func (s *Survey[R]) Flaws(r R) []inventory.Flaw {
 	if taken := s.taken[r]; taken != nil {

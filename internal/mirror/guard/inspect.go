@@ -106,6 +106,13 @@ func (v takenInventory) List(ctx context.Context, from storage.OID, limit invent
 	return survey(ctx, v.s, func(ctx context.Context) ([]inventory.Entry, error) { return v.raw.List(ctx, from, limit) }, nil)
 }
 
+// ScanForPack is limited like the other steps of a pack.
+func (v takenInventory) ScanForPack(ctx context.Context, req inventory.PackScanRequest) (inventory.LogSum, error) {
+	return long(ctx, v.s.r, v.s.r.packPolicy(), nil, func(ctx context.Context, _ func(context.Context) error) (inventory.LogSum, error) {
+		return inventory.ScanForPack(ctx, v.raw, req)
+	})
+}
+
 func (v takenInventory) Close() { v.raw.Close() }
 
 type digestingInventory struct {

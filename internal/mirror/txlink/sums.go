@@ -17,6 +17,8 @@ type Coverage struct {
 	// Uncompared means that the backend has data that another program or an earlier version has written or
 	// rewritten, and that no adoption with Agreed and Blobs has been completed since.
 	Uncompared bool
+	// Rewritten means that another program has changed data that had sums, and no adoption with Trust has followed.
+	Rewritten bool
 }
 
 // Adoption describes what a verification has established about one backend.
@@ -28,6 +30,8 @@ type Adoption struct {
 	Blobs  bool     // whether the contents of the blobs were compared too
 	Except []uint64 // sorted tids for which Agreed does not hold
 	Cursor int64    // from the previous call, or 0
+	// Trust makes the call only end [Coverage.Rewritten].
+	Trust bool
 }
 
 // Adopted is the result of one call of [SumKeeper.Adopt], which reads a few MiB, or one large transaction.

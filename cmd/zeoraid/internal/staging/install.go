@@ -199,6 +199,12 @@ func (in *installer) installFile() error {
 			return err
 		}
 	}
+	// The other backends can end like the restored log and yet differ from it, as after a salvage.
+	if marker := in.Path + savedlog.RewrittenSuffix; exists(in.file()) && !exists(marker) {
+		if err := cmp.Or(os.WriteFile(marker, nil, 0o600), osfile.SyncParent(marker)); err != nil {
+			return err
+		}
+	}
 	return in.move(in.file(), in.real())
 }
 

@@ -1,0 +1,287 @@
+package raidstorage
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"reflect"
+	"slices"
+
+	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/guard"
+	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
+)
+
+// Equal ends prove equal logs only for a log that was appended to. One that another program has rewritten is compared
+// whole (rule S15) on each way into service: a start, a recovery, and the reopening of a suspect backend.
+//
+// The backend remembers the rewrite until it is trusted. If that happens without an unchanged backend to compare with,
+// the duty passes to the other backends, in Membership.Uncompared.
+
+// maxComparedAtStart is the size up to which a start compares a log that it could leave to a recovery. That is
+// quicker than the recovery, and raises no alarm.
+const maxComparedAtStart = 8 << 20
+
+const rewrittenReason = "another program has rewritten its log"
+
+// isRewritten reports whether s is marked as rewritten.
+func (s *session) isRewritten(ctx context.Context) (bool, error) {
+	c, err := s.storage.Coverage(ctx)
+	if errors.Is(err, errors.ErrUnsupported) {
+		return false, nil
+	}
+	return c.Rewritten, err
+}
+
+// trust removes that mark. After a failure, the log is compared once more.
+func (s *session) trust(ctx context.Context) {
+	if _, err := s.storage.Adopt(ctx, txlink.Adoption{Trust: true}); err != nil && !errors.Is(err, errors.ErrUnsupported) {
+		s.m.cfg.Logger.Warn("cannot record that a rewritten log was compared", "backend", s.Name(), "err", err)
+	}
+}
+
+// compareWhole compares s with other up to through.
+func (s *session) compareWhole(ctx context.Context, other *session, through TID) (*compare.Difference, error) {
+	s.m.cfg.Logger.Info("comparing whole logs, because another program has rewritten one", "backend", s.Name(), "with", other.Name())
+	return compare.Whole(ctx, s.m.env(), s, other, through)
+}
+
+// findRewritten sets st.rewritten for the open backends. One that cannot answer is faulted.
+func (st *startup) findRewritten(ctx context.Context) {
+	var open []*session
+	for _, snap := range st.m.snapshots() {
+		if snap.connected() {
+			open = append(open, snap.session)
+		}
+	}
+	ask := func(ctx context.Context, i int, _ guard.Direct) (bool, error) { return open[i].isRewritten(ctx) }
+	st.rewritten = make(map[*session]bool)
+	for i, r := range round(ctx, st.m, "inspect", open, st.m.tunables().Timeouts.Vote, ask) {
+		if r.Err != nil && ctx.Err() == nil {
+			open[i].fault(r.Err)
+		} else if r.Value {
+			st.rewritten[open[i]] = true
+		}
+	}
+}
+
+func (st *startup) isRewritten(c candidate) bool { return st.rewritten[c.s] }
+
+// vetRewritten returns intact without the rewritten backends that differ or are left to a recovery, and removes those
+// from next.InSync.
+func (st *startup) vetRewritten(ctx context.Context, next *Membership, intact []candidate) ([]candidate, error) {
+	trusted := slices.DeleteFunc(slices.Clone(intact), st.isRewritten)
+	if len(trusted) == 0 && len(intact) < len(next.InSync) {
+		for _, c := range intact {
+			c.s.b.setCause(errors.New(rewrittenReason + ", and no unchanged backend is available for a comparison"))
+		}
+		return nil, st.refuse(ctx, &UnavailableError{Need: st.floor(next.InSync)})
+	}
+	if len(trusted) == 0 {
+		return intact, st.checkRewrittenAlike(ctx, intact)
+	}
+	witness := longestLog(trusted)
+	canServe := len(trusted) >= max(st.m.floor(), st.m.tunables().WriteQuorum) && st.m.cfg.AutoRecover == AutoRecoverOn
+	for _, c := range intact {
+		if !st.isRewritten(c) {
+			continue
+		}
+		isAhead := c.withoutCovering().end() > witness.withoutCovering().end() // commits to the others would diverge from it (rule S9)
+		if _, bytes := compare.SizeOf(ctx, c.s); canServe && !isAhead && bytes > maxComparedAtStart {
+			st.excludeRewritten(next, c, rewrittenReason+", which must be compared with the other backends")
+			continue
+		}
+		switch d, err := st.differenceOf(ctx, c, witness); {
+		case err != nil:
+			return nil, err
+		case d == nil:
+		case isAhead && c.end() > st.lastOwnTID():
+			return nil, st.refuseRewritten(ctx, intact, c, d)
+		default:
+			st.excludeRewritten(next, c, rewrittenReason+", and "+d.What)
+		}
+	}
+	trusted = slices.DeleteFunc(slices.Clone(intact), func(c candidate) bool { return !slices.Contains(next.InSync, c.name()) })
+	if need := st.floor(next.InSync); len(next.InSync) < need {
+		return nil, st.refuse(ctx, &UnavailableError{InSync: len(trusted), Need: need})
+	}
+	return trusted, nil
+}
+
+func (st *startup) excludeRewritten(next *Membership, c candidate, reason string) {
+	st.m.cfg.Logger.Warn("in-sync backend failed startup validation", "backend", c.name(), "storage", c.s.storage.Name(), "reason", reason)
+	st.exclude(next, c, reason)
+}
+
+// checkRewrittenAlike refuses the start if one of all was rewritten, and differs from another.
+func (st *startup) checkRewrittenAlike(ctx context.Context, all []candidate) error {
+	keep := longestLog(all)
+	for _, c := range all {
+		if c.s == keep.s || !st.isRewritten(c) && !st.isRewritten(keep) {
+			continue
+		}
+		d, err := st.differenceOf(ctx, keep, c)
+		switch {
+		case err != nil:
+			return err
+		case d != nil && st.isRewritten(c):
+			return st.refuseRewritten(ctx, all, c, d)
+		case d != nil:
+			return st.refuseRewritten(ctx, all, keep, d)
+		}
+	}
+	return nil
+}
+
+// vetFirst applies the rule to the in-sync backends of a first start.
+func (st *startup) vetFirst(ctx context.Context, next *Membership) error {
+	if len(st.rewritten) == 0 {
+		return nil
+	}
+	in, _ := st.inspect(ctx, next.InSync)
+	if len(in) < len(next.InSync) {
+		return st.refuseFirst(ctx, "a backend has failed during the first start", ctx.Err())
+	}
+	st.markUncompared(next)
+	return st.checkRewrittenAlike(ctx, in)
+}
+
+// differenceOf compares the common part of two logs. A backend that fails is faulted, unless it is merely damaged.
+func (st *startup) differenceOf(ctx context.Context, c, other candidate) (*compare.Difference, error) {
+	d, err := c.s.compareWhole(ctx, other.s, min(c.withoutCovering().end(), other.withoutCovering().end()))
+	if isUnreadable(err) {
+		return &compare.Difference{What: "the comparison has failed: " + err.Error()}, nil
+	}
+	for _, s := range []*session{c.s, other.s} {
+		if ctx.Err() == nil && compare.Blames(err, s.Name()) {
+			s.fault(err)
+		}
+	}
+	return d, err
+}
+
+// refuseRewritten returns the error for a start at which no log is certain to hold all data.
+func (st *startup) refuseRewritten(ctx context.Context, all []candidate, c candidate, d *compare.Difference) error {
+	e := &StartError{Membership: *st.m.ledger.current(), Backends: make(map[string]string), Forcible: true,
+		why: fmt.Sprintf("another program has rewritten the log of backend %s, and %s; an operator must choose a backend", c.name(), d.What),
+		Hint: fmt.Sprintf("No backend was changed. Put the original file back, or start once with %s (Config.Force) to continue with that backend's log.\n"+
+			"A backend that differs from it gets a full resync, which saves its old log next to its storage", st.forceChoices(all))}
+	for _, o := range all {
+		if e.Backends[o.name()] = st.describe(ctx, o, nil); st.isRewritten(o) {
+			e.Backends[o.name()] += "; " + rewrittenReason
+		}
+	}
+	return e
+}
+
+// markUncompared lists the other backends in next.Uncompared if only rewritten ones are in sync.
+func (st *startup) markUncompared(next *Membership) {
+	unchanged := slices.Clone(next.InSync)
+	for s := range st.rewritten {
+		unchanged = withoutNames(unchanged, s.Name())
+	}
+	if len(unchanged) == 0 {
+		next.Uncompared = st.m.names()
+		if !st.decided && !st.m.cfg.Restored {
+			st.m.cfg.Logger.Warn("serving a rewritten log that no unchanged backend confirms", "backends", next.InSync, "hint", "run zeoraid verify before the next pack")
+		}
+	}
+}
+
+// trustServing trusts the rewritten backends with which the mirror has started.
+func (st *startup) trustServing(ctx context.Context) {
+	for s := range st.rewritten {
+		if s.serves() && !st.m.ledger.unstored.Load() {
+			s.trust(ctx)
+		}
+	}
+}
+
+// checkRewritten compares the target whole up to the fork c, if it or the mirror's log was rewritten. If they differ, the
+// target needs a full resync, which only an operator can allow.
+func (r *recovery) checkRewritten(ctx context.Context, c compare.Fork) (err error) {
+	if r.rewritten, err = r.target.isRewritten(ctx); err != nil || c.Shared == 0 || r.flawed {
+		return err
+	}
+	if !r.rewritten && !slices.Contains(r.record().Uncompared, r.b.cfg.Name) {
+		return nil
+	}
+	overruled := c.End <= r.record().Overruled[r.b.cfg.Name]
+	if err := r.checkRollback(ctx, c, overruled); err != nil { // it says what a rollback would remove
+		return err
+	}
+	truncates := Supports(r.target.storage, reflect.TypeFor[Truncater]())
+	mayResync := truncates && (r.opts.Rollback || overruled)
+	if mayResync && c.TargetHorizon > c.SourceHorizon { // it gets a full resync in any case
+		return nil
+	}
+	source, err := r.source()
+	if err != nil {
+		return err
+	}
+	d, err := r.target.compareWhole(ctx, source, c.Last)
+	if isUnreadable(err) && compare.Blames(err, r.target.Name()) {
+		d, err = &compare.Difference{First: c.Shared, What: err.Error()}, nil
+	}
+	if d == nil || err != nil {
+		return err
+	}
+	if r.flawed = mayResync; r.flawed {
+		return nil
+	}
+	e := &DivergedError{Backend: r.b.cfg.Name, First: d.First, NeedsRollback: truncates}
+	for tid := range compare.Backward(ctx, source.storage, d.First-1) { // after an error, the message lacks it
+		e.Common = tid
+		break
+	}
+	e.Hint = fmt.Sprintf("%s, and %s; %s", rewrittenReason, d.What, r.resyncHint())
+	if !r.rewritten {
+		e.Hint = fmt.Sprintf("another program has rewritten the log of the mirror, and %s, so this backend may have the only copy of some data; "+
+			"to keep the mirror's version, %s", d.What, r.resyncHint())
+	}
+	return e
+}
+
+// vetReopened compares s, which has been reopened while it is in the in-sync set, if it was rewritten.
+// The caller must not hold the commit slot. Only rewrittenAmong draws the consequence.
+func (s *session) vetReopened(ctx context.Context) {
+	if rewritten, _ := s.isRewritten(ctx); !rewritten {
+		return
+	}
+	if len(s.m.ledger.current().InSync) == 1 {
+		s.trustAlone(ctx)
+		return
+	}
+	live, _ := s.m.inSyncSessions()
+	for _, other := range live {
+		if rewritten, err := other.isRewritten(ctx); rewritten || err != nil {
+			continue
+		}
+		if d, err := s.compareWhole(ctx, other, s.m.view.Load().last); d == nil && err == nil {
+			s.trust(ctx)
+		}
+		return
+	}
+}
+
+// trustAlone trusts the only in-sync backend, as a start would.
+func (s *session) trustAlone(ctx context.Context) {
+	m := s.m
+	if m.pipeline.lock(ctx) != nil {
+		return
+	}
+	defer m.pipeline.unlock()
+	next := m.ledger.current().next(m.now(), s.Name()+": "+rewrittenReason)
+	if next.Uncompared = m.names(); !m.ledger.epochLost && m.ledger.set(context.WithoutCancel(ctx), next) == nil {
+		s.trust(ctx)
+	}
+}
+
+// rewrittenAmong returns why the reopened s may not serve beside the other backends in inSync, or "".
+func (s *session) rewrittenAmong(ctx context.Context, inSync []string) (reason string, _ error) {
+	rewritten, err := s.isRewritten(ctx)
+	if rewritten && len(inSync) > 1 {
+		reason = rewrittenReason + ", and no unchanged backend confirms it; put the original file back, or restart the server"
+	}
+	return reason, err
+}
