@@ -301,6 +301,9 @@ func (p *packer) startMarks() error {
 		}
 		p.marks = oidindex.NewMarks(p.cur)
 		p.marks.Add(0)
+		if p.end > traceSpan {
+			p.w.buf, p.w.n = make([]byte, traceSpan), 0
+		}
 	}
 	return nil
 }

@@ -105,6 +105,12 @@ func (p *packer) readLater(pos int64) error {
 		if h.status == statusUndone {
 			return true, p.checkUndone(h)
 		}
+		if len(batch) > 0 && !p.w.holds(h.pos, h.next()) { // the check moves the window
+			if err := p.trace(batch); err != nil {
+				return false, err
+			}
+			batch = batch[:0]
+		}
 		if err := p.checkLater(h); err != nil {
 			return false, err
 		}
@@ -132,7 +138,7 @@ func (p *packer) readLater(pos int64) error {
 					err, targets = p.trace(targets), targets[:0]
 				}
 			default:
-				if batch = append(batch, oidindex.Entry{OID: rec.oid, Pos: rec.pos}); rec.pos-batch[0].Pos >= traceSpan {
+				if batch = append(batch, oidindex.Entry{OID: rec.oid, Pos: rec.pos}); !p.staysInWindow(&rec) || rec.pos-batch[0].Pos >= traceSpan {
 					err, batch = p.trace(batch), batch[:0]
 				}
 			}

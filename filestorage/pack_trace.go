@@ -27,7 +27,7 @@ const (
 	// bytesPerRandomRead is the size of log that justifies one random read before the first pass. The
 	// allowance grows by randomReadGrowth with each pass, which keeps their number small.
 	bytesPerRandomRead, randomReadGrowth = 1 << 20, 8
-	// traceSpan is how far a scan gets ahead of its tracers, which read the same bytes from the page cache.
+	// traceSpan is the size of the window of a pack that follows references. Its tracers share those bytes.
 	traceSpan = 1 << 20
 )
 
@@ -118,7 +118,7 @@ func (p *packer) collectReferences(marker *oidindex.Marker) error {
 			if p.cur.Get(rec.oid) == rec.pos && !p.marks.Followed(rec.oid) {
 				batch = append(batch, oidindex.Entry{OID: rec.oid, Pos: rec.pos})
 			}
-			if len(batch) == 0 || rec.pos-batch[0].Pos < traceSpan {
+			if len(batch) == 0 || p.staysInWindow(&rec) && rec.pos-batch[0].Pos < traceSpan {
 				return nil
 			}
 			return flush()
@@ -129,6 +129,12 @@ func (p *packer) collectReferences(marker *oidindex.Marker) error {
 	}
 	p.marks.Merge(marker)
 	return err
+}
+
+// staysInWindow reports whether the record after rec can probably be read without moving p.w. Otherwise the tracers
+// should run now, or they must read their records again.
+func (p *packer) staysInWindow(rec *recordHeader) bool {
+	return p.w.holds(rec.pos, min(rec.next()+recordGuess, p.end))
 }
 
 // trace marks the objects that the records in batch refer to. It sorts batch.
@@ -191,15 +197,11 @@ func (v *tracer) run(batch []oidindex.Entry, visit visitRecord) error {
 		if err := v.p.interrupted(); err != nil {
 			return err
 		}
-		start, end, n := batch[0].Pos, batch[0].Pos, 0
-		for n < len(batch) && batch[n].Pos-end <= maxGap && batch[n].Pos+recordGuess-start <= packBuffer {
-			end = batch[n].Pos + recordGuess
-			n++
-		}
-		b := v.buf[:min(end, v.p.end)-start]
-		if err := osfile.ReadFull(v.p.f, b, start); err != nil {
+		b, n, err := v.readRange(batch)
+		if err != nil {
 			return v.p.s.ioError("read", err)
 		}
+		start := batch[0].Pos
 		for _, e := range batch[:n] {
 			if err := visit(v, e, b[e.Pos-start:]); err != nil {
 				return err
@@ -208,6 +210,26 @@ func (v *tracer) run(batch []oidindex.Entry, visit visitRecord) error {
 		batch = batch[n:]
 	}
 	return nil
+}
+
+// readRange returns the bytes from the first record of batch on, which hold the starts of n records.
+func (v *tracer) readRange(batch []oidindex.Entry) (b []byte, n int, err error) {
+	w, start, end := &v.p.w, batch[0].Pos, batch[0].Pos
+	inWindow := func(e oidindex.Entry) bool { return w.holds(e.Pos, e.Pos+maxRecordHeaderLen) }
+	for n < len(batch) && inWindow(batch[n]) {
+		n++
+	}
+	if n > 0 {
+		return w.buf[start-w.off : w.n], n, nil
+	}
+	for ; n < len(batch) && !inWindow(batch[n]); n++ {
+		if pos := batch[n].Pos; pos-end > maxGap || pos+recordGuess-start > packBuffer {
+			break
+		}
+		end = batch[n].Pos + recordGuess
+	}
+	b = v.buf[:min(end, v.p.end)-start]
+	return b, n, osfile.ReadFull(v.p.f, b, start)
 }
 
 // mark marks the objects that the record at e refers to.

@@ -44,6 +44,9 @@ func (w *window) at(off int64, n int) ([]byte, error) {
 	return w.buf[off-w.off:][:n], nil
 }
 
+// holds reports whether the bytes between from and to are in the buffer.
+func (w *window) holds(from, to int64) bool { return from >= w.off && to <= w.off+int64(w.n) }
+
 // read fills b from offset off. Large reads bypass the buffer.
 func (w *window) read(b []byte, off int64) error {
 	if off >= w.off && off < w.off+int64(w.n) {
