@@ -123,7 +123,7 @@ func (p *packRun) compareFirst(ctx context.Context, v *view) error {
 		found, identical, err := p.mismatches(ctx, sessions, v.last)
 		if err == nil {
 			p.agreement.identical = identical && p.natives && !p.mixed && len(sessions) == len(v.sessions)
-			err = p.judge(ctx, sessions, found)
+			err = p.judge(ctx, sessions, found, v.last)
 		}
 		i := slices.IndexFunc(sessions, func(s *session) bool { return compare.Blames(err, s.Name()) })
 		switch {
@@ -167,7 +167,7 @@ func (p *packRun) mismatches(ctx context.Context, sessions []*session, last TID)
 }
 
 // judge returns the error for the first mismatch that no missed pack explains, and records the others.
-func (p *packRun) judge(ctx context.Context, sessions []*session, found []compare.Mismatch[*session]) error {
+func (p *packRun) judge(ctx context.Context, sessions []*session, found []compare.Mismatch[*session], last TID) error {
 	a := &p.agreement
 	for _, m := range found {
 		serials, err := compare.SerialsAt(ctx, sessions, m.OIDs[0], m.At+1)
@@ -179,11 +179,14 @@ func (p *packRun) judge(ctx context.Context, sessions []*session, found []compar
 		if i < 0 {
 			i = slices.Index(serials, slices.Min(serials))
 		}
-		if e.Backend, e.Serial = sessions[i].Name(), serials[i]; !m.Missed {
+		e.Backend, e.Serial = sessions[i].Name(), serials[i]
+		if looksCollected := m.Missed || m.At < last && e.Serial == 0; looksCollected { // a verification would not report it
+			e.Hint = missingObjectsHint
+		}
+		if !m.Missed {
 			p.m.scrubbing.hurry() // clients may read the wrong copy meanwhile
 			return e
 		}
-		e.Hint = missingObjectsHint // a verification takes the object for garbage
 		a.lacking, a.lack = append(a.lacking, m.Behind...), e
 	}
 	return nil

@@ -52,9 +52,11 @@ func TestPackOfDifferentBackendsChangesNothing(t *testing.T) {
 					}
 					d.changeUnseen(wrong, "filled", data)
 					before := d.logs()
+					var refusal *raidstorage.DifferenceError
 					for _, gc := range []bool{true, false} {
 						err := d.m.Pack(t.Context(), raidstorage.PackOptions{Through: through, GC: gc})
-						wantSame(t, "object", mirrorfixture.WantErr[*raidstorage.DifferenceError](t, "Pack", err).OID, siteFolder)
+						refusal = mirrorfixture.WantErr[*raidstorage.DifferenceError](t, "Pack", err)
+						wantSame(t, "object", refusal.OID, siteFolder)
 					}
 					if place == "packed" {
 						mirrorfixture.WantErr[*raidstorage.DifferenceError](t, "Pack with nothing to do", d.m.Pack(t.Context(), raidstorage.PackOptions{Through: 1}))
@@ -62,8 +64,13 @@ func TestPackOfDifferentBackendsChangesNothing(t *testing.T) {
 					wantSame(t, "files are unchanged", maps.Equal(d.logs(), before), true)
 					d.wantServing("b1", "b2")
 
-					wantSame(t, "the hint finds it", d.repair().Findings > 0, true)
-					d.disable(mirrorfixture.Name(wrong))
+					if strings.Contains(refusal.Hint, "empty storage") {
+						d.disable(refusal.Backend)
+						wantSame(t, "remove", os.Remove(d.file(wrong)), nil)
+					} else {
+						wantSame(t, "the hint finds it", d.repair().Findings > 0, true)
+						d.disable(mirrorfixture.Name(wrong))
+					}
 					wantSame(t, "recover", d.m.RecoverWith(t.Context(), mirrorfixture.Name(wrong), raidstorage.RecoverOptions{Full: true, Rollback: true}), nil)
 					mustPack(t, d.m, through)
 					d.wantOnFile(wrong, sitePage, storagetest.Pickled("page"))
