@@ -86,6 +86,7 @@ func ParseRetention(text string) (time.Duration, error) {
 func backupS3(s *section, v *Backup) {
 	s.text("endpoint", &v.S3.Endpoint)
 	s.text("region", &v.S3.Region)
+	s.boolean("virtual-host", &v.S3.VirtualHost)
 	s.text("access-key-id", &v.S3.AccessKeyID)
 	s.text("secret-access-key", &v.S3.SecretAccessKey)
 	read(s, "credentials-file", &v.S3.CredentialsFile, s.l.parsePlainPath)

@@ -11,6 +11,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"net"
 	"net/http"
 	"net/url"
 	"os"
@@ -46,6 +47,9 @@ type Config struct {
 	// Region defaults to the one in an Amazon endpoint's name, AWS_REGION, AWS_DEFAULT_REGION, or
 	// else us-east-1 if there is an endpoint.
 	Region string
+	// VirtualHost addresses the bucket as a subdomain of the endpoint, instead of in the path. The
+	// endpoints of Amazon, Google and Alibaba do not need it.
+	VirtualHost bool
 
 	AccessKeyID, SecretAccessKey string
 	// CredentialsFile has the format of ~/.aws/credentials. It is read for each request, so that
@@ -112,6 +116,13 @@ func newStore(cfg Config, newTransport func(secure bool) (http.RoundTripper, err
 	if endpoint == nil {
 		return s, nil
 	}
+	lookup := minio.BucketLookupAuto
+	if cfg.VirtualHost {
+		if net.ParseIP(endpoint.Hostname()) != nil {
+			return nil, fmt.Errorf("invalid S3 endpoint %s: virtual-host addressing needs a DNS name", endpoint)
+		}
+		lookup = minio.BucketLookupDNS
+	}
 	secure := endpoint.Scheme == "https"
 	transport, err := newTransport(secure)
 	if err != nil {
@@ -119,7 +130,7 @@ func newStore(cfg Config, newTransport func(secure bool) (http.RoundTripper, err
 	}
 	// With a region, the client does not ask the server for the bucket's location.
 	s.client, err = minio.NewCore(endpoint.Host, &minio.Options{
-		Creds: creds, Secure: secure, Region: region, MaxRetries: attempts,
+		Creds: creds, Secure: secure, Region: region, MaxRetries: attempts, BucketLookup: lookup,
 		Transport: pinnedTransport{endpoint.Hostname(), cfg.Bucket, limiter{replyChecker{transport}, s.timeout, newPacer()}},
 	})
 	if err != nil {

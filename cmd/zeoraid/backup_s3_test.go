@@ -7,6 +7,7 @@ import (
 	"errors"
 	"io"
 	"log"
+	"net/http"
 	"net/http/httptest"
 	"os"
 	"testing"
@@ -39,5 +40,33 @@ func TestBackupAndRestoreOverHTTPS(t *testing.T) {
 	runExpecting(t, exitClean, "hashed 3 blobs", "backup", "verify", "-full", url, "-key-file", d+"/key", "-temp-dir", d)
 	wantRefusal(t, d, "0 <backup> sections", "restore", "-config", conf, "other", d+"/b.fs", "-blob-dir", d+"/b")
 	runExpecting(t, exitClean, "4 transactions and 3 blobs", "restore", "-config", conf, "offsite", d+"/b.fs", "-blob-dir", d+"/b")
+	wantCopyOf(t, site, 50, d+"/b.fs", d+"/b")
+}
+
+func TestBackupToAStoreThatRequiresVirtualHosts(t *testing.T) {
+	if ranInChild(t) {
+		return
+	}
+	d, bucket := t.TempDir(), new(fakeBucket)
+	store := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.Host != "bucket.objects.test" {
+			http.Error(w, "<Error><Code>PathStyleForbidden</Code></Error>", http.StatusForbidden)
+			return
+		}
+		r.URL.Path = "/bucket" + r.URL.Path
+		bucket.ServeHTTP(w, r)
+	}))
+	defer store.Close()
+	for name, value := range map[string]string{ // as the proxy, the store needs no DNS name
+		"HTTP_PROXY": store.URL, "NO_PROXY": "localhost", "AWS_ACCESS_KEY_ID": "testkey", "AWS_SECRET_ACCESS_KEY": "testsecret",
+	} {
+		t.Setenv(name, value)
+	}
+	const url = "s3://bucket/site?endpoint=http://objects.test&virtual-host=yes"
+	conf := writeBackupConfig(t, d, "<backup offsite>\nurl s3://bucket/site\nendpoint http://objects.test\nvirtual-host yes\n</backup>")
+	site := siteWithDeletedFolder(t, d+"/a.fs", d+"/a")
+	runExpecting(t, exitClean, "created archive", "backup", "init", "-config", conf, "offsite")
+	runExpecting(t, exitClean, "4 transactions and 3 blobs", "copy", d+"/a.fs", url, "-blob-dir", d+"/a")
+	runExpecting(t, exitClean, "4 transactions and 3 blobs", "restore", url, d+"/b.fs", "-blob-dir", d+"/b")
 	wantCopyOf(t, site, 50, d+"/b.fs", d+"/b")
 }

@@ -73,6 +73,9 @@ func mayImportModule(from, path string) bool {
 	if strings.HasPrefix(path, "github.com/minio/minio-go/") {
 		return from == "archive/s3"
 	}
+	if path == "golang.org/x/crypto/x509roots/fallback" { // it changes what the whole program trusts
+		return from == "cmd/zeoraid"
+	}
 	if path == "github.com/cespare/xxhash/v2" { // the metrics link it anyway
 		return from == "cmd/zeoraid/internal/transfer"
 	}

@@ -25,15 +25,18 @@ func openS3(location string, cfg s3.Config) (archive.Store, error) {
 	if err != nil {
 		return nil, errors.New("malformed archive URL: expected KEY=VALUE parameters, separated by &")
 	}
-	var instance string
 	settings := map[string]*string{
 		"endpoint": &cfg.Endpoint, "region": &cfg.Region, "credentials-file": &cfg.CredentialsFile,
-		"profile": &cfg.Profile, "instance-credentials": &instance,
+		"profile": &cfg.Profile,
+	}
+	switches := map[string]*bool{"instance-credentials": &cfg.InstanceCredentials, "virtual-host": &cfg.VirtualHost}
+	for key := range switches {
+		settings[key] = new(string)
 	}
 	for key, values := range query {
 		switch setting := settings[key]; {
 		case setting == nil:
-			return nil, fmt.Errorf("unknown S3 URL parameter %.20q; use endpoint, region, credentials-file, profile or instance-credentials", key)
+			return nil, fmt.Errorf("unknown S3 URL parameter %.20q; use endpoint, region, virtual-host, credentials-file, profile or instance-credentials", key)
 		case len(values) > 1 || *setting != "" && *setting != values[0]:
 			return nil, fmt.Errorf("the S3 setting %s is given twice", key)
 		case values[0] == "":
@@ -42,12 +45,14 @@ func openS3(location string, cfg s3.Config) (archive.Store, error) {
 			*setting = values[0]
 		}
 	}
-	switch strings.ToLower(instance) {
-	case "yes", "true", "on":
-		cfg.InstanceCredentials = true
-	case "", "no", "false", "off":
-	default:
-		return nil, errors.New("the S3 URL parameter instance-credentials must be yes or no")
+	for key, enabled := range switches {
+		switch strings.ToLower(*settings[key]) {
+		case "yes", "true", "on":
+			*enabled = true
+		case "", "no", "false", "off":
+		default:
+			return nil, fmt.Errorf("the S3 URL parameter %s must be yes or no", key)
+		}
 	}
 	cfg.Bucket, cfg.Prefix = u.Host, u.Path
 	return s3.New(cfg)

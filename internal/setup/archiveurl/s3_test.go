@@ -38,6 +38,8 @@ func TestMalformedS3URLsAreRejected(t *testing.T) {
 		"s3://bucket?region=":                    "is empty",
 		"s3://bucket?endpoint=127.0.0.1:2":       "given twice",
 		"s3://bucket?instance-credentials=maybe": "yes or no",
+		"s3://bucket?virtual-host=maybe":         "yes or no",
+		"s3://bucket?virtual-host=yes":           "needs a DNS name",
 	} {
 		_, err := Open(location, Options{S3: s3.Config{Endpoint: "http://127.0.0.1:1"}})
 		if err == nil || !strings.Contains(err.Error(), cause) || strings.Contains(err.Error(), "hush") {
