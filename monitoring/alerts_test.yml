@@ -19,6 +19,40 @@ tests:
               summary: zeoraid on db1 is not responding
               description: The database may be unavailable to clients. Check that the service is running, and read its log.
 
+  - name: all pods of one cluster become pending, while another cluster replaces a host
+    interval: 1m
+    input_series:
+      - series: 'up{job="zeoraid", cluster="a", instance="a-0"}'
+        values: '1x5 stale'
+      - series: 'up{job="zeoraid", cluster="b", instance="b-0"}'
+        values: '1x3 stale'
+      - series: 'up{job="zeoraid", cluster="b", instance="b-1"}'
+        values: '_x5 1x15'
+    alert_rule_test:
+      - {alertname: ZeoraidAbsent, eval_time: 7m}
+      - alertname: ZeoraidAbsent
+        eval_time: 9m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: zeoraid, cluster: a}
+            exp_annotations:
+              summary: Prometheus finds no zeoraid server of cluster a
+              description: The database may be unavailable to clients. Check that its pods are running, and that the job zeoraid has targets.
+
+  - name: no pod has ever run
+    interval: 1m
+    input_series:
+      - series: 'up{job="another", instance="db1"}'
+        values: '1x15'
+    alert_rule_test:
+      - {alertname: ZeoraidAbsent, eval_time: 1m}
+      - alertname: ZeoraidAbsent
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: zeoraid}
+            exp_annotations:
+              summary: Prometheus finds no zeoraid server
+              description: The database may be unavailable to clients. Check that its pods are running, and that the job zeoraid has targets.
+
   - name: a backend fails, then the other one
     interval: 1m
     input_series:

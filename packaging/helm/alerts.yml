@@ -11,6 +11,17 @@ groups:
           summary: "zeoraid on {{ $labels.instance }} is not responding"
           description: "The database may be unavailable to clients. Check that the service is running, and read its log."
 
+      # A pending pod is no target, so its series ends instead of becoming 0. The first part names a cluster that
+      # has vanished within the last day, also beside others. The second lasts for as long as there is no target at all.
+      # vector(0) excludes targets without a cluster label, so that adding the label raises no alert.
+      - alert: ZeoraidAbsent
+        expr: (group by (job, cluster) (last_over_time(up{job="zeoraid"}[1d])) unless on (cluster) (up{job="zeoraid"} or vector(0))) or on (job) absent(up{job="zeoraid"})
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "Prometheus finds no zeoraid server{{ with $labels.cluster }} of cluster {{ . }}{{ end }}"
+          description: "The database may be unavailable to clients. Check that its pods are running, and that the job zeoraid has targets."
+
       - alert: ZeoraidMirrorFailed
         expr: zeoraid_mirror_condition{condition="failed"} == 1
         for: 1m
