@@ -25,7 +25,7 @@ jobs:
     name: ${{ matrix.step }}
     needs: list
     runs-on: ubuntu-latest
-    timeout-minutes: 60
+    timeout-minutes: 120 # the longest limit in .ci/run, and time to install and build
     # The checks need Debian and root, and some mount file systems and create namespaces.
     container:
       image: golang:1.26-bookworm
