@@ -23,7 +23,7 @@ x-host: &host
     timeout: 10s
     retries: 10
     start_period: 24h
-  # Plone takes one address, so the hosts with a backend share the name zeo.
+  # For scripts and other short-lived clients, the hosts with a backend share the name zeo.
   networks:
     database:
       aliases: [zeo]
@@ -56,11 +56,24 @@ services:
       endpoint_mode: dnsrr
       placement: {constraints: [node.labels.zeoraid == three]}
 
+  # ZEO's client would wait about 15 minutes for a host that has vanished. The proxy moves on within seconds.
+  zeo-proxy:
+    image: ${ZEORAID_IMAGE:-zeoraid}
+    entrypoint: [zeoraid, proxy, -cache-size, 64MB, "0.0.0.0:8100"]
+    command: ["zeo-one:8100", "zeo-two:8100"]
+    restart: unless-stopped
+    stop_grace_period: 30s
+    read_only: true
+    cap_drop: [ALL]
+    healthcheck: {disable: true} # that of the image needs a server
+    networks: [database]
+    deploy: {endpoint_mode: dnsrr}
+
   plone:
     image: plone/plone-backend:6.1
     restart: unless-stopped
     environment:
-      ZEO_ADDRESS: zeo:8100
+      ZEO_ADDRESS: zeo-proxy:8100
     ports: ["8080:8080"]
     networks: [default, database]
 

@@ -49,6 +49,8 @@ resources:
     # Any host can become the leader. docs/containers.md has the measurement.
     memory: 512Mi
 priorityClassName: ""
+# An existing service account, such as one with a role for the bucket of a backup.
+serviceAccountName: ""
 env: []
 volumes: []
 volumeMounts: []

@@ -1,8 +1,8 @@
 """Runs the image, examples/stack and packaging/helm under podman. .ci/containers calls it.
 
-    check.py CONTEXT WORK image|stack|changes|chart...
+    check.py CONTEXT WORK PART...
 
-The part changes continues with the stack: it restores it while it is stopped, and adds and removes hosts.
+That script describes the parts.
 """
 
 import sys
@@ -16,7 +16,10 @@ from engine import Engine, require, run, section
 
 
 def main(context: str, work: str, *parts: str) -> None:
-    require(set(parts) <= {"image", "stack", "changes", "chart"} and ("stack" in parts or "changes" not in parts), str(__doc__))
+    known = ["image", "stack", "changes", "trial", "chart", *(f"chart:{name}" for name in chart.SCENARIOS)]
+    require(set(parts) <= set(known), f"the parts are: {' '.join(known)}")
+    require("stack" in parts or "changes" not in parts, "the part changes needs the part stack")
+    scenarios = [name for name in chart.SCENARIOS if "chart" in parts or f"chart:{name}" in parts]
     section("podman builds the image")
     engine = Engine(Path(context), Path(work))
     try:
@@ -29,8 +32,8 @@ def main(context: str, work: str, *parts: str) -> None:
                 running.compose("down", "--volumes", "--timeout=0")
             if single:
                 single.result()
-        if "chart" in parts:
-            chart.check(engine)
+        if scenarios or "trial" in parts:
+            chart.check(engine, scenarios, "trial" in parts)
     except Exception:
         for name in run("podman", "ps", "--all", "--format={{.Names}}").split():
             print(f"-- {name}", run("sh", "-c", f"podman logs --tail=25 {name} 2>&1", statuses=range(256)), sep="\n", flush=True)

@@ -19,6 +19,7 @@ from typing import TypeVar
 
 PROJECT = Path(__file__).resolve().parents[2]
 APPLICATION = sys.executable, str(Path(__file__).with_name("application.py"))
+PYTHON_MOUNTS = [f"{path}:{path}:ro" for path in sorted({"/usr", "/lib", "/lib64", sys.prefix, sys.base_prefix, str(Path(__file__).parent)}) if os.path.exists(path)]
 CONFIG = "/app/etc/zeo.conf"
 RESTORE = "zeoraid", "restore", "-config", CONFIG
 OUTSIDE = "192.0.2.100"  # this process, in none of the engine's networks
@@ -189,6 +190,9 @@ class Container:
 
     def address(self) -> str:
         return run("podman", "inspect", "--format={{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}", self.name).strip()
+
+    def pid(self) -> str:
+        return run("podman", "inspect", "--format={{.State.Pid}}", self.name).strip()
 
     def execute(self, *command: str, statuses: Collection[int] = (0,)) -> str:
         return run("podman", "exec", self.name, *command, statuses=statuses)

@@ -2,14 +2,15 @@
 
 import json
 import os
+import re
 import shutil
-import sys
 from pathlib import Path
 
 from commands import check_cluster_commands
 from engine import (
     OUTSIDE,
     PROJECT,
+    PYTHON_MOUNTS,
     RESTORE,
     Container,
     Engine,
@@ -22,6 +23,7 @@ from engine import (
     section,
     suggested,
 )
+from pauses import WRITER, await_commits, measured
 
 BUCKET = "s3://backups/site?endpoint=https://objects.test:9000"
 # The manual's docker command. podman does the rest itself, because Docker's client needs a newer API.
@@ -33,15 +35,15 @@ exec podman "$@"
 
 class Stack(Site):
     def __init__(self, engine: Engine) -> None:
-        super().__init__("zeo:8100", ("podman", "exec", "stack-plone-1"))
-        self.directory = engine.work / "stack"
+        super().__init__("zeo-proxy:8100", ("podman", "exec", "stack-plone-1"))
+        self.engine, self.directory = engine, engine.work / "stack"
         shutil.copytree(PROJECT / "examples/stack", self.directory, ignore=shutil.ignore_patterns(*(PROJECT / "examples/stack/.gitignore").read_text().split()))
         os.environ["DOCKER_HOST"] = "unix:///run/engine.sock"
-        run("env", f"ZEORAID_BACKUP_URL={BUCKET}", "docker", "stack", "config", "--compose-file=compose.yaml", "--compose-file=backup.yaml", cwd=self.directory)
+        run("env", f"ZEORAID_BACKUP_URL={BUCKET}", "docker", "stack", "config", *(f"--compose-file={name}.yaml" for name in ("compose", "swarm", "backup")),
+            cwd=self.directory)
         # This machine's Python, with the application, takes Plone's place.
-        shared = sorted(path for path in {"/usr", "/lib", "/lib64", sys.prefix, sys.base_prefix, str(Path(__file__).parent)} if os.path.exists(path))
         plone = {"image": "zeoraid", "user": "0", "command": ["/usr/bin/sleep", "infinity"], "stop_signal": "SIGKILL", "tmpfs": ["/tmp"],
-                 "volumes": [f"{path}:{path}:ro" for path in shared]}
+                 "volumes": PYTHON_MOUNTS}
         self.edit("    image: plone/plone-backend:6.1\n", "".join(f"    {key}: {json.dumps(value)}\n" for key, value in plone.items()))
         self.programs = engine.work / "bin"
         self.programs.mkdir()
@@ -71,27 +73,31 @@ class Stack(Site):
     def follow_manual(self, words: str) -> str:
         return self.shell(manual("containers.md", words))
 
+    def start_writer(self) -> list[Path]:
+        """Connects a client to Plone's ZEO_ADDRESS, until Plone's container stops. Returns its log."""
+        self.engine.spawn("writer", "podman", "exec", "--user=500", "stack-plone-1", *WRITER)
+        return [self.engine.work / "writer.out"]
+
 
 def start_bucket(engine: Engine) -> Path:
-    """Serves BUCKET outside the stack's networks, and makes its certificate the only one that this machine trusts."""
+    """Serves BUCKET outside the stack's networks, and returns its certificate."""
     store, trusted, key = engine.work / "objects", engine.work / "certs", engine.work / "objects.key"
     (store / "backups").mkdir(parents=True)
     trusted.mkdir()
     run("openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=objects.test", "-addext", "subjectAltName=DNS:objects.test",
         "-keyout", key, "-out", trusted / "objects.pem")
     run("chmod", "-R", "a+rX", trusted)
-    run("mount", "--bind", trusted, "/etc/ssl/certs")
     engine.names[OUTSIDE] = ["objects.test"]
     engine.spawn("bucket", os.environ["RAIDSTORAGE_RCLONE"], "serve", "s3", "--config", os.devnull, "--addr", f"{OUTSIDE}:9000", "--auth-key", "tester,password",
                  "--cert", trusted / "objects.pem", "--key", key, store)
     retry(lambda: require(":9000" in run("ss", "--listening", "--tcp", "--numeric"), "the S3 server does not listen"))
-    return store
+    return trusted / "objects.pem"
 
 
 def check(engine: Engine) -> Stack:
     section("the stack starts, with the volume of a single container")
     stack = Stack(engine)
-    start_bucket(engine)
+    certificate = start_bucket(engine)
     stack.follow_manual("zeoraid.secret")
     stack.compose("create")
     volume = Path(run("podman", "volume", "inspect", "--format={{.Mountpoint}}", "stack_zeo-two").strip())
@@ -103,19 +109,27 @@ def check(engine: Engine) -> Stack:
     stack.follow_manual("docker compose up --detach")
     stack.commit()
 
-    section("the stack's leader is killed, and returns")
+    section("the stack's leader vanishes, and returns")
+    logs = stack.start_writer()
     lost = stack.leader(2)
     retry(lambda: stack.follow_manual("docker compose exec zeo-one zeoraid status"))
     retry(lambda: run("podman", "healthcheck", "run", stack.hosts["zeo-three"].name))
-    stack.compose("kill", lost)
-    stack.commit()
-    stack.compose("start", lost)
+    survivor = stack.hosts["zeo-two" if lost == "zeo-one" else "zeo-one"]
+    with measured("stack", logs, lambda: f"{survivor.address()}:8100"):
+        run("nsenter", "--net", "--target", stack.hosts[lost].pid(), "sh", "-c", "iptables -A OUTPUT -o eth0 -j DROP && iptables -A INPUT -i eth0 -j DROP")
+        stack.commit()
+    stack.compose("kill", lost, "plone")
+    stack.compose("start", lost, "plone")
     stack.leader(2)
 
     section("the stack gets an encrypted backup in a bucket outside it, and new containers")
     (stack.directory / ".env").write_text(f"ZEORAID_BACKUP_URL='{BUCKET}'\n")
     (stack.directory / "s3.credentials").write_text("[default]\naws_access_key_id = tester\naws_secret_access_key = password\n")
-    stack.follow_manual("backup.yaml")
+    # Unlike a public store, this one needs what the manual says about a private certificate authority.
+    shutil.copy(certificate, stack.directory / "ca.pem")
+    backup = stack.directory / "backup.yaml"
+    backup.write_text(re.sub(r"# (.*ca\.pem)", r"\1", backup.read_text()))
+    stack.shell(manual("containers.md", "ln -s backup.yaml").replace("docker run", "docker run --env SSL_CERT_FILE=/keys/ca.pem"))
     leader = stack.leader(2)
 
     section("commands work in a standby")
@@ -154,6 +168,7 @@ def check_changes(stack: Stack) -> None:
     (stack.directory / "compose.override.yaml").unlink()
     stack.edit("zeo-one,zeo-two", "zeo-one,zeo-two,zeo-four")
     stack.edit("\n  plone:", '\n  zeo-four:\n    <<: *host\n    environment: {<<: *cluster, HOST: zeo-four}\n    volumes: ["zeo-four:/data"]\n\n  plone:')
+    stack.edit('"zeo-two:8100"', '"zeo-two:8100", "zeo-four:8100"')
     stack.edit("\nvolumes:\n", "\nvolumes:\n  zeo-four:\n")
     stack.compose("up", "--detach")
     retry(lambda: stack.hosts["zeo-one"].execute("start", "-reload"))
@@ -168,3 +183,11 @@ def check_changes(stack: Stack) -> None:
     stack.compose("up", "--detach", *stack.hosts)
     stack.leader(3)
     stack.commit()
+
+    section("with swarm.yaml, the application uses the proxy's socket, also after a crash of the proxy")
+    stack.compose("--file=compose.yaml", "--file=swarm.yaml", "up", "--detach", "zeo-proxy", "plone")
+    logs = stack.start_writer()
+    await_commits(logs)
+    stack.compose("kill", "zeo-proxy")
+    stack.compose("start", "zeo-proxy")
+    await_commits(logs)

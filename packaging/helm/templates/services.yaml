@@ -4,6 +4,7 @@ metadata:
   name: {{ include "zeoraid.name" . }}
   {{- include "zeoraid.metadata" . | nindent 2 }}
 spec:
+  # For short-lived clients: a Service does not end the connections to a lost node.
   # The Python client reads ahead only if all its connections reach the same host.
   sessionAffinity: ClientIP
   selector:

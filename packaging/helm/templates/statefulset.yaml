@@ -6,11 +6,21 @@ metadata:
   {{- include "zeoraid.metadata" . | nindent 2 }}
 spec:
   serviceName: {{ $name }}-hosts
-  replicas: {{ .Values.replicas }}
+  replicas: {{ include "zeoraid.pods" . }}
   # The first start waits for all hosts.
   podManagementPolicy: Parallel
-  # The leader may not have noticed a quick restart yet.
-  minReadySeconds: 10
+  # With that policy, a rolling update would stop a host while one with a lower number is down.
+  # rollout.sh evicts the pods instead, which respects the disruption budget.
+  updateStrategy:
+    {{- if lookup "apps/v1" "StatefulSet" .Release.Namespace $name | dig "spec" "updateStrategy" "rollingUpdate" "partition" -1 | int | eq 0 }}
+    # An earlier chart has left this field at its default, which server-side apply cannot remove and OnDelete
+    # forbids. Hold back all pods, until rollout.sh or the next upgrade changes the type.
+    type: RollingUpdate
+    rollingUpdate: {partition: 1000}
+    {{- else }}
+    type: OnDelete
+    rollingUpdate: null
+    {{- end }}
   selector:
     matchLabels:
       {{- include "zeoraid.labels" . | nindent 6 }}
@@ -21,6 +31,9 @@ spec:
       annotations: {{ toJson .Values.podAnnotations }}
     spec:
       automountServiceAccountToken: false
+      {{- with .Values.serviceAccountName }}
+      serviceAccountName: {{ quote . }}
+      {{- end }}
       # A Service named zeo would set ZEO_PORT to a URL.
       enableServiceLinks: false
       terminationGracePeriodSeconds: 180
@@ -81,9 +94,11 @@ spec:
             httpGet: {path: /healthz, port: admin}
             timeoutSeconds: 5
             failureThreshold: 6
-          # A rolling update or a drain must not stop the next host while this one is stale.
+          # An eviction must not stop the next host while this one is stale.
           readinessProbe:
             httpGet: {path: "/servingz?synced", port: admin}
+            # The leader may not have noticed a quick restart yet.
+            initialDelaySeconds: 10
             periodSeconds: 3
             timeoutSeconds: 5
           resources: {{ toJson .Values.resources }}
