@@ -31,11 +31,11 @@ import (
 // commits runs of transactions (rule V18):
 //
 //  1. Write the run. Its first transaction has the status 'c', and so has a header after its end.
-//  2. Make the run and its blobs durable.
+//  2. Make the run, its blobs and the journal durable.
 //  3. Write the first status. The next fsync commits the run.
 //
-// Whatever a crash can tear therefore follows a durable 'c', at which Python stops reading. So does Open while
-// the journal exists, although finished transactions follow. The journal also lists the pieces with their
+// Whatever a crash can tear therefore follows a durable 'c', at which Python stops reading. So does Open if
+// the journal lists it, although finished transactions follow. The journal also lists the pieces with their
 // checksums, from which Open restores the block sums that were not saved.
 const fillJournalSuffix = ".filling"
 
@@ -45,7 +45,7 @@ const (
 	runBlobBytes = 32 << 20
 )
 
-// journaledPiece is an entry of the journal.
+// journaledPiece is an entry of the journal. One that has only a position is a fence: a 'c' of step 1.
 type journaledPiece struct {
 	Pos       int64
 	Size, Sum uint32
@@ -143,6 +143,9 @@ func (w *byteWriter) begin(python2 bool) (err error) {
 }
 
 func (w *byteWriter) writeFence() error {
+	if err := binary.Write(w.entries, binary.BigEndian, journaledPiece{Pos: w.tail.End}); err != nil {
+		return err
+	}
 	w.fence = w.tail.End
 	return w.s.f.WriteAhead(appendTxnHeader(nil, statusCheckpoint, 0, &storage.Meta{}), w.fence)
 }
@@ -288,7 +291,7 @@ func (w *byteWriter) commit(run copiedRun) {
 	}
 	err := s.blobs.SyncDeferred() // rule G9
 	if err == nil && s.sync {
-		err = s.f.SyncAsync()
+		err = w.syncWithJournal()
 	}
 	if err == nil && len(run.txns) > 0 {
 		err = s.f.Finish([]logfile.Txn{run.txns[0].Txn}, false)
@@ -308,6 +311,14 @@ func (w *byteWriter) commit(run copiedRun) {
 	deadline.Report(w.ctx)
 }
 
+// syncWithJournal syncs both files at once, so that the journal adds no wait.
+func (w *byteWriter) syncWithJournal() error {
+	journal := make(chan error, 1)
+	go func() { journal <- w.journal.Sync() }()
+	err := w.s.f.SyncAsync()
+	return cmp.Or(err, <-journal)
+}
+
 // fail makes the storage read-only, because the page cache and the disk may differ (rule G4).
 func (w *byteWriter) fail(err error) {
 	w.failure = w.s.ioError("copy", err)
@@ -322,25 +333,48 @@ func (w *byteWriter) end() error {
 		return nil
 	}
 	w.round.Wait()
-	_ = w.journal.Close() // Open checks its entries
 	if err := s.f.Truncate(w.tail.End); err != nil {
 		w.fail(err)
 	}
 	w.commit(w.run)
 	s.filling.Store(false) // the index is due with the last run
 	w.commit(copiedRun{})
+	_ = w.journal.Close() // Open checks its entries
 	if s.resetQueue(s.end); w.failure != nil {
 		return errors.Join(w.failure, s.f.Truncate(s.end))
 	}
 	return s.removeFillJournal()
 }
 
-// isFilling reports whether a byte copy to the file is running, or was interrupted by a crash.
-func (s *Storage) isFilling() bool { return exists(s.path + fillJournalSuffix) }
+// isFence reports whether a running or interrupted byte copy has written the 'c' at pos of the file at path.
+// That a journal exists is not enough, because an operator may have replaced the file.
+func isFence(path string, pos int64) (bool, error) {
+	journal, err := os.ReadFile(path + fillJournalSuffix)
+	if err != nil {
+		if isMissing(err) || !exists(path+fillJournalSuffix) {
+			err = nil
+		}
+		return false, err
+	}
+	fence, err := binary.Append(nil, binary.BigEndian, journaledPiece{Pos: pos})
+	if err != nil {
+		return false, err
+	}
+	for entry := range slices.Chunk(journal, len(fence)) {
+		if slices.Equal(entry, fence) {
+			return true, nil
+		}
+	}
+	return false, nil
+}
 
 // removeFillJournal ends a byte copy whose unfinished part is durably truncated.
 func (s *Storage) removeFillJournal() error {
-	if s.readOnly || s.queue.MustRollBack() || !s.isFilling() {
+	if s.readOnly || !exists(s.path+fillJournalSuffix) {
+		return nil
+	}
+	if s.queue.MustRollBack() {
+		s.voter.fillJournalLeft = true
 		return nil
 	}
 	s.trySaveSums()

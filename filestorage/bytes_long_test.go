@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 
@@ -123,6 +124,80 @@ func (f *syncWatcher) Sync() error {
 	return nil
 }
 
+// journalDisk records how much of the journal is durable.
+type journalDisk struct {
+	filestorage.DirOps
+	durable atomic.Int64
+}
+
+func (d *journalDisk) Create(path string) (filestorage.File, error) {
+	f, err := d.DirOps.Create(path)
+	if err != nil || filepath.Ext(path) != ".filling" {
+		return f, err
+	}
+	return &syncWatcher{File: f, before: func() {
+		if info, err := os.Stat(path); err == nil {
+			d.durable.Store(info.Size())
+		}
+	}}, nil
+}
+
+// killedCopy returns the file of a copy that was killed before it decided its last run.
+func (b *byteSource) killedCopy() string {
+	var images []string
+	dir, disk := b.TempDir(), &syncWatcher{before: func() {}}
+	s := b.open(dir, filestorage.Sync, func(f filestorage.File) filestorage.File { disk.File = f; return disk })
+	disk.before = func() {
+		image := b.TempDir()
+		if images = append(images, image); os.CopyFS(image, os.DirFS(dir)) != nil {
+			b.Error("cannot write", image)
+		}
+	}
+	b.must(b.copyTo(s))
+	disk.before = func() {}
+	return filepath.Join(images[len(images)-2], "Data.fs")
+}
+
+func TestByteCopyIsInspectedUpToItsFence(t *testing.T) {
+	t.Parallel()
+	b := newByteSource(t, filestorage.Sync, 10, 5<<20, 20, 30, 40) // the large one begins the last run
+	path := b.killedCopy()
+	for _, live := range []bool{true, false} {
+		opts := filestorage.InspectOptions{Opaque: true, Live: live}
+		if found, report := check(t, path, opts); len(found) > 0 || report.Transactions != 1 {
+			t.Errorf("Check: %+v, %+v", report, found)
+		}
+		if _, found, report, err := salvage(t, path, opts); err != nil || report.Findings > 0 || report.Transactions != 1 {
+			t.Errorf("Recover: %+v, %+v, %v", report, found, err)
+		}
+	}
+}
+
+func TestByteCopyJournalEndsWithAPostponedTruncation(t *testing.T) {
+	t.Parallel()
+	b := newByteSource(t, filestorage.Sync, 10, 20, 30)
+	path, disk := b.killedCopy(), &filestorage.FailingFile{Err: syscall.ENOSPC, Once: true}
+	s := b.open(filepath.Dir(path), filestorage.Sync, func(f filestorage.File) filestorage.File { disk.File = f; return disk })
+	_, err := os.Stat(path + ".filling")
+	b.must(err)
+	put(t, s, 0, "root")
+	if _, err := os.Stat(path + ".filling"); err == nil {
+		t.Error("the journal is left")
+	}
+}
+
+func TestByteCopyJournalDoesNotCutAnotherFile(t *testing.T) {
+	t.Parallel()
+	b := newByteSource(t, filestorage.Sync, 10, 20, 30)
+	path, intact := b.killedCopy(), logOfTen(t, filestorage.Options{})
+	other := read(t, intact)
+	other[offsetsOf(other).txn[4]+inTxnStatus] = 'c'
+	write(t, path, other)
+	if s := b.open(filepath.Dir(path), filestorage.Sync, nil); !bytes.Equal(b.contents(s), read(t, intact)) {
+		t.Errorf("cut off %+v", s.Repaired())
+	}
+}
+
 // Without rule V18: the power fails when the disk has written the status of a copied transaction, but not all of its
 // data. The target is refused as corrupt, or the resync continues after the hole.
 func TestByteCopyResumesAfterAPowerCut(t *testing.T) {
@@ -133,6 +208,8 @@ func TestByteCopyResumesAfterAPowerCut(t *testing.T) {
 		durable, count := []byte("FS30"), 0
 		disk := &syncWatcher{before: func() {}}
 		s := b.open(dir, filestorage.Sync, func(f filestorage.File) filestorage.File { disk.File = f; return disk })
+		journal := &journalDisk{DirOps: filestorage.OSDir()}
+		s.SetDir(journal)
 		disk.before = func() {
 			cached := b.contents(s)
 			for _, lostPercent := range []int{2, 60} {
@@ -144,6 +221,9 @@ func TestByteCopyResumesAfterAPowerCut(t *testing.T) {
 				}
 				if count++; errors.Join(os.CopyFS(image, os.DirFS(dir)), os.WriteFile(filepath.Join(image, "Data.fs"), torn, 0o600)) != nil {
 					t.Error("cannot write", image)
+				}
+				if err := os.Truncate(filepath.Join(image, "Data.fs.filling"), journal.durable.Load()); err != nil {
+					t.Error(err)
 				}
 			}
 			durable = cached

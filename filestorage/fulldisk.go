@@ -47,6 +47,15 @@ func (s *Storage) completePostponed() error {
 		}
 		p.postponed = err != nil
 	}
+	if err == nil && s.voter.fillJournalLeft {
+		if err = s.f.Sync(); err != nil { // the truncation must be durable first (rule V18)
+			err = s.ioError("fsync", err)
+			s.queue.Fail("removing an unfinished copy failed", err)
+			return err
+		}
+		err = s.removeFillJournal()
+		s.voter.fillJournalLeft = err != nil
+	}
 	return err
 }
 

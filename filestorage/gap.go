@@ -2,6 +2,7 @@ package filestorage
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/binary"
 	"fmt"
@@ -117,6 +118,8 @@ type tailSearch struct {
 	owner     storage.TID
 	ownerRead bool
 	takesAll  bool // no transaction counts as the data of an object
+	// The transactions before storedEnd, and those that have moved by storedShift, are the data of an object.
+	storedEnd, storedShift int64
 }
 
 // searchTail returns a search of r from the defective transaction at pos, which follows last, to end.
@@ -156,7 +159,7 @@ func (ts *tailSearch) first(ctx context.Context, want func(*foundTxn) bool) (*fo
 			if !mayBeTxnHeader(b[i:]) {
 				continue
 			}
-			if t, err := ts.logTxnAt(pos + int64(i)); err != nil || t != nil && want(t) {
+			if t, err := ts.logTxnAt(ctx, pos+int64(i)); err != nil || t != nil && want(t) {
 				return t, err
 			}
 		}
@@ -166,7 +169,7 @@ func (ts *tailSearch) first(ctx context.Context, want func(*foundTxn) bool) (*fo
 }
 
 // logTxnAt returns the transaction at pos, or nil if there is none, or it is only the data of an object.
-func (ts *tailSearch) logTxnAt(pos int64) (*foundTxn, error) {
+func (ts *tailSearch) logTxnAt(ctx context.Context, pos int64) (*foundTxn, error) {
 	t, err := ts.w.txnAt(pos)
 	if t == nil {
 		return nil, err
@@ -177,7 +180,7 @@ func (ts *tailSearch) logTxnAt(pos int64) (*foundTxn, error) {
 		}
 		return t, nil
 	}
-	if continues, err := ts.continuesLog(t); !continues || err != nil {
+	if continues, err := ts.continuesLog(ctx, t); !continues || err != nil {
 		return nil, err
 	}
 	return t, nil
@@ -185,7 +188,7 @@ func (ts *tailSearch) logTxnAt(pos int64) (*foundTxn, error) {
 
 // continuesLog reports whether the shifted transaction t is part of the log. A Data.fs in an object is older
 // than the transaction that stores it, whereas the rest of the log is newer, and was written further on.
-func (ts *tailSearch) continuesLog(t *foundTxn) (bool, error) {
+func (ts *tailSearch) continuesLog(ctx context.Context, t *foundTxn) (bool, error) {
 	if noRoomForOwner := t.pos < ts.pos+txnHeaderLen; noRoomForOwner || ts.takesAll {
 		return true, nil
 	}
@@ -204,7 +207,61 @@ func (ts *tailSearch) continuesLog(t *foundTxn) (bool, error) {
 	}
 	// If the owner's headers are lost, its data can seem newer. But a file in an object has moved
 	// towards the end, and the rest of its record follows it.
-	return ts.owner != 0 || t.pos < t.origin || t.next() == ts.w.end, nil
+	if ts.owner != 0 || t.pos < t.origin {
+		return true, nil
+	}
+	return ts.endsAsLog(ctx, t)
+}
+
+// endsAsLog follows the finished transactions from t on, and reports whether the end of the file or a torn
+// transaction comes next, as opposed to the rest of a record. It follows no transaction twice.
+func (ts *tailSearch) endsAsLog(ctx context.Context, t *foundTxn) (bool, error) {
+	if t.pos < ts.storedEnd {
+		return false, nil
+	}
+	w, progress := window{r: ts.w.r, end: ts.w.end, grows: true}, openProgress{ctx: ctx}
+	last := t.txnHeader
+	for last.next() < w.end {
+		h, bad, err := w.complete(last.next())
+		if err := cmp.Or(err, progress.at(last.next())); err != nil {
+			return false, err
+		}
+		if bad != nil || h.status == statusCheckpoint {
+			break
+		}
+		last = h
+	}
+	if last.next() == w.end {
+		return true, nil
+	}
+	next, err := w.at(last.next(), 1)
+	if err != nil {
+		return false, err
+	}
+	// One byte may be all that is left. That of a tid grows every 31 years, and is below all pickle opcodes.
+	mayBeTorn := next[0] <= byte(last.tid>>56)+1
+	stored, err := ts.isStored(t)
+	if stored || !mayBeTorn {
+		ts.storedEnd = last.next()
+	}
+	return mayBeTorn && !stored && err == nil, err
+}
+
+// isStored reports whether a trailer shows that t is the data of an object, whose end may be torn like that of a log.
+func (ts *tailSearch) isStored(t *foundTxn) (bool, error) {
+	var before, last [trailerLen]byte
+	if err := cmp.Or(readBuffered(&ts.w, before[:], t.pos-trailerLen), readBuffered(&ts.w, last[:], ts.w.end-trailerLen)); err != nil {
+		return false, err
+	}
+	ownerEndsFile := binary.BigEndian.Uint64(last[:]) == uint64(ts.w.end-trailerLen-ts.pos)
+	// In this log a transaction begins at ts.pos, so the one before t cannot have been written across it.
+	previous := t.origin - trailerLen - int64(binary.BigEndian.Uint64(before[:]))
+	ofAnotherLog := magicLen <= previous && previous < ts.pos && ts.pos < t.origin
+	shift := t.pos - t.origin
+	if beginsInOwner := shift > ts.pos; ofAnotherLog && beginsInOwner {
+		ts.storedShift = shift
+	}
+	return ownerEndsFile || shift == ts.storedShift, nil
 }
 
 // maxOwnerSearch bounds the bytes in which readOwner looks for a record.

@@ -41,29 +41,38 @@ func TestAGapIsNotATornTail(t *testing.T) {
 		b := read(t, intact)
 		at := offsetsOf(b).txn
 		head, zeros := b[:at[4]], make([]byte, at[6]-at[4])
+		voted := bytes.Clone(b)
+		voted[at[10]+inTxnStatus] = 'c'
 		for name, c := range map[string]struct {
 			rest     [][]byte
 			salvaged int64 // at least
 		}{
-			"missing":                  {[][]byte{b[at[6]:]}, 8},
-			"missing, then one":        {[][]byte{b[at[10]:]}, 4},
-			"missing, then torn":       {[][]byte{b[at[6] : len(b)-20]}, 7},
-			"missing twice":            {[][]byte{b[at[5]:at[7]], b[at[8]:]}, 8},
-			"repeated":                 {[][]byte{b[at[2]:]}, 10},
-			"repeated at the end":      {[][]byte{b[at[3]:at[4]]}, 3},
-			"the whole file again":     {[][]byte{b}, 10},
-			"misordered":               {[][]byte{b[at[6]:at[8]], b[at[4]:at[6]], b[at[8]:]}, 8},
-			"cut in a header":          {[][]byte{b[at[4]:][:10], b[at[6]:]}, 8},
-			"cut in a record header":   {[][]byte{b[at[4]:][:60], b[at[6]:]}, 8},
-			"cut in data":              {[][]byte{b[at[4]:][:150], b[at[6]:]}, 8},
-			"cut, then one":            {[][]byte{b[at[4]:][:150], b[at[10]:]}, 4},
-			"cut, then torn":           {[][]byte{b[at[4]:][:150], b[at[6] : len(b)-20]}, 7},
-			"cut, then repeated":       {[][]byte{b[at[4]:][:150], b[at[2] : len(b)-20]}, 9},
-			"beginning lost":           {[][]byte{b[at[4]+150:]}, 9},
-			"zeroed":                   {[][]byte{zeros, b[at[6]:]}, 8},
-			"zeroed and missing":       {[][]byte{zeros, b[at[8]:]}, 6},
-			"zeros inserted":           {[][]byte{zeros, b[at[4] : len(b)-20]}, 9},
-			"replaced by longer zeros": {[][]byte{zeros, b[at[5]:]}, 9},
+			"missing":                   {[][]byte{b[at[6]:]}, 8},
+			"missing, then one":         {[][]byte{b[at[10]:]}, 4},
+			"missing, then torn":        {[][]byte{b[at[6] : len(b)-20]}, 7},
+			"missing twice":             {[][]byte{b[at[5]:at[7]], b[at[8]:]}, 8},
+			"repeated":                  {[][]byte{b[at[2]:]}, 10},
+			"repeated at the end":       {[][]byte{b[at[3]:at[4]]}, 3},
+			"the whole file again":      {[][]byte{b}, 10},
+			"misordered":                {[][]byte{b[at[6]:at[8]], b[at[4]:at[6]], b[at[8]:]}, 8},
+			"cut in a header":           {[][]byte{b[at[4]:][:10], b[at[6]:]}, 8},
+			"cut in a record header":    {[][]byte{b[at[4]:][:60], b[at[6]:]}, 8},
+			"cut in data":               {[][]byte{b[at[4]:][:150], b[at[6]:]}, 8},
+			"cut, then one":             {[][]byte{b[at[4]:][:150], b[at[10]:]}, 4},
+			"cut, then torn":            {[][]byte{b[at[4]:][:150], b[at[6] : len(b)-20]}, 7},
+			"cut, then repeated":        {[][]byte{b[at[4]:][:150], b[at[2] : len(b)-20]}, 9},
+			"beginning lost":            {[][]byte{b[at[4]+150:]}, 9},
+			"zeroed":                    {[][]byte{zeros, b[at[6]:]}, 8},
+			"zeroed and missing":        {[][]byte{zeros, b[at[8]:]}, 6},
+			"zeros inserted":            {[][]byte{zeros, b[at[4] : len(b)-20]}, 9},
+			"replaced by longer zeros":  {[][]byte{zeros, b[at[5]:]}, 9},
+			"longer zeros, then torn":   {[][]byte{zeros, b[at[5] : len(b)-20]}, 8},
+			"longer zeros, then a tid":  {[][]byte{zeros, b[at[5] : at[10]+8]}, 8},
+			"longer zeros, then voted":  {[][]byte{zeros, voted[at[5]:]}, 8},
+			"longer zeros, then zeros":  {[][]byte{zeros, b[at[5]:], zeros}, 9},
+			"longer zeros twice":        {[][]byte{zeros, b[at[5]:at[7]], zeros, b[at[8]:]}, 8},
+			"many zeros, both ends cut": {[][]byte{make([]byte, 8192-len(head)), b[at[5]+150 : len(b)-20]}, 7},
+			"many zeros, then torn":     {[][]byte{make([]byte, 1<<20), b[at[4] : len(b)-20]}, 9},
 		} {
 			t.Run(name, func(t *testing.T) {
 				content := slices.Concat(head, slices.Concat(c.rest...))
@@ -87,6 +96,68 @@ func TestAGapIsNotATornTail(t *testing.T) {
 			})
 		}
 	})
+}
+
+func TestRecoverKeepsTheMetadataAfterAGap(t *testing.T) {
+	withAndWithoutChecksums(t, func(t *testing.T, opts filestorage.Options) {
+		b := read(t, logOfTen(t, opts))
+		at := offsetsOf(b).txn
+		for _, whole := range []bool{false, true} {
+			var dumps []string
+			for _, zeros := range []int{0, 5000} {
+				path := fileWith(t, slices.Concat(b[:at[4]], make([]byte, zeros), b[at[5]:]))
+				fresh, _, report, err := salvage(t, path, filestorage.InspectOptions{WholeOnly: whole})
+				if err != nil {
+					t.Fatal(err)
+				}
+				if report.Transactions != 9 {
+					t.Errorf("%d zeros, whole %v: %+v", zeros, whole, report)
+				}
+				dumps = append(dumps, dumpFile(t, fresh))
+			}
+			if dumps[0] != dumps[1] {
+				t.Errorf("whole %v: the zeros change the copy", whole)
+			}
+		}
+	})
+}
+
+// changingFile calls change after each read that includes the offset at.
+type changingFile struct {
+	filestorage.File
+	at     int64
+	change func()
+}
+
+func (f changingFile) ReadAt(b []byte, off int64) (int, error) {
+	if off <= f.at && f.at < off+int64(len(b)) {
+		defer f.change()
+	}
+	return f.File.ReadAt(b, off)
+}
+
+func TestAReaderIgnoresAVoteThatCommitsReplace(t *testing.T) {
+	t.Parallel()
+	s := unindexed(t)
+	put(t, s, 0, "root")
+	end := len(read(t, s.Name()))
+	aborted, _ := voted(t, s, 99, 0, strings.Repeat("x", 2000))
+	path := fileWith(t, read(t, s.Name()))
+	if err := aborted.Abort(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	for oid := range storage.OID(10) {
+		put(t, s, oid+1, strings.Repeat("y", 200))
+	}
+	reader, err := filestorage.OpenWith(t.Context(), path, filestorage.Options{ReadOnly: true}, func(f filestorage.File) filestorage.File {
+		return changingFile{f, int64(end), func() { write(t, path, read(t, s.Name())) }}
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer reader.Close()
+	_, err = reader.LoadBefore(t.Context(), 99, storage.MaxTID)
+	wantErr[*storage.NotFoundError](t, err)
 }
 
 func TestTheFooterOfATornTransactionProvesAGap(t *testing.T) {
@@ -135,7 +206,12 @@ func TestADataFileInATornTransactionIsNoGap(t *testing.T) {
 			innerEnd := bytes.LastIndex(b, []byte("end"))
 			images := [][]byte{b[:innerEnd], b[:innerEnd-20], b[:len(b)-1], slices.Concat(b[:innerEnd], make([]byte, len(b)-innerEnd))}
 			if kind != "a part" { // the sector with the headers is lost
+				lost := bytes.LastIndex(b, inner[:12]) + 100
+				for _, image := range images[1:] {
+					images = append(images, slices.Concat(b[:durable], make([]byte, lost-durable), image[lost:]))
+				}
 				images = append(images, slices.Concat(b[:durable], make([]byte, 512-durable), b[512:]))
+				images = append(images, slices.Concat(b[:durable], make([]byte, 1024-durable), b[1024:2048], make([]byte, 512), b[2560:]))
 			}
 			for i, image := range images {
 				t.Run(fmt.Sprint(kind, i), func(t *testing.T) {

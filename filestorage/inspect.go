@@ -146,7 +146,7 @@ func inspect(path string, opts InspectOptions) (*inspection, error) {
 		return nil, errors.Join(&storage.InvalidError{Op: "inspect", Reason: path + " is a directory"}, f.Close())
 	}
 	in := &inspection{f: f, opts: opts, report: Report{Size: info.Size()}, passes: 1}
-	in.walker = walker{w: window{r: f, end: info.Size()}, end: info.Size(), live: opts.Live, found: in.emit}
+	in.walker = walker{path: path, w: window{r: f, end: info.Size()}, end: info.Size(), live: opts.Live, found: in.emit}
 	return in, nil
 }
 

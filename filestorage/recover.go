@@ -155,6 +155,8 @@ func (s *salvager) run(ctx context.Context) error {
 
 func (s *salvager) segment(ctx context.Context, p *segment) error {
 	switch {
+	case p.next == p.pos: // see endAtFence
+		return nil
 	case !p.complete:
 		return s.salvageStrays(ctx, p)
 	case p.tail:

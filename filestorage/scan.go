@@ -92,8 +92,10 @@ func (sc *scanner) scan(ctx context.Context, pos int64) (int64, *defect, error) 
 			pos = h.next()
 			continue
 		}
-		if h.status == statusCheckpoint && sc.s.isFilling() {
-			return pos, bad, nil // rule V18
+		if h.status == statusCheckpoint {
+			if fenced, err := isFence(sc.s.path, pos); fenced || err != nil {
+				return pos, bad, sc.searchError(ctx, err) // rule V18
+			}
 		}
 		if !bad.torn {
 			if bad.torn, err = sc.mayBeTorn(pos); err != nil {
@@ -106,6 +108,7 @@ func (sc *scanner) scan(ctx context.Context, pos int64) (int64, *defect, error) 
 			case err != nil:
 				return 0, nil, err
 			case found && pos < sc.finishBefore:
+				sc.w.n = 0 // a live writer may have aborted and replaced the buffered transaction
 				continue
 			case found: // left for a writer to finish
 				return pos, bad, sc.checkNotShifted(ctx, pos, bad)

@@ -31,6 +31,7 @@ type voter struct {
 	}
 	// Memory that the transactions of a resync reuse; see batch.go. The pools need no lock.
 	batches, changeLists sync.Pool
+	fillJournalLeft      bool // Open has postponed the truncation of a byte copy
 }
 
 // pending is a transaction from its vote until it is queued. It belongs to the holder of the commit lock.

@@ -27,8 +27,9 @@ import (
 // walker splits a file into segments, and segments into record spans. It is not safe for concurrent
 // use.
 type walker struct {
+	path  string
 	w     window
-	end   int64       // size of the file when it was opened
+	end   int64       // size of the file when it was opened, or the fence of a byte copy
 	last  storage.TID // last tid that was in order
 	live  bool        // see InspectOptions.Live
 	found func(Finding)
@@ -54,6 +55,9 @@ type segment struct {
 func (w *walker) next(ctx context.Context, pos int64) (segment, error) {
 	p := segment{txnHeader: txnHeader{pos: pos}}
 	if err := ctx.Err(); err != nil {
+		return p, err
+	}
+	if fenced, err := w.endAtFence(&p); fenced || err != nil {
 		return p, err
 	}
 	if w.end-pos < minTxnLen {
@@ -88,6 +92,24 @@ func (w *walker) next(ctx context.Context, pos int64) (segment, error) {
 	}
 	p.complete, p.next = true, p.txnHeader.next()
 	return p, w.checkHeader(ctx, &p)
+}
+
+// endAtFence reports whether a byte copy has yet to commit the bytes from p on (rule V18). It then ends the
+// walk there, and makes p empty.
+func (w *walker) endAtFence(p *segment) (bool, error) {
+	if w.end-p.pos < txnHeaderLen {
+		return false, nil
+	}
+	if b, err := w.peek(p.pos, txnHeaderLen); err != nil || !isUndecided(b) {
+		return false, err
+	}
+	if fenced, err := isFence(w.path, p.pos); !fenced {
+		return false, err
+	}
+	w.found(Finding{Kind: kindUnfinished, Offset: p.pos, Length: w.end - p.pos, Warning: true,
+		Text: "a resync has not finished filling the file; the bytes from this offset on are not committed"})
+	p.next, p.tail, w.end = p.pos, true, p.pos
+	return true, nil
 }
 
 // shiftedAfter returns the next finished transaction after the one at pos if it is shifted, or else nil.

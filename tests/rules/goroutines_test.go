@@ -186,6 +186,7 @@ func starters() []string {
 		"filestorage/internal/blobstore/stage.go copyToTemp",                // Storage.Close waits
 		"filestorage/internal/indexsaver/saver.go update",                   // Storage.Close waits
 		"filestorage/bytes_append.go startRound",                            // AppendBytes waits
+		"filestorage/bytes_append.go syncWithJournal",                       // waits itself
 		"filestorage/bytes_read.go ReadBytes",                               // waits itself
 		"filestorage/tidcheck.go startOrderCheck",                           // Storage.Close waits
 		"filestorage/pack_trace.go runTracers",                              // waits itself
