@@ -19,13 +19,14 @@ const hintOtherSite = "nothing was changed; give each site its own address in <a
 
 // withIdentity answers for this process in any role, so that a command can identify a host without a leader.
 func (s *Server) withIdentity(next http.Handler) http.Handler {
+	var stamper serverid.Stamper
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Method != http.MethodGet || r.URL.Path != identityPath || s.cfg.Identity == nil {
 			next.ServeHTTP(w, r)
 			return
 		}
 		w.Header().Set("Content-Type", "application/json")
-		writeJSON(w, s.cfg.Identity())
+		writeJSON(w, stamper.Stamp(r.Context(), s.cfg.Identity()))
 	})
 }
 

@@ -32,6 +32,8 @@ type serverNote struct {
 	Generation int `json:"generation"`
 	// Config is the absolute path of the configuration file, if there was one.
 	Config string `json:"config,omitempty"`
+	// Files has the absolute paths of the data files, which may depend on the server's environment.
+	Files []string `json:"files,omitempty"`
 }
 
 // readNote returns the note in dir. One that is unreadable, or from before a conversion to or from a cluster,
@@ -130,6 +132,11 @@ func (c *Config) noteServerDir(logger *slog.Logger) {
 			rel, err := filepath.Rel(absolute(m.StateDir), dir)
 			n := serverNote{Mirror: name, Backends: m.identities(m.StateDir), Cluster: c.Cluster != nil, ServerDir: rel, Generation: generation,
 				Config: absoluteOrEmpty(c.Path)}
+			for _, v := range withBackends(m.Members) {
+				if f, ok := v.Kind.(*FileStorage); ok {
+					n.Files = append(n.Files, absolute(f.Path))
+				}
+			}
 			if err == nil && !reflect.DeepEqual(n, c.readNote(m.StateDir)) {
 				err = n.write(m.StateDir)
 			}

@@ -3,11 +3,11 @@ package config
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"path/filepath"
 	"slices"
 
-	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/setup/serverid"
 )
 
@@ -41,7 +41,8 @@ func (privateAPI) Identity(c *Config) serverid.Identity {
 func (privateAPI) LoadIdentity(path string) serverid.Identity {
 	r := identityReader{newLoader(Options{}), serverid.Identity{File: absolute(path), Machine: serverid.ThisMachine()}}
 	r.l.partial = true
-	root, _, err := r.l.parseFile(path)
+	root, complete, err := r.l.parseFile(path)
+	r.id.Incomplete = !complete || r.l.omitted
 	if err != nil {
 		return r.id
 	}
@@ -94,6 +95,8 @@ func (r *identityReader) backend(n *node, s *serverid.Storage) {
 	case "filestorage":
 		if path := r.path(n, "path"); path != "" {
 			s.Files = append(s.Files, path)
+		} else {
+			r.id.Incomplete = true
 		}
 	case "zeoclient", "clientstorage":
 		client := &ZEOClient{Storage: cmp.Or(n.value("storage"), "1")}
@@ -104,6 +107,8 @@ func (r *identityReader) backend(n *node, s *serverid.Storage) {
 		}
 		if client.Servers != nil {
 			s.Servers = append(s.Servers, location(Storage{Kind: client}))
+		} else {
+			r.id.Incomplete = true
 		}
 	}
 }
@@ -119,15 +124,26 @@ func (r *identityReader) path(n *node, key string) string {
 }
 
 // CheckStateOwner returns an error if a state directory of c belongs to the server of another file, which has
-// other data. A copy of such a directory does not, because that file does not name it.
+// other data. A copy of such a directory does not, because that file does not name it. Nor does that of a
+// stopped server whose data is lost.
 func (api privateAPI) CheckStateOwner(ctx context.Context, c *Config) error {
 	for _, dir := range c.stateDirs() {
-		file := c.readNote(dir).Config
+		note := c.readNote(dir)
+		file := note.Config
 		if file == "" || file == absolute(c.Path) {
 			continue
 		}
 		owner := api.LoadIdentity(file)
-		if owner.UsesStateDir(absolute(dir)) && errtype.Is[*serverid.MismatchError](owner.Check(ctx, api.Identity(c))) {
+		if !owner.UsesStateDir(absolute(dir)) {
+			continue
+		}
+		mismatch, differs := errors.AsType[*serverid.MismatchError](owner.Check(ctx, api.Identity(c)))
+		if !differs {
+			continue
+		}
+		old := mismatch.File
+		old.Add(serverid.Storage{Files: note.Files})
+		if !api.Identity(c).Replaces(old, dir) {
 			return fmt.Errorf("%w; both have the state directory %s", &serverid.MismatchError{File: api.Identity(c), Server: owner}, dir)
 		}
 	}

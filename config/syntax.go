@@ -316,6 +316,7 @@ type loader struct {
 	expanded int               // total bytes produced by substitution
 	bytes    int64             // read so far
 	files    int
+	omitted  bool // whether an %include that could hold storages has failed
 	partial  bool // faults may be ignored, so a failed %define must also fail its uses
 	faults   faults
 	disks    *tempdir.Disks    // for looking at paths on disks that may hang
@@ -325,6 +326,8 @@ type loader struct {
 // include parses another file in place of the directive. As in ZConfig, the path is relative to the
 // including file, and may be a file URL.
 func (p *parser) include(arg string) {
+	omitted := p.top().typ != "admin"
+	defer func() { p.loader.omitted = p.loader.omitted || omitted }()
 	name, err := p.loader.substitute(arg)
 	if p.loader.secret {
 		p.loader.faults.secret[p.pos()] = true
@@ -358,7 +361,7 @@ func (p *parser) include(arg string) {
 		chain: append(slices.Clone(p.chain), abs), stack: []*node{p.top()},
 	}
 	sub.parse(text)
-	p.stop = sub.stop
+	p.stop, omitted = sub.stop, false
 }
 
 // includedPath resolves the argument of an %include in the file base.

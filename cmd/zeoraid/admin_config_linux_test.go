@@ -29,7 +29,12 @@ func TestCommandsTakeAddressAndTokenFromTheConfiguration(t *testing.T) {
 	startServer(t, "serve", "-config", conf)
 	runExpecting(t, exitClean, "no changes", "reload", "-config", conf)
 	writeText(t, conf, "%include gone\n<filestorage>\npath /missing/$(UNSET_DISK)\n"+readText(t, conf))
-	for _, command := range []string{"status", "details", "clients", "conflicts", "usage", "verify"} {
+	awaitCondition(t, "the warning about the faulty file", func() bool {
+		status, _, _ := runCommand(t, "status", "-config", conf)
+		return status == exitRecovering
+	})
+	runExpecting(t, exitRecovering, "optimal", "details", "-config", conf)
+	for _, command := range []string{"clients", "conflicts", "usage", "verify"} {
 		runExpecting(t, exitClean, "", command, "-config", conf)
 	}
 	runExpecting(t, exitUnknown, "no backup", "backup", "status", "-config", conf)
@@ -39,7 +44,7 @@ func TestCommandsTakeAddressAndTokenFromTheConfiguration(t *testing.T) {
 	if err := os.Remove(token); err != nil {
 		t.Fatal(err)
 	}
-	runExpecting(t, exitClean, "optimal", "status", "-config", conf)
+	runExpecting(t, exitRecovering, "optimal", "status", "-config", conf)
 	for _, command := range []string{"reload", "clients", "verify"} {
 		if _, out, errs := runCommand(t, command, "-config", conf); !strings.Contains(out+errs, "can read the token-file") {
 			t.Errorf("%s without the token: %s%s", command, out, errs)

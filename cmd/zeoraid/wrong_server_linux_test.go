@@ -53,6 +53,16 @@ func TestCommandsRefuseTheServerOfAnotherFile(t *testing.T) {
 			}
 		}
 	}
+	for text, status := range map[string]int{
+		"":                exitClean,
+		"%include gone\n": exitUnknown,
+		"<raidstorage>\n%include gone\n</raidstorage>\n":              exitUnknown,
+		"<filestorage>\npath $(UNSET_DISK)/Data.fs\n</filestorage>\n": exitUnknown,
+		"<zeoclient>\nserver $(UNSET_HOST):1\n</zeoclient>\n":         exitUnknown,
+	} {
+		writeText(t, live+"/partial.conf", section+text)
+		runExpecting(t, status, "", "clients", "-config", live+"/partial.conf")
+	}
 	var out bytes.Buffer
 	e := newEnv(&out, &out)
 	if e.site.named = other; e.execute(t.Context(), []string{"status"}) != exitUnknown {
@@ -65,4 +75,20 @@ func TestCommandsRefuseTheServerOfAnotherFile(t *testing.T) {
 	runExpecting(t, exitClean, "", "clients", "-config", conf, "-admin", older.URL)
 	writeText(t, conf, readText(t, other)) // an edit of its own file
 	runExpecting(t, exitClean, "", "clients", "-config", conf)
+}
+
+func TestRestoreTakesTheStateDirectoryOnlyOfALostSite(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	conf, recovery := writeBackupConfig(t, dir, ""), dir+"/recovery.conf"
+	writeText(t, recovery, strings.ReplaceAll(readText(t, conf), "/disk/", "/new/"))
+	s, end := startServer(t, "serve", "-config", conf, "-admin", "127.0.0.1:0")
+	restore := []string{"restore", "-config", recovery, "-at", commitOne(t, s.zeo, 1).String()}
+	commitOne(t, s.zeo, 2)
+	end()
+	s.exitStatus(t)
+	must(t, os.CopyFS(dir+"/new", os.DirFS(dir+"/disk")))
+	runExpecting(t, exitUnknown, "both have the state directory", restore...)
+	must(t, os.RemoveAll(dir+"/disk"))
+	runExpecting(t, exitClean, "prepared", append(restore, "-yes")...)
 }

@@ -4,7 +4,9 @@ package serverid
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
@@ -14,7 +16,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 )
 
-// diskTimeout bounds a comparison. That of a server with its own file normally looks at no disk.
+// diskTimeout bounds a comparison. That of a server with its own file normally needs no disk.
 const diskTimeout = 10 * time.Second
 
 // Identity describes a server or a configuration file. An empty field is unknown, and contradicts nothing.
@@ -26,6 +28,10 @@ type Identity struct {
 	Storages []Storage `json:"storages,omitempty"`
 	// Variable means that the file takes paths from the environment, so that several sites may use it.
 	Variable bool `json:"-"`
+	// Incomplete means that the file may have backends that could not be determined.
+	Incomplete bool `json:"-"`
+	// Stamps identifies the directories of a server, by path.
+	Stamps map[string]Stamp `json:"stamps,omitempty"`
 }
 
 // Storage locates a database. The paths of a server are absolute, and those of a file may be relative.
@@ -51,7 +57,10 @@ func ThisMachine() Machine {
 }
 
 // MismatchError reports that a server has other data than a file describes.
-type MismatchError struct{ File, Server Identity }
+type MismatchError struct {
+	File, Server Identity
+	clone        bool
+}
 
 func (e *MismatchError) Error() string {
 	server := "the server"
@@ -61,7 +70,11 @@ func (e *MismatchError) Error() string {
 	if e.File.isRemote(e.Server) {
 		server += " on another machine, " + e.Server.Machine.Name + ","
 	}
-	return fmt.Sprintf("wrong server: %s describes %s, but %s serves %s", e.File.File, e.File.data(), server, e.Server.data())
+	served := e.Server.data()
+	if e.clone {
+		served = "its own " + served
+	}
+	return fmt.Sprintf("wrong server: %s describes %s, but %s serves %s", e.File.File, e.File.data(), server, served)
 }
 
 func (id Identity) data() string {
@@ -74,6 +87,9 @@ func (id Identity) data() string {
 	}
 	if len(places) > most {
 		places = append(places[:most], "...")
+	}
+	if id.Incomplete {
+		places = append(places, "unknown data (a variable is not set, or a file is unreadable or faulty)")
 	}
 	text := strings.Join(places, ", ")
 	if id.Hosts != nil {
@@ -91,16 +107,27 @@ func (id *Identity) Add(s Storage) {
 
 // Check returns a [*MismatchError] if server is not that of the file id. It also fails if a disk hangs.
 func (id Identity) Check(ctx context.Context, server Identity) error {
+	if len(server.Stamps) > 0 && !id.bothClustered(server) {
+		// Commands must still reach a server whose disk hangs.
+		clone, _ := diskguard.Call(ctx, diskguard.New(id.File), diskguard.OptionalTimeout, func() (bool, error) {
+			return id.resolved(server).isCloneOf(server), nil
+		}, nil)
+		if clone {
+			return &MismatchError{File: id, Server: server, clone: true}
+		}
+	}
 	return diskguard.New("the data of "+id.File).Do(ctx, diskTimeout, func() error {
 		if id.isFileOf(server) {
 			return nil
 		}
-		if id := id.resolved(server); !id.hasDataOf(server) {
-			return &MismatchError{id, server}
+		if id := id.resolved(server); !id.hasDataOf(server) && !id.hasDataOf(id.translate(server)) {
+			return &MismatchError{File: id, Server: server}
 		}
 		return nil
 	})
 }
+
+func (id Identity) bothClustered(server Identity) bool { return id.Hosts != nil && server.Hosts != nil }
 
 func (id Identity) isRemote(server Identity) bool {
 	return server.Machine != Machine{} && server.Machine != id.Machine
@@ -127,12 +154,16 @@ func (id Identity) UsesStateDir(dir string) bool {
 }
 
 func (id Identity) hasDataOf(server Identity) bool {
-	clustered := id.Hosts != nil && server.Hosts != nil
+	clustered := id.bothClustered(server)
 	if clustered && countShared(id.Hosts, server.Hosts, strings.EqualFold) == 0 {
 		return false
 	}
 	if !clustered && id.isRemote(server) && slices.ContainsFunc(id.Storages, Storage.isStoppedHere) {
 		return false // the paths may be equal, but this machine has its own copy
+	}
+	otherFile := server.Machine != Machine{} && !samePath(id.File, server.File)
+	if id.Incomplete && otherFile && !clustered && !id.namesAllOf(server) {
+		return false
 	}
 	ours, theirs := id.distinctive(), server.distinctive()
 	shared := countShared(ours, theirs, func(s, served Storage) bool {
@@ -142,6 +173,38 @@ func (id Identity) hasDataOf(server Identity) bool {
 		return s.matches(served)
 	})
 	return shared >= min(len(ours), len(theirs)) // an edit may add or remove storages
+}
+
+// merged returns the backends of all storages.
+func (id Identity) merged() (all Storage) {
+	for _, s := range id.Storages {
+		all.Files, all.Servers = append(all.Files, s.Files...), append(all.Servers, s.Servers...)
+	}
+	return all
+}
+
+// without returns the backends of id that other lacks.
+func (id Identity) without(other Identity) Storage {
+	rest, named := id.merged(), other.merged()
+	rest.Files = slices.DeleteFunc(rest.Files, func(path string) bool { return countShared(named.Files, []string{path}, samePath) > 0 })
+	rest.Servers = slices.DeleteFunc(rest.Servers, func(address string) bool { return slices.Contains(named.Servers, address) })
+	return rest
+}
+
+func (id Identity) namesAllOf(server Identity) bool {
+	return server.merged().backends() > 0 && server.without(id).backends() == 0
+}
+
+// Replaces reports whether id can take the state directory dir from the site old: no server uses dir, and the
+// backends that id does not keep are files that are gone.
+func (id Identity) Replaces(old Identity, dir string) bool {
+	mayExist := func(path string) bool {
+		_, err := os.Stat(path)
+		return !errors.Is(err, fs.ErrNotExist)
+	}
+	dropped := old.without(id)
+	gone := len(dropped.Servers) == 0 && len(dropped.Files) > 0 && !slices.ContainsFunc(dropped.Files, mayExist)
+	return gone && isUnlocked(lockIn(dir))
 }
 
 // distinctive returns the storages whose backends are known, if there are any, and otherwise all.
@@ -171,7 +234,7 @@ func (s Storage) matches(served Storage) bool {
 
 // isStoppedHere reports whether this machine has the state directory, and no server holds its lock.
 func (s Storage) isStoppedHere() bool {
-	return s.StateDir != "" && isUnlocked(filepath.Join(s.StateDir, "lock"))
+	return s.StateDir != "" && isUnlocked(lockIn(s.StateDir))
 }
 
 // countShared counts the elements of ours that have an equal in theirs.

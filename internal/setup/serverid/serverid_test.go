@@ -5,12 +5,13 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 )
 
 func TestFileIsDistinguishedFromThatOfAnotherSite(t *testing.T) {
 	root := t.TempDir()
-	for _, path := range []string{"live/a", "live/b", "live/state/lock", "copy/a", "copy/state/lock"} {
+	for _, path := range []string{"live/a", "live/b", "live/state/lock", "copy/a", "copy/state/lock", "run/a", "run/state/lock"} {
 		path = filepath.Join(root, path)
 		if err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, nil, 0o600)); err != nil {
 			t.Fatal(err)
@@ -19,10 +20,18 @@ func TestFileIsDistinguishedFromThatOfAnotherSite(t *testing.T) {
 	if err := errors.Join(os.Symlink("live", root+"/link"), os.Link(root+"/live/b", root+"/copy/b")); err != nil {
 		t.Fatal(err)
 	}
+	lock, err := os.Open(root + "/run/state/lock")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer lock.Close()
+	if err := syscall.Flock(int(lock.Fd()), syscall.LOCK_EX); err != nil {
+		t.Fatal(err)
+	}
 	// The words are the file, the state directory and the backends.
 	site := func(text string, changes ...func(*Identity)) Identity {
 		words := strings.Fields(strings.ReplaceAll(" "+text, " /", " "+root+"/"))
-		id := Identity{File: words[0], Machine: Machine{Name: "here"}, Storages: []Storage{{StateDir: words[1], Files: words[2:]}}}
+		id := Identity{File: words[0], Machine: Machine{Name: "here", Boot: "1"}, Storages: []Storage{{StateDir: words[1], Files: words[2:]}}}
 		for _, change := range changes {
 			change(&id)
 		}
@@ -34,7 +43,21 @@ func TestFileIsDistinguishedFromThatOfAnotherSite(t *testing.T) {
 	common := func(id *Identity) { id.Add(Storage{Servers: []string{"common:1"}}) }
 	memory := func(id *Identity) { id.Add(Storage{StateDir: root + "/sessions"}) }
 	hosts := func(all ...string) func(*Identity) { return func(id *Identity) { id.Hosts = all } }
+	incomplete := func(id *Identity) { id.Incomplete = true }
+	otherKernel := func(id *Identity) { id.Machine.Boot = "2" }
+	// mounts gives a server the directory dir in place of its own, and a start that is later by delay.
+	mounts := func(dir string, delay int64) func(*Identity) {
+		return func(id *Identity) {
+			state := stampOf(root + dir + "/state")
+			state.Started += delay
+			id.Stamps = map[string]Stamp{filepath.Dir(id.File): stampOf(root + dir), id.Storages[0].StateDir: state}
+		}
+	}
+	const running = "/run/conf /run/state /run/a"
 	const live, staging, away = "/live/conf /live/state /live/a /live/b", "/copy/conf /copy/state /copy/a /copy/b", "/x/conf /x/state /x/a"
+	if old := site("/run/conf /run/state /gone/a"); site(running).Replaces(old, root+"/run/state") {
+		t.Error("a running server loses its state directory")
+	}
 	for name, c := range map[string]struct {
 		file, server Identity
 		dir          string
@@ -52,7 +75,18 @@ func TestFileIsDistinguishedFromThatOfAnotherSite(t *testing.T) {
 		"cloned cluster":              {site(live, hosts("c:1")), site(live, remote, hosts("a:1")), "", false},
 		"one file, other environment": {site("/live/conf /copy/state /copy/a", variable), site(live), "", false},
 		"one file, other directory":   {site("/live/conf state a b"), site(live), "copy", false},
+		"unknown backends":            {site("/live/other /live/state", incomplete), site(live), "", false},
+		"one unknown backend":         {site("/live/other /live/state /live/a", incomplete), site(live), "", false},
+		"running clone":               {site(running), site(running, otherKernel, mounts("/run", 1)), "", false},
+		"twin container":              {site(running), site(running, mounts("/live", 0)), "", false},
+		"snapshot of a running site":  {site(live), site(live, otherKernel, mounts("/live", 0)), "", false},
+		"copy of a container's site":  {site("/copy/conf state a"), site(away, remote, mounts("/run", 0)), "", false},
 
+		"container":             {site("/run/conf state a"), site(away, remote, mounts("/run", 0)), "", true},
+		"container, same name":  {site("/run/conf state a"), site(away, mounts("/run", 0)), "", true},
+		"container, variables":  {site("/run/conf state", incomplete), site(away, remote, mounts("/run", 0)), "", true},
+		"network file system":   {site(running), site(running, otherKernel, mounts("/run", 0)), "", true},
+		"unreadable secrets":    {site("/home/conf /home/state /live/a /live/b", incomplete), site(live), "", true},
 		"edited":                {site("/link/conf /new/state /new/a"), site(live), "", true},
 		"edited, variables":     {site("/live/conf /live/state /new/a", variable), site(live), "", true},
 		"edited, older server":  {site("/live/conf /live/state /live/a /new/b", common), site(live, older), "", true},
