@@ -33,14 +33,17 @@ func (s *Storage) UndoLog(ctx context.Context, skip, limit int, match func(stora
 		return c.undoLog(ctx, skip, limit)
 	}
 	var found []storage.TxnInfo
-	var reached storage.TID // the last entry of the previous batch
-	for first, size := 0, undoBatch; ; first, size = first+size, min(2*size, maxUndoBatch) {
+	var reached storage.TID // the last entry that was examined
+	for first, size := 0, undoBatch; ; size = min(2*size, maxUndoBatch) {
 		batch, err := c.undoLog(ctx, first, size)
 		if err != nil {
 			return nil, err
 		}
-		// Each commit since then has moved an entry of that batch into this one.
+		// Commits move that entry down the log, even beyond this batch. Tids can step back, so their order is no help.
 		repeated := 1 + slices.IndexFunc(batch, func(t storage.TxnInfo) bool { return reached != 0 && t.TID == reached })
+		if reached != 0 && repeated == 0 {
+			repeated = len(batch)
+		}
 		for _, t := range batch[repeated:] {
 			reached = t.TID
 			if !match(t) {
@@ -56,6 +59,9 @@ func (s *Storage) UndoLog(ctx context.Context, skip, limit int, match func(stora
 		}
 		if len(batch) < size {
 			return found, nil
+		}
+		if first += size; reached != 0 {
+			first-- // so that the entry is found again
 		}
 	}
 }

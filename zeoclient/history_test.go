@@ -90,6 +90,12 @@ func TestCopyOfAnOldUndoIsSentInFull(t *testing.T) {
 
 func TestCommitsDuringASearchOfTheUndoLogRepeatNoEntry(t *testing.T) {
 	t.Parallel()
+	for _, commits := range []int64{0, 3, undoBatch + 1, 2 * undoBatch, 5 * undoBatch} {
+		searchDuringCommits(t, commits)
+	}
+}
+
+func searchDuringCommits(t *testing.T, commits int64) {
 	const all = undoBatch + 10
 	f, last := startFake(t), int64(all)
 	s := connectTo(t, f, nil)
@@ -104,11 +110,11 @@ func TestCommitsDuringASearchOfTheUndoLogRepeatNoEntry(t *testing.T) {
 		for n := first; n < min(first-count, last); n++ {
 			entries = append(entries, zeowire.Dict(zeowire.Entry("id", zeowire.UndoID(storage.TID(last-n)))))
 		}
-		last += 3
+		last += commits
 		c.reply(m, zeowire.List(entries...))
 		return true
 	})
 	if log, err := s.UndoLog(bounded(t), 0, 2*all, func(storage.TxnInfo) bool { return true }); err != nil || len(log) != all {
-		t.Errorf("%d entries, want %d; error %v", len(log), all, err)
+		t.Errorf("%d commits: %d entries, want %d; error %v", commits, len(log), all, err)
 	}
 }
