@@ -7,6 +7,7 @@ import random
 import signal
 import unittest
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 
 import ZODB
 from client_rig import DEADLINE, Case, snapshot
@@ -40,9 +41,14 @@ class TimeLimits(Case):
                 pass
         with self.writer.transaction() as connection:
             connection.root()["tasks"] = 1
-        db.storage.ping()
-        with db.transaction() as connection:
-            connection.root()["tasks"] += 1
+
+        def commit() -> None:
+            db.storage.ping()
+            with db.transaction() as connection:
+                connection.root()["tasks"] += 1
+
+        with ThreadPoolExecutor(1) as other:  # this thread could take a reentrant lock that it has left held
+            other.submit(commit).result()
 
     def test_in_loads_from_the_cache_file(self) -> None:
         storage = self.open(self.server.address)
