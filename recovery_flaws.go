@@ -3,6 +3,7 @@ package raidstorage
 import (
 	"context"
 	"reflect"
+	"slices"
 
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 )
@@ -15,16 +16,28 @@ func holdsPython3(s Storage) bool {
 	return Supports(s, reflect.TypeFor[Python2Holder]()) && !HoldsPython2(s)
 }
 
+// staysPython2 reports whether s holds a Python 2 database that no resync can convert, as a ZEO backend does. It
+// gets transactions only from a source that is known to be of Python 2.
+func staysPython2(s Storage) bool {
+	return HoldsPython2(s) && !Supports(s, reflect.TypeFor[Truncater]())
+}
+
 // checkFlaws decides whether the target needs a full resync although it shares a prefix with the sources. That
 // is automatic after a conversion to Python 3, and otherwise needs an operator's rollback.
 func (r *recovery) checkFlaws(ctx context.Context, c compare.Fork, survey *compare.Survey[*session]) error {
 	r.flawed = false
+	sources := r.m.view.Load().sessions
+	noPython2Source := len(sources) > 0 && !slices.ContainsFunc(sources, func(s *session) bool { return HoldsPython2(s.storage) })
+	if noPython2Source && !c.Empty && staysPython2(r.target.storage) {
+		return &DivergedError{Backend: r.b.cfg.Name, Common: c.Shared, First: c.Shared,
+			Hint: "it holds a Python 2 database, and no in-sync backend is marked as one; after a conversion to Python 3, replace it with an empty storage"}
+	}
 	if c.Shared == 0 || !Supports(r.target.storage, reflect.TypeFor[Truncater]()) {
 		return nil
 	}
 	diverged := &DivergedError{Backend: r.b.cfg.Name, Common: c.Shared, First: c.Shared, NeedsRollback: true}
 	var python2, python3 bool // what the in-sync backends hold
-	for _, s := range r.m.view.Load().sessions {
+	for _, s := range sources {
 		python2, python3 = python2 || HoldsPython2(s.storage), python3 || holdsPython3(s.storage)
 	}
 	switch {

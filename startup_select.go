@@ -318,7 +318,8 @@ func (st *startup) adoptLog(ctx context.Context, next *Membership, intact []cand
 		if err != nil {
 			return err
 		}
-		converted := c.last != nil && c.end() != keep.end() && HoldsPython2(c.s.storage) && holdsPython3(keep.s.storage)
+		otherPython := HoldsPython2(c.s.storage) && holdsPython3(keep.s.storage) || staysPython2(c.s.storage) && !HoldsPython2(keep.s.storage)
+		converted := c.last != nil && c.end() != keep.end() && otherPython
 		heldBehind := c.end() != keep.end() && c.s.hold() != nil // rule O4
 		if near && !converted && !c.coveredEarly && !heldBehind {
 			continue // resolve rolls it forward

@@ -243,7 +243,8 @@ func opener(v Storage, in *Mirror, logger *slog.Logger, temp []string) (func(con
 	case *ZEOClient:
 		disks := new(tempdir.Disks)
 		return func(ctx context.Context) (storage.Storage, error) {
-			return k.open(ctx, in.clientOptions(firstResponsive(disks, temp), logger), opening.Client{Replica: v.Role == raidstorage.RoleAsync})
+			as := opening.Client{Python: opening.PreferPython3, Replica: v.Role == raidstorage.RoleAsync}
+			return k.open(ctx, in.clientOptions(firstResponsive(disks, temp), logger), as)
 		}, nil
 	case *Mirror:
 		return k.opener(v.Name, logger, nil, nil, opening.Start{})

@@ -33,12 +33,13 @@ var (
 
 // probeConn is the proxy's own connection to a server that has sent a handshake.
 type probeConn struct {
-	nc       net.Conn
-	release  func() bool // stops the context from closing the connection
-	frames   *zeowire.FrameReader
-	encoding zeowire.Encoding
-	out      zeowire.Writer
-	lastID   int64 // id of the last call
+	nc         net.Conn
+	release    func() bool // stops the context from closing the connection
+	frames     *zeowire.FrameReader
+	encoding   zeowire.Encoding
+	out        zeowire.Writer
+	lastID     int64 // id of the last call
+	registered bool
 }
 
 // connect dials a server and waits for its handshake. The deadline remains set on the connection,
@@ -141,7 +142,7 @@ func (l *probeConn) register(storage string) error {
 	l.out.Encoding = l.encoding
 	err := errors.Join(
 		l.out.Raw(l.encoding.Handshake()),
-		l.out.Message(zeowire.Call(zeowire.IntID(l.nextID()), zeowire.Register, zeowire.Text(storage), zeowire.Bool(true))))
+		l.out.Message(zeowire.Call(zeowire.IntID(zeowire.AdaptiveID), zeowire.Register, zeowire.Text(storage), zeowire.Bool(true))))
 	if err := l.send(err); err != nil {
 		return err
 	}
@@ -149,6 +150,7 @@ func (l *probeConn) register(storage string) error {
 	if _, err := l.awaitReply(); err != nil {
 		return err
 	}
+	l.registered = true
 	if err := l.send(l.out.Message(zeowire.AsyncCall(zeowire.SetClientLabel, zeowire.Text("door")))); err != nil {
 		return err
 	}
@@ -191,7 +193,7 @@ func (l *probeConn) awaitReply() (zeowire.Value, error) {
 		if err != nil {
 			return zeowire.None(), err
 		}
-		if registering := l.lastID == 1; registering && l.encoding != zeowire.Pickle2 && zeowire.FromPython2(l.encoding, body) {
+		if !l.registered && l.encoding != zeowire.Pickle2 && zeowire.FromPython2(l.encoding, body) {
 			return zeowire.None(), zeowire.ErrPython2
 		}
 		m, err := decoder.Message(body)

@@ -136,6 +136,8 @@ func (s *Storage) readAppended(ctx context.Context, size int64) error {
 	end, _, err := sc.scan(ctx, s.end)
 	if err == nil && s.end == magicLen && end > magicLen {
 		err = s.readMagic("follow") // the first transaction sets the magic
+	} else if err == nil && s.Python2() {
+		err = s.readMagic("follow") // zodbupdate changes it in place
 	}
 	if err != nil {
 		return err

@@ -157,6 +157,9 @@ func (c *conn) register(ctx context.Context, o *Options, frames *zeowire.FrameRe
 		c.advanceSeen(last)
 		return adopt(c, last)
 	})
+	if o.adaptsPython() {
+		register.id = zeowire.AdaptiveID
+	}
 	if err := c.start(ctx, register, zeowire.Text(o.Storage), zeowire.Bool(c.readOnly)); err != nil {
 		return err
 	}

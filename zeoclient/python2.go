@@ -11,7 +11,7 @@ import (
 
 var errPython3Server = errors.New("the server runs on Python 3, and cannot hold a Python 2 database")
 
-// Python2 serves the commands of zeoraid, as a [storage.Python2Holder]. A client from [Open] connects as
+// Python2 serves the commands and mirrors of zeoraid, as a [storage.Python2Holder]. A client from [Open] connects as
 // Python 3, and does not support that interface.
 func (s *Storage) Python2() bool { return s.capabilities().asPython2 }
 
@@ -21,18 +21,25 @@ func (s *Storage) Python2() bool { return s.capabilities().asPython2 }
 // The handshake does not show a server's Python version, so a Python 2 database takes a second attempt.
 func (o *Options) connect(ctx context.Context, address string, readOnly bool, events eventSink, adopt func(*conn, storage.TID) error) (*conn, error) {
 	c, err := o.connectAs(ctx, o.as.Python == opening.Python2, address, readOnly, events, adopt)
-	if o.as.Python != opening.AnyPython {
+	if !o.adaptsPython() {
 		return c, err
 	}
 	refusal, refused := errors.AsType[*ServerError](err)
 	switch {
+	case refused && zeowire.RefusesPython3(refusal.State):
+	case o.as.Python == opening.PreferPython3:
+		return c, err
 	case err == nil && c.info.holdsPython2: // the server admits both versions
 		c.close(errors.New("replaced by a connection as Python 2"))
-	case errors.Is(err, zeowire.ErrPython2), refused && zeowire.RefusesPython3(refusal.State):
+	case errors.Is(err, zeowire.ErrPython2):
 	default:
 		return c, err
 	}
 	return o.connectAs(ctx, true, address, readOnly, events, adopt)
+}
+
+func (o *Options) adaptsPython() bool {
+	return o.as.Python == opening.AnyPython || o.as.Python == opening.PreferPython3
 }
 
 // checkPython returns an error if the server's first message comes from another Python than the client's.

@@ -39,8 +39,13 @@ func (c *conn) register(k call, args *arguments) error {
 		return zeowire.ReadOnlyError()
 	}
 	if err := c.pythonMismatch(st); err != "" {
+		refusal := zeowire.NewException(zeowire.ClassStorage, zeowire.Text(err))
+		if retries := k.id == zeowire.IntID(zeowire.AdaptiveID) && c.encoding != zeowire.Pickle2; retries && !k.async {
+			k.send(k.exception(refusal), c.out.send)
+			return nil
+		}
 		c.logger().Error("client refused", "reason", err)
-		return zeowire.NewException(zeowire.ClassStorage, zeowire.Text(err))
+		return refusal
 	}
 	c.readOnly = c.readOnly || readOnly
 	c.store = st

@@ -17,5 +17,6 @@ type Python int
 const (
 	Python3 Python = iota
 	Python2
-	AnyPython // that of the database, for a client that writes no pickles of its own
+	AnyPython     // that of the database, for a client that writes no pickles of its own
+	PreferPython3 // Python 2 only if a zeoraid server demands it; the caller must check what it writes there
 )

@@ -187,6 +187,9 @@ func wrap(name string, err error) error {
 func (c *conn) request(name string, args ...zeowire.Value) (zeowire.ID, error) {
 	c.calls++
 	id := zeowire.IntID(c.calls)
+	if name == zeowire.Register {
+		id = zeowire.IntID(zeowire.AdaptiveID)
+	}
 	return id, c.out.Message(zeowire.Call(id, name, args...))
 }
 

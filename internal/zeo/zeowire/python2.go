@@ -12,6 +12,10 @@ var ErrPython2 = errors.New("the server runs on Python 2")
 // HoldsPython2 is a key in the reply of package zeoserver to get_info. Only a Python 2 database has it.
 const HoldsPython2 = "raidstorage_python2"
 
+// AdaptiveID is the id of a call of register whose client connects again as Python 2 if it must, so that a
+// refusal is no fault. Other servers just echo it, whereas they would reject another argument.
+const AdaptiveID = -23
+
 // FromPython2 reports whether a message was written by Python 2, whose method names are byte strings.
 func FromPython2(enc Encoding, body []byte) bool {
 	if enc == Pickle {

@@ -66,6 +66,8 @@ type Location struct {
 	Files *fileproc.Process
 	// Python2 makes the first commit to an empty server create a Python 2 database.
 	Python2 bool
+	// Python3 connects as Python 3 to a server that admits both versions.
+	Python3 bool
 	// Replica means that other clients may read a server while transactions are copied to it.
 	Replica bool
 }
@@ -208,6 +210,8 @@ func (l Location) connect(ctx context.Context, write bool) (_ storage.Storage, e
 	as := opening.Client{Python: opening.AnyPython, Replica: l.Replica}
 	if l.Python2 {
 		as.Python = opening.Python2
+	} else if l.Python3 {
+		as.Python = opening.PreferPython3
 	}
 	s, err := opening.Private[*zeoclient.Storage]().Open(ctx, opts, as)
 	if err != nil {

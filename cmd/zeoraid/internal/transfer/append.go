@@ -78,6 +78,9 @@ func (c *copier) stageRange(ctx context.Context, after, through storage.TID, w *
 		if err != nil {
 			return fmt.Errorf("read %v: %w", c.Source, err)
 		}
+		if err := c.checkPython(txn); err != nil {
+			return err
+		}
 		done += logcopy.MetaWeight(txn.Meta)
 		blobs := c.result.Blobs
 		staged, err := w.Stage(ctx, d.observe(c.guardBlobs(txn, &done)))

@@ -67,8 +67,11 @@ func (c *copier) bridgeGap(ctx context.Context, last storage.TID, log transactio
 				case deletions == nil:
 				case deletions.TID >= txn.TID: // no tid is free
 					txn = withDeletions(txn, deletions)
-				case !yield(deletions, nil):
-					return
+				default:
+					deletions.Python2 = txn.Python2
+					if !yield(deletions, nil) {
+						return
+					}
 				}
 			}
 			first = false
