@@ -350,6 +350,10 @@ func (r *recovery) checkRollback(ctx context.Context, c compare.Fork, overruled 
 		diverged.NeedsRollback = true
 		diverged.Hint = fmt.Sprintf("verification found damage at that point; recover it with rollback to copy these %d transactions "+
 			"again from the other backends and save the old ones next to its storage", c.Extra)
+	case r.rewritten:
+		diverged.NeedsRollback = true
+		diverged.Hint = fmt.Sprintf("%s, and its last %d transactions differ; recover it with rollback to save them next to its storage, "+
+			"and copy those of the other backends", rewrittenReason, c.Extra)
 	default:
 		diverged.NeedsRollback = true
 		diverged.Hint = fmt.Sprintf("only this backend holds these %d transactions, starting %s; "+
@@ -377,6 +381,11 @@ func wasInFlight(c compare.Fork, inFlight Tail) bool {
 func (r *recovery) isReplica(ctx context.Context, c compare.Fork) (bool, error) {
 	if c.Shared > 0 {
 		return true, nil
+	}
+	if sessions := r.m.view.Load().sessions; r.rewritten && c.Extra > 0 && len(sessions) > 0 { // a compression changes every transaction
+		if sharesEnd, err := sessions[0].hasTID(ctx, c.End); sharesEnd || err != nil {
+			return sharesEnd, err
+		}
 	}
 	record := r.record()
 	if held := record.Held[r.b.cfg.Name]; held != nil {

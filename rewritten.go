@@ -46,6 +46,12 @@ func (s *session) compareWhole(ctx context.Context, other *session, through TID)
 	return compare.Whole(ctx, s.m.env(), s, other, through)
 }
 
+// hasTID reports whether s has a transaction with that id. A rewritten log that ends there has no commits of its own.
+func (s *session) hasTID(ctx context.Context, tid TID) (bool, error) {
+	found, _, err := compare.FirstFrom(ctx, s.storage, tid, tid)
+	return tid != 0 && found == tid, err
+}
+
 // findRewritten sets st.rewritten for the open backends. One that cannot answer is faulted.
 func (st *startup) findRewritten(ctx context.Context) {
 	var open []*session

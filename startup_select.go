@@ -213,6 +213,11 @@ func (st *startup) writtenByOthers(ctx context.Context, c, keep candidate, intac
 	if c.s.b.identityChanged() || !slices.Contains(m.ledger.current().Members, name) || slices.Contains(m.ledger.current().New, name) {
 		return st.continues(ctx, c, keep)
 	}
+	if st.isRewritten(c) { // its recovery reports how it differs (rule S15)
+		if sharesEnd, err := keep.s.hasTID(ctx, c.end()); sharesEnd || err != nil {
+			return false, err
+		}
+	}
 	known, ok := m.ledger.current().Left[name]
 	if !ok { // a record of an earlier version: c left before it was written
 		known = TIDFromTime(m.ledger.current().Time) + tidStep

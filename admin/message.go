@@ -259,11 +259,11 @@ func divergedHint(err error) string {
 	if d.Damaged {
 		return "check or replace its disk, then run: " + cmdline.OnBackend("recover", d.Backend, "-rollback", "-wait")
 	}
-	if d.Common == 0 {
+	if d.Common == 0 && !d.NeedsRollback {
 		return "the backend has no transactions in common with this mirror: move its files away and keep them until you are sure that they are not needed; to resync it from the other backends, then run: " +
 			cmdline.OnBackend("recover", d.Backend, "-wait")
 	}
-	return fmt.Sprintf("the transactions from %s onward exist only on this backend, and a rollback discards them: inspect them first, and keep a copy if they may be needed. "+
+	return fmt.Sprintf("the transactions from %s onward differ or exist only on this backend, and a rollback discards them: inspect them first, and keep a copy if they may be needed. "+
 		"If the storage does not support rollback, give the backend a new, empty location. To move them to a file next to the data file, run: %s",
 		TID(d.First).Dated(), cmdline.OnBackend("recover", d.Backend, "-rollback"))
 }

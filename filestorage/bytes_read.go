@@ -125,7 +125,7 @@ func (b *byteReader) run(after logcopy.Prefix) error {
 
 // buffer brings n bytes at b.pos into the window.
 func (b *byteReader) buffer(n int64) error {
-	if b.holds(b.pos, b.pos+n) {
+	if b.w.holds(b.pos, b.pos+n) {
 		return nil
 	}
 	if err := b.flush(); err != nil {
@@ -133,8 +133,6 @@ func (b *byteReader) buffer(n int64) error {
 	}
 	return b.load(n)
 }
-
-func (b *byteReader) holds(from, to int64) bool { return b.w.off <= from && to <= b.w.off+int64(b.w.n) }
 
 // reclaim must precede a move of the window.
 func (b *byteReader) reclaim() {
@@ -225,7 +223,7 @@ func (b *byteReader) findBlobs(h *txnHeader) (found []storage.Record, bad *defec
 // flush yields the accepted transactions.
 func (b *byteReader) flush() error {
 	for b.sent < b.pos {
-		if !b.holds(b.sent, b.pos) {
+		if !b.w.holds(b.sent, b.pos) {
 			if err := b.load(0); err != nil {
 				return err
 			}

@@ -45,23 +45,24 @@ def zodbupdate():
 
     storage = FileStorage("Data.fs", blob_dir="blobs")
     last = storage.lastTransaction()
-    Updater(storage, repickle_all=True)()
+    Updater(storage, renames={}, decoders={}, repickle_all=True)()
     assert storage.lastTransaction() > last
     storage.close()
 
 
 def convert(destination):
-    source = "<filestorage source>\npath Data.fs\n</filestorage>\n"
-    Path("convert.conf").write_text("%import zc.zlibstorage\n" + source + destination)
+    source = "<filestorage source>\npath Data.fs\nblob-dir blobs\n</filestorage>\n"
+    keys = f"\npath {FRESH}\nblob-dir fresh-blobs\n"
+    Path("convert.conf").write_text("%import zc.zlibstorage\n" + source + destination.format(keys))
     run("-m", "relstorage.zodbconvert", "convert.conf")
 
 
 def zodbconvert():
-    convert(f"<filestorage destination>\npath {FRESH}\n</filestorage>\n")
+    convert("<filestorage destination>{}</filestorage>\n")
 
 
 def compress():
-    convert(f"<zlibstorage destination>\n<filestorage>\npath {FRESH}\n</filestorage>\n</zlibstorage>\n")
+    convert("<zlibstorage destination>\n<filestorage>{}</filestorage>\n</zlibstorage>\n")
 
 
 def repozo():
