@@ -78,7 +78,7 @@ func (p *packRun) haveEqualSums(ctx context.Context, v *view) bool {
 	for i, s := range v.sessions {
 		ctx := progress.WithStep(ctx, nil)
 		if i == 0 {
-			ctx = p.m.exclusion.packMeter.Agree(ctx)
+			ctx = p.m.exclusion.packMeter.Agree(ctx, p.compareRate() > 0)
 		}
 		if scanner := scans.PackScanner(s); scanner != nil {
 			calls.Go(func() { sums[i], errs[i] = scanner.ScanForPack(ctx, req) })
@@ -140,7 +140,7 @@ func (p *packRun) compareFirst(ctx context.Context, v *view) error {
 
 func (p *packRun) mismatches(ctx context.Context, sessions []*session, last TID) (_ []compare.Mismatch[*session], identical bool, _ error) {
 	record, pace := p.m.ledger.current(), deadline.Limiter{Rate: p.compareRate()}
-	survey, step := &compare.Survey[*session]{Env: p.m.env(), Rate: pace.Rate}, progress.StepOf(p.m.exclusion.packMeter.Agree(ctx))
+	survey, step := &compare.Survey[*session]{Env: p.m.env(), Rate: pace.Rate}, progress.StepOf(p.m.exclusion.packMeter.Agree(ctx, p.compareRate() > 0))
 	defer survey.Close()
 	visited := int64(0)
 	objects, _ := compare.SizeOf(ctx, sessions[0])
@@ -154,11 +154,11 @@ func (p *packRun) mismatches(ctx context.Context, sessions []*session, last TID)
 		IgnoreOpaque:  !p.natives,                           // each backend finds its own garbage, and the pack makes them equal again
 		Visit:         func(row compare.Row) error { visited++; return survey.Scanned(row.Read()) },
 	}
-	for _, s := range sessions {
-		horizon, err := compare.LatestPackTime(ctx, s.storage, last)
-		if err != nil {
-			return nil, false, &BackendError{Backend: s.Name(), Op: "compare", Err: err}
-		}
+	horizons, err := compare.LatestPackTimes(ctx, sessions, last)
+	if err != nil {
+		return nil, false, err
+	}
+	for _, horizon := range horizons {
 		a.Horizons = append(a.Horizons, min(last, max(horizon, record.PackHorizon)))
 	}
 	survey.Then = max(p.through, slices.Max(a.Horizons))

@@ -12,6 +12,9 @@ import (
 
 // recoveryHint advises on err, which has ended the recovery of target.
 func recoveryHint(target string, err error) string {
+	if d, ok := errors.AsType[*raidstorage.DifferenceError](err); ok && d.Serial > d.Others {
+		return "this backend has data that the others lack, so keep its files; to preview a restore from it, run: " + cmdline.Build("restore", "-from", target)
+	}
 	andSource := ", and that of the backend from which it is resynced" // unless err blames one
 	if failed, ok := errors.AsType[*raidstorage.BackendError](err); ok {
 		corrupt := errtype.Is[*raidstorage.CorruptError](failed)

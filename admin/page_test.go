@@ -335,10 +335,10 @@ func TestFoundDifferencesAreNotForgotten(t *testing.T) {
 		head, last string
 	}{
 		{[]raidstorage.VerifyReport{same}, well, "well: Scrub finished: the backends are identical: a, b"},
-		{[]raidstorage.VerifyReport{alone}, well, "calm: Scrub finished: only backend a is in sync and readable: nothing to compare it with"},
+		{[]raidstorage.VerifyReport{alone}, well, "calm: Scrub finished: only a is in sync and readable: nothing to compare it with"},
 		{[]raidstorage.VerifyReport{unread}, well, "warn: Scrub finished: not all backends could be compared; b: no such disk"},
 		{[]raidstorage.VerifyReport{differ}, wrong, "bad: Scrub finished: the backends differ: 2 findings"},
-		{[]raidstorage.VerifyReport{differ, alone}, wrong, "calm: Scrub finished: only backend a is in sync and readable: nothing to compare it with"},
+		{[]raidstorage.VerifyReport{differ, alone}, wrong, "calm: Scrub finished: only a is in sync and readable: nothing to compare it with"},
 		{[]raidstorage.VerifyReport{differ, unread}, wrong, "warn: Scrub finished: not all backends could be compared; b: no such disk"},
 		{[]raidstorage.VerifyReport{differ, same}, well, "well: Scrub finished: the backends are identical: a, b"},
 		{[]raidstorage.VerifyReport{differ, mended}, well, "well: Scrub finished: the backends are identical: a, b; 2 findings were repaired: check the disks"},

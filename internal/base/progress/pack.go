@@ -7,6 +7,8 @@ const (
 	findWeight    = 1.0
 	cleanUpWeight = 1.0 // for each backend; mostly the removal of blobs
 	compareWeight = 0.5
+	// rateLimitedWeight makes a comparison with a rate limit, which says nothing about the other steps, outweigh them.
+	rateLimitedWeight = 50.0
 )
 
 // Pack is the Meter of a mirror's pack, which compares the backends, finds the garbage, rewrites them one at a
@@ -27,8 +29,10 @@ func (p *Pack) Plan(backends int, findsGarbage bool) {
 }
 
 // Agree returns the context for the call that precedes the search for garbage, if there is one.
-func (p *Pack) Agree(ctx context.Context) context.Context {
-	p.agreed = compareWeight
+func (p *Pack) Agree(ctx context.Context, isRateLimited bool) context.Context {
+	if p.agreed = compareWeight; isRateLimited {
+		p.agreed = rateLimitedWeight
+	}
 	return p.step(ctx, 0, p.agreed/p.total())
 }
 

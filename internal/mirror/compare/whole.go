@@ -22,14 +22,11 @@ type Difference struct {
 //
 // If source was packed beyond through, nothing is left to compare until target has caught up.
 func Whole[R Replica](ctx context.Context, env Env, target, source R, through storage.TID) (*Difference, error) {
-	a := Agreement[R]{Replicas: []R{target, source}, Last: through}
-	for _, r := range a.Replicas {
-		horizon, err := LatestPackTime(ctx, r.Storage(), through)
-		if err != nil {
-			return nil, failure(r.Name(), err)
-		}
-		a.Horizons = append(a.Horizons, horizon)
+	horizons, err := LatestPackTimes(ctx, []R{target, source}, through)
+	if err != nil {
+		return nil, err
 	}
+	a := Agreement[R]{Replicas: []R{target, source}, Last: through, Horizons: horizons}
 	packed := slices.Max(a.Horizons)
 	if d, err := firstDifference(ctx, a.Replicas, packed+1, through); d != nil || err != nil {
 		return d, err
@@ -58,9 +55,30 @@ func Whole[R Replica](ctx context.Context, env Env, target, source R, through st
 	return d, nil
 }
 
-// LatestPackTime returns the latest time to which s may have been packed, or 0 if it was not. That can be after its last
+// Unpacked is like [Whole], but compares only the transactions that neither log has packed.
+func Unpacked[R Replica](ctx context.Context, target, source R, through storage.TID) (*Difference, error) {
+	horizons, err := LatestPackTimes(ctx, []R{target, source}, through)
+	if err != nil {
+		return nil, err
+	}
+	return firstDifference(ctx, []R{target, source}, slices.Max(horizons)+1, through)
+}
+
+// LatestPackTimes returns the result of latestPackTime for each replica.
+func LatestPackTimes[R Replica](ctx context.Context, replicas []R, last storage.TID) (times []storage.TID, _ error) {
+	for _, r := range replicas {
+		tid, err := latestPackTime(ctx, r.Storage(), last)
+		if err != nil {
+			return nil, failure(r.Name(), err)
+		}
+		times = append(times, tid)
+	}
+	return times, nil
+}
+
+// latestPackTime returns the latest time to which s may have been packed, or 0 if it was not. That can be after its last
 // packed transaction, because Python drops those that hold only garbage. Such a guess never exceeds last.
-func LatestPackTime(ctx context.Context, s storage.Storage, last storage.TID) (storage.TID, error) {
+func latestPackTime(ctx context.Context, s storage.Storage, last storage.TID) (storage.TID, error) {
 	horizon, err := PackHorizon(ctx, s)
 	if err != nil || horizon == 0 || horizon >= last {
 		return horizon, err
