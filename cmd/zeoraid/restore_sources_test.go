@@ -259,3 +259,21 @@ func TestRestoreOfAnotherDatabaseWarnsThatTheBackupStops(t *testing.T) {
 		}
 	}
 }
+
+func TestRestoreOfASalvagedFileNamesTheLossAndTheWayBack(t *testing.T) {
+	t.Parallel()
+	d := newTwoDatabases(t)
+	lost := len(readText(t, d.file("main/a")))
+	d.commitBoth(2)
+	next := len(readText(t, d.file("main/a")))
+	d.commitBoth(3)
+	log := readText(t, d.file("main/a"))
+	writeText(t, d.dir+"/damaged.fs", log[:lost]+strings.Repeat("\x00", next-lost)+log[next:])
+	_, err := filestorage.Recover(t.Context(), d.dir+"/damaged.fs", d.dir+"/salvaged.fs", filestorage.InspectOptions{})
+	must(t, err)
+	out := d.restoreSite(exitClean, "lacks transaction", "-mirror", "main", "-from", d.dir+"/salvaged.fs", "-blob-dir", d.dir+"/main/a/blobs", "-yes")
+	saved := d.file("main/a") + ".tr0"
+	if d.commitBoth(4); !strings.Contains(out, saved) || readText(t, saved) != log {
+		t.Errorf("the way back does not lead to the replaced log:\n%s", out)
+	}
+}

@@ -34,6 +34,7 @@ func (p *Plan) measure(ctx context.Context) error {
 		if !m.Chosen.Foreign && m.has(func(s *Source) bool { return s.Forked }) {
 			p.warn("mirror %s: %v has another history than the one that it replaces, so transactions before its end may be discarded too", m.Name, m.Chosen)
 		}
+		p.warnIfRewritten(ctx, m)
 		last := m.record.Last.TID // it is stored only now and then
 		if halt := m.halt(); halt != nil {
 			last = halt.Last

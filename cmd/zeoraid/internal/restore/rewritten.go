@@ -1,0 +1,38 @@
+package restore
+
+import (
+	"context"
+	"time"
+
+	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/text/cmdline"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// rewriteSearchTime limits warnIfRewritten, because the site may be waiting for the restore.
+const rewriteSearchTime = 30 * time.Second
+
+// openLog is an open source as a compare.Replica.
+type openLog struct{ source *Source }
+
+func (l openLog) Name() string             { return l.source.String() }
+func (l openLog) Storage() storage.Storage { return l.source.log }
+
+// warnIfRewritten warns if a log from outside the mirror differs from the served one before its end, as a salvaged
+// one does. Neither the count of discarded transactions nor a way back by time covers that.
+func (p *Plan) warnIfRewritten(ctx context.Context, m *Mirror) {
+	served := m.lastServed()
+	isOutsideLog := m.Chosen.Kind == Other && m.Chosen.archive == nil
+	if !isOutsideLog || served == nil || served.Forked || served.log == nil || served.file() == nil {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, rewriteSearchTime)
+	defer cancel()
+	back := Command(p.Config, "-mirror", m.Name, "-from", cmdline.Path(Staging(served.file()).NextSaved()))
+	switch d, err := compare.Unpacked(ctx, openLog{m.Chosen}, openLog{served}, min(m.Choice.End, served.Last)); {
+	case d != nil:
+		p.warn("mirror %s: data before the end is discarded too, because %s; to return to the present log afterwards, run: %s", m.Name, d.What, back)
+	case err != nil && ctx.Err() != nil: // after another error, the backend is probably the reason for the restore
+		p.warn("mirror %s: %v was compared with %v only in part; if it was salvaged, it may lack earlier data", m.Name, m.Chosen, served)
+	}
+}
