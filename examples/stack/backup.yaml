@@ -5,9 +5,11 @@ x-backup: &backup
     ZEORAID_BACKUP_URL: ${ZEORAID_BACKUP_URL:?set it in the file .env}
     ZEORAID_BACKUP_KEY_FILE: /run/secrets/backup-key
     AWS_SHARED_CREDENTIALS_FILE: /run/secrets/s3-credentials
-    # Enable the next two lines if the store has a private certificate authority.
+    # Enable the two lines below for a private certificate authority that the machine's directory lacks.
     # SSL_CERT_FILE: /run/ca.pem
-  # volumes: ["./ca.pem:/run/ca.pem:ro"]
+  volumes:
+    # - ./ca.pem:/run/ca.pem:ro
+    - /etc/ssl/certs:/etc/ssl/certs:ro
   secrets:
     - {source: backup-key, uid: "500", mode: 0400}
     - {source: s3-credentials, uid: "500", mode: 0400}

@@ -12,10 +12,25 @@ name=$1
 shift
 namespace=$(kubectl "$@" get statefulset "$name" -o 'jsonpath={.metadata.namespace}')
 
-# After an upgrade from an earlier chart, an evicted pod would otherwise return unchanged.
-if [ "$(kubectl "$@" get statefulset "$name" -o 'jsonpath={.spec.updateStrategy.type}')" != OnDelete ]; then
+fail() {
+	echo "rollout.sh: $*" >&2
+	exit 1
+}
+
+strategy=$(kubectl "$@" get statefulset "$name" -o 'jsonpath={.spec.updateStrategy.type},{.spec.updateStrategy.rollingUpdate.partition}')
+case $strategy in
+OnDelete,*) ;;
+RollingUpdate,1000) # the chart's first step towards OnDelete, in which an evicted pod would return unchanged
 	kubectl "$@" patch statefulset "$name" --type=merge --patch '{"spec": {"updateStrategy": {"type": "OnDelete", "rollingUpdate": null}}}' >/dev/null
-fi
+	echo "completed the change of $name to OnDelete"
+	;;
+*) fail "Kubernetes replaces the pods of $name itself; use kubectl rollout status, or set the chart's value updateStrategy=OnDelete" ;;
+esac
+
+for right in "list pods" "get configmaps/$name" "create pods/$name-0 --subresource=exec" "create pods/$name-0 --subresource=eviction"; do
+	# shellcheck disable=SC2086 # a right has several words
+	case $(kubectl "$@" auth can-i $right) in no*) fail "you need the right to $right" ;; esac
+done
 
 # survey sets outdated to the pods to replace, as NAME/UID, broken to one of them that is not ready, and
 # missing to the names of all pods that are not ready. It fails until the controller has seen the last change.
@@ -37,6 +52,14 @@ survey() {
 			[ "$ready" = True ] || broken=$pod/$uid
 		fi
 	done
+}
+
+# find_surplus sets surplus to a pod that is not ready and that the configuration no longer lists, or fails.
+find_surplus() {
+	[ -n "$missing" ] || return 1
+	config=$(kubectl "$@" --request-timeout=30s get configmap "$name" -o 'jsonpath={.data.zeo\.conf}') || return 1
+	surplus=${missing##* } # the highest numbers leave first
+	case $config in *"<host $surplus>"*) return 1 ;; esac
 }
 
 # choose sets next to the pod to evict. Otherwise it sets obstacle, and fails.
@@ -70,13 +93,15 @@ while [ $(($(date +%s) - progress)) -lt 3600 ]; do
 	elif [ -z "$outdated$missing" ]; then
 		echo "all pods of $name are up to date and ready"
 		exit
+	elif find_surplus "$@"; then
+		fail "the configuration no longer lists $surplus; after zeoraid reload, repeat helm upgrade to stop that pod, and run this again"
 	elif choose "$@" && evict "$@"; then
 		echo "replacing ${next%/*}"
 		progress=$(date +%s) obstacle='' reported=''
 	fi
+	case $obstacle in *"(Forbidden)"*) fail "$obstacle" ;; esac # the API's reason code, as from an admission policy
 	[ "$obstacle" = "$reported" ] || echo "waiting: $obstacle"
 	reported=$obstacle
 	sleep 3
 done
-echo "rollout.sh: no progress for an hour: $obstacle; to continue, run it again" >&2
-exit 1
+fail "no progress for an hour: $obstacle; to continue, run it again"

@@ -8,6 +8,10 @@ existingSecret: ""
 # The number of hosts, each with a replica and an etcd member. At least 3.
 replicas: 3
 
+# With RollingUpdate, Kubernetes replaces the pods, and can stop a second host while one is down.
+# OnDelete is safer: rollout.sh replaces them, and surplus pods stay until they have left the cluster.
+updateStrategy: RollingUpdate
+
 # The volume of each host. Kubernetes does not let an upgrade change these two.
 storage: 10Gi
 storageClass: ""
