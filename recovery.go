@@ -662,6 +662,8 @@ func (r *recovery) probeTarget(ctx context.Context) error {
 // joined is false if the target must catch up or be aligned first.
 func (r *recovery) join(ctx context.Context) (joined bool, err error) {
 	m := r.m
+	r.inheritSums(ctx)
+	defer r.inheritSums(ctx) // for the last copy, once the slot is free
 	if err := m.checkStoreWritable(ctx); err != nil {
 		return false, err
 	}

@@ -61,7 +61,7 @@ func (q *request) damageHint() string {
 	for _, w := range q.mirror.Status().Warnings {
 		if w.Kind == raidstorage.WarningDamage {
 			return "the mirror has reported damage; keep the old files of " + q.backend +
-				`, which may be the only intact copy, until "zeoraid verify -repair" succeeds`
+				`, which may be the only intact copy, until "zeoraid verify -blobs -repair" succeeds`
 		}
 	}
 	return ""

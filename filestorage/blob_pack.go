@@ -50,6 +50,9 @@ func (p *packer) removeBlobs() error {
 // blobs are moved to BlobDir.old where possible.
 func (p *packer) sweep(names []blobstore.Name, switched, keep bool) (n int, err error) {
 	s := p.s
+	if s.sharesBlobDir() {
+		return 0, nil
+	}
 	before, needed := make([]bool, len(names)), liveBlobs{names: names, marks: make([]bool, len(names)), pos: magicLen}
 	if len(names) > 0 { // otherwise neither file has to be read
 		if switched {
@@ -94,6 +97,9 @@ func (p *packer) sweep(names []blobstore.Name, switched, keep bool) (n int, err 
 		total += len(stay)
 	}
 	for some := range slices.Chunk(gone, blobRemoveBatch) {
+		if s.sharesBlobDir() {
+			return n, nil
+		}
 		removed, err := needed.remove(sweep, some)
 		if n += removed; err != nil {
 			return n, err
@@ -104,6 +110,17 @@ func (p *packer) sweep(names []blobstore.Name, switched, keep bool) (n int, err 
 		err = p.linkOld(sweep, names, stay, total)
 	}
 	return n, err
+}
+
+// sharesBlobDir reports, with a warning, that another storage may need any of the blobs (rule K10). The sweep is
+// then given up. A postponed one would remove those blobs as soon as the other storage stops.
+func (s *Storage) sharesBlobDir() bool {
+	shared := s.blobs.HasOtherWriter()
+	if shared {
+		s.log.Warn("pack keeps all blobs: another storage has the blob directory open", "backend", s.path,
+			"directory", s.blobs.Dir(), "hint", "give each backend of each server its own blob-dir")
+	}
+	return shared
 }
 
 // linkOld hard-links the remaining blobs into BlobDir.old. They are the last of total blobs.

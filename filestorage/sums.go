@@ -201,6 +201,9 @@ func (k *sumKeeper) Adopt(ctx context.Context, a txlink.Adoption) (done txlink.A
 		return done, err
 	}
 	defer r.close()
+	if a.Inherit != "" {
+		return txlink.Adopted{Done: true}, k.s.blobs.Inherit(ctx, a.Inherit)
+	}
 	if a.Trust {
 		return txlink.Adopted{Done: true}, k.s.unmarkRewritten()
 	}

@@ -29,6 +29,7 @@ import (
 //
 //   - The file is longer, and begins with the recorded contents. It may have been adopted during a copy.
 //   - All sources answer, none has the recorded contents, and one has the file's, which pass its own check.
+//     That does not count if it may have copied them from here; see lost.go.
 
 // errChanged means that a blob file was replaced or removed during its repair.
 var errChanged = errors.New("the blob file changed during its repair")
@@ -161,6 +162,8 @@ type rebuild struct {
 	source        string // has supplied a chunk
 	sizeConfirmed bool   // a source has the recorded contents, and no more
 	confirmed     bool   // a source has the contents of f, and finds them intact
+	knownLost     bool   // an earlier read has found no intact copy for the same contents
+	disputed      bool   // a source has the recorded contents, and finds them damaged
 	unreachable   error
 
 	temp     *os.File
@@ -172,6 +175,9 @@ type rebuild struct {
 func (r *rebuild) run(ctx context.Context) (usable bool, err error) {
 	s, f := r.s, r.f
 	if err := s.write(ctx, func() error { return nil }); err != nil { // a closed store has no peers
+		return false, err
+	}
+	if err := r.recallLoss(ctx); err != nil {
 		return false, err
 	}
 	r.search(ctx)
@@ -198,8 +204,11 @@ func (r *rebuild) run(ctx context.Context) (usable bool, err error) {
 	case r.unreachable != nil:
 		r.report(heal.Postponed, r.unreachable)
 		return false, s.postponed(f.name, "another copy is unreachable: "+r.unreachable.Error())
-	case r.confirmed:
+	case r.confirmed && !r.knownLost:
 		return s.dropSums(ctx, f)
+	}
+	if err := r.recordLoss(ctx); err != nil {
+		return false, err
 	}
 	r.report(heal.Lost, nil)
 	f.want = nil
@@ -214,8 +223,12 @@ func (r *rebuild) report(outcome heal.Outcome, err error) {
 		log = log.With("err", err)
 	}
 	log.Warn("blob failed its checksum")
-	r.s.opts.Peers.Report(heal.Fault{Path: f.Name(), Offset: from, Length: to - from, Blob: true, OID: f.name.OID, TID: f.name.TID,
-		ReadError: r.readError, Outcome: outcome, Source: r.source})
+	fault := heal.Fault{Path: f.Name(), Offset: from, Length: to - from, Blob: true, OID: f.name.OID, TID: f.name.TID,
+		ReadError: r.readError, Outcome: outcome, Source: r.source}
+	if outcome == heal.Lost || r.knownLost && outcome == heal.Postponed {
+		fault.Sums = r.bequest()
+	}
+	r.s.opts.Peers.Report(fault)
 }
 
 // search reads the sources until no chunk is missing.
@@ -241,7 +254,13 @@ func (r *rebuild) try(ctx context.Context, source heal.Source) error {
 	_, missing := errors.AsType[*storage.NotFoundError](err)
 	_, unsupported := errors.AsType[*storage.UnsupportedError](err)
 	if damaged && len(r.missing) > 0 {
-		_, _ = r.fetch(heal.WithMode(ctx, heal.Unchecked), source) // it may be damaged in other chunks
+		needed := maps.Clone(r.missing)
+		theirs, _ = r.fetch(heal.WithMode(ctx, heal.Unchecked), source) // it may be damaged in other chunks
+		if theirs.equal(r.f.want) && !r.knownLost && !r.readError {     // our sums may describe a copy of its damage
+			if _, err := r.fetch(heal.WithMode(ctx, heal.Strict), source); err != nil { // or it was repaired meanwhile
+				r.missing, r.source, r.disputed = needed, "", true
+			}
+		}
 	}
 	if damaged || missing || unsupported {
 		return nil
@@ -257,6 +276,7 @@ func (r *rebuild) fetch(ctx context.Context, source heal.Source) (*sums, error) 
 	}
 	defer blob.Close()
 	theirs, want := new(sums), r.f.want
+	stopsEarly := len(r.missing) > 0 && heal.ModeOf(ctx) == heal.Strict // the other reads of try judge the whole blob
 	for i := 0; ctx.Err() == nil; i++ {
 		b, err := readFull(ctx, blob, r.buf)
 		theirs.add(b)
@@ -271,7 +291,7 @@ func (r *rebuild) fetch(ctx context.Context, source heal.Source) (*sums, error) 
 			return theirs, nil
 		case err != nil:
 			return nil, err
-		case len(r.missing) == 0 && size <= want.size, theirs.size > max(size, want.size):
+		case len(r.missing) == 0 && size <= want.size && stopsEarly, theirs.size > max(size, want.size):
 			return nil, nil
 		}
 	}

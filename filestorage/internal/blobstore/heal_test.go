@@ -299,3 +299,21 @@ func TestReaderDoesNotTimeOutBehindALongRepair(t *testing.T) {
 		wantBlob(t, a.Store, one, "good")
 	})
 }
+
+func TestCopyOfDamageWithFreshSumsDecidesNothing(t *testing.T) {
+	a, b := pair(t, "good")
+	b.RemoveTruncated([]Name{one})
+	overwrite(t, a.path(), "evil")
+	wantBlob(t, a.Store, one, "evil")
+	commit(t, b.Store, one, "evil")
+	check(t, a.PruneSums(nil, t.Context().Err))
+	closeStore(t, a.Store)
+	a.start(t, filepath.Dir(a.Dir()))
+	wantBlob(t, a.Store, one, "evil")
+	overwrite(t, b.path(), "good")
+	for _, r := range []*replica{b, a, b} {
+		wantBlob(t, r.Store, one, "good")
+	}
+	a.want(t, "good", heal.Lost, heal.Lost, heal.Repaired)
+	b.want(t, "good", heal.Lost)
+}

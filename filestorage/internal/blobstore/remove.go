@@ -211,6 +211,9 @@ func (d *directory) discard(name Name, needed, keep bool) error {
 // RemoveOld removes BlobDir.old, after the log that it belongs to. It returns only the errors of interrupted,
 // which it calls regularly.
 func (s *Store) RemoveOld(ctx context.Context, interrupted func() error) error {
+	if s.HasOtherWriter() { // they may be from its pack
+		return nil
+	}
 	old := s.dir.old().path
 	if err := removeTree(ctx, old, interrupted); err != nil {
 		if err := interrupted(); err != nil {

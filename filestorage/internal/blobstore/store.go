@@ -48,6 +48,7 @@ type Store struct {
 	disk    *diskguard.Guard                           // for reads and their repairs
 	readAt  func(*os.File, []byte, int64) (int, error) // for checked reads; tests replace it
 	buffers buffers
+	writer  presence
 
 	healing sync.Map // see lockBlob
 	// replacing is held while a committed file is replaced or removed, so that no repair brings one back.
@@ -81,6 +82,7 @@ func Open(ctx context.Context, path string, opts Options) (*Store, error) {
 		return nil, err
 	}
 	if !opts.ReadOnly {
+		s.writer.announce(d.path)
 		d.table = openTable(d, func(err error) {
 			opts.Log.Warn("failed to use the file of blob checksums; some blobs are read unchecked", "backend", opts.DataFile, "err", err)
 		})
@@ -130,12 +132,16 @@ func (s *Store) Close() error {
 	if s == nil || s.opts.ReadOnly {
 		return nil
 	}
+	s.writer.withdraw()
 	err := s.dir.removeTemps()
 	_ = s.dir.syncDeferred() // only aborted transactions have left any
 	s.dir.bulk.close()
 	s.dir.table.close()
 	return err
 }
+
+// HasOtherWriter reports whether another writable storage is known to have the directory open. s may be nil.
+func (s *Store) HasOtherWriter() bool { return s != nil && s.writer.seesOthers() }
 
 // Dir returns the path of the blob directory.
 func (s *Store) Dir() string { return s.dir.path }

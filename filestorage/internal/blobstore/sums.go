@@ -151,6 +151,7 @@ func (s *Store) SyncSums() error {
 // result of List. PruneSums returns only the errors of interrupted, which it calls regularly.
 func (s *Store) PruneSums(listed []Name, interrupted func() error) error {
 	return s.dir.table.prune(interrupted, func(name Name) bool {
+		name.TID &^= lostBit
 		if _, found := slices.BinarySearchFunc(listed, name, Compare); found {
 			return false
 		}

@@ -53,6 +53,7 @@ type Fault struct {
 	ReadError      bool        // whether the disk reported an error, instead of returning wrong bytes
 	Outcome        Outcome
 	Source         string // the name of the source that had the data, if any
+	Sums           string `json:",omitempty"` // of a blob without an intact copy, for txlink.Adoption.Inherit
 }
 
 // Outcome is the result of an attempted repair.

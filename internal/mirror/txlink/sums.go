@@ -32,6 +32,8 @@ type Adoption struct {
 	Cursor int64    // from the previous call, or 0
 	// Trust makes the call only end [Coverage.Rewritten].
 	Trust bool
+	// Inherit, a heal.Fault.Sums of another backend, makes the call only give those sums to a copy of that damaged blob.
+	Inherit string `json:",omitempty"`
 }
 
 // Adopted is the result of one call of [SumKeeper.Adopt], which reads a few MiB, or one large transaction.

@@ -1,0 +1,33 @@
+package filestorage_test
+
+import (
+	"log/slog"
+	"path/filepath"
+	"testing"
+
+	"github.com/zeoraid/raidstorage/filestorage"
+)
+
+// Without rule K10: the pack of a staging server with production's `blob-dir` removes production's blobs.
+func TestAPackKeepsTheBlobsOfAnotherOpenStorage(t *testing.T) {
+	t.Parallel()
+	production, dir := tempBlobs(t, filestorage.Options{})
+	old, copied := putBlob(t, production, 1, "old"), putBlob(t, production, 1, "copied")
+	path := filepath.Join(t.TempDir(), "Data.fs")
+	write(t, path, read(t, production.Name()))
+	newer := putBlob(t, production, 2, "newer")
+	warned := false
+	log := slog.New(slog.NewTextHandler(&onLog{"another storage", func() { warned = true }}, nil))
+	staging := openFor(t, path, filestorage.Options{BlobDir: dir, Logger: log})
+	pack(t, staging, copied, false)
+	wantBlob(t, production, 1, old, "old")
+	wantBlob(t, production, 2, newer, "newer")
+	if err := staging.Close(); err != nil || !warned {
+		t.Fatalf("warned: %v; close: %v", warned, err)
+	}
+	openBlobs(t, production.Name(), filestorage.Options{ReadOnly: true})
+	pack(t, production, newer, false)
+	if n := countBlobs(t, dir); n != 2 {
+		t.Errorf("the only writer has left %d blobs, want 2", n)
+	}
+}

@@ -1,0 +1,35 @@
+package raidstorage
+
+import (
+	"context"
+	"errors"
+
+	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
+)
+
+// inheritSums makes the target's copies of damaged blobs fail their checks as the originals do (rule V16). After
+// a failure, the source still reports the damage.
+func (r *recovery) inheritSums(ctx context.Context) {
+	for _, sums := range r.m.damagedBlobSums() {
+		if _, err := r.target.storage.Adopt(ctx, txlink.Adoption{Inherit: sums}); err != nil {
+			if !errors.Is(err, errors.ErrUnsupported) {
+				r.m.cfg.Logger.Warn("cannot record that a copied blob is damaged", "backend", r.b.cfg.Name, "err", err)
+			}
+			return
+		}
+	}
+}
+
+// damagedBlobSums returns the heal.Fault.Sums of the faults that are left.
+func (m *Mirror) damagedBlobSums() (sums []string) {
+	m.healing.mu.Lock()
+	defer m.healing.mu.Unlock()
+	for _, s := range m.snapshots() {
+		for _, f := range s.backend.checks.left {
+			if f.Sums != "" {
+				sums = append(sums, f.Sums)
+			}
+		}
+	}
+	return sums
+}
