@@ -143,7 +143,10 @@ func (p *packRun) mismatches(ctx context.Context, sessions []*session, last TID)
 	survey, step := &compare.Survey[*session]{Env: p.m.env(), Rate: pace.Rate}, progress.StepOf(p.m.exclusion.packMeter.Agree(ctx, p.compareRate() > 0))
 	defer survey.Close()
 	visited := int64(0)
-	objects, _ := compare.SizeOf(ctx, sessions[0])
+	objects, _, err := sessions[0].storage.Size(ctx)
+	if isTimeout(err) { // each later step would wait for it again
+		return nil, false, &BackendError{Backend: sessions[0].Name(), Op: "compare", Err: err}
+	}
 	survey.Scanned = func(bytes int64) error {
 		step.Report(survey.Work(visited, objects))
 		return pace.Wait(ctx, bytes)
