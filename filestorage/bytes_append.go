@@ -11,8 +11,11 @@ import (
 	"iter"
 	"maps"
 	"os"
+	"runtime"
 	"slices"
 	"sync"
+	"sync/atomic"
+	"time"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
 	"github.com/zeoraid/raidstorage/filestorage/internal/commitqueue"
@@ -43,6 +46,10 @@ const fillJournalSuffix = ".filling"
 const (
 	runBytes     = vfs.SyncEvery / 2
 	runBlobBytes = 32 << 20
+	// A commit to the same device waits for a run, so runs are short where that costs little: without blobs, and on a
+	// disk that can sync within quickSync.
+	shortRunBytes = 1 << 20
+	quickSync     = 3 * time.Millisecond
 )
 
 // journaledPiece is an entry of the journal. One that has only a position is a fence: a 'c' of step 1.
@@ -74,6 +81,8 @@ type byteWriter struct {
 	blobBytes int64             // staged since then
 	staged    map[blobstore.Name]*blobstore.Staged
 	run       copiedRun
+
+	syncsQuickly atomic.Bool
 
 	round   sync.WaitGroup // guards the fields below
 	decided copiedRun      // has its status
@@ -109,6 +118,7 @@ func (c byteCopier) AppendBytes(ctx context.Context, pieces iter.Seq[logcopy.Pie
 			return 0, err
 		}
 		deadline.Report(ctx)
+		runtime.Gosched() // with few processors, each step of a commit would otherwise wait for a preemption
 	}
 	return w.tail.TID, nil
 }
@@ -181,7 +191,7 @@ func (w *byteWriter) append(p logcopy.Piece) (err error) {
 		return fmt.Errorf("copy to %s: the bytes for offset %d were damaged in transit", s.path, p.Pos)
 	case w.journal == nil:
 		err = w.begin(p.Python2)
-	case starts && p.Last == 0, w.written-w.synced >= runBytes, w.blobBytes >= runBlobBytes: // a large transaction begins a run
+	case starts && p.Last == 0, w.isRunFull(): // a large transaction begins a run
 		err = w.startRound()
 	}
 	if err != nil {
@@ -266,6 +276,11 @@ func (w *byteWriter) removeOrphan(from *window, rec *recordHeader) error {
 	})
 }
 
+func (w *byteWriter) isRunFull() bool {
+	size, isShort := w.written-w.synced, w.blobBytes == 0 && w.syncsQuickly.Load()
+	return size >= runBytes || w.blobBytes >= runBlobBytes || isShort && size >= shortRunBytes
+}
+
 // startRound ends the run, and commits it in the background.
 func (w *byteWriter) startRound() error {
 	if w.round.Wait(); w.failure != nil {
@@ -291,7 +306,11 @@ func (w *byteWriter) commit(run copiedRun) {
 	}
 	err := s.blobs.SyncDeferred() // rule G9
 	if err == nil && s.sync {
+		began := time.Now()
 		err = w.syncWithJournal()
+		if time.Since(began) < quickSync {
+			w.syncsQuickly.Store(true)
+		}
 	}
 	if err == nil && len(run.txns) > 0 {
 		err = s.f.Finish([]logfile.Txn{run.txns[0].Txn}, false)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"iter"
+	"runtime"
 	"slices"
 	"sync"
 
@@ -249,6 +250,7 @@ func (b *byteReader) emit(p logcopy.Piece) error {
 	}
 	select {
 	case b.pieces <- p:
+		runtime.Gosched() // as in AppendBytes
 		return nil
 	case <-b.ctx.Done():
 		return b.ctx.Err()
