@@ -222,14 +222,14 @@ func (ts *tailSearch) endsAsLog(ctx context.Context, t *foundTxn) (bool, error) 
 	w, progress := window{r: ts.w.r, end: ts.w.end, grows: true}, openProgress{ctx: ctx}
 	last := t.txnHeader
 	for last.next() < w.end {
-		h, bad, err := w.complete(last.next())
+		next, err := w.txnAt(last.next())
 		if err := cmp.Or(err, progress.at(last.next())); err != nil {
 			return false, err
 		}
-		if bad != nil || h.status == statusCheckpoint {
+		if next == nil || !next.finished() {
 			break
 		}
-		last = h
+		last = next.txnHeader
 	}
 	if last.next() == w.end {
 		return true, nil
