@@ -8,7 +8,7 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage"
 )
 
-// Without rule K10: the pack of a staging server with production's `blob-dir` removes production's blobs.
+// The pack of a staging server with production's `blob-dir` must keep production's blobs (rule K10).
 func TestAPackKeepsTheBlobsOfAnotherOpenStorage(t *testing.T) {
 	t.Parallel()
 	production, dir := tempBlobs(t, filestorage.Options{})

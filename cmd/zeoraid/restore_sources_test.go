@@ -271,7 +271,7 @@ func TestRestoreOfASalvagedFileNamesTheLossAndTheWayBack(t *testing.T) {
 	writeText(t, d.dir+"/damaged.fs", log[:lost]+strings.Repeat("\x00", next-lost)+log[next:])
 	_, err := filestorage.Recover(t.Context(), d.dir+"/damaged.fs", d.dir+"/salvaged.fs", filestorage.InspectOptions{})
 	must(t, err)
-	out := d.restoreSite(exitClean, "lacks transaction", "-mirror", "main", "-from", d.dir+"/salvaged.fs", "-blob-dir", d.dir+"/main/a/blobs", "-yes")
+	out := d.restoreSite(exitClean, "lacks transaction", "-mirror", "main", "-from", d.dir+"/salvaged.fs", "-yes")
 	saved := d.file("main/a") + ".tr0"
 	if d.commitBoth(4); !strings.Contains(out, saved) || readText(t, saved) != log {
 		t.Errorf("the way back does not lead to the replaced log:\n%s", out)

@@ -11,7 +11,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
 )
 
-// Without rule V16: the copy of a damaged blob gets valid sums, ends the warning, and overwrites an intact file.
+// The copy of a damaged blob must not get valid sums, end the warning, or overwrite an intact file (rule V16).
 func TestFillDoesNotHideADamagedBlob(t *testing.T) {
 	const accepted = 2 // instead of the backend that gets the intact file
 	for way, pieces := range map[string]string{"records": "", "bytes": "ab"} {
