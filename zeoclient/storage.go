@@ -25,8 +25,8 @@ import (
 // call fails immediately, so that a mirror can continue without this backend.
 // The client keeps reconnecting in the background.
 type Storage struct {
-	txLink // queues for Transact, and no pack stamp: the server packs without notice
-	privateLink
+	txLink      // queues for Transact, and no pack stamp: the server packs without notice
+	privateLink //lint:ignore U1000 package config uses it through opening.Private
 
 	opts       Options
 	cache      *cache     // nil if disabled
