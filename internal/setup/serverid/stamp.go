@@ -10,7 +10,6 @@ import (
 	"path/filepath"
 	"slices"
 	"sync"
-	"syscall"
 
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 )
@@ -26,9 +25,7 @@ type Stamp struct {
 
 func stampOf(dir string) (s Stamp) {
 	if info, err := os.Stat(dir); err == nil {
-		if st, ok := info.Sys().(*syscall.Stat_t); ok {
-			s.Device, s.Inode = uint64(st.Dev), uint64(st.Ino)
-		}
+		s.Device, s.Inode = inodeOf(info)
 	}
 	if info, err := os.Stat(lockIn(dir)); err == nil {
 		s.Started = info.ModTime().UnixMicro()
