@@ -51,8 +51,8 @@ func (l Location) CheckReach(ctx context.Context, s storage.Storage, m Moment) (
 	return warning + unread, err
 }
 
-// UnreadTail returns a warning if s is a file whose end is ignored, and is no commit in progress. A copy
-// that was cut short cannot be told from a crash, so it is no error.
+// UnreadTail returns a warning if s is a file with ignored trailing bytes that are not a commit in progress.
+// This is not an error, because a truncated copy is indistinguishable from a file left by a crash.
 func UnreadTail(s storage.Storage) string {
 	file, ok := s.(*filestorage.Storage)
 	if !ok || file.Repaired() == nil || file.Repaired().Undecided {
