@@ -35,9 +35,10 @@ type backend struct {
 	ended    chan struct{}        // closed when the supervisor has exited
 	replaces *backend             // must be closed before this backend is opened; may be nil
 
-	loads, loadErrors, commits, faults, repairs, latency atomic.Int64 // latency in ns
-	retryNow                                             atomic.Bool  // set by Mirror.Retry: the supervisor resets its backoff
-	storages                                             atomic.Int32 // storages that are open, opening or not yet closed
+	loads, loadErrors, commits, faults, repairs, latency atomic.Int64                  // latency in ns
+	retryNow                                             atomic.Bool                   // set by Mirror.Retry: the supervisor resets its backoff
+	storages                                             atomic.Int32                  // storages that are open, opening or not yet closed
+	cancelledOpen                                        atomic.Pointer[chan struct{}] // closed when that opener has returned, and its storage is closed
 
 	reads  guard.History
 	checks backendChecks
@@ -122,9 +123,10 @@ func (b *backend) open(parent context.Context, by initiator) (*session, error) {
 		storage Storage
 		err     error
 	}
-	done := make(chan opened)
+	done, ended := make(chan opened), make(chan struct{})
 	b.storages.Add(1)
 	m.run(func() {
+		defer close(ended)
 		var o opened
 		if o.storage, o.err = b.openStorage(ctx); o.err == nil {
 			if o.err = m.canMirror(ctx, o.storage); o.err != nil {
@@ -155,7 +157,24 @@ func (b *backend) open(parent context.Context, by initiator) (*session, error) {
 		}
 		return b.newSession(o.storage, *found, file), nil
 	case <-ctx.Done():
+		if errors.Is(ctx.Err(), context.Canceled) {
+			b.cancelledOpen.Store(&ended)
+		}
 		return nil, &BackendError{Backend: b.cfg.Name, Op: "open", Err: ctx.Err()}
+	}
+}
+
+// awaitCancelledOpen waits for an opener that was cancelled, because it may still lock and write the backend's
+// files. It abandons one that takes longer than Timeouts.Open.
+func (b *backend) awaitCancelledOpen() {
+	ended := b.cancelledOpen.Swap(nil)
+	if ended == nil {
+		return
+	}
+	select {
+	case <-*ended:
+	case <-time.After(b.m.tunables().Timeouts.Open):
+	case <-b.m.ctx.Done():
 	}
 }
 
@@ -498,9 +517,10 @@ func (b *backend) idle(f *follower, pause time.Duration, more bool) {
 	}
 }
 
-// close closes b's storage, if it is open.
+// close closes b's storage, if it is open or opening.
 func (b *backend) close() error {
 	m := b.m
+	b.awaitCancelledOpen()
 	s := b.detach(false)
 	if s == nil {
 		return nil

@@ -255,3 +255,37 @@ func TestDisableWaitsUntilTheStorageIsClosed(t *testing.T) {
 		})
 	}
 }
+
+// The operator replaces the files as soon as Disable returns, and the next open needs their lock.
+func TestDisableWaitsForAStorageThatIsOpening(t *testing.T) {
+	t.Parallel()
+	const bound = time.Minute
+	for what, takes := range map[string]time.Duration{"Open takes a while": bound / 2, "Open hangs": time.Hour} {
+		t.Run(what, func(t *testing.T) {
+			scenario(t, 2, func(t *testing.T, w *world) {
+				var slow, closed atomic.Bool
+				open := w.Config.Backends[0].Open
+				w.Config.Backends[0].Open = func(ctx context.Context) (raidstorage.Storage, error) {
+					s, err := open(ctx)
+					if slow.Swap(false) {
+						time.Sleep(takes)
+						s = slowToClose{s, 0, &closed}
+					}
+					return s, err
+				}
+				w.Config.Timeouts.Open = bound
+				m := w.Start()
+				wantSame(t, "Disable", m.Disable(t.Context(), "b1", "first"), nil)
+				slow.Store(true)
+				go m.Recover(t.Context(), "b1")
+				synctest.Wait()
+
+				began := time.Now()
+				if err := m.Disable(t.Context(), "b1", "again"); err != nil || closed.Load() != (takes < bound) || time.Since(began) > bound {
+					t.Errorf("Disable has returned %v after %v; closed: %v", err, time.Since(began), closed.Load())
+				}
+				time.Sleep(takes) // let all goroutines exit
+			})
+		})
+	}
+}
