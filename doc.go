@@ -36,6 +36,7 @@
 // [Follow] is a change feed, [Copy] copies a database, and [Mirror.Pack] frees space. [Load] and
 // [Update] work with explicit serials and undo. Package archive makes continuous backups,
 // package zeoserver serves a mirror to Python, and packages admin and monitor report on it.
+// Package zodb reads the Python objects in the records.
 //
 // The documentation of [Mirror] groups its main methods by task. The other types serve those methods, or
 // are aliases for the contract, which package [storage] defines and documents.

@@ -41,6 +41,8 @@ func mayImport(from, to string) bool {
 		return in(from, "filestorage")
 	case in(to, "internal"):
 		return true
+	case to == "zodb":
+		return in(from, "internal/inspect")
 	case to == "archive": // stores implement its interface, and it holds the consistent points
 		return in(from, "archive", "internal/mirror/consistent")
 	case from == "internal/testkit/hosttest": // it reaches hosts only as processes and as storages

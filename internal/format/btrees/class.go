@@ -59,6 +59,12 @@ func classOf(module, name string) (class, bool) {
 	return c, true
 }
 
+// Container reports whether the named class is a BTree, TreeSet, Bucket or Set, and which of them.
+func Container(module, name string) (isTree, isSet, ok bool) {
+	c, ok := classOf(module, name)
+	return c.shape == tree || c.shape == treeSet, c.isSet(), ok && c.shape != length
+}
+
 func (c class) isSet() bool { return c.shape == set || c.shape == treeSet }
 
 // bucket is the state of a bucket or a set.

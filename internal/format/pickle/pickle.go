@@ -1,5 +1,5 @@
 // Package pickle splits Python pickles of protocols 0 to 5 into instructions and decodes their
-// arguments. It executes nothing: packages zeowire, pickleref and btrees each interpret the
+// arguments. It executes nothing: packages zeowire, pickleref, btrees and zodb each interpret the
 // instructions on their own kind of value and under their own limits.
 //
 // Input is untrusted. [Scan] checks every length against the input and does not allocate.

@@ -1,0 +1,129 @@
+package zodb
+
+import (
+	"cmp"
+	"fmt"
+	"math/big"
+	"reflect"
+	"slices"
+)
+
+// Limits bounds the work for one record. A zero field selects the default. A value that the record
+// uses several times counts each time, so the limits also bound a walk that stops at cycles.
+// An integer can have at most 1 KiB.
+type Limits struct {
+	Bytes  int // the size of the decompressed record, and of all its strings; 64 MiB by default
+	Values int // the number of values; 4 million by default
+	Depth  int // the depth of nesting; 200 by default, and at most 10,000
+}
+
+const (
+	maxDepth        = 10_000 // far below what overflows a goroutine's stack
+	maxIntegerBytes = 1024   // conversion to decimal takes more than linear time
+)
+
+func (l Limits) withDefaults() Limits {
+	return Limits{
+		Bytes:  cmp.Or(l.Bytes, 64<<20),
+		Values: cmp.Or(l.Values, 4_000_000),
+		Depth:  min(cmp.Or(l.Depth, 200), maxDepth),
+	}
+}
+
+// exceeded returns an error for the field of l that is overdrawn in left, if any.
+func (l Limits) exceeded(left Limits) error {
+	switch {
+	case left.Bytes < 0:
+		return fmt.Errorf("the record expands to more than %d bytes", l.Bytes)
+	case left.Values < 0:
+		return fmt.Errorf("the record has more than %d values", l.Values)
+	case left.Depth < 0:
+		return fmt.Errorf("the record is nested more than %d deep", l.Depth)
+	}
+	return nil
+}
+
+// ancestors holds the addresses of the lists, dicts and instances around the current value of a
+// walk. Addresses are several times faster to search than interfaces.
+type ancestors []uintptr
+
+// enter adds pointer and returns 0. If it is already an ancestor, enter returns how many levels up.
+func (a *ancestors) enter(pointer any) int {
+	address := reflect.ValueOf(pointer).Pointer()
+	if i := slices.Index(*a, address); i >= 0 {
+		return len(*a) - i
+	}
+	*a = append(*a, address)
+	return 0
+}
+
+func (a *ancestors) leave() { *a = (*a)[:len(*a)-1] }
+
+// budget measures finished values. Their size is not known earlier, because a pickle can add to a
+// container after it has shared it. The methods report whether the budget was sufficient.
+type budget struct {
+	left Limits
+	path ancestors
+}
+
+func (b *budget) spend(values ...any) bool {
+	b.left.Values -= len(values)
+	for _, value := range values {
+		switch v := value.(type) {
+		case string:
+			b.left.Bytes -= len(v)
+		case Bytes:
+			b.left.Bytes -= len(v)
+		case Str:
+			b.left.Bytes -= len(v)
+		case *big.Int:
+			b.left.Bytes -= v.BitLen() / 8
+		case Class:
+			b.left.Bytes -= len(v.Module) + len(v.Name)
+		case Ref:
+			b.left.Bytes -= len(v.Class.Module) + len(v.Class.Name) + len(v.Database)
+		case Tuple:
+			if !b.spendNested(v, nil) {
+				return false
+			}
+		case *List, *Dict, *Instance:
+			if !b.spendMutable(v) {
+				return false
+			}
+		}
+		if b.left.Bytes < 0 {
+			return false
+		}
+	}
+	return b.left.Values >= 0
+}
+
+func (b *budget) spendMutable(value any) (ok bool) {
+	if b.path.enter(value) > 0 {
+		return true
+	}
+	switch v := value.(type) {
+	case *List:
+		ok = b.spendNested(v.Items, nil)
+	case *Dict:
+		ok = b.spendNested(nil, v.Pairs)
+	case *Instance:
+		ok = b.spendNested([]any{v.Callable, v.State}, nil) && b.spendNested(v.Args, nil) && b.spendNested(v.Items, v.Pairs)
+	}
+	b.path.leave()
+	return ok
+}
+
+func (b *budget) spendNested(items []any, pairs []Pair) bool {
+	b.left.Depth--
+	if b.left.Depth < 0 || !b.spend(items...) {
+		return false
+	}
+	for _, p := range pairs {
+		if !b.spend(p.Key, p.Value) {
+			return false
+		}
+	}
+	b.left.Depth++
+	return true
+}

@@ -1,0 +1,106 @@
+package zodb
+
+import "github.com/zeoraid/raidstorage/internal/format/btrees"
+
+// node is one record of a tree: an inner node or a leaf. A tree with a single bucket stores that
+// bucket in its own record, and is a leaf.
+type node struct {
+	// items has the keys of a set, or alternates between keys and values. In an inner node, it has
+	// the children, and between them the keys that separate them.
+	items Tuple
+	link  any // the first bucket below an inner node, the bucket after a leaf, or nil
+	inner bool
+	set   bool
+}
+
+// node interprets the state of o. It fails if o has another class, or a malformed state.
+func (o *Object) node() (n node, ok bool) {
+	isTree, isSet, ok := btrees.Container(o.Class.Module, o.Class.Name)
+	if !ok {
+		return n, false
+	}
+	n.set = isSet
+	state, _ := o.State.(Tuple)
+	switch {
+	case isTree && o.State == nil:
+		return n, true
+	case isTree && len(state) == 2:
+		n.inner = true
+	case isTree:
+		state = onlyTuple(onlyTuple(state))
+	}
+	switch len(state) {
+	case 1:
+	case 2:
+		n.link = state[1]
+	default:
+		return n, false
+	}
+	n.items, ok = state[0].(Tuple)
+	if n.inner {
+		return n, len(n.items)%2 == 1
+	}
+	return n, ok && (n.set || len(n.items)%2 == 0)
+}
+
+// onlyTuple returns x if t is (x,), and otherwise nil.
+func onlyTuple(t Tuple) Tuple {
+	if len(t) != 1 {
+		return nil
+	}
+	inner, _ := t[0].(Tuple)
+	return inner
+}
+
+// Entries returns the entries in the record of a Bucket or Set, or of a BTree or TreeSet that fits
+// in one record. The values of a set are nil. It reports false for any other object; [OpenTree]
+// reads trees of any size.
+func (o *Object) Entries() ([]Pair, bool) {
+	n, ok := o.node()
+	if !ok || n.inner {
+		return nil, false
+	}
+	pairs := make([]Pair, n.keys())
+	for i := range pairs {
+		pairs[i] = n.entry(i)
+	}
+	return pairs, true
+}
+
+// keys returns the number of keys.
+func (n node) keys() int {
+	if n.set && !n.inner {
+		return len(n.items)
+	}
+	return len(n.items) / 2
+}
+
+// entry returns key i, with its value if it has one.
+func (n node) entry(i int) Pair {
+	switch {
+	case n.inner:
+		return Pair{Key: n.items[2*i+1]}
+	case n.set:
+		return Pair{Key: n.items[i]}
+	}
+	return Pair{n.items[2*i], n.items[2*i+1]}
+}
+
+// search returns the child in which key belongs, or in a leaf the first entry that is not below key.
+func (n node) search(key any) (i int, found bool, err error) {
+	low, high := 0, n.keys()
+	for low < high {
+		middle := low + (high-low)/2
+		switch c, err := compareKeys(key, n.entry(middle).Key); {
+		case err != nil:
+			return 0, false, err
+		case c == 0 && !n.inner:
+			return middle, true, nil
+		case c < 0:
+			high = middle
+		default:
+			low = middle + 1
+		}
+	}
+	return low, false, nil
+}

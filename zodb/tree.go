@@ -1,0 +1,128 @@
+package zodb
+
+import (
+	"errors"
+	"fmt"
+	"iter"
+
+	"github.com/zeoraid/raidstorage/internal/format/btrees"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// maxHeight bounds the recursion in a damaged tree. A sound one needs 2^64 insertions to get there.
+const maxHeight = 64
+
+var errStopped = errors.New("the caller has left the loop")
+
+// Tree reads a BTree, TreeSet, Bucket or Set of any family, such as OO or IF. The values of a set
+// are nil. A Tree keeps its root, and loads the other records as each call needs them. It is valid
+// as long as its transaction, and is not safe for concurrent use.
+type Tree struct {
+	tx      *storage.Tx
+	oid     storage.OID
+	root    node
+	decoder Decoder
+}
+
+// OpenTree opens the tree with the given oid. It refuses classes outside the package BTrees,
+// because a record does not show what its class inherits from.
+func OpenTree(tx *storage.Tx, oid storage.OID) (*Tree, error) {
+	t := &Tree{tx: tx, oid: oid}
+	var err error
+	if t.root, err = t.load(oid); err != nil {
+		return nil, t.failed(err)
+	}
+	return t, nil
+}
+
+// Get returns the value of key, and reports whether it exists.
+//
+// A key is nil, a bool, int, int64, *big.Int, float64, string, [Bytes], [Str], or a [Tuple] of
+// these. A string or Bytes also finds the Str with the same bytes. Get returns an error if it meets
+// a stored key whose order only Python knows, such as an instance, or a number when key is a string.
+func (t *Tree) Get(key any) (any, bool, error) {
+	seen := map[storage.OID]bool{t.oid: true}
+	for n, depth := t.root, 0; ; depth++ {
+		i, found, err := n.search(key)
+		switch {
+		case err != nil:
+			return nil, false, t.failed(err)
+		case found:
+			return n.entry(i).Value, true, nil
+		case !n.inner:
+			return nil, false, nil
+		}
+		if n, err = t.child(n, i, depth, seen); err != nil {
+			return nil, false, t.failed(err)
+		}
+	}
+}
+
+// From returns the entries in ascending order, beginning at key or the next larger key. It takes
+// the keys that [Tree.Get] takes. From(nil) returns all entries, whatever their keys are. An error
+// ends the sequence.
+func (t *Tree) From(key any) iter.Seq2[Pair, error] {
+	return func(yield func(Pair, error) bool) {
+		err := t.walk(t.root, key, 0, map[storage.OID]bool{t.oid: true}, yield)
+		if err != nil && !errors.Is(err, errStopped) {
+			yield(Pair{}, t.failed(err))
+		}
+	}
+}
+
+func (t *Tree) walk(n node, from any, depth int, seen map[storage.OID]bool, yield func(Pair, error) bool) error {
+	first, _, err := n.search(from)
+	if err != nil {
+		return err
+	}
+	if !n.inner {
+		for i := first; i < n.keys(); i++ {
+			if !yield(n.entry(i), nil) {
+				return errStopped
+			}
+		}
+		return nil
+	}
+	for i := first; i <= n.keys(); i++ {
+		child, err := t.child(n, i, depth, seen)
+		if err != nil {
+			return err
+		}
+		if err := t.walk(child, from, depth+1, seen, yield); err != nil {
+			return err
+		}
+		from = nil
+	}
+	return nil
+}
+
+// child loads child i of an inner node, and adds it to seen.
+func (t *Tree) child(parent node, i, depth int, seen map[storage.OID]bool) (node, error) {
+	ref, ok := parent.items[2*i].(Ref)
+	switch {
+	case !ok || ref.Weak || ref.Database != "":
+		return node{}, errors.New("a child is not an object of this database")
+	case seen[ref.OID]:
+		return node{}, fmt.Errorf("object %v occurs twice", ref.OID)
+	case depth >= maxHeight:
+		return node{}, fmt.Errorf("it has more than %d levels", maxHeight)
+	}
+	seen[ref.OID] = true
+	return t.load(ref.OID)
+}
+
+func (t *Tree) load(oid storage.OID) (node, error) {
+	o, err := t.decoder.get(t.tx, oid)
+	if err != nil {
+		return node{}, err
+	}
+	if n, ok := o.node(); ok {
+		return n, nil
+	}
+	if _, _, ok := btrees.Container(o.Class.Module, o.Class.Name); ok {
+		return node{}, fmt.Errorf("object %v has a malformed state", oid)
+	}
+	return node{}, fmt.Errorf("object %v is a %.200q, not a BTree, TreeSet, Bucket or Set", oid, o.Class.Module+"."+o.Class.Name)
+}
+
+func (t *Tree) failed(err error) error { return fmt.Errorf("read tree %v: %w", t.oid, err) }

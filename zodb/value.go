@@ -1,0 +1,128 @@
+package zodb
+
+import (
+	"slices"
+
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// Object is a persistent object, as one record stores it.
+type Object struct {
+	Class Class
+	Args  Tuple // the result of __getnewargs__, which few classes have
+	State any   // the result of __getstate__, usually a *Dict of attributes
+}
+
+// Attr returns a stored attribute, or nil if there is none. A default that the class provides is
+// not stored.
+func (o *Object) Attr(name string) any {
+	parts, ok := o.State.(Tuple) // __dict__ and __slots__
+	if !ok || len(parts) != 2 {
+		parts = Tuple{o.State}
+	}
+	for _, part := range parts {
+		attributes, _ := part.(*Dict)
+		if value, ok := attributes.Get(name); ok {
+			return value
+		}
+	}
+	return nil
+}
+
+// Class names a Python class, function or other global, as the record spells it.
+type Class struct{ Module, Name string }
+
+// Ref is a reference to a persistent object.
+type Ref struct {
+	OID      storage.OID
+	Class    Class  // the target's class when the reference was written, or zero
+	Weak     bool   // a pack may have removed the target
+	Database string // the name of the database that OID belongs to, or "" for the same one
+}
+
+// Instance describes the call with which Python would create a value. In every protocol, a set is a
+// call of set or frozenset with one [*List].
+type Instance struct {
+	Callable any  // usually a Class
+	New      bool // the call is Callable.__new__(Callable, *Args)
+	Args     Tuple
+	State    any    // the argument of __setstate__, usually a *Dict of attributes; or nil
+	Items    []any  // the items of a list-like value
+	Pairs    []Pair // the items of a dict-like value
+}
+
+// Pair is an entry of a dict or a tree.
+type Pair struct{ Key, Value any }
+
+// Dict is a Python dict, in its stored order.
+type Dict struct{ Pairs []Pair }
+
+// Get searches the pairs for key, and reports whether it exists. It takes the keys that [Tree.Get]
+// takes, and also a [Class] or [Ref]. A nil Dict is empty.
+func (d *Dict) Get(key any) (any, bool) {
+	if d == nil {
+		return nil, false
+	}
+	for _, p := range slices.Backward(d.Pairs) { // Python keeps the last value of a repeated key
+		if n, certain := order(key, p.Key); certain && n == 0 {
+			return p.Value, true
+		}
+	}
+	return nil, false
+}
+
+// List is a Python list.
+type List struct{ Items []any }
+
+// Tuple is a Python tuple.
+type Tuple []any
+
+// Bytes is a Python bytes value.
+type Bytes string
+
+// Str is a str of Python 2, which holds either binary data or text in an unknown encoding.
+type Str string
+
+// textOf returns the contents of a str of either Python version.
+func textOf(v any) (string, bool) {
+	switch v := v.(type) {
+	case string:
+		return v, true
+	case Str:
+		return string(v), true
+	}
+	return "", false
+}
+
+// bytesOf returns the contents of a byte string of either Python version.
+func bytesOf(v any) (string, bool) {
+	switch v := v.(type) {
+	case Bytes:
+		return string(v), true
+	case Str:
+		return string(v), true
+	}
+	return "", false
+}
+
+func (c Class) isBuiltin(name string) bool {
+	return c.Name == name && (c.Module == "builtins" || c.Module == "__builtin__")
+}
+
+// members returns the members of v if it is a call of the named set type, and otherwise nil.
+func (v *Instance) members(name string) *List {
+	if class, _ := v.Callable.(Class); !class.isBuiltin(name) || len(v.Args) != 1 {
+		return nil
+	}
+	list, _ := v.Args[0].(*List)
+	return list
+}
+
+// appendPairs appends items, which alternate between keys and values.
+func appendPairs(pairs []Pair, items []any) []Pair {
+	pairs = slices.Grow(pairs, len(items)/2)
+	for i := 0; i+1 < len(items); i += 2 {
+		pairs = append(pairs, Pair{items[i], items[i+1]})
+	}
+	return pairs
+}
