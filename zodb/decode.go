@@ -68,6 +68,9 @@ func (d *Decoder) Decode(record []byte) (*Object, error) {
 	if o.State, err = m.run(); err != nil {
 		return nil, err
 	}
+	if m.surelyWithinLimits() {
+		return o, nil
+	}
 	d.budget.left = limits
 	if !d.budget.spend(o.State) || !d.budget.spend(o.Args...) {
 		return nil, limits.exceeded(d.budget.left)

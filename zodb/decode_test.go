@@ -72,7 +72,7 @@ func TestStatesHaveTheDocumentedJSON(t *testing.T) {
 }
 
 func TestBadRecordFailsOnlyItselfAndNamesTheCause(t *testing.T) {
-	long := "V" + strings.Repeat("x", 1000) + "\nq\x00"
+	long := "V" + strings.Repeat("x", 10_000) + "\nq\x00"
 	// Each list is shared while it is empty, and gets its items later.
 	late := "]q\x00"
 	for i := range 50 {
@@ -98,6 +98,8 @@ func TestBadRecordFailsOnlyItselfAndNamesTheCause(t *testing.T) {
 		{record("NNa"), "wrong type"},
 		{record("Nr\xff\xff\xff\x7f"), "memo"},
 		{record("Nq\x02h\x01"), "memo"},
+		{record("X\x02\x00\x00\x00"), "truncated"},
+		{record("(q\x00NNNN"), "operand is missing"},
 		{record("h\x00"), "memo"},
 		{record("NQ"), "persistent id"},
 		{record("\x82\x01"), "extension code"},
@@ -106,9 +108,10 @@ func TestBadRecordFailsOnlyItselfAndNamesTheCause(t *testing.T) {
 		{record("\x8b\x01\x04\x00\x00" + strings.Repeat("9", 1025)), "1 KiB"},
 		{record("N" + strings.Repeat("\x85", 201)), "more than 200 deep"},
 		{record(strings.Repeat("(", 20_000)), "more than 10000 values"},
-		{record("N" + strings.Repeat("2\x86", 100)), "more than 10000 values"},
+		{record("N" + strings.Repeat("2\x86", 20)), "more than 10000 values"},
+		{record("N" + strings.Repeat("q\x00h\x00\x86", 20)), "more than 10000 values"},
 		{record(late), "more than 10000 values"},
-		{record("(" + long + strings.Repeat("2", 100) + "t"), "expands to more than 100000 bytes"},
+		{record("(" + long + strings.Repeat("2", 10) + "t"), "expands to more than 100000 bytes"},
 		{record(long + strings.Repeat("c_codecs\nencode\nh\x00Vlatin1\n\x86R0", 101)), "expands to more than 100000 bytes"},
 	} {
 		if _, err := d.Decode(c.record); err == nil || !strings.Contains(err.Error(), c.cause) {
@@ -151,6 +154,7 @@ func TestJSONKeepsTextButCannotControlATerminal(t *testing.T) {
 	runes := []rune{utf8.RuneError, utf8.MaxRune}
 	for r := range rune(0x2100) {
 		runes = append(runes, r)
+		runes = append(runes, []rune("a word that is plain"[r%8:])...)
 	}
 	text := string(runes)
 	class := zodb.Class{Module: text, Name: "\x9b"}
@@ -185,8 +189,16 @@ func FuzzDecode(f *testing.F) {
 	f.Add(record("cdatetime\ntime\nC\x06\x01\x01\x01\x01\x01\x01cdatetime\ntimezone\ncdatetime\ntimedelta\nK\x00K\x3cK\x00\x87R\x85R\x86R"))
 	f.Add(record("cuuid\nUUID\n)\x81}Vint\nK\x01sb"))
 	f.Add([]byte("cBTrees.OOBTree\nOOBTree\n.((((NNtttt."))
+	used := zodb.Decoder{Limits: zodb.Limits{Bytes: 1 << 20, Values: 10_000}}
+	for range 100 { // until it interns strings
+		used.Decode(record("N"))
+	}
 	f.Fuzz(func(t *testing.T, data []byte) {
-		o, err := zodb.Decode(data, zodb.Limits{Bytes: 1 << 20, Values: 10_000})
+		o, err := zodb.Decode(data, used.Limits)
+		again, usedErr := used.Decode(data)
+		if (err == nil) != (usedErr == nil) {
+			t.Fatalf("a new decoder returns %v, and a used one %v", err, usedErr)
+		}
 		if err != nil {
 			return
 		}
@@ -197,6 +209,9 @@ func FuzzDecode(f *testing.F) {
 			t.Fatal(err)
 		}
 		checkPrintable(t, out)
+		if other, _ := again.MarshalJSON(); !bytes.Equal(out, other) {
+			t.Fatalf("a new decoder reads %s, and a used one %s", out, other)
+		}
 		followed, err := new(pickleref.Scanner).References(nil, data)
 		if err != nil {
 			return

@@ -19,6 +19,6 @@
 //	anything else         *Instance
 //
 // Pointers preserve sharing, so a list, dict or instance can contain itself. A string is not valid
-// UTF-8 if Python's has a lone surrogate. The strings of an object share one copy of its record:
+// UTF-8 if Python's has a lone surrogate. The strings of an object may share one copy of its record:
 // use [strings.Clone] to keep a short string of a large object.
 package zodb

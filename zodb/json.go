@@ -33,7 +33,7 @@ func (o *Object) MarshalJSON() ([]byte, error) { return AppendJSON(nil, o) }
 //	dict, other keys    {"@d": [[key, value]]}
 //	bytes               {"@b": base64}
 //	large integer       {"@bi": digits}
-//	dates and times     "@dt", "@date" or "@time" in ISO 8601, with "@tz" for a named zone
+//	dates and times     "@dt", "@date" or "@time" in ISO 8601, with "@tz" for a zone of pytz
 //	timedelta           {"@td": [days, seconds, microseconds]}
 //	Decimal, UUID       {"@dec": text}, {"@uuid": text}
 //	state of a bucket   {"@kv": [[key, value]]} or {"@ks": [key]}, with "@next"
@@ -41,12 +41,13 @@ func (o *Object) MarshalJSON() ([]byte, error) { return AppendJSON(nil, o) }
 //
 // These forms differ from that package's:
 //
-//	Zope's DateTime     {"@dt": time in UTC, "@tz": {"name": zone}}, with "naive": true if it is
+//	Zope's DateTime     {"@dt": time in UTC, "@tz": {"name": zone}}, where "@tz" can have "naive": true
 //	NaN, infinity       {"@float": "nan"}, "inf" or "-inf"
 //	a cycle             {"@cycle": n}, for the nth enclosing list, dict or instance
 //	string, Str         a string if it is UTF-8, and otherwise "@b"
 //	a key such as "@t"  makes its dict use "@d"
-//	reference, no class {"@ref": oid}
+//	a bare reference    {"@ref": oid}, if it names no class
+//	a zone of zoneinfo  makes its time use "@reduce"
 func AppendJSON(dst []byte, v any) ([]byte, error) {
 	e := encoder{out: dst, start: len(dst)}
 	if o, ok := v.(*Object); ok && o != nil {
@@ -224,7 +225,7 @@ func (e *encoder) ref(r Ref) {
 		e.raw(`["`)
 		e.out = hex.AppendEncode(e.out, oid[:])
 		e.raw(`",`)
-		e.text(r.Class.Module + "." + r.Class.Name)
+		e.dotted(r.Class)
 		e.raw("]")
 	default:
 		e.text(hex.EncodeToString(oid[:]))

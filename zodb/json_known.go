@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"math"
 	"math/big"
+	"slices"
 	"time"
 )
 
@@ -18,7 +19,7 @@ func (e *encoder) known(v *Instance) bool {
 		case Class{"DateTime.DateTime", "DateTime"}:
 			return e.zopeTime(v.State)
 		case Class{"uuid", "UUID"}:
-			return e.uuid(v.State)
+			return e.uuid(v.Attr("int"))
 		}
 		return false
 	}
@@ -74,9 +75,7 @@ func (e *encoder) set(marker string, members *List) bool {
 	return true
 }
 
-func (e *encoder) uuid(state any) bool {
-	attributes, _ := state.(*Dict)
-	value, _ := attributes.Get("int")
+func (e *encoder) uuid(value any) bool {
 	n, ok := value.(*big.Int)
 	if small, isSmall := value.(int64); isSmall {
 		n, ok = big.NewInt(small), true
@@ -170,10 +169,8 @@ func zoneOf(tzinfo any) (offset string, named []Pair) {
 	switch {
 	case callable == Class{"pytz", "_UTC"} && len(args) == 0:
 		return "+00:00", nil
-	case callable == Class{"pytz", "_p"} && len(args) > 0:
-		if name, ok := textOf(args[0]); ok {
-			return "", []Pair{{"name", name}, {"pytz", &List{args}}}
-		}
+	case callable == Class{"pytz", "_p"} && len(args) > 0 && !slices.ContainsFunc(args, mayNest):
+		return "", []Pair{{"name", args[0]}, {"pytz", &List{args}}}
 	case callable == Class{"datetime", "timezone"} && len(args) == 1:
 		return offsetOf(args[0]), nil
 	}

@@ -2,6 +2,7 @@ package zodb
 
 import (
 	"encoding/base64"
+	"encoding/binary"
 	"encoding/hex"
 	"math"
 	"strconv"
@@ -36,25 +37,67 @@ func (e *encoder) bytes(s string) {
 
 // text writes s as a string, or as bytes if it is not UTF-8.
 func (e *encoder) text(s string) {
-	out := append(e.out, '"')
-	copied := 0
-	for i := 0; i < len(s); {
-		if c := s[i]; c >= ' ' && c <= '~' && c != '"' && c != '\\' {
-			i++
-			continue
-		}
-		r, size := utf8.DecodeRuneInString(s[i:])
-		if r == utf8.RuneError && size == 1 {
-			e.bytes(s)
-			return
-		}
-		if r < utf8.RuneSelf || controlsDisplay(r) {
-			out = appendEscape(append(out, s[copied:i]...), r)
-			copied = i + size
-		}
-		i += size
+	start := len(e.out)
+	e.raw(`"`)
+	if !e.escaped(s) {
+		e.out = e.out[:start]
+		e.bytes(s)
+		return
 	}
-	e.out = append(append(out, s[copied:]...), '"')
+	e.raw(`"`)
+}
+
+// dotted is like text for "module.name", which it need not allocate.
+func (e *encoder) dotted(c Class) {
+	start := len(e.out)
+	e.raw(`"`)
+	if !e.escaped(c.Module) || !e.escaped(".") || !e.escaped(c.Name) {
+		e.out = e.out[:start]
+		e.bytes(c.Module + "." + c.Name)
+		return
+	}
+	e.raw(`"`)
+}
+
+// escaped writes the contents of a string. It stops and reports false if s is not UTF-8.
+func (e *encoder) escaped(s string) bool {
+	for {
+		n := plainPrefix(s)
+		e.raw(s[:n])
+		if n == len(s) {
+			return true
+		}
+		r, size := utf8.DecodeRuneInString(s[n:])
+		switch {
+		case r == utf8.RuneError && size == 1:
+			return false
+		case r < utf8.RuneSelf || controlsDisplay(r):
+			e.out = appendEscape(e.out, r)
+		default:
+			e.raw(s[n : n+size])
+		}
+		s = s[n+size:]
+	}
+}
+
+// plainPrefix returns the number of leading bytes that are printable ASCII and need no escape.
+func plainPrefix(s string) (n int) {
+	const each = 0x0101010101010101
+	for ; n+8 <= len(s); n += 8 {
+		// Each term sets the high bit of a byte if the word has a byte of its kind.
+		word := binary.LittleEndian.Uint64([]byte(s[n : n+8]))
+		control := word - each*' '
+		aboveTilde := word | (word + each)
+		quote := (word ^ each*'"') - each
+		backslash := (word ^ each*'\\') - each
+		if (control|aboveTilde|quote|backslash)&(each*0x80) != 0 {
+			break
+		}
+	}
+	for n < len(s) && s[n] >= ' ' && s[n] <= '~' && s[n] != '"' && s[n] != '\\' {
+		n++
+	}
+	return n
 }
 
 // controlsDisplay reports whether r can command a terminal, break a line or reorder text.

@@ -4,12 +4,14 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"hash/maphash"
 	"math"
 	"strconv"
-	"strings"
 
 	"github.com/zeoraid/raidstorage/internal/format/pickle"
 )
+
+const highestProtocol = 5
 
 var (
 	errStack     = errors.New("an operand is missing")
@@ -22,7 +24,7 @@ var (
 // and returns a zero value, and the machine stops after that instruction.
 type machine struct {
 	record []byte
-	text   string // a copy of record, of which the decoded strings are parts
+	copied string // of record, while interned is nil
 	pos    int
 	err    error
 
@@ -31,26 +33,37 @@ type machine struct {
 	floors []int // the floors below it
 	memo   []any
 
-	limits, left Limits
+	limits, left    Limits
+	sharesContainer bool
+
+	records  int // decoded so far, up to internAfter
+	interned *interned
 }
 
 // unset fills the gaps in the memo, where nil is None.
 type unset struct{}
 
 func (m *machine) start(record []byte, limits Limits) {
-	m.record, m.text, m.pos, m.err = record, string(record), 0, nil
-	m.limits, m.left = limits, limits
-	m.stack, m.memo = recycle(m.stack), recycle(m.memo)
+	pushed := m.limits.Values - m.left.Values
+	m.stack, m.memo = recycle(m.stack[:min(pushed, cap(m.stack))]), recycle(m.memo)
+	m.record, m.pos, m.err = record, 0, nil
+	m.limits, m.left, m.sharesContainer = limits, limits, false
+	if m.records < internAfter {
+		m.records++
+		m.copied = string(record)
+	} else if m.interned == nil {
+		m.copied, m.interned = "", &interned{seed: maphash.MakeSeed()}
+	}
 }
 
-// recycle returns an empty slice that keeps no earlier record alive.
-func recycle(values []any) []any {
-	const initial, largest = 16, 256
-	if values == nil || cap(values) > largest {
+// recycle returns an empty slice that keeps none of the used values alive.
+func recycle(used []any) []any {
+	const initial, largest = 32, 1 << 14
+	if used == nil || cap(used) > largest {
 		return make([]any, 0, initial)
 	}
-	clear(values[:cap(values)])
-	return values[:0]
+	clear(used)
+	return used[:0]
 }
 
 func (m *machine) fail(err error) {
@@ -63,6 +76,7 @@ func (m *machine) fail(err error) {
 func (m *machine) run() (any, error) {
 	m.stack, m.floors, m.floor = m.stack[:0], m.floors[:0], 0
 	for {
+		m.runCommon()
 		in, err := pickle.Scan(m.record, m.pos)
 		if err != nil {
 			return nil, m.positioned(err)
@@ -74,7 +88,7 @@ func (m *machine) run() (any, error) {
 				return result, nil
 			}
 		case pickle.Proto:
-			if arg[0] > 5 {
+			if arg[0] > highestProtocol {
 				m.fail(fmt.Errorf("unknown protocol %d", arg[0]))
 			}
 		case pickle.Mark:
@@ -93,13 +107,13 @@ func (m *machine) run() (any, error) {
 		case pickle.BinFloat:
 			m.push(math.Float64frombits(binary.BigEndian.Uint64(arg)))
 		case pickle.BinUnicode, pickle.ShortBinUnicode, pickle.BinUnicode8:
-			m.push(m.text[in.Start:in.End])
+			m.push(text[string](m, in.Start, in.End))
 		case pickle.BinBytes, pickle.ShortBinBytes, pickle.BinBytes8:
-			m.push(Bytes(m.text[in.Start:in.End]))
+			m.push(Bytes(m.substring(in.Start, in.End)))
 		case pickle.BinString, pickle.ShortBinString:
-			m.push(Str(m.text[in.Start:in.End]))
+			m.push(text[Str](m, in.Start, in.End))
 		case pickle.Global:
-			m.push(m.global(in))
+			m.push(m.global(in.Start, in.End))
 		case pickle.BinPersID:
 			m.pushRef(m.pop())
 		case pickle.EmptyTuple:
@@ -160,10 +174,10 @@ func (m *machine) stepMutable(in pickle.Instruction) {
 
 // stepRare executes the remaining instructions, most of which protocol 3 does not use.
 func (m *machine) stepRare(in pickle.Instruction) {
-	switch arg := m.text[in.Start:in.End]; in.Op {
+	switch arg := in.Arg(m.record); in.Op {
 	case pickle.Frame:
 	case pickle.Long1, pickle.Long4, pickle.Int, pickle.Long, pickle.Float, pickle.String, pickle.Unicode:
-		v, err := literal(in.Op, in.Arg(m.record))
+		v, err := literal(in.Op, arg)
 		m.fail(err)
 		m.push(v)
 	case pickle.Memoize:
@@ -173,7 +187,7 @@ func (m *machine) stepRare(in pickle.Instruction) {
 	case pickle.Get:
 		m.get(m.decimalIndex(arg))
 	case pickle.Dup:
-		m.push(m.top())
+		m.share(m.top())
 	case pickle.Pop:
 		if len(m.stack) > m.floor {
 			m.pop()
@@ -194,7 +208,7 @@ func (m *machine) stepRare(in pickle.Instruction) {
 		name := operand[string](m, m.pop())
 		m.push(Class{operand[string](m, m.pop()), name})
 	case pickle.Inst:
-		m.pushCall(m.global(in), clone(m.takeMarked()))
+		m.pushCall(m.global(in.Start, in.End), clone(m.takeMarked()))
 	case pickle.Obj:
 		if items := m.takeMarked(); len(items) > 0 {
 			m.pushCall(items[0], clone(items[1:]))
@@ -280,8 +294,8 @@ func operand[T any](m *machine, v any) T {
 	return typed
 }
 
-func (m *machine) decimalIndex(arg string) uint64 {
-	index, err := strconv.ParseUint(arg, 10, 32)
+func (m *machine) decimalIndex(arg []byte) uint64 {
+	index, err := strconv.ParseUint(string(arg), 10, 32)
 	if err != nil {
 		m.fail(errMemo)
 	}
@@ -305,12 +319,13 @@ func (m *machine) get(index uint64) {
 		m.fail(errMemo)
 		return
 	}
-	m.push(m.memo[index])
+	m.share(m.memo[index])
 }
 
-func (m *machine) global(in pickle.Instruction) any {
-	module, name, _ := strings.Cut(m.text[in.Start:in.End], "\n")
-	return Class{module, name}
+// share pushes a value that the record has used before.
+func (m *machine) share(v any) {
+	m.sharesContainer = m.sharesContainer || mayNest(v)
+	m.push(v)
 }
 
 func (m *machine) pushRef(id any) {

@@ -15,10 +15,12 @@ type Object struct {
 
 // Attr returns a stored attribute, or nil if there is none. A default that the class provides is
 // not stored.
-func (o *Object) Attr(name string) any {
-	parts, ok := o.State.(Tuple) // __dict__ and __slots__
+func (o *Object) Attr(name string) any { return attribute(o.State, name) }
+
+func attribute(state any, name string) any {
+	parts, ok := state.(Tuple) // __dict__ and __slots__
 	if !ok || len(parts) != 2 {
-		parts = Tuple{o.State}
+		parts = Tuple{state}
 	}
 	for _, part := range parts {
 		attributes, _ := part.(*Dict)
@@ -50,6 +52,9 @@ type Instance struct {
 	Items    []any  // the items of a list-like value
 	Pairs    []Pair // the items of a dict-like value
 }
+
+// Attr is like [Object.Attr].
+func (v *Instance) Attr(name string) any { return attribute(v.State, name) }
 
 // Pair is an entry of a dict or a tree.
 type Pair struct{ Key, Value any }
@@ -105,6 +110,15 @@ func bytesOf(v any) (string, bool) {
 	return "", false
 }
 
+// mayNest reports false for the common types that contain no other values.
+func mayNest(v any) bool {
+	switch v.(type) {
+	case string, Class, Str, Bytes, int64:
+		return false
+	}
+	return true
+}
+
 func (c Class) isBuiltin(name string) bool {
 	return c.Name == name && (c.Module == "builtins" || c.Module == "__builtin__")
 }
@@ -120,7 +134,9 @@ func (v *Instance) members(name string) *List {
 
 // appendPairs appends items, which alternate between keys and values.
 func appendPairs(pairs []Pair, items []any) []Pair {
-	pairs = slices.Grow(pairs, len(items)/2)
+	if pairs == nil && len(items) > 0 {
+		pairs = make([]Pair, 0, len(items)/2)
+	}
 	for i := 0; i+1 < len(items); i += 2 {
 		pairs = append(pairs, Pair{items[i], items[i+1]})
 	}
