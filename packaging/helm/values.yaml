@@ -8,9 +8,9 @@ existingSecret: ""
 # The number of hosts, each with a replica and an etcd member. At least 3.
 replicas: 3
 
-# With RollingUpdate, Kubernetes replaces the pods, and can stop a second host while one is down.
-# OnDelete is safer: rollout.sh replaces them, and surplus pods stay until they have left the cluster.
-updateStrategy: RollingUpdate
+# Installs the policies that keep an update from stopping a second host. They need Kubernetes 1.30 and
+# cluster-wide rights. Without those rights, turn this off, and have an administrator install them.
+admissionPolicies: true
 
 # The volume of each host. Kubernetes does not let an upgrade change these two.
 storage: 10Gi

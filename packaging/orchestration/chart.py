@@ -121,6 +121,8 @@ def check_lost_volumes(release: Release) -> None:
 
     section("a restore recovers from the same loss")
     release.upgrade(serveFlags=[])
+    release.await_rollout()
+    release.await_ready()
     release.lose_volumes(*HOSTS[:2])
     restore(HOSTS[2])
 
@@ -143,7 +145,7 @@ SCENARIOS: dict[str, Callable[[Release, str], None]] = {
     "install-down": operations.install, "install": operations.install, "loss": operations.loss, "mistake": operations.mistake,
     **{operation.__name__ + fault: operation for fault in ("", "-down", "-refill")
        for operation in (operations.upgrade, operations.restart, operations.drain, operations.resize)},
-    "production": production,
+    "unnoticed": operations.unnoticed, "rollback-down": operations.rollback, "tenant-down": operations.tenant, "production": production,
 }
 
 

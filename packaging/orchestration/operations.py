@@ -2,12 +2,13 @@
 
 import contextlib
 import json
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
-from engine import require, retry, run
+from control_plane import NAMESPACE
+from engine import PROJECT, TIMEOUT, require, retry, run
 from kubelet import NODES, is_ready
-from pauses import await_commits
-from release import CHART, HOSTS, Command, Release, block, follow
+from pauses import await_commits, measured
+from release import CHART, HOSTS, RELEASED_IMAGE, Command, Release, block, follow
 
 # The controller's own rolling update would overlook the pod with the lowest number.
 VICTIM, SURVIVOR = HOSTS[:2]
@@ -50,13 +51,14 @@ def scenario(release: Release, title: str) -> Iterator[None]:
 
 @contextlib.contextmanager
 def impaired(release: Release, fault: str) -> Iterator[None]:
-    """Makes VICTIM the leader, and takes away its node or its volume. Kubernetes has not noticed the former when the block begins."""
+    """Makes VICTIM the leader, and takes away its node or its volume. The block begins when Kubernetes has noticed that."""
     node = release.node(VICTIM)
     if fault:
         lead(release, VICTIM)
     if fault == "down":
         release.power(node, "off")
         retry(lambda: require(state(release, VICTIM) == "failed", "the loss has not been noticed"))
+        retry(lambda: require(not is_ready(release.pods()[VICTIM]), "Kubernetes has not noticed the loss"))
     elif fault == "refill":
         release.kubelet.slow = VICTIM  # the refill then outlasts the block
         release.lose_volumes(VICTIM)
@@ -70,17 +72,21 @@ def impaired(release: Release, fault: str) -> Iterator[None]:
         release.kubelet.slow = ""
 
 
-def roll(release: Release, title: str, fault: str, commands: str) -> None:
+def roll(release: Release, title: str, fault: str, commands: str, image: str = "zeoraid", prepare: Callable[[], None] = lambda: None) -> None:
+    """Runs commands that must replace all pods, and that must wait as long as the fault lasts."""
     with scenario(release, title):
         with impaired(release, fault):
             before = {pod["metadata"]["uid"] for pod in release.pods().values()}
+            prepare()
+            refusals = release.refusals()
             command = Command(release.engine.work, commands)
             if fault:
-                command.await_output(f"waiting: not ready: {VICTIM}")
+                retry(lambda: require(release.refusals() > refusals or release.kubelet.stops, f"the update has not begun: {command.log.read_text()}"))
+                require(not release.kubelet.stops, f"the update has not waited: {release.kubelet.stops}")
         command.finish()
-        release.await_ready()
         for name, pod in release.pods().items():
-            require(pod["metadata"]["uid"] not in before and pod["spec"]["containers"][0]["image"] == "zeoraid", f"{name} was not replaced")
+            require(pod["metadata"]["uid"] not in before and pod["spec"]["containers"][0]["image"] == image, f"{name} was not replaced")
+        release.await_ready()
 
 
 def install(release: Release, fault: str) -> None:
@@ -102,7 +108,40 @@ def install(release: Release, fault: str) -> None:
 def upgrade(release: Release, fault: str) -> None:
     # Helm 3 patches on the client, and Helm 4 keeps the method of the installation.
     set_up(release, fault, f"--server-side={fault != 'refill'}", released=True)
-    roll(release, f"upgrade {fault}", fault, block("--reuse-values --set image="))
+    commands = block("--reuse-values --set image=")
+
+    def install_policies() -> None:
+        if fault:
+            notes = run("sh", "-c", commands.partition("&&")[0], cwd=PROJECT)
+            require("REPEAT THIS UPGRADE" in notes, notes)
+            release.await_policies()
+
+    roll(release, f"upgrade {fault}", fault, commands, prepare=install_policies)
+
+
+def rollback(release: Release, fault: str) -> None:
+    """The policies also cover the return to a chart that has none."""
+    set_up(release, fault, released=True)
+    roll(release, "upgrade with --wait", "", f"helm upgrade db {CHART} --reuse-values --set image=zeoraid --wait")
+    roll(release, f"rollback {fault}", fault, "helm rollback db 1 --wait", image=RELEASED_IMAGE)
+    release.remove()
+
+
+def tenant(release: Release, fault: str) -> None:
+    """The installer has only the rights of the role edit, and an administrator adds the policies."""
+    release.remove()
+    for role in "view", "edit":
+        run("kubectl", "create", "rolebinding", role, f"--clusterrole=system:aggregate-to-{role}", "--user=tenant")
+    refusal = run("helm", "install", "db", CHART, "--kube-as-user=tenant", "--set=image=zeoraid,existingSecret=db", statuses=[1])
+    require("validatingadmissionpolic" in refusal and not release.pods(), refusal)
+    follow("--show-only", {"NAMESPACE": NAMESPACE})
+    release.install("--kube-as-user=tenant", "--set=admissionPolicies=false")
+    release.connect()
+    release.await_ready()
+    values = "image=zeoraid,existingSecret=db,storage=50Gi,admissionPolicies=false,podAnnotations.changed=yes"
+    commands = f"helm template db {CHART} --set={values} | kubectl apply --as=tenant -f - && kubectl rollout status statefulset db-zeoraid"
+    roll(release, f"template and apply {fault}", fault, commands)
+    release.remove()
 
 
 def restart(release: Release, fault: str) -> None:
@@ -110,15 +149,26 @@ def restart(release: Release, fault: str) -> None:
     roll(release, f"restart {fault}", fault, block("kubectl rollout restart"))
 
 
+def unnoticed(release: Release, fault: str) -> None:
+    """A restart begins before Kubernetes has noticed the loss of a node. The site resumes without that node."""
+    set_up(release, fault)
+    lead(release, SURVIVOR)
+    node, last = release.node(VICTIM), release.kubelet.workers[HOSTS[2]]
+    with measured("restart just after a loss", release.logs, lambda: release.address, limit=TIMEOUT):
+        release.power(node, "off")
+        command = Command(release.engine.work, block("kubectl rollout restart"))
+        retry(lambda: require(not last.is_alive(), "the update has not begun"))
+        await_commits(release.logs)
+        release.power(node, "on")
+        command.finish()
+
+
 def mistake(release: Release, fault: str) -> None:
-    """A value with which no host starts costs one host, and its correction brings that back."""
+    """An image that does not exist costs one host, and Helm's automatic rollback brings that back."""
     set_up(release, fault)
     with scenario(release, "mistake"):
-        release.upgrade(serveFlags=["-misspelled"])
-        command = Command(release.engine.work, f"exec {CHART}/rollout.sh db-zeoraid --namespace site")
-        retry(lambda: require(any(pod.restarts.total() for name, pod in list(release.kubelet.workers.items()) if name in HOSTS), "no host fails"))
-        release.upgrade(serveFlags=[])
-        command.finish()
+        run("helm", "upgrade", "db", CHART, "--reuse-values", "--set=image=misspelled", "--rollback-on-failure", "--timeout=40s", statuses=[1])
+        release.await_ready()
         require(len(release.kubelet.stops) == 1, f"the stopped hosts are {release.kubelet.stops}")
 
 
@@ -129,8 +179,6 @@ def drain(release: Release, fault: str) -> None:
         nodes = [release.node(name) for name in ([SURVIVOR] if fault else HOSTS[:3])]
         commands = " && ".join(f"{block('kubectl drain', {'NODE': node}).strip()} && kubectl uncordon {node}" for node in nodes)
         with impaired(release, fault):
-            if fault:
-                retry(lambda: require(not is_ready(release.pods()[VICTIM]), "Kubernetes has not noticed the loss"))
             command = Command(release.engine.work, commands if fault else f"({block('kubectl rollout restart')}) & {commands} && wait $!")
             command.await_output("disruption budget")
         command.finish()
@@ -145,11 +193,13 @@ def resize(release: Release, fault: str) -> None:
     release.connect(size)
     reload = block("-- zeoraid reload", {VICTIM: SURVIVOR})
 
-    def stop_surplus_pods() -> None:
-        require(len(release.pods()) == size and not release.kubelet.stops, "a member of the cluster was stopped")
-        retry(lambda: require(not any(is_ready(release.pods()[name]) for name in HOSTS[3:size]), "a removed host is ready"))
+    def lower_replicas() -> None:
+        refusals = release.refusals()
         follow("--set replicas=3")
-        retry(lambda: require(len(release.pods()) == 3, "the surplus pods remain"))
+        retry(lambda: require(release.refusals() > refusals, "the surplus pods are not protected"))
+        refusal = run("sh", "-c", block("kubectl drain", {"NODE": f"{release.node(SURVIVOR)} --dry-run=server"}), statuses=[1])
+        require("zeoraid reload" in refusal, refusal)
+        require(len(release.pods()) == size and not release.kubelet.stops, "a member of the cluster was stopped")
 
     def apply(impairment: contextlib.ExitStack) -> None:
         release.await_config()
@@ -170,10 +220,9 @@ def resize(release: Release, fault: str) -> None:
         with contextlib.ExitStack() as impairment:
             impairment.enter_context(impaired(release, fault))
             retry(lambda: follow("-- zeoraid switchover", {VICTIM: SURVIVOR}))
-            for _ in range(2):  # without the reload, the second one must not stop a pod either
-                follow("--set replicas=3")
+            lower_replicas()
             apply(impairment)
-            stop_surplus_pods()
+            retry(lambda: require(len(release.pods()) == 3, "the surplus pods remain"))
         release.await_ready()
 
 

@@ -26,7 +26,7 @@ def await_commits(logs: list[Path]) -> None:
 
 
 @contextlib.contextmanager
-def measured(title: str, logs: list[Path], address: Callable[[], str]) -> Iterator[None]:
+def measured(title: str, logs: list[Path], address: Callable[[], str], limit: int = LIMIT) -> Iterator[None]:
     """Prints the longest pause during a block. Fails if it is too long, or if the server at address() then lacks a commit."""
     await_commits(logs)
     start = time.monotonic()
@@ -39,4 +39,4 @@ def measured(title: str, logs: list[Path], address: Callable[[], str]) -> Iterat
     run(*WRITER, address(), *logs)
     failed = sum(len(entries(log, "failed", start)) for log in logs)
     print(f"{title.strip()}: longest pause {pause:.1f} s, {sum(map(len, commits))} commits, {failed} failed, none lost, load {os.getloadavg()[0]:.1f}", flush=True)
-    require(pause <= LIMIT, f"the pause exceeds {LIMIT} s")
+    require(pause <= limit, f"the pause exceeds {limit} s")

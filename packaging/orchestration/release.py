@@ -83,17 +83,32 @@ class Release(Site):
     def install(self, *flags: str, released: bool = False) -> None:
         replacements = {"storage=50Gi": " ".join(["storage=50Gi", *flags])}
         if released:
-            replacements |= {"packaging/helm": str(self.released_chart), "REGISTRY/zeoraid:TAG": RELEASED_IMAGE, "updateStrategy=OnDelete,": ""}
+            replacements |= {"packaging/helm": str(self.released_chart), "REGISTRY/zeoraid:TAG": RELEASED_IMAGE}
         follow("helm install", replacements)
 
     def upgrade(self, **values: object) -> None:
         run("helm", "upgrade", "db", CHART, "--reuse-values", self.values(values))
+
+    def await_rollout(self) -> None:
+        Command(self.engine.work, "kubectl rollout status statefulset db-zeoraid").finish()
+
+    def refusals(self) -> int:
+        """Returns how often the admission policies have refused a request of a controller."""
+        return (self.engine.work / "controllers.out").read_text().count("ValidatingAdmissionPolicy")
+
+    def await_policies(self) -> None:
+        """Waits until the admission policies protect the last host. Another one must be down."""
+        request = "kubectl", "delete", "--raw", f"{CORE}/pods/{HOSTS[2]}?dryRun=All"
+        retry(lambda: require("ValidatingAdmissionPolicy" in run(*request, statuses=[1]), "no policy applies"))
 
     def remove(self) -> None:
         self.disconnect()
         run("helm", "uninstall", "db", "--ignore-not-found")
         retry(lambda: require(not self.pods(), "the pods remain"))
         run("kubectl", "delete", "persistentvolumeclaims,secrets", "--all")
+        # Without "evictions", the API server would stop watching StatefulSets for all later policies.
+        for policy in "peers", "replicas":
+            run("kubectl", "delete", "validatingadmissionpolicy,validatingadmissionpolicybinding", f"{NAMESPACE}.db-zeoraid.{policy}", "--ignore-not-found")
         self.committed, self.filled = [], False
 
     def await_ready(self, hosts: int = 3) -> str:
@@ -146,7 +161,7 @@ class Release(Site):
         retry(lambda: require(not any(pod.address for pod in lost), "a pod still runs"))
         for pod in lost:
             self.api.request("DELETE", f"{CORE}/persistentvolumeclaims/data-{pod.name}")
-            self.api.request("DELETE", f"{CORE}/pods/{pod.name}", {"gracePeriodSeconds": 0})
+            self.api.request("DELETE", f"{CORE}/pods/{pod.name}", {"gracePeriodSeconds": 0, "propagationPolicy": "Background"})
         retry(lambda: require(not any(pod.is_alive() for pod in lost), "a pod still exists"))
         for pod in lost:
             self.power(pod.spec["nodeName"], "on")

@@ -1,5 +1,5 @@
 {{- $name := include "zeoraid.name" . -}}
-{{- $installed := lookup "apps/v1" "StatefulSet" .Release.Namespace $name -}}
+{{- $held := include "zeoraid.heldPods" . | int -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -7,30 +7,15 @@ metadata:
   {{- include "zeoraid.metadata" . | nindent 2 }}
 spec:
   serviceName: {{ $name }}-hosts
-  replicas: {{ include "zeoraid.pods" . }}
+  replicas: {{ max .Values.replicas $held }}
   # The first start waits for all hosts.
   podManagementPolicy: Parallel
-  {{- if include "zeoraid.onDelete" . }}
-  # With that policy, a rolling update would stop a host while one with a lower number is down.
-  # rollout.sh evicts the pods instead, which respects the disruption budget.
-  updateStrategy:
-    {{- if $installed | dig "spec" "updateStrategy" "rollingUpdate" "partition" -1 | int | eq 0 }}
-    # RollingUpdate has left this field at its default, which server-side apply cannot remove and OnDelete
-    # forbids. Hold back all pods, until rollout.sh or the next upgrade changes the type.
-    type: RollingUpdate
-    rollingUpdate: {partition: 1000}
-    {{- else }}
-    type: OnDelete
-    rollingUpdate: null
-    {{- end }}
-  {{- else }}
+  {{- if $held }}
+  # The next upgrade releases the pods, under the admission policies that this one installs.
+  updateStrategy: {type: RollingUpdate, rollingUpdate: {partition: {{ $held }}}}
+  {{- end }}
   # The leader may not have noticed a quick restart yet.
   minReadySeconds: 10
-  {{- if and $installed (not (dig "spec" "minReadySeconds" 0 $installed)) }}
-  # The release returns from OnDelete, which server-side apply would keep if rollout.sh has set it.
-  updateStrategy: {type: RollingUpdate, rollingUpdate: {partition: 0}}
-  {{- end }}
-  {{- end }}
   selector:
     matchLabels:
       {{- include "zeoraid.labels" . | nindent 6 }}
@@ -107,10 +92,8 @@ spec:
           # A rolling update or an eviction must not stop the next host while this one is stale.
           readinessProbe:
             httpGet: {path: "/servingz?synced", port: admin}
-            {{- if include "zeoraid.onDelete" . }}
-            # The leader may not have noticed a quick restart yet, and evictions ignore minReadySeconds.
+            # Evictions ignore minReadySeconds.
             initialDelaySeconds: 10
-            {{- end }}
             periodSeconds: 3
             timeoutSeconds: 5
           resources: {{ toJson .Values.resources }}
