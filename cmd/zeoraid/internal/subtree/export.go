@@ -19,6 +19,7 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
+	"github.com/zeoraid/raidstorage/internal/inspect/objgraph"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -78,8 +79,8 @@ func Export(ctx context.Context, sel Selection, path string, force bool) (Report
 }
 
 // survey counts and returns the objects of the subtree.
-func (r *reader) survey(ctx context.Context) (oidSet, error) {
-	members := oidSet{}
+func (r *reader) survey(ctx context.Context) (objgraph.Set, error) {
+	members := objgraph.Set{}
 	return members, r.walk(ctx, r.Source, r.Before, members, []storage.OID{r.OID}, func(o object) error {
 		switch {
 		case o.Data == nil:
@@ -97,14 +98,14 @@ func (r *reader) survey(ctx context.Context) (oidSet, error) {
 // checkExtent refuses a subtree that has escaped through a parent pointer. It walks the rest of the
 // database from the root, but only until that is clearly larger than the subtree. Size alone would
 // not do, because one folder may well be most of a database.
-func (r *reader) checkExtent(ctx context.Context, members oidSet) error {
+func (r *reader) checkExtent(ctx context.Context, members objgraph.Set) error {
 	const minSearch = 10_000 // objects; containers are near the root, so this usually finds the parent
 	var rest, shared int64
-	escaped := members.has(0)
-	seen := oidSet{}
-	seen.add(r.OID)
+	escaped := members.Has(0)
+	seen := objgraph.Set{}
+	seen.Add(r.OID)
 	err := r.walk(ctx, r.Source, r.Before, seen, []storage.OID{0}, func(o object) error {
-		if rest++; members.has(o.oid) {
+		if rest++; members.Has(o.oid) {
 			shared++
 			escaped = escaped || slices.Contains(o.refs, r.OID)
 		}
@@ -123,7 +124,7 @@ func (r *reader) checkExtent(ctx context.Context, members oidSet) error {
 func (r *reader) writeExport(ctx context.Context, f *os.File) error {
 	w := bufio.NewWriterSize(f, 1<<20) // its errors are sticky
 	w.WriteString(exportMagic)
-	err := r.walk(ctx, r.Source, r.Before, oidSet{}, []storage.OID{r.OID}, func(o object) error {
+	err := r.walk(ctx, r.Source, r.Before, objgraph.Set{}, []storage.OID{r.OID}, func(o object) error {
 		if o.Data == nil {
 			return nil
 		}

@@ -159,7 +159,7 @@ func (u *undeleter) isSameObject(ctx context.Context, s suspect, horizon storage
 	}
 	// A pack leaves no proof. Accept a likely match, but only for an object that will not be written.
 	packed, err := load(ctx, u.Storage, s.oid, horizon+1)
-	return packed.Data != nil && s.sameClass && u.reachable.has(s.oid), err
+	return packed.Data != nil && s.sameClass && u.reachable.Has(s.oid), err
 }
 
 func isUndelete(txn storage.TxnInfo) bool {

@@ -21,6 +21,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/inspect/objgraph"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -49,9 +50,9 @@ type undeleter struct {
 	Destination
 	lineage
 
-	reachable oidSet      // may include objects that are no longer reachable
-	marked    storage.TID // the last transaction that reachable takes into account
-	referrer  string      // a reachable object that references the top of the subtree
+	reachable objgraph.Set // may include objects that are no longer reachable
+	marked    storage.TID  // the last transaction that reachable takes into account
+	referrer  string       // a reachable object that references the top of the subtree
 
 	// The remaining fields describe the current attempt.
 	replaced    []storage.OID // staged objects that exist as garbage
@@ -67,7 +68,7 @@ func Undelete(ctx context.Context, sel Selection, dest Destination) (Report, err
 	if err != nil {
 		return Report{}, err
 	}
-	u := &undeleter{reader: r, Destination: dest, reachable: oidSet{}}
+	u := &undeleter{reader: r, Destination: dest, reachable: objgraph.Set{}}
 	if u.marked, err = u.Storage.LastTID(ctx); err != nil {
 		return Report{}, err
 	}
@@ -104,7 +105,7 @@ func (u *undeleter) mark(ctx context.Context, before storage.TID, oids []storage
 // catchUp updates the marks for the transactions before a tid.
 func (u *undeleter) catchUp(ctx context.Context, before storage.TID) error {
 	var changed []storage.OID
-	listed := oidSet{}
+	listed := objgraph.Set{}
 	for txn, err := range u.Storage.Iterate(ctx, u.marked+1, before-1) {
 		if err != nil {
 			return err
@@ -113,7 +114,7 @@ func (u *undeleter) catchUp(ctx context.Context, before storage.TID) error {
 			if err != nil {
 				return err
 			}
-			if u.reachable.has(record.OID) && listed.add(record.OID) {
+			if u.reachable.Has(record.OID) && listed.Add(record.OID) {
 				changed = append(changed, record.OID)
 			}
 		}
@@ -137,7 +138,7 @@ func (u *undeleter) attempt(ctx context.Context) (err error) {
 		}
 		defer txn.Abort(context.WithoutCancel(ctx))
 	}
-	if err := u.walk(ctx, u.Source, u.Before, oidSet{}, []storage.OID{u.OID}, func(o object) error { return u.visit(ctx, txn, o) }); err != nil {
+	if err := u.walk(ctx, u.Source, u.Before, objgraph.Set{}, []storage.OID{u.OID}, func(o object) error { return u.visit(ctx, txn, o) }); err != nil {
 		return err
 	}
 	if err := u.checkReuse(ctx); err != nil {
@@ -178,7 +179,7 @@ func (u *undeleter) visit(ctx context.Context, txn storage.Txn, o object) error 
 	if err := u.checkObject(o, current); err != nil {
 		return err
 	}
-	if !u.reachable.has(o.oid) {
+	if !u.reachable.Has(o.oid) {
 		u.replaced = append(u.replaced, o.oid)
 		return u.stage(ctx, txn, o, current)
 	}
@@ -259,7 +260,7 @@ func (u *undeleter) commit(ctx context.Context, txn storage.Txn) error {
 	// visible at the vote. That is too late to prevent, but not to report.
 	if u.catchUp(ctx, u.report.TID) == nil {
 		for _, oid := range u.replaced {
-			if u.reachable.has(oid) {
+			if u.reachable.Has(oid) {
 				u.report.Raced.add(oid, nil)
 			}
 		}
@@ -272,10 +273,10 @@ func (u *undeleter) verify(ctx context.Context) error {
 	if err := u.catchUp(ctx, storage.MaxTID); err != nil {
 		return err
 	}
-	if slices.ContainsFunc(u.replaced, u.reachable.has) {
+	if slices.ContainsFunc(u.replaced, u.reachable.Has) {
 		return errChanged
 	}
-	return u.walk(ctx, u.Storage, storage.MaxTID, oidSet{}, u.kept, func(o object) error {
+	return u.walk(ctx, u.Storage, storage.MaxTID, objgraph.Set{}, u.kept, func(o object) error {
 		if o.Data == nil {
 			return errChanged
 		}

@@ -7,20 +7,9 @@ import (
 	"sync"
 
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
+	"github.com/zeoraid/raidstorage/internal/inspect/objgraph"
 	"github.com/zeoraid/raidstorage/storage"
 )
-
-// oidSet is a sparse bitmap. Oids are mostly consecutive, so it needs less than a byte for each.
-type oidSet map[storage.OID]uint64
-
-func (s oidSet) has(oid storage.OID) bool { return s[oid/64]&(1<<(oid%64)) != 0 }
-
-// add adds oid and reports whether it was absent.
-func (s oidSet) add(oid storage.OID) bool {
-	absent := !s.has(oid)
-	s[oid/64] |= 1 << (oid % 64)
-	return absent
-}
 
 // object is a revision that a walk has reached. Its Data is nil if the object does not exist.
 type object struct {
@@ -46,9 +35,9 @@ const concurrentLoads = 16
 
 // walk visits the objects in queue and then, breadth-first, those that they reference, as of before.
 // It adds each object to seen, and follows no reference to an object that is already there.
-func (r *reader) walk(ctx context.Context, s storage.Storage, before storage.TID, seen oidSet, queue []storage.OID, visit func(object) error) error {
+func (r *reader) walk(ctx context.Context, s storage.Storage, before storage.TID, seen objgraph.Set, queue []storage.OID, visit func(object) error) error {
 	for _, oid := range queue {
-		seen.add(oid)
+		seen.Add(oid)
 	}
 	var scanner pickleref.Scanner
 	var refs []storage.OID
@@ -75,7 +64,7 @@ func (r *reader) walk(ctx context.Context, s storage.Storage, before storage.TID
 				return fmt.Errorf("object %v: %w", oid, err)
 			}
 			for _, ref := range o.refs {
-				if seen.add(ref) {
+				if seen.Add(ref) {
 					queue = append(queue, ref)
 				}
 			}
