@@ -79,3 +79,20 @@ func TestDiagnosingManual(t *testing.T) {
 	}
 	must(t, <-blocked)
 }
+
+func TestManualShowsTheHistoryOfATitle(t *testing.T) {
+	t.Parallel()
+	const page storage.OID = 0x2834
+	server, _ := startServer(t, serveArgs(t.TempDir())...)
+	c := client(t, server.zeo)
+	commitRecords(t, c, 0, " admin", "", map[storage.OID]string{
+		0:    pageRecord("Application", storage.OID(1)),
+		1:    pageRecord("Plone", storage.OID(2)),
+		2:    pageRecord("about", storage.OID(3)),
+		3:    pageRecord("hours", page),
+		page: pageRecord("title", "Opening hours"),
+	})
+	commitRecords(t, c, 1, "Plone editor", "", map[storage.OID]string{page: pageRecord("title", "Winter hours")})
+	step := manual.Find(t, "diagnosing.md", "zeoraid show")
+	step.Check(runExpecting(t, exitClean, "", strings.Fields(strings.Replace(step.Text, "db1:8100", server.zeo, 1))[1:]...))
+}

@@ -61,6 +61,7 @@ func (s incrementalSite) readers(t *testing.T, file string) [][]string {
 	return [][]string{
 		{"log", file},
 		{"usage", file},
+		{"show", file},
 		{"copy", file, emptyArchive(t, out+"/archive", nil), "-blob-dir", blobs},
 		{"export", file, "-blob-dir", blobs, "-oid", "1", "-before", minuteTID(1).String(), "-o", out + "/1.zexp", "-force"},
 		{"restore", "-config", s.conf, "-from", file, "-blob-dir", blobs},

@@ -80,7 +80,7 @@ func setLocalZone(args []string, stderr io.Writer) {
 	case err == nil && zone != time.Local:
 		time.Local = zone
 	case err != nil && len(args) > 0 &&
-		slices.Contains([]string{"serve", "proxy", "door", "log", "usage", "undelete", "export", "restore", "copy"}, args[0]):
+		slices.Contains([]string{"serve", "proxy", "door", "log", "show", "usage", "undelete", "export", "restore", "copy"}, args[0]):
 		printLine(stderr, "zeoraid %s: warning: times are shown in UTC: %v", args[0], err)
 	}
 }
@@ -119,6 +119,7 @@ func (e env) execute(ctx context.Context, args []string) int {
 		{"disconnect", "close the connection of a ZEO client", e.disconnect},
 		{"conflicts", "list the objects that make transactions fail", e.conflicts},
 		{"usage", "show what occupies the space of a database", e.usage},
+		{"show", "print objects and their changes as JSON", e.show},
 		{"bench", "benchmark a ZEO server", e.bench},
 		{summary: "Manage backends and hosts"},
 		{"recover", "resync a backend and return it to service", e.recover},

@@ -24,6 +24,7 @@ func TestCommandsReportASourceThatEndsTooEarly(t *testing.T) {
 		commands := []string{
 			copyCommand, "log " + source + " -until", "log " + source + " -since", "usage " + source + " -since",
 			"export " + source + " -oid 3 -o NEW.zexp -before", "undelete " + source + " -oid 1 -dest " + server.zeo + " -before",
+			"show " + source + " -before",
 		}
 		if source == backup {
 			commands = append(commands, "restore "+source+" NEW.fs -blob-dir NEW -at")

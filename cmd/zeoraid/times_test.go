@@ -12,6 +12,7 @@ func TestAmbiguousUnitsAreRefusedByEveryFlag(t *testing.T) {
 	t.Parallel()
 	for _, command := range []string{
 		"pack -to", "rewind -to", "restore -at", "copy -at", "log -since", "log -until", "usage -since", "undelete -before", "export -before",
+		"show -before", "show -after",
 		"backup expire -retention", "status -timeout", "serve -grace", "bench -time",
 	} {
 		// The unknown flag keeps the command from running if the value is accepted.

@@ -32,7 +32,7 @@ def check_server_commands(site: Site, server: Container) -> None:
     site.await_backup(server)
     retry(lambda: zeoraid("status") + zeoraid("backup status"))
     for line in (
-        *COMMON, "version", "man", "completion bash", "details", "clients", "conflicts", "usage", "log 127.0.0.1:8100",
+        *COMMON, "version", "man", "completion bash", "details", "clients", "conflicts", "usage", "log 127.0.0.1:8100", "show 127.0.0.1:8100",
         "fs check -live -blob-dir /data/blobstorage /data/filestorage/Data.fs", "copy 127.0.0.1:8100 /app/var/copy.fs -blob-dir /app/var/blobs",
         f"export 127.0.0.1:8100 -oid {oid} -before {site.tid} -o /app/var/object.zexp", "demote copy", "promote copy", "disable copy", "recover -wait copy",
     ):

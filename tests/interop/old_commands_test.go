@@ -51,6 +51,10 @@ func python2ClientCommands() []python2Command {
 	return []python2Command{
 		{"log $ZEO", 0, "delete café"},
 		{"log $ZEO -unlinked $DELETED", 0, "$OID"},
+		{"show $ZEO folder/title -before $DELETED", 0, `"value":{"@b":"Y2Fm6Q=="}`},
+		{"show $ZEO -changes $DELETED", 0, `{"key":"folder","old":{"@ref":["$OID"`},
+		{"show $ZEO -history", 0, "delete café"},
+		{"show $ZEO -all -mentions ZODB.blob", 0, `{"oid":"$OID"`},
 		{"export $ZEO -oid $OID -before $DELETED -o folder.zexp", 0, ""},
 		{"undelete $ZEO -oid $OID -before $DELETED -yes", 0, ""},
 		{"usage $ZEO", 0, "PersistentMapping"},
@@ -119,7 +123,7 @@ func (s *python2Site) runAsClient(ctx context.Context, t *testing.T, empty strin
 	must(t, s.dir, s.python, append([]string{"-c", compareFiles, "copy.fs", "restored.fs", "recovered.fs"}, files...)...)
 	for _, flags := range [][]string{nil, {"-cache-size", "1MB"}} {
 		_, s.values["PROXY"] = startFailoverProxy(ctx, t, s.program, []string{s.values["ZEO"]}, flags...)
-		s.run(t, python2Command{"log $PROXY", 0, "delete café"})
+		s.run(t, python2Command{"log $PROXY", 0, "delete café"}, python2Command{"show $PROXY -all", 0, `{"oid":"$OID"`})
 	}
 	s.run(t, python2Command{"bench $ZEO -objects 5 -time 10ms -rounds 1 -clients 1", 0, "commit"})
 }

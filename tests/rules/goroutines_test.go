@@ -33,6 +33,8 @@ func starters() []string {
 		"cmd/zeoraid/check_sites.go open",                                   // waits itself
 		"cmd/zeoraid/proxy.go proxy",                                        // waits itself
 		"cmd/zeoraid/main.go main",                                          // waits itself
+		"cmd/zeoraid/internal/show/pipeline.go start",                       // close waits
+		"cmd/zeoraid/internal/show/pipeline.go loadEarlier",                 // waits itself
 		"cmd/zeoraid/internal/subtree/walk.go loadAll",                      // waits itself
 		"cmd/zeoraid/internal/daemon/watchdog.go RunWatchdog",               // the process ends
 		"cmd/zeoraid/internal/daemon/signals.go handleSignals",              // stop waits

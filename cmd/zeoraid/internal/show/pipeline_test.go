@@ -1,0 +1,127 @@
+package show
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"strings"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
+	"github.com/zeoraid/raidstorage/memstorage"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+const objects = 2000
+
+// distant is a storage whose loads take a second, and which can be unreachable.
+type distant struct {
+	storage.Forwarder
+	down atomic.Bool
+}
+
+func (d *distant) LoadBefore(ctx context.Context, oid storage.OID, before storage.TID) (storage.Revision, error) {
+	if time.Sleep(time.Second); d.down.Load() {
+		return storage.Revision{}, syscall.ECONNRESET
+	}
+	return d.Inner.LoadBefore(ctx, oid, before)
+}
+
+func (d *distant) LastTID(ctx context.Context) (storage.TID, error) {
+	if d.down.Load() {
+		return 0, syscall.ECONNRESET
+	}
+	return d.Inner.LastTID(ctx)
+}
+
+// newPrinter returns a printer for a storage in which two transactions have written all objects.
+func newPrinter(t *testing.T, out io.Writer) (_ *Printer, _ *distant, tids [2]storage.TID) {
+	d := &distant{Forwarder: storage.Forwarder{Inner: memstorage.New("site")}}
+	t.Cleanup(func() { d.Close() })
+	for i := range tids {
+		var err error
+		tids[i], err = storage.Transact(t.Context(), d.Inner, storage.Meta{}, func(tx *storage.Tx) error {
+			for oid := range storage.OID(objects) {
+				tx.Put(oid, fmt.Appendf(nil, "cm\nC\n.I%d\n.", i))
+			}
+			return nil
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	return &Printer{Source: d, Out: out, Progress: func(_, _ int64) {}, Warn: func(string) {}}, d, tids
+}
+
+func checkEachObjectOnce(t *testing.T, out, text string) {
+	t.Helper()
+	var oid storage.OID
+	for line := range strings.Lines(out) {
+		if !strings.Contains(line, oid.String()) || !strings.Contains(line, text) {
+			t.Fatalf("line %d is %s", oid, line)
+		}
+		oid++
+	}
+	if oid != objects {
+		t.Errorf("%d lines, want %d", oid, objects)
+	}
+}
+
+func TestScanOfThePastSharesRoundTrips(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var out strings.Builder
+		p, _, tids := newPrinter(t, &out)
+		start := time.Now()
+		err := p.All(t.Context(), tids[0], "")
+		if trips := time.Since(start) / time.Second; err != nil || trips > objects/50 {
+			t.Errorf("%d round trips: %v", trips, err)
+		}
+		checkEachObjectOnce(t, out.String(), `"@s":0`)
+	})
+}
+
+func TestFeedResumesWithinATransactionAndGivesUpEventually(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var out strings.Builder
+		p, d, tids := newPrinter(t, &out)
+		time.AfterFunc(5500*time.Millisecond, func() { d.down.Store(true) })
+		time.AfterFunc(time.Minute, func() { d.down.Store(false) })
+		time.AfterFunc(time.Hour, func() { d.down.Store(true) })
+		end, err := p.Follow(t.Context(), location.Moment{TID: tids[0], Named: true})
+		if end.TID != tids[1] || !errors.Is(err, syscall.ECONNRESET) {
+			t.Errorf("the feed ends after %v: %v", end.TID, err)
+		}
+		checkEachObjectOnce(t, out.String(), `[{"old":0,"new":1}]`)
+	})
+}
+
+func TestScanWaitsForItsReaderAndEndsWithIt(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		reader, writer := io.Pipe()
+		p := &Printer{Out: writer, Progress: func(_, _ int64) {}}
+		var rendered atomic.Int64
+		expanded := make([]byte, 64<<10)
+		pl := p.newPipeline(func(buf []byte, _ *item) []byte {
+			rendered.Add(int64(len(expanded)))
+			return append(buf, expanded...)
+		})
+		result := make(chan error)
+		go func() {
+			for pl.add(t.Context(), item{}) == nil {
+			}
+			result <- pl.close(t.Context())
+		}()
+		if synctest.Wait(); rendered.Load() > 10<<20 {
+			t.Errorf("%d bytes wait in memory", rendered.Load())
+		}
+		reader.Close()
+		if err := <-result; !errors.Is(err, io.ErrClosedPipe) {
+			t.Errorf("the scan ends with %v", err)
+		}
+	})
+}
