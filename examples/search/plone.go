@@ -1,0 +1,104 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"html"
+	"strings"
+
+	"github.com/zeoraid/raidstorage/storage"
+	"github.com/zeoraid/raidstorage/zodb"
+)
+
+// findSite returns the Plone site with an id.
+func findSite(tx *storage.Tx, id string) (storage.OID, error) {
+	root, err := zodb.Get(tx, 0)
+	if err != nil {
+		return 0, err
+	}
+	ref, ok := item(root.Attr("data"), "Application").(zodb.Ref)
+	if !ok {
+		return 0, errors.New("the database has no Zope application")
+	}
+	app, err := zodb.Get(tx, ref.OID)
+	if err != nil {
+		return 0, err
+	}
+	if ref, ok = app.Attr(id).(zodb.Ref); !ok {
+		return 0, fmt.Errorf("the database has no site %q", id)
+	}
+	return ref.OID, nil
+}
+
+// read fills p from the object p.OID, unless that is not content but one of the site's tools.
+func (p *page) read(tx *storage.Tx) (isContent bool, _ error) {
+	o, err := zodb.Get(tx, p.OID)
+	if err != nil || o.Attr("_plone.uuid") == nil {
+		return false, err
+	}
+	p.Title, _ = o.Attr("title").(string)
+	p.Text, _ = o.Attr("description").(string)
+	if blocks, ok := o.Attr("blocks").(*zodb.Dict); ok { // of the Volto editor
+		for _, block := range blocks.Pairs {
+			text, _ := item(block.Value, "plaintext").(string)
+			p.Text += " " + text
+		}
+	}
+	return true, errors.Join(p.readRichText(tx, o), p.readChildren(tx, o))
+}
+
+func (p *page) readRichText(tx *storage.Tx, o *zodb.Object) error {
+	value, ok := o.Attr("text").(*zodb.Instance)
+	if !ok {
+		return nil
+	}
+	ref, ok := item(value.State, "_raw_holder").(zodb.Ref)
+	if !ok || ref.Database != "" {
+		return nil
+	}
+	holder, err := zodb.Get(tx, ref.OID)
+	if err != nil {
+		return err
+	}
+	markup, _ := holder.Attr("value").(string)
+	p.Text += " " + withoutTags(markup)
+	return nil
+}
+
+func (p *page) readChildren(tx *storage.Tx, o *zodb.Object) error {
+	ref, ok := o.Attr("_tree").(zodb.Ref)
+	if !ok {
+		return nil
+	}
+	tree, err := zodb.OpenTree(tx, ref.OID)
+	if err != nil {
+		return err
+	}
+	p.Children = make(map[string]storage.OID)
+	for entry, err := range tree.From(nil) {
+		if err != nil {
+			return err
+		}
+		if child, ok := entry.Value.(zodb.Ref); ok && child.Database == "" {
+			p.Children[fmt.Sprint(entry.Key)] = child.OID
+		}
+	}
+	return nil
+}
+
+// item returns the value of key, or nil unless dict is a dict that has it.
+func item(dict any, key string) any {
+	d, _ := dict.(*zodb.Dict)
+	value, _ := d.Get(key)
+	return value
+}
+
+func withoutTags(markup string) string {
+	var words []string
+	for markup != "" {
+		text, tag, _ := strings.Cut(markup, "<")
+		words = append(words, strings.Fields(html.UnescapeString(text))...)
+		_, markup, _ = strings.Cut(tag, ">")
+	}
+	return strings.Join(words, " ")
+}
