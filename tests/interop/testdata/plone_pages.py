@@ -36,7 +36,7 @@ def start_zope(instance):
     make_wsgi_app({}, os.path.join(instance, "etc", "zope.conf"))
 
 
-def make(instance: str, extend: Callable[[Any], None] = lambda site: None) -> None:
+def make(instance: str, extend: Callable[[Any], None] = lambda site: None, documents: int = DOCUMENTS) -> None:
     script = os.path.join(os.path.dirname(sys.executable), "mkwsgiinstance")
     subprocess.run([script, "-d", instance, "-u", "admin:admin"], check=True)
     start_zope(instance)
@@ -61,8 +61,8 @@ def make(instance: str, extend: Callable[[Any], None] = lambda site: None) -> No
     def words(count, vocabulary=5000):
         return [f"w{chance.randrange(vocabulary)}" for _ in range(count)]
 
-    for number in range(FOLDERS * DOCUMENTS):
-        name, position = f"f{number // DOCUMENTS}", number % DOCUMENTS
+    for number in range(FOLDERS * documents):
+        name, position = f"f{number // documents}", number % documents
         if position % 5 == 0:
             transaction.commit()
         if position == 0:
@@ -72,7 +72,7 @@ def make(instance: str, extend: Callable[[Any], None] = lambda site: None) -> No
         api.content.create(site[name], "Document", id=f"page-{position}", title=title, subject=words(2, 40), text=text)
     extend(site)
     transaction.commit()
-    render("/Plone/f7/page-31")  # the first view of a site writes, and the servers' copies need those objects
+    render(f"/Plone/f7/page-{31 % documents}")  # the first view of a site writes, and the servers' copies need those objects
     Zope2.DB.pack()
     Zope2.DB.close()
 
