@@ -92,3 +92,29 @@ func TestRestoreTakesTheStateDirectoryOnlyOfALostSite(t *testing.T) {
 	must(t, os.RemoveAll(dir+"/disk"))
 	runExpecting(t, exitClean, "prepared", append(restore, "-yes")...)
 }
+
+func TestRestoreThroughALinkDoesNotMissTheServer(t *testing.T) {
+	t.Parallel()
+	for _, servesLink := range []bool{false, true} {
+		conf, link := writeBackupConfig(t, t.TempDir(), ""), t.TempDir()+"/zeo.conf"
+		must(t, os.Symlink(conf, link))
+		served := conf
+		if servesLink {
+			served = link
+		}
+		s, end := startServer(t, "serve", "-config", served, "-admin", "127.0.0.1:0")
+		at := commitOne(t, s.zeo, 1).String()
+		restore := []string{"restore", "-config", link, "-at", at, "-yes"}
+		commitOne(t, s.zeo, 2)
+		if servesLink {
+			runExpecting(t, exitClean, "will not apply this restore", "restore", "-config", conf, "-at", at)
+		}
+		end()
+		s.exitStatus(t)
+		if servesLink {
+			runExpecting(t, exitClean, "prepared", restore...)
+		} else {
+			runExpecting(t, exitUnknown, "repeat the command with -config "+conf, restore...)
+		}
+	}
+}

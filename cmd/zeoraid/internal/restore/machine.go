@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/config"
@@ -43,6 +44,41 @@ func (p *Plan) checkServers(ctx context.Context) error {
 		}
 		if err := own.Check(ctx, v.Identity); errtype.Is[*serverid.MismatchError](err) {
 			return location.Refuse("correct its address in <cluster>; if it is this site's host, restart it with the current file", "host %s: %v", v.name, err)
+		}
+	}
+	return nil
+}
+
+// checkLink refuses a symbolic link to the server's configuration. The default state directory is next to the
+// link, where the server would never find the decision.
+func (p *Plan) checkLink(context.Context) error {
+	link := cmdline.Path(p.Config.Path)
+	target := osfile.RealPath(link)
+	for _, m := range p.Mirrors {
+		ours := cmdline.Path(m.here.StateDir)
+		theirs := filepath.Join(filepath.Dir(target), filepath.Base(ours))
+		isUnusedDefault := filepath.Dir(ours) == filepath.Dir(link) && !exists(ours)
+		if isUnusedDefault && exists(filepath.Join(theirs, "lock")) {
+			return location.Refuse("repeat the command with -config "+plaintext.Typed(target)+"; if that is another site's, first create "+plaintext.Typed(ours),
+				"%s is a symbolic link, and a server has its state directory next to the target, in %s", link, theirs)
+		}
+	}
+	return nil
+}
+
+// warnOfUnseenServer warns if a process uses the files but not the state directory, such as a server that was
+// started with a link to the configuration, or with a copy of it.
+func (p *Plan) warnOfUnseenServer(context.Context) error {
+	for _, m := range p.restored() {
+		if p.Running || exists(filepath.Join(m.here.StateDir, "lock")) {
+			continue
+		}
+		for _, v := range m.here.Members {
+			if f, ok := v.Kind.(*config.FileStorage); ok && isLocked(f.Path+".lock", syscall.Flock) {
+				p.warn("%s is open in a process that does not use the state directory %s, and will not apply this restore; "+
+					"if it is this site's server, give -config the path that it was started with", f.Path, m.here.StateDir)
+				break
+			}
 		}
 	}
 	return nil

@@ -121,11 +121,11 @@ type Plan struct {
 func (p *Plan) Make(ctx context.Context) error {
 	p.dir = decision.Dir(p.Config.HostStateDir())
 	for _, step := range []func(context.Context) error{
-		p.checkHost, p.survey, p.checkDirs, p.checkServers, p.awaitNotice, p.checkCluster, p.identify, p.listHistories, // what exists
+		p.checkHost, p.survey, p.checkLink, p.checkDirs, p.checkServers, p.awaitNotice, p.checkCluster, p.identify, p.listHistories, // what exists
 		p.choose, p.checkForeign, p.avoidPacks, // the sources
 		p.align, p.keepReferences, p.narrow, // their ends
 		p.assign, p.checkBlobDirs, p.measure, p.checkSpace, // the targets
-		p.warnOfUndecided, p.warnOfStoppedBackups, p.planWayBack, p.reviseOffers, p.checkServedBlobs, // advice
+		p.warnOfUnseenServer, p.warnOfUndecided, p.warnOfStoppedBackups, p.planWayBack, p.reviseOffers, p.checkServedBlobs, // advice
 	} {
 		if err := cmp.Or(step(ctx), ctx.Err()); err != nil {
 			// A standalone server looks stopped while it applies a decision, and may also have started since.
