@@ -69,7 +69,7 @@ func (m *meter) measure(disks int, operation func()) consumption {
 	var sampler sync.WaitGroup
 	sampler.Go(func() {
 		// A sample of three hosts takes over a millisecond from them, and a large cache fills slowly.
-		interval := min(max(20, time.Duration(m.cacheBytes/4e6)), 200) * time.Millisecond
+		interval := min(max(20, time.Duration(m.cacheBytes/1e6)), 200) * time.Millisecond
 		for tick, evicted := time.Tick(interval), int64(0); ; {
 			select {
 			case <-done:

@@ -364,10 +364,15 @@ func (b *largeBench) fills(roundTrips ...time.Duration) {
 		b.run("truncate", "-s", "4", b.dirs[2]+"/Data.fs")
 		b.links[2].roundTrip.Store(int64(roundTrip))
 		evictBlobs(b.dirs[:2]...)
+		var startup time.Duration
 		ours := b.measureHosts(b.links[2:], func() {
+			began := time.Now()
 			b.startHosts(target)
+			b.await(func() bool { return size(b.t, b.dirs[2]+"/Data.fs") > 4 })
+			startup = time.Since(began)
 			b.awaitInSync()
 		})
+		b.t.Logf("from the start of the host to the first byte: %.2f s", startup.Seconds())
 		b.t.Logf("fill at %v: %v; rsync and sync %v; ratio %.2f", roundTrip, ours, peers[roundTrip], ours.elapsed.Seconds()/peers[roundTrip].elapsed.Seconds())
 	}
 }

@@ -183,6 +183,8 @@ func (db *database) observe(b *testing.B, operation func(*testing.B)) {
 		b.ReportMetric(float64(heap)/float64(db.objects), "peak-heap-B/object")
 		if len(commits) > 0 && len(loads) > 0 {
 			b.ReportMetric(commits[len(commits)/2].Seconds()*1e3, "p50-commit-ms")
+			b.ReportMetric(commits[len(commits)*9/10].Seconds()*1e3, "p90-commit-ms")
+			b.ReportMetric(mean(commits).Seconds()*1e3, "mean-commit-ms")
 			b.ReportMetric(slices.Max(commits).Seconds()*1e3, "max-commit-ms")
 			b.ReportMetric(loads[len(loads)/2].Seconds()*1e3, "p50-load-ms")
 			b.ReportMetric(loads[len(loads)*99/100].Seconds()*1e3, "p99-load-ms")
@@ -191,6 +193,13 @@ func (db *database) observe(b *testing.B, operation func(*testing.B)) {
 	b.StartTimer()
 	operation(b)
 	b.StopTimer()
+}
+
+func mean(all []time.Duration) (sum time.Duration) {
+	for _, d := range all {
+		sum += d
+	}
+	return sum / time.Duration(len(all))
 }
 
 // peakHeap returns the largest size of the heap, with the indexes and uncollected garbage.
