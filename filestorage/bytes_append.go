@@ -173,6 +173,7 @@ func (w *byteWriter) stageBlob(rec *storage.Record) error {
 		return fmt.Errorf("open the blob of object %v: %w", rec.OID, err)
 	}
 	defer blob.Close() // only read
+	w.s.blobs.ListOrphans(rec.OID)
 	u := blobstore.Upload{Op: "restore", OID: rec.OID, Restored: rec.TID, Deferred: true}
 	return w.s.blobs.Stage(w.ctx, u, deadline.ProgressReader(w.ctx, blob), func(staged *blobstore.Staged) error {
 		w.staged[name] = staged

@@ -63,14 +63,19 @@ func (c byteCopier) ReadBytes(ctx context.Context, after logcopy.Prefix, through
 			yield(logcopy.Piece{}, err)
 			return
 		}
-		b := byteReader{logReader: r, pieces: make(chan logcopy.Piece), through: through, sent: after.End, pos: after.End, tid: after.Last}
+		b := byteReader{logReader: r, pieces: make(chan delivery), through: through, sent: after.End, pos: after.End, tid: after.Last}
 		reading.Go(func() {
 			defer close(b.pieces)
 			defer r.close()
 			err = b.run(after)
 		})
-		for p := range b.pieces {
-			if !yield(p, nil) {
+		for next := range b.pieces {
+			for i := range next.blobs {
+				if !yield(logcopy.Piece{Record: &next.blobs[i]}, nil) {
+					return
+				}
+			}
+			if !yield(next.piece, nil) {
 				return
 			}
 		}
@@ -83,19 +88,27 @@ func (c byteCopier) ReadBytes(ctx context.Context, after logcopy.Prefix, through
 // errEndOfBytes ends ReadBytes without a failure.
 var errEndOfBytes = errors.New("end of the byte copy")
 
+// delivery is a piece with the blobs that precede it. The reader hands them over together, so that it need not
+// wait while they are copied.
+type delivery struct {
+	blobs []storage.Record
+	piece logcopy.Piece
+}
+
 // byteReader is the state of ReadBytes. The bytes from sent to pos are accepted transactions, and are in the window
 // unless they are a single large one.
 type byteReader struct {
 	*logReader
-	pieces  chan logcopy.Piece // unbuffered, so the caller has finished one when it takes the next
+	pieces  chan delivery // unbuffered, so the caller has finished one when it takes the next
 	through storage.TID
 	lent    bool   // whether the caller may be reading the window
 	spare   []byte // the other buffer of the window
 
 	sent, pos    int64
-	tid          storage.TID // ends at pos
-	transactions uint32      // since sent
-	blobCount    int         // since sent
+	tid          storage.TID      // ends at pos
+	transactions uint32           // since sent
+	blobs        []storage.Record // since sent
+	blobCount    int              // of those that have a file
 }
 
 func (b *byteReader) run(after logcopy.Prefix) error {
@@ -152,7 +165,7 @@ func (b *byteReader) load(n int64) error {
 	return b.step(func() (*defect, error) { return nil, osfile.ReadFull(w.r, w.buf, from) })
 }
 
-// accept adds the transaction h, and yields its blobs. It leaves a damaged one to a resync by records (rule V16).
+// accept adds the transaction h with its blobs. It leaves a damaged one to a resync by records (rule V16).
 func (b *byteReader) accept(h txnHeader) (intact bool, err error) {
 	large := h.next()-h.pos > logcopy.MaxPiece-2*logfile.BlockSize
 	if large {
@@ -179,10 +192,8 @@ func (b *byteReader) accept(h txnHeader) (intact bool, err error) {
 		if blobs[i].OpenBlob != nil {
 			b.blobCount++
 		}
-		if err := b.emit(logcopy.Piece{Record: &blobs[i]}); err != nil {
-			return false, err
-		}
 	}
+	b.blobs = append(b.blobs, blobs...)
 	b.addSeekPoint(h)
 	b.pos, b.tid, b.transactions = h.next(), h.tid, b.transactions+1
 	if large || b.blobCount >= pieceBlobs {
@@ -249,7 +260,8 @@ func (b *byteReader) emit(p logcopy.Piece) error {
 		return errEndOfBytes
 	}
 	select {
-	case b.pieces <- p:
+	case b.pieces <- delivery{b.blobs, p}:
+		b.blobs = nil
 		runtime.Gosched() // as in AppendBytes
 		return nil
 	case <-b.ctx.Done():

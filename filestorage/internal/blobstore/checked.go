@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 	"syscall"
 
+	"github.com/zeoraid/raidstorage/internal/base/readers"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -81,7 +82,7 @@ func (s *Store) openChecked(ctx context.Context, name Name, ofLog bool) (io.Read
 	case err != nil:
 		return nil, err
 	case f.preloaded != nil:
-		return io.NopCloser(bytes.NewReader(f.preloaded)), nil
+		return readers.Preloaded{Reader: bytes.NewReader(f.preloaded)}, nil
 	case f.want == nil:
 		return s.disk.Reader(context.Background(), s.opts.ReadTimeout(), f.File), nil
 	}

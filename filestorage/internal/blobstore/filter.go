@@ -14,7 +14,7 @@ import (
 type Filter struct {
 	dir    *directory
 	ranges map[storage.OID]*[256 / 8]byte
-	bare   map[storage.OID]bool // the groups of 256 ranges that have no directory, by oid>>16
+	bare   map[storage.OID]bool // the groups of 256 ranges that have no directory except those in ranges, by oid>>16
 	// The range that lookup has found last, because most records follow one with a similar oid.
 	recentKey storage.OID
 	recent    oidRange
@@ -130,11 +130,14 @@ func (b *Filter) add(oid storage.OID) {
 	if b == nil {
 		return
 	}
-	delete(b.bare, oid>>16)
 	b.recent.valid = false
 	bitmap, known := b.ranges[oid>>8]
-	if !known {
+	if !known && !b.bare[oid>>16] {
 		return // mayHave will read the directory
+	}
+	if !known && b.Size() >= maxFilterRanges {
+		delete(b.bare, oid>>16)
+		return
 	}
 	if bitmap == nil {
 		bitmap = new([256 / 8]byte)

@@ -18,3 +18,15 @@ func TestBlobFilterCoversALargeDatabase(t *testing.T) {
 		t.Error("the first range was forgotten")
 	}
 }
+
+func TestBlobFilterNeedsNoListingForTheNeighborsOfNewBlobs(t *testing.T) {
+	t.Parallel()
+	filter := newFilter(&directory{})
+	filter.remember(0, oidRange{valid: true, bare: true})
+	filter.add(1000)
+	for oid := range storage.OID(1 << 16) {
+		if got := filter.excludes(oid); got != (oid != 1000) {
+			t.Fatalf("excludes(%v) = %v", oid, got)
+		}
+	}
+}

@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 
+	"github.com/zeoraid/raidstorage/internal/base/readers"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
 	"github.com/zeoraid/raidstorage/storage"
@@ -114,7 +115,7 @@ func preload(f *os.File) io.ReadCloser {
 		return f
 	}
 	_ = f.Close() // it was only read
-	return io.NopCloser(bytes.NewReader(contents))
+	return readers.Preloaded{Reader: bytes.NewReader(contents)}
 }
 
 // onDisk runs fn, which only reads the blob directory, as [diskguard.Call] does.

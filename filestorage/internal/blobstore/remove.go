@@ -25,6 +25,10 @@ func (s *Store) RemoveAborted(names []Name) {
 	}
 }
 
+// ListOrphans prepares RemoveOrphan for the objects near oid. That takes one lookup for 65,536 objects if it
+// precedes their first Stage, and otherwise one for 256. The caller holds the commit lock.
+func (s *Store) ListOrphans(oid storage.OID) { s.orphans.mayHave(oid) }
+
 // HasNoOrphan reports whether RemoveOrphan is known to find nothing for oid. It does no I/O. The caller holds
 // the commit lock.
 func (s *Store) HasNoOrphan(oid storage.OID) bool { return s.orphans != nil && s.orphans.excludes(oid) }

@@ -3,6 +3,7 @@
 package readers
 
 import (
+	"bytes"
 	"context"
 	"io"
 	"os"
@@ -56,3 +57,9 @@ func ReadFile(path string, limit int64) ([]byte, error) {
 	defer f.Close()
 	return io.ReadAll(io.LimitReader(f, limit))
 }
+
+// Preloaded reads a file that is already in memory. Its calls cannot hang, so they need no timeout.
+type Preloaded struct{ *bytes.Reader }
+
+// Close implements [io.Closer].
+func (Preloaded) Close() error { return nil }

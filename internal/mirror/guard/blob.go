@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/base/readers"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -38,7 +39,8 @@ func (s *Storage) openBlob(ctx context.Context, req request, open func(context.C
 		return nil, err
 	}
 	_, plainFile := raw.(*os.File) // its reads have no timeout
-	return &blob{stream: st, raw: raw, prompt: s.r.prompt && !plainFile}, nil
+	_, preloaded := raw.(readers.Preloaded)
+	return &blob{stream: st, raw: raw, prompt: preloaded || s.r.prompt && !plainFile}, nil
 }
 
 // blob is an open blob of a backend. Close may be called during a Read.
