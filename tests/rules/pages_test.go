@@ -54,7 +54,8 @@ func TestGoCodeIsQuoted(t *testing.T) {
 			examples += unindent(read(t, s.name))
 		}
 	}
-	for page, source := range map[string]string{"README.md": unindent(read(t, "examples/first/main.go")), "docs/library.md": examples} {
+	readme := unindent(read(t, "examples/first/main.go") + read(t, "examples/page/main.go"))
+	for page, source := range map[string]string{"README.md": readme, "docs/library.md": examples} {
 		excerpts := blocks(read(t, page), "go")
 		if len(excerpts) == 0 {
 			t.Errorf("%s has no Go code", page)

@@ -16,6 +16,7 @@ import functools
 import io
 import json
 import logging
+import os
 import shutil
 import subprocess
 import tempfile
@@ -111,6 +112,11 @@ def start() -> None:
         api.portal.set_registry_record("plone.app.discussion.interfaces.IDiscussionSettings.globally_enabled", True)
         app.Plone.portal_types.Document.behaviors += ("plone.allowdiscussion",)
         app.Plone.acl_users.userFolderAddUser("editor", "editor", ["Manager"], [])
+    if copy := os.environ.get("RAIDSTORAGE_SITE_COPY"):  # for the tests of the Go package zodb
+        add("/Plone/about", "Folder")
+        text = {"content-type": "text/html", "data": "<p>We are open from 10 to 4.</p>"}
+        add("/Plone/about/hours", title="Winter hours", text=text)
+        stack.callback(shutil.copy, DIR / "Data.fs", copy)
 
 
 @contextmanager
