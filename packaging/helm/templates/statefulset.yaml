@@ -96,6 +96,8 @@ spec:
             initialDelaySeconds: 10
             periodSeconds: 3
             timeoutSeconds: 5
+            # The probe fails on all hosts during a failover, and the admission policies protect only ready pods.
+            failureThreshold: 6
           resources: {{ toJson .Values.resources }}
           securityContext:
             allowPrivilegeEscalation: false
