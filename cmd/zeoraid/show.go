@@ -11,6 +11,7 @@ import (
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/show"
+	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/inspect/past"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 	"github.com/zeoraid/raidstorage/internal/text/pointintime"
@@ -51,6 +52,9 @@ func (e env) show(ctx context.Context, args []string) int {
 	err := c.checkFlags(len(rest) == 2)
 	if err == nil {
 		c.source, err = location.Parse(rest[0], *opts)
+	}
+	if err == nil && opts.Storage != "" && c.source.Kind != location.Server {
+		err = errors.New("-storage applies only to a ZEO server")
 	}
 	if err == nil && len(rest) == 2 {
 		c.path, err = show.ParsePath(rest[1])
@@ -205,7 +209,11 @@ func (c *showCommand) printFeed(ctx context.Context, last storage.TID) error {
 	}
 	end, err := c.printer.Follow(ctx, c.after)
 	if ctx.Err() == nil {
-		return fmt.Errorf("the feed ends after %v: %w", end.TID, err)
+		err = fmt.Errorf("the feed ends after %v: %w", end.TID, err)
+		if packed := errtype.Is[*storage.InvalidError](err) && !errtype.Is[*storage.RolledBackError](err); packed {
+			return &location.Refusal{Err: err, Hint: show.PackedHint}
+		}
+		return err
 	}
 	if end.Named && end.TID != 0 {
 		c.printHint(fmt.Sprintf("to resume, use -follow -after %v", end.TID))

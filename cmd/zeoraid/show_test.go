@@ -123,7 +123,7 @@ func checkShownSite(t *testing.T, source string) {
 		"-all":                         {"oid:0", "oid:1", "oid:2", "title:New", "oid:5", "oid:6", "oid:7"},
 		"-all -before T1":              {"oid:0", "oid:1", "oid:2,tid:T0", "title:Old", "value:first"},
 		"-all -mentions shop.old":      {"{oid:1,tid:T0,mentions:[shop.old.marker.ISale],"},
-		"-mentions shop.ol":            {},
+		"-mentions shop.ol":            {"no object mentions shop.ol"},
 	} {
 		checkShow(t, exitClean, source+" "+line, want...)
 	}
@@ -139,10 +139,13 @@ func TestShowNamesWhatIsWrongWithARequest(t *testing.T) {
 	t.Parallel()
 	file, _ := shownSite(t)
 	for line, want := range map[string]string{
-		"/page/titel":        `"titel" does not exist in object 0000000000000003 (app.Page)`,
-		"/page.title":        `"page.title" does not exist`,
+		"/page/titel":        `"titel" was not found in object 0000000000000003 (app.Page)`,
+		"/page.title":        `"page.title" was not found`,
 		"/far/title":         `in the database "other"`,
-		"0x4":                "does not exist at transaction",
+		"0x4":                "was not found at transaction",
+		"3":                  "an oid needs the prefix 0x",
+		"/more/x":            "in a value within object",
+		"-storage x":         "only to a ZEO server",
 		"0xg":                "expected an oid",
 		"/page -all":         "exclude each other",
 		"-follow -before 1h": "exclude each other",
@@ -164,7 +167,7 @@ func TestShowBlamesNoUserForPackedChanges(t *testing.T) {
 	}
 	checkShow(t, exitUnknown, file+" -changes T2", "has been packed", "hint:")
 	checkShow(t, exitUnknown, file+" -all -before T2", "was packed", "hint:")
-	checkShow(t, exitUnknown, file+" -follow -after T0", "a pack may have removed changes")
+	checkShow(t, exitUnknown, file+" -follow -after T0", "a pack may have removed changes", "use an archive")
 }
 
 func TestBadRecordFailsOnlyItsLineInShow(t *testing.T) {
@@ -180,6 +183,7 @@ func TestBadRecordFailsOnlyItsLineInShow(t *testing.T) {
 	checkShow(t, exitFindings, file+" -mentions shop", "oid:1", encrypted, deep, "2 records")
 	checkShow(t, exitFindings, file+" -changes T4", "oid:3", "oid:5", "old:2,new:3", "2 records")
 	checkShow(t, exitFindings, file+" /page/title", encrypted, "1 record is")
+	checkShow(t, exitFindings, file+" /page/title -history", "tid:T4,user:,description:,error:", "old:Old,new:New", "new:Old", "1 record is")
 	checkShow(t, exitFindings, file+" /_tree", "oid:2", "oid:6", "oid:7", "form a cycle", "1 record is")
 }
 
@@ -197,4 +201,41 @@ func TestShowReportsProgressOnlyOnATerminal(t *testing.T) {
 			t.Errorf("terminal %v: %q", terminal, errs.String())
 		}
 	}
+}
+
+func TestShowHistoryFollowsThePathAcrossReplacementsAndGaps(t *testing.T) {
+	t.Parallel()
+	type oid = storage.OID
+	file, s := shownSite(t)
+	commitRecords(t, s, 4, "", "", map[oid]string{8: pageRecord("value", "other")})
+	commitRecords(t, s, 5, "swapper", "", map[oid]string{3: pageRecord("text", oid(8))})
+	commitRecords(t, s, 6, "", "", map[oid]string{3: pageRecord("text", oid(8), "title", "Again")})
+	checkShow(t, exitClean, file+" /page/text/value -history", "user:swapper,description:,old:second,new:other", "old:first", "new:first")
+	checkShow(t, exitClean, file+" /page/title -history", ":,new:Again}", "swapper,description:,old:New}", "old:Old", "new:Old")
+	_, err := storage.Update(t.Context(), s, storage.Meta{TID: minuteTID(7)}, func(txn storage.Txn) error {
+		return storage.Undo(t.Context(), txn, minuteTID(3))
+	})
+	must(t, err)
+	for _, path := range []string{"0x4", "0x4/value"} {
+		checkShow(t, exitClean, file+" -history "+path, "new:first", "had been deleted before transaction T7")
+	}
+}
+
+func TestShowSearchesATreeOfIntegers(t *testing.T) {
+	t.Parallel()
+	type oid = storage.OID
+	file, s := shownSite(t)
+	bucket := func(items ...any) string {
+		return stateRecord("BTrees.IOBTree\nIOBucket", container("t", container("t", items...)))
+	}
+	commitRecords(t, s, 4, "", "", map[oid]string{
+		8:  stateRecord("BTrees.IOBTree\nIOBTree", container("t", container("t", oid(9), 50, oid(10)), oid(9))),
+		9:  "damaged",
+		10: bucket(50, "a"),
+	})
+	commitRecords(t, s, 5, "", "", map[oid]string{10: bucket(50, "a", 60, "b")})
+	checkShow(t, exitClean, file+" 0x8/60 -history", "tid:T5,user:,description:,new:b")
+	checkShow(t, exitUnknown, file+" 0x8/99", "was not found", "hint:")
+	checkShow(t, exitUnknown, file+" 0x8/x", "was not found", "hint:")
+	checkShow(t, exitFindings, file+" 0x8/1", "{oid:9,tid:T4,error:", "1 record is")
 }

@@ -15,6 +15,8 @@ import (
 	"log"
 	"os"
 	"os/signal"
+	"slices"
+	"strings"
 	"syscall"
 	"time"
 
@@ -32,6 +34,8 @@ func main() {
 	switch searching := flag.NArg() > 0; {
 	case searching == (*server != ""):
 		err = errors.New("give either -server ADDRESS, or the words to search for")
+	case slices.ContainsFunc(flag.Args(), func(word string) bool { return strings.HasPrefix(word, "-") }):
+		err = errors.New("flags must come before the words")
 	case searching:
 		err = search(*file, flag.Args())
 	default:

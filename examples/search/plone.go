@@ -94,11 +94,16 @@ func item(dict any, key string) any {
 }
 
 func withoutTags(markup string) string {
-	var words []string
+	var plain strings.Builder
 	for markup != "" {
 		text, tag, _ := strings.Cut(markup, "<")
-		words = append(words, strings.Fields(html.UnescapeString(text))...)
-		_, markup, _ = strings.Cut(tag, ">")
+		plain.WriteString(html.UnescapeString(text))
+		tag, markup, _ = strings.Cut(tag, ">")
+		switch name, _, _ := strings.Cut(strings.TrimPrefix(tag, "/"), " "); name {
+		case "a", "b", "code", "em", "i", "s", "span", "strong", "sub", "sup", "u": // can be within a word
+		default:
+			plain.WriteByte(' ')
+		}
 	}
-	return strings.Join(words, " ")
+	return strings.Join(strings.Fields(plain.String()), " ")
 }

@@ -73,7 +73,7 @@ class Reading(Case):
     def test_search_stays_current(self) -> None:
         page, old = f"{self.news}/page", f"{self.top}/old"
         add(self.news, "Folder")
-        add(page, text=html("Z&uuml;rich"))
+        add(page, text=html("Z&uuml;<b>rich</b>"))
         with indexer():
             self.check_index("zürich", page)
             rest("PATCH", page, {"title": "Offices", "text": html("Geneva")})

@@ -21,6 +21,9 @@ func (p *Printer) All(ctx context.Context, at storage.TID, module string) error 
 	if err := cmp.Or(s.run(ctx), s.close(ctx)); err != nil {
 		return err
 	}
+	if module != "" && !p.printed {
+		p.Warn("no object mentions " + module)
+	}
 	return p.checkNotPacked(ctx, at)
 }
 

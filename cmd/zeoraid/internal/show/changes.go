@@ -76,8 +76,18 @@ func (p *Printer) Follow(ctx context.Context, after location.Moment) (location.M
 			p.Warn(fmt.Sprintf("%v; retrying", err))
 		}
 		lastFailure = time.Now()
-		if time.Since(firstFailure) > maxOutage || delays.Wait(ctx) != nil {
-			return f.after, err
+		for lost := false; ; lost = true {
+			if time.Since(firstFailure) > maxOutage || delays.Wait(ctx) != nil {
+				return f.after, err
+			}
+			if _, outage := p.Source.LastTID(ctx); outage != nil {
+				continue
+			}
+			if lost {
+				lastFailure = time.Time{}
+				p.Warn("reconnected; the feed continues")
+			}
+			break
 		}
 	}
 }

@@ -1,11 +1,13 @@
 package show
 
 import (
+	"cmp"
 	"context"
 	"errors"
-	"slices"
+	"fmt"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/text/pointintime"
 	"github.com/zeoraid/raidstorage/storage"
@@ -14,18 +16,35 @@ import (
 
 // History prints the changes of the object or value at path up to transaction at, newest first.
 func (p *Printer) History(ctx context.Context, at storage.TID, path Path) error {
-	end, trail, err := resolver{p, at}.resolve(ctx, path)
-	switch {
-	case err != nil:
-	case end.isObject():
-		if _, large := firstBucket(end.object); large {
-			p.Warn("the items of this tree are in its buckets, each of which has its own history")
+	err := p.readableHistory(ctx, at, path)
+	for { // name the writer of a bad record, and continue before it
+		bad, ok := errors.AsType[*recordError](err)
+		if !ok || bad.tid == 0 {
+			return p.printRecordError(err, nil)
 		}
-		err = p.objectHistory(ctx, end.oid, end.rev)
-	default:
-		err = p.valueHistory(ctx, end, trail)
+		about, failure := p.describeUnpacked(ctx, bad.tid)
+		if failure = cmp.Or(failure, p.printRecordError(bad, about)); failure != nil || about == nil {
+			return failure
+		}
+		if err = p.readableHistory(ctx, bad.tid-1, path); errors.Is(err, errMissing) {
+			return nil
+		}
 	}
-	return p.printRecordError(err)
+}
+
+// readableHistory is like History, but stops if a record on the path is unreadable.
+func (p *Printer) readableHistory(ctx context.Context, at storage.TID, path Path) error {
+	now, err := p.findVersion(ctx, at, []Path{path})
+	if err != nil {
+		return err
+	}
+	if !now.isObject() {
+		return p.valueHistory(ctx, now)
+	}
+	if _, large := firstBucket(now.object); large {
+		p.Warn("the items of this tree are in its buckets, each of which has its own history")
+	}
+	return p.objectHistory(ctx, now.oid, now.rev)
 }
 
 func (p *Printer) objectHistory(ctx context.Context, oid storage.OID, rev storage.Revision) error {
@@ -41,59 +60,85 @@ func (p *Printer) objectHistory(ctx context.Context, oid storage.OID, rev storag
 		if err := p.write(p.renderChange(nil, &item{oid: oid, tid: rev.Serial, data: rev.Data, earlier: earlier}, about)); err != nil {
 			return err
 		}
+		if earlier.Data == nil {
+			p.warnIfRecreated(ctx, oid, rev.Serial)
+		}
 		rev = earlier
 	}
 	return nil
 }
 
-func (p *Printer) valueHistory(ctx context.Context, now place, trail []Path) error {
-	for revisions := int64(1); ; revisions++ {
-		tid := now.rev.Serial
-		before, earlierTrail, failure := resolver{p, tid - 1}.resolveNearest(ctx, trail)
-		var l line
-		c := change{new: l.encode(now.value)}
-		switch {
-		case failure != nil:
-		case before.isObject():
-			c.old = l.encode(zodb.Ref{OID: before.oid, Class: before.object.Class})
-		default:
-			c.old = l.encode(before.value)
-		}
-		if l.err != nil {
-			return &recordError{now.oid, tid, l.err}
-		}
-		if c.old != c.new {
-			about, err := p.describeUnpacked(ctx, tid)
-			if about == nil {
-				return err
-			}
-			if failure != nil && !errors.Is(failure, errMissing) {
-				return failure
-			}
-			l = newLine(nil, now.oid, tid, about)
-			l.encoded(`,"old":`, c.old)
-			l.encoded(`,"new":`, c.new)
-			if err := p.write(p.finish(&l)); err != nil {
-				return err
-			}
-		}
-		if failure != nil || before.isObject() {
-			return nil
-		}
-		now, trail = before, earlierTrail
-		p.Progress(revisions, 0)
+// warnIfRecreated warns if an object that transaction tid has created had been deleted before.
+func (p *Printer) warnIfRecreated(ctx context.Context, oid storage.OID, tid storage.TID) {
+	_, err := p.Source.LoadBefore(ctx, oid, tid)
+	if missing, ok := errors.AsType[*storage.NotFoundError](err); ok && !missing.Later {
+		p.Warn(fmt.Sprintf("object %v had been deleted before transaction %v; for its earlier history, add -before with a time when it existed", oid, tid))
 	}
 }
 
-// resolveNearest resolves the last path of trail that leads somewhere. A value thus keeps its history when
-// its page is moved, and also when its own record is replaced, as with every edit of Plone's rich text.
-func (r resolver) resolveNearest(ctx context.Context, trail []Path) (place, []Path, error) {
-	for i, path := range slices.Backward(trail) {
-		if end, rest, err := r.resolve(ctx, path); !errors.Is(err, errMissing) {
-			return end, slices.Concat(trail[:i], rest), err
+// version is what a path leads to at one time.
+type version struct {
+	place
+	json  string      // empty if the value is missing
+	since storage.TID // the last change of a record on the path, or 0 if its start does not exist
+	trail []Path      // where to look for the previous version
+}
+
+// findVersion resolves the first of paths that leads somewhere. A value thus keeps its history when a
+// record on its path is replaced, and also when its page is moved. With errMissing, it describes the last path.
+func (p *Printer) findVersion(ctx context.Context, at storage.TID, paths []Path) (v version, err error) {
+	for _, path := range paths {
+		r := p.resolverAt(at)
+		v.place, v.trail, err = r.resolve(ctx, path)
+		if v.since = r.newest; !errors.Is(err, errMissing) {
+			break
 		}
+		v.oid, v.trail = path.start, []Path{path}
 	}
-	return place{}, nil, errMissing
+	if err != nil {
+		return v, err
+	}
+	value := v.value
+	if v.isObject() {
+		value = zodb.Ref{OID: v.oid, Class: v.object.Class}
+	}
+	var l line
+	if v.json = l.encode(value); l.err != nil {
+		return v, &recordError{v.oid, v.rev.Serial, l.err}
+	}
+	return v, nil
+}
+
+func (p *Printer) valueHistory(ctx context.Context, now version) error {
+	for versions := int64(1); now.since != 0; versions++ {
+		before, failure := p.findVersion(ctx, now.since-1, now.trail)
+		if errors.Is(failure, errMissing) {
+			failure = nil
+		}
+		if before.json != now.json || failure != nil {
+			about, err := p.describeUnpacked(ctx, now.since)
+			if about == nil {
+				return err
+			}
+			l := newLine(nil, now.oid, now.since, about)
+			if errtype.Is[*recordError](failure) {
+				l.err = fmt.Errorf("previous revision: %w", failure)
+			} else if failure != nil {
+				return failure
+			}
+			l.encoded(`,"old":`, before.json)
+			l.encoded(`,"new":`, now.json)
+			if err := cmp.Or(p.write(p.finish(&l)), failure); err != nil {
+				return err
+			}
+		}
+		if before.since == 0 {
+			p.warnIfRecreated(ctx, before.oid, now.since)
+		}
+		now = before
+		p.Progress(versions, 0)
+	}
+	return nil
 }
 
 // describeUnpacked returns the result of describeTransaction for tid. If a pack has reached tid, it warns

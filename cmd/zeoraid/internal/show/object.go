@@ -12,7 +12,7 @@ import (
 
 // Object prints the object or value at path, as it was after transaction at. A tree is followed by its buckets.
 func (p *Printer) Object(ctx context.Context, at storage.TID, path Path) error {
-	r := resolver{p, at}
+	r := p.resolverAt(at)
 	end, _, err := r.resolve(ctx, path)
 	if err == nil {
 		err = p.printPlace(end)
@@ -20,7 +20,7 @@ func (p *Printer) Object(ctx context.Context, at storage.TID, path Path) error {
 	if err == nil && end.isObject() {
 		err = r.printBuckets(ctx, end.object)
 	}
-	return cmp.Or(p.checkNotPacked(ctx, at), p.printRecordError(err))
+	return cmp.Or(p.checkNotPacked(ctx, at), p.printRecordError(err, nil))
 }
 
 func (p *Printer) printPlace(at place) error {
@@ -33,7 +33,7 @@ func (p *Printer) printPlace(at place) error {
 	return p.write(p.finish(&l))
 }
 
-func (r resolver) printBuckets(ctx context.Context, tree *zodb.Object) error {
+func (r *resolver) printBuckets(ctx context.Context, tree *zodb.Object) error {
 	seen := make(objgraph.Set)
 	for next, more := firstBucket(tree); more; {
 		if !seen.Add(next.OID) {
@@ -52,12 +52,12 @@ func (r resolver) printBuckets(ctx context.Context, tree *zodb.Object) error {
 }
 
 // printRecordError prints the line of a [*recordError], and returns any other error.
-func (p *Printer) printRecordError(err error) error {
+func (p *Printer) printRecordError(err error, transaction []byte) error {
 	bad, ok := errors.AsType[*recordError](err)
 	if !ok {
 		return err
 	}
-	l := newLine(nil, bad.oid, bad.tid, nil)
+	l := newLine(nil, bad.oid, bad.tid, transaction)
 	l.err = bad.cause
 	return p.write(p.finish(&l))
 }

@@ -19,16 +19,14 @@ type Path struct {
 	names []string
 }
 
-// ParsePath parses names that are separated by slashes. The first may be an oid, which begins with a digit.
+// ParsePath parses names that are separated by slashes. The first is an oid if it has 0x or 16 hex digits.
 func ParsePath(text string) (Path, error) {
 	p := Path{names: strings.FieldsFunc(text, func(r rune) bool { return r == '/' })}
-	if text == "" || text[0] < '0' || text[0] > '9' {
-		return p, nil
-	}
-	digits, prefixed := strings.CutPrefix(p.names[0], "0x")
+	first, _, _ := strings.Cut(text, "/")
+	digits, prefixed := strings.CutPrefix(first, "0x")
 	oid, err := storage.ParseOID(digits)
 	switch {
-	case err == nil:
+	case err == nil && (prefixed || len(digits) == 16):
 		return Path{oid, p.names[1:]}, nil
 	case prefixed:
 		return p, errors.New("expected an oid of at most 16 hex digits, such as 0x1a2b")
@@ -37,7 +35,7 @@ func ParsePath(text string) (Path, error) {
 }
 
 // errMissing is in the error for a path that leads nowhere.
-var errMissing = errors.New("does not exist")
+var errMissing = errors.New("was not found")
 
 // place is an object, or a value within its record.
 type place struct {
@@ -52,11 +50,14 @@ func (p place) isObject() bool { return p.value == any(p.object) }
 // resolver follows paths in the state after a transaction.
 type resolver struct {
 	*Printer
-	at storage.TID
+	at     storage.TID
+	newest storage.TID // the last transaction that wrote one of the records read so far
 }
 
+func (p *Printer) resolverAt(at storage.TID) *resolver { return &resolver{Printer: p, at: at} }
+
 // resolve returns the end of path. trail has the rest of the path from each object on the way.
-func (r resolver) resolve(ctx context.Context, path Path) (at place, trail []Path, err error) {
+func (r *resolver) resolve(ctx context.Context, path Path) (at place, trail []Path, err error) {
 	at, err = r.open(ctx, path.start)
 	for names := path.names; err == nil && len(names) > 0; {
 		if at.isObject() {
@@ -71,7 +72,7 @@ func (r resolver) resolve(ctx context.Context, path Path) (at place, trail []Pat
 	return at, trail, err
 }
 
-func (r resolver) open(ctx context.Context, oid storage.OID) (place, error) {
+func (r *resolver) open(ctx context.Context, oid storage.OID) (place, error) {
 	rev, err := r.load(ctx, oid, r.at+1)
 	if err != nil {
 		return place{}, err
@@ -79,6 +80,7 @@ func (r resolver) open(ctx context.Context, oid storage.OID) (place, error) {
 	if rev.Data == nil {
 		return place{}, fmt.Errorf("object %v %w at transaction %v", oid, errMissing, r.at)
 	}
+	r.newest = max(r.newest, rev.Serial)
 	o, err := r.decode(rev.Data)
 	if err != nil {
 		return place{}, &recordError{oid, rev.Serial, err}
@@ -88,7 +90,7 @@ func (r resolver) open(ctx context.Context, oid storage.OID) (place, error) {
 
 // step follows name, or else its longest part before a dot, because "zeoraid usage" joins nested keys with
 // dots. It returns the rest of the name.
-func (r resolver) step(ctx context.Context, from place, name string) (_ place, rest string, _ error) {
+func (r *resolver) step(ctx context.Context, from place, name string) (_ place, rest string, _ error) {
 	for end := len(name); end > 0; end = strings.LastIndexByte(name[:end], '.') {
 		to, found, err := r.traverse(ctx, from, name[:end])
 		if unescaped, _ := url.PathUnescape(name[:end]); !found && err == nil && unescaped != "" && unescaped != name[:end] {
@@ -99,24 +101,37 @@ func (r resolver) step(ctx context.Context, from place, name string) (_ place, r
 			return to, strings.TrimPrefix(name[end:], "."), err
 		}
 	}
-	hint := "for something that was deleted or moved, add -before TIME"
+	return place{}, "", r.explainMissing(from, name)
+}
+
+func (r *resolver) explainMissing(from place, name string) error {
 	class := from.object.Class
-	if class.Name == "MountedObject" {
+	where := fmt.Sprintf("object %v (%s.%s) of %s", from.oid, class.Module, class.Name, r.Source.Name())
+	hint := `a shorter path shows the stored names; for something that was deleted or moved, add -before with its transaction, ` +
+		`which "zeoraid log" and its -unlinked find`
+	switch _, keyed := entries(from.object); {
+	case !from.isObject():
+		where = "a value within " + where
+	case class.Name == "MountedObject":
 		hint = "this is a mount point: use the mounted database as SOURCE, with the same path"
+	case !keyed && !strings.HasPrefix(class.Module, "BTrees."):
+		hint = "its state has no names, as in a subclass of a BTree, so the item may still be there: show the object, and follow its references"
+	case from.oid == 0:
+		hint = "check SOURCE and -storage; an oid needs the prefix 0x; without a path, the command shows the root object"
 	}
-	return place{}, "", location.Refuse(hint, "the attribute or key %q %w in object %v (%s.%s)", name, errMissing, from.oid, class.Module, class.Name)
+	return location.Refuse(hint, "the attribute or key %q %w in %s", name, errMissing, where)
 }
 
 // traverse is like lookup, but also takes the steps that Zope's URLs leave out: from the root object to the
 // application, and from a folder to the tree of its items.
-func (r resolver) traverse(ctx context.Context, from place, name string) (place, bool, error) {
+func (r *resolver) traverse(ctx context.Context, from place, name string) (place, bool, error) {
 	to, found, err := r.lookup(ctx, from, name)
 	steps := []string{"_tree"}
 	if from.oid == 0 {
 		steps = []string{"Application", "_tree"}
 	}
 	for _, implied := range steps {
-		if found || err != nil {
+		if _, isTree := firstBucket(from.object); found || err != nil || isTree {
 			break
 		}
 		inner, exists, failure := r.lookup(ctx, from, implied)
@@ -129,10 +144,10 @@ func (r resolver) traverse(ctx context.Context, from place, name string) (place,
 }
 
 // lookup returns the attribute or item of from that has a name. If that is a reference, it opens the object.
-func (r resolver) lookup(ctx context.Context, from place, name string) (to place, found bool, err error) {
+func (r *resolver) lookup(ctx context.Context, from place, name string) (to place, found bool, err error) {
 	to = from
 	if _, large := firstBucket(from.object); large && from.isObject() {
-		if to, found, err = r.findBucket(ctx, from.oid, name); !found || err != nil {
+		if to, found, err = r.findBucket(ctx, from, name); !found || err != nil {
 			return to, false, err
 		}
 	}
@@ -147,43 +162,4 @@ func (r resolver) lookup(ctx context.Context, from place, name string) (to place
 	}
 	to, err = r.open(ctx, ref.OID)
 	return to, true, err
-}
-
-// findBucket returns the bucket of a tree that has the key name.
-func (r resolver) findBucket(ctx context.Context, tree storage.OID, name string) (bucket place, found bool, err error) {
-	source := &loadTracker{Forwarder: storage.Forwarder{Inner: r.Source}}
-	err = storage.ViewAt(ctx, source, r.at, func(tx *storage.Tx) error {
-		t, err := zodb.OpenTree(tx, tree)
-		if err != nil {
-			return err
-		}
-		var failures []error
-		keys := keysNamed(name)
-		for _, key := range keys {
-			if _, found, err = t.Get(key); found {
-				return nil
-			} else if err != nil {
-				failures = append(failures, err)
-			}
-		}
-		if len(failures) < len(keys) { // a tree accepts only some types of key
-			return nil
-		}
-		return failures[0]
-	})
-	if found && err == nil {
-		bucket, err = r.open(ctx, source.last)
-	}
-	return bucket, found, err
-}
-
-// loadTracker remembers the last object that was loaded. A search of a tree ends with the bucket.
-type loadTracker struct {
-	storage.Forwarder
-	last storage.OID
-}
-
-func (t *loadTracker) LoadBefore(ctx context.Context, oid storage.OID, before storage.TID) (storage.Revision, error) {
-	t.last = oid
-	return t.Inner.LoadBefore(ctx, oid, before)
 }

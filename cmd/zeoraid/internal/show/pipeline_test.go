@@ -92,7 +92,12 @@ func TestFeedResumesWithinATransactionAndGivesUpEventually(t *testing.T) {
 		time.AfterFunc(5500*time.Millisecond, func() { d.down.Store(true) })
 		time.AfterFunc(time.Minute, func() { d.down.Store(false) })
 		time.AfterFunc(time.Hour, func() { d.down.Store(true) })
+		var warnings []string
+		p.Warn = func(text string) { warnings = append(warnings, text) }
 		end, err := p.Follow(t.Context(), location.Moment{TID: tids[0], Named: true})
+		if len(warnings) != 3 || !strings.Contains(warnings[1], "reconnected") {
+			t.Errorf("warnings: %q", warnings)
+		}
 		if end.TID != tids[1] || !errors.Is(err, syscall.ECONNRESET) {
 			t.Errorf("the feed ends after %v: %v", end.TID, err)
 		}

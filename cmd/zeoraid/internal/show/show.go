@@ -27,6 +27,7 @@ type Printer struct {
 	Warn     func(message string)
 
 	failed   atomic.Int64
+	printed  bool
 	decoders sync.Pool
 }
 
@@ -94,6 +95,7 @@ func (p *Printer) write(lines []byte) error {
 	if len(lines) == 0 {
 		return nil
 	}
+	p.printed = true
 	if _, err := p.Out.Write(lines); err != nil {
 		return location.Refuse("", "write the output: %w", err)
 	}
