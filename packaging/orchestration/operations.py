@@ -133,7 +133,7 @@ def tenant(release: Release, fault: str) -> None:
     for role in "view", "edit":
         run("kubectl", "create", "rolebinding", role, f"--clusterrole=system:aggregate-to-{role}", "--user=tenant")
     refusal = run("helm", "install", "db", CHART, "--kube-as-user=tenant", "--set=image=zeoraid,existingSecret=db", statuses=[1])
-    require("validatingadmissionpolic" in refusal and not release.pods(), refusal)
+    require("set admissionPolicies=false" in refusal and not release.pods(), refusal)
     follow("--show-only", {"NAMESPACE": NAMESPACE})
     release.install("--kube-as-user=tenant", "--set=admissionPolicies=false")
     release.connect()

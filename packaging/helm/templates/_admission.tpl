@@ -14,6 +14,8 @@
 take effect a second after Helm has changed the StatefulSet, which is too late if a host is down already. */}}
 {{- define "zeoraid.heldPods" -}}
 {{- if include "zeoraid.admission" . -}}
+  {{- /* Helm would change the StatefulSet before it fails on the policies. This fails first, and the error quotes the name. */ -}}
+  {{- $_ := lookup "admissionregistration.k8s.io/v1" "ValidatingAdmissionPolicy" "" "without cluster-wide rights, set admissionPolicies=false" -}}
   {{- $installed := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "zeoraid.name" .) -}}
   {{- $pods := dig "spec" "replicas" 0 $installed | int -}}
   {{- $ready := dig "status" "readyReplicas" 0 $installed | int -}}
