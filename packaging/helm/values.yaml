@@ -9,8 +9,8 @@ existingSecret: ""
 replicas: 3
 
 # Installs the policies that keep an update from stopping a second host. They need Kubernetes 1.30 and
-# cluster-wide rights. Without those rights, turn this off, and have an administrator install them.
-admissionPolicies: true
+# cluster-wide rights. Turn this on if you have those rights, or have an administrator install them.
+admissionPolicies: false
 
 # The volume of each host. Kubernetes does not let an upgrade change these two.
 storage: 10Gi

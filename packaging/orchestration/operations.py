@@ -122,7 +122,7 @@ def upgrade(release: Release, fault: str) -> None:
 def rollback(release: Release, fault: str) -> None:
     """The policies also cover the return to a chart that has none."""
     set_up(release, fault, released=True)
-    roll(release, "upgrade with --wait", "", f"helm upgrade db {CHART} --reuse-values --set image=zeoraid --wait")
+    roll(release, "upgrade with --wait", "", f"helm upgrade db {CHART} --reuse-values --set image=zeoraid,admissionPolicies=true --wait")
     roll(release, f"rollback {fault}", fault, "helm rollback db 1 --wait", image=RELEASED_IMAGE)
     release.remove()
 
@@ -132,13 +132,13 @@ def tenant(release: Release, fault: str) -> None:
     release.remove()
     for role in "view", "edit":
         run("kubectl", "create", "rolebinding", role, f"--clusterrole=system:aggregate-to-{role}", "--user=tenant")
-    refusal = run("helm", "install", "db", CHART, "--kube-as-user=tenant", "--set=image=zeoraid,existingSecret=db", statuses=[1])
+    refusal = run("helm", "install", "db", CHART, "--kube-as-user=tenant", "--set=image=zeoraid,existingSecret=db,admissionPolicies=true", statuses=[1])
     require("set admissionPolicies=false" in refusal and not release.pods(), refusal)
     follow("--show-only", {"NAMESPACE": NAMESPACE})
-    release.install("--kube-as-user=tenant", "--set=admissionPolicies=false")
+    follow("helm install", {"admissionPolicies=true,storage=50Gi": "storage=50Gi --kube-as-user=tenant"})  # the command of 0.6.0
     release.connect()
     release.await_ready()
-    values = "image=zeoraid,existingSecret=db,storage=50Gi,admissionPolicies=false,podAnnotations.changed=yes"
+    values = "image=zeoraid,existingSecret=db,storage=50Gi,podAnnotations.changed=yes"
     commands = f"helm template db {CHART} --set={values} | kubectl apply --as=tenant -f - && kubectl rollout status statefulset db-zeoraid"
     roll(release, f"template and apply {fault}", fault, commands)
     release.remove()

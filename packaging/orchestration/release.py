@@ -83,7 +83,7 @@ class Release(Site):
     def install(self, *flags: str, released: bool = False) -> None:
         replacements = {"storage=50Gi": " ".join(["storage=50Gi", *flags])}
         if released:
-            replacements |= {"packaging/helm": str(self.released_chart), "REGISTRY/zeoraid:TAG": RELEASED_IMAGE}
+            replacements |= {"packaging/helm": str(self.released_chart), "REGISTRY/zeoraid:TAG": RELEASED_IMAGE, "admissionPolicies=true,": ""}
         follow("helm install", replacements)
 
     def upgrade(self, **values: object) -> None:

@@ -1,8 +1,8 @@
-{{/* Not empty if the release includes the policies. The value is missing after "helm upgrade --reuse-values" from an earlier chart. */}}
+{{/* Not empty if the release includes the policies. They are optional because a template cannot test for the rights
+that they need, and an installer that is limited to a namespace must keep working. */}}
 {{- define "zeoraid.admission" -}}
-{{- $wanted := ne (toString .Values.admissionPolicies) "false" -}}
 {{- $supported := semverCompare ">=1.30.0-0" .Capabilities.KubeVersion.Version -}}
-{{- if and $wanted $supported }}true{{ end -}}
+{{- if and .Values.admissionPolicies $supported }}true{{ end -}}
 {{- end }}
 
 {{/* Policies have no namespace, so their names include it. */}}
