@@ -98,6 +98,7 @@ type killOrder struct {
 	Away      string          // the backend that cannot be opened the first AwayOpens times
 	AwayOpens int32
 	ByRecords bool // whether to prevent byte copies to the last backend
+	Late      bool // whether the last backend is down until events are reported, so that no fill ends unseen
 }
 
 // All goroutines increment these four objects.
@@ -182,14 +183,25 @@ func (c *child) writeLine(format string, args ...any) {
 // run works until ctx is done, and returns the cause.
 func (c *child) run(ctx context.Context) (err error) {
 	c.writeLine("start")
-	if c.m, err = raidstorage.Open(ctx, killConfig(c.order)); err != nil {
+	var watching atomic.Bool
+	cfg := killConfig(c.order)
+	open := cfg.Backends[2].Open
+	cfg.Backends[2].Open = func(ctx context.Context) (raidstorage.Storage, error) {
+		if c.order.Late && !watching.Load() {
+			return nil, mirrorfixture.ErrDown
+		}
+		return open(ctx)
+	}
+	if c.m, err = raidstorage.Open(ctx, cfg); err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, c.m.Close()) }()
 	var work sync.WaitGroup
 	defer work.Wait()
+	events := c.m.Watch(ctx)
+	watching.Store(true)
 	work.Go(func() {
-		for e := range c.m.Watch(ctx) {
+		for e := range events {
 			c.writeLine("event %v", e)
 		}
 	})

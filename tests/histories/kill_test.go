@@ -46,20 +46,20 @@ func TestKillDuringCommitsLosesNoCommit(t *testing.T) {
 func TestKillDuringFillsLosesNoCommit(t *testing.T) {
 	t.Parallel()
 	k, round := newKiller(t), 0
-	live := func(byRecords bool, text string, goal int) {
+	live := func(order killOrder, text string, goal int) {
 		round++
-		order := killOrder{Dir: k.dir, Seed: k.rng.Uint64(), Round: round, From: k.ledger.next, Sync: true, ByRecords: byRecords}
+		order.Dir, order.Seed, order.Round, order.From, order.Sync = k.dir, k.rng.Uint64(), round, k.ledger.next, true
 		k.live(order, killMoment{text, func(line string) int { return strings.Count(line, text) }, goal, time.Duration(k.rng.IntN(2000)) * time.Microsecond})
 	}
-	live(false, "ack ", 400)
+	live(killOrder{}, "ack ", 400)
 	for n := range min(seeded.Number(t, "RAIDSTORAGE_KILLS", 8)/2, 12) {
 		k.loseDisk(mirrorfixture.Name(2))
 		if byRecords := n%2 == 1; byRecords {
-			live(true, "copy: ", 1)
+			live(killOrder{ByRecords: true, Late: true}, "copy: ", 1)
 		} else {
-			live(false, "bytes remaining", 1)
+			live(killOrder{Late: true}, "bytes remaining", 1)
 		}
-		live(n%2 == 1, "ack ", 1+k.rng.IntN(40))
+		live(killOrder{ByRecords: n%2 == 1}, "ack ", 1+k.rng.IntN(40))
 		k.checkEnd()
 	}
 }
