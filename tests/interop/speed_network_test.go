@@ -3,7 +3,6 @@
 package interop_test
 
 import (
-	"bytes"
 	"io"
 	"net"
 	"sync"
@@ -55,7 +54,8 @@ func (l *slowLink) relay(t *testing.T, client net.Conn, address string) {
 		due  time.Time
 	}
 	requests := make(chan request, 4096)
-	var awaited atomic.Bool // the client has sent last
+	spare := make(chan []byte, cap(requests)) // the relay takes its processor time from what is measured
+	var awaited atomic.Bool                   // the client has sent last
 	var copies sync.WaitGroup
 	copies.Go(func() {
 		defer client.Close()
@@ -70,9 +70,13 @@ func (l *slowLink) relay(t *testing.T, client net.Conn, address string) {
 				syscall.Nanosleep(&pause, nil)
 			}
 			server.Write(r.data)
+			select {
+			case spare <- r.data[:0]:
+			default:
+			}
 		}
 	})
-	buffer := make([]byte, 64<<10)
+	buffer := make([]byte, 256<<10)
 	for t.Context().Err() == nil {
 		n, err := client.Read(buffer)
 		if err != nil {
@@ -81,7 +85,12 @@ func (l *slowLink) relay(t *testing.T, client net.Conn, address string) {
 		if !awaited.Swap(true) {
 			l.trips.Add(1)
 		}
-		requests <- request{bytes.Clone(buffer[:n]), time.Now().Add(time.Duration(l.roundTrip.Load()))}
+		var data []byte
+		select {
+		case data = <-spare:
+		default:
+		}
+		requests <- request{append(data, buffer[:n]...), time.Now().Add(time.Duration(l.roundTrip.Load()))}
 	}
 	close(requests)
 	copies.Wait()
