@@ -26,6 +26,7 @@ type appendCall struct {
 	*rpcHandler
 	ctx     context.Context
 	payload []byte // what is left of the latest message
+	whole   []byte // all of it, or nil if a byte string refers to it
 	// shares lets byte strings refer to their message instead of being copied. It is off for metadata and
 	// after a blob, where a few bytes would keep a whole message in memory.
 	shares  bool
@@ -195,12 +196,16 @@ func (f readerFunc) Read(p []byte) (int, error) { return f(p) }
 // awaitPayload waits until a.payload is not empty.
 func (a *appendCall) awaitPayload() error {
 	for len(a.payload) == 0 {
+		if len(a.whole) > 0 {
+			a.recycle(a.whole)
+			a.whole = nil
+		}
 		select {
 		case req := <-a.calls:
 			if req.Say != msgCallbackResult {
 				return &storage.InvalidError{Op: opAppend, Reason: fmt.Sprintf("unexpected message %.40q", req.Say)}
 			}
-			a.payload = req.payload
+			a.payload, a.whole = req.payload, req.payload
 			a.progress.Report(0) // only this goroutine changes the field
 		case <-a.ctx.Done():
 			return a.ctx.Err()
@@ -267,7 +272,7 @@ func (a *appendCall) bytes() (b []byte) {
 		_, a.err = io.CopyN(&data, a, int64(n))
 		return data.Bytes()
 	case n <= uint64(len(a.payload)) && a.shares:
-		b, a.payload = a.payload[:n:n], a.payload[n:]
+		b, a.payload, a.whole = a.payload[:n:n], a.payload[n:], nil
 		return b
 	}
 	b = make([]byte, n)

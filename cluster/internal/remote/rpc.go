@@ -146,13 +146,14 @@ type rpcConn struct {
 	in          *bufio.Reader
 	readTimeout time.Duration                    // how long the peer may be silent; 0 means no limit
 	modeOf      func(context.Context) *heal.Mode // returns message.Mode for call; may be nil
+	spare       chan []byte                      // see recycle
 
 	mu  sync.Mutex // held while a message is written
 	out *bufio.Writer
 }
 
 func newRPCConn(nc net.Conn, silence time.Duration) *rpcConn {
-	c := &rpcConn{Conn: nc, readTimeout: silence}
+	c := &rpcConn{Conn: nc, readTimeout: silence, spare: make(chan []byte, 2)}
 	c.in, c.out = bufio.NewReader(c), bufio.NewWriter(c)
 	return c
 }
@@ -223,7 +224,7 @@ func (c *rpcConn) receive() (m message, err error) {
 		return m, &storage.InvalidError{Op: "cluster port", Reason: fmt.Sprintf("message payload exceeds %d bytes", maxPayload)}
 	}
 	if m.Size <= maxChunk {
-		m.payload = make([]byte, m.Size)
+		m.payload = c.newPayload(m.Size)
 		_, err = io.ReadFull(c.in, m.payload)
 		return m, err
 	}
@@ -231,6 +232,25 @@ func (c *rpcConn) receive() (m message, err error) {
 	_, err = io.CopyN(&body, c.in, int64(m.Size))
 	m.payload = body.Bytes()
 	return m, err
+}
+
+// recycle lets receive reuse a payload to which nothing refers any more.
+func (c *rpcConn) recycle(payload []byte) {
+	select {
+	case c.spare <- payload:
+	default:
+	}
+}
+
+func (c *rpcConn) newPayload(size int) []byte {
+	select {
+	case b := <-c.spare:
+		if len(b) == size {
+			return b
+		}
+	default:
+	}
+	return make([]byte, size)
 }
 
 // receiveLists reads the lists of oids that follow the line of m.

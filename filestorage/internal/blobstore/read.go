@@ -9,6 +9,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/readers"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -61,7 +62,7 @@ func (d *directory) open(name Name) (*os.File, error) {
 	if err := d.awaitName(path); err != nil {
 		return nil, err
 	}
-	return os.Open(path)
+	return osfile.OpenRegular(path, os.O_RDONLY, 0)
 }
 
 func (s *Store) blobError(err error, oid storage.OID, serial storage.TID) error {

@@ -322,7 +322,7 @@ func (s *Store) link(from, dir string) (string, error) {
 		return "", err
 	}
 	defer s.calls.Done()
-	path := filepath.Join(dir, s.dir.tempPrefix()+rand.Text()+blobTempSuffix)
+	path := s.dir.tempName(dir)
 	if err := os.Link(from, path); err != nil {
 		return "", err
 	}
@@ -380,6 +380,11 @@ func (s *Store) linkPrestaged(blob io.Reader) (_ *Staged, linked bool) {
 // tempPrefix returns the name prefix of this session's temporary files.
 func (d *directory) tempPrefix() string { return blobTempPrefix + d.session }
 
+// tempName returns a new path for a temporary file in dir.
+func (d *directory) tempName(dir string) string {
+	return filepath.Join(dir, d.tempPrefix()+rand.Text()+blobTempSuffix)
+}
+
 func isTemp(name string) bool {
 	return strings.HasPrefix(name, blobTempPrefix) && strings.HasSuffix(name, blobTempSuffix)
 }
@@ -417,7 +422,7 @@ func (d *directory) createTemp(oid storage.OID, deferred bool) (f *os.File, err 
 			return nil, err
 		}
 		// A pack may have removed the empty directory meanwhile.
-		if f, err = os.CreateTemp(dir, d.tempPrefix()+"*"+blobTempSuffix); !isMissing(err) {
+		if f, err = osfile.OpenRegular(d.tempName(dir), os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o600); !isMissing(err) {
 			break
 		}
 	}
