@@ -48,7 +48,7 @@ const (
 	runBlobBytes = 32 << 20
 	// A commit to the same device waits for a run, so runs are short where that costs little: without blobs, and on a
 	// disk that can sync within quickSync.
-	shortRunBytes = 1 << 20
+	shortRunBytes = 512 << 10
 	quickSync     = 3 * time.Millisecond
 )
 
@@ -207,9 +207,7 @@ func (w *byteWriter) append(p logcopy.Piece) (err error) {
 	if err != nil {
 		return s.ioError("write", err)
 	}
-	if w.written += int64(len(p.Data)); s.sync {
-		s.f.StartWriteback(p.Pos, w.written)
-	}
+	w.written += int64(len(p.Data))
 	if p.Last == 0 {
 		return nil
 	}

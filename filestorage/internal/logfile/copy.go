@@ -41,11 +41,3 @@ func (f *File) WriteAhead(b []byte, off int64) error {
 	_, err := f.raw.WriteAt(b, off)
 	return err
 }
-
-// StartWriteback hands appended bytes to the disk, which would otherwise be idle between fsyncs. It leaves an
-// incomplete unit to the next call.
-func (f *File) StartWriteback(from, to int64) {
-	if from, to = from-from%writebackUnit, to-to%writebackUnit; f.disk != nil && from < to {
-		osfile.StartWriteback(f.disk, from, to-from)
-	}
-}

@@ -28,8 +28,6 @@ type Replacement struct {
 	todo chan writeOp
 	done sync.WaitGroup // waits for the goroutine, which exits when todo is closed
 	err  atomic.Pointer[error]
-	// handedOver is the end of what startWriteback has started. Only the goroutine uses it.
-	handedOver int64
 	// While summing is set, sum is the checksum of the bytes from BeginSum up to buf[summed].
 	summing           bool
 	sum               uint32
@@ -47,9 +45,8 @@ type writeOp struct {
 }
 
 const (
-	writeBuffers  = 4
-	bufferSize    = 256 << 10
-	writebackUnit = 1 << 20
+	writeBuffers = 4
+	bufferSize   = 256 << 10
 )
 
 // NewReplacement creates an empty replacement, which the caller must close. Without sync, it is never fsynced
@@ -71,7 +68,7 @@ func (l *Log) NewReplacement(sync, uncompared bool) (*Replacement, error) {
 // run executes the requests. After an error, it only recycles buffers and replies.
 //
 // One half of vfs.SyncEvery is written while the other is synced, so that the disk and the processor do
-// not wait for each other.
+// not wait for each other. Starting the writeback before the fsync would make each commit's fsync flush that data.
 func (o *Replacement) run() {
 	var syncer osfile.Syncer
 	defer syncer.Close()
@@ -82,7 +79,6 @@ func (o *Replacement) run() {
 		if o.Err() == nil && len(op.b) > 0 {
 			o.fail(o.write(op))
 			unsynced += len(op.b)
-			o.startWriteback(op.off + int64(len(op.b)))
 		}
 		if op.reuse {
 			o.free <- op.b[:0]
@@ -122,15 +118,6 @@ func (o *Replacement) write(op writeOp) error {
 func (o *Replacement) WriteSums(w io.Writer, last storage.TID) error {
 	o.sums.commit(o.Pos(), last)
 	return o.sums.writeTo(w)
-}
-
-// startWriteback hands the file up to end to the disk, which would otherwise be idle between fsyncs.
-func (o *Replacement) startWriteback(end int64) {
-	end -= end % writebackUnit
-	if f, ok := o.f.(vfs.DiskFile); ok && o.sync && end > o.handedOver {
-		osfile.StartWriteback(f.File, o.handedOver, end-o.handedOver)
-		o.handedOver = end
-	}
 }
 
 // fail records err if it is the first error.

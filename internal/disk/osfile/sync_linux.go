@@ -20,12 +20,6 @@ func Datasync(f *os.File) error {
 	}
 }
 
-// StartWriteback starts writing n bytes at off to the disk, so that the next Datasync has little to wait
-// for. It makes nothing durable, and leaves write errors to Datasync.
-func StartWriteback(f *os.File, off, n int64) {
-	_ = unix.SyncFileRange(int(f.Fd()), off, n, unix.SYNC_FILE_RANGE_WRITE) // only a hint
-}
-
 // IgnoreUnsupportedSync drops the error of a file system that cannot fsync directories.
 func IgnoreUnsupportedSync(err error) error {
 	if errors.Is(err, syscall.EINVAL) {

@@ -10,9 +10,6 @@ import (
 // Datasync makes the file durable.
 func Datasync(f *os.File) error { return f.Sync() }
 
-// StartWriteback does nothing on this platform.
-func StartWriteback(*os.File, int64, int64) {}
-
 // IgnoreUnsupportedSync drops the error of a directory fsync on Windows, which does not support it.
 func IgnoreUnsupportedSync(err error) error {
 	if runtime.GOOS == "windows" {
