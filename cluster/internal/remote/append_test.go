@@ -488,3 +488,29 @@ func TestStreamToAHungDiskExpires(t *testing.T) {
 		t.Errorf("%d transactions count as applied, want at most 1", applied.Load())
 	}
 }
+
+// The host reuses the memory of messages, to which the records of a staged transaction may still refer.
+func TestStreamKeepsTheRecordsOfEarlierMessages(t *testing.T) {
+	t.Parallel()
+	ctx, source := t.Context(), fillSource(t, 1, 0)
+	for round := range 4 {
+		commitTo(t, source, func(txn storage.Txn) (err error) {
+			for i := range 100 {
+				oid := storage.OID(1000 + 100*round + i)
+				err = errors.Join(err, txn.Store(ctx, oid, 0, bytes.Repeat([]byte{byte(oid)}, 2000<<round)))
+			}
+			return err
+		})
+	}
+	var target atomic.Value
+	w := logcopy.NewWriter(dial(t, new(fillLink).serve(t, keepOpened(fileWithBlobs(t), &target))), true)
+	var last storage.TID
+	for txn, err := range source.Iterate(ctx, 0, storage.MaxTID) {
+		noError(t, err)
+		_, err = w.Append(ctx, txn, last)
+		noError(t, err)
+		last = txn.TID
+	}
+	noError(t, w.Flush(ctx))
+	wantSameLog(t, source, target.Load().(*filestorage.Storage))
+}
