@@ -53,15 +53,19 @@ func (r *Report) unreadableHint() string {
 	return ""
 }
 
-// damageHint keeps an operator who replaces a disk from discarding the only intact copy of damaged data.
+// damageHint keeps an operator who replaces a disk from discarding the only intact copy of some data.
 func (q *request) damageHint() string {
 	if q.op != OpDisable && q.op != OpRecover {
 		return ""
 	}
 	for _, w := range q.mirror.Status().Warnings {
-		if w.Kind == raidstorage.WarningDamage {
+		switch w.Kind {
+		case raidstorage.WarningDamage:
 			return "the mirror has reported damage; keep the old files of " + q.backend +
 				`, which may be the only intact copy, until "zeoraid verify -blobs -repair" succeeds`
+		case raidstorage.WarningBlobsMissing:
+			return "blobs are missing; keep the old files of " + q.backend +
+				`, which may include them, until "zeoraid verify -blobs -repair" succeeds`
 		}
 	}
 	return ""

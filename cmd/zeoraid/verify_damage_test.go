@@ -6,6 +6,7 @@ import (
 	"io"
 	"net/http"
 	"os"
+	"path/filepath"
 	"regexp"
 	"testing"
 
@@ -65,6 +66,21 @@ func TestReplacingTheOnlyIntactDiskAdvisesKeepingIt(t *testing.T) {
 	if err := errors.Join(os.Remove(s.b), os.RemoveAll(s.b+".index")); err != nil {
 		t.Fatal(err)
 	}
+	s.expect(exitClean, "keep the old files of b", "recover", "-wait", "b")
+}
+
+func TestReplacingTheOnlyDiskWithABlobAdvisesKeepingIt(t *testing.T) {
+	t.Parallel()
+	s := newRottingSite(t)
+	storagetest.Transact(t, client(t, s.zeo), storage.Meta{}, func(txn storage.Txn) error {
+		return storage.StoreBlob(t.Context(), txn, 9, 0, []byte(blobClassRecord), bytes.NewReader([]byte("invoice")))
+	})
+	s.expect(exitClean, "", "disable", "b")
+	dir := filepath.Dir(s.b)
+	if err := errors.Join(os.RemoveAll(dir+"/disk/blobs/0x00"), os.Remove(s.b), os.RemoveAll(s.b+".index"), os.Rename(dir+"/b", dir+"/old")); err != nil {
+		t.Fatal(err)
+	}
+	s.expect(exitFindings, "blob", "verify", "-blobs")
 	s.expect(exitClean, "keep the old files of b", "recover", "-wait", "b")
 }
 
