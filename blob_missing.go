@@ -270,7 +270,10 @@ func (b *backend) lacksBlobsOf(others []tail) bool {
 // needsFullComparison reports whether the backend's entire log must be compared before it is used.
 func (s snapshot) needsFullComparison() bool {
 	record := s.record
-	unknown := s.blobs.ID != "" && record.BlobPlaces[s.name] == "" // an earlier open may have made the place look used
+	// Up to version 0.6.0, other hosts reported no location, and their upgrade must not cost a comparison. A fill
+	// marks such a backend instead; see unannounced.
+	isRemote := s.session != nil && s.session.remote != nil
+	unknown := s.blobs.ID != "" && record.BlobPlaces[s.name] == "" && !isRemote // an earlier open may have made the place look used
 	return slices.Contains(record.Damaged, s.name) || slices.Contains(record.New, s.name) || unknown || s.lacksBlobs(record)
 }
 

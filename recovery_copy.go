@@ -152,7 +152,10 @@ func (r *recovery) unannounced(through TID) (last, blobs bool) {
 	record, name := r.record(), r.b.cfg.Name
 	left, known := record.Left[name]
 	place := record.BlobPlaces[name]
-	return known && max(left, r.last) < through, place != "" && place != partialBlobs && r.b.lacksBlobs(record)
+	hasMoved := place != "" && place != partialBlobs && r.b.lacksBlobs(record)
+	isUnknownHost := place == "" && r.as.place == nil && r.target.remote != nil && r.target.blobs.ID != ""
+	isUnfilled := r.empty || r.target.blobs.Missed
+	return known && max(left, r.last) < through, hasMoved || isUnknownHost && isUnfilled
 }
 
 // refills reports whether the record shows that the target once held more than it does now. That

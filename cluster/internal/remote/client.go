@@ -159,6 +159,9 @@ func (c *client) Close() error {
 
 // Supports implements storage.Wrapper.
 func (c *client) Supports(capability reflect.Type) bool {
+	if capability == reflect.TypeFor[storage.BlobsBeside]() {
+		return c.BlobPlace().ID != ""
+	}
 	if capability == reflect.TypeFor[storage.Prover]() {
 		// Hosts do not announce Prover, but serve it on the connections of a Mender.
 		capability = reflect.TypeFor[storage.Mender]()

@@ -128,14 +128,18 @@ func (c *client) dialZEO(ctx context.Context, exists bool) (net.Conn, error) {
 	if r := placement.RequestOf(ctx); r.Override || r.Redundant || !r.Accepted.Equal(placement.State{}) {
 		req.placement = &r
 	}
-	accepted := func(offer string) error {
+	accepted := func(line string) error {
+		offer := parseOffer(line)
+		if earlier := c.offer.Load(); earlier != nil && earlier.blobPlace().ID != offer.blobPlace().ID {
+			return errors.New("the host now reports another blob directory: the backend must be reopened")
+		}
 		// Each step is progress, or the round trips to a distant host would exceed the open timeout.
 		storage.StillOpening(ctx)
 		defer storage.StillOpening(ctx)
 		err := c.opts.Confirm(ctx)
 		if err == nil { // RPCs and streams use the session from now on
-			c.offer.Store(parseOffer(offer))
-			if c.offer.Load().has(capSums) {
+			c.offer.Store(offer)
+			if offer.has(capSums) {
 				c.providePeers()
 			}
 		}

@@ -215,6 +215,7 @@ func (g *grant) offer() string {
 	if !g.session.remote {
 		line += " " + capDisk + " " + capSums
 	}
+	line = withBlobPlace(line, g.session.BlobPlace())
 	if found := g.session.placement; !found.Equal(placement.State{}) {
 		line = withPlacement(line, found)
 	}
