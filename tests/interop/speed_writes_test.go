@@ -53,6 +53,7 @@ func TestSpeedOfPloneWrites(t *testing.T) {
 	if err != nil || rounds < 1 {
 		t.Fatalf("RAIDSTORAGE_ROUNDS is not a positive number: %v", err)
 	}
+	t.Setenv("RAIDSTORAGE_PYTHON", interpreter(t, "RAIDSTORAGE_PLONE")) // runzeo needs Plone's classes to resolve conflicts
 	b := newPloneBench(t, "plone_writes")
 	edits, mixed := b.writerGroups(editsOnly), b.writerGroups(mixedWrites)
 	b.plone = start(t, b.script("measure", b.instance))

@@ -75,7 +75,9 @@ def call(method: str, path: str, body: dict[str, Any] | None = None) -> bytes:
     }
     statuses: list[str] = []
     reply = b"".join(publish_module(environ, lambda status, headers, error=None: statuses.append(status)))
-    if b"ConflictError" in reply and statuses[0].startswith(("409", "5")):
+    # The reply names the class. RelStorage's subclasses of ConflictError have other names.
+    is_conflict = b"ConflictError" in reply or b"UnableToLockRows" in reply
+    if is_conflict and statuses[0].startswith(("409", "5")):
         raise ConflictError
     if not statuses[0].startswith("2"):
         raise AssertionError(f"{method} {path}: {statuses[0]}: {reply[:2000]!r}")
