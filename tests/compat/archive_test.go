@@ -63,6 +63,25 @@ func TestArchive(t *testing.T) {
 	}
 }
 
+// TestArchivedDamageIsReported archives a backend in which a release has left a damage mark. The verification of
+// that archive must exit with 2.
+func TestArchivedDamageIsReported(t *testing.T) {
+	t.Parallel()
+	if recording() != "" {
+		return // TestStoredDamage may be writing the fixture
+	}
+	for _, fixture := range released(t, "damage/c") {
+		backend, dir := t.TempDir(), t.TempDir()
+		must(t, os.CopyFS(backend, os.DirFS(fixture)))
+		mustRun(t, "backup", "init", dir)
+		syncArchive(t, newArchiver(t, dir, archive.Options{}), openFile(t, backend))
+		marked := listing(t, fixture+"/../damaged.txt")[0]
+		if out, errs := runIn(t, dir, 2, "backup", "verify", dir, "-full"); !strings.Contains(out+errs, marked) {
+			t.Errorf("%s: the report lacks transaction %s:\n%s%s", fixture, marked, out, errs)
+		}
+	}
+}
+
 // TestUndecidedTimeline continues an archive in which a release has noticed that the database went back in time.
 // The lost commit must stay restorable, and the alert raised, until an operator decides.
 func TestUndecidedTimeline(t *testing.T) {

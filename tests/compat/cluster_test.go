@@ -182,12 +182,7 @@ func (c *testCluster) save(to string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := os.RemoveAll(to); err != nil {
-		t.Fatal(err)
-	}
-	if err := os.CopyFS(to, os.DirFS(c.dir)); err != nil {
-		t.Fatal(err)
-	}
+	saveMirrors(t, to, c.dir)
 	writeListing(t, filepath.Join(to, "etcd.json"), []string{string(keys)})
 }
 
@@ -222,6 +217,7 @@ type testCluster struct {
 	confDir string // has the configuration file of each host
 
 	zeoKeys, clusterKeys string
+	sites                string      // the <site> sections
 	clientTLS, etcdTLS   *tls.Config // nil without a secret
 }
 
@@ -313,6 +309,7 @@ func (c *testCluster) configure(hosts, mirror string) {
 			"<admin>", "address " + c.address["admin "+host], "</admin>",
 			"<cluster>", c.clusterKeys, "standbys-serve true", hosts, "</cluster>",
 			"<raidstorage main>", "state-dir /proc/self/cwd/state", "free-space-warning off", "open-timeout 30s", mirror, backends, "</raidstorage>",
+			c.sites,
 		})
 		must(c.t, os.Rename(conf+".new", conf)) // running hosts reread the file
 	}

@@ -52,6 +52,16 @@ func damagedTIDs(t *testing.T, m *raidstorage.Mirror, opts raidstorage.VerifyOpt
 	return slices.Compact(slices.Sorted(slices.Values(tids)))
 }
 
+// flipBit damages the first occurrence of text in a file.
+func flipBit(t *testing.T, path, text string) {
+	t.Helper()
+	data, err := os.ReadFile(path)
+	must(t, err)
+	data[bytes.Index(data, []byte(text))] ^= 1
+	must(t, os.Chmod(path, 0o600)) // blobs are read-only
+	must(t, os.WriteFile(path, data, 0o600))
+}
+
 // makeDamage writes the files that TestStoredDamage describes.
 func makeDamage(t *testing.T, to string) {
 	t.Helper()
@@ -66,12 +76,8 @@ func makeDamage(t *testing.T, to string) {
 		tid := storagetest.Commit(t, m, map[raidstorage.OID]string{0: storagetest.Pickled(text)})
 		storagetest.Commit(t, m, map[raidstorage.OID]string{0: storagetest.Pickled("intact")})
 		closeStored(t, m)
-		for _, path := range []string{dir + "/a/Data.fs", dir + "/b/Data.fs"} {
-			data, err := os.ReadFile(path)
-			must(t, err)
-			data[bytes.Index(data, []byte(text))] ^= 1
-			must(t, os.WriteFile(path, data, 0o600))
-		}
+		flipBit(t, dir+"/a/Data.fs", text)
+		flipBit(t, dir+"/b/Data.fs", text)
 		m = openStored(t, dir)
 		must(t, m.Recover(ctx, "c"))
 		return tid
@@ -81,8 +87,7 @@ func makeDamage(t *testing.T, to string) {
 	marked := damage("marked")
 	lines := contents(t, m)
 	closeStored(t, m)
-	must(t, os.RemoveAll(to))
-	must(t, os.CopyFS(to, os.DirFS(dir)))
+	saveMirrors(t, to, dir)
 	writeListing(t, to+"/contents.txt", lines)
 	writeListing(t, to+"/damaged.txt", []string{marked.String()})
 }

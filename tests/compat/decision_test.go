@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -36,6 +37,7 @@ func TestClusterDecision(t *testing.T) {
 			c := newCluster(t, build(t))
 			must(t, os.CopyFS(c.dir, os.DirFS(fixture)))
 			c.restoreKeys()
+			c.sites = "<site intranet>\ndatabase main main\n</site>"
 			c.configure("", "")
 
 			// Without the barrier, these two would serve what the restore discards. Only a host that it has
@@ -99,9 +101,10 @@ func makeDecision(t *testing.T, to string) {
 // questions sends the questions of other hosts and of "zeoraid restore" to host one, the leader, and lists the answers.
 func (c *testCluster) questions() (lines []string) {
 	t := c.t
-	volatile := regexp.MustCompile(`\b(address|run|reason|mirror|in_sync|first|last|end|count|at_least|horizons\.main\.a|shortage) = .*`)
+	volatile := regexp.MustCompile(`\b(address|run|reason|mirror|in_sync|first|last|end|count|at_least|horizons\.main\.a|shortage|identity\.[\w.\[\]]+) = .*`)
+	stamped := regexp.MustCompile(`^(identity\.stamps|identity\.machine\.boot)`) // these depend on the machine
 	list := func(what string, answer any) {
-		for _, field := range jsonFields("", answer) {
+		for _, field := range slices.DeleteFunc(jsonFields("", answer), stamped.MatchString) {
 			lines = append(lines, what+": "+volatile.ReplaceAllString(field, "$1 is set"))
 		}
 	}
@@ -151,5 +154,7 @@ func (c *testCluster) announcement() (lines []string) {
 	for _, field := range []string{"config", "sorted_config", "checks"} {
 		lines = append(lines, fmt.Sprintf("%s is a %T", field, host[field]))
 	}
-	return lines
+	var checks struct{ Sites string } // hosts compare this digest
+	must(c.t, json.Unmarshal([]byte(fmt.Sprint(host["checks"])), &checks))
+	return append(lines, "checks.sites = "+checks.Sites)
 }

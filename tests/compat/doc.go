@@ -1,7 +1,7 @@
 // Package compat contains only tests. They check that everything a release offered still
 // works: the Go and Python APIs, commands, flags, exit statuses, the status line, admin routes,
-// JSON, metrics, the audit trail, on-event calls, configuration keys, stored files and their damage marks,
-// the server's state directory, backup archives with their consistent points and undecided timelines,
+// JSON, metrics, the audit trail, on-event calls, configuration keys, stored files with their checksums and damage marks,
+// the lines of zeoraid show, the databases that a mirror remembers, the server's state directory, backup archives with their consistent points and undecided timelines,
 // the decisions, staged data and saved histories of a restore, the state of a cluster and of its embedded
 // etcd, the certificates derived from its secret and their limits, zeoraid-undelete and its journal, the
 // proofs of the admin token, and the protocols between hosts, for caching proxies and for read-ahead.
@@ -20,6 +20,7 @@
 //	816529c  0.4.0
 //	4aebd6a  0.5.0
 //	d1719e9  0.6.0
+//	0fd1441  0.7.0
 //
 // # Adding a Go name
 //
@@ -46,5 +47,6 @@
 // Check that the new directory is small and contains no path of the machine that made it.
 // Stored state must also work on any later date, and on an earlier one.
 // Then remove the released lines from testdata/next-api.txt, and add the previous release to the older ones
-// in .ci/full-only. Set newestCommit in cluster_upgrade_test.go of package interop, whose tests run released programs.
+// in .ci/full-only. Set newestCommit in cluster_upgrade_test.go of package interop, whose tests run released programs,
+// and the commit in .ci/containers and packaging/orchestration/release.py, from which the chart is upgraded.
 package compat

@@ -85,6 +85,7 @@ func makeEmbedded(t *testing.T, to string) {
 	keys, err := json.MarshalIndent(c.keys(), "", "  ")
 	must(t, err)
 	c.freeze()
+	relocateNotes(t, c.dir, c.dir)
 
 	var hosts bytes.Buffer
 	w := zip.NewWriter(&hosts)

@@ -70,8 +70,7 @@ func makeSchedule(t *testing.T, to string) {
 		time.Sleep(time.Until(scheduleEnd))
 		writeListing(t, filepath.Join(dir, "growth.txt"), c.growth(t))
 	})
-	must(t, os.RemoveAll(to))
-	must(t, os.CopyFS(to, os.DirFS(dir)))
+	saveMirrors(t, to, dir)
 }
 
 // openScheduled opens the mirror whose files are in dir, and its admin API, until the test ends.

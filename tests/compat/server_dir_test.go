@@ -20,8 +20,7 @@ func TestServerDirectory(t *testing.T) {
 		opened, err := c.Open(t.Context(), nil)
 		must(t, err)
 		must(t, opened.Close())
-		must(t, os.RemoveAll(dir+"/server-dir"))
-		must(t, os.CopyFS(dir+"/server-dir", os.DirFS(site)))
+		saveMirrors(t, dir+"/server-dir", site)
 	}
 	for _, fixture := range released(t, "server-dir") {
 		site := t.TempDir()

@@ -43,8 +43,11 @@ func TestServerWithBackup(t *testing.T) {
 	})
 	keep(t, "server-metrics", only(`^zeoraid_(backup|zeo)_`, metrics(t, s.request("GET /metrics", ""))))
 
+	keep(t, "checked-metrics", only(`^zeoraid_backend_check`, metrics(t, s.request("GET /metrics", ""))))
+
 	for _, r := range []struct{ route, body, want string }{
 		{"GET /servingz", "", "ok"},
+		{"GET /identity", "", s.dir + "/a/Data.fs"},
 		{"GET /clients?mirror=main", "", `"app"`},
 		{"GET /conflicts?mirror=main&limit=5", "", `"main"`},
 		{"GET /mirrors/main/transactions?user=&grep=&limit=1&since=" + first.String() + "&until=" + first.String(), "", first.String()},
@@ -95,6 +98,8 @@ func TestServerWithBackup(t *testing.T) {
 		{"backup verify -config DIR/zeo.conf local", 0}, {"backup verify DIR/none", 2}, {"backup verify", 3},
 		{"backup expire DIR/archive -retention 1h -dry-run", 0}, {"backup expire DIR/none -retention 1h", 2},
 		{"backup adopt DIR/empty -yes", 0}, {"backup adopt DIR/none -yes", 2},
+		{"show DIR/zeo -storage main", 0}, {"show DIR/archive 0x01 -before SECOND -scratch-dir DIR", 0}, {"show", 3},
+		{"forget none -yes ADMIN", 3}, {"forget none -yes ABSENT", 3}, {"status -config DIR/new.conf ADMIN", 3},
 		{"proxy -h", 0}, {"proxy", 3}, {"switchover ABSENT", 3},
 	} {
 		if got, out := run(strings.Fields(expand.Replace(c.args))...); got != c.want {

@@ -4,8 +4,10 @@ import (
 	"crypto/sha256"
 	"fmt"
 	"io"
+	"io/fs"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -177,16 +179,31 @@ func makeStored(t *testing.T, to string) {
 	})
 
 	lines := contents(t, m)
-	save := func(how string) {
-		t.Helper()
-		if err := os.CopyFS(filepath.Join(to, how), os.DirFS(dir)); err != nil {
-			t.Fatal(err)
-		}
-	}
-	save("killed")
+	saveMirrors(t, filepath.Join(to, "killed"), dir)
 	closeStored(t, m)
-	save("closed")
+	saveMirrors(t, filepath.Join(to, "closed"), dir)
 	writeListing(t, filepath.Join(to, "contents.txt"), lines)
+}
+
+// saveMirrors copies the mirrors in dir to a fixture, without the paths of this machine.
+func saveMirrors(t *testing.T, to, dir string) {
+	t.Helper()
+	must(t, os.RemoveAll(to))
+	must(t, os.CopyFS(to, os.DirFS(dir)))
+	relocateNotes(t, to, dir)
+}
+
+// relocateNotes changes the server's notes below root, which have the absolute paths of the configuration file and
+// of the data files in dir, to those of a site in /srv/zeo.
+func relocateNotes(t *testing.T, root, dir string) {
+	t.Helper()
+	must(t, filepath.WalkDir(root, func(path string, _ fs.DirEntry, err error) error {
+		if err == nil && filepath.Base(path) == "server.json" {
+			note := strings.ReplaceAll(listing(t, path)[0], dir, "/srv/zeo")
+			writeListing(t, path, []string{regexp.MustCompile(`"config":"[^"]*"`).ReplaceAllString(note, `"config":"/srv/zeo/zeo.conf"`)})
+		}
+		return err
+	}))
 }
 
 // fill commits objects, blobs, a pack and an undo, calls disable, and commits some more.

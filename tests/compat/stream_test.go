@@ -110,7 +110,7 @@ func streamLog(t *testing.T, s, source raidstorage.Storage) int64 {
 // streamListing omits heartbeats, and how the host divides its reports of an append, which depend on timing.
 func streamListing(t *testing.T, wire *wiretap) []string {
 	t.Helper()
-	timed := regexp.MustCompile(`: host: (wait|stuck)|^append: host: appended: (listed|followed by|with\.)`)
+	timed := regexp.MustCompile(`: host: (wait|stuck)|^append( bytes)?: host: appended: (listed|followed by|with\.)`)
 	return slices.DeleteFunc(wire.listing(t), timed.MatchString)
 }
 

@@ -138,12 +138,14 @@ func (w *wiretap) listing(t *testing.T) []string {
 			w.add("handshake: host: failed %sTEXT", regexp.MustCompile(`^(held|restored): `).FindString(rest))
 		case word == "ok" && rest != "":
 			for _, capability := range strings.Fields(rest)[1:] {
-				w.add("handshake: host: ok NAME %s", capability)
+				w.add("handshake: host: ok NAME %s", regexp.MustCompile(`^blobs=.+`).ReplaceAllString(capability, "blobs=ID"))
 			}
 			w.listZEO(t, leader, host)
+		case strings.HasSuffix(request, " peers"): // the host calls the leader
+			w.listCalls(t, "peers ", sender{"host", host}, sender{"leader", leader})
 		default:
 			w.add("handshake: host: %s", answer)
-			w.listCalls(t, leader, host)
+			w.listCalls(t, "", sender{"leader", leader}, sender{"host", host})
 		}
 	}
 	return w.lines
@@ -154,34 +156,40 @@ func nextLine(b *bytes.Buffer) string {
 	return strings.TrimSuffix(line, "\n")
 }
 
-// listCalls lists the messages of a connection for calls that ZEO does not have.
-func (w *wiretap) listCalls(t *testing.T, leader, host *bytes.Buffer) {
+// sender is one side of a connection.
+type sender struct {
+	name string
+	sent *bytes.Buffer
+}
+
+// listCalls lists the messages of a connection for calls that ZEO does not have, with prefix before each call's name.
+func (w *wiretap) listCalls(t *testing.T, prefix string, caller, callee sender) {
 	t.Helper()
 	var calls []string
-	for leader.Len() > 0 {
-		verb, fields, _ := nextMessage(t, leader)
+	for caller.sent.Len() > 0 {
+		verb, fields, _ := nextMessage(t, caller.sent)
 		if verb != "told" && verb != "stop" && verb != "more" {
-			calls = append(calls, verb)
+			calls = append(calls, prefix+verb)
 		}
 		for _, field := range fields {
 			if !regexp.MustCompile(`^with.Through = \d{10}`).MatchString(field) { // a tid from the clock
-				w.add("%s: leader: %s: %s", calls[len(calls)-1], verb, field)
+				w.add("%s: %s: %s: %s", calls[len(calls)-1], caller.name, verb, field)
 			}
 		}
 	}
 	var stream []byte
-	for host.Len() > 0 {
-		verb, fields, data := nextMessage(t, host)
+	for callee.sent.Len() > 0 {
+		verb, fields, data := nextMessage(t, callee.sent)
 		if stream = append(stream, data...); verb == "wait" {
-			w.add("any call: host: wait")
+			w.add("any call: %s: wait", callee.name)
 			continue
 		}
 		for _, field := range fields {
-			w.add("%s: host: %s: %s", calls[0], verb, field)
+			w.add("%s: %s: %s: %s", calls[0], callee.name, verb, field)
 		}
 		if verb == "done" {
 			if w.fixedTIDs && len(stream) > 0 {
-				w.add("%s: host: streams %x", calls[0], stream)
+				w.add("%s: %s: streams %x", calls[0], callee.name, stream)
 			}
 			calls, stream = calls[1:], nil
 		}
@@ -251,10 +259,7 @@ func jsonFields(path string, v any) (lines []string) {
 func (w *wiretap) listZEO(t *testing.T, leader, host *bytes.Buffer) {
 	t.Helper()
 	methods := make(map[string]string) // by message id
-	for _, side := range []struct {
-		name string
-		sent *bytes.Buffer
-	}{{"leader", leader}, {"host", host}} {
+	for _, side := range []sender{{"leader", leader}, {"host", host}} {
 		frames := zeowire.NewFrameReader(side.sent, 1<<20)
 		body, err := frames.Next()
 		if err != nil {

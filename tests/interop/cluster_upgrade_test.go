@@ -23,7 +23,7 @@ const gatewayCommit = "7f20e3d"
 const embeddedCommit = "816529c"
 
 // newestCommit is the newest release.
-const newestCommit = "d1719e9"
+const newestCommit = "0fd1441"
 
 // withReleases runs test with the oldest release that it applies to, and with the newest.
 func withReleases(t *testing.T, oldest string, test func(t *testing.T, commit string)) {

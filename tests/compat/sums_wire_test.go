@@ -1,0 +1,163 @@
+package compat
+
+//lint:file-ignore SA1019 This file is also compiled in earlier releases.
+
+import (
+	"context"
+	"errors"
+	"io"
+	"iter"
+	"regexp"
+	"slices"
+	"sync/atomic"
+	"testing"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/cluster"
+	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/format/blobdir"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/mirror/inventory"
+	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
+	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
+)
+
+// TestByteCopyProtocol is like TestStreamProtocol for a byte copy between two hosts, for the calls that manage
+// sums, and for the scan with which a pack compares the backends.
+func TestByteCopyProtocol(t *testing.T) {
+	t.Parallel()
+	ctx, wire, log := t.Context(), &wiretap{fixedTIDs: true}, fixedLog(t)
+	source, target := checkedFile(t, wire, t.TempDir(), &stubPeers{}), checkedFile(t, wire, t.TempDir(), &stubPeers{})
+	streamLog(t, source, log)
+
+	empty, err := target.(logcopy.ByteCopier).Prefix(ctx)
+	must(t, err)
+	last, err := target.(logcopy.ByteCopier).AppendBytes(ctx, func(yield func(logcopy.Piece) bool) {
+		for piece, err := range source.(logcopy.ByteCopier).ReadBytes(ctx, empty, 400) {
+			if must(t, err); !yield(piece) {
+				return
+			}
+		}
+	})
+	must(t, err)
+	whole, err := source.(logcopy.ByteCopier).Prefix(ctx)
+	must(t, err)
+	wire.decoded("leader got the copy", empty, last, whole)
+	same(t, "the copy", contents(t, target), contents(t, log))
+
+	coverage, err := target.(txlink.SumKeeper).Coverage(ctx)
+	must(t, err)
+	wire.decoded("leader got the coverage", coverage)
+	for _, adoption := range []txlink.Adoption{{Through: 400, Agreed: true, Blobs: true, Except: []uint64{200, 300}, Cursor: -1}, {Trust: true}} {
+		adopted, err := target.(txlink.SumKeeper).Adopt(ctx, adoption)
+		must(t, err)
+		wire.decoded("leader got the adoption", adopted)
+	}
+
+	objects, err := target.(inventory.Taker).TakeInventory(ctx, 100)
+	must(t, err)
+	defer objects.Close()
+	sum, err := inventory.ScanForPack(ctx, objects, inventory.PackScanRequest{Through: 200, Last: 400, BytesPerSecond: 1 << 30})
+	must(t, err)
+	wire.decoded("leader got the sum of the log", sum)
+	keep(t, "bytes-wire", only(`^(prefix|read bytes|append bytes|coverage|adopt|scan inventory|leader got)|NAME (bytes|sums|blobs.*)$`, streamListing(t, wire)))
+}
+
+// TestRepairProtocol is like TestStreamProtocol for checked reads, and for the calls with which a host repairs its
+// damaged backend from the other copies, through the leader.
+func TestRepairProtocol(t *testing.T) {
+	t.Parallel()
+	ctx, wire, dir, log := t.Context(), &wiretap{fixedTIDs: true}, t.TempDir(), fixedLog(t)
+	peers := &stubPeers{source: namedSource{log.(heal.Source)}}
+	s := checkedFile(t, wire, dir, peers)
+	streamLog(t, s, log)
+	flipBit(t, dir+"/Data.fs", "new")
+	flipBit(t, dir+"/blobs/"+blobdir.File("bushy", 2, 400), "a photo")
+
+	// read returns a record and the blob.
+	read := func(mode heal.Mode) (string, error) {
+		ctx := heal.WithMode(ctx, mode)
+		rev, err := s.LoadBefore(ctx, 300, 300)
+		if err != nil {
+			return "", err
+		}
+		blob, err := can[raidstorage.BlobLoader](t, s).OpenBlob(ctx, 2, 400)
+		if err != nil {
+			return "", err
+		}
+		defer blob.Close()
+		data, err := io.ReadAll(blob)
+		return string(rev.Data) + string(data), err
+	}
+	damaged, err := read(heal.Unchecked)
+	must(t, err)
+	if _, err := read(heal.Strict); !errors.As(err, new(*raidstorage.CorruptError)) {
+		t.Errorf("a strict read returned %v", err)
+	}
+	peers.unreachable.Store(true)
+	if _, err := read(heal.Repairing); !errors.As(err, new(*raidstorage.UnavailableError)) {
+		t.Errorf("a read without a reachable copy returned %v", err)
+	}
+	peers.unreachable.Store(false)
+	var intact string
+	eventually(t, "the repair", func() bool {
+		intact, err = read(heal.Repairing)
+		return err == nil
+	})
+	wire.decoded("leader got the data", damaged, intact)
+	wire.decoded("leader got one of the outcomes", heal.Repaired, heal.Postponed, heal.Unrepairable, heal.Lost)
+	eventually(t, "the reports of both repairs", func() bool { return peers.repairs.Load() == 2 })
+	same(t, "the repaired backend", contents(t, s), contents(t, log))
+
+	// The faults name local files, and how they are divided into reports depends on timing.
+	unstable := regexp.MustCompile(`^peers report: (leader|host: report: with)|\.(Storage|Reason) = `)
+	lines := only(`^(peers |load|read blob|leader got)| peers$`, slices.DeleteFunc(streamListing(t, wire), unstable.MatchString))
+	keep(t, "repair-wire", append(lines, reportedFields(wire.listing(t))...))
+}
+
+// reportedFields returns the names of the fields of the reported faults.
+func reportedFields(lines []string) (names []string) {
+	for _, line := range only(`^peers report: host: report: with`, lines) {
+		names = append(names, regexp.MustCompile(` = .*`).ReplaceAllString(line, " is set"))
+	}
+	return names
+}
+
+// checkedFile is like [remoteFile], for a backend in dir whose leader provides peers.
+func checkedFile(t *testing.T, wire *wiretap, dir string, peers heal.Peers) raidstorage.Storage {
+	t.Helper()
+	s, err := cluster.Borrow(heal.With(t.Context(), peers), export(t, wire, func(ctx context.Context) (raidstorage.Storage, error) {
+		return filestorage.Open(ctx, dir+"/Data.fs", filestorage.Options{BlobDir: dir + "/blobs"})
+	}))
+	must(t, err)
+	t.Cleanup(func() { s.Close() })
+	return s
+}
+
+// stubPeers provides one other copy, if source is set, and counts the repairs.
+type stubPeers struct {
+	source      heal.Source
+	unreachable atomic.Bool
+	repairs     atomic.Int32
+}
+
+func (p *stubPeers) Sources(context.Context) iter.Seq2[heal.Source, error] {
+	return func(yield func(heal.Source, error) bool) {
+		if p.unreachable.Load() {
+			yield(nil, errors.New("the host is down"))
+		} else if p.source != nil {
+			yield(p.source, nil)
+		}
+	}
+}
+
+func (p *stubPeers) Report(f heal.Fault) {
+	if f.Outcome == heal.Repaired && f.Source == "b" {
+		p.repairs.Add(1)
+	}
+}
+
+// namedSource is the backend b.
+type namedSource struct{ heal.Source }
+
+func (namedSource) Name() string { return "b" }
