@@ -120,7 +120,7 @@ def upgrade(release: Release, fault: str) -> None:
 
 
 def rollback(release: Release, fault: str) -> None:
-    """The policies also cover the return to a chart that has none."""
+    """The policies also cover the return to a revision that has none."""
     set_up(release, fault, released=True)
     roll(release, "upgrade with --wait", "", f"helm upgrade db {CHART} --reuse-values --set image=zeoraid,admissionPolicies=true --wait")
     roll(release, f"rollback {fault}", fault, "helm rollback db 1 --wait", image=RELEASED_IMAGE)

@@ -16,8 +16,8 @@ from pauses import WRITER, measured
 CHART = PROJECT / "packaging/helm"
 HOSTS = [f"db-zeoraid-{i}" for i in range(5)]
 CLIENTS = 2
-RELEASED = "d1719e9"  # version 0.6.0
-RELEASED_IMAGE = "zeoraid:0.6.0"
+RELEASED = "0fd1441"  # the newest release, as in .ci/containers
+RELEASED_IMAGE = "zeoraid:0.7.0"
 
 
 def block(words: str, replacements: dict[str, str] | None = None) -> str:
