@@ -31,6 +31,9 @@ func (b *backend) Sources(ctx context.Context) iter.Seq2[heal.Source, error] {
 			switch s := other.session; {
 			case s != nil && !s.timedOut.Load():
 				for _, source := range s.replica.Sources() {
+					if !other.isInSyncSet() {
+						source = heal.Outsider{Source: source}
+					}
 					if !yield(source, nil) {
 						return
 					}
@@ -44,7 +47,7 @@ func (b *backend) Sources(ctx context.Context) iter.Seq2[heal.Source, error] {
 			return
 		}
 		for _, source := range m.archiveSources() {
-			if !yield(source, nil) {
+			if !yield(heal.Outsider{Source: source}, nil) {
 				return
 			}
 		}
@@ -63,13 +66,20 @@ func (st *startup) reading(ctx context.Context) context.Context {
 	return ctx
 }
 
-// peers returns the other backends, the cheapest first.
+// isInSyncSet reports whether the membership record lists the backend as in sync, which it does even during the start.
+func (s snapshot) isInSyncSet() bool {
+	return s.record != nil && slices.Contains(s.record.InSync, s.name)
+}
+
+// peers returns the other backends, in the order of Sources.
 func (b *backend) peers(ctx context.Context, starting bool) []snapshot {
 	if starting {
 		b.awaitPeers(ctx)
 	}
 	cost := func(s snapshot) int {
 		switch {
+		case !s.isInSyncSet():
+			return 3
 		case !s.serving():
 			return 2
 		case s.session.remote != nil && !s.backend.cfg.Near:
@@ -105,7 +115,7 @@ func (m *Mirror) archiveSources() (sources []heal.Source) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for _, a := range archives {
-		if i := slices.IndexFunc(h.archives, func(s heal.Source) bool { return s.Name() == backupPrefix+a.Name }); i >= 0 {
+		if i := slices.IndexFunc(h.archives, func(s heal.Source) bool { return s.Name() == heal.BackupPrefix+a.Name }); i >= 0 {
 			sources = append(sources, h.archives[i])
 		} else {
 			sources = append(sources, guard.NewSource(&archiveSource{m: m, name: a.Name}, m.verifier.ArchiveTimeout))
@@ -115,11 +125,8 @@ func (m *Mirror) archiveSources() (sources []heal.Source) {
 	return sources
 }
 
-const (
-	backupPrefix = "backup "
-	// blobListLifetime is how long repairs share the list of an archive's blobs, which is slow to get and large.
-	blobListLifetime = time.Minute
-)
+// blobListLifetime is how long repairs share the list of an archive's blobs, which is slow to get and large.
+const blobListLifetime = time.Minute
 
 // archiveSource implements heal.Source, without timeouts.
 type archiveSource struct {
@@ -128,7 +135,7 @@ type archiveSource struct {
 	blobs atomic.Pointer[ArchivedBlobs]
 }
 
-func (s *archiveSource) Name() string { return backupPrefix + s.name }
+func (s *archiveSource) Name() string { return heal.BackupPrefix + s.name }
 
 // current returns the archive, which a reload may have replaced, or the zero value.
 func (s *archiveSource) current() Archive {

@@ -42,7 +42,10 @@ const (
 const maxPeerConns = 32
 
 // sourceID is the result of opNextSource. It is zero after the last source.
-type sourceID struct{ Key, Name string }
+type sourceID struct {
+	Key, Name string
+	Outsider  bool `json:",omitempty"` // a leader of version 0.7 does not set it
+}
 
 // providePeers starts to serve c.peers to the host, unless it does so already.
 func (c *client) providePeers() {
@@ -116,7 +119,7 @@ func (h *rpcHandler) servePeers(req rpcRequest) (with any, err error) {
 		}
 		for key, source := range keyedSources(req.ctx, h.peers, &err) {
 			if !slices.Contains(tried, key) {
-				return sourceID{key, source.Name()}, nil
+				return sourceID{key, source.Name(), !heal.IsInSync(source)}, nil
 			}
 		}
 		return sourceID{}, err

@@ -8,6 +8,7 @@ import (
 	"iter"
 	"net"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -199,6 +200,14 @@ type leaderSource struct {
 
 func (s leaderSource) Name() string { return s.name }
 
+func (id sourceID) source(c *client) heal.Source {
+	source := leaderSource{c, id.Name}
+	if id.Outsider || strings.HasPrefix(id.Name, heal.BackupPrefix) {
+		return heal.Outsider{Source: source}
+	}
+	return source
+}
+
 // Sources implements heal.Peers. Without a leader, the other copies count as unreachable.
 func (p *leaderPeers) Sources(ctx context.Context) iter.Seq2[heal.Source, error] {
 	p.mu.Lock()
@@ -220,7 +229,7 @@ func (p *leaderPeers) Sources(ctx context.Context) iter.Seq2[heal.Source, error]
 				yield(nil, err)
 				return
 			}
-			if c.source = next.Key; next.Key == "" || !yield(leaderSource{c, next.Name}, nil) {
+			if c.source = next.Key; next.Key == "" || !yield(next.source(c), nil) {
 				return
 			}
 		}

@@ -105,6 +105,15 @@ func (s source) OpenBlob(ctx context.Context, oid storage.OID, serial storage.TI
 	return s.r.For(Maintain).OpenBlob(ctx, oid, serial)
 }
 
+// BlobStamp implements [heal.Stamper].
+func (s source) BlobStamp(ctx context.Context, oid storage.OID, serial storage.TID) (string, error) {
+	ctx, err := s.begin(ctx, OpBlob)
+	if err != nil {
+		return "", err
+	}
+	return s.r.For(Maintain).BlobStamp(ctx, oid, serial)
+}
+
 var _ txlink.SumKeeper = (*Storage)(nil)
 
 // KeepsSums reports whether the backend is a [txlink.SumKeeper].

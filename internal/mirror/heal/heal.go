@@ -28,11 +28,29 @@ type Source interface {
 	OpenBlob(ctx context.Context, oid storage.OID, serial storage.TID) (io.ReadCloser, error)
 }
 
+// Outsider is a [Source] other than an in-sync backend, such as an archive or an asynchronous backend. It does not
+// overrule in-sync backends that agree (rule Q8).
+type Outsider struct{ Source }
+
+// BackupPrefix begins the name of a [Source] that is an archive. It is part of the protocol between hosts.
+const BackupPrefix = "backup "
+
+// IsInSync reports whether s is no [Outsider].
+func IsInSync(s Source) bool {
+	_, outside := s.(Outsider)
+	return !outside
+}
+
+// Stamper is a [Source] that can identify its files, as [storage.Mender] does.
+type Stamper interface {
+	BlobStamp(ctx context.Context, oid storage.OID, serial storage.TID) (string, error)
+}
+
 // Peers is what the owner of a file backend provides. The backend may call it from within any of its own
 // methods, and before its opening has returned.
 type Peers interface {
-	// Sources yields the other copies, the cheapest first. Each is valid until the loop continues. An error
-	// stands for a copy that may be intact but is unreachable, and does not end the sequence.
+	// Sources yields the other copies: the in-sync backends first, and of those the cheapest. Each is valid until the
+	// loop continues. An error stands for a copy that may be intact but is unreachable, and does not end the sequence.
 	Sources(ctx context.Context) iter.Seq2[Source, error]
 	// Report receives each fault. It must not block.
 	Report(Fault)
@@ -54,6 +72,11 @@ type Fault struct {
 	Outcome        Outcome
 	Source         string // the name of the source that had the data, if any
 	Sums           string `json:",omitempty"` // of a blob without an intact copy, for txlink.Adoption.Inherit
+	Kept           string `json:",omitempty"` // the file that has the replaced bytes
+	Obstacle       string `json:",omitempty"` // why the data of Source was not written
+	// Undecided qualifies [Lost]: a person may have changed the blob, so it stays as it is. The reader got the
+	// recorded contents.
+	Undecided bool `json:",omitempty"`
 }
 
 // Outcome is the result of an attempted repair.
@@ -62,7 +85,8 @@ type Outcome string
 const (
 	// Repaired means that the reader got the committed bytes, and the file has them again.
 	Repaired Outcome = "repaired"
-	// Postponed means that the read failed, because a copy that may be intact is unreachable.
+	// Postponed means that the read failed, because a copy that may be intact is unreachable, or that the file
+	// cannot be rewritten yet. In that case the reader may have got the committed bytes.
 	Postponed Outcome = "postponed"
 	// Unrepairable means that a source is intact, but this file could not be rebuilt from it or rewritten.
 	// The reader got the committed bytes or a [*storage.CorruptError], and the backend needs a resync.
