@@ -21,8 +21,12 @@ var (
 
 // openBlobs opens the blob directory. hasHistory means that the log has transactions.
 func (s *Storage) openBlobs(ctx context.Context, dir string, hasHistory bool) (err error) {
+	if blobstore.HasReleasedSums(dir) && !s.readOnly { // first, so that version 0.7 misses them after a downgrade
+		s.f.savedSums.Store(nil)
+		s.trySaveSums()
+	}
 	s.blobs, err = blobstore.Open(ctx, dir, blobstore.Options{
-		DataFile: s.path, ReadOnly: s.readOnly, Sync: s.sync, HasHistory: hasHistory,
+		DataFile: s.path, ReadOnly: s.readOnly, Sync: s.sync, HasHistory: hasHistory, SetAside: s.setAside,
 		Peers: heal.Of(ctx), Log: s.log, ReadTimeout: diskguard.TimeoutOf(ctx), IOError: s.ioError, Fail: s.queue.Fail,
 	})
 	if disk, ok := s.peers.(heal.TestDisk); ok && err == nil {
@@ -63,14 +67,6 @@ func (s *Storage) BlobPath(ctx context.Context, oid storage.OID, serial storage.
 		return "", err
 	}
 	return s.blobs.Path(oid, serial), nil
-}
-
-// adoptBlob records the checksums of a blob that exists and has none, and returns the bytes that it has read.
-func (s *Storage) adoptBlob(ctx context.Context, oid storage.OID, tid storage.TID) (int64, error) {
-	if s.blobs == nil {
-		return 0, nil
-	}
-	return s.blobs.Adopt(ctx, oid, tid)
 }
 
 // findBlob returns an error unless the revision is committed and has a blob file.

@@ -34,8 +34,7 @@ func TestEveryReaderRepairsAnAdoptedBlob(t *testing.T) {
 	if err := os.CopyFS(filepath.Dir(path), os.DirFS(filepath.Dir(dir))); err != nil {
 		t.Fatal(err)
 	}
-	table := filepath.Join(path+".blobs", ".raidstorage-sums")
-	remove(t, table)
+	remove(t, path+".blobsums")
 	opening := diskguard.WithTimeout(heal.With(ctx, blobPeer{peer}), func() time.Duration { return time.Minute })
 	s, err := filestorage.Open(opening, path, filestorage.Options{BlobDir: path + ".blobs"})
 	if err != nil {
@@ -90,7 +89,7 @@ func TestEveryReaderRepairsAnAdoptedBlob(t *testing.T) {
 
 func TestPackFreesTheSumsOfBlobsThatAnotherProgramHasRemoved(t *testing.T) {
 	t.Parallel()
-	s, dir := tempBlobs(t, filestorage.Options{})
+	s, _ := tempBlobs(t, filestorage.Options{})
 	tid := putBlob(t, s, 1, "old")
 	file, err := s.BlobPath(t.Context(), 1, tid)
 	if err != nil {
@@ -99,7 +98,7 @@ func TestPackFreesTheSumsOfBlobsThatAnotherProgramHasRemoved(t *testing.T) {
 	remove(t, file)
 	last := putBlob(t, s, 1, "new")
 	pack(t, s, last, false)
-	table, gone, kept := read(t, filepath.Join(dir, ".raidstorage-sums")), tid.Bytes(), last.Bytes()
+	table, gone, kept := read(t, s.Name()+".blobsums"), tid.Bytes(), last.Bytes()
 	if bytes.Contains(table, gone[:]) || !bytes.Contains(table, kept[:]) {
 		t.Error("the table does not list just the remaining blob")
 	}

@@ -111,7 +111,7 @@ func wantNoBlob(t testing.TB, s *filestorage.Storage, oid storage.OID, tid stora
 func filesIn(t testing.TB, dir string) (names []string) {
 	t.Helper()
 	err := filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
-		if err == nil && !d.IsDir() && d.Name() != ".raidstorage-id" && d.Name() != ".raidstorage-sums" {
+		if err == nil && !d.IsDir() && d.Name() != ".raidstorage-id" {
 			name, _ := filepath.Rel(dir, path)
 			names = append(names, name)
 		}

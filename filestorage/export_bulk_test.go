@@ -4,6 +4,7 @@ import (
 	"context"
 	"os"
 
+	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -28,5 +29,6 @@ func CopyBlob(s *Storage, from, to string) error { return s.blobs.Hooks().Copy(f
 
 // AdoptBlob records the checksums of a blob that has none.
 func AdoptBlob(ctx context.Context, s *Storage, oid storage.OID, tid storage.TID) (int64, error) {
-	return s.adoptBlob(ctx, oid, tid)
+	_, n, err := s.blobs.Adopt(ctx, []blobstore.Name{{OID: oid, TID: tid}}, 1, false)
+	return n, err
 }

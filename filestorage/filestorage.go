@@ -3,7 +3,7 @@
 //
 // Data.fs.lock is the lock file, which Python also uses. Data.fs.index avoids a full scan when
 // the file is opened, and is rebuilt if it is lost. Data.fs.sums has a checksum of each block, with
-// which the backend of a mirror checks its reads. Data that [Open] or
+// which the backend of a mirror checks its reads, and Data.fs.blobsums has those of the blobs. Data that [Open] or
 // [Storage.TruncateAfter] removes from the end of the file is saved as Data.fs.torn0,
 // Data.fs.tr0 and so on.
 //
@@ -39,6 +39,7 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage/internal/commitqueue"
 	"github.com/zeoraid/raidstorage/filestorage/internal/indexsaver"
 	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
+	"github.com/zeoraid/raidstorage/filestorage/internal/setaside"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
@@ -132,12 +133,15 @@ type Storage struct {
 	blobs *blobstore.Store // nil if there is no blob directory
 	queue *commitqueue.Queue
 	saver *indexsaver.Saver
+
+	setAside *setaside.Store
 	published
 
-	voter    voter
-	packs    packState
-	follower follower
-	spills   sync.Map // the *spill of open transactions, as keys
+	voter     voter
+	packs     packState
+	follower  follower
+	sumKeeper sumKeeper
+	spills    sync.Map // the *spill of open transactions, as keys
 
 	// These do not change after Open.
 	path     string
@@ -271,7 +275,9 @@ func (s *Storage) release() error {
 	sound := !s.readOnly && s.queue.Err() == nil
 	s.queue.Close()
 	s.f.Check(nil) // a repair would need the guard, which has stopped
-	if sound {
+	if s.outdated.Load() {
+		errs = append(errs, s.markOutdated())
+	} else if sound {
 		errs = append(errs, s.closeLog())
 	} else if s.peers != nil && s.queue.FailedWith(syscall.EIO) {
 		s.trySaveSums() // they cover only durable data, and the next Open needs them to get past a bad sector
@@ -302,7 +308,7 @@ func (s *Storage) closeLog() error {
 	if !named && err == nil { // the index would be paired with another file
 		return nil
 	}
-	if s.saver.Saved() == s.end {
+	if s.f.Stamp(); s.saver.Saved() == s.end {
 		s.trySaveSums()
 		return nil
 	}

@@ -31,6 +31,9 @@ func (s *Storage) Check(ctx context.Context) error {
 		return err
 	}
 	defer s.calls.Done()
+	if s.outdated.Load() {
+		return s.ioError("check", errRewritten)
+	}
 	named, err := s.data.AtPath(ctx)
 	if err != nil {
 		return s.ioError("check", err)

@@ -54,7 +54,7 @@ func (s *Storage) useIndex(ctx context.Context, f *os.File, size int64) error {
 	last, err := s.validateIndex(s.committerView(ctx, end), x, end)
 	switch summed, summedLast := s.f.Committed(); {
 	case s.peers == nil || summed < end:
-	case summed == end && (err == nil || s.failsByDamage(ctx, x, end)): // the sums show that this file was indexed
+	case summed == end && (err == nil || !s.f.Unconfirmed() && s.failsByDamage(ctx, x, end)): // the sums show that this file was indexed
 		last, err = summedLast, nil
 	case err != nil: // a repair is much quicker than a scan, which would need it too
 		err = s.whileChecking(func() (err error) {

@@ -15,6 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage/internal/commitqueue"
 	"github.com/zeoraid/raidstorage/filestorage/internal/indexsaver"
 	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
+	"github.com/zeoraid/raidstorage/filestorage/internal/setaside"
 	"github.com/zeoraid/raidstorage/filestorage/internal/vfs"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/disk/olddata"
@@ -53,6 +54,14 @@ func (o Options) validate(path string) error {
 
 // openWith is like Open, but lets tests wrap the file.
 func openWith(ctx context.Context, path string, opts Options, wrap func(vfs.File) vfs.File) (*Storage, error) {
+	s, err := openOnce(ctx, path, opts, wrap)
+	if errors.Is(err, errRewritten) { // the sums and the index that misled this attempt are gone
+		return openOnce(ctx, path, opts, wrap)
+	}
+	return s, err
+}
+
+func openOnce(ctx context.Context, path string, opts Options, wrap func(vfs.File) vfs.File) (*Storage, error) {
 	if err := opts.validate(path); err != nil {
 		return nil, err
 	}
@@ -88,6 +97,9 @@ func openWith(ctx context.Context, path string, opts Options, wrap func(vfs.File
 	if err = checkNotInstalling(path); err == nil { // again, with the lock
 		err = s.openFile(ctx, opts, wrap)
 	}
+	if s.outdated.Load() {
+		err = errors.Join(s.ioError("open", errRewritten), s.markOutdated())
+	}
 	if err == nil && !opts.ReadOnly {
 		err = errors.Join(s.removePackLeftovers(), s.removeFillJournal())
 	}
@@ -106,6 +118,7 @@ func openWith(ctx context.Context, path string, opts Options, wrap func(vfs.File
 		s.saver.Start(s.progressLocked(), s.peers != nil)
 		s.startOrderCheck()
 		s.startSweep()
+		s.sumKeeper.refreshCount()
 		if err := s.appendCoveringTxn(ctx); err != nil {
 			return nil, errors.Join(err, s.Close())
 		}
@@ -134,7 +147,8 @@ func newStorage(path string, opts Options, data *logfile.Log) *Storage {
 	if !s.readOnly { // otherwise another process may pack the file, and remove its blobs
 		s.stamper.Renew()
 		txlink.SetStamp(&s.txLink, s.stamper.Stamp)
-		txlink.SetSumKeeper(&s.txLink, &sumKeeper{s: s})
+		s.sumKeeper.s = s
+		txlink.SetSumKeeper(&s.txLink, &s.sumKeeper)
 		txlink.SetByteCopier(&s.txLink, s, byteCopier{s})
 		txlink.SetPrompt(&s.txLink, s) // rule D2
 		txlink.SetSavedBlobs(&s.txLink, func(from uint64) []string { return s.blobs.SavedDirs(storage.TID(from)) })
@@ -147,6 +161,7 @@ func newStorage(path string, opts Options, data *logfile.Log) *Storage {
 	if s.log == nil {
 		s.log = slog.New(slog.DiscardHandler)
 	}
+	s.setAside = setaside.New(path, opts.BlobDir, s.sync)
 	s.saver = indexsaver.New(indexsaver.Config{Path: path, Log: s.log, Sync: s.sync, After: opts.SaveIndexAfter, Snapshot: s.snapshotIndex})
 	s.queue = commitqueue.New(commitqueue.Config{
 		Name: path, Log: s.log, Sync: s.sync, Closing: s.closing, Publish: s.publish, Describe: s.ioError,
@@ -169,7 +184,7 @@ func (s *Storage) openFile(ctx context.Context, opts Options, wrap func(vfs.File
 		return publicLockError(err)
 	}
 	s.f = &source{File: f}
-	if err := s.loadSums(ctx, size); err != nil {
+	if err := s.loadSums(ctx, size, opts.BlobDir); err != nil {
 		return s.ioError("open", err)
 	}
 	if size > magicLen {

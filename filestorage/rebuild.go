@@ -7,6 +7,7 @@ import (
 	"syscall"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
+	"github.com/zeoraid/raidstorage/filestorage/internal/setaside"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/storage"
@@ -32,6 +33,11 @@ func (s *Storage) checkReads(src *source) {
 // Report implements logfile.Rebuilder.
 func (r rebuilder) Report(fault heal.Fault) { r.s.peers.Report(fault) }
 
+// Keep implements logfile.Rebuilder.
+func (r rebuilder) Keep(blocks []setaside.Block) (string, error) {
+	return r.s.setAside.KeepBlocks(blocks)
+}
+
 // rebuild is the state of the repair of one block.
 type rebuild struct {
 	*logfile.Damage
@@ -51,16 +57,26 @@ type rebuild struct {
 	lastSkipped storage.OID
 
 	changesIndex bool // whether the repair corrects an oid or a status
+	isRewritten  bool // whether a source has shown that the block is not damaged
 }
 
-// Rebuild implements logfile.Rebuilder.
-func (r rebuilder) Rebuild(ctx context.Context, d *logfile.Damage) ([]byte, heal.Fault, error) {
-	end, _ := r.src.Committed()
+// begin returns the state for d, in a file that is read up to end.
+func (r rebuilder) begin(ctx context.Context, d *logfile.Damage, end int64) *rebuild {
 	b := &rebuild{
 		Damage: d, rebuilder: r, ctx: ctx, end: d.Offset + int64(len(d.Data)),
 		before: window{r: d.Before, end: d.Offset, buf: make([]byte, logfile.BlockSize)},
 	}
 	b.disk = window{r: b, end: end}
+	return b
+}
+
+// Rebuild implements logfile.Rebuilder.
+func (r rebuilder) Rebuild(ctx context.Context, d *logfile.Damage) ([]byte, heal.Fault, error) {
+	if r.s.outdated.Load() {
+		return nil, heal.Fault{}, r.s.ioError("read", errRewritten)
+	}
+	end, _ := r.src.Committed()
+	b := r.begin(ctx, d, end)
 	located := b.locate()
 	switch {
 	case logfile.OutcomeOf(located) == heal.Postponed:
@@ -74,10 +90,16 @@ func (r rebuilder) Rebuild(ctx context.Context, d *logfile.Damage) ([]byte, heal
 	if located == nil {
 		suspects, explained = b.suspects()
 	}
-	if len(suspects) == 0 && !explained { // for example, after a repair by an earlier version
-		return nil, heal.Fault{}, nil
+	if d.Evident = explained && located == nil; len(suspects) == 0 && !explained {
+		if r.src.Unconfirmed() {
+			return nil, heal.Fault{}, r.s.failRewritten()
+		}
+		return nil, heal.Fault{}, nil // for example, after a repair by an earlier version
 	}
 	good, fault := b.fromPeers(located == nil)
+	if b.isRewritten || r.s.outdated.Load() {
+		return nil, heal.Fault{}, r.s.failRewritten()
+	}
 	if len(suspects) > 0 {
 		fault.TID = suspects[0].tid
 	}
@@ -195,6 +217,14 @@ func (b *rebuild) fromPeers(located bool) ([]byte, heal.Fault) {
 		better := false
 		if err == nil {
 			good, better, err = b.fromSource(from, heal.Strict)
+		}
+		if (good != nil || better) && b.src.Unconfirmed() {
+			var failure error
+			if b.isRewritten, failure = b.onlyStoresDifferently(from, good); b.isRewritten {
+				return nil, fault
+			} else if isUnreachable(failure) {
+				good, better, err = nil, false, failure
+			}
 		}
 		if good == nil && isCorrupt(err) && from != nil { // two copies may have different damage in the same transactions
 			good, _, err = b.fromSource(from, heal.Skipping)

@@ -499,7 +499,7 @@ func TestOnlyConfirmedTransactionsAreAdopted(t *testing.T) {
 	for _, s := range []*checkedLog{l, other} {
 		s.restart(func() {
 			sums := read(t, s.path+".sums")
-			sums[len(sums)-6] ^= 1
+			sums[len(sums)/3] ^= 1
 			s.must(os.WriteFile(s.path+".sums", sums, 0o600))
 		})
 		s.adopt(txlink.Adoption{})

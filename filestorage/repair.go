@@ -25,8 +25,7 @@ import (
 //   2. The differing bytes are written and fsynced. If the transaction's checksum would not match the
 //      new data, because the other replicas have outvoted it, the checksum is voided first.
 //   3. The journal is renamed to Data.fs.damaged0, or the next free number, and remains as a backup
-//      of the old bytes. Once there are maxBackups backups, repairs are refused until an operator has
-//      checked the disk and removed them.
+//      of the old bytes; see package setaside, which also limits their size.
 //
 // A crash before step 1 completes leaves the old record, and a crash after step 2 the new one. In
 // between, the next open for writing finds the journal. If every byte of the record is either old
@@ -39,12 +38,7 @@ import (
 
 var _ storage.Mender = (*Storage)(nil)
 
-const (
-	journalSuffix = ".mending"
-	damagedSuffix = ".damaged"
-	// maxBackups bounds the backups of damaged records and, separately, of damaged blobs.
-	maxBackups = 100
-)
+const journalSuffix = ".mending"
 
 // CheckRecord reports whether record is well formed, that is, consists of two pickles. It
 // implements [storage.Mender].
@@ -84,9 +78,8 @@ func (s *Storage) MendRecord(ctx context.Context, oid storage.OID, tid storage.T
 	if !bytes.Equal(now, damaged) {
 		return "", &storage.InvalidError{Op: "repair record", Reason: "the record has changed since it was read"}
 	}
-	kept, err := s.nextBackupName()
-	if err != nil {
-		return "", err
+	if err := s.setAside.Admit(int64(len(damaged) + len(good))); err != nil {
+		return "", &storage.InvalidError{Op: "repair record", Reason: err.Error()}
 	}
 	if err := ctx.Err(); err != nil {
 		return "", err
@@ -95,9 +88,9 @@ func (s *Storage) MendRecord(ctx context.Context, oid storage.OID, tid storage.T
 	if err := s.writeJournal(&n); err != nil {
 		return "", s.ioError("repair record: write the repair journal", err)
 	}
-	err = s.patch(&n)
-	if err == nil {
-		err = s.archiveJournal(kept)
+	var kept string
+	if err = s.patch(&n); err == nil {
+		kept, err = s.setAside.KeepFile(s.path + journalSuffix)
 	}
 	if err != nil { // the next open replays the journal
 		s.queue.Fail("record repair failed", err)
@@ -237,31 +230,6 @@ func (s *Storage) checkNoJournal() error {
 	return &storage.BusyError{Op: "repair record", Holder: "repair", Since: info.ModTime(), Reason: "reopen the storage to retry the unfinished repair recorded in " + path}
 }
 
-// nextBackupName returns the path under which the next journal is archived.
-func (s *Storage) nextBackupName() (string, error) {
-	for i := range maxBackups {
-		kept := fmt.Sprintf("%s%s%d", s.path, damagedSuffix, i)
-		if _, err := os.Lstat(kept); isMissing(err) {
-			return kept, nil
-		} else if err != nil {
-			return "", s.ioError("repair record: choose a backup file name", err)
-		}
-	}
-	return "", tooManyBackups(s.path + damagedSuffix + "0")
-}
-
-func tooManyBackups(path string) error {
-	return &storage.InvalidError{Op: "repair", Reason: fmt.Sprintf("%d backups of damaged data exist, such as %s, so the disk may be failing; check the disk first, then move or delete the backups, which hold only the damaged data from before each repair and nothing that is in use", maxBackups, path)}
-}
-
-// archiveJournal performs step 3.
-func (s *Storage) archiveJournal(kept string) error {
-	if err := os.Rename(s.path+journalSuffix, kept); err != nil {
-		return err
-	}
-	return osfile.SyncParent(s.path)
-}
-
 // recoverJournal completes a repair that a crash interrupted. Open calls it with the file locked.
 // It logs the outcome, and leaves unchanged what it cannot repair.
 func (s *Storage) recoverJournal() {
@@ -279,12 +247,8 @@ func (s *Storage) recoverJournal() {
 		outcome, again = s.replayJournal(n)
 	}
 	if !s.readOnly && !again {
-		free, err := s.nextBackupName()
-		if err == nil {
-			err = s.archiveJournal(free)
-		}
-		if err == nil {
-			kept = free
+		if moved, err := s.setAside.KeepFile(kept); err == nil {
+			kept = moved
 		} else {
 			outcome += fmt.Sprintf("; the repair journal was left in place (%v)", err)
 		}

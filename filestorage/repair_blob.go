@@ -2,7 +2,6 @@ package filestorage
 
 import (
 	"context"
-	"errors"
 	"io"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
@@ -54,9 +53,5 @@ func (m *blobRepair) Place(ctx context.Context, damaged string) (kept string, er
 	if _, err := s.findRecord(ctx, m.oid, m.tid); err != nil {
 		return "", err
 	}
-	kept, err = m.Repair.Place(ctx, damaged)
-	if full, ok := errors.AsType[*blobstore.BackupsError](err); ok {
-		err = s.ioError("repair blob: back up the damaged file", tooManyBackups(full.Pattern))
-	}
-	return kept, err
+	return m.Repair.Place(ctx, damaged)
 }

@@ -13,17 +13,15 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// A repair saves the damaged data. When the limit of saved copies is reached, repairs are refused.
+// A repair saves the damaged data. At the limit, those that would write more are refused. Hard links do not count.
 func TestRepairIsRefusedAtTheLimitOfSavedCopies(t *testing.T) {
 	t.Parallel()
 	r := newDamagedDatabase(t, flipBit(7))
-	for i := range 100 {
-		write(t, fmt.Sprintf("%s.damaged%d", r.path, i), nil)
-	}
+	exhaustSetAside(t, r.path)
 	before := read(t, r.path)
 	s := openFor(t, r.path, filestorage.Options{})
 	_, err := r.repairRecord(s)
-	if wantErr[*storage.InvalidError](t, err); !strings.Contains(err.Error(), "move or delete the backups") {
+	if wantErr[*storage.InvalidError](t, err); !strings.Contains(err.Error(), r.path+".damaged*") {
 		t.Error(err)
 	}
 	r.wantFile(before)
@@ -37,6 +35,7 @@ func TestRepairIsRefusedAtTheLimitOfSavedCopies(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	exhaustSetAside(t, path)
 	for i := range 101 {
 		rewriteBlob(t, file, fmt.Sprint("bxob", i))
 		stamp, err := b.BlobStamp(t.Context(), 1, tid)
@@ -49,14 +48,8 @@ func TestRepairIsRefusedAtTheLimitOfSavedCopies(t *testing.T) {
 		}
 		kept, err := staged.Place(t.Context(), stamp)
 		staged.Discard()
-		switch {
-		case i < 100 && (err != nil || string(read(t, kept)) != fmt.Sprint("bxob", i)):
+		if err != nil || string(read(t, kept)) != fmt.Sprint("bxob", i) {
 			t.Fatalf("%d: %v, kept %s", i, err, kept)
-		case i == 100:
-			wantErr[*storage.InvalidError](t, err)
 		}
-	}
-	if got := read(t, file); string(got) != "bxob100" {
-		t.Errorf("the blob contains %q, want the contents from before the refused repair", got)
 	}
 }

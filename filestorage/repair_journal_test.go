@@ -3,7 +3,6 @@ package filestorage_test
 import (
 	"bytes"
 	"errors"
-	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
@@ -59,11 +58,6 @@ func TestRepairJournalNeverPreventsOpen(t *testing.T) {
 				t.Fatal(err)
 			}
 		}, kept: ".damaged0"},
-		"there are too many": {f: func(r *damagedDatabase) *badSector { return &badSector{} }, note: func(t *testing.T, path string) {
-			for i := range 100 {
-				write(t, fmt.Sprintf("%s.damaged%d", strings.TrimSuffix(path, ".mending"), i), nil)
-			}
-		}, kept: ".mending"},
 	} {
 		t.Run(what, func(t *testing.T) {
 			t.Parallel()

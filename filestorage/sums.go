@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"os"
 	"slices"
-	"sync/atomic"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
 	"github.com/zeoraid/raidstorage/filestorage/internal/indexsaver"
@@ -32,11 +31,26 @@ const (
 
 // loadSums loads the sums, unless they are damaged or another program has rewritten the file of size bytes.
 // A file without sums counts as uncompared, so their removal also records the need to compare it (rule Q4).
-func (s *Storage) loadSums(ctx context.Context, size int64) error {
-	path := s.path + indexsaver.SumsSuffix
-	s.rewritten.Store(!s.readOnly && exists(s.path+savedlog.RewrittenSuffix))
-	if info, err := os.Stat(path); s.readOnly || err != nil || !info.Mode().IsRegular() {
+func (s *Storage) loadSums(ctx context.Context, size int64, blobDir string) error {
+	if s.readOnly {
 		return nil
+	}
+	s.rewritten.Store(exists(s.path + savedlog.RewrittenSuffix))
+	loaded, err := s.loadBlockSums(ctx, size)
+	// Version 0.7 has left the present table of the blobs as it was, if it has met a rewrite or made a restore.
+	if !loaded || s.rewritten.Load() && blobstore.HasReleasedSums(blobDir) {
+		// This precedes the saving of new block sums, after which the log looks familiar.
+		if err := blobstore.Distrust(ctx, s.path, blobDir, s.sync); err != nil {
+			s.log.Warn("failed to set the checksums of the blobs aside", "backend", s.path, "err", err)
+		}
+	}
+	return err
+}
+
+func (s *Storage) loadBlockSums(ctx context.Context, size int64) (loaded bool, _ error) {
+	path := s.path + indexsaver.SumsSuffix
+	if info, err := os.Stat(path); err != nil || !info.Mode().IsRegular() {
+		return false, nil
 	}
 	f, err := os.Open(path)
 	if err == nil {
@@ -44,22 +58,22 @@ func (s *Storage) loadSums(ctx context.Context, size int64) error {
 		_ = f.Close() // only read
 	}
 	switch {
+	case ctx.Err() != nil:
+		return true, ctx.Err()
 	case err != nil:
 		s.log.Warn("ignoring the block checksums; the next verification records new ones", "backend", s.path, "reason", err)
 		err = s.data.FS.Remove(path)
 	case s.wasRewritten(ctx, size):
-		s.log.Info("another program has rewritten the data file; the next verification records new block checksums", "backend", s.path)
 		s.f.DropSums()
-		s.rewritten.Store(true)
 		err = s.markRewritten()
 	default:
 		s.f.savedSums.Store(new(s.f.SumsVersion()))
-		return nil
+		return true, nil
 	}
 	if err != nil { // the next Open comes to the same result
-		return nil
+		return false, nil
 	}
-	return s.data.FS.SyncDir(path)
+	return false, s.data.FS.SyncDir(path)
 }
 
 // wasRewritten reports whether the sums belong to an earlier state of the file. Removing or resizing
@@ -72,16 +86,30 @@ func (s *Storage) wasRewritten(ctx context.Context, size int64) bool {
 	if same, err := endsWith(s.f, end, last); !same && err == nil && (s.isWellFormedAt(end, size) || s.endIsShifted(ctx, end, size)) {
 		return true
 	}
-	sampled, failed := 0, 0
+	var sampled, passed, failed, unexplained int
 	for off := end - 1; off >= 0; off -= max(end/sumsSample, logfile.BlockSize) {
 		storage.StillOpening(ctx)
-		covered, fails := s.f.Fails(off)
-		if covered && !fails {
+		sampled++
+		switch covered, fails := s.f.Fails(off); {
+		case !covered:
+		case !fails && !s.f.Unconfirmed():
 			return false
-		}
-		if sampled++; fails {
+		case !fails:
+			passed++
+		case !s.f.Unconfirmed():
 			failed++
+		default:
+			suspects, explained := s.suspectsAt(ctx, off, size)
+			if len(suspects) == 0 && !explained { // its transactions pass their own checksums
+				return true
+			}
+			if failed++; !explained {
+				unexplained++
+			}
 		}
+	}
+	if passed > 0 { // a conversion can leave some blocks as they were
+		failed = unexplained
 	}
 	return sampled >= sumsSample && failed > sampled/2
 }
@@ -178,19 +206,22 @@ func isAgreed(a *txlink.Adoption, tid storage.TID) bool {
 	return a.Agreed && uint64(tid) <= a.Through && !differs
 }
 
-// sumKeeper implements txlink.SumKeeper. A positive cursor is a position in the log. A negative one is the
-// complement of an index in blobs.
+// sumKeeper implements txlink.SumKeeper. A positive cursor is a position in the log. A negative one belongs to
+// the blobs; see blob_sums.go.
 type sumKeeper struct {
 	s     *Storage
-	blobs atomic.Pointer[[]blobstore.Name] // during an adoption
+	blobs blobCensus
 }
 
 // Coverage implements txlink.SumKeeper.
 func (k *sumKeeper) Coverage(context.Context) (txlink.Coverage, error) {
+	k.refreshCount()
 	k.s.mu.RLock()
 	defer k.s.mu.RUnlock()
 	c := k.s.f.Coverage()
-	c.Rewritten = k.s.rewritten.Load()
+	if c.Rewritten, c.Blobs = k.s.rewritten.Load(), k.blobs.count.Load(); k.s.blobs == nil {
+		c.Blobs = new(txlink.BlobCount)
+	}
 	return c, nil
 }
 
@@ -202,7 +233,8 @@ func (k *sumKeeper) Adopt(ctx context.Context, a txlink.Adoption) (done txlink.A
 	}
 	defer r.close()
 	if a.Inherit != "" {
-		return txlink.Adopted{Done: true}, k.s.blobs.Inherit(ctx, a.Inherit)
+		inherited, err := k.s.blobs.Inherit(ctx, a.Inherit, a.Copied)
+		return txlink.Adopted{Done: true, Inherited: inherited}, err
 	}
 	if a.Trust {
 		return txlink.Adopted{Done: true}, k.s.unmarkRewritten()
@@ -218,7 +250,13 @@ func (k *sumKeeper) Adopt(ctx context.Context, a txlink.Adoption) (done txlink.A
 		if a.Agreed && (a.Blobs || k.s.blobs == nil) {
 			r.src.SetUncompared(false)
 		}
-		return nil, errors.Join(k.s.blobs.SyncSums(), k.s.saveSums())
+		if a.Whole {
+			r.src.Confirm()
+		}
+		if a.Blobs && (a.Agreed || a.Whole) {
+			err = k.s.blobs.Confirm(ctx)
+		}
+		return nil, errors.Join(err, k.s.blobs.SyncSums(), k.s.saveSums())
 	})
 	return done, err
 }
@@ -229,7 +267,7 @@ func (r *logReader) adoptLog(a *txlink.Adoption) (txlink.Adopted, error) {
 	pos := max(a.Cursor, magicLen)
 	uncovered := r.src.FirstUncovered(pos, r.end)
 	if uncovered == r.end {
-		return txlink.Adopted{Cursor: ^0}, nil
+		return txlink.Adopted{Cursor: txlink.BlobsOnly}, nil
 	}
 	if uncovered-pos > adoptionStep {
 		near, err := txnBefore(r.w.r, uncovered, r.end)
@@ -240,37 +278,9 @@ func (r *logReader) adoptLog(a *txlink.Adoption) (txlink.Adopted, error) {
 	}
 	next, err := r.adopt(pos, a)
 	if next == r.end { // later commits may never end
-		return txlink.Adopted{Cursor: ^0, Bytes: next - pos}, err
+		return txlink.Adopted{Cursor: txlink.BlobsOnly, Bytes: next - pos}, err
 	}
 	return txlink.Adopted{Cursor: next, Bytes: next - pos}, err
-}
-
-func (k *sumKeeper) adoptBlobs(ctx context.Context, a *txlink.Adoption) (done txlink.Adopted, _ error) {
-	const maxBlobs = 1024 // per call
-	if !a.Agreed || !a.Blobs || k.s.blobs == nil {
-		return txlink.Adopted{Done: true}, nil
-	}
-	names, i := k.blobs.Load(), int(^a.Cursor)
-	if names == nil || i == 0 {
-		all, err := k.s.blobs.List(ctx)
-		if err != nil {
-			return done, err
-		}
-		names = &all
-		k.blobs.Store(names)
-	}
-	for limit := min(i+maxBlobs, len(*names)); i < limit && done.Bytes < adoptionStep; i++ {
-		if name := (*names)[i]; isAgreed(a, name.TID) {
-			n, err := k.s.adoptBlob(ctx, name.OID, name.TID)
-			if done.Bytes += n; err != nil {
-				return done, err
-			}
-		}
-	}
-	if done.Cursor, done.Done = ^int64(i), i >= len(*names); done.Done {
-		k.blobs.Store(nil)
-	}
-	return done, nil
 }
 
 // saveSums saves the sums without the index, if they have changed.
@@ -303,8 +313,14 @@ func (s *Storage) trySaveSums() {
 	}
 }
 
-// markRewritten turns the outdated sums into the marker of a rewritten file, which is atomic and needs no space.
+// markRewritten turns the outdated sums into the marker of a rewritten file, which is atomic and needs no space. The
+// index goes first, because a sample cannot show that it fits the new file. The caller has exclusive access.
 func (s *Storage) markRewritten() error {
+	s.log.Info("another program has rewritten the data file; the next verification records new block checksums", "backend", s.path)
+	s.rewritten.Store(true)
+	if err := vfs.RemoveIfExists(s.data.FS, s.path+indexsaver.Suffix); err != nil {
+		return err
+	}
 	return s.data.FS.Rename(s.path+indexsaver.SumsSuffix, s.path+savedlog.RewrittenSuffix)
 }
 

@@ -106,7 +106,7 @@ func TestVerifyRepairsBlobsFromTheBackup(t *testing.T) {
 func dropBlobSums(t *testing.T, dir string) {
 	t.Helper()
 	err := filepath.WalkDir(dir, func(path string, e os.DirEntry, _ error) error {
-		if e != nil && e.Name() == ".raidstorage-sums" {
+		if e != nil && filepath.Ext(path) == ".blobsums" {
 			return os.Truncate(path, 0)
 		}
 		return nil

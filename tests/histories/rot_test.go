@@ -178,12 +178,10 @@ func (r *rotRun) setUp() {
 	r.must("open the model", err)
 }
 
-func (r *rotRun) file(name string) string    { return filepath.Join(r.dir, name, "Data.fs") }
-func (r *rotRun) blobDir(name string) string { return filepath.Join(r.dir, name, "blobs") }
-func (r *rotRun) logSums(name string) string { return r.file(name) + ".sums" }
-func (r *rotRun) blobSums(name string) string {
-	return filepath.Join(r.blobDir(name), ".raidstorage-sums")
-}
+func (r *rotRun) file(name string) string     { return filepath.Join(r.dir, name, "Data.fs") }
+func (r *rotRun) blobDir(name string) string  { return filepath.Join(r.dir, name, "blobs") }
+func (r *rotRun) logSums(name string) string  { return r.file(name) + ".sums" }
+func (r *rotRun) blobSums(name string) string { return r.file(name) + ".blobsums" }
 
 func (r *rotRun) backend(name string) raidstorage.Backend {
 	opts := r.opts

@@ -83,7 +83,7 @@ func TestSpeedOfADistantFill(t *testing.T) {
 		copyBlobs = "-a"
 	}
 	b.run("cp", copyBlobs, b.dirs[0]+"/blobs", b.dirs[1])
-	b.run("cp", "--remove-destination", b.dirs[0]+"/blobs/.raidstorage-sums", b.dirs[1]+"/blobs")
+	b.run("cp", "--remove-destination", b.dirs[0]+"/Data.fs.blobsums", b.dirs[1])
 	b.fills(distant)
 	b.cluster.stopAll(b.ctx)
 	b.setBlobsAside()

@@ -24,6 +24,8 @@ type summedFile struct {
 	want *sums // nil if it is read unchecked
 	// preloaded holds the contents of a small blob that has passed its check. The file is then closed.
 	preloaded []byte
+	// standsIn means that File is a temporary file with the recorded contents, which the blob's file lacks.
+	standsIn bool
 }
 
 // checks reports whether the reads of ctx are checked.
@@ -44,7 +46,9 @@ func (s *Store) openSummed(ctx context.Context, name Name, preloads bool) (*summ
 		if !f.info.Mode().IsRegular() {
 			return f, nil
 		}
-		f.want = s.dir.table.get(name)
+		if f.want = s.dir.table.get(name); f.want == nil {
+			s.metUnsummed.Store(true)
+		}
 		if size := f.info.Size(); preloads && size <= maxPreloaded && f.hasRightSize() {
 			b := make([]byte, size)
 			if _, err := s.readAt(f.File, b, 0); err == nil && (f.want == nil || size == 0 || f.want.matches(0, b)) {
@@ -98,10 +102,13 @@ func (s *Store) Verify(ctx context.Context, oid storage.OID, tid storage.TID) er
 		return nil
 	}
 	f, err := s.openIntact(ctx, Name{oid, tid}, nil)
-	if err == nil {
-		s.release(f.File)
+	if err != nil {
+		return err
 	}
-	return err
+	if s.release(f.File); f.standsIn {
+		return s.postponed(f.name, "its file has not been repaired")
+	}
+	return nil
 }
 
 // checkedReader returns no byte of a chunk before all of it has passed its sum, because a ZEO client cannot
@@ -210,6 +217,7 @@ type scanned struct {
 	have      sums         // meaningless after a read error
 	bad       map[int]bool // the recorded chunks that it lacks
 	readError bool
+	wrongData bool // a chunk that could be read is bad
 }
 
 // scan reads all of f, and compares it with its sums if it has any.
@@ -225,7 +233,7 @@ func (s *Store) scan(ctx context.Context, f *summedFile) (scanned, error) {
 			return found, err
 		}
 		if found.have.add(b); i < len(want.crcs) && !want.matches(i, b) {
-			found.bad[i] = true
+			found.bad[i], found.wrongData = true, found.wrongData || err == nil
 		}
 	}
 	s.buffers.put(buf)

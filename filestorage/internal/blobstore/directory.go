@@ -25,7 +25,7 @@ import (
 //
 //	.layout                              the word "bushy" or "lawn", without a newline
 //	.raidstorage-id                      unique id of the directory; Python does not write it
-//	.raidstorage-sums                    checksums of the blobs (table.go); nor does Python write this
+//	damaged/                             what repairs have replaced; see package setaside
 //	tmp/                                 files that are not part of a transaction yet
 //	0x00/0x00/.../0x00/0x2a/0x03f1.blob  bushy: one level for each byte of the oid
 //	0x2a/0x03f1.blob                     lawn: one directory for each oid

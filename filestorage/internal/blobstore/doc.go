@@ -35,8 +35,8 @@
 // the file the last copy of its blob. In the last two cases, symbolic links that depend on the file become
 // regular files first.
 //
-// A file is replaced only by [Repair.Place], which keeps the damaged one, by a read that restores its recorded
-// contents, and by a vote that finds an orphan under the name of its blob. [Open] may move files to the other
+// A file is replaced only by [Repair.Place] and by a read that restores its recorded contents, which both keep
+// the old one, and by a vote that finds an orphan under the name of its blob. [Open] may move files to the other
 // layout. Temporary files of this package are deleted by their transaction, at Open and at Close; Python's
 // are left alone.
 //
@@ -45,6 +45,7 @@
 // Staging computes a blob's size and a CRC-32C for each MiB, which are recorded when the file gets its name
 // (table.go). [Store.Adopt] adds those of other blobs. With [Options.Peers], [Store.Open] checks the size, and
 // then each chunk before it leaves (checked.go). A mismatch or a bad sector starts a repair (heal.go).
+// Open moves the table of version 0.7 out of the blob directory (released.go).
 //
 // # Locks
 //

@@ -8,28 +8,33 @@ import (
 	"io"
 	"maps"
 	"os"
-	"path/filepath"
 	"slices"
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/readers"
-	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// A read that fails its check rebuilds the blob from the file's intact chunks and those of the sources, and
-// renames the result over the file, whose hard links belong to others. That takes neither the commit lock
-// nor the pack lock, which the reader may hold. All its system calls run under the guard.
+// A read that fails its check rebuilds the blob from the file's intact chunks and those of the sources. It keeps the
+// file (rule Q7), and renames the result over it, because its hard links belong to others. That takes neither the
+// commit lock nor the pack lock, which the reader may hold. All its system calls run under the guard.
 //
-// The sums may be wrong instead, because other programs do not maintain them. They are dropped, without a
-// fault, in two cases:
+// Sums overrule a disk, but not a person (rule Q8). The file stays, and the reader gets the rebuilt contents until an
+// operator decides, in two cases:
 //
-//   - The file is longer, and begins with the recorded contents. It may have been adopted during a copy.
-//   - All sources answer, none has the recorded contents, and one has the file's, which pass its own check.
-//     That does not count if it may have copied them from here; see lost.go.
+//   - All in-sync backends have the file's contents, and the mirror has not copied them itself; see lost.go.
+//   - The file is longer than when it was adopted, which may have been during a copy, but no other is.
+//
+// The sums may also be outdated, because other programs do not maintain them. They are dropped, without a fault, if
+// all sources answer, none has the recorded contents, and one of these holds:
+//
+//   - A source has the file's contents, which pass its own check, and has not copied them from here.
+//   - The sums are unconfirmed, and all in-sync backends have the file's contents. Only those count as sources then.
+//   - The sums were adopted, and the file begins with the recorded contents.
 
 // errChanged means that a blob file was replaced or removed during its repair.
 var errChanged = errors.New("the blob file changed during its repair")
@@ -97,19 +102,14 @@ func (s *Store) examine(ctx context.Context, f *summedFile, begun []uint32) (usa
 	}
 	found, err := s.scan(ctx, f)
 	crcs := cmp.Or(f.want, &found.have).crcs
-	switch strict := heal.ModeOf(ctx) == heal.Strict; {
+	switch {
 	case err != nil:
 		return false, s.opts.IOError("read blob", err)
 	case !slices.Equal(begun, crcs[:min(len(begun), len(crcs))]):
 		return false, s.corrupt(f.name, "the blob file was replaced with other contents while it was read")
 	case len(found.bad) == 0 && f.hasRightSize():
 		return true, nil
-	case len(found.bad) == 0 && strict:
-		f.want = nil
-		return true, nil
-	case len(found.bad) == 0:
-		return s.dropSums(ctx, f)
-	case strict:
+	case heal.ModeOf(ctx) == heal.Strict:
 		return false, s.corrupt(f.name, "the blob file does not match its checksum")
 	}
 	r := &rebuild{s: s, f: f, scanned: found, missing: maps.Clone(found.bad), buf: make([]byte, chunkSize)}
@@ -159,16 +159,20 @@ type rebuild struct {
 	missing map[int]bool // the bad chunks that no source has supplied yet
 	buf     []byte
 
-	source        string // has supplied a chunk
+	source        string // has supplied a chunk, or confirmed the size
 	sizeConfirmed bool   // a source has the recorded contents, and no more
 	confirmed     bool   // a source has the contents of f, and finds them intact
+	twin          bool   // an in-sync backend has the contents of f, in another file
+	dissent       bool   // an in-sync backend has other contents, or none
 	knownLost     bool   // an earlier read has found no intact copy for the same contents
+	knownCopied   bool   // a resync has then copied them
 	disputed      bool   // a source has the recorded contents, and finds them damaged
 	unreachable   error
 
 	temp     *os.File
-	written  int   // chunks
-	writeErr error // does not end the search, whose result decides the outcome
+	written  int    // chunks
+	writeErr error  // does not end the search, whose result decides the outcome
+	kept     string // where the replaced file is
 }
 
 // run repairs the blob and reports the fault. Its results are those of examine.
@@ -181,66 +185,110 @@ func (r *rebuild) run(ctx context.Context) (usable bool, err error) {
 		return false, err
 	}
 	r.search(ctx)
-	if len(r.missing) == 0 {
-		err = r.replace(ctx)
-	} else if err := s.ifUnchanged(ctx, f, func() error { return nil }); err != nil { // a pack also removes the other copies
+	// A file that is only too long has the recorded contents itself.
+	lengthInDoubt := len(r.bad) == 0 && !r.sizeConfirmed && (f.want.is(adopted|unconfirmed) || r.confirmed)
+	if len(r.missing) == 0 && !lengthInDoubt {
+		return r.restore(ctx)
+	}
+	if err := s.ifUnchanged(ctx, f, func() error { return nil }); err != nil { // a pack also removes the other copies
 		return false, err
 	}
-	interrupted := errors.Is(err, errChanged) || errors.Is(err, storage.ErrClosed) || errors.Is(err, context.DeadlineExceeded) || readers.IsLocal(err)
+	isConverted := f.want.is(unconfirmed) && r.isUnanimous()
 	switch {
-	case len(r.missing) == 0 && err == nil:
-		r.report(heal.Repaired, nil)
-		return false, nil
 	case ctx.Err() != nil:
 		return false, ctx.Err()
-	case interrupted:
-		return false, s.opts.IOError("repair blob", err)
-	case osfile.IsRefused(err): // no reason for a resync (rule D5)
-		r.report(heal.Postponed, err)
-		return false, s.postponed(f.name, "it cannot be rewritten: "+err.Error())
-	case err != nil:
-		r.report(heal.Unrepairable, err)
-		return false, s.corrupt(f.name, "the blob file does not match its checksum, and cannot be rewritten: "+err.Error())
 	case r.unreachable != nil:
-		r.report(heal.Postponed, r.unreachable)
+		r.report(heal.Fault{Outcome: heal.Postponed}, r.unreachable)
 		return false, s.postponed(f.name, "another copy is unreachable: "+r.unreachable.Error())
-	case r.confirmed && !r.knownLost:
+	case lengthInDoubt, (r.confirmed || isConverted) && !r.knownLost:
 		return s.dropSums(ctx, f)
 	}
 	if err := r.recordLoss(ctx); err != nil {
 		return false, err
 	}
-	r.report(heal.Lost, nil)
+	r.report(heal.Fault{Outcome: heal.Lost}, nil)
 	f.want = nil
 	return true, nil
 }
 
-func (r *rebuild) report(outcome heal.Outcome, err error) {
-	bad, f := slices.Sorted(maps.Keys(r.bad)), r.f
-	from, to := int64(bad[0])*chunkSize, min(int64(bad[len(bad)-1]+1)*chunkSize, f.want.size)
-	log := r.s.opts.Log.With("backend", r.s.opts.DataFile, "oid", f.name.OID, "tid", f.name.TID, "outcome", outcome)
-	if err != nil {
+// isUnanimous reports whether all in-sync backends have the contents of the file, and the mirror has not caused that.
+func (r *rebuild) isUnanimous() bool {
+	isCopied := r.knownCopied || r.knownLost && r.confirmed // a backend without sums inherits none
+	return r.twin && !r.dissent && !isCopied
+}
+
+// restore is the rest of run if the recorded contents were found.
+func (r *rebuild) restore(ctx context.Context) (usable bool, _ error) {
+	s, f := r.s, r.f
+	undecided := r.isUnanimous() || len(r.bad) == 0 && f.want.is(adopted)
+	var notKept error
+	err := r.complete(ctx)
+	if err == nil && !undecided {
+		notKept, err = r.replace(ctx)
+	}
+	interrupted := errors.Is(err, errChanged) || errors.Is(err, storage.ErrClosed) || errors.Is(err, context.DeadlineExceeded) || readers.IsLocal(err)
+	switch {
+	case err == nil && undecided:
+		r.report(heal.Fault{Outcome: heal.Lost, Undecided: true}, nil)
+		return r.standIn(ctx)
+	case notKept != nil:
+		r.report(heal.Fault{Outcome: heal.Postponed, Obstacle: notKept.Error()}, notKept)
+		return r.standIn(ctx)
+	case err == nil:
+		r.report(heal.Fault{Outcome: heal.Repaired, Kept: r.kept}, nil)
+		return false, nil
+	case ctx.Err() != nil:
+		return false, ctx.Err()
+	case interrupted:
+		return false, s.opts.IOError("repair blob", err)
+	case osfile.IsRefused(err), undecided: // no reason for a resync (rule D5)
+		r.report(heal.Fault{Outcome: heal.Postponed, Obstacle: err.Error()}, err)
+		return false, s.postponed(f.name, "it cannot be rewritten: "+err.Error())
+	}
+	r.report(heal.Fault{Outcome: heal.Unrepairable}, err)
+	return false, s.corrupt(f.name, "the blob file does not match its checksum, and cannot be rewritten: "+err.Error())
+}
+
+// report completes a fault that has its outcome, and passes it on.
+func (r *rebuild) report(fault heal.Fault, err error) {
+	f := r.f
+	from, to := f.want.size, f.info.Size()
+	if bad := slices.Sorted(maps.Keys(r.bad)); len(bad) > 0 {
+		from, to = int64(bad[0])*chunkSize, min(int64(bad[len(bad)-1]+1)*chunkSize, f.want.size)
+	}
+	log := r.s.opts.Log.With("backend", r.s.opts.DataFile, "oid", f.name.OID, "tid", f.name.TID, "outcome", fault.Outcome)
+	switch {
+	case err != nil:
 		log = log.With("err", err)
+	case fault.Kept != "":
+		log = log.With("kept", fault.Kept)
+	case fault.Undecided:
+		log = log.With("undecided", true)
 	}
 	log.Warn("blob failed its checksum")
-	fault := heal.Fault{Path: f.Name(), Offset: from, Length: to - from, Blob: true, OID: f.name.OID, TID: f.name.TID,
-		ReadError: r.readError, Outcome: outcome, Source: r.source}
-	if outcome == heal.Lost || r.knownLost && outcome == heal.Postponed {
+	fault.Path, fault.Offset, fault.Length, fault.Blob, fault.OID, fault.TID = f.Name(), from, to-from, true, f.name.OID, f.name.TID
+	fault.ReadError, fault.Source = r.readError, r.source
+	if fault.Outcome == heal.Lost && !fault.Undecided || r.knownLost && fault.Outcome == heal.Postponed {
 		fault.Sums = r.bequest()
 	}
 	r.s.opts.Peers.Report(fault)
 }
 
-// search reads the sources until no chunk is missing.
+// search reads the sources until no chunk is missing. For a file that is only too long, it looks for an in-sync
+// backend that has the recorded length.
 func (r *rebuild) search(ctx context.Context) {
+	onlyInSync := len(r.bad) == 0 || r.f.want.is(unconfirmed)
 	for source, err := range r.s.opts.Peers.Sources(ctx) {
+		if err == nil && onlyInSync && !heal.IsInSync(source) {
+			return
+		}
 		if err == nil {
 			err = r.try(ctx, source)
 		}
 		if r.unreachable == nil {
 			r.unreachable = err
 		}
-		if len(r.missing) == 0 || ctx.Err() != nil {
+		if found := len(r.missing) == 0 && (len(r.bad) > 0 || r.sizeConfirmed); found || ctx.Err() != nil {
 			return
 		}
 	}
@@ -250,10 +298,7 @@ func (r *rebuild) search(ctx context.Context) {
 func (r *rebuild) try(ctx context.Context, source heal.Source) error {
 	theirs, err := r.fetch(heal.WithMode(ctx, heal.Strict), source)
 	r.confirmed = r.confirmed || !r.readError && theirs.equal(&r.have)
-	_, damaged := errors.AsType[*storage.CorruptError](err)
-	_, missing := errors.AsType[*storage.NotFoundError](err)
-	_, unsupported := errors.AsType[*storage.UnsupportedError](err)
-	if damaged && len(r.missing) > 0 {
+	if errtype.Is[*storage.CorruptError](err) && (len(r.missing) > 0 || len(r.bad) == 0) {
 		needed := maps.Clone(r.missing)
 		theirs, _ = r.fetch(heal.WithMode(ctx, heal.Unchecked), source) // it may be damaged in other chunks
 		if theirs.equal(r.f.want) && !r.knownLost && !r.readError {     // our sums may describe a copy of its damage
@@ -262,10 +307,24 @@ func (r *rebuild) try(ctx context.Context, source heal.Source) error {
 			}
 		}
 	}
-	if damaged || missing || unsupported {
-		return nil
+	switch err = unlessAnswer(err); {
+	case err != nil, !heal.IsInSync(source):
+	case r.readError || !theirs.equal(&r.have):
+		r.dissent = true
+	case !r.sharesFileWith(ctx, source):
+		r.twin = true
 	}
 	return err
+}
+
+// sharesFileWith reports whether source is known to have the same file, and therefore the same damage.
+func (r *rebuild) sharesFileWith(ctx context.Context, source heal.Source) bool {
+	stamper, ok := source.(heal.Stamper)
+	if !ok {
+		return false
+	}
+	stamp, err := stamper.BlobStamp(ctx, r.f.name.OID, r.f.name.TID)
+	return err == nil && stamp == stampOf(r.f.info) && osfile.Identity(r.f.info) != ""
 }
 
 // fetch takes the missing chunks that source has. If it reads the whole blob, it returns its sums.
@@ -287,7 +346,9 @@ func (r *rebuild) fetch(ctx context.Context, source heal.Source) (*sums, error) 
 		}
 		switch size := r.f.info.Size(); {
 		case err == io.EOF:
-			r.sizeConfirmed = r.sizeConfirmed || theirs.equal(want)
+			if theirs.equal(want) {
+				r.sizeConfirmed, r.source = true, source.Name()
+			}
 			return theirs, nil
 		case err != nil:
 			return nil, err
@@ -310,70 +371,4 @@ func readFull(ctx context.Context, blob io.Reader, buf []byte) (_ []byte, err er
 		}
 	}
 	return buf[:filled], err
-}
-
-// chunksPerSync keeps each fsync of a repair well within the read timeout.
-const chunksPerSync = 16
-
-// put writes a chunk of the replacement.
-func (r *rebuild) put(ctx context.Context, off int64, b []byte) {
-	s, oid := r.s, r.f.name.OID
-	if r.temp == nil && r.writeErr == nil {
-		r.temp, r.writeErr = diskguard.Call(ctx, s.disk, s.opts.ReadTimeout(), func() (*os.File, error) { return s.createBlob(ctx, oid, false) }, s.discardTemp)
-	}
-	if r.writeErr != nil {
-		return
-	}
-	_, r.writeErr = s.disk.WriteAt(ctx, s.opts.ReadTimeout(), r.temp, b, off)
-	if r.written++; r.writeErr == nil && r.written%chunksPerSync == 0 {
-		r.writeErr = s.write(ctx, func() error { return s.syncContents(oid, r.temp) })
-	}
-}
-
-// replace adds the intact chunks of the file to the replacement, and puts that in its place.
-func (r *rebuild) replace(ctx context.Context) error {
-	s, f := r.s, r.f
-	for i := 0; i < len(f.want.crcs) && r.writeErr == nil; i++ {
-		if r.bad[i] {
-			continue
-		}
-		b, err := s.readChunk(ctx, f.File, r.buf, i)
-		if err != nil && !isBadSector(err) {
-			return err
-		}
-		if !f.want.matches(i, b) {
-			return errChanged
-		}
-		r.put(ctx, int64(i)*chunkSize, b[:f.want.chunkLen(i)])
-	}
-	// The sums may cover only the beginning, so the rest stays unless a source ends where they do.
-	for off := f.want.size; off < f.info.Size() && !r.sizeConfirmed && r.writeErr == nil; off += chunkSize {
-		b := r.buf[:min(chunkSize, f.info.Size()-off)]
-		if _, err := s.disk.ReadAt(ctx, s.opts.ReadTimeout(), f, b, off); err != nil {
-			return err
-		}
-		r.put(ctx, off, b)
-	}
-	err := r.writeErr
-	if err == nil {
-		err = s.write(ctx, func() error { return s.syncBlob(f.name.OID, r.temp) })
-	}
-	if err == nil {
-		err = s.ifUnchanged(ctx, f, func() error { return s.dir.move(r.temp.Name(), f.Name()) })
-	}
-	if err == nil {
-		err = s.write(ctx, func() error { return ignoreMissing(s.dir.syncDir(filepath.Dir(f.Name()))) })
-	}
-	return err
-}
-
-func (r *rebuild) discard() {
-	if r.temp != nil {
-		_ = r.s.disk.Release(func() error { r.s.discardTemp(r.temp); return nil })
-	}
-}
-
-func (s *Store) discardTemp(f *os.File) {
-	_ = f.Close() // it was synced, or is not used
-	s.removeTempBlob(f.Name())
 }

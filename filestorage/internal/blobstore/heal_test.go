@@ -26,10 +26,11 @@ import (
 type replica struct {
 	heal.Source
 	*Store
-	others []*replica
-	down   bool
-	asked  func() // runs before it serves as a source
-	faults []heal.Fault
+	others  []*replica
+	down    bool
+	outside bool   // it is no in-sync backend
+	asked   func() // runs before it serves as a source
+	faults  []heal.Fault
 }
 
 func (r *replica) Name() string        { return r.Dir() }
@@ -42,10 +43,18 @@ func (r *replica) OpenBlob(ctx context.Context, oid storage.OID, tid storage.TID
 	return r.Open(ctx, oid, tid, false)
 }
 
+func (r *replica) BlobStamp(ctx context.Context, oid storage.OID, tid storage.TID) (string, error) {
+	return r.Stamp(ctx, oid, tid)
+}
+
 func (r *replica) Sources(context.Context) iter.Seq2[heal.Source, error] {
 	return func(yield func(heal.Source, error) bool) {
 		for _, other := range r.others {
-			if !yield(other, nil) {
+			var source heal.Source = other
+			if other.outside {
+				source = heal.Outsider{Source: other}
+			}
+			if !yield(source, nil) {
 				return
 			}
 		}
@@ -130,9 +139,11 @@ func TestRandomDamageIsRepairedByTheRead(t *testing.T) {
 				closeStore(t, a.Store)
 				a.start(t, filepath.Dir(a.Dir()))
 			}
-			at, kind := r.IntN(len(good)), r.IntN(5)
-			if overwrite(t, a.path(), []string{good, flipped(good, at), good[:at], "", flipped(good, at) + "more"}[kind]); kind == 0 {
+			at, kind := r.IntN(len(good)), r.IntN(6)
+			if overwrite(t, a.path(), []string{good, flipped(good, at), good[:at], "", flipped(good, at) + "more", good + "more"}[kind]); kind == 0 {
 				a.breakSector(t, int64(at))
+			} else if kind == 5 {
+				at = len(good)
 			}
 			if r.IntN(4) == 0 {
 				a.opts.ReadTimeout = diskguard.NoTimeout
@@ -231,9 +242,16 @@ func TestBlobThatAnotherProgramHasReplacedRaisesNoAlarm(t *testing.T) {
 
 func TestBlobThatWasAdoptedDuringACopyIsNeverShortened(t *testing.T) {
 	a, b := pair(t, "half")
+	for _, r := range []*replica{a, b} {
+		r.dir.table.free(one)
+		_, _, err := r.Adopt(t.Context(), []Name{one}, chunkSize, true)
+		check(t, err)
+	}
 	overwrite(t, a.path(), "half and the rest")
+	wantBlob(t, a.Store, one, "half") // or else bytes were appended
+	a.want(t, "half and the rest", heal.Lost)
+	overwrite(t, b.path(), "half and the rest")
 	wantBlob(t, a.Store, one, "half and the rest")
-	a.want(t, "half and the rest")
 	overwrite(t, b.path(), "hXlf and the rest")
 	wantBlob(t, b.Store, one, "half and the rest")
 }

@@ -5,22 +5,26 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"sync/atomic"
 
 	"github.com/zeoraid/raidstorage/storage"
 )
 
 // A blob without an intact copy is served as it is, so a resync copies it, and computes sums for the damage. Two
 // things keep that copy from hiding it (rule V16). The source remembers the damaged contents, which no other copy
-// can then confirm. And the target inherits the sums of the source.
+// can then confirm. And the target inherits the sums of the source. Both then mark those contents as
+// copied, so that their agreement is not taken for a deliberate change (rule Q8).
 
 // lostBit, which no tid has, marks the table's entries for damaged contents.
 const lostBit storage.TID = 1 << 63
 
 func (n Name) lost() Name { return Name{n.OID, n.TID | lostBit} }
 
-// recallLoss sets r.knownLost.
-func (r *rebuild) recallLoss(ctx context.Context) (err error) {
-	r.knownLost, err = onDisk(ctx, r.s, func() (bool, error) { return r.have.equal(r.s.dir.table.get(r.f.name.lost())), nil }, nil)
+// recallLoss sets r.knownLost and r.knownCopied.
+func (r *rebuild) recallLoss(ctx context.Context) error {
+	lost, err := onDisk(ctx, r.s, func() (*sums, error) { return r.s.dir.table.get(r.f.name.lost()), nil }, nil)
+	r.knownLost = r.have.equal(lost)
+	r.knownCopied = r.knownLost && lost.is(copied)
 	return err
 }
 
@@ -42,6 +46,7 @@ type inheritance struct {
 	Size    int64
 	CRCs    []uint32
 	Damaged uint32 // digest of the sums of the damaged contents
+	Flags   flags  `json:",omitempty"`
 }
 
 // maxInheritedChunks keeps the report of a fault small enough for a message between hosts.
@@ -55,28 +60,37 @@ func (r *rebuild) bequest() string {
 	if r.readError || r.disputed || len(want.crcs) > maxInheritedChunks {
 		return ""
 	}
-	b, _ := json.Marshal(inheritance{r.f.name, want.size, want.crcs, r.have.digest()}) // only numbers
+	b, _ := json.Marshal(inheritance{r.f.name, want.size, want.crcs, r.have.digest(), want.flags}) // only numbers
 	return string(b)
 }
 
 // Inherit takes over the sums from another backend's fault, if this one has recorded the damaged contents as
-// right. s may be nil.
-func (s *Store) Inherit(ctx context.Context, bequest string) error {
+// right, and reports whether it has. With ofOriginal, it notes instead that another backend has done so. s may be nil.
+func (s *Store) Inherit(ctx context.Context, bequest string, ofOriginal bool) (bool, error) {
 	var in inheritance
 	if err := json.Unmarshal([]byte(bequest), &in); err != nil || s == nil || s.opts.ReadOnly {
-		return err
+		return false, err
 	}
 	if in.Size <= 0 || int64(len(in.CRCs)) != (in.Size-1)/chunkSize+1 {
-		return &storage.InvalidError{Op: "inherit blob checksums", Reason: "their number does not match the size"}
+		return false, &storage.InvalidError{Op: "inherit blob checksums", Reason: "their number does not match the size"}
 	}
-	return s.write(ctx, func() error {
+	var matches atomic.Bool
+	err := s.write(ctx, func() (err error) {
 		s.replacing.Lock()
 		defer s.replacing.Unlock()
-		table := s.dir.table
-		own := table.get(in.Name)
-		if own == nil || own.digest() != in.Damaged {
+		table, entry := s.dir.table, in.Name
+		if ofOriginal {
+			entry = entry.lost()
+		}
+		damaged := table.get(entry)
+		if damaged == nil || damaged.digest() != in.Damaged {
 			return nil
 		}
-		return errors.Join(table.put(in.Name.lost(), own), table.put(in.Name, &sums{in.Size, in.CRCs}), table.sync())
+		matches.Store(true)
+		if err = table.put(in.Name.lost(), damaged.with(copied)); !ofOriginal {
+			err = errors.Join(err, table.put(in.Name, &sums{in.Size, in.CRCs, in.Flags}))
+		}
+		return errors.Join(err, table.sync())
 	})
+	return matches.Load(), err
 }

@@ -8,8 +8,8 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"syscall"
 
+	"github.com/zeoraid/raidstorage/filestorage/internal/setaside"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 	"github.com/zeoraid/raidstorage/storage"
@@ -20,10 +20,6 @@ import (
 // the blob's size: it durably links the damaged file into the subdirectory "damaged", and then
 // renames the new file over it. A crash leaves either the old or the new file. Stamps detect files
 // that have changed in between.
-
-// damagedBlobDir is the subdirectory for at most maxBackups damaged blobs. Like tmp, it is not an
-// object directory to either Python or this package.
-const damagedBlobDir = "damaged"
 
 // stampOf identifies a file and its version by its metadata.
 func stampOf(info fs.FileInfo) string {
@@ -48,14 +44,6 @@ func (d *directory) stamp(path string) (string, error) {
 	}
 	return "", nil
 }
-
-// maxBackups bounds the damaged blobs that are kept.
-const maxBackups = 100
-
-// BackupsError reports that too many damaged blobs have been kept for another repair.
-type BackupsError struct{ Pattern string }
-
-func (e *BackupsError) Error() string { return "too many backups of damaged blobs: " + e.Pattern }
 
 // Repairs counts the blobs that were installed for earlier transactions, each of which outdates a [Filter].
 // s may be nil.
@@ -146,7 +134,7 @@ func (m *Repair) Place(ctx context.Context, damaged string) (kept string, err er
 		return "", err
 	}
 	if damaged != "" {
-		if kept, err = d.backUpDamaged(final, m.oid, m.tid); err != nil {
+		if kept, err = s.keep(Name{m.oid, m.tid}); err != nil {
 			return "", s.opts.IOError("repair blob: back up the damaged file", err)
 		}
 	}
@@ -166,6 +154,7 @@ func (m *Repair) Place(ctx context.Context, damaged string) (kept string, err er
 		return kept, err
 	}
 	d.table.report(d.table.put(name, &m.sums))
+	d.table.free(name.lost())
 	s.opts.Log.Warn("repaired a damaged blob", "backend", s.opts.DataFile, "oid", m.oid, "tid", m.tid, "kept", kept)
 	return kept, nil
 }
@@ -179,30 +168,28 @@ func (m *Repair) Discard() {
 	m.s.removeTempBlob(m.temp)
 }
 
-// backUpDamaged durably links or copies a damaged blob into damagedBlobDir, and returns the new
-// path.
-func (d *directory) backUpDamaged(path string, oid storage.OID, tid storage.TID) (string, error) {
-	dir := filepath.Join(d.path, damagedBlobDir)
+// keep durably links or copies a blob that is about to be replaced, and returns the new path (rule Q7).
+func (s *Store) keep(name Name) (string, error) {
+	d := s.dir
+	from, dir := osfile.RealPath(d.file(name.OID, name.TID)), filepath.Join(d.path, setaside.BlobDir)
 	if err := d.makeDir(dir, 0o777); err != nil {
 		return "", err
 	}
-	entries, err := os.ReadDir(dir)
-	if err != nil {
-		return "", err
+	var kept string
+	for i := 0; i == 0 || exists(kept) || exists(kept+setaside.CopySuffix); i++ {
+		kept = filepath.Join(dir, fmt.Sprintf("%v-%v.%d", name.OID, name.TID, i))
 	}
-	for i := 0; len(entries) < maxBackups; i++ {
-		kept := filepath.Join(dir, fmt.Sprintf("%v-%v.%d", oid, tid, i))
-		err := os.Link(osfile.RealPath(path), kept)
-		if exists(kept) && err != nil && i < maxBackups {
-			continue
+	if os.Link(from, kept) != nil { // the target of a symbolic link may have another owner or file system
+		info, err := os.Stat(from)
+		if err == nil {
+			err = s.opts.SetAside.Admit(info.Size())
 		}
-		if errors.Is(err, syscall.EXDEV) || errors.Is(err, syscall.EPERM) { // the target of a symbolic link may have another owner
-			err = d.copyFile(path, kept)
+		if kept += setaside.CopySuffix; err == nil {
+			err = d.copyFile(from, kept)
 		}
 		if err != nil {
 			return "", err
 		}
-		return kept, d.syncDir(dir)
 	}
-	return "", &BackupsError{filepath.Join(dir, "*")}
+	return kept, d.syncDir(dir)
 }

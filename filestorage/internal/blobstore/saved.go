@@ -9,11 +9,12 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/disk/mounts"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
+	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 	"github.com/zeoraid/raidstorage/internal/format/savedlog"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// Save durably links the named blobs into a new blob directory for the saved log at path.
+// Save durably links the named blobs into a new blob directory for the saved log at path, and copies their sums.
 func (s *Store) Save(ctx context.Context, path string, names []Name) error {
 	d := s.dir
 	if err := d.makeSavedDir(path); err != nil {
@@ -23,6 +24,8 @@ func (s *Store) Save(ctx context.Context, path string, names []Name) error {
 	if err != nil {
 		return err
 	}
+	kept.table = openTable(path, d.sync, d.table.warn)
+	defer kept.table.close()
 	for _, name := range names {
 		if err := ctx.Err(); err != nil {
 			return err
@@ -34,6 +37,7 @@ func (s *Store) Save(ctx context.Context, path string, names []Name) error {
 		if err := kept.linkDurably(from, name); err != nil {
 			return err
 		}
+		kept.table.report(kept.table.put(name, d.table.get(name)))
 	}
 	return nil
 }
@@ -42,7 +46,7 @@ func (s *Store) Save(ctx context.Context, path string, names []Name) error {
 // those blobs.
 func DiscardSaved(path string) error {
 	blobs := path + savedlog.BlobsSuffix
-	return errors.Join(os.RemoveAll(osfile.RealPath(blobs)), os.RemoveAll(blobs))
+	return errors.Join(os.RemoveAll(osfile.RealPath(blobs)), os.RemoveAll(blobs), os.RemoveAll(path+blobdir.SumsSuffix))
 }
 
 // makeSavedDir durably creates the blob directory of the saved log at path. If that is on another file system,

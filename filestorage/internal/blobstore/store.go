@@ -1,6 +1,7 @@
 package blobstore
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -13,6 +14,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/zeoraid/raidstorage/filestorage/internal/setaside"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
@@ -23,7 +25,8 @@ import (
 
 // Options configures a [Store]. All fields of function or pointer type are required.
 type Options struct {
-	// DataFile is the path of the storage's log. It names the storage in messages, and locates its saved logs.
+	// DataFile is the path of the storage's log. It names the storage in messages, and locates its saved logs
+	// and the table of sums.
 	DataFile string
 	ReadOnly bool
 	// Sync enables fsyncs.
@@ -35,6 +38,8 @@ type Options struct {
 	ReadTimeout func() time.Duration
 	// Peers provides the other copies. If it is nil, sums are recorded, but reads are not checked.
 	Peers heal.Peers
+	// SetAside limits the copies of replaced blobs.
+	SetAside *setaside.Store
 	// IOError adds the storage and the operation to err.
 	IOError func(op string, err error) error
 	// Fail is called when the durability of a name is unknown, so that the storage must refuse further writes.
@@ -57,6 +62,8 @@ type Store struct {
 	orphans *Filter                        // for RemoveOrphan; guarded by the caller's commit lock
 	saved   atomic.Pointer[savedlog.Blobs] // see FindSaved
 	repairs atomic.Uint64
+
+	metUnsummed atomic.Bool // see MetUnsummed
 
 	mu      sync.RWMutex // guards stopped
 	stopped bool
@@ -83,9 +90,10 @@ func Open(ctx context.Context, path string, opts Options) (*Store, error) {
 	}
 	if !opts.ReadOnly {
 		s.writer.announce(d.path)
-		d.table = openTable(d, func(err error) {
+		d.table = openTable(opts.DataFile, opts.Sync, func(err error) {
 			opts.Log.Warn("failed to use the file of blob checksums; some blobs are read unchecked", "backend", opts.DataFile, "err", err)
 		})
+		d.table.report(s.importReleased(ctx))
 	}
 	return s, nil
 }
@@ -177,31 +185,39 @@ func (s *Store) Probe() error {
 	return nil
 }
 
-// countSlice is how long TotalSize works between two pauses.
+// countSlice is how long a count works between two pauses.
 const countSlice = 10 * time.Millisecond
+
+// each calls visit for every blob until that fails, and pause after each slice of work.
+func (s *Store) each(ctx context.Context, pause func(worked time.Duration), visit func(Name) error) error {
+	start := time.Now()
+	for name, err := range s.dir.all() {
+		if took := time.Since(start); took > countSlice {
+			pause(took)
+			start = time.Now()
+		}
+		if err = cmp.Or(err, ctx.Err()); err == nil {
+			err = visit(name)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
 
 // TotalSize returns the size of all blobs, ignoring those that are removed concurrently. It calls pause
 // after each slice of work.
 func (s *Store) TotalSize(ctx context.Context, pause func(worked time.Duration)) (total int64, err error) {
-	start := time.Now()
-	for name, err := range s.dir.all() {
-		if err == nil {
-			err = ctx.Err()
-		}
-		if err != nil {
-			return 0, err
-		}
-		if took := time.Since(start); took > countSlice {
-			pause(took) // the next round checks ctx
-			start = time.Now()
-		}
+	err = s.each(ctx, pause, func(name Name) error {
 		info, err := os.Lstat(s.dir.file(name.OID, name.TID))
-		if ignoreMissing(err) != nil {
-			return 0, err
-		}
 		if err == nil {
 			total += info.Size()
 		}
+		return ignoreMissing(err)
+	})
+	if err != nil {
+		return 0, err
 	}
 	return total, nil
 }

@@ -13,6 +13,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/zeoraid/raidstorage/filestorage/internal/setaside"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/format/savedlog"
 	"github.com/zeoraid/raidstorage/storage"
@@ -30,8 +31,9 @@ func openStore(t testing.TB, dir string) *Store {
 	t.Helper()
 	s, err := Open(t.Context(), filepath.Join(dir, "blobs"), Options{
 		DataFile: filepath.Join(dir, "Data.fs"), Sync: true, Log: slog.New(slog.DiscardHandler), ReadTimeout: diskguard.NoTimeout,
-		IOError: func(op string, err error) error { return fmt.Errorf("%s: %w", op, err) },
-		Fail:    func(reason string, err error) { t.Errorf("%s: %v", reason, err) },
+		SetAside: setaside.New(filepath.Join(dir, "Data.fs"), filepath.Join(dir, "blobs"), false),
+		IOError:  func(op string, err error) error { return fmt.Errorf("%s: %w", op, err) },
+		Fail:     func(reason string, err error) { t.Errorf("%s: %v", reason, err) },
 	})
 	check(t, err)
 	s.Hooks().SetSync(func(*os.File) error { return nil })

@@ -19,9 +19,27 @@ const chunkSize = 1 << 20
 // sums holds the size of a blob and the CRC-32C of each chunk. The zero value describes an empty blob, and
 // a nil pointer one that has no sums.
 type sums struct {
-	size int64
-	crcs []uint32
+	size  int64
+	crcs  []uint32
+	flags flags
 }
+
+// flags tells where an entry of the table comes from. Its values are part of the format.
+type flags uint8
+
+const (
+	// adopted sums were not recorded at a commit. The file may have been incomplete then.
+	adopted flags = 1 << iota
+	// unconfirmed sums were found beside a log that another program may have replaced; see [Distrust].
+	unconfirmed
+	// copied marks damaged contents that the mirror has copied between backends; see lost.go.
+	copied
+)
+
+func (m *sums) is(f flags) bool { return m != nil && m.flags&f != 0 }
+
+// with returns a copy of m that has exactly the flags f.
+func (m *sums) with(f flags) *sums { return &sums{m.size, m.crcs, f} }
 
 func extendCRC(crc uint32, b []byte) uint32 {
 	return crc32.Update(crc, crc32.MakeTable(crc32.Castagnoli), b) // the library caches the table
@@ -111,34 +129,6 @@ func (s *Store) sumAndSync(ctx context.Context, oid storage.OID, path string) (s
 	return sum, errors.Join(synced, err, f.Close())
 }
 
-// Adopt records the sums of a blob that exists and has none, and returns how many bytes it has read. The
-// caller has established that the contents are right. See SyncSums for their durability.
-func (s *Store) Adopt(ctx context.Context, oid storage.OID, tid storage.TID) (int64, error) {
-	name := Name{oid, tid}
-	known, err := onDisk(ctx, s, func() (bool, error) { return s.opts.ReadOnly || s.dir.table.get(name) != nil, nil }, nil)
-	if known || err != nil {
-		return 0, err
-	}
-	f, err := s.openSummed(ctx, name, false)
-	if _, missing := errors.AsType[*storage.NotFoundError](err); missing {
-		return 0, nil
-	} else if err != nil {
-		return 0, err
-	}
-	defer s.release(f.File)
-	if f.want != nil || !f.info.Mode().IsRegular() {
-		return 0, nil
-	}
-	found, err := s.scan(ctx, f)
-	if err == nil && !found.readError { // the next verification reports an unreadable blob
-		err = s.ifUnchanged(ctx, f, func() error { return s.dir.table.put(name, &found.have) })
-	}
-	if err != nil && !errors.Is(err, errChanged) {
-		return found.have.size, s.opts.IOError("record blob checksums", err)
-	}
-	return found.have.size, nil
-}
-
 // SyncSums makes the recorded sums durable, which otherwise the kernel or Close does. s may be nil.
 func (s *Store) SyncSums() error {
 	if s == nil || s.opts.ReadOnly {
@@ -150,6 +140,7 @@ func (s *Store) SyncSums() error {
 // PruneSums frees the entries of blobs that another program has removed, and damaged ones. listed is a recent
 // result of List. PruneSums returns only the errors of interrupted, which it calls regularly.
 func (s *Store) PruneSums(listed []Name, interrupted func() error) error {
+	defer s.dir.table.reduced.Store(true) // the pack may remove the blobs that lack sums
 	return s.dir.table.prune(interrupted, func(name Name) bool {
 		name.TID &^= lostBit
 		if _, found := slices.BinarySearchFunc(listed, name, Compare); found {

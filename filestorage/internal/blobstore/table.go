@@ -5,20 +5,17 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"io/fs"
 	"iter"
 	"os"
-	"path/filepath"
 	"slices"
 	"sync"
 	"sync/atomic"
 
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
-	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// The sums of all blobs are in one hidden file of the blob directory. Copies and NFS can drop extended
+// The sums of all blobs are in one file, Data.fs.blobsums; see table_file.go. Copies and NFS can drop extended
 // attributes, and a file beside each blob would take an inode and a block, and keep Python's pack from
 // removing the object's directory.
 //
@@ -29,7 +26,8 @@ import (
 //	 0  oid   \
 //	 8  tid    } the key
 //	16  part  /  a blob has one slot for every seven chunks
-//	20  size of the blob
+//	20  flags, which version 0.7 does not have
+//	21  size of the blob
 //	28  CRC-32C of all its sums, which ties the parts together
 //	32  seven sums
 //	60  CRC-32C of the slot
@@ -37,7 +35,6 @@ import (
 // Slots are written without an fsync. A blob has sums only if all its slots are intact, so any part of the
 // file may be lost or damaged.
 const (
-	tableFile    = blobdir.Sums
 	slotLen      = 64
 	keyLen       = 20
 	sumsPerSlot  = 7
@@ -48,16 +45,21 @@ const (
 
 // table is the file of sums. It is safe for concurrent use.
 type table struct {
-	dir  *directory
-	warn func(error) // receives the first failure that no caller sees
-	once sync.Once
+	dataFile string
+	durable  bool        // whether it is fsynced
+	warn     func(error) // receives the first failure that no caller sees
+	once     sync.Once
 
 	// Lookups take no lock: a slot that is being written looks damaged.
 	f      atomic.Pointer[os.File] // nil until there is a file
 	levels atomic.Int32
 
+	unusable atomic.Bool // the file could not be opened, read or written, and must be made again
+	reduced  atomic.Bool // a blob may have lost its sums; see Store.MaintainSums
+
 	mu    sync.Mutex // held during changes; guards the fields below
 	dirty bool
+	size  int64 // of the file
 	// freed is the greatest tid that has lost a slot since the last fsync. A crash could bring that slot back.
 	freed    storage.TID
 	syncFile func(*os.File) error // tests replace it
@@ -76,7 +78,17 @@ func (s *slot) name() Name {
 	return Name{storage.OID(binary.BigEndian.Uint64(s[0:])), storage.TID(binary.BigEndian.Uint64(s[8:]))}
 }
 
-func (s *slot) size() int64 { return int64(binary.BigEndian.Uint64(s[20:])) }
+func (s *slot) part() uint32 { return binary.BigEndian.Uint32(s[16:]) }
+
+func (s *slot) size() int64 { return int64(binary.BigEndian.Uint64(s[20:]) << 8 >> 8) }
+
+func (s *slot) flags() flags { return flags(s[20]) }
+
+// setFlags completes the slot.
+func (s *slot) setFlags(f flags) {
+	s[20] = byte(f)
+	binary.BigEndian.PutUint32(s[60:], extendCRC(0, s[:60]))
+}
 
 func (s *slot) isIntact() bool { return binary.BigEndian.Uint32(s[60:]) == extendCRC(0, s[:60]) }
 
@@ -85,7 +97,7 @@ func (s *slot) sameKey(other *slot) bool { return [keyLen]byte(s[:]) == [keyLen]
 // bucket returns the offset of the key's bucket in a level.
 func (s *slot) bucket(level int32) int64 {
 	name, h := s.name(), uint64(level)
-	for _, v := range [...]uint64{uint64(name.OID), uint64(name.TID), uint64(binary.BigEndian.Uint32(s[16:]))} {
+	for _, v := range [...]uint64{uint64(name.OID), uint64(name.TID), uint64(s.part())} {
 		h += 0x9e3779b97f4a7c15 // SplitMix64
 		h = (h ^ h>>30) * 0xbf58476d1ce4e5b9
 		h = (h ^ h>>27) * 0x94d049bb133111eb
@@ -109,55 +121,17 @@ func encode(name Name, sum *sums) []slot {
 		binary.BigEndian.PutUint64(s[20:], uint64(sum.size))
 		binary.BigEndian.PutUint32(s[28:], tie)
 		all = all[copy(s[32:60], all):]
-		binary.BigEndian.PutUint32(s[60:], extendCRC(0, s[:60]))
+		s.setFlags(sum.flags)
 	}
 	return slots
 }
 
 func partsOf(size int64) int { return int(max(size-1, 0)/(sumsPerSlot*chunkSize)) + 1 }
 
-// openTable opens the table of d, if it has one. The first put creates it.
-func openTable(d *directory, warn func(error)) *table {
-	t := &table{dir: d, warn: warn, syncFile: osfile.Datasync}
-	t.report(ignoreMissing(t.open()))
-	return t
-}
-
-func (t *table) path() string { return filepath.Join(t.dir.path, tableFile) }
-
-func (t *table) open() error {
-	named, err := os.Lstat(t.path())
-	if err != nil {
-		return err
-	}
-	f, err := os.OpenFile(t.path(), os.O_RDWR, 0)
-	if err != nil {
-		return err
-	}
-	if info, err := f.Stat(); err != nil || !named.Mode().IsRegular() || !os.SameFile(named, info) { // clients may share the directory
-		return errors.Join(fmt.Errorf("%s is not a regular file", t.path()), err, f.Close())
-	}
-	for t.levels.Load() < maxLevels && levelStart(t.levels.Load()) < named.Size() {
-		t.levels.Add(1)
-	}
-	t.f.Store(f)
-	return nil
-}
-
-func (t *table) create() error {
-	f, err := os.OpenFile(t.path(), os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o666)
-	if errors.Is(err, fs.ErrExist) {
-		return t.open()
-	} else if err != nil {
-		return err
-	}
-	t.f.Store(f)
-	return t.dir.chown(f.Name())
-}
-
 // report takes an error that must not fail a commit, because it only leaves a blob without sums.
 func (t *table) report(err error) {
 	if err != nil {
+		t.reduced.Store(true)
 		t.once.Do(func() { t.warn(err) })
 	}
 }
@@ -170,7 +144,12 @@ func (t *table) candidates(key *slot) iter.Seq2[int64, *slot] {
 		for f, level := t.f.Load(), t.levels.Load()-1; f != nil && level >= 0; level-- {
 			at := key.bucket(level)
 			n, err := f.ReadAt(b[:], at)
+			if now := t.f.Load(); err != nil && now != f && now != nil { // the table was made again
+				f, level = now, level+1
+				continue
+			}
 			if err != nil && err != io.EOF {
+				t.unusable.Store(true)
 				t.report(err)
 				continue
 			}
@@ -199,13 +178,17 @@ func (t *table) get(name Name) *sums {
 	sum := new(sums)
 	for part := 0; part < partsOf(sum.size); part++ {
 		s, found := t.find(newSlot(name, part))
-		if !found || s.size() < 0 {
+		if !found {
 			return nil
 		}
+		sum.flags |= s.flags()
 		slots, sum.size = append(slots, s), s.size()
 		for i := 0; i < sumsPerSlot && int64(len(sum.crcs))*chunkSize < sum.size; i++ {
 			sum.crcs = append(sum.crcs, binary.BigEndian.Uint32(s[32+4*i:]))
 		}
+	}
+	for i := range slots { // a sweep changes the parts one by one
+		slots[i].setFlags(sum.flags)
 	}
 	if !slices.Equal(slots, encode(name, sum)) {
 		return nil
@@ -220,6 +203,7 @@ func (t *table) put(name Name, sum *sums) error {
 	defer t.mu.Unlock()
 	var err error
 	if sum == nil {
+		t.reduced.Store(true)
 		err = t.freeLocked(name)
 	} else {
 		for _, s := range encode(name, sum) {
@@ -236,7 +220,7 @@ func (t *table) put(name Name, sum *sums) error {
 
 func (t *table) putLocked(s *slot) error {
 	if t.f.Load() == nil {
-		if err := t.create(); err != nil {
+		if err := t.createLocked(); err != nil {
 			return err
 		}
 	}
@@ -262,8 +246,7 @@ func (t *table) putLocked(s *slot) error {
 	if grows && (levels == maxLevels || seen < int(levels)*bucketLen/slotLen) {
 		return fmt.Errorf("%s is full or unreadable", t.path())
 	}
-	t.dirty = true
-	_, err := t.f.Load().WriteAt(s[:], first)
+	err := t.writeLocked(s[:], first)
 	if err == nil && grows {
 		t.levels.Add(1)
 	}
@@ -272,10 +255,20 @@ func (t *table) putLocked(s *slot) error {
 
 // clearLocked frees the slot old at the given offset.
 func (t *table) clearLocked(at int64, old *slot) error {
-	if t.dirty = true; old.isIntact() {
+	if old.isIntact() {
 		t.freed = max(t.freed, old.name().TID)
 	}
-	_, err := t.f.Load().WriteAt(make([]byte, slotLen), at)
+	return t.writeLocked(make([]byte, slotLen), at)
+}
+
+func (t *table) writeLocked(b []byte, at int64) error {
+	t.dirty = true
+	_, err := t.f.Load().WriteAt(b, at)
+	if err == nil {
+		t.size = max(t.size, at+int64(len(b)))
+	} else if !osfile.IsFull(err) {
+		t.unusable.Store(true)
+	}
 	return err
 }
 
@@ -302,23 +295,49 @@ func (t *table) freeLocked(name Name) error {
 	return nil
 }
 
-// prune frees the slots that are damaged, or whose blob is gone.
-func (t *table) prune(interrupted func() error, gone func(Name) bool) error {
-	f, b := t.f.Load(), make([]byte, firstBuckets*bucketLen)
-	for at := int64(0); f != nil && at < levelStart(t.levels.Load()); at += int64(len(b)) {
+// sweep calls edit for each slot that is in use, with t.mu held, and stores the changes. It skips what it cannot
+// read, and calls interrupted regularly.
+func (t *table) sweep(interrupted func() error, edit func(*slot)) error {
+	b := make([]byte, firstBuckets*bucketLen)
+	for at := int64(0); at < levelStart(t.levels.Load()); at += int64(len(b)) {
 		if err := interrupted(); err != nil {
 			return err
 		}
-		t.mu.Lock() // a blob that appears after the call of gone gets its slots afterwards
-		n, _ := f.ReadAt(b, at)
-		for i := 0; i+slotLen <= n; i += slotLen {
-			if s := (*slot)(b[i:]); *s != (slot{}) && (!s.isIntact() || gone(s.name())) {
-				t.report(t.clearLocked(at+int64(i), s))
-			}
-		}
-		t.mu.Unlock()
+		t.report(t.editPart(b, at, edit))
 	}
 	return nil
+}
+
+func (t *table) editPart(b []byte, at int64, edit func(*slot)) error {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	n, _ := t.f.Load().ReadAt(b, at)
+	changed := false
+	for i := 0; i+slotLen <= n; i += slotLen {
+		s := (*slot)(b[i:])
+		old := *s
+		if old == (slot{}) {
+			continue
+		}
+		if edit(s); *s == (slot{}) && old.isIntact() {
+			t.freed = max(t.freed, old.name().TID)
+		}
+		changed = changed || *s != old
+	}
+	if !changed {
+		return nil
+	}
+	return t.writeLocked(b[:n], at)
+}
+
+// prune frees the slots that are damaged, or whose blob is gone. A blob that appears after the call of gone gets
+// its slots afterwards.
+func (t *table) prune(interrupted func() error, gone func(Name) bool) error {
+	return t.sweep(interrupted, func(s *slot) {
+		if !s.isIntact() || gone(s.name()) {
+			*s = slot{}
+		}
+	})
 }
 
 func (t *table) sync() error {
@@ -328,7 +347,7 @@ func (t *table) sync() error {
 }
 
 func (t *table) syncLocked() error {
-	needed := t.dirty && t.dir.sync
+	needed := t.dirty && t.durable
 	if t.dirty, t.freed = false, 0; !needed {
 		return nil
 	}

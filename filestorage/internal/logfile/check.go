@@ -5,11 +5,13 @@ import (
 	"context"
 	"errors"
 	"io"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"syscall"
 	"time"
 
+	"github.com/zeoraid/raidstorage/filestorage/internal/setaside"
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
@@ -19,10 +21,7 @@ import (
 )
 
 // Every read of a block that has a sum is checked, once [File.Check] was called (rule Q2). After a
-// mismatch or EIO, the reader itself has the block rebuilt, and writes it back.
-//
-// That write needs no journal and no fsync. It has only the bytes that satisfy the sum, so after a crash
-// the block is either right or fails again.
+// mismatch or EIO, the reader itself has the block rebuilt, and writes it back (writeback.go).
 
 // Rebuilder supplies the contents of damaged blocks.
 type Rebuilder interface {
@@ -31,6 +30,8 @@ type Rebuilder interface {
 	Rebuild(ctx context.Context, d *Damage) ([]byte, heal.Fault, error)
 	// Report receives the result for each read of a damaged block.
 	Report(heal.Fault)
+	// Keep durably stores blocks that are about to be overwritten, and returns where.
+	Keep([]setaside.Block) (string, error)
 }
 
 // Damage is a block that fails its sum or cannot be read.
@@ -38,6 +39,8 @@ type Damage struct {
 	Offset     int64
 	Data       []byte // as read, or zeros
 	Unreadable bool
+	// Evident, which Rebuild sets, means that the damage shows without the block's sum.
+	Evident bool
 	// Before reads the part of the file that precedes the block, and repairs it if necessary.
 	Before io.ReaderAt
 
@@ -68,8 +71,9 @@ type checker struct {
 	buffers   sync.Pool // of *[]byte
 	doubtful  atomic.Bool
 
-	repairing  chan struct{}     // lock held during a repair; guards unrepaired
+	repairing  chan struct{}     // lock held during a repair; guards unrepaired and writeBacks
 	unrepaired map[int64]attempt // by offset
+	writeBacks
 
 	changing chan struct{} // lock held while committed bytes or their sums change
 	changes  atomic.Uint64 // counts the truncations and overwrites
@@ -207,6 +211,9 @@ func (f *File) lockRepairs(ctx context.Context) error {
 
 // repair sets d.Data to what the reader gets (rule Q3). The caller holds f.repairing.
 func (f *File) repair(ctx context.Context, d *Damage, changes uint64, readErr error) error {
+	if b, ok := f.withheld[d.Offset]; ok && b.changes == changes && d.Fits(b.data) {
+		return f.writeBack(ctx, d, b)
+	}
 	last, tried := f.unrepaired[d.Offset]
 	stillHolds := tried && last.Outcome != heal.Postponed && last.changes == changes && time.Now().Before(last.until)
 	if !stillHolds {
@@ -223,8 +230,10 @@ func (f *File) repair(ctx context.Context, d *Damage, changes uint64, readErr er
 		}
 		fault.Path, fault.Offset, fault.Length, fault.ReadError = f.log.path, d.Offset, d.sum.n, d.Unreadable
 		if good != nil && d.Fits(good) {
-			d.Data = good[:d.sum.n]
-			return f.writeBack(ctx, d, changes, fault)
+			return f.writeBack(ctx, d, rebuilt{slices.Clone(good[:d.sum.n]), fault, changes, d.Evident})
+		}
+		if fault.Outcome == heal.Unrepairable && len(f.withheld) > 0 { // the search may have needed those blocks
+			fault.Outcome = heal.Postponed
 		}
 		if len(f.unrepaired) >= maxUnrepaired {
 			clear(f.unrepaired)
@@ -264,25 +273,6 @@ func OutcomeOf(err error) heal.Outcome {
 		return e.outcome
 	}
 	return ""
-}
-
-func (f *File) writeBack(ctx context.Context, d *Damage, changes uint64, fault heal.Fault) error {
-	delete(f.unrepaired, d.Offset)
-	err := f.unlessChanged(ctx, changes, func() error {
-		_, err := f.raw.WriteAt(d.Data, d.Offset)
-		return err
-	})
-	switch {
-	case err == nil:
-	case ctx.Err() != nil, errors.Is(err, storage.ErrClosed):
-		return err
-	case osfile.IsRefused(err): // no reason for a resync (rule D5)
-		fault.Outcome = heal.Postponed
-	default:
-		fault.Outcome = heal.Unrepairable
-	}
-	f.rebuilder.Report(fault)
-	return nil
 }
 
 // hasOwnSize reports whether the size is one that this process has given the file. Otherwise an operator

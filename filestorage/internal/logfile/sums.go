@@ -73,6 +73,9 @@ type sums struct {
 
 	uncompared bool   // see txlink.Coverage
 	revision   uint64 // counts the changes other than commits
+
+	unconfirmed bool  // see File.Unconfirmed
+	stamp       stamp // zero until the file is closed
 }
 
 func (s *sums) wholeLocked(off int64) uint32 {

@@ -7,7 +7,9 @@ import (
 	"errors"
 	"hash/crc32"
 	"io"
+	"io/fs"
 	"maps"
+	"os"
 	"slices"
 
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
@@ -20,14 +22,61 @@ import (
 //	a savedPartial for each block whose sum covers only its beginning
 //	4 bytes for each complete block before End: its CRC-32C, or 0
 //	the CRC-32C of all that precedes
+//	sumsTrailer, and again the CRC-32C of all that precedes
+//
+// Version 0.7 writes no trailer, and ignores it.
 const sumsMagic = "RSsums1\n"
 
 type sumsHeader struct {
-	Magic      [len(sumsMagic)]byte
-	End        int64
-	Last       storage.TID
-	Partials   uint32
+	Magic    [len(sumsMagic)]byte
+	End      int64
+	Last     storage.TID
+	Partials uint32
+	// Uncompared is always set if there is a trailer. Version 0.7 does not find the sums of the blobs, and
+	// then starts the scrub that records them again.
 	Uncompared bool
+}
+
+type sumsTrailer struct {
+	Uncompared bool
+	Stamp      stamp
+}
+
+// stamp identifies the state in which a file was closed. It omits the device, whose number can change at a reboot.
+type stamp struct {
+	Inode          uint64
+	Size, Modified int64
+}
+
+func stampOf(info fs.FileInfo) stamp {
+	return stamp{osfile.Inode(info), info.Size(), info.ModTime().UnixNano()}
+}
+
+// Stamp records with the sums that they describe the file as it is now, unless they are unconfirmed. The caller has
+// made its last write.
+func (f *File) Stamp() {
+	info, err := os.Stat(f.log.path)
+	s := f.sums
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if err == nil && !s.unconfirmed {
+		s.stamp, s.revision = stampOf(info), s.revision+1
+	}
+}
+
+// Unconfirmed reports whether another program may have rewritten the file since its sums were saved, because they
+// had no stamp or another one (rule Q9). That lasts until Confirm, even across restarts.
+func (f *File) Unconfirmed() bool {
+	f.sums.mu.RLock()
+	defer f.sums.mu.RUnlock()
+	return f.sums.unconfirmed
+}
+
+// Confirm records that all of the file has been read with checks.
+func (f *File) Confirm() {
+	f.sums.mu.Lock()
+	defer f.sums.mu.Unlock()
+	f.sums.unconfirmed = false
 }
 
 type savedPartial struct {
@@ -60,7 +109,8 @@ func (s *sums) writeTo(out io.Writer) error {
 	if s.committed.sum.n > 0 {
 		partials = append(partials, savedPartial{s.committed.end, s.committed.sum.crc})
 	}
-	h := sumsHeader{[len(sumsMagic)]byte([]byte(sumsMagic)), s.committed.end, s.last, uint32(len(partials)), s.uncompared}
+	h := sumsHeader{[len(sumsMagic)]byte([]byte(sumsMagic)), s.committed.end, s.last, uint32(len(partials)), true}
+	trailer := sumsTrailer{s.uncompared, s.stamp}
 	s.mu.RUnlock()
 
 	hash := crc32.New(crc32.MakeTable(crc32.Castagnoli))
@@ -69,7 +119,10 @@ func (s *sums) writeTo(out io.Writer) error {
 	if err := cmp.Or(err, s.writeWhole(w, blockStart(h.End))); err != nil {
 		return err
 	}
-	return binary.Write(out, binary.BigEndian, hash.Sum32())
+	if err := errors.Join(binary.Write(w, binary.BigEndian, hash.Sum32()), binary.Write(w, binary.BigEndian, trailer)); err != nil {
+		return err
+	}
+	return binary.Write(w, binary.BigEndian, hash.Sum32())
 }
 
 // writeWhole writes the sums of the complete blocks before end.
@@ -118,13 +171,26 @@ func (f *File) LoadSums(in io.Reader) error {
 			s.setWholeLocked(off, binary.BigEndian.Uint32(b))
 		}
 	}
-	want, got := hash.Sum32(), uint32(0)
-	if err := binary.Read(r, binary.BigEndian, &got); err != nil || got != want {
-		return cmp.Or(err, errDamagedSums)
+	if err := readCRC(r, hash.Sum32()); err != nil {
+		return err
+	}
+	s.unconfirmed = true
+	var trailer sumsTrailer
+	if binary.Read(r, binary.BigEndian, &trailer) == nil && readCRC(r, hash.Sum32()) == nil {
+		info, err := os.Stat(f.log.path)
+		s.uncompared, s.unconfirmed = trailer.Uncompared, err != nil || trailer.Stamp != stampOf(info)
 	}
 	maps.DeleteFunc(s.partial, func(off int64, _ blockSum) bool { return s.wholeLocked(off) != 0 }) // adopted during the save
 	s.written = s.committed
 	f.sums = s
+	return nil
+}
+
+func readCRC(r io.Reader, want uint32) error {
+	var got uint32
+	if err := binary.Read(r, binary.BigEndian, &got); err != nil || got != want {
+		return cmp.Or(err, errDamagedSums)
+	}
 	return nil
 }
 

@@ -21,3 +21,6 @@ func IsUnlinked(fs.FileInfo) bool { return false }
 
 // HasOneName always reports false, because this platform's file information has no link count.
 func HasOneName(fs.FileInfo) bool { return false }
+
+// Inode always returns 0, because this platform's file information has no such number.
+func Inode(fs.FileInfo) uint64 { return 0 }

@@ -107,5 +107,8 @@ func ShortHex(b [8]byte) string {
 	return "0x" + hex.EncodeToString(digits)
 }
 
-// Sums is the file in a blob directory that holds the checksums of its blobs.
-const Sums = ".raidstorage-sums"
+// SumsSuffix names the file beside a Data.fs that holds the checksums of its blobs.
+const SumsSuffix = ".blobsums"
+
+// ReleasedSums is the file in a blob directory in which version 0.7 keeps those checksums.
+const ReleasedSums = ".raidstorage-sums"

@@ -4,7 +4,8 @@ import "context"
 
 // SumKeeper manages the sums with which a file backend checks its reads; see package heal.
 type SumKeeper interface {
-	// Coverage reports how much of the log has sums. It does not read the disk.
+	// Coverage reports how much of the data has sums. It does not wait for the disk, but keeps the count of
+	// the blobs up to date in the background.
 	Coverage(ctx context.Context) (Coverage, error)
 	// Adopt records sums for a part of the data that has none. The caller repeats it, with the returned
 	// cursor, until the result is Done; the sums have then been saved. No pack may run in between.
@@ -19,7 +20,12 @@ type Coverage struct {
 	Uncompared bool
 	// Rewritten means that another program has changed data that had sums, and no adoption with Trust has followed.
 	Rewritten bool
+	// Blobs is nil until the blobs have been counted. Version 0.7 never counts them.
+	Blobs *BlobCount `json:",omitempty"`
 }
+
+// BlobCount is the number of blob files, and of those among them that lack sums.
+type BlobCount struct{ Total, Unsummed int64 }
 
 // Adoption describes what a verification has established about one backend.
 type Adoption struct {
@@ -29,18 +35,30 @@ type Adoption struct {
 	Agreed bool
 	Blobs  bool     // whether the contents of the blobs were compared too
 	Except []uint64 // sorted tids for which Agreed does not hold
-	Cursor int64    // from the previous call, or 0
+	Cursor int64    // from the previous call; at first 0, or BlobsOnly
+	// Whole means that all of the data was read with checks since the backend was opened.
+	Whole bool `json:",omitempty"`
+	// Compare replaces a verification of the blobs: the backend itself compares those that lack sums with the in-sync
+	// backends. It then reads nothing that has sums.
+	Compare bool `json:",omitempty"`
 	// Trust makes the call only end [Coverage.Rewritten].
 	Trust bool
 	// Inherit, a heal.Fault.Sums of another backend, makes the call only give those sums to a copy of that damaged blob.
 	Inherit string `json:",omitempty"`
+	// Copied, with Inherit, tells the backend that has the original that another one has inherited its sums.
+	Copied bool `json:",omitempty"`
 }
+
+// BlobsOnly is the first cursor of an adoption that skips the log.
+const BlobsOnly = -1
 
 // Adopted is the result of one call of [SumKeeper.Adopt], which reads a few MiB, or one large transaction.
 type Adopted struct {
 	Cursor int64
 	Bytes  int64 // that were read, for a rate limit
 	Done   bool
+	// Inherited means that the backend has a copy of the blob of Adoption.Inherit.
+	Inherited bool `json:",omitempty"`
 }
 
 // SetSumKeeper makes [SumKeeperOf] return k. The storage must not be in use yet.

@@ -16,6 +16,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
+	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 )
 
 // UserError reports that the server cannot run as the user that <runner> names.
@@ -212,7 +213,7 @@ func localStorages(cfg *config.Config) []config.Kind {
 
 // writtenFiles returns the paths that every server writes when it uses f.
 func writtenFiles(f *config.FileStorage) []string {
-	return []string{f.Path, f.Path + ".index", f.Path + ".sums", f.Path + ".lock", f.BlobDir}
+	return []string{f.Path, f.Path + ".index", f.Path + ".sums", f.Path + blobdir.SumsSuffix, f.Path + ".lock", f.BlobDir}
 }
 
 // sharedFiles returns the files that the server must read but whose owner it never changes: other

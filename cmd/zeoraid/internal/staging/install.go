@@ -27,6 +27,9 @@ const (
 	sumsSuffix     = ".sums"
 )
 
+// derivedSuffixes returns those of the files that move with a log, and that a server can make again.
+func derivedSuffixes() []string { return []string{indexSuffix, sumsSuffix, blobdir.SumsSuffix} }
+
 // journal is the state of an installation. Each phase can be repeated until the next one is recorded.
 type journal struct {
 	Staged manifest
@@ -117,7 +120,7 @@ func (in *installer) saveFile() error {
 		}
 	}
 	// These files describe the old log, and must not be applied to the new one.
-	for _, suffix := range []string{indexSuffix, sumsSuffix, ".mending", ".copying", ".filling", ".unswept"} {
+	for _, suffix := range append(derivedSuffixes(), ".mending", ".copying", ".filling", ".unswept") {
 		for _, path := range []string{in.Path, real} {
 			if exists(saved) {
 				if err := in.move(path+suffix, path+in.Suffix+suffix); err != nil {
@@ -188,7 +191,7 @@ func (in *installer) installFile() error {
 	if !exists(in.file()) && sizeOf(in.real()) != in.journal.Staged.Size {
 		return fmt.Errorf("%s is missing", in.file())
 	}
-	for _, suffix := range []string{indexSuffix, sumsSuffix} {
+	for _, suffix := range derivedSuffixes() {
 		err := in.move(in.file()+suffix, in.Path+suffix)
 		if errors.Is(err, syscall.EXDEV) { // the file lies beside the symbolic link
 			if err = copyFile(in.file()+suffix, in.Path+suffix); err != nil {
@@ -214,7 +217,7 @@ func (in *installer) cleanUp() error { return errors.Join(remove(in.blobs()), re
 // journal may have written since a crash.
 func (in *installer) move(from, to string) error {
 	if _, err := os.Lstat(from); err == nil {
-		if sizeOf(to) > emptyFileBytes && !strings.HasSuffix(to, indexSuffix) && !strings.HasSuffix(to, sumsSuffix) {
+		if sizeOf(to) > emptyFileBytes && !slices.Contains(derivedSuffixes(), filepath.Ext(to)) {
 			return fmt.Errorf("another program has created %s during the restore: move it away", in.real())
 		}
 		if err := in.rename(from, to); err != nil {
@@ -257,7 +260,9 @@ func blobEntries(dir string) (names []string, _ error) {
 	return names, err
 }
 
-func accompaniesBlobs(name string) bool { return name == blobdir.Marker || name == blobdir.Sums }
+func accompaniesBlobs(name string) bool {
+	return name == blobdir.Marker || name == blobdir.ReleasedSums
+}
 
 // checkMovable refuses a backend of which a part is a mount point, which cannot be renamed.
 func (b Backend) checkMovable() error {

@@ -192,7 +192,7 @@ func TestStagingDoesNotFillTheDisk(t *testing.T) {
 func TestRestoredBlobsKeepTheirChecksums(t *testing.T) {
 	from, to := newSite(t), newSite(t)
 	to.restore(from.live(), from.add(3))
-	if info, err := os.Stat(filepath.Join(to.BlobDir, ".raidstorage-sums")); err != nil || info.Size() == 0 {
+	if info, err := os.Stat(to.Path + ".blobsums"); err != nil || info.Size() == 0 {
 		t.Errorf("the restored blobs are read unchecked: %v", err)
 	}
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/disk/placement"
 	"github.com/zeoraid/raidstorage/internal/disk/portablefs"
+	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 )
 
 // newFile is a FileStorage under construction. It has a temporary name until it is complete, so that
@@ -127,7 +128,7 @@ func (f newFile) publish() error {
 		return location.Refuse("the complete copy is "+f.partial(), "%s was created by another process during the copy", f.path)
 	}
 	// The index and the sums go first, so that those of an earlier file never describe this one.
-	for _, suffix := range []string{".index", ".sums"} {
+	for _, suffix := range []string{".index", ".sums", blobdir.SumsSuffix} {
 		if err := remove(f.path + suffix); err != nil {
 			return err
 		}
@@ -177,7 +178,7 @@ func (f newFile) mark() error {
 
 // discard removes the closed partial file and the files that accompany it.
 func (f newFile) discard() (err error) {
-	for _, suffix := range []string{"", ".index", ".sums", ".blob-dir", ".horizon", ".digests", ".missing", ".at", ".auto", ".lock"} {
+	for _, suffix := range []string{"", ".index", ".sums", blobdir.SumsSuffix, ".blob-dir", ".horizon", ".digests", ".missing", ".at", ".auto", ".lock"} {
 		err = errors.Join(err, remove(f.partial()+suffix))
 	}
 	// Each crash can leave a torn tail, which has since been copied again.

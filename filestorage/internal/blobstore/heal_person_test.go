@@ -1,0 +1,126 @@
+package blobstore
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"github.com/zeoraid/raidstorage/filestorage/internal/setaside"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// backedUp returns two replicas of blob one, and a backup of it.
+func backedUp(t *testing.T, contents string) (a, b, backup *replica) {
+	a, b = pair(t, contents)
+	backup = new(replica).start(t, t.TempDir())
+	commit(t, backup.Store, one, contents)
+	backup.outside = true
+	a.others, b.others = append(a.others, backup), append(b.others, backup)
+	return a, b, backup
+}
+
+func (r *replica) reopen(t *testing.T, meanwhile func()) {
+	t.Helper()
+	closeStore(t, r.Store)
+	meanwhile()
+	r.start(t, filepath.Dir(r.Dir()))
+}
+
+func TestRepairKeepsTheReplacedBlob(t *testing.T) {
+	a, _ := pair(t, "good")
+	for i, contents := range []string{"from tape", "good and more"} {
+		overwrite(t, a.path(), contents)
+		wantBlob(t, a.Store, one, "good")
+		if kept, err := os.ReadFile(a.faults[i].Kept); string(kept) != contents {
+			t.Errorf("kept %q, %v; want %q", kept, err, contents)
+		}
+	}
+}
+
+func TestBlobThatCannotBeKeptIsNotReplaced(t *testing.T) {
+	a, _ := pair(t, "good")
+	obstacle := filepath.Join(a.Dir(), setaside.BlobDir)
+	check(t, os.WriteFile(obstacle, nil, 0o600))
+	overwrite(t, a.path(), "from tape")
+	wantBlob(t, a.Store, one, "good")
+	wantError[*storage.UnavailableError](t, a.Verify(t.Context(), one.OID, one.TID)) // its caller would read the file
+	check(t, os.Remove(obstacle))
+	a.want(t, "from tape", heal.Postponed, heal.Postponed)
+	wantBlob(t, a.Store, one, "good")
+	a.want(t, "good", heal.Postponed, heal.Postponed, heal.Repaired)
+}
+
+// Without rule Q8: the backup undoes a redaction on both disks, and nothing warns.
+func TestBackupDoesNotOverwriteBackendsThatAgree(t *testing.T) {
+	for _, replacement := range []string{"[redacted]", "name, signed", ""} {
+		a, b, _ := backedUp(t, "name")
+		overwrite(t, a.path(), replacement)
+		overwrite(t, b.path(), replacement)
+		for _, r := range []*replica{a, b} {
+			wantBlob(t, r.Store, one, "name")
+			if r.want(t, replacement, heal.Lost); !r.faults[0].Undecided {
+				t.Errorf("no decision is requested: %+v", r.faults[0])
+			}
+		}
+	}
+}
+
+func TestBackupRepairsBackendsThatDoNotAgreeIndependently(t *testing.T) {
+	for name, damage := range map[string]func(a, b, backup *replica){
+		"other damage": func(a, b, _ *replica) { overwrite(t, b.path(), "bad") },
+		"one file":     func(a, b, _ *replica) { check(t, errors.Join(os.Remove(b.path()), os.Link(a.path(), b.path()))) },
+		"one in sync":  func(_, b, _ *replica) { overwrite(t, b.path(), "evil"); b.outside = true },
+		"copied by a resync": func(a, b, backup *replica) {
+			b.RemoveTruncated([]Name{one})
+			a.others = []*replica{b}
+			wantBlob(t, a.Store, one, "evil")
+			commit(t, b.Store, one, "evil")
+			for _, r := range []*replica{b, a} {
+				if ok, err := r.Inherit(t.Context(), a.faults[0].Sums, r == a); !ok {
+					t.Errorf("nothing was inherited: %v", err)
+				}
+			}
+			a.others, a.faults = append(a.others, backup), nil
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			a, b, backup := backedUp(t, "good")
+			overwrite(t, a.path(), "evil")
+			damage(a, b, backup)
+			wantBlob(t, a.Store, one, "good")
+			a.want(t, "good", heal.Repaired)
+		})
+	}
+}
+
+func TestBackupSuppliesNothingBesideAnUnknownLog(t *testing.T) {
+	distrust := func(r *replica) {
+		r.reopen(t, func() { check(t, Distrust(t.Context(), r.opts.DataFile, r.Dir(), false)) })
+	}
+	a, b, _ := backedUp(t, "clear")
+	for _, r := range []*replica{a, b} {
+		overwrite(t, r.path(), "encrypted")
+		distrust(r)
+	}
+	for _, r := range []*replica{a, b} {
+		wantBlob(t, r.Store, one, "encrypted")
+		r.want(t, "encrypted")
+	}
+
+	for _, converted := range []bool{true, false} {
+		alone, _, backup := backedUp(t, "clear")
+		alone.others = []*replica{backup}
+		if distrust(alone); converted {
+			overwrite(t, alone.path(), "encrypted")
+			wantBlob(t, alone.Store, one, "encrypted")
+		}
+		check(t, alone.Confirm(t.Context()))
+		if overwrite(t, alone.path(), "encrypted"); converted {
+			wantBlob(t, alone.Store, one, "encrypted")
+		} else {
+			wantBlob(t, alone.Store, one, "clear")
+		}
+	}
+}

@@ -1,0 +1,111 @@
+package logfile
+
+import (
+	"bytes"
+	"context"
+	"errors"
+
+	"github.com/zeoraid/raidstorage/filestorage/internal/setaside"
+	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// A rebuilt block is written only after the bytes that it replaces are durable elsewhere (rule Q7). The write itself
+// needs no journal and no fsync. It has only bytes that satisfy the sum, so after a crash the block is either right
+// or fails again.
+
+const (
+	// keepAhead is the number of following blocks whose damage is kept with the same fsync.
+	keepAhead = 255
+	// maxWithheld bounds writeBacks.withheld.
+	maxWithheld = 1 << 12
+)
+
+// writeBacks is the state of the writing of rebuilt blocks. Its maps are by offset.
+type writeBacks struct {
+	// withheld has the blocks that could not be written. Rebuilding a block reads the one before it, so without
+	// them, each read of a damaged region would rebuild all of it many times.
+	withheld map[int64]rebuilt
+	kept     map[int64]uint32 // the CRC of each block that the last batch has kept ahead
+	keptIn   string
+}
+
+// rebuilt is the result of a successful search for a block.
+type rebuilt struct {
+	data    []byte
+	fault   heal.Fault
+	changes uint64
+	evident bool // see Damage
+}
+
+// writeBack gives the reader of d the rebuilt block, and writes that if it can. The caller holds f.repairing.
+func (f *File) writeBack(ctx context.Context, d *Damage, b rebuilt) error {
+	delete(f.unrepaired, d.Offset)
+	delete(f.withheld, d.Offset)
+	fault := b.fault
+	var err error
+	fault.Kept, err = f.keep(ctx, d)
+	notKept := err != nil && !b.evident
+	if d.Data = b.data; !notKept {
+		err = f.unlessChanged(ctx, b.changes, func() error {
+			_, err := f.raw.WriteAt(b.data, d.Offset)
+			return err
+		})
+	}
+	switch {
+	case err == nil:
+	case ctx.Err() != nil, errors.Is(err, storage.ErrClosed):
+		return err
+	case notKept, osfile.IsRefused(err): // no reason for a resync (rule D5)
+		fault.Outcome, fault.Obstacle = heal.Postponed, err.Error()
+		if f.withheld == nil || len(f.withheld) >= maxWithheld {
+			f.withheld = make(map[int64]rebuilt)
+		}
+		f.withheld[d.Offset] = b
+	default:
+		fault.Outcome = heal.Unrepairable
+	}
+	f.rebuilder.Report(fault)
+	return nil
+}
+
+// keep sets the damaged block aside, and returns where, or "" if it holds nothing.
+func (f *File) keep(ctx context.Context, d *Damage) (string, error) {
+	if d.Unreadable || isZero(d.Data) {
+		return "", nil
+	}
+	crc, isKept := f.kept[d.Offset]
+	if delete(f.kept, d.Offset); isKept && crc == addSum(0, d.Data) {
+		return f.keptIn, nil
+	}
+	following, rebuilder := f.failingFrom(ctx, d.Offset+BlockSize), f.rebuilder
+	batch := append([]setaside.Block{{Offset: d.Offset, Data: d.Data}}, following...)
+	path, err := diskguard.Call(ctx, f.log.disk, f.log.timeout(), func() (string, error) { return rebuilder.Keep(batch) }, nil)
+	if err != nil {
+		return "", err
+	}
+	f.kept, f.keptIn = make(map[int64]uint32), path
+	for _, b := range following {
+		f.kept[b.Offset] = addSum(0, b.Data)
+	}
+	return path, nil
+}
+
+// failingFrom returns those of the keepAhead blocks at start that fail their sums, up to the first read error.
+func (f *File) failingFrom(ctx context.Context, start int64) (blocks []setaside.Block) {
+	end, _ := f.Committed()
+	buf := make([]byte, max(0, min(keepAhead*BlockSize, end-start)))
+	n, _ := f.Unchecked(ctx).ReadAt(buf, start)
+	for at := 0; at < n; at += BlockSize {
+		off := start + int64(at)
+		sum := f.sums.of(off)
+		if b := buf[at:min(n, at+int(sum.n))]; int64(len(b)) == sum.n && !sum.matches(off, b) && !isZero(b) {
+			blocks = append(blocks, setaside.Block{Offset: off, Data: b})
+		}
+	}
+	return blocks
+}
+
+func isZero(b []byte) bool { return bytes.Count(b, []byte{0}) == len(b) }
