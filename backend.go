@@ -75,7 +75,8 @@ type session struct {
 	lost      atomic.Bool   // a health check has shown that it is no longer a replica
 	reserves  atomic.Bool   // the storage is a Reserver, and has not refused for good
 
-	coverage atomic.Pointer[txlink.Coverage] // nil if it has no sums
+	coverage  atomic.Pointer[txlink.Coverage] // nil if it has no sums
+	lastTopUp atomic.Pointer[topUp]           // nil unless it has left a gap
 
 	spoolReads atomic.Int32        // reads of temporary files in progress for this backend
 	releases   *semaphore.Weighted // one unit per blob release in progress; see awaitReleases

@@ -12,7 +12,6 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
-	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 	"github.com/zeoraid/raidstorage/internal/mirror/verify"
 )
 
@@ -136,15 +135,24 @@ func (m *Mirror) publishFaultsLocked() {
 	for _, s := range m.snapshots() {
 		c := &s.backend.checks
 		if c.damaged.Store(len(c.left) > 0); w == nil && len(c.left) > 0 {
-			w = &Warning{Kind: WarningDamage, Message: fmt.Sprintf("backend %s: %s", s.name, verify.DescribeFault(c.left[0])),
-				Hint: "recover the backends that are not in sync, then run zeoraid verify -blobs -repair"}
-			if f := c.left[0]; f.Blob && f.Outcome == heal.Lost {
-				w.Hint = "replace the file with an intact copy and run zeoraid verify -blobs, or check its contents and run zeoraid verify -accept-damage -blobs"
-			}
+			w = &Warning{Kind: WarningDamage, Message: fmt.Sprintf("backend %s: %s", s.name, verify.DescribeFault(c.left[0])), Hint: faultHint(c.left[0])}
 		}
 	}
 	m.damage.unhealed.Store(w)
 	m.refreshDamageWarning()
+}
+
+func faultHint(f heal.Fault) string {
+	switch {
+	case f.Undecided:
+		return "to keep the new contents, give them to every backend and run zeoraid verify -accept-damage -blobs; " +
+			"to get the previous ones back, move the changed files away and run zeoraid verify -repair -blobs"
+	case f.Obstacle != "":
+		return "remove that obstacle, then run zeoraid verify -blobs"
+	case f.Blob && f.Outcome == heal.Lost:
+		return "replace the file with an intact copy and run zeoraid verify -blobs, or check its contents and run zeoraid verify -accept-damage -blobs"
+	}
+	return "recover the backends that are not in sync, then run zeoraid verify -blobs -repair"
 }
 
 // editChecks calls edit with the state of b.
@@ -223,36 +231,6 @@ func (s *session) watchSums() {
 			return
 		}
 	}
-}
-
-func (s *session) refreshCoverage(ctx context.Context) {
-	c, err := s.storage.Coverage(ctx)
-	if err != nil { // the health check judges the backend
-		return
-	}
-	if s.coverage.Store(&c); !c.Uncompared {
-		s.b.checks.compared.Store(false)
-	}
-	if s.needsAdoption() {
-		s.m.scrubbing.wake()
-	}
-}
-
-// needsAdoption reports whether s has data without sums that no scrub of this process has compared.
-func (s *session) needsAdoption() bool {
-	c := s.coverage.Load()
-	return c != nil && c.Uncompared && !s.b.checks.compared.Load()
-}
-
-// coveredShare returns the value of [BackendStatus.Checked]. c may be nil.
-func coveredShare(c *txlink.Coverage) *float64 {
-	switch {
-	case c == nil:
-		return nil
-	case c.Covered >= c.Bytes:
-		return new(1.0)
-	}
-	return new(float64(c.Covered) / float64(c.Bytes))
 }
 
 // reasonToLeave returns why s should be taken out of service now, or nil.

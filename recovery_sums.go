@@ -11,11 +11,18 @@ import (
 // a failure, the source still reports the damage.
 func (r *recovery) inheritSums(ctx context.Context) {
 	for _, sums := range r.m.damagedBlobSums() {
-		if _, err := r.target.storage.Adopt(ctx, txlink.Adoption{Inherit: sums}); err != nil {
+		done, err := r.target.storage.Adopt(ctx, txlink.Adoption{Inherit: sums})
+		if err != nil {
 			if !errors.Is(err, errors.ErrUnsupported) {
 				r.m.cfg.Logger.Warn("cannot record that a copied blob is damaged", "backend", r.b.cfg.Name, "err", err)
 			}
 			return
+		}
+		if !done.Inherited {
+			continue
+		}
+		for _, s := range r.m.view.Load().sessions {
+			_, _ = s.storage.Adopt(ctx, txlink.Adoption{Inherit: sums, Copied: true}) // otherwise the target is repaired first
 		}
 	}
 }

@@ -9,7 +9,7 @@ package raidstorage
 // Even without Scrub.Interval, it runs once where a backend may have a defect that no recovery
 // looks for: after a first start with existing copies, of which only the ends were compared, and
 // when a backend returns with blobs that another had to do without. That run is repeated when a
-// backend joins that it has not covered. It also runs once for data that has no sums yet.
+// backend joins that it has not covered. It also runs once for a log that has no sums yet; see coverage.go.
 
 import (
 	"context"
@@ -82,6 +82,7 @@ type scrubProgress struct {
 	status ScrubStatus
 
 	hurried atomic.Bool
+	gaveUp  atomic.Bool   // scrubTries runs have not given sums to the data that has none
 	woken   chan struct{} // capacity 1
 }
 
@@ -185,7 +186,7 @@ func (s *scrubber) pause() bool {
 				return true
 			}
 		}
-		if adoption == nil && s.canAdopt() {
+		if adoption == nil && (s.canAdopt() || len(m.dueTopUps()) > 0) {
 			adoption = time.After(scrubDelay)
 		}
 		if m.cfg.Scrub.Interval > 0 && s.isEarly() {
@@ -202,6 +203,7 @@ func (s *scrubber) pause() bool {
 				s.adoptions++
 				return true
 			}
+			m.runTopUps()
 		case <-due:
 			return true
 		case <-m.ctx.Done():
@@ -321,6 +323,7 @@ func (s *scrubber) noteCompleted(report VerifyReport) {
 	if !slices.ContainsFunc(s.m.view.Load().sessions, uncompared) {
 		s.adoptions = 0
 	}
+	s.m.scrubbing.gaveUp.Store(s.adoptions >= scrubTries)
 	if s.state.Early && (len(report.Backends) > 1 || len(report.LeftOut) == 0) {
 		s.earlyEnded = time.Now()
 	}

@@ -68,6 +68,9 @@ type BackendStatus struct {
 	// Checked is the fraction of the log whose reads are checked, as of a few seconds ago. A verification extends it to
 	// data that another program has written. It is nil if the backend is not open, or is not a file.
 	Checked *float64 `json:"checked,omitempty"`
+	// CheckedBlobs is the fraction of the blob files whose reads are checked, or 1 if there are none. It is also nil until
+	// the backend has counted them, which it does in the background.
+	CheckedBlobs *float64 `json:"checked_blobs,omitempty"`
 }
 
 // MayBeLost reports whether the backend has a fault but is kept in sync because there is no
@@ -153,7 +156,7 @@ func (b *backend) statusLocked() BackendStatus {
 		Unreadable:    snap.state == StateFailed && isTooDamagedToOpen(snap.cause),
 	}
 	if snap.session != nil {
-		s.Checked = coveredShare(snap.session.coverage.Load())
+		s.Checked, s.CheckedBlobs = coveredShares(snap.session.coverage.Load())
 	}
 	if snap.state == StateInSync {
 		s.LastTID = last
@@ -231,6 +234,8 @@ const (
 	// that are still in sync, and did not repair them, or that any operation has found damaged
 	// data that is still there.
 	WarningDamage = "damage-found"
+	// WarningUnchecked means that a backend has data without checksums, although the mirror has tried to record them.
+	WarningUnchecked = "data-unchecked"
 )
 
 // Warning is a problem that needs an operator's attention but does not by itself change the

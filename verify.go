@@ -218,7 +218,7 @@ func (m *Mirror) runVerification(ctx context.Context, opts verify.Options, repor
 	if opts.KeepAll {
 		ctx = heal.WithMode(ctx, heal.Unchecked)
 	}
-	opts.KnownDamage = m.damage.tids()
+	opts.KnownDamage, opts.Resumed = m.damage.tids(), report.TID != 0
 	result, err := m.verifier.Run(ctx, opts, report.internal())
 	report = publicReport(result)
 	if err == nil {

@@ -133,11 +133,12 @@ type Backend struct {
 	FreeBytes int64 `json:"free_bytes"`
 	DiskBytes int64 `json:"disk_bytes"`
 	// RoomWarning is the low disk space warning, or empty if there is enough space.
-	RoomWarning string    `json:"room_warning,omitempty"`
-	Recovery    *Recovery `json:"recovery,omitempty"`
-	Successor   string    `json:"successor,omitempty"`
-	History     []Change  `json:"history"`           // oldest first
-	Checked     *float64  `json:"checked,omitempty"` // see [raidstorage.BackendStatus.Checked]
+	RoomWarning  string    `json:"room_warning,omitempty"`
+	Recovery     *Recovery `json:"recovery,omitempty"`
+	Successor    string    `json:"successor,omitempty"`
+	History      []Change  `json:"history"`                 // oldest first
+	Checked      *float64  `json:"checked,omitempty"`       // see [raidstorage.BackendStatus.Checked]
+	CheckedBlobs *float64  `json:"checked_blobs,omitempty"` // see [raidstorage.BackendStatus.CheckedBlobs]
 }
 
 // Change is an entry in a backend's history. For an entry that is not a state change, From equals
@@ -337,7 +338,8 @@ func backendOf(b raidstorage.BackendStatus, usage monitor.Room, hasSource bool) 
 	return Backend{
 		Name: b.Name, Place: b.Place, Role: b.Role.String(), Configured: b.Configured.String(), State: b.State.String(), Reason: oneLine(b.Reason), Successor: oneLine(b.Successor), Hint: hint, Since: b.Since, Held: b.Held, LastTID: TID(b.LastTID),
 		LagTransactions: b.LagTransactions, LagBytes: b.LagBytes, Lag: b.Lag, Counters: b.Counters, Latency: b.Latency, Checked: b.Checked,
-		Recovery: recoveryOf(b.Recovery), History: changesOf(b.History), SizeBytes: usage.Size(), FreeBytes: usage.Free, DiskBytes: usage.Disk, RoomWarning: oneLine(usage.Low),
+		CheckedBlobs: b.CheckedBlobs,
+		Recovery:     recoveryOf(b.Recovery), History: changesOf(b.History), SizeBytes: usage.Size(), FreeBytes: usage.Free, DiskBytes: usage.Disk, RoomWarning: oneLine(usage.Low),
 	}
 }
 

@@ -170,7 +170,7 @@ func (d details) backend(b admin.Backend, old []admin.OldData) {
 	}
 	d.field("counters", "%s (%d failed), %s, %s", plural(b.Counters.Loads, "load", "loads"), b.Counters.LoadErrors,
 		plural(b.Counters.Commits, "commit", "commits"), plural(b.Counters.Faults, "fault", "faults"))
-	d.field("checked reads", "%s", present.Coverage(b.Checked))
+	d.field("checked reads", "%s", present.Coverage(b.Checked, b.CheckedBlobs))
 	if c := b.Counters; c.ChecksumErrors > 0 {
 		d.field("checksum errors", "%d; check the disk", c.ChecksumErrors)
 		d.field("repairs", "%d", c.Repairs)

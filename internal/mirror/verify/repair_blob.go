@@ -54,6 +54,9 @@ func (v *verification) repairBlob(ctx context.Context, oid storage.OID, tid stor
 		}
 		copies = append(copies, c)
 	}
+	if v.isUndecided(compare.BlobID{OID: oid, TID: tid}) { // its vote would come from the backup
+		return withDetail(found, "the blob may have been replaced on purpose"), nil
+	}
 	voters, archive := v.addArchiveVote(ctx, compare.BlobID{OID: oid, TID: tid}, copies, electBlob(copies, len(v.sides)))
 	if err := ctx.Err(); err != nil {
 		return nil, err

@@ -32,10 +32,18 @@ func DescribeFault(f heal.Fault) string {
 		text += fmt.Sprintf(" (%d bytes at offset %d)", f.Length, f.Offset)
 	}
 	switch {
-	case f.Outcome == heal.Repaired && f.Source == "":
-		return text + ": repaired"
 	case f.Outcome == heal.Repaired:
-		return text + ": repaired from " + f.Source
+		if text += ": repaired"; f.Source != "" {
+			text += " from " + f.Source
+		}
+		if f.Kept != "" {
+			text += "; previous content saved in " + f.Kept
+		}
+		return text
+	case f.Undecided:
+		return text + ": it may have been replaced on purpose, so it was left as it is; readers get the previous contents"
+	case f.Obstacle != "":
+		return text + ": an intact copy was found, but not written: " + f.Obstacle
 	case f.Outcome == heal.Postponed && f.Source != "":
 		return text + ": " + f.Source + " has an intact copy, but it could not be written yet"
 	case f.Outcome == heal.Postponed:
@@ -52,6 +60,8 @@ type faultLog struct {
 	repaired, left []backendFault
 	// hopeless names the backends that have found no intact copy of a blob. It is nil unless those are to be accepted.
 	hopeless map[compare.BlobID][]string
+	// undecided has the blobs that wait for an operator, up to maxDisputed.
+	undecided map[compare.BlobID]bool
 }
 
 type backendFault struct {
@@ -70,7 +80,9 @@ func (vr *Verifier) NoteFault(backend string, f heal.Fault) {
 	defer vr.mu.Unlock()
 	for _, log := range vr.faultLogs {
 		log.left = slices.DeleteFunc(log.left, func(o backendFault) bool { return o.backend == backend && o.Path == f.Path && o.Offset == f.Offset })
-		log.noteHopeless(backend, f)
+		if log.noteHopeless(backend, f); f.Undecided && len(log.undecided) < maxDisputed {
+			log.undecided[compare.BlobID{OID: f.OID, TID: f.TID}] = true
+		}
 		list := &log.left
 		if f.Outcome == heal.Repaired {
 			log.repairs[backend]++
@@ -84,7 +96,7 @@ func (vr *Verifier) NoteFault(backend string, f heal.Fault) {
 
 // collectFaults collects faults until the returned function adds them to the report.
 func (v *verification) collectFaults() (report func()) {
-	log := &faultLog{repairs: make(map[string]int64)}
+	log := &faultLog{repairs: make(map[string]int64), undecided: make(map[compare.BlobID]bool)}
 	if v.faults = log; v.opts.AcceptDamage && v.opts.Blobs && v.repairs() {
 		log.hopeless = make(map[compare.BlobID][]string)
 	}
@@ -97,6 +109,13 @@ func (v *verification) collectFaults() (report func()) {
 		v.mu.Unlock()
 		v.reportFaults(log)
 	}
+}
+
+// isUndecided reports whether a backend has answered for b with other contents than its file has.
+func (v *verification) isUndecided(b compare.BlobID) bool {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	return v.faults.undecided[b]
 }
 
 func (v *verification) reportFaults(log *faultLog) {
@@ -180,7 +199,9 @@ func (v *verification) adopt(ctx context.Context) error {
 				return true
 			}
 			// After a resumption, report.Through may be later than what was compared.
-			step, err := keeper.Adopt(ctx, txlink.Adoption{Through: uint64(v.report.TID), Agreed: v.agrees(x), Blobs: v.opts.Blobs, Except: disputed, Cursor: cursors[x]})
+			step, err := keeper.Adopt(ctx, txlink.Adoption{
+				Through: uint64(v.report.TID), Agreed: v.agrees(x), Blobs: v.opts.Blobs, Whole: !v.opts.Resumed, Except: disputed, Cursor: cursors[x],
+			})
 			if err != nil && ctx.Err() == nil && !errors.Is(err, errors.ErrUnsupported) {
 				v.mirror.Logger().Warn("cannot record the checksums of verified data", "backend", x.Name(), "err", err)
 			}

@@ -26,6 +26,8 @@ type Options struct {
 	KnownDamage []storage.TID
 	// Missed names the backends that an earlier part of a resumed verification has not compared.
 	Missed []string
+	// Resumed means that an earlier call has read a part of the data.
+	Resumed bool
 	// Others, if not nil, extends that search to the references from and to other databases.
 	Others objgraph.Others
 	// Unattended logs each listed finding and degrades a wrong replica immediately, instead of at

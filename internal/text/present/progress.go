@@ -45,10 +45,15 @@ func Task(title string, done float64, left time.Duration) string {
 	return title + ": " + Percent(done) + Left(left)
 }
 
-// Coverage describes the fraction of a backend whose reads are checked, or returns "" for nil. It rounds down.
-func Coverage(checked *float64) string {
+// Coverage describes the fractions of a backend's log and blobs whose reads are checked, or returns "" if it is no file.
+// It rounds down.
+func Coverage(checked, blobs *float64) string {
 	if checked == nil {
 		return ""
 	}
-	return fmt.Sprintf("%d%% of the data file", int(*checked*100))
+	text := fmt.Sprintf("%d%% of the data file", int(*checked*100))
+	if blobs == nil {
+		return text + ", blobs not counted yet"
+	}
+	return text + fmt.Sprintf(", %d%% of the blobs", int(*blobs*100))
 }
