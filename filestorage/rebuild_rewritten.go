@@ -125,14 +125,14 @@ func (b *rebuild) recordAt(pos int64, oid storage.OID) (_ recordHeader, ok bool)
 }
 
 // sourceHas reports whether transaction h of from has the given records of this file, and with withMeta also its
-// user and description.
+// metadata.
 func (b *rebuild) sourceHas(ctx context.Context, from heal.Source, h txnHeader, records []recordHeader, withMeta bool) (bool, error) {
 	for t, err := range from.Iterate(ctx, h.tid, h.tid) {
 		if err != nil {
 			return false, err
 		}
 		own, err := b.disk.meta(h)
-		sameMeta := err == nil && bytes.Equal(own.User, t.User) && bytes.Equal(own.Description, t.Description)
+		sameMeta := err == nil && bytes.Equal(own.User, t.User) && bytes.Equal(own.Description, t.Description) && bytes.Equal(own.Extension, t.Extension)
 		if t.TID != h.tid || withMeta && !sameMeta {
 			return false, nil
 		}

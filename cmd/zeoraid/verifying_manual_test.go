@@ -76,3 +76,25 @@ func TestVerifyingManualRestoresLostBlobs(t *testing.T) {
 	e.follow(manual.Find(t, "verifying.md", "Blobs in backups > zeoraid verify"), exitClean)
 	wantRestored()
 }
+
+func TestVerifyingManualReplacesABlob(t *testing.T) {
+	e := newExampleServer(t)
+	runExpecting(t, exitClean, "", "backup", "init", e.root+"/mnt/backup")
+	e.edit("</raidstorage>", "<backup offsite>\nurl "+e.root+"/mnt/backup\n</backup>\n</raidstorage>")
+	e.do("reload")
+	awaitArchived(t, e.root+"/control", minuteTID(12))
+	e.stop()
+	writeText(t, e.root+"/redacted.pdf", "[redacted]")
+	step := manual.Find(t, "verifying.md", "Replace a blob > install")
+	step.Text = strings.NewReplacer("040c5ed2a1b2c3d4", minuteTID(0).String(), " redacted.pdf", " "+e.root+"/redacted.pdf").Replace(step.Text)
+	e.follow(step, exitClean)
+	e.start()
+	runExpecting(t, exitFindings, "replaced on purpose", "verify", "-blobs", "-repair", "-config", e.conf)
+	e.follow(manual.Find(t, "verifying.md", "Replace a blob > zeoraid verify"), exitClean)
+
+	must(t, os.Remove(e.logoFile(1, 0)), os.Remove(e.logoFile(2, 0)))
+	e.do("verify", "-blobs", "-repair")
+	if got := readText(t, e.logoFile(2, 0)); got != "[redacted]" {
+		t.Errorf("the backup has restored %q", got)
+	}
+}

@@ -1,0 +1,119 @@
+//go:build interop
+
+package interop_test
+
+import (
+	"os"
+	"path/filepath"
+	"slices"
+	"testing"
+
+	"github.com/zeoraid/raidstorage/admin"
+	"github.com/zeoraid/raidstorage/internal/format/blobdir"
+)
+
+// hiddenSumsCommit is version 0.7.0, which keeps the sums of the blobs in the blob directory.
+const hiddenSumsCommit = "0fd1441"
+
+// wantBlobsChecked cuts a blob of each "write:name" on the first backend, which a client must not notice.
+func (s *checkedSite) wantBlobsChecked(names ...string) {
+	s.t.Helper()
+	for _, name := range names {
+		_, blob := s.locate(name)
+		repaired := s.remember(blob)
+		check(s.t, os.Chmod(blob, 0o600))
+		check(s.t, os.Truncate(blob, 100))
+		s.python(s.server.zeo, "read:"+name)
+		repaired()
+	}
+	s.wantRepairs(int64(len(names)))
+}
+
+func TestBlobsStayCheckedThroughAnUpgradeAndADowngrade(t *testing.T) {
+	t.Parallel()
+	s := newCheckedSite(t, t.TempDir(), checkedFile("second", t.TempDir()))
+	old := releasedProgram(s.ctx, t, hiddenSumsCommit)
+	released, moved := filepath.Join(s.dir, "blobs", blobdir.ReleasedSums), s.file+blobdir.SumsSuffix
+	s.startProgram(old)
+	s.python(s.server.zeo, "write:first")
+	s.stop()
+
+	// upgrade starts from each state in which a crash can leave the move of the table.
+	upgrade := func(names ...string) {
+		table, before := read(t, released), []byte(nil)
+		before, _ = os.ReadFile(moved)
+		for step, files := range []map[string][]byte{{moved: before}, {moved: before, moved + ".tmp": table[:100]}, {moved: before, moved + ".tmp": table}, {}} {
+			t.Log("step", step)
+			check(t, os.WriteFile(released, table, 0o600))
+			for path, contents := range files {
+				if check(t, os.RemoveAll(path)); contents != nil {
+					check(t, os.WriteFile(path, contents, 0o600))
+				}
+			}
+			s.start()
+			s.wantBlobsChecked(names...)
+			s.stop()
+			if _, err := os.Stat(released); err == nil {
+				t.Fatal("the table has stayed in the blob directory")
+			}
+		}
+	}
+	upgrade("first")
+	s.start()
+	s.python(s.server.zeo, "write:upgraded")
+	s.stop()
+
+	s.startProgram(old)
+	s.await("the scrub of the released version", func(m admin.Mirror) bool { return m.Scrub != nil && m.Scrub.Runs > 0 })
+	s.python(s.server.zeo, "write:downgraded")
+	s.wantBlobsChecked("first", "upgraded")
+	s.stop()
+	upgrade("first", "upgraded", "downgraded")
+}
+
+func TestRoundTripThroughRelStorageIsNotRepaired(t *testing.T) {
+	t.Parallel()
+	for _, replaced := range []string{"one", "both"} {
+		t.Run(replaced, func(t *testing.T) {
+			t.Parallel()
+			second := t.TempDir()
+			s := newCheckedSite(t, t.TempDir(), checkedFile("second", second))
+			s.python(s.dir, "write:by Python")
+			s.start()
+			s.python(s.server.zeo, "write:ours")
+			s.server.expect(s.ctx, t, 0, "identical", "verify", "-blobs")
+			s.stop()
+
+			before := read(t, s.file)
+			s.relStorageRoundTrip()
+			converted := read(t, s.file)
+			if len(converted) != len(before) || slices.Equal(converted, before) {
+				t.Fatalf("RelStorage has not just reordered the records: %d bytes, then %d", len(before), len(converted))
+			}
+			if replaced == "both" {
+				check(t, os.WriteFile(second+"/Data.fs", converted, 0))
+			}
+			s.start()
+			s.python(s.server.zeo, "read:by Python", "read:ours")
+			s.server.expect(s.ctx, t, 0, "identical", "verify", "-blobs")
+			s.wantRepairs(0)
+			s.stop()
+			if !slices.Equal(read(t, s.file), converted) {
+				t.Error("the server has changed the converted file")
+			}
+			s.python(s.dir, "read:by Python", "read:ours")
+		})
+	}
+}
+
+// relStorageRoundTrip overwrites the first backend's log with what comes back from RelStorage, and recomputes the
+// checksums of its transactions.
+func (s *checkedSite) relStorageRoundTrip() {
+	s.t.Helper()
+	dir := s.t.TempDir()
+	script, err := filepath.Abs("testdata/relstorage_trip.py")
+	check(s.t, err)
+	must(s.t, dir, interpreter(s.t, "RAIDSTORAGE_TOOLS"), script, s.dir)
+	must(s.t, dir, build(s.ctx, s.t), "fs", "rechecksum", "back.fs", "new.fs")
+	check(s.t, os.WriteFile(s.file, read(s.t, dir+"/new.fs"), 0))
+}
