@@ -85,6 +85,8 @@ type Archiver struct {
 	contested chan struct{} // the archive has been adopted, or has a later run
 	claimPoll time.Duration // how often it looks for claims
 
+	acceptances chan acceptance // unbuffered
+
 	documents sync.Map // see Archive.documents
 
 	busy    chan struct{} // one slot, held by Run and Sync; guards the fields below
@@ -108,7 +110,7 @@ func NewArchiver(store Store, cfg Config) (*Archiver, error) {
 	log := cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	return &Archiver{store: store, cfg: cfg, log: log, state: &state{log: log, interval: cfg.Interval},
 		hurry: make(chan struct{}, 1), recheck: make(chan struct{}, 1), contested: make(chan struct{}, 1),
-		busy: make(chan struct{}, 1), claimPoll: claimPoll(cfg.Interval)}, nil
+		busy: make(chan struct{}, 1), claimPoll: claimPoll(cfg.Interval), acceptances: make(chan acceptance)}, nil
 }
 
 // signal fills the one slot of c, and does not block.

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"path"
 	"slices"
 	"time"
@@ -70,6 +71,7 @@ func (s *session) writeBase(ctx context.Context, sv *survey, h *history, audit *
 	if err != nil {
 		return fmt.Errorf("write base: %w", err)
 	}
+	maps.Copy(d.known.accepted, s.upkeep.accepted)
 	if h.newestBase() != nil && audit.damage == nil {
 		d.replaces = audit
 	}
@@ -81,6 +83,7 @@ func (s *session) writeBase(ctx context.Context, sv *survey, h *history, audit *
 		s.interrupted(ctx, d, len(d.Parts) > resumed, h.newestBase() != nil, err)
 		return err
 	}
+	d.Accepted = d.known.listAccepted()
 	err = s.a.putDocument(ctx, d.prefix+manifestName, d.manifest)
 	// Even after an error the manifest may exist. Blobs that only earlier bases name can then
 	// expire, so no segment may start to name them (rule B6).
@@ -122,7 +125,7 @@ func (s *session) isNewestRun(ctx context.Context) bool {
 
 // newDraft returns the interrupted base of h with its usable parts, or else a new base.
 func (s *session) newDraft(ctx context.Context, h *history) (*draft, error) {
-	if b, limit := h.resumable(); b != nil {
+	if b, limit := h.resumable(); b != nil && b.through >= s.upkeep.accepted.last() {
 		if d, err := s.resume(ctx, b, limit); d != nil || err != nil {
 			return d, err
 		}
@@ -131,7 +134,7 @@ func (s *session) newDraft(ctx context.Context, h *history) (*draft, error) {
 		prefix: fmt.Sprintf("base/%s-%v-%s/", s.run.id, h.head.last, randomName()[:8])}, nil
 }
 
-// resume returns b as a draft, or nil if a pack has made it useless.
+// resume returns b as a draft, or nil if a pack or an acceptance has made it useless.
 func (s *session) resume(ctx context.Context, b *base, limit storage.TID) (*draft, error) {
 	inLog := func(tid storage.TID) (bool, error) {
 		found, _, err := compare.FirstFrom(ctx, s.source.Storage, tid, tid)
@@ -154,11 +157,13 @@ func (s *session) resume(ctx context.Context, b *base, limit storage.TID) (*draf
 		}
 	}
 	d := &draft{manifest: manifest{Through: hexTID(b.through)}, prefix: b.prefix, limit: limit}
+	outdated := false
 	_, err := s.a.readAhead(ctx, parts, false, func(p piece, c *contents) bool {
 		d.addPart(p.segment.Object, c)
-		return true
+		outdated = s.upkeep.accepted.rejectsAny(c)
+		return !outdated
 	})
-	if errors.Is(err, ErrDamaged) || d.Horizon.tid() > limit { // a part with the same contents would get the same key
+	if outdated || errors.Is(err, ErrDamaged) || d.Horizon.tid() > limit { // a part with the same contents would get the same key
 		return nil, nil
 	}
 	return d, err

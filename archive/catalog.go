@@ -85,6 +85,8 @@ type manifest struct {
 	Horizon hexTID `json:"horizon"` // the source's last packed transaction at completion
 	Bytes   int64  `json:"bytes"`   // of the records
 	Parts   []part `json:"parts"`
+	// Accepted lists the blobs for which earlier segments may name contents that an operator has replaced.
+	Accepted []acceptedBlob `json:"accepted,omitempty"`
 }
 
 type part struct {

@@ -94,7 +94,8 @@ func (c *copier) add(ctx context.Context, txn *storage.Transaction) error {
 }
 
 // addBlob adds the blob of the next record to e, if it has one. An archived revision keeps its blob,
-// whatever the source has now (rule B10). A lost blob does not stop the backup (rule V9).
+// whatever the source has now, unless an operator has accepted other contents (rule B10). A lost blob does
+// not stop the backup (rule V9).
 func (c *copier) addBlob(ctx context.Context, e *entry, r storage.Record) (omit bool, err error) {
 	known := c.known.find(r.OID, e.TID.tid())
 	if known == nil && r.OpenBlob == nil {
@@ -107,8 +108,14 @@ func (c *copier) addBlob(ctx context.Context, e *entry, r storage.Record) (omit 
 	ref := blobRef{Record: e.Records, OID: r.OID.String()}
 	if known != nil && known.blob != nil {
 		ref.Key, ref.Size, ref.Unconfirmed = known.blob.name.key(), known.size, known.unconfirmed
+		if c.known.accepted.rejects(blobUse{ref, e.TID}) {
+			err = c.startAccepted(ctx, r, &ref, e.TID)
+		}
 	} else if err = c.startBlob(ctx, r, &ref); err == nil {
 		ref.Unconfirmed = c.known != nil // the log has a blob before it can rot, but a base does not
+		if use := (blobUse{ref, e.TID}); c.known != nil && c.known.accepted.rejects(use) {
+			delete(c.known.accepted, use.id()) // neither the archive nor the source has those contents
+		}
 	} else if errtype.Is[*storage.NotFoundError](err) {
 		if omit, err = c.packedAway(ctx, r); omit || err != nil {
 			return omit, err
@@ -121,6 +128,17 @@ func (c *copier) addBlob(ctx context.Context, e *entry, r storage.Record) (omit 
 	}
 	e.Blobs = append(e.Blobs, ref)
 	return false, err
+}
+
+// startAccepted is startBlob for a blob that replaces the archived one. It fails unless the source has the
+// accepted contents.
+func (c *copier) startAccepted(ctx context.Context, r storage.Record, ref *blobRef, tid hexTID) error {
+	err := c.startBlob(ctx, r, ref)
+	if err == nil && c.known.accepted.rejects(blobUse{*ref, tid}) {
+		err = fmt.Errorf("the blob of object %v has changed since it was accepted", r.OID)
+	}
+	ref.Unconfirmed = err == nil
+	return err
 }
 
 // backendsAgree reports whether the source has several backends, and none has other contents for a blob.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/zeoraid/raidstorage/storage"
@@ -41,6 +42,10 @@ func (m *merger) merge(ctx context.Context, h *history) error {
 		}
 		return hour(seg.through).Before(now)
 	}
+	// A segment that spans a base outlives the earlier data, and would keep the blobs that the base has replaced.
+	endsAcceptance := func(tid storage.TID) bool {
+		return slices.ContainsFunc(h.bases, func(b *base) bool { return b.through == tid && len(b.Accepted) > 0 })
+	}
 	through := h.head.last
 	var damage error
 	for _, r := range h.runs {
@@ -64,7 +69,7 @@ func (m *merger) merge(ctx context.Context, h *history) error {
 				through = min(through, seg.after)
 				break
 			}
-			if n := len(group); n > 0 && (seg.after != at || seg.Size >= mergeBelow || !hour(seg.through).Equal(hour(at))) {
+			if n := len(group); n > 0 && (seg.after != at || seg.Size >= mergeBelow || !hour(seg.through).Equal(hour(at)) || endsAcceptance(at)) {
 				if err := flush(); err != nil {
 					return fmt.Errorf("merge segments: %w", err)
 				}

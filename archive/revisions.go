@@ -10,17 +10,20 @@ import (
 	"slices"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
 // Blobs is an index of the archived blobs by revision, for checking and repairing the source. It is
 // safe for concurrent use.
 type Blobs struct {
+	acceptor
 	a         *Archive
 	stored    *blobListing
-	revisions []revision // sorted
-	recovered bool       // an earlier segment has a blob that the latest state lacks
-	partial   bool       // a part of the newest base is damaged, so its revisions may be unknown
+	revisions []revision     // sorted
+	recovered bool           // an earlier segment has a blob that the latest state lacks
+	partial   bool           // a part of the newest base is damaged, so its revisions may be unknown
+	accepted  acceptedHashes // a revision with other contents counts as lacking its blob
 }
 
 // revision is a record with a blob.
@@ -38,10 +41,12 @@ func compareRevisions(a, b revision) int {
 
 // Blobs reads the index of the blobs in the latest state. It lists all blobs and downloads the
 // metadata of the segments, so keep the result for a while. It may be called at any time.
-func (ar *Archiver) Blobs(ctx context.Context) (_ *Blobs, err error) {
+func (ar *Archiver) Blobs(ctx context.Context) (blobs *Blobs, err error) {
 	defer func() {
 		if err != nil {
 			err = fmt.Errorf("read archive %s: %w", ar.store.Name(), err)
+		} else {
+			blobs.acceptor = txlink.NewAcceptor(ar.accept)
 		}
 	}()
 	a, sv, own, err := ar.surveyOwn(ctx)
@@ -127,7 +132,7 @@ func (b *Blobs) findOrphan(hash blobHash, size int64) (blobName, bool) {
 // indexBlobs indexes the newest base of h and the log after it. If those are damaged or lack a blob,
 // it adds what earlier bases and other timelines of the same owner have.
 func (a *Archive) indexBlobs(ctx context.Context, sv *survey, h *history, stored *blobListing) (*Blobs, error) {
-	b := &Blobs{a: a, stored: stored}
+	b := &Blobs{a: a, stored: stored, accepted: make(acceptedHashes)}
 	read := make(map[string]bool)
 	add := func(segments []segment, extend bool) (bool, error) {
 		segments = slices.DeleteFunc(segments, func(s segment) bool { return read[s.Key] })
@@ -140,6 +145,7 @@ func (a *Archive) indexBlobs(ctx context.Context, sv *survey, h *history, stored
 	histories := append([]*history{h}, sv.sinceAdoption()...)
 	if i := slices.IndexFunc(histories, func(h *history) bool { return len(h.bases) > 0 }); i >= 0 {
 		newest := histories[i].bases[len(histories[i].bases)-1]
+		b.readAccepted(newest.Accepted)
 		intact, err := add(newest.segments(), true)
 		if err != nil {
 			return nil, err
@@ -187,6 +193,9 @@ func (b *Blobs) add(ctx context.Context, segments []segment, extend bool) (intac
 				continue
 			}
 			r := revision{e.TID.tid(), oid, ref.Size, b.stored.holder(ref), ref.Unconfirmed}
+			if b.accepted.rejects(blobUse{ref, e.TID}) {
+				r.blob = nil
+			}
 			switch known := b.find(oid, r.tid); {
 			case known == nil && extend:
 				added = append(added, r)

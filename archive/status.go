@@ -76,6 +76,7 @@ type state struct {
 
 	mu sync.Mutex // guards the fields below
 	Status
+	running      bool        // Run has not returned
 	isEmpty      bool        // the source has no transaction
 	behindSince  time.Time   // zero if everything is archived
 	verifyDue    time.Time   // zero if there is no base
@@ -97,7 +98,7 @@ func (st *state) update(f func(*state)) {
 // reset forgets everything but the counters and the results when Run starts or ends.
 func (st *state) reset(active bool) {
 	st.update(func(st *state) {
-		st.isEmpty, st.Run, st.LostBlobs = false, "", 0
+		st.running, st.isEmpty, st.Run, st.LostBlobs = active, false, "", 0
 		st.behindSince, st.verifyDue, st.failingSince = time.Time{}, time.Time{}, time.Time{}
 		st.failures, st.damage, st.clones, st.differing = [2]error{}, nil, nil, nil
 		if active {
@@ -197,6 +198,16 @@ func (st *state) packLimit() (storage.TID, error) {
 		return 0, st.failures[taskLog]
 	}
 	return 0, errors.New("the archiver has not read the archive yet")
+}
+
+// whyStalled returns why the log is not being archived continuously, or nil.
+func (st *state) whyStalled() error {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	if !st.running {
+		return errors.New("the archiver is not running")
+	}
+	return st.failures[taskLog]
 }
 
 // ownRun returns the open run, if any, or an error if the archive is another database's.

@@ -43,6 +43,8 @@ type upkeep struct {
 	verification *verifier // one that an error has interrupted
 	reverified   time.Time // the last one that replaced a result dated in the future
 	differing    []blobUse // the source no longer has their archived contents
+
+	accepted acceptedHashes // set while the base for an acceptance is written
 }
 
 // verifyDue returns when b must be verified: after it is written, and then weekly.
@@ -94,6 +96,9 @@ func (s *session) maintainUntil(ctx context.Context) error {
 		case <-s.contested:
 		case <-recheck:
 			s.upkeep.audited = time.Time{}
+		case request := <-s.acceptances:
+			request.done <- s.storeAccepted(ctx, request.blobs)
+			s.upkeep.audited = time.Time{} // so that the next pass verifies the base
 		case <-time.After(delay):
 		}
 	}
@@ -248,7 +253,7 @@ func (s *session) ensureBase(ctx context.Context, scheduled bool) (*survey, erro
 // needBase returns the findings of an audit if a base must be written now, and otherwise nil.
 func (s *session) needBase(ctx context.Context, sv *survey, h *history, scheduled bool) (f *findings, err error) {
 	u, b := &s.upkeep, h.newestBase()
-	due := b == nil || s.mayLackHiddenBlobs(ctx, h, b)
+	due := b == nil || len(u.accepted) > 0 || s.mayLackHiddenBlobs(ctx, h, b)
 	if !due && scheduled {
 		if due, err = s.baseDue(ctx, h, b); err != nil {
 			return nil, err
