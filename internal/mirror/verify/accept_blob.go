@@ -1,21 +1,29 @@
 package verify
 
 // A blob that fails its sums, and of which no copy is intact, is a finding until an operator accepts it. Each such file
-// is then replaced with its own contents, which renews its sums.
+// is then replaced with its own contents, which renews its sums. The archives then store those contents. So they do
+// for a blob that is equal on all replicas and fails no sums, but differs from an archive.
 
 import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"maps"
 	"slices"
+	"sync"
 
+	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // maxAcceptedBlobs bounds the blobs that one verification tries to accept.
 const maxAcceptedBlobs = 1000
+
+const detailNotAccepted = "the blob was not accepted: " // a prefix
 
 // noteHopeless records whether the latest read of a blob has found no intact copy.
 func (log *faultLog) noteHopeless(backend string, f heal.Fault) {
@@ -30,14 +38,45 @@ func (log *faultLog) noteHopeless(backend string, f heal.Fault) {
 	log.hopeless[b] = on
 }
 
-// acceptBlobs accepts the blobs for which the comparison of the logs has found no intact copy.
+// deferToAcceptance leaves the findings about a blob that differs from an archive to acceptBlobs. It returns false
+// if blobs are not to be accepted, or there are too many.
+func (v *verification) deferToAcceptance(b compare.BlobID, found []Finding) bool {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	hopeless := v.faults.hopeless // one limit for both, or an archive could accept a blob that keeps failing its sums
+	if _, known := hopeless[b]; !known {
+		if hopeless == nil || len(hopeless) >= maxAcceptedBlobs {
+			return false
+		}
+		hopeless[b] = nil
+	}
+	if v.deferred == nil {
+		v.deferred = make(map[compare.BlobID][]Finding)
+	}
+	v.deferred[b] = found
+	return true
+}
+
+// acceptBlobs accepts the blobs for which the comparison of the logs has found no intact copy, or another one in an archive.
 func (v *verification) acceptBlobs(ctx context.Context) error {
 	v.mu.Lock()
 	hopeless := maps.Clone(v.faults.hopeless)
 	v.mu.Unlock()
+	maps.DeleteFunc(hopeless, func(b compare.BlobID, on []string) bool { return len(on)+len(v.deferred[b]) == 0 })
+	if len(hopeless) > 0 && len(v.unlisted) > 0 {
+		v.listArchives(ctx)
+	}
+	var accepted []txlink.AcceptedBlob
 	inLogOrder := func(a, b compare.BlobID) int { return cmp.Or(cmp.Compare(a.TID, b.TID), cmp.Compare(a.OID, b.OID)) }
 	for _, b := range slices.SortedFunc(maps.Keys(hopeless), inLogOrder) {
-		v.acceptBlob(heal.WithMode(ctx, heal.Unchecked), b, hopeless[b])
+		if sum, err := v.acceptBlob(heal.WithMode(ctx, heal.Unchecked), b, hopeless[b]); err == nil {
+			accepted = append(accepted, txlink.AcceptedBlob{OID: uint64(b.OID), TID: uint64(b.TID), SHA256: sum.SHA256})
+		} else {
+			for _, f := range v.deferred[b] {
+				f.Detail += "; " + detailNotAccepted + err.Error()
+				v.found = append(v.found, f)
+			}
+		}
 		if err := ctx.Err(); err != nil {
 			return v.abortRepairs(ctx, err)
 		}
@@ -45,11 +84,15 @@ func (v *verification) acceptBlobs(ctx context.Context) error {
 			return err
 		}
 	}
-	return nil
+	if v.acceptInArchives(ctx, accepted); ctx.Err() != nil {
+		return v.abortRepairs(ctx, ctx.Err())
+	}
+	return v.flushFindings(ctx)
 }
 
-// acceptBlob renews the sums of b on the named backends, and adds a finding for each.
-func (v *verification) acceptBlob(ctx context.Context, b compare.BlobID, backends []string) {
+// acceptBlob renews the sums of b on the named backends, and adds a finding for each. It returns the accepted
+// contents, or the reason why a backend has not accepted them.
+func (v *verification) acceptBlob(ctx context.Context, b compare.BlobID, backends []string) (_ storage.BlobSum, failure error) {
 	copies, objection := v.equalCopies(ctx, b)
 	for i, x := range v.active() {
 		if !slices.Contains(backends, x.Name()) {
@@ -60,9 +103,79 @@ func (v *verification) acceptBlob(ctx context.Context, b compare.BlobID, backend
 			err = v.renewSums(ctx, &f, copies[i])
 		}
 		if err != nil {
-			f.Detail = "the blob was not accepted: " + err.Error()
+			f.Detail, failure = detailNotAccepted+err.Error(), err
 		}
 		v.found = append(v.found, f)
+	}
+	if err := cmp.Or(objection, failure); err != nil {
+		return storage.BlobSum{}, err
+	}
+	v.acceptOnFollowers(ctx, b, *copies[0].sum)
+	return *copies[0].sum, nil
+}
+
+// acceptOnFollowers renews the sums of b on the asynchronous replicas that have the accepted contents. They are
+// not verified, so the others are only logged.
+func (v *verification) acceptOnFollowers(ctx context.Context, b compare.BlobID, accepted storage.BlobSum) {
+	serving := replicasOf(v.active())
+	replicas, _ := v.mirror.BlobReplicas(serving, b.TID)
+	for _, r := range except(replicas, func(r Replica) bool { return slices.Contains(serving, r) }) {
+		err := deadline.Do(ctx, v.blobPolicy(), func(ctx context.Context) error {
+			c, err := readBlobCopy(ctx, r, b.OID, b.TID)
+			switch {
+			case err != nil:
+				return err
+			case !c.matches(blobCopy{sum: &accepted}):
+				return errors.New("it has other contents")
+			case c.repairer == nil:
+				return nil
+			}
+			file := blobFile{b, r, c.stamp}
+			return copyBlob(ctx, []blobFile{file}, file)
+		})
+		if err != nil {
+			v.mirror.Logger().Warn("blob not accepted on an asynchronous backend", "backend", r.Name(), "oid", b.OID, "tid", b.TID, "err", err)
+		}
+	}
+}
+
+// acceptInArchives has each archive store the accepted blobs that it lacks, and adds findings for them. It waits
+// for the result, so that no restart can lose a decision that was reported. After a failure, the next verification
+// finds that the archive differs.
+func (v *verification) acceptInArchives(ctx context.Context, accepted []txlink.AcceptedBlob) {
+	lacking, errs := make([][]txlink.AcceptedBlob, len(v.archives)), make([]error, len(v.archives))
+	policy := archivePolicy(v.mirror.PackTimeout()) // a base can take hours
+	var storing sync.WaitGroup
+	for i, a := range v.archives {
+		accept := txlink.AcceptFuncOf(a.ArchivedBlobs)
+		lacking[i] = except(accepted, func(b txlink.AcceptedBlob) bool {
+			archived, equal := a.Compare(storage.OID(b.OID), storage.TID(b.TID), b.SHA256)
+			return equal || !archived && accept == nil
+		})
+		switch {
+		case len(lacking[i]) == 0:
+		case accept == nil:
+			errs[i] = errors.New("it cannot replace blobs")
+		default:
+			v.mirror.Logger().Info("verification waits for a backup to store accepted blobs", "backup", a.name, "blobs", len(lacking[i]))
+			storing.Go(func() {
+				errs[i] = deadline.Do(ctx, policy, func(ctx context.Context) error { return accept(ctx, lacking[i]) })
+			})
+		}
+	}
+	storing.Wait()
+	for i, a := range v.archives {
+		f := Finding{Kind: ArchiveDiffers, Wrong: true, Repaired: true, Detail: "accepted as it is, and stored in backup " + a.name}
+		if err := errs[i]; err != nil {
+			f = Finding{Kind: ArchiveDiffers, Detail: fmt.Sprintf("backup %s has not stored the accepted blob: %v: repeat the command", a.name, err)}
+			v.mirror.Logger().Warn("backup has not stored accepted blobs", "backup", a.name, "err", err, "hint", "run zeoraid verify -blobs -accept-damage again")
+		}
+		for _, b := range lacking[i] {
+			for _, x := range v.active() {
+				f.Backend, f.OID, f.TID = x.Name(), storage.OID(b.OID), storage.TID(b.TID)
+				v.found = append(v.found, f)
+			}
+		}
 	}
 }
 

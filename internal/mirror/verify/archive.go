@@ -7,9 +7,9 @@ package verify
 //   - A blob on which the replicas disagreed when it was archived has none.
 //   - That vote never overrules two replicas that agree, and without [Options.Repair] it degrades
 //     no replica.
-//   - An archived blob that matches no replica is only reported.
+//   - An archived blob that matches no replica is only reported, or replaced with [Options.AcceptDamage].
 //
-// The failure of an archive is never a finding, and never counts against a replica.
+// A failure to read an archive is never a finding, and never counts against a replica.
 
 import (
 	"context"
@@ -165,14 +165,19 @@ func (v *verification) compareArchives(ctx context.Context, tid storage.TID) err
 	for _, oid := range slices.Compact(oids) {
 		b := compare.BlobID{OID: oid, TID: tid}
 		sums, holders := v.blobSums(b)
+		var found []Finding
 		for _, a := range v.archivesWith(ctx, b) {
 			if slices.ContainsFunc(sums, func(sum [sha256.Size]byte) bool { return a.holds(b, sum) }) {
 				continue
 			}
 			for i, x := range holders {
-				v.found = append(v.found, Finding{Backend: x.Name(), Kind: ArchiveDiffers, OID: oid, TID: tid,
+				found = append(found, Finding{Backend: x.Name(), Kind: ArchiveDiffers, OID: oid, TID: tid,
 					Detail: fmt.Sprintf("the blob has SHA-256 %x, and backup %s has other contents", sums[i], a.name)})
 			}
+		}
+		agreed := len(holders) == len(v.active()) && len(slices.Compact(sums)) == 1
+		if len(found) > 0 && !(agreed && v.deferToAcceptance(b, found)) {
+			v.found = append(v.found, found...)
 		}
 	}
 	return ctx.Err()

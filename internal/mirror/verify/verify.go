@@ -95,6 +95,7 @@ type verification struct {
 	damage   damageState
 	disputes disputes
 	faults   *faultLog
+	deferred map[compare.BlobID][]Finding // see deferToAcceptance
 
 	lastLost     compare.BlobID // the last blob that was found to be lost on every replica
 	partialBlobs bool           // a blob is still missing on some of the replicas
@@ -260,7 +261,7 @@ func (v *verification) flushFindings(ctx context.Context) error {
 		v.report.Findings++
 		v.countMissingBlob(f)
 		v.disputes.add(f)
-		if f.Kind == ArchiveDiffers {
+		if f.Kind == ArchiveDiffers && !f.Repaired {
 			v.report.Archives.Findings++
 		}
 		if f.Wrong {
