@@ -2,6 +2,7 @@ package raidstorage
 
 import (
 	"context"
+	"crypto/sha256"
 	"fmt"
 	"io"
 	"iter"
@@ -125,14 +126,30 @@ func (m *Mirror) archiveSources() (sources []heal.Source) {
 	return sources
 }
 
-// blobListLifetime is how long repairs share the list of an archive's blobs, which is slow to get and large.
-const blobListLifetime = time.Minute
+// forgetArchivedBlobs makes repairs list the blobs of the archives again.
+func (m *Mirror) forgetArchivedBlobs() {
+	m.healing.mu.Lock()
+	defer m.healing.mu.Unlock()
+	m.healing.archives = nil
+}
+
+const (
+	// blobListLifetime is how long repairs share the list of an archive's blobs, which is slow to get and large.
+	blobListLifetime = time.Minute
+	// blobListRest is how many times its own duration a listing is followed by no other for a newer blob.
+	blobListRest = 4
+)
 
 // archiveSource implements heal.Source, without timeouts.
 type archiveSource struct {
 	m     *Mirror
 	name  string
-	blobs atomic.Pointer[ArchivedBlobs]
+	blobs atomic.Pointer[blobList]
+}
+
+type blobList struct {
+	ArchivedBlobs
+	current time.Time // until then, a blob that it lacks counts as not archived
 }
 
 func (s *archiveSource) Name() string { return heal.BackupPrefix + s.name }
@@ -160,17 +177,21 @@ func (s *archiveSource) LoadBefore(context.Context, OID, TID) (Revision, error) 
 
 func (s *archiveSource) OpenBlob(ctx context.Context, oid OID, serial TID) (io.ReadCloser, error) {
 	if known := s.blobs.Load(); known != nil {
-		return (*known).OpenBlob(ctx, oid, serial)
+		if archived, _ := known.Compare(oid, serial, [sha256.Size]byte{}); archived || time.Now().Before(known.current) {
+			return known.OpenBlob(ctx, oid, serial)
+		}
 	}
 	a := s.current()
 	if a.Blobs == nil {
 		return nil, &NotFoundError{OID: oid, Serial: serial}
 	}
+	began := time.Now()
 	blobs, err := a.Blobs(ctx)
 	if err != nil {
 		return nil, err
 	}
-	s.blobs.Store(&blobs)
-	time.AfterFunc(blobListLifetime, func() { s.blobs.Store(nil) })
+	list := &blobList{blobs, time.Now().Add(blobListRest * time.Since(began))}
+	s.blobs.Store(list)
+	time.AfterFunc(blobListLifetime, func() { s.blobs.CompareAndSwap(list, nil) })
 	return blobs.OpenBlob(ctx, oid, serial)
 }

@@ -31,7 +31,8 @@ type VerifyOptions struct {
 	Repair bool
 	// AcceptDamage implies Repair. It also gives a new checksum to each transaction that fails its
 	// checksum and is intact in no in-sync backend or archive, so that it is no longer reported.
-	// With Blobs, it does the same for each such blob whose copies are equal.
+	// With Blobs, it does the same for each such blob whose copies are equal, and the archives then take
+	// every blob on which the backends agree against them.
 	AcceptDamage bool
 	// KeepAll only reports differences. No backend is degraded or repaired.
 	KeepAll bool
@@ -220,7 +221,9 @@ func (m *Mirror) runVerification(ctx context.Context, opts verify.Options, repor
 	}
 	opts.KnownDamage, opts.Resumed = m.damage.tids(), report.TID != 0
 	result, err := m.verifier.Run(ctx, opts, report.internal())
-	report = publicReport(result)
+	if report = publicReport(result); opts.AcceptDamage {
+		m.forgetArchivedBlobs()
+	}
 	if err == nil {
 		m.damage.recheck(ctx)
 		m.updateDamageWarning(ctx, report, opts.Blobs)
@@ -273,7 +276,8 @@ func differenceWarning(f Finding, blobsDiffer bool) *Warning {
 	hint := "run zeoraid verify -repair, or disable and recover the damaged backend"
 	switch {
 	case f.Kind == FindingArchive:
-		hint = "restore the backup elsewhere, and check which copy of the blob is intact; then run zeoraid verify -repair -blobs"
+		hint = "restore the backup elsewhere, and check which copy of the blob is intact; if the backup's is, move the files away and run zeoraid verify -repair -blobs; " +
+			"otherwise run zeoraid verify -accept-damage -blobs"
 	case blobsDiffer:
 		hint = "run zeoraid verify -repair -blobs, or disable and recover the damaged backend"
 	}

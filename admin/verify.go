@@ -187,7 +187,7 @@ func (r *Report) sharedDamage() *Failure {
 	if n := r.Archives.Findings; n > 0 {
 		texts = append(texts, fmt.Sprintf("their blobs differ from a backup: %d findings", n))
 		hints = append(hints, "restore the backup elsewhere and check which copy is intact; if it is the backup's, "+
-			"move the file out of every blob directory, then run: zeoraid verify -repair -blobs")
+			"move the file out of every blob directory, then run: zeoraid verify -repair -blobs; otherwise run: zeoraid verify -accept-damage -blobs")
 	}
 	return &Failure{Kind: KindDifferent, Text: "the backends are identical, but " + strings.Join(texts, "; ") + r.unreadArchives(), Hint: strings.Join(hints, "; ")}
 }
@@ -213,7 +213,8 @@ func (r *Report) differences() *Failure {
 		f.Text = fmt.Sprintf("transactions are damaged: %d findings", r.Findings)
 		f.Hint = "run: zeoraid verify -repair; if that finds no intact copy, check the objects, then run: zeoraid verify -accept-damage"
 		if slices.ContainsFunc(r.Listed, func(f Finding) bool { return !f.Repaired && f.OID != 0 }) { // only a blob's checksum belongs to one object
-			f.Hint = "run: zeoraid verify -repair -blobs; if that finds no intact copy, check the objects, then run: zeoraid verify -accept-damage -blobs"
+			f.Hint = "run: zeoraid verify -repair -blobs; check each blob that this leaves: to restore it from a backup, move its files away and repeat that; " +
+				"to keep it as it is, run: zeoraid verify -accept-damage -blobs"
 		}
 	}
 	if r.Repaired > 0 {

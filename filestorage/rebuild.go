@@ -220,13 +220,13 @@ func (b *rebuild) fromPeers(located bool) ([]byte, heal.Fault) {
 		}
 		if (good != nil || better) && b.src.Unconfirmed() {
 			var failure error
-			if b.isRewritten, failure = b.onlyStoresDifferently(from, good); b.isRewritten {
+			if b.isRewritten, failure = b.onlyStoresDifferently(from, heal.Strict, good); b.isRewritten {
 				return nil, fault
 			} else if isUnreachable(failure) {
 				good, better, err = nil, false, failure
 			}
 		}
-		if good == nil && isCorrupt(err) && from != nil { // two copies may have different damage in the same transactions
+		if good == nil && isCorrupt(err) && from != nil && !b.mayBeRewrittenLike(from) { // two copies may have different damage in the same transactions
 			good, _, err = b.fromSource(from, heal.Skipping)
 		}
 		switch {

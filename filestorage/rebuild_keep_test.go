@@ -172,3 +172,24 @@ func TestFlipsInACopiedLogAreStillRepaired(t *testing.T) {
 		}
 	}
 }
+
+func TestLogsThatWereAllReorderedAreLeftAsTheyAre(t *testing.T) {
+	t.Parallel()
+	converted := read(t, pages(t, filestorage.NoSync, func(page int) bool { return page%8 == 0 }).path)
+	var both [2]*checkedLog
+	for i := range both {
+		both[i] = pages(t, filestorage.NoSync, func(int) bool { return false })
+		both[i].restart(func() {
+			write(t, both[i].path, converted)
+			both[i].must(os.Chtimes(both[i].path, longAgo, longAgo))
+		})
+	}
+	l := both[0]
+	l.copies = []*filestorage.Storage{both[1].Storage}
+	for page := range storage.OID(40) {
+		l.wantData(3*page, "title")
+	}
+	if l.wantOutcomes(heal.Lost); !bytes.Equal(read(t, l.path), converted) {
+		t.Error("the file was changed")
+	}
+}

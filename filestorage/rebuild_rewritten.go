@@ -29,7 +29,7 @@ func (s *Storage) failRewritten() error {
 
 // markOutdated durably marks the file after failRewritten. The caller has exclusive access.
 func (s *Storage) markOutdated() error {
-	if err := s.markRewritten(); err != nil {
+	if err := s.markRewritten(true); err != nil {
 		return err
 	}
 	return s.data.FS.SyncDir(s.path)
@@ -47,31 +47,42 @@ func (s *Storage) suspectsAt(ctx context.Context, off, size int64) (suspects []t
 	return b.suspects()
 }
 
+// mayBeRewrittenLike reports whether the block is sound, and has the same records as a source that fails its own sums.
+// Either both were rewritten, or a damaged file was copied. Neither is helped by a repair, and only a person can tell.
+func (b *rebuild) mayBeRewrittenLike(from heal.Source) bool {
+	if !b.src.Unconfirmed() {
+		return false
+	}
+	alike, _ := b.onlyStoresDifferently(from, heal.Skipping, nil)
+	return alike
+}
+
 // onlyStoresDifferently reports whether the block has the same records as from, with valid pointers, although good
 // would change them. good satisfies the sum, or is nil if nothing was found that does.
-func (b *rebuild) onlyStoresDifferently(from heal.Source, good []byte) (bool, error) {
+func (b *rebuild) onlyStoresDifferently(from heal.Source, mode heal.Mode, good []byte) (bool, error) {
 	if b.Unreadable {
 		return false, nil
 	}
-	changesRecords := good == nil
+	changesSound := good == nil
 	examined := make(map[txnHeader][]recordHeader)
 	for pos := b.start; pos < b.end; {
 		h, records, sound := b.recordsInBlock(pos)
 		if !sound {
 			return false, nil
 		}
-		if lo, hi := max(h.records(), b.Offset)-b.Offset, min(h.end(), b.end)-b.Offset; good != nil && lo < hi {
-			changesRecords = changesRecords || !bytes.Equal(good[lo:hi], b.Data[lo:hi])
-		}
+		soundFrom, soundTo := h.pos, h.next()
 		if _, hasSum, matches, _ := b.disk.verifyChecksum(h); !hasSum || !matches {
-			examined[h] = records
+			examined[h], soundFrom, soundTo = records, h.records(), h.end()
+		}
+		if lo, hi := max(soundFrom, b.Offset)-b.Offset, min(soundTo, b.end)-b.Offset; good != nil && lo < hi {
+			changesSound = changesSound || !bytes.Equal(good[lo:hi], b.Data[lo:hi])
 		}
 		pos = h.next()
 	}
-	if !changesRecords { // only metadata differs, and its repair moves nothing
+	if !changesSound { // only metadata differs, and its repair moves nothing
 		return false, nil
 	}
-	finder := newPointerFinder(b, from, heal.Strict)
+	finder := newPointerFinder(b, from, mode)
 	ctx, cancel := finder.sourceContext()
 	defer cancel()
 	for h, records := range examined {

@@ -57,15 +57,19 @@ func (s *Storage) loadBlockSums(ctx context.Context, size int64) (loaded bool, _
 		err = s.f.LoadSums(&openReader{openProgress: openProgress{ctx: ctx}, r: f})
 		_ = f.Close() // only read
 	}
+	rewritten, inPlace := false, false
+	if err == nil {
+		rewritten, inPlace = s.wasRewritten(ctx, size)
+	}
 	switch {
 	case ctx.Err() != nil:
 		return true, ctx.Err()
 	case err != nil:
 		s.log.Warn("ignoring the block checksums; the next verification records new ones", "backend", s.path, "reason", err)
 		err = s.data.FS.Remove(path)
-	case s.wasRewritten(ctx, size):
+	case rewritten:
 		s.f.DropSums()
-		err = s.markRewritten()
+		err = s.markRewritten(inPlace)
 	default:
 		s.f.savedSums.Store(new(s.f.SumsVersion()))
 		return true, nil
@@ -77,14 +81,15 @@ func (s *Storage) loadBlockSums(ctx context.Context, size int64) (loaded bool, _
 }
 
 // wasRewritten reports whether the sums belong to an earlier state of the file. Removing or resizing
-// anything moves the last transaction, whereas damage is isolated, and leaves no other well-formed log.
-func (s *Storage) wasRewritten(ctx context.Context, size int64) bool {
+// anything moves the last transaction, whereas damage is isolated, and leaves no other well-formed log. inPlace
+// means that the transactions are well formed, and have kept their places.
+func (s *Storage) wasRewritten(ctx context.Context, size int64) (rewritten, inPlace bool) {
 	end, last := s.f.Committed()
 	if size < end {
-		return true
+		return true, false
 	}
 	if same, err := endsWith(s.f, end, last); !same && err == nil && (s.isWellFormedAt(end, size) || s.endIsShifted(ctx, end, size)) {
-		return true
+		return true, false
 	}
 	var sampled, passed, failed, unexplained int
 	for off := end - 1; off >= 0; off -= max(end/sumsSample, logfile.BlockSize) {
@@ -93,7 +98,7 @@ func (s *Storage) wasRewritten(ctx context.Context, size int64) bool {
 		switch covered, fails := s.f.Fails(off); {
 		case !covered:
 		case !fails && !s.f.Unconfirmed():
-			return false
+			return false, false
 		case !fails:
 			passed++
 		case !s.f.Unconfirmed():
@@ -101,24 +106,26 @@ func (s *Storage) wasRewritten(ctx context.Context, size int64) bool {
 		default:
 			suspects, explained := s.suspectsAt(ctx, off, size)
 			if len(suspects) == 0 && !explained { // its transactions pass their own checksums
-				return true
+				return true, true
 			}
 			if failed++; !explained {
 				unexplained++
 			}
 		}
 	}
-	if passed > 0 { // a conversion can leave some blocks as they were
-		failed = unexplained
-	}
-	return sampled >= sumsSample && failed > sampled/2
+	isMost := func(n int) bool { return sampled >= sumsSample && n > sampled/2 }
+	inPlace = isMost(unexplained) // a conversion can leave some blocks as they were
+	return inPlace || passed == 0 && isMost(failed), inPlace
 }
 
 // endIsDamaged reports whether a file that does not end as expected is still the one that was written.
 func (s *Storage) endIsDamaged() bool {
 	info, err := s.f.Stat()
-	sameSize := err == nil && info.Size() == s.end
-	return sameSize && s.f.Coverage().Covered > 0 && !s.wasRewritten(context.Background(), s.end)
+	if err != nil || info.Size() != s.end || s.f.Coverage().Covered == 0 {
+		return false
+	}
+	rewritten, _ := s.wasRewritten(context.Background(), s.end)
+	return !rewritten
 }
 
 // isWellFormedAt reports whether complete transactions, or a voted one, extend over the byte before end.
@@ -313,13 +320,15 @@ func (s *Storage) trySaveSums() {
 	}
 }
 
-// markRewritten turns the outdated sums into the marker of a rewritten file, which is atomic and needs no space. The
-// index goes first, because a sample cannot show that it fits the new file. The caller has exclusive access.
-func (s *Storage) markRewritten() error {
+// markRewritten turns the outdated sums into the marker of a rewritten file, which is atomic and needs no space. After a
+// rewrite in place, the index goes first, because its validation only takes a sample. The caller has exclusive access.
+func (s *Storage) markRewritten(inPlace bool) error {
 	s.log.Info("another program has rewritten the data file; the next verification records new block checksums", "backend", s.path)
 	s.rewritten.Store(true)
-	if err := vfs.RemoveIfExists(s.data.FS, s.path+indexsaver.Suffix); err != nil {
-		return err
+	if inPlace {
+		if err := vfs.RemoveIfExists(s.data.FS, s.path+indexsaver.Suffix); err != nil {
+			return err
+		}
 	}
 	return s.data.FS.Rename(s.path+indexsaver.SumsSuffix, s.path+savedlog.RewrittenSuffix)
 }

@@ -72,7 +72,7 @@ func TestCopyResumesAfterAMissingBlob(t *testing.T) {
 	}
 	wantRefusal(t, d, "has its blobs in", append(args, "-dest-blob-dir", d+"/elsewhere")...)
 	out := runExpecting(t, 1, "missing blob: oid 0000000000000006", append(args, "-allow-missing-blobs")...)
-	if left, _ := filepath.Glob(d + "/b.fs*"); !strings.Contains(out, " 1 transaction ") || len(left) != 3 {
+	if left, _ := filepath.Glob(d + "/b.fs*"); !strings.Contains(out, " 1 transaction ") || len(left) != 4 {
 		t.Errorf("want a resumed copy that leaves a file, its index and its sums, got %q:\n%s", left, out)
 	}
 	runExpecting(t, 1, "1 blob is missing", args...)

@@ -69,7 +69,8 @@ func TestVerifyRepairsBlobsFromTheBackup(t *testing.T) {
 	verify(exitClean, "restored from backup offsite", "-repair")
 	wantOne(t, s.zeo, 1, lost)
 
-	damageBlob(t, dir, rotted, "contenT")
+	damageBlob(t, dir+"/disk", rotted, "contenT")
+	damageBlob(t, dir+"/b", rotted, "Content")
 	verify(exitClean, "repaired from backup offsite", "-blobs")
 	expectOutput(t, exitClean, "checksum errors", "details", "-admin", s.admin)
 

@@ -40,8 +40,8 @@ func TestBlobsStayCheckedThroughAnUpgradeAndADowngrade(t *testing.T) {
 
 	// upgrade starts from each state in which a crash can leave the move of the table.
 	upgrade := func(names ...string) {
-		table, before := read(t, released), []byte(nil)
-		before, _ = os.ReadFile(moved)
+		table := read(t, released)
+		before, _ := os.ReadFile(moved) // missing at the first upgrade
 		for step, files := range []map[string][]byte{{moved: before}, {moved: before, moved + ".tmp": table[:100]}, {moved: before, moved + ".tmp": table}, {}} {
 			t.Log("step", step)
 			check(t, os.WriteFile(released, table, 0o600))
@@ -78,9 +78,9 @@ func TestRoundTripThroughRelStorageIsNotRepaired(t *testing.T) {
 			t.Parallel()
 			second := t.TempDir()
 			s := newCheckedSite(t, t.TempDir(), checkedFile("second", second))
-			s.python(s.dir, "write:by Python")
+			s.python(s.dir, "write:by Python", "edit:by Python")
 			s.start()
-			s.python(s.server.zeo, "write:ours")
+			s.python(s.server.zeo, "write:ours", "edit:ours", "write:last")
 			s.server.expect(s.ctx, t, 0, "identical", "verify", "-blobs")
 			s.stop()
 

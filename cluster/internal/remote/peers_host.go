@@ -8,7 +8,6 @@ import (
 	"iter"
 	"net"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -202,7 +201,7 @@ func (s leaderSource) Name() string { return s.name }
 
 func (id sourceID) source(c *client) heal.Source {
 	source := leaderSource{c, id.Name}
-	if id.Outsider || strings.HasPrefix(id.Name, heal.BackupPrefix) {
+	if id.Outsider || heal.IsArchive(source) {
 		return heal.Outsider{Source: source}
 	}
 	return source

@@ -26,8 +26,9 @@ import (
 // Sums overrule a disk, but not a person (rule Q8). The file stays, and the reader gets the rebuilt contents until an
 // operator decides, in two cases:
 //
-//   - All in-sync backends have the file's contents, and the mirror has not copied them itself; see lost.go.
-//   - The file is longer than when it was adopted, which may have been during a copy, but no other is.
+//   - All in-sync backends, and at least two, in sync or not, have the file's contents, and the mirror has not copied
+//     them itself; see lost.go.
+//   - The file is longer than when it was adopted, which may have been during a copy, and a source is not.
 //
 // The sums may also be outdated, because other programs do not maintain them. They are dropped, without a fault, if
 // all sources answer, none has the recorded contents, and one of these holds:
@@ -162,7 +163,7 @@ type rebuild struct {
 	source        string // has supplied a chunk, or confirmed the size
 	sizeConfirmed bool   // a source has the recorded contents, and no more
 	confirmed     bool   // a source has the contents of f, and finds them intact
-	twin          bool   // an in-sync backend has the contents of f, in another file
+	twin          bool   // another backend has the contents of f, in another file
 	dissent       bool   // an in-sync backend has other contents, or none
 	knownLost     bool   // an earlier read has found no intact copy for the same contents
 	knownCopied   bool   // a resync has then copied them
@@ -274,12 +275,11 @@ func (r *rebuild) report(fault heal.Fault, err error) {
 	r.s.opts.Peers.Report(fault)
 }
 
-// search reads the sources until no chunk is missing. For a file that is only too long, it looks for an in-sync
-// backend that has the recorded length.
+// search reads the sources until no chunk is missing. For a file that is only too long, it looks for one
+// that has the recorded length.
 func (r *rebuild) search(ctx context.Context) {
-	onlyInSync := len(r.bad) == 0 || r.f.want.is(unconfirmed)
 	for source, err := range r.s.opts.Peers.Sources(ctx) {
-		if err == nil && onlyInSync && !heal.IsInSync(source) {
+		if err == nil && r.f.want.is(unconfirmed) && !heal.IsInSync(source) {
 			return
 		}
 		if err == nil {
@@ -308,9 +308,9 @@ func (r *rebuild) try(ctx context.Context, source heal.Source) error {
 		}
 	}
 	switch err = unlessAnswer(err); {
-	case err != nil, !heal.IsInSync(source):
+	case err != nil, heal.IsArchive(source):
 	case r.readError || !theirs.equal(&r.have):
-		r.dissent = true
+		r.dissent = r.dissent || heal.IsInSync(source)
 	case !r.sharesFileWith(ctx, source):
 		r.twin = true
 	}
@@ -319,6 +319,9 @@ func (r *rebuild) try(ctx context.Context, source heal.Source) error {
 
 // sharesFileWith reports whether source is known to have the same file, and therefore the same damage.
 func (r *rebuild) sharesFileWith(ctx context.Context, source heal.Source) bool {
+	if outsider, ok := source.(heal.Outsider); ok {
+		source = outsider.Source
+	}
 	stamper, ok := source.(heal.Stamper)
 	if !ok {
 		return false

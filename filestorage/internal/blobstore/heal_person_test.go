@@ -58,6 +58,7 @@ func TestBackupDoesNotOverwriteBackendsThatAgree(t *testing.T) {
 		a, b, _ := backedUp(t, "name")
 		overwrite(t, a.path(), replacement)
 		overwrite(t, b.path(), replacement)
+		b.outside = replacement == "" // it awaits a resync
 		for _, r := range []*replica{a, b} {
 			wantBlob(t, r.Store, one, "name")
 			if r.want(t, replacement, heal.Lost); !r.faults[0].Undecided {
@@ -71,7 +72,7 @@ func TestBackupRepairsBackendsThatDoNotAgreeIndependently(t *testing.T) {
 	for name, damage := range map[string]func(a, b, backup *replica){
 		"other damage": func(a, b, _ *replica) { overwrite(t, b.path(), "bad") },
 		"one file":     func(a, b, _ *replica) { check(t, errors.Join(os.Remove(b.path()), os.Link(a.path(), b.path()))) },
-		"one in sync":  func(_, b, _ *replica) { overwrite(t, b.path(), "evil"); b.outside = true },
+		"one in sync":  func(_, b, _ *replica) { b.outside = true },
 		"copied by a resync": func(a, b, backup *replica) {
 			b.RemoveTruncated([]Name{one})
 			a.others = []*replica{b}

@@ -8,6 +8,7 @@
 package heal
 
 import (
+	"strings"
 	"context"
 	"io"
 	"iter"
@@ -34,6 +35,9 @@ type Outsider struct{ Source }
 
 // BackupPrefix begins the name of a [Source] that is an archive. It is part of the protocol between hosts.
 const BackupPrefix = "backup "
+
+// IsArchive reports whether s is no backend.
+func IsArchive(s Source) bool { return strings.HasPrefix(s.Name(), BackupPrefix) }
 
 // IsInSync reports whether s is no [Outsider].
 func IsInSync(s Source) bool {

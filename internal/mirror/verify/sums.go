@@ -149,7 +149,8 @@ func (v *verification) reportFaults(log *faultLog) {
 	}
 }
 
-// disputes lists the transactions whose findings were not repaired. A blob that every replica has lost does not count.
+// disputes lists the transactions whose findings were not repaired. A blob that every replica has lost does not count,
+// nor does one on which only an archive differs.
 type disputes struct {
 	tids       []uint64
 	incomplete bool
@@ -157,7 +158,7 @@ type disputes struct {
 
 func (d *disputes) add(f Finding) {
 	switch {
-	case f.Repaired || f.Lost:
+	case f.Repaired || f.Lost || f.Kind == ArchiveDiffers:
 	case len(d.tids) < maxDisputed:
 		d.tids = append(d.tids, uint64(f.TID))
 	default:
@@ -170,7 +171,7 @@ func disputesOf(r Report) (d disputes) {
 	for _, f := range r.Listed {
 		d.add(f)
 	}
-	unlisted := r.Findings - r.Repaired - int64(len(d.tids))
+	unlisted := r.Findings - r.Repaired - r.Archives.Findings - int64(len(d.tids))
 	if r.LostBlobs != nil {
 		unlisted -= r.LostBlobs.Count * int64(len(r.Backends))
 	}

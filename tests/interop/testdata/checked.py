@@ -1,6 +1,6 @@
 """Writes, packs and reads a database whose contents follow from their names.
 
-usage: checked.py HOST:PORT|DIRECTORY [write:NAME | read:NAME | pack]...
+usage: checked.py HOST:PORT|DIRECTORY [write:NAME | edit:NAME | read:NAME | pack]...
 """
 
 import os
@@ -29,6 +29,14 @@ def write(root, name):
         transaction.commit()
 
 
+def edit(root, name):
+    """Changes pairs of items, against the order of their oids."""
+    for i in range(1, ITEMS):
+        for item in root[name, i], root[name, i - 1]:
+            item["edited"] = i
+        transaction.commit()
+
+
 def read(root, name):
     for i in range(ITEMS):
         item = root[name, i]
@@ -50,7 +58,7 @@ def main(cache, place, *steps):
         if verb == "pack":
             db.pack()
         else:
-            {"write": write, "read": read}[verb](root, name)
+            {"write": write, "edit": edit, "read": read}[verb](root, name)
     db.close()
 
 
