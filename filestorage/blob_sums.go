@@ -152,7 +152,7 @@ func (k *sumKeeper) adoptBlobs(ctx context.Context, a *txlink.Adoption) (done tx
 	}
 	left := slices.DeleteFunc(run.unsummed, func(name blobstore.Name) bool { storage.StillOpening(ctx); return !k.s.blobs.LacksSums(name) })
 	k.blobs.count.Store(k.countOf(ctx, run.total, left))
-	done.Done = true
+	done.Done, done.Cursor = true, ^run.total // that last cursor is unused, and as in version 0.7
 	return done, nil
 }
 
