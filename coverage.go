@@ -140,19 +140,16 @@ func (s *session) fillGap(ctx context.Context) error {
 	}
 }
 
-// refreshUncheckedWarning raises or clears WarningUnchecked.
-func (m *Mirror) refreshUncheckedWarning() {
-	m.mu.Lock()
-	defer m.mu.Unlock()
+// uncheckedWarning returns the WarningUnchecked that is due, or nil. It takes no lock.
+func (m *Mirror) uncheckedWarning() *Warning {
 	files := slices.DeleteFunc(slices.Clone(m.view.Load().sessions), func(s *session) bool { return !s.replica.KeepsSums() })
 	for _, s := range files {
 		if why := s.whyUnchecked(); why != "" && len(files) > 1 {
-			m.setWarningLocked(Warning{Kind: WarningUnchecked, Message: fmt.Sprintf("backend %s: %s", s.Name(), why),
-				Hint: "run zeoraid verify -blobs -repair; if it finds nothing, check that the server can write beside the data file"})
-			return
+			return &Warning{Kind: WarningUnchecked, Message: fmt.Sprintf("backend %s: %s", s.Name(), why),
+				Hint: "run zeoraid verify -blobs -repair; if it finds nothing, check that the server can write beside the data file"}
 		}
 	}
-	m.clearWarningLocked(WarningUnchecked, "")
+	return nil
 }
 
 // whyUnchecked describes the data of s that automatic adoption has failed to cover, or returns "".

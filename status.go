@@ -294,6 +294,16 @@ func (m *Mirror) refreshDamageWarning() {
 	m.damage.warnLocked()
 }
 
+func (m *Mirror) refreshUncheckedWarning() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if w := m.uncheckedWarning(); w != nil {
+		m.setWarningLocked(*w)
+	} else {
+		m.clearWarningLocked(WarningUnchecked, "")
+	}
+}
+
 func (m *Mirror) setWarningLocked(w Warning) {
 	if m.storeWarningLocked(w) {
 		m.publishWarningLocked(m.warnings[len(m.warnings)-1], false)

@@ -156,7 +156,7 @@ func TestAcceptanceWaitsForTheLog(t *testing.T) {
 	withBackedUp(t, "ab", func(s *backedUp) {
 		s.store.setHook(func(op, key string) error {
 			if op == "put" && strings.HasPrefix(key, "log/") {
-				time.Sleep(5 * time.Second) // a slow upload, in simulated time
+				<-time.After(5 * time.Second) // a slow upload, in simulated time
 			}
 			return nil
 		})

@@ -144,7 +144,7 @@ func (s *backedUp) wantAccepted() {
 
 func (s *backedUp) bases() int { return len(s.store.keys("manifest")) }
 
-// Without rule B10: A restore brings back the personal data that an operator has redacted.
+// Otherwise a restore brings back the personal data that an operator has redacted.
 func TestAcceptedBlobReplacesTheArchivedOne(t *testing.T) {
 	withBackedUp(t, "ab", func(s *backedUp) {
 		s.cfg.NoExpire = true

@@ -54,13 +54,16 @@ func (s *Storage) useIndex(ctx context.Context, f *os.File, size int64) error {
 	last, err := s.validateIndex(s.committerView(ctx, end), x, end)
 	switch summed, summedLast := s.f.Committed(); {
 	case s.peers == nil || summed < end:
-	case summed == end && (err == nil || !s.f.Unconfirmed() && s.failsByDamage(ctx, x, end)): // the sums show that this file was indexed
+	case summed == end && (err == nil || s.failsByDamage(ctx, x, end, size)): // the sums show that this file was indexed
 		last, err = summedLast, nil
 	case err != nil: // a repair is much quicker than a scan, which would need it too
 		err = s.whileChecking(func() (err error) {
 			last, err = s.validateIndex(s.committerView(ctx, end), x, end)
 			return err
 		})
+		if summed == end && awaitsResync(err) { // a source has shown that it is damage, and no rewrite
+			last, err = summedLast, nil
+		}
 	}
 	if err != nil {
 		return err
@@ -72,13 +75,18 @@ func (s *Storage) useIndex(ctx context.Context, f *os.File, size int64) error {
 	return nil
 }
 
-// failsByDamage reports whether the validation of x reaches a damaged block before it finds a fault of x.
-func (s *Storage) failsByDamage(ctx context.Context, x *oidindex.Index, end int64) bool {
+// failsByDamage reports whether the validation of x reaches a damaged block before it finds a fault of x. With
+// unconfirmed sums, a block that is sound may belong to a rewritten file of size bytes instead (rule Q9).
+func (s *Storage) failsByDamage(ctx context.Context, x *oidindex.Index, end, size int64) bool {
 	err := s.whileChecking(func() error {
 		_, err := s.validateIndex(view{s: s, src: s.f, end: end, ctx: heal.WithMode(ctx, heal.Strict)}, x, end)
 		return err
 	})
-	return errtype.Is[*logfile.BlockError](err)
+	failed := errtype.Is[*logfile.BlockError](err)
+	if corrupt, ok := errors.AsType[*storage.CorruptError](err); ok && failed && s.f.Unconfirmed() {
+		return !s.examineAt(ctx, corrupt.Offset, size).isSound()
+	}
+	return failed
 }
 
 // Limits on how much of the data file is compared with a loaded index.

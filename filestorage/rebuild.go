@@ -226,7 +226,7 @@ func (b *rebuild) fromPeers(located bool) ([]byte, heal.Fault) {
 				good, better, err = nil, false, failure
 			}
 		}
-		if good == nil && isCorrupt(err) && from != nil && !b.mayBeRewrittenLike(from) { // two copies may have different damage in the same transactions
+		if good == nil && isCorrupt(err) && from != nil { // two copies may have different damage in the same transactions
 			good, _, err = b.fromSource(from, heal.Skipping)
 		}
 		switch {
@@ -244,7 +244,9 @@ func (b *rebuild) fromPeers(located bool) ([]byte, heal.Fault) {
 // fromSource returns the contents of the block, or else whether the source has a better version of its data.
 func (b *rebuild) fromSource(from heal.Source, mode heal.Mode) (good []byte, better bool, err error) {
 	e := newBlockEncoder(b, from, mode)
-	err = e.fetch()
+	if err = e.fetch(); isCorrupt(err) && mode == heal.Strict && b.mayBeRewrittenLike(from) {
+		return nil, false, nil
+	}
 	if good = e.search(); good != nil {
 		b.changesIndex = e.correctsIndexedBytes(good)
 		return good, true, nil

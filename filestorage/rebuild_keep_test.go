@@ -193,3 +193,14 @@ func TestLogsThatWereAllReorderedAreLeftAsTheyAre(t *testing.T) {
 		t.Error("the file was changed")
 	}
 }
+
+func TestCopiedLogWithAMalformedBlockOpensWithItsIndex(t *testing.T) {
+	t.Parallel()
+	l := pages(t, filestorage.NoSync, func(int) bool { return false })
+	l.restart(func() {
+		at := bytes.Index(read(t, l.path), []byte("a longer body"))
+		l.write(at-30, bytes.Repeat([]byte{0xff}, 30))
+		l.must(os.Chtimes(l.path, longAgo, longAgo))
+	})
+	l.wantData(3*39, "title")
+}

@@ -35,16 +35,31 @@ func (s *Storage) markOutdated() error {
 	return s.data.FS.SyncDir(s.path)
 }
 
-// suspectsAt is rebuild.suspects for the block that contains off, in a file of size bytes whose reads are not checked yet.
-func (s *Storage) suspectsAt(ctx context.Context, off, size int64) (suspects []txnHeader, explained bool) {
+// examineAt locates the block that contains off, in a file of size bytes whose reads are not checked yet. It returns
+// nil if that is impossible.
+func (s *Storage) examineAt(ctx context.Context, off, size int64) *rebuild {
 	end, _ := s.f.Committed()
 	d := &logfile.Damage{Offset: off - off%logfile.BlockSize, Before: s.f.Raw()}
 	d.Data = make([]byte, min(logfile.BlockSize, end-d.Offset))
 	b := rebuilder{s, s.f}.begin(ctx, d, size)
 	if _, err := s.f.Raw().ReadAt(d.Data, d.Offset); err != nil || b.locate() != nil {
-		return nil, true
+		return nil
 	}
-	return b.suspects()
+	return b
+}
+
+// isSound reports whether recordsInBlock finds each transaction of the block sound. b may be nil.
+func (b *rebuild) isSound() bool {
+	if b == nil {
+		return false
+	}
+	for pos := b.start; pos < b.end; {
+		h, _, sound := b.recordsInBlock(pos)
+		if pos = h.next(); !sound {
+			return false
+		}
+	}
+	return true
 }
 
 // mayBeRewrittenLike reports whether the block is sound, and has the same records as a source that fails its own sums.

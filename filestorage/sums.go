@@ -104,7 +104,10 @@ func (s *Storage) wasRewritten(ctx context.Context, size int64) (rewritten, inPl
 		case !s.f.Unconfirmed():
 			failed++
 		default:
-			suspects, explained := s.suspectsAt(ctx, off, size)
+			suspects, explained := []txnHeader(nil), true
+			if b := s.examineAt(ctx, off, size); b != nil {
+				suspects, explained = b.suspects()
+			}
 			if len(suspects) == 0 && !explained { // its transactions pass their own checksums
 				return true, true
 			}

@@ -343,7 +343,8 @@ func TestAdoptionExcludesWhatNoOtherBackendConfirms(t *testing.T) {
 		_, alone := m.Verify(t.Context(), raidstorage.VerifyOptions{})
 		wantSame(t, "error", errors.Join(both, disabled, alone), nil)
 		wantSame(t, "adoptions", fmt.Sprint(disks[0].get().adoptions), fmt.Sprint([]txlink.Adoption{
-			{Through: uint64(last), Agreed: true, Blobs: true, Except: []uint64{uint64(rotten)}, Cursor: 1}, {Through: uint64(last), Cursor: 1}}))
+			{Through: uint64(last), Agreed: true, Blobs: true, Except: []uint64{uint64(rotten)}, Cursor: 1, Whole: true},
+			{Through: uint64(last), Cursor: 1, Whole: true}}))
 	})
 }
 

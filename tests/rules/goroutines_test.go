@@ -159,6 +159,7 @@ func starters() []string {
 		"internal/mirror/siblings/watch.go Watch",                           // watcher.Close waits
 		"config/internal/jobs/state_dir.go WatchStateDir",                   // stateDirWatch.Close waits
 		"internal/inspect/usage/scan.go Scan",                               // waits itself
+		"internal/mirror/verify/accept_blob.go acceptInArchives",            // waits itself
 		"internal/mirror/verify/archive.go listArchives",                    // waits itself
 		"monitor/monitor.go newMonitor",                                     // Monitor.Close waits
 		"internal/zeo/loadgen/drive_linux.go drive",                         // waits itself
@@ -184,6 +185,8 @@ func starters() []string {
 		"filestorage/internal/blobstore/bulk.go acquire",                    // Close waits
 		"filestorage/internal/blobstore/deferred.go syncDeferred",           // waits itself
 		"filestorage/internal/blobstore/sums.go sumAndSync",                 // waits itself
+		"filestorage/blob_sums.go refreshCount",                             // Storage.Close waits
+		"filestorage/blob_sums.go recountIfDue",                             // waits itself
 		"filestorage/blob_pack.go startSweep",                               // Storage.Close waits
 		"filestorage/internal/blobstore/stage.go copyToTemp",                // Storage.Close waits
 		"filestorage/internal/indexsaver/saver.go update",                   // Storage.Close waits
