@@ -1,10 +1,10 @@
 package mirrortests
 
 import (
-	"path/filepath"
 	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"

@@ -8,11 +8,11 @@
 package heal
 
 import (
-	"strings"
 	"context"
 	"io"
 	"iter"
 	"os"
+	"strings"
 
 	"github.com/zeoraid/raidstorage/storage"
 )
