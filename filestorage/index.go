@@ -84,7 +84,7 @@ func (s *Storage) failsByDamage(ctx context.Context, x *oidindex.Index, end, siz
 	})
 	failed := errtype.Is[*logfile.BlockError](err)
 	if corrupt, ok := errors.AsType[*storage.CorruptError](err); ok && failed && s.f.Unconfirmed() {
-		return !s.examineAt(ctx, corrupt.Offset, size).isSound()
+		return s.examineAt(ctx, corrupt.Offset, size).soundTxns() == nil
 	}
 	return failed
 }

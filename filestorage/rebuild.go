@@ -57,7 +57,6 @@ type rebuild struct {
 	lastSkipped storage.OID
 
 	changesIndex bool // whether the repair corrects an oid or a status
-	isRewritten  bool // whether a source has shown that the block is not damaged
 }
 
 // begin returns the state for d, in a file that is read up to end.
@@ -97,7 +96,7 @@ func (r rebuilder) Rebuild(ctx context.Context, d *logfile.Damage) ([]byte, heal
 		return nil, heal.Fault{}, nil // for example, after a repair by an earlier version
 	}
 	good, fault := b.fromPeers(located == nil)
-	if b.isRewritten || r.s.outdated.Load() {
+	if r.s.outdated.Load() {
 		return nil, heal.Fault{}, r.s.failRewritten()
 	}
 	if len(suspects) > 0 {
@@ -215,16 +214,15 @@ func (b *rebuild) fromPeers(located bool) ([]byte, heal.Fault) {
 		}
 		var good []byte
 		better := false
-		if err == nil {
-			good, better, err = b.fromSource(from, heal.Strict)
+		decided := false
+		if err == nil && b.src.Unconfirmed() {
+			good, decided, err = b.examine(from)
 		}
-		if (good != nil || better) && b.src.Unconfirmed() {
-			var failure error
-			if b.isRewritten, failure = b.onlyStoresDifferently(from, heal.Strict, good); b.isRewritten {
-				return nil, fault
-			} else if isUnreachable(failure) {
-				good, better, err = nil, false, failure
-			}
+		if b.s.outdated.Load() {
+			break
+		}
+		if err == nil && !decided {
+			good, better, err = b.fromSource(from, heal.Strict)
 		}
 		if good == nil && isCorrupt(err) && from != nil { // two copies may have different damage in the same transactions
 			good, _, err = b.fromSource(from, heal.Skipping)
@@ -244,9 +242,7 @@ func (b *rebuild) fromPeers(located bool) ([]byte, heal.Fault) {
 // fromSource returns the contents of the block, or else whether the source has a better version of its data.
 func (b *rebuild) fromSource(from heal.Source, mode heal.Mode) (good []byte, better bool, err error) {
 	e := newBlockEncoder(b, from, mode)
-	if err = e.fetch(); isCorrupt(err) && mode == heal.Strict && b.mayBeRewrittenLike(from) {
-		return nil, false, nil
-	}
+	err = e.fetch()
 	if good = e.search(); good != nil {
 		b.changesIndex = e.correctsIndexedBytes(good)
 		return good, true, nil

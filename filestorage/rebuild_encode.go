@@ -174,7 +174,7 @@ func (e *blockEncoder) search() []byte {
 
 // try encodes the candidate with the given choices, and those with further ones that cost at most budget.
 func (e *blockEncoder) try(choices []choice, budget int) []byte {
-	if e.candidates >= e.limit || e.encoded >= maxEncoded || e.ctx.Err() != nil {
+	if e.candidates >= e.limit || e.encoded >= maxEncoded || e.ctx.Err() != nil || e.s.outdated.Load() {
 		return nil
 	}
 	deadline.Report(e.ctx)

@@ -9,6 +9,7 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/format/checksum"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -48,64 +49,77 @@ func (s *Storage) examineAt(ctx context.Context, off, size int64) *rebuild {
 	return b
 }
 
-// isSound reports whether recordsInBlock finds each transaction of the block sound. b may be nil.
-func (b *rebuild) isSound() bool {
-	if b == nil {
-		return false
-	}
-	for pos := b.start; pos < b.end; {
-		h, _, sound := b.recordsInBlock(pos)
-		if pos = h.next(); !sound {
-			return false
-		}
-	}
-	return true
+// blockTxn is a transaction with those of its records that have bytes in a block.
+type blockTxn struct {
+	txnHeader
+	inBlock []recordHeader
 }
 
-// mayBeRewrittenLike reports whether the block is sound, and has the same records as a source that fails its own sums.
-// Either both were rewritten, or a damaged file was copied. Neither is helped by a repair, and only a person can tell.
-func (b *rebuild) mayBeRewrittenLike(from heal.Source) bool {
-	if !b.src.Unconfirmed() {
-		return false
+// soundTxns returns the transactions of the block, or nil unless recordsInBlock finds them all sound. b may be nil.
+func (b *rebuild) soundTxns() (txns []blockTxn) {
+	if b == nil || b.Unreadable {
+		return nil
 	}
-	alike, _ := b.onlyStoresDifferently(from, heal.Skipping, nil)
-	return alike
-}
-
-// onlyStoresDifferently reports whether the block has the same records as from, with valid pointers, although good
-// would change them. good satisfies the sum, or is nil if nothing was found that does.
-func (b *rebuild) onlyStoresDifferently(from heal.Source, mode heal.Mode, good []byte) (bool, error) {
-	if b.Unreadable {
-		return false, nil
-	}
-	changesSound := good == nil
-	examined := make(map[txnHeader][]recordHeader)
 	for pos := b.start; pos < b.end; {
 		h, records, sound := b.recordsInBlock(pos)
 		if !sound {
-			return false, nil
+			return nil
 		}
-		soundFrom, soundTo := h.pos, h.next()
-		if _, hasSum, matches, _ := b.disk.verifyChecksum(h); !hasSum || !matches {
-			examined[h], soundFrom, soundTo = records, h.records(), h.end()
-		}
-		if lo, hi := max(soundFrom, b.Offset)-b.Offset, min(soundTo, b.end)-b.Offset; good != nil && lo < hi {
-			changesSound = changesSound || !bytes.Equal(good[lo:hi], b.Data[lo:hi])
-		}
-		pos = h.next()
+		txns, pos = append(txns, blockTxn{h, records}), h.next()
 	}
-	if !changesSound { // only metadata differs, and its repair moves nothing
-		return false, nil
+	return txns
+}
+
+// metadataCandidates bounds the search in a block whose records are right. The disk supplies most guesses there.
+const metadataCandidates = 256
+
+// examine compares the block, as it is, with from. It is decided if their records are the same, unless other
+// metadata needs a full search. The block is then repaired with good, is left to the next source, or fails the storage as
+// rewritten. An error means that from is unreachable.
+func (b *rebuild) examine(from heal.Source) (good []byte, decided bool, _ error) {
+	txns := b.soundTxns()
+	if txns == nil {
+		return nil, false, nil
 	}
-	finder := newPointerFinder(b, from, mode)
-	ctx, cancel := finder.sourceContext()
-	defer cancel()
-	for h, records := range examined {
-		if same, err := b.sourceHas(ctx, from, h, records, good == nil); !same {
-			return false, err
+	proven := func(t blockTxn) bool {
+		_, hasSum, matches, _ := b.disk.verifyChecksum(t.txnHeader)
+		return hasSum && matches
+	}
+	unproven := slices.DeleteFunc(slices.Clone(txns), proven)
+	like, err := b.compare(from, heal.Strict, unproven)
+	if isCorrupt(err) {
+		like, err = b.compare(from, heal.Skipping, unproven)
+		like.damaged = true
+	}
+	switch {
+	case isUnreachable(err):
+		return nil, false, err
+	case !like.records:
+		return nil, false, nil
+	case like.damaged: // both were rewritten, or a damaged file was copied; only a further source or a person can tell
+		return nil, like.metadata, nil
+	}
+	e := newBlockEncoder(b, from, heal.Strict)
+	e.limit = metadataCandidates
+	_ = e.fetch() // what it has read may be enough
+	good = e.search()
+	changesWhatIsRight := func(t blockTxn) bool {
+		first, end := t.records(), t.end()
+		if proven(t) {
+			first, end = t.pos, t.next()
 		}
+		lo, hi := max(first, b.Offset)-b.Offset, min(end, b.end)-b.Offset
+		return lo < hi && !bytes.Equal(good[lo:hi], b.Data[lo:hi])
 	}
-	return true, nil
+	mayHaveAcceptedIt := b.src.lost.hasBlock(b.Offset) && !heal.IsArchive(from)
+	switch {
+	case good != nil && !slices.ContainsFunc(txns, changesWhatIsRight):
+		b.changesIndex = e.correctsIndexedBytes(good)
+		return good, true, nil
+	case good != nil, like.metadata && !mayHaveAcceptedIt:
+		_ = b.s.failRewritten()
+	}
+	return nil, like.metadata, nil
 }
 
 // recordsInBlock returns the transaction at pos, and those of its records that have bytes in the block. sound is false
@@ -150,31 +164,58 @@ func (b *rebuild) recordAt(pos int64, oid storage.OID) (_ recordHeader, ok bool)
 	return rec, bad == nil && rec.oid == oid
 }
 
-// sourceHas reports whether transaction h of from has the given records of this file, and with withMeta also its
-// metadata.
-func (b *rebuild) sourceHas(ctx context.Context, from heal.Source, h txnHeader, records []recordHeader, withMeta bool) (bool, error) {
-	for t, err := range from.Iterate(ctx, h.tid, h.tid) {
+// likeness is what a source has in common with some transactions of this file.
+type likeness struct {
+	records, metadata bool
+	damaged           bool // it does not find them intact either
+}
+
+// compare reads txns from a source. Their records may have another order there.
+func (b *rebuild) compare(from heal.Source, mode heal.Mode, txns []blockTxn) (like likeness, err error) {
+	if len(txns) == 0 {
+		return like, nil
+	}
+	finder := pointerFinder{b: b, mode: mode}
+	ctx, cancel := finder.sourceContext()
+	defer cancel()
+	like.metadata = true
+	for t, err := range from.Iterate(ctx, txns[0].tid, txns[len(txns)-1].tid) {
 		if err != nil {
+			return likeness{}, err
+		}
+		if t.TID != txns[0].tid {
+			continue
+		}
+		extension := t.Extension
+		if checksum.IsDamaged(uint64(t.TID), extension) {
+			like.damaged, extension = true, checksum.Unmarked(uint64(t.TID), extension)
+		}
+		own, err := b.disk.meta(txns[0].txnHeader)
+		like.metadata = like.metadata && err == nil && bytes.Equal(own.User, t.User) && bytes.Equal(own.Description, t.Description) && bytes.Equal(own.Extension, extension)
+		if same, err := b.hasRecords(ctx, from, t, txns[0]); !same {
+			return likeness{}, err
+		}
+		if txns = txns[1:]; len(txns) == 0 {
+			like.records = true
+			return like, nil
+		}
+	}
+	return likeness{}, nil
+}
+
+// hasRecords reports whether transaction t of from has the records of own.
+func (b *rebuild) hasRecords(ctx context.Context, from heal.Source, t *storage.Transaction, own blockTxn) (bool, error) {
+	unseen := slices.Clone(own.inBlock)
+	for theirs, err := range t.Records {
+		if deadline.Report(b.ctx); err != nil {
 			return false, err
 		}
-		own, err := b.disk.meta(h)
-		sameMeta := err == nil && bytes.Equal(own.User, t.User) && bytes.Equal(own.Description, t.Description) && bytes.Equal(own.Extension, t.Extension)
-		if t.TID != h.tid || withMeta && !sameMeta {
-			return false, nil
+		unseen = slices.DeleteFunc(unseen, func(rec recordHeader) bool { return rec.oid == theirs.OID && b.hasData(rec, theirs.Data) })
+		if len(unseen) == 0 {
+			return b.followSamePredecessors(ctx, from, own)
 		}
-		unseen := slices.Clone(records)
-		for theirs, err := range t.Records {
-			if deadline.Report(b.ctx); err != nil {
-				return false, err
-			}
-			unseen = slices.DeleteFunc(unseen, func(rec recordHeader) bool { return rec.oid == theirs.OID && b.hasData(rec, theirs.Data) })
-			if len(unseen) == 0 {
-				return b.followSamePredecessors(ctx, from, h, records)
-			}
-		}
-		return len(unseen) == 0, nil
 	}
-	return false, nil
+	return len(unseen) == 0, nil
 }
 
 // hasData reports whether rec has the given data, itself or through its back pointers.
@@ -193,11 +234,11 @@ func (b *rebuild) hasData(rec recordHeader, data []byte) bool {
 
 // followSamePredecessors reports whether no record points to another previous revision than from has. A flipped bit can
 // turn a pointer into 0, or into the position of another record of the same object.
-func (b *rebuild) followSamePredecessors(ctx context.Context, from heal.Source, h txnHeader, records []recordHeader) (bool, error) {
-	if h.status == storage.StatusPacked {
+func (b *rebuild) followSamePredecessors(ctx context.Context, from heal.Source, t blockTxn) (bool, error) {
+	if t.status == storage.StatusPacked {
 		return true, nil
 	}
-	for _, rec := range records {
+	for _, rec := range t.inBlock {
 		theirs, err := from.LoadBefore(ctx, rec.oid, rec.tid)
 		deadline.Report(b.ctx)
 		if errtype.Is[*storage.NotFoundError](err) || errtype.Is[*storage.UnsupportedError](err) {

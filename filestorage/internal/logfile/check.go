@@ -82,8 +82,8 @@ type checker struct {
 // attempt is a repair that has failed.
 type attempt struct {
 	heal.Fault
-	until   time.Time
-	changes uint64
+	ended, until time.Time
+	changes      uint64
 }
 
 // Check makes all reads check their blocks, or none if r is nil. No read may be running.
@@ -187,7 +187,7 @@ func (f *File) readAgain(ctx context.Context, b []byte, off int64, depth int) er
 		if mode == heal.Strict || depth > maxNestedRepairs {
 			return f.mismatch(d, "")
 		}
-		if err := f.repair(ctx, d, changes, readErr); err != nil {
+		if err := f.repair(ctx, d, changes, depth > 0, readErr); err != nil {
 			return err
 		}
 	}
@@ -210,11 +210,14 @@ func (f *File) lockRepairs(ctx context.Context) error {
 }
 
 // repair sets d.Data to what the reader gets (rule Q3). The caller holds f.repairing.
-func (f *File) repair(ctx context.Context, d *Damage, changes uint64, readErr error) error {
+func (f *File) repair(ctx context.Context, d *Damage, changes uint64, nested bool, readErr error) error {
 	if b, ok := f.withheld[d.Offset]; ok && b.changes == changes && d.Fits(b.data) {
 		return f.writeBack(ctx, d, b)
 	}
 	last, tried := f.unrepaired[d.Offset]
+	if nested && f.Unconfirmed() { // most blocks of a rewritten file fail, and each would otherwise try all earlier ones again
+		last.until = last.ended.Add(retryDelay)
+	}
 	stillHolds := tried && last.Outcome != heal.Postponed && last.changes == changes && time.Now().Before(last.until)
 	if !stillHolds {
 		if own, err := f.hasOwnSize(ctx); !own {
@@ -242,7 +245,7 @@ func (f *File) repair(ctx context.Context, d *Damage, changes uint64, readErr er
 		if fault.Outcome == heal.Lost { // readers get the damage meanwhile, although a copy may have appeared
 			delay = min(delay, lostRetryFactor*time.Since(began))
 		}
-		last = attempt{fault, time.Now().Add(delay), changes}
+		last = attempt{fault, time.Now(), time.Now().Add(delay), changes}
 		f.unrepaired[d.Offset] = last
 	}
 	f.rebuilder.Report(last.Fault)
