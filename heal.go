@@ -152,7 +152,7 @@ func faultHint(f heal.Fault) string {
 	case f.Blob && f.Outcome == heal.Lost:
 		return "replace the file with an intact copy and run zeoraid verify -blobs, or check its contents and run zeoraid verify -accept-damage -blobs"
 	}
-	return "recover the backends that are not in sync, then run zeoraid verify -blobs -repair"
+	return "recover the backends that are not in sync, and make sure that the backups can be read; then run zeoraid verify -blobs -repair"
 }
 
 // editChecks calls edit with the state of b.

@@ -146,7 +146,7 @@ func (m *Mirror) scrub() {
 		s.state.Run, s.state.Once = nil, true
 		s.save()
 	}
-	if last := s.state.Last; last != nil && slices.ContainsFunc(last.differences(), func(f Finding) bool { return f.Kind == FindingRecord }) {
+	if last := s.state.Last; last != nil && slices.ContainsFunc(last.Listed, last.isForgotten) {
 		m.scrubbing.hurry() // the restart has ended the warning, but perhaps not the difference
 	}
 	for m.ctx.Err() == nil {
@@ -162,6 +162,12 @@ func (m *Mirror) scrub() {
 			backoff.Sleep(m.ctx, m.cfg.RetryMax)
 		}
 	}
+}
+
+// isForgotten reports whether f remains, and its warning ends with a restart.
+func (r VerifyReport) isForgotten(f Finding) bool {
+	blobFailsItsSums := f.Kind == FindingChecksum && f.OID != 0
+	return r.remains(f) && (f.Kind == FindingRecord || f.Kind == FindingArchive || blobFailsItsSums)
 }
 
 // pause waits until the next run is due.

@@ -223,7 +223,7 @@ func (q *request) result(j *job, done string) Message {
 		end.Failure = j.report.differences()
 		end.Text = j.report.verdict()
 		if q.body.AcceptDamage && j.report.Repaired > 0 {
-			q.hint = `a transaction that was "accepted as it is" counts as repaired, but its data is unchanged`
+			q.hint = `data that was "accepted as it is" counts as repaired, but is unchanged; data that was "repaired from" another copy has its previous contents again`
 		}
 	}
 	if f := end.Failure; f != nil && f.Kind == KindFailed && f.Hint == "" && (q.op == OpRecover || q.op == OpPromote) {

@@ -52,6 +52,9 @@ func (s *Storage) useIndex(ctx context.Context, f *os.File, size int64) error {
 		return err
 	}
 	last, err := s.validateIndex(s.committerView(ctx, end), x, end)
+	if wrong, ok := errors.AsType[*misplacedError](err); ok && s.f.Unconfirmed() && s.hasMovedRecord(ctx, wrong.Entry, size) {
+		return s.failRewritten()
+	}
 	switch summed, summedLast := s.f.Committed(); {
 	case s.peers == nil || summed < end:
 	case summed == end && (err == nil || s.failsByDamage(ctx, x, end, size)): // the sums show that this file was indexed
@@ -139,6 +142,14 @@ func (s *Storage) validateIndex(log view, x *oidindex.Index, end int64) (storage
 	return last, s.validateSample(log, x, end, last)
 }
 
+// misplacedError reports an entry of the index that does not fit the data file.
+type misplacedError struct {
+	error
+	oidindex.Entry
+}
+
+func (e *misplacedError) Unwrap() error { return e.error }
+
 // indexValidation is the state of validateIndex. It reads the data file, and counts the bytes.
 type indexValidation struct {
 	f       io.ReaderAt
@@ -172,7 +183,7 @@ func (v *indexValidation) transaction(h txnHeader) error {
 		// A later position within h belongs to a second record of the object.
 		at := v.x.Get(rec.oid)
 		if _, later := v.seen[rec.oid]; !later && (at < pos || at >= h.end()) {
-			return fmt.Errorf("%w: object %v is at %d, not at %d", oidindex.ErrInvalid, rec.oid, pos, at)
+			return &misplacedError{fmt.Errorf("%w: object %v is at %d, not at %d", oidindex.ErrInvalid, rec.oid, pos, at), oidindex.Entry{OID: rec.oid, Pos: at}}
 		}
 		here = append(here, rec.oid)
 		pos = rec.next()
@@ -191,7 +202,7 @@ func (s *Storage) validateSample(v view, x *oidindex.Index, end int64, last stor
 	for e := range x.Sample(validateObjects) {
 		h, _, err := v.recordAt(e.Pos, end, e.OID, buf)
 		if err != nil {
-			return fmt.Errorf("%w: %w", oidindex.ErrInvalid, err)
+			return &misplacedError{fmt.Errorf("%w: %w", oidindex.ErrInvalid, err), e}
 		}
 		if h.tid > last && s.f.order.Load() == nil {
 			return fmt.Errorf("%w: object %v has a later transaction than the last one, %v", oidindex.ErrInvalid, e.OID, h.tid)

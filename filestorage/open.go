@@ -320,7 +320,9 @@ func (s *Storage) readLog(ctx context.Context, size int64) (*scanner, *defect, e
 	s.index, s.end, s.last = oidindex.New(), magicLen, 0
 	s.saver.SetSaved(0)
 	s.f.check.Store(nil)
-	s.loadIndex(ctx, size)
+	if s.loadIndex(ctx, size); s.outdated.Load() {
+		return nil, nil, errRewritten
+	}
 	sc := &scanner{s: s, index: s.index, last: s.last, order: s.f.orderAfter(s.last), from: s.end, w: window{r: s.f, end: size}}
 	sc.verifies = !s.readOnly
 	var end int64

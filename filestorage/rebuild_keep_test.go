@@ -181,6 +181,7 @@ func TestLogsThatWereAllReorderedAreLeftAsTheyAre(t *testing.T) {
 		both[i] = pages(t, filestorage.NoSync, func(int) bool { return false })
 		both[i].restart(func() {
 			write(t, both[i].path, converted)
+			remove(t, both[i].path+".index")
 			both[i].must(os.Chtimes(both[i].path, longAgo, longAgo))
 		})
 	}
@@ -203,4 +204,16 @@ func TestCopiedLogWithAMalformedBlockOpensWithItsIndex(t *testing.T) {
 		l.must(os.Chtimes(l.path, longAgo, longAgo))
 	})
 	l.wantData(3*39, "title")
+}
+
+func TestOldIndexShowsThatALogWasReordered(t *testing.T) {
+	t.Parallel()
+	l := pages(t, filestorage.NoSync, func(int) bool { return false })
+	l.restart(func() {
+		write(t, l.path, read(t, pages(t, filestorage.NoSync, func(page int) bool { return page == 4 }).path))
+		l.must(os.Chtimes(l.path, longAgo, longAgo))
+	})
+	if l.wantData(3*4, "title"); !l.coverage().Rewritten || len(l.faults) > 0 {
+		t.Errorf("without another copy, the file is not marked: %+v, faults %+v", l.coverage(), l.faults)
+	}
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/format/checksum"
+	"github.com/zeoraid/raidstorage/internal/format/oidindex"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -47,6 +48,28 @@ func (s *Storage) examineAt(ctx context.Context, off, size int64) *rebuild {
 		return nil
 	}
 	return b
+}
+
+// hasMovedRecord reports whether the record of e is elsewhere in the well-formed transaction in which the index expects
+// it, and the sums fail there too. No damage moves a record, so this needs no source.
+func (s *Storage) hasMovedRecord(ctx context.Context, e oidindex.Entry, size int64) bool {
+	if _, fails := s.f.Fails(e.Pos); !fails {
+		return false
+	}
+	b := s.examineAt(ctx, e.Pos, size)
+	for _, t := range b.soundTxns() {
+		if e.Pos < t.records() || e.Pos >= t.end() {
+			continue
+		}
+		var positions []int64
+		bad, err := b.disk.eachRecord(t.txnHeader, func(rec recordHeader) {
+			if rec.oid == e.OID {
+				positions = append(positions, rec.pos)
+			}
+		})
+		return bad == nil && err == nil && len(positions) > 0 && !slices.Contains(positions, e.Pos)
+	}
+	return false
 }
 
 // blockTxn is a transaction with those of its records that have bytes in a block.

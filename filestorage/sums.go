@@ -260,7 +260,7 @@ func (k *sumKeeper) Adopt(ctx context.Context, a txlink.Adoption) (done txlink.A
 		if a.Agreed && (a.Blobs || k.s.blobs == nil) {
 			r.src.SetUncompared(false)
 		}
-		if a.Whole {
+		if _, anyLost := r.src.lost.first(); a.Whole && !anyLost {
 			r.src.Confirm()
 		}
 		if a.Blobs && (a.Agreed || a.Whole) {

@@ -108,6 +108,10 @@ func (r *protRun) reorder(how protReordering) {
 	} else {
 		r.readAll()
 	}
+	// Such logs may look like a damaged one that was copied to every backend, so the operator has to decide.
+	if isAmbiguous := how.all && !how.checksums && !how.index && r.backup == nil; isAmbiguous {
+		r.verify(raidstorage.VerifyOptions{AcceptDamage: true})
+	}
 	r.settleRewritten()
 	for name, log := range logs { // it has the same transactions, so not even a resync is called for
 		r.wantInPlace(r.file(name), log)

@@ -90,3 +90,16 @@ func TestUncheckedBlobsRaiseNoWarningWhereNothingCouldAdoptThem(t *testing.T) {
 		})
 	})
 }
+
+func TestWarningAboutABlobWithoutAnIntactCopyReturnsAfterARestart(t *testing.T) {
+	onCheckedFiles(t, 2, func(t *testing.T, d *disks) {
+		d.cfg.Membership, d.cfg.StateDir, d.cfg.Scrub.Interval = nil, t.TempDir(), 30*24*time.Hour
+		m := d.fill()
+		d.cutBlob(0, 4)
+		d.cutBlob(1, 4)
+		_, err := mirrorfixture.ReadBlob(m.OpenBlob(t.Context(), 4, d.tids[5]))
+		wantSame(t, "read", err, nil)
+		letPass(time.Minute)
+		wantSame(t, "after a restart", protection(d.restartAndIdle()), "1 1 damage-found")
+	})
+}

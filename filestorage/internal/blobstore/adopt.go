@@ -48,6 +48,9 @@ func (s *Store) ListUnsummed(ctx context.Context, pause func(worked time.Duratio
 	return total, names, err
 }
 
+// settledAfter is how long a file must have been unchanged to count as complete. It allows for the clock of a file server.
+const settledAfter = 10 * time.Minute
+
 // candidate is a closed file that may get the sums of its contents.
 type candidate struct {
 	*summedFile
@@ -73,7 +76,10 @@ func (s *Store) Adopt(ctx context.Context, names []Name, maxBytes int64, compare
 		right, unreachable = s.shared(ctx, right)
 	}
 	for _, c := range right {
-		err := s.ifUnchanged(ctx, c.summedFile, func() error { return s.dir.table.put(c.name, c.have.with(adopted)) })
+		if time.Since(c.info.ModTime()) < settledAfter {
+			c.have.flags = unsettled
+		}
+		err := s.ifUnchanged(ctx, c.summedFile, func() error { return s.dir.table.put(c.name, &c.have) })
 		if err != nil && !errors.Is(err, errChanged) {
 			return handled, bytes, s.opts.IOError("record blob checksums", err)
 		}

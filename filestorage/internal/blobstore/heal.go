@@ -28,14 +28,16 @@ import (
 //
 //   - All in-sync backends, and at least two, in sync or not, have the file's contents, and the mirror has not copied
 //     them itself; see lost.go.
-//   - The file is longer than when it was adopted, which may have been during a copy, and a source is not.
+//   - The file is longer than its unsettled sums, and a source is not.
+//
+// It also stays while an unreachable backend may have its contents, and no in-sync one has others.
 //
 // The sums may also be outdated, because other programs do not maintain them. They are dropped, without a fault, if
 // all sources answer, none has the recorded contents, and one of these holds:
 //
 //   - A source has the file's contents, which pass its own check, and has not copied them from here.
 //   - The sums are unconfirmed, and all in-sync backends have the file's contents. Only those count as sources then.
-//   - The sums were adopted, and the file begins with the recorded contents.
+//   - The sums are unsettled, and the file begins with the recorded contents.
 
 // errChanged means that a blob file was replaced or removed during its repair.
 var errChanged = errors.New("the blob file changed during its repair")
@@ -169,6 +171,7 @@ type rebuild struct {
 	knownCopied   bool   // a resync has then copied them
 	disputed      bool   // a source has the recorded contents, and finds them damaged
 	unreachable   error
+	absent        error // of a backend that is unreachable
 
 	temp     *os.File
 	written  int    // chunks
@@ -187,7 +190,7 @@ func (r *rebuild) run(ctx context.Context) (usable bool, err error) {
 	}
 	r.search(ctx)
 	// A file that is only too long has the recorded contents itself.
-	lengthInDoubt := len(r.bad) == 0 && !r.sizeConfirmed && (f.want.is(adopted|unconfirmed) || r.confirmed)
+	lengthInDoubt := len(r.bad) == 0 && !r.sizeConfirmed && (f.want.is(unsettled|unconfirmed) || r.confirmed)
 	if len(r.missing) == 0 && !lengthInDoubt {
 		return r.restore(ctx)
 	}
@@ -221,19 +224,23 @@ func (r *rebuild) isUnanimous() bool {
 // restore is the rest of run if the recorded contents were found.
 func (r *rebuild) restore(ctx context.Context) (usable bool, _ error) {
 	s, f := r.s, r.f
-	undecided := r.isUnanimous() || len(r.bad) == 0 && f.want.is(adopted)
-	var notKept error
+	undecided := r.isUnanimous() || len(r.bad) == 0 && f.want.is(unsettled)
+	var obstacle error
 	err := r.complete(ctx)
-	if err == nil && !undecided {
-		notKept, err = r.replace(ctx)
+	switch {
+	case err != nil, undecided:
+	case r.absent != nil && !r.dissent && !r.knownLost && !r.readError:
+		obstacle = fmt.Errorf("the file may have been replaced on purpose, which another backend would show: %w", r.absent)
+	default:
+		obstacle, err = r.replace(ctx)
 	}
 	interrupted := errors.Is(err, errChanged) || errors.Is(err, storage.ErrClosed) || errors.Is(err, context.DeadlineExceeded) || readers.IsLocal(err)
 	switch {
 	case err == nil && undecided:
 		r.report(heal.Fault{Outcome: heal.Lost, Undecided: true}, nil)
 		return r.standIn(ctx)
-	case notKept != nil:
-		r.report(heal.Fault{Outcome: heal.Postponed, Obstacle: notKept.Error()}, notKept)
+	case obstacle != nil:
+		r.report(heal.Fault{Outcome: heal.Postponed, Obstacle: obstacle.Error()}, obstacle)
 		return r.standIn(ctx)
 	case err == nil:
 		r.report(heal.Fault{Outcome: heal.Repaired, Kept: r.kept}, nil)
@@ -278,17 +285,21 @@ func (r *rebuild) report(fault heal.Fault, err error) {
 // search reads the sources until no chunk is missing. For a file that is only too long, it looks for one
 // that has the recorded length.
 func (r *rebuild) search(ctx context.Context) {
+	found := false
 	for source, err := range r.s.opts.Peers.Sources(ctx) {
-		if err == nil && r.f.want.is(unconfirmed) && !heal.IsInSync(source) {
+		switch {
+		case err != nil:
+			r.absent = cmp.Or(r.absent, err)
+		case r.f.want.is(unconfirmed) && !heal.IsInSync(source):
 			return
+		case !found:
+			if err = r.try(ctx, source); !heal.IsArchive(source) {
+				r.absent = cmp.Or(r.absent, err)
+			}
 		}
-		if err == nil {
-			err = r.try(ctx, source)
-		}
-		if r.unreachable == nil {
-			r.unreachable = err
-		}
-		if found := len(r.missing) == 0 && (len(r.bad) > 0 || r.sizeConfirmed); found || ctx.Err() != nil {
+		r.unreachable = cmp.Or(r.unreachable, err)
+		// Without dissent, an absent backend matters, and a host learns of those last.
+		if found = len(r.missing) == 0 && (len(r.bad) > 0 || r.sizeConfirmed); found && r.dissent || ctx.Err() != nil {
 			return
 		}
 	}

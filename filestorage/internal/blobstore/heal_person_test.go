@@ -5,6 +5,7 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+	"time"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/setaside"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
@@ -124,4 +125,23 @@ func TestBackupSuppliesNothingBesideAnUnknownLog(t *testing.T) {
 			wantBlob(t, alone.Store, one, "clear")
 		}
 	}
+}
+
+func TestBackupWaitsForABackendThatMayAgree(t *testing.T) {
+	a, b, _ := backedUp(t, "name")
+	overwrite(t, a.path(), "[redacted]")
+	b.down = true
+	wantBlob(t, a.Store, one, "name")
+	a.want(t, "[redacted]", heal.Postponed)
+}
+
+func TestBytesAppendedToAnOldAdoptedBlobAreRemoved(t *testing.T) {
+	a, _ := pair(t, "good")
+	a.dir.table.free(one)
+	check(t, os.Chtimes(a.path(), time.Time{}, time.Now().Add(-time.Hour)))
+	_, _, err := a.Adopt(t.Context(), []Name{one}, chunkSize, true)
+	check(t, err)
+	overwrite(t, a.path(), "good\x00\x00")
+	wantBlob(t, a.Store, one, "good")
+	a.want(t, "good", heal.Repaired)
 }

@@ -47,7 +47,7 @@ func (r *rebuild) complete(ctx context.Context) error {
 		}
 		r.put(ctx, int64(i)*chunkSize, b[:f.want.chunkLen(i)])
 	}
-	keepsRest := len(r.bad) > 0 && f.want.is(adopted) && !r.sizeConfirmed // the sums may cover only the beginning
+	keepsRest := len(r.bad) > 0 && f.want.is(unsettled) && !r.sizeConfirmed // the sums may cover only the beginning
 	for off := f.want.size; off < f.info.Size() && keepsRest && r.writeErr == nil; off += chunkSize {
 		b := r.buf[:min(chunkSize, f.info.Size()-off)]
 		if _, err := s.disk.ReadAt(ctx, s.opts.ReadTimeout(), f, b, off); err != nil {

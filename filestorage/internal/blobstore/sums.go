@@ -28,8 +28,8 @@ type sums struct {
 type flags uint8
 
 const (
-	// adopted sums were not recorded at a commit. The file may have been incomplete then.
-	adopted flags = 1 << iota
+	// unsettled sums were adopted for a file that had just been written, and may have been incomplete.
+	unsettled flags = 1 << iota
 	// unconfirmed sums were found beside a log that another program may have replaced; see [Distrust].
 	unconfirmed
 	// copied marks damaged contents that the mirror has copied between backends; see lost.go.

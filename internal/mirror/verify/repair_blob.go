@@ -55,6 +55,9 @@ func (v *verification) repairBlob(ctx context.Context, oid storage.OID, tid stor
 		copies = append(copies, c)
 	}
 	if v.isUndecided(compare.BlobID{OID: oid, TID: tid}) { // its vote would come from the backup
+		if v.opts.AcceptDamage && v.opts.Blobs { // acceptBlobs adds the findings
+			return nil, nil
+		}
 		return withDetail(found, "the blob may have been replaced on purpose"), nil
 	}
 	voters, archive := v.addArchiveVote(ctx, compare.BlobID{OID: oid, TID: tid}, copies, electBlob(copies, len(v.sides)))
