@@ -93,8 +93,8 @@ func (b *rebuild) soundTxns() (txns []blockTxn) {
 	return txns
 }
 
-// metadataCandidates bounds the search in a block whose records are right. The disk supplies most guesses there.
-const metadataCandidates = 256
+// repeatedCandidates bounds the search in a block whose records are right, if each read of it may repeat that search.
+const repeatedCandidates = 256
 
 // examine compares the block, as it is, with from. It is decided if their records are the same, unless other
 // metadata needs a full search. The block is then repaired with good, is left to the next source, or fails the storage as
@@ -123,7 +123,10 @@ func (b *rebuild) examine(from heal.Source) (good []byte, decided bool, _ error)
 		return nil, like.metadata, nil
 	}
 	e := newBlockEncoder(b, from, heal.Strict)
-	e.limit = metadataCandidates
+	mayHaveAcceptedIt := b.src.lost.hasBlock(b.Offset) && !heal.IsArchive(from)
+	if mayHaveAcceptedIt {
+		e.limit = repeatedCandidates
+	}
 	_ = e.fetch() // what it has read may be enough
 	good = e.search()
 	changesWhatIsRight := func(t blockTxn) bool {
@@ -134,7 +137,6 @@ func (b *rebuild) examine(from heal.Source) (good []byte, decided bool, _ error)
 		lo, hi := max(first, b.Offset)-b.Offset, min(end, b.end)-b.Offset
 		return lo < hi && !bytes.Equal(good[lo:hi], b.Data[lo:hi])
 	}
-	mayHaveAcceptedIt := b.src.lost.hasBlock(b.Offset) && !heal.IsArchive(from)
 	switch {
 	case good != nil && !slices.ContainsFunc(txns, changesWhatIsRight):
 		b.changesIndex = e.correctsIndexedBytes(good)

@@ -92,6 +92,10 @@ func (r *protRun) reorder(how protReordering) {
 	for _, name := range names {
 		logs[name] = r.reordered(r.file(name), how.checksums)
 		r.place(name, r.file(name), logs[name])
+		if name == r.follower && !how.checksums { // it may have sums only where just the voided footers differ, which is damage
+			r.release(r.file(name))
+			delete(logs, name)
+		}
 		if !how.index {
 			r.remove(r.file(name) + ".index")
 		}
@@ -108,9 +112,8 @@ func (r *protRun) reorder(how protReordering) {
 	} else {
 		r.readAll()
 	}
-	// Such logs may look like a damaged one that was copied to every backend, so the operator has to decide.
-	if isAmbiguous := how.all && !how.checksums && !how.index && r.backup == nil; isAmbiguous {
-		r.verify(raidstorage.VerifyOptions{AcceptDamage: true})
+	if how.all && !how.index && r.backup == nil {
+		r.settleAmbiguous()
 	}
 	r.settleRewritten()
 	for name, log := range logs { // it has the same transactions, so not even a resync is called for
@@ -172,6 +175,20 @@ func (r *protRun) startOrForce() {
 	r.note("refused: %v", err)
 	r.checkConservation()
 	r.force(r.full()[0])
+}
+
+// settleAmbiguous is for transactions without checksums that were reordered on every backend. They look like a damaged
+// log that was copied, so the mirror warns, and the operator deletes the old sums, as the manual says.
+func (r *protRun) settleAmbiguous() {
+	r.verify(raidstorage.VerifyOptions{})
+	if !slices.ContainsFunc(r.m.Status().Warnings, func(w raidstorage.Warning) bool { return w.Kind == raidstorage.WarningDamage }) {
+		return
+	}
+	r.stop()
+	for _, name := range r.names {
+		r.remove(r.logSums(name))
+	}
+	r.startOrForce()
 }
 
 // settleRewritten makes the mirror read all of its logs, and follows its advice until all backends are in sync.

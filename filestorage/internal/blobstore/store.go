@@ -144,6 +144,7 @@ func (s *Store) Close() error {
 	err := s.dir.removeTemps()
 	_ = s.dir.syncDeferred() // only aborted transactions have left any
 	s.dir.bulk.close()
+	s.dir.table.report(s.dir.table.maintain())
 	s.dir.table.close()
 	return err
 }
