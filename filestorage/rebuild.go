@@ -241,9 +241,8 @@ func (b *rebuild) fromPeers(located bool) ([]byte, heal.Fault) {
 
 // fromSource returns the contents of the block, or else whether the source has a better version of its data.
 func (b *rebuild) fromSource(from heal.Source, mode heal.Mode) (good []byte, better bool, err error) {
-	e := newBlockEncoder(b, from, mode)
-	err = e.fetch()
-	if good = e.search(); good != nil {
+	good, e, err := b.encodeFrom(from, mode, maxCandidates)
+	if good != nil {
 		b.changesIndex = e.correctsIndexedBytes(good)
 		return good, true, nil
 	}

@@ -217,3 +217,19 @@ func TestOldIndexShowsThatALogWasReordered(t *testing.T) {
 		t.Errorf("without another copy, the file is not marked: %+v, faults %+v", l.coverage(), l.faults)
 	}
 }
+
+func TestBlocksAreRebuiltFromACopyWithAnotherOrderOfRecords(t *testing.T) {
+	t.Parallel()
+	l, other := pages(t, filestorage.Sync, func(int) bool { return false }), pages(t, filestorage.Sync, func(int) bool { return true })
+	l.copies = []*filestorage.Storage{other.Storage}
+	good := read(t, l.path)
+	title := bytes.LastIndex(good[:len(good)/2], []byte("title"))
+	for at := title - 50; at < title+70; at += 3 {
+		if l.write(at, []byte{good[at] ^ 4}); at%30 == 0 {
+			l.write(at, make([]byte, 150))
+		}
+		if _, err := l.contents(); err != nil || !bytes.Equal(read(t, l.path), good) {
+			t.Fatalf("damage at %d of a record was not repaired: %v", at-title, err)
+		}
+	}
+}

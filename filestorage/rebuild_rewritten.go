@@ -2,6 +2,7 @@ package filestorage
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -93,9 +94,6 @@ func (b *rebuild) soundTxns() (txns []blockTxn) {
 	return txns
 }
 
-// repeatedCandidates bounds the search in a block whose records are right, if each read of it may repeat that search.
-const repeatedCandidates = 256
-
 // examine compares the block, as it is, with from. It is decided if their records are the same, unless other
 // metadata needs a full search. The block is then repaired with good, is left to the next source, or fails the storage as
 // rewritten. An error means that from is unreachable.
@@ -122,13 +120,14 @@ func (b *rebuild) examine(from heal.Source) (good []byte, decided bool, _ error)
 	case like.damaged: // both were rewritten, or a damaged file was copied; only a further source or a person can tell
 		return nil, like.metadata, nil
 	}
-	e := newBlockEncoder(b, from, heal.Strict)
-	mayHaveAcceptedIt := b.src.lost.hasBlock(b.Offset) && !heal.IsArchive(from)
+	limit, mayHaveAcceptedIt := maxCandidates, b.src.lost.hasBlock(b.Offset) && !heal.IsArchive(from)
 	if mayHaveAcceptedIt {
-		e.limit = repeatedCandidates
+		limit = quickCandidates
 	}
-	_ = e.fetch() // what it has read may be enough
-	good = e.search()
+	good, e, err := b.encodeFrom(from, heal.Strict, limit)
+	if err = cmp.Or(err, e.lookupErr); good == nil && isUnreachable(err) {
+		return nil, false, err
+	}
 	changesWhatIsRight := func(t blockTxn) bool {
 		first, end := t.records(), t.end()
 		if proven(t) {

@@ -79,7 +79,9 @@ func (r *protRun) reorder(how protReordering) {
 	for range protPick(r, 0, 1, 4) { // the last block stays the same, or most of those that a start samples
 		r.commitText(rotReachable-1, 30000)
 	}
-	r.awaitHealth()
+	if r.awaitHealth(); !how.checksums {
+		r.dropChecksums()
+	}
 	if r.stop(); how.released {
 		r.asReleased(r.names...)
 	}
@@ -92,10 +94,6 @@ func (r *protRun) reorder(how protReordering) {
 	for _, name := range names {
 		logs[name] = r.reordered(r.file(name), how.checksums)
 		r.place(name, r.file(name), logs[name])
-		if name == r.follower && !how.checksums { // it may have sums only where just the voided footers differ, which is damage
-			r.release(r.file(name))
-			delete(logs, name)
-		}
 		if !how.index {
 			r.remove(r.file(name) + ".index")
 		}
@@ -122,6 +120,17 @@ func (r *protRun) reorder(how protReordering) {
 	if r.readAll(); how.blobs {
 		r.settleConvertedBlobs()
 	}
+}
+
+// dropChecksums gives every backend a log as Python writes it, and waits for its adoption.
+func (r *protRun) dropChecksums() {
+	r.stop()
+	for _, name := range r.names {
+		r.place(name, r.file(name), r.reordered(r.file(name), false))
+		r.remove(r.logSums(name), r.file(name)+".index")
+	}
+	r.start()
+	r.awaitHealth()
 }
 
 // wantIndexIgnored checks the messages of a start. Readers need not notice a wrong index, because the first

@@ -56,8 +56,7 @@ func (r *protRun) checkProtection() {
 	r.awaitHealth()
 }
 
-// awaitResync accepts that a backend which cannot rebuild a block from the others is copied again. In a cluster
-// that is usual, because the backends store the records of a transaction with blobs in different orders. The resync
+// awaitResync accepts that a backend which cannot rebuild a block from the others is copied again. The resync
 // of a log that another program has written needs an operator (rule Q6).
 func (r *protRun) awaitResync(victim string, savedLogs int) {
 	r.totals.departures.Add(1)

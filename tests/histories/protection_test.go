@@ -82,7 +82,7 @@ func protPlay(t *testing.T, count, first uint64, hosts func(*protRun) protHosts)
 	workers.Wait()
 	t.Logf("%d histories from RAIDSTORAGE_SEED=%d on: %d rounds of flipped bits, of which %d needed a resync",
 		min(count, next.Load()), first, totals.damages.Load(), totals.departures.Load())
-	if count >= 10 && totals.departures.Load() > totals.damages.Load()/3 {
+	if count >= 10 && totals.departures.Load() > totals.damages.Load()/10 {
 		t.Error("too few faults were repaired in place")
 	}
 }
