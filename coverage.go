@@ -58,6 +58,20 @@ func (s *session) needsAdoption() bool {
 	return c != nil && c.Uncompared && !s.b.checks.compared.Load()
 }
 
+// uncomparedBackends returns the names of the serving backends whose logs need a scrub for their sums.
+func (m *Mirror) uncomparedBackends() (names []string) {
+	for _, s := range m.view.Load().sessions {
+		if !s.replica.KeepsSums() {
+			continue
+		}
+		s.refreshCoverage(m.ctx)
+		if c := s.coverage.Load(); c != nil && c.Uncompared {
+			names = append(names, s.Name())
+		}
+	}
+	return names
+}
+
 func (s *session) gap() (g gap) {
 	c := s.coverage.Load()
 	if c != nil && c.Blobs != nil {

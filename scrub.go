@@ -119,6 +119,8 @@ type scrubState struct {
 	Early bool `json:"early,omitempty"`
 	// Missed names the backends that a part of Run has not compared.
 	Missed []string `json:"missed,omitempty"`
+	// Adopting names the backends that were uncompared when Run began.
+	Adopting []string `json:"adopting,omitempty"`
 	// Uncovered is the number of bytes that Last has left without sums, if it had only one backend.
 	Uncovered int64 `json:"uncovered,omitempty"`
 }
@@ -155,7 +157,7 @@ func (m *Mirror) scrub() {
 				return
 			}
 			s.state.Run, s.state.Lacking = &VerifyReport{Started: m.now()}, m.backendsMissingBlobs()
-			s.state.Missed = nil
+			s.state.Missed, s.state.Adopting = nil, m.uncomparedBackends()
 		}
 		if err := s.run(); err != nil && !m.closing() {
 			m.cfg.Logger.Info("scrub cannot continue yet", "err", err)
@@ -270,6 +272,8 @@ func (s *scrubber) run() error {
 	m := s.m
 	ctx, cancel := context.WithCancel(m.ctx)
 	defer cancel()
+	// Another program has written to such a backend since the run began, perhaps where it has already been.
+	s.state.Missed = append(s.state.Missed, withoutNames(m.uncomparedBackends(), s.state.Adopting...)...)
 	s.checkpoint(*s.state.Run)
 	shared, err := m.exclusion.yielding(ctx, "background verification", cancel, func(holder string) {
 		s.status(func(st *ScrubStatus) { st.Waits = holder })

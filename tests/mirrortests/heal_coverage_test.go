@@ -103,3 +103,22 @@ func TestWarningAboutABlobWithoutAnIntactCopyReturnsAfterARestart(t *testing.T) 
 		wantSame(t, "after a restart", protection(d.restartAndIdle()), "1 1 damage-found")
 	})
 }
+
+func TestResumedScrubAdoptsNothingThatWasReplacedBehindIt(t *testing.T) {
+	onCheckedFiles(t, 2, func(t *testing.T, d *disks) {
+		d.cfg.Membership, d.cfg.StateDir, d.cfg.Scrub = nil, t.TempDir(), raidstorage.Scrub{Interval: time.Hour, BytesPerSecond: 1}
+		m := d.fill()
+		for s := m.Status().Scrub; s.Running == nil || s.Running.TID < d.tids[5]; s = m.Status().Scrub {
+			letPass(time.Second)
+		}
+		d.stop()
+		d.cutBlob(0, 4)
+		for _, suffix := range []string{".sums", blobdir.SumsSuffix} {
+			wantSame(t, "remove", errors.Join(os.Remove(d.file(0)+suffix), os.Remove(d.file(1)+suffix)), nil)
+		}
+		d.cfg.Scrub.BytesPerSecond = 0
+		if got := protection(d.restartAndIdle()); !strings.HasPrefix(got, "0 0 ") {
+			t.Errorf("blobs that differ were adopted: %s", got)
+		}
+	})
+}
