@@ -37,6 +37,9 @@ func (r *protRun) convert(released bool) {
 // convertBlobs gives every blob other contents, in the model and on all backends.
 func (r *protRun) convertBlobs() {
 	blobs, grows := r.blobs(), r.oneIn(2)
+	if r.follower != "" { // only a read drops outdated sums, and nothing reads a follower, which would then be no source
+		r.remove(r.blobSums(r.follower))
+	}
 	r.editModel(func() {
 		for _, b := range blobs {
 			data := []byte(b.data)

@@ -62,6 +62,15 @@ func protReverseRecords(old []byte, keepFooters bool) []byte {
 	return log
 }
 
+// protIsUnused reports whether an offset in a log belongs to a checksum footer that no longer applies. No reader sees it,
+// and no other copy can supply it, so in a log with unconfirmed sums, a change there passes for a rewrite.
+func protIsUnused(path string, log []byte, at int) bool {
+	return filepath.Base(path) == "Data.fs" && slices.ContainsFunc(protTxns(log), func(t protTxn) bool {
+		footer, ok := checksum.Read(log[t.pos:t.first])
+		return ok && footer.Pos != int64(t.pos) && t.first-checksum.Len <= at && at < t.first
+	})
+}
+
 // protLocate describes an offset in a log for the trace. It returns "" for other files.
 func protLocate(path string, log []byte, at int) string {
 	if filepath.Base(path) != "Data.fs" {

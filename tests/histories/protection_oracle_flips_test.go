@@ -76,6 +76,9 @@ func (r *protRun) flip(backend, path string) (intact []byte) {
 	synctest.Wait()
 	intact = r.read(path)
 	info, data, at := r.stat(path), bytes.Clone(intact), r.rng.IntN(len(intact))
+	for protIsUnused(path, intact, at) {
+		at = r.rng.IntN(len(intact))
+	}
 	data[at] ^= 1 << r.rng.IntN(8)
 	r.note("FLIP: %#02x to %#02x at %d of %d bytes in %s%s", intact[at], data[at], at, len(data), r.short(path), protLocate(path, intact, at))
 	r.release(path) // the entry of the flipped file takes over
