@@ -132,6 +132,9 @@ func TestReorderedLogIsNeverRepaired(t *testing.T) {
 				converted := read(t, pages(t, durability, reverses).path)
 				l.restart(func() {
 					write(t, l.path, converted)
+					if name == "one" { // so that only the other copy can show it
+						remove(t, l.path+".index")
+					}
 					l.must(os.Chtimes(l.path, longAgo, longAgo))
 				})
 				l.restart(func() {}) // the doubt outlasts a clean close
