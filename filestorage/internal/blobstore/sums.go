@@ -24,7 +24,7 @@ type sums struct {
 	flags flags
 }
 
-// flags tells where an entry of the table comes from. Its values are part of the format.
+// flags records the origin of an entry of the table. Its values are part of the format.
 type flags uint8
 
 const (

@@ -45,7 +45,7 @@ type Adoption struct {
 	Trust bool
 	// Inherit, a heal.Fault.Sums of another backend, makes the call only give those sums to a copy of that damaged blob.
 	Inherit string `json:",omitempty"`
-	// Copied, with Inherit, tells the backend that has the original that another one has inherited its sums.
+	// Copied, with Inherit, makes the source of a resync record that the target has inherited the sums of its damaged blob.
 	Copied bool `json:",omitempty"`
 }
 
