@@ -216,7 +216,7 @@ func (m *Mirror) Verify(ctx context.Context, opts VerifyOptions) (VerifyReport, 
 
 // runVerification continues the verification that report describes. The caller excludes packs.
 func (m *Mirror) runVerification(ctx context.Context, opts verify.Options, report VerifyReport) (VerifyReport, error) {
-	if opts.KeepAll {
+	if ctx = heal.Direct(ctx); opts.KeepAll {
 		ctx = heal.WithMode(ctx, heal.Unchecked)
 	}
 	opts.KnownDamage, opts.Resumed = m.damage.tids(), report.TID != 0

@@ -41,6 +41,7 @@ func contextKeys() map[string]string {
 		"loadhint.blobDoubtKey": "receives the records whose blobs may be missing",
 		"progress.boardKey":     "the tasks that an operator sees",
 		"progress.stepKey":      "the progress of one of them",
+		"heal.directKey":        "read past the page cache",
 		"rescue.key":            "receives the open data file",
 		"s3.callKey":            "the timeout of a request, through the S3 library",
 		"silence.Key":           "the progress that restarts a timeout",

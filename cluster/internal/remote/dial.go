@@ -170,7 +170,7 @@ func (c *client) dialRPC(ctx context.Context, capability string) (*rpcConn, erro
 		return nil, err
 	}
 	conn := newRPCConn(nc, c.opts.Silence)
-	conn.modeOf = c.modeOf
+	conn.setMode = c.setMode
 	return conn, nil
 }
 

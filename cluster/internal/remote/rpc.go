@@ -105,6 +105,9 @@ type message struct {
 	// Mode applies to the reads of a call; see [message.mode]. Source is the key of what a host reads at its leader.
 	Mode   *heal.Mode `json:"mode,omitempty"`
 	Source string     `json:"source,omitempty"`
+	// Report turns heal.Unchecked into heal.Reporting, which version 0.7 does not know. Direct is heal.IsDirect.
+	Report bool `json:"report,omitempty"`
+	Direct bool `json:"direct,omitempty"`
 }
 
 // newMessage returns a message with the given arguments or result, which may be nil.
@@ -144,9 +147,9 @@ type truncateArgs struct{ TID, Last storage.TID }
 type rpcConn struct {
 	net.Conn
 	in          *bufio.Reader
-	readTimeout time.Duration                    // how long the peer may be silent; 0 means no limit
-	modeOf      func(context.Context) *heal.Mode // returns message.Mode for call; may be nil
-	spare       chan []byte                      // see recycle
+	readTimeout time.Duration                   // how long the peer may be silent; 0 means no limit
+	setMode     func(context.Context, *message) // for call; may be nil
+	spare       chan []byte                     // see recycle
 
 	mu  sync.Mutex // held while a message is written
 	out *bufio.Writer
@@ -282,6 +285,7 @@ type wireError struct {
 	With json.RawMessage `json:"with,omitempty"` // the fields of the typed error
 	// Unavailable marks a *storage.UnavailableError, whose cause JSON cannot carry. It overrides Type.
 	Unavailable bool `json:"unavailable,omitempty"`
+	Confined    bool `json:"confined,omitempty"` // it is also a *heal.ConfinedError
 }
 
 // typedErrors lists the error types that are preserved, with their names on the wire. The first
@@ -305,7 +309,7 @@ func encodeError(err error) *wireError {
 		return nil
 	}
 	text := plaintext.Line(err.Error())
-	w := &wireError{Text: text[:min(len(text), maxReason)]}
+	w := &wireError{Text: text[:min(len(text), maxReason)], Confined: heal.IsConfined(err)}
 	w.Unavailable = errtype.Is[*storage.UnavailableError](err) && !readers.IsLocal(err) // the temporary files are part of the host
 	for _, known := range typedErrors() {
 		found := reflect.New(known.typ)
@@ -336,6 +340,9 @@ func (w *wireError) decode() error {
 		return nil
 	}
 	e := &remoteError{text: plaintext.Line(w.Text)}
+	if w.Confined {
+		return &heal.ConfinedError{Err: e}
+	}
 	if w.Unavailable {
 		e.cause = &storage.UnavailableError{Err: errors.New(e.text)}
 		return e
@@ -375,8 +382,8 @@ func (e *noResponseError) Unwrap() error { return e.err }
 // call sends m and waits for the result. back serves the host's callbacks, and may be nil. If ctx
 // is done, call cancels the request and waits up to readTimeout for the host to confirm that.
 func (c *rpcConn) call(ctx context.Context, m message, back callback) (message, error) {
-	if c.modeOf != nil {
-		m.Mode = c.modeOf(ctx)
+	if c.setMode != nil {
+		c.setMode(ctx, &m)
 	}
 	var late *time.Timer
 	cancelled := make(chan struct{})

@@ -116,7 +116,7 @@ func (h *rpcHandler) readLoop(ctx context.Context) {
 // handle executes a call and returns its result. It sends heartbeats meanwhile.
 func (h *rpcHandler) handle(req rpcRequest) message {
 	var progressed atomic.Bool
-	req.ctx = deadline.Observe(heal.WithMode(req.ctx, req.mode()), func() { progressed.Store(true) })
+	req.ctx = deadline.Observe(req.reading(req.ctx), func() { progressed.Store(true) })
 	over := make(chan struct{})
 	var heartbeats sync.WaitGroup
 	heartbeats.Go(func() {
@@ -132,8 +132,9 @@ func (h *rpcHandler) handle(req rpcRequest) message {
 		}
 	})
 	with, lists, err := h.dispatch(req)
-	if h.session != nil && req.mode() == heal.Repairing && (req.examines() || req.Say == opAdopt) {
-		h.session.peers.flush(req.ctx) // a verification reports what its reads have repaired
+	verifies := req.Direct || req.mode() == heal.Repairing && (req.examines() || req.Say == opAdopt)
+	if h.session != nil && verifies {
+		h.session.peers.flush(req.ctx) // a verification reports the faults of its reads
 	}
 	close(over)
 	heartbeats.Wait()

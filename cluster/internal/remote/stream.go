@@ -158,7 +158,8 @@ func (c *client) tryStream(ctx context.Context, capability, op string, args any,
 	s := &stream{client: c, ctx: ctx, window: window, unconsumed: window, credit: window, wake: make(chan struct{}, 1)}
 	m, err := newMessage(op, args)
 	if err == nil {
-		m.Credit, m.Mode, m.Source = window, c.modeOf(ctx), c.source
+		m.Credit, m.Source = window, c.source
+		c.setMode(ctx, &m)
 		err = s.start(capability, m)
 	}
 	if err == nil {

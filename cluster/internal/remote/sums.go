@@ -34,13 +34,24 @@ var (
 	_ txlink.SumKeeper = (*session)(nil)
 )
 
-// modeOf returns message.Mode for a call under ctx.
-func (c *client) modeOf(ctx context.Context) *heal.Mode {
+// setMode makes m, a call under ctx, state how its data is read.
+func (c *client) setMode(ctx context.Context, m *message) {
 	mode := heal.ModeOf(ctx)
 	if !c.offer.Load().has(capSums) || mode == heal.Repairing && c.peers == nil {
-		return nil
+		return
 	}
-	return &mode
+	if m.Report = mode == heal.Reporting; m.Report {
+		mode = heal.Unchecked
+	}
+	m.Mode, m.Direct = &mode, heal.IsDirect(ctx)
+}
+
+// reading returns the context in which to execute m.
+func (m message) reading(ctx context.Context) context.Context {
+	if m.Direct {
+		ctx = heal.Direct(ctx)
+	}
+	return heal.WithMode(ctx, m.mode())
 }
 
 // mode returns the mode in which to execute m. A leader that provides no peers, such as one of version 0.6,
@@ -48,6 +59,8 @@ func (c *client) modeOf(ctx context.Context) *heal.Mode {
 // valid sums to the damage.
 func (m message) mode() heal.Mode {
 	switch {
+	case m.Report:
+		return heal.Reporting
 	case m.Mode != nil:
 		return *m.Mode
 	case m.examines():
@@ -104,7 +117,8 @@ func (c *connectingSession) Iterate(ctx context.Context, from, through storage.T
 
 // needsStream reports whether a read under ctx must not use the ZEO client.
 func (c *client) needsStream(ctx context.Context) bool {
-	return c.reverse != nil || heal.ModeOf(ctx) != heal.Repairing && c.offer.Load().has(capSums)
+	isPlain := heal.ModeOf(ctx) == heal.Repairing && !heal.IsDirect(ctx)
+	return c.reverse != nil || !isPlain && c.offer.Load().has(capSums)
 }
 
 // mayBePostponed reports whether a read that has failed with err must be repeated as a stream, which keeps the

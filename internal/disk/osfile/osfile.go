@@ -1,5 +1,5 @@
 // Package osfile wraps the platform-specific file operations of filestorage: fsync, advisory locks,
-// cached reads, ownership and disk probes. Where a platform lacks an operation, the function
+// cached and direct reads, ownership and disk probes. Where a platform lacks an operation, the function
 // documents its fallback.
 package osfile
 
@@ -59,17 +59,6 @@ func RealPath(path string) string {
 // a later one may succeed.
 func IsFull(err error) bool {
 	return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) || errors.Is(err, syscall.EFBIG)
-}
-
-// readPrefix returns the first n bytes of the file at path.
-func readPrefix(path string, n int) ([]byte, error) {
-	f, err := os.Open(path)
-	if err != nil {
-		return nil, err
-	}
-	b := make([]byte, n)
-	err = ReadFull(f, b, 0)
-	return b, errors.Join(err, f.Close())
 }
 
 // ShortRead returns the error for a read that returned too few bytes.

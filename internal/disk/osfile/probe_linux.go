@@ -8,33 +8,6 @@ import (
 	"syscall"
 )
 
-// ReadUncached returns the first size bytes of the file at path, at most 4096. It bypasses the page
-// cache if the file system allows it, because the cache survives the loss of the disk.
-func ReadUncached(path string, size int) ([]byte, error) {
-	const block = 4096 // alignment of direct reads
-	f, err := os.OpenFile(path, os.O_RDONLY|syscall.O_DIRECT, 0)
-	if errors.Is(err, syscall.EINVAL) {
-		return readPrefix(path, size)
-	}
-	if err != nil {
-		return nil, err
-	}
-	defer func() { _ = f.Close() }() // only read
-	b, err := syscall.Mmap(-1, 0, block, syscall.PROT_READ|syscall.PROT_WRITE, syscall.MAP_ANON|syscall.MAP_PRIVATE)
-	if err != nil {
-		return nil, os.NewSyscallError("mmap", err)
-	}
-	defer func() { _ = syscall.Munmap(b) }() // anonymous memory
-	n, err := f.ReadAt(b, 0)
-	if errors.Is(err, syscall.EINVAL) {
-		return readPrefix(path, size)
-	}
-	if n < size {
-		return nil, ShortRead(err)
-	}
-	return append([]byte(nil), b[:size]...), nil
-}
-
 // OnReadOnlyDisk reports whether the file system of the file at path refuses writes, as it does
 // after an I/O error.
 func OnReadOnlyDisk(path string) bool { return refusesWrites(path, os.OpenFile) }

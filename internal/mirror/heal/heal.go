@@ -14,6 +14,7 @@ import (
 	"os"
 	"strings"
 
+	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -65,7 +66,7 @@ type TestDisk interface {
 	ReadAt(f *os.File, b []byte, off int64) (int, error)
 }
 
-// Fault describes adjacent blocks of a log, or one blob, that failed a check or could not be read.
+// Fault describes adjacent blocks of a log, one blob, or one auxiliary file that failed a check or could not be read.
 type Fault struct {
 	Path           string // of the damaged file
 	Offset, Length int64
@@ -81,7 +82,20 @@ type Fault struct {
 	// Undecided qualifies [Lost]: a person may have changed the blob, so it stays as it is. The reader got the
 	// recorded contents.
 	Undecided bool `json:",omitempty"`
+	// Auxiliary means that the file is neither a log nor a blob, but an index, for example.
+	Auxiliary bool `json:",omitempty"`
 }
+
+// ConfinedError is the failure of a read that concerns one block or one blob file, which the backend has reported as a
+// [Fault]. It is a refusal, so the backend stays in service, and a verification continues with the next data.
+type ConfinedError struct{ Err error }
+
+func (e *ConfinedError) Error() string { return e.Err.Error() }
+
+func (e *ConfinedError) Unwrap() error { return &storage.UnavailableError{Err: e.Err} }
+
+// IsConfined reports whether err wraps a [*ConfinedError].
+func IsConfined(err error) bool { return errtype.Is[*ConfinedError](err) }
 
 // Outcome is the result of an attempted repair.
 type Outcome string
@@ -97,6 +111,11 @@ const (
 	Unrepairable Outcome = "unrepairable"
 	// Lost means that no copy is intact. The reader got whatever the disk returns.
 	Lost Outcome = "lost"
+	// Reported means that no repair was tried, because the mode was [Reporting].
+	Reported Outcome = "reported"
+	// Unreadable means that the read failed, and that no sum can guide a repair: the file cannot be opened, or the
+	// bad sector is in data without sums. [Fault.Obstacle] has the error, and the reader got a [*ConfinedError].
+	Unreadable Outcome = "unreadable"
 )
 
 type peersKey struct{}
@@ -125,6 +144,9 @@ const (
 	Unchecked
 	// Skipping is Unchecked for a log, except that an iteration omits the records that it cannot read.
 	Skipping
+	// Reporting changes nothing, and reports each mismatch or read error with the outcome [Reported]. The reader of a log
+	// gets what the disk returns. For a blob, or a block that cannot be read, it gets a [*ConfinedError].
+	Reporting
 )
 
 type modeKey struct{}
@@ -139,3 +161,11 @@ func ModeOf(ctx context.Context) Mode {
 	mode, _ := ctx.Value(modeKey{}).(Mode)
 	return mode
 }
+
+type directKey struct{}
+
+// Direct returns a context whose reads bypass the page cache, where the file system allows it (rule Q12).
+func Direct(ctx context.Context) context.Context { return context.WithValue(ctx, directKey{}, true) }
+
+// IsDirect reports whether ctx descends from [Direct].
+func IsDirect(ctx context.Context) bool { return ctx.Value(directKey{}) != nil }

@@ -1,0 +1,107 @@
+package osfile
+
+import (
+	"errors"
+	"io"
+	"os"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"unsafe"
+)
+
+const (
+	// DirectBlock is the alignment of direct reads. It is also the least that a bad sector makes unreadable.
+	DirectBlock = 4096
+	// maxDirectRead bounds one request, for which a write to the same file may have to wait.
+	maxDirectRead = 256 << 10
+)
+
+// Direct reads a file from its disk. The page cache would hide a bad sector, or fail a whole folio of up to 2 MB for
+// it. Where the platform or the file system cannot bypass the cache, Direct reads through it. It is safe for concurrent use.
+type Direct struct {
+	cached  *os.File
+	direct  *os.File // nil if the file cannot be opened so
+	refused atomic.Bool
+	buffers sync.Pool // of *[]byte
+}
+
+// NewDirect returns a reader of f, which must stay open until the reader is closed. It may wait for the disk.
+func NewDirect(f *os.File) *Direct { return &Direct{cached: f, direct: reopenDirect(f)} }
+
+// Close releases the reader, but does not close its file.
+func (d *Direct) Close() {
+	if d.direct != nil {
+		_ = d.direct.Close() // it was only read
+	}
+}
+
+// ReadAt implements [io.ReaderAt]. After a bad sector, it returns the bytes that precede its block.
+func (d *Direct) ReadAt(b []byte, off int64) (n int, err error) {
+	limit := maxDirectRead
+	for n < len(b) && err == nil {
+		at := off + int64(n)
+		part := b[n:min(len(b), n+limit-int(at%DirectBlock))]
+		more, failure := d.read(part, at)
+		if n, err = n+more, failure; IsBadSector(err) && limit > DirectBlock {
+			limit, err = DirectBlock, nil
+		}
+	}
+	return n, err
+}
+
+// read makes one request.
+func (d *Direct) read(b []byte, off int64) (int, error) {
+	if d.direct == nil || d.refused.Load() {
+		return d.cached.ReadAt(b, off)
+	}
+	skip := int(off % DirectBlock)
+	size := (skip + len(b) + DirectBlock - 1) / DirectBlock * DirectBlock
+	buf, ok := d.buffers.Get().(*[]byte)
+	if !ok || len(*buf) < size {
+		buf = new(AlignedBuffer(size))
+	}
+	defer d.buffers.Put(buf)
+	got, err := preadOnce(d.direct, (*buf)[:size], off-int64(skip))
+	if errors.Is(err, syscall.EINVAL) { // as for sectors above DirectBlock
+		d.refused.Store(true)
+		return d.cached.ReadAt(b, off)
+	}
+	if err != nil {
+		return 0, &os.PathError{Op: "read", Path: d.cached.Name(), Err: err}
+	}
+	n := copy(b, (*buf)[min(skip, got):got])
+	if atEnd := n == 0 || got%DirectBlock != 0; n < len(b) && atEnd {
+		return n, io.EOF
+	}
+	return n, nil
+}
+
+// AlignedBuffer returns size bytes that begin at a multiple of DirectBlock.
+func AlignedBuffer(size int) []byte {
+	b := make([]byte, size+DirectBlock)
+	skip := int(-uintptr(unsafe.Pointer(&b[0])) % DirectBlock)
+	return b[skip : skip+size : skip+size]
+}
+
+// IsBadSector reports whether the disk or its file system has found the data damaged.
+func IsBadSector(err error) bool {
+	return errors.Is(err, syscall.EIO) || errors.Is(err, syscall.EBADMSG)
+}
+
+// ReadUncached returns the first size bytes of the file at path. It bypasses the page cache as [Direct] does, because
+// the cache survives the loss of the disk.
+func ReadUncached(path string, size int) ([]byte, error) {
+	f, err := os.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	d := NewDirect(f)
+	defer d.Close()
+	b := make([]byte, size)
+	if err := ReadFull(d, b, 0); err != nil {
+		return nil, err
+	}
+	return b, nil
+}

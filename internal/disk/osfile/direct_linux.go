@@ -1,0 +1,45 @@
+package osfile
+
+import (
+	"os"
+	"strconv"
+	"syscall"
+)
+
+// reopenDirect opens f again with O_DIRECT, or returns nil.
+func reopenDirect(f *os.File) *os.File {
+	const flags = os.O_RDONLY | syscall.O_DIRECT
+	info, err := f.Stat()
+	if err != nil || !info.Mode().IsRegular() {
+		return nil
+	}
+	// The first name outlasts a renaming, and the second needs no /proc.
+	for _, path := range []string{"/proc/self/fd/" + strconv.Itoa(int(f.Fd())), f.Name()} {
+		direct, err := OpenRegular(path, flags, 0)
+		if err != nil {
+			continue
+		}
+		if other, err := direct.Stat(); err == nil && os.SameFile(info, other) {
+			return direct
+		}
+		_ = direct.Close() // it was not used
+	}
+	return nil
+}
+
+// preadOnce is pread. Unlike os.File.ReadAt, it does not continue at the unaligned end of the file.
+func preadOnce(f *os.File, b []byte, off int64) (n int, err error) {
+	conn, err := f.SyscallConn()
+	if err != nil {
+		return 0, err
+	}
+	closed := conn.Control(func(fd uintptr) {
+		for err = syscall.EINTR; err == syscall.EINTR; {
+			n, err = syscall.Pread(int(fd), b, off)
+		}
+	})
+	if closed != nil {
+		return 0, os.ErrClosed
+	}
+	return max(n, 0), err
+}
