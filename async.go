@@ -519,6 +519,7 @@ func (p *scheduledPack) pack(ctx context.Context, m *Mirror, s *session) (done b
 }
 
 func (f *follower) recordPacked(ctx context.Context) error {
+	f.b.m.damage.packed(f.b.cfg.Name)
 	return f.amend(ctx, f.b.cfg.Name+" packed to match the other backends", func(next *Membership, is func(string) bool) {
 		next.Unpacked = slices.DeleteFunc(next.Unpacked, is)
 	})

@@ -116,7 +116,7 @@ func (b *backend) open(parent context.Context, by initiator) (*session, error) {
 	ctx, cancel := deadline.WithTimeout(diskguard.WithTimeout(parent, m.readTimeout), m.tunables().Timeouts.Open)
 	defer cancel()
 	ctx = heal.With(recordcache.With(ctx, m.cache), b)
-	ctx = checksum.WithReporter(ctx, func(tid uint64) { m.damage.note(b.cfg.Name, TID(tid)) })
+	ctx = checksum.WithReporter(ctx, func(tid uint64) { m.damage.AddTransaction(b.cfg.Name, TID(tid)) })
 	ctx, found := placement.WithRequest(ctx, b.placementRequest(by))
 	ctx, file := m.rescues.Watch(ctx)
 	file.Report = b.reportRescue
@@ -395,7 +395,7 @@ func (b *backend) supervised(m *Mirror) func() {
 		b.supervise()
 		if b.hasLeft() {
 			b.close()
-			b.editChecks((*backendChecks).forgetFaults)
+			b.forgetFaults()
 		}
 	}
 }

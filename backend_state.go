@@ -196,10 +196,8 @@ func (b *backend) setStateLocked(event healthEvent, reason string) bool {
 		m.wakeSparesLocked()
 	}
 	b.emitLocked(Event{Kind: EventState, Time: b.since, From: from, Reason: reason})
-	if from == StateInSync && to == StateDisabled { // an operator has chosen between differing backends
-		m.damage.difference.Store(nil)
-		m.damage.blobDifference.Store(nil)
-		m.damage.warnLocked()
+	if from == StateInSync && to == StateDisabled {
+		m.damage.dropDifferencesLocked()
 	}
 	return true
 }

@@ -1,84 +1,64 @@
 package raidstorage
 
 import (
-	"cmp"
+	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
-	"fmt"
-	"maps"
 	"slices"
-	"strings"
-	"sync"
 	"sync/atomic"
+	"time"
+
+	"github.com/zeoraid/raidstorage/internal/base/backoff"
+	"github.com/zeoraid/raidstorage/internal/mirror/damage"
 )
 
-// The logs themselves record damage (rule V16), but only a verification reads all of them. The mirror
-// therefore lists the damaged transactions that any operation has seen, keeps that list across restarts,
-// and raises WarningDamage for it. A transaction leaves the list only when it has been reread, and is
-// intact or gone on every backend.
+// Only a verification reads all data, so the mirror lists the damage that any operation has seen; see package damage.
+// This file keeps that list across restarts, raises WarningDamage for it, and rereads its places when they may have
+// changed. A transaction leaves the list only when it is intact or gone on every backend (rule V16).
 
+// While the list keeps changing, the pause between its saves doubles from minDamageSavePause.
 const (
-	damageNote = "damage"
-	// maxKnownDamage bounds the list.
-	maxKnownDamage = 100
+	minDamageSavePause = 10 * time.Millisecond
+	maxDamageSavePause = time.Minute
 )
-
-// damageList is the stored form of the list.
-type damageList struct {
-	// Transactions names the backends that have the damage, or none if only an unavailable backend may have it.
-	// The slices are never modified.
-	Transactions map[TID][]string `json:"transactions,omitempty"`
-	More         bool             `json:"more,omitempty"` // the list has overflowed since the last clean verification
-}
 
 // knownDamage owns the list and WarningDamage.
 type knownDamage struct {
+	*damage.List
 	m       *Mirror
 	changed chan struct{} // signals that the backends or their logs have changed; capacity 1
-	saving  sync.Mutex    // orders the writes of the note; acquired before mu
-	loaded  atomic.Bool   // until then, saving would overwrite the stored list
-
-	mu      sync.Mutex // guards list and unsaved
-	list    damageList
-	unsaved bool
-
-	published  atomic.Pointer[map[TID][]string] // a copy of list.Transactions, so that loads need no lock
-	listed     atomic.Pointer[Warning]          // about the list, or nil
-	difference atomic.Pointer[Warning]          // about what the last verification left unrepaired, or nil
-	unhealed   atomic.Pointer[Warning]          // about what checked reads could not repair, or nil
-	// blobDifference is like difference, for the last verification that has compared the blobs.
-	blobDifference atomic.Pointer[Warning]
+	moved   atomic.Bool   // a start or a pack may have replaced or removed the listed blocks and blobs
+	unsaved chan struct{} // signals that the list has changed; capacity 1
 }
 
 func (d *knownDamage) init(m *Mirror) {
-	d.m, d.changed, d.list.Transactions = m, make(chan struct{}, 1), make(map[TID][]string)
-	d.published.Store(new(map[TID][]string))
-}
-
-// note adds a damaged transaction to the list. It does not block.
-func (d *knownDamage) note(backend string, tid TID) {
-	d.edit(func(l *damageList) {
-		switch on, known := l.Transactions[tid]; {
-		case !known && len(l.Transactions) >= maxKnownDamage:
-			l.More = true
-		case !slices.Contains(on, backend):
-			l.Transactions[tid] = append(slices.Clone(on), backend)
-		}
+	d.m, d.changed, d.unsaved = m, make(chan struct{}, 1), make(chan struct{}, 1)
+	d.List = damage.NewList(func() {
+		signal(d.unsaved)
+		m.refreshDamageWarning()
 	})
 }
 
+// signal makes c, which has capacity 1, ready.
+func signal(c chan<- struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
+	}
+}
+
 // any reports whether an available backend is known to have a damaged transaction.
-func (d *knownDamage) any() bool { return d.listed.Load() != nil }
+func (d *knownDamage) any() bool { return d.Transactions().Any() }
 
 // has reports whether transaction tid is known to be damaged on the backend of s.
 func (d *knownDamage) has(s *session, tid TID) bool {
-	return d.any() && slices.Contains((*d.published.Load())[tid], s.b.cfg.Name)
+	return d.any() && d.Transactions().Has(s.b.cfg.Name, tid)
 }
 
 // isAvoidable reports whether s has a damaged transaction that one of others may have intact.
 func (d *knownDamage) isAvoidable(s *session, others []*session) bool {
-	for tid := range *d.published.Load() {
+	for tid := range d.Transactions().On {
 		if d.has(s, tid) && slices.ContainsFunc(others, func(other *session) bool { return !d.has(other, tid) }) {
 			return true
 		}
@@ -86,137 +66,133 @@ func (d *knownDamage) isAvoidable(s *session, others []*session) bool {
 	return false
 }
 
-func (d *knownDamage) tids() []TID {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	return slices.Sorted(maps.Keys(d.list.Transactions))
-}
+func (d *knownDamage) tids() []TID { return d.Transactions().TIDs() }
 
 // ranges returns the first and last tid of each part of the log that may be damaged.
 func (d *knownDamage) ranges() map[TID]TID {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if d.list.More {
+	known := d.Transactions()
+	if known.More {
 		return map[TID]TID{0: d.m.view.Load().last}
 	}
 	ranges := make(map[TID]TID)
-	for tid := range d.list.Transactions {
+	for tid := range known.On {
 		ranges[tid] = tid
 	}
 	return ranges
 }
 
-// edit changes the list, and saves it in the background.
-func (d *knownDamage) edit(change func(*damageList)) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	old := damageList{maps.Clone(d.list.Transactions), d.list.More}
-	change(&d.list)
-	if old.More == d.list.More && maps.EqualFunc(old.Transactions, d.list.Transactions, slices.Equal) {
-		return
-	}
-	d.published.Store(new(maps.Clone(d.list.Transactions)))
-	d.unsaved = true
-	d.m.run(d.save)
-	var w *Warning
-	if message := d.list.describe(); message != "" {
-		w = &Warning{Kind: WarningDamage, Message: message, Hint: "run zeoraid verify -repair"}
-	}
-	d.listed.Store(w)
-	d.m.refreshDamageWarning()
-}
-
-// describe returns the message of the warning, or "".
-func (l damageList) describe() string {
-	tids := slices.DeleteFunc(slices.Sorted(maps.Keys(l.Transactions)), func(tid TID) bool { return len(l.Transactions[tid]) == 0 })
-	switch {
-	case l.More:
-		return fmt.Sprintf("more than %d transactions were found to be damaged", maxKnownDamage)
-	case len(tids) == 0:
-		return ""
-	}
-	backends := "backend " + strings.Join(l.Transactions[tids[0]], " and backend ")
-	if len(tids) == 1 {
-		return fmt.Sprintf("transaction %v is damaged on %s", tids[0], backends)
-	}
-	return fmt.Sprintf("%d transactions are damaged (first: %v on %s)", len(tids), tids[0], backends)
-}
-
 // warnLocked raises or clears the warning. The caller holds Mirror.mu.
 func (d *knownDamage) warnLocked() {
-	if w := cmp.Or(d.difference.Load(), d.listed.Load(), d.blobDifference.Load(), d.unhealed.Load()); w != nil {
-		d.m.setWarningLocked(*w)
+	if message, hint := d.Describe(); message != "" {
+		d.m.setWarningLocked(Warning{Kind: WarningDamage, Message: message, Hint: hint})
 	} else {
 		d.m.clearWarningLocked(WarningDamage, "")
 	}
 }
 
-func (d *knownDamage) setDifference(w *Warning) {
-	d.difference.Store(w)
-	d.m.refreshDamageWarning()
+// dropDifferencesLocked is for an operator who has chosen between differing backends. The caller holds Mirror.mu.
+func (d *knownDamage) dropDifferencesLocked() {
+	d.DropDifferences()
+	signal(d.unsaved)
+	d.warnLocked()
 }
 
-// save stores the list if it has changed, even while the mirror closes. watch repeats a failed attempt.
-func (d *knownDamage) save() {
-	if !d.loaded.Load() {
-		return
+// forgetOffsets is for a log that may have been rewritten. A scrub finds the damage that it still has.
+func (d *knownDamage) forgetOffsets(backend string) {
+	if d.Sweep(backend, damage.Always, damage.Block) {
+		d.m.scrubbing.hurry()
 	}
+}
+
+// packed is for a backend whose pack has succeeded.
+func (d *knownDamage) packed(backend string) {
+	d.forgetOffsets(backend)
+	d.recheckPlaces()
+}
+
+// start adds the stored list, and starts the goroutines that maintain it.
+func (d *knownDamage) start(ctx context.Context) {
 	m := d.m
-	d.saving.Lock()
-	defer d.saving.Unlock()
-	d.mu.Lock()
-	note, err := json.Marshal(d.list)
-	unsaved := d.unsaved
-	d.unsaved = false
-	d.mu.Unlock()
-	if book, ok := m.Notebook(); ok && unsaved && err == nil {
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(m.ctx), m.tunables().Timeouts.Register)
-		defer cancel()
-		err = book.WriteNote(ctx, damageNote, note)
+	if book, ok := m.Notebook(); ok {
+		stored := d.load(ctx, book)
+		m.run(func() { d.keepSaved(book, stored) })
 	}
-	if err != nil {
-		m.cfg.Logger.Warn("cannot save the list of damaged transactions", "err", err)
-		d.mu.Lock()
-		d.unsaved = true
-		d.mu.Unlock()
-	}
+	d.recheckPlaces()
+	m.run(d.watch)
 }
 
-// load adds the stored list.
-func (d *knownDamage) load(ctx context.Context) {
-	book, ok := d.m.Notebook()
-	if !ok {
-		return
-	}
+// load adds the stored list, and returns its notes.
+func (d *knownDamage) load(ctx context.Context, book Notebook) map[string]json.RawMessage {
 	ctx, cancel := context.WithTimeout(ctx, d.m.tunables().Timeouts.Register)
 	defer cancel()
-	var stored damageList
-	note, err := book.ReadNote(ctx, damageNote)
-	if err == nil && note != nil {
-		err = json.Unmarshal(note, &stored)
+	stored, _ := damage.NewList(nil).Notes() // a missing note counts as empty
+	for name, add := range map[string]func(json.RawMessage) error{
+		damage.TransactionsNote: d.LoadTransactions,
+		damage.PlacesNote:       func(note json.RawMessage) error { return d.LoadPlaces(note, d.m.names()) },
+	} {
+		note, err := book.ReadNote(ctx, name)
+		if err == nil && note != nil {
+			stored[name], err = note, add(note)
+		}
+		if err != nil {
+			d.m.cfg.Logger.Warn("cannot read the list of known damage", "note", name, "err", err, "hint", `run "zeoraid verify -blobs -keep-all"`)
+		}
 	}
-	if err != nil {
-		d.m.cfg.Logger.Warn("cannot read the list of damaged transactions", "err", err, "hint", `run "zeoraid verify"`)
-	}
-	d.edit(func(l *damageList) {
-		maps.Copy(l.Transactions, stored.Transactions)
-		l.More = l.More || stored.More
-	})
-	d.loaded.Store(true)
-	d.m.run(d.save)
+	return stored
 }
 
-// wake schedules a recheck.
-func (d *knownDamage) wake() {
-	select {
-	case d.changed <- struct{}{}:
-	default:
+// keepSaved stores the list after its changes, and a last time when the mirror closes.
+func (d *knownDamage) keepSaved(book Notebook, stored map[string]json.RawMessage) {
+	m := d.m
+	for pause := minDamageSavePause; ; pause = min(2*pause, maxDamageSavePause) {
+		if len(d.unsaved) == 0 {
+			pause = minDamageSavePause
+		}
+		select {
+		case <-d.unsaved:
+		case <-m.ctx.Done():
+		}
+		isLast := m.closing()
+		if err := d.save(book, stored); err != nil {
+			m.cfg.Logger.Warn("cannot save the list of known damage", "err", err)
+			pause = max(pause, m.cfg.RetryMin)
+			signal(d.unsaved)
+		}
+		if isLast {
+			return
+		}
+		_ = backoff.Sleep(m.ctx, pause) // closing ends it
 	}
+}
+
+// save writes the notes that differ from stored, and updates that.
+func (d *knownDamage) save(book Notebook, stored map[string]json.RawMessage) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(d.m.ctx), d.m.tunables().Timeouts.Register)
+	defer cancel()
+	notes, err := d.Notes()
+	for name, note := range notes {
+		if err != nil || bytes.Equal(note, stored[name]) {
+			continue
+		}
+		if stored[name], err = nil, book.WriteNote(ctx, name, note); err == nil {
+			stored[name] = note
+		}
+	}
+	return err
+}
+
+// wake schedules a recheck of the transactions.
+func (d *knownDamage) wake() { signal(d.changed) }
+
+// recheckPlaces schedules one of the blocks and blobs too.
+func (d *knownDamage) recheckPlaces() {
+	d.moved.Store(true)
+	d.wake()
 }
 
 // watch rechecks the list after resyncs, packs and other changes of the membership record.
 func (d *knownDamage) watch() {
-	for m := d.m; ; d.save() {
+	for m := d.m; ; {
 		select {
 		case <-m.ctx.Done():
 			return
@@ -226,6 +202,9 @@ func (d *knownDamage) watch() {
 			m.pipeline.unlock() // the change is complete
 			d.recheck(m.ctx)
 		}
+		if d.moved.Swap(false) {
+			m.verifier.RecheckFaults(m.ctx)
+		}
 	}
 }
 
@@ -233,19 +212,13 @@ func (d *knownDamage) watch() {
 func (d *knownDamage) recheck(ctx context.Context) {
 	for _, tid := range d.tids() {
 		backends, complete, err := d.m.verifier.DamagedOn(ctx, tid)
-		if err != nil || len(d.m.view.Load().sessions) == 0 {
-			for _, backend := range backends { // a backend that was not read stays listed
-				d.note(backend, tid)
-			}
+		if err == nil && len(d.m.view.Load().sessions) > 0 {
+			d.Reread(tid, backends, complete)
 			continue
 		}
-		d.edit(func(l *damageList) {
-			if _, listed := l.Transactions[tid]; listed && (len(backends) > 0 || !complete) {
-				l.Transactions[tid] = backends
-			} else {
-				delete(l.Transactions, tid)
-			}
-		})
+		for _, backend := range backends { // a backend that was not read stays listed
+			d.AddTransaction(backend, tid)
+		}
 	}
 }
 
@@ -258,13 +231,12 @@ func (s *session) noteCorrupt(err error) {
 
 // noteDamage reports that transaction tid of s is damaged.
 func (s *session) noteDamage(tid TID, err error) {
-	known := s.m.damage.tids()
-	if len(known) < maxKnownDamage && !slices.Contains(known, tid) {
+	_, known := s.m.damage.Transactions().On[tid]
+	if s.m.damage.AddTransaction(s.b.cfg.Name, tid) == damage.Added && !known {
 		s.m.cfg.Logger.Warn("backend has a damaged transaction", "backend", s.b.cfg.Name, "err", err, "hint", `run "zeoraid verify -repair"`)
 		s.m.scrubbing.hurry()
 	}
-	s.m.damage.note(s.b.cfg.Name, tid)
-	if _, err := Can[Mender](s.storage); err != nil && !slices.Contains(known, tid) {
+	if _, err := Can[Mender](s.storage); err != nil && !known {
 		s.m.damage.wake() // its mark outlasts an operator's acceptance
 	}
 }

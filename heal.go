@@ -11,12 +11,13 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
+	"github.com/zeoraid/raidstorage/internal/mirror/damage"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/verify"
 )
 
 // This file draws the consequences of the faults that checked reads report. Each is counted, and a new one brings the
-// scrub forward. Damage that is left raises WarningDamage. A backend that cannot repair itself is copied again
+// scrub forward. Damage that is left is listed (damage.go). A backend that cannot repair itself is copied again
 // (recovery_rebuild.go), and one whose disk keeps producing errors is retired: it waits for an operator.
 //
 // The number of faults does not distinguish such a disk from one accident, which can hit thousands of blobs that are found
@@ -54,10 +55,8 @@ type backendChecks struct {
 	waiting      atomic.Int32 // calls of awaitPeers
 	unrepairable atomic.Bool
 	wornOut      atomic.Bool
-	damaged      atomic.Bool // left is not empty
 	compared     atomic.Bool // a scrub has tried to adopt the data that has no sums
 
-	left        []heal.Fault        // the first maxKnownDamage faults that were not repaired
 	repaired    map[faultPlace]bool // during the current incident
 	incidents   []time.Time         // the latest maxIncidents
 	events      int
@@ -69,38 +68,29 @@ type faultPlace struct {
 	offset int64
 }
 
-// overlap reports whether two faults of a backend concern the same data.
-func overlap(a, b heal.Fault) bool {
-	return a.Path == b.Path && (a.Blob || a.Offset < b.Offset+b.Length && b.Offset < a.Offset+a.Length)
-}
-
 // Report implements heal.Peers.
 func (b *backend) Report(f heal.Fault) {
 	m, c := b.m, &b.checks
-	m.verifier.NoteFault(b.cfg.Name, f)
-	m.healing.mu.Lock()
-	defer m.healing.mu.Unlock()
-	same := func(other heal.Fault) bool { return overlap(f, other) }
-	i := slices.IndexFunc(c.left, same)
-	if i < 0 { // lasting damage counts once
+	isNew := m.reportFault(b.cfg.Name, f)
+	if isNew && (f.ReadError || f.Outcome != heal.Unreadable) { // lasting damage counts once, and a locked file is none
 		c.errors.Add(1)
 	}
 	switch {
 	case f.Outcome == heal.Repaired:
-		if c.left = slices.DeleteFunc(c.left, same); len(c.left) == 0 {
-			c.unrepairable.Store(false)
-		}
-		b.noteRepairLocked(f)
-	case i >= 0: // each read of lasting damage would otherwise ask for another scrub
-		c.left[i] = f
-	case len(c.left) < maxKnownDamage:
-		c.left = append(c.left, f)
-		m.scrubbing.hurry()
-	}
-	if f.Outcome == heal.Unrepairable {
+		b.editChecks(func(*backendChecks) { b.noteRepairLocked(f) })
+	case f.Outcome == heal.Unrepairable && !f.Auxiliary:
 		c.unrepairable.Store(true)
 	}
-	m.publishFaultsLocked()
+}
+
+// reportFault updates the known damage, and reports whether the place was not listed. backend is empty for the state directory.
+func (m *Mirror) reportFault(backend string, f heal.Fault) (isNew bool) {
+	result := m.verifier.NoteFault(backend, f)
+	// Each read of lasting damage would otherwise ask for another scrub. One that follows -keep-all would defeat it.
+	if result == damage.Added && f.Outcome != heal.Reported && !f.Auxiliary {
+		m.scrubbing.hurry()
+	}
+	return result != damage.Known
 }
 
 func (b *backend) noteRepairLocked(f heal.Fault) {
@@ -117,7 +107,7 @@ func (b *backend) noteRepairLocked(f heal.Fault) {
 		c.events, c.eventsSince = 0, time.Now()
 	}
 	if c.events++; c.events <= maxRepairEvents {
-		m.emit(Event{Kind: EventRepair, Backend: b.cfg.Name, Reason: fmt.Sprintf("backend %s: %s", b.cfg.Name, verify.DescribeFault(f))})
+		m.emit(Event{Kind: EventRepair, Backend: b.cfg.Name, Reason: fmt.Sprintf("backend %s: %s", b.cfg.Name, damage.DescribeFault(f))})
 	}
 	m.damage.wake()
 	m.scrubbing.hurry()
@@ -129,44 +119,26 @@ func (c *backendChecks) addIncidentsLocked(n int) {
 	c.wornOut.Store(len(c.incidents) == maxIncidents && time.Since(c.incidents[0]) < incidentWindow)
 }
 
-// publishFaultsLocked updates what depends on the faults that are left.
-func (m *Mirror) publishFaultsLocked() {
-	var w *Warning
-	for _, s := range m.snapshots() {
-		c := &s.backend.checks
-		if c.damaged.Store(len(c.left) > 0); w == nil && len(c.left) > 0 {
-			w = &Warning{Kind: WarningDamage, Message: fmt.Sprintf("backend %s: %s", s.name, verify.DescribeFault(c.left[0])), Hint: faultHint(c.left[0])}
-		}
-	}
-	m.damage.unhealed.Store(w)
-	m.refreshDamageWarning()
-}
-
-func faultHint(f heal.Fault) string {
-	switch {
-	case f.Undecided:
-		return "to keep the new contents, give them to every backend and run zeoraid verify -accept-damage -blobs; " +
-			"to get the previous ones back, move the changed files away and run zeoraid verify -repair -blobs"
-	case f.Obstacle != "":
-		return "remove that obstacle, then run zeoraid verify -blobs"
-	case f.Blob && f.Outcome == heal.Lost:
-		return "replace the file with an intact copy and run zeoraid verify -blobs, or check its contents and run zeoraid verify -accept-damage -blobs"
-	}
-	return "recover the backends that are not in sync, and make sure that the backups can be read; then run zeoraid verify -blobs -repair"
-}
-
 // editChecks calls edit with the state of b.
 func (b *backend) editChecks(edit func(*backendChecks)) {
 	b.m.healing.mu.Lock()
 	defer b.m.healing.mu.Unlock()
 	edit(&b.checks)
-	b.m.publishFaultsLocked()
 }
 
 // forgetFaults is for a backend that was removed, or whose data is about to be copied again.
-func (c *backendChecks) forgetFaults() {
-	c.left, c.repaired = nil, nil
-	c.unrepairable.Store(false)
+func (b *backend) forgetFaults() {
+	b.m.damage.Sweep(b.cfg.Name, damage.Always, damage.Record, damage.Contents, damage.Block, damage.Blob, damage.File)
+	b.editChecks(func(c *backendChecks) { c.repaired = nil })
+	b.checks.unrepairable.Store(false)
+}
+
+// needsRebuild reports whether b still has damage after a fault that could not be repaired in place.
+func (b *backend) needsRebuild() bool {
+	if b.checks.unrepairable.Load() && !b.hasFaultsLeft() {
+		b.checks.unrepairable.Store(false)
+	}
+	return b.checks.unrepairable.Load()
 }
 
 // pardon is for a backend that an operator recovers, perhaps on a new disk.
@@ -175,8 +147,8 @@ func (c *backendChecks) pardon() {
 	c.wornOut.Store(false)
 }
 
-// settleFaults forgets the faults that a complete verification has not met again.
-func (m *Mirror) settleFaults(ctx context.Context, opts verify.Options, r VerifyReport) {
+// settleChecks draws the consequences of a complete verification that was allowed to repair.
+func (m *Mirror) settleChecks(ctx context.Context, opts verify.Options, r VerifyReport) {
 	for _, s := range m.view.Load().sessions {
 		name := s.Name()
 		if !slices.Contains(r.Backends, name) {
@@ -186,28 +158,21 @@ func (m *Mirror) settleFaults(ctx context.Context, opts verify.Options, r Verify
 		if opts.Unattended && len(r.Backends) > 1 && !slices.Contains(opts.Missed, name) {
 			s.b.checks.compared.Store(true)
 		}
-		if r.Unread[name] != "" || slices.ContainsFunc(r.Listed, func(f Finding) bool { return f.Backend == name && !f.Repaired && !f.Lost }) {
-			continue
+		isLeft := func(f Finding) bool { return f.Backend == name && !f.Repaired && !f.Lost }
+		if opts.Unattended && r.Unread[name] == "" && !slices.ContainsFunc(r.Listed, isLeft) {
+			s.b.editChecks(func(c *backendChecks) { c.repaired = nil })
 		}
-		s.b.editChecks(func(c *backendChecks) {
-			if c.left = slices.DeleteFunc(c.left, func(f heal.Fault) bool { return opts.Blobs || !f.Blob }); len(c.left) == 0 {
-				c.unrepairable.Store(false)
-			}
-			if opts.Unattended {
-				c.repaired = nil
-			}
-		})
 	}
 }
 
-// hasFaultsLeft reports whether a read has met damage on s that is still there.
-func (s *session) hasFaultsLeft() bool { return s.b.checks.damaged.Load() }
+// hasFaultsLeft reports whether a read has met damage in the log or the blobs of b that is still there.
+func (b *backend) hasFaultsLeft() bool { return b.m.damage.Has(b.cfg.Name, damage.Block, damage.Blob) }
 
 // dispensable reports whether another serving backend has no known damage for which it may need b.
 func (b *backend) dispensable() bool {
 	sessions := b.m.view.Load().sessions
 	return slices.ContainsFunc(sessions, func(s *session) bool {
-		return s.b != b && !s.hasFaultsLeft() && !b.m.damage.isAvoidable(s, sessions)
+		return s.b != b && !s.b.hasFaultsLeft() && !b.m.damage.isAvoidable(s, sessions)
 	})
 }
 
@@ -235,11 +200,11 @@ func (s *session) watchSums() {
 
 // reasonToLeave returns why s should be taken out of service now, or nil.
 func (s *session) reasonToLeave() error {
-	switch c := &s.b.checks; {
+	switch {
 	case !s.m.healing.started.Load():
 	case s.b.retired():
 		return errWornOut
-	case c.unrepairable.Load() && s.b.dispensable() && s.replica.Supports(reflect.TypeFor[Truncater]()):
+	case s.b.needsRebuild() && s.b.dispensable() && s.replica.Supports(reflect.TypeFor[Truncater]()):
 		return errUnrepairable
 	}
 	return nil

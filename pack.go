@@ -458,6 +458,9 @@ func (p *packRun) recordResult(s *session, err error) {
 		p.failed[s] = &BackendError{Backend: name, Op: "pack", Err: err}
 	}
 	p.mu.Unlock()
+	if err == nil {
+		p.m.damage.packed(name)
+	}
 	p.progress(true, func(pp *PackProgress) {
 		if err != nil {
 			pp.Failed = append(slices.Clone(pp.Failed), name)

@@ -189,8 +189,7 @@ func openMirror(ctx context.Context, cfg Config, start opening.Start) (*Mirror, 
 		return nil, errors.Join(err, m.Close())
 	}
 	m.healing.started.Store(true)
-	m.damage.load(ctx)
-	m.run(m.damage.watch)
+	m.damage.start(ctx)
 	m.settleHolds(ctx)
 	m.resumeOverwritten(ctx)
 	for _, b := range m.backends {

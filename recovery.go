@@ -331,7 +331,9 @@ func (r *recovery) compare(ctx context.Context) error {
 		r.target.trust(ctx)
 	}
 	if c.Empty {
-		r.b.editChecks((*backendChecks).forgetFaults)
+		r.b.forgetFaults()
+	} else if r.rewritten || found.Extra > 0 {
+		r.m.damage.forgetOffsets(r.b.cfg.Name)
 	}
 	r.last, r.found, r.empty, r.compared, r.collected = c.Last, c, c.Empty, true, false
 	return nil

@@ -14,7 +14,7 @@ import (
 // copies everything again. Unless an operator has asked for a rollback, the source must first prove to have all that
 // is intact on the target. That reads the source in full while the target can still repair it.
 func (r *recovery) rebuild(ctx context.Context) error {
-	if !r.b.checks.unrepairable.Load() || !Supports(r.target.storage, reflect.TypeFor[Truncater]()) {
+	if !r.b.needsRebuild() || !Supports(r.target.storage, reflect.TypeFor[Truncater]()) {
 		return nil
 	}
 	end, err := r.target.storage.LastTID(ctx)
@@ -31,7 +31,7 @@ func (r *recovery) rebuild(ctx context.Context) error {
 			return err
 		}
 		if !damaged { // an operator has replaced the files, or the sector can be read again
-			r.b.editChecks((*backendChecks).forgetFaults)
+			r.b.forgetFaults()
 			return nil
 		}
 	}
@@ -78,7 +78,7 @@ func (r *recovery) checkSuperfluous(ctx context.Context, end TID, isDamage func(
 	switch {
 	case err != nil && !isUnreadable(err):
 		return err
-	case err == nil && tid == 0 && !source.b.checks.unrepairable.Load():
+	case err == nil && tid == 0 && !source.b.needsRebuild():
 		return nil
 	}
 	return &DivergedError{Backend: r.b.cfg.Name, Common: before, First: max(before, tid), Damaged: true, NeedsRollback: true,

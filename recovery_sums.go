@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 
+	"github.com/zeoraid/raidstorage/internal/mirror/damage"
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 )
 
@@ -29,13 +30,9 @@ func (r *recovery) inheritSums(ctx context.Context) {
 
 // damagedBlobSums returns the heal.Fault.Sums of the faults that are left.
 func (m *Mirror) damagedBlobSums() (sums []string) {
-	m.healing.mu.Lock()
-	defer m.healing.mu.Unlock()
-	for _, s := range m.snapshots() {
-		for _, f := range s.backend.checks.left {
-			if f.Sums != "" {
-				sums = append(sums, f.Sums)
-			}
+	for _, e := range m.damage.Entries(damage.Blob) {
+		if e.Fault.Sums != "" {
+			sums = append(sums, e.Fault.Sums)
 		}
 	}
 	return sums

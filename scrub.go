@@ -93,12 +93,7 @@ func (p *scrubProgress) hurry() {
 }
 
 // wake makes the scrubber check whether a run is due.
-func (p *scrubProgress) wake() {
-	select {
-	case p.woken <- struct{}{}:
-	default:
-	}
-}
+func (p *scrubProgress) wake() { signal(p.woken) }
 
 // scrubNote is the name under which the Notebook holds the scrub's progress.
 const scrubNote = "scrub"
@@ -148,8 +143,8 @@ func (m *Mirror) scrub() {
 		s.state.Run, s.state.Once = nil, true
 		s.save()
 	}
-	if last := s.state.Last; last != nil && slices.ContainsFunc(last.Listed, last.isForgotten) {
-		m.scrubbing.hurry() // the restart has ended the warning, but perhaps not the difference
+	if last := s.state.Last; last != nil && slices.ContainsFunc(last.Listed, last.mayBeCured) {
+		m.scrubbing.hurry()
 	}
 	for m.ctx.Err() == nil {
 		if s.state.Run == nil {
@@ -166,10 +161,11 @@ func (m *Mirror) scrub() {
 	}
 }
 
-// isForgotten reports whether f remains, and its warning ends with a restart.
-func (r VerifyReport) isForgotten(f Finding) bool {
+// mayBeCured reports whether f has remained, and only a scrub can show whether an operator has since replaced the files.
+// Version 0.7 has not stored such damage either.
+func (r VerifyReport) mayBeCured(f Finding) bool {
 	blobFailsItsSums := f.Kind == FindingChecksum && f.OID != 0
-	return r.remains(f) && (f.Kind == FindingRecord || f.Kind == FindingArchive || blobFailsItsSums)
+	return !f.Repaired && !slices.Contains(r.Degraded, f.Backend) && (f.Kind == FindingRecord || f.Kind == FindingArchive || blobFailsItsSums)
 }
 
 // pause waits until the next run is due.
@@ -202,7 +198,7 @@ func (s *scrubber) pause() bool {
 		}
 		select {
 		case <-m.joined:
-			if s.seen = false; slices.ContainsFunc(m.view.Load().sessions, (*session).hasFaultsLeft) {
+			if s.seen = false; slices.ContainsFunc(m.view.Load().sessions, func(s *session) bool { return s.b.hasFaultsLeft() }) {
 				m.scrubbing.hurry() // it may have the intact copy
 			}
 		case <-m.scrubbing.woken:

@@ -34,7 +34,7 @@ type VerifyOptions struct {
 	// With Blobs, it does the same for each such blob whose copies are equal, and the archives then take
 	// every blob on which the backends agree against them.
 	AcceptDamage bool
-	// KeepAll only reports differences. No backend is degraded or repaired.
+	// KeepAll only reports differences and failed checksums. No backend is degraded or repaired.
 	KeepAll bool
 	// NoReferences skips the search for dangling references, which needs about 20 bytes of
 	// memory per object, and stops at 100 million objects.
@@ -84,7 +84,7 @@ const (
 	FindingRecord      FindingKind = "record differs"      // the record's data or blob differs
 	FindingBlob        FindingKind = "blob missing"        // the record exists, but its blob file is missing
 	FindingObject      FindingKind = "object differs"      // the object's current revision differs
-	FindingUnreadable  FindingKind = "cannot be read"      // the backend is damaged; the comparison continued without it
+	FindingUnreadable  FindingKind = "cannot be read"      // one file or, with Wrong, the backend is damaged; the comparison continued without it
 	FindingChecksum    FindingKind = "checksum fails"      // the transaction fails its checksum, or is a copy of one that did
 	FindingArchive     FindingKind = "backup differs"      // an archive's copy of the blob matches that of no backend
 )
@@ -175,6 +175,8 @@ type DanglingReference struct {
 // overrule two backends that agree. With [VerifyOptions.Repair], a blob that all backends have
 // lost is restored from an archive.
 //
+// A file backend reads from its disk, not from the page cache. A blob that cannot be read is a finding.
+//
 // Unless [VerifyOptions.KeepAll] is set, a file backend repairs what fails its own checksums, as in any
 // read, and then records checksums for the verified data that has none.
 //
@@ -217,71 +219,20 @@ func (m *Mirror) Verify(ctx context.Context, opts VerifyOptions) (VerifyReport, 
 // runVerification continues the verification that report describes. The caller excludes packs.
 func (m *Mirror) runVerification(ctx context.Context, opts verify.Options, report VerifyReport) (VerifyReport, error) {
 	if ctx = heal.Direct(ctx); opts.KeepAll {
-		ctx = heal.WithMode(ctx, heal.Unchecked)
+		ctx = heal.WithMode(ctx, heal.Reporting)
 	}
-	opts.KnownDamage, opts.Resumed = m.damage.tids(), report.TID != 0
+	opts.Resumed = report.TID != 0
 	result, err := m.verifier.Run(ctx, opts, report.internal())
 	if report = publicReport(result); opts.AcceptDamage {
 		m.forgetArchivedBlobs()
 	}
 	if err == nil {
 		m.damage.recheck(ctx)
-		m.updateDamageWarning(ctx, report, opts.Blobs)
 	}
 	if err == nil && !opts.KeepAll {
-		m.settleFaults(ctx, opts, report)
+		m.settleChecks(ctx, opts, report)
 	}
 	return report, err
-}
-
-// updateDamageWarning raises or clears WarningDamage after a verification has completed. Missing
-// blobs have their own warning, and a degraded backend shows in the mirror's condition. Only a
-// verification that has compared the blobs ends a warning about their contents.
-func (m *Mirror) updateDamageWarning(ctx context.Context, r VerifyReport, comparedBlobs bool) {
-	allKnown := r.Findings == r.Repaired || r.Findings == int64(len(r.Listed))
-	if allKnown && len(r.Unread) == 0 && !slices.ContainsFunc(r.Listed, r.remains) {
-		m.damage.edit(func(l *damageList) { l.More = false })
-	}
-	left := r.differences()
-	if comparedBlobs {
-		i := slices.IndexFunc(left, func(f Finding) bool {
-			return f.Kind == FindingArchive || f.Kind == FindingRecord && m.verifier.MayHaveBlob(ctx, compare.BlobID{OID: f.OID, TID: f.TID})
-		})
-		switch {
-		case i >= 0, len(left) > 0 && !allKnown:
-			m.damage.blobDifference.Store(differenceWarning(left[max(i, 0)], true))
-		case len(r.Unread) == 0:
-			m.damage.blobDifference.Store(nil)
-		}
-	}
-	switch {
-	case len(left) > 0:
-		m.damage.setDifference(differenceWarning(left[0], m.damage.blobDifference.Load() != nil))
-	case len(r.Unread) == 0:
-		m.damage.setDifference(nil)
-	}
-}
-
-// remains reports whether f is damage that a backend in service still has.
-func (r VerifyReport) remains(f Finding) bool {
-	return !f.Repaired && f.Kind != FindingBlob && !slices.Contains(r.Degraded, f.Backend)
-}
-
-// differences returns the listed findings that remain, except for failed checksums, which Mirror.damage tracks.
-func (r VerifyReport) differences() []Finding {
-	return slices.DeleteFunc(slices.Clone(r.Listed), func(f Finding) bool { return !r.remains(f) || f.Kind == FindingChecksum })
-}
-
-func differenceWarning(f Finding, blobsDiffer bool) *Warning {
-	hint := "run zeoraid verify -repair, or disable and recover the damaged backend"
-	switch {
-	case f.Kind == FindingArchive:
-		hint = "restore the backup elsewhere, and check which copy of the blob is intact; if the backup's is, move the files away and run zeoraid verify -repair -blobs; " +
-			"otherwise run zeoraid verify -accept-damage -blobs"
-	case blobsDiffer:
-		hint = "run zeoraid verify -repair -blobs, or disable and recover the damaged backend"
-	}
-	return &Warning{Kind: WarningDamage, Message: "verification found a problem that was not repaired: " + f.String(), Hint: hint}
 }
 
 // Package verify cannot import the public report types, and an alias would hide the documentation
@@ -368,7 +319,7 @@ var (
 func newVerifier(m *Mirror) *verify.Verifier {
 	return verify.New(m.env(), verify.Config{
 		Clock: m.now, ProgressInterval: progressInterval, RetryDelay: m.cfg.RetryMin, CopyBlobs: m.cfg.AutoRecover == AutoRecoverOn,
-		Damaged: m.damage.note, Archives: m.archives, TempFile: func() (verify.TempFile, error) { return m.cfg.tempFile() },
+		Damage: m.damage.List, Archives: m.archives, TempFile: func() (verify.TempFile, error) { return m.cfg.tempFile() },
 	})
 }
 

@@ -117,7 +117,7 @@ func auditEnd(l *slog.Logger, j *job) {
 	case j.rewind != nil:
 		attrs = []any{"result", j.rewind.summary()}
 	case j.report != nil:
-		attrs = []any{"result", j.report.verdict()}
+		attrs = []any{"result", j.report.result()}
 	case j.difference != nil:
 		attrs = []any{"result", strings.Join(j.difference, "; ")}
 	}

@@ -43,7 +43,7 @@ func replaceHint(backend string) string {
 
 // unreadableHint advises on the first backend that the verification could not read, or returns "".
 func (r *Report) unreadableHint() string {
-	i := slices.IndexFunc(r.Listed, func(f Finding) bool { return f.Kind == string(raidstorage.FindingUnreadable) })
+	i := slices.IndexFunc(r.Listed, func(f Finding) bool { return f.Kind == string(raidstorage.FindingUnreadable) && f.Wrong })
 	switch {
 	case i >= 0 && slices.Contains(r.Degraded, r.Listed[i].Backend):
 		return replaceHint(r.Listed[i].Backend)

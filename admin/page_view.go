@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"fmt"
 	"net/http"
 	"path/filepath"
@@ -183,7 +184,8 @@ func mirrorViewOf(m Mirror, vc viewContext) mirrorView {
 	if vc.verdict.foundDifferences() && vc.verdict.identical() {
 		caveats = append(caveats, "blobs differ from a backup")
 	} else if vc.verdict.foundDifferences() {
-		caveats = append(caveats, "the backends differ")
+		subject, _ := vc.verdict.faults()
+		caveats = append(caveats, cmp.Or(subject, "the backends differ"))
 	}
 	if len(caveats) > 0 && v.Tone == present.OK {
 		v.Tone, v.Head = present.Warn, "Operational, but "+joinNames(caveats)

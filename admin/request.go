@@ -221,7 +221,10 @@ func (q *request) result(j *job, done string) Message {
 	}
 	if end.Failure == nil && j.report != nil {
 		end.Failure = j.report.differences()
-		end.Text = j.report.verdict()
+		end.Text = j.report.result()
+		if f := end.Failure; f != nil && f.Kind == KindDifferent && f.Hint == "" && q.body.KeepAll {
+			f.Hint = "to repair them in place, repeat the command with -repair instead of -keep-all"
+		}
 		if q.body.AcceptDamage && j.report.Repaired > 0 {
 			q.hint = `data that was "accepted as it is" counts as repaired, but is unchanged; data that was "repaired from" another copy has its previous contents again`
 		}

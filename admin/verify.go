@@ -166,10 +166,39 @@ func (r *Report) identical() bool {
 	return left == 0 || r.LostBlobs != nil && r.LostBlobs.Count*int64(len(r.Backends)) >= left
 }
 
-// onlyChecksums reports whether there are listed findings that remain, and all are failed checksums.
-func (r *Report) onlyChecksums() bool {
+// isFault reports whether f is about data that fails its checksum or cannot be read, rather than about a difference.
+func (f Finding) isFault() bool {
+	return f.Kind == string(raidstorage.FindingChecksum) || f.Kind == string(raidstorage.FindingUnreadable) && !f.Wrong
+}
+
+// faults describes the listed findings that remain, if all are faults. Otherwise subject is empty.
+func (r *Report) faults() (subject, hint string) {
 	left := slices.DeleteFunc(slices.Clone(r.Listed), func(f Finding) bool { return f.Repaired })
-	return len(left) > 0 && !slices.ContainsFunc(left, func(f Finding) bool { return f.Kind != string(raidstorage.FindingChecksum) })
+	all := func(is func(Finding) bool) bool {
+		return !slices.ContainsFunc(left, func(f Finding) bool { return !is(f) })
+	}
+	isBlob := func(f Finding) bool { return f.OID != 0 } // only a blob's fault belongs to one object
+	const blobHint = "run: zeoraid verify -repair -blobs; check each blob that this leaves: to restore it from a backup, move its files away and repeat that; " +
+		"to keep it as it is, run: zeoraid verify -accept-damage -blobs"
+	switch {
+	case len(left) == 0 || !all(Finding.isFault):
+		return "", ""
+	case all(func(f Finding) bool { return f.Kind == string(raidstorage.FindingUnreadable) }):
+		return "files cannot be read", "check the disk and the permissions; to replace the data with an intact copy, run: zeoraid verify -repair -blobs"
+	case all(isBlob):
+		return "blobs are damaged", blobHint
+	case slices.ContainsFunc(left, isBlob):
+		return "transactions and blobs are damaged", blobHint
+	}
+	return "transactions are damaged", "run: zeoraid verify -repair; if that finds no intact copy, check the objects, then run: zeoraid verify -accept-damage"
+}
+
+// result summarizes the verification, whatever it has found.
+func (r *Report) result() string {
+	if f := r.differences(); f != nil {
+		return f.Text
+	}
+	return r.verdict()
 }
 
 // sharedDamage returns the failure of a verification whose backends are identical.
@@ -209,13 +238,8 @@ func (r *Report) differences() *Failure {
 		return r.sharedDamage()
 	}
 	f := &Failure{Kind: KindDifferent, Text: fmt.Sprintf("the backends differ: %d findings", r.Findings)}
-	if r.onlyChecksums() {
-		f.Text = fmt.Sprintf("transactions are damaged: %d findings", r.Findings)
-		f.Hint = "run: zeoraid verify -repair; if that finds no intact copy, check the objects, then run: zeoraid verify -accept-damage"
-		if slices.ContainsFunc(r.Listed, func(f Finding) bool { return !f.Repaired && f.OID != 0 }) { // only a blob's checksum belongs to one object
-			f.Hint = "run: zeoraid verify -repair -blobs; check each blob that this leaves: to restore it from a backup, move its files away and repeat that; " +
-				"to keep it as it is, run: zeoraid verify -accept-damage -blobs"
-		}
+	if subject, hint := r.faults(); subject != "" {
+		f.Text, f.Hint = fmt.Sprintf("%s: %d findings", subject, r.Findings), hint
 	}
 	if r.Repaired > 0 {
 		f.Text += fmt.Sprintf(", %d repaired", r.Repaired)

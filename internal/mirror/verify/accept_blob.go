@@ -15,6 +15,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/damage"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 	"github.com/zeoraid/raidstorage/storage"
@@ -25,30 +26,34 @@ const maxAcceptedBlobs = 1000
 
 const detailNotAccepted = "the blob was not accepted: " // a prefix
 
-// noteHopeless records whether the latest read of a blob has found no intact copy.
-func (log *faultLog) noteHopeless(backend string, f heal.Fault) {
-	b := compare.BlobID{OID: f.OID, TID: f.TID}
-	on, known := log.hopeless[b]
-	if !f.Blob || log.hopeless == nil || !known && (f.Outcome != heal.Lost || len(log.hopeless) >= maxAcceptedBlobs) {
-		return
+// accepts reports whether the verification accepts blobs.
+func (v *verification) accepts() bool { return v.opts.AcceptDamage && v.opts.Blobs && v.repairs() }
+
+// hopelessBlobs returns the blobs to accept, with the backends whose latest read has found no intact copy.
+func (v *verification) hopelessBlobs() map[compare.BlobID][]string {
+	hopeless := make(map[compare.BlobID][]string)
+	if !v.accepts() {
+		return hopeless
 	}
-	if on = except(on, func(name string) bool { return name == backend }); f.Outcome == heal.Lost {
-		on = append(on, backend)
+	for b := range v.deferred {
+		hopeless[b] = nil
 	}
-	log.hopeless[b] = on
+	for _, e := range v.cfg.Damage.Entries(damage.Blob) {
+		b := compare.BlobID{OID: e.OID, TID: e.TID}
+		_, chosen := hopeless[b]
+		if e.Met >= v.known.began && e.Fault.Outcome == heal.Lost && (chosen || len(hopeless) < maxAcceptedBlobs) {
+			hopeless[b] = append(hopeless[b], e.Backend)
+		}
+	}
+	return hopeless
 }
 
 // deferToAcceptance leaves the findings about a blob that differs from an archive to acceptBlobs. It returns false
 // if blobs are not to be accepted, or there are too many.
 func (v *verification) deferToAcceptance(b compare.BlobID, found []Finding) bool {
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	hopeless := v.faults.hopeless // one limit for both, or an archive could accept a blob that keeps failing its sums
-	if _, known := hopeless[b]; !known {
-		if hopeless == nil || len(hopeless) >= maxAcceptedBlobs {
-			return false
-		}
-		hopeless[b] = nil
+	// An archive must not accept a blob that keeps failing its sums, so all of those must be known.
+	if _, again := v.deferred[b]; !again && (!v.accepts() || len(v.deferred) >= maxAcceptedBlobs || v.hasUnlistedLoss()) {
+		return false
 	}
 	if v.deferred == nil {
 		v.deferred = make(map[compare.BlobID][]Finding)
@@ -59,10 +64,7 @@ func (v *verification) deferToAcceptance(b compare.BlobID, found []Finding) bool
 
 // acceptBlobs accepts the blobs for which the comparison of the logs has found no intact copy, or another one in an archive.
 func (v *verification) acceptBlobs(ctx context.Context) error {
-	v.mu.Lock()
-	hopeless := maps.Clone(v.faults.hopeless)
-	v.mu.Unlock()
-	maps.DeleteFunc(hopeless, func(b compare.BlobID, on []string) bool { return len(on)+len(v.deferred[b]) == 0 })
+	hopeless := v.hopelessBlobs()
 	if len(hopeless) > 0 && len(v.unlisted) > 0 {
 		v.listArchives(ctx)
 	}

@@ -142,9 +142,7 @@ func (v *verification) settleDamage(ctx context.Context, tid storage.TID) error 
 }
 
 func (v *verification) reportDamage(backend string, tid storage.TID, detail string) {
-	if v.cfg.Damaged != nil {
-		v.cfg.Damaged(backend, tid)
-	}
+	v.cfg.Damage.AddTransaction(backend, tid)
 	if !v.differs(backend) {
 		v.found = append(v.found, Finding{Backend: backend, Kind: Damaged, TID: tid, Detail: detail})
 	}
@@ -160,7 +158,9 @@ func (v *verification) wasRepaired(backend string) bool {
 	return slices.ContainsFunc(v.found, func(f Finding) bool { return f.Backend == backend && f.Repaired && f.concernsLog() })
 }
 
-func (f Finding) concernsLog() bool { return f.Kind != BlobMissing && f.Kind != ArchiveDiffers }
+func (f Finding) concernsLog() bool {
+	return f.Kind != BlobMissing && f.Kind != ArchiveDiffers && f.unread == nil
+}
 
 // protectIntact keeps damaged copies from outvoting intact ones, here or in the comparison of objects.
 func (v *verification) protectIntact(copies []*txnCopy) {

@@ -30,7 +30,8 @@
 //
 // The archives of backups supply lost blobs, and have a vote on blobs that differ; see archive.go.
 //
-// A replica with sums repairs itself as it is read, and adopts the verified data at the end; see sums.go.
+// A replica with sums repairs itself as it is read (faults.go), and adopts the verified data at the end (sums.go).
+// One blob or block that cannot be read ends neither the verification nor its replica's service (unreadable.go).
 //
 // # Missing blobs
 //

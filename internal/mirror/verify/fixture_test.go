@@ -17,6 +17,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/mirror/damage"
 	"github.com/zeoraid/raidstorage/internal/mirror/verify"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
@@ -60,7 +61,7 @@ type fakeMirror struct {
 func newMirror(t *testing.T, n int) *fakeMirror {
 	t.Helper()
 	m := &fakeMirror{t: t, quorum: 1, last: 0x03 << 56} // a tid whose blob file name has all 16 digits
-	m.Verifier = verify.New(m, verify.Config{Clock: time.Now, CopyBlobs: true,
+	m.Verifier = verify.New(m, verify.Config{Clock: time.Now, CopyBlobs: true, Damage: damage.NewList(func() {}),
 		Archives: func() []verify.Archive { return m.archives },
 		TempFile: func() (verify.TempFile, error) { return os.CreateTemp(t.TempDir(), "") },
 	})

@@ -29,6 +29,9 @@ func (v *verification) compareLogs(ctx context.Context) error {
 				tid = x.txn.TID
 			}
 		}
+		if tid == 0 {
+			tid = v.leaveGaps()
+		}
 		if err := ctx.Err(); err != nil || tid == 0 {
 			return err
 		}
@@ -47,6 +50,7 @@ func (v *verification) completeTransaction(ctx context.Context, tid storage.TID)
 	v.report.Transactions++
 	for _, x := range v.sides {
 		x.positioned = x.positioned && !x.at(tid)
+		v.passGap(x, tid)
 	}
 	return v.throttle(ctx)
 }
@@ -96,7 +100,7 @@ func (v *verification) compareTransaction(ctx context.Context, tid storage.TID) 
 	v.compareHeaders(sides, tid)
 	first := slices.IndexFunc(sides, func(x *side) bool { return x.at(tid) })
 	if first < 0 || !slices.ContainsFunc(sides, func(x *side) bool {
-		return !x.at(tid) || x.txn.Digest != sides[first].txn.Digest || len(x.missingBlob) > 0
+		return !x.at(tid) || x.txn.Digest != sides[first].txn.Digest || len(x.missingBlob)+len(x.unreadBlob) > 0
 	}) {
 		return nil
 	}
@@ -133,9 +137,15 @@ func (v *verification) compareTransaction(ctx context.Context, tid storage.TID) 
 // already found to lack the entire transaction.
 func (v *verification) compareRecord(ctx context.Context, sides []*side, oid storage.OID, tid storage.TID, reported map[*side]bool) error {
 	var votes []vote
+	anyUnread := false
 	for _, x := range sides {
 		digest, ok := x.txn.Records[oid]
 		switch {
+		case x.at(tid) && x.unreadBlob[oid] != nil:
+			anyUnread = true
+			if v.found = append(v.found, v.unreadFinding(x, oid, tid)); hasOwnData(x, sides, oid, tid) {
+				votes = append(votes, vote{side: x, digest: digest})
+			}
 		case x.at(tid) && x.missingBlob[oid]:
 			votes = append(votes, vote{side: x, missing: BlobMissing})
 		case x.at(tid) && ok:
@@ -150,6 +160,11 @@ func (v *verification) compareRecord(ctx context.Context, sides []*side, oid sto
 		v.probeBlob(ctx, votes, compare.BlobID{OID: oid, TID: tid})
 	}
 	found := judge(votes, Finding{Kind: RecordDiffers, OID: oid, TID: tid})
+	for i, f := range found {
+		if f.Lost && anyUnread {
+			found[i].Lost, found[i].Detail = false, "the other copies cannot be read"
+		}
+	}
 	if v.localErr != nil && slices.ContainsFunc(found, func(f Finding) bool { return f.Lost }) { // the excluded replica may have it
 		return fmt.Errorf("look for the blob of object %v, transaction %v: %w", oid, tid, v.localErr)
 	}

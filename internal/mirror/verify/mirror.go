@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/damage"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -116,8 +117,10 @@ type Config struct {
 	CopyBlobs bool
 	// Archives, if not nil, returns the archives of the mirror's backups.
 	Archives func() []Archive
-	// Damaged, if not nil, is called for each damaged transaction that is not repaired.
-	Damaged func(backend string, tid storage.TID)
+	// Damage is the mirror's list of known damage, which verifications read and update.
+	Damage *damage.List
+	// CheckFiles, if not nil, reads the auxiliary files of the named backends, and passes their faults to [Verifier.NoteFault].
+	CheckFiles func(ctx context.Context, backends []string)
 	// TempFile creates a file for a blob from an archive.
 	TempFile func() (TempFile, error)
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -45,7 +46,7 @@ func (v *verification) compareObjects(ctx context.Context) error {
 	failures, failedAt := 0, v.report.OID
 	for ctx.Err() == nil {
 		sides := slices.DeleteFunc(v.active(), func(x *side) bool {
-			return !storage.Supports(x.Storage(), reflect.TypeFor[storage.RecordIterator]())
+			return x.gaps.inObjects || !storage.Supports(x.Storage(), reflect.TypeFor[storage.RecordIterator]())
 		})
 		if len(sides) < 2 && !slices.ContainsFunc(sides, v.survey.Sequential) { // a scan needs nothing to compare with
 			return nil
@@ -61,7 +62,9 @@ func (v *verification) compareObjects(ctx context.Context) error {
 		if v.report.OID > failedAt {
 			failures, failedAt = 0, v.report.OID
 		}
-		if failures++; !v.awaitRetry(ctx, sides[i], failures, err) {
+		if heal.IsConfined(err) {
+			v.report.Unread[sides[i].Name()], sides[i].gaps.inObjects = err.Error(), true
+		} else if failures++; !v.awaitRetry(ctx, sides[i], failures, err) {
 			v.readFailed(ctx, sides[i], err)
 			failures = 0
 		}

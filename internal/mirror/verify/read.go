@@ -2,7 +2,8 @@ package verify
 
 // An I/O error, a lost connection or a timeout is not evidence about a replica's data. The read is
 // retried with backoff, and if it keeps failing, the replica is treated as after any failed read.
-// Only a *storage.CorruptError, with which a storage reports damage to its own data, is a finding.
+// Only a *storage.CorruptError, with which a storage reports damage to its own data, shows it to be wrong.
+// unreadable.go has the exceptions for a single blob or block.
 
 import (
 	"context"
@@ -70,7 +71,7 @@ func (v *verification) readFailed(ctx context.Context, x *side, err error) {
 func (v *verification) advance(ctx context.Context, x *side) {
 	var err error
 	x.positioned = true
-	x.txn, err = retry(ctx, v, x, func() (txn compare.Summary, err error) {
+	x.txn, err = v.summarize(ctx, x, func() (txn compare.Summary, err error) {
 		if x.cursor == nil {
 			x.cursor = v.openLog(ctx, x, v.report.TID+1, v.report.Through)
 		}
@@ -80,14 +81,14 @@ func (v *verification) advance(ctx context.Context, x *side) {
 		return txn, err
 	})
 	if err != nil {
-		v.readFailed(ctx, x, err)
+		v.logFailed(ctx, x, err)
 	}
 }
 
 // reread reads the current transaction of x again, with a new iterator.
 func (v *verification) reread(ctx context.Context, x *side) {
 	found := false
-	txn, err := retry(ctx, v, x, func() (txn compare.Summary, err error) {
+	txn, err := v.summarize(ctx, x, func() (txn compare.Summary, err error) {
 		cursor := v.openLog(ctx, x, x.txn.TID, x.txn.TID)
 		defer cursor.Close()
 		txn, found, err = cursor.Next()
@@ -95,7 +96,7 @@ func (v *verification) reread(ctx context.Context, x *side) {
 	})
 	switch {
 	case err != nil:
-		v.readFailed(ctx, x, err)
+		v.logFailed(ctx, x, err)
 	case found:
 		x.txn = txn
 	}
@@ -112,7 +113,7 @@ func (v *verification) openLog(ctx context.Context, x *side, from, through stora
 		if txn.TID <= v.skip.through {
 			return nil
 		}
-		x.missingBlob, x.encoded = nil, nil
+		x.missingBlob, x.unreadBlob, x.encoded = nil, nil, nil
 		out := *txn
 		out.Records = func(yield func(storage.Record, error) bool) {
 			for r, err := range txn.Records {
@@ -164,6 +165,9 @@ func (x *side) statBlob(ctx context.Context, r storage.Record) error {
 	if err == nil && stamp == "" {
 		x.setMissingBlob(r.OID)
 	}
+	if err != nil && x.skipsBlob(ctx, r.OID, err) {
+		return nil
+	}
 	return err
 }
 
@@ -200,7 +204,7 @@ func inferMissingBlobs(sides []*side, tid storage.TID) {
 }
 
 // blobOpener wraps r.OpenBlob. A missing blob is recorded and reads as empty, so that the iteration
-// of the log continues.
+// of the log continues. So it does after a blob that cannot be read.
 func (v *verification) blobOpener(x *side, r storage.Record) func(context.Context) (io.ReadCloser, error) {
 	return func(ctx context.Context) (io.ReadCloser, error) {
 		blob, err := r.OpenBlob(ctx)
@@ -208,10 +212,16 @@ func (v *verification) blobOpener(x *side, r storage.Record) func(context.Contex
 			x.setMissingBlob(r.OID)
 			return io.NopCloser(strings.NewReader("")), nil
 		}
-		if err != nil {
-			return nil, err
+		failed := func(err error) error {
+			if x.skipsBlob(ctx, r.OID, err) {
+				return &storage.NotFoundError{OID: r.OID, Serial: r.TID} // the summary then covers only the record
+			}
+			return err
 		}
-		return &throttledBlob{ReadCloser: blob, onRead: func(n int) error {
+		if err != nil {
+			return nil, failed(err)
+		}
+		return &throttledBlob{ReadCloser: blob, onError: failed, onRead: func(n int) error {
 			v.countRead(x, n)
 			return v.throttle(ctx)
 		}}, nil
@@ -221,7 +231,8 @@ func (v *verification) blobOpener(x *side, r storage.Record) func(context.Contex
 // throttledBlob applies the rate limit within a blob.
 type throttledBlob struct {
 	io.ReadCloser
-	onRead func(n int) error
+	onRead  func(n int) error
+	onError func(error) error
 }
 
 // Read implements io.Reader.
@@ -231,6 +242,9 @@ func (b *throttledBlob) Read(p []byte) (int, error) {
 		if err := b.onRead(n); err != nil {
 			return n, err
 		}
+	}
+	if err != nil && err != io.EOF {
+		err = b.onError(err)
 	}
 	return n, err
 }

@@ -68,6 +68,9 @@ func (v *verification) repairTransaction(ctx context.Context, tid storage.TID) e
 
 // examines reports whether repairRecord may repair or revise f.
 func (v *verification) examines(ctx context.Context, f Finding) bool {
+	if f.unread != nil {
+		return v.replacesUnreadable(f.Backend, compare.BlobID{OID: f.OID, TID: f.TID})
+	}
 	if f.Kind != BlobMissing && f.Kind != RecordDiffers {
 		return false
 	}
@@ -89,8 +92,8 @@ func (v *verification) repairRecord(ctx context.Context, oid storage.OID, tid st
 	if found[0].Lost {
 		return v.restoreLost(ctx, compare.BlobID{OID: oid, TID: tid}, found)
 	}
-	if !v.repairs() {
-		return v.repairBlob(ctx, oid, tid, found) // restores only missing files
+	if !v.repairs() || !slices.ContainsFunc(found, func(f Finding) bool { return f.unread == nil }) {
+		return v.repairBlob(ctx, oid, tid, found) // the records are equal, or only missing files are restored
 	}
 	if v.futile >= maxFutile {
 		return withDetail(found, fmt.Sprintf("repair not attempted after %d failed repairs", maxFutile)), nil
@@ -216,6 +219,10 @@ func (v *verification) recordRepair(ctx context.Context, locked Locked, f *Findi
 		f.Detail += fmt.Sprintf("; repair failed (%v): %s", err, repairFailedHint)
 		if errtype.Is[*storage.BusyError](err) || errors.Is(err, errors.ErrUnsupported) {
 			return nil // the storage did not attempt the repair
+		}
+		if f.unread != nil { // one file does not cost a backend
+			f.Wrong = false
+			return nil
 		}
 		v.repairFailed[f.Backend] = true
 		return locked.MarkDamaged(ctx, f.Backend, f.String())

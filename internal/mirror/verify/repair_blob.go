@@ -23,6 +23,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -31,8 +32,9 @@ type blobCopy struct {
 	replica  Replica
 	repairer storage.Mender // nil if the replica has no stamps and cannot be repaired
 	open     func(context.Context) (io.ReadCloser, error)
-	sum      *storage.BlobSum // nil if the file is missing
+	sum      *storage.BlobSum // nil if the file is missing, or cannot be read
 	stamp    string
+	unread   error // why it cannot
 }
 
 // matches reports whether both files exist and have the same contents.
@@ -49,7 +51,9 @@ func (v *verification) repairBlob(ctx context.Context, oid storage.OID, tid stor
 		if ctx.Err() != nil {
 			return nil, ctx.Err()
 		}
-		if err != nil {
+		if heal.IsConfined(err) {
+			c.sum, c.unread = nil, err
+		} else if err != nil {
 			return withDetail(found, fmt.Sprintf("not all copies could be reread (%v)", err)), nil
 		}
 		copies = append(copies, c)
@@ -85,6 +89,13 @@ func (v *verification) repairBlob(ctx context.Context, oid storage.OID, tid stor
 	}), "blob could not be reread")
 	for _, c := range except(copies, voters[0].matches) {
 		f := Finding{Backend: c.replica.Name(), Kind: RecordDiffers, OID: oid, TID: tid, Wrong: true}
+		if c.unread != nil {
+			replaced, err := v.replaceUnreadable(ctx, c, voters, found)
+			if decided = append(decided, replaced...); err != nil {
+				return decided, err
+			}
+			continue
+		}
 		if c.sum == nil {
 			f.Kind, f.Detail = BlobMissing, fmt.Sprintf("the majority has the blob, SHA-256 %x", correct.SHA256)
 		} else {

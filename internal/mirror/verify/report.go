@@ -87,7 +87,8 @@ type Finding struct {
 	Outvoted bool // another copy is known to be correct, but the backend stays in service
 	Lost     bool // no in-sync backend has the blob
 
-	archived bool // an archive has the lost blob
+	archived bool  // an archive has the lost blob
+	unread   error // why the blob could not be compared
 }
 
 // Details that several findings share.
@@ -112,7 +113,13 @@ const (
 // String describes the finding in one line.
 func (f Finding) String() string {
 	s := fmt.Sprintf("backend %s: %s: object %v, transaction %v", f.Backend, f.Kind, f.OID, f.TID)
-	if f.Kind == Damaged && f.OID == 0 { // a checksum covers a whole transaction
+	isFault := f.Kind == Damaged || f.Kind == Unreadable && !f.Wrong
+	switch {
+	case f.Backend == "":
+		s = "state directory: " + string(f.Kind)
+	case isFault && f.OID == 0 && f.TID == 0: // the detail names the file
+		s = fmt.Sprintf("backend %s: %s", f.Backend, f.Kind)
+	case f.Kind == Damaged && f.OID == 0: // a checksum covers a whole transaction
 		s = fmt.Sprintf("backend %s: %s: transaction %v", f.Backend, f.Kind, f.TID)
 	}
 	if f.Detail != "" {
@@ -121,17 +128,19 @@ func (f Finding) String() string {
 	if f.Repaired && f.Kind != Damaged { // its detail says whether it was restored or only accepted
 		s += " (repaired)"
 	}
-	if !f.Wrong && f.Kind != BlobMissing && f.Kind != Damaged && !f.Outvoted {
+	if !f.Wrong && f.Kind != BlobMissing && !isFault && !f.Outvoted {
 		s += " (correct copy unknown)"
 	}
 	return s
 }
 
-// withDetail returns a copy of found in which every finding has the given detail, and none is outvoted.
+// withDetail returns a copy of found in which every difference has the given detail, and none is outvoted.
 func withDetail(found []Finding, detail string) []Finding {
 	found = slices.Clone(found)
 	for i := range found {
-		found[i].Detail, found[i].Outvoted = detail, false
+		if found[i].unread == nil {
+			found[i].Detail, found[i].Outvoted = detail, false
+		}
 	}
 	return found
 }

@@ -22,8 +22,6 @@ type Options struct {
 	MaxObjects int
 	// AcceptDamage makes Repair declare a damaged transaction or blob intact if there is no better version.
 	AcceptDamage bool
-	// KnownDamage lists transactions to examine on the asynchronous replicas too.
-	KnownDamage []storage.TID
 	// Missed names the backends that an earlier part of a resumed verification has not compared.
 	Missed []string
 	// Resumed means that an earlier call has read a part of the data.
@@ -45,7 +43,7 @@ func (vr *Verifier) Run(ctx context.Context, opts Options, report Report) (Repor
 	v := &verification{
 		Verifier: vr, opts: opts, report: report, began: time.Now(), disputes: disputesOf(report),
 		wrong: make(map[string]bool), repairFailed: make(map[string]bool),
-		damage: damageState{unseen: except(opts.KnownDamage, func(tid storage.TID) bool { return tid <= report.TID })},
+		damage: damageState{unseen: except(vr.cfg.Damage.Transactions().TIDs(), func(tid storage.TID) bool { return tid <= report.TID })},
 	}
 	switch {
 	case opts.MaxObjects > 0 && opts.Others != nil:
@@ -61,10 +59,10 @@ func (vr *Verifier) Run(ctx context.Context, opts Options, report Report) (Repor
 			defer a.Recheck()
 		}
 	}
-	reportFaults := v.collectFaults()
+	v.beginFaults()
 	err := v.run(ctx)
 	before := v.report.Findings
-	if reportFaults(); v.report.Findings != before {
+	if v.endFaults(ctx, err == nil); v.report.Findings != before {
 		v.progress(true)
 	}
 	return v.report, err
@@ -95,6 +93,7 @@ type verification struct {
 	damage   damageState
 	disputes disputes
 	faults   *faultLog
+	known    knownState
 	deferred map[compare.BlobID][]Finding // see deferToAcceptance
 
 	lastLost     compare.BlobID // the last blob that was found to be lost on every replica
@@ -112,6 +111,7 @@ type side struct {
 	Replica
 	excluded bool // it could not be read or was degraded, and is no longer compared
 	flawed   bool // its scan has found a flaw
+	gaps     gaps
 
 	horizon  storage.TID // its last packed transaction
 	unpacked bool        // the mirror's last pack skipped it, so it may hold what the others removed
@@ -126,8 +126,9 @@ type side struct {
 	cursor      *compare.Cursor // nil if the log must be reopened after report.TID
 	txn         compare.Summary // the transaction at the cursor, if more is set
 	more        bool
-	missingBlob map[storage.OID]bool // the records of txn whose blob file is missing
-	encoded     map[storage.OID]bool // the records of txn that may hide a blob, and whether they have one here
+	missingBlob map[storage.OID]bool  // the records of txn whose blob file is missing
+	unreadBlob  map[storage.OID]error // or cannot be read
+	encoded     map[storage.OID]bool  // the records of txn that may hide a blob, and whether they have one here
 }
 
 // at reports whether the side's cursor is at transaction tid.
@@ -186,6 +187,9 @@ func (v *verification) run(ctx context.Context) error {
 	if err == nil && !v.opts.KeepAll {
 		err = v.adopt(ctx)
 	}
+	if err == nil && v.cfg.CheckFiles != nil {
+		v.cfg.CheckFiles(ctx, v.report.Backends)
+	}
 	if err == nil { // last, so that it cannot delay the removal of a wrong replica
 		err = v.checkReferences(ctx)
 	}
@@ -226,9 +230,9 @@ func (v *verification) start(ctx context.Context) error {
 	return nil
 }
 
-// active returns the sides that are still being compared.
+// active returns the sides that are still being compared, and can read the current transaction.
 func (v *verification) active() []*side {
-	return except(v.sides, func(x *side) bool { return x.excluded })
+	return except(v.sides, func(x *side) bool { return x.excluded || x.gaps.blocked })
 }
 
 // sideNamed returns the side of a backend, or nil if the backend is not being compared.
@@ -273,11 +277,9 @@ func (v *verification) flushFindings(ctx context.Context) error {
 		if f.Wrong && !f.Repaired && !v.tolerates(f) {
 			v.wrong[f.Backend], wrong = true, true
 		}
-		if len(v.report.Listed) < v.opts.MaxFindings {
-			v.report.Listed = append(v.report.Listed, f)
-			if v.opts.Unattended && !f.Repaired { // a repair has its own event
-				v.mirror.Logger().Warn("backend differs", "backend", f.Backend, "oid", f.OID, "tid", f.TID, "reason", f.String())
-			}
+		v.remember(f)
+		if v.list(f) && v.opts.Unattended && !f.Repaired { // a repair has its own event
+			v.mirror.Logger().Warn("backend differs", "backend", f.Backend, "oid", f.OID, "tid", f.TID, "reason", f.String())
 		}
 	}
 	v.found, v.unreadable = v.found[:0], nil
@@ -288,6 +290,20 @@ func (v *verification) flushFindings(ctx context.Context) error {
 		return v.degrade(ctx, v.wrong)
 	}
 	return v.degrade(ctx, v.repairFailed)
+}
+
+// list adds f to the listed findings, and reports whether there was room. One that needs an operator displaces one that does not.
+func (v *verification) list(f Finding) bool {
+	r, isSettled := &v.report, func(f Finding) bool { return f.Repaired || f.Lost } // LostBlobs lists those too
+	if len(r.Listed) >= v.opts.MaxFindings {
+		i := slices.IndexFunc(r.Listed, isSettled)
+		if i < 0 || isSettled(f) {
+			return false
+		}
+		r.Listed = slices.Delete(slices.Clone(r.Listed), i, i+1) // a caller may hold the previous report
+	}
+	r.Listed = append(r.Listed, f)
+	return true
 }
 
 // tolerates reports whether f is a missing blob on a replica that cannot be given the file. The

@@ -1,0 +1,280 @@
+package verify
+
+// A replica with sums repairs itself while a verification reads it, so the comparison sees no difference; see package
+// heal. This file adds those faults to the list of known damage and to the report. It also adds the differences that
+// remain to that list, and removes what a complete verification has not met again.
+
+import (
+	"context"
+	"io"
+	"slices"
+
+	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/base/loadhint"
+	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/damage"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// faultLog holds the faults of one verification that the list of known damage lacks. Verifier.mu guards it.
+type faultLog struct {
+	limit    int              // of repaired
+	repaired []Finding        // the first ones
+	repairs  map[string]int64 // by backend
+
+	unlisted     int64                   // for lack of room
+	lastUnlisted map[string]damage.Place // by backend, because a place is read several times
+	unlistedLoss bool                    // one of them has the outcome heal.Lost
+}
+
+// knownState is what a verification will change in the list of known damage.
+type knownState struct {
+	began       damage.Epoch
+	earlier     []Finding // listed before the verification was resumed
+	differences []damage.Entry
+	hasFinding  map[placeOn]bool // the listed blobs for which the comparison has a finding
+	mended      map[string]bool  // the backends in whose log the comparison has repaired a finding
+	left        map[string]bool  // or has left one
+}
+
+type placeOn struct {
+	backend string
+	damage.Place
+}
+
+func findingOf(backend string, f heal.Fault) Finding {
+	kind, repaired := Damaged, f.Outcome == heal.Repaired
+	if f.Outcome == heal.Unreadable || f.Outcome == heal.Reported && f.ReadError {
+		kind = Unreadable
+	}
+	return Finding{Backend: backend, Kind: kind, OID: f.OID, TID: f.TID, Detail: damage.DescribeFault(f), Wrong: repaired, Repaired: repaired}
+}
+
+// NoteFault updates the list of known damage and the running verifications, whichever read has met the fault. For
+// a repair, the result is [damage.Known] or [damage.Unlisted]. NoteFault does not block.
+func (vr *Verifier) NoteFault(backend string, f heal.Fault) damage.Addition {
+	place, result := damage.PlaceOf(f), damage.Unlisted
+	if f.Outcome != heal.Repaired {
+		result = vr.cfg.Damage.Add(damage.Entry{Backend: backend, Place: place, Fault: f})
+	} else if vr.cfg.Damage.Remove(backend, place) {
+		result = damage.Known
+	}
+	vr.mu.Lock()
+	defer vr.mu.Unlock()
+	for _, log := range vr.faultLogs {
+		switch {
+		case f.Outcome == heal.Repaired:
+			if log.repairs[backend]++; len(log.repaired) < log.limit {
+				log.repaired = append(log.repaired, findingOf(backend, f))
+			}
+		case result == damage.Unlisted && log.lastUnlisted[backend] != place:
+			log.lastUnlisted[backend], log.unlistedLoss = place, log.unlistedLoss || f.Outcome == heal.Lost
+			if failsTheRead := f.Blob && f.Outcome != heal.Lost; !failsTheRead { // otherwise the comparison has a finding
+				log.unlisted++
+			}
+		}
+	}
+	return result
+}
+
+func (v *verification) beginFaults() {
+	v.faults = &faultLog{limit: v.opts.MaxFindings, repairs: make(map[string]int64), lastUnlisted: make(map[string]damage.Place)}
+	v.known = knownState{
+		began: v.cfg.Damage.Begin(), earlier: slices.Clone(v.report.Listed),
+		hasFinding: make(map[placeOn]bool), mended: make(map[string]bool), left: make(map[string]bool),
+	}
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	v.faultLogs = append(v.faultLogs, v.faults)
+}
+
+// hasUnlistedLoss reports whether the verification has met data without an intact copy for which the list had no room.
+func (v *verification) hasUnlistedLoss() bool {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	return v.faults.unlistedLoss
+}
+
+// isUndecided reports whether a backend may have answered for b with other contents than its file has.
+func (v *verification) isUndecided(b compare.BlobID) bool {
+	return v.hasUnlistedLoss() || slices.ContainsFunc(v.sides, func(x *side) bool {
+		e, _ := v.cfg.Damage.Get(x.Name(), blobPlace(b.OID, b.TID))
+		return e.Fault.Undecided && e.Met >= v.known.began
+	})
+}
+
+// remember records the consequences of f, a finding of the comparison, for the list of known damage.
+func (v *verification) remember(f Finding) {
+	list, k, blob := v.cfg.Damage, &v.known, blobPlace(f.OID, f.TID)
+	e, hasFault := list.Get(f.Backend, blob)
+	if isReported := hasFault && e.Met >= k.began; f.unread != nil && !f.Repaired && !isReported { // as by a ZEO server
+		fault := heal.Fault{Blob: true, OID: f.OID, TID: f.TID, Outcome: heal.Unreadable, Obstacle: f.unread.Error()}
+		hasFault = list.Add(damage.Entry{Backend: f.Backend, Place: blob, Fault: fault}) != damage.Unlisted
+	}
+	switch {
+	case hasFault && !f.Repaired:
+		k.hasFinding[placeOn{f.Backend, blob}] = true
+	case hasFault && f.Kind != ArchiveDiffers:
+		list.Remove(f.Backend, blob)
+	case f.concernsLog() && f.Repaired:
+		k.mended[f.Backend] = true
+	case f.concernsLog():
+		k.left[f.Backend] = true
+	}
+	if f.isDifference() && len(k.differences) < damage.MaxPlaces {
+		x := v.sideNamed(f.Backend)
+		hasBlob := x != nil && x.at(f.TID) && x.txn.Blobs[f.OID] != compare.BlobRecord{}
+		k.differences = append(k.differences, f.entry(hasBlob))
+	}
+}
+
+// isDifference reports whether f remains, and is listed in no other way. Missing blobs have their own warning.
+func (f Finding) isDifference() bool {
+	return !f.Repaired && f.Kind != BlobMissing && f.Kind != Damaged && (f.Kind != Unreadable || f.Wrong)
+}
+
+// entry returns the entry for a difference. hasBlob means that the contents of a blob were compared with the record.
+func (f Finding) entry(hasBlob bool) damage.Entry {
+	e := damage.Entry{Backend: f.Backend, Place: damage.Place{Kind: damage.Record, OID: f.OID, TID: f.TID}, Finding: f.String(), Archive: f.Kind == ArchiveDiffers}
+	if e.Archive || hasBlob && f.Kind == RecordDiffers {
+		e.Kind = damage.Contents
+	}
+	return e
+}
+
+// endFaults adds the faults to the report, and settles the list of known damage if the verification is complete.
+func (v *verification) endFaults(ctx context.Context, complete bool) {
+	v.mu.Lock()
+	v.faultLogs = slices.DeleteFunc(v.faultLogs, func(other *faultLog) bool { return other == v.faults })
+	v.mu.Unlock()
+	r, log := &v.report, v.faults
+	isCompared := func(backend string) bool { return backend == "" || v.sideNamed(backend) != nil }
+	for _, e := range v.cfg.Damage.Entries(damage.Block, damage.Blob, damage.File) {
+		switch {
+		case e.Met < v.known.began || !isCompared(e.Backend):
+		case v.wasMended(ctx, e):
+			v.cfg.Damage.Remove(e.Backend, e.Place)
+		case !v.hasFinding(e):
+			r.Findings++
+			v.list(findingOf(e.Backend, e.Fault))
+		}
+	}
+	r.Findings += log.unlisted
+	for backend, n := range log.repairs {
+		if isCompared(backend) {
+			r.Findings, r.Repaired = r.Findings+n, r.Repaired+n
+			r.Wrong[backend] += n
+		}
+	}
+	delete(r.Wrong, "")
+	for _, f := range log.repaired {
+		if isCompared(f.Backend) {
+			v.list(f)
+		}
+	}
+	if complete {
+		v.settleDifferences(ctx)
+		v.settleFaults(ctx)
+	}
+}
+
+// wasMended reports whether the comparison has repaired the fault e by other evidence than its sum.
+func (v *verification) wasMended(ctx context.Context, e damage.Entry) bool {
+	if e.Kind != damage.Block || !v.known.mended[e.Backend] {
+		return false
+	}
+	if e.Fault.TID == 0 { // it cannot be reread
+		return !e.Fault.ReadError && !v.known.left[e.Backend]
+	}
+	return v.isIntact(ctx, v.sideNamed(e.Backend).Replica, e)
+}
+
+// hasFinding reports whether the report already has a finding for the fault e.
+func (v *verification) hasFinding(e damage.Entry) bool {
+	k := &v.known
+	wasCompared := e.Kind == damage.Block && !e.Fault.ReadError && k.left[e.Backend] // the comparison has got its wrong bytes
+	return wasCompared || k.hasFinding[placeOn{e.Backend, e.Place}] || slices.Contains(k.earlier, findingOf(e.Backend, e.Fault))
+}
+
+// settleDifferences replaces the listed differences. A degraded backend shows in the mirror's condition instead. Only a
+// verification that has compared the blobs ends a difference in their contents.
+func (v *verification) settleDifferences(ctx context.Context) {
+	list, k := v.cfg.Damage, &v.known
+	for _, f := range except(k.earlier, func(f Finding) bool { return !f.isDifference() }) {
+		k.differences = append(k.differences, f.entry(v.opts.Blobs && v.MayHaveBlob(ctx, compare.BlobID{OID: f.OID, TID: f.TID})))
+	}
+	for _, e := range k.differences {
+		if !slices.Contains(v.report.Degraded, e.Backend) {
+			list.Add(e)
+		}
+	}
+	if len(v.report.Unread) > 0 {
+		return
+	}
+	if list.SweepAll(k.began, damage.Record); v.opts.Blobs {
+		list.SweepAll(k.began, damage.Contents)
+	}
+	mayHaveDamage := func(x *side) bool {
+		return k.left[x.Name()] || slices.ContainsFunc(k.earlier, func(f Finding) bool { return f.Backend == x.Name() && !f.Repaired && f.concernsLog() })
+	}
+	if !slices.ContainsFunc(v.sides, func(x *side) bool { return !slices.Contains(v.report.Degraded, x.Name()) && mayHaveDamage(x) }) {
+		list.ClearOverflow()
+	}
+}
+
+// settleFaults forgets the faults that the verification has not met again.
+func (v *verification) settleFaults(ctx context.Context) {
+	list, began := v.cfg.Damage, v.known.began
+	list.Sweep("", began, damage.File)
+	for _, x := range v.active() {
+		list.Sweep(x.Name(), began, damage.File)
+		if v.opts.Resumed || v.report.Unread[x.Name()] != "" { // this call has not read everything
+			v.recheckFaults(ctx, x.Replica, began)
+		} else if list.Sweep(x.Name(), began, damage.Block); v.opts.Blobs {
+			list.Sweep(x.Name(), began, damage.Blob)
+		}
+	}
+}
+
+// RecheckFaults rereads the listed blocks and blobs of the open backends, and forgets those that are intact or gone.
+func (vr *Verifier) RecheckFaults(ctx context.Context) {
+	replicas, _ := vr.mirror.BlobReplicas(vr.mirror.View().Serving, 0)
+	for _, r := range replicas {
+		vr.recheckFaults(ctx, r, vr.cfg.Damage.Begin())
+	}
+}
+
+// recheckFaults is RecheckFaults for the faults of r that were last met before an epoch.
+func (vr *Verifier) recheckFaults(ctx context.Context, r Replica, before damage.Epoch) {
+	for _, e := range vr.cfg.Damage.Entries(damage.Block, damage.Blob) {
+		if e.Backend == r.Name() && e.Met < before && !r.Failed() && vr.isIntact(ctx, r, e) {
+			vr.cfg.Damage.Remove(e.Backend, e.Place)
+		}
+	}
+}
+
+// isIntact reports whether the place of e now passes its check on the disk of r, or was a blob that is gone.
+func (vr *Verifier) isIntact(ctx context.Context, r Replica, e damage.Entry) bool {
+	if ctx.Err() != nil || e.Fault.TID == 0 {
+		return false
+	}
+	err := deadline.Do(heal.WithMode(heal.Direct(ctx), heal.Strict), vr.blobPolicy(), func(ctx context.Context) error {
+		if e.Kind == damage.Blob {
+			blob, err := blobFile{BlobID: compare.BlobID{OID: e.OID, TID: e.TID}, replica: r}.open(ctx)
+			if err != nil {
+				return err
+			}
+			defer blob.Close()
+			_, err = io.Copy(io.Discard, deadline.Reader(ctx, blob))
+			return err
+		}
+		version, err := compare.FirstVersion(r.Storage().Iterate(loadhint.IgnoreBlobs(ctx), e.Fault.TID, e.Fault.TID))
+		if err == nil && version == nil { // the tid itself may be damaged
+			return &storage.NotFoundError{Serial: e.Fault.TID}
+		}
+		return err
+	})
+	return err == nil || e.Kind == damage.Blob && errtype.Is[*storage.NotFoundError](err)
+}
