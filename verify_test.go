@@ -73,8 +73,8 @@ func fillDistinct(t *testing.T, v reflect.Value, counter *int) {
 		v.SetMapIndex(key, value)
 	case v.Kind() == reflect.Struct:
 		for i := range v.NumField() {
-			// A finding's field archived survives as a count, in Archives.Restorable.
-			if v.Type().Field(i).Name != "archived" {
+			// A finding's field archived survives as a count, in Archives.Restorable. Only a pending one needs unread.
+			if name := v.Type().Field(i).Name; name != "archived" && name != "unread" {
 				fillDistinct(t, v.Field(i), counter)
 			}
 		}

@@ -133,6 +133,9 @@ func scrubOf(st *raidstorage.ScrubStatus) *Scrub {
 // backend is correct.
 func (r *Report) Alone() bool { return len(r.Backends) < 2 }
 
+// checkDisks follows the number of repairs, unless they include an operator's acceptances.
+const checkDisks = ": check the disks"
+
 // verdict summarizes a verification that has left no differences.
 func (r *Report) verdict() string {
 	text := "the backends are identical: " + strings.Join(r.Backends, ", ")
@@ -146,7 +149,7 @@ func (r *Report) verdict() string {
 		text += "; skipped: " + strings.Join(r.LeftOut, ", ")
 	}
 	if r.Repaired > 0 {
-		text += fmt.Sprintf("; %d findings were repaired: check the disks", r.Repaired)
+		text += fmt.Sprintf("; %d findings were repaired%s", r.Repaired, checkDisks)
 	}
 	return text + r.unreadArchives()
 }

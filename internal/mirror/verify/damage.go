@@ -159,7 +159,7 @@ func (v *verification) wasRepaired(backend string) bool {
 }
 
 func (f Finding) concernsLog() bool {
-	return f.Kind != BlobMissing && f.Kind != ArchiveDiffers && f.unread == nil
+	return f.Kind != BlobMissing && f.Kind != ArchiveDiffers && !f.unread
 }
 
 // protectIntact keeps damaged copies from outvoting intact ones, here or in the comparison of objects.

@@ -109,8 +109,8 @@ func (v *verification) isUndecided(b compare.BlobID) bool {
 func (v *verification) remember(f Finding) {
 	list, k, blob := v.cfg.Damage, &v.known, blobPlace(f.OID, f.TID)
 	e, hasFault := list.Get(f.Backend, blob)
-	if isReported := hasFault && e.Met >= k.began; f.unread != nil && !f.Repaired && !isReported { // as by a ZEO server
-		fault := heal.Fault{Blob: true, OID: f.OID, TID: f.TID, Outcome: heal.Unreadable, Obstacle: f.unread.Error()}
+	if isReported := hasFault && e.Met >= k.began; f.unread && !f.Repaired && !isReported { // as by a ZEO server
+		fault := heal.Fault{Blob: true, OID: f.OID, TID: f.TID, Outcome: heal.Unreadable, Obstacle: f.Detail}
 		hasFault = list.Add(damage.Entry{Backend: f.Backend, Place: blob, Fault: fault}) != damage.Unlisted
 	}
 	switch {

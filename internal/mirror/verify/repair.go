@@ -68,7 +68,7 @@ func (v *verification) repairTransaction(ctx context.Context, tid storage.TID) e
 
 // examines reports whether repairRecord may repair or revise f.
 func (v *verification) examines(ctx context.Context, f Finding) bool {
-	if f.unread != nil {
+	if f.unread {
 		return v.replacesUnreadable(f.Backend, compare.BlobID{OID: f.OID, TID: f.TID})
 	}
 	if f.Kind != BlobMissing && f.Kind != RecordDiffers {
@@ -92,7 +92,7 @@ func (v *verification) repairRecord(ctx context.Context, oid storage.OID, tid st
 	if found[0].Lost {
 		return v.restoreLost(ctx, compare.BlobID{OID: oid, TID: tid}, found)
 	}
-	if !v.repairs() || !slices.ContainsFunc(found, func(f Finding) bool { return f.unread == nil }) {
+	if !v.repairs() || !slices.ContainsFunc(found, func(f Finding) bool { return !f.unread }) {
 		return v.repairBlob(ctx, oid, tid, found) // the records are equal, or only missing files are restored
 	}
 	if v.futile >= maxFutile {
@@ -220,7 +220,7 @@ func (v *verification) recordRepair(ctx context.Context, locked Locked, f *Findi
 		if errtype.Is[*storage.BusyError](err) || errors.Is(err, errors.ErrUnsupported) {
 			return nil // the storage did not attempt the repair
 		}
-		if f.unread != nil { // one file does not cost a backend
+		if f.unread { // one file does not cost a backend
 			f.Wrong = false
 			return nil
 		}

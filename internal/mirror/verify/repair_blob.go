@@ -34,7 +34,7 @@ type blobCopy struct {
 	open     func(context.Context) (io.ReadCloser, error)
 	sum      *storage.BlobSum // nil if the file is missing, or cannot be read
 	stamp    string
-	unread   error // why it cannot
+	unread   bool // it cannot
 }
 
 // matches reports whether both files exist and have the same contents.
@@ -52,7 +52,7 @@ func (v *verification) repairBlob(ctx context.Context, oid storage.OID, tid stor
 			return nil, ctx.Err()
 		}
 		if heal.IsConfined(err) {
-			c.sum, c.unread = nil, err
+			c.sum, c.unread = nil, true
 		} else if err != nil {
 			return withDetail(found, fmt.Sprintf("not all copies could be reread (%v)", err)), nil
 		}
@@ -89,7 +89,7 @@ func (v *verification) repairBlob(ctx context.Context, oid storage.OID, tid stor
 	}), "blob could not be reread")
 	for _, c := range except(copies, voters[0].matches) {
 		f := Finding{Backend: c.replica.Name(), Kind: RecordDiffers, OID: oid, TID: tid, Wrong: true}
-		if c.unread != nil {
+		if c.unread {
 			replaced, err := v.replaceUnreadable(ctx, c, voters, found)
 			if decided = append(decided, replaced...); err != nil {
 				return decided, err

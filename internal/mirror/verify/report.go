@@ -87,8 +87,8 @@ type Finding struct {
 	Outvoted bool // another copy is known to be correct, but the backend stays in service
 	Lost     bool // no in-sync backend has the blob
 
-	archived bool  // an archive has the lost blob
-	unread   error // why the blob could not be compared
+	archived bool // an archive has the lost blob
+	unread   bool // the blob could not be read
 }
 
 // Details that several findings share.
@@ -138,7 +138,7 @@ func (f Finding) String() string {
 func withDetail(found []Finding, detail string) []Finding {
 	found = slices.Clone(found)
 	for i := range found {
-		if found[i].unread == nil {
+		if !found[i].unread {
 			found[i].Detail, found[i].Outvoted = detail, false
 		}
 	}

@@ -69,7 +69,7 @@ func (v *verification) unreadFinding(x *side, oid storage.OID, tid storage.TID) 
 	if e, listed := v.cfg.Damage.Get(f.Backend, blobPlace(oid, tid)); listed && heal.IsConfined(err) && e.Met >= v.known.began {
 		f = findingOf(e.Backend, e.Fault)
 	}
-	f.unread = err
+	f.unread = true
 	return f
 }
 
@@ -94,7 +94,7 @@ func (v *verification) replacesUnreadable(backend string, b compare.BlobID) bool
 
 // replaceUnreadable replaces c if found, the findings that are being examined, asks for that. It returns those that concern c.
 func (v *verification) replaceUnreadable(ctx context.Context, c blobCopy, voters []blobCopy, found []Finding) ([]Finding, error) {
-	found = except(found, func(f Finding) bool { return f.Backend != c.replica.Name() || f.unread == nil })
+	found = except(found, func(f Finding) bool { return f.Backend != c.replica.Name() || !f.unread })
 	if len(found) == 0 {
 		return nil, nil
 	}
