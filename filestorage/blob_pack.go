@@ -10,6 +10,7 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
 	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
 	"github.com/zeoraid/raidstorage/filestorage/internal/vfs"
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -328,11 +329,11 @@ func (s *Storage) writeSweepMarker() error {
 }
 
 // lastPacked returns the last tid of the file that the interrupted pack wrote. If the marker is
-// empty, as in earlier versions, it returns the last tid of the old file. The two differ only if
+// unreadable, or empty as in earlier versions, it returns the last tid of the old file. The two differ only if
 // that whole transaction was garbage.
 func (s *Storage) lastPacked() (storage.TID, error) {
 	marker, err := os.ReadFile(s.path + unsweptSuffix)
-	if err != nil {
+	if err != nil && !osfile.IsBadSector(err) {
 		return 0, err
 	}
 	if last, err := storage.ParseTID(string(marker)); err == nil {

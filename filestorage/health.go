@@ -6,10 +6,10 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"syscall"
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -44,7 +44,12 @@ func (s *Storage) Check(ctx context.Context) error {
 	if s.queue.FailedWith(errReplaced) { // the storage stays read-only, so it must not look healthy
 		return fmt.Errorf("%s is back after it was renamed while it was open: this server does not write to it until it reopens the file, as at a restart", s.path)
 	}
-	if ends, err := s.tailIntact(); err != nil {
+	if ends, err := s.tailIntact(); osfile.IsBadSector(err) && s.peers != nil && s.data.DiskResponds() {
+		s.mu.RLock()
+		end, _ := s.lastLocked()
+		s.mu.RUnlock()
+		_ = s.readFromDisk(ctx, func(r io.ReaderAt) error { _, err := tidBefore(r, end); return err }) // to report the sector
+	} else if err != nil {
 		return s.ioError("check", err)
 	} else if !ends {
 		return s.failOverwritten()
@@ -52,7 +57,7 @@ func (s *Storage) Check(ctx context.Context) error {
 	if err := s.recheckIndexed(ctx); err != nil {
 		return err
 	}
-	if err := s.probeDisk(); err != nil {
+	if err := s.probeDisk(ctx); err != nil {
 		return s.ioError("check", err)
 	}
 	if s.blobs != nil {
@@ -187,18 +192,20 @@ func (s *Storage) checkTail() error {
 }
 
 // probeDisk reads the file's magic past the page cache, and checks that the file system is
-// writable.
-func (s *Storage) probeDisk() error {
+// writable. In a mirror, a bad sector there is repaired or reported, and only a disk that reads nothing fails.
+func (s *Storage) probeDisk(ctx context.Context) error {
 	b, err := s.data.Probe(magicLen)
-	if s.peers != nil && (errors.Is(err, syscall.EIO) || err == nil && !isMagic(b)) {
-		s.mu.RLock()
-		src := s.pinLocked()
-		s.mu.RUnlock()
-		defer src.Unpin()
-		if failure := osfile.ReadFull(src, make([]byte, magicLen), 0); awaitsResync(failure) {
-			return nil
-		} else if failure == nil { // the read has repaired the block
+	unreadable := osfile.IsBadSector(err)
+	if unreadable && !s.data.DiskResponds() {
+		return err
+	}
+	if s.peers != nil && (unreadable || err == nil && !isMagic(b)) {
+		failure := s.readFromDisk(ctx, func(r io.ReaderAt) error { return osfile.ReadFull(r, make([]byte, magicLen), 0) })
+		if failure == nil { // the read has repaired the block, unless it may not write
 			b, err = s.data.Probe(magicLen)
+		}
+		if awaitsResync(failure) || osfile.IsBadSector(err) {
+			return s.data.ProbeWritable()
 		}
 	}
 	if err != nil {
@@ -208,4 +215,13 @@ func (s *Storage) probeDisk() error {
 		return fmt.Errorf("the file is no longer a FileStorage file: it starts with %q", b)
 	}
 	return nil
+}
+
+// readFromDisk calls read with a checked reader that bypasses the page cache. The peers receive its faults.
+func (s *Storage) readFromDisk(ctx context.Context, read func(io.ReaderAt) error) error {
+	s.mu.RLock()
+	src := s.pinLocked()
+	s.mu.RUnlock()
+	defer src.Unpin()
+	return read(src.Scanner(heal.Direct(ctx)))
 }

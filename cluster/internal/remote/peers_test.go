@@ -64,6 +64,7 @@ type echo struct {
 	label    string
 	err      error
 	adoption atomic.Pointer[txlink.Adoption]
+	peers    heal.Peers // for CheckFiles
 }
 
 func newEcho(label string, err error) *echo {
@@ -95,6 +96,11 @@ func (e *echo) Coverage(context.Context) (txlink.Coverage, error) {
 func (e *echo) Adopt(_ context.Context, a txlink.Adoption) (txlink.Adopted, error) {
 	e.adoption.Store(&a)
 	return txlink.Adopted{Cursor: a.Cursor + 1, Bytes: 3, Done: true}, nil
+}
+
+func (e *echo) CheckFiles(ctx context.Context) error {
+	e.peers.Report(heal.Fault{Path: e.text(ctx), Auxiliary: true})
+	return nil
 }
 
 // readEcho returns the results of an iteration, and of a load and a download during it.
@@ -300,6 +306,15 @@ func TestLeaderKeepsTheSumsOfABackend(t *testing.T) {
 		if _, err := keeper.Adopt(t.Context(), adoption); err == nil {
 			t.Error("a fenced leader has adopted data")
 		}
+	})
+}
+
+func TestLeaderHasTheFaultsOfAuxiliaryFilesWhenTheirCheckReturns(t *testing.T) {
+	withEachLeader(t, func(t *testing.T, h *healingHost) {
+		peers := &mirrorPeers{}
+		h.opening = func() { h.backend.(*echo).peers = h.peers }
+		noError(t, txlink.SumKeeperOf(h.lead(1, peers)).CheckFiles(heal.WithMode(t.Context(), heal.Reporting)))
+		wantEqual(t, []heal.Fault{{Path: fmt.Sprint("own", heal.Reporting), Auxiliary: true}}, peers.reported())
 	})
 }
 

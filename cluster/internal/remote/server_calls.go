@@ -178,6 +178,8 @@ func (h *rpcHandler) dispatch(req rpcRequest) (with any, lists [][]storage.OID, 
 	case opAdopt:
 		with, err = h.adopt(req)
 		return with, nil, err
+	case opCheckFiles:
+		return true, nil, h.session.CheckFiles(req.ctx)
 	case opFingerprint, opPackHorizon:
 		with, err = h.inspect(req)
 		return with, nil, err

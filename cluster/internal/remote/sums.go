@@ -21,12 +21,14 @@ import (
 
 // These values, those of heal.Mode, and the field names of the arguments and results are part of the protocol.
 const (
-	capSums = "sums" // the host has these calls, applies message.Mode, and accepts the connections of peers.go
+	capSums  = "sums"  // the host has these calls, applies message.Mode, and accepts the connections of peers.go
+	capFiles = "files" // the host has opCheckFiles
 
-	opLoad     = "load"      // a stream of the data; the result is the rest of the storage.Revision
-	opReadBlob = "read blob" // a stream of the contents
-	opCoverage = "coverage"
-	opAdopt    = "adopt" // Adoption.Except is sent as a list
+	opLoad       = "load"      // a stream of the data; the result is the rest of the storage.Revision
+	opReadBlob   = "read blob" // a stream of the contents
+	opCoverage   = "coverage"
+	opAdopt      = "adopt" // Adoption.Except is sent as a list
+	opCheckFiles = "check files"
 )
 
 var (
@@ -256,6 +258,15 @@ func (c *client) Adopt(ctx context.Context, a txlink.Adoption) (txlink.Adopted, 
 	return repeatable[txlink.Adopted](ctx, c, capSums, m)
 }
 
+// CheckFiles implements txlink.SumKeeper. It returns a [*storage.UnsupportedError] for a host of version 0.7.
+func (c *client) CheckFiles(ctx context.Context) error {
+	if !c.offer.Load().has(capFiles) {
+		return &storage.UnsupportedError{Storage: c.Name(), Capability: capFiles}
+	}
+	_, err := repeatable[bool](heal.Direct(ctx), c, capFiles, message{Say: opCheckFiles}) // the hint makes the host flush its faults
+	return err
+}
+
 // adopt executes opAdopt.
 func (h *rpcHandler) adopt(req rpcRequest) (with any, err error) {
 	var a txlink.Adoption
@@ -284,4 +295,15 @@ func (s *session) Adopt(ctx context.Context, a txlink.Adoption) (txlink.Adopted,
 		return txlink.Adopted{}, &storage.UnsupportedError{Storage: s.Name(), Capability: capSums}
 	}
 	return write(ctx, s, func(ctx context.Context) (txlink.Adopted, error) { return keeper.Adopt(ctx, a) })
+}
+
+// CheckFiles implements txlink.SumKeeper. It counts as a read, because it changes no data, and a new leader need
+// not wait for it.
+func (s *session) CheckFiles(ctx context.Context) error {
+	keeper := txlink.SumKeeperOf(s.storage)
+	if keeper == nil {
+		return &storage.UnsupportedError{Storage: s.Name(), Capability: capFiles}
+	}
+	_, err := read(ctx, s, func(ctx context.Context) (nothing, error) { return nothing{}, keeper.CheckFiles(ctx) })
+	return err
 }

@@ -59,7 +59,8 @@ type directory struct {
 	session string
 	// wrongMarker and mixed are the results of detectLayout.
 	wrongMarker, mixed bool
-	linksOnly          bool // whether all yields only symbolic links
+	unreadable         []string // the markers that had a bad sector at the open
+	linksOnly          bool     // whether all yields only symbolic links
 	// mkdirLock is held while object directories are created.
 	mkdirLock chan struct{}
 	mu        sync.Mutex // guards creating and syncedParents; never held across I/O
@@ -82,6 +83,10 @@ type directory struct {
 func openDirectory(path string, readOnly, sync bool) (*directory, error) {
 	path = filepath.Clean(path) // sibling names are formed by appending a suffix
 	layout, marked, err := blobdir.LayoutOf(path)
+	var unreadable []string
+	if osfile.IsBadSector(err) { // detectLayout corrects the guess
+		layout, err, unreadable = blobdir.Bushy, nil, []string{blobdir.Marker}
+	}
 	if err != nil && (readOnly || !isMissing(err)) {
 		return nil, err
 	}
@@ -95,7 +100,10 @@ func openDirectory(path string, readOnly, sync bool) (*directory, error) {
 	d.syncSlots = make(chan struct{}, maxBackgroundSyncs)
 	d.bulk.after, d.bulk.allowed, d.bulk.syncFS = bulkAfter, osfile.CanSyncFS, osfile.SyncFS
 	d.wrongMarker = d.detectLayout() && marked
-	if d.id, err = d.readID(); err != nil || readOnly {
+	if d.id, err = d.readID(); osfile.IsBadSector(err) && !readOnly { // with a new id, a mirror compares the blobs (rule S12)
+		err, unreadable = nil, append(unreadable, blobIDFile)
+	}
+	if d.unreadable = unreadable; err != nil || readOnly {
 		return d, err
 	}
 	d.session = rand.Text()[:8]
@@ -164,7 +172,7 @@ func (d *directory) readID() (string, error) {
 func (d *directory) isPresent() bool {
 	if d.id != "" {
 		id, err := d.readID()
-		return err == nil && id == d.id
+		return err == nil && id == d.id || osfile.IsBadSector(err) && d.isOpened()
 	}
 	unused, err := blobdir.IsNew(d.path)
 	return err == nil && !unused
@@ -172,11 +180,14 @@ func (d *directory) isPresent() bool {
 
 // isForbidden reports whether the path still refers to this directory, but this process may no longer read it.
 func (d *directory) isForbidden() bool {
-	if _, err := d.readID(); d.opened == nil || !errors.Is(err, fs.ErrPermission) {
-		return false
-	}
+	_, err := d.readID()
+	return errors.Is(err, fs.ErrPermission) && d.isOpened()
+}
+
+// isOpened reports whether the path has the inode that a writable open has found.
+func (d *directory) isOpened() bool {
 	now, err := os.Stat(d.path)
-	return err == nil && os.SameFile(d.opened, now)
+	return err == nil && d.opened != nil && os.SameFile(d.opened, now)
 }
 
 func (d *directory) temp() string { return filepath.Join(d.path, blobTempDir) }

@@ -3,7 +3,6 @@ package blobstore
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"io/fs"
 	"log/slog"
@@ -19,6 +18,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 	"github.com/zeoraid/raidstorage/internal/format/savedlog"
+	"github.com/zeoraid/raidstorage/internal/mirror/auxfile"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -93,7 +93,11 @@ func Open(ctx context.Context, path string, opts Options) (*Store, error) {
 		d.table = openTable(opts.DataFile, opts.Sync, func(err error) {
 			opts.Log.Warn("failed to use the file of blob checksums; some blobs are read unchecked", "backend", opts.DataFile, "err", err)
 		})
+		d.table.renewed = func(bad []int64) { s.reportBadSector(d.table.path(), auxfile.Damage{Blocks: bad}, heal.Repaired) }
 		d.table.report(s.importReleased(ctx))
+		for _, name := range d.unreadable {
+			s.reportBadSector(filepath.Join(d.path, name), auxfile.Damage{Blocks: []int64{0}}, heal.Repaired)
+		}
 	}
 	return s, nil
 }
@@ -176,11 +180,10 @@ func (s *Store) Probe() error {
 	if !s.dir.isPresent() && !s.dir.isForbidden() {
 		return fmt.Errorf("storage %s: the blob directory %s is missing or its disk is not mounted", s.opts.DataFile, s.dir.path)
 	}
-	marker := filepath.Join(s.dir.path, blobdir.Marker)
-	if _, err := osfile.ReadUncached(marker, 1); errors.Is(err, syscall.EIO) { // an old directory has no marker
+	if err := s.probeMarker(); err != nil {
 		return s.opts.IOError("check", err)
 	}
-	if !s.opts.ReadOnly && osfile.OnReadOnlyDisk(marker) {
+	if !s.opts.ReadOnly && osfile.OnReadOnlyDisk(filepath.Join(s.dir.path, blobdir.Marker)) {
 		return s.opts.IOError("check", &fs.PathError{Op: "write", Path: s.dir.path, Err: syscall.EROFS})
 	}
 	return nil

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"os"
 
@@ -96,19 +95,13 @@ func (t *table) renewLocked() error {
 }
 
 // copyLocked atomically and durably replaces the table with what is readable of the first size bytes of from.
-func (t *table) copyLocked(from io.ReaderAt, size int64) error {
+func (t *table) copyLocked(from *os.File, size int64) error {
 	temp := t.path() + tableTempSuffix
 	f, err := osfile.CreateLike(temp, os.O_RDWR|os.O_TRUNC, t.dataFile)
 	if err != nil {
 		return err
 	}
-	err = f.Truncate(size)
-	b := make([]byte, firstBuckets*bucketLen)
-	for at := int64(0); at < size && err == nil; at += int64(len(b)) {
-		if n, _ := from.ReadAt(b[:min(int64(len(b)), size-at)], at); bytes.Count(b[:n], []byte{0}) < n { // most of the last level is a hole
-			_, err = f.WriteAt(b[:n], at)
-		}
-	}
+	bad, err := copyReadable(f, from, size)
 	if err == nil && t.durable {
 		err = t.syncFile(f)
 	}
@@ -121,10 +114,30 @@ func (t *table) copyLocked(from io.ReaderAt, size int64) error {
 	if f, _, err = openRegular(t.path(), os.O_RDWR); err != nil {
 		return err
 	}
+	if len(bad) > 0 && t.renewed != nil {
+		t.renewed(bad)
+	}
 	if t.useLocked(f, size); t.durable {
 		return osfile.SyncParent(t.path())
 	}
 	return nil
+}
+
+// copyReadable copies size bytes to an empty file, and returns the offsets of the bad blocks.
+func copyReadable(to, from *os.File, size int64) (bad []int64, err error) {
+	if err := to.Truncate(size); err != nil || size == 0 {
+		return nil, err
+	}
+	direct := osfile.NewDirect(from)
+	defer direct.Close()
+	buf := make([]byte, firstBuckets*bucketLen)
+	for at := int64(0); at < size && err == nil; at += int64(len(buf)) {
+		b := buf[:min(int64(len(buf)), size-at)]
+		if bad = append(bad, salvage(from, direct, b, at)...); bytes.Count(b, []byte{0}) < len(b) { // most of the last level is a hole
+			_, err = to.WriteAt(b, at)
+		}
+	}
+	return bad, err
 }
 
 // maintain makes the table again if it is unusable, or if its file was removed, replaced or shortened.

@@ -93,7 +93,7 @@ type Progress struct {
 	Bulk bool  // whether a copy is being appended
 }
 
-// Saver owns the index file. It acquires saving, renaming and mu in that order, and calls nothing while it holds mu.
+// Saver owns the index file. It acquires snapshotting or saving, renaming and mu in that order, and calls nothing while it holds mu.
 type Saver struct {
 	FS vfs.FS // tests replace it
 
@@ -101,8 +101,9 @@ type Saver struct {
 	due  chan struct{} // wakes the goroutine; closed by Stop
 	loop sync.WaitGroup
 
-	saving   chan struct{} // lock held by SaveSums
-	renaming chan struct{} // lock held while the index file is replaced or removed
+	snapshotting chan struct{} // lock held while there is a snapshot
+	saving       chan struct{} // lock held by SaveSums
+	renaming     chan struct{} // lock held while the index file is replaced or removed
 
 	// Only the running pack uses these.
 	staged  Snapshot
@@ -122,7 +123,10 @@ type Saver struct {
 
 // New returns a saver that saves nothing by itself until Start.
 func New(cfg Config) *Saver {
-	return &Saver{FS: vfs.OS(cfg.Path), cfg: cfg, due: make(chan struct{}, 1), saving: make(chan struct{}, 1), renaming: make(chan struct{}, 1)}
+	return &Saver{
+		FS: vfs.OS(cfg.Path), cfg: cfg, due: make(chan struct{}, 1),
+		snapshotting: make(chan struct{}, 1), saving: make(chan struct{}, 1), renaming: make(chan struct{}, 1),
+	}
 }
 
 // Start enables background saves. After a crash, one may be due at once. With periodic, even a little growth is
@@ -220,12 +224,35 @@ func (s *Saver) run() {
 }
 
 // SaveSnapshot makes one background save, and returns the position that it covers.
-func (s *Saver) SaveSnapshot() (int64, error) {
+func (s *Saver) SaveSnapshot() (int64, error) { return s.saveSnapshot(func() {}) }
+
+// SaveNow saves the index, even if the file seems current. It calls progress after each write, and must end before Stop.
+func (s *Saver) SaveNow(progress func()) error {
+	_, err := s.saveSnapshot(progress)
+	return err
+}
+
+type progressWriter struct {
+	io.Writer
+	progress func()
+}
+
+func (w progressWriter) Write(b []byte) (int, error) {
+	defer w.progress()
+	return w.Writer.Write(b)
+}
+
+func (s *Saver) saveSnapshot(progress func()) (int64, error) {
+	s.snapshotting <- struct{}{}
+	defer func() { <-s.snapshotting }()
 	snap, release, err := s.cfg.Snapshot()
 	if err != nil {
 		return 0, err
 	}
 	defer release()
+	if write := snap.Write; write != nil {
+		snap.Write = func(w io.Writer) error { return write(progressWriter{w, progress}) }
+	}
 	s.update(func() {
 		s.attemptedEnd, s.unsaved = min(snap.End, s.log.End), 0 // the log may have shrunk since
 		s.resetPeriodLocked()

@@ -40,8 +40,11 @@ func lockFile(path, like string) (*os.File, error) {
 		}
 		return nil, err
 	}
-	content := fmt.Sprintf(" %d\n", os.Getpid())
-	if _, err = f.WriteAt([]byte(content), 0); err == nil {
+	content := lockContent()
+	if _, err = f.WriteAt([]byte(content), 0); osfile.IsBadSector(err) && f.Truncate(0) == nil { // that frees the block
+		_, err = f.WriteAt([]byte(content), 0)
+	}
+	if err == nil {
 		err = f.Truncate(int64(len(content)))
 	}
 	if osfile.IsFull(err) { // the pid only serves error messages
@@ -52,6 +55,8 @@ func lockFile(path, like string) (*os.File, error) {
 	}
 	return f, nil
 }
+
+func lockContent() string { return fmt.Sprintf(" %d\n", os.Getpid()) }
 
 // lockData also locks the data file itself, in case the lock file is removed while the storage is
 // open. Python ignores this lock, so its readers and tools are unaffected. The lock is skipped if

@@ -181,10 +181,18 @@ func (l *Log) currentAtPath() (bool, error) {
 // Probe reads the first n bytes past the page cache, and checks that the file system is writable.
 func (l *Log) Probe(n int) ([]byte, error) {
 	b, err := osfile.ReadUncached(l.path, n)
-	if err == nil && !l.readOnly && osfile.OnReadOnlyDisk(l.path) {
-		err = &fs.PathError{Op: "check", Path: l.path, Err: syscall.EROFS}
+	if err == nil {
+		err = l.ProbeWritable()
 	}
 	return b, err
+}
+
+// ProbeWritable is the second part of Probe.
+func (l *Log) ProbeWritable() error {
+	if !l.readOnly && osfile.OnReadOnlyDisk(l.path) {
+		return &fs.PathError{Op: "check", Path: l.path, Err: syscall.EROFS}
+	}
+	return nil
 }
 
 // ShareIfUnlinked returns the current file if it has no name left, so that the caller can save it. The

@@ -154,6 +154,16 @@ func Read(r io.Reader, size int64, trailerLen int) (*Index, int64, error) {
 	}
 }
 
+// Validate checks the checksum of an index file as [Read] does, without the memory for an index. A file without
+// one passes.
+func Validate(r io.Reader, size int64, trailerLen int) error {
+	sum := crc32.New(crc32.MakeTable(crc32.Castagnoli))
+	if _, err := io.CopyN(sum, r, max(0, size-int64(len(sumMark)+crc32.Size+trailerLen))); err != nil {
+		return err
+	}
+	return (&indexReader{r: bufio.NewReader(r), sum: sum.Sum32()}).checkSum(trailerLen)
+}
+
 // indexReader decodes the opcodes of an index file.
 type indexReader struct {
 	r    *bufio.Reader

@@ -145,3 +145,15 @@ func (s *Storage) Adopt(ctx context.Context, a txlink.Adoption) (txlink.Adopted,
 		return keeper.Adopt(ctx, a)
 	})
 }
+
+// CheckFiles implements [txlink.SumKeeper].
+func (s *Storage) CheckFiles(ctx context.Context) error {
+	keeper, err := s.sumKeeper()
+	if err != nil {
+		return err
+	}
+	_, err = long(ctx, s.r, s.r.repairPolicy(), nil, func(ctx context.Context, _ func(context.Context) error) (none struct{}, _ error) {
+		return none, keeper.CheckFiles(ctx)
+	})
+	return err
+}

@@ -10,6 +10,9 @@ type SumKeeper interface {
 	// Adopt records sums for a part of the data that has none. The caller repeats it, with the returned
 	// cursor, until the result is Done; the sums have then been saved. No pack may run in between.
 	Adopt(ctx context.Context, a Adoption) (Adopted, error)
+	// CheckFiles reads the backend's auxiliary files from the disk, and rewrites the damaged ones if it can and the
+	// heal.Mode of ctx allows it. Their faults go to the backend's heal.Peers, and are no error.
+	CheckFiles(ctx context.Context) error
 }
 
 // Coverage describes the sums of one backend.
