@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/disk/portablefs"
 	"github.com/zeoraid/raidstorage/internal/format/statefile"
 	"github.com/zeoraid/raidstorage/internal/mirror/limits"
@@ -33,6 +34,8 @@ type FileRegister struct {
 	slot  *fileMutex // a mutex, held during file operations
 	notes *fileMutex // a separate mutex for notes, so that they never delay a commit
 	once  sync.Once
+	disk  *diskguard.Guard // for checkFiles
+	known sync.Map         // of knownFile, by name
 }
 
 var (
@@ -50,7 +53,7 @@ func OpenFileRegister(dir string) (*FileRegister, error) {
 	if err := makeDir(dir); err != nil {
 		return nil, fmt.Errorf("state directory: %w", err)
 	}
-	lock, err := os.OpenFile(filepath.Join(dir, "lock"), os.O_CREATE|os.O_RDWR, 0o600)
+	lock, err := os.OpenFile(filepath.Join(dir, lockFile), os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
 		return nil, fmt.Errorf("state directory: %w", err)
 	}
@@ -64,10 +67,12 @@ func OpenFileRegister(dir string) (*FileRegister, error) {
 	}
 	// Record the pid for the error of a competing process. A full disk must not prevent a start.
 	if err := lock.Truncate(0); err == nil {
-		_, _ = lock.WriteAt([]byte(strconv.Itoa(os.Getpid())+"\n"), 0)
+		_, _ = lock.WriteAt([]byte(lockText()), 0)
 	}
-	return &FileRegister{dir: dir, lock: lock, slot: newFileMutex(), notes: newFileMutex()}, nil
+	return &FileRegister{dir: dir, lock: lock, slot: newFileMutex(), notes: newFileMutex(), disk: diskguard.New(dir)}, nil
 }
+
+func lockText() string { return strconv.Itoa(os.Getpid()) + "\n" }
 
 // holderOf describes the process that has locked a state directory. It returns "" if the lock file
 // does not name one, as with early versions.
@@ -120,6 +125,7 @@ func (r *FileRegister) Close() (err error) {
 }
 
 const (
+	lockFile       = "lock"
 	membershipFile = "membership.json"
 	marksFile      = "marks.json"
 	noteFile       = "acknowledged.json"
@@ -290,7 +296,15 @@ func readLocked[T any](ctx context.Context, r *FileRegister, slot *fileMutex, na
 
 // read decodes the named file into into. If the file is missing, into is unchanged.
 func (r *FileRegister) read(name string, into any) error {
-	return statefile.Read(filepath.Join(r.dir, name), into)
+	text, err := statefile.ReadText(filepath.Join(r.dir, name), into)
+	if text != nil {
+		r.remember(name, text)
+	} else if osfile.IsBadSector(err) { // it must not stop commits; the next write or verification ends it
+		if text = r.recall(name); text != nil {
+			return statefile.Decode(text, into)
+		}
+	}
+	return err
 }
 
 // write replaces the named file atomically and durably: it fsyncs the new content before the
@@ -300,8 +314,13 @@ func (r *FileRegister) write(name string, value any) error {
 	if err != nil {
 		return fmt.Errorf("write %s: %w", name, err)
 	}
+	return r.replace(name, append(data, '\n'))
+}
+
+// replace is write for the encoded text.
+func (r *FileRegister) replace(name string, text []byte) error {
 	path := filepath.Join(r.dir, name)
-	if err := writeSynced(path+".new", r.modeOf(path), append(data, '\n')); err != nil {
+	if err := writeSynced(path+".new", r.modeOf(path), text); err != nil {
 		if isDiskFull(err) {
 			// A mirror may now serve loads from the stored record, which a killed predecessor may
 			// have left unsynced.
@@ -310,8 +329,10 @@ func (r *FileRegister) write(name string, value any) error {
 		return fmt.Errorf("write %s: %w", name, err)
 	}
 	if err := os.Rename(path+".new", path); err != nil {
+		r.known.Delete(name) // on NFS, it may have taken effect
 		return fmt.Errorf("write %s: %w", name, err)
 	}
+	r.remember(name, text)
 	return portablefs.SyncDir(r.dir)
 }
 

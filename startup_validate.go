@@ -11,6 +11,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/text/pointintime"
 )
@@ -323,6 +324,10 @@ func (l *ledger) loadCheckpoint(ctx context.Context, record Membership) (Members
 		return record, nil
 	}
 	n, err := deadline.Call(ctx, deadline.Policy{Timeout: l.m.tunables().Timeouts.Register}, noter.Noted)
+	if osfile.IsBadSector(err) { // as if it could not have been saved
+		l.m.cfg.Logger.Warn("ignoring the unreadable checkpoint", "err", err)
+		return record, nil
+	}
 	if err != nil {
 		return record, fmt.Errorf("membership record: %w", err)
 	}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/disk/mounts"
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/disk/portablefs"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 	"github.com/zeoraid/raidstorage/storage"
@@ -118,14 +119,19 @@ func (m *Mirror) Away() (paths []string) {
 // hasRecord reports whether dir has, or may have, a membership record.
 func hasRecord(dir string) bool { return pathExists(filepath.Join(dir, "membership.json")) }
 
-// explainCorruptRecord adds a remedy to an error about a corrupt membership record: a mirror can
+// explainCorruptRecord adds a remedy to an error about a corrupt or unreadable membership record: a mirror can
 // start without one.
 func (m *Mirror) explainCorruptRecord(err error) error {
-	damage, ok := errors.AsType[*storage.CorruptError](err)
-	if !ok || filepath.Dir(damage.Storage) != filepath.Clean(m.StateDir) || filepath.Ext(damage.Storage) != ".json" {
+	var path string
+	if damage, ok := errors.AsType[*storage.CorruptError](err); ok {
+		path = damage.Storage
+	} else if read, ok := errors.AsType[*fs.PathError](err); ok && read.Op == "read" && osfile.IsBadSector(read) {
+		path = read.Path
+	}
+	if filepath.Dir(path) != filepath.Clean(m.StateDir) || filepath.Ext(path) != ".json" {
 		return err
 	}
-	file := absolute(damage.Storage) // move only this file: the databases may be in the same directory
+	file := absolute(path) // move only this file: the databases may be in the same directory
 	return fmt.Errorf("%w; without a membership record, the next start compares all backends and uses the log with the latest transaction; check that all disks are mounted and all servers are running, then run: mv %s %s",
 		err, plaintext.Typed(file), plaintext.Typed(file+".damaged"))
 }

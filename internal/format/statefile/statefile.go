@@ -37,20 +37,27 @@ func Encode(value any) ([]byte, error) {
 // Read decodes the file at path into into, which stays unchanged if the file is missing. It returns a
 // [*storage.CorruptError] for a damaged file.
 func Read(path string, into any) error {
-	data, err := os.ReadFile(path)
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
-	if err != nil {
-		return fmt.Errorf("read %s: %w", filepath.Base(path), err)
-	}
-	if err := decode(data, into); err != nil {
-		return &storage.CorruptError{Storage: path, Offset: -1, Reason: err.Error()}
-	}
-	return nil
+	_, err := ReadText(path, into)
+	return err
 }
 
-func decode(data []byte, into any) error {
+// ReadText is like [Read], and also returns the text of an intact file.
+func ReadText(path string, into any) ([]byte, error) {
+	data, err := os.ReadFile(path)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, nil
+	}
+	if err != nil {
+		return nil, fmt.Errorf("read %s: %w", filepath.Base(path), err)
+	}
+	if err := Decode(data, into); err != nil {
+		return nil, &storage.CorruptError{Storage: path, Offset: -1, Reason: err.Error()}
+	}
+	return data, nil
+}
+
+// Decode is the inverse of [Encode].
+func Decode(data []byte, into any) error {
 	var e envelope
 	var record bytes.Buffer
 	if err := json.Unmarshal(data, &e); err != nil {

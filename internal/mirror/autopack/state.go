@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -48,7 +49,7 @@ func (r *runner) load(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, storeTimeout)
 	defer cancel()
 	data, err := book.ReadNote(ctx, note)
-	if _, damaged := errors.AsType[*storage.CorruptError](err); err != nil && !damaged {
+	if _, damaged := errors.AsType[*storage.CorruptError](err); err != nil && !damaged && !osfile.IsBadSector(err) {
 		return fmt.Errorf("read the state of the schedule: %w", err)
 	}
 	r.state = new(state)
