@@ -12,6 +12,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -39,6 +40,7 @@ type Archive struct {
 	// pipelined makes parts of a base compress and upload while the next is filled. Only Sync sets it,
 	// because Run shares its machine with the server.
 	pipelined bool
+	direct    bool // reads bypass the page cache, which would hide a bad sector from a verification
 
 	builders, decoders sync.Pool // of *builder and *zstd.Decoder, whose buffers are large
 	buffers            sync.Pool // of *bytes.Buffer
@@ -114,7 +116,11 @@ func Open(ctx context.Context, store Store, opts Options) (*Archive, error) {
 
 // reopen opens the archive as another machine would, with nothing that has been read before.
 func (a *Archive) reopen(ctx context.Context) (*Archive, error) {
-	return Open(ctx, a.store.Store, a.opts)
+	fresh, err := Open(heal.Direct(ctx), a.store.Store, a.opts)
+	if err == nil {
+		fresh.direct = true
+	}
+	return fresh, err
 }
 
 // isNewerHeader reports whether data is the header of a later format, whose other fields may have

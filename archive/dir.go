@@ -23,6 +23,8 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/readers"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/disk/fileproc"
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 )
 
 const (
@@ -302,8 +304,51 @@ func (d *dirStore) Get(ctx context.Context, key string) (io.ReadCloser, error) {
 	if key == headerKey || strings.HasPrefix(key, headerCopies) || strings.HasPrefix(key, "runs/") {
 		d.mounted.Store(true)
 	}
-	body := d.guard.Reader(ctx, dirTimeout, f)
+	if heal.IsDirect(ctx) {
+		f.BypassCache(0)
+	}
+	var offset int64
+	body := d.guard.Reader(ctx, dirTimeout, readers.WithCloser(readerFunc(func(p []byte) (int, error) {
+		n, err := f.Read(p)
+		if offset += int64(n); osfile.IsBadSector(err) && d.isOnlyUnreadable(file, offset) {
+			err = &badSectorError{err}
+		}
+		return n, err
+	}), f))
 	return readers.WithCloser(readers.WithContext(ctx, bufio.NewReaderSize(body, dirReadSize)), body), nil
+}
+
+// badSectorError is a read error that counts as damage of the object, and not as a failure of the store.
+type badSectorError struct{ error }
+
+func (e *badSectorError) Unwrap() error { return e.error }
+
+// isOnlyUnreadable reports whether a failed read of file is the fault of that file: another one can be read from the
+// disk, and afterwards file still cannot. A lost disk or file server fails with the same error.
+func (d *dirStore) isOnlyUnreadable(file string, offset int64) bool {
+	others := []string{filepath.Join(d.root, headerKey)}
+	copies, _ := d.disk().ReadDir(filepath.Join(d.root, headerCopies))
+	for _, name := range copies {
+		others = append(others, filepath.Join(d.root, headerCopies, name))
+	}
+	responds := func() bool {
+		return slices.ContainsFunc(others, func(other string) bool { return other != file && d.readDisk(other, 0) == nil })
+	}
+	return responds() && osfile.IsBadSector(d.readDisk(file, offset)) && responds()
+}
+
+// readDisk makes one read past the page cache.
+func (d *dirStore) readDisk(file string, offset int64) error {
+	f, err := d.disk().OpenFile(file, os.O_RDONLY, 0)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	f.BypassCache(offset)
+	if n, err := f.Read(make([]byte, dirReadSize)); n == 0 || err != io.EOF {
+		return err
+	}
+	return nil
 }
 
 func (d *dirStore) List(ctx context.Context, prefix string) iter.Seq2[Object, error] {

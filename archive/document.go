@@ -18,6 +18,8 @@ import (
 	"strings"
 	"time"
 	"unicode/utf8"
+
+	"github.com/zeoraid/raidstorage/internal/base/errtype"
 )
 
 const (
@@ -102,7 +104,7 @@ func (a *Archive) putDocument(ctx context.Context, key string, v any) error {
 	return err
 }
 
-// getBytes returns a small object, or nil if it does not exist.
+// getBytes returns a small object, or nil if it does not exist. One with a bad sector seems empty, and so corrupt.
 func (a *Archive) getBytes(ctx context.Context, key string) ([]byte, error) {
 	body, err := a.download(ctx, key)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -112,6 +114,9 @@ func (a *Archive) getBytes(ctx context.Context, key string) ([]byte, error) {
 	}
 	defer body.Close()
 	data, err := io.ReadAll(io.LimitReader(body, maxDocumentBytes))
+	if errtype.Is[*badSectorError](err) {
+		return []byte{}, nil
+	}
 	if err != nil {
 		return nil, fmt.Errorf("download %s: %w", key, err)
 	}

@@ -16,8 +16,10 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/readers"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/text/pointintime"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -123,6 +125,9 @@ type download struct {
 }
 
 func (a *Archive) download(ctx context.Context, key string) (*download, error) {
+	if a.direct {
+		ctx = heal.Direct(ctx)
+	}
 	body, err := a.store.Get(ctx, key)
 	if err != nil {
 		return nil, fmt.Errorf("download %s: %w", key, err)
@@ -133,6 +138,8 @@ func (a *Archive) download(ctx context.Context, key string) (*download, error) {
 // explain converts an error of decoding the object.
 func (d *download) explain(err error) error {
 	switch {
+	case errtype.Is[*badSectorError](d.Err):
+		err = d.Err
 	case d.Err != nil:
 		return fmt.Errorf("download %s: %w", d.key, d.Err)
 	case readers.IsLocal(err):

@@ -138,6 +138,9 @@ type File struct {
 	child  *child
 	handle uint64
 	local  *os.File // if child is nil
+
+	direct bool
+	offset int64 // of the next direct read
 }
 
 func (f *File) call(op operation, data []byte) reply {
@@ -147,9 +150,17 @@ func (f *File) call(op operation, data []byte) reply {
 // Name returns the path of the file.
 func (f *File) Name() string { return f.name }
 
+// BypassCache makes Read continue at offset, and read the disk where the file system allows it.
+func (f *File) BypassCache(offset int64) { f.direct, f.offset = true, offset }
+
 // Read implements [io.Reader].
 func (f *File) Read(p []byte) (int, error) {
-	r := f.call(opRead, p[:min(len(p), maxRead)])
+	q := request{Op: opRead, Handle: f.handle, Size: min(len(p), maxRead), file: f.local}
+	if q.data = p[:q.Size]; f.direct {
+		q.Op, q.Offset = opReadDirect, f.offset
+	}
+	r := f.child.call(q)
+	f.offset += int64(r.Size)
 	if r.EOF {
 		return r.Size, io.EOF
 	}

@@ -36,6 +36,7 @@ const (
 	opSync
 	opClose
 	opRun
+	opReadDirect
 )
 
 // request is a call. As in a reply, only the exported fields are encoded.
@@ -48,6 +49,7 @@ type request struct {
 	Perm        fs.FileMode
 	Handle      uint64 // the ID of the request that has opened file
 	Size        int    // of data
+	Offset      int64  // of opReadDirect
 
 	data []byte // to write, or to read into
 	file *os.File
@@ -78,7 +80,7 @@ type reply struct {
 
 // payload returns the bytes that follow r, the reply to q, in the stream.
 func (r reply) payload(q request) []byte {
-	if q.Op == opRead {
+	if q.Op == opRead || q.Op == opReadDirect {
 		return q.data[:r.Size]
 	}
 	return nil

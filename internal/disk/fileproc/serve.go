@@ -107,6 +107,9 @@ func (q request) execute() (r reply) {
 	case opRead:
 		r.Size, r.err = q.file.Read(q.data)
 		r.EOF = r.err == io.EOF
+	case opReadDirect:
+		r.Size, r.err = readDirect(q.file, q.data, q.Offset)
+		r.EOF = r.err == io.EOF
 	case opWrite:
 		r.Size, r.err = q.file.Write(q.data)
 	case opFstat:
@@ -122,6 +125,12 @@ func (q request) execute() (r reply) {
 		r.Path = r.file.Name()
 	}
 	return r
+}
+
+func readDirect(f *os.File, b []byte, off int64) (int, error) {
+	d := osfile.NewDirect(f)
+	defer d.Close()
+	return d.ReadAt(b, off)
 }
 
 func describe(info fs.FileInfo, err error) ([]Info, error) {
