@@ -27,6 +27,7 @@ type Disk struct {
 	t      testing.TB
 	daemon *os.Process // serves the disk or its image; nil if the disk cannot hang
 	image  string      // empty without a loop device
+	medium string      // what slowfile reads; empty unless the disk is from NewSlow
 	frozen bool
 }
 
