@@ -319,7 +319,7 @@ var (
 func newVerifier(m *Mirror) *verify.Verifier {
 	return verify.New(m.env(), verify.Config{
 		Clock: m.now, ProgressInterval: progressInterval, RetryDelay: m.cfg.RetryMin, CopyBlobs: m.cfg.AutoRecover == AutoRecoverOn,
-		Damage: m.damage.List, Archives: m.archives, TempFile: func() (verify.TempFile, error) { return m.cfg.tempFile() },
+		Damage: m.damage.List, CheckFiles: m.checkFiles, Archives: m.archives, TempFile: func() (verify.TempFile, error) { return m.cfg.tempFile() },
 	})
 }
 
