@@ -35,7 +35,7 @@ type FileRegister struct {
 	notes *fileMutex // a separate mutex for notes, so that they never delay a commit
 	once  sync.Once
 	disk  *diskguard.Guard // for checkFiles
-	known sync.Map         // of knownFile, by name
+	known *sync.Map        // of knownFile, by name
 }
 
 var (
@@ -69,7 +69,7 @@ func OpenFileRegister(dir string) (*FileRegister, error) {
 	if err := lock.Truncate(0); err == nil {
 		_, _ = lock.WriteAt([]byte(lockText()), 0)
 	}
-	return &FileRegister{dir: dir, lock: lock, slot: newFileMutex(), notes: newFileMutex(), disk: diskguard.New(dir)}, nil
+	return &FileRegister{dir: dir, lock: lock, slot: newFileMutex(), notes: newFileMutex(), disk: diskguard.New(dir), known: new(sync.Map)}, nil
 }
 
 func lockText() string { return strconv.Itoa(os.Getpid()) + "\n" }
