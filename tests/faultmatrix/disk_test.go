@@ -34,12 +34,13 @@ const (
 	callReserve    storagetest.Call = "reserve"
 	callStartLoad  storagetest.Call = "startload"
 	callAdopt      storagetest.Call = "adopt"
+	callCheckFiles storagetest.Call = "checkfiles"
 	callBytes      storagetest.Call = "bytes" // a step of a byte copy
 )
 
 func extraCalls() []storagetest.Call {
 	return []storagetest.Call{callOpen, callRecord, callRecordBlob, callReadBlob, callCloseBlob, callBlobStamp, callProve, callInventory,
-		callDigest, callDiscard, callReserve, callStartLoad, callAdopt, callBytes}
+		callDigest, callDiscard, callReserve, callStartLoad, callAdopt, callCheckFiles, callBytes}
 }
 
 // disk is the data of one backend, and its fault. Both outlast a reopening.
@@ -378,3 +379,5 @@ func (c *connection) Coverage(context.Context) (txlink.Coverage, error) {
 func (c *connection) Adopt(ctx context.Context, _ txlink.Adoption) (txlink.Adopted, error) {
 	return txlink.Adopted{Done: true}, c.d.pass(ctx, callAdopt)
 }
+
+func (c *connection) CheckFiles(ctx context.Context) error { return c.d.pass(ctx, callCheckFiles) }

@@ -72,6 +72,8 @@ func (d *checkedDisk) Adopt(_ context.Context, a txlink.Adoption) (txlink.Adopte
 	return txlink.Adopted{Done: true}, nil
 }
 
+func (d *checkedDisk) CheckFiles(context.Context) error { return nil }
+
 type checkedStorage struct {
 	*storagetest.FaultyStorage
 	*checkedDisk

@@ -79,7 +79,7 @@ func TestCheckReportsWhatIsLeftAfterARewrite(t *testing.T) {
 	}
 }
 
-func TestFilesThatSayNothingAboutTheDiskRaiseNoAlarm(t *testing.T) {
+func TestMissingReplacedAndForbiddenFilesRaiseNoAlarm(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	in := func(name string) string { return filepath.Join(dir, name) }
