@@ -15,6 +15,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
@@ -29,8 +30,8 @@ func newAuditRig(t *testing.T) (*rig, *testutil.Buffer) {
 	}), log
 }
 
-// postFrom sends a request that claims to come from elsewhere.
-func (r *rig) postFrom(address, path, body, token string) {
+// postFrom sends a request that claims to come from elsewhere, and returns the reply.
+func (r *rig) postFrom(address, path, body, token string) string {
 	q := httptest.NewRequestWithContext(r.t.Context(), http.MethodPost, "http://localhost"+path, strings.NewReader(body))
 	q.RemoteAddr = address
 	for name, value := range map[string]string{
@@ -39,7 +40,9 @@ func (r *rig) postFrom(address, path, body, token string) {
 	} {
 		q.Header.Set(name, value)
 	}
-	r.server.Handler().ServeHTTP(httptest.NewRecorder(), q)
+	w := httptest.NewRecorder()
+	r.server.Handler().ServeHTTP(w, q)
+	return w.Body.String()
 }
 
 func TestEveryOperationIsAudited(t *testing.T) {
@@ -194,6 +197,31 @@ func TestOperationsKeepTheirReleasedLogMessages(t *testing.T) {
 	} {
 		if !strings.Contains(log.String(), want) {
 			t.Errorf("the log lacks %s:\n%s", want, log)
+		}
+	}
+}
+
+func TestAuditLogAndReplyNameWhatAVerificationHasFound(t *testing.T) {
+	t.Parallel()
+	checksum, unreadable := string(raidstorage.FindingChecksum), string(raidstorage.FindingUnreadable)
+	for want, finding := range map[string]admin.Finding{
+		"the backends differ":      {Kind: string(raidstorage.FindingRecord), OID: 1},
+		"transactions are damaged": {Kind: checksum},
+		"blobs are damaged":        {Kind: checksum, OID: 1},
+		"files cannot be read":     {Kind: unreadable, OID: 1},
+	} {
+		r, log := newAuditRig(t)
+		r.server.SetVerifier(func(context.Context, *raidstorage.Mirror, admin.Request, func(admin.Verify)) (*admin.Report, error) {
+			return &admin.Report{Verify: admin.Verify{Transactions: 5, Findings: 1}, Backends: []string{"a", "b"}, Listed: []admin.Finding{finding}}, nil
+		})
+		reply := r.postFrom("192.0.2.1:1", "/mirrors/main/verify", `{"keep_all":true}`, auditToken)
+		for _, text := range []string{log.String(), reply} {
+			if !strings.Contains(text, want+": 1 findings") || strings.Contains(text, "identical") {
+				t.Errorf("want %q, got:\n%s", want, text)
+			}
+		}
+		if !strings.Contains(reply, "-repair") {
+			t.Errorf("the reply does not lead to the repair:\n%s", reply)
 		}
 	}
 }
