@@ -317,10 +317,13 @@ func TestVerificationReportsWhatItsReadsHaveMet(t *testing.T) {
 			outcome heal.Outcome
 			keepAll bool
 			want    string // findings, repaired, listed, adoptions so far, warning
-		}{{heal.Repaired, true, "0 0 0 0 false"}, {heal.Repaired, false, "1 1 1 1 false"}, {heal.Lost, false, "1 0 1 2 true"}, {"", true, "0 0 0 2 true"}, {"", false, "0 0 0 3 false"}} {
+		}{
+			{heal.Reported, true, "1 0 1 0 true"}, {heal.Repaired, false, "1 1 1 1 false"}, {heal.Lost, false, "1 0 1 2 true"},
+			{heal.Reported, true, "1 0 1 2 true"}, {"", false, "0 0 0 3 false"},
+		} {
 			report := sync.OnceFunc(func() { disks[0].report(0, step.outcome) })
 			disks[0].onReads(func(ctx context.Context) error {
-				if step.outcome != "" && heal.ModeOf(ctx) == heal.Repairing {
+				if step.outcome != "" && (heal.ModeOf(ctx) == heal.Reporting) == step.keepAll {
 					report()
 				}
 				return nil

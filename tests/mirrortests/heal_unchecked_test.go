@@ -14,9 +14,13 @@ import (
 )
 
 // fillWithoutSums leaves closed files like those of version 0.6, and configures a monthly scrub.
-func (d *disks) fillWithoutSums() {
+func (d *disks) fillWithoutSums(more ...func()) {
 	d.cfg.Membership, d.cfg.StateDir, d.cfg.Scrub.Interval = nil, d.t.TempDir(), 30*24*time.Hour
-	wantSame(d.t, "close", d.fill().Close(), nil)
+	d.fill()
+	for _, commit := range more {
+		commit()
+	}
+	wantSame(d.t, "close", d.m.Close(), nil)
 	for _, dir := range d.dirs {
 		wantSame(d.t, "remove the sums", filepath.WalkDir(dir, func(path string, _ os.DirEntry, err error) error {
 			if strings.HasSuffix(path, "sums") {
