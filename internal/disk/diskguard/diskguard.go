@@ -142,10 +142,11 @@ func (g *Guard) Do(ctx context.Context, timeout time.Duration, fn func() error) 
 	return err
 }
 
-// Try starts fn in the background, unless the disk is busy. It is for work that is only a hint.
-func (g *Guard) Try(fn func()) {
+// Try starts fn in the background, unless the disk is busy, and reports whether it has. It is for work that is only
+// a hint.
+func (g *Guard) Try(fn func()) bool {
 	if len(g.slots) >= MaxCalls/4 {
-		return
+		return false
 	}
 	select {
 	case g.slots <- struct{}{}:
@@ -153,7 +154,9 @@ func (g *Guard) Try(fn func()) {
 			defer func() { <-g.slots }()
 			fn()
 		}()
+		return true
 	default:
+		return false
 	}
 }
 

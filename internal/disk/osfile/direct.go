@@ -4,6 +4,7 @@ import (
 	"errors"
 	"io"
 	"os"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -14,7 +15,7 @@ const (
 	// DirectBlock is the alignment of direct reads. It is also the least that a bad sector makes unreadable.
 	DirectBlock = 4096
 	// maxDirectRead bounds one request, for which a write to the same file may have to wait.
-	maxDirectRead = 256 << 10
+	maxDirectRead = 1 << 20
 )
 
 // Direct reads a file from its disk. The page cache would hide a bad sector, or fail a whole folio of up to 2 MB for
@@ -27,7 +28,23 @@ type Direct struct {
 }
 
 // NewDirect returns a reader of f, which must stay open until the reader is closed. It may wait for the disk.
-func NewDirect(f *os.File) *Direct { return &Direct{cached: f, direct: reopenDirect(f)} }
+func NewDirect(f *os.File) *Direct { return &Direct{cached: f, direct: reopen(f, true)} }
+
+// Bypasses reports whether the reader avoids the page cache.
+func (d *Direct) Bypasses() bool { return d.direct != nil && !d.refused.Load() }
+
+// Sync makes the file's data durable through a descriptor of its own. Linux reports a failed write once to each
+// descriptor, and the file's writer must not miss it.
+func (d *Direct) Sync() error {
+	f := d.direct
+	if f == nil {
+		if f = reopen(d.cached, false); f == nil {
+			return Datasync(d.cached)
+		}
+		defer f.Close()
+	}
+	return Datasync(f)
+}
 
 // Close releases the reader, but does not close its file.
 func (d *Direct) Close() {
@@ -52,17 +69,21 @@ func (d *Direct) ReadAt(b []byte, off int64) (n int, err error) {
 
 // read makes one request.
 func (d *Direct) read(b []byte, off int64) (int, error) {
-	if d.direct == nil || d.refused.Load() {
+	if !d.Bypasses() {
 		return d.cached.ReadAt(b, off)
 	}
 	skip := int(off % DirectBlock)
 	size := (skip + len(b) + DirectBlock - 1) / DirectBlock * DirectBlock
-	buf, ok := d.buffers.Get().(*[]byte)
-	if !ok || len(*buf) < size {
-		buf = new(AlignedBuffer(size))
+	buf, inPlace := b, size == len(b) && uintptr(unsafe.Pointer(&b[0]))%DirectBlock == 0
+	if !inPlace {
+		pooled, ok := d.buffers.Get().(*[]byte)
+		if !ok || len(*pooled) < size {
+			pooled = new(AlignedBuffer(size))
+		}
+		defer d.buffers.Put(pooled)
+		buf = (*pooled)[:size]
 	}
-	defer d.buffers.Put(buf)
-	got, err := preadOnce(d.direct, (*buf)[:size], off-int64(skip))
+	got, err := preadOnce(d.direct, buf, off-int64(skip))
 	if errors.Is(err, syscall.EINVAL) { // as for sectors above DirectBlock
 		d.refused.Store(true)
 		return d.cached.ReadAt(b, off)
@@ -70,7 +91,10 @@ func (d *Direct) read(b []byte, off int64) (int, error) {
 	if err != nil {
 		return 0, &os.PathError{Op: "read", Path: d.cached.Name(), Err: err}
 	}
-	n := copy(b, (*buf)[min(skip, got):got])
+	n := got
+	if !inPlace {
+		n = copy(b, buf[min(skip, got):got])
+	}
 	if atEnd := n == 0 || got%DirectBlock != 0; n < len(b) && atEnd {
 		return n, io.EOF
 	}
@@ -87,6 +111,13 @@ func AlignedBuffer(size int) []byte {
 // IsBadSector reports whether the disk or its file system has found the data damaged.
 func IsBadSector(err error) bool {
 	return errors.Is(err, syscall.EIO) || errors.Is(err, syscall.EBADMSG)
+}
+
+// IsFaultOfFile reports whether err is due to the state of one file or its path, rather than to that of the process.
+func IsFaultOfFile(err error) bool {
+	return IsBadSector(err) || slices.ContainsFunc(
+		[]error{os.ErrPermission, syscall.EISDIR, syscall.ENOTDIR, syscall.ELOOP, syscall.ENXIO, errUnclean},
+		func(fault error) bool { return errors.Is(err, fault) })
 }
 
 // ReadUncached returns the first size bytes of the file at path. It bypasses the page cache as [Direct] does, because

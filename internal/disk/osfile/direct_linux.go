@@ -6,9 +6,15 @@ import (
 	"syscall"
 )
 
-// reopenDirect opens f again with O_DIRECT, or returns nil.
-func reopenDirect(f *os.File) *os.File {
-	const flags = os.O_RDONLY | syscall.O_DIRECT
+// errUnclean is how a file system reports damaged metadata.
+const errUnclean = syscall.EUCLEAN
+
+// reopen opens f again for reading, optionally with O_DIRECT, or returns nil.
+func reopen(f *os.File, bypass bool) *os.File {
+	flags := os.O_RDONLY
+	if bypass {
+		flags |= syscall.O_DIRECT
+	}
 	info, err := f.Stat()
 	if err != nil || !info.Mode().IsRegular() {
 		return nil

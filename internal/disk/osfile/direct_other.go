@@ -5,8 +5,11 @@ package osfile
 import (
 	"errors"
 	"os"
+	"syscall"
 )
 
-func reopenDirect(*os.File) *os.File { return nil }
+const errUnclean = syscall.EIO
+
+func reopen(*os.File, bool) *os.File { return nil }
 
 func preadOnce(*os.File, []byte, int64) (int, error) { return 0, errors.ErrUnsupported }
