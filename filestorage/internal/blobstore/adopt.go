@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -59,7 +60,7 @@ type candidate struct {
 
 // Adopt records the sums of the first of names, until it has read maxBytes, and returns how many it has handled.
 // With compare, it adopts only what an in-sync backend has too. Otherwise the caller has established that the contents
-// are right. It skips blobs that have sums, are missing or have a bad sector. See SyncSums for the durability.
+// are right. It skips blobs that have sums, are missing or cannot be read. See SyncSums for the durability.
 func (s *Store) Adopt(ctx context.Context, names []Name, maxBytes int64, compare bool) (handled int, bytes int64, err error) {
 	var right []candidate
 	for ; handled < len(names) && bytes < maxBytes; handled++ {
@@ -89,18 +90,21 @@ func (s *Store) Adopt(ctx context.Context, names []Name, maxBytes int64, compare
 
 func (s *Store) readCandidate(ctx context.Context, name Name) (*candidate, error) {
 	f, err := s.openSummed(ctx, name, false)
-	if errtype.Is[*storage.NotFoundError](err) || errors.Is(err, os.ErrPermission) { // a verification reports it
+	if errtype.Is[*storage.NotFoundError](err) || errors.Is(err, os.ErrPermission) || errtype.Is[*storage.InvalidError](err) || heal.IsConfined(err) { // a verification reports it
 		return nil, nil
 	} else if err != nil {
 		return nil, err
 	}
 	defer s.release(f.File)
-	if f.want != nil || !f.info.Mode().IsRegular() {
+	if f.hasSums {
 		return nil, nil
 	}
 	found, err := s.scan(ctx, f)
-	if err != nil || found.readError {
+	if err != nil && !osfile.IsFaultOfFile(err) {
 		return nil, err
+	}
+	if err != nil || found.readError {
+		return nil, nil
 	}
 	return &candidate{f, found.have}, nil
 }
@@ -119,7 +123,9 @@ func (s *Store) shared(ctx context.Context, pending []candidate) (shared []candi
 		}
 		pending = slices.DeleteFunc(pending, func(c candidate) (agrees bool) {
 			if err == nil {
-				agrees, err = c.isOn(ctx, source, *buf)
+				if agrees, err = c.isOn(ctx, source, *buf); heal.IsConfined(err) { // it says nothing about the other blobs
+					err = nil
+				}
 			}
 			if agrees {
 				shared = append(shared, c)

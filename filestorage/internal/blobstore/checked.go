@@ -9,9 +9,9 @@ import (
 	"io/fs"
 	"os"
 	"sync/atomic"
-	"syscall"
 
 	"github.com/zeoraid/raidstorage/internal/base/readers"
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -19,24 +19,30 @@ import (
 // summedFile is an open blob with its sums.
 type summedFile struct {
 	*os.File
-	name Name
-	info fs.FileInfo
-	want *sums // nil if it is read unchecked
+	name    Name
+	info    fs.FileInfo
+	want    *sums // nil if it is read unchecked
+	hasSums bool  // even then
 	// preloaded holds the contents of a small blob that has passed its check. The file is then closed.
 	preloaded []byte
 	// standsIn means that File is a temporary file with the recorded contents, which the blob's file lacks.
 	standsIn bool
+	direct   bool // it is read past the page cache
+	lost     bool // it has been reported to have no intact copy
 }
+
+func (s *Store) hasPeers() bool { return s.opts.Peers != nil && !s.opts.ReadOnly }
 
 // checks reports whether the reads of ctx are checked.
 func (s *Store) checks(ctx context.Context) bool {
-	return s.opts.Peers != nil && !s.opts.ReadOnly && heal.ModeOf(ctx) != heal.Unchecked
+	mode := heal.ModeOf(ctx)
+	return s.hasPeers() && mode != heal.Unchecked && mode != heal.Skipping
 }
 
 // openSummed opens a blob and looks up its sums.
 func (s *Store) openSummed(ctx context.Context, name Name, preloads bool) (*summedFile, error) {
 	f, err := onDisk(ctx, s, func() (_ *summedFile, err error) {
-		f := &summedFile{name: name}
+		f := &summedFile{name: name, direct: heal.IsDirect(ctx)}
 		if f.File, err = s.dir.open(name); err != nil {
 			return nil, err
 		}
@@ -44,33 +50,55 @@ func (s *Store) openSummed(ctx context.Context, name Name, preloads bool) (*summ
 			return nil, errors.Join(err, f.Close())
 		}
 		if !f.info.Mode().IsRegular() {
-			return f, nil
+			_ = f.Close() // it was not used
+			return nil, &storage.InvalidError{Op: "open blob", Reason: f.Name() + " is not a regular file"}
 		}
-		if f.want = s.dir.table.get(name); f.want == nil {
+		if !s.opts.ReadOnly {
+			f.want = s.dir.table.get(name)
+		}
+		if f.hasSums = f.want != nil; !s.checks(ctx) {
+			f.want = nil
+		} else if !f.hasSums {
 			s.metUnsummed.Store(true)
 		}
 		if size := f.info.Size(); preloads && size <= maxPreloaded && f.hasRightSize() {
-			b := make([]byte, size)
-			if _, err := s.readAt(f.File, b, 0); err == nil && (f.want == nil || size == 0 || f.want.matches(0, b)) {
-				f.preloaded, _ = b, f.Close() // it was only read
+			buf := s.buffers.get(size)
+			defer s.buffers.put(buf)
+			if b, err := s.readExpected(f, *buf, 0); err == nil && (f.want == nil || size == 0 || f.want.matches(0, b)) {
+				f.preloaded, _ = bytes.Clone(b), f.Close() // it was only read
 			}
 		}
 		return f, nil
 	}, func(late *summedFile) { _ = late.Close() })
 	if err != nil {
-		return nil, s.blobError(err, name.OID, name.TID)
+		return nil, s.blobError(ctx, name, err)
 	}
 	return f, nil
 }
 
 func (f *summedFile) hasRightSize() bool { return f.want == nil || f.want.size == f.info.Size() }
 
+// readExpected reads chunk i of f into buf. It returns [io.EOF] if the file has shrunk since it was opened.
+func (s *Store) readExpected(f *summedFile, buf []byte, i int) ([]byte, error) {
+	off := int64(i) * chunkSize
+	size := int(min(chunkSize, f.info.Size()-off))
+	request := size
+	if f.direct { // whole blocks need no copy
+		request += -size & (osfile.DirectBlock - 1)
+	}
+	n, err := s.readFile(f.File, buf[:request], off, f.direct)
+	if n >= size {
+		return buf[:size], nil
+	}
+	return buf[:size], err
+}
+
 // release closes a file that was only read, without waiting for a hung disk.
 func (s *Store) release(f *os.File) { _ = s.disk.Release(f.Close) }
 
-// openChecked is Open for checked reads.
+// openChecked is Open for a backend with peers, and for direct reads.
 func (s *Store) openChecked(ctx context.Context, name Name, ofLog bool) (io.ReadCloser, error) {
-	if s.opts.ReadTimeout() <= 0 { // the caller gets the file itself
+	if s.opts.ReadTimeout() <= 0 && !heal.IsDirect(ctx) && heal.ModeOf(ctx) != heal.Skipping { // the caller gets the file itself
 		f, err := s.openIntact(ctx, name, nil)
 		if err != nil {
 			return nil, err
@@ -87,8 +115,6 @@ func (s *Store) openChecked(ctx context.Context, name Name, ofLog bool) (io.Read
 		return nil, err
 	case f.preloaded != nil:
 		return readers.Preloaded{Reader: bytes.NewReader(f.preloaded)}, nil
-	case f.want == nil:
-		return s.disk.Reader(context.Background(), s.opts.ReadTimeout(), f.File), nil
 	}
 	r := &checkedReader{s: s, f: f}
 	r.ctx, r.cancel = context.WithCancel(context.WithoutCancel(ctx)) // the reader outlives ctx
@@ -153,9 +179,12 @@ func (r *checkedReader) fill() error {
 			return io.EOF
 		}
 		r.buf = r.s.buffers.get(size) // an abandoned read keeps it
-		b := (*r.buf)[:min(chunkSize, size-off)]
+		buf := *r.buf
 		intact, err := onDisk(r.ctx, r.s, func() (bool, error) {
-			_, err := r.s.readAt(f.File, b, off)
+			b, err := r.s.readExpected(f, buf, i)
+			if osfile.IsBadSector(err) && heal.ModeOf(r.ctx) == heal.Skipping {
+				err = r.s.readBlocks(f.File, b, off, nil)
+			}
 			intact := err == nil && (f.want == nil || f.want.matches(i, b))
 			if intact && off+chunkSize >= size && r.open.Swap(nil) != nil {
 				_ = f.Close() // saves a call under the guard
@@ -164,10 +193,14 @@ func (r *checkedReader) fill() error {
 		}, nil)
 		switch {
 		case intact:
-			r.rest, r.next = b, i+1
+			r.rest, r.next = buf[:min(chunkSize, size-off)], i+1
 			return nil
-		case err != nil && err != io.EOF && (f.want == nil || !isBadSector(err)):
+		case f.lost && osfile.IsBadSector(err):
+			return &heal.ConfinedError{Err: r.s.opts.IOError("read blob", err)}
+		case f.hasSums && !r.s.checks(r.ctx) && osfile.IsBadSector(err): // sums may still guide a repair
 			return err
+		case err != nil && err != io.EOF && (f.want == nil || !osfile.IsBadSector(err)):
+			return r.s.failed(r.ctx, "read blob", f.name, err)
 		case repaired || f.want == nil:
 			return r.s.corrupt(f.name, "the blob file changes between reads")
 		}
@@ -203,9 +236,18 @@ func (r *checkedReader) Close() error {
 	return nil
 }
 
-// isBadSector reports whether the disk or its file system has found the data damaged.
-func isBadSector(err error) bool {
-	return errors.Is(err, syscall.EIO) || errors.Is(err, syscall.EBADMSG)
+// readBlocks fills b from the disk, one block at a time. For a block that it cannot read, it takes the same part of
+// substitute, or zeros.
+func (s *Store) readBlocks(f *os.File, b []byte, off int64, substitute []byte) error {
+	for at := 0; at < len(b); at += osfile.DirectBlock {
+		block := b[at:min(len(b), at+osfile.DirectBlock)]
+		if _, err := s.readFile(f, block, off+int64(at), true); osfile.IsBadSector(err) {
+			clear(block[copy(block, substitute[min(at, len(substitute)):]):])
+		} else if err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func (s *Store) corrupt(name Name, reason string) error {
@@ -226,8 +268,8 @@ func (s *Store) scan(ctx context.Context, f *summedFile) (scanned, error) {
 	size := max(want.size, f.info.Size())
 	buf := s.buffers.get(size)
 	for i := 0; int64(i)*chunkSize < size; i++ {
-		b, err := s.readChunk(ctx, f.File, *buf, i)
-		if isBadSector(err) {
+		b, err := s.readChunk(ctx, f.File, *buf, i, f.direct)
+		if osfile.IsBadSector(err) {
 			found.readError = true
 		} else if err != nil {
 			return found, err
@@ -241,9 +283,9 @@ func (s *Store) scan(ctx context.Context, f *summedFile) (scanned, error) {
 }
 
 // readChunk returns what f has of chunk i. After an error that is not a bad sector, buf may still be in use.
-func (s *Store) readChunk(ctx context.Context, f *os.File, buf []byte, i int) ([]byte, error) {
+func (s *Store) readChunk(ctx context.Context, f *os.File, buf []byte, i int, direct bool) ([]byte, error) {
 	return onDisk(ctx, s, func() ([]byte, error) {
-		n, err := s.readAt(f, buf, int64(i)*chunkSize)
+		n, err := s.readFile(f, buf, int64(i)*chunkSize, direct)
 		if err == io.EOF {
 			err = nil
 		}

@@ -235,10 +235,18 @@ func (d *directory) all() iter.Seq2[Name, error] {
 	return func(yield func(Name, error) bool) { d.walk(d.path, 0, levels, yield) }
 }
 
+// folderError concerns only the directory of one object, so a listing can continue after it.
+type folderError struct{ error }
+
+func (e folderError) Unwrap() error { return e.error }
+
 // walk yields the blobs that are the given number of levels below dir. oid is the oid prefix that
 // dir represents.
 func (d *directory) walk(dir string, oid storage.OID, levels int, yield func(Name, error) bool) bool {
 	entries, err := os.ReadDir(dir)
+	if levels == 0 && osfile.IsFaultOfFile(err) {
+		return yield(Name{}, folderError{err})
+	}
 	if ignoreMissing(err) != nil {
 		yield(Name{}, err)
 		return false

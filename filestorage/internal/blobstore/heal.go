@@ -46,7 +46,7 @@ var errChanged = errors.New("the blob file changed during its repair")
 // no sums if they were wrong, or no copy satisfies them. begun holds the sums of the chunks that the caller
 // has already passed on.
 func (s *Store) openIntact(ctx context.Context, name Name, begun []uint32) (*summedFile, error) {
-	if heal.ModeOf(ctx) != heal.Strict { // two backends that repair one blob must not wait for each other
+	if heal.ModeOf(ctx) == heal.Repairing && s.hasPeers() { // two backends that repair one blob must not wait for each other
 		unlock, err := s.lockBlob(ctx, name)
 		if err != nil {
 			return nil, err
@@ -95,7 +95,7 @@ func (s *Store) lockBlob(ctx context.Context, name Name) (unlock func(), _ error
 
 // postponed returns a refusal, after which a mirror tries another backend without faulting this one.
 func (s *Store) postponed(name Name, reason string) error {
-	return &storage.UnavailableError{Err: fmt.Errorf("storage %s: the blob of object %v at %v does not match its checksum, and %s", s.opts.DataFile, name.OID, name.TID, reason)}
+	return &heal.ConfinedError{Err: fmt.Errorf("storage %s: the blob of object %v at %v does not match its checksum, and %s", s.opts.DataFile, name.OID, name.TID, reason)}
 }
 
 // examine reports whether the reader may use f. If not, and there is no error, it has replaced the file.
@@ -107,7 +107,7 @@ func (s *Store) examine(ctx context.Context, f *summedFile, begun []uint32) (usa
 	crcs := cmp.Or(f.want, &found.have).crcs
 	switch {
 	case err != nil:
-		return false, s.opts.IOError("read blob", err)
+		return false, s.failed(ctx, "read blob", f.name, err)
 	case !slices.Equal(begun, crcs[:min(len(begun), len(crcs))]):
 		return false, s.corrupt(f.name, "the blob file was replaced with other contents while it was read")
 	case len(found.bad) == 0 && f.hasRightSize():
@@ -116,8 +116,21 @@ func (s *Store) examine(ctx context.Context, f *summedFile, begun []uint32) (usa
 		return false, s.corrupt(f.name, "the blob file does not match its checksum")
 	}
 	r := &rebuild{s: s, f: f, scanned: found, missing: maps.Clone(found.bad), buf: make([]byte, chunkSize)}
+	if heal.ModeOf(ctx) == heal.Reporting {
+		return r.onlyReport()
+	}
 	defer r.discard()
 	return r.run(ctx)
+}
+
+// onlyReport stands in for run in the mode [heal.Reporting].
+func (r *rebuild) onlyReport() (usable bool, _ error) {
+	if f := r.f; !r.readError && (f.want.is(unconfirmed) || f.want.is(unsettled) && len(r.bad) == 0) {
+		f.want = nil // a conversion or an unfinished copy has the same effect, and only the other copies could show that
+		return true, nil
+	}
+	r.report(heal.Fault{Outcome: heal.Reported}, nil)
+	return false, r.s.postponed(r.f.name, "no repair was requested")
 }
 
 // dropSums forgets sums that do not describe f. Its results are those of examine.
@@ -188,7 +201,12 @@ func (r *rebuild) run(ctx context.Context) (usable bool, err error) {
 	if err := r.recallLoss(ctx); err != nil {
 		return false, err
 	}
-	r.search(ctx)
+	if err := r.salvage(ctx); err != nil {
+		return false, s.failed(ctx, "read blob", f.name, err)
+	}
+	if len(r.missing) > 0 || !f.hasRightSize() {
+		r.search(ctx)
+	}
 	// A file that is only too long has the recorded contents itself.
 	lengthInDoubt := len(r.bad) == 0 && !r.sizeConfirmed && (f.want.is(unsettled|unconfirmed) || r.confirmed)
 	if len(r.missing) == 0 && !lengthInDoubt {
@@ -211,8 +229,41 @@ func (r *rebuild) run(ctx context.Context) (usable bool, err error) {
 		return false, err
 	}
 	r.report(heal.Fault{Outcome: heal.Lost}, nil)
-	f.want = nil
+	f.want, f.lost = nil, true
 	return true, nil
+}
+
+// salvage takes missing chunks from the file's other copy: the page cache if the disk has failed the check, or else
+// the disk (rule Q12).
+func (r *rebuild) salvage(ctx context.Context) error {
+	for _, i := range slices.Sorted(maps.Keys(r.missing)) {
+		b, err := r.s.readChunk(ctx, r.f.File, r.buf, i, !r.f.direct)
+		if err != nil && !osfile.IsBadSector(err) {
+			return err
+		}
+		r.offer(ctx, i, b, heal.OwnCopy)
+	}
+	return nil
+}
+
+// offer uses b if it begins with chunk i, and that is missing.
+func (r *rebuild) offer(ctx context.Context, i int, b []byte, source string) {
+	if want := r.f.want; r.missing[i] && want.matches(i, b) {
+		delete(r.missing, i)
+		r.source = source
+		r.put(ctx, int64(i)*chunkSize, b[:want.chunkLen(i)])
+	}
+}
+
+// offerPatched is offer for the file's own chunk i, with the blocks of b in place of those that cannot be read.
+func (r *rebuild) offerPatched(ctx context.Context, i int, b []byte, source string) {
+	if !r.missing[i] || !r.readError {
+		return
+	}
+	own, theirs := make([]byte, r.f.want.chunkLen(i)), slices.Clone(b) // an abandoned call keeps both
+	if r.s.write(ctx, func() error { return r.s.readBlocks(r.f.File, own, int64(i)*chunkSize, theirs) }) == nil {
+		r.offer(ctx, i, own, source)
+	}
 }
 
 // isUnanimous reports whether all in-sync backends have the contents of the file, and the mirror has not caused that.
@@ -311,8 +362,12 @@ func (r *rebuild) try(ctx context.Context, source heal.Source) error {
 	r.confirmed = r.confirmed || !r.readError && theirs.equal(&r.have)
 	if errtype.Is[*storage.CorruptError](err) && (len(r.missing) > 0 || len(r.bad) == 0) {
 		needed := maps.Clone(r.missing)
-		theirs, _ = r.fetch(heal.WithMode(ctx, heal.Unchecked), source) // it may be damaged in other chunks
-		if theirs.equal(r.f.want) && !r.knownLost && !r.readError {     // our sums may describe a copy of its damage
+		var failure error
+		theirs, failure = r.fetch(heal.WithMode(ctx, heal.Unchecked), source) // it may be damaged in other chunks
+		if failure != nil && len(r.missing) > 0 {                             // or have bad sectors of its own
+			_, _ = r.fetch(heal.WithMode(ctx, heal.Skipping), source)
+		}
+		if theirs.equal(r.f.want) && !r.knownLost && !r.readError { // our sums may describe a copy of its damage
 			if _, err := r.fetch(heal.WithMode(ctx, heal.Strict), source); err != nil { // or it was repaired meanwhile
 				r.missing, r.source, r.disputed = needed, "", true
 			}
@@ -353,10 +408,9 @@ func (r *rebuild) fetch(ctx context.Context, source heal.Source) (*sums, error) 
 	for i := 0; ctx.Err() == nil; i++ {
 		b, err := readFull(ctx, blob, r.buf)
 		theirs.add(b)
-		if r.missing[i] && want.matches(i, b) {
-			delete(r.missing, i)
-			r.source = source.Name()
-			r.put(ctx, int64(i)*chunkSize, b[:want.chunkLen(i)])
+		r.offer(ctx, i, b, source.Name())
+		if heal.ModeOf(ctx) != heal.Strict {
+			r.offerPatched(ctx, i, b, source.Name())
 		}
 		switch size := r.f.info.Size(); {
 		case err == io.EOF:

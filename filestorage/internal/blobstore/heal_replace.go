@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 )
 
 // This file writes the result of a repair; heal.go decides what becomes of it.
@@ -38,8 +39,8 @@ func (r *rebuild) complete(ctx context.Context) error {
 		if r.bad[i] {
 			continue
 		}
-		b, err := s.readChunk(ctx, f.File, r.buf, i)
-		if err != nil && !isBadSector(err) {
+		b, err := s.readChunk(ctx, f.File, r.buf, i, f.direct)
+		if err != nil && !osfile.IsBadSector(err) {
 			return err
 		}
 		if !f.want.matches(i, b) {

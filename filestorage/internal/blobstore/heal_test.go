@@ -117,16 +117,7 @@ func wantError[E error](t *testing.T, err error) {
 }
 
 // breakSector makes the present file of blob one unreadable at an offset.
-func (r *replica) breakSector(t *testing.T, at int64) {
-	bad, err := os.Stat(r.path())
-	check(t, err)
-	r.Hooks().SetReadAt(func(f *os.File, b []byte, off int64) (int, error) {
-		if info, _ := f.Stat(); os.SameFile(info, bad) && off <= at && at < off+int64(len(b)) {
-			return 0, syscall.EIO
-		}
-		return f.ReadAt(b, off)
-	})
-}
+func (r *replica) breakSector(t *testing.T, at int64) { r.failReads(t, syscall.EIO, at) }
 
 func TestRandomDamageIsRepairedByTheRead(t *testing.T) {
 	count, first := seeded.Histories(t, "RAIDSTORAGE_HISTORIES", seeded.Size(40, 200))

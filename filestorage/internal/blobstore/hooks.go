@@ -31,5 +31,5 @@ func (h Hooks) BulkUsers() int {
 // Copy copies a blob file, as on a file system without hard links.
 func (h Hooks) Copy(from, to string) error { return h.s.dir.copyFile(from, to) }
 
-// SetReadAt replaces the system call of checked reads.
+// SetReadAt replaces the system call of checked and direct reads.
 func (h Hooks) SetReadAt(readAt func(*os.File, []byte, int64) (int, error)) { h.s.readAt = readAt }

@@ -7,10 +7,13 @@ import (
 	"os"
 	"path/filepath"
 
+	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/readers"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
+	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -18,7 +21,7 @@ import (
 // when ctx is done or the read timeout expires, even if the disk hangs (rule D2).
 func (s *Store) Find(ctx context.Context, oid storage.OID, tid storage.TID) error {
 	if err := s.findBlobFile(ctx, s.dir.file(oid, tid)); err != nil {
-		return s.blobError(err, oid, tid)
+		return s.blobError(ctx, Name{oid, tid}, err)
 	}
 	return nil
 }
@@ -37,7 +40,7 @@ func (s *Store) findBlobFile(ctx context.Context, path string) error {
 // Open opens the blob of a revision. ofLog is set for the reader of a log, which opens many. The result
 // stays valid after Close.
 func (s *Store) Open(ctx context.Context, oid storage.OID, serial storage.TID, ofLog bool) (io.ReadCloser, error) {
-	if s.checks(ctx) {
+	if s.hasPeers() || heal.IsDirect(ctx) {
 		return s.openChecked(ctx, Name{oid, serial}, ofLog)
 	}
 	timeout := s.opts.ReadTimeout()
@@ -49,7 +52,7 @@ func (s *Store) Open(ctx context.Context, oid storage.OID, serial storage.TID, o
 		return preload(f), nil
 	}, func(late io.ReadCloser) { _ = late.Close() })
 	if err != nil {
-		return nil, s.blobError(err, oid, serial)
+		return nil, s.blobError(ctx, Name{oid, serial}, err)
 	}
 	if _, isFile := f.(*os.File); isFile && timeout > 0 {
 		return s.disk.Reader(context.Background(), timeout, f), nil // the reader outlives ctx
@@ -65,11 +68,56 @@ func (d *directory) open(name Name) (*os.File, error) {
 	return osfile.OpenRegular(path, os.O_RDONLY, 0)
 }
 
-func (s *Store) blobError(err error, oid storage.OID, serial storage.TID) error {
+func (s *Store) blobError(ctx context.Context, name Name, err error) error {
 	if isMissing(err) {
-		return &storage.NotFoundError{OID: oid, Serial: serial}
+		return &storage.NotFoundError{OID: name.OID, Serial: name.TID}
 	}
-	return s.opts.IOError("open blob", err)
+	return s.failed(ctx, "open blob", name, err)
+}
+
+// failed returns the error for an operation on a blob's file. If the cause lies in that file alone, failed reports it,
+// and the error is a [*heal.ConfinedError] (rule Q13).
+func (s *Store) failed(ctx context.Context, op string, name Name, cause error) error {
+	err := s.opts.IOError(op, cause)
+	isIrregular := errtype.Is[*storage.InvalidError](cause)
+	if !s.hasPeers() || !isIrregular && !osfile.IsFaultOfFile(cause) {
+		return err
+	}
+	usable, interrupted := onDisk(ctx, s, func() (bool, error) { return s.dir.isUsable(), nil }, nil)
+	if interrupted != nil {
+		return s.opts.IOError(op, interrupted)
+	}
+	if !usable {
+		return err
+	}
+	s.opts.Peers.Report(heal.Fault{
+		Path: s.dir.file(name.OID, name.TID), Blob: true, OID: name.OID, TID: name.TID,
+		Outcome: heal.Unreadable, Obstacle: cause.Error(), ReadError: osfile.IsBadSector(cause),
+	})
+	return &heal.ConfinedError{Err: err}
+}
+
+// isUsable reports whether the directory is present, and its disk can still be read.
+func (d *directory) isUsable() bool {
+	_, err := osfile.ReadUncached(filepath.Join(d.path, blobdir.Marker), 1)
+	return !osfile.IsBadSector(err) && d.isPresent()
+}
+
+// readFile reads from a blob's file, with direct past the page cache. A bad sector fails its whole folio in that
+// cache, so every read continues on the disk after one (rule Q12).
+func (s *Store) readFile(f *os.File, b []byte, off int64, direct bool) (n int, err error) {
+	if s.readAt != nil {
+		return s.readAt(f, b, off)
+	}
+	if !direct {
+		if n, err = f.ReadAt(b, off); !osfile.IsBadSector(err) {
+			return n, err
+		}
+	}
+	disk := osfile.NewDirect(f)
+	defer disk.Close()
+	more, err := disk.ReadAt(b[n:], off+int64(n))
+	return n + more, err
 }
 
 // Expects reports whether the record with the given data has a blob file, or ought to have one. known may be nil.
@@ -96,7 +144,7 @@ func (s *Store) Expects(ctx context.Context, oid storage.OID, tid storage.TID, d
 		err = s.findBlobFile(ctx, filepath.Dir(path)) // see Locator.Needs
 	}
 	if ignoreMissing(err) != nil {
-		return false, s.opts.IOError("stat blob", err)
+		return false, s.failed(ctx, "stat blob", Name{oid, tid}, err)
 	}
 	return err == nil, nil
 }

@@ -58,7 +58,7 @@ func (s *Store) Repairs() uint64 {
 func (s *Store) Stamp(ctx context.Context, oid storage.OID, tid storage.TID) (string, error) {
 	stamp, err := onDisk(ctx, s, func() (string, error) { return s.dir.stamp(s.dir.file(oid, tid)) }, nil)
 	if err != nil {
-		return "", s.opts.IOError("stat blob", err)
+		return "", s.failed(ctx, "stat blob", Name{oid, tid}, err)
 	}
 	return stamp, nil
 }

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/setaside"
+	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
@@ -51,7 +52,7 @@ type Store struct {
 	dir     *directory
 	opts    Options
 	disk    *diskguard.Guard                           // for reads and their repairs
-	readAt  func(*os.File, []byte, int64) (int, error) // for checked reads; tests replace it
+	readAt  func(*os.File, []byte, int64) (int, error) // replaces the system call in tests; may be nil
 	buffers buffers
 	writer  presence
 
@@ -77,7 +78,7 @@ func Open(ctx context.Context, path string, opts Options) (*Store, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &Store{dir: d, opts: opts, disk: diskguard.New(path), readAt: (*os.File).ReadAt, orphans: newFilter(d)}
+	s := &Store{dir: d, opts: opts, disk: diskguard.New(path), orphans: newFilter(d)}
 	s.FindSaved()
 	if d.id == "" && !opts.ReadOnly && storage.MustExist(ctx) {
 		// A mirror recognizes a replaced directory by its id (rule S12).
@@ -192,13 +193,17 @@ func (s *Store) Probe() error {
 // countSlice is how long a count works between two pauses.
 const countSlice = 10 * time.Millisecond
 
-// each calls visit for every blob until that fails, and pause after each slice of work.
+// each calls visit for every blob until that fails, and pause after each slice of work. It skips an object whose
+// directory cannot be read, which a verification reports (rule Q13).
 func (s *Store) each(ctx context.Context, pause func(worked time.Duration), visit func(Name) error) error {
 	start := time.Now()
 	for name, err := range s.dir.all() {
 		if took := time.Since(start); took > countSlice {
 			pause(took)
 			start = time.Now()
+		}
+		if errtype.Is[folderError](err) {
+			continue
 		}
 		if err = cmp.Or(err, ctx.Err()); err == nil {
 			err = visit(name)

@@ -10,6 +10,7 @@ import (
 	"sync"
 
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -87,7 +88,7 @@ func (b *buffers) get(size int64) *[]byte {
 	if buf, ok := pool.Get().(*[]byte); ok {
 		return buf
 	}
-	return new(make([]byte, n))
+	return new(osfile.AlignedBuffer(n))
 }
 
 func (b *buffers) put(buf *[]byte) {

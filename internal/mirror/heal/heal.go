@@ -37,6 +37,9 @@ type Outsider struct{ Source }
 // BackupPrefix begins the name of a [Source] that is an archive. It is part of the protocol between hosts.
 const BackupPrefix = "backup "
 
+// OwnCopy is [Fault.Source] if only one of the disk and the page cache had the damage.
+const OwnCopy = "its own disk or page cache"
+
 // IsArchive reports whether s is no backend.
 func IsArchive(s Source) bool { return strings.HasPrefix(s.Name(), BackupPrefix) }
 
@@ -142,7 +145,8 @@ const (
 	Strict
 	// Unchecked returns what the disk returns, and changes nothing.
 	Unchecked
-	// Skipping is Unchecked for a log, except that an iteration omits the records that it cannot read.
+	// Skipping is Unchecked, except that an iteration omits the records that it cannot read, and a blob has zeros in
+	// place of its bad sectors.
 	Skipping
 	// Reporting changes nothing, and reports each mismatch or read error with the outcome [Reported]. The reader of a log
 	// gets what the disk returns. For a blob, or a block that cannot be read, it gets a [*ConfinedError].
