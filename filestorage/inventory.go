@@ -7,8 +7,10 @@ import (
 	"sync"
 	"time"
 
+	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/format/oidindex"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/inventory"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -27,8 +29,9 @@ type fileInventory struct {
 	src         *source // not pinned
 	truncations uint64
 	then        storage.TID
-	digester    digester // used only by Digest
-	prescan     *prescan // guarded by Storage.packs.lock
+	pass        *logfile.Pass // see view.directPass
+	digester    digester      // used only by Digest
+	prescan     *prescan      // guarded by Storage.packs.lock
 
 	mu       sync.Mutex      // guards the fields below; taken before Storage.mu, and never held during I/O
 	txn      int64           // position of the transaction that is being read
@@ -133,6 +136,7 @@ func (s *Storage) TakeInventory(ctx context.Context, then storage.TID) (inventor
 		return nil, storage.ErrClosed
 	}
 	v := &fileInventory{s: s, src: s.f, truncations: s.truncations.Load(), then: then, txn: magicLen, next: magicLen, seen: oidindex.New()}
+	v.pass = s.f.NewPass()
 	s.inventories.Store(new(append(slices.Clone(s.openInventories()), v)))
 	return v, nil
 }
@@ -146,6 +150,7 @@ func (s *Storage) openInventories() []*fileInventory {
 
 // Close implements inventory.Inventory.
 func (v *fileInventory) Close() {
+	v.pass.Release()
 	v.s.mu.Lock()
 	defer v.s.mu.Unlock()
 	v.s.inventories.Store(new(slices.DeleteFunc(slices.Clone(v.s.openInventories()), func(o *fileInventory) bool { return o == v })))
@@ -278,7 +283,7 @@ func (v *fileInventory) Scan(ctx context.Context, limit inventory.Limit) (done i
 			reached, err = r.scanBatch(&h, max(next, h.records()), &batch, nil)
 		}
 		switch {
-		case errtype.Is[*storage.CorruptError](err):
+		case errtype.Is[*storage.CorruptError](err), heal.IsConfined(err):
 			v.s.log.Warn("damaged log cannot be scanned; loading objects one by one", "backend", v.s.path, "err", err)
 			v.mu.Lock()
 			v.damaged = true

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"time"
 
+	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
 	"github.com/zeoraid/raidstorage/internal/mirror/inventory"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -21,7 +22,13 @@ type digester struct {
 	next   int64       // the position after it, or 0
 	blobs  logFilter
 	batch  []seenRecord
+	// examined is set once the caller has had to read a transaction again.
+	examined bool
 }
+
+// maxExaminedStep bounds a call of Digest from then on, so that a direct read still finds such a transaction in its pass.
+// The caller may be two calls behind, and read the transactions in between too.
+const maxExaminedStep = logfile.PassMemory / 4
 
 // Local implements inventory.Digester.
 func (v *fileInventory) Local() bool { return true }
@@ -49,6 +56,9 @@ func (v *fileInventory) Digest(ctx context.Context, req inventory.DigestRequest)
 			break // the caller's iteration will report it
 		}
 		all = append(all, digest)
+		if d.examined = d.examined || digest.Examine; d.examined && r.pass != nil && d.next-start >= maxExaminedStep {
+			break
+		}
 		if d.next-start >= req.Limit.Bytes || time.Since(began) >= req.Limit.Time {
 			break
 		}

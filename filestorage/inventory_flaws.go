@@ -3,6 +3,7 @@ package filestorage
 import (
 	"fmt"
 
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/inventory"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -76,15 +77,16 @@ func (v *fileInventory) flaws(r *logReader) (found []inventory.Flaw, err error) 
 	}
 	err = r.step(func() (*defect, error) {
 		var buf [maxRecordHeaderLen]byte
-		if _, err := r.w.r.ReadAt(buf[:magicLen], 0); err != nil {
+		_, err := r.w.r.ReadAt(buf[:magicLen], 0)
+		if err != nil && !heal.IsConfined(err) {
 			return nil, err
 		}
-		if got := string(buf[:magicLen]); got != want {
+		if got := string(buf[:magicLen]); got != want && err == nil {
 			found = append(found, inventory.Flaw{Reason: fmt.Sprintf("the file's marker has changed from %q to %q", want, got)})
 		}
 		for _, rec := range wrong {
 			again, _, err := r.recordAt(rec.pos, r.end, rec.oid, buf[:])
-			if err != nil && !isCorrupt(err) {
+			if err != nil && !isCorrupt(err) && !heal.IsConfined(err) {
 				return nil, err
 			}
 			if err == nil && again.prev == rec.prev {

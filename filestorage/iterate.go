@@ -6,7 +6,6 @@ import (
 	"errors"
 	"iter"
 	"slices"
-	"syscall"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
@@ -35,7 +34,13 @@ func (s *Storage) Iterate(ctx context.Context, from, through storage.TID) iter.S
 		r.examines, r.salvage = r.verify || !loadhint.ReadsHeadersOnly(ctx), checksum.IsSalvaging(ctx)
 		r.intact = s.blobs != nil && !r.ignoreBlobs && loadhint.NeedsIntactRecords(ctx)
 		pos, err := r.find(from)
-		if damaged := isCorrupt(err) || errors.Is(err, syscall.EIO); damaged && heal.ModeOf(ctx) != heal.Repairing && r.src.order.Load() == nil {
+		switch {
+		case !isUnreadable(err) || r.src.order.Load() != nil:
+		case heal.IsConfined(err) && heal.IsDirect(ctx): // a verification continues behind the block (rule Q13)
+			if behind, failure := r.findAmidDamage(from); !isCorrupt(failure) {
+				pos, err = behind, failure
+			}
+		case heal.ModeOf(ctx) != heal.Repairing:
 			pos, err = r.findAmidDamage(from)
 		}
 		if err != nil {
@@ -79,6 +84,8 @@ type logReader struct {
 	view
 	last        storage.TID
 	deferred    []logfile.Txn
+	pass        *logfile.Pass // nil unless the reads are direct
+	ownsPass    bool
 	w           window
 	tail        window           // reads backwards
 	batch       []storage.Record // reused by readBatch
@@ -120,14 +127,35 @@ func (s *Storage) newLogReader(ctx context.Context) (*logReader, error) {
 	}
 	src := s.pinLocked()
 	v, f := s.viewLocked(ctx), src.Scanner(ctx)
+	pass, ownsPass := v.directPass()
+	if pass != nil {
+		f = pass.Scanner(ctx)
+	}
 	return &logReader{
-		view: v, last: s.last, deferred: v.unwrittenStatuses(),
+		view: v, last: s.last, deferred: v.unwrittenStatuses(), pass: pass, ownsPass: ownsPass,
 		w: window{r: f, end: v.end, grows: true}, tail: window{r: f, end: v.end, grows: true, back: true},
 		seekGen: src.seeks.generation(), check: src.check.Load(),
 	}, nil
 }
 
-func (r *logReader) close() { r.src.Unpin() }
+// directPass returns nil unless the reads of v are direct. The readers of a verification share the pass of its
+// inventory. That of an older inventory may have been read before the verification began.
+func (v *view) directPass() (_ *logfile.Pass, isNew bool) {
+	if !heal.IsDirect(v.ctx) {
+		return nil, false
+	}
+	if all := v.s.openInventories(); len(all) > 0 && all[len(all)-1].appliesTo(v) {
+		return all[len(all)-1].pass, false
+	}
+	return v.src.NewPass(), true
+}
+
+func (r *logReader) close() {
+	if r.ownsPass {
+		r.pass.Release()
+	}
+	r.src.Unpin()
+}
 
 // step runs read, a short operation on the file, unless the storage is closed or truncated or the
 // context is done.

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"syscall"
 
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -117,7 +118,7 @@ func (s *tidSearch) step() (h txnHeader, err error) {
 }
 
 func isUnreadable(err error) bool {
-	return err != nil && (isCorrupt(err) || errors.Is(err, syscall.EIO))
+	return err != nil && (isCorrupt(err) || errors.Is(err, syscall.EIO) || heal.IsConfined(err))
 }
 
 // canDivide reports whether a probe is worth its reads.

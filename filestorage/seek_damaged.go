@@ -1,6 +1,7 @@
 package filestorage
 
 import (
+	"context"
 	"encoding/binary"
 	"io"
 
@@ -13,8 +14,16 @@ import (
 // txnBefore returns the position of the last transaction that has a record header before pos, or else of the
 // first one. Records hold the position of their transaction, so data that merely resembles one does not count.
 func txnBefore(r io.ReaderAt, pos, fileEnd int64) (int64, error) {
+	return txnBeforeWithin(r, pos, pos, fileEnd)
+}
+
+// txnBeforeWithin is txnBefore, but returns fileEnd once it has searched limit bytes.
+func txnBeforeWithin(r io.ReaderAt, pos, limit, fileEnd int64) (int64, error) {
 	w := window{r: r, end: pos, back: true, grows: true}
 	for at := pos - recordHeaderLen; at >= firstRecordPos; at-- {
+		if pos-at > limit {
+			return fileEnd, nil
+		}
 		raw, err := w.at(at, recordHeaderLen)
 		if err != nil && w.grows { // the damage may precede what is needed
 			w.grows, w.buf = false, make([]byte, sectorSize)
@@ -23,20 +32,60 @@ func txnBefore(r io.ReaderAt, pos, fileEnd int64) (int64, error) {
 		if err != nil {
 			return magicLen, err
 		}
-		tid, txn := storage.TID(binary.BigEndian.Uint64(raw[8:])), int64(binary.BigEndian.Uint64(raw[24:]))
-		plausible := txn >= magicLen && txn <= at-txnHeaderLen && tid != 0 && allZero(raw[32:36])
-		if !plausible {
-			continue
-		}
-		var header [txnHeaderLen]byte
-		if err := osfile.ReadFull(r, header[:], txn); err != nil && !isCorrupt(err) {
-			return magicLen, err
-		}
-		if h, bad := parseTxnHeader(header[:], txn, fileEnd); bad == nil && h.tid == tid && at < h.end() {
-			return txn, nil
+		if txn, err := txnOfRecord(r, raw, at, fileEnd); txn != 0 || err != nil {
+			return max(txn, magicLen), err
 		}
 	}
 	return magicLen, nil
+}
+
+// txnAfter is like txnBefore for the first transaction that begins after pos. It returns fileEnd if there is none.
+func txnAfter(r io.ReaderAt, pos, fileEnd int64) (int64, error) {
+	w := window{r: r, end: fileEnd, grows: true}
+	for at := pos + txnHeaderLen; at+recordHeaderLen <= fileEnd; at++ {
+		raw, err := w.at(at, recordHeaderLen)
+		if err != nil {
+			return 0, err
+		}
+		if txn, err := txnOfRecord(r, raw, at, fileEnd); txn > pos || err != nil {
+			return txn, err
+		}
+	}
+	return fileEnd, nil
+}
+
+// txnOfRecord returns the position of the transaction to which raw, the bytes at the position at, belongs as a record
+// header. It returns 0 if raw is no such header.
+func txnOfRecord(r io.ReaderAt, raw []byte, at, fileEnd int64) (int64, error) {
+	tid, txn := storage.TID(binary.BigEndian.Uint64(raw[8:])), int64(binary.BigEndian.Uint64(raw[24:]))
+	if plausible := txn >= magicLen && txn <= at-txnHeaderLen && tid != 0 && allZero(raw[32:36]); !plausible {
+		return 0, nil
+	}
+	var header [txnHeaderLen]byte
+	if err := osfile.ReadFull(r, header[:], txn); err != nil && !isCorrupt(err) {
+		return 0, err
+	}
+	if h, bad := parseTxnHeader(header[:], txn, fileEnd); bad == nil && h.tid == tid && at < h.end() {
+		return txn, nil
+	}
+	return 0, nil
+}
+
+// TIDAt implements logfile.Rebuilder.
+func (r rebuilder) TIDAt(ctx context.Context, off int64) storage.TID {
+	const maxSearched = 1 << 20 // every block of a large record may be damaged
+	end, _ := r.src.Committed()
+	w := window{r: r.src.Readable(ctx), end: end, grows: true}
+	for pos, err := txnBeforeWithin(w.r, off, maxSearched, end); err == nil && pos < end; {
+		h, bad, err := w.header(pos)
+		if bad != nil || err != nil {
+			break
+		}
+		if pos = h.next(); pos > off {
+			return h.tid
+		}
+	}
+	return 0
 }
 
 // bisectFile returns the position of the last transaction before end that txnBefore finds with a tid

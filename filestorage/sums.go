@@ -179,6 +179,10 @@ func (s *Storage) adoptScanned(ctx context.Context, summed, scanned int64) {
 // adopt gives sums to some of the transactions from pos on that a or their checksums confirm (rule Q5). It
 // returns the position at which to continue.
 func (r *logReader) adopt(pos int64, a *txlink.Adoption) (int64, error) {
+	adopt := r.src.Adopt
+	if r.pass != nil {
+		adopt = r.pass.Adopt
+	}
 	run := pos // the start of the confirmed bytes
 	if pos == magicLen {
 		run = 0
@@ -186,22 +190,24 @@ func (r *logReader) adopt(pos int64, a *txlink.Adoption) (int64, error) {
 	for limit := min(pos+adoptionStep, r.end); pos < limit; {
 		h, bad, err := r.w.header(pos)
 		if bad != nil { // the verification has reported it
-			return r.end, r.src.Adopt(r.ctx, run, pos)
+			return r.end, adopt(r.ctx, run, pos)
 		}
-		confirmed := false
-		if err == nil {
+		confirmed, next := false, h.next()
+		if heal.IsConfined(err) { // rule Q13
+			next, err = txnAfter(r.src.Readable(r.ctx), pos, r.end)
+		} else if err == nil {
 			confirmed, err = r.confirms(h, a)
 		}
-		if err == nil && !confirmed {
-			err = r.src.Adopt(r.ctx, run, pos)
-			run = h.next()
+		if err == nil && !confirmed || heal.IsConfined(err) {
+			err = adopt(r.ctx, run, pos)
+			run = next
 		}
 		if err != nil {
 			return pos, err
 		}
-		pos = h.next()
+		pos = next
 	}
-	return pos, r.src.Adopt(r.ctx, run, pos)
+	return pos, adopt(r.ctx, run, pos)
 }
 
 func (r *logReader) confirms(h txnHeader, a *txlink.Adoption) (bool, error) {
@@ -281,7 +287,7 @@ func (r *logReader) adoptLog(a *txlink.Adoption) (txlink.Adopted, error) {
 	}
 	if uncovered-pos > adoptionStep {
 		near, err := txnBefore(r.w.r, uncovered, r.end)
-		if err != nil {
+		if err != nil && !heal.IsConfined(err) {
 			return txlink.Adopted{}, err
 		}
 		pos = max(pos, near)

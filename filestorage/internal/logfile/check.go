@@ -30,6 +30,8 @@ type Rebuilder interface {
 	Rebuild(ctx context.Context, d *Damage) ([]byte, heal.Fault, error)
 	// Report receives the result for each read of a damaged block.
 	Report(heal.Fault)
+	// TIDAt returns a transaction that has bytes in the block at off, or 0.
+	TIDAt(ctx context.Context, off int64) storage.TID
 	// Keep durably stores blocks that are about to be overwritten, and returns where.
 	Keep([]setaside.Block) (string, error)
 }
@@ -77,6 +79,7 @@ type checker struct {
 
 	changing chan struct{} // lock held while committed bytes or their sums change
 	changes  atomic.Uint64 // counts the truncations and overwrites
+	changed  atomic.Uint64 // counts those that have ended
 }
 
 // attempt is a repair that has failed.
@@ -126,7 +129,9 @@ func (f *File) readBlocks(ctx context.Context, read access, b []byte, off int64,
 	}
 	f.sums.mu.RUnlock()
 	if !covered {
-		return read(f, ctx, b, off)
+		if n, err := read(f, ctx, b, off); !errors.Is(err, syscall.EIO) || !heal.IsDirect(ctx) {
+			return n, err
+		}
 	}
 	buf := b
 	if aligned := end-start == int64(len(b)); !aligned {
@@ -145,16 +150,24 @@ func (f *File) readBlocks(ctx context.Context, read access, b []byte, off int64,
 	default:
 		return 0, err
 	}
+	var failure error
+	readAgain := false
 	for i, sum := range want {
 		at, block := start+int64(i)*BlockSize, buf[i*BlockSize:min(len(buf), (i+1)*BlockSize)]
 		if wasRead := i*BlockSize+len(block) <= got; wasRead && sum.matches(at, block) {
 			continue
 		}
-		if err := f.readAgain(ctx, block, at, depth); err != nil {
-			return copy(b, buf[off-start:max(off, at)-start]), err
+		if readAgain, failure = true, f.readAgain(ctx, block, at, depth); failure != nil {
+			buf = buf[:max(off, at)-start]
+			break
 		}
 	}
-	return copy(b, buf[off-start:]), nil
+	if readAgain && depth == 0 && heal.ModeOf(ctx) == heal.Repairing && !loadhint.IsOptional(ctx) {
+		if err := f.syncRepairs(ctx); err != nil {
+			return 0, err
+		}
+	}
+	return copy(b, buf[off-start:]), failure
 }
 
 // readAgain fills b from the block at off, which has failed a check or was not read.
@@ -173,26 +186,94 @@ func (f *File) readAgain(ctx context.Context, b []byte, off int64, depth int) er
 		}
 		defer func() { <-f.repairing }()
 	}
+	summed, err := f.readSummed(ctx, off, depth)
+	if err != nil {
+		return err
+	}
+	if n := copy(b, summed); n < len(b) {
+		return f.readUnsummed(ctx, b, off, n)
+	}
+	return nil
+}
+
+// readSummed returns the bytes that the sum of the block at off covers. If only one of the disk and the page cache
+// satisfies it, that is the source of the repair (rule Q12).
+func (f *File) readSummed(ctx context.Context, off int64, depth int) ([]byte, error) {
 	d := &Damage{Offset: off, Before: reader{ctx, f, depth + 1}}
 	var changes uint64
-	readErr := f.whileUnchanged(ctx, func() error { // the first read may have overlapped a change or a repair
+	var cached []byte
+	readErr := f.whileUnchanged(ctx, func() (err error) { // the first read may have overlapped a change or a repair
 		d.sum, changes = f.sums.of(off), f.changes.Load()
 		d.Data = make([]byte, d.sum.n)
-		return osfile.ReadFull(f.Unchecked(ctx), d.Data, off)
+		cached, err = f.readCopies(ctx, d.Data, off)
+		return err
 	})
 	if d.Unreadable = errors.Is(readErr, syscall.EIO); readErr != nil && !d.Unreadable {
+		return nil, readErr
+	}
+	var good []byte
+	switch mode, diskFits, cacheFits := heal.ModeOf(ctx), !d.Unreadable && d.Fits(d.Data), cached != nil && d.Fits(cached); {
+	case diskFits && (cacheFits || cached == nil || mode != heal.Repairing):
+		return d.Data, nil
+	case mode == heal.Reporting:
+		f.report(ctx, heal.Fault{Offset: off, Length: d.sum.n, ReadError: d.Unreadable, Outcome: heal.Reported})
+		return d.Data, confined(readErr)
+	case mode == heal.Strict && cacheFits:
+		return cached, nil
+	case mode == heal.Strict, depth > maxNestedRepairs:
+		return nil, f.mismatch(d, "")
+	case diskFits:
+		good, d.Data = d.Data, cached
+	case cacheFits:
+		good = cached
+	}
+	err := f.repair(ctx, d, good, changes, depth > 0, readErr)
+	return d.Data, err
+}
+
+// readUnsummed fills the block b at off from its byte n on, which no sum covers. A direct read reports a bad sector
+// there, and rewrites it if the page cache still has the block (rule Q13).
+func (f *File) readUnsummed(ctx context.Context, b []byte, off int64, n int) error {
+	if !heal.IsDirect(ctx) {
+		return osfile.ReadFull(f.Unchecked(ctx), b[n:], off+int64(n))
+	}
+	var changes uint64
+	var cached []byte
+	var length int64
+	readErr := f.whileUnchanged(ctx, func() (err error) {
+		end, _ := f.Committed() // later bytes may still change
+		changes, length = f.changes.Load(), max(0, min(BlockSize, end-off))
+		block := make([]byte, max(length, int64(len(b))))
+		cached, err = f.readCopies(ctx, block, off)
+		copy(b[n:], block[n:])
+		return err
+	})
+	if !errors.Is(readErr, syscall.EIO) {
 		return readErr
 	}
-	if d.Unreadable || !d.Fits(d.Data) {
-		if mode == heal.Strict || depth > maxNestedRepairs {
-			return f.mismatch(d, "")
-		}
-		if err := f.repair(ctx, d, changes, depth > 0, readErr); err != nil {
-			return err
-		}
+	fault := heal.Fault{Path: f.log.path, Offset: off, Length: max(length, int64(len(b))), ReadError: true}
+	if cached != nil && length > 0 && heal.ModeOf(ctx) == heal.Repairing {
+		copy(b[n:], cached[n:])
+		fault.Outcome, fault.Source = heal.Repaired, heal.OwnCopy
+		return f.writeBack(ctx, &Damage{Offset: off, Unreadable: true}, rebuilt{cached[:length], fault, changes, true})
 	}
-	n := copy(b, d.Data)
-	return osfile.ReadFull(f.Unchecked(ctx), b[n:], off+int64(n)) // these bytes have no sum
+	fault.Outcome, fault.Obstacle = heal.Unreadable, readErr.Error()
+	f.report(ctx, fault)
+	return confined(readErr)
+}
+
+// report completes and reports a fault for which no repair was tried.
+func (f *File) report(ctx context.Context, fault heal.Fault) {
+	fault.Path, fault.TID = f.log.path, f.rebuilder.TIDAt(ctx, fault.Offset)
+	f.rebuilder.Report(fault)
+}
+
+// confined returns err as a [*heal.ConfinedError], unless it is nil.
+func confined(err error) error {
+	if err == nil {
+		return nil
+	}
+	return &heal.ConfinedError{Err: err}
 }
 
 // lockRepairs acquires f.repairing. Every step of its holder has a timeout, so waiting is no sign of a hung disk.
@@ -209,8 +290,8 @@ func (f *File) lockRepairs(ctx context.Context) error {
 	}
 }
 
-// repair sets d.Data to what the reader gets (rule Q3). The caller holds f.repairing.
-func (f *File) repair(ctx context.Context, d *Damage, changes uint64, nested bool, readErr error) error {
+// repair sets d.Data to what the reader gets (rule Q3). own is nil, or an intact copy. The caller holds f.repairing.
+func (f *File) repair(ctx context.Context, d *Damage, own []byte, changes uint64, nested bool, readErr error) error {
 	if b, ok := f.withheld[d.Offset]; ok && b.changes == changes && d.Fits(b.data) {
 		return f.writeBack(ctx, d, b)
 	}
@@ -219,14 +300,17 @@ func (f *File) repair(ctx context.Context, d *Damage, changes uint64, nested boo
 		last.until = last.ended.Add(retryDelay)
 	}
 	stillHolds := tried && last.Outcome != heal.Postponed && last.changes == changes && time.Now().Before(last.until)
-	if !stillHolds {
-		if own, err := f.hasOwnSize(ctx); !own {
+	if !stillHolds || own != nil {
+		if ok, err := f.hasOwnSize(ctx); !ok {
 			return cmp.Or(err, f.mismatch(d, ", and another program has changed the size of the file"))
 		}
 		began := time.Now()
-		good, fault, err := f.rebuilder.Rebuild(ctx, d)
-		if err != nil {
-			return err
+		good, fault := own, heal.Fault{Outcome: heal.Repaired, Source: heal.OwnCopy}
+		if own == nil {
+			var err error
+			if good, fault, err = f.rebuilder.Rebuild(ctx, d); err != nil {
+				return err
+			}
 		}
 		if fault.Outcome == "" {
 			return f.unlessChanged(ctx, changes, func() error { f.sums.set(d.Offset, blockSum{}.extend(d.Offset, d.Data)); return nil })
@@ -251,18 +335,20 @@ func (f *File) repair(ctx context.Context, d *Damage, changes uint64, nested boo
 	f.rebuilder.Report(last.Fault)
 	switch last.Outcome {
 	case heal.Lost:
-		f.doubtful.Store(true)
+		if f.doubtful.Store(true); heal.IsDirect(ctx) {
+			return confined(readErr)
+		}
 		return readErr
 	case heal.Postponed:
 		// A refusal, which does not cost a mirror this backend.
 		cause := errors.New(f.mismatch(d, ", and a copy that may be intact is unreachable").Error())
-		return &BlockError{&storage.UnavailableError{Err: cause}, heal.Postponed}
+		return &BlockError{confined(cause), heal.Postponed}
 	}
 	return &BlockError{f.mismatch(d, ", and could not be rebuilt"), heal.Unrepairable}
 }
 
 // BlockError reports a damaged block. It wraps a [*storage.CorruptError] or, if the repair is postponed, a
-// [*storage.UnavailableError].
+// [*heal.ConfinedError].
 type BlockError struct {
 	error
 	outcome heal.Outcome // empty if no repair was tried
@@ -328,7 +414,7 @@ func (f *File) unlessChanged(ctx context.Context, changes uint64, fn func() erro
 func (f *File) beginChange() (end func()) {
 	f.changing <- struct{}{}
 	f.changes.Add(1)
-	return func() { <-f.changing }
+	return func() { f.changed.Add(1); <-f.changing }
 }
 
 // Accept gives the block at off the sum of what it now holds.

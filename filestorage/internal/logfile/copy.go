@@ -38,6 +38,6 @@ func (f *File) AppendCopied(b []byte, off int64, keepStatus bool) error {
 // WriteAhead writes after the committed bytes, without changing the sums.
 func (f *File) WriteAhead(b []byte, off int64) error {
 	f.greatestSize.Store(max(f.greatestSize.Load(), off+int64(len(b))))
-	_, err := f.raw.WriteAt(b, off)
+	_, err := f.extend(b, off)
 	return err
 }

@@ -2,10 +2,12 @@ package logfile
 
 import (
 	"errors"
+	"io"
 	"io/fs"
 	"os"
 	"sync"
 	"sync/atomic"
+	"syscall"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/vfs"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
@@ -17,6 +19,7 @@ type File struct {
 	raw      vfs.File
 	disk     *os.File                    // raw, unless a test has wrapped it
 	cache    *osfile.CacheReader         // nil if disk is
+	direct   *osfile.Direct              // nil if disk is
 	identity atomic.Pointer[os.FileInfo] // for os.SameFile; set by the first AtPath
 	syncer   osfile.Syncer
 	sharers  atomic.Int32 // see ShareIfUnlinked
@@ -26,6 +29,10 @@ type File struct {
 	checker
 
 	greatestSize atomic.Int64 // that the file may have had since it was opened
+	chunks       sync.Pool    // for Pass
+
+	resizing  sync.Mutex // held while the size or the allocated space changes; acquired after changing
+	allocated int64      // the end of that space; guarded by resizing
 
 	reads [Shards]shard
 
@@ -47,7 +54,8 @@ func (l *Log) newFile(raw vfs.File, size int64, sums *sums) *File {
 	f.repairing, f.changing, f.unrepaired = make(chan struct{}, 1), make(chan struct{}, 1), make(map[int64]attempt)
 	f.greatestSize.Store(size)
 	if d, ok := raw.(vfs.DiskFile); ok {
-		f.disk, f.cache = d.File, osfile.NewCacheReader(d.File)
+		f.disk, f.cache, f.direct = d.File, osfile.NewCacheReader(d.File), osfile.NewDirect(d.File)
+		f.raw = retryingFile{d, f.direct}
 		if l.ReadAt != nil {
 			f.raw, f.cache = hookedFile{d, l}, nil
 		}
@@ -56,6 +64,33 @@ func (l *Log) newFile(raw vfs.File, size int64, sums *sums) *File {
 	defer l.mu.Unlock()
 	l.open[f] = struct{}{}
 	return f
+}
+
+// retryingFile continues a read on the disk after EIO, because a bad sector fails its whole folio in the page cache
+// (rule Q12).
+type retryingFile struct {
+	vfs.DiskFile
+	direct *osfile.Direct
+}
+
+func (f retryingFile) ReadAt(b []byte, off int64) (int, error) {
+	n, err := f.DiskFile.ReadAt(b, off)
+	if !errors.Is(err, syscall.EIO) || !f.direct.Bypasses() {
+		return n, err
+	}
+	more, err := f.direct.ReadAt(b[n:], off+int64(n))
+	return n + more, err
+}
+
+// bypasses reports whether uncached differs from raw.
+func (f *File) bypasses() bool { return f.cache != nil && f.direct.Bypasses() }
+
+// uncached returns the reader of the disk itself.
+func (f *File) uncached() io.ReaderAt {
+	if f.bypasses() {
+		return f.direct
+	}
+	return f.raw
 }
 
 // hookedFile reads with [Log.ReadAt].
@@ -127,6 +162,8 @@ func (f *File) close() error {
 	if f.sharers.Add(-1) >= 0 {
 		return nil
 	}
-	f.syncer.Close()
+	if f.syncer.Close(); f.direct != nil {
+		f.direct.Close()
+	}
 	return f.raw.Close()
 }

@@ -128,11 +128,43 @@ func (r reader) ReadAt(b []byte, off int64) (int, error) {
 }
 
 func (f *File) scan(ctx context.Context, b []byte, off int64) (int, error) {
+	return f.guarded(ctx, f.raw, b, off)
+}
+
+// scanDisk is scan past the page cache.
+func (f *File) scanDisk(ctx context.Context, b []byte, off int64) (int, error) {
+	return f.guarded(ctx, f.uncached(), b, off)
+}
+
+// readCopies fills b from the disk, and returns the page cache's copy of it, or nil if there is none.
+func (f *File) readCopies(ctx context.Context, b []byte, off int64) (cached []byte, err error) {
+	if len(b) == 0 {
+		return nil, nil
+	}
+	if n, failure := f.scanDisk(ctx, b, off); n < len(b) {
+		clear(b)
+		err = osfile.ShortRead(failure)
+	}
+	if !f.bypasses() || err != nil && !errors.Is(err, syscall.EIO) {
+		return nil, err
+	}
+	cached = make([]byte, len(b))
+	present, unsupported := f.cache.Read(cached, off)
+	if unsupported != nil {
+		present = osfile.ReadFull(f.Unchecked(ctx), cached, off) == nil
+	}
+	if !present {
+		return nil, err
+	}
+	return cached, err
+}
+
+func (f *File) guarded(ctx context.Context, r io.ReaderAt, b []byte, off int64) (int, error) {
 	if f.log.readOnly { // not a backend, so there is no other replica to continue with
 		defer deadline.Report(ctx)
-		return f.raw.ReadAt(b, off)
+		return r.ReadAt(b, off)
 	}
-	return f.log.disk.ReadAt(ctx, f.log.timeout(), f.raw, b, off)
+	return f.log.disk.ReadAt(ctx, f.log.timeout(), r, b, off)
 }
 
 // Readable is like Unchecked, but returns zeros for the blocks that fail with EIO.

@@ -21,9 +21,14 @@ func (f *File) Allocate(from, to int64) error {
 	if sp.preallocates = f.disk != nil && (sp.preallocates || osfile.Preallocates(f.disk)); !sp.preallocates {
 		return errors.ErrUnsupported
 	}
+	f.resizing.Lock()
+	defer f.resizing.Unlock()
 	err := osfile.Allocate(f.disk, from, to+allocationStep-to%allocationStep)
 	if osfile.IsFull(err) {
 		err = osfile.Allocate(f.disk, from, to)
+	}
+	if err == nil {
+		f.allocated = max(f.allocated, to)
 	}
 	if err == nil && f.copiesOnWrite() { // a copy of the file may share its partly filled last block
 		err = osfile.Unshare(f.disk, from-1)

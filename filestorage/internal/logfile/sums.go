@@ -3,13 +3,16 @@ package logfile
 import (
 	"bytes"
 	"context"
+	"errors"
 	"io"
 	"maps"
 	"slices"
 	"sync"
+	"syscall"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/vfs"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -297,6 +300,10 @@ func (f *File) FirstUncovered(from, to int64) int64 {
 // a block from its start, so bytes that follow uncovered ones in their block get none. Existing sums are
 // only extended.
 func (f *File) Adopt(ctx context.Context, from, to int64) error {
+	return f.adopt(ctx, (*File).scan, from, to)
+}
+
+func (f *File) adopt(ctx context.Context, read access, from, to int64) error {
 	buf := make([]byte, min(to-blockStart(from), 64*BlockSize))
 	for from = f.FirstUncovered(from, to); from < to; from = f.FirstUncovered(from, to) {
 		start := blockStart(from)
@@ -305,8 +312,13 @@ func (f *File) Adopt(ctx context.Context, from, to int64) error {
 			if end, _ := f.Committed(); end < to {
 				return io.ErrUnexpectedEOF // it was truncated
 			}
-			err := osfile.ReadFull(f.Unchecked(ctx), b, start)
-			for off := start; err == nil && off < start+int64(len(b)); off += BlockSize {
+			n, err := read(f, ctx, b, start)
+			if n < len(b) {
+				b, err = b[:blockStart(int64(n))], osfile.ShortRead(err)
+			} else {
+				err = nil
+			}
+			for off := start; off < start+int64(len(b)); off += BlockSize {
 				block := b[off-start : min(off-start+BlockSize, int64(len(b)))]
 				if old := f.sums.of(off); off+old.n >= from && old.n < int64(len(block)) {
 					f.sums.set(off, old.extend(off, block[old.n:]))
@@ -314,10 +326,15 @@ func (f *File) Adopt(ctx context.Context, from, to int64) error {
 			}
 			return err
 		})
-		if err != nil {
+		switch from = max(from, start+int64(len(b))); {
+		case err == nil:
+		case !errors.Is(err, syscall.EIO) || !heal.IsDirect(ctx):
 			return err
+		case len(buf) > BlockSize: // not every file system returns what precedes the bad block
+			buf = buf[:BlockSize]
+		default: // the verification has reported it (rule Q13)
+			from = start + BlockSize
 		}
-		from = start + int64(len(b))
 	}
 	return nil
 }

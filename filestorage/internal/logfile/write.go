@@ -3,6 +3,8 @@ package logfile
 import (
 	"bufio"
 	"context"
+	"errors"
+	"syscall"
 
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
@@ -25,7 +27,7 @@ func (f *File) Append(ctx context.Context, txns ...Txn) *bufio.Writer {
 	if a.buffer == nil {
 		a.f, a.buffer = f, bufio.NewWriterSize(a, 64<<10)
 	}
-	a.off, a.progress = txns[0].Pos, deadline.ProgressOf(ctx)
+	a.ctx, a.off, a.progress = ctx, txns[0].Pos, deadline.ProgressOf(ctx)
 	a.txns, a.current = append(a.txns[:0], txns...), 0
 	f.sums.rewind(a.off) // an earlier attempt may have failed
 	f.greatestSize.Store(max(f.greatestSize.Load(), txns[len(txns)-1].End))
@@ -36,6 +38,7 @@ func (f *File) Append(ctx context.Context, txns ...Txn) *bufio.Writer {
 // appender is the state of an Append.
 type appender struct {
 	f        *File
+	ctx      context.Context
 	buffer   *bufio.Writer
 	off      int64
 	txns     []Txn
@@ -46,10 +49,31 @@ type appender struct {
 
 // Write is called only by the buffer.
 func (a *appender) Write(b []byte) (int, error) {
-	n, err := a.f.raw.WriteAt(b, a.off)
+	n, err := a.f.extend(b, a.off)
+	if errors.Is(err, syscall.EIO) && a.f.repairLastBlock(a.ctx, a.off) {
+		n, err = a.f.extend(b, a.off)
+	}
 	a.sum(b[:n])
 	a.progress.Report(0)
 	return n, err
+}
+
+// extend writes after the committed bytes.
+func (f *File) extend(b []byte, off int64) (int, error) {
+	f.resizing.Lock()
+	defer f.resizing.Unlock()
+	return f.raw.WriteAt(b, off)
+}
+
+// repairLastBlock reports whether it has repaired the block in which the committed bytes end at off. An append
+// fails if that has a bad sector; see rewriteBlock.
+func (f *File) repairLastBlock(ctx context.Context, off int64) bool {
+	if end, _ := f.Committed(); off != end || off%BlockSize == 0 || !f.Checks() {
+		return false
+	}
+	before := f.written.Load()
+	_, err := f.ReadDirectly(ctx, make([]byte, 1), off-1)
+	return err == nil && f.written.Load() != before
 }
 
 // sum adds b to the sums as it will be once the statuses are written, and advances a.off.
@@ -154,6 +178,9 @@ func (f *File) Uncommit(size int64) {
 // Truncate removes the bytes from size on. That can need space, because it zeroes the rest of a block.
 func (f *File) Truncate(size int64) error {
 	f.Uncommit(size)
+	f.resizing.Lock()
+	defer f.resizing.Unlock()
+	f.allocated = 0
 	return f.WithSpare(func() error { return f.raw.Truncate(size) })
 }
 

@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"sync/atomic"
+	"syscall"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/setaside"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
@@ -13,8 +15,8 @@ import (
 )
 
 // A rebuilt block is written only after the bytes that it replaces are durable elsewhere (rule Q7). The write itself
-// needs no journal and no fsync. It has only bytes that satisfy the sum, so after a crash the block is either right
-// or fails again.
+// needs no journal. It has only bytes that satisfy the sum, so after a crash the block is either right or fails
+// again. Each read syncs its repairs before it returns (rule Q12).
 
 const (
 	// keepAhead is the number of following blocks whose damage is kept with the same fsync.
@@ -30,6 +32,8 @@ type writeBacks struct {
 	withheld map[int64]rebuilt
 	kept     map[int64]uint32 // the CRC of each block that the last batch has kept ahead
 	keptIn   string
+	unsynced []heal.Fault  // the repairs since the last fsync
+	written  atomic.Uint64 // counts all repairs
 }
 
 // rebuilt is the result of a successful search for a block.
@@ -49,13 +53,12 @@ func (f *File) writeBack(ctx context.Context, d *Damage, b rebuilt) error {
 	fault.Kept, err = f.keep(ctx, d)
 	notKept := err != nil && !b.evident
 	if d.Data = b.data; !notKept {
-		err = f.unlessChanged(ctx, b.changes, func() error {
-			_, err := f.raw.WriteAt(b.data, d.Offset)
-			return err
-		})
+		err = f.unlessChanged(ctx, b.changes, func() error { return f.rewriteBlock(b.data, d.Offset) })
 	}
 	switch {
 	case err == nil:
+		f.unsynced = append(f.unsynced, fault)
+		f.written.Add(1)
 	case ctx.Err() != nil, errors.Is(err, storage.ErrClosed):
 		return err
 	case notKept, osfile.IsRefused(err): // no reason for a resync (rule D5)
@@ -68,6 +71,58 @@ func (f *File) writeBack(ctx context.Context, d *Damage, b rebuilt) error {
 		fault.Outcome = heal.Unrepairable
 	}
 	f.rebuilder.Report(fault)
+	return nil
+}
+
+// rewriteBlock writes b, which begins a block. The caller holds f.changing.
+//
+// The kernel reads a block to overwrite a part of it, which fails for a bad sector. The last block is then filled up
+// with zeros, which are cut off again. A crash in between leaves what an interrupted append does, and Open removes that.
+func (f *File) rewriteBlock(b []byte, off int64) error {
+	_, err := f.raw.WriteAt(b, off)
+	if !errors.Is(err, syscall.EIO) || len(b) == BlockSize || f.disk == nil {
+		return err
+	}
+	f.resizing.Lock()
+	defer f.resizing.Unlock()
+	size := off + int64(len(b))
+	if info, failure := f.disk.Stat(); failure != nil || info.Size() != size {
+		return err // the rest of the block is unknown
+	}
+	block := make([]byte, BlockSize)
+	copy(block, b)
+	_, err = f.raw.WriteAt(block, off)
+	if err = errors.Join(err, f.raw.Truncate(size)); err == nil && f.allocated > size {
+		_ = osfile.Allocate(f.disk, size, f.allocated) // the truncation has freed the space of prepared transactions
+	}
+	return err
+}
+
+// syncRepairs makes the rewritten blocks durable. Only then has the disk replaced a bad sector.
+func (f *File) syncRepairs(ctx context.Context) error {
+	if err := f.lockRepairs(ctx); err != nil {
+		return err
+	}
+	defer func() { <-f.repairing }()
+	if len(f.unsynced) == 0 {
+		return nil
+	}
+	sync := f.raw.Sync
+	if f.direct != nil {
+		sync = f.direct.Sync
+	}
+	err := f.log.disk.Do(ctx, f.log.timeout(), sync)
+	if ctx.Err() != nil || errors.Is(err, storage.ErrClosed) || errors.Is(err, context.DeadlineExceeded) {
+		return err
+	}
+	for i := 0; i < len(f.unsynced) && err != nil; i++ {
+		fault := f.unsynced[i]
+		if fault.Outcome = heal.Unrepairable; osfile.IsRefused(err) {
+			fault.Outcome, fault.Obstacle = heal.Postponed, err.Error()
+		}
+		f.rebuilder.Report(fault)
+	}
+	f.unsynced = nil
 	return nil
 }
 

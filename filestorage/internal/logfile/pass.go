@@ -1,0 +1,187 @@
+package logfile
+
+import (
+	"context"
+	"io"
+	"slices"
+	"sync"
+	"sync/atomic"
+
+	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
+)
+
+const (
+	// chunkSize is the size of a request. An append waits for the direct reads of its file that are in flight.
+	chunkSize   = 256 << 10
+	maxInFlight = 2
+	// chunksAhead bounds the read-ahead, which keeps the disk busy between the steps of a verification.
+	chunksAhead = 16
+	// PassMemory is how far behind its newest read a [Pass] still has the bytes.
+	PassMemory = 16 << 20
+	// minSequentialRead is the size from which a read counts as part of a scan, rather than of a search.
+	minSequentialRead = 32 << 10
+)
+
+// Pass reads a file past the page cache, for one verification (rule Q12). It does the two things for which a scan
+// needs that cache: it reads ahead, and it keeps the latest bytes, because a transaction is read again to be compared
+// or adopted. It is safe for concurrent use.
+type Pass struct {
+	f *File
+
+	mu      sync.Mutex // guards the fields below and the reading of a chunk's data; never held across I/O
+	changed uint64     // File.changed when the chunks were requested
+	chunks  map[int64]*chunk
+	order   []*chunk // oldest first
+	queue   []*chunk // for the read-ahead
+	readers int      // its goroutines, for which the guard waits
+}
+
+// chunk is an aligned part of the file. Its data was committed when it was requested, and is therefore final.
+type chunk struct {
+	off     int64
+	claimed atomic.Bool
+	done    chan struct{} // closed once data is valid
+	buf     *[]byte
+	data    []byte // up to the first error
+}
+
+// NewPass returns a pass that has read nothing yet.
+func (f *File) NewPass() *Pass { return &Pass{f: f, chunks: make(map[int64]*chunk)} }
+
+// Scanner is [File.Scanner] through p.
+func (p *Pass) Scanner(ctx context.Context) io.ReaderAt { return passReader{ctx, p} }
+
+type passReader struct {
+	ctx context.Context
+	p   *Pass
+}
+
+func (r passReader) ReadAt(b []byte, off int64) (int, error) {
+	return r.p.f.readChecked(r.ctx, r.p.read, b, off, 0)
+}
+
+// Adopt is [File.Adopt] through p.
+func (p *Pass) Adopt(ctx context.Context, from, to int64) error {
+	return p.f.adopt(ctx, p.read, from, to)
+}
+
+// Release frees the memory of p, and ends its read-ahead. p stays usable.
+func (p *Pass) Release() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.shrinkLocked(0)
+}
+
+// shrinkLocked forgets all but the newest n chunks.
+func (p *Pass) shrinkLocked(n int) {
+	old := p.order[:max(0, len(p.order)-n)]
+	for _, c := range old {
+		delete(p.chunks, c.off)
+		if c.isDone() { // an abandoned read keeps its buffer
+			p.f.chunks.Put(c.buf)
+		}
+	}
+	p.order = slices.Delete(p.order, 0, len(old))
+	p.queue = slices.DeleteFunc(p.queue, func(c *chunk) bool { return p.chunks[c.off] != c })
+}
+
+// read implements access.
+func (p *Pass) read(f *File, ctx context.Context, b []byte, off int64) (n int, _ error) {
+	for n < len(b) {
+		at := off + int64(n)
+		c := p.request(at-at%chunkSize, len(b) >= minSequentialRead)
+		if c == nil {
+			break
+		}
+		if !c.isDone() {
+			if err := f.log.disk.Do(ctx, f.log.timeout(), func() error { c.load(f); <-c.done; return nil }); err != nil {
+				return n, err
+			}
+		}
+		more := p.copyFrom(c, b[n:], at)
+		if n += more; more == 0 {
+			break
+		}
+	}
+	deadline.Report(ctx)
+	more, err := f.scanDisk(ctx, b[n:], off+int64(n)) // this also reports the error that has shortened a chunk
+	return n + more, err
+}
+
+func (p *Pass) copyFrom(c *chunk, b []byte, off int64) int {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.chunks[c.off] != c {
+		return 0
+	}
+	return copy(b, c.data[min(int(off-c.off), len(c.data)):])
+}
+
+// request returns the chunk at off, or nil. For a scan, it adds that chunk, and reads as far ahead as the scan has come.
+func (p *Pass) request(off int64, scans bool) *chunk {
+	changed := p.f.changed.Load()
+	end, _ := p.f.Committed()
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if changed != p.changed {
+		p.shrinkLocked(0)
+		p.changed = changed
+	}
+	for distance := int64(0); scans && distance <= chunksAhead*chunkSize && off+distance < end; distance += chunkSize {
+		if distance > 0 && p.chunks[off-distance] == nil {
+			break
+		}
+		if at := off + distance; p.chunks[at] == nil {
+			p.addLocked(at, min(chunkSize, end-at))
+		}
+	}
+	for p.readers < min(maxInFlight, len(p.queue)) && p.f.log.disk.Try(p.readAhead) {
+		p.readers++
+	}
+	return p.chunks[off]
+}
+
+func (p *Pass) addLocked(off, size int64) {
+	p.shrinkLocked(PassMemory/chunkSize + chunksAhead)
+	buf, ok := p.f.chunks.Get().(*[]byte)
+	if !ok {
+		buf = new(osfile.AlignedBuffer(chunkSize))
+	}
+	c := &chunk{off: off, done: make(chan struct{}), buf: buf, data: (*buf)[:size]}
+	p.chunks[off], p.order, p.queue = c, append(p.order, c), append(p.queue, c)
+}
+
+// readAhead loads the queued chunks.
+func (p *Pass) readAhead() {
+	for {
+		p.mu.Lock()
+		if len(p.queue) == 0 {
+			p.readers--
+			p.mu.Unlock()
+			return
+		}
+		c := p.queue[0]
+		p.queue = slices.Delete(p.queue, 0, 1)
+		p.mu.Unlock()
+		c.load(p.f)
+	}
+}
+
+// load reads c, unless another goroutine has begun to.
+func (c *chunk) load(f *File) {
+	if !c.claimed.Swap(true) {
+		n, _ := f.uncached().ReadAt(c.data, c.off)
+		c.data = c.data[:n]
+		close(c.done)
+	}
+}
+
+func (c *chunk) isDone() bool {
+	select {
+	case <-c.done:
+		return true
+	default:
+		return false
+	}
+}
