@@ -205,55 +205,108 @@ func (b *rebuild) suspects() (suspects []txnHeader, explained bool) {
 	return suspects, b.Unreadable || b.Offset == 0 && !isMagic(b.Data[:magicLen])
 }
 
+// effort is how thoroughly a source is searched. A search that fails can take seconds, so every source is tried with
+// one effort before any is tried with the next.
+type effort int
+
+const (
+	likelyOnly effort = iota // the first candidates; archives are left out, because they are slow
+	strictly                 // all candidates, if the source finds its transactions intact
+	merging                  // also if it does not: two copies may have different damage in the same transactions
+	exhausted
+)
+
+// sourceID identifies a source across several calls of Sources. A wrapper and its storage have the same name.
+type sourceID struct {
+	name string
+	nth  int
+}
+
 // fromPeers tries each source. located is false if what precedes the block is lost too.
 func (b *rebuild) fromPeers(located bool) ([]byte, heal.Fault) {
 	fault := heal.Fault{Outcome: heal.Lost}
-	for from, err := range b.s.peers.Sources(b.ctx) {
-		if !located {
-			return nil, heal.Fault{Outcome: heal.Unrepairable}
+	due := make(map[sourceID]effort)
+	for level := likelyOnly; level < exhausted && b.ctx.Err() == nil; {
+		next, seen := exhausted, make(map[string]int)
+		for from, err := range b.s.peers.Sources(b.ctx) {
+			if !located {
+				return nil, heal.Fault{Outcome: heal.Unrepairable}
+			}
+			var good []byte
+			better := false
+			if err == nil {
+				id := sourceID{from.Name(), seen[from.Name()]}
+				seen[id.name]++
+				if level == likelyOnly && heal.IsArchive(from) {
+					next = strictly
+					continue
+				}
+				if again, tried := due[id]; again <= level {
+					good, better, due[id], err = b.attempt(from, level, !tried || level == merging)
+				}
+				next = min(next, due[id])
+			}
+			switch {
+			case b.s.outdated.Load():
+				return nil, fault
+			case good != nil:
+				return good, heal.Fault{Outcome: heal.Repaired, Source: from.Name()}
+			case better:
+				fault = heal.Fault{Outcome: heal.Unrepairable, Source: from.Name()}
+			case isUnreachable(err) && fault.Outcome == heal.Lost:
+				fault.Outcome = heal.Postponed
+			}
 		}
-		var good []byte
-		better := false
-		decided := false
-		if err == nil && b.src.Unconfirmed() {
-			good, decided, err = b.examine(from)
-		}
-		if b.s.outdated.Load() {
-			break
-		}
-		if err == nil && !decided {
-			good, better, err = b.fromSource(from, heal.Strict)
-		}
-		if good == nil && isCorrupt(err) && from != nil { // two copies may have different damage in the same transactions
-			good, _, err = b.fromSource(from, heal.Skipping)
-		}
-		switch {
-		case good != nil:
-			return good, heal.Fault{Outcome: heal.Repaired, Source: from.Name()}
-		case better:
-			fault = heal.Fault{Outcome: heal.Unrepairable, Source: from.Name()}
-		case isUnreachable(err) && fault.Outcome == heal.Lost:
-			fault.Outcome = heal.Postponed
-		}
+		level = next
 	}
 	return nil, fault
 }
 
+// attempt searches one source. again is the greater effort with which that may still succeed, or exhausted.
+func (b *rebuild) attempt(from heal.Source, level effort, examines bool) (good []byte, better bool, again effort, err error) {
+	decided := false
+	if examines && b.src.Unconfirmed() {
+		good, decided, err = b.examine(from, level)
+	}
+	if again = exhausted; err == nil && !decided && !b.s.outdated.Load() {
+		good, better, again, err = b.fromSource(from, heal.Strict, level)
+	}
+	switch {
+	case good != nil || !isCorrupt(err):
+	case level < merging:
+		again = merging
+	default:
+		good, _, _, err = b.fromSource(from, heal.Skipping, level)
+	}
+	return good, better, again, err
+}
+
 // fromSource returns the contents of the block, or else whether the source has a better version of its data.
-func (b *rebuild) fromSource(from heal.Source, mode heal.Mode) (good []byte, better bool, err error) {
-	good, e, err := b.encodeFrom(from, mode, maxCandidates)
+func (b *rebuild) fromSource(from heal.Source, mode heal.Mode, level effort) (good []byte, better bool, again effort, err error) {
+	good, e, err := b.encodeFrom(from, mode, level)
 	if good != nil {
 		b.changesIndex = e.correctsIndexedBytes(good)
-		return good, true, nil
+		return good, true, exhausted, nil
 	}
-	if err = cmp.Or(err, e.lookupErr); err != nil || !e.sourceIsBetter() {
-		return nil, false, err
+	switch err = cmp.Or(err, e.lookupErr); {
+	case !isUnreachable(err) && level < e.effort(err):
+		return nil, false, e.effort(err), nil
+	case err != nil || !e.sourceIsBetter():
+		return nil, false, exhausted, err
 	}
 	if b.Offset == 0 && !isMagic(b.Data[:magicLen]) {
 		b.s.python2.Store(e.txns[0].Python2) // Open continues without the magic
 	}
 	good, err = b.fromUnpacked(from)
-	return good, !isUnreachable(err), err
+	return good, !isUnreachable(err), exhausted, err
+}
+
+// effort returns the effort that a full search needs, after a fetch that has ended with err.
+func (e *blockEncoder) effort(err error) effort {
+	if e.doubtful || isCorrupt(err) {
+		return merging
+	}
+	return strictly
 }
 
 // awaitsResync reports whether err is due to damage that the peers know of, and will replace with a full resync.

@@ -19,12 +19,15 @@ import (
 // quickCandidates bounds a search that another one follows, or that each read of a block may repeat.
 const quickCandidates = 256
 
-// encodeFrom searches for the contents of the block with at most limit candidates for each order. It returns the last
-// encoder that it has used, and the error that has ended its fetch.
-func (b *rebuild) encodeFrom(from heal.Source, mode heal.Mode, limit int) (good []byte, e *blockEncoder, err error) {
+// encodeFrom searches for the contents of the block in the source's order of records and in the file's. It returns the
+// last encoder that it has used, and the error that has ended its fetch.
+func (b *rebuild) encodeFrom(from heal.Source, mode heal.Mode, level effort) (good []byte, e *blockEncoder, err error) {
 	e = newBlockEncoder(b, from, mode)
 	err = e.fetch()
-	e.limit = quickCandidates
+	limit := maxCandidates
+	if e.limit = quickCandidates; level < e.effort(err) {
+		limit = quickCandidates
+	}
 	if good = e.search(); good == nil && !isUnreachable(err) {
 		own := &inOwnOrder{Source: from, finder: &e.pointerFinder}
 		sorted := newBlockEncoder(b, own, mode)

@@ -96,8 +96,9 @@ func (b *rebuild) soundTxns() (txns []blockTxn) {
 
 // examine compares the block, as it is, with from. It is decided if their records are the same, unless other
 // metadata needs a full search. The block is then repaired with good, is left to the next source, or fails the storage as
-// rewritten. An error means that from is unreachable.
-func (b *rebuild) examine(from heal.Source) (good []byte, decided bool, _ error) {
+// rewritten. An error means that from is unreachable, or damaged and left to a greater effort. The search is complete
+// whatever the effort, because a later source could otherwise undo what another program has written.
+func (b *rebuild) examine(from heal.Source, level effort) (good []byte, decided bool, _ error) {
 	txns := b.soundTxns()
 	if txns == nil {
 		return nil, false, nil
@@ -109,6 +110,9 @@ func (b *rebuild) examine(from heal.Source) (good []byte, decided bool, _ error)
 	unproven := slices.DeleteFunc(slices.Clone(txns), proven)
 	like, err := b.compare(from, heal.Strict, unproven)
 	if isCorrupt(err) {
+		if level < merging {
+			return nil, false, err
+		}
 		like, err = b.compare(from, heal.Skipping, unproven)
 		like.damaged = true
 	}
@@ -120,11 +124,11 @@ func (b *rebuild) examine(from heal.Source) (good []byte, decided bool, _ error)
 	case like.damaged: // both were rewritten, or a damaged file was copied; only a further source or a person can tell
 		return nil, like.metadata, nil
 	}
-	limit, mayHaveAcceptedIt := maxCandidates, b.src.lost.hasBlock(b.Offset) && !heal.IsArchive(from)
+	search, mayHaveAcceptedIt := merging, b.src.lost.hasBlock(b.Offset) && !heal.IsArchive(from)
 	if mayHaveAcceptedIt {
-		limit = quickCandidates
+		search = likelyOnly
 	}
-	good, e, err := b.encodeFrom(from, heal.Strict, limit)
+	good, e, err := b.encodeFrom(from, heal.Strict, search)
 	if err = cmp.Or(err, e.lookupErr); good == nil && isUnreachable(err) {
 		return nil, false, err
 	}
