@@ -6,6 +6,7 @@ import (
 	"os"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/vfs"
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 )
 
 // Reader reads a data file that no storage serves, for tools that must see it as it is.
@@ -35,6 +36,9 @@ func (r *Reader) Info() fs.FileInfo { return r.info }
 
 // ReadAt implements [io.ReaderAt].
 func (r *Reader) ReadAt(b []byte, off int64) (int, error) { return r.f.ReadAt(b, off) }
+
+// Direct returns a reader that bypasses the page cache. The caller closes it before r.
+func (r *Reader) Direct() *osfile.Direct { return osfile.NewDirect(r.f) }
 
 // ExcludeWriters locks the file until Close, or returns a [*LockedError].
 func (r *Reader) ExcludeWriters() error { return lockData(r.f) }
