@@ -22,8 +22,8 @@ import (
 // Orphaned blob files and temporary files left by a crash are reported as warnings, unless
 // opts.Live indicates that they may be in use.
 //
-// Check modifies nothing and takes no lock. It continues past damage, so one problem does not
-// hide another. It reads the file twice, up to the size that the file had at the start. It
+// Check modifies nothing and takes no lock. It continues past damage and bad sectors, so one problem
+// does not hide another. It reads the file twice, up to the size that the file had at the start. It
 // needs memory for an index, a few bytes per object, and the largest record.
 //
 // Check returns an error only if it could not complete, because the file could not be read or
@@ -43,7 +43,7 @@ func Check(ctx context.Context, path string, opts InspectOptions) (report *Repor
 	if err != nil {
 		return nil, err
 	}
-	defer func() { err = errors.Join(err, in.f.Close()) }()
+	defer func() { err = errors.Join(err, in.close()) }()
 	if ok, err := in.checkMagic(); !ok {
 		return &in.report, err
 	}
@@ -114,7 +114,7 @@ func (c *checker) checkStructure(ctx context.Context) error {
 		if pos >= c.savedEnd {
 			c.compareIndex(pos)
 		}
-		p, err := c.walker.next(ctx, pos)
+		p, err := c.next(ctx, pos)
 		if err != nil {
 			return err
 		}
@@ -247,7 +247,7 @@ func (c *checker) checkContents(ctx context.Context) error {
 	silent := func(Finding) {} // the first pass has reported the walker's findings
 	for pos := int64(magicLen); pos < c.end; {
 		c.found = silent
-		p, err := c.walker.next(ctx, pos)
+		p, err := c.next(ctx, pos)
 		if err != nil {
 			return err
 		}
@@ -288,7 +288,7 @@ func (c *checker) checkContent(ctx context.Context, it *recordSpan, p *segment) 
 			return err
 		}
 	}
-	if rec.size > maxInspectedData {
+	if rec.size > maxInspectedData || c.sectors.isBad(rec.pos, rec.next()) {
 		return nil
 	}
 	err := c.load(rec, rec.size)

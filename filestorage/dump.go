@@ -31,7 +31,7 @@ func Dump(ctx context.Context, path string, out io.Writer, opts InspectOptions) 
 	if err != nil {
 		return nil, err
 	}
-	defer func() { err = errors.Join(err, in.f.Close()) }()
+	defer func() { err = errors.Join(err, in.close()) }()
 	d := &dumper{inspection: in, out: bufio.NewWriterSize(out, 64<<10)}
 	defer func() { err = errors.Join(err, d.out.Flush()) }()
 	in.found = func(f Finding) {
@@ -42,7 +42,7 @@ func Dump(ctx context.Context, path string, out io.Writer, opts InspectOptions) 
 		return &in.report, err
 	}
 	for pos := int64(magicLen); pos < in.end; {
-		p, err := in.walker.next(ctx, pos)
+		p, err := in.next(ctx, pos)
 		if err != nil {
 			return &in.report, err
 		}

@@ -29,6 +29,7 @@ const (
 	kindBlob       = "blob"
 	kindOrphan     = "orphan"
 	kindTemporary  = "temporary"
+	kindUnreadable = "unreadable"
 	kindLost       = "lost"
 )
 
@@ -52,9 +53,10 @@ type Finding struct {
 	//	            than 3.10 wrote it)
 	//	pickle      a record's data is not two pickles
 	//	dangling    a current record refers to an object that cannot be loaded
-	//	blob        a blob file is missing
+	//	blob        a blob file is missing, or Recover cannot read it
 	//	orphan      a blob file belongs to no revision (a warning)
 	//	temporary   a temporary file was left behind (a warning)
+	//	unreadable  the disk cannot read these bytes, or a part of this record
 	//	lost        Recover did not copy this data
 	Kind   string
 	Offset int64 // byte offset in the file; -1 if the finding has no position
@@ -127,12 +129,17 @@ func checkAbsent(op, path string) error {
 type inspection struct {
 	walker
 	f        *logfile.Reader
+	direct   *osfile.Direct
 	opts     InspectOptions
 	report   Report
 	passes   int64  // number of times that the file is read
 	reported int64  // last value passed to Progress
 	sums     window // reads transactions for their checksums
 	data     []byte // filled by load
+
+	probe  window // reads every byte, to find bad sectors
+	probed int64  // end of the bytes that probe has read
+	named  int64  // end of the last bad block that was reported
 }
 
 // inspect opens the file at path.
@@ -145,9 +152,15 @@ func inspect(path string, opts InspectOptions) (*inspection, error) {
 	if info.IsDir() {
 		return nil, errors.Join(&storage.InvalidError{Op: "inspect", Reason: path + " is a directory"}, f.Close())
 	}
-	in := &inspection{f: f, opts: opts, report: Report{Size: info.Size()}, passes: 1}
-	in.walker = walker{path: path, w: window{r: f, end: info.Size()}, end: info.Size(), live: opts.Live, found: in.emit}
+	in := &inspection{f: f, direct: f.Direct(), opts: opts, report: Report{Size: info.Size()}, passes: 1}
+	sectors := &sectorReader{cached: f, direct: in.direct, size: info.Size()}
+	in.walker = walker{path: path, sectors: sectors, w: window{r: sectors, end: info.Size()}, end: info.Size(), live: opts.Live, found: in.emit}
 	return in, nil
+}
+
+func (in *inspection) close() error {
+	in.direct.Close()
+	return in.f.Close()
 }
 
 // load reads the first n bytes of the data of rec into in.data.
@@ -198,14 +211,14 @@ func (in *inspection) checksumMismatch(p *segment, findings int64) (bool, error)
 	return true, nil
 }
 
-// checkMagic reports whether the file is a FileStorage, and emits a finding if it is not.
+// checkMagic reports whether the file may be a FileStorage, and emits a finding if it is not.
 func (in *inspection) checkMagic() (bool, error) {
 	b := make([]byte, min(magicLen, in.end))
-	if err := osfile.ReadFull(in.f, b, 0); err != nil {
+	if err := osfile.ReadFull(in.sectors, b, 0); err != nil {
 		return false, err
 	}
 	switch {
-	case string(b) == magic, string(b) == magicPython2:
+	case string(b) == magic, string(b) == magicPython2, in.sectors.isBad(0, magicLen):
 		return true, nil
 	case len(b) == 0:
 		in.found(Finding{Kind: kindMagic, Text: "the file is empty"})

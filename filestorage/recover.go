@@ -26,6 +26,8 @@ import (
 //     lost (but see [InspectOptions.WholeOnly]). Bytes at the end of the file that no
 //     complete transaction follows are not copied, because that transaction never finished.
 //   - Transactions after a gap in the file are copied.
+//   - After a read error, the file is read block by block past the page cache. A block that stays
+//     unreadable is a finding of kind "unreadable". Every record that has a byte in it is lost.
 //   - A transaction whose only fault is a checksum mismatch also counts as damaged, with
 //     all records readable. The copy has no checksums, so the transaction gets the damage mark
 //     of [Storage.Iterate].
@@ -42,9 +44,9 @@ import (
 //   - Pointers, lengths and statuses are corrected.
 //   - With opts.FreshBlobDir, the blobs of the copied records are placed in that directory.
 //     They are hard-linked where possible, since blob files never change. A record whose
-//     blob is missing is copied without it, with a finding of kind "blob". The object keeps
-//     its class, so objects that refer to it still load, and opening the blob reports that
-//     it is missing. Without opts.FreshBlobDir, blobs are ignored.
+//     blob is missing, or must be copied and has a bad sector, is copied without it, with a finding
+//     of kind "blob". The object keeps its class, so objects that refer to it still load, and opening
+//     the blob reports that it is missing. Without opts.FreshBlobDir, blobs are ignored.
 //
 // In the result, Check finds only missing blobs, references to lost objects, and references
 // that were already dangling. The damaged file and its blobs are not modified.
@@ -53,29 +55,33 @@ import (
 // [*storage.InvalidError] if either already exists, if only one of the two blob
 // directories is given, or if damaged has neither a transaction nor a FileStorage header. It
 // returns a [*LockedError] if another process is writing fresh.
-func Recover(ctx context.Context, damaged, fresh string, opts InspectOptions) (report *Report, err error) {
+func Recover(ctx context.Context, damaged, fresh string, opts InspectOptions) (*Report, error) {
 	in, err := inspect(damaged, opts)
 	if err != nil {
 		return nil, err
 	}
-	defer func() { err = errors.Join(err, in.f.Close()) }()
+	report, err := in.recoverTo(ctx, fresh)
+	return report, errors.Join(err, in.close())
+}
+
+func (in *inspection) recoverTo(ctx context.Context, fresh string) (report *Report, err error) {
 	if err := checkAbsent("recover", fresh); err != nil {
 		return nil, err
 	}
 	lock := logfile.New(fresh, false, diskguard.NoTimeout)
-	if err := lock.Lock(damaged); err != nil {
+	if err := lock.Lock(in.path); err != nil {
 		return nil, publicLockError(err)
 	}
 	defer func() { err = errors.Join(err, lock.Close()) }()
-	blobs, err := newBlobSalvage(&opts)
+	blobs, err := newBlobSalvage(&in.opts)
 	if err != nil {
 		return nil, err
 	}
-	out, err := osfile.CreateLike(fresh, os.O_RDWR|os.O_EXCL, damaged)
+	out, err := osfile.CreateLike(fresh, os.O_RDWR|os.O_EXCL, in.path)
 	if err != nil {
 		return nil, errors.Join(err, blobs.remove())
 	}
-	s := &salvager{inspection: in, out: out, b: bufio.NewWriterSize(out, 256<<10), index: oidindex.New(), blobs: blobs}
+	s := &salvager{inspection: in, out: out, b: bufio.NewWriterSize(out, 256<<10), index: oidindex.New(), emptied: make(map[int64]bool), blobs: blobs}
 	err = s.run(ctx)
 	if err == nil {
 		err = out.Sync()
@@ -100,7 +106,8 @@ type salvager struct {
 	lastWritten storage.TID
 	greatest    storage.TID // greatest tid written
 	moved       []movedRange
-	gap         bool // whether something was skipped since the last element of moved
+	gap         bool           // whether something was skipped since the last element of moved
+	emptied     map[int64]bool // old positions of the records that have become deletions, because their data is lost
 	empty       []emptyTxn
 	blobs       *blobSalvage
 
@@ -130,14 +137,14 @@ func (s *salvager) run(ctx context.Context) error {
 	}
 	var start [magicLen]byte
 	copy(start[:], magic)
-	if ok {
-		if err := osfile.ReadFull(s.f, start[:], 0); err != nil {
+	if ok = ok && !s.sectors.isBad(0, magicLen); ok {
+		if err := osfile.ReadFull(s.sectors, start[:], 0); err != nil {
 			return err
 		}
 	}
 	s.write(start[:])
 	for pos := int64(magicLen); pos < s.end; {
-		p, err := s.walker.next(ctx, pos)
+		p, err := s.next(ctx, pos)
 		if err == nil {
 			err = s.segment(ctx, &p)
 		}
@@ -232,11 +239,11 @@ func (s *salvager) nextTID(pos int64) (storage.TID, error) {
 		return storage.MaxTID, nil
 	}
 	var b [txnHeaderLen]byte
-	if err := osfile.ReadFull(s.f, b[:], pos); err != nil {
+	if err := osfile.ReadFull(s.sectors, b[:], pos); err != nil {
 		return 0, err
 	}
 	h, bad := parseTxnHeader(b[:], pos, s.end)
-	if bad != nil {
+	if bad != nil || s.sectors.isBad(pos, pos+txnHeaderLen) {
 		return storage.MaxTID, nil
 	}
 	return h.tid, nil
@@ -279,8 +286,11 @@ func (s *salvager) loseObject(rec recordHeader, text string) {
 func (s *salvager) transaction(ctx context.Context, p *segment, start int64, tid storage.TID) error {
 	var meta storage.Meta
 	if p.badMeta {
-		s.lose(Finding{Offset: p.pos + txnHeaderLen, Length: max(0, start-p.pos-txnHeaderLen), TID: tid,
-			Text: "user, description and extension of the transaction"})
+		text := "user, description and extension of the transaction"
+		if s.sectors.isBad(p.pos, start) {
+			text += ", and any records among these bytes"
+		}
+		s.lose(Finding{Offset: p.pos + txnHeaderLen, Length: max(0, start-p.pos-txnHeaderLen), TID: tid, Text: text})
 	} else {
 		var err error
 		if meta, err = s.w.meta(p.txnHeader); err != nil {
@@ -297,7 +307,7 @@ func (s *salvager) transaction(ctx context.Context, p *segment, start int64, tid
 		return err
 	}
 	before := s.report.Findings
-	if p.badMeta && s.opts.WholeOnly {
+	if s.opts.WholeOnly && (p.badMeta || s.sectors.isBad(p.pos, p.next)) {
 		s.dropped++
 	}
 	for pos := start; pos < p.end(); {
@@ -355,7 +365,7 @@ func (s *salvager) salvageStrays(ctx context.Context, p *segment) error {
 	if err != nil {
 		return err
 	}
-	if ok && rec.tid == p.tid {
+	if ok && rec.tid == p.tid && !s.sectors.isBad(p.pos, p.records()) {
 		if meta, err = s.w.meta(p.txnHeader); err != nil {
 			return err
 		}

@@ -3,11 +3,14 @@ package filestorage
 import (
 	"context"
 	"encoding/binary"
+	"fmt"
 	"io"
+	"os"
 	"slices"
 	"sort"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/oidindex"
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
 	"github.com/zeoraid/raidstorage/storage"
@@ -147,7 +150,7 @@ func (s *salvager) record(ctx context.Context, it *recordSpan) error {
 	}
 	source := it.recordHeader
 	switch {
-	case it.size > 0:
+	case it.size > 0, s.sectors.isBad(it.pos, it.next):
 		ok, err := s.readable(source)
 		if err != nil {
 			return err
@@ -155,7 +158,11 @@ func (s *salvager) record(ctx context.Context, it *recordSpan) error {
 		if !ok {
 			s.dropped++
 			s.report.LostBytes += it.length()
-			s.loseObject(it.recordHeader, "a revision of the object: its data is not a valid pair of pickles")
+			reason := "its data is not a valid pair of pickles"
+			if s.sectors.isBad(it.pos, it.next) {
+				reason = "a part of it is in a bad sector"
+			}
+			s.loseObject(it.recordHeader, "a revision of the object: "+reason)
 			return nil
 		}
 	case it.back != 0 || it.badBack:
@@ -163,7 +170,8 @@ func (s *salvager) record(ctx context.Context, it *recordSpan) error {
 		if rec.back, source, err = s.pointer(ctx, it); err != nil {
 			return err
 		}
-		if rec.size = source.size; rec.back == 0 && rec.size == 0 && source.pos == 0 {
+		if rec.size = source.size; rec.back == 0 && rec.size == 0 && source.pos == 0 || s.emptied[it.back] {
+			s.emptied[it.pos] = true
 			s.loseObject(it.recordHeader, "the object's data, which this record reuses from a lost record: the object no longer exists")
 		}
 	}
@@ -216,15 +224,17 @@ func (s *salvager) pointer(ctx context.Context, it *recordSpan) (back int64, sou
 	return 0, source, nil
 }
 
-// readable loads the data of rec into s.data and reports whether it consists of valid pickles. Data
-// that is too long to inspect is accepted without being loaded.
+// readable loads the data of rec into s.data and reports whether it consists of valid pickles, and has no
+// bad sector. Data that is too long to inspect is accepted without being loaded.
 func (s *salvager) readable(rec recordHeader) (bool, error) {
 	s.data = s.data[:0]
-	if rec.size > maxInspectedData {
-		return true, nil
+	if rec.size <= maxInspectedData {
+		if err := s.load(rec, rec.size); err != nil {
+			return false, err
+		}
 	}
-	if err := s.load(rec, rec.size); err != nil || s.opts.Opaque || pickleref.Encoded(s.data) {
-		return err == nil, err
+	if bad := s.sectors.isBad(rec.pos, rec.next()); bad || rec.size > maxInspectedData || s.opts.Opaque || pickleref.Encoded(s.data) {
+		return !bad, nil
 	}
 	var err error
 	s.refs, err = s.pickles.References(s.refs[:0], s.data)
@@ -237,10 +247,14 @@ func (s *salvager) copyData(rec recordHeader) error {
 		s.write(s.data)
 		return nil
 	}
-	n, err := io.Copy(s.b, io.NewSectionReader(s.f, rec.data(), rec.size))
+	n, err := io.Copy(s.b, io.NewSectionReader(s.sectors, rec.data(), rec.size))
 	s.at += n
-	if err == nil && n != rec.size {
+	switch {
+	case err != nil:
+	case n != rec.size:
 		err = io.ErrUnexpectedEOF
+	case s.sectors.isBad(rec.pos, rec.next()):
+		err = fmt.Errorf("a sector of the record at offset %d has failed during the copy", rec.pos)
 	}
 	return err
 }
@@ -274,6 +288,7 @@ type blobSalvage struct {
 type salvagedBlob struct {
 	name    blobstore.Name
 	from    storage.TID // names the file in the old directory
+	pos     int64       // of the old record
 	missing *Finding    // set if there is no such file
 }
 
@@ -310,10 +325,10 @@ func (s *salvager) blobOf(ctx context.Context, it *recordSpan) error {
 			}
 			err := b.Source.Stat(it.oid, tid)
 			if err == nil {
-				b.pending = append(b.pending, salvagedBlob{name: name, from: tid})
+				b.pending = append(b.pending, salvagedBlob{name: name, from: tid, pos: it.pos})
 				return nil
 			}
-			if !isMissing(err) {
+			if !isMissing(err) && !osfile.IsBadSector(err) {
 				return err
 			}
 		}
@@ -350,11 +365,26 @@ func (s *salvager) linkBlobs() error {
 			s.found(*b.missing)
 			continue
 		}
-		if err := s.blobs.Transfer(b.from, b.name); err != nil {
+		switch path, err := s.blobs.Source(b.name.OID, b.from), s.blobs.Transfer(b.from, b.name); {
+		case err == nil:
+			s.report.Blobs++
+		case osfile.IsBadSector(err) && hasBadSector(path): // otherwise the new disk has failed
+			s.found(Finding{Kind: kindBlob, Offset: b.pos, TID: b.name.TID, OID: b.name.OID, Object: true,
+				Text: "blob file " + path + " has a bad sector; the record was copied without it"})
+		default:
 			return err
 		}
-		s.report.Blobs++
 	}
 	s.blobs.pending = s.blobs.pending[:0]
 	return nil
+}
+
+// hasBadSector reports whether the disk fails to read the file at path.
+func hasBadSector(path string) bool {
+	f, err := os.Open(path)
+	if err == nil {
+		defer f.Close()
+		_, err = io.Copy(io.Discard, f)
+	}
+	return osfile.IsBadSector(err)
 }

@@ -20,6 +20,7 @@ import (
 //     complete if its lengths agree and its first record points to it, or it follows a gap (see gap.go).
 //   - The tid is stored in the header and in every record. If tids do not increase, the following
 //     transactions decide which one is wrong.
+//   - A bad sector reads as zeros. A record whose header has any of them is not a record.
 //
 // The running time is linear for any input: each step is proportional to the bytes that it covers,
 // and no byte is covered more than a few times.
@@ -27,13 +28,14 @@ import (
 // walker splits a file into segments, and segments into record spans. It is not safe for concurrent
 // use.
 type walker struct {
-	path  string
-	w     window
-	end   int64       // size of the file when it was opened, or the fence of a byte copy
-	last  storage.TID // last tid that was in order
-	live  bool        // see InspectOptions.Live
-	found func(Finding)
-	small [maxRecordHeaderLen]byte // buffer for reads before the window
+	path    string
+	sectors *sectorReader // what w reads
+	w       window
+	end     int64       // size of the file when it was opened, or the fence of a byte copy
+	last    storage.TID // last tid that was in order
+	live    bool        // see InspectOptions.Live
+	found   func(Finding)
+	small   [maxRecordHeaderLen]byte // buffer for reads before the window
 	// unshifted is the range that shiftedAfter has last searched in vain.
 	unshifted struct{ from, to int64 }
 }
@@ -511,7 +513,7 @@ func (w *walker) strayRecords(ctx context.Context, pos, end int64, yield func(re
 			continue
 		}
 		rec, bad := parseRecordHeader(b, pos, end)
-		if bad != nil || rec.tid == 0 || rec.tid > storage.MaxTID {
+		if bad != nil || rec.tid == 0 || rec.tid > storage.MaxTID || w.hasBadHeader(pos) {
 			pos++
 			continue
 		}
@@ -536,7 +538,7 @@ type recordSpan struct {
 func (w *walker) firstSpan(ctx context.Context, p *segment) (int64, error) {
 	if p.records() <= p.end() {
 		ok, err := w.plausible(p.records(), p)
-		if ok || err != nil {
+		if ok || err != nil || !p.badMeta && w.hasBadHeader(p.records()) {
 			return p.records(), err
 		}
 	}
@@ -569,6 +571,9 @@ func (w *walker) plausible(pos int64, p *segment) (bool, error) {
 	return p.tid != 0 && binary.BigEndian.Uint64(b[8:]) == uint64(p.tid) || binary.BigEndian.Uint64(b[24:]) == uint64(p.pos), nil
 }
 
+// hasBadHeader reports whether the header of a record at pos was unreadable.
+func (w *walker) hasBadHeader(pos int64) bool { return w.sectors.isBad(pos, pos+recordHeaderLen) }
+
 // span reads the span at pos, which is before the end of p.
 func (w *walker) span(ctx context.Context, pos int64, p *segment) (recordSpan, error) {
 	it := recordSpan{recordHeader: recordHeader{pos: pos}}
@@ -579,7 +584,7 @@ func (w *walker) span(ctx context.Context, pos int64, p *segment) (recordSpan, e
 	if err != nil {
 		return it, err
 	}
-	if !ok {
+	if !ok || w.hasBadHeader(pos) {
 		it.garbage = true
 		it.next, err = w.nextOrEnd(ctx, pos+1, p)
 		w.reportSpan(&it, p, kindRecord, "bytes in the transaction do not form a valid record")
@@ -599,6 +604,10 @@ func (w *walker) span(ctx context.Context, pos int64, p *segment) (recordSpan, e
 		w.reportSpan(&it, p, f.Kind, f.Text)
 	}
 	switch {
+	case w.sectors.isBad(pos, it.next):
+		w.reportSpan(&it, p, kindUnreadable, "a part of the record is in a bad sector")
+		it.badBack = it.size == 0
+		return it, nil
 	case it.txn != p.pos:
 		w.reportSpan(&it, p, kindRecord, fmt.Sprintf("record points to a transaction at offset %d, but is in the transaction at offset %d", it.txn, p.pos))
 	case it.tid != p.tid:
@@ -643,7 +652,7 @@ func (w *walker) recordExtent(ctx context.Context, it *recordSpan, p *segment, s
 	if fits {
 		it.size = int64(size)
 		it.next = it.recordHeader.next()
-		if ok, err := w.plausible(it.next, p); ok || err != nil {
+		if ok, err := w.plausible(it.next, p); ok || err != nil || w.hasBadHeader(it.next) {
 			return err
 		}
 	}
@@ -707,6 +716,8 @@ func (w *walker) headerAt(pos int64, oid storage.OID, tid storage.TID) (recordHe
 	}
 	rec, bad := parseRecordHeader(b, pos, w.end-trailerLen)
 	switch {
+	case w.hasBadHeader(pos), bad == nil && rec.size == 0 && w.sectors.isBad(pos, rec.next()):
+		return rec, "the target is in a bad sector", nil
 	case bad != nil:
 		return rec, "the target is not a record: " + bad.reason, nil
 	case rec.oid != oid:
@@ -719,6 +730,7 @@ func (w *walker) headerAt(pos int64, oid storage.OID, tid storage.TID) (recordHe
 	// Either the header or the record may be damaged.
 	h, length := decodeTxnHeader(head[:], rec.txn)
 	switch {
+	case w.sectors.isBad(rec.txn, rec.txn+txnHeaderLen): // it shows nothing
 	case rec.tid > tid && h.tid != rec.tid: // otherwise the tids are merely out of order
 		return rec, "the target record has a later tid", nil
 	case h.tid != rec.tid && uint64(rec.next()-rec.txn) > length:

@@ -299,8 +299,8 @@ func (e env) fsDump(ctx context.Context, args []string) int {
 func (e env) fsRecover(ctx context.Context, args []string) int {
 	var common fsFlags
 	set := e.newFlagSet("zeoraid fs recover", "DAMAGED FRESH", "Copies the readable data of the FileStorage DAMAGED to a new file, FRESH, and reports\n"+
-		"the damage and the data lost. DAMAGED is only read. A record whose blob is missing is\n"+
-		"copied without the blob.\n"+
+		"the damage and the data lost. DAMAGED is only read. Bad sectors are skipped. A record\n"+
+		"whose blob is missing is copied without the blob.\n"+
 		"With a mirror, salvaging one backend is almost never right: \"zeoraid recover\" resyncs it\n"+
 		"from an intact backend, and loses nothing.\n"+
 		"Exit status: 0 no damage or loss, 2 damage or loss found, 3 the copy failed.")
