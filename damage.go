@@ -170,12 +170,16 @@ func (d *knownDamage) save(book Notebook, stored map[string]json.RawMessage) err
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(d.m.ctx), d.m.tunables().Timeouts.Register)
 	defer cancel()
 	notes, err := d.Notes()
+	if err != nil {
+		return err
+	}
 	for name, note := range notes {
-		if err != nil || bytes.Equal(note, stored[name]) {
+		if bytes.Equal(note, stored[name]) {
 			continue
 		}
-		if stored[name], err = nil, book.WriteNote(ctx, name, note); err == nil {
-			stored[name] = note
+		stored[name] = note
+		if failure := book.WriteNote(ctx, name, note); failure != nil {
+			stored[name], err = nil, errors.Join(err, failure)
 		}
 	}
 	return err

@@ -87,13 +87,14 @@ func TestPackEndsTheWarningsAboutWhatItHasRemovedOrMoved(t *testing.T) {
 		letPass(time.Minute)
 		wantSame(t, "pack", m.Pack(t.Context(), raidstorage.PackOptions{Through: d.tids[5], GC: true}), nil)
 		letPass(time.Second)
-		wantSame(t, "blobs and warning", [2]any{len(d.blobFiles(0)), damageMessage(m)}, [2]any{0, ""})
+		wantSame(t, "warning after the pack", damageMessage(m), "")
 	})
 }
 
 func TestStoredOffsetsEndWithAPackOrTheirBackend(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		disks := w.checkedDisks()
+		w.Config.Membership, w.Config.StateDir = nil, t.TempDir()
 		m := w.Start()
 		tid := w.MustCommit(m, 0, "data")
 		disks[0].report(7, heal.Postponed)

@@ -19,7 +19,7 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// An unreadable blob is not known to be wrong, so it is never replaced for that reason.
+// An unreadable blob is not known to be wrong, and has no vote.
 func TestUnreadableBlobsAreNotReplaced(t *testing.T) {
 	t.Parallel()
 	for _, members := range []int{2, 3} {
@@ -31,7 +31,8 @@ func TestUnreadableBlobsAreNotReplaced(t *testing.T) {
 			d.good[0] = d.all(0)
 			d.failBlobs("b2", func(ctx context.Context) error { return syscall.EIO })
 			report := d.repair()
-			if report.Repaired != 0 || report.Unread["b2"] == "" || len(report.Wrong) > 0 || len(report.Degraded) > 0 {
+			isUnread := func(f raidstorage.Finding) bool { return f.Backend == "b2" && f.Kind == raidstorage.FindingUnreadable }
+			if report.Repaired != 0 || !slices.ContainsFunc(report.Listed, isUnread) || len(report.Wrong) > 0 || len(report.Degraded) > 0 {
 				t.Errorf("the report is %+v", report)
 			}
 			d.wantAsBefore()

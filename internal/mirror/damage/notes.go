@@ -10,7 +10,7 @@ import (
 // The names of the notes in which the list is stored. Released versions read and write only the first.
 const (
 	TransactionsNote = "damage"
-	PlacesNote       = "damage-places"
+	PlacesNote       = "faults"
 )
 
 // maxStored bounds the stored entries of a group, because the note may be a value in etcd. The others are counted.
