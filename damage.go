@@ -28,7 +28,7 @@ type knownDamage struct {
 	*damage.List
 	m       *Mirror
 	changed chan struct{} // signals that the backends or their logs have changed; capacity 1
-	moved   atomic.Bool   // a start or a pack may have replaced or removed the listed blocks and blobs
+	moved   atomic.Bool   // a start, a pack or a resync may have replaced or removed the other listed places
 	unsaved chan struct{} // signals that the list has changed; capacity 1
 }
 
@@ -117,6 +117,9 @@ func (d *knownDamage) start(ctx context.Context) {
 		stored := d.load(ctx, book)
 		m.run(func() { d.keepSaved(book, stored) })
 	}
+	if len(m.cfg.Force) > 0 { // an operator has chosen the data, as in a restore
+		d.SweepAll(damage.Always, damage.Record, damage.Contents, damage.Block)
+	}
 	d.recheckPlaces()
 	m.run(d.watch)
 }
@@ -188,7 +191,7 @@ func (d *knownDamage) save(book Notebook, stored map[string]json.RawMessage) err
 // wake schedules a recheck of the transactions.
 func (d *knownDamage) wake() { signal(d.changed) }
 
-// recheckPlaces schedules one of the blocks and blobs too.
+// recheckPlaces schedules one of the other places too.
 func (d *knownDamage) recheckPlaces() {
 	d.moved.Store(true)
 	d.wake()
@@ -196,10 +199,14 @@ func (d *knownDamage) recheckPlaces() {
 
 // watch rechecks the list after resyncs, packs and other changes of the membership record.
 func (d *knownDamage) watch() {
+	var compare <-chan time.Time // backups and other hosts become reachable only after the start
 	for m := d.m; ; {
 		select {
 		case <-m.ctx.Done():
 			return
+		case <-compare:
+			m.verifier.RecheckDifferences(m.ctx)
+			continue
 		case <-d.changed:
 		}
 		if len(d.tids()) > 0 && m.pipeline.lock(m.ctx) == nil {
@@ -208,6 +215,7 @@ func (d *knownDamage) watch() {
 		}
 		if d.moved.Swap(false) {
 			m.verifier.RecheckFaults(m.ctx)
+			compare = time.After(scrubDelay)
 		}
 	}
 }

@@ -710,10 +710,8 @@ func (r *recovery) join(ctx context.Context) (joined bool, err error) {
 	if err := r.enter(context.WithoutCancel(ctx), last); err != nil {
 		return true, err
 	}
-	select {
-	case m.joined <- struct{}{}:
-	default:
-	}
+	signal(m.joined)
+	m.damage.recheckPlaces()
 	return true, nil
 }
 

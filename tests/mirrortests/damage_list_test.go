@@ -78,6 +78,19 @@ func TestDifferenceOutlastsARestartUntilABackendIsChosen(t *testing.T) {
 	})
 }
 
+func TestDifferenceEndsAtAStartIfTheFileWasPutBack(t *testing.T) {
+	onCheckedFiles(t, 2, func(t *testing.T, d *disks) {
+		d.fillWithoutSums()
+		d.cfg.AutoRecover, d.cfg.Scrub.Interval = raidstorage.AutoRecoverOff, 0
+		restore := d.spoilAllBlobs()
+		d.cutBlob(0, 2)
+		verify(t, d.restartAndIdle(), raidstorage.VerifyOptions{Blobs: true, KeepAll: true})
+		wantSame(t, "warning", warnsOfDamage(d.m), true)
+		restore()
+		wantSame(t, "warning after the start", damageMessage(d.restartAndIdle()), "")
+	})
+}
+
 func TestPackEndsTheWarningsAboutWhatItHasRemovedOrMoved(t *testing.T) {
 	onCheckedFiles(t, 2, func(t *testing.T, d *disks) {
 		m := d.fill()

@@ -77,6 +77,7 @@ type Entry struct {
 	Fault   heal.Fault `json:"fault,omitzero"`    // of a Block, Blob or File
 	Finding string     `json:"finding,omitempty"` // of a Record or Contents
 	Archive bool       `json:"archive,omitempty"` // the Contents differ from a backup
+	InLog   bool       `json:"in_log,omitempty"`  // a comparison of the transaction alone shows the difference
 	Met     Epoch      `json:"-"`                 // when the damage was last seen, or 0 if that was before the start
 }
 

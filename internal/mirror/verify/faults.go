@@ -6,16 +6,11 @@ package verify
 
 import (
 	"context"
-	"io"
 	"slices"
 
-	"github.com/zeoraid/raidstorage/internal/base/deadline"
-	"github.com/zeoraid/raidstorage/internal/base/errtype"
-	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/damage"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
-	"github.com/zeoraid/raidstorage/storage"
 )
 
 // faultLog holds the faults of one verification that the list of known damage lacks. Verifier.mu guards it.
@@ -90,6 +85,12 @@ func (v *verification) beginFaults() {
 	v.faultLogs = append(v.faultLogs, v.faults)
 }
 
+func (v *verification) stopFaults() {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	v.faultLogs = slices.DeleteFunc(v.faultLogs, func(other *faultLog) bool { return other == v.faults })
+}
+
 // hasUnlistedLoss reports whether the verification has met data without an intact copy for which the list had no room.
 func (v *verification) hasUnlistedLoss() bool {
 	v.mu.Lock()
@@ -138,6 +139,7 @@ func (f Finding) isDifference() bool {
 // entry returns the entry for a difference. hasBlob means that the contents of a blob were compared with the record.
 func (f Finding) entry(hasBlob bool) damage.Entry {
 	e := damage.Entry{Backend: f.Backend, Place: damage.Place{Kind: damage.Record, OID: f.OID, TID: f.TID}, Finding: f.String(), Archive: f.Kind == ArchiveDiffers}
+	e.InLog = f.Kind != ObjectDiffers && f.Kind != MetadataDiffers && f.Kind != Unreadable // the scan of the second phase finds some of those
 	if e.Archive || hasBlob && f.Kind == RecordDiffers {
 		e.Kind = damage.Contents
 	}
@@ -146,9 +148,7 @@ func (f Finding) entry(hasBlob bool) damage.Entry {
 
 // endFaults adds the faults to the report, and settles the list of known damage if the verification is complete.
 func (v *verification) endFaults(ctx context.Context, complete bool) {
-	v.mu.Lock()
-	v.faultLogs = slices.DeleteFunc(v.faultLogs, func(other *faultLog) bool { return other == v.faults })
-	v.mu.Unlock()
+	v.stopFaults()
 	r, log := &v.report, v.faults
 	isCompared := func(backend string) bool { return backend == "" || v.sideNamed(backend) != nil }
 	for _, e := range v.cfg.Damage.Entries(damage.Block, damage.Blob, damage.File) {
@@ -236,45 +236,4 @@ func (v *verification) settleFaults(ctx context.Context) {
 			list.Sweep(x.Name(), began, damage.Blob)
 		}
 	}
-}
-
-// RecheckFaults rereads the listed blocks and blobs of the open backends, and forgets those that are intact or gone.
-func (vr *Verifier) RecheckFaults(ctx context.Context) {
-	replicas, _ := vr.mirror.BlobReplicas(vr.mirror.View().Serving, 0)
-	for _, r := range replicas {
-		vr.recheckFaults(ctx, r, vr.cfg.Damage.Begin())
-	}
-}
-
-// recheckFaults is RecheckFaults for the faults of r that were last met before an epoch.
-func (vr *Verifier) recheckFaults(ctx context.Context, r Replica, before damage.Epoch) {
-	for _, e := range vr.cfg.Damage.Entries(damage.Block, damage.Blob) {
-		if e.Backend == r.Name() && e.Met < before && !r.Failed() && vr.isIntact(ctx, r, e) {
-			vr.cfg.Damage.Remove(e.Backend, e.Place)
-		}
-	}
-}
-
-// isIntact reports whether the place of e now passes its check on the disk of r, or was a blob that is gone.
-func (vr *Verifier) isIntact(ctx context.Context, r Replica, e damage.Entry) bool {
-	if ctx.Err() != nil || e.Fault.TID == 0 {
-		return false
-	}
-	err := deadline.Do(heal.WithMode(heal.Direct(ctx), heal.Strict), vr.blobPolicy(), func(ctx context.Context) error {
-		if e.Kind == damage.Blob {
-			blob, err := blobFile{BlobID: compare.BlobID{OID: e.OID, TID: e.TID}, replica: r}.open(ctx)
-			if err != nil {
-				return err
-			}
-			defer blob.Close()
-			_, err = io.Copy(io.Discard, deadline.Reader(ctx, blob))
-			return err
-		}
-		version, err := compare.FirstVersion(r.Storage().Iterate(loadhint.IgnoreBlobs(ctx), e.Fault.TID, e.Fault.TID))
-		if err == nil && version == nil { // the tid itself may be damaged
-			return &storage.NotFoundError{Serial: e.Fault.TID}
-		}
-		return err
-	})
-	return err == nil || e.Kind == damage.Blob && errtype.Is[*storage.NotFoundError](err)
 }

@@ -40,6 +40,22 @@ type Options struct {
 // report. Differences are not errors. After an error, another call with the returned report resumes
 // the verification.
 func (vr *Verifier) Run(ctx context.Context, opts Options, report Report) (Report, error) {
+	v := vr.newVerification(opts, report)
+	for _, a := range v.unlisted {
+		if a.Recheck != nil {
+			defer a.Recheck()
+		}
+	}
+	v.beginFaults()
+	err := v.run(ctx)
+	before := v.report.Findings
+	if v.endFaults(ctx, err == nil); v.report.Findings != before {
+		v.progress(true)
+	}
+	return v.report, err
+}
+
+func (vr *Verifier) newVerification(opts Options, report Report) *verification {
 	v := &verification{
 		Verifier: vr, opts: opts, report: report, began: time.Now(), disputes: disputesOf(report),
 		wrong: make(map[string]bool), repairFailed: make(map[string]bool),
@@ -54,18 +70,7 @@ func (vr *Verifier) Run(ctx context.Context, opts Options, report Report) (Repor
 	if vr.cfg.Archives != nil {
 		v.unlisted = vr.cfg.Archives()
 	}
-	for _, a := range v.unlisted {
-		if a.Recheck != nil {
-			defer a.Recheck()
-		}
-	}
-	v.beginFaults()
-	err := v.run(ctx)
-	before := v.report.Findings
-	if v.endFaults(ctx, err == nil); v.report.Findings != before {
-		v.progress(true)
-	}
-	return v.report, err
+	return v
 }
 
 // verification is the state of one call of Run. Only one goroutine uses it at a time.
