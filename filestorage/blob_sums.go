@@ -35,10 +35,11 @@ const (
 type blobCensus struct {
 	count atomic.Pointer[txlink.BlobCount] // nil until there is one
 
-	refreshing atomic.Bool // held by the goroutine that owns the next three fields
+	refreshing atomic.Bool // held by the goroutine that owns the next four fields
 	outdated   bool
 	counted    time.Time
-	notBefore  time.Time
+	rested     time.Time // until then, only the table is maintained
+	notBefore  time.Time // of the next attempt after a failure
 
 	mu        sync.Mutex // guards the fields below
 	adoptions []*blobAdoption
@@ -79,7 +80,8 @@ func (k *sumKeeper) recountIfDue() error {
 	before := c.count.Load()
 	changed, unusable := s.blobs.MaintainSums()
 	isSurprise := s.blobs.MetUnsummed() && before != nil && before.Unsummed == 0
-	if c.outdated = c.outdated || changed || isSurprise; !c.outdated && before != nil && time.Since(c.counted) < recountInterval {
+	c.outdated = c.outdated || changed || isSurprise
+	if isDue := c.outdated || before == nil || time.Since(c.counted) >= recountInterval; !isDue || time.Now().Before(c.rested) {
 		return unusable
 	}
 	ctx, cancel := context.WithCancel(context.Background())
@@ -104,7 +106,7 @@ func (k *sumKeeper) recountIfDue() error {
 	count := k.countOf(ctx, total, names)
 	c.outdated = !c.count.CompareAndSwap(before, count) // an adoption has ended meanwhile
 	c.counted = time.Now()
-	c.notBefore = c.counted.Add(min(countRest*c.counted.Sub(began), time.Hour))
+	c.rested = c.counted.Add(min(countRest*c.counted.Sub(began), time.Hour))
 	return unusable
 }
 

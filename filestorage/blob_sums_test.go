@@ -1,0 +1,51 @@
+package filestorage
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/zeoraid/raidstorage/internal/format/blobdir"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// silentPeers makes a storage keep sums. Its methods must not be called.
+type silentPeers struct{ heal.Peers }
+
+func TestTableOfBlobSumsIsMaintainedWhileTheCountRests(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		path := filepath.Join(t.TempDir(), "Data.fs")
+		s, err := Open(heal.With(t.Context(), silentPeers{}), path, Options{BlobDir: path + ".blobs"})
+		must := func(err error) {
+			t.Helper()
+			if err != nil {
+				t.Fatal(err)
+			}
+		}
+		must(err)
+		defer s.Close()
+		_, err = storage.Update(t.Context(), s, storage.Meta{}, func(txn storage.Txn) error {
+			return storage.StoreBlob(t.Context(), txn, 1, 0, []byte("cZODB.blob\nBlob\n.N."), strings.NewReader("contents"))
+		})
+		must(err)
+		k := txlink.SumKeeperOf[storage.Storage](s).(*sumKeeper)
+		k.refreshCount()
+		synctest.Wait()
+		count := k.blobs.count.Load()
+		k.blobs.rested = time.Now().Add(time.Hour) // as after a slow count
+		must(os.Remove(path + blobdir.SumsSuffix))
+		k.refreshCount()
+		synctest.Wait()
+		_, err = os.Stat(path + blobdir.SumsSuffix)
+		must(err)
+		if k.blobs.count.Load() != count || !k.blobs.outdated {
+			t.Error("the count has not waited for the end of its rest")
+		}
+	})
+}
