@@ -103,6 +103,18 @@ func lacksBlob(ctx context.Context, r Replica, b compare.BlobID) (bool, error) {
 	return false, blob.Close()
 }
 
+// lockPlacing acquires vr.placing, unless ctx is done first.
+func (vr *Verifier) lockPlacing(ctx context.Context) bool {
+	select {
+	case vr.placing <- struct{}{}:
+		return true
+	case <-ctx.Done():
+		return false
+	}
+}
+
+func (vr *Verifier) unlockPlacing() { <-vr.placing }
+
 // copyBlob copies the first of sources to target, provided that all sources have the same contents
 // and that the first has not changed since it was located. It replaces an existing file only if
 // that has the stamp of target.

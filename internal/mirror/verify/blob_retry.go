@@ -4,7 +4,7 @@ package verify
 // arrive later on one replica, from an rsync that was still running or from a backup, and a read or
 // a verification may find that one replica lacks a file. Each pass checks these blobs on every
 // replica, copies them where they are missing, and updates the membership record. A blob leaves the
-// record only when every backend has it.
+// record only when every backend has it. After a miss in a sample, a pass checks all blobs.
 //
 // A late blob that is written in place can stall for longer than settleTime, and is then copied
 // truncated. The source of each copy is therefore watched for a while. A copy is replaced only if
@@ -16,11 +16,13 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"slices"
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -45,7 +47,10 @@ const (
 )
 
 // SuspectBlob schedules a check of a blob that a replica did not find.
-func (vr *Verifier) SuspectBlob(b compare.BlobID) { vr.suspectBlobs(new(BlobList).Append(b)) }
+func (vr *Verifier) SuspectBlob(b compare.BlobID) {
+	vr.missedHint.Store(uint64(b.OID))
+	vr.suspectBlobs(new(BlobList).Append(b))
+}
 
 func (vr *Verifier) suspectBlobs(blobs *BlobList) {
 	vr.mu.Lock()
@@ -58,7 +63,7 @@ func (vr *Verifier) suspectBlobs(blobs *BlobList) {
 func (vr *Verifier) PartialBlobs() *BlobList {
 	vr.mu.Lock()
 	defer vr.mu.Unlock()
-	return vr.partial
+	return vr.partial.Union(vr.sampled)
 }
 
 func (vr *Verifier) setPartialBlobs(partial *BlobList) {
@@ -77,7 +82,7 @@ func (vr *Verifier) RetryMissingBlobs(ctx context.Context) {
 		if err := errors.Join(r.checkWatched(ctx), r.pass(ctx)); err != nil && ctx.Err() == nil {
 			vr.mirror.Logger().Info("check of missing blobs failed; will retry", "err", err)
 		}
-		if backoff.Sleep(ctx, max(passInterval, passIdleFactor*time.Since(began))) != nil {
+		if !pause(ctx, max(passInterval, passIdleFactor*time.Since(began)), vr.passDue) {
 			return
 		}
 	}
@@ -94,6 +99,7 @@ type blobPass struct {
 	*blobRetrier
 	recorded *BlobList // the lost blobs in the membership record when the pass began
 	todo     *BlobList
+	missed   *BlobList   // by a sample; if not nil, the pass covers the whole log
 	next     storage.TID // the first transaction that has not been checked
 
 	onNone     *BlobList // missing on every replica that was checked
@@ -107,9 +113,12 @@ func (r *blobRetrier) pass(ctx context.Context) error {
 	p := &blobPass{blobRetrier: r, recorded: r.mirror.LostBlobs()}
 	r.mu.Lock()
 	suspect := r.suspect
-	r.suspect = nil
+	r.suspect, p.missed = nil, r.sampled
 	p.todo = p.recorded.Union(r.partial).Union(suspect)
 	r.mu.Unlock()
+	if p.missed != nil {
+		p.todo = &BlobList{Count: math.MaxInt64, First: []compare.BlobID{{}}, Last: r.mirror.LastTID()}
+	}
 	if p.todo == nil || len(p.todo.First) == 0 {
 		return nil
 	}
@@ -132,6 +141,9 @@ func (p *blobPass) run(ctx context.Context) error {
 	if p.copyErr != nil {
 		p.mirror.Logger().Info("missing blob was not copied; will retry", "err", p.copyErr)
 	}
+	if p.missed != nil {
+		defer p.endScan() // last, or the warning would pause
+	}
 	p.setPartialBlobs(p.onSome)
 	lost := p.onNone
 	switch {
@@ -149,6 +161,14 @@ func (p *blobPass) run(ctx context.Context) error {
 		}
 		return now.Union(lost) // a recovery or a verification has changed the record meanwhile
 	})
+}
+
+// endScan lets the samples continue, after a pass over the whole log.
+func (p *blobPass) endScan() {
+	p.mu.Lock()
+	p.sampled = nil
+	p.mu.Unlock()
+	p.mirror.PartialBlobsChanged()
 }
 
 // batch checks the next blobs. If it has to yield to a pack, a recovery or a configuration change,
@@ -193,6 +213,7 @@ func (p *blobPass) candidates(ctx context.Context) (blobs []compare.BlobID, thro
 	}
 	began, bytes := time.Now(), 0
 	through = p.todo.Last
+	ctx, _ = loadhint.CheckBlobs(ctx) // another host must not send their contents
 	for txn, err := range p.mirror.Iterate(ctx, p.next, p.todo.Last) {
 		if err != nil {
 			return nil, 0, err
@@ -209,6 +230,9 @@ func (p *blobPass) candidates(ctx context.Context) (blobs []compare.BlobID, thro
 			through = txn.TID
 			break
 		}
+	}
+	if p.missed != nil { // the log that was read may be packed further than the replica that has missed them
+		blobs = append(blobs, except(p.missed.First, func(b compare.BlobID) bool { return b.TID < p.next || b.TID > through })...)
 	}
 	slices.SortFunc(blobs, logOrder)
 	// Leave the disk to clients half of the time.
@@ -229,11 +253,10 @@ func (p *blobPass) check(ctx context.Context, blobs []compare.BlobID) (checked [
 		}
 		p.incomplete = p.incomplete || !complete
 		if len(b.lacking) > 0 {
-			r, err := compare.RecordAt(ctx, b.lacking[0].Storage(), id.OID, id.TID)
-			if err != nil {
+			if b.lacking, err = withRecord(ctx, b.lacking, id); err != nil {
 				return nil, err
 			}
-			if r.TID != id.TID {
+			if len(b.lacking) == 0 {
 				continue // a pack has removed its record
 			}
 		}
@@ -254,8 +277,29 @@ func (p *blobPass) check(ctx context.Context, blobs []compare.BlobID) (checked [
 	return checked, nil
 }
 
-// copyTo copies a blob to target, and reports whether it succeeded.
+// withRecord returns the replicas that have the record of b. They may be packed unevenly.
+func withRecord(ctx context.Context, replicas []Replica, b compare.BlobID) (with []Replica, _ error) {
+	for _, r := range replicas {
+		has, err := hasRecord(ctx, r, b)
+		if err != nil {
+			return nil, err
+		}
+		if has {
+			with = append(with, r)
+		}
+	}
+	return with, nil
+}
+
+// copyTo copies a blob to target, and reports whether target has it afterwards.
 func (p *blobPass) copyTo(ctx context.Context, b locatedBlob, target Replica) bool {
+	if !p.lockPlacing(ctx) {
+		return false
+	}
+	defer p.unlockPlacing()
+	if now, _ := p.locateBlob(ctx, []Replica{target}, b.BlobID); len(now.files) > 0 { // a verification was faster
+		return true
+	}
 	err := deadline.Do(ctx, p.blobPolicy(), func(ctx context.Context) error {
 		return copyBlob(ctx, b.files, blobFile{BlobID: b.BlobID, replica: target})
 	})

@@ -68,6 +68,15 @@ func (l *BlobList) Through(tid storage.TID) *BlobList {
 	}
 }
 
+// mayHave reports whether b is listed, or lies in the part of the log that a truncated list only summarizes.
+func (l *BlobList) mayHave(b compare.BlobID) bool {
+	if l == nil || len(l.First) == 0 {
+		return false
+	}
+	isUnlisted := l.Count > int64(len(l.First)) && logOrder(b, l.First[len(l.First)-1]) > 0 && b.TID <= l.Last
+	return isUnlisted || slices.Contains(l.First, b)
+}
+
 // Equal reports whether both lists are nil or have the same contents.
 func (l *BlobList) Equal(o *BlobList) bool {
 	if l == nil || o == nil {

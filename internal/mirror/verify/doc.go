@@ -36,5 +36,6 @@
 // # Missing blobs
 //
 // [Verifier.RetryMissingBlobs] periodically checks the blobs that are known or suspected to be
-// missing, and copies those that have appeared on some replica to the others.
+// missing, and copies those that have appeared on some replica to the others. [Verifier.SampleBlobs]
+// finds the losses that no read meets.
 package verify

@@ -4,6 +4,7 @@ import (
 	"context"
 	"iter"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
@@ -135,12 +136,20 @@ type Verifier struct {
 	mu      sync.Mutex
 	suspect *BlobList // reported since the last pass began, and not yet checked
 	partial *BlobList // present on some replicas and missing on others
+	sampled *BlobList // missed by a sample; all blobs have yet to be checked
+
+	storedHint, missedHint atomic.Uint64 // oids for the next sample, or 0
+	sampleDue, passDue     chan struct{} // capacity 1
+	// placing is a mutex. A verification would blame a replica on which a blob appears during its repair.
+	placing chan struct{}
 
 	faultLogs []*faultLog // of the running verifications; guarded by mu
 }
 
 // New returns a verifier for mirror.
-func New(mirror Mirror, cfg Config) *Verifier { return &Verifier{mirror: mirror, cfg: cfg} }
+func New(mirror Mirror, cfg Config) *Verifier {
+	return &Verifier{mirror: mirror, cfg: cfg, sampleDue: make(chan struct{}, 1), passDue: make(chan struct{}, 1), placing: make(chan struct{}, 1)}
+}
 
 // repairerOf returns the repair interface of a replica, or nil if it cannot be repaired in place.
 func repairerOf(r Replica) storage.Mender {
