@@ -45,6 +45,10 @@ func (c blobCopy) matches(other blobCopy) bool {
 // repairBlob repairs the wrong copies of a blob whose record is equal on all replicas. Without
 // [Options.Repair] it only restores missing files. It returns the findings that replace found.
 func (v *verification) repairBlob(ctx context.Context, oid storage.OID, tid storage.TID, found []Finding) ([]Finding, error) {
+	if !v.lockPlacing(ctx) {
+		return nil, ctx.Err()
+	}
+	defer v.unlockPlacing()
 	var copies []blobCopy
 	for _, x := range v.active() {
 		c, err := retry(ctx, v, x, func() (blobCopy, error) { return v.readBlob(ctx, x, oid, tid) })
