@@ -199,6 +199,7 @@ func openMirror(ctx context.Context, cfg Config, start opening.Start) (*Mirror, 
 	m.updateBlobWarning()
 	m.logLostCapabilities()
 	m.run(func() { m.verifier.RetryMissingBlobs(m.ctx) })
+	m.run(func() { m.verifier.SampleBlobs(m.ctx) })
 	if m.ledger.forceApplied || m.needsPostForceCommit() {
 		m.commitAfterForce()
 	}

@@ -711,6 +711,7 @@ func (r *recovery) join(ctx context.Context) (joined bool, err error) {
 		return true, err
 	}
 	signal(m.joined)
+	m.verifier.ReplicaJoined()
 	m.damage.recheckPlaces()
 	return true, nil
 }

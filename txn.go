@@ -185,6 +185,7 @@ func (t *mirrorTxn) storingBlob(ctx context.Context, op string, oid OID, serial 
 	if err := CheckStoredOID(oid, serial); err != nil {
 		return err
 	}
+	t.m.verifier.BlobStored(oid)
 	return supports[BlobLoader](t.m)
 }
 
