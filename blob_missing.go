@@ -19,13 +19,14 @@ import (
 // its database. A lost blob neither stops an operation nor goes unreported (rule V9):
 //
 //   - A read or a log copy that does not find a blob on one backend takes it from another.
+//   - A client's read takes it from an archive if no backend has it.
 //   - If no backend has it, its record is copied without it, and the loss is stored in the
 //     membership record.
 //   - Log comparisons treat a record whose blob is lost on one side as equal. A recovery with a
 //     full comparison restores the blobs that its target has lost.
 //   - A verification lists the blobs that no backend has, and corrects the membership record.
-//   - A background task in package verify copies blobs that appear later. WarningBlobsMissing is
-//     active until then.
+//   - Background tasks in package verify sample the blobs of each backend, and copy those that are missing
+//     or appear later. WarningBlobsMissing is active until then.
 
 // LostBlobs lists blobs whose records exist, but whose files are missing on every in-sync
 // backend.

@@ -18,7 +18,8 @@ import (
 // unreadable everywhere, as during a change of their owner, and commits without blobs must then continue.
 
 // OpenBlob implements [BlobLoader]. If a backend fails or lacks the blob, even in the middle of it, another one
-// continues. [Timeouts.Read] applies to the opening and to each read.
+// continues. [Timeouts.Read] applies to the opening and to each read. A blob whose file no reachable backend has is
+// downloaded from [Config.Archives], and still counts as lost.
 func (m *Mirror) OpenBlob(ctx context.Context, oid OID, serial TID) (io.ReadCloser, error) {
 	v := m.view.Load()
 	if serial > v.last {
@@ -45,11 +46,23 @@ func (m *Mirror) OpenBlob(ctx context.Context, oid OID, serial TID) (io.ReadClos
 	case !errtype.Is[*NotFoundError](err) || search.lacking == nil:
 		return nil, err
 	}
-	search.expected = search.needsBlob(ctx)
-	if blob, err = search.open(ctx); search.expected && errtype.Is[*NotFoundError](err) {
-		m.noteUnreadBlob(search.id)
+	record := search.record(ctx)
+	search.expected = compare.IsBlobRecord(record)
+	if blob, err = search.open(ctx); err == nil {
+		return blob, nil
 	}
-	return blob, err
+	if ctx.Err() == nil && !m.closing() && (search.expected || m.hiddenBlobs.Class(record) != nil) {
+		blob = m.openArchivedBlob(ctx, search.id)
+	}
+	if (search.expected || blob != nil) && errtype.Is[*NotFoundError](err) {
+		m.noteUnreadBlob(search.id)
+	} else if blob != nil {
+		m.verifier.SuspectBlob(search.id)
+	}
+	if blob != nil {
+		return blob, nil
+	}
+	return nil, err
 }
 
 // withBlobFallback returns r, a record of s, with a blob that is read from another backend if s lacks it or fails. If no
@@ -104,16 +117,19 @@ func (q *blobSearch) note(s *session, err error) {
 	}
 }
 
-// needsBlob reports whether the record shows that it has a blob.
-func (q *blobSearch) needsBlob(ctx context.Context) bool {
+// record returns the data of the blob's record, or nil if there is none, as after a pack.
+func (q *blobSearch) record(ctx context.Context) []byte {
 	sessions := promptFirst(q.m.view.Load().sessions, guard.OpLoad)
 	for i, s := range sessions {
 		rev, err := s.serving(i == len(sessions)-1).LoadBefore(ctx, q.id.OID, q.id.TID+1)
+		if err == nil && rev.Serial == q.id.TID {
+			return rev.Data
+		}
 		if err == nil || Classify(err) == ClassAnswer {
-			return rev.Serial == q.id.TID && compare.IsBlobRecord(rev.Data)
+			break
 		}
 	}
-	return false
+	return nil
 }
 
 // open returns the blob from a backend that has not been asked yet. If none has it, the error is a *NotFoundError, unless

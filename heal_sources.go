@@ -119,7 +119,8 @@ func (m *Mirror) archiveSources() (sources []heal.Source) {
 		if i := slices.IndexFunc(h.archives, func(s heal.Source) bool { return s.Name() == heal.BackupPrefix+a.Name }); i >= 0 {
 			sources = append(sources, h.archives[i])
 		} else {
-			sources = append(sources, guard.NewSource(&archiveSource{m: m, name: a.Name}, m.verifier.ArchiveTimeout))
+			raw, timeout := &archiveSource{m: m, name: a.Name, listing: make(chan struct{}, 1)}, m.verifier.ArchiveTimeout
+			sources = append(sources, guardedArchive{guard.NewSource(raw, timeout), guard.NewSource(clientArchive{raw}, timeout)})
 		}
 	}
 	h.archives = sources
@@ -134,22 +135,35 @@ func (m *Mirror) forgetArchivedBlobs() {
 }
 
 const (
-	// blobListLifetime is how long repairs share the list of an archive's blobs, which is slow to get and large.
+	// blobListLifetime is how long reads share the list of an archive's blobs, which is slow to get and large. It lasts at
+	// least blobListUse times as long as the listing took.
 	blobListLifetime = time.Minute
+	blobListUse      = 20
 	// blobListRest is how many times its own duration a listing is followed by no other for a newer blob.
 	blobListRest = 4
+	// clientListRest is the least such pause for clients, which may keep asking for a blob that is lost for good.
+	clientListRest = 15 * time.Second
 )
+
+// guardedArchive is an archive with timeouts, as a source for repairs and for clients.
+type guardedArchive struct {
+	heal.Source
+	forClients heal.Source
+}
 
 // archiveSource implements heal.Source, without timeouts.
 type archiveSource struct {
-	m     *Mirror
-	name  string
-	blobs atomic.Pointer[blobList]
+	m       *Mirror
+	name    string
+	blobs   atomic.Pointer[blobList]
+	listing chan struct{} // a mutex, held during a listing
 }
 
 type blobList struct {
 	ArchivedBlobs
-	current time.Time // until then, a blob that it lacks counts as not archived
+	err   error // of the listing
+	ended time.Time
+	took  time.Duration
 }
 
 func (s *archiveSource) Name() string { return heal.BackupPrefix + s.name }
@@ -176,10 +190,36 @@ func (s *archiveSource) LoadBefore(context.Context, OID, TID) (Revision, error) 
 }
 
 func (s *archiveSource) OpenBlob(ctx context.Context, oid OID, serial TID) (io.ReadCloser, error) {
-	if known := s.blobs.Load(); known != nil {
-		if archived, _ := known.Compare(oid, serial, [sha256.Size]byte{}); archived || time.Now().Before(known.current) {
-			return known.OpenBlob(ctx, oid, serial)
+	list, err := s.listWith(ctx, oid, serial, 0)
+	if err != nil {
+		return nil, err
+	}
+	return list.OpenBlob(ctx, oid, serial)
+}
+
+// listWith returns a list that has the given blob, or is recent enough to show that the archive lacks it. A listing
+// or its failure counts as recent for at least rest. Concurrent callers share one listing.
+func (s *archiveSource) listWith(ctx context.Context, oid OID, serial TID, rest time.Duration) (ArchivedBlobs, error) {
+	arrived := time.Now()
+	answers := func(l *blobList) bool {
+		if l == nil || l.err != nil {
+			return l != nil && arrived.Before(l.ended.Add(rest))
 		}
+		archived, _ := l.Compare(oid, serial, [sha256.Size]byte{})
+		return archived || arrived.Before(l.ended.Add(max(rest, blobListRest*l.took)))
+	}
+	if known := s.blobs.Load(); answers(known) {
+		return known.ArchivedBlobs, known.err
+	}
+	select {
+	case s.listing <- struct{}{}:
+		defer func() { <-s.listing }()
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+	known := s.blobs.Load()
+	if answers(known) {
+		return known.ArchivedBlobs, known.err
 	}
 	a := s.current()
 	if a.Blobs == nil {
@@ -187,11 +227,10 @@ func (s *archiveSource) OpenBlob(ctx context.Context, oid OID, serial TID) (io.R
 	}
 	began := time.Now()
 	blobs, err := a.Blobs(ctx)
-	if err != nil {
-		return nil, err
+	list := &blobList{blobs, err, time.Now(), time.Since(began)}
+	if err == nil || ctx.Err() == nil && (known == nil || known.err != nil) { // an older list still has its blobs
+		s.blobs.Store(list)
+		time.AfterFunc(max(blobListLifetime, blobListUse*list.took), func() { s.blobs.CompareAndSwap(list, nil) })
 	}
-	list := &blobList{blobs, time.Now().Add(blobListRest * time.Since(began))}
-	s.blobs.Store(list)
-	time.AfterFunc(blobListLifetime, func() { s.blobs.CompareAndSwap(list, nil) })
-	return blobs.OpenBlob(ctx, oid, serial)
+	return blobs, err
 }
