@@ -261,8 +261,8 @@ func TestBadSectorsAreRewritten(t *testing.T) {
 	}
 }
 
-// The kernel must read a block to overwrite a part of it, so the last block cannot be repaired in place.
-func TestBadSectorsAtTheEndOfTheLogCostOnlyAResync(t *testing.T) {
+// The kernel must read a block to overwrite a part of it, so the last block needs a repair of its own.
+func TestBadSectorsAtTheEndOfTheLogCostNoResync(t *testing.T) {
 	t.Parallel()
 	for _, state := range []string{"running", "stopped"} {
 		t.Run(state, func(t *testing.T) {
@@ -275,7 +275,7 @@ func TestBadSectorsAtTheEndOfTheLogCostOnlyAResync(t *testing.T) {
 				s.start()
 			}
 			s.python(s.server.zeo, "read:ours", "write:more")
-			s.awaitResync()
+			s.wantRepairs(1)
 			s.stop()
 			disk.Evict()
 			s.python(s.dir, "read:ours", "read:more")

@@ -3,16 +3,19 @@
 package interop_test
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"net"
 	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"syscall"
@@ -20,6 +23,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/testkit/disktest"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
@@ -91,6 +95,50 @@ func TestSpeedOfADistantFill(t *testing.T) {
 	t.Logf("rsync and sync afterwards: %v", b.rsync(distant))
 }
 
+// TestSpeedOfVerifying compares verifications of files that have checksums with direct reads of those files. It has the
+// same settings. RAIDSTORAGE_BESIDE may name another build of zeoraid, which then takes turns with this one.
+func TestSpeedOfVerifying(t *testing.T) {
+	for _, c := range []struct {
+		name    string
+		objects float64
+		shape   siteShape
+		large   int // further blobs of 32 MB
+		flags   []string
+	}{
+		{"log", 300_000, siteShape{summed: true}, 0, nil},
+		{"site", 300_000, siteShape{summed: true}, 0, []string{"-blobs"}},
+		{"small blobs", 4000, siteShape{onlyBlobs: true, summed: true}, 0, []string{"-blobs"}},
+		{"large blobs", 100, siteShape{summed: true}, 8, []string{"-blobs"}},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			b := newLargeBench(t, int(backupScale(t)*c.objects), c.shape)
+			b.addLargeBlobs(int(backupScale(t) * float64(c.large)))
+			b.run("cp", "-aT", b.dirs[0], b.dirs[1])
+			programs := slices.DeleteFunc([]string{b.program, os.Getenv("RAIDSTORAGE_BESIDE")}, func(p string) bool { return p == "" })
+			for range 3 {
+				for _, b.program = range programs {
+					t.Log(b.program)
+					b.verify(c.flags...)
+				}
+			}
+		})
+	}
+}
+
+func (b *largeBench) addLargeBlobs(n int) {
+	s, err := filestorage.Open(b.ctx, b.dirs[0]+"/Data.fs", filestorage.Options{BlobDir: b.dirs[0] + "/blobs"})
+	b.check(err)
+	for range n {
+		oids, err := s.NewOIDs(b.ctx, 1)
+		b.check(err)
+		_, err = storage.Update(b.ctx, s, storage.Meta{}, func(txn storage.Txn) error {
+			return storage.StoreBlob(b.ctx, txn, oids[0], 0, mappingRecord(nil, nil), bytes.NewReader(make([]byte, 32e6)))
+		})
+		b.check(err)
+	}
+	b.check(errors.Join(s.Close(), os.RemoveAll(b.dirs[0]+"/blobs/.raidstorage-id"))) // each copy gets its own
+}
+
 // newLargeBench creates the directories, and a database in the first.
 func newLargeBench(t *testing.T, objects int, shape siteShape) *largeBench {
 	b := &largeBench{t: t, ctx: t.Context(), program: build(t.Context(), t), objects: objects}
@@ -156,7 +204,9 @@ func (b *largeBench) serve(backends int, setting string) *raid {
 	for i, dir := range b.dirs[:backends] {
 		conf += fmt.Sprintf(" <filestorage b%d>\n  path %s/Data.fs\n  blob-dir %[2]s/blobs\n </filestorage>\n", i, dir)
 	}
-	r := startRaid(b.ctx, b.t, conf+"</raidstorage>\n")
+	path := filepath.Join(b.t.TempDir(), "zeoraid.conf")
+	b.check(os.WriteFile(path, []byte(conf+"</raidstorage>\n"), 0o600))
+	r := serveProgram(b.ctx, b.t, b.program, "-config", path)
 	b.watch(r.process)
 	return r
 }
@@ -182,17 +232,52 @@ func (b *largeBench) maintain(name, setting string, operation func(*raid)) consu
 	b.evict()
 	server, before := b.serve(2, setting), b.fileSize()
 	defer server.stop(b.ctx, b.t)
-	var pause time.Duration
+	var commits []time.Duration
 	c := b.measure(2, func() {
-		pause = b.longestPause(server.zeo, func() { operation(server) })
+		commits = b.commitTimes(server.zeo, func() { operation(server) })
 	})
-	b.t.Logf("%s: %v; each disk read %.2f times its file; %d bytes of memory per object; longest commit %.2f s",
-		name, c, float64(c.diskRead)/2/float64(before), c.memory/int64(b.objects), pause.Seconds())
+	b.t.Logf("%s: %v; each disk read %.2f times its file; %d bytes of memory per object; median commit %.1f ms, longest %.0f ms",
+		name, c, float64(c.diskRead)/2/float64(before), c.memory/int64(b.objects), commits[len(commits)/2].Seconds()*1e3, slices.Max(commits).Seconds()*1e3)
 	return c
 }
 
-func (b *largeBench) verify() {
-	b.maintain("verify", noScrub, func(server *raid) { server.expect(b.ctx, b.t, 0, "", "verify") })
+func (b *largeBench) verify(flags ...string) {
+	evictBlobs(b.dirs[:2]...)
+	peer := b.readDirectly(slices.Contains(flags, "-blobs"))
+	ours := b.maintain("verify", noScrub, func(server *raid) { server.expect(b.ctx, b.t, 0, "", "verify", flags...) })
+	b.t.Logf("direct reads of both backends: %.2f s; ratio %.2f", peer.Seconds(), ours.elapsed.Seconds()/peer.Seconds())
+}
+
+// readDirectly reads the files of both backends at the same time, each one after the other in requests of 1 MiB.
+func (b *largeBench) readDirectly(blobs bool) time.Duration {
+	var disks sync.WaitGroup
+	began := time.Now()
+	for _, dir := range b.dirs[:2] {
+		disks.Go(func() {
+			buf := osfile.AlignedBuffer(1 << 20)
+			err := filepath.WalkDir(dir, func(path string, e fs.DirEntry, err error) error {
+				if err == nil && e.Name() == "blobs" && !blobs {
+					return fs.SkipDir
+				}
+				if err != nil || e.Name() != "Data.fs" && filepath.Ext(path) != ".blob" {
+					return err
+				}
+				f, err := os.OpenFile(path, os.O_RDONLY|syscall.O_DIRECT, 0)
+				for n := len(buf); err == nil && n == len(buf); {
+					n, err = f.Read(buf)
+				}
+				if f.Close(); err == io.EOF {
+					return nil
+				}
+				return err
+			})
+			if err != nil {
+				b.t.Error(err)
+			}
+		})
+	}
+	disks.Wait()
+	return time.Since(began)
 }
 
 // scrub measures the scrub that follows a first start, without its rate limit.
@@ -253,8 +338,8 @@ func (b *largeBench) commitAt(address string, objects int) error {
 	return b.commit(client, objects)
 }
 
-// longestPause commits five times a second during an operation, and returns the longest commit.
-func (b *largeBench) longestPause(address string, operation func()) (longest time.Duration) {
+// commitTimes commits five times a second during an operation, and returns the sorted durations.
+func (b *largeBench) commitTimes(address string, operation func()) (times []time.Duration) {
 	client, err := b.connect(address)
 	b.check(err)
 	defer client.Close()
@@ -266,14 +351,15 @@ func (b *largeBench) longestPause(address string, operation func()) (longest tim
 			if err := b.commit(client, 1); err != nil {
 				b.t.Error(err)
 			}
-			longest = max(longest, time.Since(started))
+			times = append(times, time.Since(started))
+			slices.Sort(times)
 			return false
 		})
 	})
 	defer committer.Wait()
 	defer stop()
 	operation()
-	return // the deferred calls complete longest
+	return // the deferred calls complete times
 }
 
 // startCluster starts two hosts with the database, and one without it.

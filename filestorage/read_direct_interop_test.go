@@ -1,0 +1,182 @@
+//go:build interop && linux
+
+package filestorage_test
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
+	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/testkit/disktest"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// diskLog is a storage on a real file system, with a log of 3 MB and a blob.
+type diskLog struct {
+	checkedLog
+	disk           *disktest.Disk
+	blob, blobPath string
+	blobTID        storage.TID
+}
+
+func newDiskLog(t *testing.T, disk *disktest.Disk) *diskLog {
+	dir, err := os.MkdirTemp(disk.Dir, "")
+	l := &diskLog{disk: disk, blob: "<blob>" + strings.Repeat("b", 3<<20)}
+	l.t, l.path, l.opts.BlobDir = t, filepath.Join(dir, "Data.fs"), filepath.Join(dir, "blobs")
+	l.must(err)
+	l.open()
+	put(t, l.Storage, 1, "<record>")
+	l.blobTID = putBlob(t, l.Storage, 2, l.blob)
+	for oid := range storage.OID(30) {
+		put(t, l.Storage, 3+oid, strings.Repeat("x", 100_000))
+	}
+	l.blobPath, err = l.BlobPath(t.Context(), 2, l.blobTID)
+	l.must(err)
+	return l
+}
+
+// open does not wrap the file, which would hide it from direct reads.
+func (l *diskLog) open() {
+	ctx := diskguard.WithTimeout(heal.With(l.t.Context(), &l.logPeers), func() time.Duration { return time.Minute })
+	s, err := filestorage.Open(ctx, l.path, l.opts)
+	l.must(err)
+	l.Storage = s
+	l.t.Cleanup(func() { _ = s.Close() })
+}
+
+// addPeer gives l a copy on the same disk.
+func (l *diskLog) addPeer() *diskLog {
+	dir, other := filepath.Dir(l.path), &diskLog{disk: l.disk, blob: l.blob, blobTID: l.blobTID}
+	other.t, other.path, other.opts.BlobDir = l.t, dir+".copy/Data.fs", dir+".copy/blobs"
+	other.blobPath = strings.Replace(l.blobPath, dir, dir+".copy", 1)
+	l.must(os.CopyFS(dir+".copy", os.DirFS(dir)))
+	other.open()
+	l.copies, other.copies = []*filestorage.Storage{other.Storage}, []*filestorage.Storage{l.Storage}
+	return other
+}
+
+// wantRepairs reads everything under ctx, and checks that this repairs n places durably.
+func (l *diskLog) wantRepairs(ctx context.Context, n int) {
+	l.t.Helper()
+	l.faults = nil
+	_, data, err := readFrom(ctx, l.Storage, 0)
+	_, unwritten := l.disk.CachedPages(l.path)
+	blob, blobErr := readAll(l.OpenBlob(ctx, 2, l.blobTID))
+	if l.must(errors.Join(err, blobErr)); !bytes.HasPrefix(data, []byte("<record>")) || blob != l.blob {
+		l.t.Error("the reader got other data")
+	}
+	for _, f := range l.faults {
+		if f.Outcome != heal.Repaired {
+			l.t.Errorf("fault %+v", f)
+		}
+	}
+	if len(l.faults) != n || n > 0 && unwritten > 0 {
+		l.t.Errorf("%d pages are not synced after the faults %+v; want %d repairs", unwritten, l.faults, n)
+	}
+}
+
+func (l *diskLog) wantNoBadSector() {
+	l.t.Helper()
+	if l.disk.HasBadSector(l.path) || l.disk.HasBadSector(l.blobPath) {
+		l.t.Error("a bad sector is left")
+	}
+}
+
+// Without rule Q12: The page cache hides a bad sector from every verification, until the other disk has failed too.
+func TestBadSectorsAreRewrittenFromThePageCache(t *testing.T) {
+	t.Parallel()
+	disk := disktest.NewSlow(t, 64<<20)
+	l, direct := newDiskLog(t, disk), heal.Direct(t.Context())
+	disk.BreakSectorBelow(l.path, 1<<20, true)
+	disk.BreakSectorBelow(l.blobPath, 1<<20, true)
+	l.wantRepairs(t.Context(), 0)
+	l.wantRepairs(direct, 2)
+	l.wantNoBadSector()
+
+	l.must(errors.Join(l.Close(), os.Remove(l.path+".sums")))
+	l.open()
+	disk.BreakSectorBelow(l.path, 1<<20, true)
+	if _, _, err := readFrom(heal.WithMode(direct, heal.Reporting), l.Storage, 0); !heal.IsConfined(err) || !disk.HasBadSector(l.path) {
+		t.Errorf("a read that only reports got %v", err)
+	}
+	l.wantRepairs(direct, 1)
+	l.wantNoBadSector()
+}
+
+func TestDiskAndPageCacheCorrectEachOther(t *testing.T) {
+	t.Parallel()
+	disk := disktest.NewSlow(t, 64<<20)
+	l := newDiskLog(t, disk)
+	disk.ReplaceBelow("<record>", "<rotten>")
+	disk.ReplaceBelow("<blob>", "<evil>")
+	l.wantRepairs(heal.Direct(t.Context()), 2)
+	disk.Evict()
+	l.wantRepairs(t.Context(), 0)
+
+	for path, good := range map[string]string{l.path: "<record>", l.blobPath: "<blob>"} {
+		l.must(os.Chmod(path, 0o600))
+		f, err := os.OpenFile(path, os.O_WRONLY, 0)
+		l.must(err)
+		_, err = f.WriteAt([]byte("<#?!"), int64(bytes.Index(read(t, path), []byte(good))))
+		l.must(errors.Join(err, f.Sync(), f.Close()))
+		disk.ReplaceBelow("<#?!", good[:4])
+	}
+	l.wantRepairs(t.Context(), 2)
+	if !bytes.Contains(read(t, l.path), []byte("<record>")) || string(read(t, l.blobPath)) != l.blob {
+		t.Error("the page cache is still wrong")
+	}
+}
+
+func TestBadSectorsDoNotHideTheirNeighbors(t *testing.T) {
+	t.Parallel()
+	disk := disktest.NewSlow(t, 128<<20)
+	for _, ctx := range []context.Context{t.Context(), heal.Direct(t.Context())} {
+		a := newDiskLog(t, disk)
+		both := []*diskLog{a, a.addPeer()}
+		for i, l := range both {
+			for _, off := range []int64{0x150000, 0x1d0000} {
+				disk.BreakSectorBelow(l.path, off+int64(i)*110_000, false)
+				disk.BreakSectorBelow(l.blobPath, off+int64(i)*110_000, false)
+			}
+		}
+		for _, l := range both {
+			l.wantRepairs(ctx, 3)
+			l.wantNoBadSector()
+			l.wantRepairs(t.Context(), 0)
+		}
+	}
+}
+
+func TestBadSectorsInTheLastBlockAreRewrittenInPlace(t *testing.T) {
+	t.Parallel()
+	disk := disktest.NewSlow(t, 64<<20)
+	l := newDiskLog(t, disk)
+	l.addPeer()
+	intact := read(t, l.path)
+	size := int64(len(intact))
+	disk.BreakSectorBelow(l.path, size-1, false)
+	l.wantRepairs(heal.Direct(t.Context()), 1)
+	if disk.Evict(); !bytes.Equal(read(t, l.path), intact) {
+		t.Error("the log has changed")
+	}
+
+	// A crash before the truncation leaves the padding.
+	l.must(errors.Join(l.Close(), os.Truncate(l.path, size-size%logfile.BlockSize+logfile.BlockSize)))
+	if l.open(); !bytes.Equal(read(t, l.path), intact) {
+		t.Error("the log has changed after a crash")
+	}
+
+	disk.BreakSectorBelow(l.path, size-1, false)
+	put(t, l.Storage, 99, "a commit meets it first")
+	l.wantNoBadSector()
+	l.wantRepairs(heal.Direct(t.Context()), 0)
+}
