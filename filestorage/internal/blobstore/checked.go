@@ -145,11 +145,12 @@ type checkedReader struct {
 	cancel func()
 	open   atomic.Pointer[os.File] // the file of f, until it is closed
 
-	f    *summedFile
-	next int // the chunk that follows rest
-	buf  *[]byte
-	rest []byte // the unread part of buf
-	err  error  // follows rest
+	f     *summedFile
+	next  int // the chunk that follows rest
+	buf   *[]byte
+	rest  []byte     // the unread part of buf
+	err   error      // follows rest
+	ahead *chunkRead // of the chunk next; may be nil
 }
 
 // Read implements io.Reader.
@@ -170,30 +171,65 @@ func (r *checkedReader) Read(p []byte) (int, error) {
 	return n, nil
 }
 
+// chunkRead is the read of one chunk. It keeps its buffer if it is abandoned.
+type chunkRead struct {
+	buf    *[]byte
+	done   chan struct{} // closed once the fields below are valid
+	intact []byte        // nil if the chunk has failed
+	err    error
+}
+
+// newRead returns a read of the next chunk, and the function that performs it.
+func (r *checkedReader) newRead() (*chunkRead, func()) {
+	f, i, size := r.f, r.next, r.f.info.Size()
+	c, off := &chunkRead{buf: r.s.buffers.get(size), done: make(chan struct{})}, int64(i)*chunkSize
+	return c, func() {
+		defer close(c.done)
+		b, err := r.s.readExpected(f, *c.buf, i)
+		if osfile.IsBadSector(err) && heal.ModeOf(r.ctx) == heal.Skipping {
+			err = r.s.readBlocks(f.File, b, off, nil)
+		}
+		if c.err = err; err != nil || f.want != nil && !f.want.matches(i, b) {
+			return
+		}
+		if c.intact = b; off+chunkSize >= size && r.open.Swap(nil) != nil {
+			_ = f.Close() // saves a call under the guard
+		}
+	}
+}
+
+func (r *checkedReader) atEnd() bool { return int64(r.next)*chunkSize >= r.f.info.Size() }
+
+// takeChunk makes the next chunk the rest, unless it fails. A direct read has no other read-ahead, so it then begins
+// with the following one.
+func (r *checkedReader) takeChunk() (intact bool, _ error) {
+	c, complete := r.ahead, func() {}
+	if r.ahead = nil; c == nil {
+		c, complete = r.newRead()
+	}
+	if _, err := onDisk(r.ctx, r.s, func() (any, error) { complete(); <-c.done; return nil, nil }, nil); err != nil {
+		return false, err
+	}
+	if c.intact == nil {
+		return false, c.err
+	}
+	if r.buf, r.rest, r.next = c.buf, c.intact, r.next+1; r.f.direct && !r.atEnd() {
+		if c, read := r.newRead(); r.s.disk.Try(read) {
+			r.ahead = c
+		}
+	}
+	return true, nil
+}
+
 // fill reads the next chunk, and returns the error that follows it.
 func (r *checkedReader) fill() error {
 	for repaired := false; ; repaired = true {
-		f, i, size := r.f, r.next, r.f.info.Size()
-		off := int64(i) * chunkSize
-		if off >= size {
+		if r.atEnd() {
 			return io.EOF
 		}
-		r.buf = r.s.buffers.get(size) // an abandoned read keeps it
-		buf := *r.buf
-		intact, err := onDisk(r.ctx, r.s, func() (bool, error) {
-			b, err := r.s.readExpected(f, buf, i)
-			if osfile.IsBadSector(err) && heal.ModeOf(r.ctx) == heal.Skipping {
-				err = r.s.readBlocks(f.File, b, off, nil)
-			}
-			intact := err == nil && (f.want == nil || f.want.matches(i, b))
-			if intact && off+chunkSize >= size && r.open.Swap(nil) != nil {
-				_ = f.Close() // saves a call under the guard
-			}
-			return intact, err
-		}, nil)
-		switch {
+		f := r.f
+		switch intact, err := r.takeChunk(); {
 		case intact:
-			r.rest, r.next = buf[:min(chunkSize, size-off)], i+1
 			return nil
 		case f.lost && osfile.IsBadSector(err):
 			return &heal.ConfinedError{Err: r.s.opts.IOError("read blob", err)}

@@ -8,7 +8,9 @@ import (
 	"slices"
 	"syscall"
 	"testing"
+	"testing/synctest"
 
+	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 )
 
@@ -116,6 +118,29 @@ func TestReportingChangesNothing(t *testing.T) {
 			t.Errorf("%+v: the sums have changed", c)
 		}
 	}
+}
+
+func TestDirectReadRepairsAndReturnsIfTheDiskHangs(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, good := heal.Direct(t.Context()), noise(3*chunkSize)
+		a, _ := pair(t, good)
+		overwrite(t, a.path(), flipped(good, chunkSize))
+		if got, err := read(ctx, a.Store, one); got != good {
+			t.Errorf("got other contents, or %v", err)
+		}
+		a.want(t, good, heal.Repaired)
+
+		back := make(chan struct{})
+		defer close(back)
+		a.Hooks().SetReadAt(func(f *os.File, b []byte, off int64) (int, error) {
+			if off > 0 {
+				<-back
+			}
+			return f.ReadAt(b, off)
+		})
+		_, err := read(ctx, a.Store, one)
+		wantError[*diskguard.HungError](t, err)
+	})
 }
 
 func TestBlobsWithNearbyBadSectorsRepairEachOther(t *testing.T) {

@@ -16,11 +16,13 @@ func reopen(f *os.File, bypass bool) *os.File {
 		flags |= syscall.O_DIRECT
 	}
 	info, err := f.Stat()
-	if err != nil || !info.Mode().IsRegular() {
+	conn, connErr := f.SyscallConn()
+	var number uintptr // f.Fd would race with a Close
+	if err != nil || connErr != nil || !info.Mode().IsRegular() || conn.Control(func(fd uintptr) { number = fd }) != nil {
 		return nil
 	}
 	// The first name outlasts a renaming, and the second needs no /proc.
-	for _, path := range []string{"/proc/self/fd/" + strconv.Itoa(int(f.Fd())), f.Name()} {
+	for _, path := range []string{"/proc/self/fd/" + strconv.Itoa(int(number)), f.Name()} {
 		direct, err := OpenRegular(path, flags, 0)
 		if err != nil {
 			continue
