@@ -76,8 +76,14 @@ func (s *checkedSite) wantScrubToFind(disk *disktest.Disk, cached bool, sectors 
 	s.await("a scrub", func(m admin.Mirror) bool { return m.Scrub != nil && m.Scrub.Runs > 0 })
 
 	after := s.status()
+	// The warning names the first place and counts the others, which the scrub's report lists.
+	warned := slices.ContainsFunc(after.Warnings, func(w raidstorage.Warning) bool {
+		return w.Kind == raidstorage.WarningDamage && strings.Contains(w.Message, s.dir)
+	})
 	for _, x := range broken {
-		named := slices.ContainsFunc(after.Warnings, func(w raidstorage.Warning) bool { return strings.Contains(w.Message, x.path) })
+		named := warned && slices.ContainsFunc(after.Scrub.Last.Listed, func(f admin.Finding) bool {
+			return !f.Repaired && (strings.Contains(f.Detail, x.path+" ") || strings.Contains(f.Detail, x.path+":"))
+		})
 		switch mayStay := x.kept || x.lost && !cached; {
 		case !disk.HasBadSector(x.path):
 		case !mayStay:
@@ -93,7 +99,7 @@ func (s *checkedSite) wantScrubToFind(disk *disktest.Disk, cached bool, sectors 
 		}
 	}
 	if t.Failed() {
-		t.Logf("warnings: %v\n%s", after.Warnings, s.server.output())
+		t.Logf("warnings: %v\nfindings: %+v\n%s", after.Warnings, after.Scrub.Last.Listed, s.server.output())
 	}
 }
 
@@ -116,6 +122,7 @@ func TestBadSectorsInEveryKindOfFile(t *testing.T) {
 					{path: blob, offset: 5000}, {path: s.file, offset: int64(middle)},
 				})
 			})
+			s.await("sums for all blobs", func(m admin.Mirror) bool { return m.Backends[0].CheckedBlobs != nil && *m.Backends[0].CheckedBlobs == 1 })
 		})
 		t.Run(fmt.Sprint("ends of the log, cached=", cached), func(t *testing.T) {
 			t.Parallel()
@@ -151,10 +158,12 @@ func TestBadSectorsInAuxiliaryFilesPreventNoStart(t *testing.T) {
 	}
 	s.start()
 	s.python(s.server.zeo, "read:ours", "write:more")
+	record := filepath.Join(stateDir, "membership.json")
+	disk.BreakSectorBelow(record, 0, false)
+	s.server.expect(s.ctx, t, 0, "", "disable", "second") // a running server has a copy of the record
 	s.stop()
 	s.python(s.dir, "read:ours", "read:more")
 
-	record := filepath.Join(stateDir, "membership.json")
 	disk.BreakSectorBelow(record, 0, false)
 	if out, failure, status := output(t, s.dir, build(s.ctx, t), "serve", "-config", s.conf); status == 0 || !strings.Contains(out+failure, "mv "+record) {
 		t.Errorf("a start without the membership record has the status %d, and lacks the remedy:\n%s%s", status, out, failure)

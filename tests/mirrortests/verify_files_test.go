@@ -57,7 +57,7 @@ func TestVerificationRewritesDamagedAuxiliaryFiles(t *testing.T) {
 		wantSame(t, "repairs", m.Status().Backends[0].Counters.Repairs, 2)
 		wantSame(t, "close", m.Close(), nil)
 		d.m = mirrorfixture.Open(t, d.cfg)
-		d.wantInSync("b1", "b2")
+		wantSame(t, "reason", d.m.Status().Reason, "")
 		d.wantObjectAndBlob()
 	})
 }
