@@ -223,5 +223,7 @@ func (s *Storage) readFromDisk(ctx context.Context, read func(io.ReaderAt) error
 	src := s.pinLocked()
 	s.mu.RUnlock()
 	defer src.Unpin()
-	return read(src.Scanner(heal.Direct(ctx)))
+	pass := src.NewPass()
+	defer pass.Release()
+	return read(pass.Scanner(heal.Direct(ctx)))
 }
