@@ -3,6 +3,7 @@
 package interop_test
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -92,8 +93,11 @@ func (s *checkedSite) wantScrubToFind(disk *disktest.Disk, cached bool, sectors 
 			t.Errorf("no warning names %s", x.path)
 		}
 	}
-	s.python(s.server.zeo, "read:ours", "write:more", "read:more")
-	for i, b := range s.status().Backends {
+	logIsBad := disk.HasBadSector(s.file) // a load from that sector then fails the backend, whose resync is the only repair
+	if s.python(s.server.zeo, "read:ours", "write:more", "read:more"); !logIsBad {
+		after.Backends = s.status().Backends
+	}
+	for i, b := range after.Backends {
 		if b.Counters.Faults != before.Backends[i].Counters.Faults || b.State != before.Backends[i].State {
 			t.Errorf("backend %s has left service", b.Name)
 		}
@@ -122,7 +126,9 @@ func TestBadSectorsInEveryKindOfFile(t *testing.T) {
 					{path: blob, offset: 5000}, {path: s.file, offset: int64(middle)},
 				})
 			})
-			s.await("sums for all blobs", func(m admin.Mirror) bool { return m.Backends[0].CheckedBlobs != nil && *m.Backends[0].CheckedBlobs == 1 })
+			s.await("sums for all blobs", func(m admin.Mirror) bool {
+				return m.Backends[0].CheckedBlobs != nil && *m.Backends[0].CheckedBlobs == 1
+			})
 		})
 		t.Run(fmt.Sprint("ends of the log, cached=", cached), func(t *testing.T) {
 			t.Parallel()
@@ -130,18 +136,23 @@ func TestBadSectorsInEveryKindOfFile(t *testing.T) {
 			size := int64(len(read(t, s.file)))
 			s.wantScrubToFind(disk, cached, func() []sector { return []sector{{path: s.file, offset: size - 8}, {path: s.file}} })
 		})
-		t.Run(fmt.Sprint("without sums, cached=", cached), func(t *testing.T) {
-			t.Parallel()
-			s, _ := newSectorSite(t, disk)
-			s.stop()
-			middle, blob := s.locate("ours")
-			check(t, os.Remove(s.file+".sums"))
-			check(t, os.Remove(s.file+".blobsums"))
-			s.start()
-			s.wantScrubToFind(disk, cached, func() []sector {
-				return []sector{{path: blob, offset: 5000, kept: true}, {path: s.file, offset: int64(middle), kept: true}, {path: s.file, kept: true}}
+		for _, place := range []string{"middle", "first block"} { // the latter hides what follows it in a short log
+			t.Run(fmt.Sprint(place, " without sums, cached=", cached), func(t *testing.T) {
+				t.Parallel()
+				s, _ := newSectorSite(t, disk)
+				s.stop()
+				middle, blob := s.locate("ours")
+				blobs, err := filepath.Glob(filepath.Dir(filepath.Dir(blob)) + "/*/*.blob")
+				check(t, errors.Join(err, os.Remove(s.file+".sums"), os.Remove(s.file+".blobsums")))
+				s.start()
+				s.wantScrubToFind(disk, cached, func() []sector {
+					if place != "middle" {
+						return []sector{{path: s.file, lost: true}}
+					}
+					return []sector{{path: blobs[len(blobs)-1], offset: 5000, lost: true}, {path: s.file, offset: int64(middle), lost: true}}
+				})
 			})
-		})
+		}
 	}
 }
 
