@@ -110,15 +110,19 @@ func (d *knownDamage) packed(backend string) {
 	d.recheckPlaces()
 }
 
-// start adds the stored list, and starts the goroutines that maintain it.
-func (d *knownDamage) start(ctx context.Context) {
+// start adds the stored list, and starts the goroutines that maintain it. After a forced start, as in a restore,
+// the logs may be other ones.
+func (d *knownDamage) start(ctx context.Context, forced bool) {
 	m := d.m
 	if book, ok := m.Notebook(); ok {
 		stored := d.load(ctx, book)
 		m.run(func() { d.keepSaved(book, stored) })
 	}
-	if len(m.cfg.Force) > 0 { // an operator has chosen the data, as in a restore
-		d.SweepAll(damage.Always, damage.Record, damage.Contents, damage.Block)
+	if forced {
+		d.SweepAll(damage.Always, damage.Record, damage.Contents)
+		for _, name := range m.names() {
+			d.forgetOffsets(name)
+		}
 	}
 	d.recheckPlaces()
 	m.run(d.watch)

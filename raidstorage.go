@@ -185,11 +185,12 @@ func openMirror(ctx context.Context, cfg Config, start opening.Start) (*Mirror, 
 	if err := m.ledger.open(m); err != nil {
 		return nil, err
 	}
-	if err := (&startup{m: m, decided: start.Decided}).run(ctx); err != nil {
+	st := &startup{m: m, decided: start.Decided}
+	if err := st.run(ctx); err != nil {
 		return nil, errors.Join(err, m.Close())
 	}
 	m.healing.started.Store(true)
-	m.damage.start(ctx)
+	m.damage.start(ctx, st.forced)
 	m.settleHolds(ctx)
 	m.resumeOverwritten(ctx)
 	for _, b := range m.backends {

@@ -35,6 +35,7 @@ var errNotOpened = errors.New("not opened yet")
 
 // startup groups the steps of one startup.
 type startup struct {
+	forced    bool // Config.Force applies
 	m         *Mirror
 	decided   bool              // Force comes from a decision; see opening.Start
 	rewritten map[*session]bool // see rewritten.go

@@ -157,6 +157,7 @@ func (st *startup) forcedRecord(ctx context.Context, force []string) (Membership
 		}
 	}
 	st.promoteForced()
+	st.forced = true
 	in, out := st.inspect(ctx, force)
 	if len(in) < len(force) {
 		return next, st.refuse(ctx, fmt.Errorf("cannot read all forced backends (%s)", strings.Join(force, ", ")))

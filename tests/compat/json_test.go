@@ -51,7 +51,7 @@ func objects(pkg *types.Package) (lines []string) {
 			if strings.HasPrefix(owner, "internal/") {
 				owner = "internal/" + pkg.Name() // the recorded releases have no groups
 			}
-			if owner == "internal/statefile" {
+			if owner == "internal/statefile" || owner == "internal/damage" {
 				owner = "raidstorage" // its place in the recorded releases
 			}
 			line := owner + ": " + strings.Join(keys, "; ")
