@@ -151,6 +151,8 @@ const (
 	// Reporting changes nothing, and reports each mismatch or read error with the outcome [Reported]. The reader of a log
 	// gets what the disk returns. For a blob, or a block that cannot be read, it gets a [*ConfinedError].
 	Reporting
+	// Copying is Repairing for a reader that is no client. A blob without an intact copy ends with a [*DamagedBlobError].
+	Copying
 )
 
 type modeKey struct{}

@@ -1,0 +1,17 @@
+package health
+
+// Generation identifies a period in which equal tids mean equal data. A restore begins a new one, and so does the
+// acceptance of a log that another program has rewritten. The zero value is that of a mirror that has had neither
+// since its upgrade from version 0.7.
+type Generation struct {
+	ID string // random
+	// Blobs is the ID of the latest generation whose data came from foreign files. While it stays the same, a revision's
+	// blob has the same contents.
+	Blobs string
+}
+
+// Generational is the service of a mirror that reports its generation. It does not block, and its result can change
+// while the mirror is open.
+type Generational interface {
+	Generation() Generation
+}
