@@ -16,6 +16,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/disk/olddata"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/guard"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
 )
 
@@ -309,7 +310,7 @@ type spooled struct {
 // spool reads txn. Blobs, and data beyond room bytes, go to temporary files.
 func (s *session) spool(ctx context.Context, txn *Transaction, room int64) (*spooled, error) {
 	one := &spooled{meta: txn.Meta}
-	one.log.cfg, one.log.limit = &s.m.cfg, min(room, s.m.cfg.SpoolBytes)
+	one.log.cfg, one.log.limit, one.log.replicates = &s.m.cfg, min(room, s.m.cfg.SpoolBytes), true
 	one.log.users.Store(1)
 	one.weight = logcopy.MetaWeight(txn.Meta)
 	for rec, err := range txn.Records {
@@ -330,7 +331,7 @@ func (one *spooled) add(ctx context.Context, rec Record) error {
 	var blob io.ReadCloser
 	var err error
 	if rec.OpenBlob != nil {
-		blob, err = rec.OpenBlob(ctx)
+		blob, err = rec.OpenBlob(heal.ForCopy(ctx))
 	}
 	if rec.OpenBlob == nil || errtype.Is[*NotFoundError](err) { // a blob that every backend has lost is left out
 		if err := one.log.add(o); err != nil {
@@ -344,7 +345,7 @@ func (one *spooled) add(ctx context.Context, rec Record) error {
 	defer blob.Close()
 	source := &readers.Tracked{Reader: blob}
 	if err := one.log.addBlob(ctx, o, source); err != nil {
-		if source.Err != nil {
+		if source.Err != nil && heal.DamageOf(source.Err) == nil {
 			return source.Err
 		}
 		return &readers.SpoolError{Err: err} // not the source's fault
@@ -366,7 +367,7 @@ func (one *spooled) records(ctx context.Context, p *deadline.Limiter) iter.Seq2[
 			}
 			if o.blob != nil {
 				rec.OpenBlob = func(ctx context.Context) (io.ReadCloser, error) {
-					return &pacedBlob{o.blob.open(nil), ctx, p}, nil
+					return &pacedBlob{o.blob.open(ctx, nil), ctx, p}, nil
 				}
 			}
 			if !yield(rec, err) || err != nil {

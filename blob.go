@@ -14,6 +14,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/readers"
 	"github.com/zeoraid/raidstorage/internal/disk/tempdir"
 	"github.com/zeoraid/raidstorage/internal/mirror/guard"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 )
 
 // This file stages blobs on the backends before their transaction acquires the commit slot, because
@@ -28,7 +29,8 @@ import (
 type blobSpool struct {
 	file   *tempdir.File // nil if the spool does not own the file
 	bytes  *io.SectionReader
-	copies *blobCopies // nil until the blob is staged
+	copies *blobCopies            // nil until the blob is staged
+	damage *heal.DamagedBlobError // has ended the blob; usually nil
 }
 
 // spoolStep is how many bytes are written to a temporary file at a time.
@@ -55,10 +57,11 @@ func newBlobSpool(ctx context.Context, cfg *Config, blob io.Reader) (*blobSpool,
 		return nil, err
 	}
 	size, err := appendBlob(ctx, f, blob)
-	if err != nil {
+	damage := heal.DamageOf(err)
+	if err != nil && damage == nil {
 		return nil, errors.Join(err, f.Close())
 	}
-	return &blobSpool{file: f, bytes: io.NewSectionReader(f, 0, size)}, nil
+	return &blobSpool{file: f, bytes: io.NewSectionReader(f, 0, size), damage: damage}, nil
 }
 
 // openBlobSpool returns a spool that reads the file at path.
@@ -93,12 +96,16 @@ func (b *blobSpool) openFor(ctx context.Context, s *session, d guard.Direct) io.
 			return blob
 		}
 	}
-	return b.open(s)
+	return b.open(ctx, s)
 }
 
 // open returns a reader of the spooled bytes for s, which may be nil.
-func (b *blobSpool) open(s *session) io.ReadCloser {
-	return &readers.Retained{Spooled: readers.Spooled{Bytes: s.fromSpool(b.bytes)}}
+func (b *blobSpool) open(ctx context.Context, s *session) io.ReadCloser {
+	blob := &readers.Retained{Spooled: readers.Spooled{Bytes: s.fromSpool(b.bytes)}}
+	if end := heal.EndOfBlob(ctx, b.damage); end != io.EOF {
+		return io.NopCloser(io.MultiReader(blob, readers.Failed{Err: end}))
+	}
+	return blob
 }
 
 // fromSpool returns a reader of spooled bytes for s, which may be nil. The time that s waits for them does
@@ -174,7 +181,7 @@ func (t *mirrorTxn) takeBlobs(ctx context.Context) {
 	var blobs []NewBlob
 	var spools []*blobSpool
 	for _, o := range t.log.ops {
-		if o.blob != nil && o.blob.copies == nil {
+		if o.blob != nil && o.blob.copies == nil && o.blob.damage == nil { // staging would give the damage new sums
 			blobs, spools = append(blobs, NewBlob{OID: o.oid, Bytes: o.blob.bytes}), append(spools, o.blob)
 		}
 	}

@@ -16,6 +16,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/readers"
 	"github.com/zeoraid/raidstorage/internal/disk/tempdir"
 	"github.com/zeoraid/raidstorage/internal/mirror/guard"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/points"
 )
 
@@ -160,7 +161,7 @@ func (t *mirrorTxn) Restore(ctx context.Context, r Record) error {
 	if err := supports[BlobLoader](t.m); err != nil {
 		return err
 	}
-	blob, err := r.OpenBlob(ctx)
+	blob, err := r.OpenBlob(heal.ForCopy(ctx))
 	if err != nil {
 		return err
 	}
@@ -258,6 +259,8 @@ type opLog struct {
 	tail   []byte        // the end of that data, which is not in the file yet
 	maxOID OID
 	blobs  bool
+	// replicates means that the transaction comes from this mirror, which can still repair its damaged blobs.
+	replicates bool
 	// users counts the transaction and the workers that replay it. A hung worker may resume long
 	// after the transaction has ended.
 	users atomic.Int32
@@ -312,6 +315,9 @@ func (l *opLog) addBlob(ctx context.Context, o op, blob io.Reader) error {
 	spool, err := newBlobSpool(ctx, l.cfg, blob)
 	if err != nil {
 		return err
+	}
+	if d := spool.damage; d != nil && (o.kind != opRestore || d.Postponed && !l.replicates) {
+		return errors.Join(d, spool.close())
 	}
 	return l.addSpool(o, spool)
 }

@@ -7,6 +7,7 @@ import (
 	"io"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -31,7 +32,7 @@ func (t *txn) restoreBlob(ctx context.Context, c change, record *storage.Record)
 	if record.Data == nil {
 		return &storage.InvalidError{Op: "restore", Reason: "a record without data cannot have a blob"}
 	}
-	blob, err := record.OpenBlob(ctx)
+	blob, err := record.OpenBlob(heal.ForCopy(ctx))
 	if err != nil {
 		return fmt.Errorf("open the blob of object %v: %w", c.oid, err)
 	}

@@ -26,6 +26,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/oidindex"
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -166,7 +167,7 @@ func (w *byteWriter) stageBlob(rec *storage.Record) error {
 	if w.staged[name] != nil { // a transaction can have several records of an object
 		return nil
 	}
-	blob, err := rec.OpenBlob(w.ctx)
+	blob, err := rec.OpenBlob(heal.ForCopy(w.ctx))
 	if errtype.Is[*storage.NotFoundError](err) {
 		return nil
 	} else if err != nil {

@@ -248,8 +248,9 @@ func (d *directory) nameBlobs(blobs []*bulkBlob) error {
 		if err != nil {
 			return err
 		}
-		d.table.report(d.table.put(b.name, b.sums))
+		d.table.record(b.name, b.sums)
 	}
+	d.table.syncDamage()
 	d.deferred.mu.Lock()
 	defer d.deferred.mu.Unlock()
 	for _, b := range blobs {

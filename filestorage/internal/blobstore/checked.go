@@ -29,6 +29,8 @@ type summedFile struct {
 	standsIn bool
 	direct   bool // it is read past the page cache
 	lost     bool // it has been reported to have no intact copy
+	// damage follows the contents of a lost blob in the mode [heal.Copying].
+	damage *heal.DamagedBlobError
 }
 
 func (s *Store) hasPeers() bool { return s.opts.Peers != nil && !s.opts.ReadOnly }
@@ -36,7 +38,7 @@ func (s *Store) hasPeers() bool { return s.opts.Peers != nil && !s.opts.ReadOnly
 // checks reports whether the reads of ctx are checked.
 func (s *Store) checks(ctx context.Context) bool {
 	mode := heal.ModeOf(ctx)
-	return s.hasPeers() && mode != heal.Unchecked && mode != heal.Skipping
+	return heal.IsCopying(ctx) || s.hasPeers() && mode != heal.Unchecked && mode != heal.Skipping
 }
 
 // openSummed opens a blob and looks up its sums.
@@ -55,6 +57,8 @@ func (s *Store) openSummed(ctx context.Context, name Name, preloads bool) (*summ
 		}
 		if !s.opts.ReadOnly {
 			f.want = s.dir.table.get(name)
+		} else if heal.IsCopying(ctx) && !s.opts.IgnoreSums {
+			f.want = s.sumsBeside(name)
 		}
 		if f.hasSums = f.want != nil; !s.checks(ctx) {
 			f.want = nil
@@ -96,9 +100,10 @@ func (s *Store) readExpected(f *summedFile, buf []byte, i int) ([]byte, error) {
 // release closes a file that was only read, without waiting for a hung disk.
 func (s *Store) release(f *os.File) { _ = s.disk.Release(f.Close) }
 
-// openChecked is Open for a backend with peers, and for direct reads.
+// openChecked is Open for a backend with peers, for direct reads and for copies.
 func (s *Store) openChecked(ctx context.Context, name Name, ofLog bool) (io.ReadCloser, error) {
-	if s.opts.ReadTimeout() <= 0 && !heal.IsDirect(ctx) && heal.ModeOf(ctx) != heal.Skipping { // the caller gets the file itself
+	isPlain := !heal.IsDirect(ctx) && !heal.IsCopying(ctx) && heal.ModeOf(ctx) != heal.Skipping
+	if s.opts.ReadTimeout() <= 0 && isPlain { // the caller gets the file itself
 		f, err := s.openIntact(ctx, name, nil)
 		if err != nil {
 			return nil, err
@@ -133,6 +138,9 @@ func (s *Store) Verify(ctx context.Context, oid storage.OID, tid storage.TID) er
 	}
 	if s.release(f.File); f.standsIn {
 		return s.postponed(f.name, "its file has not been repaired")
+	}
+	if f.damage != nil {
+		return f.damage
 	}
 	return nil
 }
@@ -186,7 +194,7 @@ func (r *checkedReader) newRead() (*chunkRead, func()) {
 	return c, func() {
 		defer close(c.done)
 		b, err := r.s.readExpected(f, *c.buf, i)
-		if osfile.IsBadSector(err) && heal.ModeOf(r.ctx) == heal.Skipping {
+		if osfile.IsBadSector(err) && (f.damage != nil || heal.ModeOf(r.ctx) == heal.Skipping) {
 			err = r.s.readBlocks(f.File, b, off, nil)
 		}
 		if c.err = err; err != nil || f.want != nil && !f.want.matches(i, b) {
@@ -225,7 +233,7 @@ func (r *checkedReader) takeChunk() (intact bool, _ error) {
 func (r *checkedReader) fill() error {
 	for repaired := false; ; repaired = true {
 		if r.atEnd() {
-			return io.EOF
+			return heal.EndOfBlob(r.ctx, r.f.damage)
 		}
 		f := r.f
 		switch intact, err := r.takeChunk(); {

@@ -116,18 +116,21 @@ func (s *Store) examine(ctx context.Context, f *summedFile, begun []uint32) (usa
 		return false, s.corrupt(f.name, "the blob file does not match its checksum")
 	}
 	r := &rebuild{s: s, f: f, scanned: found, missing: maps.Clone(found.bad), buf: make([]byte, chunkSize)}
-	if heal.ModeOf(ctx) == heal.Reporting {
-		return r.onlyReport()
+	if heal.ModeOf(ctx) == heal.Reporting || !s.hasPeers() {
+		return r.onlyReport(ctx)
 	}
 	defer r.discard()
 	return r.run(ctx)
 }
 
-// onlyReport stands in for run in the mode [heal.Reporting].
-func (r *rebuild) onlyReport() (usable bool, _ error) {
+// onlyReport stands in for run in the mode [heal.Reporting], and for a copy from a store without peers.
+func (r *rebuild) onlyReport(ctx context.Context) (usable bool, _ error) {
 	if f := r.f; !r.readError && (f.want.is(unconfirmed) || f.want.is(unsettled) && len(r.bad) == 0) {
 		f.want = nil // a conversion or an unfinished copy has the same effect, and only the other copies could show that
 		return true, nil
+	}
+	if !r.s.hasPeers() {
+		return r.passOn(ctx, false)
 	}
 	r.report(heal.Fault{Outcome: heal.Reported}, nil)
 	return false, r.s.postponed(r.f.name, "no repair was requested")
@@ -220,8 +223,7 @@ func (r *rebuild) run(ctx context.Context) (usable bool, err error) {
 	case ctx.Err() != nil:
 		return false, ctx.Err()
 	case r.unreachable != nil:
-		r.report(heal.Fault{Outcome: heal.Postponed}, r.unreachable)
-		return false, s.postponed(f.name, "another copy is unreachable: "+r.unreachable.Error())
+		return r.postpone(ctx, lengthInDoubt || f.want.is(unconfirmed))
 	case lengthInDoubt, (r.confirmed || isConverted) && !r.knownLost:
 		return s.dropSums(ctx, f)
 	}
@@ -229,8 +231,21 @@ func (r *rebuild) run(ctx context.Context) (usable bool, err error) {
 		return false, err
 	}
 	r.report(heal.Fault{Outcome: heal.Lost}, nil)
-	f.want, f.lost = nil, true
-	return true, nil
+	return r.passOn(ctx, false)
+}
+
+// postpone is the rest of run if a copy that may be intact is unreachable. inDoubt means that the sums may be outdated.
+func (r *rebuild) postpone(ctx context.Context, inDoubt bool) (usable bool, _ error) {
+	r.report(heal.Fault{Outcome: heal.Postponed}, r.unreachable)
+	if !heal.IsCopying(ctx) {
+		return false, r.s.postponed(r.f.name, "another copy is unreachable: "+r.unreachable.Error())
+	}
+	if inDoubt = (inDoubt || r.confirmed) && !r.knownLost; !inDoubt {
+		if err := r.recordLoss(ctx); err != nil {
+			return false, err
+		}
+	}
+	return r.passOn(ctx, inDoubt)
 }
 
 // salvage takes missing chunks from the file's other copy: the page cache if the disk has failed the check, or else

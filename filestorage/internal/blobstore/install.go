@@ -34,7 +34,7 @@ func (s *Store) InstallEarlier(ctx context.Context, earlier storage.TID, name Na
 	// A backup has the blob only under its earlier name. If the repair fails, the inherited sums still show the damage.
 	_ = s.Verify(ctx, name.OID, earlier)
 	from := s.dir.file(name.OID, earlier)
-	return s.install(ctx, name, s.dir.table.get(Name{name.OID, earlier}), deferred, func(final string) error { return s.dir.link(from, final) })
+	return s.install(ctx, name, s.dir.table.recorded(Name{name.OID, earlier}), deferred, func(final string) error { return s.dir.link(from, final) })
 }
 
 func (s *Store) install(ctx context.Context, name Name, sum *sums, deferred bool, put func(final string) error) (placed bool, _ error) {
@@ -56,6 +56,7 @@ func (s *Store) install(ctx context.Context, name Name, sum *sums, deferred bool
 		}
 		return true, err
 	}
-	d.table.report(d.table.put(name, sum))
+	d.table.record(name, sum)
+	d.table.syncDamage()
 	return true, nil
 }

@@ -7,13 +7,14 @@ import (
 	"fmt"
 	"sync/atomic"
 
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// A blob without an intact copy is served as it is, so a resync copies it, and computes sums for the damage. Two
-// things keep that copy from hiding it (rule V16). The source remembers the damaged contents, which no other copy
-// can then confirm. And the target inherits the sums of the source. Both then mark those contents as
-// copied, so that their agreement is not taken for a deliberate change (rule Q8).
+// A blob without an intact copy is served as it is, and copied. Two things keep a copy from hiding the damage (rule V16).
+// It arrives with the sums of the source, in a heal.DamagedBlobError. And the source remembers the damaged contents, so
+// that a copy on a backend without sums cannot confirm them. Both mark those contents as copied, so that their
+// agreement is not taken for a deliberate change (rule Q8).
 
 // lostBit, which no tid has, marks the table's entries for damaged contents.
 const lostBit storage.TID = 1 << 63
@@ -28,26 +29,117 @@ func (r *rebuild) recallLoss(ctx context.Context) error {
 	return err
 }
 
+// loss returns the entry for the damaged contents.
+func (r *rebuild) loss(ctx context.Context) *sums {
+	if r.knownCopied || heal.IsCopying(ctx) && !r.isUnanimous() {
+		return r.have.with(copied)
+	}
+	return &r.have
+}
+
 // recordLoss durably notes the damaged contents, before anyone can copy them.
 func (r *rebuild) recordLoss(ctx context.Context) error {
-	if r.knownLost || r.readError || r.disputed {
+	table, loss := r.s.dir.table, r.loss(ctx)
+	if isRecorded := r.knownLost && r.knownCopied == loss.is(copied); isRecorded || r.readError || r.disputed {
 		return nil
 	}
-	table := r.s.dir.table
 	return r.s.ifUnchanged(ctx, r.f, func() error {
-		table.report(errors.Join(table.put(r.f.name.lost(), &r.have), table.sync()))
+		table.report(errors.Join(table.put(r.f.name.lost(), loss), table.sync()))
 		return nil
 	})
 }
 
-// inheritance is the content of heal.Fault.Sums. It passes between hosts.
+// passOn lets the reader have the damaged file. Its results are those of examine.
+func (r *rebuild) passOn(ctx context.Context, inDoubt bool) (usable bool, _ error) {
+	f := r.f
+	if heal.IsCopying(ctx) {
+		in := r.inheritance()
+		in.InDoubt, in.Unanimous = inDoubt || r.disputed, r.isUnanimous()
+		f.damage = &heal.DamagedBlobError{OID: f.name.OID, TID: f.name.TID, Sums: in.String(), Postponed: r.unreachable != nil}
+	}
+	f.want, f.lost = nil, true
+	return true, nil
+}
+
+// inheritance is the content of heal.DamagedBlobError.Sums and heal.Fault.Sums. It passes between hosts, and archives
+// store it.
 type inheritance struct {
 	Name    Name
 	Size    int64
 	CRCs    []uint32
 	Damaged uint32 // digest of the sums of the damaged contents
 	Flags   flags  `json:",omitempty"`
+	// InDoubt means that another copy may yet show the sums to be outdated.
+	InDoubt bool `json:",omitempty"`
+	// Unanimous means that the backends had these contents before any was copied, so a person may have put them there.
+	Unanimous bool `json:",omitempty"`
 }
+
+func (r *rebuild) inheritance() inheritance {
+	want := r.f.want
+	return inheritance{Name: r.f.name, Size: want.size, CRCs: want.crcs, Damaged: r.have.digest(), Flags: want.flags}
+}
+
+func (in inheritance) String() string {
+	b, _ := json.Marshal(in) // only numbers
+	return string(b)
+}
+
+func (in inheritance) sums() *sums { return &sums{size: in.Size, crcs: in.CRCs, flags: in.Flags} }
+
+func parseInheritance(text string) (in inheritance, _ error) {
+	if json.Unmarshal([]byte(text), &in) != nil || in.Size < 0 || int64(len(in.CRCs)) != (in.Size+chunkSize-1)/chunkSize {
+		return in, &storage.InvalidError{Op: "inherit blob checksums", Reason: "they are malformed"}
+	}
+	return in, nil
+}
+
+// inherit replaces m, the sums of a copy, with those of the contents that were committed.
+func (m *sums) inherit(damage *heal.DamagedBlobError) error {
+	in, err := parseInheritance(damage.Sums)
+	if err != nil {
+		return errors.Join(damage, err)
+	}
+	original := in.sums()
+	switch {
+	case in.InDoubt, original.equal(m):
+	case in.Unanimous:
+		original.damaged = m.with(0)
+	default:
+		original.damaged = m.with(copied)
+	}
+	*m = *original
+	return nil
+}
+
+// recorded is get for a blob whose file gets another name. It includes the known damage.
+func (t *table) recorded(name Name) *sums {
+	sum := t.get(name)
+	if sum != nil {
+		sum.damaged = t.get(name.lost())
+	}
+	return sum
+}
+
+// record stores the sums of a file that has just got its name. The caller then calls syncDamage.
+func (t *table) record(name Name, sum *sums) {
+	t.report(t.put(name, sum))
+	if sum != nil && sum.damaged != nil {
+		t.report(t.put(name.lost(), sum.damaged))
+		t.unsyncedDamage.Store(true)
+	}
+}
+
+// syncDamage makes the sums of damaged blobs durable. Unlike others, they cannot be computed again after a crash.
+func (t *table) syncDamage() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.unsyncedDamage.Swap(false) {
+		t.report(t.syncLocked())
+	}
+}
+
+// The rest of this file serves clusters with hosts of version 0.7, whose copies get their sums after the resync.
 
 // maxInheritedChunks keeps the report of a fault small enough for a message between hosts.
 const maxInheritedChunks = 512
@@ -56,26 +148,21 @@ func (m *sums) digest() uint32 { return extendCRC(0, fmt.Append(nil, m.size, m.c
 
 // bequest returns the argument of Inherit for a copy of the file, or "".
 func (r *rebuild) bequest() string {
-	want := r.f.want
-	if r.readError || r.disputed || len(want.crcs) > maxInheritedChunks {
+	if r.readError || r.disputed || len(r.f.want.crcs) > maxInheritedChunks {
 		return ""
 	}
-	b, _ := json.Marshal(inheritance{r.f.name, want.size, want.crcs, r.have.digest(), want.flags}) // only numbers
-	return string(b)
+	return r.inheritance().String()
 }
 
 // Inherit takes over the sums from another backend's fault, if this one has recorded the damaged contents as
 // right, and reports whether it has. With ofOriginal, it notes instead that another backend has done so. s may be nil.
 func (s *Store) Inherit(ctx context.Context, bequest string, ofOriginal bool) (bool, error) {
-	var in inheritance
-	if err := json.Unmarshal([]byte(bequest), &in); err != nil || s == nil || s.opts.ReadOnly {
+	in, err := parseInheritance(bequest)
+	if err != nil || s == nil || s.opts.ReadOnly {
 		return false, err
 	}
-	if in.Size <= 0 || int64(len(in.CRCs)) != (in.Size-1)/chunkSize+1 {
-		return false, &storage.InvalidError{Op: "inherit blob checksums", Reason: "their number does not match the size"}
-	}
 	var matches atomic.Bool
-	err := s.write(ctx, func() (err error) {
+	err = s.write(ctx, func() (err error) {
 		s.replacing.Lock()
 		defer s.replacing.Unlock()
 		table, entry := s.dir.table, in.Name
@@ -88,7 +175,7 @@ func (s *Store) Inherit(ctx context.Context, bequest string, ofOriginal bool) (b
 		}
 		matches.Store(true)
 		if err = table.put(in.Name.lost(), damaged.with(copied)); !ofOriginal {
-			err = errors.Join(err, table.put(in.Name, &sums{in.Size, in.CRCs, in.Flags}))
+			err = errors.Join(err, table.put(in.Name, in.sums()))
 		}
 		return errors.Join(err, table.sync())
 	})

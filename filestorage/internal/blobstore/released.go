@@ -1,6 +1,7 @@
 package blobstore
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"os"
@@ -92,4 +93,27 @@ func (s *Store) satisfied(ctx context.Context, name Name, candidates ...*sums) *
 		}
 	}
 	return nil
+}
+
+// sumsBeside returns the sums of a blob in a read-only store, or nil. It takes both tables as they are.
+func (s *Store) sumsBeside(name Name) *sums {
+	ours, released := lookUp(s.opts.DataFile+blobdir.SumsSuffix, name), lookUp(filepath.Join(s.dir.path, blobdir.ReleasedSums), name)
+	sum := cmp.Or(ours, released)
+	if released != nil && !released.equal(sum) { // one of them is outdated
+		return nil
+	}
+	return sum
+}
+
+// lookUp returns the sums of a blob in the table at path, or nil. It keeps nothing open, because a running server may
+// extend or replace the table.
+func lookUp(path string, name Name) *sums {
+	f, info, err := openRegular(path, os.O_RDONLY)
+	if err != nil {
+		return nil
+	}
+	defer f.Close() // only read
+	t := &table{warn: func(error) {}}
+	t.useLocked(f, info.Size())
+	return t.get(name)
 }

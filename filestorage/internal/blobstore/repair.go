@@ -153,8 +153,9 @@ func (m *Repair) Place(ctx context.Context, damaged string) (kept string, err er
 		s.opts.Fail("blob repair failed", err)
 		return kept, err
 	}
-	d.table.report(d.table.put(name, &m.sums))
 	d.table.free(name.lost())
+	d.table.record(name, &m.sums)
+	d.table.syncDamage()
 	s.opts.Log.Warn("repaired a damaged blob", "backend", s.opts.DataFile, "oid", m.oid, "tid", m.tid, "kept", kept)
 	return kept, nil
 }

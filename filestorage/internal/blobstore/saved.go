@@ -37,7 +37,7 @@ func (s *Store) Save(ctx context.Context, path string, names []Name) error {
 		if err := kept.linkDurably(from, name); err != nil {
 			return err
 		}
-		kept.table.report(kept.table.put(name, d.table.get(name)))
+		kept.table.record(name, d.table.recorded(name))
 	}
 	return nil
 }

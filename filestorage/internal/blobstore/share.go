@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 
+	"github.com/zeoraid/raidstorage/internal/base/readers"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 	"github.com/zeoraid/raidstorage/storage"
@@ -97,12 +98,8 @@ func sameOrOther(ctx context.Context, saved *blobdir.Existing, blob io.Reader) i
 			matched += int64(n)
 			continue
 		case err != nil:
-			blob = failedReader{err}
+			blob = readers.Failed{Err: err}
 		}
 		return io.MultiReader(io.NewSectionReader(saved, 0, matched), bytes.NewReader(theirs[:n]), blob)
 	}
 }
-
-type failedReader struct{ err error }
-
-func (r failedReader) Read([]byte) (int, error) { return 0, r.err }

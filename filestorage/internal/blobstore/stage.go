@@ -13,6 +13,7 @@ import (
 	"syscall"
 
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -123,8 +124,8 @@ const bufferSize = 64 << 10
 // maxEmptyReads bounds the consecutive reads that may return neither data nor an error.
 const maxEmptyReads = 100
 
-// copyBlob copies blob to f, and adds it to sum. Wait does not wait for the reader, which belongs to the
-// caller and may block.
+// copyBlob copies blob to f, and adds it to sum. A damaged blob keeps its original sums (rule V16). Wait does not wait
+// for the reader, which belongs to the caller and may block.
 func (s *Store) copyBlob(ctx context.Context, oid storage.OID, f *os.File, blob io.Reader, sum *sums) error {
 	buf := s.buffers.get(bufferSize)
 	defer s.buffers.put(buf)
@@ -142,9 +143,11 @@ func (s *Store) copyBlob(ctx context.Context, oid storage.OID, f *os.File, blob 
 		} else if empty == maxEmptyReads && readErr == nil {
 			readErr = io.ErrNoProgress
 		}
-		switch {
+		switch damage := heal.DamageOf(readErr); {
 		case readErr == io.EOF: // a wrapped one is a lost connection
 			return nil
+		case damage != nil && (!damage.Postponed || s.hasPeers()):
+			return sum.inherit(damage)
 		case readErr != nil:
 			return fmt.Errorf("read the blob of object %v: %w", oid, readErr)
 		}

@@ -37,8 +37,10 @@ type Options struct {
 	Log        *slog.Logger
 	// ReadTimeout returns how long a read waits for the disk, or 0 for no limit.
 	ReadTimeout func() time.Duration
-	// Peers provides the other copies. If it is nil, sums are recorded, but reads are not checked.
+	// Peers provides the other copies. If it is nil, sums are recorded, but only copies are checked.
 	Peers heal.Peers
+	// IgnoreSums means that the sums beside a read-only store were recorded for another log (rule Q10).
+	IgnoreSums bool
 	// SetAside limits the copies of replaced blobs.
 	SetAside *setaside.Store
 	// IOError adds the storage and the operation to err.

@@ -23,6 +23,8 @@ type sums struct {
 	size  int64
 	crcs  []uint32
 	flags flags
+	// damaged describes the file instead, if that is known to fail these sums. Only [table.record] stores it.
+	damaged *sums
 }
 
 // flags records the origin of an entry of the table. Its values are part of the format.
@@ -40,7 +42,7 @@ const (
 func (m *sums) is(f flags) bool { return m != nil && m.flags&f != 0 }
 
 // with returns a copy of m that has exactly the flags f.
-func (m *sums) with(f flags) *sums { return &sums{m.size, m.crcs, f} }
+func (m *sums) with(f flags) *sums { return &sums{size: m.size, crcs: m.crcs, flags: f} }
 
 func extendCRC(crc uint32, b []byte) uint32 {
 	return crc32.Update(crc, crc32.MakeTable(crc32.Castagnoli), b) // the library caches the table

@@ -58,6 +58,8 @@ type table struct {
 	unusable atomic.Bool // the file could not be opened, read or written, and must be made again
 	reduced  atomic.Bool // a blob may have lost its sums; see Store.MaintainSums
 
+	unsyncedDamage atomic.Bool // see syncDamage
+
 	mu    sync.Mutex // held during changes; guards the fields below
 	dirty bool
 	size  int64 // of the file

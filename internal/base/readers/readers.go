@@ -63,3 +63,9 @@ type Preloaded struct{ *bytes.Reader }
 
 // Close implements [io.Closer].
 func (Preloaded) Close() error { return nil }
+
+// Failed is an empty reader that ends with Err.
+type Failed struct{ Err error }
+
+// Read implements [io.Reader].
+func (r Failed) Read([]byte) (int, error) { return 0, r.Err }

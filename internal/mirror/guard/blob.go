@@ -10,6 +10,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/readers"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -73,7 +74,7 @@ func (b *blob) Read(p []byte) (n int, err error) {
 	}
 	b.watchdog.Disarm()
 	switch {
-	case err == nil || err == io.EOF:
+	case err == nil || isEnd(err):
 		return n, err
 	case b.closed.Load():
 		return n, fs.ErrClosed
@@ -83,6 +84,9 @@ func (b *blob) Read(p []byte) (n int, err error) {
 	}
 	return n, err
 }
+
+// isEnd reports whether err follows the last byte of a blob. Damage is no failure: the backend has tried the other copies.
+func isEnd(err error) bool { return err == io.EOF || heal.DamageOf(err) != nil }
 
 func (b *blob) readAbandonable(p []byte) (int, error) {
 	ctx, cancel := b.waitContext()
@@ -149,7 +153,7 @@ func (b *resuming) Read(p []byte) (int, error) {
 		blob, _ := b.current()
 		n, err := blob.Read(p)
 		b.offset += int64(n)
-		if err == nil || err == io.EOF || !b.resume(err) {
+		if err == nil || isEnd(err) || !b.resume(err) {
 			return n, err
 		}
 		if n > 0 {

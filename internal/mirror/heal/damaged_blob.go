@@ -1,7 +1,10 @@
 package heal
 
 import (
+	"context"
+	"errors"
 	"fmt"
+	"io"
 
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -14,10 +17,45 @@ type DamagedBlobError struct {
 	TID storage.TID
 	// Sums describes the contents that were committed. It is text that only a file backend interprets, and archives store it.
 	Sums string
-	// Postponed means that a copy which may be intact was unreachable.
+	// Postponed means that a copy which may be intact was unreachable. Only a backend that can repair the blob later stores it.
 	Postponed bool
 }
 
 func (e *DamagedBlobError) Error() string {
 	return fmt.Sprintf("the blob of object %v at %v does not match its checksum, and no intact copy was found", e.OID, e.TID)
+}
+
+// Unwrap makes a postponed repair a refusal, as it is for a client.
+func (e *DamagedBlobError) Unwrap() error {
+	if !e.Postponed {
+		return nil
+	}
+	return &storage.UnavailableError{Err: errors.New("a copy that may be intact is unreachable")}
+}
+
+// DamageOf returns the [*DamagedBlobError] that err wraps, or nil.
+func DamageOf(err error) *DamagedBlobError {
+	damage, _ := errors.AsType[*DamagedBlobError](err)
+	return damage
+}
+
+// ForCopy returns ctx with the mode [Copying] in place of the default. The writer that can keep the sums of a damaged blob
+// calls it when it opens the blob of a record. The code between source and writer therefore cannot forget them, and a
+// storage without sums reads as a client.
+func ForCopy(ctx context.Context) context.Context {
+	if ModeOf(ctx) != Repairing {
+		return ctx
+	}
+	return WithMode(ctx, Copying)
+}
+
+// IsCopying reports whether ctx has the mode [Copying].
+func IsCopying(ctx context.Context) bool { return ctx.Value(modeKey{}) == Copying }
+
+// EndOfBlob returns the error that ends a relayed blob for the reader that has opened it under ctx. damage may be nil.
+func EndOfBlob(ctx context.Context, damage *DamagedBlobError) error {
+	if damage != nil && (IsCopying(ctx) || damage.Postponed) {
+		return damage
+	}
+	return io.EOF
 }

@@ -162,9 +162,13 @@ func WithMode(ctx context.Context, mode Mode) context.Context {
 	return context.WithValue(ctx, modeKey{}, mode)
 }
 
-// ModeOf returns the mode of [WithMode].
+// ModeOf returns the mode of [WithMode]. For [Copying] it returns [Repairing], because only the end of a blob differs;
+// see [IsCopying].
 func ModeOf(ctx context.Context) Mode {
 	mode, _ := ctx.Value(modeKey{}).(Mode)
+	if mode == Copying {
+		return Repairing
+	}
 	return mode
 }
 
