@@ -15,6 +15,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/pausetimer"
 	"github.com/zeoraid/raidstorage/internal/disk/placement"
+	"github.com/zeoraid/raidstorage/internal/mirror/health"
 )
 
 // The membership record lists the backends that hold every acknowledged transaction. Apart from the
@@ -80,6 +81,8 @@ type Membership struct {
 	// Uncompared names the backends that were not in sync when the mirror accepted a log that
 	// another program had rewritten. Their logs are compared in full too.
 	Uncompared []string `json:"uncompared,omitempty"`
+	// Generation changes whenever data may have changed under the same tids, as in a restore.
+	Generation health.GenerationRecord `json:"generation,omitzero"`
 	// Roles holds the roles of the backends whose actual or configured role is not
 	// [RoleFull]. InSync contains only full backends.
 	Roles map[string]MemberRole `json:"roles,omitempty"`
@@ -496,6 +499,7 @@ type ledger struct {
 	// forceApplied is set if this startup applied Config.Force.
 	forceApplied bool
 	full         fullStart
+	noted        notedGeneration // as the startup has found it
 	// unstored is set while the current record is newer than the stored one of the same epoch,
 	// because the state directory was full at startup.
 	unstored atomic.Bool

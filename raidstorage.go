@@ -185,7 +185,7 @@ func openMirror(ctx context.Context, cfg Config, start opening.Start) (*Mirror, 
 	if err := m.ledger.open(m); err != nil {
 		return nil, err
 	}
-	st := &startup{m: m, decided: start.Decided}
+	st := &startup{m: m, decided: start.Decided, origin: start.Origins[cfg.Name]}
 	if err := st.run(ctx); err != nil {
 		return nil, errors.Join(err, m.Close())
 	}

@@ -7,6 +7,7 @@ import (
 	"reflect"
 	"slices"
 
+	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/guard"
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
@@ -84,6 +85,7 @@ func (st *startup) vetRewritten(ctx context.Context, next *Membership, intact []
 		return nil, st.refuse(ctx, &UnavailableError{Need: st.floor(next.InSync)})
 	}
 	if len(trusted) == 0 {
+		next.beginGeneration(opening.Origin{}, longestLog(intact).end())
 		return intact, st.checkRewrittenAlike(ctx, intact)
 	}
 	witness := longestLog(trusted)
@@ -278,7 +280,9 @@ func (s *session) trustAlone(ctx context.Context) {
 	}
 	defer m.pipeline.unlock()
 	next := m.ledger.current().next(m.now(), s.Name()+": "+rewrittenReason)
+	next.beginGeneration(opening.Origin{}, m.view.Load().last)
 	if next.Uncompared = m.names(); !m.ledger.epochLost && m.ledger.set(context.WithoutCancel(ctx), next) == nil {
+		m.ledger.noteGeneration(ctx)
 		s.trust(ctx)
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 )
 
@@ -37,7 +38,8 @@ var errNotOpened = errors.New("not opened yet")
 type startup struct {
 	forced    bool // Config.Force applies
 	m         *Mirror
-	decided   bool              // Force comes from a decision; see opening.Start
+	decided   bool // Force comes from a decision; see opening.Start
+	origin    opening.Origin
 	rewritten map[*session]bool // see rewritten.go
 }
 
@@ -55,6 +57,7 @@ func (st *startup) run(ctx context.Context) error {
 	if record, err = m.ledger.loadCheckpoint(ctx, record); err != nil {
 		return err
 	}
+	m.ledger.inheritGeneration(ctx, &record)
 	record = record.renamed(m.backends)
 	m.ledger.record.Store(&record)
 	m.assumeRoles(record.roleOf)
@@ -88,6 +91,7 @@ func (st *startup) run(ctx context.Context) error {
 			snap.session.replica.RememberFingerprints(false)
 		}
 	}
+	m.ledger.noteGeneration(ctx)
 	st.trustServing(ctx)
 	m.setInitialStates()
 	m.started, m.pipeline.startedAt = true, m.view.Load().last
@@ -410,6 +414,9 @@ func (st *startup) bootstrap(ctx context.Context) error {
 	if log.last, err = lastOf(ctx, source); err == nil {
 		next.Last = log.last // all in-sync backends are equal to the source
 		err = st.recordLandmarks(ctx, &next, nil, log)
+	}
+	if err == nil && log.last != nil {
+		st.beginFirstGeneration(&next, log.end())
 	}
 	if err == nil && (len(force) > 0 || m.cfg.Restored) && log.last != nil {
 		err = st.skipLostIDs(ctx, &next, log)

@@ -184,6 +184,7 @@ func (st *startup) forcedRecord(ctx context.Context, force []string) (Membership
 		return next, err
 	}
 	st.recordForce(&next, force)
+	st.beginForcedGeneration(ctx, &next, keep)
 	next.First, next.Last = nil, nil
 	next.Disabled = withoutNames(next.Disabled, force...)
 	next.InSync = slices.Clone(force)

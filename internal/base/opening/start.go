@@ -7,6 +7,18 @@ type Start struct {
 	// Such a Force always applies, is not recorded as a use of the flag, and lowers the default quorums
 	// to one until enough backends are in sync.
 	Decided bool
+	// Origins describes the data of the mirrors that have just been restored, by their names.
+	Origins map[string]Origin
+}
+
+// Origin is where the data of a restore has come from. The zero value means foreign files, or an unknown source.
+// Decisions store it.
+type Origin struct {
+	// Served means that an in-sync backend has kept its files, and was at most truncated.
+	Served bool `json:"-"`
+	// Archived means that the data has come from a backup of this mirror. Blobs is the health.Generation.Blobs of that run.
+	Archived bool   `json:"archived,omitempty"`
+	Blobs    string `json:"blobs,omitempty"`
 }
 
 // Link is embedded in a public type to offer the methods of API, an empty struct, to this module alone.

@@ -1,5 +1,7 @@
 package health
 
+import "github.com/zeoraid/raidstorage/storage"
+
 // Generation identifies a period in which equal tids mean equal data. A restore begins a new one, and so does the
 // acceptance of a log that another program has rewritten. The zero value is that of a mirror that has had neither
 // since its upgrade from version 0.7.
@@ -14,4 +16,14 @@ type Generation struct {
 // while the mirror is open.
 type Generational interface {
 	Generation() Generation
+}
+
+// GenerationRecord is what the membership record stores of a generation.
+type GenerationRecord struct {
+	ID    string `json:"id"`
+	Blobs string `json:"blobs,omitempty"`
+	// Replaced is where the log ended when its files were last replaced, and Foreign when foreign files replaced them. A
+	// backend that shares no later transaction may still have the blobs from before.
+	Replaced storage.TID `json:"replaced,omitempty"`
+	Foreign  storage.TID `json:"foreign,omitempty"`
 }

@@ -280,16 +280,28 @@ func (inv *inventory) cut(ctx context.Context, d *decision.Decision, c decision.
 }
 
 // start returns the arguments with which the mirrors are opened.
-func (env startEnv) start() opening.Start { return opening.Start{Decided: env.decision != nil} }
+func (env startEnv) start() opening.Start {
+	return opening.Start{Decided: env.decision != nil, Origins: env.origins}
+}
+
+// originOf returns the origin of the data that c has chosen. inv describes the backends before any cut.
+func (inv *inventory) originOf(c decision.Choice) opening.Origin {
+	if c.Staged {
+		return c.Origin
+	}
+	return opening.Origin{Served: inv.isCurrent(inv.replica(c.Backend))}
+}
 
 // Open implements [decision.Site].
 func (s *site) Open(ctx context.Context, d *decision.Decision) (err error) {
 	env := s.env
+	env.origins = make(map[string]opening.Origin)
 	if d != nil {
 		env.cfg, env.decision = env.cfg.Trusting(noBackends), d
 		for _, v := range env.cfg.Storages {
 			if c := d.Choice(v.Name); c != nil {
 				v.Kind.(*config.Mirror).Force = []string{c.Backend}
+				env.origins[v.Name] = s.mirrors[v.Name].originOf(*c)
 			}
 		}
 	}

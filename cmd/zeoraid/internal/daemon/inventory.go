@@ -44,6 +44,8 @@ type startEnv struct {
 	refounded bool
 	// decision is being applied, unless it is nil.
 	decision *decision.Decision
+	// origins receives the origin of each mirror that is restored for this start.
+	origins map[string]opening.Origin
 	// served lists the mirrors that are open, and take no part in this start.
 	served []string
 }

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -53,6 +54,8 @@ type Choice struct {
 	// Staged means that staged data replaces the backend. Cut removes the transactions after End.
 	Staged bool `json:"staged,omitempty"`
 	Cut    bool `json:"cut,omitempty"`
+	// Origin describes the staged data.
+	Origin opening.Origin `json:"origin,omitzero"`
 	// Seen is the latest transaction that was found anywhere. With Newest, the operator has asked for the
 	// newest history, and has not agreed to give up a later one that turns up.
 	Seen   storage.TID `json:"seen"`

@@ -1,0 +1,102 @@
+package raidstorage
+
+import (
+	"context"
+	"crypto/rand"
+	"encoding/json"
+	"errors"
+
+	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
+	"github.com/zeoraid/raidstorage/internal/mirror/health"
+)
+
+// A restore, or the acceptance of a rewritten log, can change data under the same tids. Each begins a generation, in
+// the same update of the membership record that chooses the log. The backups then write a new base, and the other
+// backends have their blobs compared.
+//
+// Data counts as foreign unless its origin is known, because that mistake only costs a comparison.
+
+// Generation implements [health.Generational].
+func (h healthMonitor) Generation() health.Generation {
+	g := h.m.ledger.current().Generation
+	return health.Generation{ID: g.ID, Blobs: g.Blobs}
+}
+
+// beginGeneration begins one for a log that ends at end.
+func (m *Membership) beginGeneration(origin opening.Origin, end TID) {
+	g := &m.Generation
+	g.ID = rand.Text()
+	switch {
+	case origin.Served:
+	case origin.Archived && origin.Blobs == g.Blobs:
+		g.Replaced = end // a released version may have archived other blobs than the backends have
+	default:
+		g.Blobs, g.Replaced, g.Foreign = g.ID, end, end
+	}
+}
+
+// beginForcedGeneration begins the generation of a start that is forced to serve keep.
+func (st *startup) beginForcedGeneration(ctx context.Context, next *Membership, keep candidate) {
+	origin, b := st.origin, keep.s.b
+	if origin.Served { // unless a person has replaced its files since
+		c, err := keep.s.storage.Coverage(ctx)
+		isFamiliar := err == nil && !c.Rewritten && !c.Uncompared || errors.Is(err, errors.ErrUnsupported)
+		origin.Served = isFamiliar && !b.identityChanged() && !b.lacksBlobs(st.m.ledger.current())
+	}
+	next.beginGeneration(origin, keep.end())
+}
+
+// beginFirstGeneration begins the generation of a first start with data, which may get the archive of a lost mirror.
+func (st *startup) beginFirstGeneration(next *Membership, end TID) {
+	next.Generation.Blobs = st.origin.Blobs
+	next.beginGeneration(st.origin, end)
+	if isChosen := len(st.m.cfg.Force) > 0 || st.m.cfg.Restored || len(st.rewritten) > 0; !isChosen {
+		next.Generation.Replaced, next.Generation.Foreign = 0, 0 // no backend has authority over the blobs of another
+	}
+}
+
+// generationNote names a copy of the generation. Versions up to 0.7 drop it from the record, but leave notes alone.
+const generationNote = "generation"
+
+type notedGeneration struct {
+	Mirror     string                  `json:"mirror"`
+	Generation health.GenerationRecord `json:"generation"`
+}
+
+// inheritGeneration gives a record without a generation the last one that its mirror had.
+func (l *ledger) inheritGeneration(ctx context.Context, record *Membership) {
+	book, ok := l.m.Notebook()
+	if !ok || record.Epoch == 0 {
+		return
+	}
+	text, err := deadline.Call(ctx, deadline.Policy{Timeout: l.m.tunables().Timeouts.Register}, func(ctx context.Context) (json.RawMessage, error) {
+		return book.ReadNote(ctx, generationNote)
+	})
+	if err == nil && text != nil {
+		err = json.Unmarshal(text, &l.noted)
+	}
+	switch {
+	case record.Generation.ID != "":
+	case err != nil:
+		l.m.cfg.Logger.Warn("cannot read the copy of the mirror's generation", "err", err)
+	case l.noted.Mirror == record.Mirror:
+		record.Generation = l.noted.Generation
+	}
+}
+
+// noteGeneration brings the copy up to date. After a failure, the next start does. The caller holds the commit slot.
+func (l *ledger) noteGeneration(ctx context.Context) {
+	note := notedGeneration{l.current().Mirror, l.current().Generation}
+	book, ok := l.m.Notebook()
+	if !ok || note.Generation.ID == "" || note == l.noted || l.unstored.Load() {
+		return
+	}
+	text, _ := json.Marshal(note) // it has only strings and tids
+	err := deadline.Do(ctx, deadline.Policy{Timeout: l.m.tunables().Timeouts.Register}, func(ctx context.Context) error {
+		return book.WriteNote(ctx, generationNote, text)
+	})
+	if err != nil {
+		l.m.cfg.Logger.Warn("cannot store the copy of the mirror's generation", "err", err)
+	}
+}
