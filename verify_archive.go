@@ -53,3 +53,12 @@ func (m *Mirror) archives() []verify.Archive {
 			Blobs: func(ctx context.Context) (verify.ArchivedBlobs, error) { return a.Blobs(ctx) }}
 	})
 }
+
+// Replicas implements health.Replicated.
+func (h healthMonitor) Replicas() map[string]Storage {
+	replicas := make(map[string]Storage)
+	for _, s := range h.m.view.Load().sessions {
+		replicas[s.Name()] = s.storage
+	}
+	return replicas
+}

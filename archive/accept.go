@@ -53,10 +53,14 @@ func (accepted acceptedHashes) rejects(use blobUse) bool {
 	return ok && hash != use.name().hash
 }
 
-// rejectsAny reports whether rejects holds for a blob in c.
+// rejectsAny reports whether rejects holds for a blob in c, or an accepted one is marked as damaged.
 func (accepted acceptedHashes) rejectsAny(c *contents) bool {
 	return slices.ContainsFunc(c.entries, func(e entry) bool {
-		return slices.ContainsFunc(e.Blobs, func(ref blobRef) bool { return accepted.rejects(blobUse{ref, e.TID}) })
+		return slices.ContainsFunc(e.Blobs, func(ref blobRef) bool {
+			use := blobUse{ref, e.TID}
+			_, isAccepted := accepted[use.id()]
+			return accepted.rejects(use) || isAccepted && ref.Damaged
+		})
 	})
 }
 

@@ -82,7 +82,7 @@ type Archiver struct {
 	state     *state
 	hurry     chan struct{} // a pack is waiting
 	recheck   chan struct{} // the source has been repaired
-	contested chan struct{} // the archive has been adopted, or has a later run
+	contested chan struct{} // the archive has been adopted, or has a later run or a first marked blob
 	claimPoll time.Duration // how often it looks for claims
 
 	acceptances chan acceptance // unbuffered
@@ -92,6 +92,7 @@ type Archiver struct {
 	busy    chan struct{} // one slot, held by Run and Sync; guards the fields below
 	synced  *session      // the run that Sync continues
 	expired time.Time     // the last expiry without a run
+	renewed time.Time     // when it last found the archive outdated
 	refused bool          // it has found the archive owned by another mirror
 	isCopy  bool          // it has seen that owner object
 }
@@ -152,6 +153,7 @@ func (ar *Archiver) Sync(ctx context.Context, source Source) error {
 		return ctx.Err()
 	}
 	source.pipelined = true
+	ar.state.update(func(st *state) { st.source = source.Storage })
 	if s := ar.synced; s != nil && s.source.ID == source.ID && s.source.Term == source.Term {
 		s.source = source
 	} else {
@@ -260,6 +262,7 @@ func (ar *Archiver) Run(ctx context.Context, source Source) error {
 // run archives until stop is done. Uploads of the log use work, which lasts longer.
 func (ar *Archiver) run(stop, work context.Context, source Source) error {
 	ar.synced = nil
+	ar.state.update(func(st *state) { st.source = source.Storage })
 	ar.state.reset(true)
 	defer ar.state.reset(false)
 	var watcher sync.WaitGroup
@@ -274,7 +277,7 @@ func (ar *Archiver) run(stop, work context.Context, source Source) error {
 		if s, err = ar.connect(work, source); s == nil && err == nil {
 			ar.state.empty()
 			_ = backoff.Sleep(stop, ar.pollInterval())
-			awaitCommit(stop, source.Storage, 0, ar.pollInterval())
+			awaitCommit(stop, source.Storage, 0, ar.pollInterval(), func() error { return nil })
 			continue
 		}
 		ar.state.behind(started) // an empty source had no lag
@@ -283,8 +286,11 @@ func (ar *Archiver) run(stop, work context.Context, source Source) error {
 			if err = s.follow(stop, work); err == nil {
 				break
 			}
-			s = nil
-			ar.state.report(taskLog, err)
+			if s = nil; errors.Is(err, errNewGeneration) {
+				retry.Reset()
+			} else {
+				ar.state.report(taskLog, err)
+			}
 			ar.state.lost()
 		}
 		if time.Since(started) > 2*retry.Max {
@@ -306,9 +312,9 @@ func (ar *Archiver) pollInterval() time.Duration {
 	return min(max(ar.cfg.Interval/20, 10*time.Millisecond), time.Second)
 }
 
-// awaitCommit returns when the last tid of s is not seen, s fails, or ctx is done.
-func awaitCommit(ctx context.Context, s storage.Storage, seen storage.TID, poll time.Duration) {
-	for {
+// awaitCommit returns when the last tid of s is not seen, s or check fails, or ctx is done.
+func awaitCommit(ctx context.Context, s storage.Storage, seen storage.TID, poll time.Duration, check func() error) {
+	for check() == nil {
 		if last, err := s.LastTID(ctx); err != nil || last != seen || backoff.Sleep(ctx, poll) != nil {
 			return
 		}
@@ -338,7 +344,7 @@ func (s *session) follow(stop, work context.Context) error {
 		if retry.Reset(); s.seen != seen {
 			s.pause(ctx, started)
 		}
-		awaitCommit(ctx, s.source.Storage, s.seen, s.pollInterval())
+		awaitCommit(ctx, s.source.Storage, s.seen, s.pollInterval(), s.checkGeneration)
 	}
 	if stop.Err() != nil {
 		return nil

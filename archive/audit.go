@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"io"
 	"maps"
 	"slices"
 	"sync/atomic"
@@ -12,15 +11,7 @@ import (
 
 	"golang.org/x/sync/semaphore"
 
-	"github.com/zeoraid/raidstorage/internal/base/errtype"
-	"github.com/zeoraid/raidstorage/internal/base/loadhint"
-	"github.com/zeoraid/raidstorage/internal/base/readers"
 	"github.com/zeoraid/raidstorage/storage"
-)
-
-const (
-	maxDiffering = 1000     // blobs that an alert keeps track of
-	compareBytes = 64 << 20 // of blobs, which are compared with the source in addition to an eighth
 )
 
 // blobUse is a blob and a transaction that stored it.
@@ -31,11 +22,12 @@ type blobUse struct {
 
 // findings is the result of an audit.
 type findings struct {
-	stored  *blobListing
-	missing map[blobName]blobUse // or corrupt
-	summary Summary
-	marked  []storage.TID // the transactions with the damage mark, sorted
-	damage  error         // what only a new base can repair
+	stored      *blobListing
+	missing     map[blobName]blobUse // or corrupt
+	summary     Summary
+	marked      []storage.TID // the transactions with the damage mark, sorted
+	provisional provisionalBlobs
+	damage      error // what only a new base can repair
 }
 
 // audit checks that the segments and blobs of the latest state are present, uploads missing blobs
@@ -65,7 +57,8 @@ func (s *session) audit(ctx context.Context, sv *survey, h *history) (*findings,
 	s.upkeep.audited, s.upkeep.chainBytes = time.Now(), f.summary.Bytes
 	s.state.update(func(st *state) { st.LostBlobs = f.summary.LostBlobs })
 	s.state.auditedMarks(f.marked, h.head.last)
-	return f, nil
+	s.state.auditedBlobs(f.provisional, h.head.last)
+	return f, s.noteInherited(ctx, f.provisional)
 }
 
 // examine compares the newest base of h and the log after it with a listing of the blobs.
@@ -92,6 +85,9 @@ func (a *Archive) examine(ctx context.Context, h *history) (f *findings, err err
 			blob.mark(blobNamed)
 		} else {
 			f.missing[name] = use
+		}
+		if use.isProvisional() {
+			f.provisional.add(use)
 		}
 		if _, ok := suspects[name]; ok {
 			suspects[name] = use
@@ -138,18 +134,18 @@ func (s *session) repairBlobs(ctx context.Context, blobs map[blobName]blobUse) e
 }
 
 func (s *session) repairBlob(ctx context.Context, use blobUse) (repaired bool, err error) {
-	intact, changed, err := s.compareCopies(ctx, use)
-	if intact == nil {
-		if changed && err == nil {
+	copies := s.compareCopies(ctx, use)
+	if copies.same == nil {
+		if copies.changed() && copies.failure == nil {
 			s.log.Error("blob has no intact copy in the archive or the database; the next base stores the database's", "key", use.Key, "oid", use.OID, "tid", use.TID.tid())
 		}
-		return false, err
+		return false, copies.failure
 	}
 	// A damaged object is deleted only now that the source is known to have the contents.
 	if !s.removeBlob(ctx, use.Key) {
 		return false, nil
 	}
-	blob, err := s.openSourceBlob(loadhint.WithReplica(ctx, intact), use)
+	blob, err := openSource(ctx, copies.same)
 	if err != nil {
 		return false, err
 	}
@@ -171,41 +167,10 @@ func (s *session) removeBlob(ctx context.Context, key string) bool {
 	return !s.cfg.NoExpire && s.a.store.Delete(ctx, key) == nil
 }
 
-func (s *session) openSourceBlob(ctx context.Context, use blobUse) (io.ReadCloser, error) {
-	oid, err := storage.ParseOID(use.OID)
-	loader, unsupported := storage.Can[storage.BlobLoader](s.source.Storage)
-	if err != nil || unsupported != nil {
-		return nil, &storage.NotFoundError{OID: oid, Serial: use.TID.tid()}
-	}
-	return loader.OpenBlob(ctx, oid, use.TID.tid())
-}
-
-// compareCopies compares a blob with its copy on each backend of the source. It returns one backend
-// that has the archived contents, whether any has others, and the error of one that it could not read.
-// A local error takes precedence.
-func (s *session) compareCopies(ctx context.Context, use blobUse) (intact *loadhint.Replica, changed bool, failure error) {
-	for i, n := 0, 1; i < n; i++ {
-		r := &loadhint.Replica{Index: i}
-		hash, _, err := s.a.hashBlob(loadhint.WithReplica(ctx, r), func(ctx context.Context) (io.ReadCloser, error) { return s.openSourceBlob(ctx, use) }, nil)
-		switch n = max(n, r.Count); {
-		case errtype.Is[*storage.NotFoundError](err):
-		case err != nil:
-			if !readers.IsLocal(failure) {
-				failure = err
-			}
-		case hash == use.name().hash:
-			intact = r
-		default:
-			changed = true
-		}
-	}
-	return intact, changed, failure
-}
-
 // findLostBlob reports whether an earlier segment or the source has a blob that the latest state records
-// as lost.
+// as lost, or an earlier segment has a damaged one intact.
 func (s *session) findLostBlob(ctx context.Context, sv *survey, h *history, f *findings) (bool, error) {
-	if f.summary.LostBlobs == 0 {
+	if f.summary.LostBlobs == 0 && f.provisional.count == 0 {
 		return false, nil
 	}
 	known, err := s.a.indexBlobs(ctx, sv, h, f.stored)
@@ -216,81 +181,7 @@ func (s *session) findLostBlob(ctx context.Context, sv *survey, h *history, f *f
 		if r.blob != nil {
 			return false
 		}
-		blob, err := s.openSourceBlob(ctx, blobUse{blobRef{OID: r.oid.String()}, hexTID(r.tid)})
-		return err == nil && blob.Close() == nil
+		_, err := s.a.hashBlob(ctx, s.opener(known.use(&r), nil), nil)
+		return err == nil
 	}), nil
-}
-
-// differs reports whether the source has the record of a blob, but a backend has other contents or
-// none has the archived ones. The mirror itself reports a blob that only some backends lack.
-func (s *session) differs(ctx context.Context, use blobUse) (bool, error) {
-	oid, err := storage.ParseOID(use.OID)
-	switch intact, changed, failure := s.compareCopies(ctx, use); {
-	case intact != nil && !changed || err != nil:
-		return false, nil
-	case !changed && readers.IsLocal(failure): // otherwise an unreadable blob needs a repair too
-		return false, failure
-	}
-	rev, err := s.source.Storage.LoadBefore(ctx, oid, use.TID.tid()+1)
-	if errtype.Is[*storage.NotFoundError](err) { // a pack has removed it
-		return false, nil
-	}
-	return err == nil && rev.Serial == use.TID.tid(), cmp.Or(err, ctx.Err())
-}
-
-// compareBlobs compares blobs of p with the source: those that have differed before, the first few,
-// and an eighth of the others, which changes weekly.
-func (s *session) compareBlobs(ctx context.Context, p *Point) error {
-	var differing []blobUse
-	suspects := make(map[string]bool)
-	for _, use := range s.upkeep.differing {
-		suspects[use.Key] = true
-	}
-	eighth, budget := byte(time.Now().Unix()/int64(week/time.Second)%8), int64(compareBytes)
-	var err error
-	walkErr := p.walk(ctx, 0, p.TID, false, func(_ *contents, e *entry, _ int64) bool {
-		for _, ref := range e.Blobs {
-			use := blobUse{ref, e.TID}
-			if budget -= max(ref.Size, 64<<10); ref.Key == "" || budget < 0 && ref.name().hash[1]%8 != eighth && !suspects[ref.Key] {
-				continue
-			}
-			var differs bool
-			if differs, err = s.differs(ctx, use); differs {
-				s.log.Warn("blob differs from its archived copy", "oid", use.OID, "tid", use.TID.tid(), "key", use.Key)
-				differing = append(differing, use)
-			}
-			if err != nil || len(differing) >= maxDiffering {
-				return false
-			}
-		}
-		return true
-	})
-	if err = cmp.Or(err, walkErr); err == nil {
-		s.setDiffering(differing)
-	}
-	return err
-}
-
-// recheckBlobs forgets the differing blobs that have been repaired or packed away.
-func (s *session) recheckBlobs(ctx context.Context) error {
-	var still []blobUse
-	for _, use := range s.upkeep.differing {
-		if differs, err := s.differs(ctx, use); err != nil {
-			return err
-		} else if differs {
-			still = append(still, use)
-		}
-	}
-	s.setDiffering(still)
-	return nil
-}
-
-func (s *session) setDiffering(blobs []blobUse) {
-	var alert error
-	if s.upkeep.differing = blobs; len(blobs) > 0 {
-		alert = newError(nil, `the archive keeps its copies; "zeoraid verify -blobs -repair" on this mirror repairs the backends`,
-			"the database has lost or changed archived blobs, such as that of object %.16s in transaction %v (%s); found %d",
-			blobs[0].OID, blobs[0].TID.tid(), blobs[0].Key, len(blobs))
-	}
-	s.state.update(func(st *state) { st.differing = alert })
 }

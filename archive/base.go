@@ -27,7 +27,8 @@ type draft struct {
 	limit storage.TID
 	known *Blobs // the blobs that are not read again (rule B10)
 	// replaces describes what a restore reads without this base. It is nil if that is incomplete.
-	replaces *findings
+	replaces    *findings
+	predecessor *Point // may be nil
 }
 
 // after returns the last transaction in the stored parts, or 0.
@@ -72,7 +73,8 @@ func (s *session) writeBase(ctx context.Context, sv *survey, h *history, audit *
 		return fmt.Errorf("write base: %w", err)
 	}
 	maps.Copy(d.known.accepted, s.upkeep.accepted)
-	if h.newestBase() != nil && audit.damage == nil {
+	d.known.markDamaged(s.upkeep.differing)
+	if d.predecessor = s.predecessor(sv, h); h.newestBase() != nil && audit.damage == nil {
 		d.replaces = audit
 	}
 	s.log.Info("backup base started", "run", s.run.id, "tid", d.Through.tid(), "resumed_parts", len(d.Parts))
@@ -84,6 +86,9 @@ func (s *session) writeBase(ctx context.Context, sv *survey, h *history, audit *
 		return err
 	}
 	d.Accepted = d.known.listAccepted()
+	for _, b := range h.bases {
+		d.Sequence = max(d.Sequence, b.Sequence+1)
+	}
 	err = s.a.putDocument(ctx, d.prefix+manifestName, d.manifest)
 	// Even after an error the manifest may exist. Blobs that only earlier bases name can then
 	// expire, so no segment may start to name them (rule B6).
@@ -95,6 +100,7 @@ func (s *session) writeBase(ctx context.Context, sv *survey, h *history, audit *
 	unlock()
 	s.upkeep.audited, s.upkeep.stalls = time.Time{}, 0
 	if err == nil {
+		s.setDiffering(slices.DeleteFunc(s.upkeep.differing, blobUse.isProvisional)) // the audit finds those that are left
 		s.log.Info("backup base complete", "run", s.run.id, "tid", d.Through.tid(), "bytes", d.Bytes)
 	}
 	return err
@@ -215,6 +221,8 @@ func (s *session) copyParts(ctx context.Context, d *draft) error {
 	skip, through := d.after(), d.Through.tid()
 	parts := &partQueue{draft: d}
 	defer parts.wait(0)
+	check := s.newBaseCheck(ctx, d)
+	defer check.close()
 	// A transaction whose tid steps back can follow later ones, so both ends are found here.
 	for txn, err := range verifiedLog(ctx, s.source.Storage, 0, storage.MaxTID) {
 		if err == nil && c == nil {
@@ -233,6 +241,9 @@ func (s *session) copyParts(ctx context.Context, d *draft) error {
 			continue
 		}
 		if err := s.checkNotWorse(d, txn); err != nil {
+			return err
+		}
+		if txn, err = check.checked(ctx, txn); err != nil {
 			return err
 		}
 		d.note(txn.Meta)

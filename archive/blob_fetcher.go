@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -74,7 +75,13 @@ func (f *blobFetcher) attach(records iter.Seq2[storage.Record, error], e *entry,
 		for r, err := range records {
 			if blob < len(e.Blobs) && e.Blobs[blob].Record == record {
 				ref, index, lost := e.Blobs[blob], first+blob, &storage.NotFoundError{OID: r.OID, Serial: r.TID}
-				r.OpenBlob = func(ctx context.Context) (io.ReadCloser, error) { return f.open(ctx, ref, index, lost) }
+				r.OpenBlob = func(ctx context.Context) (io.ReadCloser, error) {
+					blob, err := f.open(ctx, ref, index, lost)
+					if err == nil && ref.Damaged {
+						blob = endingWith(blob, heal.EndOfBlob(ctx, &heal.DamagedBlobError{OID: lost.OID, TID: lost.Serial, Sums: ref.Sums}))
+					}
+					return blob, err
+				}
 				blob++
 			}
 			if record++; !yield(r, err) {
@@ -114,7 +121,7 @@ func (f *blobFetcher) open(ctx context.Context, ref blobRef, index int, lost err
 // mayReuse reports whether the reusable directory has a file that is worth hashing, for a blob that
 // has a key.
 func (f *blobFetcher) mayReuse(ref blobRef, tid storage.TID) (storage.OID, bool) {
-	if f.reusable == nil || f.p.a.keys.lacksSecrets() {
+	if f.reusable == nil || ref.Damaged || f.p.a.keys.lacksSecrets() {
 		return 0, false
 	}
 	oid, err := strconv.ParseUint(ref.OID, 16, 64)

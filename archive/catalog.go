@@ -36,13 +36,16 @@ type run struct {
 	Former     []string      `json:"former,omitempty"` // see formerOwners
 	// Undecided names the last run of each timeline that the source lacks without an operator's decision.
 	Undecided []string `json:"undecided,omitzero"`
+	// Generation is nil up to release 0.7.0, and lacks an ID if the source had none.
+	Generation *generation `json:"generation,omitempty"`
 
-	id       string
-	document document
-	unknown  bool      // its document is missing or damaged
-	segments []segment // by after, then longest first
-	bases    []*base
-	last     storage.TID // the end of its log
+	generation generation // with what it inherits
+	id         string
+	document   document
+	unknown    bool      // its document is missing or damaged
+	segments   []segment // by after, then longest first
+	bases      []*base
+	last       storage.TID // the end of its log
 }
 
 func (r *run) root() string { return cmp.Or(r.Root, r.id) }
@@ -85,6 +88,8 @@ type manifest struct {
 	Horizon hexTID `json:"horizon"` // the source's last packed transaction at completion
 	Bytes   int64  `json:"bytes"`   // of the records
 	Parts   []part `json:"parts"`
+	// Sequence orders the bases of a timeline that a store's coarse clock cannot.
+	Sequence int `json:"sequence,omitempty"`
 	// Accepted lists the blobs for which earlier segments may name contents that an operator has replaced.
 	Accepted []acceptedBlob `json:"accepted,omitempty"`
 }
@@ -117,6 +122,8 @@ type result struct {
 	Error     string    `json:"error,omitempty"`
 	Damaged   []string  `json:"damaged,omitempty"`   // the keys of the objects that caused the error
 	Differing []blobUse `json:"differing,omitempty"` // the source no longer has their contents
+	Disputed  []dispute `json:"disputed,omitempty"`
+	Compared  uint64    `json:"compared,omitempty"` // see catalog.compared
 }
 
 // from returns the first transaction that can be restored with b.
@@ -156,18 +163,22 @@ func (b *base) lastWrite() (at time.Time) {
 
 // catalog is a snapshot of an archive, without its blobs.
 type catalog struct {
-	runs []*run // oldest first
-	byID map[string]*run
+	runs       []*run // oldest first
+	byID       map[string]*run
+	generation generation // of the last run
 }
 
 // putRun names r after the existing runs, and stores it.
 func (a *Archive) putRun(ctx context.Context, r *run, existing []*run) error {
-	number := uint64(1)
-	if len(existing) > 0 {
-		number += runNumber(existing[len(existing)-1].id)
-	}
-	r.id, r.Started = fmt.Sprintf("%08d-%s", number, randomName()[:8]), time.Now().UTC()
+	r.id, r.Started = fmt.Sprintf("%08d-%s", nextRunNumber(existing), randomName()[:8]), time.Now().UTC()
 	return a.putDocument(ctx, runKey(r.id), r)
+}
+
+func nextRunNumber(existing []*run) uint64 {
+	if len(existing) == 0 {
+		return 1
+	}
+	return runNumber(existing[len(existing)-1].id) + 1
 }
 
 func runKey(id string) string { return "runs/" + id + ".json" }
@@ -247,6 +258,7 @@ func (a *Archive) loadCatalog(ctx context.Context) (*catalog, error) {
 		c.inferParent(r, c.runs[:i])
 		bases = append(bases, r.bases...)
 	}
+	c.inheritGenerations()
 	if err := parallel(ctx, bases, a.readBase); err != nil {
 		return nil, err
 	}

@@ -2,9 +2,9 @@ package archive
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/rand"
-	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io"
@@ -13,7 +13,6 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
-	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/base/readers"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/points"
@@ -94,8 +93,8 @@ func (c *copier) add(ctx context.Context, txn *storage.Transaction) error {
 }
 
 // addBlob adds the blob of the next record to e, if it has one. An archived revision keeps its blob,
-// whatever the source has now, unless an operator has accepted other contents (rule B10). A lost blob does
-// not stop the backup (rule V9).
+// whatever the source has now, unless an operator has accepted other contents (rule B10), or it is in doubt.
+// A lost blob does not stop the backup (rule V9).
 func (c *copier) addBlob(ctx context.Context, e *entry, r storage.Record) (omit bool, err error) {
 	known := c.known.find(r.OID, e.TID.tid())
 	if known == nil && r.OpenBlob == nil {
@@ -107,67 +106,74 @@ func (c *copier) addBlob(ctx context.Context, e *entry, r storage.Record) (omit 
 	c.blobs++
 	ref := blobRef{Record: e.Records, OID: r.OID.String()}
 	if known != nil && known.blob != nil {
-		ref.Key, ref.Size, ref.Unconfirmed = known.blob.name.key(), known.size, known.unconfirmed
-		if c.known.accepted.rejects(blobUse{ref, e.TID}) {
-			err = c.startAccepted(ctx, r, &ref, e.TID)
-		}
-	} else if err = c.startBlob(ctx, r, &ref); err == nil {
-		ref.Unconfirmed = c.known != nil // the log has a blob before it can rot, but a base does not
-		if use := (blobUse{ref, e.TID}); c.known != nil && c.known.accepted.rejects(use) {
-			delete(c.known.accepted, use.id()) // neither the archive nor the source has those contents
-		}
-	} else if errtype.Is[*storage.NotFoundError](err) {
+		err = c.keepBlob(ctx, r, known, &ref)
+	} else if err = c.startBlob(ctx, r.OpenBlob, &ref); err == nil && c.known != nil && !ref.Damaged {
+		ref.Unconfirmed = true // the log has a blob before it can rot, but a base does not
+		ref = c.s.confirm(ctx, blobUse{ref, e.TID})
+	} else if errtype.Is[*storage.NotFoundError](err) || c.known != nil && hasBadSector(err) {
 		if omit, err = c.packedAway(ctx, r); omit || err != nil {
 			return omit, err
 		}
 		ref.Key, ref.Size = "", 0
 		c.lost++
 	}
-	if ref.Unconfirmed {
-		ref.Unconfirmed = !c.s.backendsAgree(ctx, blobUse{ref, e.TID})
+	if err != nil {
+		return false, err
+	}
+	use := blobUse{ref, e.TID}
+	if c.known != nil && ref.Key != "" && c.known.accepted.rejects(use) {
+		delete(c.known.accepted, use.id()) // the source no longer has those contents
+	}
+	if ref.Damaged {
+		c.s.noteMarkedBlob(use)
 	}
 	e.Blobs = append(e.Blobs, ref)
-	return false, err
+	return false, nil
 }
 
-// startAccepted is startBlob for a blob that replaces the archived one. It fails unless the source has the
-// accepted contents.
-func (c *copier) startAccepted(ctx context.Context, r storage.Record, ref *blobRef, tid hexTID) error {
-	err := c.startBlob(ctx, r, ref)
-	if err == nil && c.known.accepted.rejects(blobUse{*ref, tid}) {
-		err = fmt.Errorf("the blob of object %v has changed since it was accepted", r.OID)
+// keepBlob completes ref for a revision that is archived already.
+func (c *copier) keepBlob(ctx context.Context, r storage.Record, known *revision, ref *blobRef) (err error) {
+	use := c.known.use(known)
+	use.Record = ref.Record
+	var better *blobCopy
+	switch *ref = use.blobRef; {
+	case c.known.accepted.rejects(use):
+		better = &blobCopy{open: r.OpenBlob, hash: c.known.accepted[use.id()]}
+	case known.doubt != noDoubt || use.isProvisional():
+		if *ref, better, err = c.s.reconsider(ctx, use, known.doubt); err != nil {
+			return err
+		}
+	case known.earlier: // the backends may be copies of the archive, and could confirm nothing
+		return nil
 	}
-	ref.Unconfirmed = err == nil
-	return err
-}
-
-// backendsAgree reports whether the source has several backends, and none has other contents for a blob.
-func (s *session) backendsAgree(ctx context.Context, use blobUse) bool {
-	if _, ok := s.source.Storage.(mirror); !ok {
-		return false
+	if better != nil {
+		*ref = blobRef{Record: ref.Record, OID: ref.OID, Unconfirmed: true}
+		if err := c.startBlob(ctx, better.open, ref); err != nil {
+			return err
+		}
+		if ref.Damaged || ref.name().hash != better.hash {
+			return fmt.Errorf("the blob of object %v has changed since it was accepted", r.OID)
+		}
 	}
-	backends := &loadhint.Replica{Index: -1}
-	if blob, err := s.openSourceBlob(loadhint.WithReplica(ctx, backends), use); err == nil {
-		blob.Close()
+	if ref.Unconfirmed && !ref.isProvisional() {
+		*ref = c.s.confirm(ctx, blobUse{*ref, use.TID})
 	}
-	if backends.Count < 2 {
-		return false
-	}
-	intact, changed, err := s.compareCopies(ctx, use)
-	return intact != nil && !changed && err == nil
+	return nil
 }
 
 // startBlob completes ref, and starts to upload the blob unless the archive has it.
-func (c *copier) startBlob(ctx context.Context, r storage.Record, ref *blobRef) error {
+func (c *copier) startBlob(ctx context.Context, open blobOpener, ref *blobRef) error {
 	if c.uploadCtx.Err() != nil {
 		return errors.Join(c.uploads.Wait(), ctx.Err())
 	}
 	data := take[bytes.Buffer](&c.a.buffers)
 	defer c.a.buffers.Put(data)
-	hash, size, err := c.a.hashBlob(ctx, r.OpenBlob, data)
+	blob, err := c.a.hashBlob(ctx, open, data)
 	if err != nil {
 		return err
 	}
+	ref.mark(blob.damage)
+	hash, size := blob.hash, blob.size
 	name, stored := c.pending[hash]
 	if !stored {
 		name, stored = c.earlier.findBlob(hash)
@@ -176,7 +182,7 @@ func (c *copier) startBlob(ctx context.Context, r storage.Record, ref *blobRef) 
 		name, stored = c.s.blobs.find(hash, size)
 	}
 	if !stored {
-		name, stored = c.known.findOrphan(hash, size)
+		name, stored = c.known.findUnnamed(hash, size)
 	}
 	if !stored {
 		rand.Read(name.suffix[:])
@@ -190,7 +196,7 @@ func (c *copier) startBlob(ctx context.Context, r storage.Record, ref *blobRef) 
 	var body io.ReadCloser
 	if size <= smallBlobBytes { // a copy, because the buffer may be much larger
 		body = io.NopCloser(bytes.NewReader(bytes.Clone(data.Bytes())))
-	} else if body, err = r.OpenBlob(c.uploadCtx); err == nil { // read it again, while the record is valid
+	} else if body, err = openSource(c.uploadCtx, open); err == nil { // read it again, while the record is valid
 		body = readers.WithCloser(c.a.checkedBlob(body, *ref), body)
 	} else {
 		c.slots.Release(requestWeight(size))
@@ -211,30 +217,6 @@ func (c *copier) startBlob(ctx context.Context, r storage.Record, ref *blobRef) 
 	return nil
 }
 
-// hashBlob reads a blob of the source. If the blob is small, it leaves the contents in buf,
-// which may be nil.
-func (a *Archive) hashBlob(ctx context.Context, open func(context.Context) (io.ReadCloser, error), buf *bytes.Buffer) (hash blobHash, size int64, err error) {
-	blob, err := open(ctx)
-	if err != nil {
-		return hash, 0, err
-	}
-	defer blob.Close()
-	sum := sha256.New()
-	if buf != nil {
-		buf.Reset()
-		if size, err = buf.ReadFrom(io.LimitReader(blob, smallBlobBytes+1)); err != nil {
-			return hash, 0, err
-		}
-		sum.Write(buf.Bytes())
-	}
-	if buf == nil || size > smallBlobBytes {
-		var rest int64
-		rest, err = io.Copy(sum, readers.WithContext(ctx, blob))
-		size += rest
-	}
-	return a.keys.blobHash(sum.Sum(nil)), size, err
-}
-
 func (a *Archive) putBlob(ctx context.Context, key string, plain io.Reader, size int64) error {
 	stored, size, err := a.keys.encrypt(plain, size)
 	if err != nil {
@@ -245,7 +227,7 @@ func (a *Archive) putBlob(ctx context.Context, key string, plain io.Reader, size
 
 // commit waits for the blobs, and only then stores the segment that names them (rule B2).
 func (c *copier) commit(upload func() (segment, error)) (segment, error) {
-	if err := c.uploads.Wait(); err != nil {
+	if err := cmp.Or(c.uploads.Wait(), c.s.checkGeneration()); err != nil {
 		return segment{}, err
 	}
 	seg, err := upload()

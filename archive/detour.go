@@ -121,7 +121,8 @@ func (s salvagedBlobs) apply(c *contents) {
 	for _, e := range c.entries {
 		for i, ref := range e.Blobs {
 			if better, ok := s[salvagedRevision{e.TID, ref.OID}]; ok {
-				e.Blobs[i].Key, e.Blobs[i].Size = better.Key, better.Size
+				better.Record = ref.Record
+				e.Blobs[i] = better
 			}
 		}
 	}

@@ -128,20 +128,44 @@ func (a *Archive) expire(ctx context.Context, opts ExpireOptions, collect bool) 
 			return report, err
 		}
 	}
-	// In this order, an interruption leaves no base that looks complete and is not.
-	for _, objects := range [][]Object{plan.manifests, plan.segments, blobs, plan.runs, claims} {
-		if !opts.DryRun {
-			if err := a.deleteAll(ctx, keysOf(objects)); err != nil {
-				return report, err
+	remove := func(groups ...[]Object) error {
+		for _, objects := range groups {
+			if !opts.DryRun {
+				if err := a.deleteAll(ctx, keysOf(objects)); err != nil {
+					return err
+				}
+			}
+			for _, o := range objects {
+				report.Objects++
+				report.Bytes += o.Size
 			}
 		}
-		for _, o := range objects {
-			report.Objects++
-			report.Bytes += o.Size
-		}
+		return nil
 	}
-	report.Blobs = int64(len(blobs))
-	return report, nil
+	// In this order, an interruption leaves no base that looks complete and is not.
+	if err = remove(plan.manifests, plan.segments); err == nil {
+		blobs, err = a.unlessNewTimeline(ctx, sv, blobs)
+	}
+	if err == nil {
+		err = remove(blobs, plan.runs, claims)
+	}
+	if err == nil {
+		report.Blobs = int64(len(blobs))
+	}
+	return report, err
+}
+
+// unlessNewTimeline returns unused, or nothing if a timeline has started since sv. Its base reuses the blobs of every
+// segment that it can read (rule B6). One that starts later no longer finds the expired segments.
+func (a *Archive) unlessNewTimeline(ctx context.Context, sv *survey, unused []Object) ([]Object, error) {
+	if len(unused) == 0 {
+		return nil, nil
+	}
+	runs, err := a.loadRuns(ctx)
+	if err != nil || slices.ContainsFunc(runs, func(r *run) bool { return sv.byID[r.id] == nil && r.Parent == "" }) {
+		return nil, err
+	}
+	return unused, nil
 }
 
 // blobCutoff returns the time before which an unused blob may be deleted. ok is false if all blobs stay.

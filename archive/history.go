@@ -26,15 +26,16 @@ func (p piece) isPart() bool { return strings.HasPrefix(p.segment.Key, "base/") 
 // history is the log as one run saw it: its ancestors' logs, each up to the transaction from which
 // the next run continued, and its own.
 type history struct {
-	head   *run
-	runs   []*run        // oldest first
-	limits []storage.TID // for each run, its last transaction that belongs to the history
-	log    []piece       // ascending and disjoint, with gaps where segments are missing
-	bases  []*base       // complete, oldest first
+	catalog *catalog
+	head    *run
+	runs    []*run        // oldest first
+	limits  []storage.TID // for each run, its last transaction that belongs to the history
+	log     []piece       // ascending and disjoint, with gaps where segments are missing
+	bases   []*base       // complete, oldest first
 }
 
 func (c *catalog) history(head *run) *history {
-	h := &history{head: head}
+	h := &history{catalog: c, head: head}
 	for r, limit := head, storage.MaxTID; r != nil; {
 		h.runs, h.limits = append(h.runs, r), append(h.limits, limit)
 		parent := c.byID[r.Parent]
@@ -56,7 +57,7 @@ func (c *catalog) history(head *run) *history {
 	}
 	slices.SortFunc(h.bases, func(a, b *base) int {
 		return cmp.Or(cmp.Compare(a.Through, b.Through), a.completed.Compare(b.completed),
-			a.document.stored().Compare(b.document.stored()), cmp.Compare(a.prefix, b.prefix))
+			a.document.stored().Compare(b.document.stored()), cmp.Compare(a.Sequence, b.Sequence), cmp.Compare(a.prefix, b.prefix))
 	})
 	return h
 }

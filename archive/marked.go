@@ -116,7 +116,7 @@ func (st *state) auditedMarks(marked []storage.TID, through storage.TID) {
 func (st *state) hasMarks() bool {
 	st.mu.Lock()
 	defer st.mu.Unlock()
-	return st.marked != 0
+	return st.marked != 0 || st.markedBlob.TID != 0
 }
 
 // anyRepaired reports whether one of the marked transactions is now intact in the source, or was packed away.

@@ -12,6 +12,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/mirror/health"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -26,6 +27,7 @@ type Point struct {
 	// objects to which only another database of the server referred at that time.
 	LateBase bool
 
+	origin
 	a            *Archive
 	history      *history
 	base         *base
@@ -38,8 +40,11 @@ type Point struct {
 	damage []error
 }
 
+type origin = health.Origin
+
 func (a *Archive) newPoint(h *history, b *base, pieces []piece, tid storage.TID) *Point {
-	return &Point{TID: tid, Run: h.head.id, Horizon: b.Horizon.tid(), a: a, history: h, base: b, pieces: pieces}
+	origin := health.OriginIn(health.Generation{ID: h.head.generation.ID, Blobs: h.head.generation.Blobs})
+	return &Point{TID: tid, Run: h.head.id, Horizon: b.Horizon.tid(), origin: origin, a: a, history: h, base: b, pieces: pieces}
 }
 
 // Summary describes what a [Point] holds.
@@ -180,7 +185,8 @@ func (p *Point) meta(e *entry) storage.Meta {
 // Iterate yields the transactions with from ≤ tid ≤ min(through, p.TID), as
 // [storage.Storage.Iterate] does. It downloads segments and small blobs ahead, with a few hundred
 // megabytes of memory at most, and yields nothing from a segment before its checksum is verified.
-// Reading a blob fails at its end if the hash is wrong.
+// Reading a blob fails at its end if the hash is wrong. A file storage that restores a blob which was
+// already damaged in the source also takes over its checksums.
 //
 // Opening a lost blob returns a [*storage.NotFoundError]. A missing or corrupt segment is replaced
 // by others if possible; see [Point.Damage]. Otherwise the error

@@ -30,7 +30,10 @@ func (ar *Archiver) pointWith(ctx context.Context, tid storage.TID) (*Point, err
 	}
 	// A new timeline may owe its start to the damage, and then cannot complete a base.
 	var marked *Point
-	for _, h := range append([]*history{own}, sv.sinceAdoption()...) {
+	for _, h := range append([]*history{own}, sv.timelines...) {
+		if isCurrent := !sv.isEarlier(h, own) && ar.state.isCurrent(h.head.generation); !isCurrent && !hasOwnSums(ctx) {
+			continue
+		}
 		for _, b := range h.bases {
 			if pieces, reach, _ := h.chain(b); reach >= tid {
 				p := a.newPoint(h, b, pieces, reach)

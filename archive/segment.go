@@ -70,6 +70,11 @@ type blobRef struct {
 	// Unconfirmed is set if a base has read it, but has not found two backends in agreement. The archive
 	// may then have a damaged copy.
 	Unconfirmed bool `json:"unconfirmed,omitempty"`
+	// Damaged is set if the contents fail Sums, which are those of heal.DamagedBlobError.
+	Damaged bool   `json:"damaged,omitempty"`
+	Sums    string `json:"sums,omitempty"`
+	// Inherited is set if the contents are those of an earlier generation, because the source had no undisputed copy.
+	Inherited bool `json:"inherited,omitempty"`
 }
 
 func newEntry(m storage.Meta) entry {

@@ -1,7 +1,7 @@
 package archive
 
-// A session is the writing of one run. It continues the newest timeline whose last transaction is
-// in the source's log, and otherwise starts a timeline. This one rule covers first starts,
+// A session is the writing of one run. It continues the newest timeline of the source's generation whose last
+// transaction is in the source's log, and otherwise starts a timeline. This one rule covers first starts,
 // restarts, failovers, forced starts, restores and packs that overtook the archive.
 
 import (
@@ -30,6 +30,7 @@ type session struct {
 	upkeep upkeep // used by one goroutine at a time
 
 	converted bool // it would continue a timeline, but for a conversion to Python 3
+	rewritten bool // the same for a new generation
 
 	writing  chan struct{} // one slot, held while the log is written
 	archived atomic.Uint64 // the end of the run's log
@@ -75,6 +76,7 @@ func (ar *Archiver) connect(ctx context.Context, source Source) (*session, error
 		return nil, err
 	}
 	s.run = &run{Source: source.ID, Host: source.Host, Term: source.Term, After: hexTID(last), AllBlobs: true, Former: formerOwners(sv.runs, source.ID)}
+	s.chooseGeneration(sv.catalog)
 	parent, err := s.findParent(ctx, sv)
 	if err != nil {
 		return nil, err
@@ -87,7 +89,8 @@ func (ar *Archiver) connect(ctx context.Context, source Source) (*session, error
 	if parent != nil {
 		s.run.Root, s.run.Parent, s.run.After = parent.head.root(), parent.head.id, hexTID(parent.head.last)
 		if n := len(parent.bases); n > 0 {
-			s.upkeep.hasBase, s.upkeep.differing = true, parent.bases[n-1].result.Differing
+			last := parent.bases[n-1].result
+			s.upkeep.hasBase, s.upkeep.differing, s.upkeep.disputes = true, last.Differing, last.Disputed
 		}
 	} else if err := s.checkRelated(ctx, sv); err != nil {
 		return nil, err
@@ -112,16 +115,23 @@ func (ar *Archiver) connect(ctx context.Context, source Source) (*session, error
 	}
 	s.seen = s.run.After.tid()
 	s.archived.Store(uint64(s.seen))
+	s.setDisputes(s.upkeep.disputes)
 	ar.state.started(s.run, parent)
-	ar.log.Info("backup run started", "run", s.run.id, "tid", s.seen, "new_timeline", parent == nil)
+	s.logStart(parent, lacking)
+	return s, nil
+}
+
+func (s *session) logStart(parent, lacking *history) {
+	s.log.Info("backup run started", "run", s.run.id, "tid", s.seen, "new_timeline", parent == nil)
 	if s.converted {
-		ar.log.Info("backup starts a new timeline: the database was converted to Python 3")
+		s.log.Info("backup starts a new timeline: the database was converted to Python 3")
 	} else if lacking != nil {
 		left := lacking.head
-		ar.log.Warn("backup starts a new timeline: the database lacks the last archived transaction", "archived", when(left.last),
+		s.log.Warn("backup starts a new timeline: the database lacks the last archived transaction", "archived", when(left.last),
 			"hint", "if the database was not meant to go back, restore the backup with -run "+left.id)
+	} else if s.rewritten && parent == nil {
+		s.log.Info("backup starts a new timeline: the database was restored or rewritten")
 	}
-	return s, nil
 }
 
 // putRun stores the document of the run. Sync looks for no claims, so its runs do not promise that.
@@ -184,7 +194,7 @@ func (s *session) findLacking(ctx context.Context, sv *survey, parent *history) 
 	return nil, nil
 }
 
-// continues reports whether the source has the last transaction of h, and has packed nothing after it.
+// continues reports whether the source has the generation and the last transaction of h, and has packed nothing after it.
 func (s *session) continues(ctx context.Context, h *history) (bool, error) {
 	if _, overtaken, err := compare.FirstFrom(ctx, s.source.Storage, h.head.last+1, storage.MaxTID); err != nil || overtaken {
 		return false, err
@@ -198,8 +208,9 @@ func (s *session) continues(ctx context.Context, h *history) (bool, error) {
 		return false, err
 	}
 	converted, err := s.convertedSince(ctx, h)
-	s.converted = s.converted || converted
-	return !converted, err
+	rewritten := h.head.generation != s.run.generation
+	s.converted, s.rewritten = s.converted || converted, s.rewritten || rewritten
+	return !converted && !rewritten, err
 }
 
 // convertedSince reports whether the source was converted to Python 3 after the newest base of h began. A
@@ -256,14 +267,31 @@ func (s *session) hasEnd(ctx context.Context, h *history) (bool, error) {
 	if err == nil && isDamagedPair(live, stored) {
 		return true, nil
 	}
-	if err != nil || live.Meta != stored.Meta {
+	if err != nil {
 		return false, err
 	}
 	// A base may have been read while its last transaction was being packed.
 	storedPacked = storedPacked || (p.inBase && livePacked)
 	storedIsComplete := storedPacked || hasRecords(stored, live)
 	liveIsComplete := livePacked || hasRecords(live, stored)
-	return storedIsComplete && liveIsComplete, nil
+	if live.Meta == stored.Meta && storedIsComplete && liveIsComplete {
+		return true, nil
+	}
+	return s.anyBackendHasEnd(ctx, h, p)
+}
+
+// anyBackendHasEnd is hasEnd for a source whose backends differ in the transaction, which p holds (rule B21).
+func (s *session) anyBackendHasEnd(ctx context.Context, h *history, p piece) (bool, error) {
+	if len(backendsOf(s.source.Storage)) < 2 || len(h.bases) == 0 {
+		return false, nil
+	}
+	tid := h.head.last
+	archived, err := findOutline(s.a.newPoint(h, h.bases[0], []piece{p}, tid).Iterate(ctx, tid, tid), tid)
+	if err != nil {
+		return false, err
+	}
+	found, err := judge(ctx, s.source.Storage, archived)
+	return err == nil && found.supported, err
 }
 
 // hasRecords reports whether a has all records of b.
@@ -300,7 +328,7 @@ func (a *Archive) summarize(ctx context.Context, seg segment, tid storage.TID) (
 // the archive. Otherwise it is another database or an old copy, and would hide the latest state.
 func (s *session) checkRelated(ctx context.Context, sv *survey) error {
 	i := slices.IndexFunc(sv.timelines, func(h *history) bool { return len(h.bases) > 0 })
-	if s.source.ID != "" || s.converted || i < 0 {
+	if s.source.ID != "" || s.converted || s.rewritten || i < 0 {
 		return nil
 	}
 	h := sv.timelines[i]

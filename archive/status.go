@@ -51,7 +51,7 @@ const (
 	AlertRefused     = "refused"        // the archive is missing, is another database's, or needs another key or release
 	AlertLag         = "lag"            // Lag exceeds a minute plus three intervals
 	AlertNoBase      = "no-base"        // the latest state is not restorable, and writing a base has failed
-	AlertCorrupt     = "source-corrupt" // the source has no intact copy of a transaction
+	AlertCorrupt     = "source-corrupt" // the source has no intact copy of a transaction or blob, or one backend differs from the archive
 	AlertDamaged     = "damaged"        // the archive is damaged, and no new base has been verified yet
 	AlertLostBlobs   = "lost-blobs"     // LostBlobs is not 0
 	AlertBlobsDiffer = "blobs-differ"   // the source has lost or changed blobs that the archive has
@@ -87,6 +87,12 @@ type state struct {
 	clones       error
 	differing    error
 	undecided    error
+	disputed     error
+	markedBlob   blobUse // the last one that a restore yields as damaged, or zero
+
+	source     storage.Storage // of the latest Run or Sync
+	generation generation      // of the latest run
+	mustRenew  bool            // the next run starts a generation
 }
 
 func (st *state) update(f func(*state)) {
@@ -100,7 +106,7 @@ func (st *state) reset(active bool) {
 	st.update(func(st *state) {
 		st.running, st.isEmpty, st.Run, st.LostBlobs = active, false, "", 0
 		st.behindSince, st.verifyDue, st.failingSince = time.Time{}, time.Time{}, time.Time{}
-		st.failures, st.damage, st.clones, st.differing = [2]error{}, nil, nil, nil
+		st.failures, st.damage, st.clones, st.differing, st.disputed = [2]error{}, nil, nil, nil, nil
 		if active {
 			st.behindSince = time.Now()
 		}
@@ -115,6 +121,10 @@ func (st *state) empty() {
 func (st *state) started(r *run, parent *history) {
 	st.update(func(st *state) {
 		st.Run, st.Archived, st.isEmpty = r.id, r.After.tid(), false
+		st.generation, st.mustRenew = r.generation, false
+		if parent == nil {
+			st.markedBlob, st.differing = blobUse{}, nil
+		}
 		st.Restorable, st.Verified, st.verifyDue = Range{}, time.Time{}, time.Time{}
 	})
 	if parent != nil {
@@ -223,6 +233,9 @@ func (ar *Archiver) Status() Status {
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	s := st.Status
+	if !st.isCurrentLocked(st.generation) {
+		s.Restorable, s.Verified = Range{}, time.Time{}
+	}
 	if s.Restorable.From != 0 {
 		s.Restorable.Through = s.Archived
 	}
@@ -262,6 +275,11 @@ func (st *state) alertsLocked(s Status) (alerts []Alert) {
 		add(AlertCorrupt, err)
 	} else if st.marked != 0 {
 		add(AlertCorrupt, newError(nil, repairSourceHint, "transaction %v was damaged when it was archived, and a restore has that damage", st.marked))
+	} else if blob := st.markedBlob; blob.TID != 0 {
+		add(AlertCorrupt, newError(nil, repairBlobHint, "the blob of object %.16s in transaction %v was damaged when it was archived, and a restore has that damage",
+			blob.OID, blob.TID.tid()))
+	} else {
+		add(AlertCorrupt, st.disputed)
 	}
 	add(AlertDamaged, st.damage)
 	if s.LostBlobs > 0 {

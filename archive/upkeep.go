@@ -42,7 +42,8 @@ type upkeep struct {
 
 	verification *verifier // one that an error has interrupted
 	reverified   time.Time // the last one that replaced a result dated in the future
-	differing    []blobUse // the source no longer has their archived contents
+	differing    []blobUse // the source no longer has their archived contents, or finds them damaged
+	disputes     []dispute
 
 	accepted acceptedHashes // set while the base for an acceptance is written
 }
@@ -87,7 +88,7 @@ func (s *session) maintainUntil(ctx context.Context) error {
 		}
 		s.upkeep.progress = false
 		recheck := s.recheck
-		if len(s.upkeep.differing) == 0 && s.Status().LostBlobs == 0 && !s.state.hasMarks() {
+		if len(s.upkeep.differing)+len(s.upkeep.disputes) == 0 && s.Status().LostBlobs == 0 && !s.state.hasMarks() {
 			recheck = nil
 		}
 		select {
@@ -125,7 +126,7 @@ func (s *session) maintain(ctx context.Context, again bool) error {
 		return err
 	}
 	if time.Since(u.audited) >= s.scaled(day) {
-		if err := s.recheckBlobs(ctx); err != nil {
+		if err := errors.Join(s.recheckBlobs(ctx), s.recheckDisputes(ctx)); err != nil {
 			return err
 		}
 	}
@@ -135,7 +136,7 @@ func (s *session) maintain(ctx context.Context, again bool) error {
 		return err
 	}
 	err = errors.Join(err, s.verifyIfDue(ctx, sv))
-	if s.cfg.NoExpire {
+	if s.cfg.NoExpire || errors.Is(err, errDiverged) {
 		return err
 	}
 	if s.clones(sv) == nil {
@@ -253,7 +254,7 @@ func (s *session) ensureBase(ctx context.Context, scheduled bool) (*survey, erro
 // needBase returns the findings of an audit if a base must be written now, and otherwise nil.
 func (s *session) needBase(ctx context.Context, sv *survey, h *history, scheduled bool) (f *findings, err error) {
 	u, b := &s.upkeep, h.newestBase()
-	due := b == nil || len(u.accepted) > 0 || s.mayLackHiddenBlobs(ctx, h, b)
+	due := b == nil || len(u.accepted) > 0 || u.lacksMarks() || s.mayLackHiddenBlobs(ctx, h, b)
 	if !due && scheduled {
 		if due, err = s.baseDue(ctx, h, b); err != nil {
 			return nil, err
@@ -277,7 +278,7 @@ func (s *session) needBase(ctx context.Context, sv *survey, h *history, schedule
 		}
 	}
 	// Segments never change, so only a base can add a blob or remove a damage mark.
-	improves := scheduled && (found || s.anyRepaired(ctx, f.marked))
+	improves := scheduled && (found || s.anyRepaired(ctx, f.marked) || s.anySettled(ctx, f.provisional))
 	if due || f.damage != nil || improves {
 		return f, nil
 	}
@@ -374,12 +375,12 @@ func (u *upkeep) mustVerify(b *base) bool {
 	return b.checked == 0 || !time.Now().Before(b.verifyDue())
 }
 
-// verifyIfDue restores the latest state after each base, and weekly. After an error that is not
+// verifyIfDue restores the latest state after each base, after an upgrade, and weekly. After an error that is not
 // damage, the next call continues where this one stopped.
 func (s *session) verifyIfDue(ctx context.Context, sv *survey) error {
 	u, h := &s.upkeep, sv.history(sv.byID[s.run.id])
 	b := h.newestBase()
-	if b == nil || !u.mustVerify(b) {
+	if b == nil || !u.mustVerify(b) && !sv.needsFullComparison() {
 		u.verification = nil
 		return nil
 	}
@@ -400,15 +401,16 @@ func (s *session) verifyIfDue(ctx context.Context, sv *survey) error {
 		err = v.recheckBlobs(ctx)
 	}
 	if err == nil {
-		err = s.compareBlobs(ctx, v.point)
+		err = s.compareBlobs(ctx, v.point, v.full)
 	}
-	if err != nil && !errors.Is(err, ErrDamaged) {
+	s.addDisputes(v.disputes...)
+	if err = s.renewIfOutdated(cmp.Or(s.checkGeneration(), err)); err != nil && !errors.Is(err, ErrDamaged) {
 		return fmt.Errorf("verify: %w", err)
 	}
 	if err != nil {
 		s.damaged(err)
 	}
-	if err := v.record(ctx, err, u.differing); err != nil {
+	if err := v.record(ctx, err, result{Differing: u.differing, Disputed: u.disputes}); err != nil {
 		return err
 	}
 	if u.verification = nil; err != nil {
@@ -418,7 +420,10 @@ func (s *session) verifyIfDue(ctx context.Context, sv *survey) error {
 	if inFuture(b.checkedAt()) {
 		u.reverified = time.Now()
 	}
-	u.repairs, u.nextRepair = 0, time.Time{}
+	if u.repairs, u.nextRepair = 0, (time.Time{}); u.lacksMarks() {
+		u.audited = time.Time{}
+		s.Recheck()
+	}
 	s.state.update(func(st *state) { st.Verified, st.verifyDue, st.damage = time.Now(), time.Now().Add(week), nil })
 	return nil
 }
@@ -454,6 +459,7 @@ func (s *session) newVerification(ctx context.Context) (*verifier, error) {
 		return nil, cmp.Or(h.damage(), errors.New("no base is complete"))
 	}
 	v := a.newVerifier(VerifyOptions{Source: s.source.Storage})
+	v.ofArchiver, v.full = true, c.needsFullComparison()
 	v.choose(h, b)
 	return v, nil
 }

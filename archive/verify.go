@@ -16,7 +16,6 @@ import (
 
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
-	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/base/readers"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
@@ -48,8 +47,8 @@ type VerifyReport struct {
 	// a base with a recorded success lets earlier data expire.
 	Recorded bool     `json:"recorded"`
 	Problems []string `json:"problems,omitempty"` // the first 100
-	// Marked lists the restored transactions that were already damaged in the source. They are not damage of
-	// the archive, so they cause no error.
+	// Marked lists the restored transactions whose records or blobs were already damaged in the source. They are not
+	// damage of the archive, so they cause no error.
 	Marked []storage.TID `json:"marked,omitempty"`
 }
 
@@ -96,6 +95,13 @@ type verifier struct {
 	stored   *blobListing
 	failedAt int64 // the number of hashed blobs at the last failure of the store
 
+	// The comparison with the source.
+	ofArchiver     bool // the caller reports the disputes
+	full           bool // see catalog.needsFullComparison
+	unordered      bool // tids step back, so a transaction may seem to be missing
+	unevenlyPacked bool // a backend has been packed less than the one that was archived (rule K7)
+	disputes       []dispute
+
 	mu       sync.Mutex           // guards the fields below and the flags in stored while blobs are hashed
 	due      map[blobName]blobUse // blobs to hash next
 	report   VerifyReport
@@ -138,9 +144,9 @@ func (v *verifier) verifyLatest(ctx context.Context) error {
 	// An archiver replaces a missing blob, without the new base that a failure would cause.
 	switch err = v.restore(ctx); {
 	case errors.Is(err, ErrDamaged), err == nil && len(v.badBlobs) == 0:
-		v.report.Recorded = v.record(ctx, err, v.point.base.result.Differing) == nil
+		v.report.Recorded = v.record(ctx, err, v.point.base.result) == nil
 	case err == nil && slices.ContainsFunc(slices.Collect(maps.Keys(v.badBlobs)), func(name blobName) bool { return v.damaged[name.key()] }):
-		v.report.Recorded = v.record(ctx, errors.New("a blob is corrupt"), nil) == nil
+		v.report.Recorded = v.record(ctx, errors.New("a blob is corrupt"), result{}) == nil
 	}
 	return err
 }
@@ -169,9 +175,14 @@ func (v *verifier) checkDocuments(ctx context.Context, h *history) error {
 	})
 }
 
-// record stores the result of the restore next to its base.
-func (v *verifier) record(ctx context.Context, damage error, differing []blobUse) error {
-	return v.a.recordResult(ctx, v.point.base, result{Run: v.point.Run, TID: hexTID(v.point.TID), Damaged: v.damagedKeys(damage), Differing: differing}, damage)
+// record stores the result of the restore next to its base, with the faults of the source that source lists.
+func (v *verifier) record(ctx context.Context, damage error, source result) error {
+	c := v.point.history.catalog
+	r := result{Run: v.point.Run, TID: hexTID(v.point.TID), Damaged: v.damagedKeys(damage), Differing: source.Differing, Disputed: source.Disputed, Compared: c.compared()}
+	if v.full && damage == nil {
+		r.Compared = nextRunNumber(c.runs)
+	}
+	return v.a.recordResult(ctx, v.point.base, r, damage)
 }
 
 // damagedKeys returns the object that damage names and the bad blobs, or nothing if damage is nil.
@@ -256,7 +267,13 @@ func (v *verifier) recheckBlobs(ctx context.Context) error {
 // checkFile restores the point without its blobs, and checks the file.
 func (v *verifier) checkFile(ctx context.Context) error {
 	p := v.point
-	sum, marked, err := p.summarize(ctx, func(storage.TID, blobRef) bool { return true })
+	var withMarkedBlob []storage.TID
+	sum, marked, err := p.summarize(ctx, func(tid storage.TID, ref blobRef) bool {
+		if ref.Damaged {
+			withMarkedBlob = append(withMarkedBlob, tid)
+		}
+		return true
+	})
 	if err != nil {
 		return err
 	}
@@ -279,7 +296,7 @@ func (v *verifier) checkFile(ctx context.Context) error {
 	}})
 	if err = cmp.Or(scratchError(err), finding); err == nil {
 		v.report.TID, v.report.Transactions, v.report.LostBlobs = p.TID, sum.Transactions, sum.LostBlobs
-		v.report.Marked = marked
+		v.report.Marked = slices.Compact(slices.Sorted(slices.Values(append(marked, withMarkedBlob...))))
 	}
 	return err
 }
@@ -330,6 +347,7 @@ func (v *verifier) writeFile(ctx context.Context, p *Point, path string) (err er
 		if err != nil {
 			return err
 		}
+		v.unordered = v.unordered || txn.StepsBack
 		last, err := file.LastTID(ctx)
 		if err == nil {
 			_, err = w.Append(ctx, compare.WithoutBlobs(txn), last)
@@ -341,44 +359,7 @@ func (v *verifier) writeFile(ctx context.Context, p *Point, path string) (err er
 	if v.opts.Source == nil {
 		return nil
 	}
-	return compareLogs(ctx, file, v.opts.Source, p)
-}
-
-// compareLogs compares the transactions of p that neither side has packed.
-func compareLogs(ctx context.Context, restored, source storage.Storage, p *Point) error {
-	horizon, err := compare.PackHorizon(ctx, source)
-	if err != nil {
-		return err
-	}
-	from := max(horizon, p.Horizon) + 1
-	if horizon != 0 { // the pack may also have dropped the transactions that followed the horizon
-		next, _, err := compare.FirstFrom(ctx, source, horizon+1, storage.MaxTID)
-		if err != nil || next == 0 {
-			return err
-		}
-		from = max(from, next)
-	}
-	got := compare.NewCursor(ctx, restored.Iterate(ctx, from, p.TID), nil)
-	defer got.Close()
-	want := compare.NewCursor(ctx, verifiedLog(loadhint.IgnoreBlobs(ctx), source, from, p.TID), compare.WithoutBlobs)
-	defer want.Close()
-	for {
-		g, more, err1 := got.Next()
-		w, _, err2 := want.Next()
-		if err := errors.Join(err1, err2); err != nil {
-			return err
-		}
-		if g.Digest == w.Digest && !more {
-			return nil
-		} else if g.Digest == w.Digest || isDamagedPair(g, w) {
-			continue
-		}
-		tid := min(cmp.Or(g.TID, w.TID), cmp.Or(w.TID, g.TID))
-		if next, packed, err := compare.FirstFrom(ctx, source, tid, storage.MaxTID); err != nil || packed || next == 0 {
-			return cmp.Or(err, fmt.Errorf("%s was packed or truncated during the comparison", source.Name()))
-		}
-		return newError(ErrDamaged, "", "the restored log differs from %s at %s", source.Name(), when(tid))
-	}
+	return v.compareLogs(ctx, file)
 }
 
 // listBlobs updates the listing, which is all that a verification holds for each intact blob.

@@ -1,6 +1,7 @@
 package archive
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"time"
@@ -23,7 +24,7 @@ func (s *session) lockLog(ctx context.Context) (unlock func(), err error) {
 func (s *session) flush(ctx context.Context) error {
 	started := time.Now()
 	last, err := s.source.Storage.LastTID(ctx)
-	if err != nil {
+	if err = cmp.Or(s.checkGeneration(), err); err != nil {
 		return err
 	}
 	if last != s.seen {

@@ -223,7 +223,7 @@ func (e env) backupVerify(ctx context.Context, args []string) int {
 	if err == nil && len(report.Marked) > 0 {
 		e.archiveResult(&f, nil, report, "damaged: the archive restores, but has %s with a damage mark, the first %s",
 			plural(int64(len(report.Marked)), "transaction", "transactions"), admin.TID(report.Marked[0]).Dated())
-		e.printHint(f.target.Complete(`the database had that damage when it was archived; repair it with "zeoraid verify -repair", and the server writes a new base`))
+		e.printHint(f.target.Complete(`the database had that damage when it was archived; repair it with "zeoraid verify -repair", with -blobs for a blob, and the server writes a new base`))
 		return exitFindings
 	}
 	return e.archiveResult(&f, err, report, "verified: restored %s through %s, and hashed %s",

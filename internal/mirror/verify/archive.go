@@ -4,7 +4,7 @@ package verify
 // replica, and may have read a damaged copy, so it counts for less than a replica:
 //
 //   - All archives together have one vote, and abstain if they disagree.
-//   - A blob on which the replicas disagreed when it was archived has none.
+//   - A blob on which the replicas disagreed when it was archived has none, nor has one of an earlier generation.
 //   - That vote never overrules two replicas that agree, and without [Options.Repair] it degrades
 //     no replica.
 //   - An archived blob that matches no replica is only reported, or replaced with [Options.AcceptDamage].
@@ -26,6 +26,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/health"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -134,6 +135,11 @@ func (a *openArchive) holds(b compare.BlobID, sum [sha256.Size]byte) bool {
 	return equal
 }
 
+// isEarlier reports whether the archive has blob b only from before a restore or conversion.
+func (a *openArchive) isEarlier(b compare.BlobID) bool {
+	return health.IsEarlier(a.ArchivedBlobs, b.OID, b.TID)
+}
+
 // allHold reports whether the archives vote for the given SHA-256 of blob b.
 func allHold(archives []*openArchive, b compare.BlobID, sum [sha256.Size]byte) bool {
 	return len(archives) > 0 && !slices.ContainsFunc(archives, func(a *openArchive) bool { return !a.holds(b, sum) })
@@ -167,7 +173,7 @@ func (v *verification) compareArchives(ctx context.Context, tid storage.TID) err
 		sums, holders := v.blobSums(b)
 		var found []Finding
 		for _, a := range v.archivesWith(ctx, b) {
-			if slices.ContainsFunc(sums, func(sum [sha256.Size]byte) bool { return a.holds(b, sum) }) {
+			if a.isEarlier(b) || slices.ContainsFunc(sums, func(sum [sha256.Size]byte) bool { return a.holds(b, sum) }) {
 				continue
 			}
 			for i, x := range holders {
@@ -227,6 +233,9 @@ func (v *verification) restoreLost(ctx context.Context, b compare.BlobID, found 
 	archives := v.archivesWith(ctx, b)
 	if len(archives) == 0 {
 		return found, ctx.Err()
+	}
+	if current := except(archives, func(a *openArchive) bool { return a.isEarlier(b) }); len(current) > 0 {
+		archives = current
 	}
 	archived := detailArchived + archives[0].name + " has it"
 	if !slices.ContainsFunc(found, func(f Finding) bool { return repairerOf(v.sideNamed(f.Backend)) != nil }) {

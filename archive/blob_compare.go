@@ -1,0 +1,139 @@
+package archive
+
+// This file finds the archived blobs that the source no longer has as they were.
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"time"
+
+	"github.com/zeoraid/raidstorage/internal/base/readers"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+const (
+	maxDiffering = 1000     // blobs that an alert keeps track of
+	compareBytes = 64 << 20 // of blobs, which are compared with the source in addition to an eighth
+)
+
+// differs reports whether the source has the record of a blob, but a backend has other contents or
+// none has the archived ones intact. The mirror itself reports a blob that only some backends lack.
+func (s *session) differs(ctx context.Context, use blobUse, copies blobCopies) (bool, error) {
+	switch {
+	case copies.agree():
+		return false, nil
+	case !copies.changed() && readers.IsLocal(copies.failure): // otherwise an unreadable blob needs a repair too
+		return false, copies.failure
+	}
+	return s.hasRecord(ctx, use)
+}
+
+// compareBlobs compares blobs of p with the source: those that have differed before, the first few,
+// and an eighth of the others, which changes weekly. If full is set, it compares all, and may return errOutdated.
+func (s *session) compareBlobs(ctx context.Context, p *Point, full bool) (err error) {
+	var lastBreak storage.TID
+	if full {
+		if lastBreak, err = p.lastBreak(ctx); err != nil {
+			return err
+		}
+	}
+	var differing []blobUse
+	suspects := make(map[string]bool)
+	for _, use := range s.upkeep.differing {
+		suspects[use.Key] = true
+	}
+	compare := func(use blobUse) error {
+		copies := s.compareCopies(ctx, use)
+		if differs, err := s.differs(ctx, use, copies); !differs || err != nil {
+			return err
+		}
+		if full && !use.Inherited && !copies.rotten && s.mayRenew() {
+			if err := s.checkNotReplaced(ctx, use, copies, use.TID.tid() < lastBreak); err != nil {
+				return err
+			}
+		}
+		if use.mark(copies.damage); len(differing) < maxDiffering {
+			s.log.Warn("blob differs from its archived copy", "oid", use.OID, "tid", use.TID.tid(), "key", use.Key)
+			differing = append(differing, use)
+		}
+		return nil
+	}
+	eighth, budget := byte(time.Now().Unix()/int64(week/time.Second)%8), int64(compareBytes)
+	walkErr := p.walk(ctx, 0, p.TID, false, func(_ *contents, e *entry, _ int64) bool {
+		for _, ref := range e.Blobs {
+			budget -= max(ref.Size, 64<<10)
+			inSample := budget >= 0 || ref.name().hash[1]%8 == eighth
+			if isDue := full || inSample || suspects[ref.Key] || ref.Inherited; ref.Key == "" || ref.Damaged || !isDue {
+				continue
+			}
+			if err = compare(blobUse{ref, e.TID}); err != nil || len(differing) >= maxDiffering && !full {
+				return false
+			}
+		}
+		return true
+	})
+	if err = cmp.Or(err, walkErr); err == nil {
+		s.setDiffering(differing)
+	}
+	return err
+}
+
+// checkNotReplaced returns errOutdated if a blob seems to have changed in a restore or conversion (rule B23).
+// beforeBreak means that the archive has a sign of one. No single sign suffices.
+func (s *session) checkNotReplaced(ctx context.Context, use blobUse, copies blobCopies, beforeBreak bool) error {
+	rewritten, err := s.a.isRewritten(ctx, use.blobRef, copies.others)
+	agreed := copies.agreeOnOther()
+	if rewritten && (agreed || beforeBreak) || beforeBreak && agreed && len(copies.others) > 1 {
+		return newError(errOutdated, "", "the database has another blob for object %.16s at %s", use.OID, when(use.TID.tid()))
+	}
+	return err
+}
+
+// recheckBlobs forgets the differing blobs that have been repaired or packed away.
+func (s *session) recheckBlobs(ctx context.Context) error {
+	var still []blobUse
+	for _, use := range s.upkeep.differing {
+		copies := s.compareCopies(ctx, use)
+		if differs, err := s.differs(ctx, use, copies); err != nil {
+			return err
+		} else if differs {
+			use.mark(copies.damage)
+			still = append(still, use)
+		}
+	}
+	s.setDiffering(still)
+	return nil
+}
+
+// noteInherited raises AlertBlobsDiffer for inherited blobs, without waiting for a verification.
+func (s *session) noteInherited(ctx context.Context, p provisionalBlobs) error {
+	differing := slices.DeleteFunc(slices.Clone(s.upkeep.differing), func(use blobUse) bool { return use.Inherited })
+	for _, use := range p.sample {
+		if !use.Inherited || len(differing) >= maxDiffering {
+			continue
+		}
+		if present, err := s.hasRecord(ctx, use); err != nil {
+			return err
+		} else if present {
+			differing = append(differing, use)
+		}
+	}
+	s.setDiffering(differing)
+	return nil
+}
+
+// lacksMarks reports whether an archived blob has turned out to be damaged.
+func (u *upkeep) lacksMarks() bool {
+	return slices.ContainsFunc(u.differing, func(use blobUse) bool { return use.Damaged })
+}
+
+func (s *session) setDiffering(blobs []blobUse) {
+	var alert error
+	if s.upkeep.differing = blobs; len(blobs) > 0 {
+		alert = newError(nil, `the archive keeps its copies; "zeoraid verify -blobs -repair" on this mirror repairs the backends`,
+			"the database has lost or changed archived blobs, such as that of object %.16s in transaction %v (%s); found %d",
+			blobs[0].OID, blobs[0].TID.tid(), blobs[0].Key, len(blobs))
+	}
+	s.state.update(func(st *state) { st.differing = alert })
+}

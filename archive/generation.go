@@ -1,0 +1,174 @@
+package archive
+
+// A restore or a conversion can change data under the same tids. A timeline therefore belongs to one generation of
+// its source, and no restore combines the segments of two (rule B20). Releases up to 0.7.0 knew no generations, so
+// what they have archived is compared with the source in full, once (rule B23).
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/mirror/health"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// generation identifies the runs in which equal tids mean equal data.
+type generation struct {
+	ID    string `json:"id,omitempty"` // as in health.Generation
+	Blobs string `json:"blobs,omitempty"`
+	// Renewed is the number of the latest run that began because the source had changed without a new ID.
+	Renewed uint64 `json:"renewed,omitempty"`
+}
+
+// errNewGeneration ends a run, but is no failure.
+var errNewGeneration = fmt.Errorf("%w: the database was restored or rewritten", errDiverged)
+
+// inherit completes g, which may be nil or lack an ID, from the generation before.
+func (g *generation) inherit(last generation) generation {
+	switch {
+	case g == nil:
+		return last
+	case g.ID == "":
+		return generation{last.ID, last.Blobs, g.Renewed}
+	}
+	return *g
+}
+
+// describes reports whether source, which may be nil, is still in generation g.
+func (g generation) describes(source storage.Storage) bool {
+	now := health.GenerationOf(source)
+	return now.ID == "" || now.ID == g.ID && now.Blobs == g.Blobs
+}
+
+// inheritGenerations determines the generation of each run.
+func (c *catalog) inheritGenerations() {
+	for _, r := range c.runs {
+		if parent := c.byID[r.Parent]; parent != nil {
+			c.generation = parent.generation
+		}
+		r.generation = r.Generation.inherit(c.generation)
+		c.generation = r.generation
+	}
+}
+
+// chooseGeneration sets the generation of the session's run.
+func (s *session) chooseGeneration(c *catalog) {
+	now := health.GenerationOf(s.source.Storage)
+	g := &generation{now.ID, now.Blobs, c.generation.Renewed}
+	s.state.update(func(st *state) {
+		if st.mustRenew {
+			g.Renewed = nextRunNumber(c.runs)
+		}
+	})
+	s.run.Generation, s.run.generation = g, g.inherit(c.generation)
+}
+
+// checkGeneration must follow the reading of any data, before that is stored in the run.
+func (s *session) checkGeneration() error {
+	return onlyIf(!s.state.isCurrent(s.run.generation), errNewGeneration)
+}
+
+// isCurrent reports whether g is the generation of the source, as far as that is known.
+func (st *state) isCurrent(g generation) bool {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	return st.isCurrentLocked(g)
+}
+
+func (st *state) isCurrentLocked(g generation) bool { return !st.mustRenew && g.describes(st.source) }
+
+// isEarlier reports whether h may have other data than own under the same tids. For a source without
+// generations, an adoption is the only sign of that.
+func (sv *survey) isEarlier(h, own *history) bool {
+	return h.head.generation != own.head.generation || sv.isOfUnknownOrigin(h, own)
+}
+
+func (sv *survey) isOfUnknownOrigin(h, own *history) bool {
+	isReported := own.head.Generation != nil && own.head.Generation.ID != ""
+	return !isReported && h != own && !slices.Contains(sv.sinceAdoption(), h)
+}
+
+// doubtAbout returns why the blobs of h may not be those of own.
+func (sv *survey) doubtAbout(h, own *history) doubt {
+	switch then, now := h.head.generation, own.head.generation; {
+	case then.Blobs != now.Blobs:
+		return justChanged
+	case then.Renewed != now.Renewed:
+		return maybeChanged
+	case sv.isOfUnknownOrigin(h, own):
+		return justChanged
+	}
+	return noDoubt
+}
+
+// hasOwnSums reports whether the reader is the repair of a checked read, which needs no trust in what it gets.
+func hasOwnSums(ctx context.Context) bool { return heal.ModeOf(ctx) == heal.Strict }
+
+// errOutdated means that the source has other data than the archive, and that decay does not explain it.
+var errOutdated = fmt.Errorf("%w: it does not hold what the database has", ErrDamaged)
+
+// renewIfOutdated turns errOutdated into a new generation. A second one within a day is left as damage, for which
+// the number of bases is limited.
+func (s *session) renewIfOutdated(err error) error {
+	if !errors.Is(err, errOutdated) || !s.mayRenew() {
+		return err
+	}
+	s.log.Warn("backup is outdated, and gets a new base", "err", err)
+	s.renewed = time.Now()
+	s.state.update(func(st *state) { st.mustRenew = true })
+	return errNewGeneration
+}
+
+func (s *session) mayRenew() bool { return time.Since(s.renewed) >= s.scaled(day) }
+
+// compared returns the number of the run before which everything has been compared with the source in full.
+func (c *catalog) compared() uint64 {
+	number := c.generation.Renewed
+	for _, r := range c.runs {
+		for _, b := range r.bases {
+			number = max(number, b.result.Compared)
+		}
+	}
+	return number
+}
+
+// needsFullComparison reports whether a release without generations has written since the last one.
+func (c *catalog) needsFullComparison() bool {
+	compared := c.compared()
+	for _, r := range c.runs {
+		if r.Generation == nil && !r.Adopt && !r.unknown && runNumber(r.id) >= compared {
+			return true
+		}
+	}
+	return false
+}
+
+// lastBreak returns the time of the latest sign that the source of p was restored or converted, or 0.
+func (p *Point) lastBreak(ctx context.Context) (at storage.TID, err error) {
+	h := p.history
+	if runNumber(h.head.root()) > 1 {
+		at = storage.TIDFromTime(h.runs[0].Started)
+	}
+	for _, r := range h.catalog.runs {
+		if r.Adopt {
+			at = max(at, storage.TIDFromTime(r.Started))
+		}
+	}
+	for _, b := range h.bases {
+		if logsDiffered := b.failed() && len(b.result.Damaged) == 0; logsDiffered {
+			at = max(at, b.checked)
+		}
+	}
+	err = p.walk(ctx, 0, p.TID, false, func(_ *contents, e *entry, _ int64) bool {
+		if e.Description == compare.ForcedDescription {
+			at = max(at, e.TID.tid())
+		}
+		return true
+	})
+	return at, err
+}
