@@ -20,7 +20,8 @@ type digester struct {
 	hasher *inventory.Hasher
 	last   storage.TID // the last transaction that was hashed
 	next   int64       // the position after it, or 0
-	blobs  logFilter
+	filter logFilter
+	blobs  *blobDigester
 	batch  []seenRecord
 	// examined is set once the caller has had to read a transaction again.
 	examined bool
@@ -47,8 +48,9 @@ func (v *fileInventory) Digest(ctx context.Context, req inventory.DigestRequest)
 	if err := d.seek(r, req.After); err != nil {
 		return nil, err
 	}
-	r.blobs = d.blobs
-	defer func() { d.blobs = r.blobs }()
+	r.blobs = d.filter
+	defer func() { d.filter = r.blobs }()
+	d.blobs.begin(&req)
 	began, start := time.Now(), d.next
 	for d.next < r.end && d.last < req.Through && len(all) < inventory.MaxDigests {
 		digest, err := d.transaction(r, &req)
@@ -59,10 +61,11 @@ func (v *fileInventory) Digest(ctx context.Context, req inventory.DigestRequest)
 		if d.examined = d.examined || digest.Examine; d.examined && r.pass != nil && d.next-start >= maxExaminedStep {
 			break
 		}
-		if d.next-start >= req.Limit.Bytes || time.Since(began) >= req.Limit.Time {
+		if d.next-start+d.blobs.bytes >= req.Limit.Bytes || time.Since(began) >= req.Limit.Time {
 			break
 		}
 	}
+	d.blobs.complete(all)
 	return all, nil
 }
 
@@ -71,6 +74,9 @@ func (d *digester) seek(r *logReader, after storage.TID) (err error) {
 		return nil
 	}
 	if d.hasher, err = inventory.NewHasher(); err != nil {
+		return err
+	}
+	if d.blobs, err = newBlobDigester(r.s); err != nil {
 		return err
 	}
 	pos, err := r.find(after + 1)
@@ -106,7 +112,6 @@ func (d *digester) transaction(r *logReader, req *inventory.DigestRequest) (dige
 		return nil, err
 	})
 	visit := func(rec *storage.Record) error {
-		d.hasher.AddRecord(rec.OID, rec.Data)
 		digest.Records++
 		digest.Bytes += int64(len(rec.Data))
 		if req.Visit != nil {
@@ -116,7 +121,11 @@ func (d *digester) transaction(r *logReader, req *inventory.DigestRequest) (dige
 			return nil
 		}
 		err := r.s.attachBlob(r.ctx, rec, r.filterAt(h.pos))
-		digest.Examine = rec.OpenBlob != nil
+		if rec.OpenBlob == nil {
+			d.hasher.AddRecord(rec.OID, rec.Data)
+		} else {
+			digest.Examine = !d.blobs.add(h.tid, rec)
+		}
 		return err
 	}
 	for pos := h.records(); pos < h.end() && err == nil; {
@@ -129,6 +138,7 @@ func (d *digester) transaction(r *logReader, req *inventory.DigestRequest) (dige
 		return digest, err
 	}
 	digest.TID, digest.Sum = h.tid, d.hasher.Sum()
+	digest.Examine = digest.Examine || !d.blobs.start(r.ctx, h.tid)
 	d.last, d.next = h.tid, next
 	return digest, nil
 }

@@ -96,7 +96,7 @@ func TestSpeedOfADistantFill(t *testing.T) {
 }
 
 // TestSpeedOfVerifying compares verifications of files that have checksums with direct reads of those files. It has the
-// same settings. RAIDSTORAGE_BESIDE may name another build of zeoraid, which then takes turns with this one.
+// same settings. RAIDSTORAGE_BESIDE may name another build of zeoraid, which is then measured too.
 func TestSpeedOfVerifying(t *testing.T) {
 	for _, c := range []struct {
 		name    string
@@ -115,9 +115,12 @@ func TestSpeedOfVerifying(t *testing.T) {
 			b.addLargeBlobs(int(backupScale(t) * float64(c.large)))
 			b.run("cp", "-aT", b.dirs[0], b.dirs[1])
 			programs := slices.DeleteFunc([]string{b.program, os.Getenv("RAIDSTORAGE_BESIDE")}, func(p string) bool { return p == "" })
-			for range 3 {
-				for _, b.program = range programs {
-					t.Log(b.program)
+			for _, b.program = range programs {
+				t.Log(b.program)
+				server := b.serve(2, noScrub)
+				server.expect(b.ctx, t, 0, "", "verify", "-blobs") // each version records its own checksums
+				server.stop(b.ctx, t)
+				for range 3 {
 					b.verify(c.flags...)
 				}
 			}

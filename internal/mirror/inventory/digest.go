@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/aes"
 	"crypto/cipher"
+	"crypto/sha256"
 	"encoding/binary"
 
 	"github.com/zeoraid/raidstorage/storage"
@@ -15,7 +16,7 @@ type Digester interface {
 	// Digest returns the digests of the next transactions, and counts as a scan of them. It may stop at any
 	// transaction, for example at a malformed one. Once it returns none, the caller iterates over the rest.
 	Digest(ctx context.Context, req DigestRequest) ([]Digest, error)
-	// Local reports whether [DigestRequest.Visit] can be used.
+	// Local reports whether [DigestRequest.Visit] and [DigestRequest.VisitBlob] can be used.
 	Local() bool
 }
 
@@ -28,14 +29,40 @@ type DigestRequest struct {
 	Limit          Limit
 	// Visit, if not nil, receives each record. It must not retain data, which is nil for a deletion.
 	Visit func(oid storage.OID, data []byte) `json:"-"`
+
+	Blobs BlobDepth `json:",omitempty"`
+	// VisitBlob, if not nil, receives the blobs that the digests cover, in the order of their transactions.
+	VisitBlob func(Blob) `json:"-"`
+	SHA256    bool       `json:"-"` // whether it needs Blob.SHA256
 }
+
+// BlobDepth is how much a digest says about blobs. Its values are part of the protocol between hosts.
+type BlobDepth uint8
+
+// The depths. Hosts before version 0.8 always use the first.
+const (
+	NoBlobs BlobDepth = iota
+	BlobPresence
+	BlobContents
+)
+
+// Blob describes a blob that has passed its check.
+type Blob struct {
+	OID    storage.OID
+	TID    storage.TID
+	Size   int64
+	SHA256 [sha256.Size]byte
+}
+
+// Sum is a result of [Hasher].
+type Sum = [sumLen]byte
 
 // Digest describes a transaction. Its layout is part of the protocol between hosts.
 type Digest struct {
 	TID            storage.TID
-	Sum            [sumLen]byte
+	Sum            Sum
 	Records, Bytes int64
-	// Examine is set if equal sums do not suffice, because the transaction has blobs or is damaged.
+	// Examine is set if equal sums do not suffice, because the transaction is damaged, or has blobs that they do not cover.
 	Examine bool
 }
 
@@ -65,9 +92,18 @@ func NewHasher() (*Hasher, error) {
 	return &Hasher{gmac: gmac, chunk: make([]byte, 0, chunkSize)}, err
 }
 
+// Reset starts a new hash.
+func (h *Hasher) Reset() { h.chunk = h.chunk[:0] }
+
+// Write implements [io.Writer].
+func (h *Hasher) Write(b []byte) (int, error) {
+	h.write(b)
+	return len(b), nil
+}
+
 // Begin starts the hash of a transaction.
 func (h *Hasher) Begin(meta *storage.Meta) {
-	h.chunk = h.chunk[:0]
+	h.Reset()
 	h.add(uint64(meta.TID), meta.User)
 	h.add(uint64(meta.Status), meta.Description)
 	h.add(0, meta.Extension)
@@ -94,7 +130,7 @@ func (h *Hasher) write(b []byte) {
 	h.chunk = append(h.chunk, b...)
 }
 
-// Sum returns the hash of the transaction so far.
-func (h *Hasher) Sum() [sumLen]byte {
-	return [sumLen]byte(h.gmac.Seal(h.sum[:0], h.nonce[:], nil, h.chunk))
+// Sum returns the hash so far.
+func (h *Hasher) Sum() Sum {
+	return Sum(h.gmac.Seal(h.sum[:0], h.nonce[:], nil, h.chunk))
 }

@@ -1,6 +1,6 @@
 package verify
 
-// Replicas that can hash their own logs do so at the same time, each on its host. A transaction with equal
+// Replicas that can hash their own logs and blobs do so at the same time, each on its host. A transaction with equal
 // digests needs no further work. Every other one is read and compared record by record, as is the rest of
 // the log once a replica supplies no digests. Only that comparison yields findings or blames a replica.
 
@@ -11,6 +11,7 @@ import (
 	"sync"
 
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/inventory"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -24,7 +25,8 @@ type digestQueue struct {
 	queue  []inventory.Digest
 	batch  int // the number of digests in the last reply
 	failed bool
-	feed   *graphFeed // nil unless the side is verification.mapped
+	feed   *graphFeed       // nil unless the side is verification.mapped
+	blobs  []inventory.Blob // of the queued digests, if the side is skipping.blobSide
 }
 
 // skipping is the state of the comparison by digests.
@@ -32,6 +34,9 @@ type skipping struct {
 	enabled bool
 	through storage.TID // the last transaction with equal digests
 	bytes   int64       // since the last transaction that was compared by its records
+	depth   inventory.BlobDepth
+	// blobSide describes the blobs whose contents the digests cover, for the rate limit and the archives.
+	blobSide *side
 }
 
 // beginDigests enables the comparison by digests, if all sides support it.
@@ -41,8 +46,8 @@ func (v *verification) beginDigests(sides []*side) {
 			return
 		}
 	}
+	local := slices.IndexFunc(sides, func(x *side) bool { return x.digests.source.Local() })
 	if v.mapped != nil {
-		local := slices.IndexFunc(sides, func(x *side) bool { return x.digests.source.Local() })
 		if local < 0 {
 			return
 		}
@@ -50,6 +55,11 @@ func (v *verification) beginDigests(sides []*side) {
 		v.mapped.digests.feed = newGraphFeed()
 	}
 	v.skip.enabled = true
+	if !v.opts.Blobs {
+		v.skip.depth = inventory.BlobPresence
+	} else if local >= 0 {
+		v.skip.depth, v.skip.blobSide = inventory.BlobContents, sides[local]
+	}
 }
 
 // skipEqual moves report.TID past the transactions whose digests are equal on all sides.
@@ -57,7 +67,8 @@ func (v *verification) skipEqual(ctx context.Context) error {
 	sides := v.active()
 	v.skip.bytes = 0
 	for v.skip.enabled && len(sides) > 0 && ctx.Err() == nil {
-		if !v.fillDigests(ctx, sides) {
+		lacksBlobSide := v.skip.blobSide != nil && !slices.Contains(sides, v.skip.blobSide)
+		if lacksBlobSide || !v.fillDigests(ctx, sides) {
 			v.skip = skipping{}
 			v.closeLogs()
 			break
@@ -66,8 +77,13 @@ func (v *verification) skipEqual(ctx context.Context) error {
 		if next.Examine || slices.ContainsFunc(sides, func(x *side) bool { return x.digests.queue[0] != next }) {
 			break
 		}
+		blobBytes, archivesAgree := v.takeBlobs(ctx, next.TID)
+		if !archivesAgree {
+			break
+		}
 		for _, x := range sides {
 			v.countRecords(x, next.Records, next.Bytes)
+			v.countRead(x, int(blobBytes))
 		}
 		v.skip.through = next.TID
 		if v.skip.bytes += next.Bytes + transactionOverhead; v.skip.bytes > maxSkippedBytes {
@@ -80,12 +96,31 @@ func (v *verification) skipEqual(ctx context.Context) error {
 	return ctx.Err()
 }
 
+// takeBlobs returns the size of the blobs that were read for the digest of transaction tid, and compares them with the archives.
+func (v *verification) takeBlobs(ctx context.Context, tid storage.TID) (bytes int64, archivesAgree bool) {
+	if v.skip.blobSide == nil {
+		return 0, true
+	}
+	for d := &v.skip.blobSide.digests; len(d.blobs) > 0 && d.blobs[0].TID <= tid; d.blobs = d.blobs[1:] {
+		blob := d.blobs[0]
+		id := compare.BlobID{OID: blob.OID, TID: blob.TID}
+		if archives := v.archivesWith(ctx, id); len(archives) > 0 && !allHold(archives, id, blob.SHA256) {
+			return 0, false
+		}
+		bytes += blob.Size
+	}
+	return bytes, true
+}
+
 // fillDigests reports whether every side has a digest after report.TID. When one side must read, so do all
 // that are not far ahead, or they would come to take turns.
 func (v *verification) fillDigests(ctx context.Context, sides []*side) bool {
 	for _, x := range sides {
 		for d := &x.digests; len(d.queue) > 0 && d.queue[0].TID <= v.report.TID; {
 			d.queue = d.queue[1:]
+		}
+		for d := &x.digests; len(d.blobs) > 0 && d.blobs[0].TID <= v.report.TID; {
+			d.blobs = d.blobs[1:]
 		}
 	}
 	empty := func(x *side) bool { return len(x.digests.queue) == 0 }
@@ -110,9 +145,13 @@ func (v *verification) fillDigests(ctx context.Context, sides []*side) bool {
 // readDigests extends the queue of x. It changes only that queue and, for v.mapped, the graph.
 func (v *verification) readDigests(ctx context.Context, x *side) {
 	d, source := &x.digests, x.digests.source
-	req := inventory.DigestRequest{After: v.report.TID, Through: v.report.Through, Limit: v.survey.Limit()}
+	req := inventory.DigestRequest{After: v.report.TID, Through: v.report.Through, Limit: v.survey.Limit(), Blobs: v.skip.depth}
 	if n := len(d.queue); n > 0 {
 		req.After = d.queue[n-1].TID
+	}
+	var blobs []inventory.Blob // an abandoned call keeps it
+	if x == v.skip.blobSide {
+		req.VisitBlob, req.SHA256 = func(b inventory.Blob) { blobs = append(blobs, b) }, len(v.unlisted)+len(v.archives) > 0
 	}
 	feed := d.feed
 	if feed != nil {
@@ -135,6 +174,8 @@ func (v *verification) readDigests(ctx context.Context, x *side) {
 	})
 	if d.failed = err != nil; len(more) == 0 {
 		d.source = nil
+	} else {
+		d.blobs = append(d.blobs, blobs...)
 	}
 	d.queue, d.batch = append(d.queue, more...), len(more)
 }

@@ -20,11 +20,9 @@ func (v *verification) compareLogs(ctx context.Context) error {
 		if err := v.skipEqual(ctx); err != nil {
 			return err
 		}
+		v.advanceAll(ctx)
 		var tid storage.TID
 		for _, x := range v.active() {
-			if !x.positioned {
-				v.advance(ctx, x)
-			}
 			if x.more && (tid == 0 || x.txn.TID < tid) {
 				tid = x.txn.TID
 			}

@@ -11,6 +11,7 @@ import (
 	"io"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
@@ -67,9 +68,29 @@ func (v *verification) readFailed(ctx context.Context, x *side, err error) {
 	}
 }
 
-// advance moves x to its first transaction after report.TID.
-func (v *verification) advance(ctx context.Context, x *side) {
-	var err error
+// advanceAll moves the sides to their first transaction after report.TID. Nothing reads blobs ahead, so all sides read
+// them at the same time, or their disks would take turns.
+func (v *verification) advanceAll(ctx context.Context) {
+	sides := except(v.active(), func(x *side) bool { return x.positioned })
+	errs := make([]error, len(sides))
+	var reads sync.WaitGroup
+	for i, x := range sides {
+		if x.inBackground = v.opts.Blobs && i < len(sides)-1; x.inBackground {
+			reads.Go(func() { errs[i] = v.advance(ctx, x) })
+		} else {
+			errs[i] = v.advance(ctx, x)
+		}
+	}
+	reads.Wait()
+	for i, x := range sides {
+		if x.inBackground = false; errs[i] != nil {
+			v.logFailed(ctx, x, errs[i])
+		}
+	}
+}
+
+// advance moves one side. Besides x, it changes only what v.counting guards and, for v.mapped, the graph.
+func (v *verification) advance(ctx context.Context, x *side) (err error) {
 	x.positioned = true
 	x.txn, err = v.summarize(ctx, x, func() (txn compare.Summary, err error) {
 		if x.cursor == nil {
@@ -80,9 +101,7 @@ func (v *verification) advance(ctx context.Context, x *side) {
 		}
 		return txn, err
 	})
-	if err != nil {
-		v.logFailed(ctx, x, err)
-	}
+	return err
 }
 
 // reread reads the current transaction of x again, with a new iterator.
@@ -222,7 +241,9 @@ func (v *verification) blobOpener(x *side, r storage.Record) func(context.Contex
 			return nil, failed(err)
 		}
 		return &throttledBlob{ReadCloser: blob, onError: failed, onRead: func(n int) error {
-			v.countRead(x, n)
+			if v.countRead(x, n); x.inBackground {
+				return v.awaitRate(ctx)
+			}
 			return v.throttle(ctx)
 		}}, nil
 	}
@@ -252,6 +273,8 @@ func (b *throttledBlob) Read(p []byte) (int, error) {
 // countRead counts n bytes that were read from x. The rate limit uses the bytes of all sides, and
 // the report shows those of the first.
 func (v *verification) countRead(x *side, n int) {
+	v.counting.Lock()
+	defer v.counting.Unlock()
 	v.bytesRead += int64(n)
 	if x == v.sides[0] {
 		v.report.Bytes += int64(n)
@@ -260,6 +283,8 @@ func (v *verification) countRead(x *side, n int) {
 
 // countRecords counts records of the log of x, with their data.
 func (v *verification) countRecords(x *side, records, bytes int64) {
+	v.counting.Lock()
+	defer v.counting.Unlock()
 	v.bytesRead += bytes
 	if x == v.sides[0] {
 		v.report.Bytes += bytes
@@ -268,14 +293,23 @@ func (v *verification) countRecords(x *side, records, bytes int64) {
 	}
 }
 
-// throttle reports progress, and waits as long as the rate limit requires. The limit applies to the
-// average since the start, so the verification catches up after a slow stretch.
+// throttle reports progress, and applies the rate limit.
 func (v *verification) throttle(ctx context.Context) error {
+	v.counting.Lock()
 	v.progress(false)
+	v.counting.Unlock()
+	return v.awaitRate(ctx)
+}
+
+// awaitRate waits as long as the rate limit requires. The limit applies to the average since the start, so the
+// verification catches up after a slow stretch.
+func (v *verification) awaitRate(ctx context.Context) error {
 	if v.opts.BytesPerSecond <= 0 {
 		return nil
 	}
+	v.counting.Lock()
 	perSide := float64(v.bytesRead) / float64(len(v.sides))
+	v.counting.Unlock()
 	due := v.began.Add(time.Duration(perSide / float64(v.opts.BytesPerSecond) * float64(time.Second)))
 	return backoff.Sleep(ctx, time.Until(due))
 }

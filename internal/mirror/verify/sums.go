@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"sync"
 
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 	"github.com/zeoraid/raidstorage/storage"
@@ -61,28 +62,37 @@ func (v *verification) agrees(x *side) bool {
 // adopt has each replica record sums for its verified data. A failure leaves that data as it was, so it is only logged.
 func (v *verification) adopt(ctx context.Context) error {
 	disputed := slices.Compact(slices.Sorted(slices.Values(v.disputes.tids)))
-	cursors := make(map[*side]int64)
-	// The replicas take turns, because the rate limit applies to each.
-	for sides := v.active(); len(sides) > 0; {
-		sides = except(sides, func(x *side) (done bool) {
-			keeper := txlink.SumKeeperOf(x.Storage())
-			if keeper == nil {
-				return true
+	sides := except(v.active(), func(x *side) bool { return txlink.SumKeeperOf(x.Storage()) == nil })
+	steps := make([]txlink.Adopted, len(sides))
+	// The replicas advance in step, because the rate limit applies to each.
+	for slices.ContainsFunc(steps, func(step txlink.Adopted) bool { return !step.Done }) {
+		var calls sync.WaitGroup
+		for i, x := range sides {
+			if steps[i].Bytes = 0; !steps[i].Done {
+				calls.Go(func() { steps[i] = v.adoptFrom(ctx, x, steps[i].Cursor, disputed) })
 			}
-			// After a resumption, report.Through may be later than what was compared.
-			step, err := keeper.Adopt(ctx, txlink.Adoption{
-				Through: uint64(v.report.TID), Agreed: v.agrees(x), Blobs: v.opts.Blobs, Except: disputed, Cursor: cursors[x],
-				Whole: !v.opts.Resumed && v.report.Unread[x.Name()] == "",
-			})
-			if err != nil && ctx.Err() == nil && !errors.Is(err, errors.ErrUnsupported) {
-				v.mirror.Logger().Warn("cannot record the checksums of verified data", "backend", x.Name(), "err", err)
-			}
-			cursors[x], v.bytesRead = step.Cursor, v.bytesRead+step.Bytes
-			return err != nil || step.Done
-		})
+		}
+		calls.Wait()
+		for _, step := range steps {
+			v.bytesRead += step.Bytes
+		}
 		if err := cmp.Or(ctx.Err(), v.throttle(ctx)); err != nil {
 			return err
 		}
 	}
-	return nil
+	return ctx.Err()
+}
+
+// adoptFrom makes one step of adopt. It does not change v.
+func (v *verification) adoptFrom(ctx context.Context, x *side, cursor int64, disputed []uint64) txlink.Adopted {
+	// After a resumption, report.Through may be later than what was compared.
+	step, err := txlink.SumKeeperOf(x.Storage()).Adopt(ctx, txlink.Adoption{
+		Through: uint64(v.report.TID), Agreed: v.agrees(x), Blobs: v.opts.Blobs, Except: disputed, Cursor: cursor,
+		Whole: !v.opts.Resumed && v.report.Unread[x.Name()] == "",
+	})
+	if err != nil && ctx.Err() == nil && !errors.Is(err, errors.ErrUnsupported) {
+		v.mirror.Logger().Warn("cannot record the checksums of verified data", "backend", x.Name(), "err", err)
+	}
+	step.Done = step.Done || err != nil
+	return step
 }

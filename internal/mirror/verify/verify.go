@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/inspect/objgraph"
@@ -105,6 +106,7 @@ type verification struct {
 	partialBlobs bool           // a blob is still missing on some of the replicas
 	localErr     error          // a failure of this process for which a replica was excluded
 
+	counting     sync.Mutex // guards the fields below and report.Progress during advanceAll
 	began        time.Time
 	bytesRead    int64 // from all sides, since began
 	lastProgress time.Time
@@ -126,14 +128,15 @@ type side struct {
 	collected      []storage.OID
 	collectedKnown bool
 
-	digests     digestQueue
-	positioned  bool            // txn and more describe the first transaction after report.TID
-	cursor      *compare.Cursor // nil if the log must be reopened after report.TID
-	txn         compare.Summary // the transaction at the cursor, if more is set
-	more        bool
-	missingBlob map[storage.OID]bool  // the records of txn whose blob file is missing
-	unreadBlob  map[storage.OID]error // or cannot be read
-	encoded     map[storage.OID]bool  // the records of txn that may hide a blob, and whether they have one here
+	digests      digestQueue
+	inBackground bool            // another goroutine is reading it, which must not call Options.Progress
+	positioned   bool            // txn and more describe the first transaction after report.TID
+	cursor       *compare.Cursor // nil if the log must be reopened after report.TID
+	txn          compare.Summary // the transaction at the cursor, if more is set
+	more         bool
+	missingBlob  map[storage.OID]bool  // the records of txn whose blob file is missing
+	unreadBlob   map[storage.OID]error // or cannot be read
+	encoded      map[storage.OID]bool  // the records of txn that may hide a blob, and whether they have one here
 }
 
 // at reports whether the side's cursor is at transaction tid.
