@@ -11,7 +11,6 @@ import (
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/indexsaver"
 	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
-	"github.com/zeoraid/raidstorage/filestorage/internal/setaside"
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/format/oidindex"
@@ -71,13 +70,10 @@ func (s *Storage) rewriteIndex(ctx context.Context, _ auxfile.Damage) error {
 	return s.saver.SaveNow(func() { deadline.Report(ctx) })
 }
 
-// keptFiles returns the set-aside data, the saved logs and the log before the last pack, as far as they fit into
-// keptBudget.
+// keptFiles returns the set-aside blocks, the saved logs and the log before the last pack, as far as they fit into
+// keptBudget. A set-aside blob is the damaged file itself, so its bad sector would be reported for ever.
 func (s *Storage) keptFiles(ctx context.Context) (files []auxfile.File) {
 	roots := append(withSuffixes(s.path, `^\.damaged\d+$`), withSuffixes(s.path, `^\.tr\d+(\.note|\.blobs)?$`)...)
-	if s.blobs != nil {
-		roots = append(roots, filepath.Join(s.blobs.Dir(), setaside.BlobDir))
-	}
 	left := int64(keptBudget)
 	for _, root := range append(roots, s.data.RealPath()+oldSuffix) {
 		_ = filepath.WalkDir(root, func(path string, e fs.DirEntry, err error) error { // it skips what it cannot list
