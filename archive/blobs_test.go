@@ -13,19 +13,19 @@ import (
 
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// blobSite archives a mirror of two files with one blob that has no sums, and returns the blob's file on each backend.
+// blobSite archives a mirror of two files with one blob, as if it had no sums, and returns the blob's file on each backend.
 func blobSite(t *testing.T, test func(s *site, tid storage.TID, files []string)) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		s, dir := newSite(t, archive.Options{}), t.TempDir()
 		s.db, s.cfg.Retention, s.cfg.Interval = fileMirror(t, dir), 20*time.Second, 2*time.Second // an idle mirror costs CPU time
+		s.mode = heal.Unchecked
 		tid := s.storeBlob("contract")
-		s.ok(errors.Join(s.db.Close(), os.Remove(dir+"/a.fs.blobsums"), os.Remove(dir+"/b.fs.blobsums")))
-		s.db = fileMirror(t, dir)
 		s.ok(s.sync(s.db, "site"))
 		var files []string
 		s.ok(filepath.WalkDir(dir, func(path string, _ os.DirEntry, err error) error {

@@ -18,6 +18,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/zeoraid/raidstorage/archive"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
@@ -157,6 +158,7 @@ type site struct {
 	store *memStore
 	cfg   archive.Config
 	db    storage.Storage
+	mode  heal.Mode // in which archivers read
 }
 
 func withSite(t *testing.T, test func(*site)) {
@@ -236,13 +238,13 @@ func (s *site) archiver() *archive.Archiver {
 
 // sync archives db in a new run.
 func (s *site) sync(db storage.Storage, id string) error {
-	return s.archiver().Sync(s.Context(), archive.Source{Storage: db, ID: id})
+	return s.archiver().Sync(heal.WithMode(s.Context(), s.mode), archive.Source{Storage: db, ID: id})
 }
 
 // start runs an archiver until stop is called or the test ends.
 func (s *site) start(source archive.Source) (ar *archive.Archiver, stop func() error) {
 	ar = s.archiver()
-	ctx, cancel := context.WithCancel(s.Context())
+	ctx, cancel := context.WithCancel(heal.WithMode(s.Context(), s.mode))
 	done := make(chan error)
 	go func() { done <- ar.Run(ctx, source) }()
 	stop = sync.OnceValue(func() error {

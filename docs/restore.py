@@ -30,9 +30,9 @@ while name in runs:
     for p in archive.glob(f"base/{name}-*/manifest.json"):
         m = json.loads(p.read_text())
         if max(m["through"], m["horizon"]) <= limit and not any(p.parent.glob("failed-*")):
-            bases.append((m["through"], p.parent, m))
+            bases.append((m["through"], m.get("sequence", 0), p.parent, m))
     name, limit = runs[name].get("parent"), min(limit, runs[name]["after"])
-last, folder, manifest = max(bases)
+last, _, folder, manifest = max(bases)
 steps = [("", "f" * 16, folder / part["name"]) for part in manifest["parts"]]
 for after, through, path in sorted(log):
     if through > max(after, last):
@@ -71,6 +71,9 @@ for after, through, path in steps:
         if not after < txn["tid"] <= through:
             continue
         tid, blobs = bytes.fromhex(txn["tid"]), {b["record"]: b.get("key") for b in txn.get("blobs", [])}
+        for blob in txn.get("blobs", []):
+            if blob.get("damaged"):
+                print(f"warning: the blob of {blob['oid']} at {txn['tid']} is damaged", file=sys.stderr)
         meta = TransactionMetaData(field(txn, "user"), field(txn, "description"), field(txn, "extension"))
         fs.tpc_begin(meta, tid, "p" if txn["tid"] <= manifest["horizon"] else txn["status"])
         for i, (oid, data) in enumerate(own):

@@ -151,9 +151,15 @@ func (s *testServer) configure(storages []string) {
 
 // start runs the server until it is stopped or the test ends.
 func (s *testServer) start() {
+	s.t.Helper()
+	s.startProgram(build(s.t))
+}
+
+// startProgram is start for the zeoraid at path.
+func (s *testServer) startProgram(path string) {
 	t := s.t
 	t.Helper()
-	cmd, log := exec.CommandContext(t.Context(), build(t), "serve", "-config", ownConf), new(bytes.Buffer)
+	cmd, log := exec.CommandContext(t.Context(), path, "serve", "-config", ownConf), new(bytes.Buffer)
 	cmd.Dir, cmd.Stdout, cmd.Stderr = s.dir, log, log
 	must(t, cmd.Start())
 	s.cmd, s.log = cmd, log

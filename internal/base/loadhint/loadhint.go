@@ -88,7 +88,7 @@ func Stream(ctx context.Context) int64 {
 
 // Replica selects one backend of a mirror, so that a caller can compare their copies of a blob.
 type Replica struct {
-	Index int // among the in-sync backends; if it is negative, the mirror only sets Count
+	Index int // among the in-sync backends
 	Count int // their number, which a mirror sets
 }
 
