@@ -117,16 +117,17 @@ func (d *digester) transaction(r *logReader, req *inventory.DigestRequest) (dige
 		if req.Visit != nil {
 			req.Visit(rec.OID, rec.Data)
 		}
-		if digest.Examine {
-			return nil
+		if !digest.Examine {
+			if err := r.s.attachBlob(r.ctx, rec, r.filterAt(h.pos)); err != nil {
+				return err
+			}
+			if rec.OpenBlob != nil && d.blobs.add(h.tid, rec) {
+				return nil
+			}
+			digest.Examine = rec.OpenBlob != nil
 		}
-		err := r.s.attachBlob(r.ctx, rec, r.filterAt(h.pos))
-		if rec.OpenBlob == nil {
-			d.hasher.AddRecord(rec.OID, rec.Data)
-		} else {
-			digest.Examine = !d.blobs.add(h.tid, rec)
-		}
-		return err
+		d.hasher.AddRecord(rec.OID, rec.Data)
+		return nil
 	}
 	for pos := h.records(); pos < h.end() && err == nil; {
 		pos, err = r.scanBatch(&h, pos, &d.batch, visit)
