@@ -26,7 +26,7 @@ func (s *Storage) openBlobs(ctx context.Context, dir string, hasHistory bool) (e
 		s.trySaveSums()
 	}
 	s.blobs, err = blobstore.Open(ctx, dir, blobstore.Options{
-		DataFile: s.path, ReadOnly: s.readOnly, Sync: s.sync, HasHistory: hasHistory, SetAside: s.setAside,
+		DataFile: s.path, ReadOnly: s.readOnly, Sync: s.sync, HasHistory: hasHistory, SetAside: s.setAside, IgnoreSums: s.foreignSums,
 		Peers: heal.Of(ctx), Log: s.log, ReadTimeout: diskguard.TimeoutOf(ctx), IOError: s.ioError, Fail: s.queue.Fail,
 	})
 	if disk, ok := s.peers.(heal.TestDisk); ok && err == nil {

@@ -19,6 +19,7 @@ import (
 // Check verifies the FileStorage at path and reports each problem to opts.Found. It covers
 // everything that Python's fstest and fsrefs check, and also the index file, the
 // previous-record and back pointers of all records, the pickles of all revisions, and blobs.
+// It compares the file and its blobs with the checksums beside it, if those belong to it.
 // Orphaned blob files and temporary files left by a crash are reported as warnings, unless
 // opts.Live indicates that they may be in use.
 //
@@ -45,6 +46,9 @@ func Check(ctx context.Context, path string, opts InspectOptions) (report *Repor
 	}
 	defer func() { err = errors.Join(err, in.close()) }()
 	if ok, err := in.checkMagic(); !ok {
+		return &in.report, err
+	}
+	if err := in.useSums(ctx); err != nil {
 		return &in.report, err
 	}
 	c := &checker{inspection: in, index: oidindex.New(), pointers: oidindex.New(), unloadable: oidindex.New(),
@@ -97,9 +101,6 @@ type checker struct {
 	compared   bool // whether saved has been compared with index
 	blobs      *blobCheck
 	temps      []string // temporary files next to the data file
-
-	pickles pickleref.Scanner
-	refs    []storage.OID
 }
 
 // Reasons in checker.unloadable. Zero means that the object is not listed.
@@ -128,7 +129,7 @@ func (c *checker) checkStructure(ctx context.Context) error {
 			if err := c.checkRecords(ctx, &p); err != nil {
 				return err
 			}
-			if _, err := c.checksumMismatch(&p, before); err != nil {
+			if _, err := c.checksumMismatch(ctx, &p, before); err != nil {
 				return err
 			}
 		}
@@ -307,7 +308,22 @@ func (c *checker) checkContent(ctx context.Context, it *recordSpan, p *segment) 
 	if files := blobstore.Locator(c.opts.BlobFile); files != nil && files.Needs(it.oid, it.tid, c.data) {
 		if err := files.Stat(it.oid, it.tid); err != nil {
 			c.reportSpan(it, p, kindBlob, "blob file is missing: "+err.Error())
+		} else {
+			return c.checkBlobSums(ctx, it, p)
 		}
+	}
+	return nil
+}
+
+// checkBlobSums reads the record's blob, if that has sums.
+func (c *checker) checkBlobSums(ctx context.Context, it *recordSpan, p *segment) error {
+	switch damaged, err := c.blobFiles.IsDamaged(ctx, blobstore.Name{OID: it.oid, TID: it.tid}); {
+	case ctx.Err() != nil:
+		return ctx.Err()
+	case damaged:
+		c.reportSpan(it, p, kindBlob, "blob file "+c.opts.BlobFile(it.oid, it.tid)+" fails its checksum")
+	case err != nil:
+		c.warn(Finding{Kind: kindBlob, Offset: it.pos, TID: it.tid, OID: it.oid, Object: true, Text: "blob file was not checked: " + err.Error()})
 	}
 	return nil
 }

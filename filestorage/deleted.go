@@ -14,7 +14,7 @@ func (s *Storage) offerRescue(ctx context.Context) {
 		release()
 		return // this file system does not count links
 	}
-	offer := rescue.Source{Path: mounts.Resolve(s.path), Log: s.log, Closed: s.done, Deleted: s.deletedFile}
+	offer := rescue.Source{Path: mounts.Resolve(s.path), Log: s.log, Closed: s.done, Deleted: s.deletedFile, SaveSums: s.saveSumsOfDeleted}
 	if s.blobs != nil {
 		offer.BlobDir = mounts.Resolve(s.blobs.Dir())
 	}
@@ -32,4 +32,15 @@ func (s *Storage) deletedFile() (_ *os.File, release func()) {
 		return nil, nil
 	}
 	return s.data.ShareIfUnlinked()
+}
+
+// saveSumsOfDeleted implements rescue.Source.SaveSums.
+func (s *Storage) saveSumsOfDeleted(path string) {
+	s.mu.RLock()
+	src := s.f
+	s.mu.RUnlock()
+	s.saveSumsBeside(path, src)
+	if err := s.blobs.CopySums(path); err != nil {
+		s.log.Warn("failed to save the blob checksums", "backend", s.path, "path", path, "err", err)
+	}
 }

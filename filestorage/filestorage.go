@@ -127,7 +127,8 @@ type Options struct {
 // the log file and the blob store hold only within their own methods.
 type Storage struct {
 	siblingsLink
-	txLink // for View and Transact
+	txLink      // for View and Transact
+	privateLink //lint:ignore U1000 the commands use it through opening.Private
 
 	data  *logfile.Log
 	blobs *blobstore.Store // nil if there is no blob directory
@@ -153,6 +154,8 @@ type Storage struct {
 	onDamage func(tid uint64)   // see checksum.WithReporter; may be nil
 	peers    heal.Peers         // nil if reads are not checked
 	records  *recordcache.Cache // shared by the backends of a mirror, or nil
+
+	foreignSums bool // see loadSumsBeside
 
 	scratches    scratchPool
 	parkedFilter atomic.Pointer[logFilter]

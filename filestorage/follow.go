@@ -166,7 +166,7 @@ func (s *Storage) endsAsBefore(size int64) (bool, error) {
 	if s.end == magicLen || size < s.end {
 		return s.end == magicLen, nil
 	}
-	w := &window{r: s.f, end: s.end, back: true}
+	w := &window{r: s.f.Raw(), end: s.end, back: true} // the sums do not apply after a truncation
 	h, bad, err := w.before(s.end)
 	if err != nil {
 		return false, s.ioError("follow", err)
@@ -181,12 +181,14 @@ func (s *Storage) reload(ctx context.Context, cut bool) error {
 		return err
 	}
 	next := newStorage(s.path, Options{ReadOnly: true, Clock: s.clock, Logger: s.log}, s.data)
+	next.peers = s.peers
 	if err := next.openFile(ctx, Options{ReadOnly: true}, nil); err != nil {
 		if next.f != nil {
 			err = errors.Join(err, next.f.Retire())
 		}
 		return err
 	}
+	s.checkReads(next.f)
 	s.log.Info("data file was replaced or truncated; reloading it", "backend", s.path, "tid", next.last)
 	var through storage.TID
 	if !cut {

@@ -53,6 +53,10 @@ func (s *Storage) useIndex(ctx context.Context, f *os.File, size int64) error {
 	}
 	last, err := s.validateIndex(s.committerView(ctx, end), x, end)
 	if wrong, ok := errors.AsType[*misplacedError](err); ok && s.f.Unconfirmed() && s.hasMovedRecord(ctx, wrong.Entry, size) {
+		if s.readOnly {
+			s.f.DropSums()
+			return err
+		}
 		return s.failRewritten()
 	}
 	switch summed, summedLast := s.f.Committed(); {

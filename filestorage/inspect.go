@@ -1,12 +1,15 @@
 package filestorage
 
 import (
+	"context"
 	"errors"
 	"os"
 
+	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
 	"github.com/zeoraid/raidstorage/filestorage/internal/indexsaver"
 	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
+	"github.com/zeoraid/raidstorage/internal/format/pickleref"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -46,14 +49,15 @@ type Finding struct {
 	//	            if it was written that way, because such a file is usable)
 	//	record      bytes in a transaction do not form one of its records
 	//	checksum    a transaction fails its checksum but shows no other damage
-	//	damaged     a transaction was copied from one that failed its checksum
+	//	damaged     a transaction was copied from one that failed its checksum, or is in a
+	//	            block that fails its checksum in Data.fs.sums
 	//	previous    a pointer to the object's previous record is wrong
 	//	back        a pointer to the record that holds the data is wrong
 	//	index       the index file does not match the data file (a warning if ZODB older
 	//	            than 3.10 wrote it)
 	//	pickle      a record's data is not two pickles
 	//	dangling    a current record refers to an object that cannot be loaded
-	//	blob        a blob file is missing, or Recover cannot read it
+	//	blob        a blob file is missing or fails its checksum, or Recover cannot read it
 	//	orphan      a blob file belongs to no revision (a warning)
 	//	temporary   a temporary file was left behind (a warning)
 	//	unreadable  the disk cannot read these bytes, or a part of this record
@@ -128,14 +132,19 @@ func checkAbsent(op, path string) error {
 // inspection is the state that Check, Dump and Recover share.
 type inspection struct {
 	walker
-	f        *logfile.Reader
-	direct   *osfile.Direct
-	opts     InspectOptions
-	report   Report
-	passes   int64  // number of times that the file is read
-	reported int64  // last value passed to Progress
-	sums     window // reads transactions for their checksums
-	data     []byte // filled by load
+	f         *logfile.Reader
+	direct    *osfile.Direct
+	opts      InspectOptions
+	report    Report
+	passes    int64            // number of times that the file is read
+	reported  int64            // last value passed to Progress
+	sums      window           // reads transactions for their checksums
+	data      []byte           // filled by load
+	audit     *audit           // nil until useSums
+	blobFiles *blobstore.Files // likewise, and without a blob directory
+
+	pickles pickleref.Scanner
+	refs    []storage.OID
 
 	probe  window // reads every byte, to find bad sectors
 	probed int64  // end of the bytes that probe has read
@@ -159,7 +168,9 @@ func inspect(path string, opts InspectOptions) (*inspection, error) {
 }
 
 func (in *inspection) close() error {
-	in.direct.Close()
+	if in.direct.Close(); in.audit != nil {
+		_, _ = in.audit.close(), in.blobFiles.Close() // only read
+	}
 	return in.f.Close()
 }
 
@@ -170,6 +181,23 @@ func (in *inspection) load(rec recordHeader, n int64) error {
 	}
 	in.data = in.data[:n]
 	return in.w.read(in.data, rec.data())
+}
+
+// readable loads the data of rec into in.data and reports whether it consists of valid pickles, and has no
+// bad sector. Data that is too long to inspect is accepted without being loaded.
+func (in *inspection) readable(rec recordHeader) (bool, error) {
+	in.data = in.data[:0]
+	if rec.size <= maxInspectedData {
+		if err := in.load(rec, rec.size); err != nil {
+			return false, err
+		}
+	}
+	if bad := in.sectors.isBad(rec.pos, rec.next()); bad || rec.size > maxInspectedData || in.opts.Opaque || pickleref.Encoded(in.data) {
+		return !bad, nil
+	}
+	var err error
+	in.refs, err = in.pickles.References(in.refs[:0], in.data)
+	return err == nil, nil
 }
 
 // emit counts a finding and passes it to opts.Found.
@@ -192,7 +220,7 @@ func (in *inspection) warn(f Finding) {
 
 // checksumMismatch reports a finding and returns true if p fails its checksum or has the damage mark, but
 // shows no other damage. findings is the number of findings before p.
-func (in *inspection) checksumMismatch(p *segment, findings int64) (bool, error) {
+func (in *inspection) checksumMismatch(ctx context.Context, p *segment, findings int64) (bool, error) {
 	if p.damaged || in.report.Findings > findings {
 		return false, nil
 	}
@@ -204,6 +232,11 @@ func (in *inspection) checksumMismatch(p *segment, findings int64) (bool, error)
 		return true, nil
 	}
 	_, hasSum, matches, err := in.sums.verifyChecksum(p.txnHeader)
+	if !hasSum && err == nil && in.failsSums(ctx, p) {
+		in.found(Finding{Kind: kindDamaged, Offset: p.pos, Length: p.next - p.pos, TID: p.tid,
+			Text: "transaction has bytes in a block that fails its checksum in " + in.path + indexsaver.SumsSuffix})
+		return true, nil
+	}
 	if !hasSum || matches || err != nil {
 		return false, err
 	}

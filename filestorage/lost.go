@@ -44,6 +44,13 @@ func (l *lostBlocks) add(off int64, suspects []txnHeader) {
 	}
 }
 
+// isFull reports whether further damage would get no mark.
+func (l *lostBlocks) isFull() bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return len(l.blocks) >= maxLostBlocks
+}
+
 // each calls visit for every block, and removes those for which it returns true.
 func (l *lostBlocks) each(visit func(off int64, b *lostBlock) (remove bool)) {
 	l.mu.Lock()

@@ -85,7 +85,9 @@ func openOnce(ctx context.Context, path string, opts Options, wrap func(vfs.File
 	s.packs.oldFiles = olddata.New(path, opts.BlobDir, rescue.SpareOf(ctx))
 	s.records = recordcache.Of(ctx)
 	s.onDamage = checksum.Reporter(ctx)
-	if !opts.ReadOnly {
+	if peers, isSource := heal.Of(ctx).(sourcePeers); isSource {
+		s.peers = peers
+	} else if !opts.ReadOnly {
 		s.peers = heal.Of(ctx)
 		if disk, ok := s.peers.(heal.TestDisk); ok {
 			s.data.ReadAt = disk.ReadAt
@@ -110,10 +112,9 @@ func openOnce(ctx context.Context, path string, opts Options, wrap func(vfs.File
 		err = s.openBlobs(ctx, opts.BlobDir, s.end > magicLen)
 	}
 	if err == nil {
-		if s.readOnly {
+		if s.checkReads(s.f); s.readOnly {
 			return s, nil
 		}
-		s.checkReads(s.f)
 		s.offerRescue(ctx)
 		s.saver.Start(s.progressLocked(), s.peers != nil)
 		s.startOrderCheck()

@@ -51,6 +51,7 @@ type source struct {
 	check atomic.Pointer[orderCheck] // nil unless order is only an assumption
 	lost  lostBlocks
 
+	reordered atomic.Pointer[bool]                // the result of wasReordered
 	savedSums atomic.Pointer[logfile.SumsVersion] // a version that the file of sums is known to include
 	// finished lists the committed transactions whose status a read-only storage cannot correct (rule G2).
 	finished atomic.Pointer[[]logfile.Txn]

@@ -74,6 +74,12 @@ func (r rebuilder) Rebuild(ctx context.Context, d *logfile.Damage) ([]byte, heal
 	if r.s.outdated.Load() {
 		return nil, heal.Fault{}, r.s.ioError("read", errRewritten)
 	}
+	if r.s.readOnly {
+		if r.wasReordered(ctx) && !d.Unreadable || ctx.Err() != nil {
+			return nil, heal.Fault{}, ctx.Err()
+		}
+		r.src.Confirm() // nothing is written, so no source needs to rule out a rewrite
+	}
 	end, _ := r.src.Committed()
 	b := r.begin(ctx, d, end)
 	located := b.locate()
@@ -98,6 +104,11 @@ func (r rebuilder) Rebuild(ctx context.Context, d *logfile.Damage) ([]byte, heal
 	good, fault := b.fromPeers(located == nil)
 	if r.s.outdated.Load() {
 		return nil, heal.Fault{}, r.s.failRewritten()
+	}
+	if r.s.readOnly && good == nil { // no resync will follow
+		if fault = (heal.Fault{Outcome: heal.Lost}); r.src.lost.isFull() {
+			fault.Outcome = heal.Unrepairable
+		}
 	}
 	if len(suspects) > 0 {
 		fault.TID = suspects[0].tid

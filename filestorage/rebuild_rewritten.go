@@ -41,11 +41,15 @@ func (s *Storage) markOutdated() error {
 // examineAt locates the block that contains off, in a file of size bytes whose reads are not checked yet. It returns
 // nil if that is impossible.
 func (s *Storage) examineAt(ctx context.Context, off, size int64) *rebuild {
-	end, _ := s.f.Committed()
-	d := &logfile.Damage{Offset: off - off%logfile.BlockSize, Before: s.f.Raw()}
+	return rebuilder{s, s.f}.examineAt(ctx, off, size)
+}
+
+func (r rebuilder) examineAt(ctx context.Context, off, size int64) *rebuild {
+	end, _ := r.src.Committed()
+	d := &logfile.Damage{Offset: off - off%logfile.BlockSize, Before: r.src.Raw()}
 	d.Data = make([]byte, min(logfile.BlockSize, end-d.Offset))
-	b := rebuilder{s, s.f}.begin(ctx, d, size)
-	if _, err := s.f.Raw().ReadAt(d.Data, d.Offset); err != nil || b.locate() != nil {
+	b := r.begin(ctx, d, size)
+	if _, err := r.src.Raw().ReadAt(d.Data, d.Offset); err != nil || b.locate() != nil {
 		return nil
 	}
 	return b

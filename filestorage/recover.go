@@ -7,12 +7,12 @@ import (
 	"fmt"
 	"os"
 
+	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
 	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/checksum"
 	"github.com/zeoraid/raidstorage/internal/format/oidindex"
-	"github.com/zeoraid/raidstorage/internal/format/pickleref"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -30,7 +30,8 @@ import (
 //     unreadable is a finding of kind "unreadable". Every record that has a byte in it is lost.
 //   - A transaction whose only fault is a checksum mismatch also counts as damaged, with
 //     all records readable. The copy has no checksums, so the transaction gets the damage mark
-//     of [Storage.Iterate].
+//     of [Storage.Iterate]. So does one in a block that fails its checksum in the file
+//     Data.fs.sums, if that belongs to the damaged file.
 //   - A record whose data is not valid pickles is lost, unless opts.Opaque is true. The
 //     object reverts to its previous revision.
 //   - If a record reuses the data of a lost record, the object does not exist from that
@@ -46,9 +47,10 @@ import (
 //     They are hard-linked where possible, since blob files never change. A record whose
 //     blob is missing, or must be copied and has a bad sector, is copied without it, with a finding
 //     of kind "blob". The object keeps its class, so objects that refer to it still load, and opening
-//     the blob reports that it is missing. Without opts.FreshBlobDir, blobs are ignored.
+//     the blob reports that it is missing. A blob that fails its checksum is such a finding too, and
+//     keeps that checksum beside the copy. Without opts.FreshBlobDir, blobs are ignored.
 //
-// In the result, Check finds only missing blobs, references to lost objects, and references
+// In the result, Check finds only such damage, missing blobs, references to lost objects, and references
 // that were already dangling. The damaged file and its blobs are not modified.
 //
 // After an error, Recover leaves nothing at fresh or opts.FreshBlobDir. It returns a
@@ -73,9 +75,16 @@ func (in *inspection) recoverTo(ctx context.Context, fresh string) (report *Repo
 		return nil, publicLockError(err)
 	}
 	defer func() { err = errors.Join(err, lock.Close()) }()
+	if err := in.useSums(ctx); err != nil {
+		return nil, err
+	}
 	blobs, err := newBlobSalvage(&in.opts)
 	if err != nil {
 		return nil, err
+	}
+	if blobs != nil {
+		blobs.KeepSums(in.blobFiles, fresh)
+		defer blobs.Close()
 	}
 	out, err := osfile.CreateLike(fresh, os.O_RDWR|os.O_EXCL, in.path)
 	if err != nil {
@@ -91,6 +100,10 @@ func (in *inspection) recoverTo(ctx context.Context, fresh string) (report *Repo
 	}
 	if err != nil {
 		err = errors.Join(err, os.Remove(fresh), blobs.remove())
+	} else if blobs == nil && !in.audit.s.foreignSums { // the copy will use the old blob directory
+		if err := blobstore.CopySums(in.path, fresh); err != nil {
+			in.warn(Finding{Kind: kindBlob, Offset: -1, Text: "the checksums of the blobs were not copied: " + err.Error()})
+		}
 	}
 	in.report.Objects = int64(s.index.Len())
 	return &in.report, err
@@ -120,9 +133,6 @@ type salvager struct {
 	undoLen    int              // the length of moved before it began
 	kept       int              // records copied
 	dropped    int              // records dropped
-
-	pickles pickleref.Scanner
-	refs    []storage.OID
 }
 
 const reasonOutOfOrder = "a transaction with an out-of-order id"
@@ -300,7 +310,7 @@ func (s *salvager) transaction(ctx context.Context, p *segment, start int64, tid
 	meta.TID = tid
 	if hidden, err := s.hidesDamage(p); err != nil {
 		return err
-	} else if hidden {
+	} else if hidden || s.failsSums(ctx, p) {
 		meta.Extension = checksum.MarkDamaged(uint64(tid), meta.Extension)
 	}
 	if err := s.begin(p.txnHeader, &meta); err != nil {
@@ -325,14 +335,14 @@ func (s *salvager) transaction(ctx context.Context, p *segment, start int64, tid
 			return err
 		}
 	}
-	changed, err := s.checksumMismatch(p, before)
+	changed, err := s.checksumMismatch(ctx, p, before)
 	if err != nil {
 		return err
 	}
 	if changed && s.opts.WholeOnly {
 		s.dropped++
 	}
-	return s.finish()
+	return s.finish(ctx)
 }
 
 // hidesDamage reports whether p fails its checksum although its headers and pickles are well formed. There
@@ -379,7 +389,7 @@ func (s *salvager) salvageStrays(ctx context.Context, p *segment) error {
 		if !open || rec.txn != s.oldPos {
 			if open {
 				open = false
-				if err := s.finish(); err != nil {
+				if err := s.finish(ctx); err != nil {
 					return false, err
 				}
 			}
@@ -411,7 +421,7 @@ func (s *salvager) salvageStrays(ctx context.Context, p *segment) error {
 		return err
 	}
 	if open {
-		if err := s.finish(); err != nil {
+		if err := s.finish(ctx); err != nil {
 			return err
 		}
 	}

@@ -12,7 +12,6 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/oidindex"
-	"github.com/zeoraid/raidstorage/internal/format/pickleref"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -90,7 +89,7 @@ func (s *salvager) begin(old txnHeader, meta *storage.Meta) error {
 }
 
 // finish completes the transaction, or rolls it back if too little of it was readable.
-func (s *salvager) finish() error {
+func (s *salvager) finish(ctx context.Context) error {
 	if s.dropped > 0 && (s.kept == 0 || s.opts.WholeOnly) {
 		return s.rollBack()
 	}
@@ -106,7 +105,7 @@ func (s *salvager) finish() error {
 	s.lastWritten, s.greatest = s.txn.tid, max(s.greatest, s.txn.tid)
 	s.report.Transactions++
 	s.report.Records += int64(s.kept)
-	if err := s.linkBlobs(); err != nil {
+	if err := s.linkBlobs(ctx); err != nil {
 		return err
 	}
 	if length == s.txn.length {
@@ -224,23 +223,6 @@ func (s *salvager) pointer(ctx context.Context, it *recordSpan) (back int64, sou
 	return 0, source, nil
 }
 
-// readable loads the data of rec into s.data and reports whether it consists of valid pickles, and has no
-// bad sector. Data that is too long to inspect is accepted without being loaded.
-func (s *salvager) readable(rec recordHeader) (bool, error) {
-	s.data = s.data[:0]
-	if rec.size <= maxInspectedData {
-		if err := s.load(rec, rec.size); err != nil {
-			return false, err
-		}
-	}
-	if bad := s.sectors.isBad(rec.pos, rec.next()); bad || rec.size > maxInspectedData || s.opts.Opaque || pickleref.Encoded(s.data) {
-		return !bad, nil
-	}
-	var err error
-	s.refs, err = s.pickles.References(s.refs[:0], s.data)
-	return err == nil, nil
-}
-
 // copyData writes the data of rec, from s.data if readable has loaded it.
 func (s *salvager) copyData(rec recordHeader) error {
 	if len(s.data) > 0 {
@@ -356,7 +338,7 @@ func (s *salvager) isBlob(ctx context.Context, it *recordSpan) (bool, error) {
 }
 
 // linkBlobs links the blobs of a completed transaction into the new directory.
-func (s *salvager) linkBlobs() error {
+func (s *salvager) linkBlobs(ctx context.Context) error {
 	if s.blobs == nil {
 		return nil
 	}
@@ -365,9 +347,13 @@ func (s *salvager) linkBlobs() error {
 			s.found(*b.missing)
 			continue
 		}
-		switch path, err := s.blobs.Source(b.name.OID, b.from), s.blobs.Transfer(b.from, b.name); {
+		path := s.blobs.Source(b.name.OID, b.from)
+		switch damaged, err := s.blobs.Transfer(ctx, b.from, b.name); {
 		case err == nil:
-			s.report.Blobs++
+			if s.report.Blobs++; damaged {
+				s.found(Finding{Kind: kindBlob, Offset: b.pos, TID: b.name.TID, OID: b.name.OID, Object: true,
+					Text: "blob file " + path + " fails its checksum, and so does the copy"})
+			}
 		case osfile.IsBadSector(err) && hasBadSector(path): // otherwise the new disk has failed
 			s.found(Finding{Kind: kindBlob, Offset: b.pos, TID: b.name.TID, OID: b.name.OID, Object: true,
 				Text: "blob file " + path + " has a bad sector; the record was copied without it"})

@@ -33,6 +33,12 @@ const (
 // A file without sums counts as uncompared, so their removal also records the need to compare it (rule Q4).
 func (s *Storage) loadSums(ctx context.Context, size int64, blobDir string) error {
 	if s.readOnly {
+		if s.peers != nil || blobDir != "" { // a copy checks the blobs of any storage
+			s.foreignSums = s.loadSumsBeside(ctx, size, blobDir)
+		}
+		if s.peers == nil {
+			s.f.DropSums()
+		}
 		return nil
 	}
 	s.rewritten.Store(exists(s.path + savedlog.RewrittenSuffix))
@@ -47,15 +53,25 @@ func (s *Storage) loadSums(ctx context.Context, size int64, blobDir string) erro
 	return err
 }
 
-func (s *Storage) loadBlockSums(ctx context.Context, size int64) (loaded bool, _ error) {
+// readSums reads the file of block sums, if there is one.
+func (s *Storage) readSums(ctx context.Context) (found bool, _ error) {
 	path := s.path + indexsaver.SumsSuffix
 	if info, err := os.Stat(path); err != nil || !info.Mode().IsRegular() {
 		return false, nil
 	}
 	f, err := os.Open(path)
-	if err == nil {
-		err = s.f.LoadSums(&openReader{openProgress: openProgress{ctx: ctx}, r: f})
-		_ = f.Close() // only read
+	if err != nil {
+		return true, err
+	}
+	defer f.Close() // only read
+	return true, s.f.LoadSums(&openReader{openProgress: openProgress{ctx: ctx}, r: f})
+}
+
+func (s *Storage) loadBlockSums(ctx context.Context, size int64) (loaded bool, _ error) {
+	path := s.path + indexsaver.SumsSuffix
+	found, err := s.readSums(ctx)
+	if !found {
+		return false, nil
 	}
 	rewritten, inPlace := false, false
 	if err == nil {

@@ -10,6 +10,7 @@ import (
 	"os"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
+	"github.com/zeoraid/raidstorage/filestorage/internal/indexsaver"
 	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
@@ -70,7 +71,7 @@ func (s *Storage) TruncateAfter(ctx context.Context, tid, last storage.TID) erro
 	if err != nil {
 		return err
 	}
-	kept, blobs, err := s.backUpTransactions(ctx, tid+1, note)
+	kept, blobs, err := s.backUpTransactions(ctx, tid+1, s.suspectsFrom(ctx, pos), note)
 	if pos == magicLen && errtype.Is[*logfile.BlockError](err) {
 		kept, blobs, err = s.backUpFile(ctx)
 	}
@@ -238,23 +239,26 @@ func saveLog(path string, note *savedlog.Note, fill func(*os.File) error) (strin
 		err = savedlog.WriteNote(name, *note)
 	}
 	if err != nil {
-		return "", errors.Join(err, os.RemoveAll(name), blobstore.DiscardSaved(name), os.RemoveAll(name+savedlog.NoteSuffix))
+		return "", errors.Join(err, os.RemoveAll(name), os.RemoveAll(name+indexsaver.SumsSuffix), blobstore.DiscardSaved(name), os.RemoveAll(name+savedlog.NoteSuffix))
 	}
 	return name, nil
 }
 
 // backUpTransactions durably copies the transactions starting at from, with their blobs, to a new
-// FileStorage. It returns the path of that storage and the blobs.
-func (s *Storage) backUpTransactions(ctx context.Context, from storage.TID, note savedlog.Note) (string, []blobstore.Name, error) {
+// FileStorage, in which suspects get the damage mark. It returns the path of that storage and the blobs.
+func (s *Storage) backUpTransactions(ctx context.Context, from storage.TID, suspects map[storage.TID]bool, note savedlog.Note) (string, []blobstore.Name, error) {
 	var blobs []blobstore.Name
 	for _, err := range s.Iterate(checksum.Verifying(ctx), from, math.MaxUint64) {
-		note.Damaged = err != nil // it is saved anyway
+		note.Damaged = err != nil || len(suspects) > 0 // it is saved anyway
 	}
 	name, err := saveLog(s.path, &note, func(f *os.File) error {
 		out := newStorage(f.Name(), Options{Durability: NoSync, Clock: s.clock}, logfile.New(f.Name(), false, diskguard.NoTimeout))
 		err := out.openFile(ctx, Options{MustExist: true}, nil)
 		if err == nil {
-			blobs, err = s.copyTo(ctx, out, from)
+			blobs, err = s.copyTo(ctx, out, from, suspects)
+		}
+		if err == nil {
+			s.saveSumsBeside(f.Name(), out.f)
 		}
 		if err = errors.Join(err, out.data.Close()); err == nil { // saveLog syncs the file
 			note.Sum, err = savedlog.Sum(f.Name())
@@ -282,6 +286,7 @@ func (s *Storage) backUpFile(ctx context.Context) (_ string, blobs []blobstore.N
 	name, err := saveLog(s.path, &note, func(f *os.File) error {
 		_, err := io.CopyN(f, bufio.NewReaderSize(io.NewSectionReader(s.f.Readable(ctx), 0, s.end), packBuffer), s.end)
 		if err == nil {
+			s.saveSumsBeside(f.Name(), s.f)
 			note.Sum, err = savedlog.Sum(f.Name())
 		}
 		if err == nil && len(blobs) > 0 {
@@ -295,11 +300,25 @@ func (s *Storage) backUpFile(ctx context.Context) (_ string, blobs []blobstore.N
 	return name, blobs, nil
 }
 
+// saveSumsBeside gives the saved log at path the sums of src. The log is worth keeping without them.
+func (s *Storage) saveSumsBeside(path string, src *source) {
+	f, err := osfile.CreateLike(path+indexsaver.SumsSuffix, os.O_WRONLY|os.O_TRUNC, path)
+	if err == nil {
+		err = keepOrRemove(f, src.WriteSums(f))
+	}
+	if err != nil {
+		s.log.Warn("failed to save the block checksums", "backend", s.path, "path", path, "err", err)
+	}
+}
+
 // copyTo restores the transactions starting at from into out, and returns their blobs.
-func (s *Storage) copyTo(ctx context.Context, out *Storage, from storage.TID) (blobs []blobstore.Name, err error) {
+func (s *Storage) copyTo(ctx context.Context, out *Storage, from storage.TID, suspects map[storage.TID]bool) (blobs []blobstore.Name, err error) {
 	for t, err := range s.Iterate(ctx, from, math.MaxUint64) {
 		if err != nil {
 			return nil, err
+		}
+		if suspects[t.TID] {
+			t.Extension = checksum.MarkDamaged(uint64(t.TID), t.Extension)
 		}
 		if err := copyTransaction(ctx, out, t, &blobs); err != nil {
 			return nil, err

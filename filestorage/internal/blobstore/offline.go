@@ -94,6 +94,8 @@ type Salvage struct {
 	Source Locator
 	filter *Filter
 	fresh  *directory
+	old    *Files // nil if the source has no sums
+	table  *table
 }
 
 // NewSalvage creates the directory fresh with the layout of the directory from. If from is empty, source
@@ -148,10 +150,33 @@ func (b *Salvage) open(path string, lawn bool) (err error) {
 // MayHave returns false only if the source has no blobs of oid.
 func (b *Salvage) MayHave(oid storage.OID) bool { return b.filter.mayHave(oid) }
 
-// Transfer durably links or copies the object's blob that has the tid from in the source.
-func (b *Salvage) Transfer(from storage.TID, name Name) error {
-	return b.fresh.linkDurably(osfile.RealPath(b.Source(name.OID, from)), name)
+// KeepSums makes Transfer check the blobs in old, which may be nil, and record their sums beside the new log at dataFile.
+// It must precede the other methods.
+func (b *Salvage) KeepSums(old *Files, dataFile string) {
+	_ = os.Remove(dataFile + blobdir.SumsSuffix) // of an earlier file
+	b.old, b.table = old, openTable(dataFile, true, func(error) {})
 }
 
-// Discard removes the new directory.
-func (b *Salvage) Discard() error { return os.RemoveAll(b.fresh.path) }
+// Transfer durably links or copies the object's blob that has the tid from in the source. A damaged one keeps its
+// original sums (rule V16), as does one that cannot be read.
+func (b *Salvage) Transfer(ctx context.Context, from storage.TID, name Name) (damaged bool, _ error) {
+	if err := b.fresh.linkDurably(osfile.RealPath(b.Source(name.OID, from)), name); err != nil {
+		return false, err
+	}
+	sum, err := b.old.examine(ctx, Name{name.OID, from})
+	if err != nil {
+		sum = b.old.expected(Name{name.OID, from})
+	}
+	if sum != nil {
+		b.table.record(name, sum)
+	}
+	return sum != nil && sum.damaged != nil, ctx.Err()
+}
+
+// Close makes the sums durable.
+func (b *Salvage) Close() { b.table.close() }
+
+// Discard removes the new directory and its sums.
+func (b *Salvage) Discard() error {
+	return errors.Join(os.RemoveAll(b.fresh.path), os.RemoveAll(b.table.path()))
+}

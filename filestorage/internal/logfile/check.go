@@ -319,14 +319,14 @@ func (f *File) repair(ctx context.Context, d *Damage, own []byte, changes uint64
 		if good != nil && d.Fits(good) {
 			return f.writeBack(ctx, d, rebuilt{slices.Clone(good[:d.sum.n]), fault, changes, d.Evident})
 		}
-		if fault.Outcome == heal.Unrepairable && len(f.withheld) > 0 { // the search may have needed those blocks
+		if fault.Outcome == heal.Unrepairable && len(f.withheld) > 0 && !f.log.readOnly { // the search may have needed those blocks
 			fault.Outcome = heal.Postponed
 		}
 		if len(f.unrepaired) >= maxUnrepaired {
 			clear(f.unrepaired)
 		}
 		delay := retryDelay
-		if fault.Outcome == heal.Lost { // readers get the damage meanwhile, although a copy may have appeared
+		if fault.Outcome == heal.Lost && !f.log.readOnly { // readers get the damage meanwhile, although a copy may have appeared
 			delay = min(delay, lostRetryFactor*time.Since(began))
 		}
 		last = attempt{fault, time.Now(), time.Now().Add(delay), changes}
@@ -367,7 +367,7 @@ func OutcomeOf(err error) heal.Outcome {
 // hasOwnSize reports whether the size is one that this process has given the file. Otherwise an operator
 // has copied another file over it, which a repair must not touch.
 func (f *File) hasOwnSize(ctx context.Context) (bool, error) {
-	if f.disk == nil {
+	if f.disk == nil || f.log.readOnly {
 		return true, nil
 	}
 	least, _ := f.Committed()

@@ -48,6 +48,12 @@ type rebuilt struct {
 func (f *File) writeBack(ctx context.Context, d *Damage, b rebuilt) error {
 	delete(f.unrepaired, d.Offset)
 	delete(f.withheld, d.Offset)
+	if f.log.readOnly {
+		d.Data = b.data
+		f.withhold(d.Offset, b)
+		f.rebuilder.Report(b.fault)
+		return nil
+	}
 	fault := b.fault
 	var err error
 	fault.Kept, err = f.keep(ctx, d)
@@ -63,15 +69,19 @@ func (f *File) writeBack(ctx context.Context, d *Damage, b rebuilt) error {
 		return err
 	case notKept, osfile.IsRefused(err): // no reason for a resync (rule D5)
 		fault.Outcome, fault.Obstacle = heal.Postponed, err.Error()
-		if f.withheld == nil || len(f.withheld) >= maxWithheld {
-			f.withheld = make(map[int64]rebuilt)
-		}
-		f.withheld[d.Offset] = b
+		f.withhold(d.Offset, b)
 	default:
 		fault.Outcome = heal.Unrepairable
 	}
 	f.rebuilder.Report(fault)
 	return nil
+}
+
+func (f *File) withhold(off int64, b rebuilt) {
+	if f.withheld == nil || len(f.withheld) >= maxWithheld {
+		f.withheld = make(map[int64]rebuilt)
+	}
+	f.withheld[off] = b
 }
 
 // rewriteBlock writes b, which begins a block. The caller holds f.changing.
@@ -153,10 +163,8 @@ func (f *File) failingFrom(ctx context.Context, start int64) (blocks []setaside.
 	end, _ := f.Committed()
 	buf := make([]byte, max(0, min(keepAhead*BlockSize, end-start)))
 	n, _ := f.Unchecked(ctx).ReadAt(buf, start)
-	for at := 0; at < n; at += BlockSize {
-		off := start + int64(at)
-		sum := f.sums.of(off)
-		if b := buf[at:min(n, at+int(sum.n))]; int64(len(b)) == sum.n && !sum.matches(off, b) && !isZero(b) {
+	for _, off := range f.Failing(buf[:n], start) {
+		if b := buf[off-start : min(int64(n), off-start+f.sums.of(off).n)]; !isZero(b) {
 			blocks = append(blocks, setaside.Block{Offset: off, Data: b})
 		}
 	}

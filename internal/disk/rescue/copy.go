@@ -150,6 +150,9 @@ func (j *job) complete(p *partial) (string, error) {
 	if err := savedlog.PublishDeleted(p.Name(), p.name, note); err != nil {
 		return "", err
 	}
+	if j.SaveSums != nil && note.Size != 0 {
+		j.SaveSums(p.name)
+	}
 	j.saved, j.size = p.name, p.written
 	return p.name, nil
 }

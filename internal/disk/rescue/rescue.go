@@ -38,6 +38,8 @@ type Source struct {
 	// Deleted returns the data file if it has no name, and otherwise nil. The file stays open until release
 	// is called.
 	Deleted func() (f *os.File, release func())
+	// SaveSums, which may be nil, writes the checksums beside the complete copy at path.
+	SaveSums func(path string)
 
 	spare string // see WithSpare
 }

@@ -1,0 +1,132 @@
+package filestorage
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// A conversion to RelStorage and back sorts the records of each transaction, and leaves the transactions in their places
+// (rule Q9). A tool may have no other copy that shows this, so it examines the first block that fails. Nothing before that
+// has moved, so the file was reordered if another order of the records satisfies the block's sum.
+
+// maxOrderSteps bounds the records that a search places.
+const maxOrderSteps = 1 << 15
+
+// wasReordered reports whether the unconfirmed sums describe the file with its records in another order.
+func (r rebuilder) wasReordered(ctx context.Context) bool {
+	if known := r.src.reordered.Load(); known != nil {
+		return *known
+	}
+	reordered := r.src.Unconfirmed() && r.findReordering(ctx)
+	if ctx.Err() == nil {
+		r.src.reordered.Store(&reordered)
+	}
+	return reordered
+}
+
+func (r rebuilder) findReordering(ctx context.Context) bool {
+	end, _ := r.src.Committed()
+	a := audit{r: r.src.Unchecked(ctx)}
+	for off := range a.failing(ctx, r.src, 0, end) {
+		b := r.examineAt(ctx, off, end)
+		txns := b.soundTxns()
+		if txns == nil {
+			return false
+		}
+		search := orderSearch{rebuild: b, block: slices.Clone(b.Data), moved: make(map[int64]int64)}
+		if search.from(txns) {
+			return true
+		}
+		return search.incomplete && !r.src.DiffersInOneByte(b.Data, off) && b.isSorted()
+	}
+	return false
+}
+
+// orderSearch tries the orders of the records in a block.
+type orderSearch struct {
+	*rebuild
+	block      []byte
+	moved      map[int64]int64 // the positions that are being tried, by the present ones
+	steps      int
+	incomplete bool // a failure proves nothing
+}
+
+// from reports whether the records of txns, the last ones in the block, have an order that fits.
+func (o *orderSearch) from(txns []blockTxn) bool {
+	if len(txns) == 0 {
+		return len(o.src.Failing(o.block, o.Offset)) == 0
+	}
+	h := txns[0].txnHeader
+	if footer, hasSum, _ := o.disk.footer(h); hasSum && footer.Copied {
+		o.incomplete = true // Rechecksum may have changed it
+	}
+	var records []recordHeader
+	const oidLen = 8 // the first difference is in an oid
+	bad, err := o.disk.eachRecord(h, func(rec recordHeader) {
+		if o.steps++; rec.pos+oidLen > o.Offset && o.steps <= maxOrderSteps {
+			records = append(records, rec)
+		}
+	})
+	if bad != nil || err != nil {
+		return false
+	}
+	if len(records) == 0 {
+		return o.place(nil, h.end(), txns[1:])
+	}
+	return o.place(records, records[0].pos, txns[1:])
+}
+
+// place tries each of records at pos, followed by the others and by the later transactions.
+func (o *orderSearch) place(records []recordHeader, pos int64, later []blockTxn) bool {
+	if len(records) == 0 || pos >= o.end {
+		return !o.isSpent() && o.from(later)
+	}
+	for i := 0; i < len(records) && !o.isSpent(); i++ {
+		records[0], records[i] = records[i], records[0]
+		if o.put(records[0], pos) && o.place(records[1:], pos+records[0].length(), later) {
+			return true
+		}
+		records[0], records[i] = records[i], records[0]
+	}
+	return false
+}
+
+func (o *orderSearch) isSpent() bool {
+	o.incomplete = o.incomplete || o.steps > maxOrderSteps
+	return o.steps > maxOrderSteps
+}
+
+// put writes rec into the block as if it were at pos, and reports whether it could be read.
+func (o *orderSearch) put(rec recordHeader, pos int64) bool {
+	o.steps++
+	o.moved[rec.pos] = pos
+	rec.prev, rec.back = cmp.Or(o.moved[rec.prev], rec.prev), cmp.Or(o.moved[rec.back], rec.back)
+	header := appendRecordHeader(nil, &rec)[max(0, o.Offset-pos):]
+	rest := o.block[max(0, pos-o.Offset):]
+	rest = rest[copy(rest, header):]
+	return readBuffered(&o.disk, rest[:min(rec.size, int64(len(rest)))], rec.data()) == nil
+}
+
+// isSorted reports whether the records of every transaction have ascending oids, and any has several. ZODB writes them
+// in the order in which they were changed.
+func (b *rebuild) isSorted() bool {
+	sorted, several := true, false
+	for pos := int64(magicLen); pos < b.disk.end && sorted; {
+		h, bad, err := b.disk.header(pos)
+		if bad == nil && err == nil {
+			var previous storage.OID
+			bad, err = b.disk.eachRecord(h, func(rec recordHeader) {
+				sorted, several = sorted && rec.oid >= previous, several || rec.pos > h.records()
+				previous = rec.oid
+			})
+		}
+		if bad != nil || err != nil || b.ctx.Err() != nil {
+			return false
+		}
+		pos = h.next()
+	}
+	return sorted && several
+}
