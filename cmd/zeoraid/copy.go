@@ -17,8 +17,8 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-const copyExitHelp = "Exit status: 0 complete, 1 blobs are or may be missing, 2 the copy differs from the\n" +
-	"source, 3 refused, failed or interrupted."
+const copyExitHelp = "Exit status: 0 complete, 1 data is damaged, or blobs are or may be missing, 2 the copy\n" +
+	"differs from the source, 3 refused, failed or interrupted."
 
 const minCopyProcs = 4
 
@@ -80,7 +80,7 @@ func (e env) copy(ctx context.Context, args []string) int {
 }
 
 // jsonCopy is a line of the JSON output of copy and restore. Its type is "missing-blob",
-// "following" or "report".
+// "damaged-blob", "following" or "report".
 type jsonCopy struct {
 	Type string `json:"type"`
 	OID  string `json:"oid,omitempty"`
@@ -98,6 +98,8 @@ type jsonCopyTotals struct {
 	Bytes        int64      `json:"bytes"`
 	NoBlobs      bool       `json:"no_blobs,omitempty"`
 	Reuse        *jsonReuse `json:"reuse,omitempty"`
+	DamagedBlobs int64      `json:"damaged_blobs,omitempty"`
+	DamagedLog   bool       `json:"damaged_log,omitempty"`
 }
 
 // jsonReuse divides the blobs of a copy with -reuse-blobs.
@@ -109,7 +111,7 @@ type jsonReuse struct {
 }
 
 func newJSONCopy(kind string, job transfer.Job, r transfer.Result) jsonCopy {
-	totals := &jsonCopyTotals{r.Transactions, r.Blobs, r.MissingBlobs, r.BlobsUnknown, r.Bytes, job.NoBlobs, nil}
+	totals := &jsonCopyTotals{r.Transactions, r.Blobs, r.MissingBlobs, r.BlobsUnknown, r.Bytes, job.NoBlobs, nil, r.DamagedBlobs, r.DamagedLog}
 	if job.ReuseBlobs != "" {
 		totals.Reuse = &jsonReuse{r.ReusedBlobs, r.ReusedBytes, r.Blobs - r.ReusedBlobs, r.TransferredBytes}
 	}
@@ -143,6 +145,9 @@ func (e env) runCopy(ctx context.Context, command string, f *copyFlags) int {
 	job.MissingBlob = func(oid storage.OID, tid storage.TID) {
 		report(jsonCopy{Type: "missing-blob", OID: oid.String(), TID: tid.String()}, "missing blob: oid %v, tid %v", oid, tid)
 	}
+	job.DamagedBlob = func(oid storage.OID, tid storage.TID) {
+		report(jsonCopy{Type: "damaged-blob", OID: oid.String(), TID: tid.String()}, "%s", transfer.DescribeDamaged(oid, tid))
+	}
 	job.Warn = func(message string) {
 		p.clear()
 		e.warn(command, message)
@@ -155,7 +160,7 @@ func (e env) runCopy(ctx context.Context, command string, f *copyFlags) int {
 	r, err := transfer.Run(ctx, job)
 	line := newJSONCopy("report", job, r)
 	if err == nil {
-		if report(line, "%s", describeCopy(job, r)); r.MissingBlobs > 0 || r.BlobDirOmitted {
+		if report(line, "%s", describeCopy(job, r)); r.MissingBlobs > 0 || r.BlobDirOmitted || r.Damaged() {
 			return exitRecovering
 		}
 		return exitClean
@@ -181,6 +186,12 @@ func describeCopy(job transfer.Job, r transfer.Result) string {
 	}
 	if r.MissingBlobs > 0 {
 		end += "; " + plural(r.MissingBlobs, "blob is", "blobs are") + " missing"
+	}
+	if r.DamagedBlobs > 0 {
+		end += "; " + plural(r.DamagedBlobs, "blob is", "blobs are") + " damaged"
+	}
+	if r.DamagedLog {
+		end += "; some transactions are damaged"
 	}
 	if r.BlobsUnknown {
 		end += "; it cannot be determined whether it has all blobs"

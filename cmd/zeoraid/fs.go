@@ -230,7 +230,8 @@ func (e env) fsCheck(ctx context.Context, args []string) int {
 	var common fsFlags
 	set := e.newFlagSet("zeoraid fs check", "FILE...", "Checks FileStorage files: structure, pointers, index files, pickles and references to\n"+
 		"missing objects. Orphaned blob files and leftover temporary files are reported as\n"+
-		"warnings. The files are only read and may be in use.\n"+
+		"warnings. The log and the blobs are also compared with the checksums beside FILE.\n"+
+		"The files are only read and may be in use.\n"+
 		"Exit status: 0 no errors (warnings are possible), 2 errors found, 3 the check could not\n"+
 		"be completed.")
 	common.register(set)

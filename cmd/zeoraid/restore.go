@@ -258,6 +258,9 @@ func (e env) runRestore(ctx context.Context, f *restoreFlags, plan *restore.Plan
 		p.start = e.now()
 		f.say(e, step)
 	})
+	if plan.RestoresDamage() {
+		status = exitRecovering
+	}
 	switch p.clear(); {
 	case err != nil && ctx.Err() != nil:
 		return e.restoreFailed(f, location.Refuse("run the same command again to resume", "interrupted; no database was changed"))

@@ -93,12 +93,14 @@ func (c *subtreeCommand) withSource(ctx context.Context, use func(subtree.Select
 			Progress: func(r transfer.Result) {
 				c.progress.show(func() string { return describeCopyProgress(r, c.now().Sub(c.progress.start)) })
 			},
-			CaughtUp: func(transfer.Result) {}, MissingBlob: func(storage.OID, storage.TID) {}, Warn: c.warning,
+			CaughtUp: func(transfer.Result) {}, MissingBlob: func(storage.OID, storage.TID) {}, DamagedBlob: func(storage.OID, storage.TID) {},
+			Warn: c.warning,
 		}); err != nil {
 			return subtree.Report{}, fmt.Errorf("restore to a scratch file: %w", err)
 		}
 	}
-	if sel.Source, err = source.Open(ctx, false); err != nil {
+	check := new(location.Check)
+	if sel.Source, err = source.OpenSource(ctx, archive.Target{}, check); err != nil {
 		return subtree.Report{}, fmt.Errorf("open %v: %w", source, err)
 	}
 	defer sel.Source.Close()
@@ -109,6 +111,7 @@ func (c *subtreeCommand) withSource(ctx context.Context, use func(subtree.Select
 		}
 		c.warning(warning)
 	}
+	sel.Source = check.Strict(sel.Source)
 	return use(sel)
 }
 

@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -16,7 +17,8 @@ import (
 // Reusable is the blob directory of another database, which may have some of the blobs that a copy
 // needs. Its files may be wrong, and a server may add and remove them at any time. It is only read.
 type Reusable struct {
-	Path    string
+	Path    string             // may be empty
+	Spares  []string           // further directories; see Existing.Spare
 	NewHash func() hash.Hash64 // for Existing.Hash
 	Own     bool               // see Existing.Own
 }
@@ -43,6 +45,8 @@ type Existing struct {
 	Hash uint64 // of the contents that were checked
 	// Own means that the file is from another history of the same backend, and so has a suitable owner and mode.
 	Own bool
+	// Spare means that the file may be another backend's. It must be copied, so that one bad sector does not damage both.
+	Spare bool
 }
 
 // Find returns the first regular file of a revision in dirs, or nil. It tries both layouts, because the
@@ -85,23 +89,41 @@ func walk(dir string, oid storage.OID, visit func(Name) bool) (more bool) {
 	return true
 }
 
-func (d *Reusable) find(oid storage.OID, tid storage.TID) (path string, _ fs.FileInfo) {
-	if d == nil {
-		return "", nil
+// dirs returns the directories of d, which may be nil.
+func (d *Reusable) dirs() []string {
+	switch {
+	case d == nil:
+		return nil
+	case d.Path == "":
+		return d.Spares
 	}
-	return Find([]string{d.Path}, oid, tid)
+	return append([]string{d.Path}, d.Spares...)
 }
 
 // Has reports whether d, which may be nil, has a file of the given size for a revision.
 func (d *Reusable) Has(oid storage.OID, tid storage.TID, size int64) bool {
-	_, info := d.find(oid, tid)
-	return info != nil && info.Size() == size
+	return slices.ContainsFunc(d.dirs(), func(dir string) bool {
+		_, info := Find([]string{dir}, oid, tid)
+		return info != nil && info.Size() == size
+	})
 }
 
 // Open writes the contents of a revision's file to check, and then asks isRight about it. It returns
-// the file at its beginning, or nil if it is absent, unreadable or rejected by either.
+// the file at its beginning, or nil if it is absent, unreadable or rejected by either. If check is a
+// [hash.Hash], it is then reset for the next directory.
 func (d *Reusable) Open(ctx context.Context, oid storage.OID, tid storage.TID, check io.Writer, isRight func(*Existing) bool) *Existing {
-	path, info := d.find(oid, tid)
+	for _, dir := range d.dirs() {
+		sum, canRepeat := check.(hash.Hash)
+		if e := d.openIn(ctx, dir, Name{oid, tid}, check, isRight); e != nil || !canRepeat {
+			return e
+		}
+		sum.Reset()
+	}
+	return nil
+}
+
+func (d *Reusable) openIn(ctx context.Context, dir string, name Name, check io.Writer, isRight func(*Existing) bool) *Existing {
+	path, info := Find([]string{dir}, name.OID, name.TID)
 	if info == nil {
 		return nil
 	}
@@ -109,7 +131,7 @@ func (d *Reusable) Open(ctx context.Context, oid storage.OID, tid storage.TID, c
 	if err != nil {
 		return nil
 	}
-	e, sum := &Existing{File: f, Own: d.Own}, d.NewHash()
+	e, sum := &Existing{File: f, Own: d.Own, Spare: dir != d.Path}, d.NewHash()
 	both, buf := io.MultiWriter(sum, check), make([]byte, min(info.Size()+1, 128<<10))
 	for err == nil && ctx.Err() == nil {
 		var n int

@@ -70,6 +70,8 @@ type Location struct {
 	Python3 bool
 	// Replica means that other clients may read a server while transactions are copied to it.
 	Replica bool
+
+	check *Check // see OpenSource
 }
 
 // Parse interprets text, which has one of these forms:
@@ -177,11 +179,11 @@ func (l Location) String() string {
 
 // Open opens an existing file or connects to a server. Unless write is set, it takes no lock and
 // changes nothing, so a server may have the file open. The storage then shows the file as it was
-// when it was opened.
+// when it was opened, including any damage; a copy uses [Location.OpenSource].
 func (l Location) Open(ctx context.Context, write bool) (storage.Storage, error) {
 	switch l.Kind {
 	case File:
-		s, err := filestorage.Open(ctx, l.Target, filestorage.Options{ReadOnly: !write, MustExist: true, BlobDir: l.BlobDir})
+		s, err := l.openFile(ctx, write)
 		if err != nil {
 			return nil, err
 		}
@@ -195,6 +197,13 @@ func (l Location) Open(ctx context.Context, write bool) (storage.Storage, error)
 		return l.connect(ctx, write)
 	}
 	return nil, fmt.Errorf("%v is an archive or a directory: expected a Data.fs file or a ZEO server", l)
+}
+
+func (l Location) openFile(ctx context.Context, write bool) (*filestorage.Storage, error) {
+	if write {
+		return filestorage.Open(ctx, l.Target, filestorage.Options{MustExist: true, BlobDir: l.BlobDir})
+	}
+	return l.check.openFile(ctx, l.Target, l.BlobDir)
 }
 
 func (l Location) connect(ctx context.Context, write bool) (_ storage.Storage, err error) {

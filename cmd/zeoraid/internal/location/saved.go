@@ -43,7 +43,7 @@ func (l Location) openSaved(ctx context.Context) (storage.Storage, error) {
 	if !ok {
 		return nil, fmt.Errorf("%v is not a saved log: expected a name such as Data.fs.tr0", l)
 	}
-	r := &resolver{live: live, blobDir: l.BlobDir, files: map[string]*filestorage.Storage{}, tried: map[string]bool{}}
+	r := &resolver{live: live, blobDir: l.BlobDir, check: l.check, files: map[string]*filestorage.Storage{}, tried: map[string]bool{}}
 	h, err := r.history(ctx, l.Target, storage.MaxTID)
 	for _, s := range r.files {
 		if err != nil || !slices.ContainsFunc(h, func(p part) bool { return p.Storage == s }) {
@@ -59,6 +59,7 @@ func (l Location) openSaved(ctx context.Context) (storage.Storage, error) {
 // resolver finds the parts of a history among a Data.fs and its saved logs.
 type resolver struct {
 	live, blobDir string
+	check         *Check
 	files         map[string]*filestorage.Storage
 	tried         map[string]bool // files that are part of the history already, or whose beginning is lost
 }
@@ -78,7 +79,7 @@ func (r *resolver) open(ctx context.Context, path string) (*filestorage.Storage,
 	if _, err := os.Lstat(blobs); errors.Is(err, fs.ErrNotExist) {
 		blobs = ""
 	}
-	s, err := filestorage.Open(ctx, path, filestorage.Options{ReadOnly: true, BlobDir: blobs})
+	s, err := r.check.openFile(ctx, path, blobs)
 	if err == nil {
 		r.files[path] = s
 	}

@@ -12,7 +12,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/examine"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/staging"
@@ -122,20 +121,19 @@ func isSuperseded(ctx context.Context, log storage.Storage, id compare.BlobID, e
 	return err == nil && current.Serial != id.TID || errtype.Is[*storage.NotFoundError](err)
 }
 
-// completeBlobs fills the gaps in dir, the blob directory of log, and reports or refuses those that remain.
-func (m *Mirror) completeBlobs(ctx context.Context, log storage.Storage, dir string, gaps staging.Gaps, job transfer.Job, step func(string)) error {
+// completeBlobs fills the gaps in the blob directory of place, whose log is open, and reports or refuses those that remain.
+func (m *Mirror) completeBlobs(ctx context.Context, log storage.Storage, place location.Location, gaps staging.Gaps, job transfer.Job, step func(string)) error {
 	lacking := len(gaps)
-	unused, _ := blobdir.IsNew(dir) // its disk may not be mounted, so nothing may be written there
+	unused, _ := blobdir.IsNew(place.BlobDir) // its disk may not be mounted, so nothing may be written there
 	if lacking > 0 && (!unused || m.Choice.Staged) {
 		step(fmt.Sprintf("mirror %s: %v lacks %d of its blobs; looking in the other sources", m.Name, m.Chosen, lacking))
-		if err := m.fetchBlobs(ctx, dir, gaps, job.Warn); err != nil {
+		if err := m.fetchBlobs(ctx, place, gaps, job.Warn); err != nil {
 			return err
 		}
 	}
 	remaining := slices.SortedFunc(maps.Keys(gaps), func(a, b compare.BlobID) int { return cmp.Or(cmp.Compare(a.TID, b.TID), cmp.Compare(a.OID, b.OID)) })
 	needed := slices.DeleteFunc(slices.Clone(remaining), func(id compare.BlobID) bool {
-		wasNeverArchived := gaps[id]
-		return wasNeverArchived || isSuperseded(ctx, log, id, m.Choice.End)
+		return gaps[id] != staging.Missing || m.Chosen.place.Kind == location.Archive || isSuperseded(ctx, log, id, m.Choice.End)
 	})
 	// Otherwise a refusal would only keep a site down that cannot get those blobs back anyway.
 	replacesData := m.Choice.Staged || m.Choice.Seen > m.Choice.End || m.Choice.Replaces != 0
@@ -143,56 +141,37 @@ func (m *Mirror) completeBlobs(ctx context.Context, log storage.Storage, dir str
 	if len(needed) > 0 && (replacesData || mayBeElsewhere) && !job.AllowMissingBlobs {
 		return &missingBlobsError{len(needed), needed[0]}
 	}
+	return m.reportGaps(remaining, gaps, job)
+}
+
+// reportGaps reports the blobs that no source on this machine has intact. It refuses the damage of a file if another host
+// has the same state.
+func (m *Mirror) reportGaps(remaining []compare.BlobID, gaps staging.Gaps, job transfer.Job) error {
+	damaged := filter(remaining, func(id compare.BlobID) bool { return gaps[id] == staging.Damaged })
+	if len(damaged) > 0 && m.Chosen.archive == nil && slices.ContainsFunc(m.equals, (*Source).isOnRunningHost) {
+		return &storage.CorruptError{Storage: m.Chosen.place.Target, Offset: -1, OID: damaged[0].OID, TID: damaged[0].TID, Reason: "the blob fails its checksum"}
+	}
 	for _, id := range remaining {
-		job.MissingBlob(id.OID, id.TID)
-	}
-	return nil
-}
-
-// fetchBlobs fills gaps from the local backends, and then from the backups, which follow them in m.Sources.
-func (m *Mirror) fetchBlobs(ctx context.Context, dir string, gaps staging.Gaps, warn func(string)) error {
-	for _, s := range m.Sources {
-		if s == m.Chosen || !s.isLive() || s.Host != "" || s.place.Target == "" {
-			continue
-		}
-		targets := []archive.Target{{}}
-		if s.isBackup() { // the state may be in an earlier timeline, or the archive may not reach it
-			targets = []archive.Target{{At: m.Choice.End}, {}}
-		}
-		for _, target := range targets {
-			if len(gaps) == 0 {
-				return nil
-			}
-			donor, err := s.place.Read(ctx, target)
-			if err == nil {
-				err = gaps.Fill(ctx, dir, donor, s.isBackup())
-				_ = donor.Close() // nothing was written
-			} else if target.At != 0 {
-				continue
-			}
-			if staging.IsFull(err) || ctx.Err() != nil {
-				return cmp.Or(ctx.Err(), err)
-			} else if err != nil {
-				warn(fmt.Sprintf("mirror %s: cannot take all blobs from %v: %v", m.Name, s, err))
-			}
+		if gaps[id] == staging.Damaged {
+			m.damaged = true
+			job.Warn(transfer.DescribeDamaged(id.OID, id.TID))
+		} else {
+			job.MissingBlob(id.OID, id.TID)
 		}
 	}
 	return nil
 }
 
-// copyChosen stages the chosen source, with any blobs that only other sources have.
+// copyChosen stages the chosen source, with any data that only other sources have intact.
 func (m *Mirror) copyChosen(ctx context.Context, job transfer.Job, step func(string)) error {
-	place := Staging(m.target.file())
-	job.Source, job.At = m.Chosen.place, location.Moment{TID: m.Choice.End, Named: true}
-	if job.Source.Kind == location.Archive || job.Source.BlobDir == "" || place.BlobDir == "" { // the copy decides
-		_, err := place.Stage(ctx, job)
+	place, gaps := Staging(m.target.file()), make(staging.Gaps)
+	result, err := place.Stage(ctx, m.stagingJob(ctx, job, gaps))
+	m.Choice.Origin = result.Origin
+	if m.damaged = err == nil && result.DamagedLog; err != nil || result.MissingBlobs+result.DamagedBlobs == 0 || place.BlobDir == "" {
 		return err
 	}
-	gaps, lenient := make(staging.Gaps), job
-	lenient.AllowMissingBlobs = true
-	lenient.MissingBlob = func(oid storage.OID, tid storage.TID) { gaps[compare.BlobID{OID: oid, TID: tid}] = false }
-	if result, err := place.Stage(ctx, lenient); err != nil || result.MissingBlobs == 0 {
-		return err
+	if result.DamagedBlobs > 0 {
+		job.Warn(fmt.Sprintf("mirror %s: in %v, %d of the blobs are damaged", m.Name, m.Chosen, result.DamagedBlobs))
 	}
 	staged := place.Location()
 	log, err := staged.Open(ctx, false)
@@ -201,10 +180,33 @@ func (m *Mirror) copyChosen(ctx context.Context, job transfer.Job, step func(str
 	}
 	// A copy that was reused has reported nothing.
 	if err = gaps.Find(staged.BlobDir, records(ctx, log, m.Choice.End, func() {})); err == nil {
-		err = m.completeBlobs(ctx, log, staged.BlobDir, gaps, job, step)
+		err = m.completeBlobs(ctx, log, staged, gaps, job, step)
 	}
 	if _ = log.Close(); err != nil && ctx.Err() == nil {
 		return cmp.Or(place.Discard(), err) // the source may have the blobs at the next attempt
 	}
 	return err
+}
+
+// stagingJob returns job for the chosen source. It adds to gaps the blobs that other sources may have.
+func (m *Mirror) stagingJob(ctx context.Context, job transfer.Job, gaps staging.Gaps) transfer.Job {
+	job.Source, job.At = m.Chosen.place, location.Moment{TID: m.Choice.End, Named: true}
+	if job.Named, job.Donors = m.byName, m.donors(); m.target.file().BlobDir == "" {
+		return job
+	}
+	if job.Source.Kind == location.Archive { // the copy decides, because only it has the hashes
+		for _, dir := range m.blobDirs(ctx) {
+			job.SpareBlobs = append(job.SpareBlobs, dir.Path)
+		}
+	} else if job.Source.BlobDir != "" {
+		job.AllowMissingBlobs = true
+	}
+	job.MissingBlob = func(oid storage.OID, tid storage.TID) { gaps[compare.BlobID{OID: oid, TID: tid}] = staging.Missing }
+	job.DamagedBlob = func(oid storage.OID, tid storage.TID) { gaps[compare.BlobID{OID: oid, TID: tid}] = staging.Damaged }
+	return job
+}
+
+// RestoresDamage reports whether [Plan.Run] has staged data that no source has intact.
+func (p *Plan) RestoresDamage() bool {
+	return slices.ContainsFunc(p.Mirrors, func(m *Mirror) bool { return m.damaged })
 }

@@ -31,6 +31,7 @@ type Mirror struct {
 	target  *Source
 	current *Source   // see findCurrent
 	joint   *History  // its part of site.together, or nil
+	damaged bool      // see Plan.RestoresDamage
 	byName  bool      // -from has chosen the source
 	served  bool      // Chosen is a backend from which clients are being served
 	equals  []*Source // otherwise, the others that have the same state, best first

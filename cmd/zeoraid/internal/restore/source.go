@@ -32,6 +32,9 @@ const (
 	maxAhead = 5 * time.Minute
 )
 
+// diskHangs is a value of [Source.Unwritable].
+const diskHangs = "its disk does not respond"
+
 var errInstalling = errors.New("an earlier restore has not finished replacing it; start the server to complete that")
 
 // Kind is the kind of a [Source].
@@ -209,7 +212,7 @@ func localSources(ctx context.Context, cfg *config.Config, mirror string, here *
 		all = append(all, s.examine(ctx, at, s.openPlace))
 		var err error
 		if s.Unwritable, err = deadline.Call(ctx, deadline.Abandoning(examine.Timeout), func(context.Context) (string, error) { return whyUnwritable(f), nil }); err != nil {
-			s.Unwritable = "its disk does not respond"
+			s.Unwritable = diskHangs
 		}
 		paths, _ := deadline.Call(ctx, deadline.Abandoning(examine.Timeout), func(context.Context) ([]string, error) {
 			if s.isInstalling() { // the blobs of its saved histories are being moved too

@@ -14,6 +14,7 @@ import (
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/format/savedlog"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/storage"
@@ -58,6 +59,8 @@ func (p *Plan) stageAny(ctx context.Context, m *Mirror, job transfer.Job, step f
 			hint := p.elsewhere(s.Host)
 			if lacksBlobs { // that host may lack them too, and would name this one
 				hint = blobsHint + "; or, " + hint
+			} else if isDamaged {
+				hint = "to accept the damage, run: " + p.withSource(m, chosen) + "; or, " + hint
 			}
 			return location.Refuse(hint, "%v: %w; %v has the same state", chosen, first, s)
 		}
@@ -87,6 +90,7 @@ func (p *Plan) stageAny(ctx context.Context, m *Mirror, job transfer.Job, step f
 
 func (p *Plan) stageChosen(ctx context.Context, m *Mirror, job transfer.Job, step func(string)) error {
 	s, c := m.Chosen, m.Choice
+	m.damaged, m.Choice.Origin = false, opening.Origin{}
 	if s.Kind == Saved {
 		if err := savedlog.Verify(s.Name); err != nil && !m.byName {
 			return err
@@ -96,14 +100,18 @@ func (p *Plan) stageChosen(ctx context.Context, m *Mirror, job transfer.Job, ste
 	}
 	if c.Staged {
 		step(fmt.Sprintf("mirror %s: copying %v", m.Name, s))
-		return m.copyChosen(ctx, job, step)
+		err := m.copyChosen(ctx, job, step)
+		if isOwnBackup := s.archive != nil && !s.Foreign && (s.isBackup() || p.owns(ctx, m, s.archive)); !isOwnBackup {
+			m.Choice.Origin = opening.Origin{}
+		}
+		return err
 	}
 	// The other backends and the archives would be made equal to a damaged log.
 	mustBeIntact, dir, gaps := len(m.equals) > 0, s.place.BlobDir, make(staging.Gaps)
 	if s.file() == nil || c.End == 0 || !mustBeIntact && dir == "" {
 		return nil
 	}
-	log, err := s.place.Read(ctx, archive.Target{})
+	log, err := s.place.OpenSource(ctx, archive.Target{}, new(location.Check))
 	if err != nil {
 		return err
 	}
@@ -123,7 +131,7 @@ func (p *Plan) stageChosen(ctx context.Context, m *Mirror, job transfer.Job, ste
 	if len(gaps) == 0 {
 		return nil
 	}
-	if err = m.completeBlobs(ctx, log, dir, gaps, job, step); err == nil {
+	if err = m.completeBlobs(ctx, log, s.place, gaps, job, step); err == nil {
 		job.Warn(fmt.Sprintf("mirror %s: backends may still lack blobs; afterwards, run: %s", m.Name, p.repairCommand(m)))
 	}
 	return err

@@ -28,6 +28,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 	"github.com/zeoraid/raidstorage/internal/format/savedlog"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/health"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -86,7 +87,7 @@ func (b Backend) NextSaved() string { return b.Path + b.nextSuffix() }
 func (b Backend) nextSuffix() string { return savedlog.NextSuffix(b.Path, b.real(), b.hiddenBlobs()) }
 
 // Stage copies job.Source up to the transaction job.At beside the backend, which may be in use, missing
-// or damaged. It resumes or reuses staged data of the same history, and replaces any other. It refuses
+// or damaged. It resumes or reuses staged data of the same source and history, and replaces any other. It refuses
 // to fill a disk. The callbacks of job may be nil.
 func (b Backend) Stage(ctx context.Context, job transfer.Job) (transfer.Result, error) {
 	return b.stage(ctx, job, osfile.DiskSpace)
@@ -102,7 +103,9 @@ func (b Backend) stage(ctx context.Context, job transfer.Job, space diskSpace) (
 	}
 	defer unlock()
 	job = b.direct(job)
-	source, err := job.Source.Read(ctx, archive.Target{At: job.At.Last(), AllowMissingBlobs: job.AllowMissingBlobs})
+	check := &location.Check{Donors: job.Donors}
+	defer check.Close()
+	source, err := job.Source.OpenSource(ctx, archive.Target{At: job.At.Last(), AllowMissingBlobs: job.AllowMissingBlobs}, check)
 	if err != nil {
 		return none, err
 	}
@@ -111,14 +114,14 @@ func (b Backend) stage(ctx context.Context, job transfer.Job, space diskSpace) (
 	if err != nil || !found || job.At.Last() == 0 {
 		return none, cmp.Or(err, location.Refuse("", "%v has no transaction %v", job.Source, job.At.Last()))
 	}
-	if err := b.clearOtherBase(job.Source.BaseBefore); err != nil {
+	if err := b.clearOtherSource(job.Source, source); err != nil {
 		return none, err
 	}
 	lacks := fmt.Sprint(job.Source, job.Source.BlobDir, job.NoBlobs, job.AllowMissingBlobs)
 	switch m, err := b.complete(); {
 	case err != nil:
 		return none, err
-	case m.Digest == digest && (m.Lacks == "" || m.Lacks == lacks):
+	case m.Digest == digest && (m.Lacks == "" || m.Lacks == lacks) && (!m.Result.Damaged() || b.Installing()):
 		return m.Result, nil
 	case b.Installing():
 		return none, b.errInstalling()
@@ -141,20 +144,21 @@ func (b Backend) stage(ctx context.Context, job transfer.Job, space diskSpace) (
 	return result, writeJSON(b.manifestPath(), m)
 }
 
-// clearOtherBase removes data that was staged without the same limit on the base. It can end with the same
-// transaction, and yet lack objects (rule O13).
-func (b Backend) clearOtherBase(before storage.TID) error {
-	path, staged := filepath.Join(b.dir(), "base-before"), storage.MaxTID
-	if _, err := readJSON(path, &staged); err != nil {
-		staged = 0
+// clearOtherSource removes data that was staged from another source, or without the same limit on the base. It can end
+// with the same transaction, and yet have other blobs, or lack objects (rule O13).
+func (b Backend) clearOtherSource(source location.Location, log storage.Storage) error {
+	path, staged := filepath.Join(b.dir(), "source"), ""
+	name := fmt.Sprintln(source, source.BlobDir, source.BaseBefore)
+	if a, ok := log.(*location.Archived); ok {
+		name += health.GenerationOf(a.Point).Blobs
 	}
-	if before = cmp.Or(before, storage.MaxTID); before == staged || b.Installing() {
+	if _, err := readJSON(path, &staged); err == nil && name == staged || b.Installing() {
 		return nil
 	}
 	if err := b.clear(); err != nil {
 		return err
 	}
-	return writeJSON(path, before)
+	return writeJSON(path, name)
 }
 
 // direct returns job with the staging area as its destination.

@@ -16,6 +16,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
 	"github.com/zeoraid/raidstorage/internal/inspect/past"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -119,8 +120,16 @@ func (r *reader) count(o object) {
 // openBlob opens the blob of o in the first of sources that has it.
 func (r *reader) openBlob(ctx context.Context, o object, sources ...storage.Storage) (io.ReadCloser, error) {
 	r.report.Blobs++
+	problem := "is missing"
 	for _, s := range sources {
-		blob, err := storage.Forwarder{Inner: s}.OpenBlob(ctx, o.oid, o.Serial)
+		open := func() (io.ReadCloser, error) {
+			return storage.Forwarder{Inner: s}.OpenBlob(heal.ForCopy(ctx), o.oid, o.Serial)
+		}
+		if _, err := storage.Can[storage.Prover](s); err == nil && isDamaged(ctx, open) { // only a file can show that
+			problem = "fails its checksum"
+			continue
+		}
+		blob, err := open()
 		if !isNotFound(err) && !errors.Is(err, errors.ErrUnsupported) {
 			return blob, err
 		}
@@ -130,10 +139,20 @@ func (r *reader) openBlob(ctx context.Context, o object, sources ...storage.Stor
 	}
 	if !r.AllowMissingBlobs {
 		return nil, location.Refuse("if SOURCE is a file, check -blob-dir; -allow-missing-blobs substitutes empty files for lost blobs",
-			"the blob of transaction %v is missing", o.Serial)
+			"the blob of transaction %v %s", o.Serial, problem)
 	}
 	r.report.MissingBlobs.add(o.oid, nil)
 	return io.NopCloser(strings.NewReader("")), nil
+}
+
+// isDamaged reads a blob, and reports whether it fails its checksum. Neither an export nor a commit could record that.
+func isDamaged(ctx context.Context, open func() (io.ReadCloser, error)) bool {
+	blob, err := open()
+	if err == nil {
+		defer blob.Close()
+		_, err = io.Copy(io.Discard, &blobReader{ctx.Err, blob, new(int64)})
+	}
+	return heal.DamageOf(err) != nil
 }
 
 func isNotFound(err error) bool {

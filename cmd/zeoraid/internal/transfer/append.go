@@ -11,7 +11,6 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
-	"github.com/zeoraid/raidstorage/internal/format/checksum"
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
@@ -103,25 +102,6 @@ func (c *copier) stageRange(ctx context.Context, after, through storage.TID, w *
 	return nil
 }
 
-// checkDamage warns if txn has the damage mark, which the copy keeps. It refuses a wrong checksum in a source
-// file, for which "fs recover" is the tool, and any damage of a file for which a restore may have another source.
-func (c *copier) checkDamage(ctx context.Context, txn *storage.Transaction) error {
-	if !compare.IsDamaged(txn) {
-		return nil
-	}
-	if file, err := storage.Can[storage.Prover](c.source); err == nil {
-		proof, err := file.Prove(ctx, txn.TID, nil)
-		if err != nil {
-			return err
-		}
-		if proof == storage.ProofWrong || c.Staging {
-			return &storage.CorruptError{Storage: c.source.Name(), Offset: -1, TID: txn.TID, Reason: checksum.Mismatch}
-		}
-	}
-	c.warnOnce(fmt.Sprintf(`%v has damaged transactions, which are copied as they are; "zeoraid fs check" or "zeoraid verify" lists them`, c.Source))
-	return nil
-}
-
 // count records that a transaction has been copied.
 func (c *copier) count(tid storage.TID, bytes int64, done float64) {
 	c.result.Last, c.result.Done = tid, done
@@ -187,7 +167,7 @@ func (c *copier) warnEncoded() {
 func (c *copier) guardBlob(rec storage.Record) func(context.Context) (io.ReadCloser, error) {
 	counted := false
 	return func(ctx context.Context) (io.ReadCloser, error) {
-		blob, err := rec.OpenBlob(ctx)
+		blob, err := c.openBlob(ctx, rec)
 		switch {
 		case err == nil && !counted:
 			counted = true

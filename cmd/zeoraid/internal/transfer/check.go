@@ -311,6 +311,9 @@ func (c *copier) checkArchive(ctx context.Context, source *location.Archived, de
 		sum, err = checkSegments(ctx, source)
 	} else {
 		sum, err = source.Point.Check(ctx)
+		if errors.Is(err, archive.ErrMissingBlob) && len(c.SpareBlobs) > 0 {
+			err = nil // the copy finds out whether they have those
+		}
 	}
 	if err != nil {
 		return err

@@ -13,6 +13,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -26,6 +27,7 @@ import (
 type digester struct {
 	dest    location.Kind
 	records map[storage.OID]*recordSum // of the current transaction
+	damaged func(compare.BlobID)       // called by read
 	buf     []byte                     // for drain
 }
 
@@ -37,7 +39,9 @@ type recordSum struct {
 	reused     bool // from another blob directory
 }
 
-func (c *copier) newDigester() *digester { return &digester{dest: c.Dest.Kind} }
+func (c *copier) newDigester() *digester {
+	return &digester{dest: c.Dest.Kind, damaged: c.reportDamaged}
+}
 
 // coversBlob reports whether a digest includes the blob of a record that is not of the blob class.
 func (d *digester) coversBlob(data []byte) bool {
@@ -135,7 +139,10 @@ type blobSet map[compare.BlobID]bool
 func (d *digester) read(ctx context.Context, txn *storage.Transaction) (missing []compare.BlobID, _ error) {
 	for rec, err := range d.observe(txn).Records {
 		if err == nil && rec.OpenBlob != nil {
-			err = d.drain(ctx, rec)
+			var damaged bool
+			if damaged, err = d.drain(heal.ForCopy(ctx), rec); damaged {
+				d.damaged(compare.BlobID{OID: rec.OID, TID: rec.TID})
+			}
 		}
 		if errtype.Is[*storage.NotFoundError](err) || err == nil && rec.OpenBlob == nil && d.records[rec.OID].isBlob {
 			missing = append(missing, compare.BlobID{OID: rec.OID, TID: rec.TID})
@@ -147,14 +154,17 @@ func (d *digester) read(ctx context.Context, txn *storage.Transaction) (missing 
 }
 
 // drain reads the blob of rec, with fewer system calls than a copy to [io.Discard].
-func (d *digester) drain(ctx context.Context, rec storage.Record) error {
+func (d *digester) drain(ctx context.Context, rec storage.Record) (damaged bool, _ error) {
 	blob, err := rec.OpenBlob(ctx)
 	if err != nil {
-		return err
+		return false, err
 	}
 	if d.buf == nil {
 		d.buf = make([]byte, 128<<10)
 	}
 	_, err = io.CopyBuffer(struct{ io.Writer }{io.Discard}, struct{ io.Reader }{blob}, d.buf)
-	return errors.Join(err, blob.Close())
+	if heal.DamageOf(err) != nil {
+		return true, blob.Close()
+	}
+	return false, errors.Join(err, blob.Close())
 }

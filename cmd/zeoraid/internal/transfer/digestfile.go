@@ -132,7 +132,7 @@ func (c *copier) restoreBlobs(ctx context.Context, r span, lost []compare.BlobID
 			restored := false
 			if id := (compare.BlobID{OID: rec.OID, TID: rec.TID}); err == nil && wanted[id] && rec.OpenBlob != nil {
 				delete(wanted, id)
-				restored, err = verify.RestoreBlob(ctx, dest, id, func() (io.ReadCloser, error) { return rec.OpenBlob(ctx) })
+				restored, err = verify.RestoreBlob(ctx, dest, id, func() (io.ReadCloser, error) { return c.openBlob(ctx, rec) })
 			}
 			if found = found || restored; err != nil {
 				return false, fmt.Errorf("copy the blobs of transaction %v again: %w", txn.TID, err)

@@ -99,7 +99,9 @@ func wholeLog() span { return span{0, storage.MaxTID} }
 func (c *copier) compareRange(ctx context.Context, r span, last storage.TID) ([]compare.BlobID, error) {
 	dest, errDest := newSide(ctx, c.dest, r, func(tid storage.TID) { c.Progress(Result{Last: tid, Comparing: true}) })
 	source, errSource := newSide(ctx, c.source, r, func(storage.TID) {})
-	source.noBlobs = c.NoBlobs
+	if source.adapt = c.withoutDamagedBlobs; c.NoBlobs {
+		source.adapt = compare.WithoutBlobs
+	}
 	var fork compare.Fork
 	err := errors.Join(errDest, errSource)
 	if err == nil {
@@ -135,7 +137,7 @@ type side struct {
 	span
 	horizon, next storage.TID
 	progress      func(storage.TID)
-	noBlobs       bool
+	adapt         func(*storage.Transaction) *storage.Transaction // may be nil
 }
 
 func newSide(ctx context.Context, s storage.Storage, r span, progress func(storage.TID)) (d side, err error) {
@@ -162,8 +164,8 @@ func (d side) Iterate(ctx context.Context, from, through storage.TID) iter.Seq2[
 	return func(yield func(*storage.Transaction, error) bool) {
 		for txn, err := range d.Storage.Iterate(ctx, max(from, d.from), through) {
 			if err == nil {
-				if d.noBlobs {
-					txn = compare.WithoutBlobs(txn)
+				if d.adapt != nil {
+					txn = d.adapt(txn)
 				}
 				if d.progress(txn.TID); txn.TID == d.next {
 					marked := *txn

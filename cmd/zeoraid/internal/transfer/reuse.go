@@ -37,6 +37,11 @@ const originsFile = ".raidstorage-origins"
 // openReusable checks the directory of ReuseBlobs, if there is one, and prepares its use.
 func (c *copier) openReusable() error {
 	dir := c.ReuseBlobs
+	if hasSpares := len(c.SpareBlobs) > 0 && c.Source.Kind == location.Archive; hasSpares || dir != "" {
+		if c.reusable = newReusable(dir); hasSpares {
+			c.reusable.Spares = c.SpareBlobs
+		}
+	}
 	if dir == "" {
 		return nil
 	}
@@ -48,7 +53,6 @@ func (c *copier) openReusable() error {
 			return location.Refuse("the reused directory is never changed: write the copy beside it", "%s overlaps %s, whose blobs are to be reused", path, dir)
 		}
 	}
-	c.reusable = newReusable(dir)
 	c.reusable.Own = c.Staging && isWithin(c.Dest.BlobDir, dir)
 	if c.Source.Kind != location.Server {
 		return nil

@@ -11,7 +11,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"os"
 	"path/filepath"
 	"runtime"
@@ -24,8 +23,10 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/disk/tempdir"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
+	"github.com/zeoraid/raidstorage/internal/mirror/health"
 	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -47,11 +48,19 @@ type Job struct {
 	ReuseBlobs string
 	// Staging means that the copy will replace the database of ReuseBlobs, and may lie within that directory.
 	Staging bool
+	// Named qualifies Staging: the operator has chosen the source, so its damaged transactions are copied with a mark.
+	Named bool
+	// Donors may have what is damaged in the log of a file.
+	Donors []location.Donor
+	// SpareBlobs are directories that may have the blobs of an archive. Their files are copied if they have the right hash.
+	SpareBlobs []string
 
 	Progress    func(Result)
 	CaughtUp    func(Result) // with Follow: called after the first round, and after an outage
 	MissingBlob func(storage.OID, storage.TID)
 	Warn        func(message string)
+	// DamagedBlob receives each blob that fails its checksum, and is copied with it. If it is nil, Warn does.
+	DamagedBlob func(storage.OID, storage.TID)
 	// BeforePublish, which may be nil, is called when a new file is complete. After an error, the file
 	// keeps its temporary name.
 	BeforePublish func() error
@@ -66,15 +75,21 @@ type Result struct {
 	// ReusedBytes and TransferredBytes divide the size of Blobs, unless the destination is an archive.
 	ReusedBytes, TransferredBytes int64
 	MissingBlobs                  int64
-	BlobsUnknown                  bool // some records are encoded, so more blobs may be missing
+	DamagedBlobs                  int64 // among Blobs
+	DamagedLog                    bool  // transactions of a file fail its checksums, and were copied with the damage mark
+	BlobsUnknown                  bool  // some records are encoded, so more blobs may be missing
 	// BlobDirOmitted means that, in addition, the source is a file that was given without a blob
 	// directory. The copy may then lack all blobs.
 	BlobDirOmitted bool
 	Bytes          int64   // records and blobs
 	Done           float64 // the estimated fraction of the work, or 0 if it is unknown
 	Comparing      bool
-	Partial        string // the incomplete file that a failed copy has left, if any
+	Origin         opening.Origin // if the source is an archive; the caller decides whether that is the mirror's own
+	Partial        string         // the incomplete file that a failed copy has left, if any
 }
+
+// Damaged reports whether the copy has taken over damage.
+func (r Result) Damaged() bool { return r.DamagedBlobs > 0 || r.DamagedLog }
 
 // Intervals at which a followed source is queried. Requests to an object store cost money.
 const (
@@ -107,8 +122,10 @@ type copier struct {
 	written      *written          // nil if everything has been read back
 	archive      *archive.Archive  // of the archiver
 	missing      blobSet           // the blobs that have been reported
+	damaged      blobSet           // likewise
+	check        location.Check    // of the source
 	warned       map[string]bool   // see warnOnce
-	reusable     *blobdir.Reusable // nil without ReuseBlobs
+	reusable     *blobdir.Reusable // nil without ReuseBlobs and SpareBlobs
 	origins      []uint64          // see readOrigins
 
 	// For outlast:
@@ -121,8 +138,10 @@ type copier struct {
 // once. A [*location.Refusal] from the first round means that nothing was written, unless the result
 // counts transactions.
 func Run(ctx context.Context, job Job) (Result, error) {
-	c := &copier{Job: job, at: job.At.Last(), missing: make(blobSet), warned: make(map[string]bool)}
+	c := &copier{Job: job, at: job.At.Last(), missing: make(blobSet), damaged: make(blobSet), warned: make(map[string]bool)}
 	c.Source.StoreFailures, c.Dest.StoreFailures = &c.storeFailures, &c.storeFailures
+	c.check.Donors = job.Donors
+	defer c.check.Close()
 	if err := c.prepare(); err != nil {
 		return c.result, err
 	}
@@ -220,6 +239,9 @@ func (c *copier) round(ctx context.Context) error {
 	if a, ok := c.source.(*location.Archived); ok && a.Point.LateBase && !c.Staging {
 		c.warnOnce(a.Name() + " has no base from before that time, so objects that only another database of its server referred to may be missing")
 	}
+	if a, ok := c.source.(*location.Archived); ok {
+		c.result.Origin = opening.Origin{Archived: true, Blobs: health.GenerationOf(a.Point).Blobs}
+	}
 	through, err := c.end(ctx)
 	if err != nil {
 		return err
@@ -293,7 +315,7 @@ func (c *copier) extend(ctx context.Context, through storage.TID) error {
 func (c *copier) refreshSource(ctx context.Context) (err error) {
 	switch s := c.source.(type) {
 	case nil:
-		c.source, err = c.Source.Read(ctx, archive.Target{At: c.at, AllowMissingBlobs: c.AllowMissingBlobs})
+		c.source, err = c.Source.OpenSource(ctx, archive.Target{At: c.at, AllowMissingBlobs: c.AllowMissingBlobs}, &c.check)
 	case *filestorage.Storage:
 		err = s.Follow(ctx)
 	case *location.Archived:
@@ -307,15 +329,6 @@ func (c *copier) warnOnce(message string) {
 	if message != "" && !c.warned[message] {
 		c.warned[message] = true
 		c.Warn(message)
-	}
-}
-
-// warnDamage warns about the damaged objects that reading s has worked around, if it is an archive.
-func (c *copier) warnDamage(s storage.Storage) {
-	if a, ok := s.(*location.Archived); ok && a.Point != nil {
-		for _, err := range a.Point.Damage() {
-			c.warnOnce(fmt.Sprintf("%s: %v; intact objects were read instead", a.Name(), err))
-		}
 	}
 }
 

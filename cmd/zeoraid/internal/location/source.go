@@ -1,0 +1,150 @@
+package location
+
+import (
+	"context"
+	"iter"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/zeoraid/raidstorage/archive"
+	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
+	"github.com/zeoraid/raidstorage/internal/mirror/guard"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// donorTimeout bounds the time without progress in a call to a [Donor].
+const donorTimeout = time.Minute
+
+// Donor is another place that may have the data of a source. It needs no trust, because only bytes that satisfy the
+// source's checksums are taken.
+type Donor struct {
+	Location
+	At storage.TID // selects the timeline of an archive
+}
+
+// Check receives the damaged blocks of the files that [Location.OpenSource] opens. The zero value has no donors. The
+// caller closes it after those files.
+type Check struct {
+	Donors []Donor
+
+	lost atomic.Pointer[heal.Fault]
+
+	mu      sync.Mutex
+	opened  []storage.Storage // the first of Donors; nil if one cannot be read
+	rebuilt []string
+}
+
+// OpenSource is [Location.Read] for everything that copies data. It checks a file against the checksums beside it, if
+// they belong to it (rule V16). A transaction that fails them, and that no donor has, gets the damage mark. A blob that
+// is opened with [heal.ForCopy] ends with a [*heal.DamagedBlobError].
+func (l Location) OpenSource(ctx context.Context, target archive.Target, check *Check) (storage.Storage, error) {
+	l.check = check
+	return l.Read(ctx, target)
+}
+
+// openFile opens a file read-only. c is nil for a reader that shows the file as it is.
+func (c *Check) openFile(ctx context.Context, path, blobDir string) (*filestorage.Storage, error) {
+	if c == nil {
+		return filestorage.Open(ctx, path, filestorage.Options{ReadOnly: true, BlobDir: blobDir})
+	}
+	return opening.Private[*filestorage.Storage]().OpenSource(ctx, path, blobDir, c)
+}
+
+// Sources implements [heal.Peers].
+func (c *Check) Sources(ctx context.Context) iter.Seq2[heal.Source, error] {
+	return func(yield func(heal.Source, error) bool) {
+		for i, d := range c.Donors {
+			s := c.donor(ctx, i)
+			if s != nil && !yield(guard.NewSource(openDonor{storage.Forwarder{Inner: s}, d}, func() time.Duration { return donorTimeout }), nil) {
+				return
+			}
+		}
+	}
+}
+
+// donor opens a donor when it is first needed, which is never for an intact source.
+func (c *Check) donor(ctx context.Context, i int) storage.Storage {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if i == len(c.opened) {
+		d, policy := c.Donors[i], deadline.Abandoning(donorTimeout)
+		policy.Late = func(opened any) { _ = opened.(storage.Storage).Close() } // nothing was written
+		s, _ := deadline.Call(ctx, policy, func(ctx context.Context) (storage.Storage, error) {
+			return d.OpenSource(ctx, archive.Target{At: d.At, FullHistory: true}, new(Check))
+		})
+		c.opened = append(c.opened, s)
+	}
+	return c.opened[i]
+}
+
+type openDonor struct {
+	storage.Forwarder
+	place Donor
+}
+
+func (d openDonor) Name() string {
+	if d.place.Kind == Archive {
+		return heal.BackupPrefix + d.place.String()
+	}
+	return d.place.String()
+}
+
+// Report implements [heal.Peers].
+func (c *Check) Report(fault heal.Fault) {
+	if fault.Outcome != heal.Repaired {
+		c.lost.Store(&fault)
+		return
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if text := fault.Path + " has blocks that fail their checksums; intact data was read from " + fault.Source; !slices.Contains(c.rebuilt, text) {
+		c.rebuilt = append(c.rebuilt, text)
+	}
+}
+
+// Warnings describes the damage that donors have made up for.
+func (c *Check) Warnings() []string {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return slices.Clone(c.rebuilt)
+}
+
+// FoundDamage reports whether a read has met a block that no donor has.
+func (c *Check) FoundDamage() bool { return c.lost.Load() != nil }
+
+// Close closes the donors.
+func (c *Check) Close() {
+	for _, s := range c.opened {
+		if s != nil {
+			_ = s.Close() // nothing was written
+		}
+	}
+	c.opened = nil
+}
+
+// Strict returns s, which c checks, with loads that fail at damage, because a revision cannot carry the mark.
+func (c *Check) Strict(s storage.Storage) storage.Storage {
+	if _, isFile := s.(*filestorage.Storage); !isFile {
+		return s
+	}
+	return strictLoads{storage.Forwarder{Inner: s}, c}
+}
+
+type strictLoads struct {
+	storage.Forwarder
+	check *Check
+}
+
+func (s strictLoads) LoadBefore(ctx context.Context, oid storage.OID, before storage.TID) (storage.Revision, error) {
+	earlier := s.check.lost.Load()
+	rev, err := s.Inner.LoadBefore(ctx, oid, before)
+	if fault := s.check.lost.Load(); fault != earlier {
+		return storage.Revision{}, &storage.CorruptError{Storage: fault.Path, Offset: fault.Offset, OID: oid, Reason: "the block fails its checksum"}
+	}
+	return rev, err
+}

@@ -1,0 +1,81 @@
+package restore
+
+// Every intact copy that this machine can read makes up for the damage and the gaps of the chosen source (rule O16).
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"path/filepath"
+
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/examine"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/staging"
+	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/format/savedlog"
+)
+
+// donors returns the other logs of m on this machine, and then its backups, which follow them in m.Sources.
+func (m *Mirror) donors() (all []location.Donor) {
+	for _, s := range m.Sources {
+		switch {
+		case s == m.Chosen || !s.hasData() || s.Host != "" || s.place.Target == "":
+		case s.isBackup(): // the state may be in an earlier timeline, or the archive may not reach it
+			all = append(all, location.Donor{Location: s.place, At: m.Choice.End}, location.Donor{Location: s.place})
+		case s.Kind == Saved: // its own part suffices, because the other files are donors too
+			all = append(all, location.Donor{Location: location.Location{Kind: location.File, Target: s.place.Target}})
+		default:
+			all = append(all, location.Donor{Location: s.place})
+		}
+	}
+	return all
+}
+
+// blobDirs returns the blob directories of m on this machine, also those that packs and restores have set aside, and
+// those whose log is lost.
+func (m *Mirror) blobDirs(ctx context.Context) (all []staging.BlobDir) {
+	isOwn := m.Chosen.Kind != Other && !m.Chosen.Foreign
+	for _, s := range m.Sources {
+		var dirs []staging.BlobDir
+		switch log := s.place.Target; {
+		case s.Host != "" || s.Unwritable == diskHangs:
+		case s.Kind == Backend && s.place.BlobDir != "":
+			dirs = []staging.BlobDir{{Log: log, Path: s.place.BlobDir, Related: isOwn}, {Log: log, Path: filepath.Clean(s.place.BlobDir) + ".old"}}
+		case s.Kind == Saved:
+			dirs = []staging.BlobDir{{Log: log, Path: log + savedlog.BlobsSuffix, Related: isOwn && s.End == m.Choice.End}}
+		}
+		present, _ := deadline.Call(ctx, deadline.Abandoning(examine.Timeout), func(context.Context) ([]staging.BlobDir, error) {
+			return filter(dirs, func(d staging.BlobDir) bool { return exists(d.Path) }), nil
+		})
+		all = append(all, present...)
+	}
+	return all
+}
+
+// fetchBlobs fills the gaps of place from the local directories, and then from the other logs.
+func (m *Mirror) fetchBlobs(ctx context.Context, place location.Location, gaps staging.Gaps, warn func(string)) (err error) {
+	filler, err := staging.NewFiller(ctx, place, m.Choice.Staged, gaps)
+	if err != nil {
+		return err
+	}
+	defer func() { err = cmp.Or(err, filler.Close()) }()
+	try := func(name string, fill func() error) {
+		if err != nil || len(gaps) == 0 {
+			return
+		}
+		if failure := fill(); staging.IsFull(failure) || ctx.Err() != nil {
+			err = cmp.Or(ctx.Err(), failure)
+		} else if failure != nil {
+			warn(fmt.Sprintf("mirror %s: cannot take all blobs from %s: %v", m.Name, name, failure))
+		}
+	}
+	for _, dir := range m.blobDirs(ctx) {
+		try(dir.Path, func() error { return filler.FromDir(ctx, dir) })
+	}
+	for _, donor := range m.donors() {
+		if donor.Kind == location.Archive || donor.BlobDir != "" {
+			try(donor.String(), func() error { return filler.FromLog(ctx, donor) })
+		}
+	}
+	return err
+}
