@@ -139,7 +139,7 @@ func (c *baseCheck) keepsArchived(ctx context.Context, archived outline) (bool, 
 		c.s.addDisputes(dispute{hexTID(archived.tid), found.backend})
 		return true, nil
 	case isOwn && c.s.mayRenew():
-		return false, c.s.renewIfOutdated(newError(errOutdated, "", "the archive differs from the database at %s", when(archived.tid)))
+		return false, c.s.renewIfOutdated(outdated("the archive differs from the database at %s", when(archived.tid)))
 	}
 	return false, nil
 }

@@ -85,7 +85,7 @@ func (s *session) checkNotReplaced(ctx context.Context, use blobUse, copies blob
 	rewritten, err := s.a.isRewritten(ctx, use.blobRef, copies.others)
 	agreed := copies.agreeOnOther()
 	if rewritten && (agreed || beforeBreak) || beforeBreak && agreed && len(copies.others) > 1 {
-		return newError(errOutdated, "", "the database has another blob for object %.16s at %s", use.OID, when(use.TID.tid()))
+		return outdated("the database has another blob for object %.16s at %s", use.OID, when(use.TID.tid()))
 	}
 	return err
 }

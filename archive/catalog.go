@@ -102,17 +102,18 @@ type part struct {
 
 // base is the objects below one base/ prefix.
 type base struct {
-	*manifest // nil if the base is incomplete
-	prefix    string
-	through   storage.TID       // from the prefix
-	run       uint64            // the number of the run that started it
-	document  document          // the manifest
-	objects   map[string]Object // by name
-	completed time.Time
-	checked   storage.TID // the time of the latest verification
-	verified  bool        // it succeeded
-	marker    Object      // which records it
-	result    result      // the contents of the marker
+	*manifest  // nil if the base is incomplete
+	prefix     string
+	through    storage.TID       // from the prefix
+	run        uint64            // the number of the run that started it
+	generation generation        // of that run
+	document   document          // the manifest
+	objects    map[string]Object // by name
+	completed  time.Time
+	checked    storage.TID // the time of the latest verification
+	verified   bool        // it succeeded
+	marker     Object      // which records it
+	result     result      // the contents of the marker
 }
 
 // result is the contents of the object that records a verification.

@@ -144,7 +144,7 @@ func (a *Archive) expire(ctx context.Context, opts ExpireOptions, collect bool) 
 	}
 	// In this order, an interruption leaves no base that looks complete and is not.
 	if err = remove(plan.manifests, plan.segments); err == nil {
-		blobs, err = a.unlessNewTimeline(ctx, sv, blobs)
+		blobs, err = a.unlessNewRun(ctx, sv, blobs)
 	}
 	if err == nil {
 		err = remove(blobs, plan.runs, claims)
@@ -155,14 +155,14 @@ func (a *Archive) expire(ctx context.Context, opts ExpireOptions, collect bool) 
 	return report, err
 }
 
-// unlessNewTimeline returns unused, or nothing if a timeline has started since sv. Its base reuses the blobs of every
+// unlessNewRun returns unused, or nothing if a run has started since sv. Its base may reuse the blobs of every
 // segment that it can read (rule B6). One that starts later no longer finds the expired segments.
-func (a *Archive) unlessNewTimeline(ctx context.Context, sv *survey, unused []Object) ([]Object, error) {
+func (a *Archive) unlessNewRun(ctx context.Context, sv *survey, unused []Object) ([]Object, error) {
 	if len(unused) == 0 {
 		return nil, nil
 	}
 	runs, err := a.loadRuns(ctx)
-	if err != nil || slices.ContainsFunc(runs, func(r *run) bool { return sv.byID[r.id] == nil && r.Parent == "" }) {
+	if err != nil || slices.ContainsFunc(runs, func(r *run) bool { return sv.byID[r.id] == nil }) {
 		return nil, err
 	}
 	return unused, nil
@@ -171,6 +171,9 @@ func (a *Archive) unlessNewTimeline(ctx context.Context, sv *survey, unused []Ob
 // blobCutoff returns the time before which an unused blob may be deleted. ok is false if all blobs stay.
 func (h *history) blobCutoff(anchor *base) (cutoff time.Time, ok bool) {
 	if anchor == nil {
+		return cutoff, false
+	}
+	if h.awaitsBase() { // that base reuses the blobs of all earlier ones
 		return cutoff, false
 	}
 	newest := h.bases[len(h.bases)-1]

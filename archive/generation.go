@@ -1,7 +1,7 @@
 package archive
 
-// A restore or a conversion can change data under the same tids. A timeline therefore belongs to one generation of
-// its source, and no restore combines the segments of two (rule B20). Releases up to 0.7.0 knew no generations, so
+// A restore or a conversion can change data under the same tids. Each generation of the source therefore gets a
+// base, and a timeline too unless the earlier bases suit it (rule B20). Releases up to 0.7.0 knew no generations, so
 // what they have archived is compared with the source in full, once (rule B23).
 
 import (
@@ -26,7 +26,9 @@ type generation struct {
 }
 
 // errNewGeneration ends a run, but is no failure.
-var errNewGeneration = fmt.Errorf("%w: the database was restored or rewritten", errDiverged)
+var errNewGeneration = errors.New("the database was restored or rewritten")
+
+func newGeneration() error { return fmt.Errorf("%w: %w", errDiverged, errNewGeneration) }
 
 // inherit completes g, which may be nil or lack an ID, from the generation before.
 func (g *generation) inherit(last generation) generation {
@@ -53,6 +55,9 @@ func (c *catalog) inheritGenerations() {
 		}
 		r.generation = r.Generation.inherit(c.generation)
 		c.generation = r.generation
+		for _, b := range r.bases {
+			b.generation = r.generation
+		}
 	}
 }
 
@@ -68,9 +73,36 @@ func (s *session) chooseGeneration(c *catalog) {
 	s.run.Generation, s.run.generation = g, g.inherit(c.generation)
 }
 
+// suitsGeneration reports whether the bases of h can precede the log of the session's run. They can if the source has
+// its own data, and nothing has come back that a pack had removed. New commits are then restorable at once, which
+// matters most after the loss of a server.
+func (s *session) suitsGeneration(ctx context.Context, h *history) (bool, error) {
+	then, now := h.head.generation, s.run.generation
+	if then == now || then.Blobs != now.Blobs || then.Renewed != now.Renewed || len(h.bases) == 0 {
+		return then == now, nil
+	}
+	horizon, err := compare.PackHorizon(ctx, s.source.Storage)
+	for i, b := range h.bases {
+		// A second pack to the same time can remove more.
+		mayBeRepacked := i > 0 && b.Horizon != 0 && b.Horizon == h.bases[i-1].Horizon && b.generation == h.bases[i-1].generation
+		if b.Horizon.tid() > horizon || b.Horizon.tid() == horizon && mayBeRepacked {
+			return false, err
+		}
+	}
+	return err == nil, err
+}
+
+// awaitsBase reports whether h has bases, but only of earlier generations.
+func (h *history) awaitsBase() bool {
+	return len(h.bases) > 0 && !slices.ContainsFunc(h.bases, func(b *base) bool { return b.generation == h.head.generation })
+}
+
 // checkGeneration must follow the reading of any data, before that is stored in the run.
 func (s *session) checkGeneration() error {
-	return onlyIf(!s.state.isCurrent(s.run.generation), errNewGeneration)
+	if s.state.isCurrent(s.run.generation) {
+		return nil
+	}
+	return newGeneration()
 }
 
 // isCurrent reports whether g is the generation of the source, as far as that is known.
@@ -110,7 +142,11 @@ func (sv *survey) doubtAbout(h, own *history) doubt {
 func hasOwnSums(ctx context.Context) bool { return heal.ModeOf(ctx) == heal.Strict }
 
 // errOutdated means that the source has other data than the archive, and that decay does not explain it.
-var errOutdated = fmt.Errorf("%w: it does not hold what the database has", ErrDamaged)
+var errOutdated = errors.New("archive is outdated")
+
+func outdated(format string, args ...any) error {
+	return newError(errors.Join(ErrDamaged, errOutdated), "", format, args...)
+}
 
 // renewIfOutdated turns errOutdated into a new generation. A second one within a day is left as damage, for which
 // the number of bases is limited.
@@ -121,7 +157,7 @@ func (s *session) renewIfOutdated(err error) error {
 	s.log.Warn("backup is outdated, and gets a new base", "err", err)
 	s.renewed = time.Now()
 	s.state.update(func(st *state) { st.mustRenew = true })
-	return errNewGeneration
+	return newGeneration()
 }
 
 func (s *session) mayRenew() bool { return time.Since(s.renewed) >= s.scaled(day) }

@@ -74,6 +74,30 @@ func TestRunningExpirySparesTheBlobsThatARestoreBringsBack(t *testing.T) {
 	})
 }
 
+func TestCommitsAfterARestoreOfTheLatestStateAreRestorableBeforeItsBase(t *testing.T) {
+	withSite(t, func(s *site) {
+		tid, m := s.storeBlob("contract"), newFickleMirror(s.db, s.db)
+		s.ok(s.sync(m, "site"))
+		s.failPart(0, errStore)
+		for range 2 {
+			ar, stop := s.start(m.in("restored", "").source())
+			s.commit(s.db, "later")
+			pass(time.Minute)
+			if blobs, err := ar.Blobs(s.Context()); err != nil || blobs.Confirmed(0, tid) || ar.Status().Restorable.Through != 0 {
+				s.Fatalf("the backup is healthy or votes: %+v, %v", ar.Status(), err)
+			}
+			s.ok(stop())
+			s.restores(archive.Target{}, s.db)
+		}
+		s.store.setHook(nil)
+		m.opened.Store(0)
+		s.ok(s.sync(m, "site"))
+		s.count("bases", len(s.store.keys("manifest")), 2)
+		s.count("timelines", len(s.timelines()), 1)
+		s.count("blobs that were read or uploaded", int(m.opened.Load())+len(s.store.called("put blobs/")), 0)
+	})
+}
+
 func TestSourceOrRunWithoutAGenerationInheritsTheLast(t *testing.T) {
 	withSite(t, func(s *site) {
 		for _, id := range []string{"one", "", "one"} {
@@ -96,7 +120,7 @@ func TestBackupOfAnEarlierGenerationIsNotHealthyAndHasNoVote(t *testing.T) {
 				s.Fatalf("the backup is healthy or votes: %+v", st)
 			}
 			if got, err := mirrorfixture.ReadBlob(blobs.OpenBlob(s.Context(), 0, tid)); got != "contract" || err != nil {
-				s.Fatalf("it supplies %q, %v", got, err)
+				s.Fatalf("the backup supplies %q, %v", got, err)
 			}
 			for mode, want := range map[heal.Mode]bool{heal.Repairing: false, heal.Strict: true} {
 				if v, err := compare.FirstVersion(ar.Iterate(heal.WithMode(s.Context(), mode), tid, tid)); (v != nil) != want || err != nil {

@@ -166,7 +166,7 @@ func (h *history) resumable() (best *base, limit storage.TID) {
 			log := h.logFrom(b.through)
 			switch {
 			case !b.interrupted() || b.through > h.limits[i] || best != nil && b.lastWrite().Before(best.lastWrite()):
-			case slices.ContainsFunc(h.bases, b.supersededBy):
+			case b.generation != h.head.generation, slices.ContainsFunc(h.bases, b.supersededBy):
 			case b.through == h.head.last || len(log) > 0 && log[len(log)-1].through == h.head.last:
 				best, limit = b, h.limits[i]
 			}

@@ -278,7 +278,7 @@ func (v *verifier) settle(ctx context.Context, live, archived outline) error {
 	case err != nil || found.difference == equal:
 		return err
 	case found.confirmed || needsNoConfirmation && !found.supported:
-		return newError(errOutdated, "", "the restored log differs from %s at %s", source.Name(), when(archived.tid))
+		return outdated("the restored log differs from %s at %s", source.Name(), when(archived.tid))
 	case found.difference == fuller:
 		v.unevenlyPacked = true
 		return nil

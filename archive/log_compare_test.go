@@ -60,7 +60,7 @@ func TestFlippedBitInTheLastTransactionStartsNoTimeline(t *testing.T) {
 		m.replaceText("latest", "lXtest")
 		s.ok(s.sync(m, "site"))
 		s.count("timelines", len(s.timelines()), 1)
-		s.ok(s.sync(m.in("restored", ""), "site"))
+		s.ok(s.sync(m.in("foreign", "foreign"), "site"))
 		s.restores(archive.Target{}, s.db)
 	})
 }

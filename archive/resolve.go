@@ -248,6 +248,9 @@ func (a *Archive) pointAt(ctx context.Context, h *history, b *base, pieces []pie
 	if gap != nil {
 		p.workedAround(gap)
 	}
+	if h.awaitsBase() && want == h.head.last {
+		p.workedAround(errors.New("the base that follows the last restore is not complete"))
+	}
 	if want < h.head.last {
 		pieces = pieces[:slices.IndexFunc(pieces, func(p piece) bool { return p.through >= want })+1]
 	}

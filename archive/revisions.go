@@ -205,7 +205,7 @@ func (a *Archive) indexBlobs(ctx context.Context, sv *survey, h *history, stored
 		for _, s := range segments {
 			read[s.Key] = true
 		}
-		return b.add(ctx, segments, extend, provenance{sv.isEarlier(from, h), sv.doubtAbout(from, h)})
+		return b.add(ctx, segments, extend, provenance{sv.isEarlier(from, h) || h.awaitsBase(), sv.doubtAbout(from, h)})
 	}
 	// A new timeline may owe its start to the damage of the previous one.
 	histories := append([]*history{h}, sv.timelines...)
@@ -225,7 +225,8 @@ func (a *Archive) indexBlobs(ctx context.Context, sv *survey, h *history, stored
 		if err != nil {
 			return nil, err
 		}
-		if complete = intact && !b.partial && gap == nil; complete && !slices.ContainsFunc(b.revisions, func(r revision) bool { return !r.isIntact() }) {
+		complete = intact && !b.partial && gap == nil && !h.awaitsBase()
+		if complete && !slices.ContainsFunc(b.revisions, func(r revision) bool { return !r.isIntact() }) {
 			return b, nil
 		}
 	}

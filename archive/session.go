@@ -1,6 +1,6 @@
 package archive
 
-// A session is the writing of one run. It continues the newest timeline of the source's generation whose last
+// A session is the writing of one run. It continues the newest timeline that suits the source's generation, and whose last
 // transaction is in the source's log, and otherwise starts a timeline. This one rule covers first starts,
 // restarts, failovers, forced starts, restores and packs that overtook the archive.
 
@@ -194,7 +194,7 @@ func (s *session) findLacking(ctx context.Context, sv *survey, parent *history) 
 	return nil, nil
 }
 
-// continues reports whether the source has the generation and the last transaction of h, and has packed nothing after it.
+// continues reports whether the source has the last transaction of h, has packed nothing after it, and was not rewritten.
 func (s *session) continues(ctx context.Context, h *history) (bool, error) {
 	if _, overtaken, err := compare.FirstFrom(ctx, s.source.Storage, h.head.last+1, storage.MaxTID); err != nil || overtaken {
 		return false, err
@@ -208,9 +208,12 @@ func (s *session) continues(ctx context.Context, h *history) (bool, error) {
 		return false, err
 	}
 	converted, err := s.convertedSince(ctx, h)
-	rewritten := h.head.generation != s.run.generation
-	s.converted, s.rewritten = s.converted || converted, s.rewritten || rewritten
-	return !converted && !rewritten, err
+	if err != nil {
+		return false, err
+	}
+	suits, err := s.suitsGeneration(ctx, h)
+	s.converted, s.rewritten = s.converted || converted, s.rewritten || !suits
+	return !converted && suits, err
 }
 
 // convertedSince reports whether the source was converted to Python 3 after the newest base of h began. A

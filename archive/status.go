@@ -127,7 +127,7 @@ func (st *state) started(r *run, parent *history) {
 		}
 		st.Restorable, st.Verified, st.verifyDue = Range{}, time.Time{}, time.Time{}
 	})
-	if parent != nil {
+	if parent != nil && parent.head.generation == r.generation {
 		st.describe(parent)
 	}
 }
@@ -141,7 +141,7 @@ func (st *state) lost() {
 // describe records what the archive holds for the current run.
 func (st *state) describe(h *history) {
 	var restorable Range
-	if ranges := h.ranges(); len(ranges) > 0 && ranges[len(ranges)-1].Through == h.head.last {
+	if ranges := h.ranges(); len(ranges) > 0 && ranges[len(ranges)-1].Through == h.head.last && !h.awaitsBase() {
 		restorable.From = ranges[len(ranges)-1].From
 	}
 	var due time.Time

@@ -254,7 +254,7 @@ func (s *session) ensureBase(ctx context.Context, scheduled bool) (*survey, erro
 // needBase returns the findings of an audit if a base must be written now, and otherwise nil.
 func (s *session) needBase(ctx context.Context, sv *survey, h *history, scheduled bool) (f *findings, err error) {
 	u, b := &s.upkeep, h.newestBase()
-	due := b == nil || len(u.accepted) > 0 || u.lacksMarks() || s.mayLackHiddenBlobs(ctx, h, b)
+	due := b == nil || h.awaitsBase() || len(u.accepted) > 0 || u.lacksMarks() || s.mayLackHiddenBlobs(ctx, h, b)
 	if !due && scheduled {
 		if due, err = s.baseDue(ctx, h, b); err != nil {
 			return nil, err
@@ -380,7 +380,7 @@ func (u *upkeep) mustVerify(b *base) bool {
 func (s *session) verifyIfDue(ctx context.Context, sv *survey) error {
 	u, h := &s.upkeep, sv.history(sv.byID[s.run.id])
 	b := h.newestBase()
-	if b == nil || !u.mustVerify(b) && !sv.needsFullComparison() {
+	if b == nil || h.awaitsBase() || !u.mustVerify(b) && !sv.needsFullComparison() {
 		u.verification = nil
 		return nil
 	}
