@@ -68,7 +68,7 @@ func (f *follower) step() (more bool, err error) {
 		return false, err
 	}
 	// A backend that is open but not following had another role meanwhile, so compare it again.
-	if f.session != s || b.snapshot().state != StateFollowing {
+	if snap := b.snapshot(); f.session != s || snap.state != StateFollowing || slices.Contains(snap.record.Uncompared, snap.name) {
 		if err := f.compare(ctx, s, RecoverOptions{}); err != nil {
 			return false, f.failed(ctx, s, err)
 		}

@@ -5,6 +5,7 @@ import (
 	"crypto/rand"
 	"encoding/json"
 	"errors"
+	"reflect"
 
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
@@ -13,7 +14,7 @@ import (
 
 // A restore, or the acceptance of a rewritten log, can change data under the same tids. Each begins a generation, in
 // the same update of the membership record that chooses the log. The backups then write a new base, and the other
-// backends have their blobs compared.
+// backends have their blobs compared (recovery_blobs.go, startup_blobs.go).
 //
 // Data counts as foreign unless its origin is known, because that mistake only costs a comparison.
 
@@ -42,18 +43,25 @@ func (st *startup) beginForcedGeneration(ctx context.Context, next *Membership, 
 	if origin.Served { // unless a person has replaced its files since
 		c, err := keep.s.storage.Coverage(ctx)
 		isFamiliar := err == nil && !c.Rewritten && !c.Uncompared || errors.Is(err, errors.ErrUnsupported)
-		origin.Served = isFamiliar && !b.identityChanged() && !b.lacksBlobs(st.m.ledger.current())
+		origin.Served = isFamiliar && !b.identityChanged() && !b.lacksBlobs(next) && !next.isUnverified(keep.name())
 	}
 	next.beginGeneration(origin, keep.end())
+	next.setUnverified(keep.name(), false)
 }
 
 // beginFirstGeneration begins the generation of a first start with data, which may get the archive of a lost mirror.
-func (st *startup) beginFirstGeneration(next *Membership, end TID) {
+func (st *startup) beginFirstGeneration(ctx context.Context, next *Membership, log candidate) error {
 	next.Generation.Blobs = st.origin.Blobs
-	next.beginGeneration(st.origin, end)
+	next.beginGeneration(st.origin, log.end())
 	if isChosen := len(st.m.cfg.Force) > 0 || st.m.cfg.Restored || len(st.rewritten) > 0; !isChosen {
 		next.Generation.Replaced, next.Generation.Foreign = 0, 0 // no backend has authority over the blobs of another
+		return nil
 	}
+	var equal []candidate
+	for _, name := range next.InSync {
+		equal = append(equal, candidate{s: st.m.backendNamed(name).snapshot().session, last: log.last})
+	}
+	return st.checkBlobsAlike(ctx, next, equal)
 }
 
 // generationNote names a copy of the generation. Versions up to 0.7 drop it from the record, but leave notes alone.
@@ -89,7 +97,7 @@ func (l *ledger) inheritGeneration(ctx context.Context, record *Membership) {
 func (l *ledger) noteGeneration(ctx context.Context) {
 	note := notedGeneration{l.current().Mirror, l.current().Generation}
 	book, ok := l.m.Notebook()
-	if !ok || note.Generation.ID == "" || note == l.noted || l.unstored.Load() {
+	if !ok || note.Generation.ID == "" || reflect.DeepEqual(note, l.noted) || l.unstored.Load() {
 		return
 	}
 	text, _ := json.Marshal(note) // it has only strings and tids

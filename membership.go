@@ -262,6 +262,7 @@ func (m Membership) renamed(backends []*backend) Membership {
 	m.Members, m.InSync, m.Disabled = renameAll(m.Members, names), renameAll(m.InSync, names), renameAll(m.Disabled, names)
 	m.Unpacked, m.Damaged, m.New = renameAll(m.Unpacked, names), renameAll(m.Damaged, names), renameAll(m.New, names)
 	m.Uncompared = renameAll(m.Uncompared, names)
+	m.Generation.Unverified = renameAll(m.Generation.Unverified, names)
 	m.Forced, m.Obeyed = slices.Sorted(slices.Values(renameAll(m.Forced, names))), slices.Clone(m.Obeyed)
 	for i, force := range m.Obeyed {
 		m.Obeyed[i] = slices.Sorted(slices.Values(renameAll(force, names)))

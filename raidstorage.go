@@ -194,6 +194,7 @@ func openMirror(ctx context.Context, cfg Config, start opening.Start) (*Mirror, 
 	m.settleHolds(ctx)
 	m.resumeOverwritten(ctx)
 	for _, b := range m.backends {
+		b.updateUnverifiedWarning()
 		m.run(b.supervised(m))
 	}
 	m.run(m.scrub)

@@ -23,6 +23,7 @@ import (
 //
 //	compare  Find the last transaction that the target shares with the in-sync backends, by
 //	         content. Roll back what follows it, or reject the target (recovery_align.go).
+//	         After a restore, replace the blobs that differ (recovery_blobs.go).
 //	copy     Append the missing transactions verbatim, each on condition that the target still
 //	         ends at its predecessor. Repeat as the log grows (recovery_copy.go). Between
 //	         files, most of them are first copied as bytes (recovery_bytes.go).
@@ -295,6 +296,9 @@ func (r *recovery) compare(ctx context.Context) error {
 	if err := r.rebuild(ctx); err != nil {
 		return err
 	}
+	if err := r.matchBlobsFirst(ctx); err != nil {
+		return err
+	}
 	survey := compare.Survey[*session]{Env: r.m.env()}
 	defer survey.Close()
 	if r.opts.Full {
@@ -325,6 +329,9 @@ func (r *recovery) compare(ctx context.Context) error {
 		return err
 	}
 	if err := r.warnIfRewound(ctx, found); err != nil {
+		return err
+	}
+	if err := r.matchBlobs(ctx, c); err != nil {
 		return err
 	}
 	if r.rewritten {

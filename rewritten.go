@@ -35,8 +35,10 @@ func (s *session) isRewritten(ctx context.Context) (bool, error) {
 }
 
 // trust removes that mark. After a failure, the log is compared once more.
-func (s *session) trust(ctx context.Context) {
-	if _, err := s.storage.Adopt(ctx, txlink.Adoption{Trust: true}); err != nil && !errors.Is(err, errors.ErrUnsupported) {
+func (s *session) trust(ctx context.Context) { s.trustAs(ctx, txlink.Adoption{Trust: true}) }
+
+func (s *session) trustAs(ctx context.Context, a txlink.Adoption) {
+	if _, err := s.storage.Adopt(ctx, a); err != nil && !errors.Is(err, errors.ErrUnsupported) {
 		s.m.cfg.Logger.Warn("cannot record that a rewritten log was compared", "backend", s.Name(), "err", err)
 	}
 }
@@ -86,7 +88,10 @@ func (st *startup) vetRewritten(ctx context.Context, next *Membership, intact []
 	}
 	if len(trusted) == 0 {
 		next.beginGeneration(opening.Origin{}, longestLog(intact).end())
-		return intact, st.checkRewrittenAlike(ctx, intact)
+		if err := st.checkRewrittenAlike(ctx, intact); err != nil {
+			return nil, err
+		}
+		return intact, st.checkBlobsAlike(ctx, next, intact)
 	}
 	witness := longestLog(trusted)
 	canServe := len(trusted) >= max(st.m.floor(), st.m.tunables().WriteQuorum) && st.m.cfg.AutoRecover == AutoRecoverOn
@@ -197,10 +202,10 @@ func (st *startup) markUncompared(next *Membership) {
 }
 
 // trustServing trusts the rewritten backends with which the mirror has started.
-func (st *startup) trustServing(ctx context.Context) {
+func (st *startup) trustServing(ctx context.Context, isForced bool) {
 	for s := range st.rewritten {
 		if s.serves() && !st.m.ledger.unstored.Load() {
-			s.trust(ctx)
+			s.trustAs(ctx, txlink.Adoption{Trust: true, Chosen: isForced})
 		}
 	}
 }

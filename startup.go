@@ -92,7 +92,7 @@ func (st *startup) run(ctx context.Context) error {
 		}
 	}
 	m.ledger.noteGeneration(ctx)
-	st.trustServing(ctx)
+	st.trustServing(ctx, st.forced || record.Epoch == 0 && len(m.cfg.Force) > 0)
 	m.setInitialStates()
 	m.started, m.pipeline.startedAt = true, m.view.Load().last
 	st.rememberRestore()
@@ -416,7 +416,7 @@ func (st *startup) bootstrap(ctx context.Context) error {
 		err = st.recordLandmarks(ctx, &next, nil, log)
 	}
 	if err == nil && log.last != nil {
-		st.beginFirstGeneration(&next, log.end())
+		err = st.beginFirstGeneration(ctx, &next, log)
 	}
 	if err == nil && (len(force) > 0 || m.cfg.Restored) && log.last != nil {
 		err = st.skipLostIDs(ctx, &next, log)

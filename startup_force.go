@@ -185,6 +185,9 @@ func (st *startup) forcedRecord(ctx context.Context, force []string) (Membership
 	}
 	st.recordForce(&next, force)
 	st.beginForcedGeneration(ctx, &next, keep)
+	if err := st.checkBlobsAlike(ctx, &next, in); err != nil {
+		return next, err
+	}
 	next.First, next.Last = nil, nil
 	next.Disabled = withoutNames(next.Disabled, force...)
 	next.InSync = slices.Clone(force)
@@ -198,7 +201,7 @@ func (st *startup) forcedRecord(ctx context.Context, force []string) (Membership
 	}
 	for _, c := range out {
 		next.Overruled[c.name()], m.ledger.seen[c.s.b] = c.end(), c.end()
-		if st.survivesForce(ctx, c, keep, horizon) {
+		if st.survivesForce(ctx, c, keep, horizon) && st.hasForcedBlobs(ctx, &next, c, keep) {
 			next.Unpacked = withoutNames(next.Unpacked, c.name())
 			next.InSync = append(next.InSync, c.name())
 			in = append(in, c)

@@ -228,6 +228,7 @@ func (m *Mirror) runVerification(ctx context.Context, opts verify.Options, repor
 	}
 	if err == nil {
 		m.damage.recheck(ctx)
+		m.noteBlobsVerified(ctx, opts, report)
 	}
 	if err == nil && !opts.KeepAll {
 		m.settleChecks(ctx, opts, report)

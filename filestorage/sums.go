@@ -268,6 +268,15 @@ func (k *sumKeeper) Adopt(ctx context.Context, a txlink.Adoption) (done txlink.A
 		inherited, err := k.s.blobs.Inherit(ctx, a.Inherit, a.Copied)
 		return txlink.Adopted{Done: true, Inherited: inherited}, err
 	}
+	if a.ListAfter != nil {
+		done.Page, err = k.s.blobs.Digests(ctx, *a.ListAfter, storage.TID(a.Through))
+		return done, err
+	}
+	if a.Chosen {
+		if err := k.s.blobs.AcceptReplaced(ctx); err != nil {
+			return done, err
+		}
+	}
 	if a.Trust {
 		return txlink.Adopted{Done: true}, k.s.unmarkRewritten()
 	}

@@ -26,4 +26,6 @@ type GenerationRecord struct {
 	// backend that shares no later transaction may still have the blobs from before.
 	Replaced storage.TID `json:"replaced,omitempty"`
 	Foreign  storage.TID `json:"foreign,omitempty"`
+	// Unverified names the backends that have joined since then, although their blobs may differ.
+	Unverified []string `json:"unverified,omitempty"`
 }

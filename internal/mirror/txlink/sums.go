@@ -46,6 +46,10 @@ type Adoption struct {
 	Compare bool `json:",omitempty"`
 	// Trust makes the call only end [Coverage.Rewritten].
 	Trust bool
+	// Chosen, with Trust, means that an operator has chosen the backend's files, so that replaced blobs are right.
+	Chosen bool `json:",omitempty"`
+	// ListAfter makes the call only return the page of blobs that follows this one, up to Through.
+	ListAfter *BlobDigest `json:",omitempty"`
 	// Inherit, a heal.Fault.Sums of another backend, makes the call only give those sums to a copy of that damaged blob.
 	Inherit string `json:",omitempty"`
 	// Copied, with Inherit, makes the source of a resync record that the target has inherited the sums of its damaged blob.
@@ -60,6 +64,7 @@ type Adopted struct {
 	Cursor int64
 	Bytes  int64 // that were read, for a rate limit
 	Done   bool
+	Page   *BlobPage `json:",omitempty"` // for Adoption.ListAfter; nil from version 0.7
 	// Inherited means that the backend has a copy of the blob of Adoption.Inherit.
 	Inherited bool `json:",omitempty"`
 }

@@ -1,0 +1,73 @@
+package compare
+
+import (
+	"context"
+	"errors"
+
+	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// BlobMatch is the result of comparing one blob of a source with a target.
+type BlobMatch int
+
+// The results.
+const (
+	BlobEqual BlobMatch = iota
+	BlobDiffers
+	BlobAbsent // from the target
+)
+
+// Blobs calls visit for each blob file of source up to through, until that fails. Each side describes its files where
+// they are, many in one call. The error is [errors.ErrUnsupported] if one of them cannot.
+func Blobs(ctx context.Context, source, target txlink.SumKeeper, through storage.TID, visit func(BlobID, BlobMatch) error) error {
+	ours, theirs := blobCursor{keeper: source, through: through}, blobCursor{keeper: target, through: through}
+	var other txlink.BlobDigest
+	for hasMore := true; ; {
+		b, ok, err := ours.next(ctx)
+		for ok && hasMore && other.Compare(b) < 0 {
+			other, hasMore, err = theirs.next(ctx)
+		}
+		if !ok || err != nil {
+			return err
+		}
+		match := BlobEqual
+		if other.Compare(b) != 0 {
+			match = BlobAbsent
+		} else if other.Sum != b.Sum {
+			match = BlobDiffers
+		}
+		if err := visit(BlobID{storage.OID(b.OID), storage.TID(b.TID)}, match); err != nil {
+			return err
+		}
+	}
+}
+
+// HasBlobs reports whether s is known to have a blob file up to through.
+func HasBlobs(ctx context.Context, s txlink.SumKeeper, through storage.TID) bool {
+	_, found, _ := (&blobCursor{keeper: s, through: through}).next(ctx)
+	return found
+}
+
+type blobCursor struct {
+	keeper  txlink.SumKeeper
+	through storage.TID
+	last    txlink.BlobDigest
+	rest    []txlink.BlobDigest
+}
+
+func (c *blobCursor) next(ctx context.Context) (b txlink.BlobDigest, ok bool, _ error) {
+	if len(c.rest) == 0 {
+		// With this cursor, a host of version 0.7 adopts nothing.
+		done, err := c.keeper.Adopt(ctx, txlink.Adoption{ListAfter: new(c.last), Through: uint64(c.through), Cursor: txlink.BlobsOnly})
+		if err == nil && done.Page == nil {
+			err = errors.ErrUnsupported
+		}
+		if err != nil || len(done.Page.Blobs) == 0 {
+			return b, false, err
+		}
+		c.rest = done.Page.Blobs
+	}
+	c.last, c.rest = c.rest[0], c.rest[1:]
+	return c.last, true, nil
+}

@@ -1,0 +1,301 @@
+package mirrortests
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
+	"github.com/zeoraid/raidstorage/internal/format/blobdir"
+	"github.com/zeoraid/raidstorage/internal/mirror/health"
+	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
+	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
+	"github.com/zeoraid/raidstorage/storage"
+	"github.com/zeoraid/raidstorage/storagetest"
+)
+
+const documents = 6
+
+// fillDocuments leaves a closed mirror with blobs.
+func (d *disks) fillDocuments() {
+	d.fillSite(0)
+	d.addBlobs(documents)
+	letPass(time.Second)
+	d.stop()
+}
+
+// documentFiles returns the blobs that backend i serves, by object.
+func (d *disks) documentFiles(i int) []string {
+	paths, _ := filepath.Glob(filepath.Join(d.dirs[i], "blobs", strings.Repeat("0x*/", 8), "*.blob"))
+	return paths
+}
+
+func (d *disks) replaceFile(path, contents string) {
+	wantSame(d.t, "replace", errors.Join(os.Remove(path), os.WriteFile(path, []byte(contents), 0o400)), nil)
+}
+
+// importDocuments gives backend i other blobs for the same transactions, without sums.
+func (d *disks) importDocuments(i int) {
+	for n, path := range d.documentFiles(i) {
+		d.replaceFile(path, fmt.Sprint("imported as blob ", n))
+	}
+	wantSame(d.t, "remove the sums", os.Remove(d.file(i)+blobdir.SumsSuffix), nil)
+}
+
+// wantDocuments checks how many blobs of backend i are imported ones, and how many originals it has set aside.
+func (d *disks) wantDocuments(i, imported, kept int) {
+	d.t.Helper()
+	count := func(paths []string, prefix string) (n int) {
+		for _, path := range paths {
+			if b, _ := os.ReadFile(path); strings.HasPrefix(string(b), prefix) {
+				n++
+			}
+		}
+		return n
+	}
+	aside, _ := filepath.Glob(filepath.Join(d.dirs[i], "blobs", "damaged", "*"))
+	wantSame(d.t, "imported and kept blobs", [2]int{count(d.documentFiles(i), "imported"), count(aside, "contents")}, [2]int{imported, kept})
+}
+
+func (d *disks) generation() health.Generation {
+	return health.Of(d.m).(health.Generational).Generation()
+}
+
+func (d *disks) wantWarningKinds(want string) {
+	d.t.Helper()
+	var kinds []string
+	for _, w := range d.m.Status().Warnings {
+		kinds = append(kinds, w.Kind)
+	}
+	wantSame(d.t, "warnings", strings.Join(kinds, " "), want)
+}
+
+func (d *disks) wrapBackend(i int, wrap func(storage.Storage) storage.Storage) {
+	open := d.cfg.Backends[i].Open
+	d.cfg.Backends[i].Open = func(ctx context.Context) (storage.Storage, error) {
+		s, err := open(ctx)
+		if err != nil {
+			return nil, err
+		}
+		return wrap(s), nil
+	}
+}
+
+func TestGenerationChangesOnlyWhenDataMayHave(t *testing.T) {
+	onCheckedFiles(t, 2, func(t *testing.T, d *disks) {
+		d.cfg.Name = "main"
+		d.fillDocuments()
+		var last health.Generation
+		start := func(what string, how opening.Start, newID, newBlobs bool) {
+			t.Helper()
+			m, err := opening.Private[*raidstorage.Mirror]().Open(t.Context(), d.cfg, how)
+			wantSame(t, what, err, nil)
+			d.m = m
+			defer d.stop()
+			letPass(time.Minute)
+			d.wantServing("b1", "b2")
+			d.wantWarningKinds("")
+			now := d.generation()
+			wantSame(t, what, [2]bool{now.ID != last.ID, now.Blobs != last.Blobs}, [2]bool{newID, newBlobs})
+			last = now
+		}
+		from := func(o opening.Origin) opening.Start {
+			return opening.Start{Decided: true, Origins: map[string]opening.Origin{"main": o}}
+		}
+		start("a restart", opening.Start{}, false, false)
+		start("the restore of a neighbour", opening.Start{Decided: true}, false, false)
+		d.cfg.Force = []string{"b1"}
+		start("a forced start", opening.Start{}, true, true)
+		start("a Force that has stayed", opening.Start{}, false, false)
+		start("a cut", from(opening.Origin{Served: true}), true, false)
+		start("its own backup", from(opening.Origin{Archived: true, Blobs: last.Blobs}), true, false)
+		start("a backup from before the foreign files", from(opening.Origin{Archived: true}), true, true)
+		d.cfg.Force = nil
+
+		record, _ := d.reg.Load(t.Context())
+		record.Epoch, record.Generation = record.Epoch+1, health.GenerationRecord{}
+		wantSame(t, "store", d.reg.CompareAndSet(t.Context(), record), nil)
+		start("the record of a released version", opening.Start{}, false, false)
+
+		d.cfg.Membership, d.cfg.Restored = new(raidstorage.MemoryRegister), true
+		start("a lost server's backup", from(opening.Origin{Archived: true, Blobs: last.Blobs}), true, false)
+		d.cfg.Membership = new(raidstorage.MemoryRegister)
+		start("a lost server's files", opening.Start{}, true, true)
+		d.salvage(0)
+		d.salvage(1)
+		start("rewritten files", opening.Start{}, true, true)
+		start("another restart", opening.Start{}, false, false)
+	})
+}
+
+func TestForcedBlobsReplaceThoseOfOtherBackends(t *testing.T) {
+	for name, prepare := range map[string]func(*disks){
+		"with sums":    func(*disks) {},
+		"without sums": func(d *disks) { wantSame(d.t, "remove", os.Remove(d.file(1)+blobdir.SumsSuffix), nil) },
+		"lost record":  func(d *disks) { d.cfg.Membership = new(raidstorage.MemoryRegister) },
+		"asynchronous": func(d *disks) { d.cfg.Backends[1].Role = raidstorage.RoleAsync },
+	} {
+		t.Run(name, func(t *testing.T) {
+			onCheckedFiles(t, 2, func(t *testing.T, d *disks) {
+				d.fillDocuments()
+				d.importDocuments(0)
+				prepare(d)
+				d.cfg.Force = []string{"b1"}
+				d.m = mirrorfixture.Open(t, d.cfg)
+				letPass(time.Minute)
+				d.wantDocuments(0, documents, 0)
+				d.wantDocuments(1, documents, documents)
+				d.wantWarningKinds("")
+				if state, reason := mirrorfixture.State(d.m, "b2"); state != raidstorage.StateInSync && state != raidstorage.StateFollowing {
+					t.Fatal(state, reason)
+				}
+			})
+		})
+	}
+}
+
+// fewRepairs fails once it has staged a number of blobs.
+type fewRepairs struct {
+	*filestorage.Storage
+	left *atomic.Int64
+}
+
+func (s fewRepairs) StageBlob(ctx context.Context, oid storage.OID, tid storage.TID, sum storage.BlobSum, r io.Reader) (storage.BlobMend, error) {
+	if s.left.Add(-1) < 0 {
+		return nil, errors.New("the host has crashed")
+	}
+	return s.Storage.StageBlob(ctx, oid, tid, sum, r)
+}
+
+func TestInterruptedReplacementOfBlobsContinuesAfterARestart(t *testing.T) {
+	onCheckedFiles(t, 2, func(t *testing.T, d *disks) {
+		d.fillDocuments()
+		d.importDocuments(0)
+		var left atomic.Int64
+		left.Store(2)
+		d.wrapBackend(1, func(s storage.Storage) storage.Storage { return fewRepairs{s.(*filestorage.Storage), &left} })
+		d.cfg.Force = []string{"b1"}
+		d.startAndSettle("b1")
+		d.blobs(d.m, 200)
+		d.stop()
+		d.wantDocuments(1, 2, 2)
+
+		left.Store(documents - 2)
+		d.cfg.Force = nil
+		d.startAndSettle("b1", "b2")
+		d.wantDocuments(1, documents, documents)
+	})
+}
+
+func TestBlobThatIsDamagedOrMissingOnTheForcedBackendReplacesNone(t *testing.T) {
+	onCheckedFiles(t, 2, func(t *testing.T, d *disks) {
+		d.fillDocuments()
+		d.importDocuments(0)
+		mirrorfixture.Adopt(t, d.cfg.Backends[0])
+		files := d.documentFiles(0)
+		d.replaceFile(files[1], "imported as blob X")
+		wantSame(t, "lose", errors.Join(os.Remove(files[2]), os.Remove(d.documentFiles(1)[3])), nil)
+		d.cfg.Force = []string{"b1"}
+		d.startAndSettle("b1", "b2")
+		d.wantDocuments(1, documents-2, documents-3)
+		wantSame(t, "blobs", len(d.documentFiles(1)), documents)
+		wantContains(t, "warning", damageMessage(d.m), "b1")
+	})
+}
+
+func TestFilesCopiedOverAForcedBackendPrevailOverItsOldSums(t *testing.T) {
+	onCheckedFiles(t, 2, func(t *testing.T, d *disks) {
+		d.fillDocuments()
+		log, err := os.ReadFile(d.file(0))
+		d.startAndSettle("b1", "b2")
+		d.put(map[raidstorage.OID]string{siteOther: "later"})
+		d.stop()
+		wantSame(t, "copy", errors.Join(err, os.WriteFile(d.file(0), log, 0o600)), nil)
+		d.replaceFile(d.documentFiles(0)[0], "imported, and now complete")
+		d.replaceFile(d.documentFiles(0)[1], "contents of blob X") // decay
+		d.cfg.Force = []string{"b1"}
+		d.startAndSettle("b1", "b2")
+		letPass(time.Minute)
+		for i := range d.dirs {
+			d.wantDocuments(i, 1, 1)
+			wantSame(t, "the intact blob", d.blobOf(i, "contents of blob 1"), d.documentFiles(i)[1])
+		}
+	})
+}
+
+func TestBackendsWithDifferentBlobsDoNotBeginAGenerationTogether(t *testing.T) {
+	for name, prepare := range map[string]func(*disks){
+		"forced":    func(d *disks) { d.cfg.Force = []string{"b1", "b2"} },
+		"restored":  func(d *disks) { d.cfg.Membership, d.cfg.Restored = new(raidstorage.MemoryRegister), true },
+		"rewritten": func(d *disks) { d.packOffline(0); d.packOffline(1) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			onCheckedFiles(t, 2, func(t *testing.T, d *disks) {
+				d.fillSite(0)
+				d.addBlobs(1)
+				d.put(map[raidstorage.OID]string{0: storagetest.Pickled("root", 100)})
+				d.stop()
+				prepare(d)
+				d.importDocuments(1)
+				m, err := raidstorage.Open(t.Context(), d.cfg)
+				if err == nil {
+					defer m.Close()
+				}
+				wantContains(t, "refusal", mirrorfixture.WantErr[*raidstorage.StartError](t, "Open", err).Error(), "has other contents")
+				d.wantDocuments(0, 0, 0)
+				d.cfg.Force = []string{"b2"}
+				d.startAndSettle("b1", "b2")
+				d.wantDocuments(0, 1, 1)
+			})
+		})
+	}
+}
+
+// withoutSums is a backend that cannot describe its blobs, like a ZEO server.
+type withoutSums struct{ *filestorage.Storage }
+
+func (withoutSums) Coverage(context.Context) (txlink.Coverage, error) {
+	return txlink.Coverage{}, errors.ErrUnsupported
+}
+
+func (withoutSums) Adopt(context.Context, txlink.Adoption) (txlink.Adopted, error) {
+	return txlink.Adopted{}, errors.ErrUnsupported
+}
+
+func (withoutSums) CheckFiles(context.Context) error { return errors.ErrUnsupported }
+
+func TestBackendWithoutSumsHasAWarningUntilItsBlobsAreVerified(t *testing.T) {
+	onCheckedFiles(t, 2, func(t *testing.T, d *disks) {
+		d.wrapBackend(1, func(s storage.Storage) storage.Storage { return withoutSums{s.(*filestorage.Storage)} })
+		d.fillSite(0)
+		restart := func(warnings string, force ...string) {
+			t.Helper()
+			d.stop()
+			d.cfg.Force = force
+			d.startAndSettle("b1", "b2")
+			d.wantWarningKinds(warnings)
+		}
+		restart("", "b1")
+		d.addBlobs(1)
+		for _, isBehind := range []bool{false, true} {
+			if restart(""); isBehind {
+				d.stop()
+				d.appendOffline(0)
+			}
+			restart("blobs-uncompared", "b1")
+			restart("blobs-uncompared")
+			_, err := d.m.Verify(t.Context(), raidstorage.VerifyOptions{Blobs: true})
+			wantSame(t, "verify", err, nil)
+			d.wantWarningKinds("")
+		}
+	})
+}
