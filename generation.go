@@ -4,8 +4,8 @@ import (
 	"context"
 	"crypto/rand"
 	"encoding/json"
-	"errors"
 	"reflect"
+	"slices"
 
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
@@ -41,8 +41,8 @@ func (m *Membership) beginGeneration(origin opening.Origin, end TID) {
 func (st *startup) beginForcedGeneration(ctx context.Context, next *Membership, keep candidate) {
 	origin, b := st.origin, keep.s.b
 	if origin.Served { // unless a person has replaced its files since
-		c, err := keep.s.storage.Coverage(ctx)
-		isFamiliar := err == nil && !c.Rewritten && !c.Uncompared || errors.Is(err, errors.ErrUnsupported)
+		c, err := keep.s.askCoverage(ctx)
+		isFamiliar := err == nil && !c.Rewritten && !c.Uncompared
 		origin.Served = isFamiliar && !b.identityChanged() && !b.lacksBlobs(next) && !next.isUnverified(keep.name())
 	}
 	next.beginGeneration(origin, keep.end())
@@ -62,6 +62,13 @@ func (st *startup) beginFirstGeneration(ctx context.Context, next *Membership, l
 		equal = append(equal, candidate{s: st.m.backendNamed(name).snapshot().session, last: log.last})
 	}
 	return st.checkBlobsAlike(ctx, next, equal)
+}
+
+// haveLostSums reports whether all lack the sums that a clean shutdown has saved. A person has then replaced their
+// files, and nothing is left that could show a rewrite.
+func (st *startup) haveLostSums(all []candidate) bool {
+	wereSaved := st.m.ledger.current().Generation.Summed && st.m.ledger.closedAt != 0
+	return wereSaved && !slices.ContainsFunc(all, func(c candidate) bool { return !st.bare[c.s] })
 }
 
 // generationNote names a copy of the generation. Versions up to 0.7 drop it from the record, but leave notes alone.

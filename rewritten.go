@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"reflect"
 	"slices"
 
@@ -27,11 +28,17 @@ const rewrittenReason = "another program has rewritten its log"
 
 // isRewritten reports whether s is marked as rewritten.
 func (s *session) isRewritten(ctx context.Context) (bool, error) {
+	c, err := s.askCoverage(ctx)
+	return c.Rewritten, err
+}
+
+// askCoverage returns the zero value for a backend that keeps no sums.
+func (s *session) askCoverage(ctx context.Context) (txlink.Coverage, error) {
 	c, err := s.storage.Coverage(ctx)
 	if errors.Is(err, errors.ErrUnsupported) {
-		return false, nil
+		return txlink.Coverage{}, nil
 	}
-	return c.Rewritten, err
+	return c, err
 }
 
 // trust removes that mark. After a failure, the log is compared once more.
@@ -55,7 +62,7 @@ func (s *session) hasTID(ctx context.Context, tid TID) (bool, error) {
 	return tid != 0 && found == tid, err
 }
 
-// findRewritten sets st.rewritten for the open backends. One that cannot answer is faulted.
+// findRewritten sets st.rewritten and st.bare for the open backends. One that cannot answer is faulted.
 func (st *startup) findRewritten(ctx context.Context) {
 	var open []*session
 	for _, snap := range st.m.snapshots() {
@@ -63,14 +70,19 @@ func (st *startup) findRewritten(ctx context.Context) {
 			open = append(open, snap.session)
 		}
 	}
-	ask := func(ctx context.Context, i int, _ guard.Direct) (bool, error) { return open[i].isRewritten(ctx) }
-	st.rewritten = make(map[*session]bool)
+	ask := func(ctx context.Context, i int, _ guard.Direct) (txlink.Coverage, error) {
+		return open[i].askCoverage(ctx)
+	}
+	st.rewritten, st.bare = make(map[*session]bool), make(map[*session]bool)
 	for i, r := range round(ctx, st.m, "inspect", open, st.m.tunables().Timeouts.Vote, ask) {
 		if r.Err != nil && ctx.Err() == nil {
 			open[i].fault(r.Err)
-		} else if r.Value {
+		} else if r.Value.Rewritten {
 			st.rewritten[open[i]] = true
+		} else if r.Value.Bare {
+			st.bare[open[i]] = true
 		}
+		st.summed = st.summed || r.Value.Bytes > 0
 	}
 }
 
@@ -92,6 +104,9 @@ func (st *startup) vetRewritten(ctx context.Context, next *Membership, intact []
 			return nil, err
 		}
 		return intact, st.checkBlobsAlike(ctx, next, intact)
+	}
+	if st.haveLostSums(trusted) {
+		next.beginGeneration(opening.Origin{}, longestLog(intact).end())
 	}
 	witness := longestLog(trusted)
 	canServe := len(trusted) >= max(st.m.floor(), st.m.tunables().WriteQuorum) && st.m.cfg.AutoRecover == AutoRecoverOn
@@ -201,9 +216,11 @@ func (st *startup) markUncompared(next *Membership) {
 	}
 }
 
-// trustServing trusts the rewritten backends with which the mirror has started.
+// trustServing trusts the rewritten and the bare backends with which the mirror has started.
 func (st *startup) trustServing(ctx context.Context, isForced bool) {
-	for s := range st.rewritten {
+	marked := maps.Clone(st.bare)
+	maps.Copy(marked, st.rewritten)
+	for s := range marked {
 		if s.serves() && !st.m.ledger.unstored.Load() {
 			s.trustAs(ctx, txlink.Adoption{Trust: true, Chosen: isForced})
 		}

@@ -41,6 +41,8 @@ type startup struct {
 	decided   bool // Force comes from a decision; see opening.Start
 	origin    opening.Origin
 	rewritten map[*session]bool // see rewritten.go
+	bare      map[*session]bool // the others that were opened without sums
+	summed    bool              // an open backend keeps sums
 }
 
 // run performs the startup. Only the sessions' goroutines run concurrently with it.
@@ -126,6 +128,7 @@ func (st *startup) activate(ctx context.Context, next Membership) error {
 		return st.refuse(ctx, &UnavailableError{InSync: len(next.InSync), Need: floor})
 	}
 	st.markUncompared(&next)
+	next.Generation.Summed = st.summed
 	// Rule F3: fence off any update that the predecessor sent.
 	if err := m.ledger.set(ctx, next); err != nil {
 		return err
@@ -380,6 +383,7 @@ func (st *startup) bootstrap(ctx context.Context) error {
 		}
 	}
 	next := Membership{Mirror: newMirrorID()}.next(m.now(), "first start")
+	next.Generation.Summed = st.summed
 	next.Members = m.names() // none is marked new, because they are compared here
 	next.setMembers(m.backends, nil)
 	force := st.force()

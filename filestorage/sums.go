@@ -42,6 +42,7 @@ func (s *Storage) loadSums(ctx context.Context, size int64, blobDir string) erro
 		return nil
 	}
 	s.rewritten.Store(exists(s.path + savedlog.RewrittenSuffix))
+	s.bare.Store(size > magicLen && !exists(s.path+indexsaver.SumsSuffix))
 	loaded, err := s.loadBlockSums(ctx, size)
 	// Version 0.7 has left the present table of the blobs as it was, if it has met a rewrite or made a restore.
 	if !loaded || s.rewritten.Load() && blobstore.HasReleasedSums(blobDir) {
@@ -251,6 +252,7 @@ func (k *sumKeeper) Coverage(context.Context) (txlink.Coverage, error) {
 	k.s.mu.RLock()
 	defer k.s.mu.RUnlock()
 	c := k.s.f.Coverage()
+	c.Bare = k.s.bare.Load()
 	if c.Rewritten, c.Blobs = k.s.rewritten.Load(), k.blobs.count.Load(); k.s.blobs == nil {
 		c.Blobs = new(txlink.BlobCount)
 	}
@@ -278,6 +280,7 @@ func (k *sumKeeper) Adopt(ctx context.Context, a txlink.Adoption) (done txlink.A
 		}
 	}
 	if a.Trust {
+		k.s.bare.Store(false)
 		return txlink.Adopted{Done: true}, k.s.unmarkRewritten()
 	}
 	err = r.step(func() (_ *defect, err error) {

@@ -111,6 +111,18 @@ func TestGenerationChangesOnlyWhenDataMayHave(t *testing.T) {
 		from := func(o opening.Origin) opening.Start {
 			return opening.Start{Decided: true, Origins: map[string]opening.Origin{"main": o}}
 		}
+		writeAsReleased := func() {
+			record, _ := d.reg.Load(t.Context())
+			note, _ := d.reg.Noted(t.Context())
+			record.Epoch, note.Epoch, record.Generation = record.Epoch+1, record.Epoch+1, health.GenerationRecord{}
+			wantSame(t, "store", errors.Join(d.reg.CompareAndSet(t.Context(), record), d.reg.Note(t.Context(), note)), nil)
+		}
+		removeSums := func() {
+			wantSame(t, "remove", errors.Join(os.Remove(d.file(0)+".sums"), os.Remove(d.file(1)+".sums")), nil)
+		}
+		writeAsReleased()
+		removeSums()
+		start("an upgrade from a version without sums", opening.Start{}, false, false)
 		start("a restart", opening.Start{}, false, false)
 		start("the restore of a neighbour", opening.Start{Decided: true}, false, false)
 		d.cfg.Force = []string{"b1"}
@@ -121,9 +133,7 @@ func TestGenerationChangesOnlyWhenDataMayHave(t *testing.T) {
 		start("a backup from before the foreign files", from(opening.Origin{Archived: true}), true, true)
 		d.cfg.Force = nil
 
-		record, _ := d.reg.Load(t.Context())
-		record.Epoch, record.Generation = record.Epoch+1, health.GenerationRecord{}
-		wantSame(t, "store", d.reg.CompareAndSet(t.Context(), record), nil)
+		writeAsReleased()
 		start("the record of a released version", opening.Start{}, false, false)
 
 		d.cfg.Membership, d.cfg.Restored = new(raidstorage.MemoryRegister), true
@@ -133,6 +143,10 @@ func TestGenerationChangesOnlyWhenDataMayHave(t *testing.T) {
 		d.salvage(0)
 		d.salvage(1)
 		start("rewritten files", opening.Start{}, true, true)
+		wantSame(t, "remove", os.Remove(d.file(0)+".sums"), nil)
+		start("one log without sums", opening.Start{}, false, false)
+		removeSums()
+		start("only logs without sums", opening.Start{}, true, true)
 		start("another restart", opening.Start{}, false, false)
 	})
 }

@@ -20,12 +20,14 @@ type Generational interface {
 
 // GenerationRecord is what the membership record stores of a generation.
 type GenerationRecord struct {
-	ID    string `json:"id"`
+	ID    string `json:"id,omitempty"`
 	Blobs string `json:"blobs,omitempty"`
 	// Replaced is where the log ended when its files were last replaced, and Foreign when foreign files replaced them. A
 	// backend that shares no later transaction may still have the blobs from before.
 	Replaced storage.TID `json:"replaced,omitempty"`
 	Foreign  storage.TID `json:"foreign,omitempty"`
+	// Summed means that the last start had a backend that keeps sums, so that an upgrade cannot explain their absence.
+	Summed bool `json:"summed,omitempty"`
 	// Unverified names the backends that have joined since then, although their blobs may differ.
 	Unverified []string `json:"unverified,omitempty"`
 }

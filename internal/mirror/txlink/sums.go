@@ -23,6 +23,8 @@ type Coverage struct {
 	Uncompared bool
 	// Rewritten means that another program has changed data that had sums, and no adoption with Trust has followed.
 	Rewritten bool
+	// Bare means that the log was opened without a file of sums, and no adoption with Trust has followed.
+	Bare bool `json:",omitempty"`
 	// Blobs is nil until the blobs have been counted. Version 0.7 never counts them.
 	Blobs *BlobCount `json:",omitempty"`
 }
