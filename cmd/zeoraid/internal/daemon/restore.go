@@ -26,6 +26,7 @@ import (
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/base/background"
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/base/progress"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/disk/placement"
@@ -53,6 +54,7 @@ type restorer struct {
 	target  storage.Backend
 	archive *archive.Archive
 	end     storage.TID // 0 for the end of the archive
+	origin  opening.Origin
 }
 
 // restorers returns a restorer for each mirror that has restore-if-missing and no membership record.
@@ -99,7 +101,11 @@ func restoreMissing(ctx context.Context, mirrors []*inventory) error {
 	if err := choosePoints(ctx, mirrors, all); err != nil {
 		return err
 	}
-	return each((*restorer).restore)
+	err := each((*restorer).restore)
+	for _, r := range all {
+		r.env.origins[r.name] = r.origin
+	}
+	return err
 }
 
 // explainNoRestore logs why restore-if-missing has not prevented err, if that is a refused start.
@@ -180,6 +186,7 @@ func (r *restorer) restore(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	r.origin = result.Origin
 	r.logger.Warn("restored from the backup; later commits of the lost server are gone", "backend", r.target.Name, "tid", result.Last,
 		"last_commit", result.Last.Time(), "missing_blobs", result.MissingBlobs)
 	return nil
