@@ -12,6 +12,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/guard"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/verify"
 )
 
@@ -141,7 +142,7 @@ func (r *recovery) restoreBlobs(ctx context.Context) error {
 	for _, b := range lost {
 		restored, err := verify.RestoreBlob(ctx, repairer, b, func() (io.ReadCloser, error) {
 			search := blobSearch{m: m, purpose: guard.Serve, id: b, expected: true}
-			blob, err := search.open(ctx)
+			blob, err := search.open(heal.ForCopy(ctx))
 			if err != nil {
 				return nil, err
 			}

@@ -10,7 +10,9 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/base/readers"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/damage"
 	"github.com/zeoraid/raidstorage/internal/mirror/guard"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 )
 
 // A blob is read from any backend that has it (rule V9). A backend that hangs is faulted as in any read. One that
@@ -29,12 +31,15 @@ func (m *Mirror) OpenBlob(ctx context.Context, oid OID, serial TID) (io.ReadClos
 		return nil, err
 	}
 	if r := loadhint.ReplicaOf(ctx); r != nil && len(v.sessions) > 0 {
-		if r.Count = len(v.sessions); r.Index < 0 {
-			return nil, &NotFoundError{OID: oid, Serial: serial}
-		}
+		r.Count = len(v.sessions)
 		return v.sessions[r.Index%r.Count].storage.OpenBlob(loadhint.WithReplica(ctx, nil), oid, serial)
 	}
 	search := &blobSearch{m: m, purpose: guard.Serve, id: compare.BlobID{OID: oid, TID: serial}}
+	if heal.IsCopying(ctx) {
+		if blob := search.openWithSums(ctx, v.sessions); blob != nil {
+			return search.found(ctx, blob), nil
+		}
+	}
 	blob, err := read(ctx, m, v, guard.OpBlob, func(s *session, st *guard.Storage) (io.ReadCloser, error) {
 		blob, err := st.OpenBlob(ctx, oid, serial)
 		search.note(s, err)
@@ -171,7 +176,37 @@ func (q *blobSearch) next(ctx context.Context) io.ReadCloser {
 	default:
 		sessions = append([]*session{q.source}, sessions...)
 	}
-	for _, s := range promptFirst(sessions, guard.OpBlob) {
+	if heal.IsCopying(ctx) {
+		if blob := q.openWithSums(ctx, sessions); blob != nil {
+			return blob
+		}
+	}
+	return q.openFirst(ctx, promptFirst(sessions, guard.OpBlob))
+}
+
+// openWithSums opens the blob of a copy on a backend that knows more about its damage than others do, because one
+// without sums would pass it on as intact (rule V16). It returns nil if there is none.
+func (q *blobSearch) openWithSums(ctx context.Context, sessions []*session) io.ReadCloser {
+	var knowing, checking []*session
+	for _, s := range sessions {
+		e, _ := q.m.damage.Get(s.b.cfg.Name, damage.Place{Kind: damage.Blob, OID: q.id.OID, TID: q.id.TID})
+		switch {
+		case s.dead.Load() || s.replica.Hangs(guard.OpBlob):
+		case e.Fault.Outcome == heal.Lost && !e.Fault.ReadError:
+			knowing = append(knowing, s)
+		case s.replica.KeepsSums():
+			checking = append(checking, s)
+		}
+	}
+	if len(checking) == len(sessions) {
+		return nil
+	}
+	return q.openFirst(ctx, append(knowing, checking...))
+}
+
+// openFirst opens the blob on the first of sessions that has it and has not been asked, or returns nil.
+func (q *blobSearch) openFirst(ctx context.Context, sessions []*session) io.ReadCloser {
+	for _, s := range sessions {
 		if slices.Contains(q.asked, s) || ctx.Err() != nil {
 			continue
 		}

@@ -38,6 +38,13 @@ func (s *Storage) openBlobs(ctx context.Context, dir string, hasHistory bool) (e
 // OpenBlob opens the blob of a revision for reading. It implements [storage.BlobLoader].
 // The returned reader stays valid after the storage is closed or packed.
 func (s *Storage) OpenBlob(ctx context.Context, oid storage.OID, serial storage.TID) (io.ReadCloser, error) {
+	if heal.IsSetAside(ctx) && s.blobs != nil {
+		if err := s.enterContext(ctx); err != nil {
+			return nil, err
+		}
+		defer s.calls.Done()
+		return s.blobs.OpenSetAside(ctx, blobstore.Name{OID: oid, TID: serial})
+	}
 	if err := s.findBlob(ctx, oid, serial); err != nil {
 		return nil, err
 	}

@@ -35,11 +35,12 @@ const (
 type blobCensus struct {
 	count atomic.Pointer[txlink.BlobCount] // nil until there is one
 
-	refreshing atomic.Bool // held by the goroutine that owns the next four fields
-	outdated   bool
-	counted    time.Time
-	rested     time.Time // until then, only the table is maintained
-	notBefore  time.Time // of the next attempt after a failure
+	refreshing     atomic.Bool // held by the goroutine that owns the next five fields
+	reportedDamage bool
+	outdated       bool
+	counted        time.Time
+	rested         time.Time // until then, only the table is maintained
+	notBefore      time.Time // of the next attempt after a failure
 
 	mu        sync.Mutex // guards the fields below
 	adoptions []*blobAdoption
@@ -95,6 +96,9 @@ func (k *sumKeeper) recountIfDue() error {
 		case <-ctx.Done():
 		}
 	})
+	if !c.reportedDamage {
+		c.reportedDamage = s.blobs.ReportKnownDamage(ctx) == nil
+	}
 	began := time.Now()
 	total, names, err := s.blobs.ListUnsummed(ctx, func(worked time.Duration) { _ = backoff.Sleep(ctx, countPause*worked) })
 	if err != nil {

@@ -3,6 +3,7 @@ package filestorage
 import (
 	"context"
 
+	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
 	"github.com/zeoraid/raidstorage/internal/disk/olddata"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -35,7 +36,51 @@ func (p *packer) removeOld() error {
 	if s.blobs == nil {
 		return nil
 	}
-	return s.blobs.RemoveOld(p.ctx, p.interrupted)
+	return s.blobs.RemoveOld(p.ctx, s.blobsInLog(p.ctx), p.interrupted)
+}
+
+// blobsInLog returns a function that reports whether the log may have the record of a blob. It reads the revisions of an
+// object once for consecutive calls.
+func (s *Storage) blobsInLog(ctx context.Context) func(blobstore.Name) (bool, error) {
+	var oid storage.OID
+	var serials map[storage.TID]bool
+	return func(name blobstore.Name) (found bool, err error) {
+		if serials == nil || oid != name.OID {
+			oid = name.OID
+			serials, err = s.serialsOf(ctx, oid)
+		}
+		// A pack frees the sums of the blobs that it drops, so few need the slow search.
+		if found = serials[name.TID]; !found && err == nil && s.blobs.HasSums(name) {
+			found, err = s.hasRecord(ctx, oid, name.TID)
+		}
+		if isUnreadable(err) {
+			serials = nil
+			return true, nil
+		}
+		return found, err
+	}
+}
+
+// serialsOf returns the tids of the revisions of oid.
+func (s *Storage) serialsOf(ctx context.Context, oid storage.OID) (map[storage.TID]bool, error) {
+	sc := s.scratches.get()
+	defer s.scratches.Put(sc)
+	for {
+		pos, v, err := s.locate(ctx, oid, sc)
+		if err != nil {
+			return nil, err
+		}
+		serials := make(map[storage.TID]bool)
+		for pos != 0 && err == nil {
+			var h recordHeader
+			if h, _, err = v.recordAt(pos, v.end, oid, sc.buf[:maxRecordHeaderLen]); err == nil {
+				serials[h.tid], pos, err = true, h.prev, ctx.Err()
+			}
+		}
+		if !v.leave(sc) {
+			return serials, err
+		}
+	}
 }
 
 // repeatsInVain reports whether p repeats a pack that has left an old file, and would free nothing.

@@ -29,7 +29,7 @@ import (
 // the log ends at last (rule V7). 'A', or abortedBlob in place of a chunk, discards it. The host
 // defers its fsyncs until 'E', and then sends the result. Meanwhile it sends an appendReport from
 // time to time. It stops at the first error, so a stream that breaks anywhere leaves a prefix.
-// append_saved.go has two more kinds of record.
+// append_saved.go has two more kinds of record, and damaged_blob.go another end of a blob.
 const (
 	opAppend  = "append"
 	capAppend = "append"
@@ -281,7 +281,7 @@ func (s *appendStream) putRecord(ctx context.Context, rec storage.Record) error 
 	if rec.OpenBlob == nil {
 		return s.put(ctx, tagRecord, numbers, rec.Data)
 	}
-	if s.hostHas(ctx, rec) {
+	if ctx = s.client.forCopy(ctx); s.hostHas(ctx, rec) {
 		return s.put(ctx, tagSaved, numbers, rec.Data)
 	} else if s.err != nil {
 		return s.err
@@ -296,12 +296,12 @@ func (s *appendStream) putRecord(ctx context.Context, rec storage.Record) error 
 	if err = s.put(ctx, tagBlob, numbers, rec.Data); err == nil {
 		err = s.putChunks(ctx, blob)
 	}
+	trailer, err := blobTrailer(ctx, err)
 	if err = errors.Join(err, blob.Close()); err != nil {
 		s.conn.buf = binary.BigEndian.AppendUint32(s.conn.buf, abortedBlob)
 		return fmt.Errorf("read the blob of object %v: %w", rec.OID, err)
 	}
-	s.conn.buf = binary.BigEndian.AppendUint32(s.conn.buf, 0)
-	return nil
+	return s.putBytes(ctx, trailer)
 }
 
 // putChunks reads blob into the stream.

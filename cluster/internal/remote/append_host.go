@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -285,9 +286,14 @@ type chunkReader struct {
 	call     *appendCall
 	left     uint32 // of the current chunk
 	complete bool
+	opened   context.Context
+	damage   *heal.DamagedBlobError
 }
 
-func (r *chunkReader) open(context.Context) (io.ReadCloser, error) { return io.NopCloser(r), nil }
+func (r *chunkReader) open(ctx context.Context) (io.ReadCloser, error) {
+	r.opened = ctx
+	return io.NopCloser(r), nil
+}
 
 // Read implements io.Reader.
 func (r *chunkReader) Read(p []byte) (n int, _ error) {
@@ -295,14 +301,17 @@ func (r *chunkReader) Read(p []byte) (n int, _ error) {
 	if r.left == 0 && !r.complete && !a.aborted && a.err == nil {
 		var header [4]byte
 		_, a.err = io.ReadFull(a, header[:])
-		r.left = binary.BigEndian.Uint32(header[:])
+		if r.left = binary.BigEndian.Uint32(header[:]); r.left == damagedBlob && a.err == nil {
+			r.left = 0
+			r.damage, a.err = readDamage(a)
+		}
 		r.complete = r.left == 0 && a.err == nil
 	}
 	switch {
 	case a.err != nil:
 		return 0, a.err
 	case r.complete:
-		return 0, io.EOF
+		return 0, heal.EndOfBlob(r.opened, r.damage)
 	case r.left == abortedBlob:
 		return 0, a.abortTransaction()
 	}

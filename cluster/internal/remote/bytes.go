@@ -6,6 +6,7 @@ import (
 	"iter"
 
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -45,7 +46,7 @@ func (c *client) ReadBytes(ctx context.Context, after logcopy.Prefix, through st
 		if !c.offer.Load().has(capBytes) || c.peers == nil {
 			return
 		}
-		s, err := c.requireStream(ctx, opReadBytes, bytesArgs{after, through}, maxWindow)
+		s, err := c.requireStream(heal.ForCopy(ctx), opReadBytes, bytesArgs{after, through}, maxWindow)
 		if err == nil {
 			defer s.close()
 			err = readPieces(s, func(p logcopy.Piece) bool { return yield(p, nil) })
@@ -65,7 +66,7 @@ func (c *client) AppendBytes(ctx context.Context, pieces iter.Seq[logcopy.Piece]
 		if err := s.begin(ctx, storage.Meta{}); err != nil {
 			return 0, err
 		}
-		if err := w.write(ctx, p); err != nil {
+		if err := w.write(c.forCopy(ctx), p); err != nil {
 			_ = s.fail(ctx) // the first error counts
 			return 0, err
 		}

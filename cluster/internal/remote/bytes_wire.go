@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -18,7 +19,7 @@ import (
 //	piece   'D' logcopy.Extent chunk   a part of the log
 //	        'R' oid tid chunk          a record that may have lost a blob
 //	        'M' oid tid chunk          one that has
-//	        'B' oid tid chunk chunk*   one with its blob, which ends with an empty chunk
+//	        'B' oid tid chunk chunk*   one with its blob, which ends with an empty chunk or damagedBlob
 //	chunk   a length of four bytes, and that many bytes
 const (
 	tagExtent      = 'D'
@@ -53,10 +54,12 @@ func (w *pieceWriter) write(ctx context.Context, p logcopy.Piece) error {
 	if w.buf == nil {
 		w.buf = make([]byte, appendChunkSize)
 	}
-	if _, err := io.CopyBuffer(writerFunc(w.chunk), readerFunc(blob.Read), w.buf); err != nil {
+	_, err = io.CopyBuffer(writerFunc(w.chunk), readerFunc(blob.Read), w.buf)
+	trailer, err := blobTrailer(ctx, err)
+	if err != nil {
 		return fmt.Errorf("copy the blob of object %v: %w", rec.OID, err)
 	}
-	_, err = w.chunk(nil)
+	_, err = w.to.Write(trailer)
 	return err
 }
 
@@ -83,7 +86,8 @@ type pieceReader struct {
 	err       error // permanent, and never io.EOF
 	data, buf []byte
 	inBlob    bool
-	unread    []byte // of buf
+	unread    []byte                 // of buf
+	damage    *heal.DamagedBlobError // has ended the blob
 }
 
 // readPieces yields the pieces of a stream.
@@ -117,12 +121,13 @@ func (r *pieceReader) record(tag byte) *storage.Record {
 	var id [2]uint64
 	r.fields(id[:])
 	rec := &storage.Record{OID: storage.OID(id[0]), TID: storage.TID(id[1]), Data: r.chunk(&r.data)}
-	if r.inBlob = tag == tagBlob; tag != tagRecord {
-		rec.OpenBlob = func(context.Context) (io.ReadCloser, error) {
+	if r.inBlob, r.damage = tag == tagBlob, nil; tag != tagRecord {
+		rec.OpenBlob = func(ctx context.Context) (io.ReadCloser, error) {
 			if tag == tagMissingBlob {
 				return nil, &storage.NotFoundError{OID: rec.OID, Serial: rec.TID}
 			}
-			return io.NopCloser(r), nil
+			end := readerFunc(func([]byte) (int, error) { return 0, heal.EndOfBlob(ctx, r.damage) })
+			return io.NopCloser(io.MultiReader(r, end)), nil
 		}
 	}
 	return rec
@@ -147,7 +152,13 @@ func (r *pieceReader) fields(to any) {
 // chunk reads a chunk into buf.
 func (r *pieceReader) chunk(buf *[]byte) []byte {
 	var n uint32
-	if r.fields(&n); n > logcopy.MaxPiece {
+	if r.fields(&n); n == damagedBlob && r.inBlob {
+		var err error
+		r.damage, err = readDamage(r.from)
+		r.fail(err)
+		return nil
+	}
+	if n > logcopy.MaxPiece {
 		r.fail(io.EOF)
 	}
 	if r.err != nil {

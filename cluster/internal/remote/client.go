@@ -250,7 +250,7 @@ func (c *client) History(ctx context.Context, oid storage.OID, limit int) ([]sto
 
 // OpenBlob implements storage.BlobLoader.
 func (c *client) OpenBlob(ctx context.Context, oid storage.OID, serial storage.TID) (io.ReadCloser, error) {
-	if !c.needsStream(ctx) {
+	if needsSums := heal.IsCopying(ctx) && c.carriesDamage(); !needsSums && !c.needsStream(ctx) {
 		if blob, err := c.zeo.Load().OpenBlob(ctx, oid, serial); !c.mayBePostponed(err) {
 			return blob, err
 		}

@@ -5,8 +5,10 @@ import (
 	"errors"
 	"io"
 
+	"github.com/zeoraid/raidstorage/internal/base/readers"
 	"github.com/zeoraid/raidstorage/internal/disk/olddata"
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -289,8 +291,18 @@ func (c *client) StageBlob(ctx context.Context, oid storage.OID, tid storage.TID
 		return nil, err
 	}
 	chunk := make([]byte, blobChunkSize)
-	staged, err := c.stage(ctx, capRepair, m, func(context.Context) ([]byte, error) {
-		n, err := io.ReadFull(blob, chunk)
+	source := &readers.Tracked{Reader: blob}
+	staged, err := c.stage(ctx, capRepair, m, func(context.Context) (_ []byte, err error) {
+		n := 0
+		if err = source.Err; err == nil {
+			n, err = io.ReadFull(source, chunk)
+		}
+		if damage := heal.DamageOf(err); damage != nil && c.carriesDamage() {
+			if n == 0 {
+				return nil, damagedEnd{damage}
+			}
+			return chunk[:n], nil
+		}
 		if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
 			err = nil // an empty chunk marks the end
 		}

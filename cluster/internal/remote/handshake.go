@@ -213,7 +213,7 @@ func (g *grant) offer() string {
 		line += " " + capBytes
 	}
 	if !g.session.remote {
-		line += " " + capDisk + " " + capSums + " " + capFiles
+		line += " " + capDisk + " " + capSums + " " + capFiles + " " + capDamagedBlobs
 	}
 	line = withBlobPlace(line, g.session.BlobPlace())
 	if found := g.session.placement; !found.Equal(placement.State{}) {

@@ -199,7 +199,7 @@ func (r *logReader) record() (rec storage.Record) {
 		rec.Data = []byte{}
 	}
 	if flags&flagBlob != 0 {
-		blob := &inlineBlob{client: r.client, oid: rec.OID, tid: rec.TID, mode: heal.ModeOf(r.ctx), noBlobs: r.noBlobs}
+		blob := &inlineBlob{client: r.client, oid: rec.OID, tid: rec.TID, mode: heal.ModeOf(r.ctx), direct: heal.IsDirect(r.ctx), noBlobs: r.noBlobs}
 		if rec.OpenBlob = blob.open; flags&flagInline != 0 {
 			r.keepBlob(blob, r.string())
 		}
@@ -225,6 +225,7 @@ type inlineBlob struct {
 	oid     storage.OID
 	tid     storage.TID
 	mode    heal.Mode              // in which data was read
+	direct  bool                   // data was read for a verification, and may be damaged
 	data    atomic.Pointer[[]byte] // nil if it was not sent, or has been dropped
 	opened  atomic.Bool
 	noBlobs *atomic.Bool // the reader's
@@ -233,7 +234,8 @@ type inlineBlob struct {
 func (b *inlineBlob) open(ctx context.Context) (io.ReadCloser, error) {
 	b.opened.Store(true)
 	b.noBlobs.Store(false)
-	if data := b.data.Load(); data != nil && ctx.Err() == nil && heal.ModeOf(ctx) == b.mode {
+	suitsMode := heal.ModeOf(ctx) == b.mode && !(b.direct && heal.IsCopying(ctx))
+	if data := b.data.Load(); data != nil && ctx.Err() == nil && suitsMode {
 		return io.NopCloser(bytes.NewReader(*data)), nil
 	}
 	return b.client.OpenBlob(ctx, b.oid, b.tid)

@@ -152,6 +152,9 @@ func (w *logSender) record(ctx context.Context, tid storage.TID, r storage.Recor
 // readBlob reads the blob of r into w.blob. It returns false if the blob is too large or cannot be
 // read. A caller that opens it then gets the blob, or the error, from the backend.
 func (w *logSender) readBlob(ctx context.Context, r storage.Record) bool {
+	if !heal.IsDirect(ctx) { // the leader may copy it, so it must not be damaged
+		ctx = heal.ForCopy(ctx)
+	}
 	blob, err := r.OpenBlob(ctx)
 	if err != nil {
 		return false

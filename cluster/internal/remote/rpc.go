@@ -108,6 +108,11 @@ type message struct {
 	// Report turns heal.Unchecked into heal.Reporting, which version 0.7 does not know. Direct is heal.IsDirect.
 	Report bool `json:"report,omitempty"`
 	Direct bool `json:"direct,omitempty"`
+	// Copying and SetAside stand for the modes of those names. Version 0.7 ignores them, and applies Mode.
+	Copying  bool `json:"copying,omitempty"`
+	SetAside bool `json:"set_aside,omitempty"`
+	// Damaged means that the payload is the error; see damaged_blob.go.
+	Damaged bool `json:"damaged,omitempty"`
 }
 
 // newMessage returns a message with the given arguments or result, which may be nil.
@@ -427,7 +432,12 @@ func (c *rpcConn) roundTrip(ctx context.Context, m message, back callback) (mess
 		case m.Say == msgCallback && back != nil:
 			var more []byte
 			more, failed = back(ctx)
-			if err := c.send(message{Say: msgCallbackResult, Error: encodeError(failed), Size: len(more), payload: more}); err != nil {
+			reply := message{Say: msgCallbackResult, Error: encodeError(failed), Size: len(more), payload: more}
+			if end, ok := failed.(damagedEnd); ok {
+				reply.setDamage(end.DamagedBlobError)
+				failed = nil
+			}
+			if err := c.send(reply); err != nil {
 				return m, &noResponseError{err}
 			}
 		}

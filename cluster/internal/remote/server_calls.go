@@ -140,6 +140,9 @@ func (h *rpcHandler) handle(req rpcRequest) message {
 	heartbeats.Wait()
 	m, failed := newMessage(msgResult, with, lists...)
 	m.Error = encodeError(errors.Join(err, failed))
+	if damage := heal.DamageOf(err); damage != nil && req.Copying {
+		m.setDamage(damage)
+	}
 	return m
 }
 
@@ -150,7 +153,10 @@ func (h *rpcHandler) callBack(ctx context.Context) ([]byte, error) {
 	}
 	select {
 	case req := <-h.calls:
-		return req.payload, req.Error.decode()
+		if err := req.err(); err != nil {
+			return nil, err
+		}
+		return req.payload, nil
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}

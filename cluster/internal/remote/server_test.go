@@ -247,7 +247,7 @@ type connTracker struct {
 }
 
 func (k *connTracker) wrap(l net.Listener) net.Listener {
-	k.Listener, k.conns = l, make(chan net.Conn, 100)
+	k.Listener, k.conns = l, make(chan net.Conn, 10_000)
 	return k
 }
 

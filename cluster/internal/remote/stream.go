@@ -230,14 +230,14 @@ func (s *stream) receive() {
 	for ended := error(nil); ended == nil; {
 		m, err := s.conn.receive()
 		s.mu.Lock()
-		if s.credit -= len(m.payload); err == nil && s.credit < 0 {
+		if s.credit -= len(m.payload); err == nil && s.credit < 0 && m.Say != msgResult {
 			err = errors.New("the host has exceeded its credit")
 		}
 		switch {
 		case err != nil:
 			ended = &noResponseError{errors.New(err.Error())} // neither a refusal nor io.EOF
 		case m.Say == msgResult:
-			s.result, ended = m, cmp.Or(m.Error.decode(), io.EOF)
+			s.result, ended = m, cmp.Or(m.err(), io.EOF)
 		case len(m.payload) > 0 && !s.stopped:
 			s.queue = append(s.queue, m.payload)
 		}

@@ -39,6 +39,7 @@ var (
 // setMode makes m, a call under ctx, state how its data is read.
 func (c *client) setMode(ctx context.Context, m *message) {
 	mode := heal.ModeOf(ctx)
+	m.Copying, m.SetAside = heal.IsCopying(ctx), heal.IsSetAside(ctx)
 	if !c.offer.Load().has(capSums) || mode == heal.Repairing && c.peers == nil {
 		return
 	}
@@ -53,7 +54,13 @@ func (m message) reading(ctx context.Context) context.Context {
 	if m.Direct {
 		ctx = heal.Direct(ctx)
 	}
-	return heal.WithMode(ctx, m.mode())
+	switch ctx = heal.WithMode(ctx, m.mode()); {
+	case m.Copying:
+		return heal.ForCopy(ctx)
+	case m.SetAside:
+		return heal.WithMode(ctx, heal.SetAside)
+	}
+	return ctx
 }
 
 // mode returns the mode in which to execute m. A leader that provides no peers, such as one of version 0.6,
@@ -171,7 +178,7 @@ func (c *client) blobFromStream(ctx context.Context, oid storage.OID, serial sto
 	defer context.AfterFunc(ctx, cancel)()
 	s, err := c.requireStream(reading, opReadBlob, recordArgs{OID: oid, TID: serial}, blobChunkSize)
 	if err == nil {
-		if err = s.fill(); err == nil || err == io.EOF {
+		if err = s.fill(); err == nil || err == io.EOF || heal.DamageOf(err) != nil {
 			return &streamedBlob{cancel: cancel, stream: s}, nil
 		}
 		s.close()

@@ -121,10 +121,14 @@ func (s *Store) openChecked(ctx context.Context, name Name, ofLog bool) (io.Read
 	case f.preloaded != nil:
 		return readers.Preloaded{Reader: bytes.NewReader(f.preloaded)}, nil
 	}
+	return s.newReader(ctx, f), nil
+}
+
+func (s *Store) newReader(ctx context.Context, f *summedFile) *checkedReader {
 	r := &checkedReader{s: s, f: f}
 	r.ctx, r.cancel = context.WithCancel(context.WithoutCancel(ctx)) // the reader outlives ctx
 	r.open.Store(f.File)
-	return r, nil
+	return r
 }
 
 // Verify checks and repairs a whole blob as a read would, for a caller that passes on the file's name.

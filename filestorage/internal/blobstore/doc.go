@@ -29,7 +29,7 @@
 //     has then been durably truncated.
 //   - [Sweep.Remove]: a pack has durably dropped its record, or has found that it belongs to a
 //     transaction that was rolled back (rule K10). The file may move to BlobDir.old, which
-//     [Store.RemoveOld] deletes at the next pack.
+//     [Store.RemoveOld] deletes at the next pack, except for the last copy of a lost blob (old.go).
 //
 // The mere lack of a record is never a reason: the log may be an older backup or an unfinished copy, and
 // the file the last copy of its blob. In the last two cases, symbolic links that depend on the file become

@@ -125,7 +125,12 @@ func (s *Store) examine(ctx context.Context, f *summedFile, begun []uint32) (usa
 
 // onlyReport stands in for run in the mode [heal.Reporting], and for a copy from a store without peers.
 func (r *rebuild) onlyReport(ctx context.Context) (usable bool, _ error) {
-	if f := r.f; !r.readError && (f.want.is(unconfirmed) || f.want.is(unsettled) && len(r.bad) == 0) {
+	if err := r.recallLoss(ctx); err != nil {
+		return false, err
+	}
+	f := r.f
+	mayBeOutdated := f.want.is(unconfirmed) || f.want.is(unsettled) && len(r.bad) == 0
+	if mayBeOutdated && !r.readError && !r.knownLost {
 		f.want = nil // a conversion or an unfinished copy has the same effect, and only the other copies could show that
 		return true, nil
 	}
@@ -209,6 +214,9 @@ func (r *rebuild) run(ctx context.Context) (usable bool, err error) {
 	}
 	if len(r.missing) > 0 || !f.hasRightSize() {
 		r.search(ctx)
+	}
+	if mayBeOutdated := f.want.is(unconfirmed) || r.confirmed; r.knownLost || !mayBeOutdated {
+		r.searchSetAside(ctx)
 	}
 	// A file that is only too long has the recorded contents itself.
 	lengthInDoubt := len(r.bad) == 0 && !r.sizeConfirmed && (f.want.is(unsettled|unconfirmed) || r.confirmed)
@@ -382,7 +390,8 @@ func (r *rebuild) try(ctx context.Context, source heal.Source) error {
 		if failure != nil && len(r.missing) > 0 {                             // or have bad sectors of its own
 			_, _ = r.fetch(heal.WithMode(ctx, heal.Skipping), source)
 		}
-		if theirs.equal(r.f.want) && !r.knownLost && !r.readError { // our sums may describe a copy of its damage
+		// Our sums may describe a copy of its damage. A follower is not copied from, and no verification renews its sums.
+		if theirs.equal(r.f.want) && !r.knownLost && !r.readError && heal.IsInSync(source) {
 			if _, err := r.fetch(heal.WithMode(ctx, heal.Strict), source); err != nil { // or it was repaired meanwhile
 				r.missing, r.source, r.disputed = needed, "", true
 			}
@@ -411,8 +420,14 @@ func (r *rebuild) sharesFileWith(ctx context.Context, source heal.Source) bool {
 	return err == nil && stamp == stampOf(r.f.info) && osfile.Identity(r.f.info) != ""
 }
 
+// blobSource is the part of a [heal.Source] that has blobs.
+type blobSource interface {
+	Name() string
+	OpenBlob(ctx context.Context, oid storage.OID, serial storage.TID) (io.ReadCloser, error)
+}
+
 // fetch takes the missing chunks that source has. If it reads the whole blob, it returns its sums.
-func (r *rebuild) fetch(ctx context.Context, source heal.Source) (*sums, error) {
+func (r *rebuild) fetch(ctx context.Context, source blobSource) (*sums, error) {
 	blob, err := source.OpenBlob(ctx, r.f.name.OID, r.f.name.TID)
 	if err != nil {
 		return nil, err

@@ -73,7 +73,7 @@ func (r *rebuild) replace(ctx context.Context) (notKept, err error) {
 	onlyUnreadable := !r.wrongData && f.hasRightSize()
 	err = s.ifUnchanged(ctx, f, func() error {
 		if !onlyUnreadable {
-			if result.path, result.err = s.keep(f.name); result.err != nil {
+			if result.path, result.err = s.keep(f.name, f.Name()); result.err != nil {
 				return nil
 			}
 		}

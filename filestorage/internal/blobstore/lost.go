@@ -23,7 +23,12 @@ func (n Name) lost() Name { return Name{n.OID, n.TID | lostBit} }
 
 // recallLoss sets r.knownLost and r.knownCopied.
 func (r *rebuild) recallLoss(ctx context.Context) error {
-	lost, err := onDisk(ctx, r.s, func() (*sums, error) { return r.s.dir.table.get(r.f.name.lost()), nil }, nil)
+	lost, err := onDisk(ctx, r.s, func() (*sums, error) {
+		if r.s.opts.ReadOnly {
+			return r.s.sumsBeside(r.f.name.lost()), nil
+		}
+		return r.s.dir.table.get(r.f.name.lost()), nil
+	}, nil)
 	r.knownLost = r.have.equal(lost)
 	r.knownCopied = r.knownLost && lost.is(copied)
 	return err
@@ -98,7 +103,7 @@ func parseInheritance(text string) (in inheritance, _ error) {
 func (m *sums) inherit(damage *heal.DamagedBlobError) error {
 	in, err := parseInheritance(damage.Sums)
 	if err != nil {
-		return errors.Join(damage, err)
+		return err
 	}
 	original := in.sums()
 	switch {
@@ -126,7 +131,9 @@ func (t *table) record(name Name, sum *sums) {
 	t.report(t.put(name, sum))
 	if sum != nil && sum.damaged != nil {
 		t.report(t.put(name.lost(), sum.damaged))
-		t.unsyncedDamage.Store(true)
+		if t.unsyncedDamage.Store(true); t.received != nil {
+			t.received(name, sum)
+		}
 	}
 }
 
@@ -137,6 +144,29 @@ func (t *table) syncDamage() {
 	if t.unsyncedDamage.Swap(false) {
 		t.report(t.syncLocked())
 	}
+}
+
+// reportReceived reports a blob that has arrived damaged.
+func (s *Store) reportReceived(name Name, sum *sums) {
+	s.opts.Log.Warn("stored a blob that does not match its checksum", "backend", s.opts.DataFile, "oid", name.OID, "tid", name.TID)
+	if s.hasPeers() {
+		s.opts.Peers.Report(heal.Fault{Path: s.Path(name.OID, name.TID), Length: sum.size, Blob: true, OID: name.OID, TID: name.TID, Outcome: heal.Lost})
+	}
+}
+
+// ReportKnownDamage reports the blobs that were damaged when they arrived or were last read, and still are. The
+// mirror may not know them, as after a restore. It changes nothing.
+func (s *Store) ReportKnownDamage(ctx context.Context) error {
+	var names []Name
+	err := s.dir.table.sweep(ctx.Err, func(entry *slot) {
+		if name := entry.name(); name == name.lost() && entry.part() == 0 && entry.isIntact() {
+			names = append(names, Name{name.OID, name.TID &^ lostBit})
+		}
+	})
+	for i := 0; i < len(names) && err == nil; i, err = i+1, ctx.Err() {
+		_ = s.Verify(heal.WithMode(ctx, heal.Reporting), names[i].OID, names[i].TID) // it reports the fault
+	}
+	return err
 }
 
 // The rest of this file serves clusters with hosts of version 0.7, whose copies get their sums after the resync.

@@ -212,11 +212,14 @@ func (d *directory) discard(name Name, needed, keep bool) error {
 	return nil
 }
 
-// RemoveOld removes BlobDir.old, after the log that it belongs to. It returns only the errors of interrupted,
-// which it calls regularly.
-func (s *Store) RemoveOld(ctx context.Context, interrupted func() error) error {
+// RemoveOld removes BlobDir.old, after the log that it belongs to. It first rescues the last copies of the blobs
+// for which inLog is true. It fails only if that does, or interrupted, which it calls regularly.
+func (s *Store) RemoveOld(ctx context.Context, inLog func(Name) (bool, error), interrupted func() error) error {
 	if s.HasOtherWriter() { // they may be from its pack
 		return nil
+	}
+	if err := s.rescueOld(ctx, inLog, interrupted); err != nil {
+		return err
 	}
 	old := s.dir.old().path
 	if err := removeTree(ctx, old, interrupted); err != nil {

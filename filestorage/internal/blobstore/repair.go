@@ -134,11 +134,14 @@ func (m *Repair) Place(ctx context.Context, damaged string) (kept string, err er
 		return "", err
 	}
 	if damaged != "" {
-		if kept, err = s.keep(Name{m.oid, m.tid}); err != nil {
+		if kept, err = s.keep(Name{m.oid, m.tid}, final); err != nil {
 			return "", s.opts.IOError("repair blob: back up the damaged file", err)
 		}
 	}
 	name := Name{m.oid, m.tid}
+	if known := d.table.recorded(name); damaged == "" && known != nil && m.sums.equal(known.damaged) {
+		m.sums = *known // the damage returns from a backend without sums
+	}
 	if !m.sums.equal(d.table.get(name)) { // first, or after a crash a read could undo the repair
 		d.table.report(d.table.put(name, nil))
 	}
@@ -169,10 +172,10 @@ func (m *Repair) Discard() {
 	m.s.removeTempBlob(m.temp)
 }
 
-// keep durably links or copies a blob that is about to be replaced, and returns the new path (rule Q7).
-func (s *Store) keep(name Name) (string, error) {
+// keep durably links or copies a file of a blob that is about to be replaced or removed, and returns the new path (rule Q7).
+func (s *Store) keep(name Name, path string) (string, error) {
 	d := s.dir
-	from, dir := osfile.RealPath(d.file(name.OID, name.TID)), filepath.Join(d.path, setaside.BlobDir)
+	from, dir := osfile.RealPath(path), filepath.Join(d.path, setaside.BlobDir)
 	if err := d.makeDir(dir, 0o777); err != nil {
 		return "", err
 	}

@@ -97,6 +97,7 @@ func Open(ctx context.Context, path string, opts Options) (*Store, error) {
 			opts.Log.Warn("failed to use the file of blob checksums; some blobs are read unchecked", "backend", opts.DataFile, "err", err)
 		})
 		d.table.renewed = func(bad []int64) { s.reportBadSector(d.table.path(), auxfile.Damage{Blocks: bad}, heal.Repaired) }
+		d.table.received = s.reportReceived
 		d.table.report(s.importReleased(ctx))
 		for _, name := range d.unreadable {
 			s.reportBadSector(filepath.Join(d.path, name), auxfile.Damage{Blocks: []int64{0}}, heal.Repaired)

@@ -50,6 +50,7 @@ type table struct {
 	warn     func(error) // receives the first failure that no caller sees
 	once     sync.Once
 	renewed  func(bad []int64) // receives the blocks that a copy has lost; may be nil
+	received func(Name, *sums) // receives the damaged blobs of record; may be nil
 
 	// Lookups take no lock: a slot that is being written looks damaged.
 	f      atomic.Pointer[os.File] // nil until there is a file

@@ -22,7 +22,9 @@ import (
 	"strings"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/base/readers"
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -201,20 +203,20 @@ func (r *rewinder) restore(ctx context.Context, oid storage.OID) (settled bool, 
 	if err != nil {
 		return false, err
 	}
-	blob, err := storage.Forwarder{Inner: r.base}.OpenBlob(ctx, oid, old.Serial)
+	blob, err := storage.Forwarder{Inner: r.base}.OpenBlob(heal.ForCopy(ctx), oid, old.Serial)
 	switch {
 	case err == nil:
 		defer blob.Close()
+		err := r.stage(ctx, oid, old, blob)
+		if damage := heal.DamageOf(err); damage != nil && !damage.Postponed { // a new revision would hide that (rule V16)
+			return true, r.omit(fmt.Errorf("%w: %w", ErrMissingBlob, damage))
+		}
 		r.report.Blobs++
-		return true, r.stage(ctx, oid, old, blob)
+		return true, err
 	case !isNotFound(err) && !errors.Is(err, errors.ErrUnsupported):
 		return false, err
 	case isNotFound(err) && r.needsBlob(oid, old.Data):
-		r.report.MissingBlobs++
-		if !r.opts.DryRun && !r.opts.AllowMissingBlobs {
-			return false, fmt.Errorf("%w (transaction %v)", ErrMissingBlob, old.Serial)
-		}
-		return true, nil
+		return true, r.omit(fmt.Errorf("%w (transaction %v)", ErrMissingBlob, old.Serial))
 	}
 	current, err := r.base.LoadBefore(ctx, oid, r.report.From+1)
 	hasFailed := err != nil && !isNotFound(err)
@@ -223,6 +225,14 @@ func (r *rewinder) restore(ctx context.Context, oid storage.OID) (settled bool, 
 		return false, err
 	}
 	return true, r.stage(ctx, oid, old, nil)
+}
+
+// omit counts an object whose earlier blob is lost or damaged. It returns refusal unless the options allow that.
+func (r *rewinder) omit(refusal error) error {
+	if r.report.MissingBlobs++; r.opts.DryRun || r.opts.AllowMissingBlobs {
+		return nil
+	}
+	return refusal
 }
 
 // needsBlob reports whether a record of oid must have a blob. An encoded record may hide its class,
@@ -238,14 +248,20 @@ func (r *rewinder) stage(ctx context.Context, oid storage.OID, old storage.Revis
 		}
 		r.checked[old.Serial] = true
 	}
-	r.report.Objects++
-	if r.opts.DryRun {
-		return nil
+	var err error
+	switch {
+	case !r.opts.DryRun:
+		err = r.txn.Stage(ctx, oid, old.Data, blob)
+	case blob != nil: // only its end shows damage
+		_, err = io.Copy(io.Discard, readers.WithContext(ctx, blob))
 	}
-	return r.txn.Stage(ctx, oid, old.Data, blob)
+	if err == nil {
+		r.report.Objects++
+	}
+	return err
 }
 
-// ErrMissingBlob reports that a rewind was refused because a blob to restore is lost.
+// ErrMissingBlob reports that a rewind was refused because a blob to restore is lost or damaged.
 var ErrMissingBlob = errors.New("no backend has the blob to restore")
 
 // isBlobRecord reports whether data starts with the class ZODB.blob.Blob, after the optional

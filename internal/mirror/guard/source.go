@@ -76,7 +76,7 @@ func (s source) begin(ctx context.Context, op Op) (context.Context, error) {
 	reader, timeout := deadline.ProgressOf(ctx), s.r.owner.Timeouts().Read
 	extend := func() { reader.Report(timeout) }
 	extend()
-	return deadline.Observe(heal.WithMode(withoutValues{ctx}, heal.ModeOf(ctx)), extend), nil
+	return deadline.Observe(heal.WithModeOf(withoutValues{ctx}, ctx), extend), nil
 }
 
 func (s source) Iterate(ctx context.Context, from, through storage.TID) iter.Seq2[*storage.Transaction, error] {
@@ -118,6 +118,12 @@ var _ txlink.SumKeeper = (*Storage)(nil)
 
 // KeepsSums reports whether the backend is a [txlink.SumKeeper].
 func (r *Replica) KeepsSums() bool { return txlink.SumKeeperOf(r.raw) != nil }
+
+// DropsBlobSums reports whether the backend has sums, but neither sends nor receives them with a damaged blob.
+func (r *Replica) DropsBlobSums() bool {
+	host, ok := txlink.SumKeeperOf(r.raw).(interface{ DropsBlobSums() bool })
+	return ok && host.DropsBlobSums()
+}
 
 func (s *Storage) sumKeeper() (txlink.SumKeeper, error) {
 	if keeper := txlink.SumKeeperOf(s.r.raw); keeper != nil {

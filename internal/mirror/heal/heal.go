@@ -153,6 +153,9 @@ const (
 	Reporting
 	// Copying is Repairing for a reader that is no client. A blob without an intact copy ends with a [*DamagedBlobError].
 	Copying
+	// SetAside is Strict, and opens the copy of a blob that a pack or a truncation has set aside. A storage that does not
+	// know the mode opens the blob itself.
+	SetAside
 )
 
 type modeKey struct{}
@@ -162,15 +165,27 @@ func WithMode(ctx context.Context, mode Mode) context.Context {
 	return context.WithValue(ctx, modeKey{}, mode)
 }
 
-// ModeOf returns the mode of [WithMode]. For [Copying] it returns [Repairing], because only the end of a blob differs;
-// see [IsCopying].
+// WithModeOf returns ctx with the mode of other.
+func WithModeOf(ctx, other context.Context) context.Context {
+	mode, _ := other.Value(modeKey{}).(Mode)
+	return WithMode(ctx, mode)
+}
+
+// ModeOf returns the mode of [WithMode]. [Copying] and [SetAside] concern only blobs, and 0.7 does not know them, so it
+// returns the modes that they refine; see [IsCopying] and [IsSetAside].
 func ModeOf(ctx context.Context) Mode {
 	mode, _ := ctx.Value(modeKey{}).(Mode)
-	if mode == Copying {
+	switch mode {
+	case Copying:
 		return Repairing
+	case SetAside:
+		return Strict
 	}
 	return mode
 }
+
+// IsSetAside reports whether ctx has the mode [SetAside].
+func IsSetAside(ctx context.Context) bool { return ctx.Value(modeKey{}) == SetAside }
 
 type directKey struct{}
 

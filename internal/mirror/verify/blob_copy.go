@@ -4,11 +4,13 @@ import (
 	"context"
 	"errors"
 	"io"
+	"math"
 	"slices"
 
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -135,12 +137,7 @@ func copyBlob(ctx context.Context, sources []blobFile, target blobFile) error {
 		want = sum
 	}
 	source := sources[0]
-	blob, err := source.open(ctx)
-	if err != nil {
-		return err
-	}
-	defer blob.Close()
-	staged, err := repairer.StageBlob(ctx, target.OID, target.TID, want, deadline.Reader(ctx, blob))
+	staged, err := stageCopy(ctx, repairer, target.BlobID, want, source.open)
 	if err != nil {
 		return err
 	}
@@ -155,9 +152,28 @@ func copyBlob(ctx context.Context, sources []blobFile, target blobFile) error {
 	return err
 }
 
+// stageCopy stages a blob on target, for every kind of repair. A damaged blob keeps its sums (rule V16). If target
+// refuses those, because it has none, it gets what a client gets.
+func stageCopy(ctx context.Context, target storage.Mender, b compare.BlobID, sum storage.BlobSum,
+	open func(context.Context) (io.ReadCloser, error)) (storage.BlobMend, error) {
+	stage := func(limit int64) (storage.BlobMend, error) {
+		blob, err := open(heal.ForCopy(ctx))
+		if err != nil {
+			return nil, err
+		}
+		defer blob.Close()
+		return target.StageBlob(ctx, b.OID, b.TID, sum, io.LimitReader(deadline.Reader(ctx, blob), limit))
+	}
+	staged, err := stage(math.MaxInt64)
+	if damage := heal.DamageOf(err); damage != nil && !damage.Postponed {
+		return stage(sum.Size) // the error follows the last byte
+	}
+	return staged, err
+}
+
 // RestoreBlob stores the missing blob b in target. It calls open twice: to compute the checksum of
 // the contents, and to copy them. If the first call returns a [*storage.NotFoundError], because no
-// replica has the blob or a pack has removed it, RestoreBlob returns false and no error.
+// replica has the blob or a pack has removed it, RestoreBlob returns false and no error. open must use [heal.ForCopy].
 func RestoreBlob(ctx context.Context, target storage.Mender, b compare.BlobID, open func() (io.ReadCloser, error)) (restored bool, err error) {
 	var sum storage.BlobSum
 	blob, err := open()
@@ -168,14 +184,10 @@ func RestoreBlob(ctx context.Context, target storage.Mender, b compare.BlobID, o
 	if errtype.Is[*storage.NotFoundError](err) {
 		return false, nil
 	}
-	if err == nil {
-		blob, err = open()
-	}
-	if err != nil {
+	if err != nil && heal.DamageOf(err) == nil {
 		return false, err
 	}
-	defer blob.Close()
-	staged, err := target.StageBlob(ctx, b.OID, b.TID, sum, blob)
+	staged, err := stageCopy(ctx, target, b, sum, func(context.Context) (io.ReadCloser, error) { return open() })
 	if err != nil {
 		return false, err
 	}

@@ -90,7 +90,12 @@ func (v *verification) abortRepairs(ctx context.Context, err error) error {
 // findings that replace found.
 func (v *verification) repairRecord(ctx context.Context, oid storage.OID, tid storage.TID, found []Finding) ([]Finding, error) {
 	if found[0].Lost {
-		return v.restoreLost(ctx, compare.BlobID{OID: oid, TID: tid}, found)
+		b := compare.BlobID{OID: oid, TID: tid}
+		left, err := v.restoreLost(ctx, b, found)
+		if err != nil {
+			return left, err
+		}
+		return v.restoreFromOld(ctx, b, left)
 	}
 	if !v.repairs() || !slices.ContainsFunc(found, func(f Finding) bool { return !f.unread }) {
 		return v.repairBlob(ctx, oid, tid, found) // the records are equal, or only missing files are restored

@@ -23,6 +23,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/damage"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -268,12 +269,8 @@ func (v *verification) replaceBlob(ctx context.Context, f *Finding, wrong blobCo
 func (v *verification) stageBlob(ctx context.Context, f *Finding, repairer storage.Mender, source blobCopy) (storage.BlobMend, error) {
 	oid, tid := f.OID, f.TID
 	return deadline.Call(ctx, v.blobPolicy(), func(ctx context.Context) (storage.BlobMend, error) {
-		blob, err := deadline.Step(ctx, source.open)
-		if err != nil {
-			return nil, err
-		}
-		defer blob.Close()
-		staged, err := repairer.StageBlob(ctx, oid, tid, *source.sum, deadline.Reader(ctx, blob))
+		open := func(ctx context.Context) (io.ReadCloser, error) { return deadline.Step(ctx, source.open) }
+		staged, err := stageCopy(ctx, repairer, compare.BlobID{OID: oid, TID: tid}, *source.sum, open)
 		if err == nil && ctx.Err() != nil { // the call may have been abandoned
 			staged.Discard()
 			return nil, ctx.Err()
@@ -344,4 +341,32 @@ func placeBlob(ctx context.Context, locked Locked, wrong blobCopy, staged storag
 		defer staged.Discard()
 		return staged.Place(ctx, wrong.stamp)
 	})
+}
+
+// repairFollowers reads the damaged blobs of the asynchronous replicas, which nothing else does, if the verification has
+// not met that damage on the others. The read repairs them.
+func (v *verification) repairFollowers(ctx context.Context) {
+	if !v.opts.Blobs || v.opts.KeepAll {
+		return
+	}
+	serving := replicasOf(v.active())
+	replicas, _ := v.mirror.BlobReplicas(serving, 0)
+	for _, r := range except(replicas, func(r Replica) bool { return slices.Contains(serving, r) }) {
+		for _, e := range v.cfg.Damage.Entries(damage.Blob) {
+			isIntactOn := func(other Replica) bool {
+				theirs, listed := v.cfg.Damage.Get(other.Name(), e.Place)
+				return !listed || theirs.Met < v.known.began
+			}
+			if e.Backend != r.Name() || !slices.ContainsFunc(serving, isIntactOn) {
+				continue
+			}
+			file := blobFile{BlobID: compare.BlobID{OID: e.OID, TID: e.TID}, replica: r}
+			if _, err := deadline.Call(ctx, v.blobPolicy(), file.sum); err != nil && storage.Classify(err) == storage.ClassFailure {
+				break // the entries stay
+			}
+			if v.isIntact(ctx, r, e) { // it may have been accepted instead
+				v.cfg.Damage.Remove(e.Backend, e.Place)
+			}
+		}
+	}
 }

@@ -170,6 +170,9 @@ func (v *verification) run(ctx context.Context) error {
 	if err == nil {
 		err = v.acceptBlobs(ctx)
 	}
+	if err == nil {
+		v.repairFollowers(ctx)
+	}
 	v.archives = nil // their lists are large, and the other phases ignore blobs
 	if err == nil {
 		err = v.compareObjects(ctx)

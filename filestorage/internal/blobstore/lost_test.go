@@ -1,0 +1,47 @@
+package blobstore
+
+import (
+	"os"
+	"path/filepath"
+	"testing"
+
+	"github.com/zeoraid/raidstorage/internal/format/blobdir"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+)
+
+func TestReadOnlyStoreChecksCopiesAgainstEitherTable(t *testing.T) {
+	for _, state := range []string{"current", "released", "foreign", "unconfirmed"} {
+		t.Run(state, func(t *testing.T) {
+			a, _ := pair(t, "good")
+			overwrite(t, a.path(), "evil")
+			opts := a.opts
+			opts.ReadOnly, opts.IgnoreSums = true, state == "foreign"
+			switch state {
+			case "released":
+				check(t, os.Rename(a.dir.table.path(), filepath.Join(a.Dir(), blobdir.ReleasedSums)))
+			case "unconfirmed":
+				check(t, Distrust(t.Context(), opts.DataFile, "", false))
+			}
+			s, err := Open(t.Context(), a.Dir(), opts)
+			check(t, err)
+			_, err = read(t.Context(), s, one)
+			check(t, err)
+			if _, err = read(heal.ForCopy(t.Context()), s, one); state == "current" || state == "released" {
+				wantError[*heal.DamagedBlobError](t, err)
+			} else {
+				check(t, err)
+			}
+		})
+	}
+}
+
+func TestFollowerWithOutdatedSumsIsASource(t *testing.T) {
+	a, follower := pair(t, "converted")
+	var outdated sums
+	outdated.add([]byte("original"))
+	follower.outside = true
+	check(t, follower.dir.table.put(one, outdated.with(unconfirmed)))
+	overwrite(t, a.path(), "convertex")
+	check(t, a.Verify(t.Context(), one.OID, one.TID))
+	a.want(t, "converted", heal.Repaired)
+}
