@@ -74,7 +74,9 @@ func describeTID(tid storage.TID) string { return pointintime.Describe(tid, time
 // sourceHint returns advice for the operator about an error of a SOURCE or DEST, or "". locations are
 // the arguments of the command.
 func sourceHint(err error, locations ...location.Location) string {
-	if corrupt, ok := errors.AsType[*storage.CorruptError](err); ok {
+	refusal, refused := errors.AsType[*location.Refusal](err)
+	hasOwnHint := refused && refusal.Hint != ""
+	if corrupt, ok := errors.AsType[*storage.CorruptError](err); ok && !hasOwnHint {
 		if info, err := os.Stat(corrupt.Storage); err == nil && info.Mode().IsRegular() {
 			return resyncHint + "; to list the damage, run: " + cmdline.Build("fs", "check", cmdline.Path(corrupt.Storage)) +
 				"; to copy what is readable, run: " + cmdline.Salvage("recover", corrupt.Storage)

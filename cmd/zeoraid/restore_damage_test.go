@@ -6,6 +6,7 @@ import (
 	"bytes"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"github.com/zeoraid/raidstorage/filestorage"
@@ -89,8 +90,8 @@ func (d *twoDatabases) wantIntact(backend string) {
 	runExpecting(d.t, exitClean, "clean", "fs", "check", d.file(backend), "-blob-dir", d.blobDir(backend))
 }
 
-// Without rule V16: a bit flips on one disk after a restore. Taking that back copies the disk with new sums, and the
-// resync overwrites the intact backend.
+// A bit flips on one disk after a restore. Taking that back must not copy the disk with new sums, because the
+// resync would then overwrite the intact backend.
 func TestWayBackSpreadsNoDamage(t *testing.T) {
 	t.Parallel()
 	for intact, damaged := range map[string][]string{"backend": {"a"}, "backup": {"a", "b"}} {
@@ -105,6 +106,18 @@ func TestWayBackSpreadsNoDamage(t *testing.T) {
 			d.wantIntact("a")
 		})
 	}
+}
+
+func TestRefusedWayBackOffersToAcceptTheDamage(t *testing.T) {
+	t.Parallel()
+	d := newMigratedSite(t)
+	back := wayBack(t, d.restoreSite(exitClean, "prepared", "-at", minuteTID(42).String(), "-yes"))
+	d.applyRestore()
+	d.emptyArchive()
+	d.rotRecord("a", "b")
+	_, command, _ := strings.Cut(d.restoreSite(exitUnknown, "no source is intact", append(back, "-yes")...), "to accept the damage, run: zeoraid restore ")
+	command, _, _ = strings.Cut(command, "\n")
+	d.restoreSite(exitRecovering, "damaged transactions", append(strings.Fields(command), "-yes")...)
 }
 
 func TestRestoreOfARottenSnapshotTakesIntactDataFromTheBackends(t *testing.T) {

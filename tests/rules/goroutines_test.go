@@ -146,7 +146,6 @@ func starters() []string {
 		"admin/growth_log.go Sync",                                          // it ends when the disk answers
 		"cmd/zeoraid/internal/staging/space.go copy",                        // waits itself
 		"cmd/zeoraid/internal/staging/blobs.go Find",                        // waits itself
-		"cmd/zeoraid/internal/staging/blobs.go write",                       // finish waits
 		"internal/disk/rescue/rescue.go start",                              // Group.Wait waits, unless a disk hangs
 		"internal/mirror/compare/survey.go Scan",                            // waits itself
 		"internal/mirror/verify/digests.go fillDigests",                     // waits itself
@@ -184,6 +183,7 @@ func starters() []string {
 		"zeoserver/publish.go scheduleFlushLocked",                          // Server.Close waits
 		"filestorage/internal/blobstore/bulk.go acquire",                    // Close waits
 		"filestorage/internal/blobstore/deferred.go syncDeferred",           // waits itself
+		"filestorage/internal/blobstore/files.go Add",                       // Flush waits
 		"filestorage/internal/blobstore/sums.go sumAndSync",                 // waits itself
 		"filestorage/blob_sums.go refreshCount",                             // Storage.Close waits
 		"filestorage/blob_sums.go recountIfDue",                             // waits itself
