@@ -31,7 +31,7 @@ type copyFlags struct {
 func (e env) newCopyFlags(set *flag.FlagSet) *copyFlags {
 	f := new(copyFlags)
 	set.Func("at", "omit the transactions after `TIME`, such as\n"+pointintime.Syntax, e.momentFlag(&f.job.At))
-	set.BoolVar(&f.job.AllowMissingBlobs, "allow-missing-blobs", false, "report missing blobs and continue without them, instead of failing")
+	set.BoolVar(&f.job.AllowMissingBlobs, "allow-missing-blobs", false, "report missing blobs and continue without them, instead of failing;\na damaged blob in a copy is reported, but does not change the exit status")
 	set.BoolVar(&f.job.NoBlobs, "no-blobs", false, "leave out the blobs of a new file, for staging or development; reading one then fails")
 	set.StringVar(&f.job.ReuseBlobs, "reuse-blobs", "", "take the blobs of a new file from the blob directory `DIR` of an earlier copy where they\nare shown to be the same; DIR is not changed")
 	set.BoolVar(&f.json, "json", false, "print one JSON object per line")
@@ -160,7 +160,8 @@ func (e env) runCopy(ctx context.Context, command string, f *copyFlags) int {
 	r, err := transfer.Run(ctx, job)
 	line := newJSONCopy("report", job, r)
 	if err == nil {
-		if report(line, "%s", describeCopy(job, r)); r.MissingBlobs > 0 || r.BlobDirOmitted || r.Damaged() {
+		hasUnacceptedDamage := r.DamagedLog || r.DamagedBlobs > 0 && !job.AllowMissingBlobs
+		if report(line, "%s", describeCopy(job, r)); r.MissingBlobs > 0 || r.BlobDirOmitted || hasUnacceptedDamage {
 			return exitRecovering
 		}
 		return exitClean

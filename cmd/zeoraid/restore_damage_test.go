@@ -174,13 +174,13 @@ func TestRestoreReusesNoDataStagedFromAnotherSource(t *testing.T) {
 
 func TestRestoreFillsTheGapsOfAnArchiveFromABackendWithoutALog(t *testing.T) {
 	t.Parallel()
-	archiveAgain := func(d *twoDatabases) {
+	archiveAgain := func(d *twoDatabases, status int) {
 		d.emptyArchive()
-		runExpecting(d.t, exitRecovering, "1 blob is", "copy", d.file("a"), d.archives, "-blob-dir", d.blobDir("a"), "-allow-missing-blobs")
+		runExpecting(d.t, status, "1 blob is", "copy", d.file("a"), d.archives, "-blob-dir", d.blobDir("a"), "-allow-missing-blobs")
 	}
 	for name, makeGap := range map[string]func(*twoDatabases){
-		"lost":   func(d *twoDatabases) { d.loseBlob(35, "a/blobs"); archiveAgain(d) },
-		"marked": func(d *twoDatabases) { d.rotBlob("a"); archiveAgain(d) },
+		"lost":   func(d *twoDatabases) { d.loseBlob(35, "a/blobs"); archiveAgain(d, exitRecovering) },
+		"marked": func(d *twoDatabases) { d.rotBlob("a"); archiveAgain(d, exitClean) },
 		"missing": func(d *twoDatabases) {
 			d.rotBlob("a")
 			must(d.t, os.Rename(d.archives+"/blobs", d.dir+"/gone"))
