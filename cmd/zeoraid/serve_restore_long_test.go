@@ -203,7 +203,7 @@ func TestStoppedServerIsReplacedRestoredAndTakenBack(t *testing.T) {
 		return
 	}
 	const serve, restore = "zeoraid serve -config etc/zeoraid.conf", "zeoraid restore -config etc/zeoraid.conf"
-	replaceLostServer(t, []string{restore + " -yes", serve}, []string{restore + " -at 10:41", restore + " -at 10:41 -yes", serve},
+	replaceLostServer(t, 1, []string{restore + " -yes", serve}, []string{restore + " -at 10:41", restore + " -at 10:41 -yes", serve},
 		[]string{restore + " -from 1/second", restore + " -from var/filestorage/Data.fs.tr0 -yes", serve})
 }
 
@@ -212,7 +212,8 @@ func TestReleasedRunbookReplacesALostServer(t *testing.T) {
 		return
 	}
 	const force = "zeoraid serve -config etc/zeoraid.conf -force 1/first"
-	replaceLostServer(t, []string{
+	// The server cannot know where these files have come from, so they begin a timeline.
+	replaceLostServer(t, 2, []string{
 		"mkdir -p var/filestorage var/second",
 		"zeoraid restore -config etc/zeoraid.conf -blob-dir var/blobstorage offsite var/filestorage/Data.fs",
 		"zeoraid backup adopt -config etc/zeoraid.conf offsite", force,
@@ -222,7 +223,7 @@ func TestReleasedRunbookReplacesALostServer(t *testing.T) {
 	}, []string{"zeoraid restore -config etc/zeoraid.conf -from Data.fs.tr0 -yes", force})
 }
 
-func replaceLostServer(t *testing.T, runbook, again, back []string) {
+func replaceLostServer(t *testing.T, timelines int, runbook, again, back []string) {
 	archiveDir, tid := lostServer(t)
 	lost, dir := storage.TIDFromTime(time.Now()), t.TempDir()
 	t.Chdir(dir)
@@ -254,7 +255,7 @@ func replaceLostServer(t *testing.T, runbook, again, back []string) {
 		awaitCommitAfter(t, s.zeo, lost)
 		awaitArchived(t, s.admin, commitOne(t, s.zeo, 1))
 	})
-	wantOneTimeline(t, archiveDir)
+	wantTimelines(t, archiveDir, timelines)
 	serve([]string{"serve", "-config", "etc/zeoraid.conf"}, func(*server) {})
 	typeAll(again, func(s *server) {
 		if _, err := client(t, s.zeo).LoadBefore(t.Context(), 1, storage.MaxTID); err == nil {
@@ -301,7 +302,7 @@ func TestEmptyClusterRestoresItself(t *testing.T) {
 		wantOne(t, s.ports[host+" zeo"], archivedOID, tid)
 	}
 	awaitArchived(t, s.ports["one admin"], commitOne(t, s.ports["two zeo"], 1))
-	wantOneTimeline(t, archiveDir)
+	wantTimelines(t, archiveDir, 1)
 }
 
 func TestLeaderWithAnEmptyDiskUsesTheDataOfAnotherHost(t *testing.T) {

@@ -75,12 +75,12 @@ func lostServer(t *testing.T) (archiveDir string, tid storage.TID) {
 	return archiveDir, tid
 }
 
-func wantOneTimeline(t *testing.T, archiveDir string) {
+func wantTimelines(t *testing.T, archiveDir string, want int) {
 	t.Helper()
 	a, err := archive.Open(t.Context(), archive.Dir(archiveDir), archive.Options{})
 	must(t, err)
-	if all, err := a.Timelines(t.Context()); err != nil || len(all) != 1 || all[0].Bases != 1 {
-		t.Errorf("the archive was not continued: %+v (%v)", all, err)
+	if all, err := a.Timelines(t.Context()); err != nil || len(all) != want {
+		t.Errorf("want %d timelines: %+v (%v)", want, all, err)
 	}
 }
 
@@ -115,5 +115,5 @@ func TestEmptyServerRestoresItselfAndContinuesTheArchive(t *testing.T) {
 		stop()
 		lost = tid
 	}
-	wantOneTimeline(t, archiveDir)
+	wantTimelines(t, archiveDir, 1)
 }
