@@ -13,7 +13,8 @@
 //	prepared_*  TestPreparedHistories: two-phase commits to two mirrors, during maintenance
 //	rot_*       TestPropertyRot: flipped bits, lost blocks and read errors on one file backend at a time
 //	protection_* TestPropertyProtection and TestPropertyProtectionInACluster: files that operators copy,
-//	            link, replace and convert; sums must return, and no repair may destroy data
+//	            link, replace and convert; sums must return, no repair may destroy data, and a healthy
+//	            backup must restore what clients read
 //	changes_*   reconfigurations, with crashes and a failing membership store
 //	deaths_*    a simulated crash at each call to a storage
 //	kill_*      processes that are killed while they commit or pack

@@ -3,12 +3,12 @@ package histories_test
 // This file has the steps in which the mirror itself writes, copies or reopens data.
 
 import (
+	"cmp"
 	"os"
 	"slices"
 	"testing/synctest"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/inspect/past"
 	"github.com/zeoraid/raidstorage/internal/mirror/limits"
 )
@@ -24,6 +24,14 @@ func (r *protRun) pack() {
 	r.awaitHealth()
 	r.release(r.dir)
 	r.packIn(r.m)
+}
+
+// packAll leaves only the current revisions of the reachable objects.
+func (r *protRun) packAll() {
+	r.await(func(s raidstorage.Status) string { return cmp.Or(protOutOfSync(s), r.backup.lag(s.LastTID)) })
+	r.release(r.dir)
+	r.tids = r.tids[len(r.tids)-1:]
+	r.packWith(raidstorage.PackOptions{Through: r.tids[0], GC: true}, r.m)
 }
 
 func (r *protRun) rewind() {
@@ -98,37 +106,6 @@ func (r *protRun) promote() {
 	}
 	r.must("configure the new role", r.m.Change(r.ctx, settings))
 	r.retire(r.names[0])
-}
-
-// restore empties all backends, and fills one from the backup or from a copy of the database.
-func (r *protRun) restore() {
-	restored := r.tempName("restored")
-	s := r.openAlone(restored, filestorage.Sync)
-	defer s.Close()
-	if r.backup != nil && !r.oneIn(3) {
-		r.must("restore the backup", r.backup.restore(s))
-	} else {
-		_, err := raidstorage.Copy(r.ctx, s, r.m, raidstorage.CopyOptions{})
-		r.must("copy", err)
-	}
-	for _, b := range r.blobs() {
-		r.wantBlobIn(s, b)
-	}
-	r.must("close", s.Close())
-	r.stopOrKill()
-	r.editModel(func() { // the backup can have revisions that a pack has removed since
-		r.remove(r.home(protModel))
-		r.copyTree(r.home(restored), r.home(protModel), nil)
-	})
-	for _, name := range r.names {
-		r.forget(name)
-		r.remove(r.file(name)+"*", r.blobDir(name)+"/*")
-	}
-	chosen := protPick(r, r.full()...)
-	r.copyVisible(r.file(restored)+"*", r.home(chosen))
-	r.copyVisible(r.blobDir(restored)+"/*", r.blobDir(chosen))
-	r.placed = append(r.placed, protPlaced{backend: chosen, path: r.file(chosen), data: r.read(r.file(chosen))})
-	r.force(chosen)
 }
 
 func (r *protRun) restart() {

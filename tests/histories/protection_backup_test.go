@@ -3,6 +3,9 @@ package histories_test
 import (
 	"context"
 	"fmt"
+	"io/fs"
+	"os"
+	"sync/atomic"
 	"time"
 
 	"github.com/zeoraid/raidstorage"
@@ -13,16 +16,24 @@ import (
 // protBackup is an archive with an archiver for each run of the mirror. The methods of nil do nothing.
 type protBackup struct {
 	r        *protRun
+	dir      string // empty with S3
 	store    archive.Store
-	archive  *archive.Archive
+	restores *atomic.Uint64
 	archiver *archive.Archiver
 	cancel   func()
 }
 
+// protRestores counts how often the oracle Backup has applied.
+type protRestores struct{ dir, s3 atomic.Uint64 }
+
+// newBackup creates an archive, which is in S3 for even seeds.
 func (r *protRun) newBackup() *protBackup {
-	b := &protBackup{r: r, store: archive.Dir(r.tempDir("archive"))}
-	var err error
-	b.archive, err = archive.Init(r.ctx, b.store, archive.Options{TempDir: r.dir})
+	dir := r.tempDir("archive")
+	b := &protBackup{r: r, dir: dir, store: archive.Dir(dir), restores: &r.restores.dir}
+	if r.seed%2 == 0 {
+		b.store, b.restores = r.newBucket(), &r.restores.s3
+	}
+	_, err := archive.Init(r.ctx, b.store, archive.Options{TempDir: r.dir})
 	r.must("create an archive", err)
 	return b
 }
@@ -40,7 +51,8 @@ func (b *protBackup) configure(cfg *raidstorage.Config) {
 	if b == nil {
 		return
 	}
-	archiver, err := archive.NewArchiver(b.store, archive.Config{Options: archive.Options{TempDir: b.r.dir}, Interval: time.Second, Logger: cfg.Logger})
+	archiver, err := archive.NewArchiver(b.store, archive.Config{Options: archive.Options{TempDir: b.r.dir}, Interval: time.Second,
+		Retention: protTwoDays / 2, Logger: cfg.Logger})
 	b.r.must("create an archiver", err)
 	b.archiver, cfg.PackLimit = archiver, archiver.PackLimit
 	cfg.Archives = func() []raidstorage.Archive {
@@ -67,6 +79,18 @@ func (b *protBackup) stop() {
 	}
 }
 
+// redate gives the new files of a directory the simulated time, so that they can age.
+func (b *protBackup) redate() {
+	if b == nil {
+		return
+	}
+	b.r.walk(b.dir, func(path string, info fs.FileInfo) {
+		if info.ModTime().After(time.Now()) {
+			b.r.must("redate", os.Chtimes(path, time.Time{}, time.Now()))
+		}
+	})
+}
+
 // lag describes an archive that ends before last, or returns "".
 func (b *protBackup) lag(last raidstorage.TID) string {
 	if b == nil {
@@ -78,8 +102,11 @@ func (b *protBackup) lag(last raidstorage.TID) string {
 	return ""
 }
 
-// restore writes the latest state of the archive to dst.
-func (b *protBackup) restore(dst raidstorage.Storage) error {
-	_, err := b.archive.Restore(b.r.ctx, dst, archive.Target{})
-	return err
+// problem describes a backup whose status is not healthy, or returns "".
+func (b *protBackup) problem(last raidstorage.TID) string {
+	s := b.archiver.Status()
+	if s.Run == "" || s.Restorable.Through != last || s.LastError != "" || len(s.Alerts) > 0 {
+		return fmt.Sprintf("the backup of %v is not healthy: %+v", last, s)
+	}
+	return ""
 }

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
 )
 
@@ -135,20 +134,6 @@ func (r *protRun) acceptBlob(c protChange) {
 		r.retire(r.follower)
 		r.add(true)
 	}
-	if r.backup != nil {
-		r.await(func(raidstorage.Status) string { return r.outdatedInBackup(c.protBlob) })
-	}
-}
-
-// outdatedInBackup describes a backup from which a restore gets other contents for b, or returns "".
-func (r *protRun) outdatedInBackup(b protBlob) string {
-	s := r.openAlone(r.tempName("restored"), filestorage.NoSync)
-	defer s.Close()
-	r.must("restore the backup", r.backup.restore(s))
-	if got, err := mirrorfixture.ReadBlob(s.OpenBlob(r.ctx, b.oid, b.tid)); err == nil && got != b.data {
-		return "the backup lacks the accepted contents"
-	}
-	return ""
 }
 
 // takeBlobBack puts the committed contents back, or removes the files so that the backup restores them.

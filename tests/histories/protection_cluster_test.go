@@ -5,7 +5,6 @@ import (
 	"errors"
 	"net"
 	"sync"
-	"time"
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cluster"
@@ -30,7 +29,7 @@ func newProtCluster(r *protRun) protHosts {
 func (c *protCluster) lead(cfg *raidstorage.Config) uint64 {
 	r := c.r
 	if c.lock == nil {
-		c.lock = clustertest.New(24 * time.Hour) // outlasts the history
+		c.lock = clustertest.New(52 * protWeek) // outlasts the history
 	} else {
 		r.must("release the leader lock", c.term.Resign(r.ctx))
 	}

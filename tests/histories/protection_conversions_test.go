@@ -19,10 +19,7 @@ func (r *protRun) convert(released bool) {
 	if r.stop(); released {
 		r.asReleased(r.names...)
 	}
-	converted := r.tempName("converted")
-	s := r.openAlone(converted, filestorage.NoSync)
-	_, err := raidstorage.Copy(r.ctx, s, r.model, raidstorage.CopyOptions{})
-	r.must("convert", errors.Join(err, s.Close()))
+	converted := r.copyOf(r.model, filestorage.NoSync)
 	for _, name := range r.names {
 		r.forget(name)
 		r.remove(r.file(name)+"*", r.blobDir(name)+"/*")
@@ -42,10 +39,7 @@ func (r *protRun) convertBlobs() {
 	}
 	r.editModel(func() {
 		for _, b := range blobs {
-			data := []byte(b.data)
-			if data[0]++; grows {
-				data = append(data, " converted"...)
-			}
+			data := protConverted(b, grows)
 			r.replace(r.blobFile(protModel, b), data)
 			for _, name := range r.names {
 				r.place(name, r.blobFile(name, b), data)
@@ -54,16 +48,25 @@ func (r *protRun) convertBlobs() {
 	})
 }
 
-// settleConvertedBlobs checks that the blobs get sums although the backup has the former ones. The operator then
-// replaces that backup.
+func protConverted(b protBlob, grows bool) []byte {
+	data := []byte(b.data)
+	if data[0]++; grows {
+		data = append(data, " converted"...)
+	}
+	return data
+}
+
+// settleConvertedBlobs checks that the blobs get sums although the backup had the former ones.
 func (r *protRun) settleConvertedBlobs() {
+	if r.oneIn(2) { // it must not depend on the verification
+		r.checkBackup()
+	}
 	r.await(protUncovered)
 	r.mustVerify(raidstorage.VerifyOptions{Repair: r.oneIn(2)})
 	for _, b := range r.blobs() {
 		r.wantBlob(b)
 	}
 	r.stop()
-	r.renewBackup()
 	r.start()
 	r.wantSumsKept()
 }

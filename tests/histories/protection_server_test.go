@@ -86,6 +86,25 @@ func (r *protRun) tryStart(force ...string) error {
 
 func (r *protRun) start() { r.must("start", r.tryStart()) }
 
+// The backup is verified within protWeek. After a pack, it gets a new base after protTwoDays, which exceed its retention.
+// A longer pause would count as a jump of the clock.
+const protWeek, protTwoDays = 7 * 24 * time.Hour, 2 * 24 * time.Hour
+
+// startAfter starts the mirror after a pause, and waits for the backup's verification if that is due.
+func (r *protRun) startAfter(pause time.Duration) {
+	r.note("%v pass", pause)
+	r.deadline.Reset(pause + protTimeout)
+	r.backup.redate()
+	time.Sleep(pause)
+	r.start()
+	r.await(func(s raidstorage.Status) string {
+		if r.backup != nil && time.Since(r.backup.archiver.Status().Verified) >= protWeek {
+			return fmt.Sprintf("the backup is not verified: %+v", r.backup.archiver.Status())
+		}
+		return protOutOfSync(s)
+	})
+}
+
 // force starts the mirror with the log of one backend.
 func (r *protRun) force(name string) {
 	last := r.tids[len(r.tids)-1]

@@ -17,10 +17,23 @@ var protSteps = []protStep{
 	{"a resync", (*protRun).resync},
 	{"a new backend", (*protRun).fill},
 	{"a promoted follower", (*protRun).promote},
-	{"a restore", (*protRun).restore},
 	{"a restart", (*protRun).restart},
 	{"a crash", (*protRun).crash},
 	{"a failover", (*protRun).failOver},
+
+	// protection_restores_test.go
+	{"a restore", (*protRun).restore},
+	{"a restore to an earlier time", (*protRun).restoreEarlier},
+	{"a restore of packed objects", (*protRun).restorePacked},
+	{"a restore of other blobs to empty backends", func(r *protRun) { r.restoreForeign(r.names...) }},
+	{"a restore of other blobs to one backend", func(r *protRun) { r.restoreForeign(protPick(r, r.full()...)) }},
+
+	// protection_damage_test.go
+	{"the backup's verification", (*protRun).verifyBackup},
+	{"a base with a damaged blob", (*protRun).archiveDamage},
+	{"a base of a degraded mirror", (*protRun).archiveDamageWhileDegraded},
+	{"a follower with a damaged blob", (*protRun).followDamage},
+	{"blobs deleted beside BLOB-DIR.old", (*protRun).deleteBlobs},
 
 	// protection_released_test.go
 	{"an upgrade", (*protRun).upgrade},

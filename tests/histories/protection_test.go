@@ -43,6 +43,7 @@ var protOracles = []struct {
 	name  string
 	check func(*protRun)
 }{
+	{"backup", (*protRun).checkBackup},
 	{"protection", (*protRun).checkProtection},
 	{"conservation", (*protRun).checkConservation},
 }
@@ -50,6 +51,9 @@ var protOracles = []struct {
 // A history has protDealt steps that its seed takes from protSteps in turn, and protDrawn random ones. Many
 // more would retire a backend for its repairs.
 const protDealt, protDrawn = 2, 2
+
+// protTimeout limits the simulated time of a history, apart from its pauses.
+const protTimeout = 30 * time.Minute
 
 // protRound returns the number of consecutive seeds that are dealt every step.
 func protRound() uint64 { return uint64(len(protSteps)+protDealt-1) / protDealt }
@@ -62,6 +66,7 @@ func protPlay(t *testing.T, count, first uint64, hosts func(*protRun) protHosts)
 	var (
 		dir            = testutil.MemoryDir(t)
 		totals         rotTotals
+		restores       protRestores
 		next, failures atomic.Uint64
 		workers        sync.WaitGroup
 	)
@@ -69,7 +74,7 @@ func protPlay(t *testing.T, count, first uint64, hosts func(*protRun) protHosts)
 		workers.Go(func() {
 			t.Run(fmt.Sprint("worker ", worker), func(t *testing.T) {
 				for n := next.Add(1); n <= count && failures.Load() < maxFailures; n = next.Add(1) {
-					r := &protRun{rotRun: rotRun{seed: first + n - 1, dir: filepath.Join(dir, fmt.Sprint(n)), totals: &totals}}
+					r := &protRun{rotRun: rotRun{seed: first + n - 1, dir: filepath.Join(dir, fmt.Sprint(n)), totals: &totals}, restores: &restores}
 					r.hosts = hosts(r)
 					if r.run(t); r.err != nil {
 						failures.Add(1)
@@ -82,6 +87,11 @@ func protPlay(t *testing.T, count, first uint64, hosts func(*protRun) protHosts)
 	workers.Wait()
 	t.Logf("%d histories from RAIDSTORAGE_SEED=%d on: %d rounds of flipped bits, of which %d needed a resync",
 		min(count, next.Load()), first, totals.damages.Load(), totals.departures.Load())
+	fromDir, fromS3 := restores.dir.Load(), restores.s3.Load()
+	t.Logf("healthy backups were restored %d times from a directory, and %d times from S3", fromDir, fromS3)
+	if count >= 10 && min(fromDir, fromS3) < count/2 {
+		t.Error("too few backups were restored")
+	}
 	if count >= 10 && totals.departures.Load() > totals.damages.Load()/10 {
 		t.Error("too few faults were repaired in place")
 	}
@@ -95,6 +105,8 @@ type protRun struct {
 	hosts    protHosts
 	follower string      // the one of names that is asynchronous, or ""
 	backup   *protBackup // nil if the mirror has none
+	restores *protRestores
+	deadline *time.Timer // cancels ctx
 	placed   []protPlaced
 	dirs     int // made by tempDir
 }
@@ -106,8 +118,9 @@ func (r *protRun) run(t *testing.T) {
 	})
 	defer dog.Stop()
 	synctest.Test(t, func(t *testing.T) {
-		ctx, cancel := context.WithTimeout(t.Context(), 30*time.Minute)
+		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
+		r.deadline = time.AfterFunc(protTimeout, cancel)
 		defer func() {
 			if p := recover(); p != nil && p != (rotAbort{}) {
 				panic(p)
@@ -137,6 +150,8 @@ func (r *protRun) play() {
 			oracle.check(r)
 		}
 	}
+	r.doing = "backup after the last repair"
+	r.checkBackup()
 }
 
 func (r *protRun) plan() (steps []protStep) {
