@@ -15,7 +15,6 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/readers"
 	"github.com/zeoraid/raidstorage/internal/disk/olddata"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
-	"github.com/zeoraid/raidstorage/internal/mirror/guard"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
 )
@@ -315,7 +314,7 @@ func (s *session) spool(ctx context.Context, txn *Transaction, room int64) (*spo
 	one.weight = logcopy.MetaWeight(txn.Meta)
 	for rec, err := range txn.Records {
 		if err == nil {
-			err = one.add(ctx, s.anyBlob(ctx, guard.Serve, rec, nil))
+			err = one.add(ctx, s.blobToReplicate(ctx, rec, nil))
 		}
 		if err != nil {
 			one.log.release()
@@ -367,6 +366,9 @@ func (one *spooled) records(ctx context.Context, p *deadline.Limiter) iter.Seq2[
 			}
 			if o.blob != nil {
 				rec.OpenBlob = func(ctx context.Context) (io.ReadCloser, error) {
+					if d := o.blob.damage; d != nil && d.Padded && !heal.IsCopying(ctx) {
+						return nil, &NotFoundError{OID: d.OID, Serial: d.TID}
+					}
 					return &pacedBlob{o.blob.open(ctx, nil), ctx, p}, nil
 				}
 			}

@@ -74,6 +74,43 @@ func (s *session) anyBlob(ctx context.Context, purpose guard.Purpose, r Record, 
 	return s.withBlobFallback(purpose, r, lost)
 }
 
+// blobToReplicate is anyBlob for a resync or a follower. A blob that no backend can read counts as lost, because one
+// file must not keep the whole database from being mirrored.
+func (s *session) blobToReplicate(ctx context.Context, r Record, lost func(compare.BlobID)) Record {
+	r = s.anyBlob(ctx, guard.Serve, r, lost)
+	open, id := r.OpenBlob, compare.BlobID{OID: r.OID, TID: r.TID}
+	if open == nil {
+		return r
+	}
+	omit := func(err error) error {
+		if !heal.IsUnreadable(err) {
+			return err
+		}
+		if s.m.verifier.SuspectBlob(id); lost != nil {
+			lost(id)
+		}
+		return &NotFoundError{OID: id.OID, Serial: id.TID}
+	}
+	r.OpenBlob = func(ctx context.Context) (io.ReadCloser, error) {
+		blob, err := open(ctx)
+		if err != nil {
+			return nil, omit(err)
+		}
+		return omittableBlob{blob, omit}, nil
+	}
+	return r
+}
+
+type omittableBlob struct {
+	io.ReadCloser
+	omit func(error) error
+}
+
+func (b omittableBlob) Read(p []byte) (int, error) {
+	n, err := b.ReadCloser.Read(p)
+	return n, b.omit(err)
+}
+
 // missingBlob returns the OpenBlob of a record whose blob is on another backend.
 func missingBlob(oid OID, tid TID) func(context.Context) (io.ReadCloser, error) {
 	return func(context.Context) (io.ReadCloser, error) { return nil, &NotFoundError{OID: oid, Serial: tid} }
@@ -148,7 +185,9 @@ func (r *recovery) restoreBlobs(ctx context.Context) error {
 			}
 			return deadline.ProgressReader(ctx, blob), nil
 		})
-		if err != nil {
+		if heal.IsUnreadable(err) {
+			m.verifier.SuspectBlob(b)
+		} else if err != nil {
 			return fmt.Errorf("restore blob of object %v, transaction %v: %w", b.OID, b.TID, err)
 		}
 		if restored {

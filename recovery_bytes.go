@@ -113,7 +113,7 @@ func (c *byteCopy) read(ctx context.Context, yield func(logcopy.Piece) bool) err
 			return err
 		}
 		if p.Record != nil {
-			rec := c.from.anyBlob(ctx, guard.Serve, *p.Record, noteLost)
+			rec := c.from.blobToReplicate(ctx, *p.Record, noteLost)
 			if rec.OpenBlob != nil && !(takesBlobs && yield(logcopy.Piece{Record: c.credited(rec)})) {
 				break
 			}

@@ -218,7 +218,7 @@ func (r *recovery) copyOne(ctx context.Context, writer *logcopy.Writer, source *
 				sourceErr = &iterationError{source, err}
 			}
 			size += int64(len(rec.Data))
-			if !yield(source.anyBlob(ctx, guard.Serve, rec, noteLost), err) {
+			if !yield(source.blobToReplicate(ctx, rec, noteLost), err) {
 				return
 			}
 		}

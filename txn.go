@@ -259,7 +259,7 @@ type opLog struct {
 	tail   []byte        // the end of that data, which is not in the file yet
 	maxOID OID
 	blobs  bool
-	// replicates means that the transaction comes from this mirror, which can still repair its damaged blobs.
+	// replicates means that the transaction comes from this mirror, and may have blobs that no client would get.
 	replicates bool
 	// users counts the transaction and the workers that replay it. A hung worker may resume long
 	// after the transaction has ended.
@@ -316,7 +316,7 @@ func (l *opLog) addBlob(ctx context.Context, o op, blob io.Reader) error {
 	if err != nil {
 		return err
 	}
-	if d := spool.damage; d != nil && (o.kind != opRestore || d.Postponed && !l.replicates) {
+	if d := spool.damage; d != nil && (o.kind != opRestore || (d.Postponed || d.Padded) && !l.replicates) {
 		return errors.Join(d, spool.close())
 	}
 	return l.addSpool(o, spool)

@@ -136,8 +136,48 @@ func TestResyncCopiesManyBlobsWithBadSectors(t *testing.T) {
 			disk.add(t, path, 0, syscall.EIO)
 		}
 		d.restartWith(all...)
+		d.lose(0, 4, d.tids[5])
+		wantSame(t, "repaired", verify(t, d.m, raidstorage.VerifyOptions{Blobs: true, Repair: true}).Repaired, 0)
 		d.wantKnownDamage(all[1], 41)
+		_, err := mirrorfixture.ReadBlob(d.m.OpenBlob(t.Context(), 4, d.tids[5]))
+		wantSame(t, "a client gets no invented bytes", errors.Is(err, syscall.EIO), true)
+		verify(t, d.m, raidstorage.VerifyOptions{Blobs: true, Repair: true, AcceptDamage: true})
+		_, err = mirrorfixture.ReadBlob(d.m.OpenBlob(t.Context(), 4, d.tids[5]))
+		wantSame(t, "a read of the accepted blob", err, nil)
 	})
+}
+
+func TestUnreadableBlobDoesNotKeepASiteUnmirrored(t *testing.T) {
+	for _, role := range []raidstorage.Role{raidstorage.RoleFull, raidstorage.RoleAsync} {
+		for _, kind := range []string{"bad sector", "locked", "target without sums"} {
+			t.Run(fmt.Sprint(role, kind), func(t *testing.T) {
+				onCheckedFiles(t, 2, func(t *testing.T, d *disks) {
+					disk := d.withReadErrors()
+					all, cause := d.fillFirst(), syscall.EIO
+					switch kind {
+					case "locked":
+						cause = syscall.EACCES
+						fallthrough
+					case "bad sector":
+						wantSame(t, "lose the sums", os.Truncate(d.file(0)+".blobsums", 0), nil)
+					default:
+						all[1].Open = mirrorfixture.NewMemories(1).Config().Backends[0].Open
+					}
+					disk.add(t, d.blobFiles(0)[0], 0, cause)
+					all[1].Role = role
+					d.restartWith(all...)
+					last := d.put(map[raidstorage.OID]string{2: storagetest.Pickled("later")})
+					letPass(time.Second)
+					wantSame(t, "mirrored", d.m.Status().Backends[1].LastTID, last)
+					wantSame(t, "warning", warnsOfDamage(d.m), true)
+					if disk.clear(); kind != "target without sums" {
+						letPass(20 * time.Minute)
+						wantSame(t, "blob", string(d.all(1)[d.blobFile(1, 4, d.tids[5])]), intactBlob)
+					}
+				})
+			})
+		}
+	}
 }
 
 func TestVerificationCuresAFollowersDamagedBlob(t *testing.T) {

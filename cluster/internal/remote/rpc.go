@@ -290,7 +290,8 @@ type wireError struct {
 	With json.RawMessage `json:"with,omitempty"` // the fields of the typed error
 	// Unavailable marks a *storage.UnavailableError, whose cause JSON cannot carry. It overrides Type.
 	Unavailable bool `json:"unavailable,omitempty"`
-	Confined    bool `json:"confined,omitempty"` // it is also a *heal.ConfinedError
+	Confined    bool `json:"confined,omitempty"`   // it is also a *heal.ConfinedError
+	Unreadable  bool `json:"unreadable,omitempty"` // with that field
 }
 
 // typedErrors lists the error types that are preserved, with their names on the wire. The first
@@ -314,7 +315,7 @@ func encodeError(err error) *wireError {
 		return nil
 	}
 	text := plaintext.Line(err.Error())
-	w := &wireError{Text: text[:min(len(text), maxReason)], Confined: heal.IsConfined(err)}
+	w := &wireError{Text: text[:min(len(text), maxReason)], Confined: heal.IsConfined(err), Unreadable: heal.IsUnreadable(err)}
 	w.Unavailable = errtype.Is[*storage.UnavailableError](err) && !readers.IsLocal(err) // the temporary files are part of the host
 	for _, known := range typedErrors() {
 		found := reflect.New(known.typ)
@@ -346,7 +347,7 @@ func (w *wireError) decode() error {
 	}
 	e := &remoteError{text: plaintext.Line(w.Text)}
 	if w.Confined {
-		return &heal.ConfinedError{Err: e}
+		return &heal.ConfinedError{Err: e, Unreadable: w.Unreadable}
 	}
 	if w.Unavailable {
 		e.cause = &storage.UnavailableError{Err: errors.New(e.text)}

@@ -9,7 +9,9 @@ import (
 	"io/fs"
 	"os"
 	"sync/atomic"
+	"syscall"
 
+	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/readers"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
@@ -120,8 +122,26 @@ func (s *Store) openChecked(ctx context.Context, name Name, ofLog bool) (io.Read
 		return nil, err
 	case f.preloaded != nil:
 		return readers.Preloaded{Reader: bytes.NewReader(f.preloaded)}, nil
+	case s.readsAhead(ctx, f):
+		if found, err := s.scan(ctx, f); err != nil || found.readError {
+			s.release(f.File)
+			return nil, s.failed(ctx, "read blob", name, cmp.Or[error](err, &fs.PathError{Op: "read", Path: f.Name(), Err: syscall.EIO}))
+		}
 	}
 	return s.newReader(ctx, f), nil
+}
+
+// maxReadAhead is the size up to which a second read of a blob is expected to come from the page cache.
+const maxReadAhead = 64 << 20
+
+// readsAhead reports whether all of f is read before its reader gets it. A copy omits a blob without sums that has a bad
+// sector (rule V9), but a stream to another host cannot take back one that it has begun.
+func (s *Store) readsAhead(ctx context.Context, f *summedFile) bool {
+	if f.hasSums || !s.hasPeers() || !heal.IsCopying(ctx) {
+		return false
+	}
+	_, hasFailed := s.failedMidway.Load(f.name)
+	return hasFailed || f.info.Size() <= maxReadAhead
 }
 
 func (s *Store) newReader(ctx context.Context, f *summedFile) *checkedReader {
@@ -244,10 +264,13 @@ func (r *checkedReader) fill() error {
 		case intact:
 			return nil
 		case f.lost && osfile.IsBadSector(err):
-			return &heal.ConfinedError{Err: r.s.opts.IOError("read blob", err)}
+			return &heal.ConfinedError{Err: r.s.opts.IOError("read blob", err), Unreadable: true}
 		case f.hasSums && !r.s.checks(r.ctx) && osfile.IsBadSector(err): // sums may still guide a repair
 			return err
 		case err != nil && err != io.EOF && (f.want == nil || !osfile.IsBadSector(err)):
+			if f.info.Size() > maxReadAhead && osfile.IsBadSector(err) {
+				r.s.failedMidway.Store(f.name, true)
+			}
 			return r.s.failed(r.ctx, "read blob", f.name, err)
 		case repaired || f.want == nil:
 			return r.s.corrupt(f.name, "the blob file changes between reads")
@@ -322,6 +345,7 @@ func (s *Store) scan(ctx context.Context, f *summedFile) (scanned, error) {
 		} else if err != nil {
 			return found, err
 		}
+		deadline.Report(ctx)
 		if found.have.add(b); i < len(want.crcs) && !want.matches(i, b) {
 			found.bad[i], found.wrongData = true, found.wrongData || err == nil
 		}

@@ -190,6 +190,7 @@ type rebuild struct {
 	dissent       bool   // an in-sync backend has other contents, or none
 	knownLost     bool   // an earlier read has found no intact copy for the same contents
 	knownCopied   bool   // a resync has then copied them
+	knownPadded   bool   // with zeros for bad sectors
 	disputed      bool   // a source has the recorded contents, and finds them damaged
 	unreachable   error
 	absent        error // of a backend that is unreachable

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"sync/atomic"
+	"syscall"
 
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/storage"
@@ -21,7 +22,7 @@ const lostBit storage.TID = 1 << 63
 
 func (n Name) lost() Name { return Name{n.OID, n.TID | lostBit} }
 
-// recallLoss sets r.knownLost and r.knownCopied.
+// recallLoss sets r.knownLost, r.knownCopied and r.knownPadded.
 func (r *rebuild) recallLoss(ctx context.Context) error {
 	lost, err := onDisk(ctx, r.s, func() (*sums, error) {
 		if r.s.opts.ReadOnly {
@@ -31,6 +32,7 @@ func (r *rebuild) recallLoss(ctx context.Context) error {
 	}, nil)
 	r.knownLost = r.have.equal(lost)
 	r.knownCopied = r.knownLost && lost.is(copied)
+	r.knownPadded = r.knownLost && lost.is(padded)
 	return err
 }
 
@@ -59,8 +61,11 @@ func (r *rebuild) passOn(ctx context.Context, inDoubt bool) (usable bool, _ erro
 	f := r.f
 	if heal.IsCopying(ctx) {
 		in := r.inheritance()
-		in.InDoubt, in.Unanimous = inDoubt || r.disputed, r.isUnanimous()
-		f.damage = &heal.DamagedBlobError{OID: f.name.OID, TID: f.name.TID, Sums: in.String(), Postponed: r.unreachable != nil}
+		in.InDoubt, in.Unanimous, in.Padded = inDoubt || r.disputed, r.isUnanimous(), r.readError || r.knownPadded
+		f.damage = &heal.DamagedBlobError{OID: f.name.OID, TID: f.name.TID, Sums: in.String(), Postponed: r.unreachable != nil, Padded: in.Padded}
+	} else if r.knownPadded && !heal.IsDirect(ctx) { // a verification compares the copies
+		cause := fmt.Errorf("%s was copied from a file with bad sectors: %w", f.Name(), syscall.EIO)
+		return false, &heal.ConfinedError{Err: r.s.opts.IOError("read blob", cause), Unreadable: true}
 	}
 	f.want, f.lost = nil, true
 	return true, nil
@@ -78,6 +83,7 @@ type inheritance struct {
 	InDoubt bool `json:",omitempty"`
 	// Unanimous means that the backends had these contents before any was copied, so a person may have put them there.
 	Unanimous bool `json:",omitempty"`
+	Padded    bool `json:",omitempty"`
 }
 
 func (r *rebuild) inheritance() inheritance {
@@ -107,7 +113,10 @@ func (m *sums) inherit(damage *heal.DamagedBlobError) error {
 	}
 	original := in.sums()
 	switch {
-	case in.InDoubt, original.equal(m):
+	case original.equal(m):
+	case in.Padded:
+		original.damaged = m.with(copied | padded)
+	case in.InDoubt:
 	case in.Unanimous:
 		original.damaged = m.with(0)
 	default:

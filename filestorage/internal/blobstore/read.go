@@ -94,7 +94,7 @@ func (s *Store) failed(ctx context.Context, op string, name Name, cause error) e
 		Path: s.dir.file(name.OID, name.TID), Blob: true, OID: name.OID, TID: name.TID,
 		Outcome: heal.Unreadable, Obstacle: cause.Error(), ReadError: osfile.IsBadSector(cause),
 	})
-	return &heal.ConfinedError{Err: err}
+	return &heal.ConfinedError{Err: err, Unreadable: true}
 }
 
 // isUsable reports whether the directory is present, and its disk can still be read.

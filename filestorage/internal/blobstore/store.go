@@ -58,7 +58,8 @@ type Store struct {
 	buffers buffers
 	writer  presence
 
-	healing sync.Map // see lockBlob
+	healing      sync.Map // see lockBlob
+	failedMidway sync.Map // the names of large blobs; see readsAhead
 	// replacing is held while a committed file is replaced or removed, so that no repair brings one back.
 	replacing sync.Mutex
 

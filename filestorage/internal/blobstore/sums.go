@@ -37,6 +37,8 @@ const (
 	unconfirmed
 	// copied marks damaged contents that the mirror has copied between backends; see lost.go.
 	copied
+	// padded marks damaged contents that have zeros in place of the bad sectors of their source.
+	padded
 )
 
 func (m *sums) is(f flags) bool { return m != nil && m.flags&f != 0 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -99,7 +100,7 @@ func (h *txnHash) addRecord(oid storage.OID, sum Digest) {
 
 func (h *txnHash) sum() Digest { return Digest(h.hash.Sum(nil)) }
 
-// add adds a record. If its blob is lost, the digest covers only its data.
+// add adds a record. If its blob is lost or cannot be read, the digest covers only its data.
 func (s *Summary) add(ctx context.Context, r storage.Record) error {
 	s.Records[r.OID] = DataDigest(r.Data)
 	if r.OpenBlob == nil {
@@ -111,6 +112,9 @@ func (s *Summary) add(ctx context.Context, r storage.Record) error {
 	blob, err := blobDigest(ctx, r)
 	if errtype.Is[*storage.NotFoundError](err) {
 		s.lostBlobs = append(s.lostBlobs, r.OID)
+		return nil
+	}
+	if heal.IsConfined(err) { // the backend has reported it
 		return nil
 	}
 	if err != nil {

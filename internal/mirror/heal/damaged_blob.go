@@ -19,6 +19,8 @@ type DamagedBlobError struct {
 	Sums string
 	// Postponed means that a copy which may be intact was unreachable. Only a backend that can repair the blob later stores it.
 	Postponed bool
+	// Padded means that zeros stand for bad sectors. No client gets such a blob, and so no storage without sums does.
+	Padded bool
 }
 
 func (e *DamagedBlobError) Error() string {
@@ -54,7 +56,7 @@ func IsCopying(ctx context.Context) bool { return ctx.Value(modeKey{}) == Copyin
 
 // EndOfBlob returns the error that ends a relayed blob for the reader that has opened it under ctx. damage may be nil.
 func EndOfBlob(ctx context.Context, damage *DamagedBlobError) error {
-	if damage != nil && (IsCopying(ctx) || damage.Postponed) {
+	if damage != nil && (IsCopying(ctx) || damage.Postponed || damage.Padded) {
 		return damage
 	}
 	return io.EOF

@@ -9,6 +9,7 @@ package heal
 
 import (
 	"context"
+	"errors"
 	"io"
 	"iter"
 	"os"
@@ -91,7 +92,11 @@ type Fault struct {
 
 // ConfinedError is the failure of a read that concerns one block or one blob file, which the backend has reported as a
 // [Fault]. It is a refusal, so the backend stays in service, and a verification continues with the next data.
-type ConfinedError struct{ Err error }
+type ConfinedError struct {
+	Err error
+	// Unreadable means that a blob's file is locked or has lost a sector, and that no repair is pending.
+	Unreadable bool
+}
 
 func (e *ConfinedError) Error() string { return e.Err.Error() }
 
@@ -99,6 +104,12 @@ func (e *ConfinedError) Unwrap() error { return &storage.UnavailableError{Err: e
 
 // IsConfined reports whether err wraps a [*ConfinedError].
 func IsConfined(err error) bool { return errtype.Is[*ConfinedError](err) }
+
+// IsUnreadable reports whether err wraps a [*ConfinedError] for a blob that is as good as missing.
+func IsUnreadable(err error) bool {
+	confined, ok := errors.AsType[*ConfinedError](err)
+	return ok && confined.Unreadable
+}
 
 // Outcome is the result of an attempted repair.
 type Outcome string

@@ -165,7 +165,7 @@ func stageCopy(ctx context.Context, target storage.Mender, b compare.BlobID, sum
 		return target.StageBlob(ctx, b.OID, b.TID, sum, io.LimitReader(deadline.Reader(ctx, blob), limit))
 	}
 	staged, err := stage(math.MaxInt64)
-	if damage := heal.DamageOf(err); damage != nil && !damage.Postponed {
+	if damage := heal.DamageOf(err); damage != nil && !damage.Postponed && !damage.Padded {
 		return stage(sum.Size) // the error follows the last byte
 	}
 	return staged, err

@@ -262,6 +262,11 @@ func (v *verification) replaceBlob(ctx context.Context, f *Finding, wrong blobCo
 		return nil
 	}
 	saved, err := placeBlob(ctx, locked, wrong, staged)
+	source := voters[0].replica.Name()
+	if e, _ := v.cfg.Damage.Get(source, blobPlace(f.OID, f.TID)); err == nil && e.Fault.Outcome == heal.Lost && e.Met >= v.known.began {
+		f.Kind, f.Wrong, f.Detail = Damaged, false, "the blob was copied from backend "+source+", where it is damaged; no intact copy was found"
+		return nil
+	}
 	return v.recordRepair(ctx, locked, f, saved, err)
 }
 
