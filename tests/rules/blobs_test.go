@@ -1,0 +1,107 @@
+package rules
+
+import (
+	"go/ast"
+	"slices"
+	"strings"
+	"testing"
+)
+
+// directBlobUsers returns the files that may handle a blob without its sums, each with its reason. A copy opens its
+// source with heal.ForCopy, and writes with Txn.Restore or verify.RestoreBlob. Any other way would give valid sums to
+// damage (rule V16).
+func directBlobUsers() map[string]string {
+	return map[string]string{
+		// Clients, and storages without sums.
+		"blob_archived.go":             "a client's download from a backup",
+		"internal/zeo/gateway/disk.go": "a client's read at a standby",
+		"memstorage/txn.go":            "has no sums",
+		"storage/tx_blob.go":           "an application's transaction",
+		"zeoclient/blob_probe.go":      "ZEO has no sums",
+		"zeoclient/blob_shared.go":     "ZEO has no sums",
+		"zeoclient/txn.go":             "ZEO has no sums",
+		"zeoserver/blob.go":            "a client's download",
+		"zeoserver/oplog.go":           "a client's upload",
+
+		// Relays: the mode comes from the writer, and the damage reaches it.
+		"archive/blob_source.go":                  "behind openSource",
+		"blob_read.go":                            "falls back on other backends",
+		"recovery_bytes.go":                       "meters a byte copy",
+		"recovery_damage.go":                      "the blob of an archive's transaction",
+		"cluster/internal/remote/append.go":       "sends the sums to a host that takes them",
+		"cluster/internal/remote/bytes_wire.go":   "the same in a byte copy",
+		"cluster/internal/remote/log.go":          "fetches what the log has not brought",
+		"cluster/internal/remote/log_host.go":     "sends no damaged blob with the log of a copy",
+		"cluster/internal/remote/server_calls.go": "a host's side of a repair",
+		"cluster/internal/remote/sums.go":         "a host's side of a read",
+		"cmd/zeoraid/internal/staging/fill.go":    "a donor of a restore's blobs",
+		"cmd/zeoraid/internal/transfer/damage.go": "reports the damage of a copy",
+		"cmd/zeoraid/internal/transfer/reuse.go":  "shares an equal file",
+
+		// Writers whose source is checked.
+		"recovery_blobs.go":                        "replaces a blob of an earlier generation",
+		"cluster/internal/remote/append_saved.go":  "shares a saved file that equals an intact blob",
+		"cmd/zeoraid/internal/subtree/undelete.go": "opens its source for a copy",
+		"filestorage/blob_vote.go":                 "an undo, whose link inherits the sums",
+		"internal/mirror/verify/archive.go":        "checks the archive's hash",
+		"internal/mirror/verify/blob_copy.go":      "the writer of all repairs",
+
+		// These store nothing.
+		"blob_missing.go":                             "looks for a file",
+		"cmd/zeoraid/internal/staging/blobs.go":       "looks for a file",
+		"cmd/zeoraid/internal/staging/refill.go":      "estimates the space",
+		"cmd/zeoraid/internal/staging/space.go":       "estimates the space",
+		"cmd/zeoraid/internal/transfer/digest.go":     "compares",
+		"cmd/zeoraid/internal/transfer/digestfile.go": "looks for a file",
+		"filestorage/check.go":                        "inspects",
+		"internal/inspect/usage/scan.go":              "measures",
+		"internal/mirror/blobundo/blobundo.go":        "compares",
+		"internal/mirror/compare/digest.go":           "compares",
+		"internal/mirror/guard/stall.go":              "probes a hung disk",
+		"internal/mirror/verify/read.go":              "compares",
+	}
+}
+
+// usesBlobDirectly reports whether c opens a blob as a client, stores one as new, or locates its file.
+func usesBlobDirectly(c *ast.CallExpr) bool {
+	name := called(c)
+	switch _, method, _ := strings.Cut(name, "."); method {
+	case "OpenBlob":
+		ctx, ok := c.Args[0].(*ast.CallExpr)
+		return !ok || called(ctx) != "heal.ForCopy"
+	case "StoreBlob", "MoveBlob", "StageBlob", "BlobPath", "Locator":
+		return true
+	}
+	return name == "blobdir.File" || name == "blobdir.Find"
+}
+
+func TestBlobsAreCopiedOnlyWithTheirSums(t *testing.T) {
+	t.Parallel()
+	permitted, seen := directBlobUsers(), make(map[string]bool)
+	exempt := []string{"filestorage/internal/blobstore/", "examples/", "internal/testkit/", "storagetest/", "tests/"}
+	for _, s := range sources(t) {
+		if s.test || slices.ContainsFunc(exempt, func(dir string) bool { return strings.HasPrefix(s.name, dir) }) {
+			continue
+		}
+		for _, decl := range s.file.Decls {
+			f, _ := decl.(*ast.FuncDecl)
+			for n := range ast.Preorder(decl) {
+				c, ok := n.(*ast.CallExpr)
+				if !ok || !usesBlobDirectly(c) {
+					continue
+				}
+				if forwards := f != nil && strings.HasSuffix(called(c), "."+f.Name.Name); forwards {
+					continue
+				}
+				if seen[s.name] = true; permitted[s.name] == "" {
+					t.Errorf("%s: %s may drop the sums of a damaged blob; see directBlobUsers", s.at(n), called(c))
+				}
+			}
+		}
+	}
+	for name := range permitted {
+		if !seen[name] {
+			t.Errorf("%s is on the list and handles no blob directly", name)
+		}
+	}
+}
