@@ -13,7 +13,6 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/base/readers"
-	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -43,9 +42,6 @@ func (b *sourceBlob) Read(p []byte) (int, error) {
 	}
 	return n, err
 }
-
-// hasBadSector reports whether err is that of a blob without sums that its disk cannot read, which is as good as lost.
-func hasBadSector(err error) bool { return heal.IsConfined(err) && osfile.IsBadSector(err) }
 
 // opener returns the opener of a revision on one backend, or on any if that is nil.
 func (s *session) opener(use blobUse, backend *loadhint.Replica) blobOpener {

@@ -15,6 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/readers"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/points"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -110,7 +111,7 @@ func (c *copier) addBlob(ctx context.Context, e *entry, r storage.Record) (omit 
 	} else if err = c.startBlob(ctx, r.OpenBlob, &ref); err == nil && c.known != nil && !ref.Damaged {
 		ref.Unconfirmed = true // the log has a blob before it can rot, but a base does not
 		ref = c.s.confirm(ctx, blobUse{ref, e.TID})
-	} else if errtype.Is[*storage.NotFoundError](err) || c.known != nil && hasBadSector(err) {
+	} else if errtype.Is[*storage.NotFoundError](err) || c.known != nil && heal.IsUnreadable(err) {
 		if omit, err = c.packedAway(ctx, r); omit || err != nil {
 			return omit, err
 		}

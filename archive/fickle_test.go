@@ -67,7 +67,7 @@ func (b *fickleBackend) OpenBlob(ctx context.Context, oid storage.OID, tid stora
 	if damaged {
 		end = heal.EndOfBlob(ctx, &heal.DamagedBlobError{OID: oid, TID: tid, Sums: "sums"})
 	} else if text == badSector {
-		end = &heal.ConfinedError{Err: syscall.EIO}
+		end = &heal.ConfinedError{Err: syscall.EIO, Unreadable: true}
 	}
 	return io.NopCloser(io.MultiReader(strings.NewReader(text), readers.Failed{Err: end})), nil
 }
