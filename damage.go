@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
+	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/mirror/damage"
 )
 
@@ -140,6 +142,11 @@ func (d *knownDamage) load(ctx context.Context, book Notebook) map[string]json.R
 		note, err := book.ReadNote(ctx, name)
 		if err == nil && note != nil {
 			stored[name], err = note, add(note)
+		}
+		if osfile.IsBadSector(err) || errtype.Is[*CorruptError](err) { // it is lost for good, so a scrub must make it again
+			stored[name] = nil
+			signal(d.unsaved)
+			d.m.scrubbing.hurry()
 		}
 		if err != nil {
 			d.m.cfg.Logger.Warn("cannot read the list of known damage", "note", name, "err", err, "hint", `run "zeoraid verify -blobs -keep-all"`)

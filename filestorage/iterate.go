@@ -62,6 +62,11 @@ func (s *Storage) Iterate(ctx context.Context, from, through storage.TID) iter.S
 func (r *logReader) transactions(pos int64, through storage.TID, yield func(*storage.Transaction, error) bool) bool {
 	for pos < r.end {
 		txn, next, err := r.transaction(pos)
+		if isCorrupt(err) && r.skipsLostHeaders() {
+			if pos, err = r.afterLostHeader(pos); err == nil {
+				continue
+			}
+		}
 		switch {
 		case err != nil:
 			yield(nil, err)

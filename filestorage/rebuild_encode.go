@@ -41,8 +41,9 @@ type blockEncoder struct {
 	*rebuild
 	pointerFinder
 	txns      []fetchedTxn
-	doubtful  bool   // whether the source may be damaged too
-	following []byte // the first bytes after the block, if they pass their sum
+	doubtful  bool                  // whether the source may be damaged too
+	following []byte                // the first bytes after the block, if they pass their sum
+	rests     map[[2]int64]*ownRest // the results of restAt
 
 	reached, differs    bool // whether the first candidate fills the block, and has other bytes than the disk
 	candidates, encoded int
@@ -74,6 +75,7 @@ type choice struct{ point, option int }
 
 func newBlockEncoder(b *rebuild, from heal.Source, mode heal.Mode) *blockEncoder {
 	e := &blockEncoder{rebuild: b, pointerFinder: newPointerFinder(b, from, mode), doubtful: mode != heal.Strict, limit: maxCandidates}
+	e.rests = make(map[[2]int64]*ownRest)
 	if next := min(b.end+64, b.disk.end); b.src.FirstUncovered(b.end, next) == next {
 		e.following = make([]byte, next-b.end)
 		n, _ := b.src.Scanner(heal.WithMode(b.ctx, heal.Strict)).ReadAt(e.following, b.end)
@@ -104,6 +106,9 @@ func (e *blockEncoder) fetch() error {
 		}
 		for rec, err := range t.Records {
 			if deadline.Report(e.ctx); err != nil {
+				if e.mode == heal.Skipping { // the block may need only the earlier records
+					e.txns = append(e.txns, got)
+				}
 				return err
 			}
 			if skip--; skip >= 0 {
@@ -392,8 +397,19 @@ func (e *blockEncoder) shownLength(t *fetchedTxn, at int64, unpadded int) int {
 
 // appendRecords appends the records and the trailer of t, whose position and status are in h, and returns its length.
 func (e *blockEncoder) appendRecords(t *fetchedTxn, h txnHeader) int64 {
-	placed := e.placed
-	for i := range t.records {
+	placed, omitted := e.placed, t.omitted
+	usesOwnRest := e.doubtful && (e.resume == 0 || h.pos != e.start)
+	for i := range len(t.records) + 1 {
+		if usesOwnRest && e.pos() >= e.end {
+			if rest := e.restAt(e.pos(), h.pos); rest != nil {
+				e.out, omitted = append(e.out, rest.bytes...), rest.length-int64(len(rest.bytes))
+				break
+			}
+			usesOwnRest = false
+		}
+		if i == len(t.records) {
+			break
+		}
 		data, rec := t.records[i].Data, e.recordHeader(&t.records[i], h)
 		if placed, e.out = append(placed, rec), appendRecordHeader(e.out, &rec); rec.size == 0 {
 			continue
@@ -406,8 +422,8 @@ func (e *blockEncoder) appendRecords(t *fetchedTxn, h txnHeader) int64 {
 		e.out = append(e.out, data...)
 	}
 	e.placed = placed
-	length := e.pos() + t.omitted - h.pos
-	if t.omitted == 0 {
+	length := e.pos() + omitted - h.pos
+	if omitted == 0 {
 		e.out = appendLength(e.out, length)
 	}
 	return length
@@ -424,7 +440,7 @@ func (e *blockEncoder) merge(theirs, own []byte) []byte {
 		if at := e.pos() + int64(i); at < e.Offset || at >= e.end {
 			keep = true
 		} else if i-last > gap || at == e.Offset {
-			keep = e.choose(2) == 1
+			keep = !e.Unreadable && e.choose(2) == 1
 		}
 		if last = i; keep {
 			merged[i] = own[i]

@@ -5,7 +5,9 @@ import (
 	"encoding/binary"
 	"io"
 
+	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -126,6 +128,12 @@ func (r *logReader) findAmidDamage(from storage.TID) (found int64, _ error) {
 		}
 		for found = earlier; found < r.end; {
 			h, bad, err := w.header(found)
+			if osfile.IsBadSector(osfile.ReadFull(r.src.Unchecked(r.ctx), make([]byte, txnHeaderLen), found)) {
+				bad = &defect{pos: found, reason: "a part of the transaction header is in a bad sector"} // zeros pass for an early tid
+			}
+			if bad != nil && r.skipsLostHeaders() {
+				return nil, nil
+			}
 			if bad != nil || err != nil || h.tid >= from {
 				return bad, err
 			}
@@ -134,6 +142,20 @@ func (r *logReader) findAmidDamage(from storage.TID) (found int64, _ error) {
 		return nil, nil
 	})
 	return found, err
+}
+
+// skipsLostHeaders reports whether the caller only wants to know where the log continues behind damage.
+func (r *logReader) skipsLostHeaders() bool {
+	return heal.ModeOf(r.ctx) == heal.Skipping && loadhint.ReadsHeadersOnly(r.ctx)
+}
+
+// afterLostHeader returns the position of the first transaction after the malformed one at pos, or the end of the log.
+func (r *logReader) afterLostHeader(pos int64) (next int64, _ error) {
+	err := r.step(func() (_ *defect, err error) {
+		next, err = txnAfter(r.src.Readable(r.ctx), pos, r.end)
+		return nil, err
+	})
+	return next, err
 }
 
 // nextRecord returns the position of the first record of h after the malformed one at pos, or the end of h.

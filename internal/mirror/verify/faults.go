@@ -98,6 +98,16 @@ func (v *verification) hasUnlistedLoss() bool {
 	return v.faults.unlistedLoss
 }
 
+// repairsBesides returns the number of faults that the other backends have repaired during the verification.
+func (v *verification) repairsBesides(backend string) (total int64) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	for _, n := range v.faults.repairs {
+		total += n
+	}
+	return total - v.faults.repairs[backend]
+}
+
 // isUndecided reports whether a backend may have answered for b with other contents than its file has.
 func (v *verification) isUndecided(b compare.BlobID) bool {
 	return v.hasUnlistedLoss() || slices.ContainsFunc(v.sides, func(x *side) bool {
@@ -195,7 +205,8 @@ func (v *verification) wasMended(ctx context.Context, e damage.Entry) bool {
 func (v *verification) hasFinding(e damage.Entry) bool {
 	k := &v.known
 	wasCompared := e.Kind == damage.Block && !e.Fault.ReadError && k.left[e.Backend] // the comparison has got its wrong bytes
-	return wasCompared || k.hasFinding[placeOn{e.Backend, e.Place}] || slices.Contains(k.earlier, findingOf(e.Backend, e.Fault))
+	onlySumKnowsCulprit := e.Fault.Outcome == heal.Reported && v.report.Wrong[e.Backend] == 0 && !v.cfg.Damage.Transactions().Has(e.Backend, e.Fault.TID)
+	return wasCompared && !onlySumKnowsCulprit || k.hasFinding[placeOn{e.Backend, e.Place}] || slices.Contains(k.earlier, findingOf(e.Backend, e.Fault))
 }
 
 // settleDifferences replaces the listed differences. A degraded backend shows in the mirror's condition instead. Only a

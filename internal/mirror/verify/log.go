@@ -28,7 +28,7 @@ func (v *verification) compareLogs(ctx context.Context) error {
 			}
 		}
 		if tid == 0 {
-			tid = v.leaveGaps()
+			tid = v.leaveGaps(ctx)
 		}
 		if err := ctx.Err(); err != nil || tid == 0 {
 			return err

@@ -83,8 +83,11 @@ func (v *verification) advanceAll(ctx context.Context) {
 	}
 	reads.Wait()
 	for i, x := range sides {
-		if x.inBackground = false; errs[i] != nil {
-			v.logFailed(ctx, x, errs[i])
+		if x.inBackground = false; errs[i] == nil {
+			continue
+		}
+		if err := v.outwaitGap(ctx, x, errs[i]); err != nil {
+			v.logFailed(ctx, x, err)
 		}
 	}
 }

@@ -119,7 +119,7 @@ func (f Finding) String() string {
 		s = "state directory: " + string(f.Kind)
 	case isFault && f.OID == 0 && f.TID == 0: // the detail names the file
 		s = fmt.Sprintf("backend %s: %s", f.Backend, f.Kind)
-	case f.Kind == Damaged && f.OID == 0: // a checksum covers a whole transaction
+	case isFault && f.OID == 0: // a checksum or a block belongs to no single object
 		s = fmt.Sprintf("backend %s: %s: transaction %v", f.Backend, f.Kind, f.TID)
 	}
 	if f.Detail != "" {

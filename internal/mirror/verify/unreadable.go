@@ -7,7 +7,9 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"time"
 
+	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/readers"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
@@ -22,9 +24,10 @@ const maxGap = 1000
 
 // gaps describes what a side could not read.
 type gaps struct {
-	blocked   bool // at the current transaction
-	length    int  // the consecutive transactions at which it was blocked
-	inObjects bool // it takes no part in the second phase
+	blocked      bool  // at the current transaction
+	length       int   // the consecutive transactions at which it was blocked
+	inObjects    bool  // it takes no part in the second phase
+	otherRepairs int64 // of the other sides, at the latest outwaitGap
 
 	blobFailed bool // a blob has caused the failure of the latest read
 	// skipsBlobs is set once such a failure has outlasted the retries. Only file storages distinguish the
@@ -105,6 +108,22 @@ func (v *verification) replaceUnreadable(ctx context.Context, c blobCopy, voters
 	return found, err
 }
 
+// outwaitGap repeats the advance of x, which has failed with err, if another side has repaired itself since the last time.
+// Of two bad sectors in one transaction on different backends, the later one needs the header that the earlier one hides.
+func (v *verification) outwaitGap(ctx context.Context, x *side, err error) error {
+	repairs := v.repairsBesides(x.Name())
+	if !heal.IsConfined(err) || v.opts.KeepAll || repairs == x.gaps.otherRepairs {
+		return err
+	}
+	x.gaps.otherRepairs = repairs
+	for _, pause := range []time.Duration{0, time.Second, 10 * time.Second} { // a backend remembers a failed repair that long
+		if heal.IsConfined(err) && backoff.Sleep(ctx, pause) == nil {
+			err = v.advance(ctx, x)
+		}
+	}
+	return err
+}
+
 // logFailed handles a transaction that x cannot read. After a bad block, x tries again at the next one.
 func (v *verification) logFailed(ctx context.Context, x *side, err error) {
 	if !heal.IsConfined(err) || x.gaps.length >= maxGap {
@@ -129,14 +148,19 @@ func (v *verification) passGap(x *side, tid storage.TID) {
 	v.disputes.addTID(tid)
 }
 
-// leaveGaps is called when no side can read a further transaction. It returns one whose header a blocked side
-// has read, after which all can try again, or else 0.
-func (v *verification) leaveGaps() (tid storage.TID) {
+// leaveGaps is called when no side can read a further transaction. It returns a tid after which the blocked sides can
+// try again, or else 0.
+func (v *verification) leaveGaps(ctx context.Context) (tid storage.TID) {
 	blocked := except(v.sides, func(x *side) bool { return !x.gaps.blocked })
+	from := v.report.TID + 1
 	for _, x := range blocked {
-		if x.txn.TID > v.report.TID && x.txn.TID <= v.report.Through {
-			return x.txn.TID
+		next, _, err := compare.FirstFrom(heal.WithMode(ctx, heal.Skipping), x.Storage(), from, v.report.Through)
+		if err == nil && next >= from && (tid == 0 || next < tid) {
+			tid = next
 		}
+	}
+	if tid != 0 {
+		return max(from, tid-1) // only the header of an earlier transaction may be lost
 	}
 	for _, x := range blocked {
 		if x.gaps.blocked = false; v.report.TID < v.report.Through {
