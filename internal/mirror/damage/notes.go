@@ -5,6 +5,8 @@ import (
 	"errors"
 	"maps"
 	"slices"
+
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 )
 
 // The names of the notes in which the list is stored. Released versions read and write only the first.
@@ -93,10 +95,12 @@ func (l *List) LoadPlaces(note json.RawMessage, backends []string) error {
 			g := l.groupLocked(s.groupKey)
 			g.rest = s.Rest
 			for _, e := range s.Entries {
-				if _, met := g.entries[e.Place]; !met {
+				if fresh, met := g.entries[e.Place]; !met || fresh.Fault.Outcome == heal.Reported { // see addLocked
 					g.entries[e.Place] = e
 				}
 			}
+			metDuringStart := len(g.entries) - len(s.Entries) // the stored count includes them
+			g.Count = max(g.Count-metDuringStart, 0)
 		}
 		return true
 	})
