@@ -226,7 +226,7 @@ func (q *request) result(j *job, done string) Message {
 			f.Hint = "to repair them in place, repeat the command with -repair instead of -keep-all"
 		}
 		if q.body.AcceptDamage && j.report.Repaired > 0 {
-			end.Text = strings.TrimSuffix(end.Text, checkDisks)
+			end.Text = j.report.resultWith("")
 			q.hint = `data that was "accepted as it is" counts as repaired, but is unchanged; data that was "repaired from" another copy has its previous contents again`
 		}
 	}

@@ -137,7 +137,9 @@ func (r *Report) Alone() bool { return len(r.Backends) < 2 }
 const checkDisks = ": check the disks"
 
 // verdict summarizes a verification that has left no differences.
-func (r *Report) verdict() string {
+func (r *Report) verdict() string { return r.verdictWith(checkDisks) }
+
+func (r *Report) verdictWith(advice string) string {
 	text := "the backends are identical: " + strings.Join(r.Backends, ", ")
 	switch {
 	case r.Alone():
@@ -149,7 +151,7 @@ func (r *Report) verdict() string {
 		text += "; skipped: " + strings.Join(r.LeftOut, ", ")
 	}
 	if r.Repaired > 0 {
-		text += fmt.Sprintf("; %d findings were repaired%s", r.Repaired, checkDisks)
+		text += fmt.Sprintf("; %d findings were repaired%s", r.Repaired, advice)
 	}
 	return text + r.unreadArchives()
 }
@@ -197,11 +199,13 @@ func (r *Report) faults() (subject, hint string) {
 }
 
 // result summarizes the verification, whatever it has found.
-func (r *Report) result() string {
+func (r *Report) result() string { return r.resultWith(checkDisks) }
+
+func (r *Report) resultWith(advice string) string {
 	if f := r.differences(); f != nil {
 		return f.Text
 	}
-	return r.verdict()
+	return r.verdictWith(advice)
 }
 
 // sharedDamage returns the failure of a verification whose backends are identical.
