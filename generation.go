@@ -12,7 +12,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/health"
 )
 
-// A restore, or the acceptance of a rewritten log, can change data under the same tids. Each begins a generation, in
+// A restore, or the acceptance of a rewritten log, can change data under the same tids. Each begins a generation (rule S16), in
 // the same update of the membership record that chooses the log. The backups then write a new base, and the other
 // backends have their blobs compared (recovery_blobs.go, startup_blobs.go).
 //

@@ -151,6 +151,7 @@ func TestGenerationChangesOnlyWhenDataMayHave(t *testing.T) {
 	})
 }
 
+// Without rule S16: the other backend keeps its old blobs under the same tids, and later outvotes the restored ones.
 func TestForcedBlobsReplaceThoseOfOtherBackends(t *testing.T) {
 	for name, prepare := range map[string]func(*disks){
 		"with sums":    func(*disks) {},

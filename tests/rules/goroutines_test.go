@@ -150,6 +150,9 @@ func starters() []string {
 		"internal/mirror/compare/survey.go Scan",                            // waits itself
 		"internal/mirror/verify/digests.go fillDigests",                     // waits itself
 		"internal/mirror/verify/digests.go readDigests",                     // waits itself
+		"internal/mirror/verify/read.go advanceAll",                         // waits itself
+		"internal/mirror/verify/sums.go adopt",                              // waits itself
+		"filestorage/inventory_blobs.go start",                              // complete waits
 		"internal/mirror/logcopy/batch.go add",                              // Writer.Wait waits
 		"internal/disk/diskguard/diskguard.go Call",                         // waits itself, unless the disk hangs
 		"internal/disk/diskguard/diskguard.go Release",                      // waits itself, unless the disk hangs
