@@ -104,6 +104,7 @@ type blobPass struct {
 
 	onNone     *BlobList // missing on every replica that was checked
 	onSome     *BlobList // missing on some of them
+	arrived    *BlobList // those of onSome that were recorded as lost
 	incomplete bool      // a backend could not be checked
 	copied     int
 	copyErr    error // of the last copy that failed
@@ -150,7 +151,7 @@ func (p *blobPass) run(ctx context.Context) error {
 	case p.incomplete:
 		lost = lost.Union(p.recorded)
 	case p.recorded != nil: // a restart must not forget a blob that has arrived and was not copied
-		lost = lost.Union(p.onSome)
+		lost = lost.Union(p.arrived)
 	}
 	if lost.Equal(p.recorded) {
 		return nil
@@ -198,7 +199,9 @@ func (p *blobPass) batch(parent context.Context) error {
 		case len(b.files) == 0:
 			p.onNone = p.onNone.Append(b.BlobID)
 		default:
-			p.onSome = p.onSome.Append(b.BlobID)
+			if p.onSome = p.onSome.Append(b.BlobID); p.recorded.mayHave(b.BlobID) {
+				p.arrived = p.arrived.Append(b.BlobID)
+			}
 		}
 	}
 	p.next = through + 1
