@@ -38,7 +38,7 @@ func (f *iteratedFile) Iterate(ctx context.Context, from, through storage.TID) i
 	}
 }
 
-func TestVerificationFetchesOnlyTheLogAroundBlobs(t *testing.T) {
+func TestVerificationFetchesOnlyTheLogAroundLargeBlobs(t *testing.T) {
 	t.Parallel()
 	const transactions, firstBlob = 40, 34
 	ctx := t.Context()
@@ -56,8 +56,12 @@ func TestVerificationFetchesOnlyTheLogAroundBlobs(t *testing.T) {
 	var serial storage.TID
 	for i := range storage.OID(transactions) {
 		serial = storagetest.Transact(t, m, storage.Meta{}, func(txn storage.Txn) (err error) {
+			contents := "contents"
 			if i == firstBlob || i == firstBlob+3 {
-				err = storage.StoreBlob(ctx, txn, i, 0, []byte(storagetest.Pickled("blob")), strings.NewReader("contents"))
+				contents = strings.Repeat(contents, 1<<20+1)
+			}
+			if i > 0 {
+				err = storage.StoreBlob(ctx, txn, i, 0, []byte(storagetest.Pickled("blob")), strings.NewReader(contents))
 			}
 			return errors.Join(err, txn.Store(ctx, 0, serial, []byte(storagetest.Pickled(strings.Repeat("x", 1600*int(i)), 100+i))))
 		})
