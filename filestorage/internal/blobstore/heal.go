@@ -216,7 +216,7 @@ func (r *rebuild) run(ctx context.Context) (usable bool, err error) {
 	if len(r.missing) > 0 || !f.hasRightSize() {
 		r.search(ctx)
 	}
-	if mayBeOutdated := f.want.is(unconfirmed) || r.confirmed; r.knownLost || !mayBeOutdated {
+	if mayBeOutdated := f.want.is(unconfirmed) || r.confirmed && !r.knownLost; !mayBeOutdated {
 		r.searchSetAside(ctx)
 	}
 	// A file that is only too long has the recorded contents itself.
