@@ -180,6 +180,7 @@ type checkedReader struct {
 	f     *summedFile
 	next  int // the chunk that follows rest
 	buf   *[]byte
+	spare *[]byte    // a buffer that has been read, for the next chunk
 	rest  []byte     // the unread part of buf
 	err   error      // follows rest
 	ahead *chunkRead // of the chunk next; may be nil
@@ -197,8 +198,13 @@ func (r *checkedReader) Read(p []byte) (int, error) {
 		return 0, r.err
 	}
 	n := copy(p, r.rest)
-	if r.rest = r.rest[n:]; len(r.rest) == 0 {
+	if r.rest = r.rest[n:]; len(r.rest) > 0 {
+		return n, nil
+	}
+	if r.atEnd() || r.ahead != nil {
 		r.s.buffers.put(r.buf)
+	} else {
+		r.spare = r.buf
 	}
 	return n, nil
 }
@@ -214,7 +220,10 @@ type chunkRead struct {
 // newRead returns a read of the next chunk, and the function that performs it.
 func (r *checkedReader) newRead() (*chunkRead, func()) {
 	f, i, size := r.f, r.next, r.f.info.Size()
-	c, off := &chunkRead{buf: r.s.buffers.get(size), done: make(chan struct{})}, int64(i)*chunkSize
+	c, off := &chunkRead{buf: r.spare, done: make(chan struct{})}, int64(i)*chunkSize
+	if r.spare = nil; c.buf == nil {
+		c.buf = r.s.buffers.get(size)
+	}
 	return c, func() {
 		defer close(c.done)
 		b, err := r.s.readExpected(f, *c.buf, i)
@@ -287,7 +296,7 @@ func (r *checkedReader) reopen() error {
 	if err != nil {
 		return err
 	}
-	r.f = f
+	r.f, r.spare = f, nil                   // the size may have changed
 	if r.swap(f.File); r.ctx.Err() != nil { // Close may have missed it
 		r.swap(nil)
 	}
