@@ -11,6 +11,8 @@ import (
 	"net/http/httptest"
 	"os"
 	"testing"
+
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 func TestBackupAndRestoreOverHTTPS(t *testing.T) {
@@ -18,7 +20,7 @@ func TestBackupAndRestoreOverHTTPS(t *testing.T) {
 		return
 	}
 	d := t.TempDir()
-	bucket := httptest.NewUnstartedServer(new(fakeBucket))
+	bucket := httptest.NewUnstartedServer(new(testutil.Bucket))
 	bucket.Config.ErrorLog = log.New(io.Discard, "", 0)
 	bucket.StartTLS()
 	defer bucket.Close()
@@ -47,7 +49,7 @@ func TestBackupToAStoreThatRequiresVirtualHosts(t *testing.T) {
 	if ranInChild(t) {
 		return
 	}
-	d, bucket := t.TempDir(), new(fakeBucket)
+	d, bucket := t.TempDir(), new(testutil.Bucket)
 	store := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Host != "bucket.objects.test" {
 			http.Error(w, "<Error><Code>PathStyleForbidden</Code></Error>", http.StatusForbidden)

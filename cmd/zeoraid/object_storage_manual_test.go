@@ -8,10 +8,11 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage/internal/testkit/manual"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 func TestManualBacksUpToABucket(t *testing.T) {
-	d, bucket := t.TempDir(), httptest.NewServer(new(fakeBucket))
+	d, bucket := t.TempDir(), httptest.NewServer(new(testutil.Bucket))
 	t.Cleanup(bucket.Close)
 	credentials := manual.Find(t, "object-storage.md", "[default]")
 	section := manual.Find(t, "object-storage.md", "<backup offsite>")

@@ -20,6 +20,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -28,7 +29,7 @@ const statusDown = 530
 
 // unsteadyBucket is an archive whose requests a test can observe and fail.
 type unsteadyBucket struct {
-	fakeBucket
+	testutil.Bucket
 	url  string
 	fail atomic.Pointer[func(r *http.Request, object string) (status int)] // 0 serves the request
 
@@ -64,8 +65,8 @@ func (b *unsteadyBucket) downloads() (all []string) {
 
 func (b *unsteadyBucket) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	object := strings.TrimPrefix(r.URL.Path, "/bucket/")
-	if data, ok := b.objects.Load(object); ok && strings.Contains(object, "/blobs/") {
-		object = string(data.([]byte))
+	if data, ok := b.Object(object); ok && strings.Contains(object, "/blobs/") {
+		object = string(data)
 	}
 	if fail := *b.fail.Load(); fail != nil {
 		if status := fail(r, object); status != 0 {
@@ -78,7 +79,7 @@ func (b *unsteadyBucket) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		b.downloaded = append(b.downloaded, object)
 		b.mu.Unlock()
 	}
-	b.fakeBucket.ServeHTTP(w, r)
+	b.Bucket.ServeHTTP(w, r)
 }
 
 // archivedSite returns a database whose transactions at the minutes 1 to 5 each have a blob, and an

@@ -39,7 +39,7 @@ func TestProxyLogsThatItsCertificateExpires(t *testing.T) {
 func TestChecksReadABucketAgainOnlyAfterAChange(t *testing.T) {
 	t.Parallel()
 	var requests atomic.Int32
-	var bucket fakeBucket
+	var bucket testutil.Bucket
 	endpoint := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		requests.Add(1)
 		if r.Header.Get("X-Amz-Decoded-Content-Length") != "" { // without TLS, uploads come in signed chunks

@@ -19,6 +19,13 @@ type bucketObject struct {
 	modified time.Time
 }
 
+// Object returns the contents of an object, and reports whether it exists.
+func (b *Bucket) Object(key string) ([]byte, bool) {
+	stored, _ := b.objects.Load(key)
+	o, found := stored.(bucketObject)
+	return o.data, found
+}
+
 // ServeHTTP answers the requests of a backup and a restore.
 func (b *Bucket) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	key := strings.TrimPrefix(r.URL.Path, "/bucket/")
