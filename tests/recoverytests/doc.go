@@ -5,6 +5,8 @@
 // servers run as an unprivileged user, and most commands as root. A kill keeps unsynced writes. Package hosttest
 // has the processes. Its ledger has no transactions that span databases, so this package keeps its own.
 //
+// One backup is in S3. After each restore or rewind, every backup must become healthy, and restore what clients read.
+//
 // The histories of incidents add an unrelated database with clients of its own. They lose or revert some of the
 // databases, or return one application to an earlier time, and judge the restore by what the clients read.
 //

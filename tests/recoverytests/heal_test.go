@@ -80,7 +80,7 @@ func TestDamageDuringARollingUpgradeReachesNoClient(t *testing.T) {
 	old.server = old.spawn(serverUser, released+" serve -config zeoraid.conf")
 	old.servers = append(old.servers, old.server)
 	upgraded.takeOver()
-	check(t, os.Chmod(s.archive("main"), 0)) // leaves the old host as the only source
+	s.denyArchive("main", true) // leaves the old host as the only source
 	s.awaitCommits()
 	s.pause()
 	s.awaitRepairs(upgraded.rot())

@@ -200,9 +200,9 @@ func (h *history) loseData(when moment, left remains) {
 	dbs, hit, spared := h.victims()
 	h.step("incident: %v lost %s, leaving %s", dbs, when, left)
 	archived := archiveAll(h.apps)
-	behind := h.archive(pick(h.random, dbs...))
+	behind := pick(h.random, dbs...)
 	if left == lagging {
-		check(h.t, os.Chmod(behind, 0))
+		h.denyArchive(behind, true)
 		for _, app := range hit {
 			app.awaitCommits()
 			app.pause() // no restore can return a blob that is acknowledged while its disk is being erased
@@ -218,7 +218,7 @@ func (h *history) loseData(when moment, left remains) {
 	for _, db := range dbs {
 		h.destroy(db, left)
 	}
-	check(h.t, os.Chmod(behind, 0o700))
+	h.denyArchive(behind, false)
 
 	line := restore
 	// A running server must refuse to restore only one of two broken applications, and say how to include the other.
@@ -289,6 +289,7 @@ func (s *site) expectAtLeast(state keys) (lost keys) {
 	if missing, returned := state.without(served), served.without(s.current); len(missing)+len(returned) > 0 {
 		s.t.Fatalf("the restored state: missing %v, unexpected %v", missing, returned)
 	}
+	s.checkBackups()
 	lost, s.current = s.current, served
 	maps.DeleteFunc(lost, func(key string, _ bool) bool { return served[key] })
 	return lost

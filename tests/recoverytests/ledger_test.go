@@ -10,7 +10,6 @@ import (
 	"fmt"
 	"io"
 	"maps"
-	"os"
 	"os/exec"
 	"slices"
 	"strings"
@@ -177,7 +176,7 @@ func (s *site) awaitBackup() commit {
 func (s *site) awaitArchived(db string, last commit) {
 	s.t.Helper()
 	s.await("the backup of "+db, func() error {
-		out, err := exec.CommandContext(s.t.Context(), program, "log", s.archive(db)).CombinedOutput()
+		out, err := s.elsewhere("log", s.archive(db))
 		if !strings.Contains(string(out), last.key) {
 			return fmt.Errorf("%s is missing: %v: %s", last.key, err, out)
 		}
@@ -198,13 +197,13 @@ func (s *site) mark() (at string, state keys) {
 func (s *site) lose(hosts ...*host) (archived keys, lost time.Time) {
 	s.awaitBackup()
 	archived = maps.Clone(s.current)
-	check(s.t, os.Chmod(s.archive("catalog"), 0))
+	s.denyArchive("catalog", true)
 	s.awaitCommits()
 	s.pause()
 	s.awaitArchived("main", latest(s.commits))
 	s.awaitCommits()
 	kill(hosts...)
-	check(s.t, os.Chmod(s.archive("catalog"), 0o700))
+	s.denyArchive("catalog", false)
 	return archived, time.Now()
 }
 
@@ -277,6 +276,7 @@ func (s *site) expect(state keys, since time.Time) (old keys) {
 	}
 	s.compare("the restored state", served, want)
 	s.checkOwners()
+	s.checkBackups()
 	s.current = served
 	return old
 }

@@ -37,6 +37,7 @@ func (h *host) spawn(user uint32, line string) *process {
 	h.step("%s: %s", h.name, line)
 	cmd := exec.Command("sh", "-c", "exec "+line)
 	cmd.Dir, cmd.Env = h.dir, []string{"PATH=" + filepath.Dir(program) + ":" + testutil.Path(), "HOST=" + h.name, "TMPDIR=" + h.dir}
+	cmd.Env = append(cmd.Env, h.bucket.env...)
 	cmd.WaitDelay = timeout // Wait also waits for the children that have the pipe
 	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: user, Gid: user}, Pdeathsig: syscall.SIGKILL}
 	p, err := hosttest.Launch(cmd, &h.log)

@@ -177,7 +177,7 @@ func TestDeletedDirectoriesAreRestoredFromTheSavedFiles(t *testing.T) {
 	h := newSite(t, standalone).hosts[0]
 	h.awaitBackup()
 	for _, db := range databases() {
-		check(t, os.Chmod(h.archive(db), 0))
+		h.denyArchive(db, true)
 	}
 	h.awaitCommits()
 	h.pause()
@@ -186,7 +186,7 @@ func TestDeletedDirectoriesAreRestoredFromTheSavedFiles(t *testing.T) {
 	stop(h)
 	h.find(`saved the deleted data file.*zeoraid restore -config /`, h.log.String())
 	for _, db := range databases() {
-		check(t, os.Chmod(h.archive(db), 0o700))
+		h.denyArchive(db, false)
 	}
 	h.refuse(restore+" -yes", "the blobs were deleted too")
 	h.run("rm kept/main/Data.fs kept/catalog/Data.fs")

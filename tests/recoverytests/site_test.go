@@ -50,6 +50,7 @@ type site struct {
 	dir, ip string
 	hosts   []*host
 	mirrors []string // also those of other applications
+	bucket  *bucket
 	ledger
 }
 
@@ -58,6 +59,7 @@ type site struct {
 func newSite(t *testing.T, hosts layout, unrelated ...string) *site {
 	t.Parallel()
 	s := &site{t: t, dir: testutil.ShortDir(t), ip: fmt.Sprintf("127.%d.%d.%d", 2+rand.N(250), rand.N(256), 1+rand.N(250))}
+	s.bucket = newBucket(t)
 	s.databases, s.mirrors = databases(), append(databases(), unrelated...)
 	check(t, os.Chown(s.dir, serverUser, serverUser))
 	for name := range strings.FieldsSeq(string(hosts)) {
@@ -76,13 +78,11 @@ func newSite(t *testing.T, hosts layout, unrelated ...string) *site {
 
 // application starts the clients of an unrelated database. The result has the hosts of s, and a ledger of its own.
 func (s *site) application(db string) *site {
-	other := &site{t: s.t, dir: s.dir, ip: s.ip, hosts: s.hosts, mirrors: s.mirrors, ledger: ledger{databases: []string{db}}}
+	other := &site{t: s.t, dir: s.dir, ip: s.ip, hosts: s.hosts, mirrors: s.mirrors, bucket: s.bucket, ledger: ledger{databases: []string{db}}}
 	other.startClients()
 	other.awaitCommits()
 	return other
 }
-
-func (s *site) archive(db string) string { return filepath.Join(s.dir, "archive-"+db) }
 
 func (s *site) isCluster() bool { return len(s.hosts) > 1 }
 
