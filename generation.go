@@ -64,11 +64,15 @@ func (st *startup) beginFirstGeneration(ctx context.Context, next *Membership, l
 	return st.checkBlobsAlike(ctx, next, equal)
 }
 
-// haveLostSums reports whether all lack the sums that a clean shutdown has saved. A person has then replaced their
-// files, and nothing is left that could show a rewrite.
+// haveLostSums reports whether all lack sums that they have had. A person has then replaced their files, and nothing is
+// left that could show a rewrite. A crash can explain the lack for a log, but not for its blobs.
 func (st *startup) haveLostSums(all []candidate) bool {
-	wereSaved := st.m.ledger.current().Generation.Summed && st.m.ledger.closedAt != 0
-	return wereSaved && !slices.ContainsFunc(all, func(c candidate) bool { return !st.bare[c.s] })
+	crashed := st.m.ledger.closedAt == 0
+	isFamiliar := func(c candidate) bool {
+		blobsToo, isBare := st.bare[c.s]
+		return !isBare || crashed && !blobsToo
+	}
+	return st.m.ledger.current().Generation.Summed && !slices.ContainsFunc(all, isFamiliar)
 }
 
 // generationNote names a copy of the generation. Versions up to 0.7 drop it from the record, but leave notes alone.

@@ -80,7 +80,7 @@ func (st *startup) findRewritten(ctx context.Context) {
 		} else if r.Value.Rewritten {
 			st.rewritten[open[i]] = true
 		} else if r.Value.Bare {
-			st.bare[open[i]] = true
+			st.bare[open[i]] = r.Value.BareBlobs
 		}
 		st.summed = st.summed || r.Value.Bytes > 0
 	}

@@ -41,7 +41,7 @@ type startup struct {
 	decided   bool // Force comes from a decision; see opening.Start
 	origin    opening.Origin
 	rewritten map[*session]bool // see rewritten.go
-	bare      map[*session]bool // the others that were opened without sums
+	bare      map[*session]bool // the others that were opened without sums; true if their blobs had none either
 	summed    bool              // an open backend keeps sums
 }
 

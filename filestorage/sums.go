@@ -11,6 +11,7 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage/internal/indexsaver"
 	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
 	"github.com/zeoraid/raidstorage/filestorage/internal/vfs"
+	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 	"github.com/zeoraid/raidstorage/internal/format/savedlog"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
@@ -43,6 +44,9 @@ func (s *Storage) loadSums(ctx context.Context, size int64, blobDir string) erro
 	}
 	s.rewritten.Store(exists(s.path + savedlog.RewrittenSuffix))
 	s.bare.Store(size > magicLen && !exists(s.path+indexsaver.SumsSuffix))
+	if s.bare.Load() && blobDir != "" && !exists(s.path+blobdir.SumsSuffix) {
+		blobdir.Walk(blobDir, func(blobdir.Name) bool { s.bareBlobs.Store(true); return false })
+	}
 	loaded, err := s.loadBlockSums(ctx, size)
 	// Version 0.7 has left the present table of the blobs as it was, if it has met a rewrite or made a restore.
 	if !loaded || s.rewritten.Load() && blobstore.HasReleasedSums(blobDir) {
@@ -253,6 +257,7 @@ func (k *sumKeeper) Coverage(context.Context) (txlink.Coverage, error) {
 	defer k.s.mu.RUnlock()
 	c := k.s.f.Coverage()
 	c.Bare = k.s.bare.Load()
+	c.BareBlobs = c.Bare && k.s.bareBlobs.Load()
 	if c.Rewritten, c.Blobs = k.s.rewritten.Load(), k.blobs.count.Load(); k.s.blobs == nil {
 		c.Blobs = new(txlink.BlobCount)
 	}

@@ -15,8 +15,8 @@ import (
 
 // convert empties all backends with rm -rf Data.fs* blobs/*, which leaves the table of 0.7.0, and installs a
 // database with other blobs.
-func (r *protRun) convert(released bool) {
-	if r.stop(); released {
+func (r *protRun) convert(stop func(), released bool) {
+	if stop(); released {
 		r.asReleased(r.names...)
 	}
 	converted := r.copyOf(r.model, filestorage.NoSync)

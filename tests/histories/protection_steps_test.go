@@ -55,8 +55,9 @@ var protSteps = []protStep{
 	{"bytes appended to any blob", (*protRun).appendToAnyBlob},
 
 	// protection_conversions_test.go
-	{"rm -rf and a converted database", func(r *protRun) { r.convert(false) }},
-	{"rm -rf and a converted database under 0.7.0", func(r *protRun) { r.convert(true) }},
+	{"rm -rf and a converted database", func(r *protRun) { r.convert(r.stop, false) }},
+	{"a crash, rm -rf and a converted database", func(r *protRun) { r.convert(r.kill, false) }},
+	{"rm -rf and a converted database under 0.7.0", func(r *protRun) { r.convert(r.stop, true) }},
 	{"one reordered log with checksums", func(r *protRun) { r.reorder(protReordering{checksums: true, index: r.oneIn(3)}) }},
 	{"one reordered log without checksums", func(r *protRun) { r.reorder(protReordering{index: r.oneIn(3)}) }},
 	{"reordered logs", func(r *protRun) { r.reorder(protReordering{all: true, checksums: r.oneIn(2)}) }},
