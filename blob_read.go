@@ -32,7 +32,9 @@ func (m *Mirror) OpenBlob(ctx context.Context, oid OID, serial TID) (io.ReadClos
 	}
 	if r := loadhint.ReplicaOf(ctx); r != nil && len(v.sessions) > 0 {
 		r.Count = len(v.sessions)
-		return v.sessions[r.Index%r.Count].storage.OpenBlob(loadhint.WithReplica(ctx, nil), oid, serial)
+		s := v.sessions[r.Index%r.Count]
+		r.Unchecked = !s.replica.KeepsSums() || s.replica.DropsBlobSums()
+		return s.storage.OpenBlob(loadhint.WithReplica(ctx, nil), oid, serial)
 	}
 	search := &blobSearch{m: m, purpose: guard.Serve, id: compare.BlobID{OID: oid, TID: serial}}
 	if heal.IsCopying(ctx) {

@@ -69,6 +69,9 @@ func (s *session) writeBase(ctx context.Context, sv *survey, h *history, audit *
 	if err == nil {
 		d.known, err = s.a.indexBlobs(ctx, sv, h, audit.stored)
 	}
+	if err == nil {
+		d.known.lastBreak, err = s.a.breakBeforeRenewal(ctx, sv, h)
+	}
 	if err != nil {
 		return fmt.Errorf("write base: %w", err)
 	}
@@ -79,6 +82,7 @@ func (s *session) writeBase(ctx context.Context, sv *survey, h *history, audit *
 	}
 	s.log.Info("backup base started", "run", s.run.id, "tid", d.Through.tid(), "resumed_parts", len(d.Parts))
 	s.removeInterrupted(ctx, sv, d)
+	defer s.logReplaced(d) // after a failure too, because the next attempt skips the stored parts
 	resumed := len(d.Parts)
 	if err := s.writeParts(ctx, d); err != nil {
 		err = fmt.Errorf("write base: %w", err)
@@ -104,6 +108,16 @@ func (s *session) writeBase(ctx context.Context, sv *survey, h *history, audit *
 		s.log.Info("backup base complete", "run", s.run.id, "tid", d.Through.tid(), "bytes", d.Bytes)
 	}
 	return err
+}
+
+// logReplaced warns that d has other blobs than earlier timelines, which a restore of an earlier time then gets too.
+func (s *session) logReplaced(d *draft) {
+	for _, t := range d.known.timelines {
+		if t.replaced > 0 {
+			s.log.Warn("backup base replaces archived blobs with those of the database", "blobs", t.replaced, "earlier_run", t.run,
+				"hint", "if the blobs were not meant to change, restore the backup with -run "+t.run+" before that run expires")
+		}
+	}
 }
 
 // interrupted handles a failed attempt. The parts stay for the next one, unless the archive is

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/readers"
-	"github.com/zeoraid/raidstorage/storage"
 )
 
 const (
@@ -30,14 +29,8 @@ func (s *session) differs(ctx context.Context, use blobUse, copies blobCopies) (
 }
 
 // compareBlobs compares blobs of p with the source: those that have differed before, the first few,
-// and an eighth of the others, which changes weekly. If full is set, it compares all, and may return errOutdated.
-func (s *session) compareBlobs(ctx context.Context, p *Point, full bool) (err error) {
-	var lastBreak storage.TID
-	if full {
-		if lastBreak, err = p.lastBreak(ctx); err != nil {
-			return err
-		}
-	}
+// and an eighth of the others, which changes weekly.
+func (s *session) compareBlobs(ctx context.Context, p *Point) (err error) {
 	var differing []blobUse
 	suspects := make(map[string]bool)
 	for _, use := range s.upkeep.differing {
@@ -48,15 +41,8 @@ func (s *session) compareBlobs(ctx context.Context, p *Point, full bool) (err er
 		if differs, err := s.differs(ctx, use, copies); !differs || err != nil {
 			return err
 		}
-		if full && !use.Inherited && !copies.rotten && s.mayRenew() {
-			if err := s.checkNotReplaced(ctx, use, copies, use.TID.tid() < lastBreak); err != nil {
-				return err
-			}
-		}
-		if use.mark(copies.damage); len(differing) < maxDiffering {
-			s.log.Warn("blob differs from its archived copy", "oid", use.OID, "tid", use.TID.tid(), "key", use.Key)
-			differing = append(differing, use)
-		}
+		use.mark(copies.damage)
+		differing = s.withDiffering(differing, use)
 		return nil
 	}
 	eighth, budget := byte(time.Now().Unix()/int64(week/time.Second)%8), int64(compareBytes)
@@ -64,10 +50,10 @@ func (s *session) compareBlobs(ctx context.Context, p *Point, full bool) (err er
 		for _, ref := range e.Blobs {
 			budget -= max(ref.Size, 64<<10)
 			inSample := budget >= 0 || ref.name().hash[1]%8 == eighth
-			if isDue := full || inSample || suspects[ref.Key] || ref.Inherited; ref.Key == "" || ref.Damaged || !isDue {
+			if isDue := inSample || suspects[ref.Key] || ref.Inherited; ref.Key == "" || ref.Damaged || !isDue {
 				continue
 			}
-			if err = compare(blobUse{ref, e.TID}); err != nil || len(differing) >= maxDiffering && !full {
+			if err = compare(blobUse{ref, e.TID}); err != nil || len(differing) >= maxDiffering {
 				return false
 			}
 		}
@@ -79,15 +65,15 @@ func (s *session) compareBlobs(ctx context.Context, p *Point, full bool) (err er
 	return err
 }
 
-// checkNotReplaced returns errOutdated if a blob seems to have changed in a restore or conversion (rule B23).
-// beforeBreak means that the archive has a sign of one. No single sign suffices.
-func (s *session) checkNotReplaced(ctx context.Context, use blobUse, copies blobCopies, beforeBreak bool) error {
-	rewritten, err := s.a.isRewritten(ctx, use.blobRef, copies.others)
-	agreed := copies.agreeOnOther()
-	if rewritten && (agreed || beforeBreak) || beforeBreak && agreed && len(copies.others) > 1 {
-		return outdated("the database has another blob for object %.16s at %s", use.OID, when(use.TID.tid()))
+// withDiffering adds use to a list of differing blobs, or updates it there.
+func (s *session) withDiffering(list []blobUse, use blobUse) []blobUse {
+	if i := slices.IndexFunc(list, func(u blobUse) bool { return u.TID == use.TID && u.OID == use.OID }); i >= 0 {
+		list[i] = use
+	} else if len(list) < maxDiffering {
+		s.log.Warn("blob differs from its archived copy", "oid", use.OID, "tid", use.TID.tid(), "key", use.Key)
+		list = append(list, use)
 	}
-	return err
+	return list
 }
 
 // recheckBlobs forgets the differing blobs that have been repaired or packed away.
@@ -123,9 +109,18 @@ func (s *session) noteInherited(ctx context.Context, p provisionalBlobs) error {
 	return nil
 }
 
-// lacksMarks reports whether an archived blob has turned out to be damaged.
+// lacksMarks reports whether an archived blob has turned out to be damaged. It waits for the end of a full
+// comparison, so that one base gets all marks.
 func (u *upkeep) lacksMarks() bool {
-	return slices.ContainsFunc(u.differing, func(use blobUse) bool { return use.Damaged })
+	return u.comparison == nil && slices.ContainsFunc(u.differing, func(use blobUse) bool { return use.Damaged })
+}
+
+// requestMarks starts the next pass at once if that must write a base with further marks.
+func (s *session) requestMarks() {
+	if s.upkeep.lacksMarks() {
+		s.upkeep.audited = time.Time{}
+		s.Recheck()
+	}
 }
 
 func (s *session) setDiffering(blobs []blobUse) {

@@ -10,6 +10,7 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
+	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -54,6 +55,37 @@ func TestDamagedBlobStaysKnownUntilItIsAccepted(t *testing.T) {
 		s.alerts(s.ar.Load())
 		s.reportsMarks()
 		s.restoresBlob(s.tid, rotten)
+	})
+}
+
+func TestBackendWithoutSumsClearsAMarkOnlyByAcceptance(t *testing.T) {
+	withBackedUp(t, "a", func(s *backedUp) {
+		s.archiveRotten("a")
+		s.ok(s.m.Add(s.Context(), memstorage.Backend("b")))
+		pass(time.Minute)
+		s.ok(s.m.Remove(s.Context(), "a"))
+		s.compare(false, 0)
+		s.ar.Load().Recheck()
+		pass(time.Second)
+		s.alerts(s.ar.Load(), archive.AlertCorrupt)
+		s.reportsMarks(s.tid)
+		s.count("bases", s.bases(), 1)
+
+		s.compare(true, 0)
+		s.alerts(s.ar.Load())
+		s.reportsMarks()
+	})
+}
+
+func TestMarkIsClearedIfOnlyTheBackendsHaveAcceptedTheBlob(t *testing.T) {
+	withBackedUp(t, "ab", func(s *backedUp) {
+		s.archiveRotten("ab")
+		ar := s.ar.Swap(nil)
+		s.compare(true, 0)
+		ar.Recheck()
+		pass(time.Second)
+		s.alerts(ar)
+		s.reportsMarks()
 	})
 }
 

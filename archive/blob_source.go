@@ -14,6 +14,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/base/readers"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -92,6 +93,7 @@ func (a *Archive) hashBlob(ctx context.Context, open blobOpener, buf *bytes.Buff
 type blobCopies struct {
 	same    blobOpener             // of a copy with the archived contents, or nil
 	damage  *heal.DamagedBlobError // set if those contents fail a backend's sums
+	checked bool                   // a backend that can signal damage has those contents
 	others  []blobCopy             // with other contents that fail no sums
 	rotten  bool                   // a copy has other contents, and fails its sums
 	failure error                  // of a backend that could not be read; a local error takes precedence
@@ -111,7 +113,7 @@ func (c blobCopies) agreeOnOther() bool {
 // compareCopies compares a blob with its copy on each backend of the source.
 func (s *session) compareCopies(ctx context.Context, use blobUse) (all blobCopies) {
 	for i, n := 0, 1; i < n; i++ {
-		backend := &loadhint.Replica{Index: i}
+		backend := &loadhint.Replica{Index: i, Unchecked: txlink.SumKeeperOf(s.source.Storage) == nil}
 		c, err := s.a.hashBlob(ctx, s.opener(use, backend), nil)
 		switch n = max(n, backend.Count); {
 		case errtype.Is[*storage.NotFoundError](err):
@@ -121,6 +123,7 @@ func (s *session) compareCopies(ctx context.Context, use blobUse) (all blobCopie
 			}
 		case c.hash == use.name().hash:
 			all.same, all.damage = c.open, cmp.Or(all.damage, c.damage)
+			all.checked = all.checked || !backend.Unchecked
 		case c.damage != nil:
 			all.rotten = true
 		default:
@@ -152,18 +155,37 @@ const (
 	justChanged
 )
 
+// evidence is what the archive knows about a revision, apart from its reference.
+type evidence struct {
+	doubt     doubt
+	accepted  bool        // an operator has accepted the archived contents
+	lastBreak storage.TID // for maybeChanged; see Point.lastBreak
+}
+
 // reconsider decides about a reference that is in doubt, damaged or inherited. It returns the copy that replaces
 // it, or else the reference with new flags.
-func (s *session) reconsider(ctx context.Context, use blobUse, why doubt) (blobRef, *blobCopy, error) {
-	c, ref := s.compareCopies(ctx, use), use.blobRef
+func (s *session) reconsider(ctx context.Context, use blobUse, known evidence) (blobRef, *blobCopy, error) {
+	c, ref, why := s.compareCopies(ctx, use), use.blobRef, known.doubt
+	refutesMark := c.failure == nil && (c.checked || known.accepted)
 	concernsFile := heal.IsConfined(c.failure) || errtype.Is[*storage.CorruptError](c.failure)
 	switch {
 	case c.failure != nil && !concernsFile && c.same == nil && !c.changed():
 		return ref, nil, c.failure
-	case c.agree() && (c.failure == nil || !ref.Damaged):
+	case c.agree() && (refutesMark || !ref.Damaged):
 		ref.Damaged, ref.Sums, ref.Inherited = false, "", false
 	case c.damage != nil:
 		ref.mark(c.damage)
+	case why == maybeChanged && !ref.isProvisional():
+		switch replaced, err := s.a.seemsReplaced(ctx, use, c, known.lastBreak); {
+		case err != nil:
+			return ref, nil, err
+		case !replaced: // as an inherited blob, it would yield to agreement alone
+			s.setDiffering(s.withDiffering(s.upkeep.differing, use))
+		case c.agreeOnOther():
+			return ref, &c.others[0], nil
+		default:
+			ref.Inherited, ref.Unconfirmed = true, true
+		}
 	case c.agreeOnOther() && (ref.Damaged || why == justChanged || len(c.others) > 1):
 		return ref, &c.others[0], nil
 	case !ref.Damaged:
@@ -176,6 +198,16 @@ func (s *session) reconsider(ctx context.Context, use blobUse, why doubt) (blobR
 		}
 	}
 	return ref, nil, nil
+}
+
+// seemsReplaced reports whether a blob has changed in a restore or conversion, not by decay. No single sign suffices (rule B23).
+func (a *Archive) seemsReplaced(ctx context.Context, use blobUse, c blobCopies, lastBreak storage.TID) (bool, error) {
+	if c.rotten {
+		return false, nil
+	}
+	rewritten, err := a.isRewritten(ctx, use.blobRef, c.others)
+	agreed, beforeBreak := c.agreeOnOther(), use.TID.tid() < lastBreak
+	return rewritten && (agreed || beforeBreak) || beforeBreak && agreed && len(c.others) > 1, err
 }
 
 // isRewritten reports whether one of the copies cannot be a decayed form of the archived blob. Decay keeps the

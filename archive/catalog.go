@@ -125,6 +125,8 @@ type result struct {
 	Differing []blobUse `json:"differing,omitempty"` // the source no longer has their contents
 	Disputed  []dispute `json:"disputed,omitempty"`
 	Compared  uint64    `json:"compared,omitempty"` // see catalog.compared
+	// Comparing is set while Compared holds only for the log and some of the blobs.
+	Comparing *comparison `json:"comparing,omitempty"`
 }
 
 // from returns the first transaction that can be restored with b.

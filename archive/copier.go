@@ -141,7 +141,8 @@ func (c *copier) keepBlob(ctx context.Context, r storage.Record, known *revision
 	case c.known.accepted.rejects(use):
 		better = &blobCopy{open: r.OpenBlob, hash: c.known.accepted[use.id()]}
 	case known.doubt != noDoubt || use.isProvisional():
-		if *ref, better, err = c.s.reconsider(ctx, use, known.doubt); err != nil {
+		_, accepted := c.known.accepted[use.id()]
+		if *ref, better, err = c.s.reconsider(ctx, use, evidence{known.doubt, accepted, c.known.lastBreak}); err != nil {
 			return err
 		}
 	case known.earlier: // the backends may be copies of the archive, and could confirm nothing
@@ -154,6 +155,9 @@ func (c *copier) keepBlob(ctx context.Context, r storage.Record, known *revision
 		}
 		if ref.Damaged || ref.name().hash != better.hash {
 			return fmt.Errorf("the blob of object %v has changed since it was accepted", r.OID)
+		}
+		if known.doubt != noDoubt && !known.damaged {
+			c.known.timelines[known.timeline].replaced++
 		}
 	}
 	if ref.Unconfirmed && !ref.isProvisional() {

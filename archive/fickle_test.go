@@ -8,6 +8,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"syscall"
+	"time"
 
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
@@ -23,6 +24,7 @@ type fickleBackend struct {
 	edit   atomic.Pointer[func(*storage.Record)]
 	blob   atomic.Pointer[string] // replaces every blob; see lostBlob and failsSums
 	opened atomic.Int64           // blobs
+	delay  time.Duration          // of each blob
 }
 
 const lostBlob, badSector, failsSums = "(lost)", "(bad sector)", "(fails its sums)" // the last is a suffix
@@ -56,6 +58,13 @@ func (b *fickleBackend) Iterate(ctx context.Context, from, through storage.TID) 
 
 func (b *fickleBackend) OpenBlob(ctx context.Context, oid storage.OID, tid storage.TID) (io.ReadCloser, error) {
 	b.opened.Add(1)
+	if b.delay > 0 {
+		select {
+		case <-time.After(b.delay):
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		}
+	}
 	blob := b.blob.Load()
 	if blob == nil {
 		return b.Storage.(storage.BlobLoader).OpenBlob(ctx, oid, tid)

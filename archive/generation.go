@@ -184,10 +184,24 @@ func (c *catalog) needsFullComparison() bool {
 	return false
 }
 
+// breakBeforeRenewal returns the last break of the timeline that own has renewed, or 0.
+func (a *Archive) breakBeforeRenewal(ctx context.Context, sv *survey, own *history) (storage.TID, error) {
+	i := slices.IndexFunc(sv.timelines, func(h *history) bool { return len(h.bases) > 0 && sv.doubtAbout(h, own) == maybeChanged })
+	if i < 0 || len(own.bases) > 0 {
+		return 0, nil
+	}
+	h := sv.timelines[i]
+	b := h.bases[len(h.bases)-1]
+	pieces, reach, _ := h.chain(b)
+	at, err := a.newPoint(h, b, pieces, reach).lastBreak(ctx)
+	return at, onlyIf(!isLost(err), err)
+}
+
 // lastBreak returns the time of the latest sign that the source of p was restored or converted, or 0.
 func (p *Point) lastBreak(ctx context.Context) (at storage.TID, err error) {
 	h := p.history
-	if runNumber(h.head.root()) > 1 {
+	mayBeRenewal := h.head.generation.Renewed != 0 && h.runs[0].Generation != nil
+	if runNumber(h.head.root()) > 1 && !mayBeRenewal {
 		at = storage.TIDFromTime(h.runs[0].Started)
 	}
 	for _, r := range h.catalog.runs {

@@ -3,6 +3,7 @@ package archive_test
 import (
 	"bytes"
 	"crypto/sha256"
+	"log/slog"
 	"slices"
 	"strings"
 	"sync"
@@ -248,4 +249,47 @@ func TestUpgradeDistinguishesConvertedBlobsFromRottenOnes(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestRenewalKeepsABlobThatHasRottedOnAllBackends(t *testing.T) {
+	withSite(t, func(s *site) {
+		s.commit(s.db, "1000 coins")
+		tid, m := s.storeBlob("contract"), newFickleMirror(s.db, s.db)
+		s.ok(s.sync(m, "site"))
+		s.cfg.NoExpire = true
+		m.setBlobs("contrXct", "contrXct")
+		for i, amount := range []string{"2000", "3000"} { // the first renewal is no sign for the second
+			for _, b := range m.backends {
+				b.replaceText("1000", amount)
+			}
+			ar, stop := s.start(m.source())
+			pass(time.Minute)
+			ar.Recheck()
+			pass(time.Minute)
+			s.count("timelines", len(s.timelines()), i+2)
+			s.restoresBlob(tid, "contract")
+			s.alerts(ar, archive.AlertBlobsDiffer)
+			s.ok(stop())
+			pass(8 * day)
+		}
+	})
+}
+
+func TestBaseWarnsOfTheBlobsThatForeignFilesReplace(t *testing.T) {
+	withSite(t, func(s *site) {
+		s.storeBlob("contract")
+		m := newFickleMirror(s.db, s.db)
+		s.ok(s.sync(m, "site"))
+		var log bytes.Buffer
+		s.cfg.Logger = slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelWarn}))
+		s.ok(s.sync(m.in("equal", "equal"), "site"))
+		s.count("bytes of warnings", log.Len(), 0)
+		run := s.timelines()[0].Run
+		m.setBlobs("con", "con")
+		s.ok(s.sync(m.in("foreign", "foreign"), "site"))
+		if !strings.Contains(log.String(), "blobs=1") || !strings.Contains(log.String(), "-run "+run) {
+			s.Errorf("the warnings are %q", &log)
+		}
+		s.restores(archive.Target{Run: run}, s.db)
+	})
 }

@@ -31,6 +31,16 @@ type Blobs struct {
 	// variants holds the other contents that revisions have had in earlier generations.
 	variants  map[blobHash]blobName
 	isCurrent func() bool // the source is still in the generation of the index
+
+	// For a base.
+	timelines []indexedTimeline
+	lastBreak storage.TID // see evidence
+}
+
+// indexedTimeline is a timeline from which an index may have revisions.
+type indexedTimeline struct {
+	run      string
+	replaced int // its blobs for which the base has other contents
 }
 
 type ages = health.Ages
@@ -48,8 +58,9 @@ type revision struct {
 
 // provenance relates the timeline that names a blob to the indexed one.
 type provenance struct {
-	earlier bool // see survey.isEarlier
-	doubt   doubt
+	earlier  bool // see survey.isEarlier
+	doubt    doubt
+	timeline uint16 // in Blobs.timelines
 }
 
 // isIntact reports whether the archive has a blob without known damage. r may be nil.
@@ -88,7 +99,7 @@ func (ar *Archiver) Blobs(ctx context.Context) (blobs *Blobs, err error) {
 		if err != nil {
 			err = fmt.Errorf("read archive %s: %w", ar.store.Name(), err)
 		} else {
-			blobs.acceptor, blobs.ages = txlink.NewAcceptor(ar.accept), health.AgesBy(blobs.isEarlier)
+			blobs.acceptor, blobs.ages = txlink.NewAcceptor(ar.accept, blobs.isMarked), health.AgesBy(blobs.isEarlier)
 		}
 	}()
 	a, sv, own, err := ar.surveyOwn(ctx)
@@ -162,6 +173,12 @@ func (b *Blobs) isEarlier(oid storage.OID, serial storage.TID) bool {
 	return r != nil && (r.earlier || !b.isCurrent())
 }
 
+// isMarked implements [txlink.IsMarked].
+func (b *Blobs) isMarked(oid, tid uint64) bool {
+	r := b.find(storage.OID(oid), storage.TID(tid))
+	return r != nil && r.damaged
+}
+
 // find returns a revision, or nil. b may be nil.
 func (b *Blobs) find(oid storage.OID, tid storage.TID) *revision {
 	if b != nil {
@@ -199,16 +216,19 @@ func (b *Blobs) findOrphan(hash blobHash, size int64) (blobName, bool) {
 // it adds what earlier bases and other timelines have.
 func (a *Archive) indexBlobs(ctx context.Context, sv *survey, h *history, stored *blobListing) (*Blobs, error) {
 	b := &Blobs{a: a, stored: stored, accepted: make(acceptedHashes), sums: make(map[compare.BlobID]string), variants: make(map[blobHash]blobName)}
+	// A new timeline may owe its start to the damage of the previous one.
+	histories := append([]*history{h}, sv.timelines...)
+	for _, h := range histories {
+		b.timelines = append(b.timelines, indexedTimeline{run: h.head.id})
+	}
 	read := make(map[string]bool)
 	add := func(from *history, segments []segment, extend bool) (bool, error) {
 		segments = slices.DeleteFunc(segments, func(s segment) bool { return read[s.Key] })
 		for _, s := range segments {
 			read[s.Key] = true
 		}
-		return b.add(ctx, segments, extend, provenance{sv.isEarlier(from, h) || h.awaitsBase(), sv.doubtAbout(from, h)})
+		return b.add(ctx, segments, extend, provenance{sv.isEarlier(from, h) || h.awaitsBase(), sv.doubtAbout(from, h), uint16(slices.Index(histories, from))})
 	}
-	// A new timeline may owe its start to the damage of the previous one.
-	histories := append([]*history{h}, sv.timelines...)
 	if i := slices.IndexFunc(histories, func(h *history) bool { return len(h.bases) > 0 }); i >= 0 {
 		newest := histories[i].bases[len(histories[i].bases)-1]
 		b.readAccepted(newest.Accepted)
@@ -262,8 +282,8 @@ func (b *Blobs) add(ctx context.Context, segments []segment, extend bool, from p
 			r := revision{e.TID.tid(), oid, ref.Size, b.stored.holder(ref), ref.Unconfirmed, ref.Damaged, ref.Inherited, from}
 			known, use := b.find(oid, r.tid), blobUse{ref, e.TID}
 			if known.isIntact() && r.isIntact() && known.earlier && known.blob.name.hash != r.blob.name.hash {
-				// A restore may have brought back either.
-				known.doubt, b.variants[r.blob.name.hash] = justChanged, r.blob.name
+				// A restore may have brought back either. A renewal does not show that there was one.
+				known.doubt, b.variants[r.blob.name.hash] = cmp.Or(known.doubt, justChanged), r.blob.name
 			}
 			if b.accepted.rejects(use) {
 				r.blob = nil

@@ -77,6 +77,9 @@ func (ar *Archiver) connect(ctx context.Context, source Source) (*session, error
 	}
 	s.run = &run{Source: source.ID, Host: source.Host, Term: source.Term, After: hexTID(last), AllBlobs: true, Former: formerOwners(sv.runs, source.ID)}
 	s.chooseGeneration(sv.catalog)
+	if s.run.generation.Renewed == sv.generation.Renewed {
+		s.upkeep.comparison = sv.unfinishedComparison()
+	}
 	parent, err := s.findParent(ctx, sv)
 	if err != nil {
 		return nil, err

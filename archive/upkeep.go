@@ -40,9 +40,10 @@ type upkeep struct {
 	postponed error     // why a routine base was given up
 	nextBase  time.Time // when it is tried again
 
-	verification *verifier // one that an error has interrupted
-	reverified   time.Time // the last one that replaced a result dated in the future
-	differing    []blobUse // the source no longer has their archived contents, or finds them damaged
+	verification *verifier   // one that an error has interrupted
+	comparison   *comparison // nil unless one is unfinished
+	reverified   time.Time   // the last one that replaced a result dated in the future
+	differing    []blobUse   // the source no longer has their archived contents, or finds them damaged
 	disputes     []dispute
 
 	accepted acceptedHashes // set while the base for an acceptance is written
@@ -86,6 +87,9 @@ func (s *session) maintainUntil(ctx context.Context) error {
 				delay = max(min(delay, time.Minute), time.Since(started))
 			}
 		}
+		if at := s.upkeep.comparison; at != nil && (!failed || at.paused.After(started)) {
+			delay = min(delay, comparisonSlice)
+		}
 		s.upkeep.progress = false
 		recheck := s.recheck
 		if len(s.upkeep.differing)+len(s.upkeep.disputes) == 0 && s.Status().LostBlobs == 0 && !s.state.hasMarks() {
@@ -118,7 +122,7 @@ func (s *session) maintain(ctx context.Context, again bool) error {
 	if position, newest := s.position(), runs[len(runs)-1].id; position != u.position || newest != u.newestRun {
 		u.position, u.newestRun, u.busyUntil = position, newest, time.Now().Add(4*time.Hour)
 	}
-	if !again && time.Now().After(u.busyUntil) && time.Since(u.audited) < s.scaled(day) {
+	if hasWork := again || u.comparison != nil; !hasWork && time.Now().After(u.busyUntil) && time.Since(u.audited) < s.scaled(day) {
 		return nil
 	}
 	if s.source.Term != 0 && runs[len(runs)-1].Term > s.source.Term { // fenced: the successor does the rest
@@ -376,13 +380,17 @@ func (u *upkeep) mustVerify(b *base) bool {
 }
 
 // verifyIfDue restores the latest state after each base, after an upgrade, and weekly. After an error that is not
-// damage, the next call continues where this one stopped.
+// damage, the next call continues where this one stopped. At other times it continues a full comparison.
 func (s *session) verifyIfDue(ctx context.Context, sv *survey) error {
 	u, h := &s.upkeep, sv.history(sv.byID[s.run.id])
 	b := h.newestBase()
-	if b == nil || h.awaitsBase() || !u.mustVerify(b) && !sv.needsFullComparison() {
+	if b == nil || h.awaitsBase() {
 		u.verification = nil
 		return nil
+	}
+	if !u.mustVerify(b) && !sv.needsFullComparison() {
+		u.verification = nil
+		return s.continueComparison(ctx, h, b)
 	}
 	if v := u.verification; v == nil || v.point.base.prefix != b.prefix || time.Since(v.started) > week {
 		var err error
@@ -400,8 +408,10 @@ func (s *session) verifyIfDue(ctx context.Context, sv *survey) error {
 	if err == nil {
 		err = v.recheckBlobs(ctx)
 	}
-	if err == nil {
-		err = s.compareBlobs(ctx, v.point, v.full)
+	if err == nil && v.full {
+		err = s.startComparison(ctx, v)
+	} else if err == nil {
+		err = s.compareBlobs(ctx, v.point)
 	}
 	s.addDisputes(v.disputes...)
 	if err = s.renewIfOutdated(cmp.Or(s.checkGeneration(), err)); err != nil && !errors.Is(err, ErrDamaged) {
@@ -409,6 +419,8 @@ func (s *session) verifyIfDue(ctx context.Context, sv *survey) error {
 	}
 	if err != nil {
 		s.damaged(err)
+	} else if v.full { // the result may be stored in spite of an error
+		u.comparison = v.unfinished
 	}
 	if err := v.record(ctx, err, result{Differing: u.differing, Disputed: u.disputes}); err != nil {
 		return err
@@ -420,10 +432,8 @@ func (s *session) verifyIfDue(ctx context.Context, sv *survey) error {
 	if inFuture(b.checkedAt()) {
 		u.reverified = time.Now()
 	}
-	if u.repairs, u.nextRepair = 0, (time.Time{}); u.lacksMarks() {
-		u.audited = time.Time{}
-		s.Recheck()
-	}
+	u.repairs, u.nextRepair = 0, time.Time{}
+	s.requestMarks()
 	s.state.update(func(st *state) { st.Verified, st.verifyDue, st.damage = time.Now(), time.Now().Add(week), nil })
 	return nil
 }

@@ -96,10 +96,11 @@ type verifier struct {
 	failedAt int64 // the number of hashed blobs at the last failure of the store
 
 	// The comparison with the source.
-	ofArchiver     bool // the caller reports the disputes
-	full           bool // see catalog.needsFullComparison
-	unordered      bool // tids step back, so a transaction may seem to be missing
-	unevenlyPacked bool // a backend has been packed less than the one that was archived (rule K7)
+	ofArchiver     bool        // the caller reports the disputes
+	full           bool        // see catalog.needsFullComparison
+	unfinished     *comparison // what a full one has left
+	unordered      bool        // tids step back, so a transaction may seem to be missing
+	unevenlyPacked bool        // a backend has been packed less than the one that was archived (rule K7)
 	disputes       []dispute
 
 	mu       sync.Mutex           // guards the fields below and the flags in stored while blobs are hashed
@@ -178,9 +179,10 @@ func (v *verifier) checkDocuments(ctx context.Context, h *history) error {
 // record stores the result of the restore next to its base, with the faults of the source that source lists.
 func (v *verifier) record(ctx context.Context, damage error, source result) error {
 	c := v.point.history.catalog
-	r := result{Run: v.point.Run, TID: hexTID(v.point.TID), Damaged: v.damagedKeys(damage), Differing: source.Differing, Disputed: source.Disputed, Compared: c.compared()}
+	r := result{Run: v.point.Run, TID: hexTID(v.point.TID), Damaged: v.damagedKeys(damage), Differing: source.Differing, Disputed: source.Disputed,
+		Compared: c.compared(), Comparing: c.unfinishedComparison()}
 	if v.full && damage == nil {
-		r.Compared = nextRunNumber(c.runs)
+		r.Compared, r.Comparing = nextRunNumber(c.runs), v.unfinished
 	}
 	return v.a.recordResult(ctx, v.point.base, r, damage)
 }
@@ -205,11 +207,14 @@ func (a *Archive) recordResult(ctx context.Context, b *base, r result, damage er
 	if damage != nil {
 		name, r.Error = "failed", damage.Error()
 	}
+	return a.putResult(ctx, b, name, max(storage.TIDFromTime(time.Now()), b.checked+1), r) // the latest result counts
+}
+
+func (a *Archive) putResult(ctx context.Context, b *base, name string, at storage.TID, r result) error {
 	data, err := encodeJSON(r)
 	if err != nil {
 		return err
 	}
-	at := max(storage.TIDFromTime(time.Now()), b.checked+1) // the latest result counts
 	return a.putBytes(ctx, fmt.Sprintf("%s%s-%v%s", b.prefix, name, at, markerSuffix(data)), data)
 }
 

@@ -90,6 +90,8 @@ func Stream(ctx context.Context) int64 {
 type Replica struct {
 	Index int // among the in-sync backends
 	Count int // their number, which a mirror sets
+	// Unchecked, which a mirror also sets, means that the backend returns a damaged blob like an intact one.
+	Unchecked bool
 }
 
 // WithReplica makes a mirror open a blob only on the backend r. A nil r removes the hint.

@@ -27,6 +27,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/health"
+	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -182,7 +183,9 @@ func (v *verification) compareArchives(ctx context.Context, tid storage.TID) err
 			}
 		}
 		agreed := len(holders) == len(v.active()) && len(slices.Compact(sums)) == 1
-		if len(found) > 0 && !(agreed && v.deferToAcceptance(b, found)) {
+		// Only an archive may still know of the damage, if the backend that had the sums has left.
+		marked := slices.ContainsFunc(v.archives, func(a *openArchive) bool { return txlink.IsMarked(a.ArchivedBlobs, uint64(oid), uint64(tid)) })
+		if (len(found) > 0 || marked) && !(agreed && v.deferToAcceptance(b, found)) {
 			v.found = append(v.found, found...)
 		}
 	}
