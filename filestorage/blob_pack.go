@@ -382,7 +382,7 @@ func (s *Storage) checkPackedLog(ctx context.Context) error {
 // finishSweep removes the sweep marker, and the old file unless it is to be kept.
 func (s *Storage) finishSweep() error {
 	if s.packs.dropOld {
-		if err := vfs.RemoveIfExists(s.data.FS, s.data.RealPath()+oldSuffix); err != nil {
+		if err := errors.Join(vfs.RemoveIfExists(s.data.FS, s.data.RealPath()+oldSuffix), s.removeOldSums()); err != nil {
 			return err
 		}
 	}
@@ -438,5 +438,6 @@ func (s *Storage) sweepOldFile(ctx context.Context, old string) (n int, err erro
 	if err != nil {
 		return 0, err
 	}
+	s.saveOldBlobSums()
 	return p.sweep(names, true, false)
 }

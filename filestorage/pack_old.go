@@ -33,10 +33,15 @@ func (p *packer) removeOld() error {
 	if err := p.removeReal(oldSuffix); err != nil {
 		return s.ioError("pack: remove the old file", err)
 	}
-	if s.blobs == nil {
-		return nil
+	if s.blobs != nil {
+		if err := s.blobs.RemoveOld(p.ctx, s.blobsInLog(p.ctx), p.interrupted); err != nil {
+			return err
+		}
 	}
-	return s.blobs.RemoveOld(p.ctx, s.blobsInLog(p.ctx), p.interrupted)
+	if err := s.removeOldSums(); err != nil {
+		return s.ioError("pack: remove the checksums of the old file", err)
+	}
+	return nil
 }
 
 // blobsInLog returns a function that reports whether the log may have the record of a blob. It reads the revisions of an
@@ -99,7 +104,10 @@ func (p *packer) cleanUp() error {
 	defer p.s.packs.oldFiles.Forget()
 	switched := p.out.Installed()
 	unswept := exists(p.s.path + unsweptSuffix) // the old file may then be the only complete one
-	if !switched && !p.keepsOld && !unswept {
+	if switched {
+		p.s.saveOldSums(p.src)
+		p.s.saveOldBlobSums()
+	} else if !p.keepsOld && !unswept {
 		if err := p.removeOld(); err != nil {
 			return err
 		}

@@ -51,7 +51,7 @@ func TestOldFilesEndAtTheNextPack(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			for _, old := range []string{path + ".old", opts.BlobDir + ".old"} {
+			for _, old := range []string{path + ".old", path + ".old.sums", path + ".old.blobsums", opts.BlobDir + ".old"} {
 				if _, err := os.Lstat(old); (err == nil) != c.stay {
 					t.Errorf("%s: %v, want it to stay: %v", old, err, c.stay)
 				}

@@ -185,6 +185,12 @@ func (p *packer) switchFiles() error {
 		return errors.Join(err, s.failReplaced())
 	}
 	s.saver.HoldOpen()
+	s.linkOldSums()
+	defer func() {
+		if !p.out.Installed() {
+			_ = s.removeOldSums() // or the next pack does
+		}
+	}()
 	done, err := s.invalidateIndex() // the old index could appear valid for the new file
 	if err != nil {
 		return s.ioError("pack: remove the index", err)
@@ -299,7 +305,7 @@ func (s *Storage) removePackLeftovers() error {
 		return err
 	}
 	if old, err := os.Lstat(s.data.RealPath() + oldSuffix); err == nil && os.SameFile(data, old) {
-		return errors.Join(vfs.RemoveIfExists(s.data.FS, s.data.RealPath()+oldSuffix), vfs.RemoveIfExists(s.data.FS, s.path+unsweptSuffix))
+		return errors.Join(vfs.RemoveIfExists(s.data.FS, s.data.RealPath()+oldSuffix), s.removeOldSums(), vfs.RemoveIfExists(s.data.FS, s.path+unsweptSuffix))
 	}
 	return nil
 }

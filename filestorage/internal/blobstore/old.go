@@ -18,6 +18,21 @@ import (
 // BlobDir.old has a link to every blob that was in use at the last pack, and so outlasts the removal or replacement of
 // its file. This file makes it a source for repairs, and keeps the next pack from deleting a last copy.
 
+// SaveOldSums gives the log at path, which a pack has replaced, a copy of the table. Commits continue, because they only
+// write the slots of later blobs.
+func (s *Store) SaveOldSums(path string) error {
+	own := s.dir.table
+	own.report(own.maintain())
+	f, info, err := openRegular(own.path(), os.O_RDONLY)
+	if err != nil {
+		return ignoreMissing(err)
+	}
+	defer f.Close() // only read
+	t := &table{dataFile: path, durable: own.durable, warn: func(error) {}, syncFile: osfile.Datasync}
+	defer t.close()
+	return t.copyLocked(f, info.Size())
+}
+
 // OpenSetAside opens a copy of a blob from BlobDir.old or a saved log that satisfies the blob's sums. Without sums, only
 // BlobDir.old counts, because a saved log may have other contents under the same name.
 func (s *Store) OpenSetAside(ctx context.Context, name Name) (io.ReadCloser, error) {

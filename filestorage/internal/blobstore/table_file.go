@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"os"
 
+	"github.com/zeoraid/raidstorage/filestorage/internal/vfs"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 )
@@ -101,7 +102,7 @@ func (t *table) copyLocked(from *os.File, size int64) error {
 	if err != nil {
 		return err
 	}
-	bad, err := copyReadable(f, from, size)
+	bad, err := t.copyReadable(f, from, size)
 	if err == nil && t.durable {
 		err = t.syncFile(f)
 	}
@@ -124,7 +125,7 @@ func (t *table) copyLocked(from *os.File, size int64) error {
 }
 
 // copyReadable copies size bytes to an empty file, and returns the offsets of the bad blocks.
-func copyReadable(to, from *os.File, size int64) (bad []int64, err error) {
+func (t *table) copyReadable(to, from *os.File, size int64) (bad []int64, err error) {
 	if err := to.Truncate(size); err != nil || size == 0 {
 		return nil, err
 	}
@@ -135,6 +136,9 @@ func copyReadable(to, from *os.File, size int64) (bad []int64, err error) {
 		b := buf[:min(int64(len(buf)), size-at)]
 		if bad = append(bad, salvage(from, direct, b, at)...); bytes.Count(b, []byte{0}) < len(b) { // most of the last level is a hole
 			_, err = to.WriteAt(b, at)
+		}
+		if err == nil && t.durable && at > 0 && at%vfs.SyncEvery == 0 {
+			err = t.syncFile(to)
 		}
 	}
 	return bad, err

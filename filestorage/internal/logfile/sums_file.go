@@ -54,8 +54,11 @@ func stampOf(info fs.FileInfo) stamp {
 
 // Stamp records with the sums that they describe the file as it is now, unless they are unconfirmed. The caller has
 // made its last write.
-func (f *File) Stamp() {
-	info, err := os.Stat(f.log.path)
+func (f *File) Stamp() { f.StampAs(f.log.path) }
+
+// StampAs is Stamp for a file that is now at path.
+func (f *File) StampAs(path string) {
+	info, err := os.Stat(path)
 	s := f.sums
 	s.mu.Lock()
 	defer s.mu.Unlock()
