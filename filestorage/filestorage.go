@@ -155,7 +155,8 @@ type Storage struct {
 	peers    heal.Peers         // nil if reads are not checked
 	records  *recordcache.Cache // shared by the backends of a mirror, or nil
 
-	foreignSums bool // see loadSumsBeside
+	foreignSums    bool        // see loadSumsBeside
+	blobReplacedAt storage.TID // the last transaction when a blob last got other contents; guarded by the commit lock
 
 	scratches    scratchPool
 	parkedFilter atomic.Pointer[logFilter]

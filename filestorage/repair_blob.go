@@ -5,6 +5,7 @@ import (
 	"io"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
+	"github.com/zeoraid/raidstorage/internal/format/savedlog"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -53,5 +54,25 @@ func (m *blobRepair) Place(ctx context.Context, damaged string) (kept string, er
 	if _, err := s.findRecord(ctx, m.oid, m.tid); err != nil {
 		return "", err
 	}
+	if damaged != "" && !m.MatchesSums() {
+		s.noteReplacedBlob(m.tid)
+	}
 	return m.Repair.Place(ctx, damaged)
+}
+
+// noteReplacedBlob marks the saved logs whose histories share a blob of the transaction tid, which is about to get other
+// contents. The caller holds the commit lock.
+func (s *Storage) noteReplacedBlob(tid storage.TID) {
+	s.blobReplacedAt = s.last
+	for _, path := range savedlog.List(s.path) {
+		if note, _ := savedlog.ReadNote(path); tid <= note.After {
+			s.markReplacedBlobs(path)
+		}
+	}
+}
+
+func (s *Storage) markReplacedBlobs(path string) {
+	if err := savedlog.MarkReplacedBlobs(path); err != nil {
+		s.log.Warn("failed to record that blobs of a saved history were replaced", "backend", s.path, "path", path, "err", err)
+	}
 }

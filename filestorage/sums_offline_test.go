@@ -169,3 +169,59 @@ func TestSavedHistoryHidesNoDamage(t *testing.T) {
 		t.Errorf("a copy marks %v, want 8 and 17 with their neighbors", marked)
 	}
 }
+
+func TestOldFileHasSumsFromTheSwitchOn(t *testing.T) {
+	t.Parallel()
+	for _, ends := range []bool{false, true} {
+		path := writeMigrated(t, 12, firstOIDs(3))
+		s := openFor(t, path, filestorage.Options{Durability: filestorage.NoSync})
+		pack, err := s.StagePack(t.Context(), storage.PackOptions{Through: 10, Decided: true})
+		failOn(t, err)
+		failOn(t, errors.Join(pack.CatchUp(t.Context()), pack.Switch(t.Context())))
+		if ends {
+			failOn(t, pack.End(t.Context()))
+		}
+		failOn(t, s.Close())
+		rotLog(t, path+".old", "5/1=1000", "5/1=9000")
+		if marked := markedInCopy(t, path+".old"); !slices.Contains(marked, 5) {
+			t.Errorf("the pack ends: %v; a copy marks %v, want 5", ends, marked)
+		}
+		// Another program packs, and leaves the sums.
+		for _, next := range []string{path, writeMigrated(t, 30, firstOIDs(2))} {
+			replaceLog(t, path+".old", read(t, next))
+			if marked := markedInCopy(t, path+".old"); len(marked) > 0 {
+				t.Errorf("outdated sums mark %v", marked)
+			}
+		}
+	}
+}
+
+func TestSavedLogRecordsThatItsBlobsWereReplaced(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		contents      string
+		first, marked bool
+	}{
+		"repaired":              {"old", false, false},
+		"replaced":              {"new", false, true},
+		"replaced, then rolled": {"new", true, true},
+	} {
+		ctx, path := t.Context(), filepath.Join(t.TempDir(), "Data.fs")
+		s := openFor(t, path, filestorage.Options{BlobDir: path + ".blobs", Durability: filestorage.NoSync})
+		tid, last := putBlob(t, s, 1, "old"), putBlob(t, s, 2, "later")
+		if !c.first {
+			failOn(t, s.TruncateAfter(ctx, tid, last))
+		}
+		sum, _ := storage.SumBlob(ctx, strings.NewReader(c.contents))
+		stamp, _ := s.BlobStamp(ctx, 1, tid)
+		staged, err := s.StageBlob(ctx, 1, tid, sum, strings.NewReader(c.contents))
+		failOn(t, err)
+		_, err = staged.Place(ctx, stamp)
+		if failOn(t, err); c.first {
+			failOn(t, s.TruncateAfter(ctx, tid, last))
+		}
+		if _, err := os.Stat(path + ".tr0.replaced"); (err == nil) != c.marked {
+			t.Errorf("%s: %v, want a marker: %v", name, err, c.marked)
+		}
+	}
+}

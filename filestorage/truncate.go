@@ -271,6 +271,9 @@ func (s *Storage) backUpTransactions(ctx context.Context, from storage.TID, susp
 	if err != nil {
 		return "", nil, s.ioError("back up the truncated transactions", err)
 	}
+	if s.blobReplacedAt == s.last { // a full resync replaces blobs before it rolls back
+		s.markReplacedBlobs(name)
+	}
 	return name, blobs, nil
 }
 

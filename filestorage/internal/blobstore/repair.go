@@ -115,6 +115,9 @@ func (m *Repair) check(ctx context.Context, good storage.BlobSum) error {
 	return nil
 }
 
+// MatchesSums reports whether the replacement has the contents that were recorded for the blob.
+func (m *Repair) MatchesSums() bool { return m.sums.equal(m.s.dir.table.get(Name{m.oid, m.tid})) }
+
 // Place replaces the file whose stamp is damaged, and returns where that file is kept. The caller holds the
 // commit lock, excludes packs, and has found the revision in the log.
 func (m *Repair) Place(ctx context.Context, damaged string) (kept string, err error) {

@@ -2,15 +2,39 @@ package savedlog
 
 import (
 	"encoding/binary"
+	"errors"
 	"os"
 	"path/filepath"
 	"slices"
 
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
 // oldSuffix names the file and the blob directory that a pack keeps.
 const oldSuffix = ".old"
+
+// replacedSuffix names the empty file of [MarkReplacedBlobs].
+const replacedSuffix = ".replaced"
+
+// MarkReplacedBlobs durably records that the history of the saved log at path has blobs whose contents have changed since
+// it was served. A tail shares the earlier blobs with the live log.
+func MarkReplacedBlobs(path string) error {
+	if HasReplacedBlobs(path) {
+		return nil
+	}
+	f, err := osfile.CreateLike(path+replacedSuffix, os.O_WRONLY, path)
+	if err != nil {
+		return err
+	}
+	return errors.Join(f.Close(), osfile.SyncParent(path))
+}
+
+// HasReplacedBlobs reports whether [MarkReplacedBlobs] was called for path.
+func HasReplacedBlobs(path string) bool {
+	_, err := os.Lstat(path + replacedSuffix)
+	return err == nil
+}
 
 // HiddenBlobs returns the prefix of the directories for saved blobs that cannot leave the file system of
 // blobDir. Data.fs.trN.blobs is then a symbolic link to one of them.

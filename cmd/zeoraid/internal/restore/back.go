@@ -13,11 +13,17 @@ import (
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 )
 
-// Back returns the command line that takes d back. [decision.Decision.Before] must not be 0.
+// Back returns the command line that takes d back, or "" if there is none.
 func Back(cfg *config.Config, d *decision.Decision) string {
 	// The other mirrors have nothing to get back, and would only lose their later commits (rule O14).
-	d = &decision.Decision{Choices: filter(d.Choices, decision.Choice.Discards)}
-	flags := []string{"-at", d.Before().String()}
+	d = &decision.Decision{Choices: filter(d.Choices, func(c decision.Choice) bool { return c.Discards() || c.Kept != "" })}
+	if len(d.Choices) == 0 {
+		return ""
+	}
+	var flags []string
+	if d.Before() != 0 {
+		flags = []string{"-at", d.Before().String()}
+	}
 	if slices.ContainsFunc(cfg.Storages, func(v config.Storage) bool { return d.Choice(v.Name) == nil }) {
 		for _, c := range d.Choices {
 			flags = append(flags, "-mirror", c.Mirror)
@@ -25,7 +31,8 @@ func Back(cfg *config.Config, d *decision.Decision) string {
 	}
 	for _, c := range d.Choices {
 		// At that time, the restored history of this mirror has later transactions than the replaced one.
-		if c.Kept != "" && c.Replaces < min(c.End, d.Before()) {
+		isOvertaken := c.Replaces < min(c.End, d.Before())
+		if c.Kept != "" && (isOvertaken || !c.Discards()) {
 			flags = append(flags, "-from", cmdline.Path(c.Kept))
 		}
 	}
@@ -54,11 +61,21 @@ func (m *Mirror) lastServed() (best *Source) {
 	return best
 }
 
+// onlyReplacesFiles reports whether other files take the place of the served ones, and discard no transaction. Their blobs
+// can still differ, and no time tells the two histories apart.
+func (m *Mirror) onlyReplacesFiles(served *Source) bool {
+	isOtherCopy := m.Chosen.Kind == Other || m.Chosen.wasSetAside()
+	return isOtherCopy && m.Choice.Staged && !m.Choice.Discards() && m.target.Last == served.Last
+}
+
 // planWayBack sets Choice.Replaces and Choice.Kept where the latest tid that was found is not the way back.
 func (p *Plan) planWayBack(ctx context.Context) error {
 	for _, m := range p.restored() {
 		hasForeign := m.has(func(s *Source) bool { return s.Foreign })
 		s := m.lastServed()
+		if s != nil && m.onlyReplacesFiles(s) {
+			m.Choice.Kept = Staging(m.target.file()).NextSaved()
+		}
 		if s == nil || !s.Forked && !hasForeign {
 			continue
 		}

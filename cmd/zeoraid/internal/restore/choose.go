@@ -24,6 +24,7 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
+	"github.com/zeoraid/raidstorage/internal/format/savedlog"
 	"github.com/zeoraid/raidstorage/internal/mirror/packtime"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 	"github.com/zeoraid/raidstorage/storage"
@@ -196,7 +197,7 @@ func (p *Plan) chooseNamed(ctx context.Context, from string) error {
 		if owner, found = mirrors[0], (&Source{Kind: Other, Name: place.String(), place: place}); place.Kind == location.Archive {
 			found = found.examineArchive(ctx, p.At.TID)
 		} else if location.IsSaved(place.Target) { // a tail alone would look like a whole database
-			found.Kind = Saved
+			found.Kind, found.BlobsReplaced = Saved, savedlog.HasReplacedBlobs(place.Target)
 		} else {
 			found.examine(ctx, p.At.TID, found.openPlace)
 			if unread := location.UnreadTail(found.log); unread != "" {
@@ -246,8 +247,9 @@ func (m *Mirror) cost(s *Source) int {
 	needsNoCopy := s.Kind == Backend && s.Host == "" && m.isUsable(s) && canEndThere
 	isInSyncFile := needsNoCopy && s.file() != nil && m.inSync(s)
 	isFullFile := needsNoCopy && s.file() != nil && s.member.Role == storage.RoleFull
-	needsNoDownload := s.Kind == Saved && s.Host == ""
-	return slices.Index([]bool{isInSyncFile, isFullFile, needsNoCopy, needsNoDownload, s.isBackup(), true}, true)
+	hasOwnBlobs := !m.hasReplacedBlobs(s)
+	needsNoDownload := s.Kind == Saved && s.Host == "" && hasOwnBlobs
+	return slices.Index([]bool{isInSyncFile, isFullFile, needsNoCopy, needsNoDownload, s.isBackup(), hasOwnBlobs, true}, true)
 }
 
 // excludes reports whether s is no candidate for m, unless -from names it.

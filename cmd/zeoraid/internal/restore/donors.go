@@ -15,7 +15,8 @@ import (
 	"github.com/zeoraid/raidstorage/internal/format/savedlog"
 )
 
-// donors returns the other logs of m on this machine, and then its backups, which follow them in m.Sources.
+// donors returns the other logs of m on this machine, and then its backups, which follow them in m.Sources. The files
+// from before the last pack come last, because they have no index.
 func (m *Mirror) donors() (all []location.Donor) {
 	for _, s := range m.Sources {
 		switch {
@@ -26,6 +27,11 @@ func (m *Mirror) donors() (all []location.Donor) {
 			all = append(all, location.Donor{Location: location.Location{Kind: location.File, Target: s.place.Target}})
 		default:
 			all = append(all, location.Donor{Location: s.place})
+		}
+	}
+	for _, s := range filter(m.Sources, (*Source).isLocalFile) {
+		if s.beforePack != "" {
+			all = append(all, location.Donor{Location: location.Location{Kind: location.File, Target: s.beforePack}})
 		}
 	}
 	return all

@@ -69,6 +69,8 @@ type Source struct {
 	Rescued bool `json:"rescued,omitempty"`
 	// Foreign means that it is an archive of another database than the mirror's.
 	Foreign bool `json:"foreign,omitempty"`
+	// BlobsReplaced means that it is a saved history whose backend has since given earlier blobs other contents.
+	BlobsReplaced bool `json:"blobs_replaced,omitempty"`
 	// Unwritable is why the server cannot write to a backend.
 	Unwritable string `json:"unwritable,omitempty"`
 
@@ -77,7 +79,9 @@ type Source struct {
 	log     storage.Storage  // nil if it is not open
 	archive *archive.Archive // nil unless it is a readable archive
 
-	timelines []archive.Timeline // of that archive, the current one first
+	timelines  []archive.Timeline // of that archive, the current one first
+	beforePack string             // the Data.fs.old of a local backend, which need not exist
+	isTail     bool               // it is a local saved history that takes its beginning from other files
 }
 
 // Span describes consecutive transactions.
@@ -214,6 +218,9 @@ func localSources(ctx context.Context, cfg *config.Config, mirror string, here *
 		if s.Unwritable, err = deadline.Call(ctx, deadline.Abandoning(examine.Timeout), func(context.Context) (string, error) { return whyUnwritable(f), nil }); err != nil {
 			s.Unwritable = diskHangs
 		}
+		if s.Unwritable != diskHangs {
+			s.beforePack, _ = examine.Ask(ctx, func(context.Context) (string, error) { return mounts.Resolve(f.Path) + ".old", nil })
+		}
 		paths, _ := deadline.Call(ctx, deadline.Abandoning(examine.Timeout), func(context.Context) ([]string, error) {
 			if s.isInstalling() { // the blobs of its saved histories are being moved too
 				return nil, nil
@@ -227,7 +234,7 @@ func localSources(ctx context.Context, cfg *config.Config, mirror string, here *
 			saved := &Source{Kind: Saved, Name: path, member: s.member, place: location.Location{Kind: location.File, Target: path}}
 			saved.examine(ctx, at, saved.openPlace).close()
 			note, _ := savedlog.ReadNote(path) // opening its history reports the error
-			saved.Rescued = note.Deleted
+			saved.Rescued, saved.isTail, saved.BlobsReplaced = note.Deleted, note.After != 0, savedlog.HasReplacedBlobs(path)
 			mayBeOutdated := !saved.Rescued && at > saved.Last && !tidsDecide
 			if info, err := os.Stat(path + savedlog.NoteSuffix); err == nil && mayBeOutdated && at.Time().After(info.ModTime().Add(maxAhead)) {
 				saved.End = 0 // it had been set aside by then
