@@ -3,10 +3,12 @@ package blobstore
 import (
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 func TestReadOnlyStoreChecksCopiesAgainstEitherTable(t *testing.T) {
@@ -44,4 +46,26 @@ func TestFollowerWithOutdatedSumsIsASource(t *testing.T) {
 	overwrite(t, a.path(), "convertex")
 	check(t, a.Verify(t.Context(), one.OID, one.TID))
 	a.want(t, "converted", heal.Repaired)
+}
+
+func TestDamagedReplacementHasItsSumsBeforeItsName(t *testing.T) {
+	source, _ := pair(t, "good")
+	source.others = nil
+	overwrite(t, source.path(), "evil")
+	blob, err := source.Open(heal.ForCopy(t.Context()), one.OID, one.TID, false)
+	check(t, err)
+	defer blob.Close()
+	sum, _ := storage.SumBlob(t.Context(), strings.NewReader("evil"))
+	target := new(replica).start(t, t.TempDir())
+	staged, err := target.StageRepair(t.Context(), one.OID, one.TID, sum, blob)
+	check(t, err)
+	table, inTime := target.dir.table, false
+	table.durable, table.syncFile = true, func(*os.File) error {
+		inTime = !exists(target.path())
+		return nil
+	}
+	_, err = staged.Place(t.Context(), "")
+	if check(t, err); !inTime || table.get(one.lost()) == nil {
+		t.Error("a crash could leave the damage without its sums")
+	}
 }

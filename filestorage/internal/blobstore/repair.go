@@ -145,7 +145,10 @@ func (m *Repair) Place(ctx context.Context, damaged string) (kept string, err er
 	if known := d.table.recorded(name); damaged == "" && known != nil && m.sums.equal(known.damaged) {
 		m.sums = *known // the damage returns from a backend without sums
 	}
-	if !m.sums.equal(d.table.get(name)) { // first, or after a crash a read could undo the repair
+	isDamaged := m.sums.damaged != nil
+	if isDamaged { // first, so that no crash leaves damage without its sums
+		m.record()
+	} else if !m.sums.equal(d.table.get(name)) { // first, or after a crash a read could undo the repair
 		d.table.report(d.table.put(name, nil))
 	}
 	s.orphans.add(m.oid)
@@ -159,11 +162,18 @@ func (m *Repair) Place(ctx context.Context, damaged string) (kept string, err er
 		s.opts.Fail("blob repair failed", err)
 		return kept, err
 	}
-	d.table.free(name.lost())
-	d.table.record(name, &m.sums)
-	d.table.syncDamage()
+	if !isDamaged {
+		m.record()
+	}
 	s.opts.Log.Warn("repaired a damaged blob", "backend", s.opts.DataFile, "oid", m.oid, "tid", m.tid, "kept", kept)
 	return kept, nil
+}
+
+func (m *Repair) record() {
+	table, name := m.s.dir.table, Name{m.oid, m.tid}
+	table.free(name.lost())
+	table.record(name, &m.sums)
+	table.syncDamage()
 }
 
 // Discard removes the replacement, unless it has been placed.
