@@ -179,7 +179,11 @@ func (q *blobSearch) next(ctx context.Context) io.ReadCloser {
 		sessions = append([]*session{q.source}, sessions...)
 	}
 	if heal.IsCopying(ctx) {
-		if blob := q.openWithSums(ctx, sessions); blob != nil {
+		verified := q.m.withoutUnverified(sessions) // the others may have the blob from before a restore
+		if blob := q.openWithSums(ctx, verified); blob != nil {
+			return blob
+		}
+		if blob := q.openFirst(ctx, promptFirst(verified, guard.OpBlob)); blob != nil {
 			return blob
 		}
 	}

@@ -15,8 +15,6 @@ import (
 // A restore, or the acceptance of a rewritten log, can change data under the same tids. Each begins a generation (rule S16), in
 // the same update of the membership record that chooses the log. The backups then write a new base, and the other
 // backends have their blobs compared (recovery_blobs.go, startup_blobs.go).
-//
-// Data counts as foreign unless its origin is known, because that mistake only costs a comparison.
 
 // Generation implements [health.Generational].
 func (h healthMonitor) Generation() health.Generation {
@@ -33,20 +31,8 @@ func (m *Membership) beginGeneration(origin opening.Origin, end TID) {
 	case origin.Archived && origin.Blobs == g.Blobs:
 		g.Replaced = end // a released version may have archived other blobs than the backends have
 	default:
-		g.Blobs, g.Replaced, g.Foreign = g.ID, end, end
+		g.Blobs, g.Replaced, g.Foreign, g.Matched = g.ID, end, end, nil
 	}
-}
-
-// beginForcedGeneration begins the generation of a start that is forced to serve keep.
-func (st *startup) beginForcedGeneration(ctx context.Context, next *Membership, keep candidate) {
-	origin, b := st.origin, keep.s.b
-	if origin.Served { // unless a person has replaced its files since
-		c, err := keep.s.askCoverage(ctx)
-		isFamiliar := err == nil && !c.Rewritten && !c.Uncompared
-		origin.Served = isFamiliar && !b.identityChanged() && !b.lacksBlobs(next) && !next.isUnverified(keep.name())
-	}
-	next.beginGeneration(origin, keep.end())
-	next.setUnverified(keep.name(), false)
 }
 
 // beginFirstGeneration begins the generation of a first start with data, which may get the archive of a lost mirror.
@@ -73,6 +59,20 @@ func (st *startup) haveLostSums(all []candidate) bool {
 		return !isBare || crashed && !blobsToo
 	}
 	return st.m.ledger.current().Generation.Summed && !slices.ContainsFunc(all, isFamiliar)
+}
+
+// setListed adds or removes a name in a list of the generation. Records share those, so they are copied on write.
+func setListed(list *[]string, name string, listed bool) {
+	if *list = append([]string(nil), withoutNames(slices.Clone(*list), name)...); listed {
+		*list = append(*list, name)
+	}
+}
+
+// forgetInGeneration removes backends from the lists of the generation.
+func (m *Membership) forgetInGeneration(gone func(name string) bool) {
+	for _, list := range m.Generation.Lists() {
+		*list = append([]string(nil), slices.DeleteFunc(slices.Clone(*list), gone)...)
+	}
 }
 
 // generationNote names a copy of the generation. Versions up to 0.7 drop it from the record, but leave notes alone.

@@ -30,18 +30,20 @@ func (m Membership) isUnverified(name string) bool {
 	return slices.Contains(m.Generation.Unverified, name)
 }
 
-// setUnverified adds or removes a name. Records share the list, so it is copied on write.
 func (m *Membership) setUnverified(name string, unverified bool) {
-	g := &m.Generation
-	if g.Unverified = append([]string(nil), withoutNames(slices.Clone(g.Unverified), name)...); unverified {
-		g.Unverified = append(g.Unverified, name)
-	}
+	setListed(&m.Generation.Unverified, name, unverified)
 }
 
-// setUnverified durably raises or clears the warning. It acquires the commit slot.
-func (b *backend) setUnverified(ctx context.Context, unverified bool) error {
-	name := b.cfg.Name
-	if b.m.ledger.current().isUnverified(name) == unverified {
+// withoutUnverified returns the sessions that are known to have the blobs of this generation.
+func (m *Mirror) withoutUnverified(sessions []*session) []*session {
+	record := m.ledger.current()
+	return slices.DeleteFunc(slices.Clone(sessions), func(s *session) bool { return record.isUnverified(s.Name()) })
+}
+
+// recordBlobs durably sets whether the generation lists b as unverified, and as matched. It acquires the commit slot.
+func (b *backend) recordBlobs(ctx context.Context, unverified, matched bool) error {
+	record, name := b.m.ledger.current(), b.cfg.Name
+	if record.isUnverified(name) == unverified && slices.Contains(record.Generation.Matched, name) == matched {
 		return nil
 	}
 	if err := b.m.checkStoreWritable(ctx); err != nil {
@@ -52,7 +54,10 @@ func (b *backend) setUnverified(ctx context.Context, unverified bool) error {
 	if unverified {
 		reason = name + " may have outdated blobs"
 	}
-	return b.amend(ctx, reason, func(next *Membership) { next.setUnverified(name, unverified) })
+	return b.amend(ctx, reason, func(next *Membership) {
+		next.setUnverified(name, unverified)
+		setListed(&next.Generation.Matched, name, matched)
+	})
 }
 
 func (b *backend) updateUnverifiedWarning() {
@@ -86,7 +91,7 @@ func (m *Mirror) noteBlobsVerified(ctx context.Context, opts verify.Options, rep
 	}
 	for _, name := range compared {
 		if b := m.backendNamed(name); b != nil {
-			_ = b.setUnverified(ctx, false) // or the next verification does
+			_ = b.recordBlobs(ctx, false, false) // or the next verification does
 		}
 	}
 }

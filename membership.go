@@ -236,6 +236,7 @@ func (m *Membership) setMembers(backends []*backend, changed map[*backend]Member
 	}
 	gone := func(name string) bool { return !slices.Contains(names, name) }
 	m.Placements, m.Overwritten = exceptFor(m.Placements, gone), exceptFor(m.Overwritten, gone)
+	m.forgetInGeneration(gone)
 }
 
 // renamed returns the record with the backend names of the current configuration. A storage that is
@@ -262,7 +263,9 @@ func (m Membership) renamed(backends []*backend) Membership {
 	m.Members, m.InSync, m.Disabled = renameAll(m.Members, names), renameAll(m.InSync, names), renameAll(m.Disabled, names)
 	m.Unpacked, m.Damaged, m.New = renameAll(m.Unpacked, names), renameAll(m.Damaged, names), renameAll(m.New, names)
 	m.Uncompared = renameAll(m.Uncompared, names)
-	m.Generation.Unverified = renameAll(m.Generation.Unverified, names)
+	for _, list := range m.Generation.Lists() {
+		*list = renameAll(*list, names)
+	}
 	m.Forced, m.Obeyed = slices.Sorted(slices.Values(renameAll(m.Forced, names))), slices.Clone(m.Obeyed)
 	for i, force := range m.Obeyed {
 		m.Obeyed[i] = slices.Sorted(slices.Values(renameAll(force, names)))
@@ -279,6 +282,7 @@ func (m Membership) renamed(backends []*backend) Membership {
 func (m *Membership) forget(others func(name string) bool) {
 	m.Left, m.Told, m.Overruled = exceptFor(m.Left, others), exceptFor(m.Told, others), exceptFor(m.Overruled, others)
 	m.Held, m.Tails, m.Reached = exceptFor(m.Held, others), exceptFor(m.Tails, others), exceptFor(m.Reached, others)
+	m.forgetInGeneration(others)
 }
 
 func exceptFor[V any](of map[string]V, others func(name string) bool) map[string]V {

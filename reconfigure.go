@@ -323,6 +323,7 @@ func (p *changePlan) apply() {
 		m.run(b.closeAfterExit(m))
 	}
 	for _, b := range p.fresh {
+		b.updateUnverifiedWarning()
 		m.run(b.supervised(m))
 	}
 }

@@ -31,6 +31,7 @@ type successor struct {
 	done       chan struct{} // closed, with Mirror.mu held, when the replacement completes or is abandoned
 	err        error         // why it was abandoned; valid once done is closed
 	compared   bool          // the full comparison is complete; guarded by slot
+	unverified bool          // as in recovery; guarded by slot
 	inPlace    bool          // abandoned for a replacement in place; valid once done is closed
 }
 
@@ -151,7 +152,7 @@ func (s *successor) resyncOnce(ctx context.Context, opts RecoverOptions, by init
 		return false, err
 	}
 	opts.Full = opts.Full || !s.compared
-	r := &recovery{m: m, b: s.fresh, target: target, opts: opts}
+	r := &recovery{m: m, b: s.fresh, target: target, opts: opts, unverified: s.unverified}
 	r.as.place = func(ctx context.Context, last TID) error { return s.takePlace(ctx, r, last) }
 	if held := target.hold(); held != nil && !by.liftsHold() {
 		err = s.fresh.explainHold(held)
@@ -161,6 +162,7 @@ func (s *successor) resyncOnce(ctx context.Context, opts RecoverOptions, by init
 	if err != nil {
 		// Unless it still lacks blobs, do not compare it again: only this process writes to it.
 		s.compared = s.compared || r.last != 0 && len(r.found.LostBlobs) == 0
+		s.unverified = r.unverified
 		s.fresh.detach(true)
 		err = errors.Join(err, target.close())
 	}
@@ -184,6 +186,8 @@ func (s *successor) takePlace(ctx context.Context, r *recovery, last TID) error 
 	for _, list := range []*[]string{&next.Unpacked, &next.Damaged, &next.New, &next.Uncompared} {
 		*list = slices.DeleteFunc(*list, func(n string) bool { return n == name })
 	}
+	next.forgetInGeneration(func(n string) bool { return n == name })
+	next.setUnverified(name, r.unverified)
 	if r.staysUnpacked() {
 		next.Unpacked = append(next.Unpacked, name)
 	}
@@ -200,6 +204,7 @@ func (s *successor) takePlace(ctx context.Context, r *recovery, last TID) error 
 	if err := m.ledger.change(ctx, next); err != nil {
 		return err
 	}
+	s.fresh.updateUnverifiedWarning()
 	s.swap(backends, last)
 	m.run(s.old.closeAfterExit(m))
 	m.run(s.fresh.supervised(m))

@@ -188,11 +188,12 @@ type recovery struct {
 
 	late bool // an attempt to join took too long
 
-	overruled bool // a forced start has discarded the target's log
-	differed  bool // the target holds other objects than the sources, and copying cannot fix that
-	flawed    bool // see checkFlaws
-	rewritten bool // another program has rewritten the target
-	resynced  bool // the target's whole log was set aside
+	overruled  bool // a forced start has discarded the target's log
+	differed   bool // the target holds other objects than the sources, and copying cannot fix that
+	flawed     bool // see checkFlaws
+	rewritten  bool // another program has rewritten the target
+	unverified bool // the target may have blobs of an earlier generation
+	resynced   bool // the target's whole log was set aside
 
 	compared bool         // the target was compared and has not diverged
 	found    compare.Fork // the result of that comparison
@@ -222,7 +223,7 @@ func (r *recovery) run(ctx context.Context) error {
 		case errtype.Is[*DifferenceError](err) && r.mayResync() && !r.differed && !r.resynced:
 			r.m.cfg.Logger.Warn("backend needs a full resync", "backend", r.b.cfg.Name, "err", err)
 			r.differed = true
-		case r.avoidFailedSource(ctx, err):
+		case errors.Is(err, errSourcesUnverified), r.avoidFailedSource(ctx, err):
 			r.m.cfg.Logger.Warn("resyncing from another backend", "backend", r.b.cfg.Name, "err", err)
 		default:
 			return err

@@ -23,6 +23,18 @@ import (
 // blobReplacers is how many blobs are copied at a time.
 const blobReplacers = 4
 
+// errSourcesUnverified means that the target must be compared again, and so be marked, before it gets such blobs.
+var errSourcesUnverified = errors.New("the remaining backends may have outdated blobs")
+
+// eligibleSources returns the in-sync backends whose blobs the target may get.
+func (r *recovery) eligibleSources() []*session {
+	all := r.m.view.Load().sessions
+	if r.sources.takesUnverified {
+		return all
+	}
+	return r.m.withoutUnverified(all)
+}
+
 // mayHaveOtherBlobs reports whether the transactions that the target shares prove nothing about their blobs.
 func (r *recovery) mayHaveOtherBlobs(c compare.Fork) bool {
 	record, name := r.record(), r.b.cfg.Name
@@ -51,27 +63,51 @@ func (r *recovery) matchBlobsFirst(ctx context.Context) error {
 
 // matchBlobs makes the target's blobs equal to the mirror's, or else records that they may differ. c is what the logs
 // have in common after any rollback.
-func (r *recovery) matchBlobs(ctx context.Context, c compare.Fork) (err error) {
-	var mayDiffer bool
-	switch {
-	case r.opts.Full || c.Shared == 0: // all were compared, or will be copied
-	case !r.mayHaveOtherBlobs(c):
+func (r *recovery) matchBlobs(ctx context.Context, c compare.Fork) error {
+	switch mayDiffer := r.mayHaveOtherBlobs(c); {
+	case c.Shared == 0, r.opts.Full && mayDiffer: // all will be copied, or were compared
+		r.unverified = r.sources.takesUnverified
+	case mayDiffer:
+		unverified, err := r.replaceBlobs(ctx, c)
+		if err != nil {
+			return err
+		}
+		r.unverified = unverified
+	}
+	if r.as.place != nil { // the name still belongs to another storage
 		return nil
-	default:
-		mayDiffer, err = r.replaceBlobs(ctx, c)
 	}
-	if err != nil || r.as.place != nil {
-		return err
-	}
-	return r.b.setUnverified(ctx, mayDiffer)
+	foreign := r.record().Generation.Foreign
+	return r.b.recordBlobs(ctx, r.unverified, !r.unverified && foreign != 0 && c.Shared <= foreign)
 }
 
-// replaceBlobs gives the target each intact blob of the source that it lacks, or has with other contents.
+// replaceBlobs gives the target each intact blob of the mirror that it lacks, or has with other contents.
 func (r *recovery) replaceBlobs(ctx context.Context, c compare.Fork) (mayDiffer bool, _ error) {
 	source, err := r.source()
-	if err != nil {
-		return false, err
+	if err != nil || r.sources.takesUnverified {
+		return true, err
 	}
+	for _, s := range append([]*session{source}, r.m.withoutUnverified(r.otherSources(source))...) {
+		if mayDiffer, err = r.replaceBlobsFrom(ctx, s, c); !errors.Is(err, errors.ErrUnsupported) {
+			return mayDiffer, err
+		}
+		if s.replica.KeepsSums() { // it can at least tell whether there are blobs
+			source = s
+		}
+	}
+	return r.hasSuspectBlobs(c) && r.target.noteIncomparable(ctx, source, c.Shared), nil
+}
+
+// hasSuspectBlobs reports whether a target whose blobs cannot be compared deserves a warning.
+func (r *recovery) hasSuspectBlobs(c compare.Fork) bool {
+	if r.as.place != nil { // its first attempt has compared it in full
+		return r.unverified
+	}
+	record, name := r.record(), r.b.cfg.Name
+	return record.isUnverified(name) || c.Shared <= record.Generation.Foreign && !slices.Contains(record.Generation.Matched, name)
+}
+
+func (r *recovery) replaceBlobsFrom(ctx context.Context, source *session, c compare.Fork) (mayDiffer bool, err error) {
 	w := blobReplacement{source: source, target: r.target}
 	group, failed := errgroup.WithContext(ctx)
 	group.SetLimit(blobReplacers)
@@ -84,10 +120,6 @@ func (r *recovery) replaceBlobs(ctx context.Context, c compare.Fork) (mayDiffer 
 	err = cmp.Or(group.Wait(), err)
 	if n := w.copied.Load(); n > 0 {
 		r.m.cfg.Logger.Warn("replaced the blobs that differ from the mirror's; the old files are kept", "backend", r.b.cfg.Name, "count", n)
-	}
-	if errors.Is(err, errors.ErrUnsupported) {
-		isSuspect := c.Shared <= r.record().Generation.Foreign || r.record().isUnverified(r.b.cfg.Name)
-		return isSuspect && r.target.noteIncomparable(ctx, source, c.Shared), nil
 	}
 	return w.left.Load(), err
 }

@@ -44,7 +44,7 @@ func (r *recovery) copyBytes(ctx context.Context) error {
 // one may continue that of the target.
 func (r *recovery) byteSources() []*session {
 	var near, far []*session
-	for _, s := range r.m.view.Load().sessions {
+	for _, s := range r.eligibleSources() {
 		switch {
 		case !r.sources.usable(s) || r.sources.known[s] != *r.sources.chosen || !s.replica.CopiesBytes():
 		case s.b.cfg.Near:

@@ -270,11 +270,13 @@ type sources struct {
 	failed  map[*session]bool // excluded from further reads
 	avoided map[*session]bool // those of failed for which the recovery has started over
 	chosen  *packState        // nil until the first source is chosen
-	turn    int
-	latest  *session  // the source of the previous chunk
-	loads   int64     // of all in-sync backends, at the latest serveClients
-	loaded  time.Time // when that number last changed
-	damage  sourceDamage
+	// takesUnverified means that no source with verified blobs was left when the first was chosen.
+	takesUnverified bool
+	turn            int
+	latest          *session  // the source of the previous chunk
+	loads           int64     // of all in-sync backends, at the latest serveClients
+	loaded          time.Time // when that number last changed
+	damage          sourceDamage
 }
 
 // resume prepares s for a chunk that follows the transaction last.
@@ -378,6 +380,13 @@ func (r *recovery) source() (*session, error) {
 	all := r.m.view.Load().sessions
 	if len(all) == 0 {
 		return nil, &UnavailableError{Need: 1}
+	}
+	if from.chosen == nil {
+		from.takesUnverified = !slices.ContainsFunc(r.m.withoutUnverified(all), from.usable)
+	}
+	others := all
+	if all = r.eligibleSources(); !slices.ContainsFunc(all, from.usable) && slices.ContainsFunc(others, from.usable) {
+		return nil, errSourcesUnverified
 	}
 	from.turn++
 	var other *session

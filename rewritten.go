@@ -62,7 +62,7 @@ func (s *session) hasTID(ctx context.Context, tid TID) (bool, error) {
 	return tid != 0 && found == tid, err
 }
 
-// findRewritten sets st.rewritten and st.bare for the open backends. One that cannot answer is faulted.
+// findRewritten sets st.coverage, st.rewritten and st.bare for the open backends. One that cannot answer is faulted.
 func (st *startup) findRewritten(ctx context.Context) {
 	var open []*session
 	for _, snap := range st.m.snapshots() {
@@ -74,6 +74,7 @@ func (st *startup) findRewritten(ctx context.Context) {
 		return open[i].askCoverage(ctx)
 	}
 	st.rewritten, st.bare = make(map[*session]bool), make(map[*session]bool)
+	st.coverage = make(map[*session]txlink.Coverage)
 	for i, r := range round(ctx, st.m, "inspect", open, st.m.tunables().Timeouts.Vote, ask) {
 		if r.Err != nil && ctx.Err() == nil {
 			open[i].fault(r.Err)
@@ -81,6 +82,9 @@ func (st *startup) findRewritten(ctx context.Context) {
 			st.rewritten[open[i]] = true
 		} else if r.Value.Bare {
 			st.bare[open[i]] = r.Value.BareBlobs
+		}
+		if r.Err == nil {
+			st.coverage[open[i]] = r.Value
 		}
 		st.summed = st.summed || r.Value.Bytes > 0
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 )
 
 // Startup decides which log the mirror serves (rules S1-S4), holding the commit slot throughout:
@@ -40,9 +41,10 @@ type startup struct {
 	m         *Mirror
 	decided   bool // Force comes from a decision; see opening.Start
 	origin    opening.Origin
-	rewritten map[*session]bool // see rewritten.go
-	bare      map[*session]bool // the others that were opened without sums; true if their blobs had none either
-	summed    bool              // an open backend keeps sums
+	coverage  map[*session]txlink.Coverage // of the open backends
+	rewritten map[*session]bool            // see rewritten.go
+	bare      map[*session]bool            // the others that were opened without sums; true if their blobs had none either
+	summed    bool                         // an open backend keeps sums
 }
 
 // run performs the startup. Only the sessions' goroutines run concurrently with it.
@@ -128,7 +130,7 @@ func (st *startup) activate(ctx context.Context, next Membership) error {
 		return st.refuse(ctx, &UnavailableError{InSync: len(next.InSync), Need: floor})
 	}
 	st.markUncompared(&next)
-	next.Generation.Summed = st.summed
+	st.recordSums(&next)
 	// Rule F3: fence off any update that the predecessor sent.
 	if err := m.ledger.set(ctx, next); err != nil {
 		return err
@@ -383,7 +385,6 @@ func (st *startup) bootstrap(ctx context.Context) error {
 		}
 	}
 	next := Membership{Mirror: newMirrorID()}.next(m.now(), "first start")
-	next.Generation.Summed = st.summed
 	next.Members = m.names() // none is marked new, because they are compared here
 	next.setMembers(m.backends, nil)
 	force := st.force()
@@ -428,6 +429,7 @@ func (st *startup) bootstrap(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	st.recordSums(&next)
 	if err := m.ledger.set(ctx, next); err != nil {
 		return err
 	}

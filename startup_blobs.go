@@ -22,22 +22,27 @@ var (
 	errTooManyBlobs = errors.New("the blobs take too long to compare")
 )
 
-// compareBlobs calls differs for each blob that c and keep have with different sums.
-func (st *startup) compareBlobs(ctx context.Context, next *Membership, c, keep candidate, differs func(compare.BlobID) error) error {
-	if isForeign := next.Generation.Blobs == next.Generation.ID; c.s == keep.s || !isForeign {
-		return nil
-	}
+// compareBlobsBriefly calls differs for each blob that c and keep have with different sums.
+func compareBlobsBriefly(ctx context.Context, c, keep candidate, differs func(compare.BlobID, compare.BlobMatch) error) error {
 	began := time.Now()
-	err := compare.Blobs(ctx, keep.s.storage, c.s.storage, keep.end(), func(id compare.BlobID, match compare.BlobMatch) error {
+	return compare.Blobs(ctx, keep.s.storage, c.s.storage, keep.end(), func(id compare.BlobID, match compare.BlobMatch) error {
 		StillOpening(ctx)
 		switch {
 		case time.Since(began) > maxBlobComparison:
 			return errTooManyBlobs
-		case match == compare.BlobDiffers: // an absent one is read elsewhere, and then copied (rule V9)
-			return differs(id)
+		case match == compare.BlobEqual, match == compare.BlobAbsent: // an absent one is read elsewhere, and then copied (rule V9)
+			return nil
 		}
-		return nil
+		return differs(id, match)
 	})
+}
+
+// compareBlobs does so if next has foreign files, and notes there if that is impossible.
+func (st *startup) compareBlobs(ctx context.Context, next *Membership, c, keep candidate, differs func(compare.BlobID) error) error {
+	if isForeign := next.Generation.Blobs == next.Generation.ID; c.s == keep.s || !isForeign {
+		return nil
+	}
+	err := compareBlobsBriefly(ctx, c, keep, func(id compare.BlobID, _ compare.BlobMatch) error { return differs(id) })
 	if !errors.Is(err, errors.ErrUnsupported) {
 		return err
 	}
@@ -45,7 +50,8 @@ func (st *startup) compareBlobs(ctx context.Context, next *Membership, c, keep c
 	return nil
 }
 
-// hasForcedBlobs reports whether c may stay in sync with the forced backend keep. Otherwise it is left to a recovery.
+// hasForcedBlobs reports whether c may stay in sync with the forced backend keep. Otherwise it is left to a recovery,
+// which also completes a long comparison with foreign files, so that no client gets an old blob meanwhile.
 func (st *startup) hasForcedBlobs(ctx context.Context, next *Membership, c, keep candidate) bool {
 	return st.compareBlobs(ctx, next, c, keep, func(compare.BlobID) error { return errBlobsDiffer }) == nil
 }

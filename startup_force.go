@@ -184,7 +184,7 @@ func (st *startup) forcedRecord(ctx context.Context, force []string) (Membership
 		return next, err
 	}
 	st.recordForce(&next, force)
-	st.beginForcedGeneration(ctx, &next, keep)
+	st.beginForcedGeneration(ctx, &next, in, out)
 	if err := st.checkBlobsAlike(ctx, &next, in); err != nil {
 		return next, err
 	}

@@ -396,6 +396,9 @@ func (l *ledger) complete(next *Membership) {
 	intact := func(name string, _ TID) bool { return slices.Contains(next.InSync, name) }
 	maps.DeleteFunc(next.Overruled, intact)
 	maps.DeleteFunc(next.Told, intact)
+	for _, name := range next.InSync {
+		setListed(&next.Generation.Matched, name, false)
+	}
 	if next.Uncompared = withoutNames(next.Uncompared, next.InSync...); len(next.Uncompared) == 0 {
 		next.Uncompared = nil
 	}

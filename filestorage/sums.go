@@ -44,7 +44,8 @@ func (s *Storage) loadSums(ctx context.Context, size int64, blobDir string) erro
 	}
 	s.rewritten.Store(exists(s.path + savedlog.RewrittenSuffix))
 	s.bare.Store(size > magicLen && !exists(s.path+indexsaver.SumsSuffix))
-	if s.bare.Load() && blobDir != "" && !exists(s.path+blobdir.SumsSuffix) {
+	hasTable := exists(s.path+blobdir.SumsSuffix) || !s.bare.Load() && blobstore.HasReleasedSums(blobDir)
+	if blobDir != "" && !hasTable {
 		blobdir.Walk(blobDir, func(blobdir.Name) bool { s.bareBlobs.Store(true); return false })
 	}
 	loaded, err := s.loadBlockSums(ctx, size)
@@ -257,7 +258,7 @@ func (k *sumKeeper) Coverage(context.Context) (txlink.Coverage, error) {
 	defer k.s.mu.RUnlock()
 	c := k.s.f.Coverage()
 	c.Bare = k.s.bare.Load()
-	c.BareBlobs = c.Bare && k.s.bareBlobs.Load()
+	c.BareBlobs = k.s.bareBlobs.Load()
 	if c.Rewritten, c.Blobs = k.s.rewritten.Load(), k.blobs.count.Load(); k.s.blobs == nil {
 		c.Blobs = new(txlink.BlobCount)
 	}
@@ -295,6 +296,9 @@ func (k *sumKeeper) Adopt(ctx context.Context, a txlink.Adoption) (done txlink.A
 		}
 		if done, err = k.adoptBlobs(ctx, &a); !done.Done {
 			return nil, err
+		}
+		if a.Blobs || a.Compare {
+			k.s.bareBlobs.Store(false)
 		}
 		if a.Agreed && (a.Blobs || k.s.blobs == nil) {
 			r.src.SetUncompared(false)

@@ -126,7 +126,10 @@ func TestGenerationChangesOnlyWhenDataMayHave(t *testing.T) {
 		start("a restart", opening.Start{}, false, false)
 		start("the restore of a neighbour", opening.Start{Decided: true}, false, false)
 		d.cfg.Force = []string{"b1"}
-		start("a forced start", opening.Start{}, true, true)
+		start("a forced start", opening.Start{}, true, false)
+		d.cfg.Force = []string{"b2"}
+		wantSame(t, "remove", os.Remove(d.file(1)+".sums"), nil)
+		start("a forced start with other files", opening.Start{}, true, true)
 		start("a Force that has stayed", opening.Start{}, false, false)
 		start("a cut", from(opening.Origin{Served: true}), true, false)
 		start("its own backup", from(opening.Origin{Archived: true, Blobs: last.Blobs}), true, false)
@@ -290,12 +293,14 @@ func (withoutSums) CheckFiles(context.Context) error { return errors.ErrUnsuppor
 
 func TestBackendWithoutSumsHasAWarningUntilItsBlobsAreVerified(t *testing.T) {
 	onCheckedFiles(t, 2, func(t *testing.T, d *disks) {
-		d.wrapBackend(1, func(s storage.Storage) storage.Storage { return withoutSums{s.(*filestorage.Storage)} })
+		d.hideSums(1)
 		d.fillSite(0)
 		restart := func(warnings string, force ...string) {
 			t.Helper()
 			d.stop()
-			d.cfg.Force = force
+			if d.cfg.Force = force; force != nil {
+				wantSame(t, "remove", os.Remove(d.file(0)+".sums"), nil)
+			}
 			d.startAndSettle("b1", "b2")
 			d.wantWarningKinds(warnings)
 		}
@@ -312,5 +317,227 @@ func TestBackendWithoutSumsHasAWarningUntilItsBlobsAreVerified(t *testing.T) {
 			wantSame(t, "verify", err, nil)
 			d.wantWarningKinds("")
 		}
+	})
+}
+
+func (d *disks) hideSums(i int) {
+	d.wrapBackend(i, func(s storage.Storage) storage.Storage { return withoutSums{s.(*filestorage.Storage)} })
+}
+
+// forceAndWant forces a backend, and checks whether its files count as foreign.
+func (d *disks) forceAndWant(name string, foreign bool) {
+	d.t.Helper()
+	d.cfg.Force = []string{name}
+	d.startAndSettle("b1", "b2")
+	wantSame(d.t, "foreign", d.generation().Blobs == d.generation().ID, foreign)
+}
+
+func TestForcedBackendDoesNotSpreadTheDecayOfABlobWithoutSums(t *testing.T) {
+	onCheckedFiles(t, 2, func(t *testing.T, d *disks) {
+		d.fillDocuments()
+		wantSame(t, "remove", errors.Join(os.Remove(d.file(0)+".sums"), os.Remove(d.file(0)+blobdir.SumsSuffix)), nil)
+		d.cfg.Membership = new(raidstorage.MemoryRegister) // a site that has moved from ZEO
+		d.replaceFile(d.documentFiles(0)[0], "contents of blob X")
+		for range 2 {
+			d.startAndSettle("b1", "b2")
+			d.stop()
+		}
+		d.forceAndWant("b1", false)
+		d.wantDocuments(1, 0, 0)
+	})
+}
+
+func TestForcedBackendIsForeignOnlyWithOtherFiles(t *testing.T) {
+	leaveBehind := func(d *disks) {
+		d.startAndSettle("b1", "b2")
+		wantSame(d.t, "disable", d.m.Disable(d.t.Context(), "b2", "test"), nil)
+		d.put(map[raidstorage.OID]string{siteOther: "later"})
+		d.stop()
+	}
+	revert := func(d *disks) {
+		snapshot := d.t.TempDir()
+		err := os.CopyFS(snapshot, os.DirFS(d.dirs[1]))
+		d.startAndSettle("b1", "b2")
+		d.put(map[raidstorage.OID]string{siteOther: "later"})
+		d.stop()
+		wantSame(d.t, "revert", errors.Join(err, os.RemoveAll(d.dirs[1]), os.Rename(snapshot, d.dirs[1])), nil)
+	}
+	for name, c := range map[string]struct {
+		prepare func(*disks)
+		foreign bool
+	}{
+		"stale":              {leaveBehind, false},
+		"ZEO server":         {func(d *disks) { d.hideSums(1); revert(d) }, false},
+		"put back with sums": {revert, true},
+		"of an earlier generation": {func(d *disks) {
+			leaveBehind(d)
+			d.importDocuments(0)
+			d.cfg.Force = []string{"b1"}
+			d.startAndSettle("b1")
+			d.stop()
+		}, true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			onCheckedFiles(t, 2, func(t *testing.T, d *disks) {
+				d.cfg.WriteQuorum = 1
+				d.fillDocuments()
+				c.prepare(d)
+				d.forceAndWant("b2", c.foreign)
+				d.wantWarningKinds("")
+			})
+		})
+	}
+}
+
+// slowListing takes longer to describe its blobs than a start waits.
+type slowListing struct{ *filestorage.Storage }
+
+func (s slowListing) Coverage(ctx context.Context) (txlink.Coverage, error) {
+	return txlink.SumKeeperOf[storage.Storage](s.Storage).Coverage(ctx)
+}
+
+func (s slowListing) Adopt(ctx context.Context, a txlink.Adoption) (txlink.Adopted, error) {
+	if a.ListAfter != nil {
+		<-time.After(6 * time.Second) // simulated time
+	}
+	return txlink.SumKeeperOf[storage.Storage](s.Storage).Adopt(ctx, a)
+}
+
+func (slowListing) CheckFiles(context.Context) error { return nil }
+
+func TestForcedStartWithManyBlobsKeepsTheOtherBackend(t *testing.T) {
+	onCheckedFiles(t, 2, func(t *testing.T, d *disks) {
+		d.fillDocuments()
+		d.wrapBackend(1, func(s storage.Storage) storage.Storage { return slowListing{s.(*filestorage.Storage)} })
+		d.forceAndWant("b1", false)
+	})
+}
+
+func TestForcedBlobsOfOtherSizesAreNotComparedByTheirOldSums(t *testing.T) {
+	onCheckedFiles(t, 2, func(t *testing.T, d *disks) {
+		d.fillDocuments()
+		d.replaceFile(d.documentFiles(0)[0], "imported, and now complete")
+		wantSame(t, "remove", os.Remove(d.file(0)+".sums"), nil)
+		d.forceAndWant("b1", true)
+		d.wantDocuments(1, 1, 1)
+	})
+}
+
+// forceBesideZEO starts with imported blobs on b1, and the old ones on b2, which cannot be compared.
+func (d *disks) forceBesideZEO() {
+	d.hideSums(1)
+	d.cfg.WriteQuorum, d.cfg.StartQuorum, d.cfg.AutoRecover = 1, 1, raidstorage.AutoRecoverOff
+	d.fillDocuments()
+	d.importDocuments(0)
+	d.cfg.Force = []string{"b1"}
+	d.startAndSettle("b1", "b2")
+	d.wantUncompared("b2")
+}
+
+func (d *disks) wantUncompared(want ...string) {
+	d.t.Helper()
+	var names []string
+	for _, w := range d.m.Status().Warnings {
+		if w.Kind == "blobs-uncompared" {
+			names = append(names, w.Backend)
+		}
+	}
+	record, _ := d.reg.Load(d.t.Context())
+	wantSame(d.t, "warned and recorded", fmt.Sprint(names, record.Generation.Unverified), fmt.Sprint(want, want))
+}
+
+// emptyBackend returns a backend in a further directory.
+func (d *disks) emptyBackend(name string) raidstorage.Backend {
+	dir := d.t.TempDir()
+	d.dirs = append(d.dirs, dir)
+	return filestorage.Backend(name, d.file(len(d.dirs)-1), filestorage.Options{BlobDir: filepath.Join(dir, "blobs")})
+}
+
+func TestUncomparedBlobsAreNoSourceForAThirdBackend(t *testing.T) {
+	for _, isAlone := range []bool{false, true} {
+		t.Run(fmt.Sprint("alone=", isAlone), func(t *testing.T) {
+			onCheckedFiles(t, 3, func(t *testing.T, d *disks) {
+				d.forceBesideZEO()
+				if isAlone {
+					wantSame(t, "disable", d.m.Disable(t.Context(), "b1", "test"), nil)
+				}
+				ctx := t.Context()
+				wantSame(t, "resync", errors.Join(d.m.Add(ctx, d.emptyBackend("b4")), d.m.Recover(ctx, "b4"), d.m.Recover(ctx, "b3")), nil)
+				if isAlone {
+					d.wantUncompared("b2", "b4", "b3")
+					return
+				}
+				d.wantDocuments(2, documents, documents)
+				d.wantDocuments(3, documents, 0)
+				d.wantUncompared("b2")
+			})
+		})
+	}
+}
+
+func TestWarningOfUncomparedBlobsLeavesWithItsStorage(t *testing.T) {
+	for name, change := range map[string]func(context.Context, *disks) error{
+		"removed": func(ctx context.Context, d *disks) error { return d.m.Remove(ctx, "b2") },
+		"succeeded": func(ctx context.Context, d *disks) error {
+			defer d.wantDocuments(2, documents, 0)
+			return errors.Join(d.m.Replace(ctx, "b2", d.emptyBackend("b2")), d.m.Recover(ctx, "b2"))
+		},
+		"replaced in place": func(ctx context.Context, d *disks) error {
+			return errors.Join(d.m.Disable(ctx, "b2", "test"), d.m.Replace(ctx, "b2", d.emptyBackend("b2")))
+		},
+		"removed by a restart": func(_ context.Context, d *disks) error {
+			d.stop()
+			d.cfg.Backends = d.cfg.Backends[:1]
+			d.startAndSettle("b1")
+			return nil
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			onCheckedFiles(t, 2, func(t *testing.T, d *disks) {
+				d.forceBesideZEO()
+				wantSame(t, "change", change(t.Context(), d), nil)
+				d.wantUncompared()
+			})
+		})
+	}
+}
+
+func TestInterruptedFillLeavesNoUncomparedBlobs(t *testing.T) {
+	onCheckedFiles(t, 2, func(t *testing.T, d *disks) {
+		d.forceBesideZEO()
+		d.stop()
+		files, _ := filepath.Glob(d.file(1) + "*")
+		for _, path := range append(files, d.documentFiles(1)...) {
+			wantSame(t, "empty", os.Remove(path), nil)
+		}
+		healthy := d.cfg.Backends[1]
+		d.wrapBackend(1, func(s storage.Storage) storage.Storage {
+			f := storagetest.Faulty(s)
+			f.Inject(storagetest.Fault{Call: storagetest.CallVote, Kind: storagetest.Fail, After: 6})
+			return f
+		})
+		d.startAndSettle("b1")
+		if err := d.m.Recover(t.Context(), "b2"); err == nil || len(d.documentFiles(1)) == 0 {
+			t.Fatal("the resync did not break off in the middle:", err)
+		}
+		d.stop()
+		d.cfg.Backends[1] = healthy
+		d.startAndSettle("b1")
+		wantSame(t, "resync", d.m.Recover(t.Context(), "b2"), nil)
+		d.wantDocuments(1, documents, 0)
+		d.wantUncompared()
+	})
+}
+
+func TestCopyPrefersAComparedBackendToOneWithSums(t *testing.T) {
+	onCheckedFiles(t, 2, func(t *testing.T, d *disks) {
+		d.fillDocuments()
+		d.importDocuments(0)
+		d.wrapBackend(0, func(s storage.Storage) storage.Storage { txlink.SetSumKeeper(txlink.Of(s), nil); return s })
+		d.cfg.Backends[0].Identity = "another ZEO server"
+		d.forceAndWant("b1", true)
+		wantSame(t, "resync", errors.Join(d.m.Add(t.Context(), d.emptyBackend("b3")), d.m.Recover(t.Context(), "b3")), nil)
+		d.wantDocuments(2, documents, 0)
+		d.wantUncompared("b2")
 	})
 }

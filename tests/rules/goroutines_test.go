@@ -186,7 +186,7 @@ func starters() []string {
 		"zeoserver/publish.go scheduleFlushLocked",                          // Server.Close waits
 		"filestorage/internal/blobstore/bulk.go acquire",                    // Close waits
 		"filestorage/internal/blobstore/deferred.go syncDeferred",           // waits itself
-		"recovery_blobs.go replaceBlobs",                                    // waits itself
+		"recovery_blobs.go replaceBlobsFrom",                                // waits itself
 		"filestorage/internal/blobstore/files.go Add",                       // Flush waits
 		"filestorage/internal/blobstore/sums.go sumAndSync",                 // waits itself
 		"filestorage/blob_sums.go refreshCount",                             // Storage.Close waits

@@ -64,7 +64,7 @@ type candidate struct {
 func (s *Store) Adopt(ctx context.Context, names []Name, maxBytes int64, compare bool) (handled int, bytes int64, err error) {
 	var right []candidate
 	for ; handled < len(names) && bytes < maxBytes; handled++ {
-		c, err := s.readCandidate(ctx, names[handled])
+		c, err := s.readCandidate(ctx, names[handled], false)
 		if err != nil {
 			return handled, bytes, s.opts.IOError("record blob checksums", err)
 		}
@@ -88,7 +88,7 @@ func (s *Store) Adopt(ctx context.Context, names []Name, maxBytes int64, compare
 	return handled, bytes, unreachable
 }
 
-func (s *Store) readCandidate(ctx context.Context, name Name) (*candidate, error) {
+func (s *Store) readCandidate(ctx context.Context, name Name, ignoreSums bool) (*candidate, error) {
 	f, err := s.openSummed(ctx, name, false)
 	if errtype.Is[*storage.NotFoundError](err) || errors.Is(err, os.ErrPermission) || errtype.Is[*storage.InvalidError](err) || heal.IsConfined(err) { // a verification reports it
 		return nil, nil
@@ -96,7 +96,7 @@ func (s *Store) readCandidate(ctx context.Context, name Name) (*candidate, error
 		return nil, err
 	}
 	defer s.release(f.File)
-	if f.hasSums {
+	if f.want = nil; f.hasSums && !ignoreSums {
 		return nil, nil
 	}
 	found, err := s.scan(ctx, f)

@@ -21,7 +21,7 @@ import (
 const pageBlobs, pageBytes = 4096, 64 << 20
 
 // Digests returns the page that follows after, without the blobs that are later than through. It reads only the files
-// that lack sums: one that fails them is found by its next reader. s may be nil.
+// that lack sums, or would after AcceptReplaced: one that fails them is found by its next reader. s may be nil.
 func (s *Store) Digests(ctx context.Context, after txlink.BlobDigest, through storage.TID) (*txlink.BlobPage, error) {
 	page := new(txlink.BlobPage)
 	if s == nil {
@@ -39,12 +39,13 @@ func (s *Store) Digests(ctx context.Context, after txlink.BlobDigest, through st
 			return true, ctx.Err()
 		}
 		sum := s.dir.table.get(name)
-		if sum == nil {
-			c, err := s.readCandidate(ctx, name)
+		b.Unsummed = sum == nil || sum.is(unconfirmed) && s.wasReplaced(name, sum.size)
+		if b.Unsummed {
+			c, err := s.readCandidate(ctx, name, true)
 			if err != nil {
 				return false, err
 			}
-			if sum = s.dir.table.get(name); c != nil { // otherwise it is unreadable, or has just been adopted
+			if sum = nil; c != nil { // otherwise it is unreadable
 				sum, bytes = &c.have, bytes+c.have.size
 			}
 		}
@@ -90,19 +91,21 @@ func (d *directory) walkInOrder(dir string, oid storage.OID, levels int, from st
 	return more, err
 }
 
-// AcceptReplaced durably drops the unconfirmed sums of the blobs whose size has changed, unless they are known to be
-// damaged. An operator has chosen these files, and a decaying disk changes no size. s may be nil.
+// wasReplaced reports whether a blob that is not known to be damaged has another size, which a decaying disk does not cause.
+func (s *Store) wasReplaced(name Name, size int64) bool {
+	info, err := os.Stat(s.dir.file(name.OID, name.TID))
+	return err == nil && info.Size() != size && s.dir.table.get(name.lost()) == nil
+}
+
+// AcceptReplaced durably drops the unconfirmed sums of the blobs that were replaced, because an operator has chosen these
+// files. s may be nil.
 func (s *Store) AcceptReplaced(ctx context.Context) error {
 	if s == nil {
 		return nil
 	}
 	t := s.dir.table
 	err := t.sweep(func() error { storage.StillOpening(ctx); return ctx.Err() }, func(entry *slot) {
-		name := entry.name()
-		if entry.flags()&unconfirmed == 0 || !entry.isIntact() {
-			return
-		}
-		if info, err := os.Stat(s.dir.file(name.OID, name.TID)); err == nil && info.Size() != entry.size() && t.get(name.lost()) == nil {
+		if entry.flags()&unconfirmed != 0 && entry.isIntact() && s.wasReplaced(entry.name(), entry.size()) {
 			*entry = slot{}
 			t.reduced.Store(true)
 		}

@@ -15,7 +15,8 @@ type BlobMatch int
 const (
 	BlobEqual BlobMatch = iota
 	BlobDiffers
-	BlobAbsent // from the target
+	BlobConflicts // the recorded sums differ, which decay does not explain
+	BlobAbsent    // from the target
 )
 
 // Blobs calls visit for each blob file of source up to through, until that fails. Each side describes its files where
@@ -32,10 +33,14 @@ func Blobs(ctx context.Context, source, target txlink.SumKeeper, through storage
 			return err
 		}
 		match := BlobEqual
-		if other.Compare(b) != 0 {
+		switch {
+		case other.Compare(b) != 0:
 			match = BlobAbsent
-		} else if other.Sum != b.Sum {
+		case other.Sum == b.Sum:
+		case other.Unsummed || b.Unsummed:
 			match = BlobDiffers
+		default:
+			match = BlobConflicts
 		}
 		if err := visit(BlobID{storage.OID(b.OID), storage.TID(b.TID)}, match); err != nil {
 			return err

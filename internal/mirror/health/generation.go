@@ -30,4 +30,13 @@ type GenerationRecord struct {
 	Summed bool `json:"summed,omitempty"`
 	// Unverified names the backends that have joined since then, although their blobs may differ.
 	Unverified []string `json:"unverified,omitempty"`
+	// Matched names the backends outside the in-sync set that have no blobs from before, although they may end before Foreign.
+	Matched []string `json:"matched,omitempty"`
+	// Imported names the backends whose data was uncompared already when the mirror accepted it, as after a move from ZEO.
+	Imported []string `json:"imported,omitempty"`
+}
+
+// Lists returns the fields that name backends.
+func (g *GenerationRecord) Lists() []*[]string {
+	return []*[]string{&g.Unverified, &g.Matched, &g.Imported}
 }

@@ -7,6 +7,8 @@ type BlobDigest struct {
 	OID, TID uint64
 	// Sum is a digest of the blob's recorded sums, or else of those that its file would get. It is 0 if that is unreadable.
 	Sum uint64
+	// Unsummed means that Sum does not come from recorded sums.
+	Unsummed bool `json:",omitempty"`
 }
 
 // Compare orders blobs by object, and then by transaction.

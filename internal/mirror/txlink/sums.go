@@ -25,7 +25,7 @@ type Coverage struct {
 	Rewritten bool
 	// Bare means that the log was opened without a file of sums, and no adoption with Trust has followed.
 	Bare bool `json:",omitempty"`
-	// BareBlobs means that a bare log also had blobs without a table of sums.
+	// BareBlobs means that the log was opened beside blobs without a table of sums, and they have not been adopted since.
 	BareBlobs bool `json:",omitempty"`
 	// Blobs is nil until the blobs have been counted. Version 0.7 never counts them.
 	Blobs *BlobCount `json:",omitempty"`
