@@ -6,7 +6,7 @@ import (
 	"io"
 )
 
-// RecoverThrough is Recover with a disk in between, which is told whether a read bypasses the page cache.
+// RecoverThrough is Recover with a disk in between, whose argument states whether a read bypasses the page cache.
 func RecoverThrough(ctx context.Context, damaged, fresh string, opts InspectOptions, disk func(file io.ReaderAt, direct bool) io.ReaderAt) error {
 	in, err := inspect(damaged, opts)
 	if err != nil {

@@ -30,7 +30,7 @@ type knownState struct {
 	earlier     []Finding // listed before the verification was resumed
 	differences []damage.Entry
 	hasFinding  map[placeOn]bool // the listed blobs for which the comparison has a finding
-	mended      map[string]bool  // the backends in whose log the comparison has repaired a finding
+	repaired    map[string]bool  // the backends in whose log the comparison has repaired a finding
 	left        map[string]bool  // or has left one
 }
 
@@ -78,7 +78,7 @@ func (v *verification) beginFaults() {
 	v.faults = &faultLog{limit: v.opts.MaxFindings, repairs: make(map[string]int64), lastUnlisted: make(map[string]damage.Place)}
 	v.known = knownState{
 		began: v.cfg.Damage.Begin(), earlier: slices.Clone(v.report.Listed),
-		hasFinding: make(map[placeOn]bool), mended: make(map[string]bool), left: make(map[string]bool),
+		hasFinding: make(map[placeOn]bool), repaired: make(map[string]bool), left: make(map[string]bool),
 	}
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -130,7 +130,7 @@ func (v *verification) remember(f Finding) {
 	case hasFault && f.Kind != ArchiveDiffers:
 		list.Remove(f.Backend, blob)
 	case f.concernsLog() && f.Repaired:
-		k.mended[f.Backend] = true
+		k.repaired[f.Backend] = true
 	case f.concernsLog():
 		k.left[f.Backend] = true
 	}
@@ -164,7 +164,7 @@ func (v *verification) endFaults(ctx context.Context, complete bool) {
 	for _, e := range v.cfg.Damage.Entries(damage.Block, damage.Blob, damage.File) {
 		switch {
 		case e.Met < v.known.began || !isCompared(e.Backend):
-		case v.wasMended(ctx, e):
+		case v.wasRepaired(ctx, e):
 			v.cfg.Damage.Remove(e.Backend, e.Place)
 		case !v.hasFinding(e):
 			r.Findings++
@@ -190,9 +190,9 @@ func (v *verification) endFaults(ctx context.Context, complete bool) {
 	}
 }
 
-// wasMended reports whether the comparison has repaired the fault e by other evidence than its sum.
-func (v *verification) wasMended(ctx context.Context, e damage.Entry) bool {
-	if e.Kind != damage.Block || !v.known.mended[e.Backend] {
+// wasRepaired reports whether the comparison has repaired the fault e by other evidence than its sum.
+func (v *verification) wasRepaired(ctx context.Context, e damage.Entry) bool {
+	if e.Kind != damage.Block || !v.known.repaired[e.Backend] {
 		return false
 	}
 	if e.Fault.TID == 0 { // it cannot be reread

@@ -62,7 +62,7 @@ func (m *Mirror) lastServed() (best *Source) {
 }
 
 // onlyReplacesFiles reports whether other files take the place of the served ones, and discard no transaction. Their blobs
-// can still differ, and no time tells the two histories apart.
+// can still differ, and no time distinguishes the two histories.
 func (m *Mirror) onlyReplacesFiles(served *Source) bool {
 	isOtherCopy := m.Chosen.Kind == Other || m.Chosen.wasSetAside()
 	return isOtherCopy && m.Choice.Staged && !m.Choice.Discards() && m.target.Last == served.Last
