@@ -303,7 +303,8 @@ func (f *follower) postpone(ctx context.Context, err error) error {
 type spooled struct {
 	meta   Meta
 	log    opLog
-	weight int64 // its size, as measured by package logcopy
+	weight int64            // its size, as measured by package logcopy
+	lost   []compare.BlobID // the blobs that were left out
 }
 
 // spool reads txn. Blobs, and data beyond room bytes, go to temporary files.
@@ -312,9 +313,10 @@ func (s *session) spool(ctx context.Context, txn *Transaction, room int64) (*spo
 	one.log.cfg, one.log.limit, one.log.replicates = &s.m.cfg, min(room, s.m.cfg.SpoolBytes), true
 	one.log.users.Store(1)
 	one.weight = logcopy.MetaWeight(txn.Meta)
+	lost := func(id compare.BlobID) { one.lost = append(one.lost, id) }
 	for rec, err := range txn.Records {
 		if err == nil {
-			err = one.add(ctx, s.blobToReplicate(ctx, rec, nil))
+			err = one.add(ctx, s.blobToReplicate(ctx, rec, lost))
 		}
 		if err != nil {
 			one.log.release()

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/guard"
 )
 
@@ -34,6 +35,7 @@ type delivery struct {
 type sentTxn struct {
 	tid    TID
 	weight int64
+	lost   []compare.BlobID
 }
 
 func (f *follower) newDelivery(to *session) *delivery {
@@ -53,7 +55,7 @@ func (d *delivery) writeBatch(ctx context.Context, batch []*spooled) bool {
 		if d.err = d.write(ctx, one); d.err != nil {
 			return false
 		}
-		d.end, d.pending = one.meta.TID, append(d.pending, sentTxn{one.meta.TID, one.weight})
+		d.end, d.pending = one.meta.TID, append(d.pending, sentTxn{one.meta.TID, one.weight, one.lost})
 		d.recordDurable()
 	}
 	if time.Since(d.flushed) >= followerFlushDelay || len(d.pending) >= followerFlushTransactions {
@@ -95,11 +97,17 @@ func (d *delivery) recordDurable() {
 		return
 	}
 	var weight int64
-	for _, one := range d.pending[:n] {
+	durable := d.pending[:n]
+	for _, one := range durable {
 		weight += one.weight
 	}
 	d.f.last, d.pending = d.pending[n-1].tid, d.pending[n:]
 	d.f.b.replicated(d.f.last, int64(n), weight)
+	for _, one := range durable {
+		for _, id := range one.lost { // an earlier check has skipped the follower, which lacked the record
+			d.f.b.m.verifier.SuspectBlob(id)
+		}
+	}
 }
 
 // finish flushes the follower, and returns its first failure.
