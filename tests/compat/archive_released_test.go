@@ -176,6 +176,7 @@ func TestUpgradesAndDowngradesWriteNoBase(t *testing.T) {
 
 func TestReleaseRestoresAnArchiveWithAMarkedBlob(t *testing.T) {
 	s := newBackedUpSite(t)
+	s.remove("a/blobs.old") // it would repair the blob
 	s.setBlob("a", 2, "invoiXe")
 	s.serve(build(t), 1)
 	if out, _ := runIn(t, s.dir, 2, "backup", "verify", s.dir+"/archive"); !strings.Contains(out, s.blobs.String()) {
