@@ -164,7 +164,7 @@ func (v *verification) endFaults(ctx context.Context, complete bool) {
 	for _, e := range v.cfg.Damage.Entries(damage.Block, damage.Blob, damage.File) {
 		switch {
 		case e.Met < v.known.began || !isCompared(e.Backend):
-		case v.wasRepaired(ctx, e):
+		case v.wasCuredByComparison(ctx, e):
 			v.cfg.Damage.Remove(e.Backend, e.Place)
 		case !v.hasFinding(e):
 			r.Findings++
@@ -190,8 +190,8 @@ func (v *verification) endFaults(ctx context.Context, complete bool) {
 	}
 }
 
-// wasRepaired reports whether the comparison has repaired the fault e by other evidence than its sum.
-func (v *verification) wasRepaired(ctx context.Context, e damage.Entry) bool {
+// wasCuredByComparison reports whether the comparison has repaired the fault e by other evidence than its sum.
+func (v *verification) wasCuredByComparison(ctx context.Context, e damage.Entry) bool {
 	if e.Kind != damage.Block || !v.known.repaired[e.Backend] {
 		return false
 	}
