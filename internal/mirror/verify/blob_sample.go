@@ -9,10 +9,12 @@ package verify
 
 import (
 	"context"
+	"iter"
 	"slices"
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
+	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
@@ -37,6 +39,8 @@ const (
 	stratumTime = 250 * time.Millisecond
 	// neighbors is the number of records that are read from the oid of a hint on.
 	neighbors = 8
+	// maxUnusedOIDs ends a search on a ZEO server. A client takes 100 oids at a time, and may leave them unused.
+	maxUnusedOIDs = 128
 
 	sampleOperation = "sample of blobs"
 )
@@ -127,6 +131,9 @@ func (s *blobSampler) round(ctx context.Context) error {
 
 // draw returns the sample, in log order. The replicas take turns, since an encoded record shows its blob only where that exists.
 func (s *blobSampler) draw(ctx context.Context, replicas []Replica) (blobs []compare.BlobID) {
+	if others := except(replicas, isZEOServer); len(others) > 0 {
+		replicas = others
+	}
 	turn := func(i int) Replica { return replicas[(s.rounds+i)%len(replicas)] }
 	s.divide(ctx, turn(0))
 	records, wanted := sampleRecords, sampleBlobs
@@ -150,6 +157,30 @@ func (s *blobSampler) draw(ctx context.Context, replicas []Replica) (blobs []com
 	return slices.Compact(blobs)
 }
 
+func isZEOServer(r Replica) bool {
+	_, err := storage.Can[storage.Remote](r.Storage())
+	return err == nil && repairerOf(r) == nil
+}
+
+// sampledRecords yields current records from an oid on. Python's server logs an error for a listing that begins after
+// its last object, so it gets single loads instead.
+func sampledRecords(ctx context.Context, r Replica, from storage.OID) iter.Seq2[storage.Record, error] {
+	if !isZEOServer(r) {
+		return storage.Forwarder{Inner: r.Storage()}.CurrentRecords(ctx, from)
+	}
+	return func(yield func(storage.Record, error) bool) {
+		for oid, unused := from, 0; oid >= from && unused < maxUnusedOIDs; oid++ {
+			rev, err := r.Storage().LoadBefore(ctx, oid, storage.MaxTID)
+			if unused++; errtype.Is[*storage.NotFoundError](err) {
+				continue
+			}
+			if unused = 0; !yield(storage.Record{OID: oid, TID: rev.Serial, Data: rev.Data}, err) || err != nil {
+				return
+			}
+		}
+	}
+}
+
 // divide makes the strata cover the oids of r. Their number and their size are powers of two.
 func (s *blobSampler) divide(ctx context.Context, r Replica) {
 	covered, last := storage.OID(0), storage.OID(minStratum-1)
@@ -158,7 +189,7 @@ func (s *blobSampler) divide(ctx context.Context, r Replica) {
 	}
 	for before := storage.OID(0); last != before && last != ^storage.OID(0); {
 		before = last
-		for rec, err := range (storage.Forwarder{Inner: r.Storage()}).CurrentRecords(ctx, last+1) {
+		for rec, err := range sampledRecords(ctx, r, last+1) {
 			for err == nil && last < rec.OID {
 				last = last<<1 | 1
 			}
@@ -187,7 +218,7 @@ func (s *blobSampler) search(ctx context.Context, r Replica, st *stratum, limit,
 	var found []compare.BlobID
 	from, began := st.next, time.Now()
 	st.next = st.first
-	for rec, err := range (storage.Forwarder{Inner: r.Storage()}).CurrentRecords(ctx, from) {
+	for rec, err := range sampledRecords(ctx, r, from) {
 		if err != nil && from < st.last {
 			st.next = from + 1 // a damaged record must not stop every round
 		}
@@ -195,7 +226,7 @@ func (s *blobSampler) search(ctx context.Context, r Replica, st *stratum, limit,
 			break
 		}
 		id := compare.BlobID{OID: rec.OID, TID: rec.TID}
-		if rec.OpenBlob != nil || pickleref.MayBeEncodedBlob(rec.Data) && s.hasFile(ctx, id) {
+		if isBlob := rec.OpenBlob != nil || pickleref.IsBlob(rec.Data); isBlob || pickleref.MayBeEncodedBlob(rec.Data) && s.hasFile(ctx, id) {
 			found = append(found, id)
 		}
 		if read, from = read+1, rec.OID+1; rec.OID == st.last {
