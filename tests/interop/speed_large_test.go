@@ -105,7 +105,7 @@ func TestSpeedOfVerifying(t *testing.T) {
 		large   int // further blobs of 32 MB
 		flags   []string
 	}{
-		{"log", 300_000, siteShape{summed: true}, 0, nil},
+		{"log", 900_000, siteShape{summed: true}, 0, nil},
 		{"site", 300_000, siteShape{summed: true}, 0, []string{"-blobs"}},
 		{"small blobs", 4000, siteShape{onlyBlobs: true, summed: true}, 0, []string{"-blobs"}},
 		{"large blobs", 100, siteShape{summed: true}, 8, []string{"-blobs"}},
