@@ -101,7 +101,7 @@ func (e env) serve(ctx context.Context, args []string) int {
 	unqualified := slices.DeleteFunc(strings.Split(f.force, ","), func(name string) bool { return name == "" || strings.Contains(name, "/") })
 	f.force = "" // it applies to this start, not to reloads
 	return e.serveStatus(daemon.Run(ctx, daemon.Options{
-		Config: cfg, Load: load, Grace: f.grace, Adopt: f.adopt, Refound: f.refound, ForceExact: exact, UnqualifiedForce: unqualified,
+		Started: cfg, Load: load, Grace: f.grace, Adopt: f.adopt, Refound: f.refound, ForceExact: exact, UnqualifiedForce: unqualified,
 		File: f.config, AdminFlag: slices.Contains(f.given, "admin"), Election: (*config.Cluster).Seat, Stdout: e.stdout, Stderr: e.stderr, OwnsProcess: e.ownsProcess,
 	}))
 }

@@ -88,7 +88,7 @@ func TestStatusWarnsOfAReadOnlyStandby(t *testing.T) {
 	s := newSite(t, 177)
 	leader, standby := s.startBoth()
 	standby.stop()
-	s.start(standby.name, func(o *daemon.Options) { o.Config.Server.ReadOnly = true })
+	s.start(standby.name, func(o *daemon.Options) { o.Started.Server.ReadOnly = true })
 	s.awaitStatus(leader.name, "on host "+standby.name+", <zeo> has read-only")
 }
 

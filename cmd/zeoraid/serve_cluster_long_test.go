@@ -21,7 +21,7 @@ import (
 
 // forceOne has the effect of the flag -force of-one.
 func forceOne(o *daemon.Options) {
-	o.Config = o.Config.Trusting(func(*config.Mirror) []string { return []string{"of-one"} })
+	o.Started = o.Started.Trusting(func(*config.Mirror) []string { return []string{"of-one"} })
 }
 
 // commitStandalone runs host one as a standalone server, for one commit.

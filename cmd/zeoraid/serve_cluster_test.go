@@ -100,7 +100,7 @@ func (s *site) start(name string, edit func(*daemon.Options)) *runningHost {
 	r, w := io.Pipe()
 	h := &runningHost{t: s.t, name: name, lines: make(chan string, 100), log: new(testutil.Buffer), end: cancel, ended: make(chan error, 1)}
 	opts := daemon.Options{
-		Config: cfg, Grace: time.Second, Stdout: w, Stderr: h.log,
+		Started: cfg, Grace: time.Second, Stdout: w, Stderr: h.log,
 		Load:     func() (*config.Config, error) { return s.load(name) },
 		Election: func(*config.Cluster) (cluster.Seat, error) { return s.election.Another(), nil },
 	}

@@ -134,7 +134,7 @@ func TestWarningOfHostsWithOtherPackSchedules(t *testing.T) {
 	addKey(t, s.conf, "<raidstorage 1>", "pack-schedule sun 03:00 UTC\npack-retention 7d")
 	s.start("one", nil)
 	s.start("two", func(o *daemon.Options) {
-		o.Config, o.Load = without, func() (*config.Config, error) { return without, nil }
+		o.Started, o.Load = without, func() (*config.Config, error) { return without, nil }
 	})
 	s.awaitStatus("one", "pack schedule or retention of host")
 	s.awaitStatus("one", "standing by") // the difference does not prevent a failover

@@ -74,7 +74,7 @@ type admission struct {
 
 func newAdmission(h *host) *admission {
 	a := &admission{h: h, asked: make(chan struct{})}
-	a.forced.Store(h.Config.Trusts())
+	a.forced.Store(h.Started.Trusts())
 	return a
 }
 
@@ -138,7 +138,7 @@ func (a *admission) askHosts(ctx context.Context) {
 // checkOwnAddress returns an objection unless this host's address leads to this process.
 func (a *admission) checkOwnAddress(ctx context.Context) objection {
 	self := a.h.peers.self
-	if a.h.Config.Cluster.ListenAddress == nil { // it has bound that address
+	if a.h.Started.Cluster.ListenAddress == nil { // it has bound that address
 		return objection{}
 	}
 	switch there, err := a.h.peers.ask(ctx, self.Address, askProcess); {
@@ -181,7 +181,7 @@ func (a *admission) checkRunning(running []cluster.Host, replies []reply) object
 // shares with the original. An embedded one has rule J7.
 func (a *admission) checkLast(last cluster.Host, replies []reply) objection {
 	was, now := startedAt(last), hostAddresses(a.h.ownCluster())[last.Name]
-	if was == "" || now == "" || was == now || a.forced.Load() || a.h.Config.Cluster.Embedded() ||
+	if was == "" || now == "" || was == now || a.forced.Load() || a.h.Started.Cluster.Embedded() ||
 		slices.ContainsFunc(replies, func(r reply) bool { return r.name == last.Name && (r.older() || r.From.Address == was) }) {
 		return objection{}
 	}
@@ -249,7 +249,7 @@ func (a *admission) update(change func()) {
 		a.rivalSince = time.Time{}
 	case a.rivalSince.IsZero():
 		a.rivalSince = time.Now()
-	case time.Since(a.rivalSince) > rivalTimeout+a.h.Config.Cluster.Lease:
+	case time.Since(a.rivalSince) > rivalTimeout+a.h.Started.Cluster.Lease:
 		a.outlived = "this host may be a copy, because another server ran in its place; if that one has stopped for good, restart this host"
 	}
 	if now := a.objectionLocked(); now != before && now != "" {

@@ -21,10 +21,10 @@ const (
 // Adopt is set. Otherwise such a host refuses to start, because the other hosts would begin without
 // its records.
 func (d *daemon) adoptRecords(ctx context.Context, election cluster.Seat, self string) error {
-	standalone := d.Config.Alone()
+	standalone := d.Started.Alone()
 	switch {
 	case len(standalone) == 0 && d.Adopt:
-		return d.Config.WasAdopted()
+		return d.Started.WasAdopted()
 	case len(standalone) == 0:
 		return nil
 	case !d.Adopt:
@@ -33,7 +33,7 @@ func (d *daemon) adoptRecords(ctx context.Context, election cluster.Seat, self s
 	unbounded := ctx
 	ctx, cancel := context.WithTimeout(ctx, adoptTimeout)
 	defer cancel()
-	term, err := acquireLeaderLock(ctx, election, cluster.Host{Name: self, Config: d.Config.Digest(), SortedConfig: sortedDigest(d.Config)})
+	term, err := acquireLeaderLock(ctx, election, cluster.Host{Name: self, Config: d.Started.Digest(), SortedConfig: sortedDigest(d.Started)})
 	if err != nil {
 		if warner, ok := election.(cluster.Warner); ok {
 			if cause, _ := warner.Warning(unbounded); cause != "" {
@@ -44,7 +44,7 @@ func (d *daemon) adoptRecords(ctx context.Context, election cluster.Seat, self s
 	}
 	var errs []error
 	for _, v := range standalone {
-		if err := d.Config.Adopt(ctx, v.Name, term.Register(v.Name), d.logger.With("storage", v.Name)); err != nil {
+		if err := d.Started.Adopt(ctx, v.Name, term.Register(v.Name), d.logger.With("storage", v.Name)); err != nil {
 			errs = append(errs, fmt.Errorf("-adopt: mirror %s: %w", v.Name, err))
 			continue
 		}

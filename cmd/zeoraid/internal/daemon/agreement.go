@@ -31,7 +31,7 @@ func (h *host) follow(a *cluster.Agreed) {
 	case a.InForce(): // the previous version may have omitted this host or its backends, with their settings
 		base = h.file
 	case a != nil && base.Cluster.Agreed.InForce(): // dissolved by a forced takeover
-		started := *h.Config
+		started := *h.Started
 		started.Sites = base.Sites // a reload may have corrected them
 		base, h.file = &started, &started
 	}
@@ -71,7 +71,7 @@ func noBackends(*config.Mirror) []string { return nil }
 
 // checkMember returns an error unless cfg describes this host as it runs.
 func (h *host) checkMember(cfg *config.Config) error {
-	return checkHost(cfg, h.name, h.Config.Requires(h.name))
+	return checkHost(cfg, h.name, h.Started.Requires(h.name))
 }
 
 // unlisted returns why cfg does not have this host at its address, or "". That happens only with an agreed
@@ -93,7 +93,7 @@ func (h *host) ownCluster() *config.Cluster {
 	if cfg := h.cfg.Load(); h.unlisted(cfg) == "" {
 		return cfg.Cluster
 	}
-	return h.Config.Cluster
+	return h.Started.Cluster
 }
 
 func checkHost(cfg *config.Config, name string, provides []string) error {

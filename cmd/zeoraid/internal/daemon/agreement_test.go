@@ -37,7 +37,7 @@ func TestAddedHostKeepsTheSettingsOfItsFile(t *testing.T) {
 	dir := t.TempDir()
 	file := loadCluster(t, dir, 3, 1, 2)
 	h := &host{daemon: &daemon{logger: slog.New(slog.DiscardHandler)}, name: "h3", file: file}
-	h.Config = file
+	h.Started = file
 	h.cfg.Store(file)
 	var agreed *cluster.Agreed
 	for _, hosts := range [][]int{{1, 2}, {1, 2, 3}} {
@@ -85,7 +85,7 @@ func TestForcedTakeoverKeepsReloadedSites(t *testing.T) {
 	t.Parallel()
 	started := loadCluster(t, t.TempDir(), 1, 2)
 	h := &host{daemon: &daemon{logger: slog.New(slog.DiscardHandler)}, name: "h1", file: started}
-	h.Config = started
+	h.Started = started
 	h.cfg.Store(started)
 	agreed, err := started.Propose(started, func(string) int { return 2 })
 	if err != nil {

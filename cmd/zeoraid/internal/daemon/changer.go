@@ -141,7 +141,7 @@ func (c *changer) reverted(have, file *config.Config) []string {
 	}
 	base, agreed, wanted := c.runner.Baseline(), have.Shared(), file.Shared()
 	if base == nil {
-		base = c.Config.Shared()
+		base = c.Started.Shared()
 	}
 	return slices.DeleteFunc(differingSettings(base, agreed), func(name string) bool { return wanted[name] == agreed[name] })
 }

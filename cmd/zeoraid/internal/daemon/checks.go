@@ -75,8 +75,8 @@ func (d *daemon) runChecks(ctx context.Context, describe func(*readiness.Server)
 
 // checkedFile returns the configuration file, or "" if the file process could not read all that a start does.
 func (d *daemon) checkedFile() string {
-	paths := append(sharedFiles(d.Config), d.File)
-	for _, b := range d.Config.Backups() {
+	paths := append(sharedFiles(d.Started), d.File)
+	for _, b := range d.Started.Backups() {
 		paths = append(paths, b.KeyFile, b.S3.CredentialsFile)
 	}
 	if slices.ContainsFunc(paths, fileproc.IsDescriptor) {
@@ -162,7 +162,7 @@ func (s *standalone) describeStandalone(v *readiness.Server) {
 	}
 	slices.Sort(v.StateFiles)
 	opening.Private[*config.Opened]().DescribeFiles(s.current.Load(), v)
-	v.Sockets = socketPaths(s.Config)
+	v.Sockets = socketPaths(s.Started)
 }
 
 func socketPaths(cfg *config.Config) (paths []string) {
@@ -176,7 +176,7 @@ func socketPaths(cfg *config.Config) (paths []string) {
 
 // noteClusterSecrets records the secrets with which the host starts.
 func (h *host) noteClusterSecrets() {
-	c := h.Config.Cluster
+	c := h.Started.Cluster
 	if c.Secrets != nil {
 		h.loaded["secret-file"] = readiness.Digest(c.Secrets...)
 	}
@@ -187,24 +187,24 @@ func (h *host) noteClusterSecrets() {
 
 // runHostChecks is [daemon.runChecks] for the host of a cluster, in any role.
 func (h *host) runHostChecks(ctx context.Context) {
-	dir, guards := h.Config.HostStateDir(), fileGuards(h.Config)
+	dir, guards := h.Started.HostStateDir(), fileGuards(h.Started)
 	h.runChecks(ctx, func(v *readiness.Server) {
 		v.Host, v.Names, v.ZEOHosts = h.name, h.addresses.Table(), h.zeoHosts()
-		v.StateFiles = append(slices.Sorted(maps.Values(stateDirs(h.Config))), filepath.Join(dir, "lock"))
+		v.StateFiles = append(slices.Sorted(maps.Values(stateDirs(h.Started))), filepath.Join(dir, "lock"))
 		if h.member != nil && h.member.Attached() {
 			v.StateFiles = append(v.StateFiles, filepath.Join(dir, "etcd", "identity.json"), filepath.Join(dir, "etcd", "member"))
 		}
 		if cfg := h.cfg.Load(); !cfg.Cluster.Agreed.InForce() { // otherwise checkFile compares them
 			v.Shared = cfg.Shared()
 		}
-		v.Places = dataPlaces(h.Config) // a host opens its backends as its file was at the start
+		v.Places = dataPlaces(h.Started) // a host opens its backends as its file was at the start
 		opening.Private[*config.Opened]().DescribeFiles(h.cfg.Load(), v)
-		v.Election = readiness.Election(h.Config.Cluster.Name, h.Config.Cluster.Etcd.URLs)
+		v.Election = readiness.Election(h.Started.Cluster.Name, h.Started.Cluster.Etcd.URLs)
 		if h.turns.term.Load() == nil { // the leader's mirrors check its own backends
 			v.BackendFaults = h.backendFaults(ctx, guards)
 		}
 		if h.gateway.Serving() {
-			v.Sockets = socketPaths(h.Config)
+			v.Sockets = socketPaths(h.Started)
 		}
 	})
 }
@@ -247,7 +247,7 @@ func (h *host) backendFaults(ctx context.Context, guards map[string]*diskguard.G
 
 // zeoHosts returns the IP addresses at which this host is to serve clients.
 func (h *host) zeoHosts() (all []string) {
-	for _, a := range h.Config.Server.Addresses {
+	for _, a := range h.Started.Server.Addresses {
 		all = append(all, h.addresses.ListenHost(a.Host))
 	}
 	return all
@@ -256,10 +256,10 @@ func (h *host) zeoHosts() (all []string) {
 // announcedChecks returns the field Checks of this host's announcement.
 func (h *host) announcedChecks() string {
 	result := h.checkResult()
-	self, _ := h.Config.Cluster.This() // it succeeded at startup
-	result.ReadOnly = (result.ReadOnly || h.Config.Server.ReadOnly) && !self.NeverLead
+	self, _ := h.Started.Cluster.This() // it succeeded at startup
+	result.ReadOnly = (result.ReadOnly || h.Started.Server.ReadOnly) && !self.NeverLead
 	result.Sites = sitesDigest(h.cfg.Load())
-	for _, secret := range h.Config.Cluster.Secrets {
+	for _, secret := range h.Started.Cluster.Secrets {
 		result.Secrets = append(result.Secrets, readiness.Digest(secret))
 	}
 	text, _ := json.Marshal(result) // it has only plain values

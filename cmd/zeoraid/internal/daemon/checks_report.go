@@ -134,7 +134,7 @@ func (h *host) findings() ([]readiness.Finding, []string) {
 // notes implements admin.Config.Notes for the leader.
 func (h *host) notes() []string {
 	_, notes := h.findings()
-	if n := len(h.Config.Cluster.Secrets); n > 1 {
+	if n := len(h.Started.Cluster.Secrets); n > 1 {
 		notes = append(notes, fmt.Sprintf("the certificates of %d secrets are accepted until the rotation is finished", n))
 	}
 	return notes

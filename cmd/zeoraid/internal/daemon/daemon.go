@@ -33,8 +33,8 @@ import (
 
 // Options configures [Run].
 type Options struct {
-	// Config is the configuration at startup.
-	Config *config.Config
+	// Started is the configuration of the start. Read from it only what no reload can change.
+	Started *config.Config
 	// Load reads the configuration again, for a reload.
 	Load func() (*config.Config, error)
 	// File is the configuration file that the checks read, or "". AdminFlag means that a flag overrides its
@@ -51,9 +51,9 @@ type Options struct {
 	UnqualifiedForce []string
 	// Refound replaces the store of an embedded etcd that has lost most of its members.
 	Refound bool
-	// Election returns the leader lock. It is called only if Config has a cluster with an external etcd.
+	// Election returns the leader lock. It is called only if Started has a cluster with an external etcd.
 	Election func(*config.Cluster) (cluster.Seat, error)
-	// Stdout receives the lines that announce readiness. Stderr receives the log, unless Config
+	// Stdout receives the lines that announce readiness. Stderr receives the log, unless Started
 	// sends it elsewhere. Neither may block: see package logwriter.
 	Stdout, Stderr io.Writer
 	// OwnsProcess says that the process must be able to exit when Run returns. The server then uses a file
@@ -84,7 +84,7 @@ type daemon struct {
 // Run serves until ctx is done, and returns nil after a clean shutdown. It returns [ErrHangup] if
 // SIGHUP caused that shutdown, and a [*UserError] if it cannot run as the configured user.
 func Run(ctx context.Context, opts Options) error {
-	cfg := opts.Config
+	cfg := opts.Started
 	user, sudoUser := localuser.Current() // before the change of user
 	startedAs := os.Geteuid()
 	chowned, err := applyRunner(cfg)
@@ -144,7 +144,7 @@ func (d *daemon) run(parent context.Context) (result error) {
 		ctx, stop := context.WithCancelCause(parent)
 		d.stop = stop
 		serve := d.runStandalone
-		if d.Config.Cluster != nil {
+		if d.Started.Cluster != nil {
 			serve = d.runHost
 		}
 		err := serve(ctx)
@@ -163,9 +163,9 @@ func (d *daemon) run(parent context.Context) (result error) {
 		cfg, err := opts.Load() // reloads may have changed it
 		if err != nil {
 			d.logger.Warn("cannot read the configuration again; using that of the last start", "err", err)
-			cfg = opts.Config
+			cfg = opts.Started
 		}
-		opts.Config, opts.Adopt, opts.Refound = cfg.Trusting(noBackends), false, context.Cause(ctx) == errRefound
+		opts.Started, opts.Adopt, opts.Refound = cfg.Trusting(noBackends), false, context.Cause(ctx) == errRefound
 		if d.ownRefound = opts.Refound && !refoundFlag; opts.Refound {
 			if err := member.AllowRefound(cfg.HostStateDir()); err != nil {
 				return err
@@ -194,10 +194,10 @@ func ErrorLines(err error) []string {
 // openLog opens the configured log. A server with a mirror falls back to standard error, because
 // the log file may be on the disk of a backend that the mirror can start without.
 func (o Options) openLog(files *fileproc.Process) (*slog.Logger, *config.LogOutput, error) {
-	log := o.Config.Log // a copy, because a reload compares the section
+	log := o.Started.Log // a copy, because a reload compares the section
 	log.FileProcess = files
 	logger, output, err := log.Logger(o.Stdout, o.Stderr)
-	mirrored := slices.ContainsFunc(o.Config.Storages, func(s config.Storage) bool {
+	mirrored := slices.ContainsFunc(o.Started.Storages, func(s config.Storage) bool {
 		_, ok := s.Kind.(*config.Mirror)
 		return ok
 	})
@@ -205,7 +205,7 @@ func (o Options) openLog(files *fileproc.Process) (*slog.Logger, *config.LogOutp
 		return logger, output, err
 	}
 	o.printError(err.Error() + "; logging to standard error until the next start")
-	return config.Log{Level: o.Config.Log.Level}.Logger(o.Stdout, o.Stderr)
+	return config.Log{Level: o.Started.Log.Level}.Logger(o.Stdout, o.Stderr)
 }
 
 // printError reports a problem of the log itself.
@@ -221,7 +221,7 @@ func logWarnings(logger *slog.Logger, cfg *config.Config) {
 
 // writePID writes the pid file, if one is configured.
 func (d *daemon) writePID() {
-	if d.pidFile = d.Config.Server.PIDFile; d.pidFile == "" {
+	if d.pidFile = d.Started.Server.PIDFile; d.pidFile == "" {
 		return
 	}
 	path := d.pidFile

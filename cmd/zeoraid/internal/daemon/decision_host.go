@@ -135,7 +135,7 @@ func (h *host) endDecision(ctx context.Context, d *decision.Decision, state deci
 	if err := h.decisions.end(ctx, d, state, problem); err != nil {
 		h.logger.Debug("cannot update the decision", "err", err) // the next poll tries again
 	} else if state == decision.Suspended {
-		h.logger.Warn("restore suspended", "reason", problem, "hint", restore.Advice(h.Config, "to preview it again", d.Command))
+		h.logger.Warn("restore suspended", "reason", problem, "hint", restore.Advice(h.Started, "to preview it again", d.Command))
 	}
 }
 

@@ -37,8 +37,8 @@ func (s *standalone) applyDecision(ctx context.Context) error {
 	for _, c := range d.Choices {
 		names = append(names, c.Mirror)
 	}
-	addsMirror := slices.ContainsFunc(names, func(name string) bool { return stateDirs(s.Config)[name] == "" })
-	if addsMirror || len(names) == len(s.Config.Storages) {
+	addsMirror := slices.ContainsFunc(names, func(name string) bool { return stateDirs(s.Started)[name] == "" })
+	if addsMirror || len(names) == len(s.Started.Storages) {
 		s.stop(errReopen)
 		return nil
 	}
@@ -105,7 +105,7 @@ func (s *standalone) warnIfUnclean(err error) {
 }
 
 func (s *standalone) closedMirrors() []string {
-	return slices.DeleteFunc(slices.Sorted(maps.Keys(stateDirs(s.Config))), func(name string) bool { return s.opened.Mirrors[name] != nil })
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(stateDirs(s.Started))), func(name string) bool { return s.opened.Mirrors[name] != nil })
 }
 
 // whyIncomplete names the mirrors that a failed restore has left closed, or returns "".
@@ -114,7 +114,7 @@ func (s *standalone) whyIncomplete() string {
 	if len(closed) == 0 {
 		return ""
 	}
-	return "mirror " + strings.Join(closed, " and mirror ") + " cannot be served after a failed restore; " + restore.Advice(s.Config, "to see why, and repeat it", restore.Command(s.Config))
+	return "mirror " + strings.Join(closed, " and mirror ") + " cannot be served after a failed restore; " + restore.Advice(s.Started, "to see why, and repeat it", restore.Command(s.Started))
 }
 
 // rereadMirrors takes the sections of the named mirrors from the file, as the command has done. The operator may

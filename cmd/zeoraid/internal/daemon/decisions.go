@@ -120,7 +120,7 @@ func (s *decisions) isFresh(d *decision.Decision) bool {
 // leftover describes what remains of a recovery and needs an operator, or returns "".
 func (d *daemon) leftover() string {
 	if latest := d.decisions.latest.Load(); latest != nil && latest.State == decision.Suspended {
-		return "a restore was not applied: " + latest.Problem + "; " + restore.Advice(d.Config, "to repeat or withdraw it", restore.Command(d.Config))
+		return "a restore was not applied: " + latest.Problem + "; " + restore.Advice(d.Started, "to repeat or withdraw it", restore.Command(d.Started))
 	}
 	if err := d.decisions.failure.Load(); err != nil && errors.Is(*err, decision.ErrDamaged) {
 		return (*err).Error()
@@ -142,7 +142,7 @@ func (d *daemon) installationFinisher() func(context.Context, *decision.Decision
 	due := true
 	return func(ctx context.Context, latest *decision.Decision) {
 		if due && !latest.Active() {
-			for _, v := range d.Config.Here() {
+			for _, v := range d.Started.Here() {
 				if m, ok := v.Kind.(*config.Mirror); ok {
 					d.finishInstallations(ctx, v.Name, m)
 				}

@@ -18,7 +18,7 @@ func (o *Options) useFileProcess() *fileproc.Process {
 	files := fileproc.New(func(err error) {
 		o.printError(err.Error() + "; a backup or log file on a disk that hangs can block alerts and restarts")
 	})
-	attachBackups(files, o.Config)
+	attachBackups(files, o.Started)
 	load := o.Load
 	o.Load = func() (*config.Config, error) {
 		cfg, err := load()

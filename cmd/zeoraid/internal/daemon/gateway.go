@@ -19,7 +19,7 @@ import (
 
 // newGateway returns the gateway that serves this host's clients in every role.
 func (h *host) newGateway() *gateway.Gateway {
-	cfg := h.Config
+	cfg := h.Started
 	settings := gateway.Config{
 		ZEO: cfg.Server.ZEO(), Client: cfg.Cluster.LeaderClient(), TempDirs: cfg.TransitDirs(),
 		Timeout: cfg.Cluster.LeaderTimeout(), Fault: h.standbyFault, Replicas: make(map[string][]gateway.Replica),
@@ -88,9 +88,9 @@ func (h *host) clusterAddresses() (addresses []string) {
 // checkOwnAddress finds a shared ZEO address that the configuration did not show, because it comes from
 // the environment or the other host was added later. A former leader must release it for its successor.
 func (h *host) checkOwnAddress(live []cluster.Host) error {
-	self, _ := h.Config.Cluster.This() // it succeeded at startup
-	own, _ := h.Config.Reached(self)
-	if h.Config.Cluster.AlwaysServe || own == "" || strings.HasSuffix(own, ":0") {
+	self, _ := h.Started.Cluster.This() // it succeeded at startup
+	own, _ := h.Started.Reached(self)
+	if h.Started.Cluster.AlwaysServe || own == "" || strings.HasSuffix(own, ":0") {
 		return nil
 	}
 	for _, other := range live {

@@ -47,7 +47,7 @@ type host struct {
 	fileMu sync.Mutex     // guards file, and is held while cfg is replaced
 	file   *config.Config // the last file that was applied, without the agreed configuration
 
-	cfg       atomic.Pointer[config.Config] // in effect now; Config is the one from startup
+	cfg       atomic.Pointer[config.Config] // in effect now
 	service   atomic.Pointer[service]       // nil unless this host leads
 	started   atomic.Bool                   // runner is set
 	fault     atomic.Value                  // a string; see cluster.Host.Fault
@@ -60,7 +60,7 @@ var _ admin.DelayedForcer = (*host)(nil)
 
 // runHost takes part in the cluster until ctx is done.
 func (d *daemon) runHost(ctx context.Context) (err error) {
-	cfg := d.Config
+	cfg := d.Started
 	self, err := cfg.Cluster.This()
 	if err != nil {
 		return err
@@ -129,7 +129,7 @@ func (d *daemon) runHost(ctx context.Context) (err error) {
 
 // amendCluster changes the <cluster> section of the configuration, and of each one that is loaded later.
 func (h *host) amendCluster(amend func(*config.Cluster)) {
-	amend(h.Config.Cluster)
+	amend(h.Started.Cluster)
 	load := h.Load
 	h.Load = func() (*config.Config, error) {
 		file, err := load()
@@ -208,13 +208,13 @@ func (h *host) replaceable() bool {
 // openAdmin creates the admin API that a host serves in every role, and returns its listener. The
 // listener is nil if the API is disabled.
 func (h *host) openAdmin(ctx context.Context) (_ net.Listener, err error) {
-	if h.Config.Admin.Address == nil {
+	if h.Started.Admin.Address == nil {
 		return nil, nil
 	}
 	if h.token, h.adminTLS, err = h.adminCredentials(); err != nil {
 		return nil, err
 	}
-	if h.api, err = h.newAdmin(admin.Config{StateDirs: stateDirs(h.Config), Startup: &h.startup, Identity: identityOf(h.cfg.Load)}); err != nil {
+	if h.api, err = h.newAdmin(admin.Config{StateDirs: stateDirs(h.Started), Startup: &h.startup, Identity: identityOf(h.cfg.Load)}); err != nil {
 		return nil, err
 	}
 	return h.listenAdmin(ctx)
@@ -250,4 +250,4 @@ func (h *host) Diagnosis() diagnosis.Report { return h.runner.Diagnosis() }
 func (h *host) HandOver(ctx context.Context, next string) error { return h.runner.HandOver(ctx, next) }
 
 // Lease implements [admin.DelayedForcer].
-func (h *host) Lease() time.Duration { return h.Config.Cluster.Lease }
+func (h *host) Lease() time.Duration { return h.Started.Cluster.Lease }

@@ -33,9 +33,9 @@ const (
 // announcement returns what this host publishes to the other hosts.
 func (h *host) announcement() cluster.Host {
 	cfg := h.cfg.Load()
-	self, _ := h.Config.Cluster.This() // it succeeded at startup
+	self, _ := h.Started.Cluster.This() // it succeeded at startup
 	me := cfg.Candidate(self)
-	me.Agreed, me.Provides, me.NeverLeads = cfg.Cluster.Agreed, h.Config.Requires(h.name), me.NeverLeads || h.checkMember(cfg) != nil
+	me.Agreed, me.Provides, me.NeverLeads = cfg.Cluster.Agreed, h.Started.Requires(h.name), me.NeverLeads || h.checkMember(cfg) != nil
 	if outdated := h.outdated.Load(); outdated != nil {
 		me.Outdated = *outdated
 	}

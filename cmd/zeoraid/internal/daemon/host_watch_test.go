@@ -43,7 +43,7 @@ func TestReturningHostIsResyncedWithoutBackoff(t *testing.T) {
 				defer cancel()
 				group.Go(func() { runner.Run(ctx) })
 				group.Go(func() {
-					h := &host{daemon: &daemon{Options: Options{Config: new(config.Config)}}, runner: runner}
+					h := &host{daemon: &daemon{Options: Options{Started: new(config.Config)}}, runner: runner}
 					h.watchHosts(ctx, &config.Opened{Mirrors: map[string]*raidstorage.Mirror{"1": m}})
 				})
 				attend := func(h cluster.Host) {

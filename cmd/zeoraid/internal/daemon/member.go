@@ -13,14 +13,14 @@ import (
 // openElection returns the leader lock. If etcd is embedded, it starts this host's member, which runs
 // until stop is called.
 func (h *host) openElection(self config.Host, listen config.Address) (election cluster.Seat, stop func(), err error) {
-	c := h.Config.Cluster
+	c := h.Started.Cluster
 	if !c.Embedded() {
 		election, err = h.Election(c)
 		return election, func() {}, err
 	}
 	spec := member.Spec{
 		Name: self.Name, Address: self.Address.String(), Listen: listen.String(),
-		StateDir: h.Config.HostStateDir(), Secrets: c.Secrets, Refound: h.Refound,
+		StateDir: h.Started.HostStateDir(), Secrets: c.Secrets, Refound: h.Refound,
 	}
 	if h.Refound && member.UsedRefound(spec.StateDir) {
 		h.leftoverFlag.Store("-refound")
@@ -34,7 +34,7 @@ func (h *host) openElection(self config.Host, listen config.Address) (election c
 	}
 	h.member = supervisor
 	h.amendCluster(func(c *config.Cluster) { c.Store = supervisor.Store })
-	adopts := len(h.Config.Alone()) > 0
+	adopts := len(h.Started.Alone()) > 0
 	stop = background.Go(context.Background(), func(ctx context.Context) {
 		supervisor.Run(ctx, func() member.Cluster { return h.memberState(adopts) })
 	})
@@ -49,13 +49,13 @@ func (h *host) memberState(adopts bool) member.Cluster {
 		st = h.runner.Status() // first, so that a leader's hosts are those of its term
 	}
 	c := h.ownCluster()
-	self, _ := h.Config.Cluster.This() // it succeeded at startup
+	self, _ := h.Started.Cluster.This() // it succeeded at startup
 	barred := ""
 	if started || !adopts { // -adopt needs the member before the cluster port is open
 		barred = h.admission.barsMember()
 	}
 	return member.Cluster{
-		Hosts: hostAddresses(c), File: hostAddresses(h.Config.Cluster), Agreed: c.Agreed.InForce(), Adopting: adopts && !started, Barred: barred,
+		Hosts: hostAddresses(c), File: hostAddresses(h.Started.Cluster), Agreed: c.Agreed.InForce(), Adopting: adopts && !started, Barred: barred,
 		Addresses: h.addresses.Table(), RaftLeaders: raftLeaders(st), Leader: st.Leader.Name, Witness: self.NeverLead, Restoring: h.restoring(),
 		Leads:     st.Role == cluster.Leads && st.LeaseLeft > 0,
 		HasLeader: st.Role == cluster.Leads || st.Role == cluster.StandsBy && st.Reason == "",

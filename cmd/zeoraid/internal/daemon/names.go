@@ -36,12 +36,12 @@ const (
 
 // dnsNames returns the names that this host connects to or listens at.
 func (h *host) dnsNames() (names []string) {
-	c := h.Config.Cluster
-	addresses := []*config.Address{c.ListenAddress, h.Config.Admin.Address}
+	c := h.Started.Cluster
+	addresses := []*config.Address{c.ListenAddress, h.Started.Admin.Address}
 	for _, v := range slices.Concat(c.Hosts, h.ownCluster().Hosts) {
 		addresses = append(addresses, &v.Address, v.Admin)
 	}
-	for _, a := range h.Config.Server.Addresses {
+	for _, a := range h.Started.Server.Addresses {
 		addresses = append(addresses, &a)
 	}
 	for _, a := range addresses {
@@ -63,7 +63,7 @@ func (h *host) dnsNames() (names []string) {
 
 // resolveNames fills h.addresses, and keeps it current until stop is called.
 func (h *host) resolveNames(ctx context.Context) (stop func()) {
-	path := filepath.Join(h.Config.HostStateDir(), addressesFile)
+	path := filepath.Join(h.Started.HostStateDir(), addressesFile)
 	saved, _ := os.ReadFile(path) // without it, this start needs the name server
 	var table hostaddr.Table
 	if json.Unmarshal(saved, &table) == nil {
@@ -106,8 +106,8 @@ func (h *host) resolveNames(ctx context.Context) (stop func()) {
 // ownAddressIsOutdated reports whether the cluster port would have to listen at a saved address that this machine
 // no longer has.
 func (h *host) ownAddressIsOutdated() bool {
-	self, _ := h.Config.Cluster.This() // it succeeded at startup
-	name := cmp.Or(h.Config.Cluster.ListenAddress, &self.Address).Host
+	self, _ := h.Started.Cluster.This() // it succeeded at startup
+	name := cmp.Or(h.Started.Cluster.ListenAddress, &self.Address).Host
 	if !h.addresses.Failed(name) || h.addresses.Table()[name] == nil {
 		return false
 	}
@@ -130,7 +130,7 @@ func (h *host) nameWarning() string {
 // loopbackName returns the name at which the cluster port is to listen, if it resolves to a loopback address
 // although other hosts are on other machines. Debian writes such an entry to /etc/hosts.
 func (h *host) loopbackName() string {
-	c := h.Config.Cluster
+	c := h.Started.Cluster
 	self, _ := c.This() // it succeeded at startup
 	elsewhere := func(v config.Host) bool {
 		return v.Address.Host != "localhost" && !net.ParseIP(h.addresses.ListenHost(v.Address.Host)).IsLoopback()
@@ -142,13 +142,13 @@ func (h *host) loopbackName() string {
 }
 
 func (h *host) portIsProtected() bool {
-	return h.Config.Cluster.SecretFile != "" || h.Config.Cluster.TLS != nil
+	return h.Started.Cluster.SecretFile != "" || h.Started.Cluster.TLS != nil
 }
 
 // portAddress returns where the cluster port listens. Only a port that requires certificates is opened on
 // more interfaces than the configuration names.
 func (h *host) portAddress(self config.Host) config.Address {
-	a := *cmp.Or(h.Config.Cluster.ListenAddress, &self.Address)
+	a := *cmp.Or(h.Started.Cluster.ListenAddress, &self.Address)
 	a.Host, a.Port = h.addresses.ListenHost(a.Host), cmp.Or(a.Port, self.Address.Port)
 	if name := h.loopbackName(); name != "" && h.portIsProtected() {
 		h.logger.Info("cluster ports listen on all interfaces, because the host's name resolves to a loopback address", "name", name)

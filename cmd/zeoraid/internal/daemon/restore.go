@@ -70,7 +70,7 @@ func restorers(mirrors []*inventory) (all []*restorer) {
 
 // configuredRestorers is like restorers, whether or not the mirrors have membership records.
 func (d *daemon) configuredRestorers() []*restorer {
-	all, _ := d.takeInventory(startEnv{cfg: d.Config, record: func(string) (*raidstorage.Membership, error) { return nil, nil }})
+	all, _ := d.takeInventory(startEnv{cfg: d.Started, record: func(string) (*raidstorage.Membership, error) { return nil, nil }})
 	return restorers(all)
 }
 
@@ -119,7 +119,7 @@ func (d *daemon) explainNoRestore(err error) {
 // checkConfiguredMounts keeps a host from offering an unmounted disk to a leader that looks for data.
 func (d *daemon) checkConfiguredMounts() error {
 	for _, r := range d.configuredRestorers() {
-		if d.Config.WasAdopted() != nil && d.Config.Alone() == nil { // it has never been a server
+		if d.Started.WasAdopted() != nil && d.Started.Alone() == nil { // it has never been a server
 			if err := r.checkMounts(nil); err != nil {
 				return r.explain(err)
 			}

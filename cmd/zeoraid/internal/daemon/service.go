@@ -34,8 +34,8 @@ type service struct {
 
 // newService creates the ZEO server for opened. The caller must close it.
 func (d *daemon) newService(opened *config.Opened) (*service, error) {
-	settings := d.Config.Server.ZEO()
-	settings.Storages, settings.TempDirs, settings.Logger = opened.Storages, d.Config.TempDirs(), d.logger
+	settings := d.Started.Server.ZEO()
+	settings.Storages, settings.TempDirs, settings.Logger = opened.Storages, d.Started.TempDirs(), d.logger
 	server, err := zeoserver.New(settings)
 	if err != nil {
 		return nil, err
@@ -83,7 +83,7 @@ func (s *service) shutdown(ctx context.Context, group *errgroup.Group, stop func
 func (s *service) adminConfig(apply applyFunc) admin.Config {
 	r := &reloader{load: s.Load, logger: s.logger, systemd: s.systemd, apply: apply, slot: make(chan struct{}, 1)}
 	cfg := admin.Config{Mirrors: s.opened.Mirrors, Monitors: s.opened.Monitors, Schedulers: s.opened.Schedulers, Server: s.server.Status, ZEO: s.server, Backups: s.backups, Reload: r.reload, Logger: s.logger}
-	if addresses := s.Config.Server.Addresses; len(addresses) > 0 {
+	if addresses := s.Started.Server.Addresses; len(addresses) > 0 {
 		cfg.ZEOAddress = addresses[0].String()
 	}
 	return cfg
@@ -114,10 +114,10 @@ func closeListeners(listeners []net.Listener) (err error) {
 
 // adminCredentials reads the token and the TLS settings of the admin API. Each is zero if it is not configured.
 func (d *daemon) adminCredentials() (token string, secure *tls.Config, err error) {
-	if secure, err = d.Config.Admin.ServerTLS(); err != nil {
+	if secure, err = d.Started.Admin.ServerTLS(); err != nil {
 		return "", nil, fmt.Errorf("admin API: ssl: %w", err)
 	}
-	if path := d.Config.Admin.TokenFile; path != "" {
+	if path := d.Started.Admin.TokenFile; path != "" {
 		if token, err = config.ReadToken(path); err != nil {
 			return "", nil, fmt.Errorf("admin API: token-file: %w", err)
 		}
@@ -129,9 +129,9 @@ func (d *daemon) adminCredentials() (token string, secure *tls.Config, err error
 // listenAdmin listens on the admin address. It returns nil, nil if that fails and the address is
 // optional.
 func (d *daemon) listenAdmin(ctx context.Context) (net.Listener, error) {
-	l, err := d.Config.Admin.Listen(ctx)
+	l, err := d.Started.Admin.Listen(ctx)
 	switch {
-	case err != nil && d.Config.Admin.Optional:
+	case err != nil && d.Started.Admin.Optional:
 		d.logger.Warn("admin API disabled: cannot listen on the default address",
 			"err", err, "hint", "zeoraid commands may reach another server at that address; give this server its own address in <admin> or with -admin")
 		cmdline.SetAdmin(d.logger, noAdmin)
@@ -139,7 +139,7 @@ func (d *daemon) listenAdmin(ctx context.Context) (net.Listener, error) {
 	case err != nil:
 		return nil, fmt.Errorf("admin API: %w", err)
 	}
-	cmdline.SetAdmin(d.logger, hintAddress(*d.Config.Admin.Address, l))
+	cmdline.SetAdmin(d.logger, hintAddress(*d.Started.Admin.Address, l))
 	return l, nil
 }
 
@@ -151,7 +151,7 @@ func (d *daemon) adminClause(l net.Listener) string {
 		return ""
 	case l.Addr().Network() == "unix":
 		return ", control unix:" + l.Addr().String()
-	case d.Config.Admin.TLS != nil:
+	case d.Started.Admin.TLS != nil:
 		return ", control https://" + l.Addr().String()
 	}
 	return ", control http://" + l.Addr().String()

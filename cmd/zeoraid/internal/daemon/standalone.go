@@ -48,7 +48,7 @@ func (d *daemon) runStandalone(ctx context.Context) (err error) {
 		return err
 	}
 	s := &standalone{decided: make(chan struct{}, 1), halts: make(map[string]func())}
-	s.current.Store(d.Config)
+	s.current.Store(d.Started)
 	var isOpen atomic.Bool
 	defer d.watchStandalone(ctx, func() {
 		if s.announceDecision(); !isOpen.Load() { // the start may be waiting for the backends that are to be restored
@@ -74,7 +74,7 @@ func (d *daemon) runStandalone(ctx context.Context) (err error) {
 	s.checks = newCheckWarnings(opened)
 	s.noteMirrors(ctx)
 	defer func() { err = errors.Join(err, s.close()) }()
-	if s.listeners, err = d.Config.Server.Listen(ctx); err != nil {
+	if s.listeners, err = d.Started.Server.Listen(ctx); err != nil {
 		return err
 	}
 	stopStartupAdmin()
@@ -94,7 +94,7 @@ func (s *standalone) close() error {
 }
 
 func (d *daemon) openStandalone(ctx context.Context) (*config.Opened, error) {
-	cfg, latest := d.Config, d.decisions.latest.Load()
+	cfg, latest := d.Started, d.decisions.latest.Load()
 	if d.decisions.dir == "" {
 		return cfg.Open(ctx, d.logger)
 	}
@@ -157,13 +157,13 @@ func storedRecord(ctx context.Context, cfg *config.Config, mirror string, read b
 // such as a site's old server, often has a backend's file open too. Opening the mirror first would
 // degrade that backend while it is still being written, only to exit afterwards.
 func (d *daemon) checkAddressesFree(ctx context.Context) error {
-	listeners, err := d.Config.Server.Listen(ctx)
+	listeners, err := d.Started.Server.Listen(ctx)
 	return errors.Join(err, closeListeners(listeners)) // clients must not queue during startup
 }
 
 // standaloneAdmin creates the admin API and its listener. Both are nil if the API is disabled.
 func (s *standalone) standaloneAdmin(ctx context.Context) (api *admin.Server, l net.Listener, err error) {
-	if s.Config.Admin.Address == nil {
+	if s.Started.Admin.Address == nil {
 		return nil, nil, nil
 	}
 	cfg := s.adminConfig(func(ctx context.Context, file *config.Config, dryRun bool) ([]string, error) {
@@ -173,7 +173,7 @@ func (s *standalone) standaloneAdmin(ctx context.Context) (api *admin.Server, l 
 		return reloadMirrors(ctx, s.opened, s.current.Load(), file, s.logger, dryRun, s.current.Store)
 	})
 	cfg.StateDirs, cfg.Identity = s.openStateDirs(), identityOf(s.current.Load)
-	notes := unmirroredNotes(s.Config)
+	notes := unmirroredNotes(s.Started)
 	cfg.Notes = func() []string { return notes }
 	if cfg.Token, cfg.TLS, err = s.adminCredentials(); err != nil {
 		return nil, nil, err

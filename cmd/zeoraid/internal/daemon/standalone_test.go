@@ -32,7 +32,7 @@ func TestServeContinuesIfTheDefaultAdminAddressIsInUse(t *testing.T) {
 	defer end()
 	ended := make(chan error, 1)
 	go func() {
-		err := Run(ctx, Options{Config: cfg, Stdout: w, Stderr: &log})
+		err := Run(ctx, Options{Started: cfg, Stdout: w, Stderr: &log})
 		w.Close()
 		ended <- err
 	}()

@@ -18,7 +18,7 @@ const longStart = 2 * time.Second
 // frees the admin address, and may be called repeatedly.
 func (d *daemon) serveStartup(ctx context.Context) (stop func()) {
 	return background.Go(ctx, func(ctx context.Context) {
-		if d.Config.Admin.Address == nil || backoff.Sleep(ctx, longStart) != nil {
+		if d.Started.Admin.Address == nil || backoff.Sleep(ctx, longStart) != nil {
 			return
 		}
 		// Failures are left to the permanent admin API, which meets and reports the same ones.
@@ -26,12 +26,12 @@ func (d *daemon) serveStartup(ctx context.Context) (stop func()) {
 		if err != nil {
 			return
 		}
-		identity := identityOf(func() *config.Config { return d.Config })
+		identity := identityOf(func() *config.Config { return d.Started })
 		api, err := admin.New(admin.Config{Identity: identity, Startup: &d.startup, Token: token, TLS: secure, Logger: d.logger})
 		if err != nil {
 			return
 		}
-		l, err := d.Config.Admin.Listen(ctx)
+		l, err := d.Started.Admin.Listen(ctx)
 		if err == nil {
 			defer background.Go(ctx, func(context.Context) { _ = api.Serve(l) })()
 			<-ctx.Done()

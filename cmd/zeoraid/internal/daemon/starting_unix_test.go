@@ -46,7 +46,7 @@ func TestALongStartPassesLivenessProbesAndShowsItsProgress(t *testing.T) {
 
 	stdout, w := io.Pipe()
 	defer background.Go(t.Context(), func(ctx context.Context) {
-		w.CloseWithError(Run(ctx, Options{Config: cfg, Stdout: w, Stderr: io.Discard}))
+		w.CloseWithError(Run(ctx, Options{Started: cfg, Stdout: w, Stderr: io.Discard}))
 	})()
 	defer stdout.Close()
 	defer index.Close()

@@ -78,11 +78,11 @@ func (h lockHolder) release() error {
 // process if check blocks for a lease period. See [cluster.Keep].
 func (d *daemon) superviseWatchdog(ctx context.Context, me cluster.Host, check func() (armed bool)) {
 	d.restartWatchdog(ctx, func() error {
-		holder, err := json.Marshal(lockHolder{d.Config.Cluster, me.Name, me.Since})
+		holder, err := json.Marshal(lockHolder{d.Started.Cluster, me.Name, me.Since})
 		if err != nil {
 			return err
 		}
-		lease := d.Config.Cluster.Lease
+		lease := d.Started.Cluster.Lease
 		cmd := &exec.Cmd{
 			Path: "/proc/self/exe", Args: []string{os.Args[0], WatchdogCommand, lease.String()},
 			Stdin: bytes.NewReader(holder), Stderr: logwriter.Unwrap(d.Stderr), // it outlives this process

@@ -33,7 +33,7 @@ func TestMain(m *testing.M) {
 // withLease returns a cluster host that logs to log, as does its watchdog.
 func withLease(lease time.Duration, log io.Writer) *daemon {
 	cfg := &config.Config{Cluster: &config.Cluster{Lease: lease}}
-	return &daemon{Options: Options{Config: cfg, Stderr: log}, logger: slog.New(slog.NewTextHandler(log, nil))}
+	return &daemon{Options: Options{Started: cfg, Stderr: log}, logger: slog.New(slog.NewTextHandler(log, nil))}
 }
 
 // A watchdog that cannot start must not flood the log, and one that dies rarely is soon restarted.

@@ -121,7 +121,7 @@ func (s *ordinarySite) start() {
 	s.must(err)
 	opened, err := cfg.Open(s.t.Context(), logger)
 	s.must(err)
-	d := &daemon{Options: Options{Config: cfg, File: cfg.Path}, logger: logger}
+	d := &daemon{Options: Options{Started: cfg, File: cfg.Path}, logger: logger}
 	s.standalone = &standalone{service: &service{daemon: d, opened: opened}, checks: newCheckWarnings(opened)}
 	s.current.Store(cfg)
 }
