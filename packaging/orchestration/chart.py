@@ -145,6 +145,7 @@ SCENARIOS: dict[str, Callable[[Release, str], None]] = {
     "install-down": operations.install, "install": operations.install, "loss": operations.loss, "mistake": operations.mistake,
     **{operation.__name__ + fault: operation for fault in ("", "-down", "-refill")
        for operation in (operations.upgrade, operations.restart, operations.drain, operations.resize)},
+    "budget-refill": operations.budget,
     "unnoticed": operations.unnoticed, "rollback-down": operations.rollback, "tenant-down": operations.tenant, "production": production,
 }
 

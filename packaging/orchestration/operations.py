@@ -185,6 +185,24 @@ def drain(release: Release, fault: str) -> None:
         release.await_ready()
 
 
+def budget(release: Release, fault: str) -> None:
+    """A drain may evict an unready pod, unless the quorum depends on it."""
+    set_up(release, fault)
+
+    def evict(status: int) -> str:
+        return run("sh", "-c", block("kubectl drain", {"NODE": f"{release.node(VICTIM)} --dry-run=server --timeout=4s"}), statuses=[status])
+
+    with impaired(release, fault):
+        retry(lambda: evict(0))
+        node = release.node(HOSTS[2])
+        release.power(node, "off")
+        retry(lambda: require(not is_ready(release.pods()[HOSTS[2]]), "Kubernetes has not noticed the loss"))
+        retry(lambda: require("disruption budget" in evict(1), "the drain has failed for another reason"))
+        release.power(node, "on")
+        retry(lambda: require(state(release, VICTIM) == "recovering", "the refill has not resumed"))
+    release.remove()
+
+
 def resize(release: Release, fault: str) -> None:
     """With a fault, it changes between three hosts and four, where a second loss would end the quorum."""
     set_up(release, fault)

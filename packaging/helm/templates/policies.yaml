@@ -5,6 +5,8 @@ metadata:
   {{- include "zeoraid.metadata" . | nindent 2 }}
 spec:
   maxUnavailable: 1
+  # The default unhealthyPodEvictionPolicy lets a drain evict one unready pod while the others are ready. AlwaysAllow
+  # would do so while another is down too, although a host that is being refilled still counts towards the quorum.
   selector:
     matchLabels:
       {{- include "zeoraid.labels" . | nindent 6 }}
