@@ -50,11 +50,14 @@ func checkSites(ctx context.Context, cfg *config.Config, limit time.Duration) (a
 	var undeclared []string
 	for _, s := range all {
 		surveys[s.Name] = s.Survey
+	}
+	samplesOf := func(storage string) sites.Samples { return surveys[storage].Samples }
+	for _, s := range all {
 		if !declared.Declared(s.Name) {
 			undeclared = append(undeclared, s.Name)
 		}
 		for _, name := range slices.Sorted(maps.Keys(s.Samples)) {
-			if t := declared.Weigh(s.Name, name, s.Samples.Evidence(name)); t.Cause != "" && name != "" {
+			if t := declared.Judge(s.Name, name, samplesOf); t.Cause != "" && name != "" {
 				warnings = append(warnings, siteFault(cfg, t))
 			}
 		}

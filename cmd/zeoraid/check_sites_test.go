@@ -93,6 +93,8 @@ func TestCheckWarnsOfAContradictedSite(t *testing.T) {
 	d.wantAdvice(newIntranet(t).checkWith(mistyped, exitRecovering), lacks)
 	d.wantAdvice(d.checkWith(strings.Replace(intranetSection, "2", "shop", 1), exitRecovering),
 		`sites.conf:3: warning: storage 1 refers to the database "catalog", whose objects are not in storage shop`)
+	d.wantAdvice(d.checkWith(strings.Replace(intranetSection, "catalog", `"Catalog"`, 1)+shopSection, exitRecovering),
+		`sites.conf:3: warning: storage 1 refers to the database "catalog", but this line has "Catalog"`)
 }
 
 func TestCheckGivesHealthySitesNoAdvice(t *testing.T) {

@@ -30,6 +30,7 @@ type round struct {
 
 	thorough bool          // earlier results are checked again
 	slice    time.Duration // if not 0, how long a survey reads each log
+	witness  sites.Witness // its objects are looked up everywhere, even if the declared storage has them all
 
 	surveys map[*member]*survey // as the round has updated or first used them
 	lacking []*member           // the siblings one of whose own referrers may be absent
@@ -95,7 +96,12 @@ func (r *round) surveyOf(m *member) *survey {
 
 // target resolves a name in the references of m.
 func (r *round) target(m *member, name string) sites.Target {
-	return r.sites.Weigh(m.name, name, r.surveyOf(m).Samples.Evidence(name))
+	return r.sites.Judge(m.name, name, func(storage string) sites.Samples {
+		if other := r.member(storage); other != nil {
+			return r.surveyOf(other).Samples
+		}
+		return nil
+	})
 }
 
 // resolver is like [round.target], and cheap enough for each reference.

@@ -115,6 +115,7 @@ func (r *round) prepare(ctx context.Context) error {
 			return m.unavailable(ctx, err)
 		}
 	}
+	r.updateWitnesses(ctx)
 	r.reportMistakes()
 	for _, m := range r.members {
 		if r.needs(m) {

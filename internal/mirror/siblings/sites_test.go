@@ -105,6 +105,8 @@ func TestAMistakeInADeclarationRemovesNothing(t *testing.T) {
 		"forgotten target":   {[]string{"main=b", "main=c"}, "[main=b]"},
 		"forgotten referrer": {[]string{"else=a", "main=c"}, ""},
 		"mistyped name":      {[]string{"main=b esle=a", "main=c"}, "[main=b esle=a]"},
+		"capitalized name":   {[]string{"main=b Else=a", "main=c"}, "[Else=a]"},
+		"quoted name":        {[]string{`main=b "else"=a`, "main=c"}, `["else"=a]`},
 		"mistyped storage":   {[]string{"main=b else=c"}, "[else=c]"},
 		"swapped in a site":  {[]string{"main=a else=b", "main=c"}, "[else=b]"},
 		"swapped sites":      {[]string{"main=b else=c", "main=a"}, "[else=c]"},
@@ -137,11 +139,10 @@ func TestAWrongStorageWithMostOfTheOIDsRemovesNothing(t *testing.T) {
 }
 
 func TestTheClassShowsAWrongStorageWithEqualOIDs(t *testing.T) {
-	const toFile = "\x80\x03cm\nC\n.\x80\x03](U\x01mU\x04elseC\x08\x00\x00\x00\x00\x00\x00\x00\x01capp\nFile\n\x87eQ."
 	simulate(t, func(s *site, a, b *database) {
 		s.declare("main=b else=c", "main=a")
 		a.put(objects{1: "\x80\x03capp\nFile\n.\x80\x03}."})
-		b.put(objects{0: toFile})
+		b.put(objects{0: toFile(1)})
 		s.dbs["c"].put(objects{1: "\x80\x03capp\nOrder\n.\x80\x03}."})
 		s.must(a.pack())
 		a.want(1)

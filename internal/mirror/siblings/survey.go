@@ -83,13 +83,35 @@ func (r *round) tryUpdate(ctx context.Context, m *member) error {
 	return err
 }
 
+// updateWitnesses collects the evidence that can clear a storage of another site which some references seem to
+// mean. The storage remains a suspect if that fails.
+func (r *round) updateWitnesses(ctx context.Context) {
+	witnesses := make(map[sites.Witness]bool)
+	for _, m := range r.members {
+		samples := r.surveyOf(m).Samples
+		for name := range samples {
+			for _, suspect := range r.sites.Weigh(m.name, name, samples.Evidence(name)).Storages {
+				for _, w := range r.sites.Witnesses(m.name, name, suspect) {
+					witnesses[w] = true
+				}
+			}
+		}
+	}
+	for r.witness = range witnesses {
+		if m := r.member(r.witness.Storage); m != nil && len(r.surveyOf(m).Samples[r.witness.Name]) > 0 {
+			_ = r.tryUpdate(ctx, m)
+		}
+	}
+	r.witness = sites.Witness{}
+}
+
 // advance continues v with the new transactions of m and their evidence, and publishes the result.
 // It reports whether the survey must start over.
 func (r *round) advance(ctx context.Context, m *member, v survey) (isStale bool, err error) {
 	v.Samples = v.Samples.Clone()
 	before := v.Through
 	err = r.call(ctx, m, func(ctx context.Context) error { return m.readOn(ctx, &v, r.slice) })
-	if hasNews := r.thorough || v.Through > before; hasNews && r.sites.Declared(m.name) {
+	if hasNews := r.thorough || v.Through > before || r.witness.Storage == m.name; hasNews && r.sites.Declared(m.name) {
 		for name := range v.Samples {
 			if err = cmp.Or(err, r.collectEvidence(ctx, m, v.Samples, name)); err == nil && r.thorough {
 				isStale = r.prune(ctx, m, v.Samples, name) || isStale
@@ -148,13 +170,14 @@ func (m *member) readOn(ctx context.Context, v *survey, slice time.Duration) err
 }
 
 // collectEvidence looks for the objects that m refers to under a name: in the declared storage, and only if that
-// lacks some, in the others.
+// lacks some, or they are a witness, in the others.
 func (r *round) collectEvidence(ctx context.Context, m *member, samples sites.Samples, name string) error {
 	var declared *member
 	if t := r.sites.Resolve(m.name, name); t.Certain {
 		declared = r.member(t.Storages[0])
 		err := r.call(ctx, declared, func(ctx context.Context) error { return r.lookUpDeclared(ctx, m, declared, samples[name]) })
-		if err != nil || samples.Evidence(name).Missing[declared.name] == 0 {
+		isWitness := r.witness == sites.Witness{Storage: m.name, Name: name}
+		if err != nil || samples.Evidence(name).Missing[declared.name] == 0 && !isWitness {
 			return err
 		}
 	}

@@ -93,6 +93,7 @@ func (w *watcher) play(ctx context.Context, r *round) {
 			w.failed[m] = r.tryUpdate(ctx, m) != nil && ctx.Err() == nil
 		}
 	}
+	r.updateWitnesses(ctx)
 	r.reportMistakes()
 	for _, m := range r.members {
 		if m.notebook() != nil && !w.failedNotes[m] && ctx.Err() == nil {

@@ -22,6 +22,8 @@ type Sample struct {
 	Class string      `json:"class,omitempty"`
 	// Has holds the results of [Sample.Note], by storage. It is never modified in place.
 	Has map[string]bool `json:"has,omitempty"`
+	// Unlike lists the storages whose object has another class. It is never modified in place either.
+	Unlike []string `json:"unlike,omitempty"`
 }
 
 // Note records whether a storage has the object. record is its current record of s.To, or nil.
@@ -31,6 +33,10 @@ func (s *Sample) Note(storage string, record []byte) {
 	has := make(map[string]bool)
 	maps.Copy(has, s.Has)
 	has[storage], s.Has = len(record) > 0 && classMayMatch, has
+	s.Unlike = slices.DeleteFunc(slices.Clone(s.Unlike), func(name string) bool { return name == storage })
+	if !classMayMatch {
+		s.Unlike = append(s.Unlike, storage)
+	}
 }
 
 // Samples holds a bounded, uniform sample of the objects that one storage refers to, by the name of their
@@ -68,8 +74,11 @@ func (s Samples) Clone() Samples {
 
 // Evidence sums up what has been noted about the samples of a name.
 func (s Samples) Evidence(name string) Evidence {
-	e := Evidence{Objects: len(s[name]), Found: make(map[string]int), Missing: make(map[string]int)}
+	e := Evidence{Objects: len(s[name]), Found: make(map[string]int), Missing: make(map[string]int), Unlike: make(map[string]int)}
 	for _, sample := range s[name] {
+		for _, storage := range sample.Unlike {
+			e.Unlike[storage]++
+		}
 		for storage, has := range sample.Has {
 			if has {
 				e.Found[storage]++

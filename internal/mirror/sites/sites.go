@@ -101,6 +101,13 @@ func (t Target) Includes(storage string) bool { return slices.Contains(t.Storage
 type Evidence struct {
 	Objects        int
 	Found, Missing map[string]int // by storage
+	Unlike         map[string]int // those of Missing whose oid the storage uses for another class
+}
+
+// mayHold reports whether a storage fits better than by chance. The right one may have lost most of the objects, but
+// does not give their oids to others.
+func (e Evidence) mayHold(storage string) bool {
+	return e.Found[storage] > 0 && e.Found[storage] >= e.Unlike[storage]
 }
 
 func (e Evidence) isMost(objects int) bool { return 2*objects > e.Objects }
@@ -128,10 +135,17 @@ func (m *Map) Weigh(from, name string, e Evidence) Target {
 		}
 		return t
 	}
-	t := Target{Storages: m.others(from, func(s string) bool { return m.Related(from, s) || e.Found[s] > 0 })}
+	t := Target{Storages: m.others(from, func(s string) bool { return m.Related(from, s) || e.mayHold(s) })}
+	nearMiss := slices.IndexFunc(site.Databases, func(d Database) bool {
+		return d.Storage != from && strings.EqualFold(strings.Trim(d.Name, `"'`), name)
+	})
 	switch {
 	case i >= 0: // ZODB writes no name into a reference within one database
 		t.Line, t.Cause = site.Databases[i].Line, fmt.Sprintf("%s, so that cannot be its own name", subject)
+	case nearMiss >= 0:
+		d := site.Databases[nearMiss]
+		t.Line, t.Cause = d.Line, fmt.Sprintf("%s, but this line has %s; names are case-sensitive and take no quotes, so write: database %s %s",
+			subject, plaintext.Line(d.Name), word(name), word(d.Storage))
 	case len(holders) > 0: // otherwise the database is on another server, or no longer exists
 		t.Line, t.Cause = site.Line, fmt.Sprintf("%s, which <site %s> lacks; its objects are in %s", subject, plaintext.Line(site.Name), anyOf(holders))
 	}
