@@ -1,4 +1,4 @@
-// First commits one object to a mirror of two files. The README quotes from it.
+// First commits one object to a mirror of two files. The README shows this program.
 package main
 
 import (
@@ -32,6 +32,7 @@ func run(ctx context.Context, dir string) error {
 	}
 	defer mirror.Close()
 
+	// The transaction is serializable. After a conflict, Transact runs the function again.
 	var oid raidstorage.OID
 	tid, err := raidstorage.Transact(ctx, mirror, raidstorage.Meta{}, func(tx *raidstorage.Tx) (err error) {
 		oid, err = tx.Create([]byte("hello"))

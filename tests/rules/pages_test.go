@@ -43,7 +43,7 @@ func TestReadmeCommandsAreRun(t *testing.T) {
 	}
 }
 
-// TestGoCodeIsQuoted checks that the Go code of the README and the library guide is quoted from
+// TestGoCodeIsQuoted checks that the Go code of the library guide is quoted from
 // examples that the tests run. Indentation is ignored.
 func TestGoCodeIsQuoted(t *testing.T) {
 	t.Parallel()
@@ -54,17 +54,24 @@ func TestGoCodeIsQuoted(t *testing.T) {
 			examples += unindent(read(t, s.name))
 		}
 	}
-	readme := unindent(read(t, "examples/first/main.go") + read(t, "examples/page/main.go"))
-	for page, source := range map[string]string{"README.md": readme, "docs/library.md": examples} {
-		excerpts := blocks(read(t, page), "go")
-		if len(excerpts) == 0 {
-			t.Errorf("%s has no Go code", page)
+	excerpts := blocks(read(t, "docs/library.md"), "go")
+	if len(excerpts) == 0 {
+		t.Error("docs/library.md has no Go code")
+	}
+	for _, excerpt := range excerpts {
+		if !strings.Contains(examples, unindent(excerpt)) {
+			t.Errorf("docs/library.md has Go code that is not in its examples:\n%s", excerpt)
 		}
-		for _, excerpt := range excerpts {
-			if !strings.Contains(source, unindent(excerpt)) {
-				t.Errorf("%s has Go code that is not in its examples:\n%s", page, excerpt)
-			}
-		}
+	}
+}
+
+// TestReadmeHasAWholeProgram checks that a reader who pastes the README's Go code gets examples/first,
+// which has a test, and which .ci/run runs in a module of its own.
+func TestReadmeHasAWholeProgram(t *testing.T) {
+	t.Parallel()
+	_, body, _ := strings.Cut(strings.TrimSpace(read(t, "examples/first/main.go")), "\npackage main\n")
+	if got := blocks(read(t, "README.md"), "go"); !slices.Equal(got, []string{"package main\n" + body}) {
+		t.Errorf("the Go code of the README is not the whole of examples/first/main.go:\n%s", strings.Join(got, "\n"))
 	}
 }
 
