@@ -130,8 +130,12 @@ func TestAnotherDatabaseIsRefusedUntilAdopted(t *testing.T) {
 				other := newDB(s.T)
 				s.commit(other, "other")
 				s.store.setHook(nil)
-				s.fails(s.sync(other, ids[1]), archive.ErrForeign, "another database")
-				s.fails(s.sync(old, ids[1]), archive.ErrForeign, "another database")
+				s.fails(s.sync(other, ids[1]), archive.ErrForeign, "holds another database")
+				reason := "has another owner"
+				if ids[0] == ids[1] { // without ids, only the data shows the difference
+					reason = "holds another database or a later state"
+				}
+				s.fails(s.sync(old, ids[1]), archive.ErrForeign, reason)
 				s.count("uploads", len(s.store.called("put")), 0)
 				s.ok(s.open().Adopt(s.Context(), ""))
 				s.ok(s.sync(old, ids[1]))

@@ -102,7 +102,7 @@ func TestOwnerThatReturnsDuringTheRestoreKeepsItsArchive(t *testing.T) {
 					pass(10 * time.Second)
 				}
 				s.fails(c.Adopt(s.Context()), archive.ErrForeign, "server")
-				s.fails(s.sync(s.clone(s.commit(s.db, "later")), "claimant"), archive.ErrForeign, "another database")
+				s.fails(s.sync(s.clone(s.commit(s.db, "later")), "claimant"), archive.ErrForeign, "has another owner")
 			})
 		})
 	}
@@ -156,7 +156,7 @@ func TestRefusedStaleReplicaIsWarnedBeforeAnAdoption(t *testing.T) {
 		s.commit(stale, "after a forced start")
 		for db, want := range map[storage.Storage]bool{stale: true, current: false} {
 			err := s.sync(db, "rebuilt")
-			if s.fails(err, archive.ErrForeign, "another database"); strings.Contains(archive.Hint(err), "lacks the archive's last") != want {
+			if s.fails(err, archive.ErrForeign, "has another owner"); strings.Contains(archive.Hint(err), "lacks the archive's last") != want {
 				s.Errorf("stale %t, but the hint is: %s", want, archive.Hint(err))
 			}
 		}

@@ -133,7 +133,7 @@ func (s *session) checkOwner(ctx context.Context, sv *survey) error {
 	}
 	refuse := func(hint, detail string) error {
 		s.refused = true
-		return newError(ErrForeign, hint, "archive %s belongs to another database: its owner is %s, and this is %s%s",
+		return newError(ErrForeign, hint, "archive %s has another owner: it belongs to %s, and this is %s%s",
 			s.a.Name(), describeOwner(o.owner.Source, o.owner.Host), describeOwner(s.source.ID, s.source.Host), detail)
 	}
 	last := sv.last()

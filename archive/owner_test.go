@@ -67,7 +67,7 @@ func TestAdoptionIsVoidOnceTheOwnerHasSeenIt(t *testing.T) {
 		pass(30 * day)
 		_, err := s.open().Expire(s.Context(), archive.ExpireOptions{Retention: day})
 		s.ok(err)
-		s.fails(s.sync(s.clone(storage.MaxTID), "staging"), archive.ErrForeign, "its owner is")
+		s.fails(s.sync(s.clone(storage.MaxTID), "staging"), archive.ErrForeign, "has another owner")
 		_, err = s.open().NewClaim(s.Context())
 		s.fails(err, archive.ErrForeign, "")
 	})
@@ -103,7 +103,7 @@ func TestUploadOfAnOwnerThatAnswersNoClaimsVoidsAnAdoption(t *testing.T) {
 		s.adopt()
 		s.commit(s.db, "order")
 		pass(5 * time.Second)
-		s.fails(s.sync(s.clone(storage.MaxTID), "staging"), archive.ErrForeign, "its owner is")
+		s.fails(s.sync(s.clone(storage.MaxTID), "staging"), archive.ErrForeign, "has another owner")
 	})
 }
 
