@@ -103,7 +103,7 @@ func TestBackupManual(t *testing.T) {
 	site.follow(manual.Find(t, "backup.md", "-retention 30d -yes"))
 	site.follow(manual.Find(t, "backup.md", "zeoraid backup status /mnt"))
 	site.follow(manual.Find(t, "backup.md", "zeoraid backup verify"))
-	site.follow(manual.Find(t, "backup.md", "mkdir -p /srv/staging"))
+	site.follow(manual.Find(t, "staging.md", "mkdir -p /srv/staging"))
 	site.follow(manual.Find(t, "backup.md", "zeoraid backup adopt"))
 	expect(exitClean, "restorable", "zeoraid backup status offsite -config", conf)
 	expect(exitUnknown, "needs the name", "zeoraid backup status -config", conf)

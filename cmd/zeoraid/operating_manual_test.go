@@ -268,7 +268,7 @@ func TestOperatingManualChangesBackends(t *testing.T) {
 	e.follow(manual.Find(t, "operating.md", "Apply the change > zeoraid reload"), exitClean)
 
 	e.follow(manual.Find(t, "operating.md", "install -d"), exitClean)
-	third := e.add(manual.Find(t, "operating.md", "<filestorage third>"))
+	third := e.add(manual.Find(t, "operating.md", "Add a backend > <filestorage third>"))
 	e.follow(manual.Find(t, "operating.md", "zeoraid recover -wait third"), exitClean)
 	e.edit(third, "")
 	e.follow(manual.Find(t, "operating.md", "Remove a backend > zeoraid reload"), exitClean)
@@ -276,8 +276,8 @@ func TestOperatingManualChangesBackends(t *testing.T) {
 
 	must(t, os.RemoveAll(e.disk(3)), os.Mkdir(e.disk(3), 0o700))
 	e.edit(e.section("second", 2), e.section("second", 3))
-	e.follow(manual.Find(t, "operating.md", "Move a backend to another disk > zeoraid reload"), exitClean)
-	e.watch(manual.Find(t, "operating.md", "Move a backend to another disk > zeoraid details"), exitClean)
+	e.follow(manual.Find(t, "runbooks.md", "Move a backend to another disk > zeoraid reload"), exitClean)
+	e.watch(manual.Find(t, "runbooks.md", "Move a backend to another disk > zeoraid details"), exitClean)
 	must(t, os.RemoveAll(e.disk(2)))
 	e.publish("moved")
 	e.do("verify", "-blobs")
@@ -285,11 +285,11 @@ func TestOperatingManualChangesBackends(t *testing.T) {
 
 func TestOperatingManualCopiesAndForcesABackend(t *testing.T) {
 	e := newExampleServer(t)
-	e.follow(manual.Find(t, "operating.md", "zeoraid disable second"), exitClean)
-	e.follow(manual.Find(t, "operating.md", "mkdir /srv/staging"), exitClean)
-	e.follow(manual.Find(t, "operating.md", "zeoraid recover -wait second"), exitClean)
-	e.follow(manual.Find(t, "operating.md", "zeoraid fs check"), exitClean)
-	audit := manual.Find(t, "operating.md", "grep msg=audit")
+	e.follow(manual.Find(t, "staging.md", "zeoraid disable second"), exitClean)
+	e.follow(manual.Find(t, "staging.md", "mkdir /srv/staging"), exitClean)
+	e.follow(manual.Find(t, "staging.md", "zeoraid recover -wait second"), exitClean)
+	e.follow(manual.Find(t, "staging.md", "zeoraid fs check"), exitClean)
+	audit := manual.Find(t, "security.md", "grep msg=audit")
 	_, lines := e.terminal(audit.Text)
 	audit.Check(regexp.MustCompile(` user=\S+`).ReplaceAllString(lines, " user=root")) // any user can run the tests
 
@@ -305,7 +305,7 @@ func TestOperatingManualCopiesAndForcesABackend(t *testing.T) {
 
 func TestOperatingManualSecuresTheAdminAPI(t *testing.T) {
 	e := newExampleServer(t)
-	create := manual.Find(t, "operating.md", "/dev/urandom")
+	create := manual.Find(t, "security.md", "Require a token > /dev/urandom")
 	e.follow(create, exitClean)
 	token := readText(t, e.root+"/etc/zeoraid/token")
 	if status, _ := e.terminal(create.Text); status == exitClean || readText(t, e.root+"/etc/zeoraid/token") != token {
@@ -319,14 +319,14 @@ func TestOperatingManualSecuresTheAdminAPI(t *testing.T) {
 		_, address, _ = strings.Cut(e.admin, "://")
 		return address
 	}
-	address := restart(manual.Find(t, "operating.md", "address 127.0.0.1:8180"))
-	e.follow(manual.Find(t, "operating.md", "zeoraid check -config"), exitClean)
+	address := restart(manual.Find(t, "security.md", "address 127.0.0.1:8180"))
+	e.follow(manual.Find(t, "security.md", "Require a token > zeoraid check -config"), exitClean)
 	e.replace = []string{"127.0.0.1:8180", address}
-	e.follow(manual.Find(t, "operating.md", "ZEORAID_CONFIG= zeoraid"), exitUnknown)
+	e.follow(manual.Find(t, "security.md", "ZEORAID_CONFIG= zeoraid"), exitUnknown)
 
 	certificate := testutil.NewCertificate(t, x509.Certificate{IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)}, IsCA: true, BasicConstraintsValid: true}, nil)
 	certificate.Write(t, e.root+"/etc/zeoraid/admin.pem", e.root+"/etc/zeoraid/admin.key")
 	writeText(t, e.root+"/ca.pem", readText(t, e.root+"/etc/zeoraid/admin.pem"))
-	e.replace = []string{"db1.example.org:8180", restart(manual.Find(t, "operating.md", "<ssl>"))}
-	e.follow(manual.Find(t, "operating.md", "-ssl-authenticate ca.pem"), exitClean)
+	e.replace = []string{"db1.example.org:8180", restart(manual.Find(t, "security.md", "Use HTTPS > <ssl>"))}
+	e.follow(manual.Find(t, "security.md", "-ssl-authenticate ca.pem"), exitClean)
 }

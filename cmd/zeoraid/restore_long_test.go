@@ -55,8 +55,8 @@ func TestLogOfEveryKindOfSource(t *testing.T) {
 // mirror that was packed after the mistake.
 func TestManualFindsCopiesAndRestores(t *testing.T) {
 	d := t.TempDir()
-	search := manual.Find(t, "restore-reference.md", "-since 10:30")
-	unlinked := manual.Find(t, "restore-reference.md", "db1:8100 -unlinked")
+	search := manual.Find(t, "restore.md", "-since 10:30")
+	unlinked := manual.Find(t, "restore.md", "db1:8100 -unlinked")
 	toFile := manual.Find(t, "restore-reference.md", "-dest-blob-dir")
 	toArchive := manual.Find(t, "restore-reference.md", "copy db1:8100 /mnt")
 	toServer := manual.Find(t, "restore-reference.md", "-follow")

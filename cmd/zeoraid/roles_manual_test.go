@@ -12,15 +12,15 @@ import (
 func TestRolesManual(t *testing.T) {
 	e := newExampleServer(t)
 	must(t, os.MkdirAll(e.disk(3), 0o700), os.MkdirAll(e.disk(4), 0o700))
-	async := e.add(manual.Find(t, "roles.md", "role async"))
-	e.follow(manual.Find(t, "roles.md", "Add an asynchronous backend > zeoraid reload"), exitClean)
-	e.watch(manual.Find(t, "roles.md", "Add an asynchronous backend > zeoraid status"), exitClean)
-	e.follow(manual.Find(t, "roles.md", "zeoraid promote third"), exitClean)
-	e.follow(manual.Find(t, "roles.md", "zeoraid demote third"), exitClean)
+	async := e.add(manual.Find(t, "operating.md", "role async"))
+	e.follow(manual.Find(t, "operating.md", "Add an asynchronous backend > zeoraid reload"), exitClean)
+	e.watch(manual.Find(t, "operating.md", "Add an asynchronous backend > zeoraid status"), exitClean)
+	e.follow(manual.Find(t, "operating.md", "zeoraid promote third"), exitClean)
+	e.follow(manual.Find(t, "operating.md", "zeoraid demote third"), exitClean)
 
 	e.edit(async, "")
 	e.do("reload")
-	e.add(manual.Find(t, "roles.md", "role spare"))
-	e.follow(manual.Find(t, "roles.md", "Add a spare > zeoraid reload"), exitClean)
-	e.watch(manual.Find(t, "roles.md", "Add a spare > zeoraid status"), exitClean)
+	e.add(manual.Find(t, "operating.md", "role spare"))
+	e.follow(manual.Find(t, "operating.md", "Add a spare > zeoraid reload"), exitClean)
+	e.watch(manual.Find(t, "operating.md", "Add a spare > zeoraid status"), exitClean)
 }

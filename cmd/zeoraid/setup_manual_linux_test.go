@@ -135,7 +135,7 @@ func TestManualStartsBothProxies(t *testing.T) {
 		oldNew, tids = append(oldNew, fmt.Sprintf("10.0.0.%d:8100", n), s.zeo), append(tids, commitOne(t, s.zeo, 1))
 	}
 	addresses := strings.NewReplacer(oldNew...)
-	for _, step := range []*manual.Step{manual.Find(t, "proxy.md", "zeoraid proxy 127.0.0.1"), manual.Find(t, "proxy.md", "zeoraid proxy -cache-size")} {
+	for _, step := range []*manual.Step{manual.Find(t, "client.md", "zeoraid proxy 127.0.0.1"), manual.Find(t, "client.md", "zeoraid proxy -cache-size")} {
 		ctx, cancel := context.WithCancel(t.Context())
 		var out, log testutil.Buffer
 		status := make(chan int, 1)

@@ -64,7 +64,7 @@ func TestManualRefreshesAStagingCopy(t *testing.T) {
 		return string(out)
 	}
 	follow := func(step *manual.Step, want string) { step.Check(shell(step.Text, want)) }
-	replace := manual.Find(t, "backup.md", "mv /srv/next").Text
+	replace := manual.Find(t, "staging.md", "mv /srv/next").Text
 	open := func(name string) *filestorage.Storage {
 		s, err := filestorage.Open(t.Context(), filepath.Join(d, name, "Data.fs"), filestorage.Options{BlobDir: filepath.Join(d, name, "blobs")})
 		if err != nil {
@@ -76,20 +76,20 @@ func TestManualRefreshesAStagingCopy(t *testing.T) {
 	site := siteWithDeletedFolder(t, d+"/a.fs", d+"/a")
 	const backUp = "zeoraid copy /srv/a.fs -blob-dir /srv/a /mnt/backup/site -key-file /etc/zeoraid/backup.key"
 	shell("zeoraid backup init /mnt/backup/site -key-file /etc/zeoraid/backup.key; "+backUp, "")
-	follow(manual.Find(t, "backup.md", "mkdir -p /srv/staging"), "3 blobs")
+	follow(manual.Find(t, "staging.md", "mkdir -p /srv/staging"), "3 blobs")
 	for i, want := range []string{"reused 3 blobs (20 bytes), transferred 1 blob (7 bytes)", "reused 4 blobs (27 bytes), transferred 1 blob (7 bytes)"} {
 		staging := open("staging")
 		commitRecords(t, staging, 51+2*i, "", "", map[storage.OID]string{2: blobClassRecord})
 		commitRecords(t, site, 52+2*i, "", "", map[storage.OID]string{2: blobClassRecord})
 		shell(backUp, "")
-		follow(manual.Find(t, "backup.md", "-reuse-blobs"), want)
+		follow(manual.Find(t, "staging.md", "-reuse-blobs"), want)
 		staging.Close()
 		shell(replace, "")
 		shell("! { "+replace+"}", "") // pasted again, it leaves the new copy in place
 		wantCopyOf(t, site, 59, d+"/staging/Data.fs", d+"/staging/blobs")
 	}
 
-	follow(manual.Find(t, "backup.md", "-no-blobs"), "its blobs were left out")
+	follow(manual.Find(t, "staging.md", "-no-blobs"), "its blobs were left out")
 	dev := open("dev")
 	if _, err := dev.OpenBlob(t.Context(), 6, minuteTID(50)); !errors.As(err, new(*storage.NotFoundError)) {
 		t.Errorf("opening a blob that was left out: %v", err)

@@ -137,8 +137,8 @@ def check_options(server: Server) -> None:
     server.commit()
     at = server.tid
     server.commit()
-    preview = shlex.split(manual("installing.md", "docker exec NAME zeoraid restore"))[3:]
-    shows("installing.md", "docker exec NAME zeoraid restore", server.container.execute(*preview))
+    preview = shlex.split(manual("restore.md", "docker exec NAME zeoraid restore"))[3:]
+    shows("restore.md", "docker exec NAME zeoraid restore", server.container.execute(*preview))
     back = server.container.execute(*suggested(server.container.execute(*preview, "-at", at)))
     server.require_last_commit_discarded()
     server.container.execute(*suggested(server.container.execute(*suggested(back))))

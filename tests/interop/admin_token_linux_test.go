@@ -105,7 +105,7 @@ func TestTheManualSendsNoSecretInClearText(t *testing.T) {
 	}
 	s.operate(witness, "zeoraid switchover one"+tokenFlag)
 	s.follow(witness, manual.Find(t, "cluster-operations.md", "zeoraid switchover two"))
-	s.operate(one, strings.ReplaceAll(clusterBlock(t, "operating.md", "zeoraid reload -admin 10.0.0.1:8180"), "10.0.0.1:8180", one.ip+embeddedAdmin))
+	s.operate(one, strings.ReplaceAll(clusterBlock(t, "security.md", "zeoraid reload -admin 10.0.0.1:8180"), "10.0.0.1:8180", one.ip+embeddedAdmin))
 
 	// A browser sends a token as it is, and the standby must not. This wrong one also shows that the recording works.
 	const wrong = "a-token-that-a-browser-has-sent"
@@ -145,7 +145,7 @@ func TestTheTokenWorksAcrossVersions(t *testing.T) {
 	two.stop()
 	s.program = current
 	s.serve(two)
-	s.follow(two, manual.Find(t, "cluster-operations.md", "Upgrade > zeoraid status"))
+	s.follow(two, manual.Find(t, "upgrading.md", "Upgrade a cluster > zeoraid status"))
 	s.settle()
 	for _, leader := range []*machine{one, two} {
 		s.operate(one, "zeoraid switchover "+leader.name+tokenFlag)

@@ -176,10 +176,10 @@ func (s packagedSite) wantHistory(want string) {
 	}
 }
 
-// TestTheManualCopiesACluster follows docs/cluster-copy.md, with snapshots from different moments.
+// TestTheManualCopiesACluster follows "Copy a cluster" of docs/staging.md, with snapshots from different moments.
 func TestTheManualCopiesACluster(t *testing.T) {
 	t.Parallel()
-	step := manual.Find(t, "cluster-copy.md", "systemctl stop")
+	step := manual.Find(t, "staging.md", "systemctl stop")
 	setAside := step.Text
 	production, staging := newPackagedSite(t, "10.0.0."), newPackagedSite(t, "10.0.1.")
 	text := production.create()
@@ -202,16 +202,16 @@ func TestTheManualCopiesACluster(t *testing.T) {
 		out, _ := staging.paste(m, m.dir, setAside)
 		step.Check(out)
 	}
-	staging.follow(staging.hosts[0], manual.Find(t, "cluster-copy.md", "sed -e"))
-	staging.follow(staging.hosts[0], manual.Find(t, "cluster-copy.md", "grep -E"))
+	staging.follow(staging.hosts[0], manual.Find(t, "staging.md", "sed -e"))
+	staging.follow(staging.hosts[0], manual.Find(t, "staging.md", "grep -E"))
 	if text := staging.launch(); strings.Contains(text, production.dir) || strings.Contains(text, production.network) {
 		t.Fatalf("the new file names production:\n%s", text)
 	}
 	if _, status := staging.paste(staging.hosts[0], staging.dir, setAside); status == 0 {
 		t.Fatal("a second paste removes the new identity")
 	}
-	staging.follow(staging.hosts[2], manual.Find(t, "cluster-copy.md", "zeoraid status"))
-	cleanUp := manual.Find(t, "cluster-copy.md", "rm -rf")
+	staging.follow(staging.hosts[2], manual.Find(t, "staging.md", "zeoraid status"))
+	cleanUp := manual.Find(t, "staging.md", "rm -rf")
 	if _, status := production.paste(one, one.dir, cleanUp.Text); status == 0 {
 		t.Fatal("the backup's key is deleted in production")
 	}

@@ -136,8 +136,8 @@ func TestTheManualSetsUpAndChangesACluster(t *testing.T) {
 	// The listed protection depends on the addresses, so this file keeps the page's. The check opens no connection.
 	unstarted := &machine{name: one.name, ip: one.ip, dir: s.home()}
 	s.check(os.WriteFile(unstarted.path("zeoraid.conf"), []byte(s.paths(unstarted, text)), 0o600))
-	s.follow(unstarted, manual.Find(t, "cluster.md", "zeoraid check"))
-	s.follow(one, manual.Find(t, "cluster.md", "rm /root/zeoraid.secret"))
+	s.follow(unstarted, manual.Find(t, "security.md", "Secure the ports > zeoraid check"))
+	s.follow(one, manual.Find(t, "security.md", "rm /root/zeoraid.secret"))
 
 	t.Log("the configuration changes")
 	s.follow(two, manual.Find(t, "cluster-operations.md", "Check the cluster > zeoraid status"))
@@ -152,7 +152,7 @@ func TestTheManualSetsUpAndChangesACluster(t *testing.T) {
 	s.wantHistory("first four moved round1 round2 round3")
 
 	t.Log("clients need certificates")
-	s.follow(one, manual.Find(t, "cluster-operations.md", "zeoraid.conf app"))
+	s.follow(one, manual.Find(t, "security.md", "zeoraid.conf app"))
 	s.configure(strings.Replace(text, "<zeo>", "<zeo>\nclient-certificates true", 1))
 	for _, m := range s.hosts {
 		s.follow(m, manual.Find(t, "cluster-operations.md", "Restart the hosts > systemctl restart"))
@@ -160,8 +160,8 @@ func TestTheManualSetsUpAndChangesACluster(t *testing.T) {
 	}
 	s.switchOver(one)
 	two.refuses(embeddedZEO, "a client without a certificate", tls.Certificate{})
-	defer s.connectPython(clusterBlock(t, "cluster-operations.md", "<clientstorage>"))()
-	s.follow(one, manual.Find(t, "cluster-operations.md", "zeoraid clients"))
+	defer s.connectPython(clusterBlock(t, "security.md", "<clientstorage>"))()
+	s.follow(one, manual.Find(t, "security.md", "Require client certificates > zeoraid clients"))
 }
 
 func (s packagedSite) addMoveAndRemoveAHost(original string) {
@@ -202,9 +202,9 @@ func (s packagedSite) rotateTheSecret() {
 	t.Log("the secret is rotated")
 	former, err := s.secrets.TLS(hostkey.Host)
 	s.check(err)
-	s.follow(s.hosts[0], manual.Find(t, "cluster-operations.md", "mkdir rotation"))
+	s.follow(s.hosts[0], manual.Find(t, "security.md", "mkdir rotation"))
 	for _, round := range []string{"round1", "round2", "round3"} {
-		step := manual.Find(t, "cluster-operations.md", "600 rotation/round1")
+		step := manual.Find(t, "security.md", "600 rotation/round1")
 		step.Text = strings.Replace(step.Text, "round1", round, 1)
 		s.secrets = strings.Fields(string(read(t, filepath.Join(s.home(), "rotation", round))))
 		for _, m := range s.hosts {

@@ -48,7 +48,7 @@ func releasedProgram(ctx context.Context, t *testing.T, commit string) string {
 	return strings.TrimSpace(string(out))
 }
 
-// TestRollingUpgrade follows "Upgrade" of docs/cluster-operations.md while clients commit. The leadership moves
+// TestRollingUpgrade follows docs/upgrading.md while clients commit. The leadership moves
 // between the versions in both directions, by switchover and by kill -9, and one host is rolled back.
 func TestRollingUpgrade(t *testing.T) {
 	withReleases(t, releasedCommit, testRollingUpgrade)

@@ -17,7 +17,7 @@ import (
 	"github.com/zeoraid/raidstorage/zeoclient"
 )
 
-// TestLimitedClient follows "Limit a client" of docs/cluster-operations.md in a cluster whose leader runs
+// TestLimitedClient follows "Limit a client" of docs/security.md in a cluster whose leader runs
 // version 0.4.0, and again after its upgrade. It also checks the audit trail of a client without a limit.
 func TestLimitedClient(t *testing.T) {
 	t.Parallel()
@@ -32,7 +32,7 @@ func TestLimitedClient(t *testing.T) {
 	r.switchOver(one)
 
 	dir, app := t.TempDir(), two.issue().section
-	step := manual.Find(t, "cluster-operations.md", "Limit a client > zeoraid certificate")
+	step := manual.Find(t, "security.md", "Limit a client > zeoraid certificate")
 	issue := strings.NewReplacer("zeoraid certificate", `"$0" certificate`, "/etc/zeoraid", two.dir).Replace(step.Text)
 	if _, text, status := output(t, dir, "sh", "-c", strings.Replace(issue, "catalog", "katalog", 1), current); status != 2 || !strings.Contains(text, `no storage "katalog"; it has 1, catalog`) {
 		t.Errorf("a misspelled storage: status %d: %s", status, text)

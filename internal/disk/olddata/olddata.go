@@ -1,5 +1,5 @@
 // Package olddata finds the files beside a database that can still hold data which it has lost to a pack,
-// a restore or a repair. docs/erasing.md lists all such places for operators.
+// a restore or a repair. docs/files.md lists all such places for operators.
 package olddata
 
 import (

@@ -889,6 +889,7 @@ class Integration(Case):
         self.fill(server.address)
         with open(MANUAL) as page:
             text = page.read().replace("8100", str(server.address[1])).replace("/var/lib/app", os.getcwd())
+        text = text.partition("\n## Run the failover proxy\n")[0]  # the proxy is for ZEO's own client
         examples = dict(block.split("\n", 1) for block in text.split("```")[1::2])
         self.assertEqual(sorted(examples), ["ini", "output", "python", "sh", "text", "xml"])
         zope_conf = examples["xml"].replace("zodb_db", "zodb").replace("mount-point /", "")
