@@ -1,7 +1,10 @@
 package logfile_test
 
 import (
+	"bytes"
 	"errors"
+	"hash/crc32"
+	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"testing"
@@ -30,6 +33,65 @@ func open(t *testing.T, contents string, wrap func(vfs.File) vfs.File) (*logfile
 	must(t, err)
 	t.Cleanup(func() { l.Wait(); must(t, l.Close()) })
 	return l, f
+}
+
+// writeCounter counts the writes to the file that it creates.
+type writeCounter struct {
+	vfs.FS
+	vfs.File
+	unaligned int
+}
+
+func (c *writeCounter) Create(path string) (_ vfs.File, err error) {
+	c.File, err = c.FS.Create(path)
+	return c, err
+}
+
+func (c *writeCounter) WriteAt(b []byte, off int64) (int, error) {
+	if off%logfile.BlockSize != 0 {
+		c.unaligned++
+	}
+	return c.File.WriteAt(b, off)
+}
+
+func TestReplacementHasItsPatchesAndSums(t *testing.T) {
+	const small = 8 << 10
+	for _, longest := range []int{small, 700 << 10} {
+		l, _ := open(t, "old", nil)
+		writes := &writeCounter{FS: l.FS}
+		l.FS = writes
+		next, err := l.NewReplacement(false, false)
+		must(t, err)
+		defer next.Close()
+		source := rand.NewChaCha8([32]byte{})
+		var want []byte
+		for random := rand.New(source); len(want) < 4<<20; {
+			b := make([]byte, 1+random.IntN(longest))
+			source.Read(b)
+			header := random.IntN(len(b))
+			next.Append(make([]byte, header))
+			next.BeginSum()
+			next.Append(b[header:])
+			if next.EndSum() != crc32.Checksum(b[header:], crc32.MakeTable(crc32.Castagnoli)) {
+				t.Fatalf("wrong checksum for the transaction at %d", len(want))
+			}
+			next.Patch(int64(len(want)), b[:header])
+			if want = append(want, b...); len(b) > 600<<10 {
+				must(t, next.Flush(false))
+			}
+		}
+		must(t, next.Flush(false))
+		f, err := next.Install()
+		must(t, err)
+		got, err := os.ReadFile(l.RealPath())
+		must(t, err)
+		if c := f.Coverage(); !bytes.Equal(got, want) || len(f.Failing(got, 0)) > 0 || c.Covered != c.Bytes {
+			t.Errorf("transactions of up to %d bytes: wrong contents or block sums; coverage %+v", longest, c)
+		}
+		if longest == small && writes.unaligned > 0 {
+			t.Errorf("small transactions took %d unaligned writes", writes.unaligned)
+		}
+	}
 }
 
 func TestReaderFinishesOnAReplacedFile(t *testing.T) {

@@ -4,6 +4,7 @@ import (
 	"hash/crc32"
 	"io"
 	"runtime"
+	"slices"
 	"sync"
 	"sync/atomic"
 
@@ -46,7 +47,11 @@ type writeOp struct {
 
 const (
 	writeBuffers = 4
-	bufferSize   = 256 << 10
+	// writeSize is the size and alignment of the writes, which lets the kernel cache each in one piece.
+	writeSize = 256 << 10
+	// heldBack is the number of recent bytes that stay in the buffer. Patching them in the file would cost a read and a write.
+	heldBack   = 16 << 10
+	bufferSize = writeSize + heldBack
 )
 
 // NewReplacement creates an empty replacement, which the caller must close. Without sync, it is never fsynced
@@ -142,13 +147,10 @@ func (o *Replacement) Pos() int64 { return o.off + int64(len(o.buf)) }
 // Append appends b and does not retain it.
 func (o *Replacement) Append(b []byte) {
 	for len(b) > cap(o.buf)-len(o.buf) {
-		n := 0
-		if len(b) > cap(o.buf) {
-			n = cap(o.buf) - len(o.buf) // split only long data; short data may be patched
-		}
+		n := cap(o.buf) - len(o.buf)
 		o.buf = append(o.buf, b[:n]...)
 		b = b[n:]
-		o.submit()
+		o.submit(writeSize - int(o.off%writeSize))
 	}
 	o.buf = append(o.buf, b...)
 }
@@ -163,27 +165,28 @@ func (o *Replacement) EndSum() uint32 {
 	return addSum(o.sum, o.buf[o.summed:])
 }
 
-func (o *Replacement) submit() {
+// submit passes the first n bytes of the buffer to the goroutine.
+func (o *Replacement) submit(n int) {
+	next := append(<-o.free, o.buf[n:]...)
 	if o.summing {
-		o.sum, o.summed = addSum(o.sum, o.buf[o.summed:]), 0
+		o.sum, o.summed = addSum(o.sum, o.buf[o.summed:]), len(next)
 	}
-	o.todo <- writeOp{off: o.off, b: o.buf, reuse: true}
-	o.off += int64(len(o.buf))
-	o.buf = <-o.free
+	o.todo <- writeOp{off: o.off, b: o.buf[:n], reuse: true}
+	o.off, o.buf = o.off+int64(n), next
 }
 
-// Patch overwrites bytes at pos that a single call of Append has appended.
+// Patch overwrites appended bytes at pos.
 func (o *Replacement) Patch(pos int64, b []byte) {
-	if pos >= o.off {
-		copy(o.buf[pos-o.off:], b)
-		return
+	if n := min(o.off-pos, int64(len(b))); n > 0 {
+		o.todo <- writeOp{off: pos, b: slices.Clone(b[:n])}
+		pos, b = o.off, b[n:]
 	}
-	o.todo <- writeOp{off: pos, b: append([]byte(nil), b...)}
+	copy(o.buf[pos-o.off:], b)
 }
 
 // Flush waits until everything is written and, if sync is set, durable.
 func (o *Replacement) Flush(sync bool) error {
-	o.submit()
+	o.submit(len(o.buf))
 	answer := make(chan error, 1)
 	o.todo <- writeOp{sync: sync, reply: answer}
 	return <-answer
