@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math/bits"
 	"os"
 	"slices"
 
@@ -54,10 +55,11 @@ func (p *packer) sweep(names []blobstore.Name, switched, keep bool) (n int, err 
 	if s.sharesBlobDir() {
 		return 0, nil
 	}
-	before, needed := make([]bool, len(names)), liveBlobs{names: names, marks: make([]bool, len(names)), pos: magicLen}
+	set := newBlobSet(names)
+	before, needed := make([]bool, len(names)), liveBlobs{blobSet: set, marks: make([]bool, len(names)), pos: magicLen}
 	if len(names) > 0 { // otherwise neither file has to be read
 		if switched {
-			if err := p.markBefore(names, before); err != nil {
+			if err := p.markBefore(set, before); err != nil {
 				return 0, err
 			}
 		}
@@ -145,12 +147,35 @@ func markBlob(names []blobstore.Name, marks []bool, rec recordHeader) {
 	}
 }
 
+// blobSet finds the blobs of records. Most records have none, and a search for each would grow with the number of blobs.
+type blobSet struct {
+	names []blobstore.Name // sorted by oid and tid
+	oids  []uint64         // a bitmap of their oids, modulo its size, which is a power of two
+}
+
+func newBlobSet(names []blobstore.Name) *blobSet {
+	s := &blobSet{names, make([]uint64, 1<<bits.Len(uint(len(names)/4)))}
+	for _, name := range names {
+		*s.word(name.OID) |= 1 << (name.OID % 64)
+	}
+	return s
+}
+
+func (s *blobSet) word(oid storage.OID) *uint64 { return &s.oids[uint64(oid/64)&uint64(len(s.oids)-1)] }
+
+// mark is markBlob for s.names.
+func (s *blobSet) mark(marks []bool, rec recordHeader) {
+	if *s.word(rec.oid)&(1<<(rec.oid%64)) != 0 {
+		markBlob(s.names, marks, rec)
+	}
+}
+
 // markBefore marks the blobs whose records are in the pre-pack file.
-func (p *packer) markBefore(names []blobstore.Name, marks []bool) error {
+func (p *packer) markBefore(set *blobSet, marks []bool) error {
 	p.rewind()
 	_, err := p.transactions(magicLen, p.end, func(h txnHeader) (bool, error) {
 		return true, p.records(h, func(rec recordHeader) error {
-			markBlob(names, marks, rec)
+			set.mark(marks, rec)
 			return nil
 		})
 	})
@@ -158,14 +183,14 @@ func (p *packer) markBefore(names []blobstore.Name, marks []bool) error {
 }
 
 // markBlobs marks the blobs whose records are in the log at or after pos.
-func (r *logReader) markBlobs(pos int64, names []blobstore.Name, marks []bool) error {
+func (r *logReader) markBlobs(pos int64, set *blobSet, marks []bool) error {
 	for pos < r.end {
 		h, err := r.header(pos)
 		if err != nil {
 			return err
 		}
 		err = r.step(func() (*defect, error) {
-			return r.w.eachRecord(h, func(rec recordHeader) { markBlob(names, marks, rec) })
+			return r.w.eachRecord(h, func(rec recordHeader) { set.mark(marks, rec) })
 		})
 		if err != nil {
 			return err
@@ -179,8 +204,8 @@ func (r *logReader) markBlobs(pos int64, names []blobstore.Name, marks []bool) e
 // because a recovery restores transactions that the file had before. Votes install blobs under the
 // commit lock, so a blob is checked again under that lock before it is removed.
 type liveBlobs struct {
+	*blobSet
 	r     *logReader
-	names []blobstore.Name // sorted by oid and tid
 	marks []bool
 	pos   int64 // end of the part of the log that has been read
 }
@@ -199,14 +224,14 @@ func (b *liveBlobs) catchUp() error {
 	s.mu.RUnlock()
 	for _, t := range queued {
 		for _, r := range t.Records {
-			markBlob(b.names, b.marks, recordHeader{oid: r.OID, tid: t.TID})
+			b.mark(b.marks, recordHeader{oid: r.OID, tid: t.TID})
 		}
 	}
 	r.end, r.w.end, r.w.n = end, end, 0
 	if err := r.step(func() (*defect, error) { return nil, nil }); err != nil {
 		return err
 	}
-	if err := r.markBlobs(b.pos, b.names, b.marks); err != nil {
+	if err := r.markBlobs(b.pos, b.blobSet, b.marks); err != nil {
 		return err
 	}
 	b.pos = end
