@@ -150,6 +150,7 @@ type packer struct {
 	tracers  []*tracer
 	search   search
 	sources  sourceCache
+	warmed   warmed
 	// referenceLimit, if not 0, replaces the limit of search.refs. Only tests set it.
 	referenceLimit int64
 	// kept holds the retained records before packPos that later back pointers refer to. It maps
@@ -379,6 +380,9 @@ func (p *packer) records(h txnHeader, visit func(recordHeader) error) error {
 	for pos, n := h.records(), 1; pos < h.end(); n++ {
 		if bad, err := p.w.readRecord(&rec, pos, &h); bad != nil || err != nil {
 			return p.s.readError(bad, err)
+		}
+		if pos >= p.warmed.to || pos < p.warmed.from {
+			p.warm(pos, h.end())
 		}
 		if p.unyielded += rec.length(); p.unyielded >= packBuffer {
 			p.unyielded = 0

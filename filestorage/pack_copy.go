@@ -50,7 +50,8 @@ func (p *packer) copyPacked(h txnHeader) error {
 	}
 	var newTxn int64
 	err := p.passRecords(h, func(rec recordHeader) error {
-		if !p.keeps(&rec) {
+		live, kept := p.isLive(&rec), p.isKept(&rec)
+		if !live && !kept {
 			return nil
 		}
 		if newTxn == 0 {
@@ -60,16 +61,14 @@ func (p *packer) copyPacked(h txnHeader) error {
 			}
 		}
 		pos := p.out.Pos()
-		if len(p.kept) > 0 {
-			if _, later := p.kept[rec.pos]; later {
-				p.kept[rec.pos] = pos
-			}
+		if kept {
+			p.kept[rec.pos] = pos
 		}
 		switch {
+		case live:
+			p.cur.Set(rec.oid, pos)
 		case p.marks != nil && !p.marks.Has(rec.oid):
 			p.entries = append(p.entries, oidindex.Entry{OID: rec.oid, Pos: pos}) // kept only for a back pointer
-		case p.cur.Get(rec.oid) == rec.pos:
-			p.cur.Set(rec.oid, pos)
 		case p.cur.Get(rec.oid) == 0: // a deleted object that is kept for a later back pointer, or because of damage
 			p.entries = append(p.entries, oidindex.Entry{OID: rec.oid, Pos: pos})
 		}

@@ -166,9 +166,16 @@ func (p *packer) repeats(rec *recordHeader) bool {
 
 // keeps reports whether rec, which is before the pack time, is copied.
 func (p *packer) keeps(rec *recordHeader) bool {
-	if p.cur.Get(rec.oid) == rec.pos && (p.marks == nil || p.marks.Has(rec.oid)) {
-		return true
-	}
+	return p.isLive(rec) || p.isKept(rec)
+}
+
+// isLive reports whether rec was current at the pack time, and is not garbage.
+func (p *packer) isLive(rec *recordHeader) bool {
+	return p.cur.Get(rec.oid) == rec.pos && (p.marks == nil || p.marks.Has(rec.oid))
+}
+
+// isKept reports whether rec is in p.kept.
+func (p *packer) isKept(rec *recordHeader) bool {
 	if len(p.kept) == 0 {
 		return false
 	}

@@ -197,9 +197,7 @@ func (sc *scanner) transaction(pos int64) (txnHeader, *defect, error) {
 	sc.last = h.tid
 	sc.order.add(h.tid)
 	if h.status != statusUndone {
-		for _, e := range sc.entries {
-			sc.index.Set(e.OID, e.Pos)
-		}
+		sc.index.SetAll(sc.entries)
 	}
 	return h, nil, nil
 }

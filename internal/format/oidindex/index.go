@@ -83,9 +83,12 @@ func (x *Index) Set(oid storage.OID, pos int64) {
 		}
 		return
 	}
-	before := len(p.packed)
-	p.set(oid, pos)
-	x.count += (len(p.packed) - before) / posBytes
+	rank, ok := p.rank(uint8(oid))
+	if !ok {
+		p.insert(uint8(oid), rank)
+		x.count++
+	}
+	putPos(p.packed[rank*posBytes:], pos)
 }
 
 // HighestGiven returns the highest oid ever set, ignoring those above storage.MaxGivenOID. It may
