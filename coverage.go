@@ -10,9 +10,9 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 )
 
-// Data without sums is adopted, however it came (rule Q11). A log that another program has written needs a scrub. Any
-// other gap, such as the blobs after the loss of their table, is filled by a top-up, which reads only what lacks sums.
-// What a top-up leaves raises WarningUnchecked.
+// Data without sums is adopted, however it came (rule Q11). A log that another program has written needs a scrub, or the
+// second read after a byte copy. Any other gap, such as the blobs after the loss of their table, is filled by a top-up,
+// which reads only what lacks sums. What a top-up leaves raises WarningUnchecked.
 
 const (
 	// toleratedLogGap covers the blocks that stay without a sum in a healthy log: one in 2³² has the CRC that stands for none.
@@ -52,6 +52,11 @@ func (s *session) refreshCoverage(ctx context.Context) {
 	s.m.refreshUncheckedWarning()
 }
 
+// mayAdopt reports whether a scrub or a top-up may begin for the sake of missing sums. A second read is quicker.
+func (m *Mirror) mayAdopt() bool {
+	return m.cfg.AutoRecover == AutoRecoverOn && len(m.confirmations.all()) == 0
+}
+
 // needsAdoption reports whether s has data without sums that no scrub of this process has compared.
 func (s *session) needsAdoption() bool {
 	c := s.coverage.Load()
@@ -86,7 +91,7 @@ func (s *session) gap() (g gap) {
 // needsTopUp reports whether s has a gap that another backend may now help to fill.
 func (s *session) needsTopUp() bool {
 	g, serving := s.gap(), s.m.view.Load().sessions
-	if g == (gap{}) || s.m.cfg.AutoRecover != AutoRecoverOn || !slices.ContainsFunc(serving, func(other *session) bool { return other != s }) {
+	if g == (gap{}) || !s.m.mayAdopt() || !slices.ContainsFunc(serving, func(other *session) bool { return other != s }) {
 		return false
 	}
 	if !s.serves() && s.b.snapshot().state != StateFollowing {

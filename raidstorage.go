@@ -48,7 +48,7 @@ type Mirror struct {
 	//  1. pipeline.gate, and then the commit slot (pipeline.slot)
 	//  2. exclusion.mu, throttle.mu, damage.mu, healing.mu or blobWarningMu
 	//  3. mu
-	//  4. events.mu, subscribers.mu, scrubbing.mu and routines.mu
+	//  4. events.mu, subscribers.mu, scrubbing.mu, confirmations.mu and routines.mu
 	//
 	// The locks of levels 2 to 4 guard memory only. They are never held during a call to a backend,
 	// the membership store, a logger or a subscriber.
@@ -104,9 +104,10 @@ type Mirror struct {
 	joined chan struct{} // signals that a backend has joined; capacity 1
 	ended  chan struct{} // closed when Close has completed
 
-	subscribers subscribers
-	onPack      subscribers
-	scrubbing   scrubProgress
+	subscribers   subscribers
+	onPack        subscribers
+	scrubbing     scrubProgress
+	confirmations confirmations
 
 	// mu guards the state of all backends (backend_state.go), the transactions in the pipeline and
 	// the warnings. It is also held to replace the view or the membership record and to emit an
@@ -178,6 +179,7 @@ func openMirror(ctx context.Context, cfg Config, start opening.Start) (*Mirror, 
 	m.events.init(m)
 	m.damage.init(m)
 	m.healing.outer, m.scrubbing.woken = heal.Of(ctx), make(chan struct{}, 1)
+	m.confirmations.added = make(chan struct{}, 1)
 	m.verifier = newVerifier(m)
 	for _, b := range m.cfg.Backends {
 		m.backends = append(m.backends, newBackend(m, b, errNotOpened))
@@ -198,6 +200,7 @@ func openMirror(ctx context.Context, cfg Config, start opening.Start) (*Mirror, 
 		m.run(b.supervised(m))
 	}
 	m.run(m.scrub)
+	m.run(m.confirmCopies)
 	m.updateBlobWarning()
 	m.logLostCapabilities()
 	m.run(func() { m.verifier.RetryMissingBlobs(m.ctx) })

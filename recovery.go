@@ -26,7 +26,8 @@ import (
 //	         After a restore, replace the blobs that differ (recovery_blobs.go).
 //	copy     Append the missing transactions verbatim, each on condition that the target still
 //	         ends at its predecessor. Repeat as the log grows (recovery_copy.go). Between
-//	         files, most of them are first copied as bytes (recovery_bytes.go).
+//	         files, most of them are first copied as bytes (recovery_bytes.go). A source
+//	         without sums confirms those after the join (recovery_confirm.go).
 //	align    If the target was packed differently, pack it to match, or reject it
 //	         (recovery_align.go).
 //	join     Holding the commit slot, copy the last few transactions unless that takes too
@@ -185,6 +186,8 @@ type recovery struct {
 	sources   sources
 	as        joinMode
 	writer    guard.Held[*logcopy.Writer] // none until the first copy
+
+	unconfirmed *unconfirmedCopy // nil unless bytes without sums were copied
 
 	late bool // an attempt to join took too long
 
@@ -718,6 +721,9 @@ func (r *recovery) join(ctx context.Context) (joined bool, err error) {
 	if err := r.enter(context.WithoutCancel(ctx), last); err != nil {
 		return true, err
 	}
+	if r.unconfirmed != nil {
+		m.confirmations.add(r.unconfirmed)
+	}
 	signal(m.joined)
 	m.verifier.ReplicaJoined()
 	m.damage.recheckPlaces()
@@ -808,6 +814,10 @@ func (r *recovery) enter(ctx context.Context, last TID) error {
 	next.New = withoutNames(next.New, name)
 	next.PackHorizon = max(next.PackHorizon, r.found.TargetHorizon)
 	r.b.keepBlobPlace(&next)
+	if r.unconfirmed != nil { // a forced start must not take its mark for a sign of foreign files
+		setListed(&next.Generation.Imported, name, true)
+		slices.Sort(next.Generation.Imported)
+	}
 	if !slices.Contains(next.InSync, name) {
 		next.InSync = append(next.InSync, name)
 	}

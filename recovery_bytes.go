@@ -6,6 +6,7 @@ import (
 	"io"
 	"reflect"
 	"slices"
+	"sync"
 
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/guard"
@@ -33,7 +34,11 @@ func (r *recovery) copyBytes(ctx context.Context) error {
 			return err
 		}
 		c := &byteCopy{recovery: r, from: source, after: prefix, through: through}
-		if err := c.run(ctx); err != nil {
+		confirmer := r.m.confirmerOf(ctx, source)
+		if err = c.run(ctx); err == nil && confirmer != nil && r.last > prefix.Last {
+			err = r.markUnconfirmed(ctx, confirmer, r.last >= through)
+		}
+		if err != nil {
 			return err
 		}
 	}
@@ -78,7 +83,6 @@ type byteCopy struct {
 
 func (c *byteCopy) run(ctx context.Context) error {
 	m, name, t := c.m, c.b.cfg.Name, c.m.tunables().Timeouts
-	m.throttle.copies(name, -1, 0)
 	last, err := guard.Detach(ctx, c.target.replica, t.Vote+t.Read, resyncStalled, func(ctx context.Context, target guard.Direct) (TID, error) {
 		return logcopy.ByteCopierOf(target.Storage()).AppendBytes(ctx, func(yield func(logcopy.Piece) bool) { c.readErr = c.read(ctx, yield) })
 	})
@@ -108,11 +112,13 @@ func (c *byteCopy) read(ctx context.Context, yield func(logcopy.Piece) bool) err
 	defer c.m.ledger.addLost(lost)
 	noteLost := func(id compare.BlobID) { lost.Append(id) }
 	takesBlobs := c.target.replica.Supports(reflect.TypeFor[BlobLoader]())
+	// Not earlier, because the source may first have to read what the target has.
+	throttle := sync.OnceFunc(func() { c.m.throttle.copies(c.b.cfg.Name, -1, 0) })
 	for p, err := range c.from.storage.ReadBytes(ctx, c.after, c.through) {
 		if err != nil {
 			return err
 		}
-		if p.Record != nil {
+		if throttle(); p.Record != nil {
 			rec := c.from.blobToReplicate(ctx, *p.Record, noteLost)
 			if rec.OpenBlob != nil && !(takesBlobs && yield(logcopy.Piece{Record: c.credited(rec)})) {
 				break

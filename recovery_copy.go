@@ -326,14 +326,18 @@ func (f *sources) usable(s *session) bool {
 
 // serveClients reports whether the in-sync backends have served loads recently.
 func (f *sources) serveClients(v *view) bool {
-	var loads int64
-	for _, s := range v.sessions {
-		loads += s.b.loads.Load()
-	}
-	if loads != f.loads {
+	if loads := v.loads(); loads != f.loads {
 		f.loads, f.loaded = loads, time.Now()
 	}
 	return time.Since(f.loaded) < clientsIdleAfter
+}
+
+// loads returns the number of loads that the backends of v have served.
+func (v *view) loads() (n int64) {
+	for _, s := range v.sessions {
+		n += s.b.loads.Load()
+	}
+	return n
 }
 
 // shouldRotate reports whether to leave the current source at the end of a chunk.

@@ -241,7 +241,7 @@ func (s *scrubber) isEarly() bool {
 // canAdopt reports whether a run would give sums to data that has none.
 func (s *scrubber) canAdopt() bool {
 	sessions := s.m.view.Load().sessions
-	if s.m.cfg.AutoRecover != AutoRecoverOn || s.adoptions >= scrubTries || !slices.ContainsFunc(sessions, (*session).needsAdoption) {
+	if !s.m.mayAdopt() || s.adoptions >= scrubTries || !slices.ContainsFunc(sessions, (*session).needsAdoption) {
 		return false
 	}
 	if len(sessions) > 1 {

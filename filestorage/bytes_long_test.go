@@ -42,6 +42,13 @@ func newByteSource(t *testing.T, durability filestorage.Durability, sizes ...int
 	return b
 }
 
+// dropSums reopens the file with the given contents, as if Python had written it.
+func (b *byteSource) dropSums(contents []byte) {
+	dir := testutil.MemoryDir(b)
+	b.must(os.WriteFile(filepath.Join(dir, "Data.fs"), contents, 0o600))
+	b.s = b.open(dir, filestorage.NoSync, nil)
+}
+
 func (b *byteSource) must(err error) {
 	if b.Helper(); err != nil {
 		b.Fatal(err)
@@ -202,8 +209,11 @@ func TestByteCopyJournalDoesNotCutAnotherFile(t *testing.T) {
 // data. The target is refused as corrupt, or the resync continues after the hole.
 func TestByteCopyResumesAfterAPowerCut(t *testing.T) {
 	t.Parallel()
-	for _, durability := range []filestorage.Durability{filestorage.Sync, filestorage.NoSync} { // with and without checksums
-		b := newByteSource(t, durability, 10, 3000, 100<<10, 9<<20, 70, 2<<20, 2<<20, 5000, 300<<10, 40)
+	for _, durability := range []filestorage.Durability{filestorage.Sync, filestorage.NoSync} { // with checksums and sums, and with neither
+		b := newByteSource(t, durability, 10, 3000, 100<<10, 9<<20, 70, 2<<20, 2<<20, 5000, 300<<10, 40, 7<<19)
+		if durability == filestorage.NoSync {
+			b.dropSums(b.whole)
+		}
 		dir, images, rng := testutil.MemoryDir(t), testutil.MemoryDir(t), rand.New(rand.NewPCG(1, 1))
 		durable, count := []byte("FS30"), 0
 		disk := &syncWatcher{before: func() {}}
@@ -269,5 +279,26 @@ func TestByteCopyRefusesAChangedPiece(t *testing.T) {
 		if err := b.copyTo(s, edit); err == nil || len(b.contents(s)) != 4 {
 			t.Errorf("the target has %d bytes: %v", len(b.contents(s)), err)
 		}
+	}
+}
+
+func TestByteCopyWithoutSumsContinuesOnlyItsOwnBytes(t *testing.T) {
+	t.Parallel()
+	b := newByteSource(t, filestorage.NoSync, 9000)
+	s := b.open(testutil.MemoryDir(t), filestorage.NoSync, nil)
+	b.must(b.copyTo(s))
+	put(t, b.s, 1, strings.Repeat("y", 9000))
+	longer := b.contents(b.s)
+	for _, at := range []int{1000, 8900} { // in a complete block, and in the last
+		other := bytes.Clone(longer)
+		other[at]++
+		b.dropSums(other)
+		if b.must(b.copyTo(s)); !bytes.Equal(b.contents(s), b.whole) {
+			t.Fatalf("the copy has continued a file that differs at %d", at)
+		}
+	}
+	b.dropSums(longer)
+	if b.must(b.copyTo(s)); !bytes.Equal(b.contents(s), longer) {
+		t.Error("the copy has not continued")
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"sync"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
+	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
 	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
@@ -99,10 +100,11 @@ type delivery struct {
 // unless they are a single large one.
 type byteReader struct {
 	*logReader
-	pieces  chan delivery // unbuffered, so the caller has finished one when it takes the next
-	through storage.TID
-	lent    bool   // whether the caller may be reading the window
-	spare   []byte // the other buffer of the window
+	pieces   chan delivery // unbuffered, so the caller has finished one when it takes the next
+	through  storage.TID
+	examiner *examiner // nil if sums vouch for the bytes
+	lent     bool      // whether the caller may be reading the window
+	spare    []byte    // the other buffer of the window
 
 	sent, pos    int64
 	tid          storage.TID      // ends at pos
@@ -112,29 +114,43 @@ type byteReader struct {
 }
 
 func (b *byteReader) run(after logcopy.Prefix) error {
+	if b.shouldExamine(after) {
+		return b.examineAll(after)
+	}
 	if own, err := b.prefix(after.End, after.Last); err != nil || own != after || own.End == 0 {
 		return err
 	}
-	covered := b.src.FirstUncovered(b.pos, b.end)
-	for b.pos+minTxnLen <= covered {
-		if err := b.buffer(txnHeaderLen); err != nil {
+	return b.readUpTo(b.src.FirstUncovered(b.pos, b.end))
+}
+
+// readUpTo yields the transactions before the position end, as far as they can be copied.
+func (b *byteReader) readUpTo(end int64) error {
+	for b.pos+minTxnLen <= end {
+		if accepted, err := b.readNext(end); err != nil {
 			return err
-		}
-		h, err := b.header(b.pos)
-		if err != nil {
-			return err
-		}
-		finished := h.status == storage.StatusNormal || h.status == storage.StatusPacked
-		if !finished || h.tid <= b.tid || h.tid > b.through || h.next() > covered {
-			break
-		}
-		if intact, err := b.accept(h); err != nil {
-			return err
-		} else if !intact {
+		} else if !accepted {
 			break
 		}
 	}
 	return b.flush()
+}
+
+func (b *byteReader) readNext(end int64) (accepted bool, _ error) {
+	if err := b.buffer(txnHeaderLen); err != nil {
+		return false, err
+	}
+	h, err := b.header(b.pos)
+	if err != nil {
+		return false, b.unlessFlaw(err)
+	}
+	if inOrder, err := b.isInOrder(h); !inOrder {
+		return false, err
+	}
+	finished := h.status == storage.StatusNormal || h.status == storage.StatusPacked
+	if !finished || h.tid <= b.tid || h.tid > b.through || h.next() > end {
+		return false, nil
+	}
+	return b.accept(h)
 }
 
 // buffer brings n bytes at b.pos into the window.
@@ -158,11 +174,16 @@ func (b *byteReader) reclaim() {
 // load moves the window to at least n bytes at b.sent. It reads whole blocks, which are checked without a copy.
 func (b *byteReader) load(n int64) error {
 	const mask = logfile.BlockSize - 1
-	b.reclaim()
 	w, from := &b.w, b.sent&^mask
+	var overlap []byte
+	if w.holds(from, from) {
+		overlap = w.buf[from-w.off : w.n]
+	}
+	b.reclaim()
 	size := int(min(max(from+pieceSize, (b.sent+n+mask)&^mask), b.end) - from)
 	w.buf, w.off, w.n = slices.Grow(w.buf[:0], size)[:size], from, size
-	return b.step(func() (*defect, error) { return nil, osfile.ReadFull(w.r, w.buf, from) })
+	kept := copy(w.buf, overlap)
+	return b.step(func() (*defect, error) { return nil, osfile.ReadFull(w.r, w.buf[kept:], from+int64(kept)) })
 }
 
 // accept adds the transaction h with its blobs. It leaves a damaged one to a resync by records (rule V16).
@@ -186,7 +207,7 @@ func (b *byteReader) accept(h txnHeader) (intact bool, err error) {
 		return bad, err
 	})
 	if err != nil || !intact {
-		return false, err
+		return false, b.unlessFlaw(err)
 	}
 	for i := range blobs {
 		if blobs[i].OpenBlob != nil {
@@ -207,7 +228,10 @@ func (b *byteReader) findBlobs(h *txnHeader) (found []storage.Record, bad *defec
 	var rec recordHeader
 	filter := b.filterAt(h.pos)
 	for pos := h.records(); pos < h.end(); pos = rec.next() {
-		if bad, err = b.w.readRecord(&rec, pos, h); bad != nil || err != nil {
+		if bad, err = b.w.readRecord(&rec, pos, h); bad == nil && err == nil && b.examiner != nil {
+			bad, err = b.examineRecord(h, &rec)
+		}
+		if bad != nil || err != nil {
 			return nil, bad, err
 		}
 		out := storage.Record{OID: rec.oid, TID: rec.tid}
@@ -216,7 +240,7 @@ func (b *byteReader) findBlobs(h *txnHeader) (found []storage.Record, bad *defec
 		} else {
 			err = b.fill(&out, rec)
 		}
-		if err == nil {
+		if err == nil && !b.skips() {
 			err = b.s.attachBlob(b.ctx, &out, filter)
 		}
 		switch {
@@ -258,6 +282,12 @@ func (b *byteReader) flush() error {
 func (b *byteReader) emit(p logcopy.Piece) error {
 	if b.src.Doubtful() {
 		return errEndOfBytes
+	}
+	if b.skips() {
+		b.examiner.skipped.Add(p.Data)
+		b.blobs = nil
+		deadline.Report(b.ctx)
+		return nil
 	}
 	select {
 	case b.pieces <- delivery{b.blobs, p}:

@@ -137,6 +137,9 @@ func (s *Storage) TakeInventory(ctx context.Context, then storage.TID) (inventor
 	}
 	v := &fileInventory{s: s, src: s.f, truncations: s.truncations.Load(), then: then, txn: magicLen, next: magicLen, seen: oidindex.New()}
 	v.pass = s.f.NewPass()
+	v.pass.Sums = s.f.NewTentative()
+	v.digester.verified = &verifiedPart{sums: v.pass.Sums}
+	s.f.verified.Store(v.digester.verified)
 	s.inventories.Store(new(append(slices.Clone(s.openInventories()), v)))
 	return v, nil
 }
@@ -231,7 +234,9 @@ func (v *fileInventory) sight(h *txnHeader, rec *seenRecord) {
 	pair := v.seen.Get(rec.oid / 2)
 	switch previous := sightingIn(pair, rec.oid); {
 	case v.checksPointers():
-		v.pointers.add(h, rec, previous)
+		if v.pointers.add(h, rec, previous); len(v.pointers.wrong) > 0 { // no digest covers it, and it may have been misread
+			v.pass.Sums.Void()
+		}
 		if !rec.current {
 			seen = superseded(rec.pos)
 		}

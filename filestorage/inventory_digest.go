@@ -23,6 +23,8 @@ type digester struct {
 	filter logFilter
 	blobs  *blobDigester
 	batch  []seenRecord
+
+	verified *verifiedPart
 	// examined is set once the caller has had to read a transaction again.
 	examined bool
 }
@@ -88,6 +90,7 @@ func (d *digester) seek(r *logReader, after storage.TID) (err error) {
 
 // transaction hashes the next transaction.
 func (d *digester) transaction(r *logReader, req *inventory.DigestRequest) (digest inventory.Digest, err error) {
+	from := d.next
 	txn, next, err := r.transaction(d.next)
 	for err == nil && txn.Status == statusUndone {
 		d.next = next
@@ -111,6 +114,7 @@ func (d *digester) transaction(r *logReader, req *inventory.DigestRequest) (dige
 		digest.Examine, err = r.w.damaged(h)
 		return nil, err
 	})
+	intact := !digest.Examine
 	visit := func(rec *storage.Record) error {
 		digest.Records++
 		digest.Bytes += int64(len(rec.Data))
@@ -140,6 +144,8 @@ func (d *digester) transaction(r *logReader, req *inventory.DigestRequest) (dige
 	}
 	digest.TID, digest.Sum = h.tid, d.hasher.Sum()
 	digest.Examine = digest.Examine || !d.blobs.start(r.ctx, h.tid)
-	d.last, d.next = h.tid, next
+	if d.last, d.next = h.tid, next; intact && r.pass != nil && r.pass.Sums == d.verified.sums {
+		d.verified.add(from, &h)
+	}
 	return digest, nil
 }

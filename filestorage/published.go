@@ -53,6 +53,10 @@ type source struct {
 	check atomic.Pointer[orderCheck] // nil unless order is only an assumption
 	lost  lostBlocks
 
+	examined   atomic.Bool                  // whether a byte copy has found no flaw in the log and its index; see bytes_examine.go
+	secondRead atomic.Pointer[secondRead]   // nil unless such a copy is unconfirmed
+	verified   atomic.Pointer[verifiedPart] // of the latest inventory
+
 	reordered atomic.Pointer[bool]                // the result of wasReordered
 	savedSums atomic.Pointer[logfile.SumsVersion] // a version that the file of sums is known to include
 	// finished lists the committed transactions whose status a read-only storage cannot correct (rule G2).
@@ -83,9 +87,7 @@ func (s *Storage) publish(txns []*commitqueue.Txn) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, t := range txns {
-		for _, r := range t.Records {
-			s.index.Set(r.OID, r.Pos)
-		}
+		s.index.SetAll(t.Records)
 		s.end, s.last = t.End, t.TID
 		s.f.addSeekPoint(t)
 	}

@@ -290,6 +290,10 @@ func (k *sumKeeper) Adopt(ctx context.Context, a txlink.Adoption) (done txlink.A
 		return txlink.Adopted{Done: true}, k.s.unmarkRewritten()
 	}
 	err = r.step(func() (_ *defect, err error) {
+		if a.Copy != nil {
+			done, err = r.confirmCopy(a.Copy)
+			return nil, err
+		}
 		if a.Cursor >= 0 {
 			done, err = r.adoptLog(&a)
 			return nil, err
@@ -297,11 +301,14 @@ func (k *sumKeeper) Adopt(ctx context.Context, a txlink.Adoption) (done txlink.A
 		if done, err = k.adoptBlobs(ctx, &a); !done.Done {
 			return nil, err
 		}
+		if !a.Compare {
+			k.s.blobs.DropTentative()
+		}
 		if a.Blobs || a.Compare {
 			k.s.bareBlobs.Store(false)
 		}
 		if a.Agreed && (a.Blobs || k.s.blobs == nil) {
-			r.src.SetUncompared(false)
+			r.src.setCompared()
 		}
 		if _, anyLost := r.src.lost.first(); a.Whole && !anyLost {
 			r.src.Confirm()
@@ -314,10 +321,15 @@ func (k *sumKeeper) Adopt(ctx context.Context, a txlink.Adoption) (done txlink.A
 	return done, err
 }
 
-func (r *logReader) adoptLog(a *txlink.Adoption) (txlink.Adopted, error) {
+func (r *logReader) adoptLog(a *txlink.Adoption) (_ txlink.Adopted, err error) {
 	committed, _ := r.src.Committed()
 	r.end = min(r.end, committed)
 	pos := max(a.Cursor, magicLen)
+	if a.Cursor == 0 && !a.Compare {
+		if pos, err = r.adoptVerified(a); err != nil {
+			return txlink.Adopted{}, err
+		}
+	}
 	uncovered := r.src.FirstUncovered(pos, r.end)
 	if uncovered == r.end {
 		return txlink.Adopted{Cursor: txlink.BlobsOnly}, nil

@@ -11,6 +11,7 @@ import (
 	"flag"
 	"fmt"
 	"io"
+	"log/slog"
 	"maps"
 	"math/rand/v2"
 	"os"
@@ -98,6 +99,7 @@ type killOrder struct {
 	Away      string          // the backend that cannot be opened the first AwayOpens times
 	AwayOpens int32
 	ByRecords bool // whether to prevent byte copies to the last backend
+	Logs      bool // whether to report the messages of the mirror as events
 	Late      bool // whether the last backend is down until events are reported, so that no fill ends unseen
 }
 
@@ -180,11 +182,20 @@ func (c *child) writeLine(format string, args ...any) {
 	}
 }
 
+// Write reports a log message.
+func (c *child) Write(message []byte) (int, error) {
+	c.writeLine("event %s", message)
+	return len(message), nil
+}
+
 // run works until ctx is done, and returns the cause.
 func (c *child) run(ctx context.Context) (err error) {
 	c.writeLine("start")
 	var watching atomic.Bool
 	cfg := killConfig(c.order)
+	if c.order.Logs {
+		cfg.Logger = slog.New(slog.NewTextHandler(c, nil))
+	}
 	open := cfg.Backends[2].Open
 	cfg.Backends[2].Open = func(ctx context.Context) (raidstorage.Storage, error) {
 		if c.order.Late && !watching.Load() {

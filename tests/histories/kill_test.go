@@ -45,23 +45,45 @@ func TestKillDuringCommitsLosesNoCommit(t *testing.T) {
 // when it has resumed.
 func TestKillDuringFillsLosesNoCommit(t *testing.T) {
 	t.Parallel()
-	k, round := newKiller(t), 0
-	live := func(order killOrder, text string, goal int) {
-		round++
-		order.Dir, order.Seed, order.Round, order.From, order.Sync = k.dir, k.rng.Uint64(), round, k.ledger.next, true
-		k.live(order, killMoment{text, func(line string) int { return strings.Count(line, text) }, goal, time.Duration(k.rng.IntN(2000)) * time.Microsecond})
-	}
-	live(killOrder{}, "ack ", 400)
+	k := newKiller(t)
+	k.liveUntil(killOrder{}, "ack ", 400)
 	for n := range min(seeded.Number(t, "RAIDSTORAGE_KILLS", 8)/2, 12) {
 		k.loseDisk(mirrorfixture.Name(2))
 		if byRecords := n%2 == 1; byRecords {
-			live(killOrder{ByRecords: true, Late: true}, "copy: ", 1)
+			k.liveUntil(killOrder{ByRecords: true, Late: true}, "copy: ", 1)
 		} else {
-			live(killOrder{Late: true}, "bytes remaining", 1)
+			k.liveUntil(killOrder{Late: true}, "bytes remaining", 1)
 		}
-		live(killOrder{ByRecords: n%2 == 1}, "ack ", 1+k.rng.IntN(40))
+		k.liveUntil(killOrder{ByRecords: n%2 == 1}, "ack ", 1+k.rng.IntN(40))
 		k.checkEnd()
 	}
+}
+
+// TestKillDuringFirstFillsLosesNoCommit kills the process at each stage of a byte copy from files without sums. A child
+// that takes another path does not reach its moment.
+func TestKillDuringFirstFillsLosesNoCommit(t *testing.T) {
+	t.Parallel()
+	k := newKiller(t)
+	k.liveUntil(killOrder{}, "ack ", 400)
+	stages := []string{"bytes remaining", "copied the log as bytes", "reading the source of a copy again", "second read"}
+	for n := range min(seeded.Number(t, "RAIDSTORAGE_KILLS", 8)/2, 12) {
+		k.checkEnd() // saves the indexes, so that no start adopts the logs as it scans them
+		if err := errors.Join(os.Remove(killFile(k.dir, 0)+".sums"), os.Remove(killFile(k.dir, 1)+".sums")); err != nil {
+			t.Fatal(err)
+		}
+		k.loseDisk(mirrorfixture.Name(2))
+		k.liveUntil(killOrder{Late: true, Logs: true}, stages[int(n)%len(stages)], 1)
+		k.liveUntil(killOrder{}, "ack ", 1+k.rng.IntN(40))
+	}
+	k.checkEnd()
+}
+
+// liveUntil starts a child that syncs, and kills it when it has reported text goal times.
+func (k *killer) liveUntil(order killOrder, text string, goal int) {
+	k.t.Helper()
+	k.rounds++
+	order.Dir, order.Seed, order.Round, order.From, order.Sync = k.dir, k.rng.Uint64(), k.rounds, k.ledger.next, true
+	k.live(order, killMoment{text, func(line string) int { return strings.Count(line, text) }, goal, time.Duration(k.rng.IntN(2000)) * time.Microsecond})
 }
 
 func makeKillDir(t *testing.T) string {
@@ -100,7 +122,7 @@ type killer struct {
 	ledger  *killLedger
 	moments map[string]int
 
-	losses, aways int
+	rounds, losses, aways int
 	// hurt is a backend whose disk was lost and that the record may still list as in sync. No other
 	// backend may be disturbed until it has left the record and rejoined. Otherwise fewer than two
 	// intact backends remain, and the mirror correctly refuses to start.

@@ -21,6 +21,10 @@ var protSteps = []protStep{
 	{"a crash", (*protRun).crash},
 	{"a failover", (*protRun).failOver},
 
+	// protection_first_fill_test.go
+	{"a first fill", (*protRun).moveIn},
+	{"commits, a pack or a restart between the reads of a first fill", (*protRun).disturbMoveIn},
+
 	// protection_restores_test.go
 	{"a restore", (*protRun).restore},
 	{"a restore to an earlier time", (*protRun).restoreEarlier},

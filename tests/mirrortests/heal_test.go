@@ -349,7 +349,7 @@ func TestAdoptionExcludesWhatNoOtherBackendConfirms(t *testing.T) {
 		wantSame(t, "error", errors.Join(both, disabled, alone), nil)
 		wantSame(t, "adoptions", fmt.Sprint(disks[0].get().adoptions), fmt.Sprint([]txlink.Adoption{
 			{Through: uint64(last), Agreed: true, Blobs: true, Except: []uint64{uint64(rotten)}, Cursor: 1, Whole: true},
-			{Through: uint64(last), Cursor: 1, Whole: true}}))
+			{Through: uint64(last), Cursor: 1, Whole: true, Steady: true}}))
 	})
 }
 

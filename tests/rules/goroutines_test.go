@@ -197,6 +197,8 @@ func starters() []string {
 		"filestorage/bytes_append.go startRound",                            // AppendBytes waits
 		"filestorage/bytes_append.go syncWithJournal",                       // waits itself
 		"filestorage/bytes_read.go ReadBytes",                               // waits itself
+		"filestorage/internal/logfile/tentative.go Read",                    // waits itself
+		"filestorage/internal/blobstore/adopt.go AdoptEqual",                // waits itself
 		"filestorage/tidcheck.go startOrderCheck",                           // Storage.Close waits
 		"filestorage/pack_trace.go runTracers",                              // waits itself
 		"filestorage/internal/commitqueue/deferred.go deferLocked",          // Storage.Close waits

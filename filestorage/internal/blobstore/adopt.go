@@ -6,11 +6,16 @@ import (
 	"io"
 	"os"
 	"slices"
+	"sync/atomic"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
+	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -64,6 +69,12 @@ type candidate struct {
 func (s *Store) Adopt(ctx context.Context, names []Name, maxBytes int64, compare bool) (handled int, bytes int64, err error) {
 	var right []candidate
 	for ; handled < len(names) && bytes < maxBytes; handled++ {
+		if deadline.Report(ctx); !compare {
+			if c := s.verifiedCandidate(ctx, names[handled]); c != nil {
+				right = append(right, *c)
+				continue
+			}
+		}
 		c, err := s.readCandidate(ctx, names[handled], false)
 		if err != nil {
 			return handled, bytes, s.opts.IOError("record blob checksums", err)
@@ -77,15 +88,62 @@ func (s *Store) Adopt(ctx context.Context, names []Name, maxBytes int64, compare
 		right, unreachable = s.shared(ctx, right)
 	}
 	for _, c := range right {
-		if time.Since(c.info.ModTime()) < settledAfter {
-			c.have.flags = unsettled
-		}
-		err := s.ifUnchanged(ctx, c.summedFile, func() error { return s.dir.table.put(c.name, &c.have) })
-		if err != nil && !errors.Is(err, errChanged) {
+		if err := s.adopt(ctx, &c); err != nil && !errors.Is(err, errChanged) {
 			return handled, bytes, s.opts.IOError("record blob checksums", err)
 		}
 	}
 	return handled, bytes, unreachable
+}
+
+func (s *Store) adopt(ctx context.Context, c *candidate) error {
+	if time.Since(c.info.ModTime()) < settledAfter {
+		c.have.flags = unsettled
+	}
+	return s.ifUnchanged(ctx, c.summedFile, func() error { return s.dir.table.put(c.name, &c.have) })
+}
+
+// rereadsInFlight is the number of blobs that AdoptEqual reads at once, because direct reads have no read-ahead.
+const rereadsInFlight = 4
+
+// AdoptEqual implements [txlink.RereadBlobs] for about maxBytes. s may be nil.
+func (s *Store) AdoptEqual(ctx context.Context, copies []txlink.BlobDigest, maxBytes int64) (txlink.Adopted, error) {
+	if s == nil {
+		return txlink.Adopted{}, nil
+	}
+	var handled int
+	var bytes atomic.Int64
+	var reads errgroup.Group
+	for reads.SetLimit(rereadsInFlight); handled < len(copies) && bytes.Load() < maxBytes; handled++ {
+		other := copies[handled]
+		reads.Go(func() error {
+			n, err := s.adoptIfEqual(ctx, other)
+			bytes.Add(n)
+			return err
+		})
+	}
+	err := reads.Wait()
+	if err != nil && !errors.Is(err, errChanged) {
+		return txlink.Adopted{}, s.opts.IOError("record blob checksums", err)
+	}
+	return txlink.Adopted{Cursor: int64(handled), Bytes: bytes.Load(), Equal: err == nil}, nil
+}
+
+// adoptIfEqual returns errChanged unless a blob has the sums of its copy, or now gets them.
+func (s *Store) adoptIfEqual(ctx context.Context, other txlink.BlobDigest) (read int64, _ error) {
+	name := Name{storage.OID(other.OID), storage.TID(other.TID)}
+	c, err := s.readCandidate(ctx, name, false)
+	switch {
+	case err != nil:
+		return 0, err
+	case c != nil && c.have.listed() == other.Sum:
+		return c.have.size, s.adopt(ctx, c)
+	case c != nil:
+		return c.have.size, errChanged
+	}
+	if own := s.dir.table.get(name); own == nil || own.is(unconfirmed) || own.listed() != other.Sum {
+		return 0, errChanged
+	}
+	return 0, nil
 }
 
 func (s *Store) readCandidate(ctx context.Context, name Name, ignoreSums bool) (*candidate, error) {

@@ -25,6 +25,7 @@ type summedFile struct {
 	info    fs.FileInfo
 	want    *sums // nil if it is read unchecked
 	hasSums bool  // even then
+	read    sums  // see noteRead
 	// preloaded holds the contents of a small blob that has passed its check. The file is then closed.
 	preloaded []byte
 	// standsIn means that File is a temporary file with the recorded contents, which the blob's file lacks.
@@ -72,6 +73,7 @@ func (s *Store) openSummed(ctx context.Context, name Name, preloads bool) (*summ
 			defer s.buffers.put(buf)
 			if b, err := s.readExpected(f, *buf, 0); err == nil && (f.want == nil || size == 0 || f.want.matches(0, b)) {
 				f.preloaded, _ = bytes.Clone(b), f.Close() // it was only read
+				s.noteRead(f, b)
 			}
 		}
 		return f, nil
@@ -122,16 +124,18 @@ func (s *Store) openChecked(ctx context.Context, name Name, ofLog bool) (io.Read
 		return nil, err
 	case f.preloaded != nil:
 		return readers.Preloaded{Reader: bytes.NewReader(f.preloaded)}, nil
-	case s.readsAhead(ctx, f):
-		if found, err := s.scan(ctx, f); err != nil || found.readError {
-			s.release(f.File)
-			return nil, s.failed(ctx, "read blob", name, cmp.Or[error](err, &fs.PathError{Op: "read", Path: f.Name(), Err: syscall.EIO}))
+	}
+	r := s.newReader(ctx, f)
+	if s.readsAhead(ctx, f) {
+		if err := r.readAhead(ctx); err != nil {
+			_ = r.Close() // it cannot fail
+			return nil, s.failed(ctx, "read blob", name, err)
 		}
 	}
-	return s.newReader(ctx, f), nil
+	return r, nil
 }
 
-// maxReadAhead is the size up to which a second read of a blob is expected to come from the page cache.
+// maxReadAhead is the size up to which a blob is read ahead, and the memory in which all readers together keep such blobs.
 const maxReadAhead = 64 << 20
 
 // readsAhead reports whether all of f is read before its reader gets it. A copy omits a blob without sums that has a bad
@@ -142,6 +146,29 @@ func (s *Store) readsAhead(ctx context.Context, f *summedFile) bool {
 	}
 	_, hasFailed := s.failedMidway.Load(f.name)
 	return hasFailed || f.info.Size() <= maxReadAhead
+}
+
+// readAhead reads the whole blob. If it cannot keep the chunks, the reader gets them from the page cache.
+func (r *checkedReader) readAhead(ctx context.Context) error {
+	size := r.f.info.Size()
+	if r.s.heldBytes.Add(size) > maxReadAhead {
+		r.s.heldBytes.Add(-size)
+		found, err := r.s.scan(ctx, r.f)
+		if err == nil && found.readError {
+			return &fs.PathError{Op: "read", Path: r.f.Name(), Err: syscall.EIO}
+		}
+		return err
+	}
+	r.heldBytes.Store(size)
+	for i := 0; int64(i)*chunkSize < size; i++ {
+		c, read := r.newRead(i)
+		if _, err := onDisk(ctx, r.s, func() (any, error) { read(); return nil, c.err }, nil); err != nil && err != io.EOF {
+			return err
+		}
+		r.ahead = append(r.ahead, c)
+		deadline.Report(ctx)
+	}
+	return nil
 }
 
 func (s *Store) newReader(ctx context.Context, f *summedFile) *checkedReader {
@@ -172,18 +199,19 @@ func (s *Store) Verify(ctx context.Context, oid storage.OID, tid storage.TID) er
 // checkedReader returns no byte of a chunk before all of it has passed its sum, because a ZEO client cannot
 // take back a part of a download. Close may be called during a Read.
 type checkedReader struct {
-	s      *Store
-	ctx    context.Context
-	cancel func()
-	open   atomic.Pointer[os.File] // the file of f, until it is closed
+	s         *Store
+	ctx       context.Context
+	cancel    func()
+	open      atomic.Pointer[os.File] // the file of f, until it is closed
+	heldBytes atomic.Int64            // its share of Store.heldBytes
 
 	f     *summedFile
 	next  int // the chunk that follows rest
 	buf   *[]byte
-	spare *[]byte    // a buffer that has been read, for the next chunk
-	rest  []byte     // the unread part of buf
-	err   error      // follows rest
-	ahead *chunkRead // of the chunk next; may be nil
+	spare *[]byte      // a buffer that has been read, for the next chunk
+	rest  []byte       // the unread part of buf
+	err   error        // follows rest
+	ahead []*chunkRead // of the chunks from next on
 }
 
 // Read implements io.Reader.
@@ -201,7 +229,7 @@ func (r *checkedReader) Read(p []byte) (int, error) {
 	if r.rest = r.rest[n:]; len(r.rest) > 0 {
 		return n, nil
 	}
-	if r.atEnd() || r.ahead != nil {
+	if r.atEnd() || len(r.ahead) > 0 {
 		r.s.buffers.put(r.buf)
 	} else {
 		r.spare = r.buf
@@ -217,9 +245,9 @@ type chunkRead struct {
 	err    error
 }
 
-// newRead returns a read of the next chunk, and the function that performs it.
-func (r *checkedReader) newRead() (*chunkRead, func()) {
-	f, i, size := r.f, r.next, r.f.info.Size()
+// newRead returns a read of chunk i, and the function that performs it.
+func (r *checkedReader) newRead(i int) (*chunkRead, func()) {
+	f, size := r.f, r.f.info.Size()
 	c, off := &chunkRead{buf: r.spare, done: make(chan struct{})}, int64(i)*chunkSize
 	if r.spare = nil; c.buf == nil {
 		c.buf = r.s.buffers.get(size)
@@ -244,9 +272,12 @@ func (r *checkedReader) atEnd() bool { return int64(r.next)*chunkSize >= r.f.inf
 // takeChunk makes the next chunk the rest, unless it fails. A direct read has no other read-ahead, so it then begins
 // with the following one.
 func (r *checkedReader) takeChunk() (intact bool, _ error) {
-	c, complete := r.ahead, func() {}
-	if r.ahead = nil; c == nil {
-		c, complete = r.newRead()
+	var c *chunkRead
+	complete := func() {}
+	if len(r.ahead) > 0 {
+		c, r.ahead = r.ahead[0], r.ahead[1:]
+	} else {
+		c, complete = r.newRead(r.next)
 	}
 	if _, err := onDisk(r.ctx, r.s, func() (any, error) { complete(); <-c.done; return nil, nil }, nil); err != nil {
 		return false, err
@@ -254,9 +285,10 @@ func (r *checkedReader) takeChunk() (intact bool, _ error) {
 	if c.intact == nil {
 		return false, c.err
 	}
-	if r.buf, r.rest, r.next = c.buf, c.intact, r.next+1; r.f.direct && !r.atEnd() {
-		if c, read := r.newRead(); r.s.disk.Try(read) {
-			r.ahead = c
+	r.s.noteRead(r.f, c.intact)
+	if r.buf, r.rest, r.next = c.buf, c.intact, r.next+1; r.f.direct && !r.atEnd() && len(r.ahead) == 0 {
+		if c, read := r.newRead(r.next); r.s.disk.Try(read) {
+			r.ahead = append(r.ahead, c)
 		}
 	}
 	return true, nil
@@ -312,6 +344,7 @@ func (r *checkedReader) swap(f *os.File) {
 // Close implements io.Closer.
 func (r *checkedReader) Close() error {
 	r.cancel()
+	r.s.heldBytes.Add(-r.heldBytes.Swap(0))
 	r.swap(nil)
 	return nil
 }

@@ -50,8 +50,7 @@ func (s *Store) Digests(ctx context.Context, after txlink.BlobDigest, through st
 			}
 		}
 		if sum != nil {
-			hash := sha256.Sum256(fmt.Append(nil, sum.size, sum.crcs))
-			b.Sum = binary.BigEndian.Uint64(hash[:])
+			b.Sum = sum.listed()
 		}
 		page.Blobs = append(page.Blobs, b)
 		return len(page.Blobs) < pageBlobs && bytes < pageBytes, ctx.Err()
@@ -63,6 +62,12 @@ func (s *Store) Digests(ctx context.Context, after txlink.BlobDigest, through st
 		return nil, s.opts.IOError("list blobs", err)
 	}
 	return page, nil
+}
+
+// listed returns txlink.BlobDigest.Sum.
+func (m *sums) listed() uint64 {
+	hash := sha256.Sum256(fmt.Append(nil, m.size, m.crcs))
+	return binary.BigEndian.Uint64(hash[:])
 }
 
 // walkInOrder is like walk, but follows [Compare], and begins with the object from. It skips an object whose directory

@@ -68,6 +68,8 @@ type Store struct {
 	repairs atomic.Uint64
 
 	metUnsummed atomic.Bool // see MetUnsummed
+	tentative   tentativeSums
+	heldBytes   atomic.Int64 // see checkedReader.readAhead
 
 	mu      sync.RWMutex // guards stopped
 	stopped bool

@@ -11,14 +11,38 @@ import (
 // Digest identifies the committed bytes before end by their sums, which they must all have. It reads only the
 // last block.
 func (f *File) Digest(ctx context.Context, end int64) (digest [sha256.Size]byte, _ error) {
-	hash, last := sha256.New(), blockStart(end)
+	last := blockStart(end)
 	b := make([]byte, end-last)
 	if err := osfile.ReadFull(f.Scanner(ctx), b, last); err != nil {
 		return digest, err
 	}
-	_ = f.sums.writeWhole(hash, last) // a hash does not fail
-	hash.Write(binary.BigEndian.AppendUint32(nil, blockSum{}.extend(last, b).crc))
-	return [sha256.Size]byte(hash.Sum(nil)), nil
+	return f.sums.digest(last, blockSum{}.extend(last, b)), nil
+}
+
+// digest hashes the sums of the blocks before off, and last.
+func (s *sums) digest(off int64, last blockSum) [sha256.Size]byte {
+	hash := sha256.New()
+	_ = s.writeWhole(hash, off) // a hash does not fail
+	hash.Write(binary.BigEndian.AppendUint32(nil, last.crc))
+	return [sha256.Size]byte(hash.Sum(nil))
+}
+
+// Digester computes [File.Digest] from the bytes of a file.
+type Digester struct{ sums sums }
+
+// NewDigester returns a digester that has received the magic.
+func NewDigester() *Digester {
+	d := new(Digester)
+	d.Add([]byte(Magic))
+	return d
+}
+
+// Add appends b.
+func (d *Digester) Add(b []byte) { d.sums.add(b, false) }
+
+// Sum returns the digest of the bytes so far.
+func (d *Digester) Sum() [sha256.Size]byte {
+	return d.sums.digest(blockStart(d.sums.written.end), d.sums.written.sum)
 }
 
 // AppendCopied appends bytes of another file at off. With keepStatus, a transaction begins there, and the

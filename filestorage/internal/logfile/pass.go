@@ -28,6 +28,8 @@ const (
 // or adopted. It is safe for concurrent use.
 type Pass struct {
 	f *File
+	// Sums, if it is set before the first read, receives the blocks that have none.
+	Sums *Tentative
 
 	mu      sync.Mutex // guards the fields below and the reading of a chunk's data; never held across I/O
 	changed uint64     // File.changed when the chunks were requested
@@ -95,7 +97,7 @@ func (p *Pass) read(f *File, ctx context.Context, b []byte, off int64) (n int, _
 			break
 		}
 		if !c.isDone() {
-			if err := f.log.disk.Do(ctx, f.log.timeout(), func() error { c.load(f); <-c.done; return nil }); err != nil {
+			if err := f.log.disk.Do(ctx, f.log.timeout(), func() error { p.load(c); <-c.done; return nil }); err != nil {
 				return n, err
 			}
 		}
@@ -144,12 +146,17 @@ func (p *Pass) request(off int64, scans bool) *chunk {
 
 func (p *Pass) addLocked(off, size int64) {
 	p.shrinkLocked(PassMemory/chunkSize + chunksAhead)
-	buf, ok := p.f.chunks.Get().(*[]byte)
-	if !ok {
-		buf = new(osfile.AlignedBuffer(chunkSize))
-	}
+	buf := p.f.chunkBuffer()
 	c := &chunk{off: off, done: make(chan struct{}), buf: buf, data: (*buf)[:size]}
 	p.chunks[off], p.order, p.queue = c, append(p.order, c), append(p.queue, c)
+}
+
+// chunkBuffer returns memory for a direct read, which the caller may put into f.chunks.
+func (f *File) chunkBuffer() *[]byte {
+	if buf, ok := f.chunks.Get().(*[]byte); ok {
+		return buf
+	}
+	return new(osfile.AlignedBuffer(chunkSize))
 }
 
 // readAhead loads the queued chunks.
@@ -164,15 +171,18 @@ func (p *Pass) readAhead() {
 		c := p.queue[0]
 		p.queue = slices.Delete(p.queue, 0, 1)
 		p.mu.Unlock()
-		c.load(p.f)
+		p.load(c)
 	}
 }
 
 // load reads c, unless another goroutine has begun to.
-func (c *chunk) load(f *File) {
+func (p *Pass) load(c *chunk) {
 	if !c.claimed.Swap(true) {
-		n, _ := f.uncached().ReadAt(c.data, c.off)
+		n, _ := p.f.uncached().ReadAt(c.data, c.off)
 		c.data = c.data[:n]
+		if end := c.off + int64(n); p.Sums != nil && p.f.FirstUncovered(c.off, end) < end {
+			p.Sums.add(c.data, c.off)
+		}
 		close(c.done)
 	}
 }

@@ -14,7 +14,8 @@ type ByteCopier interface {
 	// Prefix describes the whole log. It returns the zero value if the backend cannot receive bytes.
 	Prefix(ctx context.Context) (Prefix, error)
 	// ReadBytes yields the log that follows a prefix, up to the transaction through. It yields nothing if the
-	// log begins otherwise. It ends early, even within a transaction, at data that is damaged or has no sums.
+	// log begins otherwise. It ends early, even within a transaction, at data that is damaged. It passes data without sums only
+	// in a log that counts as uncompared, and only up to its first flaw (rule V19).
 	ReadBytes(ctx context.Context, after Prefix, through storage.TID) iter.Seq2[Piece, error]
 	// AppendBytes durably appends the complete transactions among pieces, and returns the last tid of the log.
 	// After an error, the log has a prefix of them.

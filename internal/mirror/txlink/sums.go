@@ -1,6 +1,9 @@
 package txlink
 
-import "context"
+import (
+	"context"
+	"crypto/sha256"
+)
 
 // SumKeeper manages the sums with which a file backend checks its reads; see package heal.
 type SumKeeper interface {
@@ -45,6 +48,8 @@ type Adoption struct {
 	Cursor int64    // from the previous call; at first 0, or BlobsOnly
 	// Whole means that all of the data was read with checks since the backend was opened.
 	Whole bool `json:",omitempty"`
+	// Steady means that no transaction has differed at its first reading, so the sums may come from that read.
+	Steady bool `json:",omitempty"`
 	// Compare replaces a verification of the blobs: the backend itself compares those that lack sums with the in-sync
 	// backends. It then reads nothing that has sums.
 	Compare bool `json:",omitempty"`
@@ -58,7 +63,36 @@ type Adoption struct {
 	Inherit string `json:",omitempty"`
 	// Copied, with Inherit, makes the source of a resync record that the target has inherited the sums of its damaged blob.
 	Copied bool `json:",omitempty"`
+	// Copy makes the call a step in the confirmation of a byte copy. Version 0.7 ignores it, and never answers Equal.
+	Copy *CopyCheck `json:",omitempty"`
 }
+
+// CopyCheck describes the byte copy of a log without sums (rule V19).
+type CopyCheck struct {
+	Step CopyStep
+	// The logcopy.Prefix of the target after the copy:
+	End    int64
+	Last   uint64
+	Digest [sha256.Size]byte
+
+	Blobs []BlobDigest `json:",omitempty"` // of the target, for RereadBlobs
+}
+
+// CopyStep is a step of that confirmation. The values are part of the protocol between hosts.
+type CopyStep string
+
+const (
+	// MarkTarget sets [Coverage.Uncompared].
+	MarkTarget CopyStep = "mark target"
+	// RereadLog continues the second read of the source's log. When it is Done, the sums were adopted if they are Equal.
+	RereadLog CopyStep = "reread log"
+	// RereadBlobs does that for the first of the blobs, and returns their number as the cursor.
+	RereadBlobs CopyStep = "reread blobs"
+	// SettleTarget ends [Coverage.Uncompared] if the log still begins with the copy and has no gap, and then answers Equal.
+	SettleTarget CopyStep = "settle target"
+	// SettleSource also requires that the copy has found the index right.
+	SettleSource CopyStep = "settle source"
+)
 
 // BlobsOnly is the first cursor of an adoption that skips the log.
 const BlobsOnly = -1
@@ -71,6 +105,7 @@ type Adopted struct {
 	Page   *BlobPage `json:",omitempty"` // for Adoption.ListAfter; nil from version 0.7
 	// Inherited means that the backend has a copy of the blob of Adoption.Inherit.
 	Inherited bool `json:",omitempty"`
+	Equal     bool `json:",omitempty"` // see CopyStep
 }
 
 // SetSumKeeper makes [SumKeeperOf] return k. The storage must not be in use yet.

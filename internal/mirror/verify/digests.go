@@ -74,7 +74,8 @@ func (v *verification) skipEqual(ctx context.Context) error {
 			break
 		}
 		next := sides[0].digests.queue[0]
-		if next.Examine || slices.ContainsFunc(sides, func(x *side) bool { return x.digests.queue[0] != next }) {
+		differs := slices.ContainsFunc(sides, func(x *side) bool { return x.digests.queue[0] != next })
+		if v.disputes.unsteady = v.disputes.unsteady || differs; differs || next.Examine {
 			break
 		}
 		blobBytes, archivesAgree := v.takeBlobs(ctx, next.TID)

@@ -62,6 +62,7 @@ func (v *verification) verifyTransaction(ctx context.Context, tid storage.TID) e
 	}
 	err := v.compareTransaction(ctx, tid)
 	if err == nil && len(v.found) > 0 {
+		v.disputes.unsteady = v.disputes.unsteady || slices.ContainsFunc(v.found, func(f Finding) bool { return !f.Lost })
 		v.found = v.found[:0]
 		for _, x := range v.active() {
 			if x.at(tid) {

@@ -21,6 +21,7 @@ const maxDisputed = 10_000
 type disputes struct {
 	tids       []uint64
 	incomplete bool
+	unsteady   bool // a transaction has differed, if only at its first reading
 }
 
 func (d *disputes) add(f Finding) {
@@ -88,7 +89,7 @@ func (v *verification) adoptFrom(ctx context.Context, x *side, cursor int64, dis
 	// After a resumption, report.Through may be later than what was compared.
 	step, err := txlink.SumKeeperOf(x.Storage()).Adopt(ctx, txlink.Adoption{
 		Through: uint64(v.report.TID), Agreed: v.agrees(x), Blobs: v.opts.Blobs, Except: disputed, Cursor: cursor,
-		Whole: !v.opts.Resumed && v.report.Unread[x.Name()] == "",
+		Whole: !v.opts.Resumed && v.report.Unread[x.Name()] == "", Steady: !v.disputes.unsteady,
 	})
 	if err != nil && ctx.Err() == nil && !errors.Is(err, errors.ErrUnsupported) {
 		v.mirror.Logger().Warn("cannot record the checksums of verified data", "backend", x.Name(), "err", err)

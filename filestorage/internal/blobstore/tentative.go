@@ -1,0 +1,77 @@
+package blobstore
+
+import (
+	"context"
+	"hash/fnv"
+	"io/fs"
+	"sync"
+
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+)
+
+// maxTentative bounds tentativeSums to about 150 MB. An adoption reads any further blobs again.
+const maxTentative = 1 << 20
+
+// tentativeSums holds the sums of the blobs that lack them, as a verification has last read them from the disk. They
+// check nothing, but spare the adoption another read.
+type tentativeSums struct {
+	mu    sync.Mutex
+	blobs map[Name]tentativeBlob
+}
+
+type tentativeBlob struct {
+	stamp uint64
+	crcs  []uint32
+}
+
+func shortStamp(info fs.FileInfo) uint64 {
+	hash := fnv.New64a()
+	hash.Write([]byte(stampOf(info)))
+	return hash.Sum64()
+}
+
+// noteRead follows the read of the next bytes of f.
+func (s *Store) noteRead(f *summedFile, b []byte) {
+	if f.hasSums || !f.direct || !s.hasPeers() {
+		return
+	}
+	if f.read.add(b); f.read.size != f.info.Size() {
+		return
+	}
+	t := &s.tentative
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.blobs == nil {
+		t.blobs = make(map[Name]tentativeBlob)
+	}
+	if delete(t.blobs, f.name); len(t.blobs) < maxTentative {
+		t.blobs[f.name] = tentativeBlob{shortStamp(f.info), f.read.crcs}
+	}
+}
+
+// verifiedCandidate returns a blob with the sums that the verification of ctx has read, or nil.
+func (s *Store) verifiedCandidate(ctx context.Context, name Name) *candidate {
+	s.tentative.mu.Lock()
+	known, ok := s.tentative.blobs[name]
+	s.tentative.mu.Unlock()
+	if !ok || !heal.IsDirect(ctx) {
+		return nil
+	}
+	f, err := s.openSummed(ctx, name, false)
+	if err != nil {
+		return nil
+	}
+	if s.release(f.File); f.hasSums || shortStamp(f.info) != known.stamp {
+		return nil
+	}
+	return &candidate{f, sums{size: f.info.Size(), crcs: known.crcs}}
+}
+
+// DropTentative forgets what verifications have read. s may be nil.
+func (s *Store) DropTentative() {
+	if s != nil {
+		s.tentative.mu.Lock()
+		defer s.tentative.mu.Unlock()
+		s.tentative.blobs = nil
+	}
+}

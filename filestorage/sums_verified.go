@@ -1,0 +1,56 @@
+package filestorage
+
+import (
+	"sync"
+
+	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
+	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// verifiedPart is a series of adjacent, intact transactions that a verification has hashed, with the sums of the bytes that
+// it has read for that. If the backends agree, the adoption need not read them again.
+type verifiedPart struct {
+	sums *logfile.Tentative
+
+	mu       sync.Mutex // guards the fields below
+	from, to int64
+	last     storage.TID
+	rest     int64 // the first transaction with bytes in the block of to
+}
+
+// add appends the transaction h, unless one was left out. Only undone transactions lie between from and h.
+func (p *verifiedPart) add(from int64, h *txnHeader) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.to == 0 {
+		p.from, p.to, p.rest = from, from, from
+	}
+	if p.to != from {
+		return
+	}
+	if p.to, p.last = h.next(), h.tid; from/logfile.BlockSize < p.to/logfile.BlockSize {
+		p.rest = from
+	}
+}
+
+// adoptVerified gives sums to what the latest verification has read, if a agrees with all of it. It returns the position
+// of a transaction before which everything has sums.
+func (r *logReader) adoptVerified(a *txlink.Adoption) (int64, error) {
+	p := r.src.verified.Swap(nil)
+	if p == nil || !a.Steady || len(a.Except) > 0 {
+		return magicLen, nil
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.to == 0 || !isAgreed(a, p.last) {
+		return magicLen, nil
+	}
+	if p.from == magicLen {
+		p.from = 0
+	}
+	if err := p.sums.Adopt(r.ctx, p.from, p.to); err != nil || !p.sums.IsValid() || r.src.FirstUncovered(0, p.rest) < p.rest {
+		return magicLen, err
+	}
+	return p.rest, nil
+}

@@ -1,0 +1,241 @@
+package raidstorage
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/zeoraid/raidstorage/internal/base/backoff"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
+	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
+)
+
+// The byte copy of a file without sums rests on one read of it. The target's sums describe that read, so both backends
+// count as uncompared until a second one confirms it (rules Q5 and V19):
+//
+//  1. The source reads its log past the page cache, and adopts the sums if they equal the target's.
+//  2. It does the same for each blob.
+//  3. If that leaves nothing without sums, and no other backend serves, the targets and then the source count as compared.
+//
+// Only the two marks are stored. After a difference, a failure, a pack or a restart, they make the scrub compare the backends.
+
+// confirmedBlobs is the number of blobs that one call offers to the source.
+const confirmedBlobs = 256
+
+// unconfirmedCopy is a byte copy that awaits the second read.
+type unconfirmedCopy struct {
+	source, target *session
+	prefix         logcopy.Prefix // of the target, after the copy
+	whole          bool           // no flaw has ended it
+
+	// The progress, which outlasts an interruption:
+	logAgrees bool
+	lastBlob  txlink.BlobDigest
+}
+
+// confirmations holds the unconfirmed copies whose targets have joined.
+type confirmations struct {
+	mu      sync.Mutex
+	pending []*unconfirmedCopy
+	added   chan struct{} // capacity 1
+}
+
+func (q *confirmations) add(c *unconfirmedCopy) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.pending = append(q.pending, c)
+	signal(q.added)
+}
+
+func (q *confirmations) all() []*unconfirmedCopy {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return slices.Clone(q.pending)
+}
+
+func (q *confirmations) removeFirst(n int) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.pending = slices.Delete(q.pending, 0, n)
+}
+
+// confirmerOf returns the backend whose second read must confirm a byte copy from source, or nil if none is needed.
+func (m *Mirror) confirmerOf(ctx context.Context, source *session) *session {
+	for _, c := range m.confirmations.all() {
+		if c.source == source || c.target == source {
+			return c.source
+		}
+	}
+	if c, err := source.storage.Coverage(ctx); err == nil && c.Uncompared && c.Covered < c.Bytes {
+		return source
+	}
+	return nil
+}
+
+// markUnconfirmed records that the target has received bytes that source must confirm.
+func (r *recovery) markUnconfirmed(ctx context.Context, source *session, whole bool) error {
+	prefix, err := r.target.storage.Prefix(ctx)
+	if err != nil {
+		return err
+	}
+	r.unconfirmed = &unconfirmedCopy{source: source, target: r.target, prefix: prefix, whole: whole}
+	_, err = r.target.storage.Adopt(ctx, r.unconfirmed.step(txlink.MarkTarget))
+	return err
+}
+
+func (c *unconfirmedCopy) step(step txlink.CopyStep) txlink.Adoption {
+	return txlink.Adoption{Copy: &txlink.CopyCheck{Step: step, End: c.prefix.End, Last: uint64(c.prefix.Last), Digest: c.prefix.Digest}}
+}
+
+// confirmCopies runs until the mirror closes.
+func (m *Mirror) confirmCopies() {
+	for {
+		select {
+		case <-m.confirmations.added:
+		case <-m.ctx.Done():
+			return
+		}
+		for len(m.confirmations.all()) > 0 && m.ctx.Err() == nil {
+			m.confirmPending()
+		}
+		m.scrubbing.wake()
+	}
+}
+
+// confirmPending continues the confirmations until they end, or must yield to a pack or a recovery.
+func (m *Mirror) confirmPending() {
+	ctx, cancel := context.WithCancel(heal.Direct(m.ctx))
+	defer cancel()
+	done, err := m.env().Background(ctx, "recording of checksums", cancel)
+	if err != nil {
+		return
+	}
+	defer done()
+	pending := m.confirmations.all()
+	run := &confirmation{m: m, requests: m.clientRequests()}
+	run.copies = slices.DeleteFunc(slices.Clone(pending), func(c *unconfirmedCopy) bool { return !c.source.serves() || !c.target.serves() })
+	if len(run.copies) > 0 {
+		run.source = run.copies[0].source
+		m.cfg.Logger.Info("reading the source of a copy again to confirm its checksums", "backend", run.source.Name())
+		switch err := run.run(ctx); {
+		case err == nil:
+			m.cfg.Logger.Info("second read has confirmed the checksums", "backend", run.source.Name())
+		case ctx.Err() != nil:
+			return
+		case len(m.uncomparedBackends()) > 0: // otherwise a verification has overtaken it
+			m.cfg.Logger.Info("second read is not enough; the backends need a verification", "backend", run.source.Name(), "reason", err)
+		}
+	}
+	for _, s := range m.view.Load().sessions {
+		s.refreshCoverage(ctx)
+	}
+	m.confirmations.removeFirst(len(pending))
+}
+
+// confirmation is one attempt to confirm the copies of a source.
+type confirmation struct {
+	m        *Mirror
+	source   *session
+	copies   []*unconfirmedCopy
+	requests int64 // the result of clientRequests after the previous step
+}
+
+func (r *confirmation) run(ctx context.Context) error {
+	for _, c := range r.copies {
+		if err := r.rereadLog(ctx, c); err != nil {
+			return err
+		}
+		if err := r.rereadBlobs(ctx, c); err != nil {
+			return err
+		}
+	}
+	for _, s := range r.m.view.Load().sessions {
+		if s != r.source && !slices.ContainsFunc(r.copies, func(c *unconfirmedCopy) bool { return c.target == s && c.whole }) {
+			return fmt.Errorf("backend %s is not a complete byte copy", s.Name())
+		}
+	}
+	// This covers the block in which later commits begin, counts the blobs, and saves the sums.
+	if _, err := r.complete(ctx, txlink.Adoption{Compare: true, Cursor: r.copies[0].prefix.End}); err != nil {
+		return err
+	}
+	if r.source.refreshCoverage(ctx); r.source.gap().blobs > 0 {
+		return errors.New("some blobs have no equal copy")
+	}
+	for _, c := range r.copies {
+		if _, err := c.target.storage.Adopt(ctx, c.step(txlink.SettleTarget)); err != nil { // one that refuses keeps its mark
+			return err
+		}
+	}
+	settled, err := r.source.storage.Adopt(ctx, r.copies[0].step(txlink.SettleSource))
+	if err == nil && !settled.Equal {
+		return errors.New("the copy has not confirmed the index, or all of the data file")
+	}
+	return err
+}
+
+func (r *confirmation) rereadLog(ctx context.Context, c *unconfirmedCopy) error {
+	if c.logAgrees {
+		return nil
+	}
+	result, err := r.complete(ctx, c.step(txlink.RereadLog))
+	if c.logAgrees = result.Equal; err == nil && !result.Equal {
+		return fmt.Errorf("the data file does not match the checksums of its copy on %s", c.target.Name())
+	}
+	return err
+}
+
+func (r *confirmation) rereadBlobs(ctx context.Context, c *unconfirmedCopy) error {
+	for {
+		listed, err := c.target.storage.Adopt(ctx, txlink.Adoption{ListAfter: new(c.lastBlob), Through: uint64(c.prefix.Last)})
+		switch {
+		case err != nil:
+			return err
+		case listed.Page == nil && len(r.copies) > 1:
+			return fmt.Errorf("the host of %s cannot list the checksums of its blobs", c.target.Name())
+		case listed.Page == nil || len(listed.Page.Blobs) == 0: // for version 0.7, the last step compares their contents
+			return nil
+		}
+		for blobs := listed.Page.Blobs; len(blobs) > 0; {
+			a := c.step(txlink.RereadBlobs)
+			a.Copy.Blobs = blobs[:min(len(blobs), confirmedBlobs)]
+			result, err := r.step(ctx, a)
+			if err != nil {
+				return err
+			}
+			if !result.Equal || result.Cursor <= 0 || result.Cursor > int64(len(blobs)) {
+				return fmt.Errorf("a blob does not match the checksums of its copy on %s", c.target.Name())
+			}
+			c.lastBlob, blobs = blobs[result.Cursor-1], blobs[result.Cursor:]
+		}
+	}
+}
+
+// complete repeats step until the adoption is done.
+func (r *confirmation) complete(ctx context.Context, a txlink.Adoption) (txlink.Adopted, error) {
+	for {
+		result, err := r.step(ctx, a)
+		if a.Cursor = result.Cursor; err != nil || result.Done {
+			return result, err
+		}
+	}
+}
+
+// step has the source read a few MiB. If clients are at work, it then leaves the disk to them for as long.
+func (r *confirmation) step(ctx context.Context, a txlink.Adoption) (txlink.Adopted, error) {
+	began, before := time.Now(), r.requests
+	result, err := r.source.storage.Adopt(ctx, a)
+	if r.requests = r.m.clientRequests(); err == nil && r.requests != before {
+		err = backoff.Sleep(ctx, time.Since(began))
+	}
+	return result, err
+}
+
+// clientRequests returns a number that changes with each load and commit.
+func (m *Mirror) clientRequests() int64 {
+	v := m.view.Load()
+	return v.loads() + int64(v.last)
+}

@@ -1,0 +1,296 @@
+//go:build long
+
+package mirrortests
+
+import (
+	"bytes"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/google/go-cmp/cmp"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
+	"github.com/zeoraid/raidstorage/storage"
+	"github.com/zeoraid/raidstorage/storagetest"
+)
+
+// The offsets of fields in a transaction and in a record.
+const (
+	atStatus                                            = 16
+	atSerial, atPrevious, atTransaction, atSize, atBack = 8, 16, 24, 34, 42
+)
+
+// editPages writes 30 pages, and lets edit change the log. record returns the position of a page's record.
+func (f *firstFill) editPages(edit func(log []byte, record func(page int) int)) {
+	f.write(30)
+	log := f.contents(0)
+	edit(log, func(page int) int {
+		oid, tid := raidstorage.OID(page%3).Bytes(), f.tids[page].Bytes()
+		return bytes.Index(log, append(oid[:], tid[:]...))
+	})
+	wantSame(f.t, "edit", os.WriteFile(f.file(0), log, 0o600), nil)
+}
+
+func (f *firstFill) hideTID(ahead time.Duration) {
+	path := fileWithHiddenTID(f.t, ahead, 1)[0]
+	wantSame(f.t, "move", errors.Join(os.Rename(path, f.file(0)), os.Rename(path+".index", f.file(0)+".index")), nil)
+}
+
+// describe returns what a backend serves: its log, and the revisions to which the pointers of the pages lead.
+func (f *firstFill) describe(i int) (all []any) {
+	ctx := f.t.Context()
+	s, err := filestorage.Open(ctx, f.file(i), filestorage.Options{BlobDir: filepath.Join(f.dirs[i], "blobs"), ReadOnly: true})
+	wantSame(f.t, "open", err, nil)
+	defer s.Close()
+	log, err := storagetest.Log(ctx, s)
+	all = append(all, log, err == nil, len(f.blobFiles(i)))
+	for oid := range raidstorage.OID(3) {
+		history, err := s.History(ctx, oid, 100)
+		all = append(all, history, err == nil)
+	}
+	return all
+}
+
+func TestFirstFillGivesTheSameBackendByBothMethods(t *testing.T) {
+	get := func(b []byte) int { return int(binary.BigEndian.Uint64(b)) }
+	put := func(b []byte, n int) { binary.BigEndian.PutUint64(b, uint64(n)) }
+	edit := func(edit func([]byte, func(int) int)) func(*firstFill) {
+		return func(f *firstFill) { f.editPages(edit) }
+	}
+	undo := func(log []byte, record func(int) int) []byte { return log[get(log[record(18)+atPrevious:]):] }
+	for name, c := range map[string]struct {
+		write            func(*firstFill)
+		joins, confirmed bool
+	}{
+		"back pointer": {func(f *firstFill) { f.write(30) }, true, true},
+		"lost blob": {func(f *firstFill) {
+			f.write(30)
+			wantSame(f.t, "remove", os.Remove(f.blobFiles(0)[1]), nil)
+		}, true, true},
+		"packed": {func(f *firstFill) {
+			f.write(30)
+			f.offline(0, func(s *filestorage.Storage) {
+				wantSame(f.t, "pack", s.Pack(f.t.Context(), storage.PackOptions{Through: f.tids[15]}), nil)
+			})
+		}, true, true},
+		"large transaction": {func(f *firstFill) {
+			f.write(30)
+			f.offline(0, func(s *filestorage.Storage) {
+				storagetest.Commit(f.t, s, map[raidstorage.OID]string{1: strings.Repeat("x", 3<<20), 2: strings.Repeat("y", 2<<20)})
+			})
+		}, true, true},
+		"tid that steps back":   {func(f *firstFill) { f.hideTID(-10*time.Minute - time.Second) }, true, false},
+		"tid that is ahead":     {func(f *firstFill) { f.hideTID(15*time.Minute + time.Second) }, true, false},
+		"tid beyond the latest": {func(f *firstFill) { f.hideTID(24 * time.Hour) }, false, false},
+		"undone transaction": {edit(func(log []byte, record func(int) int) {
+			log[get(log[record(20)+atTransaction:])+atStatus] = 'u'
+			put(log[record(23)+atPrevious:], record(17))
+		}), true, false},
+		"pointer that skips a revision": {edit(func(log []byte, record func(int) int) { put(log[record(23)+atPrevious:], record(17)) }), true, false},
+		"pointer to another object":     {edit(func(log []byte, record func(int) int) { put(log[record(23)+atPrevious:], record(19)) }), true, false},
+		"missing pointer":               {edit(func(log []byte, record func(int) int) { put(log[record(23)+atPrevious:], 0) }), true, false},
+		"wrong back pointer":            {edit(func(log []byte, record func(int) int) { put(undo(log, record)[atBack:], record(13)) }), false, false},
+		"wrong serial":                  {edit(func(log []byte, record func(int) int) { log[record(20)+atSerial]++ }), false, false},
+		"wrong size":                    {edit(func(log []byte, record func(int) int) { log[record(20)+atSize]++ }), false, false},
+		"wrong trailer":                 {edit(func(log []byte, record func(int) int) { log[get(log[record(20)+atTransaction:])-1]++ }), false, false},
+		"failed checksum of reused data": {func(f *firstFill) {
+			f.durability = filestorage.Sync
+			f.editPages(func(log []byte, record func(int) int) { log[record(12)+1000]++ })
+		}, true, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			onFirstFill(t, 3, func(t *testing.T, f *firstFill) {
+				c.write(f)
+				original, backends := t.TempDir(), f.cfg.Backends
+				wantSame(t, "copy", os.CopyFS(original, os.DirFS(f.dirs[0])), nil)
+				for i, target := range []raidstorage.Backend{mirrorfixture.Unchecked(backends[2]), backends[1]} {
+					wantSame(t, "reset", errors.Join(os.RemoveAll(f.dirs[0]), os.CopyFS(f.dirs[0], os.DirFS(original))), nil)
+					f.cfg.Backends, f.cfg.Membership = []raidstorage.Backend{backends[0], target}, new(raidstorage.MemoryRegister)
+					f.cfg.AutoRecover = raidstorage.AutoRecoverOff
+					f.start()
+					err := f.m.Recover(t.Context(), target.Name)
+					wantSame(t, fmt.Sprint("joins despite ", err), err == nil, c.joins)
+					letPass(time.Second)
+					f.stop()
+					f.wantSaid(saidBytes, i == 1)
+				}
+				f.wantSaid(saidConfirmed, c.confirmed)
+				if diff := cmp.Diff(f.describe(1), f.describe(2)); diff != "" {
+					t.Errorf("by bytes (-) and by records (+):\n%.3000s", diff)
+				}
+			})
+		})
+	}
+}
+
+func TestFirstFillIsCheckedWhateverHappensBetweenItsReads(t *testing.T) {
+	commit := func(f *firstFill) {
+		f.put(map[raidstorage.OID]string{1: storagetest.Pickled(strings.Repeat("new", 3000))})
+		f.blobs(f.m, 20)
+	}
+	for name, c := range map[string]struct {
+		do     func(*firstFill)
+		scrubs bool
+	}{
+		"commits":      {commit, false},
+		"verification": {func(f *firstFill) { f.repair() }, false},
+		"restart":      {func(f *firstFill) { f.stop(); f.start() }, true},
+		"pack": {func(f *firstFill) {
+			wantSame(f.t, "pack", f.m.Pack(f.t.Context(), storage.PackOptions{Through: f.tids[10]}), nil)
+		}, true},
+		"crash": {func(f *firstFill) {
+			commit(f)
+			images := []string{f.t.TempDir(), f.t.TempDir()}
+			for i, image := range images {
+				wantSame(f.t, "copy", os.CopyFS(image, os.DirFS(f.dirs[i])), nil)
+			}
+			f.stop()
+			for i, image := range images {
+				wantSame(f.t, "revert", errors.Join(os.RemoveAll(f.dirs[i]), os.CopyFS(f.dirs[i], os.DirFS(image))), nil)
+			}
+			f.start()
+		}, true},
+		"absent target": {func(f *firstFill) {
+			f.disable("b2")
+			commit(f)
+			wantSame(f.t, "recover", f.m.Recover(f.t.Context(), "b2"), nil)
+		}, true},
+		"forced start from the target": {func(f *firstFill) { f.stop(); f.forceAndWant("b2", false); f.stop(); f.cfg.Force = nil; f.start() }, true},
+		"misread log":                  {func(f *firstFill) { f.misread("page 28.", func() bool { return !f.said("not enough") }) }, true},
+		"misread blob":                 {func(f *firstFill) { f.misread("photo 1.", func() bool { return !f.said("not enough") }) }, true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			onFirstFill(t, 2, func(t *testing.T, f *firstFill) {
+				f.write(30)
+				f.stallSecondRead()
+				f.start()
+				f.wantInSync("b1", "b2")
+				f.wantSaid(saidRereading, true)
+				wantSame(t, "checked after one read", f.isChecked(0), false)
+				c.do(f)
+				letPass(time.Minute)
+				f.wantSaid(saidScrubbed, c.scrubs)
+				f.wantProtected()
+			})
+		})
+	}
+}
+
+func TestFirstFillOfTwoBackendsNeedsNoScrub(t *testing.T) {
+	onFirstFill(t, 3, func(t *testing.T, f *firstFill) {
+		f.write(30)
+		f.start()
+		f.wantProtected()
+		f.wantSaid(saidScrubbed, false)
+	})
+}
+
+func TestInterruptedFirstFillResumesAsBytes(t *testing.T) {
+	onFirstFill(t, 2, func(t *testing.T, f *firstFill) {
+		f.cfg.AutoRecover = raidstorage.AutoRecoverOff
+		f.write(100)
+		f.start()
+		f.onRead.Store(new(func([]byte) error {
+			if info, err := os.Stat(f.file(1)); err == nil && info.Size() > 500<<10 {
+				return syscall.EIO
+			}
+			return nil
+		}))
+		wantSame(t, "interrupted", f.m.Recover(t.Context(), "b2") != nil, true)
+		f.stop()
+		f.onRead.Store(nil)
+		f.start()
+		f.put(map[raidstorage.OID]string{1: storagetest.Pickled("new")})
+		wantSame(t, "recover", f.m.Recover(t.Context(), "b2"), nil)
+		letPass(time.Second)
+		wantSame(t, "byte copies", strings.Count(f.log.String(), saidBytes), 2)
+		f.wantSaid(saidConfirmed, true)
+		f.wantProtected()
+	})
+}
+
+func TestFirstFillFindsAWrongIndex(t *testing.T) {
+	onFirstFill(t, 2, func(t *testing.T, f *firstFill) {
+		f.write(30)
+		log := f.contents(0)
+		entry := func(page int) []byte {
+			oid, tid := raidstorage.OID(page%3).Bytes(), f.tids[page].Bytes()
+			return binary.BigEndian.AppendUint64(nil, uint64(bytes.Index(log, append(oid[:], tid[:]...))))[2:]
+		}
+		index, err := os.ReadFile(f.file(0) + ".index")
+		index, _, _ = bytes.Cut(index, []byte("sum:")) // Python writes no checksum
+		wantSame(t, "index", errors.Join(err, os.WriteFile(f.file(0)+".index", bytes.Replace(index, entry(28), entry(25), 1), 0o600)), nil)
+		f.start()
+		letPass(time.Minute)
+		f.wantSaid(saidBytes, true)
+		f.wantSaid(saidScrubbed, true)
+		wantSame(t, "found", f.m.Status().Scrub.Findings > 0, true)
+	})
+}
+
+func TestSecondReadYieldsToClients(t *testing.T) {
+	const request = 10 * time.Millisecond
+	for _, busy := range []bool{false, true} {
+		t.Run(fmt.Sprint(busy), func(t *testing.T) {
+			onFirstFill(t, 2, func(t *testing.T, f *firstFill) {
+				f.write(250)
+				var reading atomic.Int32
+				f.onRead.Store(new(func(b []byte) error {
+					if len(b) > 32<<10 && f.said(saidRereading) {
+						reading.Add(1)
+						defer reading.Add(-1)
+						<-time.After(request)
+					}
+					return nil
+				}))
+				f.m = mirrorfixture.Open(t, f.cfg)
+				var idle, used int
+				for range 1000 {
+					if letPass(request / 2); reading.Load() > 0 {
+						used++
+					} else if f.said(saidRereading) && !f.said(saidConfirmed) {
+						idle++
+					}
+					if busy {
+						_, err := f.m.LoadBefore(t.Context(), 100, raidstorage.MaxTID)
+						wantSame(t, "load", err, nil)
+					}
+				}
+				if f.wantSaid(saidConfirmed, true); busy && idle < used*3/4 || !busy && idle > 0 {
+					t.Errorf("the disk was in use %d times, and idle %d times", used, idle)
+				}
+			})
+		})
+	}
+}
+
+func TestVerificationAdoptsNothingThatItHasMisread(t *testing.T) {
+	for _, text := range []string{"page 20.", "photo 0.", "photo 2."} {
+		t.Run(text, func(t *testing.T) {
+			onFirstFill(t, 2, func(t *testing.T, f *firstFill) {
+				f.cfg.AutoRecover = raidstorage.AutoRecoverOff
+				f.write(60)
+				wantSame(t, "copy", os.CopyFS(f.dirs[1], os.DirFS(f.dirs[0])), nil)
+				f.start()
+				var done atomic.Bool
+				f.misread(text, func() bool { return !done.Swap(true) })
+				for range 2 { // the first may report the difference
+					_, err := f.m.Verify(t.Context(), raidstorage.VerifyOptions{Blobs: true})
+					wantSame(t, "verify", err, nil)
+				}
+				wantSame(t, "misread", done.Load(), true)
+				f.wantProtected()
+			})
+		})
+	}
+}
