@@ -111,7 +111,8 @@ func (b *build) add(path string, data []byte) {
 }
 
 // manual converts the configuration reference to the source of zeoraid.conf(5). Tables become
-// lists, to fit a terminal, and links are replaced by their text.
+// lists, to fit a terminal, and links are replaced by their text. Between the term and its description,
+// a table can have a column for the default, and then one that says "reload" or "restart".
 func manual(page, version string) string {
 	var out strings.Builder
 	fmt.Fprintf(&out, "%% \"ZEORAID.CONF\" \"5\" \"\" \"zeoraid %s\" \"File Formats\"\n\n# NAME\n\n"+
@@ -129,6 +130,9 @@ func manual(page, version string) string {
 			term := strings.TrimSpace(cells[0])
 			if len(cells) > 2 && strings.TrimSpace(cells[1]) != "" {
 				term += " (default: " + strings.TrimSpace(cells[1]) + ")"
+			}
+			if len(cells) > 3 {
+				term += ", applied by a " + strings.TrimSpace(cells[2])
 			}
 			fmt.Fprintf(&out, "%s\n: %s\n\n", term, strings.ReplaceAll(strings.TrimSpace(cells[len(cells)-1]), "\x00", "|"))
 		default:

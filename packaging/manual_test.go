@@ -15,10 +15,12 @@ import (
 func TestManual(t *testing.T) {
 	t.Parallel()
 	const page = "# Configuration\n\nSee [operating](operating.md).\n\n## Keys\n\n" +
-		"| key | default | |\n| --- | --- | --- |\n| `a` | 1 | one \\| two |\n| `b` | | none |\n\n| key | |\n| --- | --- |\n| `c` | that |\n"
+		"| key | default | |\n| --- | --- | --- |\n| `a` | 1 | one \\| two |\n| `b` | | none |\n\n| key | |\n| --- | --- |\n| `c` | that |\n\n" +
+		"| key | default | applied by | |\n| --- | --- | --- | --- |\n| `d` | 2 | reload | live |\n"
 	got := manual(page, "v1.2.3")
 	for _, want := range []string{
 		`% "ZEORAID.CONF" "5" "" "zeoraid v1.2.3"`, "See operating.\n", "\n# Keys\n", "`a` (default: 1)\n: one | two\n", "`b`\n: none\n", "`c`\n: that\n",
+		"`d` (default: 2), applied by a reload\n: live\n",
 	} {
 		if !strings.Contains(got, want) {
 			t.Errorf("there is no %q in:\n%s", want, got)

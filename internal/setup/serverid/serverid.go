@@ -106,6 +106,18 @@ func (id *Identity) Add(s Storage) {
 }
 
 // Check returns a [*MismatchError] if server is not that of the file id. It also fails if a disk hangs.
+// A server reports its identity at GET /identity. These files match it:
+//
+//   - The file with which it was started, after any edit, unless variables or the working directory select
+//     another state directory and other data.
+//   - Another file with the same backends. Some may be added or removed, or replaced if the state directory is
+//     the same. A container on this Linux machine may have the directories under other paths.
+//   - A file with an unset variable or an unreadable %include, if it still names all backends of the server.
+//   - A file with only <admin>.
+//   - The file of another host, if the two share the address of a host, and a backend of each mirror.
+//
+// A standalone server on another machine or in another container does not match if the caller has its own copy
+// of the state directory, in use or not. Across machines, the caller needs read access to notice that copy.
 func (id Identity) Check(ctx context.Context, server Identity) error {
 	if len(server.Stamps) > 0 && !id.bothClustered(server) {
 		// Commands must still reach a server whose disk hangs.
