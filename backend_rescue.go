@@ -9,6 +9,9 @@ import (
 // A deleted file exists only while it is open. It is saved unless another backend has its transactions
 // (rule O8). If all files are deleted, the last one to serve is therefore saved. In a cluster, the
 // backend's host does that; see placement.Request.Redundant.
+//
+// A host that stops or takes over may save a file that other hosts still have. The copy goes into the file's
+// directory or its nearest remaining parent, or into the state directory if only that has space.
 
 // outOfSync reports whether the record shows that the mirror does not depend on b.
 func (b *backend) outOfSync() bool {

@@ -18,6 +18,12 @@ import (
 // Only a verification reads all data, so the mirror lists the damage that any operation has seen; see package damage.
 // This file keeps that list across restarts, raises WarningDamage for it, and rereads its places when they may have
 // changed. A transaction leaves the list only when it is intact or gone on every backend (rule V16).
+//
+// Without checked reads, loads avoid only the first 100 damaged transactions of a backend.
+//
+// A restart brings the scrub forward if the last one has left differences. Automatic recovery also starts a scrub,
+// even without a schedule, for data that is uncompared (rule Q4), as in backends that were copied by hand. A scrub
+// pauses for packs, resyncs and reloads, and resumes after a restart.
 
 // While the list keeps changing, the pause between its saves doubles from minDamageSavePause.
 const (

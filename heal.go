@@ -22,6 +22,8 @@ import (
 //
 // The number of faults does not distinguish such a disk from one accident, which can hit thousands of blobs that are found
 // over days. Incidents do. A new one begins when a place fails again after its repair, or after a complete scrub.
+//
+// A retired backend also returns after a restart, and for as long as commits or a repair need it.
 
 const (
 	// A disk with maxIncidents within incidentWindow is worn out.

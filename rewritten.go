@@ -94,6 +94,8 @@ func (st *startup) isRewritten(c candidate) bool { return st.rewritten[c.s] }
 
 // vetRewritten returns intact without the rewritten backends that differ or are left to a recovery, and removes those
 // from next.InSync.
+// The start itself compares a log that is small or has later commits, and every log if automatic recovery is off or
+// the unchanged backends are too few for commits.
 func (st *startup) vetRewritten(ctx context.Context, next *Membership, intact []candidate) ([]candidate, error) {
 	trusted := slices.DeleteFunc(slices.Clone(intact), st.isRewritten)
 	if len(trusted) == 0 && len(intact) < len(next.InSync) {

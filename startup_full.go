@@ -15,6 +15,9 @@ import (
 // Raising the epoch first (rules S1, F3) fences off a predecessor's updates. None can arrive here,
 // because the predecessor has released the lock of the directory (rule F1). Ids are allocated only
 // from stored reservations, as always (rules C2, C9).
+//
+// A start still needs space for a new lock file, log file or socket, to save or complete a torn transaction, and to
+// update or remove a backend that a crash has left behind.
 
 // fullStart is the state of a start that may have to do without writing.
 type fullStart struct {

@@ -4,6 +4,9 @@ package archive
 // next segment would seem to cover the later ones, so a restore would skip them and a merge delete them. No clock
 // shows such a return reliably. A session therefore looks at the end of its run before each upload, and once a
 // minute. If that has moved, the next run finds the loss as it does after a boot (rules B1, B19).
+//
+// A server that was restarted after the snapshot takes its own later run for a clone's, until it is restarted again.
+// A cluster that has changed its leader since notices the loss only within an hour of its next commit.
 
 import (
 	"context"

@@ -12,6 +12,7 @@ import (
 
 // maxChecksummedMeta bounds the metadata of a checksummed transaction, so that its whole header is
 // part of the first write.
+// A pack also omits the checksum of a transaction with more than 32 MB of data.
 const maxChecksummedMeta = 8 << 10
 
 // addSum continues a CRC-32C.

@@ -21,6 +21,8 @@ import (
 //
 // A view does not hold back packs. Each read therefore checks afterwards that no pack can have
 // affected its result, and otherwise returns a [*storage.InvalidError] (rule E2).
+//
+// A view reports the storage's present size. It has no undo log, and cannot iterate over current records.
 type View struct {
 	moment
 	name string

@@ -68,6 +68,8 @@ type search []*history
 // or a later one that is known to need nothing that another mirror loses. If there is no such point, or it would
 // omit too much, it returns the limits and a warning. It fails if a log or an archive does not respond, but
 // tolerates damage in an archive.
+// Concurrent writers with the same user and description make points rarer, because their commits may be one
+// transaction.
 func Find(ctx context.Context, mirrors []Mirror) (Result, error) {
 	limits := make(points.Point)
 	var s search

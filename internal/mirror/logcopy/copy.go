@@ -17,6 +17,9 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
+// Records are copied where bytes cannot be (rule V17): from or to a ZEO server or a wrapped storage, to an
+// asynchronous backend, and to a log that is no prefix of the source, as after a pack.
+
 // Copy appends to target the transactions of source that it lacks, as raidstorage.Copy describes.
 func Copy(ctx context.Context, target, source storage.Storage, allowMissingBlobs bool) (storage.TID, error) {
 	refuse := func(format string, args ...any) error {

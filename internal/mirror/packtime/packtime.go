@@ -1,6 +1,9 @@
 // Package packtime judges the pack time that an operator or a client has asked for. A pack cannot be
 // undone, so a wrong clock or a forgotten flag must not remove history unnoticed. It also warns the
 // other users of a time if transactions are dated in the future.
+//
+// A local time that occurs twice means the earlier one, which keeps more history. Once the clock has caught up with
+// misdated transactions, nothing warns of them any more.
 package packtime
 
 import (

@@ -3,6 +3,8 @@
 // Nothing is ever invalidated. A record is returned only for an [Origin] from which exactly that record
 // was read, and a backend finds the origin in its own index for each load (rule R8). Backends that have
 // read the same record share one copy, but none is answered with what only another has read.
+//
+// Records can fill about three quarters of the limit. A cached record is served even if its disk has since failed.
 package recordcache
 
 import (

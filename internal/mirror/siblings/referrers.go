@@ -73,6 +73,8 @@ func (r *round) withMemory(ctx context.Context, m *member, change func(map[strin
 }
 
 // remember updates the referrers of m from the surveys, and returns the first absent one, or nil.
+// A new referrer is noticed about a second after its first reference or, on a server without mirrors, by the next
+// pack.
 func (r *round) remember(ctx context.Context, m *member) (*Unknown, error) {
 	current := r.referrersOf(m)
 	return r.withMemory(ctx, m, func(all map[string]referrer) error {

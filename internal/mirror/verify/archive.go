@@ -10,6 +10,9 @@ package verify
 //   - An archived blob that matches no replica is only reported, or replaced with [Options.AcceptDamage].
 //
 // A failure to read an archive is never a finding, and never counts against a replica.
+//
+// A blob that was archived from a single replica has no vote either. The operator then decides by moving the damaged
+// file away.
 
 import (
 	"context"

@@ -239,6 +239,8 @@ func (v *verification) blameIndex(ctx context.Context, votes []vote, serials []s
 // collectedAlone reports whether an object that x lacks is garbage that a pack of x alone has
 // removed (rule K7). The first call determines all such objects from oid on, because that costs no
 // more than determining one.
+// Until the mirror's next pack, this costs each verification a second read of one file, without a rate limit. The
+// mirror also refuses undo once such a backend has needed a resync.
 func (v *verification) collectedAlone(ctx context.Context, sides []*side, x *side, oid storage.OID) (bool, error) {
 	if x.packedAlone > 0 && !x.collectedKnown {
 		others := except(sides, func(o *side) bool { return o == x })

@@ -44,6 +44,7 @@ func (h *host) rememberHalts(mirrors map[string]*raidstorage.Mirror) {
 
 // noteMirrors begins to note the halts of the mirrors that have just been opened. It also notes all ids in each
 // state directory, so that a restore recognizes this server as the owner of an archive, whichever is lost.
+// If all state directories are lost, the restore takes this server for another, so the operator must stop it first.
 func (s *standalone) noteMirrors(ctx context.Context) {
 	ids := make(map[string]string)
 	for name, m := range s.opened.Mirrors {

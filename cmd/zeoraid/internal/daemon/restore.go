@@ -3,6 +3,9 @@ package daemon
 // The key restore-if-missing (rule B14). Each step can be repeated, so a crash needs no state of its
 // own: the file has a temporary name until it is complete and the archive has been adopted. From then
 // on the mirror has data, and its first start is an ordinary one.
+//
+// In a cluster, only the leader compares its mounts with the previous server's. An interrupted restore resumes on the
+// same host; if another host completes it, the partial file stays on the first.
 
 import (
 	"cmp"

@@ -27,7 +27,8 @@ func (p *Plan) checkHost(context.Context) error {
 	if c == nil || c.Self == "" || c.Self == name || !slices.ContainsFunc(c.Hosts, func(h config.Host) bool { return h.Name == name }) {
 		return nil
 	}
-	return location.Refuse(p.elsewhere(c.Self), "this machine is host %s, not %s, according to %s", name, c.Self, p.dir.HostFile())
+	return location.Refuse(p.elsewhere(c.Self), "this machine is host %s, not %s, according to %s; delete that file only if its disk has moved to another host",
+		name, c.Self, p.dir.HostFile())
 }
 
 // checkServers refuses a configuration that leads to the server of another site: through a state directory, where

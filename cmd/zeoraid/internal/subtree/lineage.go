@@ -129,6 +129,7 @@ func (u *undeleter) checkObject(o object, current storage.Revision) error {
 }
 
 // checkReuse returns an error if the oid of a suspect may now belong to another object.
+// After a second pack, a reachable new object of the same class passes, and is reported as still in use.
 func (u *undeleter) checkReuse(ctx context.Context) error {
 	u.suspects = slices.DeleteFunc(u.suspects, func(s suspect) bool { return s.oid < u.highest })
 	if len(u.suspects) == 0 {
