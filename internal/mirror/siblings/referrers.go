@@ -176,6 +176,9 @@ func (r *round) reportAbsent(m *member, all map[string]referrer) *Unknown {
 			continue
 		}
 		hint := "bring that storage back, and check that its disk is mounted; only if its data is gone for good, "
+		if r.member(name) == nil {
+			hint += "or if you have renamed it, "
+		}
 		if monitor == nil {
 			hint += "delete " + plaintext.Typed(besideFile(m.options().Path).path(referrersNote))
 		} else {
