@@ -29,6 +29,14 @@ import (
 //
 // Any result but unanimous success declines the request. The caller then votes as usual, which
 // finds the same conflict or fault and handles it.
+//
+// Besides the conditions of CanPrepare, these make a vote serial: a conflict, even a resolvable one; a
+// blob, deletion, undo or given tid; more than maxPreparedBytes, with 128 extra bytes for each object; a
+// client of ZEO 4 or package zeoclient; and prepared transactions that together exceed another host's
+// max-message-size or client-memory.
+//
+// Because a prepared transaction is written later, its finish fails if too many backends fail a health
+// check or become unwritable after the vote. It may have been committed nevertheless.
 
 const (
 	// maxPrepared is the number of shares of the gate. Further requests wait.

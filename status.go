@@ -233,6 +233,7 @@ const (
 	// WarningDamage means that the last verification found damage or differences on backends
 	// that are still in sync, and did not repair them, or that any operation has found damaged
 	// data that is still there.
+	// A verification that finds nothing ends it, but must include the blobs if one was damaged.
 	WarningDamage = "damage-found"
 	// WarningUnchecked means that a backend has data without checksums, although the mirror has tried to record them.
 	WarningUnchecked = "data-unchecked"

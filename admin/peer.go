@@ -3,6 +3,9 @@ package admin
 // A standby forwards each request on a new connection to the leader's cluster port. The leader sends a
 // challenge, and HTTP follows. The standby adds callerHeader, and replaces the token by a proof for that
 // challenge, so that even a cluster port without TLS does not carry it.
+//
+// If the leader's admin API is a Unix socket or another machine's loopback, the cluster port must have TLS, and the
+// caller must be local or have a token or certificate. Otherwise the standby relays only the status.
 
 import (
 	"context"

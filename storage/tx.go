@@ -195,6 +195,7 @@ func (tx *Tx) Get(oid OID) ([]byte, error) {
 // blob fails the commit with an [*UnsupportedError]. The commit fails with an [*InvalidError] if the file
 // of a ZODB blob is lost, or if data is the record of a ZODB blob and there is no blob to keep. Only its
 // file shows that any other record has a blob, so Put keeps no blob that the storage cannot see.
+// Replacing an object fails while the storage returns errors for its blobs, as with wrong permissions.
 func (tx *Tx) Put(oid OID, data []byte) error {
 	if tx.writable() && len(data) == 0 {
 		tx.err = &InvalidError{Op: "put", Reason: fmt.Sprintf("no data for object %v", oid)}

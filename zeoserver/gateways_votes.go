@@ -18,6 +18,9 @@ import (
 //
 // A vote that an earlier leader answered has no transaction here. It gets a reservation in the commit
 // queue instead, which lasts in the same way (rule W13).
+//
+// If a leader aborts a vote and crashes before the gateway has learned that, a transaction over several
+// storages can still commit in only some of them.
 
 const (
 	// keepAfterClose is how long votes outlive a link that was closed. A gateway that is still running

@@ -1,4 +1,11 @@
 # Adds an encrypted backup in an S3 bucket to compose.yaml. docs/containers.md has the commands.
+#
+# The hosts trust the certificate authorities in their machine's /etc/ssl/certs, or else the built-in ones. They
+# cannot follow symbolic links that lead out of that directory. If it lacks the authority of your S3 server:
+#
+# 1. Put the authority's certificate into the file ca.pem. In a swarm, do that on every node.
+# 2. Enable the two lines below that name this file.
+# 3. Add --env SSL_CERT_FILE=/keys/ca.pem to the "docker run" that creates the archive.
 
 x-backup: &backup
   environment:

@@ -6,6 +6,7 @@ imagePullSecrets: []
 existingSecret: ""
 
 # The number of hosts, each with a replica and an etcd member. At least 3.
+# If you raise it while a pod is broken, an update that corrects the fault can wait until you delete that pod.
 replicas: 3
 
 # Installs the policies that keep an update from stopping a second host. They need Kubernetes 1.30 and
@@ -36,6 +37,7 @@ podMonitor:
   enabled: false
   labels: {}
 # The rules cover every release that Prometheus scrapes, so enable them in one.
+# ZeoraidAbsent fires if all pods of a release are pending or gone. Silence it for a day when you uninstall one.
 prometheusRule:
   enabled: false
   labels: {}

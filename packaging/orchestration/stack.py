@@ -128,7 +128,7 @@ def check(engine: Engine) -> Stack:
     # Unlike a public store, this one needs what the manual says about a private certificate authority.
     shutil.copy(certificate, stack.directory / "ca.pem")
     backup = stack.directory / "backup.yaml"
-    backup.write_text(re.sub(r"# (.*ca\.pem)", r"\1", backup.read_text()))
+    backup.write_text(re.sub(r"(?<= )# (.*ca\.pem)", r"\1", backup.read_text()))
     stack.shell(manual("containers.md", "ln -s backup.yaml").replace("docker run", "docker run --env SSL_CERT_FILE=/keys/ca.pem"))
     leader = stack.leader(2)
 

@@ -13,6 +13,20 @@
 // The last two lend the storage itself as a [Direct], to a function that runs in another goroutine. What
 // must outlast that function, such as a voted transaction, is [Held] until the next one.
 //
+// # Delays
+//
+// While a quorum remains, one failing backend delays an operation of the mirror by at most:
+//
+//   - One timeout for a read or a commit, and one more for the upload of blobs. A backup's read and a
+//     query of free space do not fault the backend, and neither does a read from a busy ZEO server.
+//   - Two for a resync from it or the estimate of a pack, which then use another backend.
+//   - Four for a pack, its own resync or its closing, which then fail for that backend. One of these, and
+//     one of an estimate's, can be the timeout of packs.
+//   - Six for a verification, which repeats its reads, and then compares the others.
+//
+// If a backend times out again soon after its resync, the mirror keeps it out for a second, doubling up
+// to two minutes, unless the quorum needs it.
+//
 // # Files
 //
 //	replica.go     opening, closing, and the description of a backend

@@ -2,6 +2,9 @@
 With podManagementPolicy Parallel, a rolling update ignores an unready pod with a lower number, and no
 disruption budget applies to it. These policies refuse its deletions meanwhile. The controller retries
 whenever a pod changes.
+
+They never delay helm uninstall or the deletion of the namespace. They protect only ready pods. After
+15 to 18 s without a leader, no pod is ready, so a waiting update then stops one.
 */ -}}
 {{- if include "zeoraid.admission" . }}
 {{- $name := include "zeoraid.name" . }}

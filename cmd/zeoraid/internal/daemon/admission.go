@@ -10,6 +10,10 @@ package daemon
 //
 // Silent hosts do not object, because a cluster must start without them. Admission lasts as long as the
 // process, so that no outage can revoke it. The leader decides for itself whose clients it serves.
+//
+// While all originals are down, a copy therefore passes if its file still has the last leader's address, and its
+// own address leads to it. It can then use their external etcd. If it resolves the original's DNS name to itself,
+// it also starts the original's etcd member. The copy must then be stopped, and the original's member data replaced.
 
 import (
 	"cmp"

@@ -3,6 +3,11 @@ package daemon
 // Every host repeats the checks of "zeoraid check", and announces what it finds. The leader turns the findings
 // of all hosts into warnings (checks_report.go). The checks run in the file process, because any path that a
 // configuration names may hang.
+//
+// The checks read a bucket only every 15 minutes, and when its settings change. On a standby that does not
+// listen, they miss another program on the ZEO port. If they cannot read the configuration again, they cover only
+// the state directory, the ZEO addresses, and the certificates and on-event program in use. A proxy checks only
+// its certificates, every hour, and logs the findings.
 
 import (
 	"context"

@@ -68,6 +68,7 @@ func NewProber() *fileproc.Process {
 }
 
 // withoutHungFiles returns a copy of cfg without the log files and the pid file whose disks hang.
+// A start or stop waits up to 2 s for such a pid file, as it does for a backup's key and the on-event program.
 func withoutHungFiles(cfg *config.Config) *config.Config {
 	prober, rest := NewProber(), *cfg
 	defer prober.Close()

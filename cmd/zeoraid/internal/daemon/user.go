@@ -32,6 +32,7 @@ func (e *UserError) Error() string { return "<runner> user: " + e.Reason }
 //
 // It must run before anything is opened or created: runzeo, running as that user, could not go back
 // to files that root has created. A port below 1024 must therefore be available to the user too.
+// It cannot change the user while a backend's disk hangs. A service manager that sets the user avoids that.
 func applyRunner(cfg *config.Config) (chowned int, err error) {
 	if mask := cfg.Runner.Umask; mask != nil {
 		syscall.Umask(int(*mask))

@@ -116,6 +116,7 @@ func (d stateDir) endRefound() error { return osfile.Replace(d.path(refoundName)
 
 // reserveSpace allocates the blocks into which etcd's database will grow, so that the member keeps working
 // on a full disk. etcd does the same for its log. The server reports a lack of space.
+// The allocation has no effect on a copy-on-write file system.
 func (d stateDir) reserveSpace(used int64) {
 	if f, err := os.OpenFile(datadir.ToBackendFileName(d.path(dataName)), os.O_WRONLY, 0); err == nil {
 		_ = errors.Join(osfile.Allocate(f, used, used+reservedBytes), f.Close())
