@@ -10,6 +10,7 @@ import (
 
 // The mirror remembers its recent restores and packs, so that its server can refuse new references to the
 // objects that they have removed (rule C10, zeoserver/references.go).
+// That costs additional loads in each examined commit, and 8 bytes for each object that a pack removes.
 
 const (
 	// restoreMemory is how long after a restore or another forced start a request may have begun before it.

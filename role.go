@@ -127,6 +127,7 @@ func (m *Mirror) Demote(ctx context.Context, name string) error {
 //	swap     Holding the commit slot, and if the full backend is still out, exchange their roles
 //	         and put the spare in sync, in one update of the record.
 //
+// No spare is used while fewer backends than the start quorum are in sync.
 // A backend that is disabled or recovering is not claimed.
 //
 // Crash points: before the update, the spare is still a spare and holds a prefix of the log. After

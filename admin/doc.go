@@ -43,4 +43,5 @@
 //
 // A usage scan counts a blob twice if an undo has reused it. For each estimate of a pack, it reads the other storages
 // without a rate limit.
+// The server keeps the last report until it restarts or stops leading.
 package admin

@@ -11,6 +11,7 @@ import (
 const envMark = "\x00"
 
 // readSource reads the configuration file to convert, with its includes and definitions expanded.
+// Its comments are dropped.
 func (g *generator) readSource() error {
 	if g.From == "" {
 		return nil

@@ -29,6 +29,10 @@ import (
 //   - A background goroutine reads what no one else does. The index file records its progress.
 //
 // Until then, a search may miss an out-of-order transaction that no reader has seen, as in Python.
+//
+// If the check finds a tid beyond the last one, loads and commits continue, but copies, backups and packs
+// fail until the next Open appends a covering transaction. Another backend may then need a rollback.
+// Without an index, Open reads the whole log, so this cannot happen.
 
 const (
 	// openCheckBytes is about the number of bytes that Open reads at each end of the log.

@@ -131,6 +131,8 @@ func (f *future[T]) ready() bool {
 //
 // If a record is not a pickle, for example because a client has encrypted it, Iterate asks the
 // server whether it has a blob. A Python server answers by sending the blob.
+//
+// Iterating over a Python server is slow, because it returns one record for each call.
 func (s *Storage) Iterate(ctx context.Context, from, through storage.TID) iter.Seq2[*storage.Transaction, error] {
 	return func(yield func(*storage.Transaction, error) bool) {
 		leave, c, err := s.enter(ctx)

@@ -19,6 +19,7 @@ func (s *Storage) Python2() bool { return s.capabilities().asPython2 }
 // from the reply to register; an error from adopt fails the connection.
 //
 // The handshake does not show a server's Python version, so a Python 2 database takes a second attempt.
+// The server logs the first as "client refused".
 func (o *Options) connect(ctx context.Context, address string, readOnly bool, events eventSink, adopt func(*conn, storage.TID) error) (*conn, error) {
 	c, err := o.connectAs(ctx, o.as.Python == opening.Python2, address, readOnly, events, adopt)
 	if !o.adaptsPython() {

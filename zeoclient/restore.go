@@ -32,6 +32,7 @@ const maxSerialQueries = 4096
 // findReplaced sets op.replaces for the restored records of objects that a replica's readers may have cached.
 // Python's server invalidates only what is stored, and a store needs the current serial. That server runs
 // calls in order, so the queries need not wait for the previous finish.
+// As a side effect, an undo leaves two equal records of each object on the replica.
 func (t *txn) findReplaced(ctx context.Context) error {
 	if !t.s.opts.as.Replica || !t.c.info.python {
 		return nil

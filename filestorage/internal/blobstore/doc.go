@@ -17,6 +17,9 @@
 // blob where Python copies it. A crash before the status is durable leaves an orphaned file, so the caller
 // serves a blob only if the log has its revision.
 //
+// A blob file may be a symbolic link. Readers, including copies, get the target's contents, and a
+// dangling link is a missing blob. A pack or a repair changes the link, never its target.
+//
 // # When a blob file may be deleted
 //
 // A file under its final name is deleted only when no committed or queued transaction can refer to it. A

@@ -13,6 +13,10 @@
 // understand, even if Python could merge it: other classes, values that contain themselves, and keys
 // whose order is uncertain.
 //
+// The client may merge what is refused here, and its __eq__ then decides which keys are the same. It is
+// not asked if it might drop a change, which includes a bucket that has another class or is too complex
+// to compare.
+//
 // Records are pickles of protocols 1 to 3. They are read only as data, and nothing is looked up or
 // called. The result is never compressed, which clients that compress can read too.
 package btrees

@@ -44,6 +44,11 @@ func Encoded(record []byte) bool {
 
 // MaxEncodedBlob exceeds the length of a blob's record after any usual wrapper has transformed it.
 // The pickles take about 30 bytes, to which encryption adds a nonce, padding and a tag.
+//
+// The loss of such a record's blob is noticed only if the record is no longer than this, and if the
+// object's blob directory remains or another backend has the blob. Only a verification always asks all
+// remote backends. An empty directory that an aborted upload has left therefore looks like a lost blob
+// once its oid is reused, until someone removes it.
 const MaxEncodedBlob = 256
 
 // MayBeEncodedBlob reports whether record is [Encoded], and short enough to be that of a blob.

@@ -11,6 +11,7 @@ import (
 
 // minLateGrace is the least time by which a vote that was answered during a drain may outlast it. It
 // gets half of the grace period if that is longer, because it may have waited in a queue until the end.
+// The shutdown of a leader can therefore take 1.5 grace periods and a second.
 const minLateGrace = time.Second
 
 // stepDown waits for the admitted transactions and the delivery of their outcomes, and leaves the

@@ -16,6 +16,14 @@ import (
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
+// A proxy takes its storages and settings from the leader, so it can start only while all storages are
+// available. It opens two connections for each storage, and up to gatewayproto.Slots more for commits.
+// The leader lists the proxy's clients, but counts only the loads that miss the cache.
+//
+// A lost connection or a new leader only empties the cache. Clients must reconnect if a standalone server
+// restarts, transactions are discarded, the settings change, or the proxy has missed more than the
+// leader's invalidation queue.
+
 // proxyGrace is how long voted transactions may take when a proxy stops.
 const proxyGrace = 10 * time.Second
 

@@ -182,6 +182,7 @@ func UndoError(f UndoFailure, hasOID bool) *Exception {
 }
 
 // MultipleUndoErrors returns the exception that lists the objects which block an undo.
+// With msgpack, its str() raises TypeError in the client, as with runzeo; repr() works.
 func MultipleUndoErrors(failures []UndoFailure) *Exception {
 	errs := make([]Value, 0, len(failures))
 	for _, f := range failures {
@@ -271,6 +272,7 @@ func (v Value) printable(enc Encoding) Value {
 // Raised returns e as replies carried it before protocol 5: the class, and an instance made by
 // calling it with the arguments and then setting any attributes. Clients accept only classes that they
 // can import.
+// A class that is not listed here becomes StorageError. Python 2 gets bytes outside ASCII as escapes.
 func (e *Exception) Raised() Value {
 	class, args, attrs := e.Class, e.Args, Dict()
 	switch e.Class {

@@ -7,6 +7,10 @@ thread therefore follows three rules:
 - It calls nothing that does so, such as logging.
 - It guards shared state with locks from safe_lock in with statements. Condition and Event are
   written in Python, and an interrupt can leave them locked.
+
+Other code can still discard an interrupt, as finalizers and ZEO's blob handling do, or leak a lock, as
+ZODB's connection pool can. An interrupted wait for a safe_lock can print a harmless "cannot release
+un-acquired lock".
 """
 
 from __future__ import annotations

@@ -58,6 +58,8 @@ class Monitor:
 
     A proxy or a standby that waits for its server opens no side channel. Loads that could block
     "alive" are therefore held back until a channel is reserved for probes.
+
+    Detection takes 1 to 1.4 timeouts. Loads from ZEO's own server use no side channel.
     """
 
     def __init__(self, pool: ChannelPool) -> None:
@@ -144,6 +146,8 @@ class RegistrationMonitor:
     ZEO registers with one server at a time, so such a server can keep it from all the others. ZEO
     also reopens a lost connection only when no other attempt is pending. The monitor runs on ZEO's
     I/O thread.
+
+    A client with a read-only fallback is operational, so its search for a writable server has no timeout.
     """
 
     def __init__(self, io: Any, interval: float) -> None:

@@ -4,6 +4,10 @@ Clients that vote in opposite orders can deadlock. ZEO's key is the storage name
 the client has reached, which differs between the hosts and proxies of one database. This key has
 the lowest address of the database instead, in ZEO's notation. It therefore sorts as ZEO's key does
 wherever the choice of a host makes no difference, and clients can be replaced one by one.
+
+The addresses are those of all hosts if a cluster's standbys serve, the accepting address of any other
+zeoraid, and the configured ones for runzeo. The order agrees with that of ZEO's client only without a
+proxy or address translation, and if no other server sorts between the hosts of a cluster.
 """
 
 from __future__ import annotations
