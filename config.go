@@ -131,8 +131,9 @@ type Config struct {
 	// used only if no other has more. The last element of a path is created if it is
 	// missing.
 	TempDirs []string
-	disks    *tempdir.Disks // free space of TempDirs
-	named    bool           // Name was given
+	disks    *tempdir.Disks  // free space of TempDirs
+	tempDirs func() []string // replaces TempDirs, unless it is nil
+	named    bool            // Name was given
 
 	// Clock is the source of tids and timestamps. The default is [time.Now]. Deadlines
 	// always use package time.

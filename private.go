@@ -13,5 +13,6 @@ type privateLink = opening.Link[privateAPI]
 
 // Open is [Open] with the server's arguments.
 func (privateAPI) Open(ctx context.Context, cfg Config, start opening.Start) (*Mirror, error) {
+	cfg.tempDirs = start.TempDirs
 	return openMirror(ctx, cfg, start)
 }

@@ -420,7 +420,11 @@ func (l *opLog) release() {
 // so that a crash leaves nothing behind.
 func (c *Config) tempFile() (*tempdir.File, error) {
 	const pattern = "raidstorage-*"
-	f, err := c.disks.Create(c.TempDirs, pattern)
+	dirs := c.TempDirs
+	if c.tempDirs != nil {
+		dirs = c.tempDirs()
+	}
+	f, err := c.disks.Create(dirs, pattern)
 	if f == nil {
 		f, err = c.disks.CreateIn(c.TempDir, pattern)
 	}

@@ -105,11 +105,13 @@ func (c *Config) Lend(logger *slog.Logger) (map[string]*cluster.Lender, error) {
 			}
 			open = withReadTimeout(open, cmp.Or(m.Timeouts.Read, defaultReadTimeout))
 			open = withCache(open, records)
-			dirs := tempDirs(b)
+			owner, dirs := b, tempDirs(b)
 			if i == 0 { // one backend also cleans the mirror's own directories
-				dirs = append(dirs, m.ownTempDirs()...)
+				owner, dirs = Storage{Kind: m}, append(dirs, m.ownTempDirs()...)
 			}
-			all[MemberName(name, b.Name)] = cluster.NewLender(withCleanup(open, dirs, logger))
+			left := findLeftovers(owner, dirs)
+			_ = left.Close() // see LockTempDirs
+			all[MemberName(name, b.Name)] = cluster.NewLender(withCleanup(open, left, logger))
 		}
 	}
 	c.noteServerDir(logger)
@@ -133,18 +135,13 @@ func withCache(open func(context.Context) (storage.Storage, error), records *rec
 }
 
 // withCleanup wraps open so that its first success removes the temporary files that a killed server
-// has left in dirs. Only then is it certain that no other process uses the storage.
-func withCleanup(open func(context.Context) (storage.Storage, error), dirs []string, logger *slog.Logger) func(context.Context) (storage.Storage, error) {
-	left, _ := withDiskTimeout(func() []string { return leftoverFiles(dirs) })
+// has left. Only then is it certain that no other process uses the storage.
+func withCleanup(open openFunc, left leftovers, logger *slog.Logger) openFunc {
 	var once sync.Once
 	return func(ctx context.Context) (storage.Storage, error) {
 		s, err := open(ctx)
 		if err == nil {
-			once.Do(func() {
-				if err := removeAll(left); err != nil {
-					logger.Warn("cannot remove leftover temporary file", "err", err)
-				}
-			})
+			once.Do(func() { left.remove(logger) })
 		}
 		return s, err
 	}

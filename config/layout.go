@@ -178,7 +178,7 @@ func (c *Config) Following(a *cluster.Agreed) (*Config, error) {
 }
 
 // follow gives m the backends and quorums of l. It keeps the order of m's backends, and the settings of
-// those on the host self.
+// those on the host self. It also keeps pack-gc, which changes by a restart and so without a new version of l.
 func (m *Mirror) follow(l mirrorLayout, self string) {
 	before := m.Members
 	m.WriteQuorum, m.StartQuorum, m.Members = l.WriteQuorum+l.Interim, l.StartQuorum, nil
@@ -187,6 +187,8 @@ func (m *Mirror) follow(l mirrorLayout, self string) {
 			v := b.storage(own.Name)
 			if own.Host == self && identity(own, "") == b.identity() {
 				v.Kind, v.Pos = own.Kind, own.Pos
+			} else if f, isFile := own.Kind.(*FileStorage); isFile && b.File != nil {
+				v.Kind.(*FileStorage).PackGC = f.PackGC
 			}
 			m.Members = append(m.Members, v)
 		}

@@ -7,6 +7,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // privateAPI is the result of opening.Private[*Opened].
@@ -21,13 +22,16 @@ func (privateAPI) Open(ctx context.Context, c *Config, logger *slog.Logger, star
 
 // OpenTerm is [Config.OpenTerm] with the server's arguments.
 func (privateAPI) OpenTerm(ctx context.Context, c *Config, term Term, exporters map[string]*cluster.Lender, logger *slog.Logger, start opening.Start) (*Opened, error) {
-	return c.openTerm(ctx, term, exporters, logger, start)
+	return newOpened(term, exporters).openAll(ctx, c, logger, start)
 }
 
 // ReopenMirrors is [Opened.ReopenMirrors] with the server's arguments.
 func (privateAPI) ReopenMirrors(ctx context.Context, o *Opened, c *Config, logger *slog.Logger, start opening.Start) error {
 	return o.reopenMirrors(ctx, c, logger, start)
 }
+
+// Storages returns o.Storages, and may be called while mirrors are reopened.
+func (privateAPI) Storages(o *Opened) map[string]storage.Storage { return o.current().storages }
 
 func startMirror(ctx context.Context, cfg raidstorage.Config, start opening.Start) (*raidstorage.Mirror, error) {
 	return opening.Private[*raidstorage.Mirror]().Open(ctx, cfg, start)

@@ -4,6 +4,7 @@ import (
 	"log/slog"
 	"os"
 	"slices"
+	"strings"
 
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/config/internal/jobs"
@@ -22,7 +23,7 @@ type BackupStatus struct {
 
 // Backups returns the status of the backups of the named mirror.
 func (o *Opened) Backups(mirror string) (all []BackupStatus) {
-	if s := o.backups[mirror]; s != nil {
+	if s := o.current().backups[mirror]; s != nil {
 		for _, st := range s.Refresh() {
 			all = append(all, BackupStatus(st))
 		}
@@ -39,9 +40,16 @@ func (m *Mirror) backupJobs() (all []jobs.Backup, err error) {
 			return nil, &storage.InvalidError{Op: "backup " + v.Name, Reason: err.Error()}
 		}
 		v.Pos = Pos{} // a section that has only moved is unchanged
+		section := struct {
+			Backup
+			dirs string
+		}{Backup: v}
+		if v.RestoreIfMissing { // only a new run records the mount points
+			section.dirs = strings.Join(slices.Sorted(slices.Values(m.Dirs())), "\n")
+		}
 		all = append(all, jobs.Backup{
 			Name: v.Name, URL: v.URL, KeyFile: v.KeyFile, Interval: v.Interval, Retention: v.Retention, NoExpire: v.NoExpire,
-			RestoreIfMissing: v.RestoreIfMissing, Store: store, Section: v, Options: v.Options, TempDir: tempDir, Mounts: m.mountPoints,
+			RestoreIfMissing: v.RestoreIfMissing, Store: store, Section: section, Options: v.Options, TempDir: tempDir, Mounts: m.mountPoints,
 		})
 	}
 	return all, nil

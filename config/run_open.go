@@ -11,10 +11,10 @@ import (
 	"os"
 	"os/user"
 	"path/filepath"
-	"slices"
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/zeoraid/raidstorage"
@@ -50,14 +50,17 @@ type Opened struct {
 
 	privateLink //lint:ignore U1000 the zeoraid server uses it through opening.Private
 
+	openMu  sync.Mutex     // guards files and locks while storages open
 	files   []*rescue.File // of storages outside mirrors, which have no other replica
 	rescues rescue.Group
 	// These are closed in this order. locks protect temporary files.
 	closers, storages, locks []resource
 
-	backups  map[string]*jobs.BackupSet // by mirror name
-	siblings *siblings.Set
-	tracker  *points.Tracker // nil unless there are several mirrors
+	backups   map[string]*jobs.BackupSet // by mirror name
+	spools    map[string]*spool          // by storage name; the map never changes
+	published atomic.Pointer[published]
+	siblings  *siblings.Set
+	tracker   *points.Tracker // nil unless there are several mirrors
 	// These fields are set only by OpenTerm.
 	backends termBackends
 	term     Term
@@ -71,12 +74,13 @@ func newOpened(term Term, exporters map[string]*cluster.Lender) *Opened {
 		Monitors:   make(map[string]*monitor.Monitor),
 		Schedulers: make(map[string]*autopack.Scheduler),
 		backups:    make(map[string]*jobs.BackupSet),
+		spools:     make(map[string]*spool),
 		backends:   termBackends{open: make(map[string]storage.Storage), unreachable: make(map[string]net.Addr), exporters: exporters},
 		term:       term,
 	}
 }
 
-// Open opens all storages. On error, none is left open. ctx limits only the opening. logger receives state
+// Open opens all storages concurrently. On error, none is left open. ctx limits only the opening. logger receives state
 // changes and may be nil.
 //
 // Open returns the errors of the storages, or a [*storage.InvalidError] for a Config that [Load] would
@@ -90,7 +94,7 @@ func (c *Config) open(ctx context.Context, logger *slog.Logger, start opening.St
 	if c.Cluster != nil {
 		return nil, &storage.InvalidError{Op: "configuration", Reason: "only the leader can open the mirrors of a cluster"}
 	}
-	if err := cmp.Or(c.checkSites(), c.checkBackupLinks()); err != nil {
+	if err := c.checkBackupLinks(); err != nil {
 		return nil, err
 	}
 	for name, m := range mirrors(c.Storages) { // only one has the files of a host, and no other may open before it
@@ -98,26 +102,7 @@ func (c *Config) open(ctx context.Context, logger *slog.Logger, start opening.St
 			return nil, fmt.Errorf("storage %s: %w", name, err)
 		}
 	}
-	o := newOpened(nil, nil)
-	o.siblings = c.newSiblings(logger)
-	for _, v := range c.Storages {
-		s, err := o.open(ctx, v, logger.With("storage", v.Name), start)
-		if err != nil {
-			return nil, errors.Join(&opening.StorageError{Name: v.Name, Err: err}, o.Close())
-		}
-		o.Storages[v.Name], o.storages = s, append(o.storages, resource{s, v.Name})
-	}
-	c.noteServerDir(logger)
-	o.trackPoints(ctx, c.Storages)
-	o.joinSiblings(c, logger)
-	// No archive changes until all mirrors have started, so an interrupted restore finds the same point again.
-	for name, k := range mirrors(c.Storages) {
-		if err := o.startJobs(name, k, "", logger); err != nil {
-			return nil, errors.Join(err, o.Close())
-		}
-	}
-	o.awaitSuccessorChecks()
-	return o, nil
+	return newOpened(nil, nil).openAll(ctx, c, logger, start)
 }
 
 // startJobs starts the monitor, the backups and the pack scheduler of an open mirror.
@@ -136,61 +121,7 @@ func (o *Opened) startJobs(name string, k *Mirror, host string, logger *slog.Log
 		o.closers = append(o.closers, resource{jobs.WatchStateDir(mirror, k.StateDir, diskTimeout), name})
 	}
 	o.startBackups(name, host)
-	if o.term != nil && len(o.Mirrors) == len(o.backups) { // the last mirror of a term, so that all checks run at once
-		o.awaitSuccessorChecks()
-	}
 	return o.startScheduler(name, k, logger)
-}
-
-func (o *Opened) open(ctx context.Context, v Storage, logger *slog.Logger, start opening.Start) (storage.Storage, error) {
-	if slices.ContainsFunc(o.storages, func(r resource) bool { return r.storage == v.Name }) {
-		return nil, &storage.InvalidError{Op: "configuration", Reason: "two storages have this name"}
-	}
-	if client, ok := v.Kind.(*ZEOClient); ok {
-		return client.openWaiting(ctx, logger)
-	}
-	dirs := tempDirs(v)
-	open, err := o.opener(v, logger, dirs, start)
-	if err != nil {
-		return nil, err
-	}
-	left, _ := withDiskTimeout(func() leftovers { return findLeftovers(v, dirs) })
-	if left.lock != nil {
-		o.locks = append(o.locks, resource{left.lock, v.Name})
-	}
-	ctx, file := o.rescues.Watch(ctx)
-	s, err := open(ctx)
-	if err != nil {
-		return nil, err
-	}
-	o.files = append(o.files, file)
-	err, ended := withDiskTimeout(func() error { return removeAll(left.files) })
-	if !ended {
-		err = errors.New("its disk does not respond")
-	}
-	if err != nil {
-		logger.Warn("cannot remove leftover temporary file", "err", err)
-	}
-	if f, ok := v.Kind.(*FileStorage); ok {
-		if blobs, err := storage.Can[storage.BlobsBeside](s); err == nil && blobs.BlobPlace().Missed {
-			logger.Warn("blob directory was missing or empty; initialized a new one", "path", f.BlobDir,
-				"hint", "if this database has blobs, stop the server immediately and mount the disk that holds them")
-		}
-	}
-	return s, nil
-}
-
-// opener returns a function that opens a served storage.
-func (o *Opened) opener(v Storage, logger *slog.Logger, temp []string, start opening.Start) (func(context.Context) (storage.Storage, error), error) {
-	k, ok := v.Kind.(*Mirror)
-	if !ok {
-		return opener(v, nil, logger, temp)
-	}
-	backups, err := o.prepareBackups(v.Name, k, logger)
-	if err != nil {
-		return nil, err
-	}
-	return k.opener(v.Name, logger, backups, o.siblingsOf(v), start)
 }
 
 // Close closes the pack schedulers, then the monitors and backups, and then the storages. It returns their errors, joined.
@@ -247,19 +178,14 @@ func opener(v Storage, in *Mirror, logger *slog.Logger, temp []string) (func(con
 			return k.open(ctx, in.clientOptions(firstResponsive(disks, temp), logger), as)
 		}, nil
 	case *Mirror:
-		return k.opener(v.Name, logger, nil, nil, opening.Start{})
+		cfg, err := k.config(v.Name, logger)
+		return k.standaloneOpener(cfg, opening.Start{}), err
 	}
 	return nil, &storage.InvalidError{Op: "configuration", Reason: fmt.Sprintf("storage %s has no kind", v.Name)}
 }
 
-// opener returns a function that opens the mirror. backups and others may be nil.
-func (m *Mirror) opener(name string, logger *slog.Logger, backups *jobs.BackupSet, others *siblings.Siblings, start opening.Start) (func(context.Context) (storage.Storage, error), error) {
-	cfg, err := m.config(name, logger)
-	if err != nil {
-		return nil, err
-	}
-	backups.Attach(&cfg)
-	cfg.Siblings = others
+// standaloneOpener returns a function that opens the mirror with the membership record in its state directory.
+func (m *Mirror) standaloneOpener(cfg raidstorage.Config, start opening.Start) openFunc {
 	return func(ctx context.Context) (storage.Storage, error) {
 		if err := m.makeStateDir(); err != nil {
 			return nil, fmt.Errorf("state-dir: %w", err)
@@ -267,7 +193,7 @@ func (m *Mirror) opener(name string, logger *slog.Logger, backups *jobs.BackupSe
 		if err := m.checkStandalone(); err != nil {
 			return nil, err
 		}
-		if err := m.recordNewBlobDirs(ctx, logger); err != nil {
+		if err := m.recordNewBlobDirs(ctx, cfg.Logger); err != nil {
 			return nil, m.explainCorruptRecord(err)
 		}
 		cfg.TempDir = firstResponsive(new(tempdir.Disks), m.ownTempDirs())
@@ -276,7 +202,7 @@ func (m *Mirror) opener(name string, logger *slog.Logger, backups *jobs.BackupSe
 			return nil, m.explainCorruptRecord(err) // avoid a typed nil
 		}
 		return opened, nil
-	}, nil
+	}
 }
 
 // skipPrefetchedOIDs does for a file outside a mirror what a mirror does at its start: see

@@ -42,15 +42,16 @@ func (o *Opened) attachTracker(start points.Point) {
 // and their failure causes only a warning. A rewind removes no object, so no reference can dangle.
 func (o *Opened) findPoint(ctx context.Context, limits points.Point) (points.Point, string, error) {
 	var all []consistent.Mirror
+	current := o.current()
 	for name, limit := range limits {
-		all = append(all, consistent.Mirror{Name: name, Log: o.Storages[name], Limit: limit, Resolve: o.siblings.Sites().Resolve})
+		all = append(all, consistent.Mirror{Name: name, Log: current.storages[name], Limit: limit, Resolve: o.siblings.Sites().Resolve})
 	}
 	if found, err := consistent.Find(ctx, all); found.Warning == "" {
 		return found.Ends, "", err
 	}
 	found, err := deadline.Call(ctx, deadline.Abandoning(pointSearchTimeout), func(ctx context.Context) (_ consistent.Result, err error) {
 		for i, m := range all {
-			if all[i].Archives, err = o.backups[m.Name].Open(ctx); err != nil {
+			if all[i].Archives, err = current.backups[m.Name].Open(ctx); err != nil {
 				return consistent.Result{}, err
 			}
 		}

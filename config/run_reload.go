@@ -343,6 +343,7 @@ func (o *Opened) reloadMirror(ctx context.Context, name string, old, new *Config
 	if err := m.Change(ctx, c); err != nil {
 		return err
 	}
+	o.spools[name].configure(new, name)
 	o.Monitors[name].SetLeastFree(to.LeastFree)
 	o.Monitors[name].SetProgram(to.OnEvent)
 	o.backups[name].Replace(backups)

@@ -21,8 +21,8 @@ type resource struct {
 }
 
 // CloseMirrors closes the named mirrors of a standalone server and their jobs, as [Opened.Close] does, and leaves
-// the other storages open. The closed mirrors remain only in Storages. No other goroutine may use o meanwhile;
-// the maps that it had before are not modified.
+// the other storages open. The closed mirrors remain only in Storages. No other goroutine may use o meanwhile,
+// except for [Opened.Backups]; the maps that it had before are not modified.
 func (o *Opened) CloseMirrors(names ...string) error {
 	closing := newOpened(nil, nil)
 	o.cloneMaps()
@@ -83,31 +83,23 @@ func (o *Opened) reopenMirrors(ctx context.Context, c *Config, logger *slog.Logg
 		}
 	}()
 	o.cloneMaps()
-	if err := o.reopen(ctx, closed, logger, start); err != nil {
+	if err := o.reopen(ctx, c, closed, logger, start); err != nil {
 		return err
 	}
-	c.noteServerDir(logger)
-	for name, k := range mirrors(closed) {
-		if err := o.startJobs(name, k, "", logger); err != nil {
-			return err
-		}
-	}
-	o.awaitSuccessorChecks()
-	return nil
+	return o.startAllJobs(c, closed, logger)
 }
 
 // reopen replaces closed mirrors in Storages, among the siblings and for the consistent points.
-func (o *Opened) reopen(ctx context.Context, closed []Storage, logger *slog.Logger, start opening.Start) error {
+func (o *Opened) reopen(ctx context.Context, c *Config, closed []Storage, logger *slog.Logger, start opening.Start) error {
 	o.siblings.Reopening()
 	defer o.siblings.Opened(o.Storages)
+	err := o.openStorages(ctx, c, closed, logger, start)
+	if err != nil {
+		return err
+	}
 	ends := make(points.Point)
 	for _, v := range closed {
-		s, err := o.open(ctx, v, logger.With("storage", v.Name), start)
-		if err != nil {
-			return &opening.StorageError{Name: v.Name, Err: err}
-		}
-		o.Storages[v.Name], o.storages = s, append(o.storages, resource{s, v.Name})
-		if ends[v.Name], err = s.LastTID(ctx); err != nil {
+		if ends[v.Name], err = o.Storages[v.Name].LastTID(ctx); err != nil {
 			return &opening.StorageError{Name: v.Name, Err: err}
 		}
 	}

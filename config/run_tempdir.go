@@ -4,12 +4,16 @@ import (
 	"context"
 	"errors"
 	"io/fs"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"syscall"
 
+	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/disk/tempdir"
 )
@@ -24,6 +28,48 @@ func (c *Config) TempDirs() map[string][]string {
 		}
 	}
 	return all
+}
+
+// spool supplies the current [tempDirs] of a served storage. Its methods are safe for concurrent use.
+type spool struct {
+	here   atomic.Pointer[Storage]            // as in Config.Here
+	mirror atomic.Pointer[raidstorage.Mirror] // nil unless the storage is a mirror that has started
+}
+
+func (s *spool) configure(c *Config, name string) { s.here.Store(&c.Here()[indexOf(c.Storages, name)]) }
+
+func (s *spool) dirs() []string { return tempDirsWithout(*s.here.Load(), s.outOfService()) }
+
+// outOfService returns the backends whose disks an operator may unmount at any time.
+func (s *spool) outOfService() (names []string) {
+	if m := s.mirror.Load(); m != nil {
+		for _, b := range m.Status().Backends {
+			if b.State == raidstorage.StateFailed || b.State == raidstorage.StateDisabled {
+				names = append(names, b.Name)
+			}
+		}
+	}
+	return names
+}
+
+// TempDirs is like [Config.TempDirs] for one storage of o. It follows reloads, and omits the backends that are out of service.
+func (privateAPI) TempDirs(o *Opened, name string) []string { return o.spools[name].dirs() }
+
+// OutOfService returns the failed and disabled backends of a mirror.
+func (privateAPI) OutOfService(o *Opened, name string) []string { return o.spools[name].outOfService() }
+
+// StandbyTempDirs is TempDirs for a host that learns from the leader which backends are out of service.
+func (privateAPI) StandbyTempDirs(c *Config, name string, outOfService []string) []string {
+	return tempDirsWithout(c.Here()[indexOf(c.Storages, name)], outOfService)
+}
+
+func tempDirsWithout(v Storage, backends []string) []string {
+	if m, ok := v.Kind.(*Mirror); ok && len(backends) > 0 {
+		rest := *m
+		rest.Members = slices.DeleteFunc(slices.Clone(m.Members), func(b Storage) bool { return slices.Contains(backends, b.Name) })
+		v.Kind = &rest
+	}
+	return tempDirs(v)
 }
 
 // tempDirs returns the directories for spooling a storage's large transactions and blobs, in order
@@ -96,22 +142,63 @@ type leftovers struct {
 	lock  *os.File // if not nil, must stay open as long as the storage
 }
 
-// findLeftovers returns the leftovers in the directories of v. Several mirrors may share a
+// findLeftovers returns the leftovers of v in dirs, or none if a disk hangs. Several mirrors and servers may share a
 // temp-dir. Each holds a shared lock on it while open, and its files count as leftovers only if
 // there is no other holder.
-func findLeftovers(v Storage, dirs []string) (left leftovers) {
-	if m, ok := v.Kind.(*Mirror); ok && m.TempDir != "" {
-		_ = os.Mkdir(m.TempDir, 0o700) // as in firstWritable
-		if dir, err := os.Open(m.TempDir); err == nil {
-			left.lock = dir
-			unshared := syscall.Flock(int(dir.Fd()), syscall.LOCK_EX|syscall.LOCK_NB) == nil
-			if err := syscall.Flock(int(dir.Fd()), syscall.LOCK_SH); err != nil || !unshared {
-				dirs = slices.DeleteFunc(slices.Clone(dirs), func(dir string) bool { return dir == m.TempDir })
-			}
+func findLeftovers(v Storage, dirs []string) leftovers {
+	found, _ := withDiskTimeout(func() (left leftovers) {
+		if m, ok := v.Kind.(*Mirror); ok && m.TempDir != "" {
+			left = lockTempDir(m.TempDir)
+			dirs = slices.DeleteFunc(slices.Clone(dirs), func(dir string) bool { return dir == m.TempDir })
 		}
+		left.files = append(left.files, leftoverFiles(dirs)...)
+		return left
+	})
+	return found
+}
+
+func lockTempDir(path string) leftovers {
+	_ = os.Mkdir(path, 0o700) // as in firstWritable
+	dir, err := os.Open(path)
+	if err != nil {
+		return leftovers{}
 	}
-	left.files = leftoverFiles(dirs)
+	left := leftovers{lock: dir}
+	if syscall.Flock(int(dir.Fd()), syscall.LOCK_EX|syscall.LOCK_NB) == nil {
+		left.files = leftoverFiles([]string{path})
+	}
+	_ = syscall.Flock(int(dir.Fd()), syscall.LOCK_SH) // where locks fail, no server removes anything
 	return left
+}
+
+// LockTempDirs keeps other servers from taking the temporary files of a host for leftovers, until unlock is called.
+// Call it after [Config.Lend], which would otherwise find none.
+func (privateAPI) LockTempDirs(c *Config) (unlock func()) {
+	locks := make([]resource, len(c.Storages))
+	var group sync.WaitGroup
+	for i, v := range c.Storages {
+		group.Go(func() { locks[i] = resource{findLeftovers(v, nil), v.Name} })
+	}
+	group.Wait()
+	return func() { closeConcurrently(locks) }
+}
+
+// Close releases the lock.
+func (l leftovers) Close() error {
+	if l.lock == nil {
+		return nil
+	}
+	return l.lock.Close()
+}
+
+func (l leftovers) remove(logger *slog.Logger) {
+	err, ended := withDiskTimeout(func() error { return removeAll(l.files) })
+	if !ended {
+		err = errors.New("its disk does not respond")
+	}
+	if err != nil {
+		logger.Warn("cannot remove leftover temporary file", "err", err)
+	}
 }
 
 // leftoverFiles lists the server's temporary files in dirs. They may belong to a running server
@@ -134,7 +221,9 @@ func leftoverFiles(dirs []string) []string {
 func removeAll(paths []string) error {
 	var errs []error
 	for _, path := range paths {
-		errs = append(errs, os.Remove(path))
+		if err := os.Remove(path); !errors.Is(err, fs.ErrNotExist) { // another mirror may have found it too
+			errs = append(errs, err)
+		}
 	}
 	return errors.Join(errs...)
 }

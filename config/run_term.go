@@ -14,8 +14,6 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cluster"
-	"github.com/zeoraid/raidstorage/config/internal/jobs"
-	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/base/pausetimer"
 	"github.com/zeoraid/raidstorage/storage"
@@ -47,44 +45,7 @@ type reforcer interface{ ForcedAnew() bool }
 // local backends from exporters, the result of [Config.Lend], and remote backends from the cluster
 // ports of their hosts.
 func (c *Config) OpenTerm(ctx context.Context, term Term, exporters map[string]*cluster.Lender, logger *slog.Logger) (*Opened, error) {
-	return c.openTerm(ctx, term, exporters, logger, opening.Start{})
-}
-
-func (c *Config) openTerm(ctx context.Context, term Term, exporters map[string]*cluster.Lender, logger *slog.Logger, start opening.Start) (*Opened, error) {
-	if err := c.checkSites(); err != nil {
-		return nil, err
-	}
-	o := newOpened(term, exporters)
-	o.siblings = c.newSiblings(logger)
-	configs := make([]raidstorage.Config, len(c.Storages))
-	for i, v := range c.Storages {
-		k, ok := v.Kind.(*Mirror)
-		if !ok {
-			return nil, errors.Join(&storage.InvalidError{Op: "configuration", Reason: "storage " + v.Name + " is not a mirror"}, o.Close())
-		}
-		cfg, err := c.termConfig(o, k, v.Name, term, logger.With("storage", v.Name))
-		var backups *jobs.BackupSet
-		if err == nil {
-			backups, err = o.prepareBackups(v.Name, k, logger.With("storage", v.Name))
-		}
-		if err != nil {
-			return nil, errors.Join(err, o.Close())
-		}
-		backups.Attach(&cfg)
-		cfg.Siblings = o.siblingsOf(v)
-		configs[i] = cfg
-	}
-	if err := o.openMirrors(ctx, c.Storages, configs, start); err != nil {
-		return nil, errors.Join(err, o.Close())
-	}
-	o.trackPoints(ctx, c.Storages)
-	o.joinSiblings(c, logger)
-	for name, k := range mirrors(c.Storages) {
-		if err := o.startJobs(name, k, c.Cluster.Self, logger); err != nil {
-			return nil, errors.Join(err, o.Close())
-		}
-	}
-	return o, nil
+	return newOpened(term, exporters).openAll(ctx, c, logger, opening.Start{})
 }
 
 // Backends returns the backends of the named mirror, so that a server can examine them before it opens
@@ -104,32 +65,6 @@ func (c *Config) Backends(mirror string, term Term, exporters map[string]*cluste
 	return cfg.Backends, err
 }
 
-// openMirrors opens the mirrors concurrently, because after the loss of a host each waits for its backend
-// there. It returns the error of the first mirror that has one.
-func (o *Opened) openMirrors(ctx context.Context, all []Storage, configs []raidstorage.Config, start opening.Start) (first error) {
-	mirrors, errs := make([]*raidstorage.Mirror, len(all)), make([]error, len(all))
-	var group sync.WaitGroup
-	for i := range all {
-		group.Go(func() { mirrors[i], errs[i] = startMirror(ctx, configs[i], start) })
-	}
-	group.Wait()
-	var refused []string
-	for i, v := range all {
-		if errs[i] == nil {
-			o.Storages[v.Name], o.storages = mirrors[i], append(o.storages, resource{mirrors[i], v.Name})
-		} else if first == nil {
-			first = &opening.StorageError{Name: v.Name, Err: errs[i]}
-		}
-		if errtype.Is[*raidstorage.StartError](errs[i]) {
-			refused = append(refused, v.Name)
-		}
-	}
-	if errtype.Is[*raidstorage.StartError](first) {
-		return &opening.RefusedError{Mirrors: refused, Err: first}
-	}
-	return first
-}
-
 // termConfig returns the configuration of a mirror for a term.
 func (c *Config) termConfig(o *Opened, k *Mirror, name string, term Term, logger *slog.Logger) (raidstorage.Config, error) {
 	defer resignIfDiskHangs(term, k.ownTempDirs())()
@@ -138,7 +73,6 @@ func (c *Config) termConfig(o *Opened, k *Mirror, name string, term Term, logger
 		return cfg, err
 	}
 	cfg.StateDir, cfg.Membership, cfg.CountStale = "", term.Register(name), k.countsStale()
-	cfg.TempDirs = c.TempDirs()[name]
 	if t, ok := term.(reforcer); ok {
 		cfg.ForceAgain = t.ForcedAnew()
 	}

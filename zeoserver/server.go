@@ -24,6 +24,8 @@ var errTooManyPacks = errors.New("too many packs in progress")
 // Server serves the storages of a [Config] to ZEO clients. It is safe for
 // concurrent use.
 type Server struct {
+	privateLink //lint:ignore U1000 the zeoraid server uses it through opening.Private
+
 	cfg         Config                                    // immutable
 	served      atomic.Pointer[map[string]*servedStorage] // see storages
 	methods     map[string]method                         // immutable

@@ -57,7 +57,7 @@ func serveStorage(ctx context.Context, name string, s storage.Storage, cfg *Conf
 	st.preparer, _ = storage.Can[storage.Preparer](s)
 	st.gateway, _ = s.(gatewayproto.Gateway)
 	st.starter, _ = storage.Can[storage.LoadStarter](s)
-	st.temp = tempDirs{append(slices.Clone(cfg.TempDirs[name]), cfg.TempDir), new(tempdir.Disks)}
+	st.temp = tempDirs{func() []string { return cfg.tempDirs(name) }, cfg.TempDir, new(tempdir.Disks)}
 	logger := cfg.Logger.With("storage", name)
 	if st.health = health.Of(s); st.health == nil {
 		st.health = logMonitor{logger}
@@ -257,11 +257,11 @@ func sizeInfo(objects, bytes int64) zeowire.Message {
 		zeowire.Dict(zeowire.Entry("length", zeowire.Int(objects)), zeowire.Entry("size", zeowire.Int(bytes))))
 }
 
-// tempDirs lists the directories for temporary files in order of preference. The last one is a
-// fallback.
+// tempDirs holds the directories for temporary files.
 type tempDirs struct {
-	dirs  []string
-	disks *tempdir.Disks
+	preferred func() []string // best first
+	fallback  string
+	disks     *tempdir.Disks
 }
 
 // create creates a file in the first usable directory. If there is none, it returns all errors.
@@ -269,11 +269,10 @@ func (t tempDirs) create(pattern string) (*tempdir.File, error) {
 	if err := fdlimit.Check(fdlimit.ClientFile); err != nil {
 		return nil, err
 	}
-	last := len(t.dirs) - 1
-	f, err := t.disks.Create(t.dirs[:last], pattern)
+	f, err := t.disks.Create(t.preferred(), pattern)
 	if f == nil {
 		var lastErr error
-		f, lastErr = t.disks.Create(t.dirs[last:], pattern)
+		f, lastErr = t.disks.Create([]string{t.fallback}, pattern)
 		err = errors.Join(err, lastErr)
 	}
 	if f != nil {

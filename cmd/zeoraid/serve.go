@@ -14,6 +14,7 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/daemon"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/member"
 	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
 )
 
 // adminDisabled is the value of -admin that disables the admin API.
@@ -114,7 +115,7 @@ func (e env) serveStatus(err error) int {
 	case errors.Is(err, daemon.ErrHangup):
 		return exitRestart
 	}
-	lines := daemon.ErrorLines(err)
+	lines := opening.Lines(err)
 	lines[0] = "zeoraid serve: " + lines[0]
 	for _, line := range lines {
 		printLine(e.stderr, "%s", line)

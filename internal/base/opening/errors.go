@@ -1,6 +1,9 @@
 package opening
 
-import "strings"
+import (
+	"errors"
+	"strings"
+)
 
 // StorageError reports which storage of a configuration has failed to open.
 type StorageError struct {
@@ -11,15 +14,61 @@ type StorageError struct {
 func (e *StorageError) Error() string { return "storage " + e.Name + ": " + e.Err.Error() }
 func (e *StorageError) Unwrap() error { return e.Err }
 
-// RefusedError reports which mirrors of a leader have refused to start. Err is the error of the first
-// mirror that has failed.
-type RefusedError struct {
-	Mirrors []string
-	Err     error
+// FailedError reports all storages that have failed to open, in the order of the configuration.
+type FailedError struct{ Storages []*StorageError }
+
+func (e *FailedError) Error() string { return OneLine(e.Lines()) }
+
+// Lines returns the lines of each error.
+func (e *FailedError) Lines() (lines []string) {
+	for _, s := range e.Storages {
+		lines = append(lines, Lines(s)...)
+	}
+	return lines
 }
 
-func (e *RefusedError) Error() string { return e.Err.Error() }
-func (e *RefusedError) Unwrap() error { return e.Err }
+func (e *FailedError) Unwrap() (errs []error) {
+	for _, s := range e.Storages {
+		errs = append(errs, s)
+	}
+	return errs
+}
+
+// Failures returns the errors of the storages that err blames.
+func Failures(err error) []*StorageError {
+	if failed, ok := errors.AsType[*FailedError](err); ok {
+		return failed.Storages
+	}
+	if one, ok := errors.AsType[*StorageError](err); ok {
+		return []*StorageError{one}
+	}
+	return nil
+}
+
+// Lines formats an error as one or more lines. The reasons why a mirror refuses to start are too long for one line.
+func Lines(err error) []string {
+	refused, ok := errors.AsType[interface {
+		error
+		Lines() []string
+	}](err)
+	if !ok {
+		return []string{err.Error()}
+	}
+	before, after, _ := strings.Cut(err.Error(), refused.Error())
+	lines := refused.Lines()
+	lines[0] = before + lines[0]
+	last := len(lines) - 1
+	return append(lines[:last], strings.Split(lines[last]+after, "\n")...)
+}
+
+// OneLine joins the result of [Lines].
+func OneLine(lines []string) string {
+	trimmed := make([]string, len(lines))
+	for i, line := range lines {
+		trimmed[i] = strings.TrimSpace(line)
+	}
+	return strings.Join(trimmed, "; ")
+}
 
 // LossError reports a start that was refused because it would give up more data than the operator has
 // accepted. It ends a request for a forced takeover, which must not take effect later.

@@ -9,6 +9,8 @@ type Start struct {
 	Decided bool
 	// Origins describes the data of the mirrors that have just been restored, by their names.
 	Origins map[string]Origin
+	// TempDirs, unless it is nil, replaces the field of the mirror's configuration. It is called for each temporary file.
+	TempDirs func() []string
 }
 
 // Origin is where the data of a restore has come from. The zero value means foreign files, or an unknown source.

@@ -50,6 +50,8 @@ type Result struct {
 	ReadOnly bool `json:"read_only,omitempty"`
 	// Sites is a [Digest] of the <site> sections in effect, or empty if there are none.
 	Sites string `json:"sites,omitempty"`
+	// OutOfService lists the failed and disabled backends, by mirror. Only the leader announces it.
+	OutOfService map[string][]string `json:"out_of_service,omitempty"`
 }
 
 // Server describes a running server, which may differ from what its files now say.

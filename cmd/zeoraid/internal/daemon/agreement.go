@@ -31,9 +31,8 @@ func (h *host) follow(a *cluster.Agreed) {
 	case a.InForce(): // the previous version may have omitted this host or its backends, with their settings
 		base = h.file
 	case a != nil && base.Cluster.Agreed.InForce(): // dissolved by a forced takeover
-		started := *h.Started
-		started.Sites = base.Sites // a reload may have corrected them
-		base, h.file = &started, &started
+		h.file = withLayoutOf(h.file, h.Started)
+		base = h.file
 	}
 	cfg, err := base.Following(a)
 	if err != nil {
@@ -47,6 +46,35 @@ func (h *host) follow(a *cluster.Agreed) {
 	if err := h.checkMember(cfg); err != nil {
 		h.logger.Warn("this host cannot lead", "reason", err)
 	}
+}
+
+// withLayoutOf returns file with the hosts, backends and quorums of started, which has the same mirrors. The other
+// settings, such as backups, schedules and sites, stay as reloads have left them.
+func withLayoutOf(file, started *config.Config) *config.Config {
+	cfg := *file
+	cfg.Cluster, cfg.Storages = started.Cluster, slices.Clone(started.Storages)
+	for i, v := range cfg.Storages {
+		was, m := v.Kind.(*config.Mirror), *mirrorNamed(file, v.Name) // a cluster has only mirrors
+		m.Members, m.WriteQuorum, m.StartQuorum = was.Members, was.WriteQuorum, was.StartQuorum
+		cfg.Storages[i].Kind = &m
+	}
+	return &cfg
+}
+
+// mirrorNamed returns nil if cfg has no such mirror.
+func mirrorNamed(cfg *config.Config, name string) *config.Mirror {
+	for _, v := range cfg.Storages {
+		if m, ok := v.Kind.(*config.Mirror); ok && v.Name == name {
+			return m
+		}
+	}
+	return nil
+}
+
+func (h *host) appliedFile() *config.Config {
+	h.fileMu.Lock()
+	defer h.fileMu.Unlock()
+	return h.file
 }
 
 // useFile puts the settings of file into effect, other than the agreed ones.

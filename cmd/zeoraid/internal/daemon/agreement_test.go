@@ -81,7 +81,7 @@ func TestStandbyFollowsChangesToTwoMirrors(t *testing.T) {
 	}
 }
 
-func TestForcedTakeoverKeepsReloadedSites(t *testing.T) {
+func TestForcedTakeoverKeepsReloadedSettings(t *testing.T) {
 	t.Parallel()
 	started := loadCluster(t, t.TempDir(), 1, 2)
 	h := &host{daemon: &daemon{logger: slog.New(slog.DiscardHandler)}, name: "h1", file: started}
@@ -92,10 +92,35 @@ func TestForcedTakeoverKeepsReloadedSites(t *testing.T) {
 		t.Fatal(err)
 	}
 	h.follow(agreed)
-	reloaded := *started
+	reloaded := *started.Trusting(noBackends) // a copy of the mirrors too
+	reloaded.Storages[0].Kind.(*config.Mirror).Backups = []config.Backup{{Name: "main"}}
 	reloaded.Sites = []config.Site{{Name: "shop", Databases: []config.Database{{Name: "main", Storage: "1"}}}}
 	h.useFile(&reloaded)
 	if h.follow(agreed.Next("", nil)); sitesDigest(h.cfg.Load()) != sitesDigest(&reloaded) {
 		t.Error("the host has returned to the sites of its start")
+	}
+	if backupDigests(h.cfg.Load()) == nil {
+		t.Error("the host has dropped the backup")
+	}
+}
+
+func TestRestartChangesPackGCDespiteAnAgreement(t *testing.T) {
+	t.Parallel()
+	file := loadCluster(t, t.TempDir(), 1, 2)
+	agreed, err := file.Propose(file, func(string) int { return 2 })
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, v := range file.Storages[0].Kind.(*config.Mirror).Members {
+		v.Kind.(*config.FileStorage).PackGC = false
+	}
+	cfg, err := file.Following(agreed)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, v := range cfg.Storages[0].Kind.(*config.Mirror).Members {
+		if v.Kind.(*config.FileStorage).PackGC {
+			t.Errorf("the leader expects backend %s to collect garbage", v.Name)
+		}
 	}
 }

@@ -70,6 +70,9 @@ type daemon struct {
 	stop    context.CancelCauseFunc // ends Run after a refusal of the loss check, or reopens the server
 	refusal atomic.Pointer[refusal] // of the latest forced takeover that the loss check has refused
 
+	// applied returns the last configuration file that the start, a reload or a restore has applied.
+	applied func() *config.Config
+
 	files       *fileproc.Process
 	changedUser bool                             // to that of <runner>
 	loaded      map[string]string                // see readiness.Server; constant while the checks run
@@ -123,7 +126,7 @@ func Run(ctx context.Context, opts Options) error {
 	d.files, d.changedUser, d.loaded = files, os.Geteuid() != startedAs, make(map[string]string)
 	defer d.removePID()
 	if err := d.run(progress.WithBoard(ctx, &d.startup)); err != nil {
-		lines := ErrorLines(err)
+		lines := opening.Lines(err)
 		logger.Error("server failed", "err", lines[0])
 		for _, line := range lines[1:] {
 			logger.Error(strings.TrimSpace(line))
@@ -142,7 +145,7 @@ func (d *daemon) run(parent context.Context) (result error) {
 	refoundFlag := d.Refound
 	for opts := d.Options; ; d.Options = opts {
 		ctx, stop := context.WithCancelCause(parent)
-		d.stop = stop
+		d.stop, d.applied = stop, func() *config.Config { return d.Started }
 		serve := d.runStandalone
 		if d.Started.Cluster != nil {
 			serve = d.runHost
@@ -162,8 +165,8 @@ func (d *daemon) run(parent context.Context) (result error) {
 		}
 		cfg, err := opts.Load() // reloads may have changed it
 		if err != nil {
-			d.logger.Warn("cannot read the configuration again; using that of the last start", "err", err)
-			cfg = opts.Started
+			d.logger.Warn("cannot read the configuration again; using the one in effect", "err", err)
+			cfg = d.applied()
 		}
 		opts.Started, opts.Adopt, opts.Refound = cfg.Trusting(noBackends), false, context.Cause(ctx) == errRefound
 		if d.ownRefound = opts.Refound && !refoundFlag; opts.Refound {
@@ -172,23 +175,6 @@ func (d *daemon) run(parent context.Context) (result error) {
 			}
 		}
 	}
-}
-
-// ErrorLines formats an error of [Run] as one or more lines. The reasons why a mirror refuses to
-// start are too long for one line.
-func ErrorLines(err error) []string {
-	refused, ok := errors.AsType[interface {
-		error
-		Lines() []string
-	}](err)
-	if !ok {
-		return []string{err.Error()}
-	}
-	before, after, _ := strings.Cut(err.Error(), refused.Error())
-	lines := refused.Lines()
-	lines[0] = before + lines[0]
-	last := len(lines) - 1
-	return append(lines[:last], strings.Split(lines[last]+after, "\n")...)
 }
 
 // openLog opens the configured log. A server with a mirror falls back to standard error, because

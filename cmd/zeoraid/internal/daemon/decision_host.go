@@ -93,7 +93,7 @@ func (h *host) restoring() bool {
 func (h *host) watchDecisions(ctx context.Context) {
 	// Without the name, only the server notices a command for another host.
 	_, _ = diskguard.Call(ctx, h.decisions.guard, stateDirTimeout, func() (any, error) { return nil, h.decisions.dir.SetHost(h.name) }, nil)
-	waiting, id, finish := time.Now(), "", h.installationFinisher()
+	waiting, id, finish := time.Now(), "", h.installationFinisher(func() *config.Config { return h.Started })
 	poll(ctx, decisionInterval, func() {
 		if h.ownRefound && h.member != nil && h.member.Attached() { // from then on, the member ignores Refound
 			h.ownRefound = member.AllowRefound(string(h.decisions.dir)) != nil

@@ -138,11 +138,12 @@ func warnOfLeftover(m *raidstorage.Mirror, text string) {
 // installationFinisher returns a function for each poll of the decision. At the start and after each decision, it
 // finishes the installations that a crash has interrupted and that no decision resumes, because a later one has
 // chosen another backend. Such a backend is out of sync, and could otherwise never be opened and resynced.
-func (d *daemon) installationFinisher() func(context.Context, *decision.Decision) {
+// backends returns the configuration with which this process opens its backends.
+func (d *daemon) installationFinisher(backends func() *config.Config) func(context.Context, *decision.Decision) {
 	due := true
 	return func(ctx context.Context, latest *decision.Decision) {
 		if due && !latest.Active() {
-			for _, v := range d.Started.Here() {
+			for _, v := range backends().Here() {
 				if m, ok := v.Kind.(*config.Mirror); ok {
 					d.finishInstallations(ctx, v.Name, m)
 				}
@@ -171,7 +172,7 @@ func (d *daemon) finishInstallations(ctx context.Context, mirror string, m *conf
 
 // watchStandalone calls arrived for each decision that the start of a standalone server has not seen.
 func (d *daemon) watchStandalone(ctx context.Context, arrived func()) (stop func()) {
-	known, finish := d.decisions.latest.Load(), d.installationFinisher()
+	known, finish := d.decisions.latest.Load(), d.installationFinisher(d.applied)
 	return background.Go(ctx, func(ctx context.Context) {
 		poll(ctx, decisionInterval, func() {
 			now := d.decisions.refresh(ctx)

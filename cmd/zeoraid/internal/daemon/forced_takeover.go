@@ -8,12 +8,25 @@ import (
 	"slices"
 	"time"
 
+	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/examine"
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
 )
+
+// refusedMirrors returns the mirrors that have refused to start, or nil if the first failure in err is of another kind.
+func refusedMirrors(err error) (names []string) {
+	for i, failure := range opening.Failures(err) {
+		if errtype.Is[*raidstorage.StartError](failure) {
+			names = append(names, failure.Name)
+		} else if i == 0 {
+			return nil
+		}
+	}
+	return names
+}
 
 // forceRefused returns the configuration that forces the refused mirrors, or nil if this host cannot force
 // them all. It fails if the loss check does.

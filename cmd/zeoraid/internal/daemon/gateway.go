@@ -3,6 +3,7 @@ package daemon
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"net"
@@ -12,7 +13,9 @@ import (
 
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/setup/hostaddr"
+	"github.com/zeoraid/raidstorage/internal/setup/readiness"
 	"github.com/zeoraid/raidstorage/internal/zeo/gateway"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
@@ -30,7 +33,8 @@ func (h *host) newGateway() *gateway.Gateway {
 		return listeners, err
 	}
 	settings.Client.Dial = h.peers.dialLeader
-	settings.ZEO.TempDirs, settings.ZEO.Logger = cfg.TempDirs(), h.logger
+	settings.ZEO.Logger = h.logger
+	opening.Private[*zeoserver.Server]().SetTempDirs(&settings.ZEO, h.tempDirs)
 	if cfg.SharedAddress != "" {
 		h.logger.Info("only the leader serves clients, because hosts share a ZEO address", "address", cfg.SharedAddress,
 			"hint", "if each host has its own address, set standbys-serve true in <cluster>")
@@ -48,6 +52,33 @@ func (h *host) newGateway() *gateway.Gateway {
 		}
 	}
 	return gateway.New(settings)
+}
+
+// tempDirs returns the directories for the uploads of this host's clients to a mirror.
+func (h *host) tempDirs(mirror string) []string {
+	private := opening.Private[*config.Opened]()
+	if s := h.service.Load(); s != nil {
+		return private.TempDirs(s.opened, mirror)
+	}
+	var leader readiness.Result
+	st := h.runner.Status()
+	if i := slices.IndexFunc(st.Hosts, func(v cluster.Host) bool { return v.Name == st.Leader.Name }); i >= 0 {
+		_ = json.Unmarshal([]byte(st.Hosts[i].Checks), &leader) // an older version announces nothing
+	}
+	return private.StandbyTempDirs(h.cfg.Load(), mirror, leader.OutOfService[mirror])
+}
+
+// outOfService returns [readiness.Result.OutOfService].
+func (h *host) outOfService() map[string][]string {
+	all := make(map[string][]string)
+	if s := h.service.Load(); s != nil {
+		for name := range s.opened.Mirrors {
+			if backends := opening.Private[*config.Opened]().OutOfService(s.opened, name); backends != nil {
+				all[name] = backends
+			}
+		}
+	}
+	return all
 }
 
 // standbyFault returns why this host must serve no clients as a standby, or "".

@@ -19,6 +19,7 @@ import (
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/member"
 	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/setup/diagnosis"
 	"github.com/zeoraid/raidstorage/internal/setup/hostaddr"
 	"github.com/zeoraid/raidstorage/internal/zeo/gateway"
@@ -70,9 +71,11 @@ func (d *daemon) runHost(ctx context.Context) (err error) {
 	}
 	h := &host{daemon: d, name: self.Name, file: cfg}
 	h.cfg.Store(cfg)
+	d.applied = h.appliedFile
 	if h.exporters, err = cfg.Lend(d.logger); err != nil {
 		return err
 	}
+	defer opening.Private[*config.Opened]().LockTempDirs(cfg)()
 	defer func() {
 		for _, e := range h.exporters {
 			err = errors.Join(err, e.Close())

@@ -131,8 +131,8 @@ func (h *host) openTerm(ctx context.Context, t *cluster.Tenure, env startEnv) (*
 		return nil, h.noteRefusal(t, err)
 	}
 	opened, err := opening.Private[*config.Opened]().OpenTerm(ctx, env.cfg, t, h.exporters, h.logger, env.start())
-	if refused, ok := errors.AsType[*opening.RefusedError](err); ok && env.decision == nil && h.mayDiscardCommits(t) {
-		forced, failed := h.forceRefused(ctx, env, refused.Mirrors)
+	if refused := refusedMirrors(err); refused != nil && env.decision == nil && h.mayDiscardCommits(t) {
+		forced, failed := h.forceRefused(ctx, env, refused)
 		if failed != nil {
 			return nil, h.noteRefusal(t, failed)
 		}

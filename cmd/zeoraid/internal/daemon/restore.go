@@ -72,8 +72,8 @@ func restorers(mirrors []*inventory) (all []*restorer) {
 }
 
 // configuredRestorers is like restorers, whether or not the mirrors have membership records.
-func (d *daemon) configuredRestorers() []*restorer {
-	all, _ := d.takeInventory(startEnv{cfg: d.Started, record: func(string) (*raidstorage.Membership, error) { return nil, nil }})
+func (d *daemon) configuredRestorers(cfg *config.Config) []*restorer {
+	all, _ := d.takeInventory(startEnv{cfg: cfg, record: func(string) (*raidstorage.Membership, error) { return nil, nil }})
 	return restorers(all)
 }
 
@@ -113,7 +113,7 @@ func restoreMissing(ctx context.Context, mirrors []*inventory) error {
 
 // explainNoRestore logs why restore-if-missing has not prevented err, if that is a refused start.
 func (d *daemon) explainNoRestore(err error) {
-	if _, refused := errors.AsType[*raidstorage.StartError](err); refused && d.configuredRestorers() != nil {
+	if _, refused := errors.AsType[*raidstorage.StartError](err); refused && d.configuredRestorers(d.applied()) != nil {
 		d.logger.Warn("not restoring: a mirror that has a membership record or data is never restored automatically",
 			"hint", "mount its disks; only if all are lost for good, move the state directories aside, and with an external etcd also rename the <cluster>")
 	}
@@ -121,7 +121,7 @@ func (d *daemon) explainNoRestore(err error) {
 
 // checkConfiguredMounts keeps a host from offering an unmounted disk to a leader that looks for data.
 func (d *daemon) checkConfiguredMounts() error {
-	for _, r := range d.configuredRestorers() {
+	for _, r := range d.configuredRestorers(d.Started) {
 		if d.Started.WasAdopted() != nil && d.Started.Alone() == nil { // it has never been a server
 			if err := r.checkMounts(nil); err != nil {
 				return r.explain(err)

@@ -35,7 +35,9 @@ type service struct {
 // newService creates the ZEO server for opened. The caller must close it.
 func (d *daemon) newService(opened *config.Opened) (*service, error) {
 	settings := d.Started.Server.ZEO()
-	settings.Storages, settings.TempDirs, settings.Logger = opened.Storages, d.Started.TempDirs(), d.logger
+	settings.Storages, settings.Logger = opened.Storages, d.logger
+	tempDirs := func(name string) []string { return opening.Private[*config.Opened]().TempDirs(opened, name) }
+	opening.Private[*zeoserver.Server]().SetTempDirs(&settings, tempDirs)
 	server, err := zeoserver.New(settings)
 	if err != nil {
 		return nil, err

@@ -1,0 +1,177 @@
+package config
+
+// A standalone start, a takeover and the end of a restore all open their storages with openStorages.
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"log/slog"
+	"maps"
+	"sync"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/config/internal/jobs"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// openFunc opens a storage.
+type openFunc = func(context.Context) (storage.Storage, error)
+
+// published holds the maps of an [Opened] for the goroutines that run while mirrors are reopened. It is immutable.
+type published struct {
+	storages map[string]storage.Storage
+	backups  map[string]*jobs.BackupSet
+}
+
+func (o *Opened) current() *published { return cmp.Or(o.published.Load(), &published{}) }
+
+// openAll opens all storages of c in a new Opened, and returns it. On error, none is left open.
+func (o *Opened) openAll(ctx context.Context, c *Config, logger *slog.Logger, start opening.Start) (*Opened, error) {
+	if err := c.checkSites(); err != nil {
+		return nil, err
+	}
+	for _, v := range c.Storages {
+		if o.spools[v.Name] != nil {
+			return nil, &opening.StorageError{Name: v.Name, Err: &storage.InvalidError{Op: "configuration", Reason: "two storages have this name"}}
+		}
+		o.spools[v.Name] = new(spool)
+	}
+	o.siblings = c.newSiblings(logger)
+	err := o.openStorages(ctx, c, c.Storages, logger, start)
+	if err == nil {
+		o.trackPoints(ctx, c.Storages)
+		o.joinSiblings(c, logger)
+		err = o.startAllJobs(c, c.Storages, logger)
+	}
+	if err != nil {
+		return nil, errors.Join(err, o.Close())
+	}
+	return o, nil
+}
+
+// openStorages opens some storages of c. It does so concurrently, because after the loss of a machine each mirror
+// waits for its backend there. It returns an [*opening.FailedError] with the error of each storage that has
+// one. The caller must then close the others.
+func (o *Opened) openStorages(ctx context.Context, c *Config, some []Storage, logger *slog.Logger, start opening.Start) error {
+	attempts := make([]struct {
+		open    openFunc
+		storage storage.Storage
+		err     error
+	}, len(some))
+	for i, v := range some { // a fault of the configuration opens nothing
+		open, err := o.opener(c, v, logger.With("storage", v.Name), start)
+		if err != nil {
+			return &opening.FailedError{Storages: []*opening.StorageError{{Name: v.Name, Err: err}}}
+		}
+		attempts[i].open = open
+	}
+	var group sync.WaitGroup
+	for i := range attempts {
+		a := &attempts[i]
+		group.Go(func() { a.storage, a.err = a.open(ctx) })
+	}
+	group.Wait()
+	var failed []*opening.StorageError
+	for i, a := range attempts {
+		name := some[i].Name
+		if a.err != nil {
+			failed = append(failed, &opening.StorageError{Name: name, Err: a.err})
+			continue
+		}
+		o.Storages[name], o.storages = a.storage, append(o.storages, resource{a.storage, name})
+		if m, ok := a.storage.(*raidstorage.Mirror); ok {
+			o.spools[name].mirror.Store(m)
+		}
+	}
+	if failed != nil {
+		return &opening.FailedError{Storages: failed}
+	}
+	return nil
+}
+
+// opener returns a function that opens a served storage. Such functions may run concurrently.
+func (o *Opened) opener(c *Config, v Storage, logger *slog.Logger, start opening.Start) (open openFunc, err error) {
+	o.spools[v.Name].configure(c, v.Name)
+	if _, isMirror := v.Kind.(*Mirror); !isMirror && o.term != nil {
+		return nil, &storage.InvalidError{Op: "configuration", Reason: "storage " + v.Name + " is not a mirror"}
+	}
+	switch k := v.Kind.(type) {
+	case *ZEOClient:
+		return func(ctx context.Context) (storage.Storage, error) { return k.openWaiting(ctx, logger) }, nil
+	case *Mirror:
+		open, err = o.mirrorOpener(c, v, k, logger, start)
+	default:
+		open, err = opener(v, nil, logger, tempDirs(v))
+	}
+	if err != nil || o.term != nil { // a host owns its files for longer than a term; see Config.Lend
+		return open, err
+	}
+	return o.owningFiles(open, v, logger), nil
+}
+
+func (o *Opened) mirrorOpener(c *Config, v Storage, k *Mirror, logger *slog.Logger, start opening.Start) (openFunc, error) {
+	backups, err := o.prepareBackups(v.Name, k, logger)
+	if err != nil {
+		return nil, err
+	}
+	var cfg raidstorage.Config
+	if o.term != nil {
+		cfg, err = c.termConfig(o, k, v.Name, o.term, logger)
+	} else {
+		cfg, err = k.config(v.Name, logger)
+	}
+	if err != nil {
+		return nil, err
+	}
+	backups.Attach(&cfg)
+	cfg.Siblings, start.TempDirs = o.siblingsOf(v), o.spools[v.Name].dirs
+	if o.term != nil {
+		return func(ctx context.Context) (storage.Storage, error) { return startMirror(ctx, cfg, start) }, nil
+	}
+	return k.standaloneOpener(cfg, start), nil
+}
+
+// owningFiles wraps open with the care that a standalone server takes of the files of v: it locks the temp-dir,
+// removes leftovers, and rescues a deleted data file.
+func (o *Opened) owningFiles(open openFunc, v Storage, logger *slog.Logger) openFunc {
+	return func(ctx context.Context) (storage.Storage, error) {
+		left := findLeftovers(v, tempDirs(v))
+		ctx, file := o.rescues.Watch(ctx)
+		s, err := open(ctx)
+		if err != nil {
+			return nil, errors.Join(err, left.Close())
+		}
+		o.openMu.Lock()
+		o.locks, o.files = append(o.locks, resource{left, v.Name}), append(o.files, file)
+		o.openMu.Unlock()
+		left.remove(logger)
+		if f, ok := v.Kind.(*FileStorage); ok {
+			if blobs, err := storage.Can[storage.BlobsBeside](s); err == nil && blobs.BlobPlace().Missed {
+				logger.Warn("blob directory was missing or empty; initialized a new one", "path", f.BlobDir,
+					"hint", "if this database has blobs, stop the server immediately and mount the disk that holds them")
+			}
+		}
+		return s, nil
+	}
+}
+
+// startAllJobs starts the jobs of the mirrors that have just been opened. No archive changes until all of them
+// have started, so an interrupted restore finds the same point again.
+func (o *Opened) startAllJobs(c *Config, opened []Storage, logger *slog.Logger) error {
+	var host string
+	if o.term != nil {
+		host = c.Cluster.Self
+	} else {
+		c.noteServerDir(logger)
+	}
+	for name, k := range mirrors(opened) {
+		if err := o.startJobs(name, k, host, logger); err != nil {
+			return err
+		}
+	}
+	o.published.Store(&published{maps.Clone(o.Storages), maps.Clone(o.backups)})
+	o.awaitSuccessorChecks()
+	return nil
+}
