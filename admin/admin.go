@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"maps"
 	"net"
 	"net/http"
 	"os"
@@ -107,15 +106,17 @@ const (
 
 // Server serves the admin API. Its methods are safe for concurrent use.
 type Server struct {
-	cfg            Config // immutable after New
+	privateLink //lint:ignore U1000 the zeoraid server uses it through opening.Private
+
+	cfg            Config                                 // immutable after New, which moves its mirrors to the next field
+	mirrors        atomic.Pointer[map[string]mirrorEntry] // replaced with mu held
 	handler        http.Handler
 	mux            *http.ServeMux         // the routes, without the middleware and forwarding of handler
 	termServer     atomic.Pointer[Server] // see Lead
 	http           *http.Server
 	registry       *prometheus.Registry
 	assets         *assets
-	histories      map[string]*history   // by mirror name
-	growth         map[string]*growthLog // likewise
+	growth         map[string]*growthLog // by mirror name
 	delegate       bool                  // it serves a term, and shares growth with the permanent Server; see Lead
 	host           string                // the machine's name, shown on the status page
 	started        time.Time
@@ -123,7 +124,6 @@ type Server struct {
 	verifier       verifier
 	counter        clientCounter
 	scans          usageScans
-	paths          map[string]*pathFinder // by mirror name
 	conns          *connections
 	refusals       refusalLimit
 	postSlots      chan struct{} // semaphore for POST requests, which may take long
@@ -143,11 +143,12 @@ type Server struct {
 // New returns a Server that is not serving yet; call [Server.Serve] or use [Server.Handler]. It
 // returns a [*storage.InvalidError] if cfg is invalid.
 func New(cfg Config) (*Server, error) {
-	cfg.Mirrors, cfg.Monitors, cfg.Schedulers = maps.Clone(cfg.Mirrors), maps.Clone(cfg.Monitors), maps.Clone(cfg.Schedulers)
+	entries := make(map[string]mirrorEntry)
 	for name, m := range cfg.Mirrors {
 		if name == "" || m == nil {
 			return nil, &storage.InvalidError{Op: "admin", Reason: fmt.Sprintf("mirror %q is nil or has an empty name", name)}
 		}
+		entries[name] = newMirrorEntry(m, cfg.Monitors[name], cfg.Schedulers[name])
 	}
 	if cfg.WriteTimeout < 0 || cfg.MaxRequests < 0 || cfg.MaxConnections < 0 {
 		return nil, &storage.InvalidError{Op: "admin", Reason: "WriteTimeout, MaxRequests and MaxConnections must not be negative"}
@@ -168,16 +169,12 @@ func New(cfg Config) (*Server, error) {
 		readSlots:      make(chan struct{}, cfg.MaxRequests),
 		deletionSlot:   make(chan struct{}, 1),
 		jobs:           make(map[jobKey]*job),
-		histories:      make(map[string]*history),
 		growth:         newGrowthLogs(cfg),
-		paths:          make(map[string]*pathFinder),
 		started:        cfg.Clock(),
 		sampleInterval: defaultSampleInterval,
 	}
-	for name := range cfg.Mirrors {
-		s.histories[name] = new(history)
-		s.paths[name] = &pathFinder{known: make(map[storage.OID]knownPath)}
-	}
+	s.mirrors.Store(&entries)
+	s.cfg.Mirrors, s.cfg.Monitors, s.cfg.Schedulers = nil, nil, nil
 	s.host, _ = os.Hostname() // the page works without it
 	s.ctx, s.stop = context.WithCancel(context.Background())
 	if err := s.registerMetrics(); err != nil {
@@ -237,12 +234,8 @@ func (s *Server) Shutdown(ctx context.Context) error {
 	if err != nil {
 		err = errors.Join(err, s.http.Close())
 	}
-	for _, j := range s.allJobs() {
-		select {
-		case <-j.done:
-		case <-ctx.Done():
-			return errors.Join(err, fmt.Errorf("admin: %s of mirror %s is still running: %w", j.key.op, j.key.mirror, ctx.Err()))
-		}
+	if late := awaitJobs(ctx, s.allJobs()); late != nil {
+		return errors.Join(err, late)
 	}
 	s.running.Wait() // the goroutines are about to exit
 	return err

@@ -131,7 +131,7 @@ func (s *Server) disconnect(q *request) {
 		end.Hint = "a commit that is finishing cannot be interrupted; if it takes long, check the backends with zeoraid status"
 	}
 	audit(q.audit, slog.LevelInfo, "succeeded", "result", end.Text)
-	if r := s.histories[client.Storage]; r != nil { // without the label, because the events need no token
+	if r := s.entry(client.Storage).history; r != nil { // without the label, because the events need no token
 		r.addEvent(s.cfg.Clock(), present.Neutral, "An operator disconnected client "+client.ID)
 	}
 	q.w.Header().Set("Content-Type", "application/x-ndjson")

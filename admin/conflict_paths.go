@@ -37,7 +37,7 @@ type knownPath struct {
 // addPaths sets the paths of the objects. It waits for a search until ctx is done, and reports
 // whether the search continues.
 func (s *Server) addPaths(ctx context.Context, mirror string, objects []HotObject) (pending bool) {
-	f := s.paths[mirror]
+	f := s.entry(mirror).paths
 	if f == nil { // the storage is not a mirror
 		return false
 	}
@@ -52,7 +52,7 @@ func (s *Server) addPaths(ctx context.Context, mirror string, objects []HotObjec
 			}
 		}
 		if len(missing) > 0 && f.searching == nil {
-			s.startPathSearch(f, s.cfg.Mirrors[mirror], missing)
+			s.startPathSearch(f, s.entry(mirror).mirror, missing)
 		}
 		searching := f.searching
 		f.mu.Unlock()

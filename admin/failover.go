@@ -20,7 +20,7 @@ func (s *Server) noFailover(st cluster.Status, c *Cluster) (reason string, byCon
 	}
 	var backends, other string
 	for _, name := range s.mirrorNames() {
-		reason, byConfig := backendObstacle(name, s.cfg.Mirrors[name], st, c)
+		reason, byConfig := backendObstacle(name, s.entry(name).mirror, st, c)
 		if byConfig {
 			return reason, true
 		}

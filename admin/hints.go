@@ -24,7 +24,7 @@ func (s *Server) hintTarget(r *http.Request, mirror string) cmdline.Target {
 	if file := cmdline.TargetOf(s.cfg.Logger).AdminConfig; file != "" { // only the file can verify the server
 		t = cmdline.Target{AdminConfig: file}
 	}
-	if len(s.cfg.Mirrors) > 1 {
+	if len(s.entries()) > 1 {
 		t.Mirror = mirror
 	}
 	return t

@@ -24,6 +24,7 @@ type job struct {
 	started  time.Time
 	progress chan Message // one slot: the latest progress message of a verification or scan
 	done     chan struct{}
+	cancel   context.CancelFunc
 
 	latestVerify atomic.Pointer[Verify]
 
@@ -52,16 +53,16 @@ func (s *Server) startJob(ctx context.Context, key jobKey, request Request, trai
 		return j, true, nil
 	}
 	j = &job{key: key, request: request, started: s.cfg.Clock(), progress: make(chan Message, 1), done: make(chan struct{})}
+	ctx, j.cancel = context.WithCancel(ctx)
 	s.jobs[key] = j
 	s.running.Go(func() {
-		ctx, cancel := context.WithCancel(ctx)
-		defer cancel()
-		defer context.AfterFunc(s.ctx, cancel)()
+		defer j.cancel()
+		defer context.AfterFunc(s.ctx, j.cancel)()
 		audit(trail, slog.LevelInfo, "started")
 		run(ctx, j)
-		if r := s.histories[key.mirror]; r != nil && key.op == OpPack && !request.DryRun {
+		if r := s.entry(key.mirror).history; r != nil && key.op == OpPack && !request.DryRun {
 			// While the job is listed, so that the next sample does not take the pack for a client's.
-			r.markPacked(s.cfg.Mirrors[key.mirror].Status().Membership.PackHorizon)
+			r.markPacked(s.entry(key.mirror).mirror.Status().Membership.PackHorizon)
 		}
 		s.mu.Lock()
 		delete(s.jobs, key)

@@ -121,14 +121,14 @@ func (c *collector) Describe(ch chan<- *prometheus.Desc) {
 
 // Collect implements prometheus.Collector.
 func (c *collector) Collect(ch chan<- prometheus.Metric) {
-	for name, m := range c.s.cfg.Mirrors {
+	for name, e := range c.s.entries() {
 		for _, b := range c.s.backups(name) {
 			collect(ch, c.backup, b, labelValue(name), labelValue(b.Name))
 		}
-		if st := c.s.cfg.Schedulers[name].Status(); st != nil {
+		if st := e.scheduler.Status(); st != nil {
 			collect(ch, c.schedule, st, labelValue(name))
 		}
-		st, disks := m.Status(), c.s.cfg.Monitors[name]
+		st, disks := e.status(), e.monitor
 		name := labelValue(name)
 		for condition := raidstorage.Optimal; condition <= raidstorage.Failed; condition++ {
 			ch <- prometheus.MustNewConstMetric(c.condition, prometheus.GaugeValue, boolValue(condition == st.Condition), name, condition.String())

@@ -51,7 +51,7 @@ func (s *Server) forget(q *request) {
 
 // retentionWarnings returns the warning for a pack that goes beyond the mirror's retention, or nil.
 func (s *Server) retentionWarnings(mirror string, through storage.TID, now time.Time) []string {
-	if warning := packtime.BeyondRetention(through, now, s.cfg.Schedulers[mirror].Retention()); warning != "" {
+	if warning := packtime.BeyondRetention(through, now, s.entry(mirror).scheduler.Retention()); warning != "" {
 		return []string{warning}
 	}
 	return nil

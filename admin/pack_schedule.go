@@ -35,8 +35,8 @@ type PackRun struct {
 
 // addPackSchedule adds the mirror's schedule and retention to m, and the time left to a running pack that reports no progress.
 func (s *Server) addPackSchedule(m *Mirror) {
-	m.PackRetention = s.cfg.Schedulers[m.Name].Retention()
-	st := s.cfg.Schedulers[m.Name].Status()
+	m.PackRetention = s.entry(m.Name).scheduler.Retention()
+	st := s.entry(m.Name).scheduler.Status()
 	if st == nil {
 		return
 	}

@@ -100,7 +100,7 @@ func (s *Server) consoleViewOf(r *http.Request, st Status, level access) console
 		v.Failure = &Failure{Text: why}
 	case level == accessToken && !s.authenticated(r):
 		v.Locked, v.Refused = true, r.Header.Get("Authorization") != ""
-	case v.perMirror && s.cfg.Mirrors[v.Mirror] == nil:
+	case v.perMirror && s.entry(v.Mirror).mirror == nil:
 		v.Failure = &Failure{Text: s.noMirror(v.Mirror)}
 	default:
 		v.Failure = v.fill(s, r, &v)

@@ -58,7 +58,7 @@ func (s *Server) describeDeletion(ctx context.Context, mirror, text string) (*de
 	case <-ctx.Done():
 		return nil, &Failure{Kind: KindBusy, Text: "other transactions are being examined", Hint: "reload the page"}
 	}
-	m := s.cfg.Mirrors[mirror]
+	m := s.entry(mirror).mirror
 	found, _, err := txnsearch.Latest(ctx, m, txnsearch.Filter{Since: tid, Until: tid}, 1)
 	if err == nil && len(found) == 0 {
 		return nil, &Failure{Kind: KindInvalid, Text: fmt.Sprintf("there is no transaction %v", tid)}

@@ -76,15 +76,22 @@ func (s *Server) startRecording() {
 	if !s.delegate {
 		s.running.Go(s.recordGrowth)
 	}
-	for name, m := range s.cfg.Mirrors {
-		events := m.Watch(s.ctx)
-		s.running.Go(func() { s.recordHistory(name, m, events) })
+	for name, e := range s.entries() {
+		s.startHistory(name, e)
+	}
+}
+
+// startHistory records the history of a mirror for as long as it is open. The caller holds s.mu.
+func (s *Server) startHistory(name string, e mirrorEntry) {
+	if !e.isClosed() {
+		events := e.mirror.Watch(s.ctx)
+		s.running.Go(func() { s.recordHistory(name, e.mirror, events) })
 	}
 }
 
 // recordHistory records the samples and events of a mirror until events is closed.
 func (s *Server) recordHistory(name string, m *raidstorage.Mirror, events <-chan raidstorage.Event) {
-	r := s.histories[name]
+	r := s.entry(name).history
 	ticker := time.NewTicker(s.sampleInterval)
 	defer ticker.Stop()
 	before, served, at := m.Status(), s.served()[name], s.cfg.Clock()
@@ -108,7 +115,7 @@ func (s *Server) recordHistory(name string, m *raidstorage.Mirror, events <-chan
 				v.commitLatency = (served.CommitTime - servedBefore.CommitTime) / time.Duration(n)
 			}
 			r.addSample(v)
-			schedule := s.cfg.Schedulers[name].Status()
+			schedule := s.entry(name).scheduler.Status()
 			if schedule != nil && schedule.Last != nil && schedule.Last.Ended.After(scheduled) {
 				scheduled = schedule.Last.Ended
 				r.addScheduledPack(*schedule.Last)
@@ -213,8 +220,8 @@ func round(v float64) float64 { return float64(int64(v*1000+0.5)) / 1000 }
 // serveSeries responds with the series of all mirrors, by name.
 func (s *Server) serveSeries(w http.ResponseWriter, r *http.Request) {
 	all := make(map[string]series)
-	for name, r := range s.histories {
-		samples, _ := r.snapshot()
+	for name, e := range s.entries() {
+		samples, _ := e.history.snapshot()
 		v := seriesOf(samples)
 		v.Growth = growthSeries{Times: []int64{}, Sizes: []int64{}}
 		for _, size := range s.growthOf(name) {
@@ -339,7 +346,7 @@ func (s *Server) isPacking(mirror string) bool {
 
 // recordJob records the outcome of an admin operation, unless a backend's history shows it.
 func (s *Server) recordJob(j *job) {
-	r := s.histories[j.key.mirror]
+	r := s.entry(j.key.mirror).history
 	if r == nil || j.request.DryRun || j.key.op == OpPath {
 		return
 	}
@@ -365,7 +372,7 @@ func (s *Server) recordJob(j *job) {
 		for _, warning := range j.warnings {
 			r.addEvent(at, present.Warn, capitalize(warning))
 		}
-		last := s.cfg.Mirrors[j.key.mirror].Status().LastTID
+		last := s.entry(j.key.mirror).mirror.Status().LastTID
 		if hint := futureHint(storage.TID(j.request.Through), last, at); hint != "" {
 			r.addEvent(at, present.Warn, capitalize(hint))
 		}

@@ -78,7 +78,7 @@ func (s *Server) fillUsage(_ *http.Request, v *consoleView) *Failure {
 	if len(v.Tasks) > 0 {
 		return nil
 	}
-	return s.histories[v.Mirror].lastResults().scanFailure
+	return s.entry(v.Mirror).history.lastResults().scanFailure
 }
 
 func usageViewOf(u Usage) *usageView {

@@ -41,7 +41,7 @@ func (s *Server) fillVerification(_ *http.Request, v *consoleView) *Failure {
 
 // lastVerification returns the latest verification or scrub of m, or nil.
 func (s *Server) lastVerification(m Mirror) *verificationView {
-	r := s.histories[m.Name].lastResults().report
+	r := s.entry(m.Name).history.lastResults().report
 	if m.Scrub != nil && m.Scrub.Last != nil && (r == nil || m.Scrub.Last.Ended.After(r.Ended)) {
 		r = m.Scrub.Last
 	}
@@ -58,7 +58,7 @@ func (s *Server) lastVerification(m Mirror) *verificationView {
 // lastReferences returns the dangling references that the latest verification or usage scan of a
 // mirror has found, or nil if none has checked them.
 func (s *Server) lastReferences(mirror string) (v *referencesView) {
-	if r := s.histories[mirror].lastResults().report; r != nil && r.References != nil {
+	if r := s.entry(mirror).history.lastResults().report; r != nil && r.References != nil {
 		v = &referencesView{*r.References, r.Ended}
 	}
 	if u := s.usageState(mirror).Last; u != nil && (v == nil || u.Ended.After(v.At)) {

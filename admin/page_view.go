@@ -102,17 +102,17 @@ func (s *Server) view(r *http.Request) pageView {
 	st, access := s.statusFor(r), s.accessFor(r)
 	st.completeHints(s.hintTarget(r, ""))
 	v := pageView{Host: plain(s.host), Build: s.assets.build, Time: st.Time, Tone: present.OK, Access: access, View: s.consoleViewOf(r, st, access)}
-	v.Served = slices.DeleteFunc(slices.Clone(st.Servers), func(v Served) bool { return s.cfg.Mirrors[v.Name] != nil })
+	v.Served = slices.DeleteFunc(slices.Clone(st.Servers), func(v Served) bool { return s.entry(v.Name).mirror != nil })
 	var clients *clientCounts
 	if v.View.Name == "overview" {
 		clients = s.countClients(r.Context())
 	}
 	for _, m := range st.Mirrors {
 		view := mirrorViewOf(m, viewContext{
-			now: st.Time, access: access, target: s.hintTarget(r, m.Name), verdict: s.histories[m.Name].verdictFor(m),
-			diverged: s.cfg.Mirrors[m.Name].Status().Membership.Told, hosts: s.backendHosts(m, st.Cluster),
+			now: st.Time, access: access, target: s.hintTarget(r, m.Name), verdict: s.entry(m.Name).history.verdictFor(m),
+			diverged: s.entry(m.Name).mirror.Status().Membership.Told, hosts: s.backendHosts(m, st.Cluster),
 		})
-		samples, events := s.histories[m.Name].snapshot()
+		samples, events := s.entry(m.Name).history.snapshot()
 		view.Events, view.Now = recentEvents(m, events), latestViewOf(samples)
 		for i, e := range view.Events {
 			if e.Tone == present.Warn { // as is the hint about a pack

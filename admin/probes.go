@@ -54,7 +54,7 @@ func (s *Server) serveReadyz(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	for _, name := range s.mirrorNames() {
-		if st := s.cfg.Mirrors[name].Status(); st.Condition == raidstorage.Failed {
+		if st := s.entry(name).status(); st.Condition == raidstorage.Failed {
 			http.Error(w, fmt.Sprintf("mirror %s: failed: %s", name, plaintext.Line(st.Reason)), http.StatusServiceUnavailable)
 			return
 		}

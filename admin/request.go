@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
-	"maps"
 	"mime"
 	"net/http"
 	"slices"
@@ -55,7 +54,7 @@ func (s *Server) servePost(w http.ResponseWriter, r *http.Request, op Op, run fu
 	}
 	q := &request{s: s, w: w, rc: rc, ctx: r.Context(), op: op, name: r.PathValue("mirror")}
 	q.target, q.audit = s.hintTarget(r, q.name), auditOf(w).logger()
-	if q.mirror = s.cfg.Mirrors[q.name]; q.mirror == nil && op != OpReload && op != OpLead && op != OpDisconnect {
+	if q.mirror = s.entry(q.name).mirror; q.mirror == nil && op != OpReload && op != OpLead && op != OpDisconnect {
 		reject(w, http.StatusNotFound, Failure{Kind: KindInvalid, Text: s.noMirror(q.name)})
 		return
 	}
@@ -65,6 +64,10 @@ func (s *Server) servePost(w http.ResponseWriter, r *http.Request, op Op, run fu
 	}
 	if reason := q.body.validate(op); reason != "" {
 		reject(w, http.StatusBadRequest, Failure{Kind: KindInvalid, Text: reason})
+		return
+	}
+	if e := s.entry(q.name); e.isClosed() && !q.body.AllMirrors {
+		reject(w, http.StatusServiceUnavailable, Failure{Kind: KindUnavailable, Text: "mirror " + q.name + ": " + oneLine(e.whyClosed())})
 		return
 	}
 	if q.backend = q.body.Backend; q.backend != "" {
@@ -305,6 +308,3 @@ func (q *request) send(m Message) error {
 	}
 	return q.rc.Flush()
 }
-
-// mirrorNames returns the sorted names of the mirrors.
-func (s *Server) mirrorNames() []string { return slices.Sorted(maps.Keys(s.cfg.Mirrors)) }

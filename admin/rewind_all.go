@@ -18,8 +18,8 @@ import (
 
 // rewindSites returns the sites of the server.
 func (s *Server) rewindSites() *sites.Map {
-	for _, m := range s.cfg.Mirrors {
-		if others := siblings.Of(m); others != nil && others.Sites() != nil {
+	for _, e := range s.entries() {
+		if others := siblings.Of(e.mirror); others != nil && others.Sites() != nil {
 			return others.Sites()
 		}
 	}
@@ -34,9 +34,9 @@ func (s *Server) rewindAll(ctx context.Context, j *job, opts past.RewindOptions)
 	}
 	j.warnings = append(j.warnings, s.omittedWarnings(slices.Collect(maps.Keys(ends))...)...)
 	mirrors := make(map[string]past.Mirror)
-	for name, m := range s.cfg.Mirrors {
+	for name, e := range s.entries() {
 		if ends[name] != 0 { // an empty mirror has nothing to revert
-			mirrors[name] = past.MirrorOf(m)
+			mirrors[name] = past.MirrorOf(e.mirror)
 		}
 	}
 	reports, err := past.RewindAll(ctx, mirrors, ends, opts)
@@ -76,11 +76,11 @@ func (s *Server) sitePoint(ctx context.Context, names []string, at storage.TID) 
 	const nameEachMirror = "name a transaction of each mirror with -to MIRROR=TID,MIRROR=TID"
 	limits, now := make(points.Point), s.cfg.Clock()
 	for _, name := range names {
-		last, err := s.cfg.Mirrors[name].LastTID(ctx)
+		last, err := s.entry(name).mirror.LastTID(ctx)
 		if limits[name] = 0; err == nil && last != 0 {
-			limits[name], err = past.Locate(ctx, s.cfg.Mirrors[name], at, now)
+			limits[name], err = past.Locate(ctx, s.entry(name).mirror, at, now)
 		}
-		misdated := len(s.cfg.Mirrors) > 1 && packtime.Ahead(max(last, at), now)
+		misdated := len(s.entries()) > 1 && packtime.Ahead(max(last, at), now)
 		if err != nil && misdated {
 			err = fmt.Errorf("%w; %s", err, nameEachMirror)
 		}
@@ -91,7 +91,7 @@ func (s *Server) sitePoint(ctx context.Context, names []string, at storage.TID) 
 			warnings = append(warnings, fmt.Sprintf("%v is dated in the future, so it may denote another moment in mirror %s; %s", at, name, nameEachMirror))
 		}
 	}
-	tracker := points.Of(s.cfg.Mirrors[names[0]])
+	tracker := points.Of(s.entry(names[0]).mirror)
 	if tracker == nil {
 		if len(limits) > 1 {
 			warnings = append(warnings, points.Unknown)
@@ -124,7 +124,7 @@ func (s *Server) exactPoint(ctx context.Context, text string) (points.Point, err
 		return refuse(err.Error())
 	}
 	for name := range ends {
-		if s.cfg.Mirrors[name] == nil {
+		if s.entry(name).mirror == nil {
 			return refuse(s.noMirror(name))
 		}
 	}
@@ -132,7 +132,7 @@ func (s *Server) exactPoint(ctx context.Context, text string) (points.Point, err
 		return !slices.ContainsFunc(site, func(name string) bool { return ends[name] != 0 })
 	}
 	for _, name := range slices.Concat(slices.DeleteFunc(s.rewindSites().Groups(s.mirrorNames()), isOmitted)...) {
-		found, _, err := compare.FirstFrom(ctx, s.cfg.Mirrors[name], max(ends[name], 1), storage.MaxTID)
+		found, _, err := compare.FirstFrom(ctx, s.entry(name).mirror, max(ends[name], 1), storage.MaxTID)
 		if err != nil {
 			return nil, err
 		} else if found != ends[name] {
@@ -148,7 +148,7 @@ func (s *Server) aloneWarnings(ctx context.Context, name string, asked, to stora
 	declared := s.rewindSites()
 	related := slices.DeleteFunc(s.mirrorNames(), func(other string) bool { return !declared.Related(name, other) })
 	for _, other := range related {
-		if found, _, _ := compare.FirstFrom(ctx, s.cfg.Mirrors[other], asked, asked); found == asked && to != asked {
+		if found, _, _ := compare.FirstFrom(ctx, s.entry(other).mirror, asked, asked); found == asked && to != asked {
 			warnings = append(warnings, fmt.Sprintf("transaction %v belongs to mirror %s, so it counts only as a time in mirror %s", asked, other, name))
 		}
 	}
@@ -157,7 +157,7 @@ func (s *Server) aloneWarnings(ctx context.Context, name string, asked, to stora
 	switch {
 	case len(related) == 0:
 		return nil
-	case len(site) == len(s.cfg.Mirrors):
+	case len(site) == len(s.entries()):
 		return append(warnings, split+"; omit -mirror to rewind all to one consistent point")
 	}
 	// Without -mirror, the other sites would go back too.
@@ -179,7 +179,7 @@ func (s *Server) omittedWarnings(rewound ...string) (warnings []string) {
 	for _, name := range slices.Compact(slices.Sorted(slices.Values(names))) {
 		switch {
 		case slices.Contains(rewound, name), !s.rewindSites().Concerns(name, rewound):
-		case s.cfg.Mirrors[name] != nil:
+		case s.entry(name).mirror != nil:
 			warnings = append(warnings, "mirror "+name+" stays as it is")
 		default:
 			warnings = append(warnings, "storage "+name+" is not a mirror, and stays as it is")

@@ -217,7 +217,7 @@ func (s *Server) Status() Status {
 	}
 	for _, name := range s.mirrorNames() {
 		backups := s.backups(name) // first, because it may update the mirror's warnings
-		m := s.mirrorOf(name, s.cfg.Mirrors[name].Status())
+		m := s.mirrorOf(name, s.entry(name))
 		m.Backups = backups
 		s.addJobs(&m)
 		hosts := s.backendHosts(m, st.Cluster)
@@ -251,8 +251,10 @@ func (s *Server) freshStatus(ctx context.Context) Status {
 	const diskWait = 250 * time.Millisecond // after that the last known sizes are reported
 	ctx, cancel := context.WithTimeout(ctx, diskWait)
 	defer cancel()
-	for _, m := range s.cfg.Monitors {
-		m.Refresh(ctx)
+	for _, e := range s.entries() {
+		if e.monitor != nil {
+			e.monitor.Refresh(ctx)
+		}
 	}
 	return s.Status()
 }
@@ -297,7 +299,8 @@ func noMirrorAmong(name string, names []string) string {
 	return fmt.Sprintf("unknown mirror %q (available: %s)", name, strings.Join(nearest.First(name, names), ", "))
 }
 
-func (s *Server) mirrorOf(name string, st raidstorage.Status) Mirror {
+func (s *Server) mirrorOf(name string, e mirrorEntry) Mirror {
+	st := e.status()
 	r := st.Membership
 	m := Mirror{
 		Name: name, Condition: st.Condition.String(), Reason: oneLine(st.Reason), Blocked: oneLine(st.Blocked), LastTID: TID(st.LastTID), WriteQuorum: st.WriteQuorum,
@@ -313,9 +316,13 @@ func (s *Server) mirrorOf(name string, st raidstorage.Status) Mirror {
 	}
 	hasSource := slices.ContainsFunc(st.Backends, func(b raidstorage.BackendStatus) bool { return b.State == raidstorage.StateInSync })
 	for _, b := range st.Backends {
-		usage := s.cfg.Monitors[name].Room(b.Name)
-		m.Backends = append(m.Backends, backendOf(b, usage, hasSource))
-		if s.cfg.Monitors[name] != nil {
+		usage := e.monitor.Room(b.Name)
+		backend := backendOf(b, usage, hasSource)
+		if e.isClosed() { // no operation on a backend can help
+			backend.Hint = m.Reason
+		}
+		m.Backends = append(m.Backends, backend)
+		if e.monitor != nil {
 			m.OldData = append(m.OldData, oldDataOf(b, r, usage)...)
 		}
 	}

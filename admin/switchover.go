@@ -27,8 +27,8 @@ type switchover struct {
 // switchOver transfers the leadership, and waits until the successor accepts commits.
 func (s *Server) switchOver(ctx context.Context, next string) error {
 	w := &switchover{Server: s, next: next, term: s.cfg.Cluster.Status().Leader.Term}
-	for name, m := range cmp.Or(s.termServer.Load(), s).cfg.Mirrors {
-		if m.Status().Condition == raidstorage.Failed {
+	for name, e := range cmp.Or(s.termServer.Load(), s).entries() {
+		if e.status().Condition == raidstorage.Failed {
 			w.failed = append(w.failed, name)
 		}
 	}

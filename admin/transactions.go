@@ -49,7 +49,7 @@ func (s *Server) listTransactions(r *http.Request) (any, *Failure) {
 }
 
 func (s *Server) searchTransactions(r *http.Request, mirror string) (*Transactions, *Failure) {
-	m := s.cfg.Mirrors[mirror]
+	m := s.entry(mirror).mirror
 	if m == nil {
 		return nil, &Failure{Kind: KindInvalid, Text: s.noMirror(mirror)}
 	}

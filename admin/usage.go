@@ -91,7 +91,7 @@ func (s *Server) usageState(mirror string) UsageState { return s.scans.get(mirro
 
 func (s *Server) getUsage(r *http.Request) (any, *Failure) {
 	name := r.PathValue("mirror")
-	if s.cfg.Mirrors[name] == nil {
+	if s.entry(name).mirror == nil {
 		return nil, &Failure{Kind: KindInvalid, Text: s.noMirror(name)}
 	}
 	return s.usageState(name), nil

@@ -200,6 +200,8 @@ type HostState struct {
 	Condition string
 	// Warnings are the host's active warnings. Their Backend is empty.
 	Warnings []raidstorage.Warning
+	// Failure is why the mirror is closed and has no [Monitor], or "". It causes MirrorFailed, and its end MirrorWorks.
+	Failure string
 }
 
 // hostPoll is how often WatchHost reads the host's state.
@@ -221,7 +223,11 @@ func watchHost(ctx context.Context, logger *slog.Logger, read func() HostState, 
 		program: func() string { return read().Program },
 		read: func() (order []subject, states map[subject]state) {
 			host := read()
-			states = map[subject]state{{kind: subjectMirror}: {alert: News{Condition: host.Condition}}}
+			whole := state{alert: News{Event: MirrorWorks, Condition: host.Condition, Reason: host.Failure}}
+			if host.Failure != "" {
+				whole.value, whole.alert.Event = MirrorFailed, MirrorFailed
+			}
+			order, states = []subject{{kind: subjectMirror}}, map[subject]state{{kind: subjectMirror}: whole}
 			for _, w := range host.Warnings {
 				s, v := warningState(w, host.Condition)
 				order, states[s] = append(order, s), v

@@ -11,6 +11,7 @@ import (
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/mirror/points"
 )
 
@@ -39,12 +40,13 @@ func (s *service) backups(mirror string) (all []admin.Backup) {
 
 // consistentPoint returns [admin.Backup.ConsistentPoint].
 func (s *service) consistentPoint(mirror string) time.Time {
-	tracker := points.Of(s.opened.Storages[mirror])
+	storages := opening.Private[*config.Opened]().Storages(s.opened)
+	tracker := points.Of(storages[mirror])
 	if tracker == nil {
 		return time.Time{}
 	}
 	archived := make(points.Point)
-	for name := range s.opened.Mirrors {
+	for name := range storages {
 		for _, st := range s.opened.Backups(name) {
 			archived[name] = max(archived[name], st.Restorable.Through)
 		}

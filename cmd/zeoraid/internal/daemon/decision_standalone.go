@@ -8,30 +8,28 @@ import (
 	"errors"
 	"maps"
 	"slices"
-	"strings"
 
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/decision"
-	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/restore"
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/base/background"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/disk/rescue"
 )
 
-// applyDecision applies the stored decision, or reopens the whole server for it. An error ends the server.
-func (s *standalone) applyDecision(ctx context.Context) error {
+// applyDecision applies the stored decision, or reopens the whole server for it.
+func (s *standalone) applyDecision(ctx context.Context) {
 	lock, err := s.decisions.dir.Lock(ctx)
 	if errors.Is(err, decision.ErrBusy) {
 		s.announceDecision()
-		return nil
+		return
 	} else if err != nil {
 		s.logger.Error("cannot lock the decision of a restore", "err", err)
-		return nil
+		return
 	}
 	defer lock.Close()
 	d, _ := s.decisions.dir.Load() // the status reports a damaged file
 	if !d.Active() {
-		return nil
+		return
 	}
 	var names []string
 	for _, c := range d.Choices {
@@ -40,23 +38,24 @@ func (s *standalone) applyDecision(ctx context.Context) error {
 	addsMirror := slices.ContainsFunc(names, func(name string) bool { return stateDirs(s.Started)[name] == "" })
 	if addsMirror || len(names) == len(s.Started.Storages) {
 		s.stop(errReopen)
-		return nil
+		return
 	}
-	switch err := s.restoreMirrors(ctx, d, names); {
-	case ctx.Err() != nil:
-		return nil
-	case err != nil && len(s.opened.Mirrors) == 0: // no status could report it
-		return err
-	case err != nil:
+	s.changing.Lock()
+	defer s.changing.Unlock()
+	s.stopWatching()
+	if err = s.restoreMirrors(ctx, d, names); ctx.Err() != nil {
+		return
+	}
+	if err != nil {
 		s.logger.Error("restore failed; serving only the other storages", "err", err)
+		for _, name := range s.closedMirrors() {
+			s.closures.set(name, closure{failure: opening.Lines(err)[0]})
+		}
 	}
-	if err := s.startManagement(ctx); err != nil {
-		s.logger.Error("cannot start the admin API again", "err", err)
-	}
-	return nil
+	s.watchMirrors(ctx)
 }
 
-// restoreMirrors stops the management, closes the named mirrors, applies d, and serves all closed mirrors again.
+// restoreMirrors closes the named mirrors, applies d, and serves all closed mirrors again.
 func (s *standalone) restoreMirrors(ctx context.Context, d *decision.Decision, names []string) error {
 	s.logger.Info("closing mirrors for a restore", "storages", names, "grace", s.Grace)
 	defer background.Go(ctx, func(ctx context.Context) { s.systemd.feedWatchdog(ctx, func() {}) })()
@@ -65,8 +64,9 @@ func (s *standalone) restoreMirrors(ctx context.Context, d *decision.Decision, n
 	s.warnIfUnclean(s.ignoreTimeout(lateTransactions, s.server.Suspend(grace, names...)))
 	grace, cancel = s.gracePeriod(ctx)
 	defer cancel()
-	s.warnIfUnclean(s.stopManagement(grace))
-	defer s.serveStartup(ctx)()
+	for _, name := range names {
+		s.warnIfUnclean(s.markClosed(grace, name))
+	}
 	s.closeMirrors(names)
 
 	closed := s.closedMirrors()
@@ -85,6 +85,7 @@ func (s *standalone) restoreMirrors(ctx context.Context, d *decision.Decision, n
 			s.closeMirrors(closed[i:])
 			return err
 		}
+		s.markOpen(name)
 	}
 	return nil
 }
@@ -108,21 +109,12 @@ func (s *standalone) closedMirrors() []string {
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(stateDirs(s.Started))), func(name string) bool { return s.opened.Mirrors[name] != nil })
 }
 
-// whyIncomplete names the mirrors that a failed restore has left closed, or returns "".
-func (s *standalone) whyIncomplete() string {
-	closed := s.closedMirrors()
-	if len(closed) == 0 {
-		return ""
-	}
-	return "mirror " + strings.Join(closed, " and mirror ") + " cannot be served after a failed restore; " + restore.Advice(s.Started, "to see why, and repeat it", restore.Command(s.Started))
-}
-
 // rereadMirrors takes the sections of the named mirrors from the file, as the command has done. The operator may
 // have replaced their backends there.
 func (s *standalone) rereadMirrors(names []string) {
 	file, err := s.Load()
 	if err != nil {
-		s.logger.Warn("cannot read the configuration again; using that of the last start", "err", err)
+		s.logger.Warn("cannot read the configuration again; using the one in effect", "err", err)
 		file = s.current.Load()
 	}
 	next := *s.current.Load()

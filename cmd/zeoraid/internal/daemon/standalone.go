@@ -1,12 +1,12 @@
 package daemon
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"maps"
 	"net"
 	"slices"
+	"sync"
 	"sync/atomic"
 
 	"golang.org/x/sync/errgroup"
@@ -23,15 +23,19 @@ import (
 // standalone is a server without a cluster.
 type standalone struct {
 	*service
-	listeners []net.Listener
-	decided   chan struct{} // signals a new decision
-	// current is the configuration in effect. Reloads change it while the management runs, and restores otherwise.
+	listeners     []net.Listener
+	decided       chan struct{} // signals a new decision
+	api           *admin.Server // nil if the admin API is disabled
+	adminListener net.Listener  // likewise
+	// current is the configuration in effect.
 	current atomic.Pointer[config.Config]
-	checks  *checkWarnings
-	// stopManagement ends what startManagement has begun. Admin operations may finish until ctx is done.
-	stopManagement func(ctx context.Context) error
-	halts          map[string]func() // the results of noteHalt for the open mirrors
-	unsaved        []*rescue.Group   // still saving the deleted files of mirrors that a restore has closed
+	// changing is held during a reload or a restore, which alone change current and the set of open mirrors.
+	changing     sync.Mutex
+	closures     closures
+	checks       *checkWarnings
+	stopWatching func()            // ends what watchMirrors has begun
+	halts        map[string]func() // the results of noteHalt for the open mirrors
+	unsaved      []*rescue.Group   // still saving the deleted files of mirrors that a restore has closed
 }
 
 func (s *standalone) announceDecision() {
@@ -49,6 +53,7 @@ func (d *daemon) runStandalone(ctx context.Context) (err error) {
 	}
 	s := &standalone{decided: make(chan struct{}, 1), halts: make(map[string]func())}
 	s.current.Store(d.Started)
+	d.applied = s.current.Load
 	var isOpen atomic.Bool
 	defer d.watchStandalone(ctx, func() {
 		if s.announceDecision(); !isOpen.Load() { // the start may be waiting for the backends that are to be restored
@@ -78,8 +83,8 @@ func (d *daemon) runStandalone(ctx context.Context) (err error) {
 		return err
 	}
 	stopStartupAdmin()
-	if err := s.startManagement(ctx); err != nil {
-		return errors.Join(err, s.stopManagement(ctx), closeListeners(s.listeners))
+	if s.api, s.adminListener, err = s.standaloneAdmin(ctx); err != nil {
+		return errors.Join(err, closeListeners(s.listeners))
 	}
 	return s.serve(ctx)
 }
@@ -166,12 +171,7 @@ func (s *standalone) standaloneAdmin(ctx context.Context) (api *admin.Server, l 
 	if s.Started.Admin.Address == nil {
 		return nil, nil, nil
 	}
-	cfg := s.adminConfig(func(ctx context.Context, file *config.Config, dryRun bool) ([]string, error) {
-		if reason := s.whyIncomplete(); reason != "" {
-			return nil, &storage.InvalidError{Op: "reload", Reason: reason}
-		}
-		return reloadMirrors(ctx, s.opened, s.current.Load(), file, s.logger, dryRun, s.current.Store)
-	})
+	cfg := s.adminConfig(s.apply)
 	cfg.StateDirs, cfg.Identity = s.openStateDirs(), identityOf(s.current.Load)
 	notes := unmirroredNotes(s.Started)
 	cfg.Notes = func() []string { return notes }
@@ -187,60 +187,57 @@ func (s *standalone) standaloneAdmin(ctx context.Context) (api *admin.Server, l 
 	return api, l, nil
 }
 
-// startManagement starts what uses the set of open mirrors: the admin API, the warnings and the liveness check. It
-// then announces that the server is ready. Even after an error, the caller must call stopManagement.
-func (s *standalone) startManagement(ctx context.Context) error {
-	api, adminListener, err := s.standaloneAdmin(ctx)
-	serving, cancel := context.WithCancel(ctx)
-	var group errgroup.Group
-	group.Go(func() error {
-		s.runChecks(serving, s.describeStandalone)
-		return nil
-	})
-	group.Go(func() error {
-		poll(serving, decisionInterval, func() {
+// apply implements applyFunc.
+func (s *standalone) apply(ctx context.Context, file *config.Config, dryRun bool) ([]string, error) {
+	if !s.changing.TryLock() {
+		return nil, &storage.InvalidError{Op: "reload", Reason: "a restore is being applied; repeat the reload when it has ended"}
+	}
+	defer s.changing.Unlock()
+	if closed := s.closedMirrors(); len(closed) > 0 {
+		return nil, &storage.InvalidError{Op: "reload", Reason: "mirror " + closed[0] + ": " + s.whyClosed(closed[0])}
+	}
+	return reloadMirrors(ctx, s.opened, s.current.Load(), file, s.logger, dryRun, s.current.Store)
+}
+
+// watchMirrors announces that the server is ready, and starts the checks and warnings of the mirrors that are open now.
+func (s *standalone) watchMirrors(ctx context.Context) {
+	s.writePID()
+	s.printReady(s.listeners, s.adminListener)
+	s.logger.Info("ready", "listeners", len(s.listeners), "storages", s.storageNames())
+	s.systemd.ready("Serving")
+	s.stopWatching = background.Go(ctx, func(ctx context.Context) {
+		var group sync.WaitGroup
+		defer group.Wait()
+		group.Go(func() { s.runChecks(ctx, s.describeStandalone) })
+		group.Go(func() { s.systemd.feedWatchdog(ctx, s.checkLocks) })
+		poll(ctx, decisionInterval, func() {
 			s.checks.update(s.checkResult().Findings)
 			for _, m := range s.opened.Mirrors {
-				warnOfLeftover(m, cmp.Or(s.whyIncomplete(), s.leftover()))
+				warnOfLeftover(m, s.leftover())
 			}
 		})
-		return nil
 	})
-	if api != nil {
-		group.Go(func() error { return api.Serve(adminListener) })
-	}
-	s.stopManagement = func(ctx context.Context) (err error) {
-		if cancel(); api != nil {
-			err = s.ignoreTimeout(lateOperations, api.Shutdown(ctx))
-		}
-		return errors.Join(err, group.Wait())
-	}
-	if err == nil {
-		s.writePID()
-		s.printReady(s.listeners, adminListener)
-		s.logger.Info("ready", "listeners", len(s.listeners), "storages", s.storageNames())
-		s.systemd.ready("Serving")
-	}
-	group.Go(func() error {
-		s.systemd.feedWatchdog(serving, s.checkLocks)
-		return nil
-	})
-	return err
 }
 
 // serve serves and applies decisions until ctx is done or a ZEO listener fails.
-func (s *standalone) serve(ctx context.Context) (err error) {
+func (s *standalone) serve(ctx context.Context) error {
 	serving, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
 	var group errgroup.Group
+	if s.api != nil {
+		group.Go(func() error { return s.api.Serve(s.adminListener) })
+	}
+	for name := range s.opened.Mirrors {
+		defer background.Go(serving, func(ctx context.Context) { s.reportClosure(ctx, name) })()
+	}
+	s.watchMirrors(serving)
+	defer func() { s.stopWatching() }()
 	s.accept(&group, s.listeners, fail)
 	for serving.Err() == nil {
 		select {
 		case <-serving.Done():
 		case <-s.decided:
-			if err = s.applyDecision(serving); err != nil {
-				fail(err)
-			}
+			s.applyDecision(serving)
 		}
 	}
 
@@ -250,8 +247,10 @@ func (s *standalone) serve(ctx context.Context) (err error) {
 	s.logger.Info("shutting down", "reason", context.Cause(serving), "grace", s.Grace)
 	// Both shutdowns run concurrently, so that neither a pack nor a vote that never finishes
 	// uses up the other's grace period.
-	group.Go(func() error { return s.stopManagement(grace) })
-	return errors.Join(err, s.shutdown(grace, &group, s.server.Shutdown))
+	if s.api != nil {
+		group.Go(func() error { return s.ignoreTimeout(lateOperations, s.api.Shutdown(grace)) })
+	}
+	return s.shutdown(grace, &group, s.server.Shutdown)
 }
 
 // openStateDirs is like stateDirs, without the mirrors that a failed restore has left closed.
