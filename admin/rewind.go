@@ -23,6 +23,9 @@ type Rewind struct {
 	Blobs        int64        `json:"blobs"`
 	Created      int64        `json:"created"`       // objects that did not exist at To; they remain as garbage
 	MissingBlobs int64        `json:"missing_blobs"` // objects whose earlier blob is lost
+	// SitePoint is set if this mirror is only a part of a declared site. It is the [Request.Point] that rewinds
+	// all of that site, or empty if there is none; a warning then says why.
+	SitePoint *string `json:"site_point,omitempty"`
 }
 
 // RewindUser is an author of the transactions that a rewind reverts.
@@ -69,7 +72,9 @@ func (s *Server) rewind(q *request) {
 		j.publish(Message{Type: TypeProgress, Text: "reading the changes since " + q.body.Through.Dated()})
 		var report past.Report
 		if report, j.err = past.MirrorOf(q.mirror).Rewind(ctx, opts); j.err == nil {
-			j.rewind, j.warnings = rewindOf(report), append(s.aloneWarnings(ctx, q.name, opts.To, report.To), s.omittedWarnings(q.name)...)
+			j.rewind = rewindOf(report)
+			j.rewind.SitePoint, j.warnings = s.restOfSite(ctx, q, report.To)
+			j.warnings = append(j.warnings, s.omittedWarnings(q.name)...)
 		}
 	})
 }

@@ -143,9 +143,9 @@ func (s *Server) exactPoint(ctx context.Context, text string) (points.Point, err
 	return ends, nil
 }
 
-// aloneWarnings returns the warnings for a rewind of only the named mirror, which was requested to asked.
-func (s *Server) aloneWarnings(ctx context.Context, name string, asked, to storage.TID) (warnings []string) {
-	declared := s.rewindSites()
+// restOfSite returns [Rewind.SitePoint] and the warnings for q, which rewinds a single mirror to the transaction to.
+func (s *Server) restOfSite(ctx context.Context, q *request, to storage.TID) (sitePoint *string, warnings []string) {
+	name, asked, declared := q.name, storage.TID(q.body.Through), s.rewindSites()
 	related := slices.DeleteFunc(s.mirrorNames(), func(other string) bool { return !declared.Related(name, other) })
 	for _, other := range related {
 		if found, _, _ := compare.FirstFrom(ctx, s.entry(other).mirror, asked, asked); found == asked && to != asked {
@@ -156,17 +156,26 @@ func (s *Server) aloneWarnings(ctx context.Context, name string, asked, to stora
 	site := slices.DeleteFunc(s.mirrorNames(), func(other string) bool { return !declared.Together(name, other) })
 	switch {
 	case len(related) == 0:
-		return nil
-	case len(site) == len(s.entries()):
-		return append(warnings, split+"; omit -mirror to rewind all to one consistent point")
+		return nil, nil
+	case len(site) == len(s.entries()) && !declared.Declared(name):
+		return nil, append(warnings, split+"; omit -mirror to rewind all to one consistent point")
 	}
 	// Without -mirror, the other sites would go back too.
 	ends, caveats, err := s.sitePoint(ctx, site, asked)
-	if maps.DeleteFunc(ends, func(_ string, tid storage.TID) bool { return tid == 0 }); err != nil || len(ends) < 2 {
-		return append(warnings, split)
+	maps.DeleteFunc(ends, func(_ string, tid storage.TID) bool { return tid == 0 })
+	point := points.Format(ends)
+	switch {
+	case err != nil:
+		caveats = []string{"the whole site cannot be rewound: " + oneLine(err.Error())}
+	case len(ends) < 2:
+		return nil, append(warnings, split)
+	case !declared.Declared(name):
+		caveats = append(caveats, "to rewind all mirrors outside the declared sites, omit -mirror and give -to "+point)
 	}
-	advice := "to rewind the whole site, omit -mirror and give -to " + points.Format(ends)
-	return append(warnings, strings.Join(slices.Concat([]string{split}, caveats, []string{advice}), "; "))
+	if declared.Declared(name) {
+		sitePoint = &point
+	}
+	return sitePoint, append(warnings, strings.Join(append([]string{split}, caveats...), "; "))
 }
 
 // omittedWarnings names the storages, mirrored or not, that a rewind of the given mirrors leaves as they are,

@@ -48,7 +48,7 @@ func (e env) operate(ctx context.Context, f *adminFlags, op admin.Op, q admin.Re
 		}
 		if end.Rewind != nil {
 			e.printRewind(end.Rewind)
-			end.Hint = rewindAdvice(end.Rewind, end.Rewind.To.String(), end.Rewind.From.String(), f.target())
+			end.Hint = e.adviseOnMirror(end.Rewind, f.target())
 		}
 		if end.Rewinds != nil {
 			end.Hint = e.printRewinds(end.Rewinds, f.target())

@@ -237,7 +237,10 @@ func TestRewindOfOneSiteLeavesTheOther(t *testing.T) {
 	followRewind(t, s.server.admin, "-to", half)
 	out := runExpecting(t, exitClean, "to rewind the whole site", "rewind", "-admin", s.server.admin, "-mirror", "1", "-to", half)
 	wantNone(t, out, "mirror [34]")
-	followRewind(t, s.server.admin, "-yes", "-to", regexp.MustCompile(`give -to (\S+)`).FindStringSubmatch(out)[1])
+	runExpecting(t, exitClean, "mirror 2: dry run", offeredIn(t, out, "to preview the whole site")...)
+	for _, offer := range regexp.MustCompile(`zeoraid (rewind .* -yes)\n`).FindAllStringSubmatch(out, -1) {
+		runExpecting(t, exitClean, "mirror 2: rewound", strings.Fields(offer[1])...)
+	}
 	wantRoots(t, s.server.zeo, "good", "good")
 	if r, err := s.clients["3"][0].LoadBefore(t.Context(), 0, storage.MaxTID); err != nil || r.Serial != order {
 		t.Errorf("the other site has %q (%v)", r.Data, err)

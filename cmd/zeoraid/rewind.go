@@ -92,6 +92,29 @@ func (e env) printRewinds(all map[string]*admin.Rewind, t cmdline.Target) string
 	return rewindAdvice(&sum, points.Format(to), points.Format(from), t)
 }
 
+// adviseOnMirror returns the advice after the rewind of a single mirror. It never offers to rewind only a part of
+// a declared site, and prints the command that previews the rest.
+func (e env) adviseOnMirror(r *admin.Rewind, t cmdline.Target) string {
+	alone := rewindAdvice(r, r.To.String(), r.From.String(), t)
+	if r.SitePoint == nil {
+		return alone
+	}
+	whole := "to rewind only this part of the site, repeat the command with -yes"
+	if t.Mirror = ""; *r.SitePoint != "" {
+		command := t.Command("rewind")
+		if r.MissingBlobs > 0 {
+			command += " -allow-missing-blobs"
+		}
+		command += " -to " + *r.SitePoint
+		printLine(e.stdout, "this mirror is only a part of its site; to preview the whole site, run: %s", command)
+		whole = "to rewind the whole site, also reverting whatever is committed until then: " + command + " -yes"
+	}
+	if r.TID != 0 {
+		return alone
+	}
+	return whole
+}
+
 // rewindAdvice returns the command that commits a dry run, or that reverts a rewind. It names a
 // tid, because a relative time would denote another state by then.
 func rewindAdvice(r *admin.Rewind, to, from string, t cmdline.Target) string {
