@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"slices"
 	"strings"
 	"sync"
@@ -15,6 +16,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/limits"
+	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 )
 
 // This file selects the authoritative log at startup (rules S8-S11). The storages may have changed
@@ -496,6 +498,9 @@ func (st *startup) refuse(ctx context.Context, cause error) error {
 	if l := m.ledger.current().Last; l != nil {
 		e.Hint += fmt.Sprintf(" Clients have seen transactions up to at least %s.", formatTime(l.TID))
 	}
+	if hint := st.salvageHint((*backend).namedInSync); hint != "" {
+		e.Hint += "\n" + hint
+	}
 	if len(copies) > 0 {
 		best := slices.MaxFunc(copies, func(a, b candidate) int {
 			return cmp.Or(cmp.Compare(a.end(), b.end()), cmp.Compare(st.rank(a), st.rank(b)))
@@ -527,6 +532,17 @@ func (st *startup) slowHint(matters func(*backend) bool) string {
 		if snap.session != nil && snap.session.timedOut.Load() && matters(snap.backend) {
 			return fmt.Sprintf("Backend %s could be opened, but then stopped responding, which does not indicate a loss of data: "+
 				"check its disk and its network, or raise read-timeout and vote-timeout, and start again.", snap.name)
+		}
+	}
+	return ""
+}
+
+// salvageHint returns the hint for a start in which one of the backends that matter has a bad sector, or "".
+func (st *startup) salvageHint(matters func(*backend) bool) string {
+	for _, snap := range st.m.snapshots() {
+		if read, ok := errors.AsType[*fs.PathError](snap.cause); ok && read.Op == "read" && osfile.IsBadSector(read) && matters(snap.backend) {
+			return fmt.Sprintf("The disk of backend %s cannot read a part of its file. If no other backend or backup has that data, keep the file, "+
+				"and replace it with the copy that this command writes: %s", snap.name, cmdline.Salvage("recover", read.Path))
 		}
 	}
 	return ""
@@ -602,6 +618,7 @@ func (st *startup) refuseFirst(ctx context.Context, why string, cause error) err
 			"a copy of the same database is resynced, and transactions that only it holds are saved in a file next to it; "+
 			"a different database is left unchanged and stays out of the mirror", st.forceChoices(copies))
 	}
+	e.Hint = strings.TrimSpace(st.salvageHint(func(*backend) bool { return true }) + "\n" + e.Hint)
 	return e
 }
 

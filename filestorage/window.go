@@ -89,7 +89,7 @@ func (w *window) fill(off int64, n int) error {
 	size, err := w.r.ReadAt(w.buf[kept:min(int64(size), w.end-start)], start+int64(kept))
 	size += kept
 	if start+int64(size) < off+int64(n) { // a failure beyond the requested bytes is left to a later read
-		return osfile.ShortRead(err)
+		return osfile.ShortReadAt(err, start+int64(size))
 	}
 	w.off, w.n, w.next = start, size, start+int64(size)
 	return nil

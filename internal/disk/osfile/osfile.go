@@ -5,6 +5,7 @@ package osfile
 
 import (
 	"errors"
+	"fmt"
 	"io"
 	"io/fs"
 	"os"
@@ -74,6 +75,15 @@ func ReadFull(r io.ReaderAt, b []byte, off int64) error {
 	n, err := r.ReadAt(b, off)
 	if n == len(b) {
 		return nil
+	}
+	return ShortReadAt(err, off+int64(n))
+}
+
+// ShortReadAt is [ShortRead] for a read that has ended at off. It names that offset for a bad sector, which may be
+// somewhat further on, because the page cache fails all of a folio.
+func ShortReadAt(err error, off int64) error {
+	if IsBadSector(err) {
+		return fmt.Errorf("near offset %d: %w", off, err)
 	}
 	return ShortRead(err)
 }
