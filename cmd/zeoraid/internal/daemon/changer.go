@@ -30,6 +30,8 @@ type changer struct {
 
 const hintLeaderChanges = "to remove or change the leader, first run: zeoraid switchover"
 
+const hintRestartAll = "install the file on all hosts, stop all of them, and start them again"
+
 // adminConfig returns the admin API's configuration for the term's service.
 func (c *changer) adminConfig(s *service) admin.Config {
 	cfg := s.adminConfig(c.apply)
@@ -53,6 +55,9 @@ func (c *changer) apply(ctx context.Context, file *config.Config, dryRun bool) (
 	if file.Cluster == nil {
 		_, err := c.opened.Reload(ctx, have, file, c.logger, true) // refuses it
 		return nil, err
+	}
+	if changes := addedOrRemoved(have, file); changes != nil {
+		return nil, &storage.InvalidError{Op: "reload", Reason: strings.Join(changes, "; ") + "; " + hintRestartAll}
 	}
 	agreed, changed := have.Cluster.Agreed.InForce(), differingSettings(have.Shared(), file.Shared())
 	if len(changed) == 0 {
@@ -80,6 +85,18 @@ func (c *changer) apply(ctx context.Context, file *config.Config, dryRun bool) (
 		lines = changed
 	}
 	return lines, err
+}
+
+// addedOrRemoved describes the mirrors that only one of two configurations of a cluster has.
+func addedOrRemoved(have, file *config.Config) (changes []string) {
+	for _, v := range slices.Concat(have.Storages, file.Storages) {
+		if mirrorNamed(have, v.Name) == nil {
+			changes = append(changes, "storage "+v.Name+": adding a storage requires a restart")
+		} else if mirrorNamed(file, v.Name) == nil {
+			changes = append(changes, "storage "+v.Name+": removing a storage requires a restart")
+		}
+	}
+	return changes
 }
 
 // reload applies file without changing the agreed configuration.
