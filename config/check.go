@@ -86,6 +86,7 @@ func checks() []check {
 		{readiness.Secret, checker.secrets},
 		{readiness.State, checker.stateDirs},
 		{readiness.Backend, checker.storages},
+		{readiness.Backend, checker.startQuorums},
 		{readiness.Backup, checker.backups},
 	}
 }

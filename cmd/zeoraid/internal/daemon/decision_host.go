@@ -53,6 +53,8 @@ type turns struct {
 	forced atomic.Bool                             // the last result of host.decided
 	halts  atomic.Pointer[map[string]*points.Halt] // by mirror, from the end of the last term
 
+	lastAttempt atomic.Pointer[attempt]
+
 	mu           sync.Mutex // guards the fields below
 	bidder, id   string     // of the latest bid of another host
 	heard, since time.Time  // since is when this host first stood back for it
@@ -220,7 +222,12 @@ func (h *host) openTurn(ctx context.Context, t *turn) (*config.Opened, error) {
 		if env.decision == nil && h.turns.forced.Load() {
 			return nil, errors.New("the restore for which this host took over was not applied")
 		}
-		return h.openTerm(ctx, t.Tenure, env)
+		opened, err := h.openTerm(ctx, t.Tenure, env)
+		if ctx.Err() != nil { // no mirror is to blame
+			return opened, err
+		}
+		h.turns.lastAttempt.Store(&attempt{failedStorages(err), time.Now()})
+		return opened, explainBlockage(env, err)
 	}
 	return s.start(ctx, h.name, t.known)
 }
@@ -288,7 +295,7 @@ func (h *host) serveSurvey(ctx context.Context, nc net.Conn) {
 	restore.ServeSurvey(ctx, nc, h.cfg.Load(), func(ctx context.Context) restore.Host {
 		ctx, cancel := context.WithTimeout(ctx, quorumTimeout)
 		defer cancel()
-		var me restore.Host
+		me := restore.Host{Blockers: h.turns.lastAttempt.Load().blockers()}
 		poll(ctx, decisionInterval, func() {
 			if _, err := h.election.Leader(ctx); err == nil {
 				me.Quorum = true

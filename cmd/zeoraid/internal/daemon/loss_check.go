@@ -15,6 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/examine"
 	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -64,7 +65,7 @@ func (d *daemon) checkLoss(ctx context.Context, env startEnv, all []*inventory) 
 	for _, inv := range all {
 		if inv.choosesLog() {
 			if err := c.checkMirror(ctx, inv); err != nil {
-				return fmt.Errorf("storage %s: %w", inv.name, err)
+				return &opening.StorageError{Name: inv.name, Err: err}
 			}
 		}
 	}

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/restore"
@@ -69,23 +70,37 @@ func (c *lossCheck) backupHint(inv *inventory, b *backup) string {
 // offerBackups adds to a mirror's refusal how far its archives reach. The refusal suggests a stale backend,
 // and the mirror does not know that an archive may have more.
 func (d *daemon) offerBackups(ctx context.Context, env startEnv, err error) error {
-	refusal, refused := errors.AsType[*raidstorage.StartError](err)
-	mirror, named := errors.AsType[*opening.StorageError](err)
-	if !refused || !named {
+	refusals := make(map[string]*raidstorage.StartError)
+	for _, failure := range opening.Failures(err) {
+		if refusal, ok := errors.AsType[*raidstorage.StartError](failure); ok {
+			refusals[failure.Name] = refusal
+		}
+	}
+	if len(refusals) == 0 {
 		return err
 	}
 	all, failed := d.takeInventory(env)
+	if failed != nil {
+		return err
+	}
 	c := &lossCheck{startEnv: env, all: all, unqualified: d.UnqualifiedForce}
-	for _, inv := range all {
-		if failed != nil || inv.name != mirror.Name {
-			continue
-		}
-		inv.openArchives(ctx, archiveContactTimeout)
-		if len(inv.archives) == 0 && env.cfg.Path != "" && refusal.Forcible {
-			err = fmt.Errorf("%w\nTo compare the backends and preview a recovery%s, run: %s", err, onThisHost(env.cfg), restore.Command(env.cfg))
-		}
+	refused := slices.DeleteFunc(slices.Clone(all), func(inv *inventory) bool { return refusals[inv.name] == nil })
+	var group sync.WaitGroup
+	for _, inv := range refused {
+		group.Go(func() { inv.openArchives(ctx, archiveContactTimeout) })
+	}
+	group.Wait()
+	onlyBackends := func(inv *inventory) bool { return len(inv.archives) == 0 && refusals[inv.name].Forcible }
+	if env.cfg.Path != "" && slices.ContainsFunc(refused, onlyBackends) {
+		err = fmt.Errorf("%w\n%s", err, recoveryHint(env))
+	}
+	for _, inv := range refused {
 		for _, b := range inv.archives {
-			err = fmt.Errorf("%w\n%s", err, c.backupHint(inv, b))
+			hint := c.backupHint(inv, b)
+			if len(refused) > 1 {
+				hint = "storage " + inv.name + ": " + hint
+			}
+			err = fmt.Errorf("%w\n%s", err, hint)
 		}
 	}
 	return err

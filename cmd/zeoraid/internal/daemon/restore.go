@@ -141,7 +141,7 @@ func (r *restorer) explain(err error) error {
 	} else if hint := location.Hint(err); hint != "" {
 		err = fmt.Errorf("%w; %s", err, hint)
 	}
-	return fmt.Errorf("storage %s: restore-if-missing: %w", r.name, err)
+	return &opening.StorageError{Name: r.name, Err: fmt.Errorf("restore-if-missing: %w", err)}
 }
 
 // ask waits for an objection of the archive's owner.

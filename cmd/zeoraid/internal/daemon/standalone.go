@@ -132,11 +132,11 @@ func (d *daemon) standaloneSite(ctx context.Context, cfg *config.Config, readRec
 	}
 	s.open = func(ctx context.Context, env startEnv) (*config.Opened, error) {
 		if err := d.prepareStart(ctx, env); err != nil {
-			return nil, err
+			return nil, explainBlockage(env, err)
 		}
 		opened, err := open(ctx, env)
 		d.explainNoRestore(err)
-		return opened, d.offerBackups(ctx, env, err)
+		return opened, d.offerBackups(ctx, env, explainBlockage(env, err))
 	}
 	return s
 }

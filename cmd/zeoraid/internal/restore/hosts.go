@@ -58,6 +58,8 @@ type Host struct {
 	Shortage string                            `json:"shortage,omitempty"`
 	// Halts describes how the mirrors ended in its last term.
 	Halts map[string]*points.Halt `json:"halts,omitempty"`
+	// Blockers names the mirrors that did not open in its last takeover, if that was recent.
+	Blockers []string `json:"blockers,omitempty"`
 	// Identity is empty before version 0.7.0.
 	Identity serverid.Identity `json:"identity,omitzero"`
 }

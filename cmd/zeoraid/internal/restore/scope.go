@@ -84,7 +84,7 @@ func (p *Plan) awaitLeadersNotice(ctx context.Context) error {
 			return len(m.record.InSync) > 0 && !m.has(m.isCurrent) && !isReported
 		})
 	}
-	for start := time.Now(); time.Since(start) < noticeTimeout && slices.ContainsFunc(p.peers, isUnaware); {
+	for start := time.Now(); time.Since(start) < noticeTimeout && (slices.ContainsFunc(p.peers, isUnaware) || p.awaitsTakeover()); {
 		if err := backoff.Sleep(ctx, surveyInterval); err != nil {
 			return err
 		}
@@ -93,6 +93,24 @@ func (p *Plan) awaitLeadersNotice(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// awaitsTakeover reports whether the request omits a mirror that has a backend without data, and no host has tried
+// to open it yet. Only that shows whether it is new or lost.
+func (p *Plan) awaitsTakeover() bool {
+	hasTried := func(v *peer) bool { return v.Records != nil || v.Blockers != nil }
+	mayBeLost := func(m *Mirror) bool {
+		return !p.covers(m) && m.has(func(s *Source) bool { return s.Kind == Backend && s.Last == 0 })
+	}
+	mayTry := slices.ContainsFunc(p.peers, func(v *peer) bool { return v.Quorum })
+	return mayTry && !slices.ContainsFunc(p.peers, hasTried) && slices.ContainsFunc(p.Mirrors, mayBeLost)
+}
+
+// blocksTakeover reports whether the hosts have failed to open m. This host would apply the restore, so its own
+// attempt counts first.
+func (p *Plan) blocksTakeover(m *Mirror) bool {
+	witness := find(append([]*peer{p.self}, p.peers...), func(v *peer) bool { return v != nil && v.Blockers != nil })
+	return witness != nil && !p.Refound && slices.Contains(witness.Blockers, m.Name)
 }
 
 func (p *Plan) surveyAgain(ctx context.Context) error {
@@ -139,13 +157,26 @@ func (p *Plan) mirror(name string) *Mirror {
 func (p *Plan) checkUntouched(context.Context) error {
 	m := find(p.Mirrors, func(m *Mirror) bool { return slices.Contains(p.Untouched, m.Name) && p.blocksServer(m) })
 	if m == nil {
+		p.warnOfBlockedStart()
 		return nil
 	}
 	hint := "recover its backends, or stop the server and restore each mirror in turn"
+	if b := p.siteMap.Blockage([]string{m.Name}); b.Separate {
+		hint += "; " + b.Advice(p.Config.Cluster != nil)
+	}
 	if !p.covers(m) {
 		hint += "; to include it, run: " + p.With("-mirror", m.Name)
 	}
 	return location.Refuse(hint, "mirror %s is not restored and cannot start, so the server would serve nothing after its next start", m.Name)
+}
+
+// warnOfBlockedStart names the mirrors without which a stopped server cannot apply the restore.
+func (p *Plan) warnOfBlockedStart() {
+	for _, m := range p.Mirrors {
+		if !p.Running && slices.Contains(p.Untouched, m.Name) && !m.wouldReopen() {
+			p.warn("mirror %s cannot start, so the server serves nothing until that is restored too; or first take it out of the configuration file", m.Name)
+		}
+	}
 }
 
 // blocksServer reports whether a running server could not finish a restore that omits m. A stopped one can be
@@ -157,7 +188,7 @@ func (p *Plan) blocksServer(m *Mirror) bool {
 		isLeftAlone := p.ignores(m) && !slices.ContainsFunc(p.Mirrors, mayBeNew)
 		return !isLeftAlone && !m.wouldReopen()
 	}
-	return p.Running && m.isLost()
+	return p.Running && (m.isLost() || p.blocksTakeover(m))
 }
 
 // recheck repeats, after a copy that may have taken hours, the checks whose failure would leave the server

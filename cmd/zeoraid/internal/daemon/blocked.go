@@ -1,0 +1,95 @@
+package daemon
+
+// Sites share their start, so one that cannot open keeps the others down. An operator who is in a hurry to bring
+// those back must not be led to give up commits.
+
+import (
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/restore"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
+)
+
+// blockedError is a failed start with the advice for the storages that have opened.
+type blockedError struct {
+	cause error
+	lines []string
+}
+
+func (e *blockedError) Error() string   { return opening.OneLine(e.lines) }
+func (e *blockedError) Lines() []string { return slices.Clone(e.lines) }
+func (e *blockedError) Unwrap() error   { return e.cause }
+
+func failedStorages(err error) (names []string) {
+	for _, failure := range opening.Failures(err) {
+		names = append(names, failure.Name)
+	}
+	return names
+}
+
+// explainBlockage adds to err how to serve the storages that it does not blame. err may be nil.
+func explainBlockage(env startEnv, err error) error {
+	b := env.cfg.SiteMap().Blockage(failedStorages(err))
+	advice := b.Advice(env.cfg.Cluster != nil)
+	if advice == "" || len(env.served) > 0 || slices.ContainsFunc(b.Storages, env.decisionNeeds) {
+		return err
+	}
+	lines := opening.Lines(err)
+	if wantsForce := env.cfg.Trusts() || env.forcedTakeover; b.Separate && !wantsForce {
+		lines = withoutForce(env, err)
+	}
+	// It precedes the other advice, because hosts publish only the beginning of a failure.
+	at := 1
+	for env.cfg.Cluster == nil && at < len(lines) && strings.HasPrefix(lines[at], " ") { // the backends
+		at++
+	}
+	return &blockedError{err, slices.Insert(lines, at, "All storages start together; "+advice)}
+}
+
+// decisionNeeds reports whether the restore that is being applied cannot be finished without a storage. In a
+// cluster, any mirror may hold its barrier.
+func (env startEnv) decisionNeeds(name string) bool {
+	if env.decision == nil {
+		return false
+	}
+	return env.cfg.Cluster != nil || env.decision.Choice(name) != nil || stateDirs(env.cfg)[name] == env.cfg.HostStateDir()
+}
+
+// withoutForce returns the lines of the failures in err. It replaces the last part of each, which offers -force,
+// with the preview of a restore, which first shows what each choice would lose.
+func withoutForce(env startEnv, err error) (all []string) {
+	offersForce := func(line string) bool { return !strings.HasPrefix(line, " ") && strings.Contains(line, " -force ") }
+	for _, failure := range opening.Failures(err) {
+		lines := opening.Lines(failure)
+		if i := slices.IndexFunc(lines[1:], offersForce); i >= 0 {
+			if lines = lines[:1+i]; env.cfg.Cluster != nil { // otherwise offerBackups adds it
+				lines = append(lines, recoveryHint(env))
+			}
+		}
+		all = append(all, lines...)
+	}
+	return all
+}
+
+func recoveryHint(env startEnv) string {
+	return "To compare the backends and preview a recovery" + onThisHost(env.cfg) + ", run: " + restore.Command(env.cfg)
+}
+
+// attemptLifetime is how long the outcome of a takeover predicts that of the next.
+const attemptLifetime = 2 * time.Minute
+
+// attempt is the outcome of a takeover.
+type attempt struct {
+	failed []string // the mirrors that did not open
+	ended  time.Time
+}
+
+// blockers returns [restore.Host.Blockers]. a may be nil.
+func (a *attempt) blockers() []string {
+	if a == nil || time.Since(a.ended) > attemptLifetime {
+		return nil
+	}
+	return a.failed
+}
