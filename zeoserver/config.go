@@ -109,7 +109,6 @@ type Config struct {
 	// of a path is created if it is missing. Its parents are not, because the
 	// disk may not be mounted.
 	TempDirs map[string][]string
-	tempDirs func(storage string) []string // looks TempDirs up by default
 
 	// Logger receives the server's log. If it is nil, nothing is logged.
 	Logger *slog.Logger
@@ -172,10 +171,7 @@ func (c Config) withDefaults() Config {
 	c.HandshakeTimeout = cmp.Or(c.HandshakeTimeout, defaultHandshakeTimeout)
 	c.WriteTimeout = cmp.Or(c.WriteTimeout, defaultWriteTimeout)
 	c.TempDir = cmp.Or(c.TempDir, os.TempDir())
-	if c.tempDirs == nil {
-		fixed := maps.Clone(c.TempDirs)
-		c.tempDirs = func(storage string) []string { return fixed[storage] }
-	}
+	c.TempDirs = maps.Clone(c.TempDirs)
 	if c.Logger == nil {
 		c.Logger = slog.New(slog.DiscardHandler)
 	}

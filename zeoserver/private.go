@@ -7,5 +7,7 @@ type privateAPI struct{}
 
 type privateLink = opening.Link[privateAPI]
 
-// SetTempDirs replaces [Config.TempDirs] with a function, which is called for each temporary file.
-func (privateAPI) SetTempDirs(c *Config, dirs func(storage string) []string) { c.tempDirs = dirs }
+// New is [New] with a function that replaces [Config.TempDirs], unless it is nil. It is called for each temporary file.
+func (privateAPI) New(cfg Config, tempDirs func(storage string) []string) (*Server, error) {
+	return newWithTempDirs(cfg, tempDirs)
+}

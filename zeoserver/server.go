@@ -27,6 +27,7 @@ type Server struct {
 	privateLink //lint:ignore U1000 the zeoraid server uses it through opening.Private
 
 	cfg         Config                                    // immutable
+	tempDirs    func(storage string) []string             // immutable
 	served      atomic.Pointer[map[string]*servedStorage] // see storages
 	methods     map[string]method                         // immutable
 	refusals    refusals
@@ -53,13 +54,18 @@ type Server struct {
 // The server accepts no connections until [Server.Serve] is called, and must be
 // closed even if it never serves. New returns the errors of [Config.Validate]
 // or an error from a storage.
-func New(cfg Config) (*Server, error) {
+func New(cfg Config) (*Server, error) { return newWithTempDirs(cfg, nil) }
+
+func newWithTempDirs(cfg Config, tempDirs func(storage string) []string) (*Server, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
 	}
 	s := &Server{
 		cfg: cfg.withDefaults(), methods: methodTable(),
 		listeners: make(map[net.Listener]bool), conns: make(map[*conn]bool),
+	}
+	if s.tempDirs = tempDirs; tempDirs == nil {
+		s.tempDirs = func(storage string) []string { return s.cfg.TempDirs[storage] }
 	}
 	s.start = s.cfg.Clock()
 	s.served.Store(&map[string]*servedStorage{})

@@ -57,7 +57,6 @@ func serveStorage(ctx context.Context, name string, s storage.Storage, cfg *Conf
 	st.preparer, _ = storage.Can[storage.Preparer](s)
 	st.gateway, _ = s.(gatewayproto.Gateway)
 	st.starter, _ = storage.Can[storage.LoadStarter](s)
-	st.temp = tempDirs{func() []string { return cfg.tempDirs(name) }, cfg.TempDir, new(tempdir.Disks)}
 	logger := cfg.Logger.With("storage", name)
 	if st.health = health.Of(s); st.health == nil {
 		st.health = logMonitor{logger}
@@ -262,6 +261,10 @@ type tempDirs struct {
 	preferred func() []string // best first
 	fallback  string
 	disks     *tempdir.Disks
+}
+
+func (s *Server) tempDirsOf(name string) tempDirs {
+	return tempDirs{func() []string { return s.tempDirs(name) }, s.cfg.TempDir, new(tempdir.Disks)}
 }
 
 // create creates a file in the first usable directory. If there is none, it returns all errors.

@@ -106,6 +106,7 @@ func (s *Server) add(name string, store storage.Storage) error {
 		return err
 	}
 	st.life = s.newLifetime()
+	st.temp = s.tempDirsOf(name)
 	all := maps.Clone(s.storages())
 	all[name] = st
 	s.served.Store(&all)

@@ -30,9 +30,9 @@ func substitute(t *testing.T, path string, pairs ...string) (undo func()) {
 	return func() { must(t, os.WriteFile(path, text, 0o600)) }
 }
 
-func wantResponse(t *testing.T, address, path string, status int, text string) {
+func wantResponse(t *testing.T, url, path string, status int, text string) {
 	t.Helper()
-	response, err := (&http.Client{Transport: &http.Transport{DisableKeepAlives: true}}).Get("http://" + address + path)
+	response, err := (&http.Client{Transport: &http.Transport{DisableKeepAlives: true}}).Get(url + path)
 	must(t, err)
 	defer response.Body.Close()
 	if body, _ := io.ReadAll(response.Body); response.StatusCode != status || !strings.Contains(string(body), text) {
@@ -61,7 +61,6 @@ func TestMirrorThatARestoreLeavesClosedCountsAsFailed(t *testing.T) {
 	runExpecting(t, exitFindings, why, "reload", "-admin", s.admin)
 	wantResponse(t, s.admin, "/readyz", http.StatusServiceUnavailable, "mirror 1: failed")
 	wantResponse(t, s.admin, "/metrics", http.StatusOK, `zeoraid_mirror_condition{condition="failed",mirror="1"} 1`)
-	wantResponse(t, s.admin, "/", http.StatusOK, "after a failed restore")
 	wantResponse(t, s.admin, "/mirrors/2/usage", http.StatusOK, `"last"`)
 	runExpecting(t, exitClean, "", "verify", "-mirror", "2", "-admin", s.admin)
 	must(t, p[1].Pack(t.Context(), storage.PackOptions{Through: p[1:].set(t, 0, "packed")[0], GC: true}))

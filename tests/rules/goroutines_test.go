@@ -26,6 +26,7 @@ func starters() []string {
 
 		"admin/conflict_paths.go startPathSearch",                           // Server.Shutdown waits
 		"admin/jobs.go startJob",                                            // Server.Shutdown waits
+		"admin/page_history.go startHistory",                                // Server.Shutdown waits
 		"admin/page_history.go startRecording",                              // Server.Shutdown waits
 		"admin/page_hosts.go startCount",                                    // Server.Shutdown waits
 		"archive/s3/limit.go wait",                                          // waits itself
@@ -38,7 +39,8 @@ func starters() []string {
 		"cmd/zeoraid/internal/subtree/walk.go loadAll",                      // waits itself
 		"cmd/zeoraid/internal/daemon/watchdog.go RunWatchdog",               // the process ends
 		"cmd/zeoraid/internal/daemon/signals.go handleSignals",              // stop waits
-		"cmd/zeoraid/internal/daemon/standalone.go startManagement",         // stopManagement waits
+		"cmd/zeoraid/internal/daemon/standalone.go watchMirrors",            // stopWatching waits
+		"cmd/zeoraid/internal/daemon/loss_hints.go offerBackups",            // waits itself
 		"cmd/zeoraid/internal/daemon/standalone.go serve",                   // waits itself
 		"cmd/zeoraid/internal/daemon/starting.go serveStartup",              // stop waits
 		"cmd/zeoraid/internal/daemon/service.go goServe",                    // the owner of the group waits
@@ -74,7 +76,8 @@ func starters() []string {
 		"cmd/zeoraid/internal/member/process.go serve",                      // the process ends
 		"cmd/zeoraid/internal/member/process.go look",                       // waits itself
 		"cmd/zeoraid/internal/member/etcd.go serveAPI",                      // the process ends
-		"config/run_term.go openMirrors",                                    // waits itself
+		"config/run_tempdir.go LockTempDirs",                                // waits itself
+		"config/run_start.go openStorages",                                  // waits itself
 		"config/run_open.go closeConcurrently",                              // waits itself
 		"archive/archiver.go follow",                                        // waits itself
 		"cmd/zeoraid/internal/transfer/pipeline.go startPipeline",           // pipeline.close waits

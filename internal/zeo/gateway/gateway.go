@@ -56,6 +56,8 @@ type Config struct {
 	Client zeoclient.Options
 	// TempDirs overrides Client.TempDir by storage.
 	TempDirs map[string]string
+	// UploadDirs, unless it is nil, replaces ZEO.TempDirs. Its results may change.
+	UploadDirs func(storage string) []string
 	// Fault, if not nil, returns why this host should leave its clients to the others, or "". It
 	// applies only while the host does not lead, and must not block.
 	Fault func() string

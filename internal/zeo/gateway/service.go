@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/zeo/gatewayproto"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoserver"
@@ -122,7 +123,7 @@ func (v *service) start(ctx context.Context) (err error) {
 		s.linkMonitor()
 		cfg.Storages[s.name] = s
 	}
-	if v.server, err = zeoserver.New(cfg); err != nil {
+	if v.server, err = opening.Private[*zeoserver.Server]().New(cfg, v.g.cfg.UploadDirs); err != nil {
 		return err
 	}
 	if v.listeners, err = v.g.cfg.Listen(ctx); err != nil {

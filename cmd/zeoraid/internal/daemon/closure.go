@@ -5,12 +5,10 @@ package daemon
 
 import (
 	"context"
-	"strings"
 	"sync"
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/admin"
-	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/restore"
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/text/present"
@@ -53,8 +51,7 @@ func (s *standalone) markOpen(name string) {
 
 func (s *standalone) whyClosed(name string) string {
 	if c := s.closures.of(name); c.failure != "" && !c.restoring {
-		cause, _, _ := strings.Cut(c.failure, "\n")
-		return "closed after a failed restore: " + cause + "; " + restore.Advice(s.Started, "to preview it again", restore.Command(s.Started))
+		return "closed after a failed restore: " + c.failure
 	}
 	text := "closed for a restore"
 	for _, e := range s.startup.Estimates() {

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"maps"
 	"slices"
+	"strings"
 
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/decision"
 	"github.com/zeoraid/raidstorage/config"
@@ -49,7 +50,7 @@ func (s *standalone) applyDecision(ctx context.Context) {
 	if err != nil {
 		s.logger.Error("restore failed; serving only the other storages", "err", err)
 		for _, name := range s.closedMirrors() {
-			s.closures.set(name, closure{failure: opening.Lines(err)[0]})
+			s.closures.set(name, closure{failure: strings.ReplaceAll(err.Error(), "\n", "; ")})
 		}
 	}
 	s.watchMirrors(ctx)

@@ -33,8 +33,7 @@ func (h *host) newGateway() *gateway.Gateway {
 		return listeners, err
 	}
 	settings.Client.Dial = h.peers.dialLeader
-	settings.ZEO.Logger = h.logger
-	opening.Private[*zeoserver.Server]().SetTempDirs(&settings.ZEO, h.tempDirs)
+	settings.UploadDirs, settings.ZEO.Logger = h.tempDirs, h.logger
 	if cfg.SharedAddress != "" {
 		h.logger.Info("only the leader serves clients, because hosts share a ZEO address", "address", cfg.SharedAddress,
 			"hint", "if each host has its own address, set standbys-serve true in <cluster>")

@@ -37,8 +37,7 @@ func (d *daemon) newService(opened *config.Opened) (*service, error) {
 	settings := d.Started.Server.ZEO()
 	settings.Storages, settings.Logger = opened.Storages, d.logger
 	tempDirs := func(name string) []string { return opening.Private[*config.Opened]().TempDirs(opened, name) }
-	opening.Private[*zeoserver.Server]().SetTempDirs(&settings, tempDirs)
-	server, err := zeoserver.New(settings)
+	server, err := opening.Private[*zeoserver.Server]().New(settings, tempDirs)
 	if err != nil {
 		return nil, err
 	}
