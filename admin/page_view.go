@@ -112,6 +112,9 @@ func (s *Server) view(r *http.Request) pageView {
 			now: st.Time, access: access, target: s.hintTarget(r, m.Name), verdict: s.entry(m.Name).history.verdictFor(m),
 			diverged: s.entry(m.Name).mirror.Status().Membership.Told, hosts: s.backendHosts(m, st.Cluster),
 		})
+		if s.entry(m.Name).isClosed() {
+			view.showClosed(m.Reason)
+		}
 		samples, events := s.entry(m.Name).history.snapshot()
 		view.Events, view.Now = recentEvents(m, events), latestViewOf(samples)
 		for i, e := range view.Events {
@@ -146,6 +149,15 @@ func (s *Server) view(r *http.Request) pageView {
 	}
 	s.addStartup(&v, st)
 	return v
+}
+
+// showClosed replaces the advice on the backends, which cannot help a closed mirror.
+func (v *mirrorView) showClosed(reason string) {
+	v.Head, v.Lead = "The database is closed", sentence(reason)
+	for i := range v.Backends {
+		b := &v.Backends[i]
+		b.Next, b.Command, b.Actions = "", "", nil
+	}
 }
 
 func mirrorViewOf(m Mirror, vc viewContext) mirrorView {

@@ -61,6 +61,7 @@ func TestMirrorThatARestoreLeavesClosedCountsAsFailed(t *testing.T) {
 	runExpecting(t, exitFindings, why, "reload", "-admin", s.admin)
 	wantResponse(t, s.admin, "/readyz", http.StatusServiceUnavailable, "mirror 1: failed")
 	wantResponse(t, s.admin, "/metrics", http.StatusOK, `zeoraid_mirror_condition{condition="failed",mirror="1"} 1`)
+	wantResponse(t, s.admin, "/", http.StatusOK, "after a failed restore")
 	wantResponse(t, s.admin, "/mirrors/2/usage", http.StatusOK, `"last"`)
 	runExpecting(t, exitClean, "", "verify", "-mirror", "2", "-admin", s.admin)
 	must(t, p[1].Pack(t.Context(), storage.PackOptions{Through: p[1:].set(t, 0, "packed")[0], GC: true}))
