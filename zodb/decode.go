@@ -12,10 +12,19 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// Get reads and decodes an object with the default [Limits]. It returns a [*storage.NotFoundError]
+// Get reads and decodes an object with the zero [Limits]. It returns a [*storage.NotFoundError]
 // if the object does not exist. A record that cannot be decoded does not fail the transaction.
 func Get(tx *storage.Tx, oid storage.OID) (*Object, error) {
 	return new(Decoder).get(tx, oid)
+}
+
+// Load is like [Get] for the target of a reference. It refuses a reference to another database, whose
+// oid would select an unrelated object in this one.
+func Load(tx *storage.Tx, ref Ref) (*Object, error) {
+	if ref.Database != "" {
+		return nil, fmt.Errorf("load object %v: it is in the database %.200q", ref.OID, ref.Database)
+	}
+	return Get(tx, ref.OID)
 }
 
 // Decode decodes a record. It returns an error if the record is malformed, encrypted or beyond the
@@ -30,6 +39,7 @@ func Decode(record []byte, l Limits) (*Object, error) {
 type Decoder struct {
 	Limits Limits
 
+	privateLink
 	machine  machine
 	budget   budget
 	inflater io.Reader
@@ -50,7 +60,10 @@ func (d *Decoder) get(tx *storage.Tx, oid storage.OID) (*Object, error) {
 
 // Decode is like the function [Decode]. Its result stays valid after later calls.
 func (d *Decoder) Decode(record []byte) (*Object, error) {
-	limits := d.Limits.withDefaults()
+	return d.decode(record, d.Limits.bounds())
+}
+
+func (d *Decoder) decode(record []byte, limits bounds) (*Object, error) {
 	record, err := d.plain(record, limits.Bytes)
 	if err != nil {
 		return nil, err
@@ -68,10 +81,10 @@ func (d *Decoder) Decode(record []byte) (*Object, error) {
 	if o.State, err = m.run(); err != nil {
 		return nil, err
 	}
-	if m.surelyWithinLimits() {
+	if d.Limits == (Limits{}) || m.surelyWithinLimits() {
 		return o, nil
 	}
-	d.budget.left = limits
+	d.budget.left = limits.Limits
 	if !d.budget.spend(o.State) || !d.budget.spend(o.Args...) {
 		return nil, limits.exceeded(d.budget.left)
 	}

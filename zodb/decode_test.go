@@ -11,6 +11,7 @@ import (
 	"unicode"
 	"unicode/utf8"
 
+	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
 	"github.com/zeoraid/raidstorage/zodb"
 )
@@ -30,6 +31,7 @@ func compress(record []byte) []byte {
 // states has the forms that the comparisons with Python do not cover.
 var states = []struct{ pickle, json string }{
 	{"}(U\x01aK\x01U\x01b]Nau", `{"a":1,"b":[null]}`},
+	{"}V@type\nK\x01s", `{"@type":1}`},
 	{"}V@t\nK\x01s", `{"@d":[["@t",1]]}`},
 	{"}U\x01\xffU\x02\xc3\xa4s", `{"@d":[[{"@b":"/w=="},"ä"]]}`},
 	{"Va\\ud800\n", `{"@b":"Ye2ggA=="}`},
@@ -204,6 +206,11 @@ func FuzzDecode(f *testing.F) {
 		}
 		o.Attr("a")
 		o.Entries()
+		zodb.Text(o.State)
+		zodb.Time(o.State)
+		if c := opening.Private[*zodb.Decoder]().NewComparer(); !c.Equal(o.State, again.State) && c.Err() == nil {
+			t.Error("the state differs from itself")
+		}
 		out, err := o.MarshalJSON()
 		if err != nil {
 			t.Fatal(err)

@@ -1,9 +1,10 @@
 // Package zodb reads the Python objects in a ZODB database as plain Go values. It needs neither
 // Python nor the application's classes, and never imports or calls what a record names.
 //
-// Inside [storage.View], [Get] reads one object, and [OpenTree] a BTree that spans many. Object 0
-// is the root. [Decode] takes a record from elsewhere, such as [storage.Follow]. Records can come
-// from Python 2 or 3, use pickle protocols 0 to 5, and be compressed by zc.zlibstorage.
+// Inside [storage.View], [Lookup] finds a value by its path, [Get] and [Load] read one object, and
+// [OpenTree] a BTree that spans many. Object 0 is the root. [Decode] takes a record from elsewhere,
+// such as [storage.Follow]. Records can come from Python 2 or 3, use pickle protocols 0 to 5, and be
+// compressed by zc.zlibstorage.
 //
 // # Values
 //
@@ -18,7 +19,9 @@
 //	a persistent object   Ref
 //	anything else         *Instance
 //
-// Pointers preserve sharing, so a list, dict or instance can contain itself. A string is not valid
-// UTF-8 if Python's has a lone surrogate. The strings of an object may share one copy of its record:
-// use [strings.Clone] to keep a short string of a large object.
+// [Text] and [Time] convert the various forms of strings and times.
+//
+// Pointers preserve sharing, so a list, dict or instance can contain itself; see [Limits] before you
+// walk a whole value. A string is not valid UTF-8 if Python's has a lone surrogate. The strings of an
+// object may share one copy of its record: use [strings.Clone] to keep a short string of a large object.
 package zodb

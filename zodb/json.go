@@ -5,12 +5,10 @@ import (
 	"fmt"
 	"math/big"
 	"strconv"
-	"strings"
 	"unicode/utf8"
 )
 
-// maxJSON bounds the output for values that [Limits] has not measured: those that a program has
-// built, and parts of a cycle.
+// maxJSON bounds the output, which repeats a shared value for each of its uses.
 const maxJSON = 512 << 20
 
 // MarshalJSON returns the JSON that [AppendJSON] describes.
@@ -18,7 +16,7 @@ func (o *Object) MarshalJSON() ([]byte, error) { return AppendJSON(nil, o) }
 
 // AppendJSON appends an [*Object] or a decoded value to dst, as one line of JSON. It escapes control
 // characters, including the bidirectional ones, so the result is safe to print. It returns dst and
-// an error for any other Go type, or if the JSON exceeds 512 MiB.
+// an error for any other Go type, or if the JSON exceeds 512 MiB or 10,000 levels.
 //
 // Values that JSON lacks have the markers of Python's zodb-json-codec:
 //
@@ -45,17 +43,21 @@ func (o *Object) MarshalJSON() ([]byte, error) { return AppendJSON(nil, o) }
 //	NaN, infinity       {"@float": "nan"}, "inf" or "-inf"
 //	a cycle             {"@cycle": n}, for the nth enclosing list, dict or instance
 //	string, Str         a string if it is UTF-8, and otherwise "@b"
-//	a key such as "@t"  makes its dict use "@d"
+//	a marker as a key   makes its dict use "@d"; other keys, such as "@type", do not
 //	a bare reference    {"@ref": oid}, if it names no class
 //	a zone of zoneinfo  makes its time use "@reduce"
 func AppendJSON(dst []byte, v any) ([]byte, error) {
-	e := encoder{out: dst, start: len(dst)}
+	return appendJSON(dst, v, maxJSON)
+}
+
+func appendJSON(dst []byte, v any, limit int) ([]byte, error) {
+	e := encoder{out: dst, start: len(dst), limit: limit}
 	if o, ok := v.(*Object); ok && o != nil {
 		e.object(o)
 	} else {
 		e.value(v)
 	}
-	if e.err != nil {
+	if !e.fits(0) {
 		return dst, e.err
 	}
 	return e.out, nil
@@ -64,9 +66,23 @@ func AppendJSON(dst []byte, v any) ([]byte, error) {
 type encoder struct {
 	out   []byte
 	start int
+	limit int // of the bytes after start
 	depth int
 	path  ancestors
 	err   error
+}
+
+// tooLongError is the limit that the JSON has exceeded.
+type tooLongError int
+
+func (e tooLongError) Error() string { return fmt.Sprintf("the JSON has more than %d bytes", int(e)) }
+
+// fits reports whether e may write n more bytes. Otherwise e has failed.
+func (e *encoder) fits(n int) bool {
+	if len(e.out)-e.start+n > e.limit {
+		e.err = tooLongError(e.limit)
+	}
+	return e.err == nil
 }
 
 func (e *encoder) raw(s string) { e.out = append(e.out, s...) }
@@ -80,10 +96,7 @@ func (e *encoder) comma(i int) {
 
 func (e *encoder) value(value any) {
 	switch {
-	case e.err != nil:
-		return
-	case len(e.out)-e.start > maxJSON:
-		e.err = fmt.Errorf("the JSON has more than %d bytes", maxJSON)
+	case !e.fits(0):
 		return
 	case e.depth > maxDepth:
 		e.err = fmt.Errorf("the value is nested more than %d deep", maxDepth)
@@ -167,7 +180,9 @@ func (e *encoder) array(items []any) {
 	e.raw("[")
 	for i, item := range items {
 		e.comma(i)
-		e.value(item)
+		if e.value(item); e.err != nil {
+			return
+		}
 	}
 	e.raw("]")
 }
@@ -176,14 +191,29 @@ func (e *encoder) pairs(pairs []Pair) {
 	e.raw("[")
 	for i, p := range pairs {
 		e.comma(i)
-		e.array([]any{p.Key, p.Value})
+		if e.array([]any{p.Key, p.Value}); e.err != nil {
+			return
+		}
 	}
 	e.raw("]")
 }
 
+// isMarker reports whether a reader could take key for a marker of this package or of zodb-json-codec.
+func isMarker(key string) bool {
+	if key == "" || key[0] != '@' {
+		return false
+	}
+	switch key[1:] {
+	case "appends", "args", "b", "bi", "children", "cls", "cycle", "d", "date", "dec", "dt", "first", "float", "fset", "inst",
+		"items", "ks", "kv", "next", "ns", "pkl", "reduce", "ref", "s", "set", "state", "t", "td", "time", "tz", "uuid":
+		return true
+	}
+	return false
+}
+
 func (e *encoder) dict(pairs []Pair) {
 	for _, p := range pairs {
-		if key, ok := textOf(p.Key); !ok || strings.HasPrefix(key, "@") || !utf8.ValidString(key) {
+		if key, ok := textOf(p.Key); !ok || isMarker(key) || !utf8.ValidString(key) {
 			e.open("@d")
 			e.pairs(pairs)
 			e.raw("}")
@@ -193,9 +223,12 @@ func (e *encoder) dict(pairs []Pair) {
 	e.raw("{")
 	for i, p := range pairs {
 		e.comma(i)
-		e.value(p.Key)
+		key, _ := textOf(p.Key)
+		e.text(key)
 		e.raw(":")
-		e.value(p.Value)
+		if e.value(p.Value); e.err != nil {
+			return
+		}
 	}
 	e.raw("}")
 }

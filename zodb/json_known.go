@@ -2,7 +2,6 @@ package zodb
 
 import (
 	"fmt"
-	"math"
 	"math/big"
 	"slices"
 	"time"
@@ -52,15 +51,8 @@ func (e *encoder) known(v *Instance) bool {
 
 // blankClass returns the class of an instance that is created without arguments, or zero.
 func (v *Instance) blankClass() Class {
-	class, _ := v.Callable.(Class)
-	if len(v.Args) == 0 {
-		return class
-	}
-	// Protocols 0 and 1 have no opcode for __new__.
-	reconstructs := class == Class{"copy_reg", "_reconstructor"} || class == Class{"copyreg", "_reconstructor"}
-	if reconstructs && len(v.Args) == 3 && v.Args[2] == nil {
-		class, _ = v.Args[0].(Class)
-		return class
+	if _, contents, ok := v.reconstructed(); len(v.Args) == 0 || ok && contents == nil {
+		return v.Class()
 	}
 	return Class{}
 }
@@ -108,11 +100,7 @@ func (e *encoder) zopeTime(state any) bool {
 	if len(parts) != 3 {
 		return false
 	}
-	micros, hasTime := parts[0].(int64)
-	if seconds, ok := parts[0].(float64); ok && math.Abs(seconds) < 1e12 { // older versions
-		micros, hasTime = int64(math.Round(seconds*1e6)), true
-	}
-	t := time.UnixMicro(micros).UTC()
+	t, hasTime := sinceEpoch(parts[0])
 	zone, hasZone := textOf(parts[2])
 	if !hasTime || !hasZone || t.Year() < 1 || t.Year() > 9999 {
 		return false

@@ -30,6 +30,9 @@ func (e *encoder) float(f float64) {
 }
 
 func (e *encoder) bytes(s string) {
+	if !e.fits(base64.StdEncoding.EncodedLen(len(s))) {
+		return
+	}
 	e.raw(`{"@b":"`)
 	e.out = base64.StdEncoding.AppendEncode(e.out, []byte(s))
 	e.raw(`"}`)
@@ -61,7 +64,7 @@ func (e *encoder) dotted(c Class) {
 
 // escaped writes the contents of a string. It stops and reports false if s is not UTF-8.
 func (e *encoder) escaped(s string) bool {
-	for {
+	for e.fits(len(s)) {
 		n := plainPrefix(s)
 		e.raw(s[:n])
 		if n == len(s) {
@@ -78,6 +81,7 @@ func (e *encoder) escaped(s string) bool {
 		}
 		s = s[n+size:]
 	}
+	return true
 }
 
 // plainPrefix returns the number of leading bytes that are printable ASCII and need no escape.

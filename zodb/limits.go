@@ -3,14 +3,21 @@ package zodb
 import (
 	"cmp"
 	"fmt"
+	"math"
 	"math/big"
 	"reflect"
 	"slices"
 )
 
-// Limits bounds the work for one record. A zero field selects the default. A value that the record
-// uses several times counts each time, so the limits also bound a walk that stops at cycles.
-// An integer can have at most 1 KiB.
+// Limits bounds the work for one record.
+//
+// The zero Limits bounds only what decoding builds: 128 MiB for the decompressed record, about 256 MiB
+// for its values, and 64 KiB for an integer. Values can be shared and deeply nested, so a walk that
+// visits each use of a value can take far longer than decoding.
+//
+// Any other Limits also bounds such a walk, provided that it stops at cycles: a value that the record
+// uses several times counts each time. A zero field then selects its default, and an integer can have
+// at most 1 KiB.
 type Limits struct {
 	Bytes  int // the size of the decompressed record, and of all its strings; 64 MiB by default
 	Values int // the number of values; 4 million by default
@@ -18,9 +25,33 @@ type Limits struct {
 }
 
 const (
-	maxDepth        = 10_000 // far below what overflows a goroutine's stack
-	maxIntegerBytes = 1024   // conversion to decimal takes more than linear time
+	maxDepth  = 10_000 // far below what overflows a goroutine's stack
+	maxRecord = 128 << 20
+	maxBuilt  = 256 << 20
 )
+
+// bounds is what the machine enforces while it builds values.
+type bounds struct {
+	Limits
+	built   int64 // see machine.built
+	integer int   // in bytes; conversion to decimal takes more than linear time
+}
+
+func (l Limits) bounds() bounds {
+	if l == (Limits{}) {
+		return bounds{Limits{Bytes: maxRecord, Values: maxBuilt / slotBytes}, maxBuilt, 64 << 10}
+	}
+	return bounds{l.withDefaults(), math.MaxInt64, 1 << 10}
+}
+
+const slotBytes = 16 // of an interface
+
+// built estimates the bytes that the values of the record occupy so far.
+func (m *machine) built() int64 {
+	const slotsOfValue, slotsOfInstance = 2, 7 // a value has a place in its container, and a header
+	slots := slotsOfValue*(m.limits.Values-m.left.Values) + slotsOfInstance*m.instances + len(m.stack) + len(m.memo)
+	return slotBytes*int64(slots) + int64(len(m.record)+m.limits.Bytes-m.left.Bytes)
+}
 
 func (l Limits) withDefaults() Limits {
 	return Limits{

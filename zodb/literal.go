@@ -2,6 +2,7 @@ package zodb
 
 import (
 	"errors"
+	"fmt"
 	"math/big"
 	"strconv"
 	"strings"
@@ -9,23 +10,24 @@ import (
 	"github.com/zeoraid/raidstorage/internal/format/pickle"
 )
 
-var (
-	errLiteral      = errors.New("invalid number or string")
-	errLargeInteger = errors.New("an integer has more than 1 KiB")
-)
+var errLiteral = errors.New("invalid number or string")
+
+func integerTooLarge(limit int) error {
+	return fmt.Errorf("an integer has more than %d KiB", limit>>10)
+}
 
 // literal decodes the argument of an opcode that needs parsing.
-func literal(op byte, arg []byte) (any, error) {
+func literal(op byte, arg []byte, maxIntegerBytes int) (any, error) {
 	switch op {
 	case pickle.Long1, pickle.Long4:
-		return binaryInteger(arg)
+		return binaryInteger(arg, maxIntegerBytes)
 	case pickle.Int:
 		if text := string(arg); text == "00" || text == "01" {
 			return text == "01", nil
 		}
-		return decimalInteger(string(arg))
+		return decimalInteger(string(arg), maxIntegerBytes)
 	case pickle.Long:
-		return decimalInteger(strings.TrimSuffix(string(arg), "L"))
+		return decimalInteger(strings.TrimSuffix(string(arg), "L"), maxIntegerBytes)
 	case pickle.Float:
 		if f, err := strconv.ParseFloat(string(arg), 64); err == nil {
 			return f, nil
@@ -42,13 +44,13 @@ func literal(op byte, arg []byte) (any, error) {
 	return nil, errLiteral
 }
 
-func binaryInteger(arg []byte) (any, error) {
+func binaryInteger(arg []byte, maxIntegerBytes int) (any, error) {
 	switch {
 	case len(arg) <= 8:
 		unused := 64 - 8*len(arg)
 		return int64(pickle.Uint(arg)) << unused >> unused, nil
 	case len(arg) > maxIntegerBytes:
-		return nil, errLargeInteger
+		return nil, integerTooLarge(maxIntegerBytes)
 	}
 	n := pickle.BigInt(arg)
 	if n.IsInt64() {
@@ -57,9 +59,9 @@ func binaryInteger(arg []byte) (any, error) {
 	return n, nil
 }
 
-func decimalInteger(text string) (any, error) {
+func decimalInteger(text string, maxIntegerBytes int) (any, error) {
 	if len(text) > 3*maxIntegerBytes { // a byte takes fewer than three digits
-		return nil, errLargeInteger
+		return nil, integerTooLarge(maxIntegerBytes)
 	}
 	if n, err := strconv.ParseInt(text, 10, 64); err == nil {
 		return n, nil
@@ -69,7 +71,7 @@ func decimalInteger(text string) (any, error) {
 	case !ok:
 		return nil, errLiteral
 	case n.BitLen() > 8*maxIntegerBytes:
-		return nil, errLargeInteger
+		return nil, integerTooLarge(maxIntegerBytes)
 	}
 	return n, nil
 }

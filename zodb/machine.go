@@ -11,7 +11,11 @@ import (
 	"github.com/zeoraid/raidstorage/internal/format/pickle"
 )
 
-const highestProtocol = 5
+const (
+	highestProtocol = 5
+	// A record of at most smallRecord bytes cannot build enough to reach maxBuilt.
+	smallRecord = 256 << 10
+)
 
 var (
 	errStack     = errors.New("an operand is missing")
@@ -33,7 +37,9 @@ type machine struct {
 	floors []int // the floors below it
 	memo   []any
 
-	limits, left    Limits
+	limits          bounds
+	left            Limits
+	instances       int
 	sharesContainer bool
 
 	records  int // decoded so far, up to internAfter
@@ -43,11 +49,11 @@ type machine struct {
 // unset fills the gaps in the memo, where nil is None.
 type unset struct{}
 
-func (m *machine) start(record []byte, limits Limits) {
+func (m *machine) start(record []byte, limits bounds) {
 	pushed := m.limits.Values - m.left.Values
 	m.stack, m.memo = recycle(m.stack[:min(pushed, cap(m.stack))]), recycle(m.memo)
 	m.record, m.pos, m.err = record, 0, nil
-	m.limits, m.left, m.sharesContainer = limits, limits, false
+	m.limits, m.left, m.instances, m.sharesContainer = limits, limits.Limits, 0, false
 	if m.records < internAfter {
 		m.records++
 		m.copied = string(record)
@@ -131,6 +137,9 @@ func (m *machine) run() (any, error) {
 		if m.left.Values < 0 || m.left.Bytes < 0 {
 			return nil, m.limits.exceeded(m.left)
 		}
+		if len(m.record) > smallRecord && m.built() > m.limits.built {
+			return nil, fmt.Errorf("the values of the record need more than %d MiB of memory", m.limits.built>>20)
+		}
 		m.pos = in.Next
 	}
 }
@@ -156,6 +165,7 @@ func (m *machine) stepMutable(in pickle.Instruction) {
 		m.setItems(m.takeMarked())
 	case pickle.NewObj:
 		args := operand[Tuple](m, m.pop())
+		m.instances++
 		m.push(&Instance{Callable: m.pop(), New: true, Args: args})
 	case pickle.Reduce:
 		args := operand[Tuple](m, m.pop())
@@ -177,7 +187,7 @@ func (m *machine) stepRare(in pickle.Instruction) {
 	switch arg := in.Arg(m.record); in.Op {
 	case pickle.Frame:
 	case pickle.Long1, pickle.Long4, pickle.Int, pickle.Long, pickle.Float, pickle.String, pickle.Unicode:
-		v, err := literal(in.Op, arg)
+		v, err := literal(in.Op, arg, m.limits.integer)
 		m.fail(err)
 		m.push(v)
 	case pickle.Memoize:
@@ -342,6 +352,7 @@ func (m *machine) pushCall(callable any, args Tuple) {
 	if ok {
 		m.push(Bytes(encoded))
 	} else {
+		m.instances++
 		m.push(&Instance{Callable: callable, Args: args})
 	}
 }

@@ -1,6 +1,10 @@
 package zodb
 
-import "github.com/zeoraid/raidstorage/internal/format/btrees"
+import (
+	"strings"
+
+	"github.com/zeoraid/raidstorage/internal/format/btrees"
+)
 
 // node is one record of a tree: an inner node or a leaf. A tree with a single bucket stores that
 // bucket in its own record, and is a leaf.
@@ -19,6 +23,29 @@ func (o *Object) node() (n node, ok bool) {
 	if !ok {
 		return n, false
 	}
+	return o.nodeAs(isTree, isSet)
+}
+
+// likelyNode is like node, but also recognizes a subclass by the form of its state. Within one record,
+// only the name of the class or an odd number of items distinguishes a set from a mapping.
+func (o *Object) likelyNode() (node, bool) {
+	if _, isTuple := o.State.(Tuple); !isTuple || strings.HasPrefix(o.Class.Module, "BTrees.") {
+		return o.node()
+	}
+	isSet := strings.HasSuffix(o.Class.Name, "Set")
+	n, ok := o.nodeAs(true, true)
+	if !ok && (isSet || strings.HasSuffix(o.Class.Name, "Bucket")) {
+		n, ok = o.nodeAs(false, true)
+	}
+	if ok && n.link != nil {
+		bucket, _ := n.link.(Ref)
+		ok = strings.HasSuffix(bucket.Class.Name, "Bucket") || strings.HasSuffix(bucket.Class.Name, "Set")
+	}
+	n.set = isSet || len(n.items)%2 == 1
+	return n, ok
+}
+
+func (o *Object) nodeAs(isTree, isSet bool) (n node, ok bool) {
 	n.set = isSet
 	state, _ := o.State.(Tuple)
 	switch {
@@ -60,11 +87,18 @@ func (o *Object) Entries() ([]Pair, bool) {
 	if !ok || n.inner {
 		return nil, false
 	}
+	return n.pairs(nil), true
+}
+
+// pairs returns the entries of a leaf. Those of a set get the value member.
+func (n node) pairs(member any) []Pair {
 	pairs := make([]Pair, n.keys())
 	for i := range pairs {
-		pairs[i] = n.entry(i)
+		if pairs[i] = n.entry(i); n.set {
+			pairs[i].Value = member
+		}
 	}
-	return pairs, true
+	return pairs
 }
 
 // keys returns the number of keys.

@@ -2,11 +2,15 @@ package zodb
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"math"
 	"math/big"
+	"slices"
 	"strings"
 )
+
+var errUnordered = errors.New("cannot order")
 
 // compareKeys orders two keys as BTrees does, with None first.
 func compareKeys(key, stored any) (int, error) {
@@ -18,9 +22,43 @@ func compareKeys(key, stored any) (int, error) {
 	}
 	n, certain := order(key, stored)
 	if !certain {
-		return 0, fmt.Errorf("cannot order a key of type %T and a stored key of type %T", key, stored)
+		return 0, fmt.Errorf("%w a key of type %T and a stored key of type %T", errUnordered, key, stored)
 	}
 	return n, nil
+}
+
+// sameKey reports whether a caller's key selects a stored one, even if they have no known order.
+func sameKey(key, stored any) bool {
+	switch stored := stored.(type) {
+	case *Instance:
+		if instance, ok := key.(*Instance); ok && instance != nil {
+			return newComparer().Equal(instance, stored)
+		}
+		want, isText := Text(key)
+		text, ok := Text(stored)
+		return isText && ok && text == want
+	case Tuple:
+		parts, ok := key.(Tuple)
+		return ok && slices.EqualFunc(parts, stored, sameKey)
+	}
+	if instance, ok := key.(*Instance); ok {
+		if key, ok = Text(instance); !ok {
+			return false
+		}
+	}
+	n, certain := order(key, stored)
+	return certain && n == 0
+}
+
+// isKey reports whether a stored key could have the type of key.
+func isKey(key any) bool {
+	switch key := key.(type) {
+	case nil, bool, int, int64, *big.Int, float64, string, Bytes, Str, Class, Ref, *Instance:
+		return true
+	case Tuple:
+		return !slices.ContainsFunc(key, func(part any) bool { return !isKey(part) })
+	}
+	return false
 }
 
 // order compares like Python's < and ==. The result is uncertain if it depends on a class's code or

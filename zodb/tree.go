@@ -22,14 +22,33 @@ type Tree struct {
 	oid     storage.OID
 	root    node
 	decoder Decoder
+
+	subclass, base Class // set by OpenTreeAs
 }
 
 // OpenTree opens the tree with the given oid. It refuses classes outside the package BTrees,
-// because a record does not show what its class inherits from.
+// because a record does not show what its class inherits from; see [OpenTreeAs].
 func OpenTree(tx *storage.Tx, oid storage.OID) (*Tree, error) {
-	t := &Tree{tx: tx, oid: oid}
-	var err error
-	if t.root, err = t.load(oid); err != nil {
+	return (&Tree{tx: tx, oid: oid}).open()
+}
+
+// OpenTreeAs is like [OpenTree], but also opens an instance of a subclass. The caller names the class
+// that it inherits from, such as Class{"BTrees.OOBTree", "OOBTree"}.
+func OpenTreeAs(tx *storage.Tx, oid storage.OID, base Class) (*Tree, error) {
+	t := &Tree{tx: tx, oid: oid, base: base}
+	if !base.isContainer() {
+		return nil, t.failed(fmt.Errorf("the base %.200q is not a BTree, TreeSet, Bucket or Set", base.Module+"."+base.Name))
+	}
+	return t.open()
+}
+
+func (c Class) isContainer() bool {
+	_, _, ok := btrees.Container(c.Module, c.Name)
+	return ok
+}
+
+func (t *Tree) open() (_ *Tree, err error) {
+	if t.root, err = t.load(t.oid); err != nil {
 		return nil, t.failed(err)
 	}
 	return t, nil
@@ -38,13 +57,16 @@ func OpenTree(tx *storage.Tx, oid storage.OID) (*Tree, error) {
 // Get returns the value of key, and reports whether it exists.
 //
 // A key is nil, a bool, int, int64, *big.Int, float64, string, [Bytes], [Str], or a [Tuple] of
-// these. A string or Bytes also finds the Str with the same bytes. Get returns an error if it meets
-// a stored key whose order only Python knows, such as an instance, or a number when key is a string.
+// these. A string or Bytes also finds the Str with the same bytes. A string finds an instance with
+// that [Text]. If Get meets a stored key whose order only Python knows, such as an instance, or a number
+// when key is a string, it searches the whole tree.
 func (t *Tree) Get(key any) (any, bool, error) {
 	seen := map[storage.OID]bool{t.oid: true}
 	for n, depth := t.root, 0; ; depth++ {
 		i, found, err := n.search(key)
 		switch {
+		case errors.Is(err, errUnordered) && isKey(key):
+			return t.scan(key)
 		case err != nil:
 			return nil, false, t.failed(err)
 		case found:
@@ -58,9 +80,18 @@ func (t *Tree) Get(key any) (any, bool, error) {
 	}
 }
 
+func (t *Tree) scan(key any) (any, bool, error) {
+	for entry, err := range t.From(nil) {
+		if err != nil || sameKey(key, entry.Key) {
+			return entry.Value, err == nil, err
+		}
+	}
+	return nil, false, nil
+}
+
 // From returns the entries in ascending order, beginning at key or the next larger key. It takes
-// the keys that [Tree.Get] takes. From(nil) returns all entries, whatever their keys are. An error
-// ends the sequence.
+// the keys that [Tree.Get] takes, but fails if only Python knows their order. From(nil) returns all
+// entries, whatever their keys are. An error ends the sequence.
 func (t *Tree) From(key any) iter.Seq2[Pair, error] {
 	return func(yield func(Pair, error) bool) {
 		err := t.walk(t.root, key, 0, map[storage.OID]bool{t.oid: true}, yield)
@@ -98,17 +129,25 @@ func (t *Tree) walk(n node, from any, depth int, seen map[storage.OID]bool, yiel
 
 // child loads child i of an inner node, and adds it to seen.
 func (t *Tree) child(parent node, i, depth int, seen map[storage.OID]bool) (node, error) {
+	oid, err := childOID(parent, i, depth, seen)
+	if err != nil {
+		return node{}, err
+	}
+	return t.load(oid)
+}
+
+func childOID(parent node, i, depth int, seen map[storage.OID]bool) (storage.OID, error) {
 	ref, ok := parent.items[2*i].(Ref)
 	switch {
 	case !ok || ref.Weak || ref.Database != "":
-		return node{}, errors.New("a child is not an object of this database")
+		return 0, errors.New("a child is not an object of this database")
 	case seen[ref.OID]:
-		return node{}, fmt.Errorf("object %v occurs twice", ref.OID)
+		return 0, fmt.Errorf("object %v occurs twice", ref.OID)
 	case depth >= maxHeight:
-		return node{}, fmt.Errorf("it has more than %d levels", maxHeight)
+		return 0, fmt.Errorf("it has more than %d levels", maxHeight)
 	}
 	seen[ref.OID] = true
-	return t.load(ref.OID)
+	return ref.OID, nil
 }
 
 func (t *Tree) load(oid storage.OID) (node, error) {
@@ -116,10 +155,16 @@ func (t *Tree) load(oid storage.OID) (node, error) {
 	if err != nil {
 		return node{}, err
 	}
+	if oid == t.oid && t.base != (Class{}) && !o.Class.isContainer() {
+		t.subclass = o.Class
+	}
+	if o.Class == t.subclass { // inner nodes have the class of the root
+		o.Class = t.base
+	}
 	if n, ok := o.node(); ok {
 		return n, nil
 	}
-	if _, _, ok := btrees.Container(o.Class.Module, o.Class.Name); ok {
+	if o.Class.isContainer() {
 		return node{}, fmt.Errorf("object %v has a malformed state", oid)
 	}
 	return node{}, fmt.Errorf("object %v is a %.200q, not a BTree, TreeSet, Bucket or Set", oid, o.Class.Module+"."+o.Class.Name)

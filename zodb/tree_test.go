@@ -24,8 +24,17 @@ func inner(items string) string { return "cBTrees.OOBTree\nOOBTree\n.((" + items
 
 func bucket(items string) string { return "cBTrees.OOBTree\nOOBucket\n.((" + items + "tt." }
 
-// withTree stores the records as objects 0, 1 and so on, and opens the first in a view.
+// withTree opens the first of the records as a tree.
 func withTree(t *testing.T, records []string, use func(*zodb.Tree)) {
+	withRecords(t, records, func(tx *storage.Tx) {
+		tree, err := zodb.OpenTree(tx, 0)
+		must(t, err)
+		use(tree)
+	})
+}
+
+// withRecords stores the records as objects 0, 1 and so on, and opens a view.
+func withRecords(t *testing.T, records []string, use func(*storage.Tx)) {
 	s := memstorage.New("trees")
 	defer s.Close()
 	_, err := storage.Transact(t.Context(), s, storage.Meta{}, func(tx *storage.Tx) (err error) {
@@ -36,11 +45,8 @@ func withTree(t *testing.T, records []string, use func(*zodb.Tree)) {
 	})
 	must(t, err)
 	must(t, storage.View(t.Context(), s, func(tx *storage.Tx) error {
-		tree, err := zodb.OpenTree(tx, 0)
-		if err == nil {
-			use(tree)
-		}
-		return err
+		use(tx)
+		return nil
 	}))
 }
 
@@ -55,7 +61,7 @@ func valuesFrom(tree *zodb.Tree, key any) (string, error) {
 	return fmt.Sprint(values), nil
 }
 
-func TestTreeTakesGoKeysAndRefusesUnknownOrders(t *testing.T) {
+func TestTreeTakesGoKeysAndRangesOnlyInKnownOrders(t *testing.T) {
 	python2 := []string{inner(ref(1) + "U\x01m" + ref(2)), bucket("U\x01aK\x01"), bucket("U\x01mK\x02U\x02äK\x03")}
 	instances := []string{bucket("cm\nC\n)RK\x01")}
 	for _, c := range []struct {
@@ -73,7 +79,7 @@ func TestTreeTakesGoKeysAndRefusesUnknownOrders(t *testing.T) {
 	} {
 		withTree(t, c.records, func(tree *zodb.Tree) {
 			value, found, err := tree.Get(c.key)
-			if value != c.value || found != (c.value != nil) || (err != nil) != (c.from == "") {
+			if value != c.value || found != (c.value != nil) || err != nil {
 				t.Errorf("Get(%v) = %v, %t, %v; want %v", c.key, value, found, err, c.value)
 			}
 			if got, err := valuesFrom(tree, c.key); got != c.from {

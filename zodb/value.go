@@ -14,10 +14,16 @@ type Object struct {
 }
 
 // Attr returns a stored attribute, or nil if there is none. A default that the class provides is
-// not stored.
-func (o *Object) Attr(name string) any { return attribute(o.State, name) }
+// not stored. A nil Object has no attributes.
+func (o *Object) Attr(name string) any {
+	if o == nil {
+		return nil
+	}
+	value, _ := attribute(o.State, name)
+	return value
+}
 
-func attribute(state any, name string) any {
+func attribute(state any, name string) (any, bool) {
 	parts, ok := state.(Tuple) // __dict__ and __slots__
 	if !ok || len(parts) != 2 {
 		parts = Tuple{state}
@@ -25,10 +31,10 @@ func attribute(state any, name string) any {
 	for _, part := range parts {
 		attributes, _ := part.(*Dict)
 		if value, ok := attributes.Get(name); ok {
-			return value
+			return value, true
 		}
 	}
-	return nil
+	return nil, false
 }
 
 // Class names a Python class, function or other global, as the record spells it.
@@ -54,7 +60,77 @@ type Instance struct {
 }
 
 // Attr is like [Object.Attr].
-func (v *Instance) Attr(name string) any { return attribute(v.State, name) }
+func (v *Instance) Attr(name string) any {
+	if v == nil {
+		return nil
+	}
+	value, _ := attribute(v.State, name)
+	return value
+}
+
+// Class returns the class of v, even if the record creates v through a helper of copyreg, as those of
+// Python 2 do. If another function creates v, Class returns that function. The result is zero if v is
+// nil, or if its callable has no name.
+func (v *Instance) Class() Class {
+	if v == nil {
+		return Class{}
+	}
+	class, _ := v.Callable.(Class)
+	isHelper := class.isCopyreg("_reconstructor") || class.isCopyreg("__newobj__") || class.isCopyreg("__newobj_ex__")
+	if isHelper && len(v.Args) > 0 {
+		class, _ = v.Args[0].(Class)
+	}
+	return class
+}
+
+// reconstructed returns the built-in base class of v and its value as such, if v has the form of
+// protocols 0 and 1, which have no opcode for __new__.
+func (v *Instance) reconstructed() (base Class, contents any, ok bool) {
+	if class, _ := v.Callable.(Class); !class.isCopyreg("_reconstructor") || len(v.Args) != 3 {
+		return base, nil, false
+	}
+	base, ok = v.Args[1].(Class)
+	return base, v.Args[2], ok
+}
+
+// canonical returns v in the form that Python 3 writes with protocol 3.
+func (v *Instance) canonical() Instance {
+	c := *v
+	class, _ := v.Callable.(Class)
+	if _, contents, ok := v.reconstructed(); ok {
+		c.Callable, c.New, c.Args = v.Args[0], true, nil
+		switch contents := contents.(type) {
+		case nil:
+		case *List:
+			c.Items = contents.Items
+		case *Dict:
+			c.Pairs = contents.Pairs
+		default:
+			c.Args = Tuple{contents}
+		}
+	} else if class.isCopyreg("__newobj__") && len(v.Args) > 0 {
+		c.Callable, c.New, c.Args = v.Args[0], true, v.Args[1:]
+	} else if class == (Class{"collections", "OrderedDict"}) && len(v.Args) == 1 && v.Pairs == nil {
+		c.Args = nil
+		for _, item := range elements(v.Args[0]) {
+			pair := elements(item)
+			if len(pair) != 2 {
+				return *v
+			}
+			c.Pairs = append(c.Pairs, Pair{pair[0], pair[1]})
+		}
+	}
+	return c
+}
+
+// elements returns the items of a list or tuple, and nil for any other value.
+func elements(v any) []any {
+	if list, ok := v.(*List); ok {
+		return list.Items
+	}
+	tuple, _ := v.(Tuple)
+	return tuple
+}
 
 // Pair is an entry of a dict or a tree.
 type Pair struct{ Key, Value any }
@@ -69,7 +145,7 @@ func (d *Dict) Get(key any) (any, bool) {
 		return nil, false
 	}
 	for _, p := range slices.Backward(d.Pairs) { // Python keeps the last value of a repeated key
-		if n, certain := order(key, p.Key); certain && n == 0 {
+		if sameKey(key, p.Key) {
 			return p.Value, true
 		}
 	}
@@ -87,6 +163,25 @@ type Bytes string
 
 // Str is a str of Python 2, which holds either binary data or text in an unknown encoding.
 type Str string
+
+// Text returns the contents of a string, a [Str], [Bytes], or an instance of a subclass of these, such
+// as a translatable message of Zope. It converts no encoding. It reports false for any other value.
+//
+// A record does not show what a class inherits from, so any instance whose __new__ takes just one
+// string counts as a string.
+func Text(v any) (string, bool) {
+	if instance, _ := v.(*Instance); instance != nil {
+		c := instance.canonical()
+		isMessage := c.Class() == Class{"zope.i18nmessageid.message", "Message"}
+		if c.New && len(c.Args) == 1 || isMessage && len(c.Args) > 0 {
+			v = c.Args[0]
+		}
+	}
+	if text, ok := textOf(v); ok {
+		return text, true
+	}
+	return bytesOf(v)
+}
 
 // textOf returns the contents of a str of either Python version.
 func textOf(v any) (string, bool) {
@@ -121,6 +216,10 @@ func mayNest(v any) bool {
 
 func (c Class) isBuiltin(name string) bool {
 	return c.Name == name && (c.Module == "builtins" || c.Module == "__builtin__")
+}
+
+func (c Class) isCopyreg(name string) bool {
+	return c.Name == name && (c.Module == "copyreg" || c.Module == "copy_reg")
 }
 
 // members returns the members of v if it is a call of the named set type, and otherwise nil.

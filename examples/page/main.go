@@ -4,13 +4,10 @@
 package main
 
 import (
-	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"log"
 	"os"
-	"strings"
 
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/storage"
@@ -33,67 +30,28 @@ func run(ctx context.Context, file, path string) error {
 		return err
 	}
 	defer site.Close()
-	return storage.View(ctx, site, func(tx *storage.Tx) error {
-		oid, err := find(tx, path)
-		if err != nil {
-			return err
-		}
-		return printPage(tx, oid)
-	})
+	return storage.View(ctx, site, func(tx *storage.Tx) error { return printPage(tx, path) })
 }
 
-func find(tx *storage.Tx, path string) (oid storage.OID, _ error) {
-	for name := range strings.FieldsFuncSeq("Application/"+path, func(r rune) bool { return r == '/' }) {
-		value, err := child(tx, oid, name)
-		ref, ok := value.(zodb.Ref)
-		if !ok || ref.Database != "" {
-			return 0, cmp.Or(err, fmt.Errorf("%s: this database has no object %q", path, name))
-		}
-		oid = ref.OID
-	}
-	return oid, nil
-}
-
-func child(tx *storage.Tx, parent storage.OID, name string) (any, error) {
-	o, err := zodb.Get(tx, parent)
-	if err != nil {
-		return nil, err
-	}
-	if items, ok := o.Attr("data").(*zodb.Dict); ok { // a PersistentMapping, such as the root
-		value, _ := items.Get(name)
-		return value, nil
-	}
-	if ref, ok := o.Attr("_tree").(zodb.Ref); ok { // a Plone folder
-		tree, err := zodb.OpenTree(tx, ref.OID)
-		if err != nil {
-			return nil, err
-		}
-		value, _, err := tree.Get(name)
-		return value, err
-	}
-	return o.Attr(name), nil
-}
-
-func printPage(tx *storage.Tx, oid storage.OID) error {
-	page, err := zodb.Get(tx, oid)
+func printPage(tx *storage.Tx, path string) error {
+	value, _, err := zodb.Lookup(tx, 0, path)
 	if err != nil {
 		return err
 	}
-	title, _ := page.Attr("title").(string)
+	ref, ok := value.(zodb.Ref)
+	if !ok {
+		return fmt.Errorf("there is no object at %s", path)
+	}
+	page, err := zodb.Load(tx, ref)
+	if err != nil {
+		return err
+	}
+	title, _ := zodb.Text(page.Attr("title"))
 	fmt.Printf("%q\n", title)
 
-	text, ok := page.Attr("text").(*zodb.Instance) // a RichTextValue, whose HTML is another object
-	if !ok {
-		return nil
+	value, _, err = zodb.Lookup(tx, ref.OID, "text/_raw_holder/value") // rich text is another object
+	if html, ok := zodb.Text(value); ok {
+		fmt.Printf("%q\n", html)
 	}
-	ref, ok := text.Attr("_raw_holder").(zodb.Ref)
-	if !ok {
-		return errors.New("the text is not a RichTextValue")
-	}
-	holder, err := zodb.Get(tx, ref.OID)
-	if err != nil {
-		return err
-	}
-	fmt.Printf("%q\n", holder.Attr("value"))
-	return nil
+	return err
 }

@@ -12,19 +12,12 @@ import (
 
 // findSite returns the Plone site with an id.
 func findSite(tx *storage.Tx, id string) (storage.OID, error) {
-	root, err := zodb.Get(tx, 0)
+	site, _, err := zodb.Lookup(tx, 0, "Application/"+id)
 	if err != nil {
 		return 0, err
 	}
-	ref, ok := item(root.Attr("data"), "Application").(zodb.Ref)
-	if !ok {
-		return 0, errors.New("the database has no Zope application")
-	}
-	app, err := zodb.Get(tx, ref.OID)
-	if err != nil {
-		return 0, err
-	}
-	if ref, ok = app.Attr(id).(zodb.Ref); !ok {
+	ref, ok := site.(zodb.Ref)
+	if !ok || ref.Database != "" {
 		return 0, fmt.Errorf("the database has no site %q", id)
 	}
 	return ref.OID, nil
@@ -36,11 +29,11 @@ func (p *page) read(tx *storage.Tx) (isContent bool, _ error) {
 	if err != nil || o.Attr("_plone.uuid") == nil {
 		return false, err
 	}
-	p.Title, _ = o.Attr("title").(string)
-	p.Text, _ = o.Attr("description").(string)
+	p.Title, _ = zodb.Text(o.Attr("title"))
+	p.Text, _ = zodb.Text(o.Attr("description"))
 	if blocks, ok := o.Attr("blocks").(*zodb.Dict); ok { // of the Volto editor
 		for _, block := range blocks.Pairs {
-			text, _ := item(block.Value, "plaintext").(string)
+			text, _ := zodb.Text(item(block.Value, "plaintext"))
 			p.Text += " " + text
 		}
 	}
@@ -48,19 +41,16 @@ func (p *page) read(tx *storage.Tx) (isContent bool, _ error) {
 }
 
 func (p *page) readRichText(tx *storage.Tx, o *zodb.Object) error {
-	value, ok := o.Attr("text").(*zodb.Instance)
-	if !ok {
-		return nil
-	}
-	ref, ok := item(value.State, "_raw_holder").(zodb.Ref)
+	value, _ := o.Attr("text").(*zodb.Instance)
+	ref, ok := value.Attr("_raw_holder").(zodb.Ref)
 	if !ok || ref.Database != "" {
 		return nil
 	}
-	holder, err := zodb.Get(tx, ref.OID)
+	holder, err := zodb.Load(tx, ref)
 	if err != nil {
 		return err
 	}
-	markup, _ := holder.Attr("value").(string)
+	markup, _ := zodb.Text(holder.Attr("value"))
 	p.Text += " " + withoutTags(markup)
 	return nil
 }

@@ -17,8 +17,6 @@ def documented(theirs):
         case {"@cls": ["DateTime.DateTime", "DateTime"], "@s": {"@t": [micros, naive, zone]}}:
             time = datetime.datetime(1970, 1, 1, tzinfo=datetime.UTC) + datetime.timedelta(microseconds=micros)
             return {"@dt": time.isoformat(), "@tz": {"name": zone} | ({"naive": True} if naive else {})}
-    if any(key.startswith("@@") for key in theirs):  # the names of Zope's views
-        return {"@d": [list(pair) for pair in theirs.items()]}
     return theirs
 
 
