@@ -41,7 +41,7 @@ type ConflictCounts struct {
 type HotObject struct {
 	OID   OID     `json:"oid"`
 	Class string  `json:"class"`
-	Path  string  `json:"path"` // the names along a shortest path from the root; empty if none is known
+	Path  string  `json:"path"` // the names along a path from the root; empty if none is known
 	Score float64 `json:"score"`
 	ConflictCounts
 	First    time.Time         `json:"first"`

@@ -13,6 +13,7 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/subtree"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/transfer"
+	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 	"github.com/zeoraid/raidstorage/internal/text/pointintime"
 	"github.com/zeoraid/raidstorage/storage"
@@ -39,7 +40,7 @@ type subtreeCommand struct {
 func (e env) newSubtreeCommand(name, about string) *subtreeCommand {
 	set := e.newFlagSet(name, "SOURCE", about+subtreeHelp)
 	c := &subtreeCommand{env: e, set: set, opts: locationFlags(set), progress: e.newProgress(name, false)}
-	set.Func("oid", "`OID` of the object, in hexadecimal (required)", func(text string) (err error) {
+	set.Func("oid", "`OID` of the object, in hexadecimal, or the path of its blob file (required)", func(text string) (err error) {
 		c.selection.OID, err = parseOID(text)
 		c.hasOID = err == nil
 		return err
@@ -237,6 +238,9 @@ func (c *subtreeCommand) undeleteTo(ctx context.Context, server location.Locatio
 
 // parseOID parses the value of an -oid flag.
 func parseOID(text string) (storage.OID, error) {
+	if oid, isBlob, err := blobdir.ParseFile(text); isBlob {
+		return oid, err
+	}
 	oid, err := storage.ParseOID(strings.TrimPrefix(text, "0x"))
 	if err != nil {
 		return 0, errors.New("expected an oid of at most 16 hex digits, such as 0x1a2b")

@@ -28,7 +28,7 @@ func (e env) usage(ctx context.Context, args []string) int {
 	set := e.newFlagSet("zeoraid usage", "[SOURCE]", "Shows what occupies the space of a database: live data, old revisions, garbage and blobs by\n"+
 		"class; growth by day, user and path; the largest transactions and objects; and what a pack\n"+
 		"would free. It also lists the files beside the database that can still hold deleted data.\n"+
-		"With -oid, it shows a shortest path from the root to an object instead.\n"+
+		"With -oid, it shows the path from the root to an object instead.\n"+
 		"Without SOURCE, the server scans its mirror while commits continue. SOURCE is one of:\n\n"+locationHelp+"\n"+
 		"Exit status: 0 success, 2 the server has refused or failed, 3 any other failure.")
 	q := usageQuery{adminFlags: adminFlags{env: e}}
@@ -38,7 +38,7 @@ func (e env) usage(ctx context.Context, args []string) int {
 	set.IntVar(&r.Days, "days", 0, "also estimate a pack that keeps the history of this many days")
 	set.Func("since", "count growth only from `TIME` on, such as 2026-03-31 or \"7 days ago\"", e.momentFlag(&q.since))
 	set.BoolVar(&r.NoBlobs, "no-blobs", false, "do not measure blobs; those on another host or in an archive must be read for it")
-	set.Func("oid", "show the path to the object `OID`, in hex; it need not exist", func(text string) error {
+	set.Func("oid", "show the path to the object `OID`, in hex or as the path of its blob file; it need not exist", func(text string) error {
 		oid, err := parseOID(text)
 		r.OID = oid.String()
 		return err

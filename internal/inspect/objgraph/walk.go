@@ -46,6 +46,9 @@ func LoaderAt(s storage.Storage, through storage.TID) Loader {
 // Walk is a breadth-first search. The graph must not change during it, except through the Loader.
 type Walk struct {
 	References
+	// Avoid, if not nil, selects classes. A path then has as few of their objects as possible, and need not be a shortest one.
+	Avoid func(class string) bool
+
 	g      *Graph
 	load   Loader
 	parent []ID // for a reached object, the ID plus 1 of its referrer, or of itself if it is a start
@@ -148,7 +151,11 @@ func (w *Walk) search(ctx context.Context, start storage.OID, stop func(from ID,
 	}
 	w.parent[id], w.queue = id+1, append(w.queue[:0], id)
 	var missing []storage.OID
-	for i := 0; i < len(w.queue); i++ {
+	var avoided []ID // they wait until nothing else is left
+	for i := 0; i < len(w.queue)+len(avoided); i++ {
+		if i == len(w.queue) {
+			w.queue, avoided = append(w.queue, avoided...), avoided[:0]
+		}
 		if i%1024 == 0 && ctx.Err() != nil {
 			return ctx.Err()
 		}
@@ -166,7 +173,10 @@ func (w *Walk) search(ctx context.Context, start storage.OID, stop func(from ID,
 				return err
 			case !exists:
 				missing = append(missing, oid)
-			case !w.Reached(id):
+			case w.Reached(id):
+			case w.Avoid != nil && w.Avoid(w.g.ClassName(w.g.Class(id))):
+				w.parent[id], avoided = from+1, append(avoided, id)
+			default:
 				w.parent[id], w.queue = from+1, append(w.queue, id)
 			}
 		}

@@ -29,8 +29,8 @@ type Path struct {
 	Through string `json:"through"` // the transaction after which the database was examined
 	State   string `json:"state"`
 	Class   string `json:"class"` // empty if the object is missing
-	// Steps is a shortest path, from the root to the object. It is empty if no reachable object refers
-	// to the object. If it would exceed 100 steps, Omitted steps are left out of its middle.
+	// Steps leads from the root to the object, through folders rather than indexes. It is empty if no reachable
+	// object refers to the object. If it would exceed 100 steps, Omitted steps are left out of its middle.
 	Steps   []Step `json:"steps"`
 	Omitted int    `json:"omitted"`
 	// Referrer is set if only another storage leads to the object. Steps then begins with the object that
@@ -71,9 +71,9 @@ func (p *Path) Names() string {
 	return strings.Join(names, "/")
 }
 
-// FindPath searches s for a shortest path from the root object to target, which need not exist. It
-// loads only the objects that are at most as far from the root as target. If s cannot load objects, as
-// with an archive, FindPath reads the log instead, and the steps have no names.
+// FindPath searches s for a path from the root object to target, which need not exist. It loads the
+// objects that are at most as far from the root as target, and more only to avoid an index. If s cannot
+// load objects, as with an archive, FindPath reads the log instead, and the steps have no names.
 func FindPath(ctx context.Context, s storage.Storage, target storage.OID, opts Options) (*Path, error) {
 	through, err := s.LastTID(ctx)
 	if err != nil {
@@ -111,7 +111,9 @@ func FindPath(ctx context.Context, s storage.Storage, target storage.OID, opts O
 			path.State = StateGarbage
 		}
 	}
-	if err := path.describe(ctx, graph, oids, load); err != nil {
+	paths := [][]storage.OID{oids}
+	newRouter(ctx, graph, paced, load).improve(ctx, paths)
+	if err := path.describe(ctx, graph, paths[0], load); err != nil {
 		return nil, err
 	}
 	return path, nil
@@ -143,19 +145,32 @@ func (p *Path) findEntry(ctx context.Context, pacer *pacer, graph *objgraph.Grap
 }
 
 // FindNames searches for several targets at once, and calls found with [Path.Names] for each as soon
-// as the search reaches it.
+// as the search reaches it. It calls found again if it later finds a better path.
 func FindNames(ctx context.Context, s storage.Storage, targets []storage.OID, opts Options, found func(storage.OID, string)) error {
 	through, err := s.LastTID(ctx)
 	if err != nil {
 		return err
 	}
 	p, graph, load := &pacer{opts: opts, progress: Progress{Phase: PhaseObjects}}, objgraph.New(), objgraph.LoaderAt(s, through)
-	return graph.Walk(p.paced(load)).FindAll(ctx, targets, func(oids []storage.OID) {
+	report := func(oids []storage.OID) {
 		var path Path
 		if path.describe(ctx, graph, oids, load) == nil {
 			found(oids[len(oids)-1], path.Names())
 		}
+	}
+	var shortest [][]storage.OID
+	err = graph.Walk(p.paced(load)).FindAll(ctx, targets, func(oids []storage.OID) {
+		shortest = append(shortest, oids)
+		report(oids)
 	})
+	better := slices.Clone(shortest)
+	newRouter(ctx, graph, p.paced(load), load).improve(ctx, better)
+	for i, oids := range better {
+		if !slices.Equal(oids, shortest[i]) {
+			report(oids)
+		}
+	}
+	return err
 }
 
 // paced returns load, with the limits and the progress of p.

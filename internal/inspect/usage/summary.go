@@ -44,18 +44,24 @@ func (sc *scan) summarize(ctx context.Context, through storage.TID, load objgrap
 	sc.checkReferences(ctx, full.walk, load)
 
 	r.LargestObjects = []Object{}
-	for _, id := range sc.countCurrent(full) {
+	largest := sc.countCurrent(full)
+	paths := make([][]storage.OID, len(largest))
+	for i, id := range largest {
+		if full.walk.Reached(id) {
+			paths[i] = full.walk.Path(id)
+		}
+	}
+	newRouter(ctx, now.graph, nil, load).improve(ctx, paths)
+	for i, id := range largest {
 		o := Object{
 			OID: now.graph.OID(id).String(), Class: now.graph.ClassName(now.graph.Class(id)), Bytes: now.objects[id].bytes(), BlobBytes: now.blobs[id],
 			Garbage: full.removes(id),
 		}
-		if full.walk.Reached(id) {
-			var path Path
-			if err := path.describe(ctx, now.graph, full.walk.Path(id), load); err != nil {
-				return err
-			}
-			o.Path = path.Names()
+		var path Path
+		if err := path.describe(ctx, now.graph, paths[i], load); err != nil {
+			return err
 		}
+		o.Path = path.Names()
 		r.LargestObjects = append(r.LargestObjects, o)
 	}
 	sc.summarizeClasses()
