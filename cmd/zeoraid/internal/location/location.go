@@ -185,7 +185,7 @@ func (l Location) Open(ctx context.Context, write bool) (storage.Storage, error)
 	case File:
 		s, err := l.openFile(ctx, write)
 		if err != nil {
-			return nil, err
+			return nil, explainBackupFile(l.Target, err)
 		}
 		return s, nil
 	case Saved:
