@@ -6,6 +6,7 @@ import (
 	"flag"
 	"fmt"
 	"runtime"
+	"runtime/debug"
 	"strings"
 
 	"github.com/zeoraid/raidstorage/archive"
@@ -20,9 +21,9 @@ import (
 
 const showHelp = "Prints objects, or their changes, as one line of JSON each. It needs neither Python nor the\n" +
 	"application's code. The output can include passwords. SOURCE is one of:\n\n" + locationHelp + "\n" +
-	"OID is hexadecimal, such as 0x1f3a; the default is the root object. PATH follows attributes\n" +
-	"and keys from the root or from an oid, and may be the path of a URL in Zope. To see who\n" +
-	"changed a page's title, and from what, run:\n\n" +
+	"OID is hexadecimal, such as 0x1f3a, or the path of a blob's file; the default is the root\n" +
+	"object. PATH follows attributes and keys from the root or from an oid, and may be the path of\n" +
+	"a URL in Zope. To see who changed a page's title, or who deleted the page, run:\n\n" +
 	"  zeoraid show SOURCE /Plone/news/title -history\n\n" +
 	"Exit status: 0 success, 2 some records are unreadable and their lines have \"error\", 3 failure."
 
@@ -63,6 +64,9 @@ func (e env) show(ctx context.Context, args []string) int {
 		return usageError(set, "%v", err)
 	}
 	c.progress.quiet = c.progress.quiet || !e.terminal
+	if e.ownsProcess {
+		debug.SetTraceback("crash") // otherwise a crash exits with 2, which means that the output is complete
+	}
 	err = c.run(ctx)
 	c.progress.clear()
 	if err != nil {
@@ -167,8 +171,20 @@ func (c *showCommand) run(ctx context.Context) error {
 // showBallast is untouched memory that makes garbage collections rarer. A scan allocates much and retains little.
 const showBallast = 16 << 20
 
+// limitGarbage keeps the garbage of large records from doubling the memory of the process. The limit comes on
+// top of what is in use, such as the index of a file.
+func limitGarbage() {
+	const headroom = 512 << 20
+	var stats runtime.MemStats
+	runtime.ReadMemStats(&stats)
+	debug.SetMemoryLimit(min(debug.SetMemoryLimit(-1), int64(stats.HeapAlloc)+headroom))
+}
+
 func (c *showCommand) print(ctx context.Context, s storage.Storage) error {
-	c.printer = show.Printer{Source: s, Out: belowProgress{c.progress}, Progress: c.showProgress, Warn: c.warning}
+	if c.ownsProcess {
+		limitGarbage()
+	}
+	c.printer = show.Printer{Source: s, Local: c.source.Kind != location.Server, Out: belowProgress{c.progress}, Progress: c.showProgress, Warn: c.warning}
 	at, err := c.state(ctx, s)
 	switch {
 	case err != nil:

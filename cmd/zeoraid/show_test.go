@@ -116,6 +116,7 @@ func checkShownSite(t *testing.T, source string) {
 		"/_tree":                       {"@children", "[[page,", "[[visits,2]]"},
 		"/page/title -history":         {"tid:T1,user:editor,description:edit,old:Old,new:New}\n{", "user:admin,description:create,new:Old}"},
 		"/page/text/value -history":    {"edit,old:first,new:second", "create,new:first"},
+		"0x4/value -history":           {"tid:T3,user:,description:,old:first}", "create,new:first"},
 		"/visits -history":             {"old:1,new:2", "create,new:1"},
 		"/page -history -before T2":    {"[{key:title,old:Old,new:New},{key:text,old:{@ref:4},new:{@ref:5}},{key:draft,old:null}]", "created:true"},
 		"-changes T2":                  {`\u001b[2J\u009b,@cls:[app,Page],changes:[{key:\u202e,new:\u001b\u009b}]`, "[{key:visits,old:1,new:2}]"},
@@ -175,12 +176,12 @@ func TestBadRecordFailsOnlyItsLineInShow(t *testing.T) {
 	file, s := shownSite(t)
 	commitRecords(t, s, 4, "", "", map[storage.OID]string{
 		3: ".esecret",
-		5: stateRecord("app\nPage", "N"+opcodes(strings.Repeat("\x85", 1000))),
+		5: stateRecord("app\nPage", "N"+opcodes(strings.Repeat("\x85", 20_000))),
 		7: stateRecord("BTrees.OOBTree\nOOBucket", container("t", container("t", "visits", 3), storage.OID(6))),
 	})
 	const encrypted, deep = "{oid:3,tid:T4,error:", "{oid:5,tid:T4,error:"
 	checkShow(t, exitFindings, file+" -all", "oid:0", "oid:1", "oid:2", encrypted, deep, "oid:6", "visits,3", "2 records are unreadable")
-	checkShow(t, exitFindings, file+" -mentions shop", "oid:1", encrypted, deep, "2 records")
+	checkShow(t, exitFindings, file+" -mentions shop", "oid:1", encrypted, "1 record is")
 	checkShow(t, exitFindings, file+" -changes T4", "oid:3", "oid:5", "old:2,new:3", "2 records")
 	checkShow(t, exitFindings, file+" /page/title", encrypted, "1 record is")
 	checkShow(t, exitFindings, file+" /page/title -history", "tid:T4,user:,description:,error:", "old:Old,new:New", "new:Old", "1 record is")
@@ -217,7 +218,7 @@ func TestShowHistoryFollowsThePathAcrossReplacementsAndGaps(t *testing.T) {
 	})
 	must(t, err)
 	for _, path := range []string{"0x4", "0x4/value"} {
-		checkShow(t, exitClean, file+" -history "+path, "new:first", "had been deleted before transaction T7")
+		checkShow(t, exitClean, file+" -history "+path, "tid:T7", "tid:T3", "tid:T0")
 	}
 }
 

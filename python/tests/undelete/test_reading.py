@@ -57,6 +57,10 @@ class Reading(Case):
         [tool] = show("/Plone/portal_catalog/_catalog/indexes/Title")
         printed = lines("zeoraid", "usage", SERVER, "-oid", tool["oid"])[0].split()[-1]
         self.assertEqual(show(printed), [tool])
+        [holder] = show(f"{self.news}/hours/text/_raw_holder")
+        self.assertIn("/news/_tree/hours/text", lines("zeoraid", "usage", SERVER, "-oid", holder["oid"])[0])
+        self.assertIn(page, [change.get("path") for change in show("-changes", holder["tid"])])
+        self.assertTrue(show("/Plone/portal_catalog/_catalog/indexes/Type/_index/Page"))
 
     def check_index(self, word: str, *found: str) -> None:
         """Compare the index with the catalog once it has caught up, and search it."""

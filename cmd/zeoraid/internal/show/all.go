@@ -7,6 +7,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/inspect/objgraph"
+	"github.com/zeoraid/raidstorage/internal/inspect/objpath"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zodb"
 )
@@ -34,13 +35,13 @@ func (p *Printer) renderObject(buf []byte, it *item, module string) []byte {
 	if it.data == nil && it.err == nil {
 		return buf
 	}
-	l := newLine(buf, it.oid, it.tid, nil)
+	l := it.newLine(buf, nil)
 	var o *zodb.Object
 	if l.err = it.err; l.err == nil {
-		o, l.err = p.decode(it.data)
+		o, l.err = p.decode(&l, it.data)
 	}
 	if l.err != nil {
-		return p.finish(&l)
+		return p.finishItem(&l, it)
 	}
 	if module != "" {
 		names := mentions(o, module)
@@ -48,9 +49,10 @@ func (p *Printer) renderObject(buf []byte, it *item, module string) []byte {
 			return l.buf[:len(buf)]
 		}
 		l.list(`,"mentions":`, names...)
+		l.endHeading()
 	}
 	l.object(o)
-	return p.finish(&l)
+	return p.finishItem(&l, it)
 }
 
 // scan finds the objects of one state, while commits continue.
@@ -120,7 +122,7 @@ func (s *scan) passDamage(ctx context.Context, cause error) error {
 		oid := s.next
 		s.next++
 		rev, err := s.load(ctx, oid, storage.MaxTID)
-		_, damaged := errors.AsType[*recordError](err)
+		_, damaged := errors.AsType[*objpath.RecordError](err)
 		if err != nil && !damaged || s.next == 0 {
 			break
 		}

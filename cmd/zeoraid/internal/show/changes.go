@@ -12,6 +12,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
+	"github.com/zeoraid/raidstorage/internal/inspect/objpath"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -39,6 +40,7 @@ func (p *Printer) printTransaction(ctx context.Context, txn *storage.Transaction
 		}
 		return p.renderChange(buf, it, about)
 	})
+	pl.parents = &objpath.Reader{LoadBefore: p.load}
 	var failure error
 	for rec, err := range txn.Records {
 		if skip--; err == nil && skip < 0 {

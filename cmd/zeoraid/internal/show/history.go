@@ -5,140 +5,240 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
+	"github.com/zeoraid/raidstorage/internal/inspect/objpath"
 	"github.com/zeoraid/raidstorage/internal/text/pointintime"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zodb"
 )
 
-// History prints the changes of the object or value at path up to transaction at, newest first.
+// History prints the changes of what path leads to, up to transaction at, newest first. The path need not exist
+// any longer. Before it first existed, the history follows the objects on it to their earlier places.
 func (p *Printer) History(ctx context.Context, at storage.TID, path Path) error {
-	err := p.readableHistory(ctx, at, path)
-	for { // name the writer of a bad record, and continue before it
-		bad, ok := errors.AsType[*recordError](err)
-		if !ok || bad.tid == 0 {
-			return p.printRecordError(err, nil)
-		}
-		about, failure := p.describeUnpacked(ctx, bad.tid)
-		if failure = cmp.Or(failure, p.printRecordError(bad, about)); failure != nil || about == nil {
-			return failure
-		}
-		if err = p.readableHistory(ctx, bad.tid-1, path); errors.Is(err, errMissing) {
-			return nil
-		}
-	}
+	h := history{Printer: p, reader: &objpath.Reader{LoadBefore: p.load}}
+	return p.printRecordError(h.print(ctx, at, path))
 }
 
-// readableHistory is like History, but stops if a record on the path is unreadable.
-func (p *Printer) readableHistory(ctx context.Context, at storage.TID, path Path) error {
-	now, err := p.findVersion(ctx, at, []Path{path})
-	if err != nil {
-		return err
-	}
-	if !now.isObject() {
-		return p.valueHistory(ctx, now)
-	}
-	if _, large := firstBucket(now.object); large {
-		p.Warn("the items of this tree are in its buckets, each of which has its own history")
-	}
-	return p.objectHistory(ctx, now.oid, now.rev)
-}
-
-func (p *Printer) objectHistory(ctx context.Context, oid storage.OID, rev storage.Revision) error {
-	for rev.Data != nil {
-		earlier, err := p.load(ctx, oid, rev.Serial)
-		if err != nil {
-			return err
-		}
-		about, err := p.describeUnpacked(ctx, rev.Serial)
-		if about == nil {
-			return err
-		}
-		if err := p.write(p.renderChange(nil, &item{oid: oid, tid: rev.Serial, data: rev.Data, earlier: earlier}, about)); err != nil {
-			return err
-		}
-		if earlier.Data == nil {
-			p.warnIfRecreated(ctx, oid, rev.Serial)
-		}
-		rev = earlier
-	}
-	return nil
-}
-
-// warnIfRecreated warns if an object that transaction tid has created had been deleted before.
-func (p *Printer) warnIfRecreated(ctx context.Context, oid storage.OID, tid storage.TID) {
-	_, err := p.Source.LoadBefore(ctx, oid, tid)
-	if missing, ok := errors.AsType[*storage.NotFoundError](err); ok && !missing.Later {
-		p.Warn(fmt.Sprintf("object %v had been deleted before transaction %v; for its earlier history, add -before with a time when it existed", oid, tid))
-	}
+// history walks back through the revisions of the records on a path.
+type history struct {
+	*Printer
+	reader          *objpath.Reader
+	versions        int64
+	warnedOfBuckets bool
 }
 
 // version is what a path leads to at one time.
 type version struct {
-	place
-	json  string      // empty if the value is missing
-	since storage.TID // the last change of a record on the path, or 0 if its start does not exist
-	trail []Path      // where to look for the previous version
+	objpath.Place
+	since   storage.TID // the last change of a record on the path, or 0 if there is none
+	trail   []Path      // the path itself, and then its rest from each object on the way
+	last    storage.OID // the record in which the path has ended
+	missing error       // why the path leads nowhere
+	deleted bool        // the object last does not exist
+	bad     *objpath.RecordError
 }
 
-// findVersion resolves the first of paths that leads somewhere. A value thus keeps its history when a
-// record on its path is replaced, and also when its page is moved. With errMissing, it describes the last path.
-func (p *Printer) findVersion(ctx context.Context, at storage.TID, paths []Path) (v version, err error) {
-	for _, path := range paths {
-		r := p.resolverAt(at)
-		v.place, v.trail, err = r.resolve(ctx, path)
-		if v.since = r.newest; !errors.Is(err, errMissing) {
-			break
-		}
-		v.oid, v.trail = path.start, []Path{path}
+// value returns what a line prints for v, which is a reference for an object.
+func (v *version) value() any {
+	switch {
+	case v.Record == nil:
+		return absent{}
+	case v.IsObject():
+		return zodb.Ref{OID: v.OID, Class: v.Object.Class}
 	}
+	return v.Value
+}
+
+func (h *history) print(ctx context.Context, at storage.TID, path Path) error {
+	now, err := h.versionAt(ctx, at, path)
 	if err != nil {
-		return v, err
+		return err
 	}
-	value := v.value
-	if v.isObject() {
-		value = zodb.Ref{OID: v.oid, Class: v.object.Class}
-	}
-	var l line
-	if v.json = l.encode(value); l.err != nil {
-		return v, &recordError{v.oid, v.rev.Serial, l.err}
-	}
-	return v, nil
-}
-
-func (p *Printer) valueHistory(ctx context.Context, now version) error {
-	for versions := int64(1); now.since != 0; versions++ {
-		before, failure := p.findVersion(ctx, now.since-1, now.trail)
-		if errors.Is(failure, errMissing) {
-			failure = nil
+	if now.missing != nil {
+		gap, before, err := h.previous(ctx, at, now.trail)
+		if err != nil {
+			return err
 		}
-		if before.json != now.json || failure != nil {
-			about, err := p.describeUnpacked(ctx, now.since)
-			if about == nil {
-				return err
-			}
-			l := newLine(nil, now.oid, now.since, about)
-			if errtype.Is[*recordError](failure) {
-				l.err = fmt.Errorf("previous revision: %w", failure)
-			} else if failure != nil {
-				return failure
-			}
-			l.encoded(`,"old":`, before.json)
-			l.encoded(`,"new":`, now.json)
-			if err := cmp.Or(p.write(p.finish(&l)), failure); err != nil {
-				return err
-			}
+		if before == nil {
+			h.Warn("the path has no known history; " + PackedHint)
+			return now.missing
 		}
-		if before.since == 0 {
-			p.warnIfRecreated(ctx, before.oid, now.since)
+		if more, err := h.printChange(ctx, before, gap); !more {
+			return err
 		}
 		now = before
-		p.Progress(versions, 0)
+	}
+	for now != nil {
+		gap, before, err := h.previous(ctx, now.since-1, now.trail)
+		if err != nil {
+			return err
+		}
+		more, err := h.printChange(ctx, cmp.Or(gap, before), now)
+		if more && gap != nil && before != nil {
+			more, err = h.printChange(ctx, before, gap)
+		}
+		if !more {
+			return err
+		}
+		now = before
 	}
 	return nil
+}
+
+// previous returns the newest version up to transaction at that is not missing, for the first of paths that has
+// one. If there is a gap after that version, it also returns the gap's oldest version, which is the removal. If no
+// path has ever led anywhere, it returns only a gap.
+func (h *history) previous(ctx context.Context, at storage.TID, paths []Path) (gap, found *version, _ error) {
+	// While a path leads through the start of a later one, that one is missing too, and needs no second search.
+	gaps := make([]*version, len(paths))
+	for i, path := range paths {
+		for gap = gaps[i]; gap == nil || gap.since != 0; {
+			t := at
+			if gap != nil {
+				t = gap.since - 1
+			}
+			v, err := h.versionAt(ctx, t, path)
+			if err != nil || v.missing == nil {
+				return gap, v, err
+			}
+			for j := i + 1; j < len(paths); j++ {
+				if gaps[j] == gap && slices.ContainsFunc(v.trail, paths[j].equal) {
+					gaps[j] = v
+				}
+			}
+			gap = v
+		}
+	}
+	return gap, nil, nil
+}
+
+// versionAt returns a [*objpath.RecordError] only if the transaction of the unreadable record is unknown.
+func (h *history) versionAt(ctx context.Context, at storage.TID, path Path) (*version, error) {
+	h.versions++
+	h.Progress(h.versions, 0)
+	r := resolver{Printer: h.Printer, reader: h.reader, at: at}
+	end, err := r.resolve(ctx, path)
+	v := &version{Place: end, since: r.newest, trail: r.trail, last: r.last}
+	if bad, ok := errors.AsType[*objpath.RecordError](err); ok && bad.TID != 0 {
+		v.bad, err = bad, nil
+	} else if errors.Is(err, errMissing) {
+		v.missing, v.deleted, err = err, r.lastErr != nil, nil
+	} else if err == nil {
+		v.last = end.OID
+	}
+	if v.deleted {
+		var deletion storage.TID
+		deletion, err = h.deletionOf(ctx, v.last, at)
+		v.since = max(v.since, deletion)
+	}
+	return v, err
+}
+
+// deletionOf returns the transaction that has deleted an object which is missing after transaction at, or 0.
+func (h *history) deletionOf(ctx context.Context, oid storage.OID, at storage.TID) (storage.TID, error) {
+	const maxRevisions = 1 << 19
+	_, err := h.Source.LoadBefore(ctx, oid, at+1)
+	if missing, ok := errors.AsType[*storage.NotFoundError](err); !ok {
+		return 0, err
+	} else if missing.Later {
+		return 0, nil
+	}
+	for limit := 16; limit <= maxRevisions; limit *= 8 {
+		revisions, err := storage.Forwarder{Inner: h.Source}.History(ctx, oid, limit)
+		if errors.Is(err, errors.ErrUnsupported) {
+			break
+		}
+		if err != nil && !isNotFound(err) {
+			return 0, err
+		}
+		for _, rev := range revisions {
+			if rev.TID <= at {
+				return rev.TID, nil
+			}
+		}
+		if len(revisions) < limit {
+			return 0, nil
+		}
+	}
+	h.Warn(fmt.Sprintf("object %v may have been deleted before transaction %v; for its earlier history, add -before with a time when it existed", oid, at+1))
+	return 0, nil
+}
+
+// printChange prints the line for the step from before to now, if that is a change. It reports whether the
+// history continues.
+func (h *history) printChange(ctx context.Context, before, now *version) (bool, error) {
+	var body line
+	changed, err := h.describeChange(ctx, &body, before, now)
+	if !changed || err != nil {
+		return err == nil, err
+	}
+	about, err := h.describeUnpacked(ctx, now.since)
+	if about == nil {
+		return false, err
+	}
+	oid := now.last
+	if now.missing != nil {
+		oid = before.last
+	}
+	l := newLine(nil, oid, now.since, about)
+	if l.err = body.err; l.err == nil {
+		l.buf = slices.Insert(body.buf, 0, l.buf...)
+	}
+	err = h.write(h.finish(&l))
+	return err == nil, err
+}
+
+// describeChange appends to l how now differs from before, and reports whether it does.
+func (h *history) describeChange(ctx context.Context, l *line, before, now *version) (bool, error) {
+	for _, v := range []*version{before, now} {
+		if v.Record != nil {
+			l.memory += v.Memory
+		}
+		h.warnOfBuckets(v)
+	}
+	switch {
+	case now.bad != nil:
+		l.err = now.bad.Cause
+		return before.bad == nil || before.bad.OID != now.bad.OID || before.bad.TID != now.bad.TID, nil
+	case before.bad != nil:
+		l.err = fmt.Errorf("previous revision: %w", before.bad)
+		return true, nil
+	case before.IsObject() && now.IsObject() && before.OID == now.OID:
+		isBlob := now.Object.Class == zodb.Class{Module: "ZODB.blob", Name: "Blob"} // its contents are not in the record
+		return before.Serial != now.Serial && (l.compare(before.Object, now.Object) || isBlob), nil
+	case before.IsObject() && now.deleted && before.OID == now.last:
+		return l.compare(before.Object, nil), nil
+	case now.IsObject() && now.Serial == now.since:
+		earlier, err := h.load(ctx, now.OID, now.Serial)
+		if err != nil {
+			return false, err
+		}
+		if created := earlier.Data == nil; created {
+			if l.compare(nil, now.Object); before.missing != nil {
+				return true, nil
+			}
+		}
+	}
+	values := opening.Private[*zodb.Decoder]().NewComparer()
+	if values.Equal(before.value(), now.value()) {
+		return false, nil
+	}
+	l.err = cmp.Or(l.err, values.Err())
+	l.value(`,"old":`, before.value())
+	l.value(`,"new":`, now.value())
+	return true, nil
+}
+
+func (h *history) warnOfBuckets(v *version) {
+	if v.IsObject() && !h.warnedOfBuckets {
+		if _, h.warnedOfBuckets = firstBucket(v.Object); h.warnedOfBuckets {
+			h.Warn("the items of this tree are in its buckets, each of which has its own history; for one item, add its key to the path")
+		}
+	}
 }
 
 // describeUnpacked returns the result of describeTransaction for tid. If a pack has reached tid, it warns

@@ -5,30 +5,32 @@ import (
 	"context"
 	"errors"
 
+	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/inspect/objgraph"
+	"github.com/zeoraid/raidstorage/internal/inspect/objpath"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zodb"
 )
 
 // Object prints the object or value at path, as it was after transaction at. A tree is followed by its buckets.
 func (p *Printer) Object(ctx context.Context, at storage.TID, path Path) error {
-	r := p.resolverAt(at)
-	end, _, err := r.resolve(ctx, path)
+	r := &resolver{Printer: p, reader: &objpath.Reader{LoadBefore: p.load}, at: at}
+	end, err := r.resolve(ctx, path)
 	if err == nil {
 		err = p.printPlace(end)
 	}
-	if err == nil && end.isObject() {
-		err = r.printBuckets(ctx, end.object)
+	if err == nil && end.IsObject() {
+		err = r.printBuckets(ctx, end.Object)
 	}
-	return cmp.Or(p.checkNotPacked(ctx, at), p.printRecordError(err, nil))
+	return cmp.Or(p.checkNotPacked(ctx, at), p.printRecordError(err))
 }
 
-func (p *Printer) printPlace(at place) error {
-	l := newLine(nil, at.oid, at.rev.Serial, nil)
-	if at.isObject() {
-		l.object(at.object)
+func (p *Printer) printPlace(at objpath.Place) error {
+	l := newLine(nil, at.OID, at.Serial, nil)
+	if l.memory = at.Memory; at.IsObject() {
+		l.object(at.Object)
 	} else {
-		l.encoded(`,"value":`, l.encode(at.value))
+		l.value(`,"value":`, at.Value)
 	}
 	return p.write(p.finish(&l))
 }
@@ -37,27 +39,35 @@ func (r *resolver) printBuckets(ctx context.Context, tree *zodb.Object) error {
 	seen := make(objgraph.Set)
 	for next, more := firstBucket(tree); more; {
 		if !seen.Add(next.OID) {
-			return &recordError{oid: next.OID, cause: errors.New("the buckets of the tree form a cycle")}
+			return &objpath.RecordError{OID: next.OID, Cause: errors.New("the buckets of the tree form a cycle")}
 		}
-		bucket, err := r.open(ctx, next.OID)
+		bucket, err := r.opener(ctx).Start(next.OID)
 		if err == nil {
 			err = r.printPlace(bucket)
 		}
 		if err != nil {
 			return err
 		}
-		next, more = element(bucket.object.State, 1).(zodb.Ref)
+		state, _ := bucket.Object.State.(zodb.Tuple)
+		if more = len(state) > 1; more {
+			next, more = state[1].(zodb.Ref)
+		}
 	}
 	return nil
 }
 
-// printRecordError prints the line of a [*recordError], and returns any other error.
-func (p *Printer) printRecordError(err error, transaction []byte) error {
-	bad, ok := errors.AsType[*recordError](err)
+// firstBucket returns the first bucket of o, if o is a tree whose keys are in other records.
+func firstBucket(o *zodb.Object) (zodb.Ref, bool) {
+	return opening.Private[*zodb.Decoder]().FirstBucket(o)
+}
+
+// printRecordError prints the line of a [*objpath.RecordError], and returns any other error.
+func (p *Printer) printRecordError(err error) error {
+	bad, ok := errors.AsType[*objpath.RecordError](err)
 	if !ok {
 		return err
 	}
-	l := newLine(nil, bad.oid, bad.tid, transaction)
-	l.err = bad.cause
+	l := newLine(nil, bad.OID, bad.TID, nil)
+	l.err = bad.Cause
 	return p.write(p.finish(&l))
 }

@@ -130,3 +130,29 @@ func TestScanWaitsForItsReaderAndEndsWithIt(t *testing.T) {
 		}
 	})
 }
+
+func must(t *testing.T, err error) {
+	if t.Helper(); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func TestPathsOfChangesShareRoundTrips(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var out strings.Builder
+		p, d, _ := newPrinter(t, &out)
+		tid, err := storage.Transact(t.Context(), d.Inner, storage.Meta{}, func(tx *storage.Tx) error {
+			for oid := range storage.OID(objects) { // a binary tree
+				const record = "cm\nC\n.(V__parent__\nC\x08%sQVa\nC\x08%sQVb\nC\x08%sQd."
+				tx.Put(oid, fmt.Appendf(nil, record, (oid/2).Bytes(), (2*oid).Bytes(), (2*oid+1).Bytes()))
+			}
+			return nil
+		})
+		must(t, err)
+		start := time.Now()
+		must(t, p.Changes(t.Context(), tid))
+		if trips, paths := time.Since(start)/time.Second, strings.Count(out.String(), `"path":"/b`); trips > objects/20 || paths != objects-1 {
+			t.Errorf("%d round trips for %d paths", trips, paths)
+		}
+	})
+}

@@ -5,13 +5,14 @@ package show
 
 import (
 	"context"
-	"fmt"
 	"io"
 	"sync"
 	"sync/atomic"
 
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
+	"github.com/zeoraid/raidstorage/internal/inspect/objpath"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zodb"
 )
@@ -19,6 +20,8 @@ import (
 // Printer prints from one source. Its methods must not run concurrently.
 type Printer struct {
 	Source storage.Storage
+	// Local means that a load takes no round trip.
+	Local bool
 	// Out receives whole lines, from one goroutine at a time.
 	Out io.Writer
 	// Progress receives the number of records that a scan has handled, and their expected total or 0. It
@@ -48,7 +51,7 @@ func (p *Printer) checkNotPacked(ctx context.Context, at storage.TID) error {
 }
 
 // load returns the revision of oid before a transaction, or a zero revision if there is none. It returns
-// a [*recordError] if only this record is unreadable.
+// a [*objpath.RecordError] if only this record is unreadable.
 func (p *Printer) load(ctx context.Context, oid storage.OID, before storage.TID) (storage.Revision, error) {
 	rev, err := p.Source.LoadBefore(ctx, oid, before)
 	if err != nil && !isNotFound(err) {
@@ -66,30 +69,28 @@ func (p *Printer) load(ctx context.Context, oid storage.OID, before storage.TID)
 	case ctx.Err() != nil || storage.Classify(err) == storage.ClassRefusal:
 		return rev, err
 	}
-	return rev, &recordError{oid: oid, cause: err}
+	return rev, &objpath.RecordError{OID: oid, Cause: err}
 }
 
-func (p *Printer) decode(record []byte) (*zodb.Object, error) {
+// decode decodes a record for l.
+func (p *Printer) decode(l *line, record []byte) (*zodb.Object, error) {
 	d, ok := p.decoders.Get().(*zodb.Decoder)
 	if !ok {
 		d = new(zodb.Decoder)
 	}
-	defer p.decoders.Put(d)
-	return d.Decode(record)
+	maxBytes := objpath.AnySize
+	if l.small { // a decoder retains its last record
+		maxBytes = smallRecord
+		defer p.decoders.Put(d)
+	}
+	o, memory, err := opening.Private[*zodb.Decoder]().Decode(d, record, maxBytes)
+	l.memory += memory
+	return o, err
 }
 
 func isNotFound(err error) bool {
 	return errtype.Is[*storage.NotFoundError](err) && storage.Classify(err) == storage.ClassAnswer
 }
-
-// recordError reports a record that cannot be read or decoded.
-type recordError struct {
-	oid   storage.OID
-	tid   storage.TID // 0 if it is unknown
-	cause error
-}
-
-func (e *recordError) Error() string { return fmt.Sprintf("object %v: %v", e.oid, e.cause) }
 
 func (p *Printer) write(lines []byte) error {
 	if len(lines) == 0 {
