@@ -12,7 +12,7 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// Get reads and decodes an object with the zero [Limits]. It returns a [*storage.NotFoundError]
+// Get reads and decodes an object with the default [Limits]. It returns a [*storage.NotFoundError]
 // if the object does not exist. A record that cannot be decoded does not fail the transaction.
 func Get(tx *storage.Tx, oid storage.OID) (*Object, error) {
 	return new(Decoder).get(tx, oid)
@@ -20,11 +20,15 @@ func Get(tx *storage.Tx, oid storage.OID) (*Object, error) {
 
 // Load is like [Get] for the target of a reference. It refuses a reference to another database, whose
 // oid would select an unrelated object in this one.
+//
+// Instead of [Limits], Load bounds only memory: 128 MiB for the decompressed record, about 256 MiB for its
+// values, and 64 KiB for an integer. It therefore reads more records than Get, but a walk through a whole
+// value must remember what it has visited, and limit its own depth.
 func Load(tx *storage.Tx, ref Ref) (*Object, error) {
 	if ref.Database != "" {
 		return nil, fmt.Errorf("load object %v: it is in the database %.200q", ref.OID, ref.Database)
 	}
-	return Get(tx, ref.OID)
+	return (&Decoder{memoryOnly: true}).get(tx, ref.OID)
 }
 
 // Decode decodes a record. It returns an error if the record is malformed, encrypted or beyond the
@@ -40,10 +44,11 @@ type Decoder struct {
 	Limits Limits
 
 	privateLink
-	machine  machine
-	budget   budget
-	inflater io.Reader
-	inflated bytes.Buffer
+	memoryOnly bool // memoryBounds replace Limits
+	machine    machine
+	budget     budget
+	inflater   io.Reader
+	inflated   bytes.Buffer
 }
 
 func (d *Decoder) get(tx *storage.Tx, oid storage.OID) (*Object, error) {
@@ -60,6 +65,9 @@ func (d *Decoder) get(tx *storage.Tx, oid storage.OID) (*Object, error) {
 
 // Decode is like the function [Decode]. Its result stays valid after later calls.
 func (d *Decoder) Decode(record []byte) (*Object, error) {
+	if d.memoryOnly {
+		return d.decode(record, memoryBounds())
+	}
 	return d.decode(record, d.Limits.bounds())
 }
 
@@ -81,10 +89,10 @@ func (d *Decoder) decode(record []byte, limits bounds) (*Object, error) {
 	if o.State, err = m.run(); err != nil {
 		return nil, err
 	}
-	if d.Limits == (Limits{}) || m.surelyWithinLimits() {
+	if !limits.walk || m.surelyWithinLimits() {
 		return o, nil
 	}
-	d.budget.left = limits.Limits
+	d.budget = budget{left: limits.Limits, path: d.budget.path, cyclesOnce: d.Limits == Limits{}}
 	if !d.budget.spend(o.State) || !d.budget.spend(o.Args...) {
 		return nil, limits.exceeded(d.budget.left)
 	}

@@ -14,7 +14,7 @@ import (
 
 func decoded(t *testing.T, state string) any {
 	t.Helper()
-	o, err := zodb.Decode(record(state), zodb.Limits{})
+	o, _, err := opening.Private[*zodb.Decoder]().Decode(new(zodb.Decoder), record(state), 1<<20)
 	must(t, err)
 	return o.State
 }
@@ -150,11 +150,22 @@ func TestOnlyAChangedValueDiffers(t *testing.T) {
 	}
 }
 
-func TestZeroLimitsCountOnlyWhatIsBuilt(t *testing.T) {
-	for _, state := range []string{clique("N"), "N" + strings.Repeat("2\x86", 1000), "L" + strings.Repeat("9", 4000) + "\n"} {
-		decoded(t, state)
-	}
-	if _, err := zodb.Decode(record(strings.Repeat("N0", 9<<20)+"N"), zodb.Limits{}); err == nil || !strings.Contains(err.Error(), "256 MiB") {
-		t.Errorf("9 million values: %v", err)
+func TestLoadLimitsOnlyMemoryAndGetAlsoAWalk(t *testing.T) {
+	for _, c := range []struct {
+		state     string
+		get, load bool
+	}{
+		{clique("N"), true, true},
+		{"N" + strings.Repeat("2\x86", 100), false, true},
+		{"N" + strings.Repeat("\x85", 1000), false, true},
+		{"L" + strings.Repeat("9", 4000) + "\n", false, true},
+		{strings.Repeat("N0", 8<<20) + "N", false, false},
+	} {
+		withRecords(t, []string{string(record(c.state))}, func(tx *storage.Tx) {
+			_, getErr := zodb.Get(tx, 0)
+			if _, loadErr := zodb.Load(tx, zodb.Ref{}); (getErr == nil) != c.get || (loadErr == nil) != c.load {
+				t.Errorf("%.20q: Get returns %v, and Load %v", c.state, getErr, loadErr)
+			}
+		})
 	}
 }

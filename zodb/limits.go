@@ -9,15 +9,12 @@ import (
 	"slices"
 )
 
-// Limits bounds the work for one record.
+// Limits bounds the work for one record. A zero field selects the default. A value that the record
+// uses several times counts each time, so the limits also bound a walk that stops at cycles.
+// An integer can have at most 1 KiB.
 //
-// The zero Limits bounds only what decoding builds: 128 MiB for the decompressed record, about 256 MiB
-// for its values, and 64 KiB for an integer. Values can be shared and deeply nested, so a walk that
-// visits each use of a value can take far longer than decoding.
-//
-// Any other Limits also bounds such a walk, provided that it stops at cycles: a value that the record
-// uses several times counts each time. A zero field then selects its default, and an integer can have
-// at most 1 KiB.
+// If all fields are zero, a value that contains itself counts only once, because a few objects that
+// refer to each other have millions of paths. A walk must then visit such a value only once.
 type Limits struct {
 	Bytes  int // the size of the decompressed record, and of all its strings; 64 MiB by default
 	Values int // the number of values; 4 million by default
@@ -35,13 +32,14 @@ type bounds struct {
 	Limits
 	built   int64 // see machine.built
 	integer int   // in bytes; conversion to decimal takes more than linear time
+	walk    bool  // the finished values must also fit a budget
 }
 
-func (l Limits) bounds() bounds {
-	if l == (Limits{}) {
-		return bounds{Limits{Bytes: maxRecord, Values: maxBuilt / slotBytes}, maxBuilt, 64 << 10}
-	}
-	return bounds{l.withDefaults(), math.MaxInt64, 1 << 10}
+func (l Limits) bounds() bounds { return bounds{l.withDefaults(), math.MaxInt64, 1 << 10, true} }
+
+// memoryBounds returns the bounds that [Load] describes.
+func memoryBounds() bounds {
+	return bounds{Limits{Bytes: maxRecord, Values: maxBuilt / slotBytes}, maxBuilt, 64 << 10, false}
 }
 
 const slotBytes = 16 // of an interface
@@ -95,6 +93,9 @@ func (a *ancestors) leave() { *a = (*a)[:len(*a)-1] }
 type budget struct {
 	left Limits
 	path ancestors
+
+	cyclesOnce bool
+	cyclic     map[any]bool // with cyclesOnce, the values that are known to contain themselves
 }
 
 func (b *budget) spend(values ...any) bool {
@@ -130,7 +131,16 @@ func (b *budget) spend(values ...any) bool {
 }
 
 func (b *budget) spendMutable(value any) (ok bool) {
+	if b.cyclic != nil && b.cyclic[value] {
+		return true
+	}
 	if b.path.enter(value) > 0 {
+		if b.cyclesOnce {
+			if b.cyclic == nil {
+				b.cyclic = make(map[any]bool)
+			}
+			b.cyclic[value] = true
+		}
 		return true
 	}
 	switch v := value.(type) {

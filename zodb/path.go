@@ -19,8 +19,9 @@ import (
 //
 // Lookup finds only what is stored, so not a class's default or an acquired attribute. It returns an error
 // if an object on the path is unreadable or missing, or if the path continues in another database.
+// Its limits are those of [Load].
 func Lookup(tx *storage.Tx, start storage.OID, path string) (any, bool, error) {
-	var d Decoder
+	d := Decoder{memoryOnly: true}
 	open := opener(func(oid storage.OID) (*Object, error) { return d.get(tx, oid) })
 	at, err := open.enter(place{}, Ref{OID: start})
 	found := true

@@ -11,10 +11,10 @@ type privateAPI struct{}
 
 type privateLink = opening.Link[privateAPI]
 
-// Decode is like [Decoder.Decode] for a record of at most maxBytes after decompression. It also estimates
-// the memory of the result.
+// Decode decodes a record of at most maxBytes after decompression, within the limits of [Load]. It also
+// estimates the memory of the result.
 func (privateAPI) Decode(d *Decoder, record []byte, maxBytes int) (_ *Object, memory int, _ error) {
-	limits := d.Limits.bounds()
+	limits := memoryBounds()
 	limits.Bytes = min(limits.Bytes, maxBytes)
 	o, err := d.decode(record, limits)
 	return o, int(d.machine.built()), err

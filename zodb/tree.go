@@ -33,9 +33,9 @@ func OpenTree(tx *storage.Tx, oid storage.OID) (*Tree, error) {
 }
 
 // OpenTreeAs is like [OpenTree], but also opens an instance of a subclass. The caller names the class
-// that it inherits from, such as Class{"BTrees.OOBTree", "OOBTree"}.
+// that it inherits from, such as Class{"BTrees.OOBTree", "OOBTree"}. The limits are those of [Load].
 func OpenTreeAs(tx *storage.Tx, oid storage.OID, base Class) (*Tree, error) {
-	t := &Tree{tx: tx, oid: oid, base: base}
+	t := &Tree{tx: tx, oid: oid, base: base, decoder: Decoder{memoryOnly: true}}
 	if !base.isContainer() {
 		return nil, t.failed(fmt.Errorf("the base %.200q is not a BTree, TreeSet, Bucket or Set", base.Module+"."+base.Name))
 	}
