@@ -77,7 +77,10 @@ func (s Samples) Evidence(name string) Evidence {
 	e := Evidence{Objects: len(s[name]), Found: make(map[string]int), Missing: make(map[string]int), Unlike: make(map[string]int)}
 	for _, sample := range s[name] {
 		for _, storage := range sample.Unlike {
-			e.Unlike[storage]++
+			// Without a match for the class, a migration may have renamed it.
+			if slices.ContainsFunc(s[name], func(other Sample) bool { return other.Class == sample.Class && other.Has[storage] }) {
+				e.Unlike[storage]++
+			}
 		}
 		for storage, has := range sample.Has {
 			if has {

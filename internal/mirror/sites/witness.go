@@ -30,12 +30,33 @@ func (m *Map) Witnesses(from, name, suspect string) []Witness {
 func (m *Map) Judge(from, name string, samplesOf func(storage string) Samples) Target {
 	e := samplesOf(from).Evidence(name)
 	confirms := func(w Witness) bool { return m.fitsOnlyItsSite(w, samplesOf(w.Storage).Evidence(w.Name)) }
-	for _, suspect := range m.Weigh(from, name, e).Storages {
+	t := m.Weigh(from, name, e)
+	if t.Certain || !m.isPlausible(from, name, samplesOf) {
+		return t
+	}
+	for _, suspect := range t.Storages {
 		if slices.ContainsFunc(m.Witnesses(from, name, suspect), confirms) {
 			delete(e.Found, suspect)
 		}
 	}
 	return m.Weigh(from, name, e)
+}
+
+// isPlausible reports whether the storage that is declared for a name refers back, and fits no other name of from.
+// Otherwise it may be a placeholder for a storage that two sites share, or another database of the site.
+func (m *Map) isPlausible(from, name string, samplesOf func(storage string) Samples) bool {
+	t := m.Resolve(from, name)
+	if !t.Certain {
+		return false
+	}
+	declared := t.Storages[0]
+	for other := range samplesOf(from) {
+		if e := samplesOf(from).Evidence(other); other != name && e.isMost(e.Found[declared]) {
+			return false
+		}
+	}
+	back := samplesOf(declared).Evidence(m.nameOf(from))
+	return back.isMost(back.Found[from])
 }
 
 // fitsOnlyItsSite reports whether the declared storage has most objects of w, and every storage outside the site is
