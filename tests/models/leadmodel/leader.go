@@ -145,6 +145,10 @@ func (c *Config) resolve(s state, f int, next visitor) {
 	to.phase, to.visible, to.logs = serving, keep, [maxMembers]history{}
 	n.show(keep)
 	next(n, "host %d serves clients", uint8(f+1))
+	if c.Neighbor && s.neighbor < h.term {
+		n.neighbor = h.term
+		next(n, "host %d serves clients, also those of the neighbor", uint8(f+1))
+	}
 }
 
 // commit votes on all in-sync backends and sends the finish.
@@ -244,7 +248,7 @@ func (c *Config) recover(s state, f int, next visitor) {
 }
 
 // readLatest serves a request for the latest state while the lease may have expired. All in-sync
-// backends must confirm the term (rule H9).
+// backends of the client's own mirror must confirm the term (rule H9).
 func (c *Config) readLatest(s state, f int, next visitor) {
 	h := &s.hosts[f]
 	n := s
@@ -261,7 +265,13 @@ func (c *Config) readLatest(s state, f int, next visitor) {
 	if c.Broken.AskMost {
 		need--
 	}
-	if bits.OnesCount8(h.confirmed&h.inSync) >= need {
+	byOwn, byNeighbor := bits.OnesCount8(h.confirmed&h.inSync) >= need, s.neighbor == h.term
+	if byOwn && c.Broken.AskAllMirrors && s.neighbor == lostNeighbor && h.term == s.term {
+		n.broken = refused
+		next(n, "host %d waits for the neighbor", uint8(f+1))
+		return
+	}
+	if byOwn || byNeighbor && c.Broken.AskAnyMirror {
 		if h.visible.len() < int(h.least) {
 			n.broken = stale
 		}

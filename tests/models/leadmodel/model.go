@@ -25,22 +25,24 @@ const (
 
 // Rules selects rules to leave out, to show that they are needed.
 type Rules struct {
-	SameTerm     bool // H1: acquiring the lock does not start a new term
-	AnyTerm      bool // H2: updates of the record compare only the epoch
-	KeepSessions bool // H3: a backend keeps the sessions of lower terms
-	AnswerEarly  bool // H3: a backend replies before their pending work is durable
-	Obey         bool // H3: a backend accepts lower terms
-	NoConfirm    bool // H4: a session is used without confirming the term
-	ConfirmOnce  bool // H4: the term is not confirmed after a reconnection
-	ConfirmFirst bool // H4: the term is confirmed before the backend has replied
-	Insist       bool // H6: a host does not check for a new leader while it resolves
-	AckAnyhow    bool // H7: acknowledges before a failed backend has left the record
-	AskMost      bool // H9: all backends but one confirm the term
-	KeepSeat     bool // H13: a leader that reaches no backend keeps the lock
-	KeepEpoch    bool // S1: a start does not write the record
-	IgnoreStale  bool // S14: reachable stale backends do not count toward the quorum
-	TrustStale   bool // S14: stale backends suffice without any in-sync one
-	KeepAbsent   bool // S14: clients are served while the record lists an unreachable backend
+	SameTerm      bool // H1: acquiring the lock does not start a new term
+	AnyTerm       bool // H2: updates of the record compare only the epoch
+	KeepSessions  bool // H3: a backend keeps the sessions of lower terms
+	AnswerEarly   bool // H3: a backend replies before their pending work is durable
+	Obey          bool // H3: a backend accepts lower terms
+	NoConfirm     bool // H4: a session is used without confirming the term
+	ConfirmOnce   bool // H4: the term is not confirmed after a reconnection
+	ConfirmFirst  bool // H4: the term is confirmed before the backend has replied
+	Insist        bool // H6: a host does not check for a new leader while it resolves
+	AckAnyhow     bool // H7: acknowledges before a failed backend has left the record
+	AskMost       bool // H9: all backends but one confirm the term
+	AskAnyMirror  bool // H9: the backends of another mirror may confirm the term
+	AskAllMirrors bool // H9: they must confirm it too
+	KeepSeat      bool // H13: a leader that reaches no backend keeps the lock
+	KeepEpoch     bool // S1: a start does not write the record
+	IgnoreStale   bool // S14: reachable stale backends do not count toward the quorum
+	TrustStale    bool // S14: stale backends suffice without any in-sync one
+	KeepAbsent    bool // S14: clients are served while the record lists an unreachable backend
 }
 
 // Config describes an exploration.
@@ -57,7 +59,10 @@ type Config struct {
 	// CountStale makes reachable stale backends count toward the quorum that a leader needs to
 	// remove unreachable ones (rule S14). Commits still need Quorum backends in sync.
 	CountStale bool
-	Broken     Rules
+	// Neighbor adds the mirror of another site, of which only the term at its backends is modeled. It may
+	// lose them, and an operator may take it out of the configuration of any leader.
+	Neighbor bool
+	Broken   Rules
 
 	// The permanent faults of an End: the host that has stopped, the host that reaches no backend,
 	// and the backend that is gone. They count from 1, and 0 means none.
@@ -161,10 +166,14 @@ type state struct {
 	next     uint8   // the number of the next transaction
 	history  history // the visible transactions
 	broken   fault
-	opened   bool // some host has opened a backend
+	neighbor uint8 // the term that the neighbor's backends confirm, or lostNeighbor
+	opened   bool  // some host has opened a backend
 	// The remaining number of each event; see Config.
 	lapses, restarts, cuts, lost, crashes, questions uint8
 }
+
+// lostNeighbor is higher than all terms.
+const lostNeighbor = 255
 
 // fault is a guarantee that a step has violated.
 type fault uint8
@@ -173,6 +182,7 @@ const (
 	noFault fault = iota
 	forked
 	stale
+	refused
 )
 
 // visitor receives a successor state and a description of the step; see statespace.Space.To.
@@ -192,6 +202,8 @@ func (c *Config) violation(s *state) string {
 		return "the visible history contradicts an earlier one"
 	case stale:
 		return "a reply is older than its request"
+	case refused:
+		return "the latest leader refuses a client of an intact mirror"
 	}
 	for b := range c.Members {
 		m := &s.backends[b]

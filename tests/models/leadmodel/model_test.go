@@ -9,7 +9,7 @@ import (
 )
 
 // quick is explored by default, in about a second.
-var quick = []Config{common, twoOfThree}
+var quick = []Config{common, twoOfThree, twoSites}
 
 // full is explored with RAIDSTORAGE_MODEL=full, in about ten seconds. The configurations of
 // RAIDSTORAGE_MODEL=large take minutes, and up to 17 GB.
@@ -24,7 +24,11 @@ var full = []Config{
 	{Members: 2, Hosts: 3, Quorum: 1, Txns: 1, Depth: 1, Lapses: 2},
 	{Members: 3, Hosts: 2, Quorum: 1, Txns: 1, Depth: 1, Lapses: 1},
 	twoOfThree,
+	twoSites,
 }
+
+// twoSites asks for the latest state beside another mirror.
+var twoSites = Config{Members: 2, Hosts: 2, Quorum: 1, Txns: 1, Depth: 1, Lapses: 1, Questions: 1, Neighbor: true}
 
 // twoOfThree is the default cluster: three backends, of which a commit needs two.
 var twoOfThree = Config{Members: 3, Hosts: 2, Quorum: 2, Txns: 1, Depth: 1, Lapses: 1, CountStale: true}
@@ -97,6 +101,8 @@ func TestEachRuleIsNeeded(t *testing.T) {
 		"stale backends suffice without an in-sync one":                          {twoOfThree, Rules{TrustStale: true}, lacks},
 		"reads are served while an unreachable backend is recorded as in sync":   {twoOfThree, Rules{KeepAbsent: true}, lacks},
 		"all backends but one confirm the term":                                  {question, Rules{AskMost: true}, "a reply is older than its request"},
+		"another mirror confirms the term":                                       {twoSites, Rules{AskAnyMirror: true}, "a reply is older than its request"},
+		"all mirrors must confirm the term":                                      {twoSites, Rules{AskAllMirrors: true}, "the latest leader refuses a client of an intact mirror"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			cfg := c.cfg

@@ -5,6 +5,10 @@ import "slices"
 // steps calls next for all successors of s.
 func (c *Config) steps(s state, next visitor) {
 	c.serviceSteps(s, next)
+	if n := s; c.Neighbor && s.neighbor != lostNeighbor {
+		n.neighbor = lostNeighbor
+		next(n, "the neighbor loses a backend")
+	}
 	for b := range c.Members {
 		c.backendSteps(s, b, next)
 	}
