@@ -1,9 +1,11 @@
 package door
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
@@ -32,9 +34,10 @@ const (
 var (
 	errNoGateways = errors.New("caching requires zeoraid 0.3.0 or later on the server")
 	errStandby    = errors.New("the server is a standby or a proxy, and the leader is not listed or not reachable")
+	errIncomplete = errors.New("one of the server's storages is unavailable")
 )
 
-// errLeaderFound ends the relaying to a standby.
+// errLeaderFound ends the relaying to a makeshift candidate.
 var errLeaderFound = errors.New("the leader is reachable")
 
 // candidate is a server that can take clients.
@@ -42,6 +45,11 @@ type candidate struct {
 	server   string
 	settings *gatewayproto.Settings // nil unless it accepts a gateway
 	refusal  error                  // why it does not, if the proxy has a cache
+}
+
+// isMakeshift reports whether the proxy relays to the server only until it can use its cache.
+func (c candidate) isMakeshift() bool {
+	return errors.Is(c.refusal, errStandby) || errors.Is(c.refusal, errIncomplete)
 }
 
 // examine connects to a server to find out how it can take clients.
@@ -54,7 +62,30 @@ func (d *proxy) examine(ctx context.Context, server string) (candidate, error) {
 		}
 		return c, err
 	}
-	l, err := d.register(ctx, server, gatewayproto.Prefix)
+	names, err := d.storageNames(ctx, server)
+	if err != nil {
+		return c, err
+	}
+	found, errs := make([]candidate, len(names)), make([]error, len(names))
+	var group sync.WaitGroup
+	for i, name := range names {
+		group.Go(func() { found[i], errs[i] = d.examineStorage(ctx, server, name) })
+	}
+	group.Wait()
+	i := slices.Index(errs, nil)
+	if i < 0 {
+		return c, errs[0]
+	}
+	if err := cmp.Or(errs...); err != nil && found[i].settings != nil { // a gateway starts only with all storages
+		return candidate{server: server, refusal: fmt.Errorf("%w: %w", errIncomplete, err)}, nil
+	}
+	return found[i], nil
+}
+
+// examineStorage finds out whether a server accepts a gateway for one storage.
+func (d *proxy) examineStorage(ctx context.Context, server, name string) (candidate, error) {
+	c := candidate{server: server}
+	l, err := d.register(ctx, server, gatewayproto.Prefix+name, time.Now().Add(responseTimeout))
 	if refusal, ok := errors.AsType[*zeowire.Exception](err); ok {
 		switch refusal.Class {
 		case zeowire.ClassValueError: // no storage has the gateway's name
@@ -108,12 +139,12 @@ func (d *proxy) runGateway(ctx context.Context, settings gatewayproto.Settings) 
 	}
 }
 
-// monitorCandidate is like monitor. For a standby it also returns when the leader can be reached.
+// monitorCandidate is like monitor. For a makeshift it also returns when some server accepts a gateway.
 func (d *proxy) monitorCandidate(ctx context.Context, c candidate) error {
 	if c.refusal != nil {
 		d.Logger.Warn("relaying without the cache", "server", c.server, "reason", c.refusal)
 	}
-	if !errors.Is(c.refusal, errStandby) {
+	if !c.isMakeshift() {
 		return d.monitor(ctx, c.server)
 	}
 	ctx, cancel := context.WithCancelCause(ctx)

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"io"
-	"os"
 	"slices"
 	"strings"
 	"sync"
@@ -17,6 +16,8 @@ import (
 const (
 	// responseTimeout is how long a server may stay silent.
 	responseTimeout = 3 * time.Second
+	// registerTimeout is how long a health check waits for a storage that is unavailable, before it connects again.
+	registerTimeout = time.Minute
 	// pingInterval is the delay between health checks.
 	pingInterval = 500 * time.Millisecond
 	// retryInterval is the delay before an unreachable server is tried again.
@@ -57,7 +58,7 @@ func (d *proxy) trackLeader(ctx context.Context) {
 		var silent, delay time.Duration
 		switch {
 		case errors.Is(err, errLeaderFound):
-			d.Logger.Info("leaving the standby", "server", server, "reason", err)
+			d.Logger.Info("returning to the cache", "server", server, "reason", err)
 		case closedByPeer(err):
 			// The server closes its clients' connections itself, once their commits have ended.
 			d.Logger.Info("server closed the connection", "server", server, "reason", err)
@@ -109,7 +110,7 @@ func (d *proxy) findLeader(ctx context.Context) candidate {
 		running.Go(func() {
 			for {
 				c, err := d.examine(ctx, server)
-				if errors.Is(c.refusal, errStandby) && time.Since(start) < standbyDelay {
+				if c.isMakeshift() && time.Since(start) < standbyDelay {
 					err = c.refusal
 				}
 				if err == nil {
@@ -144,62 +145,4 @@ func (d *proxy) findLeader(ctx context.Context) candidate {
 			return candidate{}
 		}
 	}
-}
-
-// monitor pings the server until it closes the connection or stops responding.
-func (d *proxy) monitor(ctx context.Context, server string) error {
-	l, err := d.register(ctx, server, "")
-	if errors.Is(err, os.ErrDeadlineExceeded) || errors.Is(err, errNoHandshake) {
-		return errUnresponsive
-	}
-	if err != nil {
-		d.Logger.Debug("cannot register with the server; probing it with new connections", "server", server, "reason", err)
-		return d.monitorByHandshake(ctx, server)
-	}
-	replies, ended := make(chan struct{}, 1), make(chan error, 1)
-	var reading sync.WaitGroup
-	reading.Go(func() {
-		for {
-			if _, err := l.awaitReply(); err != nil {
-				ended <- err
-				return
-			}
-			select {
-			case replies <- struct{}{}:
-			default:
-			}
-		}
-	})
-	defer reading.Wait()
-	defer l.close()
-	next := time.NewTicker(pingInterval)
-	defer next.Stop()
-	// Count pings rather than time, so that a machine that was suspended does not blame the server.
-	for open := 0; ; {
-		select {
-		case <-replies:
-			open = 0
-		case err := <-ended:
-			return err
-		case <-next.C:
-			if open == int(responseTimeout/pingInterval)-1 { // the last reply came up to one interval before the first of these
-				return errUnresponsive
-			}
-			l.ping()
-			open++
-		}
-	}
-}
-
-// monitorByHandshake is like monitor, for a server that does not let the proxy register because it
-// is full or serves a Python 2 database. A handshake proves as much as a ping.
-func (d *proxy) monitorByHandshake(ctx context.Context, server string) error {
-	for backoff.Sleep(ctx, pingInterval) == nil {
-		l, err := d.connect(ctx, server, time.Now().Add(responseTimeout))
-		if err != nil {
-			return err
-		}
-		l.close()
-	}
-	return ctx.Err()
 }

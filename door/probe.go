@@ -11,6 +11,7 @@ import (
 	"net"
 	"os"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
@@ -18,7 +19,7 @@ import (
 
 // A clustered server sends handshakes and answers pings only while it is certain to be the leader
 // (see zeoserver.Config.Fresh). Only registered clients can ping, so the proxy first asks for the
-// name of a storage.
+// names of the storages.
 
 const (
 	// maxReply limits the messages that are decoded. Longer ones are invalidations.
@@ -87,18 +88,8 @@ func (l *probeConn) close() {
 	l.nc.Close()
 }
 
-// register returns a connection on which the server can be pinged. prefix precedes the storage's name.
-func (o *Options) register(ctx context.Context, server, prefix string) (*probeConn, error) {
-	deadline := time.Now().Add(responseTimeout)
-	first, err := o.connect(ctx, server, deadline)
-	if err != nil {
-		return nil, err
-	}
-	storage, err := first.storageName()
-	first.close()
-	if err != nil {
-		return nil, err
-	}
+// register returns a connection on which the server can be pinged.
+func (o *Options) register(ctx context.Context, server, storage string, deadline time.Time) (*probeConn, error) {
 	for python2 := false; ; python2 = true {
 		l, err := o.connect(ctx, server, deadline)
 		if err != nil {
@@ -107,7 +98,7 @@ func (o *Options) register(ctx context.Context, server, prefix string) (*probeCo
 		if python2 {
 			l.encoding = zeowire.Pickle2
 		}
-		if err = l.register(prefix + storage); err == nil {
+		if err = l.register(storage); err == nil {
 			return l, nil
 		}
 		l.close()
@@ -117,24 +108,32 @@ func (o *Options) register(ctx context.Context, server, prefix string) (*probeCo
 	}
 }
 
-// storageName returns the name of one storage. The server then closes the connection.
-func (l *probeConn) storageName() (string, error) {
+// storageNames returns the sorted names of a server's storages.
+func (o *Options) storageNames(ctx context.Context, server string) ([]string, error) {
+	l, err := o.connect(ctx, server, time.Now().Add(responseTimeout))
+	if err != nil {
+		return nil, err
+	}
+	defer l.close()
 	if err := l.send(l.out.Raw(zeowire.RUOK())); err != nil {
-		return "", err
+		return nil, err
 	}
 	l.frames.SetLimit(maxStatus)
 	body, err := l.frames.Next()
 	if err != nil {
-		return "", err
+		return nil, err
 	}
 	var storages map[string]json.RawMessage
 	if err := json.Unmarshal(body, &storages); err != nil {
-		return "", err
+		return nil, err
 	}
 	if len(storages) == 0 {
-		return "", fmt.Errorf("%w: it serves no storage", errRefused)
+		return nil, fmt.Errorf("%w: it serves no storage", errRefused)
 	}
-	return slices.Min(slices.Collect(maps.Keys(storages))), nil
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(storages)), func(name string) bool {
+		subject, _, isRemark := strings.Cut(name, ": ") // a failed mirror has a second entry, for zeo-nagios
+		return isRemark && storages[subject] != nil
+	}), nil
 }
 
 // register registers for a storage, read-only.
