@@ -8,6 +8,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cluster"
+	"github.com/zeoraid/raidstorage/internal/mirror/succession"
 	"github.com/zeoraid/raidstorage/internal/text/present"
 )
 
@@ -20,7 +21,7 @@ func (s *Server) noFailover(st cluster.Status, c *Cluster) (reason string, byCon
 	}
 	var backends, other string
 	for _, name := range s.mirrorNames() {
-		reason, byConfig := backendObstacle(name, s.entry(name).mirror, st, c)
+		reason, byConfig := backendObstacle(succession.Of(name, s.entry(name).mirror), st, c)
 		if byConfig {
 			return reason, true
 		}
@@ -57,63 +58,32 @@ func standbyObstacle(st cluster.Status, c *Cluster) (reason string, byConfig boo
 			return "", false
 		}
 	}
-	return cmp.Or(joinNames(faults), joinNames(settings), "the cluster has only one host"), len(faults) == 0
+	return cmp.Or(present.Join(faults), present.Join(settings), "the cluster has only one host"), len(faults) == 0
 }
 
-// backendObstacle returns why a mirror could not commit without the leader's backends, or "". A
-// backend that is being resynced counts toward the write quorum, because the next leader completes that.
-func backendObstacle(name string, m *raidstorage.Mirror, st cluster.Status, c *Cluster) (reason string, byConfig bool) {
-	status, settings := m.Status(), m.Settings()
-	var configured, inSync, stale int
-	var causes []string
-	for _, b := range status.Backends {
-		host := backendHost(name, b.Name, b.Place, st, c)
-		if host.Name == c.Leader || b.Role != raidstorage.RoleFull && b.Configured != raidstorage.RoleFull {
-			continue
+// backendObstacle returns why a mirror could not commit without the leader's backends, or "".
+func backendObstacle(m succession.Mirror, st cluster.Status, c *Cluster) (reason string, byConfig bool) {
+	access := func(b raidstorage.BackendStatus) succession.Access {
+		host := backendHost(m.Name, b.Name, b.Place, st, c)
+		a := succession.Access{Host: host.Name, Excluded: host.Name == c.Leader}
+		if host.State == offline {
+			a.Blocked = "host " + host.Name + " is down"
 		}
-		configured++
-		cause := "backend " + b.Name
-		if host.Name != "" {
-			cause += " on host " + host.Name
-		}
-		switch {
-		case host.State == offline:
-			cause = "host " + host.Name + " is down"
-		case b.MayBeLost():
-			cause += " may be lost"
-		case b.State == raidstorage.StateInSync:
-			inSync++
-			continue
-		case b.State == raidstorage.StateRecovering && b.Role == raidstorage.RoleFull:
-			stale++
-			cause += " is resyncing"
-		default:
-			cause += " is not in sync"
-		}
-		if !slices.Contains(causes, cause) {
-			causes = append(causes, cause)
+		return a
+	}
+	configured := 0
+	for _, b := range m.Backends {
+		if isFull := b.Role == raidstorage.RoleFull || b.Configured == raidstorage.RoleFull; isFull && !access(b).Excluded {
+			configured++
 		}
 	}
-	starters := inSync
-	if settings.CountStale {
-		starters += stale
-	}
-	var lack string
-	switch need := max(status.WriteQuorum, settings.StartQuorum); {
+	switch need := max(m.WriteQuorum, m.StartQuorum); {
 	case configured == 0:
-		return fmt.Sprintf("only host %s has a full backend of mirror %s", c.Leader, name), true
+		return fmt.Sprintf("only host %s has a full backend of mirror %s", c.Leader, m.Name), true
 	case configured < need:
-		return fmt.Sprintf("mirror %s needs %d backends, but has only %d without host %s", name, need, configured, c.Leader), true
-	case inSync == 0:
-		lack = "have no in-sync backend"
-	case inSync+stale < status.WriteQuorum:
-		lack = fmt.Sprintf("miss its write quorum of %d", status.WriteQuorum)
-	case starters < min(settings.StartQuorum, len(status.Membership.InSync)):
-		lack = fmt.Sprintf("miss its start quorum of %d", settings.StartQuorum)
-	default:
-		return "", false
+		return fmt.Sprintf("mirror %s needs %d backends, but has only %d without host %s", m.Name, need, configured, c.Leader), true
 	}
-	return fmt.Sprintf("%s, so mirror %s would %s", joinNames(causes), name, lack), false
+	return m.Obstacle(access), false
 }
 
 // backendHost returns the host of a backend, or the zero value if it is unknown. A host that is down

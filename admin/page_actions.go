@@ -67,7 +67,7 @@ func mirrorActions(m Mirror) (all []action) {
 	}
 	if len(m.Membership.InSync) > 1 {
 		all = append(all, action{Op: OpVerify, Mirror: url.PathEscape(m.Name), Label: "Verify", AriaLabel: "Verify " + plain(m.Name), Purpose: "Compare the contents of the backends", Question: "Verify the backends?", Fields: "blobs", Effects: []string{
-			fmt.Sprintf("All data on %s is read and compared. On a large database this takes hours and keeps the disks busy.", plain(joinNames(m.Membership.InSync))),
+			fmt.Sprintf("All data on %s is read and compared. On a large database this takes hours and keeps the disks busy.", plain(present.Join(m.Membership.InSync))),
 			"A backend with incorrect data is removed from the in-sync set and serves no more reads.",
 			"Closing this page cancels the verification.",
 		}})
@@ -122,7 +122,7 @@ func withdrawalEffects(m Mirror, b Backend) []string {
 	case len(left) == 1:
 		return []string{fmt.Sprintf("%s will be the only in-sync backend. If its disk fails before another backend is recovered, data is lost.", left[0])}
 	case len(left) == m.WriteQuorum:
-		return []string{fmt.Sprintf("%s remain in sync. If one of them also fails, commits will fail.", capitalize(joinNames(left)))}
+		return []string{fmt.Sprintf("%s remain in sync. If one of them also fails, commits will fail.", capitalize(present.Join(left)))}
 	}
-	return []string{fmt.Sprintf("%s remain in sync.", capitalize(joinNames(left)))}
+	return []string{fmt.Sprintf("%s remain in sync.", capitalize(present.Join(left)))}
 }

@@ -89,7 +89,7 @@ func clusterHeadline(c *Cluster, worst mirrorView) (present.Tone, string) {
 }
 
 func hostsAreDown(names []string) string {
-	return fmt.Sprintf("%s %s %s down", present.Form(len(names), "host", "hosts"), joinNames(names), are(len(names)))
+	return fmt.Sprintf("%s %s %s down", present.Form(len(names), "host", "hosts"), present.Join(names), are(len(names)))
 }
 
 func hostViews(c *Cluster, mirrors []mirrorView, clients *clientCounts) (all []hostView) {

@@ -52,7 +52,7 @@ func packTask(m Mirror) taskView {
 		w.Text = fmt.Sprintf("comparing the packed backends: %s so far", plural(p.Compared, "object", "objects"))
 	}
 	if len(p.Failed) > 0 {
-		w.Text += "; failed on " + plain(joinNames(p.Failed))
+		w.Text += "; failed on " + plain(present.Join(p.Failed))
 	}
 	return w
 }

@@ -214,15 +214,7 @@ func are(n int) string { return present.Form(n, "is", "are") }
 
 // nameBackends says what the names denote, because by default a mirror and a backend are both called 1.
 func nameBackends(names []string) string {
-	return present.Form(len(names), "backend ", "backends ") + joinNames(names)
-}
-
-// joinNames formats names as "a, b and c".
-func joinNames(names []string) string {
-	if n := len(names); n > 1 {
-		return strings.Join(names[:n-1], ", ") + " and " + names[n-1]
-	}
-	return strings.Join(names, "")
+	return present.Form(len(names), "backend ", "backends ") + present.Join(names)
 }
 
 // plural is present.Count with grouped digits.

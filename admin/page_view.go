@@ -176,7 +176,7 @@ func mirrorViewOf(m Mirror, vc viewContext) mirrorView {
 		}
 	}
 	if len(caveats) > 0 && v.Tone != present.OK { // the headline is about a backend
-		v.Notes = append(v.Notes, sentence(joinNames(caveats)))
+		v.Notes = append(v.Notes, sentence(present.Join(caveats)))
 	}
 	for _, b := range m.Backends {
 		v.Backends = append(v.Backends, backendViewOf(m, b, vc))
@@ -200,7 +200,7 @@ func mirrorViewOf(m Mirror, vc viewContext) mirrorView {
 		caveats = append(caveats, cmp.Or(subject, "the backends differ"))
 	}
 	if len(caveats) > 0 && v.Tone == present.OK {
-		v.Tone, v.Head = present.Warn, "Operational, but "+joinNames(caveats)
+		v.Tone, v.Head = present.Warn, "Operational, but "+present.Join(caveats)
 	}
 	if m.Pack != nil {
 		v.Tasks = append(v.Tasks, packTask(m))

@@ -468,6 +468,28 @@ func TestLeaderWithoutBackendsYields(t *testing.T) {
 	})
 }
 
+func TestLeaderHandsOverOnlyToAHostThatKeepsSuiting(t *testing.T) {
+	for name, fault := range map[string]string{"it cannot commit": "", "it is faulty": "disk full"} {
+		t.Run(name, func(t *testing.T) {
+			simulate(t, func(t *simulation) {
+				one := t.host("one")
+				one.awaitRole(cluster.Leads, time.Second)
+				two := t.host("two")
+				var suits atomic.Bool
+				one.lastTenure().Serving(cluster.Service{Commits: func() bool { return fault != "" }, Suits: func(cluster.Host) bool { return suits.Load() }})
+				one.set(func(h *host) { h.about.Fault, h.about.Reaches = fault, h.about.Reaches[:1] })
+				t.advance(time.Minute)
+				suits.Store(true)
+				t.advance(3 * time.Second)
+				if s := one.Status(); s.Role != cluster.Leads || s.TakeOvers != 1 {
+					t.Fatalf("host one has handed over: %+v", s)
+				}
+				two.awaitRole(cluster.Leads, 10*time.Second)
+			})
+		})
+	}
+}
+
 // While the leader lock is unavailable, the in-sync backends can prove that a term is the latest.
 func TestFreshDuringAnElectionServiceOutage(t *testing.T) {
 	simulate(t, func(t *simulation) {

@@ -34,14 +34,20 @@ func (s *stepDowns) delay() time.Duration {
 	return backoff.Delay(stepDownAfter, stepDownMax, s.count+1)
 }
 
+func (t *Tenure) suits(next Host) bool {
+	suits := t.checks().Suits
+	return suits == nil || suits(next)
+}
+
 // stepDown hands over if this host is faulty or a fallback, and a better host is available.
 // renewed reports whether the lease was just renewed; otherwise no other host could take over.
 func (t *Tenure) stepDown(renewed bool) {
 	me := t.r.cfg.Host()
 	me.Fallback = me.Fallback && !t.chosen
 	hosts := successors(me, t.r.Status().Hosts)
-	i := slices.IndexFunc(hosts, func(h Host) bool { // it may need this host's backends
-		return h.tier() < me.tier() && len(h.Reaches) >= len(me.Reaches) && !slices.Contains(h.Unreachable, me.Name)
+	i := slices.IndexFunc(hosts, func(h Host) bool {
+		keepsBackends := len(h.Reaches) >= len(me.Reaches) && !slices.Contains(h.Unreachable, me.Name)
+		return h.tier() < me.tier() && keepsBackends && t.suits(h)
 	})
 	if i < 0 || !renewed || !t.isServing() || t.ctx.Err() != nil {
 		t.outrankedSince = time.Time{}
@@ -85,12 +91,16 @@ func (t *Tenure) yieldIfStuck() {
 		t.stuckSince = time.Now()
 	}
 	me := t.r.cfg.Host()
-	hosts := successors(me, t.r.Status().Hosts)
+	hosts := slices.DeleteFunc(successors(me, t.r.Status().Hosts), func(h Host) bool { return !t.suits(h) })
+	if len(hosts) == 0 && service.Suits != nil {
+		t.stuckSince = time.Time{} // a host that is just stopping or starting can seem to suit for a moment
+		return
+	}
 	i := slices.IndexFunc(hosts, func(h Host) bool {
 		if service.Suits == nil {
 			return len(h.Reaches) > len(me.Reaches)
 		}
-		return service.Suits(h) && slices.ContainsFunc(h.Reaches, func(backend string) bool { return !slices.Contains(me.Reaches, backend) })
+		return slices.ContainsFunc(h.Reaches, func(backend string) bool { return !slices.Contains(me.Reaches, backend) })
 	})
 	patience := backoff.Delay(yieldAfter, yieldMax, int(t.r.yields.Load())+1)
 	if i >= 0 && slices.Contains(me.Unreachable, hosts[i].Name) && !slices.Contains(hosts[i].Unreachable, me.Name) {

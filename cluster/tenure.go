@@ -66,8 +66,8 @@ type Service struct {
 	// Commits reports whether the mirrors accept commits. If they do not for several seconds, and
 	// another host reaches more backends, the leader hands over to that host. It must not block.
 	Commits func() bool
-	// Suits reports whether next could commit to all mirrors with the backends that it reaches. A leader that
-	// cannot commit then hands over only to such a host, even if it reaches no more backends. It must not block.
+	// Suits reports whether next could commit to all mirrors with the backends that it reaches. A leader hands
+	// over by itself only to such a host; if it cannot commit, even to one that reaches no more backends. It must not block.
 	Suits func(next Host) bool
 	// BeforeUpdate may delay or refuse an update of a mirror's membership record. Its context also ends
 	// with that of [Config.Lead].

@@ -67,7 +67,7 @@ type conn struct {
 	overLimit bool  // only MaxConnections stands in its way; see admitOverLimit
 	exempt    bool  // it does not count against MaxConnections; guarded by Server.mu
 
-	requested *servedStorage // the storage whose suspension ends the connection; guarded by Server.mu
+	requested *servedStorage // the storage whose suspension ends the connection; set by register, under Server.mu
 
 	// The reader sets these fields before the connection joins the publisher. They are immutable
 	// afterwards.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
@@ -49,6 +50,49 @@ func (c *conn) handshakeWhenLeader(handshake func() error) {
 	}
 }
 
+// fresh is Config.Fresh, which must be set, for the storage that the client has requested.
+func (c *conn) fresh(ctx context.Context) error {
+	if st := c.requested; st != nil && st.gateway != nil {
+		return st.gateway.Fresh(ctx)
+	}
+	return c.srv.cfg.Fresh(ctx)
+}
+
+// awaitConfirmedStorage precedes a registration, and reports whether the connection is still open. While the server is
+// confirmed only for other storages, no other server can have this one, so the client waits for as long as it stays.
+func (c *conn) awaitConfirmedStorage(name string) bool {
+	for {
+		st := c.srv.storageFor(name)
+		if st == nil || st.gateway == nil {
+			return c.confirmLeader() && c.awaitStorage(name)
+		}
+		ctx, cancel := context.WithTimeout(c.ctx, c.srv.cfg.HandshakeTimeout)
+		err := st.gateway.Fresh(ctx)
+		cancel()
+		if err == nil && c.request(st) {
+			return true
+		}
+		if !c.confirmLeader() || !c.staysFor(leaderPollInterval) {
+			return false
+		}
+	}
+}
+
+// staysFor waits on the reader of an unregistered client, and closes the connection if the client leaves meanwhile.
+func (c *conn) staysFor(d time.Duration) bool {
+	err := c.nc.SetReadDeadline(time.Now().Add(d))
+	for err == nil {
+		_, err = c.r.in.Peek(c.r.in.Buffered() + 1)
+	}
+	if errors.Is(err, os.ErrDeadlineExceeded) {
+		err = c.nc.SetReadDeadline(time.Now().Add(c.srv.cfg.HandshakeTimeout))
+	}
+	if err != nil {
+		c.close(err)
+	}
+	return c.ctx.Err() == nil
+}
+
 // confirmLeader reports whether this server is still the leader, and closes the connection if it is
 // not. It may block.
 func (c *conn) confirmLeader() bool {
@@ -57,7 +101,7 @@ func (c *conn) confirmLeader() bool {
 	}
 	ctx, cancel := context.WithTimeout(c.ctx, c.srv.cfg.HandshakeTimeout)
 	defer cancel()
-	if err := c.srv.cfg.Fresh(ctx); err != nil {
+	if err := c.fresh(ctx); err != nil {
 		c.close(fmt.Errorf("%w: %w", errNotLeader, err))
 		return false
 	}
@@ -72,7 +116,7 @@ func (c *conn) mayHaveFailedOver(err error) bool {
 		return true
 	}
 	// A mirror becomes unavailable when the next leader takes its backends.
-	return errtype.Is[*storage.UnavailableError](err) && c.srv.cfg.Fresh != nil && c.srv.cfg.Fresh(c.srv.expiredCtx) != nil
+	return errtype.Is[*storage.UnavailableError](err) && c.srv.cfg.Fresh != nil && c.fresh(c.srv.expiredCtx) != nil
 }
 
 // ifStillLeader calls then once this server turns out to be the leader despite err. Otherwise it
@@ -86,7 +130,7 @@ func (c *conn) ifStillLeader(err error, since time.Time, then func()) {
 		defer cancel()
 		switch {
 		case c.ctx.Err() != nil:
-		case !errtype.Is[*storage.DeposedError](err) && c.srv.cfg.Fresh(ctx) == nil:
+		case !errtype.Is[*storage.DeposedError](err) && c.fresh(ctx) == nil:
 			then()
 		case time.Since(since) > c.srv.cfg.HandshakeTimeout:
 			c.close(err)
@@ -98,7 +142,7 @@ func (c *conn) ifStillLeader(err error, since time.Time, then func()) {
 
 // closeInDoubt disconnects a client whose finish failed, so that it treats the outcome as unknown.
 func (c *conn) closeInDoubt(err error) {
-	if c.srv.cfg.Fresh == nil || !errtype.Is[*storage.DeposedError](err) && c.srv.cfg.Fresh(c.srv.expiredCtx) == nil {
+	if c.srv.cfg.Fresh == nil || !errtype.Is[*storage.DeposedError](err) && c.fresh(c.srv.expiredCtx) == nil {
 		c.close(err)
 		return
 	}
@@ -109,7 +153,7 @@ func (c *conn) closeInDoubt(err error) {
 // not block the reader: leadership is usually certain without a round trip, and otherwise the call
 // moves to the slow lane. answer may return a slow remainder, which also runs there.
 func (c *conn) replyAsLeader(k call, answer func() (rest func())) error {
-	if f := c.srv.cfg.Fresh; f != nil && f(c.srv.expiredCtx) != nil {
+	if c.srv.cfg.Fresh != nil && c.fresh(c.srv.expiredCtx) != nil {
 		return c.slowLane.add(k.method, func() {
 			if !c.confirmLeader() {
 				return

@@ -20,15 +20,12 @@ func (c *conn) register(k call, args *arguments) error {
 	if args.err != nil {
 		return args.err
 	}
-	if !c.confirmLeader() { // may block the reader, since the client is waiting anyway
-		return context.Cause(c.ctx)
-	}
 	if c.rejection != nil && !c.admitOverLimit(name) {
 		k.send(k.exception(storageError(c.rejection)), c.out.send)
 		c.closeAfterFlush(c.rejection)
 		return nil
 	}
-	if !c.awaitStorage(name) {
+	if !c.awaitConfirmedStorage(name) { // may block the reader, since the client is waiting anyway
 		return context.Cause(c.ctx)
 	}
 	st, err := c.findStorage(name, readOnly)

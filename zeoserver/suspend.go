@@ -7,6 +7,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/zeoraid/raidstorage/internal/zeo/gatewayproto"
 	"github.com/zeoraid/raidstorage/storage"
@@ -116,6 +117,22 @@ func (s *Server) add(name string, store storage.Storage) error {
 	return nil
 }
 
+// storageFor returns the storage behind the name that a client registers for, or nil.
+func (s *Server) storageFor(name string) *servedStorage {
+	return s.storages()[s.configuredName(strings.TrimPrefix(name, gatewayproto.Prefix))]
+}
+
+// request ties the connection to the lifetime of st, which may be nil. It returns false if st is suspended.
+func (c *conn) request(st *servedStorage) bool {
+	c.srv.mu.Lock()
+	defer c.srv.mu.Unlock()
+	if st != nil && c.srv.isSuspended(st) {
+		return false
+	}
+	c.requested = st
+	return true
+}
+
 // awaitStorage waits while the storage that a client registers for is suspended. After a refusal, ZEO would pause
 // for ten seconds. It reports whether the connection is still open.
 func (c *conn) awaitStorage(name string) bool {
@@ -123,16 +140,16 @@ func (c *conn) awaitStorage(name string) bool {
 	ctx, cancel := context.WithTimeout(c.ctx, s.cfg.HandshakeTimeout)
 	defer cancel()
 	for {
-		s.mu.Lock()
-		st := s.storages()[s.configuredName(strings.TrimPrefix(name, gatewayproto.Prefix))]
-		if st == nil || !s.isSuspended(st) {
-			c.requested = st
-			s.mu.Unlock()
+		st := s.storageFor(name)
+		if c.request(st) {
 			return true
 		}
-		s.mu.Unlock()
 		select {
 		case <-st.life.replaced:
+		case <-time.After(time.Second): // the abandoned attempts of proxies must not fill the server
+			if !c.staysFor(10 * time.Millisecond) {
+				return false
+			}
 		case <-ctx.Done():
 			c.close(errSuspended)
 			return false

@@ -38,7 +38,7 @@ func startProxy(t *testing.T, args ...string) string {
 		}
 	})
 	line, _ := bufio.NewReader(r).ReadString('\n')
-	ready := regexp.MustCompile(`^zeoraid: ready: door (\S+), servers \S+\n$`).FindStringSubmatch(line)
+	ready := regexp.MustCompile(`^zeoraid: ready: door (\S+), servers .+\n$`).FindStringSubmatch(line)
 	if ready == nil {
 		cancel()
 		t.Fatalf("%q", line)

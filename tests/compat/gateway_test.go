@@ -48,7 +48,7 @@ func TestStandbyProtocol(t *testing.T) {
 	if status, err := cluster.FetchStatus(ctx, address, nil); string(status) != `{"version":1}` {
 		t.Errorf("the status is %q, %v", status, err)
 	}
-	fresh := func(context.Context) error { return nil }
+	fresh := func(context.Context, string) error { return nil }
 	must(t, leader.Lead(ctx, gateway.Leader{Term: 57, Storages: map[string]raidstorage.Storage{"main": mirror}, Fresh: fresh}))
 	stepDown := sync.OnceFunc(func() { must(t, leader.StepDown(context.Background())) })
 	defer stepDown()

@@ -197,7 +197,7 @@ func standby(s *site) {
 		return g
 	}
 	leader := start("leader", gateway.Config{})
-	fresh := func(context.Context) error { return nil }
+	fresh := func(context.Context, string) error { return nil }
 	check(s.t, leader.Lead(s.t.Context(), gateway.Leader{Term: 1, Storages: map[string]storage.Storage{"1": s.mirror}, Fresh: fresh}))
 	s.listen("peers", func(_ context.Context, l net.Listener) error {
 		for {

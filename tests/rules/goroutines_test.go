@@ -89,6 +89,7 @@ func starters() []string {
 		"internal/mirror/autopack/autopack.go New",                          // Scheduler.Close waits
 		"storage/tx_blob.go openKeptBlobs",                                  // waits itself
 		"internal/base/background/background.go Go",                         // stop waits
+		"internal/base/background/any.go Any",                               // waits itself
 		"internal/zeo/gateway/gateway.go startFollowing",                    // stopFollowing waits
 		"internal/zeo/gateway/service.go spawn",                             // service.close waits
 		"internal/zeo/gateway/service.go follow",                            // waits itself
@@ -124,7 +125,7 @@ func starters() []string {
 		"internal/setup/hostaddr/hostaddr.go Dial",                          // waits itself
 		"cmd/zeoraid/internal/daemon/names.go resolveNames",                 // stop waits
 		"cmd/zeoraid/internal/daemon/links.go probeLinks",                   // waits itself
-		"cmd/zeoraid/internal/daemon/isolation.go confirmed",                // waits itself
+		"cmd/zeoraid/internal/daemon/successor_faults.go checkExports",      // waits itself
 		"cmd/zeoraid/internal/member/maintain.go checkPeerPorts",            // waits itself
 		"cmd/zeoraid/internal/member/network.go newResolver",                // ends with the query
 		"cmd/zeoraid/internal/member/raft_leader.go nearestVoter",           // waits itself
@@ -134,7 +135,9 @@ func starters() []string {
 		"door/door.go accept",                                               // Serve waits
 		"door/leader.go trackLeader",                                        // waits itself
 		"door/leader.go findLeader",                                         // waits itself
-		"door/leader.go monitor",                                            // waits itself
+		"door/cache.go examine",                                             // waits itself
+		"door/monitor.go pingAll",                                           // waits itself
+		"door/monitor.go pingStorage",                                       // waits itself
 		"door/relay.go relay",                                               // waits itself
 		"door/relay.go readEarlyInput",                                      // earlyInput.stop waits
 		"config/blob_dir.go recordNewBlobDirs",                              // waits itself

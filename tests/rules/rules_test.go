@@ -34,7 +34,7 @@ func mayImport(from, to string) bool {
 	case from == "cluster/internal/remote" && (to == "" || to == "cluster"): // it exports and dials plain storages
 		return false
 	case to == "": // backends, the server and the mirror's own parts do not link the mirror
-		return in(from, "cluster", "etcd", "monitor", "internal/mirror/autopack", "storagetest", "internal/testkit/mirrorfixture", "internal/testkit/lineartest", "internal/zeo/loadgen")
+		return in(from, "cluster", "etcd", "monitor", "internal/mirror/autopack", "internal/mirror/succession", "storagetest", "internal/testkit/mirrorfixture", "internal/testkit/lineartest", "internal/zeo/loadgen")
 	case from == "": // the mirror knows no backend, file format or protocol
 		return in(to, "internal") && !in(to, "internal/zeo", "internal/format/pickle", "internal/format/pickleref", "internal/format/btrees")
 	case in(to, "filestorage/internal"):

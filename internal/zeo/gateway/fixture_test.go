@@ -261,7 +261,7 @@ func (t *term) close() {
 
 func (s *site) lead(h *host, t *term) {
 	s.Helper()
-	leader := gateway.Leader{Term: t.Number(), Storages: make(map[string]storage.Storage), Fresh: func(context.Context) error {
+	leader := gateway.Leader{Term: t.Number(), Storages: make(map[string]storage.Storage), Fresh: func(context.Context, string) error {
 		return t.Confirm(context.Background())
 	}}
 	for name, m := range t.mirrors {

@@ -95,11 +95,17 @@ func (s *servedStorage) findLeader(ctx context.Context) (*link, error) {
 		case <-ctx.Done():
 			return nil, ctx.Err()
 		case <-timedOut:
-			return nil, noLeaderError(g.cfg.Timeout, failures)
+			if !s.canWait() {
+				return nil, noLeaderError(g.cfg.Timeout, failures)
+			}
+			timer.Reset(g.cfg.Timeout)
 		case <-next.C:
 			if g.current.Load() == s.service { // the service may start during the search
 				rounds++
-				interval, timedOut = min(time.Duration(rounds)*searchInterval, maxSearchInterval), timer.C
+				timedOut = timer.C
+				if !s.canWait() {
+					interval = min(time.Duration(rounds)*searchInterval, maxSearchInterval)
+				}
 			}
 			next.Reset(interval)
 			addresses, err := g.cfg.Leaders()
@@ -136,12 +142,14 @@ func (s *servedStorage) dial(ctx context.Context, address string, results chan<-
 	}
 }
 
+var errNoLeader = errors.New("no leader")
+
 func noLeaderError(after time.Duration, failures map[string]error) error {
-	text := fmt.Sprintf("no leader for %v", after)
+	text := after.String()
 	for _, address := range slices.Sorted(maps.Keys(failures)) {
 		text += fmt.Sprintf("; %s: %v", address, failures[address])
 	}
-	return errors.New(text)
+	return fmt.Errorf("%w for %s", errNoLeader, text)
 }
 
 func (s *servedStorage) newestTerm() uint64 {

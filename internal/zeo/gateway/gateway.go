@@ -12,7 +12,7 @@
 //	storage.go   the state of one storage; reads.go has its reads
 //	disk.go      the timeout of reads from a local backend
 //	follow.go    finding the leader, and resuming after a gap
-//	renew.go     replacing one storage whose history has changed
+//	renew.go     replacing one storage that is unavailable, or whose history has changed
 //	link.go      the connections to one leader
 //	commit.go    forwarded transactions and their outcomes
 //	votes.go     votes that outlive their link
@@ -91,8 +91,8 @@ type Replica struct {
 type Leader struct {
 	Term     uint64
 	Storages map[string]storage.Storage
-	// Fresh has the contract of [zeoserver.Config.Fresh].
-	Fresh func(context.Context) error
+	// Fresh has the contract of [zeoserver.Config.Fresh], for one storage.
+	Fresh func(ctx context.Context, storage string) error
 	// Ready, if not nil, is called when the gateway listens, before it admits the first commit. An
 	// error makes Lead fail.
 	Ready func(*zeoserver.Server, []net.Listener) error

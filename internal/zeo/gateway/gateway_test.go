@@ -334,7 +334,7 @@ func TestWithoutLeadersOnlyTheLeaderListens(t *testing.T) {
 	defer g.Shutdown(t.Context())
 	m := storagetest.NewMirror(t, "a")
 	for term := range uint64(2) {
-		err := g.Lead(t.Context(), gateway.Leader{Term: term + 1, Storages: map[string]storage.Storage{"1": m.Mirror}, Fresh: func(context.Context) error { return nil }})
+		err := g.Lead(t.Context(), gateway.Leader{Term: term + 1, Storages: map[string]storage.Storage{"1": m.Mirror}, Fresh: func(context.Context, string) error { return nil }})
 		if err != nil {
 			t.Fatal(err)
 		}

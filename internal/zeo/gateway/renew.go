@@ -1,7 +1,8 @@
 package gateway
 
 // A restore changes the history of some storages between two terms. Only their clients must verify their caches,
-// so the service replaces those storages, and keeps the clients of the others (rule W17).
+// so the service replaces those storages, and keeps the clients of the others (rule W17). It does the same with a
+// storage that the leader has stopped serving while it serves others (rule W19).
 
 import (
 	"context"
@@ -9,6 +10,9 @@ import (
 	"slices"
 
 	"golang.org/x/sync/errgroup"
+
+	"github.com/zeoraid/raidstorage/internal/base/background"
+	"github.com/zeoraid/raidstorage/internal/base/errtype"
 )
 
 var errEnding = errors.New("the server is stopping")
@@ -28,6 +32,55 @@ func (s *servedStorage) canRenew(err error) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.view.Load().state.Drained && len(s.claimsLocked()) == 0 && len(s.finishes) == 0
+}
+
+// isLostAlone reports whether err concerns only the clients of s, because its leader still serves another storage.
+func (s *servedStorage) isLostAlone(ctx context.Context, err error) bool {
+	v, term := s.service, s.newestTerm()
+	if isLost := errtype.Is[*gapError](err) || errors.Is(err, errNoLeader); !isLost || v.g.current.Load() != v {
+		return false
+	}
+	var links []*link
+	for _, other := range v.storages() {
+		if from := other.view.Load().source; other != s && from.link != nil && from.term == term {
+			links = append(links, from.link)
+		}
+	}
+	return answersOnAny(ctx, links) && !s.decidesEarlierVotes()
+}
+
+// answersOnAny reports whether a round trip succeeds on one of the links. A silent link fails by itself.
+func answersOnAny(ctx context.Context, links []*link) bool {
+	return background.Any(ctx, links, func(ctx context.Context, l *link) error {
+		_, err := l.sync(ctx, false)
+		return err
+	}) == nil
+}
+
+// decidesEarlierVotes reports whether a vote that has lost its link may depend on the fate of one in s (rule W14).
+func (s *servedStorage) decidesEarlierVotes() bool {
+	voted, _, _ := s.summarizeVotes(0)
+	return voted && slices.ContainsFunc(s.service.storages(), func(other *servedStorage) bool {
+		return other.precedes(s) && other.ctx.Err() == nil && other.hasInterruptedVote()
+	})
+}
+
+func (s *servedStorage) hasInterruptedVote() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, t := range s.votes {
+		if isInterrupted := t.repeats || t.link.ctx.Err() != nil; isInterrupted && !t.ended {
+			return true
+		}
+	}
+	return false
+}
+
+// canWait reports whether s is a replacement, which has no clients, beside a storage that is not retired. The timeout of
+// that one ends a service without a leader.
+func (s *servedStorage) canWait() bool {
+	all := s.service.storages()
+	return !slices.Contains(all, s) && slices.ContainsFunc(all, func(other *servedStorage) bool { return other.ctx.Err() == nil })
 }
 
 // leadStorage is [servedStorage.lead] for the i-th storage, or for its replacement.
@@ -52,7 +105,7 @@ func (v *service) leadStorage(ctx context.Context, i int, leader *Leader) error 
 func (v *service) followStorage(ctx context.Context, i int) error {
 	s := v.storages()[i]
 	err := s.follow(ctx)
-	for s.canRenew(err) {
+	for s.canRenew(err) || s.isLostAlone(ctx, err) {
 		gap, next := err, v.retire(s, err)
 		group, ctx := errgroup.WithContext(ctx)
 		group.Go(func() error { return next.follow(ctx) })
@@ -86,7 +139,7 @@ func (v *service) retire(s *servedStorage, reason error) *servedStorage {
 	v.renewing.Lock()
 	defer v.renewing.Unlock()
 	if !v.ending {
-		_ = v.server.Suspend(s.ctx, s.name) // no transaction has voted
+		_ = v.server.Suspend(s.ctx, s.name) // no transaction can finish
 	}
 	next := newServedStorage(v, s.name)
 	next.leader.Term = s.newestTerm() // rule W7
@@ -116,17 +169,4 @@ func (v *service) endRenewals() {
 	v.renewing.Lock()
 	defer v.renewing.Unlock()
 	v.ending = true
-}
-
-// syncStorage is [servedStorage.sync] for the i-th storage. It waits for the replacement of a retired one.
-func (v *service) syncStorage(ctx context.Context, i int) error {
-	for {
-		s := v.storages()[i]
-		if err := s.sync(ctx, false); err == nil || s.ctx.Err() == nil {
-			return err
-		}
-		if err := v.waitUntil(ctx, func() bool { return v.storages()[i] != s }); err != nil {
-			return err
-		}
-	}
 }

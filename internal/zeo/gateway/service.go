@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/zeoraid/raidstorage/internal/base/background"
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/zeo/gatewayproto"
@@ -138,14 +139,9 @@ func (v *service) start(ctx context.Context) (err error) {
 	return nil
 }
 
-// fresh implements [zeoserver.Config.Fresh].
+// fresh implements [zeoserver.Config.Fresh] for the clients that have not named their storage yet. Any one suffices.
 func (v *service) fresh(ctx context.Context) error {
-	for i := range v.storages() {
-		if err := v.syncStorage(ctx, i); err != nil {
-			return err
-		}
-	}
-	return nil
+	return background.Any(ctx, v.storages(), func(ctx context.Context, s *servedStorage) error { return s.Fresh(ctx) })
 }
 
 // accept passes the connections of l to Gateway.held until ctx is done.

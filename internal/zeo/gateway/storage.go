@@ -58,7 +58,7 @@ type source struct {
 	storage storage.Storage
 	starter storage.LoadStarter // nil if storage is none
 	link    *link               // nil if this host leads
-	fresh   func(context.Context) error
+	fresh   func(context.Context, string) error
 	retired atomic.Bool // the term of this host has ended
 	term    uint64
 	// afterFailover is set unless the previous leader is known to have left no votes behind.
@@ -137,7 +137,7 @@ func (s *servedStorage) sync(ctx context.Context, full bool) error {
 		case err != nil:
 			return err
 		case v.link == nil:
-			err = v.fresh(ctx)
+			err = v.fresh(ctx, s.name)
 		case ctx.Err() != nil:
 			return ctx.Err()
 		default:
@@ -148,6 +148,9 @@ func (s *servedStorage) sync(ctx context.Context, full bool) error {
 		}
 	}
 }
+
+// Fresh implements [gatewayproto.Gateway].
+func (s *servedStorage) Fresh(ctx context.Context) error { return s.sync(ctx, false) }
 
 // Attach implements [gatewayproto.Gateway].
 func (s *servedStorage) Attach(front gatewayproto.Front) {

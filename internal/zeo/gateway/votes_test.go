@@ -165,6 +165,7 @@ func TestASwitchoverWaitsForAReservation(t *testing.T) {
 	a, b := s.votedInBoth(s.hosts[1], 1, "T")
 	s.failOver(s.hosts[2], nil)
 	s.check(a.sync())
+	s.check(b.sync())
 	switched := s.startSwitchover(t.Context(), s.hosts[0])
 	s.finish(a, b)
 	s.check(<-switched)

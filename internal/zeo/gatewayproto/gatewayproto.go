@@ -22,6 +22,8 @@ var ErrInterrupted = errors.New("the connection to the leader was lost")
 type Gateway interface {
 	// Attach introduces the server, before that accepts connections.
 	Attach(Front)
+	// Fresh takes the place of the server's Config.Fresh for the clients of this storage.
+	Fresh(context.Context) error
 	// Admit waits until there is a leader, and returns the link to it. A nil link means that this
 	// host leads: the caller commits to the storage as usual, and calls Release when the transaction
 	// has ended. A switchover does not hold back a transaction that is reserved. If ctx is already

@@ -3,15 +3,12 @@ package daemon
 import (
 	"cmp"
 	"fmt"
-	"maps"
 	"net/url"
 	"slices"
 	"strings"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cluster"
-	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/text/present"
 )
 
@@ -25,7 +22,10 @@ func (h *host) FailoverObstacle() string {
 	st := h.Status()
 	var first string
 	for _, next := range successors(st) {
-		reason := cmp.Or(h.electionObstacle(st, next), h.linkObstacle(st, next))
+		reason := h.electionObstacle(st, next)
+		if hasLease := st.Err == "" && st.LeaseLeft > 0; reason == "" && hasLease { // or the list of hosts may be stale
+			reason = h.obstacle(prospect{Host: next, without: []string{h.name}, timely: true}, h.mirrors()...)
+		}
 		if next.PortInUse && next.ZEO != st.Leader.ZEO {
 			reason = "another program uses the ZEO port of host " + next.Name
 		}
@@ -42,36 +42,6 @@ func (h *host) electionObstacle(st cluster.Status, next cluster.Host) string {
 		return h.externalObstacle()
 	}
 	return electorate{configured: h.HostNames(), leader: h.name, running: st.Hosts, voters: h.member.Voters()}.obstacle(next)
-}
-
-// linkObstacle returns the link that would keep next from a mirror's quorum, or "".
-func (h *host) linkObstacle(st cluster.Status, next cluster.Host) string {
-	s := h.service.Load()
-	if s == nil {
-		return ""
-	}
-	for _, name := range slices.Sorted(maps.Keys(s.opened.Mirrors)) {
-		status, reason := s.opened.Mirrors[name].Status(), ""
-		usable, inSync := 0, false
-		for _, b := range status.Backends {
-			i := slices.IndexFunc(st.Hosts, func(v cluster.Host) bool { return slices.Contains(v.Lends, config.MemberName(name, b.Name)) })
-			if i < 0 || st.Hosts[i].Name == h.name || b.Role != raidstorage.RoleFull {
-				continue
-			}
-			switch other := st.Hosts[i].Name; {
-			case slices.Contains(next.Unreachable, other):
-				reason = fmt.Sprintf("host %s cannot connect to the cluster port of host %s", next.Name, other)
-			case next.Latency[other] > maxBackendLatency:
-				reason = tooFar(next.Name, other, maxBackendLatency)
-			case b.State == raidstorage.StateInSync, b.State == raidstorage.StateRecovering:
-				usable, inSync = usable+1, inSync || b.State == raidstorage.StateInSync
-			}
-		}
-		if reason != "" && (usable < max(status.WriteQuorum, s.opened.Mirrors[name].Settings().StartQuorum) || !inSync) {
-			return reason + ", and mirror " + name + " needs the backend there"
-		}
-	}
-	return ""
 }
 
 func tooFar(from, to string, limit time.Duration) string {

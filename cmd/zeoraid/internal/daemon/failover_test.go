@@ -54,3 +54,18 @@ func TestJitterAndLostProbesDoNotChangeALink(t *testing.T) {
 		t.Errorf("a dead link has %v, and %v after its repair", l.latency, l.with(ms).latency)
 	}
 }
+
+func TestBrokenLinkDoesNotExcuseAnEarlierFault(t *testing.T) {
+	h := &host{name: "one"}
+	two := cluster.Host{Name: "two", Run: "run", Lends: []string{"blog/two", "shop/two"}}
+	proven := time.Now().Add(-time.Minute)
+	h.faults.began.Store("blog/two", proven.Add(-time.Second))
+	for _, took := range []time.Duration{time.Millisecond, noAnswer} {
+		h.links.byHost = map[string]link{"two": link{proven: proven}.with(took)}
+		for backend, want := range map[string]bool{"blog/two": false, "shop/two": took == noAnswer} {
+			if got := h.access(prospect{Host: two}, backend, []cluster.Host{two}).Unobserved; got != want {
+				t.Errorf("after a probe of %v, backend %s may be intact: %v, want %v", took, backend, got, want)
+			}
+		}
+	}
+}

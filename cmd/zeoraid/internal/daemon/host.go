@@ -36,6 +36,7 @@ type host struct {
 	member    *member.Supervisor // nil unless etcd is embedded
 	addresses hostaddr.Cache
 	links     links
+	faults    backendFaults
 	turns     turns
 	peers     *peers
 	admission *admission
@@ -248,9 +249,6 @@ func (h *host) Warning() string { return h.runner.Warning() }
 
 // Diagnosis implements [diagnosis.Source].
 func (h *host) Diagnosis() diagnosis.Report { return h.runner.Diagnosis() }
-
-// HandOver implements [admin.ClusterMember].
-func (h *host) HandOver(ctx context.Context, next string) error { return h.runner.HandOver(ctx, next) }
 
 // Lease implements [admin.DelayedForcer].
 func (h *host) Lease() time.Duration { return h.Started.Cluster.Lease }

@@ -25,6 +25,7 @@ const (
 // Kinds of the warnings that a host raises.
 const (
 	warningEtcd        = "etcd"         // the cluster's warning, as on-event receives it
+	warningNoLeader    = "no-leader"    // likewise
 	warningHostFault   = "host-fault"   // some hosts cannot serve clients
 	warningLink        = "host-link"    // a running host cannot connect to another
 	warningBackupHosts = "backup-hosts" // a failover would change or end the backups
@@ -187,10 +188,11 @@ func (h *host) watchHosts(ctx context.Context, opened *config.Opened) {
 	})
 }
 
-// reportWarnings passes the cluster's warning to the on-event program of the named mirror
+// reportWarnings passes the cluster's warnings to the on-event program of the named mirror
 // until ctx is done. It runs on every host: a host that has lost etcd may never lead.
 func (h *host) reportWarnings(ctx context.Context, mirror string) {
 	warning := raidstorage.Warning{Kind: warningEtcd}
+	vacancy := raidstorage.Warning{Kind: warningNoLeader} // Since stays zero: further attempts to lead are the same outage
 	monitor.WatchHost(ctx, mirror, h.logger.With("storage", mirror), func() monitor.HostState {
 		state := monitor.HostState{Condition: "unknown"}
 		for _, s := range h.cfg.Load().Storages {
@@ -207,8 +209,23 @@ func (h *host) reportWarnings(ctx context.Context, mirror string) {
 		if warning.Message != "" {
 			state.Warnings = []raidstorage.Warning{warning}
 		}
+		if vacancy.Message = describeVacancy(h.runner.Status(), h.Serving(), vacancy.Message); vacancy.Message != "" {
+			state.Condition, state.Warnings = raidstorage.Failed.String(), append(state.Warnings, vacancy)
+		}
 		return state
 	})
+}
+
+// describeVacancy returns why no host leads, or "". A takeover counts only if the previous one has failed. Without
+// etcd, which has a warning of its own, the previous result stands until this host serves clients.
+func describeVacancy(st cluster.Status, serving bool, previous string) string {
+	switch unknown := st.Err != "" || len(st.Hosts) == 0; {
+	case st.Reason == "", unknown && serving:
+		return ""
+	case unknown:
+		return previous
+	}
+	return "the cluster has no leader, so no mirror is served: " + st.Reason
 }
 
 // warnIf raises w if active is true, and clears it otherwise.

@@ -6,11 +6,13 @@ package daemon
 
 import (
 	"context"
-	"sync"
-	"sync/atomic"
+	"errors"
+	"maps"
+	"slices"
 	"time"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/base/background"
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
 )
 
@@ -45,31 +47,38 @@ func (l *leadership) serveUnlessIsolated(ctx context.Context) error {
 	return nil
 }
 
-// confirmed reports whether this host has the lease, or a mirror that it can commit to without etcd. A
-// successor fences all mirrors before it serves. A negative result takes half a lease.
+// confirmed reports whether the term is confirmed for some mirror. A negative result takes half a lease.
 func (l *leadership) confirmed(ctx context.Context) bool {
 	if l.runner.Status().LeaseLeft > 0 {
 		return true
 	}
 	ctx, cancel := context.WithTimeout(ctx, max(l.Lease()/2, time.Second))
 	defer cancel()
-	var ok atomic.Bool
-	var group sync.WaitGroup
-	check := func(err error) {
-		if l.tenure.Notice(err) == nil {
-			ok.Store(true)
-			cancel()
-		}
-	}
-	group.Go(func() { check(l.tenure.Confirm(ctx)) })
-	if l.member == nil || !l.member.Reverted() { // or its record may be that of a snapshot (rule J10)
-		for name := range l.opened.Mirrors {
-			group.Go(func() { check(l.opened.MirrorStands(ctx, name)) })
-		}
+	if background.Any(ctx, slices.Collect(maps.Keys(l.opened.Mirrors)), l.fresh) == nil {
+		return true
 	}
 	<-ctx.Done()
-	group.Wait()
-	return ok.Load() || l.runner.Status().LeaseLeft > 0
+	return l.runner.Status().LeaseLeft > 0
+}
+
+// fresh implements [gateway.Leader.Fresh]. Without a lease, the leader lock or the mirror's own backends must confirm
+// the term (rule H9). Those of another mirror prove nothing, because a successor may have been started without it.
+func (l *leadership) fresh(ctx context.Context, mirror string) error {
+	if ctx.Err() != nil {
+		return l.tenure.Fresh(ctx)
+	}
+	expired, cancel := context.WithCancel(context.Background())
+	cancel()
+	if err := l.tenure.Fresh(expired); !errors.Is(err, context.Canceled) { // it has a lease, or the term has ended
+		return err
+	}
+	ctx, cancel = context.WithTimeout(ctx, max(l.Lease(), time.Second))
+	defer cancel()
+	checks := []func(context.Context) error{l.tenure.Fresh}
+	if l.member == nil || !l.member.Reverted() { // or its record may be that of a snapshot (rule J10)
+		checks = append(checks, func(ctx context.Context) error { return l.tenure.Notice(l.opened.MirrorStands(ctx, mirror)) })
+	}
+	return background.Any(ctx, checks, func(ctx context.Context, check func(context.Context) error) error { return check(ctx) })
 }
 
 // resume serves clients again, with a new ZEO server and an admin server that refers to it.

@@ -68,11 +68,11 @@ func (l *leadership) serveClients(ctx context.Context) error {
 			l.api.Lead(l.termAPI)
 		}
 		commits := func() bool { return l.commits(s) }
-		t.Serving(cluster.Service{Works: s.checkLocks, Stands: l.opened.Stands, Commits: commits, Suits: l.suits, BeforeUpdate: l.beforeUpdate})
+		t.Serving(cluster.Service{Works: s.checkLocks, Commits: commits, Suits: l.suits, BeforeUpdate: l.beforeUpdate})
 		s.printReady(listeners, nil)
 		return nil
 	}
-	err := l.gateway.Lead(ctx, gateway.Leader{Term: t.Number(), Storages: l.opened.Storages, Fresh: t.Fresh, Ready: ready})
+	err := l.gateway.Lead(ctx, gateway.Leader{Term: t.Number(), Storages: l.opened.Storages, Fresh: l.fresh, Ready: ready})
 	l.serving = err == nil
 	return t.Notice(err)
 }
@@ -84,6 +84,10 @@ func (l *leadership) run(ctx context.Context) error {
 	var group errgroup.Group
 	group.Go(func() error {
 		l.watchHosts(ctx, l.opened)
+		return nil
+	})
+	group.Go(func() error {
+		l.watchFaults(ctx)
 		return nil
 	})
 	group.Go(func() error {

@@ -38,6 +38,7 @@ const (
 type link struct {
 	samples [linkSamples]time.Duration // the latest round-trip times
 	latency time.Duration              // as announced, or noAnswer
+	proven  time.Time                  // when the last probe began whose payload has arrived
 }
 
 // with returns l after one more probe.
@@ -87,34 +88,46 @@ func (l *links) justFailed(name string) bool {
 	return l.byHost[name].samples[0] == noAnswer
 }
 
+// mayExplain reports whether the link to a host is down, and may have been since the given time.
+func (l *links) mayExplain(name string, since time.Time) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.byHost[name].samples[0] == noAnswer && l.byHost[name].proven.Before(since)
+}
+
 // probeLinks connects to the cluster port of each other host once.
 func (h *host) probeLinks(ctx context.Context) {
 	if !h.admission.mayDial() {
 		return
 	}
 	hosts, running := h.ownCluster().Hosts, h.runner.Status().Hosts
-	took := make([]time.Duration, len(hosts))
+	began, took, payload := time.Now(), make([]time.Duration, len(hosts)), make([]bool, len(hosts))
 	var group sync.WaitGroup
 	for i, v := range hosts {
 		// Versions before 0.5.0 would log each probe.
 		if v.Name == h.name || slices.ContainsFunc(running, func(r cluster.Host) bool { return r.Name == v.Name && r.Run == "" }) {
 			continue
 		}
-		group.Go(func() { took[i] = h.probeLink(ctx, v) })
+		payload[i] = h.links.needsPayload(v.Name)
+		group.Go(func() { took[i] = h.probeLink(ctx, v, payload[i]) })
 	}
 	group.Wait()
 	h.links.mu.Lock()
 	defer h.links.mu.Unlock()
 	next := make(map[string]link)
 	for i, v := range hosts {
-		next[v.Name] = h.links.byHost[v.Name].with(took[i])
+		l := h.links.byHost[v.Name].with(took[i])
+		if payload[i] && took[i] != noAnswer {
+			l.proven = began
+		}
+		next[v.Name] = l
 	}
 	h.links.byHost = next
 	h.links.rounds++
 }
 
 // probeLink returns the round-trip time to a host, or noAnswer.
-func (h *host) probeLink(ctx context.Context, to config.Host) time.Duration {
+func (h *host) probeLink(ctx context.Context, to config.Host, payload bool) time.Duration {
 	dialing, cancel := context.WithTimeout(ctx, linkTimeout)
 	defer cancel()
 	began := time.Now()
@@ -125,7 +138,7 @@ func (h *host) probeLink(ctx context.Context, to config.Host) time.Duration {
 	took := time.Since(began)
 	defer nc.Close()
 	defer context.AfterFunc(ctx, func() { nc.Close() })()
-	if h.links.needsPayload(to.Name) && linkprobe.Send(nc, linkTimeout) != nil {
+	if payload && linkprobe.Send(nc, linkTimeout) != nil {
 		return noAnswer
 	}
 	return took

@@ -58,6 +58,7 @@ const (
 	askStanding = "standing" // is the sender a member?
 	askGateway  = "gateway"  // the same, if the receiver leads; a member then gets its ZEO server
 	askAdmin    = "admin"    // the same in any role; a member then gets the admin API
+	askBackends = "backends" // which backends of the receiver are broken?
 )
 
 type question struct {
@@ -89,6 +90,8 @@ type answer struct {
 	// Bid is that of the answering host. Committed is set if its commits have voided the sender's.
 	Bid       *bid `json:"bid,omitempty"`
 	Committed bool `json:"committed,omitempty"`
+	// Broken answers askBackends.
+	Broken []string `json:"broken,omitempty"`
 }
 
 // peers asks and answers the questions of a host.
@@ -176,6 +179,9 @@ func (p *peers) answer(ctx context.Context, line string) (string, func(net.Conn)
 	a.Admin = q.Kind == askAdmin
 	if q.Kind == askStanding || q.Kind == askGateway && a.Leads || a.Admin && p.takesAdminRequests() {
 		p.judge(ctx, q.From, &a)
+	}
+	if q.Kind == askBackends {
+		a.Broken = p.h.checkExports(ctx)
 	}
 	if q.Bid != nil && a.Standing == standingMember {
 		p.h.acceptBid(q.From.Host, q.Bid, &a)

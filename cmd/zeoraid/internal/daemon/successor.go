@@ -1,51 +1,159 @@
 package daemon
 
-// One host leads all mirrors, so a leader that is cut off from a standby must not leave one mirror in sync only
-// on its own side while another is in sync only on the other (rule H26).
+// One host leads all mirrors. A leader therefore hands over only to a host that could start each of them (rule H28).
+// If it is cut off from a standby, it must not leave one mirror in sync only on its own side while another is in
+// sync only on the other (rule H26).
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"maps"
 	"slices"
+	"time"
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
+	"github.com/zeoraid/raidstorage/internal/mirror/succession"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
-// suffice reports whether a leader could commit to a mirror with the given backends, named MIRROR/BACKEND.
-func suffice(backends []string, mirror string, st raidstorage.Status) bool {
-	usable, inSync := 0, false
-	for _, b := range st.Backends {
-		if b.Role == raidstorage.RoleFull && !slices.Contains(st.Membership.Disabled, b.Name) && slices.Contains(backends, config.MemberName(mirror, b.Name)) {
-			usable, inSync = usable+1, inSync || slices.Contains(st.Membership.InSync, b.Name)
-		}
-	}
-	return inSync && usable >= st.WriteQuorum
+// switchoverPatience is how long a switchover waits for an obstacle to pass. The announcements of a host that has
+// just started are out of date.
+const switchoverPatience = 3 * time.Second
+
+// prospect is a host as the next leader, with the assumptions under which it is judged.
+type prospect struct {
+	cluster.Host
+	without    []string // the hosts whose backends it must not need
+	broken     []string // the result of surveyBackends
+	timely     bool     // it must not need distant backends
+	startOnly  bool     // it only has to start a mirror that accepts no commits now
+	optimistic bool     // every fault of another host's backend may be the leader's own
 }
 
-// suits implements [cluster.Service.Suits].
-func (l *leadership) suits(next cluster.Host) bool {
-	for name, m := range l.opened.Mirrors {
-		if !suffice(next.Reaches, name, m.Status()) {
-			return false
+// obstacle returns why next could not serve one of the mirrors, or "".
+func (h *host) obstacle(next prospect, mirrors ...succession.Mirror) string {
+	running := h.runner.Status().Hosts
+	for _, m := range mirrors {
+		if next.startOnly && m.Condition == raidstorage.Failed {
+			m.WriteQuorum = 0
+		}
+		access := func(b raidstorage.BackendStatus) succession.Access {
+			return h.access(next, config.MemberName(m.Name, b.Name), running)
+		}
+		if reason := m.Obstacle(access); reason != "" {
+			return reason
 		}
 	}
-	return true
+	return ""
+}
+
+// access describes the way from next to a backend, named MIRROR/BACKEND.
+func (h *host) access(next prospect, backend string, running []cluster.Host) succession.Access {
+	a := succession.Access{Host: h.name}
+	if !slices.Contains(h.exports, backend) {
+		i := slices.IndexFunc(running, func(v cluster.Host) bool { return slices.Contains(v.Lends, backend) })
+		if i < 0 {
+			return succession.Access{Blocked: "the host of backend " + backend + " is down"}
+		}
+		a.Host = running[i].Name
+		isProbed := running[i].Run != "" // see probeLinks
+		mayBeOwnFault := next.optimistic || !isProbed || h.links.mayExplain(a.Host, h.faults.since(backend))
+		a.Unobserved = next.Name != h.name && mayBeOwnFault
+	}
+	switch {
+	case slices.Contains(next.without, a.Host):
+		a.Excluded = true
+	case slices.Contains(next.broken, backend):
+		a.Blocked = fmt.Sprintf("backend %s fails its health check on host %s", backend, a.Host)
+	case slices.Contains(next.Unreachable, a.Host):
+		a.Blocked = fmt.Sprintf("host %s cannot connect to the cluster port of host %s", next.Name, a.Host)
+	case next.timely && next.Latency[a.Host] > maxBackendLatency:
+		a.Blocked = tooFar(next.Name, a.Host, maxBackendLatency)
+	}
+	return a
+}
+
+// mirrors returns the mirrors in the order of their names, or nil unless this host leads.
+func (h *host) mirrors() (all []succession.Mirror) {
+	if s := h.service.Load(); s != nil {
+		for _, name := range slices.Sorted(maps.Keys(s.opened.Mirrors)) {
+			all = append(all, succession.Of(name, s.opened.Mirrors[name]))
+		}
+	}
+	return all
+}
+
+// suits implements [cluster.Service.Suits]. A leader that commits to no mirror has no site to protect, and the cause
+// may be one that the probes of its links do not show, such as its certificate.
+func (l *leadership) suits(next cluster.Host) bool {
+	mirrors := l.mirrors()
+	commitsToAny := slices.ContainsFunc(mirrors, func(m succession.Mirror) bool { return m.Condition != raidstorage.Failed })
+	broken, _ := l.faults.broken.Load().([]string)
+	return l.obstacle(prospect{Host: next, broken: broken, startOnly: l.currentFault() != "", optimistic: !commitsToAny}, mirrors...) == ""
+}
+
+// HandOver implements [admin.ClusterMember].
+func (h *host) HandOver(ctx context.Context, next string) error {
+	if h.service.Load() == nil || next == h.name {
+		return h.runner.HandOver(ctx, next)
+	}
+	for end := time.Now().Add(switchoverPatience); ; {
+		chosen, obstacle := h.chooseSuccessor(next, h.surveyBackends(ctx))
+		if obstacle == "" {
+			return h.runner.HandOver(ctx, chosen)
+		}
+		if time.Now().After(end) {
+			return &storage.InvalidError{Op: "switchover", Reason: obstacle + "; no mirror would be served, so repair or restore that one first"}
+		}
+		if err := backoff.Sleep(ctx, hostPollInterval); err != nil {
+			return err
+		}
+	}
+}
+
+// chooseSuccessor returns the host for a switchover to requested, which is "" for any, or else what rules it out.
+// The runner refuses the hosts that are not eligible, and chooses among them unless some have an obstacle.
+func (h *host) chooseSuccessor(requested string, broken []string) (chosen, obstacle string) {
+	st, mirrors := h.runner.Status(), h.mirrors()
+	var able []cluster.Host
+	for _, v := range st.Hosts {
+		if isAsked := requested == "" || v.Name == requested; !isAsked || v.Name == h.name || v.NeverLeads {
+			continue
+		}
+		if reason := h.obstacle(prospect{Host: v, broken: broken, startOnly: true}, mirrors...); reason != "" {
+			obstacle = cmp.Or(obstacle, "host "+v.Name+" could not take over: "+reason)
+		} else {
+			able = append(able, v)
+		}
+	}
+	st.Hosts = able
+	if best := successors(st); obstacle != "" && len(best) > 0 {
+		return best[0].Name, ""
+	}
+	return requested, obstacle
+}
+
+// self returns this host as a prospect that does without the hosts that it has just failed to reach.
+func (h *host) self() prospect {
+	p := prospect{Host: cluster.Host{Name: h.name}}
+	for _, v := range h.runner.Status().Hosts {
+		if h.links.justFailed(v.Name) {
+			p.without = append(p.without, v.Name)
+		}
+	}
+	return p
 }
 
 // commits implements [cluster.Service.Commits]. A mirror keeps its last backends in sync until a vote fails on them,
 // and the vote of a lost standby can delay that, so the links count too.
 func (l *leadership) commits(s *service) bool {
-	live := s.liveBackends()
-	linked := l.withoutBackendsOf(live, l.links.justFailed)
-	for name, m := range l.opened.Mirrors {
-		if st := m.Status(); suffice(live, name, st) && !suffice(linked, name, st) {
-			return false
-		}
-	}
-	return s.canCommit()
+	self := l.self()
+	isCutOff := len(self.without) > 0 && l.obstacle(self, l.mirrors()...) != ""
+	return !isCutOff && s.canCommit()
 }
 
 // withoutBackendsOf returns backends without those of the running hosts that are cut off.
@@ -93,19 +201,16 @@ func (l *leadership) beforeUpdate(ctx context.Context, mirror string, record rai
 // strands reports whether next, which this host cannot reach, could lead now but not with the new record of a
 // mirror, while another mirror cannot do without it.
 func (l *leadership) strands(next cluster.Host, mirror string, record raidstorage.Membership) bool {
-	without := func(all, lost []string) []string {
-		return slices.DeleteFunc(slices.Clone(all), func(name string) bool { return slices.Contains(lost, name) })
-	}
-	next.Reaches = without(next.Reaches, l.exports)
-	own := without(l.reachableBackends(), next.Lends)
+	mirrors := l.mirrors()
+	successor := prospect{Host: next, without: []string{l.name}}
 	var needed, disqualified bool
-	for name, m := range l.opened.Mirrors {
-		if st := m.Status(); name != mirror {
-			needed = needed || !suffice(own, name, st)
+	for _, m := range mirrors {
+		if m.Name != mirror {
+			needed = needed || l.obstacle(l.self(), m) != ""
 		} else {
-			st.Membership = record
-			disqualified = !suffice(next.Reaches, name, st)
+			m.Membership = record
+			disqualified = l.obstacle(successor, m) != ""
 		}
 	}
-	return needed && disqualified && l.suits(next)
+	return needed && disqualified && l.obstacle(successor, mirrors...) == ""
 }
