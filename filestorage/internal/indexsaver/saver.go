@@ -59,7 +59,7 @@ const (
 	afterTransactions = 10_000
 	// bulkFactor is how many times the size of the index file a copy appends between two saves. They
 	// would otherwise take half of the disk's bandwidth.
-	bulkFactor = 32
+	bulkFactor = 64
 	// MinPeriod and periodicRate, in bytes per second, limit the periodic saves.
 	MinPeriod    = 10 * time.Second
 	periodicRate = 32 << 10
