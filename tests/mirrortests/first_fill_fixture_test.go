@@ -22,10 +22,10 @@ import (
 )
 
 const (
-	saidBytes     = "copied the log as bytes"
-	saidRereading = "reading the source of a copy again"
-	saidConfirmed = "second read has confirmed"
-	saidScrubbed  = "backends were compared"
+	messageBytes     = "copied the log as bytes"
+	messageRereading = "reading the source of a copy again"
+	messageConfirmed = "second read has confirmed"
+	messageScrubbed  = "backends were compared"
 )
 
 // firstFill is a site that moves in: its first backend has files without sums, and the others are empty.
@@ -117,7 +117,7 @@ func (f *firstFill) start() {
 func (f *firstFill) stallSecondRead() {
 	until := time.Now().Add(2 * time.Second)
 	f.onRead.Store(new(func(b []byte) error {
-		if f.said(saidRereading) && len(b) == 256<<10 {
+		if f.hasLogged(messageRereading) && len(b) == 256<<10 {
 			<-time.After(time.Until(until))
 		}
 		return nil
@@ -134,11 +134,11 @@ func (f *firstFill) misread(text string, when func() bool) {
 	}))
 }
 
-func (f *firstFill) said(text string) bool { return strings.Contains(f.log.String(), text) }
+func (f *firstFill) hasLogged(text string) bool { return strings.Contains(f.log.String(), text) }
 
-func (f *firstFill) wantSaid(text string, want bool) {
+func (f *firstFill) wantLogged(text string, want bool) {
 	f.t.Helper()
-	wantSame(f.t, text, f.said(text), want)
+	wantSame(f.t, text, f.hasLogged(text), want)
 }
 
 func (f *firstFill) contents(i int) []byte {

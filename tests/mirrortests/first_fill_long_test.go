@@ -122,9 +122,9 @@ func TestFirstFillGivesTheSameBackendByBothMethods(t *testing.T) {
 					wantSame(t, fmt.Sprint("joins despite ", err), err == nil, c.joins)
 					letPass(time.Second)
 					f.stop()
-					f.wantSaid(saidBytes, i == 1)
+					f.wantLogged(messageBytes, i == 1)
 				}
-				f.wantSaid(saidConfirmed, c.confirmed)
+				f.wantLogged(messageConfirmed, c.confirmed)
 				if diff := cmp.Diff(f.describe(1), f.describe(2)); diff != "" {
 					t.Errorf("by bytes (-) and by records (+):\n%.3000s", diff)
 				}
@@ -166,8 +166,8 @@ func TestFirstFillIsCheckedWhateverHappensBetweenItsReads(t *testing.T) {
 			wantSame(f.t, "recover", f.m.Recover(f.t.Context(), "b2"), nil)
 		}, true},
 		"forced start from the target": {func(f *firstFill) { f.stop(); f.forceAndWant("b2", false); f.stop(); f.cfg.Force = nil; f.start() }, true},
-		"misread log":                  {func(f *firstFill) { f.misread("page 28.", func() bool { return !f.said("not enough") }) }, true},
-		"misread blob":                 {func(f *firstFill) { f.misread("photo 1.", func() bool { return !f.said("not enough") }) }, true},
+		"misread log":                  {func(f *firstFill) { f.misread("page 28.", func() bool { return !f.hasLogged("not enough") }) }, true},
+		"misread blob":                 {func(f *firstFill) { f.misread("photo 1.", func() bool { return !f.hasLogged("not enough") }) }, true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			onFirstFill(t, 2, func(t *testing.T, f *firstFill) {
@@ -175,11 +175,11 @@ func TestFirstFillIsCheckedWhateverHappensBetweenItsReads(t *testing.T) {
 				f.stallSecondRead()
 				f.start()
 				f.wantInSync("b1", "b2")
-				f.wantSaid(saidRereading, true)
+				f.wantLogged(messageRereading, true)
 				wantSame(t, "checked after one read", f.isChecked(0), false)
 				c.do(f)
 				letPass(time.Minute)
-				f.wantSaid(saidScrubbed, c.scrubs)
+				f.wantLogged(messageScrubbed, c.scrubs)
 				f.wantProtected()
 			})
 		})
@@ -191,7 +191,7 @@ func TestFirstFillOfTwoBackendsNeedsNoScrub(t *testing.T) {
 		f.write(30)
 		f.start()
 		f.wantProtected()
-		f.wantSaid(saidScrubbed, false)
+		f.wantLogged(messageScrubbed, false)
 	})
 }
 
@@ -213,8 +213,8 @@ func TestInterruptedFirstFillResumesAsBytes(t *testing.T) {
 		f.put(map[raidstorage.OID]string{1: storagetest.Pickled("new")})
 		wantSame(t, "recover", f.m.Recover(t.Context(), "b2"), nil)
 		letPass(time.Second)
-		wantSame(t, "byte copies", strings.Count(f.log.String(), saidBytes), 2)
-		f.wantSaid(saidConfirmed, true)
+		wantSame(t, "byte copies", strings.Count(f.log.String(), messageBytes), 2)
+		f.wantLogged(messageConfirmed, true)
 		f.wantProtected()
 	})
 }
@@ -232,8 +232,8 @@ func TestFirstFillFindsAWrongIndex(t *testing.T) {
 		wantSame(t, "index", errors.Join(err, os.WriteFile(f.file(0)+".index", bytes.Replace(index, entry(28), entry(25), 1), 0o600)), nil)
 		f.start()
 		letPass(time.Minute)
-		f.wantSaid(saidBytes, true)
-		f.wantSaid(saidScrubbed, true)
+		f.wantLogged(messageBytes, true)
+		f.wantLogged(messageScrubbed, true)
 		wantSame(t, "found", f.m.Status().Scrub.Findings > 0, true)
 	})
 }
@@ -246,7 +246,7 @@ func TestSecondReadYieldsToClients(t *testing.T) {
 				f.write(250)
 				var reading atomic.Int32
 				f.onRead.Store(new(func(b []byte) error {
-					if len(b) > 32<<10 && f.said(saidRereading) {
+					if len(b) > 32<<10 && f.hasLogged(messageRereading) {
 						reading.Add(1)
 						defer reading.Add(-1)
 						<-time.After(request)
@@ -258,7 +258,7 @@ func TestSecondReadYieldsToClients(t *testing.T) {
 				for range 1000 {
 					if letPass(request / 2); reading.Load() > 0 {
 						used++
-					} else if f.said(saidRereading) && !f.said(saidConfirmed) {
+					} else if f.hasLogged(messageRereading) && !f.hasLogged(messageConfirmed) {
 						idle++
 					}
 					if busy {
@@ -266,7 +266,7 @@ func TestSecondReadYieldsToClients(t *testing.T) {
 						wantSame(t, "load", err, nil)
 					}
 				}
-				if f.wantSaid(saidConfirmed, true); busy && idle < used*3/4 || !busy && idle > 0 {
+				if f.wantLogged(messageConfirmed, true); busy && idle < used*3/4 || !busy && idle > 0 {
 					t.Errorf("the disk was in use %d times, and idle %d times", used, idle)
 				}
 			})

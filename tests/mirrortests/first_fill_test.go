@@ -19,7 +19,7 @@ func TestFirstFillIsCheckedAfterTwoReads(t *testing.T) {
 		f.stop()
 		f.start()
 		f.wantProtected()
-		f.wantSaid(saidScrubbed, false)
+		f.wantLogged(messageScrubbed, false)
 	})
 }
 
@@ -44,11 +44,11 @@ func TestFirstFillThatHasMisreadItsSourceIsReported(t *testing.T) {
 		t.Run(text, func(t *testing.T) {
 			onFirstFill(t, 2, func(t *testing.T, f *firstFill) {
 				f.write(30)
-				f.misread(text, func() bool { return !f.said(saidBytes) })
+				f.misread(text, func() bool { return !f.hasLogged(messageBytes) })
 				f.start()
-				f.wantSaid(saidRereading, true)
+				f.wantLogged(messageRereading, true)
 				letPass(time.Minute)
-				f.wantSaid(saidConfirmed, false)
+				f.wantLogged(messageConfirmed, false)
 				wantSame(t, "checked", f.isChecked(0), false)
 				wantSame(t, "warning", warnsOfDamage(f.m), true)
 			})
