@@ -187,6 +187,7 @@ type recovery struct {
 	as        joinMode
 	writer    guard.Held[*logcopy.Writer] // none until the first copy
 
+	marked      bool             // see markTarget
 	unconfirmed *unconfirmedCopy // nil unless bytes without sums were copied
 
 	late bool // an attempt to join took too long
@@ -814,7 +815,7 @@ func (r *recovery) enter(ctx context.Context, last TID) error {
 	next.New = withoutNames(next.New, name)
 	next.PackHorizon = max(next.PackHorizon, r.found.TargetHorizon)
 	r.b.keepBlobPlace(&next)
-	if r.unconfirmed != nil { // a forced start must not take its mark for a sign of foreign files
+	if r.marked { // a forced start must not take its mark for a sign of foreign files
 		setListed(&next.Generation.Imported, name, true)
 		slices.Sort(next.Generation.Imported)
 	}

@@ -35,8 +35,13 @@ func (r *recovery) copyBytes(ctx context.Context) error {
 		}
 		c := &byteCopy{recovery: r, from: source, after: prefix, through: through}
 		confirmer := r.m.confirmerOf(ctx, source)
+		if confirmer != nil { // first, because an interrupted copy keeps what it has written
+			if err := r.markTarget(ctx); err != nil {
+				return err
+			}
+		}
 		if err = c.run(ctx); err == nil && confirmer != nil && r.last > prefix.Last {
-			err = r.markUnconfirmed(ctx, confirmer, r.last >= through)
+			err = r.noteUnconfirmed(ctx, confirmer, r.last >= through)
 		}
 		if err != nil {
 			return err

@@ -70,21 +70,27 @@ func (m *Mirror) confirmerOf(ctx context.Context, source *session) *session {
 			return c.source
 		}
 	}
-	if c, err := source.storage.Coverage(ctx); err == nil && c.Uncompared && c.Covered < c.Bytes {
+	if c, err := source.storage.Coverage(ctx); err != nil || c.Uncompared && c.Covered < c.Bytes {
 		return source
 	}
 	return nil
 }
 
-// markUnconfirmed records that the target has received bytes that source must confirm.
-func (r *recovery) markUnconfirmed(ctx context.Context, source *session, whole bool) error {
+// markTarget makes the target count as uncompared.
+func (r *recovery) markTarget(ctx context.Context) error {
+	r.marked = true
+	_, err := r.target.storage.Adopt(ctx, txlink.Adoption{Copy: &txlink.CopyCheck{Step: txlink.MarkTarget}})
+	return err
+}
+
+// noteUnconfirmed records that the target has received bytes that source must confirm.
+func (r *recovery) noteUnconfirmed(ctx context.Context, source *session, whole bool) error {
 	prefix, err := r.target.storage.Prefix(ctx)
 	if err != nil {
 		return err
 	}
 	r.unconfirmed = &unconfirmedCopy{source: source, target: r.target, prefix: prefix, whole: whole}
-	_, err = r.target.storage.Adopt(ctx, r.unconfirmed.step(txlink.MarkTarget))
-	return err
+	return nil
 }
 
 func (c *unconfirmedCopy) step(step txlink.CopyStep) txlink.Adoption {

@@ -4,6 +4,7 @@ package mirrortests
 
 import (
 	"bytes"
+	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -19,6 +20,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
@@ -216,6 +218,27 @@ func TestInterruptedFirstFillResumesAsBytes(t *testing.T) {
 		wantSame(t, "byte copies", strings.Count(f.log.String(), messageBytes), 2)
 		f.wantLogged(messageConfirmed, true)
 		f.wantProtected()
+	})
+}
+
+func TestCanceledFirstFillLeavesItsTargetUncompared(t *testing.T) {
+	onFirstFill(t, 2, func(t *testing.T, f *firstFill) {
+		f.cfg.AutoRecover = raidstorage.AutoRecoverOff
+		f.write(100)
+		f.start()
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		f.onRead.Store(new(func([]byte) error {
+			if info, err := os.Stat(f.file(1)); err == nil && info.Size() > 500<<10 {
+				cancel()
+			}
+			return nil
+		}))
+		wantSame(t, "canceled", errors.Is(f.m.Recover(ctx, "b2"), context.Canceled), true)
+		letPass(time.Second)
+		target := (&byteFill{disks: f.disks}).alone(1)
+		coverage, _ := txlink.SumKeeperOf[storage.Storage](target).Coverage(t.Context())
+		wantSame(t, "uncompared", coverage.Uncompared, true)
 	})
 }
 
