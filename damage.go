@@ -21,9 +21,7 @@ import (
 //
 // Without checked reads, loads avoid only the first 100 damaged transactions of a backend.
 //
-// A restart brings the scrub forward if the last one has left differences. Automatic recovery also starts a scrub,
-// even without a schedule, for data that is uncompared (rule Q4), as in backends that were copied by hand. A scrub
-// pauses for packs, resyncs and reloads, and resumes after a restart.
+// If the last scrub has left differences, a restart brings the next one forward.
 
 // While the list keeps changing, the pause between its saves doubles from minDamageSavePause.
 const (

@@ -40,8 +40,4 @@
 // Pages of other sites cannot reach the API through a browser on the same machine: on the loopback
 // interface, the API rejects domain names in the Host header. A reverse proxy must send an IP
 // address or localhost.
-//
-// A usage scan counts a blob twice if an undo has reused it. For each estimate of a pack, it reads the other storages
-// without a rate limit.
-// The server keeps the last report until it restarts or stops leading.
 package admin

@@ -104,6 +104,8 @@ func (c Client) Usage(ctx context.Context, mirror string) (*UsageState, error) {
 }
 
 // usage starts, joins or cancels a scan. Like a pack, the scan continues if its client disconnects.
+// It counts a blob twice if an undo has reused it. For each estimate of a pack, it reads the other storages
+// without a rate limit. The server keeps the last report until it restarts or stops leading.
 func (s *Server) usage(q *request) {
 	if q.body.Cancel {
 		text := "no scan is running"

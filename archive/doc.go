@@ -47,7 +47,4 @@
 // A copy of a server that includes its membership record has the same ID, and cannot be refused. Its
 // runs never replace the original's. Once both have archived different transactions, they are
 // reported as clones, expiry stops, and a restore must name a run.
-//
-// The first base reads each blob from every backend, and so does the base after a conversion or a restore from other
-// files. A server spends up to 3 s on its final upload. A restore retries a failing store for a minute.
 package archive

@@ -120,7 +120,7 @@ func (ar *Archiver) Blobs(ctx context.Context) (blobs *Blobs, err error) {
 	return blobs, err
 }
 
-// surveyOwn opens and surveys the archive, unless it belongs to another database. own is the history of
+// surveyOwn opens and surveys the archive. own is the history of
 // the archiver's run, or else the current timeline. It is nil if there is none, and after an error.
 func (ar *Archiver) surveyOwn(ctx context.Context) (a *Archive, sv *survey, own *history, err error) {
 	id, err := ar.state.ownRun()

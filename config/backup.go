@@ -13,9 +13,6 @@ import (
 	"github.com/zeoraid/raidstorage/internal/setup/archiveurl"
 )
 
-// A command that takes a <backup> section from -config needs the whole configuration to be valid on its machine,
-// including the directories that it names.
-
 // Backup is a <backup> section: a continuous backup of a mirror. Zero durations select the defaults
 // of [archive.Config].
 type Backup struct {

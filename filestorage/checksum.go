@@ -12,7 +12,6 @@ import (
 
 // maxChecksummedMeta bounds the metadata of a checksummed transaction, so that its whole header is
 // part of the first write.
-// A pack also omits the checksum of a transaction with more than 32 MB of data.
 const maxChecksummedMeta = 8 << 10
 
 // addSum continues a CRC-32C.
@@ -22,6 +21,7 @@ func addSum(sum uint32, b []byte) uint32 {
 
 // addFooter adds a checksum footer to the transaction's extension, if it can have one. A NoSync storage
 // guarantees no durability and writes no checksums, so its files match Python's byte for byte.
+// A transaction with more than spillAfter bytes of data, or more than maxChecksummedMeta of metadata, gets none.
 func (p *pending) addFooter(tail commitqueue.Tail) {
 	meta := &p.t.meta
 	p.extension = meta.Extension

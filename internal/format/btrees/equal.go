@@ -13,7 +13,7 @@ import (
 // 0.0 and -0.0, and dicts or attributes in another order. It does not depend on a class's __eq__, so
 // NaN and instances equal their own copies. It ignores only what a program cannot choose: the
 // encoding, the identity of strings and tuples, and the order of a set.
-// In a database that only Python 2 uses, that includes the order of a dict.
+// In a database that only Python 2 uses, it also ignores the order of a dict.
 type comparison struct {
 	rules
 	// The mutable objects that have been paired. Both values must share their parts alike.

@@ -2,8 +2,8 @@
 // undone, so a wrong clock or a forgotten flag must not remove history unnoticed. It also warns the
 // other users of a time if transactions are dated in the future.
 //
-// A local time that occurs twice means the earlier one, which keeps more history. Once the clock has caught up with
-// misdated transactions, nothing warns of them any more.
+// A local pack time that occurs twice, as at the end of daylight saving, means the earlier one, which keeps
+// more history. Once the clock has caught up with misdated transactions, nothing warns of them any more.
 package packtime
 
 import (

@@ -5,14 +5,12 @@ package verify
 //
 //   - All archives together have one vote, and abstain if they disagree.
 //   - A blob on which the replicas disagreed when it was archived has none, nor has one of an earlier generation.
+//   - A blob that was archived from a single replica has no vote.
 //   - That vote never overrules two replicas that agree, and without [Options.Repair] it degrades
 //     no replica.
 //   - An archived blob that matches no replica is only reported, or replaced with [Options.AcceptDamage].
 //
 // A failure to read an archive is never a finding, and never counts against a replica.
-//
-// A blob that was archived from a single replica has no vote either. The operator then decides by moving the damaged
-// file away.
 
 import (
 	"context"

@@ -16,14 +16,6 @@ import (
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
-// A proxy takes its storages and settings from the leader, so it can start only while all storages are
-// available. It opens two connections for each storage, and up to gatewayproto.Slots more for commits.
-// The leader lists the proxy's clients, but counts only the loads that miss the cache.
-//
-// A lost connection or a new leader only empties the cache. Clients must reconnect if a standalone server
-// restarts, transactions are discarded, the settings change, or the proxy has missed more than the
-// leader's invalidation queue.
-
 // proxyGrace is how long voted transactions may take when a proxy stops.
 const proxyGrace = 10 * time.Second
 
@@ -34,6 +26,11 @@ const proxyGrace = 10 * time.Second
 //
 // The cache of cfg.Client is divided among the storages. It belongs to a link, so no revision outlives
 // the connection that delivers its invalidations.
+//
+// It can start only while all storages are available. The leader lists the proxy's clients, but counts only
+// the loads that miss the cache. A lost connection or a new leader only empties the cache. Clients must
+// reconnect if a standalone server restarts, transactions are discarded, the settings change, or the proxy
+// has missed more than the leader's invalidation queue.
 func RunProxy(ctx context.Context, cfg Config, leader gatewayproto.Settings, use func(*zeoserver.Server)) error {
 	if len(leader.Storages) == 0 {
 		return errors.New("the server has no storage")

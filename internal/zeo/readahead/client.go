@@ -10,9 +10,6 @@ import (
 // A client's credit is the bytes that it may be sent ahead. Each byte that it needs earns
 // bytesPerNeeded, and each byte that it is sent costs one. Whatever the predictions are, it thus
 // receives at most initialCredit plus bytesPerNeeded times what it needs.
-//
-// Only records that are cheap to read are sent ahead: those of a local backend that are in the page
-// cache. The references in encrypted records cannot be followed.
 const (
 	bytesPerNeeded = 1.8
 	initialCredit  = 48 << 10

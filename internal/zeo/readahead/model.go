@@ -7,6 +7,9 @@
 // Each link has a kind, such as "second of three references of a Document". The [Model] counts for
 // each kind how often a client that used the source went on to use the target.
 // A [Client] follows links from a miss, the most probable first, while its credit lasts.
+//
+// Only records that are cheap to read are sent ahead: those of a local backend that are in the page
+// cache. The references in encrypted records cannot be followed.
 package readahead
 
 import (

@@ -119,6 +119,8 @@ class ChannelPool:
 
     The server accepts the token only while that connection is open, so a channel cannot reach
     another server, or the same one after a restart (rule Y3).
+
+    Loads from ZEO's own server use no side channel.
     """
 
     def __init__(self, main: Any, token: bytes, cache: TieredCache, interval: float, stats: dict[str, int]) -> None:

@@ -59,7 +59,7 @@ class Monitor:
     A proxy or a standby that waits for its server opens no side channel. Loads that could block
     "alive" are therefore held back until a channel is reserved for probes.
 
-    Detection takes 1 to 1.4 timeouts. Loads from ZEO's own server use no side channel.
+    Detection takes 1 to 1.4 timeouts.
     """
 
     def __init__(self, pool: ChannelPool) -> None:

@@ -6,8 +6,7 @@ package daemon
 //
 // The checks read a bucket only every 15 minutes, and when its settings change. On a standby that does not
 // listen, they miss another program on the ZEO port. If they cannot read the configuration again, they cover only
-// the state directory, the ZEO addresses, and the certificates and on-event program in use. A proxy checks only
-// its certificates, every hour, and logs the findings.
+// the state directory, the ZEO addresses, and the certificates and on-event program in use.
 
 import (
 	"context"

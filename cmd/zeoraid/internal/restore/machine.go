@@ -44,7 +44,7 @@ func (p *Plan) checkServers(ctx context.Context) error {
 			continue
 		}
 		if err := own.Check(ctx, v.Identity); errtype.Is[*serverid.MismatchError](err) {
-			return location.Refuse("correct its address in <cluster>; if it is this site's host, restart it with the current file", "host %s: %v", v.name, err)
+			return location.Refuse("correct its address in <cluster>; if it is this cluster's host, restart it with the current file", "host %s: %v", v.name, err)
 		}
 	}
 	return nil
