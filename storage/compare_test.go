@@ -318,6 +318,7 @@ func TestSpeedOfPlainAppends(t *testing.T) {
 }
 
 // As in a mirror, a vote checks that the file is still at its path and appends, and a finish sets the status.
+// Preallocated files would sync faster, but a concurrent cp could then miss commits.
 func TestSpeedOfPlainVotes(t *testing.T) {
 	vote := func(f *os.File, end int64) error {
 		_, missing := os.Stat(f.Name())
