@@ -1,3 +1,5 @@
+//go:build linux
+
 package maintenance
 
 import (
@@ -22,6 +24,7 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/testkit/disktest"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -29,31 +32,40 @@ import (
 func BenchmarkMaintenance(b *testing.B) {
 	objects, err := strconv.Atoi(cmp.Or(os.Getenv("RAIDSTORAGE_OBJECTS"), "200000"))
 	must(b, err)
-	db := &database{dir: filepath.Join(b.TempDir(), "db"), objects: objects, summed: true}
+	db := &database{dirs: make(map[string]string), objects: objects, uncached: os.Getenv("RAIDSTORAGE_UNCACHED") != ""}
+	for _, name := range []string{"first", "second"} {
+		disk := b.TempDir()
+		if os.Getenv("RAIDSTORAGE_SLOW_DISKS") != "" {
+			disk = disktest.NewSlow(b, 1<<30+1000*int64(objects)).Dir
+		}
+		db.dirs[name] = filepath.Join(disk, name)
+	}
 	defer db.remove(b)
-	b.Run("fill", func(b *testing.B) { db.measure(b, generated, db.copyTime, db.fill) })
+	b.Run("first-day", func(b *testing.B) { db.measure(b, unsummed, db.copyTime, db.firstDay) })
+	b.Run("refill", func(b *testing.B) { db.measure(b, summed, db.copyTime, db.fill) })
 	b.Run("verify", func(b *testing.B) { db.measure(b, filled, db.cmpTime, db.verify) })
 	b.Run("pack", func(b *testing.B) { db.measure(b, filled, db.copyTime, db.pack) })
-	db.summed, db.stage = false, packed // it is generated again
-	b.Run("records", func(b *testing.B) { db.measure(b, generated, db.copyTime, db.fill) })
 }
 
 // stage is how far a database has come. Each operation continues with what the previous one has left.
 type stage int
 
 const (
-	generated stage = iota
+	unsummed stage = iota // the second backend is empty, and the first has no block sums
+	summed                // the second backend is empty
 	filled
 	packed
 )
 
 type database struct {
-	dir     string
-	objects int
-	mirror  *raidstorage.Mirror
-	stage   stage
-	summed  bool  // whether the generated file has block sums, which a byte copy needs
-	size    int64 // of that file
+	dirs     map[string]string // by backend
+	objects  int
+	uncached bool
+	mirror   *raidstorage.Mirror
+	stage    stage
+	size     int64         // of the generated file
+	copied   time.Duration // the result of copyTime, if no operation has run since
+	inSync   time.Duration // the part of all first days until the second backend has joined
 }
 
 func must(b *testing.B, err error) {
@@ -67,22 +79,23 @@ func (db *database) remove(b *testing.B) {
 	if db.mirror != nil {
 		must(b, db.mirror.Close())
 	}
-	must(b, os.RemoveAll(db.dir))
+	for _, dir := range db.dirs {
+		must(b, os.RemoveAll(dir))
+	}
 }
 
-func (db *database) file(name string) string { return filepath.Join(db.dir, name, "Data.fs") }
+func (db *database) file(name string) string { return filepath.Join(db.dirs[name], "Data.fs") }
 
 // generate writes the first backend and opens the mirror. It returns false if it was only to prepare the file.
-func (db *database) generate(b *testing.B) bool {
+func (db *database) generate(b *testing.B, to stage) bool {
 	db.remove(b)
 	cfg := raidstorage.Config{Membership: &raidstorage.MemoryRegister{}, AutoRecover: raidstorage.AutoRecoverOff}
 	for _, name := range []string{"first", "second"} {
-		cfg.Backends = append(cfg.Backends, filestorage.Backend(name, db.file(name), filestorage.Options{BlobDir: filepath.Join(db.dir, name, "blobs")}))
+		cfg.Backends = append(cfg.Backends, filestorage.Backend(name, db.file(name), filestorage.Options{BlobDir: filepath.Join(db.dirs[name], "blobs")}))
 	}
-	first := filepath.Join(db.dir, "first")
-	must(b, os.MkdirAll(filepath.Join(db.dir, "second"), 0o700))
-	if !mirrorfixture.Generate(b, fmt.Sprint("maintenance-", db.objects, "-", db.summed), first, func() {
-		if must(b, writeSite(db.file("first"), db.objects)); db.summed {
+	must(b, os.MkdirAll(db.dirs["second"], 0o700))
+	if !mirrorfixture.Generate(b, fmt.Sprint("maintenance-", db.objects, "-", to == summed), db.dirs["first"], func() {
+		if must(b, writeSite(db.file("first"), db.objects)); to == summed {
 			mirrorfixture.Adopt(b, cfg.Backends[0])
 		}
 	}) {
@@ -92,24 +105,64 @@ func (db *database) generate(b *testing.B) bool {
 	must(b, err)
 	db.mirror, err = raidstorage.Open(b.Context(), cfg)
 	must(b, err)
-	db.stage, db.size = generated, info.Size()
+	db.stage, db.size = to, info.Size()
 	return true
 }
 
-// copyTime measures a copy of the unpacked file.
+// reach brings the database to a stage. It returns false if generate does.
+func (db *database) reach(b *testing.B, to stage) bool {
+	if db.stage == filled && to == summed {
+		must(b, db.mirror.Disable(b.Context(), "second", "refill"))
+		must(b, os.RemoveAll(db.dirs["second"]))
+		must(b, os.Mkdir(db.dirs["second"], 0o700))
+		db.stage = summed
+	}
+	if (db.mirror == nil || db.stage > to) && !db.generate(b, min(to, summed)) {
+		return false
+	}
+	if db.stage < to {
+		db.fill(b)
+	}
+	return true
+}
+
+// sources returns the files that an operation reads.
+func (db *database) sources() []string {
+	if db.stage < filled {
+		return []string{db.file("first")}
+	}
+	return []string{db.file("first"), db.file("second")}
+}
+
+// prepareCache gives an operation and its baseline the same conditions for reading the files, until done is called.
+func (db *database) prepareCache(b *testing.B, paths ...string) (done func()) {
+	timeCommand(b, "sync")
+	if db.uncached {
+		return keepUncached(b, paths...)
+	}
+	timeCommand(b, "cat", paths...)
+	return func() {}
+}
+
+// copyTime measures a copy of the unpacked file to the disk of the second backend.
 func (db *database) copyTime(b *testing.B) time.Duration {
-	from, to := db.file("first"), filepath.Join(db.dir, "copy")
+	if db.copied > 0 {
+		return db.copied
+	}
+	from, to := db.file("first"), db.dirs["second"]+".copy"
 	if db.stage == packed {
 		from += ".old"
+		must(b, os.Remove(db.file("second")+".old")) // makes room
 	}
-	timeCommand(b, "cat", from) // into the page cache
-	timeCommand(b, "sync")
+	defer db.prepareCache(b, from)()
 	defer os.Remove(to)
-	return timeCommand(b, "cp", "--reflink=never", from, to) + timeCommand(b, "sync", to)
+	db.copied = timeCommand(b, "cp", "--reflink=never", from, to) + timeCommand(b, "sync", to)
+	return db.copied
 }
 
 // cmpTime measures a comparison of the files, which may differ in later commits.
 func (db *database) cmpTime(b *testing.B) time.Duration {
+	defer db.prepareCache(b, db.sources()...)()
 	return timeCommand(b, "cmp", "-n", fmt.Sprint(db.size), db.file("first"), db.file("second"))
 }
 
@@ -117,6 +170,18 @@ func timeCommand(b *testing.B, name string, args ...string) time.Duration {
 	began := time.Now()
 	must(b, exec.CommandContext(b.Context(), name, args...).Run())
 	return time.Since(began)
+}
+
+func (db *database) firstDay(b *testing.B) {
+	began := time.Now()
+	db.fill(b)
+	db.inSync += time.Since(began)
+	ctx, cancel := context.WithTimeout(b.Context(), time.Minute+10*time.Since(began))
+	defer cancel()
+	unchecked := func(s raidstorage.BackendStatus) bool { return s.Checked == nil || *s.Checked < 1 }
+	for slices.ContainsFunc(db.mirror.Status().Backends, unchecked) {
+		must(b, backoff.Sleep(ctx, 10*time.Millisecond))
+	}
 }
 
 func (db *database) fill(b *testing.B) {
@@ -142,24 +207,28 @@ func (db *database) pack(b *testing.B) {
 func (db *database) measure(b *testing.B, from stage, baseline func(*testing.B) time.Duration, operation func(*testing.B)) {
 	b.StopTimer()
 	var before, after time.Duration
+	db.inSync = 0
 	for range b.N {
-		if (db.mirror == nil || db.stage > from) && !db.generate(b) {
+		if !db.reach(b, from) {
 			return
-		}
-		if db.stage < from {
-			db.fill(b)
 		}
 		before += baseline(b)
 		db.observe(b, operation)
+		db.copied = 0
 		after += baseline(b)
 	}
 	b.ReportMetric(before.Seconds()/float64(b.N), "baseline-before-s")
 	b.ReportMetric(after.Seconds()/float64(b.N), "baseline-after-s")
 	b.ReportMetric(2*b.Elapsed().Seconds()/(before+after).Seconds(), "ratio")
+	if db.inSync > 0 {
+		b.ReportMetric(db.inSync.Seconds()/float64(b.N), "in-sync-s")
+		b.ReportMetric(2*db.inSync.Seconds()/(before+after).Seconds(), "in-sync-ratio")
+	}
 }
 
 // observe runs an operation, and reports its effect on the heap and on clients.
 func (db *database) observe(b *testing.B, operation func(*testing.B)) {
+	defer db.prepareCache(b, db.sources()...)()
 	runtime.GC()
 	if dir := os.Getenv("RAIDSTORAGE_PROFILES"); dir != "" {
 		f, err := os.Create(filepath.Join(dir, path.Base(b.Name())+".prof"))
@@ -175,7 +244,11 @@ func (db *database) observe(b *testing.B, operation func(*testing.B)) {
 	observers.Go(func() { heap = peakHeap(running) })
 	if os.Getenv("RAIDSTORAGE_CLIENTS") != "" {
 		observers.Go(func() { commits = latencies(running, b, 50*time.Millisecond, db.commit) })
-		observers.Go(func() { loads = latencies(running, b, time.Millisecond, db.load) })
+		pause := time.Millisecond
+		if db.uncached { // each load then reads 128 KiB from the disk, which the baseline has to itself
+			pause = 20 * time.Millisecond
+		}
+		observers.Go(func() { loads = latencies(running, b, pause, db.load) })
 	}
 	defer func() {
 		stop()
@@ -190,6 +263,7 @@ func (db *database) observe(b *testing.B, operation func(*testing.B)) {
 			b.ReportMetric(loads[len(loads)*99/100].Seconds()*1e3, "p99-load-ms")
 		}
 	}()
+	defer usageSoFar(b).reportSince(b, db.size)
 	b.StartTimer()
 	operation(b)
 	b.StopTimer()
