@@ -36,10 +36,19 @@ const (
 	// maxAhead and maxAheadBytes limit the further requests for the records of one transaction.
 	maxAhead      = 64
 	maxAheadBytes = 1 << 20
+	// sharedReplyBytes is divided among concurrent requests, because those limits assume that a record
+	// resembles the earlier ones. A record beyond its share can be discarded, and requested again alone.
+	sharedReplyBytes = 32 << 20
 )
 
 // txnHeader is a reply to iterator_next. It is nil at the end.
 type txnHeader = *storage.Meta
+
+// fetched is a reply to iterator_record_next. Record is nil at the end.
+type fetched struct {
+	*storage.Record
+	discarded int // the size of Data, if that was not kept
+}
 
 // pendingTxn is a transaction whose records are being fetched.
 type pendingTxn struct {
@@ -48,12 +57,12 @@ type pendingTxn struct {
 	start   *future[int64]
 	id      int64 // the server's record iterator; valid if started
 	started bool
-	record  *future[*storage.Record]   // the request in flight, or nil
-	ahead   []*future[*storage.Record] // the requests that follow record
-	held    *storage.Record            // the record after records, if only a probe can show whether it has a blob
-	probe   *download                  // for held; nil until it is sent
+	record  *future[fetched]   // the request in flight, or nil
+	ahead   []*future[fetched] // the requests that follow record
+	held    *storage.Record    // the record after records, if only a probe can show whether it has a blob
+	probe   *download          // for held; nil until it is sent
 
-	records []storage.Record // records[0] is record number base
+	records []fetched // records[0] is record number base
 	base    int
 	bytes   int64 // total size of records
 	ended   bool
@@ -84,6 +93,7 @@ type iteration struct {
 	mayProbe   bool          // it does not, and the caller needs to know
 	probing    bool          // the caller has asked for records; some callers only read the metadata
 	headers    bool          // the caller has announced that it will not
+	mayDiscard bool          // see privateAPI.ReloadLargeRecords
 }
 
 // queuedCall is a call with its arguments.
@@ -208,6 +218,7 @@ func (s *Storage) iterateInParts(ctx context.Context, c *conn, from, through sto
 // iterate runs one pair of iterators. After an error, next is the first tid that was not yielded.
 func (s *Storage) iterate(ctx context.Context, c *conn, from, through storage.TID, yield func(*storage.Transaction, error) bool) (next storage.TID, err error) {
 	it := &iteration{s: s, c: c, headers: loadhint.ReadsHeadersOnly(ctx)}
+	it.mayDiscard = s.reloadsLarge && loadhint.IgnoresBlobs(ctx)
 	if c.info.blobs && !loadhint.IgnoresBlobs(ctx) {
 		it.blobFlags, it.mayProbe = c.info.blobFlags, !c.info.blobFlags
 	}
@@ -224,7 +235,7 @@ func (s *Storage) iterate(ctx context.Context, c *conn, from, through storage.TI
 			return next, err
 		}
 		next = p.meta.TID + 1
-		it.window = it.window[1:]
+		it.window[0], it.window = nil, it.window[1:]
 		it.buffered -= p.bytes
 		it.drop(p)
 	}
@@ -372,9 +383,13 @@ func (it *iteration) record(ctx context.Context, p *pendingTxn, i int) (*storage
 					p.bytes -= int64(len(old.Data))
 					it.buffered -= int64(len(old.Data))
 				}
+				clear(p.records[:at+1])
 				p.records, p.base = p.records[at+1:], i+1
 			}
-			return &r, nil
+			if r.discarded > 0 {
+				return it.reload(ctx, *r.Record)
+			}
+			return r.Record, nil
 		}
 		if p.ended {
 			return nil, ctx.Err()
@@ -398,6 +413,16 @@ func (it *iteration) record(ctx context.Context, p *pendingTxn, i int) (*storage
 			return nil, err
 		}
 	}
+}
+
+// reload returns r with the data that was discarded.
+func (it *iteration) reload(ctx context.Context, r storage.Record) (*storage.Record, error) {
+	rev, err := it.s.LoadBefore(ctx, r.OID, r.TID+1)
+	if _, missing := errors.AsType[*storage.NotFoundError](err); missing || err == nil && rev.Serial != r.TID {
+		return nil, loadhint.ErrPacked
+	}
+	r.Data = rev.Data
+	return &r, err
 }
 
 // pump processes the replies that have arrived, and sends further requests in one write.
@@ -476,7 +501,7 @@ func (it *iteration) harvest(p *pendingTxn) error {
 		if err := it.s.applyProbe(it.c, p.probe, p.held); err != nil {
 			return err
 		}
-		p.records, p.held, p.probe = append(p.records, *p.held), nil, nil
+		p.records, p.held, p.probe = append(p.records, fetched{Record: p.held}), nil, nil
 	}
 	for p.record != nil && p.record.ready() && p.held == nil && !p.ended {
 		if err := it.takeRecord(p); err != nil {
@@ -490,29 +515,29 @@ func (it *iteration) harvest(p *pendingTxn) error {
 func (it *iteration) takeRecord(p *pendingTxn) error {
 	f := p.record
 	if p.record = nil; len(p.ahead) > 0 {
-		p.record, p.ahead = p.ahead[0], p.ahead[1:]
+		p.record, p.ahead[0], p.ahead = p.ahead[0], nil, p.ahead[1:]
 	}
 	it.inFlight--
 	if f.call.err != nil {
 		return it.c.mapError(f.call.name, f.call.err)
 	}
-	if f.value == nil {
+	r := f.value.Record
+	if r == nil {
 		p.ended = true
 		return nil
 	}
-	r := f.value
 	if r.TID != p.meta.TID {
 		return &ProtocolError{Server: it.c.server, Reason: "record belongs to a different transaction"}
 	}
 	if it.s.attachBlob(it.c, r) && it.mayProbe {
 		p.held = r
 	} else {
-		p.records = append(p.records, *r)
+		p.records = append(p.records, f.value)
 	}
 	size := int64(len(r.Data))
 	p.bytes += size
 	it.buffered += size
-	it.largest = max(size, it.largest-it.largest/64)
+	it.largest = max(size, int64(f.value.discarded), it.largest-it.largest/64)
 	return nil
 }
 
@@ -561,12 +586,21 @@ func (it *iteration) requestAhead(p *pendingTxn) {
 	}
 }
 
-func (it *iteration) nextRecord(p *pendingTxn) *future[*storage.Record] {
-	f := newFuture(it.c, zeowire.IteratorRecordNext, it.decodeRecord)
+func (it *iteration) nextRecord(p *pendingTxn) *future[fetched] {
 	it.inFlight++
+	concurrent := int(it.inFlight)
+	f := newFuture(it.c, zeowire.IteratorRecordNext, func(v zeowire.Value) (r fetched, err error) {
+		if r.Record, err = it.decodeRecord(v); it.mayDiscard && r.Record != nil && exceedsShare(r.Data, concurrent) {
+			r.Data, r.discarded = nil, len(r.Data)
+		}
+		return r, err
+	})
 	it.enqueue(f.call, zeowire.Int(p.id))
 	return f
 }
+
+// exceedsShare reports whether a record is too large for one of n concurrent requests.
+func exceedsShare(data []byte, n int) bool { return n > 1 && len(data) > sharedReplyBytes/n }
 
 // enqueue adds a call to the next flush.
 func (it *iteration) enqueue(k *call, args ...zeowire.Value) {

@@ -40,7 +40,12 @@ type currentRecord struct {
 // prefetch is a load of an object that may not exist.
 type prefetch struct {
 	oid storage.OID
-	*future[storage.Revision]
+	*future[prefetched]
+}
+
+type prefetched struct {
+	storage.Revision
+	discarded int // the size of Data, if that was not kept
 }
 
 // recordScan is the state of one CurrentRecords call.
@@ -130,11 +135,14 @@ func (it *recordScan) prefetchAfter(oid storage.OID, n int) []prefetch {
 		if oid++; oid == 0 {
 			break
 		}
-		prefetches = append(prefetches, prefetch{oid, newFuture(it.c, zeowire.LoadBefore, func(v zeowire.Value) (r storage.Revision, err error) {
+		prefetches = append(prefetches, prefetch{oid, newFuture(it.c, zeowire.LoadBefore, func(v zeowire.Value) (r prefetched, err error) {
 			if v.IsNone() {
 				return r, nil
 			}
-			return it.c.decodeRevision(v)
+			if r.Revision, err = it.c.decodeRevision(v); exceedsShare(r.Data, n) {
+				r.Data, r.discarded = nil, len(r.Data)
+			}
+			return r, err
 		})})
 	}
 	return prefetches
@@ -202,11 +210,15 @@ func atEnd(err error) bool {
 }
 
 // collectPrefetches adds the prefetched objects at or after from. It returns the last oid that was
-// tried, and the last one that was added, or 0.
+// tried, and the last one that was added, or 0. A discarded object counts as the last hit, but not as
+// tried, so the next step returns it.
 func (it *recordScan) collectPrefetches(ctx context.Context, prefetches []prefetch, from storage.OID) (covered, hit storage.OID, _ error) {
 	hits := 0
 	for _, g := range prefetches {
 		err := it.await(ctx, g.call)
+		if hit > covered {
+			continue
+		}
 		covered = g.oid
 		if isNotFound(err) {
 			continue
@@ -218,6 +230,9 @@ func (it *recordScan) collectPrefetches(ctx context.Context, prefetches []prefet
 			it.add(storage.Record{OID: g.oid, TID: r.Serial, Data: r.Data})
 			hit = g.oid
 			hits++
+		} else if r.discarded > 0 && g.oid >= from {
+			it.largest = max(it.largest, r.discarded)
+			covered, hit = g.oid-1, g.oid
 		}
 	}
 	if 2*hits >= len(prefetches) {

@@ -13,10 +13,12 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/show"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/inspect/past"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 	"github.com/zeoraid/raidstorage/internal/text/pointintime"
 	"github.com/zeoraid/raidstorage/storage"
+	"github.com/zeoraid/raidstorage/zeoclient"
 )
 
 const showHelp = "Prints objects, or their changes, as one line of JSON each. It needs neither Python nor the\n" +
@@ -183,6 +185,9 @@ func limitGarbage() {
 func (c *showCommand) print(ctx context.Context, s storage.Storage) error {
 	if c.ownsProcess {
 		limitGarbage()
+	}
+	if client, ok := s.(*zeoclient.Storage); ok {
+		opening.Private[*zeoclient.Storage]().ReloadLargeRecords(client)
 	}
 	c.printer = show.Printer{Source: s, Local: c.source.Kind != location.Server, Out: belowProgress{c.progress}, Progress: c.showProgress, Warn: c.warning}
 	at, err := c.state(ctx, s)
