@@ -8,6 +8,7 @@ import (
 	"net"
 	"os"
 	"strings"
+	"syscall"
 	"testing"
 
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
@@ -49,6 +50,19 @@ func TestShowContinuesAfterADamagedRecord(t *testing.T) {
 	_, err = f.WriteAt([]byte("damaged"), int64(strings.Index(readText(t, file), string(oid[:])+string(tid[:]))))
 	must(t, err)
 	checkShow(t, exitFindings, address+" -all", "oid:0", "oid:1", "oid:2", "oid:3", "{oid:5,error:", "oid:6", "oid:7", "1 record is")
+}
+
+// The runtime handles SIGQUIT like a panic or a lack of memory: by default, it exits with 2.
+func TestCrashOfShowDoesNotLookLikeCompleteOutput(t *testing.T) {
+	file, _ := shownSite(t)
+	cmd, out, log := start(t, "sh", "-c", `ulimit -c 0 && exec "$@"`, "sh", executable(t), "show", file, "-follow", "-after", minuteTID(2).String())
+	t.Parallel()
+	_, err := out.Read(make([]byte, 1))
+	must(t, err)
+	must(t, cmd.Process.Signal(syscall.SIGQUIT))
+	if err := cmd.Wait(); cmd.ProcessState.Sys().(syscall.WaitStatus).Signal() != syscall.SIGABRT {
+		t.Errorf("the command ends with %v, want SIGABRT:\n%s", err, log)
+	}
 }
 
 func TestShowFollowsEverySource(t *testing.T) {

@@ -21,6 +21,9 @@ func TestShowHistoryContinuesThroughEmptyingAndDeletion(t *testing.T) {
 	checkShow(t, exitClean, file+" /page/tags -history", "deleter", "emptier")
 	checkShow(t, exitClean, file+" /page -history", "{oid:3,tid:T7,user:deleter,description:,old:{@ref:[3,app.Page]}}", "writer", "emptier", "guest", "editor", "admin")
 	checkShow(t, exitClean, file+" -changes T5", "changes:[]")
+	checkShow(t, exitUnknown, file+" /page/titel -history", "titel was not found", "hint:")
+	checkShow(t, exitUnknown, file+" /marks/Editor -history", "Editor was not found", "add a position")
+	must(t, s.Pack(t.Context(), storage.PackOptions{Through: minuteTID(2)}))
 	checkShow(t, exitUnknown, file+" /never -history", "no known history", "was not found", "hint:")
 }
 

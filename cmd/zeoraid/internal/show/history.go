@@ -29,6 +29,7 @@ type history struct {
 	reader          *objpath.Reader
 	versions        int64
 	warnedOfBuckets bool
+	closest         *version // the missing version that came closest to the end of the path
 }
 
 // version is what a path leads to at one time.
@@ -38,6 +39,7 @@ type version struct {
 	trail   []Path      // the path itself, and then its rest from each object on the way
 	last    storage.OID // the record in which the path has ended
 	missing error       // why the path leads nowhere
+	left    int         // the names that it could not follow
 	deleted bool        // the object last does not exist
 	bad     *objpath.RecordError
 }
@@ -64,8 +66,10 @@ func (h *history) print(ctx context.Context, at storage.TID, path Path) error {
 			return err
 		}
 		if before == nil {
-			h.Warn("the path has no known history; " + PackedHint)
-			return now.missing
+			if h.mayBePacked(ctx) {
+				h.Warn("the path has no known history; " + PackedHint)
+			}
+			return h.closest.missing
 		}
 		if more, err := h.printChange(ctx, before, gap); !more {
 			return err
@@ -122,11 +126,14 @@ func (h *history) versionAt(ctx context.Context, at storage.TID, path Path) (*ve
 	h.Progress(h.versions, 0)
 	r := resolver{Printer: h.Printer, reader: h.reader, at: at}
 	end, err := r.resolve(ctx, path)
-	v := &version{Place: end, since: r.newest, trail: r.trail, last: r.last}
+	v := &version{Place: end, since: r.newest, trail: r.trail, last: r.last, left: r.left}
 	if bad, ok := errors.AsType[*objpath.RecordError](err); ok && bad.TID != 0 {
 		v.bad, err = bad, nil
 	} else if errors.Is(err, errMissing) {
 		v.missing, v.deleted, err = err, r.lastErr != nil, nil
+		if h.closest == nil || v.left < h.closest.left {
+			h.closest = v
+		}
 	} else if err == nil {
 		v.last = end.OID
 	}
@@ -239,6 +246,14 @@ func (h *history) warnOfBuckets(v *version) {
 			h.Warn("the items of this tree are in its buckets, each of which has its own history; for one item, add its key to the path")
 		}
 	}
+}
+
+// mayBePacked reports false if the source is known to have its whole history.
+func (h *history) mayBePacked(ctx context.Context) bool {
+	for first, err := range h.Source.Iterate(loadhint.HeadersOnly(ctx), 0, storage.MaxTID) {
+		return err != nil || first.Status == storage.StatusPacked
+	}
+	return false
 }
 
 // describeUnpacked returns the result of describeTransaction for tid. If a pack has reached tid, it warns

@@ -54,6 +54,7 @@ type resolver struct {
 	newest  storage.TID // the last transaction that wrote one of the records read so far
 	last    storage.OID // the object that was opened last
 	lastErr error       // why that has failed
+	left    int         // the names that have not been followed
 	trail   []Path      // the rest of the path from each object on the way
 }
 
@@ -76,8 +77,9 @@ func (r *resolver) opener(ctx context.Context) objpath.Opener {
 func (r *resolver) resolve(ctx context.Context, path Path) (objpath.Place, error) {
 	open := r.opener(ctx)
 	at, err := open.Start(path.start)
-	r.trail = []Path{path}
+	r.trail, r.left = []Path{path}, len(path.names)
 	for i := 0; err == nil && i < len(path.names); i++ {
+		r.left = len(path.names) - i
 		next, found, failure := open.Follow(at, path.names[i])
 		switch {
 		case failure != nil && r.lastErr == nil: // a malformed tree
@@ -102,6 +104,10 @@ func (r *resolver) explainMissing(from objpath.Place, name string) error {
 		hint = "use that database as SOURCE, and start the path with " + present.OID(ref.OID.String())
 	case !from.IsObject():
 		where = "a value within " + where
+		switch from.Value.(type) {
+		case *zodb.List, zodb.Tuple:
+			hint = "that value is a list or tuple: end the path there, or add a position, starting at 0"
+		}
 	case class.Name == "MountedObject":
 		hint = "this is a mount point: use the mounted database as SOURCE, with the same path"
 	case from.OID == 0:
