@@ -18,6 +18,14 @@ type StartError struct {
 
 	why   string
 	cause error
+	lossy string // the end of Hint, if that offers to give up data
+}
+
+// offerLoss appends advice to force the start, which gives up data.
+func (e *StartError) offerLoss(format string, args ...any) *StartError {
+	e.Forcible, e.lossy = true, fmt.Sprintf(format, args...)
+	e.Hint += e.lossy
+	return e
 }
 
 // Error returns the text of [StartError.Lines] on one line.

@@ -16,3 +16,6 @@ func (privateAPI) Open(ctx context.Context, cfg Config, start opening.Start) (*M
 	cfg.tempDirs = start.TempDirs
 	return openMirror(ctx, cfg, start)
 }
+
+// LossyAdvice returns the end of e.Hint that offers to give up data, or "".
+func (privateAPI) LossyAdvice(e *StartError) string { return e.lossy }

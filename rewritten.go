@@ -196,16 +196,16 @@ func (st *startup) differenceOf(ctx context.Context, c, other candidate) (*compa
 
 // refuseRewritten returns the error for a start at which no log is certain to hold all data.
 func (st *startup) refuseRewritten(ctx context.Context, all []candidate, c candidate, d *compare.Difference) error {
-	e := &StartError{Membership: *st.m.ledger.current(), Backends: make(map[string]string), Forcible: true,
-		why: fmt.Sprintf("another program has rewritten the log of backend %s, and %s; an operator must choose a backend", c.name(), d.What),
-		Hint: fmt.Sprintf("No backend was changed. Put the original file back, or start once with %s (Config.Force) to continue with that backend's log.\n"+
-			"A backend that differs from it gets a full resync, which saves its old log next to its storage", st.forceChoices(all))}
+	e := &StartError{Membership: *st.m.ledger.current(), Backends: make(map[string]string),
+		why:  fmt.Sprintf("another program has rewritten the log of backend %s, and %s; an operator must choose a backend", c.name(), d.What),
+		Hint: "No backend was changed. Put the original file back"}
 	for _, o := range all {
 		if e.Backends[o.name()] = st.describe(ctx, o, nil); st.isRewritten(o) {
 			e.Backends[o.name()] += "; " + rewrittenReason
 		}
 	}
-	return e
+	return e.offerLoss(", or start once with %s (Config.Force) to continue with that backend's log.\n"+
+		"A backend that differs from it gets a full resync, which saves its old log next to its storage", st.forceChoices(all))
 }
 
 // markUncompared lists the other backends in next.Uncompared if only rewritten ones are in sync.

@@ -79,9 +79,10 @@ func (st *startup) checkBlobsAlike(ctx context.Context, next *Membership, all []
 			return ctx.Err()
 		case errors.Is(err, errBlobsDiffer):
 			held, _ := st.describeAll(ctx)
-			return &StartError{Membership: *st.m.ledger.current(), Backends: held, Forcible: true, why: err.Error() + "; an operator must choose a backend",
-				Hint: fmt.Sprintf("No backend was changed. Start once with %s (Config.Force) to continue with that backend's blobs.\n"+
-					"The other backends keep the files that are replaced", st.forceChoices(all))}
+			e := &StartError{Membership: *st.m.ledger.current(), Backends: held, why: err.Error() + "; an operator must choose a backend",
+				Hint: "No backend was changed."}
+			return e.offerLoss(" Start once with %s (Config.Force) to continue with that backend's blobs.\n"+
+				"The other backends keep the files that are replaced", st.forceChoices(all))
 		case err != nil:
 			st.m.cfg.Logger.Warn("leaving the comparison of the blobs to a verification", "backend", c.name(), "err", err)
 			if st.forced { // a scrub follows any other such start

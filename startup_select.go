@@ -505,8 +505,7 @@ func (st *startup) refuse(ctx context.Context, cause error) error {
 		best := slices.MaxFunc(copies, func(a, b candidate) int {
 			return cmp.Or(cmp.Compare(a.end(), b.end()), cmp.Compare(st.rank(a), st.rank(b)))
 		})
-		e.Forcible = true
-		e.Hint += fmt.Sprintf("\nTo continue without it, start once with -force %s (Config.Force), the most recent available backend: "+
+		return e.offerLoss("\nTo continue without it, start once with -force %s (Config.Force), the most recent available backend: "+
 			"clients lose all transactions that it is missing.%s\n%s", st.m.forceName(best.name()), st.unfinishedCopyHint(ctx, best), rollbackHint)
 	}
 	return e
@@ -600,9 +599,8 @@ func (st *startup) refuseDiverged(ctx context.Context, copies []candidate) error
 	for _, c := range copies {
 		e.Backends[c.name()] = st.describe(ctx, c, copies)
 	}
-	e.Forcible = true
-	e.Hint = fmt.Sprintf("No backend was changed. Start once with %s (Config.Force) to continue with that backend's log.\n%s", st.forceChoices(copies), rollbackHint)
-	return e
+	e.Hint = "No backend was changed."
+	return e.offerLoss(" Start once with %s (Config.Force) to continue with that backend's log.\n%s", st.forceChoices(copies), rollbackHint)
 }
 
 // refuseFirst returns the error for a refused first start, when there is no record.

@@ -146,3 +146,14 @@ func TestLostMirrorsAreAllNamedUntilTheirRestoresArePrepared(t *testing.T) {
 	d.restoreSite(exitClean, "prepared", "-yes")
 	runExpecting(t, exitClean, "0 errors", "check", "-config", conf)
 }
+
+// A first start discards nothing, and -force is its only way to do without a backend.
+func TestBlockedFirstStartStillOffersForce(t *testing.T) {
+	t.Parallel()
+	dir := pairMachine(t, "")
+	conf := dir + "/zeo.conf"
+	addKey(t, conf, "</zeo>", siteOf("1")+siteOf("2"))
+	addKey(t, conf, "<raidstorage 1>", "open-timeout 1s")
+	unmount(t, dir+"/1a")
+	runExpecting(t, exitFindings, "-force 1/b", "serve", "-config", conf, "-admin", "none")
+}

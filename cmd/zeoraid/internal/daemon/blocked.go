@@ -4,10 +4,12 @@ package daemon
 // those back must not be led to give up commits.
 
 import (
+	"errors"
 	"slices"
 	"strings"
 	"time"
 
+	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/restore"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
 )
@@ -57,20 +59,30 @@ func (env startEnv) decisionNeeds(name string) bool {
 	return env.cfg.Cluster != nil || env.decision.Choice(name) != nil || stateDirs(env.cfg)[name] == env.cfg.HostStateDir()
 }
 
-// withoutForce returns the lines of the failures in err. It replaces the last part of each, which offers -force,
-// with the preview of a restore, which first shows what each choice would lose.
+// withoutForce returns the lines of the failures in err. It replaces each offer to give up data with the preview of
+// a restore, which first shows what each choice would lose.
 func withoutForce(env startEnv, err error) (all []string) {
-	offersForce := func(line string) bool { return !strings.HasPrefix(line, " ") && strings.Contains(line, " -force ") }
 	for _, failure := range opening.Failures(err) {
-		lines := opening.Lines(failure)
-		if i := slices.IndexFunc(lines[1:], offersForce); i >= 0 {
-			if lines = lines[:1+i]; env.cfg.Cluster != nil { // otherwise offerBackups adds it
-				lines = append(lines, recoveryHint(env))
+		text := strings.Join(opening.Lines(failure), "\n")
+		if offer := lossyAdvice(failure); offer != "" {
+			if text = strings.Replace(text, offer, "", 1); env.cfg.Cluster != nil { // otherwise offerBackups adds it
+				text += "\n" + recoveryHint(env)
 			}
 		}
-		all = append(all, lines...)
+		all = append(all, strings.Split(text, "\n")...)
 	}
 	return all
+}
+
+// lossyAdvice returns the part of a refusal that offers to give up data, or "".
+func lossyAdvice(err error) string {
+	if refusal, ok := errors.AsType[*raidstorage.StartError](err); ok {
+		return opening.Private[*raidstorage.Mirror]().LossyAdvice(refusal)
+	}
+	if refusal, ok := errors.AsType[*forcibleError](err); ok {
+		return "\n" + refusal.offer
+	}
+	return ""
 }
 
 func recoveryHint(env startEnv) string {

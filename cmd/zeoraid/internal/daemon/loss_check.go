@@ -126,18 +126,18 @@ func (c *lossCheck) checkBlank(ctx context.Context, inv *inventory, chosen *repl
 	what := fmt.Sprintf("backend %s holds no data", chosen.Name)
 	if holder := inv.newest((*replica).hasData); holder != nil {
 		hints := []string{fmt.Sprintf("No backend was changed. Mount the disk of %s, or complete its restore", chosen.Name)}
+		reason := fmt.Sprintf("%s, and would replace the database in backend %s", what, holder.Name)
 		if inv.isCurrent(holder) {
-			hints = append(hints, "To serve the current database, start without -force")
-		} else {
-			for _, b := range inv.archives {
-				if b.last > holder.last {
-					hints = append(hints, c.backupHint(inv, b))
-				}
-			}
-			hints = append(hints, fmt.Sprintf("Backend %s ends at %s; to serve it and give up all later commits, start once with %s",
-				holder.Name, when(holder.last), c.forceFlag(inv, holder.Name)))
+			return refuse(reason, append(hints, "To serve the current database, start without -force", newDatabase)...)
 		}
-		return refuse(fmt.Sprintf("%s, and would replace the database in backend %s", what, holder.Name), append(hints, newDatabase)...)
+		for _, b := range inv.archives {
+			if b.last > holder.last {
+				hints = append(hints, c.backupHint(inv, b))
+			}
+		}
+		offer := fmt.Sprintf("Backend %s ends at %s; to serve it and give up all later commits, start once with %s",
+			holder.Name, when(holder.last), c.forceFlag(inv, holder.Name))
+		return &forcibleError{refuse(reason, append(hints, offer, newDatabase)...), offer}
 	}
 	forgotten := slices.ContainsFunc(c.all, func(other *inventory) bool { return other.record == nil && other.newest((*replica).hasData) != nil })
 	if i := slices.IndexFunc(inv.archives, func(b *backup) bool { return forgotten || c.replacesOwner(ctx, inv, b) }); i >= 0 {
@@ -285,9 +285,10 @@ func (c *lossCheck) checkBehind(ctx context.Context, inv *inventory, chosen *rep
 			if err := unreadable(inv); err != nil && !c.isForced() {
 				return err // that backend may have the rest
 			}
-			return refuse(fmt.Sprintf("backend %s ends at %s, but the backup reaches %s", chosen.Name, when(chosen.last), when(b.last)),
-				"Nothing was changed. Start any missing host, and mount any missing disk", c.restoreHint(inv, b),
-				"To give up the later commits, start the server of that backend once with "+c.forceFlag(inv, chosen.Name), copyHint)
+			offer := "To give up the later commits, start the server of that backend once with " + c.forceFlag(inv, chosen.Name)
+			refusal := refuse(fmt.Sprintf("backend %s ends at %s, but the backup reaches %s", chosen.Name, when(chosen.last), when(b.last)),
+				"Nothing was changed. Start any missing host, and mount any missing disk", c.restoreHint(inv, b), offer, copyHint)
+			return &forcibleError{refusal, offer}
 		}
 	}
 	return nil

@@ -24,6 +24,14 @@ func refuse(reason string, hints ...string) error {
 	return &opening.LossError{Reason: "the start is refused: " + reason, Hints: hints}
 }
 
+// forcibleError is a refusal of the loss check, one of whose hints offers to give up commits.
+type forcibleError struct {
+	error
+	offer string
+}
+
+func (e *forcibleError) Unwrap() error { return e.error }
+
 func when(tid storage.TID) string {
 	return fmt.Sprintf("%v (%s)", tid, tid.Time().UTC().Format("2006-01-02 15:04:05 UTC"))
 }
