@@ -200,7 +200,8 @@ type HostState struct {
 	Condition string
 	// Warnings are the host's active warnings. Their Backend is empty.
 	Warnings []raidstorage.Warning
-	// Failure is why the mirror is closed and has no [Monitor], or "". It causes MirrorFailed, and its end MirrorWorks.
+	// Failure is why the mirror is closed and has no [Monitor], or "". It causes MirrorFailed, and its end
+	// MirrorWorks, as soon as the Condition is not failed.
 	Failure string
 }
 
@@ -218,13 +219,16 @@ func WatchHost(ctx context.Context, mirror string, logger *slog.Logger, read fun
 func watchHost(ctx context.Context, logger *slog.Logger, read func() HostState, call func(context.Context, string, News) error) {
 	ticker := time.NewTicker(hostPoll)
 	defer ticker.Stop()
-	t := &notifier{
+	var t *notifier
+	t = &notifier{
 		settle: defaultSettle, log: logger, call: call, poll: ticker.C,
 		program: func() string { return read().Program },
 		read: func() (order []subject, states map[subject]state) {
 			host := read()
+			last := t.deliveries[subject{kind: subjectMirror}]
+			staysFailed := last != nil && last.reported == MirrorFailed && host.Condition == raidstorage.Failed.String()
 			whole := state{alert: News{Event: MirrorWorks, Condition: host.Condition, Reason: host.Failure}}
-			if host.Failure != "" {
+			if host.Failure != "" || staysFailed {
 				whole.value, whole.alert.Event = MirrorFailed, MirrorFailed
 			}
 			order, states = []subject{{kind: subjectMirror}}, map[subject]state{{kind: subjectMirror}: whole}

@@ -394,3 +394,24 @@ func TestAHostWithoutAMirrorReportsItsWarnings(t *testing.T) {
 		l.want(t, "2m10s warning-cleared  optimal")
 	})
 }
+
+func TestReopenedMirrorIsReportedOnlyOnceItWorks(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		l := &listener{start: time.Now()}
+		var state atomic.Pointer[monitor.HostState]
+		state.Store(&monitor.HostState{Program: "told", Condition: "failed", Failure: "closed"})
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		go monitor.WatchHostWith(ctx, func() monitor.HostState { return *state.Load() }, l.call)
+		time.Sleep(time.Minute - time.Millisecond)
+		state.Store(&monitor.HostState{Program: "told", Condition: "failed"})
+		time.Sleep(time.Minute)
+		l.want(t, "10s mirror-failed  failed")
+		state.Store(&monitor.HostState{Program: "told", Condition: "optimal"})
+		time.Sleep(time.Minute)
+		state.Store(&monitor.HostState{Program: "told", Condition: "failed"}) // its own monitor reports that
+		time.Sleep(10 * time.Minute)
+		l.want(t, "2m10s mirror-works  optimal")
+	})
+}

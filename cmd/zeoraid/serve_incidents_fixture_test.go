@@ -198,7 +198,8 @@ func (n *neighbors) events() string {
 
 func (n *neighbors) awaitEvent(event string) {
 	n.t.Helper()
-	n.await("the event "+event, func() bool { return strings.Contains(n.events(), event) })
+	const timeout = 2 * time.Minute // two events of one subject are a minute apart
+	testutil.Eventually(n.t, timeout, 200*time.Millisecond, "the event "+event, func() bool { return strings.Contains(n.events(), event) })
 }
 
 // watchedClient is a client that counts its connections.

@@ -85,6 +85,15 @@ var blogIncidents = []struct {
 	{"restore", onBoth, onStandalone, func(n *neighbors) { n.restoreBlog("-at", n.saved.String()) }},
 	{"restore with a stuck client of the relay", onBoth, onStandalone, func(n *neighbors) { n.restoreStuckBlog("relay") }},
 	{"restore with a stuck client of the cache", onBoth, "", func(n *neighbors) { n.restoreStuckBlog("cache") }},
+	{"failed restore", onStandalone, "", func(n *neighbors) {
+		marks := n.stateDir(n.leader) + "-blog/marks.json"
+		must(n.t, os.WriteFile(marks, []byte("damaged"), 0o600))
+		runExpecting(n.t, exitUnknown, "the restore is begun", "restore", "-config", n.confOf(n.leader), "-mirror", "blog", "-at", n.saved.String(), "-yes")
+		n.wantBlogDown()
+		must(n.t, os.Remove(marks))
+		runExpecting(n.t, exitClean, "restored;", "restore", "-config", n.confOf(n.leader), "-yes")
+		n.awaitEvent("blog mirror-works")
+	}},
 }
 
 // Without rule H28: One site loses its files, the leader hands over to a host that cannot start that mirror, and
