@@ -77,6 +77,37 @@ func TestMirrorThatARestoreLeavesClosedCountsAsFailed(t *testing.T) {
 	wantRoots(t, s.zeo, "good", "packed")
 }
 
+// The reload of one site waits for a client that has voted, and must not hold up the restore of another.
+func TestRestoreInterruptsAWaitingReload(t *testing.T) {
+	t.Parallel()
+	d := &twoDatabases{t: t, dir: pairMachine(t, "")}
+	conf := d.dir + "/zeo.conf"
+	addKey(t, conf, "</zeo>", siteOf("1")+siteOf("2"))
+	s, _ := serveMachine(t, d.dir)
+	p := dialPair(t, s.zeo)
+	at := p[:1].set(t, 0, "good")[0].String()
+	p[:1].set(t, 0, "bad")
+	p[1:].set(t, 0, "other")
+	txn, err := p[1].Begin(t.Context(), storage.Meta{})
+	must(t, err)
+	_, err = txn.Vote(t.Context())
+	must(t, err)
+	addKey(t, conf, "<raidstorage 2>", "start-quorum 2")
+	var output string
+	wait := background.Go(t.Context(), func(context.Context) {
+		_, out, errs := runCommand(t, "reload", "-admin", s.admin)
+		output = out + errs
+	})
+	defer wait()
+	awaitCondition(t, "the reload after its dry run", func() bool { return strings.Count(s.log.String(), "outcome=started") >= 2 })
+	d.restoreSite(exitClean, "restored;", "-mirror", "1", "-at", at, "-yes")
+	if wait(); !strings.Contains(output, "repeat the reload") {
+		t.Errorf("the reload says: %s", output)
+	}
+	must(t, txn.Abort(t.Context()))
+	wantRoots(t, s.zeo, "good", "other")
+}
+
 // The backends' server accepts connections and never answers.
 func TestStartWaitsForAllDatabasesAtOnce(t *testing.T) {
 	t.Parallel()

@@ -41,7 +41,9 @@ func (s *standalone) applyDecision(ctx context.Context) {
 		s.stop(errReopen)
 		return
 	}
-	s.changing.Lock()
+	if s.lockForRestore(ctx) != nil {
+		return
+	}
 	defer s.changing.Unlock()
 	s.stopWatching()
 	if err = s.restoreMirrors(ctx, d, names); ctx.Err() != nil {

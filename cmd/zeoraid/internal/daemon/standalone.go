@@ -15,6 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/base/background"
+	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/disk/rescue"
 	"github.com/zeoraid/raidstorage/storage"
@@ -31,6 +32,7 @@ type standalone struct {
 	current atomic.Pointer[config.Config]
 	// changing is held during a reload or a restore, which alone change current and the set of open mirrors.
 	changing     sync.Mutex
+	cancelReload atomic.Pointer[context.CancelCauseFunc] // of the latest one
 	closures     closures
 	checks       *checkWarnings
 	stopWatching func()            // ends what watchMirrors has begun
@@ -189,14 +191,38 @@ func (s *standalone) standaloneAdmin(ctx context.Context) (api *admin.Server, l 
 
 // apply implements applyFunc.
 func (s *standalone) apply(ctx context.Context, file *config.Config, dryRun bool) ([]string, error) {
+	refusal := &storage.InvalidError{Op: "reload", Reason: errRestoring.Error() + "; repeat the reload when it has ended"}
 	if !s.changing.TryLock() {
-		return nil, &storage.InvalidError{Op: "reload", Reason: "a restore is being applied; repeat the reload when it has ended"}
+		return nil, refusal
 	}
 	defer s.changing.Unlock()
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	s.cancelReload.Store(&cancel)
 	if closed := s.closedMirrors(); len(closed) > 0 {
 		return nil, &storage.InvalidError{Op: "reload", Reason: "mirror " + closed[0] + ": " + s.whyClosed(closed[0])}
 	}
-	return reloadMirrors(ctx, s.opened, s.current.Load(), file, s.logger, dryRun, s.current.Store)
+	lines, err := reloadMirrors(ctx, s.opened, s.current.Load(), file, s.logger, dryRun, s.current.Store)
+	if errors.Is(err, context.Canceled) && context.Cause(ctx) == errRestoring {
+		return lines, refusal
+	}
+	return lines, err
+}
+
+var errRestoring = errors.New("a restore is being applied")
+
+// lockForRestore locks s.changing, or returns the error of ctx. It cancels a reload, which may be waiting for a client
+// that never finishes its commit.
+func (s *standalone) lockForRestore(ctx context.Context) error {
+	for !s.changing.TryLock() {
+		if cancel := s.cancelReload.Load(); cancel != nil {
+			(*cancel)(errRestoring)
+		}
+		if err := backoff.Sleep(ctx, decisionInterval); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // watchMirrors announces that the server is ready, and starts the checks and warnings of the mirrors that are open now.
