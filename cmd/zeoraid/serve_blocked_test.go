@@ -85,6 +85,7 @@ func TestSiteThatBlocksATakeoverCanLeaveAndReturn(t *testing.T) {
 
 	mount()
 	putBack()
+	runExpecting(t, exitUnknown, "was started without mirror 2", "restore", "-config", s.dir+"/one.conf", "-host", "one", "-mirror", "2")
 	wantNone(t, runExpecting(t, exitFindings, "adding a storage requires a restart", "reload", "-admin", s.ports[leader.name+" admin"]), "switchover")
 	stopBoth()
 	leader, _ = s.startBoth()
@@ -154,6 +155,10 @@ func TestBlockedFirstStartStillOffersForce(t *testing.T) {
 	conf := dir + "/zeo.conf"
 	addKey(t, conf, "</zeo>", siteOf("1")+siteOf("2"))
 	addKey(t, conf, "<raidstorage 1>", "open-timeout 1s")
+	s, stop := serveMachine(t, dir)
+	dialPair(t, s.zeo).set(t, 0, "data")
+	stop()
+	must(t, os.RemoveAll(dir+"/1-state"), os.RemoveAll(dir+"/2-state"))
 	unmount(t, dir+"/1a")
 	runExpecting(t, exitFindings, "-force 1/b", "serve", "-config", conf, "-admin", "none")
 }

@@ -122,7 +122,7 @@ func TestIncidentOfOneSiteSparesTheOther(t *testing.T) {
 					for route := range n.routes {
 						n.await("both sites commit through "+route, func() bool { return n.commits(route, "blog") && n.commits(route, "shop") })
 					}
-					wantNone(t, n.events(), `shop (mirror|verification)-.*|.* no-leader`)
+					wantNone(t, n.events(), `shop (mirror|verification)-.*|shop warning check-back.*|.* no-leader`)
 					for _, h := range n.hosts {
 						wantNone(t, h.log.String(), "unknown storage.*")
 					}

@@ -108,6 +108,22 @@ func TestRestoreInterruptsAWaitingReload(t *testing.T) {
 	wantRoots(t, s.zeo, "good", "other")
 }
 
+func TestFindingAboutABackendWarnsOnlyItsSite(t *testing.T) {
+	t.Parallel()
+	dir := pairMachine(t, "")
+	addKey(t, dir+"/zeo.conf", "</zeo>", siteOf("1")+siteOf("2"))
+	s, _ := serveMachine(t, dir)
+	addKey(t, dir+"/zeo.conf", "<raidstorage 1>", "<filestorage c>\npath "+dir+"/unmounted/Data.fs\n</filestorage>")
+	warnings := func() int {
+		_, out, _ := runCommand(t, "status", "-json", "-admin", s.admin)
+		return strings.Count(out, `"check-backend"`)
+	}
+	awaitCondition(t, "the warning", func() bool { return warnings() > 0 })
+	if n := warnings(); n != 1 {
+		t.Errorf("%d mirrors have the warning, want 1", n)
+	}
+}
+
 // The backends' server accepts connections and never answers.
 func TestStartWaitsForAllDatabasesAtOnce(t *testing.T) {
 	t.Parallel()

@@ -44,7 +44,8 @@ func (b Blockage) Advice(cluster bool) string {
 	if cluster {
 		where = "the configuration files of all hosts for now, stop all hosts, and start them again"
 	}
-	text := fmt.Sprintf("to serve %s meanwhile, take %s out of %s; that loses nothing, and the sections can return after the repair", listed("storage", b.Others), what, where)
+	text := fmt.Sprintf("to serve %s meanwhile, take %s out of %s; that loses nothing; "+
+		`put the sections back in the same way when the disks have returned, or before you run "zeoraid restore"`, listed("storage", b.Others), what, where)
 	if !b.Separate {
 		text += "; a site that mounts a missing database may not work"
 	}

@@ -11,6 +11,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/mirror/siblings"
 	"github.com/zeoraid/raidstorage/internal/setup/readiness"
 )
 
@@ -25,33 +26,41 @@ const (
 // checkWarnings keeps the warnings of open mirrors in line with the findings of the checks.
 type checkWarnings struct {
 	opened *config.Opened
-	raised map[string][]string           // the texts, by kind
+	raised map[string][]string           // the kinds, by mirror
 	failed map[readiness.Topic]time.Time // when a mirror last reported a backend or backup itself
 }
 
 func newCheckWarnings(opened *config.Opened) *checkWarnings {
-	return &checkWarnings{opened: opened, failed: make(map[readiness.Topic]time.Time)}
+	return &checkWarnings{opened: opened, raised: make(map[string][]string), failed: make(map[readiness.Topic]time.Time)}
 }
 
 func (w *checkWarnings) update(findings []readiness.Finding) {
 	w.noteFailures()
-	texts := make(map[string][]string)
-	for _, f := range findings {
-		if _, known := w.failed[f.Topic]; !known {
-			texts[f.Kind] = append(texts[f.Kind], f.Text)
+	for name, m := range w.opened.Mirrors {
+		texts := make(map[string][]string)
+		for _, f := range findings {
+			if _, known := w.failed[f.Topic]; !known && !isOfAnotherSite(f.Topic, name, m) {
+				texts[f.Kind] = append(texts[f.Kind], f.Text)
+			}
 		}
-	}
-	for _, m := range w.opened.Mirrors {
-		for _, kind := range slices.Sorted(maps.Keys(texts)) {
+		kinds := slices.Sorted(maps.Keys(texts))
+		for _, kind := range kinds {
 			m.SetWarning(raidstorage.Warning{Kind: warningCheck + kind, Message: strings.Join(texts[kind], "; ")})
 		}
-		for kind := range w.raised {
+		for _, kind := range w.raised[name] {
 			if texts[kind] == nil {
 				m.ClearWarning(warningCheck+kind, "")
 			}
 		}
+		w.raised[name] = kinds
 	}
-	w.raised = texts
+}
+
+// isOfAnotherSite reports whether topic is a backend or backup of a declared site to which the named mirror does not belong.
+func isOfAnotherSite(topic readiness.Topic, name string, m *raidstorage.Mirror) bool {
+	owner, _, isMember := strings.Cut(topic.Subject, "/")
+	others := siblings.Of(m)
+	return isMember && owner != name && others != nil && others.Sites() != nil && !others.Sites().Related(name, owner)
 }
 
 // noteFailures finds the backends and backups that the status already shows as out of service.

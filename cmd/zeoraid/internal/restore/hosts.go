@@ -19,6 +19,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"slices"
 	"sync"
 	"syscall"
 	"time"
@@ -133,6 +134,25 @@ type peer struct {
 
 // holds reports whether the host has a backend of m.
 func (p *peer) holds(m *Mirror) bool { return len(p.Sources[m.Name]) > 0 }
+
+// checkMirrorsKnown refuses to restore a mirror that was added to the file after a host had started. That host would
+// not report its backends, which may have the newest commits, and no leader could open the mirror.
+func (p *Plan) checkMirrorsKnown(context.Context) error {
+	const hint = "install this file on all hosts, stop all of them, start them again, and repeat the command; " +
+		"if that mirror is lost, no site is served from then until it is restored"
+	for _, m := range p.Mirrors {
+		for _, v := range p.peers {
+			_, isOpen := v.Records[m.Name]
+			_, isSurveyed := v.Sources[m.Name]
+			hasBackend := slices.ContainsFunc(m.members, func(b config.Storage) bool { return b.Host == v.name })
+			leadsWithout, hidesBackend := v.Records != nil && !isOpen, hasBackend && v.Sources != nil && !isSurveyed
+			if p.covers(m) && (leadsWithout || hidesBackend) {
+				return location.Refuse(hint, "host %s was started without mirror %s", v.name, m.Name)
+			}
+		}
+	}
+	return nil
+}
 
 // askHosts runs the first round with all hosts.
 func askHosts(ctx context.Context, c *config.Cluster, at storage.TID) ([]*peer, error) {

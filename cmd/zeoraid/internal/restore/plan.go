@@ -121,7 +121,7 @@ type Plan struct {
 func (p *Plan) Make(ctx context.Context) error {
 	p.dir = decision.Dir(p.Config.HostStateDir())
 	for _, step := range []func(context.Context) error{
-		p.checkHost, p.survey, p.checkLink, p.checkDirs, p.checkServers, p.awaitNotice, p.checkCluster, p.identify, p.listHistories, // what exists
+		p.checkHost, p.survey, p.checkLink, p.checkDirs, p.checkServers, p.checkMirrorsKnown, p.awaitNotice, p.checkCluster, p.identify, p.listHistories, // what exists
 		p.choose, p.checkForeign, p.avoidPacks, // the sources
 		p.align, p.keepReferences, p.narrow, // their ends
 		p.assign, p.checkBlobDirs, p.measure, p.checkSpace, // the targets
