@@ -293,7 +293,7 @@ func TestUnfinishedRestoreTakesInALostDatabase(t *testing.T) {
 	d.wantServed()
 }
 
-// The leader steps down when mirror 1 fails. Mirror 2 has no backup that could show its commits to be unrelated.
+// The leader loses its lock after mirror 1 has failed. Mirror 2 has no backup that could show its commits to be unrelated.
 func TestClusterRestoreSparesADatabaseAfterItsLeaderHasSteppedDown(t *testing.T) {
 	t.Parallel()
 	s, archives := newSite(t, 172), pairArchives(t)
@@ -317,6 +317,9 @@ func TestClusterRestoreSparesADatabaseAfterItsLeaderHasSteppedDown(t *testing.T)
 	awaitPair(t, archives, [2]storage.TID{first[0]})
 	p[1:].set(t, 0, "order")
 	must(t, os.Truncate(s.dir+"/one/Data.fs", 0), os.Truncate(s.dir+"/two/Data.fs", 0))
+	s.awaitStatus("one", "mirror 1 is failed")
+	leader, err := s.election.Leader(t.Context())
+	must(t, err, s.election.Free(t.Context(), leader.Host))
 	s.awaitStatus("one", "could not lead")
 	runExpecting(t, exitUnknown, "mirror 1 is not restored and cannot start", append(restore, "-mirror", "2", "-at", first[1].String())...)
 	runExpecting(t, exitClean, "restored;", restore...)
