@@ -45,17 +45,18 @@ func clique(last string) string {
 func TestLookupReachesEveryKindOfKey(t *testing.T) {
 	toBucket := func(oid int) string { return strings.TrimSuffix(ref(oid), "Q") + "cBTrees.OOBTree\nOOBucket\n\x86Q" }
 	records := []string{
-		string(record("(V_tree\n" + ref(1) + "Vsub\n" + ref(4) + "Vsmall\n" + ref(5) + "Vslots\n" + ref(6) +
+		string(record("(V_tree\n" + ref(1) + "Vsub\n" + ref(4) + "Vsmall\n" + ref(5) + "Vslots\n" + ref(6) + "Vnumbered\n" + ref(8) +
 			"Vkeys\n(NK\x01\x88K\x02F1.5\nK\x03K\x01K\x02\x86K\x04V\nK\x05cdatetime\ndate\nU\x04\x07\xe4\x02\x1d\x85RK\x06L99999999999999999999\nK\x07d" +
 			"Vtags\n" + set("Va\n") + "Vold\n" + reconstructed("dict", "(U\x01aK\x08d") + "Vlabel\n" + message("x") +
 			"Vloop\ncm\nC\n)\x81q\x00h\x00bVfar\n(Vn\nVother\n" + oid7 + "\x86lQd")),
 		inner(ref(2) + message("Page") + ref(3)), bucket(message("File") + "K\x01"), bucket(message("Page") + "K\x02"),
 		"cm\nTree\n.((" + toBucket(2) + "VPage\n" + toBucket(3) + "t" + toBucket(2) + "t.",
-		"cm\nTree\n.((((Va\nK\x09tttt.", string(record("N}Va\nK\x01s\x86")), string(record("N")),
+		"cm\nTree\n.((((Va\nK\x09tttt.", string(record("N}Va\nK\x01s\x86")), string(record("N")), "cm\nTree\n.((((K\x01K\x09tttt.",
 	}
 	withRecords(t, records, func(tx *storage.Tx) {
 		for path, want := range map[string]string{
-			"/Page": "2", "_tree/File": "1", "Link": "", "sub/Page": "2", "small/a": "9", "small/0": "", "slots/a": "1",
+			"/Page": "2", "_tree/File": "1", "Link": "", "sub/Page": "2", "small/a": "9", "small/1": "", "slots/a": "1",
+			"small/0/0/0/1": "9", "sub/0/1": `"Page"`, "numbered/0": "", "_tree/0": "",
 			"keys/None": "1", "keys/true": "2", "keys/1.5": "3", `keys/{"@t":[1,2]}`: "4", `keys/""`: "5", "keys/2020-02-29": "6",
 			"keys/99999999999999999999": "7", "keys/@d/2/0": "1.5", "tags/a": "true", "tags/b": "", "tags/@set/0": `"a"`, "old.a": "8",
 			"label/@reduce/args/@t/1": `"plone"`, "loop/a": "", "_tree/@s/@children/0/@s/@kv/0/1": "1",

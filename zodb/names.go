@@ -112,6 +112,26 @@ func partOfInstance(v Instance, name string) (any, bool) {
 	return part(Tuple(v.Items), name)
 }
 
+// positionInSubclass selects an element of the state of a BTree's subclass, as the paths of version 0.7 do.
+// If the tree has numbers as keys, name means a missing key instead.
+func positionInSubclass(value any, name string) (any, bool) {
+	o, _ := value.(*Object)
+	if o == nil || strings.HasPrefix(o.Class.Module, "BTrees.") {
+		return nil, false
+	}
+	n, isNode := o.likelyNode()
+	if !isNode || n.keys() == 0 {
+		return nil, false
+	}
+	first := n.entry(0).Key
+	text, _ := Text(first)
+	_, isInteger := first.(int64)
+	if _, err := strconv.Atoi(text); isInteger || err == nil {
+		return nil, false
+	}
+	return part(o.State, name)
+}
+
 // markedPart returns what the JSON of value has under a marker.
 func markedPart(value any, marker string) (any, bool) {
 	switch v := value.(type) {

@@ -89,6 +89,10 @@ func (open opener) step(from place, name string) (place, bool, error) {
 			return to, true, err
 		}
 	}
+	if value, ok := positionInSubclass(from.value, name); ok {
+		to, err := open.enter(from, value)
+		return to, true, err
+	}
 	return place{}, false, nil
 }
 
