@@ -48,9 +48,12 @@ const (
 	runBytes     = vfs.SyncEvery / 2
 	runBlobBytes = 32 << 20
 	// A commit to the same device waits for a run, so runs are short where that costs little: without blobs, and on a
-	// disk that can sync within quickSync.
+	// disk that can sync within quickSync. The first fill of a site, whose data has only one copy, always has long ones.
 	shortRunBytes = 512 << 10
 	quickSync     = 3 * time.Millisecond
+	// While the previous run is being synced, a short one grows to what the disk syncs in shortRunTime. The copy would
+	// otherwise spend most of its time on the latency of a disk that has become busy.
+	shortRunTime = 10 * time.Millisecond
 )
 
 // journaledPiece is an entry of the journal. One that has only a position is a fence: a 'c' of step 1.
@@ -83,7 +86,10 @@ type byteWriter struct {
 	staged    map[blobstore.Name]*blobstore.Staged
 	run       copiedRun
 
+	isFirstFill  bool
 	syncsQuickly atomic.Bool
+	syncing      atomic.Bool  // whether a round is running
+	syncable     atomic.Int64 // bytes in shortRunTime, at the rate of the latest round
 
 	round   sync.WaitGroup // guards the fields below
 	decided copiedRun      // has its status
@@ -140,6 +146,7 @@ func (w *byteWriter) begin(python2 bool) (err error) {
 		s.python2.Store(python2)
 		s.f.AdoptMagic()
 	}
+	w.isFirstFill = s.f.Coverage().Uncompared
 	s.trySaveSums() // the journal continues them
 	if w.journal, err = s.data.FS.Create(s.path + fillJournalSuffix); err != nil {
 		return s.ioError("copy", err)
@@ -277,8 +284,9 @@ func (w *byteWriter) removeOrphan(from *window, rec *recordHeader) error {
 }
 
 func (w *byteWriter) isRunFull() bool {
-	size, isShort := w.written-w.synced, w.blobBytes == 0 && w.syncsQuickly.Load()
-	return size >= runBytes || w.blobBytes >= runBlobBytes || isShort && size >= shortRunBytes
+	size, isShort := w.written-w.synced, w.blobBytes == 0 && !w.isFirstFill && w.syncsQuickly.Load()
+	mayGrow := size < shortRunBytes || w.syncing.Load() && size < w.syncable.Load()
+	return size >= runBytes || w.blobBytes >= runBlobBytes || isShort && !mayGrow
 }
 
 // startRound ends the run, and commits it in the background.
@@ -293,8 +301,14 @@ func (w *byteWriter) startRound() error {
 		}
 	}
 	w.run, w.spare = copiedRun{txns: w.spare.txns[:0], entries: w.spare.entries[:0]}, copiedRun{}
+	size, began := w.written-w.synced, time.Now()
 	w.synced, w.blobBytes = w.written, 0
-	w.round.Go(func() { w.commit(run) })
+	w.syncing.Store(true)
+	w.round.Go(func() {
+		w.commit(run)
+		w.syncable.Store(size * int64(shortRunTime) / max(int64(time.Since(began)), 1))
+		w.syncing.Store(false)
+	})
 	return nil
 }
 

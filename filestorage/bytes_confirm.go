@@ -48,9 +48,6 @@ func (r *logReader) rereadLog(c *txlink.CopyCheck) (txlink.Adopted, error) {
 		return txlink.Adopted{Bytes: to - from}, err
 	}
 	equal, err := read.sums.AdoptIfEqual(r.ctx, c.End, c.Digest)
-	if equal {
-		err = r.s.saveSums()
-	}
 	return txlink.Adopted{Done: true, Equal: equal}, err
 }
 
