@@ -151,6 +151,7 @@ func (s *Store) Close() error {
 	if s == nil || s.opts.ReadOnly {
 		return nil
 	}
+	s.tentative.drop()
 	s.writer.withdraw()
 	err := s.dir.removeTemps()
 	_ = s.dir.syncDeferred() // only aborted transactions have left any

@@ -5,6 +5,7 @@ import (
 	"hash/fnv"
 	"io/fs"
 	"sync"
+	"time"
 
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 )
@@ -12,11 +13,15 @@ import (
 // maxTentative bounds tentativeSums to about 150 MB. An adoption reads any further blobs again.
 const maxTentative = 1 << 20
 
+// tentativeLife is how long they outlast the latest read. A verification can end without notice, as when its host fails.
+const tentativeLife = time.Hour
+
 // tentativeSums holds the sums of the blobs that lack them, as a verification has last read them from the disk. They
 // check nothing, but spare the adoption another read.
 type tentativeSums struct {
-	mu    sync.Mutex
-	blobs map[Name]tentativeBlob
+	mu     sync.Mutex
+	blobs  map[Name]tentativeBlob
+	expiry *time.Timer // nil if blobs is
 }
 
 type tentativeBlob struct {
@@ -38,15 +43,28 @@ func (s *Store) noteRead(f *summedFile, b []byte) {
 	if f.read.add(b); f.read.size != f.info.Size() {
 		return
 	}
-	t := &s.tentative
+	s.tentative.put(f.name, tentativeBlob{shortStamp(f.info), f.read.crcs})
+}
+
+func (t *tentativeSums) put(name Name, blob tentativeBlob) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.blobs == nil {
-		t.blobs = make(map[Name]tentativeBlob)
+		t.blobs, t.expiry = make(map[Name]tentativeBlob), time.AfterFunc(tentativeLife, t.drop)
 	}
-	if delete(t.blobs, f.name); len(t.blobs) < maxTentative {
-		t.blobs[f.name] = tentativeBlob{shortStamp(f.info), f.read.crcs}
+	t.expiry.Reset(tentativeLife)
+	if delete(t.blobs, name); len(t.blobs) < maxTentative {
+		t.blobs[name] = blob
 	}
+}
+
+func (t *tentativeSums) drop() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.expiry != nil {
+		t.expiry.Stop()
+	}
+	t.blobs, t.expiry = nil, nil
 }
 
 // verifiedCandidate returns a blob with the sums that the verification of ctx has read, or nil.
@@ -70,8 +88,6 @@ func (s *Store) verifiedCandidate(ctx context.Context, name Name) *candidate {
 // DropTentative forgets what verifications have read. s may be nil.
 func (s *Store) DropTentative() {
 	if s != nil {
-		s.tentative.mu.Lock()
-		defer s.tentative.mu.Unlock()
-		s.tentative.blobs = nil
+		s.tentative.drop()
 	}
 }
