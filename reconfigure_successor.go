@@ -32,6 +32,7 @@ type successor struct {
 	err        error         // why it was abandoned; valid once done is closed
 	compared   bool          // the full comparison is complete; guarded by slot
 	unverified bool          // as in recovery; guarded by slot
+	marked     bool          // likewise
 	inPlace    bool          // abandoned for a replacement in place; valid once done is closed
 }
 
@@ -152,7 +153,7 @@ func (s *successor) resyncOnce(ctx context.Context, opts RecoverOptions, by init
 		return false, err
 	}
 	opts.Full = opts.Full || !s.compared
-	r := &recovery{m: m, b: s.fresh, target: target, opts: opts, unverified: s.unverified}
+	r := &recovery{m: m, b: s.fresh, target: target, opts: opts, unverified: s.unverified, marked: s.marked}
 	r.as.place = func(ctx context.Context, last TID) error { return s.takePlace(ctx, r, last) }
 	if held := target.hold(); held != nil && !by.liftsHold() {
 		err = s.fresh.explainHold(held)
@@ -162,7 +163,7 @@ func (s *successor) resyncOnce(ctx context.Context, opts RecoverOptions, by init
 	if err != nil {
 		// Unless it still lacks blobs, do not compare it again: only this process writes to it.
 		s.compared = s.compared || r.last != 0 && len(r.found.LostBlobs) == 0
-		s.unverified = r.unverified
+		s.unverified, s.marked = r.unverified, r.marked
 		s.fresh.detach(true)
 		err = errors.Join(err, target.close())
 	}
@@ -188,6 +189,9 @@ func (s *successor) takePlace(ctx context.Context, r *recovery, last TID) error 
 	}
 	next.forgetInGeneration(func(n string) bool { return n == name })
 	next.setUnverified(name, r.unverified)
+	if r.marked {
+		next.recordMark(name, !r.reread)
+	}
 	if r.staysUnpacked() {
 		next.Unpacked = append(next.Unpacked, name)
 	}

@@ -187,6 +187,7 @@ type recovery struct {
 	as        joinMode
 	writer    guard.Held[*logcopy.Writer] // none until the first copy
 
+	reread      bool             // see confirmSuccessor
 	marked      bool             // see markTarget
 	unconfirmed *unconfirmedCopy // nil unless bytes without sums were copied
 
@@ -251,6 +252,9 @@ func (r *recovery) runFrom(ctx context.Context) error {
 		return err
 	}
 	if err := r.copyBytes(ctx); err != nil {
+		return err
+	}
+	if err := r.confirmSuccessor(ctx); err != nil {
 		return err
 	}
 	for {
@@ -719,11 +723,11 @@ func (r *recovery) join(ctx context.Context) (joined bool, err error) {
 	if err := r.sameEnd(ctx, source, last); err != nil {
 		return false, err
 	}
+	if r.unconfirmed != nil { // first, so that the mirror is not optimal in between
+		m.confirmations.add(r.unconfirmed)
+	}
 	if err := r.enter(context.WithoutCancel(ctx), last); err != nil {
 		return true, err
-	}
-	if r.unconfirmed != nil {
-		m.confirmations.add(r.unconfirmed)
 	}
 	signal(m.joined)
 	m.verifier.ReplicaJoined()
@@ -815,10 +819,6 @@ func (r *recovery) enter(ctx context.Context, last TID) error {
 	next.New = withoutNames(next.New, name)
 	next.PackHorizon = max(next.PackHorizon, r.found.TargetHorizon)
 	r.b.keepBlobPlace(&next)
-	if r.marked { // a forced start must not take its mark for a sign of foreign files
-		setListed(&next.Generation.Imported, name, true)
-		slices.Sort(next.Generation.Imported)
-	}
 	if !slices.Contains(next.InSync, name) {
 		next.InSync = append(next.InSync, name)
 	}

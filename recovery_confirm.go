@@ -12,6 +12,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
+	"github.com/zeoraid/raidstorage/internal/mirror/verify"
 )
 
 // The byte copy of a file without sums rests on one read of it. The target's sums describe that read, so both backends
@@ -21,7 +22,8 @@ import (
 //  2. It does the same for each blob.
 //  3. If that leaves nothing without sums, and no other backend serves, the targets and then the source count as compared.
 //
-// Only the two marks are stored. After a difference, a failure, a pack or a restart, they make the scrub compare the backends.
+// The progress is not stored. After a difference, a failure, a pack or a restart, the marks make the scrub compare the backends.
+// The membership record lists the targets until their bytes are confirmed, so that they cannot outvote the source.
 
 // confirmedBlobs is the number of blobs that one call offers to the source.
 const confirmedBlobs = 256
@@ -33,8 +35,9 @@ type unconfirmedCopy struct {
 	whole          bool           // no flaw has ended it
 
 	// The progress, which outlasts an interruption:
-	logAgrees bool
-	lastBlob  txlink.BlobDigest
+	logAgrees  bool
+	lastBlob   txlink.BlobDigest
+	blobsAgree bool
 }
 
 // confirmations holds the unconfirmed copies whose targets have joined.
@@ -70,15 +73,60 @@ func (m *Mirror) confirmerOf(ctx context.Context, source *session) *session {
 			return c.source
 		}
 	}
-	if c, err := source.storage.Coverage(ctx); err != nil || c.Uncompared && c.Covered < c.Bytes {
+	if c, err := source.storage.Coverage(ctx); err != nil || c.Uncompared || m.isUnconfirmed(source.Name()) {
 		return source
 	}
 	return nil
 }
 
-// markTarget makes the target count as uncompared.
+func (m *Mirror) isUnconfirmed(name string) bool {
+	return slices.Contains(m.ledger.current().Generation.Unconfirmed, name)
+}
+
+// recordMark records that the mirror itself has marked a backend, which a forced start must not take for a sign of foreign files.
+func (m *Membership) recordMark(name string, unconfirmed bool) {
+	setListed(&m.Generation.Unconfirmed, name, unconfirmed)
+	setListed(&m.Generation.Imported, name, true)
+	slices.Sort(m.Generation.Imported)
+}
+
+// recordConfirmed gives b its full vote.
+func (b *backend) recordConfirmed(ctx context.Context) error {
+	name := b.cfg.Name
+	if !b.m.isUnconfirmed(name) {
+		return nil
+	}
+	if err := b.m.checkStoreWritable(ctx); err != nil {
+		return err
+	}
+	return b.amend(ctx, "confirmed the copy on "+name, func(next *Membership) { setListed(&next.Generation.Unconfirmed, name, false) })
+}
+
+// confirmVerified confirms the copies if a verification has found all full backends equal.
+func (m *Mirror) confirmVerified(ctx context.Context, opts verify.Options, report VerifyReport) {
+	compared := withoutNames(slices.Clone(report.Backends), opts.Missed...)
+	isComplete := opts.Blobs && len(report.Unread) == 0 && len(compared) >= m.env().Membership().FullBackends
+	if !isComplete || report.internal().HasDisputes() {
+		return
+	}
+	for _, name := range compared {
+		if b := m.backendNamed(name); b != nil {
+			_ = b.recordConfirmed(ctx) // or the next verification does
+		}
+	}
+}
+
+// markTarget makes the target count as uncompared and unconfirmed.
 func (r *recovery) markTarget(ctx context.Context) error {
-	r.marked = true
+	if name := r.b.cfg.Name; r.as.place == nil { // the name of a successor still belongs to another storage
+		if err := r.m.checkStoreWritable(ctx); err != nil {
+			return err
+		}
+		if err := r.b.amend(ctx, "copying unchecked data to "+name, func(next *Membership) { next.recordMark(name, true) }); err != nil {
+			return err
+		}
+	}
+	r.marked, r.reread = true, false
 	_, err := r.target.storage.Adopt(ctx, txlink.Adoption{Copy: &txlink.CopyCheck{Step: txlink.MarkTarget}})
 	return err
 }
@@ -91,6 +139,35 @@ func (r *recovery) noteUnconfirmed(ctx context.Context, source *session, whole b
 	}
 	r.unconfirmed = &unconfirmedCopy{source: source, target: r.target, prefix: prefix, whole: whole}
 	return nil
+}
+
+// confirmSuccessor makes the second read before a replacement, which may retire the source. If that read does not confirm
+// the copy, or an earlier attempt has made the copy, a full comparison decides.
+func (r *recovery) confirmSuccessor(ctx context.Context) error {
+	if r.as.place == nil || !r.marked || r.reread {
+		return nil
+	}
+	r.m.throttle.stops(r.b.cfg.Name)
+	ctx = heal.Direct(ctx)
+	if c := r.unconfirmed; c != nil {
+		r.unconfirmed = nil
+		run := &confirmation{m: r.m, source: c.source, copies: []*unconfirmedCopy{c}, requests: r.m.clientRequests()}
+		if r.reread = run.reread(ctx, c) == nil && c.blobsAgree; r.reread {
+			_ = run.settle(ctx) // or a scrub does
+			return nil
+		}
+	}
+	r.opts.Full = true
+	return r.compare(ctx)
+}
+
+// secondReadReason describes the second read that runs or waits, or returns "".
+func (m *Mirror) secondReadReason() string {
+	pending := m.confirmations.all()
+	if len(pending) == 0 {
+		return ""
+	}
+	return fmt.Sprintf("reading backend %s again to confirm its copy; no action is needed", pending[0].source.Name())
 }
 
 func (c *unconfirmedCopy) step(step txlink.CopyStep) txlink.Adoption {
@@ -152,13 +229,26 @@ type confirmation struct {
 
 func (r *confirmation) run(ctx context.Context) error {
 	for _, c := range r.copies {
-		if err := r.rereadLog(ctx, c); err != nil {
-			return err
+		err := r.reread(ctx, c)
+		if err == nil && c.blobsAgree {
+			err = c.target.b.recordConfirmed(ctx)
 		}
-		if err := r.rereadBlobs(ctx, c); err != nil {
+		if err != nil {
 			return err
 		}
 	}
+	return r.settle(ctx)
+}
+
+func (r *confirmation) reread(ctx context.Context, c *unconfirmedCopy) error {
+	if err := r.rereadLog(ctx, c); err != nil {
+		return err
+	}
+	return r.rereadBlobs(ctx, c)
+}
+
+// settle ends the marks, after the second read has agreed with all copies.
+func (r *confirmation) settle(ctx context.Context) error {
 	for _, s := range r.m.view.Load().sessions {
 		if s != r.source && !slices.ContainsFunc(r.copies, func(c *unconfirmedCopy) bool { return c.target == s && c.whole }) {
 			return fmt.Errorf("backend %s is not a complete byte copy", s.Name())
@@ -203,6 +293,7 @@ func (r *confirmation) rereadBlobs(ctx context.Context, c *unconfirmedCopy) erro
 		case listed.Page == nil && len(r.copies) > 1:
 			return fmt.Errorf("the host of %s cannot list the checksums of its blobs", c.target.Name())
 		case listed.Page == nil || len(listed.Page.Blobs) == 0: // for version 0.7, the last step compares their contents
+			c.blobsAgree = listed.Page != nil
 			return nil
 		}
 		for blobs := listed.Page.Blobs; len(blobs) > 0; {

@@ -232,6 +232,7 @@ func (m *Mirror) runVerification(ctx context.Context, opts verify.Options, repor
 	}
 	if err == nil && !opts.KeepAll {
 		m.settleChecks(ctx, opts, report)
+		m.confirmVerified(ctx, opts, report)
 	}
 	return report, err
 }
@@ -351,6 +352,7 @@ func (e mirrorEnv) Membership() verify.Membership {
 	}
 	return verify.Membership{
 		InSync: record.InSync, FullBackends: full, PackHorizon: record.PackHorizon, Unpacked: record.Unpacked, Uneven: record.uneven(),
+		Unconfirmed: record.Generation.Unconfirmed,
 	}
 }
 

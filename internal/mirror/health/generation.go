@@ -34,9 +34,11 @@ type GenerationRecord struct {
 	Matched []string `json:"matched,omitempty"`
 	// Imported names the backends whose data was uncompared already when the mirror accepted it, as after a move from ZEO.
 	Imported []string `json:"imported,omitempty"`
+	// Unconfirmed names the backends with bytes that rest on a single read of their source.
+	Unconfirmed []string `json:"unconfirmed,omitempty"`
 }
 
 // Lists returns the fields that name backends.
 func (g *GenerationRecord) Lists() []*[]string {
-	return []*[]string{&g.Unverified, &g.Matched, &g.Imported}
+	return []*[]string{&g.Unverified, &g.Matched, &g.Imported, &g.Unconfirmed}
 }

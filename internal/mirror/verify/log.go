@@ -122,7 +122,7 @@ func (v *verification) compareTransaction(ctx context.Context, tid storage.TID) 
 			votes[i] = vote{side: x, missing: TransactionMissing}
 		}
 	}
-	v.found = append(v.found, judge(votes, Finding{Kind: MetadataDiffers, TID: tid})...)
+	v.found = append(v.found, v.judge(votes, Finding{Kind: MetadataDiffers, TID: tid})...)
 	reported := make(map[*side]bool)
 	for _, oid := range oids {
 		if err := v.compareRecord(ctx, sides, oid, tid, reported); err != nil {
@@ -158,7 +158,7 @@ func (v *verification) compareRecord(ctx context.Context, sides []*side, oid sto
 	if anyBlobMissing(votes) {
 		v.probeBlob(ctx, votes, compare.BlobID{OID: oid, TID: tid})
 	}
-	found := judge(votes, Finding{Kind: RecordDiffers, OID: oid, TID: tid})
+	found := v.judge(votes, Finding{Kind: RecordDiffers, OID: oid, TID: tid})
 	for i, f := range found {
 		if f.Lost && anyUnread {
 			found[i].Lost, found[i].Detail = false, "the other copies cannot be read"
@@ -252,7 +252,7 @@ func anyBlobMissing(votes []vote) bool {
 
 // judge returns a finding, based on template, for each replica that is not known to be correct. It
 // returns nil if all votes agree.
-func judge(votes []vote, template Finding) (found []Finding) {
+func (v *verification) judge(votes []vote, template Finding) (found []Finding) {
 	counts := make(map[compare.Digest]int)
 	missing := 0
 	for _, b := range votes {
@@ -282,10 +282,16 @@ func judge(votes []vote, template Finding) (found []Finding) {
 			correct = &digest
 		}
 	}
-	for _, b := range votes {
+	outcome := func(b vote) (Replica, bool) {
 		isRightlyAbsent := b.missing != "" && absent
 		hasCorrectData := b.missing == "" && correct != nil && b.digest == *correct
-		if isRightlyAbsent || hasCorrectData {
+		return b.side.Replica, isRightlyAbsent || hasCorrectData
+	}
+	if restsOnUnconfirmed(v, except(votes, func(b vote) bool { return b.missing == BlobMissing }), outcome) {
+		correct, absent, template.Detail = nil, false, detailUnconfirmed
+	}
+	for _, b := range votes {
+		if _, wins := outcome(b); wins {
 			continue
 		}
 		f := template

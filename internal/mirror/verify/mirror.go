@@ -103,6 +103,7 @@ type Membership struct {
 	FullBackends int         // the number of backends that are meant to hold everything
 	PackHorizon  storage.TID // the pack time of the mirror's last pack
 	Unpacked     []string    // the backends that may still hold what that pack removed
+	Unconfirmed  []string    // the backends whose data rests on a single read of another
 	Uneven       bool        // a pack is unfinished, or an in-sync backend is in Unpacked
 }
 

@@ -144,7 +144,7 @@ func (v *verification) verifyObject(ctx context.Context, sides []*side, row comp
 	if leftOver && collected {
 		return nil
 	}
-	v.found = append(v.found, judge(votes, Finding{Kind: ObjectDiffers, OID: oid, TID: v.report.Through})...)
+	v.found = append(v.found, v.judge(votes, Finding{Kind: ObjectDiffers, OID: oid, TID: v.report.Through})...)
 	switch {
 	case len(v.found) == 0:
 		return nil

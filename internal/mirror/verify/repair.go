@@ -146,6 +146,9 @@ func (v *verification) repairData(ctx context.Context, oid storage.OID, tid stor
 	correct, reason := copies.correctByChecksum(ctx, locked, oid, tid), "checksums show that another copy is correct"
 	if correct == nil {
 		correct, reason = v.correctByVote(copies)
+		if correct != nil && restsOnUnconfirmed(v, copies, func(c recordCopy) (Replica, bool) { return c.replica, c.equal(*correct) }) {
+			correct, reason = nil, detailUnconfirmed
+		}
 	}
 	if correct == nil {
 		return withDetail(found, reason), false, nil

@@ -73,6 +73,10 @@ func (v *verification) repairBlob(ctx context.Context, oid storage.OID, tid stor
 	if err := ctx.Err(); err != nil {
 		return nil, err
 	}
+	existing := except(copies, func(c blobCopy) bool { return c.sum == nil })
+	if len(voters) > 0 && restsOnUnconfirmed(v, existing, func(c blobCopy) (Replica, bool) { return c.replica, c.matches(voters[0]) }) {
+		voters, archive = nil, ""
+	}
 	if len(voters) == 0 && archive != "" {
 		return tiedBlob(copies, Finding{OID: oid, TID: tid}, archive), nil
 	}

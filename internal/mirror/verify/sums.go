@@ -51,6 +51,12 @@ func disputesOf(r Report) (d disputes) {
 	return d
 }
 
+// HasDisputes reports whether r leaves the replicas in disagreement.
+func (r Report) HasDisputes() bool {
+	d := disputesOf(r)
+	return d.incomplete || len(d.tids) > 0
+}
+
 // agrees reports whether all of x was compared with another replica, apart from the disputes.
 func (v *verification) agrees(x *side) bool {
 	complete := func(x *side) bool { return !slices.Contains(v.opts.Missed, x.Name()) }
