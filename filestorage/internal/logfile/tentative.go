@@ -51,12 +51,15 @@ func (t *Tentative) sumOf(b []byte, off int64) blockSum {
 	return sum
 }
 
+// rereadsInFlight exceeds maxInFlight, because Read has no read-ahead that would hide the latency of the disk.
+const rereadsInFlight = 4
+
 // Read records the complete blocks from the one at from up to the offset to. It bypasses the page cache, and does not
 // read ahead, so the disk is idle between two calls.
 func (t *Tentative) Read(ctx context.Context, from, to int64) error {
 	from, to = blockStart(from), blockStart(to)
 	var readers sync.WaitGroup
-	var errs [maxInFlight]error
+	var errs [rereadsInFlight]error
 	var taken atomic.Int64
 	for i := range errs {
 		readers.Go(func() {
