@@ -237,7 +237,10 @@ func (r *confirmation) run(ctx context.Context) error {
 			return err
 		}
 	}
-	return r.settle(ctx)
+	if err := r.settle(ctx); err != nil {
+		return err
+	}
+	return r.copies[0].target.b.recordConfirmed(ctx) // for version 0.7; see rereadBlobs
 }
 
 func (r *confirmation) reread(ctx context.Context, c *unconfirmedCopy) error {

@@ -168,12 +168,12 @@ func TestFirstFillIsCheckedWhateverHappensBetweenItsReads(t *testing.T) {
 			wantSame(f.t, "recover", f.m.Recover(f.t.Context(), "b2"), nil)
 		}, true},
 		"forced start from the target": {func(f *firstFill) { f.stop(); f.forceAndWant("b2", false); f.stop(); f.cfg.Force = nil; f.start() }, true},
-		"misread log":                  {func(f *firstFill) { f.misread("page 28.", func() bool { return !f.hasLogged("not enough") }) }, true},
+		"misread log":                  {func(f *firstFill) { f.misread("page 68.", func() bool { return !f.hasLogged("not enough") }) }, true},
 		"misread blob":                 {func(f *firstFill) { f.misread("photo 1.", func() bool { return !f.hasLogged("not enough") }) }, true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			onFirstFill(t, 2, func(t *testing.T, f *firstFill) {
-				f.write(30)
+				f.write(70) // more than the stalled reads cover
 				f.stallSecondRead()
 				f.start()
 				f.wantInSync("b1", "b2")
