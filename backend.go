@@ -339,8 +339,7 @@ type Condition int
 const (
 	// Optimal means that every full backend is in sync.
 	Optimal Condition = iota
-	// Recovering means that commits continue and a resync is in progress. In a [Status], that includes
-	// the second read that confirms the copy of a file without checksums.
+	// Recovering means that commits continue and a resync is in progress.
 	Recovering
 	// Degraded means that commits continue with fewer replicas than configured.
 	Degraded

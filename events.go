@@ -356,7 +356,7 @@ func (m *Mirror) notifyDirect(ctx context.Context, t *mirrorTxn) {
 func (m *Mirror) WaitFor(ctx context.Context, want Condition) error {
 	s, err := m.waitUntil(ctx,
 		func(s Status) bool { return s.Condition == want },
-		func(e Event) bool { return e.Condition == want && (want != Optimal || m.secondReadReason() == "") })
+		func(e Event) bool { return e.Condition == want })
 	if err != nil {
 		return fmt.Errorf("the mirror is %s, not %v: %w", withReason(s.Condition, s.Reason), want, err)
 	}

@@ -161,15 +161,6 @@ func (r *recovery) confirmSuccessor(ctx context.Context) error {
 	return r.compare(ctx)
 }
 
-// secondReadReason describes the second read that runs or waits, or returns "".
-func (m *Mirror) secondReadReason() string {
-	pending := m.confirmations.all()
-	if len(pending) == 0 {
-		return ""
-	}
-	return fmt.Sprintf("reading backend %s again to confirm its copy; no action is needed", pending[0].source.Name())
-}
-
 func (c *unconfirmedCopy) step(step txlink.CopyStep) txlink.Adoption {
 	return txlink.Adoption{Copy: &txlink.CopyCheck{Step: step, End: c.prefix.End, Last: uint64(c.prefix.Last), Digest: c.prefix.Digest}}
 }

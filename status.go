@@ -95,7 +95,6 @@ func (m *Mirror) Status() Status {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	condition, stopped, blocked := m.conditionLocked()
-	secondRead := m.secondReadReason() // before the coverage, which it changes
 	s := Status{
 		Name:        m.cfg.Name,
 		Condition:   condition,
@@ -124,9 +123,6 @@ func (m *Mirror) Status() Status {
 			s.Reason += b.cfg.Name + ": " + bs.Reason
 		}
 		s.Backends = append(s.Backends, bs)
-	}
-	if secondRead != "" && s.Condition == Optimal {
-		s.Condition, s.Reason = Recovering, secondRead // not in conditionLocked, because no event marks its end
 	}
 	if m.view.Load().closed { // not in conditionLocked, because the events of a shutdown are no alarms
 		s.Condition, s.Reason = Failed, "the mirror is closed"

@@ -1,7 +1,6 @@
 package admin
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 	"strconv"
@@ -41,7 +40,7 @@ func headline(m Mirror, hosts map[string]ClusterHost) (t present.Tone, head, lea
 		}
 		return present.OK, "Healthy", describeRedundancy(synced)
 	case raidstorage.Recovering.String():
-		return present.Busy, cmp.Or(trouble, "Checking the new copy"), safe
+		return present.Busy, trouble, safe
 	case raidstorage.Degraded.String():
 		return present.Warn, trouble, safe
 	}

@@ -63,15 +63,16 @@ func TestMisreadFirstFillsDoNotOutvoteTheirSource(t *testing.T) {
 	}
 }
 
-func TestFirstFillIsRecoveringUntilItIsChecked(t *testing.T) {
+func TestFirstFillIsOptimalBeforeItIsChecked(t *testing.T) {
 	onFirstFill(t, 2, func(t *testing.T, f *firstFill) {
 		f.write(30)
 		f.stallSecondRead()
 		f.start()
 		f.wantInSync("b1", "b2")
 		f.wantWarningKinds("")
-		wantSame(t, "condition", f.m.Status().Condition, raidstorage.Recovering)
-		wantSame(t, "wait", f.m.WaitFor(t.Context(), raidstorage.Optimal), nil)
+		wantSame(t, "condition", f.m.Status().Condition, raidstorage.Optimal)
+		wantSame(t, "checked at the join", f.isChecked(0), false)
+		<-time.After(5 * time.Second)
 		wantSame(t, "checked", f.isChecked(0) && f.isChecked(1), true)
 		f.wantUnconfirmed("")
 	})
