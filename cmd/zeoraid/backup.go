@@ -254,7 +254,7 @@ func (e env) backupAdopt(ctx context.Context, args []string) int {
 	if !e.confirm(ctx, yes, "This lets another mirror take over "+a.Name()+". The history of its present owner then expires.") {
 		return exitUnknown
 	}
-	return e.archiveResult(&f, a.Adopt(ctx, ""), map[string]string{"url": a.Name()}, "archive %s now belongs to the next mirror that has its database, unless its owner still runs", a.Name())
+	return e.archiveResult(&f, a.Adopt(ctx, ""), map[string]string{"url": a.Name()}, "archive %s now belongs to the next server that backs up this database; the previous owner must be stopped", a.Name())
 }
 
 func (e env) backupExpire(ctx context.Context, args []string) int {

@@ -202,7 +202,7 @@ func (e env) restoreSite(ctx context.Context, f *restoreFlags) int {
 			if len(plan.Untouched) > 0 {
 				where = " to the restored mirrors"
 			}
-			f.say(e, "the server is running: the restore also discards what clients commit"+where+" until then, and they reconnect")
+			f.say(e, "the server is running: the restore also discards what clients commit"+where+" after this preview, and they reconnect")
 			if len(plan.Untouched) > 0 && plan.Config.Cluster != nil {
 				f.say(e, "this host takes over for the restore, so the clients of the other mirrors pause as in a switchover")
 			}

@@ -107,7 +107,7 @@ func (e env) adviseOnMirror(r *admin.Rewind, t cmdline.Target) string {
 		}
 		command += " -to " + *r.SitePoint
 		printLine(e.stdout, "this mirror is only a part of its site; to preview the whole site, run: %s", command)
-		whole = "to rewind the whole site, also reverting whatever is committed until then: " + command + " -yes"
+		whole = "to rewind the whole site, also reverting any commits after this preview: " + command + " -yes"
 	}
 	if r.TID != 0 {
 		return alone
@@ -127,5 +127,5 @@ func rewindAdvice(r *admin.Rewind, to, from string, t cmdline.Target) string {
 	case r.MissingBlobs > 0:
 		command += " -allow-missing-blobs"
 	}
-	return fmt.Sprintf("to rewind, also reverting whatever is committed until then: %s -to %v -yes", command, to)
+	return fmt.Sprintf("to rewind, also reverting any commits after this preview: %s -to %v -yes", command, to)
 }
