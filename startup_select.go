@@ -471,7 +471,7 @@ func (st *startup) refuse(ctx context.Context, cause error) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	e := &StartError{Membership: *m.ledger.current(), Backends: make(map[string]string), why: cause.Error(), cause: cause}
+	e := &StartError{Membership: *m.ledger.current(), Backends: make(map[string]string), why: cause.Error(), cause: st.withLockError(cause)}
 	if few, ok := errors.AsType[*UnavailableError](cause); ok && few.Need > 0 { // the details are given per backend
 		e.why = (&UnavailableError{InSync: few.InSync, Need: few.Need}).Error()
 	}
@@ -605,7 +605,7 @@ func (st *startup) refuseDiverged(ctx context.Context, copies []candidate) error
 
 // refuseFirst returns the error for a refused first start, when there is no record.
 func (st *startup) refuseFirst(ctx context.Context, why string, cause error) error {
-	e := &StartError{Membership: *st.m.ledger.current(), Backends: make(map[string]string), why: why, cause: cause}
+	e := &StartError{Membership: *st.m.ledger.current(), Backends: make(map[string]string), why: why, cause: st.withLockError(cause)}
 	held, copies := st.describeAll(ctx)
 	for _, b := range st.m.full() {
 		e.Backends[b.cfg.Name] = cmp.Or(held[b.cfg.Name], "failed: "+b.bareReason())
@@ -618,6 +618,16 @@ func (st *startup) refuseFirst(ctx context.Context, why string, cause error) err
 	}
 	e.Hint = strings.TrimSpace(st.salvageHint(func(*backend) bool { return true }) + "\n" + e.Hint)
 	return e
+}
+
+// withLockError adds to cause, which may be nil, the error of a backend whose file another process has open.
+func (st *startup) withLockError(cause error) error {
+	for _, b := range st.m.full() {
+		if locked, ok := errors.AsType[lockedFile](b.snapshot().cause); ok {
+			return errors.Join(cause, locked)
+		}
+	}
+	return cause
 }
 
 // forceChoices lists the -force flags that select each of copies.

@@ -342,6 +342,9 @@ func backendOf(b raidstorage.BackendStatus, usage monitor.Room, hasSource bool) 
 	case b.State == raidstorage.StateFailed:
 		hint = "free space on its disk and fix any other reported error, then run: " + cmdline.OnBackend("recover", b.Name, "-wait")
 	}
+	if isFaulty := b.State == raidstorage.StateFailed || b.State == raidstorage.StateSuspect; isFaulty && !hasSource {
+		hint += "; " + present.PreviewRestore
+	}
 	return Backend{
 		Name: b.Name, Place: b.Place, Role: b.Role.String(), Configured: b.Configured.String(), State: b.State.String(), Reason: oneLine(b.Reason), Successor: oneLine(b.Successor), Hint: hint, Since: b.Since, Held: b.Held, LastTID: TID(b.LastTID),
 		LagTransactions: b.LagTransactions, LagBytes: b.LagBytes, Lag: b.Lag, Counters: b.Counters, Latency: b.Latency, Checked: b.Checked,

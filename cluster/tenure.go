@@ -137,7 +137,11 @@ func (t *Tenure) resign(cause, failure error) {
 	switch {
 	case cause == nil:
 		text := "host " + me.Name + " could not lead: " + failure.Error()
-		me.Failure = strings.ToValidUTF8(text[:min(len(text), maxFailure)], "")
+		if len(text) > maxFailure {
+			const mark = "... (that host's log has the rest)"
+			text = text[:maxFailure-len(mark)] + mark
+		}
+		me.Failure = strings.ToValidUTF8(text, "")
 	case served:
 		me.Failure = ""
 	}

@@ -291,6 +291,9 @@ func (e env) runRestore(ctx context.Context, f *restoreFlags, plan *restore.Plan
 		f.say(e, "this host joins the cluster; check the status, because a backend with transactions that the cluster lacks is not resynced")
 	default:
 		f.say(e, "restored; the other backends are resynced in the background")
+		for _, line := range plan.ResyncObstacles(ctx) {
+			f.say(e, line)
+		}
 	}
 	checkRestoredReferences(ctx, plan, d.State == decision.Applied, func(step string) { f.say(e, step) }, job.Warn)
 	for _, fault := range remainingFaults(plan) {

@@ -191,6 +191,10 @@ func TestRestoreFillsTheGapsOfAnArchiveFromABackendWithoutALog(t *testing.T) {
 			d := newMigratedSite(t)
 			makeGap(d)
 			must(t, os.Remove(d.file("b")))
+			preview := d.restoreSite(exitClean, "nothing was changed", "-from", "offsite")
+			if warns := strings.Contains(preview, "backup offsite lacks"); warns != (name != "marked") {
+				t.Errorf("the preview is wrong about absent blobs:\n%s", preview)
+			}
 			d.restoreSite(exitClean, "prepared", "-from", "offsite", "-yes")
 			d.wantIntact("a")
 		})

@@ -78,6 +78,10 @@ func TestSiteThatBlocksATakeoverCanLeaveAndReturn(t *testing.T) {
 	standby.awaitLine("zeoraid: host two")
 	runExpecting(t, exitUnknown, advice, "restore", "-config", s.dir+"/one.conf", "-host", "one", "-mirror", "1", "-at", first[0].String())
 	s.awaitStatus("one", advice)
+	_, out, _ := runContext(t.Context(), "status", "-admin", s.ports["one admin"])
+	if !regexp.MustCompile(`prints an mv command.*preview a recovery on host.*of-one: `).MatchString(out) {
+		t.Errorf("the advice does not precede the backends, where the text may be cut: %s", out)
+	}
 	putBack := takeOut(t, s.conf, "2")
 	stopBoth()
 	leader, standby = s.startBoth()
@@ -161,4 +165,28 @@ func TestBlockedFirstStartStillOffersForce(t *testing.T) {
 	must(t, os.RemoveAll(dir+"/1-state"), os.RemoveAll(dir+"/2-state"))
 	unmount(t, dir+"/1a")
 	runExpecting(t, exitFindings, "-force 1/b", "serve", "-config", conf, "-admin", "none")
+}
+
+func TestSecondServerOnTheSameFilesIsOfferedNoRestore(t *testing.T) {
+	t.Parallel()
+	d := newBlobSite(t)
+	conf := d.dir + "/zeo.conf"
+	addKey(t, conf, "<raidstorage main>", "open-timeout 1s")
+	serveMachine(t, d.dir)
+	must(t, os.Remove(d.file("a")+".lock"), os.Remove(d.file("b")+".lock"))
+	substitute(t, conf, d.dir+"/state", d.dir+"/other")
+	wantNone(t, runExpecting(t, exitFindings, "is locked", "serve", "-config", conf, "-admin", "none"), "zeoraid restore")
+}
+
+func TestAdviceForAMirrorThatHasLostItsDirectories(t *testing.T) {
+	t.Parallel()
+	d := newBlobSite(t)
+	s, _ := serveMachine(t, d.dir)
+	unmount(t, d.dir+"/a")
+	unmount(t, d.dir+"/b")
+	awaitStatusText(t, s, exitFindings, "0 of 2 backends in sync")
+	for _, command := range []string{"status", "details"} {
+		runExpecting(t, exitFindings, "zeoraid restore", command, "-admin", s.admin)
+	}
+	d.restoreSite(exitClean, "mkdir -p "+d.dir+"/b", "-from", "offsite", "-yes")
 }

@@ -180,6 +180,9 @@ func summaryLine(st *admin.Status) string {
 			shownFor[w.String()] = m.Name
 			text += "; warning: " + w.String()
 		}
+		if inSync == 0 && full > 0 {
+			text += "; note: " + present.PreviewRestore
+		}
 		if m.ClockNote != "" {
 			text += "; note: " + m.ClockNote
 		}

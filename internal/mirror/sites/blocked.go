@@ -42,7 +42,8 @@ func (b Blockage) Advice(cluster bool) string {
 	}
 	where := "the configuration file for now, and start the server again"
 	if cluster {
-		where = "the configuration files of all hosts for now, stop all hosts, and start them again"
+		where = "the configuration files of all hosts for now, stop all hosts, and start them again " +
+			`(if "zeoraid check" prints an mv command on a host, run that before the start)`
 	}
 	text := fmt.Sprintf("to serve %s meanwhile, take %s out of %s; that loses nothing; "+
 		`put the sections back in the same way when the disks have returned, or before you run "zeoraid restore"`, listed("storage", b.Others), what, where)

@@ -128,6 +128,9 @@ func OnHost(host string) string { return " on " + host }
 // BackupWarning returns the message of a mirror's warning about a backup.
 func BackupWarning(name, reason string) string { return "backup " + name + ": " + reason }
 
+// PreviewRestore is the advice for a mirror that has no backend in sync.
+const PreviewRestore = "if all backends have lost their files, keep the server running, and preview a recovery with: zeoraid restore -config FILE"
+
 // StartHost returns the advice for a cluster host that is down.
 func StartHost(name string) string {
 	return "start host " + name + "; if it is running, check its network and its log"

@@ -40,12 +40,16 @@ func explainBlockage(env startEnv, err error) error {
 	}
 	lines := opening.Lines(err)
 	if wantsForce := env.cfg.Trusts() || env.forcedTakeover; b.Separate && !wantsForce {
-		lines = withoutForce(env, err)
+		lines = withoutForce(err)
 	}
 	// It precedes the other advice, because hosts publish only the beginning of a failure.
 	at := 1
 	for env.cfg.Cluster == nil && at < len(lines) && strings.HasPrefix(lines[at], " ") { // the backends
 		at++
+	}
+	mayNeedRestore := func(f *opening.StorageError) bool { return restorableRefusal(f) != nil || lossyAdvice(f) != "" }
+	if env.cfg.Cluster != nil && slices.ContainsFunc(opening.Failures(err), mayNeedRestore) { // otherwise offerBackups adds it
+		lines = slices.Insert(lines, at, recoveryHint(env))
 	}
 	return &blockedError{err, slices.Insert(lines, at, "All storages start together; "+advice)}
 }
@@ -59,15 +63,13 @@ func (env startEnv) decisionNeeds(name string) bool {
 	return env.cfg.Cluster != nil || env.decision.Choice(name) != nil || stateDirs(env.cfg)[name] == env.cfg.HostStateDir()
 }
 
-// withoutForce returns the lines of the failures in err. It replaces each offer to give up data with the preview of
-// a restore, which first shows what each choice would lose.
-func withoutForce(env startEnv, err error) (all []string) {
+// withoutForce returns the lines of the failures in err, without their offers to give up data. The preview of
+// a restore takes their place, because it first shows what each choice would lose.
+func withoutForce(err error) (all []string) {
 	for _, failure := range opening.Failures(err) {
 		text := strings.Join(opening.Lines(failure), "\n")
 		if offer := lossyAdvice(failure); offer != "" {
-			if text = strings.Replace(text, offer, "", 1); env.cfg.Cluster != nil { // otherwise offerBackups adds it
-				text += "\n" + recoveryHint(env)
-			}
+			text = strings.Replace(text, offer, "", 1)
 		}
 		all = append(all, strings.Split(text, "\n")...)
 	}

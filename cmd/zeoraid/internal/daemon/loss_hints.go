@@ -13,6 +13,8 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/restore"
 	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 	"github.com/zeoraid/raidstorage/storage"
@@ -75,12 +77,22 @@ func (c *lossCheck) backupHint(inv *inventory, b *backup) string {
 	return fmt.Sprintf("Backup %s reaches %s. %s", b.section, when(b.last), c.restoreHint(inv, b))
 }
 
+// restorableRefusal returns the mirror's refusal in err if a restore may be the remedy, or nil. Files that another
+// server has open are not lost, but an offer to force the start always needs its alternative.
+func restorableRefusal(err error) *raidstorage.StartError {
+	refusal, ok := errors.AsType[*raidstorage.StartError](err)
+	if !ok || errtype.Is[*filestorage.LockedError](refusal) && !refusal.Forcible {
+		return nil
+	}
+	return refusal
+}
+
 // offerBackups adds to a mirror's refusal how far its archives reach. The refusal suggests a stale backend,
 // and the mirror does not know that an archive may have more.
 func (d *daemon) offerBackups(ctx context.Context, env startEnv, err error) error {
 	refusals := make(map[string]*raidstorage.StartError)
 	for _, failure := range opening.Failures(err) {
-		if refusal, ok := errors.AsType[*raidstorage.StartError](failure); ok {
+		if refusal := restorableRefusal(failure); refusal != nil {
 			refusals[failure.Name] = refusal
 		}
 	}

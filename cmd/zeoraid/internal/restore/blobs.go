@@ -60,6 +60,28 @@ func (p *Plan) checkBlobDirs(ctx context.Context) error {
 	return nil
 }
 
+// warnOfBackupGaps announces the blobs that a chosen archive lacks. It reads only briefly, and ignores errors,
+// because the copy reports both.
+func (p *Plan) warnOfBackupGaps(ctx context.Context) error {
+	for _, m := range p.restored() {
+		a, ok := m.Chosen.log.(*location.Archived)
+		if !ok {
+			continue
+		}
+		point := a.Point
+		brief, cancel := context.WithTimeout(ctx, servedBlobsTimeout)
+		lacking, _ := examine.Ask(brief, func(ctx context.Context) (int64, error) {
+			sum, _ := point.Check(ctx)
+			return sum.LostBlobs + sum.MissingBlobs, nil
+		})
+		if cancel(); lacking > 0 {
+			p.warn("mirror %s: %v lacks %d of its blobs; unless another source on this machine has them, clients cannot read them; "+
+				"an earlier state, chosen with -at, may be complete", m.Name, m.Chosen, lacking)
+		}
+	}
+	return nil
+}
+
 // repairCommand returns the command with which the server fills the gaps of all backends of m, also from its backups.
 func (p *Plan) repairCommand(m *Mirror) string {
 	return cmdline.Build("verify", "-repair", "-config", cmdline.Path(p.Config.Path), "-mirror", m.Name)

@@ -58,7 +58,7 @@ func (p *Plan) stageAny(ctx context.Context, m *Mirror, job transfer.Job, step f
 		if s.Host != "" {
 			hint := p.elsewhere(s.Host)
 			if lacksBlobs { // that host may lack them too, and would name this one
-				hint = blobsHint + "; or, " + hint
+				hint = "all hosts may lack the same blobs: " + blobsHint + "; or, only if you have not tried it there yet, " + hint
 			} else if isDamaged {
 				hint = "to accept the damage, run: " + p.withSource(m, chosen) + "; or, " + hint
 			}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -11,9 +12,11 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/examine"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/disk/mounts"
+	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -189,4 +192,26 @@ func (p *Plan) NewDirs() (all []string) {
 	}
 	slices.Sort(all)
 	return slices.DeleteFunc(slices.Compact(all), exists)
+}
+
+// ResyncObstacles describes the backends that cannot follow the restore, because [Plan.NewDirs] leaves out their
+// directories. Of another host, it only knows that a backend is empty.
+func (p *Plan) ResyncObstacles(ctx context.Context) (lines []string) {
+	for _, m := range p.restored() {
+		for _, s := range m.Sources {
+			if s.Kind != Backend || s.Last != 0 || s.Unwritable == diskHangs || m.isDisabled(s) {
+				continue
+			}
+			if s.isOnRunningHost() {
+				lines = append(lines, fmt.Sprintf("mirror %s: %v is resynced only if its directory exists; check the status", m.Name, s))
+			} else if s.isLocalFile() {
+				dir := filepath.Dir(s.file().Path)
+				if _, err := examine.Ask(ctx, func(context.Context) (fs.FileInfo, error) { return os.Stat(dir) }); errors.Is(err, fs.ErrNotExist) {
+					lines = append(lines, fmt.Sprintf("mirror %s: %v is not resynced until its directory exists; mount its disk or, if the disk is new, "+
+						"run as the server's user: mkdir -p %s", m.Name, s, plaintext.Typed(dir)))
+				}
+			}
+		}
+	}
+	return lines
 }

@@ -64,7 +64,7 @@ func TestHostsThatBothLackABlobNameTheWayOut(t *testing.T) {
 	m.Chosen, m.equals, m.Choice.End, m.Choice.Seen = s, m.Sources[1:], end, end+1
 	p := &Plan{Request: Request{Config: &config.Config{}}}
 	hint := location.Hint(p.stageAny(t.Context(), m, transfer.Job{}, func(string) {}))
-	if !strings.Contains(hint, "on host two") || !strings.Contains(hint, "-allow-missing-blobs") {
+	if !strings.Contains(hint, "not tried it there yet, on host two") || !strings.Contains(hint, "-allow-missing-blobs") {
 		t.Errorf("the hint is %q", hint)
 	}
 }
