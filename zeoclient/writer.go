@@ -2,7 +2,9 @@ package zeoclient
 
 import (
 	"context"
+	"errors"
 	"os"
+	"syscall"
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/pausetimer"
@@ -27,6 +29,8 @@ const (
 	// keepAlive is the interval of the messages that keep firewalls from dropping an idle
 	// connection. The Python client sends them too.
 	keepAlive = time.Minute
+	// lastRepliesTimeout is how long the reader may take to reach the end of a closed connection.
+	lastRepliesTimeout = 2 * time.Second
 )
 
 // output is the send queue of a connection. It is guarded by conn.mu.
@@ -111,7 +115,7 @@ func (c *conn) pushLocked() {
 		c.mu.Lock()
 		c.bytesWritten.Add(uint64(n))
 		if err != nil {
-			c.failLocked(err)
+			c.writeFailedLocked(err)
 			return
 		}
 		if n < w.Len() {
@@ -120,6 +124,16 @@ func (c *conn) pushLocked() {
 			return
 		}
 		c.writtenLocked(w)
+	}
+}
+
+// writeFailedLocked fails the connection. If the server has closed it, the reader first gets the replies that have
+// arrived: a server that shuts down closes right after its reply to a finish, whose outcome must not become unknown.
+func (c *conn) writeFailedLocked(err error) {
+	if errors.Is(err, syscall.EPIPE) || errors.Is(err, syscall.ECONNRESET) {
+		time.AfterFunc(lastRepliesTimeout, func() { c.fail(err) })
+	} else {
+		c.failLocked(err)
 	}
 }
 
@@ -160,7 +174,9 @@ func (c *conn) write() {
 		case <-c.wake:
 		}
 		if err := c.writePending(); err != nil {
-			c.fail(err)
+			c.mu.Lock()
+			c.writeFailedLocked(err)
+			c.mu.Unlock()
 			return
 		}
 	}
