@@ -43,7 +43,8 @@ func Decode(record []byte, l Limits) (*Object, error) {
 type Decoder struct {
 	Limits Limits
 
-	privateLink
+	privateLink //lint:ignore U1000 "zeoraid show" uses it through opening.Private
+
 	memoryOnly bool // memoryBounds replace Limits
 	machine    machine
 	budget     budget
