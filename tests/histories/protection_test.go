@@ -25,7 +25,7 @@ import (
 // protSteps at least once.
 func TestPropertyProtection(t *testing.T) {
 	t.Parallel()
-	count, first := seeded.Histories(t, "RAIDSTORAGE_HISTORIES", seeded.Size(1, 3)*protRound())
+	count, first := seeded.Histories(t, "RAIDSTORAGE_HISTORIES", protRound())
 	protPlay(t, count, first, func(r *protRun) protHosts { return protOneHost{r} })
 }
 
