@@ -77,12 +77,21 @@ func (h *host) access(next prospect, backend string, running []cluster.Host) suc
 	return a
 }
 
-// mirrors returns the mirrors in the order of their names, or nil unless this host leads.
-func (h *host) mirrors() (all []succession.Mirror) {
+// mirrors returns nil unless this host leads.
+func (h *host) mirrors() []succession.Mirror {
 	if s := h.service.Load(); s != nil {
-		for _, name := range slices.Sorted(maps.Keys(s.opened.Mirrors)) {
-			all = append(all, succession.Of(name, s.opened.Mirrors[name]))
-		}
+		return snapshotMirrors(s.opened)
+	}
+	return nil
+}
+
+// mirrors outlasts the service, because a mirror can still update its membership record while it closes.
+func (l *leadership) mirrors() []succession.Mirror { return snapshotMirrors(l.opened) }
+
+// snapshotMirrors returns the mirrors in the order of their names.
+func snapshotMirrors(opened *config.Opened) (all []succession.Mirror) {
+	for _, name := range slices.Sorted(maps.Keys(opened.Mirrors)) {
+		all = append(all, succession.Of(name, opened.Mirrors[name]))
 	}
 	return all
 }
