@@ -182,7 +182,7 @@ func TestDeletedDirectoriesAreRestoredFromTheSavedFiles(t *testing.T) {
 	h.awaitCommits()
 	h.pause()
 	h.run("cp -a data/one kept")
-	h.run("rm -r data/one data/spare || rm -rf data/one data/spare") // the server may save its index or sums meanwhile
+	h.run("sh -c 'rm -r data/one data/spare || rm -rf data/one data/spare'") // the server may save its index or sums meanwhile
 	stop(h)
 	h.find(`saved the deleted data file.*zeoraid restore -config /`, h.log.String())
 	for _, db := range databases() {
