@@ -17,6 +17,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/disk/placement"
 	"github.com/zeoraid/raidstorage/internal/disk/rescue"
 	"github.com/zeoraid/raidstorage/internal/format/checksum"
+	"github.com/zeoraid/raidstorage/internal/mirror/allocate"
 	"github.com/zeoraid/raidstorage/internal/mirror/guard"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/recordcache"
@@ -197,7 +198,7 @@ func (m *Mirror) canMirror(ctx context.Context, s Storage) error {
 	if _, err := Can[Remote](s); err != nil {
 		return nil
 	}
-	txn, err := s.Begin(ctx, Meta{TID: clockTID(m.now())}) // sends nothing and takes no lock
+	txn, err := s.Begin(ctx, Meta{TID: allocate.ClockTID(m.now())}) // sends nothing and takes no lock
 	if err == nil {
 		return txn.Abort(ctx)
 	}

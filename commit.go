@@ -12,6 +12,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/multi"
 	"github.com/zeoraid/raidstorage/internal/mirror/blobundo"
 	"github.com/zeoraid/raidstorage/internal/mirror/guard"
+	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
 )
 
 // The commit protocol (rules C1-C8 in docs/rules.md). I is the in-sync set and W the write quorum.
@@ -20,7 +21,7 @@ import (
 //	  Collect the operations in an opLog. No lock is held.
 //	Vote
 //	  1. Stage the blobs on the backends (blob.go).
-//	  2. Wait if a recovery could not otherwise catch up (rule V5, throttle.go).
+//	  2. Wait if a recovery could not otherwise catch up (rule V5, package throttle).
 //	  3. Acquire the commit slot, and resolve any in-doubt transaction (rule C6).
 //	  4. Choose a tid from a reserved range (rule C2).
 //	  5. On all of I in parallel: begin, store and vote. Each reports its last tid.
@@ -97,17 +98,41 @@ func (t *mirrorTxn) lock(ctx context.Context) error {
 		return t.m.pipeline.lockPrepared(ctx, t.prepared)
 	}
 	t.takeBlobs(ctx)
-	if err := t.m.throttle.await(ctx, t); err != nil { // rule V5
-		return err
+	if t.m.throttle.Active() { // rule V5
+		if err := t.m.throttle.Await(ctx, &t.ticket, t.weight()); err != nil {
+			return err
+		}
 	}
 	return t.m.pipeline.lockVote(ctx)
+}
+
+// undoneWeight returns the weight of n records that an undo writes; they hold no data.
+func undoneWeight(n int) int64 { return int64(n) * logcopy.RecordWeight(0, 0) }
+
+// weight returns the size of t for the throttle, as far as it is known before the vote.
+func (t *mirrorTxn) weight() int64 {
+	n := logcopy.MetaWeight(t.meta)
+	for i := range t.log.ops {
+		o := &t.log.ops[i]
+		switch o.kind {
+		case opCheck:
+		case opUndo:
+			n += undoneWeight(1) // at least
+		default:
+			n += logcopy.RecordWeight(o.size, o.dataTID)
+			if o.blob != nil {
+				n += o.blob.bytes.Size()
+			}
+		}
+	}
+	return n
 }
 
 // end releases the transaction's resources. Its locks have already been released.
 func (t *mirrorTxn) end() {
 	t.state.Store(txnEnded)
 	t.tracked.End(0)
-	t.m.throttle.settle(t, false)
+	t.m.throttle.Settle(&t.ticket, false)
 	t.log.release()
 }
 
@@ -195,7 +220,9 @@ func (t *mirrorTxn) voteOnce(ctx context.Context, before *flight) (v Vote, again
 		return Vote{}, true, errVoteAgain
 	}
 	t.meta, t.after, t.voters = meta, after, voters
-	t.m.throttle.undoes(t, voters[0].vote.Changed)
+	if changed := voters[0].vote.Changed; len(changed) > 0 { // only the vote reveals the records of an undo
+		t.m.throttle.Grows(&t.ticket, undoneWeight(len(changed)-t.log.undos()))
+	}
 	return Vote{Changed: voters[0].vote.Changed, Last: after, TID: meta.TID}, false, nil
 }
 
@@ -221,7 +248,7 @@ func (t *mirrorTxn) voteRound(ctx context.Context, meta Meta, v *view, before *f
 		m.ClearWarning(warningUploads, "")
 	}
 	if t.explicit {
-		if err := m.tids.claim(ctx, meta.TID); err != nil {
+		if err := m.tids.Claim(ctx, meta.TID); err != nil {
 			m.abortAll(ctx, voters)
 			return nil, false, unavailable(err)
 		}
@@ -265,9 +292,9 @@ func (t *mirrorTxn) chooseTID(ctx context.Context, meta *Meta, last TID) error {
 	}
 	var err error
 	if t.prepared != nil {
-		meta.TID, err = t.m.tids.nextReserved(ctx, last, t.preparedAt)
+		meta.TID, err = t.m.tids.NextReserved(ctx, last, t.preparedAt)
 	} else {
-		meta.TID, err = t.m.tids.next(ctx, last)
+		meta.TID, err = t.m.tids.Next(ctx, last)
 	}
 	return unavailable(err)
 }
@@ -331,7 +358,7 @@ func (t *mirrorTxn) Abort(ctx context.Context) error {
 		t.tracked.End(0)
 		t.m.abortAll(ctx, t.voters)
 		t.m.pipeline.unlock()
-		t.m.throttle.settle(t, false)
+		t.m.throttle.Settle(&t.ticket, false)
 		t.log.release()
 	case t.state.CompareAndSwap(txnPrepared, txnEnded):
 		t.tracked.End(0)
@@ -372,7 +399,7 @@ func (t *mirrorTxn) Finish(ctx context.Context) (TID, error) {
 				t.m.notify(t.invalidation())
 			}
 		})
-		t.m.throttle.settle(t, true)
+		t.m.throttle.Settle(&t.ticket, true)
 		t.log.release()
 		done <- err
 	}
@@ -497,7 +524,7 @@ func (m *Mirror) conclude(ctx context.Context, t *mirrorTxn, errs []error) error
 	for _, s := range finished {
 		s.b.commits.Add(1)
 	}
-	m.oids.raise(t.log.maxOID)
+	m.oids.Raise(t.log.maxOID)
 	m.committed.Add(1)
 	m.ledger.advanceCheckpoint(t)
 	m.countBytes(t)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"math"
 	"slices"
 	"strings"
 	"time"
@@ -169,6 +170,44 @@ type Timeouts struct {
 	// that takes longer is reported and stays unpacked, but is not degraded. The default is 24 h.
 	// To limit the duration of a pack, give its context a deadline.
 	Pack time.Duration
+}
+
+// CatchUp configures the commit throttling that lets a resync complete while applications
+// write. When commits arrive faster than the backend catches up, they are delayed just as
+// much as necessary. The zero value selects the defaults.
+//
+// With L bytes to copy at the start and a copy rate of r bytes per second, a resync
+// completes within L / (r·(1 - 1/Ratio)), plus the time for the last few transactions. This
+// bound holds only if MaxDelay does not cut the delays short: the resync must be able to
+// copy, within MaxDelay, Ratio times the bytes that are waiting to be committed at any one
+// time.
+type CatchUp struct {
+	// Ratio is the number of bytes that must be resynced for each byte committed. It must be
+	// greater than 1. With the default of 2, a resync takes at most twice as long as it
+	// would without commits.
+	Ratio float64
+	// MaxDelay is the longest time that a resync delays one commit, except in its last step,
+	// when the delay may be 1 s. The default is 2 s.
+	MaxDelay time.Duration
+	// Off disables throttling. A resync may then never complete.
+	Off bool
+}
+
+// The defaults of CatchUp.
+const (
+	defaultCatchUpRatio    = 2
+	defaultCatchUpMaxDelay = 2 * time.Second
+)
+
+// problem describes what is invalid in c, or returns "".
+func (c CatchUp) problem() string {
+	switch {
+	case c.Ratio != 0 && !(c.Ratio > 1 && c.Ratio <= math.MaxFloat32):
+		return fmt.Sprintf("CatchUp.Ratio is %v, but must be greater than 1", c.Ratio)
+	case c.MaxDelay < 0:
+		return "CatchUp.MaxDelay must not be negative"
+	}
+	return ""
 }
 
 // ReadPolicy selects the in-sync backend that serves each read.

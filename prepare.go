@@ -10,7 +10,9 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/multi"
+	"github.com/zeoraid/raidstorage/internal/mirror/allocate"
 	"github.com/zeoraid/raidstorage/internal/mirror/guard"
+	"github.com/zeoraid/raidstorage/internal/mirror/prepared"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -51,7 +53,7 @@ const (
 func (m *Mirror) CanPrepare() bool {
 	sessions := m.view.Load().sessions
 	return len(sessions) > m.commitQuorum() && // rule A5
-		!m.throttle.active.Load() && !m.packing.Load() &&
+		!m.throttle.Active() && !m.packing.Load() &&
 		!slices.ContainsFunc(sessions, func(s *session) bool { return !s.reserves.Load() || s.replica.Packing() })
 }
 
@@ -69,7 +71,7 @@ func (t *mirrorTxn) Prepare(ctx context.Context) (ok bool, err error) {
 		t.end()
 		return false, err
 	}
-	t.preparedAt = clockTID(m.cfg.Clock())
+	t.preparedAt = allocate.ClockTID(m.cfg.Clock())
 	p.prepared.Request(request)
 	runtime.Gosched() // lets the votes that have already arrived join the batch
 	select {
@@ -98,7 +100,7 @@ func (t *mirrorTxn) Prepare(ctx context.Context) (ok bool, err error) {
 
 // plan returns the request to prepare t, or nil if t needs more than Reserve guarantees. A blob,
 // for example, needs directory entries whose names depend on the tid.
-func (t *mirrorTxn) plan() *preparedTxn {
+func (t *mirrorTxn) plan() *prepared.Txn {
 	size := int64(len(t.meta.User) + len(t.meta.Description) + len(t.meta.Extension) + (len(t.log.ops)+4)*storage.RecordOverhead)
 	if size += t.log.memory; size > maxPreparedBytes || t.explicit || t.meta.Status != StatusNormal || t.log.file != nil || len(t.log.ops) == 0 {
 		return nil
@@ -110,7 +112,7 @@ func (t *mirrorTxn) plan() *preparedTxn {
 		}
 		plans[i] = Plan{OID: o.oid, Serial: o.serial, Check: o.kind == opCheck}
 	}
-	return &preparedTxn{Plans: plans, Size: size}
+	return &prepared.Txn{Plans: plans, Size: size}
 }
 
 // acceptsExtension reports whether the remote backends can send the extension of t, which they
@@ -121,7 +123,7 @@ func (t *mirrorTxn) acceptsExtension(ctx context.Context) bool {
 	})
 }
 
-// reserveAll is the [reserveFunc] of the mirror. The caller holds the commit slot. It returns
+// reserveAll is the [prepared.ReserveFunc] of the mirror. The caller holds the commit slot. It returns
 // an error only after a timeout, for which the caller should not wait again in a vote.
 func (m *Mirror) reserveAll(ctx context.Context, plans []Plan, size int64) (all []Reservation, ok bool, err error) {
 	before := m.pipeline.newest() // first, because a flight advances the view before it ends
@@ -140,7 +142,7 @@ func (m *Mirror) reserveAll(ctx context.Context, plans []Plan, size int64) (all 
 		return nil, false, nil
 	}
 	m.pipeline.reserved = view.sessions
-	if err := m.tids.ensureHeadroom(ctx, view.last); err != nil {
+	if err := m.tids.EnsureHeadroom(ctx, view.last); err != nil {
 		if ctx.Err() == nil && isTimeout(err) {
 			return nil, false, unavailable(err)
 		}

@@ -25,6 +25,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/limits"
 	"github.com/zeoraid/raidstorage/internal/mirror/recordcache"
 	"github.com/zeoraid/raidstorage/internal/mirror/siblings"
+	"github.com/zeoraid/raidstorage/internal/mirror/throttle"
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 	"github.com/zeoraid/raidstorage/internal/mirror/verify"
 )
@@ -91,8 +92,8 @@ type Mirror struct {
 	stagingBytes   atomic.Int64         // bytes of blobs being staged on backends (blob.go)
 	packing        atomic.Bool          // backends may remove garbage without the commit slot; set with the slot held
 
-	exclusion exclusion // among packs, changes, recoveries and verifications
-	throttle  throttle  // delays commits while a recovery catches up
+	exclusion exclusion      // among packs, changes, recoveries and verifications
+	throttle  commitThrottle // delays commits while a recovery catches up
 
 	verifier      *verify.Verifier
 	blobWarningMu sync.Mutex // orders the updates of WarningBlobsMissing
@@ -170,12 +171,10 @@ func openMirror(ctx context.Context, cfg Config, start opening.Start) (*Mirror, 
 	m.ctx, m.stop = context.WithCancel(context.Background())
 	m.view.Store(&view{})
 	m.tuning.Store(cfg.tunables())
-	m.throttle.init(m)
-	m.tids.m, m.oids.m = m, m
+	m.throttle.Throttle = m.newThrottle()
 	m.exclusion.m = m
 	m.pipeline.m, m.pipeline.slot, m.pipeline.gate = m, make(chan struct{}, 1), semaphore.NewWeighted(maxPrepared)
 	m.inDoubt.m, m.inDoubt.tids = m, make(map[TID]bool)
-	m.oids.slot = make(chan struct{}, 1)
 	m.events.init(m)
 	m.damage.init(m)
 	m.healing.outer, m.scrubbing.woken = heal.Of(ctx), make(chan struct{}, 1)
@@ -187,6 +186,7 @@ func openMirror(ctx context.Context, cfg Config, start opening.Start) (*Mirror, 
 	if err := m.ledger.open(m); err != nil {
 		return nil, err
 	}
+	m.initAllocation()
 	st := &startup{m: m, decided: start.Decided, origin: start.Origins[cfg.Name]}
 	if err := st.run(ctx); err != nil {
 		return nil, errors.Join(err, m.Close())
@@ -213,6 +213,16 @@ func openMirror(ctx context.Context, cfg Config, start opening.Start) (*Mirror, 
 		m.run(m.finishPack)
 	}
 	return m, nil
+}
+
+func (m *Mirror) newThrottle() *throttle.Throttle {
+	c := m.cfg.CatchUp
+	return throttle.New(throttle.Config{
+		Off: c.Off, Ratio: c.Ratio, MaxDelay: c.MaxDelay, Committed: &m.committed, Closed: m.ctx.Done(),
+		Changed: func(s throttle.Status) {
+			m.emit(Event{Kind: EventCatchUp, Backend: s.Backend, CatchUp: new(CatchUpStatus(s))})
+		},
+	})
 }
 
 // Close stops the mirror. It waits, within the configured timeouts, for any transaction that
@@ -375,6 +385,9 @@ func newMirrorID() string {
 	rand.Read(b[:]) // documented never to fail
 	return fmt.Sprintf("%x", b)
 }
+
+// now returns the time of the mirror's clock.
+func (m *Mirror) now() time.Time { return m.cfg.Clock() }
 
 // newBackoff returns the configured backoff between attempts.
 func (m *Mirror) newBackoff() backoff.Backoff {

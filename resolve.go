@@ -256,9 +256,9 @@ func (d *inDoubt) publish(ctx context.Context, tails []tail) error {
 	sessions := make([]*session, len(tails))
 	for i, t := range tails {
 		sessions[i] = t.voter.session
-		m.oids.raise(t.oid)
+		m.oids.Raise(t.oid)
 	}
-	if err := m.tids.claim(ctx, last); err != nil && !m.ledger.full.skips(err) {
+	if err := m.tids.Claim(ctx, last); err != nil && !m.ledger.full.skips(err) {
 		return err
 	}
 	fresh, err := tails[0].voter.session.invalidationsThrough(ctx, last)

@@ -89,9 +89,33 @@ type Counters struct {
 	ChecksumErrors int64 `json:"checksum_errors"`
 }
 
+// CatchUpStatus describes how commits are throttled for resyncs.
+type CatchUpStatus struct {
+	Ratio    float64       `json:"ratio"`        // 0 if throttling is disabled
+	MaxDelay time.Duration `json:"max_delay_ns"` // per commit
+	// Backend names the backend with the slowest resync, which currently limits the commit
+	// rate. It is empty if no resync delays commits.
+	Backend string `json:"backend,omitempty"`
+	Waiting int    `json:"waiting"` // number of commits currently delayed
+	// Totals since the mirror was opened: the commits that were delayed, the delayed commits
+	// that reached MaxDelay, and the sum of their delays.
+	Delayed int64         `json:"delayed"`
+	Expired int64         `json:"expired"`
+	Delay   time.Duration `json:"delay_ns"`
+	Latest  time.Duration `json:"latest_ns"` // delay of the most recently delayed commit
+}
+
+// String describes the status in one line.
+func (s *CatchUpStatus) String() string {
+	if s.Backend == "" {
+		return fmt.Sprintf("commits are not throttled; %d were delayed, %v in total", s.Delayed, s.Delay)
+	}
+	return fmt.Sprintf("commits are throttled for the resync of %s: %d waiting, %d delayed so far, %v in total", s.Backend, s.Waiting, s.Delayed, s.Delay)
+}
+
 // Status returns the state of the mirror and its backends. A closed mirror is [Failed].
 func (m *Mirror) Status() Status {
-	packing, catchUp := m.exclusion.packProgress(), m.throttle.status()
+	packing, catchUp := m.exclusion.packProgress(), CatchUpStatus(m.throttle.Status())
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	condition, stopped, blocked := m.conditionLocked()
@@ -203,7 +227,7 @@ func leftToCopy(p *RecoveryProgress, last TID) (transactions, bytes int64) {
 func (m *Mirror) conditionLocked() (c Condition, stopped *ContradictionError, blocked error) {
 	states, quorum := m.fullStatesLocked(), m.tunables().WriteQuorum
 	if condition(states, quorum, false) != Failed { // the quorum is in sync
-		blocked = cmp.Or(m.inDoubt.blocked.load(), m.inDoubt.failing.load(), m.tids.failing.load())
+		blocked = cmp.Or(m.inDoubt.blocked.load(), m.inDoubt.failing.load(), m.tids.Failure())
 	}
 	stopped = m.inDoubt.stopped.Load()
 	return condition(states, quorum, stopped != nil || blocked != nil), stopped, blocked

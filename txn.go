@@ -18,6 +18,8 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/guard"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/points"
+	"github.com/zeoraid/raidstorage/internal/mirror/prepared"
+	"github.com/zeoraid/raidstorage/internal/mirror/throttle"
 )
 
 // The states of a mirrorTxn.
@@ -36,15 +38,14 @@ type mirrorTxn struct {
 	meta     Meta
 	explicit bool // the caller chose the tid
 	log      opLog
-	state    atomic.Int32 // one of the states above; Close may abort a voted transaction
-	voters   []voter      // set by the vote, which holds the commit slot
-	after    TID          // set by the vote: the preceding transaction in the log
-	prepared *preparedTxn // not nil if Prepare has succeeded
+	state    atomic.Int32  // one of the states above; Close may abort a voted transaction
+	voters   []voter       // set by the vote, which holds the commit slot
+	after    TID           // set by the vote: the preceding transaction in the log
+	prepared *prepared.Txn // not nil if Prepare has succeeded
 	// preparedAt is the time of the prepare. The tid is not earlier (rule A6).
 	preparedAt TID
-	// admission is the throttle's ticket, or nil if no recovery was running.
-	admission *admission
-	tracked   *points.Vote // see trackVote; may be nil
+	ticket     throttle.Ticket
+	tracked    *points.Vote // see trackVote; may be nil
 	// onLocked, if not nil, runs when the vote has taken the commit slot. It may stage more changes.
 	onLocked func(context.Context) error
 }
