@@ -550,13 +550,18 @@ func (f *follower) align(ctx context.Context, s *session) (more bool, err error)
 	if err != nil || !r.sources.chosen.even {
 		return false, nil // the sources are not packed either
 	}
-	if err := f.alignWith(ctx, r, source, horizon); err != nil {
+	keeps, err := f.alignWith(ctx, r, source, horizon)
+	if err != nil {
 		if errtype.Is[*BusyError](err) {
 			return true, nil
 		}
 		return false, f.failed(ctx, s, fmt.Errorf("compare after pack: %w", err))
 	}
 	f.aligned = horizon
+	if keeps { // it stays marked unpacked until the next pack, or its promotion
+		m.damage.packed(b.cfg.Name)
+		return true, nil
+	}
 	if err := f.recordPacked(ctx); err != nil {
 		return false, err
 	}
@@ -564,31 +569,30 @@ func (f *follower) align(ctx context.Context, s *session) (more bool, err error)
 }
 
 // alignWith compares the target of r with a source that was packed to horizon, and packs it to
-// match.
-func (f *follower) alignWith(ctx context.Context, r *recovery, source *session, horizon TID) (err error) {
+// match. keeps reports that it still has garbage.
+func (f *follower) alignWith(ctx context.Context, r *recovery, source *session, horizon TID) (keeps bool, err error) {
 	if r.found.TargetHorizon, err = compare.PackHorizon(ctx, r.target.storage); err != nil {
-		return err
+		return false, err
 	}
 	if r.found.SourceHorizon, err = compare.PackHorizon(ctx, source.storage); err != nil {
-		return err
+		return false, err
 	}
 	garbage, gone, err := r.onlyTarget(ctx, source, horizon)
 	if f.b.m.packedSince(horizon) { // a newer pack may have removed objects from the source
-		return &BusyError{Op: "compare", Holder: "pack", Since: f.b.m.now()}
+		return false, &BusyError{Op: "compare", Holder: "pack", Since: f.b.m.now()}
 	}
-	if err != nil || len(garbage) == 0 && r.found.TargetHorizon >= horizon {
-		return err
+	if err != nil {
+		return false, err
 	}
-	if keep, err := r.mayDrop(ctx, source, garbage, gone, horizon); err != nil {
-		return err
-	} else if keep {
+	if keeps, err = r.mayDrop(ctx, source, garbage, gone, horizon); err != nil {
+		return false, err
+	} else if keeps {
 		garbage = nil
 	}
-	err = r.packTarget(ctx, true, horizon, garbage)
-	if errors.Is(err, context.Canceled) {
-		return ctx.Err()
+	if len(garbage) == 0 && r.found.TargetHorizon >= horizon {
+		return keeps, nil
 	}
-	return err
+	return keeps, r.packTarget(ctx, true, horizon, garbage)
 }
 
 // hasNonNativeFollower reports whether an open asynchronous backend collects its own garbage.

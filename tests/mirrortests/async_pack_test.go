@@ -168,6 +168,36 @@ func TestFailedPackOfAnAsyncBackendIsRepeated(t *testing.T) {
 	})
 }
 
+// The record lists an asynchronous backend as unpacked for as long as it has the garbage.
+func TestAsyncBackendThatKeepsItsGarbageStaysUnpacked(t *testing.T) {
+	t.Parallel()
+	for name, fault := range map[string]storagetest.Fault{
+		"damage hides its garbage": {Call: storagetest.CallFindGarbage, Err: &raidstorage.CorruptError{Reason: "unreadable pickle"}},
+		"it cancels its pack":      {Call: storagetest.CallPack, Err: context.Canceled},
+	} {
+		t.Run(name, func(t *testing.T) {
+			following(t, 2, func(t *testing.T, w *world, async string) {
+				m := w.Start()
+				through := w.tree(m)[2]
+				w.MustCommit(m, 30, storagetest.Pickled("later"))
+				synctest.Wait()
+				w.Backend(async).Inject(fault)
+				mustPack(t, m, through)
+				synctest.Wait()
+				if unpacked := w.Record().Unpacked; !slices.Equal(unpacked, []string{async}) {
+					t.Errorf("unpacked are %v, want %s", unpacked, async)
+				}
+				w.Backend(async).Clear()
+				if err := m.Promote(t.Context(), async); err != nil {
+					t.Fatal(err)
+				}
+				w.wantObjectsAlike("b1", "b2", async)
+				w.wantPacked(through)
+			})
+		})
+	}
+}
+
 // A comparison cannot restore an object that only the others have, so the backend is refused and
 // the missing object is reported.
 func TestAsyncBackendThatLacksAnObjectIsRefused(t *testing.T) {
