@@ -788,6 +788,46 @@ type joinMode struct {
 	place func(ctx context.Context, last TID) error
 }
 
+// arrival describes a target that has become equal to the in-sync backends.
+type arrival struct {
+	target    *session
+	last      TID  // the end of its log
+	horizon   TID  // its last packed transaction
+	unpacked  bool // it may hold garbage that a pack has removed elsewhere
+	collected bool // it has removed garbage that the others still have
+	doubts
+}
+
+// doubts is what a recovery has left unproven about the data of its target.
+type doubts struct {
+	unverified bool // it may have blobs of an earlier generation
+	marked     bool // it has received bytes without sums; see markTarget
+	reread     bool // a second read has confirmed those; see confirmSuccessor
+}
+
+// fillHistory is what one attempt to fill a successor passes on to the next.
+type fillHistory struct {
+	compared bool // the full comparison is complete
+	doubts   doubts
+}
+
+// fillSuccessor recovers target, which is no member of the mirror yet, and calls place with the commit slot held.
+func (b *backend) fillSuccessor(ctx context.Context, target *session, opts RecoverOptions, earlier *fillHistory, place func(context.Context, arrival) error) error {
+	opts.Full = opts.Full || !earlier.compared
+	r := &recovery{m: b.m, b: b, target: target, opts: opts, unverified: earlier.doubts.unverified, marked: earlier.doubts.marked}
+	r.as.place = func(ctx context.Context, last TID) error {
+		return place(ctx, arrival{target: target, last: last, horizon: r.found.TargetHorizon, unpacked: r.staysUnpacked(), collected: r.collected,
+			doubts: doubts{r.unverified, r.marked, r.reread}})
+	}
+	err := r.run(ctx)
+	if err != nil {
+		// Unless it still lacks blobs, do not compare it again: only this process writes to it.
+		earlier.compared = earlier.compared || r.last != 0 && len(r.found.LostBlobs) == 0
+		earlier.doubts = doubts{unverified: r.unverified, marked: r.marked}
+	}
+	return err
+}
+
 // roles returns the roles that change when the target joins.
 func (r *recovery) roles() map[*backend]MemberRole {
 	if !r.as.promotes {
