@@ -221,7 +221,7 @@ func (r *recovery) run(ctx context.Context) error {
 	}
 	for {
 		err := r.runFrom(ctx)
-		r.m.throttle.stops(r.b.cfg.Name)
+		r.m.throttle.Stops(r.b.cfg.Name)
 		switch {
 		case errors.Is(err, errSourcesPackedDifferently):
 			r.m.cfg.Logger.Warn("resyncing from a backend that was packed at a different time", "backend", r.b.cfg.Name, "tid", r.last)
@@ -267,7 +267,7 @@ func (r *recovery) runFrom(ctx context.Context) error {
 		if r.late {
 			left = -1 // even the last few took too long, so throttle commits for them too
 		}
-		r.m.throttle.copies(r.b.cfg.Name, left, committed)
+		r.m.throttle.Copies(r.b.cfg.Name, left, committed)
 		if err := r.announce(ctx, through); err != nil {
 			return err
 		}
@@ -276,7 +276,7 @@ func (r *recovery) runFrom(ctx context.Context) error {
 			return err
 		}
 		if n <= limits.JoinLag && r.mustAlign() {
-			r.m.throttle.stops(r.b.cfg.Name) // commits must not wait for a pack
+			r.m.throttle.Stops(r.b.cfg.Name) // commits must not wait for a pack
 			if err := r.align(ctx); err != nil {
 				return err
 			}
@@ -776,7 +776,7 @@ func (r *recovery) sameEnd(ctx context.Context, source *session, last TID) error
 	if differs := want != nil && tails[0].digest != *want; differs || tails[0].last != last {
 		return fmt.Errorf("resync target ends at %v, but the other backends end at %v", tails[0].last, last)
 	}
-	r.m.oids.raise(tails[0].oid) // rule C9
+	r.m.oids.Raise(tails[0].oid) // rule C9
 	return nil
 }
 

@@ -118,7 +118,7 @@ func (c *byteCopy) read(ctx context.Context, yield func(logcopy.Piece) bool) err
 	noteLost := func(id compare.BlobID) { lost.Append(id) }
 	takesBlobs := c.target.replica.Supports(reflect.TypeFor[BlobLoader]())
 	// Not earlier, because the source may first have to read what the target has.
-	throttle := sync.OnceFunc(func() { c.m.throttle.copies(c.b.cfg.Name, -1, 0) })
+	throttle := sync.OnceFunc(func() { c.m.throttle.Copies(c.b.cfg.Name, -1, 0) })
 	for p, err := range c.from.storage.ReadBytes(ctx, c.after, c.through) {
 		if err != nil {
 			return err
@@ -144,7 +144,7 @@ func (c *byteCopy) read(ctx context.Context, yield func(logcopy.Piece) bool) err
 }
 
 // credit admits commits for n copied bytes (rule V5).
-func (c *byteCopy) credit(n int) { c.m.throttle.copied(c.b.cfg.Name, int64(n)) }
+func (c *byteCopy) credit(n int) { c.m.throttle.Copied(c.b.cfg.Name, int64(n)) }
 
 // credited returns rec with a blob whose reads earn credit.
 func (c *byteCopy) credited(rec Record) *Record {

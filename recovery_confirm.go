@@ -147,7 +147,7 @@ func (r *recovery) confirmSuccessor(ctx context.Context) error {
 	if r.as.place == nil || !r.marked || r.reread {
 		return nil
 	}
-	r.m.throttle.stops(r.b.cfg.Name)
+	r.m.throttle.Stops(r.b.cfg.Name)
 	ctx = heal.Direct(ctx)
 	if c := r.unconfirmed; c != nil {
 		r.unconfirmed = nil

@@ -58,7 +58,7 @@ func (r *recovery) copyThrough(ctx context.Context, target guard.Direct, through
 		writer = logcopy.NewBatchWriter(target.Storage())
 		r.writer = guard.Hold(writer)
 		// What is only in the network's buffers must not admit commits, or a slow target never catches up.
-		writer.Applied = func(weight int64) { r.m.throttle.copied(r.b.cfg.Name, weight) }
+		writer.Applied = func(weight int64) { r.m.throttle.Copied(r.b.cfg.Name, weight) }
 	}
 	lost := new(verify.BlobList)
 	defer func() {
