@@ -131,7 +131,9 @@ func (x *exclusion) beginChange(ctx context.Context, noWait bool, gone []*backen
 				}
 			}
 			for _, b := range gone {
-				b.interrupt()
+				if b := x.m.backendNamed(b.cfg.Name); b != nil {
+					b.interrupt()
+				}
 			}
 		}
 		err := x.awaitLocked(ctx)
@@ -241,7 +243,8 @@ func (x *exclusion) othersBusyLocked(op string) *BusyError {
 // one of backends, which the caller cancels.
 func (x *exclusion) allPreemptibleLocked(backends []*backend, change bool) bool {
 	for o := range x.others {
-		if o.yield == nil && (o.yieldToChange == nil || !change) && !slices.Contains(backends, o.of) {
+		canceled := o.of != nil && slices.ContainsFunc(backends, func(b *backend) bool { return b.cfg.Name == o.of.cfg.Name })
+		if o.yield == nil && (o.yieldToChange == nil || !change) && !canceled {
 			return false
 		}
 	}
