@@ -205,34 +205,34 @@ type packRun struct {
 	nonNative sync.WaitGroup
 	mu        sync.Mutex // guards failed while non-native packs run
 	failed    map[*session]error
-	lastEvent time.Time
+	status    *packStatus
 	yielded   *BusyError // set if a recovery has interrupted the run, which must be repeated
 }
 
 func (p *packRun) run(ctx context.Context) error {
 	m := p.m
-	progress := &PackProgress{Phase: PackWaiting, Started: m.now(), Through: p.opts.Through, Garbage: -1, Limited: p.limited}
-	if err := m.exclusion.beginPack(ctx, progress, p.opts.NoWait); err != nil {
+	p.status = newPackStatus(m, p.opts.Through, p.limited)
+	ctx, cancel := context.WithCancel(ctx)
+	if err := m.exclusion.BeginPack(ctx, p.status, p.opts.NoWait, cancel); err != nil {
+		cancel()
 		return err
 	}
-	defer m.exclusion.end()
+	defer m.exclusion.End()
 	defer m.packing.Store(false)
-	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer p.agreement.scans.Close()
-	m.exclusion.allowYield(cancel)
 	if err := p.decide(ctx); err != nil || p.cut == 0 {
 		if err == nil {
 			err = p.removeOldFiles(ctx)
 		}
-		p.yielded = m.exclusion.pinPack()
+		p.yielded = m.exclusion.PinPack()
 		return p.agreement.withFailures(err)
 	}
 	if p.staged == nil {
 		p.packNatives(ctx)
 	}
 	for i, s := range p.prepared() {
-		p.endOne(m.exclusion.packMeter.CleanUp(ctx, i), s)
+		p.endOne(p.status.meter.CleanUp(ctx, i), s)
 	}
 	p.nonNative.Wait()
 	m.packing.Store(false)
@@ -262,8 +262,8 @@ func (p *packRun) attempt(ctx context.Context) error {
 	if p.mixed { // non-native backends report no progress
 		metered = 0
 	}
-	m.exclusion.packMeter.Plan(metered, p.needsGarbage())
-	p.progress(true, func(pp *PackProgress) { pp.Phase, pp.Through = PackFinding, p.through })
+	p.status.meter.Plan(metered, p.needsGarbage())
+	p.status.announce(func(pp *PackProgress) { pp.Phase, pp.Through = PackFinding, p.through })
 	if p.opts.GC && !p.natives { // otherwise a native backend finds what ZEO servers would lose
 		if err := past.CheckPackTime(ctx, m, p.through); err != nil {
 			return err
@@ -323,7 +323,7 @@ func (p *packRun) decideAt(ctx context.Context, s *session) (err error) {
 		w.Arm() // commits are blocked now
 		return mayDecide(m.view.Load(), s)
 	}
-	found, err := p.find(m.exclusion.packMeter.Find(w.ctx), s, decide)
+	found, err := p.find(p.status.meter.Find(w.ctx), s, decide)
 	if err = w.explain(err); err != nil {
 		return err
 	}
@@ -376,7 +376,7 @@ func (p *packRun) writeCut(ctx context.Context) error {
 			return &UnavailableError{Err: fmt.Errorf("backend %s rejoined during the pack; pack again", s.b.cfg.Name)}
 		}
 	}
-	if yielded := m.exclusion.pinPack(); yielded != nil {
+	if yielded := m.exclusion.PinPack(); yielded != nil {
 		return yielded
 	}
 	p.prevUnpacked, p.lastHorizon = m.ledger.current().Unpacked, m.ledger.current().PackHorizon
@@ -394,7 +394,7 @@ func (p *packRun) writeCut(ctx context.Context) error {
 	p.packFollowers(olddata.IsRepeating(ctx))
 	p.rememberGarbage()
 	p.reportKept()
-	p.progress(true, func(pp *PackProgress) {
+	p.status.announce(func(pp *PackProgress) {
 		pp.Phase, pp.Cut = PackPacking, p.cut
 		if p.decided {
 			pp.Garbage = int64(len(p.garbage))
@@ -437,7 +437,7 @@ func (p *packRun) packNatives(ctx context.Context) {
 			p.recordResult(s, errNotCompared)
 			continue
 		}
-		p.packAt(p.m.exclusion.packMeter.Rewrite(ctx, i), s, PackOptions{Through: p.through, GC: p.opts.GC, Decided: true, Garbage: p.garbage})
+		p.packAt(p.status.meter.Rewrite(ctx, i), s, PackOptions{Through: p.through, GC: p.opts.GC, Decided: true, Garbage: p.garbage})
 	}
 }
 
@@ -461,7 +461,7 @@ func (p *packRun) recordResult(s *session, err error) {
 	if err == nil {
 		p.m.damage.packed(name)
 	}
-	p.progress(true, func(pp *PackProgress) {
+	p.status.announce(func(pp *PackProgress) {
 		if err != nil {
 			pp.Failed = append(slices.Clone(pp.Failed), name)
 		} else {

@@ -38,15 +38,15 @@ func (p *packRun) agree(ctx context.Context, v *view) error {
 	if !isSubset(v.sessions, a.sessions) && len(v.sessions) > 1 {
 		a.scans.Close()
 		*a = packAgreement{failures: a.failures}
-		p.progress(false, func(pp *PackProgress) { pp.Reason = "differences between the backends" })
-		defer p.progress(false, func(pp *PackProgress) { pp.Reason = "" })
+		p.status.note(func(pp *PackProgress) { pp.Reason = "differences between the backends" })
+		defer p.status.note(func(pp *PackProgress) { pp.Reason = "" })
 		if a.identical = p.haveEqualSums(ctx, v); !a.identical {
 			if err := p.compareFirst(ctx, v); err != nil {
 				return err
 			}
 		}
 		if a.identical {
-			p.m.exclusion.packMeter.SkipComparison()
+			p.status.meter.SkipComparison()
 		}
 	}
 	a.sessions = v.sessions
@@ -78,7 +78,7 @@ func (p *packRun) haveEqualSums(ctx context.Context, v *view) bool {
 	for i, s := range v.sessions {
 		ctx := progress.WithStep(ctx, nil)
 		if i == 0 {
-			ctx = p.m.exclusion.packMeter.Agree(ctx, p.compareRate() > 0)
+			ctx = p.status.meter.Agree(ctx, p.compareRate() > 0)
 		}
 		if scanner := scans.PackScanner(s); scanner != nil {
 			calls.Go(func() { sums[i], errs[i] = scanner.ScanForPack(ctx, req) })
@@ -140,7 +140,7 @@ func (p *packRun) compareFirst(ctx context.Context, v *view) error {
 
 func (p *packRun) mismatches(ctx context.Context, sessions []*session, last TID) (_ []compare.Mismatch[*session], identical bool, _ error) {
 	record, pace := p.m.ledger.current(), deadline.Limiter{Rate: p.compareRate()}
-	survey, step := &compare.Survey[*session]{Env: p.m.env(), Rate: pace.Rate}, progress.StepOf(p.m.exclusion.packMeter.Agree(ctx, p.compareRate() > 0))
+	survey, step := &compare.Survey[*session]{Env: p.m.env(), Rate: pace.Rate}, progress.StepOf(p.status.meter.Agree(ctx, p.compareRate() > 0))
 	defer survey.Close()
 	visited := int64(0)
 	objects, _, err := sessions[0].storage.Size(ctx)

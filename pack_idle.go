@@ -66,7 +66,7 @@ func (p *packRun) prepareTogether(ctx context.Context, natives []*session, opts 
 	for i := 1; i < len(natives); i++ {
 		rewrites.Go(func() { packs[i], errs[i] = natives[i].storage.Stage(progress.WithStep(ctx, nil), whileIdle, opts) })
 	}
-	packs[0], errs[0] = natives[0].storage.Stage(p.m.exclusion.packMeter.Rewrite(ctx, 0), ctx, opts)
+	packs[0], errs[0] = natives[0].storage.Stage(p.status.meter.Rewrite(ctx, 0), ctx, opts)
 	rewrites.Wait()
 
 	outcomes := make(map[*session]error)

@@ -2,7 +2,12 @@ package raidstorage
 
 import (
 	"fmt"
+	"sync"
+	"sync/atomic"
 	"time"
+
+	"github.com/zeoraid/raidstorage/internal/base/progress"
+	"github.com/zeoraid/raidstorage/internal/mirror/maintenance"
 )
 
 // PackPhase is a phase of a mirror's pack.
@@ -65,15 +70,70 @@ func (p *PackProgress) String() string {
 	return s
 }
 
-// progress updates the pack's status and emits an event. Unless always is set, events are
-// rate-limited.
-func (p *packRun) progress(always bool, update func(*PackProgress)) {
-	now := p.m.now()
-	p.m.exclusion.progress(func(pp *PackProgress) (emit bool) {
-		update(pp)
-		if emit = always || now.Sub(p.lastEvent) >= progressInterval; emit {
-			p.lastEvent = now
-		}
-		return emit
-	})
+// maintenanceLock excludes packs, changes, recoveries and verifications from each other (rule V6).
+type maintenanceLock = maintenance.Lock[*packStatus]
+
+func newMaintenanceLock(m *Mirror) *maintenanceLock {
+	return maintenance.New[*packStatus](m.now, m.ctx.Done(), m.wakeAll)
+}
+
+// packProgress returns the progress of the running or waiting pack, or nil.
+func (m *Mirror) packProgress() *PackProgress {
+	status, ok := m.exclusion.Pack()
+	if !ok {
+		return nil
+	}
+	p := *status.current.Load()
+	p.Done, p.Left = status.meter.Estimate()
+	return &p
+}
+
+// packStatus publishes the progress of one run of a pack. It is safe for concurrent use.
+type packStatus struct {
+	m       *Mirror
+	meter   progress.Pack
+	current atomic.Pointer[PackProgress] // replaced, never modified
+
+	mu        sync.Mutex // orders the updates and their events; taken before Mirror.mu
+	lastEvent time.Time
+}
+
+func newPackStatus(m *Mirror, through TID, limited bool) *packStatus {
+	s := &packStatus{m: m}
+	s.current.Store(&PackProgress{Phase: PackWaiting, Started: m.now(), Through: through, Garbage: -1, Limited: limited})
+	return s
+}
+
+func (s *packStatus) String() string { return s.current.Load().String() }
+
+func (s *packStatus) Started() time.Time { return s.current.Load().Started }
+
+// Waits implements [maintenance.Pack]. It needs no lock, because the pack has not begun.
+func (s *packStatus) Waits(holder string) {
+	p := *s.current.Load()
+	if p.Reason = ""; holder != "" {
+		p.Reason = "a " + holder
+	}
+	if s.current.Store(&p); holder != "" {
+		s.m.emit(Event{Kind: EventPack, Pack: &p})
+	}
+}
+
+// announce updates the progress and emits an event.
+func (s *packStatus) announce(update func(*PackProgress)) { s.update(0, update) }
+
+// note updates the progress, and emits an event unless there has been one recently.
+func (s *packStatus) note(update func(*PackProgress)) { s.update(progressInterval, update) }
+
+func (s *packStatus) update(minInterval time.Duration, update func(*PackProgress)) {
+	now := s.m.now()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	p := *s.current.Load()
+	update(&p)
+	s.current.Store(&p)
+	if minInterval == 0 || now.Sub(s.lastEvent) >= minInterval {
+		s.lastEvent = now
+		s.m.emit(Event{Kind: EventPack, Pack: &p})
+	}
 }

@@ -63,8 +63,8 @@ func (p *packRun) searchSiblings(ctx context.Context) (err error) {
 	if p.search = nil; !p.m.cfg.Siblings.Any() || len(p.garbage) == 0 {
 		return nil
 	}
-	p.progress(true, func(pp *PackProgress) { pp.Reason = "references from other storages" })
-	defer p.progress(false, func(pp *PackProgress) { pp.Reason = "" })
+	p.status.announce(func(pp *PackProgress) { pp.Reason = "references from other storages" })
+	defer p.status.note(func(pp *PackProgress) { pp.Reason = "" })
 	if p.search, err = p.m.searchSiblings(ctx, p.through, p.garbage); err != nil {
 		return err
 	}
@@ -172,7 +172,7 @@ func (p *packRun) reportKept() {
 		return
 	}
 	o, logger := p.search.Outcome(), p.m.cfg.Logger
-	p.progress(false, func(pp *PackProgress) { pp.Kept, pp.Unreadable, pp.Advice = o.Kept, o.Unreadable, o.Advice })
+	p.status.note(func(pp *PackProgress) { pp.Kept, pp.Unreadable, pp.Advice = o.Kept, o.Unreadable, o.Advice })
 	if o.Unreadable != "" {
 		logger.Warn("pack removes no garbage, because the references of a storage cannot be read", "unreadable", o.Unreadable, "hint", o.Advice)
 	} else if o.Advice != "" {

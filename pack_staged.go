@@ -127,7 +127,7 @@ func (p *packRun) findOnly(ctx context.Context, s *session) error {
 	w := p.newCutWatchdog(ctx)
 	defer w.close()
 	last := TID(0)
-	found, err := p.find(p.m.exclusion.packMeter.Find(w.ctx), s, func(context.Context) error {
+	found, err := p.find(p.status.meter.Find(w.ctx), s, func(context.Context) error {
 		v := p.m.view.Load()
 		last = v.last    // the backend has read at least this far
 		if !p.needKept { // finding the kept objects starts now, and may take as long again
@@ -192,7 +192,7 @@ func (w *cutWatchdog) explain(err error) error {
 // prepare stages the pack on each native backend and records individual failures. It returns an
 // error if all of them fail.
 func (p *packRun) prepare(ctx context.Context, natives []*session) error {
-	p.progress(true, func(pp *PackProgress) { pp.Phase, pp.Garbage = PackPreparing, int64(len(p.garbage)) })
+	p.status.announce(func(pp *PackProgress) { pp.Phase, pp.Garbage = PackPreparing, int64(len(p.garbage)) })
 	opts := PackOptions{Through: p.through, GC: p.opts.GC, Decided: true, Garbage: p.garbage}
 	var errs *multierror.Error
 	outcomes := p.prepareTogether(ctx, slices.DeleteFunc(slices.Clone(natives), p.hasFailed), opts)
@@ -200,7 +200,7 @@ func (p *packRun) prepare(ctx context.Context, natives []*session) error {
 		err, tried := outcomes[s]
 		if !tried && !p.hasFailed(s) {
 			var staged *guard.StagedPack
-			if staged, err = s.storage.Stage(p.m.exclusion.packMeter.Rewrite(ctx, i), ctx, opts); err == nil {
+			if staged, err = s.storage.Stage(p.status.meter.Rewrite(ctx, i), ctx, opts); err == nil {
 				p.staged[s] = staged
 			}
 		}

@@ -369,7 +369,7 @@ const missingObjectsHint = "backend was packed at a different time or is damaged
 func (p *packRun) compare(ctx context.Context) *packComparison {
 	c := &packComparison{lost: make(map[*session]error)}
 	if objects, ok := p.staysIdentical(ctx); ok {
-		p.progress(true, func(pp *PackProgress) { pp.Phase, pp.Compared = PackComparing, objects })
+		p.status.announce(func(pp *PackProgress) { pp.Phase, pp.Compared = PackComparing, objects })
 		return c
 	}
 	m := p.m
@@ -387,7 +387,7 @@ func (p *packRun) compare(ctx context.Context) *packComparison {
 		if len(sessions) < 2 {
 			return c
 		}
-		p.progress(true, func(pp *PackProgress) { pp.Phase = PackComparing })
+		p.status.announce(func(pp *PackProgress) { pp.Phase = PackComparing })
 		c.err = p.compareOnce(ctx, c, sessions)
 		i := slices.IndexFunc(sessions, func(s *session) bool { return compare.Blames(c.err, s.Name()) })
 		if i < 0 || ctx.Err() != nil {
@@ -403,9 +403,9 @@ func (p *packRun) compare(ctx context.Context) *packComparison {
 
 func (p *packRun) compareOnce(ctx context.Context, c *packComparison, sessions []*session) error {
 	compared, pace := int64(0), deadline.Limiter{Rate: p.compareRate()}
-	step := p.m.exclusion.packMeter.Compare()
+	step := p.status.meter.Compare()
 	total, _ := compare.SizeOf(ctx, sessions[0])
-	defer func() { p.progress(true, func(pp *PackProgress) { pp.Compared = compared }) }()
+	defer func() { p.status.announce(func(pp *PackProgress) { pp.Compared = compared }) }()
 	survey := compare.Survey[*session]{Env: p.m.env(), Rate: pace.Rate}
 	defer survey.Close()
 	survey.Scanned = func(bytes int64) error {
@@ -418,7 +418,7 @@ func (p *packRun) compareOnce(ctx context.Context, c *packComparison, sessions [
 		}
 		step.Report(survey.Work(compared, total))
 		if compared++; compared%1024 == 0 {
-			p.progress(false, func(pp *PackProgress) { pp.Compared = compared })
+			p.status.note(func(pp *PackProgress) { pp.Compared = compared })
 		}
 		if row.SameSerials() {
 			return nil

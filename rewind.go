@@ -34,11 +34,11 @@ func (h healthMonitor) SpansRewind(ctx context.Context, c *ConflictError) (bool,
 
 func (h healthMonitor) Rewind(ctx context.Context, opts past.RewindOptions) (past.Report, error) {
 	m := h.m
-	shared, err := m.exclusion.share(ctx, "rewind", operation{what: "rewind"}, true)
+	end, err := m.exclusion.Share(ctx, "rewind", "rewind", true)
 	if err != nil {
 		return past.Report{}, err
 	}
-	defer m.exclusion.leave(shared)
+	defer end()
 	txn, err := m.Begin(ctx, Meta{})
 	if err != nil {
 		return past.Report{}, err
