@@ -391,7 +391,7 @@ func (p *packRun) writeCut(ctx context.Context) error {
 	m.ledger.packHasCut = true
 	m.packing.Store(true)
 	p.cut, p.sessions = v.last, v.sessions
-	p.packFollowers(olddata.IsRepeating(ctx))
+	p.scheduleOnFollowers(olddata.IsRepeating(ctx))
 	p.rememberGarbage()
 	p.reportKept()
 	p.status.announce(func(pp *PackProgress) {
@@ -754,4 +754,17 @@ func (p *packRun) awaitBackup(ctx context.Context, need TID) (TID, error) {
 // no command, which would lack the server and the pack time.
 func packRefusal(cause error) error {
 	return &UnavailableError{Err: fmt.Errorf("%w: %w; repair the backup, or repeat the pack through the admin API with -ignore-backup", health.ErrPackNeedsBackup, cause)}
+}
+
+// scheduleOnFollowers schedules the pack on all followers. The caller holds the commit slot, so none is
+// past the cut.
+func (p *packRun) scheduleOnFollowers(repeats bool) {
+	p.m.schedulePacks(func(name string, last TID) *scheduledPack {
+		before := slices.Contains(p.prevUnpacked, name)
+		return &scheduledPack{
+			opts: PackOptions{Through: p.through, GC: p.opts.GC, Garbage: p.garbage},
+			cut:  p.cut, decided: p.decided, behind: last < p.through, before: before, earlier: before && p.through < p.lastHorizon,
+			gcMayDiffer: p.gcMayDiffer, repeats: repeats,
+		}
+	})
 }

@@ -158,7 +158,7 @@ func (t *mirrorTxn) finishOwn(ctx context.Context) (TID, error) {
 			m.notify(t.invalidation())
 		}
 	})
-	t.m.throttle.settle(t, true)
+	t.m.throttle.Settle(&t.ticket, true)
 	t.log.release()
 	return t.meta.TID, err
 }

@@ -51,7 +51,7 @@ func (h healthMonitor) Removals() []*health.Removal {
 func (st *startup) rememberRestore() {
 	m := st.m
 	if given := m.ledger.current().GivenUp; given != nil {
-		m.removals.add(&health.Removal{Through: given.Through, MaxOID: OID(m.oids.floor.Load())}, given.Through.Time().Add(restoreMemory))
+		m.removals.add(&health.Removal{Through: given.Through, MaxOID: m.oids.Floor()}, given.Through.Time().Add(restoreMemory))
 	}
 }
 
