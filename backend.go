@@ -13,14 +13,11 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
-	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/disk/placement"
 	"github.com/zeoraid/raidstorage/internal/disk/rescue"
-	"github.com/zeoraid/raidstorage/internal/format/checksum"
 	"github.com/zeoraid/raidstorage/internal/mirror/allocate"
 	"github.com/zeoraid/raidstorage/internal/mirror/guard"
-	"github.com/zeoraid/raidstorage/internal/mirror/heal"
-	"github.com/zeoraid/raidstorage/internal/mirror/recordcache"
+	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 )
 
@@ -114,13 +111,15 @@ func (b *backend) open(parent context.Context, by initiator) (*session, error) {
 	if n := b.storages.Load(); n >= maxStorages {
 		return nil, &BackendError{Backend: b.cfg.Name, Op: "open", Err: fmt.Errorf("%d earlier attempts are still hanging: %w", n, context.DeadlineExceeded)}
 	}
-	ctx, cancel := deadline.WithTimeout(diskguard.WithTimeout(parent, m.readTimeout), m.tunables().Timeouts.Open)
+	ctx, cancel := deadline.WithTimeout(parent, m.tunables().Timeouts.Open)
 	defer cancel()
-	ctx = heal.With(recordcache.With(ctx, m.cache), b)
-	ctx = checksum.WithReporter(ctx, func(tid uint64) { m.damage.AddTransaction(b.cfg.Name, TID(tid)) })
-	ctx, found := placement.WithRequest(ctx, b.placementRequest(by))
-	ctx, file := m.rescues.Watch(ctx)
+	found, file := new(placement.State), m.rescues.NewFile()
 	file.Report = b.reportRescue
+	ctx = openargs.With(ctx, func(a *openargs.Args) {
+		a.ReadTimeout, a.Cache, a.Peers, a.File = m.readTimeout, m.cache, b, file
+		a.OnDamage = func(tid uint64) { m.damage.AddTransaction(b.cfg.Name, TID(tid)) }
+		a.Placement, a.Found = b.placementRequest(by), found
+	})
 	type opened struct {
 		storage Storage
 		err     error

@@ -20,9 +20,9 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/disk/rescue"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
-	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/health"
 	"github.com/zeoraid/raidstorage/internal/mirror/limits"
+	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/internal/mirror/recordcache"
 	"github.com/zeoraid/raidstorage/internal/mirror/siblings"
 	"github.com/zeoraid/raidstorage/internal/mirror/throttle"
@@ -177,7 +177,7 @@ func openMirror(ctx context.Context, cfg Config, start opening.Start) (*Mirror, 
 	m.inDoubt.m, m.inDoubt.tids = m, make(map[TID]bool)
 	m.events.init(m)
 	m.damage.init(m)
-	m.healing.outer, m.scrubbing.woken = heal.Of(ctx), make(chan struct{}, 1)
+	m.healing.outer, m.scrubbing.woken = openargs.Of(ctx).Peers, make(chan struct{}, 1)
 	m.confirmations.added = make(chan struct{}, 1)
 	m.verifier = newVerifier(m)
 	for _, b := range m.cfg.Backends {

@@ -6,6 +6,7 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 )
 
 // privateAPI is the result of opening.Private[*Storage].
@@ -16,7 +17,7 @@ type privateLink = opening.Link[privateAPI]
 // OpenSource opens a file read-only, and checks its reads against the sums beside it. A block that fails is rebuilt from
 // peers for the reader. If that is impossible, its transactions get the damage mark.
 func (privateAPI) OpenSource(ctx context.Context, path, blobDir string, peers heal.Peers) (*Storage, error) {
-	return Open(heal.With(ctx, sourcePeers{peers}), path, Options{ReadOnly: true, BlobDir: blobDir})
+	return Open(openargs.WithPeers(ctx, sourcePeers{peers}), path, Options{ReadOnly: true, BlobDir: blobDir})
 }
 
 // OpenBlobFiles opens only the blobs of the file at path, which may be lost or in use.

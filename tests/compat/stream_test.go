@@ -22,6 +22,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/inventory"
 	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
+	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -150,23 +151,23 @@ func TestPlacementProtocol(t *testing.T) {
 	}
 	held := make(chan error, 1)
 	opts := export(t, wire, func(ctx context.Context) (raidstorage.Storage, error) {
-		wire.decoded("backend got the request", placement.RequestOf(ctx))
+		wire.decoded("backend got the request", openargs.Of(ctx).Placement)
 		if err := <-held; err != nil {
 			return nil, err
 		}
-		placement.Report(ctx, state)
+		openargs.Of(ctx).Report(state)
 		return filestorage.Open(ctx, path, filestorage.Options{})
 	})
 	for _, sent := range []*placement.HeldError{{Reason: "no disk"}, {Reason: "an earlier time", Restored: true}} {
 		held <- sent
-		ctx, _ := placement.WithRequest(t.Context(), placement.Request{Accepted: state, Resync: true})
+		ctx, _ := openargs.WithPlacement(t.Context(), placement.Request{Accepted: state, Resync: true})
 		_, err := cluster.Borrow(ctx, opts)
 		if got, ok := errors.AsType[*placement.HeldError](err); !ok || got.Restored != sent.Restored {
 			t.Errorf("the host sent %#v, the leader got %#v", sent, err)
 		}
 	}
 	close(held)
-	ctx, found := placement.WithRequest(t.Context(), placement.Request{Override: true, Redundant: true})
+	ctx, found := openargs.WithPlacement(t.Context(), placement.Request{Override: true, Redundant: true})
 	s, err := cluster.Borrow(ctx, opts)
 	must(t, err)
 	defer s.Close()

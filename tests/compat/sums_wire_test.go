@@ -19,6 +19,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/inventory"
 	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
+	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 )
 
@@ -126,7 +127,7 @@ func reportedFields(lines []string) (names []string) {
 // checkedFile is like [remoteFile], for a backend in dir whose leader provides peers.
 func checkedFile(t *testing.T, wire *wiretap, dir string, peers heal.Peers) raidstorage.Storage {
 	t.Helper()
-	s, err := cluster.Borrow(heal.With(t.Context(), peers), export(t, wire, func(ctx context.Context) (raidstorage.Storage, error) {
+	s, err := cluster.Borrow(openargs.WithPeers(t.Context(), peers), export(t, wire, func(ctx context.Context) (raidstorage.Storage, error) {
 		return filestorage.Open(ctx, dir+"/Data.fs", filestorage.Options{BlobDir: dir + "/blobs"})
 	}))
 	must(t, err)

@@ -17,7 +17,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
-	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/internal/testkit/seeded"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storagetest"
@@ -189,7 +189,7 @@ func (r *rotRun) backend(name string) raidstorage.Backend {
 	b := filestorage.Backend(name, r.file(name), opts)
 	b.Open = func(ctx context.Context) (raidstorage.Storage, error) { // without the costly check of the mounts
 		if r.badSectors {
-			ctx = heal.With(ctx, rotDisk{heal.Of(ctx)})
+			ctx = openargs.WithPeers(ctx, rotDisk{openargs.Of(ctx).Peers})
 		}
 		s, err := filestorage.Open(ctx, r.file(name), opts)
 		if err != nil {

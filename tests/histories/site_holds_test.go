@@ -10,6 +10,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/disk/mounts"
 	"github.com/zeoraid/raidstorage/internal/disk/placement"
+	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/memstorage"
 )
 
@@ -82,7 +83,7 @@ func (d *siteDisk) open(ctx context.Context, gen *propGen) (raidstorage.Storage,
 		found.Restore.ID = d.restored.marker
 	}
 	d.mu.Unlock()
-	placement.Report(ctx, found)
+	openargs.Of(ctx).Report(found)
 	return gen.open(ctx, &d.propDisk)
 }
 

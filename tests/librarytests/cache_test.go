@@ -14,6 +14,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/internal/mirror/recordcache"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
@@ -50,7 +51,7 @@ func wantText(ctx context.Context, t *testing.T, s storage.Storage, text string)
 // changes its data. Loads then return the old record.
 func TestCachedRecordsEndWithTheirFileContents(t *testing.T) {
 	t.Parallel()
-	opening := recordcache.With(t.Context(), recordcache.New(0))
+	opening := openargs.With(t.Context(), func(a *openargs.Args) { a.Cache = recordcache.New(0) })
 	open := func(t *testing.T, path string) *filestorage.Storage {
 		s := must(filestorage.Open(opening, path, filestorage.Options{Durability: filestorage.NoSync}))(t)
 		t.Cleanup(func() { s.Close() })

@@ -12,6 +12,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/disk/mounts"
 	"github.com/zeoraid/raidstorage/internal/disk/placement"
+	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
 )
 
@@ -77,8 +78,8 @@ func TestWhatLiftsAHold(t *testing.T) {
 				w.Config.WriteQuorum, w.Config.StartQuorum = 1, 1
 				w.Config.Backends[1].Role = c.role
 				w.Config.Backends[1].Open = func(ctx context.Context) (raidstorage.Storage, error) {
-					found, r := *s.found.Load(), placement.RequestOf(ctx)
-					placement.Report(ctx, found)
+					found, r := *s.found.Load(), openargs.Of(ctx).Placement
+					openargs.Of(ctx).Report(found)
 					if held := found.Hold(r.Accepted); held != nil && r.Resync && !r.Override { // as a file does
 						return nil, held
 					}
@@ -120,7 +121,7 @@ func TestRecoverLiftsNoHoldInsideANestedMirror(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		inner := newWorld(t, 1)
 		inner.Config.Backends[0].Open = func(ctx context.Context) (raidstorage.Storage, error) {
-			if placement.RequestOf(ctx).Override {
+			if openargs.Of(ctx).Placement.Override {
 				t.Error("the inner backend may be created although it is held")
 			}
 			return inner.Opener(0)(ctx)
@@ -143,7 +144,7 @@ func TestReplacementByTheSameFileLiftsNoHold(t *testing.T) {
 		renamed.Identity = "another name"
 		renamed.Open = func(ctx context.Context) (raidstorage.Storage, error) {
 			s, err := d.cfg.Backends[1].Open(ctx)
-			if err == nil && !placement.RequestOf(ctx).Override {
+			if err == nil && !openargs.Of(ctx).Placement.Override {
 				return nil, errors.Join(&placement.HeldError{Reason: "nothing is mounted"}, s.Close())
 			}
 			return s, err

@@ -16,6 +16,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storagetest"
@@ -65,8 +66,8 @@ func onFirstFill(t *testing.T, backends int, test func(*testing.T, *firstFill)) 
 		d.cfg.Logger, d.cfg.WriteQuorum = slog.New(slog.NewTextHandler(&f.log, nil)), 1
 		for i, b := range d.cfg.Backends {
 			d.cfg.Backends[i].Open = func(ctx context.Context) (raidstorage.Storage, error) {
-				if peers := heal.Of(ctx); peers != nil {
-					ctx = heal.With(ctx, watchedDisk{peers, f})
+				if peers := openargs.Of(ctx).Peers; peers != nil {
+					ctx = openargs.WithPeers(ctx, watchedDisk{peers, f})
 				}
 				return b.Open(ctx)
 			}

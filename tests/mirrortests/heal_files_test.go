@@ -15,6 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storagetest"
@@ -133,7 +134,7 @@ func TestFileThatCannotRepairItselfEndsIdentical(t *testing.T) {
 	onCheckedFiles(t, 2, func(t *testing.T, d *disks) {
 		open := d.cfg.Backends[0].Open
 		d.cfg.Backends[0].Open = func(ctx context.Context) (raidstorage.Storage, error) {
-			return open(heal.With(ctx, uselessPeers{heal.Of(ctx)}))
+			return open(openargs.WithPeers(ctx, uselessPeers{openargs.Of(ctx).Peers}))
 		}
 		m := d.fill()
 		d.corruptFile(0, "another object", -100, strings.Repeat("\x00", 200))

@@ -15,6 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storagetest"
@@ -120,7 +121,7 @@ func (w *world) checkedDisks() (disks []*checkedDisk) {
 			if err != nil {
 				return nil, err
 			}
-			d.set(func(s *checkedState) { s.peers = heal.Of(ctx) })
+			d.set(func(s *checkedState) { s.peers = openargs.Of(ctx).Peers })
 			return checkedStorage{s.(*storagetest.FaultyStorage), d}, nil
 		}
 	}
@@ -205,7 +206,7 @@ func TestRepairDuringTheStartWaitsOnlyForOpeningBackends(t *testing.T) {
 		var answers [2]string
 		for i, b := range w.Config.Backends[:2] {
 			w.Config.Backends[i].Open = func(ctx context.Context) (raidstorage.Storage, error) {
-				answers[i] = askSources(ctx, heal.Of(ctx))
+				answers[i] = askSources(ctx, openargs.Of(ctx).Peers)
 				return b.Open(ctx)
 			}
 		}

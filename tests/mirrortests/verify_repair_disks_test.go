@@ -19,7 +19,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
-	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
@@ -54,7 +54,7 @@ func newDisks(t *testing.T, n int) *disks {
 	for i := range n {
 		d.dirs = append(d.dirs, t.TempDir())
 		d.cfg.Backends = append(d.cfg.Backends, raidstorage.Backend{Name: mirrorfixture.Name(i), Open: func(ctx context.Context) (raidstorage.Storage, error) {
-			s, err := filestorage.Open(heal.With(ctx, nil), d.file(i), filestorage.Options{BlobDir: filepath.Join(d.dirs[i], "blobs"), Durability: d.durability})
+			s, err := filestorage.Open(openargs.WithPeers(ctx, nil), d.file(i), filestorage.Options{BlobDir: filepath.Join(d.dirs[i], "blobs"), Durability: d.durability})
 			if err != nil {
 				return nil, err
 			}

@@ -15,6 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -43,7 +44,7 @@ func (markedSectors) ReadAt(f *os.File, b []byte, off int64) (int, error) {
 func (d *disks) fillWithPages(migrated bool) *raidstorage.Mirror {
 	for i, b := range d.cfg.Backends {
 		d.cfg.Backends[i].Open = func(ctx context.Context) (raidstorage.Storage, error) {
-			return b.Open(heal.With(ctx, markedSectors{heal.Of(ctx)}))
+			return b.Open(openargs.WithPeers(ctx, markedSectors{openargs.Of(ctx).Peers}))
 		}
 	}
 	s, err := filestorage.Open(d.t.Context(), d.file(0), filestorage.Options{Durability: map[bool]filestorage.Durability{true: filestorage.NoSync}[migrated]})

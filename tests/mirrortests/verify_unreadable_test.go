@@ -14,6 +14,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -39,7 +40,7 @@ func (d *disks) withReadErrors() *readErrors {
 	e := new(readErrors)
 	for i, b := range d.cfg.Backends {
 		d.cfg.Backends[i].Open = func(ctx context.Context) (raidstorage.Storage, error) {
-			return b.Open(heal.With(ctx, failingPeers{heal.Of(ctx), e}))
+			return b.Open(openargs.WithPeers(ctx, failingPeers{openargs.Of(ctx).Peers, e}))
 		}
 	}
 	return e

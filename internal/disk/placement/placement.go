@@ -97,14 +97,27 @@ type exchangeKey struct{}
 
 type exchange struct {
 	request Request
-	found   State
+	found   *State
 }
 
 // WithRequest returns a context for one call of Backend.Open. found holds the reported state once
 // that call has returned.
 func WithRequest(ctx context.Context, r Request) (_ context.Context, found *State) {
-	e := &exchange{request: r}
-	return context.WithValue(ctx, exchangeKey{}, e), &e.found
+	found = new(State)
+	return WithExchange(ctx, r, found), found
+}
+
+// WithExchange is a FORWARDER.
+func WithExchange(ctx context.Context, r Request, found *State) context.Context {
+	return context.WithValue(ctx, exchangeKey{}, &exchange{r, found})
+}
+
+// FoundOf is a FORWARDER.
+func FoundOf(ctx context.Context) *State {
+	if e, ok := ctx.Value(exchangeKey{}).(*exchange); ok {
+		return e.found
+	}
+	return nil
 }
 
 // RequestOf returns the request in ctx, or the zero value.
@@ -117,7 +130,7 @@ func RequestOf(ctx context.Context) Request {
 
 // Report passes found to the caller of [WithRequest], if there is one.
 func Report(ctx context.Context, found State) {
-	if e, ok := ctx.Value(exchangeKey{}).(*exchange); ok {
-		e.found = found
+	if to := FoundOf(ctx); to != nil {
+		*to = found
 	}
 }

@@ -108,16 +108,33 @@ func SpareOf(ctx context.Context) string {
 
 // Watch returns a context for opening one storage, and that storage's file.
 func (g *Group) Watch(ctx context.Context) (context.Context, *File) {
-	f := &File{group: g, space: osfile.DiskSpace}
-	return context.WithValue(ctx, key{}, f), f
+	f := g.NewFile()
+	return WithFile(ctx, f), f
+}
+
+// WithFile is a FORWARDER.
+func WithFile(ctx context.Context, f *File) context.Context { return context.WithValue(ctx, key{}, f) }
+
+// FileOf is a FORWARDER.
+func FileOf(ctx context.Context) *File {
+	f, _ := ctx.Value(key{}).(*File)
+	return f
 }
 
 // Offer passes s to the caller of [Group.Watch], if there is one.
 func Offer(ctx context.Context, s Source) {
-	if f, ok := ctx.Value(key{}).(*File); ok {
-		s.spare = SpareOf(ctx)
-		f.source.Store(&s)
+	if f := FileOf(ctx); f != nil {
+		f.Offer(s, SpareOf(ctx))
 	}
+}
+
+// NewFile returns the file of a storage that is about to be opened.
+func (g *Group) NewFile() *File { return &File{group: g, space: osfile.DiskSpace} }
+
+// Offer connects f to its open storage. Unless spare is empty, the file may also be saved as a log of that path.
+func (f *File) Offer(s Source, spare string) {
+	s.spare = spare
+	f.source.Store(&s)
 }
 
 // Deleted reports whether the file has no name. Once the storage is closed, it repeats its last result.

@@ -4,12 +4,12 @@ import (
 	"context"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 )
 
 // Unchecked returns a backend that does not repair itself, as if its data had no sums.
 func Unchecked(b raidstorage.Backend) raidstorage.Backend {
 	open := b.Open
-	b.Open = func(ctx context.Context) (raidstorage.Storage, error) { return open(heal.With(ctx, nil)) }
+	b.Open = func(ctx context.Context) (raidstorage.Storage, error) { return open(openargs.WithPeers(ctx, nil)) }
 	return b
 }

@@ -1,0 +1,93 @@
+// Package openargs passes the owner's arguments to the opener of a backend. Backend.Open is released and has no
+// parameter for them, so they travel as one value in its context, and thereby pass through its users' wrappers.
+//
+// Each caller changes the fields that it knows, and the others are inherited from its own context:
+//
+//	Caller                     Sets
+//	a mirror                   all but Spare, so a nested mirror hides the outer one from its backends
+//	a host that exports        Peers, File and the placement, in a context of its own; its configuration adds
+//	                           ReadTimeout and Cache
+//	a standalone storage       File
+//	a configured file backend  Spare
+//
+// A file storage uses all fields. The client of another host uses Peers and the placement, and a nested mirror
+// only Peers, as its last source. storage.MustExist is public, and has a key of its own.
+package openargs
+
+import (
+	"context"
+	"time"
+
+	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
+	"github.com/zeoraid/raidstorage/internal/disk/placement"
+	"github.com/zeoraid/raidstorage/internal/disk/rescue"
+	"github.com/zeoraid/raidstorage/internal/format/checksum"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/mirror/recordcache"
+)
+
+// Args are the arguments of one call of Backend.Open. Any field may be unset, except for ReadTimeout.
+type Args struct {
+	// ReadTimeout is for an owner that has another replica to turn to. The storage fails each read that takes
+	// longer, also of a blob that is already open. The default is [diskguard.NoTimeout].
+	ReadTimeout func() time.Duration
+	// Cache is shared by the backends of a mirror.
+	Cache *recordcache.Cache
+	// Peers are the other copies, from which the storage repairs itself. Without them, it does not check its reads.
+	Peers heal.Peers
+	// OnDamage receives the damaged transactions that the storage indexes or packs. It must not block.
+	OnDamage func(tid uint64)
+
+	// Placement describes the surroundings that the owner accepts. Found holds the actual ones once the call has
+	// returned; see [Args.Report].
+	Placement placement.Request
+	Found     *placement.State
+
+	// File saves the data file if it is deleted; see [Args.Offer]. It may also do so as a log of the path Spare,
+	// which is meant to be on another disk.
+	File  *rescue.File
+	Spare string
+}
+
+// FORWARDER: Of and With use the old keys until their last users are gone.
+
+// Of returns the arguments in ctx.
+func Of(ctx context.Context) Args {
+	return Args{
+		ReadTimeout: diskguard.TimeoutOf(ctx), Cache: recordcache.Of(ctx), Peers: heal.Of(ctx), OnDamage: checksum.Reporter(ctx),
+		Placement: placement.RequestOf(ctx), Found: placement.FoundOf(ctx), File: rescue.FileOf(ctx), Spare: rescue.SpareOf(ctx),
+	}
+}
+
+// With returns a context that has the arguments of ctx, as changed by edit.
+func With(ctx context.Context, edit func(*Args)) context.Context {
+	a := Of(ctx)
+	edit(&a)
+	ctx = checksum.WithReporter(heal.With(recordcache.With(diskguard.WithTimeout(ctx, a.ReadTimeout), a.Cache), a.Peers), a.OnDamage)
+	return rescue.WithSpare(rescue.WithFile(placement.WithExchange(ctx, a.Placement, a.Found), a.File), a.Spare)
+}
+
+// WithPeers is [With] for Peers alone.
+func WithPeers(ctx context.Context, peers heal.Peers) context.Context {
+	return With(ctx, func(a *Args) { a.Peers = peers })
+}
+
+// WithPlacement is [With] for Placement and a new Found, which it returns.
+func WithPlacement(ctx context.Context, r placement.Request) (_ context.Context, found *placement.State) {
+	found = new(placement.State)
+	return With(ctx, func(a *Args) { a.Placement, a.Found = r, found }), found
+}
+
+// Report passes the surroundings that the opener has found to the owner, if that wants them.
+func (a Args) Report(found placement.State) {
+	if a.Found != nil {
+		*a.Found = found
+	}
+}
+
+// Offer passes the open data file to the owner, if that wants it.
+func (a Args) Offer(s rescue.Source) {
+	if a.File != nil {
+		a.File.Offer(s, a.Spare)
+	}
+}
