@@ -236,7 +236,7 @@ func (q *blobSearch) found(ctx context.Context, blob io.ReadCloser) io.ReadClose
 	if q.lacking != nil {
 		q.m.verifier.SuspectBlob(q.id)
 		// Blobs are rarely lost alone. A running pack explains the loss, and a ZEO server cannot get them back.
-		if _, err := Can[Mender](q.lacking.storage); err == nil && q.m.exclusion.packProgress() == nil {
+		if _, err := Can[Mender](q.lacking.storage); err == nil && q.m.packProgress() == nil {
 			q.m.scrubbing.hurry()
 		}
 	}

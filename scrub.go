@@ -271,7 +271,7 @@ func (s *scrubber) run() error {
 	// Another program has written to such a backend since the run began, perhaps where it has already been.
 	s.state.Missed = append(s.state.Missed, withoutNames(m.uncomparedBackends(), s.state.Adopting...)...)
 	s.checkpoint(*s.state.Run)
-	shared, err := m.exclusion.yielding(ctx, "background verification", cancel, func(holder string) {
+	release, err := m.exclusion.BeginBackground(ctx, "background verification", cancel, func(holder string) {
 		s.status(func(st *ScrubStatus) { st.Waits = holder })
 	})
 	s.status(func(st *ScrubStatus) { st.Waits = "" })
@@ -282,7 +282,7 @@ func (s *scrubber) run() error {
 		Blobs: true, Repair: m.cfg.Scrub.Repair, BytesPerSecond: m.cfg.Scrub.BytesPerSecond, MaxFindings: scrubFindings, Unattended: true,
 		Missed: slices.Clone(s.state.Missed), Progress: func(r verify.Report) { s.checkpoint(publicReport(r)) },
 	}, *s.state.Run)
-	m.exclusion.leave(shared)
+	release()
 	s.state.Run = &report
 	if err != nil {
 		s.checkpoint(report)

@@ -115,7 +115,7 @@ func (s *CatchUpStatus) String() string {
 
 // Status returns the state of the mirror and its backends. A closed mirror is [Failed].
 func (m *Mirror) Status() Status {
-	packing, catchUp := m.exclusion.packProgress(), CatchUpStatus(m.throttle.Status())
+	packing, catchUp := m.packProgress(), CatchUpStatus(m.throttle.Status())
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	condition, stopped, blocked := m.conditionLocked()

@@ -193,11 +193,11 @@ func (m *Mirror) Verify(ctx context.Context, opts VerifyOptions) (VerifyReport, 
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(m.ctx, cancel)()
-	shared, err := m.exclusion.share(ctx, "verify", operation{what: "verification"}, opts.NoWait)
+	release, err := m.exclusion.Share(ctx, "verify", "verification", opts.NoWait)
 	if err != nil {
 		return report, err
 	}
-	defer m.exclusion.leave(shared)
+	defer release()
 	run := verify.Options{
 		Blobs: opts.Blobs, BytesPerSecond: opts.BytesPerSecond, Repair: opts.Repair || opts.AcceptDamage, KeepAll: opts.KeepAll,
 		MaxFindings: cmp.Or(opts.MaxFindings, 1000), AcceptDamage: opts.AcceptDamage,
@@ -368,11 +368,7 @@ func (e mirrorEnv) Iterate(ctx context.Context, from, through TID) iter.Seq2[*Tr
 }
 
 func (e mirrorEnv) Background(ctx context.Context, operation string, yield func()) (done func(), err error) {
-	shared, err := e.m.exclusion.yielding(ctx, operation, yield, func(string) {})
-	if err != nil {
-		return nil, err
-	}
-	return func() { e.m.exclusion.leave(shared) }, nil
+	return e.m.exclusion.BeginBackground(ctx, operation, yield, func(string) {})
 }
 
 func (e mirrorEnv) BlobReplicas(serving []verify.Replica, tid TID) (replicas []verify.Replica, complete bool) {
