@@ -95,9 +95,6 @@ func (c *conn) storeBlobChunk(k call, args *arguments) error {
 func (c *conn) storeBlobEnd(k call, args *arguments) error {
 	o := op{kind: opBlob, oid: args.oid(0), serial: args.tidOr(1, 0)}
 	data := args.bytes(2)
-	if args.err != nil {
-		return args.err
-	}
 	if c.upload == nil {
 		return assertionError("no blob is being stored")
 	}
@@ -109,6 +106,10 @@ func (c *conn) storeBlobEnd(k call, args *arguments) error {
 	c.upload = nil
 	if u.queued > 0 {
 		c.upload = c.newUpload(u.txn, u.queued-1)
+	}
+	if args.err != nil {
+		u.discard()
+		return c.rejectArgument(k, args.at(3), args.err)
 	}
 	if !t.acceptsOps() || t.rejection != nil {
 		u.discard()
@@ -223,7 +224,7 @@ func (c *conn) storeBlobShared(k call, args *arguments) error {
 	o := op{kind: opBlob, oid: args.oid(0), serial: args.tidOr(1, 0)}
 	data, name := args.bytes(2), args.text(3)
 	if args.err != nil {
-		return args.err
+		return c.rejectArgument(k, args.at(4), args.err)
 	}
 	t, err := c.txnByID(args.at(4))
 	if err != nil {

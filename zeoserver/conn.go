@@ -325,7 +325,7 @@ func isDisconnect(reason error) bool {
 func (c *conn) logClose(reason error) {
 	switch {
 	case errors.Is(reason, errSlow), errors.Is(reason, errTimeout), errors.Is(reason, errOutOfOrder), errors.Is(reason, errTooLong), errors.Is(reason, errTooManyConns),
-		errors.Is(reason, errDisconnected), errors.Is(reason, errLinkSilent):
+		errors.Is(reason, errDisconnected), errors.Is(reason, errLinkSilent), errors.Is(reason, errAsync):
 		c.logger().Warn("client dropped", "reason", reason.Error())
 	case reason == nil, errors.Is(reason, io.EOF), errors.Is(reason, errServerClosed), errors.Is(reason, context.Canceled), errors.Is(reason, errFlush),
 		errors.Is(reason, errLinkEnded):

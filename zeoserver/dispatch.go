@@ -92,7 +92,7 @@ func (k call) failNow(err error) {
 		k.c.logger().Error("call failed", "method", k.method, "storage", k.c.storageName(), "err", err)
 	}
 	if k.async {
-		k.c.close(fmt.Errorf("%w: %s", errAsync, k.method))
+		k.c.close(fmt.Errorf("%w: %s: %s", errAsync, k.method, clipped(err.Error())))
 		return
 	}
 	// A closing connection cancels its calls before it closes the outbox. The client must see only the

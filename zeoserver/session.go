@@ -159,8 +159,8 @@ const maxLabel = 200
 
 func (c *conn) setClientLabel(k call, args *arguments) error {
 	label := args.text(0)
-	if args.err != nil {
-		return args.err
+	if args.err != nil { // the Python server takes any value
+		label = args.at(0).String()
 	}
 	c.label.Store(clipped(label))
 	k.reply(zeowire.None())

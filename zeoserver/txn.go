@@ -116,7 +116,7 @@ func (c *conn) tpcBegin(k call, args *arguments) error {
 		return zeowire.NewException(zeowire.ClassStorage, zeowire.Text(err))
 	}
 	meta, rejection := metaOf(args, c.pickleEncoding())
-	if args.err != nil {
+	if args.err != nil && !k.async {
 		return args.err
 	}
 	cfg := &c.srv.cfg
@@ -211,7 +211,7 @@ func (c *conn) storeA(k call, args *arguments) error {
 	o := op{kind: opStore, oid: args.oid(0), serial: args.tidOr(1, 0)}
 	data := args.bytes(2)
 	if args.err != nil {
-		return args.err
+		return c.rejectArgument(k, args.at(3), args.err)
 	}
 	return c.stage(k, args.at(3), o, data)
 }
@@ -219,7 +219,7 @@ func (c *conn) storeA(k call, args *arguments) error {
 func (c *conn) checkCurrentSerial(k call, args *arguments) error {
 	o := op{kind: opCheck, oid: args.oid(0), serial: args.tidOr(1, 0)}
 	if args.err != nil {
-		return args.err
+		return c.rejectArgument(k, args.at(2), args.err)
 	}
 	return c.stage(k, args.at(2), o, nil)
 }
@@ -227,7 +227,7 @@ func (c *conn) checkCurrentSerial(k call, args *arguments) error {
 func (c *conn) deleteObject(k call, args *arguments) error {
 	o := op{kind: opDelete, oid: args.oid(0), serial: args.tidOr(1, 0)}
 	if args.err != nil {
-		return args.err
+		return c.rejectArgument(k, args.at(2), args.err)
 	}
 	return c.stage(k, args.at(2), o, nil)
 }
@@ -239,7 +239,7 @@ func (c *conn) restoreA(k call, args *arguments) error {
 		data = args.bytes(2)
 	}
 	if args.err != nil {
-		return args.err
+		return c.rejectArgument(k, args.at(4), args.err)
 	}
 	return c.stage(k, args.at(4), o, data)
 }
@@ -248,10 +248,11 @@ func (c *conn) restoreA(k call, args *arguments) error {
 func (c *conn) undoA(k call, args *arguments) error {
 	tid, ok := zeowire.ParseUndoID(args.bytes(0))
 	if args.err != nil {
-		return args.err
+		return c.rejectArgument(k, args.at(1), args.err)
 	}
 	if !ok {
-		return zeowire.ValueError("invalid transaction id")
+		const reason = "Invalid transaction id: undo needs the id of an entry of undoLog"
+		return c.rejectArgument(k, args.at(1), zeowire.UndoError(zeowire.UndoFailure{Reason: reason}, false))
 	}
 	return c.stage(k, args.at(1), op{kind: opUndo, prev: tid}, nil)
 }
@@ -278,6 +279,19 @@ func (t *txn) rejectCall(k call, err error) error {
 		return nil
 	}
 	return err
+}
+
+// rejectArgument handles a call of the transaction id that has a wrong argument. The Python server
+// does not look at the arguments before the vote, so an asynchronous call must not close the connection.
+func (c *conn) rejectArgument(k call, id zeowire.Value, wrong error) error {
+	t, err := c.txnByID(id)
+	if err != nil || !k.async {
+		return wrong
+	}
+	if t.acceptsOps() {
+		t.reject(wrong)
+	}
+	return nil
 }
 
 // voteRejected ends a rejected transaction and replies with the reason, which reject has already

@@ -157,3 +157,62 @@ func TestMetadataIsStoredVerbatimAndReadableByClients(t *testing.T) {
 		}
 	}
 }
+
+func TestAWrongArgumentOfAnAsyncCallFailsOnlyItsTransaction(t *testing.T) {
+	t.Parallel()
+	srv := serve(t, zeoserver.Config{})
+	id, short, record := number(1), data("short"), data("x")
+	for name, test := range map[string]struct {
+		method, class string
+		args          []zeowire.Value
+	}{
+		"tid as undo id": {"undoa", zeowire.ClassUndo, []zeowire.Value{tid(1), id}},
+		"undo id":        {"undoa", zeowire.ClassTypeError, []zeowire.Value{number(1), id}},
+		"oid":            {"storea", zeowire.ClassTypeError, []zeowire.Value{short, tid(0), record, id}},
+		"record":         {"storea", zeowire.ClassTypeError, []zeowire.Value{oid(1), tid(0), number(1), id}},
+		"read serial":    {"checkCurrentSerialInTransaction", zeowire.ClassTypeError, []zeowire.Value{oid(1), short, id}},
+		"deleted oid":    {"deleteObject", zeowire.ClassTypeError, []zeowire.Value{number(1), tid(0), id}},
+		"back pointer":   {"restorea", zeowire.ClassTypeError, []zeowire.Value{oid(1), tid(1), record, short, id}},
+		"blob":           {"storeBlobEnd", zeowire.ClassTypeError, []zeowire.Value{short, tid(0), record, id}},
+		"shared blob":    {"storeBlobShared", zeowire.ClassTypeError, []zeowire.Value{short, tid(0), record, text("x.tmp"), id}},
+		"tid":            {"tpc_begin", zeowire.ClassTypeError, []zeowire.Value{id, data(""), data(""), zeowire.Dict(), short, text(" ")}},
+		"status":         {"tpc_begin", zeowire.ClassTypeError, []zeowire.Value{id, data(""), data(""), zeowire.Dict(), zeowire.None(), text("")}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			c := srv.connect(t)
+			if test.method != "tpc_begin" {
+				c.tpcBegin(1)
+			}
+			if test.method == "storeBlobEnd" {
+				c.queue("storeBlobStart")
+			}
+			c.queue(test.method, test.args...)
+			c.queue("storea", oid(2), tid(0), record, id)
+			c.fails(test.class, "vote", id)
+			c.stage(2, write{2, 0, "y"})
+			c.must("vote", number(2))
+			c.must("tpc_abort", number(2))
+		})
+	}
+}
+
+func TestALabelNeedNotBeAString(t *testing.T) {
+	t.Parallel()
+	srv := serve(t, zeoserver.Config{})
+	c := srv.connect(t)
+	c.queue("set_client_label", number(8081))
+	c.must("ping")
+	if got := srv.Clients()[0].Label; got != "8081" {
+		t.Errorf("the label is %q", got)
+	}
+}
+
+func TestTheLogSaysWhyAnAsyncCallClosedTheConnection(t *testing.T) {
+	t.Parallel()
+	srv := serve(t, zeoserver.Config{})
+	c := srv.connect(t)
+	c.queue("storeBlobChunk", data("x"))
+	c.flush()
+	c.closed()
+	srv.logged(t, "no blob is being stored")
+}
