@@ -330,11 +330,14 @@ func (s *remoteBlobRepair) Place(ctx context.Context, damaged string) (kept stri
 func (s *remoteBlobRepair) Discard() { s.close() }
 
 // Room implements [storage.RoomTeller], so that the leader can warn before another host runs
-// out of space or inodes. Blobs are not counted. Hosts of earlier versions do not offer it.
-func (c *client) Room(ctx context.Context, _ bool) (room storage.Room, err error) {
-	result, err := c.call(ctx, capDiskUsage, message{Say: opDiskUsage}, nil)
+// out of space or inodes. Hosts up to version 0.7 do not count blobs, and early ones do not offer it.
+func (c *client) Room(ctx context.Context, countBlobs bool) (room storage.Room, err error) {
+	m, err := newMessage(opDiskUsage, diskUsageArgs{countBlobs})
 	if err == nil {
-		err = result.decode(&room)
+		m, err = c.call(ctx, capDiskUsage, m, nil)
+	}
+	if err == nil {
+		err = m.decode(&room)
 	}
 	return room, err
 }

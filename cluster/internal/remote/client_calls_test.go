@@ -203,6 +203,19 @@ func TestTheLeaderSeesTheDiskUsageOfAnotherHost(t *testing.T) {
 	}
 }
 
+func TestTheSizeOfABackendOnAnotherHostIncludesItsBlobs(t *testing.T) {
+	t.Parallel()
+	s := dial(t, dialOptions(t, serve(t, nil, map[string]*remote.Exporter{"main/a": newExporter(t, fileWithBlobs(t))}), 1))
+	commitTo(t, s, func(txn storage.Txn) error {
+		return storage.StoreBlob(t.Context(), txn, 1, 0, []byte(storagetest.Pickled("upload")), strings.NewReader("12345"))
+	})
+	for countBlobs, want := range map[bool]int64{true: 5, false: -1} {
+		if room, err := s.(storage.RoomTeller).Room(t.Context(), countBlobs); err != nil || room.Blobs != want {
+			t.Errorf("with countBlobs %v, the blobs have %d bytes, want %d: %v", countBlobs, room.Blobs, want, err)
+		}
+	}
+}
+
 // A repair changes a revision without an invalidation, so the leader must not keep its cached copy.
 func TestLoadAfterRepairReturnsTheRepairedRecord(t *testing.T) {
 	t.Parallel()

@@ -147,6 +147,9 @@ func (m message) decode(with any) error {
 // truncateArgs are the arguments of opTruncate.
 type truncateArgs struct{ TID, Last storage.TID }
 
+// diskUsageArgs are the arguments of opDiskUsage. Leaders up to version 0.7 send none.
+type diskUsageArgs struct{ CountBlobs bool }
+
 // rpcConn is a connection that carries messages. One goroutine at a time may receive, and any may
 // send.
 type rpcConn struct {

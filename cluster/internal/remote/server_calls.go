@@ -202,7 +202,7 @@ func (h *rpcHandler) dispatch(req rpcRequest) (with any, lists [][]storage.OID, 
 	case opTakeInventory, opScanInventory, opListInventory:
 		return h.serveInventory(req)
 	case opDiskUsage:
-		with, err = h.session.Room(req.ctx, false)
+		with, err = h.diskUsage(req)
 		return with, nil, err
 	case opProbeDisk:
 		// Other faults are left to the next vote. Reporting them would make the leader reopen even its last
@@ -221,6 +221,16 @@ func (h *rpcHandler) dispatch(req rpcRequest) (with any, lists [][]storage.OID, 
 		return false, nil, nil
 	}
 	return h.pack(req)
+}
+
+func (h *rpcHandler) diskUsage(req rpcRequest) (storage.Room, error) {
+	var args diskUsageArgs
+	if len(req.With) > 0 {
+		if err := req.decode(&args); err != nil {
+			return storage.Room{}, err
+		}
+	}
+	return h.session.Room(req.ctx, args.CountBlobs)
 }
 
 func (h *rpcHandler) truncate(req rpcRequest) error {

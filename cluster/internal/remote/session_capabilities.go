@@ -179,7 +179,7 @@ func (s *session) Flush(ctx context.Context) error {
 	return err
 }
 
-// Size implementsizer storage.Sizer.
+// Size implements storage.Sizer.
 func (s *session) Size(ctx context.Context) (objects, bytes int64, err error) {
 	size, err := readAs(ctx, s, func(ctx context.Context, sizer storage.Sizer) ([2]int64, error) {
 		objects, bytes, err := sizer.Size(ctx)
