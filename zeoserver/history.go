@@ -33,16 +33,18 @@ func (c *conn) portableExtension(dict zeowire.Value) zeowire.Value {
 	}
 	items, _ := dict.Pairs()
 	pairs := make([]zeowire.Pair, 0, len(items)/2+1)
-	shown := func(v zeowire.Value) zeowire.Value {
-		if v.ReadBy(c.encoding, false) {
-			return v
-		}
-		return zeowire.Text(strings.ToValidUTF8(v.String(), "?"))
-	}
 	for i := 0; i+1 < len(items); i += 2 {
-		pairs = append(pairs, zeowire.Pair{Key: shown(items[i]), Value: shown(items[i+1])})
+		pairs = append(pairs, zeowire.Pair{Key: c.portable(items[i]), Value: c.portable(items[i+1])})
 	}
 	return zeowire.Dict(pairs...)
+}
+
+// portable returns v, or its text if the Python client cannot decode it.
+func (c *conn) portable(v zeowire.Value) zeowire.Value {
+	if v.ReadBy(c.encoding, false) {
+		return v
+	}
+	return zeowire.Text(strings.ToValidUTF8(v.String(), "?"))
 }
 
 // iteratorExtension returns the extension for an iterator. The caller may be copying the log, so
@@ -170,7 +172,7 @@ func (c *conn) listUndo(ctx context.Context, held *memoryShare, u storage.Undoer
 	}
 	var match func(storage.TxnInfo) bool
 	if len(spec) > 0 {
-		match = func(i storage.TxnInfo) bool { return matches(c.undoEntry(i), spec) }
+		match = func(i storage.TxnInfo) bool { return c.matches(i, spec) }
 	}
 	infos, err := c.srv.memory.listWithin(held, limit, func(n int) ([]storage.TxnInfo, error) { return u.UndoLog(ctx, skip, n, match) })
 	if err != nil {
@@ -178,55 +180,34 @@ func (c *conn) listUndo(ctx context.Context, held *memoryShare, u storage.Undoer
 	}
 	items := make([]zeowire.Value, 0, len(infos))
 	for _, i := range infos {
-		items = append(items, c.undoEntry(i))
+		items = append(items, c.describe(i.Meta, true, undoFields(i)...))
 	}
 	return zeowire.List(items...), nil
 }
 
-func (c *conn) undoEntry(i storage.TxnInfo) zeowire.Value {
-	return c.describe(i.Meta, true,
+// undoFields returns the entry of a transaction in the undo log, without its extension.
+func undoFields(i storage.TxnInfo) []zeowire.Pair {
+	return []zeowire.Pair{
 		zeowire.Entry("id", zeowire.UndoID(i.TID)),
 		zeowire.Entry("time", zeowire.Float(epoch(i.TID.Time()))),
 		zeowire.Entry("user_name", zeowire.Bytes(i.User)),
 		zeowire.Entry("size", zeowire.Int(i.Size)),
 		zeowire.Entry("description", zeowire.Bytes(i.Description)),
-	)
+	}
 }
 
-// matches reports whether entry has all items of spec. A missing key equals None.
-func matches(entry zeowire.Value, spec []zeowire.Value) bool {
-	for i := 0; i+1 < len(spec); i += 2 {
-		name, ok := spec[i].Text()
+// matches reports whether the entry of a transaction has all items of spec. A missing key equals None.
+// A value that the entry shows as text matches both itself and that text.
+func (c *conn) matches(info storage.TxnInfo, spec []zeowire.Value) bool {
+	fields, extension := zeowire.Dict(undoFields(info)...), c.extension(info.Meta)
+	for item := range slices.Chunk(spec, 2) {
+		have, ok := extension.Lookup(item[0])
 		if !ok {
-			return false
+			have, _ = fields.Lookup(item[0])
 		}
-		have, _ := entry.Get(name)
-		want := spec[i+1]
-		if prefix, ok := want.PrefixPath(); ok {
-			if !hasPrefix(have, prefix) {
-				return false
-			}
-		} else if !have.Equal(want) {
+		if !have.EqualInPython(item[1]) && !c.portable(have).EqualInPython(item[1]) {
 			return false
 		}
 	}
 	return true
-}
-
-// hasPrefix implements ZopeUndo's Prefix.__eq__: the segments of prefix must be the first segments
-// of the path in have. The last segment of that path may end with a space and a user name.
-func hasPrefix(have zeowire.Value, prefix string) bool {
-	text, ok := have.Text()
-	if b, isBytes := have.Bytes(); isBytes {
-		text, ok = string(b), true
-	}
-	if !ok {
-		return false
-	}
-	path, want := strings.Split(text, "/"), strings.Split(prefix, "/")
-	last := path[len(path)-1]
-	if i := strings.LastIndexByte(last, ' '); i >= 0 {
-		path[len(path)-1] = last[:i]
-	}
-	return len(path) >= len(want) && slices.Equal(path[:len(want)], want)
 }
