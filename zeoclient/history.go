@@ -67,7 +67,11 @@ func (s *Storage) UndoLog(ctx context.Context, skip, limit int, match func(stora
 }
 
 func (c *conn) undoLog(ctx context.Context, first, limit int) ([]storage.TxnInfo, error) {
-	infos, err := request(ctx, c, zeowire.UndoLog, func(v zeowire.Value) ([]storage.TxnInfo, error) {
+	method := zeowire.UndoLog
+	if c.info.exactUndoLog {
+		method = zeowire.ExactUndoLog
+	}
+	infos, err := request(ctx, c, method, func(v zeowire.Value) ([]storage.TxnInfo, error) {
 		return c.decodeTxnInfos(v, "id", decodeUndoID)
 	}, zeowire.Int(int64(first)), zeowire.Int(int64(-limit)))
 	if e, ok := asException(err, zeowire.ClassUndo); ok { // the Python server raises this during a pack

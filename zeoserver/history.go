@@ -126,7 +126,7 @@ func (c *conn) listHistory(held *memoryShare, oid storage.OID, limit int64) (lat
 const maxSpec = 16 << 10
 
 // undoInfo lists transactions from index first up to index last or, if last is negative, at most
-// -last of them. It also serves undoLog, which has no filter.
+// -last of them. It also serves undoLog and [zeowire.ExactUndoLog], which have no filter.
 func (c *conn) undoInfo(k call, args *arguments) error {
 	first, last := max(args.int(0), 0), args.int(1)
 	if _, ok := args.at(2).Pairs(); !ok && args.has(2) {
@@ -162,27 +162,36 @@ func (c *conn) undoInfo(k call, args *arguments) error {
 		pairs, _ := v.Pairs()
 		var held memoryShare
 		defer c.srv.memory.shrink(&held, 0)
-		k.finish(c.listUndo(c.scans.ctx, &held, u, int(min(first, math.MaxInt32)), limit, pairs))
+		infos, err := c.listUndo(c.scans.ctx, &held, u, int(min(first, math.MaxInt32)), limit, pairs)
+		k.finish(c.undoEntries(infos, k.method == zeowire.ExactUndoLog), err)
 	})
 }
 
-func (c *conn) listUndo(ctx context.Context, held *memoryShare, u storage.Undoer, skip int, limit int64, spec []zeowire.Value) (zeowire.Value, error) {
+func (c *conn) listUndo(ctx context.Context, held *memoryShare, u storage.Undoer, skip int, limit int64, spec []zeowire.Value) ([]storage.TxnInfo, error) {
 	if limit <= 0 {
-		return zeowire.List(), nil
+		return nil, nil
 	}
 	var match func(storage.TxnInfo) bool
 	if len(spec) > 0 {
 		match = func(i storage.TxnInfo) bool { return c.matches(i, spec) }
 	}
-	infos, err := c.srv.memory.listWithin(held, limit, func(n int) ([]storage.TxnInfo, error) { return u.UndoLog(ctx, skip, n, match) })
-	if err != nil {
-		return zeowire.Value{}, err
-	}
+	return c.srv.memory.listWithin(held, limit, func(n int) ([]storage.TxnInfo, error) { return u.UndoLog(ctx, skip, n, match) })
+}
+
+// undoEntries returns the reply to undoLog or, if exact is set, to [zeowire.ExactUndoLog].
+func (c *conn) undoEntries(infos []storage.TxnInfo, exact bool) zeowire.Value {
 	items := make([]zeowire.Value, 0, len(infos))
 	for _, i := range infos {
-		items = append(items, c.describe(i.Meta, true, undoFields(i)...))
+		switch fields := undoFields(i); {
+		case !exact:
+			items = append(items, c.describe(i.Meta, true, fields...))
+		case len(i.Extension) == 0:
+			items = append(items, zeowire.Dict(fields...))
+		default:
+			items = append(items, zeowire.Dict(append(fields, zeowire.Entry(zeowire.WholeExtension, zeowire.Bytes(i.Extension)))...))
+		}
 	}
-	return zeowire.List(items...), nil
+	return zeowire.List(items...)
 }
 
 // undoFields returns the entry of a transaction in the undo log, without its extension.

@@ -45,6 +45,7 @@ func methodTable() map[string]method {
 		zeowire.History:             {1, 2, main, reads, (*conn).history},
 		zeowire.UndoLog:             {2, 2, main, reads, (*conn).undoInfo},
 		zeowire.UndoInfo:            {2, 3, main, reads, (*conn).undoInfo},
+		zeowire.ExactUndoLog:        {2, 2, main, reads, (*conn).undoInfo},
 		zeowire.RecordIternext:      {0, 1, main, reads, (*conn).recordIternext},
 		zeowire.IteratorStart:       {0, 2, main, reads, (*conn).iteratorStart},
 		zeowire.IteratorNext:        {1, 1, main, reads, (*conn).iteratorNext},

@@ -82,6 +82,11 @@ const IntactRecords = "raidstorage_intact_records"
 // to verify their checksums, so its headers may lack the damage mark.
 const HeadersOnly = "raidstorage_headers_only"
 
+// ExactUndoLog is a method of package zeoserver, which offers it under the same key in the reply to
+// get_info. It is like undoLog, but an entry has its extension as a pickle under [WholeExtension], so that
+// no key of the extension replaces a field such as the id.
+const ExactUndoLog = "raidstorage_exact_undo_log"
+
 // SearchStart is a method of package zeoserver, which offers it under the same key in the reply to
 // get_info. It takes the bounds of iterator_start and the user and text of a txnsearch.Filter, and
 // returns the id of an iterator. For that, iterator_next returns None at the end, and otherwise the
