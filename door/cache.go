@@ -26,6 +26,8 @@ const (
 	// standbyDelay is how long the proxy looks for the leader before it relays to a standby, and the
 	// delay between further searches.
 	standbyDelay = 2 * time.Second
+	// readOnlyDelay is how long it looks before it relays to a read-only server, so that a writable standby comes first.
+	readOnlyDelay = standbyDelay + 2*retryInterval
 	// clientMemory limits the memory for messages and transactions in transit.
 	clientMemory = 256 << 20
 )
@@ -37,19 +39,41 @@ var (
 	errIncomplete = errors.New("one of the server's storages is unavailable")
 )
 
-// errLeaderFound ends the relaying to a makeshift candidate.
-var errLeaderFound = errors.New("the leader is reachable")
+var errReadOnly = errors.New("the server is read-only")
+
+// These end the relaying to a makeshift candidate.
+var (
+	errLeaderFound   = errors.New("the leader is reachable")
+	errWritableFound = errors.New("a writable server is reachable")
+)
 
 // candidate is a server that can take clients.
 type candidate struct {
 	server   string
 	settings *gatewayproto.Settings // nil unless it accepts a gateway
 	refusal  error                  // why it does not, if the proxy has a cache
+	readOnly bool                   // the proxy would relay to it, and another server might accept writers
 }
 
-// isMakeshift reports whether the proxy relays to the server only until it can use its cache.
-func (c candidate) isMakeshift() bool {
-	return errors.Is(c.refusal, errStandby) || errors.Is(c.refusal, errIncomplete)
+// drawback returns why the proxy relays to the server only until it finds a better one, and for how long
+// it looks for that first. It returns nil unless the server is such a makeshift.
+func (c candidate) drawback() (time.Duration, error) {
+	switch {
+	case c.readOnly:
+		return readOnlyDelay, errReadOnly
+	case errors.Is(c.refusal, errStandby), errors.Is(c.refusal, errIncomplete):
+		return standbyDelay, c.refusal
+	}
+	return 0, nil
+}
+
+// assess is like examine, but also finds out whether a server that the proxy would relay to is read-only.
+func (d *proxy) assess(ctx context.Context, server string) (candidate, error) {
+	c, err := d.examine(ctx, server)
+	if err == nil && c.settings == nil && len(d.Servers) > 1 {
+		c.readOnly, err = d.refusesWriters(ctx, server)
+	}
+	return c, err
 }
 
 // examine connects to a server to find out how it can take clients.
@@ -85,7 +109,7 @@ func (d *proxy) examine(ctx context.Context, server string) (candidate, error) {
 // examineStorage finds out whether a server accepts a gateway for one storage.
 func (d *proxy) examineStorage(ctx context.Context, server, name string) (candidate, error) {
 	c := candidate{server: server}
-	l, err := d.register(ctx, server, gatewayproto.Prefix+name, time.Now().Add(responseTimeout))
+	l, err := d.register(ctx, server, gatewayproto.Prefix+name, asReader, time.Now().Add(responseTimeout))
 	if refusal, ok := errors.AsType[*zeowire.Exception](err); ok {
 		switch refusal.Class {
 		case zeowire.ClassValueError: // no storage has the gateway's name
@@ -99,23 +123,12 @@ func (d *proxy) examineStorage(ctx context.Context, server, name string) (candid
 		return c, err
 	}
 	defer l.close()
-	c.settings = new(gatewayproto.Settings)
-	return c, l.readSettings(c.settings)
-}
-
-func (l *probeConn) readSettings(settings *gatewayproto.Settings) error {
-	if err := l.nc.SetDeadline(time.Now().Add(responseTimeout)); err != nil {
-		return err
-	}
-	if err := l.send(l.out.Message(zeowire.Call(zeowire.IntID(l.nextID()), gatewayproto.MethodSettings))); err != nil {
-		return err
-	}
-	l.frames.SetLimit(maxStatus)
-	reply, err := l.awaitReply()
+	reply, err := l.call(gatewayproto.MethodSettings)
 	if err != nil {
-		return err
+		return c, err
 	}
-	return gatewayproto.Decode(reply, settings)
+	c.settings = new(gatewayproto.Settings)
+	return c, gatewayproto.Decode(reply, c.settings)
 }
 
 // runGateway serves the clients from a gateway until that has to disconnect them, or ctx is done.
@@ -139,22 +152,36 @@ func (d *proxy) runGateway(ctx context.Context, settings gatewayproto.Settings) 
 	}
 }
 
-// monitorCandidate is like monitor. For a makeshift it also returns when some server accepts a gateway.
+// monitorCandidate is like monitor. For a makeshift it also returns when it has found a better server.
 func (d *proxy) monitorCandidate(ctx context.Context, c candidate) error {
 	if c.refusal != nil {
 		d.Logger.Warn("relaying without the cache", "server", c.server, "reason", c.refusal)
 	}
-	if !c.isMakeshift() {
+	if c.readOnly {
+		d.Logger.Warn("no server accepts writers; relaying to a read-only one", "server", c.server)
+	}
+	if _, drawback := c.drawback(); drawback == nil {
 		return d.monitor(ctx, c.server)
+	}
+	examine := d.examine
+	if c.readOnly {
+		examine = d.assess
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	var searching sync.WaitGroup
 	defer searching.Wait()
 	for _, server := range d.Servers {
+		if server == c.server && d.CacheBytes == 0 { // if it becomes writable, the clients are there already
+			continue
+		}
 		searching.Go(func() {
 			for backoff.Sleep(ctx, standbyDelay) == nil {
-				if found, err := d.examine(ctx, server); err == nil && found.settings != nil {
+				switch found, err := examine(ctx, server); {
+				case err != nil:
+				case found.settings != nil:
 					cancel(fmt.Errorf("%w at %s", errLeaderFound, server))
+				case c.readOnly && !found.readOnly:
+					cancel(fmt.Errorf("%w at %s", errWritableFound, server))
 				}
 			}
 		})

@@ -1,6 +1,7 @@
 // Package door is a failover proxy for ZEO clients that runs on the application's host. It relays bytes
 // between the clients and the first server that answers, and disconnects the clients when that server is
-// lost. This package calls that server the leader, although it can be a standby of a cluster.
+// lost. This package calls that server the leader, although it can be a standby of a cluster. It uses a
+// read-only server only while no writable one answers.
 //
 // The ZEO client cannot detect this itself, because it has no response timeout: a call to a hung or
 // partitioned server returns only when the operating system gives up, after about 15 minutes or never. The

@@ -59,6 +59,8 @@ func (d *proxy) trackLeader(ctx context.Context) {
 		switch {
 		case errors.Is(err, errLeaderFound):
 			d.Logger.Info("returning to the cache", "server", server, "reason", err)
+		case errors.Is(err, errWritableFound):
+			d.Logger.Info("leaving the read-only server", "server", server, "reason", err)
 		case closedByPeer(err):
 			// The server closes its clients' connections itself, once their commits have ended.
 			d.Logger.Info("server closed the connection", "server", server, "reason", err)
@@ -96,8 +98,8 @@ func closedByPeer(err error) bool {
 	return slices.ContainsFunc(causes, func(cause error) bool { return errors.Is(err, cause) })
 }
 
-// findLeader returns the first server that can take clients. A caching proxy prefers the leader to a
-// standby. The result is zero when ctx is done.
+// findLeader returns the first server that can take clients. It prefers a writable server, and a caching
+// proxy prefers the leader to a standby. The result is zero when ctx is done.
 func (d *proxy) findLeader(ctx context.Context) candidate {
 	start := time.Now()
 	ctx, cancel := context.WithCancel(ctx)
@@ -109,9 +111,9 @@ func (d *proxy) findLeader(ctx context.Context) candidate {
 	for _, server := range d.Servers {
 		running.Go(func() {
 			for {
-				c, err := d.examine(ctx, server)
-				if c.isMakeshift() && time.Since(start) < standbyDelay {
-					err = c.refusal
+				c, err := d.assess(ctx, server)
+				if delay, drawback := c.drawback(); err == nil && time.Since(start) < delay {
+					err = drawback
 				}
 				if err == nil {
 					found <- c

@@ -81,7 +81,7 @@ func (d *proxy) pingAll(ctx context.Context, server string, names []string) (ans
 
 // pingStorage registers for a storage, and calls answered for each reply until the connection ends.
 func (d *proxy) pingStorage(ctx context.Context, server, name string, answered func()) error {
-	l, err := d.register(ctx, server, name, time.Now().Add(registerTimeout))
+	l, err := d.register(ctx, server, name, asReader, time.Now().Add(registerTimeout))
 	if err != nil {
 		return err
 	}

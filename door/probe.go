@@ -88,8 +88,16 @@ func (l *probeConn) close() {
 	l.nc.Close()
 }
 
+// access is what the proxy registers for.
+type access bool
+
+const (
+	asReader access = true
+	asWriter access = false
+)
+
 // register returns a connection on which the server can be pinged.
-func (o *Options) register(ctx context.Context, server, storage string, deadline time.Time) (*probeConn, error) {
+func (o *Options) register(ctx context.Context, server, storage string, as access, deadline time.Time) (*probeConn, error) {
 	for python2 := false; ; python2 = true {
 		l, err := o.connect(ctx, server, deadline)
 		if err != nil {
@@ -98,7 +106,7 @@ func (o *Options) register(ctx context.Context, server, storage string, deadline
 		if python2 {
 			l.encoding = zeowire.Pickle2
 		}
-		if err = l.register(storage); err == nil {
+		if err = l.register(storage, as); err == nil {
 			return l, nil
 		}
 		l.close()
@@ -136,12 +144,12 @@ func (o *Options) storageNames(ctx context.Context, server string) ([]string, er
 	}), nil
 }
 
-// register registers for a storage, read-only.
-func (l *probeConn) register(storage string) error {
+// register registers for a storage.
+func (l *probeConn) register(storage string, as access) error {
 	l.out.Encoding = l.encoding
 	err := errors.Join(
 		l.out.Raw(l.encoding.Handshake()),
-		l.out.Message(zeowire.Call(zeowire.IntID(zeowire.AdaptiveID), zeowire.Register, zeowire.Text(storage), zeowire.Bool(true))))
+		l.out.Message(zeowire.Call(zeowire.IntID(zeowire.AdaptiveID), zeowire.Register, zeowire.Text(storage), zeowire.Bool(as == asReader))))
 	if err := l.send(err); err != nil {
 		return err
 	}
@@ -159,6 +167,18 @@ func (l *probeConn) register(storage string) error {
 func (l *probeConn) nextID() int64 {
 	l.lastID++
 	return l.lastID
+}
+
+// call calls a method that has no arguments, and waits for its reply.
+func (l *probeConn) call(method string) (zeowire.Value, error) {
+	if err := l.nc.SetDeadline(time.Now().Add(responseTimeout)); err != nil {
+		return zeowire.None(), err
+	}
+	if err := l.send(l.out.Message(zeowire.Call(zeowire.IntID(l.nextID()), method))); err != nil {
+		return zeowire.None(), err
+	}
+	l.frames.SetLimit(maxStatus)
+	return l.awaitReply()
 }
 
 // ping sends a ping. A failure shows up as a missing reply.

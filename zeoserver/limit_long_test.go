@@ -23,7 +23,7 @@ func TestLimitsHoldForEveryMethod(t *testing.T) {
 		loadBefore loadSerial getTid sendBlob history undoLog undoInfo record_iternext
 		iterator_start iterator_next iterator_record_start iterator_record_next iterator_gc
 		gateway_settings gateway_join gateway_recent gateway_sync gateway_report gateway_origin`)
-	harmless = append(harmless, zeowire.Progress, zeowire.BlobFlags, zeowire.IntactRecords, zeowire.HeadersOnly, zeowire.SearchStart, zeowire.ExactUndoLog, readahead.AttachLoads, readahead.LoadAhead, readahead.SetHeld, readahead.Alive)
+	harmless = append(harmless, zeowire.Progress, zeowire.BlobFlags, zeowire.IntactRecords, zeowire.HeadersOnly, zeowire.SearchStart, zeowire.ExactUndoLog, zeowire.RefusesWriters, readahead.AttachLoads, readahead.LoadAhead, readahead.SetHeld, readahead.Alive)
 	s := serveCertified(t, zeoserver.Config{})
 	reader, tenant := s.as(t, "report", hostkey.Limit{ReadOnly: true}), s.as(t, "tenant", hostkey.Limit{Storages: []string{"1"}})
 	token := s.sideToken(t, "payroll")

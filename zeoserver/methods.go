@@ -34,6 +34,7 @@ func methodTable() map[string]method {
 		zeowire.ServerStatus:   {0, 0, main, reads, (*conn).serverStatus},
 		zeowire.SetClientLabel: {1, 1, main, reads, (*conn).setClientLabel},
 		zeowire.Progress:       {0, 0, main, reads, (*conn).enableProgress},
+		zeowire.RefusesWriters: {0, 0, main, reads, (*conn).refusesWriters},
 		zeowire.Ping:           {0, 0, always, reads, (*conn).ping},
 
 		zeowire.LoadBefore:          {2, 2, main, reads, (*conn).loadBefore},

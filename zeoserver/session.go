@@ -140,7 +140,7 @@ func (c *conn) getInfo(k call, args *arguments) error {
 			info = append(info, c.readAheadOffer(), zeowire.Entry(zeowire.BlobFlags, zeowire.Bool(true)), c.addressesEntry(),
 				zeowire.Entry(zeowire.SearchStart, zeowire.Bool(true)), zeowire.Entry(zeowire.Progress, zeowire.Bool(true)),
 				zeowire.Entry(zeowire.IntactRecords, zeowire.Bool(true)), zeowire.Entry(zeowire.HeadersOnly, zeowire.Bool(true)),
-				zeowire.Entry(zeowire.ExactUndoLog, zeowire.Bool(true)))
+				zeowire.Entry(zeowire.ExactUndoLog, zeowire.Bool(true)), zeowire.Entry(zeowire.RefusesWriters, zeowire.Bool(true)))
 		}
 		return zeowire.Dict(info...), nil
 	}
@@ -148,6 +148,13 @@ func (c *conn) getInfo(k call, args *arguments) error {
 		return c.slowLane.add(k.method, func() { k.finish(answer(c.ctx)) })
 	}
 	return c.concurrently(k, answer)
+}
+
+// refusesWriters lets a proxy choose a server without the right to write.
+func (c *conn) refusesWriters(k call, _ *arguments) error {
+	return c.concurrently(k, func(ctx context.Context) (zeowire.Value, error) {
+		return zeowire.Bool(c.srv.cfg.ReadOnly || c.store.isReadOnly(ctx, c.srv.cfg.HandshakeTimeout)), nil
+	})
 }
 
 func (c *conn) serverStatus(k call, args *arguments) error {

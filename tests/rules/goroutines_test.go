@@ -136,6 +136,7 @@ func starters() []string {
 		"door/leader.go trackLeader",                                        // waits itself
 		"door/leader.go findLeader",                                         // waits itself
 		"door/cache.go examine",                                             // waits itself
+		"door/read_only.go refusesWriters",                                  // waits itself
 		"door/monitor.go pingAll",                                           // waits itself
 		"door/monitor.go pingStorage",                                       // waits itself
 		"door/relay.go relay",                                               // waits itself

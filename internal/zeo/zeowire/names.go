@@ -87,6 +87,10 @@ const HeadersOnly = "raidstorage_headers_only"
 // no key of the extension replaces a field such as the id.
 const ExactUndoLog = "raidstorage_exact_undo_log"
 
+// RefusesWriters is offered like [ExactUndoLog], and has no arguments. It returns whether the storage is
+// read-only for all clients, whatever their certificates allow.
+const RefusesWriters = "raidstorage_refuses_writers"
+
 // SearchStart is a method of package zeoserver, which offers it under the same key in the reply to
 // get_info. It takes the bounds of iterator_start and the user and text of a txnsearch.Filter, and
 // returns the id of an iterator. For that, iterator_next returns None at the end, and otherwise the
