@@ -302,6 +302,7 @@ func (r *recovery) runFrom(ctx context.Context) error {
 // compare finds the position from which to copy. It rolls back or rejects a target that has extra
 // transactions.
 func (r *recovery) compare(ctx context.Context) error {
+	r.rewritten = false
 	if err := r.rebuild(ctx); err != nil {
 		return err
 	}
