@@ -165,7 +165,7 @@ func (f *follower) resume(ctx context.Context, r *recoverRequest) error {
 
 // packedSince reports whether a pack is running, or has moved the pack horizon from horizon.
 func (m *Mirror) packedSince(horizon TID) bool {
-	return m.exclusion.packProgress() != nil || m.ledger.current().PackHorizon != horizon
+	return m.packProgress() != nil || m.ledger.current().PackHorizon != horizon
 }
 
 // recordCompared records that the follower no longer needs a full comparison.
@@ -460,21 +460,8 @@ type scheduledPack struct {
 	behind      bool // the follower had not reached the pack time
 	before      bool // it missed an earlier pack
 	earlier     bool // that pack had a later time, so this one does not make up for it
-	gcMayDiffer bool // a non-native follower may remove objects that the others keep (pack_zeo.go)
+	gcMayDiffer bool // a non-native follower may remove objects that the others keep (pack_garbage.go)
 	repeats     bool // see olddata.Repeating
-}
-
-// packFollowers schedules the pack on all followers. The caller holds the commit slot, so none is
-// past the cut.
-func (p *packRun) packFollowers(repeats bool) {
-	p.m.schedulePacks(func(name string, last TID) *scheduledPack {
-		before := slices.Contains(p.prevUnpacked, name)
-		return &scheduledPack{
-			opts: PackOptions{Through: p.through, GC: p.opts.GC, Garbage: p.garbage},
-			cut:  p.cut, decided: p.decided, behind: last < p.through, before: before, earlier: before && p.through < p.lastHorizon,
-			gcMayDiffer: p.gcMayDiffer, repeats: repeats,
-		}
-	})
 }
 
 // pack packs a follower that has reached the cut. A failure is not retried, and the follower stays
@@ -537,7 +524,7 @@ func (f *follower) align(ctx context.Context, s *session) (more bool, err error)
 	m := b.m
 	record := m.ledger.current()
 	horizon := record.PackHorizon
-	needed := record.Lock == nil && horizon != f.aligned && slices.Contains(record.Unpacked, b.cfg.Name) && m.exclusion.packProgress() == nil
+	needed := record.Lock == nil && horizon != f.aligned && slices.Contains(record.Unpacked, b.cfg.Name) && m.packProgress() == nil
 	packed := func(name string) bool { return !slices.Contains(record.Unpacked, name) }
 	if !needed || !native(s) || f.last < horizon || !slices.ContainsFunc(record.InSync, packed) {
 		return false, nil

@@ -110,7 +110,7 @@ func (m *Mirror) recoverBackend(ctx context.Context, r recoverRequest, b *backen
 			return err
 		}
 		// Wait here, so that the supervisor stays free for other work.
-		if err := m.exclusion.awaitUnblocked(ctx, b, b.snapshot().role.Actual == RoleFull); err != nil {
+		if err := m.exclusion.AwaitRecovery(ctx, b.cfg.Name, b.snapshot().role.Actual == RoleFull); err != nil {
 			return err
 		}
 	}
@@ -148,17 +148,17 @@ func (b *backend) recover(ctx context.Context, opts RecoverOptions, as joinMode,
 		}
 	}
 	urgent := !opts.NoWait && (!as.promotes || as.instead != nil) // it restores lost redundancy
-	shared, err := m.exclusion.beginRecovery(ctx, b, urgent)
+	release, err := m.exclusion.BeginRecovery(ctx, b.cfg.Name, urgent)
 	if err != nil {
 		return err
 	}
-	defer m.exclusion.leave(shared)
+	defer release()
 	snap, err := b.becomeRecovering(as)
 	if err != nil {
 		return err
 	}
 	opts.Full = opts.Full || snap.needsFullComparison() || opts.Rollback && len(m.damage.tids()) > 0
-	m.exclusion.preempt()
+	m.exclusion.Preempt()
 	r := &recovery{m: m, b: b, target: s, opts: opts, as: as}
 	if err = r.run(ctx); r.confirmed() {
 		err = nil
@@ -547,7 +547,7 @@ func (b *backend) confirm(ctx context.Context) error {
 // before the recovery, so that a restart resumes it.
 func (b *backend) readmit(ctx context.Context, r *recoverRequest) error {
 	m := b.m
-	if err := m.exclusion.blocks(b, !r.opts.NoWait && b.snapshot().role.Actual == RoleFull); err != nil {
+	if err := m.exclusion.CheckRecovery(b.cfg.Name, !r.opts.NoWait && b.snapshot().role.Actual == RoleFull); err != nil {
 		return err
 	}
 	opening, cancel := b.startTask(ctx, func(s backendState) bool { return s.disabled == r.disabled })
