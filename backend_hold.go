@@ -4,16 +4,15 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
-	"slices"
 
 	"github.com/zeoraid/raidstorage/internal/disk/placement"
+	"github.com/zeoraid/raidstorage/internal/mirror/roster"
 )
 
 // A backend is held if a restore lies beside it (rule O4), or one of its disks is not mounted (rule
 // O10). Its opener then creates nothing, and no automatic resync writes to it. The mirror notices
 // both by comparing the backend's surroundings with those that the record has accepted
-// (Membership.Placements). For a backend without data or recorded mounts, /etc/fstab takes their place.
+// (roster.Surroundings). For a backend without data or recorded mounts, /etc/fstab takes their place.
 //
 // A hold is lifted when the record accepts the new surroundings, for one of these reasons:
 //
@@ -74,10 +73,10 @@ func (s *session) hasServedRestore(ctx context.Context, held *placement.HeldErro
 
 // placementRequest returns the request for opening b.
 func (b *backend) placementRequest(by initiator) placement.Request {
-	record, name := b.m.ledger.current(), b.cfg.Name
+	e := b.entry()
 	return placement.Request{
-		Accepted:  record.Placements[name],
-		Resync:    by != byStartup && !slices.Contains(record.InSync, name),
+		Accepted:  e.Placement,
+		Resync:    by != byStartup && !e.InSync,
 		Override:  by.liftsHold(),
 		Redundant: b.redundant(),
 	}
@@ -85,7 +84,7 @@ func (b *backend) placementRequest(by initiator) placement.Request {
 
 // hold returns why s is held, or nil.
 func (s *session) hold() *placement.HeldError {
-	return s.placement.Hold(s.m.ledger.current().Placements[s.b.cfg.Name])
+	return s.placement.Hold(s.b.entry().Placement)
 }
 
 // errHeld is wrapped by the cause of every held backend.
@@ -95,7 +94,7 @@ var errHeld = errors.New("only recover fills this backend")
 func (b *backend) explainHold(err error) error {
 	held, ok := errors.AsType[*placement.HeldError](err)
 	switch {
-	case !ok || b.m.ledger.current().Epoch == 0: // without a record, there is no server to recover it
+	case !ok || b.m.membership().Epoch == 0: // without a record, there is no server to recover it
 		return err
 	case held.Restored:
 		return fmt.Errorf("%w; to make it the database, %s; otherwise, %w", err, b.forceHint(), errHeld)
@@ -124,13 +123,13 @@ func (b *backend) openToFill(ctx context.Context, by initiator) (*session, error
 		return nil, err
 	}
 	held := s.hold()
-	switch snap := b.snapshot(); {
-	case slices.Contains(snap.record.InSync, snap.name): // nothing will be copied
+	switch e := b.entry(); {
+	case e.InSync: // nothing will be copied
 	case held != nil && !by.liftsHold():
 		err = b.explainHold(held)
 		b.setCause(err)
 		return nil, errors.Join(err, b.close())
-	case !s.placement.Notable().Equal(snap.record.Placements[snap.name]):
+	case !s.placement.Notable().Equal(e.Placement):
 		err = s.acceptPlacement(ctx, held != nil)
 	}
 	return s, err
@@ -141,28 +140,44 @@ func (s *session) acceptPlacement(ctx context.Context, held bool) error {
 	if err := s.m.checkStoreWritable(ctx); err != nil {
 		return err
 	}
-	name := s.b.cfg.Name
-	return s.b.amend(ctx, "recorded the disks of "+name, func(next *Membership) {
-		next.setPlacement(name, s.placement)
+	reason := "recorded the disks of " + s.Name()
+	if held {
+		reason = "an operator has asked to fill " + s.Name()
+	}
+	return s.b.updateEntry(ctx, reason, func(e *roster.Entry) {
+		e.Placement = s.placement.Notable()
 		if held { // the operator knows what is overwritten, and needs no warning
-			next.Reason = "an operator has asked to fill " + name
-			delete(next.Reached, name)
+			e.Reached = 0
 		}
 	})
 }
 
-// recordPlacements records the surroundings of the open in-sync backends, except those already changed
-// in next.
-func (l *ledger) recordPlacements(next *Membership) {
-	for _, s := range l.m.snapshots() {
-		alreadyChanged := !next.Placements[s.name].Equal(s.record.Placements[s.name])
-		if alreadyChanged || !s.connected() || !slices.Contains(next.InSync, s.name) {
-			continue
-		}
-		if s.session.hold() == nil || s.inSyncWithoutCopying() {
-			next.setPlacement(s.name, s.session.placement)
-		}
+// recordPlacement records in e, its next entry, the surroundings of an in-sync backend, unless the update
+// sets them itself.
+func (s snapshot) recordPlacement(e *roster.Entry) {
+	if !e.Placement.Equal(s.entry().Placement) || !s.connected() {
+		return
 	}
+	if s.session.hold() == nil || s.inSyncWithoutCopying() {
+		e.Placement = s.session.placement.Notable()
+	}
+}
+
+// recordBlobPlace does the same for its blob location. hasBlobs says that some backend's location is in use.
+func (s snapshot) recordBlobPlace(e *roster.Entry, hasBlobs bool) {
+	switch {
+	case s.session == nil || e.BlobPlace != s.entry().BlobPlace:
+	case e.LacksBlobs(s.blobs) && (e.BlobPlace != "" || hasBlobs): // otherwise there may never have been blobs
+		e.BlobPlace = roster.PartialBlobs
+	default:
+		e.BlobPlace = s.blobs.ID
+	}
+}
+
+// missesBlobs reports whether the blob location of b differs from the recorded one.
+func (b *backend) missesBlobs() bool {
+	snap := b.snapshot()
+	return snap.entry().LacksBlobs(snap.blobs)
 }
 
 // settleHolds ends the holds of the backends that the startup has found in sync, and explains the
@@ -181,26 +196,11 @@ func (m *Mirror) settleHolds(ctx context.Context) {
 			if !held.Restored {
 				m.cfg.Logger.Warn("backend is complete, although its surroundings have changed", "backend", s.name, "reason", held.Reason)
 			}
-			_ = s.backend.amend(ctx, s.record.Reason, func(*Membership) {}) // see recordPlacements
+			_ = s.backend.updateEntry(ctx, s.membership.Reason, func(*roster.Entry) {}) // see recordPlacement
 		case s.session.hasServedRestore(ctx, held):
 			_ = s.session.acceptPlacement(ctx, false)
 		default:
 			s.backend.setCause(s.backend.explainHold(held))
 		}
-	}
-}
-
-// setPlacement stores the surroundings of a backend. Records share the map, so it is copied on write.
-func (m *Membership) setPlacement(name string, s placement.State) {
-	if s = s.Notable(); s.Equal(m.Placements[name]) {
-		return
-	}
-	m.Placements = maps.Clone(m.Placements)
-	ensureMap(&m.Placements)
-	if m.Placements[name] = s; s.Equal(placement.State{}) {
-		delete(m.Placements, name)
-	}
-	if len(m.Placements) == 0 {
-		m.Placements = nil
 	}
 }

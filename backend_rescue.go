@@ -15,8 +15,8 @@ import (
 
 // outOfSync reports whether the record shows that the mirror does not depend on b.
 func (b *backend) outOfSync() bool {
-	record := b.m.ledger.current()
-	return record.Epoch != 0 && !slices.Contains(record.InSync, b.cfg.Name)
+	record := b.m.membership()
+	return record.Epoch != 0 && !record.Backends.IsInSync(b.cfg.Name)
 }
 
 // redundant reports whether the running mirror can do without the data of b.

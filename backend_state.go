@@ -21,6 +21,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/mirror/roster"
 )
 
 // historyLength is how many of a backend's events Status shows.
@@ -92,10 +93,11 @@ func (s backendState) unexamined() bool { return errors.Is(s.cause, errNotOpened
 // instant.
 type snapshot struct {
 	backendState
-	backend *backend
-	name    string
-	record  *Membership
-	view    *view
+	backend    *backend
+	name       string
+	record     *Membership // FORWARDER
+	membership *membership
+	view       *view
 }
 
 func (b *backend) snapshot() snapshot {
@@ -105,8 +107,11 @@ func (b *backend) snapshot() snapshot {
 }
 
 func (b *backend) snapshotLocked() snapshot {
-	return snapshot{b.backendState, b, b.cfg.Name, b.m.ledger.current(), b.m.view.Load()}
+	return snapshot{b.backendState, b, b.cfg.Name, b.m.ledger.current(), b.m.membership(), b.m.view.Load()}
 }
+
+// entry returns what the membership record holds about the backend of this name.
+func (s snapshot) entry() roster.Entry { return s.membership.Backends.Get(s.name) }
 
 // snapshots returns the state of all backends at one instant, in configured order.
 func (m *Mirror) snapshots() []snapshot {
@@ -308,7 +313,7 @@ func (m *Mirror) setInitialStates() {
 	defer m.mu.Unlock()
 	for _, b := range m.backends {
 		switch {
-		case slices.Contains(m.ledger.current().Disabled, b.cfg.Name):
+		case b.entry().Disabled:
 			b.state = StateDisabled
 			b.setReasonLocked("disabled by an operator before startup")
 		case b.role.Actual == RoleSpare:
@@ -401,6 +406,17 @@ func (s *session) applyProbe(err error, keep, keepIfLast bool) {
 
 // The in-sync set. The caller holds the commit slot and has already updated the membership record.
 
+// publishMembership makes record, which the membership store has confirmed, the current one.
+func (m *Mirror) publishMembership(record *membership) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	was := m.membership()
+	m.ledger.assume(record)
+	m.adjustQuorumsLocked(was, record)
+	m.damage.wake()
+	m.emitLocked(Event{Kind: EventMembership, Time: record.Time, Reason: record.Reason, Epoch: record.Epoch, InSync: record.Backends.InSync()})
+}
+
 // confirmInSync puts the backends of sessions in sync, unblocks commits and makes last visible.
 // The caller has found that their logs all end at last. A session that has failed since is
 // skipped.
@@ -453,13 +469,13 @@ func (m *Mirror) exclude(backends []*backend, reason func(name, current string) 
 func (m *Mirror) excludeUnlisted(reason string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	record := m.ledger.current()
 	for _, b := range m.backends {
-		if slices.Contains(record.InSync, b.cfg.Name) || b.state != StateInSync && b.state != StateSuspect {
+		e := b.entry()
+		if e.InSync || b.state != StateInSync && b.state != StateSuspect {
 			continue
 		}
 		event := eventDropped
-		if slices.Contains(record.Disabled, b.cfg.Name) {
+		if e.Disabled {
 			event = eventDisabled
 		}
 		b.excludeLocked(event, cmp.Or(b.reason, reason))
@@ -867,8 +883,8 @@ func (m *Mirror) reconfigure(p *changePlan) {
 		}
 	}
 	m.republishLocked()
-	record := m.ledger.current()
-	m.emitLocked(Event{Kind: EventChange, Reason: p.diff.String(), Epoch: record.Epoch, InSync: slices.Clone(record.InSync)})
+	record := m.membership()
+	m.emitLocked(Event{Kind: EventChange, Reason: p.diff.String(), Epoch: record.Epoch, InSync: record.Backends.InSync()})
 }
 
 // swap replaces the old backend with the new one, whose log ends at last. backends is the

@@ -10,6 +10,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/mirror/health"
+	"github.com/zeoraid/raidstorage/internal/mirror/roster"
 )
 
 // A restore, or the acceptance of a rewritten log, can change data under the same tids. Each begins a generation (rule S16), in
@@ -18,12 +19,12 @@ import (
 
 // Generation implements [health.Generational].
 func (h healthMonitor) Generation() health.Generation {
-	g := h.m.ledger.current().Generation
+	g := h.m.membership().Generation
 	return health.Generation{ID: g.ID, Blobs: g.Blobs}
 }
 
 // beginGeneration begins one for a log that ends at end.
-func (m *Membership) beginGeneration(origin opening.Origin, end TID) {
+func (m *membership) beginGeneration(origin opening.Origin, end TID) {
 	g := &m.Generation
 	g.ID = rand.Text()
 	switch {
@@ -31,12 +32,13 @@ func (m *Membership) beginGeneration(origin opening.Origin, end TID) {
 	case origin.Archived && origin.Blobs == g.Blobs:
 		g.Replaced = end // a released version may have archived other blobs than the backends have
 	default:
-		g.Blobs, g.Replaced, g.Foreign, g.Matched = g.ID, end, end, nil
+		g.Blobs, g.Replaced, g.Foreign = g.ID, end, end
+		m.Backends.EditAll(func(e *roster.Entry) { e.Matched = false })
 	}
 }
 
 // beginFirstGeneration begins the generation of a first start with data, which may get the archive of a lost mirror.
-func (st *startup) beginFirstGeneration(ctx context.Context, next *Membership, log candidate) error {
+func (st *startup) beginFirstGeneration(ctx context.Context, next *membership, log candidate) error {
 	next.Generation.Blobs = st.origin.Blobs
 	next.beginGeneration(st.origin, log.end())
 	if isChosen := len(st.m.cfg.Force) > 0 || st.m.cfg.Restored || len(st.rewritten) > 0; !isChosen {
@@ -44,7 +46,7 @@ func (st *startup) beginFirstGeneration(ctx context.Context, next *Membership, l
 		return nil
 	}
 	var equal []candidate
-	for _, name := range next.InSync {
+	for _, name := range next.Backends.InSync() {
 		equal = append(equal, candidate{s: st.m.backendNamed(name).snapshot().session, last: log.last})
 	}
 	return st.checkBlobsAlike(ctx, next, equal)
@@ -58,21 +60,7 @@ func (st *startup) haveLostSums(all []candidate) bool {
 		blobsToo, isBare := st.bare[c.s]
 		return !isBare || crashed && !blobsToo
 	}
-	return st.m.ledger.current().Generation.Summed && !slices.ContainsFunc(all, isFamiliar)
-}
-
-// setListed adds or removes a name in a list of the generation. Records share those, so they are copied on write.
-func setListed(list *[]string, name string, listed bool) {
-	if *list = append([]string(nil), withoutNames(slices.Clone(*list), name)...); listed {
-		*list = append(*list, name)
-	}
-}
-
-// forgetInGeneration removes backends from the lists of the generation.
-func (m *Membership) forgetInGeneration(gone func(name string) bool) {
-	for _, list := range m.Generation.Lists() {
-		*list = append([]string(nil), slices.DeleteFunc(slices.Clone(*list), gone)...)
-	}
+	return st.m.membership().Generation.Summed && !slices.ContainsFunc(all, isFamiliar)
 }
 
 // generationNote names a copy of the generation. Versions up to 0.7 drop it from the record, but leave notes alone.
@@ -106,7 +94,8 @@ func (l *ledger) inheritGeneration(ctx context.Context, record *Membership) {
 
 // noteGeneration brings the copy up to date. After a failure, the next start does. The caller holds the commit slot.
 func (l *ledger) noteGeneration(ctx context.Context) {
-	note := notedGeneration{l.current().Mirror, l.current().Generation}
+	record := l.m.membership().stored()
+	note := notedGeneration{record.Mirror, record.Generation}
 	book, ok := l.m.Notebook()
 	if !ok || note.Generation.ID == "" || reflect.DeepEqual(note, l.noted) || l.unstored.Load() {
 		return

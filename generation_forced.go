@@ -13,7 +13,7 @@ import (
 // therefore do so only if something shows that a person has replaced them.
 
 // beginForcedGeneration begins the generation of a start that is forced to serve in. out are the other open backends.
-func (st *startup) beginForcedGeneration(ctx context.Context, next *Membership, in, out []candidate) {
+func (st *startup) beginForcedGeneration(ctx context.Context, next *membership, in, out []candidate) {
 	origin, keep := st.origin, longestLog(in)
 	if origin.Served || !st.decided {
 		isForeign := func(c candidate) bool { return st.hasOtherFiles(c) || st.missedGeneration(c) || st.wasPutBack(ctx, c) }
@@ -21,38 +21,36 @@ func (st *startup) beginForcedGeneration(ctx context.Context, next *Membership, 
 		origin.Served = !slices.ContainsFunc(in, isForeign) && !slices.ContainsFunc(slices.Concat(in, out), conflicts)
 	}
 	next.beginGeneration(origin, keep.end())
-	next.setUnverified(keep.name(), false)
+	next.Backends.Edit(keep.name()).Unverified = false
 }
 
 // hasOtherFiles reports whether the location of c or its sums show that.
 func (st *startup) hasOtherFiles(c candidate) bool {
-	record, sums := st.m.ledger.current(), st.coverage[c.s]
-	isStranger := !slices.Contains(record.Members, c.name()) || slices.Contains(record.New, c.name())
-	hasMoved := c.s.b.identityChanged() || c.s.b.lacksBlobs(record)
+	sums := st.coverage[c.s]
+	hasMoved := c.s.b.identityChanged() || c.s.b.missesBlobs()
 	hasLostSums := sums.BareBlobs
 	if sums.Uncompared {
-		hasLostSums = !slices.Contains(record.Generation.Imported, c.name())
+		hasLostSums = !c.entry().Imported
 	}
-	return isStranger || hasMoved || hasLostSums || sums.Bare || sums.Rewritten
+	return c.isStranger() || hasMoved || hasLostSums || sums.Bare || sums.Rewritten
 }
 
 // missedGeneration reports whether c may still have the data from before the mirror's files were replaced.
 func (st *startup) missedGeneration(c candidate) bool {
-	record, name := st.m.ledger.current(), c.name()
-	replaced := record.Generation.Replaced
-	isEarlier := replaced != 0 && !slices.Contains(record.InSync, name) && c.end() <= max(replaced, record.Overruled[name])
-	return isEarlier || record.isUnverified(name) || slices.Contains(record.Uncompared, name)
+	e, replaced := c.entry(), st.m.membership().Generation.Replaced
+	isEarlier := replaced != 0 && !e.InSync && c.end() <= max(replaced, e.Overruled)
+	return isEarlier || e.Unverified || e.Uncompared
 }
 
 // wasPutBack reports whether c lacks a transaction that it has had. A decision may have cut it itself, and a ZEO server
 // is judged by its address alone.
 func (st *startup) wasPutBack(ctx context.Context, c candidate) bool {
-	record := st.m.ledger.current()
+	record := st.m.membership()
 	switch {
 	case st.decided || st.coverage[c.s].Bytes == 0:
 		return false
-	case !slices.Contains(record.InSync, c.name()):
-		return c.end() < record.Reached[c.name()]
+	case !c.entry().InSync:
+		return c.end() < c.entry().Reached
 	}
 	reason, err := record.lacks(ctx, c.s.storage, record.Last)
 	return reason != "" || err != nil
@@ -74,14 +72,14 @@ func (st *startup) hasConflictingSums(ctx context.Context, c, keep candidate) bo
 }
 
 // recordSums notes in next which sums the backends have, so that a later start can tell whether they have lost any.
-func (st *startup) recordSums(next *Membership) {
-	before, g := st.m.ledger.current().Generation, &next.Generation
+func (st *startup) recordSums(next *membership) {
+	before, g := st.m.membership().Generation, &next.Generation
 	imports := !before.Summed || g.Blobs != before.Blobs
 	g.Summed = st.summed
 	for s, sums := range st.coverage {
-		isUnchanged := slices.Contains(g.Imported, s.Name()) && !sums.Bare && !sums.Rewritten
-		isAccepted := imports && slices.Contains(next.InSync, s.Name())
-		setListed(&g.Imported, s.Name(), sums.Uncompared && (isUnchanged || isAccepted))
+		e := next.Backends.Edit(s.Name())
+		isUnchanged := e.Imported && !sums.Bare && !sums.Rewritten
+		isAccepted := imports && e.InSync
+		e.Imported = sums.Uncompared && (isUnchanged || isAccepted)
 	}
-	slices.Sort(g.Imported)
 }

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/roster"
 	"github.com/zeoraid/raidstorage/internal/mirror/verify"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 )
@@ -26,24 +27,16 @@ func (s *session) noteIncomparable(ctx context.Context, source *session, through
 	return hasBlobs
 }
 
-func (m Membership) isUnverified(name string) bool {
-	return slices.Contains(m.Generation.Unverified, name)
-}
-
-func (m *Membership) setUnverified(name string, unverified bool) {
-	setListed(&m.Generation.Unverified, name, unverified)
-}
-
 // withoutUnverified returns the sessions that are known to have the blobs of this generation.
 func (m *Mirror) withoutUnverified(sessions []*session) []*session {
-	record := m.ledger.current()
-	return slices.DeleteFunc(slices.Clone(sessions), func(s *session) bool { return record.isUnverified(s.Name()) })
+	record := m.membership()
+	return slices.DeleteFunc(slices.Clone(sessions), func(s *session) bool { return record.Backends.Get(s.Name()).Unverified })
 }
 
 // recordBlobs durably sets whether the generation lists b as unverified, and as matched. It acquires the commit slot.
 func (b *backend) recordBlobs(ctx context.Context, unverified, matched bool) error {
-	record, name := b.m.ledger.current(), b.cfg.Name
-	if record.isUnverified(name) == unverified && slices.Contains(record.Generation.Matched, name) == matched {
+	name := b.cfg.Name
+	if e := b.entry(); e.Unverified == unverified && e.Matched == matched {
 		return nil
 	}
 	if err := b.m.checkStoreWritable(ctx); err != nil {
@@ -54,15 +47,12 @@ func (b *backend) recordBlobs(ctx context.Context, unverified, matched bool) err
 	if unverified {
 		reason = name + " may have outdated blobs"
 	}
-	return b.amend(ctx, reason, func(next *Membership) {
-		next.setUnverified(name, unverified)
-		setListed(&next.Generation.Matched, name, matched)
-	})
+	return b.updateEntry(ctx, reason, func(e *roster.Entry) { e.Unverified, e.Matched = unverified, matched })
 }
 
 func (b *backend) updateUnverifiedWarning() {
 	snap := b.snapshot()
-	if !snap.record.isUnverified(snap.name) {
+	if !snap.entry().Unverified {
 		b.m.ClearWarning(warningBlobsUncompared, snap.name)
 		return
 	}
@@ -85,11 +75,11 @@ func (m *Mirror) noteBlobsVerified(ctx context.Context, opts verify.Options, rep
 	if !isComplete || differences > 0 || opts.KeepAll {
 		return
 	}
-	compared, unverified := report.Backends, m.ledger.current().Generation.Unverified
-	if hasWitness := len(withoutNames(slices.Clone(compared), unverified...)) > 0; !hasWitness && len(report.LeftOut) > 0 {
+	isWitness := func(name string) bool { return !m.membership().Backends.Get(name).Unverified }
+	if !slices.ContainsFunc(report.Backends, isWitness) && len(report.LeftOut) > 0 {
 		return
 	}
-	for _, name := range compared {
+	for _, name := range report.Backends {
 		if b := m.backendNamed(name); b != nil {
 			_ = b.recordBlobs(ctx, false, false) // or the next verification does
 		}

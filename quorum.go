@@ -2,9 +2,9 @@ package raidstorage
 
 import (
 	"fmt"
-	"slices"
 
 	"github.com/zeoraid/raidstorage/internal/mirror/limits"
+	"github.com/zeoraid/raidstorage/internal/mirror/roster"
 )
 
 // After a restore or an adoption, one backend has the database, and the others may take hours to fill.
@@ -19,10 +19,10 @@ const warningInterim = "quorum-lowered"
 type quorums struct{ write, start int }
 
 // outgrewInterim reports whether the default quorums can apply.
-func (m Membership) outgrewInterim() bool {
-	full := slices.DeleteFunc(slices.Clone(m.Members), func(name string) bool { return m.Roles[name].Configured != RoleFull })
+func (m *membership) outgrewInterim() bool {
+	full := m.Backends.Names(func(e roster.Entry) bool { return e.Role.Configured == RoleFull })
 	quorum := limits.DefaultWriteQuorum(len(full))
-	return quorum == 1 || len(m.InSync) > quorum
+	return quorum == 1 || m.Backends.CountInSync() > quorum
 }
 
 // withInterim returns t with the quorums that apply if Membership.Interim has the given value.
@@ -39,7 +39,7 @@ func (t tunables) lowered() bool { return t.WriteQuorum < t.regular.write }
 
 // tuneLocked puts t into effect, with the quorums for the current record. The caller holds the commit slot.
 func (m *Mirror) tuneLocked(t *tunables) {
-	t = t.withInterim(m.ledger.current().Interim)
+	t = t.withInterim(m.membership().Interim)
 	m.tuning.Store(t)
 	if !t.lowered() {
 		m.clearWarningLocked(warningInterim, "")
@@ -52,10 +52,10 @@ func (m *Mirror) tuneLocked(t *tunables) {
 	})
 }
 
-// followInterimLocked adjusts the quorums to a new record. If a removal of backends has ended the interim,
+// adjustQuorumsLocked adjusts the quorums to a new record. If a removal of backends has ended the interim,
 // the old quorum may be out of reach, and the reconfiguration is about to set the new one.
-func (m *Mirror) followInterimLocked(was, now *Membership) {
-	if t := m.tunables(); was.Interim != now.Interim && (now.Interim || len(now.InSync) >= t.regular.write) {
+func (m *Mirror) adjustQuorumsLocked(was, now *membership) {
+	if t := m.tunables(); was.Interim != now.Interim && (now.Interim || now.Backends.CountInSync() >= t.regular.write) {
 		m.tuneLocked(t)
 	}
 }

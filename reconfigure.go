@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"slices"
 	"time"
+
+	"github.com/zeoraid/raidstorage/internal/mirror/roster"
 )
 
 // An online reconfiguration is atomic. It has these steps:
@@ -272,7 +274,7 @@ func (p *changePlan) decide(ctx context.Context) error {
 		}
 	}
 	m.mu.Lock()
-	p.updateLeaving(*m.ledger.current()) // resolve may have changed the in-sync set
+	p.updateLeaving() // resolve may have changed the in-sync set
 	err := p.checkLocked()
 	m.mu.Unlock()
 	if err != nil {
@@ -289,9 +291,7 @@ func (p *changePlan) decide(ctx context.Context) error {
 	if !p.diff.members() {
 		return ctx.Err()
 	}
-	ctx = context.WithoutCancel(ctx)
-	next := p.record(*m.ledger.current(), m.now())
-	return m.ledger.change(ctx, next)
+	return m.ledger.updateOrRevert(ctx, "change: "+p.diff.String(), p.record)
 }
 
 // liveStaying counts the connected in-sync backends that remain.
@@ -301,18 +301,13 @@ func (p *changePlan) liveStaying() int {
 	return len(slices.DeleteFunc(live, func(s *session) bool { return slices.Contains(ceases, s.b) }))
 }
 
-// record returns the membership record after the change.
-func (p *changePlan) record(now Membership, t time.Time) Membership {
-	next := now.next(t, "change: "+p.diff.String())
-	gone := func(name string) bool {
-		return slices.ContainsFunc(p.gone, func(b *backend) bool { return b.cfg.Name == name })
+// record applies the change to the membership record.
+func (p *changePlan) record(next *membership) {
+	for _, b := range p.gone {
+		e := next.Backends.Edit(b.cfg.Name)
+		*e = roster.Entry{Name: e.Name, New: true, Surroundings: e.Surroundings}
 	}
-	for _, list := range []*[]string{&next.Members, &next.InSync, &next.Disabled, &next.Unpacked, &next.Damaged, &next.New, &next.Uncompared} {
-		*list = slices.DeleteFunc(*list, gone)
-	}
-	next.forget(gone)
-	next.setMembers(p.backends, p.roles)
-	return next
+	next.Backends.Reconcile(membersOf(p.backends, p.roles))
 }
 
 // apply puts the recorded change into effect. The caller holds the commit slot.

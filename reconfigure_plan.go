@@ -117,7 +117,7 @@ func (m *Mirror) planLocked(c Change) (*changePlan, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
 	}
-	p := &changePlan{m: m, tuning: cfg.tunables().withInterim(m.ledger.current().Interim), roles: make(map[*backend]MemberRole), rates: make(map[*backend]int64)}
+	p := &changePlan{m: m, tuning: cfg.tunables().withInterim(m.membership().Interim), roles: make(map[*backend]MemberRole), rates: make(map[*backend]int64)}
 	for _, b := range c.Backends {
 		old := present[b.Name]
 		if old != nil && b.Open == nil {
@@ -151,7 +151,7 @@ func (m *Mirror) planLocked(c Change) (*changePlan, error) {
 			p.gone = append(p.gone, b)
 		}
 	}
-	p.updateLeaving(*m.ledger.current())
+	p.updateLeaving()
 	p.diff.Order = m.orderLocked(p.backends)
 	p.diff.Settings = append(p.diff.Settings, differences(*m.tunables(), *p.tuning)...)
 	return p, nil
@@ -182,11 +182,11 @@ func (p *changePlan) losingFullRole() []*backend {
 	return all
 }
 
-// updateLeaving sets diff.Leaving to the backends that leave the in-sync set of record.
-func (p *changePlan) updateLeaving(record Membership) {
+// updateLeaving sets diff.Leaving to the backends that leave the current in-sync set.
+func (p *changePlan) updateLeaving() {
 	p.diff.Leaving = nil
 	for _, b := range p.losingFullRole() {
-		if slices.Contains(record.InSync, b.cfg.Name) {
+		if b.entry().InSync {
 			p.diff.Leaving = append(p.diff.Leaving, b.cfg.Name)
 		}
 	}

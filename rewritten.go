@@ -5,12 +5,12 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"reflect"
 	"slices"
 
 	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/guard"
+	"github.com/zeoraid/raidstorage/internal/mirror/roster"
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 )
 
@@ -93,16 +93,16 @@ func (st *startup) findRewritten(ctx context.Context) {
 func (st *startup) isRewritten(c candidate) bool { return st.rewritten[c.s] }
 
 // vetRewritten returns intact without the rewritten backends that differ or are left to a recovery, and removes those
-// from next.InSync.
+// from the in-sync set of next.
 // The start itself compares a log that is small or has later commits, and every log if automatic recovery is off or
 // the unchanged backends are too few for commits.
-func (st *startup) vetRewritten(ctx context.Context, next *Membership, intact []candidate) ([]candidate, error) {
+func (st *startup) vetRewritten(ctx context.Context, next *membership, intact []candidate) ([]candidate, error) {
 	trusted := slices.DeleteFunc(slices.Clone(intact), st.isRewritten)
-	if len(trusted) == 0 && len(intact) < len(next.InSync) {
+	if len(trusted) == 0 && len(intact) < next.Backends.CountInSync() {
 		for _, c := range intact {
 			c.s.b.setCause(errors.New(rewrittenReason + ", and no unchanged backend is available for a comparison"))
 		}
-		return nil, st.refuse(ctx, &UnavailableError{Need: st.floor(next.InSync)})
+		return nil, st.refuse(ctx, &UnavailableError{Need: st.floor(next.Backends.InSync())})
 	}
 	if len(trusted) == 0 {
 		next.beginGeneration(opening.Origin{}, longestLog(intact).end())
@@ -135,14 +135,14 @@ func (st *startup) vetRewritten(ctx context.Context, next *Membership, intact []
 			st.excludeRewritten(next, c, rewrittenReason+", and "+d.What)
 		}
 	}
-	trusted = slices.DeleteFunc(slices.Clone(intact), func(c candidate) bool { return !slices.Contains(next.InSync, c.name()) })
-	if need := st.floor(next.InSync); len(next.InSync) < need {
+	trusted = slices.DeleteFunc(slices.Clone(intact), func(c candidate) bool { return !next.Backends.IsInSync(c.name()) })
+	if need := st.floor(next.Backends.InSync()); next.Backends.CountInSync() < need {
 		return nil, st.refuse(ctx, &UnavailableError{InSync: len(trusted), Need: need})
 	}
 	return trusted, nil
 }
 
-func (st *startup) excludeRewritten(next *Membership, c candidate, reason string) {
+func (st *startup) excludeRewritten(next *membership, c candidate, reason string) {
 	st.m.cfg.Logger.Warn("in-sync backend failed startup validation", "backend", c.name(), "storage", c.s.storage.Name(), "reason", reason)
 	st.exclude(next, c, reason)
 }
@@ -168,12 +168,12 @@ func (st *startup) checkRewrittenAlike(ctx context.Context, all []candidate) err
 }
 
 // vetFirst applies the rule to the in-sync backends of a first start.
-func (st *startup) vetFirst(ctx context.Context, next *Membership) error {
+func (st *startup) vetFirst(ctx context.Context, next *membership) error {
 	if len(st.rewritten) == 0 {
 		return nil
 	}
-	in, _ := st.inspect(ctx, next.InSync)
-	if len(in) < len(next.InSync) {
+	in, _ := st.inspect(ctx, next.Backends.InSync())
+	if len(in) < next.Backends.CountInSync() {
 		return st.refuseFirst(ctx, "a backend has failed during the first start", ctx.Err())
 	}
 	st.markUncompared(next)
@@ -196,7 +196,7 @@ func (st *startup) differenceOf(ctx context.Context, c, other candidate) (*compa
 
 // refuseRewritten returns the error for a start at which no log is certain to hold all data.
 func (st *startup) refuseRewritten(ctx context.Context, all []candidate, c candidate, d *compare.Difference) error {
-	e := &StartError{Membership: *st.m.ledger.current(), Backends: make(map[string]string),
+	e := &StartError{Membership: st.m.membership().stored(), Backends: make(map[string]string),
 		why:  fmt.Sprintf("another program has rewritten the log of backend %s, and %s; an operator must choose a backend", c.name(), d.What),
 		Hint: "No backend was changed. Put the original file back"}
 	for _, o := range all {
@@ -208,18 +208,24 @@ func (st *startup) refuseRewritten(ctx context.Context, all []candidate, c candi
 		"A backend that differs from it gets a full resync, which saves its old log next to its storage", st.forceChoices(all))
 }
 
-// markUncompared lists the other backends in next.Uncompared if only rewritten ones are in sync.
-func (st *startup) markUncompared(next *Membership) {
-	unchanged := slices.Clone(next.InSync)
+// markUncompared marks the other backends as uncompared if only rewritten ones are in sync.
+func (st *startup) markUncompared(next *membership) {
+	inSync := next.Backends.InSync()
+	unchanged := slices.Clone(inSync)
 	for s := range st.rewritten {
 		unchanged = withoutNames(unchanged, s.Name())
 	}
 	if len(unchanged) == 0 {
-		next.Uncompared = st.m.names()
+		next.suspectRewrite()
 		if !st.decided && !st.m.cfg.Restored {
-			st.m.cfg.Logger.Warn("serving a rewritten log that no unchanged backend confirms", "backends", next.InSync, "hint", "run zeoraid verify before the next pack")
+			st.m.cfg.Logger.Warn("serving a rewritten log that no unchanged backend confirms", "backends", inSync, "hint", "run zeoraid verify before the next pack")
 		}
 	}
+}
+
+// suspectRewrite has the whole log of each backend compared before it joins.
+func (m *membership) suspectRewrite() {
+	m.Backends.EditAll(func(e *roster.Entry) { e.Uncompared = true })
 }
 
 // trustServing trusts the rewritten and the bare backends with which the mirror has started.
@@ -233,58 +239,13 @@ func (st *startup) trustServing(ctx context.Context, isForced bool) {
 	}
 }
 
-// checkRewritten compares the target whole up to the fork c, if it or the mirror's log was rewritten. If they differ, the
-// target needs a full resync, which only an operator can allow.
-func (r *recovery) checkRewritten(ctx context.Context, c compare.Fork) (err error) {
-	if r.rewritten, err = r.target.isRewritten(ctx); err != nil || c.Shared == 0 || r.flawed {
-		return err
-	}
-	if !r.rewritten && !slices.Contains(r.record().Uncompared, r.b.cfg.Name) {
-		return nil
-	}
-	overruled := c.End <= r.record().Overruled[r.b.cfg.Name]
-	if err := r.checkRollback(ctx, c, overruled); err != nil { // it says what a rollback would remove
-		return err
-	}
-	truncates := Supports(r.target.storage, reflect.TypeFor[Truncater]())
-	mayResync := truncates && (r.opts.Rollback || overruled)
-	if mayResync && c.TargetHorizon > c.SourceHorizon { // it gets a full resync in any case
-		return nil
-	}
-	source, err := r.source()
-	if err != nil {
-		return err
-	}
-	d, err := r.target.compareWhole(ctx, source, c.Last)
-	if isUnreadable(err) && compare.Blames(err, r.target.Name()) {
-		d, err = &compare.Difference{First: c.Shared, What: err.Error()}, nil
-	}
-	if d == nil || err != nil {
-		return err
-	}
-	if r.flawed = mayResync; r.flawed {
-		return nil
-	}
-	e := &DivergedError{Backend: r.b.cfg.Name, First: d.First, NeedsRollback: truncates}
-	for tid := range compare.Backward(ctx, source.storage, d.First-1) { // after an error, the message lacks it
-		e.Common = tid
-		break
-	}
-	e.Hint = fmt.Sprintf("%s, and %s; %s", rewrittenReason, d.What, r.resyncHint())
-	if !r.rewritten {
-		e.Hint = fmt.Sprintf("another program has rewritten the log of the mirror, and %s, so this backend may have the only copy of some data; "+
-			"to keep the mirror's version, %s", d.What, r.resyncHint())
-	}
-	return e
-}
-
 // vetReopened compares s, which has been reopened while it is in the in-sync set, if it was rewritten.
 // The caller must not hold the commit slot. Only rewrittenAmong draws the consequence.
 func (s *session) vetReopened(ctx context.Context) {
 	if rewritten, _ := s.isRewritten(ctx); !rewritten {
 		return
 	}
-	if len(s.m.ledger.current().InSync) == 1 {
+	if s.m.membership().Backends.CountInSync() == 1 {
 		s.trustAlone(ctx)
 		return
 	}
@@ -307,9 +268,14 @@ func (s *session) trustAlone(ctx context.Context) {
 		return
 	}
 	defer m.pipeline.unlock()
-	next := m.ledger.current().next(m.now(), s.Name()+": "+rewrittenReason)
-	next.beginGeneration(opening.Origin{}, m.view.Load().last)
-	if next.Uncompared = m.names(); !m.ledger.epochLost && m.ledger.set(context.WithoutCancel(ctx), next) == nil {
+	if m.ledger.epochLost {
+		return
+	}
+	err := m.ledger.update(ctx, s.Name()+": "+rewrittenReason, func(next *membership) {
+		next.beginGeneration(opening.Origin{}, m.view.Load().last)
+		next.suspectRewrite()
+	})
+	if err == nil {
 		m.ledger.noteGeneration(ctx)
 		s.trust(ctx)
 	}

@@ -22,40 +22,6 @@ type MemberRole struct {
 	Actual     Role `json:"actual"`
 }
 
-// plain reports whether r is the default, which the record omits.
-func (r MemberRole) plain() bool { return r == MemberRole{} }
-
-// roleOf returns the actual role of a backend at startup: the recorded one, unless the configured
-// role has changed since the record was written.
-func (m Membership) roleOf(name string, role MemberRole) Role {
-	if known, ok := m.Roles[name]; ok && known.Configured == role.Configured {
-		return known.Actual
-	}
-	return role.Actual
-}
-
-// rolesOf returns Membership.Roles for backends, with the overrides in changed.
-func rolesOf(backends []*backend, changed map[*backend]MemberRole) map[string]MemberRole {
-	var roles map[string]MemberRole
-	for _, b := range backends {
-		role, ok := changed[b]
-		if !ok {
-			role = b.snapshot().role
-		}
-		if role.plain() {
-			continue
-		}
-		if roles == nil {
-			roles = make(map[string]MemberRole)
-		}
-		roles[b.cfg.Name] = role
-	}
-	return roles
-}
-
-// isFull reports whether the record gives the named backend the full role.
-func (m Membership) isFull(name string) bool { return m.Roles[name].Actual == RoleFull }
-
 // Promote turns an asynchronous or spare backend into a full backend. The backend is
 // resynced, and then takes part in commits and reads. The new role persists across restarts,
 // and the quorums are unchanged.
@@ -107,11 +73,11 @@ func (m *Mirror) Demote(ctx context.Context, name string) error {
 	if role.Configured == RoleSpare {
 		to = RoleSpare
 	}
-	next := m.ledger.current().next(m.now(), fmt.Sprintf("%s demoted to %v", name, to))
-	next.InSync = withoutNames(next.InSync, name)
 	role.Actual = to
-	next.Roles = rolesOf(m.backends, map[*backend]MemberRole{b: role})
-	if err := m.ledger.change(context.WithoutCancel(ctx), next); err != nil {
+	err := m.ledger.updateOrRevert(ctx, fmt.Sprintf("%s demoted to %v", name, to), func(next *membership) {
+		next.Backends.Reconcile(membersOf(m.backends, map[*backend]MemberRole{b: role}))
+	})
+	if err != nil {
 		return err
 	}
 	b.setRole(role)
@@ -157,15 +123,6 @@ func (b *backend) spare() (again time.Duration, err error) {
 		m.cfg.Logger.Warn("cannot activate spare", "backend", b.cfg.Name, "instead", out.cfg.Name, "err", err)
 	}
 	return 0, err
-}
-
-// stillNeeded returns errNotNeeded if the target is a spare whose claimed backend has returned or
-// is to stay out of service.
-func (r *recovery) stillNeeded() error {
-	if r.as.instead == nil {
-		return nil
-	}
-	return r.b.checkClaim(r.as.instead)
 }
 
 // standBy returns a disabled or failed spare to standby.

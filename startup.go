@@ -12,6 +12,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/roster"
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 )
 
@@ -54,17 +55,10 @@ func (st *startup) run(ctx context.Context) error {
 		return err
 	}
 	defer m.pipeline.unlock()
-	record, err := m.ledger.load(ctx)
+	record, err := st.loadRecord(ctx)
 	if err != nil {
 		return err
 	}
-	if record, err = m.ledger.loadCheckpoint(ctx, record); err != nil {
-		return err
-	}
-	m.ledger.inheritGeneration(ctx, &record)
-	record = record.renamed(m.backends)
-	m.ledger.record.Store(&record)
-	m.assumeRoles(record.roleOf)
 	m.tune(m.tunables())
 	st.allowFullStart(record)
 	from, err := st.loadMarks(ctx)
@@ -73,7 +67,7 @@ func (st *startup) run(ctx context.Context) error {
 	}
 	m.tids.term, m.oids.termed = termOf(m.ledger.register)
 	st.allocateAbove(from)
-	left := st.open(ctx, func() []*backend { return st.awaited(st.floor(record.InSync)) })
+	left := st.open(ctx, func() []*backend { return st.awaited(st.floor(record.Backends.InSync())) })
 	if record.Epoch == 0 {
 		err = st.bootstrap(st.reading(ctx))
 	} else {
@@ -81,7 +75,7 @@ func (st *startup) run(ctx context.Context) error {
 	}
 	if errtype.Is[*UnavailableError](err) && slices.ContainsFunc(left, (*backend).namedInSync) {
 		// The backends that opened are incomplete, so the slow ones are needed after all.
-		st.open(ctx, func() []*backend { return st.awaited(len(m.ledger.current().InSync)) })
+		st.open(ctx, func() []*backend { return st.awaited(m.membership().Backends.CountInSync()) })
 		err = st.restart(st.reading(ctx))
 	}
 	if err == nil {
@@ -105,6 +99,25 @@ func (st *startup) run(ctx context.Context) error {
 	return nil
 }
 
+// loadRecord makes the stored record the current one, under the names of the configuration, and gives the
+// backends their recorded roles.
+func (st *startup) loadRecord(ctx context.Context) (*membership, error) {
+	m := st.m
+	stored, err := m.ledger.load(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if stored, err = m.ledger.loadCheckpoint(ctx, stored); err != nil {
+		return nil, err
+	}
+	m.ledger.inheritGeneration(ctx, &stored)
+	record := membershipOf(stored)
+	record.recognize(membersOf(m.backends, nil))
+	m.ledger.assume(record)
+	m.assumeRoles(func(name string, role MemberRole) Role { return record.Backends.Get(name).ActualRole(role.Configured) })
+	return record, nil
+}
+
 // allocateAbove makes the mirror allocate only ids that no predecessor has used, given the stored marks.
 func (st *startup) allocateAbove(from Marks) {
 	m := st.m
@@ -113,9 +126,8 @@ func (st *startup) allocateAbove(from Marks) {
 }
 
 // activate stores next, makes its in-sync backends equal and serves them.
-func (st *startup) activate(ctx context.Context, next Membership) error {
+func (st *startup) activate(ctx context.Context, next *membership) error {
 	m := st.m
-	names := m.names()
 	if l := next.Lock; l != nil { // this is the only server, so the lock's holder is dead
 		m.cfg.Logger.Warn("a pack was interrupted", "holder", l.Holder, "reason", l.Reason, "since", l.Since,
 			"made_again", m.cfg.AutoRecover == AutoRecoverOn)
@@ -123,16 +135,15 @@ func (st *startup) activate(ctx context.Context, next Membership) error {
 		next.Lock = nil
 	}
 	// A backend that is no longer configured misses commits, so it must leave the in-sync set.
-	floor, before := m.floor(), len(next.InSync)
-	next.InSync = slices.DeleteFunc(next.InSync, func(name string) bool { return !slices.Contains(names, name) })
-	next.setMembers(m.backends, nil)
-	if len(next.InSync) == 0 || len(next.InSync) < floor && len(next.InSync) < before {
-		return st.refuse(ctx, &UnavailableError{InSync: len(next.InSync), Need: floor})
+	floor, before := m.floor(), next.Backends.CountInSync()
+	next.Backends.Reconcile(membersOf(m.backends, nil))
+	if n := next.Backends.CountInSync(); n == 0 || n < floor && n < before {
+		return st.refuse(ctx, &UnavailableError{InSync: n, Need: floor})
 	}
-	st.markUncompared(&next)
-	st.recordSums(&next)
+	st.markUncompared(next)
+	st.recordSums(next)
 	// Rule F3: fence off any update that the predecessor sent.
-	if err := m.ledger.set(ctx, next); err != nil {
+	if err := m.ledger.store(ctx, next); err != nil {
 		return err
 	}
 	if err := m.inDoubt.resolve(ctx); err != nil {
@@ -141,37 +152,40 @@ func (st *startup) activate(ctx context.Context, next Membership) error {
 	return nil
 }
 
-// excludeReplaced removes from next.InSync the backends whose Identity differs from the record. If
+// excludeReplaced removes from the in-sync set of next the backends whose Identity differs from the record. If
 // too few remain, an operator must confirm with Force that the database has moved, because swapped
 // names or an outdated configuration look the same.
-func (st *startup) excludeReplaced(ctx context.Context, next *Membership) error {
+func (st *startup) excludeReplaced(ctx context.Context, next *membership) error {
 	m := st.m
 	var replaced []string
 	for _, b := range m.backends {
-		if name := b.cfg.Name; slices.Contains(next.InSync, name) && b.identityChanged() {
-			replaced = append(replaced, name)
-			next.Reason += fmt.Sprintf("; %s is now %s, previously %s", name, b.cfg.Identity, m.ledger.current().Identities[name])
+		if e := next.Backends.Edit(b.cfg.Name); e.InSync && b.identityChanged() {
+			e.InSync, e.New = false, true
+			replaced = append(replaced, e.Name)
+			next.Reason += fmt.Sprintf("; %s is now %s, previously %s", e.Name, b.cfg.Identity, e.Identity)
 		}
 	}
 	if len(replaced) == 0 {
 		return nil
 	}
 	m.cfg.Logger.Warn("backend storages differ from the membership record", "backends", replaced, "reason", next.Reason)
-	next.InSync = withoutNames(next.InSync, replaced...)
-	next.New = append(next.New, replaced...)
-	if need := st.floor(next.InSync); len(next.InSync) < need {
-		return st.refuse(ctx, &UnavailableError{InSync: len(next.InSync), Need: need,
+	if need := st.floor(next.Backends.InSync()); next.Backends.CountInSync() < need {
+		return st.refuse(ctx, &UnavailableError{InSync: next.Backends.CountInSync(), Need: need,
 			Err: fmt.Errorf("storages differ from the membership record: %s", next.Reason)})
 	}
 	return nil
 }
 
 // identityChanged reports whether b has a different storage than the one recorded.
-func (b *backend) identityChanged() bool { return b.m.ledger.current().identityChanged(b) }
+func (b *backend) identityChanged() bool { return b.entry().IsReplacedBy(b.cfg.Identity) }
 
-func (m Membership) identityChanged(b *backend) bool {
-	known := m.Identities[b.cfg.Name]
-	return known != "" && b.cfg.Identity != "" && known != b.cfg.Identity
+// expectingExistence returns the context for opening b. If b is recorded as in sync, its storage must
+// already exist.
+func (b *backend) expectingExistence(ctx context.Context) context.Context {
+	if e := b.entry(); !e.InSync || e.IsReplacedBy(b.cfg.Identity) {
+		return ctx
+	}
+	return opening.WithMustExist(ctx, true)
 }
 
 func (m *Mirror) names() []string {
@@ -310,7 +324,7 @@ func (o *openers) begin(ctx context.Context) {
 			continue
 		}
 		o.pending[b] = true
-		expecting := m.ledger.current().expecting(ctx, b)
+		expecting := b.expectingExistence(ctx)
 		go func() {
 			s, err := b.open(expecting, byStartup)
 			o.ended <- opened{b, s, err}
@@ -337,17 +351,17 @@ func (o *openers) end(a opened) {
 
 // namedInSync reports whether b is a full backend that the record lists as in sync.
 func (b *backend) namedInSync() bool {
-	return slices.Contains(b.m.ledger.current().InSync, b.cfg.Name) && b.snapshot().role.Actual == RoleFull
+	return b.entry().InSync && b.snapshot().role.Actual == RoleFull
 }
 
 // awaited returns the required backends that are not open yet. In a normal restart, it returns nil
 // once enough in-sync backends are open.
 func (st *startup) awaited(enough int) (away []*backend) {
 	m := st.m
-	there, forced := 0, m.ledger.current().Epoch > 0 && st.appliesForce()
+	there, forced := 0, m.membership().Epoch > 0 && st.appliesForce()
 	for _, snap := range m.snapshots() {
 		b := snap.backend
-		needed := m.ledger.current().Epoch == 0 && snap.role.Actual == RoleFull && !b.notForced() ||
+		needed := m.membership().Epoch == 0 && snap.role.Actual == RoleFull && !b.notForced() ||
 			b.namedInSync()
 		if forced {
 			needed = !b.notForced()
@@ -360,7 +374,7 @@ func (st *startup) awaited(enough int) (away []*backend) {
 			there++
 		}
 	}
-	if m.ledger.current().Epoch > 0 && !forced && there >= enough {
+	if m.membership().Epoch > 0 && !forced && there >= enough {
 		return nil
 	}
 	return away
@@ -384,11 +398,11 @@ func (st *startup) bootstrap(ctx context.Context) error {
 			return err
 		}
 	}
-	next := Membership{Mirror: newMirrorID()}.next(m.now(), "first start")
-	next.Members = m.names() // none is marked new, because they are compared here
-	next.setMembers(m.backends, nil)
+	next := membership{Mirror: newMirrorID()}.next(m.now(), "first start")
+	next.Backends.Reconcile(membersOf(m.backends, nil))
+	next.Backends.EditAll(func(e *roster.Entry) { e.New = false }) // they are compared here
 	force := st.force()
-	st.recordForce(&next, force)
+	st.recordForce(next, force)
 	equal := make([]bool, len(m.backends))
 	group, groupCtx := errgroup.WithContext(ctx)
 	for i, snap := range m.snapshots() {
@@ -405,32 +419,30 @@ func (st *startup) bootstrap(ctx context.Context) error {
 		return err
 	}
 	for i, b := range m.backends {
-		if equal[i] {
-			next.InSync = append(next.InSync, b.cfg.Name)
-		}
+		next.Backends.Edit(b.cfg.Name).InSync = equal[i]
 	}
-	if err := st.vetFirst(ctx, &next); err != nil {
+	if err := st.vetFirst(ctx, next); err != nil {
 		return err
 	}
-	if err := st.overruleReplicas(ctx, &next, source); err != nil {
+	if err := st.overruleReplicas(ctx, next, source); err != nil {
 		return err
 	}
 	log := candidate{s: source}
 	if log.last, err = lastOf(ctx, source); err == nil {
 		next.Last = log.last // all in-sync backends are equal to the source
-		err = st.recordLandmarks(ctx, &next, nil, log)
+		err = st.recordLandmarks(ctx, next, nil, log)
 	}
 	if err == nil && log.last != nil {
-		err = st.beginFirstGeneration(ctx, &next, log)
+		err = st.beginFirstGeneration(ctx, next, log)
 	}
 	if err == nil && (len(force) > 0 || m.cfg.Restored) && log.last != nil {
-		err = st.skipLostIDs(ctx, &next, log)
+		err = st.skipLostIDs(ctx, next, log)
 	}
 	if err != nil {
 		return err
 	}
-	st.recordSums(&next)
-	if err := m.ledger.set(ctx, next); err != nil {
+	st.recordSums(next)
+	if err := m.ledger.store(ctx, next); err != nil {
 		return err
 	}
 	if err := m.inDoubt.resolve(ctx); err != nil {
@@ -439,7 +451,7 @@ func (st *startup) bootstrap(ctx context.Context) error {
 	if len(force) > 0 {
 		m.cfg.Logger.Warn("forced start", "trusted", force, "epoch", next.Epoch)
 	}
-	m.ledger.preseeded = len(next.InSync) > 1 && log.last != nil
+	m.ledger.preseeded = next.Backends.CountInSync() > 1 && log.last != nil
 	return nil
 }
 
@@ -470,8 +482,7 @@ func (st *startup) newest(ctx context.Context) (*session, error) {
 
 // hasMoreBlobs reports whether other lacks blobs, and b does not.
 func (st *startup) hasMoreBlobs(b, other *backend) bool {
-	record := st.m.ledger.current()
-	return other.lacksBlobs(record) && !b.lacksBlobs(record)
+	return other.missesBlobs() && !b.missesBlobs()
 }
 
 // equalToSource reports whether s holds the same log as source. A proper prefix is unequal but not
@@ -542,7 +553,7 @@ func (st *startup) floor(inSync []string) int {
 // resynced or, at startup, are about to be. The caller holds the commit slot.
 func (m *Mirror) resyncable(inSync []string) (sessions []*session) {
 	for _, s := range m.snapshots() {
-		if !s.connected() || slices.Contains(inSync, s.name) || slices.Contains(s.record.Disabled, s.name) {
+		if !s.connected() || slices.Contains(inSync, s.name) || s.entry().Disabled {
 			continue
 		}
 		_, doubtful := m.ledger.doubtful[s.backend]
@@ -559,7 +570,7 @@ func (m *Mirror) respondingStale(ctx context.Context) (n int) {
 	if !m.tunables().CountStale {
 		return 0
 	}
-	for _, s := range m.resyncable(m.ledger.current().InSync) {
+	for _, s := range m.resyncable(m.membership().Backends.InSync()) {
 		if s.remote == nil || s.remote.Check(ctx) == nil {
 			n++
 		}

@@ -21,7 +21,7 @@ func (st *startup) checkNotBlank(ctx context.Context, chosen candidate) error {
 	if blank, err := st.isBlank(ctx, chosen.s); err != nil || !blank {
 		return err
 	}
-	record := st.m.ledger.current()
+	record := st.m.membership()
 	hadData := record.Last != nil && record.Last.TID != chosen.end()
 	for _, snap := range st.m.snapshots() {
 		atRisk := hadData
@@ -42,7 +42,7 @@ func (st *startup) isBlank(ctx context.Context, s *session) (bool, error) {
 
 func (st *startup) refuseBlank(ctx context.Context, chosen candidate, holder string) error {
 	held, copies := st.describeAll(ctx)
-	e := &StartError{Membership: *st.m.ledger.current(), Backends: held, Forcible: true,
+	e := &StartError{Membership: st.m.membership().stored(), Backends: held, Forcible: true,
 		why:  fmt.Sprintf("forced backend %s holds no data, and would replace the database in backend %s", chosen.name(), holder),
 		Hint: fmt.Sprintf("No backend was changed. Mount the disk of %s or complete its restore, or start without -force (Config.Force).", chosen.name())}
 	if !slices.ContainsFunc(copies, func(c candidate) bool { return c.name() == holder }) {

@@ -38,7 +38,7 @@ func compareBlobsBriefly(ctx context.Context, c, keep candidate, differs func(co
 }
 
 // compareBlobs does so if next has foreign files, and notes there if that is impossible.
-func (st *startup) compareBlobs(ctx context.Context, next *Membership, c, keep candidate, differs func(compare.BlobID) error) error {
+func (st *startup) compareBlobs(ctx context.Context, next *membership, c, keep candidate, differs func(compare.BlobID) error) error {
 	if isForeign := next.Generation.Blobs == next.Generation.ID; c.s == keep.s || !isForeign {
 		return nil
 	}
@@ -46,18 +46,18 @@ func (st *startup) compareBlobs(ctx context.Context, next *Membership, c, keep c
 	if !errors.Is(err, errors.ErrUnsupported) {
 		return err
 	}
-	next.setUnverified(c.name(), c.s.noteIncomparable(ctx, keep.s, keep.end()))
+	next.Backends.Edit(c.name()).Unverified = c.s.noteIncomparable(ctx, keep.s, keep.end())
 	return nil
 }
 
 // hasForcedBlobs reports whether c may stay in sync with the forced backend keep. Otherwise it is left to a recovery,
 // which also completes a long comparison with foreign files, so that no client gets an old blob meanwhile.
-func (st *startup) hasForcedBlobs(ctx context.Context, next *Membership, c, keep candidate) bool {
+func (st *startup) hasForcedBlobs(ctx context.Context, next *membership, c, keep candidate) bool {
 	return st.compareBlobs(ctx, next, c, keep, func(compare.BlobID) error { return errBlobsDiffer }) == nil
 }
 
 // checkBlobsAlike refuses the start if backends of equal authority have different blobs, and no sum shows which is right.
-func (st *startup) checkBlobsAlike(ctx context.Context, next *Membership, all []candidate) error {
+func (st *startup) checkBlobsAlike(ctx context.Context, next *membership, all []candidate) error {
 	keep, checked := longestLog(all), heal.WithMode(ctx, heal.Reporting)
 	if i := slices.IndexFunc(all, func(c candidate) bool { return c.end() == keep.end() && c.s.replica.KeepsSums() }); i >= 0 {
 		keep = all[i]
@@ -79,14 +79,14 @@ func (st *startup) checkBlobsAlike(ctx context.Context, next *Membership, all []
 			return ctx.Err()
 		case errors.Is(err, errBlobsDiffer):
 			held, _ := st.describeAll(ctx)
-			e := &StartError{Membership: *st.m.ledger.current(), Backends: held, why: err.Error() + "; an operator must choose a backend",
+			e := &StartError{Membership: st.m.membership().stored(), Backends: held, why: err.Error() + "; an operator must choose a backend",
 				Hint: "No backend was changed."}
 			return e.offerLoss(" Start once with %s (Config.Force) to continue with that backend's blobs.\n"+
 				"The other backends keep the files that are replaced", st.forceChoices(all))
 		case err != nil:
 			st.m.cfg.Logger.Warn("leaving the comparison of the blobs to a verification", "backend", c.name(), "err", err)
 			if st.forced { // a scrub follows any other such start
-				next.setUnverified(c.name(), true)
+				next.Backends.Edit(c.name()).Unverified = true
 			}
 		}
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/forced"
+	"github.com/zeoraid/raidstorage/internal/mirror/roster"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 )
 
@@ -35,9 +36,9 @@ func (st *startup) restart(ctx context.Context) error {
 		m.cfg.Logger.Warn("ignoring Force: already applied at an earlier start; remove it", "force", force,
 			"hint", "to apply it again, start once without it, then restore the backup again")
 	case st.forgetsForce(): // even if this start is refused, because Force may then be needed again
-		next := m.ledger.current().next(m.now(), "start without Force")
-		st.recordForce(&next, nil)
-		if err := m.ledger.set(ctx, next); err != nil {
+		next := m.ledger.next("start without Force")
+		st.recordForce(next, nil)
+		if err := m.ledger.store(ctx, next); err != nil {
 			return err
 		}
 	case st.appliesForce():
@@ -71,7 +72,7 @@ func (m *Mirror) forceName(backend string) string {
 // forceWasApplied reports whether force was applied at an earlier start and has not been requested
 // again.
 func (st *startup) forceWasApplied(force []string) bool {
-	record := st.m.ledger.current()
+	record := st.m.membership()
 	return !st.decided && !st.m.cfg.ForceAgain && forced.WasApplied(force, record.Forced, record.Obeyed)
 }
 
@@ -79,7 +80,7 @@ func (st *startup) forceWasApplied(force []string) bool {
 // again.
 func (st *startup) forgetsForce() bool {
 	_, clustered := termOf(st.m.ledger.register)
-	record := st.m.ledger.current()
+	record := st.m.membership()
 	isUnforced := len(st.m.cfg.Force) == 0 && !st.decided
 	wasForced := len(record.Forced)+len(record.Obeyed) > 0
 	return isUnforced && wasForced && !clustered
@@ -87,7 +88,7 @@ func (st *startup) forgetsForce() bool {
 
 // recordForce stores the Force of this start in next. A decision leaves the history of the flag alone,
 // and lowers the default quorums instead.
-func (st *startup) recordForce(next *Membership, force []string) {
+func (st *startup) recordForce(next *membership, force []string) {
 	if st.decided {
 		next.Interim = next.Interim || len(force) > 0
 		return
@@ -104,12 +105,12 @@ func (st *startup) recordForce(next *Membership, force []string) {
 // earlier versions did not track Force, so it may be a leftover. With such a record, it applies at
 // once only if it names in-sync backends alone.
 func (st *startup) appliesForce() bool {
-	force, record := st.force(), st.m.ledger.current()
+	force, record := st.force(), st.m.membership()
 	if len(force) == 0 || st.forceWasApplied(force) {
 		return false
 	}
 	recordTracksForce := record.Last != nil
-	namesStaleBackend := slices.ContainsFunc(force, func(name string) bool { return !slices.Contains(record.InSync, name) })
+	namesStaleBackend := slices.ContainsFunc(force, func(name string) bool { return !record.Backends.IsInSync(name) })
 	return st.decided || recordTracksForce || !namesStaleBackend
 }
 
@@ -117,10 +118,10 @@ func (st *startup) appliesForce() bool {
 func (st *startup) byRecord(ctx context.Context, force []string) error {
 	var err error
 	for range len(st.m.backends) + 1 { // retry without backends that fail meanwhile
-		next := st.m.ledger.current().next(st.m.now(), "start")
-		st.recordForce(&next, force)
-		if err = st.excludeReplaced(ctx, &next); err == nil {
-			err = st.selectLog(ctx, &next)
+		next := st.m.ledger.next("start")
+		st.recordForce(next, force)
+		if err = st.excludeReplaced(ctx, next); err == nil {
+			err = st.selectLog(ctx, next)
 		}
 		if err == nil {
 			return st.activate(ctx, next)
@@ -138,7 +139,7 @@ func (st *startup) byForce(ctx context.Context, force []string, cause error) err
 	if err != nil {
 		return err
 	}
-	st.m.cfg.Logger.Warn("forced start", "trusted", force, "in_sync", st.m.ledger.current().InSync, "epoch", next.Epoch, "err", cause)
+	st.m.cfg.Logger.Warn("forced start", "trusted", force, "in_sync", st.m.membership().Backends.InSync(), "epoch", next.Epoch, "err", cause)
 	err = st.activate(ctx, next)
 	st.m.ledger.forceApplied = err == nil
 	return err
@@ -147,10 +148,10 @@ func (st *startup) byForce(ctx context.Context, force []string, cause error) err
 // forcedRecord returns the record for a forced start. The forced backends must be reachable and
 // share one log, because their choice discards data. Other in-sync backends stay in sync if they
 // end with the same transaction and were packed equally far.
-func (st *startup) forcedRecord(ctx context.Context, force []string) (Membership, error) {
+func (st *startup) forcedRecord(ctx context.Context, force []string) (*membership, error) {
 	m := st.m
-	next := m.ledger.current().next(m.now(), fmt.Sprintf("start, forced by the operator to trust %s; previously in sync: %s",
-		strings.Join(force, ", "), strings.Join(m.ledger.current().InSync, ", ")))
+	next := m.ledger.next(fmt.Sprintf("start, forced by the operator to trust %s; previously in sync: %s",
+		strings.Join(force, ", "), strings.Join(m.membership().Backends.InSync(), ", ")))
 	for _, b := range m.backends {
 		if slices.Contains(force, b.cfg.Name) && !b.snapshot().connected() {
 			return next, st.refuse(ctx, fmt.Errorf("cannot open forced backend %s", b.cfg.Name))
@@ -158,6 +159,7 @@ func (st *startup) forcedRecord(ctx context.Context, force []string) (Membership
 	}
 	st.promoteForced()
 	st.forced = true
+	next.Backends.Reconcile(membersOf(m.backends, nil))
 	in, out := st.inspect(ctx, force)
 	if len(in) < len(force) {
 		return next, st.refuse(ctx, fmt.Errorf("cannot read all forced backends (%s)", strings.Join(force, ", ")))
@@ -179,43 +181,41 @@ func (st *startup) forcedRecord(ctx context.Context, force []string) (Membership
 	if err := st.checkRewrittenAlike(ctx, in); err != nil {
 		return next, err
 	}
-	horizon, err := st.adoptHistory(ctx, &next, in, keep)
+	horizon, err := st.adoptHistory(ctx, next, in, keep)
 	if err != nil {
 		return next, err
 	}
-	st.recordForce(&next, force)
-	st.beginForcedGeneration(ctx, &next, in, out)
-	if err := st.checkBlobsAlike(ctx, &next, in); err != nil {
+	st.recordForce(next, force)
+	st.beginForcedGeneration(ctx, next, in, out)
+	if err := st.checkBlobsAlike(ctx, next, in); err != nil {
 		return next, err
 	}
 	next.First, next.Last = nil, nil
-	next.Disabled = withoutNames(next.Disabled, force...)
-	next.InSync = slices.Clone(force)
 	until := max(clockTID(m.now()), m.tids.reserved) // tids may be ahead of the clock
 	next.GivenUp = &Tail{After: keep.end(), Through: until}
-	next.Overruled = make(map[string]TID)
-	for _, b := range m.backends {
-		if name := b.cfg.Name; !slices.Contains(force, name) { // covers all that an unreachable backend may have received
-			next.Overruled[name] = until
+	next.Backends.EditAll(func(e *roster.Entry) {
+		if e.InSync = slices.Contains(force, e.Name); e.InSync {
+			e.Disabled = false
+		} else {
+			e.Overruled = until // covers all that an unreachable backend may have received
 		}
-	}
+	})
 	for _, c := range out {
-		next.Overruled[c.name()], m.ledger.seen[c.s.b] = c.end(), c.end()
-		if st.survivesForce(ctx, c, keep, horizon) && st.hasForcedBlobs(ctx, &next, c, keep) {
-			next.Unpacked = withoutNames(next.Unpacked, c.name())
-			next.InSync = append(next.InSync, c.name())
+		e := next.Backends.Edit(c.name())
+		e.Overruled, m.ledger.seen[c.s.b] = c.end(), c.end()
+		if st.survivesForce(ctx, c, keep, horizon) && st.hasForcedBlobs(ctx, next, c, keep) {
+			e.InSync, e.Unpacked = true, false
 			in = append(in, c)
 		}
 	}
-	return next, st.recordLandmarks(ctx, &next, in, keep)
+	return next, st.recordLandmarks(ctx, next, in, keep)
 }
 
 // survivesForce reports whether c stays in sync although it was not forced. keep is the forced log,
 // and horizon its last packed transaction.
 func (st *startup) survivesForce(ctx context.Context, c, keep candidate, horizon TID) bool {
-	record := st.m.ledger.current()
-	wasInSync := slices.Contains(record.InSync, c.name())
-	isReplaced := c.s.b.identityChanged() || c.s.b.lacksBlobs(record)
+	wasInSync := c.entry().InSync
+	isReplaced := c.s.b.identityChanged() || c.s.b.missesBlobs()
 	bothHaveData := c.last != nil && keep.last != nil
 	hasSameEnd := bothHaveData && c.last.TID == keep.last.TID && c.last.Digest == keep.last.Digest
 	needsComparison := st.isRewritten(c) || st.isRewritten(keep)
@@ -229,7 +229,7 @@ func (st *startup) survivesForce(ctx context.Context, c, keep candidate, horizon
 // checkDiscarded returns a reason if s holds a log that Force discarded: it lacks l, the end of the
 // chosen log, but has later transactions from before the forced start. A pack cannot explain that
 // (rule S13).
-func (m Membership) checkDiscarded(ctx context.Context, s Storage, l *Landmark) (reason string, err error) {
+func (m *membership) checkDiscarded(ctx context.Context, s Storage, l *Landmark) (reason string, err error) {
 	if m.GivenUp == nil || m.GivenUp.After != l.TID {
 		return "", nil
 	}
@@ -261,7 +261,7 @@ func (st *startup) packedTo(ctx context.Context, c candidate) (TID, error) {
 // is its pack horizon. It may be a backup from before the last pack. Finishing an interrupted pack,
 // or packing other backends to the old horizon, would destroy the history that the operator has
 // just restored.
-func (st *startup) adoptHistory(ctx context.Context, next *Membership, forced []candidate, keep candidate) (TID, error) {
+func (st *startup) adoptHistory(ctx context.Context, next *membership, forced []candidate, keep candidate) (TID, error) {
 	horizon, err := st.packedTo(ctx, keep)
 	if err != nil {
 		return 0, err
@@ -279,12 +279,10 @@ func (st *startup) adoptHistory(ctx context.Context, next *Membership, forced []
 	}
 	next.PackHorizon, next.Unfinished = min(next.PackHorizon, furthest), nil
 	if next.PackHorizon == 0 { // there is no pack that a backend can have missed
-		next.Unpacked = nil
+		next.Backends.EditAll(func(e *roster.Entry) { e.Unpacked = false })
 	}
 	for _, c := range forced {
-		if next.Unpacked = withoutNames(next.Unpacked, c.name()); !even {
-			next.Unpacked = append(next.Unpacked, c.name())
-		}
+		next.Backends.Edit(c.name()).Unpacked = !even
 	}
 	next.LostBlobs = publicLostBlobs(next.LostBlobs.internal().Through(keep.end()))
 	return horizon, nil
@@ -293,7 +291,7 @@ func (st *startup) adoptHistory(ctx context.Context, next *Membership, forced []
 // overruleReplicas applies Force to a first start, as when the state directory was lost with
 // the database. Without a record, only a transaction in common proves that a backend is a
 // replica of source. Other databases are left alone.
-func (st *startup) overruleReplicas(ctx context.Context, next *Membership, source *session) error {
+func (st *startup) overruleReplicas(ctx context.Context, next *membership, source *session) error {
 	for _, b := range st.m.full() {
 		s := b.snapshot().session
 		if s == nil || !b.notForced() {
@@ -305,8 +303,7 @@ func (st *startup) overruleReplicas(ctx context.Context, next *Membership, sourc
 		}
 		mayDiffer := c.Extra > 0 || c.TargetHorizon > c.SourceHorizon || st.rewritten[s] || st.rewritten[source]
 		if c.Shared > 0 && mayDiffer {
-			ensureMap(&next.Overruled)
-			next.Overruled[b.cfg.Name] = c.End
+			next.Backends.Edit(b.cfg.Name).Overruled = c.End
 		}
 	}
 	return nil
@@ -321,7 +318,7 @@ const (
 
 // skipLostIDs prepares a first start on restored data for clients of a predecessor whose membership record and
 // marks were lost. They may know later transactions than log, and hold oids that it does not show.
-func (st *startup) skipLostIDs(ctx context.Context, next *Membership, log candidate) error {
+func (st *startup) skipLostIDs(ctx context.Context, next *membership, log candidate) error {
 	oids, err := log.s.storage.NewOIDs(ctx, 1)
 	if err != nil {
 		return &BackendError{Backend: log.name(), Op: "new oids", Err: err}
@@ -351,15 +348,10 @@ const forcedDescription = compare.ForcedDescription
 // needsPostForceCommit reports whether that transaction is still missing after an earlier forced
 // start.
 func (m *Mirror) needsPostForceCommit() bool {
-	if given := m.ledger.current().GivenUp; given != nil && given.After == m.view.Load().last {
+	if given := m.membership().GivenUp; given != nil && given.After == m.view.Load().last {
 		return true
 	}
-	for _, given := range m.ledger.current().Overruled {
-		if given >= m.view.Load().last {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(m.membership().Backends, func(e roster.Entry) bool { return e.Overruled != 0 && e.Overruled >= m.view.Load().last })
 }
 
 // commitAfterForce commits that transaction, and retries in the background if it cannot do so now.

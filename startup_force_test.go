@@ -36,7 +36,7 @@ func TestEachReasonDecidesWhetherForceApplies(t *testing.T) {
 	} {
 		st := startup{m: &Mirror{}, decided: c.decided}
 		st.m.cfg.Force, st.m.cfg.ForceAgain = c.force, c.again
-		st.m.ledger.record.Store(&c.record)
+		st.m.ledger.assume(membershipOf(c.record))
 		if applies, forgets := st.appliesForce(), st.forgetsForce(); applies != c.applies || forgets != c.forgets {
 			t.Errorf("%s: applies is %v, and forgets is %v", name, applies, forgets)
 		}
@@ -80,13 +80,13 @@ func TestEachReasonDropsABackendThatWasNotForced(t *testing.T) {
 			put(t, m, 0)
 			st := startup{m: m}
 			in, out := st.inspect(t.Context(), []string{"a"})
-			s := state{record: *m.ledger.current(), other: out[0], forced: in[0], otherData: data}
+			s := state{record: m.membership().stored(), other: out[0], forced: in[0], otherData: data}
 			if !st.survivesForce(t.Context(), s.other, s.forced, s.horizon) {
 				t.Fatal("an equal backend is dropped")
 			}
 			synctest.Wait()
 			change(t, &s)
-			m.ledger.record.Store(&s.record)
+			m.ledger.assume(membershipOf(s.record))
 			if st.survivesForce(t.Context(), s.other, s.forced, s.horizon) {
 				t.Errorf("%s: the backend stays in sync", name)
 			}

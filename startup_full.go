@@ -29,11 +29,11 @@ type fullStart struct {
 
 // allowFullStart lets the startup skip writes that do not fit. A first or forced start decides on a
 // log, and must store that decision.
-func (st *startup) allowFullStart(stored Membership) {
+func (st *startup) allowFullStart(stored *membership) {
 	l := &st.m.ledger
 	_, local := l.register.(*FileRegister)
 	force := st.force()
-	l.full = fullStart{inSync: stored.InSync, held: l.closedAt,
+	l.full = fullStart{inSync: stored.Backends.InSync(), held: l.closedAt,
 		allowed: local && stored.Epoch > 0 && (len(force) == 0 || st.forceWasApplied(force))}
 	if stored.Last != nil {
 		l.full.held = max(l.full.held, stored.Last.TID)
@@ -70,7 +70,7 @@ func (st *startup) endFullStart(ctx context.Context) error {
 		return nil
 	}
 	err := unavailable(l.full.err)
-	shrunk := slices.ContainsFunc(l.full.inSync, func(name string) bool { return !slices.Contains(l.current().InSync, name) })
+	shrunk := slices.ContainsFunc(l.full.inSync, func(name string) bool { return !m.membership().Backends.IsInSync(name) })
 	if l.unstored.Load() && shrunk && m.view.Load().last > l.full.held {
 		refused := st.refuse(ctx, err)
 		if e, ok := errors.AsType[*StartError](refused); ok {

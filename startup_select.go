@@ -16,6 +16,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/limits"
+	"github.com/zeoraid/raidstorage/internal/mirror/roster"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 )
 
@@ -46,6 +47,13 @@ type candidate struct {
 
 func (c candidate) name() string { return c.s.b.cfg.Name }
 
+func (c candidate) entry() roster.Entry { return c.s.b.entry() }
+
+// isStranger reports whether the record knows nothing about the data under the name of c.
+func (c candidate) isStranger() bool {
+	return !c.s.m.membership().Backends.Has(c.name()) || c.entry().New
+}
+
 func (c candidate) end() TID {
 	if c.last == nil {
 		return 0
@@ -56,7 +64,7 @@ func (c candidate) end() TID {
 // inspect reads the tails of the open full backends, concurrently. It returns those named in inSync,
 // which it also validates, and the others.
 func (st *startup) inspect(ctx context.Context, inSync []string) (in, out []candidate) {
-	m, closedAt, record := st.m, st.m.ledger.closedAt, st.m.ledger.current()
+	m, closedAt, record := st.m, st.m.ledger.closedAt, st.m.membership()
 	full := m.full()
 	found := make([]*candidate, len(full))
 	var group sync.WaitGroup
@@ -111,17 +119,17 @@ func lastOf(ctx context.Context, s *session) (*Landmark, error) {
 	return last, err
 }
 
-// selectLog removes from next.InSync the backends that fail validation or are too far behind. A
+// selectLog removes from the in-sync set of next the backends that fail validation or are too far behind. A
 // *StartError means that an operator must choose.
-func (st *startup) selectLog(ctx context.Context, next *Membership) error {
+func (st *startup) selectLog(ctx context.Context, next *membership) error {
 	m := st.m
-	in, out := st.inspect(ctx, next.InSync)
+	in, out := st.inspect(ctx, next.Backends.InSync())
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	if slices.ContainsFunc(in, func(c candidate) bool { return c.invalid == "" && !c.s.b.lacksBlobs(m.ledger.current()) }) {
+	if slices.ContainsFunc(in, func(c candidate) bool { return c.invalid == "" && !c.s.b.missesBlobs() }) {
 		for i, c := range in {
-			if c.invalid == "" && c.s.b.lacksBlobs(m.ledger.current()) {
+			if c.invalid == "" && c.s.b.missesBlobs() {
 				in[i].invalid = blobDirReplaced
 			}
 		}
@@ -135,7 +143,7 @@ func (st *startup) selectLog(ctx context.Context, next *Membership) error {
 		st.exclude(next, c, fmt.Sprintf("%s: %s", c.s.storage.Name(), c.invalid))
 		out = append(out, c)
 	}
-	if need := st.floor(next.InSync); len(next.InSync) < need || len(intact) == 0 {
+	if need := st.floor(next.Backends.InSync()); next.Backends.CountInSync() < need || len(intact) == 0 {
 		return st.refuse(ctx, &UnavailableError{InSync: len(intact), Need: need})
 	}
 	keep := longestLog(intact)
@@ -155,7 +163,7 @@ func (st *startup) selectLog(ctx context.Context, next *Membership) error {
 		} else if own {
 			return st.refuseDiverged(ctx, append(intact, out...))
 		}
-		if _, doubtful := m.ledger.doubtful[c.s.b]; !doubtful && c.invalid != blobDirReplaced && c.end() > m.ledger.current().Told[c.name()] {
+		if _, doubtful := m.ledger.doubtful[c.s.b]; !doubtful && c.invalid != blobDirReplaced && c.end() > c.entry().Told {
 			m.ledger.seen[c.s.b] = c.end() // all of its log is accounted for
 		}
 	}
@@ -166,9 +174,9 @@ func (st *startup) selectLog(ctx context.Context, next *Membership) error {
 	return st.adoptLog(ctx, next, intact, longestLog(intact))
 }
 
-// exclude removes c from next.InSync.
-func (st *startup) exclude(next *Membership, c candidate, reason string) {
-	next.InSync = withoutNames(next.InSync, c.name())
+// exclude removes c from the in-sync set of next.
+func (st *startup) exclude(next *membership, c candidate, reason string) {
+	next.Backends.Edit(c.name()).InSync = false
 	next.Reason += "; " + c.name() + ": " + reason
 	if c.invalid != blobDirReplaced {
 		st.m.ledger.seen[c.s.b] = c.end()
@@ -187,7 +195,7 @@ func (st *startup) holdsMore(ctx context.Context, c, keep candidate, made TID) (
 		return false, err
 	}
 	return onWorker(ctx, st.m, "compare", keep.s, func(ctx context.Context) (bool, error) {
-		lacks, err := st.m.ledger.current().lacks(ctx, keep.s.storage, c.last)
+		lacks, err := st.m.membership().lacks(ctx, keep.s.storage, c.last)
 		if lacks != "" || err != nil || c.end() <= made {
 			return lacks != "", err
 		}
@@ -200,9 +208,9 @@ func (st *startup) holdsMore(ctx context.Context, c, keep candidate, made TID) (
 func (st *startup) lastOwnTID() TID {
 	m := st.m
 	if m.ledger.closedAt > 0 {
-		return max(m.ledger.closedAt, m.ledger.current().PackHorizon)
+		return max(m.ledger.closedAt, m.membership().PackHorizon)
 	}
-	return max(m.tids.reserved, m.ledger.current().PackHorizon) // after a crash, the checkpoint is seconds old
+	return max(m.tids.reserved, m.membership().PackHorizon) // after a crash, the checkpoint is seconds old
 }
 
 // writtenByOthers reports whether c, which is not in sync, received transactions after it left the
@@ -211,8 +219,8 @@ func (st *startup) lastOwnTID() TID {
 // count.
 func (st *startup) writtenByOthers(ctx context.Context, c, keep candidate, intact []candidate) (bool, error) {
 	m := st.m
-	name := c.name()
-	if c.s.b.identityChanged() || !slices.Contains(m.ledger.current().Members, name) || slices.Contains(m.ledger.current().New, name) {
+	name, e := c.name(), c.entry()
+	if c.s.b.identityChanged() || c.isStranger() {
 		return st.continues(ctx, c, keep)
 	}
 	if st.isRewritten(c) { // its recovery reports how it differs (rule S15)
@@ -220,14 +228,14 @@ func (st *startup) writtenByOthers(ctx context.Context, c, keep candidate, intac
 			return false, err
 		}
 	}
-	known, ok := m.ledger.current().Left[name]
-	if !ok { // a record of an earlier version: c left before it was written
-		known = TIDFromTime(m.ledger.current().Time) + tidStep
+	known := e.Left
+	if !e.HasLeft { // a record of an earlier version: c left before it was written
+		known = TIDFromTime(m.membership().Time) + tidStep
 	}
-	another := ok && known == 0 // its earlier contents are unknown; see below
-	if held := m.ledger.current().Held[name]; held != nil && c.end() <= known && c.end() > 0 {
+	another := e.HasLeft && known == 0 // its earlier contents are unknown; see below
+	if held := (*Landmark)(e.Held); held != nil && c.end() <= known && c.end() > 0 {
 		lacks, err := onWorker(ctx, m, "inspect", c.s, func(ctx context.Context) (string, error) {
-			return m.ledger.current().lacks(ctx, c.s.storage, held)
+			return m.membership().lacks(ctx, c.s.storage, held)
 		})
 		if err != nil {
 			return false, nil // a fault, but c is not in sync anyway
@@ -243,7 +251,7 @@ func (st *startup) writtenByOthers(ctx context.Context, c, keep candidate, intac
 	default: // it is only now leaving the in-sync set
 		known, another = 0, true
 	}
-	if c.end() <= max(known, m.ledger.current().Told[name], m.ledger.current().Overruled[name]) {
+	if c.end() <= max(known, e.Told, e.Overruled) {
 		return false, nil
 	}
 	own, err := st.holdsMore(ctx, c, keep, known)
@@ -274,19 +282,18 @@ func (st *startup) writtenByOthers(ctx context.Context, c, keep candidate, intac
 // lacks.
 func (st *startup) continues(ctx context.Context, c, keep candidate) (bool, error) {
 	m := st.m
-	record, name := m.ledger.current(), c.name()
-	if c.end() > max(record.Told[name], record.Overruled[name]) && !slices.Contains(record.Disabled, name) { // not yet reported or overruled
+	if e := c.entry(); c.end() > max(e.Told, e.Overruled) && !e.Disabled { // not yet reported or overruled
 		if meant, err := st.isIntendedDatabase(ctx, c, keep); meant || err != nil {
 			return meant, err
 		}
 	}
-	if m.ledger.current().Last == nil || c.end() <= m.ledger.current().Last.TID {
+	if m.membership().Last == nil || c.end() <= m.membership().Last.TID {
 		return false, nil
 	}
 	own, err := onWorker(ctx, m, "inspect", c.s, func(ctx context.Context) (*Landmark, error) {
-		return landmarkAt(ctx, c.s.storage, m.ledger.current().Last.TID)
+		return landmarkAt(ctx, c.s.storage, m.membership().Last.TID)
 	})
-	if err != nil || own == nil || own.Digest != m.ledger.current().Last.Digest {
+	if err != nil || own == nil || own.Digest != m.membership().Last.Digest {
 		return false, err
 	}
 	return st.holdsMore(ctx, c, keep, st.lastOwnTID())
@@ -315,7 +322,7 @@ func (st *startup) isIntendedDatabase(ctx context.Context, c, keep candidate) (b
 
 // adoptLog makes the log of keep authoritative, and excludes the backends that are too far behind
 // it.
-func (st *startup) adoptLog(ctx context.Context, next *Membership, intact []candidate, keep candidate) error {
+func (st *startup) adoptLog(ctx context.Context, next *membership, intact []candidate, keep candidate) error {
 	var behind []string
 	for _, c := range intact {
 		if c.s == keep.s {
@@ -338,11 +345,8 @@ func (st *startup) adoptLog(ctx context.Context, next *Membership, intact []cand
 			continue
 		}
 		behind = append(behind, c.name())
-		if l := st.m.ledger.current().Last; l != nil { // lets the recovery recognize c even if a pack of keep left nothing in common
-			if next.Held == nil {
-				next.Held = make(map[string]*Landmark)
-			}
-			next.Held[c.name()] = l
+		if l := st.m.membership().Last; l != nil { // lets the recovery recognize c even if a pack of keep left nothing in common
+			next.Backends.Edit(c.name()).Held = (*roster.Landmark)(l)
 		}
 		st.exclude(next, c, fmt.Sprintf("needs a resync: missing transactions written to %s while the mirror was down", keep.name()))
 	}
@@ -350,12 +354,49 @@ func (st *startup) adoptLog(ctx context.Context, next *Membership, intact []cand
 		st.m.cfg.Logger.Warn("backend has transactions written outside the mirror; adopting its log",
 			"backend", keep.name(), "storage", keep.s.storage.Name(), "last", formatTime(keep.end()), "behind", behind)
 		next.Reason += fmt.Sprintf("; adopted transactions written to %s outside the mirror, up to %s", keep.name(), formatTime(keep.end()))
-		st.noteRestoredRecord(ctx, next, intact, keep)
+		st.markRestoredWithRecord(ctx, next, intact, keep)
 	}
 	if next.GivenUp != nil && next.GivenUp.After != keep.end() {
 		next.GivenUp = st.remainderOf(next.GivenUp)
 	}
 	return st.recordLandmarks(ctx, next, intact, keep)
+}
+
+// markRestoredWithRecord marks the backends in all that end before keep as overwritten, if the record
+// has been restored together with them. The record then calls them complete, and keep looks as if
+// another program had written to it (rule S9). Only the checksums of a mirror's commits tell the two apart.
+func (st *startup) markRestoredWithRecord(ctx context.Context, next *membership, all []candidate, keep candidate) {
+	for _, c := range all {
+		e := next.Backends.Edit(c.name())
+		_, doubtful := st.m.ledger.doubtful[c.s.b]
+		isBehind := c.end() != 0 && c.end() < keep.end()
+		if !isBehind || c.s.hold() != nil || doubtful || e.New {
+			continue
+		}
+		horizon, err := st.packedTo(ctx, c)
+		if err == nil && next.rewound(c.end(), horizon, keep.end()) && !st.lacksChecksumsAfter(ctx, keep, c.end()) {
+			e.Overwrite(c.end())
+		}
+	}
+}
+
+// lacksChecksumsAfter reports whether c would store checksums, and has none for its last
+// transaction and for the one that follows after.
+func (st *startup) lacksChecksumsAfter(ctx context.Context, c candidate, after TID) bool {
+	prover, err := Can[Prover](c.s.storage)
+	if err != nil {
+		return false
+	}
+	without, _ := onWorker(ctx, st.m, "inspect", c.s, func(ctx context.Context) (bool, error) {
+		first, _, err := compare.FirstFrom(ctx, c.s.storage, after+1, c.end())
+		for _, tid := range []TID{first, c.end()} {
+			if proof, failed := prover.Prove(ctx, tid, nil); failed != nil || proof != ProofNone {
+				return false, err
+			}
+		}
+		return true, err
+	})
+	return without
 }
 
 // recentTerms is how many preceding terms mayBeOwn considers, because takeovers can fail.
@@ -374,9 +415,9 @@ func (st *startup) mayBeOwn(tid TID) bool {
 
 // recordLandmarks sets next.First and next.Last. Last must be a transaction that all in-sync
 // backends hold, because one that any of them may lack was perhaps never acknowledged.
-func (st *startup) recordLandmarks(ctx context.Context, next *Membership, intact []candidate, keep candidate) error {
+func (st *startup) recordLandmarks(ctx context.Context, next *membership, intact []candidate, keep candidate) error {
 	m := st.m
-	if l := m.ledger.current().Last; l != nil { // the recorded landmark also knows its predecessor
+	if l := m.membership().Last; l != nil { // the recorded landmark also knows its predecessor
 		for _, c := range append(intact, keep) {
 			if c.last != nil && c.last.TID == l.TID {
 				c.last.Before = l.Before
@@ -386,7 +427,7 @@ func (st *startup) recordLandmarks(ctx context.Context, next *Membership, intact
 	m.ledger.served = keep.last
 	least, n := keep, 0
 	for _, c := range intact {
-		if !slices.Contains(next.InSync, c.name()) {
+		if !next.Backends.IsInSync(c.name()) {
 			continue
 		}
 		n++
@@ -394,7 +435,7 @@ func (st *startup) recordLandmarks(ctx context.Context, next *Membership, intact
 			least = c
 		}
 	}
-	if n == len(next.InSync) && least.last != nil {
+	if n == next.Backends.CountInSync() && least.last != nil {
 		next.Last = least.last
 	}
 	if keep.last == nil {
@@ -419,7 +460,7 @@ func (st *startup) inFlight(ctx context.Context, c, keep candidate) (bool, error
 	return onWorker(ctx, st.m, "compare", keep.s, func(ctx context.Context) (bool, error) {
 		if c.last != nil {
 			own, err := landmarkAt(ctx, keep.s.storage, c.end())
-			if err != nil || own == nil || c.end() > st.m.ledger.current().PackHorizon && own.Digest != c.last.Digest { // packed away
+			if err != nil || own == nil || c.end() > st.m.membership().PackHorizon && own.Digest != c.last.Digest { // packed away
 				return false, err
 			}
 		}
@@ -446,14 +487,6 @@ func (st *startup) differsOnlyByPack(ctx context.Context, c, keep candidate) (bo
 	})
 }
 
-// recordExternalPack records that a backend was packed outside the mirror. All backends count as
-// unpacked until the mirror's next pack, so that none is blamed for the difference. That includes
-// those outside the in-sync set, which may have been packed in the same way.
-func (m *Membership) recordExternalPack(through TID) {
-	m.PackHorizon = max(m.PackHorizon, through)
-	m.Unpacked = slices.Sorted(slices.Values(m.Members))
-}
-
 // A refused start may be read during an outage. Its error describes each backend, where its log
 // ends and what only it holds, and then gives the command to run and what that would discard.
 
@@ -471,11 +504,11 @@ func (st *startup) refuse(ctx context.Context, cause error) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	e := &StartError{Membership: *m.ledger.current(), Backends: make(map[string]string), why: cause.Error(), cause: st.withLockError(cause)}
+	e := &StartError{Membership: m.membership().stored(), Backends: make(map[string]string), why: cause.Error(), cause: st.withLockError(cause)}
 	if few, ok := errors.AsType[*UnavailableError](cause); ok && few.Need > 0 { // the details are given per backend
 		e.why = (&UnavailableError{InSync: few.InSync, Need: few.Need}).Error()
 	}
-	for _, name := range m.ledger.current().InSync {
+	for _, name := range m.membership().Backends.InSync() {
 		e.Backends[name] = "recorded as in sync, but not configured"
 	}
 	held, copies := st.describeAll(ctx)
@@ -495,7 +528,7 @@ func (st *startup) refuse(ctx context.Context, cause error) error {
 	if hint := st.slowHint(func(b *backend) bool { return b.namedInSync() }); hint != "" {
 		e.Hint, copies = hint, nil
 	}
-	if l := m.ledger.current().Last; l != nil {
+	if l := m.membership().Last; l != nil {
 		e.Hint += fmt.Sprintf(" Clients have seen transactions up to at least %s.", formatTime(l.TID))
 	}
 	if hint := st.salvageHint((*backend).namedInSync); hint != "" {
@@ -514,7 +547,7 @@ func (st *startup) refuse(ctx context.Context, cause error) error {
 // unfinishedCopyHint returns a warning if c may hold only the beginning of a packed log, or "". Unlike
 // other prefixes, that is no earlier state of the database: it lacks every object that changed later.
 func (st *startup) unfinishedCopyHint(ctx context.Context, c candidate) string {
-	if last := st.m.ledger.current().Last; last == nil || c.end() >= last.TID {
+	if last := st.m.membership().Last; last == nil || c.end() >= last.TID {
 		return ""
 	}
 	if _, packed, _ := compare.FirstFrom(ctx, c.s.storage, c.end(), c.end()); !packed {
@@ -549,17 +582,17 @@ func (st *startup) salvageHint(matters func(*backend) bool) string {
 
 // obstructed reports whether b is recorded as in sync, and has failed for a reason that leaves its data intact.
 func (b *backend) obstructed() bool {
-	return slices.Contains(b.m.ledger.current().InSync, b.cfg.Name) && osfile.NamesObstacle(b.bareReason())
+	return b.entry().InSync && osfile.NamesObstacle(b.bareReason())
 }
 
 // rank orders backends with equal tails for the hint: damaged ones lowest, and valid in-sync ones
 // highest.
 func (st *startup) rank(c candidate) int {
-	b, name := c.s.b, c.name()
+	b, e := c.s.b, c.entry()
 	switch {
-	case slices.Contains(st.m.ledger.current().Damaged, name) || b.lacksBlobs(st.m.ledger.current()):
+	case e.Damaged || b.missesBlobs():
 		return 0
-	case slices.Contains(st.m.ledger.current().InSync, name) && !b.identityChanged() && b.snapshot().unexamined():
+	case e.InSync && !b.identityChanged() && b.snapshot().unexamined():
 		return 2
 	}
 	return 1
@@ -570,14 +603,14 @@ func (b *backend) describeStanding() string {
 	m := b.m
 	snap, reason := b.snapshot(), b.bareReason()
 	s, role := snap.session, snap.role.Actual
-	inSync := slices.Contains(m.ledger.current().InSync, b.cfg.Name)
+	inSync := b.entry().InSync
 	switch {
 	case role != RoleFull && inSync:
 		return fmt.Sprintf("recorded as in sync, but now configured as %v", role)
 	case role != RoleFull:
 		return fmt.Sprintf("%v, so not in sync and possibly missing acknowledged transactions", role)
 	case inSync && b.identityChanged():
-		return fmt.Sprintf("recorded as in sync with storage %s, but now configured with %s", m.ledger.current().Identities[b.cfg.Name], b.cfg.Identity)
+		return fmt.Sprintf("recorded as in sync with storage %s, but now configured with %s", b.entry().Identity, b.cfg.Identity)
 	case inSync && (s == nil || s.dead.Load()):
 		return fmt.Sprintf("recorded as in sync, but failed (%s): %s", b.place(), reason)
 	case inSync && !snap.unexamined():
@@ -585,14 +618,14 @@ func (b *backend) describeStanding() string {
 	case inSync:
 		return "recorded as in sync, and reachable"
 	case s == nil:
-		return fmt.Sprintf("not in sync since before epoch %d, and failed: %s", m.ledger.current().Epoch, reason)
+		return fmt.Sprintf("not in sync since before epoch %d, and failed: %s", m.membership().Epoch, reason)
 	}
-	return fmt.Sprintf("reachable, but not in sync and possibly missing acknowledged transactions (membership record: %s)", m.ledger.current().Reason)
+	return fmt.Sprintf("reachable, but not in sync and possibly missing acknowledged transactions (membership record: %s)", m.membership().Reason)
 }
 
 // refuseDiverged returns the error for a start with diverged logs.
 func (st *startup) refuseDiverged(ctx context.Context, copies []candidate) error {
-	e := &StartError{Membership: *st.m.ledger.current(), Backends: make(map[string]string),
+	e := &StartError{Membership: st.m.membership().stored(), Backends: make(map[string]string),
 		why: "each backend holds transactions that another is missing; an operator must choose one"}
 	ctx, cancel := context.WithTimeout(ctx, describeTimeout)
 	defer cancel()
@@ -605,7 +638,7 @@ func (st *startup) refuseDiverged(ctx context.Context, copies []candidate) error
 
 // refuseFirst returns the error for a refused first start, when there is no record.
 func (st *startup) refuseFirst(ctx context.Context, why string, cause error) error {
-	e := &StartError{Membership: *st.m.ledger.current(), Backends: make(map[string]string), why: why, cause: st.withLockError(cause)}
+	e := &StartError{Membership: st.m.membership().stored(), Backends: make(map[string]string), why: why, cause: st.withLockError(cause)}
 	held, copies := st.describeAll(ctx)
 	for _, b := range st.m.full() {
 		e.Backends[b.cfg.Name] = cmp.Or(held[b.cfg.Name], "failed: "+b.bareReason())

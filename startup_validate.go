@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/hex"
 	"fmt"
-	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -90,7 +89,7 @@ func landmarkAt(ctx context.Context, s Storage, tid TID) (*Landmark, error) {
 
 // lacks returns why s is incomplete, given that l belongs to the log. The reason is empty if s
 // holds l, or if a pack explains its absence.
-func (m Membership) lacks(ctx context.Context, s Storage, l *Landmark) (reason string, err error) {
+func (m *membership) lacks(ctx context.Context, s Storage, l *Landmark) (reason string, err error) {
 	if l == nil {
 		return "", nil
 	}
@@ -151,7 +150,7 @@ func holdsOlder(ctx context.Context, s Storage, l *Landmark) (bool, error) {
 
 // checkSameDatabase returns a reason if s begins before this database did. A pack can only make a
 // log begin later.
-func (m Membership) checkSameDatabase(ctx context.Context, s Storage, end TID) (reason string, err error) {
+func (m *membership) checkSameDatabase(ctx context.Context, s Storage, end TID) (reason string, err error) {
 	first, _, err := compare.FirstFrom(ctx, s, 1, end)
 	if err == nil && m.First != nil && first < m.First.TID {
 		return fmt.Sprintf("storage holds a different database, which begins on %s", formatTime(first)), nil
@@ -163,7 +162,7 @@ func (m Membership) checkSameDatabase(ctx context.Context, s Storage, end TID) (
 // is later than the last packed transaction of s. (The mirror's own packs stop at the recorded
 // horizon and keep the last transaction.) The predecessor of l must then be the last packed
 // transaction, and no revision that l replaced may remain.
-func (m Membership) droppedAsGarbage(ctx context.Context, s Storage, l *Landmark, horizon TID) (bool, error) {
+func (m *membership) droppedAsGarbage(ctx context.Context, s Storage, l *Landmark, horizon TID) (bool, error) {
 	if horizon <= m.PackHorizon || horizon != l.Before {
 		return false, nil
 	}
@@ -241,7 +240,7 @@ func (l *ledger) initCheckpoint() {
 	l.checkpoint.mu.Lock()
 	defer l.checkpoint.mu.Unlock()
 	l.checkpoint.tid, l.checkpoint.landmark = served.TID, served
-	if l.current().Last == nil || l.current().Last.TID < served.TID {
+	if l.m.membership().Last == nil || l.m.membership().Last.TID < served.TID {
 		l.scheduleCheckpointLocked()
 	}
 }
@@ -281,7 +280,7 @@ func (k *checkpoint) latestLocked() *Landmark {
 // commit.
 func (l *ledger) saveCheckpoint(ctx context.Context, noter Noter, end TID) {
 	m := l.m
-	n := Note{Epoch: l.current().Epoch, End: end}
+	n := Note{Epoch: l.m.membership().Epoch, End: end}
 	if end != 0 {
 		n.Unused = m.tids.unused()
 	}
@@ -309,9 +308,8 @@ func (l *ledger) saveFinalCheckpoint() {
 	}
 	if noter, ok := l.register.(Noter); ok {
 		l.saveCheckpoint(context.Background(), noter, m.view.Load().last)
-	} else if l.current().Last == nil || l.current().Last.TID < last.TID {
-		next := l.current().next(m.now(), "the mirror was closed")
-		if err := l.set(context.Background(), next); err != nil {
+	} else if l.m.membership().Last == nil || l.m.membership().Last.TID < last.TID {
+		if err := l.update(context.Background(), "the mirror was closed", func(*membership) {}); err != nil {
 			m.cfg.Logger.Warn("cannot checkpoint the last transaction", "tid", last.TID, "err", err)
 		}
 	}
@@ -342,97 +340,10 @@ func (l *ledger) loadCheckpoint(ctx context.Context, record Membership) (Members
 	return record, nil
 }
 
-// complete fills in the landmarks of next, and what is known about the logs of backends outside its
-// in-sync set. The caller holds the commit slot, or is concluding the oldest transaction in flight.
-func (l *ledger) complete(next *Membership) {
-	m := l.m
-	if last := l.checkpoint.latest(); last != nil && (next.Last == nil || last.TID > next.Last.TID) {
-		next.Last = last
-	}
-	if next.First == nil {
-		next.First = l.checkpoint.oldest()
-	}
-	given := TID(m.tids.last.Load()) // may have been in flight on a departing backend; see voteOnce
-	switch {
-	case !m.started && l.closedAt > 0:
-		given = l.closedAt
-	case m.started && given == m.tids.start: // no tid was allocated since startup
-		given = m.view.Load().last
-	}
-	next.Tails, next.Reached = l.tails(next, given), l.reached(next)
-	left, held := make(map[string]TID), make(map[string]*Landmark)
-	for _, b := range m.backends {
-		name := b.cfg.Name
-		known, ok := next.Left[name]
-		seen, compared := l.seen[b]
-		if h := next.Held[name]; h != nil && !slices.Contains(next.InSync, name) {
-			held[name] = h
-		} else if !compared && next.Last != nil && slices.Contains(l.current().InSync, name) && !slices.Contains(next.InSync, name) {
-			held[name] = next.Last
-		}
-		end, doubtful := l.doubtful[b]
-		switch {
-		case slices.Contains(next.InSync, name):
-		case doubtful:
-			ensureMap(&next.Told)
-			left[name], next.Told[name] = 0, end
-			delete(l.seen, b)
-		case next.Roles[name].Actual == RoleAsync: // it keeps receiving the log
-		case slices.Contains(l.current().InSync, name): // seen may be of an empty mount point, whose disk can return
-			left[name] = max(given, seen)
-		case compared:
-			left[name] = max(known, seen)
-		case ok:
-			left[name] = known
-		}
-	}
-	next.Left, next.Held = nil, nil // match the result of a JSON round trip
-	if len(left) > 0 {
-		next.Left = left
-	}
-	if len(held) > 0 {
-		next.Held = held
-	}
-	intact := func(name string, _ TID) bool { return slices.Contains(next.InSync, name) }
-	maps.DeleteFunc(next.Overruled, intact)
-	maps.DeleteFunc(next.Told, intact)
-	for _, name := range next.InSync {
-		setListed(&next.Generation.Matched, name, false)
-	}
-	if next.Uncompared = withoutNames(next.Uncompared, next.InSync...); len(next.Uncompared) == 0 {
-		next.Uncompared = nil
-	}
-}
-
-// tails returns Membership.Tails for next. given is the last allocated tid. A commit up to that tid
-// may have reached only a departing backend, without being acknowledged.
-func (l *ledger) tails(next *Membership, given TID) map[string]Tail {
-	var tails map[string]Tail
-	for _, b := range l.m.backends {
-		name := b.cfg.Name
-		if slices.Contains(next.InSync, name) {
-			continue
-		}
-		known, ok := next.Tails[name]
-		_, compared := l.seen[b] // if so, its extra transactions may be foreign
-		if !compared && slices.Contains(l.current().InSync, name) {
-			known, ok = Tail{After: l.acknowledged(next), Through: given}, true
-			if next.Last != nil {
-				known.After = max(known.After, next.Last.TID)
-			}
-		}
-		if ok {
-			ensureMap(&tails)
-			tails[name] = known
-		}
-	}
-	return tails
-}
-
 // endsEarly returns why c is incomplete if it ends before closedAt, the end of the log at a
 // clean shutdown. Membership.Last alone does not show that, because large transactions, undos
 // and resolved conflicts are not noted there.
-func (m Membership) endsEarly(ctx context.Context, c candidate, closedAt TID) (reason string, err error) {
+func (m *membership) endsEarly(ctx context.Context, c candidate, closedAt TID) (reason string, err error) {
 	if c.end() >= closedAt || closedAt <= m.PackHorizon { // a later pack may remove what an earlier one emptied
 		return "", nil
 	}
@@ -441,37 +352,4 @@ func (m Membership) endsEarly(ctx context.Context, c candidate, closedAt TID) (r
 		return "", err
 	}
 	return fmt.Sprintf("backend is missing the transaction from %s and ends with the transaction from %s", formatTime(closedAt), formatTime(c.end())), nil
-}
-
-// reached returns Membership.Reached for next, a record that is about to be written.
-func (l *ledger) reached(next *Membership) map[string]TID {
-	var all map[string]TID
-	for _, b := range l.m.backends {
-		name := b.cfg.Name
-		tid := next.Reached[name]
-		if slices.Contains(l.current().InSync, name) {
-			tid = l.acknowledged(next)
-		}
-		if next.Overruled[name] != 0 && next.hasGivenUp() { // the forced start has discarded the rest
-			tid = min(tid, next.GivenUp.After)
-		}
-		if tid > 0 && !slices.Contains(next.InSync, name) {
-			ensureMap(&all)
-			all[name] = tid
-		}
-	}
-	return all
-}
-
-// acknowledged returns the last transaction that is known to have been acknowledged. Every
-// backend that the current record calls in sync has held it.
-func (l *ledger) acknowledged(next *Membership) TID {
-	tid := l.m.view.Load().last
-	if last := l.current().Last; last != nil {
-		tid = max(tid, last.TID)
-	}
-	if !l.m.started && !next.hasGivenUp() { // a forced start may have discarded it
-		tid = max(tid, l.closedAt)
-	}
-	return tid
 }

@@ -1,0 +1,9 @@
+// Package roster holds what a mirror remembers about each of its backends, and the rules that depend on
+// nothing else. It has no locks, clock or I/O.
+//
+//	entry.go   what the mirror remembers about a backend, and when it forgets it
+//	roster.go  how the entries follow the configuration
+//	judge.go   when the mirror may discard a backend's log
+//
+// The roster is part of the membership record. The mirror's ledger stores it, and is its only writer.
+package roster
