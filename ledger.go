@@ -249,11 +249,11 @@ func (l *ledger) recordLog(next *membership, s snapshot, e *roster.Entry) {
 // allocated returns the last tid that may have been in flight; see voteOnce.
 func (l *ledger) allocated() TID {
 	m := l.m
-	last := TID(m.tids.last.Load())
+	last, isOwn := m.tids.Last()
 	switch {
 	case !m.started && l.closedAt > 0:
 		return l.closedAt
-	case m.started && last == m.tids.start: // no tid was allocated since startup
+	case m.started && !isOwn: // no tid was allocated since startup
 		return m.view.Load().last
 	}
 	return last

@@ -229,10 +229,17 @@ func (m *Mirror) planEdit(edit func(Change) (Change, error)) (*changePlan, error
 // changeExclusively waits for conflicting operations, makes the change and returns the departed
 // backends.
 func (m *Mirror) changeExclusively(ctx context.Context, noWait bool, first *changePlan, edit func(Change) (Change, error)) ([]*backend, error) {
-	if err := m.exclusion.beginChange(ctx, noWait, first.gone); err != nil {
+	// By name: another change may replace a backend of the first plan before this one runs.
+	gone := convertAll(first.gone, func(b *backend) string { return b.cfg.Name })
+	interrupt := func(name string) {
+		if b := m.backendNamed(name); b != nil {
+			b.interrupt()
+		}
+	}
+	if err := m.exclusion.BeginChange(ctx, noWait, gone, interrupt); err != nil {
 		return nil, err
 	}
-	defer m.exclusion.end()
+	defer m.exclusion.End()
 	if err := m.pipeline.lock(ctx); err != nil {
 		return nil, err
 	}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
+	"github.com/zeoraid/raidstorage/internal/mirror/allocate"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/roster"
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
@@ -65,7 +66,6 @@ func (st *startup) run(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("membership record: %w", err)
 	}
-	m.tids.term, m.oids.termed = termOf(m.ledger.register)
 	st.allocateAbove(from)
 	left := st.open(ctx, func() []*backend { return st.awaited(st.floor(record.Backends.InSync())) })
 	if record.Epoch == 0 {
@@ -94,7 +94,7 @@ func (st *startup) run(ctx context.Context) error {
 	m.setInitialStates()
 	m.started, m.pipeline.startedAt = true, m.view.Load().last
 	st.rememberRestore()
-	m.oids.prepare()
+	m.oids.Prepare()
 	m.ledger.initCheckpoint()
 	return nil
 }
@@ -121,8 +121,8 @@ func (st *startup) loadRecord(ctx context.Context) (*membership, error) {
 // allocateAbove makes the mirror allocate only ids that no predecessor has used, given the stored marks.
 func (st *startup) allocateAbove(from Marks) {
 	m := st.m
-	m.tids.resume(from.TID, m.ledger.unusedTIDs)
-	m.oids.raise(from.OID)
+	m.tids.Resume(from.TID, allocate.Range(m.ledger.unusedTIDs))
+	m.oids.Raise(from.OID)
 }
 
 // activate stores next, makes its in-sync backends equal and serves them.

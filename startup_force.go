@@ -10,6 +10,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/mirror/allocate"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/forced"
 	"github.com/zeoraid/raidstorage/internal/mirror/roster"
@@ -191,7 +192,7 @@ func (st *startup) forcedRecord(ctx context.Context, force []string) (*membershi
 		return next, err
 	}
 	next.First, next.Last = nil, nil
-	until := max(clockTID(m.now()), m.tids.reserved) // tids may be ahead of the clock
+	until := max(allocate.ClockTID(m.now()), m.tids.Inherited()) // tids may be ahead of the clock
 	next.GivenUp = &Tail{After: keep.end(), Through: until}
 	next.Backends.EditAll(func(e *roster.Entry) {
 		if e.InSync = slices.Contains(force, e.Name); e.InSync {
@@ -309,10 +310,10 @@ func (st *startup) overruleReplicas(ctx context.Context, next *membership, sourc
 	return nil
 }
 
-// lostTIDs is how far a lost predecessor's tids can have been ahead of the clock (see tidStep), and
+// lostTIDs is how far a lost predecessor's tids can have been ahead of the clock (see allocate.TIDStep), and
 // lostOIDs is the gap for its oids, enough for 64 of its starts after the last restored object.
 const (
-	lostTIDs = 2 * tidStep
+	lostTIDs = 2 * allocate.TIDStep
 	lostOIDs = 64 * OIDGap
 )
 
@@ -323,7 +324,7 @@ func (st *startup) skipLostIDs(ctx context.Context, next *membership, log candid
 	if err != nil {
 		return &BackendError{Backend: log.name(), Op: "new oids", Err: err}
 	}
-	floor := Marks{TID: max(clockTID(st.m.now())+lostTIDs, log.end()+tidGap)}
+	floor := Marks{TID: max(allocate.ClockTID(st.m.now())+lostTIDs, log.end()+allocate.TIDGap)}
 	if oids[0] < MaxGivenOID-2*lostOIDs {
 		floor.OID = oids[0] + lostOIDs
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
+	"github.com/zeoraid/raidstorage/internal/mirror/allocate"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/limits"
 	"github.com/zeoraid/raidstorage/internal/mirror/roster"
@@ -210,7 +211,7 @@ func (st *startup) lastOwnTID() TID {
 	if m.ledger.closedAt > 0 {
 		return max(m.ledger.closedAt, m.membership().PackHorizon)
 	}
-	return max(m.tids.reserved, m.membership().PackHorizon) // after a crash, the checkpoint is seconds old
+	return max(m.tids.Inherited(), m.membership().PackHorizon) // after a crash, the checkpoint is seconds old
 }
 
 // writtenByOthers reports whether c, which is not in sync, received transactions after it left the
@@ -230,7 +231,7 @@ func (st *startup) writtenByOthers(ctx context.Context, c, keep candidate, intac
 	}
 	known := e.Left
 	if !e.HasLeft { // a record of an earlier version: c left before it was written
-		known = TIDFromTime(m.membership().Time) + tidStep
+		known = TIDFromTime(m.membership().Time) + allocate.TIDStep
 	}
 	another := e.HasLeft && known == 0 // its earlier contents are unknown; see below
 	if held := (*Landmark)(e.Held); held != nil && c.end() <= known && c.end() > 0 {
@@ -407,10 +408,11 @@ const recentTerms = 8
 // since, only the term in the tid shows that.
 func (st *startup) mayBeOwn(tid TID) bool {
 	m := st.m
-	if tid <= max(m.tids.reserved, m.ledger.closedAt) {
+	if tid <= max(m.tids.Inherited(), m.ledger.closedAt) {
 		return true
 	}
-	return m.tids.term != nil && m.ledger.closedAt == 0 && (m.tids.term.Term()-1-uint64(tid))%(1<<termBits) < recentTerms
+	term, clustered := termOf(m.ledger.register)
+	return clustered && m.ledger.closedAt == 0 && (term.Term()-1-uint64(tid))%(1<<allocate.TermBits) < recentTerms
 }
 
 // recordLandmarks sets next.First and next.Last. Last must be a transaction that all in-sync

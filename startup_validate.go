@@ -282,7 +282,7 @@ func (l *ledger) saveCheckpoint(ctx context.Context, noter Noter, end TID) {
 	m := l.m
 	n := Note{Epoch: l.m.membership().Epoch, End: end}
 	if end != 0 {
-		n.Unused = m.tids.unused()
+		n.Unused = Tail(m.tids.Unused())
 	}
 	if last := l.checkpoint.latest(); last != nil {
 		n.Last = *last
