@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/commitqueue"
+	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
 	"github.com/zeoraid/raidstorage/internal/format/oidindex"
 	"github.com/zeoraid/raidstorage/storage"
@@ -174,7 +175,7 @@ func (b *batch) add(ctx context.Context, p *pending, tail commitqueue.Tail) erro
 	for i := range changes {
 		c := &changes[i]
 		r := p.recordFor(c.oid)
-		r.size, r.body, r.blob = c.size, c.payload, c.blob
+		r.Size, r.body, r.blob = c.size, c.payload, c.blob
 	}
 	b.records = b.records[:first+len(p.records)]
 	p.addFooter(tail)
@@ -184,8 +185,8 @@ func (b *batch) add(ctx context.Context, p *pending, tail commitqueue.Tail) erro
 	s.mu.RLock()
 	for i := range p.records {
 		r := &p.records[i]
-		if r.prev = b.latest.swap(r.oid, r.pos); r.prev == 0 {
-			r.prev = s.index.Get(r.oid)
+		if r.Prev = b.latest.swap(r.OID, r.Pos); r.Prev == 0 {
+			r.Prev = s.index.Get(r.OID)
 		}
 	}
 	s.mu.RUnlock()
@@ -195,18 +196,18 @@ func (b *batch) add(ctx context.Context, p *pending, tail commitqueue.Tail) erro
 
 // appendTo appends the transaction as Storage.write writes it. Its data must be in memory.
 func (p *pending) appendTo(b []byte) []byte {
-	meta, length, start := p.t.meta, p.next-trailerLen-p.pos, len(b)
+	meta, length, start := p.t.meta, p.next-datafs.TrailerLen-p.pos, len(b)
 	meta.Extension = p.extension
-	b = appendTxnHeader(b, statusCheckpoint, length, &meta)
+	b = datafs.AppendTxnHeader(b, datafs.StatusCheckpoint, length, &meta)
 	records := len(b)
 	for i := range p.records {
 		r := &p.records[i]
-		b = append(appendRecordHeader(b, &r.recordHeader), r.body.data...)
+		b = append(datafs.AppendRecordHeader(b, &r.RecordHeader), r.body.data...)
 	}
-	b = appendLength(b, length)
+	b = datafs.AppendLength(b, length)
 	if p.checksummed {
 		p.footer.Length = uint32(length)
-		writeFooter(b[start:records], p.footer, addSum(0, b[records:]))
+		datafs.WriteFooter(b[start:records], p.footer, datafs.AddSum(0, b[records:]))
 	}
 	return b
 }

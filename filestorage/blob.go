@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
+	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/storage"
@@ -114,7 +115,7 @@ func (s *Storage) hasRecord(ctx context.Context, oid storage.OID, serial storage
 	}
 	defer r.close()
 	rec, err := r.findRecord(oid, serial)
-	return rec.pos != 0, err
+	return rec.Pos != 0, err
 }
 
 // hasRevision reports whether transaction serial is committed and wrote oid.
@@ -135,14 +136,14 @@ func (s *Storage) hasRevision(ctx context.Context, oid storage.OID, serial stora
 
 func (v *view) hasRevision(ctx context.Context, oid storage.OID, pos int64, serial storage.TID, sc *scratch) (bool, error) {
 	for pos != 0 {
-		h, _, err := v.recordAt(pos, v.end, oid, sc.buf[:maxRecordHeaderLen])
-		if err != nil || h.tid == serial || h.tid < serial && !v.src.order.Load().affects(serial) {
-			return err == nil && h.tid == serial, err
+		h, _, err := v.recordAt(pos, v.end, oid, sc.buf[:datafs.MaxRecordHeaderLen])
+		if err != nil || h.TID == serial || h.TID < serial && !v.src.order.Load().affects(serial) {
+			return err == nil && h.TID == serial, err
 		}
 		if err := ctx.Err(); err != nil {
 			return false, err
 		}
-		pos = h.prev
+		pos = h.Prev
 	}
 	return false, nil
 }

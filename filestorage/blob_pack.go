@@ -9,6 +9,7 @@ import (
 	"slices"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
+	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
 	"github.com/zeoraid/raidstorage/filestorage/internal/vfs"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
@@ -26,7 +27,7 @@ import (
 func (p *packer) removeBlobs() error {
 	s := p.s
 	switched := p.out.Installed()
-	mayFindRollbacks := p.rollbacks && p.packPos > magicLen && s.truncations.Load() == p.truncations
+	mayFindRollbacks := p.rollbacks && p.packPos > datafs.MagicLen && s.truncations.Load() == p.truncations
 	mayFreeBlobs := switched || mayFindRollbacks
 	if s.blobs == nil || !mayFreeBlobs {
 		return nil
@@ -56,7 +57,7 @@ func (p *packer) sweep(names []blobstore.Name, switched, keep bool) (n int, err 
 		return 0, nil
 	}
 	set := newBlobSet(names)
-	before, needed := make([]bool, len(names)), liveBlobs{blobSet: set, marks: make([]bool, len(names)), pos: magicLen}
+	before, needed := make([]bool, len(names)), liveBlobs{blobSet: set, marks: make([]bool, len(names)), pos: datafs.MagicLen}
 	if len(names) > 0 { // otherwise neither file has to be read
 		if switched {
 			if err := p.markBefore(set, before); err != nil {
@@ -141,8 +142,8 @@ func (p *packer) linkOld(sweep *blobstore.Sweep, names []blobstore.Name, stay []
 }
 
 // markBlob sets marks[i] if names[i] belongs to rec.
-func markBlob(names []blobstore.Name, marks []bool, rec recordHeader) {
-	if i, found := slices.BinarySearchFunc(names, blobstore.Name{OID: rec.oid, TID: rec.tid}, blobstore.Compare); found {
+func markBlob(names []blobstore.Name, marks []bool, rec datafs.RecordHeader) {
+	if i, found := slices.BinarySearchFunc(names, blobstore.Name{OID: rec.OID, TID: rec.TID}, blobstore.Compare); found {
 		marks[i] = true
 	}
 }
@@ -164,17 +165,17 @@ func newBlobSet(names []blobstore.Name) *blobSet {
 func (s *blobSet) word(oid storage.OID) *uint64 { return &s.oids[uint64(oid/64)&uint64(len(s.oids)-1)] }
 
 // mark is markBlob for s.names.
-func (s *blobSet) mark(marks []bool, rec recordHeader) {
-	if *s.word(rec.oid)&(1<<(rec.oid%64)) != 0 {
+func (s *blobSet) mark(marks []bool, rec datafs.RecordHeader) {
+	if *s.word(rec.OID)&(1<<(rec.OID%64)) != 0 {
 		markBlob(s.names, marks, rec)
 	}
 }
 
 // markBefore marks the blobs whose records are in the pre-pack file.
 func (p *packer) markBefore(set *blobSet, marks []bool) error {
-	p.rewind()
-	_, err := p.transactions(magicLen, p.end, func(h txnHeader) (bool, error) {
-		return true, p.records(h, func(rec recordHeader) error {
+	p.w.Rewind()
+	_, err := p.transactions(datafs.MagicLen, p.end, func(h datafs.TxnHeader) (bool, error) {
+		return true, p.records(h, func(rec datafs.RecordHeader) error {
 			set.mark(marks, rec)
 			return nil
 		})
@@ -189,13 +190,13 @@ func (r *logReader) markBlobs(pos int64, set *blobSet, marks []bool) error {
 		if err != nil {
 			return err
 		}
-		err = r.step(func() (*defect, error) {
-			return r.w.eachRecord(h, func(rec recordHeader) { set.mark(marks, rec) })
+		err = r.step(func() (*datafs.Defect, error) {
+			return r.w.EachRecord(h, func(rec datafs.RecordHeader) { set.mark(marks, rec) })
 		})
 		if err != nil {
 			return err
 		}
-		pos = h.next()
+		pos = h.Next()
 	}
 	return nil
 }
@@ -224,11 +225,12 @@ func (b *liveBlobs) catchUp() error {
 	s.mu.RUnlock()
 	for _, t := range queued {
 		for _, r := range t.Records {
-			b.mark(b.marks, recordHeader{oid: r.OID, tid: t.TID})
+			b.mark(b.marks, datafs.RecordHeader{OID: r.OID, TID: t.TID})
 		}
 	}
-	r.end, r.w.end, r.w.n = end, end, 0
-	if err := r.step(func() (*defect, error) { return nil, nil }); err != nil {
+	r.end, r.w.End = end, end
+	r.w.Discard()
+	if err := r.step(func() (*datafs.Defect, error) { return nil, nil }); err != nil {
 		return err
 	}
 	if err := r.markBlobs(b.pos, b.blobSet, b.marks); err != nil {
@@ -298,11 +300,11 @@ func (p *packer) rolledBack(names []blobstore.Name, unknown []int) ([]int, error
 	logged := make(map[storage.TID]bool)
 	borders := make(map[int]bool) // indexes in tids that follow a logged transaction
 	first := storage.MaxTID
-	p.rewind()
-	_, err := p.transactions(magicLen, p.end, func(h txnHeader) (bool, error) {
-		first = min(first, h.tid)
-		if i, found := slices.BinarySearch(tids, h.tid); found {
-			logged[h.tid] = true
+	p.w.Rewind()
+	_, err := p.transactions(datafs.MagicLen, p.end, func(h datafs.TxnHeader) (bool, error) {
+		first = min(first, h.TID)
+		if i, found := slices.BinarySearch(tids, h.TID); found {
+			logged[h.TID] = true
 		} else if i > 0 && i < len(tids) {
 			borders[i] = true
 		}
@@ -375,12 +377,12 @@ func lastTIDOf(path string) (last storage.TID, err error) {
 	}
 	defer func() { err = errors.Join(err, f.Close()) }()
 	info := f.Info()
-	w := window{r: f, end: info.Size(), back: true}
-	h, bad, err := w.before(info.Size())
+	w := datafs.Window{File: f, End: info.Size(), Backward: true}
+	h, bad, err := w.Before(info.Size())
 	if bad != nil {
-		err = fmt.Errorf("%s: %s", path, bad.reason)
+		err = fmt.Errorf("%s: %s", path, bad.Reason)
 	}
-	return h.tid, err
+	return h.TID, err
 }
 
 // checkPackedLog returns an error unless the log contains the result of the interrupted pack.
@@ -457,7 +459,7 @@ func (s *Storage) sweepOldFile(ctx context.Context, old string) (n int, err erro
 		return 0, err
 	}
 	info := f.Info()
-	p := &packer{s: s, ctx: ctx, f: f, w: window{r: f, buf: make([]byte, packBuffer)}}
+	p := &packer{s: s, ctx: ctx, f: f, w: datafs.Window{File: f, Buf: make([]byte, packBuffer)}}
 	p.grow(info.Size())
 	names, err := s.blobs.List(ctx)
 	if err != nil {

@@ -16,7 +16,7 @@ func (p *pending) installBlobs(ctx context.Context) error {
 	}
 	for i := range p.records {
 		r := &p.records[i]
-		if r.blob == nil && r.undone == 0 && p.t.s.blobs.HasNoOrphan(r.oid) {
+		if r.blob == nil && r.undone == 0 && p.t.s.blobs.HasNoOrphan(r.OID) {
 			continue // nearly all records
 		}
 		if err := ctx.Err(); err != nil {
@@ -31,12 +31,12 @@ func (p *pending) installBlobs(ctx context.Context) error {
 
 func (p *pending) installBlob(ctx context.Context, r *pendingRecord) (err error) {
 	var earlier storage.TID
-	if r.blob == nil && r.undone != 0 && r.back != 0 {
+	if r.blob == nil && r.undone != 0 && r.Back != 0 {
 		if earlier, err = p.earlierBlob(ctx, r); err != nil {
 			return err
 		}
 	}
-	blobs, name, placed := p.t.s.blobs, blobstore.Name{OID: r.oid, TID: p.tid}, false
+	blobs, name, placed := p.t.s.blobs, blobstore.Name{OID: r.OID, TID: p.tid}, false
 	switch {
 	case r.blob != nil:
 		placed, err = blobs.Install(ctx, r.blob, name, p.t.meta.Deferred)
@@ -56,21 +56,21 @@ func (p *pending) installBlob(ctx context.Context, r *pendingRecord) (err error)
 // file is missing.
 func (p *pending) earlierBlob(ctx context.Context, r *pendingRecord) (storage.TID, error) {
 	s := p.t.s
-	for pos := r.back; ; {
-		state, err := s.stateAt(ctx, r.oid, pos, p.pos)
+	for pos := r.Back; ; {
+		state, err := s.stateAt(ctx, r.OID, pos, p.pos)
 		if err != nil {
 			return 0, err
 		}
-		if err = s.blobs.Locator().Stat(r.oid, state.tid); err == nil {
-			return state.tid, nil
+		if err = s.blobs.Locator().Stat(r.OID, state.TID); err == nil {
+			return state.TID, nil
 		}
 		if !isMissing(err) {
 			return 0, s.ioError("vote: look up the earlier blob", err)
 		}
-		if state.back == 0 {
+		if state.Back == 0 {
 			return 0, p.checkNotBlob(ctx, r.undone, state)
 		}
-		pos = state.back
+		pos = state.Back
 	}
 }
 
@@ -79,13 +79,13 @@ const maxBlobRecord = 1 << 10
 
 // checkNotBlob returns an *UndoError if the revision is of the blob class.
 func (p *pending) checkNotBlob(ctx context.Context, undone storage.TID, state objectState) error {
-	if state.size > maxBlobRecord {
+	if state.Size > maxBlobRecord {
 		return nil
 	}
 	v := p.t.s.committerView(ctx, p.pos)
-	data, err := v.bytesAt(state.recordHeader)
-	if err == nil && p.t.s.blobs.Locator().Needs(state.oid, state.tid, data) {
-		return &storage.UndoError{TID: undone, OID: state.oid, Reason: "the blob to restore is missing"}
+	data, err := v.bytesAt(state.RecordHeader)
+	if err == nil && p.t.s.blobs.Locator().Needs(state.OID, state.TID, data) {
+		return &storage.UndoError{TID: undone, OID: state.OID, Reason: "the blob to restore is missing"}
 	}
 	return err
 }
@@ -98,15 +98,15 @@ func (p *pending) removeInstalled() {
 
 // isBlob reports whether the record is of the blob class, or is encoded and may be.
 func (p *pending) isBlob(ctx context.Context, r *pendingRecord) (bool, error) {
-	if r.size > maxBlobRecord {
+	if r.Size > maxBlobRecord {
 		return false, nil
 	}
-	if r.back == 0 {
+	if r.Back == 0 {
 		data, err := p.t.bytes(r.body)
 		return err == nil && (pickleref.IsBlob(data) || pickleref.MayBeEncodedBlob(data)), err
 	}
-	state, err := p.t.s.stateAt(ctx, r.oid, r.back, p.pos)
-	if err != nil || state.source.size > maxBlobRecord {
+	state, err := p.t.s.stateAt(ctx, r.OID, r.Back, p.pos)
+	if err != nil || state.source.Size > maxBlobRecord {
 		return false, err
 	}
 	v := p.t.s.committerView(ctx, p.pos)

@@ -19,6 +19,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
 	"github.com/zeoraid/raidstorage/filestorage/internal/commitqueue"
+	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
 	"github.com/zeoraid/raidstorage/filestorage/internal/vfs"
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
@@ -139,8 +140,8 @@ func (w *byteWriter) begin(python2 bool) (err error) {
 	if err := s.completePostponed(); err != nil {
 		return err
 	}
-	if w.written == magicLen {
-		if err := s.f.Overwrite([]byte(magicFor(python2)), 0); err != nil {
+	if w.written == datafs.MagicLen {
+		if err := s.f.Overwrite([]byte(datafs.MagicFor(python2)), 0); err != nil {
 			return s.ioError("copy", err)
 		}
 		s.python2.Store(python2)
@@ -165,7 +166,7 @@ func (w *byteWriter) writeFence() error {
 		return err
 	}
 	w.fence = w.tail.End
-	return w.s.f.WriteAhead(appendTxnHeader(nil, statusCheckpoint, 0, &storage.Meta{}), w.fence)
+	return w.s.f.WriteAhead(datafs.AppendTxnHeader(nil, datafs.StatusCheckpoint, 0, &storage.Meta{}), w.fence)
 }
 
 // stageBlob receives the blob of rec, unless it is lost (rule V9).
@@ -196,7 +197,7 @@ func (w *byteWriter) append(p logcopy.Piece) (err error) {
 	switch {
 	case p.Pos != w.written: // rule V7
 		return fmt.Errorf("resync target ends at offset %d, expected %d: another process is writing to it", w.written, p.Pos)
-	case addSum(0, p.Data) != p.Sum || starts && len(p.Data) < minTxnLen:
+	case datafs.AddSum(0, p.Data) != p.Sum || starts && len(p.Data) < datafs.MinTxnLen:
 		return fmt.Errorf("copy to %s: the bytes for offset %d were damaged in transit", s.path, p.Pos)
 	case w.journal == nil:
 		err = w.begin(p.Python2)
@@ -207,7 +208,7 @@ func (w *byteWriter) append(p logcopy.Piece) (err error) {
 		return err
 	}
 	if p.Pos == w.fence {
-		w.status = storage.TxnStatus(p.Data[statusOffset])
+		w.status = storage.TxnStatus(p.Data[datafs.StatusOffset])
 	}
 	if err = s.f.AppendCopied(p.Data, p.Pos, p.Pos == w.fence); err == nil {
 		err = binary.Write(w.entries, binary.BigEndian, journaledPiece{p.Pos, uint32(len(p.Data)), p.Sum, p.Last != 0})
@@ -219,46 +220,46 @@ func (w *byteWriter) append(p logcopy.Piece) (err error) {
 	if p.Last == 0 {
 		return nil
 	}
-	from := window{r: s.f.Raw(), end: w.written}
+	from := datafs.Window{File: s.f.Raw(), End: w.written}
 	if starts {
-		from.buf, from.off, from.n = p.Data, p.Pos, len(p.Data)
+		from.Adopt(p.Data, p.Pos)
 	}
 	return w.index(&from)
 }
 
 // index adds the transactions that a piece has completed to the run, or none of them.
-func (w *byteWriter) index(from *window) error {
+func (w *byteWriter) index(from *datafs.Window) error {
 	run, tail := w.run, w.tail
-	var rec recordHeader
+	var rec datafs.RecordHeader
 	for tail.End < w.written {
-		h, bad, err := from.header(tail.End)
+		h, bad, err := from.Header(tail.End)
 		if bad != nil || err != nil {
 			return w.s.readError(bad, err)
 		}
-		if h.tid <= tail.TID {
-			return &storage.TIDOrderError{TID: h.tid, Last: tail.TID}
+		if h.TID <= tail.TID {
+			return &storage.TIDOrderError{TID: h.TID, Last: tail.TID}
 		}
 		first := len(run.entries)
-		for pos := h.records(); pos < h.end(); pos = rec.next() {
-			if bad, err := from.readRecord(&rec, pos, &h); bad != nil || err != nil {
+		for pos := h.Records(); pos < h.End(); pos = rec.Next() {
+			if bad, err := from.ReadRecord(&rec, pos, &h); bad != nil || err != nil {
 				return w.s.readError(bad, err)
 			}
 			if err := w.removeOrphan(from, &rec); err != nil {
 				return err
 			}
-			if run.entries = append(run.entries, oidindex.Entry{OID: rec.oid, Pos: pos}); rec.oid <= storage.MaxGivenOID {
-				run.highest = max(run.highest, rec.oid)
+			if run.entries = append(run.entries, oidindex.Entry{OID: rec.OID, Pos: pos}); rec.OID <= storage.MaxGivenOID {
+				run.highest = max(run.highest, rec.OID)
 			}
-			if len(run.entries)%batchRecords == 0 && from.off > h.pos { // a large transaction is read from the file
+			if len(run.entries)%batchRecords == 0 && from.Start() > h.Pos { // a large transaction is read from the file
 				deadline.Report(w.ctx)
 			}
 		}
-		if h.pos == w.fence {
-			h.status = w.status
+		if h.Pos == w.fence {
+			h.Status = w.status
 		}
-		place := logfile.Txn{Pos: h.pos, End: h.next(), Status: h.status}
-		run.txns = append(run.txns, &commitqueue.Txn{Txn: place, TID: h.tid, Records: run.entries[first:]})
-		tail = commitqueue.Position{End: h.next(), TID: h.tid}
+		place := logfile.Txn{Pos: h.Pos, End: h.Next(), Status: h.Status}
+		run.txns = append(run.txns, &commitqueue.Txn{Txn: place, TID: h.TID, Records: run.entries[first:]})
+		tail = commitqueue.Position{End: h.Next(), TID: h.TID}
 	}
 	for name, blob := range w.staged {
 		if _, err := w.s.blobs.Install(w.ctx, blob, name, true); err != nil {
@@ -272,14 +273,14 @@ func (w *byteWriter) index(from *window) error {
 }
 
 // removeOrphan keeps a file that an uncommitted transaction has left from becoming the blob of rec.
-func (w *byteWriter) removeOrphan(from *window, rec *recordHeader) error {
-	blobs, name := w.s.blobs, blobstore.Name{OID: rec.oid, TID: rec.tid}
-	if blobs == nil || blobs.HasNoOrphan(rec.oid) || w.staged[name] != nil {
+func (w *byteWriter) removeOrphan(from *datafs.Window, rec *datafs.RecordHeader) error {
+	blobs, name := w.s.blobs, blobstore.Name{OID: rec.OID, TID: rec.TID}
+	if blobs == nil || blobs.HasNoOrphan(rec.OID) || w.staged[name] != nil {
 		return nil
 	}
 	return blobs.RemoveOrphan(name, func() (bool, error) {
-		data, err := from.at(rec.data(), int(min(rec.size, maxBlobRecord)))
-		return rec.back != 0 || pickleref.IsBlob(data) || pickleref.MayBeEncodedBlob(data), err
+		data, err := from.At(rec.Data(), int(min(rec.Size, maxBlobRecord)))
+		return rec.Back != 0 || pickleref.IsBlob(data) || pickleref.MayBeEncodedBlob(data), err
 	})
 }
 
@@ -436,7 +437,7 @@ func (s *Storage) adoptFilled(ctx context.Context, summed int64) int64 {
 			continue
 		}
 		follows := p.Pos <= summed && end <= s.end && p.Size <= logcopy.MaxPiece
-		matches := follows && osfile.ReadFull(s.f.Raw(), buf[:p.Size], p.Pos) == nil && addSum(0, buf[:p.Size]) == p.Sum
+		matches := follows && osfile.ReadFull(s.f.Raw(), buf[:p.Size], p.Pos) == nil && datafs.AddSum(0, buf[:p.Size]) == p.Sum
 		if !matches || s.f.Adopt(ctx, summed, end) != nil {
 			break
 		}

@@ -3,6 +3,7 @@ package filestorage
 import (
 	"errors"
 
+	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/format/oidindex"
@@ -31,15 +32,15 @@ type examiner struct {
 
 // shouldExamine reports whether data without sums follows after, and an examination is the quickest way to copy it.
 func (b *byteReader) shouldExamine(after logcopy.Prefix) bool {
-	if b.s.peers == nil || b.src.order.Load() != nil || after.End < magicLen || !b.src.Coverage().Uncompared {
+	if b.s.peers == nil || b.src.order.Load() != nil || after.End < datafs.MagicLen || !b.src.Coverage().Uncompared {
 		return false
 	}
 	if after.End > maxRereadFactor*(b.end-after.End) || b.src.FirstUncovered(after.End, b.end) == b.end {
 		return false
 	}
 	mayMatch := false
-	err := b.step(func() (_ *defect, err error) {
-		mayMatch, err = endsWith(b.w.r, after.End, after.Last)
+	err := b.step(func() (_ *datafs.Defect, err error) {
+		mayMatch, err = endsWith(b.w.File, after.End, after.Last)
 		return nil, err
 	})
 	return mayMatch && err == nil
@@ -56,7 +57,7 @@ func (b *byteReader) examineAll(after logcopy.Prefix) error {
 		return nil
 	}
 	x := &examiner{order: order, latest: oidindex.New(), skipped: logfile.NewDigester()}
-	b.examiner, b.sent, b.pos, b.tid = x, magicLen, magicLen, 0
+	b.examiner, b.sent, b.pos, b.tid = x, datafs.MagicLen, datafs.MagicLen, 0
 	if err := b.readUpTo(after.End); err != nil || (logcopy.Prefix{End: b.pos, Last: b.tid, Digest: x.skipped.Sum()}) != after {
 		return err
 	}
@@ -73,11 +74,11 @@ func (b *byteReader) examineAll(after logcopy.Prefix) error {
 func (b *byteReader) skips() bool { return b.examiner != nil && b.examiner.skipped != nil }
 
 // isInOrder adds the transaction h to the check of the tids, and reports whether they may still all increase.
-func (b *byteReader) isInOrder(h txnHeader) (bool, error) {
+func (b *byteReader) isInOrder(h datafs.TxnHeader) (bool, error) {
 	if b.examiner == nil {
 		return true, nil
 	}
-	if err := b.buffer(min(h.next()-h.pos, h.headerLen()+maxRecordHeaderLen)); err != nil {
+	if err := b.buffer(min(h.Next()-h.Pos, h.HeaderLen()+datafs.MaxRecordHeaderLen)); err != nil {
 		return false, err
 	}
 	if err := b.examiner.order.checkTID(h, &b.w); err != nil && !errors.Is(err, errOrderLearned) {
@@ -95,10 +96,10 @@ func (b *byteReader) unlessFlaw(err error) error {
 }
 
 // examineRecord adds the next record of the transaction h. A defect shows at its last record, or earlier.
-func (b *byteReader) examineRecord(h *txnHeader, rec *recordHeader) (bad *defect, err error) {
+func (b *byteReader) examineRecord(h *datafs.TxnHeader, rec *datafs.RecordHeader) (bad *datafs.Defect, err error) {
 	x := b.examiner
-	x.batch, x.prevs = append(x.batch, oidindex.Entry{OID: rec.oid, Pos: rec.pos}), append(x.prevs, rec.prev)
-	if len(x.batch) < oidindex.WarmBatch && rec.next() < h.end() {
+	x.batch, x.prevs = append(x.batch, oidindex.Entry{OID: rec.OID, Pos: rec.Pos}), append(x.prevs, rec.Prev)
+	if len(x.batch) < oidindex.WarmBatch && rec.Next() < h.End() {
 		return nil, nil
 	}
 	x.latest.Warm(x.batch)
@@ -110,18 +111,18 @@ func (b *byteReader) examineRecord(h *txnHeader, rec *recordHeader) (bad *defect
 }
 
 // checkPrevious checks prev, the previous-record pointer of rec.
-func (b *byteReader) checkPrevious(h *txnHeader, rec oidindex.Entry, prev int64) (*defect, error) {
+func (b *byteReader) checkPrevious(h *datafs.TxnHeader, rec oidindex.Entry, prev int64) (*datafs.Defect, error) {
 	previous := b.examiner.latest.Get(rec.OID)
 	b.examiner.latest.Set(rec.OID, rec.Pos)
-	if prev == previous || prev == 0 && h.status == storage.StatusPacked {
+	if prev == previous || prev == 0 && h.Status == storage.StatusPacked {
 		return nil, nil
 	}
-	if previous > h.pos { // Python's records of one object in one transaction share their predecessor
-		if sibling, bad, err := b.w.record(previous, *h); bad != nil || err != nil || sibling.prev == prev {
+	if previous > h.Pos { // Python's records of one object in one transaction share their predecessor
+		if sibling, bad, err := b.w.Record(previous, *h); bad != nil || err != nil || sibling.Prev == prev {
 			return bad, err
 		}
 	}
-	return &defect{pos: rec.Pos, oid: rec.OID, tid: h.tid, reason: "record does not point to the object's previous revision"}, nil
+	return &datafs.Defect{Pos: rec.Pos, OID: rec.OID, TID: h.TID, Reason: "record does not point to the object's previous revision"}, nil
 }
 
 // indexMatches reports whether the storage's index leads to the last examined record of each object, and to no other.
@@ -164,9 +165,9 @@ func (b *byteReader) entriesFrom(from storage.OID, batch []oidindex.Entry) []oid
 // lastExamined follows an entry of the index back through the commits that the examination has not seen.
 func (b *byteReader) lastExamined(e oidindex.Entry) (_ int64, err error) {
 	for e.Pos >= b.pos && err == nil {
-		err = b.step(func() (*defect, error) {
-			rec, _, err := b.recordAt(e.Pos, b.end, e.OID, make([]byte, maxRecordHeaderLen))
-			e.Pos = rec.prev
+		err = b.step(func() (*datafs.Defect, error) {
+			rec, _, err := b.recordAt(e.Pos, b.end, e.OID, make([]byte, datafs.MaxRecordHeaderLen))
+			e.Pos = rec.Prev
 			return nil, err
 		})
 		deadline.Report(b.ctx)

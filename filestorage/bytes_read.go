@@ -8,6 +8,7 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
@@ -40,12 +41,12 @@ func (c byteCopier) Prefix(ctx context.Context) (logcopy.Prefix, error) {
 
 // prefix describes the log up to end, or returns the zero value if that cannot be part of a byte copy.
 func (r *logReader) prefix(end int64, last storage.TID) (p logcopy.Prefix, err error) {
-	covered := end == magicLen || magicLen < end && end <= r.end && r.src.FirstUncovered(0, end) == end
+	covered := end == datafs.MagicLen || datafs.MagicLen < end && end <= r.end && r.src.FirstUncovered(0, end) == end
 	if !covered || r.s.peers == nil || r.src.order.Load() != nil {
 		return p, nil
 	}
 	p.End, p.Last = end, last
-	err = r.step(func() (_ *defect, err error) {
+	err = r.step(func() (_ *datafs.Defect, err error) {
 		p.Digest, err = r.src.Digest(r.ctx, end)
 		return nil, err
 	})
@@ -125,7 +126,7 @@ func (b *byteReader) run(after logcopy.Prefix) error {
 
 // readUpTo yields the transactions before the position end, as far as they can be copied.
 func (b *byteReader) readUpTo(end int64) error {
-	for b.pos+minTxnLen <= end {
+	for b.pos+datafs.MinTxnLen <= end {
 		if accepted, err := b.readNext(end); err != nil {
 			return err
 		} else if !accepted {
@@ -136,7 +137,7 @@ func (b *byteReader) readUpTo(end int64) error {
 }
 
 func (b *byteReader) readNext(end int64) (accepted bool, _ error) {
-	if err := b.buffer(txnHeaderLen); err != nil {
+	if err := b.buffer(datafs.TxnHeaderLen); err != nil {
 		return false, err
 	}
 	h, err := b.header(b.pos)
@@ -146,8 +147,8 @@ func (b *byteReader) readNext(end int64) (accepted bool, _ error) {
 	if inOrder, err := b.isInOrder(h); !inOrder {
 		return false, err
 	}
-	finished := h.status == storage.StatusNormal || h.status == storage.StatusPacked
-	if !finished || h.tid <= b.tid || h.tid > b.through || h.next() > end {
+	finished := h.Status == storage.StatusNormal || h.Status == storage.StatusPacked
+	if !finished || h.TID <= b.tid || h.TID > b.through || h.Next() > end {
 		return false, nil
 	}
 	return b.accept(h)
@@ -155,7 +156,7 @@ func (b *byteReader) readNext(end int64) (accepted bool, _ error) {
 
 // buffer brings n bytes at b.pos into the window.
 func (b *byteReader) buffer(n int64) error {
-	if b.w.holds(b.pos, b.pos+n) {
+	if b.w.Holds(b.pos, b.pos+n) {
 		return nil
 	}
 	if err := b.flush(); err != nil {
@@ -167,7 +168,8 @@ func (b *byteReader) buffer(n int64) error {
 // reclaim must precede a move of the window.
 func (b *byteReader) reclaim() {
 	if b.lent {
-		b.w.buf, b.spare, b.w.n, b.lent = b.spare, b.w.buf, 0, false
+		b.w.Buf, b.spare, b.lent = b.spare, b.w.Buf, false
+		b.w.Discard()
 	}
 }
 
@@ -176,31 +178,31 @@ func (b *byteReader) load(n int64) error {
 	const mask = logfile.BlockSize - 1
 	w, from := &b.w, b.sent&^mask
 	var overlap []byte
-	if w.holds(from, from) {
-		overlap = w.buf[from-w.off : w.n]
+	if w.Holds(from, from) {
+		overlap = w.Buffered(from)
 	}
 	b.reclaim()
 	size := int(min(max(from+pieceSize, (b.sent+n+mask)&^mask), b.end) - from)
-	w.buf, w.off, w.n = slices.Grow(w.buf[:0], size)[:size], from, size
-	kept := copy(w.buf, overlap)
-	return b.step(func() (*defect, error) { return nil, osfile.ReadFull(w.r, w.buf[kept:], from+int64(kept)) })
+	w.Adopt(slices.Grow(w.Buf[:0], size)[:size], from)
+	kept := copy(w.Buf, overlap)
+	return b.step(func() (*datafs.Defect, error) { return nil, osfile.ReadFull(w.File, w.Buf[kept:], from+int64(kept)) })
 }
 
 // accept adds the transaction h with its blobs. It leaves a damaged one to a resync by records (rule V16).
-func (b *byteReader) accept(h txnHeader) (intact bool, err error) {
-	large := h.next()-h.pos > logcopy.MaxPiece-2*logfile.BlockSize
+func (b *byteReader) accept(h datafs.TxnHeader) (intact bool, err error) {
+	large := h.Next()-h.Pos > logcopy.MaxPiece-2*logfile.BlockSize
 	if large {
 		err = b.flush()
 		b.reclaim()
 	} else {
-		err = b.buffer(h.next() - h.pos)
+		err = b.buffer(h.Next() - h.Pos)
 	}
 	if err != nil {
 		return false, err
 	}
 	var blobs []storage.Record
-	err = b.step(func() (bad *defect, _ error) {
-		damaged, err := b.w.damaged(h)
+	err = b.step(func() (bad *datafs.Defect, _ error) {
+		damaged, err := b.w.Damaged(h)
 		if intact = !damaged; intact && err == nil {
 			blobs, bad, err = b.findBlobs(&h)
 		}
@@ -216,7 +218,7 @@ func (b *byteReader) accept(h txnHeader) (intact bool, err error) {
 	}
 	b.blobs = append(b.blobs, blobs...)
 	b.addSeekPoint(h)
-	b.pos, b.tid, b.transactions = h.next(), h.tid, b.transactions+1
+	b.pos, b.tid, b.transactions = h.Next(), h.TID, b.transactions+1
 	if large || b.blobCount >= pieceBlobs {
 		err = b.flush()
 	}
@@ -224,19 +226,19 @@ func (b *byteReader) accept(h txnHeader) (intact bool, err error) {
 }
 
 // findBlobs checks the structure of the transaction h, and returns its values of logcopy.Piece.Record.
-func (b *byteReader) findBlobs(h *txnHeader) (found []storage.Record, bad *defect, err error) {
-	var rec recordHeader
-	filter := b.filterAt(h.pos)
-	for pos := h.records(); pos < h.end(); pos = rec.next() {
-		if bad, err = b.w.readRecord(&rec, pos, h); bad == nil && err == nil && b.examiner != nil {
+func (b *byteReader) findBlobs(h *datafs.TxnHeader) (found []storage.Record, bad *datafs.Defect, err error) {
+	var rec datafs.RecordHeader
+	filter := b.filterAt(h.Pos)
+	for pos := h.Records(); pos < h.End(); pos = rec.Next() {
+		if bad, err = b.w.ReadRecord(&rec, pos, h); bad == nil && err == nil && b.examiner != nil {
 			bad, err = b.examineRecord(h, &rec)
 		}
 		if bad != nil || err != nil {
 			return nil, bad, err
 		}
-		out := storage.Record{OID: rec.oid, TID: rec.tid}
-		if rec.size > 0 {
-			out.Data, err = b.w.at(rec.data(), int(min(rec.size, windowSize))) // the start shows the class
+		out := storage.Record{OID: rec.OID, TID: rec.TID}
+		if rec.Size > 0 {
+			out.Data, err = b.w.At(rec.Data(), int(min(rec.Size, datafs.WindowSize))) // the start shows the class
 		} else {
 			err = b.fill(&out, rec)
 		}
@@ -247,26 +249,27 @@ func (b *byteReader) findBlobs(h *txnHeader) (found []storage.Record, bad *defec
 		case err != nil:
 			return nil, nil, err
 		case pickleref.MayBeEncodedBlob(out.Data):
-			found = append(found, storage.Record{OID: rec.oid, TID: rec.tid, OpenBlob: out.OpenBlob, Data: slices.Clone(out.Data)})
+			found = append(found, storage.Record{OID: rec.OID, TID: rec.TID, OpenBlob: out.OpenBlob, Data: slices.Clone(out.Data)})
 		case out.OpenBlob != nil:
-			found = append(found, storage.Record{OID: rec.oid, TID: rec.tid, OpenBlob: out.OpenBlob})
+			found = append(found, storage.Record{OID: rec.OID, TID: rec.TID, OpenBlob: out.OpenBlob})
 		}
 	}
-	bad, err = b.w.trailer(*h)
+	bad, err = b.w.Trailer(*h)
 	return found, bad, err
 }
 
 // flush yields the accepted transactions.
 func (b *byteReader) flush() error {
 	for b.sent < b.pos {
-		if !b.w.holds(b.sent, b.pos) {
+		if !b.w.Holds(b.sent, b.pos) {
 			if err := b.load(0); err != nil {
 				return err
 			}
 		}
-		end := min(b.pos, b.w.off+int64(b.w.n))
-		p := logcopy.Piece{Data: b.w.buf[b.sent-b.w.off : end-b.w.off]}
-		p.Extent = logcopy.Extent{Pos: b.sent, Left: b.end - end, Sum: addSum(0, p.Data), Python2: b.s.python2.Load()}
+		held := b.w.Buffered(b.sent)
+		end := min(b.pos, b.sent+int64(len(held)))
+		p := logcopy.Piece{Data: held[:end-b.sent]}
+		p.Extent = logcopy.Extent{Pos: b.sent, Left: b.end - end, Sum: datafs.AddSum(0, p.Data), Python2: b.s.python2.Load()}
 		if b.sent = end; end == b.pos {
 			p.Last, p.Transactions, b.transactions, b.blobCount = b.tid, b.transactions, 0, 0
 		}

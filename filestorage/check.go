@@ -9,6 +9,7 @@ import (
 	"slices"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
+	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/filestorage/internal/indexsaver"
 	"github.com/zeoraid/raidstorage/internal/base/readers"
 	"github.com/zeoraid/raidstorage/internal/format/oidindex"
@@ -111,7 +112,7 @@ const (
 
 // checkStructure is the first pass.
 func (c *checker) checkStructure(ctx context.Context) error {
-	for pos := int64(magicLen); pos < c.end; {
+	for pos := int64(datafs.MagicLen); pos < c.end; {
 		if pos >= c.savedEnd {
 			c.compareIndex(pos)
 		}
@@ -121,7 +122,7 @@ func (c *checker) checkStructure(ctx context.Context) error {
 		}
 		switch {
 		case !p.complete:
-			c.report.LostBytes += p.next - p.pos
+			c.report.LostBytes += p.next - p.Pos
 		case p.tail:
 		default:
 			c.report.Transactions++
@@ -142,29 +143,29 @@ func (c *checker) checkStructure(ctx context.Context) error {
 
 // checkRecords checks the records of p and adds them to the index.
 func (c *checker) checkRecords(ctx context.Context, p *segment) error {
-	if p.status == statusUndone {
+	if p.Status == datafs.StatusUndone {
 		return nil // invisible to readers
 	}
 	pos, err := c.firstSpan(ctx, p)
-	for err == nil && pos < p.end() {
+	for err == nil && pos < p.End() {
 		var it recordSpan
 		if it, err = c.span(ctx, pos, p); err != nil {
 			break
 		}
 		pos = it.next
 		if it.garbage {
-			c.report.LostBytes += it.next - it.pos
+			c.report.LostBytes += it.next - it.Pos
 			continue
 		}
 		c.report.Records++
-		c.blobs.use(it.recordHeader)
+		c.blobs.use(it.RecordHeader)
 		err = c.checkPointers(&it, p)
-		c.index.Set(it.oid, it.pos)
+		c.index.Set(it.OID, it.Pos)
 		switch {
-		case it.size == 0:
-			c.pointers.Set(it.oid, it.pos)
+		case it.Size == 0:
+			c.pointers.Set(it.OID, it.Pos)
 		case c.pointers.Len() > 0:
-			c.pointers.Remove(it.oid)
+			c.pointers.Remove(it.OID)
 		}
 	}
 	return err
@@ -179,15 +180,15 @@ func (c *checker) checkPointers(it *recordSpan, p *segment) error {
 		}
 		if !ok {
 			c.reportSpan(it, p, kindPrevious, fmt.Sprintf("previous-record pointer is %d, expected %d",
-				it.prev, c.index.Get(it.oid)))
+				it.Prev, c.index.Get(it.OID)))
 		}
 	}
-	if it.back == 0 {
+	if it.Back == 0 {
 		return nil
 	}
-	_, bad, err := c.headerAt(it.back, it.oid, it.tid)
+	_, bad, err := c.headerAt(it.Back, it.OID, it.TID)
 	if bad != "" {
-		c.reportSpan(it, p, kindBack, fmt.Sprintf("back pointer to %d: %s", it.back, bad))
+		c.reportSpan(it, p, kindBack, fmt.Sprintf("back pointer to %d: %s", it.Back, bad))
 		it.badBack = true
 	}
 	return err
@@ -197,16 +198,16 @@ func (c *checker) checkPointers(it *recordSpan, p *segment) error {
 // object's last record, or 0 after a pack. If a transaction has several records of an object, all
 // may point to the same earlier record.
 func (c *checker) validPrevious(it *recordSpan, p *segment) (bool, error) {
-	cur := c.index.Get(it.oid)
-	if it.prev == cur || it.prev == 0 && p.status == storage.StatusPacked {
+	cur := c.index.Get(it.OID)
+	if it.Prev == cur || it.Prev == 0 && p.Status == storage.StatusPacked {
 		return true, nil
 	}
-	for cur > p.pos && it.prev < cur { // within the transaction
-		rec, bad, err := c.headerAt(cur, it.oid, storage.MaxTID)
+	for cur > p.Pos && it.Prev < cur { // within the transaction
+		rec, bad, err := c.headerAt(cur, it.OID, storage.MaxTID)
 		if bad != "" || err != nil {
 			return false, err
 		}
-		if cur = rec.prev; it.prev == cur {
+		if cur = rec.Prev; it.Prev == cur {
 			return true, nil
 		}
 	}
@@ -225,7 +226,7 @@ func (c *checker) resolvePointers(ctx context.Context) error {
 		switch {
 		case bad != "":
 			c.unloadable.Set(e.OID, reasonBroken)
-		case rec.size == 0:
+		case rec.Size == 0:
 			c.unloadable.Set(e.OID, reasonUndone)
 		}
 	}
@@ -233,7 +234,7 @@ func (c *checker) resolvePointers(ctx context.Context) error {
 }
 
 // current returns the record that holds the data of the record at e.
-func (c *checker) current(ctx context.Context, e oidindex.Entry) (recordHeader, string, error) {
+func (c *checker) current(ctx context.Context, e oidindex.Entry) (datafs.RecordHeader, string, error) {
 	rec, bad, err := c.headerAt(e.Pos, e.OID, storage.MaxTID)
 	if bad != "" || err != nil {
 		return rec, bad, err
@@ -246,15 +247,15 @@ func (c *checker) checkContents(ctx context.Context) error {
 	c.last = 0
 	emit := c.found
 	silent := func(Finding) {} // the first pass has reported the walker's findings
-	for pos := int64(magicLen); pos < c.end; {
+	for pos := int64(datafs.MagicLen); pos < c.end; {
 		c.found = silent
 		p, err := c.next(ctx, pos)
 		if err != nil {
 			return err
 		}
-		if p.complete && !p.tail && p.status != statusUndone {
+		if p.complete && !p.tail && p.Status != datafs.StatusUndone {
 			at, err := c.firstSpan(ctx, &p)
-			for err == nil && at < p.end() {
+			for err == nil && at < p.End() {
 				var it recordSpan
 				c.found = silent
 				if it, err = c.span(ctx, at, &p); err == nil && !it.garbage {
@@ -277,22 +278,22 @@ func (c *checker) checkContents(ctx context.Context) error {
 // checkContent checks a record's data. It follows a back pointer only if the record is current or
 // may belong to a blob.
 func (c *checker) checkContent(ctx context.Context, it *recordSpan, p *segment) error {
-	current := c.index.Get(it.oid) == it.pos
-	rec := it.recordHeader
-	if it.size == 0 {
-		if it.badBack || it.back == 0 || !current && c.opts.BlobFile == nil {
+	current := c.index.Get(it.OID) == it.Pos
+	rec := it.RecordHeader
+	if it.Size == 0 {
+		if it.badBack || it.Back == 0 || !current && c.opts.BlobFile == nil {
 			return nil
 		}
 		var bad string
 		var err error
-		if rec, bad, err = c.dataOf(ctx, rec); bad != "" || err != nil || rec.size == 0 {
+		if rec, bad, err = c.dataOf(ctx, rec); bad != "" || err != nil || rec.Size == 0 {
 			return err
 		}
 	}
-	if rec.size > maxInspectedData || c.sectors.isBad(rec.pos, rec.next()) {
+	if rec.Size > maxInspectedData || c.sectors.isBad(rec.Pos, rec.Next()) {
 		return nil
 	}
-	err := c.load(rec, rec.size)
+	err := c.load(rec, rec.Size)
 	if err != nil {
 		return err
 	}
@@ -301,12 +302,12 @@ func (c *checker) checkContent(ctx context.Context, it *recordSpan, p *segment) 
 		switch {
 		case err == nil && current:
 			c.reportDangling(it, p)
-		case err != nil && it.size > 0:
+		case err != nil && it.Size > 0:
 			c.reportSpan(it, p, kindPickle, err.Error())
 		}
 	}
-	if files := blobstore.Locator(c.opts.BlobFile); files != nil && files.Needs(it.oid, it.tid, c.data) {
-		if err := files.Stat(it.oid, it.tid); err != nil {
+	if files := blobstore.Locator(c.opts.BlobFile); files != nil && files.Needs(it.OID, it.TID, c.data) {
+		if err := files.Stat(it.OID, it.TID); err != nil {
 			c.reportSpan(it, p, kindBlob, "blob file is missing: "+err.Error())
 		} else {
 			return c.checkBlobSums(ctx, it, p)
@@ -317,13 +318,13 @@ func (c *checker) checkContent(ctx context.Context, it *recordSpan, p *segment) 
 
 // checkBlobSums reads the record's blob, if that has sums.
 func (c *checker) checkBlobSums(ctx context.Context, it *recordSpan, p *segment) error {
-	switch damaged, err := c.blobFiles.IsDamaged(ctx, blobstore.Name{OID: it.oid, TID: it.tid}); {
+	switch damaged, err := c.blobFiles.IsDamaged(ctx, blobstore.Name{OID: it.OID, TID: it.TID}); {
 	case ctx.Err() != nil:
 		return ctx.Err()
 	case damaged:
-		c.reportSpan(it, p, kindBlob, "blob file "+c.opts.BlobFile(it.oid, it.tid)+" fails its checksum")
+		c.reportSpan(it, p, kindBlob, "blob file "+c.opts.BlobFile(it.OID, it.TID)+" fails its checksum")
 	case err != nil:
-		c.warn(Finding{Kind: kindBlob, Offset: it.pos, TID: it.tid, OID: it.oid, Object: true, Text: "blob file was not checked: " + err.Error()})
+		c.warn(Finding{Kind: kindBlob, Offset: it.Pos, TID: it.TID, OID: it.OID, Object: true, Text: "blob file was not checked: " + err.Error()})
 	}
 	return nil
 }
@@ -427,8 +428,8 @@ func dataTemps(path string) (paths []string, err error) {
 }
 
 // use marks the blob of rec as used, unless rec is a deletion.
-func (b *blobCheck) use(rec recordHeader) {
-	if b != nil && (rec.size > 0 || rec.back != 0) {
+func (b *blobCheck) use(rec datafs.RecordHeader) {
+	if b != nil && (rec.Size > 0 || rec.Back != 0) {
 		markBlob(b.Names, b.used, rec)
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/binary"
 
+	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/format/checksum"
 	"github.com/zeoraid/raidstorage/storage"
@@ -33,69 +34,52 @@ func (s *Storage) reportDamage(tid storage.TID, first bool) {
 	}
 }
 
-// damaged reports whether the transaction h fails its checksum or has the damage mark.
-func (w *window) damaged(h txnHeader) (bool, error) {
-	if marked, err := w.marked(h); marked || err != nil {
-		return marked, err
-	}
-	_, hasSum, matches, err := w.verifyChecksum(h)
-	return hasSum && !matches && err == nil, err
-}
-
-// damaged is like window.damaged, but also consults the block sums.
-func (r *logReader) damaged(h txnHeader) (bool, error) {
-	damaged, err := r.w.damaged(h)
+// damaged is like Window.Damaged, but also consults the block sums.
+func (r *logReader) damaged(h datafs.TxnHeader) (bool, error) {
+	damaged, err := r.w.Damaged(h)
 	if damaged || err != nil {
 		return damaged, err
 	}
-	if unread := h.next()-h.pos > maxBuffered; unread && r.src.Checks() && r.src.FirstUncovered(h.pos, h.end()) > h.pos {
-		if _, hasSum, _ := r.w.footer(h); !hasSum {
-			_, _, _ = r.w.sumOfRecords(h, nil) // checks the blocks; the iteration reports a failure
+	if unread := h.Next()-h.Pos > maxBuffered; unread && r.src.Checks() && r.src.FirstUncovered(h.Pos, h.End()) > h.Pos {
+		if _, hasSum, _ := r.w.Footer(h); !hasSum {
+			_, _, _ = r.w.SumOfRecords(h, nil) // checks the blocks; the iteration reports a failure
 		}
 	}
 	return r.src.lost.has(h), nil
 }
 
-func (w *window) marked(h txnHeader) (bool, error) {
-	if h.extLen == 0 || h.records() > w.end {
-		return false, nil
-	}
-	extension, err := w.at(h.records()-int64(h.extLen), h.extLen)
-	return checksum.IsDamaged(uint64(h.tid), extension), err
-}
-
 // examine reports whether the transaction h is damaged, or reuses data from one that is. Malformed
 // records are left to the iteration over them, unless the reader salvages.
-func (r *logReader) examine(h *txnHeader) (damaged bool, bad *defect, err error) {
-	if size := h.next() - h.pos; size <= maxBuffered {
-		_, _ = r.w.at(h.pos, int(size)) // one read serves all passes, which report its failure
+func (r *logReader) examine(h *datafs.TxnHeader) (damaged bool, bad *datafs.Defect, err error) {
+	if size := h.Next() - h.Pos; size <= maxBuffered {
+		_, _ = r.w.At(h.Pos, int(size)) // one read serves all passes, which report its failure
 	}
 	if damaged, err = r.damaged(*h); err != nil || damaged && !r.salvage {
 		return damaged, nil, err
 	}
 	if damaged {
-		if err := r.w.correctTID(h); err != nil {
+		if err := r.w.CorrectTID(h); err != nil {
 			return true, nil, err
 		}
-		r.salvaged = h.pos
+		r.salvaged = h.Pos
 	}
-	if h.length > maxWalked {
+	if h.Length > maxWalked {
 		return damaged, nil, nil
 	}
-	for pos := h.records(); pos < h.end() && bad == nil && err == nil; {
-		var rec recordHeader
-		if bad, err = r.w.readRecord(&rec, pos, h); bad != nil {
+	for pos := h.Records(); pos < h.End() && bad == nil && err == nil; {
+		var rec datafs.RecordHeader
+		if bad, err = r.w.ReadRecord(&rec, pos, h); bad != nil {
 			rec, bad, err = r.record(pos, *h)
 		}
-		if rec.back != 0 && bad == nil && err == nil {
+		if rec.Back != 0 && bad == nil && err == nil {
 			var reuses bool
 			reuses, err = r.reusesDamage(rec)
 			damaged = damaged || reuses
 		}
-		pos = rec.next()
+		pos = rec.Next()
 	}
-	if r.salvage && h.pos != r.salvaged && bad == nil && err == nil {
-		bad, err = r.w.trailer(*h) // without a checksum, nothing else may show that the data is lost
+	if r.salvage && h.Pos != r.salvaged && bad == nil && err == nil {
+		bad, err = r.w.Trailer(*h) // without a checksum, nothing else may show that the data is lost
 	}
 	if !r.salvage && (bad != nil || isCorrupt(err)) {
 		return damaged, nil, nil
@@ -104,18 +88,18 @@ func (r *logReader) examine(h *txnHeader) (damaged bool, bad *defect, err error)
 }
 
 // reusesDamage reports whether the back pointer of rec leads through a damaged transaction.
-func (r *logReader) reusesDamage(rec recordHeader) (found bool, err error) {
-	for rec.back != 0 {
+func (r *logReader) reusesDamage(rec datafs.RecordHeader) (found bool, err error) {
+	for rec.Back != 0 {
 		var malformed bool
 		if rec, malformed, err = r.target(rec); err != nil {
 			return false, err
 		}
-		damaged, known := r.sources[rec.txn]
+		damaged, known := r.sources[rec.Txn]
 		if !known && !malformed {
-			w := window{r: r.w.r, end: r.end, grows: true}
-			h, bad, err := w.header(rec.txn)
+			w := datafs.Window{File: r.w.File, End: r.end, Grows: true}
+			h, bad, err := w.Header(rec.Txn)
 			if damaged = bad != nil; !damaged && err == nil {
-				damaged, err = w.damaged(h)
+				damaged, err = w.Damaged(h)
 				damaged = damaged || r.src.lost.has(h)
 			}
 			if err != nil {
@@ -124,7 +108,7 @@ func (r *logReader) reusesDamage(rec recordHeader) (found bool, err error) {
 			if r.sources == nil || len(r.sources) >= maxKnownSources {
 				r.sources = make(map[int64]bool)
 			}
-			r.sources[rec.txn] = damaged
+			r.sources[rec.Txn] = damaged
 		}
 		found = found || damaged || malformed
 	}
@@ -134,30 +118,30 @@ func (r *logReader) reusesDamage(rec recordHeader) (found bool, err error) {
 
 // target returns the record that the back pointer of rec leads to. If the reader salvages, and a checksum
 // confirms the pointer, that record may be malformed.
-func (r *logReader) target(rec recordHeader) (_ recordHeader, malformed bool, _ error) {
-	var buf [maxRecordHeaderLen]byte
-	to, _, failure := r.recordAt(rec.back, rec.pos, rec.oid, buf[:])
+func (r *logReader) target(rec datafs.RecordHeader) (_ datafs.RecordHeader, malformed bool, _ error) {
+	var buf [datafs.MaxRecordHeaderLen]byte
+	to, _, failure := r.recordAt(rec.Back, rec.Pos, rec.OID, buf[:])
 	if !r.salvage || !isCorrupt(failure) {
 		return to, false, failure
 	}
-	w := window{r: r.w.r, end: r.end, grows: true}
-	h, bad, err := w.header(rec.txn)
+	w := datafs.Window{File: r.w.File, End: r.end, Grows: true}
+	h, bad, err := w.Header(rec.Txn)
 	if bad != nil || err != nil {
 		return to, false, failure
 	}
-	if _, _, confirmed, _ := w.verifyChecksum(h); !confirmed {
+	if _, _, confirmed, _ := w.VerifyChecksum(h); !confirmed {
 		return to, false, failure
 	}
-	to, bad, err = w.recordAs(recordHeader{pos: rec.back, oid: rec.oid, txn: magicLen}, rec.pos)
-	if bad != nil || err != nil || to.size == 0 {
+	to, bad, err = w.RecordAs(datafs.RecordHeader{Pos: rec.Back, OID: rec.OID, Txn: datafs.MagicLen}, rec.Pos)
+	if bad != nil || err != nil || to.Size == 0 {
 		return to, false, failure
 	}
 	return to, true, nil
 }
 
 // salvageBack is like resolveBack for a chain that ends in a malformed record.
-func (r *logReader) salvageBack(out *storage.Record, rec recordHeader) (err error) {
-	for rec.back != 0 {
+func (r *logReader) salvageBack(out *storage.Record, rec datafs.RecordHeader) (err error) {
+	for rec.Back != 0 {
 		if rec, _, err = r.target(rec); err != nil {
 			return err
 		}
@@ -165,58 +149,20 @@ func (r *logReader) salvageBack(out *storage.Record, rec recordHeader) (err erro
 	return r.fill(out, rec)
 }
 
-// recordAs completes known, a record that ends at or before end, with its stored length and back pointer.
-func (w *window) recordAs(known recordHeader, end int64) (recordHeader, *defect, error) {
-	b := make([]byte, min(maxRecordHeaderLen, end-known.pos))
-	if err := w.read(b, known.pos); err != nil {
-		return known, nil, err
-	}
-	const sizeOffset = recordHeaderLen - 8
-	copy(b, appendRecordHeader(nil, &known)[:sizeOffset])
-	rec, bad := parseRecordHeader(b, known.pos, end)
-	return rec, bad, nil
-}
-
-// record is like window.record. In a salvaged transaction, it ignores the fields that a copy does not need.
-func (r *logReader) record(pos int64, h txnHeader) (recordHeader, *defect, error) {
-	rec, bad, err := r.w.record(pos, h)
-	if bad == nil || bad.torn || h.pos != r.salvaged || h.end()-pos < recordHeaderLen {
+// record is like Window.Record. In a salvaged transaction, it ignores the fields that a copy does not need.
+func (r *logReader) record(pos int64, h datafs.TxnHeader) (datafs.RecordHeader, *datafs.Defect, error) {
+	rec, bad, err := r.w.Record(pos, h)
+	if bad == nil || bad.Torn || h.Pos != r.salvaged || h.End()-pos < datafs.RecordHeaderLen {
 		return rec, bad, err
 	}
-	b, err := r.w.at(pos, recordHeaderLen)
+	b, err := r.w.At(pos, datafs.RecordHeaderLen)
 	if err != nil {
 		return rec, nil, err
 	}
-	if rec.tid != h.tid && binary.BigEndian.Uint64(b[24:]) != uint64(h.pos) {
+	if rec.TID != h.TID && binary.BigEndian.Uint64(b[24:]) != uint64(h.Pos) {
 		return rec, bad, nil // nothing shows that a record begins here
 	}
-	return r.w.recordAs(recordHeader{pos: pos, oid: rec.oid, tid: h.tid, txn: h.pos}, h.end())
-}
-
-// correctTID gives h the tid of its first record, if the checksum then matches.
-func (w *window) correctTID(h *txnHeader) error {
-	rec, _, err := w.record(h.records(), *h)
-	if err != nil || rec.tid == h.tid {
-		return err
-	}
-	header, sum, err := w.headerAndSum(*h)
-	if err != nil {
-		return err
-	}
-	binary.BigEndian.PutUint64(header, uint64(rec.tid))
-	if found, ok := checksum.Read(header); ok && found.Sum == sumOfHeader(sum, header) {
-		h.tid = rec.tid
-	}
-	return nil
-}
-
-// headerAndSum returns a copy of the header of h with its metadata, and the checksum of all that follows.
-func (w *window) headerAndSum(h txnHeader) (header []byte, sum uint32, err error) {
-	header = make([]byte, h.headerLen())
-	if err = w.read(header, h.pos); err == nil {
-		sum, _, err = w.sumOfRecords(h, nil)
-	}
-	return header, sum, err
+	return r.w.RecordAs(datafs.RecordHeader{Pos: pos, OID: rec.OID, TID: h.TID, Txn: h.Pos}, h.End())
 }
 
 // certifier keeps txlink.Certifier out of the API of a Storage.
@@ -244,11 +190,11 @@ func (s *Storage) declareIntact(ctx context.Context, tid storage.TID) error {
 	if err != nil {
 		return err
 	}
-	_, _, _ = r.w.sumOfRecords(h, nil) // checks the blocks; headerAndSum reports a failure
+	_, _, _ = r.w.SumOfRecords(h, nil) // checks the blocks; headerAndSum reports a failure
 	if damaged, err := r.damaged(h); !damaged {
 		return s.readError(nil, err)
 	}
-	header, sum, err := r.w.headerAndSum(h)
+	header, sum, err := r.w.HeaderAndSum(h)
 	if err != nil {
 		return s.ioError("read", err)
 	}
@@ -266,23 +212,23 @@ func (s *Storage) declareIntact(ctx context.Context, tid storage.TID) error {
 
 // wellFormed returns the header of transaction tid after checking its pointers, which a comparison of
 // its contents does not cover.
-func (r *logReader) wellFormed(tid storage.TID) (txnHeader, error) {
+func (r *logReader) wellFormed(tid storage.TID) (datafs.TxnHeader, error) {
 	pos, err := r.exact(tid)
 	if err != nil {
-		return txnHeader{}, err
+		return datafs.TxnHeader{}, err
 	}
 	if pos == 0 {
-		return txnHeader{}, &storage.NotFoundError{Serial: tid}
+		return datafs.TxnHeader{}, &storage.NotFoundError{Serial: tid}
 	}
-	h, bad, err := r.w.complete(pos)
+	h, bad, err := r.w.Complete(pos)
 	if err := r.s.readError(bad, err); err != nil {
 		return h, err
 	}
 	records, err := r.lastRecords(pos)
-	var buf [maxRecordHeaderLen]byte
+	var buf [datafs.MaxRecordHeaderLen]byte
 	for _, rec := range records {
-		if rec.prev != 0 && err == nil {
-			_, _, err = r.recordAt(rec.prev, rec.pos, rec.oid, buf[:])
+		if rec.Prev != 0 && err == nil {
+			_, _, err = r.recordAt(rec.Prev, rec.Pos, rec.OID, buf[:])
 			deadline.Report(r.ctx)
 		}
 	}
@@ -290,15 +236,15 @@ func (r *logReader) wellFormed(tid storage.TID) (txnHeader, error) {
 }
 
 // rewriteExtension performs the writes of declareIntact. The checksum is void while the mark changes.
-func (s *Storage) rewriteExtension(h txnHeader, header []byte, sum uint32) error {
+func (s *Storage) rewriteExtension(h datafs.TxnHeader, header []byte, sum uint32) error {
 	write := func(from, to int) error {
-		if err := s.f.Overwrite(header[from:to], h.pos+int64(from)); err != nil {
+		if err := s.f.Overwrite(header[from:to], h.Pos+int64(from)); err != nil {
 			return err
 		}
 		return s.f.Sync()
 	}
-	start, end := len(header)-h.extLen, len(header)
-	copy(header[start:], checksum.Cleared(uint64(h.tid), header[start:]))
+	start, end := len(header)-h.ExtLen, len(header)
+	copy(header[start:], checksum.Cleared(uint64(h.TID), header[start:]))
 	if _, hasFooter := checksum.Read(header[start:]); !hasFooter {
 		return write(start, end)
 	}
@@ -308,7 +254,7 @@ func (s *Storage) rewriteExtension(h txnHeader, header []byte, sum uint32) error
 	if err := write(start, end-checksum.Len); err != nil {
 		return err
 	}
-	packed := h.status == storage.StatusPacked
-	writeFooter(header, checksum.Footer{Pos: h.pos, Length: uint32(h.length), Packed: packed, Copied: true, DurableEnd: h.pos}, sum)
+	packed := h.Status == storage.StatusPacked
+	datafs.WriteFooter(header, checksum.Footer{Pos: h.Pos, Length: uint32(h.Length), Packed: packed, Copied: true, DurableEnd: h.Pos}, sum)
 	return write(end-checksum.Len, end)
 }

@@ -9,6 +9,7 @@ import (
 	"io"
 	"time"
 
+	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 	"github.com/zeoraid/raidstorage/storage"
@@ -41,13 +42,13 @@ func Dump(ctx context.Context, path string, out io.Writer, opts InspectOptions) 
 	if ok, err := in.checkMagic(); !ok {
 		return &in.report, err
 	}
-	for pos := int64(magicLen); pos < in.end; {
+	for pos := int64(datafs.MagicLen); pos < in.end; {
 		p, err := in.next(ctx, pos)
 		if err != nil {
 			return &in.report, err
 		}
 		if !p.complete {
-			in.report.LostBytes += p.next - p.pos
+			in.report.LostBytes += p.next - p.Pos
 		} else if err := d.transaction(ctx, &p); err != nil {
 			return &in.report, err
 		}
@@ -103,28 +104,28 @@ func (d *dumper) transaction(ctx context.Context, p *segment) error {
 	if err != nil {
 		return err
 	}
-	meta := storage.Meta{TID: p.tid, Status: p.status}
-	if p.records() <= p.end() && !p.badMeta {
-		if meta, err = d.w.meta(p.txnHeader); err != nil {
+	meta := storage.Meta{TID: p.TID, Status: p.Status}
+	if p.Records() <= p.End() && !p.badMeta {
+		if meta, err = d.w.Meta(p.TxnHeader); err != nil {
 			return err
 		}
 	}
-	at := p.tid.Time().Format(time.RFC3339Nano)
+	at := p.TID.Time().Format(time.RFC3339Nano)
 	d.line(dumpLine{
-		Type: "transaction", Offset: p.pos, TID: p.tid.String(), Time: at, Length: p.length, Status: string(rune(p.status)),
+		Type: "transaction", Offset: p.Pos, TID: p.TID.String(), Time: at, Length: p.Length, Status: string(rune(p.Status)),
 		User: string(meta.User), Description: string(meta.Description), Extension: meta.Extension,
 	}, func(w io.Writer) {
 		fmt.Fprintf(w, "transaction %v at %d: %s, %d bytes, status %q, user %q, description %q, extension of %d bytes\n",
-			p.tid, p.pos, at, p.length, byte(p.status), meta.User, meta.Description, len(meta.Extension))
+			p.TID, p.Pos, at, p.Length, byte(p.Status), meta.User, meta.Description, len(meta.Extension))
 	})
-	for pos := start; pos < p.end(); {
+	for pos := start; pos < p.End(); {
 		it, err := d.span(ctx, pos, p)
 		if err != nil {
 			return err
 		}
 		pos = it.next
 		if it.garbage {
-			d.report.LostBytes += it.next - it.pos
+			d.report.LostBytes += it.next - it.Pos
 			continue
 		}
 		d.report.Records++
@@ -140,27 +141,27 @@ const maxClassPrefix = 4 << 10
 
 func (d *dumper) record(it *recordSpan) error {
 	class := ""
-	if !d.opts.Opaque && it.size > 0 {
-		if err := d.load(it.recordHeader, min(it.size, maxClassPrefix)); err != nil {
+	if !d.opts.Opaque && it.Size > 0 {
+		if err := d.load(it.RecordHeader, min(it.Size, maxClassPrefix)); err != nil {
 			return err
 		}
 		if module, name, err := pickleref.Class(d.data); err == nil {
 			class = module + "." + name
 		}
 	}
-	gone := it.size == 0 && it.back == 0 && !it.badBack
+	gone := it.Size == 0 && it.Back == 0 && !it.badBack
 	d.line(dumpLine{
-		Type: "record", Offset: it.pos, OID: it.oid.String(), TID: it.tid.String(), Size: it.size,
-		Class: class, Previous: it.prev, Back: it.back, Deleted: gone,
+		Type: "record", Offset: it.Pos, OID: it.OID.String(), TID: it.TID.String(), Size: it.Size,
+		Class: class, Previous: it.Prev, Back: it.Back, Deleted: gone,
 	}, func(w io.Writer) {
-		fmt.Fprintf(w, "  object %v at %d: ", it.oid, it.pos)
+		fmt.Fprintf(w, "  object %v at %d: ", it.OID, it.Pos)
 		switch {
 		case gone:
 			fmt.Fprint(w, "deleted or creation undone")
-		case it.size == 0:
-			fmt.Fprintf(w, "reuses the data at %d", it.back)
+		case it.Size == 0:
+			fmt.Fprintf(w, "reuses the data at %d", it.Back)
 		default:
-			fmt.Fprintf(w, "%d bytes", it.size)
+			fmt.Fprintf(w, "%d bytes", it.Size)
 		}
 		if class != "" {
 			fmt.Fprintf(w, ", %s", plaintext.Line(class))

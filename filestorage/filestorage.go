@@ -37,6 +37,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
 	"github.com/zeoraid/raidstorage/filestorage/internal/commitqueue"
+	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/filestorage/internal/indexsaver"
 	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
 	"github.com/zeoraid/raidstorage/filestorage/internal/setaside"
@@ -362,12 +363,12 @@ func (s *Storage) enterContext(ctx context.Context) error {
 }
 
 // corrupt converts a defect to a *storage.CorruptError.
-func (s *Storage) corrupt(f *defect) error {
-	return &storage.CorruptError{Storage: s.path, Offset: f.pos, OID: f.oid, TID: f.tid, Reason: f.reason}
+func (s *Storage) corrupt(f *datafs.Defect) error {
+	return &storage.CorruptError{Storage: s.path, Offset: f.Pos, OID: f.OID, TID: f.TID, Reason: f.Reason}
 }
 
 // readError converts the outcome of a read, an I/O error or a defect, to one error.
-func (s *Storage) readError(f *defect, err error) error {
+func (s *Storage) readError(f *datafs.Defect, err error) error {
 	switch {
 	case err != nil:
 		return s.ioError("read", err)

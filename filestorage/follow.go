@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
@@ -132,9 +133,9 @@ func (s *Storage) readAppended(ctx context.Context, size int64) error {
 	if size <= s.end || size == s.follower.undecidedAt && s.nextIsUndecided() {
 		return nil
 	}
-	sc := &scanner{s: s, index: oidindex.New(), last: s.last, order: s.f.orderAfter(s.last), w: window{r: s.f, end: size}}
+	sc := &scanner{s: s, index: oidindex.New(), last: s.last, order: s.f.orderAfter(s.last), w: datafs.Window{File: s.f, End: size}}
 	end, _, err := sc.scan(ctx, s.end)
-	if err == nil && s.end == magicLen && end > magicLen {
+	if err == nil && s.end == datafs.MagicLen && end > datafs.MagicLen {
 		err = s.readMagic("follow") // the first transaction sets the magic
 	} else if err == nil && s.Python2() {
 		err = s.readMagic("follow") // zodbupdate changes it in place
@@ -157,21 +158,21 @@ func (s *Storage) readAppended(ctx context.Context, size int64) error {
 // nextIsUndecided reports whether a voted transaction follows the ones that were read. It saves a feed
 // from scanning a large one at each poll.
 func (s *Storage) nextIsUndecided() bool {
-	var b [statusOffset + 1]byte
-	return osfile.ReadFull(s.f, b[:], s.end) == nil && isUndecided(b[:])
+	var b [datafs.StatusOffset + 1]byte
+	return osfile.ReadFull(s.f, b[:], s.end) == nil && datafs.IsUndecided(b[:])
 }
 
 // endsAsBefore reports whether the last transaction that was read is still in place.
 func (s *Storage) endsAsBefore(size int64) (bool, error) {
-	if s.end == magicLen || size < s.end {
-		return s.end == magicLen, nil
+	if s.end == datafs.MagicLen || size < s.end {
+		return s.end == datafs.MagicLen, nil
 	}
-	w := &window{r: s.f.Raw(), end: s.end, back: true} // the sums do not apply after a truncation
-	h, bad, err := w.before(s.end)
+	w := &datafs.Window{File: s.f.Raw(), End: s.end, Backward: true} // the sums do not apply after a truncation
+	h, bad, err := w.Before(s.end)
 	if err != nil {
 		return false, s.ioError("follow", err)
 	}
-	return bad == nil && h.tid == s.last, nil
+	return bad == nil && h.TID == s.last, nil
 }
 
 // reload reopens the file at s.path. If cut is set, it is the same file after a truncation, so
@@ -257,20 +258,20 @@ func (s *Storage) notify(ctx context.Context, after storage.TID) error {
 	defer r.close()
 	pos, err := r.find(after + 1)
 	for err == nil && pos < r.end {
-		var h txnHeader
+		var h datafs.TxnHeader
 		if h, err = r.header(pos); err != nil {
 			break
 		}
-		var records []recordHeader
+		var records []datafs.RecordHeader
 		if records, err = r.lastRecords(pos); err != nil {
 			break
 		}
-		if pos = h.next(); h.status == statusUndone {
+		if pos = h.Next(); h.Status == datafs.StatusUndone {
 			continue
 		}
-		inv := storage.Invalidation{TID: h.tid, OIDs: make([]storage.OID, len(records))}
+		inv := storage.Invalidation{TID: h.TID, OIDs: make([]storage.OID, len(records))}
 		for i := range records {
-			inv.OIDs[i] = records[i].oid
+			inv.OIDs[i] = records[i].OID
 		}
 		s.follower.subscribers.call(inv)
 	}

@@ -3,6 +3,7 @@ package filestorage
 import (
 	"errors"
 
+	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 )
 
@@ -12,7 +13,7 @@ import (
 
 // syncTailIfSpace is syncTail, but postpones the rewriting if the disk is full. Statuses that the
 // scan has finished cannot wait, because readers need them.
-func (s *Storage) syncTailIfSpace(finished []txnHeader, durableEnd int64) error {
+func (s *Storage) syncTailIfSpace(finished []datafs.TxnHeader, durableEnd int64) error {
 	err := s.syncTail(finished, durableEnd)
 	if !osfile.IsFull(err) || len(finished) > 0 {
 		return err

@@ -8,6 +8,7 @@ import (
 	"io"
 	"time"
 
+	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/storage"
@@ -129,15 +130,15 @@ func endsWith(f io.ReaderAt, end int64, last storage.TID) (bool, error) {
 
 // tidBefore returns the tid of the transaction that ends at end, or 0 if there is none.
 func tidBefore(f io.ReaderAt, end int64) (storage.TID, error) {
-	if end <= magicLen {
+	if end <= datafs.MagicLen {
 		return 0, nil
 	}
 	b := make([]byte, 8)
-	if _, err := f.ReadAt(b, end-trailerLen); err != nil {
+	if _, err := f.ReadAt(b, end-datafs.TrailerLen); err != nil {
 		return 0, err
 	}
-	start := end - trailerLen - int64(binary.BigEndian.Uint64(b))
-	if start < magicLen || start >= end {
+	start := end - datafs.TrailerLen - int64(binary.BigEndian.Uint64(b))
+	if start < datafs.MagicLen || start >= end {
 		return 0, nil
 	}
 	_, err := f.ReadAt(b, start)
@@ -194,15 +195,15 @@ func (s *Storage) checkTail() error {
 // probeDisk reads the file's magic past the page cache, and checks that the file system is
 // writable. In a mirror, a bad sector there is repaired or reported, and only a disk that reads nothing fails.
 func (s *Storage) probeDisk(ctx context.Context) error {
-	b, err := s.data.Probe(magicLen)
+	b, err := s.data.Probe(datafs.MagicLen)
 	unreadable := osfile.IsBadSector(err)
 	if unreadable && !s.data.DiskResponds() {
 		return err
 	}
-	if s.peers != nil && (unreadable || err == nil && !isMagic(b)) {
-		failure := s.readFromDisk(ctx, func(r io.ReaderAt) error { return osfile.ReadFull(r, make([]byte, magicLen), 0) })
+	if s.peers != nil && (unreadable || err == nil && !datafs.IsMagic(b)) {
+		failure := s.readFromDisk(ctx, func(r io.ReaderAt) error { return osfile.ReadFull(r, make([]byte, datafs.MagicLen), 0) })
 		if failure == nil { // the read has repaired the block, unless it may not write
-			b, err = s.data.Probe(magicLen)
+			b, err = s.data.Probe(datafs.MagicLen)
 		}
 		if awaitsResync(failure) || osfile.IsBadSector(err) {
 			return s.data.ProbeWritable()
@@ -211,7 +212,7 @@ func (s *Storage) probeDisk(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if !isMagic(b) {
+	if !datafs.IsMagic(b) {
 		return fmt.Errorf("the file is no longer a FileStorage file: it starts with %q", b)
 	}
 	return nil

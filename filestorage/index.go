@@ -7,6 +7,7 @@ import (
 	"io"
 	"os"
 
+	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/filestorage/internal/indexsaver"
 	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
@@ -40,7 +41,7 @@ func (s *Storage) useIndex(ctx context.Context, f *os.File, size int64) error {
 	}
 	task := progress.Start(ctx, "loading the index of "+s.path)
 	defer task.End()
-	x, end, err := oidindex.Read(&openReader{openProgress: openProgress{ctx: ctx, task: task, end: info.Size()}, r: f}, info.Size(), tidOrderLen)
+	x, end, err := oidindex.Read(&openReader{OpenProgress: datafs.OpenProgress{Ctx: ctx, Task: task, End: info.Size()}, r: f}, info.Size(), tidOrderLen)
 	if err != nil {
 		return err
 	}
@@ -114,26 +115,26 @@ const (
 func (s *Storage) validateIndex(log view, x *oidindex.Index, end int64) (storage.TID, error) {
 	var last storage.TID
 	v := &indexValidation{f: &log, x: x, seen: make(map[storage.OID]struct{})}
-	w, seen := &window{r: v, end: end, back: true, grows: true}, v.seen
-	for pos, n := end, 0; pos > magicLen && len(seen) < validateEnough && !v.spent(); n++ {
-		h, bad, err := w.before(pos)
+	w, seen := &datafs.Window{File: v, End: end, Backward: true, Grows: true}, v.seen
+	for pos, n := end, 0; pos > datafs.MagicLen && len(seen) < validateEnough && !v.spent(); n++ {
+		h, bad, err := w.Before(pos)
 		if err != nil {
 			return 0, err
 		}
-		if bad != nil || n == validateTransactions || h.status == statusCheckpoint {
+		if bad != nil || n == validateTransactions || h.Status == datafs.StatusCheckpoint {
 			if len(seen) > 0 {
 				break // not the fault of the index
 			}
 			return 0, fmt.Errorf("%w: no transaction ends at %d: %v", oidindex.ErrInvalid, pos, bad)
 		}
 		if pos == end {
-			last = h.tid
+			last = h.TID
 		}
-		if h.tid > last && s.f.order.Load() == nil {
-			return 0, fmt.Errorf("%w: transaction %v is later than the last one, %v", oidindex.ErrInvalid, h.tid, last)
+		if h.TID > last && s.f.order.Load() == nil {
+			return 0, fmt.Errorf("%w: transaction %v is later than the last one, %v", oidindex.ErrInvalid, h.TID, last)
 		}
-		pos = h.pos
-		if h.status == statusUndone {
+		pos = h.Pos
+		if h.Status == datafs.StatusUndone {
 			continue // not indexed
 		}
 		if err := v.transaction(h); err != nil {
@@ -172,12 +173,12 @@ func (v *indexValidation) spent() bool { return v.bytes > validateBytes && v.rec
 
 // transaction compares the index with the transaction h, skipping the objects seen in later
 // transactions.
-func (v *indexValidation) transaction(h txnHeader) error {
-	w := &window{r: v, end: h.next(), grows: true}
+func (v *indexValidation) transaction(h datafs.TxnHeader) error {
+	w := &datafs.Window{File: v, End: h.Next(), Grows: true}
 	var here []storage.OID
-	for pos, n := h.records(), 0; pos < h.end() && n < validateRecords && !v.spent(); n++ {
+	for pos, n := h.Records(), 0; pos < h.End() && n < validateRecords && !v.spent(); n++ {
 		v.records++
-		rec, bad, err := w.record(pos, h)
+		rec, bad, err := w.Record(pos, h)
 		if err != nil {
 			return err
 		}
@@ -185,12 +186,12 @@ func (v *indexValidation) transaction(h txnHeader) error {
 			return fmt.Errorf("%w: %v", oidindex.ErrInvalid, bad)
 		}
 		// A later position within h belongs to a second record of the object.
-		at := v.x.Get(rec.oid)
-		if _, later := v.seen[rec.oid]; !later && (at < pos || at >= h.end()) {
-			return &misplacedError{fmt.Errorf("%w: object %v is at %d, not at %d", oidindex.ErrInvalid, rec.oid, pos, at), oidindex.Entry{OID: rec.oid, Pos: at}}
+		at := v.x.Get(rec.OID)
+		if _, later := v.seen[rec.OID]; !later && (at < pos || at >= h.End()) {
+			return &misplacedError{fmt.Errorf("%w: object %v is at %d, not at %d", oidindex.ErrInvalid, rec.OID, pos, at), oidindex.Entry{OID: rec.OID, Pos: at}}
 		}
-		here = append(here, rec.oid)
-		pos = rec.next()
+		here = append(here, rec.OID)
+		pos = rec.Next()
 	}
 	for _, oid := range here {
 		v.seen[oid] = struct{}{}
@@ -202,14 +203,14 @@ func (v *indexValidation) transaction(h txnHeader) error {
 // large one. An index of a log with out-of-order tids is usable only if it records that; see
 // tidorder.go.
 func (s *Storage) validateSample(v view, x *oidindex.Index, end int64, last storage.TID) error {
-	buf := make([]byte, maxRecordHeaderLen)
+	buf := make([]byte, datafs.MaxRecordHeaderLen)
 	for e := range x.Sample(validateObjects) {
 		h, _, err := v.recordAt(e.Pos, end, e.OID, buf)
 		if err != nil {
 			return &misplacedError{fmt.Errorf("%w: %w", oidindex.ErrInvalid, err), e}
 		}
-		if h.tid > last && s.f.order.Load() == nil {
-			return fmt.Errorf("%w: object %v has a later transaction than the last one, %v", oidindex.ErrInvalid, e.OID, h.tid)
+		if h.TID > last && s.f.order.Load() == nil {
+			return fmt.Errorf("%w: object %v has a later transaction than the last one, %v", oidindex.ErrInvalid, e.OID, h.TID)
 		}
 	}
 	return nil

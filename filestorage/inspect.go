@@ -6,6 +6,7 @@ import (
 	"os"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
+	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/filestorage/internal/indexsaver"
 	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
@@ -138,7 +139,7 @@ type inspection struct {
 	report    Report
 	passes    int64            // number of times that the file is read
 	reported  int64            // last value passed to Progress
-	sums      window           // reads transactions for their checksums
+	sums      datafs.Window    // reads transactions for their checksums
 	data      []byte           // filled by load
 	audit     *audit           // nil until useSums
 	blobFiles *blobstore.Files // likewise, and without a blob directory
@@ -146,9 +147,9 @@ type inspection struct {
 	pickles pickleref.Scanner
 	refs    []storage.OID
 
-	probe  window // reads every byte, to find bad sectors
-	probed int64  // end of the bytes that probe has read
-	named  int64  // end of the last bad block that was reported
+	probe  datafs.Window // reads every byte, to find bad sectors
+	probed int64         // end of the bytes that probe has read
+	named  int64         // end of the last bad block that was reported
 }
 
 // inspect opens the file at path.
@@ -163,7 +164,7 @@ func inspect(path string, opts InspectOptions) (*inspection, error) {
 	}
 	in := &inspection{f: f, direct: f.Direct(), opts: opts, report: Report{Size: info.Size()}, passes: 1}
 	sectors := &sectorReader{cached: f, direct: in.direct, size: info.Size()}
-	in.walker = walker{path: path, sectors: sectors, w: window{r: sectors, end: info.Size()}, end: info.Size(), live: opts.Live, found: in.emit}
+	in.walker = walker{path: path, sectors: sectors, w: datafs.Window{File: sectors, End: info.Size()}, end: info.Size(), live: opts.Live, found: in.emit}
 	return in, nil
 }
 
@@ -175,24 +176,24 @@ func (in *inspection) close() error {
 }
 
 // load reads the first n bytes of the data of rec into in.data.
-func (in *inspection) load(rec recordHeader, n int64) error {
+func (in *inspection) load(rec datafs.RecordHeader, n int64) error {
 	if n > int64(cap(in.data)) {
 		in.data = make([]byte, n)
 	}
 	in.data = in.data[:n]
-	return in.w.read(in.data, rec.data())
+	return in.w.Read(in.data, rec.Data())
 }
 
 // readable loads the data of rec into in.data and reports whether it consists of valid pickles, and has no
 // bad sector. Data that is too long to inspect is accepted without being loaded.
-func (in *inspection) readable(rec recordHeader) (bool, error) {
+func (in *inspection) readable(rec datafs.RecordHeader) (bool, error) {
 	in.data = in.data[:0]
-	if rec.size <= maxInspectedData {
-		if err := in.load(rec, rec.size); err != nil {
+	if rec.Size <= maxInspectedData {
+		if err := in.load(rec, rec.Size); err != nil {
 			return false, err
 		}
 	}
-	if bad := in.sectors.isBad(rec.pos, rec.next()); bad || rec.size > maxInspectedData || in.opts.Opaque || pickleref.Encoded(in.data) {
+	if bad := in.sectors.isBad(rec.Pos, rec.Next()); bad || rec.Size > maxInspectedData || in.opts.Opaque || pickleref.Encoded(in.data) {
 		return !bad, nil
 	}
 	var err error
@@ -224,39 +225,39 @@ func (in *inspection) checksumMismatch(ctx context.Context, p *segment, findings
 	if p.damaged || in.report.Findings > findings {
 		return false, nil
 	}
-	in.sums.r, in.sums.end = in.w.r, in.w.end
-	if marked, err := in.sums.marked(p.txnHeader); err != nil {
+	in.sums.File, in.sums.End = in.w.File, in.w.End
+	if marked, err := in.sums.Marked(p.TxnHeader); err != nil {
 		return false, err
 	} else if marked {
-		in.found(Finding{Kind: kindDamaged, Offset: p.pos, Length: p.next - p.pos, TID: p.tid, Text: "transaction was copied from one with a checksum mismatch"})
+		in.found(Finding{Kind: kindDamaged, Offset: p.Pos, Length: p.next - p.Pos, TID: p.TID, Text: "transaction was copied from one with a checksum mismatch"})
 		return true, nil
 	}
-	_, hasSum, matches, err := in.sums.verifyChecksum(p.txnHeader)
+	_, hasSum, matches, err := in.sums.VerifyChecksum(p.TxnHeader)
 	if !hasSum && err == nil && in.failsSums(ctx, p) {
-		in.found(Finding{Kind: kindDamaged, Offset: p.pos, Length: p.next - p.pos, TID: p.tid,
+		in.found(Finding{Kind: kindDamaged, Offset: p.Pos, Length: p.next - p.Pos, TID: p.TID,
 			Text: "transaction has bytes in a block that fails its checksum in " + in.path + indexsaver.SumsSuffix})
 		return true, nil
 	}
 	if !hasSum || matches || err != nil {
 		return false, err
 	}
-	in.found(Finding{Kind: kindChecksum, Offset: p.pos, Length: p.next - p.pos, TID: p.tid, Text: "transaction checksum mismatch"})
+	in.found(Finding{Kind: kindChecksum, Offset: p.Pos, Length: p.next - p.Pos, TID: p.TID, Text: "transaction checksum mismatch"})
 	return true, nil
 }
 
 // checkMagic reports whether the file may be a FileStorage, and emits a finding if it is not.
 func (in *inspection) checkMagic() (bool, error) {
-	b := make([]byte, min(magicLen, in.end))
+	b := make([]byte, min(datafs.MagicLen, in.end))
 	if err := osfile.ReadFull(in.sectors, b, 0); err != nil {
 		return false, err
 	}
 	switch {
-	case string(b) == magic, string(b) == magicPython2, in.sectors.isBad(0, magicLen):
+	case string(b) == datafs.Magic, string(b) == datafs.MagicPython2, in.sectors.isBad(0, datafs.MagicLen):
 		return true, nil
 	case len(b) == 0:
 		in.found(Finding{Kind: kindMagic, Text: "the file is empty"})
 	default:
-		in.found(Finding{Kind: kindMagic, Length: magicLen, Text: "the file does not start with a FileStorage header"})
+		in.found(Finding{Kind: kindMagic, Length: datafs.MagicLen, Text: "the file does not start with a FileStorage header"})
 	}
 	return false, nil
 }

@@ -6,6 +6,7 @@ import (
 	"io"
 	"slices"
 
+	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 )
 
@@ -64,17 +65,17 @@ func (r *sectorReader) isBad(from, to int64) bool {
 // next is [walker.next], and also reports the bad sectors of the segment.
 func (in *inspection) next(ctx context.Context, pos int64) (segment, error) {
 	p, err := in.walker.next(ctx, pos)
-	for ; err == nil && in.probed < p.next; in.probed = min(in.probed+windowSize, in.end) { // the walker reads only headers
+	for ; err == nil && in.probed < p.next; in.probed = min(in.probed+datafs.WindowSize, in.end) { // the walker reads only headers
 		if err = ctx.Err(); err == nil {
-			in.probe.r, in.probe.end = in.sectors, in.end
-			_, err = in.probe.at(in.probed, int(min(windowSize, in.end-in.probed)))
+			in.probe.File, in.probe.End = in.sectors, in.end
+			_, err = in.probe.At(in.probed, int(min(datafs.WindowSize, in.end-in.probed)))
 		}
 	}
-	if err != nil || !in.sectors.isBad(p.pos, p.next) {
+	if err != nil || !in.sectors.isBad(p.Pos, p.next) {
 		return p, err
 	}
-	p.damaged, p.badMeta = true, in.sectors.isBad(p.pos+statusOffset+1, min(p.records(), p.next))
-	for at := max(in.named, p.pos-p.pos%osfile.DirectBlock); at < p.next; at += osfile.DirectBlock {
+	p.damaged, p.badMeta = true, in.sectors.isBad(p.Pos+datafs.StatusOffset+1, min(p.Records(), p.next))
+	for at := max(in.named, p.Pos-p.Pos%osfile.DirectBlock); at < p.next; at += osfile.DirectBlock {
 		first := at
 		for at < in.end && in.sectors.isBad(at, at+1) {
 			at += osfile.DirectBlock

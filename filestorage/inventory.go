@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/format/oidindex"
@@ -53,14 +54,14 @@ type txnTable struct {
 const txnTableBlock = 256 << 10
 
 // add appends a transaction, unless it is the last one already.
-func (t *txnTable) add(h *txnHeader) {
-	if n := len(t.starts); n > 0 && t.starts[n-1] == h.pos {
+func (t *txnTable) add(h *datafs.TxnHeader) {
+	if n := len(t.starts); n > 0 && t.starts[n-1] == h.Pos {
 		return
 	}
-	for int64(len(t.blocks)) <= h.pos/txnTableBlock {
+	for int64(len(t.blocks)) <= h.Pos/txnTableBlock {
 		t.blocks = append(t.blocks, len(t.starts))
 	}
-	t.starts, t.tids = append(t.starts, h.pos), append(t.tids, h.tid)
+	t.starts, t.tids = append(t.starts, h.Pos), append(t.tids, h.TID)
 }
 
 // tidAt returns the last transaction that starts before pos, or 0.
@@ -116,12 +117,12 @@ type seenRecord struct {
 	current         bool     // set by fileInventory.add
 }
 
-func newSeenRecord(rec *recordHeader, sum inventory.Checksum, deleted bool) seenRecord {
+func newSeenRecord(rec *datafs.RecordHeader, sum inventory.Checksum, deleted bool) seenRecord {
 	confirmed := confirmedData + sighting(sum.Sum())
 	if deleted {
 		confirmed = confirmedDeletion
 	}
-	return seenRecord{oid: rec.oid, pos: rec.pos, next: rec.next(), prev: rec.prev, confirmed: confirmed}
+	return seenRecord{oid: rec.OID, pos: rec.Pos, next: rec.Next(), prev: rec.Prev, confirmed: confirmed}
 }
 
 // TakeInventory lets a mirror compare the current objects of its backends with one sequential read
@@ -135,7 +136,7 @@ func (s *Storage) TakeInventory(ctx context.Context, then storage.TID) (inventor
 	if s.closed {
 		return nil, storage.ErrClosed
 	}
-	v := &fileInventory{s: s, src: s.f, truncations: s.truncations.Load(), then: then, txn: magicLen, next: magicLen, seen: oidindex.New()}
+	v := &fileInventory{s: s, src: s.f, truncations: s.truncations.Load(), then: then, txn: datafs.MagicLen, next: datafs.MagicLen, seen: oidindex.New()}
 	v.pass = s.f.NewPass()
 	v.pass.Sums = s.f.NewTentative()
 	v.digester.verified = &verifiedPart{sums: v.pass.Sums}
@@ -165,7 +166,7 @@ func (v *fileInventory) appliesTo(view *view) bool {
 }
 
 // sawTransaction shows the header of a transaction to the inventories.
-func (r *logReader) sawTransaction(h txnHeader) {
+func (r *logReader) sawTransaction(h datafs.TxnHeader) {
 	for _, v := range r.s.openInventories() {
 		if v.appliesTo(&r.view) {
 			v.enter(h)
@@ -174,13 +175,13 @@ func (r *logReader) sawTransaction(h txnHeader) {
 }
 
 // sawRecord shows a record of the transaction h to the inventories. data is nil for a deletion.
-func (r *logReader) sawRecord(h txnHeader, rec recordHeader, data []byte) {
-	if len(r.s.openInventories()) > 0 && h.pos != r.salvaged { // salvaging drops pointers
+func (r *logReader) sawRecord(h datafs.TxnHeader, rec datafs.RecordHeader, data []byte) {
+	if len(r.s.openInventories()) > 0 && h.Pos != r.salvaged { // salvaging drops pointers
 		r.sawRecords(&h, []seenRecord{newSeenRecord(&rec, inventory.Checksum(0).Add(data), data == nil)})
 	}
 }
 
-func (r *logReader) sawRecords(h *txnHeader, batch []seenRecord) {
+func (r *logReader) sawRecords(h *datafs.TxnHeader, batch []seenRecord) {
 	for _, v := range r.s.openInventories() {
 		if v.appliesTo(&r.view) {
 			v.add(h, batch)
@@ -189,27 +190,27 @@ func (r *logReader) sawRecords(h *txnHeader, batch []seenRecord) {
 }
 
 // enter skips a transaction without valid records, if it is the next one.
-func (v *fileInventory) enter(h txnHeader) {
+func (v *fileInventory) enter(h datafs.TxnHeader) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	if v.txn == h.pos && (h.status == statusUndone || h.records() == h.end()) {
-		v.txn, v.next = h.next(), h.next()
+	if v.txn == h.Pos && (h.Status == datafs.StatusUndone || h.Records() == h.End()) {
+		v.txn, v.next = h.Next(), h.Next()
 	}
 }
 
 // add checks consecutive records against the index, from the one that is next.
-func (v *fileInventory) add(h *txnHeader, batch []seenRecord) {
+func (v *fileInventory) add(h *datafs.TxnHeader, batch []seenRecord) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	next := max(v.next, h.records())
+	next := max(v.next, h.Records())
 	for len(batch) > 0 && batch[0].pos < next {
 		batch = batch[1:]
 	}
-	if v.txn != h.pos || len(batch) == 0 || batch[0].pos != next {
+	if v.txn != h.Pos || len(batch) == 0 || batch[0].pos != next {
 		return
 	}
-	if v.next = batch[len(batch)-1].next; v.next == h.end() {
-		v.txn, v.next = h.next(), h.next()
+	if v.next = batch[len(batch)-1].next; v.next == h.End() {
+		v.txn, v.next = h.Next(), h.Next()
 	}
 	v.s.mu.RLock()
 	for i := range batch {
@@ -225,7 +226,7 @@ func (v *fileInventory) add(h *txnHeader, batch []seenRecord) {
 }
 
 // sight replaces the sighting of an object with that of its next record.
-func (v *fileInventory) sight(h *txnHeader, rec *seenRecord) {
+func (v *fileInventory) sight(h *datafs.TxnHeader, rec *seenRecord) {
 	var seen sighting
 	if rec.current {
 		seen = rec.confirmed
@@ -240,7 +241,7 @@ func (v *fileInventory) sight(h *txnHeader, rec *seenRecord) {
 		if !rec.current {
 			seen = superseded(rec.pos)
 		}
-	case h.tid > v.then:
+	case h.TID > v.then:
 		seen |= previous & sightingFlag
 	case rec.confirmed != confirmedDeletion:
 		seen |= sightingFlag
@@ -268,7 +269,7 @@ func (v *fileInventory) Scan(ctx context.Context, limit inventory.Limit) (done i
 		return done, err
 	}
 	defer r.close()
-	var h txnHeader
+	var h datafs.TxnHeader
 	var batch []seenRecord
 	for began := time.Now(); ; {
 		txn, next, ok := v.position(&r.view)
@@ -279,13 +280,13 @@ func (v *fileInventory) Scan(ctx context.Context, limit inventory.Limit) (done i
 		if done.Read > 0 && (done.Read >= limit.Bytes || time.Since(began) >= limit.Time) {
 			return done, nil
 		}
-		if h.pos != txn {
+		if h.Pos != txn {
 			h, err = r.header(txn)
 		}
 		reached := next
 		if err == nil {
 			v.enter(h)
-			reached, err = r.scanBatch(&h, max(next, h.records()), &batch, nil)
+			reached, err = r.scanBatch(&h, max(next, h.Records()), &batch, nil)
 		}
 		switch {
 		case errtype.Is[*storage.CorruptError](err), heal.IsConfined(err):
@@ -305,20 +306,20 @@ func (v *fileInventory) Scan(ctx context.Context, limit inventory.Limit) (done i
 
 // scanBatch shows some records of the transaction h from pos on to the inventories, and returns where it has
 // stopped. visit, if not nil, also receives them, with data that is valid until it returns. batch is reused.
-func (r *logReader) scanBatch(h *txnHeader, pos int64, batch *[]seenRecord, visit func(*storage.Record) error) (int64, error) {
-	if h.status == statusUndone {
-		return h.next(), nil
+func (r *logReader) scanBatch(h *datafs.TxnHeader, pos int64, batch *[]seenRecord, visit func(*storage.Record) error) (int64, error) {
+	if h.Status == datafs.StatusUndone {
+		return h.Next(), nil
 	}
 	start := pos
 	*batch = (*batch)[:0]
-	err := r.step(func() (*defect, error) {
-		var rec recordHeader
+	err := r.step(func() (*datafs.Defect, error) {
+		var rec datafs.RecordHeader
 		var out storage.Record
-		for ; pos < h.end() && pos-start < batchBytes && len(*batch) < batchRecords; pos = rec.next() {
-			if bad, err := r.w.readRecord(&rec, pos, h); bad != nil || err != nil {
+		for ; pos < h.End() && pos-start < batchBytes && len(*batch) < batchRecords; pos = rec.Next() {
+			if bad, err := r.w.ReadRecord(&rec, pos, h); bad != nil || err != nil {
 				return bad, err
 			}
-			out = storage.Record{OID: rec.oid, TID: rec.tid}
+			out = storage.Record{OID: rec.OID, TID: rec.TID}
 			sum, err := r.sumOfData(&out, &rec, visit != nil)
 			if err == nil && visit != nil {
 				err = visit(&out)
@@ -339,13 +340,13 @@ func (r *logReader) scanBatch(h *txnHeader, pos int64, batch *[]seenRecord, visi
 
 // sumOfData returns the checksum of the data of rec, and lends the data to out until the next read. Unless
 // entire is set, that is only the last part of a large record.
-func (r *logReader) sumOfData(out *storage.Record, rec *recordHeader, entire bool) (sum inventory.Checksum, err error) {
-	if rec.size == 0 || entire && rec.size > windowSize {
+func (r *logReader) sumOfData(out *storage.Record, rec *datafs.RecordHeader, entire bool) (sum inventory.Checksum, err error) {
+	if rec.Size == 0 || entire && rec.Size > datafs.WindowSize {
 		err = r.fill(out, *rec)
 		return sum.Add(out.Data), err
 	}
-	for at, end := rec.data(), rec.next(); at < end && err == nil; at += windowSize {
-		out.Data, err = r.w.at(at, int(min(end-at, windowSize)))
+	for at, end := rec.Data(), rec.Next(); at < end && err == nil; at += datafs.WindowSize {
+		out.Data, err = r.w.At(at, int(min(end-at, datafs.WindowSize)))
 		sum = sum.Add(out.Data)
 	}
 	return sum, err

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"time"
 
+	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
 	"github.com/zeoraid/raidstorage/internal/mirror/inventory"
 	"github.com/zeoraid/raidstorage/storage"
@@ -92,7 +93,7 @@ func (d *digester) seek(r *logReader, after storage.TID) (err error) {
 func (d *digester) transaction(r *logReader, req *inventory.DigestRequest) (digest inventory.Digest, err error) {
 	from := d.next
 	txn, next, err := r.transaction(d.next)
-	for err == nil && txn.Status == statusUndone {
+	for err == nil && txn.Status == datafs.StatusUndone {
 		d.next = next
 		txn, next, err = r.transaction(d.next)
 	}
@@ -107,11 +108,11 @@ func (d *digester) transaction(r *logReader, req *inventory.DigestRequest) (dige
 		return digest, err
 	}
 	d.hasher.Begin(&txn.Meta)
-	err = r.step(func() (_ *defect, err error) {
-		if size := next - h.pos; size <= maxWindowSize {
-			_, _ = r.w.at(h.pos, int(size)) // one read serves both passes, which report its failure
+	err = r.step(func() (_ *datafs.Defect, err error) {
+		if size := next - h.Pos; size <= datafs.MaxWindowSize {
+			_, _ = r.w.At(h.Pos, int(size)) // one read serves both passes, which report its failure
 		}
-		digest.Examine, err = r.w.damaged(h)
+		digest.Examine, err = r.w.Damaged(h)
 		return nil, err
 	})
 	intact := !digest.Examine
@@ -122,10 +123,10 @@ func (d *digester) transaction(r *logReader, req *inventory.DigestRequest) (dige
 			req.Visit(rec.OID, rec.Data)
 		}
 		if !digest.Examine {
-			if err := r.s.attachBlob(r.ctx, rec, r.filterAt(h.pos)); err != nil {
+			if err := r.s.attachBlob(r.ctx, rec, r.filterAt(h.Pos)); err != nil {
 				return err
 			}
-			if rec.OpenBlob != nil && d.blobs.add(h.tid, rec) {
+			if rec.OpenBlob != nil && d.blobs.add(h.TID, rec) {
 				return nil
 			}
 			digest.Examine = rec.OpenBlob != nil
@@ -133,18 +134,18 @@ func (d *digester) transaction(r *logReader, req *inventory.DigestRequest) (dige
 		d.hasher.AddRecord(rec.OID, rec.Data)
 		return nil
 	}
-	for pos := h.records(); pos < h.end() && err == nil; {
+	for pos := h.Records(); pos < h.End() && err == nil; {
 		pos, err = r.scanBatch(&h, pos, &d.batch, visit)
 	}
 	if err == nil {
-		err = r.step(func() (*defect, error) { return r.w.trailer(h) })
+		err = r.step(func() (*datafs.Defect, error) { return r.w.Trailer(h) })
 	}
 	if err != nil {
 		return digest, err
 	}
-	digest.TID, digest.Sum = h.tid, d.hasher.Sum()
-	digest.Examine = digest.Examine || !d.blobs.start(r.ctx, h.tid)
-	if d.last, d.next = h.tid, next; intact && r.pass != nil && r.pass.Sums == d.verified.sums {
+	digest.TID, digest.Sum = h.TID, d.hasher.Sum()
+	digest.Examine = digest.Examine || !d.blobs.start(r.ctx, h.TID)
+	if d.last, d.next = h.TID, next; intact && r.pass != nil && r.pass.Sums == d.verified.sums {
 		d.verified.add(from, &h)
 	}
 	return digest, nil

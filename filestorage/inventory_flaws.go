@@ -3,6 +3,7 @@ package filestorage
 import (
 	"fmt"
 
+	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/inventory"
 	"github.com/zeoraid/raidstorage/storage"
@@ -19,7 +20,7 @@ type pointerCheck struct {
 	targets []pointer
 	allowed map[pointer]bool
 
-	wrong []recordHeader
+	wrong []datafs.RecordHeader
 }
 
 type pointer struct {
@@ -32,21 +33,21 @@ type pointer struct {
 func shortPosition(pos int64) uint32 { return uint32(uint64(pos) % inventory.Sums) }
 
 // add checks a record of the transaction h, given the sighting of the object's previous record.
-func (c *pointerCheck) add(h *txnHeader, rec *seenRecord, previous sighting) {
-	if c.txn != h.pos {
-		c.txn, c.targets, c.allowed = h.pos, c.targets[:0], nil
+func (c *pointerCheck) add(h *datafs.TxnHeader, rec *seenRecord, previous sighting) {
+	if c.txn != h.Pos {
+		c.txn, c.targets, c.allowed = h.Pos, c.targets[:0], nil
 	}
 	if len(c.wrong) < inventory.MaxFlaws && !c.valid(h, rec, previous) {
-		c.wrong = append(c.wrong, recordHeader{pos: rec.pos, oid: rec.oid, tid: h.tid, prev: rec.prev})
+		c.wrong = append(c.wrong, datafs.RecordHeader{Pos: rec.pos, OID: rec.oid, TID: h.TID, Prev: rec.prev})
 	}
 	if !rec.current {
 		c.targets = append(c.targets, pointer{rec.oid, rec.prev}, pointer{rec.oid, rec.pos})
 	}
 }
 
-func (c *pointerCheck) valid(h *txnHeader, rec *seenRecord, previous sighting) bool {
+func (c *pointerCheck) valid(h *datafs.TxnHeader, rec *seenRecord, previous sighting) bool {
 	switch {
-	case rec.prev == 0 && (previous == 0 || h.status == storage.StatusPacked):
+	case rec.prev == 0 && (previous == 0 || h.Status == storage.StatusPacked):
 		return true
 	case rec.prev != 0 && previous == superseded(rec.prev):
 		return true
@@ -65,33 +66,33 @@ func (c *pointerCheck) valid(h *txnHeader, rec *seenRecord, previous sighting) b
 
 // flaws checks the magic, and reads the wrong pointers again, so that a transient error does not count.
 func (v *fileInventory) flaws(r *logReader) (found []inventory.Flaw, err error) {
-	if !v.checksPointers() || !v.appliesTo(&r.view) || r.end <= magicLen {
+	if !v.checksPointers() || !v.appliesTo(&r.view) || r.end <= datafs.MagicLen {
 		return nil, nil
 	}
 	v.mu.Lock()
 	wrong := v.pointers.wrong
 	v.mu.Unlock()
-	want := magic
+	want := datafs.Magic
 	if v.s.Python2() {
-		want = magicPython2
+		want = datafs.MagicPython2
 	}
-	err = r.step(func() (*defect, error) {
-		var buf [maxRecordHeaderLen]byte
-		_, err := r.w.r.ReadAt(buf[:magicLen], 0)
+	err = r.step(func() (*datafs.Defect, error) {
+		var buf [datafs.MaxRecordHeaderLen]byte
+		_, err := r.w.File.ReadAt(buf[:datafs.MagicLen], 0)
 		if err != nil && !heal.IsConfined(err) {
 			return nil, err
 		}
-		if got := string(buf[:magicLen]); got != want && err == nil {
+		if got := string(buf[:datafs.MagicLen]); got != want && err == nil {
 			found = append(found, inventory.Flaw{Reason: fmt.Sprintf("the file's marker has changed from %q to %q", want, got)})
 		}
 		for _, rec := range wrong {
-			again, _, err := r.recordAt(rec.pos, r.end, rec.oid, buf[:])
+			again, _, err := r.recordAt(rec.Pos, r.end, rec.OID, buf[:])
 			if err != nil && !isCorrupt(err) && !heal.IsConfined(err) {
 				return nil, err
 			}
-			if err == nil && again.prev == rec.prev {
-				reason := fmt.Sprintf("the record at offset %d does not point to the object's previous revision", rec.pos)
-				found = append(found, inventory.Flaw{OID: rec.oid, TID: rec.tid, Reason: reason})
+			if err == nil && again.Prev == rec.Prev {
+				reason := fmt.Sprintf("the record at offset %d does not point to the object's previous revision", rec.Pos)
+				found = append(found, inventory.Flaw{OID: rec.OID, TID: rec.TID, Reason: reason})
 			}
 		}
 		return nil, nil

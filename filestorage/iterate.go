@@ -7,6 +7,7 @@ import (
 	"iter"
 	"slices"
 
+	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/format/checksum"
@@ -73,7 +74,7 @@ func (r *logReader) transactions(pos int64, through storage.TID, yield func(*sto
 			return false
 		case txn.TID > through:
 			return true
-		case txn.Status != statusUndone && !yield(txn, nil):
+		case txn.Status != datafs.StatusUndone && !yield(txn, nil):
 			return false
 		case txn.TID == through:
 			return true
@@ -91,8 +92,8 @@ type logReader struct {
 	deferred    []logfile.Txn
 	pass        *logfile.Pass // nil unless the reads are direct
 	ownsPass    bool
-	w           window
-	tail        window           // reads backwards
+	w           datafs.Window
+	tail        datafs.Window    // reads backwards
 	batch       []storage.Record // reused by readBatch
 	slab        []byte           // memory for the data of the next small records
 	blobs       logFilter        // see filterAt
@@ -109,15 +110,15 @@ type logReader struct {
 }
 
 // addSeekPoint offers the transaction h to the seek index, unless it is close to the last one.
-func (r *logReader) addSeekPoint(h txnHeader) {
+func (r *logReader) addSeekPoint(h datafs.TxnHeader) {
 	if r.src.order.Load() != nil {
 		return // tids do not increase with the position
 	}
-	if d := h.pos - r.noted; d < seekSpacing && d > -seekSpacing {
+	if d := h.Pos - r.noted; d < seekSpacing && d > -seekSpacing {
 		return
 	}
-	r.noted = h.pos
-	r.src.seeks.add(h.tid, h.pos, r.seekGen)
+	r.noted = h.Pos
+	r.src.seeks.add(h.TID, h.Pos, r.seekGen)
 }
 
 // newLogReader returns a reader that pins the current file until it is closed.
@@ -138,7 +139,7 @@ func (s *Storage) newLogReader(ctx context.Context) (*logReader, error) {
 	}
 	return &logReader{
 		view: v, last: s.last, deferred: v.unwrittenStatuses(), pass: pass, ownsPass: ownsPass,
-		w: window{r: f, end: v.end, grows: true}, tail: window{r: f, end: v.end, grows: true, back: true},
+		w: datafs.Window{File: f, End: v.end, Grows: true}, tail: datafs.Window{File: f, End: v.end, Grows: true, Backward: true},
 		seekGen: src.seeks.generation(), check: src.check.Load(),
 	}, nil
 }
@@ -164,7 +165,7 @@ func (r *logReader) close() {
 
 // step runs read, a short operation on the file, unless the storage is closed or truncated or the
 // context is done.
-func (r *logReader) step(read func() (*defect, error)) error {
+func (r *logReader) step(read func() (*datafs.Defect, error)) error {
 	if err := r.ctx.Err(); err != nil {
 		return err
 	}
@@ -182,9 +183,9 @@ func (r *logReader) step(read func() (*defect, error)) error {
 }
 
 // header reads the header of the transaction at pos.
-func (r *logReader) header(pos int64) (h txnHeader, err error) {
-	err = r.step(func() (bad *defect, err error) {
-		h, bad, err = r.w.header(pos)
+func (r *logReader) header(pos int64) (h datafs.TxnHeader, err error) {
+	err = r.step(func() (bad *datafs.Defect, err error) {
+		h, bad, err = r.w.Header(pos)
 		r.resolveStatus(&h)
 		return bad, err
 	})
@@ -192,9 +193,9 @@ func (r *logReader) header(pos int64) (h txnHeader, err error) {
 }
 
 // before reads the header of the transaction that ends at pos.
-func (r *logReader) before(pos int64) (h txnHeader, err error) {
-	err = r.step(func() (bad *defect, err error) {
-		h, bad, err = r.tail.before(pos)
+func (r *logReader) before(pos int64) (h datafs.TxnHeader, err error) {
+	err = r.step(func() (bad *datafs.Defect, err error) {
+		h, bad, err = r.tail.Before(pos)
 		r.resolveStatus(&h)
 		return bad, err
 	})
@@ -203,28 +204,28 @@ func (r *logReader) before(pos int64) (h txnHeader, err error) {
 
 // transaction returns the transaction at pos and the position of the next one.
 func (r *logReader) transaction(pos int64) (txn *storage.Transaction, next int64, err error) {
-	var h txnHeader
+	var h datafs.TxnHeader
 	var meta storage.Meta
-	err = r.step(func() (bad *defect, err error) {
-		if h, bad, err = r.w.header(pos); bad != nil || err != nil {
+	err = r.step(func() (bad *datafs.Defect, err error) {
+		if h, bad, err = r.w.Header(pos); bad != nil || err != nil {
 			return bad, err
 		}
-		if r.resolveStatus(&h); h.status == statusCheckpoint {
-			return &defect{pos: pos, tid: h.tid, reason: "unfinished transaction before the end of the file"}, nil
+		if r.resolveStatus(&h); h.Status == datafs.StatusCheckpoint {
+			return &datafs.Defect{Pos: pos, TID: h.TID, Reason: "unfinished transaction before the end of the file"}, nil
 		}
-		if meta, err = r.w.meta(h); err != nil {
+		if meta, err = r.w.Meta(h); err != nil {
 			return nil, err
 		}
-		meta.Status = h.status
+		meta.Status = h.Status
 		if !r.examines {
 			return nil, nil
 		}
 		damaged, bad, err := r.examine(&h)
 		if damaged && r.verify {
-			return &defect{pos: pos, tid: h.tid, reason: checksum.Mismatch}, nil
+			return &datafs.Defect{Pos: pos, TID: h.TID, Reason: checksum.Mismatch}, nil
 		}
 		if damaged {
-			meta.TID, meta.Extension = h.tid, checksum.MarkDamaged(uint64(h.tid), meta.Extension)
+			meta.TID, meta.Extension = h.TID, checksum.MarkDamaged(uint64(h.TID), meta.Extension)
 		}
 		return bad, err
 	})
@@ -235,26 +236,26 @@ func (r *logReader) transaction(pos int64) (txn *storage.Transaction, next int64
 		return nil, 0, err
 	}
 	st := r.src.order.Load()
-	if h.tid > r.last && st != nil && st.late {
-		return nil, 0, r.s.uncovered("iterate", h.tid)
+	if h.TID > r.last && st != nil && st.late {
+		return nil, 0, r.s.uncovered("iterate", h.TID)
 	}
-	if h.tid > r.last && st == nil {
-		return nil, 0, r.s.corrupt(&defect{pos: h.pos, tid: h.tid, reason: "transaction id is later than that of the last transaction"})
+	if h.TID > r.last && st == nil {
+		return nil, 0, r.s.corrupt(&datafs.Defect{Pos: h.Pos, TID: h.TID, Reason: "transaction id is later than that of the last transaction"})
 	}
-	meta.StepsBack, meta.Python2 = st.affects(h.tid), r.s.python2.Load()
+	meta.StepsBack, meta.Python2 = st.affects(h.TID), r.s.python2.Load()
 	r.addSeekPoint(h)
 	r.sawTransaction(h)
-	return &storage.Transaction{Meta: meta, Records: r.records(h)}, h.next(), nil
+	return &storage.Transaction{Meta: meta, Records: r.records(h)}, h.Next(), nil
 }
 
 // records yields the records of the transaction h, and then checks its trailer. It reads records in
 // batches that share memory, because separate allocations and steps would take a third of the time.
-func (r *logReader) records(h txnHeader) iter.Seq2[storage.Record, error] {
+func (r *logReader) records(h datafs.TxnHeader) iter.Seq2[storage.Record, error] {
 	return func(yield func(storage.Record, error) bool) {
 		batch := r.batch
 		r.batch = nil // a nested iteration allocates its own
 		defer func() { r.batch = batch }()
-		for pos := h.records(); pos < h.end(); {
+		for pos := h.Records(); pos < h.End(); {
 			var err error
 			batch, pos, err = r.readBatch(batch[:0], pos, h)
 			if !r.yieldBatch(batch, h, yield) {
@@ -265,15 +266,15 @@ func (r *logReader) records(h txnHeader) iter.Seq2[storage.Record, error] {
 				return
 			}
 		}
-		err := r.step(func() (*defect, error) { return r.w.trailer(h) })
-		if err != nil && !(h.pos == r.salvaged && isCorrupt(err)) {
+		err := r.step(func() (*datafs.Defect, error) { return r.w.Trailer(h) })
+		if err != nil && !(h.Pos == r.salvaged && isCorrupt(err)) {
 			yield(storage.Record{}, err)
 		}
 	}
 }
 
 // yieldBatch yields records of the transaction h with their blobs, and reports whether to continue.
-func (r *logReader) yieldBatch(batch []storage.Record, h txnHeader, yield func(storage.Record, error) bool) bool {
+func (r *logReader) yieldBatch(batch []storage.Record, h datafs.TxnHeader, yield func(storage.Record, error) bool) bool {
 	if r.intact {
 		return r.yieldIntact(batch, h, yield)
 	}
@@ -291,11 +292,11 @@ func (r *logReader) yieldBatch(batch []storage.Record, h txnHeader, yield func(s
 
 // attachBlob sets OpenBlob on a record of the transaction h. If the caller ignores blobs, it does so only
 // where that needs no disk access.
-func (r *logReader) attachBlob(rec *storage.Record, h txnHeader) error {
+func (r *logReader) attachBlob(rec *storage.Record, h datafs.TxnHeader) error {
 	if r.ignoreBlobs && !pickleref.IsBlob(rec.Data) {
 		return nil
 	}
-	return r.s.attachBlob(r.ctx, rec, r.filterAt(h.pos))
+	return r.s.attachBlob(r.ctx, rec, r.filterAt(h.Pos))
 }
 
 // Limits of readBatch. Small records share a slab, so retaining one record's data retains at most
@@ -308,27 +309,27 @@ const (
 
 // readBatch appends some of the records from pos on to batch, and returns the position of the next
 // one. After an error, batch holds the records that precede it.
-func (r *logReader) readBatch(batch []storage.Record, pos int64, h txnHeader) ([]storage.Record, int64, error) {
-	err := r.step(func() (*defect, error) {
-		for start := pos; pos < h.end() && pos-start < batchBytes && len(batch) < batchRecords; {
-			var rec recordHeader
-			bad, err := r.w.readRecord(&rec, pos, &h)
+func (r *logReader) readBatch(batch []storage.Record, pos int64, h datafs.TxnHeader) ([]storage.Record, int64, error) {
+	err := r.step(func() (*datafs.Defect, error) {
+		for start := pos; pos < h.End() && pos-start < batchBytes && len(batch) < batchRecords; {
+			var rec datafs.RecordHeader
+			bad, err := r.w.ReadRecord(&rec, pos, &h)
 			if bad != nil {
 				rec, bad, err = r.record(pos, h)
 			}
 			if bad != nil && heal.ModeOf(r.ctx) == heal.Skipping {
-				pos, err = r.w.nextRecord(pos, h)
+				pos, err = r.w.NextRecord(pos, h)
 				return nil, err
 			}
 			if bad != nil || err != nil {
 				return bad, err
 			}
-			out := storage.Record{OID: rec.oid, TID: rec.tid}
+			out := storage.Record{OID: rec.OID, TID: rec.TID}
 			if err := r.fill(&out, rec); err != nil {
 				return nil, err
 			}
 			r.sawRecord(h, rec, out.Data)
-			batch, pos = append(batch, out), rec.next()
+			batch, pos = append(batch, out), rec.Next()
 		}
 		return nil, nil
 	})
@@ -339,19 +340,19 @@ func (r *logReader) readBatch(batch []storage.Record, pos int64, h txnHeader) ([
 }
 
 // fill reads the data of rec into out.
-func (r *logReader) fill(out *storage.Record, rec recordHeader) error {
+func (r *logReader) fill(out *storage.Record, rec datafs.RecordHeader) error {
 	switch {
-	case rec.size > slabSize/4:
-		out.Data = make([]byte, rec.size)
-		return r.w.read(out.Data, rec.data())
-	case rec.size > 0:
-		n := int(rec.size)
+	case rec.Size > slabSize/4:
+		out.Data = make([]byte, rec.Size)
+		return r.w.Read(out.Data, rec.Data())
+	case rec.Size > 0:
+		n := int(rec.Size)
 		if len(r.slab) < n {
 			r.slab = make([]byte, slabSize)
 		}
 		out.Data, r.slab = r.slab[:n:n], r.slab[n:]
-		return r.w.read(out.Data, rec.data())
-	case rec.back != 0:
+		return r.w.Read(out.Data, rec.Data())
+	case rec.Back != 0:
 		sc := r.s.scratches.get()
 		defer r.s.scratches.Put(sc)
 		if err := r.resolveBack(r.ctx, out, rec, sc.buf); !r.salvage || !isCorrupt(err) {
@@ -364,9 +365,9 @@ func (r *logReader) fill(out *storage.Record, rec recordHeader) error {
 
 // resolveStatus gives h the status that readers see. A deferred transaction may still have 'c' in
 // the file.
-func (r *logReader) resolveStatus(h *txnHeader) {
-	if h.status == statusCheckpoint {
-		h.status = finalStatus(r.deferred, h.pos)
+func (r *logReader) resolveStatus(h *datafs.TxnHeader) {
+	if h.Status == datafs.StatusCheckpoint {
+		h.Status = finalStatus(r.deferred, h.Pos)
 	}
 }
 
@@ -375,20 +376,20 @@ func (r *logReader) resolveStatus(h *txnHeader) {
 func finalStatus(all []logfile.Txn, pos int64) storage.TxnStatus {
 	i, found := slices.BinarySearchFunc(all, pos, func(u logfile.Txn, pos int64) int { return cmp.Compare(u.Pos, pos) })
 	if !found {
-		return statusCheckpoint
+		return datafs.StatusCheckpoint
 	}
 	return all[i].Status
 }
 
 // findRecord returns the last record of oid in transaction tid. It searches the log, not the index.
 // The position of the result is 0 if there is no such record.
-func (r *logReader) findRecord(oid storage.OID, tid storage.TID) (found recordHeader, err error) {
+func (r *logReader) findRecord(oid storage.OID, tid storage.TID) (found datafs.RecordHeader, err error) {
 	pos, err := r.exact(tid)
 	if err != nil || pos == 0 {
 		return found, err
 	}
 	records, err := r.lastRecords(pos)
-	if i := slices.IndexFunc(records, func(h recordHeader) bool { return h.oid == oid }); i >= 0 {
+	if i := slices.IndexFunc(records, func(h datafs.RecordHeader) bool { return h.OID == oid }); i >= 0 {
 		found = records[i]
 	}
 	return found, err
@@ -401,7 +402,7 @@ func (r *logReader) exact(tid storage.TID) (int64, error) {
 		return 0, err
 	}
 	h, err := r.header(pos)
-	if err != nil || h.tid != tid {
+	if err != nil || h.TID != tid {
 		return 0, err
 	}
 	return pos, nil
@@ -409,26 +410,26 @@ func (r *logReader) exact(tid storage.TID) (int64, error) {
 
 // lastRecords returns the last record of each object in the transaction at pos. Python writes
 // several records for an object if one transaction undoes several of its changes.
-func (r *logReader) lastRecords(pos int64) ([]recordHeader, error) {
+func (r *logReader) lastRecords(pos int64) ([]datafs.RecordHeader, error) {
 	h, err := r.header(pos)
 	if err != nil {
 		return nil, err
 	}
-	var records []recordHeader
+	var records []datafs.RecordHeader
 	at := make(map[storage.OID]int)
-	for pos := h.records(); pos < h.end(); {
-		err := r.step(func() (*defect, error) {
-			rec, bad, err := r.w.record(pos, h)
+	for pos := h.Records(); pos < h.End(); {
+		err := r.step(func() (*datafs.Defect, error) {
+			rec, bad, err := r.w.Record(pos, h)
 			if bad != nil || err != nil {
 				return bad, err
 			}
-			if i, again := at[rec.oid]; again {
+			if i, again := at[rec.OID]; again {
 				records[i] = rec
 			} else {
-				at[rec.oid] = len(records)
+				at[rec.OID] = len(records)
 				records = append(records, rec)
 			}
-			pos = rec.next()
+			pos = rec.Next()
 			return nil, nil
 		})
 		if err != nil {

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"os"
 
+	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/storage"
@@ -11,19 +12,19 @@ import (
 
 // yieldIntact is yieldBatch for a feed or a copy. Only its file shows that a record other than a ZODB
 // Blob has a blob, so a missing file proves nothing if a pack or a loss may have removed it (rule E9).
-func (r *logReader) yieldIntact(batch []storage.Record, h txnHeader, yield func(storage.Record, error) bool) bool {
+func (r *logReader) yieldIntact(batch []storage.Record, h datafs.TxnHeader, yield func(storage.Record, error) bool) bool {
 	var err error
 	for i := 0; err == nil && i < len(batch); i++ {
 		err = r.attachBlob(&batch[i], h)
 	}
 	if err == nil {
-		err = r.checkNotSwept(batch, h.tid) // afterwards, because a pack replaces the file before it removes blobs
+		err = r.checkNotSwept(batch, h.TID) // afterwards, because a pack replaces the file before it removes blobs
 	}
 	if err != nil {
 		yield(storage.Record{}, err)
 		return false
 	}
-	filter := r.filterAt(h.pos)
+	filter := r.filterAt(h.Pos)
 	for _, rec := range batch {
 		if rec.OpenBlob == nil && rec.Data != nil && filter.Includes(rec.OID) {
 			loadhint.BlobDoubtOf(r.ctx).Report(uint64(rec.OID), uint64(rec.TID))

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
 )
 
@@ -23,8 +24,8 @@ type lostBlocks struct {
 }
 
 type lostBlock struct {
-	suspects []txnHeader // that have not been certified
-	indexed  bool        // whether Open has built the index from it
+	suspects []datafs.TxnHeader // that have not been certified
+	indexed  bool               // whether Open has built the index from it
 }
 
 // maxLostBlocks bounds lostBlocks.
@@ -33,7 +34,7 @@ const maxLostBlocks = 1 << 14
 // errMisindexed follows a repair that shows the index to be wrong. That index is never saved, so reopening corrects it.
 var errMisindexed = errors.New("the index was built from a block that was damaged, and has since been repaired")
 
-func (l *lostBlocks) add(off int64, suspects []txnHeader) {
+func (l *lostBlocks) add(off int64, suspects []datafs.TxnHeader) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if !l.any.Swap(true) {
@@ -69,16 +70,16 @@ func (l *lostBlocks) remove(off int64) (wasIndexed bool) {
 
 func (l *lostBlocks) truncate(pos int64) {
 	l.each(func(off int64, b *lostBlock) bool {
-		b.suspects = slices.DeleteFunc(b.suspects, func(h txnHeader) bool { return h.pos >= pos })
-		return off >= pos || pos == magicLen
+		b.suspects = slices.DeleteFunc(b.suspects, func(h datafs.TxnHeader) bool { return h.Pos >= pos })
+		return off >= pos || pos == datafs.MagicLen
 	})
 }
 
 // certify records that h is intact, and returns its blocks in which no suspect is left.
-func (l *lostBlocks) certify(h txnHeader) (cleared []int64) {
+func (l *lostBlocks) certify(h datafs.TxnHeader) (cleared []int64) {
 	l.each(func(off int64, b *lostBlock) bool {
-		b.suspects = slices.DeleteFunc(b.suspects, func(other txnHeader) bool { return other.pos == h.pos })
-		if overlaps := off < h.next() && h.pos < off+logfile.BlockSize; !overlaps || len(b.suspects) > 0 {
+		b.suspects = slices.DeleteFunc(b.suspects, func(other datafs.TxnHeader) bool { return other.Pos == h.Pos })
+		if overlaps := off < h.Next() && h.Pos < off+logfile.BlockSize; !overlaps || len(b.suspects) > 0 {
 			return false
 		}
 		cleared = append(cleared, off)
@@ -94,14 +95,14 @@ func (l *lostBlocks) hasBlock(off int64) bool {
 }
 
 // has reports whether h is a suspect.
-func (l *lostBlocks) has(h txnHeader) bool {
+func (l *lostBlocks) has(h datafs.TxnHeader) bool {
 	if !l.any.Load() {
 		return false
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	for off := h.pos - h.pos%logfile.BlockSize; off < h.next(); off += logfile.BlockSize {
-		if b := l.blocks[off]; b != nil && slices.ContainsFunc(b.suspects, func(other txnHeader) bool { return other.pos == h.pos }) {
+	for off := h.Pos - h.Pos%logfile.BlockSize; off < h.Next(); off += logfile.BlockSize {
+		if b := l.blocks[off]; b != nil && slices.ContainsFunc(b.suspects, func(other datafs.TxnHeader) bool { return other.Pos == h.Pos }) {
 			return true
 		}
 	}
@@ -109,9 +110,9 @@ func (l *lostBlocks) has(h txnHeader) bool {
 }
 
 // first returns the earliest suspect.
-func (l *lostBlocks) first() (h txnHeader, found bool) {
+func (l *lostBlocks) first() (h datafs.TxnHeader, found bool) {
 	l.each(func(_ int64, b *lostBlock) bool {
-		if len(b.suspects) > 0 && (!found || b.suspects[0].pos < h.pos) {
+		if len(b.suspects) > 0 && (!found || b.suspects[0].Pos < h.Pos) {
 			h, found = b.suspects[0], true
 		}
 		return false

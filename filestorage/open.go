@@ -13,6 +13,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
 	"github.com/zeoraid/raidstorage/filestorage/internal/commitqueue"
+	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/filestorage/internal/indexsaver"
 	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
 	"github.com/zeoraid/raidstorage/filestorage/internal/setaside"
@@ -109,7 +110,7 @@ func openOnce(ctx context.Context, path string, opts Options, wrap func(vfs.File
 		s.recoverJournal()
 	}
 	if err == nil && opts.BlobDir != "" {
-		err = s.openBlobs(ctx, opts.BlobDir, s.end > magicLen)
+		err = s.openBlobs(ctx, opts.BlobDir, s.end > datafs.MagicLen)
 	}
 	if err == nil {
 		if s.checkReads(s.f); s.readOnly {
@@ -140,7 +141,7 @@ func checkNotInstalling(path string) error {
 func newStorage(path string, opts Options, data *logfile.Log) *Storage {
 	s := &Storage{
 		path: path, readOnly: opts.ReadOnly, sync: opts.Durability == Sync, clock: opts.Clock, log: opts.Logger,
-		data: data, published: published{index: oidindex.New(), end: magicLen},
+		data: data, published: published{index: oidindex.New(), end: datafs.MagicLen},
 		packs:    packState{dropOld: opts.PackDropOld, references: opts.References, lock: make(chan struct{}, 1)},
 		follower: follower{lock: make(chan struct{}, 1)},
 		closing:  make(chan struct{}), done: make(chan struct{}),
@@ -188,7 +189,7 @@ func (s *Storage) openFile(ctx context.Context, opts Options, wrap func(vfs.File
 	if err := s.loadSums(ctx, size, opts.BlobDir); err != nil {
 		return s.ioError("open", err)
 	}
-	if size > magicLen {
+	if size > datafs.MagicLen {
 		return s.load(ctx, size)
 	}
 	s.resetQueue(0)
@@ -200,26 +201,26 @@ func (s *Storage) openFile(ctx context.Context, opts Options, wrap func(vfs.File
 	return nil
 }
 
-// initEmpty initializes a file of at most magicLen bytes. Such a file is either an empty storage or
+// initEmpty initializes a file of at most datafs.MagicLen bytes. Such a file is either an empty storage or
 // a new one whose magic may not have reached the disk completely.
 func (s *Storage) initEmpty(size int64) error {
 	b := make([]byte, size)
 	if err := osfile.ReadFull(s.f, b, 0); err != nil {
 		return s.ioError("open", err)
 	}
-	if isMagic(b) {
-		s.python2.Store(string(b) == magicPython2)
+	if datafs.IsMagic(b) {
+		s.python2.Store(string(b) == datafs.MagicPython2)
 		return nil
 	}
 	for i, c := range b {
-		if c != 0 && c != magic[i] {
-			return s.corrupt(&defect{reason: "not a FileStorage file"})
+		if c != 0 && c != datafs.Magic[i] {
+			return s.corrupt(&datafs.Defect{Reason: "not a FileStorage file"})
 		}
 	}
 	if s.readOnly {
 		return nil
 	}
-	if err := s.f.Overwrite([]byte(magic), 0); err != nil {
+	if err := s.f.Overwrite([]byte(datafs.Magic), 0); err != nil {
 		return s.ioError("create", err)
 	}
 	return s.syncCreated()
@@ -270,7 +271,7 @@ func (s *Storage) load(ctx context.Context, size int64) error {
 		}
 	}
 	if torn != nil && !rewritten { // already indexed, so scan again without it
-		if sc, tear, err = s.readLog(ctx, torn.pos); err != nil {
+		if sc, tear, err = s.readLog(ctx, torn.Pos); err != nil {
 			return err
 		}
 		if tear == nil {
@@ -306,7 +307,7 @@ func (s *Storage) load(ctx context.Context, size int64) error {
 	} else if now := storage.TIDFromTime(s.clock()); s.last > now {
 		s.log.Warn("last transaction id is in the future", "backend", s.path, "tid", s.last)
 	}
-	if !indexed && !s.readOnly && s.end > magicLen && !s.voter.rewrite.postponed {
+	if !indexed && !s.readOnly && s.end > datafs.MagicLen && !s.voter.rewrite.postponed {
 		if err := s.saveIndex(); err != nil {
 			// The only consequence is a slower next open.
 			s.log.Warn("failed to save the index", "backend", s.path, "err", err)
@@ -317,17 +318,17 @@ func (s *Storage) load(ctx context.Context, size int64) error {
 
 // readLog loads the index file if it is valid, and scans the rest of the first size bytes. It
 // returns the defect of a torn tail, or nil.
-func (s *Storage) readLog(ctx context.Context, size int64) (*scanner, *defect, error) {
-	s.index, s.end, s.last = oidindex.New(), magicLen, 0
+func (s *Storage) readLog(ctx context.Context, size int64) (*scanner, *datafs.Defect, error) {
+	s.index, s.end, s.last = oidindex.New(), datafs.MagicLen, 0
 	s.saver.SetSaved(0)
 	s.f.check.Store(nil)
 	if s.loadIndex(ctx, size); s.outdated.Load() {
 		return nil, nil, errRewritten
 	}
-	sc := &scanner{s: s, index: s.index, last: s.last, order: s.f.orderAfter(s.last), from: s.end, w: window{r: s.f, end: size}}
+	sc := &scanner{s: s, index: s.index, last: s.last, order: s.f.orderAfter(s.last), from: s.end, w: datafs.Window{File: s.f, End: size}}
 	sc.verifies = !s.readOnly
 	var end int64
-	var torn *defect
+	var torn *datafs.Defect
 	scan := func() (err error) {
 		end, torn, err = sc.scan(ctx, s.end)
 		return err
@@ -358,15 +359,15 @@ const (
 // commit may build on that state. The same applies to all data after durableEnd; earlier data was
 // synced before its statuses were written (rule G1). syncTail also writes the statuses of the
 // transactions that the scan has finished.
-func (s *Storage) syncTail(finished []txnHeader, durableEnd int64) error {
-	if s.readOnly || s.end == magicLen || !s.sync && len(finished) == 0 {
+func (s *Storage) syncTail(finished []datafs.TxnHeader, durableEnd int64) error {
+	if s.readOnly || s.end == datafs.MagicLen || !s.sync && len(finished) == 0 {
 		return nil
 	}
-	w := &window{r: s.f, end: s.end, back: true, buf: make([]byte, rewriteWindow)}
+	w := &datafs.Window{File: s.f, End: s.end, Backward: true, Buf: make([]byte, rewriteWindow)}
 	savedEnd := s.saver.Saved()
-	var last []txnHeader
-	for pos := s.end; pos > magicLen && len(last) < commitqueue.MaxBatch && (pos > savedEnd || len(last) < rewriteIndexed); {
-		h, bad, err := w.before(pos)
+	var last []datafs.TxnHeader
+	for pos := s.end; pos > datafs.MagicLen && len(last) < commitqueue.MaxBatch && (pos > savedEnd || len(last) < rewriteIndexed); {
+		h, bad, err := w.Before(pos)
 		if errors.Is(err, syscall.EIO) && s.peers != nil && (pos <= savedEnd || s.f.FirstUncovered(pos-1, pos) == pos) {
 			break // the first read of that sector repairs it
 		}
@@ -376,10 +377,10 @@ func (s *Storage) syncTail(finished []txnHeader, durableEnd int64) error {
 		if bad != nil {
 			break // damage in the indexed part, which the scan skipped
 		}
-		if h.status != statusCheckpoint {
+		if h.Status != datafs.StatusCheckpoint {
 			last = append(last, h)
 		}
-		pos = h.pos
+		pos = h.Pos
 	}
 	slices.Reverse(last)
 	if s.sync && durableEnd < s.end {
@@ -388,7 +389,7 @@ func (s *Storage) syncTail(finished []txnHeader, durableEnd int64) error {
 		}
 	}
 	for _, h := range append(finished, last...) {
-		if err := s.f.Finish([]logfile.Txn{{Pos: h.pos, End: h.next(), Status: h.status}}, false); err != nil {
+		if err := s.f.Finish([]logfile.Txn{{Pos: h.Pos, End: h.Next(), Status: h.Status}}, false); err != nil {
 			return s.ioError("rewrite the last transactions", err)
 		}
 	}
@@ -426,14 +427,14 @@ func (s *Storage) Python2() bool { return s.python2.Load() }
 // readMagic reads the magic, which determines the Python version that can open the file. op names
 // the operation in errors.
 func (s *Storage) readMagic(op string) error {
-	var m [magicLen]byte
+	var m [datafs.MagicLen]byte
 	if err := osfile.ReadFull(s.f, m[:], 0); err != nil {
 		return s.ioError(op, err)
 	}
-	if !isMagic(m[:]) {
-		return s.corrupt(&defect{reason: "not a FileStorage file"})
+	if !datafs.IsMagic(m[:]) {
+		return s.corrupt(&datafs.Defect{Reason: "not a FileStorage file"})
 	}
-	s.python2.Store(string(m[:]) == magicPython2)
+	s.python2.Store(string(m[:]) == datafs.MagicPython2)
 	return nil
 }
 
@@ -442,10 +443,10 @@ func (s *Storage) readMagic(op string) error {
 // covers the magic.
 func (s *Storage) adoptMagic(p *pending) error {
 	python2 := p.t.meta.Python2
-	if p.pos != magicLen || python2 == s.python2.Load() {
+	if p.pos != datafs.MagicLen || python2 == s.python2.Load() {
 		return nil
 	}
-	if err := s.f.Overwrite([]byte(magicFor(python2)), 0); err != nil {
+	if err := s.f.Overwrite([]byte(datafs.MagicFor(python2)), 0); err != nil {
 		return s.ioError("vote", err)
 	}
 	s.python2.Store(python2)

@@ -6,6 +6,7 @@ import (
 	"runtime"
 	"time"
 
+	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/progress"
@@ -137,9 +138,9 @@ type packer struct {
 	f           io.ReaderAt // reads src
 	truncations uint64      // Storage.truncations at the start
 	last        storage.TID
-	end         int64  // end of the known part of the file
-	w           window // reads the file sequentially
-	earlier     window // reads the targets of back pointers
+	end         int64         // end of the known part of the file
+	w           datafs.Window // reads the file sequentially
+	earlier     datafs.Window // reads the targets of back pointers
 
 	packPos  int64           // position of the first transaction after the pack time
 	unpacked bool            // whether a transaction before packPos is not packed yet
@@ -166,11 +167,11 @@ type packer struct {
 	retained      map[storage.OID]bool // objects with records that are in kept because of damage
 	warned        bool                 // damage has been logged
 
-	scratch   [maxRecordHeaderLen]byte // a local array would be allocated for each transaction
+	scratch   [datafs.MaxRecordHeaderLen]byte // a local array would be allocated for each transaction
 	out       *logfile.Replacement
-	sums      window    // reads transactions for their checksums
-	copying   int64     // old position of the transaction being copied
-	integrity integrity // of that transaction
+	sums      datafs.Window // reads transactions for their checksums
+	copying   int64         // old position of the transaction being copied
+	integrity integrity     // of that transaction
 	// damagedSources caches sourceDamaged, by the transactions' old positions.
 	damagedSources map[int64]bool
 	header         []byte           // header of the transaction being copied, if it has a checksum
@@ -215,8 +216,8 @@ func (s *Storage) newPacker(ctx context.Context, opts storage.PackOptions) (*pac
 	}
 	p.intactReplica = opts.Decided && (opts.GC || len(opts.Garbage) > 0)
 	p.f = p.src
-	p.w = window{r: p.f, buf: make([]byte, packBuffer)}
-	p.earlier = window{r: p.f, grows: true}
+	p.w = datafs.Window{File: p.f, Buf: make([]byte, packBuffer)}
+	p.earlier = datafs.Window{File: p.f, Grows: true}
 	p.sources.limit = sourceCacheBytes + sourceCachePerObject*int64(s.index.Len())
 	p.grow(s.stableEndLocked())
 	return p, nil
@@ -234,12 +235,12 @@ func (s *Storage) stableEndLocked() int64 {
 // grow extends the known part of the file to end.
 func (p *packer) grow(end int64) {
 	p.end = end
-	p.w.end, p.earlier.end = end, end
-	p.w.n = 0
+	p.w.End, p.earlier.End = end, end
+	p.w.Discard()
 }
 
 // packBuffer is the size of a pack's reads and writes.
-const packBuffer = 256 << 10
+const packBuffer = datafs.PassWindowSize
 
 func (p *packer) pack() error {
 	if nothing, err := p.read(); nothing || err != nil {
@@ -270,7 +271,7 @@ func (p *packer) read() (nothing bool, err error) {
 	if err := p.readToPackTime(); err != nil {
 		return false, err
 	}
-	if p.packPos == magicLen {
+	if p.packPos == datafs.MagicLen {
 		p.leaveUnchanged("no transactions before the pack time")
 		return true, nil
 	}
@@ -303,7 +304,8 @@ func (p *packer) startMarks() error {
 		p.marks = oidindex.NewMarks(p.cur)
 		p.marks.Add(0)
 		if p.end > traceSpan {
-			p.w.buf, p.w.n = make([]byte, traceSpan), 0
+			p.w.Buf = make([]byte, traceSpan)
+			p.w.Discard()
 		}
 	}
 	return nil
@@ -338,35 +340,35 @@ func (p *packer) explain(err error) error {
 
 // transactions calls visit for each transaction from pos up to to, until visit returns false. It
 // returns the position at which it stopped.
-func (p *packer) transactions(pos, to int64, visit func(txnHeader) (bool, error)) (int64, error) {
+func (p *packer) transactions(pos, to int64, visit func(datafs.TxnHeader) (bool, error)) (int64, error) {
 	for pos < to {
 		if err := p.interrupted(); err != nil {
 			return 0, err
 		}
-		h, bad, err := p.w.header(pos)
+		h, bad, err := p.w.Header(pos)
 		if err := p.s.readError(bad, err); err != nil {
 			return 0, err
 		}
-		if h.status == statusCheckpoint {
-			return 0, p.s.corrupt(&defect{pos: pos, tid: h.tid, reason: "unfinished transaction before the end of the file"})
+		if h.Status == datafs.StatusCheckpoint {
+			return 0, p.s.corrupt(&datafs.Defect{Pos: pos, TID: h.TID, Reason: "unfinished transaction before the end of the file"})
 		}
 		more, err := visit(h)
 		if !more || err != nil {
 			return pos, err
 		}
-		bad, err = p.w.trailer(h)
+		bad, err = p.w.Trailer(h)
 		if err := p.s.readError(bad, err); err != nil {
 			return 0, err
 		}
-		p.report(h.next() - pos)
-		pos = h.next()
+		p.report(h.Next() - pos)
+		pos = h.Next()
 	}
 	return pos, nil
 }
 
 // report adds the work for n bytes of the log to the pack's progress.
 func (p *packer) report(n int64) {
-	if p.advance/progressInterval != (p.advance+n)/progressInterval {
+	if p.advance/datafs.ProgressInterval != (p.advance+n)/datafs.ProgressInterval {
 		deadline.Report(p.ctx)
 	}
 	p.advance += n
@@ -374,17 +376,17 @@ func (p *packer) report(n int64) {
 }
 
 // records calls visit for each record of the transaction with header h.
-func (p *packer) records(h txnHeader, visit func(recordHeader) error) error {
+func (p *packer) records(h datafs.TxnHeader, visit func(datafs.RecordHeader) error) error {
 	const often = 4096
-	var rec recordHeader
-	for pos, n := h.records(), 1; pos < h.end(); n++ {
-		if bad, err := p.w.readRecord(&rec, pos, &h); bad != nil || err != nil {
+	var rec datafs.RecordHeader
+	for pos, n := h.Records(), 1; pos < h.End(); n++ {
+		if bad, err := p.w.ReadRecord(&rec, pos, &h); bad != nil || err != nil {
 			return p.s.readError(bad, err)
 		}
 		if pos >= p.warmed.to || pos < p.warmed.from {
-			p.warm(pos, h.end())
+			p.warm(pos, h.End())
 		}
-		if p.unyielded += rec.length(); p.unyielded >= packBuffer {
+		if p.unyielded += rec.Length(); p.unyielded >= packBuffer {
 			p.unyielded = 0
 			runtime.Gosched() // with few processors, a load would otherwise wait 10 ms for a preemption
 		}
@@ -396,29 +398,29 @@ func (p *packer) records(h txnHeader, visit func(recordHeader) error) error {
 		if err := visit(rec); err != nil {
 			return err
 		}
-		pos = rec.next()
+		pos = rec.Next()
 	}
 	return nil
 }
 
 // dataSource follows back pointers to the record that holds the data. The size of the result is 0
 // for a deletion.
-func (p *packer) dataSource(rec recordHeader) (_ recordHeader, err error) {
-	for rec.back != 0 && err == nil {
+func (p *packer) dataSource(rec datafs.RecordHeader) (_ datafs.RecordHeader, err error) {
+	for rec.Back != 0 && err == nil {
 		rec, err = p.target(rec)
 	}
 	return rec, err
 }
 
 // target returns the record to which the back pointer of rec points.
-func (p *packer) target(rec recordHeader) (next recordHeader, err error) {
-	if held := p.sources.targets[rec.back]; held != nil {
-		next = held.recordHeader
-	} else if next, err = p.recordIn(p.f, rec.back, rec.pos); err != nil {
+func (p *packer) target(rec datafs.RecordHeader) (next datafs.RecordHeader, err error) {
+	if held := p.sources.targets[rec.Back]; held != nil {
+		next = held.RecordHeader
+	} else if next, err = p.recordIn(p.f, rec.Back, rec.Pos); err != nil {
 		return rec, err
 	}
-	if next.oid != rec.oid {
-		return rec, p.s.corrupt(&defect{pos: rec.back, oid: rec.oid, tid: next.tid, reason: "expected a record of this object, found a record of another object"})
+	if next.OID != rec.OID {
+		return rec, p.s.corrupt(&datafs.Defect{Pos: rec.Back, OID: rec.OID, TID: next.TID, Reason: "expected a record of this object, found a record of another object"})
 	}
 	return next, nil
 }
@@ -429,6 +431,3 @@ func (p *packer) stableEnd() int64 {
 	defer p.s.mu.RUnlock()
 	return p.s.stableEndLocked()
 }
-
-// rewind resets the window to the beginning of the file.
-func (p *packer) rewind() { p.w.off, p.w.n = 0, 0 }

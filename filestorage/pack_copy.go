@@ -6,6 +6,7 @@ import (
 	"io"
 	"sort"
 
+	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/checksum"
 	"github.com/zeoraid/raidstorage/internal/format/oidindex"
@@ -22,7 +23,7 @@ const copyChunk = packBuffer / 4
 // copyToPackTime writes the retained records up to the pack time. The copies have neither
 // previous-record pointers nor back pointers.
 func (p *packer) copyToPackTime() error {
-	b, err := p.w.at(0, magicLen)
+	b, err := p.w.At(0, datafs.MagicLen)
 	if err != nil {
 		return p.s.ioError("read", err)
 	}
@@ -44,12 +45,12 @@ func (p *packer) copyToPackTime() error {
 // copyPacked copies the retained records, if any, of a transaction before the pack time. It
 // converts p.cur in place to the index of the new file. That is safe because a current record is
 // the object's last one before the pack time, so its old position is not needed again.
-func (p *packer) copyPacked(h txnHeader) error {
+func (p *packer) copyPacked(h datafs.TxnHeader) error {
 	if err := p.beginCopy(h); err != nil {
 		return err
 	}
 	var newTxn int64
-	err := p.passRecords(h, func(rec recordHeader) error {
+	err := p.passRecords(h, func(rec datafs.RecordHeader) error {
 		live, kept := p.isLive(&rec), p.isKept(&rec)
 		if !live && !kept {
 			return nil
@@ -62,19 +63,19 @@ func (p *packer) copyPacked(h txnHeader) error {
 		}
 		pos := p.out.Pos()
 		if kept {
-			p.kept[rec.pos] = pos
+			p.kept[rec.Pos] = pos
 		}
 		switch {
 		case live:
-			p.cur.Set(rec.oid, pos)
-		case p.marks != nil && !p.marks.Has(rec.oid):
-			p.entries = append(p.entries, oidindex.Entry{OID: rec.oid, Pos: pos}) // kept only for a back pointer
-		case p.cur.Get(rec.oid) == 0: // a deleted object that is kept for a later back pointer, or because of damage
-			p.entries = append(p.entries, oidindex.Entry{OID: rec.oid, Pos: pos})
+			p.cur.Set(rec.OID, pos)
+		case p.marks != nil && !p.marks.Has(rec.OID):
+			p.entries = append(p.entries, oidindex.Entry{OID: rec.OID, Pos: pos}) // kept only for a back pointer
+		case p.cur.Get(rec.OID) == 0: // a deleted object that is kept for a later back pointer, or because of damage
+			p.entries = append(p.entries, oidindex.Entry{OID: rec.OID, Pos: pos})
 		}
-		return p.copyWithData(&recordHeader{oid: rec.oid, tid: rec.tid, txn: newTxn}, &rec)
+		return p.copyWithData(&datafs.RecordHeader{OID: rec.OID, TID: rec.TID, Txn: newTxn}, &rec)
 	})
-	if err == nil && newTxn == 0 && p.decided && h.next() == p.packPos {
+	if err == nil && newTxn == 0 && p.decided && h.Next() == p.packPos {
 		newTxn, err = p.copyHeader(h, storage.StatusPacked) // see storage.PackOptions
 	}
 	if err != nil || newTxn == 0 {
@@ -85,20 +86,20 @@ func (p *packer) copyPacked(h txnHeader) error {
 }
 
 // copyHeader writes the header of a transaction with its old length, and returns its new position.
-func (p *packer) copyHeader(h txnHeader, status storage.TxnStatus) (int64, error) {
-	b, err := p.w.at(h.pos, int(h.headerLen()))
+func (p *packer) copyHeader(h datafs.TxnHeader, status storage.TxnStatus) (int64, error) {
+	b, err := p.w.At(h.Pos, int(h.HeaderLen()))
 	if err != nil {
 		return 0, p.s.ioError("read", err)
 	}
 	pos := p.out.Pos()
 	p.out.Append(b)
-	if status != h.status {
-		p.out.Patch(pos+statusOffset, []byte{byte(status)})
+	if status != h.Status {
+		p.out.Patch(pos+datafs.StatusOffset, []byte{byte(status)})
 	}
 	p.header = p.header[:0]
-	if _, ok := checksum.Read(b[len(b)-h.extLen:]); ok {
+	if _, ok := checksum.Read(b[len(b)-h.ExtLen:]); ok {
 		p.header = append(p.header, b...)
-		p.header[statusOffset] = byte(status)
+		p.header[datafs.StatusOffset] = byte(status)
 		p.out.BeginSum()
 	}
 	return pos, p.out.Err()
@@ -106,49 +107,49 @@ func (p *packer) copyHeader(h txnHeader, status storage.TxnStatus) (int64, error
 
 // endTxn writes the trailer of the transaction that begins at pos in the new file, and corrects its
 // length and checksum.
-func (p *packer) endTxn(h txnHeader, pos int64) {
+func (p *packer) endTxn(h datafs.TxnHeader, pos int64) {
 	length := p.out.Pos() - pos
 	b := binary.BigEndian.AppendUint64(p.scratch[:0], uint64(length))
 	p.out.Append(b)
-	if length != h.length {
+	if length != h.Length {
 		p.out.Patch(pos+8, b)
 	}
 	if n := len(p.header); n > 0 {
 		copy(p.header[8:], b)
-		packed := storage.TxnStatus(p.header[statusOffset]) == storage.StatusPacked
+		packed := storage.TxnStatus(p.header[datafs.StatusOffset]) == storage.StatusPacked
 		sum := p.out.EndSum()
 		if p.integrity.mismatch {
 			sum = ^sum // damaged data must not get a valid checksum
 		}
 		// Everything before pos is durable by the time that the file is renamed.
-		writeFooter(p.header, checksum.Footer{Pos: pos, Length: uint32(length), Packed: packed, Copied: p.integrity.copied, DurableEnd: pos}, sum)
+		datafs.WriteFooter(p.header, checksum.Footer{Pos: pos, Length: uint32(length), Packed: packed, Copied: p.integrity.copied, DurableEnd: pos}, sum)
 		p.out.Patch(pos+int64(n-checksum.Len), p.header[n-checksum.Len:])
 	}
 }
 
 // copyWithData writes rec, followed by the data that old holds or points back to.
-func (p *packer) copyWithData(rec, old *recordHeader) error {
+func (p *packer) copyWithData(rec, old *datafs.RecordHeader) error {
 	source := old
-	if old.back != 0 {
+	if old.Back != 0 {
 		target, err := p.takeData(*old)
 		if err != nil {
 			return err
 		}
 		source = &target
 	}
-	rec.size = source.size
+	rec.Size = source.Size
 	p.writeRecordHeader(rec)
-	if data := p.sources.data(source); rec.size > 0 && data != nil {
+	if data := p.sources.data(source); rec.Size > 0 && data != nil {
 		p.out.Append(data)
 		return p.out.Err()
 	}
-	for done := int64(0); done < rec.size; {
-		n := min(rec.size-done, copyChunk)
+	for done := int64(0); done < rec.Size; {
+		n := min(rec.Size-done, copyChunk)
 		w := &p.w
-		if source.pos < w.off {
+		if source.Pos < w.Start() {
 			w = &p.earlier // keep the sequential window in place
 		}
-		piece, err := w.at(source.data()+done, int(n))
+		piece, err := w.At(source.Data()+done, int(n))
 		if err != nil {
 			return p.s.ioError("read", err)
 		}
@@ -160,20 +161,20 @@ func (p *packer) copyWithData(rec, old *recordHeader) error {
 
 // copyLater copies the transactions from pos up to to, which are all after the pack time.
 func (p *packer) copyLater(pos, to int64) error {
-	_, err := p.transactions(pos, to, func(h txnHeader) (bool, error) {
+	_, err := p.transactions(pos, to, func(h datafs.TxnHeader) (bool, error) {
 		if err := p.beginCopy(h); err != nil {
 			return false, err
 		}
-		newTxn, err := p.copyHeader(h, h.status)
+		newTxn, err := p.copyHeader(h, h.Status)
 		if err != nil {
 			return false, err
 		}
 		p.entries = p.entries[:0]
-		if err := p.records(h, func(rec recordHeader) error { return p.copyLaterRecord(&rec, newTxn) }); err != nil {
+		if err := p.records(h, func(rec datafs.RecordHeader) error { return p.copyLaterRecord(&rec, newTxn) }); err != nil {
 			return false, err
 		}
 		p.endTxn(h, newTxn)
-		if h.status == statusUndone {
+		if h.Status == datafs.StatusUndone {
 			return true, nil
 		}
 		// Update the index only now, so that two records of one object get the same previous
@@ -186,20 +187,20 @@ func (p *packer) copyLater(pos, to int64) error {
 	return err
 }
 
-func (p *packer) copyLaterRecord(rec *recordHeader, newTxn int64) error {
+func (p *packer) copyLaterRecord(rec *datafs.RecordHeader, newTxn int64) error {
 	pos := p.out.Pos()
-	p.entries = append(p.entries, oidindex.Entry{OID: rec.oid, Pos: pos})
-	moved := recordHeader{oid: rec.oid, tid: rec.tid, prev: p.index.Get(rec.oid), txn: newTxn}
-	if rec.back != 0 {
-		moved.back = p.moved(rec.back)
+	p.entries = append(p.entries, oidindex.Entry{OID: rec.OID, Pos: pos})
+	moved := datafs.RecordHeader{OID: rec.OID, TID: rec.TID, Prev: p.index.Get(rec.OID), Txn: newTxn}
+	if rec.Back != 0 {
+		moved.Back = p.moved(rec.Back)
 	}
-	if moved.back != 0 {
+	if moved.Back != 0 {
 		p.writeRecordHeader(&moved)
 	} else if err := p.copyWithData(&moved, rec); err != nil {
 		return err
 	}
-	if by := p.out.Pos() - rec.next(); by != p.shifts[len(p.shifts)-1].by {
-		p.shifts = append(p.shifts, shift{rec.next(), by})
+	if by := p.out.Pos() - rec.Next(); by != p.shifts[len(p.shifts)-1].by {
+		p.shifts = append(p.shifts, shift{rec.Next(), by})
 	}
 	return nil
 }
@@ -218,9 +219,9 @@ func (p *packer) moved(pos int64) int64 {
 // been copied.
 func (p *packer) resolveBackPointers(pos int64) error {
 	flushed := false
-	_, err := p.transactions(pos, p.end, func(h txnHeader) (bool, error) {
-		return true, p.records(h, func(rec recordHeader) error {
-			if rec.size != 0 || rec.back == 0 || rec.back >= p.packPos || p.kept[rec.back] != 0 {
+	_, err := p.transactions(pos, p.end, func(h datafs.TxnHeader) (bool, error) {
+		return true, p.records(h, func(rec datafs.RecordHeader) error {
+			if rec.Size != 0 || rec.Back == 0 || rec.Back >= p.packPos || p.kept[rec.Back] != 0 {
 				return nil
 			}
 			if !flushed {
@@ -237,33 +238,33 @@ func (p *packer) resolveBackPointers(pos int64) error {
 
 // resolveBackPointer finds the target of rec's back pointer in the new file, if it was current at
 // the pack time and has been copied.
-func (p *packer) resolveBackPointer(rec recordHeader) error {
-	pos, err := p.packedPos(rec.oid)
+func (p *packer) resolveBackPointer(rec datafs.RecordHeader) error {
+	pos, err := p.packedPos(rec.OID)
 	if pos == 0 || err != nil {
 		return err
 	}
-	old, err := p.recordIn(p.f, rec.back, rec.pos)
+	old, err := p.recordIn(p.f, rec.Back, rec.Pos)
 	if err != nil {
 		return err
 	}
 	copied, err := p.recordIn(p.out, pos, p.newPackPos)
-	if err != nil || copied.tid != old.tid {
+	if err != nil || copied.TID != old.TID {
 		return err
 	}
 	source, err := p.dataSource(old)
-	if err != nil || copied.size != source.size {
+	if err != nil || copied.Size != source.Size {
 		return err
 	}
 	// Compare the data, because several undos can give an object two records in one transaction.
-	a, b := make([]byte, source.size), make([]byte, source.size)
-	if err := osfile.ReadFull(p.f, a, source.data()); err != nil {
+	a, b := make([]byte, source.Size), make([]byte, source.Size)
+	if err := osfile.ReadFull(p.f, a, source.Data()); err != nil {
 		return p.s.ioError("read", err)
 	}
-	if err := osfile.ReadFull(p.out, b, copied.data()); err != nil {
+	if err := osfile.ReadFull(p.out, b, copied.Data()); err != nil {
 		return p.s.ioError("pack: read", err)
 	}
 	if bytes.Equal(a, b) {
-		p.kept[rec.back] = pos
+		p.kept[rec.Back] = pos
 	}
 	return nil
 }
@@ -277,23 +278,23 @@ func (p *packer) packedPos(oid storage.OID) (int64, error) {
 		if err != nil {
 			return 0, err
 		}
-		pos = h.prev
+		pos = h.Prev
 	}
 	return pos, nil
 }
 
 // recordIn reads the header of the record at pos in the old or the new file. The record must end at
 // or before end.
-func (p *packer) recordIn(r io.ReaderAt, pos, end int64) (recordHeader, error) {
-	var buf [maxRecordHeaderLen]byte
-	b := buf[:min(maxRecordHeaderLen, end-pos)]
+func (p *packer) recordIn(r io.ReaderAt, pos, end int64) (datafs.RecordHeader, error) {
+	var buf [datafs.MaxRecordHeaderLen]byte
+	b := buf[:min(datafs.MaxRecordHeaderLen, end-pos)]
 	if err := osfile.ReadFull(r, b, pos); err != nil {
-		return recordHeader{}, p.s.ioError("pack: read", err)
+		return datafs.RecordHeader{}, p.s.ioError("pack: read", err)
 	}
-	h, bad := parseRecordHeader(b, pos, end)
+	h, bad := datafs.ParseRecordHeader(b, pos, end)
 	return h, p.s.readError(bad, nil)
 }
 
-func (p *packer) writeRecordHeader(h *recordHeader) {
-	p.out.Append(appendRecordHeader(p.scratch[:0], h))
+func (p *packer) writeRecordHeader(h *datafs.RecordHeader) {
+	p.out.Append(datafs.AppendRecordHeader(p.scratch[:0], h))
 }

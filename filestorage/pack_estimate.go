@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 
+	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
 	"github.com/zeoraid/raidstorage/internal/inspect/packtally"
 	"github.com/zeoraid/raidstorage/storage"
@@ -59,9 +60,9 @@ type estimate struct {
 
 // run computes the estimate. Like copyAll, it reports whether there is nothing to free.
 func (e *estimate) run() (nothing bool, err error) {
-	newPack := int64(magicLen)
-	e.rewind()
-	err = e.passToPackTime(func(h txnHeader) error {
+	newPack := int64(datafs.MagicLen)
+	e.w.Rewind()
+	err = e.passToPackTime(func(h datafs.TxnHeader) error {
 		n, err := e.packed(h)
 		newPack += n
 		return err
@@ -70,16 +71,16 @@ func (e *estimate) run() (nothing bool, err error) {
 		return true, err
 	}
 	e.freed = e.packPos - newPack
-	_, err = e.transactions(e.packPos, e.end, func(h txnHeader) (bool, error) {
+	_, err = e.transactions(e.packPos, e.end, func(h datafs.TxnHeader) (bool, error) {
 		return true, e.records(h, e.later)
 	})
 	return false, err
 }
 
 // packed returns the new length of a transaction before the pack time, or 0 if it is dropped.
-func (e *estimate) packed(h txnHeader) (length int64, err error) {
-	stays := e.decided && h.next() == e.packPos // see storage.PackOptions
-	err = e.passRecords(h, func(rec recordHeader) error {
+func (e *estimate) packed(h datafs.TxnHeader) (length int64, err error) {
+	stays := e.decided && h.Next() == e.packPos // see storage.PackOptions
+	err = e.passRecords(h, func(rec datafs.RecordHeader) error {
 		if !e.keeps(&rec) {
 			return e.drop(rec)
 		}
@@ -87,54 +88,54 @@ func (e *estimate) packed(h txnHeader) (length int64, err error) {
 		if err != nil {
 			return err
 		}
-		if _, later := e.kept[rec.pos]; later {
-			e.kept[rec.pos] = rec.pos // any nonzero position marks it as copied
+		if _, later := e.kept[rec.Pos]; later {
+			e.kept[rec.Pos] = rec.Pos // any nonzero position marks it as copied
 		}
 		stays = true
-		length += recordLen(source.size)
+		length += datafs.RecordLen(source.Size)
 		return nil
 	})
 	if !stays {
 		return 0, err
 	}
-	return h.headerLen() + length + trailerLen, err
+	return h.HeaderLen() + length + datafs.TrailerLen, err
 }
 
 // drop counts a dropped record.
-func (e *estimate) drop(rec recordHeader) error {
-	garbage := e.marks != nil && e.cur.Get(rec.oid) == rec.pos && !e.marks.Has(rec.oid) && !e.repeated[rec.oid]
+func (e *estimate) drop(rec datafs.RecordHeader) error {
+	garbage := e.marks != nil && e.cur.Get(rec.OID) == rec.Pos && !e.marks.Has(rec.OID) && !e.repeated[rec.OID]
 	var data []byte
 	source, err := e.dataSource(rec)
 	if _, damaged := errors.AsType[*storage.CorruptError](err); damaged {
-		source.size, data = 0, []byte{} // this would not stop a pack either
+		source.Size, data = 0, []byte{} // this would not stop a pack either
 	} else if err != nil {
 		return err
 	}
-	if held := e.sources.data(&source); source.size > 0 && held != nil {
+	if held := e.sources.data(&source); source.Size > 0 && held != nil {
 		data = held[:min(len(held), pickleref.MaxClassPickle)]
-	} else if source.size > 0 {
+	} else if source.Size > 0 {
 		w := &e.w
-		if source.pos < w.off {
+		if source.Pos < w.Start() {
 			w = &e.earlier
 		}
-		if data, err = w.at(source.data(), int(min(source.size, pickleref.MaxClassPickle))); err != nil {
+		if data, err = w.At(source.Data(), int(min(source.Size, pickleref.MaxClassPickle))); err != nil {
 			return e.s.ioError("read", err)
 		}
 	}
 	// A pointer to a deletion is an undone creation.
-	e.tally.Drop(garbage && data != nil, rec.size, data)
+	e.tally.Drop(garbage && data != nil, rec.Size, data)
 	return nil
 }
 
 // later accounts for a record after the pack time, which grows if the target of its back pointer is
 // dropped.
-func (e *estimate) later(rec recordHeader) error {
-	if rec.size != 0 || rec.back == 0 || rec.back >= e.packPos || e.kept[rec.back] != 0 {
+func (e *estimate) later(rec datafs.RecordHeader) error {
+	if rec.Size != 0 || rec.Back == 0 || rec.Back >= e.packPos || e.kept[rec.Back] != 0 {
 		return nil
 	}
 	source, err := e.dataSource(rec)
 	if err == nil {
-		e.freed -= recordLen(source.size) - recordLen(0)
+		e.freed -= datafs.RecordLen(source.Size) - datafs.RecordLen(0)
 	}
 	return err
 }

@@ -3,6 +3,7 @@ package filestorage
 import (
 	"context"
 
+	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/internal/format/oidindex"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -21,7 +22,7 @@ func FindGarbageWithin(ctx context.Context, s *Storage, through storage.TID, lim
 // WritePackIndex writes the index file of a pack with n objects.
 func WritePackIndex(s *Storage, n storage.OID) error {
 	return s.saver.Stage(s.encodeIndex(func(yield func(oidindex.Entry) bool) {
-		for oid := storage.OID(0); oid < n && yield(oidindex.Entry{OID: oid, Pos: magicLen}); oid++ {
+		for oid := storage.OID(0); oid < n && yield(oidindex.Entry{OID: oid, Pos: datafs.MagicLen}); oid++ {
 		}
-	}, magicLen))
+	}, datafs.MagicLen))
 }

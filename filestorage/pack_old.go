@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
+	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/internal/disk/olddata"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -77,9 +78,9 @@ func (s *Storage) serialsOf(ctx context.Context, oid storage.OID) (map[storage.T
 		}
 		serials := make(map[storage.TID]bool)
 		for pos != 0 && err == nil {
-			var h recordHeader
-			if h, _, err = v.recordAt(pos, v.end, oid, sc.buf[:maxRecordHeaderLen]); err == nil {
-				serials[h.tid], pos, err = true, h.prev, ctx.Err()
+			var h datafs.RecordHeader
+			if h, _, err = v.recordAt(pos, v.end, oid, sc.buf[:datafs.MaxRecordHeaderLen]); err == nil {
+				serials[h.TID], pos, err = true, h.Prev, ctx.Err()
 			}
 		}
 		if !v.leave(sc) {

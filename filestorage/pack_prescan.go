@@ -3,6 +3,7 @@ package filestorage
 import (
 	"context"
 
+	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/format/oidindex"
 	"github.com/zeoraid/raidstorage/internal/mirror/inventory"
@@ -65,15 +66,15 @@ func (v *fileInventory) ScanForPack(ctx context.Context, req inventory.PackScanR
 // sumLater sums the records after the pack time up to last, and returns prescan.plainEnd.
 func (p *packer) sumLater(last storage.TID) (plainEnd int64, err error) {
 	plainEnd = p.end
-	_, err = p.transactions(p.packPos, p.end, func(h txnHeader) (bool, error) {
-		if h.status == statusUndone {
+	_, err = p.transactions(p.packPos, p.end, func(h datafs.TxnHeader) (bool, error) {
+		if h.Status == datafs.StatusUndone {
 			return true, p.checkUndone(h)
 		}
-		return true, p.records(h, func(rec recordHeader) error {
-			if rec.back != 0 && rec.back < p.packPos {
-				plainEnd = min(plainEnd, h.pos)
+		return true, p.records(h, func(rec datafs.RecordHeader) error {
+			if rec.Back != 0 && rec.Back < p.packPos {
+				plainEnd = min(plainEnd, h.Pos)
 			}
-			if h.tid > last {
+			if h.TID > last {
 				return nil
 			}
 			return p.sumRecord(&rec)
@@ -83,23 +84,23 @@ func (p *packer) sumLater(last storage.TID) (plainEnd int64, err error) {
 }
 
 // sumRecord adds rec, at which p.w is, to p.summer. It does not follow a back pointer, whose target has been summed.
-func (p *packer) sumRecord(rec *recordHeader) error {
+func (p *packer) sumRecord(rec *datafs.RecordHeader) error {
 	var data inventory.Checksum
-	for done := int64(0); done < rec.size; done += copyChunk {
-		piece, err := p.w.at(rec.data()+done, int(min(rec.size-done, copyChunk)))
+	for done := int64(0); done < rec.Size; done += copyChunk {
+		piece, err := p.w.At(rec.Data()+done, int(min(rec.Size-done, copyChunk)))
 		if err != nil {
 			return p.s.ioError("read", err)
 		}
 		data = data.Add(piece)
 	}
-	s, size := p.summer, rec.size
-	if rec.back != 0 {
+	s, size := p.summer, rec.Size
+	if rec.Back != 0 {
 		size = -1
 	}
-	if s.Add(rec.oid, rec.tid, size, data); s.pace.Rate == 0 {
+	if s.Add(rec.OID, rec.TID, size, data); s.pace.Rate == 0 {
 		return nil
 	}
-	read := rec.next() - s.paced
+	read := rec.Next() - s.paced
 	s.paced += read
 	deadline.Report(p.ctx)
 	return s.pace.Wait(p.ctx, read)

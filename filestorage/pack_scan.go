@@ -1,6 +1,7 @@
 package filestorage
 
 import (
+	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/internal/format/oidindex"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -14,26 +15,26 @@ func (p *packer) readToPackTime() error {
 }
 
 func (p *packer) scanToPackTime() error {
-	p.rewind()
+	p.w.Rewind()
 	p.cur, p.sources.pointers = oidindex.New(), nil
 	end, err := p.endOfPackTime()
 	if err != nil {
 		return err
 	}
 	rises := p.src.order.Load() == nil
-	p.packPos, err = p.transactions(magicLen, end, func(h txnHeader) (bool, error) {
-		if rises && h.tid > p.through {
+	p.packPos, err = p.transactions(datafs.MagicLen, end, func(h datafs.TxnHeader) (bool, error) {
+		if rises && h.TID > p.through {
 			return false, nil
 		}
 		damaged, err := p.checkEarlier(h)
 		if err != nil {
 			return false, err
 		}
-		p.unpacked = p.unpacked || h.status != storage.StatusPacked
-		if h.status == statusUndone {
+		p.unpacked = p.unpacked || h.Status != storage.StatusPacked
+		if h.Status == datafs.StatusUndone {
 			return true, p.checkUndone(h) // invisible to readers; Python would resurrect it
 		}
-		return true, p.records(h, func(rec recordHeader) error {
+		return true, p.records(h, func(rec datafs.RecordHeader) error {
 			if p.summer != nil {
 				if err := p.sumRecord(&rec); err != nil {
 					return err
@@ -43,11 +44,11 @@ func (p *packer) scanToPackTime() error {
 			if damaged {
 				p.retain(&rec)
 			}
-			if rec.size != 0 || rec.back != 0 {
-				p.cur.Set(rec.oid, rec.pos)
+			if rec.Size != 0 || rec.Back != 0 {
+				p.cur.Set(rec.OID, rec.Pos)
 				return nil
 			}
-			if p.cur.Remove(rec.oid); p.retained[rec.oid] {
+			if p.cur.Remove(rec.OID); p.retained[rec.OID] {
 				p.retain(&rec) // without its deletion, the object would return
 			}
 			return nil
@@ -67,14 +68,14 @@ func (p *packer) endOfPackTime() (int64, error) {
 	if p.src.order.Load() == nil {
 		return p.end, nil
 	}
-	end := int64(magicLen)
-	_, err := p.transactions(magicLen, p.end, func(h txnHeader) (bool, error) {
-		if h.tid <= p.through {
-			end = h.next()
+	end := int64(datafs.MagicLen)
+	_, err := p.transactions(datafs.MagicLen, p.end, func(h datafs.TxnHeader) (bool, error) {
+		if h.TID <= p.through {
+			end = h.Next()
 		}
 		return true, nil
 	})
-	p.rewind()
+	p.w.Rewind()
 	return end, err
 }
 
@@ -92,8 +93,8 @@ func (p *packer) packedLater() (bool, error) {
 	if p.unpacked || p.packPos == p.end {
 		return false, nil
 	}
-	h, bad, err := p.w.header(p.packPos)
-	return h.status == storage.StatusPacked, p.s.readError(bad, err)
+	h, bad, err := p.w.Header(p.packPos)
+	return h.Status == storage.StatusPacked, p.s.readError(bad, err)
 }
 
 // readLater reads the transactions after the pack time, starting at pos. It adds the targets of
@@ -101,11 +102,11 @@ func (p *packer) packedLater() (bool, error) {
 // p.marks.
 func (p *packer) readLater(pos int64) error {
 	var batch, targets []oidindex.Entry // records to trace after and before the pack time
-	_, err := p.transactions(pos, p.end, func(h txnHeader) (bool, error) {
-		if h.status == statusUndone {
+	_, err := p.transactions(pos, p.end, func(h datafs.TxnHeader) (bool, error) {
+		if h.Status == datafs.StatusUndone {
 			return true, p.checkUndone(h)
 		}
-		if len(batch) > 0 && !p.w.holds(h.pos, h.next()) { // the check moves the window
+		if len(batch) > 0 && !p.w.Holds(h.Pos, h.Next()) { // the check moves the window
 			if err := p.trace(batch); err != nil {
 				return false, err
 			}
@@ -114,31 +115,31 @@ func (p *packer) readLater(pos int64) error {
 		if err := p.checkLater(h); err != nil {
 			return false, err
 		}
-		return true, p.records(h, func(rec recordHeader) error {
+		return true, p.records(h, func(rec datafs.RecordHeader) error {
 			if p.repeats(&rec) {
-				p.kept[rec.back] += 0 // keep a position that is already known
+				p.kept[rec.Back] += 0 // keep a position that is already known
 				if p.repeated != nil {
-					p.repeated[rec.oid] = true
+					p.repeated[rec.OID] = true
 				}
 				if p.later != nil {
-					p.later.repeats = append(p.later.repeats, oidindex.Entry{OID: rec.oid, Pos: rec.back})
+					p.later.repeats = append(p.later.repeats, oidindex.Entry{OID: rec.OID, Pos: rec.Back})
 				}
 			}
-			if rec.size == 0 && (rec.back == 0 || rec.back >= p.packPos) {
+			if rec.Size == 0 && (rec.Back == 0 || rec.Back >= p.packPos) {
 				return nil // no references, or those of another record after the pack time
 			}
-			if rec.size == 0 {
-				p.sources.want(rec.back)
+			if rec.Size == 0 {
+				p.sources.want(rec.Back)
 			}
 			var err error
 			switch {
 			case p.marks == nil || p.decided:
-			case rec.size == 0:
-				if targets = append(targets, oidindex.Entry{OID: rec.oid, Pos: rec.back}); len(targets) == oidindex.MarkBatch {
+			case rec.Size == 0:
+				if targets = append(targets, oidindex.Entry{OID: rec.OID, Pos: rec.Back}); len(targets) == oidindex.MarkBatch {
 					err, targets = p.trace(targets), targets[:0]
 				}
 			default:
-				if batch = append(batch, oidindex.Entry{OID: rec.oid, Pos: rec.pos}); !p.staysInWindow(&rec) || rec.pos-batch[0].Pos >= traceSpan {
+				if batch = append(batch, oidindex.Entry{OID: rec.OID, Pos: rec.Pos}); !p.staysInWindow(&rec) || rec.Pos-batch[0].Pos >= traceSpan {
 					err, batch = p.trace(batch), batch[:0]
 				}
 			}
@@ -154,31 +155,31 @@ func (p *packer) readLater(pos int64) error {
 // repeats reports whether rec, which is after the pack time, points back to a retained record
 // before it. With garbage collection Python keeps all such targets, and otherwise only current
 // ones.
-func (p *packer) repeats(rec *recordHeader) bool {
-	if rec.size != 0 || rec.back == 0 || rec.back >= p.packPos {
+func (p *packer) repeats(rec *datafs.RecordHeader) bool {
+	if rec.Size != 0 || rec.Back == 0 || rec.Back >= p.packPos {
 		return false
 	}
-	if p.decided && p.marks != nil && !p.marks.Has(rec.oid) {
+	if p.decided && p.marks != nil && !p.marks.Has(rec.OID) {
 		return false
 	}
-	return p.gc || p.cur != nil && p.cur.Get(rec.oid) == rec.back
+	return p.gc || p.cur != nil && p.cur.Get(rec.OID) == rec.Back
 }
 
 // keeps reports whether rec, which is before the pack time, is copied.
-func (p *packer) keeps(rec *recordHeader) bool {
+func (p *packer) keeps(rec *datafs.RecordHeader) bool {
 	return p.isLive(rec) || p.isKept(rec)
 }
 
 // isLive reports whether rec was current at the pack time, and is not garbage.
-func (p *packer) isLive(rec *recordHeader) bool {
-	return p.cur.Get(rec.oid) == rec.pos && (p.marks == nil || p.marks.Has(rec.oid))
+func (p *packer) isLive(rec *datafs.RecordHeader) bool {
+	return p.cur.Get(rec.OID) == rec.Pos && (p.marks == nil || p.marks.Has(rec.OID))
 }
 
 // isKept reports whether rec is in p.kept.
-func (p *packer) isKept(rec *recordHeader) bool {
+func (p *packer) isKept(rec *datafs.RecordHeader) bool {
 	if len(p.kept) == 0 {
 		return false
 	}
-	_, ok := p.kept[rec.pos]
+	_, ok := p.kept[rec.Pos]
 	return ok
 }

@@ -3,6 +3,7 @@ package filestorage
 import (
 	"slices"
 
+	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/internal/format/oidindex"
 )
 
@@ -21,7 +22,7 @@ type backPointer struct {
 }
 
 type heldSource struct {
-	recordHeader
+	datafs.RecordHeader
 	data []byte
 }
 
@@ -35,9 +36,9 @@ const (
 )
 
 // note remembers rec, which is before the pack time, if it is a back pointer.
-func (c *sourceCache) note(rec *recordHeader) {
-	if rec.size == 0 && rec.back != 0 && int64(len(c.pointers))*sourceOverhead < c.limit {
-		c.pointers = append(c.pointers, backPointer{oidindex.Entry{OID: rec.oid, Pos: rec.pos}, rec.back})
+func (c *sourceCache) note(rec *datafs.RecordHeader) {
+	if rec.Size == 0 && rec.Back != 0 && int64(len(c.pointers))*sourceOverhead < c.limit {
+		c.pointers = append(c.pointers, backPointer{oidindex.Entry{OID: rec.OID, Pos: rec.Pos}, rec.Back})
 	}
 }
 
@@ -66,8 +67,8 @@ func (c *sourceCache) begin(cur *oidindex.Index) {
 }
 
 // data returns the data of rec, or nil if the cache does not hold it.
-func (c *sourceCache) data(rec *recordHeader) []byte {
-	if held := c.targets[rec.pos]; held != nil {
+func (c *sourceCache) data(rec *datafs.RecordHeader) []byte {
+	if held := c.targets[rec.Pos]; held != nil {
 		return held.data
 	}
 	return nil
@@ -75,10 +76,10 @@ func (c *sourceCache) data(rec *recordHeader) []byte {
 
 // passToPackTime calls visit for each transaction before the pack time that readers can see. visit
 // must read the records with passRecords.
-func (p *packer) passToPackTime(visit func(txnHeader) error) error {
+func (p *packer) passToPackTime(visit func(datafs.TxnHeader) error) error {
 	p.sources.begin(p.cur)
-	_, err := p.transactions(magicLen, p.packPos, func(h txnHeader) (bool, error) {
-		if h.status == statusUndone {
+	_, err := p.transactions(datafs.MagicLen, p.packPos, func(h datafs.TxnHeader) (bool, error) {
+		if h.Status == datafs.StatusUndone {
 			return true, nil
 		}
 		return true, visit(h)
@@ -87,31 +88,31 @@ func (p *packer) passToPackTime(visit func(txnHeader) error) error {
 }
 
 // passRecords is like records, and keeps the targets of back pointers.
-func (p *packer) passRecords(h txnHeader, visit func(recordHeader) error) error {
+func (p *packer) passRecords(h datafs.TxnHeader, visit func(datafs.RecordHeader) error) error {
 	c := &p.sources
 	if len(c.targets) == 0 {
 		return p.records(h, visit)
 	}
-	return p.records(h, func(rec recordHeader) error {
+	return p.records(h, func(rec datafs.RecordHeader) error {
 		if err := visit(rec); err != nil {
 			return err
 		}
-		if _, wanted := c.targets[rec.pos]; !wanted {
+		if _, wanted := c.targets[rec.Pos]; !wanted {
 			return nil
 		}
-		held := &heldSource{recordHeader: rec}
-		c.targets[rec.pos] = held
-		if rec.size > 0 && rec.size <= maxHeldSource && c.held+rec.size+int64(len(c.targets))*sourceOverhead <= c.limit {
-			b, err := p.w.at(rec.data(), int(rec.size))
+		held := &heldSource{RecordHeader: rec}
+		c.targets[rec.Pos] = held
+		if rec.Size > 0 && rec.Size <= maxHeldSource && c.held+rec.Size+int64(len(c.targets))*sourceOverhead <= c.limit {
+			b, err := p.w.At(rec.Data(), int(rec.Size))
 			if err != nil {
 				return p.s.ioError("read", err)
 			}
-			held.data, c.held = slices.Clone(b), c.held+rec.size
+			held.data, c.held = slices.Clone(b), c.held+rec.Size
 		}
 		if p.out == nil || p.out.Closed() {
 			return nil
 		}
-		_, err := p.sourceDamaged(h.pos) // the copy needs this, and the transaction is cached now
+		_, err := p.sourceDamaged(h.Pos) // the copy needs this, and the transaction is cached now
 		return err
 	})
 }

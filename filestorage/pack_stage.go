@@ -5,6 +5,7 @@ import (
 	"errors"
 	"time"
 
+	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/internal/base/progress"
 	"github.com/zeoraid/raidstorage/internal/format/oidindex"
 	"github.com/zeoraid/raidstorage/storage"
@@ -78,7 +79,7 @@ func (p *packer) garbageFinder() *packer {
 	f := &packer{
 		s: p.s, ctx: p.ctx, through: p.through, gc: true, finding: true, src: p.src, f: p.f, truncations: p.truncations, last: p.last,
 		packPos: p.packPos, cur: oidindex.New(), kept: make(map[int64]int64), repeated: make(map[storage.OID]bool),
-		w: window{r: p.f, buf: make([]byte, packBuffer)}, earlier: window{r: p.f, grows: true},
+		w: datafs.Window{File: p.f, Buf: make([]byte, packBuffer)}, earlier: datafs.Window{File: p.f, Grows: true},
 	}
 	for _, oid := range p.garbage {
 		if pos := p.cur.Get(oid); pos != 0 {
@@ -186,7 +187,7 @@ func (p *packer) skipThrough(tid storage.TID) error {
 		}
 		pos = max(pos, min(found, p.end))
 	}
-	pos, err := p.transactions(pos, p.end, func(h txnHeader) (bool, error) { return h.tid <= tid, nil })
+	pos, err := p.transactions(pos, p.end, func(h datafs.TxnHeader) (bool, error) { return h.TID <= tid, nil })
 	if err != nil {
 		pos = p.packPos
 	}

@@ -6,6 +6,7 @@ import (
 	"os"
 	"time"
 
+	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
 	"github.com/zeoraid/raidstorage/filestorage/internal/vfs"
 )
@@ -63,7 +64,7 @@ func (p *packer) copyAll() (nothing bool, err error) {
 	for pos := range p.kept {
 		p.kept[pos] = 0
 	}
-	p.rewind()
+	p.w.Rewind()
 	if err := p.copyToPackTime(); err != nil {
 		return false, p.writeError(err)
 	}
@@ -274,10 +275,10 @@ func (p *packer) removeReal(suffix string) error {
 func (s *Storage) keepNewerPack() error {
 	path := s.data.RealPath() + packSuffix
 	info, err := os.Lstat(path)
-	if err != nil || !info.Mode().IsRegular() || info.Size() <= magicLen {
+	if err != nil || !info.Mode().IsRegular() || info.Size() <= datafs.MagicLen {
 		return nil
 	}
-	if last, err := lastTIDOf(path); s.end > magicLen && (err != nil || last <= s.f.greatestTID(s.last)) {
+	if last, err := lastTIDOf(path); s.end > datafs.MagicLen && (err != nil || last <= s.f.greatestTID(s.last)) {
 		return nil
 	}
 	kept, err := createNumbered(s.data.RealPath(), "pack")

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/oidindex"
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
@@ -113,12 +114,12 @@ func (p *packer) collectReferences(marker *oidindex.Marker) error {
 		batch = batch[:0]
 		return nil
 	}
-	err := p.passToPackTime(func(h txnHeader) error {
-		return p.passRecords(h, func(rec recordHeader) error {
-			if p.cur.Get(rec.oid) == rec.pos && !p.marks.Followed(rec.oid) {
-				batch = append(batch, oidindex.Entry{OID: rec.oid, Pos: rec.pos})
+	err := p.passToPackTime(func(h datafs.TxnHeader) error {
+		return p.passRecords(h, func(rec datafs.RecordHeader) error {
+			if p.cur.Get(rec.OID) == rec.Pos && !p.marks.Followed(rec.OID) {
+				batch = append(batch, oidindex.Entry{OID: rec.OID, Pos: rec.Pos})
 			}
-			if len(batch) == 0 || p.staysInWindow(&rec) && rec.pos-batch[0].Pos < traceSpan {
+			if len(batch) == 0 || p.staysInWindow(&rec) && rec.Pos-batch[0].Pos < traceSpan {
 				return nil
 			}
 			return flush()
@@ -133,8 +134,8 @@ func (p *packer) collectReferences(marker *oidindex.Marker) error {
 
 // staysInWindow reports whether the record after rec can probably be read without moving p.w. Otherwise the tracers
 // should run now, or they must read their records again.
-func (p *packer) staysInWindow(rec *recordHeader) bool {
-	return p.w.holds(rec.pos, min(rec.next()+recordGuess, p.end))
+func (p *packer) staysInWindow(rec *datafs.RecordHeader) bool {
+	return p.w.Holds(rec.Pos, min(rec.Next()+recordGuess, p.end))
 }
 
 // trace marks the objects that the records in batch refer to. It sorts batch.
@@ -215,12 +216,12 @@ func (v *tracer) run(batch []oidindex.Entry, visit visitRecord) error {
 // readRange returns the bytes from the first record of batch on, which hold the starts of n records.
 func (v *tracer) readRange(batch []oidindex.Entry) (b []byte, n int, err error) {
 	w, start, end := &v.p.w, batch[0].Pos, batch[0].Pos
-	inWindow := func(e oidindex.Entry) bool { return w.holds(e.Pos, e.Pos+maxRecordHeaderLen) }
+	inWindow := func(e oidindex.Entry) bool { return w.Holds(e.Pos, e.Pos+datafs.MaxRecordHeaderLen) }
 	for n < len(batch) && inWindow(batch[n]) {
 		n++
 	}
 	if n > 0 {
-		return w.buf[start-w.off : w.n], n, nil
+		return w.Buffered(start), n, nil
 	}
 	for ; n < len(batch) && !inWindow(batch[n]); n++ {
 		if pos := batch[n].Pos; pos-end > maxGap || pos+recordGuess-start > packBuffer {
@@ -264,10 +265,10 @@ func (v *tracer) collect(e oidindex.Entry, b []byte) error {
 
 // references appends the references of the record at e to v.refs. b holds the start of the record.
 func (v *tracer) references(e oidindex.Entry, b []byte) error {
-	var rec recordHeader
-	bad := rec.parse(b, e.Pos, v.p.end)
-	if bad == nil && rec.oid != e.OID {
-		bad = &defect{pos: e.Pos, oid: e.OID, tid: rec.tid, reason: "expected a record of this object, found a record of another object"}
+	var rec datafs.RecordHeader
+	bad := rec.Parse(b, e.Pos, v.p.end)
+	if bad == nil && rec.OID != e.OID {
+		bad = &datafs.Defect{Pos: e.Pos, OID: e.OID, TID: rec.TID, Reason: "expected a record of this object, found a record of another object"}
 	}
 	if bad != nil {
 		return v.p.s.corrupt(bad)
@@ -276,7 +277,7 @@ func (v *tracer) references(e oidindex.Entry, b []byte) error {
 	if data == nil || err != nil {
 		return err
 	}
-	cause := storage.CorruptError{Storage: v.p.s.path, Offset: e.Pos, OID: rec.oid, TID: rec.tid}
+	cause := storage.CorruptError{Storage: v.p.s.path, Offset: e.Pos, OID: rec.OID, TID: rec.TID}
 	if finder := v.p.s.packs.references; finder != nil {
 		refs, err := finder.Find(data)
 		if err != nil {
@@ -292,18 +293,18 @@ func (v *tracer) references(e oidindex.Entry, b []byte) error {
 		return &pickleref.OpaqueError{Cause: cause}
 	}
 	if err != nil {
-		return v.p.s.corrupt(&defect{pos: e.Pos, oid: rec.oid, tid: rec.tid, reason: "cannot read the record's references: " + err.Error()})
+		return v.p.s.corrupt(&datafs.Defect{Pos: e.Pos, OID: rec.OID, TID: rec.TID, Reason: "cannot read the record's references: " + err.Error()})
 	}
 	return nil
 }
 
 // data returns the data of rec, or nil for a deletion. b holds the start of the record.
-func (v *tracer) data(rec *recordHeader, b []byte) ([]byte, error) {
-	if rec.size > 0 && int64(len(b)) >= recordHeaderLen+rec.size {
-		return b[recordHeaderLen:][:rec.size], nil
+func (v *tracer) data(rec *datafs.RecordHeader, b []byte) ([]byte, error) {
+	if rec.Size > 0 && int64(len(b)) >= datafs.RecordHeaderLen+rec.Size {
+		return b[datafs.RecordHeaderLen:][:rec.Size], nil
 	}
 	source, err := v.p.dataSource(*rec)
-	if err != nil || source.size == 0 {
+	if err != nil || source.Size == 0 {
 		return nil, err
 	}
 	data, err := v.read(source)
@@ -311,18 +312,18 @@ func (v *tracer) data(rec *recordHeader, b []byte) ([]byte, error) {
 }
 
 // read reads the data of a record that is not in v.buf. The result is valid until the next call.
-func (v *tracer) read(rec recordHeader) ([]byte, error) {
+func (v *tracer) read(rec datafs.RecordHeader) ([]byte, error) {
 	const keep = 1 << 20 // longer buffers are not retained
 	if b := v.p.sources.data(&rec); b != nil {
 		return b, nil
 	}
 	b := v.long
-	if int64(cap(b)) < rec.size {
-		b = make([]byte, rec.size)
-		if rec.size <= keep {
+	if int64(cap(b)) < rec.Size {
+		b = make([]byte, rec.Size)
+		if rec.Size <= keep {
 			v.long = b
 		}
 	}
-	b = b[:rec.size]
-	return b, osfile.ReadFull(v.p.f, b, rec.data())
+	b = b[:rec.Size]
+	return b, osfile.ReadFull(v.p.f, b, rec.Data())
 }

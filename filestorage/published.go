@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/commitqueue"
+	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/filestorage/internal/indexsaver"
 	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
 	"github.com/zeoraid/raidstorage/internal/format/oidindex"
@@ -64,13 +65,13 @@ type source struct {
 }
 
 // addFinished extends src.finished. Readers keep the earlier list.
-func (src *source) addFinished(txns []txnHeader) {
+func (src *source) addFinished(txns []datafs.TxnHeader) {
 	for _, h := range txns {
 		var all []logfile.Txn
 		if known := src.finished.Load(); known != nil {
 			all = *known
 		}
-		src.finished.Store(new(append(all, logfile.Txn{Pos: h.pos, End: h.next(), Status: h.status})))
+		src.finished.Store(new(append(all, logfile.Txn{Pos: h.Pos, End: h.Next(), Status: h.Status})))
 	}
 }
 

@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
+	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
@@ -113,7 +114,7 @@ func (v *view) revisionBefore(ctx context.Context, oid storage.OID, pos int64, b
 		if err != nil {
 			return storage.Revision{}, err
 		}
-		if h.tid < before {
+		if h.TID < before {
 			data, err := v.dataOf(ctx, h, b, buf)
 			if err == nil && data == nil {
 				err = &storage.NotFoundError{OID: oid}
@@ -121,58 +122,58 @@ func (v *view) revisionBefore(ctx context.Context, oid storage.OID, pos int64, b
 			if err != nil {
 				return storage.Revision{}, err
 			}
-			return storage.Revision{Data: data, Serial: h.tid, Next: next}, nil
+			return storage.Revision{Data: data, Serial: h.TID, Next: next}, nil
 		}
-		if h.prev == 0 {
+		if h.Prev == 0 {
 			return storage.Revision{}, &storage.NotFoundError{OID: oid, Later: true}
 		}
 		if err := ctx.Err(); err != nil {
 			return storage.Revision{}, err
 		}
-		pos, next = h.prev, h.tid
+		pos, next = h.Prev, h.TID
 	}
 }
 
 // recordAt reads the record of oid at pos, which must end at or before end. It also returns as much
 // of the data as fits into buf.
-func (v *view) recordAt(pos, end int64, oid storage.OID, buf []byte) (recordHeader, []byte, error) {
-	if pos+recordHeaderLen > end {
-		return recordHeader{}, nil, v.s.corrupt(&defect{pos: pos, oid: oid, reason: "record pointer is beyond the end of the file"})
+func (v *view) recordAt(pos, end int64, oid storage.OID, buf []byte) (datafs.RecordHeader, []byte, error) {
+	if pos+datafs.RecordHeaderLen > end {
+		return datafs.RecordHeader{}, nil, v.s.corrupt(&datafs.Defect{Pos: pos, OID: oid, Reason: "record pointer is beyond the end of the file"})
 	}
 	b := buf[:min(int64(len(buf)), end-pos)]
 	if rest := int(logfile.BlockSize - pos%logfile.BlockSize); rest >= smallRecord && v.src.Checks() {
 		b = b[:min(len(b), rest)]
 	}
 	n, err := v.ReadAt(b, pos)
-	if n < recordHeaderLen || n < maxRecordHeaderLen && errtype.Is[*logfile.BlockError](err) {
-		return recordHeader{}, nil, v.readFailed(err)
+	if n < datafs.RecordHeaderLen || n < datafs.MaxRecordHeaderLen && errtype.Is[*logfile.BlockError](err) {
+		return datafs.RecordHeader{}, nil, v.readFailed(err)
 	}
-	h, bad := parseRecordHeader(b[:n], pos, end)
-	if bad == nil && h.oid != oid {
-		bad = &defect{pos: pos, oid: oid, tid: h.tid, reason: fmt.Sprintf("expected a record of this object, found a record of object %v", h.oid)}
+	h, bad := datafs.ParseRecordHeader(b[:n], pos, end)
+	if bad == nil && h.OID != oid {
+		bad = &datafs.Defect{Pos: pos, OID: oid, TID: h.TID, Reason: fmt.Sprintf("expected a record of this object, found a record of object %v", h.OID)}
 	}
 	if bad != nil {
-		return recordHeader{}, nil, v.s.corrupt(bad)
+		return datafs.RecordHeader{}, nil, v.s.corrupt(bad)
 	}
-	return h, b[recordHeaderLen:n], nil
+	return h, b[datafs.RecordHeaderLen:n], nil
 }
 
 // dataOf returns a copy of the data of the record h, or nil for a deletion. b is the start of the
 // data, as recordAt left it in buf.
-func (v *view) dataOf(ctx context.Context, h recordHeader, b, buf []byte) ([]byte, error) {
+func (v *view) dataOf(ctx context.Context, h datafs.RecordHeader, b, buf []byte) ([]byte, error) {
 	h, b, err := v.source(ctx, h, b, buf)
-	if err != nil || h.size == 0 {
+	if err != nil || h.Size == 0 {
 		return nil, err
 	}
-	if int64(len(b)) >= h.size {
-		return slices.Clip(append([]byte(nil), b[:h.size]...)), nil // avoids zeroing
+	if int64(len(b)) >= h.Size {
+		return slices.Clip(append([]byte(nil), b[:h.Size]...)), nil // avoids zeroing
 	}
-	if h.size > maxOptionalSize && loadhint.IsOptional(ctx) {
+	if h.Size > maxOptionalSize && loadhint.IsOptional(ctx) {
 		return nil, loadhint.ErrWouldWait
 	}
-	data := make([]byte, h.size)
+	data := make([]byte, h.Size)
 	n := copy(data, b)
-	if m, err := v.ReadAt(data[n:], h.data()+int64(n)); n+m < len(data) {
+	if m, err := v.ReadAt(data[n:], h.Data()+int64(n)); n+m < len(data) {
 		return nil, v.readFailed(err)
 	}
 	return data, nil
@@ -187,12 +188,12 @@ func (v *view) readFailed(err error) error {
 }
 
 // bytesAt returns the data of the record h, or nil for a deletion.
-func (v *view) bytesAt(h recordHeader) ([]byte, error) {
-	if h.size == 0 {
+func (v *view) bytesAt(h datafs.RecordHeader) ([]byte, error) {
+	if h.Size == 0 {
 		return nil, nil
 	}
-	data := make([]byte, h.size)
-	if err := osfile.ReadFull(v, data, h.data()); err != nil {
+	data := make([]byte, h.Size)
+	if err := osfile.ReadFull(v, data, h.Data()); err != nil {
 		return nil, v.s.ioError("read", err)
 	}
 	return data, nil
@@ -200,13 +201,13 @@ func (v *view) bytesAt(h recordHeader) ([]byte, error) {
 
 // source follows back pointers to the record that holds the data, or to a deletion, whose size is
 // 0. The chain ends because every pointer points backwards.
-func (v *view) source(ctx context.Context, h recordHeader, b, buf []byte) (recordHeader, []byte, error) {
-	for h.size == 0 && h.back != 0 {
+func (v *view) source(ctx context.Context, h datafs.RecordHeader, b, buf []byte) (datafs.RecordHeader, []byte, error) {
+	for h.Size == 0 && h.Back != 0 {
 		if err := ctx.Err(); err != nil {
 			return h, nil, err
 		}
 		var err error
-		if h, b, err = v.recordAt(h.back, h.pos, h.oid, buf); err != nil {
+		if h, b, err = v.recordAt(h.Back, h.Pos, h.OID, buf); err != nil {
 			return h, nil, err
 		}
 	}
@@ -325,8 +326,8 @@ func (v *view) export(ctx context.Context, oid storage.OID, pos int64, sc *scrat
 	if err != nil {
 		return rec, err
 	}
-	rec.TID = h.tid
-	if h.back != 0 {
+	rec.TID = h.TID
+	if h.Back != 0 {
 		err = v.resolveBack(ctx, &rec, h, buf)
 		return rec, err
 	}
@@ -336,13 +337,13 @@ func (v *view) export(ctx context.Context, oid storage.OID, pos int64, sc *scrat
 
 // resolveBack fills in the data that the back pointer of h refers to. As in ZODB's iterators,
 // DataTID is the tid of the direct target, not of the end of the chain.
-func (v *view) resolveBack(ctx context.Context, rec *storage.Record, h recordHeader, buf []byte) error {
-	first, b, err := v.recordAt(h.back, h.pos, h.oid, buf)
+func (v *view) resolveBack(ctx context.Context, rec *storage.Record, h datafs.RecordHeader, buf []byte) error {
+	first, b, err := v.recordAt(h.Back, h.Pos, h.OID, buf)
 	if err != nil {
 		return err
 	}
 	if rec.Data, err = v.dataOf(ctx, first, b, buf); rec.Data != nil {
-		rec.DataTID = first.tid
+		rec.DataTID = first.TID
 	}
 	return err
 }
@@ -384,13 +385,13 @@ func (v *view) history(ctx context.Context, oid storage.OID, pos int64, limit in
 		if err != nil {
 			return nil, err
 		}
-		meta, err := v.metaAt(h.txn)
+		meta, err := v.metaAt(h.Txn)
 		if err != nil {
 			return nil, err
 		}
-		infos = append(infos, storage.TxnInfo{Meta: meta, Size: h.size})
+		infos = append(infos, storage.TxnInfo{Meta: meta, Size: h.Size})
 		deadline.Report(ctx)
-		pos = h.prev
+		pos = h.Prev
 	}
 	return infos, nil
 }
@@ -398,31 +399,28 @@ func (v *view) history(ctx context.Context, oid storage.OID, pos int64, limit in
 // metaAt reads the metadata of the transaction at pos.
 func (v *view) metaAt(pos int64) (storage.Meta, error) {
 	meta, err := v.rawMeta(pos)
-	if err != nil || meta.Status != statusCheckpoint {
+	if err != nil || meta.Status != datafs.StatusCheckpoint {
 		return meta, err
 	}
 	meta.Status = finalStatus(v.unwrittenStatuses(), pos)
-	if meta.Status == statusCheckpoint { // the status was written after the first read
+	if meta.Status == datafs.StatusCheckpoint { // the status was written after the first read
 		return v.rawMeta(pos)
 	}
 	return meta, nil
 }
 
 func (v *view) rawMeta(pos int64) (storage.Meta, error) {
-	w := &window{r: v, end: v.end, buf: make([]byte, metaWindow)}
-	h, bad, err := w.header(pos)
+	w := &datafs.Window{File: v, End: v.end, Buf: make([]byte, datafs.MetaWindowSize)}
+	h, bad, err := w.Header(pos)
 	if err := v.s.readError(bad, err); err != nil {
 		return storage.Meta{}, err
 	}
-	meta, err := w.meta(h)
+	meta, err := w.Meta(h)
 	if err != nil {
 		return storage.Meta{}, v.s.ioError("read", err)
 	}
 	return meta, nil
 }
-
-// metaWindow is the read size for a transaction's metadata, which is usually shorter.
-const metaWindow = 512
 
 // scratch is the memory of one read.
 type scratch struct {

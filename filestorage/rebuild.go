@@ -6,6 +6,7 @@ import (
 	"errors"
 	"syscall"
 
+	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
 	"github.com/zeoraid/raidstorage/filestorage/internal/setaside"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
@@ -50,13 +51,13 @@ type rebuild struct {
 	*logfile.Damage
 	rebuilder
 	ctx    context.Context
-	end    int64  // of the block
-	before window // reads the checked bytes before the block
-	disk   window // reads the whole file as it is
+	end    int64         // of the block
+	before datafs.Window // reads the checked bytes before the block
+	disk   datafs.Window // reads the whole file as it is
 
-	start    int64     // position of the first transaction that has bytes in the block
-	first    txnHeader // its header, if that precedes the block
-	previous txnHeader // the transaction before it, if any
+	start    int64            // position of the first transaction that has bytes in the block
+	first    datafs.TxnHeader // its header, if that precedes the block
+	previous datafs.TxnHeader // the transaction before it, if any
 	// If the metadata of first precedes the block too, resume is the position of its first record that does
 	// not, or of its trailer. skipped is the number of records before that.
 	resume      int64
@@ -70,9 +71,9 @@ type rebuild struct {
 func (r rebuilder) begin(ctx context.Context, d *logfile.Damage, end int64) *rebuild {
 	b := &rebuild{
 		Damage: d, rebuilder: r, ctx: ctx, end: d.Offset + int64(len(d.Data)),
-		before: window{r: d.Before, end: d.Offset, buf: make([]byte, logfile.BlockSize)},
+		before: datafs.Window{File: d.Before, End: d.Offset, Buf: make([]byte, logfile.BlockSize)},
 	}
-	b.disk = window{r: b, end: end}
+	b.disk = datafs.Window{File: b, End: end}
 	return b
 }
 
@@ -95,10 +96,10 @@ func (r rebuilder) Rebuild(ctx context.Context, d *logfile.Damage) ([]byte, heal
 		return nil, heal.Fault{Outcome: heal.Postponed}, nil
 	case isCorrupt(located): // an earlier block could not be rebuilt
 		return nil, heal.Fault{Outcome: heal.Unrepairable}, nil
-	case located != nil && !errtype.Is[*defect](located) && !errors.Is(located, syscall.EIO):
+	case located != nil && !errtype.Is[*datafs.Defect](located) && !errors.Is(located, syscall.EIO):
 		return nil, heal.Fault{}, located
 	}
-	suspects, explained := []txnHeader(nil), true
+	suspects, explained := []datafs.TxnHeader(nil), true
 	if located == nil {
 		suspects, explained = b.suspects()
 	}
@@ -118,7 +119,7 @@ func (r rebuilder) Rebuild(ctx context.Context, d *logfile.Damage) ([]byte, heal
 		}
 	}
 	if len(suspects) > 0 {
-		fault.TID = suspects[0].tid
+		fault.TID = suspects[0].TID
 	}
 	switch {
 	case good != nil:
@@ -156,43 +157,43 @@ func (b *rebuild) locate() (err error) {
 	if b.start, err = b.txnBefore(b.Offset); err != nil {
 		return err
 	}
-	for b.start+txnHeaderLen <= b.Offset {
+	for b.start+datafs.TxnHeaderLen <= b.Offset {
 		h, err := b.headerAt(b.start)
 		if err != nil {
 			return err
 		}
-		if h.next() > b.Offset {
+		if h.Next() > b.Offset {
 			b.first = h
 			break
 		}
-		b.start, b.previous = h.next(), h
+		b.start, b.previous = h.Next(), h
 	}
-	if b.start > magicLen {
-		b.previous, _, _ = b.before.before(b.start) // otherwise only the guesses are worse
+	if b.start > datafs.MagicLen {
+		b.previous, _, _ = b.before.Before(b.start) // otherwise only the guesses are worse
 	}
-	if b.first.pos == 0 || b.first.records() > b.Offset {
+	if b.first.Pos == 0 || b.first.Records() > b.Offset {
 		return nil
 	}
-	for b.resume = b.first.records(); b.resume < b.first.end() && b.resume+maxRecordHeaderLen <= b.Offset; b.skipped++ {
-		rec, bad, err := b.before.record(b.resume, b.first)
+	for b.resume = b.first.Records(); b.resume < b.first.End() && b.resume+datafs.MaxRecordHeaderLen <= b.Offset; b.skipped++ {
+		rec, bad, err := b.before.Record(b.resume, b.first)
 		if bad != nil {
 			return bad
 		}
-		if err != nil || rec.next() > b.Offset {
+		if err != nil || rec.Next() > b.Offset {
 			return err
 		}
-		b.resume, b.lastSkipped = rec.next(), rec.oid
+		b.resume, b.lastSkipped = rec.Next(), rec.OID
 	}
 	return nil
 }
 
 // headerAt reads a header before the block. Its transaction may end anywhere. A defect is an error.
-func (b *rebuild) headerAt(pos int64) (txnHeader, error) {
-	raw, err := b.before.at(pos, txnHeaderLen)
+func (b *rebuild) headerAt(pos int64) (datafs.TxnHeader, error) {
+	raw, err := b.before.At(pos, datafs.TxnHeaderLen)
 	if err != nil {
-		return txnHeader{}, err
+		return datafs.TxnHeader{}, err
 	}
-	h, bad := parseTxnHeader(raw, pos, b.disk.end)
+	h, bad := datafs.ParseTxnHeader(raw, pos, b.disk.End)
 	if bad != nil {
 		return h, bad
 	}
@@ -200,27 +201,27 @@ func (b *rebuild) headerAt(pos int64) (txnHeader, error) {
 }
 
 func (b *rebuild) txnBefore(pos int64) (int64, error) {
-	return txnBefore(b.Before, pos, b.disk.end)
+	return datafs.TxnBefore(b.Before, pos, b.disk.End)
 }
 
 // suspects returns the transactions in the block that no checksum confirms. explained is true if the
 // damage shows without the block's sum, as a malformed header or a failed checksum.
-func (b *rebuild) suspects() (suspects []txnHeader, explained bool) {
+func (b *rebuild) suspects() (suspects []datafs.TxnHeader, explained bool) {
 	for pos := b.start; pos < b.end; {
-		h, bad, err := b.disk.header(pos)
-		if bad != nil || err != nil || h.status == statusCheckpoint {
+		h, bad, err := b.disk.Header(pos)
+		if bad != nil || err != nil || h.Status == datafs.StatusCheckpoint {
 			return suspects, true
 		}
-		_, hasSum, matches, err := b.disk.verifyChecksum(h)
+		_, hasSum, matches, err := b.disk.VerifyChecksum(h)
 		if err != nil || hasSum && !matches {
-			return []txnHeader{h}, true
+			return []datafs.TxnHeader{h}, true
 		}
 		if !hasSum {
 			suspects = append(suspects, h)
 		}
-		pos = h.next()
+		pos = h.Next()
 	}
-	return suspects, b.Unreadable || b.Offset == 0 && !isMagic(b.Data[:magicLen])
+	return suspects, b.Unreadable || b.Offset == 0 && !datafs.IsMagic(b.Data[:datafs.MagicLen])
 }
 
 // effort is how thoroughly a source is searched. A search that fails can take seconds, so every source is tried with
@@ -312,7 +313,7 @@ func (b *rebuild) fromSource(from heal.Source, mode heal.Mode, level effort) (go
 	case err != nil || !e.sourceIsBetter():
 		return nil, false, exhausted, err
 	}
-	if b.Offset == 0 && !isMagic(b.Data[:magicLen]) {
+	if b.Offset == 0 && !datafs.IsMagic(b.Data[:datafs.MagicLen]) {
 		b.s.python2.Store(e.txns[0].Python2) // Open continues without the magic
 	}
 	good, err = b.fromUnpacked(from)

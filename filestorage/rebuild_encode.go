@@ -7,6 +7,7 @@ import (
 	"math/bits"
 	"slices"
 
+	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/format/checksum"
@@ -55,10 +56,10 @@ type blockEncoder struct {
 	arities      []int    // the number of options at each point so far
 	base         int64    // the offset of out
 	out          []byte
-	placed       []recordHeader  // the records of its earlier transactions
-	starts       []int64         // the positions of its transactions
-	footer       checksum.Footer // of the preceding transaction; zero if that has none
-	packedCopied bool            // whether most transactions of a pack are marked as copied
+	placed       []datafs.RecordHeader // the records of its earlier transactions
+	starts       []int64               // the positions of its transactions
+	footer       checksum.Footer       // of the preceding transaction; zero if that has none
+	packedCopied bool                  // whether most transactions of a pack are marked as copied
 }
 
 // writer is what a search assumes to have written the block. Each of the first two rules out most options.
@@ -76,7 +77,7 @@ type choice struct{ point, option int }
 func newBlockEncoder(b *rebuild, from heal.Source, mode heal.Mode) *blockEncoder {
 	e := &blockEncoder{rebuild: b, pointerFinder: newPointerFinder(b, from, mode), doubtful: mode != heal.Strict, limit: maxCandidates}
 	e.rests = make(map[[2]int64]*ownRest)
-	if next := min(b.end+64, b.disk.end); b.src.FirstUncovered(b.end, next) == next {
+	if next := min(b.end+64, b.disk.End); b.src.FirstUncovered(b.end, next) == next {
 		e.following = make([]byte, next-b.end)
 		n, _ := b.src.Scanner(heal.WithMode(b.ctx, heal.Strict)).ReadAt(e.following, b.end)
 		e.following = e.following[:n]
@@ -90,7 +91,7 @@ func (e *blockEncoder) fetch() error {
 	_, last := e.src.Committed()
 	ctx, cancel := e.sourceContext()
 	defer cancel()
-	for t, err := range e.from.Iterate(ctx, cmp.Or(e.first.tid, e.previous.tid+1), e.src.greatestTID(last)) {
+	for t, err := range e.from.Iterate(ctx, cmp.Or(e.first.TID, e.previous.TID+1), e.src.greatestTID(last)) {
 		if err != nil {
 			return err
 		}
@@ -99,7 +100,7 @@ func (e *blockEncoder) fetch() error {
 		if resumes {
 			skip = e.skipped
 		} else {
-			least += txnHeaderLen + int64(len(t.User)+len(t.Description))
+			least += datafs.TxnHeaderLen + int64(len(t.User)+len(t.Description))
 		}
 		if checksum.IsDamaged(uint64(t.TID), t.Extension) {
 			e.doubtful, got.Extension = true, checksum.Unmarked(uint64(t.TID), t.Extension)
@@ -117,9 +118,9 @@ func (e *blockEncoder) fetch() error {
 				}
 				continue
 			}
-			length := recordLen(int64(len(rec.Data)))
+			length := datafs.RecordLen(int64(len(rec.Data)))
 			if rec.DataTID != 0 {
-				length = recordLen(0)
+				length = datafs.RecordLen(0)
 			}
 			if least >= e.end && (resumes || kept > maxFetched) {
 				if got.omitted += length; resumes {
@@ -128,9 +129,9 @@ func (e *blockEncoder) fetch() error {
 				continue
 			}
 			e.wanted[rec.OID] = true
-			got.records, kept, least = append(got.records, rec), kept+len(rec.Data), least+min(length, recordLen(int64(len(rec.Data))))
+			got.records, kept, least = append(got.records, rec), kept+len(rec.Data), least+min(length, datafs.RecordLen(int64(len(rec.Data))))
 		}
-		if e.txns, least = append(e.txns, got), least+trailerLen; least >= e.end {
+		if e.txns, least = append(e.txns, got), least+datafs.TrailerLen; least >= e.end {
 			break
 		}
 	}
@@ -151,7 +152,7 @@ func (e *blockEncoder) correctsIndexedBytes(block []byte) bool {
 		from, to := max(pos, e.Offset)-e.Offset, min(pos+n, e.end)-e.Offset
 		return from < to && !bytes.Equal(block[from:to], e.Data[from:to])
 	}
-	return slices.ContainsFunc(e.placed, func(h recordHeader) bool { return differs(h.pos, 8) || differs(h.txn+statusOffset, 1) })
+	return slices.ContainsFunc(e.placed, func(h datafs.RecordHeader) bool { return differs(h.Pos, 8) || differs(h.Txn+datafs.StatusOffset, 1) })
 }
 
 // search returns the contents of the block, or nil.
@@ -227,7 +228,7 @@ func (e *blockEncoder) pos() int64 { return e.base + int64(len(e.out)) }
 
 // onDisk returns the n bytes at pos until the next call, or nil.
 func (e *blockEncoder) onDisk(pos int64, n int) []byte {
-	b, _ := e.disk.at(pos, n) // they are only a guess
+	b, _ := e.disk.At(pos, n) // they are only a guess
 	return b
 }
 
@@ -239,8 +240,8 @@ func (e *blockEncoder) encode(choices []choice) []byte {
 		e.packedCopied = oneOf(e, e.footer.Copied, !e.footer.Copied)
 	}
 	if e.Offset == 0 {
-		e.base, e.out = 0, append(e.out, magicFor(e.txns[0].Python2)...)
-		if isMagic(e.Data[:magicLen]) {
+		e.base, e.out = 0, append(e.out, datafs.MagicFor(e.txns[0].Python2)...)
+		if datafs.IsMagic(e.Data[:datafs.MagicLen]) {
 			copy(e.out, e.Data)
 		}
 	}
@@ -270,36 +271,36 @@ func (e *blockEncoder) encode(choices []choice) []byte {
 func (e *blockEncoder) appendTxn(t *fetchedTxn) {
 	start, pos, meta := len(e.out), e.pos(), t.Meta
 	e.starts = append(e.starts, pos)
-	old, isOld := txnHeader{}, false
-	if b := e.onDisk(pos, txnHeaderLen); b != nil {
-		old, _ = decodeTxnHeader(b, pos)
-		isOld = old.tid == t.TID
+	old, isOld := datafs.TxnHeader{}, false
+	if b := e.onDisk(pos, datafs.TxnHeaderLen); b != nil {
+		old, _ = datafs.DecodeTxnHeader(b, pos)
+		isOld = old.TID == t.TID
 	}
-	if isOld && (old.status == storage.StatusNormal || old.status == storage.StatusPacked) {
-		meta.Status = oneOf(e, old.status, t.Status)
+	if isOld && (old.Status == storage.StatusNormal || old.Status == storage.StatusPacked) {
+		meta.Status = oneOf(e, old.Status, t.Status)
 	}
 	computesFooter := false
-	if b := e.onDisk(pos, int(old.headerLen())); isOld && b != nil && e.choose(2) == 0 {
+	if b := e.onDisk(pos, int(old.HeaderLen())); isOld && b != nil && e.choose(2) == 0 {
 		e.out = append(e.out, b...)
-		e.out[start+statusOffset] = byte(meta.Status)
+		e.out[start+datafs.StatusOffset] = byte(meta.Status)
 		e.footer, _ = checksum.Read(b)
 	} else {
 		meta.Extension, computesFooter = e.extension(t, meta.Status)
-		e.out = appendTxnHeader(e.out, meta.Status, 0, &meta)
+		e.out = datafs.AppendTxnHeader(e.out, meta.Status, 0, &meta)
 	}
 	records := len(e.out)
-	length := e.appendRecords(t, txnHeader{pos: pos, status: meta.Status})
+	length := e.appendRecords(t, datafs.TxnHeader{Pos: pos, Status: meta.Status})
 	binary.BigEndian.PutUint64(e.out[start+8:], uint64(length))
 	if computesFooter {
 		e.footer.Length = uint32(length)
-		writeFooter(e.out[start:records], e.footer, addSum(0, e.out[records:]))
+		datafs.WriteFooter(e.out[start:records], e.footer, datafs.AddSum(0, e.out[records:]))
 	}
 }
 
 // extension returns the stored extension of t, which begins at e.pos(). If it has a footer, that is e.footer.
 func (e *blockEncoder) extension(t *fetchedTxn, status storage.TxnStatus) (_ []byte, hasFooter bool) {
 	pos, previous := e.pos(), e.footer
-	at := pos + txnHeaderLen + int64(len(t.User)+len(t.Description))
+	at := pos + datafs.TxnHeaderLen + int64(len(t.User)+len(t.Description))
 	bare, unpadded := len(t.Extension), len(checksum.ExtendPadded(t.Extension, 0, previous))
 	natural := len(checksum.Extend(t.Extension, at, previous))
 	lengths := []int{natural, unpadded, bare}
@@ -383,25 +384,25 @@ func (e *blockEncoder) shownLength(t *fetchedTxn, at int64, unpadded int) int {
 				return int(pos - at)
 			}
 		}
-		identity := appendRecordHeader(make([]byte, 0, maxRecordHeaderLen), &recordHeader{oid: rec.OID, tid: t.TID})[:16]
-		if n := bytes.Index(e.onDisk(at, int(min(longest+16, max(0, e.disk.end-at)))), identity); possible(int64(n)) {
+		identity := datafs.AppendRecordHeader(make([]byte, 0, datafs.MaxRecordHeaderLen), &datafs.RecordHeader{OID: rec.OID, TID: t.TID})[:16]
+		if n := bytes.Index(e.onDisk(at, int(min(longest+16, max(0, e.disk.End-at)))), identity); possible(int64(n)) {
 			return n
 		}
 		if rec.DataTID != 0 {
 			break
 		}
-		at += recordLen(int64(len(rec.Data)))
+		at += datafs.RecordLen(int64(len(rec.Data)))
 	}
 	return -1
 }
 
 // appendRecords appends the records and the trailer of t, whose position and status are in h, and returns its length.
-func (e *blockEncoder) appendRecords(t *fetchedTxn, h txnHeader) int64 {
+func (e *blockEncoder) appendRecords(t *fetchedTxn, h datafs.TxnHeader) int64 {
 	placed, omitted := e.placed, t.omitted
-	usesOwnRest := e.doubtful && (e.resume == 0 || h.pos != e.start)
+	usesOwnRest := e.doubtful && (e.resume == 0 || h.Pos != e.start)
 	for i := range len(t.records) + 1 {
 		if usesOwnRest && e.pos() >= e.end {
-			if rest := e.restAt(e.pos(), h.pos); rest != nil {
+			if rest := e.restAt(e.pos(), h.Pos); rest != nil {
 				e.out, omitted = append(e.out, rest.bytes...), rest.length-int64(len(rest.bytes))
 				break
 			}
@@ -411,20 +412,20 @@ func (e *blockEncoder) appendRecords(t *fetchedTxn, h txnHeader) int64 {
 			break
 		}
 		data, rec := t.records[i].Data, e.recordHeader(&t.records[i], h)
-		if placed, e.out = append(placed, rec), appendRecordHeader(e.out, &rec); rec.size == 0 {
+		if placed, e.out = append(placed, rec), datafs.AppendRecordHeader(e.out, &rec); rec.Size == 0 {
 			continue
 		}
 		if e.doubtful {
-			if old := e.onDisk(rec.data(), len(data)); old != nil {
+			if old := e.onDisk(rec.Data(), len(data)); old != nil {
 				data = e.merge(data, old)
 			}
 		}
 		e.out = append(e.out, data...)
 	}
 	e.placed = placed
-	length := e.pos() + omitted - h.pos
+	length := e.pos() + omitted - h.Pos
 	if omitted == 0 {
-		e.out = appendLength(e.out, length)
+		e.out = datafs.AppendLength(e.out, length)
 	}
 	return length
 }
@@ -450,25 +451,25 @@ func (e *blockEncoder) merge(theirs, own []byte) []byte {
 }
 
 // recordHeader returns the header of rec at e.pos().
-func (e *blockEncoder) recordHeader(rec *storage.Record, txn txnHeader) recordHeader {
-	h := recordHeader{pos: e.pos(), oid: rec.OID, tid: rec.TID, txn: txn.pos, size: int64(len(rec.Data))}
-	old, bad := parseRecordHeader(e.onDisk(h.pos, int(max(0, min(maxRecordHeaderLen, e.disk.end-h.pos)))), h.pos, e.disk.end)
-	sameRecord := bad == nil && old.oid == h.oid && old.tid == h.tid && old.txn == h.txn
-	if sameRecord && (old.size == h.size || old.size == 0) && (h.pos >= e.end || e.choose(2) == 0) {
+func (e *blockEncoder) recordHeader(rec *storage.Record, txn datafs.TxnHeader) datafs.RecordHeader {
+	h := datafs.RecordHeader{Pos: e.pos(), OID: rec.OID, TID: rec.TID, Txn: txn.Pos, Size: int64(len(rec.Data))}
+	old, bad := datafs.ParseRecordHeader(e.onDisk(h.Pos, int(max(0, min(datafs.MaxRecordHeaderLen, e.disk.End-h.Pos)))), h.Pos, e.disk.End)
+	sameRecord := bad == nil && old.OID == h.OID && old.TID == h.TID && old.Txn == h.Txn
+	if sameRecord && (old.Size == h.Size || old.Size == 0) && (h.Pos >= e.end || e.choose(2) == 0) {
 		return old
 	}
-	if h.pos >= e.end+maxGuessed {
+	if h.Pos >= e.end+maxGuessed {
 		return h
 	}
-	if packed := txn.status == storage.StatusPacked; !packed || e.writer == byCommits || e.writer == byBoth && e.choose(2) == 1 {
-		h.prev = e.previousRecord(rec, e.placed)
+	if packed := txn.Status == storage.StatusPacked; !packed || e.writer == byCommits || e.writer == byBoth && e.choose(2) == 1 {
+		h.Prev = e.previousRecord(rec, e.placed)
 	}
-	if rec.Data == nil && h.prev != 0 && e.choose(2) == 1 { // an undo that points back to a deletion
-		h.back = e.replacedBy(h.prev, e.placed)
+	if rec.Data == nil && h.Prev != 0 && e.choose(2) == 1 { // an undo that points back to a deletion
+		h.Back = e.replacedBy(h.Prev, e.placed)
 	}
 	if rec.DataTID != 0 {
 		if back := e.recordOf(rec.OID, rec.DataTID, e.placed); back != 0 && e.choose(2) == 0 {
-			h.size, h.back = 0, back
+			h.Size, h.Back = 0, back
 		}
 	}
 	return h

@@ -7,6 +7,7 @@ import (
 	"math"
 	"slices"
 
+	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/storage"
@@ -116,7 +117,7 @@ func (o *inOwnOrder) indexedPosition(oid storage.OID, tid storage.TID) int64 {
 	guess := int64(math.MaxInt64)
 	for _, pos := range o.finder.knownPositions(oid) {
 		switch rec, ok := o.finder.b.recordAt(pos, oid); {
-		case rec.tid == tid:
+		case rec.TID == tid:
 			return pos
 		case !ok, pos < o.finder.b.end && guess == math.MaxInt64: // its header may be damaged
 			guess = pos
@@ -129,12 +130,12 @@ func (o *inOwnOrder) indexedPosition(oid storage.OID, tid storage.TID) int64 {
 func (b *rebuild) readablePositions() map[objectRevision]int64 {
 	positions := make(map[objectRevision]int64)
 	for pos := b.start; pos < b.end; {
-		h, bad, err := b.disk.header(pos)
+		h, bad, err := b.disk.Header(pos)
 		if bad != nil || err != nil {
 			break
 		}
-		_, _ = b.disk.eachRecord(h, func(rec recordHeader) { positions[objectRevision{rec.oid, rec.tid}] = rec.pos })
-		pos = h.next()
+		_, _ = b.disk.EachRecord(h, func(rec datafs.RecordHeader) { positions[objectRevision{rec.OID, rec.TID}] = rec.Pos })
+		pos = h.Next()
 	}
 	return positions
 }

@@ -6,6 +6,7 @@ import (
 	"iter"
 	"slices"
 
+	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/storage"
@@ -30,7 +31,7 @@ type packedSource struct {
 
 // fromUnpacked rebuilds a packed block from a source that was packed less, or returns nil.
 func (b *rebuild) fromUnpacked(from heal.Source) ([]byte, error) {
-	if known := cmp.Or(b.first.status, b.previous.status); known != storage.StatusPacked && known != 0 {
+	if known := cmp.Or(b.first.Status, b.previous.Status); known != storage.StatusPacked && known != 0 {
 		return nil, nil
 	}
 	later := b.laterTxn()
@@ -40,7 +41,7 @@ func (b *rebuild) fromUnpacked(from heal.Source) ([]byte, error) {
 		return nil, err
 	}
 	times := []storage.TID{storage.MaxTID}
-	if later.status != storage.StatusPacked {
+	if later.Status != storage.StatusPacked {
 		for _, t := range slices.Backward(txns[max(0, len(txns)-maxPackTimes):]) {
 			times = append(times, t.TID, t.TID+1) // only a mirror keeps the last transaction if it becomes empty
 		}
@@ -61,26 +62,26 @@ func (b *rebuild) fromUnpacked(from heal.Source) ([]byte, error) {
 
 // laterTxn returns the header of a transaction that begins soon after the block, or one that stands for the
 // end of the file.
-func (b *rebuild) laterTxn() txnHeader {
-	w := window{r: b.src.Readable(b.ctx), end: b.disk.end, grows: true}
-	for gap := int64(sectorSize); b.end+gap < w.end; gap *= 2 {
-		pos, _ := txnBefore(w.r, b.end+gap, w.end)
-		if h, bad, err := w.header(pos); pos >= b.end && bad == nil && err == nil {
+func (b *rebuild) laterTxn() datafs.TxnHeader {
+	w := datafs.Window{File: b.src.Readable(b.ctx), End: b.disk.End, Grows: true}
+	for gap := int64(datafs.SectorSize); b.end+gap < w.End; gap *= 2 {
+		pos, _ := datafs.TxnBefore(w.File, b.end+gap, w.End)
+		if h, bad, err := w.Header(pos); pos >= b.end && bad == nil && err == nil {
 			return h
 		}
 	}
 	_, last := b.src.Committed()
-	return txnHeader{pos: w.end, tid: last + 1}
+	return datafs.TxnHeader{Pos: w.End, TID: last + 1}
 }
 
 // fetchPresent reads the transactions from the block up to later, without the objects of which the file
 // has no record there. It returns nil if they are too many.
-func (p *pointerFinder) fetchPresent(later txnHeader) (txns []fetchedTxn, _ error) {
+func (p *pointerFinder) fetchPresent(later datafs.TxnHeader) (txns []fetchedTxn, _ error) {
 	ctx, cancel := p.sourceContext()
 	defer cancel()
-	p.near = later.pos
+	p.near = later.Pos
 	examined, kept := 0, 0
-	for t, err := range p.from.Iterate(ctx, cmp.Or(p.b.first.tid, p.b.previous.tid+1), later.tid-1) {
+	for t, err := range p.from.Iterate(ctx, cmp.Or(p.b.first.TID, p.b.previous.TID+1), later.TID-1) {
 		if err != nil {
 			return nil, err
 		}
@@ -93,7 +94,7 @@ func (p *pointerFinder) fetchPresent(later txnHeader) (txns []fetchedTxn, _ erro
 				got.records, kept = append(got.records, rec), kept+len(rec.Data)
 			}
 		}
-		if len(got.records) > 0 || later.status != storage.StatusPacked {
+		if len(got.records) > 0 || later.Status != storage.StatusPacked {
 			txns = append(txns, got)
 		}
 	}

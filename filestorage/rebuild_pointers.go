@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/commitqueue"
+	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/base/silence"
@@ -56,7 +57,7 @@ func newPointerFinder(b *rebuild, from heal.Source, mode heal.Mode) pointerFinde
 	if b.resume != 0 {
 		last = b.first
 	}
-	p.earlierFooter, _, _ = b.before.footer(last)
+	p.earlierFooter, _, _ = b.before.Footer(last)
 	return p
 }
 
@@ -69,10 +70,10 @@ func (p *pointerFinder) sourceContext() (context.Context, context.CancelFunc) {
 
 // previousRecord returns the position of the record that rec replaces. placed holds the records since the
 // start of the block.
-func (p *pointerFinder) previousRecord(rec *storage.Record, placed []recordHeader) int64 {
+func (p *pointerFinder) previousRecord(rec *storage.Record, placed []datafs.RecordHeader) int64 {
 	for _, h := range slices.Backward(placed) {
-		if h.oid == rec.OID {
-			return h.pos
+		if h.OID == rec.OID {
+			return h.Pos
 		}
 	}
 	pos, known := p.previousOf[rec.OID]
@@ -96,28 +97,28 @@ func (p *pointerFinder) previousRecord(rec *storage.Record, placed []recordHeade
 }
 
 // replacedBy returns the position of the record that the one at pos has replaced.
-func (p *pointerFinder) replacedBy(pos int64, placed []recordHeader) int64 {
-	if i := slices.IndexFunc(placed, func(h recordHeader) bool { return h.pos == pos }); i >= 0 {
-		return placed[i].prev
+func (p *pointerFinder) replacedBy(pos int64, placed []datafs.RecordHeader) int64 {
+	if i := slices.IndexFunc(placed, func(h datafs.RecordHeader) bool { return h.Pos == pos }); i >= 0 {
+		return placed[i].Prev
 	}
-	raw, _ := p.b.before.at(pos, recordHeaderLen)
-	h, _ := parseRecordHeader(raw, pos, math.MaxInt64)
-	return h.prev
+	raw, _ := p.b.before.At(pos, datafs.RecordHeaderLen)
+	h, _ := datafs.ParseRecordHeader(raw, pos, math.MaxInt64)
+	return h.Prev
 }
 
 // recordOf returns the position of the last record of oid in transaction tid.
-func (p *pointerFinder) recordOf(oid storage.OID, tid storage.TID, placed []recordHeader) int64 {
+func (p *pointerFinder) recordOf(oid storage.OID, tid storage.TID, placed []datafs.RecordHeader) int64 {
 	for _, h := range slices.Backward(placed) {
-		if h.oid == oid && h.tid == tid {
-			return h.pos
+		if h.OID == oid && h.TID == tid {
+			return h.Pos
 		}
 	}
 	if !p.searched[tid] {
 		p.searched[tid] = true
-		near, _, _ := bisectFile(p.b.Before, tid+1, p.b.Offset, p.b.disk.end)
-		p.eachRecordFrom(cmp.Or(near, p.b.start), tid, func(rec recordHeader) {
-			if p.wanted[rec.oid] {
-				p.positions[objectRevision{rec.oid, rec.tid}] = rec.pos
+		near, _, _ := datafs.BisectFile(p.b.Before, tid+1, p.b.Offset, p.b.disk.End)
+		p.eachRecordFrom(cmp.Or(near, p.b.start), tid, func(rec datafs.RecordHeader) {
+			if p.wanted[rec.OID] {
+				p.positions[objectRevision{rec.OID, rec.TID}] = rec.Pos
 			}
 		})
 	}
@@ -125,19 +126,19 @@ func (p *pointerFinder) recordOf(oid storage.OID, tid storage.TID, placed []reco
 }
 
 // eachRecordFrom visits the records before the block, from the transaction at pos through the tid last.
-func (p *pointerFinder) eachRecordFrom(pos int64, last storage.TID, visit func(recordHeader)) {
-	w := window{r: p.b.Before, end: p.b.Offset, grows: true}
+func (p *pointerFinder) eachRecordFrom(pos int64, last storage.TID, visit func(datafs.RecordHeader)) {
+	w := datafs.Window{File: p.b.Before, End: p.b.Offset, Grows: true}
 	for pos < p.b.start {
-		h, bad, err := w.header(pos)
-		if bad != nil || err != nil || h.tid > last {
+		h, bad, err := w.Header(pos)
+		if bad != nil || err != nil || h.TID > last {
 			return
 		}
-		_, _ = w.eachRecord(h, visit)
-		pos = h.next()
+		_, _ = w.EachRecord(h, visit)
+		pos = h.Next()
 	}
-	if first := p.b.first; p.b.resume != 0 && first.tid <= last {
-		first.length = p.b.resume - first.pos
-		_, _ = w.eachRecord(first, visit)
+	if first := p.b.first; p.b.resume != 0 && first.TID <= last {
+		first.Length = p.b.resume - first.Pos
+		_, _ = w.EachRecord(first, visit)
 	}
 }
 
@@ -146,9 +147,9 @@ func (p *pointerFinder) scanBackwards() map[storage.OID]int64 {
 	if p.scanned == nil {
 		p.scanned = make(map[storage.OID]int64)
 		if pos, err := p.b.txnBefore(p.b.Offset - maxBackwardScan); err == nil {
-			p.eachRecordFrom(pos, storage.MaxTID, func(rec recordHeader) {
-				if p.wanted[rec.oid] {
-					p.scanned[rec.oid] = rec.pos
+			p.eachRecordFrom(pos, storage.MaxTID, func(rec datafs.RecordHeader) {
+				if p.wanted[rec.OID] {
+					p.scanned[rec.OID] = rec.Pos
 				}
 			})
 		}
@@ -166,14 +167,14 @@ func (p *pointerFinder) knownPositions(oid storage.OID) []int64 {
 	s.mu.RLock()
 	pos := s.index.Get(oid)
 	s.mu.RUnlock()
-	var raw [maxRecordHeaderLen]byte
+	var raw [datafs.MaxRecordHeaderLen]byte
 	for steps := 0; pos >= p.b.start && steps < maxChainSteps; steps++ {
 		if pos < p.near {
 			chain = append(chain, pos)
 		}
 		n, _ := p.b.ReadAt(raw[:], pos)
-		h, bad := parseRecordHeader(raw[:n], pos, math.MaxInt64)
-		if pos = h.prev; bad != nil || h.oid != oid {
+		h, bad := datafs.ParseRecordHeader(raw[:n], pos, math.MaxInt64)
+		if pos = h.Prev; bad != nil || h.OID != oid {
 			break
 		}
 	}
@@ -188,10 +189,10 @@ func (p *pointerFinder) earlierStarts() []int64 {
 		return p.earlier
 	}
 	p.earlier = []int64{}
-	w := window{r: p.b.Before, end: p.b.Offset, back: true, grows: true}
-	for pos := p.b.start; p.earlierFooter.Pos != 0 && pos > magicLen && len(p.earlier) < commitqueue.MaxDeferred; {
-		h, bad, err := w.before(pos)
-		if pos = h.pos; bad != nil || err != nil || pos <= p.earlierFooter.DurableEnd {
+	w := datafs.Window{File: p.b.Before, End: p.b.Offset, Backward: true, Grows: true}
+	for pos := p.b.start; p.earlierFooter.Pos != 0 && pos > datafs.MagicLen && len(p.earlier) < commitqueue.MaxDeferred; {
+		h, bad, err := w.Before(pos)
+		if pos = h.Pos; bad != nil || err != nil || pos <= p.earlierFooter.DurableEnd {
 			break
 		}
 		p.earlier = append(p.earlier, pos)

@@ -3,6 +3,7 @@ package filestorage
 import (
 	"encoding/binary"
 
+	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
@@ -30,14 +31,14 @@ func (e *blockEncoder) restAt(pos, txn int64) *ownRest {
 }
 
 func (e *blockEncoder) readRest(from, txn int64) *ownRest {
-	w := window{r: e.src.Scanner(heal.WithMode(e.ctx, heal.Strict)), end: e.disk.end, grows: true}
-	for pos := from; pos+trailerLen <= w.end; deadline.Report(e.ctx) {
-		raw, err := w.at(pos, int(min(maxRecordHeaderLen, w.end-pos)))
+	w := datafs.Window{File: e.src.Scanner(heal.WithMode(e.ctx, heal.Strict)), End: e.disk.End, Grows: true}
+	for pos := from; pos+datafs.TrailerLen <= w.End; deadline.Report(e.ctx) {
+		raw, err := w.At(pos, int(min(datafs.MaxRecordHeaderLen, w.End-pos)))
 		if err != nil {
 			return nil
 		}
-		if rec, bad := parseRecordHeader(raw, pos, w.end); bad == nil && rec.txn == txn {
-			pos = rec.next()
+		if rec, bad := datafs.ParseRecordHeader(raw, pos, w.End); bad == nil && rec.Txn == txn {
+			pos = rec.Next()
 			continue
 		}
 		if isTrailer := int64(binary.BigEndian.Uint64(raw)) == pos-txn; !isTrailer {
@@ -45,7 +46,7 @@ func (e *blockEncoder) readRest(from, txn int64) *ownRest {
 		}
 		rest := &ownRest{length: pos - from}
 		if rest.length <= maxFetched {
-			if rest.bytes = make([]byte, rest.length); osfile.ReadFull(w.r, rest.bytes, from) != nil {
+			if rest.bytes = make([]byte, rest.length); osfile.ReadFull(w.File, rest.bytes, from) != nil {
 				return nil
 			}
 		}

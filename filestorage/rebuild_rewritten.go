@@ -7,6 +7,7 @@ import (
 	"errors"
 	"slices"
 
+	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
@@ -63,13 +64,13 @@ func (s *Storage) hasMovedRecord(ctx context.Context, e oidindex.Entry, size int
 	}
 	b := s.examineAt(ctx, e.Pos, size)
 	for _, t := range b.soundTxns() {
-		if e.Pos < t.records() || e.Pos >= t.end() {
+		if e.Pos < t.Records() || e.Pos >= t.End() {
 			continue
 		}
 		var positions []int64
-		bad, err := b.disk.eachRecord(t.txnHeader, func(rec recordHeader) {
-			if rec.oid == e.OID {
-				positions = append(positions, rec.pos)
+		bad, err := b.disk.EachRecord(t.TxnHeader, func(rec datafs.RecordHeader) {
+			if rec.OID == e.OID {
+				positions = append(positions, rec.Pos)
 			}
 		})
 		return bad == nil && err == nil && len(positions) > 0 && !slices.Contains(positions, e.Pos)
@@ -79,8 +80,8 @@ func (s *Storage) hasMovedRecord(ctx context.Context, e oidindex.Entry, size int
 
 // blockTxn is a transaction with those of its records that have bytes in a block.
 type blockTxn struct {
-	txnHeader
-	inBlock []recordHeader
+	datafs.TxnHeader
+	inBlock []datafs.RecordHeader
 }
 
 // soundTxns returns the transactions of the block, or nil unless recordsInBlock finds them all sound. b may be nil.
@@ -93,7 +94,7 @@ func (b *rebuild) soundTxns() (txns []blockTxn) {
 		if !sound {
 			return nil
 		}
-		txns, pos = append(txns, blockTxn{h, records}), h.next()
+		txns, pos = append(txns, blockTxn{h, records}), h.Next()
 	}
 	return txns
 }
@@ -108,7 +109,7 @@ func (b *rebuild) examine(from heal.Source, level effort) (good []byte, decided 
 		return nil, false, nil
 	}
 	proven := func(t blockTxn) bool {
-		_, hasSum, matches, _ := b.disk.verifyChecksum(t.txnHeader)
+		_, hasSum, matches, _ := b.disk.VerifyChecksum(t.TxnHeader)
 		return hasSum && matches
 	}
 	unproven := slices.DeleteFunc(slices.Clone(txns), proven)
@@ -137,9 +138,9 @@ func (b *rebuild) examine(from heal.Source, level effort) (good []byte, decided 
 		return nil, false, err
 	}
 	changesWhatIsRight := func(t blockTxn) bool {
-		first, end := t.records(), t.end()
+		first, end := t.Records(), t.End()
 		if proven(t) {
-			first, end = t.pos, t.next()
+			first, end = t.Pos, t.Next()
 		}
 		lo, hi := max(first, b.Offset)-b.Offset, min(end, b.end)-b.Offset
 		return lo < hi && !bytes.Equal(good[lo:hi], b.Data[lo:hi])
@@ -156,29 +157,29 @@ func (b *rebuild) examine(from heal.Source, level effort) (good []byte, decided 
 
 // recordsInBlock returns the transaction at pos, and those of its records that have bytes in the block. sound is false
 // unless they are well formed, and each pointer leads to a record of its own object.
-func (b *rebuild) recordsInBlock(pos int64) (h txnHeader, records []recordHeader, sound bool) {
-	h, bad, err := b.disk.header(pos)
+func (b *rebuild) recordsInBlock(pos int64) (h datafs.TxnHeader, records []datafs.RecordHeader, sound bool) {
+	h, bad, err := b.disk.Header(pos)
 	if bad == nil && err == nil {
-		bad, err = b.disk.trailer(h)
+		bad, err = b.disk.Trailer(h)
 	}
-	if bad != nil || err != nil || h.status == statusCheckpoint {
+	if bad != nil || err != nil || h.Status == datafs.StatusCheckpoint {
 		return h, nil, false
 	}
-	at := h.records()
-	if pos == b.first.pos {
+	at := h.Records()
+	if pos == b.first.Pos {
 		at = max(at, b.resume)
 	}
-	for at < min(h.end(), b.end) {
-		rec, bad, err := b.disk.record(at, h)
+	for at < min(h.End(), b.end) {
+		rec, bad, err := b.disk.Record(at, h)
 		if bad != nil || err != nil {
 			return h, nil, false
 		}
-		for _, pointer := range []int64{rec.prev, rec.back} {
-			if _, ok := b.recordAt(pointer, rec.oid); pointer != 0 && !ok {
+		for _, pointer := range []int64{rec.Prev, rec.Back} {
+			if _, ok := b.recordAt(pointer, rec.OID); pointer != 0 && !ok {
 				return h, nil, false
 			}
 		}
-		if at = rec.next(); at > b.Offset {
+		if at = rec.Next(); at > b.Offset {
 			records = append(records, rec)
 		}
 	}
@@ -186,14 +187,14 @@ func (b *rebuild) recordsInBlock(pos int64) (h txnHeader, records []recordHeader
 }
 
 // recordAt returns the record of oid at pos, as the disk has it.
-func (b *rebuild) recordAt(pos int64, oid storage.OID) (_ recordHeader, ok bool) {
+func (b *rebuild) recordAt(pos int64, oid storage.OID) (_ datafs.RecordHeader, ok bool) {
 	if pos == 0 {
-		return recordHeader{}, false
+		return datafs.RecordHeader{}, false
 	}
-	var raw [maxRecordHeaderLen]byte
+	var raw [datafs.MaxRecordHeaderLen]byte
 	n, _ := b.ReadAt(raw[:], pos)
-	rec, bad := parseRecordHeader(raw[:n], pos, b.disk.end)
-	return rec, bad == nil && rec.oid == oid
+	rec, bad := datafs.ParseRecordHeader(raw[:n], pos, b.disk.End)
+	return rec, bad == nil && rec.OID == oid
 }
 
 // likeness is what a source has in common with some transactions of this file.
@@ -211,18 +212,18 @@ func (b *rebuild) compare(from heal.Source, mode heal.Mode, txns []blockTxn) (li
 	ctx, cancel := finder.sourceContext()
 	defer cancel()
 	like.metadata = true
-	for t, err := range from.Iterate(ctx, txns[0].tid, txns[len(txns)-1].tid) {
+	for t, err := range from.Iterate(ctx, txns[0].TID, txns[len(txns)-1].TID) {
 		if err != nil {
 			return likeness{}, err
 		}
-		if t.TID != txns[0].tid {
+		if t.TID != txns[0].TID {
 			continue
 		}
 		extension := t.Extension
 		if checksum.IsDamaged(uint64(t.TID), extension) {
 			like.damaged, extension = true, checksum.Unmarked(uint64(t.TID), extension)
 		}
-		own, err := b.disk.meta(txns[0].txnHeader)
+		own, err := b.disk.Meta(txns[0].TxnHeader)
 		like.metadata = like.metadata && err == nil && bytes.Equal(own.User, t.User) && bytes.Equal(own.Description, t.Description) && bytes.Equal(own.Extension, extension)
 		if same, err := b.hasRecords(ctx, from, t, txns[0]); !same {
 			return likeness{}, err
@@ -242,7 +243,7 @@ func (b *rebuild) hasRecords(ctx context.Context, from heal.Source, t *storage.T
 		if deadline.Report(b.ctx); err != nil {
 			return false, err
 		}
-		unseen = slices.DeleteFunc(unseen, func(rec recordHeader) bool { return rec.oid == theirs.OID && b.hasData(rec, theirs.Data) })
+		unseen = slices.DeleteFunc(unseen, func(rec datafs.RecordHeader) bool { return rec.OID == theirs.OID && b.hasData(rec, theirs.Data) })
 		if len(unseen) == 0 {
 			return b.followSamePredecessors(ctx, from, own)
 		}
@@ -251,32 +252,32 @@ func (b *rebuild) hasRecords(ctx context.Context, from heal.Source, t *storage.T
 }
 
 // hasData reports whether rec has the given data, itself or through its back pointers.
-func (b *rebuild) hasData(rec recordHeader, data []byte) bool {
-	for ok := true; rec.size == 0 && rec.back != 0; {
-		if rec, ok = b.recordAt(rec.back, rec.oid); !ok {
+func (b *rebuild) hasData(rec datafs.RecordHeader, data []byte) bool {
+	for ok := true; rec.Size == 0 && rec.Back != 0; {
+		if rec, ok = b.recordAt(rec.Back, rec.OID); !ok {
 			return false
 		}
 	}
-	if rec.size != int64(len(data)) {
+	if rec.Size != int64(len(data)) {
 		return false
 	}
 	own := make([]byte, len(data))
-	return b.disk.read(own, rec.data()) == nil && bytes.Equal(own, data)
+	return b.disk.Read(own, rec.Data()) == nil && bytes.Equal(own, data)
 }
 
 // followSamePredecessors reports whether no record points to another previous revision than from has. A flipped bit can
 // turn a pointer into 0, or into the position of another record of the same object.
 func (b *rebuild) followSamePredecessors(ctx context.Context, from heal.Source, t blockTxn) (bool, error) {
-	if t.status == storage.StatusPacked {
+	if t.Status == storage.StatusPacked {
 		return true, nil
 	}
 	for _, rec := range t.inBlock {
-		theirs, err := from.LoadBefore(ctx, rec.oid, rec.tid)
+		theirs, err := from.LoadBefore(ctx, rec.OID, rec.TID)
 		deadline.Report(b.ctx)
 		if errtype.Is[*storage.NotFoundError](err) || errtype.Is[*storage.UnsupportedError](err) {
 			continue
 		}
-		if own, _ := b.recordAt(rec.prev, rec.oid); err != nil || own.tid != theirs.Serial && own.tid != rec.tid {
+		if own, _ := b.recordAt(rec.Prev, rec.OID); err != nil || own.TID != theirs.Serial && own.TID != rec.TID {
 			return false, err
 		}
 	}

@@ -7,6 +7,7 @@ import (
 	"io"
 	"os"
 
+	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/checksum"
@@ -94,25 +95,25 @@ func copyWithChecksums(ctx context.Context, out *os.File, in io.ReaderAt, size i
 			return err
 		}
 	}
-	w := window{r: in, end: size}
+	w := datafs.Window{File: in, End: size}
 	for _, pos := range offsets {
 		if err := ctx.Err(); err != nil {
 			return err
 		}
-		h, bad, err := w.header(pos)
+		h, bad, err := w.Header(pos)
 		if bad != nil {
 			return bad
 		}
 		if err != nil {
 			return err
 		}
-		header, sum, err := w.headerAndSum(h)
+		header, sum, err := w.HeaderAndSum(h)
 		if err != nil {
 			return err
 		}
 		found, _ := checksum.Read(header)
 		found.Copied = true
-		writeFooter(header, found, sum)
+		datafs.WriteFooter(header, found, sum)
 		if _, err := out.WriteAt(header, pos); err != nil {
 			return err
 		}

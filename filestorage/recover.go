@@ -8,6 +8,7 @@ import (
 	"os"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
+	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
@@ -125,8 +126,8 @@ type salvager struct {
 	blobs       *blobSalvage
 
 	// State of the transaction being written:
-	txn        txnHeader // its new header
-	oldPos     int64     // its position in the old file
+	txn        datafs.TxnHeader // its new header
+	oldPos     int64            // its position in the old file
 	lostBefore int64
 	undo       []oidindex.Entry // previous positions of its objects
 	undoMove   []movedRange     // the last element of moved, if any, before it began
@@ -145,15 +146,15 @@ func (s *salvager) run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	var start [magicLen]byte
-	copy(start[:], magic)
-	if ok = ok && !s.sectors.isBad(0, magicLen); ok {
+	var start [datafs.MagicLen]byte
+	copy(start[:], datafs.Magic)
+	if ok = ok && !s.sectors.isBad(0, datafs.MagicLen); ok {
 		if err := osfile.ReadFull(s.sectors, start[:], 0); err != nil {
 			return err
 		}
 	}
 	s.write(start[:])
-	for pos := int64(magicLen); pos < s.end; {
+	for pos := int64(datafs.MagicLen); pos < s.end; {
 		p, err := s.next(ctx, pos)
 		if err == nil {
 			err = s.segment(ctx, &p)
@@ -172,13 +173,13 @@ func (s *salvager) run(ctx context.Context) error {
 
 func (s *salvager) segment(ctx context.Context, p *segment) error {
 	switch {
-	case p.next == p.pos: // see endAtFence
+	case p.next == p.Pos: // see endAtFence
 		return nil
 	case !p.complete:
 		return s.salvageStrays(ctx, p)
 	case p.tail:
 		return s.skip(ctx, p, "an unfinished transaction")
-	case p.status == statusUndone:
+	case p.Status == datafs.StatusUndone:
 		s.gap = true // invisible to readers, so not copied
 		return nil
 	}
@@ -195,7 +196,7 @@ func (s *salvager) segment(ctx context.Context, p *segment) error {
 	}
 	if tid > storage.MaxGivenTID {
 		tid = s.greatest + 1
-		s.found(Finding{Kind: kindTID, Offset: p.pos, Length: p.next - p.pos, TID: p.tid,
+		s.found(Finding{Kind: kindTID, Offset: p.Pos, Length: p.next - p.Pos, TID: p.TID,
 			Text: fmt.Sprintf("transaction id is too large to allow later commits; its id in the copy is %v", tid)})
 	}
 	return s.transaction(ctx, p, start, tid)
@@ -208,7 +209,7 @@ func (s *salvager) tidOf(ctx context.Context, p *segment, start int64) (storage.
 	defer func() { s.found = emit }()
 	var agreed storage.TID
 	n := 0
-	for pos := start; pos < p.end(); n++ {
+	for pos := start; pos < p.End(); n++ {
 		it, err := s.span(ctx, pos, p)
 		if err != nil {
 			return 0, err
@@ -217,60 +218,60 @@ func (s *salvager) tidOf(ctx context.Context, p *segment, start int64) (storage.
 		if it.garbage {
 			continue
 		}
-		confirmsHeader := n == 0 && it.tid == p.tid
-		isHugeButLinked := p.tid > storage.MaxGivenTID && it.txn == p.pos
+		confirmsHeader := n == 0 && it.TID == p.TID
+		isHugeButLinked := p.TID > storage.MaxGivenTID && it.Txn == p.Pos
 		if confirmsHeader && (p.inOrder || isHugeButLinked) {
-			return p.tid, nil // the usual case
+			return p.TID, nil // the usual case
 		}
-		if agreed != 0 && agreed != it.tid {
+		if agreed != 0 && agreed != it.TID {
 			agreed = 0
 			break
 		}
-		agreed = it.tid
+		agreed = it.TID
 	}
 	next, err := s.nextTID(p.next)
 	if err != nil {
 		return 0, err
 	}
-	header := p.inOrder && p.tid > s.lastWritten
+	header := p.inOrder && p.TID > s.lastWritten
 	switch {
 	case agreed > s.lastWritten && agreed < next && (!header || n > 1):
 		s.last = agreed
 		return agreed, nil
 	case header:
-		return p.tid, nil
+		return p.TID, nil
 	}
 	return 0, nil
 }
 
 // nextTID returns the tid of the transaction at pos, or MaxTID if there is none.
 func (s *salvager) nextTID(pos int64) (storage.TID, error) {
-	if s.end-pos < minTxnLen {
+	if s.end-pos < datafs.MinTxnLen {
 		return storage.MaxTID, nil
 	}
-	var b [txnHeaderLen]byte
+	var b [datafs.TxnHeaderLen]byte
 	if err := osfile.ReadFull(s.sectors, b[:], pos); err != nil {
 		return 0, err
 	}
-	h, bad := parseTxnHeader(b[:], pos, s.end)
-	if bad != nil || s.sectors.isBad(pos, pos+txnHeaderLen) {
+	h, bad := datafs.ParseTxnHeader(b[:], pos, s.end)
+	if bad != nil || s.sectors.isBad(pos, pos+datafs.TxnHeaderLen) {
 		return storage.MaxTID, nil
 	}
-	return h.tid, nil
+	return h.TID, nil
 }
 
 // skip reports p and its records as lost.
 func (s *salvager) skip(ctx context.Context, p *segment, what string) error {
-	s.lose(Finding{Offset: p.pos, Length: p.next - p.pos, TID: p.tid, Text: what})
+	s.lose(Finding{Offset: p.Pos, Length: p.next - p.Pos, TID: p.TID, Text: what})
 	emit := s.found
 	s.found = func(Finding) {}
 	defer func() { s.found = emit }()
 	pos, err := s.firstSpan(ctx, p)
-	for err == nil && pos < p.end() {
+	for err == nil && pos < p.End() {
 		var it recordSpan
 		if it, err = s.span(ctx, pos, p); err == nil && !it.garbage {
 			s.found = emit
-			s.loseObject(it.recordHeader, "a revision of the object, in "+what)
+			s.loseObject(it.RecordHeader, "a revision of the object, in "+what)
 			s.found = func(Finding) {}
 		}
 		pos = it.next
@@ -287,9 +288,9 @@ func (s *salvager) lose(f Finding) {
 }
 
 // loseObject reports a lost revision whose bytes are accounted for separately.
-func (s *salvager) loseObject(rec recordHeader, text string) {
+func (s *salvager) loseObject(rec datafs.RecordHeader, text string) {
 	s.gap = true
-	s.found(Finding{Kind: kindLost, Offset: rec.pos, TID: rec.tid, OID: rec.oid, Object: true, Text: text})
+	s.found(Finding{Kind: kindLost, Offset: rec.Pos, TID: rec.TID, OID: rec.OID, Object: true, Text: text})
 }
 
 // transaction copies p.
@@ -297,13 +298,13 @@ func (s *salvager) transaction(ctx context.Context, p *segment, start int64, tid
 	var meta storage.Meta
 	if p.badMeta {
 		text := "user, description and extension of the transaction"
-		if s.sectors.isBad(p.pos, start) {
+		if s.sectors.isBad(p.Pos, start) {
 			text += ", and any records among these bytes"
 		}
-		s.lose(Finding{Offset: p.pos + txnHeaderLen, Length: max(0, start-p.pos-txnHeaderLen), TID: tid, Text: text})
+		s.lose(Finding{Offset: p.Pos + datafs.TxnHeaderLen, Length: max(0, start-p.Pos-datafs.TxnHeaderLen), TID: tid, Text: text})
 	} else {
 		var err error
-		if meta, err = s.w.meta(p.txnHeader); err != nil {
+		if meta, err = s.w.Meta(p.TxnHeader); err != nil {
 			return err
 		}
 	}
@@ -313,14 +314,14 @@ func (s *salvager) transaction(ctx context.Context, p *segment, start int64, tid
 	} else if hidden || s.failsSums(ctx, p) {
 		meta.Extension = checksum.MarkDamaged(uint64(tid), meta.Extension)
 	}
-	if err := s.begin(p.txnHeader, &meta); err != nil {
+	if err := s.begin(p.TxnHeader, &meta); err != nil {
 		return err
 	}
 	before := s.report.Findings
-	if s.opts.WholeOnly && (p.badMeta || s.sectors.isBad(p.pos, p.next)) {
+	if s.opts.WholeOnly && (p.badMeta || s.sectors.isBad(p.Pos, p.next)) {
 		s.dropped++
 	}
-	for pos := start; pos < p.end(); {
+	for pos := start; pos < p.End(); {
 		it, err := s.span(ctx, pos, p)
 		if err != nil {
 			return err
@@ -328,7 +329,7 @@ func (s *salvager) transaction(ctx context.Context, p *segment, start int64, tid
 		pos = it.next
 		if it.garbage {
 			s.dropped++
-			s.lose(Finding{Offset: it.pos, Length: it.next - it.pos, TID: tid, Text: "bytes within a transaction"})
+			s.lose(Finding{Offset: it.Pos, Length: it.next - it.Pos, TID: tid, Text: "bytes within a transaction"})
 			continue
 		}
 		if err := s.record(ctx, &it); err != nil {
@@ -351,17 +352,17 @@ func (s *salvager) hidesDamage(p *segment) (bool, error) {
 	if p.damaged || p.badMeta || s.opts.WholeOnly {
 		return false, nil
 	}
-	s.sums.r, s.sums.end = s.w.r, s.w.end
-	hidden, err := s.sums.damaged(p.txnHeader)
-	for pos := p.records(); hidden && pos < p.end(); {
-		rec, bad, err := s.sums.record(pos, p.txnHeader)
-		if bad == nil && err == nil && rec.size > 0 {
+	s.sums.File, s.sums.End = s.w.File, s.w.End
+	hidden, err := s.sums.Damaged(p.TxnHeader)
+	for pos := p.Records(); hidden && pos < p.End(); {
+		rec, bad, err := s.sums.Record(pos, p.TxnHeader)
+		if bad == nil && err == nil && rec.Size > 0 {
 			hidden, err = s.readable(rec)
 		}
 		if bad != nil || err != nil {
 			return false, err
 		}
-		pos = rec.next()
+		pos = rec.Next()
 	}
 	return hidden, err
 }
@@ -371,12 +372,12 @@ func (s *salvager) hidesDamage(p *segment) (bool, error) {
 func (s *salvager) salvageStrays(ctx context.Context, p *segment) error {
 	// Trust the header only if the first record agrees with it.
 	var meta storage.Meta
-	rec, ok, err := s.recordOf(p.records(), p.next, p.pos)
+	rec, ok, err := s.recordOf(p.Records(), p.next, p.Pos)
 	if err != nil {
 		return err
 	}
-	if ok && rec.tid == p.tid && !s.sectors.isBad(p.pos, p.records()) {
-		if meta, err = s.w.meta(p.txnHeader); err != nil {
+	if ok && rec.TID == p.TID && !s.sectors.isBad(p.Pos, p.Records()) {
+		if meta, err = s.w.Meta(p.TxnHeader); err != nil {
 			return err
 		}
 	}
@@ -385,35 +386,35 @@ func (s *salvager) salvageStrays(ctx context.Context, p *segment) error {
 		return err
 	}
 	copied, open, lost := int64(0), false, s.report.LostBytes
-	err = s.strayRecords(ctx, p.pos, p.next, func(rec recordHeader) (bool, error) {
-		if !open || rec.txn != s.oldPos {
+	err = s.strayRecords(ctx, p.Pos, p.next, func(rec datafs.RecordHeader) (bool, error) {
+		if !open || rec.Txn != s.oldPos {
 			if open {
 				open = false
 				if err := s.finish(ctx); err != nil {
 					return false, err
 				}
 			}
-			if p.tail || s.opts.WholeOnly || rec.tid <= s.lastWritten || rec.tid >= limit {
+			if p.tail || s.opts.WholeOnly || rec.TID <= s.lastWritten || rec.TID >= limit {
 				s.loseObject(rec, "a revision of the object")
 				return true, nil
 			}
-			m := storage.Meta{TID: rec.tid}
-			if rec.tid == meta.TID && rec.txn == p.pos {
+			m := storage.Meta{TID: rec.TID}
+			if rec.TID == meta.TID && rec.Txn == p.Pos {
 				m = meta
 			}
-			if err := s.begin(txnHeader{pos: rec.txn, status: m.Status}, &m); err != nil {
+			if err := s.begin(datafs.TxnHeader{Pos: rec.Txn, Status: m.Status}, &m); err != nil {
 				return false, err
 			}
 			open = true
 		}
-		if rec.tid != s.txn.tid {
+		if rec.TID != s.txn.TID {
 			s.loseObject(rec, "a revision of the object")
 			return true, nil
 		}
 		before := s.kept
-		err := s.record(ctx, &recordSpan{recordHeader: rec, next: rec.next()})
+		err := s.record(ctx, &recordSpan{RecordHeader: rec, next: rec.Next()})
 		if s.kept > before {
-			copied += rec.length()
+			copied += rec.Length()
 		}
 		return true, err
 	})
@@ -425,11 +426,11 @@ func (s *salvager) salvageStrays(ctx context.Context, p *segment) error {
 			return err
 		}
 	}
-	text := fmt.Sprintf("%d bytes that do not form a complete transaction", p.next-p.pos)
+	text := fmt.Sprintf("%d bytes that do not form a complete transaction", p.next-p.Pos)
 	if copied > 0 {
 		text += fmt.Sprintf("; %d bytes of records were copied from them", copied)
 	}
 	s.report.LostBytes = lost - copied // avoid counting individual records twice
-	s.lose(Finding{Offset: p.pos, Length: p.next - p.pos, TID: meta.TID, Text: text})
+	s.lose(Finding{Offset: p.Pos, Length: p.next - p.Pos, TID: meta.TID, Text: text})
 	return nil
 }

@@ -10,6 +10,7 @@ import (
 	"sort"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
+	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/oidindex"
 	"github.com/zeoraid/raidstorage/storage"
@@ -24,7 +25,7 @@ func (s *salvager) write(b []byte) {
 // emptyTxn is a transaction without records that was written after the last one with records. Only
 // its neighbors show whether its tid is valid, and damage may have hidden them.
 type emptyTxn struct {
-	old             txnHeader
+	old             datafs.TxnHeader
 	at              int64 // position in the new file
 	wrote, greatest storage.TID
 }
@@ -35,7 +36,7 @@ func (s *salvager) dropOutOfOrder(tid storage.TID) error {
 	if len(s.empty) == 0 || tid <= s.empty[0].wrote {
 		return nil
 	}
-	i := slices.IndexFunc(s.empty, func(b emptyTxn) bool { return b.old.tid >= tid })
+	i := slices.IndexFunc(s.empty, func(b emptyTxn) bool { return b.old.TID >= tid })
 	if i < 0 {
 		return nil
 	}
@@ -45,7 +46,7 @@ func (s *salvager) dropOutOfOrder(tid storage.TID) error {
 	}
 	for _, b := range s.empty[i:] {
 		s.report.Transactions--
-		s.lose(Finding{Offset: b.old.pos, Length: b.old.next() - b.old.pos, TID: b.old.tid, Text: reasonOutOfOrder})
+		s.lose(Finding{Offset: b.old.Pos, Length: b.old.Next() - b.old.Pos, TID: b.old.TID, Text: reasonOutOfOrder})
 	}
 	s.empty = s.empty[:i]
 	return nil
@@ -65,26 +66,26 @@ func (s *salvager) truncate(at int64) error {
 }
 
 // begin writes the header of a transaction whose header in the old file was old.
-func (s *salvager) begin(old txnHeader, meta *storage.Meta) error {
+func (s *salvager) begin(old datafs.TxnHeader, meta *storage.Meta) error {
 	if err := s.dropOutOfOrder(meta.TID); err != nil {
 		return err
 	}
-	switch old.status {
+	switch old.Status {
 	case storage.StatusNormal, storage.StatusPacked:
-		meta.Status = old.status
+		meta.Status = old.Status
 	default:
 		meta.Status = storage.StatusNormal
 	}
 	s.lostBefore = s.report.LostBytes
-	length := old.length - int64(old.extLen-len(meta.Extension)) // the copy has no checksums
-	s.txn = txnHeader{pos: s.at, tid: meta.TID, status: meta.Status, length: length}
-	s.oldPos = old.pos
+	length := old.Length - int64(old.ExtLen-len(meta.Extension)) // the copy has no checksums
+	s.txn = datafs.TxnHeader{Pos: s.at, TID: meta.TID, Status: meta.Status, Length: length}
+	s.oldPos = old.Pos
 	s.undo, s.undoMove, s.kept, s.dropped = s.undo[:0], slices.Clone(s.moved[max(0, len(s.moved)-1):]), 0, 0
 	s.undoLen = len(s.moved)
 	if s.blobs != nil {
 		s.blobs.pending = s.blobs.pending[:0]
 	}
-	s.write(appendTxnHeader(nil, meta.Status, length, meta))
+	s.write(datafs.AppendTxnHeader(nil, meta.Status, length, meta))
 	return nil
 }
 
@@ -93,39 +94,39 @@ func (s *salvager) finish(ctx context.Context) error {
 	if s.dropped > 0 && (s.kept == 0 || s.opts.WholeOnly) {
 		return s.rollBack()
 	}
-	length := s.at - s.txn.pos
-	s.write(appendLength(nil, length))
+	length := s.at - s.txn.Pos
+	s.write(datafs.AppendLength(nil, length))
 	if s.kept > 0 {
 		s.empty = s.empty[:0]
 	} else {
 		old := s.txn
-		old.pos = s.oldPos
-		s.empty = append(s.empty, emptyTxn{old, s.txn.pos, s.lastWritten, s.greatest})
+		old.Pos = s.oldPos
+		s.empty = append(s.empty, emptyTxn{old, s.txn.Pos, s.lastWritten, s.greatest})
 	}
-	s.lastWritten, s.greatest = s.txn.tid, max(s.greatest, s.txn.tid)
+	s.lastWritten, s.greatest = s.txn.TID, max(s.greatest, s.txn.TID)
 	s.report.Transactions++
 	s.report.Records += int64(s.kept)
 	if err := s.linkBlobs(ctx); err != nil {
 		return err
 	}
-	if length == s.txn.length {
+	if length == s.txn.Length {
 		return nil
 	}
 	if err := s.b.Flush(); err != nil {
 		return err
 	}
-	_, err := s.out.WriteAt(binary.BigEndian.AppendUint64(nil, uint64(length)), s.txn.pos+8)
+	_, err := s.out.WriteAt(binary.BigEndian.AppendUint64(nil, uint64(length)), s.txn.Pos+8)
 	return err
 }
 
 // rollBack removes the transaction being written.
 func (s *salvager) rollBack() error {
-	if s.txn.length > 0 {
+	if s.txn.Length > 0 {
 		s.report.LostBytes = s.lostBefore // avoid counting its parts twice
-		s.lose(Finding{Offset: s.oldPos, Length: s.txn.length + trailerLen, TID: s.txn.tid, Text: "a damaged transaction"})
+		s.lose(Finding{Offset: s.oldPos, Length: s.txn.Length + datafs.TrailerLen, TID: s.txn.TID, Text: "a damaged transaction"})
 	}
 	for _, e := range slices.Backward(s.undo) {
-		s.loseObject(recordHeader{pos: s.oldPos, oid: e.OID, tid: s.txn.tid}, "a revision of the object, in a damaged transaction")
+		s.loseObject(datafs.RecordHeader{Pos: s.oldPos, OID: e.OID, TID: s.txn.TID}, "a revision of the object, in a damaged transaction")
 		if e.Pos == 0 {
 			s.index.Remove(e.OID)
 		} else {
@@ -134,109 +135,109 @@ func (s *salvager) rollBack() error {
 	}
 	s.moved = append(s.moved[:s.undoLen-len(s.undoMove)], s.undoMove...)
 	s.gap = true
-	return s.truncate(s.txn.pos)
+	return s.truncate(s.txn.Pos)
 }
 
 // record copies a record of the old file if its data is readable.
 func (s *salvager) record(ctx context.Context, it *recordSpan) error {
-	rec := recordHeader{pos: s.at, oid: it.oid, tid: s.txn.tid, prev: s.index.Get(it.oid), txn: s.txn.pos, size: it.size}
-	if it.prev == 0 && s.txn.status == storage.StatusPacked {
-		rec.prev = 0 // as a pack writes it
+	rec := datafs.RecordHeader{Pos: s.at, OID: it.OID, TID: s.txn.TID, Prev: s.index.Get(it.OID), Txn: s.txn.Pos, Size: it.Size}
+	if it.Prev == 0 && s.txn.Status == storage.StatusPacked {
+		rec.Prev = 0 // as a pack writes it
 	}
-	if to := s.movedTo(it.prev); to != 0 && to != rec.prev && rec.prev < s.txn.pos {
-		s.found(Finding{Kind: kindPrevious, Offset: it.pos, Length: it.length(), TID: it.tid, OID: it.oid, Object: true,
+	if to := s.movedTo(it.Prev); to != 0 && to != rec.Prev && rec.Prev < s.txn.Pos {
+		s.found(Finding{Kind: kindPrevious, Offset: it.Pos, Length: it.Length(), TID: it.TID, OID: it.OID, Object: true,
 			Text: "previous-record pointer is wrong, or the record belongs to another object"})
 	}
-	source := it.recordHeader
+	source := it.RecordHeader
 	switch {
-	case it.size > 0, s.sectors.isBad(it.pos, it.next):
+	case it.Size > 0, s.sectors.isBad(it.Pos, it.next):
 		ok, err := s.readable(source)
 		if err != nil {
 			return err
 		}
 		if !ok {
 			s.dropped++
-			s.report.LostBytes += it.length()
+			s.report.LostBytes += it.Length()
 			reason := "its data is not a valid pair of pickles"
-			if s.sectors.isBad(it.pos, it.next) {
+			if s.sectors.isBad(it.Pos, it.next) {
 				reason = "a part of it is in a bad sector"
 			}
-			s.loseObject(it.recordHeader, "a revision of the object: "+reason)
+			s.loseObject(it.RecordHeader, "a revision of the object: "+reason)
 			return nil
 		}
-	case it.back != 0 || it.badBack:
+	case it.Back != 0 || it.badBack:
 		var err error
-		if rec.back, source, err = s.pointer(ctx, it); err != nil {
+		if rec.Back, source, err = s.pointer(ctx, it); err != nil {
 			return err
 		}
-		if rec.size = source.size; rec.back == 0 && rec.size == 0 && source.pos == 0 || s.emptied[it.back] {
-			s.emptied[it.pos] = true
-			s.loseObject(it.recordHeader, "the object's data, which this record reuses from a lost record: the object no longer exists")
+		if rec.Size = source.Size; rec.Back == 0 && rec.Size == 0 && source.Pos == 0 || s.emptied[it.Back] {
+			s.emptied[it.Pos] = true
+			s.loseObject(it.RecordHeader, "the object's data, which this record reuses from a lost record: the object no longer exists")
 		}
 	}
-	s.write(appendRecordHeader(nil, &rec))
-	if rec.size > 0 {
+	s.write(datafs.AppendRecordHeader(nil, &rec))
+	if rec.Size > 0 {
 		if err := s.copyData(source); err != nil {
 			return err
 		}
 	}
-	if s.blobs != nil && (rec.size > 0 || rec.back != 0) {
+	if s.blobs != nil && (rec.Size > 0 || rec.Back != 0) {
 		if err := s.blobOf(ctx, it); err != nil {
 			return err
 		}
 	}
 	s.kept++
-	s.undo = append(s.undo, oidindex.Entry{OID: rec.oid, Pos: s.index.Get(rec.oid)})
-	s.index.Set(rec.oid, rec.pos)
-	s.recordMove(it.pos, it.next, rec.pos)
+	s.undo = append(s.undo, oidindex.Entry{OID: rec.OID, Pos: s.index.Get(rec.OID)})
+	s.index.Set(rec.OID, rec.Pos)
+	s.recordMove(it.Pos, it.next, rec.Pos)
 	return nil
 }
 
 // pointer translates a record's back pointer. If the target was copied, it returns the new
 // position. Otherwise it returns the old record that holds the data, whose size is 0 for a deletion
 // and whose position is 0 if the data is lost.
-func (s *salvager) pointer(ctx context.Context, it *recordSpan) (back int64, source recordHeader, err error) {
+func (s *salvager) pointer(ctx context.Context, it *recordSpan) (back int64, source datafs.RecordHeader, err error) {
 	if it.badBack {
-		return 0, recordHeader{}, nil
+		return 0, datafs.RecordHeader{}, nil
 	}
-	_, bad, err := s.headerAt(it.back, it.oid, it.tid)
+	_, bad, err := s.headerAt(it.Back, it.OID, it.TID)
 	if err != nil {
-		return 0, recordHeader{}, err
+		return 0, datafs.RecordHeader{}, err
 	}
 	if bad != "" {
-		s.found(Finding{Kind: kindBack, Offset: it.pos, TID: it.tid, OID: it.oid, Object: true, Text: bad})
-		return 0, recordHeader{}, nil
+		s.found(Finding{Kind: kindBack, Offset: it.Pos, TID: it.TID, OID: it.OID, Object: true, Text: bad})
+		return 0, datafs.RecordHeader{}, nil
 	}
-	if to := s.movedTo(it.back); to != 0 {
-		return to, recordHeader{}, nil
+	if to := s.movedTo(it.Back); to != 0 {
+		return to, datafs.RecordHeader{}, nil
 	}
-	source, bad, err = s.dataOf(ctx, it.recordHeader)
+	source, bad, err = s.dataOf(ctx, it.RecordHeader)
 	if bad != "" || err != nil {
-		return 0, recordHeader{}, err
+		return 0, datafs.RecordHeader{}, err
 	}
-	if source.size > 0 {
+	if source.Size > 0 {
 		ok, err := s.readable(source)
 		if !ok || err != nil {
-			return 0, recordHeader{}, err
+			return 0, datafs.RecordHeader{}, err
 		}
 	}
 	return 0, source, nil
 }
 
 // copyData writes the data of rec, from s.data if readable has loaded it.
-func (s *salvager) copyData(rec recordHeader) error {
+func (s *salvager) copyData(rec datafs.RecordHeader) error {
 	if len(s.data) > 0 {
 		s.write(s.data)
 		return nil
 	}
-	n, err := io.Copy(s.b, io.NewSectionReader(s.sectors, rec.data(), rec.size))
+	n, err := io.Copy(s.b, io.NewSectionReader(s.sectors, rec.Data(), rec.Size))
 	s.at += n
 	switch {
 	case err != nil:
-	case n != rec.size:
+	case n != rec.Size:
 		err = io.ErrUnexpectedEOF
-	case s.sectors.isBad(rec.pos, rec.next()):
-		err = fmt.Errorf("a sector of the record at offset %d has failed during the copy", rec.pos)
+	case s.sectors.isBad(rec.Pos, rec.Next()):
+		err = fmt.Errorf("a sector of the record at offset %d has failed during the copy", rec.Pos)
 	}
 	return err
 }
@@ -299,15 +300,15 @@ func (b *blobSalvage) remove() error {
 // but the record's tid is tried too, in case they differ.
 func (s *salvager) blobOf(ctx context.Context, it *recordSpan) error {
 	b := s.blobs
-	name := blobstore.Name{OID: it.oid, TID: s.txn.tid}
-	if b.MayHave(it.oid) {
-		for _, tid := range []storage.TID{s.txn.tid, it.tid} {
-			if b.Source(it.oid, tid) == "" {
+	name := blobstore.Name{OID: it.OID, TID: s.txn.TID}
+	if b.MayHave(it.OID) {
+		for _, tid := range []storage.TID{s.txn.TID, it.TID} {
+			if b.Source(it.OID, tid) == "" {
 				return nil
 			}
-			err := b.Source.Stat(it.oid, tid)
+			err := b.Source.Stat(it.OID, tid)
 			if err == nil {
-				b.pending = append(b.pending, salvagedBlob{name: name, from: tid, pos: it.pos})
+				b.pending = append(b.pending, salvagedBlob{name: name, from: tid, pos: it.Pos})
 				return nil
 			}
 			if !isMissing(err) && !osfile.IsBadSector(err) {
@@ -318,7 +319,7 @@ func (s *salvager) blobOf(ctx context.Context, it *recordSpan) error {
 	is, err := s.isBlob(ctx, it)
 	if is {
 		b.pending = append(b.pending, salvagedBlob{name: name, missing: &Finding{
-			Kind: kindBlob, Offset: it.pos, TID: s.txn.tid, OID: it.oid, Object: true,
+			Kind: kindBlob, Offset: it.Pos, TID: s.txn.TID, OID: it.OID, Object: true,
 			Text: "blob file is missing; the record was copied without it",
 		}})
 	}
@@ -327,14 +328,14 @@ func (s *salvager) blobOf(ctx context.Context, it *recordSpan) error {
 
 // isBlob reports whether the record is of the blob class.
 func (s *salvager) isBlob(ctx context.Context, it *recordSpan) (bool, error) {
-	source, bad, err := s.dataOf(ctx, it.recordHeader)
-	if bad != "" || err != nil || source.size == 0 || source.size > maxBlobRecord {
+	source, bad, err := s.dataOf(ctx, it.RecordHeader)
+	if bad != "" || err != nil || source.Size == 0 || source.Size > maxBlobRecord {
 		return false, err
 	}
-	if err := s.load(source, source.size); err != nil {
+	if err := s.load(source, source.Size); err != nil {
 		return false, err
 	}
-	return s.blobs.Source.Needs(it.oid, it.tid, s.data), nil
+	return s.blobs.Source.Needs(it.OID, it.TID, s.data), nil
 }
 
 // linkBlobs links the blobs of a completed transaction into the new directory.

@@ -11,6 +11,7 @@ import (
 	"os"
 	"time"
 
+	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/checksum"
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
@@ -67,12 +68,12 @@ func (s *Storage) MendRecord(ctx context.Context, oid storage.OID, tid storage.T
 	}
 	now := make([]byte, len(damaged))
 	switch {
-	case rec.size == 0:
+	case rec.Size == 0:
 		return "", &storage.InvalidError{Op: "repair record", Reason: "the record has no data of its own"}
-	case rec.size != int64(len(damaged)):
+	case rec.Size != int64(len(damaged)):
 		return "", &storage.InvalidError{Op: "repair record", Reason: "the stored record has a different length"}
 	}
-	if err := osfile.ReadFull(s.f, now, rec.data()); err != nil {
+	if err := osfile.ReadFull(s.f, now, rec.Data()); err != nil {
 		return "", s.ioError("repair record: read", err)
 	}
 	if !bytes.Equal(now, damaged) {
@@ -84,7 +85,7 @@ func (s *Storage) MendRecord(ctx context.Context, oid storage.OID, tid storage.T
 	if err := ctx.Err(); err != nil {
 		return "", err
 	}
-	n := repairJournal{oid: oid, tid: tid, offset: rec.pos, damaged: damaged, good: good}
+	n := repairJournal{oid: oid, tid: tid, offset: rec.Pos, damaged: damaged, good: good}
 	if err := s.writeJournal(&n); err != nil {
 		return "", s.ioError("repair record: write the repair journal", err)
 	}
@@ -96,7 +97,7 @@ func (s *Storage) MendRecord(ctx context.Context, oid storage.OID, tid storage.T
 		s.queue.Fail("record repair failed", err)
 		return "", s.ioError("repair record", err)
 	}
-	s.log.Warn("repaired a damaged record", "backend", s.path, "oid", oid, "tid", tid, "offset", rec.data(), "kept", kept)
+	s.log.Warn("repaired a damaged record", "backend", s.path, "oid", oid, "tid", tid, "offset", rec.Data(), "kept", kept)
 	return kept, nil
 }
 
@@ -135,14 +136,14 @@ func (s *Storage) beginRepair(ctx context.Context) (end func(), err error) {
 
 // findRecord returns the last record of oid in transaction tid, or a *storage.NotFoundError. It
 // does not use the index.
-func (s *Storage) findRecord(ctx context.Context, oid storage.OID, tid storage.TID) (recordHeader, error) {
+func (s *Storage) findRecord(ctx context.Context, oid storage.OID, tid storage.TID) (datafs.RecordHeader, error) {
 	r, err := s.newLogReader(ctx)
 	if err != nil {
-		return recordHeader{}, err
+		return datafs.RecordHeader{}, err
 	}
 	defer r.close()
 	found, err := r.findRecord(oid, tid)
-	if err == nil && found.pos == 0 {
+	if err == nil && found.Pos == 0 {
 		err = &storage.NotFoundError{OID: oid, Serial: tid}
 	}
 	return found, err
@@ -175,32 +176,32 @@ func (s *Storage) patch(n *repairJournal) error {
 // mismatch would make the next open treat the transaction as torn. But a mismatch that other records may
 // have caused must stay.
 func (s *Storage) voidChecksum(n *repairJournal) error {
-	w := window{r: s.f, end: s.end}
-	b, err := w.at(n.offset, recordHeaderLen)
+	w := datafs.Window{File: s.f, End: s.end}
+	b, err := w.At(n.offset, datafs.RecordHeaderLen)
 	if err != nil {
 		return err
 	}
-	h, bad, err := w.header(int64(binary.BigEndian.Uint64(b[24:])))
+	h, bad, err := w.Header(int64(binary.BigEndian.Uint64(b[24:])))
 	if bad != nil || err != nil {
 		return err
 	}
-	found, hasSum, err := w.footer(h)
+	found, hasSum, err := w.Footer(h)
 	if !hasSum || err != nil {
 		return err
 	}
-	if matches, err := w.checksumMatchesWith(h, found, &storage.Record{OID: n.oid, Data: n.good}); matches || err != nil {
+	if matches, err := w.ChecksumMatchesWith(h, found, &storage.Record{OID: n.oid, Data: n.good}); matches || err != nil {
 		return err
 	}
-	hasOthers := h.end()-h.records() > recordLen(int64(len(n.good)))
-	if matched, err := w.checksumMatchesWith(h, found, &storage.Record{OID: n.oid, Data: n.damaged}); !matched && hasOthers || err != nil {
+	hasOthers := h.End()-h.Records() > datafs.RecordLen(int64(len(n.good)))
+	if matched, err := w.ChecksumMatchesWith(h, found, &storage.Record{OID: n.oid, Data: n.damaged}); !matched && hasOthers || err != nil {
 		return err
 	}
 	return s.voidFooter(h)
 }
 
-func (s *Storage) voidFooter(h txnHeader) error {
+func (s *Storage) voidFooter(h datafs.TxnHeader) error {
 	s.queue.DistrustChecksum()
-	if err := s.f.Overwrite(make([]byte, checksum.PosLen), h.records()-checksum.Len+checksum.PosOffset); err != nil {
+	if err := s.f.Overwrite(make([]byte, checksum.PosLen), h.Records()-checksum.Len+checksum.PosOffset); err != nil {
 		return err
 	}
 	return s.f.Sync()
@@ -309,18 +310,18 @@ const (
 
 func (s *Storage) repairState(n *repairJournal) (int, error) {
 	end := n.data() + int64(len(n.good))
-	if n.offset < magicLen+txnHeaderLen || n.offset > s.end || end > s.end {
+	if n.offset < datafs.MagicLen+datafs.TxnHeaderLen || n.offset > s.end || end > s.end {
 		return repairSuperseded, nil
 	}
 	b := make([]byte, end-n.offset)
 	if err := osfile.ReadFull(s.f, b, n.offset); err != nil {
 		return 0, err
 	}
-	rec, bad := parseRecordHeader(b, n.offset, s.end)
-	if bad != nil || rec.oid != n.oid || rec.tid != n.tid || rec.size != int64(len(n.good)) {
+	rec, bad := datafs.ParseRecordHeader(b, n.offset, s.end)
+	if bad != nil || rec.OID != n.oid || rec.TID != n.tid || rec.Size != int64(len(n.good)) {
 		return repairSuperseded, nil
 	}
-	now := b[recordHeaderLen:]
+	now := b[datafs.RecordHeaderLen:]
 	if bytes.Equal(now, n.good) {
 		return repairDone, nil
 	}
@@ -348,7 +349,7 @@ const (
 	maxJournalHeader = 1 << 10
 )
 
-func (n *repairJournal) data() int64 { return n.offset + recordHeaderLen }
+func (n *repairJournal) data() int64 { return n.offset + datafs.RecordHeaderLen }
 
 // span returns the range that contains all differing bytes.
 func (n *repairJournal) span() (first, last int) {

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"syscall"
 
+	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -49,9 +50,9 @@ func (r *logReader) find(from storage.TID) (int64, error) {
 
 // search implements find for a tid that divides the log into earlier and later transactions.
 func (r *logReader) search(from storage.TID) (int64, error) {
-	s := tidSearch{r: r, from: from, front: magicLen, back: r.end}
+	s := tidSearch{r: r, from: from, front: datafs.MagicLen, back: r.end}
 	if r.src.order.Load() == nil {
-		s.front, s.back = r.src.seeks.around(from, magicLen, r.end)
+		s.front, s.back = r.src.seeks.around(from, datafs.MagicLen, r.end)
 	}
 	var err error
 	for n := 0; n < 2 && s.front < s.back && err == nil; n++ { // most searches are for an end of the log
@@ -72,29 +73,29 @@ type tidSearch struct {
 	from storage.TID
 	// front and back are transaction boundaries. The result lies between them, inclusive.
 	front, back int64
-	probes      window
+	probes      datafs.Window
 	badProbes   int
 	// Why an end of the range cannot be read.
 	frontErr, backErr error
 }
 
 // narrow shortens the range with h, which lies in it and was read through w.
-func (s *tidSearch) narrow(h txnHeader, w *window) error {
+func (s *tidSearch) narrow(h datafs.TxnHeader, w *datafs.Window) error {
 	if err := s.r.checkTID(h, w); err != nil {
 		return err
 	}
 	s.r.addSeekPoint(h)
-	if h.tid >= s.from {
-		s.back, s.backErr = h.pos, nil
+	if h.TID >= s.from {
+		s.back, s.backErr = h.Pos, nil
 	} else {
-		s.front, s.frontErr = h.next(), nil
+		s.front, s.frontErr = h.Next(), nil
 	}
 	return nil
 }
 
 // step reads one transaction at each end of the range, and returns the later one. If one end is
 // unreadable, the search continues from the other.
-func (s *tidSearch) step() (h txnHeader, err error) {
+func (s *tidSearch) step() (h datafs.TxnHeader, err error) {
 	if s.frontErr == nil {
 		if h, err = s.r.header(s.front); err == nil {
 			err = s.narrow(h, &s.r.w)
@@ -114,7 +115,7 @@ func (s *tidSearch) step() (h txnHeader, err error) {
 		}
 		s.backErr = err
 	}
-	return txnHeader{}, s.frontErr
+	return datafs.TxnHeader{}, s.frontErr
 }
 
 func isUnreadable(err error) bool {
@@ -165,21 +166,21 @@ func (s *tidSearch) walk() error {
 
 // jump follows pointers to previous records, starting in h, for as long as they move the back of
 // the range.
-func (s *tidSearch) jump(h txnHeader) error {
-	for ok := true; ok && h.pos == s.back && s.canDivide(); {
+func (s *tidSearch) jump(h datafs.TxnHeader) error {
+	for ok := true; ok && h.Pos == s.back && s.canDivide(); {
 		var target int64
 		middle := (s.front + s.back) / 2
 		off := func(pos int64) int64 { return max(pos-middle, middle-pos) }
-		_, err := s.try(func(w *window) (*defect, error) {
-			for pos, n := h.records(), 0; pos < h.end() && n < jumpRecords; n++ {
-				rec, bad, err := w.record(pos, h)
+		_, err := s.try(func(w *datafs.Window) (*datafs.Defect, error) {
+			for pos, n := h.Records(), 0; pos < h.End() && n < jumpRecords; n++ {
+				rec, bad, err := w.Record(pos, h)
 				if bad != nil || err != nil {
 					return bad, err
 				}
-				if rec.prev >= s.front && rec.prev < s.back-walkDistance && off(rec.prev) < off(target) {
-					target = rec.prev
+				if rec.Prev >= s.front && rec.Prev < s.back-walkDistance && off(rec.Prev) < off(target) {
+					target = rec.Prev
 				}
-				pos = rec.next()
+				pos = rec.Next()
 			}
 			return nil, nil
 		})
@@ -195,23 +196,23 @@ func (s *tidSearch) jump(h txnHeader) error {
 
 // probe narrows the range with the transaction of the record at pos, which lies in the range. ok is
 // false if the two headers are damaged or disagree.
-func (s *tidSearch) probe(pos int64) (h txnHeader, ok bool, err error) {
-	ok, err = s.try(func(w *window) (*defect, error) {
-		b, err := w.at(pos, int(min(maxRecordHeaderLen, s.back-pos)))
+func (s *tidSearch) probe(pos int64) (h datafs.TxnHeader, ok bool, err error) {
+	ok, err = s.try(func(w *datafs.Window) (*datafs.Defect, error) {
+		b, err := w.At(pos, int(min(datafs.MaxRecordHeaderLen, s.back-pos)))
 		if err != nil {
 			return nil, err
 		}
-		rec, bad := parseRecordHeader(b, pos, s.back)
+		rec, bad := datafs.ParseRecordHeader(b, pos, s.back)
 		if bad != nil {
 			return bad, nil
 		}
-		if h, bad, err = w.header(rec.txn); bad != nil || err != nil {
+		if h, bad, err = w.Header(rec.Txn); bad != nil || err != nil {
 			return bad, err
 		}
-		if h.tid != rec.tid || h.pos < s.front || h.next() > s.back || rec.next() > h.end() {
-			return &defect{pos: pos, reason: "record does not point to its transaction"}, nil
+		if h.TID != rec.TID || h.Pos < s.front || h.Next() > s.back || rec.Next() > h.End() {
+			return &datafs.Defect{Pos: pos, Reason: "record does not point to its transaction"}, nil
 		}
-		return w.trailer(h) // the range may come to start there
+		return w.Trailer(h) // the range may come to start there
 	})
 	if ok {
 		err = s.narrow(h, &s.probes)
@@ -221,11 +222,11 @@ func (s *tidSearch) probe(pos int64) (h txnHeader, ok bool, err error) {
 
 // try runs read, which the search can do without. Damage there is no error, because it may be far
 // from the transactions that the caller wants.
-func (s *tidSearch) try(read func(*window) (*defect, error)) (ok bool, err error) {
-	if s.probes.r == nil {
-		s.probes = window{r: s.r.w.r, end: s.r.end, buf: make([]byte, metaWindow)}
+func (s *tidSearch) try(read func(*datafs.Window) (*datafs.Defect, error)) (ok bool, err error) {
+	if s.probes.File == nil {
+		s.probes = datafs.Window{File: s.r.w.File, End: s.r.end, Buf: make([]byte, datafs.MetaWindowSize)}
 	}
-	err = s.r.step(func() (*defect, error) { return read(&s.probes) })
+	err = s.r.step(func() (*datafs.Defect, error) { return read(&s.probes) })
 	if isUnreadable(err) {
 		s.badProbes++
 		return false, nil

@@ -7,6 +7,7 @@ import (
 	"sync"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/commitqueue"
+	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -137,7 +138,7 @@ func (r *logReader) anchors(front, back int64) []int64 {
 // chooseAnchors divides the file into equal parts, and returns the position of a current record in
 // each part that has one. It fails if the file was truncated or replaced.
 func (r *logReader) chooseAnchors() (anchors []int64, ok bool) {
-	shift := bits.Len64(uint64(max(r.end/maxAnchors, minWindowSize)))
+	shift := bits.Len64(uint64(max(r.end/maxAnchors, datafs.MinWindowSize)))
 	parts := make([]int64, r.end>>shift+1)
 	s := r.s
 	for next, more := storage.OID(0), true; more; {

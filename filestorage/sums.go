@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
+	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/filestorage/internal/indexsaver"
 	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
 	"github.com/zeoraid/raidstorage/filestorage/internal/vfs"
@@ -43,7 +44,7 @@ func (s *Storage) loadSums(ctx context.Context, size int64, blobDir string) erro
 		return nil
 	}
 	s.rewritten.Store(exists(s.path + savedlog.RewrittenSuffix))
-	s.bare.Store(size > magicLen && !exists(s.path+indexsaver.SumsSuffix))
+	s.bare.Store(size > datafs.MagicLen && !exists(s.path+indexsaver.SumsSuffix))
 	hasTable := exists(s.path+blobdir.SumsSuffix) || !s.bare.Load() && blobstore.HasReleasedSums(blobDir)
 	if blobDir != "" && !hasTable {
 		blobdir.Walk(blobDir, func(blobdir.Name) bool { s.bareBlobs.Store(true); return false })
@@ -70,7 +71,7 @@ func (s *Storage) readSums(ctx context.Context) (found bool, _ error) {
 		return true, err
 	}
 	defer f.Close() // only read
-	return true, s.f.LoadSums(&openReader{openProgress: openProgress{ctx: ctx}, r: f})
+	return true, s.f.LoadSums(&openReader{OpenProgress: datafs.OpenProgress{Ctx: ctx}, r: f})
 }
 
 func (s *Storage) loadBlockSums(ctx context.Context, size int64) (loaded bool, _ error) {
@@ -126,7 +127,7 @@ func (s *Storage) wasRewritten(ctx context.Context, size int64) (rewritten, inPl
 		case !s.f.Unconfirmed():
 			failed++
 		default:
-			suspects, explained := []txnHeader(nil), true
+			suspects, explained := []datafs.TxnHeader(nil), true
 			if b := s.examineAt(ctx, off, size); b != nil {
 				suspects, explained = b.suspects()
 			}
@@ -155,16 +156,16 @@ func (s *Storage) endIsDamaged() bool {
 
 // isWellFormedAt reports whether complete transactions, or a voted one, extend over the byte before end.
 func (s *Storage) isWellFormedAt(end, size int64) bool {
-	pos, err := txnBefore(s.f, end, size)
-	for w := (window{r: s.f, end: size, grows: true}); err == nil && pos < end; {
-		h, bad, err := w.complete(pos)
+	pos, err := datafs.TxnBefore(s.f, end, size)
+	for w := (datafs.Window{File: s.f, End: size, Grows: true}); err == nil && pos < end; {
+		h, bad, err := w.Complete(pos)
 		if bad != nil || err != nil {
-			return h.status == statusCheckpoint && h.tid != 0 && pos+txnHeaderLen <= size && bad != nil && bad.torn
+			return h.Status == datafs.StatusCheckpoint && h.TID != 0 && pos+datafs.TxnHeaderLen <= size && bad != nil && bad.Torn
 		}
-		if _, hasSum, matches, _ := w.verifyChecksum(h); hasSum && !matches {
+		if _, hasSum, matches, _ := w.VerifyChecksum(h); hasSum && !matches {
 			return false
 		}
-		pos = h.next()
+		pos = h.Next()
 	}
 	return err == nil
 }
@@ -206,17 +207,17 @@ func (r *logReader) adopt(pos int64, a *txlink.Adoption) (int64, error) {
 		adopt = r.pass.Adopt
 	}
 	run := pos // the start of the confirmed bytes
-	if pos == magicLen {
+	if pos == datafs.MagicLen {
 		run = 0
 	}
 	for limit := min(pos+adoptionStep, r.end); pos < limit; {
-		h, bad, err := r.w.header(pos)
+		h, bad, err := r.w.Header(pos)
 		if bad != nil { // the verification has reported it
 			return r.end, adopt(r.ctx, run, pos)
 		}
-		confirmed, next := false, h.next()
+		confirmed, next := false, h.Next()
 		if heal.IsConfined(err) { // rule Q13
-			next, err = txnAfter(r.src.Readable(r.ctx), pos, r.end)
+			next, err = datafs.TxnAfter(r.src.Readable(r.ctx), pos, r.end)
 		} else if err == nil {
 			confirmed, err = r.confirms(h, a)
 		}
@@ -232,11 +233,11 @@ func (r *logReader) adopt(pos int64, a *txlink.Adoption) (int64, error) {
 	return pos, adopt(r.ctx, run, pos)
 }
 
-func (r *logReader) confirms(h txnHeader, a *txlink.Adoption) (bool, error) {
-	if _, hasSum, matches, err := r.w.verifyChecksum(h); hasSum || err != nil {
-		return matches && h.status != statusCheckpoint, err
+func (r *logReader) confirms(h datafs.TxnHeader, a *txlink.Adoption) (bool, error) {
+	if _, hasSum, matches, err := r.w.VerifyChecksum(h); hasSum || err != nil {
+		return matches && h.Status != datafs.StatusCheckpoint, err
 	}
-	return isAgreed(a, h.tid), nil
+	return isAgreed(a, h.TID), nil
 }
 
 func isAgreed(a *txlink.Adoption, tid storage.TID) bool {
@@ -289,7 +290,7 @@ func (k *sumKeeper) Adopt(ctx context.Context, a txlink.Adoption) (done txlink.A
 		k.s.bare.Store(false)
 		return txlink.Adopted{Done: true}, k.s.unmarkRewritten()
 	}
-	err = r.step(func() (_ *defect, err error) {
+	err = r.step(func() (_ *datafs.Defect, err error) {
 		if a.Copy != nil {
 			done, err = r.confirmCopy(a.Copy)
 			return nil, err
@@ -324,7 +325,7 @@ func (k *sumKeeper) Adopt(ctx context.Context, a txlink.Adoption) (done txlink.A
 func (r *logReader) adoptLog(a *txlink.Adoption) (_ txlink.Adopted, err error) {
 	committed, _ := r.src.Committed()
 	r.end = min(r.end, committed)
-	pos := max(a.Cursor, magicLen)
+	pos := max(a.Cursor, datafs.MagicLen)
 	if a.Cursor == 0 && !a.Compare {
 		if pos, err = r.adoptVerified(a); err != nil {
 			return txlink.Adopted{}, err
@@ -335,7 +336,7 @@ func (r *logReader) adoptLog(a *txlink.Adoption) (_ txlink.Adopted, err error) {
 		return txlink.Adopted{Cursor: txlink.BlobsOnly}, nil
 	}
 	if uncovered-pos > adoptionStep {
-		near, err := txnBefore(r.w.r, uncovered, r.end)
+		near, err := datafs.TxnBefore(r.w.File, uncovered, r.end)
 		if err != nil && !heal.IsConfined(err) {
 			return txlink.Adopted{}, err
 		}

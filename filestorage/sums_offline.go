@@ -7,10 +7,10 @@ import (
 	"slices"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
+	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
-	"github.com/zeoraid/raidstorage/internal/format/checksum"
 	"github.com/zeoraid/raidstorage/internal/format/savedlog"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/storage"
@@ -31,7 +31,7 @@ func (s *Storage) loadSumsBeside(ctx context.Context, size int64, blobDir string
 	}
 	if rewritten, _ := s.wasRewritten(ctx, size); rewritten {
 		s.f.DropSums()
-		return size > magicLen // an empty log has no blobs of its own
+		return size > datafs.MagicLen // an empty log has no blobs of its own
 	}
 	return exists(s.path+savedlog.RewrittenSuffix) && blobstore.HasReleasedSums(blobDir)
 }
@@ -107,8 +107,8 @@ func (s *Storage) suspectsFrom(ctx context.Context, pos int64) map[storage.TID]b
 		}
 		suspects, _ := b.suspects()
 		for _, h := range suspects {
-			if h.pos >= pos {
-				tids[h.tid] = true
+			if h.Pos >= pos {
+				tids[h.TID] = true
 			}
 		}
 	}
@@ -125,16 +125,16 @@ func (in *inspection) useSums(ctx context.Context) (err error) {
 
 // failsSums reports whether p has bytes in a block that fails its sum for no visible reason.
 func (in *inspection) failsSums(ctx context.Context, p *segment) bool {
-	for off, b := range in.audit.damaged(ctx, p.pos, p.next) {
+	for off, b := range in.audit.damaged(ctx, p.Pos, p.next) {
 		switch {
 		case in.sectors.isBad(off, off+1):
 		case b == nil:
-			if isOnlyInP := p.pos <= off && off+logfile.BlockSize <= p.next; isOnlyInP {
+			if isOnlyInP := p.Pos <= off && off+logfile.BlockSize <= p.next; isOnlyInP {
 				return true
 			}
 		case !in.showsDamage(b):
 			suspects, _ := b.suspects()
-			if slices.ContainsFunc(suspects, func(h txnHeader) bool { return h.pos == p.pos }) {
+			if slices.ContainsFunc(suspects, func(h datafs.TxnHeader) bool { return h.Pos == p.Pos }) {
 				return true
 			}
 		}
@@ -142,39 +142,32 @@ func (in *inspection) failsSums(ctx context.Context, p *segment) bool {
 	return false
 }
 
-// wasMended reports whether a repair has given h other data than was committed, and so has voided its checksum.
-func (w *window) wasMended(h txnHeader) bool {
-	extension, _ := w.at(h.records()-int64(h.extLen), h.extLen)
-	footer, ok := checksum.Read(extension)
-	return ok && footer.Pos == 0
-}
-
 // showsDamage reports whether a repair explains the block's failure, or a malformed header, trailer or pickle, which has
 // its own finding.
 func (in *inspection) showsDamage(b *rebuild) bool {
-	if b.Offset == 0 && !isMagic(b.Data[:magicLen]) {
+	if b.Offset == 0 && !datafs.IsMagic(b.Data[:datafs.MagicLen]) {
 		return true
 	}
 	for pos := b.start; pos < b.end; {
-		h, bad, err := b.disk.header(pos)
-		if bad == nil && err == nil && h.end() < b.end {
-			bad, err = b.disk.trailer(h)
+		h, bad, err := b.disk.Header(pos)
+		if bad == nil && err == nil && h.End() < b.end {
+			bad, err = b.disk.Trailer(h)
 		}
-		if bad != nil || err != nil || h.status == statusCheckpoint || b.disk.wasMended(h) {
+		if bad != nil || err != nil || h.Status == datafs.StatusCheckpoint || b.disk.WasMended(h) {
 			return true
 		}
-		for at := max(h.records(), b.resume); at < min(h.end(), b.end); {
-			rec, bad, err := b.disk.record(at, h)
+		for at := max(h.Records(), b.resume); at < min(h.End(), b.end); {
+			rec, bad, err := b.disk.Record(at, h)
 			if bad != nil || err != nil {
 				return true
 			}
-			if at = rec.next(); rec.size > 0 && at > b.Offset {
+			if at = rec.Next(); rec.Size > 0 && at > b.Offset {
 				if ok, _ := in.readable(rec); !ok {
 					return true
 				}
 			}
 		}
-		pos = h.next()
+		pos = h.Next()
 	}
 	return false
 }

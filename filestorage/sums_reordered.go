@@ -5,6 +5,7 @@ import (
 	"context"
 	"slices"
 
+	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -59,14 +60,14 @@ func (o *orderSearch) from(txns []blockTxn) bool {
 	if len(txns) == 0 {
 		return len(o.src.Failing(o.block, o.Offset)) == 0
 	}
-	h := txns[0].txnHeader
-	if footer, hasSum, _ := o.disk.footer(h); hasSum && footer.Copied {
+	h := txns[0].TxnHeader
+	if footer, hasSum, _ := o.disk.Footer(h); hasSum && footer.Copied {
 		o.incomplete = true // Rechecksum may have changed it
 	}
-	var records []recordHeader
+	var records []datafs.RecordHeader
 	const oidLen = 8 // the first difference is in an oid
-	bad, err := o.disk.eachRecord(h, func(rec recordHeader) {
-		if o.steps++; rec.pos+oidLen > o.Offset && o.steps <= maxOrderSteps {
+	bad, err := o.disk.EachRecord(h, func(rec datafs.RecordHeader) {
+		if o.steps++; rec.Pos+oidLen > o.Offset && o.steps <= maxOrderSteps {
 			records = append(records, rec)
 		}
 	})
@@ -74,19 +75,19 @@ func (o *orderSearch) from(txns []blockTxn) bool {
 		return false
 	}
 	if len(records) == 0 {
-		return o.place(nil, h.end(), txns[1:])
+		return o.place(nil, h.End(), txns[1:])
 	}
-	return o.place(records, records[0].pos, txns[1:])
+	return o.place(records, records[0].Pos, txns[1:])
 }
 
 // place tries each of records at pos, followed by the others and by the later transactions.
-func (o *orderSearch) place(records []recordHeader, pos int64, later []blockTxn) bool {
+func (o *orderSearch) place(records []datafs.RecordHeader, pos int64, later []blockTxn) bool {
 	if len(records) == 0 || pos >= o.end {
 		return !o.isSpent() && o.from(later)
 	}
 	for i := 0; i < len(records) && !o.isSpent(); i++ {
 		records[0], records[i] = records[i], records[0]
-		if o.put(records[0], pos) && o.place(records[1:], pos+records[0].length(), later) {
+		if o.put(records[0], pos) && o.place(records[1:], pos+records[0].Length(), later) {
 			return true
 		}
 		records[0], records[i] = records[i], records[0]
@@ -100,33 +101,33 @@ func (o *orderSearch) isSpent() bool {
 }
 
 // put writes rec into the block as if it were at pos, and reports whether it could be read.
-func (o *orderSearch) put(rec recordHeader, pos int64) bool {
+func (o *orderSearch) put(rec datafs.RecordHeader, pos int64) bool {
 	o.steps++
-	o.moved[rec.pos] = pos
-	rec.prev, rec.back = cmp.Or(o.moved[rec.prev], rec.prev), cmp.Or(o.moved[rec.back], rec.back)
-	header := appendRecordHeader(nil, &rec)[max(0, o.Offset-pos):]
+	o.moved[rec.Pos] = pos
+	rec.Prev, rec.Back = cmp.Or(o.moved[rec.Prev], rec.Prev), cmp.Or(o.moved[rec.Back], rec.Back)
+	header := datafs.AppendRecordHeader(nil, &rec)[max(0, o.Offset-pos):]
 	rest := o.block[max(0, pos-o.Offset):]
 	rest = rest[copy(rest, header):]
-	return readBuffered(&o.disk, rest[:min(rec.size, int64(len(rest)))], rec.data()) == nil
+	return o.disk.Peek(rest[:min(rec.Size, int64(len(rest)))], rec.Data()) == nil
 }
 
 // isSorted reports whether the records of every transaction have ascending oids, and any has several. ZODB writes them
 // in the order in which they were changed.
 func (b *rebuild) isSorted() bool {
 	sorted, several := true, false
-	for pos := int64(magicLen); pos < b.disk.end && sorted; {
-		h, bad, err := b.disk.header(pos)
+	for pos := int64(datafs.MagicLen); pos < b.disk.End && sorted; {
+		h, bad, err := b.disk.Header(pos)
 		if bad == nil && err == nil {
 			var previous storage.OID
-			bad, err = b.disk.eachRecord(h, func(rec recordHeader) {
-				sorted, several = sorted && rec.oid >= previous, several || rec.pos > h.records()
-				previous = rec.oid
+			bad, err = b.disk.EachRecord(h, func(rec datafs.RecordHeader) {
+				sorted, several = sorted && rec.OID >= previous, several || rec.Pos > h.Records()
+				previous = rec.OID
 			})
 		}
 		if bad != nil || err != nil || b.ctx.Err() != nil {
 			return false
 		}
-		pos = h.next()
+		pos = h.Next()
 	}
 	return sorted && several
 }

@@ -3,6 +3,7 @@ package filestorage
 import (
 	"sync"
 
+	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 	"github.com/zeoraid/raidstorage/storage"
@@ -20,7 +21,7 @@ type verifiedPart struct {
 }
 
 // add appends the transaction h, unless one was left out. Only undone transactions lie between from and h.
-func (p *verifiedPart) add(from int64, h *txnHeader) {
+func (p *verifiedPart) add(from int64, h *datafs.TxnHeader) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.to == 0 {
@@ -29,7 +30,7 @@ func (p *verifiedPart) add(from int64, h *txnHeader) {
 	if p.to != from {
 		return
 	}
-	if p.to, p.last = h.next(), h.tid; from/logfile.BlockSize < p.to/logfile.BlockSize {
+	if p.to, p.last = h.Next(), h.TID; from/logfile.BlockSize < p.to/logfile.BlockSize {
 		p.rest = from
 	}
 }
@@ -39,18 +40,18 @@ func (p *verifiedPart) add(from int64, h *txnHeader) {
 func (r *logReader) adoptVerified(a *txlink.Adoption) (int64, error) {
 	p := r.src.verified.Swap(nil)
 	if p == nil || !a.Steady || len(a.Except) > 0 {
-		return magicLen, nil
+		return datafs.MagicLen, nil
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.to == 0 || !isAgreed(a, p.last) {
-		return magicLen, nil
+		return datafs.MagicLen, nil
 	}
-	if p.from == magicLen {
+	if p.from == datafs.MagicLen {
 		p.from = 0
 	}
 	if err := p.sums.Adopt(r.ctx, p.from, p.to); err != nil || !p.sums.IsValid() || r.src.FirstUncovered(0, p.rest) < p.rest {
-		return magicLen, err
+		return datafs.MagicLen, err
 	}
 	return p.rest, nil
 }

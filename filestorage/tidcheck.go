@@ -12,6 +12,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/filestorage/internal/indexsaver"
 	"github.com/zeoraid/raidstorage/internal/format/oidindex"
 	"github.com/zeoraid/raidstorage/storage"
@@ -69,28 +70,28 @@ type tidRun struct {
 }
 
 // add records the transaction h, and returns false if it contradicts those that were added before.
-func (c *orderCheck) add(h txnHeader) bool {
+func (c *orderCheck) add(h datafs.TxnHeader) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	i := sort.Search(len(c.runs), func(i int) bool { return c.runs[i].next > h.pos })
-	if c.runs[i].pos <= h.pos {
+	i := sort.Search(len(c.runs), func(i int) bool { return c.runs[i].next > h.Pos })
+	if c.runs[i].pos <= h.Pos {
 		return true
 	}
 	before, after := &c.runs[i-1], &c.runs[i]
 	switch {
-	case h.tid <= before.last || h.tid >= after.first || h.next() > after.pos:
+	case h.TID <= before.last || h.TID >= after.first || h.Next() > after.pos:
 		return false
-	case before.next == h.pos && h.next() == after.pos:
+	case before.next == h.Pos && h.Next() == after.pos:
 		before.next, before.last = after.next, after.last
 		c.runs = slices.Delete(c.runs, i, i+1)
-	case before.next == h.pos:
-		before.next, before.last = h.next(), h.tid
-	case h.next() == after.pos:
-		after.pos, after.first = h.pos, h.tid
+	case before.next == h.Pos:
+		before.next, before.last = h.Next(), h.TID
+	case h.Next() == after.pos:
+		after.pos, after.first = h.Pos, h.TID
 	case len(c.runs) == maxTIDRuns:
 		return false
 	default:
-		c.runs = slices.Insert(c.runs, i, tidRun{h.pos, h.next(), h.tid, h.tid})
+		c.runs = slices.Insert(c.runs, i, tidRun{h.Pos, h.Next(), h.TID, h.TID})
 	}
 	return true
 }
@@ -112,9 +113,9 @@ func (c *orderCheck) refuse(err error) error {
 
 // checkTID adds h, which was read through w, to the check. It returns errOrderLearned if it had to
 // scan the log.
-func (r *logReader) checkTID(h txnHeader, w *window) error {
+func (r *logReader) checkTID(h datafs.TxnHeader, w *datafs.Window) error {
 	c := r.check
-	if c == nil || h.pos >= c.end {
+	if c == nil || h.Pos >= c.end {
 		return nil
 	}
 	renumbered, err := r.renumbered(h, w)
@@ -209,7 +210,7 @@ func (r *logReader) continueCheck(budget int64) error {
 		if late { // Open may still truncate the file
 			r.addSeekPoint(h)
 		}
-		budget -= min(h.length, maxWindowGap)
+		budget -= min(h.Length, datafs.MaxWindowGap)
 	}
 	return nil
 }
@@ -290,7 +291,7 @@ func (s *Storage) startOrderCheck() {
 func (s *Storage) openReader(ctx context.Context, end int64) *logReader {
 	return &logReader{
 		view: view{s: s, src: s.f, end: end, ctx: ctx}, check: s.f.check.Load(),
-		w: window{r: s.f, end: end, grows: true}, tail: window{r: s.f, end: end, grows: true, back: true},
+		w: datafs.Window{File: s.f, End: end, Grows: true}, tail: datafs.Window{File: s.f, End: end, Grows: true, Backward: true},
 	}
 }
 
@@ -302,20 +303,20 @@ func (s *Storage) beginCheck(ctx context.Context, x *oidindex.Index, known tidRu
 	if err != nil {
 		return fmt.Errorf("%w: no transaction ends at %d: %w", oidindex.ErrInvalid, unchecked, err)
 	}
-	r.check = &orderCheck{end: unchecked, runs: []tidRun{known, {unchecked, math.MaxInt64, h.tid + 1, math.MaxUint64}}}
+	r.check = &orderCheck{end: unchecked, runs: []tidRun{known, {unchecked, math.MaxInt64, h.TID + 1, math.MaxUint64}}}
 	s.f.check.Store(r.check)
 	switch {
 	case s.readOnly: // it reports the greatest tid as its last
 		return r.scanOrder()
-	case known.next > magicLen: // an earlier Open has accepted the file
+	case known.next > datafs.MagicLen: // an earlier Open has accepted the file
 		return nil
 	case !r.sampleInOrder(x):
 		return r.scanOrder()
 	}
 	err = r.continueCheck(openCheckBytes)
-	for budget := int64(openCheckBytes); err == nil && r.check != nil && budget > 0; budget -= min(h.length, maxWindowGap) {
-		if err = r.checkTID(h, &r.tail); err == nil && h.pos > magicLen {
-			h, err = r.before(h.pos)
+	for budget := int64(openCheckBytes); err == nil && r.check != nil && budget > 0; budget -= min(h.Length, datafs.MaxWindowGap) {
+		if err = r.checkTID(h, &r.tail); err == nil && h.Pos > datafs.MagicLen {
+			h, err = r.before(h.Pos)
 		}
 	}
 	if r.check != nil && r.check.refuse(nil) != nil {
@@ -345,15 +346,15 @@ func (s *Storage) checkBeforeTail(ctx context.Context, sc *scanner) error {
 // positions. It leaves invalid entries to validateSample.
 func (r *logReader) sampleInOrder(x *oidindex.Index) bool {
 	sample := slices.SortedFunc(x.Sample(validateObjects), func(a, b oidindex.Entry) int { return cmp.Compare(a.Pos, b.Pos) })
-	v, buf := r.s.committerView(r.ctx, r.end), make([]byte, maxRecordHeaderLen)
+	v, buf := r.s.committerView(r.ctx, r.end), make([]byte, datafs.MaxRecordHeaderLen)
 	var last storage.TID
 	for _, e := range sample {
 		storage.StillOpening(r.ctx)
 		if h, _, err := v.recordAt(e.Pos, r.end, e.OID, buf); err == nil {
-			if h.tid < last {
+			if h.TID < last {
 				return false
 			}
-			last = h.tid
+			last = h.TID
 		}
 	}
 	return true

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 
+	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/filestorage/internal/vfs"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/oidindex"
@@ -98,11 +99,11 @@ func (r *logReader) tidOrderBefore(pos int64) (*tidOrder, error) {
 
 // readOrder reads all transaction headers before end. It stops at an error or at a renumbered or
 // misplaced transaction, and then returns the state up to there.
-func (r *logReader) readOrder(end int64) (st tidOrder, renumbered *defect, err error) {
-	progress := openProgress{ctx: r.ctx}
-	var previous txnHeader
-	for pos := int64(magicLen); pos < end; {
-		if err := progress.at(pos); err != nil {
+func (r *logReader) readOrder(end int64) (st tidOrder, renumbered *datafs.Defect, err error) {
+	progress := datafs.OpenProgress{Ctx: r.ctx}
+	var previous datafs.TxnHeader
+	for pos := int64(datafs.MagicLen); pos < end; {
+		if err := progress.At(pos); err != nil {
 			return st, nil, err
 		}
 		h, err := r.header(pos)
@@ -112,31 +113,31 @@ func (r *logReader) readOrder(end int64) (st tidOrder, renumbered *defect, err e
 		if is, err := r.renumbered(h, &r.w); err != nil {
 			return st, nil, err
 		} else if is {
-			return st, &defect{pos: h.records(), tid: h.tid, reason: reasonTIDMismatch}, nil
+			return st, &datafs.Defect{Pos: h.Records(), TID: h.TID, Reason: datafs.ReasonTIDMismatch}, nil
 		}
-		if h.tid <= previous.tid {
+		if h.TID <= previous.TID {
 			if bad, err := r.misplaced(previous, h); bad != nil || err != nil {
 				return st, bad, err
 			}
 		}
-		st.add(h.tid)
-		pos, previous = h.next(), h
+		st.add(h.TID)
+		pos, previous = h.Next(), h
 	}
 	return st, nil, nil
 }
 
 // misplaced returns a defect if the tids step back from previous to h because parts of the file have changed
 // places (rule G10). The file then has the size and the end that its index expects.
-func (r *logReader) misplaced(previous, h txnHeader) (bad *defect, _ error) {
-	err := r.step(func() (*defect, error) {
-		for _, h := range []txnHeader{previous, h} {
-			t, err := r.w.txnAt(h.pos)
+func (r *logReader) misplaced(previous, h datafs.TxnHeader) (bad *datafs.Defect, _ error) {
+	err := r.step(func() (*datafs.Defect, error) {
+		for _, h := range []datafs.TxnHeader{previous, h} {
+			t, err := datafs.TxnAt(&r.w, h.Pos)
 			if err != nil {
 				return nil, err
 			}
 			// An empty transaction has only its footer, which a pack by Python leaves outdated.
-			if t != nil && t.shifted() && h.records() < h.end() {
-				bad = &defect{pos: h.pos, tid: h.tid, reason: fmt.Sprintf("parts of the file are out of order: this transaction was written at offset %d", t.origin)}
+			if t != nil && t.Shifted() && h.Records() < h.End() {
+				bad = &datafs.Defect{Pos: h.Pos, TID: h.TID, Reason: fmt.Sprintf("parts of the file are out of order: this transaction was written at offset %d", t.Origin)}
 			}
 		}
 		return nil, nil
@@ -158,16 +159,16 @@ func (r *logReader) findUnordered(from storage.TID, st *tidOrder) (int64, error)
 		if err != nil {
 			return 0, err
 		}
-		tid = h.tid
+		tid = h.TID
 		switch {
-		case h.tid == from-1:
-			return h.next(), nil
-		case h.tid == from && exact < 0:
+		case h.TID == from-1:
+			return h.Next(), nil
+		case h.TID == from && exact < 0:
 			exact = pos
-		case h.tid > from && later < 0:
+		case h.TID > from && later < 0:
 			later = pos
 		}
-		pos = h.next()
+		pos = h.Next()
 	}
 	switch {
 	case exact >= 0:
@@ -183,16 +184,16 @@ func (r *logReader) findUnordered(from storage.TID, st *tidOrder) (int64, error)
 // information, so a check begins instead; see tidcheck.go.
 func (s *Storage) loadTIDOrder(ctx context.Context, x *oidindex.Index, f *os.File, size, end int64) (known bool, err error) {
 	mark, n, err := readTrailer(f, size)
-	checked, unchecked := tidRun{next: magicLen}, end
+	checked, unchecked := tidRun{next: datafs.MagicLen}, end
 	switch {
 	case err != nil:
 		return false, err
 	case mark == tidOrderMark, mark == oldTIDOrderMark && n[0] == 0:
 		s.f.setOrder(tidOrder{least: storage.TID(n[0]), peak: storage.TID(n[1]), greatest: storage.TID(n[2])})
 		return true, nil
-	case end <= magicLen:
+	case end <= datafs.MagicLen:
 		return false, nil
-	case mark == tidCheckMark && magicLen <= n[0] && n[0] < n[2] && n[2] <= uint64(end):
+	case mark == tidCheckMark && datafs.MagicLen <= n[0] && n[0] < n[2] && n[2] <= uint64(end):
 		checked, unchecked = tidRun{next: int64(n[0]), last: storage.TID(n[1])}, int64(n[2])
 	}
 	return false, s.beginCheck(ctx, x, checked, unchecked, end)
@@ -201,13 +202,13 @@ func (s *Storage) loadTIDOrder(ctx context.Context, x *oidindex.Index, f *os.Fil
 // renumbered reports whether h is an out-of-order transaction that ZODB has copied: the header has
 // a new, later tid, but the records keep the old one. Such a file is refused, because it cannot be
 // replicated and could only be opened with an index.
-func (r *logReader) renumbered(h txnHeader, w *window) (is bool, err error) {
-	if h.records() == h.end() {
+func (r *logReader) renumbered(h datafs.TxnHeader, w *datafs.Window) (is bool, err error) {
+	if h.Records() == h.End() {
 		return false, nil
 	}
-	err = r.step(func() (*defect, error) {
-		rec, _, err := w.record(h.records(), h)
-		is = err == nil && rec.txn == h.pos && rec.tid < h.tid
+	err = r.step(func() (*datafs.Defect, error) {
+		rec, _, err := w.Record(h.Records(), h)
+		is = err == nil && rec.Txn == h.Pos && rec.TID < h.TID
 		return nil, err
 	})
 	return is, err

@@ -9,6 +9,7 @@ import (
 	"os"
 	"slices"
 
+	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/filestorage/internal/indexsaver"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
@@ -36,52 +37,52 @@ import (
 // mayBeTorn reports whether the defect at pos can be a torn transaction whose status was already
 // written. The caller checks whether later data proves that it was durable.
 func (sc *scanner) mayBeTorn(pos int64) (bool, error) {
-	if pos <= magicLen {
+	if pos <= datafs.MagicLen {
 		return false, nil
 	}
-	w := window{r: sc.w.r, end: pos, back: true}
-	h, bad, err := w.before(pos)
+	w := datafs.Window{File: sc.w.File, End: pos, Backward: true}
+	h, bad, err := w.Before(pos)
 	if err != nil || bad != nil {
 		return false, err
 	}
-	_, hasSum, err := w.footer(h)
+	_, hasSum, err := w.Footer(h)
 	return hasSum, err
 }
 
 // findTorn verifies transactions backwards from end until it reaches data that is known to be
 // durable, which includes everything before from. It returns that boundary and the first
 // transaction with a checksum mismatch, or nil.
-func (s *Storage) findTorn(ctx context.Context, from, end int64) (durableEnd int64, torn *defect, err error) {
-	w := window{r: s.f, end: end, back: true}
-	data := window{r: s.f, end: end}
+func (s *Storage) findTorn(ctx context.Context, from, end int64) (durableEnd int64, torn *datafs.Defect, err error) {
+	w := datafs.Window{File: s.f, End: end, Backward: true}
+	data := datafs.Window{File: s.f, End: end}
 	for pos := end; pos > from; {
 		storage.StillOpening(ctx)
 		if err := ctx.Err(); err != nil {
 			return 0, nil, err
 		}
-		h, bad, err := w.before(pos)
+		h, bad, err := w.Before(pos)
 		if err != nil {
 			return 0, nil, s.ioError("read", err)
 		}
 		if bad != nil {
 			return pos, torn, nil
 		}
-		found, hasSum, err := w.footer(h)
+		found, hasSum, err := w.Footer(h)
 		if err != nil {
 			return 0, nil, s.ioError("read", err)
 		}
-		if !hasSum || h.status == storage.StatusPacked {
+		if !hasSum || h.Status == storage.StatusPacked {
 			return pos, torn, nil
 		}
-		matches, err := data.checksumMatches(h, found)
+		matches, err := data.ChecksumMatches(h, found)
 		if err != nil {
 			return 0, nil, s.ioError("read", err)
 		}
-		from = max(from, min(found.DurableEnd, h.pos))
+		from = max(from, min(found.DurableEnd, h.Pos))
 		if !matches && !s.isBeingRepaired(h) {
-			torn = &defect{pos: h.pos, tid: h.tid, torn: true, reason: "transaction was only partially written"}
+			torn = &datafs.Defect{Pos: h.Pos, TID: h.TID, Torn: true, Reason: "transaction was only partially written"}
 		}
-		pos = h.pos
+		pos = h.Pos
 	}
 	return from, torn, nil
 }
@@ -89,17 +90,17 @@ func (s *Storage) findTorn(ctx context.Context, from, end int64) (durableEnd int
 // durableBefore returns how far the log is durable according to the footer of the incomplete
 // transaction at s.end, in a file of size bytes. It returns 0 if there is no readable footer.
 func (s *Storage) durableBefore(size int64) (int64, error) {
-	if size-s.end < txnHeaderLen {
+	if size-s.end < datafs.TxnHeaderLen {
 		return 0, nil
 	}
-	w := window{r: s.f, end: size}
-	b, err := w.at(s.end, txnHeaderLen)
+	w := datafs.Window{File: s.f, End: size}
+	b, err := w.At(s.end, datafs.TxnHeaderLen)
 	if err != nil {
 		return 0, s.ioError("read", err)
 	}
-	h, length := decodeTxnHeader(b, s.end)
-	h.length = int64(length)
-	found, hasSum, err := w.footer(h)
+	h, length := datafs.DecodeTxnHeader(b, s.end)
+	h.Length = int64(length)
+	found, hasSum, err := w.Footer(h)
 	if !hasSum || err != nil {
 		return 0, s.readError(nil, err)
 	}
@@ -108,13 +109,13 @@ func (s *Storage) durableBefore(size int64) (int64, error) {
 
 // checkInFlight returns an error if a crash cannot explain the defective bytes from s.end to size
 // (rule G7).
-func (s *Storage) checkInFlight(sc *scanner, torn *defect, size int64) error {
-	w := window{r: s.f, end: size}
-	h, bad, err := w.header(s.end)
+func (s *Storage) checkInFlight(sc *scanner, torn *datafs.Defect, size int64) error {
+	w := datafs.Window{File: s.f, End: size}
+	h, bad, err := w.Header(s.end)
 	if err != nil {
 		return s.ioError("read", err)
 	}
-	if h.status == statusCheckpoint {
+	if h.Status == datafs.StatusCheckpoint {
 		return nil // never acknowledged; a copy of a live file may have it despite a newer index
 	}
 	grouped, err := sc.mayBeTorn(s.end)
@@ -122,7 +123,7 @@ func (s *Storage) checkInFlight(sc *scanner, torn *defect, size int64) error {
 		return s.ioError("read", err)
 	}
 	var why string
-	if bad == nil && !grouped && h.next() < size {
+	if bad == nil && !grouped && h.Next() < size {
 		// Without group commit a transaction is durable before the next one is written.
 		why = "it was finished before the bytes that follow it were written"
 	} else if end := s.indexedEnd(size); end > s.end {
@@ -131,13 +132,13 @@ func (s *Storage) checkInFlight(sc *scanner, torn *defect, size int64) error {
 		return nil
 	}
 	refused := *torn
-	refused.reason += ", which a crash does not explain: " + why
+	refused.Reason += ", which a crash does not explain: " + why
 	return s.refuse(refused)
 }
 
 // refuse returns the error for a file that cannot be opened, with the ways on.
-func (s *Storage) refuse(bad defect) error {
-	bad.reason += "; the file was not changed. If a mirror has an intact backend, move this file away and resync from that backend. " +
+func (s *Storage) refuse(bad datafs.Defect) error {
+	bad.Reason += "; the file was not changed. If a mirror has an intact backend, move this file away and resync from that backend. " +
 		"Otherwise restore a complete backup or, to copy the readable data, run: " + cmdline.Salvage("recover", s.path)
 	return s.corrupt(&bad)
 }
@@ -170,9 +171,9 @@ func (s *Storage) indexedEnd(size int64) int64 {
 }
 
 // isBeingRepaired reports whether a crash interrupted the repair of a record of h; see repair.go.
-func (s *Storage) isBeingRepaired(h txnHeader) bool {
+func (s *Storage) isBeingRepaired(h datafs.TxnHeader) bool {
 	journal, err := s.readJournal()
-	return err == nil && journal.offset > h.pos && journal.offset < h.next()
+	return err == nil && journal.offset > h.Pos && journal.offset < h.Next()
 }
 
 // Repair describes the torn tail that [Open] truncated from the file or, for a read-only
@@ -188,16 +189,16 @@ type Repair struct {
 
 // truncateTorn backs up and truncates the torn tail from s.end to size. A read-only storage only
 // records it.
-func (s *Storage) truncateTorn(torn *defect, size int64, inFlight bool) error {
-	r := &Repair{Offset: s.end, Bytes: size - s.end, Reason: torn.reason, Undecided: inFlight}
+func (s *Storage) truncateTorn(torn *datafs.Defect, size int64, inFlight bool) error {
+	r := &Repair{Offset: s.end, Bytes: size - s.end, Reason: torn.Reason, Undecided: inFlight}
 	if !s.readOnly {
 		var err error
 		r.Kept, err = s.backUpBytes(s.end, size)
 		// On a full disk, skip the backup of an unacknowledged transaction and postpone its
 		// truncation, because the operator needs the storage to free space.
-		w := window{r: s.f, end: size}
-		h, _, _ := w.header(s.end)
-		undecided := h.status == statusCheckpoint
+		w := datafs.Window{File: s.f, End: size}
+		h, _, _ := w.Header(s.end)
+		undecided := h.Status == datafs.StatusCheckpoint
 		if err != nil && !(undecided && osfile.IsFull(err)) {
 			return s.ioError("back up the torn tail", err)
 		}
@@ -261,7 +262,6 @@ const (
 	// maxPermuted and maxPermutedBytes bound the transactions for which all record orders are tried.
 	maxPermuted      = 7
 	maxPermutedBytes = 256 << 10
-	sectorSize       = 512
 )
 
 // mismatch describes a transaction with a wrong checksum.
@@ -278,44 +278,44 @@ func (m mismatch) reorderable() bool { return m.sorted && !m.damaged }
 // classifyMismatches examines the log between from and s.end. The log is durable up to durableEnd,
 // and torn is the first later transaction with a mismatch. The result reports whether the log is
 // intact; if not, it must be truncated at torn. An error means that the file is refused.
-func (s *Storage) classifyMismatches(ctx context.Context, from, durableEnd int64, torn *defect) (intact bool, err error) {
-	w := window{r: s.f, end: s.end}
-	progress := openProgress{ctx: ctx}
-	var first *defect
+func (s *Storage) classifyMismatches(ctx context.Context, from, durableEnd int64, torn *datafs.Defect) (intact bool, err error) {
+	w := datafs.Window{File: s.f, End: s.end}
+	progress := datafs.OpenProgress{Ctx: ctx}
+	var first *datafs.Defect
 	wrong, durable := 0, 0
 	reordered, explained := false, true
 	for pos := from; pos < s.end; {
-		if err := progress.at(pos); err != nil {
+		if err := progress.At(pos); err != nil {
 			return false, err
 		}
-		h, bad, err := w.header(pos)
+		h, bad, err := w.Header(pos)
 		if err := s.readError(bad, err); err != nil {
 			return false, err
 		}
-		pos = h.next()
-		found, hasSum, matches, err := w.verifyChecksum(h)
+		pos = h.Next()
+		found, hasSum, matches, err := w.VerifyChecksum(h)
 		if err != nil {
 			return false, s.ioError("read", err)
 		}
 		if !hasSum || matches || s.isBeingRepaired(h) {
 			continue
 		}
-		m, err := w.describeMismatch(h, h.pos < durableEnd)
+		m, err := describeMismatch(&w, h, h.Pos < durableEnd)
 		if err != nil {
 			return false, s.ioError("read", err)
 		}
 		if wrong++; first == nil {
-			first = &defect{pos: h.pos, tid: h.tid}
+			first = &datafs.Defect{Pos: h.Pos, TID: h.TID}
 		}
 		switch {
-		case h.pos < torn.pos:
+		case h.Pos < torn.Pos:
 			durable++
 			reordered = reordered || m.records > 1
 		case wrong > 1: // its pointers depend on the order of earlier records
 		case !m.sorted || m.records < 2:
 			return false, nil
-		case m.records <= maxPermuted && h.length <= maxPermutedBytes:
-			if reordered, err = w.fitsReordered(h, found.Sum); !reordered || err != nil {
+		case m.records <= maxPermuted && h.Length <= maxPermutedBytes:
+			if reordered, err = w.FitsReordered(h, found.Sum); !reordered || err != nil {
 				return false, s.readError(nil, err)
 			}
 			continue
@@ -329,7 +329,7 @@ func (s *Storage) classifyMismatches(ctx context.Context, from, durableEnd int64
 			"backend", s.path, "transactions", wrong, "hint", rechecksumHint(s.path))
 		return true, nil
 	}
-	first.reason = fmt.Sprintf("wrong checksum in %d transaction(s), %d of them durable, which a crash does not explain; the file was not changed. %s",
+	first.Reason = fmt.Sprintf("wrong checksum in %d transaction(s), %d of them durable, which a crash does not explain; the file was not changed. %s",
 		wrong, durable, rechecksumHint(s.path))
 	return false, s.corrupt(first)
 }
@@ -340,30 +340,30 @@ func rechecksumHint(path string) string {
 }
 
 // describeMismatch examines the records of the transaction h.
-func (w *window) describeMismatch(h txnHeader, durable bool) (mismatch, error) {
+func describeMismatch(w *datafs.Window, h datafs.TxnHeader, durable bool) (mismatch, error) {
 	m := mismatch{sorted: true}
-	var previous recordHeader
+	var previous datafs.RecordHeader
 	var data []byte
-	var zeros [sectorSize]byte
+	var zeros [datafs.SectorSize]byte
 	if !durable { // a long description or extension can be torn, too
-		data = make([]byte, h.headerLen())
-		if err := w.read(data, h.pos); err != nil {
+		data = make([]byte, h.HeaderLen())
+		if err := w.Read(data, h.Pos); err != nil {
 			return m, err
 		}
 		m.damaged = bytes.Contains(data, zeros[:])
 	}
-	for pos := h.records(); pos < h.end(); m.records++ {
-		rec, bad, err := w.record(pos, h)
+	for pos := h.Records(); pos < h.End(); m.records++ {
+		rec, bad, err := w.Record(pos, h)
 		if bad != nil || err != nil {
 			return mismatch{}, err
 		}
-		m.sorted = m.sorted && rec.oid >= previous.oid
-		previous, pos = rec, rec.next()
-		if rec.size == 0 || rec.size > maxInspectedData || m.damaged {
+		m.sorted = m.sorted && rec.OID >= previous.OID
+		previous, pos = rec, rec.Next()
+		if rec.Size == 0 || rec.Size > maxInspectedData || m.damaged {
 			continue
 		}
-		data = slices.Grow(data[:0], int(rec.size))[:rec.size]
-		if err := w.read(data, rec.data()); err != nil {
+		data = slices.Grow(data[:0], int(rec.Size))[:rec.Size]
+		if err := w.Read(data, rec.Data()); err != nil {
 			return m, err
 		}
 		if pickleref.Encoded(data) {
@@ -376,32 +376,15 @@ func (w *window) describeMismatch(h txnHeader, durable bool) (mismatch, error) {
 	return m, nil
 }
 
-// fitsReordered reports whether the transaction h has the checksum want with its records in some order.
-func (w *window) fitsReordered(h txnHeader, want uint32) (bool, error) {
-	b := make([]byte, h.next()-h.pos)
-	if err := w.read(b, h.pos); err != nil {
-		return false, err
+// endIsShifted reports whether a file of size bytes has shifted transactions where its sums end. The sums
+// would otherwise pass that off as damage, confirm the index, and make the rest a torn tail.
+func (s *Storage) endIsShifted(ctx context.Context, end, size int64) bool {
+	w := datafs.Window{File: s.f, End: size, Backward: true}
+	if last, bad, err := w.Before(size); bad == nil && err == nil {
+		end = min(end, last.Pos)
 	}
-	var records [][]byte
-	bad, err := w.eachRecord(h, func(rec recordHeader) {
-		records = append(records, b[rec.pos-h.pos:rec.next()-h.pos])
-	})
-	if bad != nil || err != nil {
-		return false, err
-	}
-	var fits func(sum uint32, rest [][]byte) bool
-	fits = func(sum uint32, rest [][]byte) bool {
-		if len(rest) == 0 {
-			return sumOfHeader(addSum(sum, b[h.length:]), b[:h.headerLen()]) == want
-		}
-		for i := range rest {
-			rest[0], rest[i] = rest[i], rest[0]
-			if fits(addSum(sum, rest[0]), rest[1:]) {
-				return true
-			}
-			rest[0], rest[i] = rest[i], rest[0]
-		}
-		return false
-	}
-	return fits(0, records), nil
+	ts := datafs.SearchTail(s.f, end, size, 0)
+	ts.TakesAll = true
+	t, _ := ts.First(ctx, func(t *datafs.FoundTxn) bool { return t.Records() < t.End() }) // the scan reports a failure
+	return t != nil && t.Shifted()
 }

@@ -10,6 +10,7 @@ import (
 	"os"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
+	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/filestorage/internal/indexsaver"
 	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
@@ -57,7 +58,7 @@ func (s *Storage) TruncateAfter(ctx context.Context, tid, last storage.TID) erro
 	defer r.close()
 	pos, err := r.find(tid + 1)
 	if tid == 0 && errtype.Is[*logfile.BlockError](err) {
-		pos, err = magicLen, nil
+		pos, err = datafs.MagicLen, nil
 	}
 	if err == nil && r.check != nil && pos < r.check.end {
 		if err = r.continueCheck(wholeCheck); err == nil {
@@ -72,7 +73,7 @@ func (s *Storage) TruncateAfter(ctx context.Context, tid, last storage.TID) erro
 		return err
 	}
 	kept, blobs, err := s.backUpTransactions(ctx, tid+1, s.suspectsFrom(ctx, pos), note)
-	if pos == magicLen && errtype.Is[*logfile.BlockError](err) {
+	if pos == datafs.MagicLen && errtype.Is[*logfile.BlockError](err) {
 		kept, blobs, err = s.backUpFile(ctx)
 	}
 	if err != nil {
@@ -92,12 +93,12 @@ func (s *Storage) TruncateAfter(ctx context.Context, tid, last storage.TID) erro
 // and has backed up the rest.
 func (s *Storage) truncateAt(r *logReader, pos int64) error {
 	var last storage.TID
-	if pos > magicLen {
+	if pos > datafs.MagicLen {
 		h, err := r.before(pos)
 		if err != nil {
 			return err
 		}
-		last = h.tid
+		last = h.TID
 	}
 	change, err := s.indexWithout(r, pos)
 	if err != nil {
@@ -132,8 +133,8 @@ func (s *Storage) truncateAt(r *logReader, pos int64) error {
 	s.resetQueue(pos)
 	release()
 	err = s.f.Truncate(pos)
-	if err == nil && pos == magicLen && s.f.Coverage().Covered == 0 { // the first block may be damaged
-		err = s.f.Overwrite([]byte(magicFor(s.Python2())), 0)
+	if err == nil && pos == datafs.MagicLen && s.f.Coverage().Covered == 0 { // the first block may be damaged
+		err = s.f.Overwrite([]byte(datafs.MagicFor(s.Python2())), 0)
 		s.f.AdoptMagic()
 	}
 	if err != nil {
@@ -152,7 +153,7 @@ func (s *Storage) truncateAt(r *logReader, pos int64) error {
 // indexWithout returns a function that reverts the index to its state at pos. The function must be
 // called under mu.
 func (s *Storage) indexWithout(r *logReader, pos int64) (func(), error) {
-	if pos == magicLen { // wrong pointers may be the reason for a full resync
+	if pos == datafs.MagicLen { // wrong pointers may be the reason for a full resync
 		return s.rebuildIndex(r.ctx, pos)
 	}
 	before := make(map[storage.OID]int64) // positions of the objects at pos
@@ -161,7 +162,7 @@ func (s *Storage) indexWithout(r *logReader, pos int64) (func(), error) {
 		if err != nil {
 			return nil, err
 		}
-		if damaged, err := r.w.damaged(h); damaged || err != nil { // its oids and pointers may be wrong
+		if damaged, err := r.w.Damaged(h); damaged || err != nil { // its oids and pointers may be wrong
 			return s.rebuildIndex(r.ctx, pos)
 		}
 		records, err := r.lastRecords(at)
@@ -169,16 +170,16 @@ func (s *Storage) indexWithout(r *logReader, pos int64) (func(), error) {
 			return nil, err
 		}
 		for _, rec := range records {
-			if _, later := before[rec.oid]; later || h.status == statusUndone {
+			if _, later := before[rec.OID]; later || h.Status == datafs.StatusUndone {
 				continue
 			}
-			if rec.prev >= pos || rec.prev == 0 && h.status == storage.StatusPacked {
+			if rec.Prev >= pos || rec.Prev == 0 && h.Status == storage.StatusPacked {
 				// A pack does not preserve these pointers, so the earlier records must be scanned.
 				return s.rebuildIndex(r.ctx, pos)
 			}
-			before[rec.oid] = rec.prev
+			before[rec.OID] = rec.Prev
 		}
-		at = h.next()
+		at = h.Next()
 	}
 	return func() {
 		for oid, at := range before {
@@ -192,8 +193,8 @@ func (s *Storage) indexWithout(r *logReader, pos int64) (func(), error) {
 }
 
 func (s *Storage) rebuildIndex(ctx context.Context, pos int64) (func(), error) {
-	sc := &scanner{s: s, index: oidindex.New(), w: window{r: s.f, end: pos}}
-	_, torn, err := sc.scan(ctx, magicLen)
+	sc := &scanner{s: s, index: oidindex.New(), w: datafs.Window{File: s.f, End: pos}}
+	_, torn, err := sc.scan(ctx, datafs.MagicLen)
 	if err == nil && torn != nil {
 		err = s.corrupt(torn)
 	}
@@ -203,13 +204,13 @@ func (s *Storage) rebuildIndex(ctx context.Context, pos int64) (func(), error) {
 // noteBefore describes the log that precedes pos (rule O8). Damage there must not prevent a truncation,
 // so it only leaves the note less precise.
 func (s *Storage) noteBefore(r *logReader, pos int64) (note savedlog.Note, _ error) {
-	for pos > magicLen && note.After == 0 {
+	for pos > datafs.MagicLen && note.After == 0 {
 		h, err := r.before(pos)
 		if err != nil {
 			return note, err
 		}
-		if pos = h.pos; h.status != statusUndone {
-			note.After = h.tid
+		if pos = h.Pos; h.Status != datafs.StatusUndone {
+			note.After = h.TID
 		}
 	}
 	if note.After == 0 {

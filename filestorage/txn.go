@@ -345,7 +345,7 @@ func (p *pending) enqueue(entries []oidindex.Entry) (*commitqueue.Txn, error) {
 		return nil, err
 	}
 	for i := range p.records {
-		entries = append(entries, oidindex.Entry{OID: p.records[i].oid, Pos: p.records[i].pos})
+		entries = append(entries, oidindex.Entry{OID: p.records[i].OID, Pos: p.records[i].Pos})
 	}
 	s.blobs.Finish(p.t.blobs)
 	return s.queue.Enqueue(&commitqueue.Txn{

@@ -3,14 +3,15 @@ package filestorage
 import (
 	"context"
 
+	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
 // objectState is a revision of an object and the location of its data.
 type objectState struct {
-	recordHeader              // the revision; pos is 0 if there is none
-	source       recordHeader // the record with the data; size is 0 for a deletion
+	datafs.RecordHeader                     // the revision; pos is 0 if there is none
+	source              datafs.RecordHeader // the record with the data; size is 0 for a deletion
 }
 
 // stateOf returns the state of oid that the next transaction sees, which includes queued
@@ -22,9 +23,9 @@ func (s *Storage) stateOf(ctx context.Context, oid storage.OID) (objectState, er
 	}
 	// Objects that change together were often last written together, so one read serves several.
 	w := &s.voter.headers
-	w.end = min(end, max((pos/minWindowSize+1)*minWindowSize, pos+maxRecordHeaderLen))
-	if b, err := w.at(pos, int(max(0, min(maxRecordHeaderLen, end-pos)))); err == nil && len(b) >= recordHeaderLen {
-		if h, bad := parseRecordHeader(b, pos, end); bad == nil && h.oid == oid && h.size > 0 {
+	w.End = min(end, max((pos/datafs.MinWindowSize+1)*datafs.MinWindowSize, pos+datafs.MaxRecordHeaderLen))
+	if b, err := w.At(pos, int(max(0, min(datafs.MaxRecordHeaderLen, end-pos)))); err == nil && len(b) >= datafs.RecordHeaderLen {
+		if h, bad := datafs.ParseRecordHeader(b, pos, end); bad == nil && h.OID == oid && h.Size > 0 {
 			return objectState{h, h}, nil
 		}
 	}
@@ -34,7 +35,8 @@ func (s *Storage) stateOf(ctx context.Context, oid storage.OID) (objectState, er
 // forgetHeaders makes stateOf read from the file again. Each vote and reservation starts with it.
 func (s *Storage) forgetHeaders(ctx context.Context) {
 	v := &s.voter
-	v.view, v.headers.r, v.headers.n = s.committerView(ctx, 0), &v.view, 0
+	v.view, v.headers.File = s.committerView(ctx, 0), &v.view
+	v.headers.Discard()
 }
 
 // positionOf returns the position of the record that stateOf reads, or 0, and the end of the log.
@@ -57,7 +59,7 @@ func (s *Storage) stateAt(ctx context.Context, oid storage.OID, pos, end int64) 
 	defer deadline.Report(ctx)
 	sc := s.scratches.get()
 	defer s.scratches.Put(sc)
-	v, buf := s.committerView(ctx, end), sc.buf[:maxRecordHeaderLen]
+	v, buf := s.committerView(ctx, end), sc.buf[:datafs.MaxRecordHeaderLen]
 	h, b, err := v.recordAt(pos, end, oid, buf)
 	if err != nil {
 		return objectState{}, err
@@ -74,13 +76,13 @@ func (s *Storage) revisionOf(ctx context.Context, oid storage.OID, pos int64, ti
 			return objectState{}, err
 		}
 		state, err := s.stateAt(ctx, oid, pos, end)
-		if err != nil || state.tid == tid {
+		if err != nil || state.TID == tid {
 			return state, err
 		}
-		if state.tid < tid && !s.f.order.Load().affects(tid) {
+		if state.TID < tid && !s.f.order.Load().affects(tid) {
 			return objectState{}, nil
 		}
-		pos = state.prev
+		pos = state.Prev
 	}
 	// A pack cuts the revision chain, but may keep an older record for a later back pointer.
 	r, err := s.newLogReader(ctx)
@@ -89,10 +91,10 @@ func (s *Storage) revisionOf(ctx context.Context, oid storage.OID, pos int64, ti
 	}
 	defer r.close()
 	h, err := r.findRecord(oid, tid)
-	if err != nil || h.pos == 0 {
+	if err != nil || h.Pos == 0 {
 		return objectState{}, err
 	}
-	return s.stateAt(ctx, oid, h.pos, end)
+	return s.stateAt(ctx, oid, h.Pos, end)
 }
 
 // undo adds the records that undo transaction tid. It follows Python's _transactionalUndoRecord,
@@ -112,7 +114,7 @@ func (p *pending) undo(ctx context.Context, tid storage.TID) error {
 		return err
 	}
 	for _, target := range records {
-		oid := target.oid
+		oid := target.OID
 		cur, err := p.t.s.stateOf(ctx, oid)
 		if err != nil {
 			return err
@@ -126,7 +128,7 @@ func (p *pending) undo(ctx context.Context, tid storage.TID) error {
 			return &storage.UndoError{TID: tid, OID: oid, Reason: "a later transaction changed the object"}
 		}
 		// Point back to the previous record. A pointer of 0 undoes the creation.
-		p.put(pendingRecord{recordHeader: recordHeader{oid: oid, prev: cur.pos, back: target.prev}, undone: tid})
+		p.put(pendingRecord{RecordHeader: datafs.RecordHeader{OID: oid, Prev: cur.Pos, Back: target.Prev}, undone: tid})
 		p.changed = append(p.changed, oid)
 	}
 	return nil
@@ -135,38 +137,38 @@ func (p *pending) undo(ctx context.Context, tid storage.TID) error {
 // unchangedSince reports whether the object is still in the state of target, the record to undo.
 // That holds if its latest record, staged or committed, is target, points back to it, or has the
 // same data.
-func (p *pending) unchangedSince(ctx context.Context, cur objectState, target recordHeader) (bool, error) {
+func (p *pending) unchangedSince(ctx context.Context, cur objectState, target datafs.RecordHeader) (bool, error) {
 	s := p.t.s
-	if cur.pos == 0 {
+	if cur.Pos == 0 {
 		return false, nil
 	}
-	i, staged := p.find(target.oid)
-	if !staged && (cur.pos == target.pos || cur.back == target.pos) {
+	i, staged := p.find(target.OID)
+	if !staged && (cur.Pos == target.Pos || cur.Back == target.Pos) {
 		return true, nil
 	}
-	if staged && p.records[i].back == target.pos {
+	if staged && p.records[i].Back == target.Pos {
 		return true, nil
 	}
-	undone, err := s.stateAt(ctx, target.oid, target.pos, p.pos)
-	if err != nil || undone.source.size == 0 {
+	undone, err := s.stateAt(ctx, target.OID, target.Pos, p.pos)
+	if err != nil || undone.source.Size == 0 {
 		return false, err // a deletion: the object may have existed in between
 	}
-	if staged && p.records[i].size != 0 {
+	if staged && p.records[i].Size != 0 {
 		return p.sameData(ctx, undone, p.records[i].body)
 	}
 	now := cur
 	if staged {
-		if p.records[i].back == 0 {
+		if p.records[i].Back == 0 {
 			return false, nil
 		}
-		if now, err = s.stateAt(ctx, target.oid, p.records[i].back, p.pos); err != nil {
+		if now, err = s.stateAt(ctx, target.OID, p.records[i].Back, p.pos); err != nil {
 			return false, err
 		}
 	}
-	if now.source.pos == undone.source.pos {
+	if now.source.Pos == undone.source.Pos {
 		return true, nil
 	}
-	if now.source.size != undone.source.size {
+	if now.source.Size != undone.source.Size {
 		return false, nil
 	}
 	v := s.committerView(ctx, p.pos)
@@ -181,20 +183,20 @@ func (p *pending) unchangedSince(ctx context.Context, cur objectState, target re
 func (r *logReader) undoable(tid storage.TID) (int64, error) {
 	// Search backwards, as Python does: if a pack has covered the transaction, it or a later one
 	// has StatusPacked.
-	for pos := r.end; pos > magicLen; {
+	for pos := r.end; pos > datafs.MagicLen; {
 		h, err := r.before(pos)
 		if err != nil {
 			return 0, err
 		}
 		switch {
-		case h.status == storage.StatusPacked:
+		case h.Status == storage.StatusPacked:
 			return 0, &storage.UndoError{TID: tid, Reason: "it is packed"}
-		case h.tid < tid && !r.src.order.Load().affects(tid):
+		case h.TID < tid && !r.src.order.Load().affects(tid):
 			return 0, &storage.UndoError{TID: tid, Reason: "there is no such transaction"}
-		case h.tid == tid && h.status == storage.StatusNormal:
-			return h.pos, nil
+		case h.TID == tid && h.Status == storage.StatusNormal:
+			return h.Pos, nil
 		}
-		pos = h.pos
+		pos = h.Pos
 	}
 	return 0, &storage.UndoError{TID: tid, Reason: "there is no such transaction"}
 }
@@ -212,16 +214,16 @@ func (s *Storage) UndoLog(ctx context.Context, skip, limit int, match func(stora
 	}
 	defer r.close()
 	var infos []storage.TxnInfo
-	for pos := r.end; pos > magicLen && len(infos) < limit; {
+	for pos := r.end; pos > datafs.MagicLen && len(infos) < limit; {
 		h, err := r.before(pos)
 		if err != nil {
 			return nil, err
 		}
-		pos = h.pos
-		if h.status == storage.StatusPacked {
+		pos = h.Pos
+		if h.Status == storage.StatusPacked {
 			break
 		}
-		if h.status != storage.StatusNormal {
+		if h.Status != storage.StatusNormal {
 			continue
 		}
 		info, err := r.info(h)
@@ -239,15 +241,15 @@ func (s *Storage) UndoLog(ctx context.Context, skip, limit int, match func(stora
 	return infos, nil
 }
 
-func (r *logReader) info(h txnHeader) (info storage.TxnInfo, err error) {
-	err = r.step(func() (*defect, error) {
+func (r *logReader) info(h datafs.TxnHeader) (info storage.TxnInfo, err error) {
+	err = r.step(func() (*datafs.Defect, error) {
 		var err error
-		if info.Meta, err = r.tail.meta(h); err != nil {
+		if info.Meta, err = r.tail.Meta(h); err != nil {
 			return nil, err
 		}
-		info.Status = h.status
+		info.Status = h.Status
 		return nil, nil
 	})
-	info.Size = h.length - int64(h.extLen-len(info.Extension)) // without the footer, to match other replicas
+	info.Size = h.Length - int64(h.ExtLen-len(info.Extension)) // without the footer, to match other replicas
 	return info, err
 }

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
+	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
@@ -20,11 +21,11 @@ import (
 
 // voter is the state that only the holder of the commit lock uses.
 type voter struct {
-	voted       *pending  // for Close to abort
-	headers     window    // for stateOf
-	view        view      // what headers reads
-	copying     bool      // see copyingSuffix
-	pathChecked time.Time // when checkPath last succeeded
+	voted       *pending      // for Close to abort
+	headers     datafs.Window // for stateOf
+	view        view          // what headers reads
+	copying     bool          // see copyingSuffix
+	pathChecked time.Time     // when checkPath last succeeded
 	rewrite     struct {
 		postponed  bool  // syncTail has found the disk full, and nothing was queued since
 		durableEnd int64 // the argument of syncTail
@@ -55,7 +56,7 @@ type pending struct {
 }
 
 type pendingRecord struct {
-	recordHeader
+	datafs.RecordHeader
 	body   payload
 	blob   *blobstore.Staged // nil if the record has no new blob
 	undone storage.TID       // the undone transaction; the record gets the blob of its back pointer's target
@@ -193,7 +194,7 @@ func (p *pending) apply(ctx context.Context, c *change, serial storage.TID) erro
 		return err
 	}
 	if c.kind != kindCheck {
-		p.put(pendingRecord{recordHeader: recordHeader{oid: c.oid, prev: cur.pos, size: c.size}, body: c.payload, blob: c.blob})
+		p.put(pendingRecord{RecordHeader: datafs.RecordHeader{OID: c.oid, Prev: cur.pos, Size: c.size}, body: c.payload, blob: c.blob})
 	}
 	return nil
 }
@@ -214,18 +215,18 @@ func (c *change) validate(cur revision) error {
 }
 
 // put adds a record, replacing an earlier one of the same object.
-func (p *pending) put(r pendingRecord) { *p.recordFor(r.oid) = r }
+func (p *pending) put(r pendingRecord) { *p.recordFor(r.OID) = r }
 
 // recordFor returns the record of oid, and adds an empty one if there is none.
 func (p *pending) recordFor(oid storage.OID) *pendingRecord {
 	if i, again := p.find(oid); again {
 		return &p.records[i]
 	}
-	p.unordered = p.unordered || len(p.records) > 0 && oid < p.records[len(p.records)-1].oid
+	p.unordered = p.unordered || len(p.records) > 0 && oid < p.records[len(p.records)-1].OID
 	if p.byOID == nil && p.unordered && len(p.records) >= maxScannedRecords {
 		p.byOID = make(map[storage.OID]int, cap(p.records))
 		for i := range p.records {
-			p.byOID[p.records[i].oid] = i
+			p.byOID[p.records[i].OID] = i
 		}
 	}
 	if p.byOID != nil {
@@ -233,7 +234,7 @@ func (p *pending) recordFor(oid storage.OID) *pendingRecord {
 	}
 	p.records = append(p.records, pendingRecord{})
 	r := &p.records[len(p.records)-1]
-	r.oid = oid
+	r.OID = oid
 	return r
 }
 
@@ -247,13 +248,13 @@ func (p *pending) find(oid storage.OID) (i int, ok bool) {
 		return i, ok
 	}
 	if !p.unordered {
-		if n := len(p.records); n == 0 || p.records[n-1].oid < oid { // the usual case
+		if n := len(p.records); n == 0 || p.records[n-1].OID < oid { // the usual case
 			return n, false
 		}
-		return slices.BinarySearchFunc(p.records, oid, func(r pendingRecord, oid storage.OID) int { return cmp.Compare(r.oid, oid) })
+		return slices.BinarySearchFunc(p.records, oid, func(r pendingRecord, oid storage.OID) int { return cmp.Compare(r.OID, oid) })
 	}
 	for i := range p.records {
-		if p.records[i].oid == oid {
+		if p.records[i].OID == oid {
 			return i, true
 		}
 	}
@@ -264,19 +265,19 @@ func (p *pending) find(oid storage.OID) (i int, ok bool) {
 // this file, so that a restored undo can be undone as in the original.
 func (p *pending) restore(ctx context.Context, c *change) error {
 	prev, _ := p.t.s.positionOf(c.oid)
-	r := pendingRecord{recordHeader: recordHeader{oid: c.oid, prev: prev, size: c.size}, body: c.payload, blob: c.blob}
+	r := pendingRecord{RecordHeader: datafs.RecordHeader{OID: c.oid, Prev: prev, Size: c.size}, body: c.payload, blob: c.blob}
 	if c.tid != 0 && c.size != 0 && prev != 0 {
 		from, err := p.t.s.revisionOf(ctx, c.oid, prev, c.tid, p.pos)
 		if err != nil {
 			return err
 		}
-		if from.pos != 0 && from.source.size == c.size {
+		if from.Pos != 0 && from.source.Size == c.size {
 			same, err := p.sameData(ctx, from, c.payload)
 			if err != nil {
 				return err
 			}
 			if same {
-				r = pendingRecord{recordHeader: recordHeader{oid: c.oid, prev: prev, back: from.pos}, blob: c.blob}
+				r = pendingRecord{RecordHeader: datafs.RecordHeader{OID: c.oid, Prev: prev, Back: from.Pos}, blob: c.blob}
 			}
 		}
 	}
@@ -298,16 +299,16 @@ func (p *pending) sameData(ctx context.Context, rev objectState, other payload) 
 // layOut assigns a position to each record.
 func (p *pending) layOut() error {
 	meta := &p.t.meta
-	pos := p.pos + txnHeaderLen + int64(len(meta.User)+len(meta.Description)+len(p.extension))
+	pos := p.pos + datafs.TxnHeaderLen + int64(len(meta.User)+len(meta.Description)+len(p.extension))
 	for i := range p.records {
 		r := &p.records[i]
-		r.pos, r.tid, r.txn = pos, p.tid, p.pos
-		pos = r.next()
+		r.Pos, r.TID, r.Txn = pos, p.tid, p.pos
+		pos = r.Next()
 		if pos > oidindex.MaxPos {
 			return &storage.InvalidError{Op: "vote", Reason: "the file would exceed 256 TiB"}
 		}
 	}
-	p.next = pos + trailerLen
+	p.next = pos + datafs.TrailerLen
 	return nil
 }
 
@@ -319,7 +320,7 @@ func (s *Storage) writeVoted(ctx context.Context, records []pendingRecord, write
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for i := range records {
-		if oid := records[i].oid; oid <= storage.MaxGivenOID {
+		if oid := records[i].OID; oid <= storage.MaxGivenOID {
 			s.highestOID = max(s.highestOID, oid)
 		}
 	}
@@ -328,8 +329,8 @@ func (s *Storage) writeVoted(ctx context.Context, records []pendingRecord, write
 
 func (s *Storage) write(ctx context.Context, p *pending) error {
 	w := s.f.Append(ctx, p.place())
-	length := p.next - trailerLen - p.pos
-	var scratch [maxRecordHeaderLen]byte
+	length := p.next - datafs.TrailerLen - p.pos
+	var scratch [datafs.MaxRecordHeaderLen]byte
 	if _, err := w.Write(p.header()); err != nil {
 		return s.ioError("write", err)
 	}
@@ -338,14 +339,14 @@ func (s *Storage) write(ctx context.Context, p *pending) error {
 			return err
 		}
 		r := &p.records[i]
-		if _, err := w.Write(appendRecordHeader(scratch[:0], &r.recordHeader)); err != nil {
+		if _, err := w.Write(datafs.AppendRecordHeader(scratch[:0], &r.RecordHeader)); err != nil {
 			return s.ioError("write", err)
 		}
 		if err := p.t.copyTo(w, r.body); err != nil {
 			return s.ioError("write", err)
 		}
 	}
-	if _, err := w.Write(appendLength(scratch[:0], length)); err != nil {
+	if _, err := w.Write(datafs.AppendLength(scratch[:0], length)); err != nil {
 		return s.ioError("write", err)
 	}
 	if err := w.Flush(); err != nil {

@@ -5,6 +5,7 @@ import (
 	"context"
 	"slices"
 
+	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/storage"
@@ -50,10 +51,10 @@ func (s *Storage) readSerials(ctx context.Context, n int, object func(i int) (st
 		for ahead < min(at+serialsAhead, len(records)) {
 			from := records[ahead].pos
 			to := from
-			for ; ahead < len(records) && records[ahead].pos < min(to+maxWindowGap, from+logfile.PrefetchSize-2*minWindowSize); ahead++ {
+			for ; ahead < len(records) && records[ahead].pos < min(to+datafs.MaxWindowGap, from+logfile.PrefetchSize-2*datafs.MinWindowSize); ahead++ {
 				to = records[ahead].pos
 			}
-			s.f.Prefetch(from, to-from+maxRecordHeaderLen)
+			s.f.Prefetch(from, to-from+datafs.MaxRecordHeaderLen)
 			deadline.Report(ctx)
 		}
 		oid, _ := object(r.i)
@@ -61,8 +62,8 @@ func (s *Storage) readSerials(ctx context.Context, n int, object func(i int) (st
 		if err != nil || ctx.Err() != nil {
 			break
 		}
-		if cur.source.size != 0 {
-			found[r.i] = cur.tid
+		if cur.source.Size != 0 {
+			found[r.i] = cur.TID
 		}
 		deadline.Report(ctx)
 	}
@@ -91,5 +92,5 @@ func (s *Storage) revisionWith(ctx context.Context, oid storage.OID, serial stor
 		return revision{pos: pos, tid: serial}, nil
 	}
 	cur, err := s.stateOf(ctx, oid)
-	return revision{cur.pos, cur.tid, cur.source.size == 0}, err
+	return revision{cur.Pos, cur.TID, cur.source.Size == 0}, err
 }

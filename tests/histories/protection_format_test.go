@@ -1,6 +1,6 @@
 package histories_test
 
-// This file knows the format of a Data.fs; see filestorage/format.go.
+// This file knows the format of a Data.fs; see filestorage/internal/datafs.
 
 import (
 	"bytes"

@@ -1,4 +1,4 @@
-package filestorage
+package datafs
 
 import (
 	"slices"
@@ -11,20 +11,21 @@ import (
 // A pack looks ahead at bytes that it has not validated, and must live to report their damage.
 func TestLookAheadCrossesTransactionsAndSurvivesDamage(t *testing.T) {
 	t.Parallel()
-	const length = txnHeaderLen + 2*maxRecordHeaderLen
+	const length = TxnHeaderLen + 2*MaxRecordHeaderLen
 	log := []byte("FS30")
 	var want []oidindex.Entry
 	for tid := range storage.TID(3) {
-		log = appendTxnHeader(log, storage.StatusNormal, length, &storage.Meta{TID: tid + 1})
+		log = AppendTxnHeader(log, storage.StatusNormal, length, &storage.Meta{TID: tid + 1})
 		for range 2 {
 			e := oidindex.Entry{OID: storage.OID(len(log)), Pos: int64(len(log))}
-			log, want = appendRecordHeader(log, &recordHeader{oid: e.OID}), append(want, e)
+			log, want = AppendRecordHeader(log, &RecordHeader{OID: e.OID}), append(want, e)
 		}
-		log = appendLength(log, length)
+		log = AppendLength(log, length)
 	}
 	peek := func(b []byte) ([]oidindex.Entry, int64) {
-		w := window{buf: b, n: len(b), end: int64(len(log))}
-		return w.peekObjects(nil, firstRecordPos, magicLen+length)
+		w := Window{End: int64(len(log))}
+		w.Adopt(b, 0)
+		return w.PeekObjects(nil, firstRecordPos, MagicLen+length)
 	}
 	if got, _ := peek(log); !slices.Equal(got, want) {
 		t.Errorf("got %v, want %v", got, want)
