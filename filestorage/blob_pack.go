@@ -12,34 +12,40 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
 	"github.com/zeoraid/raidstorage/filestorage/internal/vfs"
+	"github.com/zeoraid/raidstorage/internal/base/progress"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// removeBlobs is the last step of a pack. It removes the blobs of the revisions that the pack has
+// packSweep is step 7 of a pack. It removes the blobs of the revisions that the pack has
 // dropped. If the old file is kept, they are moved to BlobDir.old and the remaining blobs are
 // hard-linked there, as in Python, so that the old file and that directory form the old database.
 //
-// If removeBlobs is interrupted, the next Open resumes it; see unsweptSuffix. Of the blobs that
+// If the sweep is interrupted, the next Open resumes it; see unsweptSuffix. Of the blobs that
 // belong to neither file, it removes only those of rolled-back transactions (see maxRollbacks), and
 // does so even if the pack freed nothing.
-func (p *packer) removeBlobs() error {
-	s := p.s
-	switched := p.out.Installed()
-	mayFindRollbacks := p.rollbacks && p.packPos > datafs.MagicLen && s.truncations.Load() == p.truncations
-	mayFreeBlobs := switched || mayFindRollbacks
-	if s.blobs == nil || !mayFreeBlobs {
-		return nil
-	}
-	names, err := s.blobs.List(p.ctx)
+type packSweep struct {
+	r        *packReader    // reads the file as it was before the pack
+	switched bool           // whether another file has replaced that one
+	keep     bool           // whether to move the blobs to BlobDir.old where possible
+	step     *progress.Step // may be nil
+
+	rollbacks     bool        // whether to remove the blobs of rolled-back transactions
+	through, last storage.TID // the pack time, and the last transaction at the start of the pack
+}
+
+// run sweeps the whole blob directory.
+func (ps *packSweep) run() error {
+	s := ps.r.s
+	names, err := s.blobs.List(ps.r.ctx)
 	if err != nil {
 		return s.ioError("pack: list blobs", err)
 	}
-	if err := s.blobs.PruneSums(names, p.interrupted); err != nil {
+	if err := s.blobs.PruneSums(names, ps.r.interrupted); err != nil {
 		return err
 	}
-	if _, err := p.sweep(names, switched, !s.packs.dropOld); err != nil || !switched {
+	if _, err := ps.remove(names); err != nil || !ps.switched {
 		return err
 	}
 	if err := s.finishSweep(); err != nil {
@@ -48,23 +54,21 @@ func (p *packer) removeBlobs() error {
 	return nil
 }
 
-// sweep removes the blobs among names that the storage no longer needs, and returns their number.
-// If switched is set, p reads the pre-pack file instead of the current one. If keep is set, the
-// blobs are moved to BlobDir.old where possible.
-func (p *packer) sweep(names []blobstore.Name, switched, keep bool) (n int, err error) {
-	s := p.s
+// remove removes the blobs among names that the storage no longer needs, and returns their number.
+func (ps *packSweep) remove(names []blobstore.Name) (n int, err error) {
+	s := ps.r.s
 	if s.sharesBlobDir() {
 		return 0, nil
 	}
 	set := newBlobSet(names)
 	before, needed := make([]bool, len(names)), liveBlobs{blobSet: set, marks: make([]bool, len(names)), pos: datafs.MagicLen}
 	if len(names) > 0 { // otherwise neither file has to be read
-		if switched {
-			if err := p.markBefore(set, before); err != nil {
+		if ps.switched {
+			if err := ps.markBefore(set, before); err != nil {
 				return 0, err
 			}
 		}
-		if needed.r, err = s.newLogReader(p.ctx); err != nil {
+		if needed.r, err = s.newLogReader(ps.r.ctx); err != nil {
 			return 0, err
 		}
 		defer needed.r.close()
@@ -83,7 +87,7 @@ func (p *packer) sweep(names []blobstore.Name, switched, keep bool) (n int, err 
 			unknown = append(unknown, i)
 		}
 	}
-	rolledBack, err := p.rolledBack(names, unknown)
+	rolledBack, err := ps.rolledBack(names, unknown)
 	if err != nil {
 		return 0, err
 	}
@@ -92,7 +96,7 @@ func (p *packer) sweep(names []blobstore.Name, switched, keep bool) (n int, err 
 	for i, at := range gone {
 		doomed[i] = names[at]
 	}
-	sweep, err := s.blobs.BeginSweep(p.ctx, doomed, switched, keep)
+	sweep, err := s.blobs.BeginSweep(ps.r.ctx, doomed, ps.switched, ps.keep)
 	if err != nil {
 		return 0, err
 	}
@@ -108,10 +112,10 @@ func (p *packer) sweep(names []blobstore.Name, switched, keep bool) (n int, err 
 		if n += removed; err != nil {
 			return n, err
 		}
-		p.sweeping.Report(int64(n), int64(total))
+		ps.step.Report(int64(n), int64(total))
 	}
 	if sweep.Keeps() {
-		err = p.linkOld(sweep, names, stay, total)
+		err = ps.linkOld(sweep, names, stay, total)
 	}
 	return n, err
 }
@@ -128,10 +132,10 @@ func (s *Storage) sharesBlobDir() bool {
 }
 
 // linkOld hard-links the remaining blobs into BlobDir.old. They are the last of total blobs.
-func (p *packer) linkOld(sweep *blobstore.Sweep, names []blobstore.Name, stay []int, total int) error {
+func (ps *packSweep) linkOld(sweep *blobstore.Sweep, names []blobstore.Name, stay []int, total int) error {
 	for n, i := range stay {
-		p.sweeping.Report(int64(total-len(stay)+n), int64(total))
-		if err := p.interrupted(); err != nil {
+		ps.step.Report(int64(total-len(stay)+n), int64(total))
+		if err := ps.r.interrupted(); err != nil {
 			return err
 		}
 		if err := sweep.LinkOld(names[i]); err != nil {
@@ -172,10 +176,10 @@ func (s *blobSet) mark(marks []bool, rec datafs.RecordHeader) {
 }
 
 // markBefore marks the blobs whose records are in the pre-pack file.
-func (p *packer) markBefore(set *blobSet, marks []bool) error {
-	p.w.Rewind()
-	_, err := p.transactions(datafs.MagicLen, p.end, func(h datafs.TxnHeader) (bool, error) {
-		return true, p.records(h, func(rec datafs.RecordHeader) error {
+func (ps *packSweep) markBefore(set *blobSet, marks []bool) error {
+	ps.r.w.Rewind()
+	_, err := ps.r.transactions(datafs.MagicLen, ps.r.end, func(h datafs.TxnHeader) (bool, error) {
+		return true, ps.r.records(h, func(rec datafs.RecordHeader) error {
 			set.mark(marks, rec)
 			return nil
 		})
@@ -287,8 +291,8 @@ func (s *Storage) ownsBlobDir() bool {
 
 // rolledBack filters unknown, the indexes in names of blobs without a record, down to the blobs of
 // rolled-back transactions.
-func (p *packer) rolledBack(names []blobstore.Name, unknown []int) ([]int, error) {
-	if !p.rollbacks || len(unknown) == 0 {
+func (ps *packSweep) rolledBack(names []blobstore.Name, unknown []int) ([]int, error) {
+	if !ps.rollbacks || len(unknown) == 0 {
 		return nil, nil
 	}
 	tids := make([]storage.TID, len(unknown))
@@ -300,8 +304,8 @@ func (p *packer) rolledBack(names []blobstore.Name, unknown []int) ([]int, error
 	logged := make(map[storage.TID]bool)
 	borders := make(map[int]bool) // indexes in tids that follow a logged transaction
 	first := storage.MaxTID
-	p.w.Rewind()
-	_, err := p.transactions(datafs.MagicLen, p.end, func(h datafs.TxnHeader) (bool, error) {
+	ps.r.w.Rewind()
+	_, err := ps.r.transactions(datafs.MagicLen, ps.r.end, func(h datafs.TxnHeader) (bool, error) {
 		first = min(first, h.TID)
 		if i, found := slices.BinarySearch(tids, h.TID); found {
 			logged[h.TID] = true
@@ -314,19 +318,19 @@ func (p *packer) rolledBack(names []blobstore.Name, unknown []int) ([]int, error
 		return nil, err
 	}
 	if len(unknown) == len(names) || len(borders) >= maxRollbacks {
-		p.s.log.Warn("keeping orphaned blobs: they may belong to another database", "backend", p.s.path,
-			"directory", p.s.blobs.Dir(), "blobs", len(unknown),
-			"hint", "to list them, run: "+cmdline.Build("fs", "check", "-live", "-blob-dir", cmdline.Path(p.s.blobs.Dir()), cmdline.Path(p.s.path)))
+		ps.r.s.log.Warn("keeping orphaned blobs: they may belong to another database", "backend", ps.r.s.path,
+			"directory", ps.r.s.blobs.Dir(), "blobs", len(unknown),
+			"hint", "to list them, run: "+cmdline.Build("fs", "check", "-live", "-blob-dir", cmdline.Path(ps.r.s.blobs.Dir()), cmdline.Path(ps.r.s.path)))
 		return nil, nil
 	}
 	gone := slices.DeleteFunc(unknown, func(i int) bool {
 		tid := names[i].TID
 		predatesLog := tid < first
-		isBeyondPack := tid > p.through && p.through < p.last
+		isBeyondPack := tid > ps.through && ps.through < ps.last
 		return logged[tid] || predatesLog || isBeyondPack
 	})
 	if len(gone) > 0 {
-		p.s.log.Info("removing blobs of rolled-back transactions", "backend", p.s.path, "blobs", len(gone))
+		ps.r.s.log.Info("removing blobs of rolled-back transactions", "backend", ps.r.s.path, "blobs", len(gone))
 	}
 	return gone, nil
 }
@@ -409,7 +413,7 @@ func (s *Storage) checkPackedLog(ctx context.Context) error {
 // finishSweep removes the sweep marker, and the old file unless it is to be kept.
 func (s *Storage) finishSweep() error {
 	if s.packs.dropOld {
-		if err := errors.Join(vfs.RemoveIfExists(s.data.FS, s.data.RealPath()+oldSuffix), s.removeOldSums()); err != nil {
+		if err := errors.Join(s.removeOldFile(), s.removeOldSums()); err != nil {
 			return err
 		}
 	}
@@ -458,13 +462,11 @@ func (s *Storage) sweepOldFile(ctx context.Context, old string) (n int, err erro
 	if err := s.checkPackedLog(ctx); err != nil {
 		return 0, err
 	}
-	info := f.Info()
-	p := &packer{s: s, ctx: ctx, f: f, w: datafs.Window{File: f, Buf: make([]byte, packBuffer)}}
-	p.grow(info.Size())
+	sweep := packSweep{r: new(s.newPackReader(ctx, f, f.Info().Size())), switched: true}
 	names, err := s.blobs.List(ctx)
 	if err != nil {
 		return 0, err
 	}
 	s.saveOldBlobSums()
-	return p.sweep(names, true, false)
+	return sweep.remove(names)
 }

@@ -2,39 +2,53 @@ package filestorage
 
 import (
 	"context"
-	"io"
-	"runtime"
 	"time"
 
-	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
-	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/progress"
 	"github.com/zeoraid/raidstorage/internal/disk/olddata"
-	"github.com/zeoraid/raidstorage/internal/format/oidindex"
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// A pack has these steps, and can be interrupted at any point:
+// A pack copies the records that are still needed to Data.fs.pack, and renames that file to Data.fs. A packer
+// runs these steps. Each has a type, which receives the result of the one before:
 //
-//   1. Read the log up to the pack time to find each object's current record (pack_scan.go).
-//   2. With garbage collection, follow the references from the root object and from all later
-//      records (pack_trace.go).
-//   3. Write the retained records to Data.fs.pack, followed by all later transactions with adjusted
+//   1. packScan reads the log up to the pack time to find each object's current record (pack_scan.go).
+//   2. packSelection adds the records that later back pointers need (pack_select.go). With garbage collection, a
+//      packSearch follows the references from the root object and from all later records (pack_trace.go).
+//   3. packCopy writes the selected records to Data.fs.pack, followed by all later transactions with adjusted
 //      pointers (pack_copy.go). Reads and commits continue. New commits are copied in further rounds
 //      until the backlog is small. The files that the previous pack has kept are removed first (pack_old.go).
-//   4. Acquire the commit lock, copy the backlog and fsync Data.fs.pack.
-//   5. Remove Data.fs.index, hard-link Data.fs to Data.fs.old, and fsync the
-//      directory. A complete Data.fs exists throughout. Python renames it instead, so that a crash
-//      can leave none.
-//   6. Rename Data.fs.pack to Data.fs, fsync the directory, switch to the new file and release the
-//      commit lock (pack_switch.go).
-//   7. Remove the blobs of dropped and rolled-back revisions (blob_pack.go).
+//   4. Under the commit lock, packCopy copies the backlog and fsyncs Data.fs.pack.
+//   5. packSwitch removes Data.fs.index, hard-links Data.fs to Data.fs.old, and fsyncs the
+//      directory (pack_switch.go).
+//   6. It renames Data.fs.pack to Data.fs, fsyncs the directory and switches the storage to the new file.
+//      The commit lock is then released.
+//   7. packSweep removes the blobs of dropped and rolled-back revisions (blob_pack.go).
 //
-// The rename in step 6 is the commit point. Before it, the database is unchanged, and the next open
-// removes Data.fs.pack. No commit may be acknowledged between the rename and the directory fsync,
-// because a crash could restore the old file without that commit.
+// All steps read the old file through one packInput (pack_input.go). FindGarbage and EstimatePack reuse
+// steps 1 and 2. A mirror runs step 1 in advance (pack_prescan.go), and pauses before step 4 (pack_stage.go).
+//
+// Invariants:
+//
+//   - A complete Data.fs exists throughout. Python renames it to Data.fs.old instead, so that a crash can
+//     leave none.
+//   - Every commit is in the new file, because the commit lock is held from step 4 until the switch.
+//   - No commit is acknowledged between the rename and the directory fsync, because a crash could restore
+//     the old file without that commit.
+//   - A pack that determines the garbage keeps every object that a commit refers to. If that object was not
+//     copied, the new file is discarded, and the pack restarts with the object marked. With decided
+//     garbage, this is the duty of the caller.
+//   - Damaged data does not decide what is removed, and stays recognizable (pack_damage.go).
+//   - After a concurrent truncation, the new file is not installed.
+//
+// A pack can be interrupted at any point. The rename in step 6 is the commit point:
+//
+//   - Up to step 4, the database is unchanged. The next Open removes Data.fs.pack; see removePackLeftovers.
+//   - In step 5, the next Open also removes Data.fs.old, which is only a second link, and rebuilds the index.
+//   - After the rename, the database is packed. The next Open rebuilds the index if it is still missing, and
+//     completes step 7; see unsweptSuffix.
 
 // Pack removes old revisions and, with opts.GC, unreachable objects. It implements
 // [storage.Packer] and follows the rules of Python's FileStorage: packing the same log to
@@ -79,20 +93,19 @@ func (s *Storage) Pack(ctx context.Context, opts storage.PackOptions) error {
 	}
 	defer leave()
 	start := time.Now()
-	p, err := s.resumePack(ctx, opts)
+	p, err := s.startPack(ctx, opts)
 	if p == nil || err != nil {
 		return err
 	}
-	defer p.src.Unpin()
-	p.rollbacks = s.ownsBlobDir()
+	defer p.in.close()
 	if err := p.pack(); err != nil {
 		return p.explain(err)
 	}
-	if err := p.cleanUp(); err != nil { // the file is packed regardless
+	if err := p.cleanUp(nil); err != nil { // the file is packed regardless
 		return err
 	}
 	s.log.Info("packed", "backend", s.path, "tid", opts.Through, "gc", opts.GC, "outcome", p.outcome,
-		"bytes_before", p.before, "bytes", p.after, "duration", time.Since(start), "commits_waited", p.locked)
+		"bytes_before", p.in.size, "bytes", p.after, "duration", time.Since(start), "commits_waited", p.locked)
 	return nil
 }
 
@@ -125,309 +138,223 @@ type packState struct {
 	interrupted bool
 }
 
-// packer is the state of one pack.
-type packer struct {
-	s           *Storage
-	ctx         context.Context
-	through     storage.TID
-	gc          bool
-	garbage     []storage.OID // objects to drop, if decided is set
-	decided     bool
-	finding     bool        // whether the run only finds garbage
-	src         *source     // the file being packed
-	f           io.ReaderAt // reads src
-	truncations uint64      // Storage.truncations at the start
-	last        storage.TID
-	end         int64         // end of the known part of the file
-	w           datafs.Window // reads the file sequentially
-	earlier     datafs.Window // reads the targets of back pointers
-
-	packPos  int64           // position of the first transaction after the pack time
-	unpacked bool            // whether a transaction before packPos is not packed yet
-	cur      *oidindex.Index // records that were current at the pack time; see also copyPacked
-	marks    *oidindex.Marks // reachable objects of cur; nil if nothing is collected
-	summer   *recordSummer   // nil except in a prescan
-	plainEnd int64           // from a prescan, or 0
-	tracers  []*tracer
-	search   search
-	sources  sourceCache
-	warmed   warmed
-	// referenceLimit, if not 0, replaces the limit of search.refs. Only tests set it.
+// packRequest is what the caller asks of a pack.
+type packRequest struct {
+	purpose       packPurpose
+	through       storage.TID
+	gc            bool // whether the pack determines the garbage
+	decided       bool // whether the caller has
+	garbage       []storage.OID
+	intactReplica bool // the garbage was found on a replica without damage; see pack_damage.go
+	// referenceLimit, if not 0, replaces the limit of packSearch.refs. Only tests set it.
 	referenceLimit int64
-	// kept holds the retained records before packPos that later back pointers refer to. It maps
-	// their old positions to their new ones, or to 0 until they are copied.
-	kept map[int64]int64
-	// repeated holds the objects of the records in kept. It is set only when finding or estimating.
-	repeated map[storage.OID]bool
-	later    *laterRefs // nil except in FindKept
+}
 
-	// See pack_damage.go.
-	intactReplica bool                 // the garbage was found on a replica without damage
-	refusal       error                // caused by the first damage up to the pack time
-	retained      map[storage.OID]bool // objects with records that are in kept because of damage
-	warned        bool                 // damage has been logged
+type packPurpose int
 
-	scratch   [datafs.MaxRecordHeaderLen]byte // a local array would be allocated for each transaction
-	out       *logfile.Replacement
-	sums      datafs.Window // reads transactions for their checksums
-	copying   int64         // old position of the transaction being copied
-	integrity integrity     // of that transaction
-	// damagedSources caches sourceDamaged, by the transactions' old positions.
-	damagedSources map[int64]bool
-	header         []byte           // header of the transaction being copied, if it has a checksum
-	index          *oidindex.Index  // index of the new file; converted from cur, which becomes nil
-	newPackPos     int64            // position in the new file that corresponds to packPos
-	shifts         []shift          // displacements of the records after packPos
-	entries        []oidindex.Entry // records of the transaction being copied
-	indexed        bool             // whether the index of the new file is staged
+const (
+	toPack packPurpose = iota
+	toEstimate
+	toFindGarbage
+)
+
+func newPackRequest(opts storage.PackOptions, purpose packPurpose) packRequest {
+	return packRequest{
+		purpose: purpose, through: opts.Through, gc: opts.GC && !opts.Decided, decided: opts.Decided, garbage: opts.Garbage,
+		intactReplica: opts.Decided && (opts.GC || len(opts.Garbage) > 0),
+	}
+}
+
+// packer runs the steps of one pack.
+type packer struct {
+	s   *Storage
+	in  *packInput
+	out *logfile.Replacement // the new file of the latest attempt, or nil
 
 	keepsOld  bool // whether to keep the old files unless the pack frees something; see pack_old.go
 	rollbacks bool // whether to remove the blobs of rolled-back transactions
 
-	// A pack makes two passes: it reads the log, and then follows the references or copies the log.
-	step     *progress.Step // nil if the caller does not follow the progress
-	advance  int64          // the work done, in bytes of the log
-	skipped  int64          // the work that belongs to another call; see pack_prescan.go
-	sweeping *progress.Step // follows the removal of blobs at the end of a staged pack
+	// For the log message.
+	outcome string
+	after   int64 // size of the file
+	locked  time.Duration
+}
 
-	unyielded int64 // bytes of records since the pack last let other goroutines run
+// The outcomes of a pack.
+const (
+	outcomePacked        = "packed"
+	outcomeTooEarly      = "no transactions before the pack time"
+	outcomeRedundant     = "redundant: already packed to this time or later, or nothing was committed since"
+	outcomeNothingToFree = "nothing to free"
+)
 
-	outcome       string
-	before, after int64
-	locked        time.Duration
+// startPack completes the sweep of an interrupted pack, and returns the packer for the next one, which
+// then counts as its repetition. It returns nil if the storage has no objects. The caller holds s.packs.lock,
+// and must close the packer's input.
+func (s *Storage) startPack(ctx context.Context, opts storage.PackOptions) (*packer, error) {
+	interrupted := s.packs.interrupted || exists(s.path+unsweptSuffix)
+	s.packs.interrupted = false
+	s.resumeSweep(ctx)
+	in, err := s.openPackInput(ctx, newPackRequest(opts, toPack))
+	if in == nil || err != nil {
+		return nil, err
+	}
+	repeats := interrupted || olddata.IsRepeating(ctx)
+	return &packer{s: s, in: in, keepsOld: repeats && !s.packs.dropOld, rollbacks: s.ownsBlobDir(), after: in.size}, nil
 }
 
 // maxPackAttempts bounds how often concurrent commits can restart a pack.
 const maxPackAttempts = 4
 
-// newPacker returns nil if the storage has no objects.
-func (s *Storage) newPacker(ctx context.Context, opts storage.PackOptions) (*packer, error) {
-	s.mu.RLock()
-	defer s.mu.RUnlock()
-	if err := s.writableLocked(); err != nil {
-		return nil, err
-	}
-	if s.index.Len() == 0 {
-		return nil, nil
-	}
-	p := &packer{
-		s: s, ctx: ctx, through: opts.Through, gc: opts.GC && !opts.Decided, garbage: opts.Garbage, decided: opts.Decided, src: s.pinLocked(), truncations: s.truncations.Load(), last: s.last,
-		kept: make(map[int64]int64), before: s.end, step: progress.StepOf(ctx),
-	}
-	p.intactReplica = opts.Decided && (opts.GC || len(opts.Garbage) > 0)
-	p.f = p.src
-	p.w = datafs.Window{File: p.f, Buf: make([]byte, packBuffer)}
-	p.earlier = datafs.Window{File: p.f, Grows: true}
-	p.sources.limit = sourceCacheBytes + sourceCachePerObject*int64(s.index.Len())
-	p.grow(s.stableEndLocked())
-	return p, nil
-}
-
-// stableEndLocked returns the end of the transactions whose status is final in the file. It
-// excludes deferred transactions, which are visible but still have status 'c'.
-func (s *Storage) stableEndLocked() int64 {
-	if deferred := s.queue.Deferred(); len(deferred) > 0 {
-		return min(deferred[0].Pos, s.end)
-	}
-	return s.end
-}
-
-// grow extends the known part of the file to end.
-func (p *packer) grow(end int64) {
-	p.end = end
-	p.w.End, p.earlier.End = end, end
-	p.w.Discard()
-}
-
-// packBuffer is the size of a pack's reads and writes.
-const packBuffer = datafs.PassWindowSize
-
+// pack performs steps 1 to 6.
 func (p *packer) pack() error {
-	if nothing, err := p.read(); nothing || err != nil {
+	sel, err := p.selectRecords()
+	if sel == nil || err != nil {
 		return err
 	}
-	for range maxPackAttempts {
-		if p.cur == nil { // consumed by the previous attempt
-			if err := p.readToPackTime(); err != nil {
+	for attempt := range maxPackAttempts {
+		if attempt > 0 {
+			if err := sel.rescan(); err != nil {
 				return err
 			}
 		}
-		if p.marks != nil && !p.decided {
-			if err := p.markReachable(); err != nil {
+		if sel.search != nil {
+			if err := sel.search.markReachable(); err != nil {
 				return err
 			}
+			sel.search.freeReferences()
 		}
-		p.search = search{} // frees the references
-		again, err := p.rewrite()
-		if !again || err != nil {
+		if again, err := p.rewrite(sel); !again || err != nil {
 			return err
 		}
 	}
 	return &storage.InvalidError{Op: "pack", Reason: "unreachable objects keep being referenced again during the pack; pack to an earlier time"}
 }
 
-// read scans the known part of the log and reports whether there is nothing to pack.
-func (p *packer) read() (nothing bool, err error) {
-	if err := p.readToPackTime(); err != nil {
+// selectRecords performs step 1, and step 2 up to the search. It returns nil if there is nothing to pack.
+func (p *packer) selectRecords() (sel *packSelection, err error) {
+	sel, p.outcome, err = p.in.selectRecords()
+	if p.outcome == outcomeTooEarly {
+		p.rollbacks = false // they lie between the first transaction and the pack time
+	}
+	return sel, err
+}
+
+// rewrite performs steps 3 to 6. It returns true if a concurrent commit refers to
+// an object that was not copied. The pack must then restart with that object marked.
+func (p *packer) rewrite(sel *packSelection) (again bool, err error) {
+	defer p.discard()
+	c, err := p.copyAll(sel)
+	if c == nil || err != nil {
 		return false, err
 	}
-	if p.packPos == datafs.MagicLen {
-		p.leaveUnchanged("no transactions before the pack time")
-		return true, nil
+	if again, err := c.catchUp(); again || err != nil {
+		return again, err
 	}
-	redundant, err := p.redundant()
+	return p.switchOver(c)
+}
+
+// copyAll copies the known part of the log to a new file. It returns nil if there is nothing to free. The
+// caller must call discard in any case.
+func (p *packer) copyAll(sel *packSelection) (*packCopy, error) {
+	s, in := p.s, p.in
+	p.outcome = outcomeNothingToFree // until the switch
+	if nothing, err := p.repeatsInVain(sel); nothing || err != nil {
+		return nil, err
+	}
+	if err := s.removeOld(in.ctx, in.interrupted); err != nil { // frees the space first, as Python does
+		return nil, err
+	}
+	out, err := s.data.NewReplacement(s.sync, in.src.Coverage().Uncompared || !in.src.Checks())
+	if err != nil {
+		return nil, s.ioError("pack: create", err)
+	}
+	p.out = out
+	c := &packCopy{in: in, sel: sel, out: out}
+	if nothing, err := c.copyAll(); nothing || err != nil {
+		return nil, err
+	}
+	return c, nil
+}
+
+// repeatsInVain reports whether p repeats a pack that has left an old file, and would free nothing.
+func (p *packer) repeatsInVain(sel *packSelection) (bool, error) {
+	if !p.keepsOld || !exists(p.s.data.RealPath()+oldSuffix) {
+		return false, nil
+	}
+	before := p.in.progress
+	defer func() { p.in.progress = before }()
+	p.in.progress.step = nil // the progress does not allow for this pass
+	return (&estimate{in: p.in, sel: sel}).run()
+}
+
+// switchOver performs steps 4 to 6 under the commit lock. Its result is that of rewrite.
+func (p *packer) switchOver(c *packCopy) (again bool, err error) {
+	s := p.s
+	if err := s.queue.LockDrained(p.in.ctx); err != nil {
+		return false, err
+	}
+	defer s.queue.Unlock()
+	start := time.Now()
+	defer func() { p.locked += time.Since(start) }()
+	s.mu.RLock()
+	end, err := s.end, s.writableLocked()
+	s.mu.RUnlock()
 	if err != nil {
 		return false, err
 	}
-	if redundant && len(p.garbage) == 0 {
-		p.leaveUnchanged("redundant: already packed to this time or later, or nothing was committed since")
-		return true, nil
+	if again, err := c.complete(end); again || err != nil {
+		return again, err
 	}
-	if err := p.startMarks(); err != nil {
+	sw := packSwitch{s: s, old: p.in.src, packPos: c.sel.packPos, out: c.out, index: c.index}
+	if err := sw.run(); err != nil {
+		if s.writable() == nil {
+			s.trySaveSums() // they were removed
+		}
 		return false, err
 	}
-	return false, p.readLater(max(p.packPos, p.plainEnd))
+	p.outcome, p.after = outcomePacked, c.out.Pos()
+	return false, nil
 }
 
-// startMarks marks the root object or, if the garbage is decided, all other objects.
-func (p *packer) startMarks() error {
-	switch {
-	case p.decided && len(p.garbage) > 0:
-		p.marks = oidindex.NewMarks(p.cur)
-		p.marks.AddAllBut(p.garbage)
-	case p.refusal != nil:
-		return p.refusal
-	case p.gc && p.cur.Len() > 0:
-		if p.cur.Get(0) == 0 {
-			return &storage.InvalidError{Op: "pack", Reason: "there was no root object at the pack time, so all objects would be garbage"}
-		}
-		p.marks = oidindex.NewMarks(p.cur)
-		p.marks.Add(0)
-		if p.end > traceSpan {
-			p.w.Buf = make([]byte, traceSpan)
-			p.w.Discard()
-		}
-	}
-	return nil
-}
-
-// leaveUnchanged records an outcome that leaves the file unchanged.
-func (p *packer) leaveUnchanged(outcome string) {
-	p.outcome, p.after = outcome, p.before
-}
-
-// interrupted returns an error if the storage is closing or the context is done.
-func (p *packer) interrupted() error {
-	select {
-	case <-p.s.closing:
-		return storage.ErrClosed
-	default:
-		return p.ctx.Err()
+// discard stops the writer, and removes the new file unless the storage has adopted it.
+func (p *packer) discard() {
+	if p.out != nil {
+		p.out.Close()
+		_ = p.s.saver.Unstage() // the next open tries again
 	}
 }
 
-// explain returns the cause of the failure err. After a concurrent truncation, that is the
-// truncation, and not the apparent damage.
+// explain is like packInput.explain. A truncation after the switch concerns another file.
 func (p *packer) explain(err error) error {
-	s := p.s
-	if s.truncations.Load() == p.truncations || p.out.Installed() {
+	if p.out.Installed() {
 		return err
 	}
-	s.mu.RLock()
-	defer s.mu.RUnlock()
-	return &storage.TIDOrderError{TID: p.last, Last: s.last}
+	return p.in.explain(err)
 }
 
-// transactions calls visit for each transaction from pos up to to, until visit returns false. It
-// returns the position at which it stopped.
-func (p *packer) transactions(pos, to int64, visit func(datafs.TxnHeader) (bool, error)) (int64, error) {
-	for pos < to {
-		if err := p.interrupted(); err != nil {
-			return 0, err
-		}
-		h, bad, err := p.w.Header(pos)
-		if err := p.s.readError(bad, err); err != nil {
-			return 0, err
-		}
-		if h.Status == datafs.StatusCheckpoint {
-			return 0, p.s.corrupt(&datafs.Defect{Pos: pos, TID: h.TID, Reason: "unfinished transaction before the end of the file"})
-		}
-		more, err := visit(h)
-		if !more || err != nil {
-			return pos, err
-		}
-		bad, err = p.w.Trailer(h)
-		if err := p.s.readError(bad, err); err != nil {
-			return 0, err
-		}
-		p.report(h.Next() - pos)
-		pos = h.Next()
-	}
-	return pos, nil
-}
-
-// report adds the work for n bytes of the log to the pack's progress.
-func (p *packer) report(n int64) {
-	if p.advance/datafs.ProgressInterval != (p.advance+n)/datafs.ProgressInterval {
-		deadline.Report(p.ctx)
-	}
-	p.advance += n
-	p.step.Report(p.advance, 2*p.end-p.skipped)
-}
-
-// records calls visit for each record of the transaction with header h.
-func (p *packer) records(h datafs.TxnHeader, visit func(datafs.RecordHeader) error) error {
-	const often = 4096
-	var rec datafs.RecordHeader
-	for pos, n := h.Records(), 1; pos < h.End(); n++ {
-		if bad, err := p.w.ReadRecord(&rec, pos, &h); bad != nil || err != nil {
-			return p.s.readError(bad, err)
-		}
-		if pos >= p.warmed.to || pos < p.warmed.from {
-			p.warm(pos, h.End())
-		}
-		if p.unyielded += rec.Length(); p.unyielded >= packBuffer {
-			p.unyielded = 0
-			runtime.Gosched() // with few processors, a load would otherwise wait 10 ms for a preemption
-		}
-		if n%often == 0 {
-			if err := p.interrupted(); err != nil {
-				return err
-			}
-		}
-		if err := visit(rec); err != nil {
+// cleanUp ends a pack that has succeeded, even if it has left the file unchanged. It completes or removes the
+// old files, and performs step 7. step follows the removal of blobs, and may be nil.
+func (p *packer) cleanUp(step *progress.Step) error {
+	s, in := p.s, p.in
+	defer s.packs.oldFiles.Forget()
+	switched := p.out.Installed()
+	unswept := exists(s.path + unsweptSuffix) // the old file may then be the only complete one
+	if switched {
+		s.saveOldSums(in.src)
+		s.saveOldBlobSums()
+	} else if !p.keepsOld && !unswept {
+		if err := s.removeOld(in.ctx, in.interrupted); err != nil {
 			return err
 		}
-		pos = rec.Next()
 	}
-	return nil
-}
-
-// dataSource follows back pointers to the record that holds the data. The size of the result is 0
-// for a deletion.
-func (p *packer) dataSource(rec datafs.RecordHeader) (_ datafs.RecordHeader, err error) {
-	for rec.Back != 0 && err == nil {
-		rec, err = p.target(rec)
+	mayFreeBlobs := switched || p.rollbacks && !in.truncated()
+	if s.blobs == nil || !mayFreeBlobs {
+		return nil
 	}
-	return rec, err
-}
-
-// target returns the record to which the back pointer of rec points.
-func (p *packer) target(rec datafs.RecordHeader) (next datafs.RecordHeader, err error) {
-	if held := p.sources.targets[rec.Back]; held != nil {
-		next = held.RecordHeader
-	} else if next, err = p.recordIn(p.f, rec.Back, rec.Pos); err != nil {
-		return rec, err
+	sweep := packSweep{
+		r: &in.packReader, switched: switched, keep: !s.packs.dropOld, step: step,
+		rollbacks: p.rollbacks, through: in.req.through, last: in.last,
 	}
-	if next.OID != rec.OID {
-		return rec, p.s.corrupt(&datafs.Defect{Pos: rec.Back, OID: rec.OID, TID: next.TID, Reason: "expected a record of this object, found a record of another object"})
-	}
-	return next, nil
-}
-
-// stableEnd is Storage.stableEndLocked for a caller that does not hold mu.
-func (p *packer) stableEnd() int64 {
-	p.s.mu.RLock()
-	defer p.s.mu.RUnlock()
-	return p.s.stableEndLocked()
+	return sweep.run()
 }

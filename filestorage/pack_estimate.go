@@ -25,71 +25,71 @@ func (s *Storage) EstimatePack(ctx context.Context, opts storage.PackOptions) (s
 		return none, err
 	}
 	defer leave()
-	p, err := s.newPacker(ctx, opts)
-	if p == nil || err != nil {
+	in, err := s.openPackInput(ctx, newPackRequest(opts, toEstimate))
+	if in == nil || err != nil {
 		return none, err
 	}
-	defer p.src.Unpin()
-	p.repeated = make(map[storage.OID]bool)
-	nothing, err := p.read()
-	if err == nil && !nothing && p.marks != nil && !p.decided {
-		err = p.markReachable()
+	defer in.close()
+	sel, _, err := in.selectRecords()
+	e, nothing := estimate{in: in, sel: sel}, sel == nil
+	if err == nil && !nothing {
+		err = sel.markReachable()
 	}
-	e := estimate{packer: p}
 	if err == nil && !nothing {
 		nothing, err = e.run()
 	}
-	if err == nil && s.truncations.Load() != p.truncations {
+	if err == nil && in.truncated() {
 		err = errTruncated
 	}
 	switch {
 	case err != nil:
-		return none, p.explain(err)
+		return none, in.explain(err)
 	case nothing:
 		return none, nil
 	}
 	return e.tally.Estimate(opts.Through, e.freed), nil
 }
 
-// estimate simulates copyToPackTime and copyLater.
+// estimate simulates a packCopy.
 type estimate struct {
-	*packer
+	in    *packInput
+	sel   *packSelection
 	tally packtally.Tally
 	freed int64
 }
 
-// run computes the estimate. Like copyAll, it reports whether there is nothing to free.
+// run computes the estimate. Like packCopy.copyAll, it reports whether there is nothing to free.
 func (e *estimate) run() (nothing bool, err error) {
 	newPack := int64(datafs.MagicLen)
-	e.w.Rewind()
-	err = e.passToPackTime(func(h datafs.TxnHeader) error {
+	e.in.w.Rewind()
+	err = e.sel.pass(e.in, e.sel.marks, func(h datafs.TxnHeader) error {
 		n, err := e.packed(h)
 		newPack += n
 		return err
 	})
-	if err != nil || newPack == e.packPos {
+	if err != nil || newPack == e.sel.packPos {
 		return true, err
 	}
-	e.freed = e.packPos - newPack
-	_, err = e.transactions(e.packPos, e.end, func(h datafs.TxnHeader) (bool, error) {
-		return true, e.records(h, e.later)
+	e.freed = e.sel.packPos - newPack
+	_, err = e.in.transactions(e.sel.packPos, e.in.end, func(h datafs.TxnHeader) (bool, error) {
+		return true, e.in.records(h, e.later)
 	})
 	return false, err
 }
 
 // packed returns the new length of a transaction before the pack time, or 0 if it is dropped.
 func (e *estimate) packed(h datafs.TxnHeader) (length int64, err error) {
-	stays := e.decided && h.Next() == e.packPos // see storage.PackOptions
-	err = e.passRecords(h, func(rec datafs.RecordHeader) error {
-		if !e.keeps(&rec) {
+	stays := e.in.req.decided && h.Next() == e.sel.packPos // see storage.PackOptions
+	err = e.in.sources.passRecords(h, nil, func(rec datafs.RecordHeader) error {
+		if !e.sel.keeps(&rec) {
 			return e.drop(rec)
 		}
-		source, err := e.dataSource(rec)
+		source, err := e.in.sources.dataSource(rec)
 		if err != nil {
 			return err
 		}
-		if _, later := e.kept[rec.Pos]; later {
-			e.kept[rec.Pos] = rec.Pos // any nonzero position marks it as copied
+		if _, later := e.sel.kept[rec.Pos]; later {
+			e.sel.kept[rec.Pos] = rec.Pos // any nonzero position marks it as copied
 		}
 		stays = true
 		length += datafs.RecordLen(source.Size)
@@ -103,23 +103,20 @@ func (e *estimate) packed(h datafs.TxnHeader) (length int64, err error) {
 
 // drop counts a dropped record.
 func (e *estimate) drop(rec datafs.RecordHeader) error {
-	garbage := e.marks != nil && e.cur.Get(rec.OID) == rec.Pos && !e.marks.Has(rec.OID) && !e.repeated[rec.OID]
+	garbage := e.sel.marks != nil && e.sel.cur.Get(rec.OID) == rec.Pos && !e.sel.marks.Has(rec.OID) && !e.sel.repeated[rec.OID]
 	var data []byte
-	source, err := e.dataSource(rec)
+	source, err := e.in.sources.dataSource(rec)
 	if _, damaged := errors.AsType[*storage.CorruptError](err); damaged {
 		source.Size, data = 0, []byte{} // this would not stop a pack either
 	} else if err != nil {
 		return err
 	}
-	if held := e.sources.data(&source); source.Size > 0 && held != nil {
+	if held := e.in.sources.data(&source); source.Size > 0 && held != nil {
 		data = held[:min(len(held), pickleref.MaxClassPickle)]
 	} else if source.Size > 0 {
-		w := &e.w
-		if source.Pos < w.Start() {
-			w = &e.earlier
-		}
+		w := e.in.sources.windowFor(&source)
 		if data, err = w.At(source.Data(), int(min(source.Size, pickleref.MaxClassPickle))); err != nil {
-			return e.s.ioError("read", err)
+			return e.in.s.ioError("read", err)
 		}
 	}
 	// A pointer to a deletion is an undone creation.
@@ -130,10 +127,10 @@ func (e *estimate) drop(rec datafs.RecordHeader) error {
 // later accounts for a record after the pack time, which grows if the target of its back pointer is
 // dropped.
 func (e *estimate) later(rec datafs.RecordHeader) error {
-	if rec.Size != 0 || rec.Back == 0 || rec.Back >= e.packPos || e.kept[rec.Back] != 0 {
+	if rec.Size != 0 || rec.Back == 0 || rec.Back >= e.sel.packPos || e.sel.kept[rec.Back] != 0 {
 		return nil
 	}
-	source, err := e.dataSource(rec)
+	source, err := e.in.sources.dataSource(rec)
 	if err == nil {
 		e.freed -= datafs.RecordLen(source.Size) - datafs.RecordLen(0)
 	}

@@ -10,13 +10,13 @@ import (
 
 // FindGarbageWithin is FindGarbage with at most limit bytes of references in memory.
 func FindGarbageWithin(ctx context.Context, s *Storage, through storage.TID, limit int64) ([]storage.OID, error) {
-	p, err := s.newPacker(ctx, storage.PackOptions{Through: through, GC: true})
+	in, err := s.openPackInput(ctx, packRequest{purpose: toFindGarbage, through: through, gc: true, referenceLimit: limit})
 	if err != nil {
 		return nil, err
 	}
-	defer p.src.Unpin()
-	p.finding, p.repeated, p.referenceLimit = true, make(map[storage.OID]bool), limit
-	return p.find(func(context.Context) error { return nil })
+	defer in.close()
+	garbage, _, err := in.findGarbage(func(context.Context) error { return nil }, nil)
+	return garbage, err
 }
 
 // WritePackIndex writes the index file of a pack with n objects.

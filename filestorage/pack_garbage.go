@@ -2,7 +2,6 @@ package filestorage
 
 import (
 	"context"
-	"errors"
 	"maps"
 	"slices"
 
@@ -26,92 +25,112 @@ func (s *Storage) findGarbage(ctx context.Context, through storage.TID, decide f
 		return nil, nil, err
 	}
 	defer leave()
-	p, err := s.newPacker(ctx, storage.PackOptions{Through: through, GC: true})
+	in, err := s.openPackInput(ctx, packRequest{purpose: toFindGarbage, through: through, gc: true})
 	if err != nil {
 		return nil, nil, err
 	}
-	if p == nil { // there are no objects
+	if in == nil { // there are no objects
 		return nil, nil, decide(ctx)
 	}
-	defer p.src.Unpin()
-	p.finding, p.repeated, p.later = true, make(map[storage.OID]bool), later
-	garbage, err = p.find(decide)
-	if failed, ok := errors.AsType[*decideError](err); ok {
-		return nil, nil, failed.err
-	}
-	if err == nil {
-		err = p.checkNoneLost()
-	}
-	if err == nil && later != nil && p.marks != nil {
-		kept, err = p.keptByLater()
-	}
-	if err != nil {
-		return nil, nil, p.explain(err)
+	defer in.close()
+	if garbage, kept, err = in.findGarbage(decide, later); err != nil {
+		return nil, nil, in.explain(err)
 	}
 	return garbage, kept, nil
+}
+
+// findGarbage performs steps 1 and 2 of a pack.
+func (in *packInput) findGarbage(decide func(context.Context) error, later *laterRefs) (garbage, kept []storage.OID, err error) {
+	f, err := startGarbageFinder(in, later)
+	if err != nil {
+		return nil, nil, err
+	}
+	for range maxCatchUpRounds {
+		now := in.stableEnd()
+		if now-in.end <= smallBacklog {
+			break
+		}
+		if err := f.readUpTo(now); err != nil {
+			return nil, nil, err
+		}
+	}
+	in.progress.step.Report(1, 1) // a search that needed no second pass has reported only half
+	if err := f.decideAndReadRest(decide); err != nil {
+		return nil, nil, err
+	}
+	if err := in.checkNoneLost(); err != nil || f.marks == nil {
+		return nil, nil, err
+	}
+	garbage = f.marks.Unmarked(f.repeated)
+	if later != nil {
+		kept, err = f.keptByLater()
+	}
+	return garbage, kept, err
+}
+
+// garbageFinder keeps a selection up to date with concurrent commits, and copies nothing.
+type garbageFinder struct{ *packSelection }
+
+// startGarbageFinder marks the reachable objects in the known part of the log.
+func startGarbageFinder(in *packInput, later *laterRefs) (f garbageFinder, _ error) {
+	scan, err := in.scan(true)
+	if err != nil {
+		return f, err
+	}
+	f.packSelection = newPackSelection(in, scan)
+	f.later = later
+	late, err := scan.packedLater(in)
+	if err == nil && !late { // a later pack may have removed references
+		err = f.startMarks()
+	}
+	if err != nil {
+		return f, err
+	}
+	if later != nil && f.marks != nil {
+		if err := f.markReachable(); err != nil {
+			return f, err
+		}
+		later.atPackTime = f.marks.CloneFollowed()
+	}
+	return f, f.markFrom(scan.packPos)
+}
+
+// markFrom marks the objects that are reachable from the known transactions from pos on.
+func (f garbageFinder) markFrom(pos int64) error {
+	if err := f.readLater(pos); err != nil {
+		return err
+	}
+	return f.markReachable()
+}
+
+// readUpTo extends the known part of the log to end, and marks what the new transactions reach.
+func (f garbageFinder) readUpTo(end int64) error {
+	from := f.in.end
+	f.in.grow(end)
+	return f.markFrom(from)
+}
+
+// decideAndReadRest calls decide, which may block commits, and reads the transactions up to then.
+func (f garbageFinder) decideAndReadRest(decide func(context.Context) error) error {
+	if f.search != nil {
+		f.search.noPass = true
+	}
+	if err := decide(f.in.ctx); err != nil {
+		return &decideError{err}
+	}
+	if err := f.readUpTo(f.in.stableEnd()); err != nil {
+		return err
+	}
+	if f.in.truncated() {
+		return errTruncated
+	}
+	return nil
 }
 
 // decideError wraps an error from the caller's decide function.
 type decideError struct{ err error }
 
 func (e *decideError) Error() string { return e.err.Error() }
-
-func (p *packer) find(decide func(context.Context) error) ([]storage.OID, error) {
-	if err := p.readToPackTime(); err != nil {
-		return nil, err
-	}
-	late, err := p.packedLater()
-	if err == nil && !late { // a later pack may have removed references
-		err = p.startMarks()
-	}
-	if err != nil {
-		return nil, err
-	}
-	if p.later != nil && p.marks != nil {
-		if err := p.markReachable(); err != nil {
-			return nil, err
-		}
-		p.later.atPackTime = p.marks.CloneFollowed()
-	}
-	read := func(from int64) error {
-		if err := p.readLater(from); err != nil || p.marks == nil {
-			return err
-		}
-		return p.markReachable()
-	}
-	if err := read(p.packPos); err != nil {
-		return nil, err
-	}
-	rest := func(to int64) error {
-		from := p.end
-		p.grow(to)
-		return read(from)
-	}
-	for range maxCatchUpRounds {
-		now := p.stableEnd()
-		if now-p.end <= smallBacklog {
-			break
-		}
-		if err := rest(now); err != nil {
-			return nil, err
-		}
-	}
-	p.step.Report(1, 1) // a search that needed no second pass has reported only half
-	p.search.noPass = true
-	if err := decide(p.ctx); err != nil {
-		return nil, &decideError{err}
-	}
-	if err := rest(p.stableEnd()); err != nil {
-		return nil, err
-	}
-	if p.s.truncations.Load() != p.truncations {
-		return nil, errTruncated
-	}
-	if p.marks == nil {
-		return nil, nil
-	}
-	return p.marks.Unmarked(p.repeated), nil
-}
 
 // FindKept models Python's pack (findReachable in ZODB's fspack.py), which drops some objects that
 // Pack keeps. Python follows references from the root object as of the pack time. Of the later
@@ -137,32 +156,32 @@ type laterRefs struct {
 }
 
 // keptByLater returns, in ascending order, the objects whose revision at the pack time Pack keeps
-// and Python would drop. p.marks must hold all reachable objects, and is replaced.
-func (p *packer) keptByLater() ([]storage.OID, error) {
-	kept := p.marks.AddedSince(p.later.atPackTime, p.repeated)
+// and Python would drop. f.marks must hold all reachable objects, and is replaced.
+func (f garbageFinder) keptByLater() ([]storage.OID, error) {
+	kept := f.marks.AddedSince(f.later.atPackTime, f.repeated)
 	if len(kept) == 0 {
 		return nil, nil
 	}
-	stay, err := p.markLikePython()
+	stay, err := f.markLikePython()
 	if err != nil {
 		return nil, err
 	}
 	return slices.DeleteFunc(kept, func(oid storage.OID) bool {
 		if repeated, ok := stay[oid]; ok {
-			return slices.Contains(repeated, p.cur.Get(oid))
+			return slices.Contains(repeated, f.cur.Get(oid))
 		}
-		return p.marks.Has(oid)
+		return f.marks.Has(oid)
 	}), nil
 }
 
 // markLikePython marks the objects that Python reaches. For the objects in stay, Python keeps the
 // listed revisions, which may not include the one that was current at the pack time.
-func (p *packer) markLikePython() (stay map[storage.OID][]int64, err error) {
-	then := p.later.atPackTime
+func (f garbageFinder) markLikePython() (stay map[storage.OID][]int64, err error) {
+	then := f.later.atPackTime
 	stay = make(map[storage.OID][]int64)
 	repeated := make(map[oidindex.Entry]bool)
 	var roots []oidindex.Entry
-	for _, e := range p.later.repeats {
+	for _, e := range f.later.repeats {
 		_, again := stay[e.OID]
 		switch {
 		case !again && !then.Has(e.OID):
@@ -178,12 +197,12 @@ func (p *packer) markLikePython() (stay map[storage.OID][]int64, err error) {
 	for oid := range maps.Keys(stay) {
 		then.AddLeaf(oid)
 	}
-	p.marks, p.tracers = then, nil
-	p.search.refs = oidindex.References{} // they omit objects that only the replaced marks have
+	f.marks = then
+	f.search.replaceMarks(then)
 	for batch := range slices.Chunk(roots, oidindex.MarkBatch) {
-		if err := p.trace(batch); err != nil {
+		if err := f.search.trace(batch); err != nil {
 			return nil, err
 		}
 	}
-	return stay, p.markReachable()
+	return stay, f.markReachable()
 }

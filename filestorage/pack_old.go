@@ -2,10 +2,14 @@ package filestorage
 
 import (
 	"context"
+	"errors"
+	"os"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
 	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
-	"github.com/zeoraid/raidstorage/internal/disk/olddata"
+	"github.com/zeoraid/raidstorage/filestorage/internal/indexsaver"
+	"github.com/zeoraid/raidstorage/filestorage/internal/vfs"
+	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -13,29 +17,14 @@ import (
 // new file removes them first, to make room. Any other removes them when it ends. The exception is a pack
 // that only repeats the one which has left them; see olddata.Repeating.
 
-// resumePack completes the sweep of an interrupted pack, and returns the packer for the next one, which
-// then counts as its repetition. Like newPacker, it may return nil. The caller holds s.packs.lock.
-func (s *Storage) resumePack(ctx context.Context, opts storage.PackOptions) (*packer, error) {
-	interrupted := s.packs.interrupted || exists(s.path+unsweptSuffix)
-	s.packs.interrupted = false
-	s.resumeSweep(ctx)
-	p, err := s.newPacker(ctx, opts)
-	if p != nil {
-		repeats := interrupted || olddata.IsRepeating(ctx)
-		p.keepsOld = repeats && !s.packs.dropOld
-	}
-	return p, err
-}
-
 // removeOld removes the files from before the previous pack.
-func (p *packer) removeOld() error {
-	s := p.s
+func (s *Storage) removeOld(ctx context.Context, interrupted func() error) error {
 	defer s.packs.oldFiles.Forget()
-	if err := p.removeReal(oldSuffix); err != nil {
+	if err := s.removeOldFile(); err != nil {
 		return s.ioError("pack: remove the old file", err)
 	}
 	if s.blobs != nil {
-		if err := s.blobs.RemoveOld(p.ctx, s.blobsInLog(p.ctx), p.interrupted); err != nil {
+		if err := s.blobs.RemoveOld(ctx, s.blobsInLog(ctx), interrupted); err != nil {
 			return err
 		}
 	}
@@ -43,6 +32,11 @@ func (p *packer) removeOld() error {
 		return s.ioError("pack: remove the checksums of the old file", err)
 	}
 	return nil
+}
+
+// removeOldFile removes Data.fs.old, if it exists.
+func (s *Storage) removeOldFile() error {
+	return vfs.RemoveIfExists(s.data.FS, s.data.RealPath()+oldSuffix)
 }
 
 // blobsInLog returns a function that reports whether the log may have the record of a blob. It reads the revisions of an
@@ -89,29 +83,53 @@ func (s *Storage) serialsOf(ctx context.Context, oid storage.OID) (map[storage.T
 	}
 }
 
-// repeatsInVain reports whether p repeats a pack that has left an old file, and would free nothing.
-func (p *packer) repeatsInVain() (bool, error) {
-	if !p.keepsOld || !exists(p.s.data.RealPath()+oldSuffix) {
-		return false, nil
+// Data.fs.old has its own sums, because a restore can copy it and its blobs (rule V16). A pack succeeds without them, since
+// it may be what frees the disk. Those that another program's pack leaves are recognized like any of an earlier file.
+
+// linkOldSums gives the old file the sums that were saved last, in case the pack is interrupted. It writes no data,
+// because the caller holds the commit lock.
+func (s *Storage) linkOldSums() {
+	if !s.packs.dropOld {
+		_ = os.Link(s.path+indexsaver.SumsSuffix, s.data.RealPath()+oldSuffix+indexsaver.SumsSuffix) // saveOldSums follows
 	}
-	step, advance := p.step, p.advance
-	defer func() { p.step, p.advance = step, advance }()
-	p.step = nil // the progress does not allow for this pass
-	return (&estimate{packer: p}).run()
 }
 
-// cleanUp is the last step of a pack that has succeeded.
-func (p *packer) cleanUp() error {
-	defer p.s.packs.oldFiles.Forget()
-	switched := p.out.Installed()
-	unswept := exists(p.s.path + unsweptSuffix) // the old file may then be the only complete one
-	if switched {
-		p.s.saveOldSums(p.src)
-		p.s.saveOldBlobSums()
-	} else if !p.keepsOld && !unswept {
-		if err := p.removeOld(); err != nil {
-			return err
-		}
+// saveOldSums gives the old file, which src reads, the sums of all its blocks.
+func (s *Storage) saveOldSums(src *source) {
+	old := s.data.RealPath() + oldSuffix
+	if s.packs.dropOld || !exists(old) {
+		return
 	}
-	return p.removeBlobs()
+	dir, temp := vfs.OS(old), old+indexsaver.SumsTempSuffix
+	src.StampAs(old)
+	err := vfs.WriteFile(dir, temp, s.sync, src.WriteSums)
+	if err == nil {
+		err = dir.Rename(temp, old+indexsaver.SumsSuffix)
+	}
+	if err == nil && s.sync {
+		err = dir.SyncDir(old)
+	}
+	if err != nil {
+		s.log.Warn("failed to save the block checksums", "backend", s.path, "path", old, "err", errors.Join(err, vfs.RemoveIfExists(dir, temp)))
+	}
+}
+
+// saveOldBlobSums gives the old file the sums of its blobs, unless it has them. It precedes the sweep, which frees some.
+func (s *Storage) saveOldBlobSums() {
+	old := s.data.RealPath() + oldSuffix
+	if s.packs.dropOld || s.blobs == nil || !exists(old) || exists(old+blobdir.SumsSuffix) {
+		return
+	}
+	if err := s.blobs.SaveOldSums(old); err != nil {
+		s.log.Warn("failed to save the checksums of the blobs", "backend", s.path, "path", old, "err", err)
+	}
+}
+
+// removeOldSums follows the removal of the old files, so that no crash leaves those without sums.
+func (s *Storage) removeOldSums() (err error) {
+	old := s.data.RealPath() + oldSuffix
+	for _, suffix := range []string{indexsaver.SumsSuffix, indexsaver.SumsTempSuffix, blobdir.SumsSuffix, blobdir.SumsSuffix + ".tmp"} {
+		err = errors.Join(err, vfs.RemoveIfExists(vfs.OS(old), old+suffix))
+	}
+	return err
 }

@@ -5,7 +5,6 @@ import (
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
-	"github.com/zeoraid/raidstorage/internal/format/oidindex"
 	"github.com/zeoraid/raidstorage/internal/mirror/inventory"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -15,23 +14,12 @@ import (
 
 var _ inventory.PackScanner = (*fileInventory)(nil)
 
-// prescan is the result of readToPackTime for a log without damage.
+// prescan is the scan of a log without damage.
 type prescan struct {
+	packScan
 	through  storage.TID
 	changes  uint64 // of the file
-	cur      *oidindex.Index
 	pointers []backPointer
-	packPos  int64
-	unpacked bool
-	// plainEnd is the first transaction after the pack time that points to data before it, or the end of the scan.
-	plainEnd int64
-}
-
-// recordSummer sums the records that a packer reads.
-type recordSummer struct {
-	inventory.LogSum
-	pace  deadline.Limiter
-	paced int64 // the position up to which pace has counted
 }
 
 // ScanForPack implements inventory.PackScanner.
@@ -42,58 +30,89 @@ func (v *fileInventory) ScanForPack(ctx context.Context, req inventory.PackScanR
 	}
 	defer leave()
 	v.prescan = nil
-	p, err := v.s.newPacker(ctx, storage.PackOptions{Through: req.Through, GC: true})
-	if p == nil || err != nil {
+	in, err := v.s.openPackInput(ctx, packRequest{through: req.Through, gc: true})
+	if in == nil || err != nil {
 		return none, err
 	}
-	defer p.src.Unpin()
-	if last, err := tidBefore(p.src, p.end); err != nil || last < max(req.Through, req.Last) { // the rest is not final yet
+	defer in.close()
+	if last, err := tidBefore(in.src, in.end); err != nil || last < max(req.Through, req.Last) { // the rest is not final yet
 		return none, err
 	}
-	p.summer, p.skipped = &recordSummer{pace: deadline.Limiter{Rate: req.BytesPerSecond}}, p.end
-	scan := &prescan{through: req.Through, changes: p.src.Changes()}
-	if err := p.scanToPackTime(); err != nil || p.refusal != nil {
+	in.progress.skipped = in.end
+	scan := &prescan{through: req.Through, changes: in.src.Changes()}
+	summer := &recordSummer{in: in, pace: deadline.Limiter{Rate: req.BytesPerSecond}}
+	scanner := packScanner{packScan: &scan.packScan, in: in, verifies: true, summer: summer}
+	if err := scanner.run(); err != nil || scan.refusal != nil {
 		return none, err
 	}
-	if scan.plainEnd, err = p.sumLater(req.Last); err != nil {
+	if scan.plainEnd, err = summer.addLater(scan.packPos, req.Last); err != nil {
 		return none, err
 	}
-	scan.cur, scan.pointers, scan.packPos, scan.unpacked = p.cur, p.sources.pointers, p.packPos, p.unpacked
+	scan.pointers = in.sources.pointers
 	v.prescan = scan
-	return p.summer.LogSum, nil
+	return summer.LogSum, nil
 }
 
-// sumLater sums the records after the pack time up to last, and returns prescan.plainEnd.
-func (p *packer) sumLater(last storage.TID) (plainEnd int64, err error) {
-	plainEnd = p.end
-	_, err = p.transactions(p.packPos, p.end, func(h datafs.TxnHeader) (bool, error) {
-		if h.Status == datafs.StatusUndone {
-			return true, p.checkUndone(h)
+// usePrescan returns the result of a prescan that applies, or nil.
+func (in *packInput) usePrescan() *packScan {
+	for _, v := range in.s.openInventories() {
+		pre := v.prescan
+		isOfThisFile := pre != nil && v.src == in.src && v.truncations == in.truncations && pre.changes == in.src.Changes()
+		if !isOfThisFile || pre.through != in.req.through {
+			continue
 		}
-		return true, p.records(h, func(rec datafs.RecordHeader) error {
-			if rec.Back != 0 && rec.Back < p.packPos {
+		scan := pre.packScan
+		if !in.req.decided { // the references of the later records are needed
+			scan.plainEnd = 0
+		}
+		in.sources.pointers, in.progress.skipped = pre.pointers, max(scan.packPos, scan.plainEnd)
+		if in.req.purpose != toFindGarbage {
+			v.prescan = nil // the copy converts cur in place
+		}
+		return &scan
+	}
+	return nil
+}
+
+// recordSummer sums the records that a prescan reads.
+type recordSummer struct {
+	inventory.LogSum
+	in    *packInput
+	pace  deadline.Limiter
+	paced int64 // the position up to which pace has counted
+}
+
+// addLater sums the records from packPos up to the transaction last, and returns packScan.plainEnd.
+func (s *recordSummer) addLater(packPos int64, last storage.TID) (plainEnd int64, err error) {
+	plainEnd = s.in.end
+	_, err = s.in.transactions(packPos, s.in.end, func(h datafs.TxnHeader) (bool, error) {
+		if h.Status == datafs.StatusUndone {
+			return true, s.in.verifier.checkUndone(h)
+		}
+		return true, s.in.records(h, func(rec datafs.RecordHeader) error {
+			if rec.Back != 0 && rec.Back < packPos {
 				plainEnd = min(plainEnd, h.Pos)
 			}
 			if h.TID > last {
 				return nil
 			}
-			return p.sumRecord(&rec)
+			return s.add(&rec)
 		})
 	})
 	return plainEnd, err
 }
 
-// sumRecord adds rec, at which p.w is, to p.summer. It does not follow a back pointer, whose target has been summed.
-func (p *packer) sumRecord(rec *datafs.RecordHeader) error {
+// add sums rec, at which the reader's window is. It does not follow a back pointer, whose target has been summed.
+func (s *recordSummer) add(rec *datafs.RecordHeader) error {
 	var data inventory.Checksum
 	for done := int64(0); done < rec.Size; done += copyChunk {
-		piece, err := p.w.At(rec.Data()+done, int(min(rec.Size-done, copyChunk)))
+		piece, err := s.in.w.At(rec.Data()+done, int(min(rec.Size-done, copyChunk)))
 		if err != nil {
-			return p.s.ioError("read", err)
+			return s.in.s.ioError("read", err)
 		}
 		data = data.Add(piece)
 	}
-	s, size := p.summer, rec.Size
+	size := rec.Size
 	if rec.Back != 0 {
 		size = -1
 	}
@@ -102,26 +121,6 @@ func (p *packer) sumRecord(rec *datafs.RecordHeader) error {
 	}
 	read := rec.Next() - s.paced
 	s.paced += read
-	deadline.Report(p.ctx)
-	return s.pace.Wait(p.ctx, read)
-}
-
-// usePrescan sets the results of readToPackTime from a prescan, and reports whether one applies.
-func (p *packer) usePrescan() bool {
-	for _, v := range p.s.openInventories() {
-		scan := v.prescan
-		isOfThisFile := scan != nil && v.src == p.src && v.truncations == p.truncations && scan.changes == p.src.Changes()
-		if !isOfThisFile || scan.through != p.through {
-			continue
-		}
-		p.cur, p.sources.pointers, p.packPos, p.unpacked = scan.cur, scan.pointers, scan.packPos, scan.unpacked
-		if p.decided { // otherwise the references of the later records are needed
-			p.plainEnd = scan.plainEnd
-		}
-		if p.skipped = max(p.packPos, p.plainEnd); !p.finding {
-			v.prescan = nil // the rewrite converts cur in place
-		}
-		return true
-	}
-	return false
+	deadline.Report(s.in.ctx)
+	return s.pace.Wait(s.in.ctx, read)
 }

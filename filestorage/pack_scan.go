@@ -6,50 +6,110 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// readToPackTime indexes the records up to the pack time, and sets p.packPos.
-func (p *packer) readToPackTime() error {
-	if p.usePrescan() {
-		return nil
-	}
-	return p.scanToPackTime()
+// packScan is the result of step 1 of a pack: the state of the database at the pack time.
+type packScan struct {
+	packPos  int64           // position of the first transaction after the pack time
+	unpacked bool            // whether a transaction before packPos is not packed yet
+	cur      *oidindex.Index // records that were current at the pack time; nil once the copy has consumed it
+	// plainEnd is the first transaction after the pack time that points to data before it, or the end of the
+	// scan. It is 0 without a prescan.
+	plainEnd int64
+
+	// See pack_damage.go.
+	suspect map[int64]int64 // records to retain because of damage; the start of packSelection.kept
+	refusal error           // caused by the first damage up to the pack time
 }
 
-func (p *packer) scanToPackTime() error {
-	p.w.Rewind()
-	p.cur, p.sources.pointers = oidindex.New(), nil
-	end, err := p.endOfPackTime()
+// scan indexes the records up to the pack time, unless a prescan has. If verify is set, it looks for damage.
+func (in *packInput) scan(verify bool) (*packScan, error) {
+	if scan := in.usePrescan(); scan != nil {
+		return scan, nil
+	}
+	sc := packScanner{packScan: new(packScan), in: in, verifies: verify}
+	return sc.packScan, sc.run()
+}
+
+// redundant reports whether everything before packPos is packed, and what follows is packed too or
+// empty. Python's buildPackIndex uses the same rule.
+func (scan *packScan) redundant(in *packInput) (bool, error) {
+	if scan.packPos == in.end {
+		return !scan.unpacked, nil
+	}
+	return scan.packedLater(in)
+}
+
+// packedLater reports whether the log was already packed to a later time.
+func (scan *packScan) packedLater(in *packInput) (bool, error) {
+	if scan.unpacked || scan.packPos == in.end {
+		return false, nil
+	}
+	h, bad, err := in.w.Header(scan.packPos)
+	return h.Status == storage.StatusPacked, in.s.readError(bad, err)
+}
+
+// pass calls visit for each transaction before the pack time that readers can see. visit must read the
+// records with sourceCache.passRecords. It is expected to look them up in scan.cur and marks, which may be nil.
+func (scan *packScan) pass(in *packInput, marks *oidindex.Marks, visit func(datafs.TxnHeader) error) error {
+	in.sources.begin(scan.cur)
+	in.warmer.start(scan.cur, marks)
+	defer in.warmer.stop()
+	_, err := in.transactions(datafs.MagicLen, scan.packPos, func(h datafs.TxnHeader) (bool, error) {
+		if h.Status == datafs.StatusUndone {
+			return true, nil
+		}
+		return true, visit(h)
+	})
+	return err
+}
+
+// packScanner reads the log up to the pack time.
+type packScanner struct {
+	*packScan
+	in       *packInput
+	verifies bool
+	retained map[storage.OID]bool // objects with records in suspect
+	summer   *recordSummer        // nil except in a prescan
+}
+
+// run fills sc.packScan.
+func (sc *packScanner) run() error {
+	sc.in.w.Rewind()
+	sc.cur, sc.in.sources.pointers = oidindex.New(), nil
+	end, err := sc.endOfPackTime()
 	if err != nil {
 		return err
 	}
-	rises := p.src.order.Load() == nil
-	p.packPos, err = p.transactions(datafs.MagicLen, end, func(h datafs.TxnHeader) (bool, error) {
-		if rises && h.TID > p.through {
+	sc.in.warmer.start(sc.cur, nil)
+	defer sc.in.warmer.stop()
+	rises := sc.in.src.order.Load() == nil
+	sc.packPos, err = sc.in.transactions(datafs.MagicLen, end, func(h datafs.TxnHeader) (bool, error) {
+		if rises && h.TID > sc.in.req.through {
 			return false, nil
 		}
-		damaged, err := p.checkEarlier(h)
+		damaged, err := sc.checkEarlier(h)
 		if err != nil {
 			return false, err
 		}
-		p.unpacked = p.unpacked || h.Status != storage.StatusPacked
+		sc.unpacked = sc.unpacked || h.Status != storage.StatusPacked
 		if h.Status == datafs.StatusUndone {
-			return true, p.checkUndone(h) // invisible to readers; Python would resurrect it
+			return true, sc.in.verifier.checkUndone(h) // invisible to readers; Python would resurrect it
 		}
-		return true, p.records(h, func(rec datafs.RecordHeader) error {
-			if p.summer != nil {
-				if err := p.sumRecord(&rec); err != nil {
+		return true, sc.in.records(h, func(rec datafs.RecordHeader) error {
+			if sc.summer != nil {
+				if err := sc.summer.add(&rec); err != nil {
 					return err
 				}
 			}
-			p.sources.note(&rec)
+			sc.in.sources.note(&rec)
 			if damaged {
-				p.retain(&rec)
+				sc.retain(&rec)
 			}
 			if rec.Size != 0 || rec.Back != 0 {
-				p.cur.Set(rec.OID, rec.Pos)
+				sc.cur.Set(rec.OID, rec.Pos)
 				return nil
 			}
-			if p.cur.Remove(rec.OID); p.retained[rec.OID] {
-				p.retain(&rec) // without its deletion, the object would return
+			if sc.cur.Remove(rec.OID); sc.retained[rec.OID] {
+				sc.retain(&rec) // without its deletion, the object would return
 			}
 			return nil
 		})
@@ -61,125 +121,52 @@ func (p *packer) scanToPackTime() error {
 // order, this is the end of the last transaction that is not after the pack time. Transactions
 // before it were committed earlier, whatever their tids, so one tid from the future does not keep
 // all later transactions from being packed.
-func (p *packer) endOfPackTime() (int64, error) {
-	if err := p.s.requireOrder(p.ctx); err != nil {
+func (sc *packScanner) endOfPackTime() (int64, error) {
+	if err := sc.in.s.requireOrder(sc.in.ctx); err != nil {
 		return 0, err
 	}
-	if p.src.order.Load() == nil {
-		return p.end, nil
+	if sc.in.src.order.Load() == nil {
+		return sc.in.end, nil
 	}
 	end := int64(datafs.MagicLen)
-	_, err := p.transactions(datafs.MagicLen, p.end, func(h datafs.TxnHeader) (bool, error) {
-		if h.TID <= p.through {
+	_, err := sc.in.transactions(datafs.MagicLen, sc.in.end, func(h datafs.TxnHeader) (bool, error) {
+		if h.TID <= sc.in.req.through {
 			end = h.Next()
 		}
 		return true, nil
 	})
-	p.w.Rewind()
+	sc.in.w.Rewind()
 	return end, err
 }
 
-// redundant reports whether everything before packPos is packed, and what follows is packed too or
-// empty. Python's buildPackIndex uses the same rule.
-func (p *packer) redundant() (bool, error) {
-	if p.packPos == p.end {
-		return !p.unpacked, nil
-	}
-	return p.packedLater()
-}
+// maxRetained bounds the records that a pack keeps because of damage.
+const maxRetained = 1 << 20
 
-// packedLater reports whether the log was already packed to a later time.
-func (p *packer) packedLater() (bool, error) {
-	if p.unpacked || p.packPos == p.end {
+// checkEarlier verifies the transaction h, which is before the pack time, and reports whether its records
+// must be retained. It postpones a refusal, because the pack may turn out to be redundant.
+func (sc *packScanner) checkEarlier(h datafs.TxnHeader) (retain bool, err error) {
+	if !sc.verifies || sc.refusal != nil {
 		return false, nil
 	}
-	h, bad, err := p.w.Header(p.packPos)
-	return h.Status == storage.StatusPacked, p.s.readError(bad, err)
-}
-
-// readLater reads the transactions after the pack time, starting at pos. It adds the targets of
-// their back pointers to p.kept and, with garbage collection, the objects that they refer to to
-// p.marks.
-func (p *packer) readLater(pos int64) error {
-	var batch, targets []oidindex.Entry // records to trace after and before the pack time
-	_, err := p.transactions(pos, p.end, func(h datafs.TxnHeader) (bool, error) {
-		if h.Status == datafs.StatusUndone {
-			return true, p.checkUndone(h)
-		}
-		if len(batch) > 0 && !p.w.Holds(h.Pos, h.Next()) { // the check moves the window
-			if err := p.trace(batch); err != nil {
-				return false, err
-			}
-			batch = batch[:0]
-		}
-		if err := p.checkLater(h); err != nil {
-			return false, err
-		}
-		return true, p.records(h, func(rec datafs.RecordHeader) error {
-			if p.repeats(&rec) {
-				p.kept[rec.Back] += 0 // keep a position that is already known
-				if p.repeated != nil {
-					p.repeated[rec.OID] = true
-				}
-				if p.later != nil {
-					p.later.repeats = append(p.later.repeats, oidindex.Entry{OID: rec.OID, Pos: rec.Back})
-				}
-			}
-			if rec.Size == 0 && (rec.Back == 0 || rec.Back >= p.packPos) {
-				return nil // no references, or those of another record after the pack time
-			}
-			if rec.Size == 0 {
-				p.sources.want(rec.Back)
-			}
-			var err error
-			switch {
-			case p.marks == nil || p.decided:
-			case rec.Size == 0:
-				if targets = append(targets, oidindex.Entry{OID: rec.OID, Pos: rec.Back}); len(targets) == oidindex.MarkBatch {
-					err, targets = p.trace(targets), targets[:0]
-				}
-			default:
-				if batch = append(batch, oidindex.Entry{OID: rec.OID, Pos: rec.Pos}); !p.staysInWindow(&rec) || rec.Pos-batch[0].Pos >= traceSpan {
-					err, batch = p.trace(batch), batch[:0]
-				}
-			}
-			return err
-		})
-	})
-	if err != nil || p.marks == nil || p.decided {
-		return err
+	found, err := sc.in.verifier.integrityOf(h)
+	switch {
+	case err != nil || !found.damaged():
+		return false, err
+	case sc.in.req.gc:
+		sc.refusal = sc.in.verifier.damageError(h.Pos, h.TID, garbageUnknown)
+	case len(sc.suspect) > maxRetained:
+		sc.refusal = sc.in.verifier.damageError(h.Pos, h.TID, "too many old revisions cannot be identified safely")
 	}
-	return p.trace(append(targets, batch...))
+	return sc.refusal == nil, nil
 }
 
-// repeats reports whether rec, which is after the pack time, points back to a retained record
-// before it. With garbage collection Python keeps all such targets, and otherwise only current
-// ones.
-func (p *packer) repeats(rec *datafs.RecordHeader) bool {
-	if rec.Size != 0 || rec.Back == 0 || rec.Back >= p.packPos {
-		return false
+// retain keeps rec, which is before the pack time, and the revision that it replaces in sc.cur.
+func (sc *packScanner) retain(rec *datafs.RecordHeader) {
+	if sc.retained == nil {
+		sc.retained, sc.suspect = make(map[storage.OID]bool), make(map[int64]int64)
 	}
-	if p.decided && p.marks != nil && !p.marks.Has(rec.OID) {
-		return false
+	sc.retained[rec.OID], sc.suspect[rec.Pos] = true, 0
+	if replaced := sc.cur.Get(rec.OID); replaced != 0 {
+		sc.suspect[replaced] = 0
 	}
-	return p.gc || p.cur != nil && p.cur.Get(rec.OID) == rec.Back
-}
-
-// keeps reports whether rec, which is before the pack time, is copied.
-func (p *packer) keeps(rec *datafs.RecordHeader) bool {
-	return p.isLive(rec) || p.isKept(rec)
-}
-
-// isLive reports whether rec was current at the pack time, and is not garbage.
-func (p *packer) isLive(rec *datafs.RecordHeader) bool {
-	return p.cur.Get(rec.OID) == rec.Pos && (p.marks == nil || p.marks.Has(rec.OID))
-}
-
-// isKept reports whether rec is in p.kept.
-func (p *packer) isKept(rec *datafs.RecordHeader) bool {
-	if len(p.kept) == 0 {
-		return false
-	}
-	_, ok := p.kept[rec.Pos]
-	return ok
 }

@@ -10,6 +10,9 @@ import (
 // sourceCache saves a pack the random read for each back pointer. A target precedes its pointer, so
 // a pass over the log keeps the targets as it meets them. Those that do not fit are read on demand.
 type sourceCache struct {
+	r       *packReader
+	earlier datafs.Window // reads on demand
+
 	limit    int64                 // bytes of memory
 	pointers []backPointer         // those before the pack time, in log order
 	targets  map[int64]*heldSource // by position; nil until the pass meets the record
@@ -74,26 +77,44 @@ func (c *sourceCache) data(rec *datafs.RecordHeader) []byte {
 	return nil
 }
 
-// passToPackTime calls visit for each transaction before the pack time that readers can see. visit
-// must read the records with passRecords.
-func (p *packer) passToPackTime(visit func(datafs.TxnHeader) error) error {
-	p.sources.begin(p.cur)
-	_, err := p.transactions(datafs.MagicLen, p.packPos, func(h datafs.TxnHeader) (bool, error) {
-		if h.Status == datafs.StatusUndone {
-			return true, nil
-		}
-		return true, visit(h)
-	})
-	return err
+// windowFor returns a window for reading the data of source. It leaves the sequential window in place.
+func (c *sourceCache) windowFor(source *datafs.RecordHeader) *datafs.Window {
+	if source.Pos >= c.r.w.Start() {
+		return &c.r.w
+	}
+	c.earlier.End = c.r.end
+	return &c.earlier
 }
 
-// passRecords is like records, and keeps the targets of back pointers.
-func (p *packer) passRecords(h datafs.TxnHeader, visit func(datafs.RecordHeader) error) error {
-	c := &p.sources
-	if len(c.targets) == 0 {
-		return p.records(h, visit)
+// dataSource follows back pointers to the record that holds the data. The size of the result is 0
+// for a deletion.
+func (c *sourceCache) dataSource(rec datafs.RecordHeader) (_ datafs.RecordHeader, err error) {
+	for rec.Back != 0 && err == nil {
+		rec, err = c.target(rec)
 	}
-	return p.records(h, func(rec datafs.RecordHeader) error {
+	return rec, err
+}
+
+// target returns the record to which the back pointer of rec points.
+func (c *sourceCache) target(rec datafs.RecordHeader) (next datafs.RecordHeader, err error) {
+	if held := c.targets[rec.Back]; held != nil {
+		next = held.RecordHeader
+	} else if next, err = c.r.recordIn(c.r.f, rec.Back, rec.Pos); err != nil {
+		return rec, err
+	}
+	if next.OID != rec.OID {
+		return rec, c.r.s.corrupt(&datafs.Defect{Pos: rec.Back, OID: rec.OID, TID: next.TID, Reason: "expected a record of this object, found a record of another object"})
+	}
+	return next, nil
+}
+
+// passRecords is like packReader.records, and keeps the targets of back pointers. If verifier is not nil, it
+// also verifies their transactions.
+func (c *sourceCache) passRecords(h datafs.TxnHeader, verifier *packVerifier, visit func(datafs.RecordHeader) error) error {
+	if len(c.targets) == 0 {
+		return c.r.records(h, visit)
+	}
+	return c.r.records(h, func(rec datafs.RecordHeader) error {
 		if err := visit(rec); err != nil {
 			return err
 		}
@@ -103,16 +124,16 @@ func (p *packer) passRecords(h datafs.TxnHeader, visit func(datafs.RecordHeader)
 		held := &heldSource{RecordHeader: rec}
 		c.targets[rec.Pos] = held
 		if rec.Size > 0 && rec.Size <= maxHeldSource && c.held+rec.Size+int64(len(c.targets))*sourceOverhead <= c.limit {
-			b, err := p.w.At(rec.Data(), int(rec.Size))
+			b, err := c.r.w.At(rec.Data(), int(rec.Size))
 			if err != nil {
-				return p.s.ioError("read", err)
+				return c.r.s.ioError("read", err)
 			}
 			held.data, c.held = slices.Clone(b), c.held+rec.Size
 		}
-		if p.out == nil || p.out.Closed() {
+		if verifier == nil {
 			return nil
 		}
-		_, err := p.sourceDamaged(h.Pos) // the copy needs this, and the transaction is cached now
+		_, err := verifier.sourceDamaged(h.Pos) // the copy needs this, and the transaction is cached now
 		return err
 	})
 }

@@ -2,7 +2,6 @@ package filestorage
 
 import (
 	"context"
-	"errors"
 	"time"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
@@ -21,11 +20,11 @@ type stagedPack struct {
 	s        *Storage
 	opts     storage.PackOptions
 	start    time.Time
-	p        *packer // nil if the storage has no objects
-	finder   *packer // finds relinked garbage; nil if there is no garbage
-	ready    bool    // whether p has written a new file
-	caughtUp bool    // whether CatchUp has succeeded
-	done     bool    // whether Switch has succeeded, perhaps with nothing to do
+	p        *packer       // nil if the storage has no objects
+	copy     *packCopy     // nil unless p has written a new file
+	finder   *relinkFinder // nil if there is no garbage
+	caughtUp bool          // whether CatchUp has succeeded
+	done     bool          // whether Switch has succeeded, perhaps with nothing to do
 	ended    bool
 }
 
@@ -49,67 +48,43 @@ func (s *Storage) StagePack(ctx context.Context, opts storage.PackOptions) (stor
 	return t, nil
 }
 
-func (t *stagedPack) stage(ctx context.Context) error {
-	p, err := t.s.resumePack(ctx, t.opts)
-	if p == nil || err != nil {
+// stage performs steps 1 to 3.
+func (t *stagedPack) stage(ctx context.Context) (err error) {
+	if t.p, err = t.s.startPack(ctx, t.opts); t.p == nil || err != nil {
 		return err
 	}
-	t.p, p.rollbacks = p, t.s.ownsBlobDir()
-	nothing, err := p.read()
-	if err == nil && !nothing {
-		t.finder = p.garbageFinder()
-		nothing, err = p.copyAll()
+	sel, err := t.p.selectRecords()
+	if sel != nil && err == nil {
+		t.finder = newRelinkFinder(sel) // before the copy consumes sel.cur
+		t.copy, err = t.p.copyAll(sel)
 	}
 	if err != nil {
-		return p.explain(err)
+		return t.p.explain(err)
 	}
-	if nothing {
-		p.discard()
+	if t.copy == nil {
+		t.p.discard()
 	}
-	t.ready = !nothing
 	return nil
 }
 
-// garbageFinder returns a packer that finds later references to p's garbage. Its index holds only
-// the garbage.
-func (p *packer) garbageFinder() *packer {
-	if len(p.garbage) == 0 {
-		return nil
-	}
-	f := &packer{
-		s: p.s, ctx: p.ctx, through: p.through, gc: true, finding: true, src: p.src, f: p.f, truncations: p.truncations, last: p.last,
-		packPos: p.packPos, cur: oidindex.New(), kept: make(map[int64]int64), repeated: make(map[storage.OID]bool),
-		w: datafs.Window{File: p.f, Buf: make([]byte, packBuffer)}, earlier: datafs.Window{File: p.f, Grows: true},
-	}
-	for _, oid := range p.garbage {
-		if pos := p.cur.Get(oid); pos != 0 {
-			f.cur.Set(oid, pos)
-		}
-	}
-	f.marks = oidindex.NewMarks(f.cur)
-	f.grow(p.packPos)
-	return f
-}
-
-// enter begins a call that Close waits for. p is nil if there is nothing to pack.
-func (t *stagedPack) enter(ctx context.Context) (p *packer, leave func(), err error) {
+// enter begins a call that Close waits for.
+func (t *stagedPack) enter(ctx context.Context) (leave func(), err error) {
 	if err := t.s.enterContext(ctx); err != nil {
-		return nil, nil, err
+		return nil, err
 	}
 	if t.ended {
 		t.s.calls.Done()
-		return nil, nil, &storage.InvalidError{Op: "staged pack", Reason: "the pack has already ended"}
+		return nil, &storage.InvalidError{Op: "staged pack", Reason: "the pack has already ended"}
 	}
-	if t.ready {
-		p = t.p
-		p.ctx = ctx
+	if t.copy != nil {
+		t.p.in.ctx = ctx
 	}
-	return p, t.s.calls.Done, nil
+	return t.s.calls.Done, nil
 }
 
 // Relinked implements storage.StagedPack.
 func (t *stagedPack) Relinked(ctx context.Context, after storage.TID, decide func(context.Context) error) ([]storage.OID, error) {
-	_, leave, err := t.enter(ctx)
+	leave, err := t.enter(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -117,123 +92,29 @@ func (t *stagedPack) Relinked(ctx context.Context, after storage.TID, decide fun
 	if t.finder == nil {
 		return nil, decide(ctx)
 	}
-	t.finder.ctx = ctx
-	err = t.finder.findRelinked(after, decide)
-	if failed, ok := errors.AsType[*decideError](err); ok {
-		return nil, failed.err
-	}
-	if err != nil {
-		return nil, t.finder.explain(err)
+	t.finder.in.ctx = ctx
+	if err := t.finder.find(after, decide); err != nil {
+		return nil, t.finder.in.explain(err)
 	}
 	return t.finder.linked(t.opts.Garbage), nil
 }
 
-// findRelinked reads the transactions later than after, and calls decide unless they refer to
-// garbage.
-func (p *packer) findRelinked(after storage.TID, decide func(context.Context) error) error {
-	read := func(to int64) error {
-		from := p.end
-		p.grow(to)
-		if err := p.readLater(from); err != nil {
-			return err
-		}
-		return p.markReachable()
-	}
-	if p.end == p.packPos { // first call
-		if err := p.skipThrough(after); err != nil {
-			return err
-		}
-	}
-	p.search.noPass = false
-	for range maxCatchUpRounds {
-		now := p.stableEnd()
-		little := now-p.end <= smallBacklog
-		if err := read(now); err != nil {
-			return err
-		}
-		if little {
-			break
-		}
-	}
-	if p.anyLinked() {
-		return nil
-	}
-	p.search.noPass = true
-	if err := decide(p.ctx); err != nil {
-		return &decideError{err}
-	}
-	if err := read(p.stableEnd()); err != nil {
-		return err
-	}
-	if p.s.truncations.Load() != p.truncations {
-		return errTruncated
-	}
-	return nil
-}
-
-// skipThrough sets p.end to the first transaction after the pack time that is later than tid.
-func (p *packer) skipThrough(tid storage.TID) error {
-	p.grow(p.stableEnd())
-	pos := p.packPos
-	if p.src.order.Load() == nil {
-		r, err := p.s.newLogReader(p.ctx)
-		if err != nil {
-			return err
-		}
-		defer r.close()
-		found, err := r.find(tid)
-		if err != nil {
-			return err
-		}
-		pos = max(pos, min(found, p.end))
-	}
-	pos, err := p.transactions(pos, p.end, func(h datafs.TxnHeader) (bool, error) { return h.TID <= tid, nil })
-	if err != nil {
-		pos = p.packPos
-	}
-	p.grow(pos)
-	return err
-}
-
-// anyLinked reports whether any garbage is referenced again.
-func (p *packer) anyLinked() bool {
-	for oid := range p.repeated {
-		if p.cur.Get(oid) != 0 {
-			return true
-		}
-	}
-	return p.marks.Len() > 0
-}
-
-// linked returns the objects in garbage that are referenced again, in the same order.
-func (p *packer) linked(garbage []storage.OID) (oids []storage.OID) {
-	if !p.anyLinked() {
-		return nil // commits are blocked, and must not wait for a walk over the garbage
-	}
-	for _, oid := range garbage {
-		if p.cur.Get(oid) != 0 && (p.marks.Has(oid) || p.repeated[oid]) {
-			oids = append(oids, oid)
-		}
-	}
-	return oids
-}
-
 // CatchUp implements storage.StagedPack.
 func (t *stagedPack) CatchUp(ctx context.Context) error {
-	p, leave, err := t.enter(ctx)
+	leave, err := t.enter(ctx)
 	if err != nil {
 		return err
 	}
 	defer leave()
-	if p == nil {
+	if t.copy == nil {
 		return nil
 	}
-	return t.catchUp(p)
+	return t.catchUp()
 }
 
-func (t *stagedPack) catchUp(p *packer) error {
-	if _, err := p.catchUp(); err != nil { // a pack with decided garbage never restarts
-		return p.explain(err)
+func (t *stagedPack) catchUp() error {
+	if _, err := t.copy.catchUp(); err != nil { // a pack with decided garbage never restarts
+		return t.p.explain(err)
 	}
 	t.caughtUp = true
 	return nil
@@ -242,22 +123,22 @@ func (t *stagedPack) catchUp(p *packer) error {
 // Switch implements storage.StagedPack. It returns a *storage.TIDOrderError if TruncateAfter has
 // removed transactions in the meantime.
 func (t *stagedPack) Switch(ctx context.Context) error {
-	p, leave, err := t.enter(ctx)
+	leave, err := t.enter(ctx)
 	if err != nil {
 		return err
 	}
 	defer leave()
-	if p != nil {
+	if t.copy != nil {
 		if !t.caughtUp {
-			if err := t.catchUp(p); err != nil {
+			if err := t.catchUp(); err != nil {
 				return err
 			}
 		}
-		if _, err := p.switchOver(); err != nil {
-			return p.explain(err)
+		if _, err := t.p.switchOver(t.copy); err != nil {
+			return t.p.explain(err)
 		}
-		t.s.log.Info("packed", "backend", t.s.path, "tid", t.opts.Through, "garbage", len(t.opts.Garbage), "outcome", p.outcome,
-			"bytes_before", p.before, "bytes", p.after, "duration", time.Since(t.start), "commits_waited", p.locked)
+		t.s.log.Info("packed", "backend", t.s.path, "tid", t.opts.Through, "garbage", len(t.opts.Garbage), "outcome", t.p.outcome,
+			"bytes_before", t.p.in.size, "bytes", t.p.after, "duration", time.Since(t.start), "commits_waited", t.p.locked)
 	}
 	t.done = true
 	return nil
@@ -273,9 +154,9 @@ func (t *stagedPack) End(ctx context.Context) error {
 		return nil
 	}
 	var err error
-	if t.ready && t.p.out.Installed() || t.done && t.p != nil {
-		t.p.ctx, t.p.sweeping = ctx, progress.StepOf(ctx)
-		err = t.p.cleanUp()
+	if t.p != nil && (t.done || t.p.out.Installed()) {
+		t.p.in.ctx = ctx
+		err = t.p.cleanUp(progress.StepOf(ctx))
 	}
 	t.release()
 	return err
@@ -286,8 +167,100 @@ func (t *stagedPack) release() {
 	t.ended = true
 	if t.p != nil {
 		t.p.discard()
-		t.p.src.Unpin()
+		t.p.in.close()
 	}
 	t.s.packs.staged = nil
 	<-t.s.packs.lock
+}
+
+// relinkFinder finds later references to the garbage of a staged pack. Its index holds only the garbage.
+type relinkFinder struct{ garbageFinder }
+
+// newRelinkFinder returns nil if sel has no garbage.
+func newRelinkFinder(sel *packSelection) *relinkFinder {
+	req := sel.in.req
+	if len(req.garbage) == 0 {
+		return nil
+	}
+	scan := &packScan{packPos: sel.packPos, cur: oidindex.New()}
+	for _, oid := range req.garbage {
+		if pos := sel.cur.Get(oid); pos != 0 {
+			scan.cur.Set(oid, pos)
+		}
+	}
+	in := sel.in.fork(packRequest{purpose: toFindGarbage, through: req.through, gc: true}, sel.packPos)
+	f := &relinkFinder{garbageFinder{newPackSelection(in, scan)}}
+	f.startSearch()
+	return f
+}
+
+// find reads the transactions later than after, and calls decide unless they refer to garbage.
+func (f *relinkFinder) find(after storage.TID, decide func(context.Context) error) error {
+	if f.in.end == f.packPos { // first call
+		if err := f.skipThrough(after); err != nil {
+			return err
+		}
+	}
+	f.search.noPass = false
+	for range maxCatchUpRounds {
+		now := f.in.stableEnd()
+		little := now-f.in.end <= smallBacklog
+		if err := f.readUpTo(now); err != nil {
+			return err
+		}
+		if little {
+			break
+		}
+	}
+	if f.anyLinked() {
+		return nil
+	}
+	return f.decideAndReadRest(decide)
+}
+
+// skipThrough moves the end of the known part to the first transaction after the pack time that is later than tid.
+func (f *relinkFinder) skipThrough(tid storage.TID) error {
+	f.in.grow(f.in.stableEnd())
+	pos := f.packPos
+	if f.in.src.order.Load() == nil {
+		r, err := f.in.s.newLogReader(f.in.ctx)
+		if err != nil {
+			return err
+		}
+		defer r.close()
+		found, err := r.find(tid)
+		if err != nil {
+			return err
+		}
+		pos = max(pos, min(found, f.in.end))
+	}
+	pos, err := f.in.transactions(pos, f.in.end, func(h datafs.TxnHeader) (bool, error) { return h.TID <= tid, nil })
+	if err != nil {
+		pos = f.packPos
+	}
+	f.in.grow(pos)
+	return err
+}
+
+// anyLinked reports whether any garbage is referenced again.
+func (f *relinkFinder) anyLinked() bool {
+	for oid := range f.repeated {
+		if f.cur.Get(oid) != 0 {
+			return true
+		}
+	}
+	return f.marks.Len() > 0
+}
+
+// linked returns the objects in garbage that are referenced again, in the same order.
+func (f *relinkFinder) linked(garbage []storage.OID) (oids []storage.OID) {
+	if !f.anyLinked() {
+		return nil // commits are blocked, and must not wait for a walk over the garbage
+	}
+	for _, oid := range garbage {
+		if f.cur.Get(oid) != 0 && (f.marks.Has(oid) || f.repeated[oid]) {
+			oids = append(oids, oid)
+		}
+	}
+	return oids
 }

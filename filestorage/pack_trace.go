@@ -32,8 +32,13 @@ const (
 	traceSpan = 1 << 20
 )
 
-// search is the state of markReachable between its calls.
-type search struct {
+// packSearch marks the objects that are reachable from the marked ones.
+type packSearch struct {
+	in      *packInput
+	scan    *packScan
+	marks   *oidindex.Marks
+	tracers []*tracer
+
 	refs        oidindex.References // of the objects that were not marked when the last pass met them
 	allowed     int64               // random reads between two passes; 0 until it is computed
 	randomReads int64               // since the last pass
@@ -43,7 +48,8 @@ type search struct {
 // tracer follows references on behalf of one goroutine.
 type tracer struct {
 	*oidindex.Marker
-	p *packer
+	in    *packInput
+	marks *oidindex.Marks
 
 	scan      pickleref.Scanner
 	refs      []storage.OID
@@ -59,40 +65,51 @@ type collected struct {
 }
 
 // markReachable follows references until all reachable objects are marked.
-func (p *packer) markReachable() error {
-	s, marker := &p.search, p.marks.Marker()
-	s.allowed = cmp.Or(s.allowed, 1+p.packPos/bytesPerRandomRead)
+func (ps *packSearch) markReachable() error {
+	marker := ps.marks.Marker()
+	ps.allowed = cmp.Or(ps.allowed, 1+ps.scan.packPos/bytesPerRandomRead)
 	var batch []oidindex.Entry
-	for p.marks.Pending() {
-		if err := p.interrupted(); err != nil {
+	for ps.marks.Pending() {
+		if err := ps.in.interrupted(); err != nil {
 			return err
 		}
-		batch = slices.DeleteFunc(p.marks.Next(batch[:0], p.cur), func(e oidindex.Entry) bool { return s.refs.Mark(e, marker) })
-		p.marks.Merge(marker)
-		if s.randomReads += int64(len(batch)); s.randomReads <= s.allowed || s.noPass {
-			if err := p.trace(batch); err != nil {
+		batch = slices.DeleteFunc(ps.marks.Next(batch[:0], ps.scan.cur), func(e oidindex.Entry) bool { return ps.refs.Mark(e, marker) })
+		ps.marks.Merge(marker)
+		if ps.randomReads += int64(len(batch)); ps.randomReads <= ps.allowed || ps.noPass {
+			if err := ps.trace(batch); err != nil {
 				return err
 			}
 			continue
 		}
 		for _, e := range batch {
-			p.marks.Unfollow(e.OID)
+			ps.marks.Unfollow(e.OID)
 		}
-		*s = search{allowed: s.allowed * randomReadGrowth}
-		if err := p.collectReferences(marker); err != nil {
+		ps.refs, ps.allowed, ps.randomReads = oidindex.References{}, ps.allowed*randomReadGrowth, 0
+		if err := ps.collectReferences(marker); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
+// freeReferences releases the references in memory. A later markReachable starts with random reads again.
+func (ps *packSearch) freeReferences() {
+	ps.refs, ps.allowed, ps.randomReads = oidindex.References{}, 0, 0
+}
+
+// replaceMarks continues the search with other marks.
+func (ps *packSearch) replaceMarks(marks *oidindex.Marks) {
+	ps.marks, ps.tracers = marks, nil
+	ps.refs = oidindex.References{} // they omit objects that only the replaced marks have
+}
+
 // collectReferences makes a pass over the current records whose references have not been followed.
-// It follows those of marked objects, and adds the others to p.search.refs.
-func (p *packer) collectReferences(marker *oidindex.Marker) error {
-	limit := cmp.Or(p.referenceLimit, referenceBytes+referenceBytesPerObject*int64(p.cur.Len()))
+// It follows those of marked objects, and adds the others to ps.refs.
+func (ps *packSearch) collectReferences(marker *oidindex.Marker) error {
+	limit := cmp.Or(ps.in.req.referenceLimit, referenceBytes+referenceBytesPerObject*int64(ps.scan.cur.Len()))
 	var batch []oidindex.Entry
 	flush := func() error {
-		tracers, err := p.runTracers(batch, (*tracer).collect)
+		tracers, err := ps.runTracers(batch, (*tracer).collect)
 		if err != nil {
 			return err
 		}
@@ -100,13 +117,13 @@ func (p *packer) collectReferences(marker *oidindex.Marker) error {
 			refs := v.refs
 			for _, c := range v.collected {
 				switch {
-				case c.refs == 0 || p.marks.Has(c.OID):
-					p.marks.SetFollowed(c.OID)
+				case c.refs == 0 || ps.marks.Has(c.OID):
+					ps.marks.SetFollowed(c.OID)
 					for _, oid := range refs[:c.refs] {
 						marker.Mark(oid)
 					}
-				case p.search.refs.Size() < limit:
-					p.search.refs.Add(c.Entry, refs[:c.refs])
+				case ps.refs.Size() < limit:
+					ps.refs.Add(c.Entry, refs[:c.refs])
 				}
 				refs = refs[c.refs:]
 			}
@@ -114,12 +131,12 @@ func (p *packer) collectReferences(marker *oidindex.Marker) error {
 		batch = batch[:0]
 		return nil
 	}
-	err := p.passToPackTime(func(h datafs.TxnHeader) error {
-		return p.passRecords(h, func(rec datafs.RecordHeader) error {
-			if p.cur.Get(rec.OID) == rec.Pos && !p.marks.Followed(rec.OID) {
+	err := ps.scan.pass(ps.in, ps.marks, func(h datafs.TxnHeader) error {
+		return ps.in.sources.passRecords(h, nil, func(rec datafs.RecordHeader) error {
+			if ps.scan.cur.Get(rec.OID) == rec.Pos && !ps.marks.Followed(rec.OID) {
 				batch = append(batch, oidindex.Entry{OID: rec.OID, Pos: rec.Pos})
 			}
-			if len(batch) == 0 || p.staysInWindow(&rec) && rec.Pos-batch[0].Pos < traceSpan {
+			if len(batch) == 0 || ps.staysInWindow(&rec) && rec.Pos-batch[0].Pos < traceSpan {
 				return nil
 			}
 			return flush()
@@ -128,43 +145,43 @@ func (p *packer) collectReferences(marker *oidindex.Marker) error {
 	if err == nil {
 		err = flush()
 	}
-	p.marks.Merge(marker)
+	ps.marks.Merge(marker)
 	return err
 }
 
-// staysInWindow reports whether the record after rec can probably be read without moving p.w. Otherwise the tracers
+// staysInWindow reports whether the record after rec can probably be read without moving the reader's window. Otherwise the tracers
 // should run now, or they must read their records again.
-func (p *packer) staysInWindow(rec *datafs.RecordHeader) bool {
-	return p.w.Holds(rec.Pos, min(rec.Next()+recordGuess, p.end))
+func (ps *packSearch) staysInWindow(rec *datafs.RecordHeader) bool {
+	return ps.in.w.Holds(rec.Pos, min(rec.Next()+recordGuess, ps.in.end))
 }
 
 // trace marks the objects that the records in batch refer to. It sorts batch.
-func (p *packer) trace(batch []oidindex.Entry) error {
+func (ps *packSearch) trace(batch []oidindex.Entry) error {
 	slices.SortFunc(batch, func(a, b oidindex.Entry) int { return cmp.Compare(a.Pos, b.Pos) })
-	tracers, err := p.runTracers(batch, (*tracer).mark)
+	tracers, err := ps.runTracers(batch, (*tracer).mark)
 	for _, v := range tracers {
-		p.marks.Merge(v.Marker)
+		ps.marks.Merge(v.Marker)
 	}
 	return err
 }
 
 // runTracers calls visit for each record in batch, on several goroutines. batch is sorted by
 // position, so that the file is read in long ranges. The result has consecutive parts of batch.
-func (p *packer) runTracers(batch []oidindex.Entry, visit visitRecord) ([]*tracer, error) {
+func (ps *packSearch) runTracers(batch []oidindex.Entry, visit visitRecord) ([]*tracer, error) {
 	const worthwhile = 256 // records that justify another goroutine
 	if len(batch) == 0 {
 		return nil, nil
 	}
 	n := max(1, min(runtime.GOMAXPROCS(0), maxTracers, len(batch)/worthwhile))
-	for len(p.tracers) < n {
-		p.tracers = append(p.tracers, &tracer{Marker: p.marks.Marker(), p: p})
+	for len(ps.tracers) < n {
+		ps.tracers = append(ps.tracers, &tracer{Marker: ps.marks.Marker(), in: ps.in, marks: ps.marks})
 	}
 	errs := make([]error, n)
 	var wg sync.WaitGroup
 	for i := range n {
 		part := batch[i*len(batch)/n : (i+1)*len(batch)/n]
 		errs[i] = errTracerExited // stays if Options.References calls runtime.Goexit, as testing.T.Fatal does
-		work := func() { errs[i] = p.tracers[i].run(part, visit) }
+		work := func() { errs[i] = ps.tracers[i].run(part, visit) }
 		if i == n-1 {
 			work()
 		} else {
@@ -172,7 +189,7 @@ func (p *packer) runTracers(batch []oidindex.Entry, visit visitRecord) ([]*trace
 		}
 	}
 	wg.Wait()
-	return p.tracers[:n], errors.Join(errs...)
+	return ps.tracers[:n], errors.Join(errs...)
 }
 
 var errTracerExited = errors.New("cannot collect garbage: the References function did not return")
@@ -195,12 +212,12 @@ func (v *tracer) run(batch []oidindex.Entry, visit visitRecord) error {
 		v.buf = make([]byte, packBuffer)
 	}
 	for len(batch) > 0 {
-		if err := v.p.interrupted(); err != nil {
+		if err := v.in.interrupted(); err != nil {
 			return err
 		}
 		b, n, err := v.readRange(batch)
 		if err != nil {
-			return v.p.s.ioError("read", err)
+			return v.in.s.ioError("read", err)
 		}
 		start := batch[0].Pos
 		for _, e := range batch[:n] {
@@ -215,7 +232,7 @@ func (v *tracer) run(batch []oidindex.Entry, visit visitRecord) error {
 
 // readRange returns the bytes from the first record of batch on, which hold the starts of n records.
 func (v *tracer) readRange(batch []oidindex.Entry) (b []byte, n int, err error) {
-	w, start, end := &v.p.w, batch[0].Pos, batch[0].Pos
+	w, start, end := &v.in.w, batch[0].Pos, batch[0].Pos
 	inWindow := func(e oidindex.Entry) bool { return w.Holds(e.Pos, e.Pos+datafs.MaxRecordHeaderLen) }
 	for n < len(batch) && inWindow(batch[n]) {
 		n++
@@ -229,8 +246,8 @@ func (v *tracer) readRange(batch []oidindex.Entry) (b []byte, n int, err error) 
 		}
 		end = batch[n].Pos + recordGuess
 	}
-	b = v.buf[:min(end, v.p.end)-start]
-	return b, n, osfile.ReadFull(v.p.f, b, start)
+	b = v.buf[:min(end, v.in.end)-start]
+	return b, n, osfile.ReadFull(v.in.f, b, start)
 }
 
 // mark marks the objects that the record at e refers to.
@@ -255,7 +272,7 @@ func (v *tracer) collect(e oidindex.Entry, b []byte) error {
 	}
 	refs := v.refs[n:]
 	if len(refs) > 0 {
-		refs = slices.DeleteFunc(refs, func(oid storage.OID) bool { return !v.p.marks.Lacks(oid) })
+		refs = slices.DeleteFunc(refs, func(oid storage.OID) bool { return !v.marks.Lacks(oid) })
 		slices.Sort(refs)
 		refs = slices.Compact(refs)
 	}
@@ -266,19 +283,19 @@ func (v *tracer) collect(e oidindex.Entry, b []byte) error {
 // references appends the references of the record at e to v.refs. b holds the start of the record.
 func (v *tracer) references(e oidindex.Entry, b []byte) error {
 	var rec datafs.RecordHeader
-	bad := rec.Parse(b, e.Pos, v.p.end)
+	bad := rec.Parse(b, e.Pos, v.in.end)
 	if bad == nil && rec.OID != e.OID {
 		bad = &datafs.Defect{Pos: e.Pos, OID: e.OID, TID: rec.TID, Reason: "expected a record of this object, found a record of another object"}
 	}
 	if bad != nil {
-		return v.p.s.corrupt(bad)
+		return v.in.s.corrupt(bad)
 	}
 	data, err := v.data(&rec, b)
 	if data == nil || err != nil {
 		return err
 	}
-	cause := storage.CorruptError{Storage: v.p.s.path, Offset: e.Pos, OID: rec.OID, TID: rec.TID}
-	if finder := v.p.s.packs.references; finder != nil {
+	cause := storage.CorruptError{Storage: v.in.s.path, Offset: e.Pos, OID: rec.OID, TID: rec.TID}
+	if finder := v.in.s.packs.references; finder != nil {
 		refs, err := finder.Find(data)
 		if err != nil {
 			cause.Reason = "cannot read the record's references: " + err.Error()
@@ -293,7 +310,7 @@ func (v *tracer) references(e oidindex.Entry, b []byte) error {
 		return &pickleref.OpaqueError{Cause: cause}
 	}
 	if err != nil {
-		return v.p.s.corrupt(&datafs.Defect{Pos: e.Pos, OID: rec.OID, TID: rec.TID, Reason: "cannot read the record's references: " + err.Error()})
+		return v.in.s.corrupt(&datafs.Defect{Pos: e.Pos, OID: rec.OID, TID: rec.TID, Reason: "cannot read the record's references: " + err.Error()})
 	}
 	return nil
 }
@@ -303,18 +320,18 @@ func (v *tracer) data(rec *datafs.RecordHeader, b []byte) ([]byte, error) {
 	if rec.Size > 0 && int64(len(b)) >= datafs.RecordHeaderLen+rec.Size {
 		return b[datafs.RecordHeaderLen:][:rec.Size], nil
 	}
-	source, err := v.p.dataSource(*rec)
+	source, err := v.in.sources.dataSource(*rec)
 	if err != nil || source.Size == 0 {
 		return nil, err
 	}
 	data, err := v.read(source)
-	return data, v.p.s.readError(nil, err)
+	return data, v.in.s.readError(nil, err)
 }
 
 // read reads the data of a record that is not in v.buf. The result is valid until the next call.
 func (v *tracer) read(rec datafs.RecordHeader) ([]byte, error) {
 	const keep = 1 << 20 // longer buffers are not retained
-	if b := v.p.sources.data(&rec); b != nil {
+	if b := v.in.sources.data(&rec); b != nil {
 		return b, nil
 	}
 	b := v.long
@@ -325,5 +342,5 @@ func (v *tracer) read(rec datafs.RecordHeader) ([]byte, error) {
 		}
 	}
 	b = b[:rec.Size]
-	return b, osfile.ReadFull(v.p.f, b, rec.Data())
+	return b, osfile.ReadFull(v.in.f, b, rec.Data())
 }
