@@ -7,8 +7,8 @@ import (
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
 	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
-	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -28,7 +28,7 @@ func (s *Storage) openBlobs(ctx context.Context, dir string, hasHistory bool) (e
 	}
 	s.blobs, err = blobstore.Open(ctx, dir, blobstore.Options{
 		DataFile: s.path, ReadOnly: s.readOnly, Sync: s.sync, HasHistory: hasHistory, SetAside: s.setAside, IgnoreSums: s.foreignSums,
-		Peers: heal.Of(ctx), Log: s.log, ReadTimeout: diskguard.TimeoutOf(ctx), IOError: s.ioError, Fail: s.queue.Fail,
+		Peers: openargs.Of(ctx).Peers, Log: s.log, ReadTimeout: openargs.Of(ctx).ReadTimeout, IOError: s.ioError, Fail: s.queue.Fail,
 	})
 	if disk, ok := s.peers.(heal.TestDisk); ok && err == nil {
 		s.blobs.Hooks().SetReadAt(disk.ReadAt)

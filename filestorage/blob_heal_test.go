@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/filestorage"
-	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -35,7 +35,7 @@ func TestEveryReaderRepairsAnAdoptedBlob(t *testing.T) {
 		t.Fatal(err)
 	}
 	remove(t, path+".blobsums")
-	opening := diskguard.WithTimeout(heal.With(ctx, blobPeer{peer}), func() time.Duration { return time.Minute })
+	opening := openargs.With(openargs.WithPeers(ctx, blobPeer{peer}), func(a *openargs.Args) { a.ReadTimeout = func() time.Duration { return time.Minute } })
 	s, err := filestorage.Open(opening, path, filestorage.Options{BlobDir: path + ".blobs"})
 	if err != nil {
 		t.Fatal(err)

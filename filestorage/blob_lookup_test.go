@@ -15,7 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
-	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
+	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -100,7 +100,7 @@ func TestObjectsFarFromAnyBlobShareOneLookup(t *testing.T) {
 func TestSmallAndLargeBlobsOfABackendsLogAreComplete(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(testutil.MemoryDir(t), "Data.fs")
-	ctx := diskguard.WithTimeout(t.Context(), func() time.Duration { return time.Minute })
+	ctx := openargs.With(t.Context(), func(a *openargs.Args) { a.ReadTimeout = func() time.Duration { return time.Minute } })
 	s, err := filestorage.Open(ctx, path, filestorage.Options{BlobDir: path + ".blobs"})
 	if err != nil {
 		t.Fatal(err)

@@ -10,6 +10,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -21,7 +22,7 @@ func TestTableOfBlobSumsIsMaintainedWhileTheCountRests(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		path := filepath.Join(t.TempDir(), "Data.fs")
-		s, err := Open(heal.With(t.Context(), silentPeers{}), path, Options{BlobDir: path + ".blobs"})
+		s, err := Open(openargs.WithPeers(t.Context(), silentPeers{}), path, Options{BlobDir: path + ".blobs"})
 		must := func(err error) {
 			t.Helper()
 			if err != nil {

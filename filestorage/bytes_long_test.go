@@ -16,8 +16,8 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage/filestorage"
-	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
+	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
@@ -62,7 +62,7 @@ func (b *byteSource) contents(s *filestorage.Storage) []byte {
 }
 
 func (b *byteSource) open(dir string, durability filestorage.Durability, wrap func(filestorage.File) filestorage.File) *filestorage.Storage {
-	s, err := filestorage.OpenWith(heal.With(b.Context(), new(logPeers)), filepath.Join(dir, "Data.fs"), filestorage.Options{Durability: durability}, wrap)
+	s, err := filestorage.OpenWith(openargs.WithPeers(b.Context(), new(logPeers)), filepath.Join(dir, "Data.fs"), filestorage.Options{Durability: durability}, wrap)
 	b.must(err)
 	b.Cleanup(func() { s.Close() })
 	return s

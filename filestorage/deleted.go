@@ -6,6 +6,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/disk/mounts"
 	"github.com/zeoraid/raidstorage/internal/disk/rescue"
+	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 )
 
 // offerRescue lets the caller of Open save the data file if it is deleted (rule O8).
@@ -18,7 +19,7 @@ func (s *Storage) offerRescue(ctx context.Context) {
 	if s.blobs != nil {
 		offer.BlobDir = mounts.Resolve(s.blobs.Dir())
 	}
-	rescue.Offer(ctx, offer)
+	openargs.Of(ctx).Offer(offer)
 }
 
 // deletedFile implements rescue.Source.Deleted.

@@ -152,7 +152,7 @@ type Storage struct {
 	clock    func() time.Time
 	log      *slog.Logger
 	repaired *Repair
-	onDamage func(tid uint64)   // see checksum.WithReporter; may be nil
+	onDamage func(tid uint64)   // see openargs.Args; may be nil
 	peers    heal.Peers         // nil if reads are not checked
 	records  *recordcache.Cache // shared by the backends of a mirror, or nil
 

@@ -18,15 +18,12 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
 	"github.com/zeoraid/raidstorage/filestorage/internal/setaside"
 	"github.com/zeoraid/raidstorage/filestorage/internal/vfs"
-	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/disk/olddata"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
-	"github.com/zeoraid/raidstorage/internal/disk/rescue"
-	"github.com/zeoraid/raidstorage/internal/format/checksum"
 	"github.com/zeoraid/raidstorage/internal/format/oidindex"
 	"github.com/zeoraid/raidstorage/internal/format/savedlog"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
-	"github.com/zeoraid/raidstorage/internal/mirror/recordcache"
+	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 	"github.com/zeoraid/raidstorage/storage"
@@ -82,14 +79,14 @@ func openOnce(ctx context.Context, path string, opts Options, wrap func(vfs.File
 			return nil, err
 		}
 	}
-	s := newStorage(path, opts, logfile.New(path, opts.ReadOnly, diskguard.TimeoutOf(ctx)))
-	s.packs.oldFiles = olddata.New(path, opts.BlobDir, rescue.SpareOf(ctx))
-	s.records = recordcache.Of(ctx)
-	s.onDamage = checksum.Reporter(ctx)
-	if peers, isSource := heal.Of(ctx).(sourcePeers); isSource {
+	s := newStorage(path, opts, logfile.New(path, opts.ReadOnly, openargs.Of(ctx).ReadTimeout))
+	s.packs.oldFiles = olddata.New(path, opts.BlobDir, openargs.Of(ctx).Spare)
+	s.records = openargs.Of(ctx).Cache
+	s.onDamage = openargs.Of(ctx).OnDamage
+	if peers, isSource := openargs.Of(ctx).Peers.(sourcePeers); isSource {
 		s.peers = peers
 	} else if !opts.ReadOnly {
-		s.peers = heal.Of(ctx)
+		s.peers = openargs.Of(ctx).Peers
 		if disk, ok := s.peers.(heal.TestDisk); ok {
 			s.data.ReadAt = disk.ReadAt
 		}

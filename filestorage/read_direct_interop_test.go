@@ -14,8 +14,8 @@ import (
 
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
-	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/internal/testkit/disktest"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -46,7 +46,7 @@ func newDiskLog(t *testing.T, disk *disktest.Disk) *diskLog {
 
 // open does not wrap the file, which would hide it from direct reads.
 func (l *diskLog) open() {
-	ctx := diskguard.WithTimeout(heal.With(l.t.Context(), &l.logPeers), func() time.Duration { return time.Minute })
+	ctx := openargs.With(openargs.WithPeers(l.t.Context(), &l.logPeers), func(a *openargs.Args) { a.ReadTimeout = func() time.Duration { return time.Minute } })
 	s, err := filestorage.Open(ctx, l.path, l.opts)
 	l.must(err)
 	l.Storage = s

@@ -18,6 +18,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/inventory"
+	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -145,7 +146,7 @@ func (d *countedDisk) ReadAt(f *os.File, b []byte, off int64) (int, error) {
 
 // openOnCountedDisk returns a log of 2 MB on d.
 func openOnCountedDisk(t *testing.T, d *countedDisk) *filestorage.Storage {
-	ctx := diskguard.WithTimeout(heal.With(t.Context(), d), func() time.Duration { return time.Minute })
+	ctx := openargs.With(openargs.WithPeers(t.Context(), d), func(a *openargs.Args) { a.ReadTimeout = func() time.Duration { return time.Minute } })
 	s, err := filestorage.Open(ctx, filepath.Join(t.TempDir(), "Data.fs"), filestorage.Options{Durability: filestorage.NoSync})
 	if err != nil {
 		t.Fatal(err)

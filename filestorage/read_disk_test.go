@@ -11,7 +11,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
-	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
+	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -86,7 +86,7 @@ func TestReadsReturnWhileTheDiskHangs(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				f := &hangingFile{resume: make(chan struct{})}
-				s, err := filestorage.OpenWith(diskguard.WithTimeout(t.Context(), func() time.Duration { return time.Minute }),
+				s, err := filestorage.OpenWith(openargs.With(t.Context(), func(a *openargs.Args) { a.ReadTimeout = func() time.Duration { return time.Minute } }),
 					filepath.Join(t.TempDir(), "Data.fs"), filestorage.Options{}, func(inner filestorage.File) filestorage.File { f.File = inner; return f })
 				if err != nil {
 					t.Fatal(err)

@@ -12,6 +12,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -79,7 +80,7 @@ func TestEverySourceIsTriedStrictlyBeforeOneIsSearchedExhaustively(t *testing.T)
 				if unconfirmed {
 					l.must(os.Chtimes(l.path, time.Time{}, time.Unix(1e9, 0)))
 				}
-				s, err := filestorage.Open(heal.With(t.Context(), peers), l.path, l.opts)
+				s, err := filestorage.Open(openargs.WithPeers(t.Context(), peers), l.path, l.opts)
 				l.must(err)
 				defer s.Close()
 				l.Storage = s

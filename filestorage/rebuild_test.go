@@ -21,6 +21,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/format/checksum"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -86,7 +87,7 @@ func (l *checkedLog) must(err error) {
 }
 
 func (l *checkedLog) open() error {
-	s, err := filestorage.OpenWith(heal.With(l.t.Context(), &l.logPeers), l.path, l.opts, func(f filestorage.File) filestorage.File {
+	s, err := filestorage.OpenWith(openargs.WithPeers(l.t.Context(), &l.logPeers), l.path, l.opts, func(f filestorage.File) filestorage.File {
 		l.sector.File = f
 		return &l.sector
 	})
