@@ -12,7 +12,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/progress"
 	"github.com/zeoraid/raidstorage/internal/disk/placement"
-	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/internal/setup/hostaddr"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 	"github.com/zeoraid/raidstorage/storage"
@@ -71,14 +71,14 @@ func Dial(ctx context.Context, o DialOptions) (storage.Storage, error) {
 		o.Silence = defaultSilence
 	}
 	c := newClient(o)
-	c.peers = heal.Of(ctx)
+	c.peers = openargs.Of(ctx).Peers
 	zeo, err := c.open(ctx, storage.MustExist(ctx))
 	if err != nil {
 		c.endCalls()
 		return nil, err
 	}
 	c.zeo.Store(zeo)
-	placement.Report(ctx, c.offer.Load().placement())
+	openargs.Of(ctx).Report(c.offer.Load().placement())
 	return c, nil
 }
 
@@ -125,7 +125,7 @@ func (c *client) open(ctx context.Context, exists bool) (*zeoclient.Storage, err
 // has fenced all earlier leaders (rule H4).
 func (c *client) dialZEO(ctx context.Context, exists bool) (net.Conn, error) {
 	req := request{mustExist: exists, python2: c.python2.Load()}
-	if r := placement.RequestOf(ctx); r.Override || r.Redundant || !r.Accepted.Equal(placement.State{}) {
+	if r := openargs.Of(ctx).Placement; r.Override || r.Redundant || !r.Accepted.Equal(placement.State{}) {
 		req.placement = &r
 	}
 	accepted := func(line string) error {

@@ -9,7 +9,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/progress"
 	"github.com/zeoraid/raidstorage/internal/disk/placement"
 	"github.com/zeoraid/raidstorage/internal/disk/rescue"
-	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -51,7 +51,7 @@ func (e *Exporter) Export(ctx context.Context, term uint64) (storage.Storage, er
 	if err != nil {
 		return nil, err
 	}
-	placement.Report(ctx, s.placement)
+	openargs.Of(ctx).Report(s.placement)
 	return s.asStorage(), nil
 }
 
@@ -86,7 +86,7 @@ func (e *Exporter) trySession(ctx context.Context, leader string, term uint64) (
 	if await, err := e.fenceLocked(leader, term); await != nil || err != nil {
 		return nil, await, err
 	}
-	e.peers.follow(term, leader == "", heal.Of(ctx), nil) // for the opening
+	e.peers.follow(term, leader == "", openargs.Of(ctx).Peers, nil) // for the opening
 	if previous := e.session; previous != nil {
 		e.session = nil
 		abandoned := previous.term == term && !previous.redialing.Load() && !previous.unused()
@@ -102,8 +102,8 @@ func (e *Exporter) trySession(ctx context.Context, leader string, term uint64) (
 	}
 	e.session = newSession(&e.wg, e.backend.storage, term)
 	e.session.rewrites, e.session.placement = &e.rewrites, *e.backend.found
-	e.session.peers, e.session.unchecked = e.peers, leader == "" && heal.Of(ctx) == nil
-	e.peers.follow(term, leader == "", heal.Of(ctx), e.session.ctx.Done())
+	e.session.peers, e.session.unchecked = e.peers, leader == "" && openargs.Of(ctx).Peers == nil
+	e.peers.follow(term, leader == "", openargs.Of(ctx).Peers, e.session.ctx.Done())
 	return e.session, nil, nil
 }
 
@@ -221,11 +221,12 @@ func (e *Exporter) openLocked(ctx context.Context) {
 	e.rewrites.begin()() // nothing can be held until the backend is open
 	b := &backend{done: make(chan struct{}), progressed: make(chan struct{})}
 	e.backend = b
-	request := placement.RequestOf(ctx)
+	request := openargs.Of(ctx).Placement
 	request.Exported = true
-	ctx, b.found = placement.WithRequest(storage.ForOpening(e.ctx, storage.MustExist(ctx), b.reportProgress), request)
-	ctx = heal.With(progress.WithBoard(ctx, &b.tasks), e.peers)
-	ctx, b.file = e.rescues.Watch(ctx)
+	ctx, b.found = openargs.WithPlacement(storage.ForOpening(e.ctx, storage.MustExist(ctx), b.reportProgress), request)
+	ctx = openargs.WithPeers(progress.WithBoard(ctx, &b.tasks), e.peers)
+	b.file = e.rescues.NewFile()
+	ctx = openargs.With(ctx, func(a *openargs.Args) { a.File = b.file })
 	e.wg.Go(func() {
 		if previous != nil {
 			if !request.Redundant && !request.Resync { // older leaders send only the latter

@@ -21,7 +21,7 @@ import (
 	"github.com/zeoraid/raidstorage/cluster/clustertest"
 	"github.com/zeoraid/raidstorage/cluster/internal/remote"
 	"github.com/zeoraid/raidstorage/filestorage"
-	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
@@ -62,7 +62,7 @@ func (p *pair) start(host, dir string) {
 	p.Helper()
 	p.exporters[host] = newExporter(p, func(ctx context.Context) (storage.Storage, error) {
 		if p.unchecked {
-			ctx = heal.With(ctx, nil)
+			ctx = openargs.WithPeers(ctx, nil)
 		}
 		return inFile(dir, filestorage.Options{BlobDir: filepath.Join(dir, "blobs")})(ctx)
 	})

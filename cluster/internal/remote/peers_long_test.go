@@ -17,6 +17,7 @@ import (
 	"github.com/zeoraid/raidstorage/cluster/internal/remote"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
@@ -52,7 +53,7 @@ func TestUnrepairableBackendOnAnotherHostIsCopiedAgain(t *testing.T) {
 			t.Parallel()
 			p := newPair(t)
 			p.exporters["two"] = newExporter(t, func(ctx context.Context) (storage.Storage, error) {
-				return inFile(p.dirs[1], filestorage.Options{BlobDir: filepath.Join(p.dirs[1], "blobs")})(heal.With(ctx, unfittingPeers{heal.Of(ctx)}))
+				return inFile(p.dirs[1], filestorage.Options{BlobDir: filepath.Join(p.dirs[1], "blobs")})(openargs.WithPeers(ctx, unfittingPeers{openargs.Of(ctx).Peers}))
 			})
 			p.ports["two"] = serve(t, nil, map[string]*remote.Exporter{"main/two": p.exporters["two"]})
 			m := p.lead("one", nil)

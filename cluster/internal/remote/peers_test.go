@@ -18,6 +18,7 @@ import (
 	"github.com/zeoraid/raidstorage/cluster/internal/remote"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/memstorage"
@@ -173,7 +174,7 @@ func withEachLeader(t *testing.T, test func(*testing.T, *healingHost)) {
 			t.Parallel()
 			h := &healingHost{backend: newEcho("own", nil)}
 			e := newExporter(t, func(ctx context.Context) (storage.Storage, error) {
-				if h.peers = heal.Of(ctx); h.opening != nil {
+				if h.peers = openargs.Of(ctx).Peers; h.opening != nil {
 					h.opening()
 				}
 				return h.backend, nil
@@ -181,7 +182,7 @@ func withEachLeader(t *testing.T, test func(*testing.T, *healingHost)) {
 			address := serve(t, nil, map[string]*remote.Exporter{"main/a": e})
 			h.lead = func(term uint64, peers heal.Peers) (s storage.Storage) {
 				var err error
-				if ctx := heal.With(t.Context(), peers); place == "local" {
+				if ctx := openargs.WithPeers(t.Context(), peers); place == "local" {
 					s, err = e.Export(ctx, term)
 				} else {
 					s, err = remote.Dial(ctx, dialOptions(t, address, term))

@@ -11,6 +11,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/cluster/internal/remote"
 	"github.com/zeoraid/raidstorage/internal/disk/placement"
+	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/memstorage"
 )
 
@@ -43,7 +44,7 @@ func TestReleasedHostsThatRefuseAPlacementAreAskedAgain(t *testing.T) {
 					return new(net.Dialer).DialContext(ctx, network, address)
 				}
 			}
-			ctx, _ := placement.WithRequest(t.Context(), placement.Request{Resync: true, Redundant: true})
+			ctx, _ := openargs.WithPlacement(t.Context(), placement.Request{Resync: true, Redundant: true})
 			s, err := remote.Dial(ctx, o)
 			released.Wait()
 			if err != nil {

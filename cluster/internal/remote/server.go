@@ -18,7 +18,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/base/progress"
 	"github.com/zeoraid/raidstorage/internal/disk/fdlimit"
-	"github.com/zeoraid/raidstorage/internal/disk/placement"
+	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/internal/setup/linkprobe"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 	"github.com/zeoraid/raidstorage/internal/zeo/netio"
@@ -280,7 +280,7 @@ func (s *Server) grant(nc net.Conn, line string) (*grant, error) {
 	var tasks progress.Board
 	ctx = progress.WithBoard(ctx, &tasks)
 	if req.placement != nil {
-		ctx, _ = placement.WithRequest(ctx, *req.placement)
+		ctx, _ = openargs.WithPlacement(ctx, *req.placement)
 	}
 	type granted struct {
 		grant *grant

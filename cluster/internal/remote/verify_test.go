@@ -14,8 +14,8 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cluster/internal/remote"
 	"github.com/zeoraid/raidstorage/filestorage"
-	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/inventory"
+	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
@@ -57,7 +57,7 @@ func (p *twoFiles) must(err error) {
 
 func (p *twoFiles) file(name string) opener {
 	return func(ctx context.Context) (storage.Storage, error) {
-		s, err := filestorage.Open(heal.With(ctx, nil), filepath.Join(p.dir, name), filestorage.Options{Durability: filestorage.NoSync})
+		s, err := filestorage.Open(openargs.WithPeers(ctx, nil), filepath.Join(p.dir, name), filestorage.Options{Durability: filestorage.NoSync})
 		if err != nil {
 			return nil, err
 		}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
+	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/internal/mirror/recordcache"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
@@ -16,7 +17,7 @@ import (
 func TestAStandbyReadsAHotRecordFromItsFileOnlyOnce(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "Data.fs")
-	file, err := filestorage.Open(recordcache.With(t.Context(), recordcache.New(0)), path, filestorage.Options{})
+	file, err := filestorage.Open(openargs.With(t.Context(), func(a *openargs.Args) { a.Cache = recordcache.New(0) }), path, filestorage.Options{})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -23,8 +23,8 @@ import (
 	"github.com/zeoraid/raidstorage/cluster/clustertest"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
-	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/health"
+	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/internal/mirror/points"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/internal/zeo/gateway"
@@ -113,7 +113,7 @@ func newSiteWith(t testing.TB, durability filestorage.Durability, change func(*g
 			dir := testutil.PreallocatingDir(t) // so that votes can be prepared
 			h.lenders[name] = cluster.NewLender(func(ctx context.Context) (storage.Storage, error) {
 				if h.unchecked.Load() {
-					ctx = heal.With(ctx, nil)
+					ctx = openargs.WithPeers(ctx, nil)
 				}
 				return filestorage.Open(ctx, filepath.Join(dir, "Data.fs"), filestorage.Options{BlobDir: filepath.Join(dir, "blobs"), Durability: durability})
 			})

@@ -22,6 +22,7 @@ import (
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
 	"github.com/zeoraid/raidstorage/internal/testkit/seeded"
 	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
@@ -249,7 +250,7 @@ func TestAStandbyServesNoDamageDuringATakeover(t *testing.T) {
 	s.isolate(old.host)
 	refused := standby.refused.Load()
 	s.await("the standby looks for a leader", func() bool { return standby.refused.Load() > refused })
-	_, err := standby.lenders["1"].Lend(heal.With(t.Context(), startingPeers{}), s.elect(standby).Number())
+	_, err := standby.lenders["1"].Lend(openargs.WithPeers(t.Context(), startingPeers{}), s.elect(standby).Number())
 	s.check(err)
 
 	ended := standby.endedLoads.Load()
