@@ -99,10 +99,17 @@ func (s *hostHistory) lastTerm() uint64 {
 	return s.state.Term
 }
 
-func (s *hostHistory) epoch(mirror string) uint64 {
+func (s *hostHistory) version(mirror string) recordVersion {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.state.Records[mirror].Epoch
+	return s.state.Records[mirror]
+}
+
+// mirrors returns the sorted names of the mirrors that have had a record.
+func (s *hostHistory) mirrors() []string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(s.state.Records)), func(name string) bool { return s.state.Records[name].Epoch == 0 })
 }
 
 // observeTerm records that term n has begun.

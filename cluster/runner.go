@@ -96,6 +96,8 @@ type Config struct {
 
 // Runner runs one host of a cluster. It is safe for concurrent use.
 type Runner struct {
+	privateLink //lint:ignore U1000 the zeoraid server uses it through opening.Private
+
 	cfg     Config
 	since   time.Time
 	history *hostHistory

@@ -51,8 +51,10 @@ func (r *termStore) Load(ctx context.Context) (raidstorage.Membership, error) {
 	if err != nil {
 		return m, r.t.Notice(err)
 	}
-	if seen := r.t.r.history.epoch(r.mirror); m.Epoch < seen && !r.t.hasLoaded(r.mirror) && !r.t.r.isForced() {
-		return raidstorage.Membership{}, &OlderError{Mirror: r.mirror, Seen: seen, Have: m.Epoch}
+	if !r.t.hasLoaded(r.mirror) && !r.t.r.isForced() {
+		if err := r.t.checkEpoch(ctx, r.mirror, m.Epoch); err != nil {
+			return raidstorage.Membership{}, err
+		}
 	}
 	r.t.recordEpoch(r.mirror, m.Epoch)
 	return m, nil

@@ -16,8 +16,9 @@
 //	mirrors/NAME/record    the membership record
 //	mirrors/NAME/marks     the reserved high-water marks, a raidstorage.Marks
 //	mirrors/NAME/acknowledged, mirrors/NAME/notes/NOTE    the checkpoint and auxiliary metadata
+//	retired/NAME/TERM/...  the keys of a removed mirror, which an operator has retired in that term
 //
-// The [cluster.Agreed] configuration is a note of the reserved mirror name "@cluster".
+// The [cluster.Agreed] configuration and the list of removed mirrors are notes of the reserved mirror name "@cluster".
 //
 // Numbers are decimal, and structured values are JSON. Special characters in names are escaped as
 // in URL paths. Every update of last or of a mirror's keys compares term in the same transaction,

@@ -5,8 +5,10 @@ import (
 	"crypto/rand"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"net/url"
 	"strconv"
+	"strings"
 
 	"github.com/zeoraid/raidstorage"
 )
@@ -25,7 +27,32 @@ var (
 
 // Register implements cluster.Term.
 func (t *term) Register(mirror string) raidstorage.Register {
-	return &register{term: t, prefix: t.seat.prefix + "mirrors/" + url.PathEscape(mirror) + "/"}
+	return &register{term: t, prefix: t.mirrorPrefix(mirror)}
+}
+
+func (t *term) mirrorPrefix(mirror string) string {
+	return t.seat.prefix + "mirrors/" + url.PathEscape(mirror) + "/"
+}
+
+// Retire moves all keys of a mirror to retired/NAME/TERM/, in one transaction. That includes the notes of later versions.
+func (t *term) Retire(ctx context.Context, mirror string) error {
+	from, to := t.mirrorPrefix(mirror), fmt.Sprintf("%sretired/%s/%d/", t.seat.prefix, url.PathEscape(mirror), t.number)
+	for {
+		o, err := t.do(ctx, txn{Success: []op{{Range: below(from)}}})
+		if err != nil || len(o.Responses) == 0 || len(o.Responses[0].Range.Kvs) == 0 {
+			return err
+		}
+		var move txn
+		for _, p := range o.Responses[0].Range.Kvs {
+			key := string(p.Key)
+			t.cache.forget(key)
+			move.Compare = append(move.Compare, unchanged(key, p.ModRevision)) // a late copy of the request must not hit a new mirror
+			move.Success = append(move.Success, store(to+strings.TrimPrefix(key, from), p.Value, 0), remove(key))
+		}
+		if o, err = t.do(ctx, move); err != nil || o.Succeeded {
+			return err
+		}
+	}
 }
 
 func (r *register) epochKey() string      { return r.prefix + "epoch" }

@@ -254,6 +254,11 @@ func (t *term) Describe(ctx context.Context, host cluster.Host, next string) err
 	})
 }
 
+// Retire empties the store of a mirror, as that of package etcd does.
+func (t *term) Retire(ctx context.Context, mirror string) error {
+	return t.call(ctx, "Retire", func() error { delete(t.seat.service.registers, mirror); return nil })
+}
+
 func (t *term) Register(mirror string) raidstorage.Register {
 	return &register{term: t, mirror: mirror}
 }
