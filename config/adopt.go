@@ -2,6 +2,7 @@ package config
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -13,15 +14,18 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/disk/portablefs"
+	"github.com/zeoraid/raidstorage/internal/mirror/mirrorstate"
 	"github.com/zeoraid/raidstorage/internal/text/legacy"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// Adoption turns a standalone server into a host of a cluster. Its membership record and its
-// high-water marks move from the state directory to etcd. The local files are then renamed, so that
-// neither this host nor a standalone server can mistake them for the current state.
+// Adoption turns a standalone server into a host of a cluster. The state that package mirrorstate lists moves from the
+// state directory to etcd:
+//
+//  1. Store the marks and the notes, and then the membership record. A leader never finds a record without them.
+//  2. Rename the record's file. Until then, the server can continue standalone with all its state, and step 1 is repeated.
+//  3. Rename the other files, so that nothing mistakes them for the current state. After a crash, a later term does that.
 
 // adoptedSuffix is appended to the names of the files that were moved to etcd.
 const adoptedSuffix = ".adopted"
@@ -61,12 +65,12 @@ func (c *Config) WasAdopted() error {
 
 // wasHost reports whether the state directory belongs to a cluster host.
 func (m *Mirror) wasHost() bool {
-	return pathExists(filepath.Join(m.StateDir, "seen.json")) || pathExists(filepath.Join(m.StateDir, "membership.json"+adoptedSuffix))
+	return pathExists(filepath.Join(m.StateDir, "seen.json")) || pathExists(filepath.Join(m.StateDir, mirrorstate.RecordFile+adoptedSuffix))
 }
 
-// Adopt moves a mirror's membership record from its state directory to the cluster's membership store,
-// which must not hold the record of a different mirror. If the record has already been moved, Adopt only
-// renames the local files. It moves nothing if the cluster could not start from the record.
+// Adopt moves a mirror's membership record, marks and notes from its state directory to the cluster's membership store,
+// which must not hold the record of a different mirror. If a leader has already used the record, Adopt only
+// completes the notes and renames the local files. It moves nothing if the cluster could not start from the record.
 func (c *Config) Adopt(ctx context.Context, mirror string, to raidstorage.Register, logger *slog.Logger) (err error) {
 	i := indexOf(c.Storages, mirror)
 	if i < 0 {
@@ -75,6 +79,9 @@ func (c *Config) Adopt(ctx context.Context, mirror string, to raidstorage.Regist
 	m, ok := c.Storages[i].Kind.(*Mirror)
 	if !ok {
 		return &storage.InvalidError{Op: "adopt", Reason: mirror + " is not a mirror"}
+	}
+	if err := c.checkNoRestore(); err != nil {
+		return err
 	}
 	standalone := m.standalone(c.Cluster.Self)
 	if err := standalone.recordNewBlobDirs(ctx, logger); err != nil {
@@ -89,6 +96,10 @@ func (c *Config) Adopt(ctx context.Context, mirror string, to raidstorage.Regist
 	if err != nil {
 		return err
 	}
+	notes, err := m.readNoteFiles(logger)
+	if err != nil {
+		return err
+	}
 	stored, err := to.Load(ctx)
 	if err != nil {
 		return err
@@ -99,11 +110,29 @@ func (c *Config) Adopt(ctx context.Context, mirror string, to raidstorage.Regist
 	case stored.Epoch == 0 || stored.MovedAt == stored.Epoch || legacy.Moved(stored.Reason):
 		// A leader first changes the record. So if the move was its last change, no host has led with
 		// it, and this server may have continued standalone since the earlier attempt.
-		if err := standalone.moveRecord(ctx, record, stored.Epoch+1, from, to, c.Cluster.Self); err != nil {
-			return err
+		err = standalone.moveRecord(ctx, record, notes, stored.Epoch+1, from, to, c.Cluster.Self)
+	default: // the earlier attempt may have been that of a version which moves no notes
+		err = notes.addTo(ctx, to, nil)
+	}
+	if err != nil {
+		return err
+	}
+	if err := m.setAside(filepath.Join(m.StateDir, mirrorstate.RecordFile)); err != nil {
+		return err
+	}
+	return m.setAside(m.standaloneFiles()...)
+}
+
+// checkNoRestore refuses to adopt backends that may be half restored. The cluster would not find the barrier (rule O3).
+func (c *Config) checkNoRestore() error {
+	for _, dir := range c.stateDirs() {
+		var barrier struct{ ID string }
+		text, _ := os.ReadFile(filepath.Join(dir, mirrorstate.NoteFile(mirrorstate.Barrier))) // most servers have none
+		if json.Unmarshal(text, &barrier) == nil && barrier.ID != "" {
+			return &storage.InvalidError{Op: "adopt", Reason: "a restore of the standalone server is unfinished; start it with its previous configuration, and complete the restore first"}
 		}
 	}
-	return m.retireRecord()
+	return nil
 }
 
 // standalone returns the mirror with only the backends that a standalone server on host can have
@@ -122,7 +151,7 @@ func (m *Mirror) standalone(host string) *Mirror {
 
 // moveRecord stores the record of the standalone mirror m in the cluster's membership store, with
 // the given epoch.
-func (m *Mirror) moveRecord(ctx context.Context, record raidstorage.Membership, epoch uint64, from *raidstorage.FileRegister, to raidstorage.Register, host string) error {
+func (m *Mirror) moveRecord(ctx context.Context, record raidstorage.Membership, notes notes, epoch uint64, from *raidstorage.FileRegister, to raidstorage.Register, host string) error {
 	// A checkpoint is valid only for its epoch, and epochs restart in the cluster.
 	if note, err := from.Noted(ctx); err != nil {
 		return err
@@ -136,7 +165,10 @@ func (m *Mirror) moveRecord(ctx context.Context, record raidstorage.Membership, 
 	if err != nil {
 		return err
 	}
-	if _, err := to.Reserve(ctx, marks, raidstorage.Marks{}); err != nil { // a record must not exist without its marks
+	if _, err := to.Reserve(ctx, marks, raidstorage.Marks{}); err != nil {
+		return err
+	}
+	if err := notes.replaceIn(ctx, to); err != nil {
 		return err
 	}
 	record.Reason = fmt.Sprintf("moved to the cluster, at epoch %d", record.Epoch)
@@ -175,18 +207,6 @@ func (m *Mirror) translateIdentities(record *raidstorage.Membership, host string
 	}
 	return &storage.InvalidError{Op: "adopt", Reason: fmt.Sprintf("no backend of this host is in sync according to the membership record in %s: %s; configure one of them with its previous name and paths",
 		plaintext.Line(m.StateDir), strings.Join(others, "; "))}
-}
-
-// retireRecord renames the files of a record that the cluster now holds. The membership record goes
-// last, because its presence shows the next start that adoption is incomplete.
-func (m *Mirror) retireRecord() error {
-	for _, name := range []string{"marks.json", "acknowledged.json", "membership.json"} {
-		path := filepath.Join(m.StateDir, name)
-		if err := os.Rename(path, path+adoptedSuffix); err != nil && !errors.Is(err, os.ErrNotExist) {
-			return err
-		}
-	}
-	return portablefs.SyncDir(m.StateDir)
 }
 
 // checkStandalone refuses to serve a mirror standalone on a machine that was a cluster host. With

@@ -53,8 +53,8 @@ type Opened struct {
 	openMu  sync.Mutex     // guards files and locks while storages open
 	files   []*rescue.File // of storages outside mirrors, which have no other replica
 	rescues rescue.Group
-	// These are closed in this order. locks protect temporary files.
-	closers, storages, locks []resource
+	// These are closed in this order. stores are the membership stores of a term, and locks protect temporary files.
+	closers, storages, stores, locks []resource
 
 	backups   map[string]*jobs.BackupSet // by mirror name
 	spools    map[string]*spool          // by storage name; the map never changes
@@ -133,7 +133,7 @@ func (o *Opened) Close() error {
 	for _, s := range o.Schedulers { // first, because a closed backup no longer limits a pack
 		errs = append(errs, s.Close())
 	}
-	for _, stage := range [][]resource{o.closers, o.storages, o.locks} {
+	for _, stage := range [][]resource{o.closers, o.storages, o.stores, o.locks} {
 		errs = append(errs, closeConcurrently(stage)...)
 	}
 	return errors.Join(append(errs, o.rescues.Wait())...)
@@ -196,10 +196,19 @@ func (m *Mirror) standaloneOpener(cfg raidstorage.Config, start opening.Start) o
 		if err := m.recordNewBlobDirs(ctx, cfg.Logger); err != nil {
 			return nil, m.explainCorruptRecord(err)
 		}
+		isFirst := !hasRecord(m.StateDir)
+		if isFirst {
+			if err := m.inheritStandalone(ctx, cfg.Logger); err != nil {
+				return nil, m.explainCorruptRecord(err)
+			}
+		}
 		cfg.TempDir = firstResponsive(new(tempdir.Disks), m.ownTempDirs())
 		opened, err := startMirror(ctx, cfg, start)
 		if err != nil {
 			return nil, m.explainCorruptRecord(err) // avoid a typed nil
+		}
+		if isFirst {
+			m.removeCopies()
 		}
 		return opened, nil
 	}

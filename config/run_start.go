@@ -127,10 +127,20 @@ func (o *Opened) mirrorOpener(c *Config, v Storage, k *Mirror, logger *slog.Logg
 	}
 	backups.Attach(&cfg)
 	cfg.Siblings, start.TempDirs = o.siblingsOf(v), o.spools[v.Name].dirs
-	if o.term != nil {
-		return func(ctx context.Context) (storage.Storage, error) { return startMirror(ctx, cfg, start) }, nil
+	if o.term == nil {
+		return k.standaloneOpener(cfg, start), nil
 	}
-	return k.standaloneOpener(cfg, start), nil
+	here := k.here(c.Cluster.Self)
+	if store, ok := cfg.Membership.(termStore); ok && len(here.dataFiles()) > 0 {
+		copying := newCopyingStore(store, here, logger)
+		cfg.Membership, o.stores = copying, append(o.stores, resource{copying, v.Name})
+	}
+	return func(ctx context.Context) (storage.Storage, error) {
+		if err := c.inheritInTerm(ctx, o.term, v.Name, k, logger); err != nil {
+			return nil, err
+		}
+		return startMirror(ctx, cfg, start)
+	}, nil
 }
 
 // owningFiles wraps open with the care that a standalone server takes of the files of v: it locks the temp-dir,

@@ -12,13 +12,14 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/health"
+	"github.com/zeoraid/raidstorage/internal/mirror/mirrorstate"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
 const (
-	referrersNote = "referrers"
+	referrersNote = mirrorstate.Referrers
 	// warningAbsent is the kind of the warning that a storage which has referred to a mirror is absent.
 	warningAbsent = "referrer-missing"
 )

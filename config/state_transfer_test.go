@@ -1,0 +1,272 @@
+package config_test
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"log/slog"
+	"os"
+	"path"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/format/statefile"
+	"github.com/zeoraid/raidstorage/internal/mirror/mirrorstate"
+	"github.com/zeoraid/raidstorage/internal/mirror/siblings"
+	"github.com/zeoraid/raidstorage/storagetest"
+)
+
+// clusterStore is the store of the only mirror of a cluster. It fails from its write number failAt on, unless that is 0.
+type clusterStore struct {
+	raidstorage.MemoryRegister
+	failAt, writes int
+}
+
+func (*clusterStore) Term() uint64 { return 1 }
+
+func (s *clusterStore) write(do func() error) error {
+	if s.failAt > 0 {
+		if s.writes++; s.writes >= s.failAt {
+			return errors.New("the process was killed")
+		}
+	}
+	return do()
+}
+
+func (s *clusterStore) CompareAndSet(ctx context.Context, next raidstorage.Membership) error {
+	return s.write(func() error { return s.MemoryRegister.CompareAndSet(ctx, next) })
+}
+
+func (s *clusterStore) WriteNote(ctx context.Context, name string, note json.RawMessage) error {
+	return s.write(func() error { return s.MemoryRegister.WriteNote(ctx, name, note) })
+}
+
+type storeTerm struct {
+	oneTerm
+	store *clusterStore
+}
+
+func (t *storeTerm) Register(string) raidstorage.Register { return t.store }
+
+// conversion is a server with the mirror main, to whose object 1 the database other refers. Only its first run has that database.
+type conversion struct {
+	*testing.T
+	dir, state   string
+	single, host *config.Config
+	etcd         *clusterStore
+}
+
+func newConversion(t *testing.T, first func(dir string) string) *conversion {
+	t.Parallel()
+	dir := t.TempDir()
+	c := &conversion{T: t, dir: dir, state: filepath.Join(dir, "state"), etcd: new(clusterStore),
+		single: standalone(t, dir, file(dir, "main", "")), host: hosted(t, dir, file(dir, "main", "host one\n"))}
+	o, err := siblingSections(t, dir, first(dir), fileSection("other")).Open(t.Context(), nil)
+	c.must(err)
+	storagetest.Commit(t, o.Storages["main"], records{0: storagetest.Pickled(""), 1: storagetest.Pickled("")})
+	storagetest.Commit(t, o.Storages["other"], records{0: referenceToOne})
+	survivesPack(t, o.Storages["main"]) // without a mirror, only a pack notices the reference
+	c.must(o.Close())
+	return c
+}
+
+func asMirror(dir string) string {
+	return "<raidstorage main>\nstate-dir " + dir + "/state\n" + file(dir, "main", "") + "</raidstorage>\n"
+}
+
+func (c *conversion) must(err error) {
+	if c.Helper(); err != nil {
+		c.Fatal(err)
+	}
+}
+
+// serveSingle and lead call use with the open mirror.
+func (c *conversion) serveSingle(use func(*raidstorage.Mirror)) {
+	o, err := c.single.Open(c.Context(), nil)
+	c.must(err)
+	defer func() { c.must(o.Close()) }()
+	use(o.Mirrors["main"])
+}
+
+func (c *conversion) lead(use func(*raidstorage.Mirror)) {
+	logger := slog.New(slog.DiscardHandler)
+	exporters, err := c.host.Lend(logger)
+	c.must(err)
+	defer func() { c.must(exporters["main/main"].Close()) }()
+	o, err := c.host.OpenTerm(c.Context(), &storeTerm{store: c.etcd}, exporters, logger)
+	c.must(err)
+	defer func() { c.must(o.Close()) }()
+	use(o.Mirrors["main"])
+}
+
+// leaveCluster gives up the state directory, as the manual says.
+func (c *conversion) leaveCluster() { c.must(os.Rename(c.state, filepath.Join(c.TempDir(), "former"))) }
+
+func (c *conversion) keepsObject(m *raidstorage.Mirror) { c.Helper(); c.wantPack(m, true) }
+func (c *conversion) dropsObject(m *raidstorage.Mirror) { c.Helper(); c.wantPack(m, false) }
+
+func (c *conversion) wantPack(m *raidstorage.Mirror, stays bool) {
+	c.Helper()
+	storagetest.Commit(c.T, m, records{0: storagetest.Pickled("")})
+	if got := survivesPack(c.T, m); got != stays {
+		c.Errorf("the object that the missing database uses stays: %t", got)
+	}
+}
+
+func (c *conversion) forget(m *raidstorage.Mirror) {
+	c.must(siblings.Of(m).Forget(c.Context(), "other"))
+}
+
+func TestPacksKeepWhatAMissingDatabaseUsesInAClusterAndAfterIt(t *testing.T) {
+	c := newConversion(t, asMirror)
+	c.must(adopt(t, c.host, c.etcd))
+	c.lead(c.keepsObject)
+	c.etcd = new(clusterStore) // it is lost
+	c.lead(c.keepsObject)
+	c.leaveCluster()
+	c.serveSingle(c.keepsObject)
+	c.serveSingle(c.forget)
+	c.leaveCluster() // no outdated copy is left
+	c.serveSingle(c.dropsObject)
+}
+
+func TestWhatAClusterHasForgottenStaysForgotten(t *testing.T) {
+	c := newConversion(t, asMirror)
+	c.must(adopt(t, c.host, c.etcd))
+	c.lead(c.forget)
+	c.lead(func(*raidstorage.Mirror) {})
+	c.leaveCluster()
+	c.serveSingle(c.dropsObject)
+}
+
+func TestAFileThatBecomesAMirrorKeepsItsReferrers(t *testing.T) {
+	c := newConversion(t, func(dir string) string { return file(dir, "main", "") })
+	c.serveSingle(c.keepsObject)
+}
+
+func TestANewDatabaseInheritsNothingFromTheCopyOfADeletedOne(t *testing.T) {
+	c := newConversion(t, asMirror)
+	c.must(adopt(t, c.host, c.etcd))
+	c.lead(c.keepsObject)
+	c.leaveCluster()
+	c.must(os.Remove(filepath.Join(c.dir, "main.fs")))
+	c.serveSingle(func(m *raidstorage.Mirror) {
+		storagetest.Commit(t, m, records{1: storagetest.Pickled("")})
+		c.dropsObject(m)
+	})
+}
+
+func TestAnInterruptedAdoptionLosesNoReferrer(t *testing.T) {
+	c := newConversion(t, asMirror)
+	for c.etcd.failAt = 1; adopt(t, c.host, c.etcd) != nil; c.etcd.failAt++ {
+		c.etcd.writes = 0
+		c.serveSingle(c.keepsObject)
+	}
+	if c.etcd.failAt < 3 {
+		t.Errorf("the adoption has made only %d writes", c.etcd.writes)
+	}
+	c.etcd.failAt = 0
+	c.lead(c.keepsObject)
+}
+
+// Versions up to 0.7 leave the notes in the state directory. Their cluster may have made its own since.
+func TestLeaderCompletesTheAdoptionOfAnEarlierVersion(t *testing.T) {
+	c := newConversion(t, asMirror)
+	c.must(adopt(t, c.host, c.etcd))
+	note := filepath.Join(c.state, "referrers.json")
+	c.must(os.Rename(note+".adopted", note))
+	c.must(c.etcd.WriteNote(t.Context(), "referrers", json.RawMessage(`{"later":{"held":1}}`)))
+	c.lead(func(m *raidstorage.Mirror) {
+		c.must(siblings.Of(m).Forget(t.Context(), "later"))
+		c.keepsObject(m)
+		c.forget(m)
+	})
+	c.lead(c.dropsObject)
+}
+
+func TestAdoptionIsRefusedWhileItWouldLoseAProtection(t *testing.T) {
+	for name, want := range map[string]string{"barrier.json": "restore of the standalone server is unfinished", "referrers.json": "lists the databases that refer"} {
+		t.Run(name, func(t *testing.T) {
+			c := newConversion(t, asMirror)
+			c.must(os.WriteFile(filepath.Join(c.state, name), []byte(`{"id": "1"}`), 0o600))
+			if err := adopt(t, c.host, c.etcd); err == nil || !strings.Contains(err.Error(), want) || recordOf(t, c.etcd).Epoch > 0 {
+				t.Errorf("%v, want %q", err, want)
+			}
+		})
+	}
+}
+
+// Each note gets a field that its owner ignores, and that only a copy of the note can have.
+func TestEveryKindOfStateSurvivesAConversionAndTheWayBack(t *testing.T) {
+	c := newConversion(t, asMirror)
+	const mark = `{"marked":{}}`
+	for _, name := range mirrorstate.Notes(mirrorstate.OfRecord, mirrorstate.OfData) {
+		text, err := statefile.Encode(json.RawMessage(mark))
+		c.must(errors.Join(err, os.WriteFile(filepath.Join(c.state, mirrorstate.NoteFile(name)), text, 0o600)))
+	}
+	for _, k := range mirrorstate.Of(mirrorstate.OfStandalone) {
+		c.must(os.WriteFile(filepath.Join(c.state, k.File), nil, 0o600))
+	}
+	const farOID = 1 << 40
+	store, err := raidstorage.OpenFileRegister(c.state)
+	c.must(err)
+	before := recordOf(t, store)
+	_, err = store.Reserve(t.Context(), raidstorage.Marks{OID: farOID}, raidstorage.Marks{})
+	c.must(errors.Join(err, store.Close()))
+	wantNotes := func(where string, book raidstorage.Notebook, scopes ...mirrorstate.Scope) {
+		for _, name := range mirrorstate.Notes(scopes...) {
+			if text, err := book.ReadNote(t.Context(), name); err != nil || !strings.Contains(string(text), "marked") {
+				t.Errorf("%s has the note %s as %s (%v)", where, name, text, err)
+			}
+		}
+	}
+	wantMarks := func(m *raidstorage.Mirror) {
+		if oid := commit(t, m, "x"); oid <= farOID {
+			t.Errorf("oid %v may have been allocated before", oid)
+		}
+	}
+
+	c.must(adopt(t, c.host, c.etcd))
+	wantNotes("the cluster", c.etcd, mirrorstate.OfRecord, mirrorstate.OfData)
+	if got := recordOf(t, c.etcd); got.Mirror != before.Mirror || got.Last == nil || got.PackHorizon != before.PackHorizon {
+		t.Errorf("the cluster has the record %+v instead of %+v", got, before)
+	}
+	wantOnlyListedFiles(t, c.state, mirrorstate.OfDirectory)
+	c.lead(wantMarks)
+	want := make(map[string]string)
+	for _, name := range mirrorstate.Notes(mirrorstate.OfData) { // the mirror has rewritten some
+		text, err := c.etcd.ReadNote(t.Context(), name)
+		c.must(err)
+		want[name] = string(text)
+	}
+
+	c.leaveCluster()
+	broken := standalone(t, c.dir, file(c.dir, "main", "")+file(c.dir+"/missing", "b", "")) // it inherits, and then changes nothing
+	openFails(t, broken)
+	for name, text := range want {
+		var got json.RawMessage
+		c.must(statefile.Read(filepath.Join(c.state, mirrorstate.NoteFile(name)), &got))
+		if string(got) != text {
+			t.Errorf("the single server has the note %s as %s, want %s", name, got, text)
+		}
+	}
+	c.serveSingle(wantMarks)
+}
+
+// wantOnlyListedFiles checks that each file of a state directory is of a kind with one of the scopes.
+func wantOnlyListedFiles(t *testing.T, dir string, scopes ...mirrorstate.Scope) {
+	t.Helper()
+	entries, err := os.ReadDir(dir)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, e := range entries {
+		if !slices.ContainsFunc(mirrorstate.Of(scopes...), func(k mirrorstate.Kind) bool { ok, _ := path.Match(k.File, e.Name()); return ok }) {
+			t.Errorf("the state directory has %s, which package mirrorstate does not list with a scope in %v", e.Name(), scopes)
+		}
+	}
+}

@@ -1,0 +1,111 @@
+// Package mirrorstate lists everything that is stored for a mirror, other than in its backends and archives.
+//
+// A standalone server keeps that state in the mirror's state directory. A cluster keeps the shared part in etcd, under
+// the mirror's name. The [Scope] of each kind decides what happens to it when the mirror changes its place:
+//
+//	                                      OfRecord    OfData       OfStandalone   OfDirectory
+//	serve -adopt                          moved       moved        set aside      stays
+//	first start with existing data:       made anew   inherited    made anew      made anew
+//	  a cluster becomes a single server,
+//	  renames a mirror, or has lost etcd
+//	zeoraid forget, in a cluster          retired     retired      -              stays
+//
+// Package config implements the first two rows, in adopt.go and state_*.go, and package cluster the last, in removed.go.
+package mirrorstate
+
+import "slices"
+
+// Scope is what a kind of state describes, and so how long it is valid.
+type Scope int
+
+const (
+	// OfRecord is valid only together with the membership record. A first start never inherits the record, because the
+	// data may be a copy, which must not act as the original towards its archives.
+	OfRecord Scope = iota
+	// OfData describes the database, whichever server has it.
+	OfData
+	// OfStandalone is maintained only by a standalone server, and would mislead a cluster.
+	OfStandalone
+	// OfDirectory belongs to the server or host, and stays in its state directory.
+	OfDirectory
+)
+
+// The files that implement the membership store of a standalone server.
+const (
+	RecordFile     = "membership.json"
+	MarksFile      = "marks.json"
+	CheckpointFile = "acknowledged.json"
+	LockFile       = "lock"
+	// GrowthFile is kept by package admin.
+	GrowthFile = "growth.log"
+)
+
+// Referrers is the note without which a pack removes objects that an absent database needs (rule K21). It is a JSON
+// object, whose keys are the names of storages. The other notes only save work or repeat a warning.
+const Referrers = "referrers"
+
+// Barrier is the note in which a cluster marks an unfinished restore (rule O3). Its file has another format, so a
+// conversion is refused while the barrier is up.
+const Barrier = "barrier"
+
+// Kind is a kind of stored state.
+type Kind struct {
+	File  string // in the state directory, as a pattern of [path.Match]
+	Note  string // its name in a raidstorage.Notebook, if it is a note
+	Scope Scope
+}
+
+// Kinds returns all kinds. A new note or file of the state directory needs a row here.
+func Kinds() []Kind {
+	note := func(name string, s Scope) Kind { return Kind{File: NoteFile(name), Note: name, Scope: s} }
+	file := func(pattern string, s Scope) Kind { return Kind{File: pattern, Scope: s} }
+	return []Kind{
+		file(RecordFile, OfRecord),
+		file(CheckpointFile, OfRecord),
+		note("generation", OfRecord),
+
+		file(MarksFile, OfData),
+		note(Referrers, OfData),
+		note("references", OfData), // how far the log was searched for references to other databases
+		note("damage", OfData),     // damaged transactions
+		note("faults", OfData),     // other unrepaired damage
+		note("scrub", OfData),
+		note("autopack", OfData),
+
+		file("halt.json", OfStandalone), // where the log ended at the last stop
+
+		note(Barrier, OfDirectory),
+		note("seen", OfDirectory), // what a host knows of its cluster
+		file("decision.json", OfDirectory),
+		file("mirrors.json", OfDirectory),
+		file("server.json", OfDirectory),
+		file("addresses.json", OfDirectory),
+		file("host", OfDirectory),
+		file("restore-refused", OfDirectory),
+		file(GrowthFile, OfDirectory),
+		file("etcd*", OfDirectory),
+		file("*.created", OfDirectory),
+		file("*.adopted", OfDirectory),
+		file("*.lock", OfDirectory),
+		file(LockFile, OfDirectory),
+		file("tmp", OfDirectory),
+	}
+}
+
+// NoteFile returns the file in which a standalone server keeps a note.
+func NoteFile(name string) string { return name + ".json" }
+
+// Of returns the kinds that have one of the scopes.
+func Of(scopes ...Scope) []Kind {
+	return slices.DeleteFunc(Kinds(), func(k Kind) bool { return !slices.Contains(scopes, k.Scope) })
+}
+
+// Notes returns the names of the notes that have one of the scopes.
+func Notes(scopes ...Scope) (names []string) {
+	for _, k := range Of(scopes...) {
+		if k.Note != "" {
+			names = append(names, k.Note)
+		}
+	}
+	return names
+}
