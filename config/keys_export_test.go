@@ -27,3 +27,13 @@ func CompareWithout(key string, from, to *Mirror) (changes, fixed []string) {
 		return slices.DeleteFunc(m.keys(cfg), func(k mirrorKey) bool { return k.name == key })
 	})
 }
+
+// ReloadableKeys returns the keys of [Mirror.keys] that a reload applies.
+func ReloadableKeys() (names []string) {
+	for _, k := range new(Mirror).keys(new(raidstorage.Config)) {
+		if k.live && slices.Contains(TableKeys(), k.name) {
+			names = append(names, k.name)
+		}
+	}
+	return names
+}

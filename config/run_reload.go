@@ -343,6 +343,9 @@ func (o *Opened) reloadMirror(ctx context.Context, name string, old, new *Config
 	if err := m.Change(ctx, c); err != nil {
 		return err
 	}
+	if o.term == nil { // a host notes the backends that it exports, which change only by a restart
+		new.noteServerDir(logger)
+	}
 	o.spools[name].configure(new, name)
 	o.Monitors[name].SetLeastFree(to.LeastFree)
 	o.Monitors[name].SetProgram(to.OnEvent)
