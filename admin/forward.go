@@ -48,7 +48,7 @@ func (s *Server) route(own http.Handler) http.Handler {
 			own.ServeHTTP(w, r)
 		case term != nil:
 			term.mux.ServeHTTP(w, r)
-		case isMonitoring(r):
+		case isMonitoring(r), s.forgetsWithoutLeader(r):
 			own.ServeHTTP(w, r)
 		default:
 			s.forward(w, r, own)

@@ -30,6 +30,7 @@ type job struct {
 
 	// The results are set before done is closed.
 	err        error
+	summary    string // replaces the text of a success
 	report     *Report
 	difference []string
 	estimate   *Estimate // of a pack's dry run

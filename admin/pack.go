@@ -43,12 +43,6 @@ func (s *Server) pack(q *request) {
 	})
 }
 
-func (s *Server) forget(q *request) {
-	q.run(q.ctx, nil, "packs no longer keep garbage for storage "+q.body.Storage, func(ctx context.Context, j *job) {
-		j.err = siblings.Of(q.mirror).Forget(ctx, q.body.Storage)
-	})
-}
-
 // retentionWarnings returns the warning for a pack that goes beyond the mirror's retention, or nil.
 func (s *Server) retentionWarnings(mirror string, through storage.TID, now time.Time) []string {
 	if warning := packtime.BeyondRetention(through, now, s.entry(mirror).scheduler.Retention()); warning != "" {

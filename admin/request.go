@@ -54,7 +54,8 @@ func (s *Server) servePost(w http.ResponseWriter, r *http.Request, op Op, run fu
 	}
 	q := &request{s: s, w: w, rc: rc, ctx: r.Context(), op: op, name: r.PathValue("mirror")}
 	q.target, q.audit = s.hintTarget(r, q.name), auditOf(w).logger()
-	if q.mirror = s.entry(q.name).mirror; q.mirror == nil && op != OpReload && op != OpLead && op != OpDisconnect {
+	needsMirror := op != OpReload && op != OpLead && op != OpDisconnect && (op != OpForget || s.cfg.Cluster == nil || s.delegate)
+	if q.mirror = s.entry(q.name).mirror; q.mirror == nil && needsMirror {
 		reject(w, http.StatusNotFound, Failure{Kind: KindInvalid, Text: s.noMirror(q.name)})
 		return
 	}
@@ -203,7 +204,7 @@ func (q *request) stream(j *job, events <-chan raidstorage.Event, detach <-chan 
 
 // result returns the last message for a finished job. done is its text if the job has succeeded.
 func (q *request) result(j *job, done string) Message {
-	end := Message{Type: TypeEnd, Text: done, Took: q.s.cfg.Clock().Sub(j.started), Pack: q.packProgress, Freed: j.freed, Failure: failureOf(j.err), Report: j.report, Difference: j.difference, Estimate: j.estimate}
+	end := Message{Type: TypeEnd, Text: cmp.Or(j.summary, done), Took: q.s.cfg.Clock().Sub(j.started), Pack: q.packProgress, Freed: j.freed, Failure: failureOf(j.err), Report: j.report, Difference: j.difference, Estimate: j.estimate}
 	end.Usage, end.Path, end.PackTime = j.usage, j.path, q.packTime
 	if j.estimate != nil {
 		end.Text = j.estimate.String()

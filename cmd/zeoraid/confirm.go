@@ -60,6 +60,8 @@ func describeLoss(op admin.Op, q admin.Request, m *admin.Mirror, now time.Time) 
 	switch {
 	case op == admin.OpRecover && q.Rollback:
 		return fmt.Sprintf("This removes from backend %s of mirror %s the transactions that no other backend has. If that is not enough, its whole log is set aside and copied again.", q.Backend, m.Name)
+	case op == admin.OpForget && m.Name == q.Storage:
+		return fmt.Sprintf("The cluster forgets the earlier database %s, and starts a new one with what its backends hold now, even if they are empty.", q.Storage)
 	case op == admin.OpForget:
 		return fmt.Sprintf("The next pack of mirror %s permanently removes the objects that only storage %s refers to, such as content that was moved there.", m.Name, q.Storage)
 	case op != admin.OpPack || q.DryRun:

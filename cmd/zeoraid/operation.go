@@ -20,6 +20,9 @@ func (e env) operate(ctx context.Context, f *adminFlags, op admin.Op, q admin.Re
 	if op == admin.OpRewind && f.mirror == "" && len(st.Mirrors) > 1 {
 		q.AllMirrors, st.Mirrors = true, st.Mirrors[:1] // the route of any mirror takes the request
 	}
+	if op == admin.OpForget && f.mirror == "" && st.Cluster != nil && len(st.Mirrors) == 0 { // that storage may be why there is no leader
+		st.Mirrors = []admin.Mirror{{Name: q.Storage}}
+	}
 	m, err := f.selectMirror(st)
 	if err != nil {
 		return e.reportUnknown(f, string(op), err)

@@ -50,7 +50,8 @@ func (e env) forget(ctx context.Context, args []string) int {
 	f := adminFlags{env: e}
 	set := e.newFlagSet("zeoraid forget", "STORAGE", "Confirms that STORAGE, which has referred to the mirror and is now missing or has lost its\n"+
 		"history, will not return. The next pack removes the objects that only it referred to.\n"+
-		"Use it also for the old name of a storage that you have renamed.\n"+
+		"Use it also for the old name of a storage that you have renamed. A cluster also sets\n"+
+		"aside its state of a removed mirror STORAGE, so that a new database can have that name.\n"+
 		"Exit status: 0 forgotten, 2 failed, 3 no such storage is missing, server unreachable or\n"+
 		"usage error.")
 	f.register(set)

@@ -26,6 +26,7 @@ import (
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
+	"github.com/zeoraid/raidstorage/internal/mirror/mirrorstate"
 	"github.com/zeoraid/raidstorage/internal/mirror/points"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -37,7 +38,7 @@ const (
 	turnTimeout = 30 * time.Second
 	// quorumTimeout outlasts an election in etcd.
 	quorumTimeout = 5 * time.Second
-	barrierNote   = "barrier"
+	barrierNote   = mirrorstate.Barrier
 )
 
 // bid is a host's request for the leader lock.
@@ -204,6 +205,7 @@ func (h *host) openTurn(ctx context.Context, t *turn) (*config.Opened, error) {
 	if err := h.loadAgreed(ctx, t.Tenure); err != nil {
 		return nil, err
 	}
+	h.answerForget(ctx, t.Tenure)
 	cfg := h.cfg.Load()
 	if !t.ForcedAtStart() { // another host has led since, or -force is left over from an earlier start
 		cfg = cfg.Trusting(noBackends)
@@ -227,7 +229,7 @@ func (h *host) openTurn(ctx context.Context, t *turn) (*config.Opened, error) {
 			return opened, err
 		}
 		h.turns.lastAttempt.Store(&attempt{failedStorages(err), time.Now()})
-		return opened, explainBlockage(env, err)
+		return opened, explainReuse(ctx, t.Tenure, explainBlockage(env, err))
 	}
 	return s.start(ctx, h.name, t.known)
 }

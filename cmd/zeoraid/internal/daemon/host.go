@@ -46,6 +46,9 @@ type host struct {
 	token     string        // of the admin API
 	adminTLS  *tls.Config   // likewise
 
+	forgetting chan *forgetRequest     // to the next term
+	changing   atomic.Pointer[changer] // nil unless this host has the mirrors open
+
 	fileMu sync.Mutex     // guards file, and is held while cfg is replaced
 	file   *config.Config // the last file that was applied, without the agreed configuration
 
@@ -70,7 +73,7 @@ func (d *daemon) runHost(ctx context.Context) (err error) {
 	if err := d.checkConfiguredMounts(); err != nil {
 		return err
 	}
-	h := &host{daemon: d, name: self.Name, file: cfg}
+	h := &host{daemon: d, name: self.Name, file: cfg, forgetting: make(chan *forgetRequest)}
 	h.cfg.Store(cfg)
 	d.applied = h.appliedFile
 	if h.exporters, err = cfg.Lend(d.logger); err != nil {

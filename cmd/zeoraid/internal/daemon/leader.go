@@ -36,6 +36,8 @@ func (h *host) lead(ctx context.Context, t *cluster.Tenure) (err error) {
 	defer h.service.Store(nil)
 	defer h.rememberHalts(opened.Mirrors)
 	l := &leadership{host: h, tenure: t, opened: opened, changes: &changer{host: h, tenure: t, opened: opened}}
+	h.changing.Store(l.changes)
+	defer h.changing.Store(nil)
 	if err := l.serveClients(ctx); err != nil {
 		return err
 	}
@@ -95,6 +97,7 @@ func (l *leadership) run(ctx context.Context) error {
 		return nil
 	})
 	group.Go(func() error {
+		l.changes.noteServed(ctx)
 		l.changes.settle(ctx)
 		return nil
 	})
