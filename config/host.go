@@ -13,8 +13,8 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/cluster"
-	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/disk/tempdir"
+	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/internal/mirror/recordcache"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoserver"
@@ -125,13 +125,15 @@ const defaultReadTimeout = 10 * time.Second
 // opens it directly.
 func withReadTimeout(open func(context.Context) (storage.Storage, error), timeout time.Duration) func(context.Context) (storage.Storage, error) {
 	return func(ctx context.Context) (storage.Storage, error) {
-		return open(diskguard.WithTimeout(ctx, func() time.Duration { return timeout }))
+		return open(openargs.With(ctx, func(a *openargs.Args) { a.ReadTimeout = func() time.Duration { return timeout } }))
 	}
 }
 
 // withCache wraps open so that the storage uses records, as it uses the cache of a mirror that opens it directly.
 func withCache(open func(context.Context) (storage.Storage, error), records *recordcache.Cache) func(context.Context) (storage.Storage, error) {
-	return func(ctx context.Context) (storage.Storage, error) { return open(recordcache.With(ctx, records)) }
+	return func(ctx context.Context) (storage.Storage, error) {
+		return open(openargs.With(ctx, func(a *openargs.Args) { a.Cache = records }))
+	}
 }
 
 // withCleanup wraps open so that its first success removes the temporary files that a killed server

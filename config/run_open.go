@@ -28,6 +28,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/format/savedlog"
 	"github.com/zeoraid/raidstorage/internal/mirror/autopack"
 	"github.com/zeoraid/raidstorage/internal/mirror/limits"
+	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/internal/mirror/points"
 	"github.com/zeoraid/raidstorage/internal/mirror/siblings"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
@@ -158,7 +159,7 @@ func opener(v Storage, in *Mirror, logger *slog.Logger, temp []string) (func(con
 	case *FileStorage:
 		return func(ctx context.Context) (storage.Storage, error) {
 			if in != nil {
-				ctx = rescue.WithSpare(ctx, savedlog.Spare(absolute(in.StateDir), v.Name))
+				ctx = openargs.With(ctx, func(a *openargs.Args) { a.Spare = savedlog.Spare(absolute(in.StateDir), v.Name) })
 			}
 			s, err := k.open(ctx, logger)
 			if err == nil && in == nil && !k.ReadOnly {

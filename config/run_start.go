@@ -13,6 +13,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/config/internal/jobs"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
+	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -148,7 +149,8 @@ func (o *Opened) mirrorOpener(c *Config, v Storage, k *Mirror, logger *slog.Logg
 func (o *Opened) owningFiles(open openFunc, v Storage, logger *slog.Logger) openFunc {
 	return func(ctx context.Context) (storage.Storage, error) {
 		left := findLeftovers(v, tempDirs(v))
-		ctx, file := o.rescues.Watch(ctx)
+		file := o.rescues.NewFile()
+		ctx = openargs.With(ctx, func(a *openargs.Args) { a.File = file })
 		s, err := open(ctx)
 		if err != nil {
 			return nil, errors.Join(err, left.Close())

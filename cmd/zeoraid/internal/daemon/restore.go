@@ -33,6 +33,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/progress"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/disk/placement"
+	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -203,7 +204,7 @@ func removeEmptyFile(ctx context.Context, b storage.Backend, path string) error 
 	}
 	ctx, cancel := deadline.WithTimeout(ctx, examine.Timeout)
 	defer cancel()
-	ctx, _ = placement.WithRequest(ctx, placement.Request{Override: true}) // the unfinished restore beside it is resumed next
+	ctx, _ = openargs.WithPlacement(ctx, placement.Request{Override: true}) // the unfinished restore beside it is resumed next
 	s, err := b.Open(ctx)
 	if err != nil {
 		return err

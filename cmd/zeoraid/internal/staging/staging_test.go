@@ -15,6 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/disk/placement"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -131,7 +132,7 @@ func TestStagingLeavesARunningBackendAlone(t *testing.T) {
 	if result := s.mustStage(s.live(), at); result.ReusedBlobs != 2 {
 		t.Errorf("result: %+v", result)
 	}
-	resync, _ := placement.WithRequest(ctx, placement.Request{Resync: true})
+	resync, _ := openargs.WithPlacement(ctx, placement.Request{Resync: true})
 	check(t, placement.Check(resync, s.Path, s.BlobDir))
 	check(t, s.db.Pack(ctx, storage.PackOptions{Through: last}))
 	_, err := s.Install(ctx)
