@@ -1,5 +1,5 @@
 // Package loadhint passes hints about a load through its context, so that they reach
-// the storage through any wrapper. A storage that ignores them remains correct.
+// the storage through any wrapper. [Reading] has all that select how data is read.
 package loadhint
 
 import (
@@ -12,9 +12,6 @@ type (
 	optionalKey struct{}
 	streamKey   struct{}
 	replicaKey  struct{}
-	noBlobsKey  struct{}
-	headersKey  struct{}
-	intactKey   struct{}
 )
 
 // Optional marks loads whose result the caller can do without. A storage should answer them from
@@ -25,39 +22,6 @@ func Optional(ctx context.Context) context.Context {
 
 // IsOptional reports whether ctx descends from [Optional].
 func IsOptional(ctx context.Context) bool { return ctx.Value(optionalKey{}) != nil }
-
-// IgnoreBlobs marks iterations whose caller does not use Record.OpenBlob. A storage may then leave
-// it nil where finding out whether a record has a blob is expensive.
-func IgnoreBlobs(ctx context.Context) context.Context {
-	return context.WithValue(ctx, noBlobsKey{}, true)
-}
-
-// NeedBlobs cancels [IgnoreBlobs], for a wrapper that uses Record.OpenBlob whatever its caller does.
-func NeedBlobs(ctx context.Context) context.Context {
-	return context.WithValue(ctx, noBlobsKey{}, nil)
-}
-
-// IgnoresBlobs reports whether ctx descends from [IgnoreBlobs].
-func IgnoresBlobs(ctx context.Context) bool { return ctx.Value(noBlobsKey{}) != nil }
-
-// HeadersOnly marks iterations whose caller does not use Transaction.Records. A remote storage then
-// sends no records in advance.
-func HeadersOnly(ctx context.Context) context.Context {
-	return context.WithValue(ctx, headersKey{}, true)
-}
-
-// ReadsHeadersOnly reports whether ctx descends from [HeadersOnly].
-func ReadsHeadersOnly(ctx context.Context) bool { return ctx.Value(headersKey{}) != nil }
-
-// IntactRecords marks iterations whose caller needs the records that match each transaction's status. A
-// storage that reads records separately, and finds that a pack has changed the transaction since it was
-// yielded, then returns [ErrPacked] instead of the records that are left.
-func IntactRecords(ctx context.Context) context.Context {
-	return context.WithValue(ctx, intactKey{}, true)
-}
-
-// NeedsIntactRecords reports whether ctx descends from [IntactRecords].
-func NeedsIntactRecords(ctx context.Context) bool { return ctx.Value(intactKey{}) != nil }
 
 // ErrPacked ends the records of a transaction. It is not a fault of the storage. Clients of a server
 // recognize it by its text.

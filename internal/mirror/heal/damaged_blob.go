@@ -52,7 +52,7 @@ func ForCopy(ctx context.Context) context.Context {
 }
 
 // IsCopying reports whether ctx has the mode [Copying].
-func IsCopying(ctx context.Context) bool { return ctx.Value(modeKey{}) == Copying }
+func IsCopying(ctx context.Context) bool { return exactMode(ctx) == Copying }
 
 // EndOfBlob returns the error that ends a relayed blob for the reader that has opened it under ctx. damage may be nil.
 func EndOfBlob(ctx context.Context, damage *DamagedBlobError) error {

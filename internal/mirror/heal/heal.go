@@ -16,6 +16,7 @@ import (
 	"strings"
 
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -145,8 +146,8 @@ func Of(ctx context.Context) Peers {
 	return peers
 }
 
-// Mode selects what a read does about a mismatch. It travels in the context, because it must pass
-// through the methods of [storage.Storage].
+// Mode selects what a read does about a mismatch. It travels in the context, as a part of [loadhint.Reading],
+// because it must pass through the methods of [storage.Storage].
 type Mode uint8
 
 const (
@@ -169,23 +170,25 @@ const (
 	SetAside
 )
 
-type modeKey struct{}
+// exactMode returns the mode of [WithMode].
+func exactMode(ctx context.Context) Mode { return Mode(loadhint.ReadingOf(ctx).Mode) }
 
 // WithMode returns a context whose reads have the given mode.
 func WithMode(ctx context.Context, mode Mode) context.Context {
-	return context.WithValue(ctx, modeKey{}, mode)
+	r := loadhint.ReadingOf(ctx)
+	r.Mode = uint8(mode)
+	return loadhint.WithReading(ctx, r)
 }
 
 // WithModeOf returns ctx with the mode of other.
 func WithModeOf(ctx, other context.Context) context.Context {
-	mode, _ := other.Value(modeKey{}).(Mode)
-	return WithMode(ctx, mode)
+	return WithMode(ctx, exactMode(other))
 }
 
 // ModeOf returns the mode of [WithMode]. [Copying] and [SetAside] concern only blobs, and 0.7 does not know them, so it
 // returns the modes that they refine; see [IsCopying] and [IsSetAside].
 func ModeOf(ctx context.Context) Mode {
-	mode, _ := ctx.Value(modeKey{}).(Mode)
+	mode := exactMode(ctx)
 	switch mode {
 	case Copying:
 		return Repairing
@@ -196,12 +199,14 @@ func ModeOf(ctx context.Context) Mode {
 }
 
 // IsSetAside reports whether ctx has the mode [SetAside].
-func IsSetAside(ctx context.Context) bool { return ctx.Value(modeKey{}) == SetAside }
-
-type directKey struct{}
+func IsSetAside(ctx context.Context) bool { return exactMode(ctx) == SetAside }
 
 // Direct returns a context whose reads bypass the page cache, where the file system allows it (rule Q12).
-func Direct(ctx context.Context) context.Context { return context.WithValue(ctx, directKey{}, true) }
+func Direct(ctx context.Context) context.Context {
+	r := loadhint.ReadingOf(ctx)
+	r.Direct = true
+	return loadhint.WithReading(ctx, r)
+}
 
 // IsDirect reports whether ctx descends from [Direct].
-func IsDirect(ctx context.Context) bool { return ctx.Value(directKey{}) != nil }
+func IsDirect(ctx context.Context) bool { return loadhint.ReadingOf(ctx).Direct }

@@ -1,0 +1,105 @@
+package loadhint
+
+import (
+	"context"
+	"sync/atomic"
+)
+
+// Reading selects how a storage reads. The zero value is an application's read, which gets complete and intact data.
+// Each function that sets a field keeps the others, and wrappers and nested mirrors pass all of them on. Only the
+// source of a repair starts afresh, with nothing but the Mode.
+//
+// A file storage looks at damage in two steps:
+//
+//  1. Mode decides about a block or a blob that fails its sum. Direct, in any mode, makes that the disk's copy.
+//  2. A transaction that then still fails its own checksum ends an iteration with Verified, and otherwise gets the
+//     damage mark. Salvage also tolerates its malformed fields, as far as a copy does not need them.
+//
+// The remaining fields concern only iterations, and combine as follows:
+//
+//   - HeadersOnly skips the second step, unless Verified is set. In the mode heal.Skipping, it also passes over
+//     damage between the headers.
+//   - IgnoreBlobs cancels IntactRecords in a file storage.
+//
+// Another host of a cluster honors the same fields. A ZEO server has no sums, and its client honors only the last three.
+//
+// Whether a load is [Optional], or may use the record cache, changes with each load. These have keys of their own, so
+// that setting them needs no lookup.
+type Reading struct {
+	Mode   uint8 // a heal.Mode
+	Direct bool  // see heal.Direct
+
+	Verified *atomic.Bool // see checksum.Verifying; the storage sets it to confirm that it verifies
+	Salvage  bool         // see checksum.Salvaging
+
+	HeadersOnly   bool // see [HeadersOnly]
+	IgnoreBlobs   bool // see [IgnoreBlobs]
+	IntactRecords bool // see [IntactRecords]
+}
+
+type readingKey struct{}
+
+// readingContext holds its value itself, so that both need one allocation.
+type readingContext struct {
+	context.Context
+	reading Reading
+}
+
+func (c *readingContext) Value(key any) any {
+	if key == (readingKey{}) {
+		return &c.reading
+	}
+	return c.Context.Value(key)
+}
+
+// ReadingOf returns the Reading of ctx.
+func ReadingOf(ctx context.Context) Reading {
+	if r, ok := ctx.Value(readingKey{}).(*Reading); ok {
+		return *r
+	}
+	return Reading{}
+}
+
+// WithReading returns a context whose reads follow r, which is usually a changed result of [ReadingOf].
+func WithReading(ctx context.Context, r Reading) context.Context { return &readingContext{ctx, r} }
+
+// IgnoreBlobs marks iterations whose caller does not use Record.OpenBlob. A storage may then leave
+// it nil where finding out whether a record has a blob is expensive.
+func IgnoreBlobs(ctx context.Context) context.Context {
+	r := ReadingOf(ctx)
+	r.IgnoreBlobs = true
+	return WithReading(ctx, r)
+}
+
+// NeedBlobs cancels [IgnoreBlobs], for a wrapper that uses Record.OpenBlob whatever its caller does.
+func NeedBlobs(ctx context.Context) context.Context {
+	r := ReadingOf(ctx)
+	r.IgnoreBlobs = false
+	return WithReading(ctx, r)
+}
+
+// IgnoresBlobs reports whether ctx descends from [IgnoreBlobs].
+func IgnoresBlobs(ctx context.Context) bool { return ReadingOf(ctx).IgnoreBlobs }
+
+// HeadersOnly marks iterations whose caller does not use Transaction.Records. A remote storage then
+// sends no records in advance.
+func HeadersOnly(ctx context.Context) context.Context {
+	r := ReadingOf(ctx)
+	r.HeadersOnly = true
+	return WithReading(ctx, r)
+}
+
+// ReadsHeadersOnly reports whether ctx descends from [HeadersOnly].
+func ReadsHeadersOnly(ctx context.Context) bool { return ReadingOf(ctx).HeadersOnly }
+
+// IntactRecords marks iterations whose caller needs the records that match each transaction's status. A
+// storage that reads records separately, and finds that a pack has changed the transaction since it was
+// yielded, then returns [ErrPacked] instead of the records that are left.
+func IntactRecords(ctx context.Context) context.Context {
+	r := ReadingOf(ctx)
+	r.IntactRecords = true
+	return WithReading(ctx, r)
+}
+
+// NeedsIntactRecords reports whether ctx descends from [IntactRecords].
+func NeedsIntactRecords(ctx context.Context) bool { return ReadingOf(ctx).IntactRecords }
