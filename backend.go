@@ -152,11 +152,12 @@ func (b *backend) open(parent context.Context, by initiator) (*session, error) {
 		if o.err != nil {
 			return nil, &BackendError{Backend: b.cfg.Name, Op: "open", Err: b.explainHold(o.err)}
 		}
+		s := b.newSession(o.storage, *found, file)
 		_, nested := o.storage.(*Mirror) // it may get other backends later
-		if nested || !txlink.Copies(txlink.Of(o.storage), o.storage) {
+		if nested || !s.replica.GivesData() {
 			txlink.SetCopier(&m.txLink, nil)
 		}
-		return b.newSession(o.storage, *found, file), nil
+		return s, nil
 	case <-ctx.Done():
 		if errors.Is(ctx.Err(), context.Canceled) {
 			b.cancelledOpen.Store(&ended)

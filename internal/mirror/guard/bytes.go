@@ -8,12 +8,9 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// CopiesBytes reports whether the backend is a [logcopy.ByteCopier], which the methods below require.
-func (r *Replica) CopiesBytes() bool { return logcopy.ByteCopierOf(r.raw) != nil }
-
 // Prefix is that method of [logcopy.ByteCopier].
 func (s *Storage) Prefix(ctx context.Context) (logcopy.Prefix, error) {
-	return read(ctx, s, opInspect, logcopy.ByteCopierOf(s.r.raw).Prefix)
+	return read(ctx, s, opInspect, s.r.can.bytes.Prefix)
 }
 
 // ReadBytes is that method of [logcopy.ByteCopier].
@@ -22,7 +19,7 @@ func (s *Storage) ReadBytes(ctx context.Context, after logcopy.Prefix, through s
 		st := s.newStream(ctx, OpIterate, s.patientPolicy())
 		defer st.watchdog.Stop()
 		open := func() iter.Seq2[logcopy.Piece, error] {
-			return logcopy.ByteCopierOf(s.r.raw).ReadBytes(st.ctx, after, through)
+			return s.r.can.bytes.ReadBytes(st.ctx, after, through)
 		}
 		steps(st, open, func(p logcopy.Piece, err error) bool {
 			if p.Record != nil {

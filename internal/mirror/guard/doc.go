@@ -30,6 +30,7 @@
 // # Files
 //
 //	replica.go     opening, closing, and the description of a backend
+//	abilities.go   what it offers beyond the public contract
 //	call.go        the timeout and the classification of a read
 //	abandon.go     reads that ignore their context
 //	stall.go       the memory of timeouts

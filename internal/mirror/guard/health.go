@@ -13,20 +13,6 @@ import (
 // Health checks run in the caller's goroutine, so that none starts while an earlier one hangs. They pass a
 // timeout to a function, overdue, as soon as it occurs.
 
-// exportedDisk is a backend on another host of a cluster.
-type exportedDisk interface {
-	// IsDisk reports whether that host holds the data itself, so that the mirror is its only writer.
-	IsDisk() bool
-	// AwaitDisk returns when that host has read from its disk.
-	AwaitDisk(ctx context.Context) error
-}
-
-// IsExportedDisk reports whether the backend is on another host of a cluster, and has no other writer.
-func (r *Replica) IsExportedDisk() bool {
-	exported, ok := r.raw.(exportedDisk)
-	return ok && exported.IsDisk()
-}
-
 // CheckHealth calls Check, if the storage is a [storage.Checker].
 func (r *Replica) CheckHealth(ctx context.Context, timeout time.Duration, overdue func(error)) error {
 	checker, err := storage.Can[storage.Checker](r.raw)
@@ -36,7 +22,7 @@ func (r *Replica) CheckHealth(ctx context.Context, timeout time.Duration, overdu
 	_, err = probe(ctx, r, "check", timeout, overdue, func(ctx context.Context) (none struct{}, _ error) {
 		err := checker.Check(ctx)
 		if err == nil && r.IsExportedDisk() {
-			_ = r.raw.(exportedDisk).AwaitDisk(ctx) // only its timeout counts, which probe notices
+			_ = r.can.exported.AwaitDisk(ctx) // only its timeout counts, which probe notices
 		}
 		return none, err
 	})

@@ -33,7 +33,7 @@ type stream struct {
 func (s *Storage) newStream(ctx context.Context, op Op, policy deadline.Policy) *stream {
 	st := &stream{s: s, op: op, caller: ctx}
 	st.ctx, st.watchdog = deadline.Watch(ctx, policy)
-	if !s.r.prompt {
+	if !s.r.can.prompt {
 		st.turn = make(chan struct{}, 1)
 	}
 	return st
@@ -51,7 +51,7 @@ func steps[T any](st *stream, open func() iter.Seq2[T, error], yield func(T, err
 	st.watchdog.Arm()
 	defer st.watchdog.Disarm()
 	var seq iter.Seq2[T, error]
-	if st.s.r.prompt {
+	if st.s.r.can.prompt {
 		seq = open()
 	} else {
 		seq = pulled(st, open)

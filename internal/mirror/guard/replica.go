@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
-	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -50,7 +49,7 @@ type Owner interface {
 type Replica struct {
 	raw     storage.Storage
 	owner   Owner
-	prompt  bool                // its reads are known to return when their context is done
+	can     abilities
 	remote  bool                // it is a storage.Remote
 	starter storage.LoadStarter // nil if it is none
 	inner   *Replica            // for reads of the storage below a wrapper; may be nil
@@ -81,7 +80,7 @@ func New(s storage.Storage, owner Owner, history *History) *Replica {
 
 // newReader returns a replica that is only read, and needs no closing.
 func newReader(s storage.Storage, owner Owner, history *History) *Replica {
-	r := &Replica{raw: s, owner: owner, history: history, prompt: txlink.IsPrompt(s), unsubscribe: func() {}}
+	r := &Replica{raw: s, owner: owner, history: history, can: abilitiesOf(s), unsubscribe: func() {}}
 	for purpose := range purposes {
 		r.views[purpose] = Storage{r, purpose}
 	}
@@ -97,14 +96,6 @@ func (r *Replica) For(purpose Purpose) *Storage { return &r.views[purpose] }
 
 // Supports reports whether the backend has an optional interface, even one that [Storage] lacks.
 func (r *Replica) Supports(capability reflect.Type) bool { return storage.Supports(r.raw, capability) }
-
-// PackStamp returns the pack stamp of the backend, or 0 if it has none.
-func (r *Replica) PackStamp() txlink.Stamp { return txlink.StampOf(txlink.Of(r.raw)) }
-
-// CheckBlobRecord returns an error if the backend would not keep a blob with the given record.
-func (r *Replica) CheckBlobRecord(record []byte) error {
-	return txlink.CheckBlobRecord(txlink.Of(r.raw), record)
-}
 
 // Quit returns a channel that is closed when the storage has been closed.
 func (r *Replica) Quit() <-chan struct{} { return r.workers.quit }

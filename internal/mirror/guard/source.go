@@ -116,18 +116,9 @@ func (s source) BlobStamp(ctx context.Context, oid storage.OID, serial storage.T
 
 var _ txlink.SumKeeper = (*Storage)(nil)
 
-// KeepsSums reports whether the backend is a [txlink.SumKeeper].
-func (r *Replica) KeepsSums() bool { return txlink.SumKeeperOf(r.raw) != nil }
-
-// DropsBlobSums reports whether the backend has sums, but neither sends nor receives them with a damaged blob.
-func (r *Replica) DropsBlobSums() bool {
-	host, ok := txlink.SumKeeperOf(r.raw).(interface{ DropsBlobSums() bool })
-	return ok && host.DropsBlobSums()
-}
-
 func (s *Storage) sumKeeper() (txlink.SumKeeper, error) {
-	if keeper := txlink.SumKeeperOf(s.r.raw); keeper != nil {
-		return keeper, nil
+	if s.r.KeepsSums() {
+		return s.r.can.sums, nil
 	}
 	return nil, &storage.UnsupportedError{Storage: s.Name(), Capability: "checked reads"}
 }

@@ -1,0 +1,80 @@
+package guard
+
+import (
+	"context"
+
+	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
+	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// abilities are what a storage offers to the mirror beyond the public contract. They are found once, when it has been
+// opened. Each is nil or false if the storage lacks it.
+//
+// The public optional interfaces, and inventory.Taker, are looked up with [storage.Can] at each call instead: a nested
+// mirror, or the client of another host, can gain and lose them while it is open.
+type abilities struct {
+	// These are also found below a wrapper, because they concern the data as it is stored.
+	link      *txlink.Link // the pack stamp, and the check of blob records
+	sums      txlink.SumKeeper
+	certifier txlink.Certifier
+	blobSums  blobSumsDropper // a part of sums
+
+	// A wrapper hides these, because they would bypass it or it may invalidate them.
+	prompt    bool // its reads are known to return when their context is done
+	givesData bool // only the caller of a load refers to its data
+	bytes     logcopy.ByteCopier
+	inspector compare.Inspector
+	exported  exportedDisk
+}
+
+// blobSumsDropper is the client of a host, which may be too old to carry the sums of a damaged blob.
+type blobSumsDropper interface{ DropsBlobSums() bool }
+
+// exportedDisk is a backend on another host of a cluster.
+type exportedDisk interface {
+	// IsDisk reports whether that host holds the data itself, so that the mirror is its only writer.
+	IsDisk() bool
+	// AwaitDisk returns when that host has read from its disk.
+	AwaitDisk(ctx context.Context) error
+}
+
+func abilitiesOf(s storage.Storage) abilities {
+	can := abilities{
+		link: txlink.Of(s), sums: txlink.SumKeeperOf(s), certifier: txlink.CertifierOf(s),
+		prompt: txlink.IsPrompt(s), bytes: logcopy.ByteCopierOf(s),
+	}
+	can.givesData = txlink.Copies(can.link, s)
+	can.blobSums, _ = can.sums.(blobSumsDropper)
+	can.inspector, _ = s.(compare.Inspector)
+	can.exported, _ = s.(exportedDisk)
+	return can
+}
+
+// GivesData reports whether the data of each load belonged to its caller when the storage was opened; see [txlink.Copies].
+func (r *Replica) GivesData() bool { return r.can.givesData }
+
+// PackStamp returns the pack stamp of the backend, or 0 if it has none.
+func (r *Replica) PackStamp() txlink.Stamp { return txlink.StampOf(r.can.link) }
+
+// CheckBlobRecord returns an error if the backend would not keep a blob with the given record.
+func (r *Replica) CheckBlobRecord(record []byte) error {
+	return txlink.CheckBlobRecord(r.can.link, record)
+}
+
+// KeepsSums reports whether the backend is a [txlink.SumKeeper].
+func (r *Replica) KeepsSums() bool { return r.can.sums != nil }
+
+// DropsBlobSums reports whether the backend has sums, but neither sends nor receives them with a damaged blob.
+func (r *Replica) DropsBlobSums() bool {
+	return r.can.blobSums != nil && r.can.blobSums.DropsBlobSums()
+}
+
+// CopiesBytes reports whether the backend is a [logcopy.ByteCopier], which [Storage.Prefix] and [Storage.ReadBytes] require.
+func (r *Replica) CopiesBytes() bool { return r.can.bytes != nil }
+
+// IsExportedDisk reports whether the backend is on another host of a cluster, and has no other writer.
+func (r *Replica) IsExportedDisk() bool {
+	return r.can.exported != nil && r.can.exported.IsDisk()
+}
