@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"reflect"
 	"runtime/debug"
-	"slices"
 	"sync/atomic"
 	"time"
 
@@ -535,14 +534,13 @@ func (b *backend) close() error {
 
 // ensureOpen returns the live session of b, and opens or reopens the storage if there is none.
 func (b *backend) ensureOpen(ctx context.Context, by initiator) (*session, error) {
-	snap := b.snapshot()
-	if snap.connected() {
+	if snap := b.snapshot(); snap.connected() {
 		return snap.session, nil
 	}
 	if err := b.close(); err != nil {
 		return nil, err
 	}
-	return b.connect(snap.record.expecting(ctx, b), by)
+	return b.connect(b.expectingExistence(ctx), by)
 }
 
 // connect opens the storage of b and makes it b's session. A failure becomes b's reason.
@@ -630,11 +628,6 @@ func (m *Mirror) disable(ctx context.Context, b *backend, reason string) error {
 			return err
 		}
 	}
-	next := m.ledger.current().next(m.now(), fmt.Sprintf("%s disabled: %s", name, reason))
-	next.InSync = withoutNames(next.InSync, name)
-	if !slices.Contains(next.Disabled, name) {
-		next.Disabled = append(next.Disabled, name)
-	}
 	// To settle a contradiction, an operator may go below the write quorum.
 	quorum, settles := m.tunables().WriteQuorum, false
 	if stopped != nil {
@@ -642,12 +635,16 @@ func (m *Mirror) disable(ctx context.Context, b *backend, reason string) error {
 			quorum = 1
 		}
 	}
-	if slices.Contains(m.ledger.current().InSync, name) {
+	if b.entry().InSync {
 		if err := m.checkRemaining(ctx, []*backend{b}, quorum); err != nil {
 			return err
 		}
 	}
-	if err := m.ledger.set(context.WithoutCancel(ctx), next); err != nil {
+	err := m.ledger.update(ctx, fmt.Sprintf("%s disabled: %s", name, reason), func(next *membership) {
+		e := next.Backends.Edit(name)
+		e.InSync, e.Disabled = false, true
+	})
+	if err != nil {
 		return err
 	}
 	b.becomeDisabled(reason, settles)

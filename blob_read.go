@@ -13,6 +13,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/damage"
 	"github.com/zeoraid/raidstorage/internal/mirror/guard"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/mirror/roster"
 )
 
 // A blob is read from any backend that has it (rule V9). A backend that hangs is faulted as in any read. One that
@@ -165,7 +166,7 @@ func (q *blobSearch) open(ctx context.Context) (io.ReadCloser, error) {
 func (q *blobSearch) mayBeLost() bool {
 	partial := q.m.verifier.PartialBlobs()
 	knownPartial := partial != nil && slices.Contains(partial.First, q.id)
-	return q.expected || knownPartial || q.m.ledger.current().BlobPlaces[q.lacking.b.cfg.Name] == partialBlobs
+	return q.expected || knownPartial || q.lacking.b.entry().BlobPlace == roster.PartialBlobs
 }
 
 // next opens the blob on another backend, or returns nil.

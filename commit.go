@@ -266,9 +266,9 @@ func (t *mirrorTxn) undoable() error {
 		o := &t.log.ops[i]
 		switch {
 		case o.kind != opUndo:
-		case o.serial <= t.m.ledger.current().PackHorizon:
-			return &UndoError{TID: o.serial, Reason: fmt.Sprintf("transaction is not later than the pack time %v", t.m.ledger.current().PackHorizon)}
-		case t.m.ledger.current().uneven(), t.m.pipeline.noUndo.Load():
+		case o.serial <= t.m.membership().PackHorizon:
+			return &UndoError{TID: o.serial, Reason: fmt.Sprintf("transaction is not later than the pack time %v", t.m.membership().PackHorizon)}
+		case t.m.membership().uneven(), t.m.pipeline.noUndo.Load():
 			return &UndoError{TID: o.serial, Reason: "a pack is in progress or did not complete on all backends"}
 		}
 	}
@@ -278,8 +278,9 @@ func (t *mirrorTxn) undoable() error {
 // covers reports whether v has exactly the backends that the record lists as in sync. Only then
 // does a commit on v reach all of I. The caller holds the commit slot.
 func (m *Mirror) covers(v *view) bool {
-	return len(v.sessions) == len(m.ledger.current().InSync) && !slices.ContainsFunc(v.sessions, func(s *session) bool {
-		return !slices.Contains(m.ledger.current().InSync, s.b.cfg.Name)
+	backends := m.membership().Backends
+	return len(v.sessions) == backends.CountInSync() && !slices.ContainsFunc(v.sessions, func(s *session) bool {
+		return !backends.IsInSync(s.b.cfg.Name)
 	})
 }
 
@@ -484,7 +485,7 @@ func (m *Mirror) conclude(ctx context.Context, t *mirrorTxn, errs []error) error
 	var finished, failed []*session
 	var reasons *multierror.Error
 	for i, v := range t.voters {
-		inSync := slices.Contains(m.ledger.current().InSync, v.session.b.cfg.Name) // rule L4
+		inSync := m.membership().Backends.IsInSync(v.session.b.cfg.Name) // rule L4
 		switch {
 		case errs[i] != nil:
 			reasons = multi.Append(reasons, errs[i])

@@ -255,7 +255,7 @@ func errorOf(s *session, err error) error {
 // contradiction handles differing valid answers from backends with equal tails.
 func (b *ballot) contradiction(ctx context.Context, asked int) ([]voter, error) {
 	m := b.m
-	if m.ledger.current().uneven() {
+	if m.membership().uneven() {
 		// The answers may concern garbage that only some backends have removed, so none is wrong.
 		b.faultFailed()
 		if b.answer != nil {

@@ -1,7 +1,6 @@
 package raidstorage
 
 import (
-	"context"
 	"fmt"
 	"log/slog"
 	"math"
@@ -9,7 +8,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/disk/tempdir"
 	"github.com/zeoraid/raidstorage/internal/mirror/limits"
 	"github.com/zeoraid/raidstorage/internal/mirror/siblings"
@@ -141,15 +139,6 @@ type Config struct {
 	Clock func() time.Time
 	// Logger receives every state change. If it is nil, nothing is logged.
 	Logger *slog.Logger
-}
-
-// expecting returns the context for opening b. If b is recorded as in sync, its storage must
-// already exist.
-func (m Membership) expecting(ctx context.Context, b *backend) context.Context {
-	if !slices.Contains(m.InSync, b.cfg.Name) || m.identityChanged(b) {
-		return ctx
-	}
-	return opening.WithMustExist(ctx, true)
 }
 
 // Timeouts limits how long a mirror waits. A backend that exceeds a timeout is removed from

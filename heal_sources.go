@@ -68,9 +68,7 @@ func (st *startup) reading(ctx context.Context) context.Context {
 }
 
 // isInSyncSet reports whether the membership record lists the backend as in sync, which it does even during the start.
-func (s snapshot) isInSyncSet() bool {
-	return s.record != nil && slices.Contains(s.record.InSync, s.name)
-}
+func (s snapshot) isInSyncSet() bool { return s.entry().InSync }
 
 // peers returns the other backends, in the order of Sources.
 func (b *backend) peers(ctx context.Context, starting bool) []snapshot {

@@ -185,7 +185,7 @@ func (t *mirrorTxn) suspects(v *view) []*session {
 		return nil
 	}
 	suspects := slices.DeleteFunc(slices.Clone(t.m.pipeline.reserved), func(s *session) bool {
-		return !slices.Contains(t.m.ledger.current().InSync, s.b.cfg.Name) ||
+		return !s.b.entry().InSync ||
 			slices.ContainsFunc(v.sessions, func(o *session) bool { return o.b == s.b })
 	})
 	if !t.m.covers(&view{sessions: slices.Concat(v.sessions, suspects)}) {

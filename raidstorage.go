@@ -283,16 +283,6 @@ func (m *Mirror) advance(tid TID) {
 	m.wakeFollowersLocked()
 }
 
-// publishRecord makes record, which the membership store has confirmed, the current one.
-func (m *Mirror) publishRecord(record *Membership) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.followInterimLocked(m.ledger.record.Swap(record), record)
-	m.damage.wake()
-	m.emitLocked(Event{Kind: EventMembership, Time: record.Time, Reason: record.Reason, Epoch: record.Epoch,
-		InSync: slices.Clone(record.InSync)})
-}
-
 // Name returns [Config.Name].
 func (m *Mirror) Name() string { return m.cfg.Name }
 

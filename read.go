@@ -167,7 +167,7 @@ func (m *Mirror) confirmMissing(ctx context.Context, v *view, oid OID, before TI
 	if len(have) == 0 || ctx.Err() != nil {
 		return Revision{}, missing
 	}
-	if rev, record := revs[len(revs)-1], m.ledger.current(); record.uneven() || rev.Next != 0 && rev.Next <= record.PackHorizon {
+	if rev, record := revs[len(revs)-1], m.membership(); record.uneven() || rev.Next != 0 && rev.Next <= record.PackHorizon {
 		return rev, nil // an earlier or concurrent pack has removed it from some backends
 	}
 	damaged := m.damagedAt(ctx, oid, before-1, v.sessions)
@@ -199,7 +199,7 @@ func (m *Mirror) packStamp() (sum txlink.Stamp) {
 		}
 		sum += stamp
 	}
-	if m.ledger.current().uneven() {
+	if m.membership().uneven() {
 		return 0
 	}
 	return sum
@@ -316,7 +316,7 @@ func (m *Mirror) UndoLog(ctx context.Context, skip, limit int, match func(TxnInf
 	v := m.view.Load()
 	return read(ctx, m, v, guard.OpUndoLog, func(_ *session, st *guard.Storage) ([]TxnInfo, error) {
 		return st.UndoLog(ctx, skip, limit, func(i TxnInfo) bool {
-			return i.TID <= v.last && i.TID > m.ledger.current().PackHorizon && (match == nil || match(i))
+			return i.TID <= v.last && i.TID > m.membership().PackHorizon && (match == nil || match(i))
 		})
 	})
 }

@@ -171,7 +171,7 @@ func (d *inDoubt) revalidate(ctx context.Context, tails []tail) (intact []tail, 
 	m := d.m
 	must := m.ledger.checkpoint.latest()
 	if must == nil {
-		must = m.ledger.current().Last
+		must = m.membership().Last
 	}
 	for _, t := range tails {
 		s := t.voter.session
@@ -180,10 +180,10 @@ func (d *inDoubt) revalidate(ctx context.Context, tails []tail) (intact []tail, 
 			continue
 		}
 		reason, err := onWorker(ctx, m, "inspect", s, func(ctx context.Context) (string, error) {
-			if reason, err := m.ledger.current().lacks(ctx, s.storage, must); reason != "" || err != nil {
+			if reason, err := m.membership().lacks(ctx, s.storage, must); reason != "" || err != nil {
 				return reason, err
 			}
-			return s.rewrittenAmong(ctx, m.ledger.current().InSync)
+			return s.rewrittenAmong(ctx, m.membership().Backends.InSync())
 		})
 		if err == nil && reason == "" && s.b.lacksBlobsOf(tails) {
 			reason = blobDirReplaced
@@ -205,7 +205,7 @@ func (d *inDoubt) revalidate(ctx context.Context, tails []tail) (intact []tail, 
 // floor returns how many backends must stay in the in-sync set (rule S2). After a first or forced
 // start the set may be smaller than StartQuorum, and then must not shrink.
 func (m *Mirror) floor() int {
-	return max(1, min(m.tunables().StartQuorum, len(m.ledger.current().InSync)))
+	return max(1, min(m.tunables().StartQuorum, m.membership().Backends.CountInSync()))
 }
 
 // checkAcknowledged verifies that a responding backend holds everything that clients have seen
@@ -372,7 +372,7 @@ type tail struct {
 func (m *Mirror) inSyncSessions() (live []*session, dead []*backend) {
 	for _, s := range m.snapshots() {
 		switch {
-		case !slices.Contains(s.record.InSync, s.name):
+		case !s.entry().InSync:
 		case s.connected():
 			live = append(live, s.session)
 		default:
@@ -385,7 +385,7 @@ func (m *Mirror) inSyncSessions() (live []*session, dead []*backend) {
 // lockAll acquires the commit locks of sessions and reads their tails. It locks in configured
 // order, so that two mirrors cannot deadlock (rule M1).
 func (m *Mirror) lockAll(ctx context.Context, sessions []*session) (tails []tail, failed []*backend) {
-	horizon, starting := m.ledger.current().PackHorizon, !m.started // read now: a late worker runs without the commit slot
+	horizon, starting := m.membership().PackHorizon, !m.started // read now: a late worker runs without the commit slot
 	lock := func(ctx context.Context, s *session, d guard.Direct) (tail, error) {
 		txn, err := d.Storage().Begin(ctx, Meta{})
 		if err != nil {
@@ -533,7 +533,7 @@ func (d *inDoubt) missing(ctx context.Context, short, keep tail) (n int, reason,
 	if short.last >= keep.last {
 		return 0, fmt.Errorf("last transaction is %v, but %v on the other backends", short.last, keep.last), nil
 	}
-	source, horizon := keep.voter.session, d.m.ledger.current().PackHorizon
+	source, horizon := keep.voter.session, d.m.membership().PackHorizon
 	n, err = onWorker(ctx, d.m, "compare", source, func(ctx context.Context) (n int, err error) {
 		d, ok, err := compare.DigestAt(ctx, source.storage, short.last)
 		if short.last <= horizon {

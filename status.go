@@ -124,10 +124,8 @@ func (m *Mirror) Status() Status {
 		Condition:   condition,
 		LastTID:     m.view.Load().last,
 		WriteQuorum: m.tunables().WriteQuorum,
-		Membership:  m.ledger.current().next(m.ledger.current().Time, m.ledger.current().Reason), // next makes a copy
+		Membership:  m.membership().stored(),
 	}
-	s.Membership.Epoch = m.ledger.current().Epoch
-	s.Membership.Joining = m.ledger.current().Joining
 	s.Warnings = append(s.Warnings, m.warnings...)
 	s.Pack = packing
 	s.CatchUp = catchUp

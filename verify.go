@@ -13,6 +13,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/guard"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/mirror/roster"
 	"github.com/zeoraid/raidstorage/internal/mirror/verify"
 	"github.com/zeoraid/raidstorage/internal/text/legacy"
 )
@@ -343,16 +344,13 @@ func (e mirrorEnv) View() verify.View {
 }
 
 func (e mirrorEnv) Membership() verify.Membership {
-	record := e.m.ledger.current()
-	full := 0
-	for _, name := range record.Members {
-		if role := record.Roles[name]; role.Actual == RoleFull || role.Configured == RoleFull {
-			full++
-		}
-	}
+	record := e.m.membership()
+	names := record.Backends.Names
 	return verify.Membership{
-		InSync: record.InSync, FullBackends: full, PackHorizon: record.PackHorizon, Unpacked: record.Unpacked, Uneven: record.uneven(),
-		Unconfirmed: record.Generation.Unconfirmed,
+		InSync: record.Backends.InSync(), PackHorizon: record.PackHorizon, Uneven: record.uneven(),
+		FullBackends: len(names(func(b roster.Entry) bool { return b.IsFull() || b.Role.Configured == RoleFull })),
+		Unpacked:     names(func(b roster.Entry) bool { return b.Unpacked }),
+		Unconfirmed:  names(func(b roster.Entry) bool { return b.Unconfirmed }),
 	}
 }
 
@@ -385,7 +383,7 @@ func (e mirrorEnv) BlobReplicas(serving []verify.Replica, tid TID) (replicas []v
 	return replicas, complete
 }
 
-func (e mirrorEnv) LostBlobs() *verify.BlobList { return e.m.ledger.current().LostBlobs.internal() }
+func (e mirrorEnv) LostBlobs() *verify.BlobList { return e.m.membership().LostBlobs.internal() }
 
 func (e mirrorEnv) UpdateLostBlobs(ctx context.Context, edit func(*verify.BlobList) *verify.BlobList) error {
 	return e.m.ledger.setLost(checked(ctx), edit)
@@ -436,20 +434,17 @@ func (l lockedMirror) Degrade(ctx context.Context, names []string, reason func(n
 		}
 		return err.Error(), nil
 	}
-	if err := m.ledger.dropDamaged(context.WithoutCancel(ctx), wrong, reason); err != nil {
+	if err := m.ledger.dropDamaged(ctx, wrong, reason); err != nil {
 		return "", unavailable(err)
 	}
 	return "", nil
 }
 
 func (l lockedMirror) MarkDamaged(ctx context.Context, name, reason string) error {
-	record := l.m.ledger.current()
-	if slices.Contains(record.Damaged, name) {
+	if l.m.membership().Backends.Get(name).Damaged {
 		return nil
 	}
-	next := record.next(l.m.now(), "verification found damage; "+reason)
-	next.Damaged = append(next.Damaged, name)
-	return l.m.ledger.set(context.WithoutCancel(ctx), next)
+	return l.m.ledger.update(ctx, "verification found damage; "+reason, func(next *membership) { next.Backends.Edit(name).Damaged = true })
 }
 
 func (l lockedMirror) Repaired(name, reason string) {
