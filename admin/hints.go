@@ -35,6 +35,7 @@ func (st *Status) completeHints(t cmdline.Target) {
 	if c := st.Cluster; c != nil {
 		c.Reason, c.EtcdWarning = t.Complete(c.Reason), t.Complete(c.EtcdWarning)
 		c.OwnFailure, c.EtcdBrief = t.Complete(c.OwnFailure), t.Complete(c.EtcdBrief)
+		c.PreviousFailure = t.Complete(c.PreviousFailure)
 	}
 	for i := range st.Mirrors {
 		m := &st.Mirrors[i]

@@ -100,9 +100,9 @@ type refusal struct {
 
 // noteRefusal passes a refusal of the loss check on to the operator who has forced the takeover. A host that
 // was started with -force stops, like a standalone server: the flag is not used up, and must not linger.
-func (h *host) noteRefusal(t *cluster.Tenure, err error) error {
+func (h *host) noteRefusal(ctx context.Context, t *cluster.Tenure, err error) error {
 	if errtype.Is[*opening.LossError](err) && t.Forced() {
-		h.refusal.Store(&refusal{err, time.Now()})
+		h.refusal.Store(&refusal{explainReuse(ctx, t, err), time.Now()})
 		if t.ForcedAtStart() {
 			h.stop(err)
 		}

@@ -135,13 +135,13 @@ func (h *host) openTerm(ctx context.Context, t *cluster.Tenure, env startEnv) (*
 		return nil, t.Notice(err)
 	}
 	if err := h.prepareStart(ctx, env); err != nil {
-		return nil, h.noteRefusal(t, err)
+		return nil, h.noteRefusal(ctx, t, err)
 	}
 	opened, err := opening.Private[*config.Opened]().OpenTerm(ctx, env.cfg, t, h.exporters, h.logger, env.start())
 	if refused := refusedMirrors(err); refused != nil && env.decision == nil && h.mayDiscardCommits(t) {
 		forced, failed := h.forceRefused(ctx, env, refused)
 		if failed != nil {
-			return nil, h.noteRefusal(t, failed)
+			return nil, h.noteRefusal(ctx, t, failed)
 		}
 		if forced != nil {
 			h.logger.Warn("forced takeover: mirrors failed to open; discarding commits stored only on other hosts", "trusted", forced.Trusted(), "err", err)
