@@ -78,6 +78,15 @@ func newBackend(m *Mirror, cfg Backend, cause error) *backend {
 	}
 }
 
+// inherit gives a new backend, which is not yet part of the mirror, what an operator has decided about its
+// predecessor: the backend that it replaces, or its storage under another name.
+func (b *backend) inherit(role Role, disabled bool) {
+	if b.role.Actual = role; disabled {
+		b.state = StateDisabled
+		b.setReasonLocked("disabled by an operator under its former name")
+	}
+}
+
 // connected reports whether the storage is open and has had no fault.
 func (s backendState) connected() bool { return s.session != nil && !s.session.dead.Load() }
 

@@ -229,7 +229,7 @@ func (l *ledger) complete(next *membership) {
 // recordLog records in e the bounds of the log of s, which is not in the in-sync set of next.
 func (l *ledger) recordLog(next *membership, s snapshot, e *roster.Entry) {
 	seen, differs := l.seen[s.backend]
-	if s.entry().InSync {
+	if was := s.entry(); was.InSync && !was.IsReplacedBy(e.Identity) {
 		e.Leave(roster.Departure{Acknowledged: l.acknowledged(next), Checkpoint: (*roster.Landmark)(next.Last), Allocated: l.allocated(), Differs: differs})
 	}
 	if e.Overruled != 0 && next.hasGivenUp() { // the forced start has discarded the rest

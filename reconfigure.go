@@ -5,8 +5,6 @@ import (
 	"fmt"
 	"slices"
 	"time"
-
-	"github.com/zeoraid/raidstorage/internal/mirror/roster"
 )
 
 // An online reconfiguration is atomic. It has these steps:
@@ -308,13 +306,19 @@ func (p *changePlan) liveStaying() int {
 	return len(slices.DeleteFunc(live, func(s *session) bool { return slices.Contains(ceases, s.b) }))
 }
 
-// record applies the change to the membership record.
+// record applies the change to the membership record, as a start with the new configuration would.
 func (p *changePlan) record(next *membership) {
-	for _, b := range p.gone {
-		e := next.Backends.Edit(b.cfg.Name)
-		*e = roster.Entry{Name: e.Name, New: true, Surroundings: e.Surroundings}
+	members := membersOf(p.backends, p.roles)
+	next.recognize(members)
+	for _, b := range p.fresh {
+		switch e := next.Backends.Edit(b.cfg.Name); {
+		case b.replaces != nil:
+			e.Replace()
+		case e.InSync: // it was renamed, and misses commits until it has been opened again
+			e.InSync, e.New = false, true
+		}
 	}
-	next.Backends.Reconcile(membersOf(p.backends, p.roles))
+	next.Backends.Reconcile(members)
 }
 
 // apply puts the recorded change into effect. The caller holds the commit slot.

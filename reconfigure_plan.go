@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/zeoraid/raidstorage/internal/mirror/roster"
 )
 
 // Difference describes the effect of a [Change]. Backend names are listed in the requested
@@ -118,6 +120,8 @@ func (m *Mirror) planLocked(c Change) (*changePlan, error) {
 		return nil, err
 	}
 	p := &changePlan{m: m, tuning: cfg.tunables().withInterim(m.membership().Interim), roles: make(map[*backend]MemberRole), rates: make(map[*backend]int64)}
+	known := slices.Clone(m.membership().Backends)
+	known.Recognize(convertAll(c.Backends, func(b Backend) roster.Member { return roster.Member{Name: b.Name, Identity: b.Identity} }))
 	for _, b := range c.Backends {
 		old := present[b.Name]
 		if old != nil && b.Open == nil {
@@ -129,7 +133,8 @@ func (m *Mirror) planLocked(c Change) (*changePlan, error) {
 		if old != nil {
 			reason = "storage replaced; the new storage needs a resync"
 		}
-		fresh := newBackend(m, b, errors.New(reason))
+		fresh, e := newBackend(m, b, errors.New(reason)), known.Get(b.Name)
+		fresh.inherit(e.ActualRole(b.Role), e.Disabled && old == nil)
 		if old != nil && canSucceed(old.snapshotLocked(), b, c.InPlace) {
 			p.diff.Replaced, p.diff.Staying = append(p.diff.Replaced, b.Name), append(p.diff.Staying, b.Name)
 			p.successors = append(p.successors, &successor{old: old, fresh: fresh, slot: make(chan struct{}, 1), done: make(chan struct{})})

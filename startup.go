@@ -152,18 +152,22 @@ func (st *startup) activate(ctx context.Context, next *membership) error {
 	return nil
 }
 
-// excludeReplaced removes from the in-sync set of next the backends whose Identity differs from the record. If
-// too few remain, an operator must confirm with Force that the database has moved, because swapped
+// excludeReplaced starts over with the backends whose Identity differs from the record. If too few remain
+// in sync, an operator must confirm with Force that the database has moved, because swapped
 // names or an outdated configuration look the same.
 func (st *startup) excludeReplaced(ctx context.Context, next *membership) error {
 	m := st.m
 	var replaced []string
 	for _, b := range m.backends {
-		if e := next.Backends.Edit(b.cfg.Name); e.InSync && b.identityChanged() {
-			e.InSync, e.New = false, true
+		if !b.identityChanged() {
+			continue
+		}
+		e := next.Backends.Edit(b.cfg.Name)
+		if e.InSync {
 			replaced = append(replaced, e.Name)
 			next.Reason += fmt.Sprintf("; %s is now %s, previously %s", e.Name, b.cfg.Identity, e.Identity)
 		}
+		e.Replace()
 	}
 	if len(replaced) == 0 {
 		return nil

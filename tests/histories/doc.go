@@ -15,7 +15,8 @@
 //	protection_* TestPropertyProtection and TestPropertyProtectionInACluster: files that operators copy,
 //	            link, replace and convert; sums must return, no repair may destroy data, and a healthy
 //	            backup must restore what clients read
-//	changes_*   reconfigurations, with crashes and a failing membership store
+//	changes_*   reconfigurations, with crashes and a failing membership store, and each once online
+//	            and once by a restart
 //	deaths_*    a simulated crash at each call to a storage
 //	kill_*      processes that are killed while they commit or pack
 //	link_*      an asynchronous replica behind a slow, lossy link

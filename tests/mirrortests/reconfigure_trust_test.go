@@ -165,3 +165,42 @@ func TestReplacedStorageOfAStaleBackendIsComparedInFull(t *testing.T) {
 		w.WantInSync("b1")
 	})
 }
+
+// A forced start permits the mirror to overwrite the other backends. That permission must end with the
+// backend's membership, also if a released version has left it in the record.
+func TestRemovedBackendLeavesNoPermissionToBeOverwritten(t *testing.T) {
+	t.Parallel()
+	for _, removal := range []string{"online", "by a restart", "by a restart of version 0.7"} {
+		t.Run(removal, func(t *testing.T) {
+			t.Parallel()
+			scenarioIn(t, 3, func(t *testing.T, w *world) {
+				w.MustCommit(w.Disks[2], 0, "another database")
+				w.Config.WriteQuorum, w.Config.StartQuorum = 1, 1
+				w.StartOn(2).Close()
+				w.SetDown(true, "b2")
+				w.Config.Force = []string{"b1"}
+				m := w.Start()
+				overruled := w.Record().Overruled
+				if removal == "online" {
+					if err := m.Remove(t.Context(), "b2"); err != nil {
+						t.Fatal(err)
+					}
+				}
+				m.Close()
+				w.Config.Backends, w.Config.Force = w.All[:1:1], nil
+				w.Start().Close()
+				if removal == "by a restart of version 0.7" {
+					record := w.Record()
+					record.Epoch, record.Overruled = record.Epoch+1, overruled
+					if err := w.Register.CompareAndSet(t.Context(), record); err != nil {
+						t.Fatal(err)
+					}
+				}
+
+				w.Config.Backends = append(w.Config.Backends, raidstorage.Backend{Name: "b2", Open: w.Opener(2)})
+				mirrorfixture.WantErr[*raidstorage.DivergedError](t, "Recover", w.Start().Recover(t.Context(), "b2"))
+				mirrorfixture.WantData(t, w.Disks[2], 0, "another database")
+			})
+		})
+	}
+}

@@ -175,5 +175,9 @@ func (e *Entry) Overwrite(end storage.TID) {
 	e.Reached = 0 // or an interrupted copy would look like another restore
 }
 
-// ForgetData forgets what is known about the data of a storage that is no longer the backend's.
-func (e *Entry) ForgetData() { e.Log, e.Provenance = Log{}, Provenance{} }
+// Replace starts over with another storage. The role belongs to the configuration, and stays. So does
+// Uncompared, because the storage may be the same files under another path.
+func (e *Entry) Replace() {
+	*e = Entry{Name: e.Name, Identity: e.Identity, Role: e.Role, New: true, Uncompared: e.Uncompared, Surroundings: e.Surroundings}
+}
+

@@ -95,7 +95,7 @@ func (r Roster) Recognize(configured []Member) (renamed map[string]string) {
 		e := &r[i]
 		if at := slices.IndexFunc(configured, func(m Member) bool { return m.Name == e.Name }); at >= 0 {
 			if e.IsReplacedBy(configured[at].Identity) {
-				e.ForgetData()
+				e.Log, e.Provenance = Log{}, Provenance{}
 			}
 			continue
 		}
