@@ -7,6 +7,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/base/backoff"
+	"github.com/zeoraid/raidstorage/internal/disk/rescue"
 	"github.com/zeoraid/raidstorage/internal/mirror/limits"
 )
 
@@ -125,4 +127,77 @@ func (s *session) othersLive() bool {
 	return slices.ContainsFunc(s.m.view.Load().sessions, func(o *session) bool {
 		return o != s && (o.remote == nil || time.Since(o.remote.Heard()) < limits.Silence)
 	})
+}
+
+// relapses delays the resync of a backend that times out again soon after it has rejoined. It may hang only in
+// a call that no resync makes, and every caller would otherwise wait for it. The backend's supervisor owns it.
+type relapses struct {
+	b       *backend
+	backoff backoff.Backoff
+	session *session // with which b has rejoined, until its failure is counted
+	since   time.Time
+	until   time.Time
+}
+
+// rejoined records a successful resync.
+func (r *relapses) rejoined() {
+	r.session, r.since, r.until = r.b.snapshot().session, time.Now(), time.Time{}
+}
+
+// cancel lets the next resync start at once.
+func (r *relapses) cancel() { r.session, r.until = nil, time.Time{} }
+
+// pause returns how long to wait before asking again, or 0 if the resync of the failed backend may start.
+func (r *relapses) pause() time.Duration {
+	m := r.b.m
+	if s := r.session; s != nil {
+		if r.session = nil; s.timedOut.Load() && time.Since(r.since) < m.cfg.RetryMax {
+			r.until = time.Now().Add(r.backoff.Next())
+		} else {
+			r.backoff.Reset()
+		}
+	}
+	if m.lacksWriteQuorum() {
+		return 0
+	}
+	return min(max(0, time.Until(r.until)), m.cfg.RetryMin) // another backend may fail meanwhile
+}
+
+// A deleted file exists only while it is open. It is saved unless another backend has its transactions
+// (rule O8). If all files are deleted, the last one to serve is therefore saved. In a cluster, the
+// backend's host does that; see placement.Request.Redundant.
+//
+// A host that stops or takes over may save a file that other hosts still have. The copy goes into the file's
+// directory or its nearest remaining parent, or into the state directory if only that has space.
+
+// outOfSync reports whether the record shows that the mirror does not depend on b.
+func (b *backend) outOfSync() bool {
+	record := b.m.membership()
+	return record.Epoch != 0 && !record.Backends.IsInSync(b.cfg.Name)
+}
+
+// redundant reports whether the running mirror can do without the data of b.
+func (b *backend) redundant() bool {
+	return b.outOfSync() || slices.ContainsFunc(b.m.snapshots(), func(o snapshot) bool { return o.backend != b && o.serving() })
+}
+
+// saveIfLast saves the deleted file of s, which is about to be closed, unless it is redundant. The
+// sessions in closing served until now, and are closed at the same time.
+func (s *session) saveIfLast(closing []*session) {
+	if !s.file.Deleted() || s.b.outOfSync() || len(closing) == 0 && s.b.redundant() {
+		return
+	}
+	if !slices.ContainsFunc(closing, func(o *session) bool { return !o.file.Deleted() }) {
+		s.file.SaveOnClose()
+	}
+}
+
+// reportRescue shows in the status that the deleted file of b exists only in this process.
+func (b *backend) reportRescue(err error) {
+	const kind = "recovery-leftover"
+	if err == nil {
+		b.m.ClearWarning(kind, b.cfg.Name)
+		return
+	}
+	b.m.SetWarning(Warning{Kind: kind, Backend: b.cfg.Name, Message: "the deleted data file of backend " + b.cfg.Name + " is not saved: " + err.Error() + "; " + rescue.Advice})
 }

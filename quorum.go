@@ -1,8 +1,12 @@
 package raidstorage
 
 import (
+	"context"
 	"fmt"
+	"slices"
+	"time"
 
+	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/mirror/limits"
 	"github.com/zeoraid/raidstorage/internal/mirror/roster"
 )
@@ -58,4 +62,70 @@ func (m *Mirror) adjustQuorumsLocked(was, now *membership) {
 	if t := m.tunables(); was.Interim != now.Interim && (now.Interim || now.Backends.CountInSync() >= t.regular.write) {
 		m.tuneLocked(t)
 	}
+}
+
+// With Config.CountStale, stale backends that are reachable count toward the start quorum
+// (docs/rules.md, S14). Every backend in the membership record has all acknowledged commits, so
+// one of them is enough to resync the others, and commits still wait for the write quorum.
+//
+// The quorum is not simply lowered to one: a leader that is cut off from all other hosts would
+// then shrink the record to its own backend, and the others could not take over.
+
+// floorWith is floor when the given number of stale backends is reachable.
+func (m *Mirror) floorWith(stale int) int {
+	t := m.tunables()
+	if !t.CountStale {
+		return m.floor()
+	}
+	return max(1, min(m.floor(), t.StartQuorum-stale))
+}
+
+// floor is how many of the backends in inSync a start needs.
+func (st *startup) floor(inSync []string) int {
+	return st.m.floorWith(len(st.m.resyncable(inSync)))
+}
+
+// resyncable returns the open sessions of the backends outside inSync that are being
+// resynced or, at startup, are about to be. The caller holds the commit slot.
+func (m *Mirror) resyncable(inSync []string) (sessions []*session) {
+	for _, s := range m.snapshots() {
+		if !s.connected() || slices.Contains(inSync, s.name) || s.entry().Disabled {
+			continue
+		}
+		_, doubtful := m.ledger.doubtful[s.backend]
+		if s.state == StateRecovering || !m.started && s.role.Actual == RoleFull && !doubtful {
+			sessions = append(sessions, s.session)
+		}
+	}
+	return sessions
+}
+
+// respondingStale counts the resyncable backends that respond now. An open session is not
+// enough: the partition that cut off the in-sync backends may have cut it off too.
+func (m *Mirror) respondingStale(ctx context.Context) (n int) {
+	if !m.tunables().CountStale {
+		return 0
+	}
+	for _, s := range m.resyncable(m.membership().Backends.InSync()) {
+		if s.remote == nil || s.remote.Check(ctx) == nil {
+			n++
+		}
+	}
+	return n
+}
+
+func (m *Mirror) lacksWriteQuorum() bool {
+	return len(m.view.Load().sessions) < m.tunables().WriteQuorum
+}
+
+// awaitWriteQuorum waits until enough backends are in sync for a commit, and returns false if
+// the mirror closes first. A backoff that grew during a long resync would lock clients out
+// for minutes after it.
+func (m *Mirror) awaitWriteQuorum() bool {
+	for m.lacksWriteQuorum() {
+		if backoff.Sleep(m.ctx, time.Second) != nil {
+			return false
+		}
+	}
+	return true
 }

@@ -3,7 +3,6 @@ package raidstorage
 import (
 	"context"
 	"errors"
-	"fmt"
 	"maps"
 	"slices"
 
@@ -192,20 +191,6 @@ func (st *startup) differenceOf(ctx context.Context, c, other candidate) (*compa
 		}
 	}
 	return d, err
-}
-
-// refuseRewritten returns the error for a start at which no log is certain to hold all data.
-func (st *startup) refuseRewritten(ctx context.Context, all []candidate, c candidate, d *compare.Difference) error {
-	e := &StartError{Membership: st.m.membership().stored(), Backends: make(map[string]string),
-		why:  fmt.Sprintf("another program has rewritten the log of backend %s, and %s; an operator must choose a backend", c.name(), d.What),
-		Hint: "No backend was changed. Put the original file back"}
-	for _, o := range all {
-		if e.Backends[o.name()] = st.describe(ctx, o, nil); st.isRewritten(o) {
-			e.Backends[o.name()] += "; " + rewrittenReason
-		}
-	}
-	return e.offerLoss(", or start once with %s (Config.Force) to continue with that backend's log.\n"+
-		"A backend that differs from it gets a full resync, which saves its old log next to its storage", st.forceChoices(all))
 }
 
 // markUncompared marks the other backends as uncompared if only rewritten ones are in sync.

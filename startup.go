@@ -11,6 +11,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
+	"github.com/zeoraid/raidstorage/internal/base/pausetimer"
 	"github.com/zeoraid/raidstorage/internal/mirror/allocate"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/roster"
@@ -29,7 +30,7 @@ import (
 //
 // Invariant: nothing is served until the record is stored and the in-sync backends are equal. If no
 // log can be chosen safely, startup returns a *StartError and changes no backend. With a full
-// state directory, loads are served before the record is stored (startup_full.go).
+// state directory, loads are served before the record is stored; see fullStart.
 //
 // Crash points: before step 4, no backend and no in-sync set has changed. After it, the crash
 // points of resolve apply. Either way, the next startup begins again at step 1.
@@ -532,52 +533,79 @@ func (st *startup) sameSize(ctx context.Context, sessions ...*session) bool {
 	return len(counts) < len(sessions) || slices.Min(counts) == slices.Max(counts)
 }
 
-// With Config.CountStale, stale backends that are reachable count toward the start quorum
-// (docs/rules.md, S14). Every backend in the membership record has all acknowledged commits, so
-// one of them is enough to resync the others, and commits still wait for the write quorum.
+// A single server whose state directory is full starts without storing its record, and serves only
+// loads (rule F4). It keeps the record in memory, and treats it like an update that was not
+// confirmed: the epoch is raised, and the tails are compared again, before the next commit.
 //
-// The quorum is not simply lowered to one: a leader that is cut off from all other hosts would
-// then shrink the record to its own backend, and the others could not take over.
+// Raising the epoch first (rules S1, F3) fences off a predecessor's updates. None can arrive here,
+// because the predecessor has released the lock of the directory (rule F1). Ids are allocated only
+// from stored reservations, as always (rules C2, C9).
+//
+// A start still needs space for a new lock file, log file or socket, to save or complete a torn transaction, and to
+// update or remove a backend that a crash has left behind.
 
-// floorWith is floor when the given number of stale backends is reachable.
-func (m *Mirror) floorWith(stale int) int {
-	t := m.tunables()
-	if !t.CountStale {
-		return m.floor()
-	}
-	return max(1, min(m.floor(), t.StartQuorum-stale))
+// fullStart is the state of a start that may have to do without writing.
+type fullStart struct {
+	allowed bool     // set only during startup
+	err     error    // why a write was skipped, or nil
+	inSync  []string // the stored in-sync set
+	held    TID      // the last transaction that all of these are known to hold
 }
 
-// floor is how many of the backends in inSync a start needs.
-func (st *startup) floor(inSync []string) int {
-	return st.m.floorWith(len(st.m.resyncable(inSync)))
+// allowFullStart lets the startup skip writes that do not fit. A first or forced start decides on a
+// log, and must store that decision.
+func (st *startup) allowFullStart(stored *membership) {
+	l := &st.m.ledger
+	_, local := l.register.(*FileRegister)
+	force := st.force()
+	l.full = fullStart{inSync: stored.Backends.InSync(), held: l.closedAt,
+		allowed: local && stored.Epoch > 0 && (len(force) == 0 || st.forceWasApplied(force))}
+	if stored.Last != nil {
+		l.full.held = max(l.full.held, stored.Last.TID)
+	}
 }
 
-// resyncable returns the open sessions of the backends outside inSync that are being
-// resynced or, at startup, are about to be. The caller holds the commit slot.
-func (m *Mirror) resyncable(inSync []string) (sessions []*session) {
-	for _, s := range m.snapshots() {
-		if !s.connected() || slices.Contains(inSync, s.name) || s.entry().Disabled {
-			continue
-		}
-		_, doubtful := m.ledger.doubtful[s.backend]
-		if s.state == StateRecovering || !m.started && s.role.Actual == RoleFull && !doubtful {
-			sessions = append(sessions, s.session)
-		}
+// skips reports whether the startup continues although a write failed with err.
+func (f *fullStart) skips(err error) bool {
+	if !f.allowed || !isDiskFull(err) {
+		return false
 	}
-	return sessions
+	f.err = err
+	return true
 }
 
-// respondingStale counts the resyncable backends that respond now. An open session is not
-// enough: the partition that cut off the in-sync backends may have cut it off too.
-func (m *Mirror) respondingStale(ctx context.Context) (n int) {
-	if !m.tunables().CountStale {
-		return 0
+// loadMarks returns the high-water marks.
+func (st *startup) loadMarks(ctx context.Context) (Marks, error) {
+	l := &st.m.ledger
+	from, err := st.m.reserve(ctx, Marks{}, Marks{})
+	if l.full.skips(err) {
+		ctx, cancel := pausetimer.WithTimeout(ctx, st.m.tunables().Timeouts.Register)
+		defer cancel()
+		return l.register.(*FileRegister).marks(ctx)
 	}
-	for _, s := range m.resyncable(m.membership().Backends.InSync()) {
-		if s.remote == nil || s.remote.Check(ctx) == nil {
-			n++
+	return from, err
+}
+
+// endFullStart blocks commits if a write was skipped. It refuses the start if clients would see a
+// transaction that a backend in the stored record may lack, because the next start could then roll
+// it back (rule P2).
+func (st *startup) endFullStart(ctx context.Context) error {
+	m, l := st.m, &st.m.ledger
+	if l.full.allowed = false; l.full.err == nil {
+		return nil
+	}
+	err := unavailable(l.full.err)
+	shrunk := slices.ContainsFunc(l.full.inSync, func(name string) bool { return !m.membership().Backends.IsInSync(name) })
+	if l.unstored.Load() && shrunk && m.view.Load().last > l.full.held {
+		refused := st.refuse(ctx, err)
+		if e, ok := errors.AsType[*StartError](refused); ok {
+			e.Hint = "A backend must be removed from the in-sync set: free space on the disk of the state directory."
 		}
+		return refused
 	}
-	return n
+	m.cfg.Logger.Error("state directory is full; commits are blocked until there is space", "err", l.full.err)
+	l.epochLost = true
+	m.inDoubt.markUnresolved(err)
+	m.inDoubt.failing.swap(err)
+	return nil
 }

@@ -6,9 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"time"
 
-	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/mirror/allocate"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
@@ -227,18 +225,36 @@ func (st *startup) survivesForce(ctx context.Context, c, keep candidate, horizon
 	return err == nil && packed == horizon
 }
 
-// checkDiscarded returns a reason if s holds a log that Force discarded: it lacks l, the end of the
-// chosen log, but has later transactions from before the forced start. A pack cannot explain that
-// (rule S13).
-func (m *membership) checkDiscarded(ctx context.Context, s Storage, l *Landmark) (reason string, err error) {
-	if m.GivenUp == nil || m.GivenUp.After != l.TID {
-		return "", nil
+// A forced backend without data is almost always a slip: its restore has failed, or its disk is not
+// mounted. Its log therefore never replaces data (rule O5).
+
+// checkNotBlank refuses a forced start from chosen, if that holds no data and another backend does. An
+// unreachable backend is assumed to hold what the membership record has seen, because it would be
+// emptied on its return.
+func (st *startup) checkNotBlank(ctx context.Context, chosen candidate) error {
+	if st.decided { // the operator has seen what it discards, and may have chosen a time before the first data
+		return nil
 	}
-	tid, _, err := compare.FirstFrom(ctx, s, l.TID+1, m.GivenUp.Through)
-	if tid == 0 || err != nil {
-		return "", err
+	if blank, err := st.isBlank(ctx, chosen.s); err != nil || !blank {
+		return err
 	}
-	return fmt.Sprintf("backend is missing the transaction from %s and holds the transaction from %s, which a forced start discarded", formatTime(l.TID), formatTime(tid)), nil
+	record := st.m.membership()
+	hadData := record.Last != nil && record.Last.TID != chosen.end()
+	for _, snap := range st.m.snapshots() {
+		atRisk := hadData
+		if snap.connected() {
+			blank, err := st.isBlank(ctx, snap.session)
+			atRisk = err != nil || !blank
+		}
+		if atRisk {
+			return st.refuseBlank(ctx, chosen, snap.name)
+		}
+	}
+	return nil
+}
+
+func (st *startup) isBlank(ctx context.Context, s *session) (bool, error) {
+	return onWorker(ctx, st.m, "inspect", s, func(ctx context.Context) (bool, error) { return compare.Blank(ctx, s.storage) })
 }
 
 // promoteForced makes the forced backends full, because an asynchronous replica may be all that is
@@ -364,18 +380,6 @@ func (m *Mirror) commitAfterForce() {
 			}
 		})
 	}
-}
-
-// awaitWriteQuorum waits until enough backends are in sync for a commit, and returns false if
-// the mirror closes first. A backoff that grew during a long resync would lock clients out
-// for minutes after it.
-func (m *Mirror) awaitWriteQuorum() bool {
-	for len(m.view.Load().sessions) < m.tunables().WriteQuorum {
-		if backoff.Sleep(m.ctx, time.Second) != nil {
-			return false
-		}
-	}
-	return true
 }
 
 // renewRoot rewrites the root object unless something has been committed since startup. It reports

@@ -5,20 +5,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
 	"slices"
-	"strings"
 	"sync"
-	"time"
 
-	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
-	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/mirror/allocate"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/limits"
 	"github.com/zeoraid/raidstorage/internal/mirror/roster"
-	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 )
 
 // This file selects the authoritative log at startup (rules S8-S11). The storages may have changed
@@ -489,261 +483,57 @@ func (st *startup) differsOnlyByPack(ctx context.Context, c, keep candidate) (bo
 	})
 }
 
-// A refused start may be read during an outage. Its error describes each backend, where its log
-// ends and what only it holds, and then gives the command to run and what that would discard.
+// Each file appends its own covering transaction (see compare.Covered), with the same late tid however long
+// its log is. Startup therefore judges such a log by the transaction before it. Otherwise an outdated
+// backend would pass for a complete one, or for the newest.
 
-const (
-	// describeTimeout limits the time spent on describing the backends.
-	describeTimeout = 10 * time.Second
-	// rollbackHint explains what happens to the transactions that an operator discards.
-	rollbackHint = "Transactions that only other backends hold are rolled back when those backends are recovered, " +
-		"and saved in a file next to their storage; a backend behind a ZEO server keeps them and stays out of the mirror"
-)
-
-// refuse returns the error for a start with too few usable backends.
-func (st *startup) refuse(ctx context.Context, cause error) error {
-	m := st.m
-	if err := ctx.Err(); err != nil {
-		return err
+// coveredBy returns the predecessor of last, the last transaction of s, if last is a covering transaction.
+// Otherwise it returns nil.
+func coveredBy(ctx context.Context, s *session, last *Landmark) (*Landmark, error) {
+	if last == nil || len(last.OIDs) > 0 {
+		return nil, nil
 	}
-	e := &StartError{Membership: m.membership().stored(), Backends: make(map[string]string), why: cause.Error(), cause: st.withLockError(cause)}
-	if few, ok := errors.AsType[*UnavailableError](cause); ok && few.Need > 0 { // the details are given per backend
-		e.why = (&UnavailableError{InSync: few.InSync, Need: few.Need}).Error()
+	tid, err := compare.Covered(ctx, s.storage, last.TID)
+	if err != nil {
+		return nil, err
 	}
-	for _, name := range m.membership().Backends.InSync() {
-		e.Backends[name] = "recorded as in sync, but not configured"
-	}
-	held, copies := st.describeAll(ctx)
-	for _, b := range m.backends {
-		name := b.cfg.Name
-		e.Backends[name] = b.describeStanding()
-		if held[name] != "" {
-			e.Backends[name] += "; " + held[name]
-		}
-	}
-	e.Hint = "Bring back an in-sync backend: check that its disk is mounted and its server is running."
-	if i := slices.IndexFunc(m.backends, (*backend).obstructed); i >= 0 {
-		e.Hint = fmt.Sprintf("The error of backend %s is not damage: check the permissions of its files, that its disk is writable and "+
-			"has free space, and the limit on open files.", m.backends[i].cfg.Name)
-		copies = slices.DeleteFunc(copies, func(c candidate) bool { return st.rank(c) < 2 }) // forcing these would lose data (rule D5)
-	}
-	if hint := st.slowHint(func(b *backend) bool { return b.namedInSync() }); hint != "" {
-		e.Hint, copies = hint, nil
-	}
-	if l := m.membership().Last; l != nil {
-		e.Hint += fmt.Sprintf(" Clients have seen transactions up to at least %s.", formatTime(l.TID))
-	}
-	if hint := st.salvageHint((*backend).namedInSync); hint != "" {
-		e.Hint += "\n" + hint
-	}
-	if len(copies) > 0 {
-		best := slices.MaxFunc(copies, func(a, b candidate) int {
-			return cmp.Or(cmp.Compare(a.end(), b.end()), cmp.Compare(st.rank(a), st.rank(b)))
-		})
-		return e.offerLoss("\nTo continue without it, start once with -force %s (Config.Force), the most recent available backend: "+
-			"clients lose all transactions that it is missing.%s\n%s", st.m.forceName(best.name()), st.unfinishedCopyHint(ctx, best), rollbackHint)
-	}
-	return e
+	return landmarkAt(ctx, s.storage, tid)
 }
 
-// unfinishedCopyHint returns a warning if c may hold only the beginning of a packed log, or "". Unlike
-// other prefixes, that is no earlier state of the database: it lacks every object that changed later.
-func (st *startup) unfinishedCopyHint(ctx context.Context, c candidate) string {
-	if last := st.m.membership().Last; last == nil || c.end() >= last.TID {
-		return ""
-	}
-	if _, packed, _ := compare.FirstFrom(ctx, c.s.storage, c.end(), c.end()); !packed {
-		return ""
-	}
-	return fmt.Sprintf(" But %s ends with a packed transaction, so it is probably an unfinished copy, which lacks objects of any age: "+
-		"restore a backup instead.", c.name())
+// withoutCovering returns c as it was before its covering transaction, if it ends with one.
+func (c candidate) withoutCovering() candidate {
+	c.last = cmp.Or(c.covered, c.last)
+	return c
 }
 
-// slowHint returns the hint for a start in which one of the backends that matter has opened and then
-// timed out, or "" if none has. Its data is probably intact, so no hint may suggest -force (rule N1).
-func (st *startup) slowHint(matters func(*backend) bool) string {
-	for _, snap := range st.m.snapshots() {
-		if snap.session != nil && snap.session.timedOut.Load() && matters(snap.backend) {
-			return fmt.Sprintf("Backend %s could be opened, but then stopped responding, which does not indicate a loss of data: "+
-				"check its disk and its network, or raise read-timeout and vote-timeout, and start again.", snap.name)
-		}
-	}
-	return ""
+// longestLog returns the candidate whose data ends last.
+func longestLog(all []candidate) candidate {
+	return slices.MaxFunc(all, func(a, b candidate) int {
+		return cmp.Or(cmp.Compare(a.withoutCovering().end(), b.withoutCovering().end()), cmp.Compare(a.end(), b.end()))
+	})
 }
 
-// salvageHint returns the hint for a start in which one of the backends that matter has a bad sector, or "".
-func (st *startup) salvageHint(matters func(*backend) bool) string {
-	for _, snap := range st.m.snapshots() {
-		if read, ok := errors.AsType[*fs.PathError](snap.cause); ok && read.Op == "read" && osfile.IsBadSector(read) && matters(snap.backend) {
-			return fmt.Sprintf("The disk of backend %s cannot read a part of its file. If no other backend or backup has that data, keep the file, "+
-				"and replace it with the copy that this command writes: %s", snap.name, cmdline.Salvage("recover", read.Path))
-		}
-	}
-	return ""
-}
-
-// obstructed reports whether b is recorded as in sync, and has failed for a reason that leaves its data intact.
-func (b *backend) obstructed() bool {
-	return b.entry().InSync && osfile.NamesObstacle(b.bareReason())
-}
-
-// rank orders backends with equal tails for the hint: damaged ones lowest, and valid in-sync ones
-// highest.
-func (st *startup) rank(c candidate) int {
-	b, e := c.s.b, c.entry()
-	switch {
-	case e.Damaged || b.missesBlobs():
-		return 0
-	case e.InSync && !b.identityChanged() && b.snapshot().unexamined():
-		return 2
-	}
-	return 1
-}
-
-// describeStanding describes the recorded and the actual state of b.
-func (b *backend) describeStanding() string {
-	m := b.m
-	snap, reason := b.snapshot(), b.bareReason()
-	s, role := snap.session, snap.role.Actual
-	inSync := b.entry().InSync
-	switch {
-	case role != RoleFull && inSync:
-		return fmt.Sprintf("recorded as in sync, but now configured as %v", role)
-	case role != RoleFull:
-		return fmt.Sprintf("%v, so not in sync and possibly missing acknowledged transactions", role)
-	case inSync && b.identityChanged():
-		return fmt.Sprintf("recorded as in sync with storage %s, but now configured with %s", b.entry().Identity, b.cfg.Identity)
-	case inSync && (s == nil || s.dead.Load()):
-		return fmt.Sprintf("recorded as in sync, but failed (%s): %s", b.place(), reason)
-	case inSync && !snap.unexamined():
-		return "recorded as in sync, but incomplete: " + reason
-	case inSync:
-		return "recorded as in sync, and reachable"
-	case s == nil:
-		return fmt.Sprintf("not in sync since before epoch %d, and failed: %s", m.membership().Epoch, reason)
-	}
-	return fmt.Sprintf("reachable, but not in sync and possibly missing acknowledged transactions (membership record: %s)", m.membership().Reason)
-}
-
-// refuseDiverged returns the error for a start with diverged logs.
-func (st *startup) refuseDiverged(ctx context.Context, copies []candidate) error {
-	e := &StartError{Membership: st.m.membership().stored(), Backends: make(map[string]string),
-		why: "each backend holds transactions that another is missing; an operator must choose one"}
-	ctx, cancel := context.WithTimeout(ctx, describeTimeout)
-	defer cancel()
-	for _, c := range copies {
-		e.Backends[c.name()] = st.describe(ctx, c, copies)
-	}
-	e.Hint = "No backend was changed."
-	return e.offerLoss(" Start once with %s (Config.Force) to continue with that backend's log.\n%s", st.forceChoices(copies), rollbackHint)
-}
-
-// refuseFirst returns the error for a refused first start, when there is no record.
-func (st *startup) refuseFirst(ctx context.Context, why string, cause error) error {
-	e := &StartError{Membership: st.m.membership().stored(), Backends: make(map[string]string), why: why, cause: st.withLockError(cause)}
-	held, copies := st.describeAll(ctx)
-	for _, b := range st.m.full() {
-		e.Backends[b.cfg.Name] = cmp.Or(held[b.cfg.Name], "failed: "+b.bareReason())
-	}
-	if e.Hint = st.slowHint(func(*backend) bool { return true }); e.Hint == "" && len(copies) > 0 {
-		e.Forcible = true
-		e.Hint = fmt.Sprintf("Start once with %s (Config.Force) to start from that backend.\nThe other backends lose nothing: "+
-			"a copy of the same database is resynced, and transactions that only it holds are saved in a file next to it; "+
-			"a different database is left unchanged and stays out of the mirror", st.forceChoices(copies))
-	}
-	e.Hint = strings.TrimSpace(st.salvageHint(func(*backend) bool { return true }) + "\n" + e.Hint)
-	return e
-}
-
-// withLockError adds to cause, which may be nil, the error of a backend whose file another process has open.
-func (st *startup) withLockError(cause error) error {
-	for _, b := range st.m.full() {
-		if locked, ok := errors.AsType[lockedFile](b.snapshot().cause); ok {
-			return errors.Join(cause, locked)
-		}
-	}
-	return cause
-}
-
-// forceChoices lists the -force flags that select each of copies.
-func (st *startup) forceChoices(copies []candidate) string {
-	names := make([]string, len(copies))
-	for i, c := range copies {
-		names[i] = "-force " + st.m.forceName(c.name())
-	}
-	slices.Sort(names)
-	return strings.Join(names, " or ")
-}
-
-// describeAll describes each readable backend, by name. It also returns those that are not empty.
-func (st *startup) describeAll(ctx context.Context) (texts map[string]string, filled []candidate) {
-	var copies []candidate
-	for _, snap := range st.m.snapshots() {
-		if s := snap.session; snap.connected() {
-			// Only silence counts here, because a hint that overlooks a backend recommends an older one.
-			last, err := deadline.Call(ctx, deadline.Policy{Timeout: describeTimeout}, func(ctx context.Context) (*Landmark, error) { return lastOf(ctx, s) })
-			if err == nil {
-				copies = append(copies, candidate{s: s, last: last})
-			} else if isTimeout(err) {
-				s.timedOut.Store(true)
-			}
-		}
-	}
-	ctx, cancel := context.WithTimeout(ctx, describeTimeout)
-	defer cancel()
-	texts = make(map[string]string)
-	for _, c := range copies {
-		texts[c.name()] = st.describe(ctx, c, copies)
-	}
-	return texts, slices.DeleteFunc(copies, func(c candidate) bool { return c.last == nil })
-}
-
-// describe returns where c is stored, where its log ends, and what only it holds.
-func (st *startup) describe(ctx context.Context, c candidate, all []candidate) string {
-	text := c.s.storage.Name()
-	if c.last == nil {
-		return text + " is empty"
-	}
-	text += fmt.Sprintf(" holds %s, the last from %s (%v)", countQuickly(ctx, c.s), formatTime(c.end()), c.end())
-	for _, o := range all {
-		if o.s == c.s || o.last == nil {
+// ignoreEarlyCoverings removes from the candidates each covering transaction that keep does not have in
+// the same place. Their recoveries truncate it.
+func (st *startup) ignoreEarlyCoverings(ctx context.Context, all []candidate, keep candidate) error {
+	for i, c := range all {
+		if c.covered == nil || c.s == keep.s {
 			continue
 		}
-		found, err := compare.LastCommon(ctx, c.s.storage, o.s.storage, MaxTID, false)
-		switch {
-		case err != nil && ctx.Err() != nil:
-			text += fmt.Sprintf("; comparison with %s timed out", o.name())
-		case err != nil:
-			text += fmt.Sprintf("; comparison with %s failed: %v", o.name(), err)
-		case found.Shared == 0:
-			text += fmt.Sprintf("; it has nothing in common with %s", o.name())
-		case found.Extra == 0:
-			text += fmt.Sprintf("; %s holds all of it", o.name())
-		default:
-			text += fmt.Sprintf("; %d of them, starting %s, are not on %s", found.Extra, formatTime(found.First), o.name())
+		var covered TID
+		if keep.end() >= c.end() {
+			var err error
+			covered, err = onWorker(ctx, st.m, "compare", keep.s, func(ctx context.Context) (TID, error) {
+				return compare.Covered(ctx, keep.s.storage, c.end())
+			})
+			if err != nil {
+				return err
+			}
+		}
+		if covered != c.covered.TID {
+			all[i] = c.withoutCovering()
+			all[i].coveredEarly = true
 		}
 	}
-	return text
-}
-
-// countQuickly describes how many transactions s has, as far as they can be counted within
-// measureTimeout.
-func countQuickly(ctx context.Context, s *session) string {
-	size, complete := s.measure(ctx, 1, MaxTID)
-	n := size.transactions
-	switch {
-	case !complete:
-		return fmt.Sprintf("more than %d transactions", n)
-	case n == 1:
-		return "1 transaction"
-	}
-	return fmt.Sprintf("%d transactions", n)
-}
-
-// place returns the location of b's storage, for display.
-func (b *backend) place() string {
-	if s := b.snapshot().session; s != nil {
-		return s.storage.Name()
-	}
-	return cmp.Or(b.cfg.Identity, "its storage")
+	return nil
 }

@@ -353,3 +353,17 @@ func (m *membership) endsEarly(ctx context.Context, c candidate, closedAt TID) (
 	}
 	return fmt.Sprintf("backend is missing the transaction from %s and ends with the transaction from %s", formatTime(closedAt), formatTime(c.end())), nil
 }
+
+// checkDiscarded returns a reason if s holds a log that Force discarded: it lacks l, the end of the
+// chosen log, but has later transactions from before the forced start. A pack cannot explain that
+// (rule S13).
+func (m *membership) checkDiscarded(ctx context.Context, s Storage, l *Landmark) (reason string, err error) {
+	if m.GivenUp == nil || m.GivenUp.After != l.TID {
+		return "", nil
+	}
+	tid, _, err := compare.FirstFrom(ctx, s, l.TID+1, m.GivenUp.Through)
+	if tid == 0 || err != nil {
+		return "", err
+	}
+	return fmt.Sprintf("backend is missing the transaction from %s and holds the transaction from %s, which a forced start discarded", formatTime(l.TID), formatTime(tid)), nil
+}
