@@ -1,27 +1,23 @@
 package raidstorage
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"log/slog"
-	"reflect"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
-
-	"github.com/hashicorp/go-multierror"
 
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/multi"
+	"github.com/zeoraid/raidstorage/internal/base/progress"
 	"github.com/zeoraid/raidstorage/internal/disk/olddata"
-	"github.com/zeoraid/raidstorage/internal/inspect/past"
-	"github.com/zeoraid/raidstorage/internal/mirror/compare"
-	"github.com/zeoraid/raidstorage/internal/mirror/guard"
-	"github.com/zeoraid/raidstorage/internal/mirror/health"
-	"github.com/zeoraid/raidstorage/internal/mirror/siblings"
+	"github.com/zeoraid/raidstorage/internal/mirror/maintenance"
 )
 
 // Packing a mirror (rules K1-K9 and V6 in docs/rules.md).
@@ -30,21 +26,31 @@ import (
 // commit order: the cut. A native backend is a GarbageFinder, which can pack by a garbage set that
 // another backend has found. A non-native backend, such as a ZEO server, collects its own garbage.
 //
-//	wait     Wait for running recoveries, and let no new one start (rule V6). Some of the
-//	         later steps yield to a recovery (pack_yield.go).
-//	agree    Stop unless the backends agree on what stays (pack_agree.go).
+// Each phase has its own type, and hands its result to the next:
+//
+//	wait     Wait for the backup (packRequest) and for running recoveries, and let no new one
+//	         start (packRun).
+//	plan     Choose the pack time, and the backends that can find the garbage (packPlan).
+//	agree    Stop unless the backends agree on what stays (packAgreement).
 //	find     A native backend finds the garbage as of the pack time, while commits continue.
-//	         If non-native backends would remove more, stop or restart (pack_zeo.go). Subtract
-//	         what other databases reach (pack_siblings.go).
+//	         If non-native backends would remove more, stop or plan again. Subtract what other
+//	         databases reach (garbageSearch).
 //	cut      Holding the commit slot, let it read the remaining transactions. Store the pack
 //	         horizon and the lock in the membership record, and mark all backends unpacked.
-//	         Start the non-native packs, and give them Timeouts.PackSettle to begin (rule K3).
+//	         Start the non-native packs, and give them Timeouts.PackSettle to begin (packCut).
 //	pack     Commits continue. Native backends pack one at a time, all by the same set. If
-//	         all are StagedPackers, they prepare first and switch at the cut (pack_staged.go).
+//	         all are StagedPackers, they prepare first and switch at the cut (packStaging).
 //	compare  Compare the objects that the backends hold as of the cut (rule K4), unless
-//	         they are native and were identical.
+//	         they are native and were identical (packComparison).
 //	end      Remove the lock from the record. Backends that failed or were absent stay marked
 //	         unpacked. Backends that lack an object which the others have are degraded.
+//
+// A pack yields to the recovery of a backend that has been opened, and then starts over (rule V6):
+//
+//	before the cut  Nothing has changed, and the prepared state is discarded.
+//	from the cut    The pack does not yield until all backends are packed.
+//	comparison      It yields if all backends are native, and so have removed the same set. The
+//	                record is then as after a crash: unfinished, with all backends marked unpacked.
 //
 // Invariants: while the record holds the lock, or marks an in-sync backend unpacked, the backends
 // may hold different garbage and old revisions. No backend is degraded for such a difference, a
@@ -56,58 +62,6 @@ import (
 // packed or not, and none has been compared. The next startup removes the lock, leaves all backends
 // marked unpacked, and repeats the pack (finishPack). A recovery compares an unpacked backend
 // object by object (recovery_align.go).
-
-var _ GarbageFinder = (*Mirror)(nil)
-
-// FindGarbage serves a mirror that has this one as a backend. It implements [storage.GarbageFinder]
-// by delegating to one backend.
-func (m *Mirror) FindGarbage(ctx context.Context, through TID, decide func(context.Context) error) (garbage []OID, err error) {
-	if err := supports[GarbageFinder](m); err != nil {
-		return nil, err
-	}
-	err = m.findOnOneBackend(ctx, through, decide, func(s *session, through TID, decide func(context.Context) error) (err error) {
-		garbage, err = s.storage.FindGarbage(ctx, through, decide)
-		return err
-	})
-	return garbage, err
-}
-
-// findOnOneBackend runs find on one eligible backend, trying others until one has called decide.
-func (m *Mirror) findOnOneBackend(ctx context.Context, through TID, decide func(context.Context) error,
-	find func(s *session, through TID, decide func(context.Context) error) error) error {
-	v := m.view.Load()
-	switch {
-	case v.closed:
-		return ErrClosed
-	case len(v.sessions) == 0:
-		return &UnavailableError{Need: 1}
-	}
-	through = min(through, v.last)
-	able, err := compare.EligibleFinders(ctx, v.sessions, through, v.last)
-	if err != nil {
-		return err
-	}
-	ctx, last := context.WithCancel(ctx)
-	defer last()
-	return compare.TryFinders(ctx, m.env(), able, func(ctx context.Context, s *session) error {
-		if err := s.checkKnownDamage(ctx); err != nil {
-			return err
-		}
-		decided := false
-		err := find(s, through, func(ctx context.Context) error {
-			decided = true
-			if err := decide(ctx); err != nil {
-				return err
-			}
-			return mayDecide(m.view.Load(), s)
-		})
-		s.notePackError(ctx, err)
-		if decided {
-			last() // decide may run only once, so try no other backend
-		}
-		return err
-	})
-}
 
 // Pack implements [Packer]. All in-sync backends remove the same data. A pack and a resync
 // are mutually exclusive, and Pack waits for running resyncs unless opts.NoWait is set.
@@ -160,10 +114,9 @@ func (m *Mirror) Pack(ctx context.Context, opts PackOptions) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(m.ctx, cancel)()
-	p := &packRun{m: m, opts: opts, failed: make(map[*session]error)}
-	err := p.applyLimit(ctx)
+	req, err := m.limitToBackup(ctx, opts)
 	if err == nil {
-		err = p.runYielding(ctx)
+		err = m.runPack(ctx, req)
 	}
 	if m.closing() {
 		return ErrClosed
@@ -171,460 +124,345 @@ func (m *Mirror) Pack(ctx context.Context, opts PackOptions) error {
 	return err
 }
 
-// packRun is the state of one run of a pack. One goroutine owns it.
-type packRun struct {
-	m           *Mirror
-	opts        PackOptions
-	through     TID
-	cut         TID
-	garbage     []OID
-	limited     bool       // opts.Through was lowered to the archived transaction
-	decided     bool       // garbage is known
-	eligible    []*session // native backends that know what was reachable at the pack time
-	finder      *session   // the backend that found the garbage
-	natives     bool       // there are native backends
-	mixed       bool       // there are both native and non-native backends
-	needKept    bool       // the finder must also report what non-native backends would remove
-	gcMayDiffer bool       // non-native backends may remove more than native ones
-	// prevUnpacked names the backends that an earlier pack, to lastHorizon, left unpacked.
-	prevUnpacked []string
-	lastHorizon  TID
-	search       *siblings.Search // of the other storages' references to garbage; nil if there is none
-
-	agreement packAgreement
-
-	staged map[*session]*guard.StagedPack // prepared packs that have not ended
-	order  []*session                     // the native backends of a staged pack
-	found  TID                            // the last tid when a staged pack found the garbage
-	began  time.Time                      // when a staged pack began
-	// callsBefore is the result of clientCalls at that time.
-	callsBefore int64
-
-	sessions  []*session // in sync at the cut
-	finders   []*session // the native ones; saved because a nested mirror may stop being native
-	nonNative sync.WaitGroup
-	mu        sync.Mutex // guards failed while non-native packs run
-	failed    map[*session]error
-	status    *packStatus
-	yielded   *BusyError // set if a recovery has interrupted the run, which must be repeated
+// runPack runs a pack until it ends without having yielded.
+func (m *Mirror) runPack(ctx context.Context, req *packRequest) error {
+	for {
+		yield, err := newPackRun(m, req).run(ctx)
+		if err == nil || yield.to == nil || ctx.Err() != nil {
+			return err
+		}
+		m.cfg.Logger.Info("pack interrupted by a resync", "tid", yield.through, "by", yield.to.Holder)
+		if !yield.afterCut && req.NoWait {
+			return yield.to
+		}
+		ctx = olddata.Repeating(ctx, yield.afterCut)
+		req.NoWait = false // undo is refused until a pack that has made its cut is completed
+	}
 }
 
-func (p *packRun) run(ctx context.Context) error {
-	m := p.m
-	p.status = newPackStatus(m, p.opts.Through, p.limited)
+// packYield describes where a recovery has interrupted a run.
+type packYield struct {
+	to       *BusyError // names the recovery; nil if the run was not interrupted
+	through  TID
+	afterCut bool
+}
+
+// maintenanceLock excludes packs, changes, recoveries and verifications from each other (rule V6).
+type maintenanceLock = maintenance.Lock[*packStatus]
+
+func newMaintenanceLock(m *Mirror) *maintenanceLock {
+	return maintenance.New[*packStatus](m.now, m.ctx.Done(), m.wakeAll)
+}
+
+// packRun is one hold of the maintenance lock by a pack, with what all its phases share.
+type packRun struct {
+	m       *Mirror
+	req     *packRequest
+	status  *packStatus
+	results *packResults
+}
+
+func newPackRun(m *Mirror, req *packRequest) *packRun {
+	status := newPackStatus(m, req.Through, req.limited)
+	return &packRun{m: m, req: req, status: status, results: &packResults{status: status, failed: make(map[*session]error)}}
+}
+
+// run goes through all phases once.
+func (r *packRun) run(ctx context.Context) (packYield, error) {
+	m := r.m
 	ctx, cancel := context.WithCancel(ctx)
-	if err := m.exclusion.BeginPack(ctx, p.status, p.opts.NoWait, cancel); err != nil {
+	if err := m.exclusion.BeginPack(ctx, r.status, r.req.NoWait, cancel); err != nil {
 		cancel()
-		return err
+		return packYield{}, err
 	}
 	defer m.exclusion.End()
 	defer m.packing.Store(false)
 	defer cancel()
-	defer p.agreement.scans.Close()
-	if err := p.decide(ctx); err != nil || p.cut == 0 {
+	agreement := new(packAgreement)
+	defer agreement.scans.Close()
+
+	plan, cut, err := r.reachCut(ctx, agreement)
+	if cut == nil {
 		if err == nil {
-			err = p.removeOldFiles(ctx)
+			err = plan.removeOldFiles(ctx)
 		}
-		p.yielded = m.exclusion.PinPack()
-		return p.agreement.withFailures(err)
+		return packYield{to: m.exclusion.PinPack(), through: plan.through}, agreement.withFailures(err)
 	}
-	if p.staged == nil {
-		p.packNatives(ctx)
-	}
-	for i, s := range p.prepared() {
-		p.endOne(p.status.meter.CleanUp(ctx, i), s)
-	}
-	p.nonNative.Wait()
+	cut.packBackends(ctx, agreement)
 	m.packing.Store(false)
 	m.notifyPacked(ctx)
-	return p.agreement.withFailures(p.end(ctx, p.compareYielding(ctx)))
+	comparison := compareAfterPack(ctx, cut, agreement)
+	err = cut.end(ctx, comparison)
+	return packYield{to: comparison.yielded, through: plan.through, afterCut: true}, agreement.withFailures(err)
 }
 
-// attempt chooses a pack time, finds the garbage and makes the cut.
-func (p *packRun) attempt(ctx context.Context) error {
-	m := p.m
-	// Choose the time before reading anything, so that concurrent commits count as later.
-	v, through := p.anchor(ctx)
-	p.through = through
-	sessions := v.sessions
-	finders := slices.DeleteFunc(slices.Clone(sessions), func(s *session) bool { return !native(s) })
-	p.natives, p.mixed = len(finders) > 0, len(finders) > 0 && len(finders) < len(sessions)
-	findsGarbage := p.opts.GC && !p.opts.Decided && p.natives
-	p.needKept = findsGarbage && (p.mixed || m.hasFollower())
-	p.garbage, p.finder, p.found, p.gcMayDiffer, p.staged, p.order, p.search = nil, nil, 0, false, nil, nil, nil
-	if p.through == 0 {
+// maxPackAttempts limits how often a pack is planned again, and how often one plan is prepared again,
+// because garbage was referenced again.
+const maxPackAttempts = 4
+
+// reachCut returns the last plan and its cut. There is no cut after an error, or if there is nothing to
+// pack. It plans again if the backends would be left with different objects, and a later pack time may
+// help. If undos have forced restarts, they are rejected during the last attempt: with slow preparation,
+// every attempt could otherwise meet one.
+func (r *packRun) reachCut(ctx context.Context, agreement *packAgreement) (*packPlan, *packCut, error) {
+	m := r.m
+	defer m.pipeline.noUndo.Store(false) // after the cut, the membership record blocks undos
+	undone := false
+	for attempt := 1; ; attempt++ {
+		plan := newPackPlan(ctx, r)
+		cut, err := attemptCut(ctx, plan, agreement)
+		mismatch, ok := errors.AsType[*gcMismatchError](err)
+		if !ok {
+			return plan, cut, err
+		}
+		mayHelp := mismatch.retry || m.packTime(m.view.Load(), r.req.Through) > plan.through
+		if attempt == maxPackAttempts || !mayHelp {
+			return plan, nil, cmp.Or(m.faultLacking(ctx, mismatch.kept), error(mismatch))
+		}
+		m.cfg.Logger.Info("restarting pack", "tid", plan.through, "err", err)
+		if undone = undone || mismatch.retry; undone && attempt == maxPackAttempts-1 {
+			if err := m.pipeline.lock(ctx); err != nil { // no undo may be between vote and finish
+				return plan, nil, err
+			}
+			m.pipeline.noUndo.Store(true)
+			m.pipeline.unlock()
+		}
+	}
+}
+
+// attemptCut takes one plan through the phases up to the cut.
+func attemptCut(ctx context.Context, plan *packPlan, agreement *packAgreement) (*packCut, error) {
+	if plan.through == 0 {
+		return nil, nil
+	}
+	if err := plan.begin(ctx); err != nil {
+		return nil, err
+	}
+	finders, nothing, err := plan.eligibleFinders(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if err := agreement.check(ctx, plan); nothing || err != nil { // even a pack with nothing to do removes the old files
+		return nil, err
+	}
+	if plan.req.needsGarbage() {
+		if finders, err = agreement.withoutLacking(finders); err != nil {
+			return nil, err
+		}
+	}
+	garbage := newGarbageSearch(plan, finders)
+	if plan.canStage() {
+		return newPackStaging(garbage).run(ctx)
+	}
+	return cutUnstaged(ctx, garbage)
+}
+
+// onlyOldFiles returns the options of a pack to time 0. It removes nothing from the log of a native backend,
+// but ends the files that the backend has kept from its previous pack.
+func onlyOldFiles() PackOptions { return PackOptions{Decided: true} }
+
+// removeOldFiles completes a pack that had no reason to make a cut.
+func (p *packPlan) removeOldFiles(ctx context.Context) error {
+	if olddata.IsRepeating(ctx) {
 		return nil
 	}
-	if err := m.refuseBlindCollection(p.opts, sessions...); err != nil {
-		return err
-	}
-	metered := len(finders)
-	if p.mixed { // non-native backends report no progress
-		metered = 0
-	}
-	p.status.meter.Plan(metered, p.needsGarbage())
-	p.status.announce(func(pp *PackProgress) { pp.Phase, pp.Through = PackFinding, p.through })
-	if p.opts.GC && !p.natives { // otherwise a native backend finds what ZEO servers would lose
-		if err := past.CheckPackTime(ctx, m, p.through); err != nil {
-			return err
-		}
-		if err := m.refuseUnsearched(ctx); err != nil {
-			return err
-		}
-	}
-	nothing, err := p.packedAlready(ctx, v, finders)
-	if err != nil {
-		return err
-	}
-	if err := p.agree(ctx, v); nothing || err != nil { // even a pack with nothing to do removes the old files
-		return err
-	}
-	if p.opts.Decided {
-		p.garbage = p.opts.Garbage
-	}
-	if len(finders) > 0 && !slices.ContainsFunc(finders, func(s *session) bool { return !canStage(s) }) {
-		return p.packStaged(ctx, finders)
-	}
-	if p.needsGarbage() && p.natives && m.cfg.Siblings.Any() { // commits cannot wait for that search
-		if err := p.findForAll(ctx); err != nil {
-			return err
-		}
-	}
-	if p.opts.Decided || !p.opts.GC || len(finders) == 0 {
-		p.decided = p.opts.Decided || !p.opts.GC
-		if err := m.pipeline.lock(ctx); err != nil {
-			return err
-		}
-		defer m.pipeline.unlock()
-		return p.makeCut(ctx)
-	}
-	able, err := p.eligibleFinders()
-	if err != nil {
-		return err
-	}
-	return compare.TryFinders(ctx, p.m.env(), able, p.decideAt)
-}
-
-// native reports whether s can pack by a garbage set that another backend has found.
-func native(s *session) bool {
-	return s.replica.Supports(reflect.TypeFor[GarbageFinder]())
-}
-
-// decideAt finds the garbage on s and makes the cut. It acquires the commit slot when s has nearly
-// finished reading, and releases it before returning.
-func (p *packRun) decideAt(ctx context.Context, s *session) (err error) {
 	m := p.m
-	w := p.newCutWatchdog(ctx)
-	defer w.close()
-	decide := func(context.Context) error {
-		if err := w.blockCommits(); err != nil {
-			return err
+	pack := func(ctx context.Context, s *session) error {
+		if !native(s) {
+			return nil
 		}
-		w.Arm() // commits are blocked now
-		return mayDecide(m.view.Load(), s)
+		return s.storage.Pack(ctx, onlyOldFiles())
 	}
-	found, err := p.find(p.status.meter.Find(w.ctx), s, decide)
-	if err = w.explain(err); err != nil {
-		return err
-	}
-	if s.dead.Load() {
-		return fmt.Errorf("backend failed during the operation")
-	}
-	if err := p.acceptGarbage(found); err != nil {
-		return err
-	}
-	if err := p.subtractAtCut(w.ctx); err != nil {
-		return err
-	}
-	p.decided, p.finder = true, s
-	return p.makeCut(ctx)
-}
-
-// settle resolves any difference between the backends' tails. The caller holds the commit slot.
-func (m *Mirror) settle(ctx context.Context) error {
-	if m.inDoubt.needsResolve() || !m.covers(m.view.Load()) {
-		return m.inDoubt.resolve(ctx)
-	}
-	return nil
-}
-
-// makeCut records the cut and starts the non-native packs (rule K3). The caller holds the commit
-// slot.
-func (p *packRun) makeCut(ctx context.Context) error {
-	if err := p.writeCut(ctx); err != nil {
-		return err
-	}
-	for _, s := range p.sessions {
-		if native(s) {
-			p.finders = append(p.finders, s)
+	for _, b := range m.snapshots() {
+		if s := b.session; s != nil && b.state == StateFollowing {
+			m.run(func() { // nothing waits for a follower
+				if err := pack(m.ctx, s); err != nil && !m.closing() {
+					m.cfg.Logger.Warn("async backend was not packed", "backend", s.b.cfg.Name, "tid", p.through, "err", err)
+				}
+			})
 		}
 	}
-	p.awaitNonNativeStart(ctx, p.startNonNative(ctx))
-	return nil
-}
-
-// writeCut stores the cut in the membership record. The caller holds the commit slot.
-func (p *packRun) writeCut(ctx context.Context) error {
-	m := p.m
-	if err := m.settle(ctx); err != nil {
-		return err
-	}
-	v := m.view.Load()
-	// A backend of the other kind may have rejoined since the pack time and garbage were chosen.
-	for _, s := range v.sessions {
-		if native(s) != p.natives && !p.mixed {
-			return &UnavailableError{Err: fmt.Errorf("backend %s rejoined during the pack; pack again", s.b.cfg.Name)}
+	for _, s := range m.view.Load().sessions {
+		if err := pack(ctx, s); err != nil {
+			p.results.record(s, err)
 		}
 	}
-	if yielded := m.exclusion.PinPack(); yielded != nil {
-		return yielded
-	}
-	p.prevUnpacked, p.lastHorizon = m.ledger.current().Unpacked, m.ledger.current().PackHorizon
-	next := m.ledger.current().next(m.now(), fmt.Sprintf("pack to %v started, decided at %v", p.through, v.last))
-	next.PackHorizon = max(next.PackHorizon, p.through)
-	next.Lock = &RecordLock{Holder: m.cfg.Name, Reason: "pack to " + p.through.String(), Since: next.Time}
-	next.Unpacked = m.names()
-	next.Unfinished = &UnfinishedPack{Through: p.through, GC: p.opts.GC && !p.opts.Decided}
-	if err := m.ledger.set(context.WithoutCancel(ctx), next); err != nil {
-		return unavailable(err)
-	}
-	m.ledger.packHasCut = true
-	m.packing.Store(true)
-	p.cut, p.sessions = v.last, v.sessions
-	p.scheduleOnFollowers(olddata.IsRepeating(ctx))
-	p.rememberGarbage()
-	p.reportKept()
-	p.status.announce(func(pp *PackProgress) {
-		pp.Phase, pp.Cut = PackPacking, p.cut
-		if p.decided {
-			pp.Garbage = int64(len(p.garbage))
-		}
-	})
-	return nil
+	return p.results.err()
 }
 
-// startNonNative starts the packs of the non-native backends, and reports whether there are any.
-func (p *packRun) startNonNative(ctx context.Context) (started bool) {
-	for _, s := range p.sessions {
-		if native(s) {
-			continue
-		}
-		started = true
-		p.nonNative.Add(1)
-		call := func() {
-			defer p.nonNative.Done()
-			p.packAt(ctx, s, PackOptions{Through: p.through, GC: p.opts.GC})
-		}
-		if !p.m.run(call) {
-			call() // the mirror is closing, so ctx is done
-		}
+// PackPhase is a phase of a mirror's pack.
+type PackPhase string
+
+// The phases of a pack, in order.
+const (
+	PackWaiting   PackPhase = "wait"    // waiting for a resync, another pack or the backup
+	PackFinding   PackPhase = "find"    // determining the garbage
+	PackPreparing PackPhase = "prepare" // preparing the backends; nothing has changed yet
+	PackPacking   PackPhase = "pack"    // packing the backends
+	PackComparing PackPhase = "compare" // comparing the contents of the backends
+)
+
+// PackProgress describes the progress of a mirror's pack.
+type PackProgress struct {
+	Phase   PackPhase `json:"phase"`
+	Started time.Time `json:"started"`
+	Reason  string    `json:"reason,omitempty"` // what the pack is waiting for
+	Through TID       `json:"through"`          // the pack time
+	Cut     TID       `json:"cut"`              // the last transaction when the garbage was determined; 0 until then
+	Garbage int64     `json:"garbage"`          // number of objects to remove, or -1 if only the backends know it
+	Packed  []string  `json:"packed"`           // the backends that have completed the pack
+	Failed  []string  `json:"failed"`           // the backends whose pack failed
+	// Compared counts the objects that were compared.
+	Compared int64 `json:"compared"`
+	// Limited reports that Through is earlier than requested, because of [Config.PackLimit].
+	Limited bool `json:"limited,omitempty"`
+	// Kept counts the objects that stay only because another storage of the server refers to them, by
+	// the name of that storage.
+	Kept map[string]int64 `json:"kept,omitempty"`
+	// Unreadable names a storage of the server whose references cannot be read. No garbage is removed then.
+	Unreadable string `json:"unreadable,omitempty"`
+	// Advice says why more garbage may stay than other storages use, and gives the remedy.
+	Advice string `json:"advice,omitempty"`
+	// Done estimates the fraction of the work that is done, and Left the time left. Each is 0 if unknown.
+	// They are set in [Status], but not in events.
+	Done float64       `json:"done,omitempty"`
+	Left time.Duration `json:"left_ns,omitempty"`
+}
+
+// String describes the progress in one line.
+func (p *PackProgress) String() string {
+	s := fmt.Sprintf("pack to %v: %s", p.Through, p.Phase)
+	if p.Reason != "" {
+		s += " for " + p.Reason
 	}
-	return started
+	if p.Cut != 0 && p.Garbage >= 0 {
+		s += fmt.Sprintf(", %d objects to remove", p.Garbage)
+	}
+	if len(p.Packed) > 0 {
+		s += fmt.Sprintf(", packed %v", p.Packed)
+	}
+	if len(p.Failed) > 0 {
+		s += fmt.Sprintf(", failed %v", p.Failed)
+	}
+	if p.Compared > 0 {
+		s += fmt.Sprintf(", %d objects compared", p.Compared)
+	}
+	return s
 }
 
-// awaitNonNativeStart gives the non-native packs, if any, time to begin (rule K3).
-func (p *packRun) awaitNonNativeStart(ctx context.Context, started bool) {
-	if started {
-		_ = backoff.Sleep(ctx, p.m.tunables().Timeouts.PackSettle) // if cut short, the comparison detects any difference
+// packProgress returns the progress of the running or waiting pack, or nil.
+func (m *Mirror) packProgress() *PackProgress {
+	status, ok := m.exclusion.Pack()
+	if !ok {
+		return nil
+	}
+	p := *status.current.Load()
+	p.Done, p.Left = status.meter.Estimate()
+	return &p
+}
+
+// packStatus publishes the progress of one run of a pack. It is safe for concurrent use.
+type packStatus struct {
+	m       *Mirror
+	meter   progress.Pack
+	current atomic.Pointer[PackProgress] // replaced, never modified
+
+	mu        sync.Mutex // orders the updates and their events; taken before Mirror.mu
+	lastEvent time.Time
+}
+
+func newPackStatus(m *Mirror, through TID, limited bool) *packStatus {
+	s := &packStatus{m: m}
+	s.current.Store(&PackProgress{Phase: PackWaiting, Started: m.now(), Through: through, Garbage: -1, Limited: limited})
+	return s
+}
+
+func (s *packStatus) String() string { return s.current.Load().String() }
+
+func (s *packStatus) Started() time.Time { return s.current.Load().Started }
+
+// Waits implements [maintenance.Pack]. It needs no lock, because the pack has not begun.
+func (s *packStatus) Waits(holder string) {
+	p := *s.current.Load()
+	if p.Reason = ""; holder != "" {
+		p.Reason = "a " + holder
+	}
+	if s.current.Store(&p); holder != "" {
+		s.m.emit(Event{Kind: EventPack, Pack: &p})
 	}
 }
 
-// packNatives packs the native backends one at a time, because packing is I/O-heavy and reads must
-// continue.
-func (p *packRun) packNatives(ctx context.Context) {
-	for i, s := range p.finders {
-		if !slices.Contains(p.agreement.sessions, s) {
-			p.recordResult(s, errNotCompared)
-			continue
-		}
-		p.packAt(p.status.meter.Rewrite(ctx, i), s, PackOptions{Through: p.through, GC: p.opts.GC, Decided: true, Garbage: p.garbage})
+// announce updates the progress and emits an event.
+func (s *packStatus) announce(update func(*PackProgress)) { s.update(true, update) }
+
+// note updates the progress, and emits an event unless there has been one recently.
+func (s *packStatus) note(update func(*PackProgress)) { s.update(false, update) }
+
+func (s *packStatus) update(always bool, update func(*PackProgress)) {
+	now := s.m.now()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	p := *s.current.Load()
+	update(&p)
+	s.current.Store(&p)
+	if always || now.Sub(s.lastEvent) >= progressInterval {
+		s.lastEvent = now
+		s.m.emit(Event{Kind: EventPack, Pack: &p})
 	}
 }
 
-// packAt packs one backend. A failure is recorded but is not a fault, because the data is
-// unchanged.
-func (p *packRun) packAt(ctx context.Context, s *session, opts PackOptions) {
-	p.recordResult(s, s.packWhenFree(ctx, opts))
+// errFailedMeanwhile replaces the success of a call to a backend whose session has ended.
+var errFailedMeanwhile = errors.New("backend failed during the operation")
+
+// packResults collects the outcome of each backend's pack. A failure is not a fault, because the data is
+// unchanged. It is safe for concurrent use.
+type packResults struct {
+	status *packStatus
+
+	mu     sync.Mutex // guards failed
+	failed map[*session]error
 }
 
-// recordResult records the outcome of one backend's pack.
-func (p *packRun) recordResult(s *session, err error) {
+// record records the outcome for s.
+func (r *packResults) record(s *session, err error) {
 	if err == nil && s.dead.Load() {
-		err = fmt.Errorf("backend failed during the operation")
+		err = errFailedMeanwhile
 	}
-	name := s.b.cfg.Name
-	p.mu.Lock()
-	if err != nil {
-		p.failed[s] = &BackendError{Backend: name, Op: "pack", Err: err}
-	}
-	p.mu.Unlock()
+	name := s.Name()
 	if err == nil {
-		p.m.damage.packed(name)
+		s.m.damage.packed(name)
+		r.status.announce(func(pp *PackProgress) { pp.Packed = append(slices.Clone(pp.Packed), name) })
+		return
 	}
-	p.status.announce(func(pp *PackProgress) {
-		if err != nil {
-			pp.Failed = append(slices.Clone(pp.Failed), name)
-		} else {
-			pp.Packed = append(slices.Clone(pp.Packed), name)
-		}
-	})
+	r.mu.Lock()
+	r.failed[s] = &BackendError{Backend: name, Op: "pack", Err: err}
+	r.mu.Unlock()
+	r.status.announce(func(pp *PackProgress) { pp.Failed = append(slices.Clone(pp.Failed), name) })
 }
 
 // failure returns the error recorded for s, if any.
-func (p *packRun) failure(s *session) error {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.failed[s]
+func (r *packResults) failure(s *session) error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.failed[s]
 }
 
-// end removes the lock from the membership record and degrades the backends that lack objects.
-func (p *packRun) end(ctx context.Context, c *packComparison) error {
-	m := p.m
-	ctx = context.WithoutCancel(ctx) // the lock must be removed even if the caller has canceled
-	var errs *multierror.Error
-	intact := make(map[string]bool)
-	alone := p.packedExternally(ctx, c)
-	for _, s := range p.sessions {
-		switch err := p.failed[s]; {
-		case err != nil:
-			errs = multi.Append(errs, err)
-		case c.lost[s] != nil:
-			errs = multi.Append(errs, c.lost[s])
-		case p.through < p.lastHorizon && slices.Contains(p.prevUnpacked, s.b.cfg.Name):
-			// This pack does not make up for the missed one, which had a later pack time.
-		case len(alone) > 0: // after an external pack, any backend may differ from the rest
-		case c.foundEqual(s) && !s.dead.Load():
-			intact[s.b.cfg.Name] = true
-		}
-	}
-	if c.err != nil {
-		errs = multi.Append(errs, c.err)
-	}
-	for _, s := range p.sessions {
-		if err := c.keeps[s]; err != nil {
-			errs = multi.Append(errs, err)
-		}
-	}
-	if err := m.pipeline.lock(ctx); err != nil {
-		return multi.Append(errs, err)
-	}
-	m.ledger.packHasCut = false // if the write is not confirmed, bumpEpoch removes the lock
-	next := m.ledger.current().next(m.now(), fmt.Sprintf("pack to %v ended", p.through))
-	if next.Lock = nil; p.yielded == nil {
-		next.Unfinished = nil
-	}
-	next.Unpacked = slices.DeleteFunc(next.Unpacked, func(name string) bool {
-		return intact[name] && slices.Contains(next.InSync, name)
-	})
-	err := m.ledger.set(ctx, next)
-	m.pipeline.unlock()
-	if err != nil {
-		errs = multi.Append(errs, unavailable(err))
-	}
-	defer m.unparkAfterPack() // backends degraded below have not attempted a recovery yet
-	for _, s := range p.sessions {
-		lack := c.lacks[s]
-		if lack == nil {
-			continue
-		}
-		errs = multi.Append(errs, &BackendError{Backend: s.b.cfg.Name, Op: "compare after pack", Err: lack})
-		if alone[s] {
-			continue
-		}
-		if len(p.sessions)-len(c.lacks) >= max(m.tunables().WriteQuorum, m.tunables().StartQuorum) {
-			s.fault(lack)
-		}
-	}
-	return errs.ErrorOrNil()
+// isOut reports whether s can take no further part in the pack.
+func (r *packResults) isOut(s *session) bool { return s.dead.Load() || r.failure(s) != nil }
+
+// err returns all recorded errors, or nil.
+func (r *packResults) err() error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return multi.Values(r.failed)
 }
 
-// packedAlready reports whether all backends were already packed to a later time, so that there is
-// nothing to do. It also sets p.eligible.
-//
-// A backend that was packed to a later time no longer knows what was reachable at the pack time. It
-// can neither find the garbage nor predict what a non-native backend would remove. If this applies
-// to all native backends but not to all others, the pack is rejected. The pack times are read from
-// the logs, because the membership record does not know of packs made outside the mirror.
-func (p *packRun) packedAlready(ctx context.Context, v *view, natives []*session) (nothing bool, err error) {
-	p.eligible = natives
-	if p.opts.Decided || !p.natives {
-		return false, nil
+// noneLeft returns the error that explains why no backend is left.
+func (r *packResults) noneLeft() error {
+	if err := r.err(); err != nil {
+		return err
 	}
-	later, failed := compare.PackedLater(ctx, natives, p.through, v.last)
-	if err := ctx.Err(); err != nil {
-		return false, err
-	}
-	p.eligible = slices.DeleteFunc(slices.Clone(natives), func(s *session) bool { return later[s] || failed[s] != nil })
-	switch {
-	case len(p.eligible) > 0:
-		return false, nil
-	case len(failed) > 0:
-		return false, multi.Values(failed)
-	}
-	others := slices.DeleteFunc(slices.Clone(v.sessions), native)
-	later, failed = compare.PackedLater(ctx, others, p.through, v.last)
-	for _, s := range others {
-		switch {
-		case failed[s] != nil:
-			return false, failed[s]
-		case later[s]:
-		case !p.opts.GC: // the backend reports itself that this is unsupported
-			p.eligible = natives
-			return false, nil
-		case p.through < min(p.opts.Through, v.last): // only packMargin made the time too early
-			return false, &UnavailableError{Err: fmt.Errorf("backend %s is not packed as far as the other backends; pack again after the next transaction", s.b.cfg.Name)}
-		default:
-			return false, &gcMismatchError{refusal: &InvalidError{Op: "pack", Reason: fmt.Sprintf(
-				"cannot determine the garbage of backend %s: all backends that could do so are packed to a time later than %v; pack to a later time", s.b.cfg.Name, p.through)}}
-		}
-	}
-	if len(others) == 0 && (p.m.unfinished() != nil || p.m.ledger.current().uneven()) {
-		p.eligible = natives // nothing is removed, but the backends are compared
-		return false, nil
-	}
-	p.m.cfg.Logger.Info("nothing to pack: backends are already packed to a later time", "tid", p.through)
-	return true, nil
-}
-
-// packWhenFree packs s, retrying while the backend is busy with a pack that was started outside the
-// mirror, for example by zeopack.
-func (s *session) packWhenFree(ctx context.Context, opts PackOptions) error {
-	m := s.m
-	attempts, until := m.newBackoff(), time.Now().Add(m.tunables().Timeouts.Pack)
-	for {
-		err := s.storage.Pack(ctx, opts)
-		if !errtype.Is[*BusyError](err) || s.dead.Load() || time.Now().After(until) {
-			return err
-		}
-		m.cfg.Logger.Info("backend pack postponed", "backend", s.b.cfg.Name, "reason", err.Error())
-		if attempts.Wait(ctx) != nil {
-			return err
-		}
-	}
-}
-
-// packedExternally returns the backends that lack objects because they were packed outside the
-// mirror to a later time, and adds a hint to their errors.
-//
-// Such a backend is not damaged and is not degraded (rule K7). Instead, all backends stay marked
-// unpacked, so that reads and comparisons tolerate the difference, until the mirror is packed to
-// that time or later.
-func (p *packRun) packedExternally(ctx context.Context, c *packComparison) map[*session]bool {
-	alone := make(map[*session]bool)
-	for s, lack := range c.lacks {
-		if native(s) { // no other process can open it
-			continue
-		}
-		horizon, err := s.storage.PackHorizon(ctx)
-		if err != nil || horizon <= p.through {
-			continue
-		}
-		alone[s] = true
-		lack.Hint = fmt.Sprintf("backend was packed to %v outside the mirror, and the mirror is now packed to %v: "+
-			"replace it with an empty storage and recover it, or, only if all backends may lose the history before that time, "+
-			"pack the mirror again to that time or later", horizon, p.through)
-	}
-	return alone
+	return &UnavailableError{Need: 1} // their sessions have ended
 }
 
 // Bounds of the backoff for repeating an interrupted pack. Each attempt may delete the old file
@@ -685,86 +523,4 @@ func isDiskFull(err error) bool {
 	return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) || errors.Is(err, syscall.EFBIG)
 }
 
-func (m *Mirror) unfinished() *UnfinishedPack { return m.ledger.current().Unfinished }
-
-// How long a pack waits for the backup (rule K11).
-const (
-	packLimitWait        = time.Minute
-	packLimitUnknownWait = 5 * time.Second // enough for an archiver that has just started
-	packLimitPoll        = 50 * time.Millisecond
-)
-
-// applyLimit waits for the backup, and lowers the pack time to what is archived. It runs before the
-// pack excludes recoveries, so that a stalled backup cannot delay them.
-func (p *packRun) applyLimit(ctx context.Context) error {
-	m, v := p.m, p.m.view.Load()
-	need := min(p.opts.Through, v.last)
-	if m.cfg.PackLimit == nil || p.opts.IgnoreBackup {
-		return nil
-	}
-	// A ZEO server also removes the later blobs of an object that was unreachable at the pack time,
-	// and only a native backend can detect such an object. Without one, no earlier time is safe.
-	unchecked := p.opts.GC && !slices.ContainsFunc(v.sessions, native)
-	if unchecked {
-		need = v.last
-	}
-	archived, err := p.awaitBackup(ctx, need)
-	if err != nil {
-		return err
-	}
-	if archived < need {
-		unfinished := m.unfinished()
-		mustFinishLaterPack := unfinished != nil && archived < unfinished.Through
-		if unchecked || p.opts.Decided || mustFinishLaterPack {
-			return packRefusal(fmt.Errorf("the backup has reached %v, but must reach %v", archived, need))
-		}
-		if m.hasNonNative(v) { // such a backend rounds the pack time up
-			archived -= min(archived, packMargin)
-		}
-		p.limited = true
-		m.cfg.Logger.Warn("pack time lowered because the backup is behind", "tid", archived, "requested", need)
-	}
-	p.opts.Through = min(p.opts.Through, archived) // also bounds later attempts, which see newer commits
-	return nil
-}
-
-// awaitBackup returns the archived tid when it has reached need, or when the wait is over.
-func (p *packRun) awaitBackup(ctx context.Context, need TID) (TID, error) {
-	start := time.Now()
-	for first := true; ; first = false {
-		archived, err := p.m.cfg.PackLimit()
-		if err == nil && archived == 0 && need > 0 {
-			err = errors.New("no transaction is archived yet")
-		}
-		switch waited := time.Since(start); {
-		case err != nil && waited >= packLimitUnknownWait:
-			return 0, packRefusal(fmt.Errorf("the progress of the backup is unknown: %w", err))
-		case err == nil && (archived >= need || waited >= packLimitWait):
-			return archived, nil
-		case first:
-			p.m.emit(Event{Kind: EventPack, Pack: &PackProgress{Phase: PackWaiting, Reason: "the backup", Started: p.m.now(), Through: need, Garbage: -1}})
-		}
-		if err := backoff.Sleep(ctx, packLimitPoll); err != nil {
-			return 0, err
-		}
-	}
-}
-
-// packRefusal names the way out in its text, because a ZEO client can be sent no separate hint. It gives
-// no command, which would lack the server and the pack time.
-func packRefusal(cause error) error {
-	return &UnavailableError{Err: fmt.Errorf("%w: %w; repair the backup, or repeat the pack through the admin API with -ignore-backup", health.ErrPackNeedsBackup, cause)}
-}
-
-// scheduleOnFollowers schedules the pack on all followers. The caller holds the commit slot, so none is
-// past the cut.
-func (p *packRun) scheduleOnFollowers(repeats bool) {
-	p.m.schedulePacks(func(name string, last TID) *scheduledPack {
-		before := slices.Contains(p.prevUnpacked, name)
-		return &scheduledPack{
-			opts: PackOptions{Through: p.through, GC: p.opts.GC, Garbage: p.garbage},
-			cut:  p.cut, decided: p.decided, behind: last < p.through, before: before, earlier: before && p.through < p.lastHorizon,
-			gcMayDiffer: p.gcMayDiffer, repeats: repeats,
-		}
-	})
-}
+func (m *Mirror) unfinished() *UnfinishedPack { return m.membership().Unfinished }

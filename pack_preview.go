@@ -14,6 +14,9 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/siblings"
 )
 
+// This file answers what a pack would remove, and changes nothing: for an operator, and for a mirror that has
+// this one as a backend.
+
 var _ PackEstimator = (*Mirror)(nil)
 
 // EstimatePack implements [PackEstimator]. It returns what the mirror's pack would remove
@@ -129,7 +132,7 @@ func (m *Mirror) previewSiblings(ctx context.Context, through TID, garbage []OID
 		return siblings.Preview{Garbage: garbage}, err
 	}
 	preview := siblings.Preview{Garbage: search.Garbage(), Outcome: search.Outcome()}
-	mixed := slices.ContainsFunc(m.view.Load().sessions, func(s *session) bool { return !native(s) })
+	mixed := slices.ContainsFunc(m.view.Load().sessions, nonNative)
 	if mixed && len(preview.Garbage) < len(garbage) {
 		return preview, referencedRefusal(compare.Except(garbage, preview.Garbage)[0], preview.Outcome)
 	}
@@ -147,4 +150,72 @@ func (m *Mirror) withoutReferenced(ctx context.Context, finders []*session, opts
 	}
 	opts.Decided, opts.Garbage = true, preview.Garbage
 	return opts, err
+}
+
+var (
+	_ GarbageFinder = (*Mirror)(nil)
+	_ KeptFinder    = (*Mirror)(nil)
+)
+
+// FindGarbage serves a mirror that has this one as a backend. It implements [storage.GarbageFinder]
+// by delegating to one backend.
+func (m *Mirror) FindGarbage(ctx context.Context, through TID, decide func(context.Context) error) (garbage []OID, err error) {
+	if err := supports[GarbageFinder](m); err != nil {
+		return nil, err
+	}
+	err = m.findOnOneBackend(ctx, through, decide, func(s *session, through TID, decide func(context.Context) error) (err error) {
+		garbage, err = s.storage.FindGarbage(ctx, through, decide)
+		return err
+	})
+	return garbage, err
+}
+
+// FindKept serves a mirror that has this one as a backend. It implements [storage.KeptFinder] by
+// delegating to one backend.
+func (m *Mirror) FindKept(ctx context.Context, through TID, decide func(context.Context) error) (garbage, kept []OID, err error) {
+	if err := supports[KeptFinder](m); err != nil {
+		return nil, nil, err
+	}
+	err = m.findOnOneBackend(ctx, through, decide, func(s *session, through TID, decide func(context.Context) error) (err error) {
+		garbage, kept, err = s.storage.FindKept(ctx, through, decide)
+		return err
+	})
+	return garbage, kept, err
+}
+
+// findOnOneBackend runs find on one eligible backend, trying others until one has called decide.
+func (m *Mirror) findOnOneBackend(ctx context.Context, through TID, decide func(context.Context) error,
+	find func(s *session, through TID, decide func(context.Context) error) error) error {
+	v := m.view.Load()
+	switch {
+	case v.closed:
+		return ErrClosed
+	case len(v.sessions) == 0:
+		return &UnavailableError{Need: 1}
+	}
+	through = min(through, v.last)
+	able, err := compare.EligibleFinders(ctx, v.sessions, through, v.last)
+	if err != nil {
+		return err
+	}
+	ctx, last := context.WithCancel(ctx)
+	defer last()
+	return compare.TryFinders(ctx, m.env(), able, func(ctx context.Context, s *session) error {
+		if err := s.checkKnownDamage(ctx); err != nil {
+			return err
+		}
+		decided := false
+		err := find(s, through, func(ctx context.Context) error {
+			decided = true
+			if err := decide(ctx); err != nil {
+				return err
+			}
+			return mayDecide(m.view.Load(), s)
+		})
+		s.notePackError(ctx, err)
+		if decided {
+			last() // decide may run only once, so try no other backend
+		}
+		return err
+	})
 }

@@ -17,7 +17,7 @@ import (
 
 var _ past.Mirror = healthMonitor{}
 
-func (h healthMonitor) PackHorizon() TID { return h.m.ledger.current().PackHorizon }
+func (h healthMonitor) PackHorizon() TID { return h.m.membership().PackHorizon }
 
 // SpansRewind consults the log for the rewinds that the mirror does not remember: those before the
 // last one, and those of an earlier run or another leader.
