@@ -60,7 +60,7 @@ func (m *Mirror) OpenBlob(ctx context.Context, oid OID, serial TID) (io.ReadClos
 		return blob, nil
 	}
 	if ctx.Err() == nil && !m.closing() && (search.expected || m.hiddenBlobs.Class(record) != nil) {
-		blob = m.openArchivedBlob(ctx, search.id)
+		blob = m.archived.OpenBlob(ctx, search.id)
 	}
 	if (search.expected || blob != nil) && errtype.Is[*NotFoundError](err) {
 		m.noteUnreadBlob(search.id)

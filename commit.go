@@ -81,6 +81,18 @@ func (t *mirrorTxn) Vote(ctx context.Context) (Vote, error) {
 	return v, nil
 }
 
+// trackVote reports the vote of t once, if the server records consistent points (rule O12).
+func (t *mirrorTxn) trackVote() {
+	tracker := t.m.pipeline.points.Load()
+	switch {
+	case tracker == nil || t.tracked != nil:
+	case t.onLocked != nil: // the parts of a rewind differ in their descriptions
+		t.tracked = tracker.Voted(t.meta.User, nil)
+	default:
+		t.tracked = tracker.Voted(t.meta.User, t.meta.Description)
+	}
+}
+
 // undosToCheck returns the transactions that t undoes. A caller that supplies the tid gets the
 // backends' answer, because it may be a mirror that compares it with others.
 func (t *mirrorTxn) undosToCheck() (tids []TID) {

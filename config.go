@@ -1,7 +1,10 @@
 package raidstorage
 
 import (
+	"context"
+	"crypto/sha256"
 	"fmt"
+	"iter"
 	"log/slog"
 	"math"
 	"slices"
@@ -197,6 +200,32 @@ func (c CatchUp) problem() string {
 		return "CatchUp.MaxDelay must not be negative"
 	}
 	return ""
+}
+
+// Archive gives verifications and resyncs access to a backup; see [Config.Archives]. The
+// Archiver of package archive has suitable methods.
+type Archive struct {
+	Name string // identifies the backup in reports
+	// Blobs lists the archived blobs. A verification calls it when it first needs them, and
+	// continues without the archive if the call fails or takes six times [Timeouts.Read]. An
+	// Archiver may take longer while its store keeps responding.
+	Blobs func(context.Context) (ArchivedBlobs, error)
+	// Recheck, if not nil, is called when a verification ends, because blobs may have been
+	// repaired. It must not block.
+	Recheck func()
+	// Iterate, if not nil, yields archived transactions. They replace those that no backend has intact.
+	Iterate func(ctx context.Context, from, through TID) iter.Seq2[*Transaction, error]
+}
+
+// ArchivedBlobs is the set of blobs in an [Archive].
+type ArchivedBlobs interface {
+	BlobLoader
+	// Compare reports whether the archive has a blob, and whether its SHA-256 is sum. It must
+	// not block.
+	Compare(oid OID, serial TID, sum [sha256.Size]byte) (archived, equal bool)
+	// Confirmed reports whether the archived blob is known to be what all backends had when it was
+	// archived. Any other may be a damaged copy, and has no vote. It must not block.
+	Confirmed(oid OID, serial TID) bool
 }
 
 // ReadPolicy selects the in-sync backend that serves each read.

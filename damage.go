@@ -1,33 +1,22 @@
 package raidstorage
 
 import (
-	"bytes"
 	"context"
-	"encoding/json"
 	"errors"
 	"slices"
 	"sync/atomic"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/base/backoff"
-	"github.com/zeoraid/raidstorage/internal/base/errtype"
-	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/mirror/damage"
 )
 
 // Only a verification reads all data, so the mirror lists the damage that any operation has seen; see package damage.
-// This file keeps that list across restarts, raises WarningDamage for it, and rereads its places when they may have
+// This file has that list saved, raises WarningDamage for it, and rereads its places when they may have
 // changed. A transaction leaves the list only when it is intact or gone on every backend (rule V16).
 //
 // Without checked reads, loads avoid only the first 100 damaged transactions of a backend.
 //
 // If the last scrub has left differences, a restart brings the next one forward.
-
-// While the list keeps changing, the pause between its saves doubles from minDamageSavePause.
-const (
-	minDamageSavePause = 10 * time.Millisecond
-	maxDamageSavePause = time.Minute
-)
 
 // knownDamage owns the list and WarningDamage.
 type knownDamage struct {
@@ -35,14 +24,17 @@ type knownDamage struct {
 	m       *Mirror
 	changed chan struct{} // signals that the backends or their logs have changed; capacity 1
 	moved   atomic.Bool   // a start, a pack or a resync may have replaced or removed the other listed places
-	unsaved chan struct{} // signals that the list has changed; capacity 1
+	saver   *damage.Saver
 }
 
 func (d *knownDamage) init(m *Mirror) {
-	d.m, d.changed, d.unsaved = m, make(chan struct{}, 1), make(chan struct{}, 1)
+	d.m, d.changed = m, make(chan struct{}, 1)
 	d.List = damage.NewList(func() {
-		signal(d.unsaved)
+		d.saver.Changed()
 		m.refreshDamageWarning()
+	})
+	d.saver = damage.NewSaver(d.List, damage.SaverConfig{
+		Timeout: func() time.Duration { return m.tunables().Timeouts.Register }, RetryDelay: m.cfg.RetryMin, Logger: m.cfg.Logger,
 	})
 }
 
@@ -99,7 +91,7 @@ func (d *knownDamage) warnLocked() {
 // dropDifferencesLocked is for an operator who has chosen between differing backends. The caller holds Mirror.mu.
 func (d *knownDamage) dropDifferencesLocked() {
 	d.DropDifferences()
-	signal(d.unsaved)
+	d.saver.Changed()
 	d.warnLocked()
 }
 
@@ -121,8 +113,10 @@ func (d *knownDamage) packed(backend string) {
 func (d *knownDamage) start(ctx context.Context, forced bool) {
 	m := d.m
 	if book, ok := m.Notebook(); ok {
-		stored := d.load(ctx, book)
-		m.run(func() { d.keepSaved(book, stored) })
+		if isLost := d.saver.Load(ctx, book, m.names()); isLost {
+			m.scrubbing.hurry() // it makes the list again
+		}
+		m.run(func() { d.saver.Run(m.ctx, book) })
 	}
 	if forced {
 		d.SweepAll(damage.Always, damage.Record, damage.Contents)
@@ -132,75 +126,6 @@ func (d *knownDamage) start(ctx context.Context, forced bool) {
 	}
 	d.recheckPlaces()
 	m.run(d.watch)
-}
-
-// load adds the stored list, and returns its notes.
-func (d *knownDamage) load(ctx context.Context, book Notebook) map[string]json.RawMessage {
-	ctx, cancel := context.WithTimeout(ctx, d.m.tunables().Timeouts.Register)
-	defer cancel()
-	stored, _ := damage.NewList(nil).Notes() // a missing note counts as empty
-	for name, add := range map[string]func(json.RawMessage) error{
-		damage.TransactionsNote: d.LoadTransactions,
-		damage.PlacesNote:       func(note json.RawMessage) error { return d.LoadPlaces(note, d.m.names()) },
-	} {
-		note, err := book.ReadNote(ctx, name)
-		if err == nil && note != nil {
-			stored[name], err = note, add(note)
-		}
-		if osfile.IsBadSector(err) || errtype.Is[*CorruptError](err) { // it is lost for good, so a scrub must make it again
-			stored[name] = nil
-			signal(d.unsaved)
-			d.m.scrubbing.hurry()
-		}
-		if err != nil {
-			d.m.cfg.Logger.Warn("cannot read the list of known damage", "note", name, "err", err, "hint", `run "zeoraid verify -blobs -keep-all"`)
-		}
-	}
-	return stored
-}
-
-// keepSaved stores the list after its changes, and a last time when the mirror closes.
-func (d *knownDamage) keepSaved(book Notebook, stored map[string]json.RawMessage) {
-	m := d.m
-	for pause := minDamageSavePause; ; pause = min(2*pause, maxDamageSavePause) {
-		if len(d.unsaved) == 0 {
-			pause = minDamageSavePause
-		}
-		select {
-		case <-d.unsaved:
-		case <-m.ctx.Done():
-		}
-		isLast := m.closing()
-		if err := d.save(book, stored); err != nil {
-			m.cfg.Logger.Warn("cannot save the list of known damage", "err", err)
-			pause = max(pause, m.cfg.RetryMin)
-			signal(d.unsaved)
-		}
-		if isLast {
-			return
-		}
-		_ = backoff.Sleep(m.ctx, pause) // closing ends it
-	}
-}
-
-// save writes the notes that differ from stored, and updates that.
-func (d *knownDamage) save(book Notebook, stored map[string]json.RawMessage) error {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(d.m.ctx), d.m.tunables().Timeouts.Register)
-	defer cancel()
-	notes, err := d.Notes()
-	if err != nil {
-		return err
-	}
-	for name, note := range notes {
-		if bytes.Equal(note, stored[name]) {
-			continue
-		}
-		stored[name] = note
-		if failure := book.WriteNote(ctx, name, note); failure != nil {
-			stored[name], err = nil, errors.Join(err, failure)
-		}
-	}
-	return err
 }
 
 // wake schedules a recheck of the transactions.

@@ -4,8 +4,6 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
-	"slices"
-	"sync"
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/mirror/health"
@@ -125,98 +123,18 @@ func (e Event) log(l *slog.Logger) {
 	}
 }
 
-// watcherBuffer is how many events a watcher may be behind before it misses some.
-const watcherBuffer = 256
-
-// watchers delivers events to the callers of Watch. Sending never blocks.
-type watchers struct {
-	mu   sync.Mutex // guards the fields below
-	all  map[chan Event]int
-	done bool
-}
-
-func (w *watchers) add(ctx context.Context) <-chan Event {
-	ch := make(chan Event, watcherBuffer)
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if w.done || ctx.Err() != nil {
-		close(ch)
-		return ch
+func (m *Mirror) initEvents() {
+	m.events.Log, m.events.Go = func(e Event) { e.log(m.cfg.Logger) }, m.run
+	m.events.WithMissed = func(e Event, n int) Event {
+		e.Missed = n
+		return e
 	}
-	if w.all == nil {
-		w.all = make(map[chan Event]int)
-	}
-	w.all[ch] = 0
-	context.AfterFunc(ctx, func() { w.remove(ch) })
-	return ch
-}
-
-func (w *watchers) remove(ch chan Event) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if _, ok := w.all[ch]; ok {
-		delete(w.all, ch)
-		close(ch)
-	}
-}
-
-func (w *watchers) send(e Event) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	for ch, missed := range w.all {
-		e.Missed = missed
-		select {
-		case ch <- e:
-			w.all[ch] = 0
-		default:
-			w.all[ch]++
-		}
-	}
-}
-
-func (w *watchers) close() {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.done = true
-	for ch := range w.all {
-		close(ch)
-	}
-	w.all = nil
 }
 
 // Watch returns a channel that receives all subsequent events. The channel is closed when
 // ctx is done or the mirror is closed. A watcher that falls more than a few hundred events
 // behind loses events; [Event.Missed] reports how many.
-func (m *Mirror) Watch(ctx context.Context) <-chan Event { return m.events.watchers.add(ctx) }
-
-// eventQueue delivers events to the watchers and the log, in order. Watchers never wait for the
-// log, which may hang on the very disk that an event is about.
-type eventQueue struct {
-	m        *Mirror
-	watchers watchers
-	mu       sync.Mutex // guards the fields below; taken after Mirror.mu
-	waiting  []Event    // events not yet logged
-	busy     bool
-}
-
-func (q *eventQueue) init(m *Mirror) { q.m = m }
-
-func (q *eventQueue) deliver() {
-	for {
-		q.mu.Lock()
-		batch := q.waiting
-		q.waiting = nil
-		if len(batch) == 0 {
-			q.busy = false
-			q.mu.Unlock()
-			return
-		}
-		q.mu.Unlock()
-		for _, e := range batch {
-			e.log(q.m.cfg.Logger)
-		}
-	}
-}
+func (m *Mirror) Watch(ctx context.Context) <-chan Event { return m.events.Watch(ctx) }
 
 // emit publishes e. If e names a backend of the mirror, it gets that backend's state.
 func (m *Mirror) emit(e Event) {
@@ -237,40 +155,16 @@ func (m *Mirror) emitLocked(e Event) Event {
 		e.Time = m.now()
 	}
 	e.Condition, _, _ = m.conditionLocked()
-	q := &m.events
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	q.watchers.send(e)
-	if e.Kind == EventRecovery || e.Kind == EventPack {
-		return e // progress is for watchers only
-	}
-	q.waiting = append(q.waiting, e)
-	if !q.busy {
-		q.busy = m.run(q.deliver)
-	}
+	isProgress := e.Kind == EventRecovery || e.Kind == EventPack // it is for watchers only
+	m.events.Send(e, !isProgress)
 	return e
-}
-
-// subscribers are the active subscriptions to invalidations.
-type subscribers struct {
-	mu  sync.Mutex
-	all []*subscriber // replaced, never modified
-}
-
-// subscriber is one subscription.
-type subscriber struct {
-	mu     sync.Mutex // held while notify runs, so that no call is running after cancel returns
-	notify func(Invalidation)
-	packed func(objects, bytes int64) // set instead of notify
-	// committer is nil unless the subscription is to the commits of the mirror's other users.
-	committer any
 }
 
 // Subscribe implements [Notifier]. It calls notify for each transaction that becomes visible
 // without a successful [Txn.Finish] on this mirror: transactions whose outcome was unknown,
 // and transactions of other clients of the backends.
 func (m *Mirror) Subscribe(notify func(Invalidation)) (cancel func()) {
-	return m.subscribers.add(&subscriber{notify: notify})
+	return m.subscribers.Add(nil, notify)
 }
 
 var _ health.DirectNotifier = healthMonitor{}
@@ -280,59 +174,30 @@ func (h healthMonitor) Subscribe(notify func(Invalidation)) (cancel func()) {
 }
 
 func (h healthMonitor) SubscribeDirect(committer any, notify func(Invalidation)) (cancel func()) {
-	return h.m.subscribers.add(&subscriber{notify: notify, committer: committer})
+	return h.m.subscribers.Add(committer, notify)
 }
 
 func (h healthMonitor) SubscribePacks(notify func(objects, bytes int64)) (cancel func()) {
-	return h.m.onPack.add(&subscriber{packed: notify})
+	return h.m.onPack.Add(nil, func(s packedSize) { notify(s.objects, s.bytes) })
 }
+
+type packedSize struct{ objects, bytes int64 }
 
 // notifyPacked reports the new size to the servers of the mirror.
 func (m *Mirror) notifyPacked(ctx context.Context) {
-	for _, s := range m.onPack.list() {
-		objects, bytes, err := m.Size(ctx)
-		s.mu.Lock()
-		if err == nil && s.packed != nil {
-			s.packed(objects, bytes)
+	for _, s := range m.onPack.All() {
+		if objects, bytes, err := m.Size(ctx); err == nil {
+			s.Call(packedSize{objects, bytes})
 		}
-		s.mu.Unlock()
-	}
-}
-
-func (subs *subscribers) add(s *subscriber) (cancel func()) {
-	subs.mu.Lock()
-	defer subs.mu.Unlock()
-	subs.all = append(slices.Clip(subs.all), s)
-	return func() {
-		subs.mu.Lock()
-		subs.all = slices.DeleteFunc(slices.Clone(subs.all), func(o *subscriber) bool { return o == s })
-		subs.mu.Unlock()
-		s.mu.Lock()
-		s.notify, s.packed = nil, nil
-		s.mu.Unlock()
-	}
-}
-
-func (subs *subscribers) list() []*subscriber {
-	subs.mu.Lock()
-	defer subs.mu.Unlock()
-	return subs.all
-}
-
-func (s *subscriber) call(inv Invalidation) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.notify != nil {
-		s.notify(inv)
 	}
 }
 
 // notify calls the subscribers of Subscribe. The caller holds the commit slot or is the oldest
 // transaction in flight, which keeps the calls in tid order.
 func (m *Mirror) notify(inv Invalidation) {
-	for _, s := range m.subscribers.list() {
-		if s.committer == nil {
-			s.call(inv)
+	for _, s := range m.subscribers.All() {
+		if s.Committer == nil {
+			s.Call(inv)
 		}
 	}
 }
@@ -340,9 +205,9 @@ func (m *Mirror) notify(inv Invalidation) {
 // notifyDirect is like notify, for a transaction whose Finish with ctx is about to succeed. It calls
 // the servers of the mirror, except the one that made the commit (rule R3).
 func (m *Mirror) notifyDirect(ctx context.Context, t *mirrorTxn) {
-	for _, s := range m.subscribers.list() {
-		if s.committer != nil && s.committer != health.CommitterOf(ctx) {
-			s.call(t.invalidation())
+	for _, s := range m.subscribers.All() {
+		if s.Committer != nil && s.Committer != health.CommitterOf(ctx) {
+			s.Call(t.invalidation())
 		}
 	}
 }

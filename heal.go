@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
 	"reflect"
 	"slices"
 	"sync"
@@ -11,12 +12,17 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
+	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/mirror/damage"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/verify"
 )
 
-// This file draws the consequences of the faults that checked reads report. Each is counted, and a new one brings the
+// A file backend repairs itself within the read that meets the damage; see package heal. It accepts only what
+// satisfies its own sums, so every open storage is a source, whatever its state. That read may belong to a vote, a
+// pack or the start, so its sources take only locks that guard memory.
+//
+// The backend reports each fault, and the mirror draws the consequences. Each is counted, and a new one brings the
 // scrub forward. Damage that is left is listed (damage.go). A backend that cannot repair itself is copied again
 // (recovery_rebuild.go), and one whose disk keeps producing errors is retired: it waits for an operator.
 //
@@ -47,8 +53,7 @@ type healing struct {
 	outer   heal.Peers  // if the mirror is a backend of another
 	started atomic.Bool // the start is complete
 
-	mu       sync.Mutex // guards archives and backendChecks; taken before Mirror.mu
-	archives []heal.Source
+	mu sync.Mutex // guards backendChecks; taken before Mirror.mu
 }
 
 // backendChecks is the state of the checked reads of a backend. It outlasts a reopening.
@@ -68,6 +73,94 @@ type backendChecks struct {
 type faultPlace struct {
 	path   string
 	offset int64
+}
+
+var _ heal.Peers = (*backend)(nil)
+
+// Sources implements heal.Peers.
+func (b *backend) Sources(ctx context.Context) iter.Seq2[heal.Source, error] {
+	return func(yield func(heal.Source, error) bool) {
+		m := b.m
+		// Archives and some backends become reachable only after the start, which therefore must not wait for them.
+		starting := !m.healing.started.Load() && !m.closing()
+		for _, other := range b.peers(ctx, starting) {
+			switch s := other.session; {
+			case s != nil && !s.timedOut.Load():
+				for _, source := range s.replica.Sources() {
+					if !other.isInSyncSet() {
+						source = heal.Outsider{Source: source}
+					}
+					if !yield(source, nil) {
+						return
+					}
+				}
+			case starting || other.role.Actual == RoleSpare:
+			case !yield(nil, &UnavailableError{Err: fmt.Errorf("backend %s may have an intact copy, but is %v", other.name, other.state)}):
+				return
+			}
+		}
+		if starting {
+			return
+		}
+		for _, source := range m.archived.Sources() {
+			if !yield(heal.Outsider{Source: source}, nil) {
+				return
+			}
+		}
+		if m.healing.outer != nil {
+			m.healing.outer.Sources(ctx)(yield)
+		}
+	}
+}
+
+// reading returns the context in which the start examines the open backends. A single one has no source yet. It would
+// take its damage for lost, and serve that to the first clients although a backup or an absent backend is intact.
+func (st *startup) reading(ctx context.Context) context.Context {
+	if open := slices.DeleteFunc(st.m.snapshots(), func(s snapshot) bool { return s.session == nil }); len(open) < 2 {
+		return heal.WithMode(ctx, heal.Unchecked)
+	}
+	return ctx
+}
+
+// isInSyncSet reports whether the membership record lists the backend as in sync, which it does even during the start.
+func (s snapshot) isInSyncSet() bool { return s.entry().InSync }
+
+// peers returns the other backends, in the order of Sources.
+func (b *backend) peers(ctx context.Context, starting bool) []snapshot {
+	if starting {
+		b.awaitPeers(ctx)
+	}
+	cost := func(s snapshot) int {
+		switch {
+		case !s.isInSyncSet():
+			return 3
+		case !s.serving():
+			return 2
+		case s.session.remote != nil && !s.backend.cfg.Near:
+			return 1
+		}
+		return 0
+	}
+	others := slices.DeleteFunc(b.m.snapshots(), func(s snapshot) bool { return s.backend == b })
+	slices.SortStableFunc(others, func(x, y snapshot) int { return cost(x) - cost(y) })
+	return others
+}
+
+// openingPollInterval is how often awaitPeers looks at the backends.
+const openingPollInterval = 20 * time.Millisecond
+
+// awaitPeers waits for the start's first attempts to open the other backends, which have timeouts of their own. Of two
+// backends that wait for each other, one continues.
+func (b *backend) awaitPeers(ctx context.Context) {
+	b.checks.waiting.Add(1)
+	defer b.checks.waiting.Add(-1)
+	opening := func(s snapshot) bool {
+		waitsForB := s.backend.checks.waiting.Load() > 0 && s.name <= b.cfg.Name
+		return s.session == nil && s.unexamined() && s.role.Actual == RoleFull && !waitsForB
+	}
+	for !b.m.closing() && slices.ContainsFunc(b.m.snapshots(), opening) && backoff.Sleep(ctx, openingPollInterval) == nil {
+		deadline.Report(ctx)
+	}
 }
 
 // Report implements heal.Peers.

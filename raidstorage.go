@@ -19,9 +19,11 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/multi"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/disk/rescue"
+	"github.com/zeoraid/raidstorage/internal/mirror/archived"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/health"
 	"github.com/zeoraid/raidstorage/internal/mirror/limits"
+	"github.com/zeoraid/raidstorage/internal/mirror/notify"
 	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/internal/mirror/recordcache"
 	"github.com/zeoraid/raidstorage/internal/mirror/siblings"
@@ -47,7 +49,7 @@ type Mirror struct {
 	// Lock order, outermost first:
 	//
 	//  1. pipeline.gate, and then the commit slot (pipeline.slot)
-	//  2. exclusion.mu, throttle.mu, damage.mu, healing.mu or blobWarningMu
+	//  2. exclusion.mu, throttle.mu, damage.mu, healing.mu, archived.mu or blobWarningMu
 	//  3. mu
 	//  4. events.mu, subscribers.mu, scrubbing.mu, confirmations.mu and routines.mu
 	//
@@ -64,7 +66,7 @@ type Mirror struct {
 	stop     context.CancelFunc
 	rescues  rescue.Group // saves deleted files
 	routines routines
-	events   eventQueue
+	events   notify.Events[Event]
 	// backends is in configured order. The slice is never modified. It is replaced with both the
 	// commit slot and mu held, so either lock is enough to read it.
 	backends []*backend
@@ -96,6 +98,7 @@ type Mirror struct {
 	throttle  commitThrottle // delays commits while a recovery catches up
 
 	verifier      *verify.Verifier
+	archived      *archived.Archives
 	blobWarningMu sync.Mutex // orders the updates of WarningBlobsMissing
 	hiddenBlobs   compare.HiddenBlobs
 	damage        knownDamage
@@ -105,8 +108,8 @@ type Mirror struct {
 	joined chan struct{} // signals that a backend has joined; capacity 1
 	ended  chan struct{} // closed when Close has completed
 
-	subscribers   subscribers
-	onPack        subscribers
+	subscribers   notify.Subscribers[Invalidation]
+	onPack        notify.Subscribers[packedSize]
 	scrubbing     scrubProgress
 	confirmations confirmations
 
@@ -152,6 +155,20 @@ func Open(ctx context.Context, cfg Config) (*Mirror, error) {
 	return openMirror(ctx, cfg, opening.Start{})
 }
 
+// privateAPI is the result of opening.Private[*Mirror].
+type privateAPI struct{}
+
+type privateLink = opening.Link[privateAPI]
+
+// Open is [Open] with the server's arguments.
+func (privateAPI) Open(ctx context.Context, cfg Config, start opening.Start) (*Mirror, error) {
+	cfg.tempDirs = start.TempDirs
+	return openMirror(ctx, cfg, start)
+}
+
+// LossyAdvice returns the end of e.Hint that offers to give up data, or "".
+func (privateAPI) LossyAdvice(e *StartError) string { return e.lossy }
+
 func openMirror(ctx context.Context, cfg Config, start opening.Start) (*Mirror, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
@@ -175,11 +192,12 @@ func openMirror(ctx context.Context, cfg Config, start opening.Start) (*Mirror, 
 	m.exclusion.m = m
 	m.pipeline.m, m.pipeline.slot, m.pipeline.gate = m, make(chan struct{}, 1), semaphore.NewWeighted(maxPrepared)
 	m.inDoubt.m, m.inDoubt.tids = m, make(map[TID]bool)
-	m.events.init(m)
+	m.initEvents()
 	m.damage.init(m)
 	m.healing.outer, m.scrubbing.woken = openargs.Of(ctx).Peers, make(chan struct{}, 1)
 	m.confirmations.added = make(chan struct{}, 1)
 	m.verifier = newVerifier(m)
+	m.archived = archived.New(archived.Config{List: m.archives, Timeout: m.verifier.ArchiveTimeout, TempFile: m.cfg.tempFile, Logger: m.cfg.Logger})
 	for _, b := range m.cfg.Backends {
 		m.backends = append(m.backends, newBackend(m, b, errNotOpened))
 	}
@@ -263,7 +281,7 @@ func (m *Mirror) Close() error {
 	if err := m.rescues.Wait(); err != nil {
 		errs = multi.Append(errs, err)
 	}
-	m.events.watchers.close()
+	m.events.Close()
 	if err := m.ledger.close(); err != nil {
 		errs = multi.Append(errs, err)
 	}

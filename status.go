@@ -13,6 +13,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/mirror/guard"
 	"github.com/zeoraid/raidstorage/internal/mirror/health"
+	"github.com/zeoraid/raidstorage/internal/mirror/points"
 )
 
 // Status is a snapshot of a mirror's state, for operators and monitoring.
@@ -418,6 +419,21 @@ var _ health.Blocker = healthMonitor{}
 func (h healthMonitor) Block(cause error) { h.m.inDoubt.blocked.swap(cause) }
 
 func (h healthMonitor) Clear(kind string) { h.m.ClearWarning(kind, "") }
+
+// Replicas implements health.Replicated.
+func (h healthMonitor) Replicas() map[string]Storage {
+	replicas := make(map[string]Storage)
+	for _, s := range h.m.view.Load().sessions {
+		replicas[s.Name()] = s.storage
+	}
+	return replicas
+}
+
+var _ points.Tracked = healthMonitor{}
+
+func (h healthMonitor) Track(m *points.Mirror) { h.m.pipeline.points.Store(m) }
+
+func (h healthMonitor) Tracked() *points.Mirror { return h.m.pipeline.points.Load() }
 
 // AskRoom serves package monitor. It returns the disk usage of the named backend from [RoomTeller],
 // or else the partial information from [Sizer]. It waits for [Timeouts.Read], or with countBlobs for

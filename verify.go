@@ -3,6 +3,7 @@ package raidstorage
 import (
 	"cmp"
 	"context"
+	"errors"
 	"iter"
 	"log/slog"
 	"slices"
@@ -139,6 +140,15 @@ type VerifyReport struct {
 	Archives   ArchiveReport    `json:"archives,omitzero"`
 }
 
+// ArchiveReport is the part of a [VerifyReport] that concerns [Config.Archives].
+type ArchiveReport struct {
+	Findings   int64 `json:"findings,omitempty"`   // the findings of the kind [FindingArchive]
+	Restorable int64 `json:"restorable,omitempty"` // the blobs in [VerifyReport.LostBlobs] that an archive has
+	// Unread holds the first error of each archive that could not be read. Such an error is
+	// not a finding.
+	Unread map[string]string `json:"unread,omitempty"`
+}
+
 // ReferenceReport describes the strong references of the objects that were reachable from the
 // root object when the verification started. On a server with several storages, it includes the
 // references to the others, and the objects that they reach. A dangling reference is a defect of
@@ -225,7 +235,7 @@ func (m *Mirror) runVerification(ctx context.Context, opts verify.Options, repor
 	opts.Resumed = report.TID != 0
 	result, err := m.verifier.Run(ctx, opts, report.internal())
 	if report = publicReport(result); opts.AcceptDamage {
-		m.forgetArchivedBlobs()
+		m.archived.ForgetBlobs()
 	}
 	if err == nil {
 		m.damage.recheck(ctx)
@@ -323,6 +333,39 @@ func newVerifier(m *Mirror) *verify.Verifier {
 	return verify.New(m.env(), verify.Config{
 		Clock: m.now, ProgressInterval: progressInterval, RetryDelay: m.cfg.RetryMin, CopyBlobs: m.cfg.AutoRecover == AutoRecoverOn,
 		Damage: m.damage.List, CheckFiles: m.checkFiles, Archives: m.archives, TempFile: func() (verify.TempFile, error) { return m.cfg.tempFile() },
+	})
+}
+
+// checkFiles verifies the auxiliary files of the named backends and of the state directory (rule Q14). The faults
+// are reported as those of reads are. No error here fails a backend: its health check judges the disk.
+func (m *Mirror) checkFiles(ctx context.Context, compared []string) {
+	ctx = heal.Direct(ctx)
+	warn := func(err error, attrs ...any) {
+		if err != nil && ctx.Err() == nil && !errors.Is(err, errors.ErrUnsupported) {
+			m.cfg.Logger.Warn("cannot verify auxiliary files", append(attrs, "err", err)...)
+		}
+	}
+	for _, s := range m.view.Load().sessions {
+		if slices.Contains(compared, s.Name()) {
+			warn(s.replica.For(guard.Maintain).CheckFiles(ctx), "backend", s.Name())
+		}
+	}
+	if r, ok := m.ledger.register.(*FileRegister); ok {
+		warn(r.checkFiles(ctx, m.tunables().Timeouts.Register, func(f heal.Fault) { m.reportFault("", f) }), "directory", r.dir)
+	}
+}
+
+// archives converts Config.Archives for the packages verify and archived.
+func (m *Mirror) archives() []verify.Archive {
+	if m.cfg.Archives == nil {
+		return nil
+	}
+	return convertAll(m.cfg.Archives(), func(a Archive) verify.Archive {
+		converted := verify.Archive{Name: a.Name, Recheck: a.Recheck, Iterate: a.Iterate}
+		if a.Blobs != nil {
+			converted.Blobs = func(ctx context.Context) (verify.ArchivedBlobs, error) { return a.Blobs(ctx) }
+		}
+		return converted
 	})
 }
 

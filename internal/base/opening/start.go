@@ -29,5 +29,5 @@ type Link[API any] struct{}
 
 func (*Link[API]) api() (api API) { return api }
 
-// Private returns the API of the [Link] in T. See private.go in the packages raidstorage and config.
+// Private returns the API of the [Link] in T. See privateAPI in the packages raidstorage and config.
 func Private[T interface{ api() API }, API any]() (api API) { return api }
