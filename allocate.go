@@ -58,7 +58,7 @@ func (m *Mirror) initAllocation() {
 		Clock:    m.cfg.Clock,
 		Logger:   m.cfg.Logger,
 		Retry:    m.newBackoff(),
-		Go:       m.run,
+		Start:    m.run,
 		Context:  m.ctx,
 	}
 	_, cfg.Exclusive = m.ledger.register.(*FileRegister)

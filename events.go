@@ -124,7 +124,7 @@ func (e Event) log(l *slog.Logger) {
 }
 
 func (m *Mirror) initEvents() {
-	m.events.Log, m.events.Go = func(e Event) { e.log(m.cfg.Logger) }, m.run
+	m.events.Log, m.events.Start = func(e Event) { e.log(m.cfg.Logger) }, m.run
 	m.events.WithMissed = func(e Event, n int) Event {
 		e.Missed = n
 		return e

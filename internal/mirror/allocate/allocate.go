@@ -42,8 +42,8 @@ type Config struct {
 	Logger   *slog.Logger
 	Retry    backoff.Backoff // between the attempts to reach a store that has failed
 
-	// Go starts background work, and returns false if it is too late for that. Context ends the work.
-	Go      func(func()) bool
+	// Start starts background work, and returns false if it is too late for that. Context ends the work.
+	Start   func(func()) bool
 	Context context.Context
 }
 

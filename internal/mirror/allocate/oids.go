@@ -106,7 +106,7 @@ func (o *OIDs) Take(ctx context.Context, n int) ([]storage.OID, error) {
 // unavailable when it is needed.
 func (o *OIDs) Prepare() {
 	if o.cfg.Term != nil {
-		o.cfg.Go(func() { _, _ = o.Take(o.cfg.Context, 1) }) // Take reports a lasting failure
+		o.cfg.Start(func() { _, _ = o.Take(o.cfg.Context, 1) }) // Take reports a lasting failure
 	}
 }
 
@@ -117,7 +117,7 @@ func (o *OIDs) prefetch() {
 	}
 	o.growStep()
 	floor, step := o.mark, o.step
-	o.reserving = o.cfg.Go(func() {
+	o.reserving = o.cfg.Start(func() {
 		from, err := o.cfg.Reserve(o.cfg.Context, Marks{OID: floor}, Marks{OID: step})
 		o.slot <- struct{}{}
 		defer func() { <-o.slot }()

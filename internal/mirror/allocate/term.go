@@ -34,7 +34,7 @@ func (k *tidReserver) extend(ctx context.Context, tid, now storage.TID) (mark st
 	k.mu.Lock()
 	if k.ended == nil && runsOut(k.mark, tid, now) && time.Since(k.failed) > reserveRetryInterval {
 		ended := make(chan struct{})
-		if k.cfg.Go(func() { k.reserve(tid, now, ended) }) {
+		if k.cfg.Start(func() { k.reserve(tid, now, ended) }) {
 			k.ended = ended
 		}
 	}

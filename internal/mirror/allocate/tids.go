@@ -174,7 +174,7 @@ func (t *TIDs) reserve(ctx context.Context, floor, step storage.TID) (Marks, err
 		t.failing.Store(nil)
 	} else if t.failing.Swap(new(err)) == nil {
 		t.cfg.Logger.Error("membership store failed; commits are blocked", "err", err)
-		t.cfg.Go(t.awaitRegister)
+		t.cfg.Start(t.awaitRegister)
 	}
 	return from, err
 }

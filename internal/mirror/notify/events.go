@@ -11,8 +11,8 @@ import (
 // very disk that an event is about. The exported fields must be set before the first use.
 type Events[E any] struct {
 	Log func(E)
-	// Go starts the goroutine that calls Log, and returns false if it is too late for that.
-	Go func(func()) bool
+	// Start starts the goroutine that calls Log, and returns false if it is too late for that.
+	Start func(func()) bool
 	// WithMissed returns an event for a watcher that has missed the given number of preceding ones.
 	WithMissed func(E, int) E
 
@@ -35,7 +35,7 @@ func (q *Events[E]) Send(e E, logged bool) {
 	}
 	q.waiting = append(q.waiting, e)
 	if !q.busy {
-		q.busy = q.Go(q.deliver)
+		q.busy = q.Start(q.deliver)
 	}
 }
 
