@@ -1,0 +1,106 @@
+package logcopy
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"sync"
+	"sync/atomic"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// blobReplacers is how many blobs are copied at a time.
+const blobReplacers = 4
+
+// BlobKeeper is a storage whose blobs can be compared, read and replaced.
+type BlobKeeper interface {
+	txlink.SumKeeper
+	storage.BlobLoader
+	storage.Mender
+}
+
+// ReplaceBlobs gives target each intact blob of source up to through that it lacks, or has with other contents. It
+// calls suspect, perhaps concurrently, for a blob that target lacks and source cannot supply. someDiffer reports that
+// a blob with other contents is left. The results are also valid with an error.
+func ReplaceBlobs(ctx context.Context, target, source BlobKeeper, through storage.TID, suspect func(compare.BlobID)) (copied int64, someDiffer bool, err error) {
+	w := blobReplacement{source: source, target: target, suspect: suspect}
+	group, failed := errgroup.WithContext(ctx)
+	group.SetLimit(blobReplacers)
+	err = compare.Blobs(ctx, source, target, through, func(id compare.BlobID, match compare.BlobMatch) error {
+		if match != compare.BlobEqual {
+			group.Go(func() error { return w.replace(ctx, id, match) })
+		}
+		return failed.Err()
+	})
+	err = cmp.Or(group.Wait(), err)
+	return w.copied.Load(), w.left.Load(), err
+}
+
+// blobReplacement copies single blobs between two backends.
+type blobReplacement struct {
+	source, target BlobKeeper
+	suspect        func(compare.BlobID)
+	placing        sync.Mutex // a backend refuses concurrent repairs
+	copied         atomic.Int64
+	left           atomic.Bool // a blob still differs
+}
+
+func (w *blobReplacement) replace(ctx context.Context, id compare.BlobID, match compare.BlobMatch) error {
+	switch err := w.copy(ctx, id); {
+	case err == nil:
+		w.copied.Add(1)
+	case errtype.Is[*storage.NotFoundError](err): // one of the logs has no record for it
+	case !IsFaultOfBlob(err):
+		return fmt.Errorf("replace blob of object %v, transaction %v: %w", id.OID, id.TID, err)
+	case match == compare.BlobAbsent:
+		w.suspect(id)
+	default:
+		w.left.Store(true)
+	}
+	return nil
+}
+
+func (w *blobReplacement) copy(ctx context.Context, id compare.BlobID) error {
+	sum, err := SumBlob(heal.ForCopy(ctx), w.source, id) // which fails for a damaged blob
+	if err != nil {
+		return err
+	}
+	stamp, err := w.target.BlobStamp(ctx, id.OID, id.TID)
+	if err != nil {
+		return err
+	}
+	blob, err := w.source.OpenBlob(ctx, id.OID, id.TID)
+	if err != nil {
+		return err
+	}
+	defer blob.Close()
+	staged, err := w.target.StageBlob(ctx, id.OID, id.TID, sum, blob)
+	if err != nil {
+		return err
+	}
+	defer staged.Discard()
+	w.placing.Lock()
+	defer w.placing.Unlock()
+	_, err = staged.Place(ctx, stamp)
+	return err
+}
+
+// SumBlob reads a blob of s, and returns its sum.
+func SumBlob(ctx context.Context, s storage.BlobLoader, id compare.BlobID) (storage.BlobSum, error) {
+	blob, err := s.OpenBlob(ctx, id.OID, id.TID)
+	if err != nil {
+		return storage.BlobSum{}, err
+	}
+	defer blob.Close()
+	return storage.SumBlob(ctx, blob)
+}
+
+// IsFaultOfBlob reports whether err concerns one file, which its backend has reported.
+func IsFaultOfBlob(err error) bool { return heal.DamageOf(err) != nil || heal.IsConfined(err) }
