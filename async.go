@@ -8,15 +8,20 @@ import (
 	"iter"
 	"reflect"
 	"slices"
+	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/base/readers"
 	"github.com/zeoraid/raidstorage/internal/disk/olddata"
+	"github.com/zeoraid/raidstorage/internal/mirror/align"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/guard"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
+	"github.com/zeoraid/raidstorage/internal/mirror/logread"
+	"github.com/zeoraid/raidstorage/internal/mirror/roster"
 )
 
 // Asynchronous replication. The supervisor of an asynchronous backend, a follower, repeats these
@@ -27,7 +32,7 @@ import (
 //	         follower waits for an operator.
 //	read     Read a batch of transactions from an in-sync backend, and spool it.
 //	write    Append each verbatim, on condition that the log ends at its predecessor (rule V7);
-//	         see async_write.go.
+//	         see delivery.
 //	pack     At the cut of a pack, pack it like the others (see scheduledPack).
 //
 // Invariants: only visible transactions are sent, so a follower always holds a prefix of what
@@ -51,7 +56,7 @@ type follower struct {
 	last    TID      // the end of its log
 	aligned TID      // the pack horizon at the last alignment
 	pace    deadline.Limiter
-	from    *recovery // the comparison's state, which selects the sources
+	sources *logread.Reader[*session] // those of the comparison
 }
 
 // step performs one step of replication. more reports that another step should follow at once.
@@ -67,7 +72,7 @@ func (f *follower) step() (more bool, err error) {
 		return false, err
 	}
 	// A backend that is open but not following had another role meanwhile, so compare it again.
-	if snap := b.snapshot(); f.session != s || snap.state != StateFollowing || slices.Contains(snap.record.Uncompared, snap.name) {
+	if snap := b.snapshot(); f.session != s || snap.state != StateFollowing || snap.entry().Uncompared {
 		if err := f.compare(ctx, s, RecoverOptions{}); err != nil {
 			return false, f.failed(ctx, s, err)
 		}
@@ -105,16 +110,20 @@ func (f *follower) compare(ctx context.Context, s *session, opts RecoverOptions)
 	b := f.b
 	m := b.m
 	snap := b.snapshot()
-	opts.Full = opts.Full || snap.needsFullComparison() || opts.Rollback && len(m.damage.tids()) > 0
-	fresh := opts.Full || slices.Contains(snap.record.Uncompared, b.cfg.Name)
-	horizon := snap.record.PackHorizon
-	r := &recovery{m: m, b: b, target: s, opts: opts, differed: snap.apart}
-	err := r.findSources(ctx)
+	opts.Full = snap.needsFullComparison(opts)
+	fresh := opts.Full || snap.entry().Uncompared
+	horizon := snap.membership.PackHorizon
+	r := b.newRecovery(s, opts, joinMode{})
+	if snap.apart {
+		r.refill = refillDue
+	}
+	var fork compare.Fork
+	err := r.sources.Discover(ctx)
 	if err == nil {
-		err = r.compare(ctx)
+		fork, err = r.compare(ctx)
 	}
 	if err == nil {
-		err = r.restoreBlobs(ctx)
+		err = r.restoreBlobs(ctx, &fork)
 	}
 	if err != nil {
 		if m.packedSince(horizon) { // a concurrent pack may explain the difference
@@ -127,13 +136,13 @@ func (f *follower) compare(ctx context.Context, s *session, opts RecoverOptions)
 			return err
 		}
 	}
-	if r.refills() {
+	if r.refills(fork.Last) {
 		if err := f.recordRefill(ctx); err != nil {
 			return err
 		}
 	}
-	f.session, f.last, f.from = s, r.last, r
-	b.becomeFollowing(r.last, f.countLag(ctx, r))
+	f.session, f.last, f.sources = s, fork.Last, r.sources
+	b.becomeFollowing(f.last, f.countLag(ctx))
 	return nil
 }
 
@@ -165,16 +174,14 @@ func (f *follower) resume(ctx context.Context, r *recoverRequest) error {
 
 // packedSince reports whether a pack is running, or has moved the pack horizon from horizon.
 func (m *Mirror) packedSince(horizon TID) bool {
-	return m.packProgress() != nil || m.ledger.current().PackHorizon != horizon
+	return m.packProgress() != nil || m.membership().PackHorizon != horizon
 }
 
 // recordCompared records that the follower no longer needs a full comparison.
 func (f *follower) recordCompared(ctx context.Context) error {
-	return f.amend(ctx, f.b.cfg.Name+" compared", func(next *Membership, is func(string) bool) {
-		next.New = slices.DeleteFunc(next.New, is)
-		next.Damaged = slices.DeleteFunc(next.Damaged, is)
-		next.Uncompared = slices.DeleteFunc(next.Uncompared, is)
-		f.b.keepBlobPlace(next)
+	return f.b.updateEntry(ctx, f.b.cfg.Name+" compared", func(e *roster.Entry) {
+		e.New, e.Damaged, e.Uncompared = false, false, false
+		e.BlobPlace = f.b.snapshot().blobs.ID
 	})
 }
 
@@ -183,15 +190,7 @@ func (f *follower) recordRefill(ctx context.Context) error {
 	if err := f.b.m.checkStoreWritable(ctx); err != nil {
 		return err
 	}
-	name := f.b.cfg.Name
-	return f.b.amend(ctx, "copying missing data to "+name, func(next *Membership) { delete(next.Reached, name) })
-}
-
-// amend updates the follower's entries in the membership record. It acquires the commit slot.
-func (f *follower) amend(ctx context.Context, reason string, edit func(next *Membership, is func(name string) bool)) error {
-	return f.b.amend(ctx, reason, func(next *Membership) {
-		edit(next, func(name string) bool { return name == f.b.cfg.Name })
-	})
+	return f.b.updateEntry(ctx, "copying missing data to "+f.b.cfg.Name, func(e *roster.Entry) { e.Reached = 0 })
 }
 
 // through returns how far the follower may be replicated: to the visible tid, or to the cut of its
@@ -204,31 +203,26 @@ func (f *follower) through() (TID, *scheduledPack) {
 	return snap.view.last, nil
 }
 
-// read reads the transactions in (after, through] from a suitable source (see sources) and passes them
+// read reads the transactions in (after, through] from a suitable source (see package logread) and passes them
 // to write in batches. It stops after one batch, or after enough to amortize the seek.
 func (f *follower) read(ctx context.Context, after, through TID, write func([]*spooled) bool) error {
 	v := f.b.m.view.Load()
-	err := f.from.findSources(ctx)
+	err := f.sources.Discover(ctx)
 	if err != nil {
 		return err
 	}
-	source, err := f.from.source()
+	source, err := f.sources.Next()
 	if err != nil {
 		f.session = nil // compare again, with other sources
 		return err
 	}
-	if err := f.from.sources.resume(ctx, source, after); err != nil {
-		return f.sourceFailed(ctx, v, source, err)
-	}
 	var batch []*spooled
 	defer func() { releaseAll(batch) }()
 	room, written := int64(batchBytes), false
-	reading := startScan()
-	for txn, err := range f.from.intactLog(ctx, source, after+1, through) {
+	for txn, err := range f.sources.Log(ctx, source, after, through) {
 		if err != nil {
 			return f.sourceFailed(ctx, v, source, err)
 		}
-		reading.observe()
 		one, err := source.spool(ctx, txn, room)
 		if err != nil {
 			return f.sourceFailed(ctx, v, source, err)
@@ -237,7 +231,7 @@ func (f *follower) read(ctx context.Context, after, through TID, write func([]*s
 		if room -= one.weight; room > 0 && len(batch) < batchTransactions {
 			continue
 		}
-		if !reading.shouldContinue() {
+		if f.sources.HasAmortizedSeek() {
 			break // end the iteration before writing, so that a hung target blocks no source
 		}
 		proceed := write(batch)
@@ -264,7 +258,7 @@ func (f *follower) sourceFailed(ctx context.Context, v *view, source *session, e
 	if readers.IsLocal(err) || ctx.Err() != nil {
 		return errors.Join(err, ctx.Err())
 	}
-	f.from.sources.exclude(source)
+	f.sources.Exclude(source)
 	if failed := f.b.m.sourceFailed(ctx, &v, &iterationError{source, err}); failed != nil {
 		return failed
 	}
@@ -278,7 +272,7 @@ func (f *follower) failed(ctx context.Context, s *session, err error) error {
 	if ctx.Err() != nil {
 		return nil // the follower's role or state has changed, or the mirror is closing
 	}
-	if errtype.Is[*UnavailableError](err) || errtype.Is[*BusyError](err) || readers.IsLocal(err) || errors.Is(err, errSourcesPackedDifferently) {
+	if errtype.Is[*UnavailableError](err) || errtype.Is[*BusyError](err) || readers.IsLocal(err) || errors.Is(err, logread.ErrPackedDifferently) {
 		return f.postpone(ctx, err)
 	}
 	s.replicationFailed(err)
@@ -296,6 +290,121 @@ func (f *follower) postpone(ctx context.Context, err error) error {
 	}
 	f.b.setCause(err)
 	return err
+}
+
+// minFollowerRate is the slowest transfer, in bytes per second, that a follower's write deadline
+// allows for.
+const minFollowerRate = 64 << 10
+
+// A follower that is behind is flushed after this time or this many transactions, and not after each
+// batch, which would wait for its disk and its network (rule N3).
+const (
+	followerFlushDelay        = 2 * time.Second
+	followerFlushTransactions = 1 << 16
+)
+
+// delivery is the writing of one step of replication. A transaction counts as replicated only once it
+// is durable on the follower.
+type delivery struct {
+	f       *follower
+	writer  *guard.Writer
+	end     TID       // the last transaction that was sent
+	pending []sentTxn // those that are not known to be durable
+	began   time.Time
+	flushed time.Time
+	err     error // the follower's first failure; an abandoned call may then still use writer
+}
+
+type sentTxn struct {
+	tid    TID
+	weight int64
+	lost   []compare.BlobID
+}
+
+func (f *follower) newDelivery(to *session) *delivery {
+	now := time.Now()
+	return &delivery{f: f, writer: to.replica.NewWriter(), end: f.last, began: now, flushed: now}
+}
+
+// shouldContinue reports whether further batches should share the next flush.
+func (d *delivery) shouldContinue(through TID) bool {
+	return d.err == nil && d.end < through && len(d.pending) > 0 && time.Since(d.began) < followerFlushDelay
+}
+
+// writeBatch appends the batch to the follower's log, and reports whether that has succeeded.
+func (d *delivery) writeBatch(ctx context.Context, batch []*spooled) bool {
+	d.f.pace.Rate = d.f.b.snapshot().bandwidth
+	for _, one := range batch {
+		if d.err = d.write(ctx, one); d.err != nil {
+			return false
+		}
+		d.end, d.pending = one.meta.TID, append(d.pending, sentTxn{one.meta.TID, one.weight, one.lost})
+		d.recordDurable()
+	}
+	if time.Since(d.flushed) >= followerFlushDelay || len(d.pending) >= followerFlushTransactions {
+		d.flush(ctx)
+	}
+	return d.err == nil
+}
+
+// write appends one transaction, with a deadline that allows for its size and for the bandwidth limit.
+func (d *delivery) write(ctx context.Context, one *spooled) error {
+	f := d.f
+	t := f.b.m.tunables().Timeouts
+	timeout := t.Vote + t.Finish + deadline.TransferTime(one.weight, minFollowerRate) + f.pace.Delay(one.weight)
+	pace := f.pace // a copy, because the call may be abandoned
+	err := d.writer.Append(ctx, timeout, func(ctx context.Context) *Transaction {
+		return &Transaction{Meta: one.meta, Records: one.records(ctx, &pace)}
+	}, d.end)
+	if err == nil {
+		f.pace = pace
+	}
+	return err
+}
+
+// flush makes the pending transactions durable.
+func (d *delivery) flush(ctx context.Context) {
+	if d.err != nil || len(d.pending) == 0 {
+		return
+	}
+	if d.err = d.writer.Flush(ctx, d.f.b.m.tunables().Timeouts.Finish); d.err == nil {
+		d.flushed = time.Now()
+		d.recordDurable()
+	}
+}
+
+// recordDurable advances the follower past the transactions that have become durable.
+func (d *delivery) recordDurable() {
+	n := len(d.pending) - d.writer.Pending()
+	if n == 0 {
+		return
+	}
+	var weight int64
+	durable := d.pending[:n]
+	for _, one := range durable {
+		weight += one.weight
+	}
+	d.f.last, d.pending = d.pending[n-1].tid, d.pending[n:]
+	d.f.b.replicated(d.f.last, int64(n), weight)
+	for _, one := range durable {
+		for _, id := range one.lost { // an earlier check has skipped the follower, which lacked the record
+			d.f.b.m.verifier.SuspectBlob(id)
+		}
+	}
+}
+
+// finish flushes the follower, and returns its first failure.
+func (d *delivery) finish(ctx context.Context) error {
+	if d.flush(ctx); d.err == nil {
+		return nil
+	}
+	if ctx.Err() != nil || isTimeout(d.err) || d.writer.Pending() > 0 {
+		d.f.session = nil // the end of its log is unknown, so it must be compared again
+	}
+	if d.writer.Streams() { // only the end of the session stops what is in flight
+		d.f.b.close()
+	}
+	return d.err
 }
 
 // spooled is a transaction that was read completely before being sent to a follower, so that a slow
@@ -418,11 +527,11 @@ func (m *Mirror) countBytes(t *mirrorTxn) {
 }
 
 // countLag measures the follower's backlog. The result is unknown if that takes too long.
-func (f *follower) countLag(ctx context.Context, r *recovery) lag {
+func (f *follower) countLag(ctx context.Context) lag {
 	m := f.b.m
 	l := lag{transactions: -m.committed.Load(), bytes: -m.committedBytes.Load()}
-	if source, err := r.source(); err == nil {
-		size, complete := source.measure(ctx, r.last+1, m.view.Load().last)
+	if source, err := f.sources.Next(); err == nil {
+		size, complete := source.measure(ctx, f.last+1, m.view.Load().last)
 		l = lag{known: complete, transactions: l.transactions + size.transactions, bytes: l.bytes + size.bytes}
 	}
 	return l
@@ -447,7 +556,7 @@ func (s snapshot) backlog() (transactions, bytes int64) {
 //
 //   - A native follower gets the same garbage set (rule K2). If it missed an earlier pack, or had
 //     not reached the pack time and so receives packed transactions, it is instead aligned once it
-//     has caught up, as in a recovery (recovery_align.go).
+//     has caught up, as in a recovery (package align).
 //   - A non-native follower finds its own garbage, at the same position as the others (rule K3).
 //
 // Until then, the record marks the follower unpacked. A crash loses the position of the cut. A
@@ -512,9 +621,7 @@ func (p *scheduledPack) pack(ctx context.Context, m *Mirror, s *session) (done b
 
 func (f *follower) recordPacked(ctx context.Context) error {
 	f.b.m.damage.packed(f.b.cfg.Name)
-	return f.amend(ctx, f.b.cfg.Name+" packed to match the other backends", func(next *Membership, is func(string) bool) {
-		next.Unpacked = slices.DeleteFunc(next.Unpacked, is)
-	})
+	return f.b.updateEntry(ctx, f.b.cfg.Name+" packed to match the other backends", func(e *roster.Entry) { e.Unpacked = false })
 }
 
 // align makes a follower that has caught up remove what the others removed in a pack that it
@@ -522,30 +629,29 @@ func (f *follower) recordPacked(ctx context.Context) error {
 func (f *follower) align(ctx context.Context, s *session) (more bool, err error) {
 	b := f.b
 	m := b.m
-	record := m.ledger.current()
+	record := m.membership()
 	horizon := record.PackHorizon
-	needed := record.Lock == nil && horizon != f.aligned && slices.Contains(record.Unpacked, b.cfg.Name) && m.packProgress() == nil
-	packed := func(name string) bool { return !slices.Contains(record.Unpacked, name) }
-	if !needed || !native(s) || f.last < horizon || !slices.ContainsFunc(record.InSync, packed) {
+	needed := record.Lock == nil && horizon != f.aligned && record.Backends.Get(b.cfg.Name).Unpacked && m.packProgress() == nil
+	isPacked := func(e roster.Entry) bool { return e.InSync && !e.Unpacked }
+	if !needed || !native(s) || f.last < horizon || !slices.ContainsFunc(record.Backends, isPacked) {
 		return false, nil
 	}
-	r := &recovery{m: m, b: b, target: s, last: f.last}
-	if err := r.findSources(ctx); err != nil {
+	r := b.newRecovery(s, RecoverOptions{}, joinMode{})
+	if err := r.sources.Discover(ctx); err != nil {
 		return false, nil
 	}
-	source, err := r.source()
-	if err != nil || !r.sources.chosen.even {
+	source, err := r.sources.Next()
+	if err != nil || r.sources.AreUnpacked() {
 		return false, nil // the sources are not packed either
 	}
-	keeps, err := f.alignWith(ctx, r, source, horizon)
-	if err != nil {
-		if errtype.Is[*BusyError](err) {
-			return true, nil
-		}
+	aligned, err := f.alignWith(ctx, r, source, horizon)
+	if errtype.Is[*BusyError](err) {
+		return true, nil
+	} else if err != nil {
 		return false, f.failed(ctx, s, fmt.Errorf("compare after pack: %w", err))
 	}
 	f.aligned = horizon
-	if keeps { // it stays marked unpacked until the next pack, or its promotion
+	if aligned.Keeps { // it stays marked unpacked until the next pack, or its promotion
 		m.damage.packed(b.cfg.Name)
 		return true, nil
 	}
@@ -555,31 +661,26 @@ func (f *follower) align(ctx context.Context, s *session) (more bool, err error)
 	return true, nil
 }
 
-// alignWith compares the target of r with a source that was packed to horizon, and packs it to
-// match. keeps reports that it still has garbage.
-func (f *follower) alignWith(ctx context.Context, r *recovery, source *session, horizon TID) (keeps bool, err error) {
-	if r.found.TargetHorizon, err = compare.PackHorizon(ctx, r.target.storage); err != nil {
-		return false, err
-	}
-	if r.found.SourceHorizon, err = compare.PackHorizon(ctx, source.storage); err != nil {
-		return false, err
-	}
-	garbage, gone, err := r.onlyTarget(ctx, source, horizon)
-	if f.b.m.packedSince(horizon) { // a newer pack may have removed objects from the source
-		return false, &BusyError{Op: "compare", Holder: "pack", Since: f.b.m.now()}
-	}
+// alignWith aligns the target of r with a source that was packed to horizon. Unlike a recovery, a follower does
+// not exclude packs meanwhile.
+func (f *follower) alignWith(ctx context.Context, r *recovery, source *session, horizon TID) (aligned align.Result, _ error) {
+	targetHorizon, err := compare.PackHorizon(ctx, r.target.storage)
 	if err != nil {
-		return false, err
+		return aligned, err
 	}
-	if keeps, err = r.mayDrop(ctx, source, garbage, gone, horizon); err != nil {
-		return false, err
-	} else if keeps {
-		garbage = nil
+	sourceHorizon, err := compare.PackHorizon(ctx, source.storage)
+	if err != nil {
+		return aligned, err
 	}
-	if len(garbage) == 0 && r.found.TargetHorizon >= horizon {
-		return keeps, nil
+	a := r.newAlignment(source, f.last, horizon, targetHorizon)
+	surplus, err := a.Compare(ctx)
+	if r.m.packedSince(horizon) { // a newer pack may have removed objects from the source
+		return aligned, &BusyError{Op: "compare", Holder: "pack", Since: r.m.now()}
 	}
-	return keeps, r.packTarget(ctx, true, horizon, garbage)
+	if err == nil {
+		aligned, err = a.Pack(ctx, surplus)
+	}
+	return aligned, r.explainDifference(err, a, sourceHorizon)
 }
 
 // hasNonNativeFollower reports whether an open asynchronous backend collects its own garbage.

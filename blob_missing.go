@@ -13,6 +13,8 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/guard"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
+	"github.com/zeoraid/raidstorage/internal/mirror/roster"
 	"github.com/zeoraid/raidstorage/internal/mirror/verify"
 )
 
@@ -159,9 +161,9 @@ func (s *session) othersHaveBlob(ctx context.Context, purpose guard.Purpose, r R
 }
 
 // restoreBlobs restores the blobs that the target has lost, if its storage is a Mender. Otherwise
-// they stay missing there, and are read from the other backends.
-func (r *recovery) restoreBlobs(ctx context.Context) error {
-	m, lost := r.m, r.found.LostBlobs
+// they stay missing there, and are read from the other backends. In both cases it clears fork.LostBlobs.
+func (r *recovery) restoreBlobs(ctx context.Context, fork *compare.Fork) error {
+	m, lost := r.m, fork.LostBlobs
 	if len(lost) == 0 {
 		return nil
 	}
@@ -170,7 +172,7 @@ func (r *recovery) restoreBlobs(ctx context.Context) error {
 		for _, b := range lost {
 			m.verifier.SuspectBlob(b)
 		}
-		r.found.LostBlobs = nil
+		fork.LostBlobs = nil
 		m.cfg.Logger.Warn("backend is missing blobs and its storage cannot restore them; other backends may have them",
 			"backend", r.b.cfg.Name, "count", len(lost), "oid", lost[0].OID, "tid", lost[0].TID)
 		return nil
@@ -194,7 +196,7 @@ func (r *recovery) restoreBlobs(ctx context.Context) error {
 			count++
 		}
 	}
-	r.found.LostBlobs = nil
+	fork.LostBlobs = nil
 	m.cfg.Logger.Info("restored missing blobs", "backend", r.b.cfg.Name, "count", count, "lost_everywhere", len(lost)-count)
 	return nil
 }
@@ -204,7 +206,7 @@ func (r *recovery) restoreBlobs(ctx context.Context) error {
 // membership store.
 func (m *Mirror) noteUnreadBlob(id compare.BlobID) {
 	m.verifier.SuspectBlob(id)
-	if m.ledger.current().LostBlobs != nil || m.packing.Load() || !m.losingBlob.CompareAndSwap(false, true) {
+	if m.membership().LostBlobs != nil || m.packing.Load() || !m.losingBlob.CompareAndSwap(false, true) {
 		return
 	}
 	m.run(func() {
@@ -239,7 +241,7 @@ func (l *ledger) setLost(ctx context.Context, edit func(old *verify.BlobList) *v
 		return err
 	}
 	defer m.pipeline.unlock()
-	old := l.current().LostBlobs.internal()
+	old := m.membership().LostBlobs.internal()
 	lost := edit(old)
 	if lost.Equal(old) {
 		return nil
@@ -248,17 +250,15 @@ func (l *ledger) setLost(ctx context.Context, edit func(old *verify.BlobList) *v
 	if lost != nil {
 		reason = lost.String()
 	}
-	next := l.current().next(m.now(), reason)
-	next.LostBlobs = publicLostBlobs(lost)
 	defer m.updateBlobWarning()
-	return l.set(context.WithoutCancel(ctx), next)
+	return l.update(ctx, reason, func(next *membership) { next.LostBlobs = publicLostBlobs(lost) })
 }
 
 // updateBlobWarning raises, updates or clears WarningBlobsMissing.
 func (m *Mirror) updateBlobWarning() {
 	m.blobWarningMu.Lock()
 	defer m.blobWarningMu.Unlock()
-	all := m.ledger.current().LostBlobs.internal().Union(m.verifier.PartialBlobs())
+	all := m.membership().LostBlobs.internal().Union(m.verifier.PartialBlobs())
 	if all == nil || len(all.First) == 0 {
 		m.ClearWarning(WarningBlobsMissing, "")
 		return
@@ -282,90 +282,25 @@ func (m *Mirror) updateBlobWarning() {
 // blobDirReplaced is the reason for excluding a backend whose log is complete.
 const blobDirReplaced = "blob directory is new or was replaced; check that its disk is mounted"
 
-// partialBlobs is the recorded location of a backend that is in sync although it lacks blobs,
-// because it was forced or there was no better one. No directory has this id, so its blobs are
-// restored once another backend has them, even if the old disk returns.
-const partialBlobs = "some blobs are elsewhere"
-
-// lacksBlobs reports whether the blob location of b differs from the one in record. If none is
-// recorded, a location that is already in use is trusted.
-func (b *backend) lacksBlobs(record *Membership) bool {
-	return b.snapshot().lacksBlobs(record)
-}
-
-func (s snapshot) lacksBlobs(record *Membership) bool {
-	known := record.BlobPlaces[s.name]
-	missedBlobs := known == "" && s.blobs.Missed
-	hasMoved := known != "" && known != s.blobs.ID
-	return s.blobs.ID != "" && (missedBlobs || hasMoved)
-}
-
 // lacksBlobsOf reports whether the formerly in-sync backend b lacks blobs that one of others has. A
 // lack that was already recorded does not count.
 func (b *backend) lacksBlobsOf(others []tail) bool {
-	return b.m.ledger.current().BlobPlaces[b.cfg.Name] != partialBlobs && b.lacksBlobs(b.m.ledger.current()) && slices.ContainsFunc(others, func(t tail) bool {
-		return t.voter.session.b != b && !t.voter.session.b.lacksBlobs(b.m.ledger.current())
+	return b.entry().BlobPlace != roster.PartialBlobs && b.missesBlobs() && slices.ContainsFunc(others, func(t tail) bool {
+		return t.voter.session.b != b && !t.voter.session.b.missesBlobs()
 	})
 }
 
-// needsFullComparison reports whether the backend's entire log must be compared before it is used.
-func (s snapshot) needsFullComparison() bool {
-	record := s.record
-	// Up to version 0.6.0, other hosts reported no location, and their upgrade must not cost a comparison. A fill
-	// marks such a backend instead; see unannounced.
-	isRemote := s.session != nil && s.session.remote != nil
-	unknown := s.blobs.ID != "" && record.BlobPlaces[s.name] == "" && !isRemote // an earlier open may have made the place look used
-	return slices.Contains(record.Damaged, s.name) || slices.Contains(record.New, s.name) || unknown || s.lacksBlobs(record)
-}
-
-// keepBlobPlace records the current blob location of b as complete.
-func (b *backend) keepBlobPlace(next *Membership) {
-	next.setBlobPlace(b.cfg.Name, b.snapshot().blobs.ID)
-}
-
-// recordBlobPlaces records the blob locations of the open in-sync backends, except those already
-// changed in next.
-func (l *ledger) recordBlobPlaces(next *Membership) {
-	all := l.m.snapshots()
-	used := slices.ContainsFunc(all, func(s snapshot) bool { return s.blobs.Used })
-	for _, s := range all {
-		known := s.record.BlobPlaces[s.name]
-		switch {
-		case s.session == nil || !slices.Contains(next.InSync, s.name) || next.BlobPlaces[s.name] != known:
-		case s.lacksBlobs(next) && (known != "" || used): // otherwise there may never have been blobs
-			next.setBlobPlace(s.name, partialBlobs)
-		default:
-			next.setBlobPlace(s.name, s.blobs.ID)
-		}
-	}
-}
-
-// setBlobPlace sets or, if id is empty, deletes a location. Records share the map, so it is copied
-// on write.
-func (m *Membership) setBlobPlace(name, id string) {
-	if m.BlobPlaces[name] == id {
-		return
-	}
-	places := maps.Clone(m.BlobPlaces)
-	if places == nil {
-		places = make(map[string]string)
-	}
-	if places[name] = id; id == "" {
-		delete(places, name)
-	}
-	m.BlobPlaces = places
-}
-
-// backendsMissingBlobs returns the in-sync backends marked partialBlobs, with their current
+// backendsMissingBlobs returns the in-sync backends that are recorded with partial blobs, with their current
 // locations, provided that another in-sync backend has all blobs.
 func (m *Mirror) backendsMissingBlobs() map[string]string {
-	record := m.ledger.current()
-	if !slices.ContainsFunc(record.InSync, func(name string) bool { place := record.BlobPlaces[name]; return place != "" && place != partialBlobs }) {
+	backends := m.membership().Backends
+	hasAll := func(e roster.Entry) bool { return e.InSync && e.BlobPlace != "" && e.BlobPlace != roster.PartialBlobs }
+	if !slices.ContainsFunc(backends, hasAll) {
 		return nil
 	}
 	lacking := make(map[string]string)
 	for _, s := range m.snapshots() {
-		if record.BlobPlaces[s.name] == partialBlobs && slices.Contains(record.InSync, s.name) {
+		if e := backends.Get(s.name); e.InSync && e.BlobPlace == roster.PartialBlobs {
 			lacking[s.name] = s.blobs.ID
 		}
 	}
@@ -380,16 +315,21 @@ func (m *Mirror) recordBlobsRestored(compared []string, lacked map[string]string
 		return
 	}
 	defer m.pipeline.unlock()
-	next := m.ledger.current().next(m.now(), "missing blobs restored")
-	changes := false
-	for name, place := range m.backendsMissingBlobs() {
-		if lacked[name] == place && slices.Contains(compared, name) {
-			next.setBlobPlace(name, place)
+	restored := m.backendsMissingBlobs()
+	maps.DeleteFunc(restored, func(name, place string) bool { return lacked[name] != place || !slices.Contains(compared, name) })
+	if len(restored) == 0 {
+		return
+	}
+	_ = m.ledger.update(m.ctx, "missing blobs restored", func(next *membership) { // resolve handles a failure
+		for name, place := range restored {
+			next.Backends.Edit(name).BlobPlace = place
 			next.Reason += " on " + name
-			changes = true
 		}
-	}
-	if changes {
-		_ = m.ledger.set(m.ctx, next) // resolve handles a failure
-	}
+	})
 }
+
+func (s *session) sumBlob(ctx context.Context, id compare.BlobID) (BlobSum, error) { // FORWARDER
+	return logcopy.SumBlob(ctx, s.storage, id)
+}
+
+func isFaultOfBlob(err error) bool { return logcopy.IsFaultOfBlob(err) } // FORWARDER

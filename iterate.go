@@ -4,14 +4,23 @@ import (
 	"context"
 	"errors"
 	"iter"
-	"reflect"
+	"log/slog"
 	"slices"
 
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
+	"github.com/zeoraid/raidstorage/internal/format/checksum"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/guard"
+	"github.com/zeoraid/raidstorage/internal/mirror/logread"
 )
+
+// The mirror reads its log with failover in three ways, which differ in what a failure may cost:
+//
+//	Iterate          for clients. A backend that fails is degraded, and any other continues, even within a transaction.
+//	IterateVerified  for backups and packs across databases. It never degrades a backend, and yields no damage.
+//	logread.Reader   for resyncs and followers. It switches only to a backend that was packed alike, and
+//	                 bridges damage with the archives.
 
 // Iterate implements [Storage]. It yields transactions up to the last acknowledged one. If a
 // backend fails during the iteration, another backend continues from the same position.
@@ -59,7 +68,7 @@ func (m *Mirror) iterateOne(ctx context.Context, v *view, from, through TID, res
 	st := s.serving(len(v.sessions) == 1)
 	next = from
 	if resumes {
-		if err := locate(ctx, st, from-1); err != nil {
+		if err := logread.Locate(ctx, st, from-1); err != nil {
 			return next, &iterationError{s, err}
 		}
 	}
@@ -76,7 +85,7 @@ func (m *Mirror) iterateOne(ctx context.Context, v *view, from, through TID, res
 		if compare.IsDamaged(txn) {
 			s.noteMarked(txn.TID)
 			others := slices.DeleteFunc(slices.Clone(v.sessions), func(other *session) bool { return other == s })
-			for other, intact := range intactOn(ctx, others, txn) {
+			for other, intact := range logread.IntactOn(ctx, others, txn) {
 				return emit(other, intact)
 			}
 		}
@@ -94,33 +103,18 @@ func (m *Mirror) iterateOne(ctx context.Context, v *view, from, through TID, res
 	return next, nil
 }
 
-// locate prepares s to continue after the transaction tid, which was read elsewhere. A file that has
-// yet to check the order of its tids does not find one that is ahead of its neighbours, and would skip
-// all that follow it with lower tids. Reading the log up to tid shows it the true position.
-func locate(ctx context.Context, s *guard.Storage, tid TID) error {
-	if tid == 0 || !s.Supports(reflect.TypeFor[GarbageFinder]()) {
-		return nil
-	}
-	if found, _, err := compare.FirstFrom(ctx, s, tid, tid); found == tid || err != nil {
-		return err
-	}
-	for _, err := range s.Iterate(loadhint.HeadersOnly(ctx), 0, tid) {
-		if err != nil {
-			return err
-		}
-	}
-	return nil
-}
+// noteMarked reports that s has yielded transaction tid with the damage mark.
+func (s *session) noteMarked(tid TID) { s.noteDamage(tid, logread.Marked(s.storage, tid)) }
 
 // nearest returns the index of the session to use for a long sequence of reads.
 func (m *Mirror) nearest(v *view) int {
 	if i := slices.IndexFunc(v.sessions, func(s *session) bool { return s.b.cfg.Near }); i >= 0 {
-		if m.ledger.current().uneven() {
+		if m.membership().uneven() {
 			return i
 		}
 		return v.unstalled(i, guard.OpIterate)
 	}
-	if m.ledger.current().uneven() { // successive iterations must not see a pack come and go (rule E7)
+	if m.membership().uneven() { // successive iterations must not see a pack come and go (rule E7)
 		return 0
 	}
 	return m.firstReader(v, guard.OpIterate)
@@ -444,3 +438,55 @@ func verifiedRecords(ctx context.Context, v *view, s *session, txn *Transaction)
 		}
 	}
 }
+
+// Salvage implements health.Salvager.
+func (h healthMonitor) Salvage(ctx context.Context, from, through TID) iter.Seq2[*Transaction, error] {
+	return func(yield func(*Transaction, error) bool) {
+		v := h.m.view.Load()
+		ctx, through := checksum.Salvaging(ctx), min(through, v.last)
+		var readable *session
+		for _, s := range v.sessions {
+			for txn, err := range s.storage.Iterate(ctx, from, through) {
+				if err == nil && compare.IsDamaged(txn) {
+					readable = s
+				} else if !logread.IsUnreadable(err) { // it may have the transaction intact
+					return
+				}
+				break
+			}
+		}
+		if readable == nil {
+			return
+		}
+		for txn, err := range readable.storage.Iterate(ctx, from, through) {
+			if err == nil {
+				yield(&Transaction{Meta: txn.Meta, Size: txn.Size, Records: verifiedRecords(ctx, v, readable, txn)}, nil)
+			}
+			return
+		}
+	}
+}
+
+// logSources implements logread.Mirror.
+type logSources struct{ m *Mirror }
+
+func (l logSources) Serving() []*session                       { return l.m.view.Load().sessions }
+func (l logSources) LastTID() TID                              { return l.m.view.Load().last }
+func (l logSources) PackHorizon() TID                          { return l.m.membership().PackHorizon }
+func (l logSources) Logger() *slog.Logger                      { return l.m.cfg.Logger }
+func (l logSources) NoteDamage(s *session, tid TID, err error) { s.noteDamage(tid, err) }
+
+func (l logSources) Traits(s *session) logread.Traits {
+	e := s.b.entry()
+	return logread.Traits{Near: s.b.cfg.Near, Unpacked: e.Unpacked, Unverified: e.Unverified}
+}
+
+func (l logSources) Archived(ctx context.Context, from, through TID) (*compare.Version, string, error) {
+	return l.m.verifier.BestArchived(ctx, from, through, l.m.readTimeout())
+}
+
+func (l logSources) Probe(ctx context.Context, s *session) {
+	_, _ = onWorker(ctx, l.m, "read", s, s.storage.LastTID)
+}
+
+func isUnreadable(err error) bool { return logread.IsUnreadable(err) } // FORWARDER

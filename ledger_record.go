@@ -59,11 +59,9 @@ func (m *membership) hasGivenUp() bool {
 	return m.GivenUp != nil && m.GivenUp.After != m.GivenUp.Through
 }
 
-// rewound reports whether a log that ends at end, and is packed up to horizon, is an older
-// state of one that had reached a transaction. An empty log is a new disk. A pack outside the
-// mirror may have dropped the last transactions as garbage.
+// rewound is [roster.IsRewound] for this mirror's pack time.
 func (m *membership) rewound(end, horizon, reached TID) bool {
-	return end > 0 && end < reached && (horizon < end || horizon <= m.PackHorizon)
+	return roster.IsRewound(end, horizon, m.PackHorizon, reached)
 }
 
 // recordExternalPack records that a backend was packed outside the mirror. All backends count as

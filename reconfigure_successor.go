@@ -8,6 +8,8 @@ import (
 	"slices"
 	"sync/atomic"
 	"time"
+
+	"github.com/zeoraid/raidstorage/internal/mirror/roster"
 )
 
 // successor is a new storage that is being resynced to replace a healthy backend. That may take
@@ -30,9 +32,7 @@ type successor struct {
 	slot       chan struct{} // a mutex, held during a resync
 	done       chan struct{} // closed, with Mirror.mu held, when the replacement completes or is abandoned
 	err        error         // why it was abandoned; valid once done is closed
-	compared   bool          // the full comparison is complete; guarded by slot
-	unverified bool          // as in recovery; guarded by slot
-	marked     bool          // likewise
+	history    fillHistory   // guarded by slot
 	inPlace    bool          // abandoned for a replacement in place; valid once done is closed
 }
 
@@ -130,15 +130,15 @@ func (s *successor) resyncOnce(ctx context.Context, opts RecoverOptions, by init
 	defer cancel()
 	defer context.AfterFunc(m.ctx, cancel)()
 	var gaveWay atomic.Bool
-	shared, err := m.exclusion.share(ctx, "recover "+name, operation{what: "recovery of " + name, of: s.fresh, yieldToChange: func() {
+	release, err := m.exclusion.BeginReplacement(ctx, name, opts.NoWait, func() {
 		gaveWay.Store(true)
 		cancel()
-	}}, opts.NoWait)
+	})
 	if err != nil {
 		s.resyncFailed(err)
 		return false, err
 	}
-	defer m.exclusion.leave(shared)
+	defer release()
 	if !s.startResync(cancel) { // the change that it waited for has superseded it
 		return true, s.err
 	}
@@ -152,18 +152,12 @@ func (s *successor) resyncOnce(ctx context.Context, opts RecoverOptions, by init
 	if err != nil {
 		return false, err
 	}
-	opts.Full = opts.Full || !s.compared
-	r := &recovery{m: m, b: s.fresh, target: target, opts: opts, unverified: s.unverified, marked: s.marked}
-	r.as.place = func(ctx context.Context, last TID) error { return s.takePlace(ctx, r, last) }
 	if held := target.hold(); held != nil && !by.liftsHold() {
 		err = s.fresh.explainHold(held)
 	} else {
-		err = r.run(ctx)
+		err = s.fresh.fillSuccessor(ctx, target, opts, &s.history, s.takePlace)
 	}
 	if err != nil {
-		// Unless it still lacks blobs, do not compare it again: only this process writes to it.
-		s.compared = s.compared || r.last != 0 && len(r.found.LostBlobs) == 0
-		s.unverified, s.marked = r.unverified, r.marked
 		s.fresh.detach(true)
 		err = errors.Join(err, target.close())
 	}
@@ -171,7 +165,7 @@ func (s *successor) resyncOnce(ctx context.Context, opts RecoverOptions, by init
 }
 
 // takePlace swaps in the new storage, which equals the old one. The caller holds the commit slot.
-func (s *successor) takePlace(ctx context.Context, r *recovery, last TID) error {
+func (s *successor) takePlace(ctx context.Context, a arrival) error {
 	m := s.fresh.m
 	name := s.old.cfg.Name
 	backends := slices.Clone(m.backends)
@@ -179,37 +173,22 @@ func (s *successor) takePlace(ctx context.Context, r *recovery, last TID) error 
 	switch {
 	case i < 0 || s.old.snapshot().state == StateDisabled:
 		return &InvalidError{Op: "replace", Reason: fmt.Sprintf("backend %s was disabled or removed during the operation", name)}
-	case r.target.dead.Load():
+	case a.target.dead.Load():
 		return fmt.Errorf("replacement storage failed during the resync")
 	}
 	backends[i] = s.fresh
-	next := m.ledger.current().next(m.now(), "replacement storage of "+name+" is in sync and active")
-	for _, list := range []*[]string{&next.Unpacked, &next.Damaged, &next.New, &next.Uncompared} {
-		*list = slices.DeleteFunc(*list, func(n string) bool { return n == name })
-	}
-	next.forgetInGeneration(func(n string) bool { return n == name })
-	next.setUnverified(name, r.unverified)
-	if r.marked {
-		next.recordMark(name, !r.reread)
-	}
-	if r.staysUnpacked() {
-		next.Unpacked = append(next.Unpacked, name)
-	}
-	if !slices.Contains(next.InSync, name) {
-		next.InSync = append(next.InSync, name)
-	}
-	next.PackHorizon = max(next.PackHorizon, r.found.TargetHorizon)
-	if r.collected {
-		next.recordExternalPack(r.found.TargetHorizon)
-	}
-	next.setMembers(backends, nil)
-	s.fresh.keepBlobPlace(&next)
-	next.setPlacement(name, r.target.placement)
-	if err := m.ledger.change(ctx, next); err != nil {
+	err := m.ledger.updateOrRevert(ctx, "replacement storage of "+name+" is in sync and active", func(next *membership) {
+		e := next.Backends.Edit(name)
+		e.Provenance = roster.Provenance{Unverified: a.unverified, Imported: a.marked, Unconfirmed: a.marked && !a.reread}
+		e.Placement = a.target.placement.Notable()
+		a.record(next)
+		next.Backends.Reconcile(membersOf(backends, nil))
+	})
+	if err != nil {
 		return err
 	}
 	s.fresh.updateUnverifiedWarning()
-	s.swap(backends, last)
+	s.swap(backends, a.last)
 	m.run(s.old.closeAfterExit(m))
 	m.run(s.fresh.supervised(m))
 	return nil

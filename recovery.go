@@ -1,37 +1,44 @@
 package raidstorage
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"sync"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
-	"github.com/zeoraid/raidstorage/internal/base/progress"
+	"github.com/zeoraid/raidstorage/internal/mirror/align"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/guard"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/limits"
-	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
+	"github.com/zeoraid/raidstorage/internal/mirror/logread"
+	"github.com/zeoraid/raidstorage/internal/mirror/roster"
+	"github.com/zeoraid/raidstorage/internal/mirror/verify"
 )
 
 // A recovery (resync) brings one backend, the target, up to date while commits continue (rules
-// V1-V8 and F1):
+// V1-V8 and F1). Each phase has a type, and hands its result to the next (recovery.attempt):
 //
-//	compare  Find the last transaction that the target shares with the in-sync backends, by
-//	         content. Roll back what follows it, or reject the target (recovery_align.go).
-//	         After a restore, replace the blobs that differ (recovery_blobs.go).
-//	copy     Append the missing transactions verbatim, each on condition that the target still
-//	         ends at its predecessor. Repeat as the log grows (recovery_copy.go). Between
-//	         files, most of them are first copied as bytes (recovery_bytes.go). A source
-//	         without sums confirms those after the join (recovery_confirm.go).
-//	align    If the target was packed differently, pack it to match, or reject it
-//	         (recovery_align.go).
-//	join     Holding the commit slot, copy the last few transactions unless that takes too
-//	         long, compare the tails by content, update the membership record, and serve.
+//	comparison  Find the last transaction that the target shares with the in-sync backends, by
+//	            content. Roll back what follows it, or reject the target, as roster.Judge decides.
+//	            After a restore, replace the blobs that differ (recovery_compare.go). The result is
+//	            a compare.Fork.
+//	copier      Append the missing transactions verbatim, each on condition that the target still
+//	            ends at its predecessor. Repeat as the log grows. Between files, most of them are
+//	            first copied as bytes (recovery_copy.go). A source without sums confirms those after
+//	            the join (recovery_confirm.go).
+//	alignment   If the target was packed differently, pack it to match, or reject it (package
+//	            align). The result is an align.Result.
+//	joiner      Holding the commit slot, copy the last few transactions unless that takes too
+//	            long, and compare the tails by content. The result is an arrival, with which the
+//	            target enters the membership record and serves.
+//
+// All phases take their sources from package logread. recovery_request.go has the ways to ask for a
+// recovery, and to follow its progress.
 //
 // Invariants: only acknowledged transactions are copied, and the record is written before anything
 // relies on the target.
@@ -39,92 +46,47 @@ import (
 // Crash points: during the copy, the target holds a prefix of the log, and the next recovery
 // resumes from there. Once the record is written, the target holds every acknowledged transaction.
 
-// RecoverOptions configures the resync of a backend by [Mirror.RecoverWith].
-type RecoverOptions struct {
-	// Full compares the entire history, instead of searching backward for the last common
-	// transaction.
-	Full bool
-	// Rollback truncates the transactions that only the target backend holds, and saves them
-	// next to its storage, which must be a [storage.Truncater]. Without Rollback, the resync of such
-	// a backend fails with a [*DivergedError]. If truncation is not enough, for example
-	// because the target was packed further than the other backends, its entire log is saved
-	// in the same way and copied again.
-	Rollback bool
-	// NoWait makes the resync fail with a [*BusyError] instead of interrupting a pack or waiting
-	// for it.
-	NoWait bool
+// recovery holds what all phases and attempts of one recovery share.
+type recovery struct {
+	m       *Mirror
+	b       *backend
+	target  *session
+	opts    RecoverOptions
+	as      joinMode
+	sources *logread.Reader[*session]
+
+	// What earlier attempts have learned:
+	overruled bool // a forced start has discarded the target's log
+	refill    refillState
+	doubts    doubts
 }
 
-// Recover resyncs a backend: it opens the backend, compares its log, copies the missing
-// transactions and adds it to the in-sync set. It returns when the resync is complete, or
-// immediately if the backend is already in sync. If ctx is done, the resync stops, and the
-// next resync resumes from that point.
-//
-// A disabled backend is re-enabled as soon as it responds. Recover also clears the warning
-// that the backend was found with an older state and overwritten. Unlike an automatic resync, it
-// fills a file backend that has a restore beside it, or whose disk is no longer mounted.
-//
-// Recover returns a [*DivergedError] if the backend's log has diverged, an [*InvalidError]
-// for an unknown name, or an error from a backend.
-func (m *Mirror) Recover(ctx context.Context, name string) error {
-	return m.RecoverWith(ctx, name, RecoverOptions{})
+// refillState tracks the full resync of a target, which a recovery requests at most once.
+type refillState int
+
+const (
+	refillNotNeeded refillState = iota
+	refillDue                   // the target holds other objects than the sources, and copying cannot fix that
+	refillBegun                 // its whole log was set aside
+)
+
+// doubts is what a recovery has left unproven about the data of its target.
+type doubts struct {
+	unverified bool // it may have blobs of an earlier generation
+	marked     bool // it has received bytes without sums; see markTarget
+	reread     bool // a second read has confirmed those; see confirmSuccessor
 }
 
-// RecoverWith is like [Mirror.Recover], but takes options.
-func (m *Mirror) RecoverWith(ctx context.Context, name string, opts RecoverOptions) error {
-	acknowledged := m.acknowledgeOverwritten(ctx, name)
-	return cmp.Or(m.requestRecovery(ctx, recoverRequest{op: "recover", opts: opts}, name), acknowledged)
+// joinMode describes how a target joins. The zero value is for a full backend that returns.
+type joinMode struct {
+	promotes bool     // the target becomes a full backend
+	instead  *backend // the failed backend that becomes a spare in exchange, or nil
+	// place, if not nil, replaces the normal way of joining. A successor uses it.
+	place func(context.Context, arrival) error
 }
 
-// requestRecovery has the named backend's supervisor carry out r, and waits for the result.
-func (m *Mirror) requestRecovery(ctx context.Context, r recoverRequest, name string) error {
-	b := m.backendNamed(name)
-	if b == nil {
-		return &InvalidError{Op: r.op, Reason: fmt.Sprintf("unknown backend %q", name)}
-	}
-	for {
-		err := m.recoverBackend(ctx, r, b)
-		if err == nil || !b.hasLeft() || r.opts.Rollback { // a rollback was meant for that storage alone
-			return err
-		}
-		if b = m.backendNamed(name); b == nil { // otherwise it was replaced, and the request is for the name
-			return err
-		}
-	}
-}
-
-func (m *Mirror) recoverBackend(ctx context.Context, r recoverRequest, b *backend) error {
-	snap := b.snapshot()
-	r.disabled, r.by = snap.disabled, r.initiator(snap.role.Actual)
-	if next := snap.successor; next != nil && !r.promote { // recover the replacement storage instead
-		if !snap.mayServe() {
-			if err := next.replaceInPlace(ctx, r.opts.NoWait); err != nil {
-				return err
-			}
-		}
-		return next.resync(ctx, r.opts, r.by)
-	}
-	for {
-		err := b.requestRecovery(ctx, r)
-		if !errtype.Is[*BusyError](err) || r.opts.NoWait {
-			return err
-		}
-		// Wait here, so that the supervisor stays free for other work.
-		if err := m.exclusion.AwaitRecovery(ctx, b.cfg.Name, b.snapshot().role.Actual == RoleFull); err != nil {
-			return err
-		}
-	}
-}
-
-// Recoveries returns the progress of all running resyncs.
-func (m *Mirror) Recoveries() []RecoveryProgress {
-	var all []RecoveryProgress
-	for _, b := range m.Status().Backends {
-		if b.Recovery != nil {
-			all = append(all, *b.Recovery)
-		}
-	}
-	return all
+func (b *backend) newRecovery(target *session, opts RecoverOptions, as joinMode) *recovery {
+	return &recovery{m: b.m, b: b, target: target, opts: opts, as: as, sources: logread.New(logSources{b.m}, b.cfg.Name)}
 }
 
 // recover runs one recovery of b, on its supervisor. A disabled backend must go through readmit
@@ -157,13 +119,14 @@ func (b *backend) recover(ctx context.Context, opts RecoverOptions, as joinMode,
 	if err != nil {
 		return err
 	}
-	opts.Full = opts.Full || snap.needsFullComparison() || opts.Rollback && len(m.damage.tids()) > 0
+	opts.Full = snap.needsFullComparison(opts)
 	m.exclusion.Preempt()
-	r := &recovery{m: m, b: b, target: s, opts: opts, as: as}
-	if err = r.run(ctx); r.confirmed() {
+	r := b.newRecovery(s, opts, as)
+	copied, err := r.run(ctx)
+	if r.confirmed() {
 		err = nil
 	}
-	if diverged := errtype.Is[*DivergedError](err); diverged || err != nil && r.compared {
+	if diverged := errtype.Is[*DivergedError](err); diverged || err != nil && copied.from != nil {
 		s.recordLogEnd(ctx, diverged)
 	}
 	b.endRecovery(err)
@@ -175,215 +138,127 @@ func (b *backend) recover(ctx context.Context, opts RecoverOptions, as joinMode,
 	return err
 }
 
-// recovery is the state of one recovery.
-type recovery struct {
-	m         *Mirror
-	b         *backend
-	target    *session
-	opts      RecoverOptions
-	last      TID // the end of the target's log
-	lastEvent time.Time
-	sources   sources
-	as        joinMode
-	writer    guard.Held[*logcopy.Writer] // none until the first copy
-
-	reread      bool             // see confirmSuccessor
-	marked      bool             // see markTarget
-	unconfirmed *unconfirmedCopy // nil unless bytes without sums were copied
-
-	late bool // an attempt to join took too long
-
-	overruled  bool // a forced start has discarded the target's log
-	differed   bool // the target holds other objects than the sources, and copying cannot fix that
-	flawed     bool // see checkFlaws
-	rewritten  bool // another program has rewritten the target
-	unverified bool // the target may have blobs of an earlier generation
-	resynced   bool // the target's whole log was set aside
-
-	compared bool         // the target was compared and has not diverged
-	found    compare.Fork // the result of that comparison
-	// collected is set if the target has removed garbage that the source still has.
-	collected bool
-	empty     bool // the target had no transactions
-	uneven    bool // the target's object count differs from a source's
-	aligned   bool // align has made its objects match, except for garbage if unpacked is set
-	unpacked  bool
+// fillHistory is what one attempt to fill a successor passes on to the next.
+type fillHistory struct {
+	compared bool // the full comparison is complete
+	doubts   doubts
 }
 
-// run performs the recovery. It starts over when it must switch to differently packed sources, or a source
-// fails, which terminates because each switch loses a source. It starts over once more if a full resync
-// turns out to be needed.
-func (r *recovery) run(ctx context.Context) error {
-	if r.m.ledger.unstored.Load() { // the stored record may still list the target
-		if err := r.m.resolveInDoubt(ctx); err != nil {
-			return err
+// fillSuccessor recovers target, which is no member of the mirror yet, and calls place with the commit slot held.
+func (b *backend) fillSuccessor(ctx context.Context, target *session, opts RecoverOptions, earlier *fillHistory, place func(context.Context, arrival) error) error {
+	opts.Full = opts.Full || !earlier.compared
+	r := b.newRecovery(target, opts, joinMode{place: place})
+	r.doubts = earlier.doubts
+	copied, err := r.run(ctx)
+	if err != nil {
+		// Unless it still lacks blobs, do not compare it again: only this process writes to it.
+		earlier.compared = earlier.compared || copied.last != 0 && len(copied.from.LostBlobs) == 0
+		earlier.doubts = doubts{unverified: r.doubts.unverified, marked: r.doubts.marked}
+	}
+	return err
+}
+
+// run performs the recovery, and returns how far the copy has come. It starts over when it must switch to
+// differently packed sources, or a source fails, which terminates because each switch loses a source. It starts over
+// once more if a full resync turns out to be needed.
+func (r *recovery) run(ctx context.Context) (*copier, error) {
+	m, name := r.m, r.b.cfg.Name
+	c := &copier{recovery: r}
+	if m.ledger.unstored.Load() { // the stored record may still list the target
+		if err := m.resolveInDoubt(ctx); err != nil {
+			return c, err
 		}
 	}
 	for {
-		err := r.runFrom(ctx)
-		r.m.throttle.Stops(r.b.cfg.Name)
+		err := r.attempt(ctx, c)
+		m.throttle.Stops(name)
 		switch {
-		case errors.Is(err, errSourcesPackedDifferently):
-			r.m.cfg.Logger.Warn("resyncing from a backend that was packed at a different time", "backend", r.b.cfg.Name, "tid", r.last)
-		case errtype.Is[*DifferenceError](err) && r.mayResync() && !r.differed && !r.resynced:
-			r.m.cfg.Logger.Warn("backend needs a full resync", "backend", r.b.cfg.Name, "err", err)
-			r.differed = true
-		case errors.Is(err, errSourcesUnverified), r.avoidFailedSource(ctx, err):
-			r.m.cfg.Logger.Warn("resyncing from another backend", "backend", r.b.cfg.Name, "err", err)
+		case errors.Is(err, logread.ErrPackedDifferently):
+			m.cfg.Logger.Warn("resyncing from a backend that was packed at a different time", "backend", name, "tid", c.last)
+		case errtype.Is[*DifferenceError](err) && r.refill == refillNotNeeded && r.request().MayResync(r.target.truncates()):
+			m.cfg.Logger.Warn("backend needs a full resync", "backend", name, "err", err)
+			r.refill = refillDue
+		case errors.Is(err, logread.ErrUnverified), r.mayBeFaultOfSource(ctx, err) && r.sources.Avoid(err):
+			m.cfg.Logger.Warn("resyncing from another backend", "backend", name, "err", err)
 		default:
-			return err
+			return c, err
 		}
-		r.sources.chosen, r.uneven, r.aligned, r.unpacked = nil, false, false, false
+		r.sources.StartOver()
 	}
 }
+
+func (r *recovery) mayBeFaultOfSource(ctx context.Context, err error) bool {
+	return guard.IsFailure(ctx, err) && !r.target.dead.Load() && !errtype.Is[*deadline.AbandonedError](err)
+}
+
+// attempt performs the recovery from sources that were packed alike.
+func (r *recovery) attempt(ctx context.Context, c *copier) error {
+	if err := r.sources.Discover(ctx); err != nil {
+		return err
+	}
+	fork, err := r.compare(ctx)
+	if err != nil {
+		return err
+	}
+	c.startAt(fork)
+	if err := c.copyBytes(ctx); err != nil {
+		return err
+	}
+	if direct := heal.Direct(ctx); !c.confirmSuccessor(direct) {
+		r.opts.Full = true
+		if fork, err = r.compare(direct); err != nil {
+			return err
+		}
+		c.startAt(fork)
+	}
+	j := &joiner{copier: c}
+	for {
+		n, err := c.catchUp(ctx)
+		joined := false
+		switch {
+		case err != nil, n > limits.JoinLag:
+		case j.mustAlign():
+			j.aligned, err = c.align(ctx)
+		default:
+			joined, err = j.join(ctx, n > 0)
+		}
+		if joined && err == nil {
+			r.m.logLostCapabilities()
+		}
+		if joined || err != nil {
+			return err
+		}
+	}
+}
+
+// isSuccessor reports whether the target is the replacement of a backend's storage. Its name then still
+// belongs to the old one.
+func (r *recovery) isSuccessor() bool { return r.as.place != nil }
+
+// record returns the membership record, or an empty one for a successor, which it does not describe.
+func (r *recovery) record() *membership {
+	if r.isSuccessor() {
+		return &membership{}
+	}
+	return r.m.membership()
+}
+
+// entry returns what the record holds about the target.
+func (r *recovery) entry() roster.Entry { return r.record().Backends.Get(r.b.cfg.Name) }
 
 // confirmed reports whether the target is in sync already. If the reply to an earlier join was
 // lost, the membership record may name it, and then resolving that doubt confirms it (M4).
 func (r *recovery) confirmed() bool {
-	return r.as.place == nil && r.b.snapshot().state == StateInSync
+	return !r.isSuccessor() && r.b.snapshot().state == StateInSync
 }
 
-// runFrom performs the recovery from sources that were packed alike.
-func (r *recovery) runFrom(ctx context.Context) error {
-	if err := r.findSources(ctx); err != nil {
-		return err
+// stillNeeded returns errNotNeeded if the target is a spare whose claimed backend has returned or
+// is to stay out of service.
+func (r *recovery) stillNeeded() error {
+	if r.as.instead == nil {
+		return nil
 	}
-	if err := r.compare(ctx); err != nil {
-		return err
-	}
-	if err := r.copyBytes(ctx); err != nil {
-		return err
-	}
-	if err := r.confirmSuccessor(ctx); err != nil {
-		return err
-	}
-	for {
-		if err := r.findSources(ctx); err != nil {
-			return err
-		}
-		committed := r.m.committed.Load()
-		through := r.m.view.Load().last
-		left := r.count(ctx, through)
-		if r.late {
-			left = -1 // even the last few took too long, so throttle commits for them too
-		}
-		r.m.throttle.Copies(r.b.cfg.Name, left, committed)
-		if err := r.announce(ctx, through); err != nil {
-			return err
-		}
-		n, err := r.copyDetached(ctx, through)
-		if err != nil {
-			return err
-		}
-		if n <= limits.JoinLag && r.mustAlign() {
-			r.m.throttle.Stops(r.b.cfg.Name) // commits must not wait for a pack
-			if err := r.align(ctx); err != nil {
-				return err
-			}
-			continue
-		}
-		if n == 0 {
-			if err := r.probeTarget(ctx); err != nil {
-				return err
-			}
-		}
-		if n <= limits.JoinLag {
-			joined, err := r.join(ctx)
-			if joined && err == nil {
-				r.m.logLostCapabilities()
-			}
-			if joined || err != nil {
-				return err
-			}
-		}
-	}
-}
-
-// compare finds the position from which to copy. It rolls back or rejects a target that has extra
-// transactions.
-func (r *recovery) compare(ctx context.Context) error {
-	r.rewritten = false
-	if err := r.rebuild(ctx); err != nil {
-		return err
-	}
-	if err := r.matchBlobsFirst(ctx); err != nil {
-		return err
-	}
-	survey := compare.Survey[*session]{Env: r.m.env()}
-	defer survey.Close()
-	if r.opts.Full {
-		survey.Begin(ctx, []*session{r.target})
-	}
-	c, err := r.lastCommon(ctx, r.opts.Full)
-	if err == nil && c.Extra > 0 {
-		// The extra transactions may be in flight or in doubt. Settle them before judging the
-		// target.
-		if err = r.m.resolveInDoubt(ctx); err == nil {
-			c, err = r.lastCommon(ctx, r.opts.Full)
-		}
-	}
-	if err == nil {
-		err = r.checkFlaws(ctx, c, &survey)
-	}
-	if err == nil {
-		err = r.checkRewritten(ctx, c)
-	}
-	if err != nil {
-		return err
-	}
-	if r.confirmed() { // it takes part in commits now, which must not be rolled back
-		return fmt.Errorf("backend %s is in sync", r.b.cfg.Name)
-	}
-	found := c
-	if c, err = r.rollback(ctx, c); err != nil {
-		return err
-	}
-	if err := r.warnIfRewound(ctx, found); err != nil {
-		return err
-	}
-	if err := r.matchBlobs(ctx, c); err != nil {
-		return err
-	}
-	if r.rewritten {
-		r.target.trust(ctx)
-	}
-	if c.Empty {
-		r.b.forgetFaults()
-	} else if r.rewritten || found.Extra > 0 {
-		r.m.damage.forgetOffsets(r.b.cfg.Name)
-	}
-	r.last, r.found, r.empty, r.compared, r.collected = c.Last, c, c.Empty, true, false
-	return nil
-}
-
-func (r *recovery) lastCommon(ctx context.Context, full bool) (compare.Fork, error) {
-	source, err := r.source()
-	if err != nil {
-		return compare.Fork{}, err
-	}
-	last, known := r.m.view.Load().last, r.b.knownLast()
-	var c compare.Fork
-	if known == 0 { // another program may have written to it; only a shared prefix is known to be ours
-		c, err = compare.LastCommon(ctx, r.target.storage, source.storage, last, full)
-		known = c.Shared
-	}
-	if err == nil {
-		c, err = compare.LastCommonKnown(ctx, r.target.storage, source.storage, last, known, full)
-	}
-	if err == nil {
-		return c, nil
-	}
-	if r.needsNoComparison(ctx, err) {
-		return compare.Fork{Empty: true, SourceHorizon: r.sources.known[source].horizon}, nil
-	}
-	r.probeSource(ctx, source, err)
-	if errtype.Is[*compare.TargetError](err) {
-		return c, &BackendError{Backend: r.b.cfg.Name, Op: "compare", Err: err}
-	}
-	if r.mustBridge(err) {
-		err = fmt.Errorf("%w; to rebuild %s with the help of a backup, disable it, move its files aside, and recover it", err, r.b.cfg.Name)
-	}
-	return c, fmt.Errorf("compare with %s: %w", source.b.cfg.Name, err)
+	return r.b.checkClaim(r.as.instead)
 }
 
 // resolveInDoubt waits for running commits and resolves any in-doubt transaction.
@@ -395,276 +270,166 @@ func (m *Mirror) resolveInDoubt(ctx context.Context) error {
 	return m.inDoubt.resolveIfNeeded(ctx)
 }
 
-// measureTimeout limits the time spent on measuring the remaining work.
-const measureTimeout = time.Second
-
-// count measures how much is left to copy, and publishes that as progress. It returns the number of
-// transactions, or -1 if counting took too long.
-func (r *recovery) count(ctx context.Context, through TID) (transactions int64) {
-	source, err := r.source()
-	if err != nil {
-		return -1
+// checkStoreWritable tests the membership store by reserving one oid. A failed update of the record
+// blocks commits until the store responds, whereas a cluster can otherwise commit without it for a
+// long time.
+func (m *Mirror) checkStoreWritable(ctx context.Context) error {
+	if _, err := m.reserve(ctx, Marks{}, Marks{OID: 1}); err != nil {
+		return fmt.Errorf("membership store: %w", err)
 	}
-	size, complete := source.measure(ctx, r.last+1, through)
-	transactions, bytes := size.transactions, size.bytes
-	if !complete {
-		transactions, bytes = -1, -1
-	} else if size.unsized {
-		bytes = -1
-	}
-	r.progress(true, func(p *RecoveryProgress) {
-		p.Phase, p.Target = PhaseCopy, through
-		p.TransactionsToDo, p.BytesToDo = transactions, bytes
-	})
-	return transactions
-}
-
-// logSize is the size of a part of a log.
-type logSize struct {
-	transactions, bytes int64
-	unsized             bool // bytes is too low, because a ZEO server reports no sizes
-}
-
-// measure returns the size of a part of the log, as far as it can be read within measureTimeout.
-func (s *session) measure(ctx context.Context, from, through TID) (size logSize, complete bool) {
-	ctx, cancel := context.WithTimeout(ctx, measureTimeout)
-	defer cancel()
-	for txn, err := range s.storage.Iterate(loadhint.HeadersOnly(ctx), from, through) {
-		if err != nil || ctx.Err() != nil {
-			return size, false
-		}
-		size.transactions++
-		size.bytes += txn.Size
-		size.unsized = size.unsized || txn.Size <= 0
-	}
-	return size, true
-}
-
-// requestRecovery sends r to the supervisor of b and waits for the result.
-func (b *backend) requestRecovery(ctx context.Context, r recoverRequest) error {
-	r.ctx, r.done = ctx, make(chan error, 1)
-	if r.promote {
-		b.interrupt(StateFollowing) // a step of replication may take long
-	}
-	select {
-	case b.requests <- &r:
-	case <-ctx.Done():
-		return ctx.Err()
-	case <-b.left:
-		return &InvalidError{Op: r.op, Reason: fmt.Sprintf("backend %q was removed", b.cfg.Name)}
-	case <-b.m.ctx.Done():
-		return ErrClosed
-	}
-	select {
-	case err := <-r.done:
-		return err
-	case <-ctx.Done():
-		return ctx.Err()
-	}
-}
-
-// recoverRequest asks a supervisor for a recovery.
-type recoverRequest struct {
-	op        string
-	promote   bool // make the backend full
-	disabled  int  // backendState.disabled at the time of the request
-	automatic bool // no operator has requested it
-	by        initiator
-	ctx       context.Context
-	opts      RecoverOptions
-	done      chan error
-}
-
-// serve carries out r, on the supervisor.
-func (b *backend) serve(r *recoverRequest, f *follower) error {
-	ctx, cancel := context.WithCancel(r.ctx)
-	defer cancel()
-	defer context.AfterFunc(b.m.ctx, cancel)()
-	if !r.automatic {
-		b.editChecks((*backendChecks).pardon)
-	}
-	if b.snapshot().state == StateSuspect {
-		if err := b.settleSuspect(true); err != nil {
-			return err
-		}
-	}
-	if b.snapshot().state == StateInSync {
-		if err := b.confirm(ctx); err != nil {
-			return err
-		}
-	}
-	snap := b.snapshot()
-	state, role := snap.state, snap.role.Actual
-	switch {
-	case state == StateInSync:
-		return nil
-	case role == RoleAsync && !r.promote:
-		return f.resume(ctx, r)
-	case role == RoleSpare && !r.promote:
-		return b.standBy(ctx, r)
-	}
-	if state == StateDisabled {
-		if err := b.readmit(ctx, r); err != nil {
-			return err
-		}
-	}
-	return b.recover(ctx, r.opts, joinMode{promotes: role != RoleFull}, r.by)
-}
-
-// confirm verifies that the in-sync backend b holds the expected log. If it does not, it leaves the
-// in-sync set, provided that enough others remain.
-func (b *backend) confirm(ctx context.Context) error {
-	m := b.m
-	if err := m.pipeline.lockResolved(ctx); err != nil {
-		return err
-	}
-	defer m.pipeline.unlock()
-	snap := b.snapshot()
-	s, last := snap.session, snap.view.last
-	if !snap.connected() {
-		return m.inDoubt.resolve(ctx)
-	}
-	reason, err := onWorker(ctx, m, "inspect", s, func(ctx context.Context) (string, error) {
-		end, err := s.storage.LastTID(ctx)
-		if err == nil && end != last {
-			return fmt.Sprintf("%s ends at %v, expected %v", s.storage.Name(), end, last), nil
-		}
-		if err != nil {
-			return "", err
-		}
-		return m.ledger.current().lacks(ctx, s.storage, m.ledger.current().Last)
-	})
-	if err == nil && reason == "" || ctx.Err() != nil {
-		return ctx.Err()
-	}
-	if reason != "" {
-		s.fault(errors.New(reason))
-	}
-	return m.inDoubt.resolve(ctx)
-}
-
-// readmit re-enables b at an operator's request, as soon as b can be opened. This is recorded
-// before the recovery, so that a restart resumes it.
-func (b *backend) readmit(ctx context.Context, r *recoverRequest) error {
-	m := b.m
-	if err := m.exclusion.CheckRecovery(b.cfg.Name, !r.opts.NoWait && b.snapshot().role.Actual == RoleFull); err != nil {
-		return err
-	}
-	opening, cancel := b.startTask(ctx, func(s backendState) bool { return s.disabled == r.disabled })
-	if opening == nil {
-		return b.checkSuperseded(r)
-	}
-	defer cancel()
-	if _, err := b.ensureOpen(opening, r.by); err != nil {
-		return cmp.Or(b.checkSuperseded(r), err)
-	}
-	return b.enable(ctx, r, b.becomeEnabled)
-}
-
-// checkSuperseded returns an error if an operator has disabled or removed b since r was made.
-func (b *backend) checkSuperseded(r *recoverRequest) error {
-	if b.snapshot().disabled == r.disabled && !b.hasLeft() {
-		return nil
-	}
-	return &InvalidError{Op: r.op, Reason: fmt.Sprintf("backend %s was disabled or removed during the operation", b.cfg.Name)}
-}
-
-// enable removes b from the record's disabled list, and runs transition before releasing the commit
-// slot. It fails if b was disabled again since r was made.
-func (b *backend) enable(ctx context.Context, r *recoverRequest, transition func()) error {
-	m := b.m
-	if err := m.pipeline.lockResolved(ctx); err != nil {
-		return err
-	}
-	defer m.pipeline.unlock()
-	if err := b.checkSuperseded(r); err != nil {
-		return err
-	}
-	if err := ctx.Err(); err != nil {
-		return err
-	}
-	next := m.ledger.current().next(m.now(), b.cfg.Name+" re-enabled")
-	next.Disabled = withoutNames(next.Disabled, b.cfg.Name)
-	if err := m.ledger.set(context.WithoutCancel(ctx), next); err != nil {
-		return err
-	}
-	transition()
 	return nil
 }
 
-// RecoveryPhase is a phase of a resync.
-type RecoveryPhase string
-
-// The phases of a resync, in order.
-const (
-	PhaseCompare RecoveryPhase = "compare"
-	PhaseCopy    RecoveryPhase = "copy"
-	PhaseAlign   RecoveryPhase = "align"
-	PhaseJoin    RecoveryPhase = "join"
-)
-
-// RecoveryProgress describes the progress of a resync.
-type RecoveryProgress struct {
-	Backend string        `json:"backend"`
-	Phase   RecoveryPhase `json:"phase"`
-	Started time.Time     `json:"started"`
-	TID     TID           `json:"tid"`    // the last transaction copied
-	Target  TID           `json:"target"` // the last transaction to copy, as currently known
-	// Transactions and Bytes count the work done. TransactionsToDo and BytesToDo count the
-	// remaining work, and are -1 until it is known.
-	Transactions     int64 `json:"transactions"`
-	Bytes            int64 `json:"bytes"`
-	TransactionsToDo int64 `json:"transactions_to_do"`
-	BytesToDo        int64 `json:"bytes_to_do"`
-	// Rate is the copy rate in bytes per second, and Left is the estimated remaining time.
-	// They are 0 while unknown.
-	Rate float64       `json:"rate"`
-	Left time.Duration `json:"left_ns"`
+// align makes the target hold the same objects as a source, as of the target's last tid. It returns a
+// *DifferenceError if packing away its extra objects is not enough.
+func (c *copier) align(ctx context.Context) (*align.Result, error) {
+	c.m.throttle.Stops(c.b.cfg.Name) // commits must not wait for a pack
+	source, err := c.sources.Next()
+	if err != nil {
+		return nil, err
+	}
+	horizon := min(max(c.from.SourceHorizon, c.m.membership().PackHorizon), c.last)
+	a := c.newAlignment(source, c.last, horizon, c.from.TargetHorizon)
+	c.progress(true, func(p *RecoveryProgress) { p.Phase = PhaseAlign })
+	surplus, err := a.Compare(ctx)
+	if err != nil {
+		err = c.explainDifference(err, a, c.from.SourceHorizon)
+		c.sources.Suspect(ctx, source, err)
+		return nil, err
+	}
+	aligned, err := a.Pack(ctx, surplus)
+	if err == nil {
+		return &aligned, nil
+	}
+	hasLostObject := errtype.Is[*align.Difference](err)
+	err = c.explainDifference(err, a, c.from.SourceHorizon)
+	if !hasLostObject || !c.sources.HasOther(source) { // the last source stays usable for a full resync
+		return nil, err
+	}
+	c.sources.Exclude(source)
+	c.m.cfg.Logger.Error("resync source is missing a live object; switching source", "backend", source.Name(), "err", err,
+		"hint", "run zeoraid verify")
+	return nil, logread.ErrPackedDifferently
 }
 
-// String describes the progress in one line.
-func (p *RecoveryProgress) String() string {
-	s := fmt.Sprintf("%s: %d transactions, %d bytes copied up to %v", p.Phase, p.Transactions, p.Bytes, p.TID)
-	if p.TransactionsToDo >= 0 {
-		s += fmt.Sprintf(", %d remaining", p.TransactionsToDo)
-	} else if p.BytesToDo > 0 {
-		s += fmt.Sprintf(", %d bytes remaining", p.BytesToDo)
+// newAlignment prepares the alignment of the target, which ends at last and is packed to targetHorizon.
+func (r *recovery) newAlignment(source *session, last, horizon, targetHorizon TID) *align.Alignment[*session] {
+	return &align.Alignment[*session]{
+		Env: r.m.env(), Target: r.target, Source: source, Serving: logSources{r.m}.Serving, IsProvenDamage: isProvenDamage,
+		Last: last, Horizon: horizon, TargetHorizon: targetHorizon, Native: native(r.target), Margin: packMargin,
+		TargetUnpacked: r.b.entry().Unpacked, SourceUnpacked: r.sources.AreUnpacked(),
 	}
-	if p.Left > 0 {
-		s += fmt.Sprintf(", %v left", p.Left.Round(time.Second))
-	}
-	return s
 }
 
-// progressInterval is the minimum time between two progress events.
-const progressInterval = 100 * time.Millisecond
+// explainDifference turns an *align.Difference into a *DifferenceError. It returns other errors unchanged.
+func (r *recovery) explainDifference(err error, a *align.Alignment[*session], sourceHorizon TID) error {
+	d, ok := errors.AsType[*align.Difference](err)
+	if !ok {
+		return err
+	}
+	e := &DifferenceError{Backend: r.b.cfg.Name, OID: d.OID, Count: d.Count, Serial: d.Serial, Others: d.Others, NeedsRollback: r.target.truncates()}
+	switch {
+	case d.Cause == align.StoredAgain:
+		e.NeedsRollback = false
+		e.Hint = "the other backends removed the object in a pack and have stored it again since: " +
+			"replace this backend with an empty storage and recover it" + verify.KeepOldHint
+	case d.Cause == align.LostBySource:
+		e.Hint = fmt.Sprintf("%s has lost the object, which may be in use, so nothing was removed from this backend; to continue without the object, %s",
+			a.Source.Name(), r.resyncHint())
+	case d.Serial == 0 && a.SourceUnpacked:
+		e.NeedsRollback = false
+		e.Hint = "the last pack did not complete on the other backends: pack again, then recover this backend; use the same pack time, " +
+			"because a later time removes more history"
+	case d.Serial == 0 && a.TargetHorizon > sourceHorizon:
+		e.Hint = fmt.Sprintf("backend was packed to %v, later than the other backends, and is missing objects that may be in use: %s", a.TargetHorizon, r.resyncHint())
+	default:
+		e.Hint = "backend was packed at a different time or is damaged: " + r.resyncHint()
+	}
+	return e
+}
 
-// progress updates the recovery's status and emits an event. Unless always is set, events are
-// rate-limited.
-func (r *recovery) progress(always bool, update func(*RecoveryProgress)) {
-	now := r.m.now()
-	r.b.updateProgress(now, func(p *RecoveryProgress) bool {
-		update(p)
-		if seconds := now.Sub(p.Started).Seconds(); seconds > 0 {
-			p.Rate = float64(p.Bytes) / seconds
-			if p.Transactions > 0 && p.TransactionsToDo > 0 {
-				p.Left = progress.Left(now.Sub(p.Started), float64(p.Transactions)/float64(p.Transactions+p.TransactionsToDo))
-			} else if p.Bytes > 0 && p.BytesToDo > 0 {
-				p.Left = progress.Left(now.Sub(p.Started), float64(p.Bytes)/float64(p.Bytes+p.BytesToDo))
+// joiner is the last phase of an attempt.
+type joiner struct {
+	*copier
+	uneven  bool          // the target's object count differs from a source's
+	aligned *align.Result // nil until the target is aligned
+}
+
+// mustAlign reports whether the target may hold different objects although its log matches.
+func (j *joiner) mustAlign() bool {
+	packedDifferently := j.uneven || j.b.entry().Unpacked || j.from.TargetHorizon != j.from.SourceHorizon
+	return j.aligned == nil && !j.from.Empty && (j.opts.Full || packedDifferently)
+}
+
+// join adds the target to the in-sync set. It holds the commit slot, so no commit is running.
+// joined is false if the target must catch up or be aligned first. wasWritten is set if the last copy was not empty.
+func (j *joiner) join(ctx context.Context, wasWritten bool) (joined bool, err error) {
+	m := j.m
+	if !wasWritten {
+		if err := j.probeTarget(ctx); err != nil {
+			return false, err
+		}
+	}
+	j.inheritSums(ctx)
+	defer j.inheritSums(ctx) // for the last copy, once the slot is free
+	if err := m.checkStoreWritable(ctx); err != nil {
+		return false, err
+	}
+	if err := m.pipeline.lockResolved(ctx); err != nil {
+		return false, err
+	}
+	free := sync.OnceFunc(m.pipeline.unlock)
+	defer free()
+	last := m.view.Load().last
+	source, err := j.sources.Next()
+	if err != nil {
+		return false, err
+	}
+	left, err := onWorker(ctx, m, "count", source, func(ctx context.Context) (left int, err error) {
+		for _, err := range source.storage.Iterate(loadhint.HeadersOnly(ctx), j.last+1, last) {
+			if left++; err != nil || left > limits.JoinLag {
+				return left, err
 			}
 		}
-		if !always && now.Sub(r.lastEvent) < progressInterval {
-			return false
-		}
-		r.lastEvent = now
-		return true
+		return left, nil
 	})
+	if err != nil || left > limits.JoinLag {
+		return false, err
+	}
+	j.progress(true, func(p *RecoveryProgress) { p.Phase, p.Target = PhaseJoin, last })
+	if err := j.announceHeld(ctx, last); err != nil {
+		return false, err
+	}
+	if inTime, err := j.copyLast(ctx, last, free); err != nil || !inTime {
+		return false, err
+	}
+	if j.aligned == nil && !j.from.Empty {
+		same, err := j.sameCount(ctx)
+		if err != nil || !same {
+			j.uneven = true
+			return false, err
+		}
+	}
+	a := j.arrival(last)
+	if err := j.sameEnd(ctx, source, a); err != nil {
+		return false, err
+	}
+	if j.unconfirmed != nil { // first, so that the mirror is not optimal in between
+		m.confirmations.add(j.unconfirmed)
+	}
+	if err := j.enter(context.WithoutCancel(ctx), a); err != nil {
+		return true, err
+	}
+	signal(m.joined)
+	m.verifier.ReplicaJoined()
+	m.damage.recheckPlaces()
+	return true, nil
 }
 
 // probeTarget votes on an empty transaction. If there was nothing to copy, the join would otherwise be the first to write
 // to the target, and would hold up commits while that hangs.
-func (r *recovery) probeTarget(ctx context.Context) error {
-	_, err := writeOnWorker(ctx, r.m, "lock", r.target, func(ctx context.Context, target guard.Direct) (none struct{}, _ error) {
+func (j *joiner) probeTarget(ctx context.Context) error {
+	_, err := writeOnWorker(ctx, j.m, "lock", j.target, func(ctx context.Context, target guard.Direct) (none struct{}, _ error) {
 		txn, err := target.Storage().Begin(ctx, Meta{})
 		if err != nil {
 			return none, err
@@ -677,88 +442,54 @@ func (r *recovery) probeTarget(ctx context.Context) error {
 	return err
 }
 
-// join adds the target to the in-sync set. It holds the commit slot, so no commit is running.
-// joined is false if the target must catch up or be aligned first.
-func (r *recovery) join(ctx context.Context) (joined bool, err error) {
-	m := r.m
-	r.inheritSums(ctx)
-	defer r.inheritSums(ctx) // for the last copy, once the slot is free
-	if err := m.checkStoreWritable(ctx); err != nil {
-		return false, err
-	}
-	if err := m.pipeline.lockResolved(ctx); err != nil {
-		return false, err
-	}
-	free := sync.OnceFunc(m.pipeline.unlock)
-	defer free()
-	last := m.view.Load().last
-	source, err := r.source()
-	if err != nil {
-		return false, err
-	}
-	left, err := onWorker(ctx, m, "count", source, func(ctx context.Context) (left int, err error) {
-		for _, err := range source.storage.Iterate(loadhint.HeadersOnly(ctx), r.last+1, last) {
-			if left++; err != nil || left > limits.JoinLag {
-				return left, err
-			}
-		}
-		return left, nil
-	})
-	if err != nil || left > limits.JoinLag {
-		return false, err
-	}
-	r.progress(true, func(p *RecoveryProgress) { p.Phase, p.Target = PhaseJoin, last })
-	if err := r.announceHeld(ctx, last); err != nil {
-		return false, err
-	}
-	if inTime, err := r.copyLast(ctx, last, free); err != nil || !inTime {
-		return false, err
-	}
-	if !r.aligned && !r.empty {
-		same, err := r.sameCount(ctx)
-		if err != nil || !same {
-			r.uneven = true
-			return false, err
-		}
-	}
-	if err := r.sameEnd(ctx, source, last); err != nil {
-		return false, err
-	}
-	if r.unconfirmed != nil { // first, so that the mirror is not optimal in between
-		m.confirmations.add(r.unconfirmed)
-	}
-	if err := r.enter(context.WithoutCancel(ctx), last); err != nil {
-		return true, err
-	}
-	signal(m.joined)
-	m.verifier.ReplicaJoined()
-	m.damage.recheckPlaces()
-	return true, nil
-}
-
 // minJoinCopyTime is the least time allowed for the final copy, however short MaxDelay is. It must
 // suffice for an fsync.
 const minJoinCopyTime = time.Second
 
 // copyLast copies the log through last. If that blocks commits for too long, as a large blob can,
 // it calls free to release the commit slot, completes the copy and returns false.
-func (r *recovery) copyLast(ctx context.Context, last TID, free func()) (inTime bool, err error) {
-	timer := time.AfterFunc(max(r.m.cfg.CatchUp.MaxDelay, minJoinCopyTime), free)
-	_, err = writeOnWorker(ctx, r.m, "join", r.target, func(ctx context.Context, target guard.Direct) (int, error) {
-		return r.copyThrough(ctx, target, last, r.m.tunables().Timeouts.Vote)
+func (j *joiner) copyLast(ctx context.Context, last TID, free func()) (inTime bool, err error) {
+	timer := time.AfterFunc(max(j.m.cfg.CatchUp.MaxDelay, minJoinCopyTime), free)
+	_, err = writeOnWorker(ctx, j.m, "join", j.target, func(ctx context.Context, target guard.Direct) (int, error) {
+		return j.copyThrough(ctx, target, last, j.m.tunables().Timeouts.Vote)
 	})
 	inTime = timer.Stop()
-	r.late = r.late || !inTime
+	j.late = j.late || !inTime
 	return inTime, err
+}
+
+// sameCount reports whether target and source hold the same number of objects, or cannot count
+// them. Garbage collection on one side leaves no other trace.
+func (j *joiner) sameCount(ctx context.Context) (bool, error) {
+	source, err := j.sources.Next()
+	if err != nil {
+		return false, err
+	}
+	var counts [2]int64
+	for i, s := range []*session{j.target, source} {
+		sizer, err := Can[Sizer](s.storage)
+		if err != nil {
+			return true, nil
+		}
+		counts[i], err = onWorker(ctx, j.m, "size", s, func(ctx context.Context) (int64, error) {
+			n, _, err := sizer.Size(ctx)
+			return n, err
+		})
+		if err != nil {
+			return false, err
+		}
+	}
+	return counts[0] == counts[1], nil
 }
 
 // sameEnd verifies, under the target's commit lock, that its last transaction equals the source's
 // (rule V8).
-func (r *recovery) sameEnd(ctx context.Context, source *session, last TID) error {
-	copied := last > r.found.Last
-	want, err := onWorker(ctx, r.m, "compare", source, func(ctx context.Context) (*compare.Digest, error) {
+func (j *joiner) sameEnd(ctx context.Context, source *session, a arrival) error {
+	last := a.last
+	copied := last > j.from.Last
+	want, err := onWorker(ctx, j.m, "compare", source, func(ctx context.Context) (*compare.Digest, error) {
 		d, _, err := compare.DigestAt(ctx, source.storage, last)
-		if copied && r.mustBridge(err) { // the target has the only readable version
+		if copied && j.sources.MustBridge(err) { // the target has the only readable version
 			return nil, nil
 		}
 		return &d, err
@@ -766,27 +497,19 @@ func (r *recovery) sameEnd(ctx context.Context, source *session, last TID) error
 	if err != nil {
 		return err
 	}
-	tails, _ := r.m.lockAll(ctx, []*session{r.target})
+	tails, _ := j.m.lockAll(ctx, []*session{j.target})
 	if len(tails) == 0 {
 		return fmt.Errorf("resync target is not responding")
 	}
-	defer r.m.abortAll(ctx, []voter{tails[0].voter})
-	if last <= max(r.found.TargetHorizon, r.found.SourceHorizon, r.m.ledger.current().PackHorizon) {
+	defer j.m.abortAll(ctx, []voter{tails[0].voter})
+	if last <= max(a.horizon, j.from.SourceHorizon, j.m.membership().PackHorizon) {
 		want = nil // a pack may have removed records; it was compared earlier
 	}
 	if differs := want != nil && tails[0].digest != *want; differs || tails[0].last != last {
 		return fmt.Errorf("resync target ends at %v, but the other backends end at %v", tails[0].last, last)
 	}
-	r.m.oids.Raise(tails[0].oid) // rule C9
+	j.m.oids.Raise(tails[0].oid) // rule C9
 	return nil
-}
-
-// joinMode describes how a target joins. The zero value is for a full backend that returns.
-type joinMode struct {
-	promotes bool     // the target becomes a full backend
-	instead  *backend // the failed backend that becomes a spare in exchange, or nil
-	// place, if not nil, replaces the normal way of joining. A successor uses it.
-	place func(ctx context.Context, last TID) error
 }
 
 // arrival describes a target that has become equal to the in-sync backends.
@@ -799,34 +522,72 @@ type arrival struct {
 	doubts
 }
 
-// doubts is what a recovery has left unproven about the data of its target.
-type doubts struct {
-	unverified bool // it may have blobs of an earlier generation
-	marked     bool // it has received bytes without sums; see markTarget
-	reread     bool // a second read has confirmed those; see confirmSuccessor
-}
-
-// fillHistory is what one attempt to fill a successor passes on to the next.
-type fillHistory struct {
-	compared bool // the full comparison is complete
-	doubts   doubts
-}
-
-// fillSuccessor recovers target, which is no member of the mirror yet, and calls place with the commit slot held.
-func (b *backend) fillSuccessor(ctx context.Context, target *session, opts RecoverOptions, earlier *fillHistory, place func(context.Context, arrival) error) error {
-	opts.Full = opts.Full || !earlier.compared
-	r := &recovery{m: b.m, b: b, target: target, opts: opts, unverified: earlier.doubts.unverified, marked: earlier.doubts.marked}
-	r.as.place = func(ctx context.Context, last TID) error {
-		return place(ctx, arrival{target: target, last: last, horizon: r.found.TargetHorizon, unpacked: r.staysUnpacked(), collected: r.collected,
-			doubts: doubts{r.unverified, r.marked, r.reread}})
+func (j *joiner) arrival(last TID) arrival {
+	a := arrival{target: j.target, last: last, horizon: j.from.TargetHorizon, doubts: j.doubts}
+	if j.aligned != nil {
+		a.horizon, a.unpacked, a.collected = j.aligned.Horizon, j.aligned.Keeps, j.aligned.Collected
 	}
-	err := r.run(ctx)
-	if err != nil {
-		// Unless it still lacks blobs, do not compare it again: only this process writes to it.
-		earlier.compared = earlier.compared || r.last != 0 && len(r.found.LostBlobs) == 0
-		earlier.doubts = doubts{unverified: r.unverified, marked: r.marked}
+	// Matching a source that has missed the pack does not make up for having missed it too.
+	missedPack := j.from.Empty || j.entry().Unpacked
+	a.unpacked = a.unpacked || missedPack && j.sources.AreUnpacked()
+	return a
+}
+
+// record puts the target into the in-sync set of next.
+func (a arrival) record(next *membership) {
+	snap := a.target.b.snapshot()
+	next.Backends.Edit(snap.name).Join(roster.Joined{Unpacked: a.unpacked, BlobPlace: snap.blobs.ID})
+	next.PackHorizon = max(next.PackHorizon, a.horizon)
+	if a.collected {
+		next.recordExternalPack(a.horizon)
+	}
+}
+
+// enter adds the target to the membership record, and then starts to serve from it.
+func (r *recovery) enter(ctx context.Context, a arrival) error {
+	if r.isSuccessor() {
+		return r.as.place(ctx, a)
+	}
+	if err := r.mayEnter(); err != nil {
+		return err
+	}
+	m, name, roles := r.m, r.b.cfg.Name, r.roles()
+	reason, update := name+" recovered", m.ledger.update
+	if o := r.as.instead; o != nil {
+		reason = fmt.Sprintf("%s replaces %s", name, o.cfg.Name)
+	}
+	if len(roles) > 0 {
+		update = m.ledger.updateOrRevert
+	}
+	err := update(ctx, reason, func(next *membership) {
+		for _, member := range membersOf(m.backends, roles) {
+			next.Backends.Edit(member.Name).Role = member.Role
+		}
+		a.record(next)
+	})
+	if err == nil {
+		r.b.becomeInSync(r.target, a.last, roles)
 	}
 	return err
+}
+
+// mayEnter returns an error if something has overtaken the recovery.
+func (r *recovery) mayEnter() error {
+	if !r.opts.Full && r.b.entry().Damaged {
+		return fmt.Errorf("verification found damage during the resync: a full comparison is required")
+	}
+	if err := r.stillNeeded(); err != nil {
+		return err
+	}
+	switch snap := r.b.snapshot(); {
+	case !r.as.promotes && snap.role.Actual != RoleFull: // it has been demoted meanwhile
+		return fmt.Errorf("%s is now %v: %w", snap.name, snap.role.Actual, context.Canceled)
+	case snap.state != StateRecovering: // an operator disabled it meanwhile
+		return fmt.Errorf("the backend is %v", snap.state)
+	case r.target.dead.Load(): // while releasing its commit lock
+		return fmt.Errorf("backend failed during the operation")
+	}
+	return nil
 }
 
 // roles returns the roles that change when the target joins.
@@ -839,57 +600,4 @@ func (r *recovery) roles() map[*backend]MemberRole {
 		roles[o] = MemberRole{Configured: o.snapshot().role.Configured, Actual: RoleSpare}
 	}
 	return roles
-}
-
-// enter adds the target to the membership record, and then starts to serve from it.
-func (r *recovery) enter(ctx context.Context, last TID) error {
-	if r.as.place != nil {
-		return r.as.place(ctx, last)
-	}
-	m, name := r.m, r.b.cfg.Name
-	if !r.opts.Full && slices.Contains(m.ledger.current().Damaged, name) {
-		return fmt.Errorf("verification found damage during the resync: a full comparison is required")
-	}
-	next := m.ledger.current().next(m.now(), name+" recovered")
-	next.Disabled = withoutNames(next.Disabled, name)
-	next.Unpacked = withoutNames(next.Unpacked, name)
-	if r.staysUnpacked() {
-		next.Unpacked = append(next.Unpacked, name)
-	}
-	next.Damaged = withoutNames(next.Damaged, name)
-	next.New = withoutNames(next.New, name)
-	next.PackHorizon = max(next.PackHorizon, r.found.TargetHorizon)
-	r.b.keepBlobPlace(&next)
-	if !slices.Contains(next.InSync, name) {
-		next.InSync = append(next.InSync, name)
-	}
-	if r.collected {
-		next.recordExternalPack(r.found.TargetHorizon)
-	}
-	if err := r.stillNeeded(); err != nil {
-		return err
-	}
-	if role := r.b.snapshot().role.Actual; !r.as.promotes && role != RoleFull { // it has been demoted meanwhile
-		return fmt.Errorf("%s is now %v: %w", name, role, context.Canceled)
-	}
-	roles := r.roles()
-	if o := r.as.instead; o != nil {
-		next.Reason = fmt.Sprintf("%s replaces %s", name, o.cfg.Name)
-	}
-	next.Roles = rolesOf(m.backends, roles)
-	if state := r.b.snapshot().state; state != StateRecovering {
-		return fmt.Errorf("the backend is %v", state) // an operator disabled it meanwhile
-	}
-	if r.target.dead.Load() {
-		return fmt.Errorf("backend failed during the operation") // while releasing its commit lock
-	}
-	write := m.ledger.set
-	if len(roles) > 0 {
-		write = m.ledger.change
-	}
-	if err := write(ctx, next); err != nil {
-		return err
-	}
-	r.b.becomeInSync(r.target, last, roles)
-	return nil
 }

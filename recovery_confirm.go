@@ -11,6 +11,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
+	"github.com/zeoraid/raidstorage/internal/mirror/roster"
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 	"github.com/zeoraid/raidstorage/internal/mirror/verify"
 )
@@ -73,33 +74,21 @@ func (m *Mirror) confirmerOf(ctx context.Context, source *session) *session {
 			return c.source
 		}
 	}
-	if c, err := source.storage.Coverage(ctx); err != nil || c.Uncompared || m.isUnconfirmed(source.Name()) {
+	if c, err := source.storage.Coverage(ctx); err != nil || c.Uncompared || source.b.entry().Unconfirmed {
 		return source
 	}
 	return nil
 }
 
-func (m *Mirror) isUnconfirmed(name string) bool {
-	return slices.Contains(m.ledger.current().Generation.Unconfirmed, name)
-}
-
-// recordMark records that the mirror itself has marked a backend, which a forced start must not take for a sign of foreign files.
-func (m *Membership) recordMark(name string, unconfirmed bool) {
-	setListed(&m.Generation.Unconfirmed, name, unconfirmed)
-	setListed(&m.Generation.Imported, name, true)
-	slices.Sort(m.Generation.Imported)
-}
-
 // recordConfirmed gives b its full vote.
 func (b *backend) recordConfirmed(ctx context.Context) error {
-	name := b.cfg.Name
-	if !b.m.isUnconfirmed(name) {
+	if !b.entry().Unconfirmed {
 		return nil
 	}
 	if err := b.m.checkStoreWritable(ctx); err != nil {
 		return err
 	}
-	return b.amend(ctx, "confirmed the copy on "+name, func(next *Membership) { setListed(&next.Generation.Unconfirmed, name, false) })
+	return b.updateEntry(ctx, "confirmed the copy on "+b.cfg.Name, func(e *roster.Entry) { e.Unconfirmed = false })
 }
 
 // confirmVerified confirms the copies if a verification has found all full backends equal.
@@ -116,49 +105,47 @@ func (m *Mirror) confirmVerified(ctx context.Context, opts verify.Options, repor
 	}
 }
 
-// markTarget makes the target count as uncompared and unconfirmed.
+// markTarget makes the target count as uncompared and unconfirmed. The record also lists it as imported, so that a
+// forced start does not take the mirror's own mark for a sign of foreign files.
 func (r *recovery) markTarget(ctx context.Context) error {
-	if name := r.b.cfg.Name; r.as.place == nil { // the name of a successor still belongs to another storage
+	if !r.isSuccessor() {
 		if err := r.m.checkStoreWritable(ctx); err != nil {
 			return err
 		}
-		if err := r.b.amend(ctx, "copying unchecked data to "+name, func(next *Membership) { next.recordMark(name, true) }); err != nil {
+		if err := r.b.updateEntry(ctx, "copying unchecked data to "+r.b.cfg.Name, func(e *roster.Entry) { e.Unconfirmed, e.Imported = true, true }); err != nil {
 			return err
 		}
 	}
-	r.marked, r.reread = true, false
+	r.doubts.marked, r.doubts.reread = true, false
 	_, err := r.target.storage.Adopt(ctx, txlink.Adoption{Copy: &txlink.CopyCheck{Step: txlink.MarkTarget}})
 	return err
 }
 
 // noteUnconfirmed records that the target has received bytes that source must confirm.
-func (r *recovery) noteUnconfirmed(ctx context.Context, source *session, whole bool) error {
-	prefix, err := r.target.storage.Prefix(ctx)
+func (c *copier) noteUnconfirmed(ctx context.Context, source *session, whole bool) error {
+	prefix, err := c.target.storage.Prefix(ctx)
 	if err != nil {
 		return err
 	}
-	r.unconfirmed = &unconfirmedCopy{source: source, target: r.target, prefix: prefix, whole: whole}
+	c.unconfirmed = &unconfirmedCopy{source: source, target: c.target, prefix: prefix, whole: whole}
 	return nil
 }
 
 // confirmSuccessor makes the second read before a replacement, which may retire the source. If that read does not confirm
-// the copy, or an earlier attempt has made the copy, a full comparison decides.
-func (r *recovery) confirmSuccessor(ctx context.Context) error {
-	if r.as.place == nil || !r.marked || r.reread {
-		return nil
+// the copy, or an earlier attempt has made the copy, it returns false, and a full comparison must decide.
+func (c *copier) confirmSuccessor(ctx context.Context) bool {
+	if !c.isSuccessor() || !c.doubts.marked || c.doubts.reread {
+		return true
 	}
-	r.m.throttle.Stops(r.b.cfg.Name)
-	ctx = heal.Direct(ctx)
-	if c := r.unconfirmed; c != nil {
-		r.unconfirmed = nil
-		run := &confirmation{m: r.m, source: c.source, copies: []*unconfirmedCopy{c}, requests: r.m.clientRequests()}
-		if r.reread = run.reread(ctx, c) == nil && c.blobsAgree; r.reread {
+	c.m.throttle.Stops(c.b.cfg.Name)
+	if copied := c.unconfirmed; copied != nil {
+		c.unconfirmed = nil
+		run := &confirmation{m: c.m, source: copied.source, copies: []*unconfirmedCopy{copied}, requests: c.m.clientRequests()}
+		if c.doubts.reread = run.reread(ctx, copied) == nil && copied.blobsAgree; c.doubts.reread {
 			_ = run.settle(ctx) // or a scrub does
-			return nil
 		}
 	}
-	r.opts.Full = true
-	return r.compare(ctx)
+	return c.doubts.reread
 }
 
 func (c *unconfirmedCopy) step(step txlink.CopyStep) txlink.Adoption {

@@ -5,21 +5,42 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
+	"reflect"
 	"runtime"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
-	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/damage"
 	"github.com/zeoraid/raidstorage/internal/mirror/guard"
+	"github.com/zeoraid/raidstorage/internal/mirror/limits"
 	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
+	"github.com/zeoraid/raidstorage/internal/mirror/roster"
+	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 	"github.com/zeoraid/raidstorage/internal/mirror/verify"
 )
 
-// A chunk is how much of the log is read from one source before rotating to the next. A sole source
-// is read continuously, which saves it a seek per chunk. So is a near one, which saves the network a
-// second copy of the log.
+// copier is the phase of a recovery that appends the missing transactions to the target: first as bytes, where that
+// is possible, and then by records. It outlasts an attempt, because its writer may have deferred an fsync.
+type copier struct {
+	*recovery
+	from   *compare.Fork               // where the latest attempt began; nil until the target has passed a comparison
+	last   TID                         // the end of the target's log
+	writer guard.Held[*logcopy.Writer] // none until the first copy by records
+
+	unconfirmed *unconfirmedCopy // nil unless bytes without sums were copied
+	late        bool             // an attempt to join took too long
+	lastEvent   time.Time        // see progress
+	clients     clientActivity
+}
+
+func (c *copier) startAt(fork compare.Fork) { c.from, c.last = &fork, fork.Last }
+
+// chunkTransactions and chunkBytes limit how much of the log is read from one source before rotating to the next.
 const (
 	chunkTransactions = 256
 	chunkBytes        = 8 << 20
@@ -35,53 +56,168 @@ const (
 // resyncStalled is the hint for an abandoned copy.
 const resyncStalled = "the resync makes no progress"
 
-// copyDetached is copyThrough for a caller that does not hold the commit slot. A write to a disk that
-// hangs ignores its deadline, so the copy is abandoned if it stops making progress. Otherwise the
-// recovery would throttle commits, and exclude packs and reloads, for as long as the disk hangs.
-func (r *recovery) copyDetached(ctx context.Context, through TID) (int, error) {
-	t := r.m.tunables().Timeouts
-	timeout := t.Vote + t.Read // the deadlines of the single steps come first
-	return guard.Detach(ctx, r.target.replica, timeout, resyncStalled, func(ctx context.Context, target guard.Direct) (int, error) {
-		return r.copyThrough(ctx, target, through, t.Vote)
+// catchUp copies the log up to its current end, and returns the number of transactions.
+func (c *copier) catchUp(ctx context.Context) (int, error) {
+	if err := c.sources.Discover(ctx); err != nil {
+		return 0, err
+	}
+	committed := c.m.committed.Load()
+	through := c.m.view.Load().last
+	left := c.count(ctx, through)
+	if c.late {
+		left = -1 // even the last few took too long, so throttle commits for them too
+	}
+	c.m.throttle.Copies(c.b.cfg.Name, left, committed)
+	if err := c.announce(ctx, through); err != nil {
+		return 0, err
+	}
+	return c.copyDetached(ctx, through)
+}
+
+// measureTimeout limits the time spent on measuring the remaining work.
+const measureTimeout = time.Second
+
+// count measures how much is left to copy, and publishes that as progress. It returns the number of
+// transactions, or -1 if counting took too long.
+func (c *copier) count(ctx context.Context, through TID) (transactions int64) {
+	source, err := c.sources.Next()
+	if err != nil {
+		return -1
+	}
+	size, complete := source.measure(ctx, c.last+1, through)
+	transactions, bytes := size.transactions, size.bytes
+	if !complete {
+		transactions, bytes = -1, -1
+	} else if size.unsized {
+		bytes = -1
+	}
+	c.progress(true, func(p *RecoveryProgress) {
+		p.Phase, p.Target = PhaseCopy, through
+		p.TransactionsToDo, p.BytesToDo = transactions, bytes
+	})
+	return transactions
+}
+
+// logSize is the size of a part of a log.
+type logSize struct {
+	transactions, bytes int64
+	unsized             bool // bytes is too low, because a ZEO server reports no sizes
+}
+
+// measure returns the size of a part of the log, as far as it can be read within measureTimeout.
+func (s *session) measure(ctx context.Context, from, through TID) (size logSize, complete bool) {
+	ctx, cancel := context.WithTimeout(ctx, measureTimeout)
+	defer cancel()
+	for txn, err := range s.storage.Iterate(loadhint.HeadersOnly(ctx), from, through) {
+		if err != nil || ctx.Err() != nil {
+			return size, false
+		}
+		size.transactions++
+		size.bytes += txn.Size
+		size.unsized = size.unsized || txn.Size <= 0
+	}
+	return size, true
+}
+
+// announce is like announceHeld, but acquires the commit slot if there is anything to record.
+func (c *copier) announce(ctx context.Context, through TID) error {
+	if last, blobs := c.unannounced(through); !last && !blobs && !c.refills(c.last) {
+		return nil
+	}
+	if err := c.m.checkStoreWritable(ctx); err != nil {
+		return err
+	}
+	if err := c.m.pipeline.lockResolved(ctx); err != nil {
+		return err
+	}
+	defer c.m.pipeline.unlock()
+	return c.announceHeld(ctx, through)
+}
+
+// announceHeld records in advance that the target receives the log up to through, and blobs in its
+// current blob directory. After an interrupted copy and a pack of the sources, those transactions
+// are then not mistaken for foreign ones (rule V11), nor the directory for a complete one (rule
+// S12). The caller holds the commit slot.
+func (c *copier) announceHeld(ctx context.Context, through TID) error {
+	last, blobs := c.unannounced(through)
+	if !last && !blobs && !c.refills(c.last) {
+		return nil
+	}
+	name := c.b.cfg.Name
+	return c.m.ledger.update(ctx, "copying missing data to "+name, func(next *membership) {
+		e := next.Backends.Edit(name)
+		if c.refills(c.last) {
+			e.Reached = 0
+		}
+		if last {
+			e.RaiseLeft(through)
+		}
+		if blobs {
+			e.BlobPlace = roster.PartialBlobs
+		}
 	})
 }
 
-// copyThrough copies the transactions after r.last up to through, and returns their number. If a
+// unannounced reports which parts of the announcement the record still lacks.
+func (c *copier) unannounced(through TID) (last, blobs bool) {
+	e := c.entry()
+	hasMoved := e.BlobPlace != "" && e.BlobPlace != roster.PartialBlobs && e.LacksBlobs(c.b.snapshot().blobs)
+	isUnknownHost := e.BlobPlace == "" && !c.isSuccessor() && c.target.remote != nil && c.target.blobs.ID != ""
+	isUnfilled := c.from.Empty || c.target.blobs.Missed
+	return e.HasLeft && max(e.Left, c.last) < through, hasMoved || isUnknownHost && isUnfilled
+}
+
+// refills reports whether the record shows that the target, which ends at last, once held more. That
+// must be erased before copying, or an interrupted recovery would look like a restored backup.
+func (r *recovery) refills(last TID) bool { return last < r.entry().Reached }
+
+// copyDetached is copyThrough for a caller that does not hold the commit slot. A write to a disk that
+// hangs ignores its deadline, so the copy is abandoned if it stops making progress. Otherwise the
+// recovery would throttle commits, and exclude packs and reloads, for as long as the disk hangs.
+func (c *copier) copyDetached(ctx context.Context, through TID) (int, error) {
+	t := c.m.tunables().Timeouts
+	timeout := t.Vote + t.Read // the deadlines of the single steps come first
+	return guard.Detach(ctx, c.target.replica, timeout, resyncStalled, func(ctx context.Context, target guard.Direct) (int, error) {
+		return c.copyThrough(ctx, target, through, t.Vote)
+	})
+}
+
+// copyThrough copies the transactions after c.last up to through, and returns their number. If a
 // source fails, another takes over. A Flusher may defer its fsyncs during the copy, but on success
 // everything is durable, because the record must not list a target that could lose it (rule V4).
-func (r *recovery) copyThrough(ctx context.Context, target guard.Direct, through TID, each time.Duration) (n int, err error) {
-	if err := r.restoreBlobs(ctx); err != nil {
+func (c *copier) copyThrough(ctx context.Context, target guard.Direct, through TID, each time.Duration) (n int, err error) {
+	if err := c.restoreBlobs(ctx, c.from); err != nil {
 		return n, err
 	}
-	writer := r.writer.In(target)
+	writer := c.writer.In(target)
 	if writer == nil {
 		writer = logcopy.NewBatchWriter(target.Storage())
-		r.writer = guard.Hold(writer)
+		c.writer = guard.Hold(writer)
 		// What is only in the network's buffers must not admit commits, or a slow target never catches up.
-		writer.Applied = func(weight int64) { r.m.throttle.Copied(r.b.cfg.Name, weight) }
+		writer.Applied = func(weight int64) { c.m.throttle.Copied(c.b.cfg.Name, weight) }
 	}
 	lost := new(verify.BlobList)
 	defer func() {
-		r.m.ledger.addLost(lost)
-		r.b.raiseLastTID(r.last) // see knownLast
+		c.m.ledger.addLost(lost)
+		c.b.raiseLastTID(c.last) // see knownLast
 		if err != nil && (writer.Streams() || writer.Batches()) {
 			_ = deadline.Do(ctx, copyPolicy(each), writer.Wait) // the end of its log may be examined next
 		}
 	}()
-	for r.last < through {
-		source, err := r.source()
+	for c.last < through {
+		source, err := c.sources.Next()
 		if err != nil {
 			return n, err
 		}
 		before := n
-		err = r.copyChunk(ctx, writer, source, through, each, &n, lost)
+		err = c.copyChunk(ctx, writer, source, through, each, &n, lost)
 		switch failed, ok := errors.AsType[*iterationError](err); {
 		case ok && ctx.Err() == nil:
-			v := r.m.view.Load()
-			if err := r.m.sourceFailed(ctx, &v, failed); err != nil {
+			v := c.m.view.Load()
+			if err := c.m.sourceFailed(ctx, &v, failed); err != nil {
 				return n, err
 			}
-			r.sources.exclude(source)
+			c.sources.Exclude(source)
 		case err != nil:
 			return n, err
 		case n == before:
@@ -99,106 +235,27 @@ func copyPolicy(timeout time.Duration) deadline.Policy {
 	return deadline.Policy{Timeout: timeout, SinceProgress: true, Hint: "vote-timeout, without progress"}
 }
 
-// announce is like announceHeld, but acquires the commit slot if there is anything to record.
-func (r *recovery) announce(ctx context.Context, through TID) error {
-	if last, blobs := r.unannounced(through); !last && !blobs && !r.refills() {
-		return nil
-	}
-	if err := r.m.checkStoreWritable(ctx); err != nil {
-		return err
-	}
-	if err := r.m.pipeline.lockResolved(ctx); err != nil {
-		return err
-	}
-	defer r.m.pipeline.unlock()
-	return r.announceHeld(ctx, through)
-}
-
-// announceHeld records in advance that the target receives the log up to through, and blobs in its
-// current blob directory. After an interrupted copy and a pack of the sources, those transactions
-// are then not mistaken for foreign ones (rule V11), nor the directory for a complete one (rule
-// S12). The caller holds the commit slot.
-func (r *recovery) announceHeld(ctx context.Context, through TID) error {
-	last, blobs := r.unannounced(through)
-	if !last && !blobs && !r.refills() {
-		return nil
-	}
-	name := r.b.cfg.Name
-	next := r.m.ledger.current().next(r.m.now(), "copying missing data to "+name)
-	if r.refills() {
-		delete(next.Reached, name)
-	}
-	if last {
-		next.Left[name] = through
-	}
-	if blobs {
-		next.setBlobPlace(name, partialBlobs)
-	}
-	return r.m.ledger.set(context.WithoutCancel(ctx), next)
-}
-
-// checkStoreWritable tests the membership store by reserving one oid. A failed update of the record
-// blocks commits until the store responds, whereas a cluster can otherwise commit without it for a
-// long time.
-func (m *Mirror) checkStoreWritable(ctx context.Context) error {
-	if _, err := m.reserve(ctx, Marks{}, Marks{OID: 1}); err != nil {
-		return fmt.Errorf("membership store: %w", err)
-	}
-	return nil
-}
-
-// unannounced reports which parts of the announcement the record still lacks.
-func (r *recovery) unannounced(through TID) (last, blobs bool) {
-	record, name := r.record(), r.b.cfg.Name
-	left, known := record.Left[name]
-	place := record.BlobPlaces[name]
-	hasMoved := place != "" && place != partialBlobs && r.b.lacksBlobs(record)
-	isUnknownHost := place == "" && r.as.place == nil && r.target.remote != nil && r.target.blobs.ID != ""
-	isUnfilled := r.empty || r.target.blobs.Missed
-	return known && max(left, r.last) < through, hasMoved || isUnknownHost && isUnfilled
-}
-
-// refills reports whether the record shows that the target once held more than it does now. That
-// must be erased before copying, or an interrupted recovery would look like a restored backup.
-func (r *recovery) refills() bool { return r.last < r.record().Reached[r.b.cfg.Name] }
-
-// knownLast returns the last tid that b may have received from the mirror, or MaxTID if that is
-// unknown.
-func (b *backend) knownLast() TID {
-	snap := b.snapshot()
-	left, ok := snap.record.Left[snap.name]
-	if !ok || slices.Contains(snap.record.New, snap.name) {
-		return MaxTID
-	}
-	return max(left, snap.lastTID)
-}
-
 // copyChunk copies up to a chunk from one source.
-func (r *recovery) copyChunk(ctx context.Context, writer *logcopy.Writer, source *session, through TID, each time.Duration, n *int, lost *verify.BlobList) error {
-	if err := r.sources.resume(ctx, source, r.last); err != nil {
-		return &iterationError{source, err}
-	}
+func (c *copier) copyChunk(ctx context.Context, writer *logcopy.Writer, source *session, through TID, each time.Duration, n *int, lost *verify.BlobList) error {
 	appends := deadline.NewSeries(ctx, copyPolicy(each))
 	defer appends.Stop()
 	var bytes int64
-	reading := startScan()
-	for txn, err := range r.intactLog(ctx, source, r.last+1, through) {
+	for txn, err := range c.sources.Log(ctx, source, c.last, through) {
 		if err != nil {
 			return &iterationError{source, err}
 		}
-		reading.observe()
-		if err := r.copyOne(ctx, writer, source, txn, appends, &bytes, lost); err != nil {
+		if err := c.copyOne(ctx, writer, source, txn, appends, &bytes, lost); err != nil {
 			return err
 		}
 		*n++
 		if *n%chunkTransactions != 0 && bytes <= chunkBytes {
 			continue
 		}
-		if err := r.stillNeeded(); err != nil {
+		if err := c.stillNeeded(); err != nil {
 			return err
 		}
-		writer.Serial = r.sources.serveClients(r.m.view.Load()) && runtime.GOMAXPROCS(0) <= copyProcessors
-		if !reading.shouldContinue() && r.sources.shouldRotate(r.m.view.Load()) {
+		writer.Serial = c.clients.isRecent(c.m.view.Load()) && runtime.GOMAXPROCS(0) <= copyProcessors
+		if c.sources.HasAmortizedSeek() && c.sources.ShouldRotate() {
 			break
 		}
 		bytes = 0
@@ -208,7 +265,7 @@ func (r *recovery) copyChunk(ctx context.Context, writer *logcopy.Writer, source
 
 // copyOne copies txn with its own deadline, so that a hung target ends the recovery. It may
 // still be in flight on return, and its failure is then reported for a later transaction.
-func (r *recovery) copyOne(ctx context.Context, writer *logcopy.Writer, source *session, txn *Transaction, appends deadline.Series, bytes *int64, lost *verify.BlobList) error {
+func (c *copier) copyOne(ctx context.Context, writer *logcopy.Writer, source *session, txn *Transaction, appends deadline.Series, bytes *int64, lost *verify.BlobList) error {
 	var size int64
 	var sourceErr error
 	counted, noteLost := *txn, func(id compare.BlobID) { lost.Append(id) }
@@ -224,18 +281,18 @@ func (r *recovery) copyOne(ctx context.Context, writer *logcopy.Writer, source *
 		}
 	}
 	err := appends.Do(func(ctx context.Context) error {
-		_, err := writer.Append(ctx, &counted, r.last)
+		_, err := writer.Append(ctx, &counted, c.last)
 		return err
 	})
 	if err != nil {
 		return cmp.Or(sourceErr, err) // a source that hangs also uses up the target's deadline
 	}
-	r.last = txn.TID
+	c.last = txn.TID
 	if txn.Size > 0 {
 		size = txn.Size
 	}
 	*bytes += size
-	r.progress(false, func(p *RecoveryProgress) {
+	c.progress(false, func(p *RecoveryProgress) {
 		p.TID = txn.TID
 		p.Transactions++
 		p.Bytes += size
@@ -249,87 +306,18 @@ func (r *recovery) copyOne(ctx context.Context, writer *logcopy.Writer, source *
 	return nil
 }
 
-// A recovery may rotate among several sources, but only among those that were packed alike.
-// Otherwise it could mix histories: a record from a backend that still has it, followed by the log
-// of one that has removed both the record and the object's later deletion, would resurrect the
-// object. Packs exclude recoveries, so a source's pack state cannot change.
-
-// errSourcesPackedDifferently means that no remaining source was packed like the ones read so far.
-// The target must be compared again with a new source.
-var errSourcesPackedDifferently = errors.New("the remaining backends were packed differently from the previous resync source")
-
-// packState is what the sources of one recovery must have in common.
-type packState struct {
-	even    bool // the mirror's last pack succeeded on it
-	horizon TID  // its last packed transaction
+// clientActivity tracks the loads of the in-sync backends.
+type clientActivity struct {
+	loads   int64     // their number at the latest call of isRecent
+	changed time.Time // when that last changed
 }
 
-// sources tracks the backends that a recovery may read from. It is not safe for concurrent use.
-type sources struct {
-	known   map[*session]packState
-	failed  map[*session]bool // excluded from further reads
-	avoided map[*session]bool // those of failed for which the recovery has started over
-	chosen  *packState        // nil until the first source is chosen
-	// takesUnverified means that no source with verified blobs was left when the first was chosen.
-	takesUnverified bool
-	turn            int
-	latest          *session  // the source of the previous chunk
-	loads           int64     // of all in-sync backends, at the latest serveClients
-	loaded          time.Time // when that number last changed
-	damage          sourceDamage
-}
-
-// resume prepares s for a chunk that follows the transaction last.
-func (f *sources) resume(ctx context.Context, s *session, last TID) error {
-	if s != f.latest {
-		if err := locate(ctx, s.storage, last); err != nil {
-			return err
-		}
+// isRecent reports whether the backends of v have served loads within clientsIdleAfter.
+func (a *clientActivity) isRecent(v *view) bool {
+	if loads := v.loads(); loads != a.loads {
+		a.loads, a.changed = loads, time.Now()
 	}
-	f.latest = s
-	return nil
-}
-
-// findSources determines the pack state of the in-sync backends that are not known yet, with read
-// deadlines. A backend that fails is not a source. The caller must not hold the commit slot.
-func (r *recovery) findSources(ctx context.Context) error {
-	var last error
-	for _, s := range r.m.view.Load().sessions {
-		if _, known := r.sources.known[s]; known || r.sources.failed[s] {
-			continue
-		}
-		horizon, err := r.horizonOf(ctx, s)
-		if err != nil {
-			if ctx.Err() != nil {
-				return ctx.Err()
-			}
-			r.probeSource(ctx, s, err)
-			last = &BackendError{Backend: s.b.cfg.Name, Op: "iterate", Err: err}
-			continue // retried in the next round
-		}
-		even := !slices.Contains(r.m.ledger.current().Unpacked, s.b.cfg.Name)
-		if r.sources.known == nil {
-			r.sources.known = make(map[*session]packState)
-		}
-		r.sources.known[s] = packState{even, horizon}
-	}
-	if last != nil && !slices.ContainsFunc(r.m.view.Load().sessions, r.sources.usable) {
-		return last
-	}
-	return nil
-}
-
-func (f *sources) usable(s *session) bool {
-	_, known := f.known[s]
-	return known && !f.failed[s]
-}
-
-// serveClients reports whether the in-sync backends have served loads recently.
-func (f *sources) serveClients(v *view) bool {
-	if loads := v.loads(); loads != f.loads {
-		f.loads, f.loaded = loads, time.Now()
-	}
-	return time.Since(f.loaded) < clientsIdleAfter
+	return time.Since(a.changed) < clientsIdleAfter
 }
 
 // loads returns the number of loads that the backends of v have served.
@@ -340,124 +328,190 @@ func (v *view) loads() (n int64) {
 	return n
 }
 
-// shouldRotate reports whether to leave the current source at the end of a chunk.
-func (f *sources) shouldRotate(v *view) bool {
-	n := 0
-	for _, s := range v.sessions {
-		if f.usable(s) && *f.chosen == f.known[s] {
-			if n++; s == f.latest && s.b.cfg.Near {
-				return false
-			}
-		}
+// copyBytes copies as much of the log as possible as bytes (rule V17). The copy by records continues from
+// wherever it ends, and handles whatever has ended it.
+func (c *copier) copyBytes(ctx context.Context) error {
+	through := c.m.view.Load().last
+	if !c.target.replica.CopiesBytes() || c.last >= through {
+		return nil
 	}
-	return n != 1 // with none, the current source has left, and source decides what follows
-}
-
-// seekAmortization is how many times longer a scan runs than its initial seek took. A Python server
-// scans its file to start in the middle, and blocks its clients meanwhile. Seeking for every chunk
-// would make the copy quadratic.
-const seekAmortization = 10
-
-// scan times one continuous iteration over a log.
-type scan struct{ from, first time.Time }
-
-// startScan must be called before the iteration starts.
-func startScan() scan { return scan{from: time.Now()} }
-
-// shouldContinue reports, at the end of a chunk, whether the seek has yet to be amortized.
-func (s *scan) shouldContinue() bool {
-	return time.Since(s.first) < seekAmortization*s.first.Sub(s.from)
-}
-
-// observe must be called for each transaction.
-func (s *scan) observe() {
-	if s.first.IsZero() {
-		s.first = time.Now()
-	}
-}
-
-// source returns the next session to read from, rotating among those that were packed alike. The
-// first call prefers one that is not marked unpacked. It returns errSourcesPackedDifferently if no
-// matching source is left.
-func (r *recovery) source() (*session, error) {
-	from := &r.sources
-	all := r.m.view.Load().sessions
-	if len(all) == 0 {
-		return nil, &UnavailableError{Need: 1}
-	}
-	if from.chosen == nil {
-		from.takesUnverified = !slices.ContainsFunc(r.m.withoutUnverified(all), from.usable)
-	}
-	others := all
-	if all = r.eligibleSources(); !slices.ContainsFunc(all, from.usable) && slices.ContainsFunc(others, from.usable) {
-		return nil, errSourcesUnverified
-	}
-	from.turn++
-	var other *session
-	unknown := false // a backend has joined since findSources
-	for i := range all {
-		s := all[(from.turn+i)%len(all)]
-		packed, known := from.known[s]
-		unknown = unknown || !known && !from.failed[s]
-		switch {
-		case !from.usable(s):
-		case from.chosen != nil && *from.chosen == packed, from.chosen == nil && packed.even:
-			from.turn, from.chosen = from.turn+i, &packed
-			return s, nil
-		case other == nil:
-			other = s
-		}
-	}
-	switch {
-	case unknown && from.chosen != nil:
-		return nil, errSourcesPackedDifferently
-	case other == nil:
-		return nil, &UnavailableError{InSync: len(all), Need: 1, Err: errors.New("no in-sync backend could be read")}
-	case from.chosen != nil:
-		return nil, errSourcesPackedDifferently
-	}
-	packed := from.known[other]
-	from.chosen = &packed
-	return other, nil
-}
-
-// probeSource calls source after err, which may be its fault, so that a broken source is
-// degraded and reopened. Without reads or commits, nothing else might notice, and every attempt
-// would fail in the same way. The caller must not hold the commit slot.
-func (r *recovery) probeSource(ctx context.Context, source *session, err error) {
-	switch {
-	case ctx.Err() != nil:
-	case isTimeout(err) && source.replica.Caused(err) && len(r.m.view.Load().sessions) > 1: // a probe would cost another timeout
-		r.sources.exclude(source)
-	default:
-		_, _ = onWorker(ctx, r.m, "read", source, source.storage.LastTID)
-	}
-}
-
-// avoidFailedSource excludes the source whose failure err is, and reports whether the recovery can start over
-// with another.
-func (r *recovery) avoidFailedSource(ctx context.Context, err error) bool {
-	if !guard.IsFailure(ctx, err) || r.target.dead.Load() || errtype.Is[*deadline.AbandonedError](err) {
-		return false
-	}
-	for s := range r.sources.known {
-		if r.sources.avoided[s] || !s.replica.Caused(err) && !compare.Blames(err, s.Name()) {
+	for _, source := range c.byteSources() {
+		if c.last >= through || !c.isFarBehind(ctx, source) {
 			continue
 		}
-		r.sources.exclude(s)
-		if r.sources.avoided == nil {
-			r.sources.avoided = make(map[*session]bool)
+		prefix, err := c.target.storage.Prefix(ctx)
+		if err != nil || prefix.End == 0 || prefix.Last != c.last {
+			return err
 		}
-		r.sources.avoided[s] = true
-		return slices.ContainsFunc(r.m.view.Load().sessions, r.sources.usable)
+		if err := c.announce(ctx, through); err != nil {
+			return err
+		}
+		bytes := &byteCopy{copier: c, source: source, after: prefix, through: through}
+		confirmer := c.m.confirmerOf(ctx, source)
+		if confirmer != nil { // first, because an interrupted copy keeps what it has written
+			if err := c.markTarget(ctx); err != nil {
+				return err
+			}
+		}
+		if err = bytes.run(ctx); err == nil && confirmer != nil && c.last > prefix.Last {
+			err = c.noteUnconfirmed(ctx, confirmer, c.last >= through)
+		}
+		if err != nil {
+			return err
+		}
 	}
-	return false
+	return nil
 }
 
-// exclude stops the use of s as a source.
-func (f *sources) exclude(s *session) {
-	if f.failed == nil {
-		f.failed = make(map[*session]bool)
+// byteSources returns the sources that may supply bytes, the near ones first. Their files may differ, and only
+// one may continue that of the target.
+func (c *copier) byteSources() []*session {
+	var near, far []*session
+	for _, s := range c.sources.All() {
+		switch {
+		case !s.replica.CopiesBytes():
+		case s.b.cfg.Near:
+			near = append(near, s)
+		default:
+			far = append(far, s)
+		}
 	}
-	f.failed[s] = true
+	return append(near, far...)
+}
+
+// isFarBehind reports whether the target lacks enough of the file of source to justify the fsyncs and round trips
+// that start a byte copy.
+func (c *copier) isFarBehind(ctx context.Context, source *session) bool {
+	_, has, err := c.target.storage.Size(ctx)
+	if err != nil {
+		return false
+	}
+	_, needs, err := source.storage.Size(ctx)
+	return err == nil && needs-has >= limits.MinByteCopy
+}
+
+// byteCopy is the copy from one source.
+type byteCopy struct {
+	*copier
+	source  *session
+	after   logcopy.Prefix
+	through TID
+	readErr error
+}
+
+func (c *byteCopy) run(ctx context.Context) error {
+	m, name, t := c.m, c.b.cfg.Name, c.m.tunables().Timeouts
+	last, err := guard.Detach(ctx, c.target.replica, t.Vote+t.Read, resyncStalled, func(ctx context.Context, target guard.Direct) (TID, error) {
+		return logcopy.ByteCopierOf(target.Storage()).AppendBytes(ctx, func(yield func(logcopy.Piece) bool) { c.readErr = c.read(ctx, yield) })
+	})
+	if err != nil {
+		return err
+	}
+	if last > c.last {
+		m.cfg.Logger.Info("copied the log as bytes", "backend", name, "source", c.source.Name(), "after", c.last, "tid", last)
+		c.last = last
+		c.b.raiseLastTID(last) // see knownLast
+	}
+	if err := cmp.Or(ctx.Err(), c.stillNeeded()); err != nil || c.readErr == nil {
+		return err
+	}
+	m.cfg.Logger.Warn("byte copy cannot read its source", "backend", name, "source", c.source.Name(), "err", c.readErr)
+	if !isTimeout(c.readErr) { // the copy by records may get past it
+		return nil
+	}
+	v := m.view.Load()
+	c.sources.Exclude(c.source)
+	return m.sourceFailed(ctx, &v, &iterationError{c.source, c.readErr})
+}
+
+// read yields the pieces of the source, with blobs from any backend (rule V9), and reports the progress.
+func (c *byteCopy) read(ctx context.Context, yield func(logcopy.Piece) bool) error {
+	lost := new(verify.BlobList)
+	defer c.m.ledger.addLost(lost)
+	noteLost := func(id compare.BlobID) { lost.Append(id) }
+	takesBlobs := c.target.replica.Supports(reflect.TypeFor[BlobLoader]())
+	// Not earlier, because the source may first have to read what the target has.
+	throttle := sync.OnceFunc(func() { c.m.throttle.Copies(c.b.cfg.Name, -1, 0) })
+	for p, err := range c.source.storage.ReadBytes(ctx, c.after, c.through) {
+		if err != nil {
+			return err
+		}
+		if throttle(); p.Record != nil {
+			rec := c.source.blobToReplicate(ctx, *p.Record, noteLost)
+			if rec.OpenBlob != nil && !(takesBlobs && yield(logcopy.Piece{Record: c.credited(rec)})) {
+				break
+			}
+			continue
+		}
+		if c.stillNeeded() != nil || !slices.Contains(c.m.view.Load().sessions, c.source) || !yield(p) {
+			break
+		}
+		c.credit(len(p.Data))
+		c.progress(p.Pos == c.after.End, func(to *RecoveryProgress) {
+			to.Phase, to.TID, to.Target = PhaseCopy, max(to.TID, p.Last), c.through
+			to.Transactions, to.TransactionsToDo = to.Transactions+int64(p.Transactions), -1
+			to.Bytes, to.BytesToDo = to.Bytes+int64(len(p.Data)), p.Left
+		})
+	}
+	return nil
+}
+
+// credit admits commits for n copied bytes (rule V5).
+func (c *byteCopy) credit(n int) { c.m.throttle.Copied(c.b.cfg.Name, int64(n)) }
+
+// credited returns rec with a blob whose reads earn credit.
+func (c *byteCopy) credited(rec Record) *Record {
+	return &Record{OID: rec.OID, TID: rec.TID, OpenBlob: func(ctx context.Context) (io.ReadCloser, error) {
+		blob, err := rec.OpenBlob(ctx)
+		if err != nil {
+			return nil, err
+		}
+		return creditedBlob{blob, c}, nil
+	}}
+}
+
+type creditedBlob struct {
+	io.ReadCloser
+	copy *byteCopy
+}
+
+func (b creditedBlob) Read(p []byte) (int, error) {
+	n, err := b.ReadCloser.Read(p)
+	b.copy.credit(n)
+	return n, err
+}
+
+// inheritSums makes the target's copies of damaged blobs fail their checks as the originals do (rule V16), if they may
+// have come from or gone to a host of version 0.7. Any other copy has arrived with its sums. After a failure, the source
+// still reports the damage.
+func (r *recovery) inheritSums(ctx context.Context) {
+	dropsSums := func(s *session) bool { return s.replica.DropsBlobSums() }
+	if !dropsSums(r.target) && !slices.ContainsFunc(r.m.view.Load().sessions, dropsSums) {
+		return
+	}
+	for _, sums := range r.m.damagedBlobSums() {
+		done, err := r.target.storage.Adopt(ctx, txlink.Adoption{Inherit: sums})
+		if err != nil {
+			if !errors.Is(err, errors.ErrUnsupported) {
+				r.m.cfg.Logger.Warn("cannot record that a copied blob is damaged", "backend", r.b.cfg.Name, "err", err)
+			}
+			return
+		}
+		if !done.Inherited {
+			continue
+		}
+		for _, s := range r.m.view.Load().sessions {
+			_, _ = s.storage.Adopt(ctx, txlink.Adoption{Inherit: sums, Copied: true}) // otherwise the target is repaired first
+		}
+	}
+}
+
+// damagedBlobSums returns the heal.Fault.Sums of the faults that are left.
+func (m *Mirror) damagedBlobSums() (sums []string) {
+	for _, e := range m.damage.Entries(damage.Blob) {
+		if e.Fault.Sums != "" {
+			sums = append(sums, e.Fault.Sums)
+		}
+	}
+	return sums
 }

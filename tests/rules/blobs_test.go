@@ -26,8 +26,8 @@ func directBlobUsers() map[string]string {
 		// Relays: the mode comes from the writer, and the damage reaches it.
 		"archive/blob_source.go":                  "behind openSource",
 		"blob_read.go":                            "falls back on other backends",
-		"recovery_bytes.go":                       "meters a byte copy",
-		"recovery_damage.go":                      "the blob of an archive's transaction",
+		"recovery_copy.go":                        "meters a byte copy",
+		"internal/mirror/logread/log.go":          "the blob of an archive's transaction",
 		"cluster/internal/remote/append.go":       "sends the sums to a host that takes them",
 		"cluster/internal/remote/bytes_wire.go":   "the same in a byte copy",
 		"cluster/internal/remote/log.go":          "fetches what the log has not brought",
@@ -39,7 +39,7 @@ func directBlobUsers() map[string]string {
 		"cmd/zeoraid/internal/transfer/reuse.go":  "shares an equal file",
 
 		// Writers whose source is checked.
-		"recovery_blobs.go":                        "replaces a blob of an earlier generation",
+		"internal/mirror/logcopy/replace_blobs.go": "replaces a blob of an earlier generation",
 		"cluster/internal/remote/append_saved.go":  "shares a saved file that equals an intact blob",
 		"cmd/zeoraid/internal/subtree/undelete.go": "opens its source for a copy",
 		"filestorage/blob_vote.go":                 "an undo, whose link inherits the sums",
