@@ -331,7 +331,14 @@ func (t *txn) begin(w *zeowire.Writer) error {
 
 // writeOp encodes a change. Stores with blobs are sent later.
 func (t *txn) writeOp(w *zeowire.Writer, o *op) error {
-	if o.dropped || o.hasBlob() {
+	switch {
+	case o.dropped:
+		return nil
+	case o.hasBlob() && o.dataTID != 0:
+		// A store writes no back pointer. Without one, Python's pack takes an upload that an undo has brought
+		// back for garbage. The store supersedes this record.
+		return t.writeRestore(w, o, t.meta.TID)
+	case o.hasBlob():
 		return nil
 	}
 	oid, serial, id := zeowire.OID(o.oid), zeowire.TID(o.tid), zeowire.Int(t.id)
@@ -352,6 +359,11 @@ func (t *txn) writeOp(w *zeowire.Writer, o *op) error {
 			return err
 		}
 	}
+	return t.writeRestore(w, o, o.tid)
+}
+
+// writeRestore encodes o as a restored record of the transaction tid.
+func (t *txn) writeRestore(w *zeowire.Writer, o *op, tid storage.TID) error {
 	data, from := zeowire.None(), zeowire.None()
 	if o.data != nil {
 		data = zeowire.Bytes(o.data)
@@ -359,7 +371,7 @@ func (t *txn) writeOp(w *zeowire.Writer, o *op) error {
 	if o.dataTID != 0 {
 		from = zeowire.TID(o.dataTID)
 	}
-	return w.Message(zeowire.AsyncCall(zeowire.RestoreA, oid, serial, data, from, id))
+	return w.Message(zeowire.AsyncCall(zeowire.RestoreA, zeowire.OID(o.oid), zeowire.TID(tid), data, from, zeowire.Int(t.id)))
 }
 
 // voteError converts the exception of a vote into an error of the storage contract.
@@ -530,24 +542,27 @@ func (t *txn) prepare(ctx context.Context) error {
 	}
 	for i := range t.ops {
 		o := &t.ops[i]
-		var answer func() error
-		var err error
-		switch {
-		case o.dropped:
-		case o.current:
-			answer, err = t.querySerial(ctx, o.oid, &o.tid)
-		case o.kind == opRestore && o.dataTID != 0 && t.c.info.python && !t.s.recent.has(o.dataTID):
-			o.dataTID = 0
-		case o.kind == opRestore && o.dataTID != 0:
-			answer, err = t.queryData(ctx, o)
+		if o.dropped {
+			continue
 		}
-		if err != nil {
-			return err
-		}
-		if answer != nil {
+		if o.current {
+			answer, err := t.querySerial(ctx, o.oid, &o.tid)
+			if err != nil {
+				return err
+			}
 			waiting = append(waiting, answer)
 		}
-		if len(waiting) == maxPrepareQueries {
+		if o.dataTID != 0 && !t.sendsPointer(o) {
+			o.dataTID = 0
+		}
+		if o.dataTID != 0 {
+			answer, err := t.queryData(ctx, o)
+			if err != nil {
+				return err
+			}
+			waiting = append(waiting, answer)
+		}
+		if len(waiting) >= maxPrepareQueries {
 			if err := answers(); err != nil {
 				return err
 			}
@@ -557,6 +572,14 @@ func (t *txn) prepare(ctx context.Context) error {
 		return err
 	}
 	return answers()
+}
+
+// sendsPointer reports whether the server is to get the back pointer of a restored record.
+func (t *txn) sendsPointer(o *op) bool {
+	if t.c.info.python {
+		return t.s.recent.has(o.dataTID)
+	}
+	return !o.hasBlob()
 }
 
 // needsQueries reports whether prepare may query the server.

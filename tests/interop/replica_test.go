@@ -31,6 +31,14 @@ func TestReadersOfARunzeoReplicaSeeChanges(t *testing.T) {
 	pythonOutput(ctx, t, "replica.py", "read", t.TempDir(), server.zeo, async.address, copied.address)
 }
 
+func TestARunzeoReplicaCanBePackedBetweenTheUndoAndTheRedoOfAnUpload(t *testing.T) {
+	t.Parallel()
+	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
+	defer cancel()
+	server, async := serveWithRunzeo(ctx, t, "async", fmt.Sprintf("<filestorage file>\n path %s/Data.fs\n blob-dir %[1]s/blobs\n</filestorage>\n", t.TempDir()))
+	pythonOutput(ctx, t, "replica.py", "redo", t.TempDir(), server.zeo, async.address)
+}
+
 func TestRunzeoBackendKeepsBothRecordsOfADoubleUndo(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)

@@ -1,4 +1,4 @@
-"""Checks copies on runzeo: replica.py read DIR PRIMARY REPLICA..., or replica.py restore DIR SERVER."""
+"""Checks copies on runzeo: replica.py read|redo DIR PRIMARY REPLICA..., or replica.py restore DIR SERVER."""
 
 import os
 import sys
@@ -7,6 +7,7 @@ import time
 import transaction
 import ZEO
 import ZODB
+from ZODB.blob import Blob
 from ZODB.FileStorage import FileStorage
 from ZODB.tests.RecoveryStorage import RecoveryStorage
 from ZODB.tests.StorageTestBase import StorageTestBase
@@ -54,6 +55,24 @@ def read(primary: int, *replicas: int) -> None:
     expect("while the readers were down")
 
 
+def redo(primary: int, *replicas: int) -> None:
+    """Packs each replica to a time between the undo and the redo of an upload."""
+    db = ZEO.DB(("127.0.0.1", primary), blob_dir="primary")
+    with db.transaction() as connection:
+        connection.root()["file"] = Blob(b"contents")
+    for _ in "undo", "redo":
+        between = time.time()
+        db.undo(db.undoLog(0, 1)[0]["id"])
+        transaction.commit()
+    for port in replicas:
+        storage = ZEO.client(("127.0.0.1", port), blob_dir=str(port))
+        while storage.lastTransaction() < db.lastTransaction():
+            time.sleep(0.01)
+        storage.pack(between)
+        with ZODB.DB(storage).transaction() as connection, connection.root()["file"].open() as file:
+            assert file.read() == b"contents"
+
+
 class Recovery(StorageTestBase, RecoveryStorage):
     pass
 
@@ -65,4 +84,4 @@ def restore(port: int) -> None:
 
 
 os.chdir(sys.argv[2])
-{"read": read, "restore": restore}[sys.argv[1]](*(int(address.split(":")[1]) for address in sys.argv[3:]))
+{"read": read, "redo": redo, "restore": restore}[sys.argv[1]](*(int(address.split(":")[1]) for address in sys.argv[3:]))
