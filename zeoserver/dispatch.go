@@ -3,6 +3,7 @@ package zeoserver
 import (
 	"errors"
 	"fmt"
+	"math"
 	"time"
 	"unicode/utf8"
 
@@ -265,6 +266,20 @@ func (a *arguments) intOr(i int, def int64) int64 {
 		return def
 	}
 	return a.int(i)
+}
+
+// maxPosition is beyond the end of every list, and can be added to itself.
+const maxPosition = 1 << 60
+
+// position returns argument i as a position in a list, or as a number of its entries. Python's storages
+// only compare such a value with a counter, so it may be any number, such as infinity.
+func (a *arguments) position(i int) int64 {
+	n, ok := a.at(i).Approximate()
+	if !ok || math.IsNaN(n) {
+		a.typeError(i, "a number")
+		return 0
+	}
+	return int64(math.Ceil(min(max(n, -maxPosition), maxPosition)))
 }
 
 // bool returns the Python truth value of argument i, for the types that clients send.

@@ -90,7 +90,10 @@ func (c *conn) history(k call, args *arguments) error {
 	if !args.has(0) { // Python's storages fail on the lookup, not on the type
 		return zeowire.NewException(zeowire.ClassPOSKey, zeowire.None())
 	}
-	oid, size := args.oid(0), args.intOr(1, 1)
+	oid, size := args.oid(0), int64(1)
+	if len(args.items) > 1 {
+		size = args.position(1)
+	}
 	if args.err != nil {
 		return args.err
 	}
@@ -128,8 +131,13 @@ const maxSpec = 16 << 10
 // undoInfo lists transactions from index first up to index last or, if last is negative, at most
 // -last of them. It also serves undoLog and [zeowire.ExactUndoLog], which have no filter.
 func (c *conn) undoInfo(k call, args *arguments) error {
-	first, last := max(args.int(0), 0), args.int(1)
-	if _, ok := args.at(2).Pairs(); !ok && args.has(2) {
+	first, last := args.position(0), args.position(1)
+	if last < 0 {
+		last = first - last
+	}
+	first = max(first, 0)
+	items, isList := args.at(2).Items()
+	if isEmpty := !args.has(2) || isList && len(items) == 0; !isEmpty && args.at(2).Kind() != zeowire.KindDict {
 		args.typeError(2, "a dict")
 	}
 	if args.err != nil {
@@ -143,10 +151,6 @@ func (c *conn) undoInfo(k call, args *arguments) error {
 	}
 	if len(spec) > maxSpec {
 		return zeowire.ValueError(fmt.Sprintf("specification of %d bytes is too long: at most %d are allowed", len(spec), maxSpec))
-	}
-	limit := last - first
-	if last < 0 {
-		limit = -max(last, -math.MaxInt64)
 	}
 	return c.slowLane.add(k.method, func() {
 		u, err := storage.Can[storage.Undoer](c.store.storage)
@@ -162,7 +166,7 @@ func (c *conn) undoInfo(k call, args *arguments) error {
 		pairs, _ := v.Pairs()
 		var held memoryShare
 		defer c.srv.memory.shrink(&held, 0)
-		infos, err := c.listUndo(c.scans.ctx, &held, u, int(min(first, math.MaxInt32)), limit, pairs)
+		infos, err := c.listUndo(c.scans.ctx, &held, u, int(min(first, math.MaxInt32)), last-first, pairs)
 		k.finish(c.undoEntries(infos, k.method == zeowire.ExactUndoLog), err)
 	})
 }

@@ -74,6 +74,15 @@ func (v Value) number() (*big.Float, bool) {
 	return nil, false
 }
 
+// Approximate is like [Value.Float], but also accepts an int of any size.
+func (v Value) Approximate() (float64, bool) {
+	if v.kind != KindBig {
+		return v.Float()
+	}
+	f, _ := pickle.BigInt(v.data).Float64()
+	return f, true
+}
+
 // argumentOf returns the constructor's only argument if v is an object of one of the classes.
 func (v Value) argumentOf(classes ...string) (Value, bool) {
 	if v.kind != KindObject || !slices.Contains(classes, string(v.data)) || len(v.items[0].items) != 1 {
