@@ -34,13 +34,16 @@ func TestZODBSuitesThroughACachingProxy(t *testing.T) {
 	}
 }
 
-// startProxy starts a caching proxy of the server that listens as spec says.
+// startProxy starts a proxy of the server that listens as spec says.
 func (s *server) startProxy(spec serverSpec) error {
 	l, err := listen(spec)
 	if err != nil {
 		return err
 	}
-	opts := door.Options{Servers: []string{s.address}, CacheBytes: 16 << 20, Logger: logger()}
+	opts := door.Options{Servers: []string{s.address}, Logger: logger()}
+	if spec.proxied {
+		opts.CacheBytes = 16 << 20
+	}
 	ctx, cancel := context.WithCancel(context.Background())
 	served := make(chan error, 1)
 	go func() { served <- door.Serve(ctx, l, opts) }()

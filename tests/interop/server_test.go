@@ -34,6 +34,7 @@ type serverSpec struct {
 
 	standby bool // serve through a gateway
 	proxied bool // serve through a caching proxy
+	relayed bool // serve through a proxy without a cache
 }
 
 // tlsSpec names the files of a <ssl> section.
@@ -91,7 +92,7 @@ func startServer(ctx context.Context, spec serverSpec, open opener) (_ *server, 
 		return nil, err
 	}
 	own := spec
-	if spec.standby || spec.proxied {
+	if spec.standby || spec.proxied || spec.relayed {
 		own = serverSpec{Address: "127.0.0.1:0"}
 	}
 	l, err := listen(own)
@@ -105,7 +106,7 @@ func startServer(ctx context.Context, spec serverSpec, open opener) (_ *server, 
 			return nil, errors.Join(err, s.close())
 		}
 	}
-	if spec.proxied {
+	if spec.proxied || spec.relayed {
 		if err := s.startProxy(spec); err != nil {
 			return nil, errors.Join(err, s.close())
 		}
