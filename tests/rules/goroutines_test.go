@@ -11,15 +11,15 @@ import (
 // examples. The comment on each entry names the function that waits for the goroutine.
 func starters() []string {
 	return []string{
-		"raidstorage.go start",         // Mirror.run: Close waits
-		"raidstorage.go Close",         // waits itself
-		"pack_agree.go haveEqualSums",  // waits itself
-		"pack_idle.go prepareTogether", // waits itself
-		"pack_staged.go switchAll",     // waits itself
-		"register_file.go withLock",    // FileRegister.Close waits
-		"startup.go begin",             // open waits
-		"startup.go bootstrap",         // waits itself
-		"startup_select.go inspect",    // waits itself
+		"raidstorage.go start",                          // Mirror.run: Close waits
+		"raidstorage.go Close",                          // waits itself
+		"internal/mirror/packcheck/before.go EqualSums", // waits itself
+		"pack_staged.go prepareTogether",                // waits itself
+		"pack_staged.go switchAll",                      // waits itself
+		"internal/mirror/statedir/statedir.go withLock", // Dir.Close waits
+		"startup.go begin",                              // open waits
+		"startup.go bootstrap",                          // waits itself
+		"startup_select.go inspect",                     // waits itself
 
 		"internal/mirror/guard/abandon.go abandonable", // the caller waits, or else Replica.Close
 		"internal/mirror/guard/iterate.go pulled",      // the caller waits, or else Replica.Close
