@@ -4,6 +4,8 @@ package interop_test
 
 import (
 	"context"
+	"fmt"
+	"os"
 	"strings"
 	"testing"
 	"time"
@@ -84,5 +86,24 @@ func TestACachingProxyRelaysToRunzeo(t *testing.T) {
 	server.start(ctx, t)
 	proxy, address := startFailoverProxy(ctx, t, build(ctx, t), []string{server.address}, "-cache-size", "16MB")
 	within(t, time.Minute, "the warning", func() bool { return strings.Contains(proxy.output(), "caching requires zeoraid") })
+	must(t, t.TempDir(), testutil.Python(t), "-c", connectOnce, address)
+}
+
+// Like zeoraid up to version 0.7, runzeo shows that it is read-only only by refusing a writer.
+func TestAProxyLeavesAReadOnlyRunzeoForAWritableServer(t *testing.T) {
+	t.Parallel()
+	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+	defer cancel()
+	reports, main := newRunzeo(t, t.TempDir()), newRunzeo(t, t.TempDir())
+	conf := fmt.Sprintf("<zeo>\n address %s\n read-only true\n</zeo>\n<mappingstorage 1/>\n", reports.address)
+	check(t, os.WriteFile(reports.conf, []byte(conf), 0o666))
+	reports.start(ctx, t)
+	proxy, address := startFailoverProxy(ctx, t, build(ctx, t), []string{reports.address, main.address})
+	relaysTo := func(server *runzeo) func() bool {
+		return func() bool { return strings.Contains(proxy.output(), `"leader found" server=`+server.address) }
+	}
+	within(t, time.Minute, "the read-only server", relaysTo(reports))
+	main.start(ctx, t)
+	within(t, time.Minute, "the writable server", relaysTo(main))
 	must(t, t.TempDir(), testutil.Python(t), "-c", connectOnce, address)
 }
