@@ -69,7 +69,10 @@ func (s *shopSite) deleteShop() {
 
 // commit waits for the named mirror, commits to it, and returns the tid that it had before.
 func (s *shopSite) commit(name string) storage.TID {
-	s.awaitStatus("one", "mirror "+name+" is optimal")
+	awaitCondition(s.t, "the optimal mirror "+name, func() bool {
+		_, out, _ := runContext(s.t.Context(), "status", "-mirror", name, "-admin", s.ports["one admin"])
+		return strings.HasPrefix(out, "optimal")
+	})
 	c, err := zeoclient.Open(s.t.Context(), zeoclient.Options{Addresses: []string{s.ports["one zeo"], s.ports["two zeo"]}, Storage: name})
 	s.must(err)
 	defer c.Close()
