@@ -12,6 +12,7 @@ package cluster
 // request has ended, and ignores it until the host has been started without it.
 
 import (
+	"context"
 	"slices"
 	"time"
 )
@@ -119,6 +120,21 @@ func (r *Runner) expireForce(leader Leader) {
 	if over {
 		r.cfg.Logger.Warn("forced takeover cancelled: another host is the leader", "leader", leader.Name)
 	}
+}
+
+// mustAwaitOutcome reports whether last would cancel the request, but may have been read during its term. Only the end
+// of a term records that it has served no client.
+func (r *Runner) mustAwaitOutcome(ctx context.Context, last Leader) bool {
+	if f := r.currentForce(); !f.active || f.starting || last.lastServedTerm() <= f.knownTerm {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	if leader, err := r.cfg.Seat.Leader(ctx); err != nil || leader.Name != "" {
+		return true
+	}
+	final, err := r.cfg.Seat.Last(ctx)
+	return err != nil || final.Term != last.Term || final.Idle != last.Idle
 }
 
 // cancelStaleForce ends the request if a host has served clients in a term that the operator did

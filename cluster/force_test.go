@@ -165,3 +165,53 @@ func TestForceExpiresOnceAnotherHostHasLed(t *testing.T) {
 		})
 	})
 }
+
+// overtakenLock lets a rival acquire the lock just after Wait has found it free.
+type overtakenLock struct {
+	cluster.Seat
+	rival chan func()
+}
+
+func (s overtakenLock) Wait(ctx context.Context) error {
+	err := s.Seat.Wait(ctx)
+	select {
+	case take := <-s.rival:
+		take()
+	default:
+	}
+	return err
+}
+
+// Until an attempt has failed, the description of its leader looks like that of a term with clients.
+func TestForceOutlivesAnAttemptThatIsStillRunning(t *testing.T) {
+	simulate(t, func(t *simulation) {
+		rival := make(chan func(), 1)
+		one := t.host("one", func(c *cluster.Config) {
+			lead := c.Lead
+			c.Seat, c.Lead = overtakenLock{c.Seat, rival}, func(ctx context.Context, t *cluster.Tenure) error {
+				if !t.Forced() {
+					return errors.New("a mirror refuses to start")
+				}
+				return lead(ctx, t)
+			}
+		})
+		t.advance(500 * time.Millisecond) // it is backing off
+		rival <- func() {
+			last, _ := t.lock.Last(t.Context())
+			two := cluster.Host{Name: "two", Config: last.Config}
+			term, err := t.lock.Take(t.Context(), two, last.Term)
+			if err != nil {
+				t.Error(err)
+				return
+			}
+			two.Idle = last.Idle + 1
+			time.AfterFunc(time.Second, func() {
+				if err := errors.Join(term.Describe(t.Context(), two, ""), term.Resign(t.Context())); err != nil {
+					t.Error(err)
+				}
+			})
+		}
+		one.Force()
+		one.awaitRole(cluster.Leads, time.Minute)
+	})
+}

@@ -314,6 +314,10 @@ func (r *Runner) campaign(ctx context.Context) {
 		}
 		r.history.observeTerm(last.Term)
 		r.follow(last.Term, last.Agreed) // before the digests are compared
+		if r.mustAwaitOutcome(ctx, last) {
+			backoff.Sleep(ctx, recheckInterval)
+			continue
+		}
 		r.cancelStaleForce(last)
 		r.restoring.Store(r.cfg.Restoring != nil && r.cfg.Restoring())
 		me := r.candidate(last, seen)
