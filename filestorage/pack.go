@@ -214,7 +214,7 @@ func (p *packer) pack() error {
 	}
 	for attempt := range maxPackAttempts {
 		if attempt > 0 {
-			if err := sel.rescan(); err != nil {
+			if err := sel.restore(p.in); err != nil {
 				return err
 			}
 		}

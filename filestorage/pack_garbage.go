@@ -73,7 +73,7 @@ type garbageFinder struct{ *packSelection }
 
 // startGarbageFinder marks the reachable objects in the known part of the log.
 func startGarbageFinder(in *packInput, later *laterRefs) (f garbageFinder, _ error) {
-	scan, err := in.scan(true)
+	scan, err := in.scan()
 	if err != nil {
 		return f, err
 	}

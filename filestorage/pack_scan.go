@@ -20,13 +20,21 @@ type packScan struct {
 	refusal error           // caused by the first damage up to the pack time
 }
 
-// scan indexes the records up to the pack time, unless a prescan has. If verify is set, it looks for damage.
-func (in *packInput) scan(verify bool) (*packScan, error) {
+// scan indexes the records up to the pack time, unless a prescan has.
+func (in *packInput) scan() (*packScan, error) {
 	if scan := in.usePrescan(); scan != nil {
 		return scan, nil
 	}
-	sc := packScanner{packScan: new(packScan), in: in, verifies: verify}
+	sc := packScanner{packScan: new(packScan), in: in, verifies: !in.req.intactReplica}
 	return sc.packScan, sc.run()
+}
+
+// restore builds scan.cur again after a copy has consumed it. It keeps packPos, although a pack time in the future
+// now covers more transactions: their new objects have no marks, and would pass for garbage.
+func (scan *packScan) restore(in *packInput) error {
+	in.w.Rewind()
+	sc := packScanner{packScan: scan, in: in} // the first scan has verified the transactions
+	return sc.readUpTo(scan.packPos)
 }
 
 // redundant reports whether everything before packPos is packed, and what follows is packed too or
@@ -74,11 +82,16 @@ type packScanner struct {
 // run fills sc.packScan.
 func (sc *packScanner) run() error {
 	sc.in.w.Rewind()
-	sc.cur, sc.in.sources.pointers = oidindex.New(), nil
 	end, err := sc.endOfPackTime()
 	if err != nil {
 		return err
 	}
+	return sc.readUpTo(end)
+}
+
+// readUpTo indexes the transactions before end. If tids are in order, it stops at the pack time.
+func (sc *packScanner) readUpTo(end int64) (err error) {
+	sc.cur, sc.in.sources.pointers = oidindex.New(), nil
 	sc.in.warmer.start(sc.cur, nil)
 	defer sc.in.warmer.stop()
 	rises := sc.in.src.order.Load() == nil

@@ -24,7 +24,7 @@ type packSelection struct {
 // selectRecords scans the known part of the log, and selects all records except those that only
 // markReachable finds. If there is nothing to pack, it returns nil and that outcome.
 func (in *packInput) selectRecords() (_ *packSelection, outcome string, _ error) {
-	scan, err := in.scan(!in.req.intactReplica)
+	scan, err := in.scan()
 	if err != nil {
 		return nil, "", err
 	}
@@ -91,15 +91,6 @@ func (sel *packSelection) markReachable() error {
 		return nil
 	}
 	return sel.search.markReachable()
-}
-
-// rescan restores sel.cur after a copy has consumed it.
-func (sel *packSelection) rescan() error {
-	scan, err := sel.in.scan(false) // the first scan and readLater have verified the transactions
-	if err == nil {
-		*sel.packScan = *scan // sel.search shares it
-	}
-	return err
 }
 
 // readLater reads the transactions after the pack time, starting at pos. It adds the targets of

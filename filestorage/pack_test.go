@@ -60,6 +60,25 @@ func TestGarbageRelinkedDuringAPackIsKept(t *testing.T) {
 	wantErr[*storage.NotFoundError](t, err)
 }
 
+// Commits during a pack to a future time precede the pack time. One of them makes the pack restart.
+func TestObjectsCreatedDuringAPackToTheFutureAreKept(t *testing.T) {
+	t.Parallel()
+	s := temp(t)
+	put(t, s, 1, storagetest.Pickled("garbage"))
+	put(t, s, 0, storagetest.Pickled("old root"))
+	put(t, s, 0, storagetest.Pickled("root"))
+	hooked(s, func() {
+		put(t, s, 2, storagetest.Pickled("new"))
+		put(t, s, 0, storagetest.Pickled("root", 1, 2))
+	})
+	pack(t, s, storage.MaxTID, true)
+	for oid, want := range []string{storagetest.Pickled("root", 1, 2), storagetest.Pickled("garbage"), storagetest.Pickled("new")} {
+		if got := current(t, s, storage.OID(oid)); got != want {
+			t.Errorf("object %d is %q, want %q", oid, got, want)
+		}
+	}
+}
+
 // The revision that the undo repeats was current at the pack time, so the back pointer is kept.
 func TestPointersCommittedDuringAPackStay(t *testing.T) {
 	t.Parallel()
