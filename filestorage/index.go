@@ -10,6 +10,7 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/filestorage/internal/indexsaver"
 	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
+	"github.com/zeoraid/raidstorage/filestorage/internal/rebuild"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/progress"
 	"github.com/zeoraid/raidstorage/internal/format/oidindex"
@@ -53,7 +54,7 @@ func (s *Storage) useIndex(ctx context.Context, f *os.File, size int64) error {
 		return err
 	}
 	last, err := s.validateIndex(s.committerView(ctx, end), x, end)
-	if wrong, ok := errors.AsType[*misplacedError](err); ok && s.f.Unconfirmed() && s.hasMovedRecord(ctx, wrong.Entry, size) {
+	if wrong, ok := errors.AsType[*misplacedError](err); ok && s.f.Unconfirmed() && rebuild.HasMovedRecord(ctx, s.f.File, wrong.Entry, size) {
 		if s.readOnly {
 			s.f.DropSums()
 			return err
@@ -92,7 +93,7 @@ func (s *Storage) failsByDamage(ctx context.Context, x *oidindex.Index, end, siz
 	})
 	failed := errtype.Is[*logfile.BlockError](err)
 	if corrupt, ok := errors.AsType[*storage.CorruptError](err); ok && failed && s.f.Unconfirmed() {
-		return s.examineAt(ctx, corrupt.Offset, size).soundTxns() == nil
+		return !rebuild.Examine(ctx, s.f.File, corrupt.Offset, size).IsSound()
 	}
 	return failed
 }

@@ -1,31 +1,12 @@
 package filestorage
 
 import (
-	"context"
-
 	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/storage"
 )
-
-// TIDAt implements logfile.Rebuilder.
-func (r rebuilder) TIDAt(ctx context.Context, off int64) storage.TID {
-	const maxSearched = 1 << 20 // every block of a large record may be damaged
-	end, _ := r.src.Committed()
-	w := datafs.Window{File: r.src.Readable(ctx), End: end, Grows: true}
-	for pos, err := datafs.TxnBeforeWithin(w.File, off, maxSearched, end); err == nil && pos < end; {
-		h, bad, err := w.Header(pos)
-		if bad != nil || err != nil {
-			break
-		}
-		if pos = h.Next(); pos > off {
-			return h.TID
-		}
-	}
-	return 0
-}
 
 // findAmidDamage is find for the source of another backend's repair, which damage elsewhere must not prevent.
 func (r *logReader) findAmidDamage(from storage.TID) (found int64, _ error) {

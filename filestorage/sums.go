@@ -11,6 +11,7 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/filestorage/internal/indexsaver"
 	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
+	"github.com/zeoraid/raidstorage/filestorage/internal/rebuild"
 	"github.com/zeoraid/raidstorage/filestorage/internal/vfs"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 	"github.com/zeoraid/raidstorage/internal/format/savedlog"
@@ -128,8 +129,8 @@ func (s *Storage) wasRewritten(ctx context.Context, size int64) (rewritten, inPl
 			failed++
 		default:
 			suspects, explained := []datafs.TxnHeader(nil), true
-			if b := s.examineAt(ctx, off, size); b != nil {
-				suspects, explained = b.suspects()
+			if b := rebuild.Examine(ctx, s.f.File, off, size); b != nil {
+				suspects, explained = b.Suspects()
 			}
 			if len(suspects) == 0 && !explained { // its transactions pass their own checksums
 				return true, true

@@ -9,6 +9,7 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
 	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
+	"github.com/zeoraid/raidstorage/filestorage/internal/rebuild"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 	"github.com/zeoraid/raidstorage/internal/format/savedlog"
@@ -36,18 +37,14 @@ func (s *Storage) loadSumsBeside(ctx context.Context, size int64, blobDir string
 	return exists(s.path+savedlog.RewrittenSuffix) && blobstore.HasReleasedSums(blobDir)
 }
 
-// audit finds the blocks that fail their sums. It is quickest for ascending ranges.
+// audit finds the damaged blocks of a storage's file.
 type audit struct {
-	s *Storage
-	r io.ReaderAt // reads the file as it is
-
-	buf      []byte
-	from, to int64   // the range that was read last
-	failed   []int64 // its blocks that fail
+	s      *Storage
+	blocks *rebuild.Audit
 }
 
-// auditChunk is the number of bytes that an audit reads at a time.
-const auditChunk = 16 * logfile.BlockSize
+// newAudit returns an audit of the file of s, which r reads as it is.
+func newAudit(s *Storage, r io.ReaderAt) *audit { return &audit{s, rebuild.NewAudit(s.f.File, r)} }
 
 // openAudit returns an audit of the file at path, which r reads, without an index. The caller must close it.
 func openAudit(ctx context.Context, path, blobDir string, r io.ReaderAt) (*audit, error) {
@@ -58,36 +55,18 @@ func openAudit(ctx context.Context, path, blobDir string, r io.ReaderAt) (*audit
 	}
 	s.f = &source{File: f}
 	s.foreignSums = s.loadSumsBeside(ctx, size, blobDir)
-	return &audit{s: s, r: r}, nil
+	return newAudit(s, r), nil
 }
 
 func (a *audit) close() error { return a.s.data.Close() }
 
-// failing yields the failing blocks that have bytes between from and to.
-func (a *audit) failing(ctx context.Context, src *source, from, to int64) iter.Seq[int64] {
-	return func(yield func(int64) bool) {
-		summed, _ := src.Committed()
-		for off := from - from%logfile.BlockSize; off < min(to, summed) && ctx.Err() == nil; off += logfile.BlockSize {
-			if off < a.from || off >= a.to {
-				a.from, a.to = off, min(off+auditChunk, summed)
-				a.buf = slices.Grow(a.buf[:0], auditChunk)[:a.to-off]
-				n, _ := a.r.ReadAt(a.buf, off) // the caller's own read reports a failure
-				a.failed = src.Failing(a.buf[:n], off)
-			}
-			if slices.Contains(a.failed, off) && !yield(off) {
-				return
-			}
-		}
-	}
-}
-
-// damaged is like failing, but yields nothing if another program has reordered the file. The second value is the
-// block's state, or nil if damage hides the transaction in which it begins.
-func (a *audit) damaged(ctx context.Context, from, to int64) iter.Seq2[int64, *rebuild] {
-	return func(yield func(int64, *rebuild) bool) {
+// damaged yields the failing blocks between from and to, unless another program has reordered the file. The second
+// value is the block's state, or nil if damage hides the transaction in which it begins.
+func (a *audit) damaged(ctx context.Context, from, to int64) iter.Seq2[int64, *rebuild.Block] {
+	return func(yield func(int64, *rebuild.Block) bool) {
 		summed, _ := a.s.f.Committed()
-		for off := range a.failing(ctx, a.s.f, from, to) {
-			if (rebuilder{a.s, a.s.f}).wasReordered(ctx) || !yield(off, a.s.examineAt(ctx, off, summed)) {
+		for off := range a.blocks.Failing(ctx, from, to) {
+			if (rebuilder{a.s, a.s.f}).wasReordered(ctx) || !yield(off, rebuild.Examine(ctx, a.s.f.File, off, summed)) {
 				return
 			}
 		}
@@ -100,12 +79,12 @@ func (s *Storage) suspectsFrom(ctx context.Context, pos int64) map[storage.TID]b
 	if s.f.Checks() {
 		return nil
 	}
-	tids, a := make(map[storage.TID]bool), audit{s: s, r: s.f.Unchecked(ctx)}
+	tids, a := make(map[storage.TID]bool), newAudit(s, s.f.Unchecked(ctx))
 	for _, b := range a.damaged(ctx, pos, s.end) {
 		if b == nil {
 			continue // the iteration fails there
 		}
-		suspects, _ := b.suspects()
+		suspects, _ := b.Suspects()
 		for _, h := range suspects {
 			if h.Pos >= pos {
 				tids[h.TID] = true
@@ -125,6 +104,10 @@ func (in *inspection) useSums(ctx context.Context) (err error) {
 
 // failsSums reports whether p has bytes in a block that fails its sum for no visible reason.
 func (in *inspection) failsSums(ctx context.Context, p *segment) bool {
+	readable := func(rec datafs.RecordHeader) bool { // an unreadable one has its own finding
+		ok, _ := in.readable(rec)
+		return ok
+	}
 	for off, b := range in.audit.damaged(ctx, p.Pos, p.next) {
 		switch {
 		case in.sectors.isBad(off, off+1):
@@ -132,42 +115,12 @@ func (in *inspection) failsSums(ctx context.Context, p *segment) bool {
 			if isOnlyInP := p.Pos <= off && off+logfile.BlockSize <= p.next; isOnlyInP {
 				return true
 			}
-		case !in.showsDamage(b):
-			suspects, _ := b.suspects()
+		case !b.ShowsDamage(readable):
+			suspects, _ := b.Suspects()
 			if slices.ContainsFunc(suspects, func(h datafs.TxnHeader) bool { return h.Pos == p.Pos }) {
 				return true
 			}
 		}
-	}
-	return false
-}
-
-// showsDamage reports whether a repair explains the block's failure, or a malformed header, trailer or pickle, which has
-// its own finding.
-func (in *inspection) showsDamage(b *rebuild) bool {
-	if b.Offset == 0 && !datafs.IsMagic(b.Data[:datafs.MagicLen]) {
-		return true
-	}
-	for pos := b.start; pos < b.end; {
-		h, bad, err := b.disk.Header(pos)
-		if bad == nil && err == nil && h.End() < b.end {
-			bad, err = b.disk.Trailer(h)
-		}
-		if bad != nil || err != nil || h.Status == datafs.StatusCheckpoint || b.disk.WasMended(h) {
-			return true
-		}
-		for at := max(h.Records(), b.resume); at < min(h.End(), b.end); {
-			rec, bad, err := b.disk.Record(at, h)
-			if bad != nil || err != nil {
-				return true
-			}
-			if at = rec.Next(); rec.Size > 0 && at > b.Offset {
-				if ok, _ := in.readable(rec); !ok {
-					return true
-				}
-			}
-		}
-		pos = h.Next()
 	}
 	return false
 }

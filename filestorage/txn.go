@@ -11,6 +11,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
 	"github.com/zeoraid/raidstorage/filestorage/internal/commitqueue"
+	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/checksum"
 	"github.com/zeoraid/raidstorage/internal/format/oidindex"
@@ -19,7 +20,7 @@ import (
 
 // spillAfter is the number of data bytes that a transaction keeps in memory. Further data goes to a
 // temporary file until the vote.
-const spillAfter = 32 << 20
+const spillAfter = datafs.MaxChecksummedData
 
 // txn implements storage.UndoTxn and storage.FinishStarter. It is not safe for concurrent use.
 // Storage.Close aborts it by refusing all later calls.

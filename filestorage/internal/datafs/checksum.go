@@ -110,6 +110,9 @@ func (w *Window) HeaderAndSum(h TxnHeader) (header []byte, sum uint32, err error
 	return header, sum, err
 }
 
+// MaxChecksummedData bounds the data of a checksummed transaction, which must be in memory when its header is written.
+const MaxChecksummedData = 32 << 20
+
 // MaxChecksummedMeta bounds the metadata of a checksummed transaction, so that its whole header is
 // part of the first write.
 const MaxChecksummedMeta = 8 << 10

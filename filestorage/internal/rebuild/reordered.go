@@ -1,4 +1,4 @@
-package filestorage
+package rebuild
 
 import (
 	"cmp"
@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
+	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -16,39 +17,27 @@ import (
 // maxOrderSteps bounds the records that a search places.
 const maxOrderSteps = 1 << 15
 
-// wasReordered reports whether the unconfirmed sums describe the file with its records in another order.
-func (r rebuilder) wasReordered(ctx context.Context) bool {
-	if known := r.src.reordered.Load(); known != nil {
-		return *known
-	}
-	reordered := r.src.Unconfirmed() && r.findReordering(ctx)
-	if ctx.Err() == nil {
-		r.src.reordered.Store(&reordered)
-	}
-	return reordered
-}
-
-func (r rebuilder) findReordering(ctx context.Context) bool {
-	end, _ := r.src.Committed()
-	a := audit{r: r.src.Unchecked(ctx)}
-	for off := range a.failing(ctx, r.src, 0, end) {
-		b := r.examineAt(ctx, off, end)
+// WasReordered reports whether the sums of src describe the file with its records in another order.
+func WasReordered(ctx context.Context, src *logfile.File) bool {
+	end, _ := src.Committed()
+	for off := range NewAudit(src, src.Unchecked(ctx)).Failing(ctx, 0, end) {
+		b := Examine(ctx, src, off, end)
 		txns := b.soundTxns()
 		if txns == nil {
 			return false
 		}
-		search := orderSearch{rebuild: b, block: slices.Clone(b.Data), moved: make(map[int64]int64)}
+		search := orderSearch{Block: b, block: slices.Clone(b.Data), moved: make(map[int64]int64)}
 		if search.from(txns) {
 			return true
 		}
-		return search.incomplete && !r.src.DiffersInOneByte(b.Data, off) && b.isSorted()
+		return search.incomplete && !src.DiffersInOneByte(b.Data, off) && b.isSorted()
 	}
 	return false
 }
 
 // orderSearch tries the orders of the records in a block.
 type orderSearch struct {
-	*rebuild
+	*Block
 	block      []byte
 	moved      map[int64]int64 // the positions that are being tried, by the present ones
 	steps      int
@@ -113,7 +102,7 @@ func (o *orderSearch) put(rec datafs.RecordHeader, pos int64) bool {
 
 // isSorted reports whether the records of every transaction have ascending oids, and any has several. ZODB writes them
 // in the order in which they were changed.
-func (b *rebuild) isSorted() bool {
+func (b *Block) isSorted() bool {
 	sorted, several := true, false
 	for pos := int64(datafs.MagicLen); pos < b.disk.End && sorted; {
 		h, bad, err := b.disk.Header(pos)

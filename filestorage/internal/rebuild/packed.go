@@ -1,4 +1,4 @@
-package filestorage
+package rebuild
 
 import (
 	"cmp"
@@ -30,7 +30,7 @@ type packedSource struct {
 }
 
 // fromUnpacked rebuilds a packed block from a source that was packed less, or returns nil.
-func (b *rebuild) fromUnpacked(from heal.Source) ([]byte, error) {
+func (b *Block) fromUnpacked(from heal.Source) ([]byte, error) {
 	if known := cmp.Or(b.first.Status, b.previous.Status); known != storage.StatusPacked && known != 0 {
 		return nil, nil
 	}
@@ -62,7 +62,7 @@ func (b *rebuild) fromUnpacked(from heal.Source) ([]byte, error) {
 
 // laterTxn returns the header of a transaction that begins soon after the block, or one that stands for the
 // end of the file.
-func (b *rebuild) laterTxn() datafs.TxnHeader {
+func (b *Block) laterTxn() datafs.TxnHeader {
 	w := datafs.Window{File: b.src.Readable(b.ctx), End: b.disk.End, Grows: true}
 	for gap := int64(datafs.SectorSize); b.end+gap < w.End; gap *= 2 {
 		pos, _ := datafs.TxnBefore(w.File, b.end+gap, w.End)

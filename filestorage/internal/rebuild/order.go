@@ -1,4 +1,4 @@
-package filestorage
+package rebuild
 
 import (
 	"cmp"
@@ -22,7 +22,7 @@ const quickCandidates = 256
 
 // encodeFrom searches for the contents of the block in the source's order of records and in the file's. It returns the
 // last encoder that it has used, and the error that has ended its fetch.
-func (b *rebuild) encodeFrom(from heal.Source, mode heal.Mode, level effort) (good []byte, e *blockEncoder, err error) {
+func (b *Block) encodeFrom(from heal.Source, mode heal.Mode, level effort) (good []byte, e *blockEncoder, err error) {
 	e = newBlockEncoder(b, from, mode)
 	err = e.fetch()
 	limit := maxCandidates
@@ -127,7 +127,7 @@ func (o *inOwnOrder) indexedPosition(oid storage.OID, tid storage.TID) int64 {
 }
 
 // readablePositions returns the positions of the records in the transactions of the block, as far as they can be read.
-func (b *rebuild) readablePositions() map[objectRevision]int64 {
+func (b *Block) readablePositions() map[objectRevision]int64 {
 	positions := make(map[objectRevision]int64)
 	for pos := b.start; pos < b.end; {
 		h, bad, err := b.disk.Header(pos)

@@ -1,4 +1,4 @@
-package filestorage
+package rebuild
 
 import (
 	"cmp"
@@ -27,7 +27,7 @@ const (
 // pointerFinder finds the positions that a damaged block has held. Its results are guesses, so a failed
 // read yields 0. It remembers them, because every candidate asks again.
 type pointerFinder struct {
-	b             *rebuild
+	b             *Block
 	from          heal.Source
 	mode          heal.Mode
 	near          int64           // see knownPositions
@@ -48,7 +48,7 @@ type objectRevision struct {
 	tid storage.TID
 }
 
-func newPointerFinder(b *rebuild, from heal.Source, mode heal.Mode) pointerFinder {
+func newPointerFinder(b *Block, from heal.Source, mode heal.Mode) pointerFinder {
 	p := pointerFinder{
 		b: b, from: from, mode: mode, near: b.end + maxGuessed, wanted: make(map[storage.OID]bool), searched: make(map[storage.TID]bool),
 		previousOf: make(map[storage.OID]int64), positions: make(map[objectRevision]int64), chains: make(map[storage.OID][]int64),
@@ -163,10 +163,7 @@ func (p *pointerFinder) knownPositions(oid storage.OID) []int64 {
 	if known {
 		return chain
 	}
-	s := p.b.s
-	s.mu.RLock()
-	pos := s.index.Get(oid)
-	s.mu.RUnlock()
+	pos := p.b.owner.Position(oid)
 	var raw [datafs.MaxRecordHeaderLen]byte
 	for steps := 0; pos >= p.b.start && steps < maxChainSteps; steps++ {
 		if pos < p.near {

@@ -1,4 +1,4 @@
-package filestorage
+package rebuild
 
 import (
 	"bytes"
@@ -27,7 +27,7 @@ const (
 	maxEncoded    = 256 << 20
 	// maxFetched bounds the data that is kept of one transaction. Beyond the block, only its checksum needs
 	// data, and a larger one has none.
-	maxFetched = spillAfter + logfile.BlockSize
+	maxFetched = datafs.MaxChecksummedData + logfile.BlockSize
 )
 
 // fetchedTxn is a transaction of a source.
@@ -39,7 +39,7 @@ type fetchedTxn struct {
 
 // blockEncoder searches for the contents of a block with the transactions of one source.
 type blockEncoder struct {
-	*rebuild
+	*Block
 	pointerFinder
 	txns      []fetchedTxn
 	doubtful  bool                  // whether the source may be damaged too
@@ -74,8 +74,8 @@ const (
 // choice selects an option other than the first at a point of the encoding.
 type choice struct{ point, option int }
 
-func newBlockEncoder(b *rebuild, from heal.Source, mode heal.Mode) *blockEncoder {
-	e := &blockEncoder{rebuild: b, pointerFinder: newPointerFinder(b, from, mode), doubtful: mode != heal.Strict, limit: maxCandidates}
+func newBlockEncoder(b *Block, from heal.Source, mode heal.Mode) *blockEncoder {
+	e := &blockEncoder{Block: b, pointerFinder: newPointerFinder(b, from, mode), doubtful: mode != heal.Strict, limit: maxCandidates}
 	e.rests = make(map[[2]int64]*ownRest)
 	if next := min(b.end+64, b.disk.End); b.src.FirstUncovered(b.end, next) == next {
 		e.following = make([]byte, next-b.end)
@@ -91,7 +91,7 @@ func (e *blockEncoder) fetch() error {
 	_, last := e.src.Committed()
 	ctx, cancel := e.sourceContext()
 	defer cancel()
-	for t, err := range e.from.Iterate(ctx, cmp.Or(e.first.TID, e.previous.TID+1), e.src.greatestTID(last)) {
+	for t, err := range e.from.Iterate(ctx, cmp.Or(e.first.TID, e.previous.TID+1), e.owner.GreatestTID(last)) {
 		if err != nil {
 			return err
 		}
@@ -142,7 +142,7 @@ func (e *blockEncoder) fetch() error {
 // being filled, and has nothing but the block's undamaged beginning, does not. Nor does one on which an
 // operator has just accepted the same damage.
 func (e *blockEncoder) sourceIsBetter() bool {
-	mayHaveBetterHeaders := e.reached && !e.src.lost.hasBlock(e.Offset)
+	mayHaveBetterHeaders := e.reached && !e.owner.IsLost(e.Offset)
 	return !e.doubtful && (e.differs || mayHaveBetterHeaders)
 }
 
@@ -180,7 +180,7 @@ func (e *blockEncoder) search() []byte {
 
 // try encodes the candidate with the given choices, and those with further ones that cost at most budget.
 func (e *blockEncoder) try(choices []choice, budget int) []byte {
-	if e.candidates >= e.limit || e.encoded >= maxEncoded || e.ctx.Err() != nil || e.s.outdated.Load() {
+	if e.candidates >= e.limit || e.encoded >= maxEncoded || e.ctx.Err() != nil || e.owner.Outdated() {
 		return nil
 	}
 	deadline.Report(e.ctx)

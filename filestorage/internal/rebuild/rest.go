@@ -1,4 +1,4 @@
-package filestorage
+package rebuild
 
 import (
 	"encoding/binary"

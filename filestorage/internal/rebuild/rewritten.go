@@ -1,10 +1,9 @@
-package filestorage
+package rebuild
 
 import (
 	"bytes"
 	"cmp"
 	"context"
-	"errors"
 	"slices"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
@@ -21,48 +20,13 @@ import (
 // place. The old sums then take the sound file for a damaged one, and a repair would corrupt it, because later records
 // point into the new order. So while the sums are unconfirmed, a block is examined as it is before its repair (rule Q9).
 
-// errRewritten ends the use of a storage whose sums and index belong to an earlier state of its file. Closing it marks
-// the file as rewritten. After a crash, a read comes to the same result again.
-var errRewritten = errors.New("another program has rewritten the data file, so it must be opened again and compared")
-
-func (s *Storage) failRewritten() error {
-	s.outdated.Store(true)
-	s.queue.Fail("the checksums are outdated", errRewritten)
-	return s.ioError("read", errRewritten)
-}
-
-// markOutdated durably marks the file after failRewritten. The caller has exclusive access.
-func (s *Storage) markOutdated() error {
-	if err := s.markRewritten(true); err != nil {
-		return err
-	}
-	return s.data.FS.SyncDir(s.path)
-}
-
-// examineAt locates the block that contains off, in a file of size bytes whose reads are not checked yet. It returns
-// nil if that is impossible.
-func (s *Storage) examineAt(ctx context.Context, off, size int64) *rebuild {
-	return rebuilder{s, s.f}.examineAt(ctx, off, size)
-}
-
-func (r rebuilder) examineAt(ctx context.Context, off, size int64) *rebuild {
-	end, _ := r.src.Committed()
-	d := &logfile.Damage{Offset: off - off%logfile.BlockSize, Before: r.src.Raw()}
-	d.Data = make([]byte, min(logfile.BlockSize, end-d.Offset))
-	b := r.begin(ctx, d, size)
-	if _, err := r.src.Raw().ReadAt(d.Data, d.Offset); err != nil || b.locate() != nil {
-		return nil
-	}
-	return b
-}
-
-// hasMovedRecord reports whether the record of e is elsewhere in the well-formed transaction in which the index expects
+// HasMovedRecord reports whether the record of e is elsewhere in the well-formed transaction in which the index expects
 // it, and the sums fail there too. No damage moves a record, so this needs no source.
-func (s *Storage) hasMovedRecord(ctx context.Context, e oidindex.Entry, size int64) bool {
-	if _, fails := s.f.Fails(e.Pos); !fails {
+func HasMovedRecord(ctx context.Context, src *logfile.File, e oidindex.Entry, size int64) bool {
+	if _, fails := src.Fails(e.Pos); !fails {
 		return false
 	}
-	b := s.examineAt(ctx, e.Pos, size)
+	b := Examine(ctx, src, e.Pos, size)
 	for _, t := range b.soundTxns() {
 		if e.Pos < t.Records() || e.Pos >= t.End() {
 			continue
@@ -84,8 +48,11 @@ type blockTxn struct {
 	inBlock []datafs.RecordHeader
 }
 
+// IsSound reports whether the transactions of the block are well formed. b may be nil.
+func (b *Block) IsSound() bool { return b.soundTxns() != nil }
+
 // soundTxns returns the transactions of the block, or nil unless recordsInBlock finds them all sound. b may be nil.
-func (b *rebuild) soundTxns() (txns []blockTxn) {
+func (b *Block) soundTxns() (txns []blockTxn) {
 	if b == nil || b.Unreadable {
 		return nil
 	}
@@ -103,7 +70,7 @@ func (b *rebuild) soundTxns() (txns []blockTxn) {
 // metadata needs a full search. The block is then repaired with good, is left to the next source, or fails the storage as
 // rewritten. An error means that from is unreachable, or damaged and left to a greater effort. The search is complete
 // whatever the effort, because a later source could otherwise undo what another program has written.
-func (b *rebuild) examine(from heal.Source, level effort) (good []byte, decided bool, _ error) {
+func (b *Block) examine(from heal.Source, level effort) (good []byte, decided bool, _ error) {
 	txns := b.soundTxns()
 	if txns == nil {
 		return nil, false, nil
@@ -129,7 +96,7 @@ func (b *rebuild) examine(from heal.Source, level effort) (good []byte, decided 
 	case like.damaged: // both were rewritten, or a damaged file was copied; only a further source or a person can tell
 		return nil, like.metadata, nil
 	}
-	search, mayHaveAcceptedIt := merging, b.src.lost.hasBlock(b.Offset) && !heal.IsArchive(from)
+	search, mayHaveAcceptedIt := merging, b.owner.IsLost(b.Offset) && !heal.IsArchive(from)
 	if mayHaveAcceptedIt {
 		search = likelyOnly
 	}
@@ -150,14 +117,14 @@ func (b *rebuild) examine(from heal.Source, level effort) (good []byte, decided 
 		b.changesIndex = e.correctsIndexedBytes(good)
 		return good, true, nil
 	case good != nil, like.metadata && !mayHaveAcceptedIt:
-		_ = b.s.failRewritten()
+		b.owner.SetOutdated()
 	}
 	return nil, like.metadata, nil
 }
 
 // recordsInBlock returns the transaction at pos, and those of its records that have bytes in the block. sound is false
 // unless they are well formed, and each pointer leads to a record of its own object.
-func (b *rebuild) recordsInBlock(pos int64) (h datafs.TxnHeader, records []datafs.RecordHeader, sound bool) {
+func (b *Block) recordsInBlock(pos int64) (h datafs.TxnHeader, records []datafs.RecordHeader, sound bool) {
 	h, bad, err := b.disk.Header(pos)
 	if bad == nil && err == nil {
 		bad, err = b.disk.Trailer(h)
@@ -187,7 +154,7 @@ func (b *rebuild) recordsInBlock(pos int64) (h datafs.TxnHeader, records []dataf
 }
 
 // recordAt returns the record of oid at pos, as the disk has it.
-func (b *rebuild) recordAt(pos int64, oid storage.OID) (_ datafs.RecordHeader, ok bool) {
+func (b *Block) recordAt(pos int64, oid storage.OID) (_ datafs.RecordHeader, ok bool) {
 	if pos == 0 {
 		return datafs.RecordHeader{}, false
 	}
@@ -204,7 +171,7 @@ type likeness struct {
 }
 
 // compare reads txns from a source. Their records may have another order there.
-func (b *rebuild) compare(from heal.Source, mode heal.Mode, txns []blockTxn) (like likeness, err error) {
+func (b *Block) compare(from heal.Source, mode heal.Mode, txns []blockTxn) (like likeness, err error) {
 	if len(txns) == 0 {
 		return like, nil
 	}
@@ -237,7 +204,7 @@ func (b *rebuild) compare(from heal.Source, mode heal.Mode, txns []blockTxn) (li
 }
 
 // hasRecords reports whether transaction t of from has the records of own.
-func (b *rebuild) hasRecords(ctx context.Context, from heal.Source, t *storage.Transaction, own blockTxn) (bool, error) {
+func (b *Block) hasRecords(ctx context.Context, from heal.Source, t *storage.Transaction, own blockTxn) (bool, error) {
 	unseen := slices.Clone(own.inBlock)
 	for theirs, err := range t.Records {
 		if deadline.Report(b.ctx); err != nil {
@@ -252,7 +219,7 @@ func (b *rebuild) hasRecords(ctx context.Context, from heal.Source, t *storage.T
 }
 
 // hasData reports whether rec has the given data, itself or through its back pointers.
-func (b *rebuild) hasData(rec datafs.RecordHeader, data []byte) bool {
+func (b *Block) hasData(rec datafs.RecordHeader, data []byte) bool {
 	for ok := true; rec.Size == 0 && rec.Back != 0; {
 		if rec, ok = b.recordAt(rec.Back, rec.OID); !ok {
 			return false
@@ -267,7 +234,7 @@ func (b *rebuild) hasData(rec datafs.RecordHeader, data []byte) bool {
 
 // followSamePredecessors reports whether no record points to another previous revision than from has. A flipped bit can
 // turn a pointer into 0, or into the position of another record of the same object.
-func (b *rebuild) followSamePredecessors(ctx context.Context, from heal.Source, t blockTxn) (bool, error) {
+func (b *Block) followSamePredecessors(ctx context.Context, from heal.Source, t blockTxn) (bool, error) {
 	if t.Status == storage.StatusPacked {
 		return true, nil
 	}
