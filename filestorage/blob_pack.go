@@ -145,13 +145,6 @@ func (ps *packSweep) linkOld(sweep *blobstore.Sweep, names []blobstore.Name, sta
 	return nil
 }
 
-// markBlob sets marks[i] if names[i] belongs to rec.
-func markBlob(names []blobstore.Name, marks []bool, rec datafs.RecordHeader) {
-	if i, found := slices.BinarySearchFunc(names, blobstore.Name{OID: rec.OID, TID: rec.TID}, blobstore.Compare); found {
-		marks[i] = true
-	}
-}
-
 // blobSet finds the blobs of records. Most records have none, and a search for each would grow with the number of blobs.
 type blobSet struct {
 	names []blobstore.Name // sorted by oid and tid
@@ -168,10 +161,10 @@ func newBlobSet(names []blobstore.Name) *blobSet {
 
 func (s *blobSet) word(oid storage.OID) *uint64 { return &s.oids[uint64(oid/64)&uint64(len(s.oids)-1)] }
 
-// mark is markBlob for s.names.
+// mark sets marks[i] if s.names[i] belongs to rec.
 func (s *blobSet) mark(marks []bool, rec datafs.RecordHeader) {
 	if *s.word(rec.OID)&(1<<(rec.OID%64)) != 0 {
-		markBlob(s.names, marks, rec)
+		blobstore.Mark(s.names, marks, blobstore.Name{OID: rec.OID, TID: rec.TID})
 	}
 }
 

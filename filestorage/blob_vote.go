@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
+	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -74,12 +75,9 @@ func (p *pending) earlierBlob(ctx context.Context, r *pendingRecord) (storage.TI
 	}
 }
 
-// maxBlobRecord exceeds the length of any blob's record, which holds a class and no state.
-const maxBlobRecord = 1 << 10
-
 // checkNotBlob returns an *UndoError if the revision is of the blob class.
 func (p *pending) checkNotBlob(ctx context.Context, undone storage.TID, state objectState) error {
-	if state.Size > maxBlobRecord {
+	if state.Size > datafs.MaxBlobRecord {
 		return nil
 	}
 	v := p.t.s.committerView(ctx, p.pos)
@@ -98,7 +96,7 @@ func (p *pending) removeInstalled() {
 
 // isBlob reports whether the record is of the blob class, or is encoded and may be.
 func (p *pending) isBlob(ctx context.Context, r *pendingRecord) (bool, error) {
-	if r.Size > maxBlobRecord {
+	if r.Size > datafs.MaxBlobRecord {
 		return false, nil
 	}
 	if r.Back == 0 {
@@ -106,7 +104,7 @@ func (p *pending) isBlob(ctx context.Context, r *pendingRecord) (bool, error) {
 		return err == nil && (pickleref.IsBlob(data) || pickleref.MayBeEncodedBlob(data)), err
 	}
 	state, err := p.t.s.stateAt(ctx, r.OID, r.Back, p.pos)
-	if err != nil || state.source.Size > maxBlobRecord {
+	if err != nil || state.source.Size > datafs.MaxBlobRecord {
 		return false, err
 	}
 	v := p.t.s.committerView(ctx, p.pos)

@@ -279,7 +279,7 @@ func (w *byteWriter) removeOrphan(from *datafs.Window, rec *datafs.RecordHeader)
 		return nil
 	}
 	return blobs.RemoveOrphan(name, func() (bool, error) {
-		data, err := from.At(rec.Data(), int(min(rec.Size, maxBlobRecord)))
+		data, err := from.At(rec.Data(), int(min(rec.Size, datafs.MaxBlobRecord)))
 		return rec.Back != 0 || pickleref.IsBlob(data) || pickleref.MayBeEncodedBlob(data), err
 	})
 }

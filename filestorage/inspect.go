@@ -2,40 +2,13 @@ package filestorage
 
 import (
 	"context"
-	"errors"
-	"os"
+	"io"
 
-	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
-	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
-	"github.com/zeoraid/raidstorage/filestorage/internal/indexsaver"
-	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
-	"github.com/zeoraid/raidstorage/internal/disk/osfile"
-	"github.com/zeoraid/raidstorage/internal/format/pickleref"
+	"github.com/zeoraid/raidstorage/filestorage/internal/offline"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// Values of Finding.Kind.
-const (
-	kindMagic      = "magic"
-	kindTruncated  = "truncated"
-	kindUnfinished = "unfinished"
-	kindLength     = "length"
-	kindStatus     = "status"
-	kindTID        = "tid"
-	kindRecord     = "record"
-	kindChecksum   = "checksum"
-	kindDamaged    = "damaged"
-	kindPrevious   = "previous"
-	kindBack       = "back"
-	kindIndex      = "index"
-	kindPickle     = "pickle"
-	kindDangling   = "dangling"
-	kindBlob       = "blob"
-	kindOrphan     = "orphan"
-	kindTemporary  = "temporary"
-	kindUnreadable = "unreadable"
-	kindLost       = "lost"
-)
+// This file is the public form of package offline.
 
 // Finding describes a problem found in a FileStorage.
 type Finding struct {
@@ -120,156 +93,126 @@ type Report struct {
 	LostBytes int64
 }
 
-// checkAbsent returns an error if a data file or an index file exists at path.
-func checkAbsent(op, path string) error {
-	for _, name := range []string{path, path + indexsaver.Suffix} {
-		if _, err := os.Lstat(name); !isMissing(err) {
-			return errors.Join(&storage.InvalidError{Op: op, Reason: name + " already exists"}, err)
-		}
-	}
-	return nil
+// Check verifies the FileStorage at path and reports each problem to opts.Found. It covers
+// everything that Python's fstest and fsrefs check, and also the index file, the
+// previous-record and back pointers of all records, the pickles of all revisions, and blobs.
+// It compares the file and its blobs with the checksums beside it, if those belong to it.
+// Orphaned blob files and temporary files left by a crash are reported as warnings, unless
+// opts.Live indicates that they may be in use.
+//
+// Check modifies nothing and takes no lock. It continues past damage and bad sectors, so one problem
+// does not hide another. It reads the file twice, up to the size that the file had at the start. It
+// needs memory for an index, a few bytes per object, and the largest record.
+//
+// Check returns an error only if it could not complete, because the file could not be read or
+// ctx was done. The report then covers the part that was checked. A file that is not a
+// FileStorage produces a finding, not an error.
+func Check(ctx context.Context, path string, opts InspectOptions) (report *Report, err error) {
+	r, err := offlineTools().Check(ctx, path, opts.offline())
+	return (*Report)(r), err
 }
 
-// inspection is the state that Check, Dump and Recover share.
-type inspection struct {
-	walker
-	f         *logfile.Reader
-	direct    *osfile.Direct
-	opts      InspectOptions
-	report    Report
-	passes    int64            // number of times that the file is read
-	reported  int64            // last value passed to Progress
-	sums      datafs.Window    // reads transactions for their checksums
-	data      []byte           // filled by load
-	audit     *audit           // nil until useSums
-	blobFiles *blobstore.Files // likewise, and without a blob directory
-
-	pickles pickleref.Scanner
-	refs    []storage.OID
-
-	probe  datafs.Window // reads every byte, to find bad sectors
-	probed int64         // end of the bytes that probe has read
-	named  int64         // end of the last bad block that was reported
+// Dump writes the contents of the FileStorage at path to out in file order, with one line for
+// each transaction, record and damaged region. It takes no lock and continues past damage.
+// With opts.JSON, the lines have these forms:
+//
+//	{"type":"transaction","offset":4,"tid":"…","time":"…","length":…,"status":" ",
+//	 "user":"…","description":"…","extension":"base64"}
+//	{"type":"record","offset":…,"oid":"…","tid":"…","size":…,"class":"module.name",
+//	 "previous":…,"back":…,"deleted":true}
+//	{"type":"damage","kind":"…","offset":…,"length":…,"tid":"…","oid":"…","text":"…"}
+//
+// Empty and zero fields are omitted. The fields previous and back are offsets; length and size
+// are byte counts. Each finding is passed to opts.Found before its line is written.
+func Dump(ctx context.Context, path string, out io.Writer, opts InspectOptions) (report *Report, err error) {
+	r, err := offlineTools().Dump(ctx, path, out, opts.offline())
+	return (*Report)(r), err
 }
 
-// inspect opens the file at path.
-func inspect(path string, opts InspectOptions) (*inspection, error) {
-	f, err := logfile.OpenReader(path)
-	if err != nil {
-		return nil, err
-	}
-	info := f.Info()
-	if info.IsDir() {
-		return nil, errors.Join(&storage.InvalidError{Op: "inspect", Reason: path + " is a directory"}, f.Close())
-	}
-	in := &inspection{f: f, direct: f.Direct(), opts: opts, report: Report{Size: info.Size()}, passes: 1}
-	sectors := &sectorReader{cached: f, direct: in.direct, size: info.Size()}
-	in.walker = walker{path: path, sectors: sectors, w: datafs.Window{File: sectors, End: info.Size()}, end: info.Size(), live: opts.Live, found: in.emit}
-	return in, nil
+// Recover copies the readable contents of the FileStorage at damaged to a new FileStorage at
+// fresh, which must not exist. Transactions keep their ids, metadata and order. Recover
+// reports problems to opts.Found as [Check] does. It also reports a finding of kind "lost" for
+// everything that it does not copy: byte ranges, transactions, and the objects that they are
+// known to have changed. These rules apply:
+//
+//   - The readable records of a damaged transaction are copied, even if its header is
+//     lost (but see [InspectOptions.WholeOnly]). Bytes at the end of the file that no
+//     complete transaction follows are not copied, because that transaction never finished.
+//   - Transactions after a gap in the file are copied.
+//   - After a read error, the file is read block by block past the page cache. A block that stays
+//     unreadable is a finding of kind "unreadable". Every record that has a byte in it is lost.
+//   - A transaction whose only fault is a checksum mismatch also counts as damaged, with
+//     all records readable. The copy has no checksums, so the transaction gets the damage mark
+//     of [Storage.Iterate]. So does one in a block that fails its checksum in the file
+//     Data.fs.sums, if that belongs to the damaged file.
+//   - A record whose data is not valid pickles is lost, unless opts.Opaque is true. The
+//     object reverts to its previous revision.
+//   - If a record reuses the data of a lost record, the object does not exist from that
+//     revision on.
+//   - A transaction keeps its id, in order or not, if its records have the same id.
+//     Otherwise a transaction with an out-of-order id is lost, unless its records agree on
+//     an id that is in order. For a transaction without records, the order of the copy decides.
+//   - A transaction whose id is too large to allow later commits (see
+//     [storage.MaxGivenTID]) receives the next id after the preceding transactions, with
+//     a finding of kind "tid".
+//   - Pointers, lengths and statuses are corrected.
+//   - With opts.FreshBlobDir, the blobs of the copied records are placed in that directory.
+//     They are hard-linked where possible, since blob files never change. A record whose
+//     blob is missing, or must be copied and has a bad sector, is copied without it, with a finding
+//     of kind "blob". The object keeps its class, so objects that refer to it still load, and opening
+//     the blob reports that it is missing. A blob that fails its checksum is such a finding too, and
+//     keeps that checksum beside the copy. Without opts.FreshBlobDir, blobs are ignored.
+//
+// In the result, Check finds only such damage, missing blobs, references to lost objects, and references
+// that were already dangling. The damaged file and its blobs are not modified.
+//
+// After an error, Recover leaves nothing at fresh or opts.FreshBlobDir. It returns a
+// [*storage.InvalidError] if either already exists, if only one of the two blob
+// directories is given, or if damaged has neither a transaction nor a FileStorage header. It
+// returns a [*LockedError] if another process is writing fresh.
+func Recover(ctx context.Context, damaged, fresh string, opts InspectOptions) (*Report, error) {
+	r, err := offlineTools().Recover(ctx, damaged, fresh, opts.offline())
+	return (*Report)(r), publicLockError(err)
 }
 
-func (in *inspection) close() error {
-	if in.direct.Close(); in.audit != nil {
-		_, _ = in.audit.close(), in.blobFiles.Close() // only read
-	}
-	return in.f.Close()
+// Rechecksum copies the FileStorage at path to fresh, which must not exist, recomputes the
+// checksums that do not match, and returns their number. Use it for files that another tool
+// has rewritten, such as a file converted to RelStorage and back. No other byte changes, so
+// the copy uses the same blob directory. The original is not modified.
+//
+// The new checksums are marked as belonging to copied transactions: they detect later changes,
+// but verification does not accept them as evidence of what was committed.
+//
+// Rechecksum first runs [Check]. If the transactions have problems other than checksum
+// mismatches, it passes them to opts.Found and returns a [*storage.InvalidError]; use
+// [Recover] for such a file. It returns a [*LockedError] if a [Storage] has the file open for
+// writing. After an error, fresh does not exist.
+func Rechecksum(ctx context.Context, path, fresh string, opts InspectOptions) (recomputed int64, err error) {
+	recomputed, err = offlineTools().Rechecksum(ctx, path, fresh, opts.offline())
+	return recomputed, publicLockError(err)
 }
 
-// load reads the first n bytes of the data of rec into in.data.
-func (in *inspection) load(rec datafs.RecordHeader, n int64) error {
-	if n > int64(cap(in.data)) {
-		in.data = make([]byte, n)
-	}
-	in.data = in.data[:n]
-	return in.w.Read(in.data, rec.Data())
-}
-
-// readable loads the data of rec into in.data and reports whether it consists of valid pickles, and has no
-// bad sector. Data that is too long to inspect is accepted without being loaded.
-func (in *inspection) readable(rec datafs.RecordHeader) (bool, error) {
-	in.data = in.data[:0]
-	if rec.Size <= maxInspectedData {
-		if err := in.load(rec, rec.Size); err != nil {
-			return false, err
-		}
-	}
-	if bad := in.sectors.isBad(rec.Pos, rec.Next()); bad || rec.Size > maxInspectedData || in.opts.Opaque || pickleref.Encoded(in.data) {
-		return !bad, nil
-	}
-	var err error
-	in.refs, err = in.pickles.References(in.refs[:0], in.data)
-	return err == nil, nil
-}
-
-// emit counts a finding and passes it to opts.Found.
-func (in *inspection) emit(f Finding) {
-	if f.Warning {
-		in.report.Warnings++
-	} else {
-		in.report.Findings++
-	}
-	if in.opts.Found != nil {
-		in.opts.Found(f)
+func offlineTools() offline.Tools {
+	return offline.Tools{
+		ReadIndex: readIndexFile,
+		IsFence:   isFence,
+		OpenAudit: func(ctx context.Context, path, blobDir string, r io.ReaderAt) (offline.Audit, error) {
+			a, err := openAudit(ctx, path, blobDir, r)
+			if err != nil {
+				return nil, err
+			}
+			return a, nil
+		},
 	}
 }
 
-// warn emits f as a warning.
-func (in *inspection) warn(f Finding) {
-	f.Warning = true
-	in.emit(f)
-}
-
-// checksumMismatch reports a finding and returns true if p fails its checksum or has the damage mark, but
-// shows no other damage. findings is the number of findings before p.
-func (in *inspection) checksumMismatch(ctx context.Context, p *segment, findings int64) (bool, error) {
-	if p.damaged || in.report.Findings > findings {
-		return false, nil
+func (o InspectOptions) offline() offline.Options {
+	opts := offline.Options{
+		Progress: o.Progress, Opaque: o.Opaque, Live: o.Live, WholeOnly: o.WholeOnly, JSON: o.JSON,
+		BlobDir: o.BlobDir, BlobFile: o.BlobFile, FreshBlobDir: o.FreshBlobDir,
 	}
-	in.sums.File, in.sums.End = in.w.File, in.w.End
-	if marked, err := in.sums.Marked(p.TxnHeader); err != nil {
-		return false, err
-	} else if marked {
-		in.found(Finding{Kind: kindDamaged, Offset: p.Pos, Length: p.next - p.Pos, TID: p.TID, Text: "transaction was copied from one with a checksum mismatch"})
-		return true, nil
+	if o.Found != nil {
+		opts.Found = func(f offline.Finding) { o.Found(Finding(f)) }
 	}
-	_, hasSum, matches, err := in.sums.VerifyChecksum(p.TxnHeader)
-	if !hasSum && err == nil && in.failsSums(ctx, p) {
-		in.found(Finding{Kind: kindDamaged, Offset: p.Pos, Length: p.next - p.Pos, TID: p.TID,
-			Text: "transaction has bytes in a block that fails its checksum in " + in.path + indexsaver.SumsSuffix})
-		return true, nil
-	}
-	if !hasSum || matches || err != nil {
-		return false, err
-	}
-	in.found(Finding{Kind: kindChecksum, Offset: p.Pos, Length: p.next - p.Pos, TID: p.TID, Text: "transaction checksum mismatch"})
-	return true, nil
-}
-
-// checkMagic reports whether the file may be a FileStorage, and emits a finding if it is not.
-func (in *inspection) checkMagic() (bool, error) {
-	b := make([]byte, min(datafs.MagicLen, in.end))
-	if err := osfile.ReadFull(in.sectors, b, 0); err != nil {
-		return false, err
-	}
-	switch {
-	case string(b) == datafs.Magic, string(b) == datafs.MagicPython2, in.sectors.isBad(0, datafs.MagicLen):
-		return true, nil
-	case len(b) == 0:
-		in.found(Finding{Kind: kindMagic, Text: "the file is empty"})
-	default:
-		in.found(Finding{Kind: kindMagic, Length: datafs.MagicLen, Text: "the file does not start with a FileStorage header"})
-	}
-	return false, nil
-}
-
-// progressStep is the number of bytes between two calls of Progress.
-const progressStep = 1 << 20
-
-// progress reports that the given pass, counted from 0, has reached pos.
-func (in *inspection) progress(pass, pos int64) {
-	done := pass*in.end + pos
-	if in.opts.Progress != nil && (done-in.reported >= progressStep || pos == in.end) {
-		in.reported = done
-		in.opts.Progress(done, in.passes*in.end)
-	}
+	return opts
 }

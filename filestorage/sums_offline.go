@@ -3,8 +3,6 @@ package filestorage
 import (
 	"context"
 	"io"
-	"iter"
-	"slices"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
 	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
@@ -58,19 +56,22 @@ func openAudit(ctx context.Context, path, blobDir string, r io.ReaderAt) (*audit
 	return newAudit(s, r), nil
 }
 
-func (a *audit) close() error { return a.s.data.Close() }
+// Close implements offline.Audit.
+func (a *audit) Close() error { return a.s.data.Close() }
 
-// damaged yields the failing blocks between from and to, unless another program has reordered the file. The second
-// value is the block's state, or nil if damage hides the transaction in which it begins.
-func (a *audit) damaged(ctx context.Context, from, to int64) iter.Seq2[int64, *rebuild.Block] {
-	return func(yield func(int64, *rebuild.Block) bool) {
-		summed, _ := a.s.f.Committed()
-		for off := range a.blocks.Failing(ctx, from, to) {
-			if (rebuilder{a.s, a.s.f}).wasReordered(ctx) || !yield(off, rebuild.Examine(ctx, a.s.f.File, off, summed)) {
-				return
-			}
-		}
+// ForeignBlobSums implements offline.Audit.
+func (a *audit) ForeignBlobSums() bool { return a.s.foreignSums }
+
+// FORWARDER
+func (a *audit) close() error { return a.Close() }
+
+// FirstDamaged implements offline.Audit. It finds nothing if another program has reordered the file.
+func (a *audit) FirstDamaged(ctx context.Context, from, to int64) (off int64, b *rebuild.Block, found bool) {
+	summed, _ := a.s.f.Committed()
+	if off, found = a.blocks.FirstFailing(ctx, from, to); !found || (rebuilder{a.s, a.s.f}).wasReordered(ctx) {
+		return 0, nil, false
 	}
+	return off, rebuild.Examine(ctx, a.s.f.File, off, summed), true
 }
 
 // suspectsFrom returns the transactions from pos on whose damage only the sums show, unless an iteration marks them
@@ -80,7 +81,12 @@ func (s *Storage) suspectsFrom(ctx context.Context, pos int64) map[storage.TID]b
 		return nil
 	}
 	tids, a := make(map[storage.TID]bool), newAudit(s, s.f.Unchecked(ctx))
-	for _, b := range a.damaged(ctx, pos, s.end) {
+	for from, end := pos, s.end; ; {
+		off, b, found := a.FirstDamaged(ctx, from, end)
+		if !found {
+			return tids
+		}
+		from = off + logfile.BlockSize
 		if b == nil {
 			continue // the iteration fails there
 		}
@@ -91,36 +97,4 @@ func (s *Storage) suspectsFrom(ctx context.Context, pos int64) map[storage.TID]b
 			}
 		}
 	}
-	return tids
-}
-
-// useSums lets the inspection consult the sums.
-func (in *inspection) useSums(ctx context.Context) (err error) {
-	if in.audit, err = openAudit(ctx, in.path, in.opts.BlobDir, in.sectors); err == nil && in.opts.BlobDir != "" {
-		in.blobFiles, err = blobstore.OpenFiles(ctx, in.path, in.opts.BlobDir, in.audit.s.foreignSums)
-	}
-	return err
-}
-
-// failsSums reports whether p has bytes in a block that fails its sum for no visible reason.
-func (in *inspection) failsSums(ctx context.Context, p *segment) bool {
-	readable := func(rec datafs.RecordHeader) bool { // an unreadable one has its own finding
-		ok, _ := in.readable(rec)
-		return ok
-	}
-	for off, b := range in.audit.damaged(ctx, p.Pos, p.next) {
-		switch {
-		case in.sectors.isBad(off, off+1):
-		case b == nil:
-			if isOnlyInP := p.Pos <= off && off+logfile.BlockSize <= p.next; isOnlyInP {
-				return true
-			}
-		case !b.ShowsDamage(readable):
-			suspects, _ := b.Suspects()
-			if slices.ContainsFunc(suspects, func(h datafs.TxnHeader) bool { return h.Pos == p.Pos }) {
-				return true
-			}
-		}
-	}
-	return false
 }

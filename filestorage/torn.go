@@ -359,7 +359,7 @@ func describeMismatch(w *datafs.Window, h datafs.TxnHeader, durable bool) (misma
 		}
 		m.sorted = m.sorted && rec.OID >= previous.OID
 		previous, pos = rec, rec.Next()
-		if rec.Size == 0 || rec.Size > maxInspectedData || m.damaged {
+		if rec.Size == 0 || rec.Size > datafs.MaxInspectedData || m.damaged {
 			continue
 		}
 		data = slices.Grow(data[:0], int(rec.Size))[:rec.Size]

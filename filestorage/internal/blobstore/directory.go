@@ -512,6 +512,13 @@ func Compare(a, b Name) int {
 	return cmp.Or(cmp.Compare(a.OID, b.OID), cmp.Compare(a.TID, b.TID))
 }
 
+// Mark sets marks[i] if names[i] is name. names is sorted by [Compare].
+func Mark(names []Name, marks []bool, name Name) {
+	if i, found := slices.BinarySearchFunc(names, name, Compare); found {
+		marks[i] = true
+	}
+}
+
 // privateDir is the mode of a new blob directory.
 const privateDir = 0o700
 

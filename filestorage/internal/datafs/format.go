@@ -240,3 +240,9 @@ func MayBeTxnHeader(b []byte) bool {
 
 // IsUndecided reports whether the transaction header at b[0] has status 'c'.
 func IsUndecided(b []byte) bool { return storage.TxnStatus(b[StatusOffset]) == StatusCheckpoint }
+
+// MaxInspectedData is the longest record data that is inspected. It is the limit of pickleref.
+const MaxInspectedData = 1 << 30
+
+// MaxBlobRecord exceeds the length of any blob's record, which holds a class and no state.
+const MaxBlobRecord = 1 << 10

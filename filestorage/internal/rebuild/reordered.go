@@ -20,19 +20,20 @@ const maxOrderSteps = 1 << 15
 // WasReordered reports whether the sums of src describe the file with its records in another order.
 func WasReordered(ctx context.Context, src *logfile.File) bool {
 	end, _ := src.Committed()
-	for off := range NewAudit(src, src.Unchecked(ctx)).Failing(ctx, 0, end) {
-		b := Examine(ctx, src, off, end)
-		txns := b.soundTxns()
-		if txns == nil {
-			return false
-		}
-		search := orderSearch{Block: b, block: slices.Clone(b.Data), moved: make(map[int64]int64)}
-		if search.from(txns) {
-			return true
-		}
-		return search.incomplete && !src.DiffersInOneByte(b.Data, off) && b.isSorted()
+	off, found := NewAudit(src, src.Unchecked(ctx)).FirstFailing(ctx, 0, end)
+	if !found {
+		return false
 	}
-	return false
+	b := Examine(ctx, src, off, end)
+	txns := b.soundTxns()
+	if txns == nil {
+		return false
+	}
+	search := orderSearch{Block: b, block: slices.Clone(b.Data), moved: make(map[int64]int64)}
+	if search.from(txns) {
+		return true
+	}
+	return search.incomplete && !src.DiffersInOneByte(b.Data, off) && b.isSorted()
 }
 
 // orderSearch tries the orders of the records in a block.

@@ -1,4 +1,4 @@
-package filestorage
+package offline
 
 import (
 	"bufio"
@@ -17,49 +17,9 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// Recover copies the readable contents of the FileStorage at damaged to a new FileStorage at
-// fresh, which must not exist. Transactions keep their ids, metadata and order. Recover
-// reports problems to opts.Found as [Check] does. It also reports a finding of kind "lost" for
-// everything that it does not copy: byte ranges, transactions, and the objects that they are
-// known to have changed. These rules apply:
-//
-//   - The readable records of a damaged transaction are copied, even if its header is
-//     lost (but see [InspectOptions.WholeOnly]). Bytes at the end of the file that no
-//     complete transaction follows are not copied, because that transaction never finished.
-//   - Transactions after a gap in the file are copied.
-//   - After a read error, the file is read block by block past the page cache. A block that stays
-//     unreadable is a finding of kind "unreadable". Every record that has a byte in it is lost.
-//   - A transaction whose only fault is a checksum mismatch also counts as damaged, with
-//     all records readable. The copy has no checksums, so the transaction gets the damage mark
-//     of [Storage.Iterate]. So does one in a block that fails its checksum in the file
-//     Data.fs.sums, if that belongs to the damaged file.
-//   - A record whose data is not valid pickles is lost, unless opts.Opaque is true. The
-//     object reverts to its previous revision.
-//   - If a record reuses the data of a lost record, the object does not exist from that
-//     revision on.
-//   - A transaction keeps its id, in order or not, if its records have the same id.
-//     Otherwise a transaction with an out-of-order id is lost, unless its records agree on
-//     an id that is in order. For a transaction without records, the order of the copy decides.
-//   - A transaction whose id is too large to allow later commits (see
-//     [storage.MaxGivenTID]) receives the next id after the preceding transactions, with
-//     a finding of kind "tid".
-//   - Pointers, lengths and statuses are corrected.
-//   - With opts.FreshBlobDir, the blobs of the copied records are placed in that directory.
-//     They are hard-linked where possible, since blob files never change. A record whose
-//     blob is missing, or must be copied and has a bad sector, is copied without it, with a finding
-//     of kind "blob". The object keeps its class, so objects that refer to it still load, and opening
-//     the blob reports that it is missing. A blob that fails its checksum is such a finding too, and
-//     keeps that checksum beside the copy. Without opts.FreshBlobDir, blobs are ignored.
-//
-// In the result, Check finds only such damage, missing blobs, references to lost objects, and references
-// that were already dangling. The damaged file and its blobs are not modified.
-//
-// After an error, Recover leaves nothing at fresh or opts.FreshBlobDir. It returns a
-// [*storage.InvalidError] if either already exists, if only one of the two blob
-// directories is given, or if damaged has neither a transaction nor a FileStorage header. It
-// returns a [*LockedError] if another process is writing fresh.
-func Recover(ctx context.Context, damaged, fresh string, opts InspectOptions) (*Report, error) {
-	in, err := inspect(damaged, opts)
+// Recover implements filestorage.Recover.
+func (t Tools) Recover(ctx context.Context, damaged, fresh string, opts Options) (*Report, error) {
+	in, err := t.inspect(damaged, opts)
 	if err != nil {
 		return nil, err
 	}
@@ -73,7 +33,7 @@ func (in *inspection) recoverTo(ctx context.Context, fresh string) (report *Repo
 	}
 	lock := logfile.New(fresh, false, diskguard.NoTimeout)
 	if err := lock.Lock(in.path); err != nil {
-		return nil, publicLockError(err)
+		return nil, err
 	}
 	defer func() { err = errors.Join(err, lock.Close()) }()
 	if err := in.useSums(ctx); err != nil {
@@ -101,7 +61,7 @@ func (in *inspection) recoverTo(ctx context.Context, fresh string) (report *Repo
 	}
 	if err != nil {
 		err = errors.Join(err, os.Remove(fresh), blobs.remove())
-	} else if blobs == nil && !in.audit.s.foreignSums { // the copy will use the old blob directory
+	} else if blobs == nil && !in.audit.ForeignBlobSums() { // the copy will use the old blob directory
 		if err := blobstore.CopySums(in.path, fresh); err != nil {
 			in.warn(Finding{Kind: kindBlob, Offset: -1, Text: "the checksums of the blobs were not copied: " + err.Error()})
 		}

@@ -1,10 +1,12 @@
-package filestorage
+package offline
 
 import (
 	"context"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"os"
 	"slices"
 	"sort"
@@ -277,7 +279,7 @@ type salvagedBlob struct {
 
 // newBlobSalvage creates opts.FreshBlobDir with the layout of the old directory. It returns nil if
 // opts names no blobs.
-func newBlobSalvage(opts *InspectOptions) (*blobSalvage, error) {
+func newBlobSalvage(opts *Options) (*blobSalvage, error) {
 	if opts.FreshBlobDir == "" && opts.BlobDir == "" && opts.BlobFile == nil {
 		return nil, nil
 	}
@@ -311,7 +313,7 @@ func (s *salvager) blobOf(ctx context.Context, it *recordSpan) error {
 				b.pending = append(b.pending, salvagedBlob{name: name, from: tid, pos: it.Pos})
 				return nil
 			}
-			if !isMissing(err) && !osfile.IsBadSector(err) {
+			if !errors.Is(err, fs.ErrNotExist) && !osfile.IsBadSector(err) {
 				return err
 			}
 		}
@@ -329,7 +331,7 @@ func (s *salvager) blobOf(ctx context.Context, it *recordSpan) error {
 // isBlob reports whether the record is of the blob class.
 func (s *salvager) isBlob(ctx context.Context, it *recordSpan) (bool, error) {
 	source, bad, err := s.dataOf(ctx, it.RecordHeader)
-	if bad != "" || err != nil || source.Size == 0 || source.Size > maxBlobRecord {
+	if bad != "" || err != nil || source.Size == 0 || source.Size > datafs.MaxBlobRecord {
 		return false, err
 	}
 	if err := s.load(source, source.Size); err != nil {

@@ -1,4 +1,4 @@
-package filestorage
+package offline
 
 import (
 	"bufio"
@@ -15,20 +15,9 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// Dump writes the contents of the FileStorage at path to out in file order, with one line for
-// each transaction, record and damaged region. It takes no lock and continues past damage.
-// With opts.JSON, the lines have these forms:
-//
-//	{"type":"transaction","offset":4,"tid":"…","time":"…","length":…,"status":" ",
-//	 "user":"…","description":"…","extension":"base64"}
-//	{"type":"record","offset":…,"oid":"…","tid":"…","size":…,"class":"module.name",
-//	 "previous":…,"back":…,"deleted":true}
-//	{"type":"damage","kind":"…","offset":…,"length":…,"tid":"…","oid":"…","text":"…"}
-//
-// Empty and zero fields are omitted. The fields previous and back are offsets; length and size
-// are byte counts. Each finding is passed to opts.Found before its line is written.
-func Dump(ctx context.Context, path string, out io.Writer, opts InspectOptions) (report *Report, err error) {
-	in, err := inspect(path, opts)
+// Dump implements filestorage.Dump.
+func (t Tools) Dump(ctx context.Context, path string, out io.Writer, opts Options) (report *Report, err error) {
+	in, err := t.inspect(path, opts)
 	if err != nil {
 		return nil, err
 	}

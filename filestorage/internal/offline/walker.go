@@ -1,4 +1,4 @@
-package filestorage
+package offline
 
 import (
 	"bytes"
@@ -30,11 +30,12 @@ import (
 // use.
 type walker struct {
 	path    string
-	sectors *sectorReader // what w reads
+	isFence func(path string, pos int64) (bool, error) // see Tools
+	sectors *sectorReader                              // what w reads
 	w       datafs.Window
 	end     int64       // size of the file when it was opened, or the fence of a byte copy
 	last    storage.TID // last tid that was in order
-	live    bool        // see InspectOptions.Live
+	live    bool        // see Options.Live
 	found   func(Finding)
 	small   [datafs.MaxRecordHeaderLen]byte // buffer for reads before the window
 	// unshifted is the range that shiftedAfter has last searched in vain.
@@ -106,7 +107,7 @@ func (w *walker) endAtFence(p *segment) (bool, error) {
 	if b, err := w.peek(p.Pos, datafs.TxnHeaderLen); err != nil || !datafs.IsUndecided(b) {
 		return false, err
 	}
-	if fenced, err := isFence(w.path, p.Pos); !fenced {
+	if fenced, err := w.isFence(w.path, p.Pos); !fenced {
 		return false, err
 	}
 	w.found(Finding{Kind: kindUnfinished, Offset: p.Pos, Length: w.end - p.Pos, Warning: true,

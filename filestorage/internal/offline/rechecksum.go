@@ -1,4 +1,4 @@
-package filestorage
+package offline
 
 import (
 	"context"
@@ -15,19 +15,8 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// Rechecksum copies the FileStorage at path to fresh, which must not exist, recomputes the
-// checksums that do not match, and returns their number. Use it for files that another tool
-// has rewritten, such as a file converted to RelStorage and back. No other byte changes, so
-// the copy uses the same blob directory. The original is not modified.
-//
-// The new checksums are marked as belonging to copied transactions: they detect later changes,
-// but verification does not accept them as evidence of what was committed.
-//
-// Rechecksum first runs [Check]. If the transactions have problems other than checksum
-// mismatches, it passes them to opts.Found and returns a [*storage.InvalidError]; use
-// [Recover] for such a file. It returns a [*LockedError] if a [Storage] has the file open for
-// writing. After an error, fresh does not exist.
-func Rechecksum(ctx context.Context, path, fresh string, opts InspectOptions) (recomputed int64, err error) {
+// Rechecksum implements filestorage.Rechecksum.
+func (t Tools) Rechecksum(ctx context.Context, path, fresh string, opts Options) (recomputed int64, err error) {
 	if err := checkAbsent("rechecksum", fresh); err != nil {
 		return 0, err
 	}
@@ -37,9 +26,9 @@ func Rechecksum(ctx context.Context, path, fresh string, opts InspectOptions) (r
 	}
 	defer func() { err = errors.Join(err, f.Close()) }()
 	if err := f.ExcludeWriters(); err != nil { // the copy would lack later commits
-		return 0, publicLockError(err)
+		return 0, err
 	}
-	wrong, size, err := wrongChecksums(ctx, path, opts)
+	wrong, size, err := t.wrongChecksums(ctx, path, opts)
 	if err != nil {
 		return 0, err
 	}
@@ -59,7 +48,7 @@ func Rechecksum(ctx context.Context, path, fresh string, opts InspectOptions) (r
 
 // wrongChecksums returns the offsets of the transactions with a wrong checksum and the size of the
 // file, or an error if the file has other damage.
-func wrongChecksums(ctx context.Context, path string, opts InspectOptions) (offsets []int64, size int64, err error) {
+func (t Tools) wrongChecksums(ctx context.Context, path string, opts Options) (offsets []int64, size int64, err error) {
 	damage := 0
 	found := func(f Finding) {
 		switch {
@@ -73,7 +62,7 @@ func wrongChecksums(ctx context.Context, path string, opts InspectOptions) (offs
 		}
 	}
 	// With Live, an unfinished last transaction is copied unchanged, and the next Open removes it.
-	report, err := Check(ctx, path, InspectOptions{Found: found, Progress: opts.Progress, Opaque: opts.Opaque, Live: true})
+	report, err := t.Check(ctx, path, Options{Found: found, Progress: opts.Progress, Opaque: opts.Opaque, Live: true})
 	if err != nil {
 		return nil, 0, err
 	}

@@ -1,4 +1,4 @@
-package filestorage
+package offline
 
 import (
 	"context"
@@ -11,29 +11,17 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
 	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/filestorage/internal/indexsaver"
+	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
 	"github.com/zeoraid/raidstorage/internal/base/readers"
 	"github.com/zeoraid/raidstorage/internal/format/oidindex"
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// Check verifies the FileStorage at path and reports each problem to opts.Found. It covers
-// everything that Python's fstest and fsrefs check, and also the index file, the
-// previous-record and back pointers of all records, the pickles of all revisions, and blobs.
-// It compares the file and its blobs with the checksums beside it, if those belong to it.
-// Orphaned blob files and temporary files left by a crash are reported as warnings, unless
-// opts.Live indicates that they may be in use.
-//
-// Check modifies nothing and takes no lock. It continues past damage and bad sectors, so one problem
-// does not hide another. It reads the file twice, up to the size that the file had at the start. It
-// needs memory for an index, a few bytes per object, and the largest record.
-//
-// Check returns an error only if it could not complete, because the file could not be read or
-// ctx was done. The report then covers the part that was checked. A file that is not a
-// FileStorage produces a finding, not an error.
-func Check(ctx context.Context, path string, opts InspectOptions) (report *Report, err error) {
+// Check implements filestorage.Check.
+func (t Tools) Check(ctx context.Context, path string, opts Options) (report *Report, err error) {
 	// Read the index before the file size, because an index saved later could extend beyond it.
-	saved, savedEnd, indexErr := readIndexFile(path)
+	saved, savedEnd, indexErr := t.ReadIndex(path)
 	var blobs *blobCheck
 	if opts.BlobDir != "" {
 		if blobs, err = listBlobs(ctx, opts.BlobDir, opts.Live); err != nil {
@@ -41,7 +29,7 @@ func Check(ctx context.Context, path string, opts InspectOptions) (report *Repor
 		}
 		opts.BlobFile = blobs.Path
 	}
-	in, err := inspect(path, opts)
+	in, err := t.inspect(path, opts)
 	if err != nil {
 		return nil, err
 	}
@@ -290,7 +278,7 @@ func (c *checker) checkContent(ctx context.Context, it *recordSpan, p *segment) 
 			return err
 		}
 	}
-	if rec.Size > maxInspectedData || c.sectors.isBad(rec.Pos, rec.Next()) {
+	if rec.Size > datafs.MaxInspectedData || c.sectors.isBad(rec.Pos, rec.Next()) {
 		return nil
 	}
 	err := c.load(rec, rec.Size)
@@ -328,9 +316,6 @@ func (c *checker) checkBlobSums(ctx context.Context, it *recordSpan, p *segment)
 	}
 	return nil
 }
-
-// maxInspectedData is the longest record data that is inspected. It is the limit of pickleref.
-const maxInspectedData = 1 << 30
 
 // reportDangling reports the references in c.refs to objects that cannot be loaded.
 func (c *checker) reportDangling(it *recordSpan, p *segment) {
@@ -416,11 +401,11 @@ func listBlobs(ctx context.Context, path string, live bool) (*blobCheck, error) 
 // dataTemps returns the temporary files of a pack or an index save that exist next to the data file
 // at path.
 func dataTemps(path string) (paths []string, err error) {
-	for _, suffix := range []string{packSuffix, indexsaver.StagedSuffix, indexsaver.TempSuffix, indexsaver.SumsStagedSuffix, indexsaver.SumsTempSuffix, indexsaver.SumsAloneSuffix} {
+	for _, suffix := range []string{logfile.ReplacementSuffix, indexsaver.StagedSuffix, indexsaver.TempSuffix, indexsaver.SumsStagedSuffix, indexsaver.SumsTempSuffix, indexsaver.SumsAloneSuffix} {
 		switch _, err := os.Lstat(path + suffix); {
 		case err == nil:
 			paths = append(paths, path+suffix)
-		case !isMissing(err):
+		case !errors.Is(err, fs.ErrNotExist):
 			return nil, err
 		}
 	}
@@ -430,7 +415,7 @@ func dataTemps(path string) (paths []string, err error) {
 // use marks the blob of rec as used, unless rec is a deletion.
 func (b *blobCheck) use(rec datafs.RecordHeader) {
 	if b != nil && (rec.Size > 0 || rec.Back != 0) {
-		markBlob(b.Names, b.used, rec)
+		blobstore.Mark(b.Names, b.used, blobstore.Name{OID: rec.OID, TID: rec.TID})
 	}
 }
 
