@@ -4,6 +4,7 @@ package mirrortests
 
 import (
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/zeoraid/raidstorage"
@@ -17,6 +18,7 @@ func TestFlappingBackendDoesNotStarvePacks(t *testing.T) {
 		for range 2 { // a completed pack restores the allowance
 			packed := w.slowPack(m, storagetest.CallStagePack, raidstorage.PackOptions{Through: tids[2], GC: true})
 			for i, want := range []bool{true, true, false} {
+				synctest.Wait() // a restarted pack would report b3 as failed if it left during the comparison
 				w.mustDisable(m, "b3")
 				<-time.After(time.Minute) // simulated
 				if got := w.recoversAtOnce(m); got != want {
