@@ -24,7 +24,7 @@ func KindOf(method string) CallKind {
 		return VoteCall
 	case TPCFinish:
 		return FinishCall
-	case History, UndoLog, UndoInfo, RecordIternext, IteratorStart, IteratorNext, IteratorRecordStart, IteratorRecordNext, SearchStart:
+	case History, UndoLog, ExactUndoLog, UndoInfo, RecordIternext, IteratorStart, IteratorNext, IteratorRecordStart, IteratorRecordNext, SearchStart:
 		return ScanCall
 	}
 	return OtherCall
