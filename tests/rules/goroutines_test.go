@@ -193,7 +193,7 @@ func starters() []string {
 		"zeoserver/publish.go scheduleFlushLocked",                          // Server.Close waits
 		"filestorage/internal/blobstore/bulk.go acquire",                    // Close waits
 		"filestorage/internal/blobstore/deferred.go syncDeferred",           // waits itself
-		"recovery_blobs.go replaceBlobsFrom",                                // waits itself
+		"internal/mirror/logcopy/replace_blobs.go ReplaceBlobs",             // waits itself
 		"filestorage/internal/blobstore/files.go Add",                       // Flush waits
 		"filestorage/internal/blobstore/sums.go sumAndSync",                 // waits itself
 		"filestorage/blob_sums.go refreshCount",                             // Storage.Close waits
