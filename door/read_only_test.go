@@ -2,6 +2,7 @@ package door
 
 import (
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/zeoraid/raidstorage/storage"
@@ -38,12 +39,14 @@ func TestAReadOnlyServerServesReadersUntilAWritableOneReturns(t *testing.T) {
 		w.openAt("door:1", Options{Servers: []string{"reports:1", "main:1"}})
 		reader := w.connect(true)
 		time.Sleep(time.Minute)
+		synctest.Wait()
 		if _, err := reader.LastTID(w.t.Context()); err != nil {
 			w.t.Fatal(err)
 		}
 		reader.Close()
 		w.serve("main:1", zeoserver.Config{})
 		time.Sleep(2 * standbyDelay)
+		synctest.Wait()
 		storagetest.Commit(w.t, w.connect(false), map[storage.OID]string{1: "order"})
 	})
 }
@@ -58,6 +61,7 @@ func TestACachingProxyPrefersAWritableStandby(t *testing.T) {
 		w.connect(true).Close()
 		w.openAt("standby:1", Options{Servers: []string{"leader:1"}, CacheBytes: 1 << 20})
 		time.Sleep(time.Minute)
+		synctest.Wait()
 		storagetest.Commit(w.t, w.connect(false), map[storage.OID]string{1: "order"})
 	})
 }

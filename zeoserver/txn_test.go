@@ -207,7 +207,7 @@ func TestALabelNeedNotBeAString(t *testing.T) {
 	}
 }
 
-func TestTheLogSaysWhyAnAsyncCallClosedTheConnection(t *testing.T) {
+func TestAnAsyncCallThatClosesTheConnectionIsLoggedWithItsCause(t *testing.T) {
 	t.Parallel()
 	srv := serve(t, zeoserver.Config{})
 	c := srv.connect(t)

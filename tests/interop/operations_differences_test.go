@@ -27,7 +27,7 @@ func intendedDifferences() []intendedDifference {
 				`vote(store(PAGE, T3), tid=b"short")`)},
 		{"`history(None)` raises `POSKeyError`, where an assertion fails in `runzeo`.",
 			sameOutcome("POSKeyError", `s.history(None)`)},
-		{"A malformed undo id is an `UndoError`, where an assertion fails in `runzeo`.",
+		{"A malformed undo id is an `UndoError`. `runzeo` raises various other errors.",
 			sameOutcome(undoError, `vote(step(s.undo, T3))`, `vote(step(s.undo, b""))`, `db.undo(db.history(z64)[0]["tid"]), transaction.commit()`)},
 		{"An undo id may be a `str`.",
 			sameOutcome("['PAGE']", `vote(step(s.undo, undo_id(T3).decode()))`)},

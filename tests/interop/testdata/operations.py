@@ -206,7 +206,7 @@ def outcome(line: str) -> str:
         result = repr(comparable(eval(line, names)))
     except ServerException as e:  # ZEO's wrapper of all but a few types
         result = f"ServerException({e.args[0].rpartition('.')[2]})"
-    except Exception as e:
+    except Exception as e:  # noqa: BLE001 - every type is an outcome
         result = type(e).__name__
     transaction.abort()
     while len(clients) > 1:
