@@ -65,8 +65,7 @@ func (m *Mirror) initAllocation() {
 	if term, ok := termOf(m.ledger.register); ok {
 		cfg.Term = term.Term
 	}
-	m.tids.TIDs, m.oids.OIDs = allocate.NewTIDs(cfg), allocate.NewOIDs(cfg)
-	m.tids.last, m.oids.floor = lastTID{m.tids.TIDs}, oidFloor{m.oids.OIDs}
+	m.tids, m.oids = allocate.NewTIDs(cfg), allocate.NewOIDs(cfg)
 }
 
 func (m *Mirror) reserve(ctx context.Context, floor, step Marks) (Marks, error) {

@@ -19,6 +19,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/multi"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/disk/rescue"
+	"github.com/zeoraid/raidstorage/internal/mirror/allocate"
 	"github.com/zeoraid/raidstorage/internal/mirror/archived"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/health"
@@ -80,12 +81,12 @@ type Mirror struct {
 	inDoubt  inDoubt  // guarded by the commit slot
 	started  bool     // guarded by the commit slot
 
-	tids tidSource
-	oids oidSource
+	tids *allocate.TIDs
+	oids *allocate.OIDs
 
 	cache *recordcache.Cache // for the file backends; nil if it is off
 
-	removals removals // recent restores and packs
+	removals health.Removals // recent restores and packs
 
 	view           atomic.Pointer[view] // the current read view
 	committed      atomic.Int64         // number of transactions made visible since Open
@@ -94,8 +95,8 @@ type Mirror struct {
 	stagingBytes   atomic.Int64         // bytes of blobs being staged on backends (blob.go)
 	packing        atomic.Bool          // backends may remove garbage without the commit slot; set with the slot held
 
-	exclusion exclusion      // among packs, changes, recoveries and verifications
-	throttle  commitThrottle // delays commits while a recovery catches up
+	exclusion exclusion          // among packs, changes, recoveries and verifications
+	throttle  *throttle.Throttle // delays commits while a recovery catches up
 
 	verifier      *verify.Verifier
 	archived      *archived.Archives
@@ -188,7 +189,7 @@ func openMirror(ctx context.Context, cfg Config, start opening.Start) (*Mirror, 
 	m.ctx, m.stop = context.WithCancel(context.Background())
 	m.view.Store(&view{})
 	m.tuning.Store(cfg.tunables())
-	m.throttle.Throttle = m.newThrottle()
+	m.throttle = m.newThrottle()
 	m.exclusion.m = m
 	m.pipeline.m, m.pipeline.slot, m.pipeline.gate = m, make(chan struct{}, 1), semaphore.NewWeighted(maxPrepared)
 	m.inDoubt.m, m.inDoubt.tids = m, make(map[TID]bool)

@@ -6,9 +6,6 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/health"
 )
 
-// FORWARDER
-type removals = health.Removals
-
 // restoreMemory is how long after a restore or another forced start a request may have begun before it.
 const restoreMemory = 24 * time.Hour
 

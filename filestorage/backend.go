@@ -8,6 +8,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/disk/placement"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
+	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -31,8 +32,9 @@ func Backend(name, path string, opts Options) storage.Backend {
 		place = path
 	}
 	open := func(ctx context.Context) (storage.Storage, error) {
-		opts := opts
-		if err := placement.Check(ctx, path, opts.BlobDir); err != nil {
+		opts, args := opts, openargs.Of(ctx)
+		found, err := placement.Check(args.Placement, path, opts.BlobDir)
+		if args.Report(found); err != nil {
 			return nil, err
 		}
 		if storage.MustExist(ctx) {

@@ -19,7 +19,6 @@ func contextKeys() map[string]string {
 		"loadhint.listAfterKey":  "the caller needs only the end of a listing",
 		"loadhint.optionalKey":   "the load is not worth a wait",
 		"recordcache.allowedKey": "the load may be answered from the cache",
-		"recordcache.cacheKey":   "the cache that the backends of a mirror share",
 
 		// Identity: where a call comes from.
 		"admin.connKey":            "the connection of a request, which net/http passes in no other way",
@@ -32,27 +31,22 @@ func contextKeys() map[string]string {
 		"loadhint.streamKey":       "the sequence of loads, for read-ahead",
 
 		// Progress, timeouts and reports to the caller.
-		"checksum.reporterKey":  "receives the damage that a storage notices",
 		"deadline.stepsKey":     "the timeout of each step of a call",
-		"diskguard.timeoutKey":  "the timeout of each read from a disk",
 		"gatewayproto.tapKey":   "receives the messages of a connection",
 		"loadhint.blobDoubtKey": "receives the records whose blobs may be missing",
 		"progress.boardKey":     "the tasks that an operator sees",
 		"progress.stepKey":      "the progress of one of them",
-		"rescue.key":            "receives the open data file",
 		"s3.callKey":            "the timeout of a request, through the S3 library",
 		"silence.Key":           "the progress that restarts a timeout",
 
 		// Exceptions: these do change a result, but must pass through a released interface that has no
 		// parameter for them, and through its users' wrappers. Do not add to them.
-		"heal.peersKey":         "Backend.Open: the other copies, from which the storage repairs itself",
-		"loadhint.headKey":      "Storage.LastTID: look for new commits, and describe the result",
-		"loadhint.readingKey":   "any read: what it needs, and what to do about damage; see loadhint.Reading",
-		"loadhint.replicaKey":   "OpenBlob: read one backend's copy",
-		"olddata.repeatKey":     "Packer.Pack: keep the files from before the pack that this one completes",
-		"opening.mustExistKey":  "Backend.Open: create nothing; released as storage.MustExist",
-		"placement.exchangeKey": "Backend.Open: the request that backend_hold.go makes anew for each call, and its answer",
-		"rescue.spareKey":       "Backend.Open: a second place for saving a deleted file",
+		"loadhint.headKey":     "Storage.LastTID: look for new commits, and describe the result",
+		"loadhint.readingKey":  "any read: what it needs, and what to do about damage; see loadhint.Reading",
+		"loadhint.replicaKey":  "OpenBlob: read one backend's copy",
+		"olddata.repeatKey":    "Packer.Pack: keep the files from before the pack that this one completes",
+		"openargs.argsKey":     "Backend.Open: the arguments of the storage's owner; see openargs.Args",
+		"opening.mustExistKey": "Backend.Open: create nothing; released as storage.MustExist",
 	}
 }
 

@@ -187,21 +187,5 @@ func (g *Guard) Release(fn func() error) error {
 	}
 }
 
-type timeoutKey struct{}
-
-// WithTimeout returns a context for opening a storage whose user has another replica to turn to. The
-// storage then fails each read that takes longer than timeout, also of a blob that is already open.
-func WithTimeout(ctx context.Context, timeout func() time.Duration) context.Context {
-	return context.WithValue(ctx, timeoutKey{}, timeout)
-}
-
-// TimeoutOf returns the function that [WithTimeout] has put into ctx, or [NoTimeout].
-func TimeoutOf(ctx context.Context) func() time.Duration {
-	if timeout, ok := ctx.Value(timeoutKey{}).(func() time.Duration); ok {
-		return timeout
-	}
-	return NoTimeout
-}
-
-// NoTimeout returns 0.
+// NoTimeout returns 0, for reads that may take any time.
 func NoTimeout() time.Duration { return 0 }

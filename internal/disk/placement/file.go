@@ -1,7 +1,6 @@
 package placement
 
 import (
-	"context"
 	"crypto/rand"
 	"fmt"
 	"io/fs"
@@ -30,9 +29,9 @@ const emptyFileBytes = 4
 // when the size changes, because the file has then been served or replaced.
 func Marker(size int64) string { return fmt.Sprintf("%d %s\n", size, rand.Text()) }
 
-// Check reports the state of the file backend at path. It returns a [*HeldError] if the request in
-// ctx does not allow opening it. blobDir may be empty.
-func Check(ctx context.Context, path, blobDir string) error {
+// Check returns the state of the file backend at path, together with a [*HeldError] if r does not allow
+// opening it. blobDir may be empty.
+func Check(r Request, path, blobDir string) (State, error) {
 	file, err := os.Stat(path)
 	if err != nil {
 		file = nil // opening it reports any other error than its absence
@@ -41,7 +40,6 @@ func Check(ctx context.Context, path, blobDir string) error {
 	if blobDir != "" {
 		dirs = append(dirs, blobDir)
 	}
-	r := RequestOf(ctx)
 	found := State{Restore: restoreBeside(path, file)}
 	if _, err := os.Stat(path + AutomaticSuffix); err == nil && r.Exported && found.Restore.Partial != "" {
 		found.Restore = Restore{} // the next leader may restore into its own backend instead
@@ -49,26 +47,24 @@ func Check(ctx context.Context, path, blobDir string) error {
 	for _, dir := range dirs {
 		found.Origins = append(found.Origins, mounts.OriginOf(dir))
 	}
-	Report(ctx, found)
-
 	if r.Override {
-		return nil
+		return found, nil
 	}
 	noFile, noBlobs := file == nil || file.Size() <= emptyFileBytes, false
 	if blobDir != "" {
 		noBlobs, _ = blobdir.IsNew(blobDir) // as above
 	}
 	if held := found.Hold(r.Accepted); held != nil && (r.Resync || noFile || noBlobs && found.unmounted(r.Accepted) != "") {
-		return held
+		return found, held
 	}
 	if hasData := !noFile && !noBlobs; hasData || len(r.Accepted.Origins) > 0 {
-		return nil
+		return found, nil
 	}
 	// The record may be new, or lost with the same disk.
 	if point := mounts.Missing(mounts.Configured(), dirs); point != "" {
-		return &HeldError{Reason: fmt.Sprintf("nothing is mounted at %s, which /etc/fstab lists; mount it, or remove it from that file", point)}
+		return found, &HeldError{Reason: fmt.Sprintf("nothing is mounted at %s, which /etc/fstab lists; mount it, or remove it from that file", point)}
 	}
-	return nil
+	return found, nil
 }
 
 // restoreBeside returns the restore that has left its traces beside path. file is nil if there is no

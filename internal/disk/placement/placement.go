@@ -3,13 +3,12 @@
 // (rule O10).
 //
 // Only the machine with the disks can look, and only the membership record knows what is normal. The
-// mirror therefore passes a [Request] in the context of Backend.Open, and the opener reports the
+// mirror therefore passes a [Request] to Backend.Open (package openargs), and the opener reports the
 // [State] that it has found. The record stores the state of each backend that the mirror has
 // accepted, and a backend is held while its state differs from that in one of these two ways.
 package placement
 
 import (
-	"context"
 	"fmt"
 	"slices"
 
@@ -91,46 +90,4 @@ type Request struct {
 	Redundant bool `json:"redundant,omitempty"`
 	// Exported means that the backend belongs to a cluster. Its host sets it.
 	Exported bool `json:"-"`
-}
-
-type exchangeKey struct{}
-
-type exchange struct {
-	request Request
-	found   *State
-}
-
-// WithRequest returns a context for one call of Backend.Open. found holds the reported state once
-// that call has returned.
-func WithRequest(ctx context.Context, r Request) (_ context.Context, found *State) {
-	found = new(State)
-	return WithExchange(ctx, r, found), found
-}
-
-// WithExchange is a FORWARDER.
-func WithExchange(ctx context.Context, r Request, found *State) context.Context {
-	return context.WithValue(ctx, exchangeKey{}, &exchange{r, found})
-}
-
-// FoundOf is a FORWARDER.
-func FoundOf(ctx context.Context) *State {
-	if e, ok := ctx.Value(exchangeKey{}).(*exchange); ok {
-		return e.found
-	}
-	return nil
-}
-
-// RequestOf returns the request in ctx, or the zero value.
-func RequestOf(ctx context.Context) Request {
-	if e, ok := ctx.Value(exchangeKey{}).(*exchange); ok {
-		return e.request
-	}
-	return Request{}
-}
-
-// Report passes found to the caller of [WithRequest], if there is one.
-func Report(ctx context.Context, found State) {
-	if to := FoundOf(ctx); to != nil {
-		*to = found
-	}
 }

@@ -18,12 +18,12 @@ func TestDeletedFilesAreSavedFromAFullDisk(t *testing.T) {
 			var starts []func(func(error))
 			want := make(map[string][]byte)
 			for i, size := range []int{100, 8<<20 + 5, chunkBytes, 2*chunkBytes + 5, 5000} {
-				ctx, path := t.Context(), filepath.Join(disk.Dir, fmt.Sprint(i), "Data.fs")
-				saved := path
+				path := filepath.Join(disk.Dir, fmt.Sprint(i), "Data.fs")
+				saved, elsewhere := path, ""
 				if size == 5000 {
-					ctx, saved = WithSpare(ctx, spare), spare
+					saved, elsewhere = spare, spare
 				}
-				data, start := deleted(t, ctx, &g, path, size)
+				data, start := deleted(t, &g, path, elsewhere, size)
 				want[saved+".tr0"], starts = data, append(starts, start)
 			}
 			disk.Fill()

@@ -1,12 +1,11 @@
 // Package rescue saves a data file that was deleted while it was open, as a saved log (rule O8).
 //
 // Only the storage has the file, and only its owner knows whether another replica exists. The owner
-// therefore opens the storage with the context of [Group.Watch], and the storage calls [Offer].
+// therefore passes a [File] to the opener (package openargs), and the storage calls [File.Offer].
 package rescue
 
 import (
 	"cmp"
-	"context"
 	"log/slog"
 	"os"
 	"sync"
@@ -41,7 +40,7 @@ type Source struct {
 	// SaveSums, which may be nil, writes the checksums beside the complete copy at path.
 	SaveSums func(path string)
 
-	spare string // see WithSpare
+	spare string // see File.Offer
 }
 
 // Group owns the goroutines that save files. The zero value is ready to use.
@@ -87,45 +86,6 @@ type File struct {
 	saved  string
 	size   int64     // of saved
 	failed time.Time // when a failure was last logged
-}
-
-type (
-	key      struct{}
-	spareKey struct{}
-)
-
-// WithSpare returns a context for opening a storage whose file may also be saved as a log of path, which is
-// meant to be on another disk.
-func WithSpare(ctx context.Context, path string) context.Context {
-	return context.WithValue(ctx, spareKey{}, path)
-}
-
-// SpareOf returns the path that [WithSpare] has put into ctx, or "".
-func SpareOf(ctx context.Context) string {
-	path, _ := ctx.Value(spareKey{}).(string)
-	return path
-}
-
-// Watch returns a context for opening one storage, and that storage's file.
-func (g *Group) Watch(ctx context.Context) (context.Context, *File) {
-	f := g.NewFile()
-	return WithFile(ctx, f), f
-}
-
-// WithFile is a FORWARDER.
-func WithFile(ctx context.Context, f *File) context.Context { return context.WithValue(ctx, key{}, f) }
-
-// FileOf is a FORWARDER.
-func FileOf(ctx context.Context) *File {
-	f, _ := ctx.Value(key{}).(*File)
-	return f
-}
-
-// Offer passes s to the caller of [Group.Watch], if there is one.
-func Offer(ctx context.Context, s Source) {
-	if f := FileOf(ctx); f != nil {
-		f.Offer(s, SpareOf(ctx))
-	}
 }
 
 // NewFile returns the file of a storage that is about to be opened.

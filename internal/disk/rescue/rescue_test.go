@@ -4,7 +4,6 @@ package rescue
 
 import (
 	"bytes"
-	"context"
 	"crypto/rand"
 	"errors"
 	"io"
@@ -27,10 +26,10 @@ func TestFileThatDoesNotFitIsMovedOnlyWhenClosed(t *testing.T) {
 	}
 	defer file.Close()
 	var g Group
-	ctx, f := g.Watch(t.Context())
+	f := g.NewFile()
 	f.space = func(string) (int64, int64, error) { return chunkBytes, 1 << 30, nil }
 	closed := make(chan struct{})
-	Offer(ctx, Source{Path: path, Log: slog.New(slog.DiscardHandler), Closed: closed, Deleted: func() (*os.File, func()) { return file, func() {} }})
+	f.Offer(Source{Path: path, Log: slog.New(slog.DiscardHandler), Closed: closed, Deleted: func() (*os.File, func()) { return file, func() {} }}, "")
 	f.Save()
 	g.Wait()
 	if _, err := os.Stat(path + ".tr0"); err == nil {
@@ -57,11 +56,11 @@ func TestSavingLeavesTheFileIntactForAnotherReader(t *testing.T) {
 				backup, err := os.Open(path)
 				check(t, err, os.Remove(path))
 				var g Group
-				ctx, f := g.Watch(t.Context())
+				f := g.NewFile()
 				f.space = func(string) (int64, int64, error) { return free, 1 << 30, nil }
 				closed := make(chan struct{})
 				close(closed)
-				Offer(ctx, Source{Path: path, Log: slog.New(slog.DiscardHandler), Closed: closed, Deleted: func() (*os.File, func()) { return file, func() {} }})
+				f.Offer(Source{Path: path, Log: slog.New(slog.DiscardHandler), Closed: closed, Deleted: func() (*os.File, func()) { return file, func() {} }}, "")
 				f.SaveOnClose()
 				if err := g.Wait(); (err == nil) != (free >= size) {
 					t.Errorf("while the reader has the file: %v", err)
@@ -84,7 +83,7 @@ func TestFileThatCannotBeSavedIsKeptAndReported(t *testing.T) {
 		dir := filepath.Join(t.TempDir(), "db")
 		var g Group
 		var reported atomic.Bool
-		data, start := deleted(t, t.Context(), &g, filepath.Join(dir, "Data.fs"), 100)
+		data, start := deleted(t, &g, filepath.Join(dir, "Data.fs"), "", 100)
 		check(t, os.Remove(dir), os.WriteFile(dir, nil, 0o600)) // nothing can be created there
 		start(func(err error) { reported.Store(err != nil) })
 		if _, unsaved := errors.AsType[*UnsavedError](g.Wait()); !unsaved || !reported.Load() {
@@ -98,22 +97,22 @@ func TestFileThatCannotBeSavedIsKeptAndReported(t *testing.T) {
 }
 
 // deleted creates a deleted file at path. start closes its storage.
-func deleted(t *testing.T, ctx context.Context, g *Group, path string, size int) (data []byte, start func(report func(error))) {
+func deleted(t *testing.T, g *Group, path, spare string, size int) (data []byte, start func(report func(error))) {
 	data = make([]byte, size)
 	rand.Read(data)
 	check(t, os.MkdirAll(filepath.Dir(path), 0o700))
 	file, err := os.Create(path)
 	check(t, err, os.WriteFile(path, data, 0o600), file.Sync(), os.Remove(path))
-	ctx, f := g.Watch(ctx)
+	f := g.NewFile()
 	closed, calls := make(chan struct{}), 0
 	close(closed)
-	Offer(ctx, Source{Path: path, Log: slog.New(slog.DiscardHandler), Closed: closed, Deleted: func() (*os.File, func()) {
+	f.Offer(Source{Path: path, Log: slog.New(slog.DiscardHandler), Closed: closed, Deleted: func() (*os.File, func()) {
 		return file, func() {
 			if calls++; calls == 2 { // the first only asks whether it is deleted
 				file.Close()
 			}
 		}
-	}})
+	}}, spare)
 	return data, func(report func(error)) {
 		f.Report = report
 		f.SaveOnClose()

@@ -46,17 +46,3 @@ func Honored(ctx context.Context) bool {
 	honored := loadhint.ReadingOf(ctx).Verified
 	return honored != nil && honored.Load()
 }
-
-type reporterKey struct{}
-
-// WithReporter returns a context for opening a FileStorage. The storage calls report, which must not block,
-// for the damaged transactions that it indexes or packs.
-func WithReporter(ctx context.Context, report func(tid uint64)) context.Context {
-	return context.WithValue(ctx, reporterKey{}, report)
-}
-
-// Reporter returns the function of [WithReporter], or nil.
-func Reporter(ctx context.Context) func(tid uint64) {
-	report, _ := ctx.Value(reporterKey{}).(func(uint64))
-	return report
-}

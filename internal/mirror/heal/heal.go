@@ -133,19 +133,6 @@ const (
 	Unreadable Outcome = "unreadable"
 )
 
-type peersKey struct{}
-
-// With returns a context for opening a file backend that repairs itself from peers, which may be nil.
-func With(ctx context.Context, peers Peers) context.Context {
-	return context.WithValue(ctx, peersKey{}, peers)
-}
-
-// Of returns the peers of [With], or nil.
-func Of(ctx context.Context) Peers {
-	peers, _ := ctx.Value(peersKey{}).(Peers)
-	return peers
-}
-
 // Mode selects what a read does about a mismatch. It travels in the context, as a part of [loadhint.Reading],
 // because it must pass through the methods of [storage.Storage].
 type Mode uint8

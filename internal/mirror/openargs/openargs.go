@@ -21,12 +21,11 @@ import (
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/disk/placement"
 	"github.com/zeoraid/raidstorage/internal/disk/rescue"
-	"github.com/zeoraid/raidstorage/internal/format/checksum"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/recordcache"
 )
 
-// Args are the arguments of one call of Backend.Open. Any field may be unset, except for ReadTimeout.
+// Args are the arguments of one call of Backend.Open. Any field may be unset.
 type Args struct {
 	// ReadTimeout is for an owner that has another replica to turn to. The storage fails each read that takes
 	// longer, also of a blob that is already open. The default is [diskguard.NoTimeout].
@@ -49,22 +48,22 @@ type Args struct {
 	Spare string
 }
 
-// FORWARDER: Of and With use the old keys until their last users are gone.
+type argsKey struct{}
 
 // Of returns the arguments in ctx.
 func Of(ctx context.Context) Args {
-	return Args{
-		ReadTimeout: diskguard.TimeoutOf(ctx), Cache: recordcache.Of(ctx), Peers: heal.Of(ctx), OnDamage: checksum.Reporter(ctx),
-		Placement: placement.RequestOf(ctx), Found: placement.FoundOf(ctx), File: rescue.FileOf(ctx), Spare: rescue.SpareOf(ctx),
+	a, _ := ctx.Value(argsKey{}).(Args)
+	if a.ReadTimeout == nil {
+		a.ReadTimeout = diskguard.NoTimeout
 	}
+	return a
 }
 
 // With returns a context that has the arguments of ctx, as changed by edit.
 func With(ctx context.Context, edit func(*Args)) context.Context {
 	a := Of(ctx)
 	edit(&a)
-	ctx = checksum.WithReporter(heal.With(recordcache.With(diskguard.WithTimeout(ctx, a.ReadTimeout), a.Cache), a.Peers), a.OnDamage)
-	return rescue.WithSpare(rescue.WithFile(placement.WithExchange(ctx, a.Placement, a.Found), a.File), a.Spare)
+	return context.WithValue(ctx, argsKey{}, a)
 }
 
 // WithPeers is [With] for Peers alone.

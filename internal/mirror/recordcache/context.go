@@ -2,21 +2,7 @@ package recordcache
 
 import "context"
 
-type (
-	cacheKey   struct{}
-	allowedKey struct{}
-)
-
-// With returns a context for opening the backends that share c, which may be nil.
-func With(ctx context.Context, c *Cache) context.Context {
-	return context.WithValue(ctx, cacheKey{}, c)
-}
-
-// Of returns the cache for a storage that is opened with ctx, or nil.
-func Of(ctx context.Context) *Cache {
-	c, _ := ctx.Value(cacheKey{}).(*Cache)
-	return c
-}
+type allowedKey struct{}
 
 // Allowing is the context of an application's load, which a backend may answer from the cache. Any other
 // load reads the file and leaves the cache alone, so code that examines a backend need not know of it.
