@@ -24,7 +24,7 @@ import (
 //
 // The backend reports each fault, and the mirror draws the consequences. Each is counted, and a new one brings the
 // scrub forward. Damage that is left is listed (damage.go). A backend that cannot repair itself is copied again
-// (recovery_rebuild.go), and one whose disk keeps producing errors is retired: it waits for an operator.
+// (recovery.rebuild), and one whose disk keeps producing errors is retired: it waits for an operator.
 //
 // The number of faults does not distinguish such a disk from one accident, which can hit thousands of blobs that are found
 // over days. Incidents do. A new one begins when a place fails again after its repair, or after a complete scrub.

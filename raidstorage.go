@@ -50,9 +50,9 @@ type Mirror struct {
 	// Lock order, outermost first:
 	//
 	//  1. pipeline.gate, and then the commit slot (pipeline.slot)
-	//  2. exclusion.mu, throttle.mu, damage.mu, healing.mu, archived.mu or blobWarningMu
+	//  2. the mutexes of exclusion, throttle, damage and archived; packStatus.mu, healing.mu or blobWarningMu
 	//  3. mu
-	//  4. events.mu, subscribers.mu, scrubbing.mu, confirmations.mu and routines.mu
+	//  4. the mutexes of events and subscribers; scrubbing.mu, confirmations.mu and routines.mu
 	//
 	// The locks of levels 2 to 4 guard memory only. They are never held during a call to a backend,
 	// the membership store, a logger or a subscriber.
@@ -95,7 +95,7 @@ type Mirror struct {
 	stagingBytes   atomic.Int64         // bytes of blobs being staged on backends (blob.go)
 	packing        atomic.Bool          // backends may remove garbage without the commit slot; set with the slot held
 
-	exclusion exclusion          // among packs, changes, recoveries and verifications
+	exclusion *maintenanceLock   // among packs, changes, recoveries and verifications
 	throttle  *throttle.Throttle // delays commits while a recovery catches up
 
 	verifier      *verify.Verifier
@@ -190,7 +190,7 @@ func openMirror(ctx context.Context, cfg Config, start opening.Start) (*Mirror, 
 	m.view.Store(&view{})
 	m.tuning.Store(cfg.tunables())
 	m.throttle = m.newThrottle()
-	m.exclusion.m = m
+	m.exclusion = newMaintenanceLock(m)
 	m.pipeline.m, m.pipeline.slot, m.pipeline.gate = m, make(chan struct{}, 1), semaphore.NewWeighted(maxPrepared)
 	m.inDoubt.m, m.inDoubt.tids = m, make(map[TID]bool)
 	m.initEvents()

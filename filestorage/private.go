@@ -24,7 +24,7 @@ func (privateAPI) OpenSource(ctx context.Context, path, blobDir string, peers he
 func (privateAPI) OpenBlobFiles(ctx context.Context, path, blobDir string) (*blobstore.Files, error) {
 	foreign := false
 	if a, err := openAudit(ctx, path, blobDir, nil); err == nil {
-		foreign, _ = a.s.foreignSums, a.close() // only read
+		foreign, _ = a.ForeignBlobSums(), a.Close() // only read
 	}
 	return blobstore.OpenFiles(ctx, path, blobDir, foreign)
 }

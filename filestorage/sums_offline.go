@@ -62,9 +62,6 @@ func (a *audit) Close() error { return a.s.data.Close() }
 // ForeignBlobSums implements offline.Audit.
 func (a *audit) ForeignBlobSums() bool { return a.s.foreignSums }
 
-// FORWARDER
-func (a *audit) close() error { return a.Close() }
-
 // FirstDamaged implements offline.Audit. It finds nothing if another program has reordered the file.
 func (a *audit) FirstDamaged(ctx context.Context, from, to int64) (off int64, b *rebuild.Block, found bool) {
 	summed, _ := a.s.f.Committed()
