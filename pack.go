@@ -61,7 +61,7 @@ import (
 // Crash points: before the cut is recorded, nothing has changed. After it, each backend is either
 // packed or not, and none has been compared. The next startup removes the lock, leaves all backends
 // marked unpacked, and repeats the pack (finishPack). A recovery compares an unpacked backend
-// object by object (recovery_align.go).
+// object by object (package align).
 
 // Pack implements [Packer]. All in-sync backends remove the same data. A pack and a resync
 // are mutually exclusive, and Pack waits for running resyncs unless opts.NoWait is set.
