@@ -22,6 +22,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/allocate"
 	"github.com/zeoraid/raidstorage/internal/mirror/archived"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/health"
 	"github.com/zeoraid/raidstorage/internal/mirror/limits"
 	"github.com/zeoraid/raidstorage/internal/mirror/notify"
@@ -174,6 +175,21 @@ func openMirror(ctx context.Context, cfg Config, start opening.Start) (*Mirror, 
 	if err := cfg.Validate(); err != nil {
 		return nil, err
 	}
+	m := newMirror(cfg, openargs.Of(ctx).Peers)
+	if err := m.ledger.open(m); err != nil {
+		return nil, err
+	}
+	m.initAllocation()
+	st := &startup{m: m, decided: start.Decided, origin: start.Origins[cfg.Name]}
+	if err := st.run(ctx); err != nil {
+		return nil, errors.Join(err, m.Close())
+	}
+	m.startBackground(ctx, st.forced)
+	return m, nil
+}
+
+// newMirror returns a mirror that has opened nothing yet. outer is nil unless it is a backend of another.
+func newMirror(cfg Config, outer heal.Peers) *Mirror {
 	m := &Mirror{
 		cfg:    cfg.withDefaults(),
 		joined: make(chan struct{}, 1),
@@ -195,23 +211,30 @@ func openMirror(ctx context.Context, cfg Config, start opening.Start) (*Mirror, 
 	m.inDoubt.m, m.inDoubt.tids = m, make(map[TID]bool)
 	m.initEvents()
 	m.damage.init(m)
-	m.healing.outer, m.scrubbing.woken = openargs.Of(ctx).Peers, make(chan struct{}, 1)
+	m.healing.outer, m.scrubbing.woken = outer, make(chan struct{}, 1)
 	m.confirmations.added = make(chan struct{}, 1)
 	m.verifier = newVerifier(m)
 	m.archived = archived.New(archived.Config{List: m.archives, Timeout: m.verifier.ArchiveTimeout, TempFile: m.cfg.tempFile, Logger: m.cfg.Logger})
 	for _, b := range m.cfg.Backends {
 		m.backends = append(m.backends, newBackend(m, b, errNotOpened))
 	}
-	if err := m.ledger.open(m); err != nil {
-		return nil, err
-	}
-	m.initAllocation()
-	st := &startup{m: m, decided: start.Decided, origin: start.Origins[cfg.Name]}
-	if err := st.run(ctx); err != nil {
-		return nil, errors.Join(err, m.Close())
-	}
+	return m
+}
+
+func (m *Mirror) newThrottle() *throttle.Throttle {
+	c := m.cfg.CatchUp
+	return throttle.New(throttle.Config{
+		Off: c.Off, Ratio: c.Ratio, MaxDelay: c.MaxDelay, Committed: &m.committed, Closed: m.ctx.Done(),
+		Changed: func(s throttle.Status) {
+			m.emit(Event{Kind: EventCatchUp, Backend: s.Backend, CatchUp: new(CatchUpStatus(s))})
+		},
+	})
+}
+
+// startBackground resumes what a predecessor has left unfinished, and starts the goroutines of a mirror that serves.
+func (m *Mirror) startBackground(ctx context.Context, forced bool) {
 	m.healing.started.Store(true)
-	m.damage.start(ctx, st.forced)
+	m.damage.start(ctx, forced)
 	m.settleHolds(ctx)
 	m.resumeOverwritten(ctx)
 	for _, b := range m.backends {
@@ -231,17 +254,6 @@ func openMirror(ctx context.Context, cfg Config, start opening.Start) (*Mirror, 
 	if m.cfg.AutoRecover == AutoRecoverOn && m.unfinished() != nil {
 		m.run(m.finishPack)
 	}
-	return m, nil
-}
-
-func (m *Mirror) newThrottle() *throttle.Throttle {
-	c := m.cfg.CatchUp
-	return throttle.New(throttle.Config{
-		Off: c.Off, Ratio: c.Ratio, MaxDelay: c.MaxDelay, Committed: &m.committed, Closed: m.ctx.Done(),
-		Changed: func(s throttle.Status) {
-			m.emit(Event{Kind: EventCatchUp, Backend: s.Backend, CatchUp: new(CatchUpStatus(s))})
-		},
-	})
 }
 
 // Close stops the mirror. It waits, within the configured timeouts, for any transaction that
