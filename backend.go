@@ -540,7 +540,7 @@ func (b *backend) ensureOpen(ctx context.Context, by initiator) (*session, error
 	if err := b.close(); err != nil {
 		return nil, err
 	}
-	return b.connect(b.expectingExistence(ctx), by)
+	return b.connect(b.expecting(ctx), by)
 }
 
 // connect opens the storage of b and makes it b's session. A failure becomes b's reason.

@@ -174,8 +174,8 @@ func (s snapshot) recordBlobPlace(e *roster.Entry, hasBlobs bool) {
 	}
 }
 
-// missesBlobs reports whether the blob location of b differs from the recorded one.
-func (b *backend) missesBlobs() bool {
+// lacksBlobs reports whether the blob location of b differs from the recorded one.
+func (b *backend) lacksBlobs() bool {
 	snap := b.snapshot()
 	return snap.entry().LacksBlobs(snap.blobs)
 }

@@ -104,7 +104,6 @@ type snapshot struct {
 	backendState
 	backend    *backend
 	name       string
-	record     *Membership // FORWARDER
 	membership *membership
 	view       *view
 }
@@ -116,7 +115,7 @@ func (b *backend) snapshot() snapshot {
 }
 
 func (b *backend) snapshotLocked() snapshot {
-	return snapshot{b.backendState, b, b.cfg.Name, b.m.ledger.current(), b.m.membership(), b.m.view.Load()}
+	return snapshot{b.backendState, b, b.cfg.Name, b.m.membership(), b.m.view.Load()}
 }
 
 // entry returns what the membership record holds about the backend of this name.

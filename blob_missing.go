@@ -13,7 +13,6 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/guard"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
-	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
 	"github.com/zeoraid/raidstorage/internal/mirror/roster"
 	"github.com/zeoraid/raidstorage/internal/mirror/verify"
 )
@@ -285,8 +284,8 @@ const blobDirReplaced = "blob directory is new or was replaced; check that its d
 // lacksBlobsOf reports whether the formerly in-sync backend b lacks blobs that one of others has. A
 // lack that was already recorded does not count.
 func (b *backend) lacksBlobsOf(others []tail) bool {
-	return b.entry().BlobPlace != roster.PartialBlobs && b.missesBlobs() && slices.ContainsFunc(others, func(t tail) bool {
-		return t.voter.session.b != b && !t.voter.session.b.missesBlobs()
+	return b.entry().BlobPlace != roster.PartialBlobs && b.lacksBlobs() && slices.ContainsFunc(others, func(t tail) bool {
+		return t.voter.session.b != b && !t.voter.session.b.lacksBlobs()
 	})
 }
 
@@ -327,9 +326,3 @@ func (m *Mirror) recordBlobsRestored(compared []string, lacked map[string]string
 		}
 	})
 }
-
-func (s *session) sumBlob(ctx context.Context, id compare.BlobID) (BlobSum, error) { // FORWARDER
-	return logcopy.SumBlob(ctx, s.storage, id)
-}
-
-func isFaultOfBlob(err error) bool { return logcopy.IsFaultOfBlob(err) } // FORWARDER

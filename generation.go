@@ -18,7 +18,7 @@ import (
 
 // A restore, or the acceptance of a rewritten log, can change data under the same tids. Each begins a generation (rule S16), in
 // the same update of the membership record that chooses the log. The backups then write a new base, and the other
-// backends have their blobs compared (recovery_blobs.go, startup_generation.go).
+// backends have their blobs compared (recovery_compare.go, startup_generation.go).
 
 // Generation implements [health.Generational].
 func (h healthMonitor) Generation() health.Generation {

@@ -488,5 +488,3 @@ func (l logSources) Archived(ctx context.Context, from, through TID) (*compare.V
 func (l logSources) Probe(ctx context.Context, s *session) {
 	_, _ = onWorker(ctx, l.m, "read", s, s.storage.LastTID)
 }
-
-func isUnreadable(err error) bool { return logread.IsUnreadable(err) } // FORWARDER

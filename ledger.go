@@ -43,7 +43,6 @@ type ledger struct {
 	// latest is never modified. It is replaced with both the commit slot and Mirror.mu held, so
 	// either lock keeps it stable.
 	latest atomic.Pointer[membership]
-	record atomic.Pointer[Membership] // FORWARDER
 
 	epochLost  bool // an update was not confirmed, so the epoch must be bumped (rules S1, F3)
 	packHasCut bool // a pack has recorded its cut and has not started to record its end
@@ -93,10 +92,7 @@ func (m *Mirror) membership() *membership { return m.ledger.latest.Load() }
 func (b *backend) entry() roster.Entry { return b.m.membership().Backends.Get(b.cfg.Name) }
 
 // assume makes record the current one, without storing it.
-func (l *ledger) assume(record *membership) {
-	l.latest.Store(record)
-	l.record.Store(new(record.stored())) // FORWARDER
-}
+func (l *ledger) assume(record *membership) { l.latest.Store(record) }
 
 // next returns the basis of an update. Only a startup, which derives its record in many steps, needs it.
 func (l *ledger) next(reason string) *membership { return l.latest.Load().next(l.m.now(), reason) }

@@ -9,6 +9,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/guard"
+	"github.com/zeoraid/raidstorage/internal/mirror/logread"
 	"github.com/zeoraid/raidstorage/internal/mirror/roster"
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 )
@@ -182,7 +183,7 @@ func (st *startup) vetFirst(ctx context.Context, next *membership) error {
 // differenceOf compares the common part of two logs. A backend that fails is faulted, unless it is merely damaged.
 func (st *startup) differenceOf(ctx context.Context, c, other candidate) (*compare.Difference, error) {
 	d, err := c.s.compareWhole(ctx, other.s, min(c.withoutCovering().end(), other.withoutCovering().end()))
-	if isUnreadable(err) {
+	if logread.IsUnreadable(err) {
 		return &compare.Difference{What: "the comparison has failed: " + err.Error()}, nil
 	}
 	for _, s := range []*session{c.s, other.s} {

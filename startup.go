@@ -184,9 +184,9 @@ func (st *startup) excludeReplaced(ctx context.Context, next *membership) error 
 // identityChanged reports whether b has a different storage than the one recorded.
 func (b *backend) identityChanged() bool { return b.entry().IsReplacedBy(b.cfg.Identity) }
 
-// expectingExistence returns the context for opening b. If b is recorded as in sync, its storage must
+// expecting returns the context for opening b. If b is recorded as in sync, its storage must
 // already exist.
-func (b *backend) expectingExistence(ctx context.Context) context.Context {
+func (b *backend) expecting(ctx context.Context) context.Context {
 	if e := b.entry(); !e.InSync || e.IsReplacedBy(b.cfg.Identity) {
 		return ctx
 	}
@@ -329,7 +329,7 @@ func (o *openers) begin(ctx context.Context) {
 			continue
 		}
 		o.pending[b] = true
-		expecting := b.expectingExistence(ctx)
+		expecting := b.expecting(ctx)
 		go func() {
 			s, err := b.open(expecting, byStartup)
 			o.ended <- opened{b, s, err}
@@ -487,7 +487,7 @@ func (st *startup) newest(ctx context.Context) (*session, error) {
 
 // hasMoreBlobs reports whether other lacks blobs, and b does not.
 func (st *startup) hasMoreBlobs(b, other *backend) bool {
-	return other.missesBlobs() && !b.missesBlobs()
+	return other.lacksBlobs() && !b.lacksBlobs()
 }
 
 // equalToSource reports whether s holds the same log as source. A proper prefix is unequal but not

@@ -6,11 +6,13 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/mirror/allocate"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/forced"
+	"github.com/zeoraid/raidstorage/internal/mirror/health"
 	"github.com/zeoraid/raidstorage/internal/mirror/roster"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 )
@@ -18,7 +20,7 @@ import (
 // Config.Force lets an operator choose the authoritative log. It applies even if startup would
 // otherwise succeed, so that a backup restored to one backend can replace the database.
 // Transactions that only other backends hold are discarded: their recovery truncates them and saves
-// them next to the storage, or performs a full resync if that is not enough (recovery_align.go).
+// them next to the storage, or performs a full resync if that is not enough (roster.Judge).
 //
 // Force applies only once, so that a flag left in a unit file cannot bring back an outdated
 // replica. The record keeps all names that were forced (Membership.Forced and Obeyed) until a start
@@ -214,7 +216,7 @@ func (st *startup) forcedRecord(ctx context.Context, force []string) (*membershi
 // and horizon its last packed transaction.
 func (st *startup) survivesForce(ctx context.Context, c, keep candidate, horizon TID) bool {
 	wasInSync := c.entry().InSync
-	isReplaced := c.s.b.identityChanged() || c.s.b.missesBlobs()
+	isReplaced := c.s.b.identityChanged() || c.s.b.lacksBlobs()
 	bothHaveData := c.last != nil && keep.last != nil
 	hasSameEnd := bothHaveData && c.last.TID == keep.last.TID && c.last.Digest == keep.last.Digest
 	needsComparison := st.isRewritten(c) || st.isRewritten(keep)
@@ -394,4 +396,24 @@ func (m *Mirror) renewRoot() bool {
 		return false
 	}
 	return true
+}
+
+// restoreMemory is how long after a restore or another forced start a request may have begun before it.
+const restoreMemory = 24 * time.Hour
+
+// rememberRestore adds the last forced start, which may be this one. No oid has been allocated yet.
+func (st *startup) rememberRestore() {
+	m := st.m
+	if given := m.membership().GivenUp; given != nil {
+		m.removals.Add(&health.Removal{Through: given.Through, MaxOID: m.oids.Floor()}, given.Through.Time().Add(restoreMemory))
+	}
+}
+
+// remainderOf returns what the record keeps of [Membership.GivenUp] once the chosen log has grown: an
+// empty range at the time of the forced start, until that is no longer recent.
+func (st *startup) remainderOf(given *Tail) *Tail {
+	if st.m.now().Sub(given.Through.Time()) > restoreMemory {
+		return nil
+	}
+	return &Tail{After: given.Through, Through: given.Through}
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
 )
 
 // This file decides whether a start begins a generation (generation.go), and makes sure that the backends that
@@ -60,7 +61,7 @@ func (st *startup) beginForcedGeneration(ctx context.Context, next *membership, 
 // hasOtherFiles reports whether the location of c or its sums show that.
 func (st *startup) hasOtherFiles(c candidate) bool {
 	sums := st.coverage[c.s]
-	hasMoved := c.s.b.identityChanged() || c.s.b.missesBlobs()
+	hasMoved := c.s.b.identityChanged() || c.s.b.lacksBlobs()
 	hasLostSums := sums.BareBlobs
 	if sums.Uncompared {
 		hasLostSums = !c.entry().Imported
@@ -169,10 +170,10 @@ func (st *startup) checkBlobsAlike(ctx context.Context, next *membership, all []
 	}
 	for _, c := range all {
 		err := st.compareBlobs(ctx, next, c, keep, func(id compare.BlobID) error {
-			ours, err := keep.s.sumBlob(checked, id)
-			theirs, failure := c.s.sumBlob(checked, id)
+			ours, err := logcopy.SumBlob(checked, keep.s.storage, id)
+			theirs, failure := logcopy.SumBlob(checked, c.s.storage, id)
 			switch err = errors.Join(err, failure); {
-			case isFaultOfBlob(err), errtype.Is[*NotFoundError](err):
+			case logcopy.IsFaultOfBlob(err), errtype.Is[*NotFoundError](err):
 				return nil
 			case err == nil && ours != theirs:
 				return fmt.Errorf("the blob of object %v, transaction %v %w on backend %s than on %s", id.OID, id.TID, errBlobsDiffer, c.name(), keep.name())

@@ -119,7 +119,7 @@ func (b *backend) obstructed() bool {
 func (st *startup) rank(c candidate) int {
 	b, e := c.s.b, c.entry()
 	switch {
-	case e.Damaged || b.missesBlobs():
+	case e.Damaged || b.lacksBlobs():
 		return 0
 	case e.InSync && !b.identityChanged() && b.snapshot().unexamined():
 		return 2

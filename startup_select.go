@@ -122,9 +122,9 @@ func (st *startup) selectLog(ctx context.Context, next *membership) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	if slices.ContainsFunc(in, func(c candidate) bool { return c.invalid == "" && !c.s.b.missesBlobs() }) {
+	if slices.ContainsFunc(in, func(c candidate) bool { return c.invalid == "" && !c.s.b.lacksBlobs() }) {
 		for i, c := range in {
-			if c.invalid == "" && c.s.b.missesBlobs() {
+			if c.invalid == "" && c.s.b.lacksBlobs() {
 				in[i].invalid = blobDirReplaced
 			}
 		}
@@ -369,15 +369,15 @@ func (st *startup) markRestoredWithRecord(ctx context.Context, next *membership,
 			continue
 		}
 		horizon, err := st.packedTo(ctx, c)
-		if err == nil && next.rewound(c.end(), horizon, keep.end()) && !st.lacksChecksumsAfter(ctx, keep, c.end()) {
+		if err == nil && next.rewound(c.end(), horizon, keep.end()) && !st.writtenWithoutChecksums(ctx, keep, c.end()) {
 			e.Overwrite(c.end())
 		}
 	}
 }
 
-// lacksChecksumsAfter reports whether c would store checksums, and has none for its last
+// writtenWithoutChecksums reports whether c would store checksums, and has none for its last
 // transaction and for the one that follows after.
-func (st *startup) lacksChecksumsAfter(ctx context.Context, c candidate, after TID) bool {
+func (st *startup) writtenWithoutChecksums(ctx context.Context, c candidate, after TID) bool {
 	prover, err := Can[Prover](c.s.storage)
 	if err != nil {
 		return false

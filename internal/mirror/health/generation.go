@@ -38,7 +38,3 @@ type GenerationRecord struct {
 	Unconfirmed []string `json:"unconfirmed,omitempty"`
 }
 
-// Lists returns the fields that name backends.
-func (g *GenerationRecord) Lists() []*[]string {
-	return []*[]string{&g.Unverified, &g.Matched, &g.Imported, &g.Unconfirmed}
-}
