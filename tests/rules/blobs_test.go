@@ -53,7 +53,7 @@ func directBlobUsers() map[string]string {
 		"cmd/zeoraid/internal/staging/space.go":       "estimates the space",
 		"cmd/zeoraid/internal/transfer/digest.go":     "compares",
 		"cmd/zeoraid/internal/transfer/digestfile.go": "looks for a file",
-		"filestorage/check.go":                        "inspects",
+		"filestorage/internal/offline/check.go":       "inspects",
 		"internal/inspect/usage/scan.go":              "measures",
 		"internal/mirror/blobundo/blobundo.go":        "compares",
 		"internal/mirror/compare/digest.go":           "compares",
