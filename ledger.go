@@ -52,7 +52,7 @@ type ledger struct {
 	// startup that finds them reports them once.
 	doubtful map[*backend]TID
 
-	checkpoint checkpoint // what a complete replica holds (startup_validate.go)
+	checkpoint checkpoint // what a complete replica holds (ledger_checkpoint.go)
 	served     *Landmark  // the end of the log that startup chose, until it is served
 	// closedAt is the end of the log at the preceding clean shutdown, or 0 if there was none or it
 	// is unknown.

@@ -110,6 +110,17 @@ type Membership struct {
 	Time      time.Time  `json:"time"`
 }
 
+// Landmark is the fingerprint of a transaction that every complete replica holds.
+type Landmark struct {
+	TID TID `json:"tid"`
+	// Digest is a digest of the oids and data of the transaction's records, excluding blobs.
+	Digest string `json:"digest"`
+	// OIDs lists the lowest few oids that the transaction wrote.
+	OIDs []OID `json:"oids,omitempty"`
+	// Before is the preceding transaction in the log, or 0 if it is unknown.
+	Before TID `json:"before,omitempty"`
+}
+
 // Tail is a range of tids that this mirror allocated to transactions. After is the last
 // acknowledged tid, and Through is the last allocated tid.
 type Tail struct {
@@ -159,6 +170,28 @@ type Register interface {
 	// mark and floor, returns that value in from, and stores the value plus step. The ids
 	// above from, up to and including the new mark, belong exclusively to the caller.
 	Reserve(ctx context.Context, floor, step Marks) (from Marks, err error)
+}
+
+// Note is a checkpoint: a [Landmark] saved between two updates of the membership record. It
+// is valid only while the record's epoch equals Epoch.
+type Note struct {
+	Epoch uint64   `json:"epoch"`
+	Last  Landmark `json:"last"`
+	// End is the last transaction of the log. It is set only after a clean shutdown, with no
+	// transaction in flight.
+	End TID `json:"end,omitempty"`
+	// Unused holds the tids that were reserved but not allocated. It is valid only together with End.
+	Unused Tail `json:"unused,omitzero"`
+}
+
+// Noter is a [Register] that can store a checkpoint without updating the membership record.
+// Its methods may be called concurrently with each other and with the methods of Register.
+type Noter interface {
+	// Note replaces the stored checkpoint with n. It must not store n once ctx is done,
+	// because a later checkpoint may already have been stored.
+	Note(ctx context.Context, n Note) error
+	// Noted returns the last stored checkpoint, or the zero Note if there is none.
+	Noted(ctx context.Context) (Note, error)
 }
 
 // Notebook is a [Register] that also stores auxiliary metadata as named JSON values, called

@@ -228,7 +228,7 @@ func (c *comparison) answer(ctx context.Context, q roster.Question, record *memb
 		own, failed := landmarkAt(ctx, target, held.TID)
 		f.HasHeld, err = known(own != nil && own.Digest == held.Digest, failed)
 	case roster.AskBeginsEarlier:
-		reason, failed := record.checkSameDatabase(ctx, target, f.End)
+		reason, failed := record.history().CheckSameDatabase(ctx, target, f.End)
 		f.BeginsEarlier, err = known(reason != "", failed)
 	case roster.AskCovered:
 		f.Covered, err = known(compare.Covered(ctx, target, f.End))

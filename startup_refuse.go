@@ -14,6 +14,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
+	"github.com/zeoraid/raidstorage/internal/text/pointintime"
 )
 
 // A refused start may be read during an outage. Its error describes each backend, where its log
@@ -300,3 +301,6 @@ func (st *startup) refuseRewritten(ctx context.Context, all []candidate, c candi
 	return e.offerLoss(", or start once with %s (Config.Force) to continue with that backend's log.\n"+
 		"A backend that differs from it gets a full resync, which saves its old log next to its storage", st.forceChoices(all))
 }
+
+// formatTime formats the time of a transaction for display.
+func formatTime(tid TID) string { return pointintime.Format(tid, time.UTC) }
