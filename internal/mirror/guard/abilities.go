@@ -15,11 +15,12 @@ import (
 // The public optional interfaces, and inventory.Taker, are looked up with [storage.Can] at each call instead: a nested
 // mirror, or the client of another host, can gain and lose them while it is open.
 type abilities struct {
-	// These are also found below a wrapper, because they concern the data as it is stored.
+	// These are also found below a wrapper, because they concern the data as it is stored. A user's wrapper may
+	// exchange what it wraps, so they are then looked up again at each use.
+	isWrapper bool
 	link      *txlink.Link // the pack stamp, and the check of blob records
 	sums      txlink.SumKeeper
 	certifier txlink.Certifier
-	blobSums  blobSumsDropper // a part of sums
 
 	// A wrapper hides these, because they would bypass it or it may invalidate them.
 	prompt    bool // its reads are known to return when their context is done
@@ -46,29 +47,51 @@ func abilitiesOf(s storage.Storage) abilities {
 		prompt: txlink.IsPrompt(s), bytes: logcopy.ByteCopierOf(s),
 	}
 	can.givesData = txlink.Copies(can.link, s)
-	can.blobSums, _ = can.sums.(blobSumsDropper)
+	can.isWrapper = unwrapped(s) != nil
 	can.inspector, _ = s.(compare.Inspector)
 	can.exported, _ = s.(exportedDisk)
 	return can
+}
+
+func (r *Replica) link() *txlink.Link {
+	if r.can.isWrapper {
+		return txlink.Of(r.raw)
+	}
+	return r.can.link
+}
+
+func (r *Replica) sums() txlink.SumKeeper {
+	if r.can.isWrapper {
+		return txlink.SumKeeperOf(r.raw)
+	}
+	return r.can.sums
+}
+
+func (r *Replica) certifier() txlink.Certifier {
+	if r.can.isWrapper {
+		return txlink.CertifierOf(r.raw)
+	}
+	return r.can.certifier
 }
 
 // GivesData reports whether the data of each load belonged to its caller when the storage was opened; see [txlink.Copies].
 func (r *Replica) GivesData() bool { return r.can.givesData }
 
 // PackStamp returns the pack stamp of the backend, or 0 if it has none.
-func (r *Replica) PackStamp() txlink.Stamp { return txlink.StampOf(r.can.link) }
+func (r *Replica) PackStamp() txlink.Stamp { return txlink.StampOf(r.link()) }
 
 // CheckBlobRecord returns an error if the backend would not keep a blob with the given record.
 func (r *Replica) CheckBlobRecord(record []byte) error {
-	return txlink.CheckBlobRecord(r.can.link, record)
+	return txlink.CheckBlobRecord(r.link(), record)
 }
 
 // KeepsSums reports whether the backend is a [txlink.SumKeeper].
-func (r *Replica) KeepsSums() bool { return r.can.sums != nil }
+func (r *Replica) KeepsSums() bool { return r.sums() != nil }
 
 // DropsBlobSums reports whether the backend has sums, but neither sends nor receives them with a damaged blob.
 func (r *Replica) DropsBlobSums() bool {
-	return r.can.blobSums != nil && r.can.blobSums.DropsBlobSums()
+	dropper, ok := r.sums().(blobSumsDropper)
+	return ok && dropper.DropsBlobSums()
 }
 
 // CopiesBytes reports whether the backend is a [logcopy.ByteCopier], which [Storage.Prefix] and [Storage.ReadBytes] require.

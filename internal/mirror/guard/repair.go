@@ -46,7 +46,7 @@ func (s *Storage) MendRecord(ctx context.Context, oid storage.OID, tid storage.T
 
 // Certify implements [txlink.Certifier].
 func (s *Storage) Certify(ctx context.Context, tid uint64) error {
-	certifier := s.r.can.certifier
+	certifier := s.r.certifier()
 	if certifier == nil {
 		return errors.New("the backend cannot clear a damage mark")
 	}

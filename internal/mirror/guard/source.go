@@ -117,8 +117,8 @@ func (s source) BlobStamp(ctx context.Context, oid storage.OID, serial storage.T
 var _ txlink.SumKeeper = (*Storage)(nil)
 
 func (s *Storage) sumKeeper() (txlink.SumKeeper, error) {
-	if s.r.KeepsSums() {
-		return s.r.can.sums, nil
+	if keeper := s.r.sums(); keeper != nil {
+		return keeper, nil
 	}
 	return nil, &storage.UnsupportedError{Storage: s.Name(), Capability: "checked reads"}
 }

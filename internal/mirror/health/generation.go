@@ -37,4 +37,3 @@ type GenerationRecord struct {
 	// Unconfirmed names the backends with bytes that rest on a single read of their source.
 	Unconfirmed []string `json:"unconfirmed,omitempty"`
 }
-

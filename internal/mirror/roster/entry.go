@@ -180,4 +180,3 @@ func (e *Entry) Overwrite(end storage.TID) {
 func (e *Entry) Replace() {
 	*e = Entry{Name: e.Name, Identity: e.Identity, Role: e.Role, New: true, Uncompared: e.Uncompared, Surroundings: e.Surroundings}
 }
-
