@@ -4,16 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"reflect"
 	"runtime/debug"
 	"sync/atomic"
 	"time"
 
-	"golang.org/x/sync/semaphore"
-
+	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/disk/placement"
-	"github.com/zeoraid/raidstorage/internal/disk/rescue"
 	"github.com/zeoraid/raidstorage/internal/mirror/allocate"
 	"github.com/zeoraid/raidstorage/internal/mirror/guard"
 	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
@@ -51,46 +48,6 @@ func (b *backend) hasLeft() bool {
 	default:
 		return false
 	}
-}
-
-// session is one open storage of a backend. After a fault, a session is dead: it receives no more
-// calls, except from transactions that have already voted or been prepared on it, and a new session
-// replaces it. A late answer to an old call can therefore never be mistaken for the answer to a new
-// one.
-type session struct {
-	m         *Mirror
-	b         *backend
-	replica   *guard.Replica  // makes all calls to the storage
-	storage   *guard.Storage  // for the mirror's own work; see serving for a caller's reads
-	remote    Remote          // storage if it is a Remote, or nil
-	placement placement.State // the surroundings of the storage when it was opened
-	file      *rescue.File    // the data file, if the storage has one
-	blobs     BlobPlace       // the blob location when the storage was opened
-	dead      atomic.Bool
-	faulted   chan struct{} // closed when a fault sets dead
-	timedOut  atomic.Bool   // that fault was a timeout, or a refused start has seen one
-	lost      atomic.Bool   // a health check has shown that it is no longer a replica
-	reserves  atomic.Bool   // the storage is a Reserver, and has not refused for good
-
-	coverage  atomic.Pointer[txlink.Coverage] // nil if it has no sums
-	lastTopUp atomic.Pointer[topUp]           // nil unless it has left a gap
-
-	spoolReads atomic.Int32        // reads of temporary files in progress for this backend
-	releases   *semaphore.Weighted // one unit per blob release in progress; see awaitReleases
-}
-
-func (b *backend) newSession(opened Storage, found placement.State, file *rescue.File) *session {
-	s := &session{m: b.m, b: b, placement: found, file: file, faulted: make(chan struct{}), releases: semaphore.NewWeighted(allReleases)}
-	s.replica = guard.New(opened, s, &b.reads)
-	s.storage = s.replica.For(guard.Maintain)
-	s.blobs = s.storage.BlobPlace()
-	s.remote, _ = Can[Remote](s.storage)
-	s.reserves.Store(s.replica.Supports(reflect.TypeFor[Reserver]()))
-	b.m.run(s.healthCheckLoop)
-	if s.replica.KeepsSums() {
-		b.m.run(s.watchSums)
-	}
-	return s
 }
 
 // panicked logs a panic of b's storage and returns it as an error.
@@ -206,13 +163,6 @@ func (m *Mirror) canMirror(ctx context.Context, s Storage) error {
 	}
 	return fmt.Errorf("storage cannot be a mirror backend because it cannot store transactions with given tids (a file storage can; "+
 		"a mapping or demo storage behind a ZEO server cannot): %w", err)
-}
-
-// close closes the session's storage. It abandons a close that takes longer than Timeouts.Open.
-// For closing, see saveIfLast.
-func (s *session) close(closing ...*session) error {
-	s.dead.Store(true)
-	return s.replica.Close(func() { s.saveIfLast(closing) }, func() { s.b.storages.Add(-1) })
 }
 
 // wakeAll wakes all supervisors.
@@ -471,6 +421,40 @@ func (b *backend) supervise() {
 	}
 }
 
+// relapses delays the resync of a backend that times out again soon after it has rejoined. It may hang only in
+// a call that no resync makes, and every caller would otherwise wait for it. The backend's supervisor owns it.
+type relapses struct {
+	b       *backend
+	backoff backoff.Backoff
+	session *session // with which b has rejoined, until its failure is counted
+	since   time.Time
+	until   time.Time
+}
+
+// rejoined records a successful resync.
+func (r *relapses) rejoined() {
+	r.session, r.since, r.until = r.b.snapshot().session, time.Now(), time.Time{}
+}
+
+// cancel lets the next resync start at once.
+func (r *relapses) cancel() { r.session, r.until = nil, time.Time{} }
+
+// pause returns how long to wait before asking again, or 0 if the resync of the failed backend may start.
+func (r *relapses) pause() time.Duration {
+	m := r.b.m
+	if s := r.session; s != nil {
+		if r.session = nil; s.timedOut.Load() && time.Since(r.since) < m.cfg.RetryMax {
+			r.until = time.Now().Add(r.backoff.Next())
+		} else {
+			r.backoff.Reset()
+		}
+	}
+	if m.lacksWriteQuorum() {
+		return 0
+	}
+	return min(max(0, time.Until(r.until)), m.cfg.RetryMin) // another backend may fail meanwhile
+}
+
 // recoversAutomatically reports whether the backend has failed and needs no operator to recover.
 func (s snapshot) recoversAutomatically() bool {
 	return s.state == StateFailed && !s.parked && s.backend.m.cfg.AutoRecover == AutoRecoverOn && !s.backend.retired()
@@ -581,16 +565,6 @@ func (b *backend) settleSuspect(reopen bool) error {
 		return nil // a commit dropped it meanwhile
 	}
 	return m.inDoubt.resolve(m.ctx)
-}
-
-// Notify receives a backend's invalidations, which announce other clients' commits. It must not
-// block.
-func (s *session) Notify(inv Invalidation) {
-	if inv.TID <= s.m.view.Load().last || s.dead.Load() || s.b.snapshot().role.Actual != RoleFull {
-		return
-	}
-	s.m.inDoubt.foreign.Store(true)
-	s.b.wake()
 }
 
 // Disable takes a backend out of service until [Mirror.Recover] is called for it, even

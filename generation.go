@@ -4,13 +4,19 @@ import (
 	"context"
 	"crypto/rand"
 	"encoding/json"
+	"errors"
+	"fmt"
 	"reflect"
 	"slices"
+	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/health"
+	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
 	"github.com/zeoraid/raidstorage/internal/mirror/roster"
 	"github.com/zeoraid/raidstorage/internal/mirror/verify"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
@@ -18,7 +24,7 @@ import (
 
 // A restore, or the acceptance of a rewritten log, can change data under the same tids. Each begins a generation (rule S16), in
 // the same update of the membership record that chooses the log. The backups then write a new base, and the other
-// backends have their blobs compared (recovery_compare.go, startup_generation.go).
+// backends have their blobs compared (recovery_compare.go, checkBlobsAlike).
 
 // Generation implements [health.Generational].
 func (h healthMonitor) Generation() health.Generation {
@@ -159,4 +165,187 @@ func (m *Mirror) noteBlobsVerified(ctx context.Context, opts verify.Options, rep
 			_ = b.recordBlobs(ctx, false, false) // or the next verification does
 		}
 	}
+}
+
+// beginFirstGeneration begins the generation of a first start with data, which may get the archive of a lost mirror.
+func (st *startup) beginFirstGeneration(ctx context.Context, next *membership, log candidate) error {
+	next.Generation.Blobs = st.origin.Blobs
+	next.beginGeneration(st.origin, log.end())
+	if isChosen := len(st.m.cfg.Force) > 0 || st.m.cfg.Restored || len(st.rewritten) > 0; !isChosen {
+		next.Generation.Replaced, next.Generation.Foreign = 0, 0 // no backend has authority over the blobs of another
+		return nil
+	}
+	var equal []candidate
+	for _, name := range next.Backends.InSync() {
+		equal = append(equal, candidate{s: st.m.backendNamed(name).snapshot().session, last: log.last})
+	}
+	return st.checkBlobsAlike(ctx, next, equal)
+}
+
+// haveLostSums reports whether all lack sums that they have had. A person has then replaced their files, and nothing is
+// left that could show a rewrite. A crash can explain the lack for a log, but not for its blobs.
+func (st *startup) haveLostSums(all []candidate) bool {
+	crashed := st.m.ledger.closedAt == 0
+	isFamiliar := func(c candidate) bool {
+		blobsToo, isBare := st.bare[c.s]
+		return !isBare || crashed && !blobsToo
+	}
+	return st.m.membership().Generation.Summed && !slices.ContainsFunc(all, isFamiliar)
+}
+
+// Most forced starts follow the loss of a disk or host, and continue with files that the mirror has written. If those
+// counted as foreign, their decay would replace intact blobs, and the backups would have no base for hours. They
+// therefore do so only if something shows that a person has replaced them.
+
+// beginForcedGeneration begins the generation of a start that is forced to serve in. out are the other open backends.
+func (st *startup) beginForcedGeneration(ctx context.Context, next *membership, in, out []candidate) {
+	origin, keep := st.origin, longestLog(in)
+	if origin.Served || !st.decided {
+		isForeign := func(c candidate) bool { return st.hasOtherFiles(c) || st.missedGeneration(c) || st.wasPutBack(ctx, c) }
+		conflicts := func(c candidate) bool { return st.hasConflictingSums(ctx, c, keep) }
+		origin.Served = !slices.ContainsFunc(in, isForeign) && !slices.ContainsFunc(slices.Concat(in, out), conflicts)
+	}
+	next.beginGeneration(origin, keep.end())
+	next.Backends.Edit(keep.name()).Unverified = false
+}
+
+// hasOtherFiles reports whether the location of c or its sums show that.
+func (st *startup) hasOtherFiles(c candidate) bool {
+	sums := st.coverage[c.s]
+	hasMoved := c.s.b.identityChanged() || c.s.b.lacksBlobs()
+	hasLostSums := sums.BareBlobs
+	if sums.Uncompared {
+		hasLostSums = !c.entry().Imported
+	}
+	return c.isStranger() || hasMoved || hasLostSums || sums.Bare || sums.Rewritten
+}
+
+// missedGeneration reports whether c may still have the data from before the mirror's files were replaced.
+func (st *startup) missedGeneration(c candidate) bool {
+	e, replaced := c.entry(), st.m.membership().Generation.Replaced
+	isEarlier := replaced != 0 && !e.InSync && c.end() <= max(replaced, e.Overruled)
+	return isEarlier || e.Unverified || e.Uncompared
+}
+
+// wasPutBack reports whether c lacks a transaction that it has had. A decision may have cut it itself, and a ZEO server
+// is judged by its address alone.
+func (st *startup) wasPutBack(ctx context.Context, c candidate) bool {
+	record := st.m.membership()
+	switch {
+	case st.decided || st.coverage[c.s].Bytes == 0:
+		return false
+	case !c.entry().InSync:
+		return c.end() < c.entry().Reached
+	}
+	reason, err := record.lacks(ctx, c.s.storage, record.Last)
+	return reason != "" || err != nil
+}
+
+// hasConflictingSums looks for a blob for which c, a backend in good standing, has recorded other sums than keep. That shows
+// files which have come with their own sums. A comparison that is incomplete shows nothing.
+func (st *startup) hasConflictingSums(ctx context.Context, c, keep candidate) bool {
+	if st.decided || c.s == keep.s || st.hasOtherFiles(c) || st.missedGeneration(c) {
+		return false
+	}
+	err := compareBlobsBriefly(ctx, c, keep, func(_ compare.BlobID, match compare.BlobMatch) error {
+		if match == compare.BlobConflicts {
+			return errBlobsDiffer
+		}
+		return nil
+	})
+	return errors.Is(err, errBlobsDiffer)
+}
+
+// recordSums notes in next which sums the backends have, so that a later start can tell whether they have lost any.
+func (st *startup) recordSums(next *membership) {
+	before, g := st.m.membership().Generation, &next.Generation
+	imports := !before.Summed || g.Blobs != before.Blobs
+	g.Summed = st.summed
+	for s, sums := range st.coverage {
+		e := next.Backends.Edit(s.Name())
+		isUnchanged := e.Imported && !sums.Bare && !sums.Rewritten
+		isAccepted := imports && e.InSync
+		e.Imported = sums.Uncompared && (isUnchanged || isAccepted)
+	}
+}
+
+// Backends that begin a generation together have had no recovery to compare their blobs, so the start does.
+
+// maxBlobComparison is about how long that may keep clients waiting, for each backend.
+const maxBlobComparison = 5 * time.Second
+
+var (
+	errBlobsDiffer  = errors.New("has other contents")
+	errTooManyBlobs = errors.New("the blobs take too long to compare")
+)
+
+// compareBlobsBriefly calls differs for each blob that c and keep have with different sums.
+func compareBlobsBriefly(ctx context.Context, c, keep candidate, differs func(compare.BlobID, compare.BlobMatch) error) error {
+	began := time.Now()
+	return compare.Blobs(ctx, keep.s.storage, c.s.storage, keep.end(), func(id compare.BlobID, match compare.BlobMatch) error {
+		StillOpening(ctx)
+		switch {
+		case time.Since(began) > maxBlobComparison:
+			return errTooManyBlobs
+		case match == compare.BlobEqual, match == compare.BlobAbsent: // an absent one is read elsewhere, and then copied (rule V9)
+			return nil
+		}
+		return differs(id, match)
+	})
+}
+
+// compareBlobs does so if next has foreign files, and notes there if that is impossible.
+func (st *startup) compareBlobs(ctx context.Context, next *membership, c, keep candidate, differs func(compare.BlobID) error) error {
+	if isForeign := next.Generation.Blobs == next.Generation.ID; c.s == keep.s || !isForeign {
+		return nil
+	}
+	err := compareBlobsBriefly(ctx, c, keep, func(id compare.BlobID, _ compare.BlobMatch) error { return differs(id) })
+	if !errors.Is(err, errors.ErrUnsupported) {
+		return err
+	}
+	next.Backends.Edit(c.name()).Unverified = c.s.noteIncomparable(ctx, keep.s, keep.end())
+	return nil
+}
+
+// hasForcedBlobs reports whether c may stay in sync with the forced backend keep. Otherwise it is left to a recovery,
+// which also completes a long comparison with foreign files, so that no client gets an old blob meanwhile.
+func (st *startup) hasForcedBlobs(ctx context.Context, next *membership, c, keep candidate) bool {
+	return st.compareBlobs(ctx, next, c, keep, func(compare.BlobID) error { return errBlobsDiffer }) == nil
+}
+
+// checkBlobsAlike refuses the start if backends of equal authority have different blobs, and no sum shows which is right.
+func (st *startup) checkBlobsAlike(ctx context.Context, next *membership, all []candidate) error {
+	keep, checked := longestLog(all), heal.WithMode(ctx, heal.Reporting)
+	if i := slices.IndexFunc(all, func(c candidate) bool { return c.end() == keep.end() && c.s.replica.KeepsSums() }); i >= 0 {
+		keep = all[i]
+	}
+	for _, c := range all {
+		err := st.compareBlobs(ctx, next, c, keep, func(id compare.BlobID) error {
+			ours, err := logcopy.SumBlob(checked, keep.s.storage, id)
+			theirs, failure := logcopy.SumBlob(checked, c.s.storage, id)
+			switch err = errors.Join(err, failure); {
+			case logcopy.IsFaultOfBlob(err), errtype.Is[*NotFoundError](err):
+				return nil
+			case err == nil && ours != theirs:
+				return fmt.Errorf("the blob of object %v, transaction %v %w on backend %s than on %s", id.OID, id.TID, errBlobsDiffer, c.name(), keep.name())
+			}
+			return err
+		})
+		switch {
+		case ctx.Err() != nil:
+			return ctx.Err()
+		case errors.Is(err, errBlobsDiffer):
+			held, _ := st.describeAll(ctx)
+			e := &StartError{Membership: st.m.membership().stored(), Backends: held, why: err.Error() + "; an operator must choose a backend",
+				Hint: "No backend was changed."}
+			return e.offerLoss(" Start once with %s (Config.Force) to continue with that backend's blobs.\n"+
+				"The other backends keep the files that are replaced", st.forceChoices(all))
+		case err != nil:
+			st.m.cfg.Logger.Warn("leaving the comparison of the blobs to a verification", "backend", c.name(), "err", err)
+			if st.forced { // a scrub follows any other such start
+				next.Backends.Edit(c.name()).Unverified = true
+			}
+		}
+	}
+	return nil
 }

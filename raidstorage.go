@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
+	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/base/multi"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
@@ -256,6 +257,28 @@ func (m *Mirror) startBackground(ctx context.Context, forced bool) {
 	}
 }
 
+// initAllocation creates the sources of ids, once the membership store is known.
+func (m *Mirror) initAllocation() {
+	cfg := allocate.Config{
+		Reserve: func(ctx context.Context, floor, step allocate.Marks) (allocate.Marks, error) {
+			from, err := m.reserve(ctx, Marks(floor), Marks(step))
+			return allocate.Marks(from), err
+		},
+		IsFenced: errtype.Is[*DeposedError],
+		Headroom: maxPrepared * voteAttempts,
+		Clock:    m.cfg.Clock,
+		Logger:   m.cfg.Logger,
+		Retry:    m.newBackoff(),
+		Start:    m.run,
+		Context:  m.ctx,
+	}
+	_, cfg.Exclusive = m.ledger.register.(*FileRegister)
+	if term, ok := termOf(m.ledger.register); ok {
+		cfg.Term = term.Term
+	}
+	m.tids, m.oids = allocate.NewTIDs(cfg), allocate.NewOIDs(cfg)
+}
+
 // Close stops the mirror. It waits, within the configured timeouts, for any transaction that
 // is finishing, aborts the other transactions, and closes the backends. Further calls block
 // until the first has completed.
@@ -312,6 +335,30 @@ func (m *Mirror) advance(tid TID) {
 	old := m.view.Load()
 	m.view.Store(&view{last: tid, sessions: old.sessions, closed: old.closed})
 	m.wakeFollowersLocked()
+}
+
+// OIDGap is how many oids a [Mirror] skips at each start, above the highest one stored. Clients
+// prefetch oids and keep them across a reconnection, and the server that had the database
+// before, such as runzeo, has left no record of those that it handed out.
+const OIDGap = 1 << 18
+
+// NewOIDs implements [Storage]. It never allocates an oid twice, regardless of which
+// backends join or leave.
+func (m *Mirror) NewOIDs(ctx context.Context, n int) ([]OID, error) {
+	if n < 1 {
+		return nil, &InvalidError{Op: "new oids", Reason: "count must be at least 1"}
+	}
+	if err := ctx.Err(); err != nil {
+		return nil, err
+	}
+	v := m.view.Load()
+	if v.closed {
+		return nil, ErrClosed
+	}
+	if len(v.sessions) == 0 {
+		return nil, &UnavailableError{Need: 1}
+	}
+	return m.oids.Take(ctx, n)
 }
 
 // Name returns [Config.Name].
