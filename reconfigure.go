@@ -48,7 +48,8 @@ type Change struct {
 	// An entry with a nil Open keeps the existing backend and sets its Bandwidth. If the
 	// entry's Role equals the backend's configured role, the backend keeps its actual role;
 	// otherwise it takes the new Role. An entry with an Open adds a backend, or replaces the
-	// backend of the same name.
+	// backend of the same name, whose actual role it takes under the same condition. A backend that
+	// keeps its Identity under a new name also stays disabled if it was.
 	Backends                 []Backend
 	WriteQuorum, StartQuorum int
 	CountStale               bool

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/google/go-cmp/cmp"
@@ -100,7 +101,10 @@ func playTwin(t *testing.T, seed uint64, online bool) (steps []twinStep) {
 }
 
 // settle lets simulated time pass, until every health check, retry and resync has had its turn.
-func (tw *twin) settle() { time.Sleep(10 * time.Second) }
+func (tw *twin) settle() {
+	time.Sleep(10 * time.Second)
+	synctest.Wait()
+}
 
 func (tw *twin) backend(p twinPlace) raidstorage.Backend {
 	return raidstorage.Backend{Name: p.name, Role: p.role, Identity: fmt.Sprint("disk ", p.disk), Open: tw.Opener(p.disk)}

@@ -17,6 +17,9 @@ func TestPackStampFollowsAWrapperThatExchangesItsStorage(t *testing.T) {
 	defer r.Close(func() {}, func() {})
 	former := r.PackStamp()
 	wrapper.Inner = memstorage.New("current")
+	if _, err := wrapper.LastTID(t.Context()); err != nil { // it gets its stamp at the first use
+		t.Fatal(err)
+	}
 	if got, want := r.PackStamp(), txlink.StampOf(txlink.Of(wrapper.Inner)); got != want || got == former {
 		t.Errorf("stamp %v, want %v; the former storage has %v", got, want, former)
 	}
