@@ -79,11 +79,11 @@ func newBackend(m *Mirror, cfg Backend, cause error) *backend {
 }
 
 // inherit gives a new backend, which is not yet part of the mirror, what an operator has decided about its
-// predecessor: the backend that it replaces, or its storage under another name.
+// predecessor: the backend that it replaces, or its storage under another name or with other options.
 func (b *backend) inherit(role Role, disabled bool) {
 	if b.role.Actual = role; disabled {
 		b.state = StateDisabled
-		b.setReasonLocked("disabled by an operator under its former name")
+		b.setReasonLocked("disabled by an operator before a reconfiguration")
 	}
 }
 
@@ -306,11 +306,11 @@ func (b *backend) setCause(err error) {
 
 // assumeRoles gives each backend the actual role that choose returns for it. choose runs with
 // Mirror.mu held.
-func (m *Mirror) assumeRoles(choose func(name string, role MemberRole) Role) {
+func (m *Mirror) assumeRoles(choose func(b *backend, role MemberRole) Role) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, b := range m.backends {
-		b.role.Actual = choose(b.cfg.Name, b.role)
+		b.role.Actual = choose(b, b.role)
 	}
 }
 

@@ -24,7 +24,7 @@ import (
 // backend leaves the record before a commit continues without it, and enters the record before a
 // read or a quorum counts on it.
 //
-// Only the ledger updates the record:
+// While the mirror is open, only the ledger updates the record:
 //
 //  1. Holding the commit slot, let the caller edit a copy of the current record (ledger.update).
 //  2. Add what the mirror has observed since the last update (ledger.complete).

@@ -48,8 +48,8 @@ type Change struct {
 	// An entry with a nil Open keeps the existing backend and sets its Bandwidth. If the
 	// entry's Role equals the backend's configured role, the backend keeps its actual role;
 	// otherwise it takes the new Role. An entry with an Open adds a backend, or replaces the
-	// backend of the same name, whose actual role it takes under the same condition. A backend that
-	// keeps its Identity under a new name also stays disabled if it was.
+	// backend of the same name. The new storage is not disabled or demoted, but keeps a promotion.
+	// A storage that keeps its Identity, under a new name or listed in InPlace, keeps all three.
 	Backends                 []Backend
 	WriteQuorum, StartQuorum int
 	CountStale               bool
@@ -317,9 +317,9 @@ func (p *changePlan) record(next *membership) {
 	next.recognize(members)
 	for _, b := range p.fresh {
 		switch e := next.Backends.Edit(b.cfg.Name); {
-		case b.replaces != nil:
+		case b.replaces != nil && !p.reopened[b]:
 			e.Replace()
-		case e.InSync: // it was renamed, and misses commits until it has been opened again
+		case e.InSync: // it is renamed or reopened, and misses commits meanwhile
 			e.InSync, e.New = false, true
 		}
 	}
@@ -491,6 +491,7 @@ type changePlan struct {
 	gone     []*backend              // removed and replaced backends
 	roles    map[*backend]MemberRole // new roles of remaining backends
 	rates    map[*backend]int64      // new bandwidths of remaining backends
+	reopened map[*backend]bool       // new backends that are the same storage with other options
 	// successors replace backends later, once they are in sync.
 	successors []*successor
 }
@@ -513,7 +514,8 @@ func (m *Mirror) planLocked(c Change) (*changePlan, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
 	}
-	p := &changePlan{m: m, tuning: cfg.tunables().withInterim(m.membership().Interim), roles: make(map[*backend]MemberRole), rates: make(map[*backend]int64)}
+	p := &changePlan{m: m, tuning: cfg.tunables().withInterim(m.membership().Interim), roles: make(map[*backend]MemberRole), rates: make(map[*backend]int64),
+		reopened: make(map[*backend]bool)}
 	known := slices.Clone(m.membership().Backends)
 	known.Recognize(convertAll(c.Backends, func(b Backend) roster.Member { return roster.Member{Name: b.Name, Identity: b.Identity} }))
 	for _, b := range c.Backends {
@@ -528,7 +530,9 @@ func (m *Mirror) planLocked(c Change) (*changePlan, error) {
 			reason = "storage replaced; the new storage needs a resync"
 		}
 		fresh, e := newBackend(m, b, errors.New(reason)), known.Get(b.Name)
-		fresh.inherit(e.ActualRole(b.Role), e.Disabled && old == nil)
+		isReopened := b.Identity != "" && b.Identity == e.Identity && slices.Contains(c.InPlace, b.Name)
+		isReplaced := old != nil && !isReopened
+		fresh.inherit(e.ActualRole(b.Role, isReplaced), e.Disabled && !isReplaced)
 		if old != nil && canSucceed(old.snapshotLocked(), b, c.InPlace) {
 			p.diff.Replaced, p.diff.Staying = append(p.diff.Replaced, b.Name), append(p.diff.Staying, b.Name)
 			p.successors = append(p.successors, &successor{old: old, fresh: fresh, slot: make(chan struct{}, 1), done: make(chan struct{})})
@@ -540,7 +544,7 @@ func (m *Mirror) planLocked(c Change) (*changePlan, error) {
 		} else {
 			p.diff.Replaced = append(p.diff.Replaced, b.Name)
 			p.gone = append(p.gone, old)
-			fresh.replaces = old
+			fresh.replaces, p.reopened[fresh] = old, isReopened
 		}
 		p.backends, p.fresh = append(p.backends, fresh), append(p.fresh, fresh)
 	}

@@ -115,7 +115,10 @@ func (st *startup) loadRecord(ctx context.Context) (*membership, error) {
 	record := membershipOf(stored)
 	record.recognize(membersOf(m.backends, nil))
 	m.ledger.assume(record)
-	m.assumeRoles(func(name string, role MemberRole) Role { return record.Backends.Get(name).ActualRole(role.Configured) })
+	isForced := st.appliesForce() // another identity then means that the files have moved
+	m.assumeRoles(func(b *backend, role MemberRole) Role {
+		return b.entry().ActualRole(role.Configured, b.identityChanged() && !isForced)
+	})
 	return record, nil
 }
 
@@ -167,6 +170,9 @@ func (st *startup) excludeReplaced(ctx context.Context, next *membership) error 
 		if e.InSync {
 			replaced = append(replaced, e.Name)
 			next.Reason += fmt.Sprintf("; %s is now %s, previously %s", e.Name, b.cfg.Identity, e.Identity)
+		}
+		if e.Disabled {
+			m.cfg.Logger.Warn("enabling a disabled backend, because it has another storage", "backend", e.Name, "storage", b.cfg.Identity, "previously", e.Identity)
 		}
 		e.Replace()
 	}

@@ -262,8 +262,8 @@ func (st *startup) isBlank(ctx context.Context, s *session) (bool, error) {
 // promoteForced makes the forced backends full, because an asynchronous replica may be all that is
 // left.
 func (st *startup) promoteForced() {
-	st.m.assumeRoles(func(name string, role MemberRole) Role {
-		if slices.Contains(st.m.cfg.Force, name) {
+	st.m.assumeRoles(func(b *backend, role MemberRole) Role {
+		if slices.Contains(st.m.cfg.Force, b.cfg.Name) {
 			return RoleFull
 		}
 		return role.Actual

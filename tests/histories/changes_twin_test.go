@@ -60,9 +60,10 @@ type twin struct {
 
 // twinPlace is a backend in the configuration.
 type twinPlace struct {
-	name string
-	disk int
-	role raidstorage.Role
+	name    string
+	disk    int
+	role    raidstorage.Role
+	options int // a change makes a reload open the same storage again
 }
 
 // twinStep is a step, and all that can be observed after it. It has no tids, because restarts skip some.
@@ -146,7 +147,7 @@ func (tw *twin) change() string {
 	c.Backends = nil
 	for _, p := range tw.places {
 		b := tw.backend(p)
-		if slices.ContainsFunc(before, func(o twinPlace) bool { return o.name == p.name && o.disk == p.disk }) {
+		if slices.ContainsFunc(before, func(o twinPlace) bool { return o.name == p.name && o.disk == p.disk && o.options == p.options }) {
 			b.Open = nil
 		} else {
 			c.InPlace = append(c.InPlace, p.name) // a restart cannot keep the old storage serving either
@@ -161,7 +162,7 @@ func (tw *twin) change() string {
 
 func (tw *twin) edit() string {
 	fresh, role := tw.unused(), raidstorage.Role(tw.rand.IntN(3))
-	kind := tw.rand.IntN(6)
+	kind := tw.rand.IntN(7)
 	if len(tw.places) == 1 || kind == 0 && len(tw.places) < 5 {
 		fresh.role = role
 		tw.places = append(tw.places, fresh)
@@ -182,6 +183,9 @@ func (tw *twin) edit() string {
 	case 4:
 		p.role = role
 		return fmt.Sprintf("configure %s as %v", name, role)
+	case 5:
+		p.options++
+		return "change an option of " + name
 	}
 	slices.Reverse(tw.places[1:])
 	return "reorder"

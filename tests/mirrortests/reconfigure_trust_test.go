@@ -204,3 +204,20 @@ func TestRemovedBackendLeavesNoPermissionToBeOverwritten(t *testing.T) {
 		})
 	}
 }
+
+// Programs replace the failed backend for which a spare has stepped in, and then wait until it is in sync.
+func TestAnotherStorageEndsADemotion(t *testing.T) {
+	t.Parallel()
+	scenarioIn(t, 4, func(t *testing.T, w *world) {
+		m := w.StartOn(3)
+		err := errors.Join(
+			m.Demote(t.Context(), "b3"),
+			m.Disable(t.Context(), "b3", "slow"),
+			m.Replace(t.Context(), "b3", raidstorage.Backend{Open: w.Opener(3)}),
+			m.Recover(t.Context(), "b3"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		w.WantInSync("b1", "b2", "b3")
+	})
+}

@@ -5,5 +5,5 @@
 //	roster.go  how the entries follow the configuration
 //	judge.go   when the mirror may discard a backend's log
 //
-// The roster is part of the membership record. The mirror's ledger stores it, and is its only writer.
+// The roster is part of the membership record. While a mirror is open, only its ledger writes it.
 package roster

@@ -5,8 +5,11 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// Entry is all that a mirror remembers about a backend across restarts. It lasts as long as the backend
+// Entry is what a mirror remembers about a backend across restarts. It lasts as long as the backend
 // is configured, and follows it through a change of name. The zero value describes no member.
+//
+// Only two other things name backends: the list of damaged places (package damage), which a scrub can make again,
+// and the history of Config.Force, which must outlast them so that a forgotten flag never applies twice.
 type Entry struct {
 	Name     string
 	Identity string // of its storage; empty if the configuration has none
@@ -175,8 +178,19 @@ func (e *Entry) Overwrite(end storage.TID) {
 	e.Reached = 0 // or an interrupted copy would look like another restore
 }
 
-// Replace starts over with another storage. The role belongs to the configuration, and stays. So does
-// Uncompared, because the storage may be the same files under another path.
+// Replace starts over with another storage, which is not disabled. Uncompared and Unpacked stay, because the
+// storage may be the same files under another path. For the role, see [Entry.ActualRole].
 func (e *Entry) Replace() {
-	*e = Entry{Name: e.Name, Identity: e.Identity, Role: e.Role, New: true, Uncompared: e.Uncompared, Surroundings: e.Surroundings}
+	*e = Entry{Name: e.Name, Identity: e.Identity, Role: e.Role, New: true,
+		Uncompared: e.Uncompared, Unpacked: e.Unpacked, Surroundings: e.Surroundings}
+}
+
+// ActualRole returns the role that a backend has when it is configured with the given one. That is the recorded
+// role, unless the configuration has changed, which is a newer decision of the operator. Another storage also ends
+// a demotion, which was about the old one.
+func (e Entry) ActualRole(configured storage.Role, isReplaced bool) storage.Role {
+	if e.Role.Configured != configured || isReplaced && configured == storage.RoleFull {
+		return configured
+	}
+	return e.Role.Actual
 }

@@ -27,7 +27,8 @@ import (
 //	Rewritten      the whole log, if it differs after a rewrite by another program (rule S15)
 //	Unrepairable   the whole log, without the proof; only a rollback allows that
 //
-// Even a rollback does not remove the log of another database. Every other difference is refused.
+// Even a rollback does not remove the log of another database. Every other difference is refused. A restore is not
+// judged here: the server cuts the chosen backend before it opens the mirror.
 
 // Action is what a recovery must do with the log of its target.
 type Action int

@@ -1,10 +1,6 @@
 package roster
 
-import (
-	"slices"
-
-	"github.com/zeoraid/raidstorage/storage"
-)
+import "slices"
 
 // Roster has one entry for each member of a mirror, in configured order. A published roster is never
 // modified; an update edits a clone.
@@ -120,13 +116,4 @@ func (r *Roster) Reconcile(configured []Member) {
 		members[i] = e
 	}
 	*r = members
-}
-
-// ActualRole returns the role that a backend has when it is configured with the given one. That is the
-// recorded role, unless the configuration has changed, which is a newer decision of the operator.
-func (e Entry) ActualRole(configured storage.Role) storage.Role {
-	if e.Role.Configured == configured {
-		return e.Role.Actual
-	}
-	return configured
 }
