@@ -191,6 +191,12 @@ func (st *startup) forcedRecord(ctx context.Context, force []string) (*membershi
 	if err := st.checkBlobsAlike(ctx, next, in); err != nil {
 		return next, err
 	}
+	next.Backends.EditAll(func(e *roster.Entry) {
+		wasSeen := slices.ContainsFunc(slices.Concat(in, out), func(c candidate) bool { return c.name() == e.Name })
+		if e.InSync && !wasSeen { // its return must be told from another database in its place
+			e.Held = (*roster.Landmark)(next.Last)
+		}
+	})
 	next.First, next.Last = nil, nil
 	until := max(allocate.ClockTID(m.now()), m.tids.Inherited()) // tids may be ahead of the clock
 	next.GivenUp = &Tail{After: keep.end(), Through: until}

@@ -221,3 +221,36 @@ func TestAnotherStorageEndsADemotion(t *testing.T) {
 		w.WantInSync("b1", "b2", "b3")
 	})
 }
+
+// A forced start gives up the database of a backend that it cannot reach, and not whatever is later found in its place.
+func TestForcedStartDoesNotDiscardALaterOccupantOfTheDisk(t *testing.T) {
+	t.Parallel()
+	for _, returns := range []string{"the discarded database", "a third database"} {
+		t.Run(returns, func(t *testing.T) {
+			t.Parallel()
+			scenarioIn(t, 4, func(t *testing.T, w *world) {
+				w.MustCommit(w.Disks[2], 0, "the chosen database")
+				w.MustCommit(w.Disks[3], 0, "a third database")
+				w.Config.WriteQuorum, w.Config.StartQuorum = 1, 1
+				w.StartOn(2).Close()
+				w.Disks[0] = w.Disks[2]
+				w.SetDown(true, "b2")
+				w.Config.Force = []string{"b1"}
+				w.Start().Close()
+
+				w.Config.Force = nil
+				w.SetDown(false, "b2")
+				if returns == "a third database" {
+					w.Disks[1] = w.Disks[3]
+					mirrorfixture.WantErr[*raidstorage.DivergedError](t, "Recover", w.Start().Recover(t.Context(), "b2"))
+					mirrorfixture.WantData(t, w.Disks[1], 0, "a third database")
+					return
+				}
+				if err := w.Start().Recover(t.Context(), "b2"); err != nil {
+					t.Fatal(err)
+				}
+				mirrorfixture.WantData(t, w.Disks[1], 0, "the chosen database")
+			})
+		})
+	}
+}

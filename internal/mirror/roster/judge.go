@@ -27,8 +27,8 @@ import (
 //	Rewritten      the whole log, if it differs after a rewrite by another program (rule S15)
 //	Unrepairable   the whole log, without the proof; only a rollback allows that
 //
-// Even a rollback does not remove the log of another database. Every other difference is refused. A restore is not
-// judged here: the server cuts the chosen backend before it opens the mirror.
+// Only a forced start that has seen it removes the log of another database. Every other difference is refused. A restore
+// is not judged here: the server cuts the chosen backend before it opens the mirror.
 
 // Action is what a recovery must do with the log of its target.
 type Action int
@@ -236,6 +236,14 @@ func (t trial) choose(whole, tail Verdict) Verdict {
 
 func (t trial) isOverruled() bool { return t.f.End <= t.e.Overruled }
 
+// wasMeantByForce reports whether a forced start has overruled this very log, although nothing shows that it is a
+// replica. For a backend that the start has seen, Overruled is the end of its log. The place of an unreachable one may
+// hold another database by now. A follower has no landmark that could tell, but has been compared.
+func (t trial) wasMeantByForce() bool {
+	isFollower := t.e.Role.Actual == storage.RoleAsync && !t.e.New
+	return t.f.End == t.e.Overruled || isFollower
+}
+
 // judgeTail decides about the transactions after the fork. It also refuses a log that needs more than a cut,
 // if the storage cannot set it aside.
 func (t trial) judgeTail(overruled bool) Verdict {
@@ -252,7 +260,7 @@ func (t trial) judgeTail(overruled bool) Verdict {
 	cut := func(why Reason) Verdict { return Verdict{Action: Cut, Reason: why, After: f.Last} }
 	keep := func(why Reason) Verdict { return Verdict{Action: Refuse, Reason: why, Rewound: t.isRewound()} }
 	switch {
-	case !ours && (!overruled || !f.Truncates):
+	case !ours && !(overruled && f.Truncates && t.wasMeantByForce()):
 		return keep(Foreign)
 	case !f.Truncates && f.Extra > 0:
 		return keep(CannotCut)

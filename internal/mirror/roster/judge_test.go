@@ -48,12 +48,14 @@ func lacksHeld(t *trial)  { t.e.Held = &Landmark{TID: 45} }
 func leftAt60(t *trial)   { t.e.Left, t.e.HasLeft = 60, true }
 func reached70(t *trial)  { t.e.Reached = 70 }
 func damaged(t *trial)    { t.e.Damaged = true }
+func follower(t *trial)   { t.e.Role.Actual = storage.RoleAsync }
 func isNew(t *trial)      { t.e.New = true }
 func uncompared(t *trial) { t.e.Uncompared = true }
 
 // What an operator has decided, and what earlier attempts have found.
 func rollback(t *trial)      { t.r.Rollback = true }
 func overruled(t *trial)     { t.e.Overruled = 60 }
+func seenByForce(t *trial)   { t.e.Overruled = t.f.End }
 func wasOverruled(t *trial)  { t.r.WasOverruled = true }
 func objectsDiffer(t *trial) { t.r.ObjectsDiffer = true }
 
@@ -158,7 +160,10 @@ func TestWhenALogMayBeDiscarded(t *testing.T) {
 		{"a backup from before the pack, with rollback", is{packedAway, rollback}, setAside(PackedAway)},
 		{"unrepairable, with rollback", is{unrepairable, rollback}, setAside(Unrepairable)},
 		{"unreadable, with rollback", is{unreadable, rollback}, setAside(Unrepairable)},
-		{"another database, overruled", is{nothingShared, overruled}, forced(setAside(Discarded))},
+		{"another database that a forced start has seen", is{nothingShared, seenByForce}, forced(setAside(Discarded))},
+		{"another database that appears after a forced start", is{nothingShared, overruled, lacksHeld}, refuse(Foreign)},
+		{"the database that a forced start has replaced", is{nothingShared, overruled, hasHeld}, forced(setAside(Discarded))},
+		{"the same on a follower", is{nothingShared, overruled, follower}, forced(setAside(Discarded))},
 
 		// Not even with a rollback.
 		{"another database", is{nothingShared, rollback}, refuse(Foreign)},
