@@ -15,7 +15,6 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/disk/placement"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
-	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -132,10 +131,10 @@ func TestStagingLeavesARunningBackendAlone(t *testing.T) {
 	if result := s.mustStage(s.live(), at); result.ReusedBlobs != 2 {
 		t.Errorf("result: %+v", result)
 	}
-	resync, _ := openargs.WithPlacement(ctx, placement.Request{Resync: true})
-	check(t, placement.Check(resync, s.Path, s.BlobDir))
+	_, err := placement.Check(placement.Request{Resync: true}, s.Path, s.BlobDir)
+	check(t, err)
 	check(t, s.db.Pack(ctx, storage.PackOptions{Through: last}))
-	_, err := s.Install(ctx)
+	_, err = s.Install(ctx)
 	wantError(t, err, "is locked")
 	s.add(1)
 	check(t, s.db.Close())
