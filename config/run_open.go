@@ -197,9 +197,10 @@ func (m *Mirror) standaloneOpener(cfg raidstorage.Config, start opening.Start) o
 		if err := m.recordNewBlobDirs(ctx, cfg.Logger); err != nil {
 			return nil, m.explainCorruptRecord(err)
 		}
-		isFirst := !hasRecord(m.StateDir)
-		if isFirst {
-			if err := m.inheritStandalone(ctx, cfg.Logger); err != nil {
+		var beside besideData
+		if !hasRecord(m.StateDir) {
+			beside = m.readBesideData()
+			if err := m.inheritStandalone(ctx, beside, cfg.Logger); err != nil {
 				return nil, m.explainCorruptRecord(err)
 			}
 		}
@@ -208,9 +209,7 @@ func (m *Mirror) standaloneOpener(cfg raidstorage.Config, start opening.Start) o
 		if err != nil {
 			return nil, m.explainCorruptRecord(err) // avoid a typed nil
 		}
-		if isFirst {
-			m.removeCopies()
-		}
+		beside.removeCopies()
 		return opened, nil
 	}
 }

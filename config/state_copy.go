@@ -2,7 +2,7 @@ package config
 
 // The leader keeps a copy of each mirror's notes and marks beside its own data files. They can then outlive etcd and
 // the state directory, both of which an operator gives up to make a single server of a cluster. Only a first start
-// reads the copy.
+// reads the copy; see state_beside.go.
 
 import (
 	"context"
@@ -41,54 +41,6 @@ func (m *Mirror) dataFiles() map[string]string {
 		}
 	}
 	return paths
-}
-
-// stateBesideData returns the latest state that lies beside a data file of m, whose backends are all local. isNew
-// reports that there are such files, and that all are missing or empty: whatever is left describes another database.
-func (m *Mirror) stateBesideData(logger *slog.Logger) (latest dataState, isNew bool) {
-	type finding struct {
-		dataState
-		isEmpty bool
-		err     error
-	}
-	files := m.dataFiles()
-	isNew = len(files) > 0
-	for _, path := range files {
-		found, _ := withDiskTimeout(func() (f finding) {
-			if info, err := os.Stat(path); err != nil || info.Size() <= emptyFileBytes {
-				return finding{isEmpty: true}
-			}
-			f.dataState, f.err = readBeside(path)
-			return f
-		})
-		if isNew = isNew && found.isEmpty; found.err != nil {
-			logger.Warn("cannot read the notes beside a data file", "path", path, "err", found.err)
-		} else if found.Time.After(latest.Time) {
-			latest = found.dataState
-		}
-	}
-	return latest, isNew
-}
-
-// readBeside returns a leader's copy or, if that is newer, the referrers from a time when the file was served without a mirror.
-func readBeside(path string) (s dataState, err error) {
-	if err := statefile.Read(path+copySuffix, &s); err != nil {
-		return dataState{}, err
-	}
-	plain := path + "." + mirrorstate.Referrers
-	if info, err := os.Stat(plain); err == nil && info.ModTime().After(s.Time) {
-		var text json.RawMessage
-		err := statefile.Read(plain, &text)
-		return dataState{Marks: s.Marks, Notes: notes{mirrorstate.Referrers: text}, Time: info.ModTime()}, err
-	}
-	return s, nil
-}
-
-// removeCopies is for a standalone server that has inherited them, and does not keep them up to date.
-func (m *Mirror) removeCopies() {
-	for _, path := range m.dataFiles() {
-		_ = diskguard.New(path).Release(func() error { return os.Remove(path + copySuffix) }) // most have none
-	}
 }
 
 // termStore is the membership store of a real term.

@@ -202,14 +202,16 @@ func (c *Config) inheritInTerm(ctx context.Context, term Term, name string, m *M
 	} else if record.Epoch > 0 {
 		return nil
 	}
-	here := m.here(c.Cluster.Self)
-	state, isNew := here.stateBesideData(logger)
-	if isNew {
+	beside := m.here(c.Cluster.Self).readBesideData()
+	if beside.isNew() {
 		return nil
 	}
+	var state dataState
 	former, err := m.formerStore(ctx, term, removed)
 	if former != nil {
 		state, err = loadDataState(ctx, former)
+	} else if err == nil {
+		state, err = beside.state(len(m.Force) > 0, logger)
 	}
 	if err != nil {
 		return err
@@ -249,10 +251,10 @@ func (m *Mirror) formerStore(ctx context.Context, term Term, removed []string) (
 }
 
 // inheritStandalone prepares a first start of a standalone server.
-func (m *Mirror) inheritStandalone(ctx context.Context, logger *slog.Logger) error {
-	state, _ := m.stateBesideData(logger)
-	if state.Notes == nil && state.Marks == (raidstorage.Marks{}) {
-		return nil
+func (m *Mirror) inheritStandalone(ctx context.Context, beside besideData, logger *slog.Logger) error {
+	state, err := beside.state(len(m.Force) > 0, logger)
+	if err != nil || state.Notes == nil && state.Marks == (raidstorage.Marks{}) {
+		return err
 	}
 	store, err := raidstorage.OpenFileRegister(m.StateDir)
 	if err != nil {

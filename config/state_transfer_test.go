@@ -270,3 +270,36 @@ func wantOnlyListedFiles(t *testing.T, dir string, scopes ...mirrorstate.Scope) 
 		}
 	}
 }
+
+// formerHost returns a server that has left a cluster, and the path of its copy of the notes.
+func formerHost(t *testing.T) (*conversion, string) {
+	c := newConversion(t, asMirror)
+	c.must(adopt(t, c.host, c.etcd))
+	c.lead(func(*raidstorage.Mirror) {})
+	c.leaveCluster()
+	return c, filepath.Join(c.dir, "main.fs.notes")
+}
+
+func TestAFirstStartWaitsForNotesThatItCannotRead(t *testing.T) {
+	c, notes := formerHost(t)
+	intact, err := os.ReadFile(notes)
+	c.must(errors.Join(err, os.WriteFile(notes, []byte("{"), 0o600)))
+	if says, want := openFails(t, c.single), "run: mv "+notes; !strings.Contains(says, want) {
+		t.Errorf("%s, want %q", says, want)
+	}
+	c.must(os.WriteFile(notes, intact, 0o600))
+	c.serveSingle(c.keepsObject)
+}
+
+func TestAForcedStartKeepsUnreadNotesAndAllGarbage(t *testing.T) {
+	c, notes := formerHost(t)
+	c.must(os.WriteFile(notes, []byte("{"), 0o600))
+	c.single = c.single.Trusting(func(*config.Mirror) []string { return []string{"main"} })
+	c.serveSingle(func(m *raidstorage.Mirror) {
+		c.keepsObject(m)
+		c.must(siblings.Of(m).Forget(t.Context(), "unknown"))
+		c.dropsObject(m)
+	})
+	_, err := os.Stat(notes)
+	c.must(err)
+}
