@@ -101,8 +101,13 @@ func (all besideData) state(isForced bool, logger *slog.Logger) (latest dataStat
 	}
 	hasCopy := !latest.Time.IsZero()
 	for _, b := range all {
-		if b.plain.Time.After(latest.Time) {
-			latest.Notes, latest.Time = b.plain.Notes, b.plain.Time
+		if !b.plain.Time.After(latest.Time) {
+			continue
+		}
+		// The other notes may be outdated. So may these referrers, because cp gives an old file a new time.
+		latest.Notes = notes{mirrorstate.Referrers: latest.Notes[mirrorstate.Referrers]}
+		if err := latest.addReferrers(b.plain.Notes[mirrorstate.Referrers]); err != nil {
+			return latest, err
 		}
 	}
 	for _, b := range all {

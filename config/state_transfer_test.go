@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/config"
@@ -302,4 +303,16 @@ func TestAForcedStartKeepsUnreadNotesAndAllGarbage(t *testing.T) {
 	})
 	_, err := os.Stat(notes)
 	c.must(err)
+}
+
+// The file is left from a time without a mirror, and cp has made it look new.
+func TestOutdatedReferrersOfAFileDoNotReplaceThoseOfACluster(t *testing.T) {
+	c, _ := formerHost(t)
+	plain, later := filepath.Join(c.dir, "main.fs.referrers"), time.Now().Add(time.Minute)
+	text, err := statefile.Encode(json.RawMessage(`{"earlier":{"held":1}}`))
+	c.must(errors.Join(err, os.WriteFile(plain, text, 0o600), os.Chtimes(plain, later, later)))
+	c.serveSingle(func(m *raidstorage.Mirror) {
+		c.must(siblings.Of(m).Forget(t.Context(), "earlier"))
+		c.keepsObject(m)
+	})
 }
