@@ -136,6 +136,10 @@ func TestForgetStartsAClusterThatAReusedNameKeepsDown(t *testing.T) {
 	s.restart("shop", "")
 	s.awaitStatus("one", "run: zeoraid forget shop -admin "+s.ports["one admin"])
 	s.forget(exitUnknown, "still holds its database", "1")
+	s.hosts[0].stop() // it may have the only data
+	s.forget(exitUnknown, "cannot determine whether backend of-two is empty", "shop")
+	s.hosts[0] = s.start("two", nil)
+	s.awaitStatus("two", "run: zeoraid forget shop")
 	s.forget(exitClean, "a new database can have that name", "shop")
 	s.commit("shop")
 	if s.commit("1") == 0 {

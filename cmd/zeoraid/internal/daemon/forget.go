@@ -9,6 +9,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"regexp"
 	"slices"
 	"time"
 
@@ -88,6 +89,10 @@ func (h *host) answerForget(ctx context.Context, t *cluster.Tenure) {
 	}
 }
 
+// missingOnHost matches a host's answer that it lacks the data file of a backend, or its directory. The protocol
+// carries only the text. Any other wording counts as unreadable, which is the safe side.
+var missingOnHost = regexp.MustCompile(`stat [^:]+: no such file or directory$|directory .+ does not exist; mount its disk`)
+
 // checkGone returns an error if the mirror is configured, and its recorded database may still be there. Its record is
 // then needed: it says which backends are stale.
 func (h *host) checkGone(ctx context.Context, t *cluster.Tenure, mirror string) error {
@@ -115,10 +120,15 @@ func (h *host) checkGone(ctx context.Context, t *cluster.Tenure, mirror string) 
 	if err := inv.examineBackends(ctx); err != nil {
 		return err
 	}
-	if !opening.Private[*cluster.Runner]().WasAbsent(ctx, t, mirror) {
-		if err := unreadable(inv); err != nil {
-			return refusal("%v; remove it from the configuration, restart all hosts, and repeat the command", err)
+	if opening.Private[*cluster.Runner]().WasAbsent(ctx, t, mirror) {
+		for _, r := range inv.replicas {
+			if r.err != nil && missingOnHost.MatchString(r.err.Error()) {
+				r.err, r.blank = nil, true // like a missing file of this host
+			}
 		}
+	}
+	if err := unreadable(inv); err != nil {
+		return refusal("%v; start all hosts or, if that does not help, remove the storage from the configuration and restart them; then repeat the command", err)
 	}
 	if holder := inv.newest(func(r *replica) bool { return inv.mayHoldRecorded(ctx, r) }); holder != nil {
 		return refusal("backend %s still holds its database", holder.Name)
