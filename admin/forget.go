@@ -26,7 +26,8 @@ func (s *Server) forget(q *request) {
 		reject(q.w, http.StatusServiceUnavailable, Failure{Kind: KindUnavailable, Text: s.notReadyReason(), Hint: "retry when zeoraid status shows a leader"})
 		return
 	}
-	q.run(q.ctx, nil, "packs no longer keep garbage for storage "+name, func(ctx context.Context, j *job) {
+	summary := "packs no longer keep garbage for storage " + name
+	q.run(q.ctx, nil, summary, func(ctx context.Context, j *job) {
 		j.err = &storage.InvalidError{Op: "storage " + name, Reason: "the cluster has no state of such a removed mirror"}
 		if q.mirror != nil {
 			j.err = siblings.Of(q.mirror).Forget(ctx, name)
@@ -40,6 +41,8 @@ func (s *Server) forget(q *request) {
 			j.err = err
 		case retired && wasNoReferrer:
 			j.err, j.summary = nil, "the cluster has set aside its state of storage "+name+"; a new database can have that name"
+		case retired:
+			j.summary = summary + "; the cluster has set aside its state of that storage, and a new database can have its name"
 		}
 	})
 }

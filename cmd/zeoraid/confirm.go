@@ -56,14 +56,19 @@ func (e env) confirm(ctx context.Context, yes bool, consequence string) bool {
 
 // describeLoss describes the data that an operation on a mirror discards, or returns "" if there is none.
 // now is the server's time.
-func describeLoss(op admin.Op, q admin.Request, m *admin.Mirror, now time.Time) string {
+func describeLoss(op admin.Op, q admin.Request, m *admin.Mirror, now time.Time, inCluster bool) string {
 	switch {
 	case op == admin.OpRecover && q.Rollback:
 		return fmt.Sprintf("This removes from backend %s of mirror %s the transactions that no other backend has. If that is not enough, its whole log is set aside and copied again.", q.Backend, m.Name)
 	case op == admin.OpForget && m.Name == q.Storage:
 		return fmt.Sprintf("The cluster forgets the earlier database %s, and starts a new one with what its backends hold now, even if they are empty.", q.Storage)
 	case op == admin.OpForget:
-		return fmt.Sprintf("The next pack of mirror %s permanently removes the objects that only storage %s refers to, such as content that was moved there.", m.Name, q.Storage)
+		loss := fmt.Sprintf("The next pack of mirror %s permanently removes the objects that only storage %s refers to, such as content that was moved there.", m.Name, q.Storage)
+		if inCluster {
+			loss += fmt.Sprintf(" If %s is a mirror that has left the configuration, the cluster also retires its membership record: should it return,"+
+				" the cluster no longer knows which of its backends are current, and starts it even if they are empty.", q.Storage)
+		}
+		return loss
 	case op != admin.OpPack || q.DryRun:
 		return ""
 	}

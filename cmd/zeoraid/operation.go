@@ -27,7 +27,7 @@ func (e env) operate(ctx context.Context, f *adminFlags, op admin.Op, q admin.Re
 	if err != nil {
 		return e.reportUnknown(f, string(op), err)
 	}
-	if loss := describeLoss(op, q, m, st.Time); loss != "" && !e.confirm(ctx, f.yes, loss) {
+	if loss := describeLoss(op, q, m, st.Time, st.Cluster != nil); loss != "" && !e.confirm(ctx, f.yes, loss) {
 		return exitUnknown
 	}
 	p := e.newProgress(strings.TrimSpace(string(op)+" "+q.Backend), f.quiet || f.json)

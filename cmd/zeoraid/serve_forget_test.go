@@ -116,6 +116,9 @@ func TestForgetFreesTheNameOfARemovedMirror(t *testing.T) {
 		t.Error("the database has returned empty")
 	}
 	s.awaitRemoval()
+	if _, asked := interactive(t.Context(), strings.NewReader("n\n"), "forget", "-admin", s.ports["one admin"], "shop"); !strings.Contains(asked, "retires its membership record") {
+		t.Errorf("the prompt does not name the retirement:\n%s", asked)
+	}
 	s.forget(exitClean, "a new database can have that name", "shop")
 	s.forget(exitUnknown, "not a missing referrer", "shop")
 	s.deleteShop()
@@ -162,4 +165,5 @@ func TestRenamedMirrorOfAClusterKeepsItsReferrers(t *testing.T) {
 	}
 	s.restart("store", "")
 	s.awaitStatus("one", "storage files may refer to it")
+	s.forget(exitClean, "garbage for storage files; the cluster has set aside its state", "-mirror", "store", "files")
 }
