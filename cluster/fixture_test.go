@@ -197,6 +197,12 @@ func (t slowTerm) Renew(ctx context.Context) (time.Duration, error) {
 
 func (t slowTerm) Confirm(ctx context.Context) error { return t.h.delay(ctx, t.Term.Confirm(ctx)) }
 
+func (t slowTerm) Retire(ctx context.Context, mirror string) error {
+	return t.Term.(interface {
+		Retire(context.Context, string) error
+	}).Retire(ctx, mirror)
+}
+
 // delay returns answer after the simulated latency.
 func (h *host) delay(ctx context.Context, answer error) error {
 	h.mu.Lock()

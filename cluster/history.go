@@ -136,6 +136,14 @@ func (s *hostHistory) observeEpochs(term uint64, now map[string]uint64) {
 	}
 }
 
+// resetEpoch records that the mirror's record was retired in term.
+func (s *hostHistory) resetEpoch(mirror string, term uint64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.state.Records[mirror] = recordVersion{Term: term}
+	s.markDirtyLocked()
+}
+
 // observeAgreed records the configuration of the leader of term, and reports whether it replaces
 // another one. Versions are ordered as observeEpochs orders epochs.
 func (s *hostHistory) observeAgreed(term uint64, a *Agreed) bool {

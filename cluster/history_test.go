@@ -2,12 +2,15 @@ package cluster_test
 
 import (
 	"errors"
+	"path/filepath"
 	"testing"
 	"time"
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/cluster/clustertest"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
+	"github.com/zeoraid/raidstorage/internal/format/statefile"
 )
 
 // Without rule H12: etcd is restored from a backup. Its record lists a backend that has since left
@@ -132,6 +135,36 @@ func TestForcedTakeoverSkipsPastTerms(t *testing.T) {
 		three.awaitRole(cluster.Leads, time.Minute)
 		if n := three.lastTenure().Number(); n < 7 {
 			t.Errorf("the forced host leads in term %d, although the backend has seen term 6", n)
+		}
+	})
+}
+
+// Versions up to 0.7 know nothing of a retirement, and would compare a new database's epoch with the saved one.
+func TestHostsForgetTheEpochOfARetiredMirror(t *testing.T) {
+	simulate(t, func(t *simulation) {
+		dirs := []string{t.TempDir(), t.TempDir()}
+		one := t.host("one", func(c *cluster.Config) { c.StateDir = dirs[0] })
+		two := t.host("two", func(c *cluster.Config) { c.StateDir = dirs[1] }, exportsNothing)
+		stop := func(h *host) { t.advance(3 * time.Second); h.end(); <-h.done }
+		one.awaitRole(cluster.Leads, time.Second)
+		if err := one.lastTenure().Register("shop").CompareAndSet(t.Context(), raidstorage.Membership{Epoch: 1}); err != nil {
+			t.Fatal(err)
+		}
+		stop(one)
+		two.awaitRole(cluster.Leads, time.Minute)
+		one = t.host("one", func(c *cluster.Config) { c.StateDir = dirs[0] })
+		if retired, err := opening.Private[*cluster.Runner]().Retire(t.Context(), two.lastTenure(), "shop"); !retired || err != nil {
+			t.Fatal(retired, err)
+		}
+		stop(one)
+		stop(two)
+		for _, dir := range dirs {
+			var seen struct {
+				Records map[string]struct{ Epoch uint64 }
+			}
+			if err := statefile.Read(filepath.Join(dir, "seen.json"), &seen); err != nil || seen.Records["main"].Epoch == 0 || seen.Records["shop"].Epoch != 0 {
+				t.Errorf("a host remembers %+v (%v)", seen, err)
+			}
 		}
 	})
 }

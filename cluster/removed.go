@@ -79,7 +79,9 @@ func (privateAPI) Retire(ctx context.Context, t *Tenure, mirror string) (bool, e
 		return false, fmt.Errorf("retire the state of mirror %s: %w", mirror, t.Notice(err))
 	}
 	t.mu.Lock()
-	delete(t.loaded, mirror)
+	t.loaded[mirror] = 0 // the heartbeat tells the other hosts, unless they have seen the record in this term
+	delete(t.sent, mirror)
+	t.r.history.resetEpoch(mirror, t.number)
 	t.mu.Unlock()
 	return true, t.updateRemovals(ctx, func(all map[string]removal) { all[mirror] = removal{Retired: t.number} })
 }
