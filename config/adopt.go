@@ -70,7 +70,7 @@ func (m *Mirror) wasHost() bool {
 
 // Adopt moves a mirror's membership record, marks and notes from its state directory to the cluster's membership store,
 // which must not hold the record of a different mirror. If a leader has already used the record, Adopt only
-// completes the notes and renames the local files. It moves nothing if the cluster could not start from the record.
+// completes the referrers and renames the local files. It moves nothing if the cluster could not start from the record.
 func (c *Config) Adopt(ctx context.Context, mirror string, to raidstorage.Register, logger *slog.Logger) (err error) {
 	i := indexOf(c.Storages, mirror)
 	if i < 0 {
@@ -112,7 +112,7 @@ func (c *Config) Adopt(ctx context.Context, mirror string, to raidstorage.Regist
 		// it, and this server may have continued standalone since the earlier attempt.
 		err = standalone.moveRecord(ctx, record, notes, stored.Epoch+1, from, to, c.Cluster.Self)
 	default: // the earlier attempt may have been that of a version which moves no notes
-		err = notes.addTo(ctx, to, nil)
+		err = notes.referrers().addTo(ctx, to, nil)
 	}
 	if err != nil {
 		return err

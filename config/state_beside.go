@@ -105,7 +105,7 @@ func (all besideData) state(isForced bool, logger *slog.Logger) (latest dataStat
 			continue
 		}
 		// The other notes may be outdated. So may these referrers, because cp gives an old file a new time.
-		latest.Notes = notes{mirrorstate.Referrers: latest.Notes[mirrorstate.Referrers]}
+		latest.Notes = latest.Notes.referrers()
 		if err := latest.addReferrers(b.plain.Notes[mirrorstate.Referrers]); err != nil {
 			return latest, err
 		}

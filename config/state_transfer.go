@@ -35,6 +35,14 @@ type dataState struct {
 // notes holds the text of notes, by name.
 type notes map[string]json.RawMessage
 
+// referrers returns only that note. Of notes of unknown age, it alone is safe to use: the others could raise a false alarm.
+func (n notes) referrers() notes {
+	if text := n[mirrorstate.Referrers]; text != nil {
+		return notes{mirrorstate.Referrers: text}
+	}
+	return nil
+}
+
 // loadDataState reads the state in a cluster's store.
 func loadDataState(ctx context.Context, from raidstorage.Register) (s dataState, err error) {
 	if s.Marks, err = from.Reserve(ctx, raidstorage.Marks{}, raidstorage.Marks{}); err != nil {
@@ -127,7 +135,7 @@ func mergeReferrers(newer, older json.RawMessage, settled []string) (json.RawMes
 // are unreadable, as that server would, and returns an error if the referrers are among them.
 func (m *Mirror) readNoteFiles(logger *slog.Logger) (notes, error) {
 	all := make(notes)
-	for _, name := range mirrorstate.Notes(mirrorstate.OfRecord, mirrorstate.OfData) {
+	for _, name := range mirrorstate.Notes(mirrorstate.OfRecord, mirrorstate.OfData, mirrorstate.OfFiles) {
 		var text json.RawMessage
 		path := filepath.Join(m.StateDir, mirrorstate.NoteFile(name))
 		switch err := statefile.Read(path, &text); {
@@ -145,7 +153,7 @@ func (m *Mirror) readNoteFiles(logger *slog.Logger) (notes, error) {
 // standaloneFiles returns the files of a standalone server that a host must not keep under their names.
 func (m *Mirror) standaloneFiles() []string {
 	var names []string
-	for _, k := range mirrorstate.Of(mirrorstate.OfRecord, mirrorstate.OfData, mirrorstate.OfStandalone) {
+	for _, k := range mirrorstate.Of(mirrorstate.OfRecord, mirrorstate.OfData, mirrorstate.OfFiles, mirrorstate.OfStandalone) {
 		names = append(names, k.File)
 	}
 	return existingFiles(m.StateDir, names...)
@@ -161,7 +169,7 @@ func (m *Mirror) setAside(paths ...string) error {
 	return portablefs.SyncDir(m.StateDir)
 }
 
-// finishAdoption moves the notes that are still in the state directory of a host. Versions up to 0.7 have left all of them
+// finishAdoption moves the referrers that are still in the state directory of a host. Versions up to 0.7 have left all notes
 // there. It fails only if the store does, because the next term of this host tries again.
 func (m *Mirror) finishAdoption(ctx context.Context, to raidstorage.Register, removed []string, logger *slog.Logger) error {
 	type found struct {
@@ -178,7 +186,7 @@ func (m *Mirror) finishAdoption(ctx context.Context, to raidstorage.Register, re
 	}, nil)
 	if left.files != nil && err == nil {
 		// The cluster has served the removed mirrors, so it knows better whether they refer to this one.
-		if err := left.notes.addTo(ctx, to, removed); err != nil {
+		if err := left.notes.referrers().addTo(ctx, to, removed); err != nil {
 			return err
 		}
 		err = disk.Do(ctx, diskTimeout, func() error { return m.setAside(left.files...) })

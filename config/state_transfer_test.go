@@ -16,6 +16,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/format/statefile"
+	"github.com/zeoraid/raidstorage/internal/mirror/damage"
 	"github.com/zeoraid/raidstorage/internal/mirror/mirrorstate"
 	"github.com/zeoraid/raidstorage/internal/mirror/siblings"
 	"github.com/zeoraid/raidstorage/storagetest"
@@ -205,7 +206,7 @@ func TestAdoptionIsRefusedWhileItWouldLoseAProtection(t *testing.T) {
 func TestEveryKindOfStateSurvivesAConversionAndTheWayBack(t *testing.T) {
 	c := newConversion(t, asMirror)
 	const mark = `{"marked":{}}`
-	for _, name := range mirrorstate.Notes(mirrorstate.OfRecord, mirrorstate.OfData) {
+	for _, name := range mirrorstate.Notes(mirrorstate.OfRecord, mirrorstate.OfData, mirrorstate.OfFiles) {
 		text, err := statefile.Encode(json.RawMessage(mark))
 		c.must(errors.Join(err, os.WriteFile(filepath.Join(c.state, mirrorstate.NoteFile(name)), text, 0o600)))
 	}
@@ -232,7 +233,7 @@ func TestEveryKindOfStateSurvivesAConversionAndTheWayBack(t *testing.T) {
 	}
 
 	c.must(adopt(t, c.host, c.etcd))
-	wantNotes("the cluster", c.etcd, mirrorstate.OfRecord, mirrorstate.OfData)
+	wantNotes("the cluster", c.etcd, mirrorstate.OfRecord, mirrorstate.OfData, mirrorstate.OfFiles)
 	if got := recordOf(t, c.etcd); got.Mirror != before.Mirror || got.Last == nil || got.PackHorizon != before.PackHorizon {
 		t.Errorf("the cluster has the record %+v instead of %+v", got, before)
 	}
@@ -246,7 +247,7 @@ func TestEveryKindOfStateSurvivesAConversionAndTheWayBack(t *testing.T) {
 	}
 
 	c.leaveCluster()
-	broken := standalone(t, c.dir, file(c.dir, "main", "")+file(c.dir+"/missing", "b", "")) // it inherits, and then changes nothing
+	broken := standalone(t, c.dir, "open-timeout 1s\n"+file(c.dir, "main", "")+file(c.dir+"/missing", "b", "")) // it inherits, and then changes nothing
 	openFails(t, broken)
 	for name, text := range want {
 		var got json.RawMessage
@@ -315,4 +316,36 @@ func TestOutdatedReferrersOfAFileDoNotReplaceThoseOfACluster(t *testing.T) {
 		c.must(siblings.Of(m).Forget(t.Context(), "earlier"))
 		c.keepsObject(m)
 	})
+}
+
+// noteDamage writes a note that raises a warning.
+func (c *conversion) noteDamage() {
+	text, err := statefile.Encode(damage.Transactions{More: true})
+	c.must(errors.Join(err, os.WriteFile(filepath.Join(c.state, "damage.json"), text, 0o600)))
+}
+
+func (c *conversion) hasNoWarning(m *raidstorage.Mirror) {
+	c.Helper()
+	for _, w := range m.Status().Warnings {
+		if strings.Contains(w.Kind, "damage") {
+			c.Errorf("false alarm: %v", w)
+		}
+	}
+}
+
+func TestDamageThatAnEarlierAdoptionHasLeftRaisesNoAlarm(t *testing.T) {
+	c := newConversion(t, asMirror)
+	c.must(adopt(t, c.host, c.etcd))
+	c.noteDamage()
+	c.lead(c.hasNoWarning)
+}
+
+// The data file may have been replaced since the copy was written.
+func TestAFirstStartInheritsNoDamageFromACopy(t *testing.T) {
+	c := newConversion(t, asMirror)
+	c.noteDamage()
+	c.must(adopt(t, c.host, c.etcd))
+	c.lead(func(*raidstorage.Mirror) {})
+	c.leaveCluster()
+	c.serveSingle(c.hasNoWarning)
 }

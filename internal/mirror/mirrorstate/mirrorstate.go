@@ -3,12 +3,12 @@
 // A standalone server keeps that state in the mirror's state directory. A cluster keeps the shared part in etcd, under
 // the mirror's name. The [Scope] of each kind decides what happens to it when the mirror changes its place:
 //
-//	                                      OfRecord    OfData       OfStandalone   OfDirectory
-//	serve -adopt                          moved       moved        set aside      stays
-//	first start with existing data:       made anew   inherited    made anew      made anew
+//	                                      OfRecord    OfData       OfFiles     OfStandalone   OfDirectory
+//	serve -adopt                          moved       moved        moved       set aside      stays
+//	first start with existing data:       made anew   inherited    made anew   made anew      made anew
 //	  a cluster becomes a single server,
 //	  renames a mirror, or has lost etcd
-//	zeoraid forget, in a cluster          retired     retired      -              stays
+//	zeoraid forget, in a cluster          retired     retired      retired     -              stays
 //
 // Package config implements the first two rows, in adopt.go and state_*.go, and package cluster the last, in removed.go.
 package mirrorstate
@@ -24,6 +24,8 @@ const (
 	OfRecord Scope = iota
 	// OfData describes the database, whichever server has it.
 	OfData
+	// OfFiles is what checks have found in the backends. Nothing shows whether those were replaced before a first start.
+	OfFiles
 	// OfStandalone is maintained only by a standalone server, and would mislead a cluster.
 	OfStandalone
 	// OfDirectory belongs to the server or host, and stays in its state directory.
@@ -67,10 +69,11 @@ func Kinds() []Kind {
 		file(MarksFile, OfData),
 		note(Referrers, OfData),
 		note("references", OfData), // how far the log was searched for references to other databases
-		note("damage", OfData),     // damaged transactions
-		note("faults", OfData),     // other unrepaired damage
-		note("scrub", OfData),
 		note("autopack", OfData),
+
+		note("damage", OfFiles), // damaged transactions
+		note("faults", OfFiles), // other unrepaired damage
+		note("scrub", OfFiles),
 
 		file("halt.json", OfStandalone), // where the log ended at the last stop
 

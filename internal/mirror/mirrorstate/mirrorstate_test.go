@@ -26,7 +26,7 @@ func TestEveryNoteThatIsWrittenIsListed(t *testing.T) {
 	for name := range stored { // it writes them in a loop
 		written[name] = "package damage"
 	}
-	listed := mirrorstate.Notes(mirrorstate.OfRecord, mirrorstate.OfData, mirrorstate.OfStandalone, mirrorstate.OfDirectory)
+	listed := mirrorstate.Notes(mirrorstate.OfRecord, mirrorstate.OfData, mirrorstate.OfFiles, mirrorstate.OfStandalone, mirrorstate.OfDirectory)
 	ofNoMirror := []string{"configuration", "removed"}
 	for name, file := range written {
 		if !slices.Contains(listed, name) && !slices.Contains(ofNoMirror, name) {
