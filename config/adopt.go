@@ -60,7 +60,7 @@ func (c *Config) WasAdopted() error {
 		}
 		dirs = append(dirs, plaintext.Line(absolute(m.StateDir)))
 	}
-	return &storage.InvalidError{Op: "adopt", Reason: fmt.Sprintf("no membership record of a standalone server in %s; set state-dir in <raidstorage> to the directory that server used, or omit -adopt on a new host", strings.Join(dirs, ", "))}
+	return &storage.InvalidError{Op: "adopt", Reason: fmt.Sprintf("no membership record of a standalone server in %s; set state-dir in <raidstorage> to the directory that server used, or omit -adopt on a new host that has no data yet", strings.Join(dirs, ", "))}
 }
 
 // wasHost reports whether the state directory belongs to a cluster host.

@@ -139,7 +139,7 @@ func (s *dataState) addReferrers(text json.RawMessage) (err error) {
 	return err
 }
 
-// removeCopies removes the copies that were read. A standalone server has inherited them, and does not keep them up to date.
+// removeCopies removes the copies that were read. A standalone server has inherited them, and keeps only the referrers up to date.
 func (all besideData) removeCopies() {
 	for _, b := range all {
 		if !b.copied.Time.IsZero() {

@@ -15,6 +15,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/format/statefile"
 	"github.com/zeoraid/raidstorage/internal/mirror/damage"
 	"github.com/zeoraid/raidstorage/internal/mirror/mirrorstate"
@@ -348,4 +349,24 @@ func TestAFirstStartInheritsNoDamageFromACopy(t *testing.T) {
 	c.lead(func(*raidstorage.Mirror) {})
 	c.leaveCluster()
 	c.serveSingle(c.hasNoWarning)
+}
+
+func TestAClusterInheritsTheReferrersOfAServerThatItHasNotAdopted(t *testing.T) {
+	c := newConversion(t, asMirror)
+	c.leaveCluster() // the new configuration has another state directory
+	c.lead(c.keepsObject)
+}
+
+func TestAStandbyThatBecomesASingleServerHasTheReferrers(t *testing.T) {
+	c := newConversion(t, asMirror)
+	c.must(adopt(t, c.host, c.etcd))
+	c.must(os.RemoveAll(filepath.Join(c.dir, "main.fs.notes"))) // as on a host that has only received the data
+	update := opening.Private[*config.Opened]().ReferrerCopier(func(ctx context.Context, _, note string) (json.RawMessage, error) {
+		return c.etcd.ReadNote(ctx, note)
+	})
+	update(t.Context(), c.host)
+	c.etcd = new(clusterStore) // it is lost
+	update(t.Context(), c.host)
+	c.leaveCluster()
+	c.serveSingle(c.keepsObject)
 }

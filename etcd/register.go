@@ -27,16 +27,16 @@ var (
 
 // Register implements cluster.Term.
 func (t *term) Register(mirror string) raidstorage.Register {
-	return &register{term: t, prefix: t.mirrorPrefix(mirror)}
+	return &register{term: t, prefix: t.seat.mirrorPrefix(mirror)}
 }
 
-func (t *term) mirrorPrefix(mirror string) string {
-	return t.seat.prefix + "mirrors/" + url.PathEscape(mirror) + "/"
+func (s *Seat) mirrorPrefix(mirror string) string {
+	return s.prefix + "mirrors/" + url.PathEscape(mirror) + "/"
 }
 
 // Retire moves all keys of a mirror to retired/NAME/TERM/, in one transaction. That includes the notes of later versions.
 func (t *term) Retire(ctx context.Context, mirror string) error {
-	from, to := t.mirrorPrefix(mirror), fmt.Sprintf("%sretired/%s/%d/", t.seat.prefix, url.PathEscape(mirror), t.number)
+	from, to := t.seat.mirrorPrefix(mirror), fmt.Sprintf("%sretired/%s/%d/", t.seat.prefix, url.PathEscape(mirror), t.number)
 	for {
 		o, err := t.do(ctx, txn{Success: []op{{Range: below(from)}}})
 		if err != nil || len(o.Responses) == 0 || len(o.Responses[0].Range.Kvs) == 0 {

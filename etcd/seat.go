@@ -24,6 +24,8 @@ const heartbeatTTL = 5 * time.Second
 
 // Seat is a leader lock stored in etcd. It implements [cluster.Seat]. Use [New] to create one.
 type Seat struct {
+	privateLink //lint:ignore U1000 the zeoraid server uses it through opening.Private
+
 	client *client
 	prefix string // of all keys
 	// heartbeat holds this host's stored announcement. It has one slot, which is held across

@@ -148,6 +148,7 @@ func starters() []string {
 		"internal/inspect/past/together.go RewindAll",                       // waits itself
 		"config/internal/jobs/backup.go runWithKey",                         // waits itself
 		"config/run_term.go stand",                                          // waits itself
+		"config/state_referrers.go startCopier",                             // Close waits
 		"config/state_copy.go newCopyingStore",                              // Close waits
 		"config/internal/jobs/temporary.go OpenTemporary",                   // selfPacking.Close waits
 		"config/run_listen.go mergeListeners",                               // mergedListener.Close waits

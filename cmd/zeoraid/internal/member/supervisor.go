@@ -174,6 +174,9 @@ type seat struct {
 	s *Supervisor
 }
 
+// Etcd returns the lock without the checks of Take.
+func (s seat) Etcd() *etcd.Seat { return s.Seat }
+
 // Take implements [cluster.Seat]. It fails while this host has a rival, even for a forced takeover.
 func (s seat) Take(ctx context.Context, host cluster.Host, after uint64) (cluster.Term, error) {
 	s.s.mu.Lock()

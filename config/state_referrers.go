@@ -1,0 +1,112 @@
+package config
+
+// A standalone server and a standby keep the referrers beside their data files, as a leader does (state_copy.go). So any
+// first start inherits them, whichever role the machine had (rule K21).
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"path/filepath"
+	"time"
+
+	"github.com/zeoraid/raidstorage/internal/base/background"
+	"github.com/zeoraid/raidstorage/internal/base/backoff"
+	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
+	"github.com/zeoraid/raidstorage/internal/format/statefile"
+	"github.com/zeoraid/raidstorage/internal/mirror/mirrorstate"
+)
+
+// referrersInterval is how often the copies are compared with the original.
+const referrersInterval = 2 * time.Second
+
+// referrerCopier updates the copies. It is not safe for concurrent use.
+type referrerCopier struct {
+	disks map[string]*diskguard.Guard // by the path of a data file
+}
+
+// update copies the referrers that read returns to the data files of m. Failures wait for the next call.
+func (c *referrerCopier) update(ctx context.Context, m *Mirror, read func(context.Context) (json.RawMessage, error)) {
+	files := m.dataFiles()
+	if len(files) == 0 {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, diskTimeout)
+	defer cancel()
+	text, err := read(ctx)
+	if err != nil || text == nil { // a store that has lost its state must not erase the copies
+		return
+	}
+	if c.disks == nil {
+		c.disks = make(map[string]*diskguard.Guard)
+	}
+	for _, path := range files {
+		if c.disks[path] == nil {
+			c.disks[path] = diskguard.New(path)
+		}
+		_ = c.disks[path].Do(ctx, referrersInterval, func() error { return copyReferrers(path, text) })
+	}
+}
+
+// copyReferrers updates the copy beside a data file if it differs. It never replaces one that it cannot read.
+func copyReferrers(path string, referrers json.RawMessage) error {
+	var have dataState
+	if err := statefile.Read(path+copySuffix, &have); err != nil {
+		return err
+	}
+	want, err := json.Marshal(referrers) // compact, like the copy
+	if err != nil || bytes.Equal(have.Notes[mirrorstate.Referrers], want) {
+		return err
+	}
+	text, err := statefile.Encode(dataState{Marks: have.Marks, Notes: notes{mirrorstate.Referrers: want}, Time: time.Now().UTC()})
+	if err != nil {
+		return err
+	}
+	return writeCopy(path, text)
+}
+
+// standaloneCopier copies the referrers of a standalone server's mirror until it is closed.
+type standaloneCopier struct {
+	stop   func()
+	update func(context.Context)
+}
+
+func (m *Mirror) startCopier() *standaloneCopier {
+	var copier referrerCopier
+	disk, note := diskguard.New(m.StateDir), filepath.Join(m.StateDir, mirrorstate.NoteFile(mirrorstate.Referrers))
+	read := func(ctx context.Context) (json.RawMessage, error) {
+		return diskguard.Call(ctx, disk, diskTimeout, func() (text json.RawMessage, err error) {
+			err = statefile.Read(note, &text)
+			return text, err
+		}, nil)
+	}
+	s := &standaloneCopier{update: func(ctx context.Context) { copier.update(ctx, m, read) }}
+	s.stop = background.Go(context.Background(), func(ctx context.Context) {
+		for ; ctx.Err() == nil; _ = backoff.Sleep(ctx, referrersInterval) {
+			s.update(ctx)
+		}
+	})
+	return s
+}
+
+// Close copies the last change. It never fails, because the state directory has the original.
+func (s *standaloneCopier) Close() error {
+	s.stop()
+	ctx, cancel := context.WithTimeout(context.Background(), lastCopyTimeout)
+	defer cancel()
+	s.update(ctx)
+	return nil
+}
+
+// ReferrerCopier returns a function with which a standby updates the copies of all mirrors. read returns a note from the
+// cluster's store. Calls must not overlap.
+func (privateAPI) ReferrerCopier(read func(ctx context.Context, mirror, note string) (json.RawMessage, error)) func(context.Context, *Config) {
+	var copier referrerCopier
+	return func(ctx context.Context, c *Config) {
+		for name, m := range mirrors(c.Storages) {
+			copier.update(ctx, m.here(c.Cluster.Self), func(ctx context.Context) (json.RawMessage, error) {
+				return read(ctx, name, mirrorstate.Referrers)
+			})
+		}
+	}
+}
