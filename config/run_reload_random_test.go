@@ -239,7 +239,7 @@ func TestReloadsAndRestartsEndAlike(t *testing.T) {
 			for _, w := range []*twin{reloaded, restarted} {
 				w.must(w.opened.Close())
 				w.opened = nil
-				wantOnlyListedFiles(t, filepath.Join(w.dir, "state"), mirrorstate.OfRecord, mirrorstate.OfData, mirrorstate.OfStandalone, mirrorstate.OfDirectory)
+				wantOnlyListedFiles(t, filepath.Join(w.dir, "state"), mirrorstate.OfRecord, mirrorstate.OfData, mirrorstate.OfFiles, mirrorstate.OfStandalone, mirrorstate.OfDirectory)
 			}
 		})
 	}
