@@ -81,3 +81,10 @@ func PackedView(message string) bool {
 func Python2Refusal(message string) bool {
 	return strings.Contains(message, " is a Python 2 database, which ")
 }
+
+// MissingFile reports whether a host has refused to export a backend because it lacks the data file, or its directory.
+// The handshake has no field for that, so hosts keep sending these texts.
+func MissingFile(message string) bool {
+	lacksFile := strings.Contains(message, ": stat ") && strings.HasSuffix(message, ": no such file or directory")
+	return lacksFile || strings.Contains(message, " does not exist; mount its disk or, if the disk is new, ")
+}

@@ -9,7 +9,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"regexp"
 	"slices"
 	"time"
 
@@ -17,6 +16,7 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/examine"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
+	"github.com/zeoraid/raidstorage/internal/text/legacy"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -89,10 +89,6 @@ func (h *host) answerForget(ctx context.Context, t *cluster.Tenure) {
 	}
 }
 
-// missingOnHost matches a host's answer that it lacks the data file of a backend, or its directory. The protocol
-// carries only the text. Any other wording counts as unreadable, which is the safe side.
-var missingOnHost = regexp.MustCompile(`stat [^:]+: no such file or directory$|directory .+ does not exist; mount its disk`)
-
 // checkGone returns an error if the mirror is configured, and its recorded database may still be there. Its record is
 // then needed: it says which backends are stale.
 func (h *host) checkGone(ctx context.Context, t *cluster.Tenure, mirror string) error {
@@ -122,7 +118,7 @@ func (h *host) checkGone(ctx context.Context, t *cluster.Tenure, mirror string) 
 	}
 	if opening.Private[*cluster.Runner]().WasAbsent(ctx, t, mirror) {
 		for _, r := range inv.replicas {
-			if r.err != nil && missingOnHost.MatchString(r.err.Error()) {
+			if r.err != nil && legacy.MissingFile(r.err.Error()) {
 				r.err, r.blank = nil, true // like a missing file of this host
 			}
 		}
