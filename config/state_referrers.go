@@ -7,7 +7,10 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"fmt"
+	"maps"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/background"
@@ -15,6 +18,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/format/statefile"
 	"github.com/zeoraid/raidstorage/internal/mirror/mirrorstate"
+	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 )
 
 // referrersInterval is how often the copies are compared with the original.
@@ -22,7 +26,8 @@ const referrersInterval = 2 * time.Second
 
 // referrerCopier updates the copies. It is not safe for concurrent use.
 type referrerCopier struct {
-	disks map[string]*diskguard.Guard // by the path of a data file
+	isStandalone bool
+	disks        map[string]*diskguard.Guard // by the path of a data file
 }
 
 // update copies the referrers that read returns to the data files of m. Failures wait for the next call.
@@ -44,21 +49,21 @@ func (c *referrerCopier) update(ctx context.Context, m *Mirror, read func(contex
 		if c.disks[path] == nil {
 			c.disks[path] = diskguard.New(path)
 		}
-		_ = c.disks[path].Do(ctx, referrersInterval, func() error { return copyReferrers(path, text) })
+		_ = c.disks[path].Do(ctx, referrersInterval, func() error { return c.write(path, text) })
 	}
 }
 
-// copyReferrers updates the copy beside a data file if it differs. It never replaces one that it cannot read.
-func copyReferrers(path string, referrers json.RawMessage) error {
+// write updates the copy beside a data file if it differs. It never replaces one that it cannot read.
+func (c *referrerCopier) write(path string, referrers json.RawMessage) error {
 	var have dataState
 	if err := statefile.Read(path+copySuffix, &have); err != nil {
 		return err
 	}
 	want, err := json.Marshal(referrers) // compact, like the copy
-	if err != nil || bytes.Equal(have.Notes[mirrorstate.Referrers], want) {
+	if err != nil || bytes.Equal(have.Notes[mirrorstate.Referrers], want) && have.Standalone == c.isStandalone {
 		return err
 	}
-	text, err := statefile.Encode(dataState{Marks: have.Marks, Notes: notes{mirrorstate.Referrers: want}, Time: time.Now().UTC()})
+	text, err := statefile.Encode(dataState{Marks: have.Marks, Notes: notes{mirrorstate.Referrers: want}, Time: time.Now().UTC(), Standalone: c.isStandalone})
 	if err != nil {
 		return err
 	}
@@ -72,7 +77,7 @@ type standaloneCopier struct {
 }
 
 func (m *Mirror) startCopier() *standaloneCopier {
-	var copier referrerCopier
+	copier := referrerCopier{isStandalone: true}
 	disk, note := diskguard.New(m.StateDir), filepath.Join(m.StateDir, mirrorstate.NoteFile(mirrorstate.Referrers))
 	read := func(ctx context.Context) (json.RawMessage, error) {
 		return diskguard.Call(ctx, disk, diskTimeout, func() (text json.RawMessage, err error) {
@@ -109,4 +114,28 @@ func (privateAPI) ReferrerCopier(read func(ctx context.Context, mirror, note str
 			})
 		}
 	}
+}
+
+// CheckUnadopted refuses the first start of a host whose data a standalone server has protected for a storage that c
+// lacks. Another host may lead first, and would know nothing of that storage.
+func (privateAPI) CheckUnadopted(c *Config) error {
+	if c.WasAdopted() == nil {
+		return nil
+	}
+	for name, m := range mirrors(c.Storages) {
+		for _, b := range m.here(c.Cluster.Self).readBesideData() {
+			var referrers map[string]json.RawMessage
+			if b.isEmpty || !b.copied.Standalone || json.Unmarshal(b.copied.Notes[mirrorstate.Referrers], &referrers) != nil {
+				continue
+			}
+			for _, other := range slices.Sorted(maps.Keys(referrers)) {
+				if indexOf(c.Storages, other) < 0 {
+					return fmt.Errorf("mirror %s: a standalone server has kept objects in %s for storage %s, which is not configured; "+
+						"set state-dir to the directory that server used, and start once with -adopt; or configure that storage; only if it is gone for good, run: rm %s",
+						name, plaintext.Line(b.path), plaintext.Line(other), plaintext.Typed(absolute(b.path+copySuffix)))
+				}
+			}
+		}
+	}
+	return nil
 }

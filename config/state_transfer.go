@@ -30,6 +30,8 @@ type dataState struct {
 	Marks raidstorage.Marks `json:"marks"`
 	Notes notes             `json:"notes,omitempty"`
 	Time  time.Time         `json:"time"` // of a copy
+	// Standalone means that a standalone server has written the copy, so no cluster is known to have its referrers.
+	Standalone bool `json:"standalone,omitempty"`
 }
 
 // notes holds the text of notes, by name.

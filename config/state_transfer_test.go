@@ -370,3 +370,16 @@ func TestAStandbyThatBecomesASingleServerHasTheReferrers(t *testing.T) {
 	c.leaveCluster()
 	c.serveSingle(c.keepsObject)
 }
+
+// Another host may lead first, and has no copy.
+func TestAHostDoesNotStartWithReferrersThatTheClusterLacks(t *testing.T) {
+	c := newConversion(t, asMirror)
+	check := opening.Private[*config.Opened]().CheckUnadopted
+	c.must(os.Rename(c.state, c.state+".single"))
+	if err := check(c.host); err == nil || !strings.Contains(err.Error(), "for storage other, which is not configured") {
+		t.Errorf("without -adopt: %v", err)
+	}
+	c.must(os.Rename(c.state+".single", c.state))
+	c.must(adopt(t, c.host, c.etcd))
+	c.must(check(c.host))
+}
