@@ -20,6 +20,7 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
 	"github.com/zeoraid/raidstorage/filestorage/internal/commitqueue"
 	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
+	"github.com/zeoraid/raidstorage/filestorage/internal/indexsaver"
 	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
 	"github.com/zeoraid/raidstorage/filestorage/internal/vfs"
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
@@ -146,6 +147,11 @@ func (w *byteWriter) begin(python2 bool) (err error) {
 		}
 		s.python2.Store(python2)
 		s.f.AdoptMagic()
+	}
+	if s.saver.Saved() == 0 { // the index of a deleted file would match the copy, and lead Open past a 'c'
+		if err := vfs.RemoveIfExists(s.data.FS, s.path+indexsaver.Suffix); err != nil {
+			return s.ioError("copy", err)
+		}
 	}
 	w.isFirstFill = s.f.Coverage().Uncompared
 	s.trySaveSums() // the journal continues them

@@ -150,9 +150,11 @@ func (d *journalDisk) Create(path string) (filestorage.File, error) {
 }
 
 // killedCopy returns the file of a copy that was killed before it decided its last run.
-func (b *byteSource) killedCopy() string {
+func (b *byteSource) killedCopy() string { return b.killedCopyIn(b.TempDir()) }
+
+func (b *byteSource) killedCopyIn(dir string) string {
 	var images []string
-	dir, disk := b.TempDir(), &syncWatcher{before: func() {}}
+	disk := &syncWatcher{before: func() {}}
 	s := b.open(dir, filestorage.Sync, func(f filestorage.File) filestorage.File { disk.File = f; return disk })
 	disk.before = func() {
 		image := b.TempDir()
@@ -178,6 +180,17 @@ func TestByteCopyIsInspectedUpToItsFence(t *testing.T) {
 			t.Errorf("Recover: %+v, %+v, %v", report, found, err)
 		}
 	}
+}
+
+// The index of a deleted file matches the same bytes when they are copied again, even before they are committed.
+func TestByteCopyResumesBesideTheIndexOfADeletedFile(t *testing.T) {
+	t.Parallel()
+	b := newByteSource(t, filestorage.Sync, 10, 20, 30)
+	b.must(b.s.Close())
+	dir := t.TempDir()
+	write(t, filepath.Join(dir, "Data.fs.index"), read(t, b.s.Name()+".index"))
+	b.s = b.open(filepath.Dir(b.s.Name()), filestorage.Sync, nil)
+	b.resume(filepath.Dir(b.killedCopyIn(dir)))
 }
 
 func TestByteCopyJournalEndsWithAPostponedTruncation(t *testing.T) {
