@@ -79,7 +79,7 @@ func (privateAPI) Retire(ctx context.Context, t *Tenure, mirror string) (bool, e
 		return false, fmt.Errorf("retire the state of mirror %s: %w", mirror, t.Notice(err))
 	}
 	t.mu.Lock()
-	t.loaded[mirror] = 0 // the heartbeat tells the other hosts, unless they have seen the record in this term
+	t.loaded[mirror] = 0 // heartbeats announce this epoch; a host that has seen the record in this term keeps its own
 	delete(t.sent, mirror)
 	t.r.history.resetEpoch(mirror, t.number)
 	t.mu.Unlock()

@@ -5,7 +5,7 @@
 //
 //	                                      OfRecord    OfData       OfFiles     OfStandalone   OfDirectory
 //	serve -adopt                          moved       moved        moved       set aside      stays
-//	first start with existing data:       made anew   inherited    made anew   made anew      made anew
+//	first start with existing data:       recreated   inherited    recreated   recreated      recreated
 //	  a cluster becomes a single server,
 //	  renames a mirror, or has lost etcd
 //	zeoraid forget, in a cluster          retired     retired      retired     -              stays
