@@ -32,15 +32,20 @@ func TestScrubLeavesThePageCacheAsItIs(t *testing.T) {
 	m, err := raidstorage.Open(ctx, cfg)
 	check(t, err)
 	defer m.Close()
-	for i := range 40 {
-		oids, err := m.NewOIDs(ctx, 2)
-		check(t, err)
-		_, err = storage.Update(ctx, m, storage.Meta{}, func(txn storage.Txn) error {
-			blob := strings.NewReader(strings.Repeat("b", []int{1000, 100_000, 1_500_000}[i%3]))
-			return errors.Join(txn.Store(ctx, oids[0], 0, make([]byte, 500_000)), storage.StoreBlob(ctx, txn, oids[1], 0, []byte("blob"), blob))
+	oids, err := m.NewOIDs(ctx, 2)
+	check(t, err)
+	var serial storage.TID
+	commit := func(recordSize, blobSize int) {
+		serial, err = storage.Update(ctx, m, storage.Meta{}, func(txn storage.Txn) error {
+			blob := strings.NewReader(strings.Repeat("b", blobSize))
+			return errors.Join(txn.Store(ctx, oids[0], serial, make([]byte, recordSize)), storage.StoreBlob(ctx, txn, oids[1], serial, []byte("blob"), blob))
 		})
 		check(t, err)
 	}
+	for i := range 40 {
+		commit(500_000, []int{1000, 100_000, 1_500_000}[i%3])
+	}
+	commit(100, 100) // the periodic sample of blobs loads current records through the cache, so these are small
 	files := func(name string) []string {
 		blobs, err := filepath.Glob(filepath.Join(disk.Dir, name, "blobs") + strings.Repeat("/0x*", 9))
 		check(t, err)
@@ -64,7 +69,7 @@ func TestScrubLeavesThePageCacheAsItIs(t *testing.T) {
 	testutil.Eventually(t, time.Minute, 10*time.Millisecond, "a whole scrub", func() bool { return m.Status().Scrub.Runs >= runs+2 })
 	after := pages()
 	t.Logf("cached pages: %v before, %v after", before, after)
-	const tail = 64 // the health check reads the last transaction's header and trailer
+	const tail = 64 // the health check and the sample of blobs read the last transaction
 	if !maps.EqualFunc(before, after, func(before, after uint64) bool { return before <= after && after <= before+tail }) {
 		t.Error("the scrub has changed the page cache")
 	}
