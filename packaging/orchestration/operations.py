@@ -212,6 +212,8 @@ def resize(release: Release, fault: str) -> None:
     reload = block("-- zeoraid reload", {VICTIM: SURVIVOR})
 
     def lower_replicas() -> None:
+        # A slow switchover leaves pods unready, and the policies protect only ready ones.
+        retry(lambda: require(all(is_ready(release.pods()[name]) for name in HOSTS[3:size]), "the surplus pods are not ready"))
         refusals = release.refusals()
         follow("--set replicas=3")
         retry(lambda: require(release.refusals() > refusals, "the surplus pods are not protected"))
