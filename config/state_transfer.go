@@ -18,7 +18,6 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
-	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/disk/portablefs"
 	"github.com/zeoraid/raidstorage/internal/format/statefile"
 	"github.com/zeoraid/raidstorage/internal/mirror/mirrorstate"
@@ -171,40 +170,15 @@ func (m *Mirror) setAside(paths ...string) error {
 	return portablefs.SyncDir(m.StateDir)
 }
 
-// finishAdoption moves the referrers that are still in the state directory of a host. Versions up to 0.7 have left all notes
-// there. It fails only if the store does, because the next term of this host tries again.
-func (m *Mirror) finishAdoption(ctx context.Context, to raidstorage.Register, removed []string, logger *slog.Logger) error {
-	type found struct {
-		files []string
-		notes notes
-	}
-	disk := diskguard.New(m.StateDir)
-	left, err := diskguard.Call(ctx, disk, diskTimeout, func() (f found, err error) {
-		if f.files = m.standaloneFiles(); f.files == nil || hasRecord(m.StateDir) {
-			return found{}, nil
-		}
-		f.notes, err = m.readNoteFiles(logger)
-		return f, err
-	}, nil)
-	if left.files != nil && err == nil {
-		// The cluster has served the removed mirrors, so it knows better whether they refer to this one.
-		if err := left.notes.referrers().addTo(ctx, to, removed); err != nil {
-			return err
-		}
-		err = disk.Do(ctx, diskTimeout, func() error { return m.setAside(left.files...) })
-	}
-	if err != nil {
-		logger.Warn("cannot move the notes of the standalone server to the cluster", "err", err)
-	}
-	return nil
-}
-
 // inheritInTerm completes the state of a mirror that the leader is about to open.
 func (c *Config) inheritInTerm(ctx context.Context, term Term, name string, m *Mirror, logger *slog.Logger) error {
 	ctx, cancel := context.WithTimeout(ctx, defaultCallTimeout)
 	defer cancel()
 	store, removed := term.Register(name), c.removedMirrors(term)
-	if err := m.finishAdoption(ctx, store, removed, logger); err != nil {
+	err := m.finishAdoption(ctx, logger, func(referrers json.RawMessage) error {
+		return notes{mirrorstate.Referrers: referrers}.addTo(ctx, store, removed)
+	})
+	if err != nil {
 		return err
 	}
 	if record, err := store.Load(ctx); err != nil {

@@ -4,6 +4,7 @@ package main
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
@@ -15,6 +16,7 @@ import (
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/daemon"
 	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/format/statefile"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -88,6 +90,38 @@ func TestAServerThatWasAloneIsAdopted(t *testing.T) {
 	wantOne(t, s.ports["two zeo"], 1, tid)
 	s.start("one", adopt) // the flag stays in a unit file, with nothing left to adopt
 	s.awaitStatus("one", "2 of 2 backends in sync; led by two")
+}
+
+// Versions up to 0.7 have left the referrers in the state directory of the converted host, which may never lead again.
+func TestStandbyHandsOverTheReferrersOfAnEarlierConversion(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, 247)
+	leader, standby := s.startBoth()
+	address := s.ports[leader.name+" zeo"]
+	pairClient{client(t, address)}.set(t, 0, "root")
+	tid := commitOne(t, address, 77) // only the missing database refers to it
+	pairClient{client(t, address)}.set(t, 0, "later")
+	standby.stop()
+	note := filepath.Join(s.stateDir(standby.name), "referrers.json")
+	text, err := statefile.Encode(json.RawMessage(`{"other":{"held":1}}`))
+	must(t, err, os.WriteFile(note, text, 0o600))
+
+	standby = s.start(standby.name, nil)
+	awaitCondition(t, "the handover", func() bool { _, err := os.Stat(note + ".adopted"); return err == nil })
+	s.awaitStatus(leader.name, "2 of 2 backends in sync")
+	pack := func(status int, want string) {
+		pairClient{client(t, address)}.set(t, 0, "before a pack")
+		runExpecting(t, status, want, "pack", "-yes", "-admin", s.ports[leader.name+" admin"])
+	}
+	pack(exitClean, "storage other")
+	wantOne(t, address, 77, tid)
+
+	standby.stop()
+	leader.stop()
+	leader, _ = s.startBoth()
+	address = s.ports[leader.name+" zeo"]
+	pack(exitClean, "storage other")
+	wantOne(t, address, 77, tid)
 }
 
 // If the only up-to-date replica is lost with its host, no host leads until an operator accepts the

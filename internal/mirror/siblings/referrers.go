@@ -5,6 +5,7 @@ package siblings
 
 import (
 	"context"
+	"encoding/json"
 	"fmt"
 	"maps"
 	"slices"
@@ -211,6 +212,26 @@ func (s *Siblings) Forget(ctx context.Context, name string) error {
 		}
 		delete(all, name)
 		return nil
+	})
+	return err
+}
+
+// Inherit adds an entry from a note that was kept elsewhere, unless that storage is known, and returns once it is saved.
+// It does not affect a pack that has finished its search.
+func (s *Siblings) Inherit(ctx context.Context, name string, entry json.RawMessage) error {
+	var earlier referrer
+	if err := json.Unmarshal(entry, &earlier); err != nil {
+		return err
+	}
+	r, err := s.newRound(ctx)
+	if err != nil {
+		return err
+	}
+	_, err = r.withMemory(ctx, r.own, func(all map[string]referrer) error {
+		if _, isKnown := all[name]; !isKnown {
+			all[name] = earlier
+		}
+		return r.own.writeNote(ctx, referrersNote, all) // withMemory would tolerate a failure
 	})
 	return err
 }

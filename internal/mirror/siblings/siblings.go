@@ -141,7 +141,8 @@ func (s *Siblings) Configure(o Options) { s.options.Store(&o) }
 // Sites is like [Set.Sites].
 func (s *Siblings) Sites() *sites.Map { return s.set.Sites() }
 
-// Any reports whether a pack may have to consider other storages. Once false, it stays so. s may be nil.
+// Any reports whether a pack may have to consider other storages. Once false, it stays so until [Siblings.Inherit].
+// s may be nil.
 func (s *Siblings) Any() bool { return s != nil && !s.alone.Load() }
 
 // SkipUnreadable sets whether searches assume that the unreadable records of siblings refer to nothing.

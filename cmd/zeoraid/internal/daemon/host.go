@@ -166,6 +166,7 @@ func (h *host) serve(ctx context.Context, port *cluster.Port, portListener, admi
 	tasks.Go(func() { h.runHostChecks(background) })
 	tasks.Go(func() { h.probeDisks(background) })
 	tasks.Go(func() { h.copyReferrers(background) })
+	tasks.Go(func() { h.handOverReferrers(background) })
 	tasks.Go(func() { poll(background, configPollInterval, h.followLeaderConfig) })
 	tasks.Go(func() { poll(background, configPollInterval, h.checkFile) })
 	tasks.Go(func() { h.systemd.feedWatchdog(background, h.checkLocks) })

@@ -59,12 +59,15 @@ const (
 	askGateway  = "gateway"  // the same, if the receiver leads; a member then gets its ZEO server
 	askAdmin    = "admin"    // the same in any role; a member then gets the admin API
 	askBackends = "backends" // which backends of the receiver are broken?
+	askReferrer = "referrer" // will the receiver, if it leads, remember this referrer of a member?
 )
 
 type question struct {
 	Kind string  `json:"kind"`
 	From process `json:"from"`
 	Bid  *bid    `json:"bid,omitempty"`
+	// Referrer belongs to askReferrer.
+	Referrer *referrer `json:"referrer,omitempty"`
 }
 
 // standing is what one host knows about a process that claims to be another.
@@ -92,6 +95,8 @@ type answer struct {
 	Committed bool `json:"committed,omitempty"`
 	// Broken answers askBackends.
 	Broken []string `json:"broken,omitempty"`
+	// Stored answers askReferrer.
+	Stored bool `json:"stored,omitempty"`
 }
 
 // peers asks and answers the questions of a host.
@@ -112,12 +117,16 @@ func newPeers(h *host, self config.Host) *peers {
 
 // open asks the host at address, and returns the open connection too. The error is
 // [errors.ErrUnsupported] if the host runs an older version.
-func (p *peers) open(ctx context.Context, address, kind string) (a answer, nc net.Conn, err error) {
+func (p *peers) open(ctx context.Context, address string, q question) (a answer, nc net.Conn, err error) {
 	secure, err := p.tls()
 	if err != nil {
 		return a, nil, err
 	}
-	line, _ := json.Marshal(question{kind, p.self, p.h.ownBid()}) // it has only plain values
+	q.From, q.Bid = p.self, p.h.ownBid()
+	line, err := json.Marshal(q)
+	if err != nil {
+		return a, nil, err
+	}
 	text, nc, err := cluster.Ask(hostaddr.With(ctx, &p.h.addresses), address, secure, string(line))
 	if err != nil {
 		return a, nil, err
@@ -132,7 +141,7 @@ func (p *peers) open(ctx context.Context, address, kind string) (a answer, nc ne
 
 // ask is like open, and closes the connection.
 func (p *peers) ask(ctx context.Context, address, kind string) (answer, error) {
-	a, nc, err := p.open(ctx, address, kind)
+	a, nc, err := p.open(ctx, address, question{Kind: kind})
 	if err == nil {
 		_ = nc.Close() // the answer is complete
 	}
@@ -177,8 +186,12 @@ func (p *peers) answer(ctx context.Context, line string) (string, func(net.Conn)
 	a, serve := answer{From: p.self, Bid: p.h.ownBid()}, p.h.gateway.Peers()
 	a.Leads = serve != nil
 	a.Admin = q.Kind == askAdmin
-	if q.Kind == askStanding || q.Kind == askGateway && a.Leads || a.Admin && p.takesAdminRequests() {
+	isForLeader := q.Kind == askGateway || q.Kind == askReferrer
+	if q.Kind == askStanding || isForLeader && a.Leads || a.Admin && p.takesAdminRequests() {
 		p.judge(ctx, q.From, &a)
+	}
+	if q.Kind == askReferrer && q.Referrer != nil && a.Standing == standingMember {
+		a.Stored = p.h.inheritReferrer(ctx, *q.Referrer)
 	}
 	if q.Kind == askBackends {
 		a.Broken = p.h.checkExports(ctx)
@@ -292,7 +305,7 @@ func (p *peers) dialLeader(ctx context.Context, _, address string) (net.Conn, er
 	st, hosts := p.h.runner.Status(), hostAddresses(p.h.ownCluster())
 	older := st.Err == "" && slices.ContainsFunc(st.Hosts, func(v cluster.Host) bool { return v.Run == "" && hosts[v.Name] == address })
 	if !older {
-		a, nc, err := p.open(ctx, address, askGateway)
+		a, nc, err := p.open(ctx, address, question{Kind: askGateway})
 		switch {
 		case err == nil && !a.Leads:
 			return nil, errors.Join(errors.New("the host is not the leader"), nc.Close())
@@ -329,7 +342,7 @@ func (p *peers) dialAdmin(ctx context.Context, leader cluster.Leader) (net.Conn,
 	case address == "":
 		return nil, errors.New("this host's configuration does not list the leader")
 	}
-	a, nc, err := p.open(ctx, address, askAdmin)
+	a, nc, err := p.open(ctx, address, question{Kind: askAdmin})
 	switch {
 	case err != nil:
 		return nil, err
