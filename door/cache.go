@@ -26,7 +26,7 @@ const (
 	// standbyDelay is how long the proxy looks for the leader before it relays to a standby, and the
 	// delay between further searches.
 	standbyDelay = 2 * time.Second
-	// readOnlyDelay is how long it looks before it relays to a read-only server, so that a writable standby comes first.
+	// readOnlyDelay is how long it looks before it uses a read-only server, so that a writable standby comes first.
 	readOnlyDelay = standbyDelay + 2*retryInterval
 	// clientMemory limits the memory for messages and transactions in transit.
 	clientMemory = 256 << 20
@@ -41,7 +41,7 @@ var (
 
 var errReadOnly = errors.New("the server is read-only")
 
-// These end the relaying to a makeshift candidate.
+// These end the use of a makeshift candidate.
 var (
 	errLeaderFound   = errors.New("the leader is reachable")
 	errWritableFound = errors.New("a writable server is reachable")
@@ -52,10 +52,10 @@ type candidate struct {
 	server   string
 	settings *gatewayproto.Settings // nil unless it accepts a gateway
 	refusal  error                  // why it does not, if the proxy has a cache
-	readOnly bool                   // the proxy would relay to it, and another server might accept writers
+	readOnly bool                   // another server might accept writers
 }
 
-// drawback returns why the proxy relays to the server only until it finds a better one, and for how long
+// drawback returns why the proxy uses the server only until it finds a better one, and for how long
 // it looks for that first. It returns nil unless the server is such a makeshift.
 func (c candidate) drawback() (time.Duration, error) {
 	switch {
@@ -67,10 +67,10 @@ func (c candidate) drawback() (time.Duration, error) {
 	return 0, nil
 }
 
-// assess is like examine, but also finds out whether a server that the proxy would relay to is read-only.
+// assess is like examine, but also finds out whether the server is read-only.
 func (d *proxy) assess(ctx context.Context, server string) (candidate, error) {
 	c, err := d.examine(ctx, server)
-	if err == nil && c.settings == nil && len(d.Servers) > 1 {
+	if err == nil && len(d.Servers) > 1 {
 		c.readOnly, err = d.refusesWriters(ctx, server)
 	}
 	return c, err
@@ -131,20 +131,28 @@ func (d *proxy) examineStorage(ctx context.Context, server, name string) (candid
 	return c, gatewayproto.Decode(reply, c.settings)
 }
 
-// runGateway serves the clients from a gateway until that has to disconnect them, or ctx is done.
-func (d *proxy) runGateway(ctx context.Context, settings gatewayproto.Settings) {
+// runGateway serves the clients from a gateway until that has to disconnect them, or ctx is done. If c is read-only,
+// it also returns when it has found a writable server.
+func (d *proxy) runGateway(ctx context.Context, c candidate) {
 	cfg := gateway.Config{
 		Leaders: func() ([]string, error) { return d.Servers, nil },
 		Timeout: failoverTimeout,
 		ZEO:     zeoserver.Config{Logger: d.Logger, MaxConnections: d.MaxClients, MemoryBytes: clientMemory},
 		Client:  zeoclient.Options{Dial: d.dial, CacheBytes: d.CacheBytes, Label: d.Name},
 	}
-	err := gateway.RunProxy(ctx, cfg, settings, func(server *zeoserver.Server) {
-		if server == nil {
-			d.setLeader(nil)
-		} else {
-			d.setLeader(&leader{gateway: server})
-		}
+	if c.readOnly {
+		d.Logger.Warn("no server accepts writers; following a read-only one", "server", c.server)
+	} else if len(d.Servers) > 1 {
+		cfg.CheckReadOnly = d.checkWritable
+	}
+	err := d.untilBetter(ctx, c, func(ctx context.Context) error {
+		return gateway.RunProxy(ctx, cfg, *c.settings, func(server *zeoserver.Server) {
+			if server == nil {
+				d.setLeader(nil)
+			} else {
+				d.setLeader(&leader{gateway: server})
+			}
+		})
 	})
 	if ctx.Err() == nil {
 		d.Logger.Warn("dropped the cache and disconnected the clients", "reason", err)
@@ -160,12 +168,13 @@ func (d *proxy) monitorCandidate(ctx context.Context, c candidate) error {
 	if c.readOnly {
 		d.Logger.Warn("no server accepts writers; relaying to a read-only one", "server", c.server)
 	}
+	return d.untilBetter(ctx, c, func(ctx context.Context) error { return d.monitor(ctx, c.server) })
+}
+
+// untilBetter calls use. If c is a makeshift, it cancels that call when it has found a better server, and returns why.
+func (d *proxy) untilBetter(ctx context.Context, c candidate, use func(context.Context) error) error {
 	if _, drawback := c.drawback(); drawback == nil {
-		return d.monitor(ctx, c.server)
-	}
-	examine := d.examine
-	if c.readOnly {
-		examine = d.assess
+		return use(ctx)
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	var searching sync.WaitGroup
@@ -176,16 +185,33 @@ func (d *proxy) monitorCandidate(ctx context.Context, c candidate) error {
 		}
 		searching.Go(func() {
 			for backoff.Sleep(ctx, standbyDelay) == nil {
-				switch found, err := examine(ctx, server); {
-				case err != nil:
-				case found.settings != nil:
-					cancel(fmt.Errorf("%w at %s", errLeaderFound, server))
-				case c.readOnly && !found.readOnly:
-					cancel(fmt.Errorf("%w at %s", errWritableFound, server))
+				if advantage := d.advantage(ctx, server, c); advantage != nil {
+					cancel(fmt.Errorf("%w at %s", advantage, server))
 				}
 			}
 		})
 	}
-	cancel(d.monitor(ctx, c.server))
+	cancel(use(ctx))
 	return context.Cause(ctx)
+}
+
+// advantage returns why server is better than the makeshift c, or nil. Writers count for more than the cache.
+func (d *proxy) advantage(ctx context.Context, server string, c candidate) error {
+	found, err := d.examine(ctx, server)
+	addsCache := found.settings != nil && c.settings == nil
+	if err != nil || !addsCache && !c.readOnly {
+		return nil
+	}
+	if len(d.Servers) > 1 {
+		if found.readOnly, err = d.refusesWriters(ctx, server); err != nil {
+			return nil
+		}
+	}
+	switch {
+	case addsCache && (c.readOnly || !found.readOnly):
+		return errLeaderFound
+	case c.readOnly && !found.readOnly:
+		return errWritableFound
+	}
+	return nil
 }

@@ -169,7 +169,9 @@ func (w *fakeNetwork) open(o Options) (stop func(), stopped <-chan struct{}) {
 
 func (w *fakeNetwork) openAt(address string, o Options) (stop func(), stopped <-chan struct{}) {
 	l := w.listen(address)
-	o.dial = w.dial
+	if o.dial == nil {
+		o.dial = w.dial
+	}
 	o.Logger = slog.New(slog.NewTextHandler(w.t.Output(), &slog.HandlerOptions{Level: slog.LevelDebug}))
 	ctx, cancel := context.WithCancel(context.Background())
 	served := make(chan struct{})

@@ -43,7 +43,7 @@ func (d *proxy) trackLeader(ctx context.Context) {
 			last = nil
 		}
 		if found.settings != nil {
-			d.runGateway(ctx, *found.settings)
+			d.runGateway(ctx, found)
 			continue
 		}
 		if last == nil {

@@ -1,6 +1,6 @@
 package door
 
-// The proxy relays all clients to one server, and does not know which of them will write. It therefore prefers a
+// The proxy takes all clients to one server, and does not know which of them will write. It therefore prefers a
 // server that accepts writers, as ZEO's client does.
 
 import (
@@ -50,6 +50,15 @@ func (d *proxy) refusesWriters(ctx context.Context, server string) (bool, error)
 		return true, nil
 	}
 	return false, err
+}
+
+// checkWritable returns an error if a server is read-only or silent.
+func (d *proxy) checkWritable(ctx context.Context, server string) error {
+	readOnly, err := d.refusesWriters(ctx, server)
+	if readOnly {
+		return errReadOnly
+	}
+	return err
 }
 
 // onlySilence returns err if it is a timeout, and otherwise nil.

@@ -1,6 +1,8 @@
 package door
 
 import (
+	"context"
+	"net"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -22,21 +24,28 @@ func (w *fakeNetwork) connect(readOnly bool) *zeoclient.Storage {
 	return c
 }
 
+// withBothProxies runs a test without a cache, and with one.
+func withBothProxies(t *testing.T, test func(w *fakeNetwork, cacheBytes int64)) {
+	for name, cacheBytes := range map[string]int64{"relaying": 0, "caching": 1 << 20} {
+		t.Run(name, func(t *testing.T) { bubble(t, func(w *fakeNetwork) { test(w, cacheBytes) }) })
+	}
+}
+
 func TestWritersReachAWritableServerThatAnswersAfterAReadOnlyOne(t *testing.T) {
-	bubble(t, func(w *fakeNetwork) {
+	withBothProxies(t, func(w *fakeNetwork, cacheBytes int64) {
 		w.serve("reports:1", zeoserver.Config{ReadOnly: true})
 		far, _ := w.serve("far:1", zeoserver.Config{})
 		far.sleep()
 		time.AfterFunc(time.Second, far.wake)
-		w.openAt("door:1", Options{Servers: []string{"reports:1", "far:1"}})
+		w.openAt("door:1", Options{Servers: []string{"reports:1", "far:1"}, CacheBytes: cacheBytes})
 		storagetest.Commit(w.t, w.connect(false), map[storage.OID]string{1: "order"})
 	})
 }
 
 func TestAReadOnlyServerServesReadersUntilAWritableOneReturns(t *testing.T) {
-	bubble(t, func(w *fakeNetwork) {
+	withBothProxies(t, func(w *fakeNetwork, cacheBytes int64) {
 		w.serve("reports:1", zeoserver.Config{ReadOnly: true})
-		w.openAt("door:1", Options{Servers: []string{"reports:1", "main:1"}})
+		w.openAt("door:1", Options{Servers: []string{"reports:1", "main:1"}, CacheBytes: cacheBytes})
 		reader := w.connect(true)
 		time.Sleep(time.Minute)
 		synctest.Wait()
@@ -47,6 +56,22 @@ func TestAReadOnlyServerServesReadersUntilAWritableOneReturns(t *testing.T) {
 		w.serve("main:1", zeoserver.Config{})
 		time.Sleep(2 * standbyDelay)
 		synctest.Wait()
+		storagetest.Commit(w.t, w.connect(false), map[storage.OID]string{1: "order"})
+	})
+}
+
+// The gateway looks for the leader by itself, and takes the first that answers.
+func TestACachingProxyPassesOverAReadOnlyServerThatIsNearer(t *testing.T) {
+	bubble(t, func(w *fakeNetwork) {
+		w.serve("reports:1", zeoserver.Config{ReadOnly: true})
+		w.serve("main:1", zeoserver.Config{})
+		dial := func(ctx context.Context, network, address string) (net.Conn, error) {
+			if address == "main:1" {
+				time.Sleep(50 * time.Millisecond)
+			}
+			return w.dial(ctx, network, address)
+		}
+		w.openAt("door:1", Options{Servers: []string{"reports:1", "main:1"}, CacheBytes: 1 << 20, dial: dial})
 		storagetest.Commit(w.t, w.connect(false), map[storage.OID]string{1: "order"})
 	})
 }

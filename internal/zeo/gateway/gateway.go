@@ -51,6 +51,8 @@ type Config struct {
 	// must not block. An error means that the leader cannot be followed, and disconnects the clients.
 	// If Leaders is nil, the gateway serves only while it leads.
 	Leaders func() ([]string, error)
+	// CheckReadOnly, if not nil, is called for a leader that grants only read access. An error rejects that leader.
+	CheckReadOnly func(ctx context.Context, address string) error
 	// Client holds the settings of the connections to the leader, such as Dial, TLS and Label. The
 	// cache applies to the connection that carries loads and invalidations.
 	Client zeoclient.Options

@@ -72,6 +72,12 @@ func openLink(ctx context.Context, s *servedStorage, address string) (l *link, e
 		l.fail(err)
 		return nil, err
 	}
+	if check := s.service.g.cfg.CheckReadOnly; check != nil && l.feed.ReadOnly() {
+		if err := check(ctx, address); err != nil {
+			l.close(err)
+			return nil, err
+		}
+	}
 	return l, nil
 }
 
