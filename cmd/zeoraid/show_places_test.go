@@ -73,4 +73,9 @@ func TestShowRecognizesTheFilesOfRepozo(t *testing.T) {
 		writeText(t, dir+"/"+name, start+strings.Repeat("x", 100))
 		checkShow(t, exitUnknown, dir+"/"+name, "backup of repozo, not a Data.fs", "repozo -R -r "+dir)
 	}
+	const date = "2026-03-31-10-42-07"
+	for _, extension := range []string{".fsz", ".dat", ".index"} {
+		writeText(t, dir+"/"+date+extension, "\x1f\x8b\x08"+strings.Repeat("x", 100))
+		checkShow(t, exitUnknown, dir+"/"+date+extension, "backup of repozo", "repozo -R -r "+dir+" -D "+date)
+	}
 }

@@ -5,18 +5,32 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"strings"
+	"time"
 
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// explainBackupFile replaces err if it calls a file damaged that is merely compressed, or an increment of repozo.
+// repozoDate is the form in which repozo names its files.
+const repozoDate = "2006-01-02-15-04-05"
+
+// explainBackupFile replaces err if it calls a file damaged that is merely compressed, or part of a backup of repozo.
 func explainBackupFile(path string, err error) error {
 	if corrupt, ok := errors.AsType[*storage.CorruptError](err); !ok || corrupt.Offset != 0 {
 		return err
 	}
-	restore := "restore the backup to a new file, and use that: " + cmdline.Other("repozo", "-R", "-r", cmdline.Path(filepath.Dir(path)), "-o", "restored.fs")
-	switch extension := filepath.Ext(path); {
+	extension := filepath.Ext(path)
+	date := strings.TrimSuffix(filepath.Base(path), extension)
+	_, notDate := time.Parse(repozoDate, date)
+	args := []string{"-R", "-r", cmdline.Path(filepath.Dir(path))}
+	if notDate == nil { // otherwise repozo restores the latest backup
+		args = append(args, "-D", date)
+	}
+	restore := "restore the backup to a new file, and use that: " + cmdline.Other("repozo", append(args, "-o", "restored.fs")...)
+	switch {
+	case notDate == nil && (extension == ".dat" || extension == ".index"):
+		return Refuse(restore, "%s describes a backup of repozo, and is not a Data.fs", path)
 	case extension == ".deltafs" || extension == ".deltafsz":
 		return Refuse(restore, "%s is an incremental backup of repozo, not a Data.fs", path)
 	case !isGzip(path):
