@@ -316,7 +316,9 @@ func (m *Mirror) UndoLog(ctx context.Context, skip, limit int, match func(TxnInf
 	v := m.view.Load()
 	return read(ctx, m, v, guard.OpUndoLog, func(_ *session, st *guard.Storage) ([]TxnInfo, error) {
 		return st.UndoLog(ctx, skip, limit, func(i TxnInfo) bool {
-			return i.TID <= v.last && i.TID > m.membership().PackHorizon && (match == nil || match(i))
+			// runzeo hides the tid behind an extension key "id". Without that entry, a caller would undo the next one.
+			isListed := i.TID == 0 || i.TID <= v.last && i.TID > m.membership().PackHorizon
+			return isListed && (match == nil || match(i))
 		})
 	})
 }

@@ -2,6 +2,7 @@ package zeoclient
 
 import (
 	"context"
+	"math"
 	"slices"
 
 	"github.com/zeoraid/raidstorage/internal/format/checksum"
@@ -201,7 +202,7 @@ func bytesOrText(v zeowire.Value) ([]byte, bool) {
 
 // decodeTxnInfo decodes an entry of an undo log or a history. The tid is under tidKey, and unknown
 // keys form the extension. In the undo log of Python's FileStorage an extension can overwrite a
-// known key, so values of the wrong type are ignored.
+// known key. A value that cannot be the transaction's own therefore returns to the extension.
 func (c *conn) decodeTxnInfo(v zeowire.Value, tidKey string, tid func(zeowire.Value) (storage.TID, bool)) (storage.TxnInfo, error) {
 	var t storage.TxnInfo
 	pairs, ok := v.Pairs()
@@ -230,8 +231,39 @@ func (c *conn) decodeTxnInfo(v zeowire.Value, tidKey string, tid func(zeowire.Va
 	if !found {
 		return t, violation("entry has no tid")
 	}
+	if tidKey == "id" && !c.info.exactUndoLog {
+		rest = append(rest, overwrittenFields(v, &t)...)
+	}
 	t.Status = storage.StatusNormal
 	var err error
 	t.Extension, err = c.storedExtension(zeowire.Dict(rest...))
 	return t, err
+}
+
+// overwrittenFields returns the fields of an undo log entry that are evidently keys of its extension. If the id is
+// among them, it clears the tid of t.
+func overwrittenFields(entry zeowire.Value, t *storage.TxnInfo) (foreign []zeowire.Pair) {
+	check := func(key string, isOwn func(zeowire.Value) bool) {
+		if v, ok := entry.Get(key); ok && !isOwn(v) {
+			foreign = append(foreign, zeowire.Entry(key, v))
+		}
+	}
+	isBytes := func(v zeowire.Value) bool { _, ok := v.Bytes(); return ok }
+	hasTimeOfTID := func(v zeowire.Value) bool {
+		seconds, ok := v.Float()
+		return ok && math.Abs(seconds-float64(t.TID.Time().UnixMicro())/1e6) < 1e-3
+	}
+	when, _ := entry.Get("time")
+	check("id", func(v zeowire.Value) bool {
+		isOwn := t.TID != 0 && (isBytes(v) || hasTimeOfTID(when))
+		if !isOwn {
+			t.TID = 0
+		}
+		return isOwn
+	})
+	check("time", hasTimeOfTID)
+	check("size", func(v zeowire.Value) bool { return v.Kind() == zeowire.KindInt })
+	check("user_name", isBytes)
+	check("description", isBytes)
+	return foreign
 }
