@@ -413,6 +413,25 @@ func (m *Mirror) refuseBlindCollection(opts PackOptions, sessions ...*session) e
 		`could remove objects that are in use; run "zeoraid verify -repair"`}
 }
 
+// refuseSpanningUndo returns an error if a transaction up to cut has undone one before the pack time. Python keeps
+// what such an undo has brought back only by its back pointers, and a copy to a ZEO server omits the old ones.
+func (m *Mirror) refuseSpanningUndo(ctx context.Context, opts PackOptions, cut TID) error {
+	if !opts.GC || opts.Through == 0 {
+		return nil
+	}
+	sessions := m.view.Load().sessions
+	if len(sessions) == 0 {
+		return &UnavailableError{Need: 1}
+	}
+	source := sessions[max(0, slices.IndexFunc(sessions, native))]
+	undo, err := compare.FirstSpanningUndo(ctx, source.storage, opts.Through, cut)
+	if undo == 0 {
+		return err
+	}
+	return &InvalidError{Op: "pack", Reason: fmt.Sprintf("packing could remove objects that transaction %v has brought back; "+
+		"a pack to a later time includes this backend again", undo)}
+}
+
 // checkKnownDamage returns an error unless s has the transactions intact that are damaged anywhere. It
 // precedes a search for garbage, because a host with an older version ignores the damage mark.
 func (s *session) checkKnownDamage(ctx context.Context) error {

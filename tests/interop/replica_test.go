@@ -39,6 +39,22 @@ func TestARunzeoReplicaCanBePackedBetweenTheUndoAndTheRedoOfAnUpload(t *testing.
 	pythonOutput(ctx, t, "replica.py", "redo", t.TempDir(), server.zeo, async.address)
 }
 
+func TestAPackOfTheMirrorLeavesARunzeoReplicaWhatALateUndoHasBroughtBack(t *testing.T) {
+	t.Parallel()
+	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
+	defer cancel()
+	server, async := serveWithRunzeo(ctx, t, "async", fmt.Sprintf("<filestorage file>\n path %s/Data.fs\n blob-dir %[1]s/blobs\n</filestorage>\n", t.TempDir()))
+	pythonOutput(ctx, t, "replica.py", "late", t.TempDir(), server.zeo, async.address)
+}
+
+func TestUndoLogOfARunzeoBackendKeepsKeysThatAreNamedLikeItsFields(t *testing.T) {
+	t.Parallel()
+	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
+	defer cancel()
+	server, backend := serveWithRunzeo(ctx, t, "full", "")
+	pythonOutput(ctx, t, "replica.py", "keys", t.TempDir(), server.zeo, backend.address)
+}
+
 func TestRunzeoBackendKeepsBothRecordsOfADoubleUndo(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
