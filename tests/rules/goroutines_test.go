@@ -130,7 +130,7 @@ func starters() []string {
 		"cmd/zeoraid/internal/member/network.go newResolver",                // ends with the query
 		"cmd/zeoraid/internal/member/raft_leader.go nearestVoter",           // waits itself
 		"etcd/health.go check",                                              // waits itself
-		"door/cache.go monitorCandidate",                                    // waits itself
+		"door/cache.go untilBetter",                                         // waits itself
 		"door/door.go Serve",                                                // waits itself
 		"door/door.go accept",                                               // Serve waits
 		"door/leader.go trackLeader",                                        // waits itself
