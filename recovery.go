@@ -370,6 +370,9 @@ func (j *joiner) join(ctx context.Context, wasWritten bool) (joined bool, err er
 			return false, err
 		}
 	}
+	if err := j.probeCount(ctx); err != nil {
+		return false, err
+	}
 	j.inheritSums(ctx)
 	defer j.inheritSums(ctx) // for the last copy, once the slot is free
 	if err := m.checkStoreWritable(ctx); err != nil {
@@ -403,7 +406,7 @@ func (j *joiner) join(ctx context.Context, wasWritten bool) (joined bool, err er
 	if inTime, err := j.copyLast(ctx, last, free); err != nil || !inTime {
 		return false, err
 	}
-	if j.aligned == nil && !j.from.Empty {
+	if j.mustCount() {
 		same, err := j.sameCount(ctx)
 		if err != nil || !same {
 			j.uneven = true
@@ -456,6 +459,18 @@ func (j *joiner) copyLast(ctx context.Context, last TID, free func()) (inTime bo
 	inTime = timer.Stop()
 	j.late = j.late || !inTime
 	return inTime, err
+}
+
+// mustCount reports whether only the number of objects can show that the target differs from the sources.
+func (j *joiner) mustCount() bool { return j.aligned == nil && !j.from.Empty }
+
+// probeCount makes the target count its objects before commits have to wait for that, because it may hang again.
+func (j *joiner) probeCount(ctx context.Context) error {
+	if !j.mustCount() || !j.target.replica.HasTimedOut(guard.OpSize) {
+		return nil
+	}
+	_, _, err := j.target.storage.Size(ctx)
+	return err
 }
 
 // sameCount reports whether target and source hold the same number of objects, or cannot count

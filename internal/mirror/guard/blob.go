@@ -74,7 +74,10 @@ func (b *blob) Read(p []byte) (n int, err error) {
 	}
 	b.watchdog.Disarm()
 	switch {
-	case err == nil || isEnd(err):
+	case err == nil:
+		return n, nil
+	case isEnd(err):
+		b.s.r.history.succeeded(OpBlob)
 		return n, err
 	case b.closed.Load():
 		return n, fs.ErrClosed

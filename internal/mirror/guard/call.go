@@ -103,16 +103,15 @@ func await[T any](ctx context.Context, r *Replica, op Op, fn func(context.Contex
 
 // judge classifies the outcome of a read, applies its consequence, and returns its error. ctx is the caller's.
 func (s *Storage) judge(ctx context.Context, op Op, err error) error {
-	timedOut := &s.r.history.timedOut[op]
 	if !IsFailure(ctx, err) {
-		if err == nil && timedOut.Load() != nil {
-			timedOut.Store(nil)
+		if err == nil && op != OpBlob { // a blob can be found and opened, and its reads still hang
+			s.r.history.succeeded(op)
 		}
 		return err
 	}
 	hangs := IsTimeout(err)
 	if hangs {
-		timedOut.Store(&timeout{time.Now(), s.r})
+		s.r.history.timedOut[op].Store(&timeout{time.Now(), s.r})
 	}
 	// The blobs can be unreadable on every backend, which must not cost the quorum; see Storage.Blame. An iteration
 	// looks for them too, and needs no permission to read a log that is open.

@@ -19,6 +19,12 @@ type History struct {
 	hung     [ops]atomic.Pointer[request] // see Recheck
 }
 
+func (h *History) succeeded(op Op) {
+	if h.timedOut[op].Load() != nil {
+		h.timedOut[op].Store(nil)
+	}
+}
+
 type timeout struct {
 	at time.Time
 	r  *Replica
@@ -34,6 +40,9 @@ type request struct {
 
 // stallTimeouts is for how many read timeouts a backend is stalled.
 const stallTimeouts = 6
+
+// HasTimedOut reports whether a read of this kind has timed out, and none has succeeded since.
+func (r *Replica) HasTimedOut(op Op) bool { return r.history.timedOut[op].Load() != nil }
 
 // Stalled reports whether the latest read of this kind has timed out, and not long ago. A caller with a choice
 // asks another backend first. It is no reason not to ask at all.
