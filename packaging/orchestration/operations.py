@@ -178,10 +178,15 @@ def drain(release: Release, fault: str) -> None:
     with scenario(release, f"drain {fault}"):
         nodes = [release.node(name) for name in ([SURVIVOR] if fault else HOSTS[:3])]
         commands = " && ".join(f"{block('kubectl drain', {'NODE': node}).strip()} && kubectl uncordon {node}" for node in nodes)
+        restart = None if fault else Command(release.engine.work, block("kubectl rollout restart"), "restart")
+        if restart:  # nothing orders two stops in the same instant, as the manual says
+            retry(lambda: require(release.kubelet.stops, "the restart has stopped no host"))
         with impaired(release, fault):
-            command = Command(release.engine.work, commands if fault else f"({block('kubectl rollout restart')}) & {commands} && wait $!")
+            command = Command(release.engine.work, commands)
             command.await_output("disruption budget")
         command.finish()
+        if restart:
+            restart.finish()
         release.await_ready()
 
 

@@ -35,8 +35,8 @@ def follow(words: str, replacements: dict[str, str] | None = None) -> str:
 class Command:
     """A block of commands that runs in the background."""
 
-    def __init__(self, work: Path, text: str) -> None:
-        self.log = work / "command.log"
+    def __init__(self, work: Path, text: str, name: str = "command") -> None:
+        self.log = work / f"{name}.log"
         with open(self.log, "wb") as log:
             self.process = subprocess.Popen(["sh", "-c", text], cwd=PROJECT, stdout=log, stderr=log)
 
