@@ -612,9 +612,6 @@ func (p *scheduledPack) pack(ctx context.Context, m *Mirror, s *session) (done b
 			"referenced again after the pack time"}
 	case !exact: // it must not remove the last transaction
 		opts.Through, opts.Garbage = min(opts.Through, p.cut-min(p.cut, packMargin)), nil
-		if err := m.refuseSpanningUndo(ctx, opts, p.cut); err != nil {
-			return false, err
-		}
 	}
 	if opts.Through == 0 {
 		return true, nil

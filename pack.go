@@ -251,6 +251,7 @@ func attemptCut(ctx context.Context, plan *packPlan, agreement *packAgreement) (
 		}
 	}
 	garbage := newGarbageSearch(plan, finders)
+	garbage.searchSpanningUndo(ctx)
 	if plan.canStage() {
 		return newPackStaging(garbage).run(ctx)
 	}

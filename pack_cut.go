@@ -110,7 +110,7 @@ func recordCut(ctx context.Context, g *garbageSearch) (*packCut, error) {
 	}
 	m.ledger.packHasCut = true
 	m.packing.Store(true)
-	c.scheduleOnFollowers(g.gcMayDiffer, olddata.IsRepeating(ctx))
+	c.scheduleOnFollowers(g.endangersFollowers(), olddata.IsRepeating(ctx))
 	c.rememberGarbage()
 	g.reportKept()
 	c.status.announce(func(pp *PackProgress) {

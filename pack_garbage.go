@@ -48,6 +48,7 @@ type garbageSearch struct {
 	asOf        TID              // the finder had read at least this far
 	others      *siblings.Search // of the other storages' references to them; nil if there is none
 	gcMayDiffer bool             // non-native backends may remove more
+	noUndoSpans bool             // see searchSpanningUndo
 }
 
 func newGarbageSearch(plan *packPlan, eligible []*session) *garbageSearch {
@@ -413,23 +414,24 @@ func (m *Mirror) refuseBlindCollection(opts PackOptions, sessions ...*session) e
 		`could remove objects that are in use; run "zeoraid verify -repair"`}
 }
 
-// refuseSpanningUndo returns an error if a transaction up to cut has undone one before the pack time. Python keeps
-// what such an undo has brought back only by its back pointers, and a copy to a ZEO server omits the old ones.
-func (m *Mirror) refuseSpanningUndo(ctx context.Context, opts PackOptions, cut TID) error {
-	if !opts.GC || opts.Through == 0 {
-		return nil
-	}
-	sessions := m.view.Load().sessions
-	if len(sessions) == 0 {
-		return &UnavailableError{Need: 1}
+// searchSpanningUndo looks for an undo after the pack time of a transaction before it. Python keeps what that has brought
+// back only by its back pointers, and the copy to a follower omits old ones. The search precedes the cut, because a
+// pack replaces such pointers with their data. After a failure, non-native followers are not packed.
+func (g *garbageSearch) searchSpanningUndo(ctx context.Context) {
+	sessions := g.view.sessions
+	if !g.req.GC || len(sessions) == 0 || !g.m.hasNonNativeFollower() {
+		return
 	}
 	source := sessions[max(0, slices.IndexFunc(sessions, native))]
-	undo, err := compare.FirstSpanningUndo(ctx, source.storage, opts.Through, cut)
-	if undo == 0 {
-		return err
-	}
-	return &InvalidError{Op: "pack", Reason: fmt.Sprintf("packing could remove objects that transaction %v has brought back; "+
-		"a pack to a later time includes this backend again", undo)}
+	undo, err := compare.FirstSpanningUndo(ctx, source.storage, g.through, g.view.last)
+	g.noUndoSpans = undo == 0 && err == nil
+}
+
+// endangersFollowers reports whether a non-native follower may remove objects that the others keep. The caller holds the
+// commit slot.
+func (g *garbageSearch) endangersFollowers() bool {
+	wasUndoneMeanwhile := TID(g.m.pipeline.repeated.Load()) > g.view.last
+	return g.gcMayDiffer || g.req.GC && (!g.noUndoSpans || wasUndoneMeanwhile)
 }
 
 // checkKnownDamage returns an error unless s has the transactions intact that are damaged anywhere. It
