@@ -31,8 +31,8 @@ class TimeLimits(Case):
         faulthandler.dump_traceback_later(2 * DEADLINE, exit=True)  # a held lock would also block the cleanup
         delays = random.Random(1)
         for _ in range(500):
-            signal.signal(signal.SIGALRM, raiser(TimeLimit()))
             try:
+                signal.signal(signal.SIGALRM, raiser(TimeLimit()))  # the previous alarm may arrive only now
                 signal.setitimer(signal.ITIMER_REAL, delays.uniform(0.0001, 0.0005))
                 while signal.getitimer(signal.ITIMER_REAL)[0]:  # a finalizer can discard the exception
                     action()
