@@ -419,11 +419,15 @@ func (m *Mirror) refuseBlindCollection(opts PackOptions, sessions ...*session) e
 // pack replaces such pointers with their data. After a failure, non-native followers are not packed.
 func (g *garbageSearch) searchSpanningUndo(ctx context.Context) {
 	sessions := g.view.sessions
-	if !g.req.GC || len(sessions) == 0 || !g.m.hasNonNativeFollower() {
+	mayBeNonNative := func(s snapshot) bool { return s.role.Actual == RoleAsync && (s.session == nil || nonNative(s.session)) }
+	if !g.req.GC || len(sessions) == 0 || !slices.ContainsFunc(g.m.snapshots(), mayBeNonNative) {
 		return
 	}
 	source := sessions[max(0, slices.IndexFunc(sessions, native))]
 	undo, err := compare.FirstSpanningUndo(ctx, source.storage, g.through, g.view.last)
+	if err != nil && ctx.Err() == nil {
+		g.m.cfg.Logger.Warn("cannot search the log for undos; asynchronous ZEO backends skip this pack", "backend", source.Name(), "err", err)
+	}
 	g.noUndoSpans = undo == 0 && err == nil
 }
 
