@@ -22,14 +22,15 @@ func explainBackupFile(path string, err error) error {
 	}
 	extension := filepath.Ext(path)
 	date := strings.TrimSuffix(filepath.Base(path), extension)
-	_, notDate := time.Parse(repozoDate, date)
+	_, dateErr := time.Parse(repozoDate, date)
+	isDated := dateErr == nil
 	args := []string{"-R", "-r", cmdline.Path(filepath.Dir(path))}
-	if notDate == nil { // otherwise repozo restores the latest backup
+	if isDated { // otherwise repozo restores the latest backup
 		args = append(args, "-D", date)
 	}
 	restore := "restore the backup to a new file, and use that: " + cmdline.Other("repozo", append(args, "-o", "restored.fs")...)
 	switch {
-	case notDate == nil && (extension == ".dat" || extension == ".index"):
+	case isDated && (extension == ".dat" || extension == ".index"):
 		return Refuse(restore, "%s describes a backup of repozo, and is not a Data.fs", path)
 	case extension == ".deltafs" || extension == ".deltafsz":
 		return Refuse(restore, "%s is an incremental backup of repozo, not a Data.fs", path)
