@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"runtime"
+	"runtime/debug"
 	"slices"
 	"strings"
 	"sync"
@@ -108,6 +109,7 @@ func rotPick[T any](r *rotRun, from ...T) T { return from[r.rng.IntN(len(from))]
 func (r *rotRun) run(t *testing.T) {
 	defer os.RemoveAll(r.dir)
 	dog := time.AfterFunc(4*propHistoryTimeout, func() { // each failing search for a block takes up to seconds
+		debug.SetTraceback("all")
 		panic(fmt.Sprintf("RAIDSTORAGE_SEED=%d hangs after\n%s", r.seed, strings.Join(propHead(r.soFar()), "\n")))
 	})
 	defer dog.Stop()
