@@ -69,9 +69,11 @@ func TestShowAndUsageNameThePlaceOfAnObject(t *testing.T) {
 func TestShowRecognizesTheFilesOfRepozo(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	for name, start := range map[string]string{"a.fsz": "\x1f\x8b\x08", "a.deltafsz": "\x1f\x8b\x08", "a.deltafs": "\x03\xd0"} {
+	writeText(t, dir+"/a.fsz", "\x1f\x8b\x08"+strings.Repeat("x", 100))
+	checkShow(t, exitUnknown, dir+"/a.fsz", "backup of repozo, not a Data.fs", "gzip -dc "+dir+"/a.fsz > restored.fs")
+	for name, start := range map[string]string{"a.deltafsz": "\x1f\x8b\x08", "a.deltafs": "\x03\xd0"} {
 		writeText(t, dir+"/"+name, start+strings.Repeat("x", 100))
-		checkShow(t, exitUnknown, dir+"/"+name, "backup of repozo, not a Data.fs", "repozo -R -r "+dir)
+		checkShow(t, exitUnknown, dir+"/"+name, "backup of repozo, not a Data.fs", "use that: repozo -R -r "+dir+" -D DATE")
 	}
 	const date = "2026-03-31-10-42-07"
 	for _, extension := range []string{".fsz", ".dat", ".index"} {

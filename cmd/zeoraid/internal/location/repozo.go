@@ -24,11 +24,14 @@ func explainBackupFile(path string, err error) error {
 	date := strings.TrimSuffix(filepath.Base(path), extension)
 	_, dateErr := time.Parse(repozoDate, date)
 	isDated := dateErr == nil
-	args := []string{"-R", "-r", cmdline.Path(filepath.Dir(path))}
-	if isDated { // otherwise repozo restores the latest backup
-		args = append(args, "-D", date)
+	if !isDated { // repozo ignores the file, and without a date it would restore the latest backup
+		date = "DATE"
 	}
-	restore := "restore the backup to a new file, and use that: " + cmdline.Other("repozo", append(args, "-o", "restored.fs")...)
+	restore := "restore the backup to a new file, and use that: " +
+		cmdline.Other("repozo", "-R", "-r", cmdline.Path(filepath.Dir(path)), "-D", date, "-o", "restored.fs")
+	if !isDated {
+		restore = "give the file its original name, DATE" + extension + ", then " + restore
+	}
 	switch {
 	case isDated && (extension == ".dat" || extension == ".index"):
 		return Refuse(restore, "%s describes a backup of repozo, and is not a Data.fs", path)
@@ -37,6 +40,9 @@ func explainBackupFile(path string, err error) error {
 	case !isGzip(path):
 		return err
 	case extension == ".fsz":
+		if !isDated { // a full backup needs no other file
+			restore = "decompress it to a new file, and use that: " + cmdline.Other("gzip", "-dc", cmdline.Path(path)) + " > restored.fs"
+		}
 		return Refuse(restore, "%s is a compressed backup of repozo, not a Data.fs", path)
 	}
 	return Refuse("decompress it first", "%s is a gzip file, not a Data.fs", path)
