@@ -61,7 +61,7 @@ func TestInitFromZEOConfiguration(t *testing.T) {
 	t.Chdir(t.TempDir())
 	runExpecting(t, exitClean, "0 errors, 0 warnings", "check", "-config", path)
 	s, _ := startServer(t, "serve", "-config", path)
-	(&site{t: t, ports: map[string]string{"it admin": s.admin}}).awaitStatus("it", "optimal")
+	awaitStatusAt(t, s.admin, "optimal")
 	runExpecting(t, exitClean, "", "disable", "first", "-admin", s.admin)
 	wantOne(t, s.zeo, 1, tid)
 	commitOne(t, s.zeo, 2)

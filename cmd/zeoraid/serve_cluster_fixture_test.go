@@ -6,29 +6,18 @@ import (
 	"strings"
 	"testing"
 	"time"
-
-	"github.com/zeoraid/raidstorage/cluster/clustertest"
 )
 
-// site is a cluster of the hosts one and two, each with a file, on this machine.
-type site struct {
-	t        *testing.T
-	dir      string
-	conf     string
-	election *clustertest.Seat
-	ports    map[string]string // by host and listener
-}
-
-// awaitStatus waits until a host's status contains text, and returns the exit status.
-func (s *site) awaitStatus(name, text string) int {
-	s.t.Helper()
-	ctx, cancel := context.WithTimeout(s.t.Context(), time.Minute)
+// awaitStatusAt waits until the status at an admin address contains text, and returns the exit status.
+func awaitStatusAt(t *testing.T, admin, text string) int {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	again := time.NewTicker(50 * time.Millisecond)
 	defer again.Stop()
 	var last string
 	for {
-		status, out, errors := runContext(ctx, "status", "-admin", s.ports[name+" admin"])
+		status, out, errors := runContext(ctx, "status", "-admin", admin)
 		if strings.Contains(out, text) {
 			return status
 		}
@@ -38,7 +27,7 @@ func (s *site) awaitStatus(name, text string) int {
 		select {
 		case <-again.C:
 		case <-ctx.Done():
-			s.t.Fatalf("the status of host %s lacks %q: %s", name, text, last)
+			t.Fatalf("the status at %s lacks %q: %s", admin, text, last)
 		}
 	}
 }

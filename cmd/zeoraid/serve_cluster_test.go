@@ -26,6 +26,20 @@ import (
 	"github.com/zeoraid/raidstorage/zeoclient"
 )
 
+// site is a cluster of the hosts one and two, each with a file, on this machine.
+type site struct {
+	t        *testing.T
+	dir      string
+	conf     string
+	election *clustertest.Seat
+	ports    map[string]string // by host and listener
+}
+
+func (s *site) awaitStatus(host, text string) int {
+	s.t.Helper()
+	return awaitStatusAt(s.t, s.ports[host+" admin"], text)
+}
+
 // newSite creates a site whose hosts use the address 127.44.0.n, if the system supports it. No
 // other process gets a port there by chance, so the ports stay free while a host is down.
 func newSite(t *testing.T, n int, moreHosts ...string) *site {

@@ -114,17 +114,6 @@ func (f *firstFill) start() {
 	letPass(time.Second) // less than the scrub's delay
 }
 
-// stallSecondRead makes the first reads of the second pass outlast start.
-func (f *firstFill) stallSecondRead() {
-	until := time.Now().Add(2 * time.Second)
-	f.onRead.Store(new(func(b []byte) error {
-		if f.hasLogged(messageRereading) && len(b) == 256<<10 {
-			<-time.After(time.Until(until))
-		}
-		return nil
-	}))
-}
-
 // misread changes text in the reads for which when is true.
 func (f *firstFill) misread(text string, when func() bool) {
 	f.onRead.Store(new(func(b []byte) error {

@@ -317,3 +317,14 @@ func TestVerificationAdoptsNothingThatItHasMisread(t *testing.T) {
 		})
 	}
 }
+
+// stallSecondRead makes the first reads of the second pass outlast start.
+func (f *firstFill) stallSecondRead() {
+	until := time.Now().Add(2 * time.Second)
+	f.onRead.Store(new(func(b []byte) error {
+		if f.hasLogged(messageRereading) && len(b) == 256<<10 {
+			<-time.After(time.Until(until))
+		}
+		return nil
+	}))
+}
