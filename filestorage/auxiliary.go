@@ -71,9 +71,9 @@ func (s *Storage) rewriteIndex(ctx context.Context, _ auxfile.Damage) error {
 }
 
 // keptFiles returns the set-aside blocks, the saved logs and the log before the last pack, as far as they fit into
-// keptBudget. A set-aside blob is the damaged file itself, so its bad sector would be reported for ever.
+// keptBudget. It omits their blobs: those were moved with their bad sectors, which would be reported for ever.
 func (s *Storage) keptFiles(ctx context.Context) (files []auxfile.File) {
-	roots := append(withSuffixes(s.path, `^\.damaged\d+$`), withSuffixes(s.path, `^\.tr\d+(\.note|\.blobs)?$`)...)
+	roots := append(withSuffixes(s.path, `^\.damaged\d+$`), withSuffixes(s.path, `^\.tr\d+(\.note)?$`)...)
 	left := int64(keptBudget)
 	for _, root := range append(roots, s.data.RealPath()+oldSuffix) {
 		_ = filepath.WalkDir(root, func(path string, e fs.DirEntry, err error) error { // it skips what it cannot list

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
 	"strings"
 	"sync"
 	"syscall"
@@ -13,6 +14,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
@@ -260,5 +262,24 @@ func TestKeepAllReportsFailedSumsAndChangesNothing(t *testing.T) {
 		d.wantUnchanged()
 		wantNoFaults(t, m)
 		wantSame(t, "warning", warnsOfDamage(m), true)
+	})
+}
+
+// A truncation moves the blobs to the saved log with their bad sectors, where nothing can repair them.
+func TestWarningOfABadBlobDoesNotOutlastAResync(t *testing.T) {
+	onCheckedFiles(t, 2, func(t *testing.T, d *disks) {
+		disk := d.withReadErrors()
+		m := d.fill()
+		d.addBlobs(1)
+		disk.add(t, d.blobOf(0, "contents of blob 0"), 0, syscall.EIO)
+		name := m.Status().Backends[0].Name
+		wantSame(t, "disable", m.Disable(t.Context(), name, "bad sector"), nil)
+		s, err := filestorage.Open(t.Context(), d.file(0), filestorage.Options{BlobDir: filepath.Join(d.dirs[0], "blobs")})
+		wantSame(t, "open", err, nil)
+		wantSame(t, "truncate", errors.Join(s.TruncateAfter(t.Context(), d.tids[0], m.Status().LastTID), s.Close()), nil)
+		wantSame(t, "recover", m.Recover(t.Context(), name), nil)
+		r := verify(t, m, raidstorage.VerifyOptions{Blobs: true})
+		wantSame(t, "repaired findings", r.Repaired, r.Findings)
+		wantSame(t, "warning", damageMessage(m), "")
 	})
 }
