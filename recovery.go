@@ -98,6 +98,7 @@ func (b *backend) recover(ctx context.Context, opts RecoverOptions, as joinMode,
 		return &InvalidError{Op: "recover", Reason: fmt.Sprintf("backend %s was disabled or removed during the operation", b.cfg.Name)}
 	}
 	defer cancel()
+	b.closeIfInterrupted(ctx)
 	s, err := b.openToFill(ctx, by)
 	if err != nil {
 		return err
@@ -136,6 +137,20 @@ func (b *backend) recover(ctx context.Context, opts RecoverOptions, as joinMode,
 		b.close()
 	}
 	return err
+}
+
+// closeIfInterrupted closes a remote storage that has lost a connection while it was out of service. Nothing checks it
+// during that time, so the first health check after the resync would report the loss, and fail b again.
+func (b *backend) closeIfInterrupted(ctx context.Context) {
+	snap := b.snapshot()
+	if !snap.connected() || snap.session.remote == nil || snap.session.serves() {
+		return
+	}
+	err := snap.session.replica.CheckHealth(ctx, snap.session.Timeouts().Check, func(error) {})
+	mayBeBusy := isTimeout(err) // the resync waits for that
+	if err != nil && ctx.Err() == nil && !mayBeBusy {
+		b.close()
+	}
 }
 
 // fillHistory is what one attempt to fill a successor passes on to the next.
