@@ -62,6 +62,17 @@ def _message(method: str, *args: object, one_way: bool = False) -> bytes:
     return _frame(pickle.dumps((0, one_way, method, args), 3))
 
 
+def _clear_tls_errors(sock: Any) -> None:
+    """Empties OpenSSL's error queue of this thread, if sock uses TLS.
+
+    Python can leave a failed system call there, and raise it again for the thread's other
+    connections (python/cpython#148594). Under gevent, those include the main connection.
+    """
+    if isinstance(sock, ssl.SSLSocket):
+        # Python has no function for this, but empties the queue when it creates a connection object.
+        ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER).wrap_bio(ssl.MemoryBIO(), ssl.MemoryBIO(), server_side=True)
+
+
 class _Channel:
     """A socket without a timeout. ChannelPool.tick ends a wait that lasts too long.
 
@@ -93,8 +104,12 @@ class _Channel:
 
     def call(self, request: bytes, limit: int) -> Any:
         self.silent, self.limit = 0, limit
-        self.sock.sendall(request)
-        body = self.receive()
+        try:
+            self.sock.sendall(request)
+            body = self.receive()
+        except ConnectionError:
+            _clear_tls_errors(self.sock)
+            raise
         # Without peek, which BytesIO lacks, the unpickler calls read for every opcode.
         reply = io.BufferedReader(io.BytesIO(body), min(len(body) + 1, 1 << 16))
         _, failed, name, result = _DataUnpickler(reply).load()
