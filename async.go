@@ -143,6 +143,7 @@ func (f *follower) compare(ctx context.Context, s *session, opts RecoverOptions)
 	}
 	f.session, f.last, f.sources = s, fork.Last, r.sources
 	b.becomeFollowing(f.last, f.countLag(ctx))
+	m.damage.recheckPlaces() // the start's recheck may have come too early for it
 	return nil
 }
 
