@@ -180,20 +180,26 @@ func (s *Store) newReader(ctx context.Context, f *summedFile) *checkedReader {
 
 // Verify checks and repairs a whole blob as a read would, for a caller that passes on the file's name.
 func (s *Store) Verify(ctx context.Context, oid storage.OID, tid storage.TID) error {
+	_, err := s.verify(ctx, Name{oid, tid})
+	return err
+}
+
+// verify implements Verify, and also reports whether the file has passed its sums.
+func (s *Store) verify(ctx context.Context, name Name) (passed bool, _ error) {
 	if !s.checks(ctx) {
-		return nil
+		return false, nil
 	}
-	f, err := s.openIntact(ctx, Name{oid, tid}, nil)
+	f, err := s.openIntact(ctx, name, nil)
 	if err != nil {
-		return err
+		return false, err
 	}
 	if s.release(f.File); f.standsIn {
-		return s.postponed(f.name, "its file has not been repaired")
+		return false, s.postponed(f.name, "its file has not been repaired")
 	}
 	if f.damage != nil {
-		return f.damage
+		return false, f.damage
 	}
-	return nil
+	return f.want != nil && !f.lost, nil
 }
 
 // checkedReader returns no byte of a chunk before all of it has passed its sum, because a ZEO client cannot

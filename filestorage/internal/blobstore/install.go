@@ -32,9 +32,13 @@ func (s *Store) Install(ctx context.Context, blob *Staged, name Name, deferred b
 // InstallEarlier is Install for an undo, which reuses the blob of an earlier revision of the object.
 func (s *Store) InstallEarlier(ctx context.Context, earlier storage.TID, name Name, deferred bool) (placed bool, err error) {
 	// A backup has the blob only under its earlier name. If the repair fails, the inherited sums still show the damage.
-	_ = s.Verify(ctx, name.OID, earlier)
+	passed, _ := s.verify(ctx, Name{name.OID, earlier})
+	sum := s.dir.table.recorded(Name{name.OID, earlier})
+	if passed && sum != nil {
+		sum.damaged = nil // an operator has put the intact file back
+	}
 	from := s.dir.file(name.OID, earlier)
-	return s.install(ctx, name, s.dir.table.recorded(Name{name.OID, earlier}), deferred, func(final string) error { return s.dir.link(from, final) })
+	return s.install(ctx, name, sum, deferred, func(final string) error { return s.dir.link(from, final) })
 }
 
 func (s *Store) install(ctx context.Context, name Name, sum *sums, deferred bool, put func(final string) error) (placed bool, _ error) {
