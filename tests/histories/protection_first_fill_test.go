@@ -30,7 +30,8 @@ func (h protHoldUp) Handle(ctx context.Context, record slog.Record) error {
 func (r *protRun) moveIn() {
 	from := len(r.soFar())
 	r.fillFromForeignFiles()
-	r.awaitMessage(from, "second read has confirmed")
+	// If the source is recorded as lacking blobs, a scrub starts at once, and confirms the copy instead.
+	r.awaitMessage(from, "second read has confirmed", "missing blobs restored")
 }
 
 func (r *protRun) disturbMoveIn() {
@@ -58,12 +59,13 @@ func (r *protRun) fillFromForeignFiles() {
 	r.awaitMessage(from, protRereading)
 }
 
-// awaitMessage waits for text in the trace, from the given line on.
-func (r *protRun) awaitMessage(from int, text string) {
+// awaitMessage waits for one of texts in the trace, from the given line on.
+func (r *protRun) awaitMessage(from int, texts ...string) {
 	r.await(func(raidstorage.Status) string {
-		if slices.ContainsFunc(r.soFar()[from:], func(line string) bool { return strings.Contains(line, text) }) {
+		trace := strings.Join(r.soFar()[from:], "\n")
+		if slices.ContainsFunc(texts, func(text string) bool { return strings.Contains(trace, text) }) {
 			return ""
 		}
-		return "the mirror has not logged: " + text
+		return "the mirror has not logged: " + strings.Join(texts, ", or ")
 	})
 }
