@@ -677,8 +677,11 @@ class Interrupts(Case):
         while completed < 10:  # some attempts take a shorter path
             left, raised_in = point, []
 
-            def profile(frame: Any, event: str, _: object) -> None:
+            def profile(frame: Any, event: str, function: Any) -> None:
                 nonlocal left, raised_in
+                # From 3.15.1 on, no signal handler runs between __enter__ and its block; see client_time_limits.
+                if event == "c_return" and function.__name__ == "__enter__" and sys.version_info >= (3, 15, 1):
+                    return
                 if event in ("call", "c_return") and not any(name in skip for name in callers(frame)):
                     left -= 1
                     if left == 0:
