@@ -30,8 +30,7 @@ func (h protHoldUp) Handle(ctx context.Context, record slog.Record) error {
 func (r *protRun) moveIn() {
 	from := len(r.soFar())
 	r.fillFromForeignFiles()
-	// If the source is recorded as lacking blobs, a scrub starts at once, and confirms the copy instead.
-	r.awaitMessage(from, "second read has confirmed", "missing blobs restored")
+	r.awaitMessage(from, "second read has confirmed")
 }
 
 func (r *protRun) disturbMoveIn() {
@@ -59,13 +58,12 @@ func (r *protRun) fillFromForeignFiles() {
 	r.awaitMessage(from, protRereading)
 }
 
-// awaitMessage waits for one of texts in the trace, from the given line on.
-func (r *protRun) awaitMessage(from int, texts ...string) {
+// awaitMessage waits for text in the trace, from the given line on.
+func (r *protRun) awaitMessage(from int, text string) {
 	r.await(func(raidstorage.Status) string {
-		trace := strings.Join(r.soFar()[from:], "\n")
-		if slices.ContainsFunc(texts, func(text string) bool { return strings.Contains(trace, text) }) {
+		if slices.ContainsFunc(r.soFar()[from:], func(line string) bool { return strings.Contains(line, text) }) {
 			return ""
 		}
-		return "the mirror has not logged: " + strings.Join(texts, ", or ")
+		return "the mirror has not logged: " + text
 	})
 }
