@@ -12,6 +12,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/mirror/limits"
+	"github.com/zeoraid/raidstorage/internal/mirror/roster"
 )
 
 const protRereading = "reading the source of a copy again"
@@ -28,9 +29,13 @@ func (h protHoldUp) Handle(ctx context.Context, record slog.Record) error {
 }
 
 func (r *protRun) moveIn() {
-	from := len(r.soFar())
+	from, confirmations := len(r.soFar()), []string{"second read has confirmed"}
+	if source := r.full()[0]; r.m.Status().Membership.BlobPlaces[source] == roster.PartialBlobs {
+		// An earlier step has moved its blobs, so a scrub can start as soon as a copy joins (rule S12).
+		confirmations = append(confirmations, "missing blobs restored on "+source)
+	}
 	r.fillFromForeignFiles()
-	r.awaitMessage(from, "second read has confirmed")
+	r.awaitMessage(from, confirmations...)
 }
 
 func (r *protRun) disturbMoveIn() {
@@ -58,12 +63,13 @@ func (r *protRun) fillFromForeignFiles() {
 	r.awaitMessage(from, protRereading)
 }
 
-// awaitMessage waits for text in the trace, from the given line on.
-func (r *protRun) awaitMessage(from int, text string) {
+// awaitMessage waits for one of texts in the trace, from the given line on.
+func (r *protRun) awaitMessage(from int, texts ...string) {
 	r.await(func(raidstorage.Status) string {
-		if slices.ContainsFunc(r.soFar()[from:], func(line string) bool { return strings.Contains(line, text) }) {
+		trace := strings.Join(r.soFar()[from:], "\n")
+		if slices.ContainsFunc(texts, func(text string) bool { return strings.Contains(trace, text) }) {
 			return ""
 		}
-		return "the mirror has not logged: " + text
+		return "the mirror has not logged: " + strings.Join(texts, ", or ")
 	})
 }
