@@ -289,14 +289,22 @@ func (b *backend) lacksBlobsOf(others []tail) bool {
 	})
 }
 
+// hasBackendWithAllBlobs reports whether an in-sync backend is recorded with all its blobs.
+func (m *Mirror) hasBackendWithAllBlobs() bool {
+	return slices.ContainsFunc(m.membership().Backends, func(e roster.Entry) bool {
+		return e.InSync && e.BlobPlace != "" && e.BlobPlace != roster.PartialBlobs
+	})
+}
+
 // backendsMissingBlobs returns the in-sync backends that are recorded with partial blobs, with their current
-// locations, provided that another in-sync backend has all blobs.
+// locations, provided that a scrub can show them to be complete. It cannot while only an absent backend may
+// have all blobs, because some records do not show that they have one (rule E9).
 func (m *Mirror) backendsMissingBlobs() map[string]string {
-	backends := m.membership().Backends
-	hasAll := func(e roster.Entry) bool { return e.InSync && e.BlobPlace != "" && e.BlobPlace != roster.PartialBlobs }
-	if !slices.ContainsFunc(backends, hasAll) {
+	noneIsAbsent := len(m.view.Load().sessions) == m.env().Membership().FullBackends
+	if !noneIsAbsent && !m.hasBackendWithAllBlobs() {
 		return nil
 	}
+	backends := m.membership().Backends
 	lacking := make(map[string]string)
 	for _, s := range m.snapshots() {
 		if e := backends.Get(s.name); e.InSync && e.BlobPlace == roster.PartialBlobs {

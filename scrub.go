@@ -188,7 +188,8 @@ func (s *scrubber) pause() bool {
 	}
 	for {
 		if m.cfg.AutoRecover == AutoRecoverOn && !s.seen && len(m.view.Load().sessions) > 1 {
-			if s.state.Once = s.state.Once || len(m.backendsMissingBlobs()) > 0; s.state.Once {
+			canRestoreBlobs := m.hasBackendWithAllBlobs() && len(m.backendsMissingBlobs()) > 0
+			if s.state.Once = s.state.Once || canRestoreBlobs; s.state.Once {
 				return true
 			}
 		}

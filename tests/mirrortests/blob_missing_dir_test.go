@@ -425,3 +425,45 @@ func TestRecoveryOfAStorageWithoutBlobSupportFailsWithAHint(t *testing.T) {
 	}
 	d.wantInSync("b1", "b2")
 }
+
+// An operator moves the blobs of all backends with cp -a blobs/*, which omits the id of each directory.
+// Once a scrub has found every blob, an unmounted disk is noticed again. An incomplete copy stays in doubt.
+func TestScrubAcceptsBlobDirectoriesThatAllHaveMoved(t *testing.T) {
+	t.Parallel()
+	for what, complete := range map[string]bool{"with all blobs": true, "without blobs": false} {
+		t.Run(what, func(t *testing.T) {
+			t.Parallel()
+			synctest.Test(t, func(t *testing.T) { testAllBlobDirectoriesMove(t, complete) })
+		})
+	}
+}
+
+func testAllBlobDirectoriesMove(t *testing.T, complete bool) {
+	d := newDisks(t, 2)
+	m := d.fill()
+	d.blobs(m, 20, 21)
+	m.Close()
+	for i, dir := range d.dirs {
+		if err := os.Remove(filepath.Join(dir, "blobs", ".raidstorage-id")); err != nil {
+			t.Fatal(err)
+		}
+		if !complete {
+			d.loseAllBlobs(i)
+		}
+	}
+	d.cfg.Scrub.Interval = time.Hour
+	m = mirrorfixture.Open(t, d.cfg)
+	wantStates(t, m, "b1", "b2")
+	time.Sleep(90 * time.Minute) // simulated time
+	if m.Status().Scrub.Runs == 0 {
+		t.Fatal("no scrub has run")
+	}
+	m.Close()
+
+	d.loseAllBlobs(1)
+	if m = mirrorfixture.Open(t, d.cfg); complete {
+		wantStates(t, m, "b1")
+	} else {
+		wantStates(t, m, "b1", "b2") // b1 is no better
+	}
+}

@@ -88,7 +88,7 @@ type Surroundings struct {
 
 // PartialBlobs is the BlobPlace of a backend that is in sync although it lacks blobs, because it was forced
 // or there was no better one. No directory has this id, so its blobs are restored once another backend has
-// them, even if the old disk returns.
+// them, even if the old disk returns. A scrub that misses no blob ends this state.
 const PartialBlobs = "some blobs are elsewhere"
 
 // Landmark is the fingerprint of a transaction. It is convertible to raidstorage.Landmark, and is never
