@@ -137,8 +137,9 @@ func TestTheManualSendsNoSecretInClearText(t *testing.T) {
 
 func TestTheTokenWorksAcrossVersions(t *testing.T) {
 	t.Parallel()
+	old := releasedProgram(t, embeddedCommit)
 	s := newPackagedSite(t, "10.0.0.")
-	current, old := s.program, releasedProgram(t.Context(), t, embeddedCommit)
+	current := s.program
 	s.program = old
 	s.create()
 	one, two := s.hosts[0], s.hosts[1]

@@ -31,8 +31,8 @@ func (s *checkedSite) wantBlobsChecked(names ...string) {
 
 func TestBlobsStayCheckedThroughAnUpgradeAndADowngrade(t *testing.T) {
 	t.Parallel()
+	old := releasedProgram(t, hiddenSumsCommit)
 	s := newCheckedSite(t, t.TempDir(), checkedFile("second", t.TempDir()))
-	old := releasedProgram(s.ctx, t, hiddenSumsCommit)
 	released, moved := filepath.Join(s.dir, "blobs", blobdir.ReleasedSums), s.file+blobdir.SumsSuffix
 	s.startProgram(old)
 	s.python(s.server.zeo, "write:first")

@@ -195,8 +195,8 @@ func TestDataThatPythonWritesBetweenRunsHeals(t *testing.T) {
 
 func TestDataWrittenDuringADowngradeHeals(t *testing.T) {
 	t.Parallel()
+	old := releasedProgram(t, uncheckedCommit)
 	s := newCheckedSite(t, t.TempDir(), checkedFile("second", t.TempDir()))
-	old := releasedProgram(s.ctx, t, uncheckedCommit)
 	s.start()
 	s.python(s.server.zeo, "write:ours")
 	s.stop()

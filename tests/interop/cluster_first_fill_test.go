@@ -38,6 +38,7 @@ func TestFirstFillBetweenVersions(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
+			old := releasedProgram(t, hiddenSumsCommit)
 			ctx, cancel := context.WithTimeout(t.Context(), 8*time.Minute)
 			defer cancel()
 			c := newCluster(ctx, t, "one", "two")
@@ -46,7 +47,7 @@ func TestFirstFillBetweenVersions(t *testing.T) {
 			original := read(t, one.dir()+"/Data.fs")
 			for _, h := range c.hosts {
 				if h.name == row.released {
-					c.program = releasedProgram(ctx, t, hiddenSumsCommit)
+					c.program = old
 				}
 				h.start(ctx)
 				c.program = current

@@ -36,10 +36,12 @@ func withReleases(t *testing.T, oldest string, test func(t *testing.T, commit st
 	}
 }
 
-func releasedProgram(ctx context.Context, t *testing.T, commit string) string {
+// releasedProgram returns the path of zeoraid as it was at commit. On a new machine the build takes minutes,
+// so call it before the test's time limit starts.
+func releasedProgram(t *testing.T, commit string) string {
 	t.Helper()
 	var stderr bytes.Buffer
-	cmd := command(ctx, "../../.ci/released", commit)
+	cmd := command(t.Context(), "../../.ci/released", commit)
 	cmd.Stderr = &stderr
 	out, err := cmd.Output()
 	if err != nil {
@@ -55,11 +57,12 @@ func TestRollingUpgrade(t *testing.T) {
 }
 
 func testRollingUpgrade(t *testing.T, commit string) {
+	old := releasedProgram(t, commit)
 	ctx, cancel := context.WithTimeout(t.Context(), 8*time.Minute)
 	defer cancel()
 	c := newCluster(ctx, t, "one", "two", "three")
 	one, two, three := c.hosts[0], c.hosts[1], c.hosts[2]
-	old, current := releasedProgram(ctx, t, commit), c.program
+	current := c.program
 	restart := func(h *clusterHost, program string) {
 		if h.raid != nil {
 			(&raid{process: h.raid}).stop(ctx, t)
@@ -166,10 +169,11 @@ func TestGatewaysOfDifferentVersions(t *testing.T) {
 }
 
 func testGatewaysOfDifferentVersions(t *testing.T, commit string) {
+	old := releasedProgram(t, commit)
 	ctx, cancel := context.WithTimeout(t.Context(), 8*time.Minute)
 	defer cancel()
 	c := newCluster(ctx, t, "old", "new")
-	old, current := releasedProgram(ctx, t, commit), c.program
+	current := c.program
 	c.program = old
 	c.hosts[0].start(ctx)
 	c.program = current
@@ -211,7 +215,7 @@ func TestRollingUpgradeWithEmbeddedEtcd(t *testing.T) {
 }
 
 func testRollingUpgradeWithEmbeddedEtcd(t *testing.T, commit string) {
-	old := releasedProgram(t.Context(), t, commit)
+	old := releasedProgram(t, commit)
 	r := newWatchedRig(t, "one", "two", "three")
 	one, two, three, current := r.hosts[0], r.hosts[1], r.hosts[2], r.program
 	start := func(m *machine, program string) {

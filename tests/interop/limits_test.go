@@ -24,7 +24,7 @@ func TestLimitedClient(t *testing.T) {
 	r := newEmbeddedRig(t, "one", "two", "witness")
 	one, two, current := r.hosts[0], r.hosts[1], r.program
 	r.zeoKeys = "client-certificates true"
-	r.program = releasedProgram(r.ctx, t, embeddedCommit)
+	r.program = releasedProgram(t, embeddedCommit)
 	one.start()
 	r.program = current
 	r.start(r.others(one)...)

@@ -48,8 +48,9 @@ func startContender(ctx context.Context, t *testing.T, program string) *contende
 // TestSpeedBesideTheNewestRelease compares this version's server with the released one, in turns.
 func TestSpeedBesideTheNewestRelease(t *testing.T) {
 	const rounds, turn = 61, 100 * time.Millisecond
+	released := releasedProgram(t, newestCommit)
 	ctx := speedContext(t)
-	servers := []*contender{startContender(ctx, t, build(ctx, t)), startContender(ctx, t, releasedProgram(ctx, t, newestCommit))}
+	servers := []*contender{startContender(ctx, t, build(ctx, t)), startContender(ctx, t, released)}
 	compare := func(name string, rate func(*contender) (float64, error)) {
 		var ratios []float64
 		for round := range rounds {
