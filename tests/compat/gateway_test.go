@@ -31,7 +31,7 @@ import (
 func TestStandbyProtocol(t *testing.T) {
 	t.Parallel()
 	ctx, wire, names := t.Context(), &wiretap{}, symbols{}
-	mirror := newMirror(t)
+	mirror := newQuicklySizedMirror(t)
 	root := names.tid("ROOT", storagetest.Commit(t, mirror, map[raidstorage.OID]string{0: storagetest.Pickled("root", 1, 2)}))
 	leader, leaderAddress := newGateway(t, gateway.Config{})
 	port := cluster.NewPort(cluster.PortConfig{
@@ -90,7 +90,7 @@ func TestStandbyProtocol(t *testing.T) {
 func TestProxyProtocol(t *testing.T) {
 	t.Parallel()
 	wire, names := &wiretap{}, symbols{}
-	mirror := newMirror(t)
+	mirror := newQuicklySizedMirror(t)
 	names.tid("ROOT", storagetest.Commit(t, mirror, map[raidstorage.OID]string{0: storagetest.Pickled("root", 1, 2)}))
 	server, address := serveZEO(t, zeoserver.Config{
 		Storages: map[string]raidstorage.Storage{"main": mirror}, InvalidationQueueSize: 77, InvalidationAge: time.Hour,
@@ -288,9 +288,32 @@ func withoutVolatile(line string) string {
 // newMirror opens a mirror of the backends a and b until the test ends.
 func newMirror(t *testing.T) *raidstorage.Mirror {
 	t.Helper()
+	return mirrorOf(t, memstorage.New("a"), memstorage.New("b"))
+}
+
+// quicklySizedMirror takes its size directly from a backend. A server reports a cached size if queries are slow, as
+// those of a mirror are under the race detector, and the listings have the exact number of objects after each commit.
+type quicklySizedMirror struct {
+	*raidstorage.Mirror
+	backend *memstorage.Storage
+}
+
+func (m quicklySizedMirror) Size(ctx context.Context) (objects, bytes int64, err error) {
+	return m.backend.Size(ctx)
+}
+
+func newQuicklySizedMirror(t *testing.T) quicklySizedMirror {
+	t.Helper()
+	a := memstorage.New("a")
+	return quicklySizedMirror{mirrorOf(t, a, memstorage.New("b")), a}
+}
+
+// mirrorOf opens a mirror of the stores, and closes them all when the test ends.
+func mirrorOf(t *testing.T, stores ...*memstorage.Storage) *raidstorage.Mirror {
+	t.Helper()
 	cfg := raidstorage.Config{Membership: &raidstorage.MemoryRegister{}}
-	for _, name := range []string{"a", "b"} {
-		store := memstorage.New(name)
+	for _, store := range stores {
+		name := store.Name()
 		t.Cleanup(func() { store.Close() })
 		open := func(context.Context) (raidstorage.Storage, error) { return store.Another(name), nil }
 		cfg.Backends = append(cfg.Backends, raidstorage.Backend{Name: name, Open: open})
