@@ -26,14 +26,20 @@ func TestScrubRepairsWhileTheDatabaseIsUsed(t *testing.T) {
 	d.cfg.Timeouts.PackSettle = time.Millisecond
 	m := d.fill()
 	var users sync.WaitGroup
+	defer users.Wait()
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
+	// After each pack, a run extends to the latest transaction. Writers without a limit could keep it from ending.
+	const commitsPerRun = 20
 	for i := range raidstorage.OID(3) {
 		users.Go(func() {
-			for n := 0; ctx.Err() == nil; n++ {
+			for n := 1; ctx.Err() == nil; n++ {
 				if _, err := mirrorfixture.Commit(m, 10+i, storagetest.Pickled(fmt.Sprint("user ", n))); err != nil {
 					t.Errorf("commit: %v", err)
 					return
+				}
+				if n%commitsPerRun == 0 {
+					awaitEndOfScrub(ctx, m)
 				}
 			}
 		})
@@ -87,6 +93,17 @@ func TestScrubRepairsWhileTheDatabaseIsUsed(t *testing.T) {
 			if !bytes.Contains(d.all(i)[d.file(i)], []byte(word)) {
 				t.Errorf("%s lacks %q", mirrorfixture.Name(i), word)
 			}
+		}
+	}
+}
+
+// awaitEndOfScrub returns when the scrub completes a run, or ctx is done.
+func awaitEndOfScrub(ctx context.Context, m *raidstorage.Mirror) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	for e := range m.Watch(ctx) {
+		if e.Kind == raidstorage.EventScrub {
+			return
 		}
 	}
 }
