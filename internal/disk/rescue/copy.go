@@ -256,9 +256,13 @@ func (j *job) discard() {
 }
 
 // fits reports whether size more bytes leave a twentieth of the disk free, or maxReserve.
-func (f *File) fits(dir string, size int64) bool {
-	free, total, err := f.space(dir)
-	return err != nil || total == 0 || free >= size+min(total/20, maxReserve)
+func (j *job) fits(dir string, size int64) bool {
+	free, total, err := j.space(dir)
+	reserve := min(total/20, maxReserve)
+	if j.closed { // other files may be moving too, and need again the space that they have just freed
+		reserve = max(reserve, maxHeld)
+	}
+	return err != nil || total == 0 || free >= size+reserve
 }
 
 // survivingPath returns the first of [savedlog.Places] whose directory exists. In a recreated directory, a

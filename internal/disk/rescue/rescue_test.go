@@ -78,6 +78,39 @@ func TestSavingLeavesTheFileIntactForAnotherReader(t *testing.T) {
 	}
 }
 
+// A move that has freed a chunk needs every block of it again.
+func TestSavingLeavesTheSpaceThatAnotherMoveHasFreed(t *testing.T) {
+	path, data := filepath.Join(t.TempDir(), "Data.fs"), []byte("transactions")
+	f := deletedOnSmallDisk(t, path, data)
+	f.SaveOnClose()
+	check(t, f.group.Wait())
+	wantFile(t, path+".tr0", data)
+	if note, err := os.ReadFile(path + ".tr0" + savedlog.NoteSuffix); err != nil || len(note) > 0 {
+		t.Errorf("the note %q takes a block that the original has not freed: %v", note, err)
+	}
+}
+
+func TestOpenFileIsSavedOnASmallDisk(t *testing.T) {
+	path, data := filepath.Join(t.TempDir(), "Data.fs"), []byte("transactions")
+	f := deletedOnSmallDisk(t, path, data)
+	f.Save()
+	check(t, f.group.Wait())
+	wantFile(t, path+".tr0", data)
+}
+
+// deletedOnSmallDisk creates a deleted file on a disk whose free space is one chunk, and more than a twentieth.
+func deletedOnSmallDisk(t *testing.T, path string, data []byte) *File {
+	file, err := os.Create(path)
+	check(t, err, os.WriteFile(path, data, 0o600), os.Remove(path))
+	t.Cleanup(func() { file.Close() })
+	f := new(Group).NewFile()
+	f.space = func(string) (int64, int64, error) { return chunkBytes, 6 * chunkBytes, nil }
+	closed := make(chan struct{})
+	close(closed)
+	f.Offer(Source{Path: path, Log: slog.New(slog.DiscardHandler), Closed: closed, Deleted: func() (*os.File, func()) { return file, func() {} }}, "")
+	return f
+}
+
 func TestFileThatCannotBeSavedIsKeptAndReported(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		dir := filepath.Join(t.TempDir(), "db")
