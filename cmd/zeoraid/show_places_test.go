@@ -81,3 +81,14 @@ func TestShowRecognizesTheFilesOfRepozo(t *testing.T) {
 		checkShow(t, exitUnknown, dir+"/"+date+extension, "backup of repozo", "repozo -R -r "+dir+" -D "+date)
 	}
 }
+
+// Both gzip and repozo replace their output, which may be a database that was restored earlier and is now in use.
+func TestHintsForTheFilesOfRepozoKeepExistingFiles(t *testing.T) {
+	t.Chdir(t.TempDir())
+	const dated = "2026-03-31-10-42-07.fsz"
+	for _, name := range []string{"a.fsz", dated, "restored.fs", "restored-2.fs"} {
+		writeText(t, name, "\x1f\x8b\x08"+strings.Repeat("x", 100))
+	}
+	checkShow(t, exitUnknown, "a.fsz", "backup of repozo", "> restored-3.fs")
+	checkShow(t, exitUnknown, dated, "backup of repozo", "-o restored-3.fs")
+}

@@ -2,6 +2,7 @@ package location
 
 import (
 	"errors"
+	"fmt"
 	"io"
 	"os"
 	"path/filepath"
@@ -27,8 +28,9 @@ func explainBackupFile(path string, err error) error {
 	if !isDated { // repozo ignores the file, and without a date it would restore the latest backup
 		date = "DATE"
 	}
+	output := unusedOutput()
 	restore := "restore the backup to a new file, and use that: " +
-		cmdline.Other("repozo", "-R", "-r", cmdline.Path(filepath.Dir(path)), "-D", date, "-o", "restored.fs")
+		cmdline.Other("repozo", "-R", "-r", cmdline.Path(filepath.Dir(path)), "-D", date, "-o", output)
 	if !isDated {
 		restore = "give the file its original name, DATE" + extension + ", then " + restore
 	}
@@ -41,11 +43,22 @@ func explainBackupFile(path string, err error) error {
 		return err
 	case extension == ".fsz":
 		if !isDated { // a full backup needs no other file
-			restore = "decompress it to a new file, and use that: " + cmdline.Other("gzip", "-dc", cmdline.Path(path)) + " > restored.fs"
+			restore = "decompress it to a new file, and use that: " + cmdline.Other("gzip", "-dc", cmdline.Path(path)) + " > " + output
 		}
 		return Refuse(restore, "%s is a compressed backup of repozo, not a Data.fs", path)
 	}
 	return Refuse("decompress it first", "%s is a gzip file, not a Data.fs", path)
+}
+
+// unusedOutput returns a name that the working directory lacks, because repozo and the shell replace an existing file.
+func unusedOutput() string {
+	name := "restored.fs"
+	for n := 2; ; n++ {
+		if _, err := os.Lstat(name); err != nil {
+			return name
+		}
+		name = fmt.Sprintf("restored-%d.fs", n)
+	}
 }
 
 func isGzip(path string) bool {
