@@ -254,11 +254,13 @@ func (h *history) destroy(db string, left remains) {
 	if h.isCluster() {
 		dirs[1] = "two/data/two"
 	}
+	if left == lagging { // a running server would rescue a file that is only deleted, or refill it from the other
+		for _, dir := range dirs {
+			check(h.t, os.Truncate(filepath.Join(h.site.dir, dir, db, "Data.fs"), 0))
+		}
+	}
 	for i, dir := range dirs {
 		dir = filepath.Join(h.site.dir, dir, db)
-		if left == lagging { // a running server would rescue a file that is only deleted
-			check(h.t, os.Truncate(filepath.Join(dir, "Data.fs"), 0))
-		}
 		if left == logsWithoutBlobs || left == onlyBlobsInBackup && i == 0 {
 			dir = filepath.Join(dir, "blobs")
 		}
