@@ -385,6 +385,9 @@ func (j *joiner) join(ctx context.Context, wasWritten bool) (joined bool, err er
 			return false, err
 		}
 	}
+	if _, err := j.target.storage.NewOIDs(ctx, 1); err != nil { // no copy calls it, and commits would wait if it hung in sameEnd
+		return false, err
+	}
 	if err := j.probeCount(ctx); err != nil {
 		return false, err
 	}

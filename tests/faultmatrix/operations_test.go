@@ -438,6 +438,13 @@ func changes() []operation {
 			}
 			return put(s, page, "third")
 		}},
+		{name: "commit while Open recovers a backend", prepare: func(s *site) { s.must(s.m.Close()) }, run: func(s *site) (string, error) {
+			if err := s.open(); err != nil {
+				return "", err
+			}
+			synctest.Wait() // the recovery of a backend that the start has faulted comes first
+			return put(s, page, "third")
+		}},
 		{name: "Close", covers: "Mirror.Close", about: anyBackend, run: func(s *site) (string, error) { return done(s.m.Close()) }},
 		{name: "Disable", covers: "Mirror.Disable", prepare: addExtra, run: func(s *site) (string, error) { return done(s.m.Disable(s.ctx, "extra", "for a test")) }},
 		{name: "Remove", covers: "Mirror.Remove Mirror.Change", prepare: addExtra, run: func(s *site) (string, error) { return done(s.m.Remove(s.ctx, "extra")) }},
