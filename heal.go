@@ -339,7 +339,7 @@ type knownDamage struct {
 	*damage.List
 	m       *Mirror
 	changed chan struct{} // signals that the backends or their logs have changed; capacity 1
-	moved   atomic.Bool   // a start, a pack or a resync may have replaced or removed the other listed places
+	moved   atomic.Uint64 // unless 0, the epoch before which a start, a pack or a resync may have replaced or removed the other listed places
 	saver   *damage.Saver
 }
 
@@ -447,9 +447,10 @@ func (d *knownDamage) start(ctx context.Context, forced bool) {
 // wake schedules a recheck of the transactions.
 func (d *knownDamage) wake() { signal(d.changed) }
 
-// recheckPlaces schedules one of the other places too.
+// recheckPlaces schedules one of the other places too, as far as they are listed now. A blob that arrives damaged
+// is listed before its transaction is committed, and would seem to be gone.
 func (d *knownDamage) recheckPlaces() {
-	d.moved.Store(true)
+	d.moved.Store(uint64(d.Begin()))
 	d.wake()
 }
 
@@ -469,8 +470,8 @@ func (d *knownDamage) watch() {
 			m.pipeline.unlock() // the change is complete
 			d.recheck(m.ctx)
 		}
-		if d.moved.Swap(false) {
-			m.verifier.RecheckFaults(m.ctx)
+		if before := damage.Epoch(d.moved.Swap(0)); before != 0 {
+			m.verifier.RecheckFaults(m.ctx, before)
 			compare = time.After(scrubDelay)
 		}
 	}

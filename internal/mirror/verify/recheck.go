@@ -16,15 +16,16 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// RecheckFaults rereads the listed blocks and blobs of the open backends, and forgets those that are intact or gone.
-func (vr *Verifier) RecheckFaults(ctx context.Context) {
+// RecheckFaults rereads the blocks and blobs of the open backends that were last met before an epoch, and forgets those
+// that are intact or gone.
+func (vr *Verifier) RecheckFaults(ctx context.Context, before damage.Epoch) {
 	replicas, _ := vr.mirror.BlobReplicas(vr.mirror.View().Serving, 0)
 	for _, r := range replicas {
-		vr.recheckFaults(ctx, r, vr.cfg.Damage.Begin())
+		vr.recheckFaults(ctx, r, before)
 	}
 }
 
-// recheckFaults is RecheckFaults for the faults of r that were last met before an epoch.
+// recheckFaults is RecheckFaults for the faults of r.
 func (vr *Verifier) recheckFaults(ctx context.Context, r Replica, before damage.Epoch) {
 	for _, e := range vr.cfg.Damage.Entries(damage.Block, damage.Blob) {
 		switch {
