@@ -41,7 +41,8 @@ type diskState struct {
 	nextCount time.Time
 	abandoned *int // number of hung queries to the backend's previous storages
 
-	countsQuickly bool // the last count took less than quickCount
+	counted   time.Time     // when the last count ended; zero if it failed
+	countTook time.Duration // its duration
 }
 
 // maxAbandoned bounds diskState.abandoned, because each hung query may hold a thread.
@@ -167,13 +168,14 @@ func (m *Monitor) countBlobs(name string, r *diskState) {
 		m.cfg.Logger.Warn("measuring blob size failed", "backend", name, "err", err)
 	}
 	m.mu.Lock()
+	r.counting, r.counted, r.countTook = false, time.Time{}, time.Since(start)
 	if err == nil {
 		r.last.Blobs = now.Blobs // the other figures are stale by now
+		r.counted = time.Now()
 	}
 	if !errors.Is(err, storage.ErrClosed) { // ErrClosed: the backend was not open yet, so retry soon
-		r.nextCount = time.Now().Add(max(m.cfg.BlobInterval, 10*time.Since(start)))
+		r.nextCount = time.Now().Add(max(m.cfg.BlobInterval, 10*r.countTook))
 	}
-	r.counting, r.countsQuickly = false, err == nil && time.Since(start) < quickCount
 	m.queryEndedLocked(name, r)
 	m.mu.Unlock()
 	m.signalQueryDone()
@@ -272,8 +274,21 @@ func (m *Monitor) reportInodes(backend string, r storage.Room, low bool) {
 	})
 }
 
-// quickCount is the longest that a count of the blobs may have taken for [Monitor.Refresh] to repeat it.
-const quickCount = 50 * time.Millisecond
+// [Monitor.Refresh] always repeats a count of the blobs that took less than quickCount. Up to costlyCount, the
+// cause may have been a busy host or network, so it repeats the count after recountPause times its duration.
+const (
+	quickCount   = 50 * time.Millisecond
+	costlyCount  = 2 * time.Second
+	recountPause = 100
+)
+
+// mayRecount reports whether [Monitor.Refresh] may count the blobs ahead of the schedule.
+func (r *diskState) mayRecount() bool {
+	if r.counting || r.counted.IsZero() || r.countTook >= costlyCount {
+		return false
+	}
+	return r.countTook < quickCount || time.Since(r.counted) >= recountPause*r.countTook
+}
 
 // Refresh queries the size and free space of all backends now, and returns when they have answered or ctx
 // ends, so that [Monitor.Room] does not report a filled backend as empty. It does not wait for a query that
@@ -290,7 +305,7 @@ func (m *Monitor) Refresh(ctx context.Context) {
 			continue
 		}
 		pending = append(pending, &r.querying)
-		if r.countsQuickly && !r.counting {
+		if r.mayRecount() {
 			r.nextCount = time.Time{}
 			pending = append(pending, &r.counting)
 		}

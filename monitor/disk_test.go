@@ -133,6 +133,31 @@ func TestHungDiskDoesNotBlockTheMonitor(t *testing.T) {
 	})
 }
 
+// One late answer of another host must not leave equal backends with different sizes for an hour.
+func TestRefreshRepeatsADelayedCountOfBlobsButNotACostlyOne(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		delayed, costly := &disk{count: make(chan struct{})}, &disk{count: make(chan struct{})}
+		m := newMonitor(t, monitor.Config{Mirror: newMirror(t, map[string]*disk{"a": delayed, "b": costly})})
+		time.AfterFunc(100*time.Millisecond, func() { close(delayed.count) })
+		time.AfterFunc(10*time.Second, func() { close(costly.count) })
+		synctest.Wait()
+		delayed.set(raidstorage.Room{Blobs: 300}, nil)
+		costly.set(raidstorage.Room{Blobs: 300}, nil)
+		for _, step := range []struct {
+			pause time.Duration
+			want  [2]int64
+		}{{time.Second, [2]int64{0, -1}}, {15 * time.Second, [2]int64{300, 0}}, {30 * time.Minute, [2]int64{300, 0}}} {
+			time.Sleep(step.pause)
+			m.Refresh(t.Context())
+			synctest.Wait()
+			if got := [2]int64{m.Room("a").Blobs, m.Room("b").Blobs}; got != step.want {
+				t.Errorf("after another %v, the blobs have %v bytes, want %v", step.pause, got, step.want)
+			}
+		}
+	})
+}
+
 func TestNilMonitorReportsUnknownDiskUsage(t *testing.T) {
 	t.Parallel()
 	var none *monitor.Monitor
