@@ -94,7 +94,7 @@ func (c *conn) storeBlobChunk(k call, args *arguments) error {
 
 func (c *conn) storeBlobEnd(k call, args *arguments) error {
 	o := op{kind: opBlob, oid: args.oid(0), serial: args.tidOr(1, 0)}
-	data := args.bytes(2)
+	data := args.record(2)
 	if c.upload == nil {
 		return assertionError("no blob is being stored")
 	}
@@ -222,7 +222,7 @@ type blobSharer interface {
 // no such directory, because no single backend is always complete.
 func (c *conn) storeBlobShared(k call, args *arguments) error {
 	o := op{kind: opBlob, oid: args.oid(0), serial: args.tidOr(1, 0)}
-	data, name := args.bytes(2), args.text(3)
+	data, name := args.record(2), args.text(3)
 	if args.err != nil {
 		return c.rejectArgument(k, args.at(4), args.err)
 	}

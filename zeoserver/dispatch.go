@@ -240,6 +240,16 @@ func (a *arguments) bytes(i int) []byte {
 	return nil
 }
 
+// record returns argument i as the data of a record. It refuses text, on which a client would fail
+// only after the commit.
+func (a *arguments) record(i int) []byte {
+	b, ok := a.at(i).Bytes()
+	if !ok {
+		a.typeError(i, "bytes")
+	}
+	return b
+}
+
 func (a *arguments) text(i int) string {
 	v := a.at(i)
 	if s, ok := v.Text(); ok {

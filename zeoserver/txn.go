@@ -209,7 +209,7 @@ func (c *conn) stage(k call, id zeowire.Value, o op, data []byte) error {
 
 func (c *conn) storeA(k call, args *arguments) error {
 	o := op{kind: opStore, oid: args.oid(0), serial: args.tidOr(1, 0)}
-	data := args.bytes(2)
+	data := args.record(2)
 	if args.err != nil {
 		return c.rejectArgument(k, args.at(3), args.err)
 	}
@@ -236,7 +236,7 @@ func (c *conn) restoreA(k call, args *arguments) error {
 	o := op{kind: opRestore, oid: args.oid(0), serial: args.tid(1), noData: !args.has(2), prev: args.tidOr(3, 0)}
 	var data []byte
 	if !o.noData {
-		data = args.bytes(2)
+		data = args.record(2)
 	}
 	if args.err != nil {
 		return c.rejectArgument(k, args.at(4), args.err)

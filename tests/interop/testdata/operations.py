@@ -106,10 +106,10 @@ def store(oid: Any, serial: Any, data: Any = RECORD) -> Step:
     return step(s.store, oid, serial, data, "")
 
 
-def blob(oid: Any, serial: Any, contents: bytes = b"contents") -> Step:
+def blob(oid: Any, serial: Any, contents: bytes = b"contents", record: Any = BLOB_RECORD) -> Step:
     with tempfile.NamedTemporaryFile(dir=".", delete=False) as file:
         file.write(contents)
-    return step(s.storeBlob, oid, serial, BLOB_RECORD, file.name, "")
+    return step(s.storeBlob, oid, serial, record, file.name, "")
 
 
 def vote(*steps: Step, tid: Any = None, status: Any = " ", finish: bool = False, **metadata: Any) -> list[bytes]:
