@@ -58,5 +58,7 @@ func intendedDifferences() []intendedDifference {
 		// The table has no restart and no ZEO backend. The tests of rules C9 and K6 cover these.
 		{"Each start of a mirror that has data skips 262,144 oids, because clients may have prefetched them from another server.", nil},
 		{"If a backend is a ZEO server, a pack to the present can add a transaction that rewrites the root object unchanged.", nil},
+		// The backend does not name the transaction, and a search of its log for each one would hold up all commits.
+		{"If a backend is a ZEO server, a refused undo of several transactions can raise `MultipleUndoErrors` instead of `UndoError`, or the reverse.", nil},
 	}
 }
