@@ -11,6 +11,8 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage/archive"
+	"github.com/zeoraid/raidstorage/cluster"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/daemon"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/restore"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/transfer"
 	"github.com/zeoraid/raidstorage/config"
@@ -307,7 +309,17 @@ func TestClusterRestoreSparesADatabaseAfterItsLeaderHasSteppedDown(t *testing.T)
 	own := strings.NewReplacer("$(ZEO)", s.ports["one zeo"], "$(ADMIN)", s.ports["one admin"], "$(STATE)", s.stateDir("one")).Replace(string(text))
 	must(t, err, os.WriteFile(s.dir+"/one.conf", []byte(own), 0o600))
 	restore := []string{"restore", "-config", s.dir + "/one.conf", "-host", "one", "-yes"}
-	s.start("one", nil)
+	awaitTermOf := func(host string) {
+		awaitCondition(t, "a term of host "+host, func() bool {
+			last, err := s.election.Last(t.Context())
+			return err == nil && last.Name == host
+		})
+	}
+	election := s.election.Another()
+	s.start("one", func(o *daemon.Options) {
+		o.Election = func(*config.Cluster) (cluster.Seat, error) { return election, nil }
+	})
+	awaitTermOf("one")
 	s.start("two", nil)
 	s.awaitStatus("one", "2 of 2 backends in sync")
 	s.awaitServing("one")
@@ -318,8 +330,9 @@ func TestClusterRestoreSparesADatabaseAfterItsLeaderHasSteppedDown(t *testing.T)
 	p[1:].set(t, 0, "order")
 	must(t, os.Truncate(s.dir+"/one/Data.fs", 0), os.Truncate(s.dir+"/two/Data.fs", 0))
 	s.awaitStatus("one", "mirror 1 is failed")
-	leader, err := s.election.Leader(t.Context())
-	must(t, err, s.election.Free(t.Context(), leader.Host))
+	election.On(failEveryCall) // a renewal would reacquire a lock that was merely freed
+	awaitTermOf("two")
+	election.On(nil)
 	s.awaitStatus("one", "could not lead")
 	runExpecting(t, exitUnknown, "mirror 1 is not restored and cannot start", append(restore, "-mirror", "2", "-at", first[1].String())...)
 	runExpecting(t, exitClean, "restored;", restore...)
