@@ -45,6 +45,7 @@ type mixedDisk struct {
 	down    bool
 	address string // the server's address, bypassing the proxy
 	handle  *storagetest.FaultyStorage
+	client  *zeoclient.Storage // behind handle, if the disk has a server
 }
 
 // mixedKind is a kind of disk. Its function that starts a server is nil for local disks.
@@ -112,6 +113,7 @@ func (d *mixedDisk) open(ctx context.Context, g *propGen) (raidstorage.Storage, 
 		return nil, err
 	}
 	d.handle = storagetest.Faulty(s)
+	d.client, _ = s.(*zeoclient.Storage)
 	if g.killed() { // killed during the open
 		d.handle.CutOff()
 	}
@@ -121,6 +123,21 @@ func (d *mixedDisk) open(ctx context.Context, g *propGen) (raidstorage.Storage, 
 		return fileHandle{h, mirrorfixture.GatedCopier{File: s, Gate: gate}}, nil
 	}
 	return h, nil
+}
+
+// hasLostConnection reports whether the mirror's client was ever disconnected. It reconnects and
+// votes again, but fails the mirror's next health check.
+func (d *mixedDisk) hasLostConnection() bool {
+	d.mu.Lock()
+	client := d.client
+	d.mu.Unlock()
+	if client == nil {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), mixedTimeout)
+	defer cancel()
+	_, lost := errors.AsType[*zeoclient.DisconnectedError](client.Check(ctx))
+	return lost
 }
 
 // fileHandle allows byte copies.

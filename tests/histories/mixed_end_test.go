@@ -60,8 +60,8 @@ func (r *mixedRun) quiet(rng *rand.Rand) {
 	}
 	for range 8 {
 		r.touch() // earlier failures may not have been detected yet
-		if !r.awaitStates(func(b raidstorage.BackendStatus) bool { return b.State != raidstorage.StateSuspect }) {
-			r.stuck("a suspect backend stays one although nothing is wrong: %+v", r.m.Status())
+		if !r.awaitStates(r.hasNoPendingFault) {
+			r.stuck("a suspect or reconnected backend is not reopened although nothing is wrong: %+v", r.m.Status())
 			return
 		}
 		for _, b := range r.m.Status().Backends {
@@ -87,6 +87,14 @@ func (r *mixedRun) quiet(rng *rand.Rand) {
 		}
 	}
 	r.stuck("the mirror does not recover: %+v", r.m.Status())
+}
+
+// hasNoPendingFault reports whether b is neither suspect nor about to fail for an earlier fault.
+func (r *mixedRun) hasNoPendingFault(b raidstorage.BackendStatus) bool {
+	if b.State != raidstorage.StateInSync {
+		return b.State != raidstorage.StateSuspect
+	}
+	return !slices.ContainsFunc(r.disks, func(d *mixedDisk) bool { return d.name == b.Name && d.hasLostConnection() })
 }
 
 // touch runs an empty transaction, to detect failed backends.
