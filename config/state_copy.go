@@ -72,7 +72,7 @@ func newCopyingStore(store termStore, m *Mirror, logger *slog.Logger) *copyingSt
 	s := &copyingStore{termStore: store, files: m.dataFiles(), disks: make(map[string]*diskguard.Guard), logger: logger,
 		wake: make(chan struct{}, 1), state: dataState{Notes: make(notes)}}
 	for name, path := range s.files {
-		s.disks[name] = diskguard.New(path)
+		s.disks[name] = diskguard.NewSerial(path)
 	}
 	s.stop = background.Go(context.Background(), s.run)
 	return s

@@ -47,7 +47,7 @@ func (c *referrerCopier) update(ctx context.Context, m *Mirror, read func(contex
 	}
 	for _, path := range files {
 		if c.disks[path] == nil {
-			c.disks[path] = diskguard.New(path)
+			c.disks[path] = diskguard.NewSerial(path)
 		}
 		_ = c.disks[path].Do(ctx, referrersInterval, func() error { return c.write(path, text) })
 	}

@@ -31,8 +31,14 @@ type Guard struct {
 }
 
 // New returns a guard for the disk of path.
-func New(path string) *Guard {
-	return &Guard{path: path, slots: make(chan struct{}, MaxCalls), stopped: make(chan struct{})}
+func New(path string) *Guard { return newGuard(path, MaxCalls) }
+
+// NewSerial returns a guard that runs one call at a time, for the writes of one file. An abandoned
+// write then neither mixes with the next one nor overwrites it.
+func NewSerial(path string) *Guard { return newGuard(path, 1) }
+
+func newGuard(path string, calls int) *Guard {
+	return &Guard{path: path, slots: make(chan struct{}, calls), stopped: make(chan struct{})}
 }
 
 // HungError reports that a disk does not respond. It matches [context.DeadlineExceeded].
@@ -53,10 +59,10 @@ func (g *Guard) Idle() bool { return len(g.slots) == 0 }
 // Wait waits until the calls that are running have returned, including abandoned ones. Only one
 // goroutine may call it at a time.
 func (g *Guard) Wait() {
-	for range MaxCalls {
+	for range cap(g.slots) {
 		g.slots <- struct{}{}
 	}
-	for range MaxCalls {
+	for range cap(g.slots) {
 		<-g.slots
 	}
 }
