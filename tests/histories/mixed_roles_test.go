@@ -270,8 +270,9 @@ func (r *mixedRun) awaitFollowers() bool {
 		}
 		for _, b := range behind {
 			i := slices.IndexFunc(r.disks, func(d *mixedDisk) bool { return d.name == b.Name })
-			if b.State == raidstorage.StateFailed && strings.Contains(b.Reason, "has diverged") &&
-				(r.disks[i].written || strings.Contains(b.Reason, "a pack of the others has left nothing")) {
+			diverged := b.State == raidstorage.StateFailed && strings.Contains(b.Reason, "has diverged")
+			packedAway := b.LastTID <= r.horizon() && strings.Contains(b.Reason, "no common transaction")
+			if diverged && (r.disks[i].written || packedAway) {
 				r.recoverByAnyMeans(b.Name)
 			}
 		}
