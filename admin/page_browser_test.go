@@ -358,6 +358,12 @@ func pageByKeyboard(t *testing.T, b *browser) {
 	b.await("!document.querySelector('dialog').open && document.activeElement.innerText === 'Disable'")
 	b.keys(enter)
 	b.await("document.activeElement.name === 'reason'")
+	// A busy browser opens the dialog again before it delivers the event of the closing.
+	b.run(nil, `const dialog = document.querySelector('dialog')
+		dialog.addEventListener('close', () => { window.delivered = true })
+		dialog.close()
+		document.activeElement.click()`)
+	b.await("window.delivered && document.activeElement.name === 'reason'")
 	b.keys("another <b>disk</b>" + enter)
 	b.awaitText("h1", "disk1 is disabled")
 	b.awaitText(".copy.warn", "another <b>disk</b>")

@@ -28,6 +28,7 @@ export function watchButtons(changed) {
 	part('.close').addEventListener('click', () => dialog.close())
 	part('.estimate').addEventListener('click', estimate)
 	dialog.addEventListener('close', () => {
+		if (dialog.open) return // the event is queued, and a busy browser handles the next key or click first
 		asking = false
 		counting?.abort()
 		if (!button.isConnected) place.focus() // the operation has removed the button
@@ -48,6 +49,7 @@ export function renewQuestion() {
 }
 
 function open(b) {
+	counting?.abort()
 	button = b
 	place = b.closest('[tabindex]')
 	asking = true
