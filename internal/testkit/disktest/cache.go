@@ -10,7 +10,7 @@ import (
 )
 
 // CachedPages returns how many pages of a file are in the page cache, and how many of those have not reached the disk.
-// It needs Linux 6.5.
+// Pages that the kernel has reclaimed still count, unlike those that a program has dropped. It needs Linux 6.5.
 func (d *Disk) CachedPages(path string) (cached, unwritten uint64) {
 	d.t.Helper()
 	f, err := os.Open(path)
@@ -18,7 +18,7 @@ func (d *Disk) CachedPages(path string) (cached, unwritten uint64) {
 	defer f.Close()
 	var stat unix.Cachestat_t
 	d.check(unix.Cachestat(uint(f.Fd()), new(unix.CachestatRange), &stat, 0))
-	return stat.Cache, stat.Dirty + stat.Writeback
+	return stat.Cache + stat.Evicted, stat.Dirty + stat.Writeback
 }
 
 // ReplaceBelow replaces a text on the medium of a small disk from [NewSlow], without the page cache noticing. The text
