@@ -23,6 +23,8 @@ const (
 	maxResolveAttempts = 20
 	minResolveDelay    = 5 * time.Millisecond
 	maxResolveDelay    = time.Second
+
+	finishGrace = 2 * time.Second
 )
 
 // Load returns the current revision of oid, or a [*NotFoundError] if the object does not exist.
@@ -52,8 +54,11 @@ func Load(ctx context.Context, s Storage, oid OID) (Revision, error) {
 //
 // If a mirror reports an unknown outcome, Update waits about ten seconds at most for the mirror to
 // resolve it, and then looks for the transaction in the log. It runs fn again only if the log
-// proves that the transaction was not committed. The outcome stays unknown if ctx is done, if
-// meta.TID is set, or if the storage cannot resolve it, as when a ZEO client loses its connection.
+// proves that the transaction was not committed. The outcome stays unknown if meta.TID is set, or
+// if the storage cannot resolve it, as when a ZEO client loses its connection.
+//
+// If ctx is done before the finish, nothing is committed. A finish that has begun gets two more
+// seconds, so Update can succeed although ctx is done. Only after that is the outcome unknown.
 func Update(ctx context.Context, s Storage, meta Meta, fn func(Txn) error) (TID, error) {
 	return retry(ctx, s, meta, new(txlink.Ticket), func(txn Txn) (Vote, error) {
 		if err := fn(txn); err != nil {
@@ -139,6 +144,33 @@ func commit(ctx context.Context, s Storage, meta Meta, attempt func(Txn) (Vote, 
 	if err := ctx.Err(); err != nil {
 		return 0, err // the same error from Finish would leave the outcome unknown
 	}
+	if ctx.Done() == nil {
+		return finish(ctx, s, meta, txn, vote)
+	}
+	extended, release := withGrace(ctx, finishGrace)
+	defer release()
+	tid, err := finish(extended, s, meta, txn, vote)
+	if extended.Err() != nil && errors.Is(err, context.Canceled) {
+		return 0, &OutcomeUnknownError{TID: vote.TID, Err: ctx.Err()} // which may be a deadline
+	}
+	return tid, err
+}
+
+// withGrace returns a context with the values of ctx that is canceled grace after ctx is done.
+func withGrace(ctx context.Context, grace time.Duration) (_ context.Context, release func()) {
+	extended, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	stop := context.AfterFunc(ctx, func() {
+		_ = backoff.Sleep(extended, grace) // release ends it
+		cancel()
+	})
+	return extended, func() {
+		stop()
+		cancel()
+	}
+}
+
+// finish finishes txn, which has voted, and tries to resolve an unknown outcome.
+func finish(ctx context.Context, s Storage, meta Meta, txn Txn, vote Vote) (TID, error) {
 	tid, err := txn.Finish(ctx)
 	if err == nil {
 		return tid, nil

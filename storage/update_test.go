@@ -319,12 +319,39 @@ func TestUpdateLeavesUnprovableOutcomesUnknown(t *testing.T) {
 		m.Backend("a").Inject(storagetest.Fault{Call: storagetest.CallFinish, Kind: storagetest.Hang})
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
+		start := time.Now()
 		runs, _, err := increment(ctx, m)
 		if runs != 1 || !is[*storage.OutcomeUnknownError](err) || !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("Update returned %v after %d runs", err, runs)
 		}
+		if took := time.Since(start); took != 3*time.Second {
+			t.Errorf("Update returned after %v, want two seconds after the deadline", took)
+		}
 		m.Heal("a")
 		synctest.Wait()
 		wantCount(t, m, 1)
+	})
+}
+
+func TestCancellationDuringTheFinishLeavesTheOutcomeKnown(t *testing.T) {
+	t.Parallel()
+	slow := storagetest.Fault{Call: storagetest.CallFinish, Kind: storagetest.Observe, Delay: 2500 * time.Millisecond, Times: 1}
+	commit := func(t *testing.T, s storage.Storage) {
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		if runs, _, err := increment(ctx, s); runs != 1 || err != nil || ctx.Err() == nil {
+			t.Errorf("Update returned %v after %d runs, and the context has %v", err, runs, ctx.Err())
+		}
+		wantCount(t, s, 1)
+	}
+	inBubble(t, "mirror", func(t *testing.T) {
+		m := storagetest.NewMirror(t, "a")
+		m.Backend("a").Inject(slow)
+		commit(t, m)
+	})
+	inBubble(t, "plain storage", func(t *testing.T) {
+		s := storagetest.Faulty(memstorage.New("mem"))
+		s.Inject(slow)
+		commit(t, s)
 	})
 }
