@@ -16,6 +16,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"reflect"
 	"slices"
 	"time"
 
@@ -40,6 +41,10 @@ type backendState struct {
 	blobs     BlobPlace  // of the storage that was opened last (rule S12)
 	lastTID   TID        // the last transaction that it is known to hold, while it is not in sync
 	droppedAt int64      // Mirror.committed when it left the in-sync set; -1 if it never was in it
+
+	// For the writes that it must be able to catch up with (rule V20):
+	unsupported []reflect.Type // what the storage that was opened last cannot do; never modified
+	unfit       bool           // since it was last in sync, a recovery has needed something that it cannot do
 
 	cancelTask context.CancelFunc // cancels the supervisor's current task; may be nil
 	recovery   *RecoveryProgress  // replaced, never modified; nil unless a recovery runs
@@ -159,6 +164,19 @@ func (m *Mirror) hasAsync() bool {
 	return slices.ContainsFunc(m.backends, func(b *backend) bool { return b.role.Actual == RoleAsync })
 }
 
+// absentWithout returns an enabled full backend that does not serve, may rejoin and lacks capability, or nil.
+func (m *Mirror) absentWithout(capability reflect.Type) *backend {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for _, b := range m.backends {
+		isExpected := b.role.Actual == RoleFull && b.state != StateDisabled && !b.unfit
+		if isExpected && !b.serving() && slices.Contains(b.unsupported, capability) {
+			return b
+		}
+	}
+	return nil
+}
+
 // fullStatesLocked returns the states of the full backends.
 func (m *Mirror) fullStatesLocked() (states []State) {
 	for _, b := range m.full() {
@@ -192,7 +210,7 @@ func (b *backend) setStateLocked(event healthEvent, reason string) bool {
 	b.setReasonLocked(reason)
 	if to == StateInSync || to == StateFollowing {
 		b.setReasonLocked("")
-		b.parked, b.apart, b.recovery = false, false, nil
+		b.parked, b.apart, b.unfit, b.recovery = false, false, false, nil
 	}
 	if to != StateDisabled {
 		b.releaseLocked()
@@ -268,12 +286,13 @@ func (m *Mirror) wakeSparesLocked() {
 // attach makes s the session of b, and replaces the cause unless that is nil. It reports false
 // if the mirror has closed; the caller must then close s, because Close has missed it.
 func (b *backend) attach(s *session, cause error) bool {
+	unsupported := s.unsupportedWrites() // it calls the storage, so not under the lock
 	b.m.mu.Lock()
 	defer b.m.mu.Unlock()
 	if b.m.view.Load().closed {
 		return false
 	}
-	b.session, b.blobs = s, s.blobs
+	b.session, b.blobs, b.unsupported = s, s.blobs, unsupported
 	if cause != nil {
 		b.setCauseLocked(cause)
 	}
@@ -628,6 +647,7 @@ func (b *backend) endRecovery(err error) {
 		if b.setStateLocked(eventRecoveryEnded, "recovery: "+err.Error()) {
 			b.cause = err
 		}
+		b.unfit = b.unfit || errors.Is(err, errors.ErrUnsupported)
 		b.parkLocked(err)
 	}
 }

@@ -254,7 +254,7 @@ func releaseBlobs(blobs []TakenBlob) {
 // TakeBlobs serves package zeoserver, as a [storage.BlobTaker]. Every in-sync backend stages the
 // blobs that it can.
 func (m *Mirror) TakeBlobs(ctx context.Context, blobs []NewBlob) ([]TakenBlob, error) {
-	if err := supports[BlobLoader](m); err != nil {
+	if err := supportsWrite[BlobLoader](m); err != nil {
 		return nil, err
 	}
 	spools, all := make([]*blobSpool, len(blobs)), make([]TakenBlob, len(blobs))

@@ -103,7 +103,7 @@ func (m *Mirror) Pack(ctx context.Context, opts PackOptions) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	if err := supports[Packer](m); err != nil {
+	if err := supportsWrite[Packer](m); err != nil {
 		return err
 	}
 	if opts.Decided {

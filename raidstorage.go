@@ -366,6 +366,9 @@ func (m *Mirror) Name() string { return m.cfg.Name }
 
 // Supports implements [storage.Wrapper]. A mirror supports an optional interface if all its in-sync
 // backends do. For [PackEstimator] and [storage.Python2Holder], one in-sync backend is enough.
+//
+// Storing a blob, undo and pack also fail with an [*UnsupportedError] while an enabled full backend is out
+// of sync that lacked the feature when this mirror last opened it, because it might not be able to rejoin.
 func (m *Mirror) Supports(capability reflect.Type) bool {
 	switch capability {
 	case reflect.TypeFor[Notifier](), reflect.TypeFor[Wrapper](), reflect.TypeFor[LoadStarter](), reflect.TypeFor[Preparer](): // the last two can decline each call
@@ -426,6 +429,38 @@ func supports[C any](m *Mirror) error {
 		return nil
 	}
 	return &UnsupportedError{Storage: m.cfg.Name, Capability: capability.Name()}
+}
+
+// supportsWrite is like supports for one of the capabilities that change the data. It also counts the
+// backends that must catch up with the change later (rule V20).
+func supportsWrite[C any](m *Mirror) error {
+	if err := supports[C](m); err != nil {
+		return err
+	}
+	return m.checkAbsentSupport(reflect.TypeFor[C]())
+}
+
+// checkAbsentSupport returns an error if a backend that is expected back lacks capability, also in a nested mirror.
+func (m *Mirror) checkAbsentSupport(capability reflect.Type) error {
+	if b := m.absentWithout(capability); b != nil {
+		return fmt.Errorf("%w: its backend %s lacks that, and is expected to rejoin unless it is disabled",
+			&UnsupportedError{Storage: m.cfg.Name, Capability: capability.Name()}, b.cfg.Name)
+	}
+	for _, s := range m.view.Load().sessions {
+		if s.nested == nil {
+			continue
+		}
+		if err := s.nested.checkAbsentSupport(capability); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// unsupportedWrites returns the capabilities for supportsWrite that s lacks.
+func (s *session) unsupportedWrites() []reflect.Type {
+	all := []reflect.Type{reflect.TypeFor[BlobLoader](), reflect.TypeFor[Undoer](), reflect.TypeFor[Packer]()}
+	return slices.DeleteFunc(all, s.replica.Supports)
 }
 
 // LastTID returns the tid of the last acknowledged transaction. While a voted transaction

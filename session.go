@@ -16,6 +16,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/disk/placement"
 	"github.com/zeoraid/raidstorage/internal/disk/rescue"
 	"github.com/zeoraid/raidstorage/internal/mirror/guard"
+	"github.com/zeoraid/raidstorage/internal/mirror/health"
 	"github.com/zeoraid/raidstorage/internal/mirror/limits"
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 )
@@ -32,6 +33,7 @@ type session struct {
 	replica   *guard.Replica  // makes all calls to the storage
 	storage   *guard.Storage  // for the mirror's own work; see serving for a caller's reads
 	remote    Remote          // storage if it is a Remote, or nil
+	nested    *Mirror         // the storage, or what it wraps, if that is a mirror
 	placement placement.State // the surroundings of the storage when it was opened
 	file      *rescue.File    // the data file, if the storage has one
 	blobs     BlobPlace       // the blob location when the storage was opened
@@ -54,6 +56,9 @@ func (b *backend) newSession(opened Storage, found placement.State, file *rescue
 	s.storage = s.replica.For(guard.Maintain)
 	s.blobs = s.storage.BlobPlace()
 	s.remote, _ = Can[Remote](s.storage)
+	if monitor, ok := health.Of(opened).(healthMonitor); ok {
+		s.nested = monitor.m
+	}
 	s.reserves.Store(s.replica.Supports(reflect.TypeFor[Reserver]()))
 	b.m.run(s.healthCheckLoop)
 	if s.replica.KeepsSums() {

@@ -159,7 +159,7 @@ func (t *mirrorTxn) Restore(ctx context.Context, r Record) error {
 	if r.OpenBlob == nil {
 		return t.log.add(o)
 	}
-	if err := supports[BlobLoader](t.m); err != nil {
+	if err := supportsWrite[BlobLoader](t.m); err != nil {
 		return err
 	}
 	blob, err := r.OpenBlob(heal.ForCopy(ctx))
@@ -188,7 +188,7 @@ func (t *mirrorTxn) storingBlob(ctx context.Context, op string, oid OID, serial 
 		return err
 	}
 	t.m.verifier.BlobStored(oid)
-	return supports[BlobLoader](t.m)
+	return supportsWrite[BlobLoader](t.m)
 }
 
 // MoveBlob is like StoreBlob, but takes over the file at path instead of copying it, as ZODB's
@@ -217,7 +217,7 @@ func (t *mirrorTxn) Undo(ctx context.Context, tid TID) error {
 	if err := t.staging(ctx, "undo"); err != nil {
 		return err
 	}
-	if err := supports[Undoer](t.m); err != nil {
+	if err := supportsWrite[Undoer](t.m); err != nil {
 		return err
 	}
 	return t.log.add(op{kind: opUndo, serial: tid})
