@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"time"
 
+	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/mirror/packtime"
 	"github.com/zeoraid/raidstorage/internal/mirror/siblings"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
@@ -33,6 +34,7 @@ func (s *Server) pack(q *request) {
 		j.err = q.mirror.Pack(ctx, opts)
 		// A pack may stop short of its time, or fail after it has removed history.
 		j.warnings = s.retentionWarnings(q.name, min(through, q.mirror.Status().Membership.PackHorizon), now)
+		j.warnings = append(j.warnings, backendWarnings(ctx, q.mirror)...)
 		if j.err != nil || unknown != nil {
 			return
 		}
@@ -41,6 +43,16 @@ func (s *Server) pack(q *request) {
 			j.freed = &freed
 		}
 	})
+}
+
+// backendWarnings returns what the last pack has left to the operator on each backend. Their logs have it too.
+func backendWarnings(ctx context.Context, m *raidstorage.Mirror) (warnings []string) {
+	for _, name := range m.Status().Membership.InSync {
+		if usage, err := m.AskRoom(ctx, name, false); err == nil && usage.PackWarning != "" {
+			warnings = append(warnings, "backend "+name+": "+usage.PackWarning)
+		}
+	}
+	return warnings
 }
 
 // retentionWarnings returns the warning for a pack that goes beyond the mirror's retention, or nil.

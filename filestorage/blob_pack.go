@@ -14,7 +14,6 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage/internal/vfs"
 	"github.com/zeoraid/raidstorage/internal/base/progress"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
-	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -22,81 +21,57 @@ import (
 // dropped. If the old file is kept, they are moved to BlobDir.old and the remaining blobs are
 // hard-linked there, as in Python, so that the old file and that directory form the old database.
 //
-// If the sweep is interrupted, the next Open resumes it; see unsweptSuffix. Of the blobs that
-// belong to neither file, it removes only those of rolled-back transactions (see maxRollbacks), and
-// does so even if the pack freed nothing.
+// If the sweep is interrupted, the next Open resumes it; see unsweptSuffix. Blobs that belong to
+// neither file stay (blob_orphans.go).
 type packSweep struct {
-	r        *packReader    // reads the file as it was before the pack
-	switched bool           // whether another file has replaced that one
-	keep     bool           // whether to move the blobs to BlobDir.old where possible
-	step     *progress.Step // may be nil
-
-	rollbacks     bool        // whether to remove the blobs of rolled-back transactions
-	through, last storage.TID // the pack time, and the last transaction at the start of the pack
+	r    *packReader    // reads the file as it was before the pack
+	keep bool           // whether to move the blobs to BlobDir.old where possible
+	step *progress.Step // may be nil
 }
 
 // run sweeps the whole blob directory.
 func (ps *packSweep) run() error {
 	s := ps.r.s
-	names, err := s.blobs.List(ps.r.ctx)
+	live, err := ps.r.findLiveBlobs()
 	if err != nil {
-		return s.ioError("pack: list blobs", err)
-	}
-	if err := s.blobs.PruneSums(names, ps.r.interrupted); err != nil {
 		return err
 	}
-	if _, err := ps.remove(names); err != nil || !ps.switched {
+	defer live.r.close()
+	if err := s.blobs.PruneSums(live.names, ps.r.interrupted); err != nil {
+		return err
+	}
+	if _, err := ps.remove(live); err != nil {
 		return err
 	}
 	if err := s.finishSweep(); err != nil {
 		return s.ioError("pack: remove the old file", err)
 	}
-	return nil
+	return s.reportOrphans(live)
 }
 
-// remove removes the blobs among names that the storage no longer needs, and returns their number.
-func (ps *packSweep) remove(names []blobstore.Name) (n int, err error) {
-	s := ps.r.s
+// remove removes the blobs whose records only the old file has, and returns their number.
+func (ps *packSweep) remove(live *liveBlobs) (n int, err error) {
+	s, names := ps.r.s, live.names
 	if s.sharesBlobDir() {
 		return 0, nil
 	}
-	set := newBlobSet(names)
-	before, needed := make([]bool, len(names)), liveBlobs{blobSet: set, marks: make([]bool, len(names)), pos: datafs.MagicLen}
-	if len(names) > 0 { // otherwise neither file has to be read
-		if ps.switched {
-			if err := ps.markBefore(set, before); err != nil {
-				return 0, err
-			}
-		}
-		if needed.r, err = s.newLogReader(ps.r.ctx); err != nil {
-			return 0, err
-		}
-		defer needed.r.close()
-		if err := needed.catchUp(); err != nil {
+	before := make([]bool, len(names))
+	if len(names) > 0 { // otherwise the old file need not be read
+		if err := ps.markBefore(live.blobSet, before); err != nil {
 			return 0, err
 		}
 	}
-	var gone, stay, unknown []int
-	for i := range names {
+	var gone, stay []int
+	var doomed []blobstore.Name
+	for i, name := range names {
 		switch {
-		case before[i] && needed.marks[i]:
+		case before[i] && live.marks[i]:
 			stay = append(stay, i)
 		case before[i]:
-			gone = append(gone, i)
-		case !needed.marks[i]:
-			unknown = append(unknown, i)
+			gone, doomed = append(gone, i), append(doomed, name)
 		}
 	}
-	rolledBack, err := ps.rolledBack(names, unknown)
-	if err != nil {
-		return 0, err
-	}
-	gone = append(gone, rolledBack...)
-	doomed := make([]blobstore.Name, len(gone))
-	for i, at := range gone {
-		doomed[i] = names[at]
-	}
-	sweep, err := s.blobs.BeginSweep(ps.r.ctx, doomed, ps.switched, ps.keep)
+	sweep, err := s.blobs.BeginSweep(ps.r.ctx, doomed, ps.keep)
 	if err != nil {
 		return 0, err
 	}
@@ -108,7 +83,7 @@ func (ps *packSweep) remove(names []blobstore.Name) (n int, err error) {
 		if s.sharesBlobDir() {
 			return n, nil
 		}
-		removed, err := needed.remove(sweep, some)
+		removed, err := live.remove(sweep, some)
 		if n += removed; err != nil {
 			return n, err
 		}
@@ -120,13 +95,13 @@ func (ps *packSweep) remove(names []blobstore.Name) (n int, err error) {
 	return n, err
 }
 
-// sharesBlobDir reports, with a warning, that another storage may need any of the blobs (rule K10). The sweep is
+// sharesBlobDir reports, with a warning, that another storage may need any of the blobs (rule K10). Their removal is
 // then given up. A postponed one would remove those blobs as soon as the other storage stops.
 func (s *Storage) sharesBlobDir() bool {
 	shared := s.blobs.HasOtherWriter()
 	if shared {
-		s.log.Warn("pack keeps all blobs: another storage has the blob directory open", "backend", s.path,
-			"directory", s.blobs.Dir(), "hint", "give each backend of each server its own blob-dir")
+		s.log.Warn("keeping all blobs: another storage has the blob directory open", "backend", s.path,
+			"directory", s.blobs.Dir(), "hint", sharedDirHint)
 	}
 	return shared
 }
@@ -205,7 +180,29 @@ type liveBlobs struct {
 	*blobSet
 	r     *logReader
 	marks []bool
-	pos   int64 // end of the part of the log that has been read
+	pos   int64       // end of the part of the log that has been read
+	last  storage.TID // the last transaction of that part
+}
+
+// findLiveBlobs lists the blob directory, and reads the current log. The caller must close the result's reader.
+func (r *packReader) findLiveBlobs() (*liveBlobs, error) {
+	s := r.s
+	names, err := s.blobs.List(r.ctx)
+	if err != nil {
+		return nil, s.ioError("pack: list blobs", err)
+	}
+	live := &liveBlobs{blobSet: newBlobSet(names), marks: make([]bool, len(names)), pos: datafs.MagicLen}
+	if live.r, err = s.newLogReader(r.ctx); err != nil {
+		return nil, err
+	}
+	if len(names) == 0 { // the log need not be read
+		return live, nil
+	}
+	if err := live.catchUp(); err != nil {
+		live.r.close()
+		return nil, err
+	}
+	return live, nil
 }
 
 // blobRemoveBatch is the number of blobs removed under the commit lock at a time, which takes about
@@ -218,7 +215,7 @@ func (b *liveBlobs) catchUp() error {
 	s, r := b.r.s, b.r
 	queued := s.queue.Queued() // first, because a transaction leaves the queue only after it is published
 	s.mu.RLock()
-	end := s.end
+	end, last := s.end, s.f.greatestTID(s.last)
 	s.mu.RUnlock()
 	for _, t := range queued {
 		for _, r := range t.Records {
@@ -233,7 +230,7 @@ func (b *liveBlobs) catchUp() error {
 	if err := r.markBlobs(b.pos, b.blobSet, b.marks); err != nil {
 		return err
 	}
-	b.pos = end
+	b.pos, b.last = end, last
 	return nil
 }
 
@@ -264,68 +261,6 @@ func (b *liveBlobs) remove(sweep *blobstore.Sweep, places []int) (n int, err err
 		}
 	}
 	return n, nil
-}
-
-// Restoring an older Data.fs leaves the blobs of later transactions behind, as does a crash during a
-// commit. A pack removes such a blob if the log has no transaction with its tid, and that tid is after
-// the first transaction and not after the pack time (rule K10). A pack of the whole log also removes
-// those after the last transaction.
-//
-// Blobs of another database look the same. So none is removed unless the log owns a blob in the
-// directory, and they lie in few gaps between transactions: each rollback makes one gap, whereas a
-// database that shares the directory fills most of them.
-const maxRollbacks = 16
-
-// ownsBlobDir reports whether the log may decide about blobs that it does not refer to. It may not
-// while it is an unfinished copy, or while the sweep of an interrupted pack is pending.
-func (s *Storage) ownsBlobDir() bool {
-	return !exists(s.path+unsweptSuffix) && !exists(s.path+copyingSuffix)
-}
-
-// rolledBack filters unknown, the indexes in names of blobs without a record, down to the blobs of
-// rolled-back transactions.
-func (ps *packSweep) rolledBack(names []blobstore.Name, unknown []int) ([]int, error) {
-	if !ps.rollbacks || len(unknown) == 0 {
-		return nil, nil
-	}
-	tids := make([]storage.TID, len(unknown))
-	for i, at := range unknown {
-		tids[i] = names[at].TID
-	}
-	slices.Sort(tids)
-	tids = slices.Compact(tids)
-	logged := make(map[storage.TID]bool)
-	borders := make(map[int]bool) // indexes in tids that follow a logged transaction
-	first := storage.MaxTID
-	ps.r.w.Rewind()
-	_, err := ps.r.transactions(datafs.MagicLen, ps.r.end, func(h datafs.TxnHeader) (bool, error) {
-		first = min(first, h.TID)
-		if i, found := slices.BinarySearch(tids, h.TID); found {
-			logged[h.TID] = true
-		} else if i > 0 && i < len(tids) {
-			borders[i] = true
-		}
-		return true, nil
-	})
-	if err != nil {
-		return nil, err
-	}
-	if len(unknown) == len(names) || len(borders) >= maxRollbacks {
-		ps.r.s.log.Warn("keeping orphaned blobs: they may belong to another database", "backend", ps.r.s.path,
-			"directory", ps.r.s.blobs.Dir(), "blobs", len(unknown),
-			"hint", "to list them, run: "+cmdline.Build("fs", "check", "-live", "-blob-dir", cmdline.Path(ps.r.s.blobs.Dir()), cmdline.Path(ps.r.s.path)))
-		return nil, nil
-	}
-	gone := slices.DeleteFunc(unknown, func(i int) bool {
-		tid := names[i].TID
-		predatesLog := tid < first
-		isBeyondPack := tid > ps.through && ps.through < ps.last
-		return logged[tid] || predatesLog || isBeyondPack
-	})
-	if len(gone) > 0 {
-		ps.r.s.log.Info("removing blobs of rolled-back transactions", "backend", ps.r.s.path, "blobs", len(gone))
-	}
-	return gone, nil
 }
 
 // A pack removes blobs after the packed file is in place. If it is interrupted then, only the old
@@ -455,11 +390,12 @@ func (s *Storage) sweepOldFile(ctx context.Context, old string) (n int, err erro
 	if err := s.checkPackedLog(ctx); err != nil {
 		return 0, err
 	}
-	sweep := packSweep{r: new(s.newPackReader(ctx, f, f.Info().Size())), switched: true}
-	names, err := s.blobs.List(ctx)
+	sweep := packSweep{r: new(s.newPackReader(ctx, f, f.Info().Size()))}
+	s.saveOldBlobSums()
+	live, err := sweep.r.findLiveBlobs()
 	if err != nil {
 		return 0, err
 	}
-	s.saveOldBlobSums()
-	return sweep.remove(names)
+	defer live.r.close()
+	return sweep.remove(live)
 }

@@ -22,6 +22,7 @@ func TestAPackKeepsTheBlobsOfAnotherOpenStorage(t *testing.T) {
 	pack(t, staging, copied, false)
 	wantBlob(t, production, 1, old, "old")
 	wantBlob(t, production, 2, newer, "newer")
+	wantOrphans(t, staging, dir, 1)
 	if err := staging.Close(); err != nil || !warned {
 		t.Fatalf("warned: %v; close: %v", warned, err)
 	}
@@ -30,4 +31,19 @@ func TestAPackKeepsTheBlobsOfAnotherOpenStorage(t *testing.T) {
 	if n := countBlobs(t, dir); n != 2 {
 		t.Errorf("the only writer has left %d blobs, want 2", n)
 	}
+}
+
+// A forced start or a restore of that staging server truncates its file.
+func TestATruncationKeepsTheBlobsOfAnotherOpenStorage(t *testing.T) {
+	t.Parallel()
+	production, dir := tempBlobs(t, filestorage.Options{})
+	first, second := putBlob(t, production, 1, "first"), putBlob(t, production, 2, "second")
+	path := filepath.Join(t.TempDir(), "Data.fs")
+	write(t, path, read(t, production.Name()))
+	staging := openFor(t, path, filestorage.Options{BlobDir: dir})
+	if err := staging.TruncateAfter(t.Context(), first, second); err != nil {
+		t.Fatal(err)
+	}
+	wantBlob(t, production, 2, second, "second")
+	wantBlob(t, openFor(t, path+".tr0", filestorage.Options{BlobDir: path + ".tr0.blobs", ReadOnly: true}), 2, second, "second")
 }

@@ -3,12 +3,13 @@ package filestorage_test
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io/fs"
-	"log/slog"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
@@ -286,7 +287,12 @@ func restored(t *testing.T, opts filestorage.Options) (s *filestorage.Storage, d
 		t.Fatal(err)
 	}
 	write(t, s.Name(), backup)
-	return openBlobs(t, s.Name(), opts), dir, kept
+	s = openBlobs(t, s.Name(), opts)
+	now := time.Now() // the clock of file times is coarse
+	if err := os.Chtimes(s.Name()+".lock", now, now); err != nil {
+		t.Fatal(err)
+	}
+	return s, dir, kept
 }
 
 func stagedPackTo(t *testing.T, s *filestorage.Storage, through storage.TID, switches bool) {
@@ -303,40 +309,59 @@ func stagedPackTo(t *testing.T, s *filestorage.Storage, through storage.TID, swi
 	}
 }
 
-// Without rule K10: Blobs of rolled-back transactions stay forever; or a wrong `blob-dir` deletes
-// the blobs of another database.
-func TestAPackRemovesBlobsOfRolledBackTransactions(t *testing.T) {
-	t.Parallel()
-	for _, c := range []struct{ staged, frees, dropOld bool }{{false, false, false}, {false, true, true}, {true, false, true}, {true, true, false}} {
-		s, dir, kept := restored(t, filestorage.Options{PackDropOld: c.dropOld})
-		through := kept
-		if c.frees {
-			through = put(t, s, 0, "root again")
+// wantOrphans checks that the last pack has reported n orphans, and that a check of the open storage lists as many.
+func wantOrphans(t *testing.T, s *filestorage.Storage, dir string, n int) {
+	t.Helper()
+	usage, err := s.Room(t.Context(), false)
+	if reported := strings.Contains(usage.PackWarning, fmt.Sprintf("%s: %d;", dir, n)); err != nil || reported != (n > 0) || n == 0 && usage.PackWarning != "" {
+		t.Errorf("the pack warns %q, %v; want %d orphans", usage.PackWarning, err, n)
+	}
+	listed := 0
+	_, err = filestorage.Check(t.Context(), s.Name(), filestorage.InspectOptions{Live: true, BlobDir: dir, Opaque: true, Found: func(f filestorage.Finding) {
+		if f.Kind == "orphan" {
+			listed++
 		}
-		if c.staged {
-			stagedPackTo(t, s, through, true)
-		} else {
-			pack(t, s, through, false)
-		}
-		if n := countBlobs(t, dir); n != 1 {
-			t.Errorf("%+v: %d blobs, want 1", c, n)
-		}
-		wantBlob(t, s, 1, kept, "kept")
-		if !c.dropOld && countBlobs(t, dir+".old") < 2 {
-			t.Errorf("%+v: the removed blobs were not kept", c)
-		}
+	}})
+	if err != nil || listed != n {
+		t.Errorf("a check lists %d orphans, %v; want %d", listed, err, n)
 	}
 }
 
-func TestRolledBackBlobsOutliveAnEarlierOrAbandonedPack(t *testing.T) {
+func TestEveryPackKeepsAndReportsOrphans(t *testing.T) {
+	t.Parallel()
+	for name, packIt := range map[string]func(s *filestorage.Storage, kept storage.TID){
+		"nothing to free":         func(s *filestorage.Storage, kept storage.TID) { pack(t, s, kept, false) },
+		"too early":               func(s *filestorage.Storage, _ storage.TID) { pack(t, s, 1, false) },
+		"packed":                  func(s *filestorage.Storage, _ storage.TID) { pack(t, s, put(t, s, 0, "root again"), false) },
+		"staged":                  func(s *filestorage.Storage, _ storage.TID) { stagedPackTo(t, s, put(t, s, 0, "root again"), true) },
+		"staged, nothing to free": func(s *filestorage.Storage, kept storage.TID) { stagedPackTo(t, s, kept, true) },
+	} {
+		t.Log(name)
+		s, dir, kept := restored(t, filestorage.Options{PackDropOld: true})
+		packIt(s, kept)
+		if n := countBlobs(t, dir); n != 3 {
+			t.Errorf("%d blobs, want 3", n)
+		}
+		wantBlob(t, s, 1, kept, "kept")
+		wantOrphans(t, s, dir, 2)
+	}
+}
+
+func TestTheWarningEndsWithTheOrphans(t *testing.T) {
 	t.Parallel()
 	s, dir, kept := restored(t, filestorage.Options{})
-	last := put(t, s, 0, "root again")
 	pack(t, s, kept, false)
-	stagedPackTo(t, s, last, false)
-	if n := countBlobs(t, dir); n != 3 {
-		t.Errorf("%d blobs, want 3", n)
+	if err := os.RemoveAll(filepath.Join(dir, filepath.Dir(bushyPath(2, kept)))); err != nil {
+		t.Fatal(err)
 	}
+	pack(t, s, putBlob(t, s, 1, "replaced"), false) // the blob that it removes is no orphan
+	wantOrphans(t, s, dir, 1)
+	orphans, _ := filepath.Glob(filepath.Join(dir, filepath.Dir(bushyPath(1, kept)), "*"))
+	if err := os.Remove(orphans[0]); err != nil {
+		t.Fatal(err)
+	}
+	pack(t, s, kept, false)
+	wantOrphans(t, s, dir, 0)
 }
 
 // onLog calls do when a log line contains text.
@@ -352,11 +377,10 @@ func (l *onLog) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
-// Until its transaction is finished, the blob of a vote looks as if it had been rolled back.
-func TestAPackKeepsTheBlobOfACommitInProgress(t *testing.T) {
+// Until its transaction is finished, the blob of a vote has no record. An operator would delete it if it were listed.
+func TestTheBlobOfACommitInProgressIsNoOrphan(t *testing.T) {
 	t.Parallel()
-	var finish onLog
-	s, _ := tempBlobs(t, filestorage.Options{Logger: slog.New(slog.NewTextHandler(&finish, nil))})
+	s, dir := tempBlobs(t, filestorage.Options{})
 	last := putBlob(t, s, 1, "one")
 	txn := begin(t, s, storage.Meta{})
 	if err := storage.StoreBlob(t.Context(), txn, 2, 0, []byte(blobRecord), strings.NewReader("two")); err != nil {
@@ -366,37 +390,31 @@ func TestAPackKeepsTheBlobOfACommitInProgress(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	finish = onLog{"rolled-back", func() {
-		if _, err := txn.Finish(t.Context()); err != nil {
-			t.Error(err)
-		}
-	}}
 	pack(t, s, last, false)
+	wantOrphans(t, s, dir, 0)
+	if _, err := txn.Finish(t.Context()); err != nil {
+		t.Fatal(err)
+	}
 	wantBlob(t, s, 2, vote.TID, "two")
 }
 
-func TestAPackKeepsTheBlobsOfAnotherDatabase(t *testing.T) {
+// Without rule K10: A trial copy of a site keeps the original's `blob-dir`. Its pack deletes the uploads that the original
+// has received since, because they look like the blobs of rolled-back transactions.
+func TestAPackOfACopyKeepsTheUploadsOfTheOriginal(t *testing.T) {
 	t.Parallel()
-	for name, c := range map[string]struct {
-		ownBlob bool
-		rounds  int
-	}{"interleaved commits": {true, 20}, "no blob of its own": {false, 2}} {
-		opts := filestorage.Options{Durability: filestorage.NoSync, PackDropOld: true}
-		s, dir := tempBlobs(t, opts)
-		opts.BlobDir = dir
-		other := openFor(t, filepath.Join(t.TempDir(), "Other.fs"), opts)
-		want := c.rounds
-		if c.ownBlob {
-			putBlob(t, s, 1, "own")
-			want++
-		}
-		for range c.rounds {
-			put(t, s, 0, "root")
-			putBlob(t, other, 2, "foreign")
-		}
-		pack(t, s, put(t, s, 0, "root"), false)
-		if n := countBlobs(t, dir); n != want {
-			t.Errorf("%s: %d blobs, want %d", name, n, want)
-		}
+	original, dir := tempBlobs(t, filestorage.Options{})
+	put(t, original, 0, "root")
+	putBlob(t, original, 1, "logo")
+	path := filepath.Join(t.TempDir(), "Data.fs")
+	write(t, path, read(t, original.Name()))
+	upload := putBlob(t, original, 2, "upload")
+	if err := original.Close(); err != nil { // like Python's, it now holds no lock on the directory
+		t.Fatal(err)
 	}
+	trial := openFor(t, path, filestorage.Options{BlobDir: dir})
+	for _, text := range []string{"one", "two"} {
+		pack(t, trial, put(t, trial, 0, text), false)
+	}
+	wantOrphans(t, trial, dir, 1)
+	wantBlob(t, openBlobs(t, original.Name(), filestorage.Options{}), 2, upload, "upload")
 }

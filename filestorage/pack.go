@@ -2,6 +2,7 @@ package filestorage
 
 import (
 	"context"
+	"sync/atomic"
 	"time"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
@@ -25,7 +26,7 @@ import (
 //      directory (pack_switch.go).
 //   6. It renames Data.fs.pack to Data.fs, fsyncs the directory and switches the storage to the new file.
 //      The commit lock is then released.
-//   7. packSweep removes the blobs of dropped and rolled-back revisions (blob_pack.go).
+//   7. packSweep removes the blobs of dropped revisions (blob_pack.go), and counts the orphans (blob_orphans.go).
 //
 // All steps read the old file through one packInput (pack_input.go). FindGarbage and EstimatePack reuse
 // steps 1 and 2. A mirror runs step 1 in advance (pack_prescan.go), and pauses before step 4 (pack_stage.go).
@@ -131,6 +132,7 @@ type packState struct {
 	dropOld    bool
 	references pickleref.Finder // nil if records are pickles
 	oldFiles   *olddata.Lister
+	warning    atomic.Pointer[string] // see storage.Room.PackWarning
 
 	lock   chan struct{} // held during a pack or a repair; guards the fields below
 	staged *stagedPack   // Close uses it after all calls have returned
@@ -171,8 +173,7 @@ type packer struct {
 	in  *packInput
 	out *logfile.Replacement // the new file of the latest attempt, or nil
 
-	keepsOld  bool // whether to keep the old files unless the pack frees something; see pack_old.go
-	rollbacks bool // whether to remove the blobs of rolled-back transactions
+	keepsOld bool // whether to keep the old files unless the pack frees something; see pack_old.go
 
 	// For the log message.
 	outcome string
@@ -194,13 +195,14 @@ const (
 func (s *Storage) startPack(ctx context.Context, opts storage.PackOptions) (*packer, error) {
 	interrupted := s.packs.interrupted || exists(s.path+unsweptSuffix)
 	s.packs.interrupted = false
+	s.packs.warning.Store(nil)
 	s.resumeSweep(ctx)
 	in, err := s.openPackInput(ctx, newPackRequest(opts, toPack))
 	if in == nil || err != nil {
 		return nil, err
 	}
 	repeats := interrupted || olddata.IsRepeating(ctx)
-	return &packer{s: s, in: in, keepsOld: repeats && !s.packs.dropOld, rollbacks: s.ownsBlobDir(), after: in.size}, nil
+	return &packer{s: s, in: in, keepsOld: repeats && !s.packs.dropOld, after: in.size}, nil
 }
 
 // maxPackAttempts bounds how often concurrent commits can restart a pack.
@@ -234,9 +236,6 @@ func (p *packer) pack() error {
 // selectRecords performs step 1, and step 2 up to the search. It returns nil if there is nothing to pack.
 func (p *packer) selectRecords() (sel *packSelection, err error) {
 	sel, p.outcome, err = p.in.selectRecords()
-	if p.outcome == outcomeTooEarly {
-		p.rollbacks = false // they lie between the first transaction and the pack time
-	}
 	return sel, err
 }
 
@@ -348,13 +347,11 @@ func (p *packer) cleanUp(step *progress.Step) error {
 			return err
 		}
 	}
-	mayFreeBlobs := switched || p.rollbacks && !in.truncated()
-	if s.blobs == nil || !mayFreeBlobs {
+	switch {
+	case s.blobs == nil:
 		return nil
+	case switched:
+		return (&packSweep{r: &in.packReader, keep: !s.packs.dropOld, step: step}).run()
 	}
-	sweep := packSweep{
-		r: &in.packReader, switched: switched, keep: !s.packs.dropOld, step: step,
-		rollbacks: p.rollbacks, through: in.req.through, last: in.last,
-	}
-	return sweep.run()
+	return in.countOrphans()
 }

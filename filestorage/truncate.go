@@ -28,7 +28,8 @@ import (
 // number, which can be opened, iterated and restored from. Saved records that reuse data of
 // retained transactions receive their own copy of the data. The blobs of the removed
 // transactions are moved to a blob directory next to that file, such as Data.fs.tr0.blobs.
-// If the blobs are on another file system, that is a symbolic link to a directory there.
+// If the blobs are on another file system, that is a symbolic link to a directory there. While
+// another storage has the blob directory open, they also stay in place.
 // Data.fs.tr0.note identifies the last retained transaction, so that zeoraid can restore the
 // whole history.
 func (s *Storage) TruncateAfter(ctx context.Context, tid, last storage.TID) error {
@@ -85,7 +86,9 @@ func (s *Storage) TruncateAfter(ctx context.Context, tid, last storage.TID) erro
 		return err
 	}
 	s.trySaveSums()
-	s.blobs.RemoveTruncated(blobs)
+	if len(blobs) > 0 && !s.sharesBlobDir() {
+		s.blobs.RemoveTruncated(blobs)
+	}
 	return nil
 }
 

@@ -223,6 +223,9 @@ type Room struct {
 	InodePath          string
 	// OldFiles lists the storage's old files. It is nil if they are unknown, and must not be modified.
 	OldFiles *[]OldFile `json:",omitempty"`
+	// PackWarning describes what the last pack since the storage was opened has left to the operator, such as blob
+	// files without a record. It is usually empty.
+	PackWarning string `json:",omitempty"`
 }
 
 // OldFile is a file or directory that can still hold data which a storage has lost to a pack, a restore

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 	"github.com/zeoraid/raidstorage/internal/testkit/manual"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -54,10 +55,44 @@ func TestPackingManualAfterTheClockWasAhead(t *testing.T) {
 	}
 }
 
-func TestPackingManualListsLeftoverBlobs(t *testing.T) {
+func TestPackingManualRemovesOrphanedBlobs(t *testing.T) {
 	e := newExampleServer(t)
-	must(t, os.WriteFile(e.logoFile(1, 5), []byte("rolled back"), 0o400))
-	e.follow(manual.Find(t, "packing.md", "zeoraid fs check"), exitClean)
+	c := client(t, e.zeo)
+	current, err := c.LoadBefore(t.Context(), exampleLogo, storage.MaxTID)
+	must(t, err)
+	logo, err := storage.Update(t.Context(), c, storage.Meta{}, func(txn storage.Txn) error {
+		return storage.StoreBlob(t.Context(), txn, exampleLogo, current.Serial, []byte(blobClassRecord), strings.NewReader("logo"))
+	})
+	must(t, err)
+	orphan := e.logoFile(1, 5)
+	must(t, os.WriteFile(orphan, []byte("rolled back"), 0o400))
+
+	list := manual.Find(t, "packing.md", "Orphaned blobs > Data.fs\n")
+	for range 2 { // the second pack has nothing to remove
+		want := "warning: backend first: orphaned blobs kept in " + e.disk(1) + "/blobs: 1; to list them, run: " + e.localize(list.Text)
+		if _, out := e.terminal("zeoraid pack"); !strings.Contains(out, want) || strings.Contains(out, "backend second") {
+			t.Errorf("the pack prints:\n%s\nwant only: %s", out, want)
+		}
+	}
+	if _, out := e.terminal("zeoraid details"); strings.Contains(out, e.disk(1)+"/blobs\n") || strings.Contains(out, orphan) {
+		t.Errorf("the details invite a deletion:\n%s", out)
+	}
+	e.follow(list, exitClean)
+	remove := manual.Find(t, "packing.md", "--remove-files")
+	e.follow(remove, exitClean)
+	e.follow(remove, 1) // pasted again, it keeps the tar file
+	if _, out := e.terminal("zeoraid pack && zeoraid verify -blobs"); strings.Contains(out, "warning") {
+		t.Errorf("after the removal:\n%s", out)
+	}
+	if got := readText(t, e.disk(1)+"/blobs/"+blobdir.File(blobdir.Bushy, exampleLogo, logo)); got != "logo" {
+		t.Errorf("the blob in use is %q", got)
+	}
+	if _, err := os.Stat(orphan); err == nil {
+		t.Error("the orphan is still there")
+	}
+	if e.terminal("tar -xPf /mnt/disk1/zeoraid/orphans/blobs.tar"); readText(t, orphan) != "rolled back" {
+		t.Error("the tar file has not kept the orphan")
+	}
 }
 
 func TestPackBeyondTheRetentionWarns(t *testing.T) {

@@ -37,7 +37,7 @@ const (
 	// The prefix distinguishes this package's temporary files from Python's.
 	blobTempPrefix = "raidstorage-"
 	blobTempSuffix = ".tmp"
-	blobIDFile     = ".raidstorage-id"
+	blobIDFile     = blobdir.IDFile
 )
 
 // maxBackgroundSyncs bounds the open files that wait for the disk: separately for staged blobs and

@@ -30,13 +30,12 @@
 //     record of that object that cannot be a blob.
 //   - [Store.RemoveTruncated]: [Store.Save] has durably linked it beside a saved log, and its transaction
 //     has then been durably truncated.
-//   - [Sweep.Remove]: a pack has durably dropped its record, or has found that it belongs to a
-//     transaction that was rolled back (rule K10). The file may move to BlobDir.old, which
+//   - [Sweep.Remove]: a pack has durably dropped its record. The file may move to BlobDir.old, which
 //     [Store.RemoveOld] deletes at the next pack, except for the last copy of a lost blob (old.go).
 //
 // The mere lack of a record is never a reason: the log may be an older backup or an unfinished copy, and
-// the file the last copy of its blob. In the last two cases, symbolic links that depend on the file become
-// regular files first.
+// the file the last copy of its blob. The last two cases require that no other writer has the directory
+// (rule K10), and symbolic links that depend on the file become regular files first.
 //
 // A file is replaced only by [Repair.Place] and by a read that restores its recorded contents, which both keep
 // the old one, and by a vote that finds an orphan under the name of its blob. [Open] may move files to the other

@@ -6,6 +6,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"time"
 
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
@@ -83,10 +84,21 @@ func (d *directory) temps() (paths []string, err error) {
 	return paths, nil
 }
 
-// IsGone reports whether a listed file has been removed since.
-func (l *Listing) IsGone(name Name) bool {
-	_, err := os.Lstat(l.Path(name.OID, name.TID))
-	return isMissing(err)
+// LiveEnd is the end of a log that may be growing.
+type LiveEnd struct {
+	Last   storage.TID
+	Opened time.Time // when its writer has opened it; zero if that is unknown
+}
+
+// IsOrphan reports whether a listed blob, of which a log has no record up to end, is an orphan. It is not if an abort
+// or a pack has removed it since, or if a commit or a copy may be about to write its record.
+func (file Locator) IsOrphan(name Name, end LiveEnd) bool {
+	info, err := os.Lstat(file(name.OID, name.TID))
+	if isMissing(err) {
+		return false
+	}
+	predatesWriter := err == nil && info.ModTime().Before(end.Opened) && name.TID.Time().Before(end.Opened)
+	return name.TID <= end.Last || predatesWriter
 }
 
 // Salvage transfers the blobs of a damaged storage to a new directory. It does not modify the source.

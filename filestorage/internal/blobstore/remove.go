@@ -60,11 +60,8 @@ func (s *Store) RemoveOrphan(name Name, mayBeBlob func() (bool, error)) error {
 }
 
 // RemoveTruncated removes the blobs of durably truncated transactions, which Save has kept. A failure is only
-// logged, because orphaned files are harmless. The caller holds the commit lock. s may be nil if there are no names.
+// logged, because orphaned files are harmless. The caller holds the commit lock.
 func (s *Store) RemoveTruncated(names []Name) {
-	if len(names) == 0 {
-		return
-	}
 	if err := s.dir.detachLinks(context.Background(), s.dir, names); err != nil {
 		s.opts.Log.Warn("keeping the blobs of truncated transactions: other blobs may link to them", "backend", s.opts.DataFile, "err", err)
 		return
@@ -95,14 +92,13 @@ type Sweep struct {
 	linked int
 }
 
-// BeginSweep prepares the removal of the doomed blobs. If keep is set, they move to BlobDir.old where possible.
-// switched means that the pack has replaced the log, so that BlobDir.old starts empty.
-func (s *Store) BeginSweep(ctx context.Context, doomed []Name, switched, keep bool) (_ *Sweep, err error) {
+// BeginSweep prepares the removal of the doomed blobs. If keep is set, they move to a new BlobDir.old where possible.
+func (s *Store) BeginSweep(ctx context.Context, doomed []Name, keep bool) (_ *Sweep, err error) {
 	if err := s.dir.detachLinks(ctx, s.dir, doomed); err != nil {
 		return nil, s.opts.IOError("pack: replace links to removed blobs", err)
 	}
-	if keep && (switched || len(doomed) > 0) {
-		if keep, err = s.dir.makeOld(switched); err != nil {
+	if keep {
+		if keep, err = s.dir.makeOld(); err != nil {
 			return nil, s.opts.IOError("pack: keep the old blobs", err)
 		}
 		if !keep {
@@ -146,25 +142,22 @@ func (d *directory) old() *directory {
 	return &directory{path: d.path + ".old", layout: d.layout, sync: d.sync, mkdirLock: make(chan struct{}, 1), syncFile: d.syncFile}
 }
 
-// makeOld creates the directory for the blobs that a pack removes. If empty is set, it first
-// deletes those of the previous pack. It returns false if the blob directory is a separate volume:
-// the blobs would have to be copied, which could fill another, possibly small, disk.
-func (d *directory) makeOld(empty bool) (bool, error) {
+// makeOld creates the directory for the blobs that a pack removes, in place of that of the previous pack.
+// It returns false if the blob directory is a separate volume: the blobs would have to be copied, which could
+// fill another, possibly small, disk.
+func (d *directory) makeOld() (bool, error) {
 	old := d.old()
-	var err error
-	if empty {
-		err = os.RemoveAll(old.path)
+	err := os.RemoveAll(old.path)
+	if err == nil {
+		err = os.Mkdir(old.path, d.mode())
 	}
-	made := !exists(old.path)
-	if err == nil && made {
-		if err = os.Mkdir(old.path, d.mode()); err == nil {
-			err = d.chown(old.path)
-		}
+	if err == nil {
+		err = d.chown(old.path)
 	}
 	if osfile.IsDenied(err) {
 		return false, nil
 	}
-	if err == nil && made {
+	if err == nil {
 		err = old.writeMarker(blobdir.Marker, old.layout)
 	}
 	if err != nil {
@@ -174,10 +167,7 @@ func (d *directory) makeOld(empty bool) (bool, error) {
 	if err := os.Link(filepath.Join(d.path, blobIDFile), probe); !errors.Is(err, syscall.EXDEV) {
 		return true, ignoreMissing(os.Remove(probe))
 	}
-	if made {
-		err = os.RemoveAll(old.path)
-	}
-	return false, err
+	return false, os.RemoveAll(old.path)
 }
 
 // discard removes a blob unless it is needed. If keep is set, it moves the blob to the old

@@ -17,6 +17,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
+	"github.com/zeoraid/raidstorage/internal/disk/presence"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 	"github.com/zeoraid/raidstorage/internal/format/savedlog"
 	"github.com/zeoraid/raidstorage/internal/mirror/auxfile"
@@ -56,7 +57,7 @@ type Store struct {
 	disk    *diskguard.Guard                           // for reads and their repairs
 	readAt  func(*os.File, []byte, int64) (int, error) // replaces the system call in tests; may be nil
 	buffers buffers
-	writer  presence
+	writer  presence.Lock
 
 	healing      sync.Map // see lockBlob
 	failedMidway sync.Map // the names of large blobs; see readsAhead
@@ -95,7 +96,7 @@ func Open(ctx context.Context, path string, opts Options) (*Store, error) {
 		return nil, err
 	}
 	if !opts.ReadOnly {
-		s.writer.announce(d.path)
+		s.writer = presence.Announce(d.path, opts.DataFile)
 		d.table = openTable(opts.DataFile, opts.Sync, func(err error) {
 			opts.Log.Warn("failed to use the file of blob checksums; some blobs are read unchecked", "backend", opts.DataFile, "err", err)
 		})
@@ -152,7 +153,7 @@ func (s *Store) Close() error {
 		return nil
 	}
 	s.tentative.drop()
-	s.writer.withdraw()
+	s.writer.Withdraw()
 	err := s.dir.removeTemps()
 	_ = s.dir.syncDeferred() // only aborted transactions have left any
 	s.dir.bulk.close()
@@ -162,7 +163,7 @@ func (s *Store) Close() error {
 }
 
 // HasOtherWriter reports whether another writable storage is known to have the directory open. s may be nil.
-func (s *Store) HasOtherWriter() bool { return s != nil && s.writer.seesOthers() }
+func (s *Store) HasOtherWriter() bool { return s != nil && s.writer.SeesOthers() }
 
 // Dir returns the path of the blob directory.
 func (s *Store) Dir() string { return s.dir.path }

@@ -166,7 +166,7 @@ func TestSweepSparesNeededBlobsAndTheContentsOfLinks(t *testing.T) {
 	packed, restored, link := Name{1, 1}, Name{1, 2}, Name{1, 3}
 	check(t, os.Symlink(commit(t, s, packed, "shared"), s.Path(link.OID, link.TID)))
 	commit(t, s, restored, "needed again")
-	sweep, err := s.BeginSweep(t.Context(), []Name{packed, restored}, true, true)
+	sweep, err := s.BeginSweep(t.Context(), []Name{packed, restored}, true)
 	check(t, err)
 	check(t, errors.Join(sweep.Remove(packed, false), sweep.Remove(restored, true), sweep.LinkOld(link)))
 	wantFiles(t, s.Dir(), restored, link)

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"syscall"
+	"time"
 
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 )
@@ -54,6 +55,15 @@ func lockFile(path, like string) (*os.File, error) {
 		return nil, err
 	}
 	return f, nil
+}
+
+// LockedSince returns when a writer has last opened the data file at path, or the zero time if that is unknown.
+func LockedSince(path string) time.Time {
+	info, err := os.Stat(path + LockSuffix)
+	if err != nil {
+		return time.Time{}
+	}
+	return info.ModTime()
 }
 
 func lockContent() string { return fmt.Sprintf(" %d\n", os.Getpid()) }

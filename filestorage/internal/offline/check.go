@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"os"
 	"slices"
+	"time"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
 	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
@@ -24,7 +25,7 @@ func (t Tools) Check(ctx context.Context, path string, opts Options) (report *Re
 	saved, savedEnd, indexErr := t.ReadIndex(path)
 	var blobs *blobCheck
 	if opts.BlobDir != "" {
-		if blobs, err = listBlobs(ctx, opts.BlobDir, opts.Live); err != nil {
+		if blobs, err = listBlobs(ctx, path, opts); err != nil {
 			return nil, err
 		}
 		opts.BlobFile = blobs.Path
@@ -385,17 +386,19 @@ func (c *checker) compareIndex(pos int64) {
 // is read, so that the blobs of later transactions are not mistaken for orphans.
 type blobCheck struct {
 	*blobstore.Listing
-	used []bool // by index in Names
+	used   []bool    // by index in Names
+	opened time.Time // see blobstore.LiveEnd
 }
 
-// listBlobs lists the blob directory at path. If live is set, temporary files may be in use and are
+// listBlobs lists the blob directory of the data file at path. With opts.Live, temporary files may be in use and are
 // ignored.
-func listBlobs(ctx context.Context, path string, live bool) (*blobCheck, error) {
-	listing, err := blobstore.List(ctx, path, live)
+func listBlobs(ctx context.Context, path string, opts Options) (*blobCheck, error) {
+	opened := logfile.LockedSince(path) // first, because a later writer may finish what it finds
+	listing, err := blobstore.List(ctx, opts.BlobDir, opts.Live)
 	if err != nil {
 		return nil, err
 	}
-	return &blobCheck{listing, make([]bool, len(listing.Names))}, nil
+	return &blobCheck{listing, make([]bool, len(listing.Names)), opened}, nil
 }
 
 // dataTemps returns the temporary files of a pack or an index save that exist next to the data file
@@ -432,15 +435,16 @@ func (c *checker) reportLeftovers(ctx context.Context, last storage.TID) error {
 	if c.report.LostBytes > 0 {
 		reason += "; the record may be in the damaged part of the file"
 	}
+	end := blobstore.LiveEnd{Last: storage.MaxTID}
+	if c.opts.Live {
+		end = blobstore.LiveEnd{Last: last, Opened: b.opened}
+	}
 	for i, name := range b.Names {
-		if b.used[i] || c.opts.Live && name.TID > last {
-			continue
-		}
 		if err := ctx.Err(); err != nil {
 			return err
 		}
-		if b.IsGone(name) {
-			continue // removed meanwhile by an abort or a pack
+		if b.used[i] || !b.Path.IsOrphan(name, end) {
+			continue
 		}
 		c.warn(Finding{Kind: kindOrphan, Offset: -1, OID: name.OID, Object: true, TID: name.TID,
 			Text: fmt.Sprintf("orphaned blob file %s: %s", b.Path(name.OID, name.TID), reason)})

@@ -20,6 +20,8 @@ import (
 const (
 	// Marker is the file that names the layout.
 	Marker = ".layout"
+	// IDFile holds the unique id of the directory. Python does not write it.
+	IDFile = ".raidstorage-id"
 	// Bushy has a directory level for each byte of an oid.
 	Bushy = "bushy"
 	// Lawn has one directory for each oid.

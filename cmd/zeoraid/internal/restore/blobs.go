@@ -60,6 +60,25 @@ func (p *Plan) checkBlobDirs(ctx context.Context) error {
 	return nil
 }
 
+// checkBlobWriters refuses to restore a mirror that shares a blob directory with another running storage (rule K10).
+func (p *Plan) checkBlobWriters(ctx context.Context) error {
+	for _, m := range p.restored() {
+		for _, s := range m.Sources {
+			isChanged := s == m.target || !m.isDisabled(s)
+			if !s.isLocalFile() || !isChanged || s.Unwritable == diskHangs {
+				continue
+			}
+			refusal, _ := deadline.Call(ctx, deadline.Abandoning(examine.Timeout), func(context.Context) (error, error) {
+				return Staging(s.file()).CheckOwnBlobDir(p.Running), nil
+			}) // a disk that hangs blocks no restore
+			if refusal != nil {
+				return fmt.Errorf("mirror %s: %v: %w", m.Name, s, refusal)
+			}
+		}
+	}
+	return nil
+}
+
 // warnOfBackupGaps announces the blobs that a chosen archive lacks. It reads only briefly, and ignores errors,
 // because the copy reports both.
 func (p *Plan) warnOfBackupGaps(ctx context.Context) error {

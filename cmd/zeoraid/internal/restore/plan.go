@@ -124,7 +124,7 @@ func (p *Plan) Make(ctx context.Context) error {
 		p.checkHost, p.survey, p.checkLink, p.checkDirs, p.checkServers, p.checkMirrorsKnown, p.awaitNotice, p.checkCluster, p.identify, p.listHistories, // what exists
 		p.choose, p.checkForeign, p.avoidPacks, // the sources
 		p.align, p.keepReferences, p.narrow, // their ends
-		p.assign, p.checkBlobDirs, p.measure, p.checkSpace, // the targets
+		p.assign, p.checkBlobDirs, p.checkBlobWriters, p.measure, p.checkSpace, // the targets
 		p.warnOfUnseenServer, p.warnOfUndecided, p.warnOfStoppedBackups, p.warnOfReplacedBlobs, p.warnOfBackupGaps, p.planWayBack, p.reviseOffers, p.checkServedBlobs, // advice
 	} {
 		if err := cmp.Or(step(ctx), ctx.Err()); err != nil {

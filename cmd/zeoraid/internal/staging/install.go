@@ -17,6 +17,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/disk/mounts"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/disk/placement"
+	"github.com/zeoraid/raidstorage/internal/disk/presence"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 	"github.com/zeoraid/raidstorage/internal/format/savedlog"
 )
@@ -67,7 +68,7 @@ func (in *installer) run(ctx context.Context) (saved string, err error) {
 	if err == nil && !resumed {
 		in.Suffix = in.nextSuffix()
 		in.journal.Staged, err = in.complete()
-		err = cmp.Or(err, ctx.Err(), in.checkMovable())
+		err = cmp.Or(err, ctx.Err(), in.checkMovable(), in.checkBlobDirUnused())
 	}
 	if err != nil || in.journal.Staged.Result.Last == 0 {
 		return "", err
@@ -273,4 +274,27 @@ func (b Backend) checkMovable() error {
 		}
 	}
 	return nil
+}
+
+// CheckOwnBlobDir refuses a backend whose blob directory another storage has open, because a restore would take
+// the blobs away from it (rule K10). mayBeOpen means that the backend's own server is running.
+func (b Backend) CheckOwnBlobDir(mayBeOpen bool) error {
+	if b.BlobDir != "" && presence.HasOtherWriter(b.BlobDir, b.Path, mayBeOpen) {
+		return b.refuseSharedBlobDir()
+	}
+	return nil
+}
+
+// checkBlobDirUnused is CheckOwnBlobDir for a closed backend. It also notices a storage that has been opened since the
+// preview, or that has the same path in another container.
+func (b Backend) checkBlobDirUnused() error {
+	if b.BlobDir != "" && presence.HasWriter(b.BlobDir) {
+		return b.refuseSharedBlobDir()
+	}
+	return nil
+}
+
+func (b Backend) refuseSharedBlobDir() error {
+	return location.Refuse("give each backend of each server its own blob-dir; if this server still runs with other paths, stop it first",
+		"another storage has the blob directory %s open, and would lose its blobs", b.BlobDir)
 }

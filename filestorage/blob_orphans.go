@@ -1,0 +1,56 @@
+package filestorage
+
+// An orphan is a blob file without a record. Restoring an older Data.fs leaves orphans, and so does a crash during a
+// commit. The blobs of another database in the same directory look the same, so a pack only counts them (rule K10).
+
+import (
+	"fmt"
+
+	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
+	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
+	"github.com/zeoraid/raidstorage/internal/text/cmdline"
+)
+
+const sharedDirHint = "give each backend of each server its own blob-dir"
+
+// reportOrphans logs the orphans among live.names, and keeps a warning for [Storage.Room].
+func (s *Storage) reportOrphans(live *liveBlobs) error {
+	if exists(s.path+unsweptSuffix) || exists(s.path+copyingSuffix) { // the log may be about to get their records
+		return nil
+	}
+	end := blobstore.LiveEnd{Last: live.last, Opened: logfile.LockedSince(s.path)}
+	count := 0
+	for i, name := range live.names {
+		if !live.marks[i] && s.blobs.Locator().IsOrphan(name, end) {
+			count++
+		}
+		if err := live.r.ctx.Err(); err != nil {
+			return err
+		}
+	}
+	if count == 0 {
+		return nil
+	}
+	dir := cmdline.Path(s.blobs.Dir())
+	hint := "to list them, run: " + cmdline.Build("fs", "check", "-live", "-blob-dir", dir, cmdline.Path(s.path))
+	if s.blobs.HasOtherWriter() {
+		hint = "another storage has that directory open, so " + sharedDirHint + "; " + hint
+	}
+	s.log.Warn("pack keeps orphaned blobs", "backend", s.path, "directory", dir, "blobs", count, "hint", hint)
+	s.packs.warning.Store(new(fmt.Sprintf("orphaned blobs kept in %s: %d; %s", dir, count, hint)))
+	return nil
+}
+
+// countOrphans ends a pack that has left the file unchanged. That has succeeded even if the blobs cannot be listed.
+func (r *packReader) countOrphans() error {
+	live, err := r.findLiveBlobs()
+	if err == nil {
+		defer live.r.close()
+		err = r.s.reportOrphans(live)
+	}
+	if err != nil && r.interrupted() == nil {
+		r.s.log.Warn("pack cannot look for orphaned blobs", "backend", r.s.path, "err", err)
+		return nil
+	}
+	return err
+}
