@@ -38,6 +38,9 @@ func (m *Mirror) OpenBlob(ctx context.Context, oid OID, serial TID) (io.ReadClos
 		return s.storage.OpenBlob(loadhint.WithReplica(ctx, nil), oid, serial)
 	}
 	search := &blobSearch{m: m, purpose: guard.Serve, id: compare.BlobID{OID: oid, TID: serial}}
+	if blob := search.openBest(ctx, v.sessions); blob != nil {
+		return search.found(ctx, blob), nil
+	}
 	if heal.IsCopying(ctx) {
 		if blob := search.openWithSums(ctx, v.sessions); blob != nil {
 			return search.found(ctx, blob), nil
@@ -177,8 +180,18 @@ func (q *blobSearch) next(ctx context.Context) io.ReadCloser {
 	case q.source.dead.Load(): // it may still have the only copy
 		sessions = append(slices.Clone(sessions), q.source)
 	default:
-		sessions = append([]*session{q.source}, sessions...)
+		sessions = append([]*session{q.source}, slices.DeleteFunc(slices.Clone(sessions), func(s *session) bool { return s == q.source })...)
 	}
+	if len(q.asked) == 0 {
+		if blob := q.openBest(ctx, sessions); blob != nil {
+			return blob
+		}
+	}
+	return q.openAmong(ctx, sessions)
+}
+
+// openAmong opens the blob on the most suitable of sessions that has not been asked, or returns nil.
+func (q *blobSearch) openAmong(ctx context.Context, sessions []*session) io.ReadCloser {
 	if heal.IsCopying(ctx) {
 		verified := q.m.withoutUnverified(sessions) // the others may have the blob from before a restore
 		if blob := q.openWithSums(ctx, verified); blob != nil {

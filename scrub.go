@@ -1,8 +1,8 @@
 package raidstorage
 
 // The scrub is a periodic, rate-limited verification that includes blobs. It finds rot in data that
-// is never read while another replica still exists. It yields at once to packs, recoveries and
-// reconfigurations, and resumes afterwards. If the membership store is a Notebook, as with
+// is never read while another replica still exists. It yields at once to packs, recoveries,
+// reconfigurations and an operator's repair of blobs, and resumes afterwards. If the membership store is a Notebook, as with
 // Config.StateDir, it also resumes after a restart. Wrong backends are repaired or degraded, as by
 // Verify.
 //
@@ -86,6 +86,15 @@ type scrubProgress struct {
 	hurried atomic.Bool
 	gaveUp  atomic.Bool   // scrubTries runs have not given sums to the data that has none
 	woken   chan struct{} // capacity 1
+
+	once      atomic.Bool // scrubState.Once
+	completed atomic.Bool // a run has ended since the start
+	overtaken atomic.Bool // an operator's repair has ended while the current run was waiting
+}
+
+// awaitsFirstScrub reports whether the backends may have differences that no scrub has looked for yet.
+func (m *Mirror) awaitsFirstScrub() bool {
+	return m.scrubbing.once.Load() || m.ledger.preseeded && !m.scrubbing.completed.Load()
 }
 
 // hurry brings the next scheduled run forward. It does not block.
@@ -153,14 +162,21 @@ func (m *Mirror) scrub() {
 			if !s.pause() {
 				return
 			}
-			s.state.Run, s.state.Lacking = &VerifyReport{Started: m.now()}, m.backendsMissingBlobs()
-			s.state.Missed, s.state.Adopting = nil, m.uncomparedBackends()
+			s.begin()
 		}
 		if err := s.run(); err != nil && !m.closing() {
 			m.cfg.Logger.Info("scrub cannot continue yet", "err", err)
 			backoff.Sleep(m.ctx, m.cfg.RetryMax)
 		}
 	}
+}
+
+// begin prepares a run from the first transaction.
+func (s *scrubber) begin() {
+	m := s.m
+	s.state.Run, s.state.Lacking = &VerifyReport{Started: m.now()}, m.backendsMissingBlobs()
+	s.state.Missed, s.state.Adopting = nil, m.uncomparedBackends()
+	s.status(func(st *ScrubStatus) { st.Running = nil })
 }
 
 // mayBeCured reports whether f has remained, and only a scrub can show whether an operator has since replaced the files.
@@ -281,6 +297,10 @@ func (s *scrubber) run() error {
 	if err != nil {
 		return err
 	}
+	if run := s.state.Run; m.scrubbing.overtaken.Swap(false) && run.Findings > run.Repaired { // it would report what is cured
+		s.begin()
+		s.save()
+	}
 	report, err := m.runVerification(ctx, verify.Options{
 		Blobs: true, Repair: m.cfg.Scrub.Repair, BytesPerSecond: m.cfg.Scrub.BytesPerSecond, MaxFindings: scrubFindings, Unattended: true,
 		Missed: slices.Clone(s.state.Missed), Progress: func(r verify.Report) { s.checkpoint(publicReport(r)) },
@@ -299,6 +319,7 @@ func (s *scrubber) run() error {
 	if report.Findings == report.Repaired+report.Archives.Findings && len(report.Unread) == 0 {
 		m.recordBlobsRestored(report.Backends, s.state.Lacking)
 	}
+	m.scrubbing.completed.Store(true)
 	s.noteCompleted(report)
 	s.seen = true
 	for name, place := range m.backendsMissingBlobs() {
@@ -395,12 +416,14 @@ func (s *scrubber) load() {
 		s.m.cfg.Logger.Warn("cannot load scrub progress; restarting scrub", "err", err)
 		s.state = scrubState{}
 	}
+	s.m.scrubbing.once.Store(s.state.Once)
 }
 
 // save stores the current progress.
 func (s *scrubber) save() { s.write(s.state) }
 
 func (s *scrubber) write(state scrubState) {
+	s.m.scrubbing.once.Store(state.Once)
 	s.saved = s.m.now()
 	book, ok := s.m.ledger.register.(Notebook)
 	if !ok {

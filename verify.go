@@ -204,7 +204,12 @@ func (m *Mirror) Verify(ctx context.Context, opts VerifyOptions) (VerifyReport, 
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(m.ctx, cancel)()
-	release, err := m.exclusion.Share(ctx, "verify", "verification", opts.NoWait)
+	// A scrub would compare the changed blobs with what it has learned before, and report the difference.
+	share, changesBlobs := m.exclusion.Share, !opts.KeepAll && (opts.AcceptDamage || opts.Repair && opts.Blobs)
+	if changesBlobs {
+		share = m.exclusion.ShareWithoutBackground
+	}
+	release, err := share(ctx, "verify", "verification", opts.NoWait)
 	if err != nil {
 		return report, err
 	}
@@ -220,7 +225,9 @@ func (m *Mirror) Verify(ctx context.Context, opts VerifyOptions) (VerifyReport, 
 		run.Progress = func(r verify.Report) { opts.Progress(publicProgress(r.Progress)) }
 	}
 	report, err = m.runVerification(ctx, run, report)
-	report.Ended = m.now()
+	if report.Ended = m.now(); changesBlobs && report.Repaired > 0 {
+		m.scrubbing.overtaken.Store(true)
+	}
 	if m.closing() {
 		err = ErrClosed
 	}

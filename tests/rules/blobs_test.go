@@ -47,6 +47,7 @@ func directBlobUsers() map[string]string {
 		"internal/mirror/verify/blob_copy.go":      "the writer of all repairs",
 
 		// These store nothing.
+		"blob_choice.go":                              "compares",
 		"blob_missing.go":                             "looks for a file",
 		"cmd/zeoraid/internal/staging/blobs.go":       "looks for a file",
 		"cmd/zeoraid/internal/staging/refill.go":      "estimates the space",

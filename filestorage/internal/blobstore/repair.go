@@ -12,6 +12,7 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage/internal/setaside"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
+	"github.com/zeoraid/raidstorage/internal/mirror/blobshape"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -23,7 +24,7 @@ import (
 
 // stampOf identifies a file and its version by its metadata.
 func stampOf(info fs.FileInfo) string {
-	return fmt.Sprintf("%d bytes, changed %d%s", info.Size(), info.ModTime().UnixNano(), osfile.Identity(info))
+	return blobshape.Stamp(info.Size(), fmt.Sprintf("changed %d%s", info.ModTime().UnixNano(), osfile.Identity(info)))
 }
 
 // stamp returns the stamp of the file at path, or "" if the file is missing but the blob directory

@@ -54,6 +54,11 @@ func HasBlobs(ctx context.Context, s txlink.SumKeeper, through storage.TID) bool
 	return found
 }
 
+// SumsAllBlobs reports whether c, which may be nil, shows that each blob has a sum, and was committed or compared.
+func SumsAllBlobs(c *txlink.Coverage) bool {
+	return c != nil && !c.Uncompared && c.Blobs != nil && c.Blobs.Unsummed == 0
+}
+
 type blobCursor struct {
 	keeper  txlink.SumKeeper
 	through storage.TID

@@ -6,7 +6,7 @@
 //	recovery             shared          a change that removes its backend
 //	replacement          shared          any change
 //	verification, rewind shared          nothing
-//	background work      shared          packs, changes and recoveries
+//	background work      shared          packs, changes, recoveries and repairs of blobs
 //
 // A waiting pack or change blocks new shared operations, so that it cannot starve. Urgent recoveries are
 // the exception. Operations that cannot start return a [*storage.BusyError], or wait.
@@ -62,6 +62,8 @@ type operation struct {
 	yield func()
 	// yieldToChange is like yield, but is called only for a change.
 	yieldToChange func()
+	// excludesBackground keeps the operations that yield from starting, as a recovery does.
+	excludesBackground bool
 }
 
 // blocks returns the error for op, which has to wait for o.
@@ -196,6 +198,25 @@ func (l *Lock[P]) Share(ctx context.Context, op, what string, noWait bool) (end 
 	return l.share(ctx, op, &operation{what: what}, noWait)
 }
 
+// ShareWithoutBackground is like Share, but also stops the background work until the operation ends. It waits
+// for that even if noWait is set.
+func (l *Lock[P]) ShareWithoutBackground(ctx context.Context, op, what string, noWait bool) (end func(), err error) {
+	o := &operation{what: what, excludesBackground: true}
+	if end, err = l.share(ctx, op, o, noWait); err != nil {
+		return nil, err
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.preemptLocked()
+	for !l.allSharedLocked(func(other *operation) bool { return other.yield == nil }) {
+		if err := l.awaitLocked(ctx); err != nil {
+			l.leaveLocked(o)
+			return nil, err
+		}
+	}
+	return end, nil
+}
+
 // BeginReplacement is like Share, for filling the new storage of a backend while the old one serves.
 // A change calls yield, which must make the operation stop promptly, and must not block.
 func (l *Lock[P]) BeginReplacement(ctx context.Context, backend string, noWait bool, yield func()) (end func(), err error) {
@@ -228,7 +249,7 @@ func (l *Lock[P]) BeginBackground(ctx context.Context, what string, yield func()
 	for {
 		busy := l.exclusiveLocked(what)
 		for o := range l.shared {
-			if busy == nil && o.backend != "" {
+			if busy == nil && (o.backend != "" || o.excludesBackground) {
 				busy = o.blocks(what)
 			}
 		}
