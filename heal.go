@@ -178,6 +178,9 @@ func (b *backend) Report(f heal.Fault) {
 	}
 }
 
+// CountReadErrors implements heal.ReadErrorCounter.
+func (b *backend) CountReadErrors(n int64) { b.checks.errors.Add(n) }
+
 // reportFault updates the known damage, and reports whether the place was not listed. backend is empty for the state directory.
 func (m *Mirror) reportFault(backend string, f heal.Fault) (isNew bool) {
 	result := m.verifier.NoteFault(backend, f)

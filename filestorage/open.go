@@ -94,6 +94,7 @@ func openOnce(ctx context.Context, path string, opts Options, wrap func(vfs.File
 			return nil, publicLockError(err)
 		}
 	}
+	s.data.ReadErrors = &vfs.ReadErrors{Log: s.log, Peers: s.peers}
 	if err = checkNotInstalling(path); err == nil { // again, with the lock
 		err = s.openFile(ctx, opts, wrap)
 	}

@@ -9,11 +9,13 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/internal/testkit/disktest"
@@ -133,6 +135,30 @@ func TestDiskAndPageCacheCorrectEachOther(t *testing.T) {
 	l.wantRepairs(t.Context(), 2)
 	if !bytes.Contains(read(t, l.path), []byte("<record>")) || string(read(t, l.blobPath)) != l.blob {
 		t.Error("the page cache is still wrong")
+	}
+}
+
+// btrfs serves a direct read from the page cache if the memory that receives it has never been used.
+func TestBadSectorsOnBtrfsAreFoundWithFreshMemory(t *testing.T) {
+	t.Parallel()
+	disk := disktest.New(t, "btrfs", 120<<20)
+	const size = 1 << 20
+	f, err := os.Create(filepath.Join(disk.Dir, "file"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer f.Close()
+	_, err = f.WriteString(strings.Repeat("x", size/2) + "<record>" + strings.Repeat("x", size/2))
+	fresh, mapErr := syscall.Mmap(-1, 0, size, syscall.PROT_READ|syscall.PROT_WRITE, syscall.MAP_PRIVATE|syscall.MAP_ANON)
+	if err = errors.Join(err, mapErr, f.Sync()); err != nil {
+		t.Fatal(err)
+	}
+	defer syscall.Munmap(fresh)
+	disk.ReplaceBelow("<record>", "<rotten>")
+	direct := osfile.NewDirect(f)
+	defer direct.Close()
+	if n, err := direct.ReadAt(fresh, 0); n != size/2 || !osfile.IsBadSector(err) {
+		t.Errorf("read %d bytes, with the error %v", n, err)
 	}
 }
 

@@ -95,12 +95,13 @@ func (s *checkedSite) python(place string, steps ...string) {
 	pythonOutput(s.ctx, s.t, "checked.py", append([]string{place}, steps...)...)
 }
 
-// wantRepairs checks that the first backend has had n faults, all repaired, and that nothing else has happened.
+// wantRepairs checks that the first backend has had n faults, all repaired, and that nothing else has happened. Each
+// attempt to read a bad sector counts as an error.
 func (s *checkedSite) wantRepairs(n int64) {
 	s.t.Helper()
 	m := s.status()
 	for _, b := range m.Backends {
-		if c := b.Counters; c.ChecksumErrors != n || c.Repairs != n || c.Faults != 0 {
+		if c := b.Counters; c.ChecksumErrors < n || n == 0 && c.ChecksumErrors > 0 || c.Repairs != n || c.Faults != 0 {
 			s.t.Fatalf("backend %s has the counters %+v, want %d errors and repairs:\n%s", b.Name, c, n, s.server.output())
 		}
 		n = 0

@@ -378,7 +378,8 @@ type scanned struct {
 	have      sums         // meaningless after a read error
 	bad       map[int]bool // the recorded chunks that it lacks
 	readError bool
-	wrongData bool // a chunk that could be read is bad
+	wrongData bool           // a chunk that could be read is bad
+	weak      map[int][]byte // the contents of the chunks that are bad only because they are weak
 }
 
 // scan reads all of f, and compares it with its sums if it has any.

@@ -260,6 +260,7 @@ func (r *rebuild) postpone(ctx context.Context, inDoubt bool) (usable bool, _ er
 // salvage takes missing chunks from the file's other copy: the page cache if the disk has failed the check, or else
 // the disk (rule Q12).
 func (r *rebuild) salvage(ctx context.Context) error {
+	r.offerWeak(ctx)
 	for _, i := range slices.Sorted(maps.Keys(r.missing)) {
 		b, err := r.s.readChunk(ctx, r.f.File, r.buf, i, !r.f.direct)
 		if err != nil && !osfile.IsBadSector(err) {

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/setaside"
+	"github.com/zeoraid/raidstorage/filestorage/internal/vfs"
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
@@ -72,6 +73,7 @@ type checker struct {
 	rebuilder Rebuilder // nil if reads are not checked
 	buffers   sync.Pool // of *[]byte
 	doubtful  atomic.Bool
+	weak      vfs.Weak[int64] // by offset
 
 	repairing  chan struct{}     // lock held during a repair; guards unrepaired and writeBacks
 	unrepaired map[int64]attempt // by offset
@@ -154,10 +156,11 @@ func (f *File) readBlocks(ctx context.Context, read access, b []byte, off int64,
 	readAgain := false
 	for i, sum := range want {
 		at, block := start+int64(i)*BlockSize, buf[i*BlockSize:min(len(buf), (i+1)*BlockSize)]
-		if wasRead := i*BlockSize+len(block) <= got; wasRead && sum.matches(at, block) {
+		passed := i*BlockSize+len(block) <= got && sum.matches(at, block)
+		if passed && !f.isWeak(ctx, at, sum) {
 			continue
 		}
-		if readAgain, failure = true, f.readAgain(ctx, block, at, depth); failure != nil {
+		if readAgain, failure = true, f.readAgain(ctx, block, at, depth, passed); failure != nil {
 			buf = buf[:max(off, at)-start]
 			break
 		}
@@ -170,8 +173,9 @@ func (f *File) readBlocks(ctx context.Context, read access, b []byte, off int64,
 	return copy(b, buf[off-start:]), failure
 }
 
-// readAgain fills b from the block at off, which has failed a check or was not read.
-func (f *File) readAgain(ctx context.Context, b []byte, off int64, depth int) error {
+// readAgain fills b from the block at off, which has failed a check or was not read. With passed, b has passed its
+// check, but the block is weak.
+func (f *File) readAgain(ctx context.Context, b []byte, off int64, depth int, passed bool) error {
 	mode := heal.ModeOf(ctx)
 	switch {
 	case loadhint.IsOptional(ctx):
@@ -186,7 +190,11 @@ func (f *File) readAgain(ctx context.Context, b []byte, off int64, depth int) er
 		}
 		defer func() { <-f.repairing }()
 	}
-	summed, err := f.readSummed(ctx, off, depth)
+	var earlier []byte
+	if passed {
+		earlier = b
+	}
+	summed, err := f.readSummed(ctx, off, depth, earlier)
 	if err != nil {
 		return err
 	}
@@ -197,8 +205,8 @@ func (f *File) readAgain(ctx context.Context, b []byte, off int64, depth int) er
 }
 
 // readSummed returns the bytes that the sum of the block at off covers. If only one of the disk and the page cache
-// satisfies it, that is the source of the repair (rule Q12).
-func (f *File) readSummed(ctx context.Context, off int64, depth int) ([]byte, error) {
+// satisfies it, that is the source of the repair (rule Q12). earlier, which may be nil, stands in for the page cache.
+func (f *File) readSummed(ctx context.Context, off int64, depth int, earlier []byte) ([]byte, error) {
 	d := &Damage{Offset: off, Before: reader{ctx, f, depth + 1}}
 	var changes uint64
 	var cached []byte
@@ -211,8 +219,18 @@ func (f *File) readSummed(ctx context.Context, off int64, depth int) ([]byte, er
 	if d.Unreadable = errors.Is(readErr, syscall.EIO); readErr != nil && !d.Unreadable {
 		return nil, readErr
 	}
+	if cached == nil && earlier != nil && d.Fits(earlier) {
+		cached = earlier
+	}
+	mode, diskFits, cacheFits := heal.ModeOf(ctx), !d.Unreadable && d.Fits(d.Data), cached != nil && d.Fits(cached)
+	if diskFits && (cacheFits || cached == nil) && f.isWeak(ctx, off, d.sum) { // this read was only lucky
+		cached, d.Unreadable, diskFits, cacheFits = d.Data, true, false, true
+	}
+	if mode == heal.Repairing {
+		defer f.weak.Remove(off)
+	}
 	var good []byte
-	switch mode, diskFits, cacheFits := heal.ModeOf(ctx), !d.Unreadable && d.Fits(d.Data), cached != nil && d.Fits(cached); {
+	switch {
 	case diskFits && (cacheFits || cached == nil || mode != heal.Repairing):
 		return d.Data, nil
 	case mode == heal.Reporting:
@@ -260,6 +278,19 @@ func (f *File) readUnsummed(ctx context.Context, b []byte, off int64, n int) err
 	fault.Outcome, fault.Obstacle = heal.Unreadable, readErr.Error()
 	f.report(ctx, fault)
 	return confined(readErr)
+}
+
+// readFailed implements osfile.Direct.Failed.
+func (f *File) readFailed(off int64, length int, singleBlock bool) {
+	f.log.ReadErrors.Add(f.log.path, off, length)
+	if singleBlock && !f.log.readOnly {
+		f.weak.Add(blockStart(off))
+	}
+}
+
+// isWeak reports whether the read of ctx is to treat the block at off as unreadable, although it passes its sum.
+func (f *File) isWeak(ctx context.Context, off int64, sum blockSum) bool {
+	return f.weak.Any() && sum.n > 0 && f.weak.Has(off) && heal.ModeOf(ctx).ReportsFaults() && !loadhint.IsOptional(ctx)
 }
 
 // report completes and reports a fault for which no repair was tried.

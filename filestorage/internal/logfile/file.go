@@ -56,8 +56,8 @@ func (l *Log) newFile(raw vfs.File, size int64, sums *sums) *File {
 	if d, ok := raw.(vfs.DiskFile); ok {
 		f.disk, f.cache, f.direct = d.File, osfile.NewCacheReader(d.File), osfile.NewDirect(d.File)
 		f.raw = retryingFile{d, f.direct}
-		if l.ReadAt != nil {
-			f.raw, f.cache = hookedFile{d, l}, nil
+		if f.direct.Failed, f.direct.Hook = f.readFailed, l.ReadAt; l.ReadAt != nil {
+			f.cache = nil
 		}
 	}
 	l.mu.Lock()
@@ -73,10 +73,12 @@ type retryingFile struct {
 	direct *osfile.Direct
 }
 
-func (f retryingFile) ReadAt(b []byte, off int64) (int, error) {
-	n, err := f.DiskFile.ReadAt(b, off)
-	if !errors.Is(err, syscall.EIO) || !f.direct.Bypasses() {
-		return n, err
+func (f retryingFile) ReadAt(b []byte, off int64) (n int, err error) {
+	if f.direct.Hook == nil {
+		if n, err = f.DiskFile.ReadAt(b, off); !errors.Is(err, syscall.EIO) {
+			return n, err
+		}
+		f.direct.Failed(off+int64(n), len(b)-n, false)
 	}
 	more, err := f.direct.ReadAt(b[n:], off+int64(n))
 	return n + more, err
@@ -92,14 +94,6 @@ func (f *File) uncached() io.ReaderAt {
 	}
 	return f.raw
 }
-
-// hookedFile reads with [Log.ReadAt].
-type hookedFile struct {
-	vfs.DiskFile
-	log *Log
-}
-
-func (f hookedFile) ReadAt(b []byte, off int64) (int, error) { return f.log.ReadAt(f.File, b, off) }
 
 // Stat describes the open file. It returns [errors.ErrUnsupported] if a test has wrapped it.
 func (f *File) Stat() (fs.FileInfo, error) {
@@ -122,9 +116,15 @@ func (f *File) Pin() {
 	f.pins++
 }
 
-// Unpin reverses Pin.
+// Unpin reverses Pin. It leaves the closing of a retired file to a goroutine, because a load of that file may be
+// waiting for the caller, as when two backends repair each other.
 func (f *File) Unpin() {
-	_ = f.closeIfUnusedAfter(func() { f.pins-- }) // it was only read
+	l := f.log
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if f.pins--; f.isUnusedLocked() {
+		l.closers.Go(func() { _ = f.closeAfterReads() }) // it was only read
+	}
 }
 
 // Retire closes a file that was replaced, as soon as its readers have finished.
@@ -132,22 +132,29 @@ func (f *File) Retire() error {
 	if f.disk != nil {
 		_ = osfile.Unlock(f.disk) // it may now be opened as a separate storage
 	}
-	return f.closeIfUnusedAfter(func() { f.retired = true })
-}
-
-func (f *File) closeIfUnusedAfter(change func()) error {
-	l := f.log
-	l.mu.Lock()
-	change()
-	unused := f.pins == 0 && f.retired && l.open != nil
-	if unused {
-		delete(l.open, f)
-	}
-	l.mu.Unlock()
+	f.log.mu.Lock()
+	f.retired = true
+	unused := f.isUnusedLocked()
+	f.log.mu.Unlock()
 	if !unused {
 		return nil
 	}
+	return f.closeAfterReads()
+}
+
+func (f *File) isUnusedLocked() bool { return f.pins == 0 && f.retired && f.log.open != nil }
+
+// closeAfterReads closes an unused file, unless [Log.Close] has come first.
+func (f *File) closeAfterReads() error {
 	f.wait()
+	l := f.log
+	l.mu.Lock()
+	_, isOpen := l.open[f]
+	delete(l.open, f)
+	l.mu.Unlock()
+	if !isOpen {
+		return nil
+	}
 	return f.close()
 }
 
@@ -157,13 +164,19 @@ func (f *File) wait() {
 	}
 }
 
-// close closes the file, or leaves that to its last sharer.
+// close closes the file, but leaves its main descriptor to its last sharer. No other may stay open: the kernel does not
+// tell it from that of another program, which would keep a deleted file from being moved (rule O21).
 func (f *File) close() error {
-	if f.sharers.Add(-1) >= 0 {
-		return nil
-	}
 	if f.syncer.Close(); f.direct != nil {
 		f.direct.Close()
+	}
+	return f.release()
+}
+
+// release closes the main descriptor, unless it has another user.
+func (f *File) release() error {
+	if f.sharers.Add(-1) >= 0 {
+		return nil
 	}
 	return f.raw.Close()
 }

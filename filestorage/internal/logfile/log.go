@@ -31,6 +31,8 @@ type Log struct {
 	FS vfs.FS // tests replace it
 	// ReadAt, which only tests set, replaces the system call for the files that are opened afterwards.
 	ReadAt func(*os.File, []byte, int64) (int, error)
+	// ReadErrors, which may be nil, receives each read that the disk fails.
+	ReadErrors *vfs.ReadErrors
 
 	path     string
 	realPath string
@@ -41,6 +43,8 @@ type Log struct {
 	spare    spareSpace
 
 	switching chan struct{} // lock held while a replacement takes the path; acquired before mu
+
+	closers sync.WaitGroup // see File.Unpin; added to with mu held, until Close
 
 	mu      sync.Mutex // guards the fields below, and the pins of the files; never held across I/O
 	current *File
@@ -130,6 +134,7 @@ func (l *Log) Close() error {
 	for f := range files {
 		errs = append(errs, f.close())
 	}
+	l.closers.Wait()
 	if l.spare.f != nil {
 		_ = l.spare.f.Close() // it has no content
 	}
@@ -183,6 +188,11 @@ func (l *Log) Probe(n int) ([]byte, error) {
 	b, err := osfile.ReadUncached(l.path, n)
 	if err == nil {
 		err = l.ProbeWritable()
+	} else if osfile.IsBadSector(err) {
+		l.mu.Lock()
+		f := l.current
+		l.mu.Unlock()
+		f.readFailed(0, n, n <= BlockSize)
 	}
 	return b, err
 }
@@ -208,7 +218,7 @@ func (l *Log) ShareIfUnlinked() (_ *os.File, release func()) {
 	if !shared {
 		return nil, nil
 	}
-	release = func() { _ = f.close() }
+	release = func() { _ = f.release() }
 	if info, err := f.Stat(); err == nil && osfile.IsUnlinked(info) {
 		return f.disk, release
 	}

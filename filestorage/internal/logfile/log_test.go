@@ -15,6 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage/internal/vfs"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 func must(t *testing.T, err error) {
@@ -113,9 +114,10 @@ func TestReaderFinishesOnAReplacedFile(t *testing.T) {
 		t.Errorf("the reader got %q, %v", b, err)
 	}
 	old.Unpin()
-	if _, err := old.ReadAt(b, 0); !errors.Is(err, os.ErrClosed) {
-		t.Errorf("the old file still takes space: %v", err)
-	}
+	testutil.Eventually(t, time.Minute, time.Millisecond, "the old file to be closed", func() bool {
+		_, err := old.ReadAt(b, 0)
+		return errors.Is(err, os.ErrClosed)
+	})
 	b, _ = os.ReadFile(l.RealPath())
 	if named, err := l.AtPath(t.Context()); !named || string(b) != "new" {
 		t.Errorf("the path has %q; AtPath: %v, %v", b, named, err)

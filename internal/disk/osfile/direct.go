@@ -21,6 +21,12 @@ const (
 // Direct reads a file from its disk. The page cache would hide a bad sector, or fail a whole folio of up to 2 MB for
 // it. Where the platform or the file system cannot bypass the cache, Direct reads through it. It is safe for concurrent use.
 type Direct struct {
+	// Failed, if it is set before the first read, receives each request that meets a bad sector, even if a retry succeeds.
+	// Only a request for a single block shows where that sector is.
+	Failed func(off int64, length int, singleBlock bool)
+	// Hook, which only tests set, replaces the system call.
+	Hook func(*os.File, []byte, int64) (int, error)
+
 	cached  *os.File
 	direct  *os.File // nil if the file cannot be opened so
 	refused atomic.Bool
@@ -60,7 +66,14 @@ func (d *Direct) ReadAt(b []byte, off int64) (n int, err error) {
 		at := off + int64(n)
 		part := b[n:min(len(b), n+limit-int(at%DirectBlock))]
 		more, failure := d.read(part, at)
-		if n, err = n+more, failure; IsBadSector(err) && limit > DirectBlock {
+		if n, err = n+more, failure; !IsBadSector(err) {
+			continue
+		}
+		singleBlock := int(at%DirectBlock)+len(part) <= DirectBlock
+		if d.Failed != nil {
+			d.Failed(at, len(part), singleBlock)
+		}
+		if !singleBlock {
 			limit, err = DirectBlock, nil
 		}
 	}
@@ -69,6 +82,9 @@ func (d *Direct) ReadAt(b []byte, off int64) (n int, err error) {
 
 // read makes one request.
 func (d *Direct) read(b []byte, off int64) (int, error) {
+	if d.Hook != nil {
+		return d.Hook(d.cached, b, off)
+	}
 	if !d.Bypasses() {
 		return d.cached.ReadAt(b, off)
 	}
@@ -82,6 +98,9 @@ func (d *Direct) read(b []byte, off int64) (int, error) {
 		}
 		defer d.buffers.Put(pooled)
 		buf = (*pooled)[:size]
+	}
+	for i := 0; i < size; i += DirectBlock {
+		buf[i] = 0 // btrfs falls back to the page cache if it meets a page of the buffer that is not mapped yet
 	}
 	got, err := preadOnce(d.direct, buf, off-int64(skip))
 	if errors.Is(err, syscall.EINVAL) { // as for sectors above DirectBlock

@@ -66,6 +66,20 @@ type Peers interface {
 	Report(Fault)
 }
 
+// ReadErrorCounter is implemented by [Peers] that count the requests which the disk has failed. Those that a retry
+// overcomes lead to no [Fault].
+type ReadErrorCounter interface {
+	// CountReadErrors must not block.
+	CountReadErrors(n int64)
+}
+
+// CountReadErrors passes n to p, if that is a [ReadErrorCounter]. p may be nil.
+func CountReadErrors(p Peers, n int64) {
+	if counter, ok := p.(ReadErrorCounter); ok {
+		counter.CountReadErrors(n)
+	}
+}
+
 // TestDisk lets tests inject read errors. If its [Peers] implement it, a backend reads its log and blobs with it.
 type TestDisk interface {
 	ReadAt(f *os.File, b []byte, off int64) (int, error)
@@ -156,6 +170,9 @@ const (
 	// know the mode opens the blob itself.
 	SetAside
 )
+
+// ReportsFaults reports whether m, a result of [ModeOf], repairs or reports the damage that it meets.
+func (m Mode) ReportsFaults() bool { return m == Repairing || m == Reporting }
 
 // exactMode returns the mode of [WithMode].
 func exactMode(ctx context.Context) Mode { return Mode(loadhint.ReadingOf(ctx).Mode) }

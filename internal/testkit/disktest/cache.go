@@ -21,7 +21,7 @@ func (d *Disk) CachedPages(path string) (cached, unwritten uint64) {
 	return stat.Cache + stat.Evicted, stat.Dirty + stat.Writeback
 }
 
-// ReplaceBelow replaces a text on the medium of a small disk from [NewSlow], without the page cache noticing. The text
+// ReplaceBelow replaces a text on the medium of a small disk, without the page cache noticing. The text
 // must have been synced, and lie within one block.
 func (d *Disk) ReplaceBelow(old, new string) {
 	d.t.Helper()

@@ -27,7 +27,7 @@ type Disk struct {
 	t      testing.TB
 	daemon *os.Process // serves the disk or its image; nil if the disk cannot hang
 	image  string      // empty without a loop device
-	medium string      // what slowfile reads; empty unless the disk is from NewSlow
+	medium string      // the file below the device; empty without one
 	frozen bool
 }
 
@@ -49,6 +49,7 @@ func newImage(t testing.TB, kind string, size int64, dir string) *Disk {
 	d := &Disk{t: t, Dir: t.TempDir(), image: filepath.Join(dir, "image")}
 	d.check(os.WriteFile(d.image, nil, 0o600))
 	d.check(os.Truncate(d.image, size))
+	d.medium = d.image
 	args := []string{"-q"}
 	if kind == "ext4" {
 		args = append(args, "-b", "4096", "-m", "0", "-E", "lazy_journal_init=1")

@@ -1,0 +1,25 @@
+package vfs
+
+import (
+	"bytes"
+	"log/slog"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+func TestDiskThatAlwaysFailsIsLoggedButDoesNotFloodTheLog(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var log bytes.Buffer
+		e := ReadErrors{Log: slog.New(slog.NewTextHandler(&log, nil))}
+		for range 1000 {
+			e.Add("/disk/Data.fs", 8192, 4096)
+		}
+		time.Sleep(logInterval)
+		e.Add("/disk/Data.fs", 8192, 4096)
+		if got := log.String(); strings.Count(got, "path=/disk/Data.fs offset=8192") != maxLogged+1 || !strings.Contains(got, "total=1001") {
+			t.Errorf("the log has:\n%s", got)
+		}
+	})
+}
