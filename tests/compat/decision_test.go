@@ -123,9 +123,13 @@ func (c *testCluster) questions() (lines []string) {
 		"an unlisted host": fmt.Sprintf(`{"host": "four", "address": %q, "run": "another"}`, c.address["port four"]),
 	}
 	for sender, from := range senders {
-		for _, kind := range []string{"process", "standing", "gateway", "admin"} {
+		for _, kind := range []string{"process", "standing", "gateway", "admin", "backends"} {
 			list(kind+" from "+sender, ask("one", fmt.Sprintf(`{"kind": %q, "from": %s}`, kind, from)))
 		}
+	}
+	const referrer = `{"mirror": "main", "storage": "files", "entry": {"held": 1}}`
+	for sender, from := range senders {
+		list("referrer from "+sender, ask("one", fmt.Sprintf(`{"kind": "referrer", "from": %s, "referrer": %s}`, from, referrer)))
 	}
 	list("an outdated bid", ask("one", fmt.Sprintf(`{"kind": "standing", "from": %s, "bid": {"id": "12ab", "through": 1}}`, two)))
 

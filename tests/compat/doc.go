@@ -1,10 +1,11 @@
 // Package compat contains only tests. They check that everything a release offered still
 // works: the Go and Python APIs, commands, flags, exit statuses, the status line, admin routes,
-// JSON, metrics, the audit trail, on-event calls, configuration keys, stored files with their checksums and damage marks,
-// the lines of zeoraid show, the databases that a mirror remembers, the server's state directory, backup archives with their consistent points and undecided timelines,
-// the decisions, staged data and saved histories of a restore, the state of a cluster and of its embedded
-// etcd, the certificates derived from its secret and their limits, zeoraid-undelete and its journal, the
-// proofs of the admin token, and the protocols between hosts, for caching proxies and for read-ahead.
+// JSON, metrics, the audit trail, on-event calls, configuration keys, stored files with their checksums and damage marks, the
+// generations of mirrors and archives, the notes beside a data file, the lines of zeoraid show, the databases that a mirror
+// remembers, the server's state directory, backup archives with their consistent points and undecided timelines, the decisions,
+// staged data and saved histories of a restore, the state of a cluster and of its embedded etcd, the certificates derived from
+// its secret and their limits, zeoraid-undelete and its journal, the proofs of the admin token, and the protocols between
+// hosts, for caching proxies and for read-ahead.
 // The tests that run zeoraid need the build tag long or interop, and those of clusters and of Python need interop.
 //
 // Each directory in testdata is named after a release and was produced by that release.
@@ -14,13 +15,14 @@
 // reason, and mention it in the changelog. Never edit a release's directory, or a testdata/*.conf
 // file that it lists.
 //
-//	caf7991  0.1.0
-//	9a3ea3e  0.2.0
-//	7f20e3d  0.3.0
-//	816529c  0.4.0
-//	4aebd6a  0.5.0
-//	d1719e9  0.6.0
-//	0fd1441  0.7.0
+//	caf7991   0.1.0
+//	9a3ea3e   0.2.0
+//	7f20e3d   0.3.0
+//	816529c   0.4.0
+//	4aebd6a   0.5.0
+//	d1719e9   0.6.0
+//	0fd1441   0.7.0
+//	021788d6  0.8.0
 //
 // # Adding a Go name
 //

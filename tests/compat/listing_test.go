@@ -57,6 +57,12 @@ func writeListing(t *testing.T, path string, lines []string) {
 	}
 }
 
+func writeFile(t *testing.T, path string, data []byte) {
+	t.Helper()
+	must(t, os.MkdirAll(filepath.Dir(path), 0o755))
+	must(t, os.WriteFile(path, data, 0o600))
+}
+
 // prefixed returns the lines with prefix before each.
 func prefixed(prefix string, lines []string) (all []string) {
 	for _, line := range lines {

@@ -20,18 +20,50 @@ func TestStoredReferrers(t *testing.T) {
 		makeReferrers(t, filepath.Join(dir, "referrers"))
 	}
 	for _, fixture := range released(t, "referrers") {
-		t.Run(filepath.Base(filepath.Dir(fixture)), func(t *testing.T) {
-			s := newServer(t)
-			must(t, os.CopyFS(s.dir, os.DirFS(fixture)))
-			s.configure(singleFileMirror("main"))
-			s.start()
-			warns := func() bool { return strings.Contains(s.request("GET /status", ""), `"referrer-missing"`) }
-			eventually(t, "the warning", warns)
-			s.request("POST /mirrors/main/forget", `{"storage": "files"}`)
-			runIn(t, s.dir, 0, "forget", "-config", ownConf, "-mirror", "main", "-yes", "catalog")
-			runIn(t, s.dir, 3, "forget", "-config", ownConf, "-mirror", "main", "-yes", "catalog")
-			eventually(t, "the end of the warning", func() bool { return !warns() })
+		t.Run(filepath.Base(filepath.Dir(fixture)), func(t *testing.T) { checkReferrers(t, fixture, "main.fs.notes") })
+	}
+	for _, notes := range released(t, "referrers/main.fs.notes") {
+		fixture := filepath.Dir(notes)
+		t.Run(filepath.Base(filepath.Dir(fixture))+" without the state directory", func(t *testing.T) {
+			checkReferrers(t, fixture, "main-state")
 		})
+	}
+}
+
+// checkReferrers serves a copy of the fixture that lacks one of the two places where the referrers are stored.
+func checkReferrers(t *testing.T, fixture, lost string) {
+	s := newServer(t)
+	must(t, os.CopyFS(s.dir, os.DirFS(fixture)))
+	removeAll(t, s.dir+"/"+lost)
+	s.configure(singleFileMirror("main"))
+	s.start()
+	warns := func() bool { return strings.Contains(s.request("GET /status", ""), `"referrer-missing"`) }
+	eventually(t, "the warning", warns)
+	s.request("POST /mirrors/main/forget", `{"storage": "files"}`)
+	runIn(t, s.dir, 0, "forget", "-config", ownConf, "-mirror", "main", "-yes", "catalog")
+	runIn(t, s.dir, 3, "forget", "-config", ownConf, "-mirror", "main", "-yes", "catalog")
+	eventually(t, "the end of the warning", func() bool { return !warns() })
+}
+
+// TestNotesOfALeader makes a single server of the files of a release's leader. Without etcd and the state directory,
+// only Data.fs.notes has the oids that the cluster has given to its clients.
+func TestNotesOfALeader(t *testing.T) {
+	t.Parallel()
+	if recording() != "" {
+		return // TestClusterState may be writing the fixture
+	}
+	for _, path := range released(t, "cluster/*/Data.fs.notes") {
+		var notes struct {
+			Record struct{ Marks struct{ OID raidstorage.OID } }
+		}
+		readJSON(t, path, &notes)
+		dir := t.TempDir()
+		must(t, os.CopyFS(dir+"/a", os.DirFS(filepath.Dir(path))))
+		m := openPair(t, dir)
+		if oids, err := m.NewOIDs(t.Context(), 1); err != nil || oids[0] <= notes.Record.Marks.OID || notes.Record.Marks.OID == 0 {
+			t.Errorf("%s: new oids %v, %v; reserved up to %v", path, oids, err, notes.Record.Marks.OID)
+		}
+		closeStored(t, m)
 	}
 }
 
@@ -49,13 +81,13 @@ func makeReferrers(t *testing.T, to string) {
 		storagetest.Commit(t, connectStorage(t, s.dir+"/zeo", name, ""), map[raidstorage.OID]string{0: storagetest.Pickled("root")})
 	}
 	s.request("POST /mirrors/main/pack", `{"days": 0}`) // it saves the list at once
+	eventually(t, "the copy beside the data file", func() bool {
+		notes, _ := os.ReadFile(s.dir + "/main.fs.notes") // it may not exist yet
+		return strings.Contains(string(notes), `"files"`) && strings.Contains(string(notes), `"catalog"`)
+	})
 	s.stop()
 	for _, pattern := range []string{"files*", "catalog*", "zeo.conf"} {
-		paths, err := filepath.Glob(filepath.Join(s.dir, pattern))
-		must(t, err)
-		for _, path := range paths {
-			must(t, os.RemoveAll(path))
-		}
+		removeAll(t, s.dir+"/"+pattern)
 	}
 	must(t, os.RemoveAll(to))
 	must(t, os.CopyFS(to, os.DirFS(s.dir)))

@@ -2,6 +2,7 @@ package compat
 
 import (
 	"crypto/sha256"
+	"encoding/json"
 	"fmt"
 	"io"
 	"io/fs"
@@ -14,6 +15,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/format/statefile"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -202,8 +204,21 @@ func relocateNotes(t *testing.T, root, dir string) {
 			note := strings.ReplaceAll(listing(t, path)[0], dir, "/srv/zeo")
 			writeListing(t, path, []string{regexp.MustCompile(`"config":"[^"]*"`).ReplaceAllString(note, `"config":"/srv/zeo/zeo.conf"`)})
 		}
+		if err == nil && filepath.Base(path) == "faults.json" {
+			var faults json.RawMessage
+			must(t, statefile.Read(path, &faults))
+			writeState(t, path, json.RawMessage(strings.ReplaceAll(string(faults), dir, "/srv/zeo")))
+		}
 		return err
 	}))
+}
+
+// writeState writes a file of a state directory, with its checksum.
+func writeState(t *testing.T, path string, record any) {
+	t.Helper()
+	text, err := statefile.Encode(record)
+	must(t, err)
+	writeFile(t, path, text)
 }
 
 // fill commits objects, blobs, a pack and an undo, calls disable, and commits some more.

@@ -187,7 +187,7 @@ func makeRewritten(t *testing.T, to string) {
 }
 
 // openPair opens the mirror of the backends a and b in dir. It reads from a while it can, and starts no maintenance.
-func openPair(t *testing.T, dir string) *raidstorage.Mirror {
+func openPair(t *testing.T, dir string, force ...string) *raidstorage.Mirror {
 	t.Helper()
 	lines := []string{"<zeo>", "address 127.0.0.1:9100", "</zeo>", "<raidstorage main>", "state-dir " + dir + "/state",
 		"read-policy primary-first", "cache-size off", "auto-recover off", "scrub-interval off"}
@@ -199,13 +199,8 @@ func openPair(t *testing.T, dir string) *raidstorage.Mirror {
 	writeListing(t, path, append(lines, "</raidstorage>"))
 	c, err := config.Load(path, config.Options{})
 	must(t, err)
+	c.Storages[0].Kind.(*config.Mirror).Force = force
 	opened, err := c.Open(t.Context(), nil)
 	must(t, err)
 	return opened.Mirrors["main"]
-}
-
-func writeFile(t *testing.T, path string, data []byte) {
-	t.Helper()
-	must(t, os.MkdirAll(filepath.Dir(path), 0o755))
-	must(t, os.WriteFile(path, data, 0o600))
 }

@@ -31,16 +31,7 @@ func TestByteCopyProtocol(t *testing.T) {
 	source, target := checkedFile(t, wire, t.TempDir(), &stubPeers{}), checkedFile(t, wire, t.TempDir(), &stubPeers{})
 	streamLog(t, source, log)
 
-	empty, err := target.(logcopy.ByteCopier).Prefix(ctx)
-	must(t, err)
-	last, err := target.(logcopy.ByteCopier).AppendBytes(ctx, func(yield func(logcopy.Piece) bool) {
-		for piece, err := range source.(logcopy.ByteCopier).ReadBytes(ctx, empty, 400) {
-			if must(t, err); !yield(piece) {
-				return
-			}
-		}
-	})
-	must(t, err)
+	empty, last := copyBytes(t, target, source)
 	whole, err := source.(logcopy.ByteCopier).Prefix(ctx)
 	must(t, err)
 	wire.decoded("leader got the copy", empty, last, whole)
@@ -62,6 +53,23 @@ func TestByteCopyProtocol(t *testing.T) {
 	must(t, err)
 	wire.decoded("leader got the sum of the log", sum)
 	keep(t, "bytes-wire", only(`^(prefix|read bytes|append bytes|coverage|adopt|scan inventory|leader got)|NAME (bytes|sums|blobs.*)$`, streamListing(t, wire)))
+}
+
+// copyBytes copies source up to transaction 400. It returns the prefix of target before that, and its last tid afterwards.
+func copyBytes(t *testing.T, target, source raidstorage.Storage) (logcopy.Prefix, raidstorage.TID) {
+	t.Helper()
+	ctx := t.Context()
+	before, err := target.(logcopy.ByteCopier).Prefix(ctx)
+	must(t, err)
+	last, err := target.(logcopy.ByteCopier).AppendBytes(ctx, func(yield func(logcopy.Piece) bool) {
+		for piece, err := range source.(logcopy.ByteCopier).ReadBytes(ctx, before, 400) {
+			if must(t, err); !yield(piece) {
+				return
+			}
+		}
+	})
+	must(t, err)
+	return before, last
 }
 
 // TestRepairProtocol is like TestStreamProtocol for checked reads, and for the calls with which a host repairs its
@@ -140,6 +148,8 @@ type stubPeers struct {
 	source      heal.Source
 	unreachable atomic.Bool
 	repairs     atomic.Int32
+	auxiliary   atomic.Bool            // a file other than the log or a blob was reported
+	sums        atomic.Pointer[string] // of the last blob without an intact copy
 }
 
 func (p *stubPeers) Sources(context.Context) iter.Seq2[heal.Source, error] {
@@ -155,6 +165,12 @@ func (p *stubPeers) Sources(context.Context) iter.Seq2[heal.Source, error] {
 func (p *stubPeers) Report(f heal.Fault) {
 	if f.Outcome == heal.Repaired && f.Source == "b" {
 		p.repairs.Add(1)
+	}
+	if f.Auxiliary {
+		p.auxiliary.Store(true)
+	}
+	if f.Sums != "" {
+		p.sums.Store(&f.Sums)
 	}
 }
 

@@ -1,0 +1,356 @@
+package compat
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"reflect"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/format/blobdir"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/mirror/inventory"
+	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
+	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
+	"github.com/zeoraid/raidstorage/storagetest"
+)
+
+// TestAdoptionProtocol makes each use of the call "adopt", with the arguments that a leader gives it. The listing has
+// each request as one line, because the combination of its fields selects what a host does, so that even an addition
+// can change its meaning. It also has the reply, and what the call has done to a real backend.
+func TestAdoptionProtocol(t *testing.T) {
+	t.Parallel()
+	l := &adoptionListing{t: t}
+	l.afterVerification()
+	l.afterSteadyVerification()
+	l.afterWholeVerification()
+	l.compare()
+	l.trust()
+	l.listBlobs()
+	l.inherit()
+	l.confirmCopy()
+	keep(t, "adoption-wire", l.lines)
+}
+
+// afterVerification adopts what a verification has found equal.
+func (l *adoptionListing) afterVerification() {
+	for name, a := range map[string]txlink.Adoption{
+		"verified":                {Through: 400, Agreed: true, Blobs: true, Whole: true, Steady: true},
+		"verified without blobs":  {Through: 400, Agreed: true},
+		"verified without a peer": {Through: 400, Blobs: true},
+		"verified in part":        {Through: 200, Agreed: true, Blobs: true},
+		"verified with a dispute": {Through: 400, Agreed: true, Blobs: true, Except: []uint64{100, 300}},
+	} {
+		b := l.open(unsummedFiles(l.t), nil)
+		b.complete(name, a)
+		b.listState(name)
+	}
+}
+
+// afterSteadyVerification changes the log between a verification and its adoption. That shows which read the sums come from.
+func (l *adoptionListing) afterSteadyVerification() {
+	t, ctx := l.t, l.t.Context()
+	for name, steady := range map[string]bool{"verified, steady": true, "verified, not steady": false} {
+		b := l.open(unsummedFiles(t), nil)
+		objects, err := b.s.(inventory.Taker).TakeInventory(heal.Direct(ctx), 100)
+		must(t, err)
+		request := inventory.DigestRequest{Through: 400, Limit: inventory.Limit{Bytes: 1 << 20, Time: time.Hour}}
+		_, err = objects.(inventory.Digester).Digest(heal.Direct(ctx), request)
+		must(t, err)
+		objects.Close()
+		flipBit(t, b.dir+"/Data.fs", "padding")
+		b.complete(name, txlink.Adoption{Through: 400, Agreed: true, Blobs: true, Steady: steady})
+		_, err = b.s.LoadBefore(heal.WithMode(ctx, heal.Strict), 0, raidstorage.MaxTID)
+		l.add(name, "the later change counts as damage = %v", errors.As(err, new(*raidstorage.CorruptError)))
+	}
+}
+
+// afterWholeVerification confirms the sums of the blobs beside a rewritten log. They then outrank a replaced file.
+func (l *adoptionListing) afterWholeVerification() {
+	for name, whole := range map[string]bool{"verified, whole": true, "verified, not whole": false} {
+		b := l.open(rewrittenFiles(l.t), nil)
+		b.complete(name, txlink.Adoption{Through: 400, Blobs: true, Whole: whole})
+		setBlob(l.t, b.dir, 2, "another length")
+		b.listState(name)
+	}
+}
+
+// compare has a backend adopt the blobs that its peer has too.
+func (l *adoptionListing) compare() {
+	peer := unsummedFiles(l.t)
+	setBlob(l.t, peer, 2, "blob X")
+	source := namedSource{openFile(l.t, peer)}
+	for name, cursor := range map[string]int64{"compare": 0, "compare only blobs": txlink.BlobsOnly} {
+		b := l.open(unsummedFiles(l.t), source)
+		b.complete(name, txlink.Adoption{Compare: true, Cursor: cursor})
+		b.listState(name)
+	}
+}
+
+// trust ends the mark of a rewritten log. Only an operator's choice also accepts a replaced blob.
+func (l *adoptionListing) trust() {
+	for name, a := range map[string]txlink.Adoption{"trust": {Trust: true}, "trust chosen files": {Trust: true, Chosen: true}} {
+		dir := rewrittenFiles(l.t)
+		setBlob(l.t, dir, 2, "another length")
+		b := l.open(dir, nil)
+		b.listState("before " + name)
+		b.call(name, a)
+		b.listState(name)
+		l.add(name, "a strict read of the replaced blob passes = %v", b.passes())
+	}
+}
+
+// listBlobs lists pages of blobs, which must change nothing.
+func (l *adoptionListing) listBlobs() {
+	b := l.open(unsummedFiles(l.t), nil)
+	first := b.call("list the first blob", txlink.Adoption{ListAfter: new(txlink.BlobDigest), Through: 200, Cursor: txlink.BlobsOnly})
+	next := b.call("list the next blobs", txlink.Adoption{ListAfter: lastBlob(l.t, first), Through: 400, Cursor: txlink.BlobsOnly})
+	b.call("list the end", txlink.Adoption{ListAfter: lastBlob(l.t, next), Through: 400, Cursor: txlink.BlobsOnly})
+	b.listState("list")
+}
+
+func lastBlob(t *testing.T, reply txlink.Adopted) *txlink.BlobDigest {
+	t.Helper()
+	if reply.Page == nil || len(reply.Page.Blobs) == 0 {
+		t.Fatalf("the reply %+v has no blobs", reply)
+	}
+	return &reply.Page.Blobs[len(reply.Page.Blobs)-1]
+}
+
+// inherit gives the sums of a damaged blob to a copy that has arrived without them, and then tells the source.
+func (l *adoptionListing) inherit() {
+	t, copied := l.t, l.t.TempDir()
+	writeLog(t, copied, "blob 1", "blob X", "blob 3")
+	source, target := l.open(summedFiles(t), nil), l.open(copied, nil)
+	setBlob(t, source.dir, 2, "blob X")
+	readBlob(t.Context(), t, source.s, 2)
+	eventually(t, "the report of the damage", func() bool { return source.peers.sums.Load() != nil })
+	sums := *source.peers.sums.Load()
+
+	source.call("inherit with other contents", txlink.Adoption{Inherit: sums})
+	target.call("inherited, to no source", txlink.Adoption{Inherit: sums, Copied: true})
+	l.add("before inherit", "a strict read of the copy passes = %v", target.passes())
+	target.call("inherit", txlink.Adoption{Inherit: sums})
+	l.add("inherit", "a strict read of the copy passes = %v", target.passes())
+	target.listState("inherit")
+	source.call("inherited", txlink.Adoption{Inherit: sums, Copied: true})
+	source.listState("inherited")
+}
+
+// confirmCopy copies a log without sums as bytes, and makes each step of its confirmation, first with wrong arguments.
+func (l *adoptionListing) confirmCopy() {
+	t, ctx := l.t, l.t.Context()
+	target := l.open(t.TempDir(), nil)
+	source := l.open(unsummedFiles(t), namedSource{target.s.(heal.Source)})
+	target.listState("before mark target")
+	target.call("mark target", txlink.Adoption{Copy: &txlink.CopyCheck{Step: txlink.MarkTarget}})
+	target.listState("mark target")
+	copyBytes(t, target.s, source.s)
+	prefix, err := target.s.(logcopy.ByteCopier).Prefix(ctx)
+	must(t, err)
+	other := prefix
+	other.Digest[0]++
+	step := func(step txlink.CopyStep, p logcopy.Prefix, blobs ...txlink.BlobDigest) txlink.Adoption {
+		return txlink.Adoption{Copy: &txlink.CopyCheck{Step: step, End: p.End, Last: uint64(p.Last), Digest: p.Digest, Blobs: blobs}}
+	}
+	try := func(b *adopter, name string, a txlink.Adoption) {
+		b.complete(name, a)
+		b.listState(name)
+	}
+	try(source, "settle source too early", step(txlink.SettleSource, prefix))
+	try(source, "reread log, different", step(txlink.RereadLog, other))
+	try(source, "reread log", step(txlink.RereadLog, prefix))
+
+	listed := target.call("list the copy", txlink.Adoption{ListAfter: new(txlink.BlobDigest), Through: uint64(prefix.Last)})
+	wrong := *lastBlob(t, listed)
+	wrong.Sum++
+	source.call("reread blobs, different", step(txlink.RereadBlobs, prefix, wrong))
+	source.listState("reread blobs, different")
+	source.call("reread blobs", step(txlink.RereadBlobs, prefix, listed.Page.Blobs...))
+	source.listState("reread blobs")
+
+	try(source, "compare after the copy", txlink.Adoption{Compare: true, Cursor: prefix.End})
+	try(target, "settle target, different", step(txlink.SettleTarget, other))
+	try(target, "settle source, to the target", step(txlink.SettleSource, prefix))
+	try(target, "settle target", step(txlink.SettleTarget, prefix))
+	try(source, "settle source", step(txlink.SettleSource, prefix))
+}
+
+// adoptionListing collects the lines of TestAdoptionProtocol. Each begins with the name of a step.
+type adoptionListing struct {
+	t     *testing.T
+	lines []string
+}
+
+func (l *adoptionListing) add(step, format string, args ...any) {
+	l.lines = append(l.lines, step+": "+fmt.Sprintf(format, args...))
+}
+
+// adopter is a backend on another host.
+type adopter struct {
+	*adoptionListing
+	s     raidstorage.Storage
+	dir   string
+	wire  *wiretap
+	peers *stubPeers
+}
+
+// open exports the files in dir. peer is their other copy, or nil.
+func (l *adoptionListing) open(dir string, peer heal.Source) *adopter {
+	b := &adopter{adoptionListing: l, dir: dir, wire: &wiretap{}, peers: &stubPeers{source: peer}}
+	b.s = checkedFile(l.t, b.wire, dir, b.peers)
+	return b
+}
+
+func (b *adopter) adopt(a txlink.Adoption) txlink.Adopted {
+	b.t.Helper()
+	reply, err := b.s.(txlink.SumKeeper).Adopt(b.t.Context(), a)
+	must(b.t, err)
+	return reply
+}
+
+// call makes one call, and lists its request and its reply.
+func (b *adopter) call(step string, a txlink.Adoption) txlink.Adopted {
+	b.t.Helper()
+	var result txlink.Adopted
+	request, reply := b.wire.exchange(b.t, "adopt", func() { result = b.adopt(a) })
+	b.add(step, "leader: %s", strings.Join(slices.Sorted(slices.Values(request)), "; "))
+	b.lines = append(b.lines, prefixed(step+": host: ", reply)...)
+	flatten("leader got Adopted", reflect.ValueOf(result), func(line string) { b.add(step, "%s", line) })
+	return result
+}
+
+// complete repeats a call until it is done, and lists each repetition.
+func (b *adopter) complete(step string, a txlink.Adoption) {
+	b.t.Helper()
+	for i := 1; i < 10; i++ {
+		result := b.call(fmt.Sprintf("%s: call %d", step, i), a)
+		if a.Cursor = result.Cursor; result.Done {
+			return
+		}
+	}
+	b.t.Fatalf("%s does not end", step)
+}
+
+// listState lists the marks of the backend, and which of its data has sums.
+func (b *adopter) listState(step string) {
+	b.t.Helper()
+	c, err := b.s.(txlink.SumKeeper).Coverage(b.t.Context())
+	must(b.t, err)
+	b.add(step, "then %d of %d bytes have sums", c.Covered, c.Bytes)
+	b.add(step, "then uncompared %v, rewritten %v, bare %v, bare blobs %v", c.Uncompared, c.Rewritten, c.Bare, c.BareBlobs)
+	listed := b.adopt(txlink.Adoption{ListAfter: new(txlink.BlobDigest), Through: 400, Cursor: txlink.BlobsOnly})
+	if listed.Page == nil {
+		b.t.Fatalf("%s: the host lists no blobs", step)
+	}
+	for _, blob := range listed.Page.Blobs {
+		b.add(step, "then blob %d has the digest %x, unsummed %v", blob.OID, blob.Sum, blob.Unsummed)
+	}
+}
+
+// passes reports whether blob 2 passes a strict read.
+func (b *adopter) passes() bool {
+	return !readBlob(heal.WithMode(b.t.Context(), heal.Strict), b.t, b.s, 2).Corrupt
+}
+
+// exchange returns the fields of the request with the given verb that call sends, and those of its reply.
+func (w *wiretap) exchange(t *testing.T, verb string, call func()) (request, reply []string) {
+	t.Helper()
+	before := make(map[*tappedConn][2]int)
+	w.mu.Lock()
+	for _, c := range w.conns {
+		before[c] = [2]int{c.leader.Len(), c.host.Len()}
+	}
+	w.mu.Unlock()
+	call()
+	find := func(sent []byte, verb string) []string {
+		at := bytes.Index(sent, []byte(`"say":"`+verb+`"`))
+		if at < 0 {
+			return nil
+		}
+		_, fields, _ := nextMessage(t, bytes.NewBuffer(sent[bytes.LastIndexByte(sent[:at], '\n')+1:]))
+		return fields
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for _, c := range w.conns {
+		if request = find(c.leader.Bytes()[before[c][0]:], verb); request != nil {
+			return request, find(c.host.Bytes()[before[c][1]:], "done")
+		}
+	}
+	t.Fatalf("the leader has not sent %q", verb)
+	return nil, nil
+}
+
+// writeLog writes a log without transaction checksums, as Python does. Transaction 100 fills more than a block, and
+// is followed by one for each blob.
+func writeLog(t *testing.T, dir string, blobs ...string) {
+	t.Helper()
+	ctx := t.Context()
+	s, err := filestorage.Open(ctx, dir+"/Data.fs", filestorage.Options{BlobDir: dir + "/blobs", Durability: filestorage.NoSync})
+	must(t, err)
+	storagetest.Transact(t, s, raidstorage.Meta{TID: 100}, func(txn raidstorage.Txn) error {
+		return txn.Store(ctx, 0, 0, []byte(storagetest.Pickled(strings.Repeat("padding ", 5000), 1, 2, 3)))
+	})
+	for i, text := range blobs {
+		oid := raidstorage.OID(i + 1)
+		storagetest.Transact(t, s, raidstorage.Meta{TID: blobTID(oid)}, func(txn raidstorage.Txn) error {
+			return txn.(raidstorage.BlobTxn).StoreBlob(ctx, oid, 0, []byte("\x80\x03cZODB.blob\nBlob\n.\x80\x03N."), strings.NewReader(text))
+		})
+	}
+	must(t, s.Close())
+}
+
+// blobTID returns the transaction in which writeLog stores the blob of an object.
+func blobTID(oid raidstorage.OID) raidstorage.TID { return raidstorage.TID(100 + 100*oid) }
+
+// setBlob replaces the file of a blob that writeLog has stored.
+func setBlob(t *testing.T, dir string, oid raidstorage.OID, text string) {
+	t.Helper()
+	path := dir + "/blobs/" + blobdir.File("bushy", oid, blobTID(oid))
+	must(t, os.Remove(path))
+	must(t, os.WriteFile(path, []byte(text), 0o600))
+}
+
+// summedFiles returns a directory with a log, three blobs, and their sums.
+func summedFiles(t *testing.T) string {
+	t.Helper()
+	dir := t.TempDir()
+	writeLog(t, dir, "blob 1", "blob 2", "blob 3")
+	return dir
+}
+
+// unsummedFiles is like summedFiles without the sums.
+func unsummedFiles(t *testing.T) string {
+	t.Helper()
+	dir := summedFiles(t)
+	removeAll(t, dir+"/Data.fs.*")
+	return dir
+}
+
+// rewrittenFiles is like summedFiles, after another program has cut the last transaction off.
+func rewrittenFiles(t *testing.T) string {
+	t.Helper()
+	dir, shorter := summedFiles(t), t.TempDir()
+	writeLog(t, shorter, "blob 1", "blob 2")
+	must(t, os.Rename(shorter+"/Data.fs", dir+"/Data.fs"))
+	removeAll(t, dir+"/blobs/"+blobdir.File("bushy", 3, blobTID(3)))
+	return dir
+}
+
+// removeAll removes the files and directories that match a pattern.
+func removeAll(t *testing.T, pattern string) {
+	t.Helper()
+	paths, err := filepath.Glob(pattern)
+	must(t, err)
+	for _, path := range paths {
+		must(t, os.RemoveAll(path))
+	}
+}
