@@ -16,8 +16,8 @@ from pauses import WRITER, measured
 CHART = PROJECT / "packaging/helm"
 HOSTS = [f"db-zeoraid-{i}" for i in range(5)]
 CLIENTS = 2
-RELEASED = "0fd1441"  # the newest release, as in .ci/containers
-RELEASED_IMAGE = "zeoraid:0.7.0"
+RELEASED = "021788d6"  # the newest release, as in .ci/containers
+RELEASED_IMAGE = "zeoraid:0.8.0"
 
 
 def block(words: str, replacements: dict[str, str] | None = None) -> str:
