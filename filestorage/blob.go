@@ -7,6 +7,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
 	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
+	"github.com/zeoraid/raidstorage/filestorage/internal/vfs"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/storage"
@@ -29,6 +30,7 @@ func (s *Storage) openBlobs(ctx context.Context, dir string, hasHistory bool) (e
 	s.blobs, err = blobstore.Open(ctx, dir, blobstore.Options{
 		DataFile: s.path, ReadOnly: s.readOnly, Sync: s.sync, HasHistory: hasHistory, SetAside: s.setAside, IgnoreSums: s.foreignSums,
 		Peers: openargs.Of(ctx).Peers, Log: s.log, ReadTimeout: openargs.Of(ctx).ReadTimeout, IOError: s.ioError, Fail: s.queue.Fail,
+		ReadErrors: &vfs.ReadErrors{Log: s.log, Peers: s.peers},
 	})
 	if disk, ok := s.peers.(heal.TestDisk); ok && err == nil {
 		s.blobs.Hooks().SetReadAt(disk.ReadAt)

@@ -106,7 +106,7 @@ func (d *blobDigester) start(ctx context.Context, tid storage.TID) (ok bool) {
 		}
 		d.reads.Go(func() {
 			defer d.inFlight.Release(weight)
-			b.failed = d.read(heal.WithMode(ctx, heal.Strict), b) != nil
+			b.failed = d.read(heal.WithMode(ctx, heal.Strict), b) != nil || d.s.blobs.IsWeak(ctx, b.OID, b.TID)
 		})
 	}
 	return true

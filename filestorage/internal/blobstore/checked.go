@@ -98,6 +98,9 @@ func (s *Store) readExpected(f *summedFile, buf []byte, i int) ([]byte, error) {
 	if n >= size {
 		return buf[:size], nil
 	}
+	if osfile.IsBadSector(err) && f.want != nil {
+		s.weak.Add(f.chunk(i))
+	}
 	return buf[:size], err
 }
 
@@ -115,7 +118,7 @@ func (s *Store) openChecked(ctx context.Context, name Name, ofLog bool) (io.Read
 		return f.File, nil
 	}
 	f, err := s.openSummed(ctx, name, ofLog)
-	if err == nil && !f.hasRightSize() {
+	if err == nil && (!f.hasRightSize() || s.treatsWeak(ctx) && s.hasWeakChunk(f)) {
 		s.release(f.File)
 		f, err = s.openIntact(ctx, name, nil)
 	}
@@ -384,7 +387,7 @@ type scanned struct {
 
 // scan reads all of f, and compares it with its sums if it has any.
 func (s *Store) scan(ctx context.Context, f *summedFile) (scanned, error) {
-	found, want := scanned{bad: make(map[int]bool)}, cmp.Or(f.want, new(sums))
+	found, want := scanned{bad: make(map[int]bool), weak: make(map[int][]byte)}, cmp.Or(f.want, new(sums))
 	size := max(want.size, f.info.Size())
 	buf := s.buffers.get(size)
 	for i := 0; int64(i)*chunkSize < size; i++ {
@@ -397,6 +400,8 @@ func (s *Store) scan(ctx context.Context, f *summedFile) (scanned, error) {
 		deadline.Report(ctx)
 		if found.have.add(b); i < len(want.crcs) && !want.matches(i, b) {
 			found.bad[i], found.wrongData = true, found.wrongData || err == nil
+		} else if s.treatsWeak(ctx) && f.want != nil && len(found.weak) < maxWeakHeld && s.weak.Has(f.chunk(i)) {
+			found.bad[i], found.readError, found.weak[i] = true, true, bytes.Clone(b)
 		}
 	}
 	s.buffers.put(buf)

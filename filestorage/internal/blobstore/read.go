@@ -104,18 +104,17 @@ func (d *directory) isUsable() bool {
 }
 
 // readFile reads from a blob's file, with direct past the page cache. A bad sector fails its whole folio in that
-// cache, so every read continues on the disk after one (rule Q12).
+// cache, so every read continues on the disk after one (rule Q12). It fails only if a read of a single block has.
 func (s *Store) readFile(f *os.File, b []byte, off int64, direct bool) (n int, err error) {
-	if s.readAt != nil {
-		return s.readAt(f, b, off)
-	}
-	if !direct {
+	if !direct && s.readAt == nil {
 		if n, err = f.ReadAt(b, off); !osfile.IsBadSector(err) {
 			return n, err
 		}
+		s.opts.ReadErrors.Add(f.Name(), off+int64(n), len(b)-n)
 	}
 	disk := osfile.NewDirect(f)
 	defer disk.Close()
+	disk.Hook, disk.Failed = s.readAt, func(off int64, length int, _ bool) { s.opts.ReadErrors.Add(f.Name(), off, length) }
 	more, err := disk.ReadAt(b[n:], off+int64(n))
 	return n + more, err
 }

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/setaside"
+	"github.com/zeoraid/raidstorage/filestorage/internal/vfs"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
@@ -40,6 +41,8 @@ type Options struct {
 	ReadTimeout func() time.Duration
 	// Peers provides the other copies. If it is nil, sums are recorded, but only copies are checked.
 	Peers heal.Peers
+	// ReadErrors, which may be nil, receives each read that the disk fails.
+	ReadErrors *vfs.ReadErrors
 	// IgnoreSums means that the sums beside a read-only store were recorded for another log (rule Q10).
 	IgnoreSums bool
 	// SetAside limits the copies of replaced blobs.
@@ -58,6 +61,8 @@ type Store struct {
 	readAt  func(*os.File, []byte, int64) (int, error) // replaces the system call in tests; may be nil
 	buffers buffers
 	writer  presence.Lock
+
+	weak vfs.Weak[weakChunk]
 
 	healing      sync.Map // see lockBlob
 	failedMidway sync.Map // the names of large blobs; see readsAhead
