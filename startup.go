@@ -16,6 +16,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/roster"
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
+	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 )
 
 // Startup decides which log the mirror serves (rules S1-S4), holding the commit slot throughout:
@@ -171,10 +172,14 @@ func (st *startup) excludeReplaced(ctx context.Context, next *membership) error 
 			replaced = append(replaced, e.Name)
 			next.Reason += fmt.Sprintf("; %s is now %s, previously %s", e.Name, b.cfg.Identity, e.Identity)
 		}
-		if e.Disabled {
-			m.cfg.Logger.Warn("enabling a disabled backend, because it has another storage", "backend", e.Name, "storage", b.cfg.Identity, "previously", e.Identity)
+		// A start cannot tell a new disk from a safety copy that has moved, and a takeover needs no operator at all.
+		isDisabled := e.Disabled
+		if isDisabled {
+			m.cfg.Logger.Warn("disabled backend has another location, and stays disabled", "backend", e.Name, "storage", b.cfg.Identity,
+				"previously", e.Identity, "hint", "to resync it, run: "+cmdline.OnBackend("recover", e.Name, "-wait"))
 		}
 		e.Replace()
+		e.Disabled = isDisabled
 	}
 	if len(replaced) == 0 {
 		return nil

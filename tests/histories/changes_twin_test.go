@@ -175,6 +175,9 @@ func (tw *twin) edit() string {
 		tw.places = slices.Delete(tw.places, i, i+1)
 		return "remove " + name
 	case 2:
+		if slices.Contains(tw.Record().Disabled, name) { // the one difference: only a reload enables it
+			return "nothing"
+		}
 		p.disk = fresh.disk
 		return fmt.Sprintf("move %s to disk %d", name, p.disk)
 	case 3:

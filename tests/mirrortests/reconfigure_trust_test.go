@@ -3,14 +3,18 @@ package mirrortests
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -163,6 +167,40 @@ func TestReplacedStorageOfAStaleBackendIsComparedInFull(t *testing.T) {
 		m = w.Start()
 		mirrorfixture.WantErr[*raidstorage.DivergedError](t, "Recover", m.Recover(t.Context(), "b2"))
 		w.WantInSync("b1")
+	})
+}
+
+// Without rule M6: an operator disables B2 to keep it through a risky change. Its disk gets another mount point, and the next
+// start or takeover resyncs and packs the only copy of the old state.
+func TestStartKeepsAMovedBackendDisabled(t *testing.T) {
+	scenario(t, 2, func(t *testing.T, w *world) {
+		var log testutil.Buffer
+		w.Config.Logger, w.Config.AutoRecover = slog.New(slog.NewTextHandler(&log, nil)), raidstorage.AutoRecoverOn
+		w.Config.Backends[1].Identity = "/mnt/disk2"
+		m := w.Start()
+		w.Fill(m, 3)
+		if err := m.Disable(t.Context(), "b2", "safety copy"); err != nil {
+			t.Fatal(err)
+		}
+		kept := len(w.Log("b2"))
+		w.MustCommit(m, 0x100, "risky")
+		w.Config.Backends[1].Identity = "/mnt/frozen"
+		for range 2 {
+			w.Crash(m)
+			m = w.Start()
+			time.Sleep(time.Hour)
+			synctest.Wait()
+			if state, _ := mirrorfixture.State(m, "b2"); state != raidstorage.StateDisabled || len(w.Log("b2")) != kept {
+				t.Fatalf("b2 is %v, with %d transactions instead of %d", state, len(w.Log("b2")), kept)
+			}
+		}
+		if want := "to resync it, run: zeoraid recover b2 -wait"; !strings.Contains(log.String(), want) {
+			t.Errorf("the log lacks %q:\n%s", want, log.String())
+		}
+		if err := m.Recover(t.Context(), "b2"); err != nil {
+			t.Fatal(err)
+		}
+		w.WantEqual("b1", "b2")
 	})
 }
 
