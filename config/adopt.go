@@ -7,13 +7,13 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/format/statefile"
 	"github.com/zeoraid/raidstorage/internal/mirror/mirrorstate"
 	"github.com/zeoraid/raidstorage/internal/text/legacy"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
@@ -127,7 +127,7 @@ func (c *Config) Adopt(ctx context.Context, mirror string, to raidstorage.Regist
 func (c *Config) checkNoRestore() error {
 	for _, dir := range c.stateDirs() {
 		var barrier struct{ ID string }
-		text, _ := os.ReadFile(filepath.Join(dir, mirrorstate.NoteFile(mirrorstate.Barrier))) // most servers have none
+		text, _ := statefile.ReadFile(filepath.Join(dir, mirrorstate.NoteFile(mirrorstate.Barrier))) // most servers have none
 		if json.Unmarshal(text, &barrier) == nil && barrier.ID != "" {
 			return &storage.InvalidError{Op: "adopt", Reason: "a restore of the standalone server is unfinished; start it with its previous configuration, and complete the restore first"}
 		}

@@ -121,7 +121,7 @@ func (c checker) awaitsRestore(mirror string) bool {
 			State   string
 			Choices []choice
 		}
-		text, _ := os.ReadFile(filepath.Join(c.config.HostStateDir(), "decision.json"))
+		text, _ := statefile.ReadFile(filepath.Join(c.config.HostStateDir(), "decision.json"))
 		_ = json.Unmarshal(text, &d) // the server too ignores one that it cannot read
 		return (d.State == "pending" || d.State == "begun") && slices.Contains(d.Choices, choice{mirror})
 	})

@@ -119,7 +119,9 @@ func (o *Opened) startJobs(name string, k *Mirror, host string, logger *slog.Log
 	o.Mirrors[name], o.Monitors[name] = mirror, m
 	o.closers = append(o.closers, resource{m, name})
 	if o.term == nil { // a cluster's membership store is etcd
-		o.closers = append(o.closers, resource{jobs.WatchStateDir(mirror, k.StateDir, diskTimeout), name}, resource{k.startCopier(), name})
+		book, _ := mirror.Notebook() // a state directory is one
+		o.closers = append(o.closers, resource{jobs.WatchStateDir(mirror, k.StateDir, diskTimeout), name},
+			resource{k.startCopier(book, logger.With("storage", name)), name})
 	}
 	o.startBackups(name, host)
 	return o.startScheduler(name, k, logger)

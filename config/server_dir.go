@@ -16,6 +16,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/disk/tempdir"
+	"github.com/zeoraid/raidstorage/internal/format/statefile"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 )
 
@@ -39,7 +40,7 @@ type serverNote struct {
 // readNote returns the note in dir. One that is unreadable, or from before a conversion to or from a cluster,
 // counts as none.
 func (c *Config) readNote(dir string) (n serverNote) {
-	text, err := os.ReadFile(filepath.Join(dir, serverNoteName))
+	text, err := statefile.ReadFile(filepath.Join(dir, serverNoteName))
 	if err != nil || json.Unmarshal(text, &n) != nil || n.Cluster != (c.Cluster != nil) {
 		return serverNote{}
 	}

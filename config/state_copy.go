@@ -17,15 +17,19 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/base/background"
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
+	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/statefile"
 	"github.com/zeoraid/raidstorage/internal/mirror/mirrorstate"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 const (
 	// copySuffix is appended to the name of a data file.
-	copySuffix = ".notes"
+	copySuffix = mirrorstate.NotesSuffix
+	// rewritingCopy is the log message for a repair.
+	rewritingCopy = "rewriting the damaged notes beside a data file"
 	// copyPause is the least time between two writes, and copyRetry that after a failure.
 	copyPause, copyRetry = time.Second, time.Minute
 	// lastCopyTimeout bounds the write at the end of a term, which delays a switchover.
@@ -132,6 +136,10 @@ func (s *copyingStore) run(ctx context.Context) {
 	for pause := copyPause; ; _ = backoff.Sleep(ctx, pause) {
 		select {
 		case <-s.wake:
+		case <-time.After(referrersInterval):
+			if !s.findDamage(ctx) {
+				continue
+			}
 		case <-ctx.Done():
 			return
 		}
@@ -146,6 +154,31 @@ func (s *copyingStore) run(ctx context.Context) {
 		pause = copyRetry
 		s.change(func() bool { return true })
 	}
+}
+
+// findDamage reports whether a copy that save writes is damaged, and then marks the state as unsaved (rule Q14).
+func (s *copyingStore) findDamage(ctx context.Context) (found bool) {
+	s.mu.Lock()
+	inSync := s.inSync
+	s.mu.Unlock()
+	for _, name := range inSync {
+		if path := s.files[name]; path != "" {
+			read := func() error { return statefile.Read(path+copySuffix, new(dataState)) }
+			if err := s.disks[name].Do(ctx, referrersInterval, read); isDamage(err) {
+				s.logger.Warn(rewritingCopy, "path", path+copySuffix, "err", err)
+				found = true
+			}
+		}
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.unsaved = s.unsaved || found
+	return found
+}
+
+// isDamage reports whether a read has failed because of the contents of a copy. Wrong permissions may hide an intact one.
+func isDamage(err error) bool {
+	return errtype.Is[*storage.CorruptError](err) || osfile.IsBadSector(err)
 }
 
 // save writes the copies on the backends that are in sync. The disk of another one may be gone, or under repair.

@@ -8,11 +8,12 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"log/slog"
 	"maps"
-	"path/filepath"
 	"slices"
 	"time"
 
+	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/base/background"
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
@@ -27,6 +28,7 @@ const referrersInterval = 2 * time.Second
 // referrerCopier updates the copies. It is not safe for concurrent use.
 type referrerCopier struct {
 	isStandalone bool
+	logger       *slog.Logger
 	disks        map[string]*diskguard.Guard // by the path of a data file
 }
 
@@ -53,11 +55,12 @@ func (c *referrerCopier) update(ctx context.Context, m *Mirror, read func(contex
 	}
 }
 
-// write updates the copy beside a data file if it differs. It never replaces one that it cannot read.
+// write updates the copy beside a data file if it differs or is damaged (rule Q14).
 func (c *referrerCopier) write(path string, referrers json.RawMessage) error {
 	var have dataState
-	if err := statefile.Read(path+copySuffix, &have); err != nil {
-		return err
+	damage := statefile.Read(path+copySuffix, &have)
+	if damage != nil && !isDamage(damage) {
+		return damage
 	}
 	want, err := json.Marshal(referrers) // compact, like the copy
 	if err != nil || bytes.Equal(have.Notes[mirrorstate.Referrers], want) && have.Standalone == c.isStandalone {
@@ -67,7 +70,10 @@ func (c *referrerCopier) write(path string, referrers json.RawMessage) error {
 	if err != nil {
 		return err
 	}
-	return writeCopy(path, text)
+	if err = writeCopy(path, text); err == nil && damage != nil {
+		c.logger.Warn(rewritingCopy, "path", path+copySuffix, "err", damage)
+	}
+	return err
 }
 
 // standaloneCopier copies the referrers of a standalone server's mirror until it is closed.
@@ -76,15 +82,10 @@ type standaloneCopier struct {
 	update func(context.Context)
 }
 
-func (m *Mirror) startCopier() *standaloneCopier {
-	copier := referrerCopier{isStandalone: true}
-	disk, note := diskguard.New(m.StateDir), filepath.Join(m.StateDir, mirrorstate.NoteFile(mirrorstate.Referrers))
-	read := func(ctx context.Context) (json.RawMessage, error) {
-		return diskguard.Call(ctx, disk, diskTimeout, func() (text json.RawMessage, err error) {
-			err = statefile.Read(note, &text)
-			return text, err
-		}, nil)
-	}
+// startCopier reads through book, because the file in the state directory may be that of an old disk.
+func (m *Mirror) startCopier(book raidstorage.Notebook, logger *slog.Logger) *standaloneCopier {
+	copier := referrerCopier{isStandalone: true, logger: logger}
+	read := func(ctx context.Context) (json.RawMessage, error) { return book.ReadNote(ctx, mirrorstate.Referrers) }
 	s := &standaloneCopier{update: func(ctx context.Context) { copier.update(ctx, m, read) }}
 	s.stop = background.Go(context.Background(), func(ctx context.Context) {
 		for ; ctx.Err() == nil; _ = backoff.Sleep(ctx, referrersInterval) {
@@ -105,8 +106,11 @@ func (s *standaloneCopier) Close() error {
 
 // ReferrerCopier returns a function with which a standby updates the copies of all mirrors. read returns a note from the
 // cluster's store. Calls must not overlap.
-func (privateAPI) ReferrerCopier(read func(ctx context.Context, mirror, note string) (json.RawMessage, error)) func(context.Context, *Config) {
-	var copier referrerCopier
+func (privateAPI) ReferrerCopier(
+	read func(ctx context.Context, mirror, note string) (json.RawMessage, error),
+	logger *slog.Logger,
+) func(context.Context, *Config) {
+	copier := referrerCopier{logger: logger}
 	return func(ctx context.Context, c *Config) {
 		for name, m := range mirrors(c.Storages) {
 			copier.update(ctx, m.here(c.Cluster.Self), func(ctx context.Context) (json.RawMessage, error) {

@@ -363,7 +363,7 @@ func TestAStandbyThatBecomesASingleServerHasTheReferrers(t *testing.T) {
 	c.must(os.RemoveAll(filepath.Join(c.dir, "main.fs.notes"))) // as on a host that has only received the data
 	update := opening.Private[*config.Opened]().ReferrerCopier(func(ctx context.Context, _, note string) (json.RawMessage, error) {
 		return c.etcd.ReadNote(ctx, note)
-	})
+	}, slog.New(slog.DiscardHandler))
 	update(t.Context(), c.host)
 	c.etcd = new(clusterStore) // it is lost
 	update(t.Context(), c.host)

@@ -14,7 +14,9 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/format/oidindex"
+	"github.com/zeoraid/raidstorage/internal/format/statefile"
 	"github.com/zeoraid/raidstorage/internal/mirror/auxfile"
+	"github.com/zeoraid/raidstorage/internal/mirror/mirrorstate"
 )
 
 const (
@@ -35,7 +37,7 @@ func (k *sumKeeper) CheckFiles(ctx context.Context) error {
 	if s.peers == nil {
 		return nil
 	}
-	c := s.data.FileChecker(s.peers)
+	c, notes := s.data.FileChecker(s.peers), s.path+mirrorstate.NotesSuffix
 	// The contents of the other markers do not matter, or only until the next open.
 	err := c.Check(ctx,
 		auxfile.File{Path: s.path + indexsaver.SumsSuffix, Validate: logfile.ValidateSums, Rewrite: s.rewriteSums},
@@ -43,6 +45,8 @@ func (k *sumKeeper) CheckFiles(ctx context.Context) error {
 		s.data.LockFile(),
 		auxfile.File{Path: s.path + unsweptSuffix, Rewrite: auxfile.FromCache(s.path + unsweptSuffix)},
 		auxfile.File{Path: s.path + journalSuffix},
+		// The server keeps this file, and replaces it within seconds if an ordinary read shows the damage.
+		auxfile.File{Path: notes, Validate: statefile.Validate, Rewrite: rewriteNotes(notes)},
 	)
 	if err == nil {
 		err = s.blobs.CheckFiles(ctx, c)
@@ -68,6 +72,16 @@ func (s *Storage) rewriteSums(context.Context, auxfile.Damage) error {
 
 func (s *Storage) rewriteIndex(ctx context.Context, _ auxfile.Damage) error {
 	return s.saver.SaveNow(func() { deadline.Report(ctx) })
+}
+
+// rewriteNotes returns a function that rewrites the file at path from the page cache, if that has it intact.
+func rewriteNotes(path string) func(context.Context, auxfile.Damage) error {
+	return func(_ context.Context, d auxfile.Damage) error {
+		if err := statefile.Read(path, new(any)); err != nil {
+			return d.Err
+		}
+		return auxfile.WriteBack(path)
+	}
 }
 
 // keptFiles returns the set-aside blocks, the saved logs and the log before the last pack, as far as they fit into

@@ -229,17 +229,25 @@ func FromCache(path string) func(context.Context, Damage) error {
 		if len(d.Blocks) == 0 || d.Info.Size() > maxCached {
 			return d.Err
 		}
-		f, err := portablefs.OpenFile(path, os.O_RDWR, 0)
-		if err != nil {
+		if err := WriteBack(path); err != nil {
 			return errors.Join(d.Err, err)
 		}
-		defer f.Close() // it is synced
-		b, err := io.ReadAll(f)
-		if err == nil {
-			_, err = f.WriteAt(b, 0)
-		}
-		return cmp.Or(err, f.Sync())
+		return nil
 	}
+}
+
+// WriteBack durably writes the file at path over itself, as an ordinary read returns it.
+func WriteBack(path string) error {
+	f, err := portablefs.OpenFile(path, os.O_RDWR, 0)
+	if err != nil {
+		return err
+	}
+	defer f.Close() // it is synced
+	b, err := io.ReadAll(f)
+	if err == nil {
+		_, err = f.WriteAt(b, 0)
+	}
+	return cmp.Or(err, f.Sync())
 }
 
 // Overwrite durably gives text to an existing file whose readers ignore trailing white space. Unlike a replacement, it

@@ -40,7 +40,12 @@ const (
 	LockFile       = "lock"
 	// GrowthFile is kept by package admin.
 	GrowthFile = "growth.log"
+	// TempDir is the fallback for temporary files.
+	TempDir = "tmp"
 )
+
+// NotesSuffix is appended to the name of a data file, for the copy of the state that a first start inherits.
+const NotesSuffix = ".notes"
 
 // Referrers is the note without which a pack removes objects that an absent database needs (rule K21). It is a JSON
 // object, whose keys are the names of storages. The other notes only save work or repeat a warning.
@@ -91,9 +96,13 @@ func Kinds() []Kind {
 		file("*.adopted", OfDirectory),
 		file("*.lock", OfDirectory),
 		file(LockFile, OfDirectory),
-		file("tmp", OfDirectory),
+		file(TempDir, OfDirectory),
 	}
 }
+
+// Recreated names the files that a standalone server recreates along with those of its membership store (rule F5). The
+// remaining ones return by themselves, or would do harm if they were a moment out of date, as a decision or a halt would.
+func Recreated() []string { return []string{"server.json", "mirrors.json", NoteFile(Barrier)} }
 
 // NoteFile returns the file in which a standalone server keeps a note.
 func NoteFile(name string) string { return name + ".json" }

@@ -13,7 +13,6 @@ import (
 	"net"
 	"net/netip"
 	"net/url"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -23,6 +22,7 @@ import (
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/base/background"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
+	"github.com/zeoraid/raidstorage/internal/format/statefile"
 	"github.com/zeoraid/raidstorage/internal/setup/hostaddr"
 )
 
@@ -64,7 +64,7 @@ func (h *host) dnsNames() (names []string) {
 // resolveNames fills h.addresses, and keeps it current until stop is called.
 func (h *host) resolveNames(ctx context.Context) (stop func()) {
 	path := filepath.Join(h.Started.HostStateDir(), addressesFile)
-	saved, _ := os.ReadFile(path) // without it, this start needs the name server
+	saved, _ := statefile.ReadFile(path) // without it, this start needs the name server
 	var table hostaddr.Table
 	if json.Unmarshal(saved, &table) == nil {
 		h.addresses.Restore(table)

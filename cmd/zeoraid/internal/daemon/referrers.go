@@ -23,7 +23,7 @@ func (h *host) copyReferrers(ctx context.Context) {
 	}
 	update := opening.Private[*config.Opened]().ReferrerCopier(func(ctx context.Context, mirror, note string) (json.RawMessage, error) {
 		return opening.Private[*etcd.Seat]().ReadNote(ctx, seat, mirror, note)
-	})
+	}, h.logger)
 	poll(ctx, configPollInterval, func() {
 		if h.runner.Status().Role == cluster.StandsBy { // a leader writes its own copies
 			update(ctx, h.cfg.Load())

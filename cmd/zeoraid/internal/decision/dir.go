@@ -15,6 +15,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
+	"github.com/zeoraid/raidstorage/internal/format/statefile"
 	"github.com/zeoraid/raidstorage/internal/mirror/points"
 )
 
@@ -112,7 +113,7 @@ func (dir Dir) Lock(ctx context.Context) (io.Closer, error) {
 
 func (dir Dir) read(name string, into any) error {
 	path := filepath.Join(string(dir), name)
-	text, err := os.ReadFile(path)
+	text, err := statefile.ReadFile(path)
 	switch {
 	case errors.Is(err, fs.ErrNotExist), errors.Is(err, syscall.ENOTDIR):
 		return nil

@@ -6,6 +6,8 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+
+	"github.com/zeoraid/raidstorage/internal/format/statefile"
 )
 
 // HostFile returns the path of the file that names the host which last used d.
@@ -13,7 +15,7 @@ func (d Dir) HostFile() string { return filepath.Join(string(d), "host") }
 
 // Host returns the name of that host, or "" if it is unknown.
 func (d Dir) Host() string {
-	text, _ := os.ReadFile(d.HostFile())
+	text, _ := statefile.ReadFile(d.HostFile())
 	name, _, complete := strings.Cut(string(text), "\n")
 	if !complete {
 		return ""

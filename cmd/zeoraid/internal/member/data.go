@@ -13,6 +13,7 @@ import (
 	"go.etcd.io/etcd/server/v3/storage/wal"
 
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
+	"github.com/zeoraid/raidstorage/internal/format/statefile"
 )
 
 // Names in the state directory.
@@ -47,7 +48,7 @@ func (d stateDir) path(names ...string) string {
 // identity returns the identity of the member data, or the zero value if there is none.
 func (d stateDir) identity() (id identity, err error) {
 	path := d.path(dataName, identityName)
-	text, err := os.ReadFile(path)
+	text, err := statefile.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return id, nil
 	}

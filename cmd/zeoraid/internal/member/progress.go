@@ -11,11 +11,11 @@ import (
 	"fmt"
 	"io/fs"
 	"maps"
-	"os"
 	"slices"
 	"strings"
 
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
+	"github.com/zeoraid/raidstorage/internal/format/statefile"
 )
 
 // maxMarks bounds progress.Marks.
@@ -110,7 +110,7 @@ func (v view) revertedWarning() string {
 
 // progress returns the stored progress. A damaged file counts as empty, so that the member is replaced.
 func (d stateDir) progress() (stored progress, err error) {
-	text, err := os.ReadFile(d.path(dataName, progressName))
+	text, err := statefile.ReadFile(d.path(dataName, progressName))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return stored, err
 	}

@@ -29,6 +29,7 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
+	"github.com/zeoraid/raidstorage/internal/format/statefile"
 	"github.com/zeoraid/raidstorage/internal/mirror/points"
 	"github.com/zeoraid/raidstorage/internal/setup/serverid"
 	"github.com/zeoraid/raidstorage/storage"
@@ -251,7 +252,7 @@ func isLocked(path string, flock func(fd, how int) error) bool {
 func storedRecord(stateDir string) Record {
 	var file struct{ Record Record }
 	for _, name := range []string{"membership.json", "acknowledged.json"} { // the checkpoint has a later Last
-		text, err := os.ReadFile(filepath.Join(stateDir, name))
+		text, err := statefile.ReadFile(filepath.Join(stateDir, name))
 		if err != nil || json.Unmarshal(text, &file) != nil {
 			break
 		}
