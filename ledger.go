@@ -17,6 +17,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/landmark"
 	"github.com/zeoraid/raidstorage/internal/mirror/roster"
+	"github.com/zeoraid/raidstorage/internal/mirror/statedir"
 )
 
 // The membership record lists the backends that hold every acknowledged transaction. Apart from the
@@ -84,9 +85,9 @@ func (l *ledger) open(m *Mirror) error {
 	if m.cfg.StateDir == "" {
 		return nil
 	}
-	r, err := OpenFileRegister(m.cfg.StateDir)
+	files, err := statedir.OpenRecreating(m.cfg.StateDir, m.cfg.Logger)
 	if err == nil {
-		l.register, l.close = r, r.Close
+		l.register, l.close = &FileRegister{m.cfg.StateDir, files}, files.Close
 	}
 	return err
 }

@@ -37,7 +37,8 @@ func withBackends(storages []Storage) (all []Storage) {
 }
 
 func (c checker) stateDirs() {
-	const lostRecord = "a restart would found a new mirror, which the backups refuse; put the directory back, or else restart while all backends are in sync, and adopt each backup"
+	const lostRecord = "a restart would found a new mirror, which the backups refuse; " +
+		"keep the server running, and follow the warning state-dir-lost, so that it can recreate the directory"
 	before := len(c.watch.Result.Findings)
 	for _, v := range c.config.Storages {
 		m, ok := v.Kind.(*Mirror)

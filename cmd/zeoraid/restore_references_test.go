@@ -6,6 +6,7 @@ import (
 	"os"
 	"testing"
 
+	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/restore"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/transfer"
 	"github.com/zeoraid/raidstorage/config"
@@ -122,10 +123,12 @@ func TestCommitsThatARestoreKeepsNeedNoWayBack(t *testing.T) {
 	t.Parallel()
 	p := newServedPair(t, "")
 	cfg, err := config.Load(p.dir+"/zeo.conf", config.Options{})
-	must(t, err, os.Rename(p.dir+"/2-state", p.dir+"/gone"))
+	must(t, err)
+	empty, err := raidstorage.OpenFileRegister(p.dir + "/empty") // its lock keeps the server from recreating the record
+	must(t, err, os.Rename(p.dir+"/2-state", p.dir+"/gone"), os.Rename(p.dir+"/empty", p.dir+"/2-state"))
 	plan := &restore.Plan{Request: restore.Request{Config: cfg}}
 	defer plan.Close()
-	must(t, plan.Make(t.Context()))
+	must(t, plan.Make(t.Context()), empty.Close())
 	p.clients[1:].set(t, 0, "order")
 	d, err := plan.Run(t.Context(), transfer.Job{}, func(string) {})
 	must(t, err)

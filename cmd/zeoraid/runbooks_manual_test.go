@@ -18,7 +18,7 @@ func TestRunbooksReplaceAFailedDisk(t *testing.T) {
 	e.publish("degraded")
 	e.watch(manual.Find(t, "runbooks.md", "A disk has failed > zeoraid status"), exitFindings)
 	e.follow(manual.Find(t, "runbooks.md", "zeoraid disable second"), exitClean)
-	e.follow(manual.Find(t, "runbooks.md", "Replace the disk > install -d"), exitClean)
+	e.follow(manual.Find(t, "runbooks.md", "Replace the disk > install -d -o zeoraid -g zeoraid -m 750"), exitClean)
 	e.follow(manual.Find(t, "runbooks.md", "Replace the disk > zeoraid recover"), exitClean)
 	e.follow(manual.Find(t, "runbooks.md", "Replace the disk > zeoraid status"), exitClean)
 	e.do("verify", "-blobs")

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/daemon"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
@@ -43,17 +44,18 @@ func TestStatusWarnsOfWhatARestartWouldLose(t *testing.T) {
 	dir := testutil.ShortDir(t)
 	path := writeCheckedConfig(t, dir, "</raidstorage>", "</raidstorage>\n<filestorage plain>\npath DIR/plain.fs\n</filestorage>")
 	s, _ := startServer(t, "serve", "-config", path)
-	move := func(from, to string) {
-		if err := os.Rename(filepath.Join(dir, from), filepath.Join(dir, to)); err != nil {
-			t.Fatal(err)
-		}
-	}
-	move("new/state", "away")
+	other, err := raidstorage.OpenFileRegister(filepath.Join(dir, "other"))
+	must(t, err)
+	must(t, other.CompareAndSet(t.Context(), raidstorage.Membership{Epoch: 1, Mirror: "other"}), other.Close())
+	record := filepath.Join(dir, "new/state/membership.json")
+	must(t, os.Rename(filepath.Join(dir, "other/membership.json"), record))
 	writeText(t, filepath.Join(dir, "token"), "fedcba9876543210")
 	awaitStatusText(t, s, exitRecovering, "lacks the membership record")
+	awaitStatusText(t, s, exitRecovering, "it has another membership record")
 	awaitStatusText(t, s, exitRecovering, "token-file: the file has changed")
 	for _, c := range []struct{ route, want string }{
 		{"/", "lacks the membership record"}, {"/", "plain is not mirrored"}, {"/metrics", `kind="check-state"`},
+		{"/metrics", `kind="state-dir-lost"`},
 	} {
 		request, _ := http.NewRequestWithContext(t.Context(), http.MethodGet, s.admin+c.route, nil)
 		request.Close = true
@@ -67,7 +69,7 @@ func TestStatusWarnsOfWhatARestartWouldLose(t *testing.T) {
 			t.Errorf("%s lacks %q: %v", c.route, c.want, err)
 		}
 	}
-	move("away", "new/state")
+	must(t, os.Rename(record, record+".other"))
 	writeText(t, filepath.Join(dir, "token"), "0123456789abcdef")
 	awaitStatusText(t, s, exitClean, "note: storage plain is not mirrored")
 }

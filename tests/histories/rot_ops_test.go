@@ -285,6 +285,16 @@ func (r *rotRun) crash() {
 	r.start()
 }
 
+// loseState removes the state directory of the running mirror, and probes it as the server does.
+func (r *rotRun) loseState() {
+	r.note("the state directory is lost")
+	synctest.Wait()
+	r.must("remove the state", os.RemoveAll(r.cfg.StateDir))
+	book, _ := r.m.Notebook()
+	_, err := book.ReadNote(r.ctx, "probe")
+	r.must("recreate the state", err)
+}
+
 // powerCut is a crash that also loses the latest sums of blobs, which are written without fsync.
 func (r *rotRun) powerCut() {
 	restore := r.snapshot(r.blobSums(rotPick(r, r.names...)))

@@ -149,6 +149,9 @@ func (r *rotRun) play() {
 		for range r.rng.IntN(3) {
 			rotPick(r, r.work, r.work, r.pack, r.fill, r.restart, r.crash, r.powerCut, r.foreignAppend, r.foreignPack, r.damageSums)()
 		}
+		if len(r.tids)%3 == 0 {
+			r.loseState()
+		}
 		if !harmless {
 			r.damage()
 		}

@@ -12,44 +12,77 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
+	"github.com/zeoraid/raidstorage/internal/mirror/statedir"
 )
 
 const (
-	// warningStateDir is the kind of the warning that the disk of the state directory hangs.
-	warningStateDir = "state-dir-hung"
-	stateDirPoll    = 2 * time.Second
+	// The kinds of the warnings that the disk of the state directory hangs, and that the directory cannot be recreated.
+	warningStateDirHung, warningStateDirLost = "state-dir-hung", "state-dir-lost"
+
+	stateDirPoll = 2 * time.Second
+	// lastProbeTimeout bounds the probe during a shutdown.
+	lastProbeTimeout = time.Second
 )
 
-// stateDirWatch keeps warningStateDir up to date. An idle mirror does not use the directory, and a
-// commit reports it only after a longer timeout.
-type stateDirWatch struct{ stop func() }
+// stateDirWatch keeps these warnings up to date. An idle mirror does not use the directory, and a
+// commit reports it only after a longer timeout. Each probe also lets the mirror recreate it (rule F5).
+type stateDirWatch struct {
+	m     *raidstorage.Mirror
+	dir   string
+	guard *diskguard.Guard
+	stop  func()
+	lost  bool // at the last probe
+}
 
-// WatchStateDir warns on m while the disk of dir does not respond within timeout, until the result is closed.
+// WatchStateDir warns on m while dir is lost, or its disk does not respond within timeout, until the result is closed.
 func WatchStateDir(m *raidstorage.Mirror, dir string, timeout time.Duration) io.Closer {
-	guard := diskguard.New(dir)
-	stop := background.Go(context.Background(), func(ctx context.Context) {
-		probe := func() error {
-			// The next write reports faults other than a hang.
-			_, _ = osfile.ReadUncached(filepath.Join(dir, "membership.json"), 1)
-			if notes, ok := m.Notebook(); ok { // waits behind a write, which a frozen file system blocks
-				_, _ = notes.ReadNote(ctx, "probe")
-			}
-			return nil
-		}
-		for backoff.Sleep(ctx, stateDirPoll) == nil {
-			if hung, ok := errors.AsType[*diskguard.HungError](guard.Do(ctx, timeout, probe)); ok {
-				m.SetWarning(raidstorage.Warning{Kind: warningStateDir, Message: "state directory: " + hung.Error(),
-					Hint: "commits stop until the disk responds; loads continue"})
-			} else if ctx.Err() == nil {
-				m.ClearWarning(warningStateDir, "")
+	w := &stateDirWatch{m: m, dir: dir, guard: diskguard.New(dir)}
+	w.stop = background.Go(context.Background(), func(ctx context.Context) {
+		for ; ctx.Err() == nil; _ = backoff.Sleep(ctx, stateDirPoll) {
+			if err := w.probe(ctx, timeout); ctx.Err() == nil {
+				w.warn(err)
 			}
 		}
 	})
-	return &stateDirWatch{stop}
+	return w
 }
 
-// Close implements io.Closer.
+func (w *stateDirWatch) probe(ctx context.Context, timeout time.Duration) error {
+	return w.guard.Do(ctx, timeout, func() (err error) {
+		// The next write reports faults other than a hang.
+		_, _ = osfile.ReadUncached(filepath.Join(w.dir, "membership.json"), 1)
+		if notes, ok := w.m.Notebook(); ok { // waits behind a write, which a frozen file system blocks
+			_, err = notes.ReadNote(ctx, "probe")
+		}
+		return err
+	})
+}
+
+func (w *stateDirWatch) warn(err error) {
+	if hung, ok := errors.AsType[*diskguard.HungError](err); ok {
+		w.m.SetWarning(raidstorage.Warning{Kind: warningStateDirHung, Message: "state directory: " + hung.Error(),
+			Hint: "commits stop until the disk responds; loads continue"})
+		return
+	}
+	w.m.ClearWarning(warningStateDirHung, "")
+	if lost, ok := errors.AsType[*statedir.LostError](err); ok {
+		w.lost = true
+		w.m.SetWarning(raidstorage.Warning{Kind: warningStateDirLost, Message: lost.Problem(),
+			Hint: "commits stop until this is corrected; do not restart the server; " + lost.Hint})
+	} else if w.lost {
+		w.lost = false
+		w.m.ClearWarning(warningStateDirLost, "")
+		for _, b := range w.m.Status().Backends { // their supervisors resume commits, but have backed off
+			w.m.Retry(b.Name)
+		}
+	}
+}
+
+// Close implements io.Closer. It probes once more, because the disk may have been replaced just before a restart.
 func (w *stateDirWatch) Close() error {
 	w.stop()
+	ctx, cancel := context.WithTimeout(context.Background(), lastProbeTimeout)
+	defer cancel()
+	_ = w.probe(ctx, lastProbeTimeout) // the next start finds what is missing
 	return nil
 }

@@ -2,10 +2,8 @@ package statedir
 
 import (
 	"context"
-	"io"
 	"io/fs"
 	"os"
-	"path/filepath"
 	"strings"
 	"time"
 
@@ -16,27 +14,36 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/mirrorstate"
 )
 
-// knownFile is a file as a Dir has last read or written it, so that a bad sector loses nothing.
+// knownFile is a file as a Dir has last read or written it, so that a bad sector or a lost disk loses nothing.
 type knownFile struct {
-	info fs.FileInfo
+	info fs.FileInfo // nil if the stored file may differ
 	text []byte
+}
+
+// isCurrent reports whether now describes the same, unmodified file.
+func (k knownFile) isCurrent(now fs.FileInfo) bool {
+	return k.info != nil && os.SameFile(k.info, now) && k.info.ModTime().Equal(now.ModTime())
 }
 
 // remember records the intact text of the named file. The caller holds that file's mutex.
 func (d *Dir) remember(name string, text []byte) {
-	if info, err := os.Stat(filepath.Join(d.path, name)); err == nil {
-		d.known.Store(name, knownFile{info, text})
-	} else {
-		d.known.Delete(name)
-	}
+	info, _ := os.Stat(d.file(name)) // nil after an error
+	d.known.Store(name, knownFile{info, text})
 }
 
-// recall returns that text, or nil if something else has changed the file since.
-func (d *Dir) recall(name string) []byte {
+func (d *Dir) knownFile(name string) knownFile {
 	stored, _ := d.known.Load(name)
-	k, ok := stored.(knownFile)
-	now, err := os.Stat(filepath.Join(d.path, name))
-	if !ok || err != nil || !os.SameFile(k.info, now) || !k.info.ModTime().Equal(now.ModTime()) {
+	k, _ := stored.(knownFile)
+	return k
+}
+
+// remembered returns that text, or nil.
+func (d *Dir) remembered(name string) []byte { return d.knownFile(name).text }
+
+// recall is like remembered, but also returns nil if something else has changed the file since.
+func (d *Dir) recall(name string) []byte {
+	k := d.knownFile(name)
+	if now, err := os.Stat(d.file(name)); err != nil || !k.isCurrent(now) {
 		return nil
 	}
 	return k.text
@@ -55,30 +62,22 @@ func (d *Dir) Check(ctx context.Context, timeout time.Duration, report func(heal
 		if name != mirrorstate.LockFile && name != mirrorstate.GrowthFile && !strings.HasSuffix(name, ".json") {
 			continue
 		}
-		f := auxfile.File{Path: filepath.Join(d.path, name), Rewrite: func(ctx context.Context, damage auxfile.Damage) error {
+		f := auxfile.File{Path: d.file(name), Rewrite: func(ctx context.Context, damage auxfile.Damage) error {
 			ctx, cancel := context.WithTimeout(ctx, timeout)
 			defer cancel()
 			return d.locked(ctx, name, func() error { return d.rewrite(ctx, name, damage) })
 		}}
 		if _, own := d.known.Load(name); own {
-			f.Validate = validateStateFile
+			f.Validate = statefile.Validate
 		}
 		files = append(files, f)
 	}
 	return auxfile.Checker{Disk: d.disk, Timeout: timeout, Report: report}.Check(ctx, files...)
 }
 
-func validateStateFile(r io.Reader, _ int64) error {
-	text, err := io.ReadAll(r)
-	if err != nil {
-		return err
-	}
-	return statefile.Decode(text, new(any))
-}
-
 // rewrite makes a damaged file again. The caller holds its mutex.
 func (d *Dir) rewrite(ctx context.Context, name string, damage auxfile.Damage) error {
-	path := filepath.Join(d.path, name)
+	path := d.file(name)
 	if name == mirrorstate.LockFile {
 		return auxfile.Overwrite(path, lockText())
 	}

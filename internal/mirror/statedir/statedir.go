@@ -30,12 +30,13 @@ import (
 // Dir is a locked state directory. It is safe for concurrent use.
 type Dir struct {
 	path       string
-	lock       *os.File
+	lock       *os.File   // guarded by slot; nil while the directory is lost
 	slot       *fileMutex // held during file operations
 	checkpoint *fileMutex // a separate one for that file, so that it never delays a commit
 	once       sync.Once
 	disk       *diskguard.Guard // for Check
 	known      *sync.Map        // of knownFile, by name
+	memory     *memory          // nil unless the Dir is from OpenRecreating
 }
 
 // Open locks dir, and creates it if it is missing. It returns a [*storage.InvalidError] if another process has it open.
@@ -43,10 +44,21 @@ func Open(dir string) (*Dir, error) {
 	if dir == "" {
 		return nil, &storage.InvalidError{Op: "open state directory", Reason: "the path is empty"}
 	}
-	if err := makeDir(dir); err != nil {
+	if err := makeDir(dir, 0o700); err != nil {
 		return nil, fmt.Errorf("state directory: %w", err)
 	}
-	lock, err := os.OpenFile(filepath.Join(dir, mirrorstate.LockFile), os.O_CREATE|os.O_RDWR, 0o600)
+	lock, err := lockDir(dir, 0o600)
+	if err != nil {
+		return nil, err
+	}
+	return &Dir{path: dir, lock: lock, slot: newFileMutex(), checkpoint: newFileMutex(), disk: diskguard.New(dir), known: new(sync.Map)}, nil
+}
+
+func (d *Dir) file(name string) string { return filepath.Join(d.path, name) }
+
+// lockDir takes the lock of dir. mode is that of a new lock file.
+func lockDir(dir string, mode fs.FileMode) (*os.File, error) {
+	lock, err := os.OpenFile(filepath.Join(dir, mirrorstate.LockFile), os.O_CREATE|os.O_RDWR, mode)
 	if err != nil {
 		return nil, fmt.Errorf("state directory: %w", err)
 	}
@@ -62,7 +74,15 @@ func Open(dir string) (*Dir, error) {
 	if err := lock.Truncate(0); err == nil {
 		_, _ = lock.WriteAt([]byte(lockText()), 0)
 	}
-	return &Dir{path: dir, lock: lock, slot: newFileMutex(), checkpoint: newFileMutex(), disk: diskguard.New(dir), known: new(sync.Map)}, nil
+	return lock, nil
+}
+
+// unlock releases lock explicitly, because a child process that is just starting may still share the descriptor.
+func unlock(lock *os.File) error {
+	if lock == nil {
+		return nil
+	}
+	return errors.Join(portablefs.Unlock(lock), lock.Close())
 }
 
 func lockText() string { return strconv.Itoa(os.Getpid()) + "\n" }
@@ -80,17 +100,17 @@ func holderOf(lock *os.File) string {
 
 // makeDir durably creates dir and its missing parents. If a crash lost the state directory, the
 // next start would be a first start.
-func makeDir(dir string) error {
+func makeDir(dir string, mode fs.FileMode) error {
 	if _, err := os.Stat(dir); err == nil {
 		return nil
 	}
 	parent := filepath.Dir(filepath.Clean(dir))
 	if parent != dir {
-		if err := makeDir(parent); err != nil {
+		if err := makeDir(parent, mode); err != nil {
 			return err
 		}
 	}
-	switch err := os.Mkdir(dir, 0o700); {
+	switch err := os.Mkdir(dir, mode); {
 	case errors.Is(err, fs.ErrExist):
 		return nil
 	case err != nil:
@@ -110,8 +130,7 @@ func (d *Dir) Close() (err error) {
 		err = diskguard.New(d.path).Do(context.Background(), limits.Silence, func() error {
 			d.slot.held <- struct{}{} // waits for a running write
 			d.checkpoint.held <- struct{}{}
-			// Unlock explicitly: a child process that is just starting may still share the descriptor.
-			return errors.Join(portablefs.Unlock(d.lock), d.lock.Close())
+			return unlock(d.lock)
 		})
 	})
 	return err
@@ -119,7 +138,7 @@ func (d *Dir) Close() (err error) {
 
 // Load returns the contents of the named file, or the zero value if it is missing.
 func Load[T any](ctx context.Context, d *Dir, name string) (T, error) {
-	return withLock(ctx, d, name, func() (value T, err error) {
+	return withFile(ctx, d, name, func() (value T, err error) {
 		err = d.read(name, &value)
 		return value, err
 	})
@@ -132,7 +151,7 @@ func (d *Dir) Store(ctx context.Context, name string, value any) error {
 
 // Update atomically replaces the named file with the result of next, unless that fails. It returns the previous contents.
 func Update[T any](ctx context.Context, d *Dir, name string, next func(have T) (T, error)) (T, error) {
-	return withLock(ctx, d, name, func() (have T, _ error) {
+	return withFile(ctx, d, name, func() (have T, _ error) {
 		if err := d.read(name, &have); err != nil {
 			return have, err
 		}
@@ -163,13 +182,28 @@ func (l *fileMutex) stuck(ctx context.Context) bool {
 	return ok && time.Since(*since) > time.Until(deadline)
 }
 
-// withLock runs do with the mutex of the named file held. If ctx is done first, do continues in the background
-// and keeps the mutex, so that no later write can overtake it (rule M4).
-func withLock[T any](ctx context.Context, d *Dir, name string, do func() (T, error)) (none T, _ error) {
-	slot := d.slot
-	if name == mirrorstate.CheckpointFile {
-		slot = d.checkpoint
+// withFile runs do with the mutex of the named file held, unless the directory is lost.
+func withFile[T any](ctx context.Context, d *Dir, name string, do func() (T, error)) (T, error) {
+	var none T
+	if name != mirrorstate.CheckpointFile {
+		return withLock(ctx, d, d.slot, func() (T, error) {
+			if err := d.maintain(); err != nil {
+				return none, err
+			}
+			return do()
+		})
 	}
+	if d.memory != nil {
+		if _, err := withLock(ctx, d, d.slot, func() (T, error) { return none, d.maintain() }); err != nil {
+			return none, err
+		}
+	}
+	return withLock(ctx, d, d.checkpoint, do)
+}
+
+// withLock runs do with slot held. If ctx is done first, do continues in the background
+// and keeps the mutex, so that no later write can overtake it (rule M4).
+func withLock[T any](ctx context.Context, d *Dir, slot *fileMutex, do func() (T, error)) (none T, _ error) {
 	if err := ctx.Err(); err != nil {
 		return none, err
 	}
@@ -221,13 +255,16 @@ func (d *Dir) explain(err error) error {
 }
 
 func (d *Dir) locked(ctx context.Context, name string, do func() error) error {
-	_, err := withLock(ctx, d, name, func() (struct{}, error) { return struct{}{}, do() })
+	_, err := withFile(ctx, d, name, func() (struct{}, error) { return struct{}{}, do() })
 	return err
 }
 
 // read decodes the named file into into. If the file is missing, into is unchanged.
 func (d *Dir) read(name string, into any) error {
-	text, err := statefile.ReadText(filepath.Join(d.path, name), into)
+	if text := d.remembered(name); text != nil && d.memory != nil { // the disk may have been exchanged since maintain
+		return statefile.DecodeFile(d.file(name), text, into)
+	}
+	text, err := statefile.ReadText(d.file(name), into)
 	if text != nil {
 		d.remember(name, text)
 	} else if osfile.IsBadSector(err) { // it must not stop commits; the next write or verification ends it
@@ -250,7 +287,8 @@ func (d *Dir) write(name string, value any) error {
 
 // replace is write for the encoded text.
 func (d *Dir) replace(name string, text []byte) error {
-	path := filepath.Join(d.path, name)
+	path := d.file(name)
+	before, isRecord := d.remembered(name), d.memory != nil && name == mirrorstate.RecordFile
 	if err := writeSynced(path+".new", d.modeOf(path), text); err != nil {
 		if osfile.IsFull(err) {
 			// A mirror may now serve loads from the stored record, which a killed predecessor may
@@ -259,19 +297,28 @@ func (d *Dir) replace(name string, text []byte) error {
 		}
 		return fmt.Errorf("write %s: %w", name, err)
 	}
+	if isRecord {
+		d.memory.doubtRecord(before, text)
+	}
 	if err := os.Rename(path+".new", path); err != nil {
-		d.known.Delete(name) // on NFS, it may have taken effect
+		if before != nil {
+			d.known.Store(name, knownFile{text: before}) // on NFS, it may have taken effect
+		}
 		return fmt.Errorf("write %s: %w", name, err)
 	}
 	d.remember(name, text)
-	return portablefs.SyncDir(d.path)
+	err := portablefs.SyncDir(d.path)
+	if isRecord && err == nil {
+		d.memory.unconfirmed = nil
+	}
+	return err
 }
 
 // modeOf returns the permissions of the file at path or, if it is new, those of the lock file.
 func (d *Dir) modeOf(path string) fs.FileMode {
 	info, err := os.Stat(path)
 	if err != nil {
-		if info, err = d.lock.Stat(); err != nil {
+		if info, err = os.Stat(d.file(mirrorstate.LockFile)); err != nil {
 			return 0o600
 		}
 	}
