@@ -16,90 +16,205 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// Storage is a transactional store of objects: a mirror, or a single backend. See [storage.Storage].
+// Storage is a transactional store of objects: a mirror, or a single backend. Read and write it with [View]
+// and [Transact], and obtain its optional features with [Can]. A backend implements the methods Name,
+// LoadBefore, LastTID, NewOIDs, Begin, Iterate and Close. See [storage.Storage].
 type Storage = storage.Storage
 
-// Tx reads and writes objects in [View], [ViewAt] and [Transact], with the methods Get, Put, Create,
-// Delete, OpenBlob and PutBlob. A pack with garbage collection removes what Create has made, unless a
-// ZODB pickle refers to it. See [storage.Tx].
+// Tx reads and writes objects in [View], [ViewAt] and [Transact]. It reads from one snapshot, sees its own
+// changes, and is not safe for concurrent use. Its methods are:
+//
+//	Get(oid OID) ([]byte, error)              the object's data, or a *NotFoundError
+//	Put(oid OID, data []byte) error           create or replace an object, and keep its blob
+//	Create(data []byte) (OID, error)          like Put, with a new oid
+//	Delete(oid OID) error                     delete an object and its blob
+//	OpenBlob(oid OID) (io.ReadCloser, error)  read the object's blob
+//	PutBlob(oid OID, data []byte, blob io.ReaderAt, size int64) error
+//	                                          like Put, and set the blob
+//	TID() TID                                 the last transaction in the snapshot
+//
+// A pack with garbage collection removes what Create has made, unless a ZODB pickle refers to it. See
+// [storage.Tx] for the details of each method.
 type Tx = storage.Tx
 
 // Meta holds the user and description of a transaction. It may be empty. See [storage.Meta].
 type Meta = storage.Meta
 
-// Low-level transactions and records. See package [storage].
-type (
-	Txn          = storage.Txn
-	TxnStatus    = storage.TxnStatus
-	Vote         = storage.Vote
-	Revision     = storage.Revision
-	Transaction  = storage.Transaction
-	Record       = storage.Record
-	Invalidation = storage.Invalidation
-	TxnInfo      = storage.TxnInfo
-)
+// Txn is a low-level transaction, from Storage.Begin or [Update]. Store, Delete and CheckCurrent stage changes
+// with explicit serials, and Vote and Finish commit them. Most programs use [Tx] instead. See [storage.Txn].
+type Txn = storage.Txn
 
-// Identifiers. See package [storage].
-type (
-	OID = storage.OID
-	TID = storage.TID
-)
+// TxnStatus shows whether a pack has processed a transaction: [StatusNormal] or [StatusPacked]. See
+// [storage.TxnStatus].
+type TxnStatus = storage.TxnStatus
 
-// Backend configuration. See package [storage].
-type (
-	Backend = storage.Backend
-	Role    = storage.Role
-)
+// Vote is the result of Txn.Vote: the storage's last tid, the new tid if it is known, and the objects that an
+// undo has changed. See [storage.Vote].
+type Vote = storage.Vote
 
-// Errors. See package [storage].
-type (
-	Class               = storage.Class
-	NotFoundError       = storage.NotFoundError
-	ConflictError       = storage.ConflictError
-	ReadConflictError   = storage.ReadConflictError
-	UndoError           = storage.UndoError
-	ReadOnlyError       = storage.ReadOnlyError
-	UnsupportedError    = storage.UnsupportedError
-	InvalidError        = storage.InvalidError
-	RolledBackError     = storage.RolledBackError
-	TxnStateError       = storage.TxnStateError
-	TIDOrderError       = storage.TIDOrderError
-	UnavailableError    = storage.UnavailableError
-	BusyError           = storage.BusyError
-	DeposedError        = storage.DeposedError
-	BackendError        = storage.BackendError
-	CorruptError        = storage.CorruptError
-	OutcomeUnknownError = storage.OutcomeUnknownError
-	LateError           = storage.LateError
-)
+// Revision is one version of an object, as [Load] returns it: its Data, the Serial of the transaction that
+// wrote it, and the Next one, if any. See [storage.Revision].
+type Revision = storage.Revision
 
-// Optional interfaces and their values. See package [storage].
-type (
-	Undoer         = storage.Undoer
-	UndoTxn        = storage.UndoTxn
-	BlobTxn        = storage.BlobTxn
-	BlobLoader     = storage.BlobLoader
-	Historian      = storage.Historian
-	RecordIterator = storage.RecordIterator
-	Notifier       = storage.Notifier
-	Sizer          = storage.Sizer
-	RoomTeller     = storage.RoomTeller
-	Room           = storage.Room
-)
+// Transaction is a committed transaction, as [Follow] yields it: its [Meta], and an iterator over its Records.
+// See [storage.Transaction].
+type Transaction = storage.Transaction
+
+// Record is one object's part of a [Transaction]: its OID, its Data, which is nil for a deletion, and OpenBlob
+// if it has a blob. See [storage.Record].
+type Record = storage.Record
+
+// Invalidation tells the subscriber of a [Notifier] which objects a transaction has changed. See
+// [storage.Invalidation].
+type Invalidation = storage.Invalidation
+
+// TxnInfo describes a transaction in an undo log or an object's history: its [Meta] and a size. See
+// [storage.TxnInfo].
+type TxnInfo = storage.TxnInfo
+
+// OID is the uint64 that identifies an object. The root object is 0, and Tx.Create allocates others. See
+// [storage.OID].
+type OID = storage.OID
+
+// TID is the uint64 that identifies a transaction, and the revisions that it wrote. Tids increase with each
+// commit, and the method Time returns the time of the commit. See [storage.TID].
+type TID = storage.TID
+
+// Backend configures one replica of a mirror: its Name, the function Open, and optionally an Identity and a
+// [Role]. The functions Backend of packages filestorage, memstorage and zeoclient return one. See
+// [storage.Backend].
+type Backend = storage.Backend
+
+// Role determines how a mirror uses a backend: [RoleFull], [RoleAsync] or [RoleSpare]. See [storage.Role].
+type Role = storage.Role
+
+// Class is the kind of an error, as [Classify] returns it: a failure, an answer about the data, a refusal or
+// an unknown outcome. See [storage.Class].
+type Class = storage.Class
+
+// NotFoundError reports that an object, a revision or a blob does not exist. See [storage.NotFoundError].
+type NotFoundError = storage.NotFoundError
+
+// ConflictError reports that an object to be written has changed since it was read. [Transact] and [Update]
+// retry after it. See [storage.ConflictError].
+type ConflictError = storage.ConflictError
+
+// ReadConflictError reports that an object which the transaction only read has changed, or that a pack has
+// removed the state of a view. See [storage.ReadConflictError].
+type ReadConflictError = storage.ReadConflictError
+
+// UndoError reports that a transaction cannot be undone, usually because a later one has changed the same
+// object. See [storage.UndoError].
+type UndoError = storage.UndoError
+
+// ReadOnlyError reports an attempt to modify a read-only storage. See [storage.ReadOnlyError].
+type ReadOnlyError = storage.ReadOnlyError
+
+// UnsupportedError reports that a storage lacks a feature, such as blobs or undo. It matches
+// errors.ErrUnsupported. See [storage.UnsupportedError].
+type UnsupportedError = storage.UnsupportedError
+
+// InvalidError reports invalid arguments or an invalid configuration. Repeating the call does not help. See
+// [storage.InvalidError].
+type InvalidError = storage.InvalidError
+
+// RolledBackError reports that the database was restored or replaced, and lacks the transaction at which a
+// feed, a copy or a view stands. See [storage.RolledBackError].
+type RolledBackError = storage.RolledBackError
+
+// TxnStateError reports a call that the state of a [Txn] does not allow, such as Finish before Vote. See
+// [storage.TxnStateError].
+type TxnStateError = storage.TxnStateError
+
+// TIDOrderError reports that a given tid does not fit the end of the log. See [storage.TIDOrderError].
+type TIDOrderError = storage.TIDOrderError
+
+// UnavailableError reports that the mirror cannot serve a request now, usually because too few backends are in
+// sync. Nothing was committed, and the call may be repeated later. See [storage.UnavailableError].
+type UnavailableError = storage.UnavailableError
+
+// BusyError reports that an operation cannot run during a pack, resync, verification or configuration change.
+// See [storage.BusyError].
+type BusyError = storage.BusyError
+
+// DeposedError reports that the caller has been fenced, because another server leads the mirror. Nothing was
+// stored. See [storage.DeposedError].
+type DeposedError = storage.DeposedError
+
+// BackendError names the backend on which an operation has failed, and wraps the cause. See
+// [storage.BackendError].
+type BackendError = storage.BackendError
+
+// CorruptError reports that stored data is damaged. See [storage.CorruptError].
+type CorruptError = storage.CorruptError
+
+// OutcomeUnknownError reports that a transaction may or may not have been committed. Look for its TID in the
+// log before you repeat it. See [storage.OutcomeUnknownError].
+type OutcomeUnknownError = storage.OutcomeUnknownError
+
+// LateError reports that a backend did not respond in time. It matches context.DeadlineExceeded. See
+// [storage.LateError].
+type LateError = storage.LateError
+
+// Undoer is a storage that can undo transactions. UndoLog lists them, and [Undo] stages one. Obtain it with
+// [Can]. See [storage.Undoer].
+type Undoer = storage.Undoer
+
+// UndoTxn is a [Txn] that can stage an undo. Use it through [Undo]. See [storage.UndoTxn].
+type UndoTxn = storage.UndoTxn
+
+// BlobTxn is a [Txn] that can stage a blob. Use it through [StoreBlob]. See [storage.BlobTxn].
+type BlobTxn = storage.BlobTxn
+
+// BlobLoader is a storage with blobs. OpenBlob opens the blob of one revision. Obtain it with [Can], or use
+// Tx.OpenBlob. See [storage.BlobLoader].
+type BlobLoader = storage.BlobLoader
+
+// Historian is a storage whose History lists the transactions that wrote an object. Obtain it with [Can]. See
+// [storage.Historian].
+type Historian = storage.Historian
+
+// RecordIterator is a storage whose CurrentRecords yields the current record of every object. Obtain it with
+// [Can]. See [storage.RecordIterator].
+type RecordIterator = storage.RecordIterator
+
+// Notifier is a storage whose Subscribe reports the commits of other writers. To handle every commit, use
+// [Follow]. See [storage.Notifier].
+type Notifier = storage.Notifier
+
+// Sizer is a storage whose Size returns its number of objects and bytes. Obtain it with [Can]. See
+// [storage.Sizer].
+type Sizer = storage.Sizer
+
+// RoomTeller is a storage whose Room returns its disk usage and free space. Obtain it with [Can]. See
+// [storage.RoomTeller].
+type RoomTeller = storage.RoomTeller
+
+// Room is the disk usage and free space of a storage, in bytes. See [storage.Room].
+type Room = storage.Room
 
 // Foreteller is an alias of [storage.Foreteller].
 //
 // Deprecated: Use [storage.Preparer] and [storage.Reserver].
 type Foreteller = storage.Foreteller
 
-// Optional interfaces for packing. See package [storage].
-type (
-	Packer        = storage.Packer
-	PackOptions   = storage.PackOptions
-	PackEstimator = storage.PackEstimator
-	PackEstimate  = storage.PackEstimate
-	PackClass     = storage.PackClass
-)
+// Packer is a storage whose Pack removes old revisions and unreachable objects, as [Mirror.Pack] does. Obtain
+// it with [Can]. See [storage.Packer].
+type Packer = storage.Packer
+
+// PackOptions specifies what a pack removes: the revisions that were superseded at the tid Through and, with
+// GC, the objects that are unreachable from object 0. See [storage.PackOptions].
+type PackOptions = storage.PackOptions
+
+// PackEstimator is a [Packer] whose EstimatePack is a dry run. Obtain it with [Can]. See
+// [storage.PackEstimator].
+type PackEstimator = storage.PackEstimator
+
+// PackEstimate counts the objects, revisions and bytes that a pack would remove. See [storage.PackEstimate].
+type PackEstimate = storage.PackEstimate
+
+// PackClass is the part of a [PackEstimate] for the objects of one Python class. See [storage.PackClass].
+type PackClass = storage.PackClass
 
 // BlobSum identifies the contents of a blob. See [storage.BlobSum].
 type BlobSum = storage.BlobSum
@@ -141,80 +256,106 @@ type (
 	BlobMend      = storage.BlobMend
 )
 
-// Constants of the contract. See package [storage].
+// Limits of ids and metadata.
 const (
-	MaxMetaBytes      = storage.MaxMetaBytes
-	StatusNormal      = storage.StatusNormal
-	StatusPacked      = storage.StatusPacked
-	MaxTID            = storage.MaxTID
-	MaxGivenTID       = storage.MaxGivenTID
-	MaxGivenOID       = storage.MaxGivenOID
-	RoleFull          = storage.RoleFull
-	RoleAsync         = storage.RoleAsync
-	RoleSpare         = storage.RoleSpare
-	ClassFailure      = storage.ClassFailure
-	ClassAnswer       = storage.ClassAnswer
-	ClassRefusal      = storage.ClassRefusal
-	ClassUnknown      = storage.ClassUnknown
-	MaxPackClasses    = storage.MaxPackClasses
-	PackClassOther    = storage.PackClassOther
-	PackClassUnknown  = storage.PackClassUnknown
-	PackClassDeletion = storage.PackClassDeletion
-	ProofNone         = storage.ProofNone
-	ProofRight        = storage.ProofRight
-	ProofWrong        = storage.ProofWrong
+	MaxTID       = storage.MaxTID       // later than every transaction; LoadBefore with it loads the current revision
+	MaxGivenTID  = storage.MaxGivenTID  // the highest tid that may be given to a transaction
+	MaxGivenOID  = storage.MaxGivenOID  // the highest oid that may be given to a new object
+	MaxMetaBytes = storage.MaxMetaBytes // the maximum length of the user, the description and the extension of a [Meta]
 )
 
-// ErrClosed is [storage.ErrClosed].
+// The values of [TxnStatus].
+const (
+	StatusNormal = storage.StatusNormal // the transaction may be undone
+	StatusPacked = storage.StatusPacked // a pack has processed it
+)
+
+// The values of [Role].
+const (
+	RoleFull  = storage.RoleFull  // a synchronous replica, which takes part in every commit; the default
+	RoleAsync = storage.RoleAsync // an asynchronous replica, for which commits never wait
+	RoleSpare = storage.RoleSpare // idle until it is promoted, or replaces a failed backend
+)
+
+// The values of [Class].
+const (
+	ClassFailure = storage.ClassFailure // a fault of the storage, such as an I/O error
+	ClassAnswer  = storage.ClassAnswer  // a valid result, such as a missing object or a conflict
+	ClassRefusal = storage.ClassRefusal // the request was rejected, and had no effect
+	ClassUnknown = storage.ClassUnknown // a commit may or may not have taken effect
+)
+
+// The limit and the placeholders of the classes in a [PackEstimate].
+const (
+	MaxPackClasses    = storage.MaxPackClasses    // the number of classes that are listed by name
+	PackClassOther    = storage.PackClassOther    // the sum of the other classes
+	PackClassUnknown  = storage.PackClassUnknown  // the record does not show its class
+	PackClassDeletion = storage.PackClassDeletion // a deletion has no class
+)
+
+// The results of verifying the checksum of a transaction; see [storage.Prover].
+const (
+	ProofNone  = storage.ProofNone  // inconclusive
+	ProofRight = storage.ProofRight // unchanged since its commit
+	ProofWrong = storage.ProofWrong // changed since it was written
+)
+
+// ErrClosed is returned by every method of a closed storage or mirror. It is [storage.ErrClosed].
 var ErrClosed = storage.ErrClosed
 
-// CheckGivenTID calls [storage.CheckGivenTID].
+// CheckGivenTID returns an [*InvalidError] unless tid may be given to a transaction, or is 0. See
+// [storage.CheckGivenTID].
 func CheckGivenTID(tid TID) error { return storage.CheckGivenTID(tid) }
 
-// CheckStoredOID calls [storage.CheckStoredOID].
+// CheckStoredOID returns an [*InvalidError] if storing oid with serial would create an object above
+// [MaxGivenOID]. See [storage.CheckStoredOID].
 func CheckStoredOID(oid OID, serial TID) error { return storage.CheckStoredOID(oid, serial) }
 
-// OIDFromBytes calls [storage.OIDFromBytes].
+// OIDFromBytes decodes an oid from 8 big-endian bytes. See [storage.OIDFromBytes].
 func OIDFromBytes(b []byte) (OID, error) { return storage.OIDFromBytes(b) }
 
-// ParseOID calls [storage.ParseOID].
+// ParseOID parses an oid in hexadecimal, as its String method prints it. See [storage.ParseOID].
 func ParseOID(s string) (OID, error) { return storage.ParseOID(s) }
 
-// TIDFromBytes calls [storage.TIDFromBytes].
+// TIDFromBytes decodes a tid from 8 big-endian bytes. See [storage.TIDFromBytes].
 func TIDFromBytes(b []byte) (TID, error) { return storage.TIDFromBytes(b) }
 
-// ParseTID calls [storage.ParseTID].
+// ParseTID parses a tid in hexadecimal, as its String method prints it. See [storage.ParseTID].
 func ParseTID(s string) (TID, error) { return storage.ParseTID(s) }
 
-// TIDFromTime calls [storage.TIDFromTime].
+// TIDFromTime returns the tid for the time t, for example to pack to that time. See [storage.TIDFromTime].
 func TIDFromTime(t time.Time) TID { return storage.TIDFromTime(t) }
 
-// NextTID calls [storage.NextTID].
+// NextTID returns the tid for a commit at the time now, which is always later than last. See
+// [storage.NextTID].
 func NextTID(now time.Time, last TID) TID { return storage.NextTID(now, last) }
 
-// MustExist calls [storage.MustExist].
+// MustExist reports, within Backend.Open, that the storage must not be created, because the mirror has
+// recorded it as in sync. See [storage.MustExist].
 func MustExist(ctx context.Context) bool { return storage.MustExist(ctx) }
 
-// StillOpening calls [storage.StillOpening].
+// StillOpening reports progress from within Backend.Open or another long call, which restarts the mirror's
+// timeout. See [storage.StillOpening].
 func StillOpening(ctx context.Context) { storage.StillOpening(ctx) }
 
-// ForOpening calls [storage.ForOpening].
+// ForOpening returns a context for calling Backend.Open on behalf of a mirror. See [storage.ForOpening].
 func ForOpening(ctx context.Context, exists bool, progress func()) context.Context {
 	return storage.ForOpening(ctx, exists, progress)
 }
 
-// Classify calls [storage.Classify].
+// Classify returns the [Class] of a non-nil error, which determines how to handle it. See [storage.Classify].
 func Classify(err error) Class { return storage.Classify(err) }
 
-// HoldsPython2 calls [storage.HoldsPython2].
+// HoldsPython2 reports whether s is known to hold a Python 2 database. See [storage.HoldsPython2].
 func HoldsPython2(s Storage) bool { return storage.HoldsPython2(s) }
 
-// Supports calls [storage.Supports].
+// Supports reports whether s supports an optional interface. [Can] is more convenient. See [storage.Supports].
 func Supports(s Storage, capability reflect.Type) bool {
 	return storage.Supports(s, capability)
 }
 
-// Can calls [storage.Can].
+// Can returns s as the optional interface C, such as [Undoer] or [Packer], or an [*UnsupportedError]. Use it
+// instead of a type assertion. See [storage.Can].
 func Can[C any](s Storage) (C, error) { return storage.Can[C](s) }
 
 // Load returns the current revision of oid. See [storage.Load].
@@ -259,22 +400,22 @@ func FollowSince(ctx context.Context, s Storage, t time.Time) iter.Seq2[*Transac
 // [storage.Cursor].
 type Cursor = storage.Cursor
 
-// LoadSerial calls [storage.LoadSerial].
+// LoadSerial returns the data of the revision of oid that transaction serial wrote. See [storage.LoadSerial].
 func LoadSerial(ctx context.Context, s Storage, oid OID, serial TID) ([]byte, error) {
 	return storage.LoadSerial(ctx, s, oid, serial)
 }
 
-// Undo calls [storage.Undo].
+// Undo stages an undo of transaction tid in txn, usually within [Update]. See [storage.Undo].
 func Undo(ctx context.Context, txn Txn, tid TID) error {
 	return storage.Undo(ctx, txn, tid)
 }
 
-// StoreBlob calls [storage.StoreBlob].
+// StoreBlob stages a record with a blob in txn, usually within [Update]. See [storage.StoreBlob].
 func StoreBlob(ctx context.Context, txn Txn, oid OID, serial TID, data []byte, blob io.Reader) error {
 	return storage.StoreBlob(ctx, txn, oid, serial, data, blob)
 }
 
-// SumBlob calls [storage.SumBlob].
+// SumBlob reads blob to its end, and returns its size and SHA-256 digest. See [storage.SumBlob].
 func SumBlob(ctx context.Context, blob io.Reader) (BlobSum, error) {
 	return storage.SumBlob(ctx, blob)
 }
