@@ -1,11 +1,13 @@
 // Package wrap shows how to insert your own layer between a mirror and a
 // backend. The example is a storage that compresses the records of any other
-// storage.
+// storage. To transform records in your own program, use raidstorage.WithCodec,
+// which needs only the two functions that do the work. This package shows what a
+// wrapper of your own must consider.
 //
 // The wrapper embeds a [storage.Forwarder], and overrides only the methods that
 // carry record data. The inner storage packs, and collects garbage with
-// [References]. The tests use storagetest.Run to check that the wrapper satisfies
-// the storage contract.
+// [References]. The tests check the wrapper with storagetest.Run and
+// storagetest.RunMirrored.
 package wrap
 
 import (
@@ -38,9 +40,9 @@ func Compress(inner storage.Storage) *Compressed {
 }
 
 // Supports implements [storage.Wrapper]. A wrapper that transforms data lists the
-// interfaces that it has considered. For example, the inner storage could not
-// repair compressed records, because it cannot parse them. Sizes and pack estimates
-// describe the compressed records.
+// interfaces that it has considered. Without Mender, a mirror could not give the
+// backend the blobs that it has lost. Sizes and pack estimates describe the
+// compressed records.
 func (c *Compressed) Supports(capability reflect.Type) bool {
 	switch capability {
 	case reflect.TypeFor[storage.Undoer](), reflect.TypeFor[storage.Historian](),
@@ -50,7 +52,8 @@ func (c *Compressed) Supports(capability reflect.Type) bool {
 		reflect.TypeFor[storage.Packer](), reflect.TypeFor[storage.GarbageFinder](),
 		reflect.TypeFor[storage.KeptFinder](), reflect.TypeFor[storage.StagedPacker](),
 		reflect.TypeFor[storage.PackEstimator](), reflect.TypeFor[storage.Sizer](),
-		reflect.TypeFor[storage.RecordIterator](), reflect.TypeFor[storage.RoomTeller]():
+		reflect.TypeFor[storage.RecordIterator](), reflect.TypeFor[storage.RoomTeller](),
+		reflect.TypeFor[storage.Mender]():
 		return c.Forwarder.Supports(capability)
 	}
 	return false
@@ -126,6 +129,18 @@ func (c *Compressed) History(ctx context.Context, oid storage.OID, limit int) ([
 		infos[i].Size = int64(len(data))
 	}
 	return infos, nil
+}
+
+// MendRecord implements [storage.Mender]. The other methods of that interface carry
+// no stored records. A wrapper that changes blobs must also override StageBlob.
+func (c *Compressed) MendRecord(ctx context.Context, oid storage.OID, tid storage.TID, damaged, good []byte) (kept string, err error) {
+	if damaged, err = c.compress(damaged); err != nil {
+		return "", err
+	}
+	if good, err = c.compress(good); err != nil {
+		return "", err
+	}
+	return c.Forwarder.MendRecord(ctx, oid, tid, damaged, good)
 }
 
 // Begin implements [storage.Storage].

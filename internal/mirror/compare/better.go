@@ -44,8 +44,8 @@ func FirstBetter(ctx context.Context, target, source storage.Storage, through st
 
 // mayBeBetter reports whether s is not known to be damaged, and has something that other lacks or has differently.
 func (s Summary) mayBeBetter(other Summary) bool {
-	for oid := range s.Blobs {
-		if slices.Contains(other.lostBlobs, oid) || slices.Contains(other.encoded, oid) {
+	for _, oid := range slices.Concat(other.lostBlobs, other.opaque) {
+		if _, hasBlob := s.Blobs[oid]; hasBlob {
 			return true
 		}
 	}

@@ -42,7 +42,7 @@ type Summary struct {
 	packed    bool
 	extension []byte
 	lostBlobs []storage.OID
-	encoded   []storage.OID // the records that have no blob here, and would not show that it is lost
+	opaque    []storage.OID // the records that have no blob here, and would not show that it is lost
 }
 
 // BlobRecord holds the separate digests of a record and its blob.
@@ -104,8 +104,8 @@ func (h *txnHash) sum() Digest { return Digest(h.hash.Sum(nil)) }
 func (s *Summary) add(ctx context.Context, r storage.Record) error {
 	s.Records[r.OID] = DataDigest(r.Data)
 	if r.OpenBlob == nil {
-		if pickleref.MayBeEncodedBlob(r.Data) {
-			s.encoded = append(s.encoded, r.OID)
+		if pickleref.Opaque(r.Data) {
+			s.opaque = append(s.opaque, r.OID)
 		}
 		return nil
 	}

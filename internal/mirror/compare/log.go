@@ -171,7 +171,7 @@ func (f *forkSearch) from(ctx context.Context, from storage.TID) (fork Fork, err
 				for _, oid := range t.lostBlobs { // a third replica may have it even if the source does not
 					fork.LostBlobs = append(fork.LostBlobs, BlobID{oid, t.TID})
 				}
-				for _, oid := range t.encoded {
+				for _, oid := range t.opaque {
 					if _, hasBlob := s.Blobs[oid]; hasBlob {
 						fork.LostBlobs = append(fork.LostBlobs, BlobID{oid, t.TID})
 					}

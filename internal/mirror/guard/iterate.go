@@ -5,9 +5,11 @@ import (
 	"errors"
 	"io"
 	"iter"
+	"reflect"
 	"sync/atomic"
 
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -160,7 +162,17 @@ func (s *Storage) guardBlob(r *storage.Record) {
 	if open := r.OpenBlob; open != nil {
 		req := request{oid: r.OID, tid: r.TID, viaRecord: true}
 		r.OpenBlob = func(ctx context.Context) (io.ReadCloser, error) { return s.openBlob(ctx, req, open) }
+	} else if s.r.hidesLostBlob(r.Data) {
+		oid, tid := r.OID, r.TID
+		r.OpenBlob = func(ctx context.Context) (io.ReadCloser, error) { return s.OpenBlob(ctx, oid, tid) }
 	}
+}
+
+// hidesLostBlob reports whether a record that was yielded without a blob must have one. A file reports such a loss itself,
+// unless a wrapper has transformed the record.
+func (r *Replica) hidesLostBlob(record []byte) bool {
+	wrapsFile := r.can.isWrapper && r.can.sums != nil
+	return wrapsFile && compare.IsBlobRecord(record) && r.Supports(reflect.TypeFor[storage.BlobLoader]())
 }
 
 // Iterate implements [storage.Storage]. It waits for a busy remote backend for any purpose, because a
