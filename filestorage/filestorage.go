@@ -98,8 +98,8 @@ type Options struct {
 	// Data.fs.old, as in Python. In both cases, a pack deletes what the previous one has kept.
 	PackDropOld bool
 	// References returns the oids that a record references, for garbage collection. By default, records
-	// are parsed as ZODB pickles. It receives a copy of the record as it is stored, so below a wrapper it
-	// must first reverse the wrapper's transformation. It is called from several goroutines at once.
+	// are parsed as ZODB pickles. It receives a copy of the record, which raidstorage.WithCodec has already decoded.
+	// Below any other wrapper, it must first reverse the transformation. It is called from several goroutines at once.
 	//
 	// An object that References omits can be removed, so it must return an error for a record that it
 	// cannot read. If it fails or panics on a record that a pack must follow, the pack removes nothing.
@@ -128,6 +128,7 @@ type Options struct {
 // the log file and the blob store hold only within their own methods.
 type Storage struct {
 	siblingsLink
+	codecLink
 	txLink      // for View and Transact
 	privateLink //lint:ignore U1000 the commands use it through opening.Private
 

@@ -280,6 +280,9 @@ func (v *tracer) collect(e oidindex.Entry, b []byte) error {
 	return nil
 }
 
+// codecLink is embedded in Storage under this name to keep the field unexported.
+type codecLink = pickleref.CodecLink
+
 // references appends the references of the record at e to v.refs. b holds the start of the record.
 func (v *tracer) references(e oidindex.Entry, b []byte) error {
 	var rec datafs.RecordHeader
@@ -295,6 +298,10 @@ func (v *tracer) references(e oidindex.Entry, b []byte) error {
 		return err
 	}
 	cause := storage.CorruptError{Storage: v.in.s.path, Offset: e.Pos, OID: rec.OID, TID: rec.TID}
+	if data, err = pickleref.Decode(&v.in.s.codecLink, data); err != nil {
+		cause.Reason = err.Error()
+		return &pickleref.OpaqueError{Cause: cause, Codec: err}
+	}
 	if finder := v.in.s.packs.references; finder != nil {
 		refs, err := finder.Find(data)
 		if err != nil {

@@ -185,14 +185,19 @@ func (p *packer) follow(ctx context.Context, rec *record) ([]storage.OID, error)
 	if rec.data == nil {
 		return nil, nil
 	}
-	refs, err := p.s.RefersTo(rec.data)
+	cause := storage.CorruptError{Storage: p.s.Name(), Offset: -1, OID: rec.oid, TID: rec.tid}
+	data, err := pickleref.Decode(&p.s.codecLink, rec.data)
 	if err != nil {
-		cause := storage.CorruptError{Storage: p.s.Name(), Offset: -1, OID: rec.oid, TID: rec.tid,
-			Reason: "cannot read object references: " + err.Error()}
+		cause.Reason = err.Error()
+		return nil, &pickleref.OpaqueError{Cause: cause, Codec: err}
+	}
+	refs, err := p.s.RefersTo(data)
+	if err != nil {
+		cause.Reason = "cannot read object references: " + err.Error()
 		if p.s.References != nil {
 			return nil, &pickleref.OpaqueError{Cause: cause, Finder: err}
 		}
-		if pickleref.Opaque(rec.data) {
+		if pickleref.Opaque(data) {
 			return nil, &pickleref.OpaqueError{Cause: cause}
 		}
 		return nil, &cause

@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
+	"github.com/zeoraid/raidstorage/internal/format/pickleref"
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -39,7 +40,11 @@ type Storage struct {
 	name   string
 	opened atomic.Pointer[handle]
 	txLink // for View and Transact
+	codecLink
 }
+
+// codecLink is embedded under this name to keep the field unexported.
+type codecLink = pickleref.CodecLink
 
 // txLink is embedded under this name to keep the field unexported.
 type txLink = txlink.Link

@@ -51,8 +51,11 @@ func Encoded(record []byte) bool {
 // once its oid is reused, until someone removes it.
 const MaxEncodedBlob = 256
 
-// MayBeEncodedBlob reports whether record is [Encoded], and short enough to be that of a blob.
-func MayBeEncodedBlob(record []byte) bool { return Encoded(record) && len(record) <= MaxEncodedBlob }
+// MayBeEncodedBlob reports whether record is [Encoded], and short enough to be that of a blob. The guess is not made
+// for a record with the [CodecMark], because a mirror sees its original.
+func MayBeEncodedBlob(record []byte) bool {
+	return Encoded(record) && len(record) <= MaxEncodedBlob && !HasCodecMark(record)
+}
 
 // Opaque reports whether record does not show if it belongs to a blob, so that a negative result of
 // [IsBlob] means nothing. That applies to any data that does not start with a pickle, whether or not

@@ -1,0 +1,27 @@
+package raidstorage
+
+import "github.com/zeoraid/raidstorage/internal/mirror/transform"
+
+// Codec transforms the records of a backend, for example to compress or encrypt them; see [WithCodec].
+// Its methods are called from several goroutines at once. They may modify, retain or return their argument.
+type Codec interface {
+	// Encode returns the stored form of data, which is a record followed by a checksum. It must be deterministic:
+	// a backend compares stored records to decide on an undo, and recomputes them for a repair. To encrypt,
+	// use AES-SIV, or derive the nonce from an HMAC of data. After an error, the record is not stored.
+	Encode(data []byte) ([]byte, error)
+	// Decode reverses Encode. After an error or a wrong result, a mirror reads from another backend.
+	Decode(encoded []byte) ([]byte, error)
+}
+
+// WithCodec returns a backend that keeps its records encoded in b. It supports undo, blobs, packs, resyncs and
+// repairs if b does, and can be mirrored with backends that have another codec or none. Blobs, oids and transaction
+// metadata are stored unchanged. To use the storage without a mirror, call the result's Open.
+//
+// b must be empty, or have been filled through the same codec. Otherwise Open returns an [*InvalidError], and leaves
+// the data alone. To encode an existing database or change its key, [Mirror.Add] a new backend, and remove the old one.
+// The result has another Identity than b, so that a mirror also notices if the codec is left out. Its Err is set if the
+// codec fails on a sample, or does not encode it deterministically.
+//
+// Only the backends of filestorage and memstorage can find garbage below a codec. Their References function gets
+// decoded records. No other tool can parse the stored records, so none takes the objects for garbage.
+func WithCodec(b Backend, codec Codec) Backend { return transform.Backend(b, codec) }

@@ -1,0 +1,182 @@
+// Package transform implements raidstorage.WithCodec. A stored record is:
+//
+//	pickleref.CodecMark, Encode(record, CRC-32C of the record in big-endian order)
+//
+// The checksum detects a wrong key or damage whatever the codec. It is inside the encoding, because it would
+// otherwise let a reader of the file test guesses of an encrypted record.
+package transform
+
+import (
+	"bytes"
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"slices"
+
+	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/base/loadhint"
+	"github.com/zeoraid/raidstorage/internal/format/pickleref"
+	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// Codec is raidstorage.Codec.
+type Codec interface {
+	Encode([]byte) ([]byte, error)
+	Decode([]byte) ([]byte, error)
+}
+
+// Backend returns b with its records encoded.
+func Backend(b storage.Backend, codec Codec) storage.Backend {
+	f, open := format{codec}, b.Open
+	if b.Identity != "" {
+		b.Identity += " with a codec"
+	}
+	invalid := f.checkCodec()
+	if open == nil {
+		invalid = &storage.InvalidError{Op: "codec", Reason: "the backend has no Open function"}
+	}
+	if b.Err == nil {
+		b.Err = invalid
+	}
+	b.Open = func(ctx context.Context) (storage.Storage, error) {
+		if invalid != nil {
+			return nil, invalid
+		}
+		if outer := openargs.Of(ctx).Peers; outer != nil {
+			ctx = openargs.WithPeers(ctx, peers{outer, f})
+		}
+		inner, err := open(ctx)
+		if inner == nil || err != nil {
+			return nil, err
+		}
+		if err := f.checkStored(ctx, inner); err != nil {
+			return nil, errors.Join(err, inner.Close())
+		}
+		return wrap(inner, f), nil
+	}
+	return b
+}
+
+// format converts between records and their stored form. The codec shares no memory with its callers. Its errors
+// become text, because their types must not decide how a mirror classifies a failure.
+type format struct{ codec Codec }
+
+func sum(record []byte) uint32 { return crc32.Checksum(record, crc32.MakeTable(crc32.Castagnoli)) }
+
+// encode returns the stored form of record, which is known to decode again. Nil, which marks a deletion, stays nil, and
+// empty data is left for the storage to reject.
+func (f format) encode(record []byte) ([]byte, error) {
+	if len(record) == 0 {
+		return record, nil
+	}
+	data := append(make([]byte, 0, len(record)+crc32.Size), record...)
+	encoded, err := f.codec.Encode(binary.BigEndian.AppendUint32(data, sum(record)))
+	if err != nil {
+		return nil, &storage.InvalidError{Op: "codec", Reason: "Encode failed: " + err.Error()}
+	}
+	stored := slices.Concat([]byte(pickleref.CodecMark), encoded)
+	if _, err := f.decode(stored); err != nil { // every backend with this codec would lose the record
+		return nil, &storage.InvalidError{Op: "codec", Reason: "Decode does not reverse Encode: " + err.Error()}
+	}
+	return stored, nil
+}
+
+var errUnmarked = errors.New("it was not written through a codec")
+
+// decode is a [pickleref.Decoder].
+func (f format) decode(stored []byte) ([]byte, error) {
+	if len(stored) == 0 {
+		return stored, nil
+	}
+	if !pickleref.HasCodecMark(stored) {
+		return nil, errUnmarked
+	}
+	data, err := f.codec.Decode(bytes.Clone(stored[len(pickleref.CodecMark):]))
+	if err != nil {
+		return nil, errors.New("the codec cannot decode it: " + err.Error())
+	}
+	end := len(data) - crc32.Size
+	if end <= 0 || binary.BigEndian.Uint32(data[end:]) != sum(data[:end]) {
+		return nil, errors.New("the codec decodes it to other data than was stored")
+	}
+	return bytes.Clone(data[:end]), nil
+}
+
+// checkCodec returns an error if a sample shows that the codec cannot be used.
+func (f format) checkCodec() error {
+	if f.codec == nil {
+		return &storage.InvalidError{Op: "codec", Reason: "the codec is nil"}
+	}
+	sample := bytes.Repeat([]byte("a sample record "), 64)
+	first, err := f.encode(sample)
+	if err != nil {
+		return err
+	}
+	if _, err := f.encode([]byte("another record")); err != nil { // a codec may remember its last result
+		return err
+	}
+	again, err := f.encode(sample)
+	if err == nil && !bytes.Equal(first, again) {
+		return &storage.InvalidError{Op: "codec", Reason: "Encode is not deterministic: equal data must give equal bytes, so a nonce must be derived from the data"}
+	}
+	return err
+}
+
+// maxSampled is the number of records at each end of the log that checkStored may try.
+const maxSampled = 16
+
+// checkStored returns an error if s was filled without the codec. Otherwise a wrong key would look like damage, which a
+// resync replaces, and commits would mix two keys in one log. One record that decodes is proof enough.
+func (f format) checkStored(ctx context.Context, s storage.Storage) error {
+	ctx = heal.WithMode(loadhint.IgnoreBlobs(ctx), heal.Strict) // damage is an error, and starts no repair
+	last, err := s.LastTID(ctx)
+	if err != nil {
+		return err
+	}
+	var mismatch error
+	for _, from := range []storage.TID{last, 0} {
+		records, err := intactRecords(ctx, s, from, last)
+		if err != nil && !errtype.Is[*storage.CorruptError](err) {
+			return err
+		}
+		for _, r := range records {
+			_, err := f.decode(r.Data)
+			if err == nil {
+				return nil
+			}
+			mismatch = &storage.InvalidError{Op: "open " + s.Name(), Reason: fmt.Sprintf(
+				"the storage was filled with another codec or key, or without one (record of object %v in transaction %v: %v)", r.OID, r.TID, err)}
+		}
+	}
+	return mismatch
+}
+
+// intactRecords returns the first records with data in a range of the log, except those that are known to be damaged.
+// The result is also valid with an error.
+func intactRecords(ctx context.Context, s storage.Storage, from, through storage.TID) (records []storage.Record, _ error) {
+	for txn, err := range s.Iterate(ctx, from, through) {
+		if err != nil {
+			return records, err
+		}
+		if storage.StillOpening(ctx); compare.IsDamaged(txn) {
+			continue
+		}
+		for r, err := range txn.Records {
+			if err != nil {
+				return records, err
+			}
+			if r.Data != nil {
+				records = append(records, r)
+			}
+			if len(records) == maxSampled {
+				return records, nil
+			}
+		}
+	}
+	return records, nil
+}
