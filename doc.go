@@ -78,9 +78,10 @@
 //
 // # Backends
 //
-// Packages filestorage, zeoclient and memstorage each have a function Backend. To write a
-// backend, or to wrap one, see package [storage]. A mirror offers an optional feature, such as
-// undo or packing, only while all its in-sync backends do.
+// Packages filestorage, zeoclient and memstorage each have a function Backend. [WithCodec] compresses
+// or encrypts the records of a backend. To write a backend or another wrapper, see package [storage],
+// and test it with storagetest.Run and storagetest.RunMirrored. A mirror offers an optional feature,
+// such as undo or packing, only while all its in-sync backends do.
 //
 // # Testing with a mirror
 //

@@ -41,6 +41,9 @@ func (s *Storage) openBlobs(ctx context.Context, dir string, hasHistory bool) (e
 // OpenBlob opens the blob of a revision for reading. It implements [storage.BlobLoader].
 // The returned reader stays valid after the storage is closed or packed.
 func (s *Storage) OpenBlob(ctx context.Context, oid storage.OID, serial storage.TID) (io.ReadCloser, error) {
+	if serial == heal.SampleTID && s.blobs != nil {
+		return heal.OpenSample(), nil
+	}
 	if heal.IsSetAside(ctx) && s.blobs != nil {
 		if err := s.enterContext(ctx); err != nil {
 			return nil, err

@@ -6,6 +6,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
 	"github.com/zeoraid/raidstorage/internal/format/savedlog"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -35,6 +36,9 @@ type blobRepair struct {
 func (s *Storage) StageBlob(ctx context.Context, oid storage.OID, tid storage.TID, good storage.BlobSum, blob io.Reader) (storage.BlobMend, error) {
 	if s.blobs == nil {
 		return nil, &storage.UnsupportedError{Storage: s.path, Capability: "BlobLoader"}
+	}
+	if tid == heal.SampleTID {
+		return heal.StageSample(s.path, blob)
 	}
 	repair, err := s.blobs.StageRepair(ctx, oid, tid, good, blob)
 	if err != nil {

@@ -78,8 +78,9 @@
 // # Writing a backend
 //
 // Implement [Storage], [Txn] and any optional interfaces that apply, and check the result with
-// storagetest.Run. A [Backend] value tells a mirror how to open the storage. examples/minimal is a
-// complete backend.
+// storagetest.Run and storagetest.RunMirrored. A [Backend] value tells a mirror how to open the storage.
+// examples/minimal is a complete backend, and docs/library.md lists what a durable one must add.
 //
-// To add behavior to an existing storage, embed a [Forwarder].
+// To compress or encrypt records, use raidstorage.WithCodec. To add other behavior to an existing
+// storage, embed a [Forwarder].
 package storage

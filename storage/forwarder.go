@@ -19,8 +19,16 @@ import (
 // methods instead. A wrapper that wants a shortcut implements its methods itself.
 //
 // Overriding a method affects no other method. A wrapper that restricts packing must handle both
-// Pack and StagePack. A wrapper that transforms data must handle every method that carries it, so
-// it should override Supports to offer only the interfaces that it knows; see examples/wrap.
+// Pack and StagePack. To transform records, use raidstorage.WithCodec instead of a wrapper of your
+// own. A wrapper that transforms data must override every method that carries it:
+//
+//	records  LoadBefore, Iterate, CurrentRecords, History (the sizes), Prove, MendRecord,
+//	         and a transaction's Store, StoreBlob and Restore
+//	blobs    OpenBlob, StageBlob, a transaction's StoreBlob, and Record.OpenBlob in Iterate,
+//	         CurrentRecords and Restore
+//
+// Hiding [Mender] through Supports is no substitute, because the backend then cannot get back the blobs
+// that it loses. Test the wrapper with storagetest.RunMirrored.
 //
 // If Inner lacks an optional interface, its methods return an [*UnsupportedError] or, if they
 // cannot return an error, do nothing.
@@ -35,8 +43,8 @@ func (f Forwarder) Supports(capability reflect.Type) bool {
 }
 
 // Unwrap returns Inner. A ZEO server follows it to a mirror, whose pack time, rewinds and health it
-// must know. No data is read through it. A wrapper that does not embed a Forwarder should have the
-// same method.
+// must know, and a mirror to the file, which it offers to another file for repairs. A wrapper
+// that does not embed a Forwarder should have the same method.
 func (f Forwarder) Unwrap() Storage { return f.Inner }
 
 // Name implements [Storage].
@@ -228,7 +236,11 @@ func (f Forwarder) BlobStamp(ctx context.Context, oid OID, tid TID) (string, err
 	return inner.BlobStamp(ctx, oid, tid)
 }
 
-// StageBlob implements [Mender].
+// StageBlob implements [Mender]. A wrapper that transforms blobs overrides it: it checks the blob against
+// good while it writes the transformed blob to a temporary file, and passes that file on with its own sum.
+//
+// Before each repair of a blob, a mirror calls the wrapper's OpenBlob, and possibly StageBlob, with a tid that
+// no transaction has. It refuses the repair if the wrapper changes that sample only in OpenBlob.
 func (f Forwarder) StageBlob(ctx context.Context, oid OID, tid TID, good BlobSum, blob io.Reader) (BlobMend, error) {
 	inner, err := Can[Mender](f.Inner)
 	if err != nil {

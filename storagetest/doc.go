@@ -22,6 +22,14 @@
 // a declared capability is missing or an undeclared one is present, so no test
 // is skipped silently.
 //
+// [RunMirrored] then takes it through the faults of a mirror, including resyncs and repairs:
+//
+//	func TestMirrored(t *testing.T) {
+//		storagetest.RunMirrored(t, func(t testing.TB, dir string) storage.Backend {
+//			return mystore.Backend("mine", dir)
+//		})
+//	}
+//
 // [Faulty] wraps a storage so that a test can make its calls fail, block,
 // return corrupt results or lose their replies. [Log] takes a snapshot of a
 // storage's entire log for comparison, and [Commit] writes a transaction in one

@@ -7,6 +7,7 @@ import (
 	"iter"
 	"slices"
 
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -250,6 +251,9 @@ func (f *FaultyStorage) BlobStamp(ctx context.Context, oid storage.OID, tid stor
 
 // StageBlob calls the wrapped storage, subject to faults for [CallStageBlob].
 func (f *FaultyStorage) StageBlob(ctx context.Context, oid storage.OID, tid storage.TID, good storage.BlobSum, blob io.Reader) (storage.BlobMend, error) {
+	if tid == heal.SampleTID { // faults are meant for the repair that follows
+		return storage.Forwarder{Inner: f.inner}.StageBlob(ctx, oid, tid, good, blob)
+	}
 	staged, err := doOptional(ctx, f, f.enter(CallStageBlob, oid, tid, nil), func(ctx context.Context, m storage.Mender) (storage.BlobMend, error) {
 		return m.StageBlob(ctx, oid, tid, good, blob)
 	})
@@ -296,6 +300,9 @@ func doOptional[C, T any](ctx context.Context, f *FaultyStorage, c *call, inner 
 // OpenBlob calls the wrapped storage, subject to faults for [CallOpenBlob].
 // Corrupt flips the first byte of the blob.
 func (f *FaultyStorage) OpenBlob(ctx context.Context, oid storage.OID, serial storage.TID) (io.ReadCloser, error) {
+	if serial == heal.SampleTID { // see StageBlob
+		return storage.Forwarder{Inner: f.inner}.OpenBlob(ctx, oid, serial)
+	}
 	c := f.enter(CallOpenBlob, oid, serial, nil)
 	// do would cancel the context on return, but the blob is read under it afterwards.
 	blob, err := func() (io.ReadCloser, error) {

@@ -16,6 +16,12 @@ func TestConformance(t *testing.T) {
 	})
 }
 
+func TestCanBeMirrored(t *testing.T) {
+	storagetest.RunMirrored(t, func(testing.TB, string) storage.Backend {
+		return storage.Backend{Open: func(context.Context) (storage.Storage, error) { return minimal.New("minimal"), nil }}
+	})
+}
+
 func TestJoinsAMirror(t *testing.T) {
 	t.Parallel()
 	m := storagetest.NewMirror(t, "a")

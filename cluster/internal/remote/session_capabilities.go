@@ -7,6 +7,7 @@ import (
 	"reflect"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -265,6 +266,9 @@ func (s *session) BlobStamp(ctx context.Context, oid storage.OID, tid storage.TI
 // StageBlob implements storage.Mender.
 func (s *session) StageBlob(ctx context.Context, oid storage.OID, tid storage.TID, good storage.BlobSum, blob io.Reader) (storage.BlobMend, error) {
 	staged, err := readAs(ctx, s, func(ctx context.Context, m storage.Mender) (storage.BlobMend, error) {
+		if err := heal.CheckWrapper(ctx, s.storage); err != nil {
+			return nil, err
+		}
 		return m.StageBlob(ctx, oid, tid, good, blob)
 	})
 	if err != nil {

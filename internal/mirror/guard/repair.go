@@ -6,6 +6,7 @@ import (
 	"io"
 
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -58,6 +59,9 @@ func (s *Storage) StageBlob(ctx context.Context, oid storage.OID, tid storage.TI
 	policy := s.r.repairPolicy()
 	policy.Late = func(staged any) { staged.(storage.BlobMend).Discard() }
 	staged, err := longAs(ctx, s, policy, func(ctx context.Context, repairer storage.Mender) (storage.BlobMend, error) {
+		if err := heal.CheckWrapper(ctx, s.r.raw); err != nil {
+			return nil, err
+		}
 		return repairer.StageBlob(ctx, oid, tid, good, deadline.ProgressReader(ctx, io.NopCloser(blob)))
 	})
 	if err != nil {
