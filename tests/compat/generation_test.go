@@ -3,6 +3,7 @@
 package compat
 
 import (
+	"encoding/json"
 	"os"
 	"path/filepath"
 	"slices"
@@ -12,6 +13,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/internal/format/statefile"
+	"github.com/zeoraid/raidstorage/internal/mirror/damage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -117,6 +119,15 @@ func TestStoredBlobDamage(t *testing.T) {
 		t.Run(filepath.Base(filepath.Dir(fixture)), func(t *testing.T) {
 			dir, want := t.TempDir(), listing(t, fixture+"/damaged.txt")
 			must(t, os.CopyFS(dir, os.DirFS(fixture)))
+			// The sums raise the warning too, so it does not show that the stored list was understood.
+			var note json.RawMessage
+			must(t, statefile.Read(dir+"/state/"+damage.PlacesNote+".json", &note))
+			list := damage.NewList(func() {})
+			must(t, list.LoadPlaces(note, []string{"a", "b"}))
+			if blobs := list.Entries(damage.Blob); len(blobs) != 2 || blobs[0].OID != 2 || blobs[0].TID.String() != want[0] {
+				t.Errorf("the list of damage has %+v", blobs)
+			}
+
 			m := openPair(t, dir)
 			defer closeStored(t, m)
 			eventually(t, "the warning", func() bool { return warnsOfDamage(m) })

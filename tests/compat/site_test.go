@@ -3,12 +3,16 @@
 package compat
 
 import (
+	"encoding/json"
+	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/format/statefile"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -53,15 +57,18 @@ func TestNotesOfALeader(t *testing.T) {
 		return // TestClusterState may be writing the fixture
 	}
 	for _, path := range released(t, "cluster/*/Data.fs.notes") {
-		var notes struct {
-			Record struct{ Marks struct{ OID raidstorage.OID } }
-		}
-		readJSON(t, path, &notes)
 		dir := t.TempDir()
 		must(t, os.CopyFS(dir+"/a", os.DirFS(filepath.Dir(path))))
+		// The recorded mark is within the gap that every start leaves, so it is raised.
+		const reserved = 10 * raidstorage.OIDGap
+		var notes json.RawMessage
+		must(t, statefile.Read(path, &notes))
+		notes = regexp.MustCompile(`"oid": ?\d+`).ReplaceAll(notes, fmt.Appendf(nil, `"oid": %d`, reserved))
+		writeState(t, dir+"/a/Data.fs.notes", notes)
+
 		m := openPair(t, dir)
-		if oids, err := m.NewOIDs(t.Context(), 1); err != nil || oids[0] <= notes.Record.Marks.OID || notes.Record.Marks.OID == 0 {
-			t.Errorf("%s: new oids %v, %v; reserved up to %v", path, oids, err, notes.Record.Marks.OID)
+		if oids, err := m.NewOIDs(t.Context(), 1); err != nil || oids[0] < reserved {
+			t.Errorf("%s: new oids %v, %v", path, oids, err)
 		}
 		closeStored(t, m)
 	}
