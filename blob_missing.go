@@ -26,6 +26,7 @@ import (
 //     membership record.
 //   - Log comparisons treat a record whose blob is lost on one side as equal. A recovery with a
 //     full comparison restores the blobs that its target has lost.
+//   - The blobs that a recovery cannot restore also go on record, until every backend has them.
 //   - A verification lists the blobs that no backend has, and corrects the membership record.
 //   - Background tasks in package verify sample the blobs of each backend, and copy those that are missing
 //     or appear later. WarningBlobsMissing is active until then.
@@ -168,8 +169,8 @@ func (r *recovery) restoreBlobs(ctx context.Context, fork *compare.Fork) error {
 	}
 	repairer, err := Can[Mender](r.target.storage)
 	if err != nil {
-		for _, b := range lost {
-			m.verifier.SuspectBlob(b)
+		if err := r.recordUncopied(ctx, lost); err != nil {
+			return err
 		}
 		fork.LostBlobs = nil
 		m.cfg.Logger.Warn("backend is missing blobs and its storage cannot restore them; other backends may have them",
@@ -198,6 +199,26 @@ func (r *recovery) restoreBlobs(ctx context.Context, fork *compare.Fork) error {
 	fork.LostBlobs = nil
 	m.cfg.Logger.Info("restored missing blobs", "backend", r.b.cfg.Name, "count", count, "lost_everywhere", len(lost)-count)
 	return nil
+}
+
+// recordUncopied reports blobs that the target lacks, and cannot receive. Those that another backend has go on
+// record before the target joins, so that not even a restart hides them from checkLastCopies.
+func (r *recovery) recordUncopied(ctx context.Context, lacking []compare.BlobID) error {
+	m := r.m
+	var elsewhere *verify.BlobList
+	for _, b := range lacking {
+		if deadline.Report(ctx); m.verifier.MayHaveBlob(ctx, b) {
+			elsewhere = elsewhere.Append(b)
+		} else {
+			m.verifier.SuspectBlob(b)
+		}
+	}
+	if elsewhere == nil || ctx.Err() != nil {
+		return ctx.Err()
+	}
+	r.uncopied = true
+	m.verifier.AddPartialBlobs(elsewhere)
+	return m.ledger.setLost(ctx, func(old *verify.BlobList) *verify.BlobList { return old.Union(elsewhere) })
 }
 
 // noteUnreadBlob reports a blob that a read has found on no backend, although its record needs one. The
@@ -245,8 +266,13 @@ func (l *ledger) setLost(ctx context.Context, edit func(old *verify.BlobList) *v
 	if lost.Equal(old) {
 		return nil
 	}
-	reason := "all lost blobs restored"
-	if lost != nil {
+	var reason string
+	switch {
+	case lost == nil:
+		reason = "all lost blobs restored"
+	case m.verifier.AreAllPartial(lost):
+		reason = "blob files are missing on some backends"
+	default:
 		reason = lost.String()
 	}
 	defer m.updateBlobWarning()

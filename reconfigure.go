@@ -88,16 +88,20 @@ func (m *Mirror) settingsLocked() Change {
 // Plan is a dry run of [Mirror.Change]. It returns what c would change, and the error with
 // which Change would currently reject c.
 func (m *Mirror) Plan(c Change) (Difference, error) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
 	if m.view.Load().closed {
 		return Difference{}, ErrClosed
 	}
-	p, err := m.planLocked(c)
+	p, err := m.planEdit(func(Change) (Change, error) { return c, nil })
 	if err != nil {
 		return Difference{}, err
 	}
-	return p.diff, p.checkLocked()
+	m.mu.Lock()
+	err = p.checkLocked()
+	m.mu.Unlock()
+	if err == nil {
+		err = m.checkLastCopies(m.ctx, "change", p.discarded())
+	}
+	return p.diff, err
 }
 
 // Change applies c atomically: after an error, the old configuration remains in effect. A
@@ -114,6 +118,10 @@ func (m *Mirror) Plan(c Change) (Difference, error) {
 // [*UnavailableError] if the membership store does not respond, or if fewer backends would
 // stay in sync than the new quorums require. The quorum check does not apply to a change
 // that removes no backend from the in-sync set and raises no quorum.
+//
+// A backend that is known to have the last copy of a blob must be disabled before it can be
+// removed or replaced. Otherwise Change returns an [*InvalidError]. If the old storage stays in
+// sync during a replacement, [BackendStatus.Successor] reports that instead.
 func (m *Mirror) Change(ctx context.Context, c Change) error {
 	return m.change(ctx, c.NoWait, func(Change) (Change, error) { return c, nil })
 }
@@ -243,6 +251,9 @@ func (m *Mirror) changeExclusively(ctx context.Context, noWait bool, first *chan
 		return nil, err
 	}
 	defer m.exclusion.End()
+	if err := m.checkLastCopies(ctx, "change", first.discarded()); err != nil { // it reads, so commits must not wait
+		return nil, err
+	}
 	if err := m.pipeline.lock(ctx); err != nil {
 		return nil, err
 	}
@@ -331,6 +342,7 @@ func (p *changePlan) apply() {
 	m := p.m
 	m.reconfigure(p)
 	for _, b := range p.gone {
+		m.ClearWarning(WarningBlobsMissing, b.cfg.Name)
 		m.run(b.closeAfterExit(m))
 	}
 	for _, b := range p.fresh {
@@ -572,6 +584,17 @@ func (p *changePlan) stays(old *backend, wanted Backend) {
 		p.diff.Settings = append(p.diff.Settings, SettingChange{"bandwidth of backend " + old.cfg.Name,
 			fmt.Sprint(snap.bandwidth), fmt.Sprint(wanted.Bandwidth)})
 	}
+}
+
+// discarded names the departing backends whose storages do not return under another name or with other options.
+func (p *changePlan) discarded() (names []string) {
+	for _, b := range p.gone {
+		id := b.cfg.Identity
+		if id == "" || !slices.ContainsFunc(p.fresh, func(o *backend) bool { return o.cfg.Identity == id }) {
+			names = append(names, b.cfg.Name)
+		}
+	}
+	return names
 }
 
 // losingFullRole returns the backends that depart, or that get a role other than full.

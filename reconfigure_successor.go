@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/mirror/roster"
 )
 
@@ -77,7 +78,7 @@ func (s *successor) run() {
 		default:
 		}
 		m.cfg.Logger.Warn("replacement storage is not in sync yet; keeping the current storage", "backend", s.old.cfg.Name, "err", err)
-		if needsOperator(err) {
+		if needsOperator(err) || errtype.Is[lastCopyError](err) {
 			return // Recover retries
 		}
 		select {

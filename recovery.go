@@ -57,6 +57,7 @@ type recovery struct {
 
 	// What earlier attempts have learned:
 	overruled bool // a forced start has discarded the target's log
+	uncopied  bool // the target lacks blobs that it cannot receive
 	refill    refillState
 	doubts    doubts
 }
@@ -167,7 +168,7 @@ func (b *backend) fillSuccessor(ctx context.Context, target *session, opts Recov
 	copied, err := r.run(ctx)
 	if err != nil {
 		// Unless it still lacks blobs, do not compare it again: only this process writes to it.
-		earlier.compared = earlier.compared || copied.last != 0 && len(copied.from.LostBlobs) == 0
+		earlier.compared = earlier.compared || copied.last != 0 && len(copied.from.LostBlobs) == 0 && !r.uncopied
 		earlier.doubts = doubts{unverified: r.doubts.unverified, marked: r.doubts.marked}
 	}
 	return err
@@ -390,6 +391,11 @@ func (j *joiner) join(ctx context.Context, wasWritten bool) (joined bool, err er
 	}
 	if err := j.probeCount(ctx); err != nil {
 		return false, err
+	}
+	if j.isSuccessor() {
+		if err := m.checkLastCopies(ctx, "replace", []string{j.b.cfg.Name}, j.target); err != nil {
+			return false, err
+		}
 	}
 	j.inheritSums(ctx)
 	defer j.inheritSums(ctx) // for the last copy, once the slot is free

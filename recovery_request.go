@@ -239,6 +239,7 @@ func (b *backend) enable(ctx context.Context, r *recoverRequest, transition func
 		return err
 	}
 	transition()
+	m.ClearWarning(WarningBlobsMissing, name)
 	return nil
 }
 

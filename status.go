@@ -127,6 +127,9 @@ func (m *Mirror) Status() Status {
 		WriteQuorum: m.tunables().WriteQuorum,
 		Membership:  m.membership().stored(),
 	}
+	if m.verifier.AreAllPartial(s.Membership.LostBlobs.internal()) { // on record, but not lost
+		s.Membership.LostBlobs = nil
+	}
 	s.Warnings = append(s.Warnings, m.warnings...)
 	s.Pack = packing
 	s.CatchUp = catchUp

@@ -97,10 +97,11 @@ type blobRetrier struct {
 // blobPass is one pass over the missing blobs.
 type blobPass struct {
 	*blobRetrier
-	recorded *BlobList // the lost blobs in the membership record when the pass began
-	todo     *BlobList
-	missed   *BlobList   // by a sample; if not nil, the pass covers the whole log
-	next     storage.TID // the first transaction that has not been checked
+	recorded   *BlobList // the lost blobs in the membership record when the pass began
+	wasPartial *BlobList // the partial blobs at that time
+	todo       *BlobList
+	missed     *BlobList   // by a sample; if not nil, the pass covers the whole log
+	next       storage.TID // the first transaction that has not been checked
 
 	onNone     *BlobList // missing on every replica that was checked
 	onSome     *BlobList // missing on some of them
@@ -114,7 +115,7 @@ func (r *blobRetrier) pass(ctx context.Context) error {
 	p := &blobPass{blobRetrier: r, recorded: r.mirror.LostBlobs()}
 	r.mu.Lock()
 	suspect := r.suspect
-	r.suspect, p.missed = nil, r.sampled
+	r.suspect, r.checking, p.missed, p.wasPartial = nil, suspect, r.sampled, r.partial
 	p.todo = p.recorded.Union(r.partial).Union(suspect)
 	r.mu.Unlock()
 	if p.missed != nil {
@@ -127,6 +128,9 @@ func (r *blobRetrier) pass(ctx context.Context) error {
 	if err != nil {
 		r.suspectBlobs(suspect)
 	}
+	r.mu.Lock()
+	r.checking = nil
+	r.mu.Unlock()
 	return err
 }
 
@@ -197,7 +201,9 @@ func (p *blobPass) batch(parent context.Context) error {
 		switch {
 		case len(b.lacking) == 0:
 		case len(b.files) == 0:
-			p.onNone = p.onNone.Append(b.BlobID)
+			if p.onNone = p.onNone.Append(b.BlobID); p.incomplete && p.wasPartial.mayHave(b.BlobID) {
+				p.onSome = p.onSome.Append(b.BlobID) // the absent backend may have the last copy
+			}
 		default:
 			if p.onSome = p.onSome.Append(b.BlobID); p.recorded.mayHave(b.BlobID) {
 				p.arrived = p.arrived.Append(b.BlobID)

@@ -134,10 +134,11 @@ type Verifier struct {
 
 	// mu guards the lists below, which supplement the lost blobs in the membership record. The
 	// lists are replaced, never modified. No other lock is acquired while mu is held.
-	mu      sync.Mutex
-	suspect *BlobList // reported since the last pass began, and not yet checked
-	partial *BlobList // present on some replicas and missing on others
-	sampled *BlobList // missed by a sample; all blobs have yet to be checked
+	mu       sync.Mutex
+	suspect  *BlobList // reported since the last pass began, and not yet checked
+	checking *BlobList // the suspects of the running pass
+	partial  *BlobList // present on some replicas and missing on others; a replica that is away may be the only holder
+	sampled  *BlobList // missed by a sample; all blobs have yet to be checked
 
 	storedHint, missedHint atomic.Uint64 // oids for the next sample, or 0
 	sampleDue, passDue     chan struct{} // capacity 1

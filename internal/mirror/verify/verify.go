@@ -399,7 +399,9 @@ func (v *verification) saveLostBlobs(ctx context.Context) error {
 		return nil
 	}
 	lost := v.report.LostBlobs
-	if v.partialBlobs || len(v.report.LeftOut) > 0 || len(v.report.Unread) > 0 {
+	sawAllFiles := v.opts.Blobs || !slices.ContainsFunc(v.sides, func(x *side) bool { return repairerOf(x) == nil })
+	mayBePartial := v.partialBlobs || !sawAllFiles && v.PartialBlobs() != nil
+	if mayBePartial || len(v.report.LeftOut) > 0 || len(v.report.Unread) > 0 {
 		// A blob that has appeared may not be on every backend yet, so it must stay on record.
 		return v.mirror.UpdateLostBlobs(ctx, func(old *BlobList) *BlobList { return old.Union(lost) })
 	}
