@@ -109,6 +109,7 @@ type blobSearch struct {
 
 	asked   []*session // the last one supplies the blob, if any does
 	lacking *session   // a backend that has answered that it has no such blob
+	decayed *session   // see reopenDecayed
 	failed  []blobFailure
 }
 
@@ -245,6 +246,16 @@ func (q *blobSearch) openOn(ctx context.Context, s *session) (io.ReadCloser, err
 	return s.replica.For(q.purpose).OpenBlob(ctx, q.id.OID, q.id.TID)
 }
 
+// sumStart returns the sum of enough of the blob to show whether a wrapper changes it.
+func (q *blobSearch) sumStart(ctx context.Context, layer heal.Source) (BlobSum, error) {
+	blob, err := layer.OpenBlob(ctx, q.id.OID, q.id.TID)
+	if err != nil {
+		return BlobSum{}, err
+	}
+	defer blob.Close()
+	return SumBlob(ctx, io.LimitReader(blob, 64<<10))
+}
+
 // found returns a reader of blob, which the backend that was asked last has opened.
 func (q *blobSearch) found(ctx context.Context, blob io.ReadCloser) io.ReadCloser {
 	if q.lacking != nil {
@@ -256,14 +267,17 @@ func (q *blobSearch) found(ctx context.Context, blob io.ReadCloser) io.ReadClose
 	}
 	q.blame(ctx)
 	q.expected = true
-	return guard.Resuming(blob, func(failure error) io.ReadCloser {
+	return guard.Resuming(q.failOnDecay(ctx, blob), func(failure error) io.ReadCloser {
 		if ctx.Err() != nil {
 			return nil
 		}
 		from := q.asked[len(q.asked)-1]
 		from.b.loadErrors.Add(1)
 		q.m.cfg.Logger.Warn("blob read failed midway", "backend", from.b.cfg.Name, "oid", q.id.OID, "tid", q.id.TID, "err", failure)
-		return q.next(ctx)
+		if next := q.next(ctx); next != nil {
+			return q.failOnDecay(ctx, next)
+		}
+		return q.reopenDecayed(ctx)
 	})
 }
 

@@ -77,6 +77,9 @@ func (r *Replica) certifier() txlink.Certifier {
 // GivesData reports whether the data of each load belonged to its caller when the storage was opened; see [txlink.Copies].
 func (r *Replica) GivesData() bool { return r.can.givesData }
 
+// MayBeWrapper reports whether the backend may be a user's wrapper. Not every wrapper has an Unwrap method.
+func (r *Replica) MayBeWrapper() bool { return !r.can.prompt }
+
 // PackStamp returns the pack stamp of the backend, or 0 if it has none.
 func (r *Replica) PackStamp() txlink.Stamp { return txlink.StampOf(r.link()) }
 

@@ -1,0 +1,77 @@
+package raidstorage
+
+import (
+	"context"
+	"errors"
+	"io"
+
+	"github.com/zeoraid/raidstorage/internal/mirror/damage"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+)
+
+// A file takes a damaged blob for lost if no other copy satisfies its sums, and then returns what its disk has. Below
+// a wrapper that changes blobs, as by encryption, even an intact copy may not satisfy them. The file reports the loss
+// before it returns a damaged byte, so the read can continue on another backend (rule Q2).
+
+var errDecayed = errors.New("the blob fails its checksum below a wrapper that changes it")
+
+// failOnDecay returns blob, which the backend that was asked last has opened, with reads that fail instead of
+// returning such bytes.
+func (q *blobSearch) failOnDecay(ctx context.Context, blob io.ReadCloser) io.ReadCloser {
+	s := q.asked[len(q.asked)-1]
+	if !s.replica.MayBeWrapper() || heal.ModeOf(ctx) != heal.Repairing {
+		return blob
+	}
+	return &decayCheck{ReadCloser: blob, ctx: ctx, q: q, s: s}
+}
+
+// reopenDecayed returns the first copy that has failed with errDecayed, or nil. It is the last resort, because a blob
+// without an intact copy is still served.
+func (q *blobSearch) reopenDecayed(ctx context.Context) io.ReadCloser {
+	s := q.decayed
+	if s == nil {
+		return nil
+	}
+	q.decayed = nil
+	blob, err := q.openOn(ctx, s)
+	if q.note(s, err); err != nil {
+		return nil
+	}
+	return blob
+}
+
+type decayCheck struct {
+	io.ReadCloser
+	ctx       context.Context
+	q         *blobSearch
+	s         *session
+	unchanged bool // the wrapper passes the blob on, so the file has already tried the other copies
+}
+
+// Read implements [io.Reader].
+func (c *decayCheck) Read(p []byte) (int, error) {
+	n, err := c.ReadCloser.Read(p)
+	e, _ := c.s.m.damage.Get(c.s.Name(), damage.Place{Kind: damage.Blob, OID: c.q.id.OID, TID: c.q.id.TID})
+	if isLost := e.Fault.Outcome == heal.Lost && !e.Fault.Undecided; !isLost || c.unchanged {
+		return n, err
+	}
+	if c.unchanged = c.isUnchanged(); c.unchanged {
+		return n, err
+	}
+	if c.q.decayed == nil {
+		c.q.decayed = c.s
+	}
+	return 0, errDecayed
+}
+
+// isUnchanged reports whether the backend is known to return the blob as its file has it.
+func (c *decayCheck) isUnchanged() bool {
+	layers := c.s.replica.Sources()
+	if len(layers) == 1 {
+		return c.s.replica.KeepsSums() // otherwise the file is below a wrapper without Unwrap
+	}
+	ctx := heal.WithMode(context.WithoutCancel(c.ctx), heal.Skipping)
+	above, err := c.q.sumStart(ctx, layers[0])
+	below, failure := c.q.sumStart(ctx, layers[1])
+	return err == nil && failure == nil && above == below
+}
