@@ -140,7 +140,8 @@ type Config struct {
 	// Clock is the source of tids and timestamps. The default is [time.Now]. Deadlines
 	// always use package time.
 	Clock func() time.Time
-	// Logger receives every state change. If it is nil, nothing is logged.
+	// Logger receives every state change. If it is nil, nothing is logged, except that
+	// [Open] reports to [slog.Default] why it has to retry a backend.
 	Logger *slog.Logger
 }
 

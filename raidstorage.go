@@ -1,10 +1,12 @@
 package raidstorage
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"log/slog"
 	"reflect"
 	"slices"
 	"sync"
@@ -54,7 +56,7 @@ type Mirror struct {
 	//  1. pipeline.gate, and then the commit slot (pipeline.slot)
 	//  2. the mutexes of exclusion, throttle, damage and archived; packStatus.mu, healing.mu or blobWarningMu
 	//  3. mu
-	//  4. the mutexes of events and subscribers; scrubbing.mu, confirmations.mu and routines.mu
+	//  4. the mutexes of events and subscribers; scrubbing.mu, confirmations.mu, the verifier's and routines.mu
 	//
 	// The locks of levels 2 to 4 guard memory only. They are never held during a call to a backend,
 	// the membership store, a logger or a subscriber.
@@ -150,7 +152,8 @@ var (
 // Backends that are empty or behind are resynced from the most recent one, and backends with
 // different databases are rejected. At later starts, the record determines which backends
 // are up to date, and Open returns a [*StartError] if fewer than [Config.StartQuorum] of
-// them are reachable.
+// them are reachable. It first retries the missing ones for [Timeouts.Open], unless that is pointless, as
+// for a file that is given twice.
 //
 // The error is an [*InvalidError], a [*StartError], a [*DivergedError], or an error from the
 // [Register].
@@ -181,7 +184,7 @@ func openMirror(ctx context.Context, cfg Config, start opening.Start) (*Mirror, 
 		return nil, err
 	}
 	m.initAllocation()
-	st := &startup{m: m, decided: start.Decided, origin: start.Origins[cfg.Name]}
+	st := &startup{m: m, decided: start.Decided, origin: start.Origins[cfg.Name], waitLog: cmp.Or(cfg.Logger, slog.Default())}
 	if err := st.run(ctx); err != nil {
 		return nil, errors.Join(err, m.Close())
 	}

@@ -206,15 +206,19 @@ type lockedFile interface {
 func (s *successor) lockedByOld(err error) bool {
 	old := s.old.snapshot().session
 	locked, ok := errors.AsType[lockedFile](err)
-	if old == nil || !ok {
-		return false
-	}
-	file, err := os.Stat(locked.LockedFile())
+	return old != nil && ok && old.hasFile(locked.LockedFile())
+}
+
+// hasFile reports whether path is the data file of s.
+func (s *session) hasFile(path string) bool {
+	file, err := os.Stat(path)
 	if err != nil {
 		return false
 	}
-	mine, err := os.Stat(old.storage.Name())
-	return err == nil && os.SameFile(file, mine)
+	return slices.ContainsFunc([]string{s.storage.Name(), s.b.cfg.Place}, func(own string) bool { // a wrapper may change the name
+		mine, err := os.Stat(own)
+		return err == nil && os.SameFile(file, mine)
+	})
 }
 
 // replaceInPlace closes the old storage in favor of the new one, as Change.InPlace does. It ends s.

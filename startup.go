@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"slices"
 	"time"
 
@@ -48,6 +49,7 @@ type startup struct {
 	coverage  map[*session]txlink.Coverage // of the open backends
 	rewritten map[*session]bool            // see rewritten.go
 	bare      map[*session]bool            // the others that were opened without sums; true if their blobs had none either
+	waitLog   *slog.Logger                 // for the reason of a wait, which a program without a logger must see too
 	summed    bool                         // an open backend keeps sums
 }
 
@@ -224,12 +226,16 @@ func (m *Mirror) names() []string {
 // openRetryInterval is the delay between attempts to open a required backend.
 const openRetryInterval = 500 * time.Millisecond
 
+// slowOpenNotice is how long a required backend may take to open before startup logs that it waits.
+const slowOpenNotice = 5 * time.Second
+
 // slowOpenReason is the reason of a backend that startup did not wait for.
 const slowOpenReason = "backend is slow to open; startup did not wait for it"
 
 // openers tracks the attempts to open backends during startup.
 type openers struct {
 	m        *Mirror
+	waitLog  *slog.Logger
 	pending  map[*backend]bool
 	failed   map[*backend]bool // backends that have failed at least once
 	ended    chan opened
@@ -249,7 +255,7 @@ type opened struct {
 func (st *startup) open(parent context.Context, needed func() []*backend) (left []*backend) {
 	ctx, cancel := context.WithCancel(parent)
 	defer cancel()
-	o := &openers{m: st.m, pending: make(map[*backend]bool), failed: make(map[*backend]bool), ended: make(chan opened)}
+	o := &openers{m: st.m, waitLog: st.waitLog, pending: make(map[*backend]bool), failed: make(map[*backend]bool), ended: make(chan opened)}
 	o.begin(ctx)
 	o.await(ctx, needed)
 	cancel()
@@ -277,6 +283,7 @@ func (o *openers) await(ctx context.Context, needed func() []*backend) {
 	began, enough := time.Now(), time.Duration(-1) // enough: how long the required backends took
 	until := time.Now().Add(timeout)               // failed backends are retried until then
 	var again <-chan time.Time
+	slow := time.After(slowOpenNotice)
 	for {
 		away := needed()
 		coming := slices.ContainsFunc(away, func(b *backend) bool { return o.pending[b] })
@@ -295,12 +302,12 @@ func (o *openers) await(ctx context.Context, needed func() []*backend) {
 				isLong = false
 				long.Reset(rest)
 			}
-		case len(away) > 0 && !coming && time.Until(until) <= 0:
+		case !coming && (areMisconfigured(ctx, away) || time.Until(until) <= 0):
 			return
 		}
 		if again == nil && slices.ContainsFunc(away, func(b *backend) bool { return !o.pending[b] }) {
 			if !reported {
-				o.m.cfg.Logger.Warn("waiting for backends required for startup", "for", timeout, "err", o.m.reasons(away))
+				o.waitLog.Warn("waiting for backends required for startup", "for", timeout, "err", o.m.reasons(away))
 			}
 			reported, again = true, time.After(openRetryInterval)
 		}
@@ -313,6 +320,10 @@ func (o *openers) await(ctx context.Context, needed func() []*backend) {
 		case <-again:
 			again = nil
 			o.begin(ctx)
+		case <-slow:
+			if !reported && len(away) > 0 {
+				o.m.cfg.Logger.Info("waiting for backends to open", "backends", convertAll(away, func(b *backend) string { return b.cfg.Name }))
+			}
 		case <-long.C:
 			isLong = true
 		case <-ctx.Done():
