@@ -58,6 +58,7 @@ func (b *backend) newSession(opened Storage, found placement.State, file *rescue
 	s.remote, _ = Can[Remote](s.storage)
 	if monitor, ok := health.Of(opened).(healthMonitor); ok {
 		s.nested = monitor.m
+		s.watchNested()
 	}
 	s.reserves.Store(s.replica.Supports(reflect.TypeFor[Reserver]()))
 	b.m.run(s.healthCheckLoop)

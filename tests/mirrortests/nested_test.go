@@ -6,11 +6,13 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -140,6 +142,71 @@ func TestEveryReadPassesOverANestedMirrorWithoutBackends(t *testing.T) {
 				if err := ask(m); err != nil {
 					t.Errorf("%s: %T %v", what, err, err)
 				}
+			})
+		})
+	}
+}
+
+// wantNestedWarning expects the only warning to be about the nested mirror b1, and to contain text. If text is empty,
+// it expects no warning.
+func wantNestedWarning(t *testing.T, m *raidstorage.Mirror, text string) {
+	t.Helper()
+	synctest.Wait()
+	all := m.Status().Warnings
+	matches := len(all) == 1 && all[0].Kind == "nested-mirror" && all[0].Backend == "b1" && strings.Contains(all[0].Message, text)
+	if text == "" && len(all) > 0 || text != "" && !matches {
+		t.Errorf("the warnings are %v, want %q", all, text)
+	}
+}
+
+func TestProblemsOfANestedMirrorShowInTheOuterStatus(t *testing.T) {
+	t.Parallel()
+	for _, wrapped := range []bool{false, true} {
+		t.Run(fmt.Sprint("wrapped=", wrapped), func(t *testing.T) {
+			scenario(t, 2, func(t *testing.T, w *world) {
+				inner, nested := w.nest()
+				inner.Config.WriteQuorum = 1
+				if open := w.Config.Backends[0].Open; wrapped {
+					w.Config.Backends[0].Open = func(ctx context.Context) (raidstorage.Storage, error) {
+						s, err := open(ctx)
+						return storage.Forwarder{Inner: s}, err
+					}
+				}
+				m := w.Start()
+				w.MustCommit(m, 1, "one")
+				wantNestedWarning(t, m, "")
+
+				inner.cutOff(m, "b2")
+				w.WantInSync("b1", "b2")
+				wantNestedWarning(t, m, "degraded (b2: ")
+				inner.SetDown(false, "b2")
+				wantSame(t, "recover", nested().Recover(t.Context(), "b2"), nil)
+				wantNestedWarning(t, m, "")
+
+				nested().TellRoom("b1", true, "only 1 MiB is free")
+				wantNestedWarning(t, m, "backend b1: only 1 MiB is free")
+				wantSame(t, "disable", m.Disable(t.Context(), "b1", "maintenance"), nil)
+				wantNestedWarning(t, m, "")
+			})
+		})
+	}
+}
+
+func TestWarningAboutANestedMirrorEndsWithItsReplacement(t *testing.T) {
+	t.Parallel()
+	for _, inPlace := range []bool{false, true} {
+		t.Run(fmt.Sprint("in place=", inPlace), func(t *testing.T) {
+			scenario(t, 2, func(t *testing.T, w *world) {
+				_, nested := w.nest()
+				if !inPlace {
+					w.Config.Backends[0].Identity = "nested"
+				}
+				m := w.Start()
+				nested().TellRoom("b1", true, "full")
+				wantNestedWarning(t, m, "full")
+				wantSame(t, "replace", m.Replace(t.Context(), "b1", raidstorage.Backend{Open: w.Opener(0), Identity: "plain"}), nil)
+				wantSame(t, "recover", m.Recover(t.Context(), "b1"), nil)
+				wantNestedWarning(t, m, "")
 			})
 		})
 	}
