@@ -17,11 +17,11 @@ func recoveryHint(target string, err error) string {
 	}
 	andSource := ", and that of the backend from which it is resynced" // unless err blames one
 	if failed, ok := errors.AsType[*raidstorage.BackendError](err); ok {
-		corrupt := errtype.Is[*raidstorage.CorruptError](failed)
+		damaged := errtype.Is[*raidstorage.CorruptError](failed) || errors.Is(failed, syscall.EIO)
 		switch {
-		case failed.Backend == target && corrupt:
+		case damaged && failed.Backend == target:
 			return replaceHint(target)
-		case failed.Backend != target && (corrupt || errors.Is(failed, syscall.EIO)):
+		case damaged:
 			return "the source " + failed.Backend + " is damaged: " + salvageHint
 		}
 		target, andSource = failed.Backend, ""

@@ -114,6 +114,9 @@ func openOnce(ctx context.Context, path string, opts Options, wrap func(vfs.File
 		if s.checkReads(s.f); s.readOnly {
 			return s, nil
 		}
+		if off := s.voter.rewrite.blockedAt; off > 0 {
+			_ = s.f.CheckAround(ctx, off) // the peers receive the faults
+		}
 		s.offerRescue(ctx)
 		s.saver.Start(s.progressLocked(), s.peers != nil)
 		s.startOrderCheck()
@@ -382,12 +385,13 @@ func (s *Storage) syncTail(finished []datafs.TxnHeader, durableEnd int64) error 
 	}
 	slices.Reverse(last)
 	if s.sync && durableEnd < s.end {
-		if err := s.f.Rewrite(durableEnd, s.end); err != nil {
+		if err := s.f.Rewrite(durableEnd, s.end, s.excuseRewrite); err != nil {
 			return s.ioError("rewrite the last transactions", err)
 		}
 	}
-	for _, h := range append(finished, last...) {
-		if err := s.f.Finish([]logfile.Txn{{Pos: h.Pos, End: h.Next(), Status: h.Status}}, false); err != nil {
+	for i, h := range append(finished, last...) {
+		err := s.f.Finish([]logfile.Txn{{Pos: h.Pos, End: h.Next(), Status: h.Status}}, false)
+		if changes := i < len(finished); err != nil && (changes || !s.excuseRewrite(h.Pos+logfile.StatusOffset, err)) {
 			return s.ioError("rewrite the last transactions", err)
 		}
 	}
@@ -396,6 +400,17 @@ func (s *Storage) syncTail(finished []datafs.TxnHeader, durableEnd int64) error 
 	}
 	s.queue.MarkDurable(s.end)
 	return nil
+}
+
+// excuseRewrite reports whether syncTail may omit the bytes at off, which it has failed to write again. A write that had
+// to read its block shows that the page cache lacks it, so the disk has those bytes. The storage must open, because only
+// then can its mirror replace the file (rule Q6).
+func (s *Storage) excuseRewrite(off int64, err error) bool {
+	blocked := s.peers != nil && s.f.IsBlocked(off, err)
+	if blocked {
+		s.voter.rewrite.blockedAt = off
+	}
+	return blocked
 }
 
 // createWithUmask creates a missing lock file and blob directory with the permissions that the

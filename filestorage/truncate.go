@@ -135,7 +135,9 @@ func (s *Storage) truncateAt(r *logReader, pos int64) error {
 	s.mu.Unlock()
 	s.resetQueue(pos)
 	release()
-	err = s.f.Truncate(pos)
+	if err = s.f.Truncate(pos); pos == datafs.MagicLen && osfile.IsBadSector(err) { // keeping a part of a block needs to read it
+		err = s.f.Truncate(0)
+	}
 	if err == nil && pos == datafs.MagicLen && s.f.Coverage().Covered == 0 { // the first block may be damaged
 		err = s.f.Overwrite([]byte(datafs.MagicFor(s.Python2())), 0)
 		s.f.AdoptMagic()

@@ -29,6 +29,7 @@ type voter struct {
 	rewrite     struct {
 		postponed  bool  // syncTail has found the disk full, and nothing was queued since
 		durableEnd int64 // the argument of syncTail
+		blockedAt  int64 // where a bad sector has failed one of its writes, or 0
 	}
 	// Memory that the transactions of a resync reuse; see batch.go. The pools need no lock.
 	batches, changeLists sync.Pool

@@ -115,6 +115,10 @@ func (w *Window) fill(off int64, n int) error {
 		start -= off % logfile.BlockSize // whole blocks are checked without a copy
 	}
 	size, err := w.File.ReadAt(w.Buf[kept:min(int64(size), w.End-start)], start+int64(kept))
+	if w.Backward && start+int64(size) < off && osfile.IsBadSector(err) { // before the requested bytes
+		start = off
+		size, err = w.File.ReadAt(w.Buf[:n], start)
+	}
 	size += kept
 	if start+int64(size) < off+int64(n) { // a failure beyond the requested bytes is left to a later read
 		return osfile.ShortReadAt(err, start+int64(size))

@@ -350,7 +350,7 @@ func (f *File) repair(ctx context.Context, d *Damage, own []byte, changes uint64
 		if good != nil && d.Fits(good) {
 			return f.writeBack(ctx, d, rebuilt{slices.Clone(good[:d.sum.n]), fault, changes, d.Evident})
 		}
-		if fault.Outcome == heal.Unrepairable && len(f.withheld) > 0 && !f.log.readOnly { // the search may have needed those blocks
+		if fault.Outcome == heal.Unrepairable && len(f.withheld) > 0 && f.mayWrite { // the search may have needed those blocks
 			fault.Outcome = heal.Postponed
 		}
 		if len(f.unrepaired) >= maxUnrepaired {

@@ -65,15 +65,42 @@ func (f *File) extend(b []byte, off int64) (int, error) {
 	return f.raw.WriteAt(b, off)
 }
 
-// repairLastBlock reports whether it has repaired the block in which the committed bytes end at off. An append
-// fails if that has a bad sector; see rewriteBlock.
+// repairLastBlock reports whether it has repaired a block near off, where the committed bytes end. An append
+// fails if their last block has a bad sector; see rewriteBlock.
 func (f *File) repairLastBlock(ctx context.Context, off int64) bool {
-	if end, _ := f.Committed(); off != end || off%BlockSize == 0 || !f.Checks() {
+	if end, _ := f.Committed(); off != end || !f.Checks() {
 		return false
 	}
 	before := f.written.Load()
-	_, err := f.ReadDirectly(ctx, make([]byte, 1), off-1)
-	return err == nil && f.written.Load() != before
+	return f.CheckAround(ctx, off) == nil && f.written.Load() != before
+}
+
+// maxSystemBlock is the largest block that a file system is taken to have. One with blocks above BlockSize, such as ZFS,
+// reads all of a block to change a part of it, so a bad sector also fails the writes near it.
+const maxSystemBlock = 1 << 20
+
+// around returns the start and a buffer for the committed bytes that may share a block of the file system with off.
+func (f *File) around(off int64) (start int64, b []byte) {
+	end, _ := f.Committed()
+	start = off &^ (maxSystemBlock - 1)
+	return start, make([]byte, max(0, min(maxSystemBlock, end-start)))
+}
+
+// CheckAround makes a checked read of the bytes that can fail a write at off, so that their faults are repaired or reported.
+func (f *File) CheckAround(ctx context.Context, off int64) error {
+	start, b := f.around(off)
+	_, err := f.ReadDirectly(ctx, b, start)
+	return err
+}
+
+// IsBlocked reports whether a write at off has failed with err because of a bad sector near it.
+func (f *File) IsBlocked(off int64, err error) bool {
+	if !errors.Is(err, syscall.EIO) {
+		return false
+	}
+	start, b := f.around(off)
+	_, err = f.raw.ReadAt(b, start)
+	return errors.Is(err, syscall.EIO)
 }
 
 // sum adds b to the sums as it will be once the statuses are written, and advances a.off.
@@ -143,15 +170,19 @@ func (f *File) Overwrite(b []byte, off int64) error {
 }
 
 // Rewrite writes the bytes between two offsets again. After a failed fsync, the page cache may hold data
-// that would otherwise never reach the disk.
-func (f *File) Rewrite(from, to int64) error {
-	buf := make([]byte, min(to-from, 1<<20))
+// that would otherwise never reach the disk. It omits a block whose error is excused.
+func (f *File) Rewrite(from, to int64, excused func(off int64, err error) bool) error {
+	step := int64(1 << 20)
+	buf := make([]byte, min(to-from, step))
 	for from < to {
-		b := buf[:min(to-from, int64(len(buf)))]
+		b := buf[:min(to-from, step-from%BlockSize)]
 		if err := osfile.ReadFull(f.raw, b, from); err != nil {
 			return err
 		}
-		if _, err := f.raw.WriteAt(b, from); err != nil {
+		if _, err := f.raw.WriteAt(b, from); errors.Is(err, syscall.EIO) && step > BlockSize {
+			step = BlockSize
+			continue
+		} else if err != nil && !excused(from, err) {
 			return err
 		}
 		from += int64(len(b))

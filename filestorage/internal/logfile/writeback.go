@@ -30,6 +30,7 @@ type writeBacks struct {
 	// withheld has the blocks that could not be written. Rebuilding a block reads the one before it, so without
 	// them, each read of a damaged region would rebuild all of it many times.
 	withheld map[int64]rebuilt
+	mayWrite bool             // some of them may be written later
 	kept     map[int64]uint32 // the CRC of each block that the last batch has kept ahead
 	keptIn   string
 	unsynced []heal.Fault  // the repairs since the last fsync
@@ -70,8 +71,10 @@ func (f *File) writeBack(ctx context.Context, d *Damage, b rebuilt) error {
 	case notKept, osfile.IsRefused(err): // no reason for a resync (rule D5)
 		fault.Outcome, fault.Obstacle = heal.Postponed, err.Error()
 		f.withhold(d.Offset, b)
+		f.mayWrite = true
 	default:
 		fault.Outcome = heal.Unrepairable
+		f.withhold(d.Offset, b)
 	}
 	f.rebuilder.Report(fault)
 	return nil
