@@ -21,7 +21,7 @@ func (s *Storage) reportOrphans(live *liveBlobs) error {
 	end := blobstore.LiveEnd{Last: live.last, Opened: logfile.LockedSince(s.path)}
 	count := 0
 	for i, name := range live.names {
-		if !live.marks[i] && s.blobs.Locator().IsOrphan(name, end) {
+		if !live.marks[i] && s.blobs.IsOrphan(name, end) {
 			count++
 		}
 		if err := live.r.ctx.Err(); err != nil {

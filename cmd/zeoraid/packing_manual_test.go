@@ -67,7 +67,7 @@ func TestPackingManualRemovesOrphanedBlobs(t *testing.T) {
 	orphan := e.logoFile(1, 5)
 	must(t, os.WriteFile(orphan, []byte("rolled back"), 0o400))
 
-	list := manual.Find(t, "packing.md", "Orphaned blobs > Data.fs\n")
+	list := manual.Find(t, "packing.md", "Orphaned blobs > zeoraid fs check")
 	for range 2 { // the second pack has nothing to remove
 		want := "warning: backend first: orphaned blobs kept in " + e.disk(1) + "/blobs: 1; to list them, run: " + e.localize(list.Text)
 		if _, out := e.terminal("zeoraid pack"); !strings.Contains(out, want) || strings.Contains(out, "backend second") {

@@ -101,6 +101,9 @@ func (file Locator) IsOrphan(name Name, end LiveEnd) bool {
 	return name.TID <= end.Last || predatesWriter
 }
 
+// IsOrphan is [Locator.IsOrphan] for the store's directory.
+func (s *Store) IsOrphan(name Name, end LiveEnd) bool { return s.Locator().IsOrphan(name, end) }
+
 // Salvage transfers the blobs of a damaged storage to a new directory. It does not modify the source.
 type Salvage struct {
 	Source Locator
