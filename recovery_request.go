@@ -135,6 +135,10 @@ func (b *backend) serve(r *recoverRequest, f *follower) error {
 		b.editChecks((*backendChecks).pardon)
 	}
 	if b.snapshot().state == StateSuspect {
+		// A new disk cannot be opened while the record lists b, as it does if the membership store had failed too.
+		_ = b.settleSuspect(false) // the next step reports why b has to stay
+	}
+	if b.snapshot().state == StateSuspect {
 		if err := b.settleSuspect(true); err != nil {
 			return err
 		}

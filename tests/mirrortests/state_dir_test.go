@@ -1,17 +1,21 @@
 package mirrortests
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // stateDisk is a mirror of two backends whose state directory is below the directory disk.
@@ -119,6 +123,30 @@ func TestLostStateDirectoryIsRecreated(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestRecoverFillsANewDiskAsSoonAsTheStateDirectoryIsBack(t *testing.T) {
+	withStateDisk(t, func(t *testing.T, s *stateDisk) {
+		s.must(s.m.Close())
+		open := s.Config.Backends[1].Open
+		var isEmpty atomic.Bool
+		s.Config.Backends[1].Open = func(ctx context.Context) (raidstorage.Storage, error) {
+			if isEmpty.Load() && storage.MustExist(ctx) {
+				return nil, fs.ErrNotExist
+			}
+			return open(ctx)
+		}
+		s.m = s.Start()
+		s.idle()
+		isEmpty.Store(true)
+		s.must(os.RemoveAll(s.disk), os.WriteFile(s.disk, nil, 0o600))
+		s.Backend("b2").CutOff()
+		s.wantRefused("cannot recreate state directory")
+		s.idle()
+		s.must(os.Remove(s.disk), s.m.Recover(t.Context(), "b2"))
+		isEmpty.Store(false)
+		s.wantRecreated("b1", "b2")
+	})
 }
 
 func TestStateDirectoryIsNotRecreatedUnderAnotherLock(t *testing.T) {

@@ -20,8 +20,6 @@ const (
 	warningStateDirHung, warningStateDirLost = "state-dir-hung", "state-dir-lost"
 
 	stateDirPoll = 2 * time.Second
-	// lastProbeTimeout bounds the probe during a shutdown.
-	lastProbeTimeout = time.Second
 )
 
 // stateDirWatch keeps these warnings up to date. An idle mirror does not use the directory, and a
@@ -78,11 +76,8 @@ func (w *stateDirWatch) warn(err error) {
 	}
 }
 
-// Close implements io.Closer. It probes once more, because the disk may have been replaced just before a restart.
+// Close implements io.Closer.
 func (w *stateDirWatch) Close() error {
 	w.stop()
-	ctx, cancel := context.WithTimeout(context.Background(), lastProbeTimeout)
-	defer cancel()
-	_ = w.probe(ctx, lastProbeTimeout) // the next start finds what is missing
 	return nil
 }

@@ -1,0 +1,90 @@
+//go:build interop && long && linux
+
+package main
+
+import (
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/zeoraid/raidstorage/internal/testkit/disktest"
+)
+
+// shutDown makes the ext4 file system at dir fail all access, as after the loss of its device.
+func shutDown(dir string) error {
+	const ext4Shutdown, withoutFlush = 0x8004587d, 2
+	f, err := os.Open(dir)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	return unix.IoctlSetPointerInt(int(f.Fd()), ext4Shutdown, withoutFlush)
+}
+
+// refuseWrites makes the files below dir immutable. Linux does not remount a disk read-only while files are open for writing.
+func refuseWrites(dir string) error {
+	return exec.Command("chattr", "-R", "+i", dir+"/lib", dir+"/zeoraid").Run()
+}
+
+func TestRunbooksReplaceARealDiskWithTheStateDirectory(t *testing.T) {
+	t.Run("I/O errors", func(t *testing.T) { replaceRealDisk(t, shutDown) })
+	t.Run("no writes", func(t *testing.T) { replaceRealDisk(t, refuseWrites) })
+}
+
+func replaceRealDisk(t *testing.T, fail func(dir string) error) {
+	old, replacement := disktest.New(t, "ext4", 64<<20), disktest.New(t, "ext4", 64<<20)
+	e := newExampleServer(t)
+	point := e.root + "/mnt/disk2"
+	mount := func(d *disktest.Disk) { must(t, unix.Mount(d.Dir, point, "", unix.MS_BIND, "")) }
+	must(t, os.Rename(point, point+".first"), os.Mkdir(point, 0o755))
+	mount(old)
+	t.Cleanup(func() { unix.Unmount(point, unix.MNT_DETACH) })
+	must(t, os.MkdirAll(e.disk(2), 0o700))
+	e.serveWithStateOnDisk2()
+	e.do("recover", "-wait", "second")
+
+	must(t, fail(point))
+	if tryCommit(t, e.zeo, 0x400) == nil {
+		t.Fatal("a commit has succeeded, although the failure of a backend could not be recorded")
+	}
+	must(t, unix.Unmount(point, unix.MNT_DETACH))
+	e.awaitDetails("the disk that was mounted at " + point + " is missing; ")
+	e.awaitDetails("state-dir-lost")
+	if tryCommit(t, e.zeo, 0x400) == nil {
+		t.Error("a commit has succeeded without the disk")
+	}
+	if entries, err := os.ReadDir(point); err != nil || len(entries) > 0 {
+		t.Fatalf("the mount point has %v, %v", entries, err)
+	}
+	mount(replacement)
+	e.finishReplacingDisk2()
+}
+
+func TestStateDirectoryOfRootNeedsAChown(t *testing.T) {
+	dir := t.TempDir()
+	must(t, os.Chmod(filepath.Dir(dir), 0o755), os.WriteFile(dir+"/log", nil, 0o600))
+	path, state := runnerFile(t, dir, "user nobody"), dir+"/state"
+	cmd, out, log := start(t, executable(t), "serve", "-config", path, "-admin", "127.0.0.1:0")
+	s := &server{log: log, exit: make(chan int, 1)}
+	s.await(t, out)
+	defer signalAndWait(t, cmd, syscall.SIGTERM)
+	record := readText(t, state+"/membership.json")
+	must(t, os.Rename(state, state+".old"), os.Mkdir(state, 0o755))
+	var command string
+	awaitCondition(t, "a command in the details", func() (found bool) {
+		_, out, _ := runCommand(t, "details", "-admin", s.admin)
+		_, command, found = strings.Cut(out, "as root, run: mkdir")
+		return found
+	})
+	command, _, _ = strings.Cut(command, "\n")
+	must(t, exec.Command("sh", "-c", "mkdir"+command).Run())
+	commitOne(t, s.zeo, 1)
+	if readText(t, state+"/membership.json") != record {
+		t.Error("the record has changed")
+	}
+}
