@@ -80,7 +80,7 @@ func TestMistakeInThePathOfOneBackendAllowsADegradedStart(t *testing.T) {
 }
 
 // It is not parallel, because it redirects the default logger.
-func TestOpenWithoutALoggerSaysWhatItWaitsFor(t *testing.T) {
+func TestOpenWithoutALoggerReportsWhatItWaitsFor(t *testing.T) {
 	var logged strings.Builder
 	defer log.SetOutput(log.Writer())
 	log.SetOutput(&logged)
