@@ -21,7 +21,8 @@ func (q *blobSearch) openBest(ctx context.Context, sessions []*session) io.ReadC
 	}
 	usable := slices.DeleteFunc(slices.Clone(sessions), func(s *session) bool { return s.dead.Load() || s.replica.Stalled(guard.OpBlob) })
 	best := usable
-	if slices.ContainsFunc(usable, (*session).checksAllBlobs) {
+	// The sums of an unverified backend may be from before a restore.
+	if slices.ContainsFunc(usable, func(s *session) bool { return s.checksAllBlobs() && !s.b.entry().Unverified }) {
 		best = slices.DeleteFunc(slices.Clone(best), func(s *session) bool { return !s.replica.KeepsSums() })
 	}
 	if len(best) > 1 && slices.ContainsFunc(best, q.mayDifferOn) {

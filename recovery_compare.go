@@ -8,7 +8,9 @@ import (
 	"reflect"
 
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/mirror/blobshape"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/damage"
 	"github.com/zeoraid/raidstorage/internal/mirror/inventory"
 	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
 	"github.com/zeoraid/raidstorage/internal/mirror/logread"
@@ -467,7 +469,8 @@ func (r *recovery) replaceBlobs(ctx context.Context, c compare.Fork) (mayDiffer 
 		return true, err
 	}
 	for _, s := range append([]*session{source}, r.m.withoutUnverified(r.sources.StandIns(source))...) {
-		copied, mayDiffer, err := logcopy.ReplaceBlobs(ctx, r.target.storage, s.storage, c.Shared, r.m.verifier.SuspectBlob)
+		left := logcopy.Leftovers{Missing: r.m.verifier.SuspectBlob, Cut: func(id compare.BlobID, d blobshape.Difference) { r.noteCut(s, id, d) }}
+		copied, mayDiffer, err := logcopy.ReplaceBlobs(ctx, r.target.storage, s.storage, c.Shared, left)
 		if copied > 0 {
 			r.m.cfg.Logger.Warn("replaced the blobs that differ from the mirror's; the old files are kept", "backend", r.b.cfg.Name, "count", copied)
 		}
@@ -479,6 +482,14 @@ func (r *recovery) replaceBlobs(ctx context.Context, c compare.Fork) (mayDiffer 
 		}
 	}
 	return r.hasSuspectBlobs(c) && r.target.noteIncomparable(ctx, source, c.Shared), nil
+}
+
+// noteCut warns of a blob that the target keeps, because source has only its beginning.
+func (r *recovery) noteCut(source *session, id compare.BlobID, d blobshape.Difference) {
+	f := verify.Finding{Backend: source.Name(), Kind: verify.RecordDiffers, OID: id.OID, TID: id.TID, Outvoted: true,
+		Detail: fmt.Sprintf("the blob %v; backend %s keeps the longer copy", d, r.b.cfg.Name)}
+	place := damage.Place{Kind: damage.Contents, OID: id.OID, TID: id.TID}
+	r.m.damage.Add(damage.Entry{Backend: f.Backend, Place: place, Finding: f.String(), InLog: true})
 }
 
 // hasSuspectBlobs reports whether a target whose blobs cannot be compared deserves a warning.

@@ -11,6 +11,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/inspect/objgraph"
 	"github.com/zeoraid/raidstorage/internal/inspect/usage"
+	"github.com/zeoraid/raidstorage/internal/mirror/damage"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -183,8 +184,8 @@ func (r *Report) faults() (subject, hint string) {
 		return !slices.ContainsFunc(left, func(f Finding) bool { return !is(f) })
 	}
 	isBlob := func(f Finding) bool { return f.OID != 0 } // only a blob's fault belongs to one object
-	const blobHint = "run: zeoraid verify -repair -blobs; check each blob that this leaves: to restore it from a backup, move its files away and repeat that; " +
-		"to keep it as it is, run: zeoraid verify -accept-damage -blobs"
+	const blobHint = "run: zeoraid verify -repair -blobs; check each blob that this leaves: to keep it as it is, " +
+		"run: zeoraid verify -accept-damage -blobs; for the way back to its previous contents, run: zeoraid details"
 	switch {
 	case len(left) == 0 || !all(Finding.isFault):
 		return "", ""
@@ -222,8 +223,11 @@ func (r *Report) sharedDamage() *Failure {
 	}
 	if n := r.Archives.Findings; n > 0 {
 		texts = append(texts, fmt.Sprintf("their blobs differ from a backup: %d findings", n))
-		hints = append(hints, "restore the backup elsewhere and check which copy is intact; if it is the backup's, "+
-			"move the file out of every blob directory, then run: zeoraid verify -repair -blobs; otherwise run: zeoraid verify -accept-damage -blobs")
+		hint := "restore the backup elsewhere, and check which copy is intact"
+		if i := slices.IndexFunc(r.Listed, func(f Finding) bool { return f.Kind == string(raidstorage.FindingArchive) && !f.Repaired }); i >= 0 {
+			hint += "; " + damage.ArchiveChoice(raidstorage.OID(r.Listed[i].OID), raidstorage.TID(r.Listed[i].TID))
+		}
+		hints = append(hints, hint)
 	}
 	return &Failure{Kind: KindDifferent, Text: "the backends are identical, but " + strings.Join(texts, "; ") + r.unreadArchives(), Hint: strings.Join(hints, "; ")}
 }

@@ -142,7 +142,7 @@ func (s *session) storeAccepted(ctx context.Context, blobs []txlink.AcceptedBlob
 		}
 	}
 	if err == nil {
-		s.setDiffering(slices.DeleteFunc(u.differing, accepted.rejects))
+		s.setDiffering(ctx, slices.DeleteFunc(u.differing, accepted.rejects))
 	}
 	return err
 }

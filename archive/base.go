@@ -69,9 +69,6 @@ func (s *session) writeBase(ctx context.Context, sv *survey, h *history, audit *
 	if err == nil {
 		d.known, err = s.a.indexBlobs(ctx, sv, h, audit.stored)
 	}
-	if err == nil {
-		d.known.lastBreak, err = s.a.breakBeforeRenewal(ctx, sv, h)
-	}
 	if err != nil {
 		return fmt.Errorf("write base: %w", err)
 	}
@@ -104,7 +101,7 @@ func (s *session) writeBase(ctx context.Context, sv *survey, h *history, audit *
 	unlock()
 	s.upkeep.audited, s.upkeep.stalls = time.Time{}, 0
 	if err == nil {
-		s.setDiffering(slices.DeleteFunc(s.upkeep.differing, blobUse.isProvisional)) // the audit finds those that are left
+		s.setDiffering(ctx, slices.DeleteFunc(s.upkeep.differing, blobUse.isProvisional)) // the audit finds those that are left
 		s.log.Info("backup base complete", "run", s.run.id, "tid", d.Through.tid(), "bytes", d.Bytes)
 	}
 	return err

@@ -9,6 +9,9 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/readers"
+	"github.com/zeoraid/raidstorage/internal/mirror/blobshape"
+	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/damage"
 )
 
 const (
@@ -36,7 +39,7 @@ func (s *session) compareBlobs(ctx context.Context, p *Point) (err error) {
 	for _, use := range s.upkeep.differing {
 		suspects[use.Key] = true
 	}
-	compare := func(use blobUse) error {
+	check := func(use blobUse) error {
 		copies := s.compareCopies(ctx, use)
 		if differs, err := s.differs(ctx, use, copies); !differs || err != nil {
 			return err
@@ -53,14 +56,15 @@ func (s *session) compareBlobs(ctx context.Context, p *Point) (err error) {
 			if isDue := inSample || suspects[ref.Key] || ref.Inherited; ref.Key == "" || ref.Damaged || !isDue {
 				continue
 			}
-			if err = compare(blobUse{ref, e.TID}); err != nil || len(differing) >= maxDiffering {
+			if err = check(blobUse{ref, e.TID}); err != nil || len(differing) >= maxDiffering {
 				return false
 			}
 		}
 		return true
 	})
 	if err = cmp.Or(err, walkErr); err == nil {
-		s.setDiffering(differing)
+		s.upkeep.described = describedBlob{}
+		s.setDiffering(ctx, differing)
 	}
 	return err
 }
@@ -88,7 +92,8 @@ func (s *session) recheckBlobs(ctx context.Context) error {
 			still = append(still, use)
 		}
 	}
-	s.setDiffering(still)
+	s.upkeep.described = describedBlob{}
+	s.setDiffering(ctx, still)
 	return nil
 }
 
@@ -105,7 +110,7 @@ func (s *session) noteInherited(ctx context.Context, p provisionalBlobs) error {
 			differing = append(differing, use)
 		}
 	}
-	s.setDiffering(differing)
+	s.setDiffering(ctx, differing)
 	return nil
 }
 
@@ -123,12 +128,35 @@ func (s *session) requestMarks() {
 	}
 }
 
-func (s *session) setDiffering(blobs []blobUse) {
+func (s *session) setDiffering(ctx context.Context, blobs []blobUse) {
 	var alert error
 	if s.upkeep.differing = blobs; len(blobs) > 0 {
-		alert = newError(nil, `the archive keeps its copies; "zeoraid verify -blobs -repair" on this mirror repairs the backends`,
-			"the database has lost or changed archived blobs, such as that of object %.16s in transaction %v (%s); found %d",
-			blobs[0].OID, blobs[0].TID.tid(), blobs[0].Key, len(blobs))
+		first, how := blobs[0], ""
+		hint := "the archive keeps its copies; to repair the backends, or else to learn which copies exist, run: zeoraid verify -blobs -repair"
+		if d := s.unanimousDifference(ctx, first); d.Shape != "" {
+			how, hint = ", whose copy on every backend "+d.String(), damage.ArchiveChoice(first.id().OID, first.id().TID)
+		}
+		alert = newError(nil, hint, "the database has lost or changed archived blobs, such as that of object %.16s in transaction %v (%s)%s; found %d",
+			first.OID, first.TID.tid(), first.Key, how, len(blobs))
 	}
 	s.state.update(func(st *state) { st.differing = alert })
+}
+
+// describedBlob is the latest result of unanimousDifference.
+type describedBlob struct {
+	id         compare.BlobID
+	difference blobshape.Difference
+}
+
+// unanimousDifference describes the contents that all backends have in place of the archived ones, which no repair
+// changes. It returns the zero value if there are none, or they cannot be compared.
+func (s *session) unanimousDifference(ctx context.Context, use blobUse) blobshape.Difference {
+	described := &s.upkeep.described
+	if described.id != use.id() {
+		*described = describedBlob{id: use.id()}
+		if c := s.compareCopies(ctx, use); c.agreeOnOther() {
+			described.difference, _ = s.a.difference(ctx, use.blobRef, c.others[0]) // it has no shape after an error
+		}
+	}
+	return described.difference
 }

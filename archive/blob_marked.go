@@ -78,7 +78,7 @@ func (s *session) anySettled(ctx context.Context, p provisionalBlobs) bool {
 		if present, err := s.hasRecord(ctx, use); !present {
 			return err == nil && use.Damaged
 		}
-		ref, better, err := s.reconsider(ctx, use, evidence{})
+		ref, better, err := s.reconsider(ctx, use, false)
 		return err == nil && (better != nil || !ref.isProvisional())
 	})
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/base/readers"
+	"github.com/zeoraid/raidstorage/internal/mirror/blobshape"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 	"github.com/zeoraid/raidstorage/storage"
@@ -144,95 +145,61 @@ func (s *session) confirm(ctx context.Context, use blobUse) blobRef {
 	return use.blobRef
 }
 
-// doubt is the reason why a revision may no longer have its archived contents.
-type doubt uint8
-
-const (
-	noDoubt doubt = iota
-	// maybeChanged means that the source has changed at an unknown time, so that it may also have decayed since.
-	maybeChanged
-	// justChanged means that an operator has just given the source its files.
-	justChanged
-)
-
-// evidence is what the archive knows about a revision, apart from its reference.
-type evidence struct {
-	doubt     doubt
-	accepted  bool        // an operator has accepted the archived contents
-	lastBreak storage.TID // for maybeChanged; see Point.lastBreak
-}
-
 // reconsider decides about a reference that is in doubt, damaged or inherited. It returns the copy that replaces
-// it, or else the reference with new flags.
-func (s *session) reconsider(ctx context.Context, use blobUse, known evidence) (blobRef, *blobCopy, error) {
-	c, ref, why := s.compareCopies(ctx, use), use.blobRef, known.doubt
-	refutesMark := c.failure == nil && (c.checked || known.accepted)
+// it, or else the reference with new flags. accepted means that an operator has accepted the archived contents.
+func (s *session) reconsider(ctx context.Context, use blobUse, accepted bool) (blobRef, *blobCopy, error) {
+	c, ref := s.compareCopies(ctx, use), use.blobRef
+	refutesMark := c.failure == nil && (c.checked || accepted)
 	concernsFile := heal.IsConfined(c.failure) || errtype.Is[*storage.CorruptError](c.failure)
 	switch {
 	case c.failure != nil && !concernsFile && c.same == nil && !c.changed():
 		return ref, nil, c.failure
 	case c.agree() && (refutesMark || !ref.Damaged):
 		ref.Damaged, ref.Sums, ref.Inherited = false, "", false
+		return ref, nil, nil
 	case c.damage != nil:
 		ref.mark(c.damage)
-	case why == maybeChanged && !ref.isProvisional():
-		switch replaced, err := s.a.seemsReplaced(ctx, use, c, known.lastBreak); {
-		case err != nil:
-			return ref, nil, err
-		case !replaced: // as an inherited blob, it would yield to agreement alone
-			s.setDiffering(s.withDiffering(s.upkeep.differing, use))
-		case c.agreeOnOther():
-			return ref, &c.others[0], nil
-		default:
-			ref.Inherited, ref.Unconfirmed = true, true
-		}
-	case c.agreeOnOther() && (ref.Damaged || why == justChanged || len(c.others) > 1):
+		return ref, nil, nil
+	}
+	switch better, err := s.a.anyReplaces(ctx, ref, c.others); {
+	case err != nil:
+		return ref, nil, err
+	case better && c.agreeOnOther():
 		return ref, &c.others[0], nil
-	case !ref.Damaged:
-		rewritten, err := s.a.isRewritten(ctx, ref, c.others)
-		if err != nil || rewritten && c.agreeOnOther() {
-			return ref, &c.others[0], err
-		}
-		if isDecay := why != justChanged && c.same != nil && !rewritten; !isDecay {
-			ref.Inherited, ref.Unconfirmed = true, true
-		}
+	case !ref.Damaged && (better || c.same == nil): // otherwise one backend has decayed, and the archive keeps its vote
+		ref.Inherited, ref.Unconfirmed = true, true
 	}
 	return ref, nil, nil
 }
 
-// seemsReplaced reports whether a blob has changed in a restore or conversion, not by decay. No single sign suffices (rule B23).
-func (a *Archive) seemsReplaced(ctx context.Context, use blobUse, c blobCopies, lastBreak storage.TID) (bool, error) {
-	if c.rotten {
-		return false, nil
+// anyReplaces reports whether one of the copies would replace the archived blob if all backends had it.
+func (a *Archive) anyReplaces(ctx context.Context, ref blobRef, copies []blobCopy) (bool, error) {
+	if ref.Damaged { // its shape shows nothing, so it is not downloaded
+		return len(copies) > 0 && blobshape.Replaces("", blobshape.MarkedArchive), nil
 	}
-	rewritten, err := a.isRewritten(ctx, use.blobRef, c.others)
-	agreed, beforeBreak := c.agreeOnOther(), use.TID.tid() < lastBreak
-	return rewritten && (agreed || beforeBreak) || beforeBreak && agreed && len(c.others) > 1, err
-}
-
-// isRewritten reports whether one of the copies cannot be a decayed form of the archived blob. Decay keeps the
-// length, or else the beginning.
-func (a *Archive) isRewritten(ctx context.Context, ref blobRef, copies []blobCopy) (bool, error) {
-	for _, c := range copies {
-		if c.size > ref.Size {
-			return true, nil
-		} else if c.size == ref.Size {
+	for i, c := range copies {
+		if i > 0 && c.hash == copies[0].hash {
 			continue
 		}
-		sum := sha256.New()
-		archived, err := a.openBlob(ctx, ref)
-		if err == nil {
-			_, err = io.CopyN(sum, archived, c.size)
-			archived.Close()
-		}
+		d, err := a.difference(ctx, ref, c)
 		if err != nil {
 			return false, onlyIf(!isDamage(err), err) // the audit handles damage
 		}
-		if a.keys.blobHash(sum.Sum(nil)) != c.hash {
+		if blobshape.Replaces(d.Shape, blobshape.Archive) {
 			return true, nil
 		}
 	}
 	return false, nil
+}
+
+// difference describes c, which has other contents than the archived blob.
+func (a *Archive) difference(ctx context.Context, ref blobRef, c blobCopy) (d blobshape.Difference, err error) {
+	if d = (blobshape.Difference{Shape: blobshape.Flipped, Known: ref.Size, Size: c.size}); d.Known != d.Size {
+		d.Shape, err = blobshape.Compare(
+			func() (io.ReadCloser, error) { return a.openBlob(ctx, ref) },
+			func() (io.ReadCloser, error) { return openSource(ctx, c.open) })
+	}
+	return d, err
 }
 
 // hasRecord reports whether no pack has removed the revision of use from the source.

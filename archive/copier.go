@@ -140,9 +140,9 @@ func (c *copier) keepBlob(ctx context.Context, r storage.Record, known *revision
 	switch *ref = use.blobRef; {
 	case c.known.accepted.rejects(use):
 		better = &blobCopy{open: r.OpenBlob, hash: c.known.accepted[use.id()]}
-	case known.doubt != noDoubt || use.isProvisional():
+	case known.inDoubt || use.isProvisional():
 		_, accepted := c.known.accepted[use.id()]
-		if *ref, better, err = c.s.reconsider(ctx, use, evidence{known.doubt, accepted, c.known.lastBreak}); err != nil {
+		if *ref, better, err = c.s.reconsider(ctx, use, accepted); err != nil {
 			return err
 		}
 	case known.earlier: // the backends may be copies of the archive, and could confirm nothing
@@ -156,7 +156,7 @@ func (c *copier) keepBlob(ctx context.Context, r storage.Record, known *revision
 		if ref.Damaged || ref.name().hash != better.hash {
 			return fmt.Errorf("the blob of object %v has changed since it was accepted", r.OID)
 		}
-		if known.doubt != noDoubt && !known.damaged {
+		if known.inDoubt && !known.damaged {
 			c.known.timelines[known.timeline].replaced++
 		}
 	}

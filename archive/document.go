@@ -95,6 +95,9 @@ func (a *Archive) putBytes(ctx context.Context, key string, data []byte) error {
 // archiver adds the copy later.
 func (a *Archive) putDocument(ctx context.Context, key string, v any) error {
 	data, err := encodeJSON(v)
+	if len(data) > maxDocumentBytes { // it could not be read again
+		return fmt.Errorf("store %s: it has %d bytes, and the limit is %d", key, len(data), maxDocumentBytes)
+	}
 	if err == nil {
 		err = a.putBytes(ctx, key, data)
 	}

@@ -18,14 +18,13 @@ const (
 	comparisonCheckpoint = 10 * time.Minute
 )
 
-// comparison is the position of an unfinished comparison.
+// comparison is the position of an unfinished comparison. Version 0.8 also stores the key "break", which must not be reused.
 type comparison struct {
 	From hexTID `json:"from"` // a transaction whose tid does not step back
 	// Skip counts the compared blobs since the start of From. It holds only for Base, because a pack removes some.
 	Skip    int    `json:"skip"`
 	Base    string `json:"base"`
 	Through hexTID `json:"through"`
-	Break   hexTID `json:"break"` // see Point.lastBreak
 
 	paused, stored time.Time
 }
@@ -52,11 +51,7 @@ func (c *catalog) unfinishedComparison() (furthest *comparison) {
 
 // startComparison does the first slice, which suffices for a small database.
 func (s *session) startComparison(ctx context.Context, v *verifier) error {
-	lastBreak, err := v.point.lastBreak(ctx)
-	if err != nil {
-		return err
-	}
-	v.unfinished = &comparison{Through: hexTID(v.point.TID), Break: hexTID(lastBreak), stored: time.Now()}
+	v.unfinished = &comparison{Through: hexTID(v.point.TID), stored: time.Now()}
 	done, err := s.compareSlice(ctx, v.point, v.unfinished)
 	if done {
 		v.unfinished = nil
@@ -113,7 +108,7 @@ func (s *session) compareSlice(ctx context.Context, p *Point, at *comparison) (d
 			if seen++; latest == at.From && seen <= at.Skip || ref.Key == "" || ref.Damaged {
 				continue
 			}
-			if err = s.checkNotReplaced(ctx, blobUse{ref, e.TID}, at.Break.tid()); err != nil {
+			if err = s.checkNotReplaced(ctx, blobUse{ref, e.TID}); err != nil {
 				return false
 			}
 			at.From, at.Skip = latest, seen
@@ -140,19 +135,19 @@ func (p *Point) since(tid storage.TID) *Point {
 
 // checkNotReplaced returns errOutdated if a blob seems to have changed in a restore or conversion, and warns of
 // any other difference.
-func (s *session) checkNotReplaced(ctx context.Context, use blobUse, lastBreak storage.TID) error {
+func (s *session) checkNotReplaced(ctx context.Context, use blobUse) error {
 	copies := s.compareCopies(ctx, use)
 	if differs, err := s.differs(ctx, use, copies); !differs || err != nil {
 		return cmp.Or(err, ctx.Err())
 	}
-	if !use.Inherited && s.mayRenew() {
-		if replaced, err := s.a.seemsReplaced(ctx, use, copies, lastBreak); err != nil {
+	if !use.Inherited && s.mayRenew() && copies.agreeOnOther() {
+		if replaced, err := s.a.anyReplaces(ctx, use.blobRef, copies.others); err != nil {
 			return err
 		} else if replaced {
 			return outdated("the database has another blob for object %.16s at %s", use.OID, when(use.TID.tid()))
 		}
 	}
 	use.mark(copies.damage)
-	s.setDiffering(s.withDiffering(s.upkeep.differing, use))
+	s.setDiffering(ctx, s.withDiffering(s.upkeep.differing, use))
 	return nil
 }

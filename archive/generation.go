@@ -125,17 +125,10 @@ func (sv *survey) isOfUnknownOrigin(h, own *history) bool {
 	return !isReported && h != own && !slices.Contains(sv.sinceAdoption(), h)
 }
 
-// doubtAbout returns why the blobs of h may not be those of own.
-func (sv *survey) doubtAbout(h, own *history) doubt {
-	switch then, now := h.head.generation, own.head.generation; {
-	case then.Blobs != now.Blobs:
-		return justChanged
-	case then.Renewed != now.Renewed:
-		return maybeChanged
-	case sv.isOfUnknownOrigin(h, own):
-		return justChanged
-	}
-	return noDoubt
+// mayHaveOtherBlobs reports whether the blobs of h may not be those of own.
+func (sv *survey) mayHaveOtherBlobs(h, own *history) bool {
+	then, now := h.head.generation, own.head.generation
+	return then.Blobs != now.Blobs || then.Renewed != now.Renewed || sv.isOfUnknownOrigin(h, own)
 }
 
 // hasOwnSums reports whether the reader is the repair of a checked read, which needs no trust in what it gets.
@@ -182,43 +175,4 @@ func (c *catalog) needsFullComparison() bool {
 		}
 	}
 	return false
-}
-
-// breakBeforeRenewal returns the last break of the timeline that own has renewed, or 0.
-func (a *Archive) breakBeforeRenewal(ctx context.Context, sv *survey, own *history) (storage.TID, error) {
-	i := slices.IndexFunc(sv.timelines, func(h *history) bool { return len(h.bases) > 0 && sv.doubtAbout(h, own) == maybeChanged })
-	if i < 0 || len(own.bases) > 0 {
-		return 0, nil
-	}
-	h := sv.timelines[i]
-	b := h.bases[len(h.bases)-1]
-	pieces, reach, _ := h.chain(b)
-	at, err := a.newPoint(h, b, pieces, reach).lastBreak(ctx)
-	return at, onlyIf(!isLost(err), err)
-}
-
-// lastBreak returns the time of the latest sign that the source of p was restored or converted, or 0.
-func (p *Point) lastBreak(ctx context.Context) (at storage.TID, err error) {
-	h := p.history
-	mayBeRenewal := h.head.generation.Renewed != 0 && h.runs[0].Generation != nil
-	if runNumber(h.head.root()) > 1 && !mayBeRenewal {
-		at = storage.TIDFromTime(h.runs[0].Started)
-	}
-	for _, r := range h.catalog.runs {
-		if r.Adopt {
-			at = max(at, storage.TIDFromTime(r.Started))
-		}
-	}
-	for _, b := range h.bases {
-		if logsDiffered := b.failed() && len(b.result.Damaged) == 0; logsDiffered {
-			at = max(at, b.checked)
-		}
-	}
-	err = p.walk(ctx, 0, p.TID, false, func(_ *contents, e *entry, _ int64) bool {
-		if e.Description == compare.ForcedDescription {
-			at = max(at, e.TID.tid())
-		}
-		return true
-	})
-	return at, err
 }

@@ -130,7 +130,7 @@ func TestBackupOfAnEarlierGenerationIsNotHealthyAndHasNoVote(t *testing.T) {
 			}
 		}
 		s.failPart(0, errStore)
-		m.in("converted", "converted").setBlobs("CONTRACT", "CONTRACT")
+		m.in("converted", "converted").setBlobs("THE CONTRACT", "THE CONTRACT")
 		wantEarlier()
 		pass(time.Minute)
 		s.alerts(ar, archive.AlertNoBase)
@@ -141,7 +141,7 @@ func TestBackupOfAnEarlierGenerationIsNotHealthyAndHasNoVote(t *testing.T) {
 		s.store.setHook(nil)
 		pass(time.Minute)
 		s.alerts(ar)
-		s.restoresBlob(tid, "CONTRACT")
+		s.restoresBlob(tid, "THE CONTRACT")
 
 		s.store.setHook(nil)
 		m.in("taken back", "converted").setBlobs("contract", "contract")
@@ -153,7 +153,10 @@ func TestBackupOfAnEarlierGenerationIsNotHealthyAndHasNoVote(t *testing.T) {
 }
 
 func TestForeignFilesReplaceOnlyWhatTheyHaveIntact(t *testing.T) {
-	for _, blobs := range [][]string{{lostBlob, lostBlob}, {"rot" + failsSums, lostBlob}, {"contract", "CONTRACT"}} {
+	for _, blobs := range [][]string{
+		{lostBlob, lostBlob}, {"rot" + failsSums, lostBlob}, {"contract", "THE CONTRACT"},
+		{"con", "con"}, {"contrXct", "contrXct"}, {"contract\x00", "contract\x00"},
+	} {
 		t.Run(blobs[0], func(t *testing.T) {
 			withSite(t, func(s *site) {
 				tid, m := s.storeBlob("contract"), newFickleMirror(s.db, s.db)
@@ -163,11 +166,11 @@ func TestForeignFilesReplaceOnlyWhatTheyHaveIntact(t *testing.T) {
 				ar, _ := s.start(m.source())
 				s.alerts(ar, archive.AlertBlobsDiffer)
 				s.restoresBlob(tid, "contract")
-				m.setBlobs("CONTRACT", "CONTRACT")
+				m.setBlobs("contract, signed", "contract, signed")
 				ar.Recheck()
 				pass(time.Second)
 				s.alerts(ar)
-				s.restoresBlob(tid, "CONTRACT")
+				s.restoresBlob(tid, "contract, signed")
 			})
 		})
 	}
@@ -209,8 +212,10 @@ func TestUpgradeDistinguishesConvertedBlobsFromRottenOnes(t *testing.T) {
 		{"unchanged", true, []string{"contract", "contract"}, "contract", true},
 		{"converted", false, []string{"new", "new"}, "new", true},
 		{"converted on the only backend", false, []string{"longer contract"}, "longer contract", true},
-		{"restored", true, []string{"CONTRACT", "CONTRACT"}, "CONTRACT", true},
-		{"restored on one backend", true, []string{"contract, complete", "contract"}, "contract", false},
+		{"completed", true, []string{"contract, complete", "contract, complete"}, "contract, complete", true},
+		{"completed on one backend", true, []string{"contract, complete", "contract"}, "contract", true},
+		{"flipped on both after a restore", true, []string{"CONTRACT", "CONTRACT"}, "contract", true},
+		{"padded on both", false, []string{"contract\x00", "contract\x00"}, "contract", true},
 		{"flipped on one", true, []string{"contrXct", "contract"}, "contract", true},
 		{"flipped on the only one", true, []string{"contrXct"}, "contract", true},
 		{"flipped on both", false, []string{"contrXct", "contrXct"}, "contract", true},
@@ -258,7 +263,7 @@ func TestRenewalKeepsABlobThatHasRottedOnAllBackends(t *testing.T) {
 		s.ok(s.sync(m, "site"))
 		s.cfg.NoExpire = true
 		m.setBlobs("contrXct", "contrXct")
-		for i, amount := range []string{"2000", "3000"} { // the first renewal is no sign for the second
+		for i, amount := range []string{"2000", "3000"} {
 			for _, b := range m.backends {
 				b.replaceText("1000", amount)
 			}
@@ -285,7 +290,7 @@ func TestBaseWarnsOfTheBlobsThatForeignFilesReplace(t *testing.T) {
 		s.ok(s.sync(m.in("equal", "equal"), "site"))
 		s.count("bytes of warnings", log.Len(), 0)
 		run := s.timelines()[0].Run
-		m.setBlobs("con", "con")
+		m.setBlobs("new", "new")
 		s.ok(s.sync(m.in("foreign", "foreign"), "site"))
 		if !strings.Contains(log.String(), "blobs=1") || !strings.Contains(log.String(), "-run "+run) {
 			s.Errorf("the warnings are %q", &log)

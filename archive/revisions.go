@@ -34,7 +34,6 @@ type Blobs struct {
 
 	// For a base.
 	timelines []indexedTimeline
-	lastBreak storage.TID // see evidence
 }
 
 // indexedTimeline is a timeline from which an index may have revisions.
@@ -58,8 +57,8 @@ type revision struct {
 
 // provenance relates the timeline that names a blob to the indexed one.
 type provenance struct {
-	earlier  bool // see survey.isEarlier
-	doubt    doubt
+	earlier  bool   // see survey.isEarlier
+	inDoubt  bool   // see survey.mayHaveOtherBlobs
 	timeline uint16 // in Blobs.timelines
 }
 
@@ -227,7 +226,7 @@ func (a *Archive) indexBlobs(ctx context.Context, sv *survey, h *history, stored
 		for _, s := range segments {
 			read[s.Key] = true
 		}
-		return b.add(ctx, segments, extend, provenance{sv.isEarlier(from, h) || h.awaitsBase(), sv.doubtAbout(from, h), uint16(slices.Index(histories, from))})
+		return b.add(ctx, segments, extend, provenance{sv.isEarlier(from, h) || h.awaitsBase(), sv.mayHaveOtherBlobs(from, h), uint16(slices.Index(histories, from))})
 	}
 	if i := slices.IndexFunc(histories, func(h *history) bool { return len(h.bases) > 0 }); i >= 0 {
 		newest := histories[i].bases[len(histories[i].bases)-1]
@@ -282,8 +281,7 @@ func (b *Blobs) add(ctx context.Context, segments []segment, extend bool, from p
 			r := revision{e.TID.tid(), oid, ref.Size, b.stored.holder(ref), ref.Unconfirmed, ref.Damaged, ref.Inherited, from}
 			known, use := b.find(oid, r.tid), blobUse{ref, e.TID}
 			if known.isIntact() && r.isIntact() && known.earlier && known.blob.name.hash != r.blob.name.hash {
-				// A restore may have brought back either. A renewal does not show that there was one.
-				known.doubt, b.variants[r.blob.name.hash] = cmp.Or(known.doubt, justChanged), r.blob.name
+				known.inDoubt, b.variants[r.blob.name.hash] = true, r.blob.name // a restore may have brought back either
 			}
 			if b.accepted.rejects(use) {
 				r.blob = nil
@@ -314,7 +312,7 @@ func (r *revision) improves(known *revision) bool {
 	if r.blob == nil || known.blob == nil {
 		return r.blob != nil
 	}
-	isTrusted := !r.unconfirmed && r.doubt == noDoubt
+	isTrusted := !r.unconfirmed && !r.inDoubt
 	return known.damaged && isTrusted && r.blob.name.hash != known.blob.name.hash
 }
 

@@ -44,6 +44,7 @@ type upkeep struct {
 	comparison   *comparison // nil unless one is unfinished
 	reverified   time.Time   // the last one that replaced a result dated in the future
 	differing    []blobUse   // the source no longer has their archived contents, or finds them damaged
+	described    describedBlob
 	disputes     []dispute
 
 	accepted acceptedHashes // set while the base for an acceptance is written

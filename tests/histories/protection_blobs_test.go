@@ -41,7 +41,11 @@ func (r *protRun) wantRepaired(c protChange, name string) {
 	if !r.oneIn(3) {
 		r.wantBlob(c.protBlob)
 	}
-	r.mustVerify(raidstorage.VerifyOptions{})
+	r.wantRepairedBy(raidstorage.VerifyOptions{}, c, name)
+}
+
+func (r *protRun) wantRepairedBy(opts raidstorage.VerifyOptions, c protChange, name string) {
+	r.mustVerify(opts)
 	if got := r.read(r.blobFile(name, c.protBlob)); string(got) != c.data {
 		r.fatalf("the blob is not repaired: it has %d bytes, want %d", len(got), len(c.data))
 	}
@@ -60,13 +64,13 @@ func (r *protRun) newBlob() protBlob {
 	return blobs[len(blobs)-1]
 }
 
-func (r *protRun) appendToNewBlob() {
-	b, name := r.newBlob(), protPick(r, r.full()...)
-	r.wantRepaired(r.changeBlob(b, append([]byte(b.data), r.letters(100)...), name), name)
+func (r *protRun) padBlob() {
+	b, name := protPick(r, r.blobs()...), protPick(r, r.full()...)
+	r.wantRepaired(r.changeBlob(b, []byte(b.data+"\x00\x00\x00"), name), name)
 }
 
-// appendToAnyBlob may lengthen a blob whose sums were adopted. The mirror then asks for a decision.
-func (r *protRun) appendToAnyBlob() {
+// extendBlob checks that the mirror asks for a decision, however the blob has got its sums.
+func (r *protRun) extendBlob() {
 	if r.oneIn(2) {
 		r.stop()
 		for _, name := range r.names {
@@ -79,10 +83,8 @@ func (r *protRun) appendToAnyBlob() {
 	c := r.changeBlob(b, append([]byte(b.data), r.letters(100)...), name)
 	r.wantBlob(b)
 	r.verify(raidstorage.VerifyOptions{})
-	if string(r.read(r.blobFile(name, b))) != b.data {
-		r.wantUndecided(c, name)
-		r.takeBlobBack(c, name)
-	}
+	r.wantUndecided(c, name)
+	r.takeBlobBack(c, name)
 }
 
 // replaceBlobOnAll returns while the mirror waits for a decision.
@@ -91,9 +93,6 @@ func (r *protRun) replaceBlobOnAll() protChange {
 	b := protPick(r, r.blobs()...)
 	now := r.otherContents(b)
 	if r.oneIn(5) {
-		if r.backup == nil && r.follower == "" { // nothing would confirm a length that was adopted
-			b = r.newBlob()
-		}
 		now = append([]byte(b.data), r.letters(100)...)
 	}
 	c := r.changeBlob(b, now, r.full()...)

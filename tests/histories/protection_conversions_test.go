@@ -25,15 +25,16 @@ func (r *protRun) convert(stop func(), released bool) {
 		r.remove(r.file(name)+"*", r.blobDir(name)+"/*")
 		r.place(name, r.file(name), r.read(r.file(converted)))
 	}
-	r.convertBlobs()
+	grows := r.oneIn(2)
+	r.convertBlobs(grows)
 	r.startOrForce()
 	r.readAll()
-	r.settleConvertedBlobs()
+	r.settleConvertedBlobs(grows)
 }
 
 // convertBlobs gives every blob other contents, in the model and on all backends.
-func (r *protRun) convertBlobs() {
-	blobs, grows := r.blobs(), r.oneIn(2)
+func (r *protRun) convertBlobs(grows bool) {
+	blobs := r.blobs()
 	if r.follower != "" { // only a read drops outdated sums, and nothing reads a follower, which would then be no source
 		r.remove(r.blobSums(r.follower))
 	}
@@ -57,7 +58,11 @@ func protConverted(b protBlob, grows bool) []byte {
 }
 
 // settleConvertedBlobs checks that the blobs get sums although the backup had the former ones.
-func (r *protRun) settleConvertedBlobs() {
+func (r *protRun) settleConvertedBlobs(grown bool) {
+	if r.backup != nil && !grown && len(r.blobs()) > 0 { // the backup takes such a change for decay
+		r.awaitDifferingBackup()
+		r.mustVerify(raidstorage.VerifyOptions{AcceptDamage: true})
+	}
 	if r.oneIn(2) { // it must not depend on the verification
 		r.checkBackup()
 	}
@@ -104,8 +109,9 @@ func (r *protRun) reorder(how protReordering) {
 			r.remove(r.file(name) + ".index")
 		}
 	}
+	grows := r.oneIn(2)
 	if how.blobs {
-		r.convertBlobs()
+		r.convertBlobs(grows)
 	}
 	before := len(r.soFar())
 	if r.startOrForce(); how.index {
@@ -124,7 +130,7 @@ func (r *protRun) reorder(how protReordering) {
 		r.wantInPlace(r.file(name), log)
 	}
 	if r.readAll(); how.blobs {
-		r.settleConvertedBlobs()
+		r.settleConvertedBlobs(grows)
 	}
 }
 

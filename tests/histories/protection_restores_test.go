@@ -107,5 +107,5 @@ func (r *protRun) restoreForeign(emptied ...string) {
 			}
 		}
 	}
-	r.settleConvertedBlobs()
+	r.settleConvertedBlobs(grows)
 }

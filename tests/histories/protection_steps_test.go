@@ -55,8 +55,13 @@ var protSteps = []protStep{
 	{"a blob replaced on one disk", (*protRun).replaceBlobOnOne},
 	{"a blob replaced on all disks, and accepted", func(r *protRun) { r.acceptBlob(r.replaceBlobOnAll()) }},
 	{"a blob replaced on all disks, and taken back", func(r *protRun) { r.takeBlobBack(r.replaceBlobOnAll(), r.full()...) }},
-	{"bytes appended to a new blob", (*protRun).appendToNewBlob},
-	{"bytes appended to any blob", (*protRun).appendToAnyBlob},
+	{"zeros appended to a blob", (*protRun).padBlob},
+	{"data appended to a blob", (*protRun).extendBlob},
+
+	// protection_moves_test.go
+	{"a move that cuts a blob on one disk", (*protRun).interruptCopyToOne},
+	{"a move that damages a blob on all disks", (*protRun).moveDecayedBlob},
+	{"a copy that is interrupted, and completed later", (*protRun).completeInterruptedCopy},
 
 	// protection_conversions_test.go
 	{"rm -rf and a converted database", func(r *protRun) { r.convert(r.stop, false) }},

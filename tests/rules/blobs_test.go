@@ -58,6 +58,7 @@ func directBlobUsers() map[string]string {
 		"internal/inspect/usage/scan.go":              "measures",
 		"internal/mirror/blobundo/blobundo.go":        "compares",
 		"internal/mirror/compare/digest.go":           "compares",
+		"internal/mirror/damage/choices.go":           "names a file in a hint",
 		"internal/mirror/guard/stall.go":              "probes a hung disk",
 		"internal/mirror/verify/read.go":              "compares",
 	}

@@ -54,9 +54,6 @@ func (s *Store) ListUnsummed(ctx context.Context, pause func(worked time.Duratio
 	return total, names, err
 }
 
-// settledAfter is how long a file must have been unchanged to count as complete. It allows for the clock of a file server.
-const settledAfter = 10 * time.Minute
-
 // candidate is a closed file that may get the sums of its contents.
 type candidate struct {
 	*summedFile
@@ -96,9 +93,6 @@ func (s *Store) Adopt(ctx context.Context, names []Name, maxBytes int64, compare
 }
 
 func (s *Store) adopt(ctx context.Context, c *candidate) error {
-	if time.Since(c.info.ModTime()) < settledAfter {
-		c.have.flags = unsettled
-	}
 	return s.ifUnchanged(ctx, c.summedFile, func() error { return s.dir.table.put(c.name, &c.have) })
 }
 

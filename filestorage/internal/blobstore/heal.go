@@ -15,6 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/readers"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
+	"github.com/zeoraid/raidstorage/internal/mirror/blobshape"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -23,21 +24,13 @@ import (
 // file (rule Q7), and renames the result over it, because its hard links belong to others. That takes neither the
 // commit lock nor the pack lock, which the reader may hold. All its system calls run under the guard.
 //
-// Sums overrule a disk, but not a person (rule Q8). The file stays, and the reader gets the rebuilt contents until an
-// operator decides, in two cases:
-//
-//   - All in-sync backends, and at least two, in sync or not, have the file's contents, and the mirror has not copied
-//     them itself; see lost.go.
-//   - The file is longer than its unsettled sums, and a source is not.
-//
-// It also stays while an unreachable backend may have its contents, and no in-sync one has others.
+// blobshape.Heal decides whether the file is replaced (rule Q8). If it stays, the reader gets the rebuilt contents.
 //
 // The sums may also be outdated, because other programs do not maintain them. They are dropped, without a fault, if
 // all sources answer, none has the recorded contents, and one of these holds:
 //
 //   - A source has the file's contents, which pass its own check, and has not copied them from here.
 //   - The sums are unconfirmed, and all in-sync backends have the file's contents. Only those count as sources then.
-//   - The sums are unsettled, and the file begins with the recorded contents.
 
 // errChanged means that a blob file was replaced or removed during its repair.
 var errChanged = errors.New("the blob file changed during its repair")
@@ -129,9 +122,8 @@ func (r *rebuild) onlyReport(ctx context.Context) (usable bool, _ error) {
 		return false, err
 	}
 	f := r.f
-	mayBeOutdated := f.want.is(unconfirmed) || f.want.is(unsettled) && len(r.bad) == 0
-	if mayBeOutdated && !r.readError && !r.knownLost {
-		f.want = nil // a conversion or an unfinished copy has the same effect, and only the other copies could show that
+	if mayBeOutdated := f.want.is(unconfirmed); mayBeOutdated && !r.readError && !r.knownLost {
+		f.want = nil // a conversion has the same effect, and only the other copies could show that
 		return true, nil
 	}
 	if !r.s.hasPeers() {
@@ -220,7 +212,7 @@ func (r *rebuild) run(ctx context.Context) (usable bool, err error) {
 		r.searchSetAside(ctx)
 	}
 	// A file that is only too long has the recorded contents itself.
-	lengthInDoubt := len(r.bad) == 0 && !r.sizeConfirmed && (f.want.is(unsettled|unconfirmed) || r.confirmed)
+	lengthInDoubt := len(r.bad) == 0 && !r.sizeConfirmed && (f.want.is(unconfirmed) || r.confirmed)
 	if len(r.missing) == 0 && !lengthInDoubt {
 		return r.restore(ctx)
 	}
@@ -292,20 +284,29 @@ func (r *rebuild) offerPatched(ctx context.Context, i int, b []byte, source stri
 }
 
 // isUnanimous reports whether all in-sync backends have the contents of the file, and the mirror has not caused that.
-func (r *rebuild) isUnanimous() bool {
-	isCopied := r.knownCopied || r.knownLost && r.confirmed // a backend without sums inherits none
-	return r.twin && !r.dissent && !isCopied
-}
+func (r *rebuild) isUnanimous() bool { return r.twin && !r.dissent && !r.isCopied() }
+
+// isCopied reports whether the mirror has copied the contents of the file as damage. A backend without sums inherits none.
+func (r *rebuild) isCopied() bool { return r.knownCopied || r.knownLost && r.confirmed }
 
 // restore is the rest of run if the recorded contents were found.
 func (r *rebuild) restore(ctx context.Context) (usable bool, _ error) {
 	s, f := r.s, r.f
-	undecided := r.isUnanimous() || len(r.bad) == 0 && f.want.is(unsettled)
+	var difference blobshape.Difference
 	var obstacle error
 	err := r.complete(ctx)
+	if err == nil {
+		difference, err = r.difference(ctx)
+	}
+	remedy := blobshape.Heal(blobshape.Facts{
+		Shape: difference.Shape, Unreadable: r.readError, Twin: r.twin, Dissent: r.dissent,
+		Copied: r.isCopied(), Lost: r.knownLost, Absent: r.absent != nil,
+	})
+	// Without a replacement the shape is unknown, and a resync must not take the place of the decision.
+	undecided := remedy == blobshape.Ask || err != nil && r.mayHaveToStay()
 	switch {
 	case err != nil, undecided:
-	case r.absent != nil && !r.dissent && !r.knownLost && !r.readError:
+	case remedy == blobshape.Wait:
 		obstacle = fmt.Errorf("the file may have been replaced on purpose, which another backend would show: %w", r.absent)
 	default:
 		obstacle, err = r.replace(ctx)
@@ -313,7 +314,7 @@ func (r *rebuild) restore(ctx context.Context) (usable bool, _ error) {
 	interrupted := errors.Is(err, errChanged) || errors.Is(err, storage.ErrClosed) || errors.Is(err, context.DeadlineExceeded) || readers.IsLocal(err)
 	switch {
 	case err == nil && undecided:
-		r.report(heal.Fault{Outcome: heal.Lost, Undecided: true}, nil)
+		r.report(heal.Fault{Outcome: heal.Lost, Undecided: true, Difference: difference}, nil)
 		return r.standIn(ctx)
 	case obstacle != nil:
 		r.report(heal.Fault{Outcome: heal.Postponed, Obstacle: obstacle.Error()}, obstacle)
@@ -333,6 +334,11 @@ func (r *rebuild) restore(ctx context.Context) (usable bool, _ error) {
 	return false, s.corrupt(f.name, "the blob file does not match its checksum, and cannot be rewritten: "+err.Error())
 }
 
+// mayHaveToStay reports whether the file could be extended or, without dissent, rewritten.
+func (r *rebuild) mayHaveToStay() bool {
+	return !r.readError && !r.f.hasRightSize() && (len(r.bad) == 0 || !r.dissent)
+}
+
 // report completes a fault that has its outcome, and passes it on.
 func (r *rebuild) report(fault heal.Fault, err error) {
 	f := r.f
@@ -347,7 +353,7 @@ func (r *rebuild) report(fault heal.Fault, err error) {
 	case fault.Kept != "":
 		log = log.With("kept", fault.Kept)
 	case fault.Undecided:
-		log = log.With("undecided", true)
+		log = log.With("undecided", true, "shape", fault.Difference.Shape)
 	}
 	log.Warn("blob failed its checksum")
 	fault.Path, fault.Offset, fault.Length, fault.Blob, fault.OID, fault.TID = f.Name(), from, to-from, true, f.name.OID, f.name.TID

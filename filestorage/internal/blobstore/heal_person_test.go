@@ -5,7 +5,6 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
-	"time"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/setaside"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
@@ -31,7 +30,7 @@ func (r *replica) reopen(t *testing.T, meanwhile func()) {
 
 func TestRepairKeepsTheReplacedBlob(t *testing.T) {
 	a, _ := pair(t, "good")
-	for i, contents := range []string{"from tape", "good and more"} {
+	for i, contents := range []string{"from tape", "go", "good\x00"} {
 		overwrite(t, a.path(), contents)
 		wantBlob(t, a.Store, one, "good")
 		if kept, err := os.ReadFile(a.faults[i].Kept); string(kept) != contents {
@@ -129,18 +128,29 @@ func TestBackupSuppliesNothingBesideAnUnknownLog(t *testing.T) {
 
 func TestBackupWaitsForABackendThatMayAgree(t *testing.T) {
 	a, b, _ := backedUp(t, "name")
-	overwrite(t, a.path(), "[redacted]")
+	overwrite(t, a.path(), "XXXX")
 	b.down = true
 	wantBlob(t, a.Store, one, "name")
-	a.want(t, "[redacted]", heal.Postponed)
+	a.want(t, "XXXX", heal.Postponed)
 }
 
-func TestBytesAppendedToAnOldAdoptedBlobAreRemoved(t *testing.T) {
+func TestBackupRepairsOnlyTheDecayOfASingleBackend(t *testing.T) {
+	for contents, stays := range map[string]bool{"naXe": false, "na": false, "name\x00": false, "name, signed": true, "[redacted]": true} {
+		a, _, backup := backedUp(t, "name")
+		a.others = []*replica{backup}
+		overwrite(t, a.path(), contents)
+		if wantBlob(t, a.Store, one, "name"); stays {
+			a.want(t, contents, heal.Lost)
+		} else {
+			a.want(t, "name", heal.Repaired)
+		}
+	}
+}
+
+func TestFlagOfARecentFileIsIgnored(t *testing.T) {
 	a, _ := pair(t, "good")
-	a.dir.table.free(one)
-	check(t, os.Chtimes(a.path(), time.Time{}, time.Now().Add(-time.Hour)))
-	_, _, err := a.Adopt(t.Context(), []Name{one}, chunkSize, true)
-	check(t, err)
+	const recent = 1 // in a table of version 0.8
+	check(t, a.dir.table.put(one, a.dir.table.get(one).with(recent)))
 	overwrite(t, a.path(), "good\x00\x00")
 	wantBlob(t, a.Store, one, "good")
 	a.want(t, "good", heal.Repaired)

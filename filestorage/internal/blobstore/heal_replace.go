@@ -1,12 +1,16 @@
 package blobstore
 
 import (
+	"cmp"
 	"context"
+	"io"
 	"os"
 	"path/filepath"
 
+	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
+	"github.com/zeoraid/raidstorage/internal/mirror/blobshape"
 )
 
 // This file writes the result of a repair; heal.go decides what becomes of it.
@@ -48,15 +52,48 @@ func (r *rebuild) complete(ctx context.Context) error {
 		}
 		r.put(ctx, int64(i)*chunkSize, b[:f.want.chunkLen(i)])
 	}
-	keepsRest := len(r.bad) > 0 && f.want.is(unsettled) && !r.sizeConfirmed // the sums may cover only the beginning
-	for off := f.want.size; off < f.info.Size() && keepsRest && r.writeErr == nil; off += chunkSize {
-		b := r.buf[:min(chunkSize, f.info.Size()-off)]
-		if _, err := s.disk.ReadAt(ctx, s.opts.ReadTimeout(), f, b, off); err != nil {
-			return err
-		}
-		r.put(ctx, off, b)
-	}
 	return r.writeErr
+}
+
+// difference compares the file with the complete replacement. A file with a bad sector has no shape.
+func (r *rebuild) difference(ctx context.Context) (d blobshape.Difference, err error) {
+	d = blobshape.Difference{Known: r.f.want.size, Size: r.f.info.Size()}
+	switch {
+	case r.readError:
+	case r.f.hasRightSize():
+		d.Shape = blobshape.Flipped
+	default:
+		d.Shape, err = blobshape.Of(r.chunksOf(ctx, r.temp, false), r.chunksOf(ctx, r.f.File, r.f.direct))
+	}
+	return d, err
+}
+
+func (r *rebuild) chunksOf(ctx context.Context, f *os.File, direct bool) io.Reader {
+	buf := osfile.AlignedBuffer(chunkSize) // an abandoned read keeps it
+	return &chunkReader{read: func(i int) ([]byte, error) {
+		deadline.Report(ctx)
+		return r.s.readChunk(ctx, f, buf, i, direct)
+	}}
+}
+
+// chunkReader reads a file of which read returns one chunk at a time.
+type chunkReader struct {
+	read func(i int) ([]byte, error)
+	next int
+	rest []byte
+}
+
+// Read implements io.Reader.
+func (c *chunkReader) Read(p []byte) (_ int, err error) {
+	if len(c.rest) == 0 {
+		if c.rest, err = c.read(c.next); len(c.rest) == 0 || err != nil {
+			return 0, cmp.Or(err, io.EOF)
+		}
+		c.next++
+	}
+	n := copy(p, c.rest)
+	c.rest = c.rest[n:]
+	return n, nil
 }
 
 // replace puts the complete replacement in the place of the file. If the file cannot be kept, replace changes
@@ -102,9 +139,7 @@ func (r *rebuild) standIn(ctx context.Context) (usable bool, _ error) {
 		return false, s.opts.IOError("read blob", err)
 	}
 	s.release(f.File)
-	if r.temp, f.File, f.info, f.standsIn = nil, temp, info, true; !f.hasRightSize() {
-		f.want = nil
-	}
+	r.temp, f.File, f.info, f.standsIn = nil, temp, info, true
 	return true, nil
 }
 

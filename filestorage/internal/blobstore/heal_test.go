@@ -131,7 +131,7 @@ func TestRandomDamageIsRepairedByTheRead(t *testing.T) {
 				a.start(t, filepath.Dir(a.Dir()))
 			}
 			at, kind := r.IntN(len(good)), r.IntN(6)
-			if overwrite(t, a.path(), []string{good, flipped(good, at), good[:at], "", flipped(good, at) + "more", good + "more"}[kind]); kind == 0 {
+			if overwrite(t, a.path(), []string{good, flipped(good, at), good[:at], "", flipped(good, at) + "more", good + "\x00\x00"}[kind]); kind == 0 {
 				a.breakSector(t, int64(at))
 			} else if kind == 5 {
 				at = len(good)
@@ -235,6 +235,7 @@ func TestBlobThatWasAdoptedDuringACopyIsNeverShortened(t *testing.T) {
 	a, b := pair(t, "half")
 	for _, r := range []*replica{a, b} {
 		r.dir.table.free(one)
+		check(t, os.Chtimes(r.path(), time.Time{}, time.Unix(0, 0))) // as rsync leaves a partial file
 		_, _, err := r.Adopt(t.Context(), []Name{one}, chunkSize, true)
 		check(t, err)
 	}
@@ -242,9 +243,8 @@ func TestBlobThatWasAdoptedDuringACopyIsNeverShortened(t *testing.T) {
 	wantBlob(t, a.Store, one, "half") // or else bytes were appended
 	a.want(t, "half and the rest", heal.Lost)
 	overwrite(t, b.path(), "half and the rest")
-	wantBlob(t, a.Store, one, "half and the rest")
-	overwrite(t, b.path(), "hXlf and the rest")
-	wantBlob(t, b.Store, one, "half and the rest")
+	wantBlob(t, a.Store, one, "half")
+	a.want(t, "half and the rest", heal.Lost, heal.Lost)
 }
 
 func TestRepairDoesNotBringBackARemovedBlob(t *testing.T) {

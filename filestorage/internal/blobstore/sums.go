@@ -31,8 +31,8 @@ type sums struct {
 type flags uint8
 
 const (
-	// unsettled sums were adopted for a file that had just been written, and may have been incomplete.
-	unsettled flags = 1 << iota
+	// The first bit is reserved. Version 0.8 sets it for a file that had just been written, also in messages and archives.
+	_ flags = 1 << iota
 	// unconfirmed sums were found beside a log that another program may have replaced; see [Distrust].
 	unconfirmed
 	// copied marks damaged contents that the mirror has copied between backends; see lost.go.

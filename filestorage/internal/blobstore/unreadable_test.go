@@ -101,8 +101,8 @@ func TestReportingChangesNothing(t *testing.T) {
 		flags    flags
 		passes   bool
 	}{
-		{"evil", 0, false}, {"go", 0, false}, {"good, and more", 0, false}, {"evil, and more", unsettled, false},
-		{"good, and more", unsettled, true}, {"evil", unconfirmed, true},
+		{"evil", 0, false}, {"go", 0, false}, {"good, and more", 0, false}, {"evil, and more", 0, false},
+		{"evil", unconfirmed, true},
 	} {
 		a, b := pair(t, "good")
 		b.asked = func() { t.Error("a source was read") }

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/zeoraid/raidstorage/internal/mirror/blobshape"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -68,8 +69,9 @@ func (t *Transactions) describe() string {
 func (l *List) differenceHint(first Entry) string {
 	switch {
 	case first.Archive:
-		return "restore the backup elsewhere, and check which copy of the blob is intact; if the backup's is, move the files away and run zeoraid verify -repair -blobs; " +
-			"otherwise run zeoraid verify -accept-damage -blobs"
+		return ArchiveChoice(first.OID, first.TID)
+	case first.Kind == Contents:
+		return backendChoice(first.Place)
 	case l.hasAnywhere(Contents):
 		return "run zeoraid verify -repair -blobs, or disable and recover the damaged backend"
 	}
@@ -113,7 +115,8 @@ func DescribeFault(f heal.Fault) string {
 	case f.Outcome == heal.Unreadable:
 		return text + ": " + f.Obstacle
 	case f.Undecided:
-		return text + ": it may have been replaced on purpose, so it was left as it is; readers get the previous contents"
+		return text + ": the file " + f.Difference.String() + "; it may have been " + undecidedCause(f) +
+			", so it was left as it is; readers get the previous contents" + heldBy(f)
 	case f.Obstacle != "":
 		return text + ": an intact copy was found, but not written: " + f.Obstacle
 	case f.Outcome == heal.Postponed && f.Source != "":
@@ -124,6 +127,20 @@ func DescribeFault(f heal.Fault) string {
 		return text + ": it cannot be repaired in place, so the backend needs a full resync"
 	}
 	return text + ": no intact copy was found"
+}
+
+func undecidedCause(f heal.Fault) string {
+	if f.Difference.Shape == blobshape.Extended {
+		return "completed after its checksum was recorded"
+	}
+	return "replaced on purpose"
+}
+
+func heldBy(f heal.Fault) string {
+	if f.Source == "" {
+		return ""
+	}
+	return ", which " + f.Source + " has"
 }
 
 func faultHint(f heal.Fault) string {
@@ -137,8 +154,7 @@ func faultHint(f heal.Fault) string {
 	case f.Outcome == heal.Unreadable:
 		return "that data has no checksums, so it cannot be repaired in place: disable the backend, move its files elsewhere and keep them, and recover it"
 	case f.Undecided:
-		return "to keep the new contents, give them to every backend and run zeoraid verify -accept-damage -blobs; " +
-			"to get the previous ones back, move the changed files away and run zeoraid verify -repair -blobs"
+		return sumsChoice(f)
 	case f.Obstacle != "":
 		return "remove that obstacle, then run zeoraid verify -blobs -repair"
 	case f.Blob && f.Outcome == heal.Lost:

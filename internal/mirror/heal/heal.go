@@ -17,6 +17,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
+	"github.com/zeoraid/raidstorage/internal/mirror/blobshape"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -101,6 +102,8 @@ type Fault struct {
 	// Undecided qualifies [Lost]: a person may have changed the blob, so it stays as it is. The reader got the
 	// recorded contents.
 	Undecided bool `json:",omitempty"`
+	// Difference describes an undecided file, relative to those contents. Version 0.8 omits it.
+	Difference blobshape.Difference `json:",omitzero"`
 	// Auxiliary means that the file is neither a log nor a blob, but an index, for example.
 	Auxiliary bool `json:",omitempty"`
 }

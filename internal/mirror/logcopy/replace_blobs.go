@@ -3,13 +3,16 @@ package logcopy
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
+	"io"
 	"sync"
 	"sync/atomic"
 
 	"golang.org/x/sync/errgroup"
 
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/mirror/blobshape"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
@@ -26,11 +29,16 @@ type BlobKeeper interface {
 	storage.Mender
 }
 
-// ReplaceBlobs gives target each intact blob of source up to through that it lacks, or has with other contents. It
-// calls suspect, perhaps concurrently, for a blob that target lacks and source cannot supply. someDiffer reports that
-// a blob with other contents is left. The results are also valid with an error.
-func ReplaceBlobs(ctx context.Context, target, source BlobKeeper, through storage.TID, suspect func(compare.BlobID)) (copied int64, someDiffer bool, err error) {
-	w := blobReplacement{source: source, target: target, suspect: suspect}
+// Leftovers receives the blobs that [ReplaceBlobs] leaves as they are. It may call the functions concurrently.
+type Leftovers struct {
+	Missing func(compare.BlobID)                       // the target lacks it, and the source cannot supply it
+	Cut     func(compare.BlobID, blobshape.Difference) // the source has only the beginning of the target's
+}
+
+// ReplaceBlobs gives target each intact blob of source up to through that it lacks, or has with other contents, unless
+// that would cut it. someDiffer reports that a blob with other contents is left. The results are also valid with an error.
+func ReplaceBlobs(ctx context.Context, target, source BlobKeeper, through storage.TID, left Leftovers) (copied int64, someDiffer bool, err error) {
+	w := blobReplacement{source: source, target: target, leftovers: left}
 	group, failed := errgroup.WithContext(ctx)
 	group.SetLimit(blobReplacers)
 	err = compare.Blobs(ctx, source, target, through, func(id compare.BlobID, match compare.BlobMatch) error {
@@ -46,7 +54,7 @@ func ReplaceBlobs(ctx context.Context, target, source BlobKeeper, through storag
 // blobReplacement copies single blobs between two backends.
 type blobReplacement struct {
 	source, target BlobKeeper
-	suspect        func(compare.BlobID)
+	leftovers      Leftovers
 	placing        sync.Mutex // a backend refuses concurrent repairs
 	copied         atomic.Int64
 	left           atomic.Bool // a blob still differs
@@ -57,10 +65,12 @@ func (w *blobReplacement) replace(ctx context.Context, id compare.BlobID, match 
 	case err == nil:
 		w.copied.Add(1)
 	case errtype.Is[*storage.NotFoundError](err): // one of the logs has no record for it
+	case errors.Is(err, errWouldCut):
+		w.left.Store(true)
 	case !IsFaultOfBlob(err):
 		return fmt.Errorf("replace blob of object %v, transaction %v: %w", id.OID, id.TID, err)
 	case match == compare.BlobAbsent:
-		w.suspect(id)
+		w.leftovers.Missing(id)
 	default:
 		w.left.Store(true)
 	}
@@ -76,6 +86,11 @@ func (w *blobReplacement) copy(ctx context.Context, id compare.BlobID) error {
 	if err != nil {
 		return err
 	}
+	if stamp != "" {
+		if err := w.checkNotCut(ctx, id, sum.Size, stamp); err != nil {
+			return err
+		}
+	}
 	blob, err := w.source.OpenBlob(ctx, id.OID, id.TID)
 	if err != nil {
 		return err
@@ -90,6 +105,29 @@ func (w *blobReplacement) copy(ctx context.Context, id compare.BlobID) error {
 	defer w.placing.Unlock()
 	_, err = staged.Place(ctx, stamp)
 	return err
+}
+
+var errWouldCut = errors.New("the source has only the beginning of the blob")
+
+// checkNotCut returns errWouldCut if the source's blob, which has size bytes, is a cut form of an intact one on the target.
+func (w *blobReplacement) checkNotCut(ctx context.Context, id compare.BlobID, size int64, stamp string) error {
+	own, isKnown := blobshape.SizeIn(stamp)
+	if isKnown && own <= size {
+		return nil
+	}
+	shape, err := blobshape.Compare(
+		func() (io.ReadCloser, error) {
+			return w.target.OpenBlob(heal.WithMode(ctx, heal.Strict), id.OID, id.TID)
+		},
+		func() (io.ReadCloser, error) { return w.source.OpenBlob(ctx, id.OID, id.TID) })
+	switch {
+	case errtype.Is[*storage.CorruptError](err), heal.IsConfined(err): // the target's is damaged; the source's was just read
+		return nil
+	case err != nil || blobshape.Replaces(shape, blobshape.Backend):
+		return err
+	}
+	w.leftovers.Cut(id, blobshape.Difference{Shape: shape, Known: own, Size: size})
+	return errWouldCut
 }
 
 // SumBlob reads a blob of s, and returns its sum.

@@ -21,8 +21,9 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// maxAcceptedBlobs bounds the blobs that one verification tries to accept.
-const maxAcceptedBlobs = 1000
+// maxAcceptedBlobs bounds the blobs that one verification tries to accept. A conversion that keeps the lengths needs
+// that for all of them, and each run costs a base. Each blob takes about 1 kB of memory, and 130 bytes in a manifest.
+const maxAcceptedBlobs = 250_000
 
 const detailNotAccepted = "the blob was not accepted: " // a prefix
 

@@ -26,6 +26,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/mirror/blobshape"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/health"
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
@@ -66,6 +67,8 @@ type openArchive struct {
 	ArchivedBlobs
 	name   string
 	wasted time.Duration // waited in vain since the last successful download
+	// described holds the results of differenceFromArchive, because a transaction that differs is compared twice.
+	described map[heldBlob]blobshape.Difference
 }
 
 // ArchiveTimeout returns how long an archive may be silent.
@@ -112,7 +115,7 @@ func (v *verification) listArchives(ctx context.Context) {
 		if errs[i] != nil {
 			v.archiveFailed(ctx, a.Name, errs[i])
 		} else {
-			v.archives = append(v.archives, &openArchive{ArchivedBlobs: lists[i], name: a.Name})
+			v.archives = append(v.archives, &openArchive{ArchivedBlobs: lists[i], name: a.Name, described: make(map[heldBlob]blobshape.Difference)})
 		}
 	}
 	v.unlisted = nil
@@ -173,16 +176,7 @@ func (v *verification) compareArchives(ctx context.Context, tid storage.TID) err
 	for _, oid := range slices.Compact(oids) {
 		b := compare.BlobID{OID: oid, TID: tid}
 		sums, holders := v.blobSums(b)
-		var found []Finding
-		for _, a := range v.archivesWith(ctx, b) {
-			if a.isEarlier(b) || slices.ContainsFunc(sums, func(sum [sha256.Size]byte) bool { return a.holds(b, sum) }) {
-				continue
-			}
-			for i, x := range holders {
-				found = append(found, Finding{Backend: x.Name(), Kind: ArchiveDiffers, OID: oid, TID: tid,
-					Detail: fmt.Sprintf("the blob has SHA-256 %x, and backup %s has other contents", sums[i], a.name)})
-			}
-		}
+		found := v.archiveFindings(ctx, b, v.archivesWith(ctx, b), sums, holders)
 		agreed := len(holders) == len(v.active()) && len(slices.Compact(sums)) == 1
 		// Only an archive may still know of the damage, if the backend that had the sums has left.
 		marked := slices.ContainsFunc(v.archives, func(a *openArchive) bool { return txlink.IsMarked(a.ArchivedBlobs, uint64(oid), uint64(tid)) })
@@ -193,41 +187,72 @@ func (v *verification) compareArchives(ctx context.Context, tid storage.TID) err
 	return ctx.Err()
 }
 
-// archivesCanJudge reports whether the replicas differ in nothing but the contents of blob b, and
-// the archives vote for one of the copies.
-func (v *verification) archivesCanJudge(ctx context.Context, b compare.BlobID) bool {
-	sums, holders := v.blobSums(b)
-	if len(holders) == 0 || slices.ContainsFunc(holders, func(x *side) bool { return x.txn.Blobs[b.OID].Data != holders[0].txn.Blobs[b.OID].Data }) {
-		return false
+// archiveFindings returns the findings for those archives whose copy of b has none of sums, which holders have.
+func (v *verification) archiveFindings(ctx context.Context, b compare.BlobID, archives []*openArchive, sums [][sha256.Size]byte,
+	holders []*side) (found []Finding) {
+	for _, a := range archives {
+		if a.isEarlier(b) || slices.ContainsFunc(sums, func(sum [sha256.Size]byte) bool { return a.holds(b, sum) }) {
+			continue
+		}
+		for i, x := range holders {
+			detail := fmt.Sprintf("the blob has SHA-256 %x, and backup %s has other contents", sums[i], a.name)
+			if d := v.differenceFromArchive(ctx, a, x, heldBlob{b, sums[i]}); d.Shape != "" {
+				detail += ": the backend's copy " + d.String()
+			}
+			found = append(found, Finding{Backend: x.Name(), Kind: ArchiveDiffers, OID: b.OID, TID: b.TID, Detail: detail})
+		}
 	}
-	archives := v.votingArchives(ctx, b)
-	return slices.ContainsFunc(sums, func(sum [sha256.Size]byte) bool { return allHold(archives, b, sum) })
+	return found
 }
 
-// addArchiveVote revises the result of electBlob. It returns the voters for the correct contents,
-// or nil, and the name of an archive if its vote has decided or has caused a tie.
-func (v *verification) addArchiveVote(ctx context.Context, b compare.BlobID, copies, voters []blobCopy) (_ []blobCopy, archive string) {
-	existing := except(copies, func(c blobCopy) bool { return c.sum == nil })
-	if !slices.ContainsFunc(existing, func(c blobCopy) bool { return !c.matches(existing[0]) }) {
-		return voters, ""
+// compareRepaired returns the findings for the archives that have a copy of b which a repair has just replaced.
+func (v *verification) compareRepaired(ctx context.Context, b compare.BlobID, e election) []Finding {
+	archives := except(v.archivesWith(ctx, b), func(a *openArchive) bool {
+		return !slices.ContainsFunc(e.candidates, func(c candidate) bool { return a.holds(b, c.copies[0].sum.SHA256) })
+	})
+	holders := v.active()
+	found := v.archiveFindings(ctx, b, archives, slices.Repeat([][sha256.Size]byte{e.voters[0].sum.SHA256}, len(holders)), holders)
+	if len(found) > 0 && v.deferToAcceptance(b, found) {
+		return nil
 	}
-	archives := v.votingArchives(ctx, b)
-	backed := independent(except(existing, func(c blobCopy) bool { return !allHold(archives, b, c.sum.SHA256) }))
-	if len(backed) == 0 {
-		return voters, ""
+	return found
+}
+
+// maxDescribed bounds the blobs that a verification downloads from an archive only to describe them. The warning names the first.
+const maxDescribed = 10
+
+// heldBlob identifies the contents that a replica has for a blob.
+type heldBlob struct {
+	compare.BlobID
+	sum [sha256.Size]byte
+}
+
+// differenceFromArchive describes the copy that x holds. It returns the zero value if that takes too much, or fails.
+func (v *verification) differenceFromArchive(ctx context.Context, a *openArchive, x *side, held heldBlob) blobshape.Difference {
+	if d, known := a.described[held]; known || len(a.described) >= maxDescribed || a.wasted >= v.ArchiveTimeout() || v.accepts() {
+		return d
 	}
-	if len(voters) > 0 {
-		if voters[0].matches(backed[0]) || len(voters) > len(backed)+1 {
-			return voters, ""
-		}
-		return nil, archives[0].name
+	a.described[held] = blobshape.Difference{}
+	file, err := v.cfg.TempFile()
+	if err != nil {
+		return a.described[held]
 	}
-	// A replica that could not be read may agree with one of the others.
-	others := independent(except(existing, backed[0].matches))
-	if len(copies) < len(v.sides) || slices.ContainsFunc(others, func(c blobCopy) bool { return len(except(others, c.matches)) < len(others)-1 }) {
-		return nil, ""
+	defer file.Close()
+	archived := downloadedBlob{file: file}
+	if archived.sum, err = v.fetch(ctx, a, held.BlobID, file); err != nil {
+		return a.described[held]
 	}
-	return sourceFirst(backed), archives[0].name
+	if c, err := v.readBlob(ctx, x, held.OID, held.TID); err == nil && c.sum != nil && c.sum.SHA256 == held.sum {
+		a.described[held], _ = v.difference(ctx, archived.asCopy(), c) // it has no shape after an error
+	}
+	return a.described[held]
+}
+
+// onlyContentsDiffer reports whether the replicas have the same record for blob b, and different files.
+func (v *verification) onlyContentsDiffer(b compare.BlobID) bool {
+	sums, holders := v.blobSums(b)
+	hasOtherRecord := func(x *side) bool { return x.txn.Blobs[b.OID].Data != holders[0].txn.Blobs[b.OID].Data }
+	return len(slices.Compact(sums)) > 1 && !slices.ContainsFunc(holders, hasOtherRecord)
 }
 
 // restoreLost handles the findings about a blob that no replica has. With [Options.Repair] it
@@ -292,9 +317,7 @@ func (v *verification) restoreTo(ctx context.Context, f *Finding, blob downloade
 		f.Detail = "the backend cannot be repaired"
 		return nil
 	}
-	staged, err := v.stageBlob(ctx, f, repairer, blobCopy{sum: &blob.sum, open: func(context.Context) (io.ReadCloser, error) {
-		return io.NopCloser(io.NewSectionReader(blob.file, 0, blob.sum.Size)), nil
-	}})
+	staged, err := v.stageBlob(ctx, f, repairer, blob.asCopy())
 	if err != nil {
 		f.Detail = fmt.Sprintf("repair failed (%v)", err)
 		return ctx.Err()
@@ -326,6 +349,12 @@ type downloadedBlob struct {
 	file    TempFile
 	sum     storage.BlobSum
 	archive string
+}
+
+func (blob downloadedBlob) asCopy() blobCopy {
+	return blobCopy{sum: &blob.sum, open: func(context.Context) (io.ReadCloser, error) {
+		return io.NopCloser(io.NewSectionReader(blob.file, 0, blob.sum.Size)), nil
+	}}
 }
 
 // download fetches blob b from the first of the archives that delivers it, provided that the others

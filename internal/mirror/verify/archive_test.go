@@ -76,6 +76,7 @@ func TestArchiveVotesOnBlobs(t *testing.T) {
 	report, repair := verify.Options{Blobs: true}, verify.Options{Blobs: true, Repair: true}
 	keepAll := verify.Options{Blobs: true, Repair: true, KeepAll: true}
 	const lost, restored = "a: blob missing|b: blob missing", "a: blob missing, wrong, repaired|b: blob missing, wrong, repaired"
+	const both, allDiffer = "a: record differs|b: record differs", "a: backup differs|b: backup differs|c: backup differs|d: backup differs"
 	for name, c := range map[string]struct {
 		opts verify.Options
 		// These are lists with the separator |. An empty after means that nothing changes.
@@ -103,7 +104,19 @@ func TestArchiveVotesOnBlobs(t *testing.T) {
 		"two against two":            {repair, "good", "evil|evil|good", "", "a: record differs|b: record differs|c: record differs", "agrees with a minority"},
 		"tie, without Repair":        {report, "good", "evil|evil|good", "", "a: record differs|b: record differs|c: record differs", "agrees with a minority"},
 		"two are never overruled":    {repair, "good", "evil|evil|good|good", "", "a: record differs|b: record differs|c: record differs|d: record differs", ""},
-		"three against two":          {repair, "evil", "good|good|good|evil", "good|good|good|good", "d: record differs, wrong, repaired", "from the majority"},
+		"three against two":          {repair, "evil", "good|good|good|evil", "good|good|good|good", "d: record differs, wrong, repaired|" + allDiffer, "from the majority"},
+
+		"cut":                      {repair, "", "go|good", "good|good", "a: record differs, wrong, repaired", "is a cut form of that copy"},
+		"cut, without Repair":      {report, "", "go|good", "", "a: record differs", "run verify with repair"},
+		"cut and missing":          {repair, "", "go||good", "good|good|good", "a: record differs, wrong, repaired|b: blob missing, wrong, repaired", ""},
+		"cut, also in the archive": {repair, "go", "go|good", "", both, "on a and backup 1 has 2 bytes; the copy on b has 2 more bytes after the same 2"},
+		"cut majority":             {repair, "", "go|go|good", "", both + "|c: record differs", "only the beginning of another"},
+		"cut majority is no proof": {report, "", "go|go|good", "", both + "|c: record differs", "only the beginning of another"},
+		"cut, and two others":      {repair, "", "go|good|goof", "", both + "|c: record differs", "no copy of the blob has a majority"},
+		"cut everywhere":           {repair, "good", "go|go", "", "a: backup differs|b: backup differs", "is cut short after 2 of 4 bytes"},
+		"padded":                   {repair, "", "good|good\x00", "", both, "has 1 zeros after the same 4 bytes"},
+		"padded, with an archive":  {repair, "good", "good|good\x00", "good|good", "b: record differs, wrong, repaired", "and backup 1"},
+		"longer, but rewritten":    {repair, "", "good|not good", "", both, "with 8 bytes instead of 4"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

@@ -39,13 +39,13 @@ const maxFutile = 100
 func (v *verification) repairs() bool { return v.opts.Repair && !v.opts.KeepAll }
 
 // repairTransaction repairs the records and blobs of transaction tid that have findings, and
-// replaces these findings with the outcome. If it may not repair, it still consults the archives.
+// replaces these findings with the outcome. If it may not repair, it still judges the blobs.
 func (v *verification) repairTransaction(ctx context.Context, tid storage.TID) error {
 	found := v.found
 	v.found = nil
 	groups := make(map[storage.OID][]Finding)
 	for _, f := range found {
-		if v.examines(ctx, f) {
+		if v.examines(f) {
 			groups[f.OID] = append(groups[f.OID], f)
 		} else {
 			v.found = append(v.found, f)
@@ -67,7 +67,7 @@ func (v *verification) repairTransaction(ctx context.Context, tid storage.TID) e
 }
 
 // examines reports whether repairRecord may repair or revise f.
-func (v *verification) examines(ctx context.Context, f Finding) bool {
+func (v *verification) examines(f Finding) bool {
 	if f.unread {
 		return v.replacesUnreadable(f.Backend, compare.BlobID{OID: f.OID, TID: f.TID})
 	}
@@ -75,7 +75,7 @@ func (v *verification) examines(ctx context.Context, f Finding) bool {
 		return false
 	}
 	restorable := f.Kind == BlobMissing && f.Wrong && !v.opts.KeepAll
-	return v.repairs() || restorable || f.Lost || v.archivesCanJudge(ctx, compare.BlobID{OID: f.OID, TID: f.TID})
+	return v.repairs() || restorable || f.Lost || v.onlyContentsDiffer(compare.BlobID{OID: f.OID, TID: f.TID})
 }
 
 // abortRepairs reports the completed repairs and returns err. It discards the other pending

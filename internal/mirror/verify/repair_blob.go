@@ -22,6 +22,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/mirror/blobshape"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/damage"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
@@ -63,41 +64,38 @@ func (v *verification) repairBlob(ctx context.Context, oid storage.OID, tid stor
 		}
 		copies = append(copies, c)
 	}
-	if v.isUndecided(compare.BlobID{OID: oid, TID: tid}) { // its vote would come from the backup
+	b := compare.BlobID{OID: oid, TID: tid}
+	if v.isUndecided(b) { // its vote would come from the backup
 		if v.opts.AcceptDamage && v.opts.Blobs { // acceptBlobs adds the findings
 			return nil, nil
 		}
 		return withDetail(found, "the blob may have been replaced on purpose"), nil
 	}
-	voters, archive := v.addArchiveVote(ctx, compare.BlobID{OID: oid, TID: tid}, copies, electBlob(copies, len(v.sides)))
-	if err := ctx.Err(); err != nil {
-		return nil, err
+	e, err := v.elect(ctx, b, copies)
+	switch {
+	case ctx.Err() != nil:
+		return nil, ctx.Err()
+	case err != nil:
+		return withDetail(withoutVerdict(found), fmt.Sprintf("the copies could not be compared (%v)", err)), nil
+	case len(e.voters) == 0:
+		return e.undecided(b, found), nil
 	}
-	existing := except(copies, func(c blobCopy) bool { return c.sum == nil })
-	if len(voters) > 0 && restsOnUnconfirmed(v, existing, func(c blobCopy) (Replica, bool) { return c.replica, c.matches(voters[0]) }) {
-		voters, archive = nil, ""
+	decided, err := v.spreadBlob(ctx, b, e, copies, found)
+	allRepaired := !slices.ContainsFunc(decided, func(f Finding) bool { return !f.Repaired })
+	if err == nil && allRepaired && len(e.candidates) > 1 {
+		decided = append(decided, v.compareRepaired(ctx, b, e)...)
 	}
-	if len(voters) == 0 && archive != "" {
-		return tiedBlob(copies, Finding{OID: oid, TID: tid}, archive), nil
-	}
-	if len(voters) == 0 {
-		// If only the record's data was known to differ, the blobs have no findings yet.
-		if len(found) == 0 && slices.ContainsFunc(copies, func(c blobCopy) bool { return !c.matches(copies[0]) }) {
-			for _, c := range copies {
-				found = append(found, Finding{Backend: c.replica.Name(), Kind: RecordDiffers, OID: oid, TID: tid})
-			}
-		}
-		return withDetail(found, "no copy of the blob has a majority among the in-sync backends"), nil
-	}
-	correct, majority := *voters[0].sum, "the majority"
-	if archive != "" {
-		majority = fmt.Sprintf("backend %s and backup %s", voters[0].replica.Name(), archive)
-	}
+	return decided, err
+}
+
+// spreadBlob is the rest of repairBlob if e has a winner.
+func (v *verification) spreadBlob(ctx context.Context, b compare.BlobID, e election, copies []blobCopy, found []Finding) ([]Finding, error) {
+	voters, correct, byMinority := e.voters, *e.voters[0].sum, e.ground != blobshape.ByMajority
 	decided := withDetail(except(found, func(f Finding) bool {
 		return slices.ContainsFunc(copies, func(c blobCopy) bool { return c.replica.Name() == f.Backend })
 	}), "blob could not be reread")
 	for _, c := range except(copies, voters[0].matches) {
-		f := Finding{Backend: c.replica.Name(), Kind: RecordDiffers, OID: oid, TID: tid, Wrong: true}
+		f := Finding{Backend: c.replica.Name(), Kind: RecordDiffers, OID: b.OID, TID: b.TID, Wrong: true}
 		if c.unread {
 			replaced, err := v.replaceUnreadable(ctx, c, voters, found)
 			if decided = append(decided, replaced...); err != nil {
@@ -109,70 +107,18 @@ func (v *verification) repairBlob(ctx context.Context, oid storage.OID, tid stor
 			f.Kind, f.Detail = BlobMissing, fmt.Sprintf("the majority has the blob, SHA-256 %x", correct.SHA256)
 		} else {
 			f.Detail = fmt.Sprintf("blob differs from %s; %d bytes, SHA-256 %x, instead of %d bytes, SHA-256 %x",
-				majority, c.sum.Size, c.sum.SHA256, correct.Size, correct.SHA256)
+				e.winner(), c.sum.Size, c.sum.SHA256, correct.Size, correct.SHA256)
 		}
-		if archive != "" && !v.repairs() { // the replica stays in service, awaiting a repair
+		if byMinority && !v.repairs() { // the replica stays in service, awaiting a repair
 			f.Wrong, f.Outvoted, f.Detail = false, true, f.Detail+detailOutvoted
 		} else if v.repairs() || c.sum == nil && !v.opts.KeepAll {
-			if err := v.replaceBlob(ctx, &f, c, voters, archive != ""); err != nil {
+			if err := v.replaceBlob(ctx, &f, c, voters, byMinority); err != nil {
 				return decided, err
 			}
 		}
 		decided = append(decided, f)
 	}
 	return decided, nil
-}
-
-// tiedBlob returns the findings, based on template, about a blob for which an archive's vote has
-// canceled the majority of the replicas.
-func tiedBlob(copies []blobCopy, template Finding, archive string) (found []Finding) {
-	for _, c := range copies {
-		f := template
-		f.Backend, f.Kind, f.Detail = c.replica.Name(), BlobMissing, "backup "+archive+" agrees with a minority of the backends"
-		if c.sum != nil {
-			f.Kind, f.Detail = RecordDiffers, fmt.Sprintf("the blob has SHA-256 %x, and %s", c.sum.SHA256, f.Detail)
-		}
-		found = append(found, f)
-	}
-	return found
-}
-
-// electBlob returns the copies that vote for the correct contents, or nil if these are unknown. The
-// voters are a majority of the compared replicas or, if a file is missing, all copies that exist.
-// The first voter is the source of the repair, and has a stamp if any voter does.
-func electBlob(copies []blobCopy, compared int) (voters []blobCopy) {
-	for _, c := range copies {
-		if same := independent(except(copies, func(o blobCopy) bool { return !o.matches(c) })); 2*len(same) > compared {
-			voters = same
-		}
-	}
-	if len(voters) == 0 {
-		existing := except(copies, func(c blobCopy) bool { return c.sum == nil })
-		if len(existing) == len(copies) || slices.ContainsFunc(existing, func(c blobCopy) bool { return !c.matches(existing[0]) }) {
-			return nil
-		}
-		voters = independent(existing)
-	}
-	return sourceFirst(voters)
-}
-
-// sourceFirst moves a voter with a stamp to the front, if there is one.
-func sourceFirst(voters []blobCopy) []blobCopy {
-	if i := slices.IndexFunc(voters, func(c blobCopy) bool { return c.repairer != nil }); i > 0 {
-		voters[0], voters[i] = voters[i], voters[0]
-	}
-	return voters
-}
-
-// independent returns one copy for each distinct file. Replicas that share a file, through a hard
-// link or a common directory, also share its damage and have only one vote.
-func independent(copies []blobCopy) (distinct []blobCopy) {
-	for _, c := range copies {
-		if c.stamp == "" || !slices.ContainsFunc(distinct, func(o blobCopy) bool { return o.stamp == c.stamp }) {
-			distinct = append(distinct, c)
-		}
-	}
-	return distinct
 }
 
 // blobPolicy is the deadline of a call that reads entire blobs. The call may take as long as a
@@ -237,9 +183,9 @@ func readBlobCopy(ctx context.Context, r Replica, oid storage.OID, tid storage.T
 }
 
 // replaceBlob replaces a wrong copy with that of the first voter, and records the outcome in f. It
-// acquires the commit lock only after the replacement is staged. byArchive is set if the voters
-// are a majority only together with the archives.
-func (v *verification) replaceBlob(ctx context.Context, f *Finding, wrong blobCopy, voters []blobCopy, byArchive bool) error {
+// acquires the commit lock only after the replacement is staged. byMinority is set if the voters
+// have won by the vote of the archives, or by the length of their copy.
+func (v *verification) replaceBlob(ctx context.Context, f *Finding, wrong blobCopy, voters []blobCopy, byMinority bool) error {
 	var staged storage.BlobMend
 	repairer, repairErr := storage.Can[storage.Mender](wrong.replica.Storage())
 	if repairErr == nil {
@@ -260,15 +206,14 @@ func (v *verification) replaceBlob(ctx context.Context, f *Finding, wrong blobCo
 	if repairErr != nil {
 		return v.recordRepair(ctx, locked, f, "", repairErr)
 	}
-	if reason := v.recount(ctx, locked, f, wrong, voters, byArchive); reason != "" {
+	if reason := v.recount(ctx, locked, f, wrong, voters, byMinority); reason != "" {
 		staged.Discard()
 		f.Wrong, f.Detail = false, f.Detail+"; nothing was changed: "+reason
 		return nil
 	}
 	saved, err := placeBlob(ctx, locked, wrong, staged)
-	source := voters[0].replica.Name()
-	if e, _ := v.cfg.Damage.Get(source, blobPlace(f.OID, f.TID)); err == nil && e.Fault.Outcome == heal.Lost && e.Met >= v.known.began {
-		f.Kind, f.Wrong, f.Detail = Damaged, false, "the blob was copied from backend "+source+", where it is damaged; no intact copy was found"
+	if source := voters[0].replica; err == nil && v.isLostOn(source, compare.BlobID{OID: f.OID, TID: f.TID}) {
+		f.Kind, f.Wrong, f.Detail = Damaged, false, "the blob was copied from backend "+source.Name()+", where it is damaged; no intact copy was found"
 		return nil
 	}
 	return v.recordRepair(ctx, locked, f, saved, err)
@@ -290,7 +235,7 @@ func (v *verification) stageBlob(ctx context.Context, f *Finding, repairer stora
 
 // recount counts the votes that are still valid. It returns an empty string if they justify
 // replacing the wrong copy, and otherwise the reason why they do not.
-func (v *verification) recount(ctx context.Context, locked Locked, f *Finding, wrong blobCopy, voters []blobCopy, byArchive bool) (objection string) {
+func (v *verification) recount(ctx context.Context, locked Locked, f *Finding, wrong blobCopy, voters []blobCopy, byMinority bool) (objection string) {
 	live := locked.Live()
 	if !slices.Contains(live, wrong.replica) {
 		return "backend is no longer in sync"
@@ -324,7 +269,7 @@ func (v *verification) recount(ctx context.Context, locked Locked, f *Finding, w
 	}
 	allPresent := len(live) == len(v.sides) && len(live) == v.mirror.Membership().FullBackends
 	enough := 2*votes > v.electorate() || wrong.sum == nil && votes == len(voters) && allPresent
-	if byArchive { // a replica that has joined may agree with the outvoted one
+	if byMinority { // a replica that has joined may agree with the outvoted one
 		enough = votes == len(voters) && !slices.ContainsFunc(live, func(r Replica) bool { return !slices.Contains(replicasOf(v.sides), r) })
 	}
 	if !enough || !slices.Contains(live, source) {
