@@ -18,13 +18,14 @@ const (
 	comparisonCheckpoint = 10 * time.Minute
 )
 
-// comparison is the position of an unfinished comparison. Version 0.8 also stores the key "break", which must not be reused.
+// comparison is the position of an unfinished comparison.
 type comparison struct {
 	From hexTID `json:"from"` // a transaction whose tid does not step back
 	// Skip counts the compared blobs since the start of From. It holds only for Base, because a pack removes some.
 	Skip    int    `json:"skip"`
 	Base    string `json:"base"`
 	Through hexTID `json:"through"`
+	Unused  hexTID `json:"break"` // only version 0.8 interprets it
 
 	paused, stored time.Time
 }
