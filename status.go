@@ -87,6 +87,7 @@ type Counters struct {
 	Faults     int64 `json:"faults"`
 	Repairs    int64 `json:"repairs"` // records, blocks and blobs repaired by reads and verifications
 	// ChecksumErrors counts how often a part of a file backend has failed its checksum, or its disk could not read it.
+	// Each failed read counts, even if a retry has succeeded.
 	ChecksumErrors int64 `json:"checksum_errors"`
 }
 
