@@ -2,6 +2,7 @@ package raidstorage
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"maps"
@@ -167,18 +168,21 @@ func (r *recovery) restoreBlobs(ctx context.Context, fork *compare.Fork) error {
 	if len(lost) == 0 {
 		return nil
 	}
-	repairer, err := Can[Mender](r.target.storage)
-	if err != nil {
-		if err := r.recordUncopied(ctx, lost); err != nil {
+	giveUp := func(rest []compare.BlobID, cause error) error {
+		if err := r.recordUncopied(ctx, rest); err != nil {
 			return err
 		}
 		fork.LostBlobs = nil
 		m.cfg.Logger.Warn("backend is missing blobs and its storage cannot restore them; other backends may have them",
-			"backend", r.b.cfg.Name, "count", len(lost), "oid", lost[0].OID, "tid", lost[0].TID)
+			"backend", r.b.cfg.Name, "count", len(rest), "oid", rest[0].OID, "tid", rest[0].TID, "err", cause)
 		return nil
 	}
+	repairer, err := Can[Mender](r.target.storage)
+	if err != nil {
+		return giveUp(lost, err)
+	}
 	count := 0
-	for _, b := range lost {
+	for i, b := range lost {
 		restored, err := verify.RestoreBlob(ctx, repairer, b, func() (io.ReadCloser, error) {
 			search := blobSearch{m: m, purpose: guard.Serve, id: b, expected: true}
 			blob, err := search.open(heal.ForCopy(ctx))
@@ -187,9 +191,12 @@ func (r *recovery) restoreBlobs(ctx context.Context, fork *compare.Fork) error {
 			}
 			return deadline.ProgressReader(ctx, blob), nil
 		})
-		if heal.IsUnreadable(err) {
+		switch {
+		case heal.IsUnreadable(err):
 			m.verifier.SuspectBlob(b)
-		} else if err != nil {
+		case errors.Is(err, errors.ErrUnsupported): // the repair would bypass a wrapper (rule V22)
+			return giveUp(lost[i:], err)
+		case err != nil:
 			return fmt.Errorf("restore blob of object %v, transaction %v: %w", b.OID, b.TID, err)
 		}
 		if restored {

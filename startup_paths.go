@@ -9,12 +9,13 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/mirror/transform"
 )
 
 // Startup retries the backends that it needs, unless no retry can succeed. A missing directory is no such case,
 // because its disk may be mounted late. Nor is a lock of another process or mirror, which may be stopping.
 
-// areMisconfigured reports whether each of the backends has failed to open because of a mistake in its path.
+// areMisconfigured reports whether each of the backends has failed to open because of a mistake in its path or its codec.
 func areMisconfigured(ctx context.Context, failed []*backend) bool {
 	others := slices.DeleteFunc(slices.Clone(failed), func(b *backend) bool { return b.isMisconfigured(ctx) })
 	return len(others) == 0
@@ -32,7 +33,8 @@ func (b *backend) isMisconfigured(ctx context.Context) bool {
 	cause := b.snapshot().cause
 	locked, ok := errors.AsType[lockedFile](cause)
 	if !ok {
-		return errtype.Is[*sameFileError](cause) || errors.Is(cause, syscall.EISDIR) || errors.Is(cause, syscall.ENOTDIR)
+		hasWrongPath := errtype.Is[*sameFileError](cause) || errors.Is(cause, syscall.EISDIR) || errors.Is(cause, syscall.ENOTDIR)
+		return hasWrongPath || errtype.Is[*transform.MismatchError](cause)
 	}
 	for _, other := range b.m.snapshots() {
 		if other.session == nil {

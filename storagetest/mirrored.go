@@ -236,18 +236,36 @@ func (p *pair) damage(victim *replica, matches func(path string) bool, harm func
 		p.must("damage a file", harm(path))
 	}
 	p.checkData("the mirror with the damaged "+victim.name+" backend", p.mirror)
-	p.repair()
+	p.repair(files)
 	if wasTransformed && anyShowsBlob(files) {
 		p.Errorf("a repair has stored a blob untransformed below the wrapper: StageBlob must transform it as StoreBlob does")
 	}
 }
 
-// repair does what an operator would: a repair in place, and a full resync of a backend for which that fails.
-func (p *pair) repair() {
-	_, err := p.mirror.Verify(p.ctx, raidstorage.VerifyOptions{Blobs: true, Repair: true})
+// repair does what an operator would: a repair in place, and a resync of a backend for which that fails. Below a wrapper
+// that changes blobs, no other copy satisfies the sums of a damaged blob, so its file must be removed first.
+func (p *pair) repair(damaged []string) {
+	if report := p.repairInPlace(); report.Repaired == report.Findings || !isBlobFile(damaged[0]) {
+		p.resync()
+		return
+	}
+	for _, path := range damaged {
+		p.must("remove a damaged blob", os.RemoveAll(path))
+	}
+	p.resync()
+	p.repairInPlace()
+}
+
+func (p *pair) repairInPlace() raidstorage.VerifyReport {
+	report, err := p.mirror.Verify(p.ctx, raidstorage.VerifyOptions{Blobs: true, Repair: true})
 	p.must("Verify", err)
+	return report
+}
+
+func (p *pair) resync() {
 	for _, r := range p.replicas {
-		p.must("resync of the "+r.name+" backend after a repair", p.mirror.RecoverWith(p.ctx, r.name, raidstorage.RecoverOptions{Rollback: true}))
+		err := p.mirror.RecoverWith(p.ctx, r.name, raidstorage.RecoverOptions{Rollback: true})
+		p.must("resync of the "+r.name+" backend after a repair", err)
 	}
 }
 

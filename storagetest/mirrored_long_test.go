@@ -25,17 +25,26 @@ import (
 func TestBackendsCanBeMirrored(t *testing.T) {
 	t.Parallel()
 	for name, backend := range map[string]newBackend{
-		"file":          fileBackend,
-		"ZEO server":    zeoBackend,
-		"mirror":        mirrorBackend,
-		"memory":        func(testing.TB, string) storage.Backend { return memstorage.Backend("memory") },
-		"plain wrapper": wrappedFile(func(f storage.Forwarder) storage.Storage { return f }),
+		"file":         fileBackend,
+		"no options":   basicBackend,
+		"ZEO server":   zeoBackend,
+		"mirror":       mirrorBackend,
+		"memory":       func(testing.TB, string) storage.Backend { return memstorage.Backend("memory") },
+		"masked blobs": wrappedFile(func(f storage.Forwarder) storage.Storage { return repairable{masked{f}} }),
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			storagetest.RunMirrored(t, backend)
 		})
 	}
+}
+
+// basicBackend keeps its data when it is closed, and has no optional interface.
+func basicBackend(testing.TB, string) storage.Backend {
+	memory := memstorage.New("basic")
+	return storage.Backend{Open: func(context.Context) (storage.Storage, error) {
+		return struct{ storage.Storage }{memory.Another("basic")}, nil
+	}}
 }
 
 // zeoBackend serves a storage in memory.
@@ -87,6 +96,24 @@ func TestMirroredSuiteNamesTheFaultyMethod(t *testing.T) {
 			}
 		})
 	}
+}
+
+// repairable completes masked.
+type repairable struct{ masked }
+
+func (m repairable) StageBlob(ctx context.Context, oid storage.OID, tid storage.TID, good storage.BlobSum, blob io.Reader) (storage.BlobMend, error) {
+	stored, err := io.ReadAll(maskedBlob{Reader: blob})
+	if err != nil {
+		return nil, err
+	}
+	if sum, err := storage.SumBlob(ctx, maskedBlob{Reader: bytes.NewReader(stored)}); err != nil || sum != good {
+		return nil, &storage.InvalidError{Op: "stage blob", Reason: "the blob does not match its sum"}
+	}
+	sum, err := storage.SumBlob(ctx, bytes.NewReader(stored))
+	if err != nil {
+		return nil, err
+	}
+	return m.Forwarder.StageBlob(ctx, oid, tid, sum, bytes.NewReader(stored))
 }
 
 type unrepairable struct{ storage.Forwarder }

@@ -43,9 +43,9 @@ func wrappedFile(wrap func(storage.Forwarder) storage.Storage) newBackend {
 func TestRepairDoesNotWritePastAWrapper(t *testing.T) {
 	t.Parallel()
 	backend, dir := wrappedFile(func(f storage.Forwarder) storage.Storage { return masked{f} }), t.TempDir()
-	damaged := backend(t, dir)
+	damaged, other := backend(t, dir), backend(t, t.TempDir())
 	m, err := raidstorage.Open(t.Context(), raidstorage.Config{
-		Membership: &raidstorage.MemoryRegister{}, Backends: []storage.Backend{damaged, backend(t, t.TempDir())}})
+		Membership: &raidstorage.MemoryRegister{}, Backends: []storage.Backend{damaged, other}})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -76,6 +76,16 @@ func TestRepairDoesNotWritePastAWrapper(t *testing.T) {
 		t.Errorf("the repair reports %v, %v", report.Listed, err)
 	}
 	wantNoFile("repair")
+	if err := m.Disable(t.Context(), damaged.Name, "for a resync"); err != nil {
+		t.Fatal(err)
+	}
+	if err := m.RecoverWith(t.Context(), damaged.Name, raidstorage.RecoverOptions{Full: true}); err != nil {
+		t.Error(err)
+	}
+	wantNoFile("resync")
+	if err := m.Remove(t.Context(), other.Name); err == nil {
+		t.Error("the backend with the last copy was removed")
+	}
 }
 
 // masked stands for a wrapper that encrypts blobs in every method that reads or commits them.

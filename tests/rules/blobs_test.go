@@ -27,6 +27,7 @@ func directBlobUsers() map[string]string {
 		"archive/blob_source.go":                  "behind openSource",
 		"blob_read.go":                            "falls back on other backends",
 		"recovery_copy.go":                        "meters a byte copy",
+		"internal/mirror/guard/iterate.go":        "a blob that a wrapped file has lost",
 		"internal/mirror/logread/log.go":          "the blob of an archive's transaction",
 		"cluster/internal/remote/append.go":       "sends the sums to a host that takes them",
 		"cluster/internal/remote/bytes_wire.go":   "the same in a byte copy",
@@ -60,6 +61,7 @@ func directBlobUsers() map[string]string {
 		"internal/mirror/compare/digest.go":           "compares",
 		"internal/mirror/damage/choices.go":           "names a file in a hint",
 		"internal/mirror/guard/stall.go":              "probes a hung disk",
+		"internal/mirror/heal/wrapper.go":             "tests a wrapper with a sample",
 		"internal/mirror/verify/read.go":              "compares",
 	}
 }

@@ -47,6 +47,8 @@ func mayImport(from, to string) bool {
 		return in(from, "archive", "internal/mirror/consistent")
 	case from == "internal/testkit/hosttest": // it reaches hosts only as processes and as storages
 		return to == "storagetest"
+	case from == "storagetest" && to == "filestorage": // it mirrors the tested backend with a file
+		return true
 	case from == "archive": // it verifies by restoring a file
 		return to == "filestorage"
 	case in(to, "cluster"):

@@ -127,6 +127,12 @@ func (f format) checkCodec() error {
 	return err
 }
 
+// MismatchError reports that a storage was not filled through the codec with which it is opened. No retry can succeed.
+type MismatchError struct{ cause storage.InvalidError }
+
+func (e *MismatchError) Error() string { return e.cause.Error() }
+func (e *MismatchError) Unwrap() error { return &e.cause }
+
 // maxSampled is the number of records at each end of the log that checkStored may try.
 const maxSampled = 16
 
@@ -149,8 +155,8 @@ func (f format) checkStored(ctx context.Context, s storage.Storage) error {
 			if err == nil {
 				return nil
 			}
-			mismatch = &storage.InvalidError{Op: "open " + s.Name(), Reason: fmt.Sprintf(
-				"the storage was filled with another codec or key, or without one (record of object %v in transaction %v: %v)", r.OID, r.TID, err)}
+			mismatch = &MismatchError{storage.InvalidError{Op: s.Name(), Reason: fmt.Sprintf(
+				"the storage was filled with another codec or key, or without one (record of object %v in transaction %v: %v)", r.OID, r.TID, err)}}
 		}
 	}
 	return mismatch

@@ -221,11 +221,16 @@ func TestMismatchedBackendIsNeitherUsedNorOverwritten(t *testing.T) {
 			must(t, m.Close())
 			before := readFile(t, dataFile(a))
 
-			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+			ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second) // less than Open would retry
 			defer cancel()
 			m, err := raidstorage.Open(ctx, raidstorage.Config{Membership: record, Backends: []storage.Backend{fileWith(a, c.opened), fileWith(b, c.opened)}})
-			if err == nil {
+			if err == nil || ctx.Err() != nil {
 				t.Fatalf("with the mistake on both backends, Open returns %v, and its context has %v", err, ctx.Err())
+			}
+			if c.written != nil && c.opened != nil {
+				wantError(t, err, "another codec or key")
+			} else {
+				wantError(t, err, "with a codec") // the identity has changed
 			}
 
 			m = openMirror(t, record, fileWith(a, c.opened), fileWith(b, c.written))
