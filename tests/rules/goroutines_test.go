@@ -213,6 +213,7 @@ func starters() []string {
 		"filestorage/internal/commitqueue/deferred.go deferLocked",          // Storage.Close waits
 		"filestorage/internal/logfile/replacement.go NewReplacement",        // Close waits; Pack always calls it
 		"filestorage/internal/logfile/replacement.go run",                   // waits itself
+		"filestorage/internal/logfile/file.go Unpin",                        // Log.Close waits
 	}
 }
 
