@@ -19,10 +19,11 @@ func TestAPackKeepsTheBlobsOfAnotherOpenStorage(t *testing.T) {
 	warned := false
 	log := slog.New(slog.NewTextHandler(&onLog{"another storage", func() { warned = true }}, nil))
 	staging := openFor(t, path, filestorage.Options{BlobDir: dir, Logger: log})
-	pack(t, staging, copied, false)
+	pack(t, staging, put(t, staging, 0, "an edit"), false)
 	wantBlob(t, production, 1, old, "old")
+	wantBlob(t, production, 1, copied, "copied")
 	wantBlob(t, production, 2, newer, "newer")
-	wantOrphans(t, staging, dir, 1)
+	wantOrphans(t, staging, dir, 2) // old and newer
 	if err := staging.Close(); err != nil || !warned {
 		t.Fatalf("warned: %v; close: %v", warned, err)
 	}

@@ -36,7 +36,6 @@ const (
 
 	opNextSource = "next source" // fails if only unreachable sources are left
 	opReport     = "report"
-	opReadErrors = "read errors" // a leader before version 0.9 refuses it
 )
 
 // maxPeerConns bounds the connections on which a leader serves one backend.
@@ -112,13 +111,6 @@ func (h *rpcHandler) servePeers(req rpcRequest) (with any, err error) {
 		for _, f := range faults {
 			h.peers.Report(f)
 		}
-		return nil, nil
-	case opReadErrors:
-		var n int64
-		if err := req.decode(&n); err != nil {
-			return nil, err
-		}
-		heal.CountReadErrors(h.peers, n)
 		return nil, nil
 	case opNextSource:
 		var tried []string

@@ -47,7 +47,6 @@ type leaderPeers struct {
 	changed chan struct{}   // closed and replaced when a leader or a spare arrives
 
 	pending    []heal.Fault
-	readErrors int64 // that no leader has counted yet
 	delivering bool
 }
 
@@ -255,17 +254,9 @@ func (p *leaderPeers) Report(f heal.Fault) {
 	}
 }
 
-// CountReadErrors implements heal.ReadErrorCounter.
-func (p *leaderPeers) CountReadErrors(n int64) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.readErrors += n
-	p.deliverLocked()
-}
-
 // deliverLocked passes the pending faults on in the background, for as long as a leader may take them.
 func (p *leaderPeers) deliverLocked() {
-	if p.delivering || len(p.pending) == 0 && p.readErrors == 0 || p.absent && p.localLocked() == nil || p.ctx.Err() != nil {
+	if p.delivering || len(p.pending) == 0 || p.absent && p.localLocked() == nil || p.ctx.Err() != nil {
 		return
 	}
 	p.delivering = true
@@ -300,16 +291,8 @@ func (p *leaderPeers) flush(ctx context.Context) bool {
 		return false
 	}
 	p.mu.Lock()
-	local, faults, readErrors := p.localLocked(), p.pending, p.readErrors
-	p.readErrors = 0
+	local, faults := p.localLocked(), p.pending
 	p.mu.Unlock()
-	if local != nil {
-		heal.CountReadErrors(local, readErrors)
-	} else if readErrors > 0 {
-		c := p.connect()
-		_, _ = callLeader(ctx, c, opReadErrors, readErrors) // the log of this host has them too
-		c.endCalls()
-	}
 	for batch := range slices.Chunk(faults, maxReported) {
 		if local != nil {
 			for _, f := range batch {

@@ -27,8 +27,6 @@ import (
 
 // mirrorPeers stands for the peers of a leader's mirror. A nil source is unreachable.
 type mirrorPeers struct {
-	readErrors atomic.Int64
-
 	sources []heal.Source
 
 	mu     sync.Mutex
@@ -54,8 +52,6 @@ func (p *mirrorPeers) Report(f heal.Fault) {
 	defer p.mu.Unlock()
 	p.faults = append(p.faults, f)
 }
-
-func (p *mirrorPeers) CountReadErrors(n int64) { p.readErrors.Add(n) }
 
 func (p *mirrorPeers) reported() []heal.Fault {
 	p.mu.Lock()
@@ -259,17 +255,6 @@ func TestFaultsArriveBeforeAnIterationEnds(t *testing.T) {
 			mustLog(t, s)
 			wantEqual(t, i+1, len(peers.reported()))
 		}
-	})
-}
-
-func TestReadErrorsOfAHostAreCountedByTheLeader(t *testing.T) {
-	withEachLeader(t, func(t *testing.T, h *healingHost) {
-		peers := &mirrorPeers{}
-		h.lead(1, peers)
-		for range 20 {
-			heal.CountReadErrors(h.peers, 1)
-		}
-		testutil.Eventually(t, time.Minute, time.Millisecond, "the count", func() bool { return peers.readErrors.Load() == 20 })
 	})
 }
 
