@@ -2,12 +2,15 @@ package mirrortests
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storage"
@@ -110,6 +113,24 @@ func TestScrubDoesNotReportWhatAnOperatorHasSettledMeanwhile(t *testing.T) {
 		wantSame(t, "remove", os.Remove(d.documentFiles(0)[0]), nil)
 		d.repair()
 		wantSame(t, "findings of the scrub", fmt.Sprint(d.awaitScrub().Listed), "[]")
+		d.wantWarningKinds("")
+	})
+}
+
+// Otherwise the restore of a nightly copy, which was interrupted, cuts the blob on every disk.
+func TestRestoredBlobDoesNotCutThatOfAnotherBackend(t *testing.T) {
+	onCheckedFiles(t, 2, func(t *testing.T, d *disks) {
+		d.fill()
+		d.stop()
+		d.cutBlob(0, 4)
+		wantSame(t, "remove", errors.Join(os.Remove(d.file(0)+".sums"), os.Remove(d.file(0)+blobdir.SumsSuffix)), nil)
+		d.cfg.Force, d.cfg.Scrub.BytesPerSecond = []string{"b1"}, 1 // no scrub can have found it
+		d.startAndSettle("b1", "b2")
+		d.wantBlobFile(1, filledBlob)
+		d.wantDownloads(filledBlob)
+		wantSame(t, "warns", strings.Contains(fmt.Sprint(d.m.Status().Warnings), d.tids[5].String()+": the blob is cut short after 4 of 19 bytes"), true)
+		d.repair()
+		d.wantBlobFile(0, filledBlob)
 		d.wantWarningKinds("")
 	})
 }

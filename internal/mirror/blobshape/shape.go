@@ -47,7 +47,7 @@ func (d Difference) String() string {
 	case Cut:
 		return fmt.Sprintf("is cut short after %d of %d bytes", d.Size, d.Known)
 	case Padded:
-		return fmt.Sprintf("has %d zeros after the same %d bytes", d.Size-d.Known, d.Known)
+		return fmt.Sprintf("is padded with zeros from %d to %d bytes", d.Known, d.Size)
 	case Extended:
 		return fmt.Sprintf("has %d more bytes after the same %d", d.Size-d.Known, d.Known)
 	case Rewritten:

@@ -108,13 +108,14 @@ func TestArchiveVotesOnBlobs(t *testing.T) {
 
 		"cut":                      {repair, "", "go|good", "good|good", "a: record differs, wrong, repaired", "is a cut form of that copy"},
 		"cut, without Repair":      {report, "", "go|good", "", "a: record differs", "run verify with repair"},
+		"cut minority":             {report, "", "go|good|good", "", "a: record differs", "run verify with repair"},
 		"cut and missing":          {repair, "", "go||good", "good|good|good", "a: record differs, wrong, repaired|b: blob missing, wrong, repaired", ""},
 		"cut, also in the archive": {repair, "go", "go|good", "", both, "on a and backup 1 has 2 bytes; the copy on b has 2 more bytes after the same 2"},
 		"cut majority":             {repair, "", "go|go|good", "", both + "|c: record differs", "only the beginning of another"},
 		"cut majority is no proof": {report, "", "go|go|good", "", both + "|c: record differs", "only the beginning of another"},
 		"cut, and two others":      {repair, "", "go|good|goof", "", both + "|c: record differs", "no copy of the blob has a majority"},
 		"cut everywhere":           {repair, "good", "go|go", "", "a: backup differs|b: backup differs", "is cut short after 2 of 4 bytes"},
-		"padded":                   {repair, "", "good|good\x00", "", both, "has 1 zeros after the same 4 bytes"},
+		"padded":                   {repair, "", "good|good\x00", "", both, "padded with zeros from 4 to 5 bytes"},
 		"padded, with an archive":  {repair, "good", "good|good\x00", "good|good", "b: record differs, wrong, repaired", "and backup 1"},
 		"longer, but rewritten":    {repair, "", "good|not good", "", both, "with 8 bytes instead of 4"},
 	} {

@@ -133,6 +133,11 @@ func (v *verification) difference(ctx context.Context, known, other blobCopy) (d
 	return d, err
 }
 
+// isCut reports whether c is a cut form of another copy.
+func (e election) isCut(c blobCopy) bool {
+	return slices.ContainsFunc(e.candidates, func(other candidate) bool { return other.Cut && c.matches(other.copies[0]) })
+}
+
 // winner names the copies that are right.
 func (e election) winner() string {
 	switch source := "backend " + e.voters[0].replica.Name(); e.ground {

@@ -109,7 +109,8 @@ func (v *verification) spreadBlob(ctx context.Context, b compare.BlobID, e elect
 			f.Detail = fmt.Sprintf("blob differs from %s; %d bytes, SHA-256 %x, instead of %d bytes, SHA-256 %x",
 				e.winner(), c.sum.Size, c.sum.SHA256, correct.Size, correct.SHA256)
 		}
-		if byMinority && !v.repairs() { // the replica stays in service, awaiting a repair
+		// The replica stays in service, awaiting a repair. Without a cut copy, the archives would yield to the others.
+		if (byMinority || e.isCut(c)) && !v.repairs() {
 			f.Wrong, f.Outvoted, f.Detail = false, true, f.Detail+detailOutvoted
 		} else if v.repairs() || c.sum == nil && !v.opts.KeepAll {
 			if err := v.replaceBlob(ctx, &f, c, voters, byMinority); err != nil {
