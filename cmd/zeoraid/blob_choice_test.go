@@ -138,3 +138,18 @@ func TestPastedHintsChooseTheirCopyOfABlob(t *testing.T) {
 		})
 	}
 }
+
+func TestRestoreNamesABlobThatIsShorterThanOnTheOnlyBackend(t *testing.T) {
+	t.Parallel()
+	s := newChoiceSite(t, false, false)
+	nightly := t.TempDir()
+	must(t, os.CopyFS(nightly+"/blobs", os.DirFS(s.blobDirs["a"])))
+	writeText(t, nightly+"/Data.fs", readText(t, s.dir+"/disk/Data.fs"))
+	must(t, os.Truncate(filepath.Join(nightly, "blobs", blobdir.File(blobdir.Bushy, chosenOID, s.tid)), 3))
+	s.start()
+	commitOne(t, s.zeo, chosenOID+1)
+	s.stop()
+	s.exitStatus(t)
+	runExpecting(t, exitClean, s.tid.String()+" is cut short after 3 of 7 bytes",
+		"restore", "-config", s.conf, "-from", nightly+"/Data.fs", "-blob-dir", nightly+"/blobs", "-yes")
+}

@@ -48,8 +48,9 @@ func directBlobUsers() map[string]string {
 		"internal/mirror/verify/blob_copy.go":      "the writer of all repairs",
 
 		// These store nothing.
-		"blob_choice.go":                              "compares",
-		"blob_missing.go":                             "looks for a file",
+		"blob_choice.go":  "compares",
+		"blob_missing.go": "looks for a file",
+		"cmd/zeoraid/internal/restore/cut_blobs.go":   "compares",
 		"cmd/zeoraid/internal/staging/blobs.go":       "looks for a file",
 		"cmd/zeoraid/internal/staging/refill.go":      "estimates the space",
 		"cmd/zeoraid/internal/staging/space.go":       "estimates the space",

@@ -207,7 +207,9 @@ func (m *Mirror) reportGaps(remaining []compare.BlobID, gaps staging.Gaps, job t
 func (m *Mirror) copyChosen(ctx context.Context, job transfer.Job, step func(string)) error {
 	place, gaps := Staging(m.target.file()), make(staging.Gaps)
 	result, err := place.Stage(ctx, m.stagingJob(ctx, job, gaps))
-	m.Choice.Origin = result.Origin
+	if m.Choice.Origin = result.Origin; err == nil && place.BlobDir != "" {
+		m.warnOfCutBlobs(ctx, place.Location().BlobDir, job.Warn)
+	}
 	if m.damaged = err == nil && result.DamagedLog; err != nil || result.MissingBlobs+result.DamagedBlobs == 0 || place.BlobDir == "" {
 		return err
 	}
