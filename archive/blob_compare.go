@@ -136,7 +136,8 @@ func (s *session) setDiffering(ctx context.Context, blobs []blobUse) {
 		if d := s.unanimousDifference(ctx, first); d.Shape != "" {
 			how, hint = ", whose copy on every backend "+d.String(), damage.ArchiveChoice(first.id().OID, first.id().TID)
 		}
-		alert = newError(nil, hint, "the database has lost or changed archived blobs, such as that of object %.16s in transaction %v (%s)%s; found %d",
+		alert = newError(nil, hint,
+			"the database has lost or changed archived blobs, such as that of object %.16s in transaction %v (%s)%s; found %d",
 			first.OID, first.TID.tid(), first.Key, how, len(blobs))
 	}
 	s.state.update(func(st *state) { st.differing = alert })

@@ -85,8 +85,8 @@ func (r *shapeRow) spoil(wrong string) {
 		pass(2 * r.cfg.Interval)
 	}
 	if r.stopServer(); r.place == inArchive {
-		r.mend("a", original)
-		r.mend("b", original)
+		r.rewriteWithSums("a", original)
+		r.rewriteWithSums("b", original)
 	}
 	if r.sums != withSums {
 		r.removeAll("*/Data.fs.blobsums")
@@ -109,8 +109,8 @@ func (r *shapeRow) spoil(wrong string) {
 	r.startServer()
 }
 
-// mend gives a stopped backend other contents, with their sums.
-func (r *shapeRow) mend(name, contents string) {
+// rewriteWithSums gives a stopped backend other contents, with their sums.
+func (r *shapeRow) rewriteWithSums(name, contents string) {
 	files := r.openFiles(name)
 	sum, err := storage.SumBlob(r.Context(), strings.NewReader(contents))
 	r.ok(err)

@@ -226,7 +226,8 @@ func (a *Archive) indexBlobs(ctx context.Context, sv *survey, h *history, stored
 		for _, s := range segments {
 			read[s.Key] = true
 		}
-		return b.add(ctx, segments, extend, provenance{sv.isEarlier(from, h) || h.awaitsBase(), sv.mayHaveOtherBlobs(from, h), uint16(slices.Index(histories, from))})
+		origin := provenance{sv.isEarlier(from, h) || h.awaitsBase(), sv.mayHaveOtherBlobs(from, h), uint16(slices.Index(histories, from))}
+		return b.add(ctx, segments, extend, origin)
 	}
 	if i := slices.IndexFunc(histories, func(h *history) bool { return len(h.bases) > 0 }); i >= 0 {
 		newest := histories[i].bases[len(histories[i].bases)-1]

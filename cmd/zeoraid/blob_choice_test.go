@@ -108,7 +108,7 @@ func TestPastedHintsChooseTheirCopyOfABlob(t *testing.T) {
 		"redacted, and rejected":        {[]string{redacted, redacted}, true, true, "which backup offsite has", keepPrevious, "ab", whole},
 		"cut on one":                    {[]string{"con", whole}, false, false, "is a cut form", "unless the correct copy is unknown", "", whole},
 		"two copies, the first":         {[]string{whole, redacted}, false, false, isRedacted, "to choose a copy", "b", whole},
-		"two copies, the second":        {[]string{whole, redacted}, false, false, "the copy on a has 7 bytes", "to choose a copy", "a", redacted},
+		"two copies, the second":        {[]string{whole, redacted}, false, false, "on a has 7 bytes", "to choose a copy", "a", redacted},
 		"cut everywhere, the backup's":  {[]string{"con", "con"}, true, false, "cut short after 3 of 7", "to keep the backup's", "ab", whole},
 		"cut everywhere, the backends'": {[]string{"con", "con"}, true, false, "cut short after 3 of 7", "to keep the backends'", "", "con"},
 	} {

@@ -128,7 +128,8 @@ func TestRestoredBlobDoesNotCutThatOfAnotherBackend(t *testing.T) {
 		d.startAndSettle("b1", "b2")
 		d.wantBlobFile(1, filledBlob)
 		d.wantDownloads(filledBlob)
-		wantSame(t, "warns", strings.Contains(fmt.Sprint(d.m.Status().Warnings), d.tids[5].String()+": the blob is cut short after 4 of 19 bytes"), true)
+		warning := d.tids[5].String() + ": the blob is cut short after 4 of 19 bytes"
+		wantSame(t, "warns", strings.Contains(fmt.Sprint(d.m.Status().Warnings), warning), true)
 		d.repair()
 		d.wantBlobFile(0, filledBlob)
 		d.wantWarningKinds("")

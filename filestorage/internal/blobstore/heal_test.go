@@ -131,7 +131,8 @@ func TestRandomDamageIsRepairedByTheRead(t *testing.T) {
 				a.start(t, filepath.Dir(a.Dir()))
 			}
 			at, kind := r.IntN(len(good)), r.IntN(6)
-			if overwrite(t, a.path(), []string{good, flipped(good, at), good[:at], "", flipped(good, at) + "more", good + "\x00\x00"}[kind]); kind == 0 {
+			damaged := []string{good, flipped(good, at), good[:at], "", flipped(good, at) + "more", good + "\x00\x00"}[kind]
+			if overwrite(t, a.path(), damaged); kind == 0 {
 				a.breakSector(t, int64(at))
 			} else if kind == 5 {
 				at = len(good)

@@ -68,5 +68,6 @@ func sumsChoice(f heal.Fault) string {
 	if shape := f.Difference.Shape; shape == blobshape.Extended || shape == blobshape.Padded { // no other copy may exist
 		undo += fmt.Sprintf(" && head -c %d $kept > %s", f.Difference.Known, name.file)
 	}
-	return "to keep the new contents, " + keep + "; to keep the previous ones, " + inDirectoryOf("each backend that has the new", undo, repairBlobs)
+	return "to keep the new contents, " + keep +
+		"; to keep the previous ones, " + inDirectoryOf("each backend that has the new", undo, repairBlobs)
 }

@@ -37,7 +37,8 @@ type Leftovers struct {
 
 // ReplaceBlobs gives target each intact blob of source up to through that it lacks, or has with other contents, unless
 // that would cut it. someDiffer reports that a blob with other contents is left. The results are also valid with an error.
-func ReplaceBlobs(ctx context.Context, target, source BlobKeeper, through storage.TID, left Leftovers) (copied int64, someDiffer bool, err error) {
+func ReplaceBlobs(ctx context.Context, target, source BlobKeeper, through storage.TID,
+	left Leftovers) (copied int64, someDiffer bool, err error) {
 	w := blobReplacement{source: source, target: target, leftovers: left}
 	group, failed := errgroup.WithContext(ctx)
 	group.SetLimit(blobReplacers)

@@ -89,7 +89,8 @@ func (v *verification) repairBlob(ctx context.Context, oid storage.OID, tid stor
 }
 
 // spreadBlob is the rest of repairBlob if e has a winner.
-func (v *verification) spreadBlob(ctx context.Context, b compare.BlobID, e election, copies []blobCopy, found []Finding) ([]Finding, error) {
+func (v *verification) spreadBlob(ctx context.Context, b compare.BlobID, e election, copies []blobCopy,
+	found []Finding) ([]Finding, error) {
 	voters, correct, byMinority := e.voters, *e.voters[0].sum, e.ground != blobshape.ByMajority
 	decided := withDetail(except(found, func(f Finding) bool {
 		return slices.ContainsFunc(copies, func(c blobCopy) bool { return c.replica.Name() == f.Backend })
@@ -214,7 +215,8 @@ func (v *verification) replaceBlob(ctx context.Context, f *Finding, wrong blobCo
 	}
 	saved, err := placeBlob(ctx, locked, wrong, staged)
 	if source := voters[0].replica; err == nil && v.isLostOn(source, compare.BlobID{OID: f.OID, TID: f.TID}) {
-		f.Kind, f.Wrong, f.Detail = Damaged, false, "the blob was copied from backend "+source.Name()+", where it is damaged; no intact copy was found"
+		f.Kind, f.Wrong = Damaged, false
+		f.Detail = "the blob was copied from backend " + source.Name() + ", where it is damaged; no intact copy was found"
 		return nil
 	}
 	return v.recordRepair(ctx, locked, f, saved, err)
@@ -236,7 +238,8 @@ func (v *verification) stageBlob(ctx context.Context, f *Finding, repairer stora
 
 // recount counts the votes that are still valid. It returns an empty string if they justify
 // replacing the wrong copy, and otherwise the reason why they do not.
-func (v *verification) recount(ctx context.Context, locked Locked, f *Finding, wrong blobCopy, voters []blobCopy, byMinority bool) (objection string) {
+func (v *verification) recount(ctx context.Context, locked Locked, f *Finding, wrong blobCopy, voters []blobCopy,
+	byMinority bool) (objection string) {
 	live := locked.Live()
 	if !slices.Contains(live, wrong.replica) {
 		return "backend is no longer in sync"
