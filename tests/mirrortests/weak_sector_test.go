@@ -9,6 +9,7 @@ import (
 	"sync"
 	"syscall"
 	"testing"
+	"testing/synctest"
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
@@ -117,6 +118,7 @@ func onWeakDisk(t *testing.T, n, failures int, f func(*testing.T, *disks, *weakD
 					}
 					return txn.Store(t.Context(), 0, 0, []byte(storagetest.Pickled(weakContents(0))))
 				}))
+				synctest.Wait() // the background checks of the commit would otherwise take the failures
 				path, offset := place.locate(d)
 				disk.weaken(path, offset, failures)
 				f(t, d, disk, place)
