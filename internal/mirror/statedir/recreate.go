@@ -114,14 +114,16 @@ func (d *Dir) releaseLock() {
 	}
 }
 
-// hasChanged reports whether a known file was removed, replaced or modified. It omits the checkpoint, which may be being written.
+// hasChanged reports whether a known file was removed, or the record replaced or modified. It omits the checkpoint, which
+// may be being written.
 func (d *Dir) hasChanged() bool {
 	for name, k := range d.known.Range {
 		if name == mirrorstate.CheckpointFile {
 			continue
 		}
 		now, err := os.Stat(d.file(name.(string)))
-		if errors.Is(err, fs.ErrNotExist) || err == nil && !k.(knownFile).isCurrent(now) {
+		isOtherRecord := name == mirrorstate.RecordFile && err == nil && !k.(knownFile).isCurrent(now)
+		if errors.Is(err, fs.ErrNotExist) || isOtherRecord {
 			return true
 		}
 	}
@@ -227,16 +229,21 @@ func (d *Dir) checkRecord() error {
 		"mount the right disk or, only if no other server needs that record, run: mv %s %s", plaintext.Typed(path), plaintext.Typed(path+".other")))
 }
 
-// writeAgain gives the named files their known contents, in that order.
+// writeAgain gives the named files their known contents, in that order. Beside an untouched record, it only writes
+// missing files: the directory is not lost then, and a person may have changed the others.
 func (d *Dir) writeAgain(names []string) error {
 	var written []string
+	onlyMissing := d.recall(mirrorstate.RecordFile) != nil
 	for _, name := range names {
 		want := d.remembered(name)
 		if want == nil {
 			continue
 		}
-		if have, err := statefile.ReadFile(d.file(name)); err == nil && bytes.Equal(have, want) {
+		switch have, err := statefile.ReadFile(d.file(name)); {
+		case err == nil && bytes.Equal(have, want):
 			d.remember(name, want)
+			continue
+		case onlyMissing && !errors.Is(err, fs.ErrNotExist):
 			continue
 		}
 		if err := d.replace(name, want); err != nil {
