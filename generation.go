@@ -143,7 +143,7 @@ func (b *backend) updateUnverifiedWarning() {
 	}
 	b.m.SetWarning(Warning{Kind: warningBlobsUncompared, Backend: snap.name,
 		Message: "the mirror's files were replaced, and this backend may still have other blobs",
-		Hint:    "if it has, replace it with an empty storage; to compare them, run: " + command})
+		Hint:    "keep its files, which may have the only intact copy of a blob, and repair any difference; to compare them, run: " + command})
 }
 
 // noteBlobsVerified clears the warnings of the backends whose blobs a verification has found equal.

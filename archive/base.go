@@ -112,6 +112,7 @@ func (s *session) logReplaced(d *draft) {
 	for _, t := range d.known.timelines {
 		if t.replaced > 0 {
 			s.log.Warn("backup base replaces archived blobs with those of the database", "blobs", t.replaced, "earlier_run", t.run,
+				"first_oid", t.first.id().OID, "first_tid", t.first.id().TID,
 				"hint", "if the blobs were not meant to change, restore the backup with -run "+t.run+" before that run expires")
 		}
 	}

@@ -157,7 +157,10 @@ func (c *copier) keepBlob(ctx context.Context, r storage.Record, known *revision
 			return fmt.Errorf("the blob of object %v has changed since it was accepted", r.OID)
 		}
 		if known.inDoubt && !known.damaged {
-			c.known.timelines[known.timeline].replaced++
+			t := &c.known.timelines[known.timeline]
+			if t.replaced++; t.replaced == 1 {
+				t.first = use
+			}
 		}
 	}
 	if ref.Unconfirmed && !ref.isProvisional() {

@@ -39,7 +39,8 @@ type Blobs struct {
 // indexedTimeline is a timeline from which an index may have revisions.
 type indexedTimeline struct {
 	run      string
-	replaced int // its blobs for which the base has other contents
+	replaced int     // its blobs for which the base has other contents
+	first    blobUse // of those
 }
 
 type ages = health.Ages

@@ -17,6 +17,8 @@ import (
 const (
 	repairBlobs = "zeoraid verify -blobs -repair"
 	acceptBlobs = "zeoraid verify -blobs -accept-damage"
+	// acceptsAll precedes a hint with acceptBlobs, because the warning names only one blob.
+	acceptsAll = "-accept-damage applies to every blob that a verification reports, so check all of those first; "
 )
 
 // blobName is a blob's file within a blob directory.
@@ -47,7 +49,7 @@ func inDirectoryOf(backends, command, verification string) string {
 
 // ArchiveChoice returns the hint for a blob that the backends have alike, and a backup has with other contents.
 func ArchiveChoice(oid storage.OID, tid storage.TID) string {
-	return "to keep the backends' copy, run: " + acceptBlobs +
+	return acceptsAll + "to keep the backends' copy, run: " + acceptBlobs +
 		"; to keep the backup's, " + inDirectoryOf("every backend", nameOf(oid, tid, "").setAside(), repairBlobs)
 }
 
@@ -68,6 +70,6 @@ func sumsChoice(f heal.Fault) string {
 	if shape := f.Difference.Shape; shape == blobshape.Extended || shape == blobshape.Padded { // no other copy may exist
 		undo += fmt.Sprintf(" && head -c %d $kept > %s", f.Difference.Known, name.file)
 	}
-	return "to keep the new contents, " + keep +
+	return acceptsAll + "to keep the new contents, " + keep +
 		"; to keep the previous ones, " + inDirectoryOf("each backend that has the new", undo, repairBlobs)
 }
