@@ -33,6 +33,7 @@ type backend struct {
 	retryNow                                             atomic.Bool                   // set by Mirror.Retry: the supervisor resets its backoff
 	storages                                             atomic.Int32                  // storages that are open, opening or not yet closed
 	cancelledOpen                                        atomic.Pointer[chan struct{}] // closed when that opener has returned, and its storage is closed
+	codecChecked                                         atomic.Bool                   // see checkCodec
 
 	reads  guard.History
 	checks backendChecks
@@ -74,7 +75,7 @@ func (b *backend) open(parent context.Context, by initiator) (*session, error) {
 	ctx = openargs.With(ctx, func(a *openargs.Args) {
 		a.ReadTimeout, a.Cache, a.Peers, a.File = m.readTimeout, m.cache, b, file
 		a.OnDamage = func(tid uint64) { m.damage.AddTransaction(b.cfg.Name, TID(tid)) }
-		a.Placement, a.Found = b.placementRequest(by), found
+		a.Placement, a.Found, a.BelowCodec = b.placementRequest(by), found, m.belowCodec
 	})
 	type opened struct {
 		storage Storage
@@ -109,6 +110,9 @@ func (b *backend) open(parent context.Context, by initiator) (*session, error) {
 			return nil, &BackendError{Backend: b.cfg.Name, Op: "open", Err: b.explainHold(o.err)}
 		}
 		s := b.newSession(o.storage, *found, file)
+		if err := s.checkCodec(parent); err != nil {
+			return nil, &BackendError{Backend: b.cfg.Name, Op: "open", Err: errors.Join(err, s.close())}
+		}
 		_, nested := o.storage.(*Mirror) // it may get other backends later
 		if nested || !s.replica.GivesData() {
 			txlink.SetCopier(&m.txLink, nil)

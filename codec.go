@@ -19,8 +19,10 @@ type Codec interface {
 //
 // b must be empty, or have been filled through the same codec. Otherwise Open returns an [*InvalidError], and leaves
 // the data alone. To encode an existing database or change its key, [Mirror.Add] a new backend, and remove the old one.
-// The result has another Identity than b, so that a mirror also notices if the codec is left out. Its Err is set if the
-// codec fails on a sample, or does not encode it deterministically.
+// Before that, run [Mirror.Verify] with Blobs: only that shows that the remaining backends have every blob.
+//
+// A mirror refuses b if the codec is left out, even with Force. The result has another Identity than b. Its Err is set
+// if the codec fails on a sample, or does not encode it deterministically.
 //
 // Only the backends of filestorage and memstorage can find garbage below a codec. Their References function gets
 // decoded records. No other tool can parse the stored records, so none takes the objects for garbage.

@@ -66,6 +66,8 @@ type Mirror struct {
 	siblingsLink
 	txLink // for View and Transact
 
+	belowCodec bool // the mirror is a backend whose records a codec encodes
+
 	cfg      Config          // immutable after Open, with all defaults; see tunables for run-time settings
 	ctx      context.Context // canceled when the mirror closes
 	stop     context.CancelFunc
@@ -180,6 +182,7 @@ func openMirror(ctx context.Context, cfg Config, start opening.Start) (*Mirror, 
 		return nil, err
 	}
 	m := newMirror(cfg, openargs.Of(ctx).Peers)
+	m.belowCodec = openargs.Of(ctx).BelowCodec
 	if err := m.ledger.open(m); err != nil {
 		return nil, err
 	}

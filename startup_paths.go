@@ -9,7 +9,6 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
-	"github.com/zeoraid/raidstorage/internal/mirror/transform"
 )
 
 // Startup retries the backends that it needs, unless no retry can succeed. A missing directory is no such case,
@@ -34,7 +33,7 @@ func (b *backend) isMisconfigured(ctx context.Context) bool {
 	locked, ok := errors.AsType[lockedFile](cause)
 	if !ok {
 		hasWrongPath := errtype.Is[*sameFileError](cause) || errors.Is(cause, syscall.EISDIR) || errors.Is(cause, syscall.ENOTDIR)
-		return hasWrongPath || errtype.Is[*transform.MismatchError](cause)
+		return hasWrongPath || lacksCodec(cause)
 	}
 	for _, other := range b.m.snapshots() {
 		if other.session == nil {

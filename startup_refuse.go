@@ -139,7 +139,7 @@ func (b *backend) describeStanding() string {
 		return fmt.Sprintf("recorded as in sync, but now configured as %v", role)
 	case role != RoleFull:
 		return fmt.Sprintf("%v, so not in sync and possibly missing acknowledged transactions", role)
-	case inSync && b.identityChanged():
+	case inSync && b.identityChanged() && !lacksCodec(snap.cause):
 		return fmt.Sprintf("recorded as in sync with storage %s, but now configured with %s", b.entry().Identity, b.cfg.Identity)
 	case inSync && (s == nil || s.dead.Load()):
 		return fmt.Sprintf("recorded as in sync, but failed (%s): %s", b.place(), reason)

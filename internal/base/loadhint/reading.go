@@ -32,6 +32,8 @@ type Reading struct {
 	Verified *atomic.Bool // see checksum.Verifying; the storage sets it to confirm that it verifies
 	Salvage  bool         // see checksum.Salvaging
 
+	Fingerprint bool // see [Fingerprint]
+
 	HeadersOnly   bool // see [HeadersOnly]
 	IgnoreBlobs   bool // see [IgnoreBlobs]
 	IntactRecords bool // see [IntactRecords]
@@ -80,6 +82,14 @@ func NeedBlobs(ctx context.Context) context.Context {
 
 // IgnoresBlobs reports whether ctx descends from [IgnoreBlobs].
 func IgnoresBlobs(ctx context.Context) bool { return ReadingOf(ctx).IgnoreBlobs }
+
+// Fingerprint marks iterations whose records are only hashed. A codec then yields a record that it cannot decode as it
+// is stored, so that the damage changes the fingerprint, as in a plain file, and fails no start.
+func Fingerprint(ctx context.Context) context.Context {
+	r := ReadingOf(ctx)
+	r.Fingerprint = true
+	return WithReading(ctx, r)
+}
 
 // HeadersOnly marks iterations whose caller does not use Transaction.Records. A remote storage then
 // sends no records in advance.

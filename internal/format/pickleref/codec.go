@@ -9,8 +9,9 @@ import (
 )
 
 // CodecMark begins every record that was written through raidstorage.WithCodec. It follows the convention of ZODB's
-// wrappers, so the record is [Encoded], and no unpickler accepts it.
-const CodecMark = ".rs1"
+// wrappers, so the record is [Encoded], and no unpickler accepts it. It is long enough that no other program's
+// record begins with it by chance.
+const CodecMark = ".rs1\xc0\xde\xc5\x8f"
 
 // HasCodecMark reports whether record begins with [CodecMark].
 func HasCodecMark(record []byte) bool { return bytes.HasPrefix(record, []byte(CodecMark)) }

@@ -34,7 +34,7 @@ func FingerprintAt(ctx context.Context, s storage.Storage, tid storage.TID) (*Fi
 	if inspector, ok := s.(Inspector); ok {
 		return inspector.FingerprintAt(ctx, tid)
 	}
-	for txn, err := range s.Iterate(loadhint.IgnoreBlobs(ctx), tid, tid) {
+	for txn, err := range s.Iterate(loadhint.Fingerprint(loadhint.IgnoreBlobs(ctx)), tid, tid) {
 		if err != nil {
 			return nil, err
 		}

@@ -9,9 +9,10 @@
 //	                           ReadTimeout and Cache
 //	a standalone storage       File
 //	a configured file backend  Spare
+//	a codec                    Peers and BelowCodec
 //
 // A file storage uses all fields. The client of another host uses Peers and the placement, and a nested mirror
-// only Peers, as its last source. storage.MustExist is public, and has a key of its own.
+// BelowCodec, and Peers as its last source. storage.MustExist is public, and has a key of its own.
 package openargs
 
 import (
@@ -34,6 +35,8 @@ type Args struct {
 	Cache *recordcache.Cache
 	// Peers are the other copies, from which the storage repairs itself. Without them, it does not check its reads.
 	Peers heal.Peers
+	// BelowCodec means that the storage is meant to hold encoded records.
+	BelowCodec bool
 	// OnDamage receives the damaged transactions that the storage indexes or packs. It must not block.
 	OnDamage func(tid uint64)
 

@@ -7,6 +7,7 @@ import (
 	"reflect"
 
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 	"github.com/zeoraid/raidstorage/storage"
@@ -83,7 +84,18 @@ func (s *encoded) LoadBefore(ctx context.Context, oid storage.OID, before storag
 
 // Iterate implements [storage.Storage].
 func (s *encoded) Iterate(ctx context.Context, from, through storage.TID) iter.Seq2[*storage.Transaction, error] {
-	return mapLog(s.Inner.Iterate(ctx, from, through), s.decodeRecord)
+	decode := s.decodeRecord
+	if loadhint.ReadingOf(ctx).Fingerprint {
+		decode = s.decodeIfIntact
+	}
+	return mapLog(s.Inner.Iterate(ctx, from, through), decode)
+}
+
+func (s *encoded) decodeIfIntact(r *storage.Record) error {
+	if record, err := s.decode(r.Data); err == nil {
+		r.Data = record
+	}
+	return nil
 }
 
 // CurrentRecords implements [storage.RecordIterator].

@@ -47,9 +47,11 @@ func Backend(b storage.Backend, codec Codec) storage.Backend {
 		if invalid != nil {
 			return nil, invalid
 		}
-		if outer := openargs.Of(ctx).Peers; outer != nil {
-			ctx = openargs.WithPeers(ctx, peers{outer, f})
-		}
+		ctx = openargs.With(ctx, func(a *openargs.Args) {
+			if a.BelowCodec = true; a.Peers != nil {
+				a.Peers = peers{a.Peers, f}
+			}
+		})
 		inner, err := open(ctx)
 		if inner == nil || err != nil {
 			return nil, err
@@ -127,7 +129,8 @@ func (f format) checkCodec() error {
 	return err
 }
 
-// MismatchError reports that a storage was not filled through the codec with which it is opened. No retry can succeed.
+// MismatchError reports that a storage was not filled through the codec with which it is opened, or lacks its codec.
+// No retry can succeed.
 type MismatchError struct{ cause storage.InvalidError }
 
 func (e *MismatchError) Error() string { return e.cause.Error() }
@@ -146,7 +149,7 @@ func (f format) checkStored(ctx context.Context, s storage.Storage) error {
 	}
 	var mismatch error
 	for _, from := range []storage.TID{last, 0} {
-		records, err := intactRecords(ctx, s, from, last)
+		records, err := intactRecords(ctx, s, from, last, maxSampled)
 		if err != nil && !errtype.Is[*storage.CorruptError](err) {
 			return err
 		}
@@ -162,9 +165,30 @@ func (f format) checkStored(ctx context.Context, s storage.Storage) error {
 	return mismatch
 }
 
-// intactRecords returns the first records with data in a range of the log, except those that are known to be damaged.
-// The result is also valid with an error.
-func intactRecords(ctx context.Context, s storage.Storage, from, through storage.TID) (records []storage.Record, _ error) {
+// CheckUnencoded returns a [*MismatchError] if s yields records that were written through a codec. It reads one record at
+// each end of the log, and repairs nothing.
+func CheckUnencoded(ctx context.Context, s storage.Storage) error {
+	ctx = heal.WithMode(loadhint.IgnoreBlobs(ctx), heal.Unchecked)
+	last, err := s.LastTID(ctx)
+	if last == 0 || err != nil {
+		return err
+	}
+	for _, from := range []storage.TID{last, 0} {
+		records, err := intactRecords(ctx, s, from, last, 1)
+		if err != nil && !errtype.Is[*storage.CorruptError](err) {
+			return err
+		}
+		if len(records) > 0 && pickleref.HasCodecMark(records[0].Data) {
+			return &MismatchError{storage.InvalidError{Op: s.Name(),
+				Reason: "the storage was filled with a codec, and needs that codec: pass both to raidstorage.WithCodec"}}
+		}
+	}
+	return nil
+}
+
+// intactRecords returns the first limit records with data in a range of the log, except those that are known to be
+// damaged. The result is also valid with an error.
+func intactRecords(ctx context.Context, s storage.Storage, from, through storage.TID, limit int) (records []storage.Record, _ error) {
 	for txn, err := range s.Iterate(ctx, from, through) {
 		if err != nil {
 			return records, err
@@ -179,7 +203,7 @@ func intactRecords(ctx context.Context, s storage.Storage, from, through storage
 			if r.Data != nil {
 				records = append(records, r)
 			}
-			if len(records) == maxSampled {
+			if len(records) == limit {
 				return records, nil
 			}
 		}

@@ -133,7 +133,7 @@ func TestStoredFormIsStable(t *testing.T) {
 	t.Parallel()
 	memory := memstorage.New("mem")
 	storagetest.Commit(t, open(t, raidstorage.WithCodec(opening(memory), xor(0))), map[storage.OID]string{1: "123456789"})
-	wantRecord(t, memory, 1, ".rs1123456789\xe3\x06\x92\x83")
+	wantRecord(t, memory, 1, ".rs1\xc0\xde\xc5\x8f123456789\xe3\x06\x92\x83")
 }
 
 func TestUnusableCodecIsRejected(t *testing.T) {
@@ -227,10 +227,10 @@ func TestMismatchedBackendIsNeitherUsedNorOverwritten(t *testing.T) {
 			if err == nil || ctx.Err() != nil {
 				t.Fatalf("with the mistake on both backends, Open returns %v, and its context has %v", err, ctx.Err())
 			}
-			if c.written != nil && c.opened != nil {
+			if c.opened != nil {
 				wantError(t, err, "another codec or key")
 			} else {
-				wantError(t, err, "with a codec") // the identity has changed
+				wantError(t, err, needsCodec)
 			}
 
 			m = openMirror(t, record, fileWith(a, c.opened), fileWith(b, c.written))
@@ -249,6 +249,112 @@ func TestMismatchedBackendIsNeitherUsedNorOverwritten(t *testing.T) {
 			wantRecord(t, m, 1, "one")
 			wantRecord(t, m, 2, "two")
 		})
+	}
+}
+
+const needsCodec = "needs that codec"
+
+// Without rule V23: The codec is left out, and the start is forced or the state directory is lost. Clients load
+// ciphertext, and their commits put plain text into the encrypted file.
+func TestMirrorRefusesABackendWithoutItsCodec(t *testing.T) {
+	t.Parallel()
+	for _, hasIdentity := range []bool{true, false} {
+		record, a, b := new(raidstorage.MemoryRegister), t.TempDir(), t.TempDir()
+		file := func(dir string, c raidstorage.Codec) storage.Backend {
+			backend := fileWith(dir, c)
+			if !hasIdentity {
+				backend.Identity = ""
+			}
+			return backend
+		}
+		m := openMirror(t, record, file(a, xor(1)), file(b, xor(1)))
+		tid := storagetest.Commit(t, m, map[storage.OID]string{1: "one", 2: "two"})
+		storagetest.Transact(t, m, storage.Meta{}, func(txn storage.Txn) error { return txn.Delete(t.Context(), 2, tid) })
+		must(t, m.Close())
+
+		both, force := []storage.Backend{file(a, nil), file(b, nil)}, []string{filepath.Base(a)}
+		for _, cfg := range []raidstorage.Config{
+			{Backends: both, Membership: record},
+			{Backends: both, Membership: record, Force: force},
+			{Backends: both, Membership: new(raidstorage.MemoryRegister)},
+			{Backends: both, Membership: new(raidstorage.MemoryRegister), Force: force},
+		} {
+			m, err := raidstorage.Open(t.Context(), cfg)
+			if err == nil {
+				must(t, m.Close())
+			} else if refused, ok := errors.AsType[*raidstorage.StartError](err); !ok || refused.Forcible {
+				t.Errorf("the error is no refusal, or recommends Force: %v", err)
+			}
+			wantError(t, err, needsCodec)
+		}
+		m = openMirror(t, record, file(a, nil), file(b, xor(1)))
+		wantError(t, m.Recover(t.Context(), filepath.Base(a)), needsCodec)
+		must(t, m.Close())
+		wantRecord(t, open(t, file(a, xor(1))), 1, "one")
+	}
+}
+
+func TestMirrorAcceptsRecordsThatResembleEncodedOnes(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	s := open(t, fileIn(dir))
+	storagetest.Commit(t, s, map[storage.OID]string{1: ".rs1 is a name"})
+	must(t, s.Close())
+	wantRecord(t, openMirror(t, new(raidstorage.MemoryRegister), fileIn(dir)), 1, ".rs1 is a name")
+}
+
+func TestMirrorBelowACodecStartsWithoutItsRecord(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	nested := raidstorage.WithCodec(storage.Backend{Name: "nested", Open: func(ctx context.Context) (storage.Storage, error) {
+		return raidstorage.Open(ctx, raidstorage.Config{Membership: new(raidstorage.MemoryRegister), Backends: []storage.Backend{fileIn(dir)}})
+	}}, xor(1))
+	s := open(t, nested)
+	storagetest.Commit(t, s, map[storage.OID]string{1: "one"})
+	must(t, s.Close())
+	wantRecord(t, open(t, nested), 1, "one")
+}
+
+func TestMirrorWhoseClientHasACodecRestartsAndRecovers(t *testing.T) {
+	t.Parallel()
+	record, a, b := new(raidstorage.MemoryRegister), t.TempDir(), t.TempDir()
+	m := openMirror(t, record, fileIn(a), fileIn(b))
+	storagetest.Commit(t, open(t, raidstorage.WithCodec(opening(m), xor(1))), map[storage.OID]string{1: "one"})
+	must(t, errors.Join(m.Disable(t.Context(), filepath.Base(b), "maintenance"), m.Close()))
+	m = openMirror(t, record, fileIn(a), fileIn(b))
+	must(t, m.Recover(t.Context(), filepath.Base(b)))
+	wantRecord(t, open(t, raidstorage.WithCodec(opening(m), xor(1))), 1, "one")
+}
+
+func TestDamageAtAnEndOfTheOnlyLogCostsOneObject(t *testing.T) {
+	t.Parallel()
+	for _, damaged := range []storage.OID{1, 3} {
+		record, dir := new(raidstorage.MemoryRegister), t.TempDir()
+		m := openMirror(t, record, fileWith(dir, xor(0)))
+		for oid := storage.OID(1); oid <= 3; oid++ {
+			storagetest.Commit(t, m, map[storage.OID]string{oid: "record " + oid.String()})
+		}
+		must(t, m.Close())
+		contents := readFile(t, dataFile(dir))
+		contents[bytes.Index(contents, []byte("record "+damaged.String()))] ^= 1
+		must(t, os.WriteFile(dataFile(dir), contents, 0))
+
+		alone := []storage.Backend{fileWith(dir, xor(0))}
+		for _, cfg := range []raidstorage.Config{
+			{Backends: alone, Membership: record, Force: []string{filepath.Base(dir)}},
+			{Backends: alone, Membership: record},
+			{Backends: alone, Membership: new(raidstorage.MemoryRegister)},
+		} {
+			m, err := raidstorage.Open(t.Context(), cfg)
+			must(t, err)
+			_, err = storage.Load(t.Context(), m, damaged)
+			wantError(t, err, "unreadable record")
+			wantRecord(t, m, 2, "record "+storage.OID(2).String())
+			if cfg.Membership != raidstorage.Register(record) { // until then, the damaged transaction must stay the last
+				storagetest.Commit(t, m, map[storage.OID]string{4: "later"})
+			}
+			must(t, m.Close())
+		}
 	}
 }
 

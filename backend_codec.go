@@ -1,0 +1,39 @@
+package raidstorage
+
+import (
+	"context"
+	"slices"
+
+	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/mirror/transform"
+)
+
+// checkCodec returns an error if s, which has just been opened, was filled through a codec that its backend now lacks
+// (rule V23). The mirror would serve the stored records, and write plain ones among them.
+func (s *session) checkCodec(ctx context.Context) error {
+	m, b := s.m, s.b
+	e := b.entry()
+	isAsRecorded := e.InSync && e.Identity != "" && e.Identity == b.cfg.Identity // a codec is part of the identity
+	if isAsRecorded || m.belowCodec || b.codecChecked.Load() {
+		b.codecChecked.Store(true)
+		return nil
+	}
+	err := transform.CheckUnencoded(ctx, s.storage)
+	switch {
+	case err == nil:
+		b.codecChecked.Store(true)
+	case !lacksCodec(err):
+		return ctx.Err() // a later read reports the failure, if it persists
+	case !m.servesEncoded(ctx):
+		return err
+	}
+	return nil
+}
+
+// servesEncoded reports whether the mirror's own records are encoded, because its clients have a codec.
+func (m *Mirror) servesEncoded(ctx context.Context) bool {
+	return slices.ContainsFunc(m.view.Load().sessions, func(s *session) bool { return lacksCodec(transform.CheckUnencoded(ctx, s.storage)) })
+}
+
+// lacksCodec reports whether err says that a storage was opened without the codec that it was filled with.
+func lacksCodec(err error) bool { return errtype.Is[*transform.MismatchError](err) }
