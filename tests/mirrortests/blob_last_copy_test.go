@@ -146,6 +146,44 @@ func TestLastCopyThatAVerificationHasFoundIsNotRemoved(t *testing.T) {
 	})
 }
 
+func TestLastCopyIsNotRemovedBeforeTheLossIsNoticed(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		ctx, d := t.Context(), newDisks(t, 2)
+		d.cfg.WriteQuorum, d.cfg.StartQuorum = 1, 1
+		d.fill()
+		d.stop()
+		d.removeBlobs(0, "0x00")
+		d.m = mirrorfixture.Open(t, d.cfg)
+		wantLastCopy(t, "remove", d.m.Remove(ctx, "b2"))
+		wantSame(t, "disable", d.m.Disable(ctx, "b2", "retired"), nil)
+		wantSame(t, "the warning", warnsOfLastCopy(d.m, "b2"), true)
+	})
+}
+
+func TestSampleBeforeARemovalDoesNotWaitForAHungBackend(t *testing.T) {
+	t.Parallel()
+	for _, hung := range []string{"b1", "b2"} {
+		synctest.Test(t, func(t *testing.T) {
+			d := newDisks(t, 2)
+			d.cfg.WriteQuorum, d.cfg.StartQuorum = 1, 1
+			d.wrapBackend(1, func(s storage.Storage) storage.Storage { return unrepairable{storage.Forwarder{Inner: s}} })
+			d.fill()
+			d.removeBlobs(0, "0x00")
+			defer d.faulty(hung).Release()
+			for _, call := range []storagetest.Call{storagetest.CallCurrentRecords, storagetest.CallOpenBlob} {
+				d.faulty(hung).Inject(storagetest.Fault{Call: call, Kind: storagetest.HangHard, Times: 1})
+			}
+			change, began := d.m.Settings(), time.Now()
+			change.Backends = change.Backends[:1]
+			_, err := d.m.Plan(change)
+			if took := time.Since(began); err != nil || took == 0 || took > 4*time.Second {
+				t.Errorf("while %s hangs, the plan takes %v, and returns %v", hung, took, err)
+			}
+		})
+	}
+}
+
 func TestHolderOfTheLastCopyCanReturn(t *testing.T) {
 	onUnrepairable(t, func(t *testing.T, d *disks, _ raidstorage.Backend) {
 		ctx := t.Context()

@@ -1,14 +1,23 @@
 package verify
 
 // A backend that cannot be repaired, such as a ZEO server or a wrapped file, stays in sync although it lacks blobs. Before
-// another backend leaves, the blobs that are known to be missing somewhere are therefore looked up (rule V21). A site
-// without such blobs pays nothing for that.
+// another backend leaves, the blobs that are known to be missing somewhere are therefore looked up (rule V21). So is a
+// sample of the others, because a loss may not have been noticed yet.
 
 import (
 	"context"
 	"slices"
+	"time"
 
+	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+)
+
+const (
+	// lastSampleTime limits the sample before a backend leaves, half of it for the search. A call that hangs is
+	// abandoned lastSampleGrace later.
+	lastSampleTime  = 3 * time.Second
+	lastSampleGrace = 100 * time.Millisecond
 )
 
 // AddPartialBlobs adds to the blobs that are missing on only some replicas.
@@ -51,7 +60,38 @@ func (vr *Verifier) LastCopy(ctx context.Context, leaving Replica, staying []Rep
 			return id, ctx.Err() == nil
 		}
 	}
-	return compare.BlobID{}, false
+	return vr.sampleLastCopy(ctx, leaving, staying)
+}
+
+// sampleLastCopy is LastCopy for a sample of all blobs. An error or a timeout proves nothing. leaving, which may be
+// hanging, is asked only for a blob that all of staying lack.
+func (vr *Verifier) sampleLastCopy(ctx context.Context, leaving Replica, staying []Replica) (_ compare.BlobID, found bool) {
+	if staying = except(staying, storesNoBlobs); leaving == nil || len(staying) == 0 {
+		return compare.BlobID{}, false
+	}
+	limit := vr.mirror.Detached(lastSampleTime)
+	limit.Grace = lastSampleGrace
+	last, err := deadline.Call(ctx, limit, func(ctx context.Context) (*compare.BlobID, error) {
+		s, committed := &blobSampler{Verifier: vr, rounds: 1}, vr.mirror.View().Last
+		drawing, cancel := context.WithTimeout(ctx, lastSampleTime/2)
+		defer cancel()
+		blobs := s.draw(drawing, staying, vr.storedHint.Load(), vr.missedHint.Load())
+		blobs = slices.DeleteFunc(blobs, func(b compare.BlobID) bool { return b.TID > committed })
+		for _, r := range staying {
+			blobs = s.absent(ctx, r, blobs)
+		}
+		search := copySearch{Verifier: vr, failed: map[Replica]bool{}}
+		for _, id := range blobs {
+			if search.has(ctx, leaving, id) && !search.isPacked(ctx, staying, id) {
+				return &id, nil
+			}
+		}
+		return nil, nil
+	})
+	if last == nil || err != nil {
+		return compare.BlobID{}, false
+	}
+	return *last, true
 }
 
 // copySearch looks for blobs. It does not ask a replica again after an error, which may have been a timeout.

@@ -108,16 +108,12 @@ func (s *blobSampler) awaitsScan() bool {
 
 func (s *blobSampler) round(ctx context.Context) error {
 	view := s.mirror.View()
-	replicas := except(view.Serving, func(r Replica) bool {
-		_, err := storage.Can[storage.BlobLoader](r.Storage())
-		return err != nil
-	})
+	replicas := except(view.Serving, storesNoBlobs)
 	if s.awaitsScan() || len(replicas) == 0 {
 		return nil
 	}
 	s.rounds++
-	// Damage is left to the reads that need the data.
-	blobs := s.draw(loadhint.IgnoreBlobs(heal.WithMode(ctx, heal.Unchecked)), replicas)
+	blobs := s.draw(ctx, replicas, s.storedHint.Swap(0), s.missedHint.Swap(0))
 	blobs = slices.DeleteFunc(blobs, func(b compare.BlobID) bool { return b.TID > view.Last })
 	known := s.mirror.LostBlobs().Union(s.PartialBlobs())
 	blobs = slices.DeleteFunc(blobs, known.mayHave)
@@ -129,8 +125,14 @@ func (s *blobSampler) round(ctx context.Context) error {
 	return nil
 }
 
+func storesNoBlobs(r Replica) bool {
+	_, err := storage.Can[storage.BlobLoader](r.Storage())
+	return err != nil
+}
+
 // draw returns the sample, in log order. The replicas take turns, since an encoded record shows its blob only where that exists.
-func (s *blobSampler) draw(ctx context.Context, replicas []Replica) (blobs []compare.BlobID) {
+func (s *blobSampler) draw(ctx context.Context, replicas []Replica, storedHint, missedHint uint64) (blobs []compare.BlobID) {
+	ctx = loadhint.IgnoreBlobs(heal.WithMode(ctx, heal.Unchecked)) // damage is left to the reads that need the data
 	if others := except(replicas, isZEOServer); len(others) > 0 {
 		replicas = others
 	}
@@ -146,7 +148,7 @@ func (s *blobSampler) draw(ctx context.Context, replicas []Replica) (blobs []com
 		wanted -= min(len(st.blobs), wanted/(i+1))
 		blobs = append(blobs, st.blobs...)
 	}
-	for st, oid := range map[*stratum]uint64{&s.stored: s.storedHint.Swap(0), &s.missed: s.missedHint.Swap(0)} {
+	for st, oid := range map[*stratum]uint64{&s.stored: storedHint, &s.missed: missedHint} {
 		if oid != 0 {
 			st.next, st.last = storage.OID(oid), ^storage.OID(0)
 			s.search(ctx, turn(0), st, neighbors, neighbors)
