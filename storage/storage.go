@@ -76,9 +76,9 @@ type Storage interface {
 // Changes are staged first. Vote then checks them under the storage's commit lock, in the
 // order in which they were staged. A staging method may already return an error that does
 // not depend on the storage's contents (an [*InvalidError]), or that it can detect
-// immediately. If an oid is changed more than once, the last change wins. The storage may
-// retain data slices indefinitely, so the caller must not modify them afterwards. The
-// functions [Undo] and [StoreBlob] stage changes that only some storages support.
+// immediately. If an oid is changed more than once, the last change wins, and the log holds only
+// its record. The storage may retain data slices indefinitely, so the caller must not modify them
+// afterwards. The functions [Undo] and [StoreBlob] stage changes that only some storages support.
 //
 // Abort is always safe to call, even repeatedly or after Finish, when it has no effect.
 // After the transaction has ended, the other methods return a [*TxnStateError].

@@ -17,7 +17,8 @@ import (
 // RunMirrored tests that a backend, or a wrapper around one, can be mirrored. It complements [Run], which tests a storage on its
 // own. Each parallel subtest mirrors a new backend with a plain file, and takes one of the two through a fault: an outage, a
 // lost reply, a missed pack, a restart, a lost blob or a flipped bit. After the resync or repair, each backend alone must return
-// the right data. The subtests use blobs, undo and packs if the backend supports them. Their records are ZODB pickles.
+// the right data. The subtests use blobs, undo and packs if the backend supports them, and one whose fault the backend's
+// capabilities rule out passes without testing it. Their records are ZODB pickles.
 //
 // newBackend returns an empty backend that keeps its files, if it has any, in the empty directory dir. The mirror opens and
 // closes it several times. Test a wrapper around a backend of package filestorage with a BlobDir: the suite damages only
