@@ -66,7 +66,7 @@ type Mirror struct {
 	siblingsLink
 	txLink // for View and Transact
 
-	belowCodec bool // the mirror is a backend whose records a codec encodes
+	belowCodec bool // a codec above the mirror may encode its records
 
 	cfg      Config          // immutable after Open, with all defaults; see tunables for run-time settings
 	ctx      context.Context // canceled when the mirror closes
@@ -171,6 +171,7 @@ type privateLink = opening.Link[privateAPI]
 // Open is [Open] with the server's arguments.
 func (privateAPI) Open(ctx context.Context, cfg Config, start opening.Start) (*Mirror, error) {
 	cfg.tempDirs = start.TempDirs
+	ctx = openargs.With(ctx, func(a *openargs.Args) { a.BelowCodec = true }) // the server has none, but its clients may
 	return openMirror(ctx, cfg, start)
 }
 
