@@ -139,7 +139,12 @@ func (r *shapeRow) isRightIn(s storage.BlobLoader) bool {
 
 // servesRight reads once from each backend.
 func (r *shapeRow) servesRight() bool {
-	return r.isRightIn(r.m) && r.isRightIn(r.m) && r.isRightIn(r.m)
+	for range 3 {
+		if !r.isRightIn(r.m) {
+			return false
+		}
+	}
+	return true
 }
 
 func (r *shapeRow) archivesRight() bool {

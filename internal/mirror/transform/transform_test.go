@@ -223,7 +223,7 @@ func TestMismatchedBackendIsNeitherUsedNorOverwritten(t *testing.T) {
 
 			ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second) // less than Open would retry
 			defer cancel()
-			m, err := raidstorage.Open(ctx, raidstorage.Config{Membership: record, Backends: []storage.Backend{fileWith(a, c.opened), fileWith(b, c.opened)}})
+			_, err := raidstorage.Open(ctx, raidstorage.Config{Membership: record, Backends: []storage.Backend{fileWith(a, c.opened), fileWith(b, c.opened)}})
 			if err == nil || ctx.Err() != nil {
 				t.Fatalf("with the mistake on both backends, Open returns %v, and its context has %v", err, ctx.Err())
 			}
