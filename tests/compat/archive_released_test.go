@@ -104,7 +104,7 @@ func (s *backedUpSite) restores(path string, want ...string) {
 	log, err := os.ReadFile(dir + "/Data.fs")
 	must(s.t, err)
 	all := string(log) + strings.Join(contents(s.t, openFile(s.t, dir)), "\n")
-	texts := []string{"new class", "contract", "CONTRACT", "invoice", "invoiXe", "deleted attachment"}
+	texts := []string{"new class", "contract", "SIGNED CONTRACT", "invoice", "invoiXe", "deleted attachment"}
 	if got := slices.DeleteFunc(texts, func(text string) bool { return !strings.Contains(all, text) }); !slices.Equal(got, want) {
 		s.t.Fatalf("%s restores %q, want %q", path, got, want)
 	}
@@ -145,7 +145,7 @@ func (s *backedUpSite) convert() {
 		s.remove(name)
 		must(t, os.CopyFS(s.dir+"/"+name, os.DirFS(dir)))
 		s.remove(name + "/Data.fs.*")
-		s.setBlob(name, 1, "CONTRACT")
+		s.setBlob(name, 1, "SIGNED CONTRACT")
 	}
 }
 
@@ -159,7 +159,7 @@ func TestUpgradeCuresTheBackupOfAConvertedSite(t *testing.T) {
 
 	s.setBlob("a", 2, "invoiXe")
 	s.serve(build(t), 2)
-	s.restores(build(t), "new class", "CONTRACT", "invoice")
+	s.restores(build(t), "new class", "SIGNED CONTRACT", "invoice")
 }
 
 func TestUpgradesAndDowngradesWriteNoBase(t *testing.T) {

@@ -138,7 +138,7 @@ func TestBackupFollowsARestoreOfOtherBlobsAndARewind(t *testing.T) {
 			state, since := maps.Clone(s.current), time.Now()
 			for _, db := range databases() {
 				h.spawn(serverUser, "sh -ec 'mkdir $0; cp -r data/one/$0/Data.fs data/one/$0/blobs $0' "+db).succeed()
-				h.run(`find ` + db + ` -name '*.blob' -exec sed -i 's/.*/\U&/' {} +`)
+				h.run(`find ` + db + ` -name '*.blob' -exec sed -i 's/.*/\U&+/' {} +`) // the same length would count as decay
 				h.spawn(root, restore+" -yes -mirror "+db+" -from ./"+db+"/Data.fs -blob-dir "+db+"/blobs").follow()
 				s.awaitHealthy()
 			}

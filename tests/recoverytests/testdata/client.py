@@ -75,7 +75,7 @@ def read(main):
             for key, entry in tree.items():
                 for holder in entry, entry.get('peer', entry):
                     with holder['blob'].open() as f:
-                        assert f.read().decode() in (key, key.upper()), key  # a test converts the blobs
+                        assert f.read().decode() in (key, key.upper() + "+"), key  # a test converts the blobs
                 keys[name][key] = True
     return {'keys': keys}
 
