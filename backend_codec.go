@@ -13,7 +13,9 @@ import (
 func (s *session) checkCodec(ctx context.Context) error {
 	m, b := s.m, s.b
 	e := b.entry()
-	isAsRecorded := e.InSync && e.Identity != "" && e.Identity == b.cfg.Identity // a codec is part of the identity
+	// A codec is part of the identity. Another host would send many records for the check, at each takeover (rule N2).
+	trustsIdentity := e.Identity != "" || s.remote != nil
+	isAsRecorded := e.InSync && trustsIdentity && e.Identity == b.cfg.Identity
 	if isAsRecorded || m.belowCodec || b.codecChecked.Load() {
 		b.codecChecked.Store(true)
 		return nil
