@@ -64,7 +64,7 @@ type Transaction = storage.Transaction
 // if it has a blob. See [storage.Record].
 type Record = storage.Record
 
-// Invalidation tells the subscriber of a [Notifier] which objects a transaction has changed. See
+// Invalidation lists the objects that a transaction has changed, for the subscribers of a [Notifier]. See
 // [storage.Invalidation].
 type Invalidation = storage.Invalidation
 

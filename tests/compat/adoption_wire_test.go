@@ -124,7 +124,7 @@ func lastBlob(t *testing.T, reply txlink.Adopted) *txlink.BlobDigest {
 	return &reply.Page.Blobs[len(reply.Page.Blobs)-1]
 }
 
-// inherit gives the sums of a damaged blob to a copy that has arrived without them, and then tells the source.
+// inherit records the sums of a damaged blob on a target that lacks them, and then marks the source's blob as copied.
 func (l *adoptionListing) inherit() {
 	t, copied := l.t, l.t.TempDir()
 	writeLog(t, copied, "blob 1", "blob X", "blob 3")
