@@ -195,6 +195,7 @@ func TestDeletedDirectoriesAreRestoredFromTheSavedFiles(t *testing.T) {
 	h.find(`restores +saved history \S+-main-Data.fs.tr0(?s:.*)restores +saved history \S+-catalog-Data.fs.tr0`, h.run(restore+" -yes"))
 	h.start("")
 	h.expectUnchanged()
+	h.find(`action=restore user=root `, h.log.String()) // although the command has become the server's user
 }
 
 func TestRelativePathsAreNotRestoredIntoAnotherDirectory(t *testing.T) {

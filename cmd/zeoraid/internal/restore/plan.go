@@ -21,6 +21,7 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/mirror/sites"
+	"github.com/zeoraid/raidstorage/internal/setup/localuser"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -114,12 +115,14 @@ type Plan struct {
 	silentMajority error
 	halfRestored   bool                   // by Earlier
 	checked        map[string]storage.TID // how far the references of each storage have been read
+	user, sudoUser string                 // of the command, for the audit trail
 }
 
 // Make examines the site for p.Request, and fills in the other fields. After an error, they show the sources that
 // were found.
 func (p *Plan) Make(ctx context.Context) error {
 	p.dir = decision.Dir(p.Config.HostStateDir())
+	p.user, p.sudoUser = localuser.Current() // root has become the server's user by the time of Run
 	for _, step := range []func(context.Context) error{
 		p.checkHost, p.survey, p.checkLink, p.checkDirs, p.checkServers, p.checkMirrorsKnown, p.awaitNotice, p.checkCluster, p.identify, p.listHistories, // what exists
 		p.choose, p.checkForeign, p.avoidPacks, // the sources

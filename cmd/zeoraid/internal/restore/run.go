@@ -17,7 +17,6 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/transfer"
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
-	"github.com/zeoraid/raidstorage/internal/setup/localuser"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -46,7 +45,7 @@ func (p *Plan) Run(ctx context.Context, job transfer.Job, step func(string)) (*d
 	if !p.Running && p.continuesEarlier() && len(p.restored()) == 0 {
 		// A new decision would also give up what other hosts have committed since (rule O2).
 		p.Earlier.Problem = ""
-		p.Earlier.User, p.Earlier.SudoUser = localuser.Current()
+		p.Earlier.User, p.Earlier.SudoUser = p.user, p.sudoUser
 		return p.Earlier, p.dir.Save(p.Earlier)
 	}
 	if err := p.askOwners(ctx, step); err != nil {
@@ -78,7 +77,7 @@ func (p *Plan) Run(ctx context.Context, job transfer.Job, step func(string)) (*d
 		return nil, err
 	}
 	d.Stored = time.Now()
-	d.User, d.SudoUser = localuser.Current()
+	d.User, d.SudoUser = p.user, p.sudoUser
 	d.Through = storage.TIDFromTime(d.Stored)
 	for _, m := range p.Mirrors {
 		d.Through = max(d.Through, m.end(), m.record.Last.TID) // tids can be ahead of the clock
