@@ -75,7 +75,7 @@ func TestErasingManual(t *testing.T) {
 		return exampleRecord("persistent.mapping\nPersistentMapping", "stays", children)
 	}
 	item := func(other string, children map[string]storage.OID) string {
-		return withForeignReference(exampleRecord("site\nItem", secret+" title", children), other, 1)
+		return withForeignReference(exampleRecord("site\nItem", secret+" of Zebulonia", children), other, 1)
 	}
 	contents := map[string]map[storage.OID]string{ // the file and its catalog entry refer to each other
 		"main":    {0: root(map[string]storage.OID{"file": 1}), 1: item("catalog", map[string]storage.OID{"data": 2}), 2: blobClassRecord},
@@ -95,6 +95,7 @@ func TestErasingManual(t *testing.T) {
 		}
 	}
 	e.start()
+	descriptions := map[string]string{"main": "/Plone/zebulonia/delete", "catalog": "/Plone/reindex"}
 	for _, name := range mirrors {
 		awaitCondition(t, "a base", func() bool {
 			_, out, _ := runCommand(t, "backup", "status", "-mirror", name, "-config", e.conf)
@@ -102,7 +103,7 @@ func TestErasingManual(t *testing.T) {
 		})
 		c, err := zeoclient.Open(t.Context(), zeoclient.Options{Addresses: []string{e.zeo}, Storage: name})
 		must(t, err)
-		commitRecords(t, c, 20, "editor", "/Plone/delete", map[storage.OID]string{0: root(nil)})
+		commitRecords(t, c, 20, "editor", descriptions[name], map[storage.OID]string{0: root(nil)})
 		must(t, c.Close())
 	}
 
@@ -153,5 +154,24 @@ func TestErasingManual(t *testing.T) {
 	}
 	if found := filesWith(t, e.root+"/mnt/backup/new", "stays"); len(found) < len(mirrors) {
 		t.Errorf("the new archives have live data only in %q", found)
+	}
+
+	// Only the description is left, until the object that its transaction wrote has changed again.
+	search, file := manual.Find(t, "erasing.md", "grep -rli"), e.disk(1)+"/main/Data.fs"
+	if out := e.follow(search, exitClean); !strings.Contains(out, file+"\n") || strings.Contains(out, "/catalog/") {
+		t.Errorf("the search lists:\n%s", out)
+	}
+	runExpecting(t, exitClean, descriptions["main"], "log", "-grep", "zebulonia", file)
+	if out := runExpecting(t, exitClean, "stays", "show", "-all", file); strings.Contains(out, "Zebulonia") {
+		t.Errorf("an object still has the name:\n%s", out)
+	}
+	c, err := zeoclient.Open(t.Context(), zeoclient.Options{Addresses: []string{e.zeo}, Storage: "main"})
+	must(t, err)
+	commitRecords(t, c, 21, "editor", "/Plone/edit", map[storage.OID]string{0: root(nil)})
+	must(t, c.Close())
+	e.follow(round, exitClean)
+	e.follow(round, exitClean)
+	if _, out := e.terminal(search.Text); out != "" {
+		t.Errorf("after a later change and two packs, the search lists:\n%s", out)
 	}
 }
