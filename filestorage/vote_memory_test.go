@@ -3,7 +3,6 @@ package filestorage_test
 import (
 	"fmt"
 	"path/filepath"
-	"runtime"
 	"testing"
 
 	"github.com/zeoraid/raidstorage/filestorage"
@@ -43,15 +42,9 @@ func ascendingOIDs(n int) (oids []storage.OID) {
 // It is not parallel, because it measures the heap of the process.
 func TestAVotedTransactionKeepsLittleMemoryForEachRecord(t *testing.T) {
 	const records = 100_000
-	heap := func() int64 {
-		var stats runtime.MemStats
-		runtime.GC()
-		runtime.ReadMemStats(&stats)
-		return int64(stats.HeapAlloc)
-	}
-	before, data := heap(), []byte("data")
+	before, data := liveHeap(), []byte("data")
 	_, txn := voteStores(t, ascendingOIDs(records), func(int) []byte { return data })
-	if each := (heap() - before) / records; each > 170 {
+	if each := (liveHeap() - before) / records; each > 170 {
 		t.Errorf("%d bytes for each record", each)
 	}
 	if err := txn.Abort(t.Context()); err != nil {

@@ -10,6 +10,7 @@ import (
 	"sync"
 
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/base/pool"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -77,9 +78,9 @@ func (m *sums) equal(other *sums) bool {
 }
 
 // buffers recycles the memory of copies and reads.
-type buffers struct{ small, large sync.Pool }
+type buffers struct{ small, large pool.Of[[]byte] }
 
-func (b *buffers) class(size int64) (*sync.Pool, int) {
+func (b *buffers) class(size int64) (*pool.Of[[]byte], int) {
 	if size <= bufferSize {
 		return &b.small, bufferSize
 	}
@@ -88,16 +89,16 @@ func (b *buffers) class(size int64) (*sync.Pool, int) {
 
 // get returns a buffer for any chunk of a blob of the given size.
 func (b *buffers) get(size int64) *[]byte {
-	pool, n := b.class(size)
-	if buf, ok := pool.Get().(*[]byte); ok {
+	class, n := b.class(size)
+	if buf, ok := class.Get(); ok {
 		return buf
 	}
 	return new(osfile.AlignedBuffer(n))
 }
 
 func (b *buffers) put(buf *[]byte) {
-	pool, _ := b.class(int64(len(*buf)))
-	pool.Put(buf)
+	class, _ := b.class(int64(len(*buf)))
+	class.Put(buf)
 }
 
 // sumFile reads a file that is staged without a copy. It has just been written or compared, so it is

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"io"
 	"slices"
-	"sync"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -15,6 +14,7 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage/internal/vfs"
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
+	"github.com/zeoraid/raidstorage/internal/base/pool"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
@@ -71,7 +71,7 @@ const (
 // checker is the state of a file's checked reads. repairing is acquired before changing.
 type checker struct {
 	rebuilder Rebuilder // nil if reads are not checked
-	buffers   sync.Pool // of *[]byte
+	buffers   pool.Of[[]byte]
 	doubtful  atomic.Bool
 	weak      vfs.Weak[int64] // by offset
 
@@ -137,7 +137,7 @@ func (f *File) readBlocks(ctx context.Context, read access, b []byte, off int64,
 	}
 	buf := b
 	if aligned := end-start == int64(len(b)); !aligned {
-		pooled, ok := f.buffers.Get().(*[]byte)
+		pooled, ok := f.buffers.Get()
 		if !ok || int64(len(*pooled)) < end-start {
 			pooled = new(make([]byte, blockStart(end-start)+2*BlockSize))
 		}

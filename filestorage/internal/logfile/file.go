@@ -10,6 +10,7 @@ import (
 	"syscall"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/vfs"
+	"github.com/zeoraid/raidstorage/internal/base/pool"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 )
 
@@ -22,14 +23,14 @@ type File struct {
 	direct   *osfile.Direct              // nil if disk is
 	identity atomic.Pointer[os.FileInfo] // for os.SameFile; set by the first AtPath
 	syncer   osfile.Syncer
-	sharers  atomic.Int32 // see ShareIfUnlinked
-	runs     sync.Pool    // for rewriteRun
+	sharers  atomic.Int32          // see ShareIfUnlinked
+	runs     pool.Of[[MaxRun]byte] // for rewriteRun
 	appender appender
 	sums     *sums
 	checker
 
-	greatestSize atomic.Int64 // that the file may have had since it was opened
-	chunks       sync.Pool    // for Pass
+	greatestSize atomic.Int64    // that the file may have had since it was opened
+	chunks       pool.Of[[]byte] // for Pass
 
 	resizing  sync.Mutex // held while the size or the allocated space changes; acquired after changing
 	allocated int64      // the end of that space; guarded by resizing

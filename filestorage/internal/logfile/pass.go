@@ -153,7 +153,7 @@ func (p *Pass) addLocked(off, size int64) {
 
 // chunkBuffer returns memory for a direct read, which the caller may put into f.chunks.
 func (f *File) chunkBuffer() *[]byte {
-	if buf, ok := f.chunks.Get().(*[]byte); ok {
+	if buf, ok := f.chunks.Get(); ok {
 		return buf
 	}
 	return new(osfile.AlignedBuffer(chunkSize))

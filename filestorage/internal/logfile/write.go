@@ -146,7 +146,7 @@ const MaxRun = 1 << 20
 
 // rewriteRun rewrites the bytes from the first status of run through the last.
 func (f *File) rewriteRun(run []Txn) error {
-	whole, ok := f.runs.Get().(*[MaxRun]byte)
+	whole, ok := f.runs.Get()
 	if !ok {
 		whole = new([MaxRun]byte)
 	}
