@@ -68,6 +68,9 @@ type Request struct {
 	// AllMirrors extends a rewind to all mirrors of the server, which return to the last moment up to
 	// Through at which no transaction over several databases is split.
 	AllMirrors bool `json:"all_mirrors,omitempty"`
+	// SiteOnly limits such a rewind to the site of the mirror that receives the request. The mirrors outside
+	// all declared sites count as one site.
+	SiteOnly bool `json:"site_only,omitempty"`
 	// Point replaces Through in such a rewind with a transaction of each mirror: MIRROR=TID,MIRROR=TID.
 	Point string `json:"point,omitempty"`
 	// AllowMissingBlobs lets a rewind leave an object unchanged if its earlier blob is lost.
@@ -124,6 +127,7 @@ func (r Request) validate(op Op) string {
 		{r.Through != 0 && r.Days != 0, nil, through},
 		{r.AllMirrors, []Op{OpRewind}, "all_mirrors applies only to rewind"},
 		{r.Point != "" && (!r.AllMirrors || r.Through != 0), nil, "point requires all_mirrors, and cannot be combined with through"},
+		{r.SiteOnly && (!r.AllMirrors || r.Point != ""), nil, "site_only requires all_mirrors, and cannot be combined with point"},
 		{r.Through == 0 && r.Point == "" && op == OpRewind, nil, "rewind requires through"},
 		{r.AllowMissingBlobs, []Op{OpRewind}, "allow_missing_blobs applies only to rewind"},
 		{r.Blobs || r.Repair || r.KeepAll, []Op{OpVerify}, "blobs, repair and keep_all apply only to verify"},

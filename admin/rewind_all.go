@@ -16,8 +16,8 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// rewindSites returns the sites of the server.
-func (s *Server) rewindSites() *sites.Map {
+// declaredSites returns the sites of the server.
+func (s *Server) declaredSites() *sites.Map {
 	for _, e := range s.entries() {
 		if others := siblings.Of(e.mirror); others != nil && others.Sites() != nil {
 			return others.Sites()
@@ -55,8 +55,11 @@ func (s *Server) rewindPoint(ctx context.Context, j *job) (points.Point, error) 
 	if j.request.Point != "" {
 		return s.exactPoint(ctx, j.request.Point)
 	}
-	all, declared := make(points.Point), s.rewindSites()
-	for _, names := range declared.Groups(s.mirrorNames()) {
+	all, declared := make(points.Point), s.declaredSites()
+	mirrors := slices.DeleteFunc(s.mirrorNames(), func(name string) bool {
+		return j.request.SiteOnly && !declared.Together(name, j.key.mirror)
+	})
+	for _, names := range declared.Groups(mirrors) {
 		ends, warnings, err := s.sitePoint(ctx, names, storage.TID(j.request.Through))
 		if err != nil {
 			return nil, err
@@ -64,7 +67,7 @@ func (s *Server) rewindPoint(ctx context.Context, j *job) (points.Point, error) 
 		maps.Copy(all, ends)
 		j.warnings = slices.Compact(append(j.warnings, warnings...))
 	}
-	if warning := declared.SplitWarning(s.mirrorNames()); warning != "" {
+	if warning := declared.SplitWarning(mirrors); warning != "" {
 		j.warnings = append(j.warnings, warning)
 	}
 	return all, nil
@@ -131,7 +134,7 @@ func (s *Server) exactPoint(ctx context.Context, text string) (points.Point, err
 	isOmitted := func(site []string) bool {
 		return !slices.ContainsFunc(site, func(name string) bool { return ends[name] != 0 })
 	}
-	for _, name := range slices.Concat(slices.DeleteFunc(s.rewindSites().Groups(s.mirrorNames()), isOmitted)...) {
+	for _, name := range slices.Concat(slices.DeleteFunc(s.declaredSites().Groups(s.mirrorNames()), isOmitted)...) {
 		found, _, err := compare.FirstFrom(ctx, s.entry(name).mirror, max(ends[name], 1), storage.MaxTID)
 		if err != nil {
 			return nil, err
@@ -145,7 +148,7 @@ func (s *Server) exactPoint(ctx context.Context, text string) (points.Point, err
 
 // restOfSite returns [Rewind.SitePoint] and the warnings for q, which rewinds a single mirror to the transaction to.
 func (s *Server) restOfSite(ctx context.Context, q *request, to storage.TID) (sitePoint *string, warnings []string) {
-	name, asked, declared := q.name, storage.TID(q.body.Through), s.rewindSites()
+	name, asked, declared := q.name, storage.TID(q.body.Through), s.declaredSites()
 	related := slices.DeleteFunc(s.mirrorNames(), func(other string) bool { return !declared.Related(name, other) })
 	for _, other := range related {
 		if found, _, _ := compare.FirstFrom(ctx, s.entry(other).mirror, asked, asked); found == asked && to != asked {
@@ -187,7 +190,7 @@ func (s *Server) omittedWarnings(rewound ...string) (warnings []string) {
 	}
 	for _, name := range slices.Compact(slices.Sorted(slices.Values(names))) {
 		switch {
-		case slices.Contains(rewound, name), !s.rewindSites().Concerns(name, rewound):
+		case slices.Contains(rewound, name), !s.declaredSites().Concerns(name, rewound):
 		case s.entry(name).mirror != nil:
 			warnings = append(warnings, "mirror "+name+" stays as it is")
 		default:

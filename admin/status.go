@@ -68,6 +68,8 @@ type Mirror struct {
 	Membership  Membership `json:"membership"`
 	Backends    []Backend  `json:"backends"`
 	Pack        *Pack      `json:"pack,omitempty"`
+	// Site is the name of the declared site that has this mirror, if any.
+	Site string `json:"site,omitempty"`
 	// CatchUp reports how commits are delayed to let resyncs catch up.
 	CatchUp raidstorage.CatchUpStatus `json:"catch_up"`
 	Scrub   *Scrub                    `json:"scrub,omitempty"` // nil if scrubbing is off and no scrub has started
@@ -218,7 +220,7 @@ func (s *Server) Status() Status {
 	for _, name := range s.mirrorNames() {
 		backups := s.backups(name) // first, because it may update the mirror's warnings
 		m := s.mirrorOf(name, s.entry(name))
-		m.Backups = backups
+		m.Backups, m.Site = backups, s.declaredSites().SiteOf(name)
 		s.addJobs(&m)
 		hosts := s.backendHosts(m, st.Cluster)
 		for i, b := range m.Backends {

@@ -8,14 +8,12 @@ import (
 	"flag"
 	"fmt"
 	"os"
-	"strings"
 	"syscall"
 	"time"
 
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
-	"github.com/zeoraid/raidstorage/internal/text/nearest"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 )
 
@@ -24,24 +22,20 @@ const defaultTimeout = 10 * time.Second
 
 // adminFlags are the flags of the commands that call the admin API.
 type adminFlags struct {
-	url, mirror string
-	token       string
-	tokenFile   string
-	ssl         config.TLS
-	json, quiet bool
-	yes         bool // skip the confirmation
-	timeout     time.Duration
+	url                    string
+	mirrorNames, siteNames nameList
+	token                  string
+	tokenFile              string
+	ssl                    config.TLS
+	json, quiet            bool
+	yes                    bool // skip the confirmation
+	timeout                time.Duration
 	adminDefaults
 
 	env      env
 	config   string
 	reloads  bool           // the command is reload, which only makes a server follow its own file
 	settings *adminSettings // see configured
-}
-
-func (f *adminFlags) register(set *flag.FlagSet) {
-	f.registerServer(set)
-	set.StringVar(&f.mirror, "mirror", "", "`NAME` of the mirror, if the server has several")
 }
 
 // registerServer registers the flags that locate the server, without -mirror.
@@ -90,7 +84,7 @@ func (f *adminFlags) target() cmdline.Target {
 	if !named {
 		address = cmdline.ImpliedAdmin
 	}
-	t := cmdline.Target{Admin: address, TokenFile: f.tokenFile, Mirror: f.mirror}
+	t := cmdline.Target{Admin: address, TokenFile: f.tokenFile, Mirror: f.mirror()}
 	t.SSLAuthenticate, t.SSLCertificate, t.SSLKey = f.ssl.Authenticate, f.ssl.Certificate, f.ssl.Key
 	if s := f.configured(); s.address != "" || s.ssl != nil {
 		t.Admin, t.AdminConfig = cmdline.ImpliedAdmin, cmdline.Path(s.path)
@@ -101,26 +95,6 @@ func (f *adminFlags) target() cmdline.Target {
 // withTarget returns a context in which the server's hints get the flags that the user has given.
 func (f *adminFlags) withTarget(ctx context.Context) context.Context {
 	return cmdline.NewContext(ctx, f.target())
-}
-
-// selectMirror returns the mirror that -mirror names, or the only one.
-func (f *adminFlags) selectMirror(st *admin.Status) (*admin.Mirror, error) {
-	var names []string
-	for i := range st.Mirrors {
-		if st.Mirrors[i].Name == f.mirror || f.mirror == "" && len(st.Mirrors) == 1 {
-			return &st.Mirrors[i], nil
-		}
-		names = append(names, st.Mirrors[i].Name)
-	}
-	switch {
-	case len(names) == 0 && st.Cluster != nil:
-		return nil, errors.New(noMirrorReason(st.Cluster))
-	case len(names) == 0:
-		return nil, errors.New("the server has no mirror")
-	case f.mirror == "":
-		return nil, fmt.Errorf("the server has several mirrors, choose one with -mirror: %s", strings.Join(names, ", "))
-	}
-	return nil, fmt.Errorf("the server has no mirror %q; available mirrors: %s", f.mirror, strings.Join(nearest.First(f.mirror, names), ", "))
 }
 
 // reportUnknown prints an error that leaves the result unknown, and returns the exit status.

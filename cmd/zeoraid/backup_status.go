@@ -22,7 +22,7 @@ func (e env) backupStatus(ctx context.Context, args []string) int {
 		"cannot be used, 3 unknown (server unreachable, no backup configured, or usage error).")
 	server := adminFlags{env: e}
 	var f archiveFlags
-	server.register(set)
+	server.registerSeveral(set)
 	f.register(set)
 	rest, status, ok := e.parseMixed(set, args, 0, 1)
 	if !ok {

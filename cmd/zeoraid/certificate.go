@@ -23,10 +23,7 @@ func (e env) certificate(_ context.Context, args []string) int {
 	path := set.String("config", "zeoraid.conf", "configuration `FILE` of the cluster")
 	var limit hostkey.Limit
 	set.BoolVar(&limit.ReadOnly, "read-only", false, "allow no commit, undo or pack")
-	set.Func("storage", "allow only the storage `NAME`; repeat it for several", func(name string) error {
-		limit.Storages = append(limit.Storages, name)
-		return nil
-	})
+	set.Var((*nameList)(&limit.Storages), "storage", "allow only the storage `NAME`; repeat it for several")
 	rest, status, ok := e.parseMixed(set, args, 1, 1)
 	if !ok {
 		return status

@@ -25,7 +25,7 @@ func (e env) clients(ctx context.Context, args []string) int {
 	if _, status, ok := e.parseMixed(set, args, 0, 0); !ok {
 		return status
 	}
-	list, err := f.client().Clients(ctx, f.mirror)
+	list, err := f.client().Clients(ctx, f.mirror())
 	switch {
 	case err != nil:
 		return e.reportUnknown(&f, "clients", err)

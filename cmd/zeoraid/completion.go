@@ -138,8 +138,12 @@ func (c *completer) value(f *flag.Flag) {
 	kind, _ := flag.UnquoteUsage(f)
 	switch {
 	case f.Name == "mirror":
-		for _, m := range c.mirrors() {
+		for _, m := range c.status().Mirrors {
 			c.add(m.Name, m.Condition)
+		}
+	case f.Name == "site":
+		for _, name := range siteNamesOf(c.status().Mirrors) {
+			c.add(name, "")
 		}
 	case kind == "FILE", kind == "DIR", strings.HasSuffix(f.Name, "-dir"), f.Name == "admin":
 		c.files = true

@@ -28,11 +28,13 @@ func registerYes(set *flag.FlagSet, yes *bool) {
 
 // confirm shows what a command is about to discard, and reports whether to proceed. It does not ask if yes is
 // set or the command is not interactive.
-func (e env) confirm(ctx context.Context, yes bool, consequence string) bool {
+func (e env) confirm(ctx context.Context, yes bool, consequences ...string) bool {
 	if yes || e.stdin == nil {
 		return true
 	}
-	printLine(e.stderr, "%s", consequence)
+	for _, consequence := range consequences {
+		printLine(e.stderr, "%s", consequence)
+	}
 	fmt.Fprint(e.stderr, "Continue? [y/N] ")
 	typed := make(chan string, 1)
 	go func() { // a read from a terminal cannot be cancelled; after an interrupt the process exits

@@ -32,7 +32,7 @@ func (e env) conflicts(ctx context.Context, args []string) int {
 	if *limit < 1 {
 		return usageError(set, "-n must be at least 1")
 	}
-	all, err := f.client().Conflicts(ctx, f.mirror, *limit)
+	all, err := f.client().Conflicts(ctx, f.mirror(), *limit)
 	if err != nil {
 		return e.reportUnknown(&f, "conflicts", err)
 	}

@@ -5,6 +5,7 @@ import (
 	"flag"
 	"fmt"
 	"io"
+	"maps"
 	"math"
 	"slices"
 	"strconv"
@@ -15,13 +16,17 @@ import (
 	"github.com/zeoraid/raidstorage/internal/text/units"
 )
 
-// parseFlags is set.Parse with error messages that suggest a correction.
-func parseFlags(set *flag.FlagSet, args []string) error {
+// parseFlags is set.Parse with error messages that suggest a correction. It adds the values of the
+// selectors to given, and refuses a second value for one of them.
+func parseFlags(set *flag.FlagSet, args []string, given map[string]*nameList) error {
 	out, usage := set.Output(), set.Usage
 	values := make(map[*flag.Flag]flag.Value)
 	set.VisitAll(func(f *flag.Flag) {
 		values[f] = f.Value
-		f.Value = explainedValue{f.Value}
+		if isSelector(f) && given[f.Name] == nil {
+			given[f.Name] = new(nameList)
+		}
+		f.Value = explainedValue{f.Value, given[f.Name]}
 	})
 	set.SetOutput(io.Discard)
 	set.Usage = func() {}
@@ -32,7 +37,7 @@ func parseFlags(set *flag.FlagSet, args []string) error {
 	set.SetOutput(out)
 	set.Usage = usage
 	if err == nil {
-		return nil
+		return refuseRepetition(set, given)
 	}
 	if errors.Is(err, flag.ErrHelp) {
 		set.Usage()
@@ -40,6 +45,42 @@ func parseFlags(set *flag.FlagSet, args []string) error {
 	}
 	usageError(set, "%v%s", err, suggestFlag(set, args))
 	return err
+}
+
+// nameList is the value of a flag that may be repeated. A name that is given again counts once.
+type nameList []string
+
+func (l *nameList) String() string { return strings.Join(*l, ", ") }
+
+func (l *nameList) Set(name string) error {
+	if !slices.Contains(*l, name) {
+		*l = append(*l, name)
+	}
+	return nil
+}
+
+// isSelector reports whether f selects the one thing that a command works on. Package flag would keep only the last
+// of several values, and the command would report success for a part of the job. For the other flags, such as -admin
+// and -config, the last value counts, so that a user can override what a wrapper script sets.
+func isSelector(f *flag.Flag) bool {
+	_, isList := f.Value.(*nameList)
+	selectors := []string{"mirror", "site", "storage", "from", "force", "oid", "user", "grep", "mentions", "changes"}
+	return slices.Contains(selectors, f.Name) && !isList && !isBoolFlag(f.Value)
+}
+
+// refuseRepetition prints and returns an error if a selector has several values.
+func refuseRepetition(set *flag.FlagSet, given map[string]*nameList) error {
+	for _, name := range slices.Sorted(maps.Keys(given)) {
+		if values := *given[name]; len(values) > 1 {
+			err := fmt.Errorf("-%s cannot be repeated in this command, but is given as %q and %q", name, values[0], values[1])
+			if name == "force" {
+				err = fmt.Errorf("%w; separate the names with commas", err)
+			}
+			usageError(set, "%v", err)
+			return err
+		}
+	}
+	return nil
 }
 
 // usageError prints an error in the arguments, and returns the exit status. It adds only the first
@@ -110,7 +151,10 @@ func suggestFlag(set *flag.FlagSet, args []string) string {
 
 // explainedValue wraps a flag value so that its errors describe the expected syntax, and so that a
 // duration accepts the forms of [units.ParseDuration].
-type explainedValue struct{ flag.Value }
+type explainedValue struct {
+	flag.Value
+	given *nameList // collects the values of a selector; nil for other flags
+}
 
 // IsBoolFlag forwards the optional method of [flag.Value].
 func (v explainedValue) IsBoolFlag() bool { return isBoolFlag(v.Value) }
@@ -121,6 +165,9 @@ func isBoolFlag(v flag.Value) bool {
 }
 
 func (v explainedValue) Set(s string) error {
+	if v.given != nil {
+		v.given.Set(s) // cannot fail
+	}
 	err := v.Value.Set(s)
 	getter, ok := v.Value.(flag.Getter)
 	if err == nil || !ok {
@@ -158,13 +205,18 @@ func (e env) newFlagSet(command, args, about string) *flag.FlagSet {
 // parse parses args, of which least to most must remain after the flags. If ok is false, the
 // command must exit with status.
 func (e env) parse(set *flag.FlagSet, args []string, least, most int) (status int, ok bool) {
+	return e.parseMore(set, args, least, most, make(map[string]*nameList))
+}
+
+// parseMore is like parse, for a part of a command line. given is as for [parseFlags].
+func (e env) parseMore(set *flag.FlagSet, args []string, least, most int, given map[string]*nameList) (status int, ok bool) {
 	if e.helpOnly != nil {
 		return exitClean, false
 	}
 	if slices.ContainsFunc(args, func(a string) bool { return a == "-h" || a == "-help" || a == "--help" }) {
 		set.SetOutput(e.stdout) // requested help is not an error
 	}
-	err := parseFlags(set, args)
+	err := parseFlags(set, args, given)
 	switch {
 	case errors.Is(err, flag.ErrHelp):
 		return exitClean, false
@@ -178,8 +230,9 @@ func (e env) parse(set *flag.FlagSet, args []string, least, most int) (status in
 
 // parseMixed is like parse, but also accepts flags after positional arguments, which it returns.
 func (e env) parseMixed(set *flag.FlagSet, args []string, least, most int) (rest []string, status int, ok bool) {
+	given := make(map[string]*nameList)
 	for {
-		if status, ok := e.parse(set, args, 0, len(args)); !ok {
+		if status, ok := e.parseMore(set, args, 0, len(args), given); !ok {
 			return nil, status, false
 		}
 		left := set.Args()

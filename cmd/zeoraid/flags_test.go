@@ -88,15 +88,15 @@ func TestFlagErrorsShowTheExpectedSyntax(t *testing.T) {
 		set.SetOutput(&out)
 		set.Usage = func() { io.WriteString(set.Output(), "usage: x\n") }
 		wait, days, timeout := set.Bool("wait", false, ""), set.Int("days", 0, ""), set.Duration("timeout", 0, "")
-		if err := parseFlags(set, strings.Fields(args)); err == nil || !strings.Contains(out.String(), want) || !strings.HasSuffix(out.String(), "usage: x\nrun \"zeoraid x -h\" to list all flags\n") {
+		if err := parseFlags(set, strings.Fields(args), map[string]*nameList{}); err == nil || !strings.Contains(out.String(), want) || !strings.HasSuffix(out.String(), "usage: x\nrun \"zeoraid x -h\" to list all flags\n") {
 			t.Errorf("%s: %v\n%s", args, err, &out)
 		}
 		out.Reset()
-		if err := parseFlags(set, []string{"-h"}); !errors.Is(err, flag.ErrHelp) || out.String() != "usage: x\n" {
+		if err := parseFlags(set, []string{"-h"}, map[string]*nameList{}); !errors.Is(err, flag.ErrHelp) || out.String() != "usage: x\n" {
 			t.Errorf("-h: %v\n%s", err, &out)
 		}
 		out.Reset()
-		if err := parseFlags(set, strings.Fields("-wait -days 3 -timeout 10s rest")); err != nil || !*wait || *days != 3 || *timeout != 10*time.Second || set.NArg() != 1 || out.String() != "" {
+		if err := parseFlags(set, strings.Fields("-wait -days 3 -timeout 10s rest"), map[string]*nameList{}); err != nil || !*wait || *days != 3 || *timeout != 10*time.Second || set.NArg() != 1 || out.String() != "" {
 			t.Errorf("good ones: %v\n%s", err, &out)
 		}
 	}

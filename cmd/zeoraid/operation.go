@@ -10,28 +10,88 @@ import (
 	"github.com/zeoraid/raidstorage/internal/text/present"
 )
 
-// operate runs an operation on the server, shows its progress and returns the exit status.
+// operate runs an operation on the mirrors that f selects, shows its progress and returns the exit status.
 func (e env) operate(ctx context.Context, f *adminFlags, op admin.Op, q admin.Request) int {
-	client := f.client()
-	st, err := client.Status(ctx)
+	st, err := f.client().Status(ctx)
 	if err != nil {
 		return e.reportUnknown(f, string(op), err)
 	}
-	if op == admin.OpRewind && f.mirror == "" && len(st.Mirrors) > 1 {
-		q.AllMirrors, st.Mirrors = true, st.Mirrors[:1] // the route of any mirror takes the request
+	mirrors, err := f.mirrorsFor(op, q, st)
+	if err == nil && op == admin.OpRewind && len(mirrors) > 1 {
+		err = rewindTogether(&q, mirrors, st.Mirrors)
 	}
-	if op == admin.OpForget && f.mirror == "" && st.Cluster != nil && len(st.Mirrors) == 0 { // that storage may be why there is no leader
-		st.Mirrors = []admin.Mirror{{Name: q.Storage}}
-	}
-	m, err := f.selectMirror(st)
 	if err != nil {
 		return e.reportUnknown(f, string(op), err)
 	}
-	if loss := describeLoss(op, q, m, st.Time, st.Cluster != nil); loss != "" && !e.confirm(ctx, f.yes, loss) {
+	var losses []string
+	for _, m := range mirrors {
+		if loss := describeLoss(op, q, &m, st.Time, st.Cluster != nil); loss != "" {
+			losses = append(losses, loss)
+		}
+	}
+	if len(losses) > 0 && !e.confirm(ctx, f.yes, losses...) {
 		return exitUnknown
 	}
+	if len(mirrors) > 1 && !q.AllMirrors {
+		return e.operateOnEach(ctx, f, namesOf(mirrors), op, q)
+	}
+	if len(f.siteNames) > 0 && !q.AllMirrors {
+		f = f.only(mirrors[0].Name)
+	}
+	status, _ := e.operateOn(ctx, f, mirrors[0].Name, op, q) // the route of any mirror takes a request for several
+	return status
+}
+
+// mirrorsFor returns the mirrors of an operation. It finds a wrong name before any of them is changed.
+func (f *adminFlags) mirrorsFor(op admin.Op, q admin.Request, st *admin.Status) ([]admin.Mirror, error) {
+	defaultsToAll := op == admin.OpRewind || op == admin.OpVerify && !q.AcceptDamage
+	switch {
+	case f.namesMirrors():
+	case defaultsToAll && len(st.Mirrors) > 0:
+		return st.Mirrors, nil
+	case op == admin.OpForget && st.Cluster != nil && len(st.Mirrors) == 0: // that storage may be why there is no leader
+		return []admin.Mirror{{Name: q.Storage}}, nil
+	}
+	mirrors, err := f.selectMirrors(st)
+	if q.Backend == "" || len(mirrors) < 2 {
+		return mirrors, err
+	}
+	for _, m := range mirrors {
+		if !slices.ContainsFunc(m.Backends, func(b admin.Backend) bool { return b.Name == q.Backend }) {
+			return nil, fmt.Errorf("mirror %s has no backend %q; nothing was changed", m.Name, q.Backend)
+		}
+	}
+	return mirrors, nil
+}
+
+// operateOnEach runs an operation on one mirror after another, and returns the worst exit status. It continues after
+// a failure, but not without a result: that operation may still be running.
+func (e env) operateOnEach(ctx context.Context, f *adminFlags, mirrors []string, op admin.Op, q admin.Request) (worst int) {
+	var outcomes []string
+	proceed := true
+	for _, name := range mirrors {
+		if !proceed || ctx.Err() != nil {
+			worst, outcomes = worseStatus(worst, exitUnknown), append(outcomes, "mirror "+name+": not started")
+			continue
+		}
+		if !f.json {
+			printLine(e.stdout, "mirror %s:", name)
+		}
+		var status int
+		status, proceed = e.operateOn(ctx, f.only(name), name, op, q)
+		outcome := map[int]string{exitClean: "succeeded", exitFindings: "failed", exitUnknown: "no result"}[status]
+		worst, outcomes = worseStatus(worst, status), append(outcomes, "mirror "+name+": "+outcome)
+	}
+	if worst != exitClean { // or the last mirror's success would be the last line
+		printLine(e.stderr, "zeoraid %s: %s", op, strings.Join(outcomes, "; "))
+	}
+	return worst
+}
+
+// operateOn sends one request. It returns the exit status, and whether the server has reported the end of the operation.
+func (e env) operateOn(ctx context.Context, f *adminFlags, mirror string, op admin.Op, q admin.Request) (status int, ended bool) {
 	p := e.newProgress(strings.TrimSpace(string(op)+" "+q.Backend), f.quiet || f.json)
-	end, err := client.Do(f.withTarget(ctx), m.Name, op, q, func(msg admin.Message) {
+	end, err := f.client().Do(f.withTarget(ctx), mirror, op, q, func(msg admin.Message) {
 		if f.json {
 			e.printJSON(msg)
 			return
@@ -43,7 +103,7 @@ func (e env) operate(ctx context.Context, f *adminFlags, op admin.Op, q admin.Re
 		if ctx.Err() != nil && op != admin.OpVerify && !q.DryRun {
 			err = fmt.Errorf("interrupted; an operation that has started continues on the server: %w", err)
 		}
-		return e.reportUnknown(f, string(op), err)
+		return e.reportUnknown(f, string(op), err), false
 	}
 	if !f.json {
 		if op == admin.OpPack && !q.DryRun && end.Failure == nil {
@@ -64,7 +124,7 @@ func (e env) operate(ctx context.Context, f *adminFlags, op admin.Op, q admin.Re
 		}
 		e.printResult(f, op, end)
 	}
-	return resultStatus(end)
+	return resultStatus(end), true
 }
 
 // jsonMessages returns a function that prints each message of an operation if f asks for JSON.
@@ -131,7 +191,7 @@ func (e env) recover(ctx context.Context, args []string) int {
 		"interrupted.\n"+
 		"Exit status: 0 resync started (with -wait: backend in sync), 2 refused or failed, 3\n"+
 		"server unreachable or usage error.")
-	f.register(set)
+	f.registerSeveral(set)
 	var q admin.Request
 	set.BoolVar(&q.Wait, "wait", false, "wait until the backend is in sync or has failed")
 	set.BoolVar(&q.Rollback, "rollback", false, "roll back transactions that only this backend has; if necessary, resync it in full;\nwhat is removed is saved next to its data file")
@@ -146,7 +206,7 @@ func (e env) disable(ctx context.Context, args []string) int {
 	set := e.newFlagSet("zeoraid disable", "NAME", "Takes backend NAME out of service and closes its storage. The backend stays disabled,\n"+
 		"also across restarts, until \"zeoraid recover\" brings it back.\n"+
 		"Exit status: 0 disabled, 2 refused, 3 server unreachable or usage error.")
-	f.register(set)
+	f.registerSeveral(set)
 	var q admin.Request
 	set.StringVar(&q.Reason, "reason", "", "`TEXT` to store in the membership record and the log")
 	return e.operateOnBackend(ctx, &f, args, admin.OpDisable, &q)
@@ -159,7 +219,7 @@ func (e env) promote(ctx context.Context, args []string) int {
 		"across restarts. Without -wait, the command returns once the resync is running.\n"+
 		"Exit status: 0 resync started (with -wait: backend promoted), 2 refused or failed, 3\n"+
 		"server unreachable or usage error.")
-	f.register(set)
+	f.registerSeveral(set)
 	var q admin.Request
 	set.BoolVar(&q.Wait, "wait", false, "wait until the promotion has completed or failed")
 	set.BoolVar(&f.quiet, "quiet", false, "show no progress")
@@ -172,7 +232,7 @@ func (e env) demote(ctx context.Context, args []string) int {
 		"Commits no longer wait for it, and it does not count toward the quorum. The role persists\n"+
 		"across restarts.\n"+
 		"Exit status: 0 demoted, 2 refused, 3 server unreachable or usage error.")
-	f.register(set)
+	f.registerSeveral(set)
 	return e.operateOnBackend(ctx, &f, args, admin.OpDemote, new(admin.Request))
 }
 
@@ -189,9 +249,11 @@ func (e env) verify(ctx context.Context, args []string) int {
 	set := e.newFlagSet("zeoraid verify", "", "Compares the contents of the in-sync backends and waits for the result. A backend that\n"+
 		"the comparison shows to be wrong is removed from the in-sync set. Dangling references\n"+
 		"are listed too, and do not affect the exit status.\n"+
+		"Without -mirror, all mirrors are verified in turn, except with -accept-damage. The worst\n"+
+		"result counts, and 2 is worse than 3.\n"+
 		"Exit status: 0 the backends match (after any repairs), 2 they differ or the verification\n"+
 		"failed, 3 only one backend to compare, server unreachable or usage error.")
-	f.register(set)
+	f.registerSeveral(set)
 	var q admin.Request
 	set.BoolVar(&q.Blobs, "blobs", false, "also compare the contents of blobs, between the backends and with the backups")
 	set.BoolVar(&q.Repair, "repair", false, "repair corrupt data in place, and restore lost blobs from the backups (file backends only)")

@@ -21,9 +21,11 @@ func (e env) pack(ctx context.Context, args []string) int {
 		"result. The pack continues on the server if this command is interrupted.\n"+
 		"Without -days or -to, all history is removed. On a terminal, the command asks for\n"+
 		"confirmation first. With -dry-run, it only reports what would be removed, by class.\n"+
+		"Several mirrors are packed in turn, and the worst result counts.\n"+
 		"Exit status: 0 packed or dry run completed, 2 refused or failed, 3 server unreachable or\n"+
 		"usage error.")
-	f.register(set)
+	f.registerSeveral(set)
+	f.registerSite(set)
 	var q admin.Request
 	set.IntVar(&q.Days, "days", 0, "keep the history of this many days")
 	set.Func("to", "keep the revisions that were current at `TIME` or later, such as\n"+pointintime.Syntax, func(text string) error {

@@ -46,14 +46,9 @@ func (e env) restore(ctx context.Context, args []string) int {
 	set.StringVar(&q.Options.BlobDir, "blob-dir", "", "new or empty directory `DIR` for the blobs of FILE, required if there are any; or the\nblobs of the file in -from")
 	archiveSourceFlags(set, &q.Options)
 	set.StringVar(&f.config, "config", "", "the server's configuration `FILE`, which supplies the archives, their keys and credentials")
-	set.Func("from", "restore from `SOURCE`: a backend or backup as MIRROR/NAME, a saved Data.fs.tr0, or another\nfile or archive; may be given once for each mirror", func(text string) error {
-		q.From = append(q.From, text)
-		return nil
-	})
-	set.Func("mirror", "restore only the mirror `NAME`; may be repeated", func(text string) error {
-		q.Only = append(q.Only, text)
-		return nil
-	})
+	set.Var((*nameList)(&q.From), "from", "restore from `SOURCE`: a backend or backup as MIRROR/NAME, a saved Data.fs.tr0, or another\n"+
+		"file or archive; may be given once for each mirror")
+	set.Var((*nameList)(&q.Only), "mirror", "restore only the mirror `NAME`; may be repeated")
 	set.BoolVar(&q.KeepAll, "keep-all", false, "cut no mirror to a consistent point, even if that splits a transaction or breaks references")
 	set.StringVar(&f.host, "host", "", "`NAME` of this host in the <cluster>, as for serve")
 	set.BoolVar(&f.yes, "yes", false, "apply what the preview shows")

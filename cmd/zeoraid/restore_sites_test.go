@@ -247,3 +247,42 @@ func TestRewindOfOneSiteLeavesTheOther(t *testing.T) {
 	}
 	runExpecting(t, exitUnknown, "no transaction of mirror 2", "rewind", "-admin", s.server.admin, "-to", "1="+half)
 }
+
+func TestRewindAndPackTakeASite(t *testing.T) {
+	t.Parallel()
+	s := newSharedServer(t, rightSites)
+	expect := func(status int, text, command string) string {
+		t.Helper()
+		return runExpecting(t, status, text, strings.Fields(command+" -admin "+s.server.admin)...)
+	}
+	s.both("1", "2").set(t, 0, "good")
+	half := s.both("1", "2").set(t, 0, "bad")[0].String()
+	order := s.clients["3"].set(t, 0, "order")[0]
+	rewind := "rewind -to " + half
+	expect(exitUnknown, "different sites", rewind+" -yes -mirror 1 -mirror 3")
+	expect(exitUnknown, "available sites: s0, s1", rewind+" -yes -site s")
+	wantNone(t, expect(exitClean, "mirror 1 returns to", rewind+" -site S0"), "mirror [34]")
+	wantRoots(t, s.server.zeo, "bad", "bad")
+	for _, site := range []string{" -site s0", " -mirror 2 -mirror 1"} {
+		out := expect(exitClean, "mirror 2: rewound", rewind+" -yes"+site)
+		wantRoots(t, s.server.zeo, "good", "good")
+		runExpecting(t, exitClean, "", strings.Fields(regexp.MustCompile(`zeoraid (rewind .* -yes)\n`).FindStringSubmatch(out)[1])...)
+		wantRoots(t, s.server.zeo, "bad", "bad")
+	}
+	if r, err := s.clients["3"][0].LoadBefore(t.Context(), 0, storage.MaxTID); err != nil || r.Serial != order {
+		t.Errorf("the other site has %q (%v)", r.Data, err)
+	}
+
+	// Without the history of one mirror, the other does not go back either.
+	expect(exitClean, "", "pack -ignore-backup -mirror 2")
+	expect(exitUnknown, "mirror 2", rewind+" -yes -site s0")
+	wantRoots(t, s.server.zeo, "bad", "bad")
+	wantNone(t, expect(exitClean, "mirror 4:\npack: packed", "pack -ignore-backup -site s1"), "mirror [12]")
+
+	s.configure("zeo.conf", fourMirrors, "main 1,files 2,more 3;main 4")
+	expect(exitClean, "", "reload")
+	expect(exitUnknown, "name all mirrors of the site: 1, 2, 3", rewind+" -yes -mirror 1 -mirror 2")
+	before := s.clients["4"].set(t, 0, "good")[0].String()
+	s.clients["4"].set(t, 0, "bad")
+	expect(exitClean, "-mirror 4 -to "+before+" -yes", "rewind -site s1 -to "+before)
+}

@@ -3,6 +3,7 @@ package main
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -20,15 +21,20 @@ func (e env) rewind(ctx context.Context, args []string) int {
 	set := e.newFlagSet("zeoraid rewind", "", "Returns the database to its state at an earlier time, by committing one transaction that\n"+
 		"restores every object and blob changed since. Clients stay connected. No history is\n"+
 		"removed, so the rewind can itself be rewound until the next pack.\n"+
-		"Without -mirror, all mirrors go back, those of each site to one consistent point.\n"+
+		"Without -mirror or -site, all mirrors go back, those of each site to one consistent point.\n"+
+		"Several -mirror flags must name one whole site. If one mirror refuses, none is changed.\n"+
 		"Without -yes, it is a dry run that reports the transactions, users and objects affected.\n"+
 		"The rewind continues on the server if this command is interrupted.\n"+
 		"Exit status: 0 rewound or dry run completed, 2 refused or failed, 3 time not available,\n"+
 		"server unreachable or usage error.")
-	f.register(set)
+	f.registerSeveral(set)
+	f.registerSite(set)
 	var q admin.Request
 	set.Func("to", "return to the state at `TIME` (required):\n"+pointintime.Syntax+";\nfor whole sites, also MIRROR=TID,MIRROR=TID", func(text string) error {
 		if strings.Contains(text, "=") {
+			if q.Point != "" && q.Point != text {
+				return errors.New("give all mirrors in one -to, separated by commas")
+			}
 			_, err := points.Parse(text)
 			q.Point, q.AllMirrors = text, true
 			return err
@@ -43,14 +49,34 @@ func (e env) rewind(ctx context.Context, args []string) int {
 	if _, status, ok := e.parseMixed(set, args, 0, 0); !ok {
 		return status
 	}
-	if q.Point != "" && f.mirror != "" {
-		return usageError(set, "-to MIRROR=TID applies to all mirrors; omit -mirror")
+	if q.Point != "" && f.namesMirrors() {
+		return usageError(set, "-to MIRROR=TID names the mirrors; omit -mirror and -site")
 	}
 	if q.Through == 0 && q.Point == "" {
 		return usageError(set, "-to is required")
 	}
 	q.DryRun = !f.yes
 	return e.operate(ctx, &f, admin.OpRewind, q)
+}
+
+// rewindTogether makes q rewind several mirrors in one request, so that they return to a consistent point, and
+// all vote before any is changed. They must be all mirrors of the server, or of one site.
+func rewindTogether(q *admin.Request, selected, all []admin.Mirror) error {
+	q.AllMirrors, q.SiteOnly = true, len(selected) < len(all)
+	site, names := selected[0].Site, strings.Join(namesOf(selected), ", ")
+	switch {
+	case !q.SiteOnly:
+		return nil
+	case len(siteNamesOf(all)) == 0:
+		return refusal("declare each site in a <site> section; on an older server, preview the rewind of one mirror, "+
+			"which prints the command for its site", "cannot rewind only the mirrors %s: %s", names, noSitesReason)
+	case len(mirrorsOfSite(selected, site)) < len(selected):
+		return refusal("rewind one site at a time", "cannot rewind the mirrors %s together: they belong to different sites", names)
+	case len(selected) < len(mirrorsOfSite(all, site)):
+		return refusal("name all mirrors of the site: "+strings.Join(namesOf(mirrorsOfSite(all, site)), ", "),
+			"cannot rewind only the mirrors %s: they are a part of a site", names)
+	}
+	return nil
 }
 
 // printRewind prints what a rewind has changed or would change.

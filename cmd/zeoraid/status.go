@@ -53,7 +53,7 @@ func (e env) status(ctx context.Context, args []string) int {
 // worst condition.
 func (e env) runHealthCommand(ctx context.Context, set *flag.FlagSet, args []string, command string, show func(*adminFlags, *admin.Status)) int {
 	f := adminFlags{env: e}
-	f.register(set)
+	f.registerSeveral(set)
 	if _, status, ok := e.parseMixed(set, args, 0, 0); !ok {
 		return status
 	}
@@ -75,7 +75,7 @@ func (e env) runHealthCommand(ctx context.Context, set *flag.FlagSet, args []str
 		if !f.json && terminalWidth(e.stdout) == 0 { // monitoring shows the first line of the output
 			printLine(e.stdout, "unknown: %s", escapePipes(err.Error()))
 		}
-		if command == "details" && !f.json && f.mirror == "" && st != nil {
+		if command == "details" && !f.json && !f.namesMirrors() && st != nil {
 			show(&f, st) // a server without a mirror still has clients and commit locks
 		}
 		return e.reportUnknown(&f, command, err)
@@ -260,18 +260,6 @@ func perfdataLabel(s string) string {
 		}
 		return r
 	}, s)
-}
-
-// narrow reduces st to the mirror that f names, if it names one. It fails if st has no mirror.
-func (f *adminFlags) narrow(st *admin.Status) error {
-	if f.mirror == "" && len(st.Mirrors) > 0 {
-		return nil
-	}
-	m, err := f.selectMirror(st)
-	if err == nil {
-		st.Mirrors = []admin.Mirror{*m}
-	}
-	return err
 }
 
 // noMirrorReason explains why the responding host reports no mirror.

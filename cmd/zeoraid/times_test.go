@@ -25,7 +25,7 @@ func TestDurationFlagsAcceptPrintedDurations(t *testing.T) {
 	for _, want := range []time.Duration{42 * time.Second, 14 * time.Minute, 3 * time.Hour, 48 * time.Hour} {
 		set := env{stderr: t.Output()}.newFlagSet("test", "", "")
 		got := set.Duration("timeout", 0, "")
-		if err := parseFlags(set, []string{"-timeout", present.Duration(want)}); *got != want || err != nil {
+		if err := parseFlags(set, []string{"-timeout", present.Duration(want)}, map[string]*nameList{}); *got != want || err != nil {
 			t.Errorf("%s: got %v, %v", present.Duration(want), *got, err)
 		}
 	}

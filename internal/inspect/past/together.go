@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -94,7 +95,8 @@ func RewindAll(ctx context.Context, mirrors map[string]Mirror, ends points.Point
 	reports, changed := make(map[string]Report), false
 	for i, p := range all {
 		if p.err != nil && changed {
-			return nil, fmt.Errorf("%w: %w", ErrPartial, context.Cause(ctx))
+			return nil, fmt.Errorf("%w to the point %s (done: %s; remaining: %s): %w",
+				ErrPartial, points.Format(ends), strings.Join(names[:i], ", "), strings.Join(names[i:], ", "), context.Cause(ctx))
 		} else if p.err != nil {
 			return nil, context.Cause(ctx)
 		}

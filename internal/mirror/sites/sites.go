@@ -55,6 +55,14 @@ func New(storages []string, declared []Site) *Map {
 // Declared reports whether a storage is in a site.
 func (m *Map) Declared(storage string) bool { return m.sites[storage] != nil }
 
+// SiteOf returns the name of the site of a storage, or "" if it is in none.
+func (m *Map) SiteOf(storage string) string {
+	if site := m.sites[storage]; site != nil {
+		return site.Name
+	}
+	return ""
+}
+
 // Together reports whether one transaction may write to both storages. The storages outside all sites count as
 // one site.
 func (m *Map) Together(a, b string) bool { return m.sites[a] == m.sites[b] }

@@ -41,6 +41,15 @@ class Parser(argparse.ArgumentParser):
         raise Refused(message, f"see {NAME} -h")
 
 
+class Once(argparse.Action):
+    """Refuses a second value, which would silently replace the first."""
+
+    def __call__(self, parser: argparse.ArgumentParser, namespace: Any, values: Any, option_string: str | None = None) -> None:
+        if getattr(namespace, self.dest) not in (None, values):
+            parser.error(f"{option_string} cannot be repeated")
+        setattr(namespace, self.dest, values)
+
+
 def parse(arguments: Sequence[str]) -> argparse.Namespace:
     def time(text: str) -> bytes:
         return parse_time(text, datetime.now())
@@ -55,12 +64,12 @@ def parse(arguments: Sequence[str]) -> argparse.Namespace:
     flag("config", "FILE", "start Zope with this zope.conf; not needed under zconsole or bin/instance")
     flag("yes", None, "commit; without this flag nothing is changed")
     flag("as", "NAME", "bring the item back under another name", dest="name")
-    flag("tid", "TID", "select the deletions of this transaction", type=parse_id)
-    flag("oid", "OID", "select the deletion of this object", type=parse_id)
+    flag("tid", "TID", "select the deletions of this transaction", type=parse_id, action=Once)
+    flag("oid", "OID", "select the deletion of this object", type=parse_id, action=Once)
     flag("since", "TIME", 'list all deletions from this time on, such as 10:42 or "2 days ago"', type=time)
     flag("until", "TIME", "list the deletions up to this time", type=time)
     flag("json", None, "list one JSON object per line")
-    flag("source", "SOURCE", "read the past from this archive or Data.fs, as is necessary after a pack")
+    flag("source", "SOURCE", "read the past from this archive or Data.fs, as is necessary after a pack", action=Once)
     flag("blob-dir", "DIR", "the blobs of a Data.fs")
     flag("key-file", "FILE", "the key of an archive")
     flag("run", "RUN", "the history in an archive that several servers wrote to")
