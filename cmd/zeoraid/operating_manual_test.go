@@ -273,13 +273,7 @@ func TestOperatingManualChangesBackends(t *testing.T) {
 	e.edit(third, "")
 	e.follow(manual.Find(t, "operating.md", "Remove a backend > zeoraid reload"), exitClean)
 	runExpecting(t, exitClean, ": clean", "fs", "check", e.disk(3)+"/Data.fs")
-
-	must(t, os.RemoveAll(e.disk(3)), os.Mkdir(e.disk(3), 0o700))
-	e.edit(e.section("second", 2), e.section("second", 3))
-	e.follow(manual.Find(t, "runbooks.md", "Move a backend to another disk > zeoraid reload"), exitClean)
-	e.watch(manual.Find(t, "runbooks.md", "Move a backend to another disk > zeoraid details"), exitClean)
-	must(t, os.RemoveAll(e.disk(2)))
-	e.publish("moved")
+	e.publish("without the third")
 	e.do("verify", "-blobs")
 }
 

@@ -3,7 +3,9 @@
 package main
 
 import (
+	"errors"
 	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -12,59 +14,87 @@ import (
 )
 
 func TestRunbooksReplaceAFailedDisk(t *testing.T) {
-	e := newExampleServer(t)
-	e.follow(manual.Find(t, "runbooks.md", "export ZEORAID_CONFIG"), exitClean)
-	must(t, os.Rename(e.root+"/mnt/disk2", e.root+"/old"))
-	e.publish("degraded")
-	e.watch(manual.Find(t, "runbooks.md", "A disk has failed > zeoraid status"), exitFindings)
-	e.follow(manual.Find(t, "runbooks.md", "zeoraid disable second"), exitClean)
-	e.follow(manual.Find(t, "runbooks.md", "Replace the disk > install -d -o zeoraid -g zeoraid -m 750"), exitClean)
-	e.follow(manual.Find(t, "runbooks.md", "Replace the disk > zeoraid recover"), exitClean)
-	e.follow(manual.Find(t, "runbooks.md", "Replace the disk > zeoraid status"), exitClean)
-	e.do("verify", "-blobs")
+	s := newRunbookSite(t)
+	s.follow(manual.Find(t, "runbooks.md", "export ZEORAID_CONFIG"), exitClean)
+	disk, failed := s.root+"/mnt/disk2", manual.Find(t, "runbooks.md", "A disk has failed > zeoraid status")
+	must(t, os.Rename(disk, s.root+"/unmounted"))
+	s.save("while unmounted")
+	s.watch(failed, exitFindings)
+	must(t, os.Rename(s.root+"/unmounted", disk))
+	s.awaitOptimal()
+	s.wantWithout("first", "while unmounted")
+
+	must(t, os.Rename(disk, s.root+"/old"))
+	s.save("degraded")
+	s.followEach(manual.Find(t, "runbooks.md", "zeoraid disable second"))
+	s.createDirs(manual.Find(t, "runbooks.md", "Replace the disk > install -d -o zeoraid -g zeoraid -m 750"))
+	s.followEach(manual.Find(t, "runbooks.md", "Replace the disk > zeoraid recover"))
+	s.follow(manual.Find(t, "runbooks.md", "Replace the disk > zeoraid status"), exitClean)
+	s.wantWithout("first", "degraded")
+
+	s.createDirs(manual.Find(t, "runbooks.md", "Move a backend to another disk > install -d"))
+	s.editAll(s.disk(2), s.disk(3))
+	s.follow(manual.Find(t, "runbooks.md", "Move a backend to another disk > zeoraid reload"), exitClean)
+	details := manual.Find(t, "runbooks.md", "Move a backend to another disk > zeoraid details")
+	awaitCondition(t, "the replacement in both mirrors", func() bool {
+		return strings.Count(s.watch(details, exitClean), "replaced the previous storage") >= len(runbookMirrors())
+	})
+	must(t, os.RemoveAll(s.disk(2)))
+	s.save("moved")
+	s.wantWithout("first", "moved")
+	s.each("verify", "-blobs")
 }
 
 func TestRunbooksLowerTheWriteQuorum(t *testing.T) {
-	e := newExampleServer(t)
-	must(t, os.MkdirAll(e.disk(3), 0o700))
-	e.edit("</raidstorage>", e.section("third", 3)+"</raidstorage>")
-	e.do("reload")
-	e.do("recover", "-wait", "third")
-	e.do("disable", "third")
-	must(t, os.Rename(e.root+"/mnt/disk2", e.root+"/old"))
-	if tryCommit(t, e.zeo, 0x400) == nil {
-		t.Fatal("one of three backends has accepted a commit")
+	s := newRunbookSite(t)
+	for _, mirror := range runbookMirrors() {
+		must(t, os.MkdirAll(s.dir(mirror, 3), 0o700))
+		s.edit(s.backend(mirror, "second", 2), s.backend(mirror, "second", 2)+s.backend(mirror, "third", 3))
 	}
-	e.add(manual.Find(t, "runbooks.md", "write-quorum 1"))
-	e.follow(manual.Find(t, "runbooks.md", "If too few backends remain > zeoraid reload"), exitClean)
-	e.awaitDetails("mirror 1: degraded")
-	e.publish("on one disk")
+	s.do("reload")
+	s.each("recover", "-wait", "third")
+	s.each("disable", "third")
+	runExpecting(t, exitFindings, "2 needed", "disable", "second", "-mirror", "catalog", "-config", s.conf)
+	must(t, os.Rename(s.root+"/mnt/disk2", s.root+"/old"))
+	s.wantNoCommits()
+	s.editAll("</raidstorage>", manual.Find(t, "runbooks.md", "write-quorum 1").Text+"</raidstorage>")
+	s.follow(manual.Find(t, "runbooks.md", "If too few backends remain > zeoraid reload"), exitClean)
+	s.awaitDetails("mirror 1: degraded")
+	s.awaitDetails("mirror catalog: degraded")
+	s.save("on one disk")
+	s.want("on one disk")
 }
 
 func TestRunbooksFreeAFullDisk(t *testing.T) {
-	e := newExampleServer(t)
-	e.do("pack", "-to", minuteTID(2).String()) // which leaves Data.fs.old
+	s := newRunbookSite(t)
+	s.save("packed away")
+	s.save("current")
+	s.each("pack") // which leaves Data.fs.old
 	// A threshold above any disk's size stands for a disk that fills up.
-	e.edit("free-space-warning off", "free-space-warning 1000000GB")
-	e.do("reload")
-	e.watch(manual.Find(t, "runbooks.md", "A disk is full > zeoraid status"), exitRecovering)
-	e.follow(manual.Find(t, "runbooks.md", "df -i"), exitClean)
+	s.editAll("free-space-warning off", "free-space-warning 1000000GB")
+	s.do("reload")
+	s.watch(manual.Find(t, "runbooks.md", "A disk is full > zeoraid status"), exitRecovering)
+	s.follow(manual.Find(t, "runbooks.md", "df -i"), exitClean)
 	remove := manual.Find(t, "runbooks.md", "Data.fs.old")
-	readText(t, e.disk(2)+"/Data.fs.old") // it exists
-	e.follow(remove, exitClean)
-	if _, err := os.Stat(e.disk(2) + "/Data.fs.old"); err == nil {
+	readText(t, s.disk(2)+"/Data.fs.old") // it exists
+	s.follow(remove, exitClean)
+	if _, err := os.Stat(s.disk(2) + "/Data.fs.old"); err == nil {
 		t.Error("Data.fs.old is still there")
 	}
-	e.edit("free-space-warning 1000000GB", "free-space-warning off")
-	e.do("reload")
-	e.do("disable", "second") // out of service, like a backend whose disk was full
-	e.publish("missed")
-	e.follow(manual.Find(t, "runbooks.md", "Free space > zeoraid recover"), exitClean)
+	s.editAll("free-space-warning 1000000GB", "free-space-warning off")
+	s.do("reload")
+	s.each("disable", "second") // out of service, like a backend whose disk was full
+	s.save("missed")
+	s.followEach(manual.Find(t, "runbooks.md", "Free space > zeoraid recover"))
+	s.wantWithout("first", "missed")
+	for _, mirror := range runbookMirrors() { // the other backend still has the history
+		runExpecting(t, exitClean, "packed away in "+mirror, "show", s.dir(mirror, 1)+"/Data.fs.old", exampleNews.String(), "-history")
+	}
 
 	// Without Data.fs, the old file may be the only copy.
-	e.stop()
-	must(t, os.Rename(e.disk(2)+"/Data.fs", e.disk(2)+"/Data.fs.old"))
-	if status, _ := e.terminal(remove.Text); status == exitClean || readText(t, e.disk(2)+"/Data.fs.old") == "" {
+	s.stop()
+	must(t, os.Rename(s.disk(2)+"/Data.fs", s.disk(2)+"/Data.fs.old"))
+	if status, _ := s.terminal(remove.Text); status == exitClean || readText(t, s.disk(2)+"/Data.fs.old") == "" {
 		t.Error("the block does not keep Data.fs.old if Data.fs is missing")
 	}
 }
@@ -73,46 +103,141 @@ func TestRunbooksRestoreADeletedDataFile(t *testing.T) {
 	if ranInChild(t) {
 		return
 	}
-	e := newExampleServer(t)
-	e.do("disable", "second") // or it could be refilled from the open file
-	must(t, os.Remove(e.disk(2)+"/Data.fs"))
-	e.publish("only in the deleted file")
-	must(t, os.Remove(e.disk(1)+"/Data.fs"))
-	e.watch(manual.Find(t, "runbooks.md", "grep 'deleted data file'"), exitClean)
-	e.follow(manual.Find(t, "runbooks.md", "Preview the restore > zeoraid restore"), exitClean)
-	e.follow(manual.Find(t, "runbooks.md", "zeoraid.conf -yes"), exitClean)
-	e.awaitDetails("backend first: in sync")
-	e.stop() // to learn the new port
-	e.start()
-	e.wantNews("only in the deleted file")
+	s := newRunbookSite(t)
+	s.save("with blobs")
+	s.onDisk(2, "Data.fs", os.Remove)
+	s.onDisk(2, "blobs", os.RemoveAll)
+	s.save("refilled")
+	s.awaitOptimal()
+	s.each("verify", "-blobs", "-repair")
+	s.wantWithout("first", "refilled")
+
+	s.each("disable", "second") // or it could be refilled from the open file
+	s.save("before the renaming")
+	s.onDisk(1, "Data.fs", func(path string) error { return os.Rename(path, path+".moved") })
+	s.wantNoCommits()
+	s.onDisk(1, "Data.fs", func(path string) error { return os.Rename(path+".moved", path) })
+	s.stop()
+	s.start()
+	s.want("before the renaming")
+
+	s.onDisk(2, "Data.fs", os.Remove)
+	s.save("only in the deleted file")
+	s.onDisk(1, "Data.fs", os.Remove)
+	s.wantNoCommits()
+	saved := manual.Find(t, "runbooks.md", "grep 'deleted data file'")
+	awaitCondition(t, "both copies", func() bool { return strings.Count(s.watch(saved, exitClean), "saved the deleted") == 2 })
+	s.follow(manual.Find(t, "runbooks.md", "Preview the restore > zeoraid restore"), exitClean)
+	apply := manual.Find(t, "runbooks.md", "zeoraid.conf -yes")
+	s.follow(apply, exitClean)
+	s.want("only in the deleted file")
+
+	s.save("before the stop")
+	s.onDisk(1, "Data.fs", os.Remove)
+	s.stop()
+	if status, out := s.terminal(apply.Text); status != exitClean || !strings.Contains(out, "prepared") {
+		t.Fatalf("the restore of a stopped server exits with %d:\n%s", status, out)
+	}
+	s.start()
+	s.want("before the stop")
+	s.each("recover", "-wait", "second")
+	s.save("restored")
+	s.wantWithout("first", "restored")
 }
 
-func TestRunbooksRollBackADivergedBackend(t *testing.T) {
-	e := newExampleServer(t)
-	e.do("disable", "second")
-	e.bypass(2, "direct")
-	e.publish("through the mirror")
-	runExpecting(t, exitFindings, "has diverged", "recover", "-wait", "second", "-config", e.conf)
-	e.watch(manual.Find(t, "runbooks.md", "A backend has diverged > zeoraid status"), exitFindings)
-	e.follow(manual.Find(t, "runbooks.md", "zeoraid log"), exitClean)
-	e.follow(manual.Find(t, "runbooks.md", "zeoraid recover -rollback"), exitClean)
-	e.wantNews("through the mirror")
-	if !strings.Contains(readText(t, e.disk(2)+"/Data.fs.tr0"), "fix-titles.py") {
+func TestRunbooksOpenADamagedDataFile(t *testing.T) {
+	s := newRunbookSite(t)
+	s.save("before the crash")
+	s.stop()
+	for disk := 1; disk <= 2; disk++ {
+		s.onDisk(disk, "Data.fs", func(path string) error { // a transaction of which only the tid was written
+			return os.WriteFile(path, []byte(readText(t, path)+"\x7f\x00\x00\x00\x00\x00\x00\x01"), 0o600)
+		})
+	}
+	s.start()
+	s.awaitOptimal()
+	s.want("before the crash")
+
+	s.stop()
+	s.onDisk(2, "Data.fs", func(path string) error { // a piece is missing, so that no repair in place is possible
+		text := readText(t, path)
+		return errors.Join(os.WriteFile(path, []byte(text[:50]+text[1000:]), 0o600), os.Remove(path+".index"))
+	})
+	s.start()
+	s.save("beside the damage")
+	s.awaitDetails("is damaged at offset")
+	s.onDisk(2, "Data.fs", func(path string) error { return os.Rename(path, t.TempDir()+"/Data.fs") })
+	s.each("recover", "-wait", "second")
+	s.wantWithout("first", "beside the damage")
+}
+
+func TestRunbooksChooseTheHistoryOfADivergedBackend(t *testing.T) {
+	s := newRunbookSite(t)
+	s.each("disable", "second")
+	s.save("through the mirror")
+	for _, mirror := range runbookMirrors() {
+		s.bypass(mirror, 2, "direct")
+		runExpecting(t, exitFindings, "has diverged", "recover", "-wait", "second", "-mirror", mirror, "-config", s.conf)
+	}
+	status := manual.Find(t, "runbooks.md", "A backend has diverged > zeoraid status")
+	status.Output = strings.Replace(status.Output, "zeoraid.conf", "zeoraid.conf -mirror 1", 1)
+	s.watch(status, exitFindings)
+	s.follow(manual.Find(t, "runbooks.md", "zeoraid log"), exitClean)
+	s.follow(naming(manual.Find(t, "runbooks.md", "zeoraid recover -rollback"), "1"), exitClean)
+	if !strings.Contains(readText(t, s.disk(2)+"/Data.fs.tr0"), "fix-titles.py") {
 		t.Error("the removed transaction was not saved")
 	}
+	s.do("restore", "-from", "catalog/second", "-yes")
+	s.awaitOptimal()
+	wantEdition(t, s.zeo, "1", "through the mirror")
+	wantEdition(t, s.zeo, "catalog", "direct")
+
+	// As in docs/moving.md, other servers write to both backends while this one is stopped.
+	s.stop()
+	s.bypass("catalog", 1, "chosen")
+	s.bypass("catalog", 2, "discarded")
+	if status, out := s.terminal("zeoraid serve -config /etc/zeoraid/zeoraid.conf"); status == exitClean {
+		t.Fatalf("the server has started with diverged backends:\n%s", out)
+	}
+	s.do("restore", "-from", "catalog/first", "-yes")
+	s.start()
+	wantEdition(t, s.zeo, "1", "through the mirror")
+	wantEdition(t, s.zeo, "catalog", "chosen")
 }
 
 func TestRunbooksFindTheCauseOfAPOSKeyError(t *testing.T) {
-	e := newExampleServer(t)
-	c := client(t, e.zeo)
+	s := newRunbookSite(t)
+	c, catalog := client(t, s.zeo), openMirrorClient(t, s.zeo, "catalog")
 	commitRecords(t, c, 20, "admin", "/Plone/import", map[storage.OID]string{examplePortal: examplePortalRecord(0x5c21)})
-	e.follow(manual.Find(t, "runbooks.md", "zeoraid fs check"), exitFindings)
-	e.follow(manual.Find(t, "runbooks.md", "zeoraid verify -blobs -repair"), exitClean)
-	e.follow(manual.Find(t, "runbooks.md", "zeoraid usage -oid"), exitClean)
+	root := exampleRecord("persistent.mapping\nPersistentMapping", "", map[string]storage.OID{"entry": 0x77, "news": exampleNews, "logo": exampleLogo})
+	entry := exampleRecord("site\nEntry", "", nil)
+	commitRecords(t, catalog, 20, "admin", "/Plone/import", map[storage.OID]string{0: root, 0x77: withForeignReference(entry, "1", 0x5c22)})
+	s.follow(manual.Find(t, "runbooks.md", "zeoraid fs check"), exitFindings)
+	check := []string{"fs", "check", "-live", "-blob-dir", s.dir("catalog", 1) + "/blobs", s.dir("catalog", 1) + "/Data.fs"}
+	runExpecting(t, exitClean, ": clean", check...) // the reference leads to another database
+	s.follow(naming(manual.Find(t, "runbooks.md", "zeoraid verify -blobs -repair"), "1"), exitClean)
+	s.follow(naming(manual.Find(t, "runbooks.md", "zeoraid usage -oid"), "1"), exitClean)
+	runExpecting(t, exitClean, "in database", "verify", "-blobs", "-repair", "-mirror", "catalog", "-config", s.conf)
+	runExpecting(t, exitClean, "entry", "usage", "-oid", "0x77", "-mirror", "catalog", "-config", s.conf)
 	commitRecords(t, c, 21, "admin", "/Plone/repair", map[storage.OID]string{examplePortal: examplePortalRecord(exampleNews)})
-	if out := e.follow(manual.Find(t, "runbooks.md", "Check the result > zeoraid verify"), exitClean); strings.Contains(out, "dangling") {
-		t.Errorf("the reference is still reported:\n%s", out)
+	commitRecords(t, catalog, 21, "admin", "/Plone/repair", map[storage.OID]string{0x77: entry})
+
+	s.save("lost")
+	blobs, err := filepath.Glob(s.dir("catalog", 1) + "/blobs/0x00/*/*/*/*/*/*/*/*.blob")
+	must(t, err)
+	blob := blobs[len(blobs)-1]
+	must(t, os.Rename(blob, s.root+"/backup"), os.Remove(strings.Replace(blob, "disk1", "disk2", 1)))
+	runExpecting(t, exitFindings, "blob file is missing", check...)
+	runExpecting(t, exitFindings, "a blob is lost", "verify", "-blobs", "-repair", "-mirror", "catalog", "-config", s.conf)
+	must(t, os.Rename(s.root+"/backup", blob))
+	s.do("verify", "-blobs", "-mirror", "catalog")
+	for _, mirror := range runbookMirrors() {
+		out := s.follow(naming(manual.Find(t, "runbooks.md", "Check the result > zeoraid verify"), mirror), exitClean)
+		if strings.Contains(out, "dangling") {
+			t.Errorf("the reference is still reported:\n%s", out)
+		}
 	}
+	s.wantWithout("first", "lost")
 }
 
 func TestRunbooksBringBackALostHost(t *testing.T) {
@@ -120,17 +245,29 @@ func TestRunbooksBringBackALostHost(t *testing.T) {
 		return
 	}
 	e, s := newExampleShell(t), newSite(t, 171, "three")
-	writeText(t, s.conf, strings.ReplaceAll(readText(t, s.conf), "<filestorage of-", "<filestorage "))
+	text := strings.ReplaceAll(readText(t, s.conf), "<filestorage of-", "<filestorage ")
+	text = strings.Replace(text, "<raidstorage 1>", "<raidstorage 1>\nfree-space-warning off", 1)
+	_, mirror, _ := strings.Cut(text, "<raidstorage 1>")
+	catalog := strings.NewReplacer("Data.fs", "Catalog.fs", "/blobs", "/catalog-blobs", "$(STATE)", "$(STATE)-catalog").Replace(mirror)
+	writeText(t, s.conf, text+"<raidstorage catalog>"+catalog)
 	addKey(t, s.conf, "<host one>", "priority 9")
-	addKey(t, s.conf, "<raidstorage 1>", "free-space-warning off")
 	writeText(t, e.conf, "<admin>\naddress "+s.ports["one admin"]+"\n</admin>\n")
 	s.start("one", nil).awaitLine("zeoraid: host one")
-	s.start("two", nil)
-	three := s.start("three", nil)
+	two, three := s.start("two", nil), s.start("three", nil)
 	healthy := manual.Find(t, "runbooks.md", "Check that the cluster is healthy > zeoraid status")
 	e.watch(healthy, exitClean)
 	three.stop()
 	e.watch(manual.Find(t, "runbooks.md", "A host is lost > zeoraid status"), exitFindings)
+	for _, mirror := range runbookMirrors() {
+		commitTo(t, s.ports["one zeo"], mirror, 7)
+	}
 	s.start("three", nil)
 	e.watch(healthy, exitClean)
+
+	// The host that has returned can take over, with the commits that it has missed.
+	two.stop()
+	e.do("switchover", "three")
+	for _, mirror := range runbookMirrors() {
+		wantCommitted(t, s.ports["three zeo"], mirror, 7)
+	}
 }
