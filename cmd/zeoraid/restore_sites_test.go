@@ -12,6 +12,7 @@ import (
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/decision"
 	"github.com/zeoraid/raidstorage/internal/mirror/sites"
+	"github.com/zeoraid/raidstorage/internal/testkit/manual"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -246,6 +247,32 @@ func TestRewindOfOneSiteLeavesTheOther(t *testing.T) {
 		t.Errorf("the other site has %q (%v)", r.Data, err)
 	}
 	runExpecting(t, exitUnknown, "no transaction of mirror 2", "rewind", "-admin", s.server.admin, "-to", "1="+half)
+}
+
+func TestManualRewindsOneSite(t *testing.T) {
+	t.Parallel()
+	s := newSharedServer(t, "")
+	s.both("1", "2").set(t, 0, "good")
+	good := s.clients["3"].set(t, 0, "before")[0]
+	s.both("1", "2").set(t, 0, "bad")
+	order := s.clients["3"].set(t, 0, "order")[0]
+	step := manual.Find(t, "restore.md", "Rewind one site > zeoraid rewind")
+	local := strings.NewReplacer("zeoraid ", "", "-config /etc/zeoraid/zeoraid.conf", "-admin "+s.server.admin,
+		"intranet", "s0", `"2026-03-31 10:41"`, good.String())
+	preview := strings.Fields(local.Replace(step.Text))
+	runExpecting(t, exitUnknown, "no <site> section", preview...)
+
+	s.configure("zeo.conf", fourMirrors, rightSites)
+	runExpecting(t, exitClean, "", "reload", "-admin", s.server.admin)
+	out := runExpecting(t, exitClean, "", preview...)
+	step.Check(out)
+	wantRoots(t, s.server.zeo, "bad", "bad")
+	_, commit, _ := strings.Cut(out, "after this preview: zeoraid ")
+	runExpecting(t, exitClean, "to revert this rewind", strings.Fields(commit)...)
+	wantRoots(t, s.server.zeo, "good", "good")
+	if last, err := s.clients["3"][0].LastTID(t.Context()); err != nil || last != order {
+		t.Errorf("the other site ends at %v (%v), want %v", last, err, order)
+	}
 }
 
 func TestRewindAndPackTakeASite(t *testing.T) {

@@ -162,11 +162,12 @@ func (s *productionSite) checkPacks() {
 	pack := manual.Find(t, "production.md", "zeoraid pack")
 	references := "venv/bin/python '" + s.source + "/tests/interop/testdata/production/references.py' "
 	s.app.run(references + "create")
-	for _, mirror := range []string{"main", "catalog"} {
-		command := strings.Replace(pack.Text, "-mirror main", "-mirror "+mirror, 1)
-		pack.Check(s.two.run(command))
-		s.two.run(strings.Replace(command, "-days 7", "", 1)) // as if a week had passed
+	out := s.two.run(pack.Text)
+	pack.Check(out)
+	if strings.Count(out, "pack: packed to") != 2 {
+		t.Errorf("not both databases were packed:\n%s", out)
 	}
+	s.two.run(strings.Replace(pack.Text, "-days 7", "", 1)) // as if a week had passed
 	s.app.run(references + "follow")
 }
 
