@@ -68,7 +68,8 @@ func (f *adminFlags) selectMirrors(st *admin.Status) (selected []admin.Mirror, _
 	for _, name := range f.mirrorNames {
 		i := slices.Index(names, name)
 		if i < 0 {
-			return nil, fmt.Errorf("the server has no mirror %q; available mirrors: %s", name, strings.Join(nearest.First(name, names), ", "))
+			available := strings.Join(nearest.First(name, names), ", ")
+			return nil, fmt.Errorf("the server has no mirror %q; available mirrors: %s", name, available)
 		}
 		selected = append(selected, st.Mirrors[i])
 	}

@@ -76,8 +76,8 @@ func walkCommands(visit func(command string, help helpSpec), words ...string) {
 func TestNoCommandIgnoresOneOfTwoMirrors(t *testing.T) {
 	t.Parallel()
 	s, conf := newThreeMirrors(t), filepath.Join(t.TempDir(), "zeo.conf")
-	must(t, os.WriteFile(conf, []byte("<zeo>\naddress 127.0.0.1:0\n</zeo>\n<admin>\naddress none\n</admin>\n<raidstorage main>\nstate-dir "+conf+
-		".state\n<filestorage a>\npath "+conf+".fs\n</filestorage>\n</raidstorage>\n"), 0o600))
+	mirror := "<raidstorage main>\nstate-dir " + conf + ".state\n<filestorage a>\npath " + conf + ".fs\n</filestorage>\n</raidstorage>\n"
+	must(t, os.WriteFile(conf, []byte("<zeo>\naddress 127.0.0.1:0\n</zeo>\n<admin>\naddress none\n</admin>\n"+mirror), 0o600))
 	walked := 0
 	walkCommands(func(command string, help helpSpec) {
 		if help.set.Lookup("mirror") == nil {
