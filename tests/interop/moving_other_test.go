@@ -4,6 +4,7 @@ package interop_test
 
 import (
 	"context"
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -22,13 +23,32 @@ func TestMigrationMirrorsTwoZEOServers(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()
 	first, second := newRunzeo(t, filepath.Join(t.TempDir(), "db1")), newRunzeo(t, filepath.Join(t.TempDir(), "db2"))
-	first.start(ctx, t)
-	second.start(ctx, t)
-	client(t, "fill", first.address, "20")
+	for _, server := range []*runzeo{first, second} {
+		catalog := fmt.Sprintf("<filestorage catalog>\npath %s/catalog.fs\nblob-dir %[1]s/catalog-blobs\n</filestorage>\n", server.dir)
+		check(t, os.WriteFile(server.conf, append(read(t, server.conf), catalog...), 0o600))
+		server.start(ctx, t)
+	}
+	visit := func(address string) [2]int {
+		s := &site{address: address}
+		v := s.visitors(ctx, t)
+		v.waited(t, address)
+		v.end(ctx, t)
+		return s.count(ctx, t)
+	}
+	want := func(address string, blobs [2]int) {
+		t.Helper()
+		if n := (&site{address: address}).count(ctx, t); n != blobs {
+			t.Errorf("%s has %d blobs, want %d", address, n, blobs)
+		}
+	}
+	written := visit(first.address)
 	dir := t.TempDir()
 	raid := &raid{program: build(ctx, t), zeo: freeAddress(t), admin: freeAddress(t)}
 	replace := strings.NewReplacer("0.0.0.0:8100", raid.zeo, "/srv/zeoraid", dir, "db1:8100", first.address, "db2:8100", second.address)
-	conf := replace.Replace(manual.Find(t, "moving.md", "<zeoclient first>").Text) + "<admin>\n  address " + raid.admin + "\n</admin>\n"
+	conf := replace.Replace(manual.Find(t, "moving.md", "<zeoclient first>").Text)
+	_, mirror, _ := strings.Cut(conf, "<raidstorage 1>")
+	conf += "<raidstorage catalog>" + strings.NewReplacer("1-state", "catalog-state", "</zeoclient>", "storage catalog\n</zeoclient>").Replace(mirror)
+	conf += "<admin>\n  address " + raid.admin + "\n</admin>\n"
 	if err := os.WriteFile(filepath.Join(dir, "zeoraid.conf"), []byte(conf), 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -39,8 +59,8 @@ func TestMigrationMirrorsTwoZEOServers(t *testing.T) {
 	}
 	serve := manual.Find(t, "moving.md", "zeoraid serve -config /srv/zeoraid")
 	raid.process = start(t, shell("exec "+serve.Text))
-	serve.Check(raid.readyLine(t))
-	client(t, "check", raid.zeo, "20")
+	serve.Check(strings.Replace(raid.readyLine(t), " catalog", "", 1))
+	want(raid.zeo, written)
 	status := manual.Find(t, "moving.md", "zeoraid status -config /srv/zeoraid")
 	within(t, time.Minute, "both backends to be in sync", func() bool {
 		out, err := shell(onWideTerminal(status.Text)).Output()
@@ -50,22 +70,34 @@ func TestMigrationMirrorsTwoZEOServers(t *testing.T) {
 		return err == nil
 	})
 	raid.expect(ctx, t, 0, "", "verify")
-	raid.stop(ctx, t)
-	client(t, "check", second.address, "20")
+	want(second.address, written)
+
+	// A client commits directly to the second server, which is later restarted as after a full disk.
+	visit(second.address)
+	written = visit(raid.zeo)
+	within(t, time.Minute, "both mirrors to report the divergence", func() bool {
+		_, out := raid.run(ctx, t, "details")
+		_, catalog, _ := strings.Cut(out, "mirror catalog")
+		return strings.Contains(strings.TrimSuffix(out, catalog), "has diverged") && strings.Contains(catalog, "has diverged")
+	})
+	second.stop(ctx, t)
+	second.start(ctx, t)
+	want(raid.zeo, written)
 }
 
 // TestMigrationMistakesProduceTheDocumentedMessages makes each mistake in the table of
-// docs/moving.md, in order. The table must contain the resulting message.
+// docs/moving.md, in order. The table must contain the resulting message. The site has first followed the README.
 func TestMigrationMistakesProduceTheDocumentedMessages(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()
 	s := newSite(ctx, t)
 	s.follow(ctx, t, manual.Find(t, "moving.md", "bin/zeoserver start"))
-	s.visitors(ctx, t).waited(t, "the old server") // waits until it listens
+	s.followReadme(ctx, t)
+	written := s.count(ctx, t)
 	s.follow(ctx, t, manual.Find(t, "moving.md", "zeoraid init -from"))
 	path := filepath.Join(s.root, "etc/zeoraid.conf")
-	good := strings.Replace(string(read(t, path)), "<raidstorage 1>", "<raidstorage 1>\n  open-timeout 1", 1)
+	good := strings.ReplaceAll(string(read(t, path)), "</raidstorage>", "  open-timeout 1\n</raidstorage>")
 	serveWith := func(conf string) string {
 		if err := os.WriteFile(path, []byte(conf), 0o600); err != nil {
 			t.Fatal(err)
@@ -84,12 +116,45 @@ func TestMigrationMistakesProduceTheDocumentedMessages(t *testing.T) {
 	s.types(ctx, t, "bin/zeoserver stop\nzeoraid serve -config etc/zeoraid.conf\n")
 	said = append(said, s.fails(ctx, t, "parts/zeoserver/bin/runzeo"),
 		connects("share", "var/blobstorage"), connects("check", "var/blobstorage"))
+	s.requireIdenticalBackends(ctx, t)
 	s.end(ctx, t)
-	said = append(said, serveWith(strings.Replace(good, s.replace.Replace("blob-dir /mnt/disk2/plone/blobs"), "", 1)))
-	if err := os.RemoveAll(filepath.Join(s.root, "etc/1-state")); err != nil { // otherwise it would start without the backend
-		t.Fatal(err)
+	said = append(said, serveWith(strings.Replace(good, s.replace.Replace("blob-dir /mnt/disk2/plone/storage-catalog/blobs"), "", 1)))
+	s.types(ctx, t, "bin/zeoserver start") // as after any start that fails
+	if n := s.count(ctx, t); n != written {
+		t.Errorf("after a failed start, the old server has %d blobs, want %d", n, written)
 	}
-	said = append(said, serveWith(strings.ReplaceAll(good, "disk2", "disk3")))
+
+	// A mirror that has run before starts without the second disk.
+	check(t, os.WriteFile(path, []byte(good), 0o600))
+	s.types(ctx, t, "mv /mnt/disk2 /mnt/unmounted\nbin/zeoserver stop\nzeoraid serve -config etc/zeoraid.conf\n")
+	status := s.fails(ctx, t, onWideTerminal("zeoraid status -config etc/zeoraid.conf"))
+	if strings.Count(status, "is degraded") != 2 || !strings.Contains(status, "does not exist") {
+		t.Errorf("the status does not give the cause:\n%s", status)
+	}
+	s.end(ctx, t)
+	s.types(ctx, t, "rm -r etc/*-state")
+	missing := serveWith(good)
+	said = append(said, missing)
+
+	// The disk is new. Against the page's advice, the operator copies the catalog to it, and a blob gets damaged.
+	s.types(ctx, t, strings.Join(regexp.MustCompile(`mkdir -p \S+`).FindAllString(missing, -1), " && "))
+	s.types(ctx, t, `copy=/mnt/disk2/plone/storage-catalog
+cp var/filestorage/catalog.fs $copy/Data.fs
+cp -a var/blobstorage-catalog $copy/blobs
+sed -i s/blob/junk/ "$(find $copy/blobs/0x00 -name '*.blob' | sort | tail -1)"
+zeoraid serve -config etc/zeoraid.conf`)
+	s.types(ctx, t, "zeoraid recover -wait second -mirror 1")
+	verify := manual.Find(t, "moving.md", "zeoraid verify")
+	verify.Text = strings.Replace(verify.Text, "verify", "verify -blobs", 1)
+	if out := s.fails(ctx, t, verify.Text); !strings.Contains(out, "other contents") {
+		t.Errorf("the damaged blob is not reported:\n%s", out)
+	}
+	s.types(ctx, t, `sed -i s/junk/blob/ $(grep -rl junk /mnt/disk2/plone/storage-catalog/blobs/0x00)`)
+	s.follow(ctx, t, verify)
+	s.types(ctx, t, "zeoraid disable first -mirror 1 -mirror catalog")
+	if n := s.count(ctx, t); n != written {
+		t.Errorf("the second disk has %d blobs, want %d", n, written)
+	}
 
 	rows := regexp.MustCompile("(?m)^\\| `([^`]+)`[^|]* \\|.*\\|.*\\|$").FindAllStringSubmatch(
 		strings.SplitAfter(string(read(t, "../../docs/moving.md")), "## What goes wrong")[1], -1)

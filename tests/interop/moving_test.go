@@ -10,6 +10,8 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -17,8 +19,8 @@ import (
 	"github.com/zeoraid/raidstorage/internal/testkit/manual"
 )
 
-// site is the starting point of docs/moving.md: a buildout with one ZEO server, and additional
-// disks.
+// site is the starting point of docs/moving.md: a buildout with one ZEO server for the storages 1 and
+// catalog, and additional disks.
 type site struct {
 	root    string
 	address string // the ZEO address
@@ -28,7 +30,7 @@ type site struct {
 	raid    *process          // nil if it is not running
 }
 
-// recipeConfig is the zeo.conf of plone.recipe.zeoserver 4.0.1 with its defaults.
+// recipeConfig is the zeo.conf of plone.recipe.zeoserver 4.0.1 with its defaults, and with a second database.
 const recipeConfig = `%%define INSTANCE %[1]s/parts/zeoserver
 
 <zeo>
@@ -45,6 +47,11 @@ const recipeConfig = `%%define INSTANCE %[1]s/parts/zeoserver
   blob-dir %[1]s/var/blobstorage
 
 
+</filestorage>
+
+<filestorage catalog>
+  path %[1]s/var/filestorage/catalog.fs
+  blob-dir %[1]s/var/blobstorage-catalog
 </filestorage>
 
 <eventlog>
@@ -117,7 +124,7 @@ func newSite(ctx context.Context, t *testing.T) *site {
 func (s *site) shell(ctx context.Context, commands string) *exec.Cmd {
 	cmd := command(ctx, "sh", "-e", "-c", s.replace.Replace(commands))
 	cmd.Dir = s.root
-	cmd.Env = append(os.Environ(), "TZ=UTC", "PATH="+filepath.Join(s.root, "path")+":"+os.Getenv("PATH"))
+	cmd.Env = append(os.Environ(), "TZ=UTC", "ZEORAID_ADMIN="+s.admin, "PATH="+filepath.Join(s.root, "path")+":"+os.Getenv("PATH"))
 	return cmd
 }
 
@@ -149,7 +156,41 @@ func (s *site) types(ctx context.Context, t *testing.T, block string) (output st
 // follow runs a block, and compares its output with the page.
 func (s *site) follow(ctx context.Context, t *testing.T, step *manual.Step) {
 	t.Helper()
-	step.Check(s.types(ctx, t, step.Text))
+	step.Check(strings.Replace(s.types(ctx, t, step.Text), "storages 1 catalog", "storages 1", 1))
+}
+
+// followForEach follows a step about repozo for each database.
+func (s *site) followForEach(ctx context.Context, t *testing.T, step *manual.Step) {
+	t.Helper()
+	out := s.types(ctx, t, strings.ReplaceAll(step.Text, "zeoraid restore", "zeoraid restore -mirror 1"))
+	step.Check(strings.ReplaceAll(out, " -mirror 1\n", "\n"))
+	s.types(ctx, t, strings.NewReplacer("zeoraid restore", "zeoraid restore -mirror catalog", "/mnt/backup/", "/mnt/backup/catalog/",
+		"Data.fs", "catalog.fs", "var/blobstorage", "var/blobstorage-catalog", "unpacked.fs", "unpacked-catalog.fs").Replace(step.Text))
+}
+
+// edit replaces pairs of texts in a file of the site.
+func (s *site) edit(t *testing.T, file string, pairs ...string) {
+	t.Helper()
+	path := filepath.Join(s.root, file)
+	text := string(read(t, path))
+	for pair := range slices.Chunk(pairs, 2) {
+		old := s.replace.Replace(pair[0])
+		if !strings.Contains(text, old) {
+			t.Fatalf("%s lacks %q:\n%s", file, old, text)
+		}
+		text = strings.ReplaceAll(text, old, s.replace.Replace(pair[1]))
+	}
+	check(t, os.WriteFile(path, []byte(text), 0o600))
+}
+
+// quoted returns the command that a page quotes within a sentence, and that begins with prefix.
+func quoted(t *testing.T, page, prefix string) string {
+	t.Helper()
+	match := regexp.MustCompile("`(" + regexp.QuoteMeta(prefix) + "[^`]*)`").FindSubmatch(read(t, "../../"+page))
+	if match == nil {
+		t.Fatalf("%s has no command %s", page, prefix)
+	}
+	return string(match[1]) + "\n"
 }
 
 // end interrupts the server, as Ctrl-C or a supervisor does.
@@ -218,9 +259,12 @@ func TestASiteMovesInAndOut(t *testing.T) {
 	s.follow(ctx, t, back) // start the original site
 	v := s.visitors(ctx, t)
 	v.waited(t, "before")
-	s.follow(ctx, t, backup)
+	s.types(ctx, t, quoted(t, "docs/moving.md", "zeoraid fs check"))
+	s.followForEach(ctx, t, backup)
 
 	s.follow(ctx, t, prepare)
+	s.edit(t, "etc/zeoraid.conf", "state-dir /srv/plone/etc/", "state-dir /mnt/system/",
+		"</admin>", "</admin>\n<site plone>\ndatabase main 1\ndatabase catalog catalog\n</site>")
 	v.waited(t, "preparing")
 	s.follow(ctx, t, change)
 	const most = 30 * time.Second // generous, for a busy machine
@@ -230,6 +274,12 @@ func TestASiteMovesInAndOut(t *testing.T) {
 	s.requireIdenticalBackends(ctx, t)
 	v.waited(t, "in the mirror")
 
+	// The way back begins with a power failure, which leaves a part of a transaction at the end of each file.
+	s.raid.kill(ctx, t)
+	s.types(ctx, t, "printf '\\177\\0\\0\\0\\0\\0\\0\\1' | tee -a var/filestorage/Data.fs var/filestorage/catalog.fs")
+	s.types(ctx, t, "zeoraid serve -config etc/zeoraid.conf")
+	s.requireIdenticalBackends(ctx, t)
+	s.types(ctx, t, quoted(t, "docs/moving.md", "zeoraid verify -blobs -repair"))
 	s.end(ctx, t)
 	s.follow(ctx, t, back)
 	if gap := v.waited(t, "back to one server"); gap > most {
@@ -240,39 +290,70 @@ func TestASiteMovesInAndOut(t *testing.T) {
 		t.Errorf("visitors waited %v", gap)
 	}
 	s.requireIdenticalBackends(ctx, t)
-	s.follow(ctx, t, backup)
+	s.followForEach(ctx, t, backup)
 	saved := s.count(ctx, t)
 	v.waited(t, "backup of the mirror")
-	v.stdin.Close()
-	v.wait(ctx, t) // it has found every acknowledged commit
+	v.end(ctx, t)
 	written := s.count(ctx, t)
 
-	s.follow(ctx, t, manual.Find(t, "moving.md", "bin/repozo -R"))
-	s.follow(ctx, t, manual.Find(t, "moving.md", "/mnt/backup/blobs -yes"))
+	s.followForEach(ctx, t, manual.Find(t, "moving.md", "bin/repozo -R"))
+	s.followForEach(ctx, t, manual.Find(t, "moving.md", "/mnt/backup/blobs -yes"))
 	s.requireIdenticalBackends(ctx, t)
 	restored := s.count(ctx, t)
-	if restored == 0 || restored > saved || saved >= written {
-		t.Errorf("%d blobs are restored; there were %d after the backup, and %d in the end", restored, saved, written)
+	for i := range restored {
+		if restored[i] == 0 || restored[i] > saved[i] || restored[i] >= written[i] {
+			t.Errorf("%d blobs are restored; there were %d after the backup, and %d in the end", restored, saved, written)
+		}
 	}
-	s.end(ctx, t)
 
-	// The site's disk is lost, and the old server continues with the second replica.
-	conf, second := filepath.Join(s.root, "parts/zeoserver/etc/zeo.conf"), s.replace.Replace("/mnt/disk2/plone")
-	text := strings.NewReplacer(s.root+"/var/filestorage", second, s.root+"/var/blobstorage", second+"/blobs").Replace(string(read(t, conf)))
-	if err := os.WriteFile(conf, []byte(text), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	// The site's disk is lost, and the old server continues with the second replicas.
+	s.types(ctx, t, "zeoraid disable first -mirror 1 -mirror catalog && rm -r var/filestorage var/blobstorage*")
+	s.end(ctx, t)
+	s.edit(t, "parts/zeoserver/etc/zeo.conf",
+		"/srv/plone/var/filestorage/catalog.fs", "/mnt/disk2/plone/storage-catalog/Data.fs",
+		"/srv/plone/var/blobstorage-catalog", "/mnt/disk2/plone/storage-catalog/blobs",
+		"/srv/plone/var/filestorage", "/mnt/disk2/plone/storage-1", "/srv/plone/var/blobstorage", "/mnt/disk2/plone/storage-1/blobs")
 	s.follow(ctx, t, back)
 	if n := s.count(ctx, t); n != restored {
-		t.Errorf("the second copy has %d blobs, and the first one %d", n, restored)
+		t.Errorf("the second copies have %d blobs, and the first ones %d", n, restored)
 	}
 }
 
-// count reads all blobs of the site with a new client, and returns their number.
-func (s *site) count(ctx context.Context, t *testing.T) (n int) {
+// followReadme moves a site in and back by the README, and repairs the original files on the way back.
+func (s *site) followReadme(ctx context.Context, t *testing.T) {
+	v := s.visitors(ctx, t)
+	v.waited(t, "before the README's steps")
+	s.types(ctx, t, "cp parts/zeoserver/etc/zeo.conf . && "+quoted(t, "README.md", "zeoraid init"))
+	s.edit(t, "zeoraid.conf", "state-dir /srv/plone/", "state-dir /mnt/system/")
+	s.types(ctx, t, "bin/zeoserver stop\n"+quoted(t, "README.md", "zeoraid serve -config"))
+	status := quoted(t, "README.md", "zeoraid status")
+	within(t, time.Minute, "the second copies", func() bool { return s.shell(ctx, status).Run() == nil })
+	v.waited(t, "in the README's mirror")
+	v.end(ctx, t)
+	written := s.count(ctx, t)
+
+	s.types(ctx, t, `for dir in var/blobstorage*; do rm -f "$(find $dir/0x00 -name '*.blob' | sort | tail -1)"; done`)
+	s.types(ctx, t, quoted(t, "README.md", "zeoraid verify"))
+	s.types(ctx, t, status)
+	s.end(ctx, t)
+	s.types(ctx, t, "bin/zeoserver start")
+	if n := s.count(ctx, t); n != written {
+		t.Errorf("the old server has %d blobs, want %d", n, written)
+	}
+}
+
+// end stops the visitors, which then look for every acknowledged commit.
+func (v visitors) end(ctx context.Context, t *testing.T) {
+	t.Helper()
+	v.stdin.Close()
+	v.wait(ctx, t)
+}
+
+// count reads all blobs of the site with a new client, and returns their number in each database.
+func (s *site) count(ctx context.Context, t *testing.T) (n [2]int) {
 	t.Helper()
 	out := pythonOutput(ctx, t, "writer.py", "check", s.address, filepath.Join(t.TempDir(), "cache"))
-	if _, err := fmt.Sscan(out, &n); err != nil {
+	if _, err := fmt.Sscan(out, &n[0], &n[1]); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
 	return n

@@ -1,12 +1,13 @@
 """A site that is always written to, and that measures how long it could not be.
 
-  writer.py write ADDRESS BLOB_CACHE   commits all the time, each time a blob. After each line on
+  writer.py write ADDRESS BLOB_CACHE   commits all the time, each time a blob to each of the storages
+                                       1 and catalog. After each line on
                                        standard input it prints, as JSON, how many commits were
                                        acknowledged and the longest time between two of them since
                                        the line before, in seconds. At the end of the input it
                                        checks that all of them are there.
   writer.py share ADDRESS BLOBS        commits one blob, as a client that shares the server's directory
-  writer.py check ADDRESS BLOB_CACHE   reads all blobs and prints how many there are.
+  writer.py check ADDRESS BLOB_CACHE   reads all blobs and prints how many each storage has.
 
 What fails is tried again, as visitors of a site do.
 """
@@ -21,16 +22,22 @@ from BTrees.IOBTree import IOBTree
 from ZEO.ClientStorage import ClientStorage
 from ZODB.blob import Blob
 
+STORAGES = "1", "catalog"
 
-def read(root):
+
+def content(storage, key):
+    return ("blob %d of %s" % (key, storage)).encode()
+
+
+def read(connection, storage):
+    root = connection.get_connection(storage).root()
     for key, blob in root["blobs"].items():
         with blob.open() as file:
-            assert file.read() == b"blob %d" % key, key
+            assert file.read() == content(storage, key), (storage, key)
     return len(root["blobs"])
 
 
 def write(connection):
-    root = connection.root()
     asked, over = threading.Event(), threading.Event()
 
     def listen():
@@ -42,9 +49,11 @@ def write(connection):
     done, last, longest = 0, time.monotonic(), 0
     while not over.is_set():
         try:
-            if "blobs" not in root:
-                root["blobs"] = IOBTree()
-            root["blobs"][done] = Blob(b"blob %d" % done)
+            for storage in STORAGES:
+                root = connection.get_connection(storage).root()
+                if "blobs" not in root:
+                    root["blobs"] = IOBTree()
+                root["blobs"][done] = Blob(content(storage, done))
             transaction.commit()
         except Exception as error:
             print("%s: %s" % (type(error).__name__, error), file=sys.stderr)
@@ -57,25 +66,30 @@ def write(connection):
             asked.clear()
             print(json.dumps({"commits": done, "longest": longest}), flush=True)
             longest = 0
-    connection.cacheMinimize()
-    assert read(root) >= done
+    for storage in STORAGES:
+        connection.get_connection(storage).cacheMinimize()
+        assert read(connection, storage) >= done
 
 
 def main(command, address, blobs):
     host, port = address.split(":")
-    db = ZODB.DB(ClientStorage((host, int(port)), wait_timeout=60, blob_dir=blobs,
-                               shared_blob_dir=command == "share"))
-    connection = db.open()
+    databases = {}
+    for storage, suffix in zip(STORAGES, ("", "-catalog")):
+        client = ClientStorage((host, int(port)), storage=storage, wait_timeout=60, blob_dir=blobs + suffix,
+                               shared_blob_dir=command == "share")
+        ZODB.DB(client, databases=databases, database_name=storage)
+    connection = databases["1"].open()
     if command == "write":
         write(connection)
     elif command == "share":
         connection.root()["shared"] = Blob(b"shared")
         transaction.commit()
     else:
-        print(read(connection.root()))
+        print(*(read(connection, storage) for storage in STORAGES))
     transaction.abort()
     connection.close()
-    db.close()
+    for db in databases.values():
+        db.close()
 
 
 if __name__ == "__main__":
