@@ -15,6 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/format/statefile"
 	"github.com/zeoraid/raidstorage/internal/mirror/mirrorstate"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // unknownReferrers stands in for referrers that could not be read. It names a storage that is absent, so packs keep
@@ -23,17 +24,20 @@ const unknownReferrers = `{"unknown":{}}`
 
 // besideFile is what lies beside one data file.
 type besideFile struct {
-	path    string
-	isEmpty bool      // the data file is known to be missing or empty
-	copied  dataState // its Time is zero unless a copy was read
-	plain   dataState // the referrers from a time without a mirror
-	err     error
+	path      string
+	isFull    bool      // its backend has that role
+	isReached bool      // its directory could be searched
+	isEmpty   bool      // the data file is known to be missing or empty
+	copied    dataState // its Time is zero unless a copy was read
+	plain     dataState // the referrers from a time without a mirror
+	err       error
 }
 
 // besideData is what lies beside the data files of a mirror.
 type besideData []besideFile
 
-// readBesideData examines the data files of m, whose backends are all local.
+// readBesideData examines the data files of m, whose backends are all local. It omits a spare or an asynchronous backend
+// that is out of reach, because only a forced start can take its data.
 func (m *Mirror) readBesideData() (all besideData) {
 	for _, v := range m.Members {
 		if f, ok := v.Kind.(*FileStorage); ok && !f.ReadOnly {
@@ -41,7 +45,9 @@ func (m *Mirror) readBesideData() (all besideData) {
 			if found.path = f.Path; !ended {
 				found.err = fmt.Errorf("no response from the disk that holds %s; repair it, or remove that backend from the configuration", plaintext.Line(f.Path))
 			}
-			all = append(all, found)
+			if found.isFull = v.Role == storage.RoleFull; found.isFull || found.isReached || len(m.Force) > 0 {
+				all = append(all, found)
+			}
 		}
 	}
 	return all
@@ -52,9 +58,9 @@ func (f *FileStorage) readBeside() (b besideFile) {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return besideFile{err: f.explainPermission(err)}
 	}
-	b.isEmpty = err != nil || info.Size() <= emptyFileBytes
+	b.isReached, b.isEmpty = true, err != nil || info.Size() <= emptyFileBytes
 	if b.err = readNoteBeside(f.Path+copySuffix, &b.copied); b.err != nil {
-		return besideFile{isEmpty: b.isEmpty, err: b.err}
+		return besideFile{isReached: true, isEmpty: b.isEmpty, err: b.err}
 	}
 	plain := f.Path + "." + mirrorstate.Referrers
 	if info, err := os.Stat(plain); errors.Is(err, fs.ErrNotExist) {
@@ -89,7 +95,8 @@ func (all besideData) isNew() bool {
 }
 
 // state returns the state to inherit. If a read has failed and no copy makes up for it, a pack could remove what an absent
-// database needs. That is an error unless the start is forced, because a dead disk must not prevent such a start.
+// database needs. That is an error unless the start is forced or does without that backend, because a dead disk must not
+// prevent such a start.
 func (all besideData) state(isForced bool, logger *slog.Logger) (latest dataState, err error) {
 	if all.isNew() {
 		return latest, nil
@@ -115,7 +122,7 @@ func (all besideData) state(isForced bool, logger *slog.Logger) (latest dataStat
 		case b.err == nil:
 		case hasCopy:
 			logger.Warn("cannot read the notes beside a data file; using another copy", "path", b.path, "err", b.err)
-		case isForced:
+		case isForced, !b.isFull:
 			logger.Warn("cannot read the notes beside a data file; packs keep all garbage for a storage named unknown", "path", b.path, "err", b.err)
 			if err := latest.addReferrers(json.RawMessage(unknownReferrers)); err != nil {
 				return latest, err

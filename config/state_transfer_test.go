@@ -307,6 +307,30 @@ func TestAForcedStartKeepsUnreadNotesAndAllGarbage(t *testing.T) {
 	c.must(err)
 }
 
+// The path of the second backend leads through a file, which even root cannot search.
+func TestOnlyAFullBackendMustBeAccessibleAtAFirstStart(t *testing.T) {
+	for _, role := range []string{"async", "spare", "full"} {
+		t.Run(role, func(t *testing.T) {
+			c, notes := formerHost(t)
+			c.must(os.Remove(notes))
+			c.single = standalone(t, c.dir, file(c.dir, "main", "")+file(c.dir+"/disk", "second", "role "+role+"\n"))
+			c.must(os.WriteFile(c.dir+"/disk", nil, 0o600))
+			if role != "full" {
+				c.serveSingle(c.dropsObject)
+			} else if says := openFails(t, c.single); !strings.Contains(says, "which databases refer to this one") {
+				t.Error(says)
+			}
+		})
+	}
+}
+
+func TestUnreadNotesOfASpareKeepAllGarbage(t *testing.T) {
+	c, notes := formerHost(t)
+	c.must(errors.Join(os.Remove(notes), os.WriteFile(c.dir+"/second.fs.notes", []byte("{"), 0o600)))
+	c.single = standalone(t, c.dir, file(c.dir, "main", "")+file(c.dir, "second", "role spare\n"))
+	c.serveSingle(c.keepsObject)
+}
+
 // The file is left from a time without a mirror, and cp has made it look new.
 func TestOutdatedReferrersOfAFileDoNotReplaceThoseOfACluster(t *testing.T) {
 	c, _ := formerHost(t)
