@@ -3,6 +3,7 @@ package config
 import (
 	"context"
 	"log/slog"
+	"slices"
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cluster"
@@ -32,6 +33,11 @@ func (privateAPI) ReopenMirrors(ctx context.Context, o *Opened, c *Config, logge
 
 // Storages returns o.Storages, and may be called while mirrors are reopened.
 func (privateAPI) Storages(o *Opened) map[string]storage.Storage { return o.current().storages }
+
+// HasRenamed reports whether a state directory of c was last used by a mirror with the given name.
+func (privateAPI) HasRenamed(c *Config, mirror string) bool {
+	return slices.ContainsFunc(c.stateDirs(), func(dir string) bool { return c.readNote(dir).Mirror == mirror })
+}
 
 func startMirror(ctx context.Context, cfg raidstorage.Config, start opening.Start) (*raidstorage.Mirror, error) {
 	return opening.Private[*raidstorage.Mirror]().Open(ctx, cfg, start)

@@ -96,6 +96,16 @@ func existingFiles(dir string, names ...string) (paths []string) {
 
 func hasHostFiles(dir string) bool { return existingFiles(dir, hostFiles()...) != nil }
 
+// hasBarrier reports whether a standalone server has begun a restore with dir, which may be "", and not finished it.
+func hasBarrier(dir string) bool {
+	if dir == "" {
+		return false
+	}
+	var barrier struct{ ID string }
+	text, err := statefile.ReadFile(filepath.Join(dir, "barrier.json"))
+	return err == nil && json.Unmarshal(text, &barrier) == nil && barrier.ID != ""
+}
+
 // HostStateDir returns the directory in which a server keeps its own state, such as that of a cluster, or ""
 // if there is no mirror. It is the state directory of the mirror that has been used for that before, in any
 // order of the mirrors. With several mirrors, HostStateDir reads their state directories.
@@ -126,7 +136,9 @@ func (c *Config) noteServerDir(logger *slog.Logger) {
 	withDiskTimeout(func() any {
 		dir := absolute(c.HostStateDir())
 		noted, generation := c.notedServerDir()
-		if noted != dir {
+		if noted != dir && hasBarrier(noted) {
+			dir = noted // its mirror has been taken out, and must find the unfinished restore when it returns
+		} else if noted != dir {
 			generation++
 		}
 		for name, m := range mirrors(c.Storages) {

@@ -9,6 +9,7 @@ import (
 	"net"
 	"net/http"
 	"os"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -16,6 +17,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/background"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
+	"github.com/zeoraid/raidstorage/zeoclient"
 )
 
 // siteOf declares a site that has only the given mirror.
@@ -75,6 +77,69 @@ func TestMirrorThatARestoreLeavesClosedCountsAsFailed(t *testing.T) {
 	wantResponse(t, s.admin, "/readyz", http.StatusOK, "ok")
 	runExpecting(t, exitClean, "", "recover", "b", "-wait", "-mirror", "1", "-admin", s.admin)
 	wantRoots(t, s.zeo, "good", "packed")
+}
+
+// Mirror 1 comes first, so the decision and the barrier are in its state directory.
+func TestSiteWithAFailedRestoreCanBeTakenOutAndPutBack(t *testing.T) {
+	t.Parallel()
+	for i, broken := range []string{"1", "2"} {
+		t.Run(broken, func(t *testing.T) {
+			t.Parallel()
+			d, other := &twoDatabases{t: t, dir: pairMachine(t, "")}, fmt.Sprint(2-i)
+			conf, stateDir := d.dir+"/zeo.conf", d.dir+"/"+broken+"-state"
+			addKey(t, conf, "</zeo>", siteOf("1")+siteOf("2"))
+			s, stop := serveMachine(t, d.dir)
+			p := dialPair(t, s.zeo)
+			at := p[i:i+1].set(t, 0, "good")[0].String()
+			p[i:i+1].set(t, 0, "bad")
+			must(t, os.WriteFile(stateDir+"/marks.json", []byte("damaged"), 0o600))
+			d.restoreSite(exitUnknown, "the restore is begun", "-mirror", broken, "-at", at, "-yes")
+			stop()
+			serve := []string{"serve", "-config", conf, "-admin", "none"}
+			runExpecting(t, exitFindings, "to serve storage "+other+" meanwhile, take site s"+broken, serve...)
+
+			text, err := os.ReadFile(conf)
+			must(t, err)
+			section := regexp.MustCompile(`(?s)<raidstorage ` + broken + `>.*?</raidstorage>`).FindString(string(text))
+			putBack := substitute(t, conf, siteOf(broken), "", section, "")
+			s, stop = serveMachine(t, d.dir)
+			client, err := zeoclient.Open(t.Context(), zeoclient.Options{Addresses: []string{s.zeo}, Storage: other})
+			must(t, err)
+			at = pairClient{client}.set(t, 0, "earlier")[0].String()
+			pairClient{client}.set(t, 0, "good")
+			must(t, client.Close())
+			d.restoreSite(exitClean, "nothing to restore", "-yes")
+			if broken == "2" { // the other mirror would replace the decision
+				d.restoreSite(exitUnknown, "no longer configured is unfinished", "-at", at, "-yes")
+			}
+			stop()
+
+			putBack()
+			must(t, os.Remove(stateDir+"/marks.json"))
+			s, _ = serveMachine(t, d.dir)
+			wantRoots(t, s.zeo, "good", "good")
+		})
+	}
+}
+
+func TestRenamingAMirrorDoesNotEndItsUnfinishedRestore(t *testing.T) {
+	t.Parallel()
+	d := &twoDatabases{t: t, dir: pairMachine(t, "")}
+	conf, marks := d.dir+"/zeo.conf", d.dir+"/2-state/marks.json"
+	s, stop := serveMachine(t, d.dir)
+	p := dialPair(t, s.zeo)[1:]
+	at := p.set(t, 0, "good")[0].String()
+	p.set(t, 0, "bad")
+	must(t, os.WriteFile(marks, []byte("damaged"), 0o600))
+	d.restoreSite(exitUnknown, "the restore is begun", "-mirror", "2", "-at", at, "-yes")
+	stop()
+	must(t, os.Remove(marks))
+	substitute(t, conf, "<raidstorage 2>", "<raidstorage new>\nstate-dir "+d.dir+"/2-state")
+	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+	defer cancel()
+	if _, _, errs := runContext(ctx, "serve", "-config", conf, "-admin", "none"); !strings.Contains(errs, "a restore is unfinished") {
+		t.Error(errs)
+	}
 }
 
 // The reload of one site waits for a client that has voted, and must not hold up the restore of another.

@@ -10,9 +10,13 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/decision"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/restore"
+	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
 )
+
+const startTogether = "All storages start together; "
 
 // blockedError is a failed start with the advice for the storages that have opened.
 type blockedError struct {
@@ -51,7 +55,20 @@ func explainBlockage(env startEnv, err error) error {
 	if env.cfg.Cluster != nil && slices.ContainsFunc(opening.Failures(err), mayNeedRestore) { // otherwise offerBackups adds it
 		lines = slices.Insert(lines, at, recoveryHint(env))
 	}
-	return &blockedError{err, slices.Insert(lines, at, "All storages start together; "+advice)}
+	return &blockedError{err, slices.Insert(lines, at, startTogether+advice)}
+}
+
+// explainBarrier adds to err how to serve the sites that an unfinished restore does not concern. err may be nil.
+func explainBarrier(env startEnv, err error) error {
+	unfinished, ok := errors.AsType[*decision.UnfinishedError](err)
+	if !ok || errtype.Is[*blockedError](err) {
+		return err
+	}
+	b := env.cfg.SiteMap().Blockage(append(failedStorages(err), unfinished.Mirrors...))
+	if advice := b.Advice(env.cfg.Cluster != nil); advice != "" && b.Separate {
+		return &blockedError{err, append(strings.Split(strings.Join(opening.Lines(err), "\n"), "\n"), startTogether+advice)}
+	}
+	return err
 }
 
 // decisionNeeds reports whether the restore that is being applied cannot be finished without a storage. In a

@@ -56,7 +56,12 @@ func (s *site) start(ctx context.Context, host string, latest *decision.Decision
 	if err != nil && s.opened != nil {
 		return nil, errors.Join(err, s.opened.Close())
 	}
-	return s.opened, err
+	return s.opened, explainBarrier(s.env, err)
+}
+
+// Has implements [decision.Site].
+func (s *site) Has(mirror string) bool {
+	return stateDirs(s.env.cfg)[mirror] != "" || opening.Private[*config.Opened]().HasRenamed(s.env.cfg, mirror)
 }
 
 // Save implements [decision.Site].

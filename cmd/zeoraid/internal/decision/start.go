@@ -10,7 +10,8 @@ package decision
 //  6. Remove the barrier.
 //
 // A crash before step 2 leaves the old state. After it, the next start repeats the steps, which is harmless
-// because no client can have committed.
+// because no client can have committed. While none of its mirrors is configured, the barrier stays up, and the
+// other mirrors are served.
 
 import (
 	"context"
@@ -30,6 +31,8 @@ type Barriers interface {
 type Site interface {
 	Barriers
 	Save(*Decision) error
+	// Has reports whether the configuration has the named mirror, even under a new name.
+	Has(mirror string) bool
 	// Check returns an [*Objection] if d must not be applied. resumed means that its barrier is up, so the
 	// backends may have been changed for it. Check may raise d.Through and Choice.Seen.
 	Check(ctx context.Context, d *Decision, resumed bool) error
@@ -44,6 +47,15 @@ type Objection struct{ Reason string }
 
 func (o *Objection) Error() string { return o.Reason }
 
+// UnfinishedError reports a start that has failed while the barrier of Mirrors is up.
+type UnfinishedError struct {
+	Mirrors []string
+	cause   error
+}
+
+func (e *UnfinishedError) Error() string { return e.cause.Error() }
+func (e *UnfinishedError) Unwrap() error { return e.cause }
+
 // Start opens the mirrors of a host, and first applies d if that is active. Clients may be served only if it
 // returns nil. host is empty outside a cluster.
 func Start(ctx context.Context, site Site, host string, d *Decision) error {
@@ -52,7 +64,10 @@ func Start(ctx context.Context, site Site, host string, d *Decision) error {
 		return fmt.Errorf("look for an unfinished restore: %w", err)
 	}
 	own := d != nil && barrier.ID == d.ID
-	if d.Active() {
+	isTakenOut := len(barrier.Mirrors) > 0 && !slices.ContainsFunc(barrier.Mirrors, site.Has)
+	// A host must suspend its decision instead, because an active one keeps the other hosts from leading.
+	awaitsMirrors := isTakenOut && own && host == ""
+	if d.Active() && !awaitsMirrors {
 		err := site.Check(ctx, d, own)
 		if err == nil && slices.ContainsFunc(barrier.Mirrors, func(m string) bool { return d.Choice(m) == nil }) {
 			err = &Objection{"it omits a mirror of an unfinished restore, which covers " + strings.Join(barrier.Mirrors, ", ")}
@@ -72,8 +87,8 @@ func Start(ctx context.Context, site Site, host string, d *Decision) error {
 	}
 	if own && d.State == Applied {
 		err = site.SetBarrier(ctx, Barrier{})
-	} else if barrier.ID != "" {
-		err = barrier.refusal(host)
+	} else if barrier.ID != "" && !isTakenOut {
+		err = &UnfinishedError{barrier.Mirrors, barrier.refusal(host)}
 	}
 	if err != nil {
 		return err
@@ -99,7 +114,8 @@ func apply(ctx context.Context, site Site, host string, d *Decision) error {
 	}
 	if err != nil {
 		d.Problem = err.Error()
-		return errors.Join(fmt.Errorf("%w\nThe restore is unfinished. Correct the cause, or choose other data with: %s", err, d.Command), site.Save(d))
+		err = fmt.Errorf("%w\nThe restore is unfinished. Correct the cause, or choose other data with: %s", err, d.Command)
+		return &UnfinishedError{barrier.Mirrors, errors.Join(err, site.Save(d))}
 	}
 	d.State = Applied
 	if err := site.Save(d); err != nil {

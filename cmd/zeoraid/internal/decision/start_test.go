@@ -57,6 +57,8 @@ func (s *modelSite) Save(d *Decision) error {
 	})
 }
 
+func (s *modelSite) Has(string) bool { return true }
+
 func (s *modelSite) Check(context.Context, *Decision, bool) error {
 	if s.committed && !s.hidden && s.without != "O2" {
 		return &Objection{"committed"}

@@ -8,15 +8,32 @@ import (
 	"slices"
 
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/decision"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 )
 
-// unapplied returns the stored decision, unless it has been applied. A damaged one is replaced.
+// unapplied returns the stored decision, unless it has been applied or taken out. A damaged one is replaced.
 func (p *Plan) unapplied() (*decision.Decision, error) {
 	d, err := p.dir.Load()
-	if errors.Is(err, decision.ErrDamaged) || d != nil && d.State == decision.Applied {
+	if errors.Is(err, decision.ErrDamaged) || d != nil && d.State == decision.Applied || p.isTakenOut(d) {
 		return nil, nil
 	}
 	return d, err
+}
+
+// isTakenOut reports whether d, which may be nil, is unfinished, and a standalone server keeps it until its mirrors
+// are configured again.
+func (p *Plan) isTakenOut(d *decision.Decision) bool {
+	isConfigured := func(c decision.Choice) bool { return p.mirror(c.Mirror) != nil }
+	return d != nil && d.State == decision.Begun && p.Config.Cluster == nil && !slices.ContainsFunc(d.Choices, isConfigured)
+}
+
+// checkTakenOut refuses to replace such a decision, because a server has only one barrier (rule O3).
+func (p *Plan) checkTakenOut(d *decision.Decision) error {
+	if p.Empty() {
+		return nil
+	}
+	hint := "configure its mirrors again, and repeat the command; only if they are gone for good, remove decision.json and barrier.json from "
+	return location.Refuse(hint+string(p.dir), "the restore of mirrors that are no longer configured is unfinished: %s", d.Command)
 }
 
 // overtaken reports whether the stored decision has changed since the survey.

@@ -42,6 +42,9 @@ func (p *Plan) Run(ctx context.Context, job transfer.Job, step func(string)) (*d
 	} else if overtaken {
 		return nil, location.Refuse("repeat the command", "another restore has made progress since the preview")
 	}
+	if d, _ := p.dir.Load(); p.isTakenOut(d) { // overtaken has reported any error
+		return nil, p.checkTakenOut(d)
+	}
 	if !p.Running && p.continuesEarlier() && len(p.restored()) == 0 {
 		// A new decision would also give up what other hosts have committed since (rule O2).
 		p.Earlier.Problem = ""
