@@ -8,6 +8,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/internal/setup/diagnosis"
+	"github.com/zeoraid/raidstorage/internal/setup/readiness"
 )
 
 // A cluster host has one permanent Server without mirrors. For each term in which the host leads,
@@ -141,7 +142,7 @@ func (s *Server) clusterStatus() *Cluster {
 			state = otherConfiguration
 		}
 		v.Hosts = append(v.Hosts, ClusterHost{Name: h.Name, State: state, ZEO: h.ZEO, Admin: h.Admin, Since: h.Since, Reaches: h.Reaches,
-			Priority: h.Priority, Fallback: h.Fallback, Fault: oneLine(h.Fault)})
+			Priority: h.Priority, Fallback: h.Fallback && !readiness.RefusesCommits(h.Checks), Fault: oneLine(h.Fault)})
 	}
 	names := s.cfg.Hosts
 	if c, ok := s.cfg.Cluster.(interface{ HostNames() []string }); ok { // a reload can change them

@@ -57,7 +57,8 @@ type Host struct {
 	Planned bool `json:"planned,omitempty"`
 	// Leftover describes what remains of a recovery on the host and needs an operator, or is empty.
 	Leftover string `json:"leftover,omitempty"`
-	// Checks is the encoded result of the host's checks of its surroundings, or empty. Elections ignore it.
+	// Checks is the encoded result of the host's checks of its surroundings, or empty. Elections only take
+	// from it whether the host is read-only.
 	Checks string `json:"checks,omitempty"`
 	// Gateway reports that standbys can serve clients through this host while it leads.
 	Gateway bool `json:"gateway,omitempty"`

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/setup/readiness"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -22,6 +23,7 @@ type tier int
 const (
 	tierRegular tier = iota
 	tierFallback
+	tierReadOnly
 	tierFaulty
 )
 
@@ -29,11 +31,18 @@ func (h Host) tier() tier {
 	switch {
 	case h.Fault != "":
 		return tierFaulty
+	case h.isReadOnly():
+		return tierReadOnly
 	case h.Fallback:
 		return tierFallback
 	}
 	return tierRegular
 }
+
+func (h Host) isReadOnly() bool { return readiness.RefusesCommits(h.Checks) }
+
+// endsCommitsOf reports whether clients can commit with leader, but could not with h.
+func (h Host) endsCommitsOf(leader Host) bool { return h.isReadOnly() && !leader.isReadOnly() }
 
 // CanSucceed reports whether h may take over from leader: it is another host with the same
 // configuration, and it is allowed to lead.
@@ -62,8 +71,8 @@ func successors(me Host, hosts []Host) []Host {
 
 // successor returns the host for a requested handover: next, or the best one if next is "".
 func successor(me Host, hosts []Host, next string) (Host, error) {
-	// A faulty host would hand the leadership back.
-	able := slices.DeleteFunc(successors(me, hosts), func(h Host) bool { return h.Fault != "" && me.Fault == "" })
+	handsBack := func(h Host) bool { return me.Fault == "" && (h.Fault != "" || h.endsCommitsOf(me)) }
+	able := slices.DeleteFunc(successors(me, hosts), handsBack)
 	var names []string
 	for _, h := range able {
 		if h.Name == next || next == "" {
@@ -79,6 +88,8 @@ func successor(me Host, hosts []Host, next string) (Host, error) {
 			reasons = append(reasons, "host "+h.Name+" has a different configuration")
 		case h.NeverLeads:
 			reasons = append(reasons, "host "+h.Name+" is configured never to lead")
+		case h.Fault == "":
+			reasons = append(reasons, "host "+h.Name+" has read-only in <zeo>, so no client could commit")
 		default:
 			reasons = append(reasons, "host "+h.Name+" cannot serve clients: "+h.Fault)
 		}
@@ -97,7 +108,7 @@ func successor(me Host, hosts []Host, next string) (Host, error) {
 }
 
 const (
-	// minDelay is the minimum wait of a faulty or fallback host, and of one without a backend.
+	// minDelay is the minimum wait of a host that is not of the regular tier, and of one without a backend.
 	minDelay = 300 * time.Millisecond
 	// rankStep is how long a host waits for each better host, up to maxRankSteps of them.
 	rankStep     = time.Second

@@ -30,6 +30,9 @@ func priority(n int) func(*cluster.Config) {
 
 func asFallback(h *cluster.Host) { h.Fallback = true }
 
+// asReadOnly announces what version 0.8.0 does.
+func asReadOnly(h *cluster.Host) { h.Checks = `{"read_only":true}` }
+
 func neverLeading(h *cluster.Host) { h.NeverLeads = true }
 
 func (h *host) setFault(fault string) { h.set(func(h *host) { h.about.Fault = fault }) }
@@ -88,6 +91,30 @@ func TestFailoverFollowsTheRanking(t *testing.T) {
 		}
 		never.Force()
 		never.awaitRole(cluster.Leads, 2*time.Second)
+	})
+}
+
+// Without rule H17: A read-only host wins the election, and no client can commit.
+func TestReadOnlyHostLeadsOnlyWhileNoOtherCan(t *testing.T) {
+	simulate(t, func(t *simulation) {
+		first := t.host("first")
+		first.awaitRole(cluster.Leads, time.Second)
+		reports := t.host("reports", priority(99), announcing(asReadOnly), announcing(func(h *cluster.Host) { h.Reaches = []string{"1/a", "1/b"} }))
+		fallback := t.host("fallback", announcing(asFallback))
+		t.advance(time.Minute)
+		if err := first.HandOver(t.Context(), "reports"); err == nil || !strings.Contains(err.Error(), "read-only") {
+			t.Fatalf("the switchover to a read-only host returns %v", err)
+		}
+		first.crash()
+		fallback.awaitRole(cluster.Leads, lease+time.Second)
+		fallback.setFault("disk full") // small transactions still commit
+		t.advance(time.Hour)
+		if n := reports.Status().TakeOvers; n != 0 {
+			t.Fatalf("the read-only host has led %d times", n)
+		}
+		fallback.crash()
+		reports.awaitRole(cluster.Leads, lease+time.Second)
+		t.host("returned", announcing(asFallback)).awaitRole(cluster.Leads, 10*time.Second)
 	})
 }
 

@@ -34,12 +34,13 @@ func (s *stepDowns) delay() time.Duration {
 	return backoff.Delay(stepDownAfter, stepDownMax, s.count+1)
 }
 
+// suits reports whether this host may hand over to next by itself.
 func (t *Tenure) suits(next Host) bool {
 	suits := t.checks().Suits
-	return suits == nil || suits(next)
+	return !next.endsCommitsOf(t.r.cfg.Host()) && (suits == nil || suits(next))
 }
 
-// stepDown hands over if this host is faulty or a fallback, and a better host is available.
+// stepDown hands over if this host is faulty, read-only or a fallback, and a better host is available.
 // renewed reports whether the lease was just renewed; otherwise no other host could take over.
 func (t *Tenure) stepDown(renewed bool) {
 	me := t.r.cfg.Host()
@@ -47,7 +48,8 @@ func (t *Tenure) stepDown(renewed bool) {
 	hosts := successors(me, t.r.Status().Hosts)
 	i := slices.IndexFunc(hosts, func(h Host) bool {
 		keepsBackends := len(h.Reaches) >= len(me.Reaches) && !slices.Contains(h.Unreachable, me.Name)
-		return h.tier() < me.tier() && keepsBackends && t.suits(h)
+		resumesCommits := me.endsCommitsOf(h)
+		return h.tier() < me.tier() && (keepsBackends || resumesCommits) && t.suits(h)
 	})
 	if i < 0 || !renewed || !t.isServing() || t.ctx.Err() != nil {
 		t.outrankedSince = time.Time{}
@@ -63,7 +65,9 @@ func (t *Tenure) stepDown(renewed bool) {
 	history.count++
 	history.last, t.steppedDown = time.Now(), time.Now()
 	reason := me.Fault
-	if reason == "" {
+	if reason == "" && me.isReadOnly() {
+		reason = "this host is read-only"
+	} else if reason == "" {
 		reason = "this host has no synchronous backend"
 	}
 	t.r.cfg.Logger.Warn("handing over to a better host", "next", hosts[i].Name, "reason", reason)

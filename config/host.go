@@ -180,10 +180,13 @@ func (c *Config) Candidate(h Host) cluster.Host {
 	return cluster.Host{Name: h.Name, Priority: h.Priority, Fallback: h.Priority == 0 && !full, NeverLeads: h.NeverLead}
 }
 
-// StartDelay returns [cluster.Config.StartDelay] for h: zero unless another host is preferred.
+// StartDelay returns [cluster.Config.StartDelay] for h: zero unless another host may be preferred.
 func (c *Config) StartDelay(h Host) time.Duration {
-	me := c.Candidate(h)
-	if slices.ContainsFunc(c.Cluster.Hosts, func(other Host) bool { return !other.NeverLead && c.Candidate(other).Outranks(me) }) {
+	isPreferred := func(other Host) bool {
+		mayLead := other.Name != h.Name && !other.NeverLead
+		return mayLead && (c.Server.ReadOnly || c.Candidate(other).Outranks(c.Candidate(h)))
+	}
+	if slices.ContainsFunc(c.Cluster.Hosts, isPreferred) {
 		return startDelay
 	}
 	return 0

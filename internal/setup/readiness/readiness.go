@@ -4,6 +4,7 @@ package readiness
 
 import (
 	"crypto/sha256"
+	"encoding/json"
 	"fmt"
 	"slices"
 	"time"
@@ -46,12 +47,20 @@ type Result struct {
 	Secrets []string `json:"secrets,omitempty"`
 	// Archives identifies the archive that the host finds for each backup, by MIRROR/NAME.
 	Archives map[string]string `json:"archives,omitempty"`
-	// ReadOnly means that the host may lead, but would refuse commits.
-	ReadOnly bool `json:"read_only,omitempty"`
+	// ReadOnly means that the host may lead, but would refuse commits. With StillWritable, it would do so only
+	// after a restart. Versions up to 0.8.0 do not make that distinction.
+	ReadOnly      bool `json:"read_only,omitempty"`
+	StillWritable bool `json:"still_writable,omitempty"`
 	// Sites is a [Digest] of the <site> sections in effect, or empty if there are none.
 	Sites string `json:"sites,omitempty"`
 	// OutOfService lists the failed and disabled backends, by mirror. Only the leader announces it.
 	OutOfService map[string][]string `json:"out_of_service,omitempty"`
+}
+
+// RefusesCommits reports whether a host that announces the encoded [Result] would refuse commits as the leader.
+func RefusesCommits(encoded string) bool {
+	var r Result
+	return json.Unmarshal([]byte(encoded), &r) == nil && r.ReadOnly && !r.StillWritable
 }
 
 // Server describes a running server, which may differ from what its files now say.

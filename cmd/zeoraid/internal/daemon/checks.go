@@ -262,6 +262,7 @@ func (h *host) announcedChecks() string {
 	result := h.checkResult()
 	self, _ := h.Started.Cluster.This() // it succeeded at startup
 	result.ReadOnly = (result.ReadOnly || h.Started.Server.ReadOnly) && !self.NeverLead
+	result.StillWritable = result.ReadOnly && !h.Started.Server.ReadOnly
 	result.Sites, result.OutOfService = sitesDigest(h.cfg.Load()), h.outOfService()
 	for _, secret := range h.Started.Cluster.Secrets {
 		result.Secrets = append(result.Secrets, readiness.Digest(secret))

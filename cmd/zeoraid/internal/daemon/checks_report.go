@@ -135,9 +135,23 @@ func otherArchives(own, leader readiness.Result) (all []readiness.Finding) {
 	return all
 }
 
-// findings is [clusterFindings] for this host as the leader.
+// findings is [clusterFindings] for this host as the leader. It also reports that this host refuses commits.
 func (h *host) findings() ([]readiness.Finding, []string) {
-	return clusterFindings(h.runner.Status().Hosts, h.name, h.zeoHosts())
+	running := h.runner.Status().Hosts
+	all, notes := clusterFindings(running, h.name, h.zeoHosts())
+	if !h.Started.Server.ReadOnly {
+		return all, notes
+	}
+	mayBeWritable := func(listed config.Host) bool {
+		isReadOnly := func(v cluster.Host) bool { return v.Name == listed.Name && readiness.RefusesCommits(v.Checks) }
+		return listed.Name != h.name && !listed.NeverLead && !slices.ContainsFunc(running, isReadOnly)
+	}
+	text := "no client can commit, because the leader, host " + h.name + ", has read-only in <zeo>"
+	if !slices.ContainsFunc(h.ownCluster().Hosts, mayBeWritable) { // the whole cluster is meant to be read-only
+		return all, append(notes, text)
+	}
+	text += "; bring back a writable host, which then takes over, or remove that key and restart the leader"
+	return append(all, readiness.Finding{Topic: readiness.Topic{Kind: readiness.Config}, Text: text}), notes
 }
 
 // notes implements admin.Config.Notes for the leader.

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/cluster"
+	"github.com/zeoraid/raidstorage/internal/setup/readiness"
 	"github.com/zeoraid/raidstorage/internal/text/present"
 )
 
@@ -48,9 +49,12 @@ func tooFar(from, to string, limit time.Duration) string {
 	return fmt.Sprintf("a round trip from host %s to host %s takes longer than the supported %v", from, to, limit)
 }
 
-// successors returns the healthy hosts that may take over from the leader, best first.
+// successors returns the healthy hosts that may take over from the leader without ending its commits, best first.
 func successors(st cluster.Status) []cluster.Host {
-	all := slices.DeleteFunc(slices.Clone(st.Hosts), func(v cluster.Host) bool { return !v.CanSucceed(st.Leader.Host) || v.Fault != "" })
+	all := slices.DeleteFunc(slices.Clone(st.Hosts), func(v cluster.Host) bool {
+		endsCommits := readiness.RefusesCommits(v.Checks) && !readiness.RefusesCommits(st.Leader.Checks)
+		return !v.CanSucceed(st.Leader.Host) || v.Fault != "" || endsCommits
+	})
 	slices.SortStableFunc(all, func(a, b cluster.Host) int {
 		switch {
 		case a.Outranks(b):

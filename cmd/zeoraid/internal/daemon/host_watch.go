@@ -45,6 +45,7 @@ func (h *host) announcement() cluster.Host {
 	me.SortedConfig, me.DiskHung = sortedDigest(cfg), h.diskHung.Load()
 	me.Backups, me.PackSchedules = backupDigests(cfg), packSchedules(cfg)
 	me.Leftover, me.Checks = h.leftover(), h.announcedChecks()
+	me.Fallback = me.Fallback || h.Started.Server.ReadOnly // versions up to 0.8.0 do not rank hosts by their checks
 	me.Unreachable, me.Latency = h.links.current()
 	me.Gateway, me.PortInUse, me.Run = true, h.portInUse.Load(), h.peers.self.Run
 	return me

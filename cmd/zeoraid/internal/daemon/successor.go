@@ -24,6 +24,9 @@ import (
 // just started are out of date.
 const switchoverPatience = 3 * time.Second
 
+// joinTimeout is how long a switchover waits for the first heartbeat of a host that is running.
+const joinTimeout = 10 * time.Second
+
 // prospect is a host as the next leader, with the assumptions under which it is judged.
 type prospect struct {
 	cluster.Host
@@ -110,6 +113,9 @@ func (h *host) HandOver(ctx context.Context, next string) error {
 	if h.service.Load() == nil || next == h.name {
 		return h.runner.HandOver(ctx, next)
 	}
+	if err := h.awaitCandidate(ctx, next); err != nil {
+		return err
+	}
 	for end := time.Now().Add(switchoverPatience); ; {
 		chosen, obstacle := h.chooseSuccessor(next, h.surveyBackends(ctx))
 		if obstacle == "" {
@@ -122,6 +128,38 @@ func (h *host) HandOver(ctx context.Context, next string) error {
 			return err
 		}
 	}
+}
+
+// awaitCandidate waits for the heartbeat of the requested host, which is "" for any. A host that has just started
+// exports its backends before that, so the status is already optimal. One that does not answer is left to the runner.
+func (h *host) awaitCandidate(ctx context.Context, requested string) error {
+	isAwaited := func(name string) bool {
+		st := h.runner.Status()
+		isAsked := name == requested || requested == "" && len(successors(st)) == 0
+		return isAsked && !slices.ContainsFunc(st.Hosts, func(v cluster.Host) bool { return v.Name == name })
+	}
+	var awaited []string
+	for _, v := range h.ownCluster().Hosts {
+		if v.Name != h.name && !v.NeverLead && isAwaited(v.Name) {
+			awaited = append(awaited, v.Name)
+		}
+	}
+	if len(awaited) == 0 {
+		return nil
+	}
+	isRunning := func(r reply) bool { return r.err == nil && slices.Contains(awaited, r.name) }
+	replies := h.peers.askOthers(ctx, askProcess, callbackTimeout, isRunning)
+	i := slices.IndexFunc(replies, isRunning)
+	for end := time.Now().Add(joinTimeout); i >= 0 && isAwaited(replies[i].name); {
+		if time.Now().After(end) {
+			reason := "host " + replies[i].name + " is running, but its heartbeat has not arrived through etcd; see the status on that host"
+			return &storage.InvalidError{Op: "switchover", Reason: reason}
+		}
+		if err := backoff.Sleep(ctx, hostPollInterval/5); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // chooseSuccessor returns the host for a switchover to requested, which is "" for any, or else what rules it out.
