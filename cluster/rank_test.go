@@ -94,7 +94,6 @@ func TestFailoverFollowsTheRanking(t *testing.T) {
 	})
 }
 
-// Without rule H17: A read-only host wins the election, and no client can commit.
 func TestReadOnlyHostLeadsOnlyWhileNoOtherCan(t *testing.T) {
 	simulate(t, func(t *simulation) {
 		first := t.host("first")
