@@ -38,8 +38,9 @@ const (
 )
 
 // Dir returns a [Store] that keeps each object as a file below the directory root. [Init]
-// creates the directory if necessary. Files are accessible only to the owner of root, and are
-// never overwritten.
+// creates the directory if necessary, and an archive.json that only its owner can access. New files and
+// directories get the owner of root, and the group and permissions of archive.json, as far as the file
+// system permits. Files are never overwritten.
 func Dir(root string) Store { return &dirStore{root: filepath.Clean(root), guard: diskguard.New(root)} }
 
 type dirStore struct {
@@ -172,17 +173,18 @@ func (d *dirStore) put(ctx context.Context, key, file string, body io.Reader, si
 			return err
 		}
 	}
-	if _, err := d.disk().Stat(d.root); err != nil {
+	access, err := d.newAccess()
+	if err != nil {
 		return err
 	}
-	temp, err := d.writeTemp(ctx, body, size)
+	temp, err := d.writeTemp(ctx, body, size, access)
 	if err != nil {
 		return fmt.Errorf("write %s: %w", file, err)
 	}
 	defer d.disk().Remove(temp)
 	// Delete removes empty directories, possibly between the two steps.
 	for range 3 {
-		if err = d.mkdirs(path.Dir(key)); err == nil {
+		if err = d.mkdirs(path.Dir(key), access); err == nil {
 			err = d.linkNew(temp, file)
 		}
 		if !errors.Is(err, fs.ErrNotExist) {
@@ -202,9 +204,39 @@ func (d *dirStore) put(ctx context.Context, key, file string, body io.Reader, si
 	return err
 }
 
+// dirAccess is the owner and the permissions of a new file. A failure to set them fails no upload, because
+// many file servers refuse that.
+type dirAccess struct {
+	owner fileproc.Owner
+	perm  fs.FileMode
+}
+
+// dirPerm returns the permissions of a new directory, which its readers can also search.
+func (a dirAccess) dirPerm() fs.FileMode { return a.perm | a.perm&0o444>>2 }
+
+// newAccess returns the access to new files. They belong to the owner of the root, so that a command run as root
+// does not lock the server out. The rest follows the header, or its copy while the header is lost.
+func (d *dirStore) newAccess() (dirAccess, error) {
+	const private = 0o600
+	root, err := d.disk().Stat(d.root)
+	if err != nil {
+		return dirAccess{}, err
+	}
+	header, err := d.disk().Stat(filepath.Join(d.root, headerKey))
+	if errors.Is(err, fs.ErrNotExist) {
+		if copies, _ := d.disk().ReadDir(filepath.Join(d.root, headerCopies)); len(copies) > 0 {
+			header, err = d.disk().Stat(filepath.Join(d.root, headerCopies, copies[0]))
+		}
+	}
+	if errors.Is(err, fs.ErrNotExist) {
+		return dirAccess{root.Owner, private}, nil
+	}
+	return dirAccess{fileproc.Owner{User: root.Owner.User, Group: header.Owner.Group}, header.Mode&0o666 | private}, err
+}
+
 // writeTemp writes body to a durable temporary file, and returns its path.
-func (d *dirStore) writeTemp(ctx context.Context, body io.Reader, size int64) (string, error) {
-	if err := d.mkdirs(dirTemp); err != nil {
+func (d *dirStore) writeTemp(ctx context.Context, body io.Reader, size int64, access dirAccess) (string, error) {
+	if err := d.mkdirs(dirTemp, access); err != nil {
 		return "", err
 	}
 	f, err := d.disk().CreateTemp(filepath.Join(d.root, dirTemp), "put-")
@@ -212,7 +244,7 @@ func (d *dirStore) writeTemp(ctx context.Context, body io.Reader, size int64) (s
 		return "", err
 	}
 	d.sweep(f.Name())
-	_ = d.disk().ChownLike(f.Name(), d.root) // so that a command run as root does not lock the server out
+	_ = d.disk().SetAccess(f.Name(), access.owner, access.perm)
 	buf := take[chunk](&d.chunks)
 	defer d.chunks.Put(buf)
 	n, err := io.CopyBuffer(f, readers.WithContext(ctx, io.LimitReader(body, size)), buf[:])
@@ -254,12 +286,12 @@ func (d *dirStore) removeOlder(dir string, cutoff time.Time) {
 }
 
 // mkdirs creates dir and its parents below the root, but never the root itself.
-func (d *dirStore) mkdirs(dir string) error {
+func (d *dirStore) mkdirs(dir string, access dirAccess) error {
 	at := d.root
 	for name := range strings.SplitSeq(dir, "/") {
 		at = filepath.Join(at, name)
-		if err := d.disk().Mkdir(at, 0o700); err == nil {
-			_ = d.disk().ChownLike(at, d.root)
+		if err := d.disk().Mkdir(at, access.dirPerm()); err == nil {
+			_ = d.disk().SetAccess(at, access.owner, access.dirPerm())
 		} else if !errors.Is(err, fs.ErrExist) {
 			return err
 		}

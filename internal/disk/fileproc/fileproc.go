@@ -23,7 +23,11 @@ type Info struct {
 	Size     int64
 	Mode     fs.FileMode
 	Modified time.Time
+	Owner    Owner
 }
+
+// Owner is the user and group of a file. It is zero on a platform without them.
+type Owner struct{ User, Group int }
 
 // Stat is like [os.Stat].
 func (p *Process) Stat(path string) (Info, error) {
@@ -67,9 +71,10 @@ func (p *Process) MkdirAll(dir string, perm fs.FileMode) error {
 // SyncDir fsyncs a directory, if its file system supports that.
 func (p *Process) SyncDir(dir string) error { return p.call(request{Op: opSyncDir, Path: dir}).err }
 
-// ChownLike gives path the owner and group of the file at like, as far as that is permitted.
-func (p *Process) ChownLike(path, like string) error {
-	return p.call(request{Op: opChownLike, Path: path, Other: like}).err
+// SetAccess gives path an owner and permissions, whatever the umask is, as far as the file system permits. If the
+// group cannot be set, the one that path keeps gets only the permissions of all other users.
+func (p *Process) SetAccess(path string, owner Owner, perm fs.FileMode) error {
+	return p.call(request{Op: opSetAccess, Path: path, Owner: owner, Perm: perm}).err
 }
 
 // Link is like [os.Link].

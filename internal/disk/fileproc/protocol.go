@@ -24,7 +24,7 @@ const (
 	opMkdir
 	opMkdirAll
 	opSyncDir
-	opChownLike
+	opSetAccess
 	opLink
 	opRename
 	opRemove
@@ -47,6 +47,7 @@ type request struct {
 	Names       []string
 	Flag        int
 	Perm        fs.FileMode
+	Owner       Owner
 	Handle      uint64 // the ID of the request that has opened file
 	Size        int    // of data
 	Offset      int64  // of opReadDirect

@@ -92,8 +92,8 @@ func (q request) execute() (r reply) {
 		r.err = os.MkdirAll(q.Path, q.Perm)
 	case opSyncDir:
 		r.err = osfile.IgnoreUnsupportedSync(portablefs.SyncDir(q.Path))
-	case opChownLike:
-		r.err = chownLike(q.Path, q.Other)
+	case opSetAccess:
+		r.err = setAccess(q.Path, q.Owner, q.Perm)
 	case opLink:
 		r.err = os.Link(q.Path, q.Other)
 	case opRename:
@@ -137,7 +137,7 @@ func describe(info fs.FileInfo, err error) ([]Info, error) {
 	if err != nil {
 		return nil, err
 	}
-	return []Info{{info.Size(), info.Mode(), info.ModTime()}}, nil
+	return []Info{{info.Size(), info.Mode(), info.ModTime(), ownerOf(info)}}, nil
 }
 
 func statSome(dir string, names []string) ([]Info, error) {
@@ -162,12 +162,4 @@ func readDir(dir string) (names []string, _ error) {
 		names = append(names, e.Name())
 	}
 	return names, err
-}
-
-func chownLike(path, like string) error {
-	owner, err := os.Stat(like)
-	if err != nil {
-		return err
-	}
-	return osfile.ChownLike(path, owner)
 }
