@@ -62,6 +62,7 @@ type suggester struct {
 	names   map[string]string // by storage, if a declaration or a reference gives the name of its database
 	titles  []string          // the names of sites that are in use
 	listed  []string          // the storages that were written as candidates
+	placed  []string          // the storages that have a line in a new section
 	out     Suggestion
 }
 
@@ -145,9 +146,11 @@ func (s *suggester) line(format string, args ...any) {
 	s.out.Lines = append(s.out.Lines, fmt.Sprintf(format, args...))
 }
 
-// write adds the section of d, if it needs a new one.
+// write adds the section of d, if it needs a new one. A candidate gets no line of its own, because the
+// configuration would then reject its choice as a second declaration.
 func (s *suggester) write(d *draft) {
 	first, choices := d.storages[0], s.choices(d)
+	candidates := slices.Concat(slices.Collect(maps.Values(choices))...)
 	switch {
 	case d.declared != nil && len(d.storages)+len(choices) == len(d.declared.Databases):
 		return
@@ -156,31 +159,55 @@ func (s *suggester) write(d *draft) {
 		s.line("<site %s>", d.declared.Name)
 	case len(d.storages) == 1 && slices.Contains(s.listed, first):
 		return
+	case overlap(d.storages, s.listed) || overlap(candidates, s.placed):
+		s.line("# The site of storage %s depends on the choices above. Make them, and run the check again.", strings.Join(d.storages, " and "))
+		return
 	case len(d.storages) == 1 && s.surveys[first].Unread:
 		s.line("# The references of storage %s are unknown. Add it to the site that uses it, or give it a section of its own.", first)
 		return
 	default:
 		s.line("<site %s>", claim(&s.titles, first))
 	}
+	s.writeMembers(d, candidates)
+	for _, name := range slices.Sorted(maps.Keys(choices)) {
+		for _, storage := range choices[name] {
+			if other := s.drafts[storage]; other != d && other.declared != nil {
+				s.line("  # To choose storage %s, merge this section into the one at %s.", storage, other.declared.Line)
+			}
+		}
+		s.line("  database %s CHOOSE FROM %s", word(name), strings.Join(choices[name], ", "))
+		s.listed, s.out.Ambiguous = append(s.listed, choices[name]...), true
+	}
+	s.line("</site>")
+}
+
+func overlap(a, b []string) bool {
+	return slices.ContainsFunc(a, func(storage string) bool { return slices.Contains(b, storage) })
+}
+
+// writeMembers adds the lines of the storages that certainly belong to d.
+func (s *suggester) writeMembers(d *draft, candidates []string) {
 	var taken []string
 	for _, storage := range d.storages {
 		taken = append(append(taken, s.names[storage]), s.unresolved(storage)...)
 	}
 	for _, storage := range d.storages {
+		if slices.Contains(candidates, storage) {
+			s.line("  # Storage %s belongs to this site, so it is the likely choice below. Otherwise add a line for it.", storage)
+			continue
+		}
 		name := s.names[storage]
 		if name == "" {
 			name = claim(&taken, append(s.possibleNames(storage), "main", storage)...)
-			if len(d.storages)+len(choices) > 1 {
+			if len(d.storages)+len(candidates) > 1 {
 				s.line("  # The name of the next database is a guess.")
 			}
 		}
 		s.line("  database %s %s", word(name), word(storage))
+		if d.declared == nil {
+			s.placed = append(s.placed, storage)
+		}
 	}
-	for _, name := range slices.Sorted(maps.Keys(choices)) {
-		s.line("  database %s CHOOSE FROM %s", word(name), strings.Join(choices[name], ", "))
-		s.listed, s.out.Ambiguous = append(s.listed, choices[name]...), true
-	}
-	s.line("</site>")
 }
 
 // possibleNames returns the names for which a storage is a candidate.
