@@ -46,6 +46,9 @@ func (c checker) stateDirs() {
 			continue
 		}
 		id, usable := c.stateDir(v.Pos, m, c.fail)
+		if usable && !c.running {
+			c.key(c.warn, v.Pos, "state-dir", c.needed(m.StateDir, func() error { return c.config.checkOwnStateDir(m) }))
+		}
 		if running := c.watch.Server.Records[v.Name]; usable && running != "" && id != running {
 			c.key(c.risk, v.Pos, "state-dir", fmt.Errorf("%s lacks the membership record of the running mirror, so %s", quote(m.StateDir), lostRecord))
 		}
@@ -60,6 +63,18 @@ func (c checker) stateDirs() {
 		}
 		c.risk(Pos{}, err)
 	}
+}
+
+// checkOwnStateDir returns an error if the state directory of m was last used by another configuration file that
+// still exists, and with none of the backends of m.
+func (c *Config) checkOwnStateDir(m *Mirror) error {
+	n := c.readNote(m.StateDir)
+	sharesBackend := slices.ContainsFunc(m.identities(m.StateDir), func(id string) bool { return slices.Contains(n.Backends, id) })
+	if sharesBackend || n.Config == "" || n.Config == absoluteOrEmpty(c.Path) || !pathExists(n.Config) {
+		return nil
+	}
+	return fmt.Errorf("%s belongs to mirror %s of %s, which has other backends; give this mirror a directory of its own",
+		quote(m.StateDir), plaintext.Line(n.Mirror), quote(n.Config))
 }
 
 // stateDir checks the state directory of m, and returns the id of the mirror whose record it holds, if any.

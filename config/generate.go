@@ -7,6 +7,7 @@ import (
 	"maps"
 	"net/netip"
 	"net/url"
+	"os"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -65,6 +66,7 @@ func Generate(s Setup) (*Generated, error) {
 	if err := g.assignDirs(); err != nil {
 		return nil, err
 	}
+	g.findNeighbors()
 	g.comment("Configuration of zeoraid. All keys: man zeoraid.conf, or docs/configuration.md.")
 	g.comment("After an edit, validate it with \"zeoraid check -config FILE\".")
 	g.servers()
@@ -87,6 +89,8 @@ type generator struct {
 	listeners []string        // the new addresses in <zeo> and <admin>
 	old       *node           // the source, or an empty node
 	files     map[Pos]Storage // its storages that become mirrors
+	// neighbors has the configuration file that uses each resource; see findNeighbors.
+	neighbors map[string]string
 
 	text  strings.Builder
 	depth int
@@ -113,6 +117,46 @@ func (g *generator) assignDirs() error {
 		g.Dirs[i] = absolute(dir)
 	}
 	return nil
+}
+
+// findNeighbors notes the [exclusiveResources] of the mirrors in the other configuration files of the directory.
+// Until their servers have started, no file on the disks shows that those are taken.
+func (g *generator) findNeighbors() {
+	g.neighbors = make(map[string]string)
+	entries, _ := os.ReadDir(g.dir) // it need not exist
+	for _, e := range entries {
+		path := filepath.Join(g.dir, e.Name())
+		if extension := filepath.Ext(path); extension != ".conf" && extension != filepath.Ext(g.Path) {
+			continue
+		}
+		if info, err := os.Stat(path); err != nil || !info.Mode().IsRegular() {
+			continue
+		}
+		c, err := Load(path, Options{})
+		if err != nil {
+			continue
+		}
+		for _, v := range c.Storages {
+			if _, isMirror := v.Kind.(*Mirror); isMirror {
+				for _, resource := range exclusiveResources(v) {
+					g.neighbors[resource] = path
+				}
+			}
+		}
+	}
+}
+
+// stateDir returns the state directory of a new mirror.
+func (g *generator) stateDir(name string) string {
+	base := url.PathEscape(name) + "-state"
+	dir := filepath.Join(g.dir, base)
+	if g.neighbors["state "+dir] != "" && !pathExists(dir) && !g.embedded() {
+		dir = filepath.Join(g.dir, strings.TrimSuffix(filepath.Base(g.Path), ".conf")+"-"+base)
+	}
+	if pathExists(dir) {
+		g.fail(fmt.Errorf("%s exists, and may belong to another mirror; save the configuration in another directory", quote(dir)))
+	}
+	return dir
 }
 
 // servers writes <zeo>, <admin> and <cluster>.
@@ -171,10 +215,7 @@ func (g *generator) neighbor(key, extension string) string {
 
 // mirror writes a <raidstorage>. first is its existing database, or nil.
 func (g *generator) mirror(name string, first *FileStorage) {
-	stateDir := filepath.Join(g.dir, url.PathEscape(name)+"-state")
-	if pathExists(stateDir) {
-		g.fail(fmt.Errorf("%s exists, and may belong to another mirror; save the configuration in another directory", quote(stateDir)))
-	}
+	stateDir := g.stateDir(name)
 	g.line("")
 	g.comment("Clients use this mirror as storage " + name + ". Every commit is written to all its backends.")
 	g.open("raidstorage", name)
@@ -206,6 +247,11 @@ func (g *generator) mirror(name string, first *FileStorage) {
 		// Its transactions could win over those of the real database. In a cluster, it may be that database.
 		if pathExists(f.Path) && (first == nil || len(g.Hosts) == 0) {
 			g.fail(fmt.Errorf("%s exists; new backends must be empty, and an existing database is taken from its server's configuration file", quote(f.Path)))
+		}
+		// Another configuration for the same database is an alternative to this one, and does not run beside it.
+		other := g.neighbors["file "+f.Path]
+		if other != "" && first != nil && other != g.neighbors["file "+absolute(first.Path)] && len(g.Hosts) == 0 {
+			g.fail(fmt.Errorf("%s is a backend of another database, in %s; give each its own directory", quote(f.Path), quote(other)))
 		}
 		f.CreateDir = g.embedded()
 		host := g.backend(n+i, f)

@@ -207,3 +207,28 @@ func TestInitRefusesAndLeavesNothing(t *testing.T) {
 		}
 	}
 }
+
+func TestInitKeepsTwoSitesOfOneDirectoryApart(t *testing.T) {
+	t.Chdir(t.TempDir())
+	initialize := func(status int, text, site, file, disk string) {
+		t.Helper()
+		writeText(t, site+"/Data.fs", "FS21")
+		writeText(t, site+"/zeo.conf", "<zeo>\naddress 127.0.0.1:0\n</zeo>\n<filestorage 1>\npath "+site+"/Data.fs\n"+
+			"blob-dir "+site+"/blobs\n</filestorage>\n")
+		runExpecting(t, status, text, "init", "-from", site+"/zeo.conf", "-admin", "127.0.0.1:0", "-config", "etc/"+file, disk)
+	}
+	initialize(exitClean, "", "shop", "shop.conf", "disk/shop")
+	initialize(exitFindings, "is a backend of another database", "intranet", "intranet.conf", "disk/shop")
+	initialize(exitClean, "", "intranet", "intranet.conf", "disk/intranet")
+	initialize(exitClean, "", "shop", "alternative.conf", "disk/shop")
+	for _, file := range []string{"etc/shop.conf", "etc/intranet.conf"} {
+		runExpecting(t, exitClean, "0 errors, 0 warnings", "check", "-config", file)
+		s, _ := startServer(t, "serve", "-config", file)
+		commitOne(t, s.zeo, 1)
+	}
+
+	writeText(t, "etc/edited.conf", strings.Replace(readText(t, "etc/intranet.conf"), "intranet-1-state", "1-state", 1))
+	runExpecting(t, exitClean, "belongs to mirror 1 of", "check", "-config", "etc/edited.conf")
+	writeText(t, "etc/draft.conf", readText(t, "etc/shop.conf"))
+	runExpecting(t, exitClean, "0 errors, 0 warnings", "check", "-config", "etc/draft.conf")
+}
