@@ -2,6 +2,7 @@ package main
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"errors"
 	"flag"
@@ -11,6 +12,7 @@ import (
 	"os"
 	"path/filepath"
 
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/base/advice"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
@@ -148,7 +150,7 @@ func (r *results) finish(report *filestorage.Report, err error, verdict func(*fi
 	return exitClean
 }
 
-// inspectFiles calls inspect for each path that is a regular file, and returns the combined exit
+// inspectFiles calls inspect for each path that passes checkDataFile, and returns the combined exit
 // status.
 func (e env) inspectFiles(ctx context.Context, paths []string, f fsFlags, inspect func(path string, r *results) int) int {
 	status := exitClean
@@ -157,7 +159,7 @@ func (e env) inspectFiles(ctx context.Context, paths []string, f fsFlags, inspec
 			return worseStatus(status, exitUnknown)
 		}
 		r := e.newResults(path, f)
-		if err := checkRegular(path); err != nil {
+		if err := checkDataFile(path); err != nil {
 			status = worseStatus(status, r.finish(nil, err, nil))
 		} else {
 			status = worseStatus(status, inspect(path, r))
@@ -190,9 +192,17 @@ func checkRegular(path string) error {
 	return nil
 }
 
-// checkCopyPaths returns an error unless source is a regular file and nothing exists at path.
-func checkCopyPaths(source, path string) error {
-	if err := checkRegular(source); err != nil {
+// checkDataFile is like checkRegular, and also rejects the files of a backup, which would seem damaged.
+func checkDataFile(path string) error {
+	if err := checkRegular(path); err != nil {
+		return err
+	}
+	return location.RefuseBackupFile(path)
+}
+
+// checkCopyPaths returns an error unless source passes check and nothing exists at path.
+func checkCopyPaths(source, path string, check func(string) error) error {
+	if err := check(source); err != nil {
 		return err
 	}
 	_, err := os.Lstat(path)
@@ -207,7 +217,7 @@ func checkCopyPaths(source, path string) error {
 
 // hintFor returns advice for the operator about err, or "" if there is none.
 func hintFor(err error) string {
-	switch hint := advice.Of(err); {
+	switch hint := cmp.Or(advice.Of(err), location.Hint(err)); {
 	case hint != "":
 		return hint
 	case errtype.Is[*filestorage.LockedError](err):
@@ -313,7 +323,11 @@ func (e env) fsRecover(ctx context.Context, args []string) int {
 		return status
 	}
 	r := e.newResults(set.Arg(0), common)
-	if err := checkCopyPaths(set.Arg(0), set.Arg(1)); err != nil {
+	check := checkDataFile
+	if filepath.Ext(set.Arg(0)) == ".deltafs" { // its records can be salvaged if the rest of the backup is lost
+		check = checkRegular
+	}
+	if err := checkCopyPaths(set.Arg(0), set.Arg(1), check); err != nil {
 		return r.finish(nil, err, nil)
 	}
 	report, err := filestorage.Recover(ctx, set.Arg(0), set.Arg(1), filestorage.InspectOptions{
@@ -331,7 +345,9 @@ func (e env) fsRecover(ctx context.Context, args []string) int {
 	if err != nil {
 		return exitUnknown // there is no new file
 	}
-	if report.Findings > 0 {
+	if backup := location.RefuseBackupFile(set.Arg(0)); backup != nil {
+		e.printHint(backup.Error() + ", so the findings need not be damage; " + hintFor(backup))
+	} else if report.Findings > 0 {
 		e.printHint(resyncHint)
 	}
 	return status
@@ -354,7 +370,7 @@ func (e env) fsRechecksum(ctx context.Context, args []string) int {
 	}
 	path, fresh := set.Arg(0), set.Arg(1)
 	r := e.newResults(path, fsFlags{quiet: *quiet})
-	if err := checkCopyPaths(path, fresh); err != nil {
+	if err := checkCopyPaths(path, fresh, checkDataFile); err != nil {
 		return r.finish(nil, err, nil)
 	}
 	n, err := filestorage.Rechecksum(ctx, path, fresh, filestorage.InspectOptions{Found: r.printFinding, Progress: r.progress.update, Opaque: *opaque})

@@ -2,6 +2,7 @@ package main
 
 import (
 	"bytes"
+	"compress/gzip"
 	"context"
 	"encoding/json"
 	"errors"
@@ -411,4 +412,34 @@ func TestRechecksumWritesACleanCopy(t *testing.T) {
 	if status, out, errs := runCommand(t, "fs", "rechecksum", file, fresh); status != 3 || !strings.Contains(errs, "never overwritten") {
 		t.Errorf("rechecksum again: status %d\n%s%s", status, out, errs)
 	}
+}
+
+func TestFSCommandsDoNotCallABackupDamaged(t *testing.T) {
+	t.Chdir(t.TempDir())
+	data := readText(t, intactFile(t))
+	var compressed bytes.Buffer
+	w := gzip.NewWriter(&compressed)
+	_, err := w.Write([]byte(data))
+	must(t, err, w.Close())
+	writeText(t, "restored.fs", "precious")
+	for name, text := range map[string]string{
+		"a.fsz":                        "> restored-2.fs",
+		"2026-03-31-02-00-00.fsz":      "-o restored-2.fs",
+		"2026-03-31-03-00-00.deltafsz": "incremental backup",
+		"Data.fs.gz":                   "decompress it",
+	} {
+		writeText(t, name, compressed.String())
+		for _, args := range [][]string{{"check", name}, {"dump", name}, {"recover", name, "new.fs"}, {"rechecksum", name, "new.fs"}} {
+			wantRefusal(t, ".", text, append([]string{"fs"}, args...)...)
+		}
+	}
+	writeText(t, "a.deltafs", data[4:])
+	wantRefusal(t, ".", "incremental backup", "fs", "check", "a.deltafs")
+	runExpecting(t, exitFindings, "need not be damage", "fs", "recover", "a.deltafs", "salvaged.fs")
+
+	// The name alone hides neither a database nor its damage.
+	writeText(t, "renamed.deltafs", data)
+	runExpecting(t, exitClean, ": clean", "fs", "check", "renamed.deltafs")
+	writeText(t, "damaged.fsz", "XXXX"+data[4:])
+	runExpecting(t, exitFindings, "magic", "fs", "check", "damaged.fsz")
 }

@@ -1,6 +1,7 @@
 package location
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -13,13 +14,26 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// repozoDate is the form in which repozo names its files.
-const repozoDate = "2006-01-02-15-04-05"
+const (
+	// repozoDate is the form in which repozo names its files.
+	repozoDate = "2006-01-02-15-04-05"
+	gzipMagic  = "\x1f\x8b\x08"
+)
 
 // explainBackupFile replaces err if it calls a file damaged that is merely compressed, or part of a backup of repozo.
 func explainBackupFile(path string, err error) error {
 	if corrupt, ok := errors.AsType[*storage.CorruptError](err); !ok || corrupt.Offset != 0 {
 		return err
+	}
+	return cmp.Or(RefuseBackupFile(path), err)
+}
+
+// RefuseBackupFile returns a [*Refusal] if the regular file at path is compressed, or is a part of a backup of repozo
+// that is no Data.fs. It returns nil for any other file, also for a damaged or unreadable one.
+func RefuseBackupFile(path string) error {
+	start := readStart(path)
+	if start == "" || strings.HasPrefix(start, "FS") { // a Data.fs, whatever its name
+		return nil
 	}
 	extension := filepath.Ext(path)
 	date := strings.TrimSuffix(filepath.Base(path), extension)
@@ -39,8 +53,8 @@ func explainBackupFile(path string, err error) error {
 		return Refuse(restore, "%s describes a backup of repozo, and is not a Data.fs", path)
 	case extension == ".deltafs" || extension == ".deltafsz":
 		return Refuse(restore, "%s is an incremental backup of repozo, not a Data.fs", path)
-	case !isGzip(path):
-		return err
+	case start != gzipMagic:
+		return nil
 	case extension == ".fsz":
 		if !isDated { // a full backup needs no other file
 			restore = "decompress it to a new file, and use that: " + cmdline.Other("gzip", "-dc", cmdline.Path(path)) + " > " + output
@@ -61,13 +75,14 @@ func unusedOutput() string {
 	}
 }
 
-func isGzip(path string) bool {
+// readStart returns as many bytes of a file as gzipMagic has, or those that can be read.
+func readStart(path string) string {
 	f, err := os.Open(path)
 	if err != nil {
-		return false
+		return ""
 	}
 	defer f.Close()
-	var magic [3]byte
-	_, err = io.ReadFull(f, magic[:])
-	return err == nil && string(magic[:]) == "\x1f\x8b\x08"
+	var start [len(gzipMagic)]byte
+	n, _ := io.ReadFull(f, start[:])
+	return string(start[:n])
 }
