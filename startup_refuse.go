@@ -49,20 +49,29 @@ func (st *startup) refuse(ctx context.Context, cause error) error {
 			e.Backends[name] += "; " + held[name]
 		}
 	}
+	mayBeDeleted := len(copies) == 0 && slices.ContainsFunc(m.backends, func(b *backend) bool {
+		isEmpty := held[b.cfg.Name] != ""
+		return b.namedInSync() && (isEmpty || errors.Is(b.snapshot().cause, fs.ErrNotExist))
+	})
 	e.Hint = "Bring back an in-sync backend: check that its disk is mounted and its server is running."
 	if i := slices.IndexFunc(m.backends, (*backend).obstructed); i >= 0 {
 		e.Hint = fmt.Sprintf("The error of backend %s is not damage: check the permissions of its files, that its disk is writable and "+
 			"has free space, and the limit on open files.", m.backends[i].cfg.Name)
 		copies = slices.DeleteFunc(copies, func(c candidate) bool { return st.rank(c) < 2 }) // forcing these would lose data (rule D5)
+		mayBeDeleted = false
 	}
 	if hint := st.slowHint(func(b *backend) bool { return b.namedInSync() }); hint != "" {
-		e.Hint, copies = hint, nil
+		e.Hint, copies, mayBeDeleted = hint, nil, false
 	}
 	if l := m.membership().Last; l != nil {
 		e.Hint += fmt.Sprintf(" Clients have seen transactions up to at least %s.", formatTime(l.TID))
 	}
 	if hint := st.salvageHint((*backend).namedInSync); hint != "" {
 		e.Hint += "\n" + hint
+	}
+	if mayBeDeleted && m.cfg.StateDir != "" {
+		e.Hint += "\nIf you have deleted the data on purpose, move the state directory " + cmdline.Path(m.cfg.StateDir) +
+			" away to begin again. A new, empty database also needs empty backends and, for each backup, a new archive."
 	}
 	if len(copies) > 0 {
 		best := slices.MaxFunc(copies, func(a, b candidate) int {
