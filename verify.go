@@ -98,6 +98,8 @@ type Finding struct {
 	OID     OID         `json:"oid"` // set if the finding concerns a record
 	TID     TID         `json:"tid"`
 	Detail  string      `json:"detail,omitempty"`
+	// File is the path of a damaged auxiliary file, such as an index. It is empty for other findings.
+	File string `json:"file,omitempty"`
 	// Wrong is true if the other backends show that this backend is wrong. It is false if
 	// the correct replica cannot be determined; each differing backend then has its own
 	// finding.
@@ -310,12 +312,12 @@ func publicProgress(p verify.Progress) VerifyProgress {
 
 func (f Finding) internal() verify.Finding {
 	return verify.Finding{Backend: f.Backend, Kind: verify.Kind(f.Kind), OID: f.OID, TID: f.TID, Detail: f.Detail, Wrong: f.Wrong, Repaired: f.Repaired,
-		Outvoted: f.Outvoted || legacy.Outvoted(f.Detail), Lost: f.Lost || legacy.BlobLost(f.Detail)}
+		Outvoted: f.Outvoted || legacy.Outvoted(f.Detail), Lost: f.Lost || legacy.BlobLost(f.Detail), File: f.File}
 }
 
 func publicFinding(f verify.Finding) Finding {
 	return Finding{Backend: f.Backend, Kind: FindingKind(f.Kind), OID: f.OID, TID: f.TID, Detail: f.Detail, Wrong: f.Wrong, Repaired: f.Repaired,
-		Outvoted: f.Outvoted, Lost: f.Lost}
+		Outvoted: f.Outvoted, Lost: f.Lost, File: f.File}
 }
 
 // convertAll converts each element of from. The result is nil if from is empty.

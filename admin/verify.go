@@ -62,6 +62,7 @@ type Finding struct {
 	OID      OID    `json:"oid"`
 	TID      TID    `json:"tid"`
 	Detail   string `json:"detail,omitempty"`
+	File     string `json:"file,omitempty"` // a damaged auxiliary file, such as an index
 	Wrong    bool   `json:"wrong"`
 	Repaired bool   `json:"repaired,omitempty"`
 	Text     string `json:"text"` // a human-readable description of the finding
@@ -189,6 +190,8 @@ func (r *Report) faults() (subject, hint string) {
 	switch {
 	case len(left) == 0 || !all(Finding.isFault):
 		return "", ""
+	case all(func(f Finding) bool { return damage.FileRemedy(f.File) != "" }):
+		return "auxiliary files are damaged", damage.FileRemedy(left[0].File)
 	case all(func(f Finding) bool { return f.Kind == string(raidstorage.FindingUnreadable) }):
 		return "files cannot be read", "check the disk and the permissions; to replace the data with an intact copy, run: zeoraid verify -repair -blobs"
 	case all(isBlob):
@@ -292,6 +295,7 @@ func reportOf(r raidstorage.VerifyReport) *Report {
 	for _, f := range r.Listed {
 		finding := Finding{
 			Backend: f.Backend, Kind: string(f.Kind), OID: OID(f.OID), TID: TID(f.TID), Detail: f.Detail, Wrong: f.Wrong, Repaired: f.Repaired, Text: oneLine(f.String()),
+			File: f.File,
 		}
 		b, err := encode(finding)
 		if size += len(b); err != nil || size > maxLine/2 {

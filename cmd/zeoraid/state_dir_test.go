@@ -98,8 +98,11 @@ func TestVerifyReportsDamagedNotesThatTheServerCannotRewrite(t *testing.T) {
 	commitTo(t, s.zeo, "1", 1)
 	notes := filepath.Join(dir, "a.fs.notes")
 	writeText(t, notes, "damaged") // no database refers to this one, so the server keeps no such file
-	t.Log(runCommand(t, "verify", "-repair", "-admin", s.admin))
-	awaitStatusText(t, s, exitRecovering, notes)
+	for _, flag := range []string{"-keep-all", "-repair"} {
+		runExpecting(t, exitFindings, "hint: check the disk, and delete "+notes, "verify", flag, "-admin", s.admin)
+		awaitStatusText(t, s, exitRecovering, notes)
+		runExpecting(t, exitRecovering, "delete "+notes, "details", "-admin", s.admin)
+	}
 	must(t, os.Remove(notes))
 	runExpecting(t, exitClean, "", "verify", "-admin", s.admin)
 	awaitStatusText(t, s, exitClean, "optimal")

@@ -7,6 +7,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/mirror/blobshape"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/mirror/mirrorstate"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -143,8 +144,18 @@ func heldBy(f heal.Fault) string {
 	return ", which " + f.Source + " has"
 }
 
+// FileRemedy returns the advice for a damaged auxiliary file that a repair cannot rewrite, or "" for any other path.
+func FileRemedy(path string) string {
+	if !strings.HasSuffix(path, mirrorstate.NotesSuffix) {
+		return ""
+	}
+	return "check the disk, and delete " + path + " while the mirror runs, which loses nothing; then run zeoraid verify"
+}
+
 func faultHint(f heal.Fault) string {
 	switch {
+	case f.Auxiliary && FileRemedy(f.Path) != "":
+		return FileRemedy(f.Path)
 	case f.Outcome == heal.Reported:
 		return "run zeoraid verify -blobs -repair"
 	case f.Auxiliary:

@@ -44,7 +44,11 @@ func findingOf(backend string, f heal.Fault) Finding {
 	if f.Outcome == heal.Unreadable || f.Outcome == heal.Reported && f.ReadError {
 		kind = Unreadable
 	}
-	return Finding{Backend: backend, Kind: kind, OID: f.OID, TID: f.TID, Detail: damage.DescribeFault(f), Wrong: repaired, Repaired: repaired}
+	found := Finding{Backend: backend, Kind: kind, OID: f.OID, TID: f.TID, Detail: damage.DescribeFault(f)}
+	if found.Wrong, found.Repaired = repaired, repaired; f.Auxiliary {
+		found.File = f.Path
+	}
+	return found
 }
 
 // NoteFault updates the list of known damage and the running verifications, whichever read has met the fault. For

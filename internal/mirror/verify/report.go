@@ -82,7 +82,8 @@ type Finding struct {
 	OID      storage.OID
 	TID      storage.TID
 	Detail   string
-	Wrong    bool // the other backends show that this backend is wrong
+	File     string // the path of an auxiliary file
+	Wrong    bool   // the other backends show that this backend is wrong
 	Repaired bool
 	Outvoted bool // another copy is known to be correct, but the backend stays in service
 	Lost     bool // no in-sync backend has the blob
