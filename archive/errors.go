@@ -6,6 +6,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/readers"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // Errors of this package match these values with [errors.Is]. Any other error is a failure of the
@@ -32,7 +33,12 @@ type hintedError struct {
 	text string
 	hint string
 	key  string // of the damaged object, if there is one
+	// through is the latest time that a restore may reach despite the error, or 0 if that is unknown.
+	through storage.TID
 }
+
+// Reachable lets the commands search for an earlier state that is complete.
+func (e *hintedError) Reachable() storage.TID { return e.through }
 
 func (e *hintedError) Error() string { return e.text }
 func (e *hintedError) Unwrap() error { return e.kind }

@@ -66,16 +66,18 @@ func (p *Point) Check(ctx context.Context) (Summary, error) {
 		return Summary{}, err
 	}
 	var example string
+	first := storage.MaxTID // of the missing blobs
 	sum, _, err := p.summarize(ctx, func(tid storage.TID, ref blobRef) bool {
 		present := stored.holder(ref) != nil
-		if !present && example == "" {
-			example = fmt.Sprintf("%s of object %.16s at %s", ref.Key, ref.OID, when(tid))
+		if !present && tid < first {
+			first, example = tid, fmt.Sprintf("%s of object %.16s at %s", ref.Key, ref.OID, when(tid))
 		}
 		return present
 	})
 	if err == nil && sum.MissingBlobs > 0 && !p.allowMissing {
-		err = newError(ErrMissingBlob, missingBlobHint, "read archive %s: %d of %d blobs are missing or truncated, such as %s",
+		text := fmt.Sprintf("read archive %s: %d of %d blobs are missing or truncated, such as %s",
 			p.a.Name(), sum.MissingBlobs, sum.Blobs, example)
+		err = &hintedError{kind: ErrMissingBlob, text: text, hint: missingBlobHint, through: first - 1}
 	}
 	return sum, err
 }

@@ -273,7 +273,7 @@ func (a *Archive) pointAt(ctx context.Context, h *history, b *base, pieces []pie
 
 // unreachable returns the error for a restore that cannot get past the transaction reached.
 func unreachable(cause error, reached storage.TID) error {
-	e := &hintedError{kind: ErrDamaged, key: damagedKey(cause), hint: `"zeoraid backup verify -full" lists the damage`,
+	e := &hintedError{kind: ErrDamaged, key: damagedKey(cause), through: reached, hint: `"zeoraid backup verify -full" lists the damage`,
 		text: fmt.Sprintf("%v; no transaction is reachable from this base", cause)}
 	if reached != 0 {
 		e.text, e.hint = fmt.Sprintf("%v; the last reachable time is %s", cause, when(reached)), fmt.Sprintf("restore up to the damage with -at %v", reached)

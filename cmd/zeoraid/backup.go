@@ -9,10 +9,12 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/archive"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/disk/portablefs"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
@@ -118,15 +120,32 @@ func (f *archiveFlags) open(ctx context.Context, how func(context.Context, archi
 	return how(ctx, store, opts)
 }
 
+// offerComplete returns the advice to restore the latest complete state of an archive that lacks files, or "".
+func (f *archiveFlags) offerComplete(ctx context.Context, a *archive.Archive, run string, failure error) string {
+	source := f.target.Archive
+	if f.config != "" {
+		source = []string{"-config", f.target.Config, f.target.Section}
+		if f.keyFile != "" {
+			source = append(source, "-key-file", cmdline.Path(f.keyFile))
+		}
+	}
+	if run != "" {
+		source = append(slices.Clone(source), "-run", run)
+	}
+	return location.OfferComplete(ctx, a, archive.Target{Run: run}, failure, func(at string) string {
+		return cmdline.Build(slices.Concat([]string{"restore", "-at", at}, source, []string{"restored.fs", "-blob-dir", "restored-blobs"})...)
+	})
+}
+
 // archiveResult prints the error if there is one, and otherwise the result as JSON or text. It
 // returns the exit status.
 func (e env) archiveResult(f *archiveFlags, err error, result any, format string, args ...any) int {
 	switch {
 	case err != nil && f.json:
-		e.printJSON(jsonFailure{Failure: admin.Failure{Kind: "unknown", Text: err.Error(), Hint: f.target.Complete(archive.Hint(err))}})
+		e.printJSON(jsonFailure{Failure: admin.Failure{Kind: "unknown", Text: err.Error(), Hint: f.target.Complete(location.Hint(err))}})
 	case err != nil:
 		printLine(e.stderr, "%s: %v", f.set.Name(), err)
-		e.printHint(f.target.Complete(archive.Hint(err)))
+		e.printHint(f.target.Complete(location.Hint(err)))
 	case f.json:
 		e.printJSON(result)
 	default:
@@ -210,6 +229,9 @@ func (e env) backupVerify(ctx context.Context, args []string) int {
 	a, err := f.open(ctx, archive.Open)
 	if err == nil {
 		report, err = a.Verify(ctx, opts)
+		if offer := f.offerComplete(ctx, a, opts.Run, err); offer != "" {
+			err = &location.Refusal{Err: err, Hint: offer}
+		}
 	}
 	for _, problem := range report.Problems {
 		printLine(e.stderr, "%s", problem)

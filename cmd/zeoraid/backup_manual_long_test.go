@@ -101,7 +101,7 @@ func TestBackupManual(t *testing.T) {
 
 	site.follow(manual.Find(t, "backup.md", "-dry-run"))
 	site.follow(manual.Find(t, "backup.md", "-retention 30d -yes"))
-	site.follow(manual.Find(t, "backup.md", "zeoraid backup status /mnt"))
+	site.follow(manual.Find(t, "backup.md", "zeoraid backup status /mnt/backup"))
 	site.follow(manual.Find(t, "backup.md", "zeoraid backup verify"))
 	site.follow(manual.Find(t, "staging.md", "mkdir -p /srv/staging"))
 	site.follow(manual.Find(t, "backup.md", "zeoraid backup adopt"))

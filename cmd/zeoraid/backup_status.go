@@ -165,6 +165,13 @@ func (e env) archiveStatus(ctx context.Context, f *archiveFlags) int {
 	if state.reason != "" {
 		result["reason"] = state.reason
 	}
+	var hint string
+	if status == exitFindings {
+		hint = f.offerComplete(ctx, a, "", archive.ErrDamaged)
+	}
+	if hint != "" {
+		result["hint"] = hint
+	}
 	e.archiveResult(f, nil, result, "archive %s: %s", a.Name(), state.name)
 	if f.json {
 		return status
@@ -172,6 +179,7 @@ func (e env) archiveStatus(ctx context.Context, f *archiveFlags) int {
 	d := details{w: tabwriter.NewWriter(e.stdout, 0, 8, 2, ' ', 0)}
 	defer d.w.Flush()
 	d.field("reason", "%s", state.reason)
+	d.field("hint", "%s", hint)
 	for _, t := range timelines {
 		d.heading("timeline of run %s, on host %s", t.Run, cmp.Or(t.Host, "unknown"))
 		d.field("last transaction", "%s", admin.TID(t.Last).Dated())

@@ -1,16 +1,21 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"flag"
 	"fmt"
 	"os"
 	"runtime"
+	"slices"
+	"strings"
 	"time"
 
+	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/transfer"
+	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 	"github.com/zeoraid/raidstorage/internal/text/pointintime"
 	"github.com/zeoraid/raidstorage/internal/text/present"
@@ -26,10 +31,11 @@ const minCopyProcs = 4
 type copyFlags struct {
 	job         transfer.Job
 	json, quiet bool
+	args        []string // of the command, to repeat it
 }
 
-func (e env) newCopyFlags(set *flag.FlagSet) *copyFlags {
-	f := new(copyFlags)
+func (e env) newCopyFlags(set *flag.FlagSet, args []string) *copyFlags {
+	f := &copyFlags{args: args}
 	set.Func("at", "omit the transactions after `TIME`, such as\n"+pointintime.Syntax, e.momentFlag(&f.job.At))
 	set.BoolVar(&f.job.AllowMissingBlobs, "allow-missing-blobs", false, "report missing blobs and continue without them, instead of failing;\na damaged blob in a copy is reported, but does not change the exit status")
 	set.BoolVar(&f.job.NoBlobs, "no-blobs", false, "leave out the blobs of a new file, for staging or development; reading one then fails")
@@ -46,7 +52,7 @@ func (e env) copy(ctx context.Context, args []string) int {
 		"is named DEST.partial until it is complete. Create an archive with \"zeoraid backup init\".\n"+
 		"The flags for a file, a server or an archive apply to SOURCE and DEST alike. Between two\n"+
 		"files or two archives, use -dest-blob-dir or -dest-key-file for DEST.\n"+copyExitHelp)
-	f, opts := e.newCopyFlags(set), locationFlags(set)
+	f, opts := e.newCopyFlags(set, args), locationFlags(set)
 	set.BoolVar(&f.job.Follow, "follow", false, "keep copying new transactions until SIGINT or SIGTERM")
 	destBlobs := set.String("dest-blob-dir", "", "`DIR` for the blobs of DEST, if both sides are files")
 	destKey := set.String("dest-key-file", "", "`FILE` with the key of DEST, if both sides are archives")
@@ -125,6 +131,21 @@ func (e env) warn(command, message string) {
 	}
 }
 
+// offerComplete returns the advice to repeat a failed copy from an archive up to its latest complete state, or "".
+func (f *copyFlags) offerComplete(ctx context.Context, command string, failure error) string {
+	source, needsBlobs := f.job.Source, !f.job.NoBlobs && !f.job.AllowMissingBlobs
+	if source.Kind != location.Archive || f.job.Follow || !needsBlobs || !location.MayLackFiles(failure) {
+		return ""
+	}
+	a, err := source.OpenArchive(ctx)
+	if err != nil {
+		return ""
+	}
+	return location.OfferComplete(ctx, a, archive.Target{At: f.job.At.Last(), Run: source.Run}, failure, func(at string) string {
+		return cmdline.Build(slices.Concat(strings.Fields(command)[1:], location.WithAt(f.args, at))...)
+	})
+}
+
 // runCopy runs the job, reports on it and returns the exit status.
 func (e env) runCopy(ctx context.Context, command string, f *copyFlags) int {
 	p, job := e.newProgress(command, f.quiet), f.job
@@ -166,7 +187,8 @@ func (e env) runCopy(ctx context.Context, command string, f *copyFlags) int {
 		}
 		return exitClean
 	}
-	if line.Error, line.Hint = err.Error(), sourceHint(err, job.Source, job.Dest); ctx.Err() != nil {
+	line.Error, line.Hint = err.Error(), cmp.Or(f.offerComplete(ctx, command, err), sourceHint(err, job.Source, job.Dest))
+	if ctx.Err() != nil {
 		line.Error, line.Hint = "interrupted", "run the same command again to resume"
 	}
 	report(line, "")

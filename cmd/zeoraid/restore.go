@@ -41,7 +41,7 @@ type restoreFlags struct {
 
 func (e env) restore(ctx context.Context, args []string) int {
 	set := e.newFlagSet(restoreCommand, "[ARCHIVE FILE]", restoreHelp)
-	f := &restoreFlags{copyFlags: e.newCopyFlags(set)}
+	f := &restoreFlags{copyFlags: e.newCopyFlags(set, args)}
 	q := &f.request
 	set.StringVar(&q.Options.BlobDir, "blob-dir", "", "new or empty directory `DIR` for the blobs of FILE, required if there are any; or the\nblobs of the file in -from")
 	archiveSourceFlags(set, &q.Options)

@@ -12,6 +12,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/examine"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/staging"
@@ -89,16 +90,37 @@ func (p *Plan) warnOfBackupGaps(ctx context.Context) error {
 		}
 		point := a.Point
 		brief, cancel := context.WithTimeout(ctx, servedBlobsTimeout)
-		lacking, _ := examine.Ask(brief, func(ctx context.Context) (int64, error) {
+		sum, _ := examine.Ask(brief, func(ctx context.Context) (archive.Summary, error) {
 			sum, _ := point.Check(ctx)
-			return sum.LostBlobs + sum.MissingBlobs, nil
+			return sum, nil
 		})
-		if cancel(); lacking > 0 {
-			p.warn("mirror %s: %v lacks %d of its blobs; unless another source on this machine has them, clients cannot read them; "+
-				"an earlier state, chosen with -at, may be complete", m.Name, m.Chosen, lacking)
+		var offer string
+		if sum.MissingBlobs > 0 {
+			offer = p.offerComplete(brief, m, archive.ErrMissingBlob)
+		}
+		if cancel(); sum.LostBlobs+sum.MissingBlobs > 0 {
+			p.warn("mirror %s: %v lacks %d of its blobs; unless another source on this machine has them, clients cannot read them; %s",
+				m.Name, m.Chosen, sum.LostBlobs+sum.MissingBlobs, cmp.Or(offer, "an earlier state, chosen with -at, may be complete"))
 		}
 	}
 	return nil
+}
+
+// offerComplete returns the advice to preview the latest complete state of the archive that was chosen for m, or "".
+func (p *Plan) offerComplete(ctx context.Context, m *Mirror, failure error) string {
+	s, flags := m.Chosen, slices.Clone(p.Flags)
+	if s.archive == nil {
+		return ""
+	}
+	if len(p.Only) == 0 && len(p.restored()) < len(p.Mirrors) { // -at would also take the healthy mirrors back
+		for _, restored := range p.restored() {
+			flags = append(flags, "-mirror", restored.Name)
+		}
+	}
+	target := archive.Target{At: m.Choice.End, Run: s.place.Run, BaseBefore: s.place.BaseBefore}
+	return location.OfferComplete(ctx, s.archive, target, failure, func(at string) string {
+		return Command(p.Config, location.WithAt(flags, at)...)
+	})
 }
 
 // repairCommand returns the command with which the server fills the gaps of all backends of m, also from its backups.

@@ -87,6 +87,9 @@ func (p *Plan) stageAny(ctx context.Context, m *Mirror, job transfer.Job, step f
 	case lacksBlobs:
 		return location.Refuse(blobsHint, "%w", first)
 	}
+	if offer := p.offerComplete(ctx, m, err); offer != "" {
+		return location.Refuse(offer, "%w", first)
+	}
 	return first
 }
 

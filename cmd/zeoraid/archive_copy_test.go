@@ -1,0 +1,113 @@
+package main
+
+import (
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// offeredArgs returns the arguments of the command with which out offers the latest complete state.
+func offeredArgs(t *testing.T, out string) []string {
+	t.Helper()
+	_, command, found := strings.Cut(out, "without the later commits, run: zeoraid ")
+	if !found {
+		t.Fatalf("no complete state is offered:\n%s", out)
+	}
+	command, _, _ = strings.Cut(command, "\n")
+	return strings.Fields(command)
+}
+
+func filesOf(t *testing.T, pattern string) []string {
+	t.Helper()
+	files, err := filepath.Glob(pattern)
+	must(t, err)
+	return files
+}
+
+// tornArchive creates an archive whose log ends at minute 58, but whose blobs were copied at minute 52.
+func tornArchive(t *testing.T) (source storage.Storage, dir string) {
+	t.Helper()
+	source, dir = siteWithDeletedFolder(t, "a.fs", "a"), emptyArchive(t, "archive", nil)
+	upload := func(minute int, record string) {
+		commitRecords(t, source, minute, "", "", map[storage.OID]string{storage.OID(minute): record})
+		runExpecting(t, exitClean, "", "copy", "a.fs", dir, "-blob-dir", "a")
+	}
+	upload(51, linkedRecord("Page"))
+	copied := filesOf(t, dir+"/blobs/*/*")
+	upload(53, linkedRecord("Page"))
+	upload(54, linkedRecord("Page"))
+	upload(55, blobClassRecord)
+	upload(56, linkedRecord("Page"))
+	upload(57, blobClassRecord)
+	upload(58, linkedRecord("Page"))
+	for _, blob := range filesOf(t, dir+"/blobs/*/*") {
+		if !slices.Contains(copied, blob) {
+			must(t, os.Remove(blob))
+		}
+	}
+	return source, dir
+}
+
+func TestCommandsNameTheLatestCompleteStateOfATornCopy(t *testing.T) {
+	t.Chdir(t.TempDir())
+	source, dir := tornArchive(t)
+	wantOffers := func(minute int, text string) {
+		t.Helper()
+		for command, status := range map[string]int{
+			"restore archive restored.fs -blob-dir restored-blobs":                                 exitUnknown,
+			"restore -blob-dir restored-blobs archive restored.fs -at " + minuteTID(58).String():   exitUnknown,
+			"copy -at=" + minuteTID(58).String() + " archive restored.fs -blob-dir restored-blobs": exitUnknown,
+			"backup verify archive": exitFindings,
+			"backup status archive": exitFindings,
+		} {
+			out := runExpecting(t, status, text, strings.Fields(command)...)
+			runExpecting(t, exitClean, "", offeredArgs(t, out)...)
+			wantCopyOf(t, source, minute, "restored.fs", "restored-blobs")
+			for _, file := range filesOf(t, "restored*") {
+				must(t, os.RemoveAll(file))
+			}
+		}
+	}
+	wantOffers(54, "-allow-missing-blobs")
+
+	// The state before a missing segment lacks a blob too.
+	must(t, os.Remove(filesOf(t, dir+"/log/*/*-"+minuteTID(56).String()+"-*")[0]))
+	wantOffers(54, "")
+}
+
+func TestNoStateIsOfferedIfNoneIsComplete(t *testing.T) {
+	t.Chdir(t.TempDir())
+	_, dir := tornArchive(t)
+	must(t, os.RemoveAll(dir+"/blobs"))
+	wantRefusal(t, ".", "hint: restore without the missing blobs", "restore", dir, "restored.fs", "-blob-dir", "restored-blobs")
+}
+
+func TestRestoreOfAServerOffersTheCompleteStateOnlyForTheLostMirror(t *testing.T) {
+	t.Chdir(t.TempDir())
+	source, dir := tornArchive(t)
+	text := "<zeo>\naddress 127.0.0.1:0\n</zeo>\n"
+	for _, name := range []string{"lost", "healthy"} {
+		must(t, os.Mkdir(name, 0o700))
+		text += strings.ReplaceAll("<raidstorage @>\n<filestorage a>\npath @/Data.fs\nblob-dir @/blobs\n</filestorage>\n</raidstorage>\n", "@", name)
+	}
+	writeText(t, "zeo.conf", strings.Replace(text, "</raid", "<backup offsite>\nurl "+dir+"\n</backup>\n</raid", 1))
+	healthy := siteWithDeletedFolder(t, "healthy/Data.fs", "healthy/blobs")
+	commitRecords(t, healthy, 59, "", "", map[storage.OID]string{9: linkedRecord("Page")})
+	must(t, healthy.Close())
+
+	previewed := offeredArgs(t, runExpecting(t, exitClean, "lacks 2 of its blobs", "restore", "-config", "zeo.conf"))
+	_, hint, _ := strings.Cut(runExpecting(t, exitUnknown, "", "restore", "-config", "zeo.conf", "-yes"), "hint: ")
+	if refused := offeredArgs(t, hint); !slices.Equal(refused, previewed) {
+		t.Errorf("the preview offers %q, and the restore %q", previewed, refused)
+	}
+	runExpecting(t, exitClean, "prepared", append(previewed, "-yes")...)
+	s, stop := startServer(t, "serve", "-config", "zeo.conf", "-admin", "127.0.0.1:0")
+	stop()
+	s.exitStatus(t)
+	wantCopyOf(t, source, 54, "lost/Data.fs", "lost/blobs")
+	runExpecting(t, exitClean, "5 transactions", "fs", "check", "healthy/Data.fs")
+}
