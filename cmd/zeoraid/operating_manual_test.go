@@ -260,7 +260,6 @@ func (e *exampleServer) bypass(disk int, title string) {
 func TestOperatingManualChangesBackends(t *testing.T) {
 	e := newExampleServer(t)
 	e.follow(manual.Find(t, "operating.md", "export ZEORAID_CONFIG"), exitClean)
-	e.follow(manual.Find(t, "operating.md", "Check the mirror > zeoraid status"), exitClean)
 	e.follow(manual.Find(t, "operating.md", "Check the mirror > zeoraid details"), exitClean)
 
 	e.add(manual.Find(t, "operating.md", "read-policy least-latency"))

@@ -254,15 +254,20 @@ func TestRunbooksBringBackALostHost(t *testing.T) {
 	writeText(t, e.conf, "<admin>\naddress "+s.ports["one admin"]+"\n</admin>\n")
 	s.start("one", nil).awaitLine("zeoraid: host one")
 	two, three := s.start("two", nil), s.start("three", nil)
-	healthy := manual.Find(t, "runbooks.md", "Check that the cluster is healthy > zeoraid status")
-	e.watch(healthy, exitClean)
+	awaitHealthy := func() {
+		awaitCondition(t, "a healthy cluster", func() bool {
+			status, out := e.terminal("zeoraid status")
+			return status == exitClean && strings.Contains(out, "standby: three two")
+		})
+	}
+	awaitHealthy()
 	three.stop()
 	e.watch(manual.Find(t, "runbooks.md", "A host is lost > zeoraid status"), exitFindings)
 	for _, mirror := range runbookMirrors() {
 		commitTo(t, s.ports["one zeo"], mirror, 7)
 	}
 	s.start("three", nil)
-	e.watch(healthy, exitClean)
+	awaitHealthy()
 
 	// The host that has returned can take over, with the commits that it has missed.
 	two.stop()

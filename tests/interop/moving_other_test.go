@@ -44,7 +44,8 @@ func TestMigrationMirrorsTwoZEOServers(t *testing.T) {
 	written := visit(first.address)
 	dir := t.TempDir()
 	raid := &raid{program: build(ctx, t), zeo: freeAddress(t), admin: freeAddress(t)}
-	replace := strings.NewReplacer("0.0.0.0:8100", raid.zeo, "/srv/zeoraid", dir, "db1:8100", first.address, "db2:8100", second.address)
+	replace := strings.NewReplacer("0.0.0.0:8100", raid.zeo, "/srv/zeoraid", dir, " etc/", " "+dir+"/",
+		"db1:8100", first.address, "db2:8100", second.address)
 	conf := replace.Replace(manual.Find(t, "moving.md", "<zeoclient first>").Text)
 	_, mirror, _ := strings.Cut(conf, "<raidstorage 1>")
 	conf += "<raidstorage catalog>" + strings.NewReplacer("1-state", "catalog-state", "</zeoclient>", "storage catalog\n</zeoclient>").Replace(mirror)
@@ -61,7 +62,7 @@ func TestMigrationMirrorsTwoZEOServers(t *testing.T) {
 	raid.process = start(t, shell("exec "+serve.Text))
 	serve.Check(strings.Replace(raid.readyLine(t), " catalog", "", 1))
 	want(raid.zeo, written)
-	status := manual.Find(t, "moving.md", "zeoraid status -config /srv/zeoraid")
+	status := manual.Find(t, "moving.md", "zeoraid status -config etc/")
 	within(t, time.Minute, "both backends to be in sync", func() bool {
 		out, err := shell(onWideTerminal(status.Text)).Output()
 		if err == nil {
