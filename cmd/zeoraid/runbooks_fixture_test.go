@@ -65,12 +65,10 @@ func (s runbookSite) editAll(old, text string) {
 	writeText(s.t, s.conf, strings.ReplaceAll(readText(s.t, s.conf), old, text))
 }
 
-// each runs a command for each mirror.
-func (s runbookSite) each(args ...string) {
-	s.t.Helper()
-	for _, mirror := range runbookMirrors() {
-		s.do(append(args, "-mirror", mirror)...)
-	}
+// each runs a command for both mirrors.
+func (e *exampleServer) each(args ...string) {
+	e.t.Helper()
+	e.do(append(args, "-mirror", "1", "-mirror", "catalog")...)
 }
 
 // naming adds -mirror to the command of a step, as the page's introduction says.
@@ -80,14 +78,10 @@ func naming(step *manual.Step, mirrors ...string) *manual.Step {
 	return step
 }
 
-// followEach follows a step for each mirror.
+// followEach follows a step for both mirrors.
 func (s runbookSite) followEach(step *manual.Step) {
 	s.t.Helper()
-	text := step.Text
-	for _, mirror := range runbookMirrors() {
-		step.Text = text
-		s.follow(naming(step, mirror), exitClean)
-	}
+	s.follow(naming(step, runbookMirrors()...), exitClean)
 }
 
 // createDirs follows a step that creates the directories of the mirror 1, and repeats it for the other mirror.

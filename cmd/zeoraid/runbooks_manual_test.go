@@ -42,7 +42,7 @@ func TestRunbooksReplaceAFailedDisk(t *testing.T) {
 	must(t, os.RemoveAll(s.disk(2)))
 	s.save("moved")
 	s.wantWithout("first", "moved")
-	s.each("verify", "-blobs")
+	s.do("verify", "-blobs")
 }
 
 func TestRunbooksLowerTheWriteQuorum(t *testing.T) {
@@ -109,7 +109,7 @@ func TestRunbooksRestoreADeletedDataFile(t *testing.T) {
 	s.onDisk(2, "blobs", os.RemoveAll)
 	s.save("refilled")
 	s.awaitOptimal()
-	s.each("verify", "-blobs", "-repair")
+	s.do("verify", "-blobs", "-repair")
 	s.wantWithout("first", "refilled")
 
 	s.each("disable", "second") // or it could be refilled from the open file
@@ -215,9 +215,11 @@ func TestRunbooksFindTheCauseOfAPOSKeyError(t *testing.T) {
 	s.follow(manual.Find(t, "runbooks.md", "zeoraid fs check"), exitFindings)
 	check := []string{"fs", "check", "-live", "-blob-dir", s.dir("catalog", 1) + "/blobs", s.dir("catalog", 1) + "/Data.fs"}
 	runExpecting(t, exitClean, ": clean", check...) // the reference leads to another database
-	s.follow(naming(manual.Find(t, "runbooks.md", "zeoraid verify -blobs -repair"), "1"), exitClean)
+	out := s.follow(manual.Find(t, "runbooks.md", "zeoraid verify -blobs -repair"), exitClean)
+	if _, ofCatalog, _ := strings.Cut(out, "catalog"); !strings.Contains(ofCatalog, "in database") {
+		t.Errorf("the reference to the other database is not listed under its mirror:\n%s", out)
+	}
 	s.follow(naming(manual.Find(t, "runbooks.md", "zeoraid usage -oid"), "1"), exitClean)
-	runExpecting(t, exitClean, "in database", "verify", "-blobs", "-repair", "-mirror", "catalog", "-config", s.conf)
 	runExpecting(t, exitClean, "entry", "usage", "-oid", "0x77", "-mirror", "catalog", "-config", s.conf)
 	commitRecords(t, c, 21, "admin", "/Plone/repair", map[storage.OID]string{examplePortal: examplePortalRecord(exampleNews)})
 	commitRecords(t, catalog, 21, "admin", "/Plone/repair", map[storage.OID]string{0x77: entry})
@@ -228,14 +230,11 @@ func TestRunbooksFindTheCauseOfAPOSKeyError(t *testing.T) {
 	blob := blobs[len(blobs)-1]
 	must(t, os.Rename(blob, s.root+"/backup"), os.Remove(strings.Replace(blob, "disk1", "disk2", 1)))
 	runExpecting(t, exitFindings, "blob file is missing", check...)
-	runExpecting(t, exitFindings, "a blob is lost", "verify", "-blobs", "-repair", "-mirror", "catalog", "-config", s.conf)
+	runExpecting(t, exitFindings, "a blob is lost", "verify", "-blobs", "-repair", "-config", s.conf)
 	must(t, os.Rename(s.root+"/backup", blob))
-	s.do("verify", "-blobs", "-mirror", "catalog")
-	for _, mirror := range runbookMirrors() {
-		out := s.follow(naming(manual.Find(t, "runbooks.md", "Check the result > zeoraid verify"), mirror), exitClean)
-		if strings.Contains(out, "dangling") {
-			t.Errorf("the reference is still reported:\n%s", out)
-		}
+	s.do("verify", "-blobs")
+	if out := s.follow(manual.Find(t, "runbooks.md", "Check the result > zeoraid verify"), exitClean); strings.Contains(out, "dangling") {
+		t.Errorf("the reference is still reported:\n%s", out)
 	}
 	s.wantWithout("first", "lost")
 }
@@ -252,8 +251,10 @@ func TestRunbooksBringBackALostHost(t *testing.T) {
 	writeText(t, s.conf, text+"<raidstorage catalog>"+catalog)
 	addKey(t, s.conf, "<host one>", "priority 9")
 	writeText(t, e.conf, "<admin>\naddress "+s.ports["one admin"]+"\n</admin>\n")
-	s.start("one", nil).awaitLine("zeoraid: host one")
-	two, three := s.start("two", nil), s.start("three", nil)
+	one := s.start("one", nil)
+	one.awaitLine("zeoraid: host one")
+	s.start("two", nil)
+	three := s.start("three", nil)
 	awaitHealthy := func() {
 		awaitCondition(t, "a healthy cluster", func() bool {
 			status, out := e.terminal("zeoraid status")
@@ -263,16 +264,34 @@ func TestRunbooksBringBackALostHost(t *testing.T) {
 	awaitHealthy()
 	three.stop()
 	e.watch(manual.Find(t, "runbooks.md", "A host is lost > zeoraid status"), exitFindings)
+	if status, out := e.terminal("zeoraid switchover three"); status == exitClean || !strings.Contains(out, "not running") {
+		t.Errorf("a switchover to the lost host exits with %d:\n%s", status, out)
+	}
 	for _, mirror := range runbookMirrors() {
 		commitTo(t, s.ports["one zeo"], mirror, 7)
 	}
 	s.start("three", nil)
 	awaitHealthy()
 
-	// The host that has returned can take over, with the commits that it has missed.
-	two.stop()
+	// The leader's disk is replaced. The host that has returned takes over, with the commits that it has missed.
+	e.each("disable", "one")
 	e.do("switchover", "three")
+	one.stop()
 	for _, mirror := range runbookMirrors() {
 		wantCommitted(t, s.ports["three zeo"], mirror, 7)
+		commitTo(t, s.ports["three zeo"], mirror, 8)
+	}
+	files, err := filepath.Glob(s.dir + "/one/*.fs*")
+	must(t, err)
+	for _, path := range append(files, s.dir+"/one/blobs", s.dir+"/one/catalog-blobs") {
+		must(t, os.RemoveAll(path))
+	}
+	s.start("one", nil)
+	refill := naming(manual.Find(t, "runbooks.md", "Replace the disk > zeoraid recover"), runbookMirrors()...)
+	refill.Text, refill.Output = strings.ReplaceAll(refill.Text, "second", "one"), strings.ReplaceAll(refill.Output, "second", "one")
+	e.watch(refill, exitClean) // which can fail just after the host has started
+	for _, mirror := range runbookMirrors() {
+		wantCommitted(t, s.ports["one zeo"], mirror, 7)
+		wantCommitted(t, s.ports["one zeo"], mirror, 8)
 	}
 }
