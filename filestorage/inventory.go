@@ -369,7 +369,7 @@ func (v *fileInventory) List(ctx context.Context, from storage.OID, limit invent
 		}
 		for _, e := range batch {
 			if !e.Scanned {
-				rec, err := v.s.current(ctx, e.OID)
+				rec, err := v.s.current(ctx, e.OID, false)
 				if err != nil && len(entries) == 0 {
 					return nil, err
 				}

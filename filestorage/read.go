@@ -1,6 +1,7 @@
 package filestorage
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -16,6 +17,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/recordcache"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -39,10 +41,14 @@ type view struct {
 	truncations uint64
 	ctx         context.Context // of the single read that the view serves
 	direct      bool            // in a commit, whose reads cannot be abandoned
+	sampling    bool            // only the bytes asked for are read, without a check of their block or a prefetch
 }
 
 // ReadAt reads a record or its metadata. It implements io.ReaderAt.
 func (v *view) ReadAt(b []byte, off int64) (int, error) {
+	if v.sampling {
+		return v.src.Unchecked(v.ctx).ReadAt(b, off)
+	}
 	if v.direct {
 		return v.src.ReadDirectly(v.ctx, b, off)
 	}
@@ -222,7 +228,7 @@ const oidBatch = 256
 func (s *Storage) CurrentRecords(ctx context.Context, from storage.OID) iter.Seq2[storage.Record, error] {
 	return func(yield func(storage.Record, error) bool) {
 		oids := make([]storage.OID, 0, oidBatch)
-		known := s.newRecordFilter()
+		known, skipsLarge := s.newRecordFilter(), loadhint.ReadingOf(ctx).SkipLarge
 		for {
 			var err error
 			if oids, err = s.oidsFrom(from, oids[:0]); err != nil {
@@ -230,7 +236,10 @@ func (s *Storage) CurrentRecords(ctx context.Context, from storage.OID) iter.Seq
 				return
 			}
 			for _, oid := range oids {
-				rec, err := s.current(ctx, oid)
+				rec, err := s.current(ctx, oid, skipsLarge)
+				if errtype.Is[*loadhint.LargeRecordError](err) && s.blobs != nil && s.blobs.Find(ctx, oid, rec.TID) == nil {
+					rec, err = s.current(ctx, oid, false)
+				}
 				if err == nil {
 					err = s.attachBlob(ctx, &rec, known.of(&rec))
 				}
@@ -296,8 +305,8 @@ func (r *recordFilter) of(rec *storage.Record) *blobstore.Filter {
 }
 
 // current returns the current record of oid without its blob. Data is nil if the object is deleted
-// or does not exist.
-func (s *Storage) current(ctx context.Context, oid storage.OID) (storage.Record, error) {
+// or does not exist. For skipsLarge, see [loadhint.SkipLarge].
+func (s *Storage) current(ctx context.Context, oid storage.OID, skipsLarge bool) (storage.Record, error) {
 	sc := s.scratches.get()
 	defer s.scratches.Put(sc)
 	for {
@@ -308,25 +317,36 @@ func (s *Storage) current(ctx context.Context, oid storage.OID) (storage.Record,
 		if err != nil {
 			return storage.Record{}, err
 		}
-		rec, err := v.export(ctx, oid, pos, sc)
+		rec, err := v.export(ctx, oid, pos, sc, skipsLarge)
 		if !v.leave(sc) {
 			return rec, err
 		}
 	}
 }
 
+// sampledBytes holds the header and the data of a blob's record.
+const sampledBytes = 128
+
 // export reads the record of oid at pos into a storage.Record.
-func (v *view) export(ctx context.Context, oid storage.OID, pos int64, sc *scratch) (storage.Record, error) {
+func (v *view) export(ctx context.Context, oid storage.OID, pos int64, sc *scratch, skipsLarge bool) (storage.Record, error) {
 	rec := storage.Record{OID: oid}
 	if pos == 0 {
 		return rec, nil
 	}
 	buf := sc.buf
+	if skipsLarge {
+		buf, v.sampling = buf[:sampledBytes], heal.ModeOf(ctx) == heal.Unchecked
+	}
 	h, b, err := v.recordAt(pos, v.end, oid, buf)
 	if err != nil {
 		return rec, err
 	}
 	rec.TID = h.TID
+	if skipsLarge {
+		if source, _, err := v.source(ctx, h, b, buf); err != nil || source.Size > loadhint.MaxSmallRecord {
+			return rec, cmp.Or[error](err, &loadhint.LargeRecordError{OID: uint64(oid)})
+		}
+	}
 	if h.Back != 0 {
 		err = v.resolveBack(ctx, &rec, h, buf)
 		return rec, err

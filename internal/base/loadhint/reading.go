@@ -2,6 +2,7 @@ package loadhint
 
 import (
 	"context"
+	"errors"
 	"sync/atomic"
 )
 
@@ -33,6 +34,7 @@ type Reading struct {
 	Salvage  bool         // see checksum.Salvaging
 
 	Fingerprint bool // see [Fingerprint]
+	SkipLarge   bool // see [SkipLarge]
 
 	HeadersOnly   bool // see [HeadersOnly]
 	IgnoreBlobs   bool // see [IgnoreBlobs]
@@ -90,6 +92,24 @@ func Fingerprint(ctx context.Context) context.Context {
 	r.Fingerprint = true
 	return WithReading(ctx, r)
 }
+
+// SkipLarge marks listings of current records whose caller only looks for blobs. A file storage in this process then
+// ends the listing with a [*LargeRecordError] at a record that has more than [MaxSmallRecord] bytes and no blob file.
+func SkipLarge(ctx context.Context) context.Context {
+	r := ReadingOf(ctx)
+	r.SkipLarge = true
+	return WithReading(ctx, r)
+}
+
+// MaxSmallRecord is many times the size of a blob's record, which leaves room for its encoding.
+const MaxSmallRecord = 512
+
+// LargeRecordError names a record that was not read, so that the caller can continue after it. It is not a fault of the
+// storage. Unlike a record without data, an error passes any wrapper.
+type LargeRecordError struct{ OID uint64 }
+
+func (*LargeRecordError) Error() string { return "a large record was skipped" }
+func (*LargeRecordError) Unwrap() error { return errors.ErrUnsupported }
 
 // HeadersOnly marks iterations whose caller does not use Transaction.Records. A remote storage then
 // sends no records in advance.

@@ -6,14 +6,19 @@ package verify
 //
 // The sample comes from the current records, which every kind of backend can list, and which outlast a blob directory
 // and its sums. It is spread evenly over the oids, because these also name the directories.
+//
+// The sample must leave an idle site idle. A local file skips its large records. Other replicas send whole records, and a
+// ZEO server whole blobs, so a round that has read too much is followed by rounds that only check what is known.
 
 import (
 	"context"
+	"errors"
 	"iter"
 	"slices"
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
+	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
@@ -30,8 +35,11 @@ const (
 	sampleRecords      = 1024
 	firstSampleRecords = 16 * sampleRecords
 	sampleBlobs        = 64
-	// sampleDownloads is how many of them are looked up on a ZEO server, which can only send the whole blob.
-	sampleDownloads = 2
+	// sampleBytes limits the records of an average round, and also its downloads. Skipping large records stays within it.
+	sampleBytes = sampleRecords * loadhint.MaxSmallRecord
+	// sampleDownloads is how many blobs are looked up on a ZEO server, which can only send the whole blob.
+	sampleDownloads  = 2
+	maxSmallDownload = sampleBytes / 8
 	// The oids are divided into at most maxStrata ranges of at least minStratum.
 	maxStrata  = 32
 	minStratum = 16
@@ -56,7 +64,12 @@ type blobSampler struct {
 	*Verifier
 	rounds         int
 	strata         []stratum
+	searched       int     // how many of them have had their turn, if a round has stopped early
 	stored, missed stratum // near the hints
+
+	// The bytes that were read and downloaded, less sampleBytes for each round since.
+	recordDebt, downloadDebt int64
+	small                    []compare.BlobID // the latest download that each round can afford, if any
 }
 
 // BlobStored hints that oid is a blob. On a site with very few, the sample would take long to find one.
@@ -113,12 +126,18 @@ func (s *blobSampler) round(ctx context.Context) error {
 		return nil
 	}
 	s.rounds++
+	s.recordDebt, s.downloadDebt = max(0, s.recordDebt-sampleBytes), max(0, s.downloadDebt-sampleBytes)
+	downloads := s.downloadDebt == 0
 	blobs := s.draw(ctx, replicas, s.storedHint.Swap(0), s.missedHint.Swap(0))
 	blobs = slices.DeleteFunc(blobs, func(b compare.BlobID) bool { return b.TID > view.Last })
 	known := s.mirror.LostBlobs().Union(s.PartialBlobs())
 	blobs = slices.DeleteFunc(blobs, known.mayHave)
 	for _, r := range replicas {
-		if err := s.confirm(ctx, r, s.absent(ctx, r, blobs)); err != nil || s.awaitsScan() {
+		checked := blobs
+		if isZEOServer(r) && !downloads {
+			checked = except(s.small, known.mayHave)
+		}
+		if err := s.confirm(ctx, r, s.absent(ctx, r, checked)); err != nil || s.awaitsScan() {
 			return err
 		}
 	}
@@ -133,8 +152,11 @@ func storesNoBlobs(r Replica) bool {
 // draw returns the sample, in log order. The replicas take turns, since an encoded record shows its blob only where that exists.
 func (s *blobSampler) draw(ctx context.Context, replicas []Replica, storedHint, missedHint uint64) (blobs []compare.BlobID) {
 	ctx = loadhint.IgnoreBlobs(heal.WithMode(ctx, heal.Unchecked)) // damage is left to the reads that need the data
-	if others := except(replicas, isZEOServer); len(others) > 0 {
-		replicas = others
+	ctx = loadhint.SkipLarge(ctx)
+	for _, isCostly := range []func(Replica) bool{isZEOServer, isRemote} {
+		if others := except(replicas, isCostly); len(others) > 0 {
+			replicas = others
+		}
 	}
 	turn := func(i int) Replica { return replicas[(s.rounds+i)%len(replicas)] }
 	s.divide(ctx, turn(0))
@@ -144,7 +166,10 @@ func (s *blobSampler) draw(ctx context.Context, replicas []Replica, storedHint, 
 	}
 	for i := len(s.strata) - 1; i >= 0; i-- { // the last ones may be empty, and leave their share to the others
 		st := &s.strata[i]
-		records -= s.search(ctx, turn(i), st, records/(i+1), wanted/(i+1))
+		if isNext := i == len(s.strata)-1-s.searched; isNext && s.recordDebt < sampleBytes {
+			records -= s.search(ctx, turn(i), st, records/(i+1), wanted/(i+1))
+			s.searched = (s.searched + 1) % len(s.strata)
+		}
 		wanted -= min(len(st.blobs), wanted/(i+1))
 		blobs = append(blobs, st.blobs...)
 	}
@@ -159,16 +184,36 @@ func (s *blobSampler) draw(ctx context.Context, replicas []Replica, storedHint, 
 	return slices.Compact(blobs)
 }
 
-func isZEOServer(r Replica) bool {
+func isRemote(r Replica) bool {
 	_, err := storage.Can[storage.Remote](r.Storage())
-	return err == nil && repairerOf(r) == nil
+	return err == nil
+}
+
+func isZEOServer(r Replica) bool { return isRemote(r) && repairerOf(r) == nil }
+
+// listedRecords yields the current records from an oid on. Those that r has skipped have only their oid.
+func listedRecords(ctx context.Context, r Replica, from storage.OID) iter.Seq2[storage.Record, error] {
+	return func(yield func(storage.Record, error) bool) {
+		for skipped := true; skipped; {
+			skipped = false
+			for rec, err := range (storage.Forwarder{Inner: r.Storage()}).CurrentRecords(ctx, from) {
+				if large, ok := errors.AsType[*loadhint.LargeRecordError](err); ok {
+					rec, err = storage.Record{OID: storage.OID(large.OID)}, nil
+					from, skipped = rec.OID+1, rec.OID+1 > from
+				}
+				if !yield(rec, err) {
+					return
+				}
+			}
+		}
+	}
 }
 
 // sampledRecords yields current records from an oid on. Python's server logs an error for a listing that begins after
 // its last object, so it gets single loads instead.
 func sampledRecords(ctx context.Context, r Replica, from storage.OID) iter.Seq2[storage.Record, error] {
 	if !isZEOServer(r) {
-		return storage.Forwarder{Inner: r.Storage()}.CurrentRecords(ctx, from)
+		return listedRecords(ctx, r, from)
 	}
 	return func(yield func(storage.Record, error) bool) {
 		for oid, unused := from, 0; oid >= from && unused < maxUnusedOIDs; oid++ {
@@ -220,8 +265,12 @@ func (s *blobSampler) search(ctx context.Context, r Replica, st *stratum, limit,
 	var found []compare.BlobID
 	from, began := st.next, time.Now()
 	st.next = st.first
+	bytes := 0
 	for rec, err := range sampledRecords(ctx, r, from) {
-		if err != nil && from < st.last {
+		if s.rounds > 1 {
+			bytes += costOf(r, rec)
+		}
+		if deadline.Report(ctx); err != nil && from < st.last {
 			st.next = from + 1 // a damaged record must not stop every round
 		}
 		if err != nil || rec.OID > st.last {
@@ -234,15 +283,25 @@ func (s *blobSampler) search(ctx context.Context, r Replica, st *stratum, limit,
 		if read, from = read+1, rec.OID+1; rec.OID == st.last {
 			break
 		}
-		if read >= limit || len(found) >= wanted || time.Since(began) > stratumTime {
+		isCostly := bytes > limit*loadhint.MaxSmallRecord || time.Since(began) > stratumTime
+		if read >= limit || len(found) >= wanted || isCostly {
 			st.next = from
 			break
 		}
 	}
-	if len(found) > 0 {
+	if s.recordDebt += int64(bytes); len(found) > 0 {
 		st.blobs = found
 	}
 	return read
+}
+
+// costOf estimates the bytes that were read for rec. Another host sends several records ahead.
+func costOf(r Replica, rec storage.Record) int {
+	const sentAhead = 4
+	if len(rec.Data) > loadhint.MaxSmallRecord && isRemote(r) && !isZEOServer(r) {
+		return sentAhead * len(rec.Data)
+	}
+	return len(rec.Data)
 }
 
 // hasFile reports whether a replica with stamps has the file of b.
@@ -257,15 +316,31 @@ func (s *blobSampler) absent(ctx context.Context, r Replica, blobs []compare.Blo
 		blobs = blobs[s.rounds*sampleDownloads%(n-1):][:sampleDownloads]
 	}
 	for _, id := range blobs {
-		b, err := s.locateBlob(ctx, []Replica{r}, id)
+		lacks, err := s.lacks(ctx, r, id)
 		if err != nil {
 			break
 		}
-		if len(b.lacking) > 0 {
+		if deadline.Report(ctx); lacks {
 			absent = append(absent, id)
 		}
 	}
 	return absent
+}
+
+// lacks reports whether r does not find a blob, and accounts for its download.
+func (s *blobSampler) lacks(ctx context.Context, r Replica, id compare.BlobID) (bool, error) {
+	if !isZEOServer(r) {
+		b, err := s.locateBlob(ctx, []Replica{r}, id)
+		return len(b.lacking) > 0, err
+	}
+	sum, err := deadline.Call(ctx, s.blobPolicy(), blobFile{BlobID: id, replica: r}.sum)
+	if errtype.Is[*storage.NotFoundError](err) {
+		return true, nil
+	}
+	if s.downloadDebt += sum.Size; err == nil && sum.Size <= maxSmallDownload {
+		s.small = []compare.BlobID{id}
+	}
+	return false, err
 }
 
 // confirm reports those of blobs that r lacks although it has their records. It waits for a pack or a rewind, and
@@ -316,13 +391,11 @@ func (s *blobSampler) forget(id compare.BlobID) {
 	}
 	remove(&s.stored)
 	remove(&s.missed)
+	s.small = except(s.small, func(b compare.BlobID) bool { return b == id })
 }
 
 // hasRecord reports whether the log of r has the record of b.
 func hasRecord(ctx context.Context, r Replica, b compare.BlobID) (bool, error) {
-	if rev, err := r.Storage().LoadBefore(ctx, b.OID, b.TID+1); err == nil && rev.Serial == b.TID {
-		return true, nil // which saves reading the whole transaction
-	}
-	rec, err := compare.RecordAt(ctx, r.Storage(), b.OID, b.TID)
+	rec, err := blobRecord(ctx, r, b)
 	return rec.TID == b.TID, err
 }

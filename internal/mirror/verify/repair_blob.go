@@ -144,6 +144,21 @@ func (v *verification) readBlob(ctx context.Context, x *side, oid storage.OID, t
 	return c, v.throttle(ctx)
 }
 
+// blobRecord is [compare.RecordAt] for a blob. It avoids reading the whole transaction, which may have many more blobs.
+func blobRecord(ctx context.Context, r Replica, b compare.BlobID) (storage.Record, error) {
+	rev, err := r.Storage().LoadBefore(ctx, b.OID, b.TID+1)
+	if err != nil || rev.Serial != b.TID { // a pack may have kept the record, but not as a revision
+		return compare.RecordAt(ctx, r.Storage(), b.OID, b.TID)
+	}
+	record := storage.Record{OID: b.OID, TID: b.TID, Data: rev.Data}
+	if !storesNoBlobs(r) {
+		record.OpenBlob = func(ctx context.Context) (io.ReadCloser, error) {
+			return storage.Forwarder{Inner: r.Storage()}.OpenBlob(ctx, b.OID, b.TID)
+		}
+	}
+	return record, nil
+}
+
 func readBlobCopy(ctx context.Context, r Replica, oid storage.OID, tid storage.TID) (c blobCopy, err error) {
 	c = blobCopy{replica: r, repairer: repairerOf(r)}
 	if c.repairer != nil {
@@ -151,7 +166,7 @@ func readBlobCopy(ctx context.Context, r Replica, oid storage.OID, tid storage.T
 			return c, err
 		}
 	}
-	record, err := compare.RecordAt(ctx, r.Storage(), oid, tid)
+	record, err := blobRecord(ctx, r, compare.BlobID{OID: oid, TID: tid})
 	if err != nil {
 		return c, err
 	}
