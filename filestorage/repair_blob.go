@@ -55,8 +55,10 @@ func (m *blobRepair) Place(ctx context.Context, damaged string) (kept string, er
 		return "", err
 	}
 	defer end()
-	if _, err := s.findRecord(ctx, m.oid, m.tid); err != nil {
-		return "", err
+	if found, _ := s.hasRevision(ctx, m.oid, m.tid); !found { // the search of the log reads the whole transaction
+		if _, err := s.findRecord(ctx, m.oid, m.tid); err != nil {
+			return "", err
+		}
 	}
 	if damaged != "" && !m.MatchesSums() {
 		s.noteReplacedBlob(m.tid)

@@ -18,6 +18,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"time"
 
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 )
@@ -42,8 +43,12 @@ type Store struct {
 	sync              bool
 
 	mu     sync.Mutex // held while a name is chosen and used; guards the fields below
+	number int        // of the latest name
 	blocks string     // the file to which this Store appends, or ""
 	size   int64      // of that file
+
+	usageMu sync.Mutex // guards usage; acquired after mu
+	usage   usage
 }
 
 // New returns the store of a data file and its blob directory, which may be empty. It does no I/O.
@@ -58,24 +63,47 @@ func (e *LimitError) Error() string {
 	return fmt.Sprintf("the data that repairs have replaced would exceed %d MiB; check the disk, then inspect %s and move them away", Limit>>20, e.Places)
 }
 
-// Admit returns a [*LimitError] unless n more bytes may be kept.
-func (s *Store) Admit(n int64) error {
-	prefix, places := filepath.Base(s.dataFile)+suffix, s.dataFile+suffix+"*"
-	n += sizeOfAll(filepath.Dir(s.dataFile), func(name string) bool { return strings.HasPrefix(name, prefix) })
-	if s.blobDir != "" {
-		dir := filepath.Join(s.blobDir, BlobDir)
-		if copies := sizeOfAll(dir, func(name string) bool { return strings.HasSuffix(name, CopySuffix) }); copies > 0 {
-			n, places = n+copies, places+" and "+filepath.Join(dir, "*"+CopySuffix)
-		}
-	}
-	if n > Limit {
-		return &LimitError{places}
-	}
-	return nil
+// usage is the result of listing the files that count towards the limit. Many repairs would list many files each, so a
+// listing serves one further repair for every entriesPerReuse of its entries.
+type usage struct {
+	log, copies int64 // bytes; log includes all that was admitted since
+	reuses      int
+	listed      time.Time
 }
 
-func sizeOfAll(dir string, counts func(name string) bool) (total int64) {
+const (
+	entriesPerReuse = 64
+	// maxUsageAge is how long it takes at most to notice that an operator has moved files away.
+	maxUsageAge = time.Minute
+)
+
+// Admit returns a [*LimitError] unless n more bytes may be kept.
+func (s *Store) Admit(n int64) error {
+	s.usageMu.Lock()
+	defer s.usageMu.Unlock()
+	u, blobs := &s.usage, filepath.Join(s.blobDir, BlobDir)
+	if u.reuses--; u.reuses < 0 || time.Since(u.listed) > maxUsageAge {
+		prefix := filepath.Base(s.dataFile) + suffix
+		*u = usage{listed: time.Now()}
+		u.log = u.sizeOfAll(filepath.Dir(s.dataFile), func(name string) bool { return strings.HasPrefix(name, prefix) })
+		if s.blobDir != "" {
+			u.copies = u.sizeOfAll(blobs, func(name string) bool { return strings.HasSuffix(name, CopySuffix) })
+		}
+	}
+	if u.log+u.copies+n <= Limit {
+		u.log += n
+		return nil
+	}
+	places := s.dataFile + suffix + "*"
+	if u.copies > 0 {
+		places += " and " + filepath.Join(blobs, "*"+CopySuffix)
+	}
+	return &LimitError{places}
+}
+
+func (u *usage) sizeOfAll(dir string, counts func(name string) bool) (total int64) {
 	entries, _ := os.ReadDir(dir) // writing there reports the error
+	u.reuses += len(entries) / entriesPerReuse
 	for _, e := range entries {
 		if !counts(e.Name()) {
 			continue
@@ -100,11 +128,15 @@ func (s *Store) KeepFile(path string) (kept string, err error) {
 	return kept, osfile.SyncParent(kept)
 }
 
+// freeName returns a name that is not in use. The search continues from the latest, unless an operator has moved that away.
 func (s *Store) freeName() (string, error) {
-	for i := 0; ; i++ {
-		name := s.dataFile + suffix + strconv.Itoa(i)
-		if _, err := os.Lstat(name); errors.Is(err, fs.ErrNotExist) {
-			return name, nil
+	name := func() string { return s.dataFile + suffix + strconv.Itoa(s.number) }
+	if _, err := os.Lstat(name()); err != nil {
+		s.number = 0
+	}
+	for ; ; s.number++ {
+		if _, err := os.Lstat(name()); errors.Is(err, fs.ErrNotExist) {
+			return name(), nil
 		} else if err != nil {
 			return "", err
 		}
