@@ -158,9 +158,6 @@ func check(t *testing.T, op operation, r row, want outcome) (fired bool) {
 		timeouts++
 	}
 	limit := want.took + time.Duration(timeouts)*(timeout+slack)
-	if op.samplesBlobs {
-		limit += 3 * time.Second
-	}
 	rescue := time.AfterFunc(10*limit, s.heal) // fail the row instead of the run
 	result, took, err := s.run(op)
 	rescue.Stop()

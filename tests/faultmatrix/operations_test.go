@@ -39,8 +39,6 @@ type operation struct {
 	about func(backend string) bool
 	// timeouts is the number of timeouts that it is documented to wait for a backend, if that is more than one.
 	timeouts int
-	// samplesBlobs allows the time of the sample before a backend leaves (rule V21).
-	samplesBlobs bool
 	// decides is set if its caller has made a decision by the time that a reply is lost, so it cannot try another backend.
 	decides bool
 	// damaged is the backend that lacks something from the start. Its only peer must not fail too.
@@ -448,18 +446,14 @@ func changes() []operation {
 			return put(s, page, "third")
 		}},
 		{name: "Close", covers: "Mirror.Close", about: anyBackend, run: func(s *site) (string, error) { return done(s.m.Close()) }},
-		{name: "Disable", covers: "Mirror.Disable", prepare: addExtra, samplesBlobs: true, run: func(s *site) (string, error) {
-			return done(s.m.Disable(s.ctx, "extra", "for a test"))
-		}},
-		{name: "Remove", covers: "Mirror.Remove Mirror.Change", prepare: addExtra, samplesBlobs: true, run: func(s *site) (string, error) {
-			return done(s.m.Remove(s.ctx, "extra"))
-		}},
+		{name: "Disable", covers: "Mirror.Disable", prepare: addExtra, run: func(s *site) (string, error) { return done(s.m.Disable(s.ctx, "extra", "for a test")) }},
+		{name: "Remove", covers: "Mirror.Remove Mirror.Change", prepare: addExtra, run: func(s *site) (string, error) { return done(s.m.Remove(s.ctx, "extra")) }},
 		{name: "Demote", covers: "Mirror.Demote", prepare: addExtra, run: func(s *site) (string, error) { return done(s.m.Demote(s.ctx, "extra")) }},
 		{name: "SetQuorum", covers: "Mirror.SetQuorum", prepare: addExtra, run: func(s *site) (string, error) {
 			return done(s.m.SetQuorum(s.ctx, len(s.disks)-1, 1))
 		}},
 		{name: "Add", covers: "Mirror.Add", run: func(s *site) (string, error) { return done(s.m.Add(s.ctx, s.extra.backend())) }},
-		{name: "Replace", covers: "Mirror.Replace", prepare: addFollower, samplesBlobs: true, run: func(s *site) (string, error) {
+		{name: "Replace", covers: "Mirror.Replace", prepare: addFollower, run: func(s *site) (string, error) {
 			replacement := newDisk("extra", "", true).backend()
 			replacement.Identity, replacement.Role = "another", raidstorage.RoleAsync
 			return done(s.m.Replace(s.ctx, "extra", replacement))

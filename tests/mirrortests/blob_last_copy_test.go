@@ -177,11 +177,32 @@ func TestSampleBeforeARemovalDoesNotWaitForAHungBackend(t *testing.T) {
 			change, began := d.m.Settings(), time.Now()
 			change.Backends = change.Backends[:1]
 			_, err := d.m.Plan(change)
-			if took := time.Since(began); err != nil || took == 0 || took > 4*time.Second {
+			if took := time.Since(began); err != nil || took == 0 || took > time.Second/2 {
 				t.Errorf("while %s hangs, the plan takes %v, and returns %v", hung, took, err)
 			}
 		})
 	}
+}
+
+// slowLookups is a healthy backend on a busy disk.
+type slowLookups struct{ storage.Forwarder }
+
+func (s slowLookups) BlobStamp(ctx context.Context, oid storage.OID, tid storage.TID) (string, error) {
+	letPass(400 * time.Millisecond)
+	return s.Forwarder.BlobStamp(ctx, oid, tid)
+}
+
+func TestSampleBeforeARemovalWaitsForASlowBackend(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		d := newDisks(t, 2)
+		d.cfg.WriteQuorum, d.cfg.StartQuorum = 1, 1
+		d.wrapBackend(0, func(s storage.Storage) storage.Storage { return slowLookups{storage.Forwarder{Inner: s}} })
+		d.fill()
+		d.spreadBlobs(20, 1)
+		d.removeBlobs(0, "0x00")
+		wantLastCopy(t, "remove", d.m.Remove(t.Context(), "b2"))
+	})
 }
 
 func TestHolderOfTheLastCopyCanReturn(t *testing.T) {

@@ -14,10 +14,11 @@ import (
 )
 
 const (
-	// lastSampleTime limits the sample before a backend leaves, half of it for the search. A call that hangs is
-	// abandoned lastSampleGrace later.
-	lastSampleTime  = 3 * time.Second
-	lastSampleGrace = 100 * time.Millisecond
+	// lastSearchTime limits the search for the sample before a backend leaves.
+	lastSearchTime = 1500 * time.Millisecond
+	// lastSampleSilence ends that sample if a single read is not answered, because the operation may yet have to wait
+	// a whole timeout for that backend.
+	lastSampleSilence = 500 * time.Millisecond
 )
 
 // AddPartialBlobs adds to the blobs that are missing on only some replicas.
@@ -69,11 +70,11 @@ func (vr *Verifier) sampleLastCopy(ctx context.Context, leaving Replica, staying
 	if staying = except(staying, storesNoBlobs); leaving == nil || len(staying) == 0 {
 		return compare.BlobID{}, false
 	}
-	limit := vr.mirror.Detached(lastSampleTime)
-	limit.Grace = lastSampleGrace
+	limit := vr.mirror.Detached(lastSampleSilence)
+	limit.Grace = 0
 	last, err := deadline.Call(ctx, limit, func(ctx context.Context) (*compare.BlobID, error) {
 		s, committed := &blobSampler{Verifier: vr, rounds: 1}, vr.mirror.View().Last
-		drawing, cancel := context.WithTimeout(ctx, lastSampleTime/2)
+		drawing, cancel := context.WithTimeout(ctx, lastSearchTime)
 		defer cancel()
 		blobs := s.draw(drawing, staying, vr.storedHint.Load(), vr.missedHint.Load())
 		blobs = slices.DeleteFunc(blobs, func(b compare.BlobID) bool { return b.TID > committed })
