@@ -71,21 +71,21 @@ func (s *idleSite) file(name string) raidstorage.Backend {
 	return filestorage.Backend(name, path+".fs", filestorage.Options{BlobDir: path})
 }
 
-func (s *idleSite) lender(name string) *cluster.Lender {
-	lender := cluster.NewLender(s.file(name).Open)
-	s.t.Cleanup(func() { lender.Close() })
-	return lender
+func (s *idleSite) exporter(name string) *cluster.Lender {
+	exporter := cluster.NewLender(s.file(name).Open)
+	s.t.Cleanup(func() { exporter.Close() })
+	return exporter
 }
 
 func (s *idleSite) onLeader(name string) raidstorage.Backend {
-	lender := s.lender(name)
-	return raidstorage.Backend{Name: name, Open: func(ctx context.Context) (storage.Storage, error) { return lender.Lend(ctx, 1) }}
+	exporter := s.exporter(name)
+	return raidstorage.Backend{Name: name, Open: func(ctx context.Context) (storage.Storage, error) { return exporter.Lend(ctx, 1) }}
 }
 
 func (s *idleSite) onStandby(name string) raidstorage.Backend {
-	lender := s.lender(name)
+	exporter := s.exporter(name)
 	port := cluster.NewPort(cluster.PortConfig{
-		Lender: func(string) *cluster.Lender { return lender }, Server: zeoserver.Config{TempDir: s.dir},
+		Lender: func(string) *cluster.Lender { return exporter }, Server: zeoserver.Config{TempDir: s.dir},
 	})
 	opts := cluster.BorrowOptions{
 		Address: "127.0.0.1:1", Member: "main/" + name, Host: "leader", Term: 1, Client: s.listen(port.Serve, port.Close),

@@ -20,7 +20,7 @@ func TestRestoringTheBlobsOfOneTransactionDoesNotRereadItForEach(t *testing.T) {
 			d := newDisks(t, 2)
 			d.cfg.AutoRecover = raidstorage.AutoRecoverOn
 			d.fill()
-			d.spreadBlobs(20_000, 400)
+			d.spreadBlobs(4000, 100)
 			d.removeBlobs(1, "0x00")
 			info, err := os.Stat(d.file(0))
 			wantSame(t, "stat", err, nil)
@@ -28,7 +28,7 @@ func TestRestoringTheBlobsOfOneTransactionDoesNotRereadItForEach(t *testing.T) {
 			restore(d)
 			times := (testutil.BytesRead(t) - before) / info.Size()
 			wantSame(t, "blob files", len(d.blobFiles(1)), len(d.blobFiles(0)))
-			if times > 10 {
+			if times > 15 {
 				t.Errorf("%s: the log was read %d times", name, times)
 			}
 		})

@@ -152,9 +152,7 @@ func blobRecord(ctx context.Context, r Replica, b compare.BlobID) (storage.Recor
 	}
 	record := storage.Record{OID: b.OID, TID: b.TID, Data: rev.Data}
 	if !storesNoBlobs(r) {
-		record.OpenBlob = func(ctx context.Context) (io.ReadCloser, error) {
-			return storage.Forwarder{Inner: r.Storage()}.OpenBlob(ctx, b.OID, b.TID)
-		}
+		record.OpenBlob = blobFile{BlobID: b, replica: r}.open
 	}
 	return record, nil
 }
