@@ -38,26 +38,22 @@ func TestRunbooksReplaceARealDiskWithTheStateDirectory(t *testing.T) {
 
 func replaceRealDisk(t *testing.T, fail func(dir string) error) {
 	old, replacement := disktest.New(t, "ext4", 64<<20), disktest.New(t, "ext4", 64<<20)
-	e := newExampleServer(t)
+	e := newRunbookSite(t)
 	point := e.root + "/mnt/disk2"
 	mount := func(d *disktest.Disk) { must(t, unix.Mount(d.Dir, point, "", unix.MS_BIND, "")) }
 	must(t, os.Rename(point, point+".first"), os.Mkdir(point, 0o755))
 	mount(old)
 	t.Cleanup(func() { unix.Unmount(point, unix.MNT_DETACH) })
-	must(t, os.MkdirAll(e.disk(2), 0o700))
+	must(t, os.MkdirAll(e.dir("catalog", 2), 0o700))
 	e.serveWithStateOnDisk2()
-	e.do("recover", "-wait", "second")
+	e.each("recover", "-wait", "second")
 
 	must(t, fail(point))
-	if tryCommit(t, e.zeo, 0x400) == nil {
-		t.Fatal("a commit has succeeded, although the failure of a backend could not be recorded")
-	}
+	e.wantNoCommits() // the failure of a backend cannot be recorded
 	must(t, unix.Unmount(point, unix.MNT_DETACH))
 	e.awaitDetails("the disk that was mounted at " + point + " is missing; ")
 	e.awaitDetails("state-dir-lost")
-	if tryCommit(t, e.zeo, 0x400) == nil {
-		t.Error("a commit has succeeded without the disk")
-	}
+	e.wantNoCommits()
 	if entries, err := os.ReadDir(point); err != nil || len(entries) > 0 {
 		t.Fatalf("the mount point has %v, %v", entries, err)
 	}

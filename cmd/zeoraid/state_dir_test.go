@@ -13,56 +13,72 @@ import (
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
-// serveWithStateOnDisk2 restarts the example with a backup, and with its state directory on the disk of the backend second.
-func (e *exampleServer) serveWithStateOnDisk2() {
-	e.stop()
-	e.edit(e.root+"/state", e.root+"/mnt/disk2/lib/state")
-	e.edit("</raidstorage>", "<backup offsite>\nurl "+e.root+"/archive\ninterval 10ms\n</backup>\n</raidstorage>")
-	expectOutput(e.t, exitClean, "created", "backup", "init", e.root+"/archive")
-	e.start()
-	e.awaitBackup()
+// serveWithStateOnDisk2 restarts the site with backups, and with its state directories on the disk of the backend second.
+func (s runbookSite) serveWithStateOnDisk2() {
+	s.stop()
+	s.editAll(s.root+"/state", s.root+"/mnt/disk2/lib/state")
+	for _, mirror := range runbookMirrors() {
+		section, archive := "<raidstorage "+mirror+">", s.root+"/archive-"+mirror
+		s.edit(section, section+"\n<backup offsite>\nurl "+archive+"\ninterval 10ms\n</backup>")
+		expectOutput(s.t, exitClean, "created", "backup", "init", archive)
+	}
+	s.start()
+	s.awaitBackups()
 }
 
-func (e *exampleServer) awaitBackup() {
-	e.t.Helper()
-	awaitCondition(e.t, "a healthy backup", func() bool {
-		status, out, _ := runCommand(e.t, "backup", "status", "-config", e.conf)
-		return status == exitClean && strings.Contains(out, "archiving")
+func (s runbookSite) awaitBackups() {
+	s.t.Helper()
+	awaitCondition(s.t, "healthy backups", func() bool {
+		status, out, _ := runCommand(s.t, "backup", "status", "-config", s.conf)
+		return status == exitClean && strings.Count(out, "archiving") == len(runbookMirrors())
 	})
 }
 
 // finishReplacingDisk2 follows the runbook from the moment when the new disk is mounted, and then restarts the server.
-func (e *exampleServer) finishReplacingDisk2() {
-	t := e.t
-	e.follow(manual.Find(t, "runbooks.md", "Replace the disk > install -d -o zeoraid -g zeoraid -m 750"), exitClean)
-	e.follow(manual.Find(t, "runbooks.md", "Replace the disk > install -d -o zeoraid -g zeoraid -m 700"), exitClean)
-	e.follow(manual.Find(t, "runbooks.md", "Replace the disk > zeoraid recover"), exitClean)
-	e.watch(manual.Find(t, "runbooks.md", "Replace the disk > zeoraid status"), exitClean)
-	e.publish("replaced")
-	e.stop()
-	e.start()
-	e.publish("restarted")
-	e.awaitBackup()
-	e.do("verify", "-blobs")
+func (s runbookSite) finishReplacingDisk2() {
+	t := s.t
+	s.createDirs(manual.Find(t, "runbooks.md", "Replace the disk > install -d -o zeoraid -g zeoraid -m 750"))
+	state := manual.Find(t, "runbooks.md", "Replace the disk > install -d -o zeoraid -g zeoraid -m 700")
+	s.follow(state, exitClean)
+	state.Text = strings.Replace(state.Text, "/state", "/state-catalog", 1)
+	s.follow(state, exitClean)
+	s.followEach(manual.Find(t, "runbooks.md", "Replace the disk > zeoraid recover"))
+	s.watch(manual.Find(t, "runbooks.md", "Replace the disk > zeoraid status"), exitClean)
+	s.save("replaced")
+	s.wantWithout("first", "replaced")
+	s.save("restarted")
+	s.awaitBackups()
+	s.do("verify", "-blobs")
 }
 
 func TestRunbooksReplaceTheDiskOfTheStateDirectory(t *testing.T) {
-	e := newExampleServer(t)
-	e.serveWithStateOnDisk2()
-	disk := e.root + "/mnt/disk2"
-	must(t, os.Rename(disk, e.root+"/old"), os.WriteFile(disk+".dead", nil, 0o600))
+	s := newRunbookSite(t)
+	s.serveWithStateOnDisk2()
+	disk := s.root + "/mnt/disk2"
+	must(t, os.Rename(disk, s.root+"/old"), os.WriteFile(disk+".dead", nil, 0o600))
 	for os.Rename(disk+".dead", disk) != nil { // nothing can be created below a file
 		os.RemoveAll(disk) // the server was quicker
 	}
-	e.awaitDetails("state-dir-lost")
-	if tryCommit(t, e.zeo, 0x400) == nil {
-		t.Fatal("a commit has succeeded, although the failure of a backend could not be recorded")
-	}
-	if status, _, text := runCommand(t, "disable", "second", "-config", e.conf); status == exitClean || !strings.Contains(text, "state directory") {
+	s.awaitDetails("state-dir-lost")
+	s.wantNoCommits() // the failure of a backend cannot be recorded
+	status, _, text := runCommand(t, "disable", "second", "-mirror", "1", "-mirror", "catalog", "-config", s.conf)
+	if status == exitClean || !strings.Contains(text, "state directory") {
 		t.Fatalf("disable: exit status %d: %s", status, text)
 	}
 	must(t, os.Remove(disk), os.MkdirAll(disk, 0o755))
-	e.finishReplacingDisk2()
+	s.finishReplacingDisk2()
+
+	// The server is restarted without the directories.
+	s.stop()
+	must(t, os.RemoveAll(disk+"/lib"))
+	s.start()
+	s.awaitDetails("backup-refused")
+	for _, mirror := range runbookMirrors() {
+		runExpecting(t, exitClean, "now belongs", "backup", "adopt", s.root+"/archive-"+mirror, "-yes")
+	}
+	s.want("restarted")
+	s.save("adopted")
+	s.awaitBackups()
 }
 
 func TestServerRecreatesTheStateOfAllSitesBeforeItStops(t *testing.T) {
