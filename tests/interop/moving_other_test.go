@@ -73,7 +73,14 @@ func TestMigrationMirrorsTwoZEOServers(t *testing.T) {
 	raid.expect(ctx, t, 0, "", "verify")
 	want(second.address, written)
 
-	// A client commits directly to the second server, which is later restarted as after a full disk.
+	// The second server misses commits, and is restarted as after a full disk.
+	second.stop(ctx, t)
+	written = visit(raid.zeo)
+	second.start(ctx, t)
+	raid.expect(ctx, t, 0, "in sync", "recover", "-wait", "second", "-mirror", "1", "-mirror", "catalog")
+	want(second.address, written)
+
+	// A client commits directly to the second server.
 	visit(second.address)
 	written = visit(raid.zeo)
 	within(t, time.Minute, "both mirrors to report the divergence", func() bool {
@@ -81,8 +88,6 @@ func TestMigrationMirrorsTwoZEOServers(t *testing.T) {
 		_, catalog, _ := strings.Cut(out, "mirror catalog")
 		return strings.Contains(strings.TrimSuffix(out, catalog), "has diverged") && strings.Contains(catalog, "has diverged")
 	})
-	second.stop(ctx, t)
-	second.start(ctx, t)
 	want(raid.zeo, written)
 }
 
