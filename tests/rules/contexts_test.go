@@ -16,6 +16,7 @@ func contextKeys() map[string]string {
 		"blobdir.reusableKey":    "a directory whose blobs save a download, once their hashes match",
 		"hostaddr.contextKey":    "a cache of resolved names",
 		"loadhint.blobCheckKey":  "saves a round trip for each blob",
+		"loadhint.jobKey":        "the call is background work, which yields to clients",
 		"loadhint.listAfterKey":  "the caller needs only the end of a listing",
 		"loadhint.optionalKey":   "the load is not worth a wait",
 		"recordcache.allowedKey": "the load may be answered from the cache",

@@ -56,17 +56,23 @@ func nowaitStartsReads(release string) bool {
 // Read fills b, which must not be empty, from offset off. It returns false if that needs the disk or
 // fails. The error is [errors.ErrUnsupported] if the platform or the file system cannot read in this way.
 func (r *CacheReader) Read(b []byte, off int64) (bool, error) {
+	return r.ReadIfCached(b, off, int64(len(b)))
+}
+
+// ReadIfCached is Read for a caller that must not start the kernel's read-ahead, which a cached page can do. Where that is
+// possible, it returns false unless size bytes at off are cached. size is at least the length of b.
+func (r *CacheReader) ReadIfCached(b []byte, off, size int64) (bool, error) {
 	if r.unsupported.Load() {
 		return false, errors.ErrUnsupported
 	}
 	if r.ask {
 		// The call only counts pages in memory, so the scheduler need not know of it.
-		pages, stat := unix.CachestatRange{Off: uint64(off), Len: uint64(len(b))}, unix.Cachestat_t{}
+		pages, stat := unix.CachestatRange{Off: uint64(off), Len: uint64(size)}, unix.Cachestat_t{}
 		if _, _, errno := unix.RawSyscall6(unix.SYS_CACHESTAT, r.fd, uintptr(unsafe.Pointer(&pages)), uintptr(unsafe.Pointer(&stat)), 0, 0, 0); errno != 0 {
 			r.unsupported.Store(true)
 			return false, errors.ErrUnsupported
 		}
-		if size := int64(os.Getpagesize()); int64(stat.Cache) <= (off+int64(len(b))-1)/size-off/size {
+		if page := int64(os.Getpagesize()); int64(stat.Cache) <= (off+size-1)/page-off/page {
 			return false, nil
 		}
 	}

@@ -16,5 +16,10 @@ func NewCacheReader(*os.File) *CacheReader { return &CacheReader{} }
 // Read returns [errors.ErrUnsupported].
 func (*CacheReader) Read([]byte, int64) (bool, error) { return false, errors.ErrUnsupported }
 
+// ReadIfCached returns [errors.ErrUnsupported].
+func (*CacheReader) ReadIfCached([]byte, int64, int64) (bool, error) {
+	return false, errors.ErrUnsupported
+}
+
 // Prefetch does nothing.
 func Prefetch(*os.File, int64, int64) {}

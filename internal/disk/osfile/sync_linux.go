@@ -20,6 +20,16 @@ func Datasync(f *os.File) error {
 	}
 }
 
+// WriteOut writes n bytes at off from the page cache to the disk. That does not make them durable.
+// The next fsync of f does not repeat its error.
+func WriteOut(f *os.File, off, n int64) error {
+	err := unix.SyncFileRange(int(f.Fd()), off, n, unix.SYNC_FILE_RANGE_WRITE|unix.SYNC_FILE_RANGE_WAIT_AFTER)
+	if err == unix.ENOSYS || err == unix.EPERM || err == unix.EOPNOTSUPP || err == unix.EINTR {
+		return Datasync(f)
+	}
+	return os.NewSyscallError("sync_file_range", err)
+}
+
 // IgnoreUnsupportedSync drops the error of a file system that cannot fsync directories.
 func IgnoreUnsupportedSync(err error) error {
 	if errors.Is(err, syscall.EINVAL) {

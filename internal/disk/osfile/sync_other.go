@@ -10,6 +10,9 @@ import (
 // Datasync makes the file durable.
 func Datasync(f *os.File) error { return f.Sync() }
 
+// WriteOut calls Datasync, because this platform cannot write out a part of a file.
+func WriteOut(f *os.File, _, _ int64) error { return Datasync(f) }
+
 // IgnoreUnsupportedSync drops the error of a directory fsync on Windows, which does not support it.
 func IgnoreUnsupportedSync(err error) error {
 	if runtime.GOOS == "windows" {

@@ -1,0 +1,40 @@
+package loadhint
+
+import (
+	"context"
+	"sync/atomic"
+)
+
+// Job is background work, such as a pack or a verification, whose disk requests take turns with those of clients. A nil
+// Job stands for any other caller.
+type Job struct{ hurried atomic.Int32 }
+
+// jobKey is not part of [Reading], because the source of a repair must not take a job for a client.
+type jobKey struct{}
+
+// Background marks the calls under ctx as a job, unless they already belong to one.
+func Background(ctx context.Context) context.Context {
+	if JobOf(ctx) != nil {
+		return ctx
+	}
+	return context.WithValue(ctx, jobKey{}, new(Job))
+}
+
+// JobOf returns the job of ctx, or nil.
+func JobOf(ctx context.Context) *Job {
+	j, _ := ctx.Value(jobKey{}).(*Job)
+	return j
+}
+
+// Hurry lets j work at full speed until end is called. A job needs that while it holds a lock that clients or a recovery
+// wait for (rule N4).
+func (j *Job) Hurry() (end func()) {
+	if j == nil {
+		return func() {}
+	}
+	j.hurried.Add(1)
+	return func() { j.hurried.Add(-1) }
+}
+
+// TakesTurns reports whether j is a job that is not hurried.
+func (j *Job) TakesTurns() bool { return j != nil && j.hurried.Load() == 0 }
