@@ -75,7 +75,7 @@ func (b *backend) open(parent context.Context, by initiator) (*session, error) {
 	ctx = openargs.With(ctx, func(a *openargs.Args) {
 		a.ReadTimeout, a.Cache, a.Peers, a.File = m.readTimeout, m.cache, b, file
 		a.OnDamage = func(tid uint64) { m.damage.AddTransaction(b.cfg.Name, TID(tid)) }
-		a.Placement, a.Found, a.BelowCodec = b.placementRequest(by), found, m.belowCodec
+		a.Placement, a.Found, a.BelowCodec, a.Disks = b.placementRequest(by), found, m.belowCodec, m.disks
 	})
 	type opened struct {
 		storage Storage

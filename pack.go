@@ -14,6 +14,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/base/multi"
 	"github.com/zeoraid/raidstorage/internal/base/progress"
 	"github.com/zeoraid/raidstorage/internal/disk/olddata"
@@ -170,7 +171,7 @@ func newPackRun(m *Mirror, req *packRequest) *packRun {
 // run goes through all phases once.
 func (r *packRun) run(ctx context.Context) (packYield, error) {
 	m := r.m
-	ctx, cancel := context.WithCancel(ctx)
+	ctx, cancel := context.WithCancel(loadhint.Background(ctx))
 	if err := m.exclusion.BeginPack(ctx, r.status, r.req.NoWait, cancel); err != nil {
 		cancel()
 		return packYield{}, err

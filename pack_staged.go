@@ -11,7 +11,6 @@ import (
 
 	"github.com/hashicorp/go-multierror"
 
-	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/multi"
@@ -33,21 +32,15 @@ import (
 // No commit falls between the decision and the switch, so every backend removes exactly what is
 // garbage at the cut. An error before the cut is recorded changes nothing.
 //
-// The backends prepare one at a time, so that a pack never slows down or fills all the disks that clients
-// use. Without clients, and with ample space, they prepare together. When a client appears, all
-// rewrites but the first are canceled, and repeated in turn.
+// With ample space, the backends prepare together. Otherwise they prepare one at a time, so that a pack
+// never fills all the disks that clients use.
 //
 // Crash points: before the cut is recorded, no backend has changed, and each discards its prepared
 // state when it is opened. Between the first and the last switch, some backends are packed, and
 // nothing has been committed since the cut.
 
-const (
-	// shortPack is the duration up to which a pack catches up only once before its cut.
-	shortPack = time.Second
-	// minPackIdle is how long a pack must have run without clients before its backends prepare together.
-	minPackIdle  = 250 * time.Millisecond
-	packIdlePoll = 20 * time.Millisecond
-)
+// shortPack is the duration up to which a pack catches up only once before its cut.
+const shortPack = time.Second
 
 // packStaging prepares the native backends of one plan, and switches them at the cut.
 type packStaging struct {
@@ -55,15 +48,11 @@ type packStaging struct {
 	garbage *garbageSearch
 	staged  map[*session]*guard.StagedPack // prepared packs that have not ended
 	cut     *packCut                       // nil until it is recorded
-
-	began       time.Time
-	callsBefore int64 // the result of clientCalls at that time
+	began   time.Time
 }
 
 func newPackStaging(garbage *garbageSearch) *packStaging {
-	st := &packStaging{packPlan: garbage.packPlan, garbage: garbage, staged: make(map[*session]*guard.StagedPack), began: time.Now()}
-	st.callsBefore = st.clientCalls()
-	return st
+	return &packStaging{packPlan: garbage.packPlan, garbage: garbage, staged: make(map[*session]*guard.StagedPack), began: time.Now()}
 }
 
 // run finds the garbage, prepares the backends and switches them. Only the finder can check for new
@@ -118,7 +107,7 @@ func (st *packStaging) prepare(ctx context.Context) error {
 		err, tried := outcomes[s]
 		if !tried && !st.results.isOut(s) {
 			var staged *guard.StagedPack
-			if staged, err = s.storage.Stage(st.status.meter.Rewrite(ctx, i), ctx, opts); err == nil {
+			if staged, err = s.storage.Stage(st.status.meter.Rewrite(ctx, i), opts); err == nil {
 				st.staged[s] = staged
 			}
 		}
@@ -152,52 +141,27 @@ func (st *packStaging) prepareWithoutGarbage(ctx context.Context, s *session, re
 	return st.prepare(ctx)
 }
 
-// prepareTogether prepares the backends of an idle mirror, and returns their outcomes. A backend without
-// an outcome must still be prepared.
+// prepareTogether prepares all backends at once if they have the space, and returns their outcomes. A backend without an
+// outcome must still be prepared.
 func (st *packStaging) prepareTogether(ctx context.Context, natives []*session, opts PackOptions) map[*session]error {
-	if len(natives) < 2 || !st.idle() || !haveRoomForAll(ctx, natives) {
+	if len(natives) < 2 || !haveRoomForAll(ctx, natives) {
 		return nil
 	}
-	whileIdle, endIdle := context.WithCancel(ctx)
-	var watcher, rewrites sync.WaitGroup
-	defer watcher.Wait()
-	defer endIdle()
-	watcher.Go(func() {
-		defer endIdle()
-		for st.idle() && backoff.Sleep(whileIdle, packIdlePoll) == nil {
-		}
-	})
-
+	var rewrites sync.WaitGroup
 	packs, errs := make([]*guard.StagedPack, len(natives)), make([]error, len(natives))
 	for i := 1; i < len(natives); i++ {
-		rewrites.Go(func() { packs[i], errs[i] = natives[i].storage.Stage(progress.WithStep(ctx, nil), whileIdle, opts) })
+		rewrites.Go(func() { packs[i], errs[i] = natives[i].storage.Stage(progress.WithStep(ctx, nil), opts) })
 	}
-	packs[0], errs[0] = natives[0].storage.Stage(st.status.meter.Rewrite(ctx, 0), ctx, opts)
+	packs[0], errs[0] = natives[0].storage.Stage(st.status.meter.Rewrite(ctx, 0), opts)
 	rewrites.Wait()
 
 	outcomes := make(map[*session]error)
 	for i, s := range natives {
-		switch err := errs[i]; {
-		case err == nil:
-			st.staged[s], outcomes[s] = packs[i], nil
-		case i > 0 && whileIdle.Err() != nil && !isTimeout(err): // canceled
-		default:
-			outcomes[s] = err
+		if outcomes[s] = errs[i]; errs[i] == nil {
+			st.staged[s] = packs[i]
 		}
 	}
 	return outcomes
-}
-
-func (st *packStaging) idle() bool {
-	return time.Since(st.began) >= minPackIdle && st.clientCalls() == st.callsBefore
-}
-
-// clientCalls returns a number that changes with each load and commit on the backends of the pack.
-func (st *packStaging) clientCalls() (n int64) {
-	for _, s := range st.natives {
-		n += s.b.loads.Load() + s.b.commits.Load()
-	}
-	return n
 }
 
 // haveRoomForAll reports whether each disk could take the new files of all backends, which may share it.

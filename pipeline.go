@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/sync/semaphore"
 
+	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/mirror/guard"
 	"github.com/zeoraid/raidstorage/internal/mirror/limits"
 	"github.com/zeoraid/raidstorage/internal/mirror/points"
@@ -95,6 +96,7 @@ type pipeline struct {
 	gate     *semaphore.Weighted
 	prepared prepared.Set
 	holder   *prepared.Txn // the prepared transaction that holds the slot, or nil; guarded by the slot
+	endHurry func()        // for the job that holds the slot, or nil; guarded by the slot
 	reserved []*session    // all of I when transactions were last prepared; guarded by the slot
 
 	// The fields below are guarded by Mirror.mu.
@@ -191,10 +193,11 @@ func (p *pipeline) lockSlot(ctx context.Context) error {
 	return nil
 }
 
-// lock acquires the commit slot and drains the pipeline (rule L6).
+// lock acquires the commit slot and drains the pipeline (rule L6). A job takes no turns until unlock (rule N4).
 func (p *pipeline) lock(ctx context.Context) error {
 	err := p.lockVote(ctx)
 	if err == nil {
+		p.endHurry = loadhint.JobOf(ctx).Hurry()
 		if err = p.drain(ctx); err != nil {
 			p.unlock()
 		}
@@ -457,6 +460,10 @@ func (p *pipeline) unlock() {
 		p.leave(t)
 		<-p.slot
 		return
+	}
+	if end := p.endHurry; end != nil {
+		p.endHurry = nil
+		end()
 	}
 	<-p.slot
 	p.gate.Release(maxPrepared)

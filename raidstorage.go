@@ -22,6 +22,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/multi"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/disk/rescue"
+	"github.com/zeoraid/raidstorage/internal/disk/turns"
 	"github.com/zeoraid/raidstorage/internal/mirror/allocate"
 	"github.com/zeoraid/raidstorage/internal/mirror/archived"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
@@ -66,7 +67,8 @@ type Mirror struct {
 	siblingsLink
 	txLink // for View and Transact
 
-	belowCodec bool // a codec above the mirror may encode its records
+	belowCodec bool         // a codec above the mirror may encode its records
+	disks      *turns.Disks // for its backends
 
 	cfg      Config          // immutable after Open, with all defaults; see tunables for run-time settings
 	ctx      context.Context // canceled when the mirror closes
@@ -183,7 +185,7 @@ func openMirror(ctx context.Context, cfg Config, start opening.Start) (*Mirror, 
 		return nil, err
 	}
 	m := newMirror(cfg, openargs.Of(ctx).Peers)
-	m.belowCodec = openargs.Of(ctx).BelowCodec
+	m.belowCodec, m.disks = openargs.Of(ctx).BelowCodec, cmp.Or(openargs.Of(ctx).Disks, new(turns.Disks))
 	if err := m.ledger.open(m); err != nil {
 		return nil, err
 	}
@@ -254,7 +256,7 @@ func (m *Mirror) startBackground(ctx context.Context, forced bool) {
 	m.updateBlobWarning()
 	m.logLostCapabilities()
 	m.run(func() { m.verifier.RetryMissingBlobs(m.ctx) })
-	m.run(func() { m.verifier.SampleBlobs(m.ctx) })
+	m.run(func() { m.verifier.SampleBlobs(loadhint.Background(m.ctx)) })
 	if m.ledger.forceApplied || m.needsPostForceCommit() {
 		m.commitAfterForce()
 	}

@@ -99,6 +99,8 @@ func (b *backend) recover(ctx context.Context, opts RecoverOptions, as joinMode,
 		return &InvalidError{Op: "recover", Reason: fmt.Sprintf("backend %s was disabled or removed during the operation", b.cfg.Name)}
 	}
 	defer cancel()
+	ctx = loadhint.Background(ctx) // its reads are no reason for other jobs to rest
+	defer loadhint.JobOf(ctx).Hurry()()
 	b.closeIfInterrupted(ctx)
 	s, err := b.openToFill(ctx, by)
 	if err != nil {

@@ -6,9 +6,8 @@ import (
 	"fmt"
 	"slices"
 	"sync"
-	"time"
 
-	"github.com/zeoraid/raidstorage/internal/base/backoff"
+	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
 	"github.com/zeoraid/raidstorage/internal/mirror/roster"
@@ -140,7 +139,7 @@ func (c *copier) confirmSuccessor(ctx context.Context) bool {
 	c.m.throttle.Stops(c.b.cfg.Name)
 	if copied := c.unconfirmed; copied != nil {
 		c.unconfirmed = nil
-		run := &confirmation{m: c.m, source: copied.source, copies: []*unconfirmedCopy{copied}, requests: c.m.clientRequests()}
+		run := &confirmation{m: c.m, source: copied.source, copies: []*unconfirmedCopy{copied}}
 		if c.doubts.reread = run.reread(ctx, copied) == nil && copied.blobsAgree; c.doubts.reread {
 			_ = run.settle(ctx) // or a scrub does
 		}
@@ -169,7 +168,7 @@ func (m *Mirror) confirmCopies() {
 
 // confirmPending continues the confirmations until they end, or must yield to a pack or a recovery.
 func (m *Mirror) confirmPending() {
-	ctx, cancel := context.WithCancel(heal.Direct(m.ctx))
+	ctx, cancel := context.WithCancel(loadhint.Background(heal.Direct(m.ctx)))
 	defer cancel()
 	done, err := m.env().Background(ctx, "recording of checksums", cancel)
 	if err != nil {
@@ -177,7 +176,7 @@ func (m *Mirror) confirmPending() {
 	}
 	defer done()
 	pending := m.confirmations.all()
-	run := &confirmation{m: m, requests: m.clientRequests()}
+	run := &confirmation{m: m}
 	run.copies = slices.DeleteFunc(slices.Clone(pending), func(c *unconfirmedCopy) bool { return !c.source.serves() || !c.target.serves() })
 	if len(run.copies) > 0 {
 		run.source = run.copies[0].source
@@ -199,10 +198,9 @@ func (m *Mirror) confirmPending() {
 
 // confirmation is one attempt to confirm the copies of a source.
 type confirmation struct {
-	m        *Mirror
-	source   *session
-	copies   []*unconfirmedCopy
-	requests int64 // the result of clientRequests after the previous step
+	m      *Mirror
+	source *session
+	copies []*unconfirmedCopy
 }
 
 func (r *confirmation) run(ctx context.Context) error {
@@ -280,7 +278,7 @@ func (r *confirmation) rereadBlobs(ctx context.Context, c *unconfirmedCopy) erro
 		for blobs := listed.Page.Blobs; len(blobs) > 0; {
 			a := c.step(txlink.RereadBlobs)
 			a.Copy.Blobs = blobs[:min(len(blobs), confirmedBlobs)]
-			result, err := r.step(ctx, a)
+			result, err := r.source.storage.Adopt(ctx, a)
 			if err != nil {
 				return err
 			}
@@ -295,25 +293,9 @@ func (r *confirmation) rereadBlobs(ctx context.Context, c *unconfirmedCopy) erro
 // complete repeats step until the adoption is done.
 func (r *confirmation) complete(ctx context.Context, a txlink.Adoption) (txlink.Adopted, error) {
 	for {
-		result, err := r.step(ctx, a)
+		result, err := r.source.storage.Adopt(ctx, a)
 		if a.Cursor = result.Cursor; err != nil || result.Done {
 			return result, err
 		}
 	}
-}
-
-// step has the source read a few MiB. If clients are at work, it then leaves the disk to them for as long.
-func (r *confirmation) step(ctx context.Context, a txlink.Adoption) (txlink.Adopted, error) {
-	began, before := time.Now(), r.requests
-	result, err := r.source.storage.Adopt(ctx, a)
-	if r.requests = r.m.clientRequests(); err == nil && r.requests != before {
-		err = backoff.Sleep(ctx, time.Since(began))
-	}
-	return result, err
-}
-
-// clientRequests returns a number that changes with each load and commit.
-func (m *Mirror) clientRequests() int64 {
-	v := m.view.Load()
-	return v.loads() + int64(v.last)
 }

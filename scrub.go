@@ -23,6 +23,8 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
+	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 	"github.com/zeoraid/raidstorage/internal/mirror/verify"
 )
@@ -569,7 +571,7 @@ func (m *Mirror) dueTopUps() (due []*session) {
 
 // runTopUps makes the top-ups that are due. Like the scrub, it yields to packs and recoveries.
 func (m *Mirror) runTopUps() {
-	ctx, cancel := context.WithCancel(m.ctx)
+	ctx, cancel := context.WithCancel(loadhint.Background(m.ctx))
 	defer cancel()
 	done, err := m.env().Background(ctx, "recording of checksums", cancel)
 	if err != nil {
@@ -602,15 +604,14 @@ func (s *session) fillGap(ctx context.Context) error {
 	if s.gap().logBytes == 0 {
 		a.Cursor = txlink.BlobsOnly
 	}
+	rate := deadline.Limiter{Rate: s.m.cfg.Scrub.BytesPerSecond}
 	for {
-		began := time.Now()
 		step, err := s.storage.Adopt(ctx, a)
 		if err != nil || step.Done {
 			return err
 		}
 		a.Cursor = step.Cursor
-		allowed := time.Duration(float64(step.Bytes) / float64(s.m.cfg.Scrub.BytesPerSecond) * float64(time.Second))
-		if err := backoff.Sleep(ctx, allowed-time.Since(began)); err != nil {
+		if err := rate.Wait(ctx, step.Bytes); err != nil {
 			return err
 		}
 	}

@@ -66,6 +66,7 @@ func (s *session) scaled(period time.Duration) time.Duration {
 // maintainUntil runs the periodic tasks: hourly, and more often after the start, so that a clone is
 // noticed soon. It returns nil when ctx is done, or the reason why the run must end.
 func (s *session) maintainUntil(ctx context.Context) error {
+	ctx = loadhint.Background(ctx) // a base and a comparison read the whole database
 	period := s.scaled(time.Hour)
 	next := backoff.Backoff{Min: min(2*s.cfg.Interval, period), Max: period}
 	retry := backoff.Backoff{Min: min(s.cfg.Interval, time.Second), Max: period}

@@ -14,6 +14,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/internal/disk/tempdir"
+	"github.com/zeoraid/raidstorage/internal/disk/turns"
 	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/internal/mirror/recordcache"
 	"github.com/zeoraid/raidstorage/storage"
@@ -85,7 +86,7 @@ func (c *Config) Lend(logger *slog.Logger) (map[string]*cluster.Lender, error) {
 	if err := c.checkBackupLinks(); err != nil {
 		return nil, err
 	}
-	all := make(map[string]*cluster.Lender)
+	all, disks := make(map[string]*cluster.Lender), new(turns.Disks)
 	for name, m := range mirrors(c.Here()) {
 		if err := m.checkBlobSettings(); err != nil {
 			return nil, err
@@ -104,7 +105,7 @@ func (c *Config) Lend(logger *slog.Logger) (map[string]*cluster.Lender, error) {
 				return nil, err
 			}
 			open = withReadTimeout(open, cmp.Or(m.Timeouts.Read, defaultReadTimeout))
-			open = withCache(open, records)
+			open = withShared(open, records, disks)
 			owner, dirs := b, tempDirs(b)
 			if i == 0 { // one backend also cleans the mirror's own directories
 				owner, dirs = Storage{Kind: m}, append(dirs, m.ownTempDirs()...)
@@ -129,10 +130,10 @@ func withReadTimeout(open func(context.Context) (storage.Storage, error), timeou
 	}
 }
 
-// withCache wraps open so that the storage uses records, as it uses the cache of a mirror that opens it directly.
-func withCache(open func(context.Context) (storage.Storage, error), records *recordcache.Cache) func(context.Context) (storage.Storage, error) {
+// withShared wraps open so that the storage uses records and disks, as it uses those of a mirror that opens it directly.
+func withShared(open openFunc, records *recordcache.Cache, disks *turns.Disks) openFunc {
 	return func(ctx context.Context) (storage.Storage, error) {
-		return open(openargs.With(ctx, func(a *openargs.Args) { a.Cache = records }))
+		return open(openargs.With(ctx, func(a *openargs.Args) { a.Cache, a.Disks = records, disks }))
 	}
 }
 

@@ -25,6 +25,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/disk/rescue"
 	"github.com/zeoraid/raidstorage/internal/disk/tempdir"
+	"github.com/zeoraid/raidstorage/internal/disk/turns"
 	"github.com/zeoraid/raidstorage/internal/format/savedlog"
 	"github.com/zeoraid/raidstorage/internal/mirror/autopack"
 	"github.com/zeoraid/raidstorage/internal/mirror/limits"
@@ -61,6 +62,7 @@ type Opened struct {
 	spools    map[string]*spool          // by storage name; the map never changes
 	published atomic.Pointer[published]
 	siblings  *siblings.Set
+	disks     turns.Disks     // of all storages
 	tracker   *points.Tracker // nil unless there are several mirrors
 	// These fields are set only by OpenTerm.
 	backends termBackends

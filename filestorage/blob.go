@@ -30,7 +30,7 @@ func (s *Storage) openBlobs(ctx context.Context, dir string, hasHistory bool) (e
 	s.blobs, err = blobstore.Open(ctx, dir, blobstore.Options{
 		DataFile: s.path, ReadOnly: s.readOnly, Sync: s.sync, HasHistory: hasHistory, SetAside: s.setAside, IgnoreSums: s.foreignSums,
 		Peers: openargs.Of(ctx).Peers, Log: s.log, ReadTimeout: openargs.Of(ctx).ReadTimeout, IOError: s.ioError, Fail: s.queue.Fail,
-		ReadErrors: &vfs.ReadErrors{Log: s.log, Peers: s.peers},
+		ReadErrors: &vfs.ReadErrors{Log: s.log, Peers: s.peers}, Disks: s.data.Disks,
 	})
 	if disk, ok := s.peers.(heal.TestDisk); ok && err == nil {
 		s.blobs.Hooks().SetReadAt(disk.ReadAt)

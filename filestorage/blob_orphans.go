@@ -42,8 +42,8 @@ func (s *Storage) reportOrphans(live *liveBlobs) error {
 }
 
 // countOrphans ends a pack that has left the file unchanged. That has succeeded even if the blobs cannot be listed.
-func (r *packReader) countOrphans() error {
-	live, err := r.findLiveBlobs()
+func (r *packReader) countOrphans(copied *copiedBlobs) error {
+	live, err := r.findLiveBlobs(copied)
 	if err == nil {
 		defer live.r.close()
 		err = r.s.reportOrphans(live)

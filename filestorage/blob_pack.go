@@ -12,6 +12,7 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
 	"github.com/zeoraid/raidstorage/filestorage/internal/vfs"
+	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/base/progress"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/storage"
@@ -24,15 +25,16 @@ import (
 // If the sweep is interrupted, the next Open resumes it; see unsweptSuffix. Blobs that belong to
 // neither file stay (blob_orphans.go).
 type packSweep struct {
-	r    *packReader    // reads the file as it was before the pack
-	keep bool           // whether to move the blobs to BlobDir.old where possible
-	step *progress.Step // may be nil
+	r      *packReader    // reads the file as it was before the pack
+	copied *copiedBlobs   // may be nil
+	keep   bool           // whether to move the blobs to BlobDir.old where possible
+	step   *progress.Step // may be nil
 }
 
 // run sweeps the whole blob directory.
 func (ps *packSweep) run() error {
 	s := ps.r.s
-	live, err := ps.r.findLiveBlobs()
+	live, err := ps.r.findLiveBlobs(ps.copied)
 	if err != nil {
 		return err
 	}
@@ -55,9 +57,9 @@ func (ps *packSweep) remove(live *liveBlobs) (n int, err error) {
 	if s.sharesBlobDir() {
 		return 0, nil
 	}
-	before := make([]bool, len(names))
+	before := live.before
 	if len(names) > 0 { // otherwise the old file need not be read
-		if err := ps.markBefore(live.blobSet, before); err != nil {
+		if err := ps.markBefore(live); err != nil {
 			return 0, err
 		}
 	}
@@ -79,8 +81,9 @@ func (ps *packSweep) remove(live *liveBlobs) (n int, err error) {
 	if sweep.Keeps() {
 		total += len(stay)
 	}
+	loop := s.blobs.NewLoop()
 	for some := range slices.Chunk(gone, blobRemoveBatch) {
-		if s.sharesBlobDir() {
+		if loop.Step(ps.r.ctx); s.sharesBlobDir() {
 			return n, nil
 		}
 		removed, err := live.remove(sweep, some)
@@ -108,7 +111,9 @@ func (s *Storage) sharesBlobDir() bool {
 
 // linkOld hard-links the remaining blobs into BlobDir.old. They are the last of total blobs.
 func (ps *packSweep) linkOld(sweep *blobstore.Sweep, names []blobstore.Name, stay []int, total int) error {
+	loop := ps.r.s.blobs.NewLoop()
 	for n, i := range stay {
+		loop.Step(ps.r.ctx)
 		ps.step.Report(int64(total-len(stay)+n), int64(total))
 		if err := ps.r.interrupted(); err != nil {
 			return err
@@ -144,11 +149,11 @@ func (s *blobSet) mark(marks []bool, rec datafs.RecordHeader) {
 }
 
 // markBefore marks the blobs whose records are in the pre-pack file.
-func (ps *packSweep) markBefore(set *blobSet, marks []bool) error {
+func (ps *packSweep) markBefore(live *liveBlobs) error {
 	ps.r.w.Rewind()
-	_, err := ps.r.transactions(datafs.MagicLen, ps.r.end, func(h datafs.TxnHeader) (bool, error) {
+	_, err := ps.r.transactions(live.oldPos, ps.r.end, func(h datafs.TxnHeader) (bool, error) {
 		return true, ps.r.records(h, func(rec datafs.RecordHeader) error {
-			set.mark(marks, rec)
+			live.mark(live.before, rec)
 			return nil
 		})
 	})
@@ -182,22 +187,29 @@ type liveBlobs struct {
 	marks []bool
 	pos   int64       // end of the part of the log that has been read
 	last  storage.TID // the last transaction of that part
+
+	// before marks the blobs whose records are in the pre-pack file before oldPos.
+	before []bool
+	oldPos int64
 }
 
-// findLiveBlobs lists the blob directory, and reads the current log. The caller must close the result's reader.
-func (r *packReader) findLiveBlobs() (*liveBlobs, error) {
+// findLiveBlobs lists the blob directory, and reads what copied lacks of the current log. copied may be nil. The caller
+// must close the result's reader.
+func (r *packReader) findLiveBlobs(copied *copiedBlobs) (*liveBlobs, error) {
 	s := r.s
 	names, err := s.blobs.List(r.ctx)
 	if err != nil {
 		return nil, s.ioError("pack: list blobs", err)
 	}
 	live := &liveBlobs{blobSet: newBlobSet(names), marks: make([]bool, len(names)), pos: datafs.MagicLen}
+	live.before, live.oldPos = make([]bool, len(names)), datafs.MagicLen
 	if live.r, err = s.newLogReader(r.ctx); err != nil {
 		return nil, err
 	}
 	if len(names) == 0 { // the log need not be read
 		return live, nil
 	}
+	copied.transfer(live)
 	if err := live.catchUp(); err != nil {
 		live.r.close()
 		return nil, err
@@ -245,6 +257,7 @@ func (b *liveBlobs) remove(sweep *blobstore.Sweep, places []int) (n int, err err
 		return 0, err
 	}
 	defer s.queue.Unlock()
+	defer loadhint.JobOf(b.r.ctx).Hurry()()
 	// After a failed fsync, the next open may find transactions that the log lacks now.
 	if err := s.writable(); err != nil {
 		return 0, err
@@ -358,7 +371,7 @@ func (s *Storage) startSweep() {
 		select {
 		case s.packs.lock <- struct{}{}:
 			defer func() { <-s.packs.lock }()
-			s.resumeSweep(context.Background())
+			s.resumeSweep(loadhint.Background(context.Background()))
 		case <-s.closing:
 		}
 	})
@@ -392,7 +405,7 @@ func (s *Storage) sweepOldFile(ctx context.Context, old string) (n int, err erro
 	}
 	sweep := packSweep{r: new(s.newPackReader(ctx, f, f.Info().Size()))}
 	s.saveOldBlobSums()
-	live, err := sweep.r.findLiveBlobs()
+	live, err := sweep.r.findLiveBlobs(nil)
 	if err != nil {
 		return 0, err
 	}

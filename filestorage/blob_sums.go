@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
-	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -85,7 +85,7 @@ func (k *sumKeeper) recountIfDue() error {
 	if isDue := c.outdated || before == nil || time.Since(c.counted) >= recountInterval; !isDue || time.Now().Before(c.rested) {
 		return unusable
 	}
-	ctx, cancel := context.WithCancel(context.Background())
+	ctx, cancel := context.WithCancel(loadhint.Background(context.Background()))
 	var watcher sync.WaitGroup
 	defer watcher.Wait()
 	defer cancel()
@@ -100,7 +100,7 @@ func (k *sumKeeper) recountIfDue() error {
 		c.reportedDamage = s.blobs.ReportKnownDamage(ctx) == nil
 	}
 	began := time.Now()
-	total, names, err := s.blobs.ListUnsummed(ctx, func(worked time.Duration) { _ = backoff.Sleep(ctx, countPause*worked) })
+	total, names, err := s.blobs.ListUnsummed(ctx)
 	if err != nil {
 		if ctx.Err() == nil && c.count.CompareAndSwap(before, nil) && (before != nil || c.notBefore.IsZero()) {
 			s.log.Warn("cannot count the blobs that lack checksums", "backend", s.path, "err", err)
@@ -141,7 +141,7 @@ func (k *sumKeeper) adoptBlobs(ctx context.Context, a *txlink.Adoption) (done tx
 	run := k.blobs.take(a.Cursor)
 	if run == nil {
 		run = new(blobAdoption)
-		if run.total, run.pending, err = k.s.blobs.ListUnsummed(ctx, func(time.Duration) {}); err != nil {
+		if run.total, run.pending, err = k.s.blobs.ListUnsummed(ctx); err != nil {
 			return done, k.s.ioError("list blobs", err)
 		}
 		isDisputed := func(name blobstore.Name) bool { return !compare && !isAgreed(a, name.TID) }

@@ -8,18 +8,13 @@ import (
 	"os"
 	"path/filepath"
 	"syscall"
-	"time"
 
-	"github.com/zeoraid/raidstorage/internal/base/backoff"
+	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
 var _ storage.RoomTeller = (*Storage)(nil)
-
-// countPause is the ratio of pauses to work while blobs are measured. That stats every file, and there may
-// be millions on a slow, shared disk.
-const countPause = 4
 
 // Room returns the disk usage and free space. It implements [storage.RoomTeller]. Close
 // does not wait for a call to Room, so that a hung disk cannot block it.
@@ -52,10 +47,10 @@ func (s *Storage) Room(ctx context.Context, countBlobs bool) (storage.Room, erro
 		room.OldFiles = s.packs.oldFiles.List(ctx)
 		return room, nil
 	}
-	pause := func(worked time.Duration) { _ = backoff.Sleep(ctx, countPause*worked) } // its callers check ctx
-	room.OldFiles = s.packs.oldFiles.Measure(ctx, pause)
+	ctx = loadhint.Background(ctx) // there may be millions of files
+	room.OldFiles = s.packs.oldFiles.Measure(ctx, s.data.Disks.Of(os.Stat(paths[len(paths)-1])).NewLoop())
 	if s.blobs != nil {
-		room.Blobs, err = s.blobs.TotalSize(ctx, pause)
+		room.Blobs, err = s.blobs.TotalSize(ctx)
 	}
 	return room, err
 }

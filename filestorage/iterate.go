@@ -91,7 +91,7 @@ type logReader struct {
 	last        storage.TID
 	deferred    []logfile.Txn
 	pass        *logfile.Pass // nil unless the reads are direct
-	ownsPass    bool
+	ownPass     *logfile.Pass // to be released; may be nil
 	w           datafs.Window
 	tail        datafs.Window    // reads backwards
 	batch       []storage.Record // reused by readBatch
@@ -137,8 +137,15 @@ func (s *Storage) newLogReader(ctx context.Context) (*logReader, error) {
 	if pass != nil {
 		f = pass.Scanner(ctx)
 	}
+	var own *logfile.Pass
+	if ownsPass {
+		own = pass
+	} else if pass == nil && loadhint.JobOf(ctx) != nil {
+		own = src.NewPass()
+		f = own.JobScanner(ctx)
+	}
 	return &logReader{
-		view: v, last: s.last, deferred: v.unwrittenStatuses(), pass: pass, ownsPass: ownsPass,
+		view: v, last: s.last, deferred: v.unwrittenStatuses(), pass: pass, ownPass: own,
 		w: datafs.Window{File: f, End: v.end, Grows: true}, tail: datafs.Window{File: f, End: v.end, Grows: true, Backward: true},
 		seekGen: src.seeks.generation(), check: src.check.Load(),
 	}, nil
@@ -157,8 +164,8 @@ func (v *view) directPass() (_ *logfile.Pass, isNew bool) {
 }
 
 func (r *logReader) close() {
-	if r.ownsPass {
-		r.pass.Release()
+	if r.ownPass != nil {
+		r.ownPass.Release()
 	}
 	r.src.Unpin()
 }

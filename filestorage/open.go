@@ -1,6 +1,7 @@
 package filestorage
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -20,6 +21,7 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage/internal/vfs"
 	"github.com/zeoraid/raidstorage/internal/disk/olddata"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
+	"github.com/zeoraid/raidstorage/internal/disk/turns"
 	"github.com/zeoraid/raidstorage/internal/format/oidindex"
 	"github.com/zeoraid/raidstorage/internal/format/savedlog"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
@@ -81,6 +83,7 @@ func openOnce(ctx context.Context, path string, opts Options, wrap func(vfs.File
 	}
 	s := newStorage(path, opts, logfile.New(path, opts.ReadOnly, openargs.Of(ctx).ReadTimeout))
 	s.packs.oldFiles = olddata.New(path, opts.BlobDir, openargs.Of(ctx).Spare)
+	s.data.Disks = cmp.Or(openargs.Of(ctx).Disks, new(turns.Disks))
 	s.records = openargs.Of(ctx).Cache
 	s.onDamage = openargs.Of(ctx).OnDamage
 	if peers, isSource := openargs.Of(ctx).Peers.(sourcePeers); isSource {

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
+	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/base/progress"
 	"github.com/zeoraid/raidstorage/internal/disk/olddata"
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
@@ -26,7 +27,8 @@ import (
 //      directory (pack_switch.go).
 //   6. It renames Data.fs.pack to Data.fs, fsyncs the directory and switches the storage to the new file.
 //      The commit lock is then released.
-//   7. packSweep removes the blobs of dropped revisions (blob_pack.go), and counts the orphans (blob_orphans.go).
+//   7. packSweep removes the blobs of dropped revisions (blob_pack.go), and counts the orphans (blob_orphans.go). Step 3
+//      has noted the records of most blobs (blob_copied.go).
 //
 // All steps read the old file through one packInput (pack_input.go). FindGarbage and EstimatePack reuse
 // steps 1 and 2. A mirror runs step 1 in advance (pack_prescan.go), and pauses before step 4 (pack_stage.go).
@@ -82,7 +84,7 @@ import (
 // A second Pack waits for the first to complete. Commits wait only during the switch to the
 // new file, and the length of that pause is logged. Pack reads the file sequentially, a few
 // times. It needs about 7 bytes of additional memory per object, up to 16 more while it collects
-// garbage, and a few MiB. The data of undone revisions may take another 64 MiB and 4 bytes per object.
+// garbage, and a few MiB, or about 20 MiB while it takes turns with clients. The data of undone revisions may take another 64 MiB and 4 bytes per object.
 func (s *Storage) Pack(ctx context.Context, opts storage.PackOptions) error {
 	opts, err := s.spareReferenced(ctx, opts)
 	if err != nil {
@@ -173,6 +175,8 @@ type packer struct {
 	in  *packInput
 	out *logfile.Replacement // the new file of the latest attempt, or nil
 
+	blobs *copiedBlobs // of the latest attempt, or nil
+
 	keepsOld bool // whether to keep the old files unless the pack frees something; see pack_old.go
 
 	// For the log message.
@@ -196,7 +200,7 @@ func (s *Storage) startPack(ctx context.Context, opts storage.PackOptions) (*pac
 	interrupted := s.packs.interrupted || exists(s.path+unsweptSuffix)
 	s.packs.interrupted = false
 	s.packs.warning.Store(nil)
-	s.resumeSweep(ctx)
+	s.resumeSweep(loadhint.Background(ctx))
 	in, err := s.openPackInput(ctx, newPackRequest(opts, toPack))
 	if in == nil || err != nil {
 		return nil, err
@@ -257,19 +261,20 @@ func (p *packer) rewrite(sel *packSelection) (again bool, err error) {
 // caller must call discard in any case.
 func (p *packer) copyAll(sel *packSelection) (*packCopy, error) {
 	s, in := p.s, p.in
-	p.outcome = outcomeNothingToFree // until the switch
+	p.outcome, p.blobs = outcomeNothingToFree, nil // until the switch
 	if nothing, err := p.repeatsInVain(sel); nothing || err != nil {
 		return nil, err
 	}
 	if err := s.removeOld(in.ctx, in.interrupted); err != nil { // frees the space first, as Python does
 		return nil, err
 	}
-	out, err := s.data.NewReplacement(s.sync, in.src.Coverage().Uncompared || !in.src.Checks())
+	out, err := s.data.NewReplacement(func() context.Context { return in.ctx }, s.sync, in.src.Coverage().Uncompared || !in.src.Checks())
 	if err != nil {
 		return nil, s.ioError("pack: create", err)
 	}
 	p.out = out
-	c := &packCopy{in: in, sel: sel, out: out}
+	p.blobs = in.listBlobs()
+	c := &packCopy{in: in, sel: sel, out: out, blobs: p.blobs}
 	if nothing, err := c.copyAll(); nothing || err != nil {
 		return nil, err
 	}
@@ -294,6 +299,7 @@ func (p *packer) switchOver(c *packCopy) (again bool, err error) {
 		return false, err
 	}
 	defer s.queue.Unlock()
+	defer p.in.hurry()()
 	start := time.Now()
 	defer func() { p.locked += time.Since(start) }()
 	s.mu.RLock()
@@ -340,7 +346,7 @@ func (p *packer) cleanUp(step *progress.Step) error {
 	switched := p.out.Installed()
 	unswept := exists(s.path + unsweptSuffix) // the old file may then be the only complete one
 	if switched {
-		s.saveOldSums(in.src)
+		s.saveOldSums(in.ctx, in.src)
 		s.saveOldBlobSums()
 	} else if !p.keepsOld && !unswept {
 		if err := s.removeOld(in.ctx, in.interrupted); err != nil {
@@ -351,7 +357,7 @@ func (p *packer) cleanUp(step *progress.Step) error {
 	case s.blobs == nil:
 		return nil
 	case switched:
-		return (&packSweep{r: &in.packReader, keep: !s.packs.dropOld, step: step}).run()
+		return (&packSweep{r: &in.packReader, copied: p.blobs, keep: !s.packs.dropOld, step: step}).run()
 	}
-	return in.countOrphans()
+	return in.countOrphans(p.blobs)
 }

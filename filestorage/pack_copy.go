@@ -21,6 +21,8 @@ type packCopy struct {
 	sel *packSelection
 	out *logfile.Replacement
 
+	blobs *copiedBlobs // may be nil
+
 	index      *oidindex.Index // index of the new file; converted from sel.cur
 	indexed    bool            // whether that index is staged
 	newPackPos int64           // position in the new file that corresponds to sel.packPos
@@ -58,25 +60,21 @@ func (c *packCopy) copyAll() (nothing bool, err error) {
 		return false, c.writeError(err)
 	}
 	if c.newPackPos == c.sel.packPos {
+		c.blobs.endAt(c.sel.packPos, c.sel.packPos)
 		return true, c.writeError(c.out.Err())
 	}
 	if err := c.copyLater(c.sel.packPos, c.in.end); err != nil {
 		return false, c.writeError(err)
 	}
+	c.blobs.endAt(c.in.end, c.out.Pos())
 	return false, c.in.checkNoneLost()
 }
 
 // catchUp copies concurrent commits until the backlog is small. The first call saves the new index.
 func (c *packCopy) catchUp() (again bool, err error) {
 	s := c.in.s
-	for range maxCatchUpRounds {
-		end := c.in.stableEnd()
-		if end-c.in.end <= smallBacklog {
-			break
-		}
-		if again, err := c.copyBacklog(end); again || err != nil {
-			return again, err
-		}
+	if again, err := c.in.catchUp(c.copyBacklog); again || err != nil {
+		return again, err
 	}
 	// Sync now, so that little remains to be synced under the commit lock. The index is not saved
 	// again then, because it may end before the data.
@@ -92,7 +90,7 @@ func (c *packCopy) catchUp() (again bool, err error) {
 		last, err := tidBefore(c.out, snap.End)
 		return errors.Join(err, c.out.WriteSums(w, last))
 	}
-	if err := s.saver.Stage(snap); err != nil {
+	if err := s.saver.Stage(c.in.ctx, c.in.src.Turns, snap); err != nil {
 		return false, s.ioError("pack: save the index", err)
 	}
 	if c.indexed = true; c.in.stableEnd()-c.in.end <= smallBacklog {
@@ -178,7 +176,7 @@ func (c *packCopy) copyPacked(h datafs.TxnHeader) error {
 	var newTxn int64
 	err := c.in.sources.passRecords(h, &c.in.verifier, func(rec datafs.RecordHeader) error {
 		live, kept := c.sel.isLive(&rec), c.sel.isKept(&rec)
-		if !live && !kept {
+		if c.blobs.noteRecord(rec, live || kept); !live && !kept {
 			return nil
 		}
 		if newTxn == 0 {
@@ -214,6 +212,7 @@ func (c *packCopy) copyPacked(h datafs.TxnHeader) error {
 // beginTxn verifies the transaction h before its records are copied or dropped.
 func (c *packCopy) beginTxn(h datafs.TxnHeader) (err error) {
 	c.copying = h.Pos
+	c.blobs.noteTxn(h)
 	if c.integrity, err = c.in.verifier.integrityOf(h); err != nil || !c.integrity.damaged() {
 		return err
 	}
@@ -344,6 +343,7 @@ func (c *packCopy) copyLater(pos, to int64) error {
 }
 
 func (c *packCopy) copyLaterRecord(rec *datafs.RecordHeader, newTxn int64) error {
+	c.blobs.noteRecord(*rec, true)
 	pos := c.out.Pos()
 	c.entries = append(c.entries, oidindex.Entry{OID: rec.OID, Pos: pos})
 	moved := datafs.RecordHeader{OID: rec.OID, TID: rec.TID, Prev: c.index.Get(rec.OID), Txn: newTxn}

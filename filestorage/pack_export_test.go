@@ -21,7 +21,7 @@ func FindGarbageWithin(ctx context.Context, s *Storage, through storage.TID, lim
 
 // WritePackIndex writes the index file of a pack with n objects.
 func WritePackIndex(s *Storage, n storage.OID) error {
-	return s.saver.Stage(s.encodeIndex(func(yield func(oidindex.Entry) bool) {
+	return s.saver.Stage(context.Background(), nil, s.encodeIndex(func(yield func(oidindex.Entry) bool) {
 		for oid := storage.OID(0); oid < n && yield(oidindex.Entry{OID: oid, Pos: datafs.MagicLen}); oid++ {
 		}
 	}, datafs.MagicLen))

@@ -45,14 +45,8 @@ func (in *packInput) findGarbage(decide func(context.Context) error, later *late
 	if err != nil {
 		return nil, nil, err
 	}
-	for range maxCatchUpRounds {
-		now := in.stableEnd()
-		if now-in.end <= smallBacklog {
-			break
-		}
-		if err := f.readUpTo(now); err != nil {
-			return nil, nil, err
-		}
+	if err := f.catchUp(); err != nil {
+		return nil, nil, err
 	}
 	in.progress.step.Report(1, 1) // a search that needed no second pass has reported only half
 	if err := f.decideAndReadRest(decide); err != nil {
@@ -61,6 +55,7 @@ func (in *packInput) findGarbage(decide func(context.Context) error, later *late
 	if err := in.checkNoneLost(); err != nil || f.marks == nil {
 		return nil, nil, err
 	}
+	defer in.hurry()() // commits may still be blocked
 	garbage = f.marks.Unmarked(f.repeated)
 	if later != nil {
 		kept, err = f.keptByLater()
@@ -110,11 +105,18 @@ func (f garbageFinder) readUpTo(end int64) error {
 	return f.markFrom(from)
 }
 
+// catchUp reads concurrent commits until few are left.
+func (f garbageFinder) catchUp() error {
+	_, err := f.in.catchUp(func(end int64) (bool, error) { return false, f.readUpTo(end) })
+	return err
+}
+
 // decideAndReadRest calls decide, which may block commits, and reads the transactions up to then.
 func (f garbageFinder) decideAndReadRest(decide func(context.Context) error) error {
 	if f.search != nil {
 		f.search.noPass = true
 	}
+	defer f.in.hurry()()
 	if err := decide(f.in.ctx); err != nil {
 		return &decideError{err}
 	}

@@ -4,10 +4,13 @@ import (
 	"context"
 	"errors"
 	"io"
+	"math"
 	"runtime"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
+	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/base/progress"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/oidindex"
@@ -19,8 +22,9 @@ import (
 type packInput struct {
 	packReader
 	req      packRequest
-	sources  sourceCache  // follows back pointers
-	verifier packVerifier // checks transactions for damage
+	pass     *logfile.Pass // for the reads that take turns with clients
+	sources  sourceCache   // follows back pointers
+	verifier packVerifier  // checks transactions for damage
 
 	// The state of the storage at the start.
 	src         *source // pinned until close
@@ -47,8 +51,9 @@ func (s *Storage) openPackInput(ctx context.Context, req packRequest) (*packInpu
 }
 
 func (s *Storage) newPackInput(ctx context.Context, req packRequest, src *source, end int64) *packInput {
-	in := &packInput{packReader: s.newPackReader(ctx, src, end), req: req, src: src}
-	in.sources = sourceCache{r: &in.packReader, earlier: datafs.Window{File: src, Grows: true}}
+	in := &packInput{req: req, src: src, pass: src.NewPass()}
+	in.packReader = s.newPackReader(loadhint.Background(ctx), in, end)
+	in.sources = sourceCache{r: &in.packReader, earlier: datafs.Window{File: in, Grows: true}}
 	in.verifier = packVerifier{r: &in.packReader}
 	return in
 }
@@ -61,7 +66,47 @@ func (in *packInput) fork(req packRequest, end int64) *packInput {
 	return other
 }
 
-func (in *packInput) close() { in.src.Unpin() }
+func (in *packInput) close() {
+	in.pass.Release()
+	in.src.Unpin()
+}
+
+// ReadAt reads the file as a job (rule N4). It implements [io.ReaderAt].
+func (in *packInput) ReadAt(b []byte, off int64) (int, error) {
+	return in.pass.ReadForJob(in.ctx, b, off)
+}
+
+// beginCall continues the pack under the context of another call.
+func (in *packInput) beginCall(ctx context.Context) { in.ctx = loadhint.Background(ctx) }
+
+// hurry suspends the turns until end is called.
+func (in *packInput) hurry() (end func()) { return loadhint.JobOf(in.ctx).Hurry() }
+
+// grow extends the known part of the file to end. What was read beyond the previous end may have changed its status since.
+func (in *packInput) grow(end int64) {
+	in.end, in.w.End = end, end
+	in.w.Discard()
+	in.pass.Release()
+}
+
+// catchUp calls read with the end of the log, which is to become that of the known part, until the backlog is small or read
+// returns true. It stops taking turns if commits arrive almost as fast as they are read.
+func (in *packInput) catchUp(read func(end int64) (stop bool, err error)) (stop bool, err error) {
+	previous := int64(math.MaxInt64)
+	for round := 0; round < maxCatchUpRounds && !stop && err == nil; round++ {
+		end := in.stableEnd()
+		backlog := end - in.end
+		if backlog <= smallBacklog {
+			break
+		}
+		if backlog > previous/2 {
+			defer in.hurry()()
+		}
+		previous = backlog
+		stop, err = read(end)
+	}
+	return stop, err
+}
 
 // stableEnd is Storage.stableEndLocked for a caller that does not hold mu.
 func (in *packInput) stableEnd() int64 {
@@ -135,12 +180,6 @@ const packBuffer = datafs.PassWindowSize
 
 func (s *Storage) newPackReader(ctx context.Context, f io.ReaderAt, end int64) packReader {
 	return packReader{s: s, ctx: ctx, f: f, end: end, w: datafs.Window{File: f, End: end, Buf: make([]byte, packBuffer)}}
-}
-
-// grow extends the known part of the file to end.
-func (r *packReader) grow(end int64) {
-	r.end, r.w.End = end, end
-	r.w.Discard()
 }
 
 // interrupted returns an error if the storage is closing or the context is done.

@@ -95,14 +95,14 @@ func (s *Storage) linkOldSums() {
 }
 
 // saveOldSums gives the old file, which src reads, the sums of all its blocks.
-func (s *Storage) saveOldSums(src *source) {
+func (s *Storage) saveOldSums(ctx context.Context, src *source) {
 	old := s.data.RealPath() + oldSuffix
 	if s.packs.dropOld || !exists(old) {
 		return
 	}
 	dir, temp := vfs.OS(old), old+indexsaver.SumsTempSuffix
 	src.StampAs(old)
-	err := vfs.WriteFile(dir, temp, s.sync, src.WriteSums)
+	err := vfs.WriteFileInTurns(ctx, src.Turns, dir, temp, s.sync, src.WriteSums)
 	if err == nil {
 		err = dir.Rename(temp, old+indexsaver.SumsSuffix)
 	}

@@ -77,7 +77,7 @@ func (t *stagedPack) enter(ctx context.Context) (leave func(), err error) {
 		return nil, &storage.InvalidError{Op: "staged pack", Reason: "the pack has already ended"}
 	}
 	if t.copy != nil {
-		t.p.in.ctx = ctx
+		t.p.in.beginCall(ctx)
 	}
 	return t.s.calls.Done, nil
 }
@@ -92,7 +92,7 @@ func (t *stagedPack) Relinked(ctx context.Context, after storage.TID, decide fun
 	if t.finder == nil {
 		return nil, decide(ctx)
 	}
-	t.finder.in.ctx = ctx
+	t.finder.in.beginCall(ctx)
 	if err := t.finder.find(after, decide); err != nil {
 		return nil, t.finder.in.explain(err)
 	}
@@ -129,6 +129,7 @@ func (t *stagedPack) Switch(ctx context.Context) error {
 	}
 	defer leave()
 	if t.copy != nil {
+		defer t.p.in.hurry()() // the caller blocks commits
 		if !t.caughtUp {
 			if err := t.catchUp(); err != nil {
 				return err
@@ -155,7 +156,7 @@ func (t *stagedPack) End(ctx context.Context) error {
 	}
 	var err error
 	if t.p != nil && (t.done || t.p.out.Installed()) {
-		t.p.in.ctx = ctx
+		t.p.in.beginCall(ctx)
 		err = t.p.cleanUp(progress.StepOf(ctx))
 	}
 	t.release()
@@ -202,15 +203,11 @@ func (f *relinkFinder) find(after storage.TID, decide func(context.Context) erro
 		}
 	}
 	f.search.noPass = false
-	for range maxCatchUpRounds {
-		now := f.in.stableEnd()
-		little := now-f.in.end <= smallBacklog
-		if err := f.readUpTo(now); err != nil {
-			return err
-		}
-		if little {
-			break
-		}
+	if err := f.catchUp(); err != nil {
+		return err
+	}
+	if err := f.readUpTo(f.in.stableEnd()); err != nil {
+		return err
 	}
 	if f.anyLinked() {
 		return nil

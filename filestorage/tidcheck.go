@@ -14,6 +14,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/filestorage/internal/indexsaver"
+	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/format/oidindex"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -40,7 +41,7 @@ const (
 	openCheckBytes = 512 << 10
 	// checkDelay leaves the disk to the clients after a start, and to a copy that reads the log anyway.
 	checkDelay = time.Minute
-	// checkBytes is about the number of bytes that the background check reads between two pauses.
+	// checkBytes is about the number of bytes that the background check reads with one reader.
 	checkBytes = 8 << 20
 	// wholeCheck is the budget that completes the check.
 	wholeCheck = math.MaxInt64
@@ -254,7 +255,7 @@ func (s *Storage) uncovered(op string, tid storage.TID) error {
 	return &storage.InvalidError{Op: op, Reason: fmt.Sprintf("transaction %v of %s is later than the last one; restart the server", tid, s.path)}
 }
 
-// startOrderCheck completes the check in the background. It pauses for as long as it has read.
+// startOrderCheck completes the check in the background.
 func (s *Storage) startOrderCheck() {
 	c := s.f.check.Load()
 	if c == nil {
@@ -273,10 +274,9 @@ func (s *Storage) startOrderCheck() {
 			if pause = checkDelay; c.prefix() != reached {
 				continue // another reader is at work
 			}
-			began := time.Now()
-			switch err := s.checkOrder(context.Background(), checkBytes); {
+			switch err := s.checkOrder(loadhint.Background(context.Background()), checkBytes); {
 			case err == nil:
-				pause = time.Since(began)
+				pause = 0
 			case c.refuse(nil) != nil:
 				s.log.Error("the data file cannot be copied or packed", "backend", s.path, "err", err)
 				return

@@ -24,7 +24,7 @@ func oldDataOfSource(ctx context.Context, at location.Location) oldData {
 	if at.Kind != location.File {
 		return old
 	}
-	if files := olddata.New(at.Target, at.BlobDir, "").Measure(ctx, func(time.Duration) {}); files != nil {
+	if files := olddata.New(at.Target, at.BlobDir, "").Measure(ctx, nil); files != nil {
 		for _, file := range *files {
 			old.places = append(old.places, admin.OldData{OldFile: file})
 		}

@@ -18,6 +18,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/disk/turns"
 	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/internal/testkit/seeded"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
@@ -195,6 +196,9 @@ func (r *rotRun) backend(name string) raidstorage.Backend {
 	b.Open = func(ctx context.Context) (raidstorage.Storage, error) { // without the costly check of the mounts
 		if r.badSectors {
 			ctx = openargs.WithPeers(ctx, rotDisk{openargs.Of(ctx).Peers})
+		}
+		if r.seed%2 == 1 { // jobs then read in other ways, to take turns with clients
+			ctx = openargs.With(ctx, func(a *openargs.Args) { a.Disks = &turns.Disks{Latency: time.Millisecond} })
 		}
 		s, err := filestorage.Open(ctx, r.file(name), opts)
 		if err != nil {

@@ -108,6 +108,8 @@ type message struct {
 	// Report turns heal.Unchecked into heal.Reporting, which version 0.7 does not know. Direct is heal.IsDirect.
 	Report bool `json:"report,omitempty"`
 	Direct bool `json:"direct,omitempty"`
+	// Background means that the call is part of a job that takes turns with clients. Version 0.8 ignores it.
+	Background bool `json:"background,omitempty"`
 	// Copying and SetAside stand for the modes of those names. Version 0.7 ignores them, and applies Mode.
 	Copying  bool `json:"copying,omitempty"`
 	SetAside bool `json:"set_aside,omitempty"`

@@ -13,6 +13,7 @@ import (
 	"sync/atomic"
 
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 	"github.com/zeoraid/raidstorage/storage"
@@ -40,6 +41,7 @@ var (
 func (c *client) setMode(ctx context.Context, m *message) {
 	mode := heal.ModeOf(ctx)
 	m.Copying, m.SetAside = heal.IsCopying(ctx), heal.IsSetAside(ctx)
+	m.Background = loadhint.JobOf(ctx).TakesTurns()
 	if !c.offer.Load().has(capSums) || mode == heal.Repairing && c.peers == nil {
 		return
 	}
@@ -51,6 +53,9 @@ func (c *client) setMode(ctx context.Context, m *message) {
 
 // reading returns the context in which to execute m.
 func (m message) reading(ctx context.Context) context.Context {
+	if m.Background {
+		ctx = loadhint.Background(ctx)
+	}
 	if m.Direct {
 		ctx = heal.Direct(ctx)
 	}

@@ -7,7 +7,6 @@ import (
 	"os"
 	"slices"
 	"sync/atomic"
-	"time"
 
 	"golang.org/x/sync/errgroup"
 
@@ -42,9 +41,9 @@ func (s *Store) LacksSums(name Name) bool {
 	return err == nil && info.Mode().IsRegular()
 }
 
-// ListUnsummed counts all blobs, and lists those for which LacksSums holds. It calls pause after each slice of work.
-func (s *Store) ListUnsummed(ctx context.Context, pause func(worked time.Duration)) (total int64, names []Name, err error) {
-	err = s.each(ctx, pause, func(name Name) error {
+// ListUnsummed counts all blobs, and lists those for which LacksSums holds.
+func (s *Store) ListUnsummed(ctx context.Context) (total int64, names []Name, err error) {
+	err = s.each(ctx, func(name Name) error {
 		if total++; s.LacksSums(name) {
 			names = append(names, name)
 		}

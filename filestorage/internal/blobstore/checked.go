@@ -46,7 +46,9 @@ func (s *Store) checks(ctx context.Context) bool {
 
 // openSummed opens a blob and looks up its sums.
 func (s *Store) openSummed(ctx context.Context, name Name, preloads bool) (*summedFile, error) {
-	f, err := onDisk(ctx, s, func() (_ *summedFile, err error) {
+	s.noteCaller(ctx)
+	paced := s.turns.Paces(ctx)
+	f, err := inTurn(ctx, s, func() (_ *summedFile, err error) {
 		f := &summedFile{name: name, direct: heal.IsDirect(ctx)}
 		if f.File, err = s.dir.open(name); err != nil {
 			return nil, err
@@ -57,6 +59,9 @@ func (s *Store) openSummed(ctx context.Context, name Name, preloads bool) (*summ
 		if !f.info.Mode().IsRegular() {
 			_ = f.Close() // it was not used
 			return nil, &storage.InvalidError{Op: "open blob", Reason: f.Name() + " is not a regular file"}
+		}
+		if paced {
+			s.turns.Sample(f.File)
 		}
 		if !s.opts.ReadOnly {
 			f.want = s.dir.table.get(name)
@@ -71,7 +76,7 @@ func (s *Store) openSummed(ctx context.Context, name Name, preloads bool) (*summ
 		if size := f.info.Size(); preloads && size <= maxPreloaded && f.hasRightSize() {
 			buf := s.buffers.get(size)
 			defer s.buffers.put(buf)
-			if b, err := s.readExpected(f, *buf, 0); err == nil && (f.want == nil || size == 0 || f.want.matches(0, b)) {
+			if b, err := s.readExpected(f, *buf, 0, readSoFar{}); err == nil && (f.want == nil || size == 0 || f.want.matches(0, b)) {
 				f.preloaded, _ = bytes.Clone(b), f.Close() // it was only read
 				s.noteRead(f, b)
 			}
@@ -86,15 +91,20 @@ func (s *Store) openSummed(ctx context.Context, name Name, preloads bool) (*summ
 
 func (f *summedFile) hasRightSize() bool { return f.want == nil || f.want.size == f.info.Size() }
 
-// readExpected reads chunk i of f into buf. It returns [io.EOF] if the file has shrunk since it was opened.
-func (s *Store) readExpected(f *summedFile, buf []byte, i int) ([]byte, error) {
-	off := int64(i) * chunkSize
-	size := int(min(chunkSize, f.info.Size()-off))
-	request := size
+// extent returns the offset and size of chunk i, and the size of the read for it.
+func (f *summedFile) extent(i int) (off int64, size, request int) {
+	off = int64(i) * chunkSize
+	size = int(min(chunkSize, f.info.Size()-off))
 	if f.direct { // whole blocks need no copy
-		request += -size & (osfile.DirectBlock - 1)
+		return off, size, size + -size&(osfile.DirectBlock-1)
 	}
-	n, err := s.readFile(f.File, buf[:request], off, f.direct)
+	return off, size, size
+}
+
+// readExpected completes the read of chunk i of f into buf. It returns [io.EOF] if the file has shrunk since it was opened.
+func (s *Store) readExpected(f *summedFile, buf []byte, i int, read readSoFar) ([]byte, error) {
+	off, size, request := f.extent(i)
+	n, err := s.readRest(f.File, buf[:request], off, f.direct, read)
 	if n >= size {
 		return buf[:size], nil
 	}
@@ -109,7 +119,7 @@ func (s *Store) release(f *os.File) { _ = s.disk.Release(f.Close) }
 
 // openChecked is Open for a backend with peers, for direct reads and for copies.
 func (s *Store) openChecked(ctx context.Context, name Name, ofLog bool) (io.ReadCloser, error) {
-	isPlain := !heal.IsDirect(ctx) && !heal.IsCopying(ctx) && heal.ModeOf(ctx) != heal.Skipping
+	isPlain := heal.IsForClient(ctx) && heal.ModeOf(ctx) != heal.Skipping
 	if s.opts.ReadTimeout() <= 0 && isPlain { // the caller gets the file itself
 		f, err := s.openIntact(ctx, name, nil)
 		if err != nil {
@@ -164,8 +174,11 @@ func (r *checkedReader) readAhead(ctx context.Context) error {
 	}
 	r.heldBytes.Store(size)
 	for i := 0; int64(i)*chunkSize < size; i++ {
-		c, read := r.newRead(i)
-		if _, err := onDisk(ctx, r.s, func() (any, error) { read(); return nil, c.err }, nil); err != nil && err != io.EOF {
+		c, err := r.readNow(ctx, i)
+		if err == nil && c.err != io.EOF {
+			err = c.err
+		}
+		if err != nil {
 			return err
 		}
 		r.ahead = append(r.ahead, c)
@@ -249,6 +262,7 @@ func (r *checkedReader) Read(p []byte) (int, error) {
 // chunkRead is the read of one chunk. It keeps its buffer if it is abandoned.
 type chunkRead struct {
 	buf    *[]byte
+	begun  readSoFar
 	done   chan struct{} // closed once the fields below are valid
 	intact []byte        // nil if the chunk has failed
 	err    error
@@ -263,7 +277,7 @@ func (r *checkedReader) newRead(i int) (*chunkRead, func()) {
 	}
 	return c, func() {
 		defer close(c.done)
-		b, err := r.s.readExpected(f, *c.buf, i)
+		b, err := r.s.readExpected(f, *c.buf, i, c.begun)
 		if osfile.IsBadSector(err) && (f.damage != nil || heal.ModeOf(r.ctx) == heal.Skipping) {
 			err = r.s.readBlocks(f.File, b, off, nil)
 		}
@@ -276,26 +290,38 @@ func (r *checkedReader) newRead(i int) (*chunkRead, func()) {
 	}
 }
 
+// readNow reads chunk i, and waits for that. The error is that of the guard.
+func (r *checkedReader) readNow(ctx context.Context, i int) (_ *chunkRead, err error) {
+	c, complete := r.newRead(i)
+	off, _, request := r.f.extent(i)
+	if c.begun, err = r.s.readInTurns(ctx, r.f.File, (*c.buf)[:request], off, r.f.direct); err != nil {
+		return nil, err
+	}
+	return onDisk(ctx, r.s, func() (*chunkRead, error) { complete(); return c, nil }, nil)
+}
+
 func (r *checkedReader) atEnd() bool { return int64(r.next)*chunkSize >= r.f.info.Size() }
 
 // takeChunk makes the next chunk the rest, unless it fails. A direct read has no other read-ahead, so it then begins
-// with the following one.
-func (r *checkedReader) takeChunk() (intact bool, _ error) {
+// with the following one, unless it takes turns.
+func (r *checkedReader) takeChunk() (intact bool, err error) {
+	r.s.noteCaller(r.ctx)
 	var c *chunkRead
-	complete := func() {}
 	if len(r.ahead) > 0 {
 		c, r.ahead = r.ahead[0], r.ahead[1:]
+		_, err = onDisk(r.ctx, r.s, func() (any, error) { <-c.done; return nil, nil }, nil)
 	} else {
-		c, complete = r.newRead(r.next)
+		c, err = r.readNow(r.ctx, r.next)
 	}
-	if _, err := onDisk(r.ctx, r.s, func() (any, error) { complete(); <-c.done; return nil, nil }, nil); err != nil {
+	if err != nil {
 		return false, err
 	}
 	if c.intact == nil {
 		return false, c.err
 	}
 	r.s.noteRead(r.f, c.intact)
-	if r.buf, r.rest, r.next = c.buf, c.intact, r.next+1; r.f.direct && !r.atEnd() && len(r.ahead) == 0 {
+	r.buf, r.rest, r.next = c.buf, c.intact, r.next+1
+	if r.f.direct && !r.atEnd() && len(r.ahead) == 0 && !r.s.turns.Paces(r.ctx) {
 		if c, read := r.newRead(r.next); r.s.disk.Try(read) {
 			r.ahead = append(r.ahead, c)
 		}
@@ -410,8 +436,14 @@ func (s *Store) scan(ctx context.Context, f *summedFile) (scanned, error) {
 
 // readChunk returns what f has of chunk i. After an error that is not a bad sector, buf may still be in use.
 func (s *Store) readChunk(ctx context.Context, f *os.File, buf []byte, i int, direct bool) ([]byte, error) {
+	s.noteCaller(ctx)
+	off := int64(i) * chunkSize
+	begun, err := s.readInTurns(ctx, f, buf, off, direct)
+	if err != nil {
+		return nil, err
+	}
 	return onDisk(ctx, s, func() ([]byte, error) {
-		n, err := s.readFile(f, buf, int64(i)*chunkSize, direct)
+		n, err := s.readRest(f, buf, off, direct, begun)
 		if err == io.EOF {
 			err = nil
 		}

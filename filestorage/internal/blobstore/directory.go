@@ -16,6 +16,7 @@ import (
 	"sync"
 
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
+	"github.com/zeoraid/raidstorage/internal/disk/turns"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -492,9 +493,10 @@ func (d *directory) copyFile(from, to string) error {
 }
 
 // list returns all blobs, sorted by oid and tid.
-func (d *directory) list(ctx context.Context) ([]Name, error) {
+func (d *directory) list(ctx context.Context, loop *turns.Loop) ([]Name, error) {
 	var names []Name
 	for name, err := range d.all() {
+		loop.Step(ctx)
 		if storage.StillOpening(ctx); err == nil {
 			err = ctx.Err()
 		}

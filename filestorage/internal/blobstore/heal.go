@@ -13,6 +13,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/base/readers"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/mirror/blobshape"
@@ -45,6 +46,7 @@ func (s *Store) openIntact(ctx context.Context, name Name, begun []uint32) (*sum
 			return nil, err
 		}
 		defer unlock()
+		defer loadhint.JobOf(ctx).Hurry()() // clients may wait for that lock
 	}
 	const attempts = 3
 	for range attempts {

@@ -58,7 +58,7 @@ func (s *Store) unifyLayout(ctx context.Context) error {
 		return nil
 	}
 	other, moved := d.otherLayout(), 0
-	names, err := other.list(ctx)
+	names, err := other.list(ctx, nil)
 	if err == nil {
 		err = errors.Join(other.detachLinks(ctx, other, names), d.detachLinks(ctx, other, names))
 	}

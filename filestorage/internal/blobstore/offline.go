@@ -60,7 +60,7 @@ func List(ctx context.Context, path string, live bool) (*Listing, error) {
 			return nil, err
 		}
 	}
-	if b.Names, err = dir.list(ctx); err != nil {
+	if b.Names, err = dir.list(ctx, nil); err != nil {
 		return nil, err
 	}
 	return b, nil

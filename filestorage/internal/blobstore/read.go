@@ -40,9 +40,10 @@ func (s *Store) findBlobFile(ctx context.Context, path string) error {
 // Open opens the blob of a revision. ofLog is set for the reader of a log, which opens many. The result
 // stays valid after Close.
 func (s *Store) Open(ctx context.Context, oid storage.OID, serial storage.TID, ofLog bool) (io.ReadCloser, error) {
-	if s.hasPeers() || heal.IsDirect(ctx) || heal.IsCopying(ctx) {
+	if s.hasPeers() || !heal.IsForClient(ctx) {
 		return s.openChecked(ctx, Name{oid, serial}, ofLog)
 	}
+	s.turns.NoteClient()
 	timeout := s.opts.ReadTimeout()
 	f, err := onDisk(ctx, s, func() (io.ReadCloser, error) {
 		f, err := s.dir.open(Name{oid, serial})

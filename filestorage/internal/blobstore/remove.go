@@ -211,8 +211,8 @@ func (s *Store) RemoveOld(ctx context.Context, inLog func(Name) (bool, error), i
 	if err := s.rescueOld(ctx, inLog, interrupted); err != nil {
 		return err
 	}
-	old := s.dir.old().path
-	if err := removeTree(ctx, old, interrupted); err != nil {
+	old, loop := s.dir.old().path, s.NewLoop()
+	if err := removeTree(ctx, old, func() error { loop.Step(ctx); return interrupted() }); err != nil {
 		if err := interrupted(); err != nil {
 			return err
 		}

@@ -47,6 +47,9 @@ func (s *Store) Stage(ctx context.Context, u Upload, blob io.Reader, accept func
 		blob, release = s.preferSaved(ctx, u.OID, u.Restored, blob)
 		defer release()
 	}
+	if !u.Deferred { // a resync is no client
+		s.turns.NoteClient()
+	}
 	staged, linked := s.linkPrestaged(blob)
 	if !linked {
 		if staged, err = s.copyToTemp(ctx, u, blob); err != nil {

@@ -19,6 +19,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/disk/presence"
+	"github.com/zeoraid/raidstorage/internal/disk/turns"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 	"github.com/zeoraid/raidstorage/internal/format/savedlog"
 	"github.com/zeoraid/raidstorage/internal/mirror/auxfile"
@@ -43,6 +44,8 @@ type Options struct {
 	Peers heal.Peers
 	// ReadErrors, which may be nil, receives each read that the disk fails.
 	ReadErrors *vfs.ReadErrors
+	// Disks, which may be nil, lets jobs take turns with clients.
+	Disks *turns.Disks
 	// IgnoreSums means that the sums beside a read-only store were recorded for another log (rule Q10).
 	IgnoreSums bool
 	// SetAside limits the copies of replaced blobs.
@@ -59,6 +62,7 @@ type Store struct {
 	opts    Options
 	disk    *diskguard.Guard                           // for reads and their repairs
 	readAt  func(*os.File, []byte, int64) (int, error) // replaces the system call in tests; may be nil
+	turns   *turns.Disk
 	buffers buffers
 	writer  presence.Lock
 
@@ -89,7 +93,7 @@ func Open(ctx context.Context, path string, opts Options) (*Store, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &Store{dir: d, opts: opts, disk: diskguard.New(path), orphans: newFilter(d)}
+	s := &Store{dir: d, opts: opts, disk: diskguard.New(path), turns: opts.Disks.Of(os.Stat(path)), orphans: newFilter(d)}
 	s.FindSaved()
 	if d.id == "" && !opts.ReadOnly && storage.MustExist(ctx) {
 		// A mirror recognizes a replaced directory by its id (rule S12).
@@ -186,7 +190,7 @@ func (s *Store) Place() storage.BlobPlace {
 }
 
 // List returns all blobs, sorted by [Compare].
-func (s *Store) List(ctx context.Context) ([]Name, error) { return s.dir.list(ctx) }
+func (s *Store) List(ctx context.Context) ([]Name, error) { return s.dir.list(ctx, s.NewLoop()) }
 
 // Probe checks that the blob directory is present, and that its disk responds and is writable.
 func (s *Store) Probe() error {
@@ -203,18 +207,12 @@ func (s *Store) Probe() error {
 	return nil
 }
 
-// countSlice is how long a count works between two pauses.
-const countSlice = 10 * time.Millisecond
-
-// each calls visit for every blob until that fails, and pause after each slice of work. It skips an object whose
-// directory cannot be read, which a verification reports (rule Q13).
-func (s *Store) each(ctx context.Context, pause func(worked time.Duration), visit func(Name) error) error {
-	start := time.Now()
+// each calls visit for every blob until that fails. It skips an object whose directory cannot be read, which a
+// verification reports (rule Q13).
+func (s *Store) each(ctx context.Context, visit func(Name) error) error {
+	loop := s.NewLoop()
 	for name, err := range s.dir.all() {
-		if took := time.Since(start); took > countSlice {
-			pause(took)
-			start = time.Now()
-		}
+		loop.Step(ctx)
 		if errtype.Is[folderError](err) {
 			continue
 		}
@@ -228,10 +226,9 @@ func (s *Store) each(ctx context.Context, pause func(worked time.Duration), visi
 	return nil
 }
 
-// TotalSize returns the size of all blobs, ignoring those that are removed concurrently. It calls pause
-// after each slice of work.
-func (s *Store) TotalSize(ctx context.Context, pause func(worked time.Duration)) (total int64, err error) {
-	err = s.each(ctx, pause, func(name Name) error {
+// TotalSize returns the size of all blobs, ignoring those that are removed concurrently.
+func (s *Store) TotalSize(ctx context.Context) (total int64, err error) {
+	err = s.each(ctx, func(name Name) error {
 		info, err := os.Lstat(s.dir.file(name.OID, name.TID))
 		if err == nil {
 			total += info.Size()

@@ -24,7 +24,7 @@ func (d *directory) detachLinks(ctx context.Context, from *directory, names []Na
 	if len(names) == 0 {
 		return nil
 	}
-	links, err := (&directory{path: d.path, layout: d.layout, linksOnly: true}).list(ctx)
+	links, err := (&directory{path: d.path, layout: d.layout, linksOnly: true}).list(ctx, nil)
 	if err != nil || len(links) == 0 {
 		return err
 	}

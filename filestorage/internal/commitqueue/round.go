@@ -154,6 +154,9 @@ func (q *Queue) syncBatch(batch []*Txn) error {
 	if err := q.writeStatuses(batch); err != nil {
 		return q.cfg.Describe("finish", err)
 	}
+	if len(batch) > 0 && !batch[0].Deferred { // a resync is no client
+		q.file.Turns.NoteClient()
+	}
 	fsync := q.file.Sync
 	if q.contended {
 		fsync = q.file.SyncAsync

@@ -27,6 +27,7 @@
 package indexsaver
 
 import (
+	"context"
 	"errors"
 	"io"
 	"log/slog"
@@ -36,6 +37,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/vfs"
 	"github.com/zeoraid/raidstorage/internal/disk/portablefs"
+	"github.com/zeoraid/raidstorage/internal/disk/turns"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -273,7 +275,7 @@ func (s *Saver) SaveSums(write func(io.Writer) error, stale func() error) error 
 }
 
 func (s *Saver) save(snap Snapshot, sums string) error {
-	err := s.write(snap, TempSuffix, sums)
+	err := s.write(context.Background(), nil, snap, TempSuffix, sums)
 	if err == nil {
 		err = s.installUnlessStale(snap, sums)
 	}
@@ -286,12 +288,12 @@ func (s *Saver) save(snap Snapshot, sums string) error {
 	return errors.Join(err, s.remove(TempSuffix, sums))
 }
 
-func (s *Saver) write(snap Snapshot, index, sums string) (err error) {
+func (s *Saver) write(ctx context.Context, disk *turns.Disk, snap Snapshot, index, sums string) (err error) {
 	if snap.Write != nil {
-		err = vfs.WriteFile(s.FS, s.cfg.Path+index, s.cfg.Sync, snap.Write)
+		err = vfs.WriteFileInTurns(ctx, disk, s.FS, s.cfg.Path+index, s.cfg.Sync, snap.Write)
 	}
 	if snap.Sums != nil && err == nil {
-		err = vfs.WriteFile(s.FS, s.cfg.Path+sums, s.cfg.Sync, snap.Sums)
+		err = vfs.WriteFileInTurns(ctx, disk, s.FS, s.cfg.Path+sums, s.cfg.Sync, snap.Sums)
 	}
 	return err
 }
@@ -337,10 +339,11 @@ func (s *Saver) Invalidate() (done func(), err error) {
 	return func() { <-s.renaming }, nil
 }
 
-// Stage writes the index of a packed file that has not replaced the log yet. The caller ends with Unstage.
-func (s *Saver) Stage(snap Snapshot) error {
+// Stage writes the index of a packed file that has not replaced the log yet, as the job of ctx on disk. The caller ends
+// with Unstage.
+func (s *Saver) Stage(ctx context.Context, disk *turns.Disk, snap Snapshot) error {
 	s.staged = snap
-	return s.write(snap, StagedSuffix, SumsStagedSuffix)
+	return s.write(ctx, disk, snap, StagedSuffix, SumsStagedSuffix)
 }
 
 // HoldOpen keeps the index file open until Unstage, so that Invalidate does not wait for its space to be freed.

@@ -64,7 +64,7 @@ func TestIndexIsSavedWhenEnoughWasCommitted(t *testing.T) {
 func TestSaveDoesNotReplaceTheIndexOfAPack(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, contents := newSaver(t, -1, 0)
-		if err := errors.Join(s.Save(snapshot(100)), s.Stage(snapshot(50))); err != nil {
+		if err := errors.Join(s.Save(snapshot(100)), s.Stage(t.Context(), nil, snapshot(50))); err != nil {
 			t.Fatal(err)
 		}
 		done, err := s.Invalidate()

@@ -14,7 +14,9 @@ import (
 // FileChecker returns the checker for the files beside the log. Only the caller limits its reads, because a timeout of
 // the guard would fail the loads too.
 func (l *Log) FileChecker(peers heal.Peers) auxfile.Checker {
-	return auxfile.Checker{Disk: l.disk, Report: peers.Report, ReadAt: l.ReadAt}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return auxfile.Checker{Disk: l.disk, Turns: l.current.Turns, Report: peers.Report, ReadAt: l.ReadAt}
 }
 
 // LockFile describes the lock file, which Python cannot take while it has a bad sector.

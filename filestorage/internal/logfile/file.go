@@ -12,6 +12,7 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage/internal/vfs"
 	"github.com/zeoraid/raidstorage/internal/base/pool"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
+	"github.com/zeoraid/raidstorage/internal/disk/turns"
 )
 
 // File is an open data file: the current one, or a replaced one that a reader still needs.
@@ -21,6 +22,7 @@ type File struct {
 	disk     *os.File                    // raw, unless a test has wrapped it
 	cache    *osfile.CacheReader         // nil if disk is
 	direct   *osfile.Direct              // nil if disk is
+	Turns    *turns.Disk                 // nil if disk is
 	identity atomic.Pointer[os.FileInfo] // for os.SameFile; set by the first AtPath
 	syncer   osfile.Syncer
 	sharers  atomic.Int32          // see ShareIfUnlinked
@@ -56,7 +58,7 @@ func (l *Log) newFile(raw vfs.File, size int64, sums *sums) *File {
 	f.greatestSize.Store(size)
 	if d, ok := raw.(vfs.DiskFile); ok {
 		f.disk, f.cache, f.direct = d.File, osfile.NewCacheReader(d.File), osfile.NewDirect(d.File)
-		f.raw = retryingFile{d, f.direct}
+		f.raw, f.Turns = retryingFile{d, f.direct}, l.Disks.Of(d.Stat())
 		if f.direct.Failed, f.direct.Hook = f.readFailed, l.ReadAt; l.ReadAt != nil {
 			f.cache = nil
 		}

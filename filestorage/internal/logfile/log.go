@@ -24,6 +24,7 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage/internal/vfs"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
+	"github.com/zeoraid/raidstorage/internal/disk/turns"
 )
 
 // Log is the path of a data file, with its disk and its open files.
@@ -33,6 +34,8 @@ type Log struct {
 	ReadAt func(*os.File, []byte, int64) (int, error)
 	// ReadErrors, which may be nil, receives each read that the disk fails.
 	ReadErrors *vfs.ReadErrors
+	// Disks, which may be nil, lets jobs take turns with the clients of the files that are opened afterwards.
+	Disks *turns.Disks
 
 	path     string
 	realPath string

@@ -61,7 +61,7 @@ func TestReplacementHasItsPatchesAndSums(t *testing.T) {
 		l, _ := open(t, "old", nil)
 		writes := &writeCounter{FS: l.FS}
 		l.FS = writes
-		next, err := l.NewReplacement(false, false)
+		next, err := l.NewReplacement(t.Context, false, false)
 		must(t, err)
 		defer next.Close()
 		source := rand.NewChaCha8([32]byte{})
@@ -98,7 +98,7 @@ func TestReplacementHasItsPatchesAndSums(t *testing.T) {
 func TestReaderFinishesOnAReplacedFile(t *testing.T) {
 	l, old := open(t, "old", nil)
 	old.Pin()
-	next, err := l.NewReplacement(false, false)
+	next, err := l.NewReplacement(t.Context, false, false)
 	must(t, err)
 	next.Append([]byte("now"))
 	must(t, next.Flush(false))

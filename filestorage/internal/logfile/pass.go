@@ -9,11 +9,12 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
+	"github.com/zeoraid/raidstorage/internal/disk/turns"
 )
 
 const (
 	// chunkSize is the size of a request. An append waits for the direct reads of its file that are in flight.
-	chunkSize   = 256 << 10
+	chunkSize   = turns.Piece
 	maxInFlight = 2
 	// chunksAhead bounds the read-ahead, which keeps the disk busy between the steps of a verification.
 	chunksAhead = 16
@@ -26,6 +27,8 @@ const (
 // Pass reads a file past the page cache, for one verification (rule Q12). It does the two things for which a scan
 // needs that cache: it reads ahead, and it keeps the latest bytes, because a transaction is read again to be compared
 // or adopted. It is safe for concurrent use.
+//
+// Other jobs use a Pass while they take turns, because nothing limits the size of the kernel's read-ahead; see job.go.
 type Pass struct {
 	f *File
 	// Sums, if it is set before the first read, receives the blocks that have none.
@@ -92,12 +95,12 @@ func (p *Pass) shrinkLocked(n int) {
 func (p *Pass) read(f *File, ctx context.Context, b []byte, off int64) (n int, _ error) {
 	for n < len(b) {
 		at := off + int64(n)
-		c := p.request(at-at%chunkSize, len(b) >= minSequentialRead)
+		c := p.request(at-at%chunkSize, len(b) >= minSequentialRead, f.Turns.Paces(ctx))
 		if c == nil {
 			break
 		}
 		if !c.isDone() {
-			if err := f.log.disk.Do(ctx, f.log.timeout(), func() error { p.load(c); <-c.done; return nil }); err != nil {
+			if err := f.inTurn(ctx, func() error { p.load(c); <-c.done; return nil }); err != nil {
 				return n, err
 			}
 		}
@@ -106,9 +109,15 @@ func (p *Pass) read(f *File, ctx context.Context, b []byte, off int64) (n int, _
 			break
 		}
 	}
-	deadline.Report(ctx)
-	more, err := f.scanDisk(ctx, b[n:], off+int64(n)) // this also reports the error that has shortened a chunk
-	return n + more, err
+	if deadline.Report(ctx); n == len(b) {
+		return n, nil
+	}
+	err := f.Turns.Do(ctx, func() error {
+		more, err := f.scanDisk(ctx, b[n:], off+int64(n)) // this also reports the error that has shortened a chunk
+		n += more
+		return err
+	})
+	return n, err
 }
 
 func (p *Pass) copyFrom(c *chunk, b []byte, off int64) int {
@@ -120,8 +129,9 @@ func (p *Pass) copyFrom(c *chunk, b []byte, off int64) int {
 	return copy(b, c.data[min(int(off-c.off), len(c.data)):])
 }
 
-// request returns the chunk at off, or nil. For a scan, it adds that chunk, and reads as far ahead as the scan has come.
-func (p *Pass) request(off int64, scans bool) *chunk {
+// request returns the chunk at off, or nil. For a scan, it adds that chunk. Unless the scan is paced, it also reads as far
+// ahead as the scan has come.
+func (p *Pass) request(off int64, scans, paced bool) *chunk {
 	changed := p.f.changed.Load()
 	end, _ := p.f.Committed()
 	p.mu.Lock()
@@ -131,14 +141,14 @@ func (p *Pass) request(off int64, scans bool) *chunk {
 		p.changed = changed
 	}
 	for distance := int64(0); scans && distance <= chunksAhead*chunkSize && off+distance < end; distance += chunkSize {
-		if distance > 0 && p.chunks[off-distance] == nil {
+		if distance > 0 && (paced || p.chunks[off-distance] == nil) {
 			break
 		}
 		if at := off + distance; p.chunks[at] == nil {
 			p.addLocked(at, min(chunkSize, end-at))
 		}
 	}
-	for p.readers < min(maxInFlight, len(p.queue)) && p.f.log.disk.Try(p.readAhead) {
+	for !paced && p.readers < min(maxInFlight, len(p.queue)) && p.f.log.disk.Try(p.readAhead) {
 		p.readers++
 	}
 	return p.chunks[off]

@@ -10,6 +10,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 )
 
 // Loads and iterations return when their context is done or the storage's read timeout expires, even if
@@ -68,6 +69,9 @@ func (f *File) load(ctx context.Context, b []byte, off int64) (int, error) {
 // readDisk reads what was not available from the page cache. missing is false if the cache was not asked.
 func (f *File) readDisk(ctx context.Context, b []byte, off int64, missing bool) (int, error) {
 	l, optional := f.log, loadhint.IsOptional(ctx)
+	if heal.IsForClient(ctx) {
+		f.Turns.NoteClient()
+	}
 	switch {
 	case optional && missing:
 		size := len(b)

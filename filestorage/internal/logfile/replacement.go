@@ -1,8 +1,10 @@
 package logfile
 
 import (
+	"context"
 	"hash/crc32"
 	"io"
+	"os"
 	"runtime"
 	"slices"
 	"sync"
@@ -10,6 +12,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/vfs"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
+	"github.com/zeoraid/raidstorage/internal/disk/turns"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -23,6 +26,7 @@ type Replacement struct {
 	f    vfs.File
 	sums *sums
 	sync bool
+	job  func() context.Context
 	off  int64  // file offset of buf
 	buf  []byte // bytes not submitted yet
 	free chan []byte
@@ -34,13 +38,17 @@ type Replacement struct {
 	sum               uint32
 	summed            int
 	installed, closed bool
+
+	disk  *os.File    // f, unless a test has wrapped it or it is never synced
+	turns *turns.Disk // nil if disk is
 }
 
 // writeOp is a request to the goroutine.
 type writeOp struct {
 	off   int64
 	b     []byte
-	reuse bool // whether to return b to the free list
+	job   context.Context // of the call that has appended b
+	reuse bool            // whether to return b to the free list
 	sync  bool
 	reply chan error // if not nil, receives the result of all requests so far
 }
@@ -48,20 +56,24 @@ type writeOp struct {
 const (
 	writeBuffers = 4
 	// writeSize is the size and alignment of the writes, which lets the kernel cache each in one piece.
-	writeSize = 256 << 10
+	writeSize = turns.Piece
 	// heldBack is the number of recent bytes that stay in the buffer. Patching them in the file would cost a read and a write.
 	heldBack   = 16 << 10
 	bufferSize = writeSize + heldBack
 )
 
 // NewReplacement creates an empty replacement, which the caller must close. Without sync, it is never fsynced
-// in the background. uncompared is that field of its coverage.
-func (l *Log) NewReplacement(sync, uncompared bool) (*Replacement, error) {
+// in the background. uncompared is that field of its coverage. job returns the context of the writer's current call.
+func (l *Log) NewReplacement(job func() context.Context, sync, uncompared bool) (*Replacement, error) {
 	f, err := l.FS.Create(l.realPath + ReplacementSuffix)
 	if err != nil {
 		return nil, err
 	}
-	o := &Replacement{log: l, sums: &sums{uncompared: uncompared}, f: f, sync: sync, free: make(chan []byte, writeBuffers), todo: make(chan writeOp, writeBuffers)}
+	o := &Replacement{log: l, sums: &sums{uncompared: uncompared}, f: f, sync: sync, job: job}
+	o.free, o.todo = make(chan []byte, writeBuffers), make(chan writeOp, writeBuffers)
+	if disk, ok := f.(vfs.DiskFile); ok && sync {
+		o.disk, o.turns = disk.File, l.Disks.Of(disk.Stat())
+	}
 	for range writeBuffers - 1 {
 		o.free <- make([]byte, 0, bufferSize)
 	}
@@ -115,8 +127,10 @@ func (o *Replacement) write(op writeOp) error {
 	}
 	o.sums.add(op.b, true)
 	o.sums.commit(op.off+int64(len(op.b)), 0)
-	_, err := o.f.WriteAt(op.b, op.off)
-	return err
+	if _, err := o.f.WriteAt(op.b, op.off); err != nil {
+		return err
+	}
+	return o.turns.WriteOut(op.job, o.disk, op.off, int64(len(op.b)))
 }
 
 // WriteSums is [File.WriteSums] for a flushed replacement that ends with the transaction last.
@@ -171,7 +185,7 @@ func (o *Replacement) submit(n int) {
 	if o.summing {
 		o.sum, o.summed = addSum(o.sum, o.buf[o.summed:]), len(next)
 	}
-	o.todo <- writeOp{off: o.off, b: o.buf[:n], reuse: true}
+	o.todo <- writeOp{off: o.off, b: o.buf[:n], job: o.job(), reuse: true}
 	o.off, o.buf = o.off+int64(n), next
 }
 

@@ -68,7 +68,7 @@ func (t *Tentative) Read(ctx context.Context, from, to int64) error {
 				if off >= to {
 					return
 				}
-				errs[i] = t.f.log.disk.Do(ctx, t.f.log.timeout(), func() error { return t.readChunk(off, min(chunkSize, to-off)) })
+				errs[i] = t.f.inTurn(ctx, func() error { return t.readChunk(off, min(chunkSize, to-off)) })
 				deadline.Report(ctx)
 			}
 		})

@@ -4,12 +4,14 @@ package vfs
 
 import (
 	"bufio"
+	"context"
 	"errors"
 	"io"
 	"io/fs"
 	"os"
 
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
+	"github.com/zeoraid/raidstorage/internal/disk/turns"
 )
 
 // File is an open file.
@@ -78,12 +80,17 @@ const SyncEvery = 8 << 20
 
 // WriteFile creates the file at path with what fill writes and, if sync is set, fsyncs it.
 func WriteFile(dir FS, path string, sync bool, fill func(io.Writer) error) error {
+	return WriteFileInTurns(context.Background(), nil, dir, path, sync, fill)
+}
+
+// WriteFileInTurns is WriteFile for the job of ctx. disk, which may be nil, is the one that path is on.
+func WriteFileInTurns(ctx context.Context, disk *turns.Disk, dir FS, path string, sync bool, fill func(io.Writer) error) error {
 	f, err := dir.Create(path)
 	if err != nil {
 		return err
 	}
 	if sync {
-		f = &pacedFile{File: f}
+		f = &pacedFile{File: f, ctx: ctx, disk: disk}
 	}
 	w := bufio.NewWriterSize(io.NewOffsetWriter(f, 0), 64<<10)
 	if err = fill(w); err == nil {
@@ -98,11 +105,16 @@ func WriteFile(dir FS, path string, sync bool, fill func(io.Writer) error) error
 // pacedFile fsyncs after every SyncEvery bytes.
 type pacedFile struct {
 	File
+	ctx      context.Context
+	disk     *turns.Disk
 	unsynced int
 }
 
 func (f *pacedFile) WriteAt(b []byte, off int64) (int, error) {
 	n, err := f.File.WriteAt(b, off)
+	if file, ok := f.File.(DiskFile); ok && err == nil {
+		err = f.disk.WriteOut(f.ctx, file.File, off, int64(n))
+	}
 	if f.unsynced += n; err == nil && f.unsynced >= SyncEvery {
 		f.unsynced, err = 0, f.Sync()
 	}

@@ -20,6 +20,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/disk/mounts"
+	"github.com/zeoraid/raidstorage/internal/disk/turns"
 	"github.com/zeoraid/raidstorage/internal/format/savedlog"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -124,10 +125,10 @@ func (l *Lister) List(ctx context.Context) *[]storage.OldFile {
 }
 
 // Measure is like List, but takes steps until all sizes are known, a disk does not respond, or ctx is
-// done. It calls pause between the steps, with the duration of the last one.
-func (l *Lister) Measure(ctx context.Context, pause func(time.Duration)) *[]storage.OldFile {
-	for start := time.Now(); l.step(ctx) && ctx.Err() == nil; start = time.Now() {
-		pause(time.Since(start))
+// done. loop, which may be nil, paces the steps.
+func (l *Lister) Measure(ctx context.Context, loop *turns.Loop) *[]storage.OldFile {
+	for l.step(ctx) && ctx.Err() == nil {
+		loop.Step(ctx)
 	}
 	return l.last.Load()
 }

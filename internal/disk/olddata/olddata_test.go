@@ -73,7 +73,7 @@ func TestLargeDirectoryIsMeasuredInStepsAndRarely(t *testing.T) {
 		}
 		want := func(bytes int64) {
 			t.Helper()
-			if f := (*l.Measure(t.Context(), func(time.Duration) {}))[0]; f.AtLeast || f.Bytes != bytes {
+			if f := (*l.Measure(t.Context(), nil))[0]; f.AtLeast || f.Bytes != bytes {
 				t.Errorf("measured %+v, want %d bytes", f, bytes)
 			}
 		}

@@ -18,6 +18,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/disk/portablefs"
+	"github.com/zeoraid/raidstorage/internal/disk/turns"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 )
 
@@ -25,7 +26,7 @@ const (
 	// Block is the unit in which a file is unreadable.
 	Block = osfile.DirectBlock
 	// readSize is the length of one guarded read.
-	readSize = 256 << 10
+	readSize = turns.Piece
 	// maxBadBlocks ends the reading of a file, because a disk can take seconds to fail each.
 	maxBadBlocks = 64
 )
@@ -50,6 +51,7 @@ type Damage struct {
 type Checker struct {
 	Disk    *diskguard.Guard
 	Timeout time.Duration // of one read; 0 if there is none
+	Turns   *turns.Disk   // may be nil
 	Report  func(heal.Fault)
 	// ReadAt, which only tests set, replaces the direct read.
 	ReadAt func(*os.File, []byte, int64) (int, error)
@@ -200,14 +202,15 @@ func (r *reader) fill() {
 	b := r.buf[:min(readSize, r.Info.Size()-at)]
 	var n int
 	var err error
-	r.abandoned = r.c.Disk.Do(r.ctx, r.c.Timeout, func() error { // after an abandoned read, nothing uses its results
+	read := func() error { // after an abandoned read, nothing uses its results
 		if r.c.ReadAt != nil {
 			n, err = r.c.ReadAt(r.file, b, at)
 		} else {
 			n, err = r.direct.ReadAt(b, at)
 		}
 		return nil
-	})
+	}
+	r.abandoned = r.c.Turns.Do(r.ctx, func() error { return r.c.Disk.Do(r.ctx, r.c.Timeout, read) })
 	if r.ended = r.abandoned; r.ended != nil {
 		return
 	}

@@ -88,22 +88,18 @@ func (s *Storage) TruncateAfter(ctx context.Context, tid, last storage.TID) erro
 
 // StagePack implements [storage.StagedPacker].
 func (s *Storage) StagePack(ctx context.Context, opts storage.PackOptions) (storage.StagedPack, error) {
-	staged, err := s.Stage(ctx, ctx, opts)
+	staged, err := s.Stage(ctx, opts)
 	if err != nil {
 		return nil, err
 	}
 	return staged, nil
 }
 
-// Stage is like StagePack. The end of wanted cancels the call, but unlike that of ctx does not abandon it, so the
-// backend is then ready for another.
-func (s *Storage) Stage(ctx, wanted context.Context, opts storage.PackOptions) (*StagedPack, error) {
+// Stage is like StagePack, with a result of the concrete type.
+func (s *Storage) Stage(ctx context.Context, opts storage.PackOptions) (*StagedPack, error) {
 	policy := s.r.packPolicy()
 	policy.Late = func(staged any) { _ = staged.(storage.StagedPack).End(context.WithoutCancel(ctx)) } // nothing was changed
 	staged, err := longAs(ctx, s, policy, func(ctx context.Context, packer storage.StagedPacker) (storage.StagedPack, error) {
-		ctx, cancel := context.WithCancel(ctx)
-		defer cancel()
-		defer context.AfterFunc(wanted, cancel)()
 		return packer.StagePack(ctx, opts)
 	})
 	if err != nil {

@@ -215,5 +215,11 @@ func Direct(ctx context.Context) context.Context {
 	return loadhint.WithReading(ctx, r)
 }
 
+// IsForClient reports whether the reads of ctx may be those of a client, and not those of a job, a copy or a verification.
+func IsForClient(ctx context.Context) bool {
+	r := loadhint.ReadingOf(ctx)
+	return !r.Direct && Mode(r.Mode) != Copying && loadhint.JobOf(ctx) == nil
+}
+
 // IsDirect reports whether ctx descends from [Direct].
 func IsDirect(ctx context.Context) bool { return loadhint.ReadingOf(ctx).Direct }

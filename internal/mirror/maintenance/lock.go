@@ -21,6 +21,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -108,7 +109,7 @@ func (l *Lock[P]) BeginPack(ctx context.Context, pack P, noWait bool, cancel fun
 	}
 	l.pack = &pack
 	pack.Waits("")
-	l.running = l.startPackLocked(cancel)
+	l.running = l.startPackLocked(loadhint.JobOf(ctx), cancel)
 	return nil
 }
 

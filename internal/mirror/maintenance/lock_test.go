@@ -7,6 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -108,4 +109,21 @@ func TestBackendInterruptsPacksOnlyTwiceInARow(t *testing.T) {
 		wantBusy(t, l.CheckRecovery("b", true), "pack")
 		l.End()
 	})
+}
+
+func TestPackStopsRestingWhenAnUrgentRecoveryWaitsForIt(t *testing.T) {
+	t.Parallel()
+	l, ctx := newLock(), loadhint.Background(t.Context())
+	if err := l.BeginPack(ctx, testPack{}, true, func() {}); err != nil {
+		t.Fatal(err)
+	}
+	l.PinPack()
+	for _, urgent := range []bool{false, true} {
+		if err := l.CheckRecovery("b", urgent); err == nil || loadhint.JobOf(ctx).TakesTurns() == urgent {
+			t.Errorf("urgent=%v: got %v, and the pack takes turns: %v", urgent, err, !urgent)
+		}
+	}
+	if l.End(); !loadhint.JobOf(ctx).TakesTurns() {
+		t.Error("the next attempt of the pack would not take turns")
+	}
 }

@@ -4,12 +4,14 @@ import (
 	"context"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
 // A pack yields to an urgent recovery, one that restores lost redundancy, because that matters more than
 // disk space (rule V6). The two still never overlap: the pack stops, the recovery runs, and the pack
-// starts over. The pack pins itself during the phases in which it cannot stop.
+// starts over. The pack pins itself during the phases in which it cannot stop. If the recovery has to wait, the
+// pack stops taking turns with clients (rule N4).
 
 const (
 	// packGrace is how long a pack runs before it yields, so that a short one simply completes.
@@ -21,18 +23,21 @@ const (
 
 // runningPack is one hold of the lock by a pack. Lock.mu guards its fields.
 type runningPack struct {
+	job     *loadhint.Job
 	cancel  func()
 	timer   *time.Timer
 	mature  bool               // packGrace has passed
 	pinned  bool               // the pack is in a phase that cannot yield
 	yielded *storage.BusyError // names the recovery that has canceled the pack, if any
+
+	endHurry func() // nil until an urgent recovery has to wait
 }
 
 func (p *runningPack) mayYield() bool { return p.mature && !p.pinned }
 
 // startPackLocked starts the grace period of the pack that has just acquired the lock.
-func (l *Lock[P]) startPackLocked(cancel func()) *runningPack {
-	p := &runningPack{cancel: cancel}
+func (l *Lock[P]) startPackLocked(job *loadhint.Job, cancel func()) *runningPack {
+	p := &runningPack{job: job, cancel: cancel}
 	p.timer = time.AfterFunc(packGrace, func() {
 		l.mu.Lock()
 		defer l.mu.Unlock()
@@ -45,7 +50,9 @@ func (l *Lock[P]) startPackLocked(cancel func()) *runningPack {
 // endPackLocked ends the running pack, if any.
 func (l *Lock[P]) endPackLocked() {
 	if p := l.running; p != nil {
-		p.timer.Stop()
+		if p.timer.Stop(); p.endHurry != nil {
+			p.endHurry()
+		}
 		if l.running = nil; p.yielded == nil {
 			clear(l.overtakes)
 		}
@@ -130,6 +137,9 @@ func (l *Lock[P]) checkRecoveryLocked(backend string, urgent bool) error {
 		return nil
 	}
 	if busy := l.exclusiveLocked("recover " + backend); busy != nil {
+		if pack := l.running; pack != nil && urgent && pack.endHurry == nil {
+			pack.endHurry = pack.job.Hurry()
+		}
 		return busy
 	}
 	return nil

@@ -6,7 +6,8 @@
 //	Caller                     Sets
 //	a mirror                   all but Spare, so a nested mirror hides the outer one from its backends
 //	a host that exports        Peers, File and the placement, in a context of its own; its configuration adds
-//	                           ReadTimeout and Cache
+//	                           ReadTimeout, Cache and Disks
+//	a standalone server        Disks, which its mirrors pass on
 //	a standalone storage       File
 //	a configured file backend  Spare
 //	a codec                    Peers and BelowCodec
@@ -22,6 +23,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/disk/placement"
 	"github.com/zeoraid/raidstorage/internal/disk/rescue"
+	"github.com/zeoraid/raidstorage/internal/disk/turns"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/recordcache"
 )
@@ -33,6 +35,8 @@ type Args struct {
 	ReadTimeout func() time.Duration
 	// Cache is shared by the backends of a mirror.
 	Cache *recordcache.Cache
+	// Disks is shared by the storages of a server, or else of a mirror, so that their jobs yield to each other's clients.
+	Disks *turns.Disks
 	// Peers are the other copies, from which the storage repairs itself. Without them, it does not check its reads.
 	Peers heal.Peers
 	// BelowCodec means that the storage is meant to hold encoded records.

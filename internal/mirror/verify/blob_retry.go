@@ -220,9 +220,9 @@ func (p *blobPass) candidates(ctx context.Context) (blobs []compare.BlobID, thro
 	if p.todo.Count <= int64(len(p.todo.First)) {
 		return p.todo.First, p.todo.Last, nil
 	}
-	began, bytes := time.Now(), 0
+	bytes := 0
 	through = p.todo.Last
-	ctx, _ = loadhint.CheckBlobs(ctx) // another host must not send their contents
+	ctx, _ = loadhint.CheckBlobs(loadhint.Background(ctx)) // another host must not send their contents
 	for txn, err := range p.mirror.Iterate(ctx, p.next, p.todo.Last) {
 		if err != nil {
 			return nil, 0, err
@@ -244,8 +244,7 @@ func (p *blobPass) candidates(ctx context.Context) (blobs []compare.BlobID, thro
 		blobs = append(blobs, except(p.missed.First, func(b compare.BlobID) bool { return b.TID < p.next || b.TID > through })...)
 	}
 	slices.SortFunc(blobs, logOrder)
-	// Leave the disk to clients half of the time.
-	return slices.Compact(blobs), through, backoff.Sleep(ctx, time.Since(began))
+	return slices.Compact(blobs), through, nil
 }
 
 // check locates blobs, copies them where possible, and returns those that are still in the log.

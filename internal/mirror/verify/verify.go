@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/inspect/objgraph"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/storage"
@@ -41,6 +42,7 @@ type Options struct {
 // report. Differences are not errors. After an error, another call with the returned report resumes
 // the verification.
 func (vr *Verifier) Run(ctx context.Context, opts Options, report Report) (Report, error) {
+	ctx = loadhint.Background(ctx)
 	v := vr.newVerification(opts, report)
 	for _, a := range v.unlisted {
 		if a.Recheck != nil {

@@ -29,7 +29,7 @@ func (d sizedDisk) Room(context.Context, bool) (raidstorage.Room, error) {
 	return room, nil
 }
 
-func TestBackendsAreRewrittenTogetherOnlyWithoutClients(t *testing.T) {
+func TestBackendsAreRewrittenTogetherIfTheyHaveTheSpace(t *testing.T) {
 	t.Parallel()
 	const search, rewrite = time.Second, 10 * time.Second
 	load := func(t *testing.T, _ *world, m *raidstorage.Mirror) {
@@ -43,9 +43,9 @@ func TestBackendsAreRewrittenTogetherOnlyWithoutClients(t *testing.T) {
 		rounds int
 	}{
 		"idle":                        {rounds: 1},
-		"a load during the search":    {client: load, after: search / 2, rounds: 3},
-		"a load during a rewrite":     {client: load, after: rewrite / 2, rounds: 3},
-		"a commit during a rewrite":   {client: commit, after: rewrite / 2, rounds: 3},
+		"a load during the search":    {client: load, after: search / 2, rounds: 1},
+		"a load during a rewrite":     {client: load, after: rewrite / 2, rounds: 1},
+		"a commit during a rewrite":   {client: commit, after: rewrite / 2, rounds: 1},
 		"no room for all at one time": {tight: true, rounds: 3},
 	} {
 		t.Run(name, func(t *testing.T) {
