@@ -18,23 +18,24 @@ import (
 // keepUncached evicts files from the page cache until stop is called. Evicting them once would leave the later passes over
 // a small file cached, unlike those over a large one.
 func keepUncached(b *testing.B, paths ...string) (stop func()) {
-	evict := func() {
-		for _, path := range paths {
-			if f, err := os.Open(path); err == nil {
-				_ = unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED) // disk-reads/file shows the effect
-				f.Close()
-			}
-		}
-	}
-	evict()
+	evict(paths...)
 	running, cancel := context.WithCancel(b.Context())
 	var evictor sync.WaitGroup
 	evictor.Go(func() {
 		for backoff.Sleep(running, 500*time.Millisecond) == nil {
-			evict()
+			evict(paths...)
 		}
 	})
 	return func() { cancel(); evictor.Wait() }
+}
+
+func evict(paths ...string) {
+	for _, path := range paths {
+		if f, err := os.Open(path); err == nil {
+			_ = unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED) // disk-reads/file shows the effect
+			f.Close()
+		}
+	}
 }
 
 // usage is what the process has consumed.

@@ -5,7 +5,8 @@
 //
 //	slowfile SOURCE TARGET MARK
 //
-// A sector that begins with MARK cannot be read, until it is overwritten.
+// A sector that begins with MARK cannot be read, until it is overwritten. If RAIDSTORAGE_NO_BURST is set, the
+// volume has no burst credit.
 //
 // Package disktest puts a loop device on the target. The FUSE server needs a process of its own,
 // because a process cannot exit while one of its threads waits for that device.
@@ -31,8 +32,8 @@ const (
 	latency           = 500 * time.Microsecond
 	maxRequest        = 256 << 10 // larger transfers count as several requests
 	sectorSize        = 512
-	// burst is the unused time that later requests may spend. It makes up for late wake-ups.
-	burst = 50 * time.Millisecond
+	// defaultBurst is the unused time that later requests may spend. It also makes up for late wake-ups.
+	defaultBurst = 50 * time.Millisecond
 )
 
 // Opcodes, flags and sizes of linux/fuse.h, version 7.31.
@@ -73,6 +74,7 @@ type server struct {
 	source  *os.File
 	size    int64
 	mark    []byte
+	burst   time.Duration
 	idleAt  time.Time // when the queue will be empty
 	replies sync.WaitGroup
 }
@@ -88,6 +90,9 @@ func main() {
 
 func serve(source, target, mark string) (err error) {
 	s := &server{mark: []byte(mark)}
+	if os.Getenv("RAIDSTORAGE_NO_BURST") == "" {
+		s.burst = defaultBurst
+	}
 	if s.source, err = os.OpenFile(source, os.O_RDWR, 0); err != nil {
 		return err
 	}
@@ -149,7 +154,7 @@ func (s *server) handle(request []byte) {
 // transfer reads or writes at once, and replies when the simulated disk would have.
 func (s *server) transfer(id uint64, op uint32, offset int64, size uint32, data []byte) {
 	now := time.Now()
-	if earliest := now.Add(-burst); s.idleAt.Before(earliest) {
+	if earliest := now.Add(-s.burst); s.idleAt.Before(earliest) {
 		s.idleAt = earliest
 	}
 	s.idleAt = s.idleAt.Add(max(time.Duration(size)*time.Second/bytesPerSecond, time.Second/requestsPerSecond))
