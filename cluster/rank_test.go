@@ -113,7 +113,8 @@ func TestReadOnlyHostLeadsOnlyWhileNoOtherCan(t *testing.T) {
 		}
 		fallback.crash()
 		reports.awaitRole(cluster.Leads, lease+time.Second)
-		t.host("returned", announcing(asFallback)).awaitRole(cluster.Leads, 10*time.Second)
+		onlyInFile := announcing(func(h *cluster.Host) { h.Checks = `{"read_only":true,"still_writable":true}` })
+		t.host("returned", announcing(asFallback), onlyInFile).awaitRole(cluster.Leads, 10*time.Second)
 	})
 }
 

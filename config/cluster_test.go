@@ -246,6 +246,11 @@ func TestElectionSettings(t *testing.T) {
 		if got := [2]bool{c.StartDelay(one) > 0, c.StartDelay(two) > 0}; got != test.delays {
 			t.Errorf("%s: start delays %v, want %v", name, got, test.delays)
 		}
+		readOnly := *c
+		readOnly.Server.ReadOnly = true
+		if waits := readOnly.StartDelay(one) > 0; waits == two.NeverLead {
+			t.Errorf("%s: a read-only host one waits at its start: %t", name, waits)
+		}
 		// An older version cannot read the keys, and must be able to take over with a file that lacks them.
 		without, err := loadHost(t, clusterText(role...), "one")
 		if err != nil {
