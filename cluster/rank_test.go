@@ -98,7 +98,8 @@ func TestReadOnlyHostLeadsOnlyWhileNoOtherCan(t *testing.T) {
 	simulate(t, func(t *simulation) {
 		first := t.host("first")
 		first.awaitRole(cluster.Leads, time.Second)
-		reports := t.host("reports", priority(99), announcing(asReadOnly), announcing(func(h *cluster.Host) { h.Reaches = []string{"1/a", "1/b"} }))
+		reachesMore := announcing(func(h *cluster.Host) { h.Reaches = []string{"main/one", "main/two", "main/three"} })
+		reports := t.host("reports", priority(99), announcing(asReadOnly), reachesMore)
 		fallback := t.host("fallback", announcing(asFallback))
 		t.advance(time.Minute)
 		if err := first.HandOver(t.Context(), "reports"); err == nil || !strings.Contains(err.Error(), "read-only") {
