@@ -169,7 +169,11 @@ func (st *startup) refuseDiverged(ctx context.Context, copies []candidate) error
 	ctx, cancel := context.WithTimeout(ctx, describeTimeout)
 	defer cancel()
 	for _, c := range copies {
-		e.Backends[c.name()] = st.describe(ctx, c, copies)
+		standing := "not in sync"
+		if c.entry().InSync && c.invalid == "" {
+			standing = "recorded as in sync"
+		}
+		e.Backends[c.name()] = standing + "; " + st.describe(ctx, c, copies)
 	}
 	e.Hint = "No backend was changed."
 	return e.offerLoss(" Start once with %s (Config.Force) to continue with that backend's log.\n%s", st.forceChoices(copies), rollbackHint)
@@ -247,6 +251,10 @@ func (st *startup) describe(ctx context.Context, c candidate, all []candidate) s
 			continue
 		}
 		found, err := compare.LastCommon(ctx, c.s.storage, o.s.storage, MaxTID, false)
+		var firstOwn TID // found.First is the earlier of both logs' own transactions
+		if err == nil && found.Extra > 0 {
+			firstOwn, _, err = compare.FirstFrom(ctx, c.s.storage, found.Last+1, MaxTID)
+		}
 		switch {
 		case err != nil && ctx.Err() != nil:
 			text += fmt.Sprintf("; comparison with %s timed out", o.name())
@@ -257,7 +265,7 @@ func (st *startup) describe(ctx context.Context, c candidate, all []candidate) s
 		case found.Extra == 0:
 			text += fmt.Sprintf("; %s holds all of it", o.name())
 		default:
-			text += fmt.Sprintf("; %d of them, starting %s, are not on %s", found.Extra, formatTime(found.First), o.name())
+			text += fmt.Sprintf("; %d of them, starting %s, are not on %s", found.Extra, formatTime(firstOwn), o.name())
 		}
 	}
 	return text

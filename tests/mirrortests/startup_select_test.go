@@ -158,6 +158,18 @@ func TestDivergedReplicasNeedAnOperator(t *testing.T) {
 						t.Errorf("the error does not contain %q: %v", want, e)
 					}
 				}
+				own := map[string][]string{
+					"b1": {"recorded as in sync; ", "2 of them, starting 2000-01-01 00:01:00 UTC"},
+					"b2": {"recorded as in sync; ", "3 of them, starting 2000-01-01 00:02:00 UTC"},
+				}
+				if disabled {
+					own["b1"][0], own["b2"][1] = "not in sync; ", "1 of them, starting 2000-01-01 00:00:00."
+				}
+				for name, facts := range own {
+					if got := e.Backends[name]; !strings.HasPrefix(got, facts[0]) || !strings.Contains(got, facts[1]) {
+						t.Errorf("backend %s is described as %q, want %q", name, got, facts)
+					}
+				}
 				w.Config.Force = []string{"b1"}
 				m = w.Start()
 				mirrorfixture.WantData(t, m, 1, "alone 1")
