@@ -83,7 +83,8 @@ func (p *pending) checkNotBlob(ctx context.Context, undone storage.TID, state ob
 	v := p.t.s.committerView(ctx, p.pos)
 	data, err := v.bytesAt(state.RecordHeader)
 	if err == nil && p.t.s.blobs.Locator().Needs(state.OID, state.TID, data) {
-		const reason = `the blob to restore is missing; in a mirror, "zeoraid verify -repair" brings it back from another backend or a backup`
+		const reason = "the blob to restore is missing; " +
+			`in a mirror, "zeoraid verify -repair" brings it back from another backend or a backup`
 		return &storage.UndoError{TID: undone, OID: state.OID, Reason: reason}
 	}
 	return err

@@ -11,14 +11,21 @@ import (
 )
 
 // offeredArgs returns the arguments of the command with which out offers the latest complete state.
-func offeredArgs(t *testing.T, out string) []string {
+func offeredArgs(t *testing.T, out string) (args []string) {
 	t.Helper()
 	_, command, found := strings.Cut(out, "without the later commits, run: zeoraid ")
 	if !found {
 		t.Fatalf("no complete state is offered:\n%s", out)
 	}
 	command, _, _ = strings.Cut(command, "\n")
-	return strings.Fields(command)
+	for i, part := range strings.Split(command, "'") {
+		if isQuoted := i%2 == 1; isQuoted {
+			args = append(args, part)
+		} else {
+			args = append(args, strings.Fields(part)...)
+		}
+	}
+	return args
 }
 
 func filesOf(t *testing.T, pattern string) []string {
@@ -39,7 +46,6 @@ func tornArchive(t *testing.T) (source storage.Storage, dir string) {
 	upload(51, linkedRecord("Page"))
 	copied := filesOf(t, dir+"/blobs/*/*")
 	upload(53, linkedRecord("Page"))
-	upload(54, linkedRecord("Page"))
 	upload(55, blobClassRecord)
 	upload(56, linkedRecord("Page"))
 	upload(57, blobClassRecord)
@@ -72,11 +78,11 @@ func TestCommandsNameTheLatestCompleteStateOfATornCopy(t *testing.T) {
 			}
 		}
 	}
-	wantOffers(54, "-allow-missing-blobs")
+	wantOffers(53, "-allow-missing-blobs")
 
 	// The state before a missing segment lacks a blob too.
 	must(t, os.Remove(filesOf(t, dir+"/log/*/*-"+minuteTID(56).String()+"-*")[0]))
-	wantOffers(54, "")
+	wantOffers(53, "")
 }
 
 func TestNoStateIsOfferedIfNoneIsComplete(t *testing.T) {
@@ -86,19 +92,23 @@ func TestNoStateIsOfferedIfNoneIsComplete(t *testing.T) {
 	wantRefusal(t, ".", "hint: restore without the missing blobs", "restore", dir, "restored.fs", "-blob-dir", "restored-blobs")
 }
 
-func TestRestoreOfAServerOffersTheCompleteStateOnlyForTheLostMirror(t *testing.T) {
-	t.Chdir(t.TempDir())
+// configureTornSite writes zeo.conf with the lost mirror main, whose backup is torn, and the mirror other with the given keys.
+func configureTornSite(t *testing.T, otherKeys string) (source storage.Storage) {
+	t.Helper()
 	source, dir := tornArchive(t)
-	text := "<zeo>\naddress 127.0.0.1:0\n</zeo>\n"
-	for _, name := range []string{"lost", "healthy"} {
+	mirror := func(name, keys string) string {
 		must(t, os.Mkdir(name, 0o700))
-		text += strings.ReplaceAll("<raidstorage @>\n<filestorage a>\npath @/Data.fs\nblob-dir @/blobs\n</filestorage>\n</raidstorage>\n", "@", name)
+		backend := "<filestorage a>\npath " + name + "/Data.fs\nblob-dir " + name + "/blobs\n</filestorage>\n"
+		return "<raidstorage " + name + ">\n" + backend + keys + "</raidstorage>\n"
 	}
-	writeText(t, "zeo.conf", strings.Replace(text, "</raid", "<backup offsite>\nurl "+dir+"\n</backup>\n</raid", 1))
-	healthy := siteWithDeletedFolder(t, "healthy/Data.fs", "healthy/blobs")
-	commitRecords(t, healthy, 59, "", "", map[storage.OID]string{9: linkedRecord("Page")})
-	must(t, healthy.Close())
+	backup := "<backup offsite>\nurl " + dir + "\n</backup>\n"
+	writeText(t, "zeo.conf", "<zeo>\naddress 127.0.0.1:0\n</zeo>\n"+mirror("main", backup)+mirror("other", otherKeys))
+	return source
+}
 
+// restoreOffered applies the offer of the preview, which the refusal of the latest state must repeat.
+func restoreOffered(t *testing.T) {
+	t.Helper()
 	previewed := offeredArgs(t, runExpecting(t, exitClean, "lacks 2 of its blobs", "restore", "-config", "zeo.conf"))
 	_, hint, _ := strings.Cut(runExpecting(t, exitUnknown, "", "restore", "-config", "zeo.conf", "-yes"), "hint: ")
 	if refused := offeredArgs(t, hint); !slices.Equal(refused, previewed) {
@@ -108,6 +118,26 @@ func TestRestoreOfAServerOffersTheCompleteStateOnlyForTheLostMirror(t *testing.T
 	s, stop := startServer(t, "serve", "-config", "zeo.conf", "-admin", "127.0.0.1:0")
 	stop()
 	s.exitStatus(t)
-	wantCopyOf(t, source, 54, "lost/Data.fs", "lost/blobs")
-	runExpecting(t, exitClean, "5 transactions", "fs", "check", "healthy/Data.fs")
+}
+
+func TestOfferedRestoreOfAServerLeavesAHealthyMirrorAlone(t *testing.T) {
+	t.Chdir(t.TempDir())
+	source := configureTornSite(t, "")
+	other := siteWithDeletedFolder(t, "other/Data.fs", "other/blobs")
+	commitRecords(t, other, 59, "", "", map[storage.OID]string{9: linkedRecord("Page")})
+	must(t, other.Close())
+	restoreOffered(t)
+	wantCopyOf(t, source, 53, "main/Data.fs", "main/blobs")
+	runExpecting(t, exitClean, "5 transactions", "fs", "check", "other/Data.fs")
+}
+
+func TestOfferedRestoreOfAServerKeepsAllCommitsBeforeTheMissingBlob(t *testing.T) {
+	t.Chdir(t.TempDir())
+	source := configureTornSite(t, "<backup offsite>\nurl second\n</backup>\n")
+	other := siteWithDeletedFolder(t, "b.fs", "b")
+	commitRecords(t, other, 54, "", "", map[storage.OID]string{9: linkedRecord("Page")})
+	runExpecting(t, exitClean, "", "copy", "b.fs", emptyArchive(t, "second", nil), "-blob-dir", "b")
+	restoreOffered(t)
+	wantCopyOf(t, source, 53, "main/Data.fs", "main/blobs")
+	wantCopyOf(t, other, 54, "other/Data.fs", "other/blobs")
 }

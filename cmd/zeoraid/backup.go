@@ -19,6 +19,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/disk/portablefs"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 func (e env) backup(ctx context.Context, args []string) int {
@@ -132,8 +133,9 @@ func (f *archiveFlags) offerComplete(ctx context.Context, a *archive.Archive, ru
 	if run != "" {
 		source = append(slices.Clone(source), "-run", run)
 	}
-	return location.OfferComplete(ctx, a, archive.Target{Run: run}, failure, func(at string) string {
-		return cmdline.Build(slices.Concat([]string{"restore", "-at", at}, source, []string{"restored.fs", "-blob-dir", "restored-blobs"})...)
+	return location.OfferComplete(ctx, a, archive.Target{Run: run}, failure, func(last, _ storage.TID) string {
+		dest := []string{"restored.fs", "-blob-dir", "restored-blobs"}
+		return cmdline.Build(slices.Concat([]string{"restore", "-at", last.String()}, source, dest)...)
 	})
 }
 

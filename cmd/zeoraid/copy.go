@@ -141,8 +141,9 @@ func (f *copyFlags) offerComplete(ctx context.Context, command string, failure e
 	if err != nil {
 		return ""
 	}
-	return location.OfferComplete(ctx, a, archive.Target{At: f.job.At.Last(), Run: source.Run}, failure, func(at string) string {
-		return cmdline.Build(slices.Concat(strings.Fields(command)[1:], location.WithAt(f.args, at))...)
+	target := archive.Target{At: f.job.At.Last(), Run: source.Run}
+	return location.OfferComplete(ctx, a, target, failure, func(last, _ storage.TID) string {
+		return cmdline.Build(slices.Concat(strings.Fields(command)[1:], location.WithAt(f.args, last.String()))...)
 	})
 }
 

@@ -57,7 +57,9 @@ func TestUndoThatLacksABlobNamesTheRepair(t *testing.T) {
 		d.lose(0, 16, first)
 		d.lose(1, 16, first)
 		undo := func() error {
-			_, err := storage.Update(t.Context(), d.m, storage.Meta{}, func(txn storage.Txn) error { return storage.Undo(t.Context(), txn, changed) })
+			_, err := storage.Update(t.Context(), d.m, storage.Meta{}, func(txn storage.Txn) error {
+				return storage.Undo(t.Context(), txn, changed)
+			})
 			return err
 		}
 		if refused := mirrorfixture.WantErr[*raidstorage.UndoError](t, "undo", undo()); !strings.Contains(refused.Reason, "verify -repair") {

@@ -160,7 +160,8 @@ func (s *suggester) write(d *draft) {
 	case len(d.storages) == 1 && slices.Contains(s.listed, first):
 		return
 	case overlap(d.storages, s.listed) || overlap(candidates, s.placed):
-		s.line("# The site of storage %s depends on the choices above. Make them, and run the check again.", strings.Join(d.storages, " and "))
+		s.line("# The site of storage %s depends on the choices above. Make them, and run the check again.",
+			strings.Join(d.storages, " and "))
 		return
 	case len(d.storages) == 1 && s.surveys[first].Unread:
 		s.line("# The references of storage %s are unknown. Add it to the site that uses it, or give it a section of its own.", first)

@@ -36,8 +36,9 @@ func MayLackFiles(err error) bool {
 
 // OfferComplete returns the advice to restore the latest state of a that has all its segments and blobs, after the
 // restore or check of target has failed. It returns "" if target lacks none, or if it finds no such state. command
-// returns the command line for a value of -at.
-func OfferComplete(ctx context.Context, a *archive.Archive, target archive.Target, failure error, command func(at string) string) string {
+// returns the command line for that state, given its last transaction and the latest time that selects it.
+func OfferComplete(ctx context.Context, a *archive.Archive, target archive.Target, failure error,
+	command func(last, until storage.TID) string) string {
 	check := func() (*archive.Point, error) {
 		p, err := a.Resolve(ctx, target)
 		if err == nil {
@@ -59,7 +60,7 @@ func OfferComplete(ctx context.Context, a *archive.Archive, target archive.Targe
 		var p *archive.Point
 		if p, failure = check(); failure == nil {
 			return offer + "the latest complete state is that of " + pointintime.Describe(p.TID, time.Local) +
-				"; to restore it without the later commits, run: " + command(p.TID.String())
+				"; to restore it without the later commits, run: " + command(p.TID, target.At)
 		}
 	}
 	return ""

@@ -23,6 +23,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
+	"github.com/zeoraid/raidstorage/internal/text/pointintime"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -118,7 +119,11 @@ func (p *Plan) offerComplete(ctx context.Context, m *Mirror, failure error) stri
 		}
 	}
 	target := archive.Target{At: m.Choice.End, Run: s.place.Run, BaseBefore: s.place.BaseBefore}
-	return location.OfferComplete(ctx, s.archive, target, failure, func(at string) string {
+	return location.OfferComplete(ctx, s.archive, target, failure, func(last, until storage.TID) string {
+		at := last.String()
+		if len(p.restored()) > 1 { // the others may have many commits after the last one of m
+			at = pointintime.Format(until, time.Local)
+		}
 		return Command(p.Config, location.WithAt(flags, at)...)
 	})
 }
