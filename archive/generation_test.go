@@ -298,3 +298,62 @@ func TestBaseWarnsOfTheBlobsThatForeignFilesReplace(t *testing.T) {
 		s.restores(archive.Target{Run: run}, s.db)
 	})
 }
+
+// The source is restored to a state between two packs to one time. Its horizon is that of the newest base, which
+// nevertheless lacks one of its objects.
+func TestRestoredSourceDoesNotContinueABaseThatWasPackedAgain(t *testing.T) {
+	withSite(t, func(s *site) {
+		s.cfg.NoExpire, s.cfg.Retention = true, time.Hour
+		_, stop := s.run()
+		var restored storage.Storage
+		s.packedTwice(func() {
+			pass(3 * time.Hour)
+			restored = s.clone(storage.MaxTID)
+		})
+		pass(3 * time.Hour)
+		s.ok(stop())
+
+		s.failPart(0, errStore)
+		m := newFickleMirror(restored).in("restored", "")
+		_, stop = s.start(m.source())
+		later := s.commit(restored, "later")
+		pass(time.Minute)
+		s.fails(stop(), errStore, "")
+		if _, err := s.restore(archive.Target{At: later}); err == nil {
+			s.Error("a commit is restorable on a base that lacks an object of the source")
+		}
+		s.store.setHook(nil)
+		s.ok(s.sync(m, "site"))
+		s.restores(archive.Target{}, restored)
+	})
+}
+
+func TestExpirySparesTheBlobsThatAPendingBaseReuses(t *testing.T) {
+	withSite(t, func(s *site) {
+		s.cfg.NoExpire = true
+		tid, m := s.storeBlob("contract"), newFickleMirror(s.db, s.db)
+		s.ok(s.sync(m, "site"))
+		m.in("converted", "converted").setBlobs("THE CONTRACT", "THE CONTRACT")
+		pass(time.Hour)
+		s.ok(s.sync(m, "site"))
+		_, err := s.open().Verify(s.Context(), archive.VerifyOptions{})
+		s.ok(err)
+		pass(3 * time.Hour)
+
+		m.in("taken back", "converted").setBlobs("contract", "contract")
+		expire := sync.OnceValue(func() error {
+			_, err := s.open().Expire(s.Context(), archive.ExpireOptions{Retention: time.Hour})
+			return err
+		})
+		s.store.setHook(func(op, key string) error {
+			if op == "put" && strings.Contains(key, "/000000-") { // the first part, which names the blob
+				return expire()
+			}
+			return nil
+		})
+		s.ok(s.sync(m, "site"))
+		s.count("bases after the first has expired", len(s.store.keys("manifest")), 2)
+		s.count("blobs that had to be uploaded again", len(s.store.called("put blobs/")), 0)
+		s.restoresBlob(tid, "contract")
+	})
+}

@@ -541,3 +541,24 @@ func TestCopyPrefersAComparedBackendToOneWithSums(t *testing.T) {
 		d.wantUncompared("b2")
 	})
 }
+
+// The files of a snapshot may have other blobs than the other backends and the backup.
+func TestForcedBackendThatWasRevertedWhileOutOfSyncIsForeign(t *testing.T) {
+	for name, isReverted := range map[string]bool{"only behind": false, "reverted": true} {
+		t.Run(name, func(t *testing.T) {
+			onCheckedFiles(t, 2, func(t *testing.T, d *disks) {
+				d.cfg.WriteQuorum = 1
+				d.fillDocuments()
+				snapshot := filepath.Join(t.TempDir(), "snapshot")
+				wantSame(t, "snapshot", os.CopyFS(snapshot, os.DirFS(d.dirs[1])), nil)
+				d.startAndSettle("b1", "b2")
+				d.put(map[raidstorage.OID]string{siteOther: "after the snapshot"})
+				d.disable("b2")
+				if d.stop(); isReverted {
+					wantSame(t, "revert", errors.Join(os.RemoveAll(d.dirs[1]), os.CopyFS(d.dirs[1], os.DirFS(snapshot))), nil)
+				}
+				d.forceAndWant("b2", isReverted)
+			})
+		})
+	}
+}

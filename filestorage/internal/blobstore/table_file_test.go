@@ -110,3 +110,34 @@ func TestFileDecidesBetweenTheReleasedTableAndOurs(t *testing.T) {
 		t.Error("an entry that the file fails has stayed, or the released table was written")
 	}
 }
+
+// A power cut after the rename would otherwise leave a table without any sums.
+func TestCopyOfTheTableReplacesItOnlyAfterAnFsync(t *testing.T) {
+	a, _ := pair(t, "good")
+	table := a.dir.table
+	from, err := os.Open(table.path())
+	check(t, err)
+	defer from.Close()
+	original, err := from.Stat()
+	check(t, err)
+
+	table.mu.Lock()
+	defer table.mu.Unlock()
+	table.durable = true
+	for _, result := range []error{errors.New("the fsync has failed"), nil} {
+		var synced []byte
+		table.syncFile = func(f *os.File) error {
+			synced = readFile(t, f.Name())
+			return result
+		}
+		err := table.copyLocked(from, original.Size())
+		now, statErr := os.Stat(table.path())
+		check(t, statErr)
+		if isReplaced := !os.SameFile(original, now); !errors.Is(err, result) || isReplaced != (result == nil) {
+			t.Fatalf("the fsync returns %v: replaced %t, error %v", result, isReplaced, err)
+		}
+		if !bytes.Equal(synced, readFile(t, table.path())) {
+			t.Error("the copy was incomplete at its fsync")
+		}
+	}
+}

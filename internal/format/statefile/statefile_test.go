@@ -17,3 +17,16 @@ func TestFileAboveTheLimitIsRefusedByName(t *testing.T) {
 		t.Errorf("ReadFile: %v", err)
 	}
 }
+
+func TestFileAboveTheLimitIsInvalidWithoutBeingRead(t *testing.T) {
+	text, err := Encode("intact")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := Validate(strings.NewReader(string(text)), int64(len(text))); err != nil {
+		t.Errorf("Validate: %v", err)
+	}
+	if r := strings.NewReader(string(text)); Validate(r, MaxSize+1) == nil || r.Len() < len(text) {
+		t.Error("a file above the limit was accepted or read")
+	}
+}

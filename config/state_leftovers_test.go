@@ -1,0 +1,33 @@
+package config_test
+
+import (
+	"encoding/json"
+	"errors"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
+)
+
+// Without them, the leader's next pack would delete what an absent database uses.
+func TestStandbyKeepsItsReferrersUntilTheLeaderHasThem(t *testing.T) {
+	c := newConversion(t, asMirror)
+	c.must(adopt(t, c.host, c.etcd))
+	referrers := filepath.Join(c.state, "referrers.json")
+	c.must(os.Rename(referrers+".adopted", referrers))
+	for _, answer := range []error{errors.New("there is no leader"), nil} {
+		var offered string
+		send := func(_, referrer string, _ json.RawMessage) error {
+			offered = referrer
+			return answer
+		}
+		isDone := opening.Private[*config.Opened]().HandOverReferrers(t.Context(), c.host, slog.New(slog.DiscardHandler), send)
+		_, err := os.Stat(referrers)
+		if isKept := err == nil; offered != "other" || isDone != (answer == nil) || isKept == isDone {
+			t.Fatalf("with the answer %v: offered %q, done %t, kept %t", answer, offered, isDone, isKept)
+		}
+	}
+}
