@@ -103,7 +103,8 @@ func (tr *crashTrial) addLog(t testing.TB, p *powerFS) {
 }
 
 func (tr *crashTrial) store() crashStore {
-	return crashStore{dir: tr.dir, opts: crashWorkloads()[tr.workload].options(tr.dir, tr.seed)}
+	load := crashWorkloads()[tr.workload]
+	return crashStore{dir: tr.dir, opts: load.options(tr.dir, tr.seed), peers: load.peers()}
 }
 
 // play generates the given number of distinct crash states, and returns the first errors. Each pass

@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -31,10 +32,19 @@ type loggedTxn struct {
 type crashStore struct {
 	dir    string
 	opts   filestorage.Options
-	rotten bool // a record may be damaged, so checksum findings are expected
+	peers  *logPeers // may be nil
+	rotten bool      // a record may be damaged, so checksum findings are expected
 }
 
 func (c crashStore) path() string { return filepath.Join(c.dir, crashData) }
+
+// context returns the context for opening a storage with these peers. p may be nil.
+func (p *logPeers) context() context.Context {
+	if p == nil {
+		return context.Background()
+	}
+	return openargs.WithPeers(context.Background(), p)
+}
 
 // open opens the storage as the next process would, and returns its log. Loads must agree with the
 // log, and Check must find nothing.
@@ -50,6 +60,9 @@ func (c crashStore) open() (log []loggedTxn, err error) {
 	if err = errors.Join(err, s.Close()); err != nil {
 		return log, err
 	}
+	if p := c.peers; p != nil && len(p.copies) == 0 && len(p.faults) > 0 {
+		return log, fmt.Errorf("the sums report damage, but there was only a crash: %+v", p.faults)
+	}
 	return log, c.clean()
 }
 
@@ -57,7 +70,7 @@ func (c crashStore) open() (log []loggedTxn, err error) {
 // copy of the lock's descriptor until it calls exec.
 func (c crashStore) openUnlocked() (*filestorage.Storage, error) {
 	for start := time.Now(); ; runtime.Gosched() {
-		s, err := filestorage.Open(context.Background(), c.path(), c.opts)
+		s, err := filestorage.Open(c.peers.context(), c.path(), c.opts)
 		if _, locked := errors.AsType[*filestorage.LockedError](err); !locked || time.Since(start) > 10*time.Second {
 			return s, err
 		}

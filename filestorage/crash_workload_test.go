@@ -61,7 +61,7 @@ func TestCrashProcess(t *testing.T) {
 		}
 		load := crashWorkloads()[os.Getenv(envWorkload)]
 		w := &crashWork{t: t, path: filepath.Join(os.Getenv(envDir), crashData), seed: seed, marks: marks}
-		w.opts = load.options(filepath.Dir(w.path), seed)
+		w.opts, w.peers = load.options(filepath.Dir(w.path), seed), load.peers()
 		load.run(w)
 	}
 }
@@ -93,6 +93,7 @@ const (
 type crashWorkload struct {
 	run       func(w *crashWork)
 	blobs     bool
+	sums      bool  // the storage records sums and checks its reads, as in a mirror
 	saveAfter int64 // see Options.SaveIndexAfter
 	own       bool  // checked by a test other than TestCrashCampaign
 }
@@ -105,6 +106,14 @@ func (l crashWorkload) options(dir string, seed uint64) filestorage.Options {
 	return opts
 }
 
+// peers returns nil unless the workload has sums.
+func (l crashWorkload) peers() *logPeers {
+	if !l.sums {
+		return nil
+	}
+	return new(logPeers)
+}
+
 func crashWorkloads() map[string]crashWorkload {
 	return map[string]crashWorkload{
 		"commit": {run: (*crashWork).commits},
@@ -112,9 +121,11 @@ func crashWorkloads() map[string]crashWorkload {
 		"pack":   {run: (*crashWork).packs, saveAfter: 4000},
 		"index":  {run: (*crashWork).indexes, saveAfter: 1000},
 		"blob":   {run: (*crashWork).blobs, blobs: true},
+		"sums":   {run: (*crashWork).blobs, blobs: true, sums: true},
 		"settle": {run: (*crashWork).settles},
 		"bulk":   {run: (*crashWork).settles, blobs: true},
 		"repair": {run: (*crashWork).repairs, blobs: true, own: true},
+		"heal":   {run: (*crashWork).heals, blobs: true, sums: true, own: true},
 	}
 }
 
@@ -124,6 +135,7 @@ type crashWork struct {
 	path  string
 	seed  uint64
 	opts  filestorage.Options
+	peers *logPeers // may be nil
 	marks *os.File
 	// packing is the time of the last pack that started. Concurrent committers can undo only later
 	// transactions.
@@ -144,7 +156,7 @@ func (w *crashWork) mark(word, name string) {
 }
 
 func (w *crashWork) open() *filestorage.Storage {
-	s, err := filestorage.Open(context.Background(), w.path, w.opts)
+	s, err := filestorage.Open(w.peers.context(), w.path, w.opts)
 	w.must(err)
 	return s
 }
