@@ -84,7 +84,8 @@ import (
 // A second Pack waits for the first to complete. Commits wait only during the switch to the
 // new file, and the length of that pause is logged. Pack reads the file sequentially, a few
 // times. It needs about 7 bytes of additional memory per object, up to 16 more while it collects
-// garbage, and a few MiB, or about 20 MiB while it takes turns with clients. The data of undone revisions may take another 64 MiB and 4 bytes per object.
+// garbage, and a few MiB, or about 20 MiB while it takes turns with clients. The data of undone
+// revisions may take another 64 MiB and 4 bytes per object.
 func (s *Storage) Pack(ctx context.Context, opts storage.PackOptions) error {
 	opts, err := s.spareReferenced(ctx, opts)
 	if err != nil {

@@ -29,7 +29,8 @@ func StageSample(name string, blob io.Reader) (storage.BlobMend, error) {
 		return nil, err
 	}
 	if string(arrived) == sample {
-		return nil, &storage.UnsupportedError{Storage: name, Capability: "StageBlob through a wrapper that changes blobs in OpenBlob but not there"}
+		const capability = "StageBlob through a wrapper that changes blobs in OpenBlob but not there"
+		return nil, &storage.UnsupportedError{Storage: name, Capability: capability}
 	}
 	return stagedSample{}, nil
 }

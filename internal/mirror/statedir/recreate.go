@@ -185,7 +185,8 @@ func (d *Dir) recreate() error {
 func (d *Dir) lockAgain() error {
 	m := d.memory
 	if mounts.OriginOf(m.origin.Dir).Unmounted(m.origin) {
-		return d.lost(fmt.Errorf("the disk that was mounted at %s is missing", plaintext.Line(m.origin.Point)), "mount it, or a new disk in its place")
+		cause := fmt.Errorf("the disk that was mounted at %s is missing", plaintext.Line(m.origin.Point))
+		return d.lost(cause, "mount it, or a new disk in its place")
 	}
 	if err := d.checkRecord(); err != nil {
 		return err
@@ -225,8 +226,9 @@ func (d *Dir) checkRecord() error {
 		return nil
 	}
 	path = mounts.Resolve(path)
-	return d.lost(errors.New("it has another membership record, or an older one"), fmt.Sprintf(
-		"mount the right disk or, only if no other server needs that record, run: mv %s %s", plaintext.Typed(path), plaintext.Typed(path+".other")))
+	moveAside := fmt.Sprintf("mv %s %s", plaintext.Typed(path), plaintext.Typed(path+".other"))
+	hint := "mount the right disk or, only if no other server needs that record, run: " + moveAside
+	return d.lost(errors.New("it has another membership record, or an older one"), hint)
 }
 
 // writeAgain gives the named files their known contents, in that order. Beside an untouched record, it only writes

@@ -180,7 +180,8 @@ func (s *encoded) cannotFindGarbage() error {
 type garbageError struct{ cause storage.CorruptError }
 
 func (e *garbageError) Error() string {
-	return "storage " + e.cause.Storage + ": cannot collect garbage: below a codec, only a file or memory storage can read the references of its records"
+	const reason = "below a codec, only a file or memory storage can read the references of its records"
+	return "storage " + e.cause.Storage + ": cannot collect garbage: " + reason
 }
 
 func (e *garbageError) Unwrap() error { return &e.cause }

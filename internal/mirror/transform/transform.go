@@ -124,7 +124,8 @@ func (f format) checkCodec() error {
 	}
 	again, err := f.encode(sample)
 	if err == nil && !bytes.Equal(first, again) {
-		return &storage.InvalidError{Op: "codec", Reason: "Encode is not deterministic: equal data must give equal bytes, so a nonce must be derived from the data"}
+		const reason = "Encode is not deterministic: equal data must give equal bytes, so a nonce must be derived from the data"
+		return &storage.InvalidError{Op: "codec", Reason: reason}
 	}
 	return err
 }
