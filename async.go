@@ -72,7 +72,7 @@ func (f *follower) step() (more bool, err error) {
 		return false, err
 	}
 	// A backend that is open but not following had another role meanwhile, so compare it again.
-	if snap := b.snapshot(); f.session != s || snap.state != StateFollowing || snap.entry().Uncompared {
+	if snap := b.snapshot(); f.session != s || snap.state != StateFollowing || snap.entry().MissedRewrite {
 		if err := f.compare(ctx, s, RecoverOptions{}); err != nil {
 			return false, f.failed(ctx, s, err)
 		}
@@ -111,7 +111,7 @@ func (f *follower) compare(ctx context.Context, s *session, opts RecoverOptions)
 	m := b.m
 	snap := b.snapshot()
 	opts.Full = snap.needsFullComparison(opts)
-	fresh := opts.Full || snap.entry().Uncompared
+	fresh := opts.Full || snap.entry().MissedRewrite
 	horizon := snap.membership.PackHorizon
 	r := b.newRecovery(s, opts, joinMode{})
 	if snap.apart {
@@ -181,7 +181,7 @@ func (m *Mirror) packedSince(horizon TID) bool {
 // recordCompared records that the follower no longer needs a full comparison.
 func (f *follower) recordCompared(ctx context.Context) error {
 	return f.b.updateEntry(ctx, f.b.cfg.Name+" compared", func(e *roster.Entry) {
-		e.New, e.Damaged, e.Uncompared = false, false, false
+		e.New, e.Damaged, e.MissedRewrite = false, false, false
 		e.BlobPlace = f.b.snapshot().blobs.ID
 	})
 }

@@ -22,7 +22,7 @@ func (q *blobSearch) openBest(ctx context.Context, sessions []*session) io.ReadC
 	usable := slices.DeleteFunc(slices.Clone(sessions), func(s *session) bool { return s.dead.Load() || s.replica.Stalled(guard.OpBlob) })
 	best := usable
 	// The sums of an unverified backend may be from before a restore.
-	if slices.ContainsFunc(usable, func(s *session) bool { return s.checksAllBlobs() && !s.b.entry().Unverified }) {
+	if slices.ContainsFunc(usable, func(s *session) bool { return s.checksAllBlobs() && !s.b.entry().MayHaveOldBlobs }) {
 		best = slices.DeleteFunc(slices.Clone(best), func(s *session) bool { return !s.replica.KeepsSums() })
 	}
 	if len(best) > 1 && slices.ContainsFunc(best, q.mayDifferOn) {
@@ -42,7 +42,7 @@ func (s *session) checksAllBlobs() bool { return compare.SumsAllBlobs(s.coverage
 func (q *blobSearch) mayDifferOn(s *session) bool {
 	isBulkWork := q.source != nil
 	switch {
-	case q.m.damage.Has(s.Name(), damage.Contents), s.b.entry().Unverified:
+	case q.m.damage.Has(s.Name(), damage.Contents), s.b.entry().MayHaveOldBlobs:
 		return true
 	case s.replica.KeepsSums():
 		return !s.checksAllBlobs() && !(isBulkWork && s.remote != nil) // rule N3

@@ -32,7 +32,7 @@ func (h healthMonitor) Generation() health.Generation {
 	return health.Generation{ID: g.ID, Blobs: g.Blobs}
 }
 
-// beginGeneration begins one for a log that ends at end.
+// beginGeneration begins a generation for a log that ends at end.
 func (m *membership) beginGeneration(origin opening.Origin, end TID) {
 	g := &m.Generation
 	g.ID = rand.Text()
@@ -42,7 +42,7 @@ func (m *membership) beginGeneration(origin opening.Origin, end TID) {
 		g.Replaced = end // a released version may have archived other blobs than the backends have
 	default:
 		g.Blobs, g.Replaced, g.Foreign = g.ID, end, end
-		m.Backends.EditAll(func(e *roster.Entry) { e.Matched = false })
+		m.Backends.EditAll(func(e *roster.Entry) { e.HasCurrentBlobs = false })
 	}
 }
 
@@ -111,13 +111,13 @@ func (s *session) noteIncomparable(ctx context.Context, source *session, through
 // withoutUnverified returns the sessions that are known to have the blobs of this generation.
 func (m *Mirror) withoutUnverified(sessions []*session) []*session {
 	record := m.membership()
-	return slices.DeleteFunc(slices.Clone(sessions), func(s *session) bool { return record.Backends.Get(s.Name()).Unverified })
+	return slices.DeleteFunc(slices.Clone(sessions), func(s *session) bool { return record.Backends.Get(s.Name()).MayHaveOldBlobs })
 }
 
-// recordBlobs durably sets whether the generation lists b as unverified, and as matched. It acquires the commit slot.
-func (b *backend) recordBlobs(ctx context.Context, unverified, matched bool) error {
+// recordBlobs durably sets the flags MayHaveOldBlobs and HasCurrentBlobs of b. It acquires the commit slot.
+func (b *backend) recordBlobs(ctx context.Context, mayBeOld, areCurrent bool) error {
 	name := b.cfg.Name
-	if e := b.entry(); e.Unverified == unverified && e.Matched == matched {
+	if e := b.entry(); e.MayHaveOldBlobs == mayBeOld && e.HasCurrentBlobs == areCurrent {
 		return nil
 	}
 	if err := b.m.checkStoreWritable(ctx); err != nil {
@@ -125,15 +125,15 @@ func (b *backend) recordBlobs(ctx context.Context, unverified, matched bool) err
 	}
 	defer b.updateUnverifiedWarning()
 	reason := "compared the blobs of " + name
-	if unverified {
+	if mayBeOld {
 		reason = name + " may have outdated blobs"
 	}
-	return b.updateEntry(ctx, reason, func(e *roster.Entry) { e.Unverified, e.Matched = unverified, matched })
+	return b.updateEntry(ctx, reason, func(e *roster.Entry) { e.MayHaveOldBlobs, e.HasCurrentBlobs = mayBeOld, areCurrent })
 }
 
 func (b *backend) updateUnverifiedWarning() {
 	snap := b.snapshot()
-	if !snap.entry().Unverified {
+	if !snap.entry().MayHaveOldBlobs {
 		b.m.ClearWarning(warningBlobsUncompared, snap.name)
 		return
 	}
@@ -156,7 +156,7 @@ func (m *Mirror) noteBlobsVerified(ctx context.Context, opts verify.Options, rep
 	if !isComplete || differences > 0 || opts.KeepAll {
 		return
 	}
-	isWitness := func(name string) bool { return !m.membership().Backends.Get(name).Unverified }
+	isWitness := func(name string) bool { return !m.membership().Backends.Get(name).MayHaveOldBlobs }
 	if !slices.ContainsFunc(report.Backends, isWitness) && len(report.LeftOut) > 0 {
 		return
 	}
@@ -182,8 +182,8 @@ func (st *startup) beginFirstGeneration(ctx context.Context, next *membership, l
 	return st.checkBlobsAlike(ctx, next, equal)
 }
 
-// haveLostSums reports whether all lack sums that they have had. A person has then replaced their files, and nothing is
-// left that could show a rewrite. A crash can explain the lack for a log, but not for its blobs.
+// haveLostSums reports whether every backend in all has lost its sums since the last start. A person has then replaced their
+// files, and no sum is left that could reveal a rewrite. A crash can explain the loss of a log's sums, but not of its blobs' sums.
 func (st *startup) haveLostSums(all []candidate) bool {
 	crashed := st.m.ledger.closedAt == 0
 	isFamiliar := func(c candidate) bool {
@@ -206,16 +206,16 @@ func (st *startup) beginForcedGeneration(ctx context.Context, next *membership, 
 		origin.Served = !slices.ContainsFunc(in, isForeign) && !slices.ContainsFunc(slices.Concat(in, out), conflicts)
 	}
 	next.beginGeneration(origin, keep.end())
-	next.Backends.Edit(keep.name()).Unverified = false
+	next.Backends.Edit(keep.name()).MayHaveOldBlobs = false
 }
 
-// hasOtherFiles reports whether the location of c or its sums show that.
+// hasOtherFiles reports whether the location of c or its sums show that a person has replaced its files.
 func (st *startup) hasOtherFiles(c candidate) bool {
 	sums := st.coverage[c.s]
 	hasMoved := c.s.b.identityChanged() || c.s.b.lacksBlobs()
 	hasLostSums := sums.BareBlobs
 	if sums.Uncompared {
-		hasLostSums = !c.entry().Imported
+		hasLostSums = !c.entry().KnownUncompared
 	}
 	return c.isStranger() || hasMoved || hasLostSums || sums.Bare || sums.Rewritten
 }
@@ -224,7 +224,7 @@ func (st *startup) hasOtherFiles(c candidate) bool {
 func (st *startup) missedGeneration(c candidate) bool {
 	e, replaced := c.entry(), st.m.membership().Generation.Replaced
 	isEarlier := replaced != 0 && !e.InSync && c.end() <= max(replaced, e.Overruled)
-	return isEarlier || e.Unverified || e.Uncompared
+	return isEarlier || e.MayHaveOldBlobs || e.MissedRewrite
 }
 
 // wasPutBack reports whether c lacks a transaction that it has had. A decision may have cut it itself, and a ZEO server
@@ -256,16 +256,16 @@ func (st *startup) hasConflictingSums(ctx context.Context, c, keep candidate) bo
 	return errors.Is(err, errBlobsDiffer)
 }
 
-// recordSums notes in next which sums the backends have, so that a later start can tell whether they have lost any.
+// recordSums notes in next which sums the backends have, so that a later start can detect their loss.
 func (st *startup) recordSums(next *membership) {
 	before, g := st.m.membership().Generation, &next.Generation
 	imports := !before.Summed || g.Blobs != before.Blobs
 	g.Summed = st.summed
 	for s, sums := range st.coverage {
 		e := next.Backends.Edit(s.Name())
-		isUnchanged := e.Imported && !sums.Bare && !sums.Rewritten
+		isUnchanged := e.KnownUncompared && !sums.Bare && !sums.Rewritten
 		isAccepted := imports && e.InSync
-		e.Imported = sums.Uncompared && (isUnchanged || isAccepted)
+		e.KnownUncompared = sums.Uncompared && (isUnchanged || isAccepted)
 	}
 }
 
@@ -294,7 +294,8 @@ func compareBlobsBriefly(ctx context.Context, c, keep candidate, differs func(co
 	})
 }
 
-// compareBlobs does so if next has foreign files, and notes there if that is impossible.
+// compareBlobs calls compareBlobsBriefly if the generation of next began with foreign files. If c or keep cannot list its
+// blobs, and there are any, c gets the flag MayHaveOldBlobs.
 func (st *startup) compareBlobs(ctx context.Context, next *membership, c, keep candidate, differs func(compare.BlobID) error) error {
 	if isForeign := next.Generation.Blobs == next.Generation.ID; c.s == keep.s || !isForeign {
 		return nil
@@ -303,7 +304,7 @@ func (st *startup) compareBlobs(ctx context.Context, next *membership, c, keep c
 	if !errors.Is(err, errors.ErrUnsupported) {
 		return err
 	}
-	next.Backends.Edit(c.name()).Unverified = c.s.noteIncomparable(ctx, keep.s, keep.end())
+	next.Backends.Edit(c.name()).MayHaveOldBlobs = c.s.noteIncomparable(ctx, keep.s, keep.end())
 	return nil
 }
 
@@ -343,7 +344,7 @@ func (st *startup) checkBlobsAlike(ctx context.Context, next *membership, all []
 		case err != nil:
 			st.m.cfg.Logger.Warn("leaving the comparison of the blobs to a verification", "backend", c.name(), "err", err)
 			if st.forced { // a scrub follows any other such start
-				next.Backends.Edit(c.name()).Unverified = true
+				next.Backends.Edit(c.name()).MayHaveOldBlobs = true
 			}
 		}
 	}

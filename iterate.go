@@ -478,7 +478,7 @@ func (l logSources) NoteDamage(s *session, tid TID, err error) { s.noteDamage(ti
 
 func (l logSources) Traits(s *session) logread.Traits {
 	e := s.b.entry()
-	return logread.Traits{Near: s.b.cfg.Near, Unpacked: e.Unpacked, Unverified: e.Unverified}
+	return logread.Traits{Near: s.b.cfg.Near, Unpacked: e.Unpacked, Unverified: e.MayHaveOldBlobs}
 }
 
 func (l logSources) Archived(ctx context.Context, from, through TID) (*compare.Version, string, error) {

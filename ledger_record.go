@@ -176,7 +176,7 @@ func (m *Membership) backendFields(e *roster.Entry) []backendField {
 		listed(&m.Disabled, &e.Disabled),
 		listed(&m.New, &e.New),
 		listed(&m.Damaged, &e.Damaged),
-		listed(&m.Uncompared, &e.Uncompared),
+		listed(&m.Uncompared, &e.MissedRewrite),
 		listed(&m.Unpacked, &e.Unpacked),
 
 		{
@@ -192,10 +192,10 @@ func (m *Membership) backendFields(e *roster.Entry) []backendField {
 		keyed(&m.Told, &e.Told),
 		keyed(&m.Overruled, &e.Overruled),
 
-		listed(&m.Generation.Unverified, &e.Unverified),
-		listed(&m.Generation.Matched, &e.Matched),
-		listed(&m.Generation.Imported, &e.Imported),
-		listed(&m.Generation.Unconfirmed, &e.Unconfirmed),
+		listed(&m.Generation.Unverified, &e.MayHaveOldBlobs),
+		listed(&m.Generation.Matched, &e.HasCurrentBlobs),
+		listed(&m.Generation.Imported, &e.KnownUncompared),
+		listed(&m.Generation.Unconfirmed, &e.UnconfirmedCopy),
 
 		keyed(&m.BlobPlaces, &e.BlobPlace),
 		{

@@ -419,7 +419,7 @@ func (r *recovery) resyncHint() string {
 // mayHaveOtherBlobs reports whether the transactions that the target shares prove nothing about their blobs.
 func (r *recovery) mayHaveOtherBlobs(c compare.Fork, rewritten bool) bool {
 	e := r.entry()
-	isEarlier := c.Shared <= r.record().Generation.Replaced || e.Uncompared || e.Unverified
+	isEarlier := c.Shared <= r.record().Generation.Replaced || e.MissedRewrite || e.MayHaveOldBlobs
 	return c.Shared > 0 && (isEarlier || rewritten)
 }
 
@@ -435,7 +435,7 @@ func (r *recovery) matchBlobsFirst(ctx context.Context) error {
 		return nil // the full comparison judges the error
 	}
 	rewritten, err := r.target.isRewritten(ctx)
-	isPrefix := c.Extra == 0 && !rewritten && !e.Uncompared
+	isPrefix := c.Extra == 0 && !rewritten && !e.MissedRewrite
 	if overruled := c.End <= e.Overruled; err == nil && (isPrefix || overruled) {
 		_, err = r.replaceBlobs(ctx, c)
 	}
@@ -459,7 +459,8 @@ func (r *recovery) matchBlobs(ctx context.Context, c compare.Fork, rewritten boo
 		return nil
 	}
 	foreign := r.record().Generation.Foreign
-	return r.b.recordBlobs(ctx, r.doubts.unverified, !r.doubts.unverified && foreign != 0 && c.Shared <= foreign)
+	predatesForeignFiles := foreign != 0 && c.Shared <= foreign
+	return r.b.recordBlobs(ctx, r.doubts.unverified, !r.doubts.unverified && predatesForeignFiles)
 }
 
 // replaceBlobs gives the target each intact blob of the mirror that it lacks, or has with other contents.
@@ -498,7 +499,7 @@ func (r *recovery) hasSuspectBlobs(c compare.Fork) bool {
 		return r.doubts.unverified
 	}
 	e := r.entry()
-	return e.Unverified || c.Shared <= r.record().Generation.Foreign && !e.Matched
+	return e.MayHaveOldBlobs || c.Shared <= r.record().Generation.Foreign && !e.HasCurrentBlobs
 }
 
 // A backend is rewound if it holds an older state than it once had. Usually a backup or a snapshot

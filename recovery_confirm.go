@@ -73,7 +73,7 @@ func (m *Mirror) confirmerOf(ctx context.Context, source *session) *session {
 			return c.source
 		}
 	}
-	if c, err := source.storage.Coverage(ctx); err != nil || c.Uncompared || source.b.entry().Unconfirmed {
+	if c, err := source.storage.Coverage(ctx); err != nil || c.Uncompared || source.b.entry().UnconfirmedCopy {
 		return source
 	}
 	return nil
@@ -81,13 +81,13 @@ func (m *Mirror) confirmerOf(ctx context.Context, source *session) *session {
 
 // recordConfirmed gives b its full vote.
 func (b *backend) recordConfirmed(ctx context.Context) error {
-	if !b.entry().Unconfirmed {
+	if !b.entry().UnconfirmedCopy {
 		return nil
 	}
 	if err := b.m.checkStoreWritable(ctx); err != nil {
 		return err
 	}
-	return b.updateEntry(ctx, "confirmed the copy on "+b.cfg.Name, func(e *roster.Entry) { e.Unconfirmed = false })
+	return b.updateEntry(ctx, "confirmed the copy on "+b.cfg.Name, func(e *roster.Entry) { e.UnconfirmedCopy = false })
 }
 
 // confirmVerified confirms the copies if a verification has found all full backends equal.
@@ -104,14 +104,15 @@ func (m *Mirror) confirmVerified(ctx context.Context, opts verify.Options, repor
 	}
 }
 
-// markTarget makes the target count as uncompared and unconfirmed. The record also lists it as imported, so that a
+// markTarget makes the target count as uncompared and unconfirmed. It also sets KnownUncompared, so that a
 // forced start does not take the mirror's own mark for a sign of foreign files.
 func (r *recovery) markTarget(ctx context.Context) error {
 	if !r.isSuccessor() {
 		if err := r.m.checkStoreWritable(ctx); err != nil {
 			return err
 		}
-		if err := r.b.updateEntry(ctx, "copying unchecked data to "+r.b.cfg.Name, func(e *roster.Entry) { e.Unconfirmed, e.Imported = true, true }); err != nil {
+		mark := func(e *roster.Entry) { e.UnconfirmedCopy, e.KnownUncompared = true, true }
+		if err := r.b.updateEntry(ctx, "copying unchecked data to "+r.b.cfg.Name, mark); err != nil {
 			return err
 		}
 	}

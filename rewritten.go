@@ -17,8 +17,8 @@ import (
 // Equal ends prove equal logs only for a log that was appended to. One that another program has rewritten is compared
 // whole (rule S15) on each way into service: a start, a recovery, and the reopening of a suspect backend.
 //
-// The backend remembers the rewrite until it is trusted. If that happens without an unchanged backend to compare with,
-// the duty passes to the other backends, in Membership.Uncompared.
+// The backend reports the rewrite until the mirror trusts its log. If the mirror does so without an unchanged backend to
+// compare with, the other backends get the flag MissedRewrite, and their whole logs are compared when they return.
 
 // maxComparedAtStart is the size up to which a start compares a log that it could leave to a recovery. That is
 // quicker than the recovery, and raises no alarm.
@@ -194,7 +194,7 @@ func (st *startup) differenceOf(ctx context.Context, c, other candidate) (*compa
 	return d, err
 }
 
-// markUncompared marks the other backends as uncompared if only rewritten ones are in sync.
+// markUncompared sets MissedRewrite for the other backends if only rewritten ones are in sync.
 func (st *startup) markUncompared(next *membership) {
 	inSync := next.Backends.InSync()
 	unchanged := slices.Clone(inSync)
@@ -211,7 +211,7 @@ func (st *startup) markUncompared(next *membership) {
 
 // suspectRewrite has the whole log of each backend compared before it joins.
 func (m *membership) suspectRewrite() {
-	m.Backends.EditAll(func(e *roster.Entry) { e.Uncompared = true })
+	m.Backends.EditAll(func(e *roster.Entry) { e.MissedRewrite = true })
 }
 
 // trustServing trusts the rewritten and the bare backends with which the mirror has started.

@@ -402,7 +402,7 @@ func (e mirrorEnv) Membership() verify.Membership {
 		InSync: record.Backends.InSync(), PackHorizon: record.PackHorizon, Uneven: record.uneven(),
 		FullBackends: len(names(func(b roster.Entry) bool { return b.IsFull() || b.Role.Configured == RoleFull })),
 		Unpacked:     names(func(b roster.Entry) bool { return b.Unpacked }),
-		Unconfirmed:  names(func(b roster.Entry) bool { return b.Unconfirmed }),
+		Unconfirmed:  names(func(b roster.Entry) bool { return b.UnconfirmedCopy }),
 	}
 }
 

@@ -28,12 +28,11 @@ type GenerationRecord struct {
 	Foreign  storage.TID `json:"foreign,omitempty"`
 	// Summed means that the last start had a backend that keeps sums, so that an upgrade cannot explain their absence.
 	Summed bool `json:"summed,omitempty"`
-	// Unverified names the backends that have joined since then, although their blobs may differ.
-	Unverified []string `json:"unverified,omitempty"`
-	// Matched names the backends outside the in-sync set that have no blobs from before, although they may end before Foreign.
-	Matched []string `json:"matched,omitempty"`
-	// Imported names the backends whose data was uncompared already when the mirror accepted it, as after a move from ZEO.
-	Imported []string `json:"imported,omitempty"`
-	// Unconfirmed names the backends with bytes that rest on a single read of their source.
-	Unconfirmed []string `json:"unconfirmed,omitempty"`
+
+	// Each list names the backends that have one flag of roster.Provenance, which explains it. Programs reach these fields
+	// through raidstorage.Membership, so they keep their released names.
+	Unverified  []string `json:"unverified,omitempty"`  // MayHaveOldBlobs
+	Matched     []string `json:"matched,omitempty"`     // HasCurrentBlobs
+	Imported    []string `json:"imported,omitempty"`    // KnownUncompared
+	Unconfirmed []string `json:"unconfirmed,omitempty"` // UnconfirmedCopy
 }

@@ -21,9 +21,11 @@ type Entry struct {
 	Disabled bool
 
 	// Reasons to compare more than the end of its log. They end when it joins the in-sync set.
-	New        bool // no resync has compared it yet
-	Damaged    bool // a verification has found damage
-	Uncompared bool // it was out of sync when the mirror accepted a log that another program had rewritten
+	New     bool // no resync has compared it yet
+	Damaged bool // a verification has found damage
+	// MissedRewrite means that the backend was out of sync when the mirror accepted a log that another program had
+	// rewritten. Its log may differ from the mirror's anywhere, even if both end alike (rule S15).
+	MissedRewrite bool
 
 	// Unpacked means that its old revisions and garbage may differ from the others', because it missed
 	// the last pack, or because that failed or was interrupted.
@@ -64,13 +66,22 @@ type Log struct {
 	Overruled storage.TID
 }
 
-// Provenance is how far the data of a backend is known to be that of the mirror's generation (rule S16).
-// It is forgotten when the backend gets another storage.
+// Provenance records where the data of a backend came from, and whether that was checked. It is forgotten when the
+// backend gets another storage. "Doubts about a backend's data" in docs/internals.md lists what sets and clears each field.
 type Provenance struct {
-	Unverified  bool // it has joined, although its blobs may be from an earlier generation
-	Matched     bool // it is out of sync and has no such blobs, wherever its log ends
-	Imported    bool // its data was uncompared already when the mirror accepted it, as after a move from ZEO
-	Unconfirmed bool // some of its bytes rest on a single read of their source
+	// MayHaveOldBlobs means that the mirror's files were replaced, as by a restore, and that the blobs of this backend could
+	// not be compared with the new ones. It serves with a warning, and is the last choice as a source of a resync (rule S16).
+	MayHaveOldBlobs bool
+	// HasCurrentBlobs means that a resync has found no blobs from before that replacement on the backend, which has not joined
+	// yet. Its log is still too short to show that, so without this flag the next attempt might set MayHaveOldBlobs.
+	HasCurrentBlobs bool
+	// KnownUncompared means that the mirror can explain why the backend reports txlink.Coverage.Uncompared: it accepted the
+	// data in that state, as after a move from ZEO, or copied it there. A forced start otherwise concludes from that report
+	// that a person has replaced the files.
+	KnownUncompared bool
+	// UnconfirmedCopy means that the backend was filled with bytes that had no sums, and that were read only once. That read
+	// may have been wrong, so the backend cannot outvote its source in a verification (rule V19).
+	UnconfirmedCopy bool
 }
 
 // Surroundings describes the place of a backend. It outlasts a replacement of the storage, because the
@@ -135,7 +146,7 @@ func (e *Entry) Join(j Joined) {
 // Settle forgets what applies only outside the in-sync set, if the backend is in it.
 func (e *Entry) Settle() {
 	if e.InSync {
-		e.Log, e.New, e.Uncompared, e.Matched = Log{}, false, false, false
+		e.Log, e.New, e.MissedRewrite, e.HasCurrentBlobs = Log{}, false, false, false
 	}
 }
 
@@ -178,11 +189,11 @@ func (e *Entry) Overwrite(end storage.TID) {
 	e.Reached = 0 // or an interrupted copy would look like another restore
 }
 
-// Replace starts over with another storage, which is not disabled. Uncompared and Unpacked stay, because the
+// Replace starts over with another storage, which is not disabled. MissedRewrite and Unpacked stay, because the
 // storage may be the same files under another path. For the role, see [Entry.ActualRole].
 func (e *Entry) Replace() {
 	*e = Entry{Name: e.Name, Identity: e.Identity, Role: e.Role, New: true,
-		Uncompared: e.Uncompared, Unpacked: e.Unpacked, Surroundings: e.Surroundings}
+		MissedRewrite: e.MissedRewrite, Unpacked: e.Unpacked, Surroundings: e.Surroundings}
 }
 
 // ActualRole returns the role that a backend has when it is configured with the given one. That is the recorded

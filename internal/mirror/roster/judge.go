@@ -364,7 +364,7 @@ func (t trial) judgeFlaws() Verdict {
 // then prove nothing (rule S15).
 func (t trial) judgeRewrite() Verdict {
 	f := t.f
-	if f.Shared == 0 || !f.Rewritten.Value && !t.e.Uncompared {
+	if f.Shared == 0 || !f.Rewritten.Value && !t.e.MissedRewrite {
 		return Verdict{}
 	}
 	if tail := t.judgeTail(t.isOverruled()); tail.stops() { // it says what a rollback would remove

@@ -50,7 +50,7 @@ func reached70(t *trial)  { t.e.Reached = 70 }
 func damaged(t *trial)    { t.e.Damaged = true }
 func follower(t *trial)   { t.e.Role.Actual = storage.RoleAsync }
 func isNew(t *trial)      { t.e.New = true }
-func uncompared(t *trial) { t.e.Uncompared = true }
+func uncompared(t *trial) { t.e.MissedRewrite = true }
 
 // What an operator has decided, and what earlier attempts have found.
 func rollback(t *trial)      { t.r.Rollback = true }
