@@ -107,14 +107,14 @@ func configureTornSite(t *testing.T, otherKeys string) (source storage.Storage) 
 }
 
 // restoreOffered applies the offer of the preview, which the refusal of the latest state must repeat.
-func restoreOffered(t *testing.T) {
+func restoreOffered(t *testing.T, wantText string) {
 	t.Helper()
 	previewed := offeredArgs(t, runExpecting(t, exitClean, "lacks 2 of its blobs", "restore", "-config", "zeo.conf"))
 	_, hint, _ := strings.Cut(runExpecting(t, exitUnknown, "", "restore", "-config", "zeo.conf", "-yes"), "hint: ")
 	if refused := offeredArgs(t, hint); !slices.Equal(refused, previewed) {
 		t.Errorf("the preview offers %q, and the restore %q", previewed, refused)
 	}
-	runExpecting(t, exitClean, "prepared", append(previewed, "-yes")...)
+	runExpecting(t, exitClean, wantText, append(previewed, "-yes")...)
 	s, stop := startServer(t, "serve", "-config", "zeo.conf", "-admin", "127.0.0.1:0")
 	stop()
 	s.exitStatus(t)
@@ -126,7 +126,7 @@ func TestOfferedRestoreOfAServerLeavesAHealthyMirrorAlone(t *testing.T) {
 	other := siteWithDeletedFolder(t, "other/Data.fs", "other/blobs")
 	commitRecords(t, other, 59, "", "", map[storage.OID]string{9: linkedRecord("Page")})
 	must(t, other.Close())
-	restoreOffered(t)
+	restoreOffered(t, "mirror other stays as it is")
 	wantCopyOf(t, source, 53, "main/Data.fs", "main/blobs")
 	runExpecting(t, exitClean, "5 transactions", "fs", "check", "other/Data.fs")
 }
@@ -137,7 +137,7 @@ func TestOfferedRestoreOfAServerKeepsAllCommitsBeforeTheMissingBlob(t *testing.T
 	other := siteWithDeletedFolder(t, "b.fs", "b")
 	commitRecords(t, other, 54, "", "", map[storage.OID]string{9: linkedRecord("Page")})
 	runExpecting(t, exitClean, "", "copy", "b.fs", emptyArchive(t, "second", nil), "-blob-dir", "b")
-	restoreOffered(t)
+	restoreOffered(t, "prepared")
 	wantCopyOf(t, source, 53, "main/Data.fs", "main/blobs")
 	wantCopyOf(t, other, 54, "other/Data.fs", "other/blobs")
 }

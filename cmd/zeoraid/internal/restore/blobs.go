@@ -113,15 +113,16 @@ func (p *Plan) offerComplete(ctx context.Context, m *Mirror, failure error) stri
 	if s.archive == nil {
 		return ""
 	}
-	if len(p.Only) == 0 && len(p.restored()) < len(p.Mirrors) { // -at would also take the healthy mirrors back
-		for _, restored := range p.restored() {
-			flags = append(flags, "-mirror", restored.Name)
+	lost := filter(p.restored(), func(m *Mirror) bool { return m.Chosen.archive != nil })
+	if len(p.Only) == 0 && len(lost) < len(p.Mirrors) { // -at would also take the healthy mirrors back
+		for _, name := range namesOf(lost) {
+			flags = append(flags, "-mirror", name)
 		}
 	}
 	target := archive.Target{At: m.Choice.End, Run: s.place.Run, BaseBefore: s.place.BaseBefore}
 	return location.OfferComplete(ctx, s.archive, target, failure, func(last, until storage.TID) string {
 		at := last.String()
-		if len(p.restored()) > 1 { // the others may have many commits after the last one of m
+		if len(lost) > 1 || len(p.Only) > 1 { // the others may have many commits after the last one of m
 			at = pointintime.Format(until, time.Local)
 		}
 		return Command(p.Config, location.WithAt(flags, at)...)
