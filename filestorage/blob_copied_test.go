@@ -8,9 +8,11 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
+	"github.com/zeoraid/raidstorage/internal/disk/turns"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
@@ -40,12 +42,7 @@ func (d sweptDisk) ReadAt(f *os.File, b []byte, off int64) (int, error) {
 func newSweptSite(t *testing.T) *sweptSite {
 	path := filepath.Join(t.TempDir(), "Data.fs")
 	s := &sweptSite{t: t, dir: path + ".blobs"}
-	var err error
-	ctx := openargs.WithPeers(t.Context(), sweptDisk{site: s})
-	if s.Storage, err = filestorage.Open(ctx, path, filestorage.Options{BlobDir: s.dir, Durability: filestorage.NoSync}); err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { s.Close() })
+	s.open(path, filestorage.NoSync)
 	pages := func(first storage.OID) (last storage.TID) {
 		for oid := range storage.OID(50) {
 			last = put(t, s.Storage, first+oid, storagetest.Pickled(strings.Repeat("x", 20_000)))
@@ -57,6 +54,19 @@ func newSweptSite(t *testing.T) *sweptSite {
 	pages(200)
 	s.logBytes.Store(0)
 	return s
+}
+
+// open opens the storage on a disk where jobs take turns.
+func (s *sweptSite) open(path string, durability filestorage.Durability) {
+	ctx := openargs.With(s.t.Context(), func(a *openargs.Args) {
+		a.Peers, a.Disks = sweptDisk{site: s}, &turns.Disks{Latency: time.Millisecond}
+	})
+	opened, err := filestorage.Open(ctx, path, filestorage.Options{BlobDir: s.dir, Durability: durability})
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	s.t.Cleanup(func() { opened.Close() })
+	s.Storage = opened
 }
 
 // pack calls staged after the copy, and switched before the sweep.
@@ -121,6 +131,45 @@ func TestSweepKeepsABlobThatIsRestoredAfterTheSwitch(t *testing.T) {
 		})
 	})
 	wantBlob(t, s.Storage, 1, s.dropped, "old")
+}
+
+func TestSweepRemovesTheBlobOfATransactionWithStatusU(t *testing.T) {
+	t.Parallel()
+	s := newSweptSite(t)
+	path := s.Name()
+	content, err := os.ReadFile(path)
+	if err = errors.Join(err, s.Close(), os.Remove(path+".index"), os.Remove(path+".sums")); err != nil {
+		t.Fatal(err)
+	}
+	content[len("FS30")+16] = 'u'
+	write(t, path, content)
+	s.open(path, filestorage.NoSync)
+	s.pack(func() {}, func() {})
+	s.wantBlobs(1, 2)
+}
+
+// A pack that takes turns keeps chunks of the file, which must end before a transaction that has no final status yet.
+func TestPackInTurnsCopiesATransactionThatWasDeferred(t *testing.T) {
+	t.Parallel()
+	path := filepath.Join(t.TempDir(), "Data.fs")
+	s := &sweptSite{t: t, dir: path + ".blobs"}
+	s.open(path, filestorage.Sync)
+	put(t, s.Storage, 0, storagetest.Pickled(strings.Repeat("old", 100_000)))
+	s.through = put(t, s.Storage, 0, storagetest.Pickled("root"))
+	commit(t, s.Storage, storage.Meta{Deferred: true}, func(txn storage.Txn) error {
+		return txn.Store(t.Context(), 1, 0, []byte(storagetest.Pickled("deferred")))
+	})
+	p, err := s.StagePack(t.Context(), storage.PackOptions{Through: s.through, Decided: true})
+	if err != nil {
+		t.Fatal(err)
+	}
+	put(t, s.Storage, 2, storagetest.Pickled(strings.Repeat("new", 1<<20)))
+	if err := errors.Join(p.CatchUp(t.Context()), p.Switch(t.Context()), p.End(t.Context())); err != nil {
+		t.Fatal(err)
+	}
+	if got := current(t, s.Storage, 1); got != storagetest.Pickled("deferred") {
+		t.Errorf("object 1 is %q", got)
+	}
 }
 
 func TestSearchForGarbageDoesNotRestWhileCommitsAreBlocked(t *testing.T) {

@@ -82,13 +82,6 @@ func (in *packInput) beginCall(ctx context.Context) { in.ctx = loadhint.Backgrou
 // hurry suspends the turns until end is called.
 func (in *packInput) hurry() (end func()) { return loadhint.JobOf(in.ctx).Hurry() }
 
-// grow extends the known part of the file to end. What was read beyond the previous end may have changed its status since.
-func (in *packInput) grow(end int64) {
-	in.end, in.w.End = end, end
-	in.w.Discard()
-	in.pass.Release()
-}
-
 // catchUp calls read with the end of the log, which is to become that of the known part, until the backlog is small or read
 // returns true. It stops taking turns if commits arrive almost as fast as they are read.
 func (in *packInput) catchUp(read func(end int64) (stop bool, err error)) (stop bool, err error) {
@@ -180,6 +173,12 @@ const packBuffer = datafs.PassWindowSize
 
 func (s *Storage) newPackReader(ctx context.Context, f io.ReaderAt, end int64) packReader {
 	return packReader{s: s, ctx: ctx, f: f, end: end, w: datafs.Window{File: f, End: end, Buf: make([]byte, packBuffer)}}
+}
+
+// grow extends the known part of the file to end.
+func (r *packReader) grow(end int64) {
+	r.end, r.w.End = end, end
+	r.w.Discard()
 }
 
 // interrupted returns an error if the storage is closing or the context is done.

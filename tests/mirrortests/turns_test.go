@@ -138,6 +138,26 @@ func TestJobsTakeTurnsWithTheClientsOfAnotherMirror(t *testing.T) {
 	}
 }
 
+func TestOneCommitMakesAJobTakeTurns(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		v := &volume{t: t, disks: turns.Disks{Latency: volumeLatency}}
+		neighbor, m := v.open(0), v.open(30)
+		verify := func() {
+			_, err := m.Verify(t.Context(), raidstorage.VerifyOptions{Blobs: true})
+			wantSame(t, "verify", err, nil)
+		}
+		alone, _ := v.timeWithLoads(nil, verify)
+		shared, _ := v.timeWithLoads(nil, func() {
+			storagetest.Transact(t, neighbor, raidstorage.Meta{}, func(txn raidstorage.Txn) error { return txn.Store(t.Context(), 9, 0, []byte("new")) })
+			verify()
+		})
+		if shared < 2*alone {
+			t.Errorf("the verification took %v after a commit, and %v alone", shared, alone)
+		}
+	})
+}
+
 func backUpOnce(t *testing.T, m *raidstorage.Mirror) {
 	store := archive.Dir(filepath.Join(t.TempDir(), "archive"))
 	_, err := archive.Init(t.Context(), store, archive.Options{})
