@@ -128,7 +128,7 @@ func TestOfferedRestoreOfAServerLeavesAHealthyMirrorAlone(t *testing.T) {
 	must(t, other.Close())
 	restoreOffered(t, "mirror other stays as it is")
 	wantCopyOf(t, source, 53, "main/Data.fs", "main/blobs")
-	runExpecting(t, exitClean, "5 transactions", "fs", "check", "other/Data.fs")
+	runExpecting(t, exitClean, "8 objects", "fs", "check", "other/Data.fs") // with the last one
 }
 
 func TestOfferedRestoreOfAServerKeepsAllCommitsBeforeTheMissingBlob(t *testing.T) {
