@@ -40,7 +40,8 @@ type Archive struct {
 	// pipelined makes parts of a base compress and upload while the next is filled. Only Sync sets it,
 	// because Run shares its machine with the server.
 	pipelined bool
-	direct    bool // reads bypass the page cache, which would hide a bad sector from a verification
+	direct    bool          // reads bypass the page cache, which would hide a bad sector from a verification
+	kept      *keptSegments // nil except in the repair of blocks, which also reads no segments ahead
 
 	builders, decoders sync.Pool // of *builder and *zstd.Decoder, whose buffers are large
 	buffers            sync.Pool // of *bytes.Buffer

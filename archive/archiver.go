@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log/slog"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
@@ -88,6 +89,7 @@ type Archiver struct {
 	acceptances chan acceptance // unbuffered
 
 	documents sync.Map // see Archive.documents
+	view      atomic.Pointer[repairView]
 
 	busy    chan struct{} // one slot, held by Run and Sync; guards the fields below
 	synced  *session      // the run that Sync continues

@@ -297,6 +297,9 @@ func (a *Archive) scan(ctx context.Context, segments []segment, records bool, sk
 func (a *Archive) readAhead(ctx context.Context, pieces []piece, records bool, use func(piece, *contents) bool) (int, error) {
 	const budget, largeWeight, smallBytes = 12, 4, 64 << 10 // twelve small segments, or three large ones
 	weight := func(x piece) int {
+		if a.kept != nil {
+			return budget
+		}
 		if x.segment.Size > smallBytes {
 			return largeWeight
 		}
@@ -324,7 +327,7 @@ func (a *Archive) readAhead(ctx context.Context, pieces []piece, records bool, u
 			ready := make(chan result, 1)
 			queue, held = append(queue, ready), held+weight(pieces[next])
 			readers.Go(func() {
-				c, err := a.readSegment(ctx, pieces[next].segment, records)
+				c, err := a.readKept(ctx, pieces[next].segment, records)
 				ready <- result{c, err}
 			})
 		}

@@ -21,11 +21,18 @@ import (
 type contents struct {
 	key     string
 	entries []entry
-	size    int64 // of the records
-	records spool // in log order; empty if only the metadata was read
+	size    int64         // of the records
+	records spool         // in log order; empty if only the metadata was read
+	keeper  *keptSegments // receives it when it is closed; may be nil
 }
 
-func (c *contents) close() { c.records.close() }
+func (c *contents) close() {
+	if c.keeper != nil {
+		c.keeper.put(c)
+	} else {
+		c.records.close()
+	}
+}
 
 // readSegment downloads a segment and verifies its checksum. Without records, it reads only the
 // first frame, which has a checksum of its own. The error matches [ErrDamaged] if the segment is
