@@ -49,6 +49,9 @@ func (v *view) ReadAt(b []byte, off int64) (int, error) {
 	if v.sampling {
 		return v.src.Unchecked(v.ctx).ReadAt(b, off)
 	}
+	if v.direct && v.s.voter.reads.mayRefuse {
+		return v.readForVote(b, off)
+	}
 	if v.direct {
 		return v.src.ReadDirectly(v.ctx, b, off)
 	}

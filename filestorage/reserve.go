@@ -34,7 +34,7 @@ func (s *Storage) Reserve(ctx context.Context, voter storage.Storage, plans []st
 	if err := s.completePostponed(); err != nil {
 		return none, err
 	}
-	s.forgetHeaders(ctx)
+	s.forgetHeaders(ctx, true)
 	var rejected []storage.OID
 	known := s.readSerials(ctx, len(plans), func(i int) (storage.OID, bool) { return plans[i].OID, true })
 	for i, p := range plans {

@@ -32,9 +32,10 @@ func (s *Storage) stateOf(ctx context.Context, oid storage.OID) (objectState, er
 	return s.stateAt(ctx, oid, pos, end) // follows back pointers, and reports faults
 }
 
-// forgetHeaders makes stateOf read from the file again. Each vote and reservation starts with it.
-func (s *Storage) forgetHeaders(ctx context.Context) {
+// forgetHeaders makes stateOf read from the file again. Each vote and reservation starts with it. For mayRefuse, see voteReads.
+func (s *Storage) forgetHeaders(ctx context.Context, mayRefuse bool) {
 	v := &s.voter
+	v.reads.begin(mayRefuse)
 	v.view, v.headers.File = s.committerView(ctx, 0), &v.view
 	v.headers.Discard()
 }

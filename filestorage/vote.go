@@ -24,8 +24,9 @@ type voter struct {
 	voted       *pending      // for Close to abort
 	headers     datafs.Window // for stateOf
 	view        view          // what headers reads
-	copying     bool          // see copyingSuffix
-	pathChecked time.Time     // when checkPath last succeeded
+	reads       voteReads
+	copying     bool      // see copyingSuffix
+	pathChecked time.Time // when checkPath last succeeded
 	rewrite     struct {
 		postponed  bool  // syncTail has found the disk full, and nothing was queued since
 		durableEnd int64 // the argument of syncTail
@@ -92,7 +93,7 @@ func (t *txn) vote(ctx context.Context) (storage.Vote, error) {
 	if err := lock(ctx); err != nil {
 		return storage.Vote{}, err
 	}
-	s.forgetHeaders(ctx)
+	s.forgetHeaders(ctx, !t.meta.Deferred)
 	probe := t.isLockProbe()
 	p, last, err := t.prepare(ctx)
 	if err == nil {

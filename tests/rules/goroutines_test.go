@@ -208,6 +208,7 @@ func starters() []string {
 		"filestorage/bytes_read.go ReadBytes",                               // waits itself
 		"filestorage/internal/logfile/tentative.go Read",                    // waits itself
 		"filestorage/internal/blobstore/adopt.go AdoptEqual",                // waits itself
+		"filestorage/vote_repair.go awaitRepair",                            // Storage.Close waits
 		"filestorage/tidcheck.go startOrderCheck",                           // Storage.Close waits
 		"filestorage/pack_trace.go runTracers",                              // waits itself
 		"filestorage/internal/commitqueue/deferred.go deferLocked",          // Storage.Close waits

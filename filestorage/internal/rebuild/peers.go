@@ -23,6 +23,9 @@ type Owner interface {
 	SetOutdated()
 	// Outdated reports whether any read has found that. It ends the search.
 	Outdated() bool
+	// BeginArchive and EndArchive enclose each search of an archive.
+	BeginArchive()
+	EndArchive()
 }
 
 // effort is how thoroughly a source is searched. A search that fails can take seconds, so every source is tried with
@@ -88,6 +91,10 @@ func (b *Block) ChangesIndex() bool { return b.changesIndex }
 
 // attempt searches one source. again is the greater effort with which that may still succeed, or exhausted.
 func (b *Block) attempt(from heal.Source, level effort, examines bool) (good []byte, better bool, again effort, err error) {
+	if heal.IsArchive(from) {
+		b.owner.BeginArchive()
+		defer b.owner.EndArchive()
+	}
 	decided := false
 	if examines && b.src.Unconfirmed() {
 		good, decided, err = b.examine(from, level)
