@@ -318,6 +318,13 @@ func (b blobsFail) Iterate(ctx context.Context, from, through raidstorage.TID) i
 	}
 }
 
+func (b blobsFail) OpenBlob(ctx context.Context, oid raidstorage.OID, serial raidstorage.TID) (io.ReadCloser, error) {
+	if err := b.err(ctx); err != nil {
+		return nil, err
+	}
+	return b.Storage.OpenBlob(ctx, oid, serial)
+}
+
 func (b blobsFail) records(records iter.Seq2[raidstorage.Record, error]) iter.Seq2[raidstorage.Record, error] {
 	return func(yield func(raidstorage.Record, error) bool) {
 		for r, err := range records {
