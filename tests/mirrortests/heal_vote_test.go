@@ -58,7 +58,7 @@ func (p *damagedPage) save() error {
 	return err
 }
 
-// Without rule Q2: all commits wait for the requests to the backup.
+// Otherwise all commits wait for the requests to the backup.
 func TestVoteThatNeedsTheBackupIsRefusedAndStartsTheRepair(t *testing.T) {
 	for name, backends := range map[string]int{"one backend": 1, "two backends": 2} {
 		t.Run(name, func(t *testing.T) {
