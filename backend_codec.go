@@ -34,7 +34,8 @@ func (s *session) checkCodec(ctx context.Context) error {
 
 // servesEncoded reports whether the mirror's own records are encoded, because its clients have a codec.
 func (m *Mirror) servesEncoded(ctx context.Context) bool {
-	return slices.ContainsFunc(m.view.Load().sessions, func(s *session) bool { return lacksCodec(transform.CheckUnencoded(ctx, s.storage)) })
+	needsCodec := func(s *session) bool { return lacksCodec(transform.CheckUnencoded(ctx, s.storage)) }
+	return slices.ContainsFunc(m.view.Load().sessions, needsCodec)
 }
 
 // lacksCodec reports whether err says that a storage was opened without the codec that it was filled with.

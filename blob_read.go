@@ -181,7 +181,8 @@ func (q *blobSearch) next(ctx context.Context) io.ReadCloser {
 	case q.source.dead.Load(): // it may still have the only copy
 		sessions = append(slices.Clone(sessions), q.source)
 	default:
-		sessions = append([]*session{q.source}, slices.DeleteFunc(slices.Clone(sessions), func(s *session) bool { return s == q.source })...)
+		others := slices.DeleteFunc(slices.Clone(sessions), func(s *session) bool { return s == q.source })
+		sessions = append([]*session{q.source}, others...)
 	}
 	if len(q.asked) == 0 {
 		if blob := q.openBest(ctx, sessions); blob != nil {

@@ -141,9 +141,10 @@ func (b *backend) updateUnverifiedWarning() {
 	if snap.role.Actual != RoleFull { // no verification reads it
 		command = cmdline.OnBackend("recover", snap.name, "-full")
 	}
+	const advice = "keep its files, which may have the only intact copy of a blob, and repair any difference"
 	b.m.SetWarning(Warning{Kind: warningBlobsUncompared, Backend: snap.name,
 		Message: "the mirror's files were replaced, and this backend may still have other blobs",
-		Hint:    "keep its files, which may have the only intact copy of a blob, and repair any difference; to compare them, run: " + command})
+		Hint:    advice + "; to compare them, run: " + command})
 }
 
 // noteBlobsVerified clears the warnings of the backends whose blobs a verification has found equal.

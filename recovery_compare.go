@@ -470,7 +470,8 @@ func (r *recovery) replaceBlobs(ctx context.Context, c compare.Fork) (mayDiffer 
 		return true, err
 	}
 	for _, s := range append([]*session{source}, r.m.withoutUnverified(r.sources.StandIns(source))...) {
-		left := logcopy.Leftovers{Missing: r.m.verifier.SuspectBlob, Cut: func(id compare.BlobID, d blobshape.Difference) { r.noteCut(s, id, d) }}
+		noteCut := func(id compare.BlobID, d blobshape.Difference) { r.noteCut(s, id, d) }
+		left := logcopy.Leftovers{Missing: r.m.verifier.SuspectBlob, Cut: noteCut}
 		copied, mayDiffer, err := logcopy.ReplaceBlobs(ctx, r.target.storage, s.storage, c.Shared, left)
 		if copied > 0 {
 			r.m.cfg.Logger.Warn("replaced the blobs that differ from the mirror's; the old files are kept", "backend", r.b.cfg.Name, "count", copied)

@@ -227,7 +227,8 @@ func (r *Report) sharedDamage() *Failure {
 	if n := r.Archives.Findings; n > 0 {
 		texts = append(texts, fmt.Sprintf("their blobs differ from a backup: %d findings", n))
 		hint := "restore the backup elsewhere, and check which copy is intact"
-		if i := slices.IndexFunc(r.Listed, func(f Finding) bool { return f.Kind == string(raidstorage.FindingArchive) && !f.Repaired }); i >= 0 {
+		isArchiveFault := func(f Finding) bool { return f.Kind == string(raidstorage.FindingArchive) && !f.Repaired }
+		if i := slices.IndexFunc(r.Listed, isArchiveFault); i >= 0 {
 			hint += "; " + damage.ArchiveChoice(raidstorage.OID(r.Listed[i].OID), raidstorage.TID(r.Listed[i].TID))
 		}
 		hints = append(hints, hint)

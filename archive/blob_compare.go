@@ -132,7 +132,8 @@ func (s *session) setDiffering(ctx context.Context, blobs []blobUse) {
 	var alert error
 	if s.upkeep.differing = blobs; len(blobs) > 0 {
 		first, how := blobs[0], ""
-		hint := "the archive keeps its copies; to repair the backends, or else to learn which copies exist, run: zeoraid verify -blobs -repair"
+		hint := "the archive keeps its copies; to repair the backends, or else to learn which copies exist, run: " +
+			"zeoraid verify -blobs -repair"
 		if d := s.unanimousDifference(ctx, first); d.Shape != "" {
 			how, hint = ", whose copy on every backend "+d.String(), damage.ArchiveChoice(first.id().OID, first.id().TID)
 		}

@@ -50,7 +50,8 @@ func (p *pair) writeHistory() {
 	}
 	folder, page, file, deleted := 10*d.round, 10*d.round+1, 10*d.round+2, 10*d.round+3
 	version := func(n int) map[storage.OID]object {
-		changes := map[storage.OID]object{page: {record: Pickled(fmt.Sprint("page ", page, " version ", n))}, file: {record: Pickled("no blob")}}
+		text := fmt.Sprint("page ", page, " version ", n)
+		changes := map[storage.OID]object{page: {record: Pickled(text)}, file: {record: Pickled("no blob")}}
 		if p.can.Has(BlobLoader) {
 			changes[file] = object{record: blobRecord, blob: strings.Repeat(blobText, 200) + fmt.Sprint(file, n)}
 		}

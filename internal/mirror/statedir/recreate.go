@@ -98,7 +98,8 @@ func (d *Dir) maintain() error {
 		return err
 	}
 	if dir := plaintext.Typed(m.origin.Dir); errors.Is(err, fs.ErrPermission) {
-		return d.lost(err, fmt.Sprintf("it must belong to the server's user; as root, run: mkdir -p %s && chown %d %[1]s", dir, os.Geteuid()))
+		create := fmt.Sprintf("mkdir -p %s && chown %d %[1]s", dir, os.Geteuid())
+		return d.lost(err, "it must belong to the server's user; as root, run: "+create)
 	}
 	return d.lost(err, "repair or replace its disk")
 }

@@ -160,7 +160,8 @@ func (f format) checkStored(ctx context.Context, s storage.Storage) error {
 				return nil
 			}
 			mismatch = &MismatchError{storage.InvalidError{Op: s.Name(), Reason: fmt.Sprintf(
-				"the storage was filled with another codec or key, or without one (record of object %v in transaction %v: %v)", r.OID, r.TID, err)}}
+				"the storage was filled with another codec or key, or without one (record of object %v in transaction %v: %v)",
+				r.OID, r.TID, err)}}
 		}
 	}
 	return mismatch

@@ -32,7 +32,8 @@ func (p *Plan) checkTakenOut(d *decision.Decision) error {
 	if p.Empty() {
 		return nil
 	}
-	hint := "configure its mirrors again, and repeat the command; only if they are gone for good, remove decision.json and barrier.json from "
+	hint := "configure its mirrors again, and repeat the command; " +
+		"only if they are gone for good, remove decision.json and barrier.json from "
 	return location.Refuse(hint+string(p.dir), "the restore of mirrors that are no longer configured is unfinished: %s", d.Command)
 }
 
