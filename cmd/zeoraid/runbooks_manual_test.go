@@ -270,7 +270,20 @@ func TestRunbooksBringBackALostHost(t *testing.T) {
 	for _, mirror := range runbookMirrors() {
 		commitTo(t, s.ports["one zeo"], mirror, 7)
 	}
-	s.start("three", nil)
+
+	// The host returns with a file that differs from the leader's, and is restarted with the right one.
+	outdated := *s
+	outdated.conf = s.dir + "/outdated.conf"
+	writeText(t, outdated.conf, readText(t, s.conf))
+	addKey(t, outdated.conf, "<raidstorage catalog>", "write-quorum 1")
+	three = outdated.start("three", nil)
+	awaitCondition(t, "the report of the other configuration", func() bool {
+		_, out := e.terminal("zeoraid status")
+		return strings.Contains(out, "other configuration: three")
+	})
+	writeText(t, outdated.conf, readText(t, s.conf))
+	three.stop()
+	outdated.start("three", nil)
 	awaitHealthy()
 
 	// The leader's disk is replaced. The host that has returned takes over, with the commits that it has missed.

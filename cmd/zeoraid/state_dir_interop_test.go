@@ -3,9 +3,11 @@
 package main
 
 import (
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"syscall"
 	"testing"
@@ -13,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/zeoraid/raidstorage/internal/testkit/disktest"
+	"github.com/zeoraid/raidstorage/internal/testkit/manual"
 )
 
 // shutDown makes the ext4 file system at dir fail all access, as after the loss of its device.
@@ -59,6 +62,40 @@ func replaceRealDisk(t *testing.T, fail func(dir string) error) {
 	}
 	mount(replacement)
 	e.finishReplacingDisk2()
+}
+
+// The operator overlooks that findmnt fails, and corrects the mistake by starting over.
+func TestRunbooksFillTheWrongDiskIfNoneIsMounted(t *testing.T) {
+	old, replacement := disktest.New(t, "ext4", 64<<20), disktest.New(t, "ext4", 64<<20)
+	s := newRunbookSite(t)
+	point := s.root + "/mnt/disk2"
+	t.Cleanup(func() { unix.Unmount(point, unix.MNT_DETACH) })
+	confirm := regexp.MustCompile("`(findmnt [^`]+)`").FindStringSubmatch(readText(t, "../../docs/runbooks.md"))[1]
+	for i, disk := range []*disktest.Disk{old, nil, replacement} {
+		s.followEach(manual.Find(t, "runbooks.md", "zeoraid disable second"))
+		if i == 1 {
+			must(t, unix.Unmount(point, unix.MNT_DETACH))
+		}
+		must(t, os.RemoveAll(s.disk(2)))
+		if disk != nil {
+			must(t, unix.Mount(disk.Dir, point, "", unix.MS_BIND, ""))
+		}
+		if status, out := s.terminal(confirm); (status == exitClean) != (disk != nil) {
+			t.Fatalf("disk %d: %s exits with %d:\n%s", i, confirm, status, out)
+		}
+		title := fmt.Sprint("before disk ", i)
+		s.save(title)
+		s.createDirs(manual.Find(t, "runbooks.md", "Replace the disk > install -d -o zeoraid -g zeoraid -m 750"))
+		s.followEach(manual.Find(t, "runbooks.md", "Replace the disk > zeoraid recover"))
+		s.wantWithout("first", title)
+		for _, mirror := range runbookMirrors() {
+			var system, file unix.Stat_t
+			must(t, unix.Stat(s.root, &system), unix.Stat(s.dir(mirror, 2)+"/Data.fs", &file))
+			if onSystemDisk := file.Dev == system.Dev; onSystemDisk != (disk == nil) {
+				t.Errorf("disk %d: mirror %s is on the system disk: %t", i, mirror, onSystemDisk)
+			}
+		}
+	}
 }
 
 func TestStateDirectoryOfRootNeedsAChown(t *testing.T) {

@@ -7,12 +7,14 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/zeoraid/raidstorage/admin"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 func TestClusterReturnsToAnEarlierTimeAndBack(t *testing.T) {
@@ -113,6 +115,42 @@ func TestClusterIsRestoredIfOnlyTheWitnessSurvives(t *testing.T) {
 	s.expectUnchanged()
 	s.recoverAll(old) // only that host has what was not archived
 	s.awaitBackup()
+}
+
+// The data of etcd returns from an old backup, and the host with the latest commits stays down during the restore.
+func TestRestoreAfterAnOldEtcdBackupLosesOnlyTheCommitsOfAnAbsentHost(t *testing.T) {
+	s := newSite(t, withWitness)
+	s.awaitBackup()
+	stop(s.hosts...)
+	for _, h := range s.hosts {
+		testutil.Shell(t, "cd '"+h.dir+"' && cp -a data/state/main/etcd old-etcd")
+	}
+	s.startAll()
+	absent, survivor, witness := s.roles()
+	s.awaitBackup()
+	for _, db := range databases() {
+		s.denyArchive(db, true)
+	}
+	s.awaitCommits()
+	resume := s.pause()
+	shared := maps.Clone(s.current)
+	stop(survivor)
+	resume()
+	s.awaitCommits()
+	kill(absent, witness)
+	since := time.Now()
+	for _, db := range databases() {
+		s.denyArchive(db, false)
+	}
+	for _, h := range []*host{survivor, witness} {
+		testutil.Shell(t, "cd '"+h.dir+"' && rm -r data/state/main/etcd && mv old-etcd data/state/main/etcd")
+		h.start("")
+	}
+	survivor.awaitStatus("may have been restored from an old backup", true)
+	survivor.run(restore + " -yes")
+	if old := s.expect(shared, since); len(old.without(s.current)) == 0 {
+		t.Error("the absent host had no commits of its own")
+	}
 }
 
 func TestServerBecomesAClusterAndAdoptMayStay(t *testing.T) {

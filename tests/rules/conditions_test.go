@@ -21,6 +21,12 @@ func conditions(markdown string) (all []string) {
 	return all
 }
 
+// definesAndCalls reports whether a Python or shell script has a function, and a line that calls it.
+func definesAndCalls(script, function string) bool {
+	name := regexp.QuoteMeta(function)
+	return regexp.MustCompile(`(?m)^(def )?`+name+`\(`).MatchString(script) && regexp.MustCompile(`(?m)^[ \t]+`+name+`\b`).MatchString(script)
+}
+
 // TestEachConditionalStepNamesItsTest keeps the branches of the most used procedures from going untried.
 func TestEachConditionalStepNamesItsTest(t *testing.T) {
 	t.Parallel()
@@ -41,6 +47,9 @@ func TestEachConditionalStepNamesItsTest(t *testing.T) {
 			continue
 		}
 		step, test := line[:cut], strings.TrimSpace(line[cut+len(" | "):])
+		if script, function, ok := strings.Cut(test, "#"); ok {
+			exists[test] = definesAndCalls(read(t, script), function)
+		}
 		if !exists[test] && !strings.HasPrefix(test, "untested: ") {
 			t.Errorf("%s: there is no %s", list, test)
 		}
