@@ -11,6 +11,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -18,6 +19,8 @@ import (
 
 	"github.com/zeoraid/raidstorage/door"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
+	"github.com/zeoraid/raidstorage/zeoclient"
+	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
 // pythonClient is a version of the Python client.
@@ -63,10 +66,19 @@ func serveErrors(t *testing.T, msgpack bool) (direct, proxy string) {
 	served := make(chan error, 1)
 	go func() { served <- door.Serve(t.Context(), l, opts) }()
 	t.Cleanup(func() {
-		if err := <-served; err != nil || strings.Contains(log.String(), "relaying") {
-			t.Errorf("the proxy failed, or did not use its gateway: %v\n%s", err, log)
+		if err := <-served; err != nil {
+			t.Errorf("the proxy failed: %v\n%s", err, log)
 		}
 	})
+	c, err := zeoclient.Open(t.Context(), zeoclient.Options{Addresses: []string{l.Addr().String()}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	// A client that is only relayed looks like a direct one.
+	if all := srv.Clients(); !slices.ContainsFunc(all, func(c zeoserver.Client) bool { return c.Host != "" }) {
+		t.Fatalf("the proxy does not use its gateway: %+v\n%s", all, log)
+	}
 	return srv.addr, l.Addr().String()
 }
 

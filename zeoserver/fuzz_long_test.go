@@ -71,8 +71,8 @@ func FuzzConnection(f *testing.F) {
 		witness.t = t
 		witness.must("ping")
 		witness.async = nil
-		if log := srv.log.String(); strings.Contains(log, "bug:") {
-			t.Fatal(log)
+		if srv.hasPanicked() {
+			t.Fatal(srv.log)
 		}
 	})
 }

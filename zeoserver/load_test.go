@@ -148,6 +148,7 @@ func TestSendLoadsThatPanicsEndsOneConnection(t *testing.T) {
 	c.send("loadBefore", oid(1), tid(storage.MaxTID))
 	c.flush()
 	c.closed()
+	srv.until(t, "the report of the panic", func(zeoserver.Status) bool { return srv.hasPanicked() })
 	other.must("lastTransaction")
 	other.send("loadBefore", oid(1), tid(storage.MaxTID)) // is sent at the latest when the connection closes
 	if err := other.w.Raw([]byte("no message")); err != nil {

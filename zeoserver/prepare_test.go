@@ -160,7 +160,7 @@ func TestPreparedTransactionsCommit(t *testing.T) {
 			t.Errorf("object %d is %d, %v after %d increments", o, got, err, counted[o].Load())
 		}
 	}
-	if n := srv.Status()["1"].Prepared; n == 0 || strings.Contains(srv.log.String(), "cannot commit") {
+	if n := srv.Status()["1"].Prepared; n == 0 || strings.Contains(srv.log.String(), "level=ERROR") {
 		t.Errorf("%d transactions were prepared; log: %v", n, srv.log)
 	}
 }

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/archive"
+	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
@@ -311,12 +312,15 @@ func TestLeaderWithAnEmptyDiskUsesTheDataOfAnotherHost(t *testing.T) {
 	s := emptyCluster(t, 142, archiveDir)
 	expectOutput(t, exitClean, "copied", "restore", "-blob-dir", s.dir+"/two/blobs", archiveDir, s.dir+"/two/Data.fs")
 	addKey(t, s.conf, "<host two>", "never-lead true")
+	// A resync fills an empty file, and a restore replaces it.
+	file, empty := s.dir+"/one/Data.fs", s.dir+"/empty.fs"
+	must(t, os.WriteFile(empty, []byte("FS30"), 0o600), os.Link(empty, file))
 	s.start("two", nil)
-	one := s.start("one", nil)
+	s.start("one", nil)
 	s.awaitStatus("one", "2 of 2 backends in sync")
 	awaitCommitAfter(t, s.ports["one zeo"], tid)
 	wantOne(t, s.ports["one zeo"], archivedOID, tid)
-	if strings.Contains(one.log.String(), "restoring from") {
+	if readText(t, empty) == "FS30" {
 		t.Error("the leader has restored the backup")
 	}
 }
@@ -333,8 +337,14 @@ func TestHostWithoutRestoreIfMissingDoesNotStartTheClusterEmpty(t *testing.T) {
 	awaitCondition(t, "the first attempt to lead", func() bool { return strings.Contains(one.log.String(), "cannot determine") })
 	two := stale.start("two", nil)
 	awaitCondition(t, "the refusal", func() bool { return strings.Contains(two.log.String(), "host one has restore-if-missing") })
-	if strings.Contains(two.log.String(), "first start") {
-		t.Error("the cluster has started empty")
+	one.stop()
+	two.stop()
+	last, err := s.election.Last(t.Context())
+	must(t, err, s.election.Wait(t.Context()))
+	term, err := s.election.Take(t.Context(), cluster.Host{Name: "observer"}, last.Term)
+	must(t, err)
+	if record, err := term.Register("1").Load(t.Context()); err != nil || record.Epoch != 0 {
+		t.Errorf("the cluster has started empty: %+v, %v", record, err)
 	}
 }
 

@@ -186,7 +186,10 @@ func TestBadSectorsEverywhereFailAnIdleBackend(t *testing.T) {
 	t.Parallel()
 	s, disk := newBadSectorSite(t)
 	disk.Fail()
-	s.await("the failure", func(m admin.Mirror) bool { return m.Backends[0].Counters.Faults > 0 })
+	s.await("the failure", func(m admin.Mirror) bool { return m.Backends[0].State == raidstorage.StateFailed.String() })
+	if m := s.status(); m.Backends[0].Counters.Faults == 0 || m.Backends[1].State != raidstorage.StateInSync.String() {
+		t.Errorf("the backends are %+v", m.Backends)
+	}
 	s.python(s.server.zeo, "read:ours")
 }
 

@@ -71,9 +71,8 @@ func TestOldClientsBehindACachingProxy(t *testing.T) {
 			if _, errs, status := output(t, dir, testutil.Python(t), "-c", connectOnce, address); status == 0 || !strings.Contains(errs, "is a Python 2 database") {
 				t.Errorf("a Python 3 client: status %d, %s", status, errs)
 			}
-			if log := proxy.output(); strings.Contains(log, "relaying") {
-				t.Error(log)
-			}
+			// A proxy that only relays leaves the refusal to the server.
+			within(t, time.Minute, "the proxy's own refusal", func() bool { return strings.Contains(proxy.output(), "client refused") })
 		})
 	}
 }

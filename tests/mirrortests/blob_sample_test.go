@@ -6,7 +6,7 @@ import (
 	"crypto/sha256"
 	"errors"
 	"io"
-	"log/slog"
+	"iter"
 	"os"
 	"path/filepath"
 	"reflect"
@@ -17,9 +17,9 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
-	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
@@ -143,17 +143,36 @@ func TestBackendIsSampledWhenItReturns(t *testing.T) {
 	})
 }
 
+// scanCounter counts the reads of more than one transaction.
+type scanCounter struct {
+	*filestorage.Storage
+	scans *atomic.Int64
+}
+
+func (s scanCounter) Iterate(ctx context.Context, from, through storage.TID) iter.Seq2[*storage.Transaction, error] {
+	if from < through {
+		s.scans.Add(1)
+	}
+	return s.Storage.Iterate(ctx, from, through)
+}
+
+// A miss would make the mirror read its whole log after every pack.
 func TestSampleIgnoresBlobsThatAPackHasRemoved(t *testing.T) {
 	onCheckedFiles(t, 2, func(t *testing.T, d *disks) {
-		log := new(testutil.Buffer)
-		d.cfg.Logger = slog.New(slog.NewTextHandler(log, nil))
+		var scans atomic.Int64
+		for i := range d.dirs {
+			d.wrapBackend(i, func(s storage.Storage) storage.Storage { return scanCounter{s.(*filestorage.Storage), &scans} })
+		}
 		m := d.fill() // its blob is garbage
 		letPass(10 * time.Second)
 		wantSame(t, "pack", m.Pack(t.Context(), raidstorage.PackOptions{Through: d.tids[5] + 1, GC: true}), nil)
 		_, err := m.OpenBlob(t.Context(), 4, d.tids[5])
 		mirrorfixture.WantErr[*raidstorage.NotFoundError](t, "blob", err)
+		letPass(time.Second)
+		scans.Store(0)
 		letPass(2 * time.Minute)
-		wantSame(t, "alarm", strings.Contains(log.String(), "missing"), false)
+		wantSame(t, "scans of the log", scans.Load(), 0)
+		d.wantWarningKinds("")
 	})
 }
 

@@ -26,7 +26,6 @@ const (
 	messageBytes     = "copied the log as bytes"
 	messageRereading = "reading the source of a copy again"
 	messageConfirmed = "second read has confirmed"
-	messageScrubbed  = "backends were compared"
 )
 
 // firstFill is a site that moves in: its first backend has files without sums, and the others are empty.
@@ -126,9 +125,16 @@ func (f *firstFill) misread(text string, when func() bool) {
 
 func (f *firstFill) hasLogged(text string) bool { return strings.Contains(f.log.String(), text) }
 
-func (f *firstFill) wantLogged(text string, want bool) {
+func (f *firstFill) wantLogged(text string) {
 	f.t.Helper()
-	wantSame(f.t, text, f.hasLogged(text), want)
+	wantSame(f.t, text, f.hasLogged(text), true)
+}
+
+// wantScrubbed checks whether a scrub has completed since the last start.
+func (f *firstFill) wantScrubbed(want bool) {
+	f.t.Helper()
+	scrub := f.m.Status().Scrub
+	wantSame(f.t, "scrubbed", scrub != nil && scrub.Runs > 0, want)
 }
 
 func (f *firstFill) contents(i int) []byte {

@@ -20,6 +20,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storage"
@@ -61,6 +62,33 @@ func (f *firstFill) describe(i int) (all []any) {
 		all = append(all, history, err == nil)
 	}
 	return all
+}
+
+// fillByBothMethods copies the first backend to the third by records, and to the second as bytes. The copies must serve
+// the same. It returns the results of the two resyncs.
+func (f *firstFill) fillByBothMethods() (byRecords, asBytes error) {
+	original, backends := f.t.TempDir(), f.cfg.Backends
+	wantSame(f.t, "copy", os.CopyFS(original, os.DirFS(f.dirs[0])), nil)
+	fill := func(target raidstorage.Backend) error {
+		wantSame(f.t, "reset", errors.Join(os.RemoveAll(f.dirs[0]), os.CopyFS(f.dirs[0], os.DirFS(original))), nil)
+		f.cfg.Backends, f.cfg.Membership = []raidstorage.Backend{backends[0], target}, new(raidstorage.MemoryRegister)
+		f.cfg.AutoRecover = raidstorage.AutoRecoverOff
+		f.start()
+		defer f.stop()
+		defer letPass(time.Second)
+		return f.m.Recover(f.t.Context(), target.Name)
+	}
+	s, err := mirrorfixture.Unchecked(backends[2]).Open(f.t.Context())
+	wantSame(f.t, "open", err, nil)
+	prefix, err := logcopy.ByteCopierOf(s).Prefix(f.t.Context())
+	wantSame(f.t, "close", errors.Join(err, s.Close()), nil)
+	wantSame(f.t, "an unchecked backend accepts bytes", prefix.End > 0, false)
+
+	byRecords, asBytes = fill(mirrorfixture.Unchecked(backends[2])), fill(backends[1])
+	if diff := cmp.Diff(f.describe(1), f.describe(2)); diff != "" {
+		f.t.Errorf("by bytes (-) and by records (+):\n%.3000s", diff)
+	}
+	return byRecords, asBytes
 }
 
 func TestFirstFillGivesTheSameBackendByBothMethods(t *testing.T) {
@@ -113,23 +141,11 @@ func TestFirstFillGivesTheSameBackendByBothMethods(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			onFirstFill(t, 3, func(t *testing.T, f *firstFill) {
 				c.write(f)
-				original, backends := t.TempDir(), f.cfg.Backends
-				wantSame(t, "copy", os.CopyFS(original, os.DirFS(f.dirs[0])), nil)
-				for i, target := range []raidstorage.Backend{mirrorfixture.Unchecked(backends[2]), backends[1]} {
-					wantSame(t, "reset", errors.Join(os.RemoveAll(f.dirs[0]), os.CopyFS(f.dirs[0], os.DirFS(original))), nil)
-					f.cfg.Backends, f.cfg.Membership = []raidstorage.Backend{backends[0], target}, new(raidstorage.MemoryRegister)
-					f.cfg.AutoRecover = raidstorage.AutoRecoverOff
-					f.start()
-					err := f.m.Recover(t.Context(), target.Name)
-					wantSame(t, fmt.Sprint("joins despite ", err), err == nil, c.joins)
-					letPass(time.Second)
-					f.stop()
-					f.wantLogged(messageBytes, i == 1)
-				}
-				f.wantLogged(messageConfirmed, c.confirmed)
-				if diff := cmp.Diff(f.describe(1), f.describe(2)); diff != "" {
-					t.Errorf("by bytes (-) and by records (+):\n%.3000s", diff)
-				}
+				byRecords, asBytes := f.fillByBothMethods()
+				wantSame(t, fmt.Sprint("joins by records despite ", byRecords), byRecords == nil, c.joins)
+				wantSame(t, fmt.Sprint("joins as bytes despite ", asBytes), asBytes == nil, c.joins)
+				f.wantLogged(messageBytes)
+				f.wantMark(1, !c.confirmed)
 			})
 		})
 	}
@@ -177,11 +193,11 @@ func TestFirstFillIsCheckedWhateverHappensBetweenItsReads(t *testing.T) {
 				f.stallSecondRead()
 				f.start()
 				f.wantInSync("b1", "b2")
-				f.wantLogged(messageRereading, true)
+				f.wantLogged(messageRereading)
 				wantSame(t, "checked after one read", f.isChecked(0), false)
 				c.do(f)
 				letPass(time.Minute)
-				f.wantLogged(messageScrubbed, c.scrubs)
+				f.wantScrubbed(c.scrubs)
 				f.wantProtected()
 			})
 		})
@@ -193,7 +209,7 @@ func TestFirstFillOfTwoBackendsNeedsNoScrub(t *testing.T) {
 		f.write(30)
 		f.start()
 		f.wantProtected()
-		f.wantLogged(messageScrubbed, false)
+		f.wantScrubbed(false)
 	})
 }
 
@@ -216,7 +232,7 @@ func TestInterruptedFirstFillResumesAsBytes(t *testing.T) {
 		wantSame(t, "recover", f.m.Recover(t.Context(), "b2"), nil)
 		letPass(time.Second)
 		wantSame(t, "byte copies", strings.Count(f.log.String(), messageBytes), 2)
-		f.wantLogged(messageConfirmed, true)
+		f.wantLogged(messageConfirmed)
 		f.wantProtected()
 	})
 }
@@ -255,8 +271,8 @@ func TestFirstFillFindsAWrongIndex(t *testing.T) {
 		wantSame(t, "index", errors.Join(err, os.WriteFile(f.file(0)+".index", bytes.Replace(index, entry(28), entry(25), 1), 0o600)), nil)
 		f.start()
 		letPass(time.Minute)
-		f.wantLogged(messageBytes, true)
-		f.wantLogged(messageScrubbed, true)
+		f.wantLogged(messageBytes)
+		f.wantScrubbed(true)
 		wantSame(t, "found", f.m.Status().Scrub.Findings > 0, true)
 	})
 }
@@ -289,7 +305,7 @@ func TestSecondReadYieldsToClients(t *testing.T) {
 						wantSame(t, "load", err, nil)
 					}
 				}
-				if f.wantLogged(messageConfirmed, true); busy && idle < used*3/4 || !busy && idle > 0 {
+				if f.wantLogged(messageConfirmed); busy && idle < used*3/4 || !busy && idle > 0 {
 					t.Errorf("the disk was in use %d times, and idle %d times", used, idle)
 				}
 			})

@@ -131,7 +131,7 @@ func TestFirstFillIsConfirmedBeforeItReplacesItsSource(t *testing.T) {
 				for range 2 {
 					wantSame(t, "replaced", f.m.Recover(t.Context(), "b1") == nil, replaces)
 				}
-				f.wantLogged(messageBytes, true)
+				f.wantLogged(messageBytes)
 				f.wantUnconfirmed("")
 				f.wantMark(1, !replaces)
 			})
