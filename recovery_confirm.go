@@ -9,9 +9,8 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
-	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
 	"github.com/zeoraid/raidstorage/internal/mirror/roster"
-	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
+	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
 	"github.com/zeoraid/raidstorage/internal/mirror/verify"
 )
 
@@ -31,12 +30,12 @@ const confirmedBlobs = 256
 // unconfirmedCopy is a byte copy that awaits the second read.
 type unconfirmedCopy struct {
 	source, target *session
-	prefix         logcopy.Prefix // of the target, after the copy
+	prefix         sumkeeper.Copy // of the target, after the copy
 	whole          bool           // no flaw has ended it
 
 	// The progress, which outlasts an interruption:
 	logAgrees  bool
-	lastBlob   txlink.BlobDigest
+	lastBlob   sumkeeper.BlobDigest
 	blobsAgree bool
 }
 
@@ -117,8 +116,7 @@ func (r *recovery) markTarget(ctx context.Context) error {
 		}
 	}
 	r.doubts.marked, r.doubts.reread = true, false
-	_, err := r.target.storage.Adopt(ctx, txlink.Adoption{Copy: &txlink.CopyCheck{Step: txlink.MarkTarget}})
-	return err
+	return r.target.storage.MarkTarget(ctx)
 }
 
 // noteUnconfirmed records that the target has received bytes that source must confirm.
@@ -127,7 +125,7 @@ func (c *copier) noteUnconfirmed(ctx context.Context, source *session, whole boo
 	if err != nil {
 		return err
 	}
-	c.unconfirmed = &unconfirmedCopy{source: source, target: c.target, prefix: prefix, whole: whole}
+	c.unconfirmed = &unconfirmedCopy{source: source, target: c.target, prefix: sumkeeper.Copy(prefix), whole: whole}
 	return nil
 }
 
@@ -146,10 +144,6 @@ func (c *copier) confirmSuccessor(ctx context.Context) bool {
 		}
 	}
 	return c.doubts.reread
-}
-
-func (c *unconfirmedCopy) step(step txlink.CopyStep) txlink.Adoption {
-	return txlink.Adoption{Copy: &txlink.CopyCheck{Step: step, End: c.prefix.End, Last: uint64(c.prefix.Last), Digest: c.prefix.Digest}}
 }
 
 // confirmCopies runs until the mirror closes.
@@ -235,29 +229,32 @@ func (r *confirmation) settle(ctx context.Context) error {
 		}
 	}
 	// This covers the block in which later commits begin, counts the blobs, and saves the sums.
-	if _, err := r.complete(ctx, txlink.Adoption{Compare: true, Cursor: r.copies[0].prefix.End}); err != nil {
+	if err := r.adoptRest(ctx, r.copies[0].prefix.End); err != nil {
 		return err
 	}
 	if r.source.refreshCoverage(ctx); r.source.gap().blobs > 0 {
 		return errors.New("some blobs have no equal copy")
 	}
 	for _, c := range r.copies {
-		if _, err := c.target.storage.Adopt(ctx, c.step(txlink.SettleTarget)); err != nil { // one that refuses keeps its mark
+		if _, err := c.target.storage.SettleTarget(ctx, c.prefix); err != nil { // one that refuses keeps its mark
 			return err
 		}
 	}
-	settled, err := r.source.storage.Adopt(ctx, r.copies[0].step(txlink.SettleSource))
-	if err == nil && !settled.Equal {
+	settled, err := r.source.storage.SettleSource(ctx, r.copies[0].prefix)
+	if err == nil && !settled {
 		return errors.New("the copy has not confirmed the index, or all of the data file")
 	}
 	return err
 }
 
-func (r *confirmation) rereadLog(ctx context.Context, c *unconfirmedCopy) error {
+func (r *confirmation) rereadLog(ctx context.Context, c *unconfirmedCopy) (err error) {
 	if c.logAgrees {
 		return nil
 	}
-	result, err := r.complete(ctx, c.step(txlink.RereadLog))
+	var result sumkeeper.LogReread
+	for !result.Done && err == nil {
+		result, err = r.source.storage.RereadLog(ctx, c.prefix, result.Cursor)
+	}
 	if c.logAgrees = result.Equal; err == nil && !result.Equal {
 		return fmt.Errorf("the data file does not match the checksums of its copy on %s", c.target.Name())
 	}
@@ -266,37 +263,33 @@ func (r *confirmation) rereadLog(ctx context.Context, c *unconfirmedCopy) error 
 
 func (r *confirmation) rereadBlobs(ctx context.Context, c *unconfirmedCopy) error {
 	for {
-		listed, err := c.target.storage.Adopt(ctx, txlink.Adoption{ListAfter: new(c.lastBlob), Through: uint64(c.prefix.Last)})
+		page, err := c.target.storage.ListBlobs(ctx, sumkeeper.BlobRange{After: c.lastBlob, Through: c.prefix.Last, OfCopy: true})
 		switch {
 		case err != nil:
 			return err
-		case listed.Page == nil && len(r.copies) > 1:
+		case page == nil && len(r.copies) > 1:
 			return fmt.Errorf("the host of %s cannot list the checksums of its blobs", c.target.Name())
-		case listed.Page == nil || len(listed.Page.Blobs) == 0: // for version 0.7, the last step compares their contents
-			c.blobsAgree = listed.Page != nil
+		case page == nil || len(page.Blobs) == 0: // for version 0.7, the last step compares their contents
+			c.blobsAgree = page != nil
 			return nil
 		}
-		for blobs := listed.Page.Blobs; len(blobs) > 0; {
-			a := c.step(txlink.RereadBlobs)
-			a.Copy.Blobs = blobs[:min(len(blobs), confirmedBlobs)]
-			result, err := r.source.storage.Adopt(ctx, a)
+		for blobs := page.Blobs; len(blobs) > 0; {
+			result, err := r.source.storage.RereadBlobs(ctx, c.prefix, blobs[:min(len(blobs), confirmedBlobs)])
 			if err != nil {
 				return err
 			}
-			if !result.Equal || result.Cursor <= 0 || result.Cursor > int64(len(blobs)) {
+			if !result.Equal || result.Count <= 0 || result.Count > int64(len(blobs)) {
 				return fmt.Errorf("a blob does not match the checksums of its copy on %s", c.target.Name())
 			}
-			c.lastBlob, blobs = blobs[result.Cursor-1], blobs[result.Cursor:]
+			c.lastBlob, blobs = blobs[result.Count-1], blobs[result.Count:]
 		}
 	}
 }
 
-// complete repeats step until the adoption is done.
-func (r *confirmation) complete(ctx context.Context, a txlink.Adoption) (txlink.Adopted, error) {
-	for {
-		result, err := r.source.storage.Adopt(ctx, a)
-		if a.Cursor = result.Cursor; err != nil || result.Done {
-			return result, err
-		}
+// adoptRest makes the source adopt what is left from the cursor on.
+func (r *confirmation) adoptRest(ctx context.Context, cursor int64) (err error) {
+	for step := (sumkeeper.Progress{Cursor: cursor}); !step.Done && err == nil; {
+		step, err = r.source.storage.AdoptMatching(ctx, step.Cursor)
 	}
+	return err
 }

@@ -20,7 +20,6 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/limits"
 	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
 	"github.com/zeoraid/raidstorage/internal/mirror/roster"
-	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 	"github.com/zeoraid/raidstorage/internal/mirror/verify"
 )
 
@@ -490,18 +489,18 @@ func (r *recovery) inheritSums(ctx context.Context) {
 		return
 	}
 	for _, sums := range r.m.damagedBlobSums() {
-		done, err := r.target.storage.Adopt(ctx, txlink.Adoption{Inherit: sums})
+		inherited, err := r.target.storage.InheritBlobSums(ctx, sums)
 		if err != nil {
 			if !errors.Is(err, errors.ErrUnsupported) {
 				r.m.cfg.Logger.Warn("cannot record that a copied blob is damaged", "backend", r.b.cfg.Name, "err", err)
 			}
 			return
 		}
-		if !done.Inherited {
+		if !inherited {
 			continue
 		}
 		for _, s := range r.m.view.Load().sessions {
-			_, _ = s.storage.Adopt(ctx, txlink.Adoption{Inherit: sums, Copied: true}) // otherwise the target is repaired first
+			_, _ = s.storage.MarkBlobCopied(ctx, sums) // otherwise the target is repaired first
 		}
 	}
 }

@@ -11,7 +11,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/guard"
 	"github.com/zeoraid/raidstorage/internal/mirror/logread"
 	"github.com/zeoraid/raidstorage/internal/mirror/roster"
-	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
+	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
 )
 
 // Equal ends prove equal logs only for a log that was appended to. One that another program has rewritten is compared
@@ -33,19 +33,19 @@ func (s *session) isRewritten(ctx context.Context) (bool, error) {
 }
 
 // askCoverage returns the zero value for a backend that keeps no sums.
-func (s *session) askCoverage(ctx context.Context) (txlink.Coverage, error) {
+func (s *session) askCoverage(ctx context.Context) (sumkeeper.Coverage, error) {
 	c, err := s.storage.Coverage(ctx)
 	if errors.Is(err, errors.ErrUnsupported) {
-		return txlink.Coverage{}, nil
+		return sumkeeper.Coverage{}, nil
 	}
 	return c, err
 }
 
 // trust removes that mark. After a failure, the log is compared once more.
-func (s *session) trust(ctx context.Context) { s.trustAs(ctx, txlink.Adoption{Trust: true}) }
+func (s *session) trust(ctx context.Context) { s.trustAs(ctx, false) }
 
-func (s *session) trustAs(ctx context.Context, a txlink.Adoption) {
-	if _, err := s.storage.Adopt(ctx, a); err != nil && !errors.Is(err, errors.ErrUnsupported) {
+func (s *session) trustAs(ctx context.Context, chosen bool) {
+	if err := s.storage.Trust(ctx, chosen); err != nil && !errors.Is(err, errors.ErrUnsupported) {
 		s.m.cfg.Logger.Warn("cannot record that a rewritten log was compared", "backend", s.Name(), "err", err)
 	}
 }
@@ -70,11 +70,11 @@ func (st *startup) findRewritten(ctx context.Context) {
 			open = append(open, snap.session)
 		}
 	}
-	ask := func(ctx context.Context, i int, _ guard.Direct) (txlink.Coverage, error) {
+	ask := func(ctx context.Context, i int, _ guard.Direct) (sumkeeper.Coverage, error) {
 		return open[i].askCoverage(ctx)
 	}
 	st.rewritten, st.bare = make(map[*session]bool), make(map[*session]bool)
-	st.coverage = make(map[*session]txlink.Coverage)
+	st.coverage = make(map[*session]sumkeeper.Coverage)
 	for i, r := range round(ctx, st.m, "inspect", open, st.m.tunables().Timeouts.Vote, ask) {
 		if r.Err != nil && ctx.Err() == nil {
 			open[i].fault(r.Err)
@@ -220,7 +220,7 @@ func (st *startup) trustServing(ctx context.Context, isForced bool) {
 	maps.Copy(marked, st.rewritten)
 	for s := range marked {
 		if s.serves() && !st.m.ledger.unstored.Load() {
-			s.trustAs(ctx, txlink.Adoption{Trust: true, Chosen: isForced})
+			s.trustAs(ctx, isForced)
 		}
 	}
 }

@@ -25,7 +25,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
-	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
+	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
 	"github.com/zeoraid/raidstorage/internal/mirror/verify"
 )
 
@@ -600,17 +600,17 @@ func (m *Mirror) runTopUps() {
 }
 
 func (s *session) fillGap(ctx context.Context) error {
-	a := txlink.Adoption{Compare: true}
+	var cursor int64
 	if s.gap().logBytes == 0 {
-		a.Cursor = txlink.BlobsOnly
+		cursor = sumkeeper.BlobsOnly
 	}
 	rate := deadline.Limiter{Rate: s.m.cfg.Scrub.BytesPerSecond}
 	for {
-		step, err := s.storage.Adopt(ctx, a)
+		step, err := s.storage.AdoptMatching(ctx, cursor)
 		if err != nil || step.Done {
 			return err
 		}
-		a.Cursor = step.Cursor
+		cursor = step.Cursor
 		if err := rate.Wait(ctx, step.Bytes); err != nil {
 			return err
 		}
@@ -649,7 +649,7 @@ func (s *session) whyUnchecked() string {
 }
 
 // coveredShares returns [BackendStatus.Checked] and [BackendStatus.CheckedBlobs]. c may be nil.
-func coveredShares(c *txlink.Coverage) (log, blobs *float64) {
+func coveredShares(c *sumkeeper.Coverage) (log, blobs *float64) {
 	share := func(covered, all int64) *float64 {
 		if covered >= all {
 			return new(1.0)

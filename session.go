@@ -18,7 +18,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/guard"
 	"github.com/zeoraid/raidstorage/internal/mirror/health"
 	"github.com/zeoraid/raidstorage/internal/mirror/limits"
-	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
+	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
 )
 
 // This file has what the mirror does with one open storage: it calls it, checks its health and closes it.
@@ -43,8 +43,8 @@ type session struct {
 	lost      atomic.Bool   // a health check has shown that it is no longer a replica
 	reserves  atomic.Bool   // the storage is a Reserver, and has not refused for good
 
-	coverage  atomic.Pointer[txlink.Coverage] // nil if it has no sums
-	lastTopUp atomic.Pointer[topUp]           // nil unless it has left a gap
+	coverage  atomic.Pointer[sumkeeper.Coverage] // nil if it has no sums
+	lastTopUp atomic.Pointer[topUp]              // nil unless it has left a gap
 
 	spoolReads atomic.Int32        // reads of temporary files in progress for this backend
 	releases   *semaphore.Weighted // one unit per blob release in progress; see awaitReleases

@@ -16,7 +16,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/allocate"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/roster"
-	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
+	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 )
 
@@ -46,11 +46,11 @@ type startup struct {
 	m         *Mirror
 	decided   bool // Force comes from a decision; see opening.Start
 	origin    opening.Origin
-	coverage  map[*session]txlink.Coverage // of the open backends
-	rewritten map[*session]bool            // see rewritten.go
-	bare      map[*session]bool            // the others that were opened without sums; true if their blobs had none either
-	waitLog   *slog.Logger                 // for the reason of a wait, which a program without a logger must see too
-	summed    bool                         // an open backend keeps sums
+	coverage  map[*session]sumkeeper.Coverage // of the open backends
+	rewritten map[*session]bool               // see rewritten.go
+	bare      map[*session]bool               // the others that were opened without sums; true if their blobs had none either
+	waitLog   *slog.Logger                    // for the reason of a wait, which a program without a logger must see too
+	summed    bool                            // an open backend keeps sums
 }
 
 // run performs the startup. Only the sessions' goroutines run concurrently with it.

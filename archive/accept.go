@@ -14,17 +14,17 @@ import (
 	"slices"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/mirror/blobaccept"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
-	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
 // acceptor gives verifications access to [Archiver.accept].
-type acceptor = txlink.Acceptor
+type acceptor = blobaccept.Acceptor
 
 // acceptance is a request to the periodic tasks of the current session.
 type acceptance struct {
-	blobs []txlink.AcceptedBlob
+	blobs []blobaccept.Blob
 	done  chan error // one slot
 }
 
@@ -94,9 +94,9 @@ func (b *Blobs) listAccepted() (list []acceptedBlob) {
 	return list
 }
 
-// accept implements [txlink.AcceptFunc]. It waits until the log has the blobs' transactions, and the running
+// accept implements [blobaccept.Func]. It waits until the log has the blobs' transactions, and the running
 // periodic task has ended. Once the base has been started, it continues even if ctx is done.
-func (ar *Archiver) accept(ctx context.Context, blobs []txlink.AcceptedBlob) error {
+func (ar *Archiver) accept(ctx context.Context, blobs []blobaccept.Blob) error {
 	request := acceptance{blobs, make(chan error, 1)}
 	var through storage.TID
 	for _, b := range blobs {
@@ -128,7 +128,7 @@ func (ar *Archiver) accept(ctx context.Context, blobs []txlink.AcceptedBlob) err
 }
 
 // storeAccepted writes a base with the accepted contents, unless the latest state has them already.
-func (s *session) storeAccepted(ctx context.Context, blobs []txlink.AcceptedBlob) error {
+func (s *session) storeAccepted(ctx context.Context, blobs []blobaccept.Blob) error {
 	u, accepted := &s.upkeep, make(acceptedHashes)
 	for _, b := range blobs {
 		accepted[compare.BlobID{OID: storage.OID(b.OID), TID: storage.TID(b.TID)}] = s.a.keys.blobHash(b.SHA256[:])
@@ -150,7 +150,7 @@ func (s *session) storeAccepted(ctx context.Context, blobs []txlink.AcceptedBlob
 var errNotStored = errors.New("the latest state lacks the accepted contents")
 
 // checkAccepted fails unless the latest state has the accepted contents, and this session determines that state.
-func (s *session) checkAccepted(ctx context.Context, blobs []txlink.AcceptedBlob) error {
+func (s *session) checkAccepted(ctx context.Context, blobs []blobaccept.Blob) error {
 	switch runs, err := s.a.loadRuns(ctx); {
 	case err != nil:
 		return err

@@ -12,7 +12,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/archive"
-	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
+	"github.com/zeoraid/raidstorage/internal/mirror/blobaccept"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
@@ -28,7 +28,7 @@ func (s *site) commitOther() storage.TID {
 func (s *backedUp) accept(tid storage.TID, contents string) error {
 	blobs, err := s.ar.Load().Blobs(s.Context())
 	s.ok(err)
-	return txlink.AcceptFuncOf(blobs)(s.Context(), []txlink.AcceptedBlob{{TID: uint64(tid), SHA256: sha256.Sum256([]byte(contents))}})
+	return blobaccept.FuncOf(blobs)(s.Context(), []blobaccept.Blob{{TID: uint64(tid), SHA256: sha256.Sum256([]byte(contents))}})
 }
 
 // newKeys returns the keys that contain part, and that do has added.

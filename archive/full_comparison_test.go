@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/archive"
-	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
+	"github.com/zeoraid/raidstorage/internal/mirror/blobaccept"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -42,7 +42,7 @@ func TestFullComparisonYieldsToClientsAndOperators(t *testing.T) {
 		blobs, err := ar.Blobs(s.Context())
 		s.ok(err)
 		asked := time.Now()
-		s.ok(txlink.AcceptFuncOf(blobs)(s.Context(), []txlink.AcceptedBlob{{TID: uint64(last), SHA256: sha256.Sum256([]byte("contract"))}}))
+		s.ok(blobaccept.FuncOf(blobs)(s.Context(), []blobaccept.Blob{{TID: uint64(last), SHA256: sha256.Sum256([]byte("contract"))}}))
 		if waited := time.Since(asked); waited > 2*time.Minute {
 			s.Errorf("an acceptance has waited for %v", waited)
 		}

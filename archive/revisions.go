@@ -10,9 +10,9 @@ import (
 	"slices"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/mirror/blobaccept"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/health"
-	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -99,7 +99,7 @@ func (ar *Archiver) Blobs(ctx context.Context) (blobs *Blobs, err error) {
 		if err != nil {
 			err = fmt.Errorf("read archive %s: %w", ar.store.Name(), err)
 		} else {
-			blobs.acceptor, blobs.ages = txlink.NewAcceptor(ar.accept, blobs.isMarked), health.AgesBy(blobs.isEarlier)
+			blobs.acceptor, blobs.ages = blobaccept.NewAcceptor(ar.accept, blobs.isMarked), health.AgesBy(blobs.isEarlier)
 		}
 	}()
 	a, sv, own, err := ar.surveyOwn(ctx)
@@ -173,7 +173,7 @@ func (b *Blobs) isEarlier(oid storage.OID, serial storage.TID) bool {
 	return r != nil && (r.earlier || !b.isCurrent())
 }
 
-// isMarked implements [txlink.IsMarked].
+// isMarked implements [blobaccept.IsMarked].
 func (b *Blobs) isMarked(oid, tid uint64) bool {
 	r := b.find(storage.OID(oid), storage.TID(tid))
 	return r != nil && r.damaged

@@ -27,7 +27,7 @@ const (
 	leastKeptCost = 64 << 10
 )
 
-// CheckFiles implements txlink.SumKeeper.
+// CheckFiles implements sumkeeper.Keeper.
 func (k *sumKeeper) CheckFiles(ctx context.Context) error {
 	s := k.s
 	if err := s.enterContext(ctx); err != nil {

@@ -10,7 +10,7 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
-	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
+	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -26,14 +26,14 @@ const (
 	// maxConfirmedUnsummed is the number of blobs without sums up to which a count excludes orphans. That
 	// takes a read of the log for each.
 	maxConfirmedUnsummed = 10_000
-	// maxAdoptedBlobs bounds the blobs of one call of Adopt, and maxBlobAdoptions the adoptions that can be continued.
+	// maxAdoptedBlobs bounds the blobs of one step, and maxBlobAdoptions the adoptions that can be continued.
 	maxAdoptedBlobs  = 1024
 	maxBlobAdoptions = 4
 )
 
 // blobCensus is what a sumKeeper knows about the blobs.
 type blobCensus struct {
-	count atomic.Pointer[txlink.BlobCount] // nil until there is one
+	count atomic.Pointer[sumkeeper.BlobCount] // nil until there is one
 
 	refreshing     atomic.Bool // held by the goroutine that owns the next five fields
 	reportedDamage bool
@@ -116,8 +116,8 @@ func (k *sumKeeper) recountIfDue() error {
 
 // countOf returns the count for a listing. It omits the files that no record refers to, since no client can read
 // them, and no other backend need have them.
-func (k *sumKeeper) countOf(ctx context.Context, total int64, unsummed []blobstore.Name) *txlink.BlobCount {
-	count := &txlink.BlobCount{Total: total}
+func (k *sumKeeper) countOf(ctx context.Context, total int64, unsummed []blobstore.Name) *sumkeeper.BlobCount {
+	count := &sumkeeper.BlobCount{Total: total}
 	for _, name := range unsummed {
 		if count.Unsummed >= maxConfirmedUnsummed || ctx.Err() != nil || k.needsSums(ctx, name) {
 			count.Unsummed++
@@ -132,19 +132,20 @@ func (k *sumKeeper) needsSums(ctx context.Context, name blobstore.Name) bool {
 	return !isOrphan && k.s.blobs.LacksSums(name) // it may just have been committed
 }
 
-// adoptBlobs makes one step of an adoption, and renews the count after the last.
-func (k *sumKeeper) adoptBlobs(ctx context.Context, a *txlink.Adoption) (done txlink.Adopted, err error) {
-	compare := a.Compare && k.s.peers != nil
-	if k.s.blobs == nil || !compare && !(a.Agreed && a.Blobs) {
-		return txlink.Adopted{Done: true}, nil
+// adoptBlobs makes one step of an adoption, and renews the count after the last. It adopts the blobs on which v agrees,
+// or without v those that match an in-sync backend.
+func (k *sumKeeper) adoptBlobs(ctx context.Context, v *sumkeeper.Verification, cursor int64) (done sumkeeper.Progress, err error) {
+	compare := v == nil
+	if k.s.blobs == nil {
+		return sumkeeper.Progress{Done: true}, nil
 	}
-	run := k.blobs.take(a.Cursor)
+	run := k.blobs.take(cursor)
 	if run == nil {
 		run = new(blobAdoption)
 		if run.total, run.pending, err = k.s.blobs.ListUnsummed(ctx); err != nil {
 			return done, k.s.ioError("list blobs", err)
 		}
-		isDisputed := func(name blobstore.Name) bool { return !compare && !isAgreed(a, name.TID) }
+		isDisputed := func(name blobstore.Name) bool { return !compare && !isAgreed(v, name.TID) }
 		run.unsummed = slices.Clone(run.pending)
 		run.pending = slices.DeleteFunc(run.pending, isDisputed)
 	}
@@ -179,7 +180,7 @@ func (c *blobCensus) park(run *blobAdoption) int64 {
 	defer c.mu.Unlock()
 	if run.id == 0 {
 		c.lastID++
-		run.id = txlink.BlobsOnly - c.lastID
+		run.id = sumkeeper.BlobsOnly - c.lastID
 	}
 	c.adoptions = append(slices.Delete(c.adoptions, 0, max(0, len(c.adoptions)+1-maxBlobAdoptions)), run)
 	return run.id

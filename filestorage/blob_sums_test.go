@@ -11,7 +11,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
-	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
+	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -35,7 +35,7 @@ func TestTableOfBlobSumsIsMaintainedWhileTheCountRests(t *testing.T) {
 			return storage.StoreBlob(t.Context(), txn, 1, 0, []byte("cZODB.blob\nBlob\n.N."), strings.NewReader("contents"))
 		})
 		must(err)
-		k := txlink.SumKeeperOf[storage.Storage](s).(*sumKeeper)
+		k := sumkeeper.Of(s).(*sumKeeper)
 		k.refreshCount()
 		synctest.Wait()
 		count := k.blobs.count.Load()

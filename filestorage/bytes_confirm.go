@@ -1,12 +1,12 @@
 package filestorage
 
 import (
+	"context"
 	"sync/atomic"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
 	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
-	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
-	"github.com/zeoraid/raidstorage/storage"
+	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
 )
 
 // This file has a backend's part in confirming the byte copy of a log without sums (rule V19).
@@ -17,49 +17,65 @@ type secondRead struct {
 	end  atomic.Int64
 }
 
-// confirmCopy makes one step of a confirmation.
-func (r *logReader) confirmCopy(c *txlink.CopyCheck) (done txlink.Adopted, err error) {
-	switch c.Step {
-	case txlink.MarkTarget:
+// MarkTarget implements sumkeeper.CopyConfirmer.
+func (k *sumKeeper) MarkTarget(ctx context.Context) error {
+	_, err := withStep(ctx, k.s, func(r *logReader) (any, error) {
 		r.src.SetUncompared(true)
-		return txlink.Adopted{Done: true}, r.s.saveSums()
-	case txlink.RereadLog:
-		return r.rereadLog(c)
-	case txlink.RereadBlobs:
-		return r.s.blobs.AdoptEqual(r.ctx, c.Blobs, adoptionStep)
-	case txlink.SettleTarget, txlink.SettleSource:
-		done.Equal, err = r.settleCopy(c)
-	}
-	done.Done = true
-	return done, err
+		return nil, k.s.saveSums()
+	})
+	return err
 }
 
-func (r *logReader) rereadLog(c *txlink.CopyCheck) (txlink.Adopted, error) {
+// RereadLog implements sumkeeper.CopyConfirmer. It needs no cursor, because secondRead has the position.
+func (k *sumKeeper) RereadLog(ctx context.Context, c sumkeeper.Copy, _ int64) (sumkeeper.LogReread, error) {
+	return withStep(ctx, k.s, func(r *logReader) (sumkeeper.LogReread, error) { return r.rereadLog(c) })
+}
+
+// RereadBlobs implements sumkeeper.CopyConfirmer.
+func (k *sumKeeper) RereadBlobs(ctx context.Context, _ sumkeeper.Copy, blobs []sumkeeper.BlobDigest) (sumkeeper.BlobsReread, error) {
+	return withStep(ctx, k.s, func(r *logReader) (sumkeeper.BlobsReread, error) {
+		return k.s.blobs.AdoptEqual(r.ctx, blobs, adoptionStep)
+	})
+}
+
+// SettleTarget implements sumkeeper.CopyConfirmer.
+func (k *sumKeeper) SettleTarget(ctx context.Context, c sumkeeper.Copy) (bool, error) {
+	return withStep(ctx, k.s, func(r *logReader) (bool, error) { return r.settleCopy(c, false) })
+}
+
+// SettleSource implements sumkeeper.CopyConfirmer.
+func (k *sumKeeper) SettleSource(ctx context.Context, c sumkeeper.Copy) (bool, error) {
+	return withStep(ctx, k.s, func(r *logReader) (bool, error) { return r.settleCopy(c, true) })
+}
+
+func (r *logReader) rereadLog(c sumkeeper.Copy) (result sumkeeper.LogReread, err error) {
 	read := r.src.secondRead.Load()
 	if read == nil || c.End > r.end { // a pack or a truncation has intervened
-		return txlink.Adopted{Done: true}, nil
+		result.Done = true
+		return result, nil
 	}
 	if from := read.end.Load(); from < c.End && read.sums.IsValid() {
 		to := min(from+adoptionStep, c.End)
-		err := read.sums.Read(r.ctx, from, to)
-		if err == nil {
+		if err = read.sums.Read(r.ctx, from, to); err == nil {
 			read.end.Store(to)
 		}
-		return txlink.Adopted{Bytes: to - from}, err
+		result.Bytes = to - from
+		return result, err
 	}
-	equal, err := read.sums.AdoptIfEqual(r.ctx, c.End, c.Digest)
-	return txlink.Adopted{Done: true, Equal: equal}, err
+	result.Done = true
+	result.Equal, err = read.sums.AdoptIfEqual(r.ctx, c.End, c.Digest)
+	return result, err
 }
 
 // settleCopy ends the need for a comparison, if the log still begins as it was copied, and all of it has sums.
-func (r *logReader) settleCopy(c *txlink.CopyCheck) (settled bool, _ error) {
+func (r *logReader) settleCopy(c sumkeeper.Copy, isSource bool) (settled bool, _ error) {
 	committed, _ := r.src.Committed()
-	own, err := r.prefix(c.End, storage.TID(c.Last))
-	isCopy := own == logcopy.Prefix{End: c.End, Last: storage.TID(c.Last), Digest: c.Digest}
+	own, err := r.prefix(c.End, c.Last)
+	isCopy := own == logcopy.Prefix(c)
 	if err != nil || !isCopy || r.src.FirstUncovered(c.End, committed) < committed || r.src.Doubtful() {
 		return false, err
 	}
-	if c.Step == txlink.SettleSource {
+	if isSource {
 		if !r.src.examined.Load() {
 			return false, nil
 		}
@@ -69,7 +85,7 @@ func (r *logReader) settleCopy(c *txlink.CopyCheck) (settled bool, _ error) {
 	return true, r.s.saveSums()
 }
 
-// setCompared ends txlink.Coverage.Uncompared, and with it the need for a second read.
+// setCompared ends sumkeeper.Coverage.Uncompared, and with it the need for a second read.
 func (src *source) setCompared() {
 	src.SetUncompared(false)
 	src.secondRead.Store(nil)

@@ -7,8 +7,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
-	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
-	"github.com/zeoraid/raidstorage/storage"
+	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
 )
 
 // The target may have been truncated and filled again while the source was read for the second time.
@@ -23,15 +22,12 @@ func TestConfirmationSettlesOnlyTheLogThatWasCopied(t *testing.T) {
 			target = b.open(t.TempDir(), filestorage.Sync, nil)
 			b.must(b.copyTo(target))
 		}
-		keeper := txlink.SumKeeperOf[storage.Storage](target)
-		var done txlink.Adopted
-		for _, step := range []txlink.CopyStep{txlink.MarkTarget, txlink.SettleTarget} {
-			check := txlink.CopyCheck{Step: step, End: copied.End, Last: uint64(copied.Last), Digest: copied.Digest}
-			done, err = keeper.Adopt(t.Context(), txlink.Adoption{Copy: &check})
-			b.must(err)
-		}
-		if c, err := keeper.Coverage(t.Context()); err != nil || done.Equal != isCopy || c.Uncompared == isCopy {
-			t.Errorf("is the copy: %t, settled: %t, uncompared: %t, %v", isCopy, done.Equal, c.Uncompared, err)
+		keeper := sumkeeper.Of(target)
+		b.must(keeper.MarkTarget(t.Context()))
+		settled, err := keeper.SettleTarget(t.Context(), sumkeeper.Copy(copied))
+		b.must(err)
+		if c, err := keeper.Coverage(t.Context()); err != nil || settled != isCopy || c.Uncompared == isCopy {
+			t.Errorf("is the copy: %t, settled: %t, uncompared: %t, %v", isCopy, settled, c.Uncompared, err)
 		}
 	}
 }

@@ -18,7 +18,7 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
 	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
-	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
+	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
@@ -94,7 +94,7 @@ func (b *byteSource) resume(dir string) int {
 	if b.must(b.copyTo(s)); !bytes.Equal(b.contents(s), b.whole) {
 		b.Fatalf("the copy that resumed at %d differs", kept)
 	}
-	if c, _ := txlink.SumKeeperOf[storage.Storage](s).Coverage(b.Context()); c.Covered != c.Bytes || c.Uncompared {
+	if c, _ := sumkeeper.Of(s).Coverage(b.Context()); c.Covered != c.Bytes || c.Uncompared {
 		b.Errorf("the copy that resumed at %d has the coverage %+v", kept, c)
 	}
 	for i, size := range b.sizes {

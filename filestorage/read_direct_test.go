@@ -19,7 +19,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/inventory"
 	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
-	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
+	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -42,9 +42,9 @@ func readFrom(ctx context.Context, s *filestorage.Storage, from storage.TID) (ti
 
 // adoptAll gives sums to everything that s can read under ctx.
 func adoptAll(ctx context.Context, s *filestorage.Storage) (err error) {
-	a := txlink.Adoption{Agreed: true, Through: uint64(storage.MaxTID)}
-	for done := (txlink.Adopted{}); !done.Done && err == nil; a.Cursor = done.Cursor {
-		done, err = txlink.SumKeeperOf[storage.Storage](s).Adopt(ctx, a)
+	a := sumkeeper.Verification{Agreed: true, Through: uint64(storage.MaxTID)}
+	for done := (sumkeeper.Progress{}); !done.Done && err == nil; {
+		done, err = sumkeeper.Of(s).AdoptVerified(ctx, a, done.Cursor)
 	}
 	return err
 }

@@ -22,6 +22,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/format/checksum"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
+	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -198,17 +199,17 @@ func (l *checkedLog) wantData(oid storage.OID, want string) {
 	}
 }
 
-func (l *checkedLog) coverage() txlink.Coverage {
-	c, err := txlink.SumKeeperOf[storage.Storage](l.Storage).Coverage(l.t.Context())
+func (l *checkedLog) coverage() sumkeeper.Coverage {
+	c, err := sumkeeper.Of(l.Storage).Coverage(l.t.Context())
 	l.must(err)
 	return c
 }
 
-func (l *checkedLog) adopt(a txlink.Adoption) {
+func (l *checkedLog) adopt(a sumkeeper.Verification) {
 	a.Through = uint64(storage.MaxTID)
-	for done := (txlink.Adopted{}); !done.Done; a.Cursor = done.Cursor {
+	for done := (sumkeeper.Progress{}); !done.Done; {
 		var err error
-		done, err = txlink.SumKeeperOf[storage.Storage](l.Storage).Adopt(l.t.Context(), a)
+		done, err = sumkeeper.Of(l.Storage).AdoptVerified(l.t.Context(), a, done.Cursor)
 		l.must(err)
 	}
 }
@@ -503,16 +504,16 @@ func TestOnlyConfirmedTransactionsAreAdopted(t *testing.T) {
 			sums[len(sums)/3] ^= 1
 			s.must(os.WriteFile(s.path+".sums", sums, 0o600))
 		})
-		s.adopt(txlink.Adoption{})
+		s.adopt(sumkeeper.Verification{})
 	}
 	if plain, summed := l.coverage(), other.coverage(); plain.Covered > 4 || summed.Covered != summed.Bytes {
 		t.Errorf("without checksums: %+v; with them: %+v", plain, summed)
 	}
 	rev, _ := l.LoadBefore(t.Context(), 1, storage.MaxTID)
-	if l.adopt(txlink.Adoption{Agreed: true, Except: []uint64{uint64(rev.Serial)}}); l.coverage().Covered == l.coverage().Bytes {
+	if l.adopt(sumkeeper.Verification{Agreed: true, Except: []uint64{uint64(rev.Serial)}}); l.coverage().Covered == l.coverage().Bytes {
 		t.Error("a transaction that differs was adopted")
 	}
-	l.adopt(txlink.Adoption{Agreed: true})
+	l.adopt(sumkeeper.Verification{Agreed: true})
 	l.copies[0] = other.Storage
 	l.restart(func() { l.rot("first") })
 	l.wantData(1, "first balance")

@@ -2,7 +2,6 @@ package filestorage
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"os"
 	"slices"
@@ -16,7 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 	"github.com/zeoraid/raidstorage/internal/format/savedlog"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
-	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
+	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -28,7 +27,7 @@ const (
 	sumsSample = 16
 	// maxAdoptedAtOpen bounds the scanned tail that Open reads again for its sums. A scrub adopts a longer one.
 	maxAdoptedAtOpen = 4 * indexsaver.DefaultAfter
-	// adoptionStep is about the number of bytes that one call of Adopt reads.
+	// adoptionStep is about the number of bytes that one step of an adoption reads.
 	adoptionStep = 4 << 20
 )
 
@@ -192,7 +191,7 @@ func (s *Storage) adoptScanned(ctx context.Context, summed, scanned int64) {
 	if s.end-from <= maxAdoptedAtOpen {
 		r := s.openReader(ctx, s.end)
 		for err := error(nil); from < s.end && err == nil; storage.StillOpening(ctx) {
-			from, err = r.adopt(from, &txlink.Adoption{}) // a scrub adopts the rest
+			from, err = r.adopt(from, &sumkeeper.Verification{}) // a scrub adopts the rest
 		}
 	}
 	if summed < scanned || s.f.FirstUncovered(summed, s.end) < s.end {
@@ -200,9 +199,9 @@ func (s *Storage) adoptScanned(ctx context.Context, summed, scanned int64) {
 	}
 }
 
-// adopt gives sums to some of the transactions from pos on that a or their checksums confirm (rule Q5). It
+// adopt gives sums to some of the transactions from pos on that v or their checksums confirm (rule Q5). It
 // returns the position at which to continue.
-func (r *logReader) adopt(pos int64, a *txlink.Adoption) (int64, error) {
+func (r *logReader) adopt(pos int64, v *sumkeeper.Verification) (int64, error) {
 	adopt := r.src.Adopt
 	if r.pass != nil {
 		adopt = r.pass.Adopt
@@ -220,7 +219,7 @@ func (r *logReader) adopt(pos int64, a *txlink.Adoption) (int64, error) {
 		if heal.IsConfined(err) { // rule Q13
 			next, err = datafs.TxnAfter(r.src.Readable(r.ctx), pos, r.end)
 		} else if err == nil {
-			confirmed, err = r.confirms(h, a)
+			confirmed, err = r.confirms(h, v)
 		}
 		if err == nil && !confirmed || heal.IsConfined(err) {
 			err = adopt(r.ctx, run, pos)
@@ -234,120 +233,39 @@ func (r *logReader) adopt(pos int64, a *txlink.Adoption) (int64, error) {
 	return pos, adopt(r.ctx, run, pos)
 }
 
-func (r *logReader) confirms(h datafs.TxnHeader, a *txlink.Adoption) (bool, error) {
+func (r *logReader) confirms(h datafs.TxnHeader, v *sumkeeper.Verification) (bool, error) {
 	if _, hasSum, matches, err := r.w.VerifyChecksum(h); hasSum || err != nil {
 		return matches && h.Status != datafs.StatusCheckpoint, err
 	}
-	return isAgreed(a, h.TID), nil
+	return isAgreed(v, h.TID), nil
 }
 
-func isAgreed(a *txlink.Adoption, tid storage.TID) bool {
-	_, differs := slices.BinarySearch(a.Except, uint64(tid))
-	return a.Agreed && uint64(tid) <= a.Through && !differs
+func isAgreed(v *sumkeeper.Verification, tid storage.TID) bool {
+	_, differs := slices.BinarySearch(v.Except, uint64(tid))
+	return v.Agreed && uint64(tid) <= v.Through && !differs
 }
 
-// sumKeeper implements txlink.SumKeeper. A positive cursor is a position in the log. A negative one belongs to
-// the blobs; see blob_sums.go.
-type sumKeeper struct {
-	s     *Storage
-	blobs blobCensus
-}
-
-// Coverage implements txlink.SumKeeper.
-func (k *sumKeeper) Coverage(context.Context) (txlink.Coverage, error) {
-	k.refreshCount()
-	k.s.mu.RLock()
-	defer k.s.mu.RUnlock()
-	c := k.s.f.Coverage()
-	c.Bare = k.s.bare.Load()
-	c.BareBlobs = k.s.bareBlobs.Load()
-	if c.Rewritten, c.Blobs = k.s.rewritten.Load(), k.blobs.count.Load(); k.s.blobs == nil {
-		c.Blobs = new(txlink.BlobCount)
-	}
-	return c, nil
-}
-
-// Adopt implements txlink.SumKeeper.
-func (k *sumKeeper) Adopt(ctx context.Context, a txlink.Adoption) (done txlink.Adopted, _ error) {
-	r, err := k.s.newLogReader(ctx)
-	if err != nil {
-		return done, err
-	}
-	defer r.close()
-	if a.Inherit != "" {
-		inherited, err := k.s.blobs.Inherit(ctx, a.Inherit, a.Copied)
-		return txlink.Adopted{Done: true, Inherited: inherited}, err
-	}
-	if a.ListAfter != nil {
-		done.Page, err = k.s.blobs.Digests(ctx, *a.ListAfter, storage.TID(a.Through))
-		return done, err
-	}
-	if a.Chosen {
-		if err := k.s.blobs.AcceptReplaced(ctx); err != nil {
-			return done, err
-		}
-	}
-	if a.Trust {
-		k.s.bare.Store(false)
-		return txlink.Adopted{Done: true}, k.s.unmarkRewritten()
-	}
-	err = r.step(func() (_ *datafs.Defect, err error) {
-		if a.Copy != nil {
-			done, err = r.confirmCopy(a.Copy)
-			return nil, err
-		}
-		if a.Cursor >= 0 {
-			done, err = r.adoptLog(&a)
-			return nil, err
-		}
-		if done, err = k.adoptBlobs(ctx, &a); !done.Done {
-			return nil, err
-		}
-		if !a.Compare {
-			k.s.blobs.DropTentative()
-		}
-		if a.Blobs || a.Compare {
-			k.s.bareBlobs.Store(false)
-		}
-		if a.Agreed && (a.Blobs || k.s.blobs == nil) {
-			r.src.setCompared()
-		}
-		if _, anyLost := r.src.lost.first(); a.Whole && !anyLost {
-			r.src.Confirm()
-		}
-		if a.Blobs && (a.Agreed || a.Whole) {
-			err = k.s.blobs.Confirm(ctx)
-		}
-		return nil, errors.Join(err, k.s.blobs.SyncSums(), k.s.saveSums())
-	})
-	return done, err
-}
-
-func (r *logReader) adoptLog(a *txlink.Adoption) (_ txlink.Adopted, err error) {
+// adoptLog makes one step of an adoption, from the transaction at pos.
+func (r *logReader) adoptLog(pos int64, v *sumkeeper.Verification) (sumkeeper.Progress, error) {
 	committed, _ := r.src.Committed()
 	r.end = min(r.end, committed)
-	pos := max(a.Cursor, datafs.MagicLen)
-	if a.Cursor == 0 && !a.Compare {
-		if pos, err = r.adoptVerified(a); err != nil {
-			return txlink.Adopted{}, err
-		}
-	}
+	pos = max(pos, datafs.MagicLen)
 	uncovered := r.src.FirstUncovered(pos, r.end)
 	if uncovered == r.end {
-		return txlink.Adopted{Cursor: txlink.BlobsOnly}, nil
+		return sumkeeper.Progress{Cursor: sumkeeper.BlobsOnly}, nil
 	}
 	if uncovered-pos > adoptionStep {
 		near, err := datafs.TxnBefore(r.w.File, uncovered, r.end)
 		if err != nil && !heal.IsConfined(err) {
-			return txlink.Adopted{}, err
+			return sumkeeper.Progress{}, err
 		}
 		pos = max(pos, near)
 	}
-	next, err := r.adopt(pos, a)
+	next, err := r.adopt(pos, v)
 	if next == r.end { // later commits may never end
-		return txlink.Adopted{Cursor: txlink.BlobsOnly, Bytes: next - pos}, err
+		return sumkeeper.Progress{Cursor: sumkeeper.BlobsOnly, Bytes: next - pos}, err
 	}
-	return txlink.Adopted{Cursor: next, Bytes: next - pos}, err
+	return sumkeeper.Progress{Cursor: next, Bytes: next - pos}, err
 }
 
 // saveSums saves the sums without the index, if they have changed.

@@ -5,7 +5,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
-	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
+	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -35,16 +35,16 @@ func (p *verifiedPart) add(from int64, h *datafs.TxnHeader) {
 	}
 }
 
-// adoptVerified gives sums to what the latest verification has read, if a agrees with all of it. It returns the position
+// adoptVerified gives sums to what the latest verification has read, if v agrees with all of it. It returns the position
 // of a transaction before which everything has sums.
-func (r *logReader) adoptVerified(a *txlink.Adoption) (int64, error) {
+func (r *logReader) adoptVerified(v *sumkeeper.Verification) (int64, error) {
 	p := r.src.verified.Swap(nil)
-	if p == nil || !a.Steady || len(a.Except) > 0 {
+	if p == nil || !v.Steady || len(v.Except) > 0 {
 		return datafs.MagicLen, nil
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.to == 0 || !isAgreed(a, p.last) {
+	if p.to == 0 || !isAgreed(v, p.last) {
 		return datafs.MagicLen, nil
 	}
 	if p.from == datafs.MagicLen {

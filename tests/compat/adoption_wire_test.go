@@ -18,7 +18,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/inventory"
 	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
-	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
+	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -41,7 +41,7 @@ func TestAdoptionProtocol(t *testing.T) {
 
 // afterVerification adopts what a verification has found equal.
 func (l *adoptionListing) afterVerification() {
-	for name, a := range map[string]txlink.Adoption{
+	for name, a := range map[string]sumkeeper.Verification{
 		"verified":                {Through: 400, Agreed: true, Blobs: true, Whole: true, Steady: true},
 		"verified without blobs":  {Through: 400, Agreed: true},
 		"verified without a peer": {Through: 400, Blobs: true},
@@ -49,7 +49,7 @@ func (l *adoptionListing) afterVerification() {
 		"verified with a dispute": {Through: 400, Agreed: true, Blobs: true, Except: []uint64{100, 300}},
 	} {
 		b := l.open(unsummedFiles(l.t), nil)
-		b.complete(name, a)
+		b.complete(name, adoptVerified(a))
 		b.listState(name)
 	}
 }
@@ -66,7 +66,7 @@ func (l *adoptionListing) afterSteadyVerification() {
 		must(t, err)
 		objects.Close()
 		flipBit(t, b.dir+"/Data.fs", "padding")
-		b.complete(name, txlink.Adoption{Through: 400, Agreed: true, Blobs: true, Steady: steady})
+		b.complete(name, adoptVerified(sumkeeper.Verification{Through: 400, Agreed: true, Blobs: true, Steady: steady}))
 		_, err = b.s.LoadBefore(heal.WithMode(ctx, heal.Strict), 0, raidstorage.MaxTID)
 		l.add(name, "the later change counts as damage = %v", errors.As(err, new(*raidstorage.CorruptError)))
 	}
@@ -76,7 +76,7 @@ func (l *adoptionListing) afterSteadyVerification() {
 func (l *adoptionListing) afterWholeVerification() {
 	for name, whole := range map[string]bool{"verified, whole": true, "verified, not whole": false} {
 		b := l.open(rewrittenFiles(l.t), nil)
-		b.complete(name, txlink.Adoption{Through: 400, Blobs: true, Whole: whole})
+		b.complete(name, adoptVerified(sumkeeper.Verification{Through: 400, Blobs: true, Whole: whole}))
 		setBlob(l.t, b.dir, 2, "another length")
 		b.listState(name)
 	}
@@ -87,21 +87,21 @@ func (l *adoptionListing) compare() {
 	peer := unsummedFiles(l.t)
 	setBlob(l.t, peer, 2, "blob X")
 	source := namedSource{openFile(l.t, peer)}
-	for name, cursor := range map[string]int64{"compare": 0, "compare only blobs": txlink.BlobsOnly} {
+	for name, cursor := range map[string]int64{"compare": 0, "compare only blobs": sumkeeper.BlobsOnly} {
 		b := l.open(unsummedFiles(l.t), source)
-		b.complete(name, txlink.Adoption{Compare: true, Cursor: cursor})
+		b.completeFrom(name, adoptMatching, cursor)
 		b.listState(name)
 	}
 }
 
 // trust ends the mark of a rewritten log. Only an operator's choice also accepts a replaced blob.
 func (l *adoptionListing) trust() {
-	for name, a := range map[string]txlink.Adoption{"trust": {Trust: true}, "trust chosen files": {Trust: true, Chosen: true}} {
+	for name, chosen := range map[string]bool{"trust": false, "trust chosen files": true} {
 		dir := rewrittenFiles(l.t)
 		setBlob(l.t, dir, 2, "another length")
 		b := l.open(dir, nil)
 		b.listState("before " + name)
-		b.call(name, a)
+		b.call(name, trust(chosen))
 		b.listState(name)
 		l.add(name, "a strict read of the replaced blob passes = %v", b.passes())
 	}
@@ -110,18 +110,18 @@ func (l *adoptionListing) trust() {
 // listBlobs lists pages of blobs, which must change nothing.
 func (l *adoptionListing) listBlobs() {
 	b := l.open(unsummedFiles(l.t), nil)
-	first := b.call("list the first blob", txlink.Adoption{ListAfter: new(txlink.BlobDigest), Through: 200, Cursor: txlink.BlobsOnly})
-	next := b.call("list the next blobs", txlink.Adoption{ListAfter: lastBlob(l.t, first), Through: 400, Cursor: txlink.BlobsOnly})
-	b.call("list the end", txlink.Adoption{ListAfter: lastBlob(l.t, next), Through: 400, Cursor: txlink.BlobsOnly})
+	first := b.call("list the first blob", listBlobs(sumkeeper.BlobRange{Through: 200}))
+	next := b.call("list the next blobs", listBlobs(sumkeeper.BlobRange{After: lastBlob(l.t, first), Through: 400}))
+	b.call("list the end", listBlobs(sumkeeper.BlobRange{After: lastBlob(l.t, next), Through: 400}))
 	b.listState("list")
 }
 
-func lastBlob(t *testing.T, reply txlink.Adopted) *txlink.BlobDigest {
+func lastBlob(t *testing.T, reply adopted) sumkeeper.BlobDigest {
 	t.Helper()
 	if reply.Page == nil || len(reply.Page.Blobs) == 0 {
 		t.Fatalf("the reply %+v has no blobs", reply)
 	}
-	return &reply.Page.Blobs[len(reply.Page.Blobs)-1]
+	return reply.Page.Blobs[len(reply.Page.Blobs)-1]
 }
 
 // inherit records the sums of a damaged blob on a target that lacks them, and then marks the source's blob as copied.
@@ -134,13 +134,13 @@ func (l *adoptionListing) inherit() {
 	eventually(t, "the report of the damage", func() bool { return source.peers.sums.Load() != nil })
 	sums := *source.peers.sums.Load()
 
-	source.call("inherit with other contents", txlink.Adoption{Inherit: sums})
-	target.call("inherited, to no source", txlink.Adoption{Inherit: sums, Copied: true})
+	source.call("inherit with other contents", inherit(sumkeeper.Keeper.InheritBlobSums, sums))
+	target.call("inherited, to no source", inherit(sumkeeper.Keeper.MarkBlobCopied, sums))
 	l.add("before inherit", "a strict read of the copy passes = %v", target.passes())
-	target.call("inherit", txlink.Adoption{Inherit: sums})
+	target.call("inherit", inherit(sumkeeper.Keeper.InheritBlobSums, sums))
 	l.add("inherit", "a strict read of the copy passes = %v", target.passes())
 	target.listState("inherit")
-	source.call("inherited", txlink.Adoption{Inherit: sums, Copied: true})
+	source.call("inherited", inherit(sumkeeper.Keeper.MarkBlobCopied, sums))
 	source.listState("inherited")
 }
 
@@ -150,37 +150,35 @@ func (l *adoptionListing) confirmCopy() {
 	target := l.open(t.TempDir(), nil)
 	source := l.open(unsummedFiles(t), namedSource{target.s.(heal.Source)})
 	target.listState("before mark target")
-	target.call("mark target", txlink.Adoption{Copy: &txlink.CopyCheck{Step: txlink.MarkTarget}})
+	target.call("mark target", markTarget)
 	target.listState("mark target")
 	copyBytes(t, target.s, source.s)
 	prefix, err := target.s.(logcopy.ByteCopier).Prefix(ctx)
 	must(t, err)
 	other := prefix
 	other.Digest[0]++
-	step := func(step txlink.CopyStep, p logcopy.Prefix, blobs ...txlink.BlobDigest) txlink.Adoption {
-		return txlink.Adoption{Copy: &txlink.CopyCheck{Step: step, End: p.End, Last: uint64(p.Last), Digest: p.Digest, Blobs: blobs}}
-	}
-	try := func(b *adopter, name string, a txlink.Adoption) {
+	try := func(b *adopter, name string, a keeperCall) {
 		b.complete(name, a)
 		b.listState(name)
 	}
-	try(source, "settle source too early", step(txlink.SettleSource, prefix))
-	try(source, "reread log, different", step(txlink.RereadLog, other))
-	try(source, "reread log", step(txlink.RereadLog, prefix))
+	try(source, "settle source too early", settle(sumkeeper.Keeper.SettleSource, prefix))
+	try(source, "reread log, different", rereadLog(other))
+	try(source, "reread log", rereadLog(prefix))
 
-	listed := target.call("list the copy", txlink.Adoption{ListAfter: new(txlink.BlobDigest), Through: uint64(prefix.Last)})
-	wrong := *lastBlob(t, listed)
+	listed := target.call("list the copy", listBlobs(sumkeeper.BlobRange{Through: prefix.Last, OfCopy: true}))
+	wrong := lastBlob(t, listed)
 	wrong.Sum++
-	source.call("reread blobs, different", step(txlink.RereadBlobs, prefix, wrong))
+	source.call("reread blobs, different", rereadBlobs(prefix, wrong))
 	source.listState("reread blobs, different")
-	source.call("reread blobs", step(txlink.RereadBlobs, prefix, listed.Page.Blobs...))
+	source.call("reread blobs", rereadBlobs(prefix, listed.Page.Blobs...))
 	source.listState("reread blobs")
 
-	try(source, "compare after the copy", txlink.Adoption{Compare: true, Cursor: prefix.End})
-	try(target, "settle target, different", step(txlink.SettleTarget, other))
-	try(target, "settle source, to the target", step(txlink.SettleSource, prefix))
-	try(target, "settle target", step(txlink.SettleTarget, prefix))
-	try(source, "settle source", step(txlink.SettleSource, prefix))
+	source.completeFrom("compare after the copy", adoptMatching, prefix.End)
+	source.listState("compare after the copy")
+	try(target, "settle target, different", settle(sumkeeper.Keeper.SettleTarget, other))
+	try(target, "settle source, to the target", settle(sumkeeper.Keeper.SettleSource, prefix))
+	try(target, "settle target", settle(sumkeeper.Keeper.SettleTarget, prefix))
+	try(source, "settle source", settle(sumkeeper.Keeper.SettleSource, prefix))
 }
 
 // adoptionListing collects the lines of TestAdoptionProtocol. Each begins with the name of a step.
@@ -209,18 +207,23 @@ func (l *adoptionListing) open(dir string, peer heal.Source) *adopter {
 	return b
 }
 
-func (b *adopter) adopt(a txlink.Adoption) txlink.Adopted {
+func (b *adopter) adopt(a keeperCall, cursor int64) adopted {
 	b.t.Helper()
-	reply, err := b.s.(txlink.SumKeeper).Adopt(b.t.Context(), a)
+	reply, err := a(b.t.Context(), b.s.(sumkeeper.Keeper), cursor)
 	must(b.t, err)
 	return reply
 }
 
 // call makes one call, and lists its request and its reply.
-func (b *adopter) call(step string, a txlink.Adoption) txlink.Adopted {
+func (b *adopter) call(step string, a keeperCall) adopted {
 	b.t.Helper()
-	var result txlink.Adopted
-	request, reply := b.wire.exchange(b.t, "adopt", func() { result = b.adopt(a) })
+	return b.callAt(step, a, 0)
+}
+
+func (b *adopter) callAt(step string, a keeperCall, cursor int64) adopted {
+	b.t.Helper()
+	var result adopted
+	request, reply := b.wire.exchange(b.t, "adopt", func() { result = b.adopt(a, cursor) })
 	b.add(step, "leader: %s", strings.Join(slices.Sorted(slices.Values(request)), "; "))
 	b.lines = append(b.lines, prefixed(step+": host: ", reply)...)
 	flatten("leader got Adopted", reflect.ValueOf(result), func(line string) { b.add(step, "%s", line) })
@@ -228,11 +231,16 @@ func (b *adopter) call(step string, a txlink.Adoption) txlink.Adopted {
 }
 
 // complete repeats a call until it is done, and lists each repetition.
-func (b *adopter) complete(step string, a txlink.Adoption) {
+func (b *adopter) complete(step string, a keeperCall) {
+	b.t.Helper()
+	b.completeFrom(step, a, 0)
+}
+
+func (b *adopter) completeFrom(step string, a keeperCall, cursor int64) {
 	b.t.Helper()
 	for i := 1; i < 10; i++ {
-		result := b.call(fmt.Sprintf("%s: call %d", step, i), a)
-		if a.Cursor = result.Cursor; result.Done {
+		result := b.callAt(fmt.Sprintf("%s: call %d", step, i), a, cursor)
+		if cursor = result.Cursor; result.Done {
 			return
 		}
 	}
@@ -242,11 +250,11 @@ func (b *adopter) complete(step string, a txlink.Adoption) {
 // listState lists the marks of the backend, and which of its data has sums.
 func (b *adopter) listState(step string) {
 	b.t.Helper()
-	c, err := b.s.(txlink.SumKeeper).Coverage(b.t.Context())
+	c, err := b.s.(sumkeeper.Keeper).Coverage(b.t.Context())
 	must(b.t, err)
 	b.add(step, "then %d of %d bytes have sums", c.Covered, c.Bytes)
 	b.add(step, "then uncompared %v, rewritten %v, bare %v, bare blobs %v", c.Uncompared, c.Rewritten, c.Bare, c.BareBlobs)
-	listed := b.adopt(txlink.Adoption{ListAfter: new(txlink.BlobDigest), Through: 400, Cursor: txlink.BlobsOnly})
+	listed := b.adopt(listBlobs(sumkeeper.BlobRange{Through: 400}), 0)
 	if listed.Page == nil {
 		b.t.Fatalf("%s: the host lists no blobs", step)
 	}

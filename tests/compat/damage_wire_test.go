@@ -15,7 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/inventory"
-	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
+	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
 )
 
 // TestDamagedBlobProtocol is like TestStreamProtocol for a blob without an intact copy. A leader reads it in each mode,
@@ -68,12 +68,12 @@ func TestBlobCheckProtocol(t *testing.T) {
 	}
 
 	flipBit(t, dir+"/Data.fs.sums", "")
-	must(t, s.(txlink.SumKeeper).CheckFiles(ctx))
+	must(t, s.(sumkeeper.Keeper).CheckFiles(ctx))
 	eventually(t, "the report of the damaged file", func() bool { return peers.auxiliary.Load() })
 
-	var count *txlink.BlobCount
+	var count *sumkeeper.BlobCount
 	eventually(t, "the count of the blobs", func() bool {
-		coverage, err := s.(txlink.SumKeeper).Coverage(ctx)
+		coverage, err := s.(sumkeeper.Keeper).Coverage(ctx)
 		count = coverage.Blobs
 		return err == nil && count != nil
 	})

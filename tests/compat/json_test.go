@@ -32,6 +32,9 @@ func TestJSON(t *testing.T) {
 // unexportedType matches type names that are free to change.
 var unexportedType = regexp.MustCompile(`\b\w+\.[a-z]\w*`)
 
+// asInTxlink gives the types for sums their names in the recorded releases.
+var asInTxlink = strings.NewReplacer("sumkeeper.", "txlink.", "remote.", "txlink.")
+
 // objects lists the types of a package that have JSON keys and are not part of the Go API. The type
 // names are free to change.
 func objects(pkg *types.Package) (lines []string) {
@@ -55,6 +58,10 @@ func objects(pkg *types.Package) (lines []string) {
 				owner = "raidstorage" // its place in the recorded releases
 			}
 			line := owner + ": " + strings.Join(keys, "; ")
+			isAdoption := pkg.Name() == "remote" && slices.Contains([]string{"Adoption", "Adopted", "CopyCheck"}, name)
+			if owner == "internal/sumkeeper" || isAdoption {
+				line = "internal/txlink: " + asInTxlink.Replace(strings.Join(keys, "; "))
+			}
 			lines = append(lines, strings.ReplaceAll(line, "gatewayproto", "relay")) // its name in the recorded releases
 		}
 	}

@@ -20,7 +20,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/inventory"
 	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
 	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
-	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
+	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
 )
 
 // TestByteCopyProtocol is like TestStreamProtocol for a byte copy between two hosts, for the calls that manage
@@ -37,11 +37,12 @@ func TestByteCopyProtocol(t *testing.T) {
 	wire.decoded("leader got the copy", empty, last, whole)
 	same(t, "the copy", contents(t, target), contents(t, log))
 
-	coverage, err := target.(txlink.SumKeeper).Coverage(ctx)
+	coverage, err := target.(sumkeeper.Keeper).Coverage(ctx)
 	must(t, err)
 	wire.decoded("leader got the coverage", coverage)
-	for _, adoption := range []txlink.Adoption{{Through: 400, Agreed: true, Blobs: true, Except: []uint64{200, 300}, Cursor: -1}, {Trust: true}} {
-		adopted, err := target.(txlink.SumKeeper).Adopt(ctx, adoption)
+	disputed := sumkeeper.Verification{Through: 400, Agreed: true, Blobs: true, Except: []uint64{200, 300}}
+	for _, call := range []keeperCall{adoptVerified(disputed), trust(false)} {
+		adopted, err := call(ctx, target.(sumkeeper.Keeper), sumkeeper.BlobsOnly)
 		must(t, err)
 		wire.decoded("leader got the adoption", adopted)
 	}

@@ -12,7 +12,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/mirror/inventory"
-	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
+	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
@@ -105,9 +105,9 @@ func (d *disk) backend() raidstorage.Backend {
 		}
 		if d.memory == nil {
 			gate := func(ctx context.Context) error { return d.pass(ctx, callBytes) }
-			return &fileConnection{connection{f, d}, mirrorfixture.GatedCopier{File: s, Gate: gate}}, nil
+			return &fileConnection{connection{f, d, d.adopt}, mirrorfixture.GatedCopier{File: s, Gate: gate}}, nil
 		}
-		return &connection{f, d}, nil
+		return &connection{f, d, d.adopt}, nil
 	}}
 }
 
@@ -193,7 +193,11 @@ func (d *disk) countCalls() map[storagetest.Call]int {
 type connection struct {
 	*storagetest.FaultyStorage
 	d *disk
+	mirrorfixture.StubKeeper
 }
+
+// adopt stands for each method of sumkeeper.Keeper that a connection does not have itself.
+func (d *disk) adopt(ctx context.Context) error { return d.pass(ctx, callAdopt) }
 
 type fileConnection struct {
 	connection
@@ -372,12 +376,8 @@ func (c *connection) StartLoad(oid storage.OID, before storage.TID, to storage.L
 	return nil, true
 }
 
-func (c *connection) Coverage(context.Context) (txlink.Coverage, error) {
-	return txlink.Coverage{}, nil
-}
-
-func (c *connection) Adopt(ctx context.Context, _ txlink.Adoption) (txlink.Adopted, error) {
-	return txlink.Adopted{Done: true}, c.d.pass(ctx, callAdopt)
+func (c *connection) Coverage(context.Context) (sumkeeper.Coverage, error) {
+	return sumkeeper.Coverage{}, nil
 }
 
 func (c *connection) CheckFiles(ctx context.Context) error { return c.d.pass(ctx, callCheckFiles) }

@@ -21,7 +21,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
-	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
+	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
@@ -253,7 +253,7 @@ func TestCanceledFirstFillLeavesItsTargetUncompared(t *testing.T) {
 		wantSame(t, "canceled", errors.Is(f.m.Recover(ctx, "b2"), context.Canceled), true)
 		letPass(time.Second)
 		target := (&byteFill{disks: f.disks}).alone(1)
-		coverage, _ := txlink.SumKeeperOf[storage.Storage](target).Coverage(t.Context())
+		coverage, _ := sumkeeper.Of(target).Coverage(t.Context())
 		wantSame(t, "uncompared", coverage.Uncompared, true)
 	})
 }

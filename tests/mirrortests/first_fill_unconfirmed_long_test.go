@@ -13,8 +13,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
-	"github.com/zeoraid/raidstorage/storage"
+	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
 )
 
 // holds reports whether the log or a blob of backend i contains text.
@@ -33,7 +32,7 @@ func (f *firstFill) wantUnconfirmed(names string) {
 // wantMark stops the mirror, and checks whether backend i counts as uncompared.
 func (f *firstFill) wantMark(i int, want bool) {
 	f.t.Helper()
-	coverage, _ := txlink.SumKeeperOf[storage.Storage]((&byteFill{disks: f.disks}).alone(i)).Coverage(f.t.Context())
+	coverage, _ := sumkeeper.Of((&byteFill{disks: f.disks}).alone(i)).Coverage(f.t.Context())
 	wantSame(f.t, "uncompared", coverage.Uncompared, want)
 }
 

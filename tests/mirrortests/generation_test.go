@@ -17,6 +17,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 	"github.com/zeoraid/raidstorage/internal/mirror/health"
+	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storage"
@@ -279,17 +280,12 @@ func TestBackendsWithDifferentBlobsDoNotBeginAGenerationTogether(t *testing.T) {
 }
 
 // withoutSums is a backend that cannot describe its blobs, like a ZEO server.
-type withoutSums struct{ *filestorage.Storage }
-
-func (withoutSums) Coverage(context.Context) (txlink.Coverage, error) {
-	return txlink.Coverage{}, errors.ErrUnsupported
+type withoutSums struct {
+	*filestorage.Storage
+	mirrorfixture.StubKeeper
 }
 
-func (withoutSums) Adopt(context.Context, txlink.Adoption) (txlink.Adopted, error) {
-	return txlink.Adopted{}, errors.ErrUnsupported
-}
-
-func (withoutSums) CheckFiles(context.Context) error { return errors.ErrUnsupported }
+func unsupported(context.Context) error { return errors.ErrUnsupported }
 
 func TestBackendWithoutSumsHasAWarningUntilItsBlobsAreVerified(t *testing.T) {
 	onCheckedFiles(t, 2, func(t *testing.T, d *disks) {
@@ -321,7 +317,7 @@ func TestBackendWithoutSumsHasAWarningUntilItsBlobsAreVerified(t *testing.T) {
 }
 
 func (d *disks) hideSums(i int) {
-	d.wrapBackend(i, func(s storage.Storage) storage.Storage { return withoutSums{s.(*filestorage.Storage)} })
+	d.wrapBackend(i, func(s storage.Storage) storage.Storage { return withoutSums{s.(*filestorage.Storage), unsupported} })
 }
 
 // forceAndWant forces a backend, and checks whether its files count as foreign.
@@ -390,17 +386,14 @@ func TestForcedBackendIsForeignOnlyWithOtherFiles(t *testing.T) {
 }
 
 // slowListing takes longer to describe its blobs than a start waits.
-type slowListing struct{ *filestorage.Storage }
-
-func (s slowListing) Coverage(ctx context.Context) (txlink.Coverage, error) {
-	return txlink.SumKeeperOf[storage.Storage](s.Storage).Coverage(ctx)
+type slowListing struct {
+	*filestorage.Storage
+	sumkeeper.Keeper
 }
 
-func (s slowListing) Adopt(ctx context.Context, a txlink.Adoption) (txlink.Adopted, error) {
-	if a.ListAfter != nil {
-		<-time.After(6 * time.Second) // simulated time
-	}
-	return txlink.SumKeeperOf[storage.Storage](s.Storage).Adopt(ctx, a)
+func (s slowListing) ListBlobs(ctx context.Context, r sumkeeper.BlobRange) (*sumkeeper.BlobPage, error) {
+	<-time.After(6 * time.Second) // simulated time
+	return s.Keeper.ListBlobs(ctx, r)
 }
 
 func (slowListing) CheckFiles(context.Context) error { return nil }
@@ -408,7 +401,7 @@ func (slowListing) CheckFiles(context.Context) error { return nil }
 func TestForcedStartWithManyBlobsKeepsTheOtherBackend(t *testing.T) {
 	onCheckedFiles(t, 2, func(t *testing.T, d *disks) {
 		d.fillDocuments()
-		d.wrapBackend(1, func(s storage.Storage) storage.Storage { return slowListing{s.(*filestorage.Storage)} })
+		d.wrapBackend(1, func(s storage.Storage) storage.Storage { return slowListing{s.(*filestorage.Storage), sumkeeper.Of(s)} })
 		d.forceAndWant("b1", false)
 	})
 }

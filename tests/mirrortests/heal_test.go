@@ -16,21 +16,28 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
-	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
+	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
 // checkedDisk gives a backend in memory the part of a file's checked reads that the mirror sees.
 type checkedDisk struct {
+	mirrorfixture.StubKeeper
 	mu sync.Mutex
 	checkedState
+}
+
+// adoption holds the arguments of the last step of an adoption.
+type adoption struct {
+	verified sumkeeper.Verification
+	cursor   int64
 }
 
 type checkedState struct {
 	peers      heal.Peers
 	uncompared bool // no adoption changes it
-	adoptions  []txlink.Adoption
+	adoptions  []adoption
 	resyncs    int
 	rotten     raidstorage.TID             // iterations yield other data for this transaction
 	onRead     func(context.Context) error // precedes each load and iteration
@@ -60,20 +67,22 @@ func (d *checkedDisk) read(ctx context.Context) error {
 	return nil
 }
 
-func (d *checkedDisk) Coverage(context.Context) (txlink.Coverage, error) {
-	return txlink.Coverage{Bytes: 4, Covered: 3, Uncompared: d.get().uncompared}, nil
+func (d *checkedDisk) Coverage(context.Context) (sumkeeper.Coverage, error) {
+	return sumkeeper.Coverage{Bytes: 4, Covered: 3, Uncompared: d.get().uncompared}, nil
 }
 
-// Adopt takes two steps, the first of 1 MiB.
-func (d *checkedDisk) Adopt(_ context.Context, a txlink.Adoption) (txlink.Adopted, error) {
-	if a.Cursor == 0 {
-		return txlink.Adopted{Cursor: 1, Bytes: 1 << 20}, nil
+// AdoptVerified takes two steps, the first of 1 MiB.
+func (d *checkedDisk) AdoptVerified(_ context.Context, v sumkeeper.Verification, cursor int64) (sumkeeper.Progress, error) {
+	if cursor == 0 {
+		return sumkeeper.Progress{Cursor: 1, Bytes: 1 << 20}, nil
 	}
-	d.set(func(s *checkedState) { s.adoptions = append(s.adoptions, a) })
-	return txlink.Adopted{Done: true}, nil
+	d.set(func(s *checkedState) { s.adoptions = append(s.adoptions, adoption{v, cursor}) })
+	return sumkeeper.Progress{Done: true}, nil
 }
 
-func (d *checkedDisk) CheckFiles(context.Context) error { return nil }
+func (d *checkedDisk) AdoptMatching(ctx context.Context, cursor int64) (sumkeeper.Progress, error) {
+	return d.AdoptVerified(ctx, sumkeeper.Verification{}, cursor)
+}
 
 type checkedStorage struct {
 	*storagetest.FaultyStorage
@@ -114,7 +123,7 @@ func (s checkedStorage) TruncateAfter(ctx context.Context, tid, last raidstorage
 func (w *world) checkedDisks() (disks []*checkedDisk) {
 	w.Config.ReadPolicy, w.Config.AutoRecover = raidstorage.PrimaryFirst, raidstorage.AutoRecoverOn
 	for i, b := range w.Config.Backends {
-		d := new(checkedDisk)
+		d := &checkedDisk{StubKeeper: func(context.Context) error { return nil }}
 		disks = append(disks, d)
 		w.Config.Backends[i].Open = func(ctx context.Context) (raidstorage.Storage, error) {
 			s, err := b.Open(ctx)
@@ -348,9 +357,9 @@ func TestAdoptionExcludesWhatNoOtherBackendConfirms(t *testing.T) {
 		disabled := m.Disable(t.Context(), "b2", "test")
 		_, alone := m.Verify(t.Context(), raidstorage.VerifyOptions{})
 		wantSame(t, "error", errors.Join(both, disabled, alone), nil)
-		wantSame(t, "adoptions", fmt.Sprint(disks[0].get().adoptions), fmt.Sprint([]txlink.Adoption{
-			{Through: uint64(last), Agreed: true, Blobs: true, Except: []uint64{uint64(rotten)}, Cursor: 1, Whole: true},
-			{Through: uint64(last), Cursor: 1, Whole: true, Steady: true}}))
+		wantSame(t, "adoptions", fmt.Sprint(disks[0].get().adoptions), fmt.Sprint([]adoption{
+			{sumkeeper.Verification{Through: uint64(last), Agreed: true, Blobs: true, Except: []uint64{uint64(rotten)}, Whole: true}, 1},
+			{sumkeeper.Verification{Through: uint64(last), Whole: true, Steady: true}, 1}}))
 	})
 }
 

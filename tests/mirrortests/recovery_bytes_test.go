@@ -15,7 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
-	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
+	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
@@ -112,8 +112,8 @@ func TestByteCopyResumesAndNeedsNoComparison(t *testing.T) {
 		f.wantFilled(true)
 		wantSame(t, "blobs", len(f.blobFiles(1)), 1)
 		size := int64(len(f.contents(0)))
-		coverage, _ := txlink.SumKeeperOf[storage.Storage](f.alone(1)).Coverage(t.Context())
-		wantSame(t, "coverage", coverage, txlink.Coverage{Bytes: size, Covered: size})
+		coverage, _ := sumkeeper.Of(f.alone(1)).Coverage(t.Context())
+		wantSame(t, "coverage", coverage, sumkeeper.Coverage{Bytes: size, Covered: size})
 	})
 }
 

@@ -19,6 +19,7 @@ import (
 // ZEO lacks. The ZEO client is replaced after a truncation, because it remembers the last tid that
 // it has seen.
 type client struct {
+	adopter
 	opts     DialOptions
 	zeo      atomic.Pointer[zeoclient.Storage]
 	offer    atomic.Pointer[offer]
@@ -76,6 +77,7 @@ var (
 
 func newClient(o DialOptions) *client {
 	c := &client{opts: o, idle: make(chan *rpcConn, 1), streams: newStreamPool(), subscribers: make(map[*subscriber]struct{})}
+	c.adopter = c.adopt
 	c.reserved.conn = make(chan *rpcConn, 1)
 	c.reserved.conn <- nil
 	c.ctx, c.stop = context.WithCancel(context.Background())

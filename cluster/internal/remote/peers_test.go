@@ -19,7 +19,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
-	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
+	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
@@ -62,10 +62,11 @@ func (p *mirrorPeers) reported() []heal.Fault {
 // echo is a storage whose reads return its label and their mode, or err.
 type echo struct {
 	storage.Forwarder
-	label    string
-	err      error
-	adoption atomic.Pointer[txlink.Adoption]
-	peers    heal.Peers // for CheckFiles
+	label            string
+	err              error
+	sumkeeper.Keeper // nil, for the methods that no test calls
+	adoption         atomic.Pointer[sumkeeper.Verification]
+	peers            heal.Peers // for CheckFiles
 }
 
 func newEcho(label string, err error) *echo {
@@ -90,13 +91,13 @@ func (e *echo) Iterate(ctx context.Context, _, _ storage.TID) iter.Seq2[*storage
 	}
 }
 
-func (e *echo) Coverage(context.Context) (txlink.Coverage, error) {
-	return txlink.Coverage{Bytes: 9, Covered: 7, Uncompared: true}, nil
+func (e *echo) Coverage(context.Context) (sumkeeper.Coverage, error) {
+	return sumkeeper.Coverage{Bytes: 9, Covered: 7, Uncompared: true}, nil
 }
 
-func (e *echo) Adopt(_ context.Context, a txlink.Adoption) (txlink.Adopted, error) {
+func (e *echo) AdoptVerified(_ context.Context, a sumkeeper.Verification, cursor int64) (sumkeeper.Progress, error) {
 	e.adoption.Store(&a)
-	return txlink.Adopted{Cursor: a.Cursor + 1, Bytes: 3, Done: true}, nil
+	return sumkeeper.Progress{Cursor: cursor + 1, Bytes: 3, Done: true}, nil
 }
 
 func (e *echo) CheckFiles(ctx context.Context) error {
@@ -293,18 +294,18 @@ func TestAPostponedReadIsNoFailureOfTheBackend(t *testing.T) {
 
 func TestLeaderKeepsTheSumsOfABackend(t *testing.T) {
 	withEachLeader(t, func(t *testing.T, h *healingHost) {
-		keeper := txlink.SumKeeperOf(h.lead(1, &mirrorPeers{}))
+		keeper := sumkeeper.Of(h.lead(1, &mirrorPeers{}))
 		coverage, err := keeper.Coverage(t.Context())
 		noError(t, err)
-		wantEqual(t, txlink.Coverage{Bytes: 9, Covered: 7, Uncompared: true}, coverage)
-		adoption := txlink.Adoption{Through: 1<<60 + 1, Agreed: true, Blobs: true, Except: []uint64{4, 1 << 60}, Cursor: 6}
-		adopted, err := keeper.Adopt(t.Context(), adoption)
+		wantEqual(t, sumkeeper.Coverage{Bytes: 9, Covered: 7, Uncompared: true}, coverage)
+		adoption := sumkeeper.Verification{Through: 1<<60 + 1, Agreed: true, Blobs: true, Except: []uint64{4, 1 << 60}}
+		adopted, err := keeper.AdoptVerified(t.Context(), adoption, 6)
 		noError(t, err)
-		wantEqual(t, txlink.Adopted{Cursor: 7, Bytes: 3, Done: true}, adopted)
+		wantEqual(t, sumkeeper.Progress{Cursor: 7, Bytes: 3, Done: true}, adopted)
 		wantEqual(t, &adoption, h.backend.(*echo).adoption.Load())
 
 		h.lead(2, nil)
-		if _, err := keeper.Adopt(t.Context(), adoption); err == nil {
+		if _, err := keeper.AdoptVerified(t.Context(), adoption, 6); err == nil {
 			t.Error("a fenced leader has adopted data")
 		}
 	})
@@ -314,7 +315,7 @@ func TestLeaderHasTheFaultsOfAuxiliaryFilesWhenTheirCheckReturns(t *testing.T) {
 	withEachLeader(t, func(t *testing.T, h *healingHost) {
 		peers := &mirrorPeers{}
 		h.opening = func() { h.backend.(*echo).peers = h.peers }
-		noError(t, txlink.SumKeeperOf(h.lead(1, peers)).CheckFiles(heal.WithMode(t.Context(), heal.Reporting)))
+		noError(t, sumkeeper.Of(h.lead(1, peers)).CheckFiles(heal.WithMode(t.Context(), heal.Reporting)))
 		wantEqual(t, []heal.Fault{{Path: fmt.Sprint("own", heal.Reporting), Auxiliary: true}}, peers.reported())
 	})
 }

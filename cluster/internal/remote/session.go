@@ -27,6 +27,7 @@ import (
 // A transaction that has not voted has had no effect, and can no longer vote. Reads are not
 // awaited, and cost only a check of the session's context.
 type session struct {
+	adopter
 	storage   storage.Storage
 	term      uint64
 	remote    bool            // loads may block on the network
@@ -71,6 +72,7 @@ func newSession(owner *sync.WaitGroup, backend storage.Storage, term uint64) *se
 		remote: storage.Supports(backend, reflect.TypeFor[storage.Remote]()),
 		txns:   make(map[*txn]struct{}), resources: make(map[*resource]struct{}),
 	}
+	s.adopter = s.adopt
 	s.ctx, s.stop = context.WithCancelCause(context.Background())
 	return s
 }

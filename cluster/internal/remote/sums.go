@@ -1,7 +1,7 @@
 package remote
 
 // This file carries the checks of a backend's reads between hosts: the heal.Mode of each call, the loads and
-// blobs for which the ZEO protocol cannot express it, and txlink.SumKeeper.
+// blobs for which the ZEO protocol cannot express it, and sumkeeper.Keeper.
 
 import (
 	"cmp"
@@ -15,7 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
-	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
+	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoclient"
 )
@@ -33,8 +33,8 @@ const (
 )
 
 var (
-	_ txlink.SumKeeper = (*client)(nil)
-	_ txlink.SumKeeper = (*session)(nil)
+	_ sumkeeper.Keeper = (*client)(nil)
+	_ sumkeeper.Keeper = (*session)(nil)
 )
 
 // setMode makes m, a call under ctx, state how its data is read.
@@ -245,18 +245,18 @@ func (h *rpcHandler) read(req rpcRequest, from heal.Source) (with any, err error
 	return nil, w.end(err)
 }
 
-// Coverage implements txlink.SumKeeper. Like Adopt, it returns a [*storage.UnsupportedError] if the backend has no sums.
-func (c *client) Coverage(ctx context.Context) (txlink.Coverage, error) {
+// Coverage implements sumkeeper.Keeper. Like adopt, it returns a [*storage.UnsupportedError] if the backend has no sums.
+func (c *client) Coverage(ctx context.Context) (sumkeeper.Coverage, error) {
 	if !c.offer.Load().has(capSums) {
-		return txlink.Coverage{}, &storage.UnsupportedError{Storage: c.Name(), Capability: capSums}
+		return sumkeeper.Coverage{}, &storage.UnsupportedError{Storage: c.Name(), Capability: capSums}
 	}
-	return repeatable[txlink.Coverage](ctx, c, capSums, message{Say: opCoverage})
+	return repeatable[sumkeeper.Coverage](ctx, c, capSums, message{Say: opCoverage})
 }
 
-// Adopt implements txlink.SumKeeper.
-func (c *client) Adopt(ctx context.Context, a txlink.Adoption) (txlink.Adopted, error) {
+// adopt sends opAdopt.
+func (c *client) adopt(ctx context.Context, a Adoption) (Adopted, error) {
 	if !c.offer.Load().has(capSums) {
-		return txlink.Adopted{}, &storage.UnsupportedError{Storage: c.Name(), Capability: capSums}
+		return Adopted{}, &storage.UnsupportedError{Storage: c.Name(), Capability: capSums}
 	}
 	except := make([]storage.OID, len(a.Except))
 	for i, tid := range a.Except {
@@ -265,12 +265,12 @@ func (c *client) Adopt(ctx context.Context, a txlink.Adoption) (txlink.Adopted, 
 	a.Except = nil
 	m, err := newMessage(opAdopt, a, except)
 	if err != nil {
-		return txlink.Adopted{}, err
+		return Adopted{}, err
 	}
-	return repeatable[txlink.Adopted](ctx, c, capSums, m)
+	return repeatable[Adopted](ctx, c, capSums, m)
 }
 
-// CheckFiles implements txlink.SumKeeper. It returns a [*storage.UnsupportedError] for a host of version 0.7.
+// CheckFiles implements sumkeeper.Keeper. It returns a [*storage.UnsupportedError] for a host of version 0.7.
 func (c *client) CheckFiles(ctx context.Context) error {
 	if !c.offer.Load().has(capFiles) {
 		return &storage.UnsupportedError{Storage: c.Name(), Capability: capFiles}
@@ -281,38 +281,38 @@ func (c *client) CheckFiles(ctx context.Context) error {
 
 // adopt executes opAdopt.
 func (h *rpcHandler) adopt(req rpcRequest) (with any, err error) {
-	var a txlink.Adoption
+	var a Adoption
 	if err := req.decode(&a); err != nil {
 		return nil, err
 	}
 	for _, tid := range req.list(0) {
 		a.Except = append(a.Except, uint64(tid))
 	}
-	return h.session.Adopt(req.ctx, a)
+	return h.session.adopt(req.ctx, a)
 }
 
-// Coverage implements txlink.SumKeeper.
-func (s *session) Coverage(ctx context.Context) (txlink.Coverage, error) {
-	keeper := txlink.SumKeeperOf(s.storage)
+// Coverage implements sumkeeper.Keeper.
+func (s *session) Coverage(ctx context.Context) (sumkeeper.Coverage, error) {
+	keeper := sumkeeper.Of(s.storage)
 	if keeper == nil {
-		return txlink.Coverage{}, &storage.UnsupportedError{Storage: s.Name(), Capability: capSums}
+		return sumkeeper.Coverage{}, &storage.UnsupportedError{Storage: s.Name(), Capability: capSums}
 	}
 	return read(ctx, s, keeper.Coverage)
 }
 
-// Adopt implements txlink.SumKeeper.
-func (s *session) Adopt(ctx context.Context, a txlink.Adoption) (txlink.Adopted, error) {
-	keeper := txlink.SumKeeperOf(s.storage)
+// adopt executes a for a leader on this or another host.
+func (s *session) adopt(ctx context.Context, a Adoption) (Adopted, error) {
+	keeper := sumkeeper.Of(s.storage)
 	if keeper == nil {
-		return txlink.Adopted{}, &storage.UnsupportedError{Storage: s.Name(), Capability: capSums}
+		return Adopted{}, &storage.UnsupportedError{Storage: s.Name(), Capability: capSums}
 	}
-	return write(ctx, s, func(ctx context.Context) (txlink.Adopted, error) { return keeper.Adopt(ctx, a) })
+	return write(ctx, s, func(ctx context.Context) (Adopted, error) { return a.execute(ctx, keeper) })
 }
 
-// CheckFiles implements txlink.SumKeeper. It counts as a read, because it changes no data, and a new leader need
+// CheckFiles implements sumkeeper.Keeper. It counts as a read, because it changes no data, and a new leader need
 // not wait for it.
 func (s *session) CheckFiles(ctx context.Context) error {
-	keeper := txlink.SumKeeperOf(s.storage)
+	keeper := sumkeeper.Of(s.storage)
 	if keeper == nil {
 		return &storage.UnsupportedError{Storage: s.Name(), Capability: capFiles}
 	}

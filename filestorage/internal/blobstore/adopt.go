@@ -14,7 +14,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
-	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
+	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -98,10 +98,10 @@ func (s *Store) adopt(ctx context.Context, c *candidate) error {
 // rereadsInFlight is the number of blobs that AdoptEqual reads at once, because direct reads have no read-ahead.
 const rereadsInFlight = 4
 
-// AdoptEqual implements [txlink.RereadBlobs] for about maxBytes. s may be nil.
-func (s *Store) AdoptEqual(ctx context.Context, copies []txlink.BlobDigest, maxBytes int64) (txlink.Adopted, error) {
+// AdoptEqual implements [sumkeeper.CopyConfirmer.RereadBlobs] for about maxBytes. s may be nil.
+func (s *Store) AdoptEqual(ctx context.Context, copies []sumkeeper.BlobDigest, maxBytes int64) (sumkeeper.BlobsReread, error) {
 	if s == nil {
-		return txlink.Adopted{}, nil
+		return sumkeeper.BlobsReread{}, nil
 	}
 	var handled int
 	var bytes atomic.Int64
@@ -116,13 +116,13 @@ func (s *Store) AdoptEqual(ctx context.Context, copies []txlink.BlobDigest, maxB
 	}
 	err := reads.Wait()
 	if err != nil && !errors.Is(err, errChanged) {
-		return txlink.Adopted{}, s.opts.IOError("record blob checksums", err)
+		return sumkeeper.BlobsReread{}, s.opts.IOError("record blob checksums", err)
 	}
-	return txlink.Adopted{Cursor: int64(handled), Bytes: bytes.Load(), Equal: err == nil}, nil
+	return sumkeeper.BlobsReread{Count: int64(handled), Bytes: bytes.Load(), Equal: err == nil}, nil
 }
 
 // adoptIfEqual returns errChanged unless a blob has the sums of its copy, or now gets them.
-func (s *Store) adoptIfEqual(ctx context.Context, other txlink.BlobDigest) (read int64, _ error) {
+func (s *Store) adoptIfEqual(ctx context.Context, other sumkeeper.BlobDigest) (read int64, _ error) {
 	name := Name{storage.OID(other.OID), storage.TID(other.TID)}
 	c, err := s.readCandidate(ctx, name, false)
 	switch {

@@ -11,7 +11,7 @@ import (
 	"slices"
 
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
-	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
+	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -22,8 +22,8 @@ const pageBlobs, pageBytes = 4096, 64 << 20
 
 // Digests returns the page that follows after, without the blobs that are later than through. It reads only the files
 // that lack sums, or would after AcceptReplaced: one that fails them is found by its next reader. s may be nil.
-func (s *Store) Digests(ctx context.Context, after txlink.BlobDigest, through storage.TID) (*txlink.BlobPage, error) {
-	page := new(txlink.BlobPage)
+func (s *Store) Digests(ctx context.Context, after sumkeeper.BlobDigest, through storage.TID) (*sumkeeper.BlobPage, error) {
+	page := new(sumkeeper.BlobPage)
 	if s == nil {
 		return page, nil
 	}
@@ -34,7 +34,7 @@ func (s *Store) Digests(ctx context.Context, after txlink.BlobDigest, through st
 	var bytes int64
 	_, err := s.dir.walkInOrder(s.dir.path, 0, levels, storage.OID(after.OID), func(name Name) (more bool, _ error) {
 		storage.StillOpening(ctx)
-		b := txlink.BlobDigest{OID: uint64(name.OID), TID: uint64(name.TID)}
+		b := sumkeeper.BlobDigest{OID: uint64(name.OID), TID: uint64(name.TID)}
 		if name.TID > through || b.Compare(after) <= 0 {
 			return true, ctx.Err()
 		}
@@ -64,7 +64,7 @@ func (s *Store) Digests(ctx context.Context, after txlink.BlobDigest, through st
 	return page, nil
 }
 
-// listed returns txlink.BlobDigest.Sum.
+// listed returns sumkeeper.BlobDigest.Sum.
 func (m *sums) listed() uint64 {
 	hash := sha256.Sum256(fmt.Append(nil, m.size, m.crcs))
 	return binary.BigEndian.Uint64(hash[:])

@@ -13,7 +13,7 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage/internal/vfs"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
-	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
+	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -74,7 +74,7 @@ type sums struct {
 	voted     []mark      // the ends of later transactions
 	written   mark
 
-	uncompared bool   // see txlink.Coverage
+	uncompared bool   // see sumkeeper.Coverage
 	revision   uint64 // counts the changes other than commits
 
 	unconfirmed bool  // see File.Unconfirmed
@@ -260,7 +260,7 @@ func (f *File) Committed() (end int64, last storage.TID) {
 }
 
 // Coverage reports how much of the file has sums.
-func (f *File) Coverage() txlink.Coverage {
+func (f *File) Coverage() sumkeeper.Coverage {
 	s := f.sums
 	s.mu.RLock()
 	defer s.mu.RUnlock()
@@ -273,7 +273,7 @@ func (f *File) Coverage() txlink.Coverage {
 	for _, sum := range s.partial {
 		covered += sum.n
 	}
-	return txlink.Coverage{Bytes: s.committed.end, Covered: covered, Uncompared: s.uncompared}
+	return sumkeeper.Coverage{Bytes: s.committed.end, Covered: covered, Uncompared: s.uncompared}
 }
 
 // SetUncompared sets that field of the coverage.

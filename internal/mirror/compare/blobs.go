@@ -4,7 +4,7 @@ import (
 	"context"
 	"errors"
 
-	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
+	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -21,9 +21,9 @@ const (
 
 // Blobs calls visit for each blob file of source up to through, until that fails. Each side describes its files where
 // they are, many in one call. The error is [errors.ErrUnsupported] if one of them cannot.
-func Blobs(ctx context.Context, source, target txlink.SumKeeper, through storage.TID, visit func(BlobID, BlobMatch) error) error {
+func Blobs(ctx context.Context, source, target sumkeeper.Keeper, through storage.TID, visit func(BlobID, BlobMatch) error) error {
 	ours, theirs := blobCursor{keeper: source, through: through}, blobCursor{keeper: target, through: through}
-	var other txlink.BlobDigest
+	var other sumkeeper.BlobDigest
 	for hasMore := true; ; {
 		b, ok, err := ours.next(ctx)
 		for ok && hasMore && other.Compare(b) < 0 {
@@ -49,34 +49,33 @@ func Blobs(ctx context.Context, source, target txlink.SumKeeper, through storage
 }
 
 // HasBlobs reports whether s is known to have a blob file up to through.
-func HasBlobs(ctx context.Context, s txlink.SumKeeper, through storage.TID) bool {
+func HasBlobs(ctx context.Context, s sumkeeper.Keeper, through storage.TID) bool {
 	_, found, _ := (&blobCursor{keeper: s, through: through}).next(ctx)
 	return found
 }
 
 // SumsAllBlobs reports whether c, which may be nil, shows that each blob has a sum, and was committed or compared.
-func SumsAllBlobs(c *txlink.Coverage) bool {
+func SumsAllBlobs(c *sumkeeper.Coverage) bool {
 	return c != nil && !c.Uncompared && c.Blobs != nil && c.Blobs.Unsummed == 0
 }
 
 type blobCursor struct {
-	keeper  txlink.SumKeeper
+	keeper  sumkeeper.Keeper
 	through storage.TID
-	last    txlink.BlobDigest
-	rest    []txlink.BlobDigest
+	last    sumkeeper.BlobDigest
+	rest    []sumkeeper.BlobDigest
 }
 
-func (c *blobCursor) next(ctx context.Context) (b txlink.BlobDigest, ok bool, _ error) {
+func (c *blobCursor) next(ctx context.Context) (b sumkeeper.BlobDigest, ok bool, _ error) {
 	if len(c.rest) == 0 {
-		// With this cursor, a host of version 0.7 adopts nothing.
-		done, err := c.keeper.Adopt(ctx, txlink.Adoption{ListAfter: new(c.last), Through: uint64(c.through), Cursor: txlink.BlobsOnly})
-		if err == nil && done.Page == nil {
+		page, err := c.keeper.ListBlobs(ctx, sumkeeper.BlobRange{After: c.last, Through: c.through})
+		if err == nil && page == nil {
 			err = errors.ErrUnsupported
 		}
-		if err != nil || len(done.Page.Blobs) == 0 {
+		if err != nil || len(page.Blobs) == 0 {
 			return b, false, err
 		}
-		c.rest = done.Page.Blobs
+		c.rest = page.Blobs
 	}
 	c.last, c.rest = c.rest[0], c.rest[1:]
 	return c.last, true, nil

@@ -5,6 +5,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
+	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -19,7 +20,7 @@ type abilities struct {
 	// exchange what it wraps, so they are then looked up again at each use.
 	isWrapper bool
 	link      *txlink.Link // the pack stamp, and the check of blob records
-	sums      txlink.SumKeeper
+	sums      sumkeeper.Keeper
 	certifier txlink.Certifier
 
 	// A wrapper hides these, because they would bypass it or it may invalidate them.
@@ -43,7 +44,7 @@ type exportedDisk interface {
 
 func abilitiesOf(s storage.Storage) abilities {
 	can := abilities{
-		link: txlink.Of(s), sums: txlink.SumKeeperOf(s), certifier: txlink.CertifierOf(s),
+		link: txlink.Of(s), sums: sumkeeper.Of(s), certifier: txlink.CertifierOf(s),
 		prompt: txlink.IsPrompt(s), bytes: logcopy.ByteCopierOf(s),
 	}
 	can.givesData = txlink.Copies(can.link, s)
@@ -60,9 +61,9 @@ func (r *Replica) link() *txlink.Link {
 	return r.can.link
 }
 
-func (r *Replica) sums() txlink.SumKeeper {
+func (r *Replica) sums() sumkeeper.Keeper {
 	if r.can.isWrapper {
-		return txlink.SumKeeperOf(r.raw)
+		return sumkeeper.Of(r.raw)
 	}
 	return r.can.sums
 }
@@ -88,7 +89,7 @@ func (r *Replica) CheckBlobRecord(record []byte) error {
 	return txlink.CheckBlobRecord(r.link(), record)
 }
 
-// KeepsSums reports whether the backend is a [txlink.SumKeeper].
+// KeepsSums reports whether the backend is a [sumkeeper.Keeper].
 func (r *Replica) KeepsSums() bool { return r.sums() != nil }
 
 // DropsBlobSums reports whether the backend has sums, but neither sends nor receives them with a damaged blob.

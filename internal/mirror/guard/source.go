@@ -9,7 +9,6 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
-	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -112,45 +111,4 @@ func (s source) BlobStamp(ctx context.Context, oid storage.OID, serial storage.T
 		return "", err
 	}
 	return s.r.For(Maintain).BlobStamp(ctx, oid, serial)
-}
-
-var _ txlink.SumKeeper = (*Storage)(nil)
-
-func (s *Storage) sumKeeper() (txlink.SumKeeper, error) {
-	if keeper := s.r.sums(); keeper != nil {
-		return keeper, nil
-	}
-	return nil, &storage.UnsupportedError{Storage: s.Name(), Capability: "checked reads"}
-}
-
-// Coverage implements [txlink.SumKeeper].
-func (s *Storage) Coverage(ctx context.Context) (txlink.Coverage, error) {
-	keeper, err := s.sumKeeper()
-	if err != nil {
-		return txlink.Coverage{}, err
-	}
-	return timed(ctx, s, opInspect, keeper.Coverage)
-}
-
-// Adopt implements [txlink.SumKeeper].
-func (s *Storage) Adopt(ctx context.Context, a txlink.Adoption) (txlink.Adopted, error) {
-	keeper, err := s.sumKeeper()
-	if err != nil {
-		return txlink.Adopted{}, err
-	}
-	return long(ctx, s.r, s.r.repairPolicy(), nil, func(ctx context.Context, _ func(context.Context) error) (txlink.Adopted, error) {
-		return keeper.Adopt(ctx, a)
-	})
-}
-
-// CheckFiles implements [txlink.SumKeeper].
-func (s *Storage) CheckFiles(ctx context.Context) error {
-	keeper, err := s.sumKeeper()
-	if err != nil {
-		return err
-	}
-	_, err = long(ctx, s.r, s.r.repairPolicy(), nil, func(ctx context.Context, _ func(context.Context) error) (none struct{}, _ error) {
-		return none, keeper.CheckFiles(ctx)
-	})
-	return err
 }

@@ -96,7 +96,7 @@ type Fault struct {
 	ReadError      bool        // whether the disk reported an error, instead of returning wrong bytes
 	Outcome        Outcome
 	Source         string // the name of the source that had the data, if any
-	Sums           string `json:",omitempty"` // of a blob without an intact copy, for txlink.Adoption.Inherit
+	Sums           string `json:",omitempty"` // of a blob without an intact copy, for sumkeeper.Keeper.InheritBlobSums
 	Kept           string `json:",omitempty"` // the file that has the replaced bytes
 	Obstacle       string `json:",omitempty"` // why the data of Source was not written
 	// Undecided qualifies [Lost]: a person may have changed the blob, so it stays as it is. The reader got the

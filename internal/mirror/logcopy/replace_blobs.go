@@ -15,7 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/blobshape"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
-	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
+	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -24,7 +24,7 @@ const blobReplacers = 4
 
 // BlobKeeper is a storage whose blobs can be compared, read and replaced.
 type BlobKeeper interface {
-	txlink.SumKeeper
+	sumkeeper.Keeper
 	storage.BlobLoader
 	storage.Mender
 }

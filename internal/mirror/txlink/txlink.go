@@ -20,7 +20,7 @@ type Link struct {
 	blobRecord func([]byte) error
 	savedBlobs func(from uint64) []string
 	certifier  Certifier
-	sumKeeper  SumKeeper
+	sumKeeper  any
 	bytes      struct{ owner, copier any }
 }
 
@@ -124,6 +124,17 @@ func SavedBlobs(l *Link, from uint64) []string {
 		return nil
 	}
 	return l.savedBlobs(from)
+}
+
+// SetSumKeeper gives the storage that embeds l a sumkeeper.Keeper. The storage must not be in use yet.
+func SetSumKeeper(l *Link, keeper any) { l.sumKeeper = keeper }
+
+// SumKeeper returns the keeper of l, or nil. l may be nil.
+func SumKeeper(l *Link) any {
+	if l == nil {
+		return nil
+	}
+	return l.sumKeeper
 }
 
 // SetByteCopier gives s, the storage that embeds l, a logcopy.ByteCopier. The storage must not be in use yet.

@@ -14,10 +14,10 @@ import (
 	"sync"
 
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/mirror/blobaccept"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/damage"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
-	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -69,11 +69,11 @@ func (v *verification) acceptBlobs(ctx context.Context) error {
 	if len(hopeless) > 0 && len(v.unlisted) > 0 {
 		v.listArchives(ctx)
 	}
-	var accepted []txlink.AcceptedBlob
+	var accepted []blobaccept.Blob
 	inLogOrder := func(a, b compare.BlobID) int { return cmp.Or(cmp.Compare(a.TID, b.TID), cmp.Compare(a.OID, b.OID)) }
 	for _, b := range slices.SortedFunc(maps.Keys(hopeless), inLogOrder) {
 		if sum, err := v.acceptBlob(heal.WithMode(ctx, heal.Unchecked), b, hopeless[b]); err == nil {
-			accepted = append(accepted, txlink.AcceptedBlob{OID: uint64(b.OID), TID: uint64(b.TID), SHA256: sum.SHA256})
+			accepted = append(accepted, blobaccept.Blob{OID: uint64(b.OID), TID: uint64(b.TID), SHA256: sum.SHA256})
 		} else {
 			for _, f := range v.deferred[b] {
 				f.Detail += "; " + detailNotAccepted + err.Error()
@@ -145,13 +145,13 @@ func (v *verification) acceptOnFollowers(ctx context.Context, b compare.BlobID, 
 // acceptInArchives has each archive store the accepted blobs that it lacks, and adds findings for them. It waits
 // for the result, so that no restart can lose a decision that was reported. After a failure, the next verification
 // finds that the archive differs.
-func (v *verification) acceptInArchives(ctx context.Context, accepted []txlink.AcceptedBlob) {
-	lacking, errs := make([][]txlink.AcceptedBlob, len(v.archives)), make([]error, len(v.archives))
+func (v *verification) acceptInArchives(ctx context.Context, accepted []blobaccept.Blob) {
+	lacking, errs := make([][]blobaccept.Blob, len(v.archives)), make([]error, len(v.archives))
 	policy := archivePolicy(v.mirror.PackTimeout()) // a base can take hours
 	var storing sync.WaitGroup
 	for i, a := range v.archives {
-		accept := txlink.AcceptFuncOf(a.ArchivedBlobs)
-		lacking[i] = except(accepted, func(b txlink.AcceptedBlob) bool {
+		accept := blobaccept.FuncOf(a.ArchivedBlobs)
+		lacking[i] = except(accepted, func(b blobaccept.Blob) bool {
 			archived, equal := a.Compare(storage.OID(b.OID), storage.TID(b.TID), b.SHA256)
 			return equal || !archived && accept == nil
 		})

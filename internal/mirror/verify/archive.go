@@ -26,10 +26,10 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/mirror/blobaccept"
 	"github.com/zeoraid/raidstorage/internal/mirror/blobshape"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/health"
-	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -179,7 +179,9 @@ func (v *verification) compareArchives(ctx context.Context, tid storage.TID) err
 		found := v.archiveFindings(ctx, b, v.archivesWith(ctx, b), sums, holders)
 		agreed := len(holders) == len(v.active()) && len(slices.Compact(sums)) == 1
 		// Only an archive may still know of the damage, if the backend that had the sums has left.
-		marked := slices.ContainsFunc(v.archives, func(a *openArchive) bool { return txlink.IsMarked(a.ArchivedBlobs, uint64(oid), uint64(tid)) })
+		marked := slices.ContainsFunc(v.archives, func(a *openArchive) bool {
+			return blobaccept.IsMarked(a.ArchivedBlobs, uint64(oid), uint64(tid))
+		})
 		if (len(found) > 0 || marked) && !(agreed && v.deferToAcceptance(b, found)) {
 			v.found = append(v.found, found...)
 		}

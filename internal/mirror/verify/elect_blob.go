@@ -15,7 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/blobshape"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
-	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
+	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
 )
 
 // candidate is one of the different contents of a blob.
@@ -99,8 +99,8 @@ func (v *verification) compareShapes(ctx context.Context, candidates []candidate
 
 // sumsDecide reports whether shorter satisfies sums, and longer is only on backends that never have any.
 func sumsDecide(ctx context.Context, shorter, longer candidate) bool {
-	coverage := func(c blobCopy) *txlink.Coverage {
-		if keeper := txlink.SumKeeperOf(c.replica.Storage()); keeper != nil {
+	coverage := func(c blobCopy) *sumkeeper.Coverage {
+		if keeper := sumkeeper.Of(c.replica.Storage()); keeper != nil {
 			if coverage, err := keeper.Coverage(ctx); err == nil {
 				return &coverage
 			}

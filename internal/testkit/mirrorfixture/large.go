@@ -7,7 +7,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
+	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -18,8 +18,9 @@ func Adopt(t testing.TB, b storage.Backend) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for step := (txlink.Adopted{}); !step.Done && err == nil; {
-		step, err = txlink.SumKeeperOf(s).Adopt(t.Context(), txlink.Adoption{Through: uint64(storage.MaxTID), Agreed: true, Blobs: true, Cursor: step.Cursor})
+	all := sumkeeper.Verification{Through: uint64(storage.MaxTID), Agreed: true, Blobs: true}
+	for step := (sumkeeper.Progress{}); !step.Done && err == nil; {
+		step, err = sumkeeper.Of(s).AdoptVerified(t.Context(), all, step.Cursor)
 	}
 	if err := errors.Join(err, s.Close()); err != nil {
 		t.Fatal(err)

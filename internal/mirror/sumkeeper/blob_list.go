@@ -1,6 +1,18 @@
-package txlink
+package sumkeeper
 
-import "cmp"
+import (
+	"cmp"
+
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// BlobRange selects the blobs for [Keeper.ListBlobs].
+type BlobRange struct {
+	After   BlobDigest  // the last blob of the previous page, or zero
+	Through storage.TID // later blobs are left out
+	// OfCopy means that the list is for [CopyConfirmer.RereadBlobs]. Only the request to another host differs.
+	OfCopy bool
+}
 
 // BlobDigest describes the contents of one blob.
 type BlobDigest struct {

@@ -1,0 +1,172 @@
+package remote
+
+// This file converts between the methods of sumkeeper.Keeper and the one call, opAdopt, that carries most of them.
+// TestAdoptionProtocol in tests/compat records each request and reply.
+
+import (
+	"context"
+	"crypto/sha256"
+
+	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// Adoption is the request of opAdopt. Its fields select the method; see execute. A host of version 0.7 ignores the fields
+// that it lacks, and then makes a step of AdoptVerified with the others.
+type Adoption struct {
+	Through   uint64
+	Agreed    bool
+	Blobs     bool
+	Except    []uint64
+	Cursor    int64
+	Whole     bool `json:",omitempty"`
+	Steady    bool `json:",omitempty"`
+	Compare   bool `json:",omitempty"`
+	Trust     bool
+	Chosen    bool                  `json:",omitempty"`
+	ListAfter *sumkeeper.BlobDigest `json:",omitempty"`
+	Inherit   string                `json:",omitempty"`
+	Copied    bool                  `json:",omitempty"`
+	Copy      *CopyCheck            `json:",omitempty"`
+}
+
+// CopyCheck selects a method of sumkeeper.CopyConfirmer, and holds its arguments.
+type CopyCheck struct {
+	Step   string
+	End    int64
+	Last   uint64
+	Digest [sha256.Size]byte
+	Blobs  []sumkeeper.BlobDigest `json:",omitempty"`
+}
+
+// The values of CopyCheck.Step.
+const (
+	stepMarkTarget   = "mark target"
+	stepRereadLog    = "reread log"
+	stepRereadBlobs  = "reread blobs"
+	stepSettleTarget = "settle target"
+	stepSettleSource = "settle source"
+)
+
+// Adopted is the reply to opAdopt.
+type Adopted struct {
+	sumkeeper.Progress
+	Page      *sumkeeper.BlobPage `json:",omitempty"`
+	Inherited bool                `json:",omitempty"`
+	Equal     bool                `json:",omitempty"`
+}
+
+// execute calls the method of k that a selects.
+func (a Adoption) execute(ctx context.Context, k sumkeeper.Keeper) (reply Adopted, err error) {
+	switch {
+	case a.Inherit != "" && a.Copied:
+		reply.Done = true
+		reply.Inherited, err = k.MarkBlobCopied(ctx, a.Inherit)
+	case a.Inherit != "":
+		reply.Done = true
+		reply.Inherited, err = k.InheritBlobSums(ctx, a.Inherit)
+	case a.ListAfter != nil:
+		reply.Page, err = k.ListBlobs(ctx, sumkeeper.BlobRange{After: *a.ListAfter, Through: storage.TID(a.Through)})
+	case a.Trust:
+		reply.Done, err = true, k.Trust(ctx, a.Chosen)
+	case a.Copy != nil:
+		return a.Copy.execute(ctx, k, a.Cursor)
+	case a.Compare:
+		reply.Progress, err = k.AdoptMatching(ctx, a.Cursor)
+	default:
+		v := sumkeeper.Verification{Through: a.Through, Agreed: a.Agreed, Blobs: a.Blobs, Except: a.Except, Whole: a.Whole, Steady: a.Steady}
+		reply.Progress, err = k.AdoptVerified(ctx, v, a.Cursor)
+	}
+	return reply, err
+}
+
+// execute calls the method of k that c selects. An unknown step is done, and not equal.
+func (c *CopyCheck) execute(ctx context.Context, k sumkeeper.CopyConfirmer, cursor int64) (reply Adopted, err error) {
+	copied := sumkeeper.Copy{End: c.End, Last: storage.TID(c.Last), Digest: c.Digest}
+	switch c.Step {
+	case stepMarkTarget:
+		err = k.MarkTarget(ctx)
+	case stepRereadLog:
+		read, err := k.RereadLog(ctx, copied, cursor)
+		return Adopted{Progress: read.Progress, Equal: read.Equal}, err
+	case stepRereadBlobs:
+		read, err := k.RereadBlobs(ctx, copied, c.Blobs)
+		return Adopted{Progress: sumkeeper.Progress{Cursor: read.Count, Bytes: read.Bytes}, Equal: read.Equal}, err
+	case stepSettleTarget:
+		reply.Equal, err = k.SettleTarget(ctx, copied)
+	case stepSettleSource:
+		reply.Equal, err = k.SettleSource(ctx, copied)
+	}
+	reply.Done = true
+	return reply, err
+}
+
+// adopter implements those methods of sumkeeper.Keeper that opAdopt carries, by making that call.
+type adopter func(context.Context, Adoption) (Adopted, error)
+
+func (call adopter) ListBlobs(ctx context.Context, r sumkeeper.BlobRange) (*sumkeeper.BlobPage, error) {
+	// With this cursor, a host of version 0.7 adopts nothing.
+	a := Adoption{ListAfter: &r.After, Through: uint64(r.Through), Cursor: sumkeeper.BlobsOnly}
+	if r.OfCopy {
+		a.Cursor = 0 // as version 0.8 sends it
+	}
+	reply, err := call(ctx, a)
+	return reply.Page, err
+}
+
+func (call adopter) AdoptVerified(ctx context.Context, v sumkeeper.Verification, cursor int64) (sumkeeper.Progress, error) {
+	reply, err := call(ctx, Adoption{
+		Through: v.Through, Agreed: v.Agreed, Blobs: v.Blobs, Except: v.Except, Whole: v.Whole, Steady: v.Steady, Cursor: cursor,
+	})
+	return reply.Progress, err
+}
+
+func (call adopter) AdoptMatching(ctx context.Context, cursor int64) (sumkeeper.Progress, error) {
+	reply, err := call(ctx, Adoption{Compare: true, Cursor: cursor})
+	return reply.Progress, err
+}
+
+func (call adopter) Trust(ctx context.Context, chosen bool) error {
+	_, err := call(ctx, Adoption{Trust: true, Chosen: chosen})
+	return err
+}
+
+func (call adopter) InheritBlobSums(ctx context.Context, sums string) (bool, error) {
+	reply, err := call(ctx, Adoption{Inherit: sums})
+	return reply.Inherited, err
+}
+
+func (call adopter) MarkBlobCopied(ctx context.Context, sums string) (bool, error) {
+	reply, err := call(ctx, Adoption{Inherit: sums, Copied: true})
+	return reply.Inherited, err
+}
+
+func (call adopter) MarkTarget(ctx context.Context) error {
+	_, err := call(ctx, Adoption{Copy: &CopyCheck{Step: stepMarkTarget}})
+	return err
+}
+
+// RereadLog needs the cursor only for a host of version 0.7, which would otherwise never be done.
+func (call adopter) RereadLog(ctx context.Context, c sumkeeper.Copy, cursor int64) (sumkeeper.LogReread, error) {
+	reply, err := call(ctx, Adoption{Copy: copyCheck(stepRereadLog, c, nil), Cursor: cursor})
+	return sumkeeper.LogReread{Progress: reply.Progress, Equal: reply.Equal}, err
+}
+
+func (call adopter) RereadBlobs(ctx context.Context, c sumkeeper.Copy, blobs []sumkeeper.BlobDigest) (sumkeeper.BlobsReread, error) {
+	reply, err := call(ctx, Adoption{Copy: copyCheck(stepRereadBlobs, c, blobs)})
+	return sumkeeper.BlobsReread{Count: reply.Cursor, Bytes: reply.Bytes, Equal: reply.Equal}, err
+}
+
+func (call adopter) SettleTarget(ctx context.Context, c sumkeeper.Copy) (bool, error) {
+	reply, err := call(ctx, Adoption{Copy: copyCheck(stepSettleTarget, c, nil)})
+	return reply.Equal, err
+}
+
+func (call adopter) SettleSource(ctx context.Context, c sumkeeper.Copy) (bool, error) {
+	reply, err := call(ctx, Adoption{Copy: copyCheck(stepSettleSource, c, nil)})
+	return reply.Equal, err
+}
+
+func copyCheck(step string, c sumkeeper.Copy, blobs []sumkeeper.BlobDigest) *CopyCheck {
+	return &CopyCheck{Step: step, End: c.End, Last: uint64(c.Last), Digest: c.Digest, Blobs: blobs}
+}

@@ -1,0 +1,141 @@
+package filestorage
+
+import (
+	"context"
+	"errors"
+
+	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
+	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
+)
+
+var _ sumkeeper.Keeper = (*sumKeeper)(nil)
+
+// sumKeeper implements sumkeeper.Keeper. A positive cursor is a position in the log. A negative one belongs to
+// the blobs; see blob_sums.go.
+type sumKeeper struct {
+	s     *Storage
+	blobs blobCensus
+}
+
+// Coverage implements sumkeeper.Keeper.
+func (k *sumKeeper) Coverage(context.Context) (sumkeeper.Coverage, error) {
+	k.refreshCount()
+	k.s.mu.RLock()
+	defer k.s.mu.RUnlock()
+	c := k.s.f.Coverage()
+	c.Bare = k.s.bare.Load()
+	c.BareBlobs = k.s.bareBlobs.Load()
+	if c.Rewritten, c.Blobs = k.s.rewritten.Load(), k.blobs.count.Load(); k.s.blobs == nil {
+		c.Blobs = new(sumkeeper.BlobCount)
+	}
+	return c, nil
+}
+
+// withReader calls f unless the storage is closed, and keeps it open until f returns.
+func withReader[T any](ctx context.Context, s *Storage, f func(*logReader) (T, error)) (none T, _ error) {
+	r, err := s.newLogReader(ctx)
+	if err != nil {
+		return none, err
+	}
+	defer r.close()
+	return f(r)
+}
+
+// withStep is like withReader, but calls f as a step of the reader.
+func withStep[T any](ctx context.Context, s *Storage, f func(*logReader) (T, error)) (T, error) {
+	return withReader(ctx, s, func(r *logReader) (result T, _ error) {
+		err := r.step(func() (_ *datafs.Defect, err error) {
+			result, err = f(r)
+			return nil, err
+		})
+		return result, err
+	})
+}
+
+// ListBlobs implements sumkeeper.Keeper.
+func (k *sumKeeper) ListBlobs(ctx context.Context, r sumkeeper.BlobRange) (*sumkeeper.BlobPage, error) {
+	return withReader(ctx, k.s, func(*logReader) (*sumkeeper.BlobPage, error) { return k.s.blobs.Digests(ctx, r.After, r.Through) })
+}
+
+// AdoptVerified implements sumkeeper.Keeper.
+func (k *sumKeeper) AdoptVerified(ctx context.Context, v sumkeeper.Verification, cursor int64) (sumkeeper.Progress, error) {
+	return withStep(ctx, k.s, func(r *logReader) (p sumkeeper.Progress, err error) {
+		pos := cursor
+		if cursor == 0 {
+			if pos, err = r.adoptVerified(&v); err != nil {
+				return p, err
+			}
+		}
+		if cursor >= 0 {
+			return r.adoptLog(pos, &v)
+		}
+		if p.Done = true; v.Agreed && v.Blobs {
+			if p, err = k.adoptBlobs(ctx, &v, cursor); !p.Done {
+				return p, err
+			}
+		}
+		return p, errors.Join(k.endDoubts(r, &v), k.save())
+	})
+}
+
+// endDoubts ends the doubts that v has resolved, after all of its data has been adopted.
+func (k *sumKeeper) endDoubts(r *logReader, v *sumkeeper.Verification) error {
+	k.s.blobs.DropTentative()
+	if v.Blobs {
+		k.s.bareBlobs.Store(false)
+	}
+	if v.Agreed && (v.Blobs || k.s.blobs == nil) {
+		r.src.setCompared()
+	}
+	if _, anyLost := r.src.lost.first(); v.Whole && !anyLost {
+		r.src.Confirm()
+	}
+	if v.Blobs && (v.Agreed || v.Whole) {
+		return k.s.blobs.Confirm(r.ctx)
+	}
+	return nil
+}
+
+// AdoptMatching implements sumkeeper.Keeper.
+func (k *sumKeeper) AdoptMatching(ctx context.Context, cursor int64) (sumkeeper.Progress, error) {
+	return withStep(ctx, k.s, func(r *logReader) (p sumkeeper.Progress, err error) {
+		if cursor >= 0 {
+			return r.adoptLog(cursor, &sumkeeper.Verification{})
+		}
+		if p.Done = true; k.s.peers != nil {
+			if p, err = k.adoptBlobs(ctx, nil, cursor); !p.Done {
+				return p, err
+			}
+		}
+		k.s.bareBlobs.Store(false)
+		return p, k.save()
+	})
+}
+
+func (k *sumKeeper) save() error { return errors.Join(k.s.blobs.SyncSums(), k.s.saveSums()) }
+
+// Trust implements sumkeeper.Keeper.
+func (k *sumKeeper) Trust(ctx context.Context, chosen bool) error {
+	r, err := k.s.newLogReader(ctx)
+	if err != nil {
+		return err
+	}
+	defer r.close()
+	if chosen {
+		if err := k.s.blobs.AcceptReplaced(ctx); err != nil {
+			return err
+		}
+	}
+	k.s.bare.Store(false)
+	return k.s.unmarkRewritten()
+}
+
+// InheritBlobSums implements sumkeeper.Keeper.
+func (k *sumKeeper) InheritBlobSums(ctx context.Context, sums string) (bool, error) {
+	return withReader(ctx, k.s, func(*logReader) (bool, error) { return k.s.blobs.Inherit(ctx, sums, false) })
+}
+
+// MarkBlobCopied implements sumkeeper.Keeper.
+func (k *sumKeeper) MarkBlobCopied(ctx context.Context, sums string) (bool, error) {
+	return withReader(ctx, k.s, func(*logReader) (bool, error) { return k.s.blobs.Inherit(ctx, sums, true) })
+}

@@ -1,0 +1,96 @@
+// Package sumkeeper is the interface through which a mirror manages the sums of a file backend. The backend checks each
+// read against them; package heal describes what follows if that fails.
+//
+// # How a blob gets its sums
+//
+// A backend records the sums of a blob that it writes itself, in a commit or a resync. A blob that another program has
+// written, or whose sums were lost, has none. To record sums for such data is to adopt it. That needs evidence that the
+// data is right (rule Q5), and each kind of evidence has a method:
+//
+//   - A verification has found the blob equal on another backend: [Keeper.AdoptVerified].
+//   - The backend itself finds it equal on an in-sync backend: [Keeper.AdoptMatching].
+//   - A second read of it equals the copy that a resync has made: [CopyConfirmer.RereadBlobs].
+//
+// The copy of a damaged blob must instead have the sums of the lost contents: [Keeper.InheritBlobSums].
+//
+// Package filestorage implements the methods, and cluster/internal/remote carries them to other hosts. The tests named
+// below are in tests/mirrortests. TestAdoptionProtocol in tests/compat shows the effect of each method on real files.
+package sumkeeper
+
+import (
+	"context"
+
+	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// Keeper manages the sums of one backend.
+type Keeper interface {
+	// Coverage reports how much of the data has sums. It does not wait for the disk, but keeps the count of
+	// the blobs up to date in the background.
+	Coverage(ctx context.Context) (Coverage, error)
+	// ListBlobs returns the next page of blobs with their digests, for a comparison with another backend. It changes
+	// nothing. The page is nil from a host of version 0.7. See TestFilesCopiedOverAForcedBackendPrevailOverItsOldSums.
+	ListBlobs(ctx context.Context, r BlobRange) (*BlobPage, error)
+	// CheckFiles reads the backend's auxiliary files from the disk, and rewrites the damaged ones if it can and the
+	// heal.Mode of ctx allows it. Their faults go to the backend's heal.Peers, and are no error.
+	CheckFiles(ctx context.Context) error
+
+	// AdoptVerified makes one step in recording sums for the log and the blobs that v confirms. The first cursor is 0.
+	// See TestAdoptionExcludesWhatNoOtherBackendConfirms and TestVerificationOfFilesCopiedByHandReadsEachOnce.
+	AdoptVerified(ctx context.Context, v Verification, cursor int64) (Progress, error)
+	// AdoptMatching makes one step in recording sums without a verification: for the transactions that pass their own
+	// checksum, and for the blobs that match those of an in-sync backend (rule Q11). It skips data that has sums. The
+	// first cursor is 0, the position of a transaction, or [BlobsOnly].
+	// See TestBlobsThatLoseTheirSumsGetThemBackWithoutAScrub.
+	AdoptMatching(ctx context.Context, cursor int64) (Progress, error)
+
+	// Trust ends [Coverage.Rewritten] and [Coverage.Bare], and records no sums. chosen means that an operator has chosen
+	// the backend's files, so the old sums of replaced blobs are dropped.
+	// See TestFilePackedOfflineServesWithoutOperator and TestForcedBlobsOfOtherSizesAreNotComparedByTheirOldSums.
+	Trust(ctx context.Context, chosen bool) error
+
+	// InheritBlobSums makes the backend's copy of a damaged blob fail its checks as the original does (rule V16), and
+	// reports whether it has such a copy. sums is the heal.Fault.Sums of the original. Only a resync that involves a host
+	// of version 0.7 needs it, since other copies arrive with their sums. See TestAdoptionProtocol.
+	InheritBlobSums(ctx context.Context, sums string) (found bool, _ error)
+	// MarkBlobCopied follows InheritBlobSums. It makes the backend record that its damaged blob has been copied, and
+	// reports whether it has that blob. See TestAdoptionProtocol.
+	MarkBlobCopied(ctx context.Context, sums string) (found bool, _ error)
+
+	CopyConfirmer
+}
+
+// Verification describes what a verification has established about one backend.
+type Verification struct {
+	Through uint64 // the last transaction that was verified
+	// Agreed means that another backend has the same transactions, and that the pointers of this one are
+	// right. Otherwise only transactions that pass their own checksum are adopted.
+	Agreed bool
+	Blobs  bool     // whether the contents of the blobs were compared too
+	Except []uint64 // sorted tids for which Agreed does not hold
+	// Whole means that all of the data was read with checks since the backend was opened.
+	Whole bool
+	// Steady means that no transaction has differed at its first reading, so the sums may come from that read.
+	Steady bool
+}
+
+// Progress is the result of one step, which reads a few MiB, or one large transaction. The caller repeats the call with
+// Cursor until it is Done; an adoption has then saved the sums. No pack may run in between.
+type Progress struct {
+	Cursor int64
+	Bytes  int64 // that were read, for a rate limit
+	Done   bool
+}
+
+// BlobsOnly is the first cursor of an adoption that skips the log.
+const BlobsOnly = -1
+
+// Of returns the keeper of the sums of s or of the storage that s wraps, or nil if it has none.
+func Of(s storage.Storage) Keeper {
+	if k, ok := s.(Keeper); ok {
+		return k
+	}
+	k, _ := txlink.SumKeeper(txlink.Of(s)).(Keeper)
+	return k
+}
