@@ -119,6 +119,19 @@ func TestReadOnlyHostLeadsOnlyWhileNoOtherCan(t *testing.T) {
 	})
 }
 
+func TestReadOnlyLeaderDoesNotHandOverToAHostThatItCannotReach(t *testing.T) {
+	simulate(t, func(t *simulation) {
+		cutOff := announcing(func(h *cluster.Host) { h.Reaches, h.Unreachable = []string{"main/reports"}, []string{"killed"} })
+		reports := t.host("reports", announcing(asReadOnly), cutOff)
+		reports.awaitRole(cluster.Leads, time.Second)
+		killed := t.host("killed", announcing(func(h *cluster.Host) { h.Reaches = nil }))
+		t.advance(time.Minute)
+		if n := killed.Status().TakeOvers; n != 0 {
+			t.Errorf("the unreachable host has led %d times", n)
+		}
+	})
+}
+
 func TestStartDelayLetsThePreferredHostWin(t *testing.T) {
 	simulate(t, func(t *simulation) {
 		t.host("one", func(c *cluster.Config) { c.StartDelay = 3 * time.Second })

@@ -48,7 +48,7 @@ func (t *Tenure) stepDown(renewed bool) {
 	hosts := successors(me, t.r.Status().Hosts)
 	i := slices.IndexFunc(hosts, func(h Host) bool {
 		keepsBackends := len(h.Reaches) >= len(me.Reaches) && !slices.Contains(h.Unreachable, me.Name)
-		resumesCommits := me.endsCommitsOf(h)
+		resumesCommits := me.endsCommitsOf(h) && !slices.Contains(me.Unreachable, h.Name) // a heartbeat outlasts its host
 		return h.tier() < me.tier() && (keepsBackends || resumesCommits) && t.suits(h)
 	})
 	if i < 0 || !renewed || !t.isServing() || t.ctx.Err() != nil {
