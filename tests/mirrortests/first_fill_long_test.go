@@ -20,7 +20,9 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/disk/turns"
 	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
+	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storage"
@@ -292,7 +294,11 @@ func TestSecondReadYieldsToClients(t *testing.T) {
 					}
 					return nil
 				}))
-				f.m = mirrorfixture.Open(t, f.cfg)
+				var err error
+				slow := openargs.With(t.Context(), func(a *openargs.Args) { a.Disks = &turns.Disks{Latency: time.Millisecond} })
+				f.m, err = raidstorage.Open(slow, f.cfg)
+				wantSame(t, "open", err, nil)
+				defer f.m.Close()
 				var idle, used int
 				for range 1000 {
 					if letPass(request / 2); reading.Load() > 0 {
