@@ -16,14 +16,14 @@ type adopted struct {
 	Inherited, Equal bool
 }
 
-// keeperCall calls one method of k. Only those that make steps use the cursor.
-type keeperCall func(ctx context.Context, k sumkeeper.Keeper, cursor int64) (adopted, error)
+// sumsCall calls one method of k. Only those that make steps use the cursor.
+type sumsCall func(ctx context.Context, k sumkeeper.Keeper, cursor int64) (adopted, error)
 
 func progressed(p sumkeeper.Progress, err error) (adopted, error) {
 	return adopted{Cursor: p.Cursor, Bytes: p.Bytes, Done: p.Done}, err
 }
 
-func adoptVerified(v sumkeeper.Verification) keeperCall {
+func adoptVerified(v sumkeeper.Verification) sumsCall {
 	return func(ctx context.Context, k sumkeeper.Keeper, cursor int64) (adopted, error) {
 		return progressed(k.AdoptVerified(ctx, v, cursor))
 	}
@@ -33,20 +33,20 @@ func adoptMatching(ctx context.Context, k sumkeeper.Keeper, cursor int64) (adopt
 	return progressed(k.AdoptMatching(ctx, cursor))
 }
 
-func trust(chosen bool) keeperCall {
+func trust(chosen bool) sumsCall {
 	return func(ctx context.Context, k sumkeeper.Keeper, _ int64) (adopted, error) {
 		return adopted{Done: true}, k.Trust(ctx, chosen)
 	}
 }
 
-func listBlobs(r sumkeeper.BlobRange) keeperCall {
+func listBlobs(r sumkeeper.BlobRange) sumsCall {
 	return func(ctx context.Context, k sumkeeper.Keeper, _ int64) (adopted, error) {
 		page, err := k.ListBlobs(ctx, r)
 		return adopted{Page: page}, err
 	}
 }
 
-func inherit(method func(sumkeeper.Keeper, context.Context, string) (bool, error), sums string) keeperCall {
+func inherit(method func(sumkeeper.Keeper, context.Context, string) (bool, error), sums string) sumsCall {
 	return func(ctx context.Context, k sumkeeper.Keeper, _ int64) (adopted, error) {
 		found, err := method(k, ctx, sums)
 		return adopted{Done: true, Inherited: found}, err
@@ -57,21 +57,21 @@ func markTarget(ctx context.Context, k sumkeeper.Keeper, _ int64) (adopted, erro
 	return adopted{Done: true}, k.MarkTarget(ctx)
 }
 
-func rereadLog(p logcopy.Prefix) keeperCall {
+func rereadLog(p logcopy.Prefix) sumsCall {
 	return func(ctx context.Context, k sumkeeper.Keeper, cursor int64) (adopted, error) {
 		read, err := k.RereadLog(ctx, sumkeeper.Copy(p), cursor)
 		return adopted{Cursor: read.Cursor, Bytes: read.Bytes, Done: read.Done, Equal: read.Equal}, err
 	}
 }
 
-func rereadBlobs(p logcopy.Prefix, blobs ...sumkeeper.BlobDigest) keeperCall {
+func rereadBlobs(p logcopy.Prefix, blobs ...sumkeeper.BlobDigest) sumsCall {
 	return func(ctx context.Context, k sumkeeper.Keeper, _ int64) (adopted, error) {
 		read, err := k.RereadBlobs(ctx, sumkeeper.Copy(p), blobs)
 		return adopted{Cursor: read.Count, Bytes: read.Bytes, Equal: read.Equal}, err
 	}
 }
 
-func settle(method func(sumkeeper.Keeper, context.Context, sumkeeper.Copy) (bool, error), p logcopy.Prefix) keeperCall {
+func settle(method func(sumkeeper.Keeper, context.Context, sumkeeper.Copy) (bool, error), p logcopy.Prefix) sumsCall {
 	return func(ctx context.Context, k sumkeeper.Keeper, _ int64) (adopted, error) {
 		settled, err := method(k, ctx, sumkeeper.Copy(p))
 		return adopted{Done: true, Equal: settled}, err

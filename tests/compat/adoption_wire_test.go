@@ -157,7 +157,7 @@ func (l *adoptionListing) confirmCopy() {
 	must(t, err)
 	other := prefix
 	other.Digest[0]++
-	try := func(b *adopter, name string, a keeperCall) {
+	try := func(b *adopter, name string, a sumsCall) {
 		b.complete(name, a)
 		b.listState(name)
 	}
@@ -207,7 +207,7 @@ func (l *adoptionListing) open(dir string, peer heal.Source) *adopter {
 	return b
 }
 
-func (b *adopter) adopt(a keeperCall, cursor int64) adopted {
+func (b *adopter) adopt(a sumsCall, cursor int64) adopted {
 	b.t.Helper()
 	reply, err := a(b.t.Context(), b.s.(sumkeeper.Keeper), cursor)
 	must(b.t, err)
@@ -215,12 +215,12 @@ func (b *adopter) adopt(a keeperCall, cursor int64) adopted {
 }
 
 // call makes one call, and lists its request and its reply.
-func (b *adopter) call(step string, a keeperCall) adopted {
+func (b *adopter) call(step string, a sumsCall) adopted {
 	b.t.Helper()
 	return b.callAt(step, a, 0)
 }
 
-func (b *adopter) callAt(step string, a keeperCall, cursor int64) adopted {
+func (b *adopter) callAt(step string, a sumsCall, cursor int64) adopted {
 	b.t.Helper()
 	var result adopted
 	request, reply := b.wire.exchange(b.t, "adopt", func() { result = b.adopt(a, cursor) })
@@ -231,12 +231,12 @@ func (b *adopter) callAt(step string, a keeperCall, cursor int64) adopted {
 }
 
 // complete repeats a call until it is done, and lists each repetition.
-func (b *adopter) complete(step string, a keeperCall) {
+func (b *adopter) complete(step string, a sumsCall) {
 	b.t.Helper()
 	b.completeFrom(step, a, 0)
 }
 
-func (b *adopter) completeFrom(step string, a keeperCall, cursor int64) {
+func (b *adopter) completeFrom(step string, a sumsCall, cursor int64) {
 	b.t.Helper()
 	for i := 1; i < 10; i++ {
 		result := b.callAt(fmt.Sprintf("%s: call %d", step, i), a, cursor)

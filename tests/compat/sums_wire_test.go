@@ -41,7 +41,7 @@ func TestByteCopyProtocol(t *testing.T) {
 	must(t, err)
 	wire.decoded("leader got the coverage", coverage)
 	disputed := sumkeeper.Verification{Through: 400, Agreed: true, Blobs: true, Except: []uint64{200, 300}}
-	for _, call := range []keeperCall{adoptVerified(disputed), trust(false)} {
+	for _, call := range []sumsCall{adoptVerified(disputed), trust(false)} {
 		adopted, err := call(ctx, target.(sumkeeper.Keeper), sumkeeper.BlobsOnly)
 		must(t, err)
 		wire.decoded("leader got the adoption", adopted)
