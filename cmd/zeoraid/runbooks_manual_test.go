@@ -4,6 +4,7 @@ package main
 
 import (
 	"errors"
+	"net"
 	"os"
 	"path/filepath"
 	"strings"
@@ -303,6 +304,10 @@ func TestRunbooksBringBackALostHost(t *testing.T) {
 	refill := naming(manual.Find(t, "runbooks.md", "Replace the disk > zeoraid recover"), runbookMirrors()...)
 	refill.Text, refill.Output = strings.ReplaceAll(refill.Text, "second", "one"), strings.ReplaceAll(refill.Output, "second", "one")
 	e.watch(refill, exitClean) // which can fail just after the host has started
+	awaitCondition(t, "host one listens for clients", func() bool {
+		conn, err := net.Dial("tcp", s.ports["one zeo"])
+		return err == nil && conn.Close() == nil
+	})
 	for _, mirror := range runbookMirrors() {
 		wantCommitted(t, s.ports["one zeo"], mirror, 7)
 		wantCommitted(t, s.ports["one zeo"], mirror, 8)

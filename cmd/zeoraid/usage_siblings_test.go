@@ -3,6 +3,7 @@ package main
 import (
 	"fmt"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -70,7 +71,10 @@ func (d *databases) run(wantStatus int, command string) string {
 	d.t.Helper()
 	args := strings.Fields(command)
 	if !strings.Contains(command, ".fs") {
-		args = append([]string{args[0], "-admin", d.url, "-mirror", "main"}, args[1:]...)
+		if !slices.Contains(args, "-mirror") {
+			args = slices.Insert(args, 1, "-mirror", "main")
+		}
+		args = slices.Insert(args, 1, "-admin", d.url)
 	}
 	status, out, errs := runContext(d.t.Context(), args...)
 	if status != wantStatus {
