@@ -154,7 +154,8 @@ func check(t *testing.T, op operation, r row, want outcome) (fired bool) {
 	if concerned {
 		timeouts = max(timeouts, ownTimeouts)
 	}
-	if r.call == callStartLoad { // no resync makes this call, so the backend rejoins once before its backoff begins
+	// A backend's own resync makes neither call, so it rejoins once before its backoff begins.
+	if r.call == callStartLoad || r.call == callBlobStamp && op.files {
 		timeouts++
 	}
 	limit := want.took + time.Duration(timeouts)*(timeout+slack)
