@@ -72,7 +72,8 @@ func (v *view) readForVote(b []byte, off int64) (int, error) {
 		return end + more, err
 	}
 	reads.refused = true
-	return n, &heal.ConfinedError{Err: fmt.Errorf("storage %s: the damaged block at offset %d awaits a repair from a backup", v.s.path, block)}
+	cause := fmt.Errorf("storage %s: the damaged block at offset %d awaits a repair from a backup", v.s.path, block)
+	return n, &heal.ConfinedError{Err: cause}
 }
 
 // awaitRepair reads size bytes at off in a goroutine, which repairs them. It returns neither bytes nor an error if an
