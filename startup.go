@@ -322,7 +322,8 @@ func (o *openers) await(ctx context.Context, needed func() []*backend) {
 			o.begin(ctx)
 		case <-slow:
 			if !reported && len(away) > 0 {
-				o.m.cfg.Logger.Info("waiting for backends to open", "backends", convertAll(away, func(b *backend) string { return b.cfg.Name }))
+				names := convertAll(away, func(b *backend) string { return b.cfg.Name })
+				o.m.cfg.Logger.Info("waiting for backends to open", "backends", names)
 			}
 		case <-long.C:
 			isLong = true

@@ -74,7 +74,8 @@ func (a Adoption) execute(ctx context.Context, k sumkeeper.Keeper) (reply Adopte
 	case a.Compare:
 		reply.Progress, err = k.AdoptMatching(ctx, a.Cursor)
 	default:
-		v := sumkeeper.Verification{Through: a.Through, Agreed: a.Agreed, Blobs: a.Blobs, Except: a.Except, Whole: a.Whole, Steady: a.Steady}
+		v := sumkeeper.Verification{Through: a.Through, Agreed: a.Agreed, Blobs: a.Blobs, Except: a.Except,
+			Whole: a.Whole, Steady: a.Steady}
 		reply.Progress, err = k.AdoptVerified(ctx, v, a.Cursor)
 	}
 	return reply, err

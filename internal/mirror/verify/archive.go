@@ -115,7 +115,8 @@ func (v *verification) listArchives(ctx context.Context) {
 		if errs[i] != nil {
 			v.archiveFailed(ctx, a.Name, errs[i])
 		} else {
-			v.archives = append(v.archives, &openArchive{ArchivedBlobs: lists[i], name: a.Name, described: make(map[heldBlob]blobshape.Difference)})
+			opened := &openArchive{ArchivedBlobs: lists[i], name: a.Name, described: make(map[heldBlob]blobshape.Difference)}
+			v.archives = append(v.archives, opened)
 		}
 	}
 	v.unlisted = nil
