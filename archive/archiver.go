@@ -111,6 +111,9 @@ func NewArchiver(store Store, cfg Config) (*Archiver, error) {
 	cfg.Interval, cfg.Retention = cmp.Or(cfg.Interval, DefaultInterval), cmp.Or(cfg.Retention, DefaultRetention)
 	cfg.FlushTimeout = cmp.Or(cfg.FlushTimeout, DefaultFlushTimeout)
 	log := cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
+	if dir, ok := store.(*dirStore); ok && cfg.Logger != nil {
+		dir.accessLog.Store(log)
+	}
 	return &Archiver{store: store, cfg: cfg, log: log, state: &state{log: log, interval: cfg.Interval},
 		hurry: make(chan struct{}, 1), recheck: make(chan struct{}, 1), contested: make(chan struct{}, 1),
 		busy: make(chan struct{}, 1), claimPoll: claimPoll(cfg.Interval), acceptances: make(chan acceptance)}, nil

@@ -9,6 +9,7 @@ import (
 	"io"
 	"io/fs"
 	"iter"
+	"log/slog"
 	"os"
 	"path"
 	"path/filepath"
@@ -51,6 +52,8 @@ type dirStore struct {
 	writes  atomic.Int32              // running calls of write, including abandoned ones
 	swept   atomic.Pointer[time.Time] // the start of the last sweep
 	chunks  sync.Pool                 // of *chunk
+
+	accessLog atomic.Pointer[slog.Logger] // receives the warning of checkAccess, and is nil afterwards
 }
 
 // chunk is the buffer through which an object is written.
@@ -182,6 +185,7 @@ func (d *dirStore) put(ctx context.Context, key, file string, body io.Reader, si
 		return fmt.Errorf("write %s: %w", file, err)
 	}
 	defer d.disk().Remove(temp)
+	d.checkAccess(temp, access)
 	// Delete removes empty directories, possibly between the two steps.
 	for range 3 {
 		if err = d.mkdirs(path.Dir(key), access); err == nil {
@@ -232,6 +236,24 @@ func (d *dirStore) newAccess() (dirAccess, error) {
 		return dirAccess{root.Owner, private}, nil
 	}
 	return dirAccess{fileproc.Owner{User: root.Owner.User, Group: header.Owner.Group}, header.Mode&0o666 | private}, err
+}
+
+// checkAccess warns once if the group that can read the header cannot read a new file. It examines the file,
+// because a file server that refuses chown and chmod may grant that access anyway.
+func (d *dirStore) checkAccess(file string, want dirAccess) {
+	const groupRead, otherRead = 0o040, 0o004
+	if want.perm&groupRead == 0 || d.accessLog.Load() == nil {
+		return
+	}
+	has, err := d.disk().Lstat(file)
+	isReadable := has.Mode&otherRead != 0 || has.Owner.Group == want.owner.Group && has.Mode&groupRead != 0
+	if err != nil || isReadable {
+		return
+	}
+	if log := d.accessLog.Swap(nil); log != nil {
+		log.Warn("backup files are not readable by the group of archive.json", "dir", d.root, "gid", want.owner.Group,
+			"hint", "add the server's user to that group and restart the server; then repeat chgrp -R and chmod -R g+rX on the archive")
+	}
 }
 
 // writeTemp writes body to a durable temporary file, and returns its path.

@@ -3,7 +3,10 @@
 package fileproc_test
 
 import (
+	"errors"
+	"io"
 	"io/fs"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"strings"
@@ -68,6 +71,59 @@ func TestNewFilesOfAnArchiveFollowItsHeaderUnderAnyUmask(t *testing.T) {
 			put("write-protected", 0o644, 0o755)
 			check(t, os.Remove(header))
 			put("lost", 0o640, 0o750)
+		}
+	}
+}
+
+// imposedAccess is an empty body that changes the incomplete files of an archive, like a file system that ignores
+// chown and chmod.
+type imposedAccess struct {
+	t     *testing.T
+	root  string
+	perm  fs.FileMode
+	group int
+}
+
+func (a imposedAccess) Read([]byte) (int, error) {
+	files, _ := filepath.Glob(filepath.Join(a.root, ".tmp/*"))
+	for _, file := range files {
+		if err := errors.Join(os.Chown(file, -1, a.group), os.Chmod(file, a.perm)); err != nil {
+			a.t.Error(err)
+		}
+	}
+	return 0, io.EOF
+}
+
+func TestArchiverWarnsOnceIfTheGroupOfTheHeaderCannotReadNewFiles(t *testing.T) {
+	type test struct {
+		name            string
+		header, file    fs.FileMode
+		group, warnings int
+	}
+	shared, own := otherGroup(), os.Getegid()
+	tests := []test{
+		{"private", 0o600, 0o700, own, 0},
+		{"shared", 0o640, 0o640, shared, 0},
+		{"fixed mode", 0o770, 0o770, shared, 0},
+		{"public", 0o644, 0o644, own, 0},
+		{"mode refused", 0o640, 0o600, shared, 1},
+	}
+	if shared != own {
+		tests = append(tests, test{"group refused", 0o640, 0o640, own, 1})
+	}
+	for _, tt := range tests {
+		var log strings.Builder
+		root := t.TempDir()
+		store, header := archive.Dir(root), filepath.Join(root, "archive.json")
+		_, err := archive.Init(t.Context(), store, archive.Options{})
+		check(t, err, os.Chown(header, -1, shared), os.Chmod(header, tt.header))
+		_, err = archive.NewArchiver(store, archive.Config{Logger: slog.New(slog.NewTextHandler(&log, nil))})
+		check(t, err)
+		for _, key := range []string{"a", "b"} {
+			check(t, store.Put(t.Context(), key, io.MultiReader(imposedAccess{t, root, tt.file, tt.group}, strings.NewReader("x")), 1))
+		}
+		if got := log.String(); strings.Count(got, "\n") != tt.warnings || strings.Count(got, "hint=") != tt.warnings {
+			t.Errorf("%s: want %d warnings with a hint, got %q", tt.name, tt.warnings, got)
 		}
 	}
 }
