@@ -11,11 +11,17 @@ import (
 )
 
 // offeredArgs returns the arguments of the command with which out offers the latest complete state.
-func offeredArgs(t *testing.T, out string) (args []string) {
+func offeredArgs(t *testing.T, out string) []string {
 	t.Helper()
-	_, command, found := strings.Cut(out, "without the later commits, run: zeoraid ")
+	return argsAdvisedFor(t, out, "without the later commits")
+}
+
+// argsAdvisedFor returns the arguments of the command that follows purpose in out.
+func argsAdvisedFor(t *testing.T, out, purpose string) (args []string) {
+	t.Helper()
+	_, command, found := strings.Cut(out, purpose+", run: zeoraid ")
 	if !found {
-		t.Fatalf("no complete state is offered:\n%s", out)
+		t.Fatalf("no command follows %q:\n%s", purpose, out)
 	}
 	command, _, _ = strings.Cut(command, "\n")
 	for i, part := range strings.Split(command, "'") {
@@ -140,4 +146,43 @@ func TestOfferedRestoreOfAServerKeepsAllCommitsBeforeTheMissingBlob(t *testing.T
 	restoreOffered(t, "prepared")
 	wantCopyOf(t, source, 53, "main/Data.fs", "main/blobs")
 	wantCopyOf(t, other, 54, "other/Data.fs", "other/blobs")
+}
+
+// configureTwoLostSites is like configureTornSite, but other is a site of its own, whose backup is complete and ends later.
+func configureTwoLostSites(t *testing.T) (source, other storage.Storage) {
+	t.Helper()
+	source = configureTornSite(t, "<backup offsite>\nurl second\n</backup>\n")
+	addKey(t, "zeo.conf", "</zeo>", "<site a>\ndatabase main main\n</site>\n<site b>\ndatabase main other\n</site>")
+	other = siteWithDeletedFolder(t, "b.fs", "b")
+	commitRecords(t, other, 59, "", "", map[storage.OID]string{9: linkedRecord("Page")})
+	runExpecting(t, exitClean, "", "copy", "b.fs", emptyArchive(t, "second", nil), "-blob-dir", "b")
+	return source, other
+}
+
+func TestOfferedRestoresTakeNoOtherSiteBack(t *testing.T) {
+	for _, flags := range []string{"", "-mirror main -mirror other -from main/offsite -from other/offsite"} {
+		t.Chdir(t.TempDir())
+		source, other := configureTwoLostSites(t)
+		out := runExpecting(t, exitClean, "lacks 2 of its blobs", strings.Fields("restore -config zeo.conf "+flags)...)
+		commands := [][]string{argsAdvisedFor(t, out, "without that of mirror main"), offeredArgs(t, out)}
+		if flags != "" { // the order does not matter
+			slices.Reverse(commands)
+		}
+		for _, args := range commands {
+			runExpecting(t, exitClean, "prepared", append(args, "-yes")...)
+		}
+		s, stop := startServer(t, "serve", "-config", "zeo.conf", "-admin", "127.0.0.1:0")
+		stop()
+		s.exitStatus(t)
+		wantCopyOf(t, source, 53, "main/Data.fs", "main/blobs")
+		wantCopyOf(t, other, 59, "other/Data.fs", "other/blobs")
+	}
+}
+
+func TestFailedRestoreOfOneSiteOffersToRestoreTheOthers(t *testing.T) {
+	t.Chdir(t.TempDir())
+	configureTwoLostSites(t)
+	must(t, os.RemoveAll("archive/blobs")) // no state is complete, so the preview offers nothing
+	out := runExpecting(t, exitUnknown, "-allow-missing-blobs", "restore", "-config", "zeo.conf", "-yes")
+	runExpecting(t, exitClean, "prepared", append(argsAdvisedFor(t, out, "without that of mirror main"), "-yes")...)
 }

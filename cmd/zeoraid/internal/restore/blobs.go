@@ -103,26 +103,31 @@ func (p *Plan) warnOfBackupGaps(ctx context.Context) error {
 			p.warn("mirror %s: %v lacks %d of its blobs; unless another source on this machine has them, clients cannot read them; %s",
 				m.Name, m.Chosen, sum.LostBlobs+sum.MissingBlobs, cmp.Or(offer, "an earlier state, chosen with -at, may be complete"))
 		}
+		if others := p.offerOtherSites(m); offer != "" && others != "" {
+			p.warn("%s", others)
+		}
 	}
 	return nil
 }
 
 // offerComplete returns the advice to preview the latest complete state of the archive that was chosen for m, or "".
 func (p *Plan) offerComplete(ctx context.Context, m *Mirror, failure error) string {
-	s, flags := m.Chosen, slices.Clone(p.Flags)
+	s, flags := m.Chosen, p.Flags
 	if s.archive == nil {
 		return ""
 	}
-	lost := filter(p.restored(), func(m *Mirror) bool { return m.Chosen.archive != nil })
-	if len(p.Only) == 0 && len(lost) < len(p.Mirrors) { // -at would also take the healthy mirrors back
-		for _, name := range namesOf(lost) {
-			flags = append(flags, "-mirror", name)
-		}
+	affected := filter(p.Mirrors, func(other *Mirror) bool {
+		isLost := other.Chosen != nil && other.Chosen.archive != nil
+		isIncluded := len(p.Only) == 0 && isLost || other.byName || slices.Contains(p.Only, other.Name)
+		return other == m || isIncluded && p.siteMap.Related(m.Name, other.Name)
+	})
+	if len(affected) < len(filter(p.Mirrors, p.covers)) { // -at would also take healthy mirrors and other sites back
+		flags = p.flagsFor(affected)
 	}
 	target := archive.Target{At: m.Choice.End, Run: s.place.Run, BaseBefore: s.place.BaseBefore}
 	return location.OfferComplete(ctx, s.archive, target, failure, func(last, until storage.TID) string {
 		at := last.String()
-		if len(lost) > 1 || len(p.Only) > 1 { // the others may have many commits after the last one of m
+		if len(affected) > 1 { // the others may have many commits after the last one of m
 			at = pointintime.Format(until, time.Local)
 		}
 		return Command(p.Config, location.WithAt(flags, at)...)

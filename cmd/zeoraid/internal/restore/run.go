@@ -67,6 +67,9 @@ func (p *Plan) Run(ctx context.Context, job transfer.Job, step func(string)) (*d
 			continue
 		}
 		if err := p.stage(ctx, m, job, step); err != nil {
+			if others := p.offerOtherSites(m); others != "" && ctx.Err() == nil {
+				job.Warn(others)
+			}
 			return nil, fmt.Errorf("mirror %s: %w", m.Name, err)
 		}
 		if m.Chosen != nil {

@@ -1,6 +1,9 @@
 package restore
 
-import "slices"
+import (
+	"cmp"
+	"slices"
+)
 
 // site is the mirrors that one transaction may write to. Those outside all <site> sections form one.
 type site struct {
@@ -52,4 +55,31 @@ func (p *Plan) concerns(name string) bool {
 // cluster opens all mirrors again, and an earlier decision may include m.
 func (p *Plan) ignores(m *Mirror) bool {
 	return len(p.Only) > 0 && !p.siteMap.Concerns(m.Name, p.Only) && p.Config.Cluster == nil && p.Earlier == nil
+}
+
+// flagsFor returns the flags that repeat the request for only the given mirrors.
+func (p *Plan) flagsFor(mirrors []*Mirror) (flags []string) {
+	for i := 0; i < len(p.Flags); i++ {
+		if flag := p.Flags[i]; flag == "-mirror" || flag == "-from" {
+			i++
+		} else {
+			flags = append(flags, flag)
+		}
+	}
+	for _, m := range mirrors {
+		flags = append(flags, "-mirror", m.Name)
+		if m.byName {
+			flags = append(flags, "-from", m.argument(cmp.Or(m.avoided, m.Chosen)))
+		}
+	}
+	return flags
+}
+
+// offerOtherSites returns the advice to repeat the request without the site of m, or "" if it restores no other site.
+func (p *Plan) offerOtherSites(m *Mirror) string {
+	others := filter(p.restored(), func(other *Mirror) bool { return other != m && !p.siteMap.Related(m.Name, other.Name) })
+	if len(others) == 0 {
+		return ""
+	}
+	return "to restore the other sites without that of mirror " + m.Name + ", run: " + Command(p.Config, p.flagsFor(others)...)
 }
