@@ -516,3 +516,7 @@ func (p *pipes) Close() error {
 }
 
 func (p *pipes) Addr() net.Addr { return &net.TCPAddr{} }
+
+// hasPanicked reports whether the server has recovered from a panic. That leaves no state, and a client sees only a closed
+// connection, as after any invalid message. TestSendLoadsThatPanicsEndsOneConnection shows that this detects one.
+func (s *server) hasPanicked() bool { return strings.Contains(s.log.String(), " stack=") }

@@ -133,7 +133,3 @@ func TestRandomCalls(t *testing.T) {
 		t.Errorf("left behind: %v %v", files, err)
 	}
 }
-
-// hasPanicked reports whether the server has recovered from a panic. That leaves no state, and a client sees only a closed
-// connection, as after any invalid message. TestSendLoadsThatPanicsEndsOneConnection shows that this detects one.
-func (s *server) hasPanicked() bool { return strings.Contains(s.log.String(), " stack=") }
