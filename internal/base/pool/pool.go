@@ -36,5 +36,6 @@ func (p *Of[T]) Put(item *T) {
 	if p.items.Load() == nil {
 		p.items.CompareAndSwap(nil, new(sync.Pool))
 	}
+	//lint:ignore SA6002 a weak pointer is stored in an interface without an allocation
 	p.items.Load().Put(weak.Make(item))
 }
