@@ -83,10 +83,15 @@ func (c *Config) Digest() string {
 // Lend returns an exporter for each backend of the local host, keyed by MIRROR/BACKEND. No backend is
 // opened until a leader requests it. The caller must close the exporters.
 func (c *Config) Lend(logger *slog.Logger) (map[string]*cluster.Lender, error) {
+	return privateAPI{}.Lend(context.Background(), c, logger)
+}
+
+// Lend is [Config.Lend] with the disks of the server that ctx belongs to.
+func (privateAPI) Lend(ctx context.Context, c *Config, logger *slog.Logger) (map[string]*cluster.Lender, error) {
 	if err := c.checkBackupLinks(); err != nil {
 		return nil, err
 	}
-	all, disks := make(map[string]*cluster.Lender), new(turns.Disks)
+	all, disks := make(map[string]*cluster.Lender), cmp.Or(openargs.Of(ctx).Disks, new(turns.Disks))
 	for name, m := range mirrors(c.Here()) {
 		if err := m.checkBlobSettings(); err != nil {
 			return nil, err

@@ -68,7 +68,7 @@ func (o *Opened) openStorages(ctx context.Context, c *Config, some []Storage, lo
 		}
 		attempts[i].open = open
 	}
-	ctx = openargs.With(ctx, func(a *openargs.Args) { a.Disks = &o.disks })
+	ctx = openargs.With(ctx, func(a *openargs.Args) { a.Disks = cmp.Or(a.Disks, &o.disks) })
 	var group sync.WaitGroup
 	for i := range attempts {
 		a := &attempts[i]

@@ -53,6 +53,7 @@ func main() {
 	context.AfterFunc(ctx, stop) // a second signal kills the process
 	stopPacing := func() {}
 	if len(os.Args) > 1 && os.Args[1] == "serve" {
+		ctx = daemon.WithJobProcessors(ctx)
 		stopPacing = background.Go(ctx, daemon.PaceCollector)
 	}
 	e := newEnv(stdout, stderr)

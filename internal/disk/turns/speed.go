@@ -78,6 +78,6 @@ func (d *Disk) Sample(f *os.File) {
 	block, off := osfile.AlignedBuffer(osfile.DirectBlock), rand.Int64N(info.Size())&-osfile.DirectBlock
 	began := time.Now()
 	if n, _ := disk.ReadAt(block, off); n > 0 { // the job's own reads deal with errors
-		d.speed.add(cmp.Or(d.fixedLatency, time.Since(began)))
+		d.speed.add(cmp.Or(d.set.Latency, time.Since(began)))
 	}
 }

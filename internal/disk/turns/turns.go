@@ -32,6 +32,8 @@ const (
 
 // Disks has a [Disk] for each file system that its users' files are on. The zero value is ready to use.
 type Disks struct {
+	// OnTurn, which may be nil, is called before each turn.
+	OnTurn func()
 	// Latency, which only tests set, replaces the samples of [Disk.Sample].
 	Latency time.Duration
 
@@ -43,18 +45,17 @@ func (s *Disks) Of(info fs.FileInfo, err error) *Disk {
 	if s == nil || err != nil {
 		return nil
 	}
-	d, _ := s.byDevice.LoadOrStore(deviceOf(info), &Disk{created: time.Now(), fixedLatency: s.Latency, slot: make(chan struct{}, 1)})
+	d, _ := s.byDevice.LoadOrStore(deviceOf(info), &Disk{created: time.Now(), set: s, slot: make(chan struct{}, 1)})
 	return d.(*Disk)
 }
 
 // Disk is what the jobs on one disk share. It is safe for concurrent use. A nil Disk never makes a job wait.
 type Disk struct {
+	set        *Disks
 	created    time.Time
 	inUseUntil atomic.Int64 // since created
 	heldSince  atomic.Int64 // of slot; since created
 	speed      speed
-
-	fixedLatency time.Duration // see Disks.Latency
 
 	slot   chan struct{} // a mutex that is held for a turn, and for the rest before it
 	resume time.Time     // the end of that rest; guarded by slot
@@ -80,6 +81,9 @@ func (d *Disk) Do(ctx context.Context, request func() error) error {
 		return request()
 	}
 	defer d.release()
+	if d.set.OnTurn != nil {
+		d.set.OnTurn()
+	}
 	d.rest(ctx)
 	began := time.Now()
 	defer func() { d.charge(time.Since(began)) }()

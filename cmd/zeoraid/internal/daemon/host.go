@@ -76,7 +76,7 @@ func (d *daemon) runHost(ctx context.Context) (err error) {
 	h := &host{daemon: d, name: self.Name, file: cfg, forgetting: make(chan *forgetRequest)}
 	h.cfg.Store(cfg)
 	d.applied = h.appliedFile
-	if h.exporters, err = cfg.Lend(d.logger); err != nil {
+	if h.exporters, err = opening.Private[*config.Opened]().Lend(ctx, cfg, d.logger); err != nil {
 		return err
 	}
 	defer opening.Private[*config.Opened]().LockTempDirs(cfg)()
