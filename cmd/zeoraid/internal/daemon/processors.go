@@ -45,6 +45,7 @@ func (p *processors) raise() {
 		return
 	}
 	if runtime.GOMAXPROCS(jobProcessors); p.lower == nil {
-		p.lower = time.AfterFunc(jobProcessorsFor, runtime.SetDefaultGOMAXPROCS)
+		// Without the closure, the goroutine would count as the runtime's own, for which synctest does not wait.
+		p.lower = time.AfterFunc(jobProcessorsFor, func() { runtime.SetDefaultGOMAXPROCS() })
 	}
 }

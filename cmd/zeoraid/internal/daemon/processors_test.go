@@ -34,8 +34,6 @@ func TestServerHasMoreProcessorsOnlyWhileAJobTakesTurns(t *testing.T) {
 			want("during the job", max(usual, jobProcessors))
 		}
 		time.Sleep(jobProcessorsFor)
+		want("after the job", usual)
 	})
-	if n := runtime.GOMAXPROCS(0); n != usual { // only the end of the bubble waits for the runtime to make the change
-		t.Errorf("after the job: %d processors, want %d", n, usual)
-	}
 }
