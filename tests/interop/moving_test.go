@@ -307,8 +307,9 @@ func TestASiteMovesInAndOut(t *testing.T) {
 	}
 
 	// The site's disk is lost, and the old server continues with the second replicas.
-	s.types(ctx, t, "zeoraid disable first -mirror 1 -mirror catalog && rm -r var/filestorage var/blobstorage*")
-	s.end(ctx, t)
+	s.types(ctx, t, "zeoraid disable first -mirror 1 -mirror catalog")
+	s.end(ctx, t) // a disabled backend may still be saving its index
+	s.types(ctx, t, "rm -r var/filestorage var/blobstorage*")
 	s.edit(t, "parts/zeoserver/etc/zeo.conf",
 		"/srv/plone/var/filestorage/catalog.fs", "/mnt/disk2/plone/storage-catalog/Data.fs",
 		"/srv/plone/var/blobstorage-catalog", "/mnt/disk2/plone/storage-catalog/blobs",

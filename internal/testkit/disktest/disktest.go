@@ -7,6 +7,7 @@
 package disktest
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -18,6 +19,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 // Disk is a mounted file system. It is unmounted when the test ends.
@@ -54,7 +57,7 @@ func newImage(t testing.TB, kind string, size int64, dir string) *Disk {
 	if kind == "ext4" {
 		args = append(args, "-b", "4096", "-m", "0", "-E", "lazy_journal_init=1")
 	}
-	d.run("mkfs."+kind, append(args, d.image)...)
+	d.format(kind, args)
 	d.run("mount", "-o", "loop", d.image, d.Dir)
 	t.Cleanup(d.unmount)
 	return d
@@ -212,5 +215,25 @@ func (d *Disk) check(err error) {
 	d.t.Helper()
 	if err != nil {
 		d.t.Fatal(err)
+	}
+}
+
+// format makes the file system. mkfs.btrfs examines all loop devices, and refuses to work while that of another test has
+// failed; see [Disk.Fail].
+func (d *Disk) format(kind string, args []string) {
+	d.t.Helper()
+	args = append(args, d.image)
+	if kind != "btrfs" {
+		d.run("mkfs."+kind, args...)
+		return
+	}
+	var out []byte
+	var err error
+	testutil.Eventually(d.t, 4*time.Minute, time.Second, "the failed disks of other tests to be detached", func() bool {
+		out, err = exec.Command("mkfs.btrfs", args...).CombinedOutput()
+		return !bytes.Contains(out, []byte("cannot check mount status"))
+	})
+	if err != nil {
+		d.t.Fatalf("mkfs.btrfs: %v: %s (the test needs root and .ci/disks)", err, out)
 	}
 }
