@@ -15,12 +15,10 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/base/readers"
 	"github.com/zeoraid/raidstorage/internal/disk/olddata"
-	"github.com/zeoraid/raidstorage/internal/mirror/align"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/guard"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
-	"github.com/zeoraid/raidstorage/internal/mirror/logread"
 	"github.com/zeoraid/raidstorage/internal/mirror/roster"
 )
 
@@ -56,7 +54,7 @@ type follower struct {
 	last    TID      // the end of its log
 	aligned TID      // the pack horizon at the last alignment
 	pace    deadline.Limiter
-	sources *logread.Reader[*session] // those of the comparison
+	sources *logReader // those of the comparison
 }
 
 // step performs one step of replication. more reports that another step should follow at once.
@@ -204,7 +202,7 @@ func (f *follower) through() (TID, *scheduledPack) {
 	return snap.view.last, nil
 }
 
-// read reads the transactions in (after, through] from a suitable source (see package logread) and passes them
+// read reads the transactions in (after, through] from a suitable source (see [logReader]) and passes them
 // to write in batches. It stops after one batch, or after enough to amortize the seek.
 func (f *follower) read(ctx context.Context, after, through TID, write func([]*spooled) bool) error {
 	v := f.b.m.view.Load()
@@ -273,7 +271,7 @@ func (f *follower) failed(ctx context.Context, s *session, err error) error {
 	if ctx.Err() != nil {
 		return nil // the follower's role or state has changed, or the mirror is closing
 	}
-	if errtype.Is[*UnavailableError](err) || errtype.Is[*BusyError](err) || readers.IsLocal(err) || errors.Is(err, logread.ErrPackedDifferently) {
+	if errtype.Is[*UnavailableError](err) || errtype.Is[*BusyError](err) || readers.IsLocal(err) || errors.Is(err, errPackedDifferently) {
 		return f.postpone(ctx, err)
 	}
 	s.replicationFailed(err)
@@ -557,7 +555,7 @@ func (s snapshot) backlog() (transactions, bytes int64) {
 //
 //   - A native follower gets the same garbage set (rule K2). If it missed an earlier pack, or had
 //     not reached the pack time and so receives packed transactions, it is instead aligned once it
-//     has caught up, as in a recovery (package align).
+//     has caught up, as in a recovery (recovery_align.go).
 //   - A non-native follower finds its own garbage, at the same position as the others (rule K3).
 //
 // Until then, the record marks the follower unpacked. A crash loses the position of the cut. A
@@ -664,7 +662,7 @@ func (f *follower) align(ctx context.Context, s *session) (more bool, err error)
 
 // alignWith aligns the target of r with a source that was packed to horizon. Unlike a recovery, a follower does
 // not exclude packs meanwhile.
-func (f *follower) alignWith(ctx context.Context, r *recovery, source *session, horizon TID) (aligned align.Result, _ error) {
+func (f *follower) alignWith(ctx context.Context, r *recovery, source *session, horizon TID) (aligned alignedTarget, _ error) {
 	targetHorizon, err := compare.PackHorizon(ctx, r.target.storage)
 	if err != nil {
 		return aligned, err

@@ -13,7 +13,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/disk/tempdir"
 	"github.com/zeoraid/raidstorage/internal/mirror/limits"
-	"github.com/zeoraid/raidstorage/internal/mirror/siblings"
+	"github.com/zeoraid/raidstorage/internal/multidb/siblings"
 )
 
 // Config configures a mirror. Backends is required, as is one of StateDir and Membership.

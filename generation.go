@@ -14,8 +14,8 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/generations"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
-	"github.com/zeoraid/raidstorage/internal/mirror/health"
 	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
 	"github.com/zeoraid/raidstorage/internal/mirror/roster"
 	"github.com/zeoraid/raidstorage/internal/mirror/verify"
@@ -26,10 +26,10 @@ import (
 // the same update of the membership record that chooses the log. The backups then write a new base, and the other
 // backends have their blobs compared (recovery_compare.go, checkBlobsAlike).
 
-// Generation implements [health.Generational].
-func (h healthMonitor) Generation() health.Generation {
+// Generation implements [generations.Reporter].
+func (h healthMonitor) Generation() generations.Generation {
 	g := h.m.membership().Generation
-	return health.Generation{ID: g.ID, Blobs: g.Blobs}
+	return generations.Generation{ID: g.ID, Blobs: g.Blobs}
 }
 
 // beginGeneration begins a generation for a log that ends at end.
@@ -50,8 +50,8 @@ func (m *membership) beginGeneration(origin opening.Origin, end TID) {
 const generationNote = "generation"
 
 type notedGeneration struct {
-	Mirror     string                  `json:"mirror"`
-	Generation health.GenerationRecord `json:"generation"`
+	Mirror     string             `json:"mirror"`
+	Generation generations.Record `json:"generation"`
 }
 
 // inheritGeneration gives a record without a generation the last one that its mirror had.
@@ -214,11 +214,11 @@ func (st *startup) beginForcedGeneration(ctx context.Context, next *membership, 
 func (st *startup) hasOtherFiles(c candidate) bool {
 	sums := st.coverage[c.s]
 	hasMoved := c.s.b.identityChanged() || c.s.b.lacksBlobs()
-	hasLostSums := sums.BareBlobs
-	if sums.Uncompared {
-		hasLostSums = !c.entry().KnownUncompared
+	hasLostSums := sums.OpenedWithoutBlobSums
+	if sums.UncomparedImport {
+		hasLostSums = !c.entry().ExpectedImport
 	}
-	return c.isStranger() || hasMoved || hasLostSums || sums.Bare || sums.Rewritten
+	return c.isStranger() || hasMoved || hasLostSums || sums.OpenedWithoutSums || sums.Rewritten
 }
 
 // missedGeneration reports whether c may still have the data from before the mirror's files were replaced.
@@ -264,9 +264,9 @@ func (st *startup) recordSums(next *membership) {
 	g.Summed = st.summed
 	for s, sums := range st.coverage {
 		e := next.Backends.Edit(s.Name())
-		isUnchanged := e.KnownUncompared && !sums.Bare && !sums.Rewritten
+		isUnchanged := e.ExpectedImport && !sums.OpenedWithoutSums && !sums.Rewritten
 		isAccepted := imports && e.InSync
-		e.KnownUncompared = sums.Uncompared && (isUnchanged || isAccepted)
+		e.ExpectedImport = sums.UncomparedImport && (isUnchanged || isAccepted)
 	}
 }
 

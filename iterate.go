@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"iter"
-	"log/slog"
 	"slices"
 
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
@@ -12,14 +11,13 @@ import (
 	"github.com/zeoraid/raidstorage/internal/format/checksum"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/guard"
-	"github.com/zeoraid/raidstorage/internal/mirror/logread"
 )
 
 // The mirror reads its log with failover in three ways, which differ in what a failure may cost:
 //
 //	Iterate          for clients. A backend that fails is degraded, and any other continues, even within a transaction.
 //	IterateVerified  for backups and packs across databases. It never degrades a backend, and yields no damage.
-//	logread.Reader   for resyncs and followers. It switches only to a backend that was packed alike, and
+//	logReader   for resyncs and followers. It switches only to a backend that was packed alike, and
 //	                 bridges damage with the archives.
 
 // Iterate implements [Storage]. It yields transactions up to the last acknowledged one. If a
@@ -68,7 +66,7 @@ func (m *Mirror) iterateOne(ctx context.Context, v *view, from, through TID, res
 	st := s.serving(len(v.sessions) == 1)
 	next = from
 	if resumes {
-		if err := logread.Locate(ctx, st, from-1); err != nil {
+		if err := locateTID(ctx, st, from-1); err != nil {
 			return next, &iterationError{s, err}
 		}
 	}
@@ -85,7 +83,7 @@ func (m *Mirror) iterateOne(ctx context.Context, v *view, from, through TID, res
 		if compare.IsDamaged(txn) {
 			s.noteMarked(txn.TID)
 			others := slices.DeleteFunc(slices.Clone(v.sessions), func(other *session) bool { return other == s })
-			for other, intact := range logread.IntactOn(ctx, others, txn) {
+			for other, intact := range intactOn(ctx, others, txn) {
 				return emit(other, intact)
 			}
 		}
@@ -104,7 +102,9 @@ func (m *Mirror) iterateOne(ctx context.Context, v *view, from, through TID, res
 }
 
 // noteMarked reports that s has yielded transaction tid with the damage mark.
-func (s *session) noteMarked(tid TID) { s.noteDamage(tid, logread.Marked(s.storage, tid)) }
+func (s *session) noteMarked(tid TID) {
+	s.noteDamage(tid, &CorruptError{Storage: s.storage.Name(), Offset: -1, TID: tid, Reason: checksum.Mismatch})
+}
 
 // nearest returns the index of the session to use for a long sequence of reads.
 func (m *Mirror) nearest(v *view) int {
@@ -449,7 +449,7 @@ func (h healthMonitor) Salvage(ctx context.Context, from, through TID) iter.Seq2
 			for txn, err := range s.storage.Iterate(ctx, from, through) {
 				if err == nil && compare.IsDamaged(txn) {
 					readable = s
-				} else if !logread.IsUnreadable(err) { // it may have the transaction intact
+				} else if !isUnreadable(err) { // it may have the transaction intact
 					return
 				}
 				break
@@ -465,26 +465,4 @@ func (h healthMonitor) Salvage(ctx context.Context, from, through TID) iter.Seq2
 			return
 		}
 	}
-}
-
-// logSources implements logread.Mirror.
-type logSources struct{ m *Mirror }
-
-func (l logSources) Serving() []*session                       { return l.m.view.Load().sessions }
-func (l logSources) LastTID() TID                              { return l.m.view.Load().last }
-func (l logSources) PackHorizon() TID                          { return l.m.membership().PackHorizon }
-func (l logSources) Logger() *slog.Logger                      { return l.m.cfg.Logger }
-func (l logSources) NoteDamage(s *session, tid TID, err error) { s.noteDamage(tid, err) }
-
-func (l logSources) Traits(s *session) logread.Traits {
-	e := s.b.entry()
-	return logread.Traits{Near: s.b.cfg.Near, Unpacked: e.Unpacked, Unverified: e.MayHaveOldBlobs}
-}
-
-func (l logSources) Archived(ctx context.Context, from, through TID) (*compare.Version, string, error) {
-	return l.m.verifier.BestArchived(ctx, from, through, l.m.readTimeout())
-}
-
-func (l logSources) Probe(ctx context.Context, s *session) {
-	_, _ = onWorker(ctx, l.m, "read", s, s.storage.LastTID)
 }

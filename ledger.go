@@ -15,9 +15,8 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/pausetimer"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
-	"github.com/zeoraid/raidstorage/internal/mirror/landmark"
 	"github.com/zeoraid/raidstorage/internal/mirror/roster"
-	"github.com/zeoraid/raidstorage/internal/mirror/statedir"
+	"github.com/zeoraid/raidstorage/internal/state/statedir"
 )
 
 // The membership record lists the backends that hold every acknowledged transaction. Apart from the
@@ -372,7 +371,7 @@ func (s *session) recordLogEnd(ctx context.Context, diverged bool) {
 }
 
 // The checkpoint is the last acknowledged transaction by which a start can recognize a complete replica; see
-// package landmark. It is stored with each update of the record and at Close. If the membership store is a Noter,
+// landmark.go. It is stored with each update of the record and at Close. If the membership store is a Noter,
 // it is also stored periodically. No commit waits for that.
 
 const (
@@ -475,7 +474,7 @@ func (k *checkpoint) latestLocked() *Landmark {
 		}
 	}}
 	f, _ := compare.FingerprintOf(context.Background(), &txn) // reads only memory, so it cannot fail
-	k.landmark = (*Landmark)(landmark.Of(k.tid, f))
+	k.landmark = landmarkOf(k.tid, f)
 	k.landmark.Before, k.ops = k.before, nil
 	return k.landmark
 }
@@ -542,27 +541,4 @@ func (l *ledger) loadCheckpoint(ctx context.Context, record Membership) (Members
 		l.unusedTIDs = n.Unused
 	}
 	return record, nil
-}
-
-// landmarkAt returns the fingerprint of transaction tid, or nil if s does not have it.
-func landmarkAt(ctx context.Context, s Storage, tid TID) (*Landmark, error) {
-	l, err := landmark.At(ctx, s, tid)
-	return (*Landmark)(l), err
-}
-
-// history returns what explains the absence of a landmark.
-func (m *membership) history() landmark.History {
-	h := landmark.History{PackHorizon: m.PackHorizon}
-	if m.First != nil {
-		h.First = m.First.TID
-	}
-	if m.GivenUp != nil {
-		h.GivenUp = roster.Tail(*m.GivenUp)
-	}
-	return h
-}
-
-// lacks returns why s is incomplete, given that l belongs to the log; see [landmark.History.Lacks].
-func (m *membership) lacks(ctx context.Context, s Storage, l *Landmark) (reason string, err error) {
-	return m.history().Lacks(ctx, s, (*roster.Landmark)(l))
 }

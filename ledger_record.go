@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/disk/placement"
-	"github.com/zeoraid/raidstorage/internal/mirror/health"
+	"github.com/zeoraid/raidstorage/internal/mirror/generations"
 	"github.com/zeoraid/raidstorage/internal/mirror/roster"
 )
 
@@ -36,7 +36,7 @@ type membership struct {
 	basis *Membership // as it was last loaded or stored, for the order of its lists; may be nil
 }
 
-// generation is [health.GenerationRecord] without its lists of backends.
+// generation is [generations.Record] without its lists of backends.
 type generation struct {
 	ID, Blobs         string
 	Replaced, Foreign TID
@@ -133,7 +133,7 @@ func (m *membership) stored() Membership {
 	g := m.Generation
 	s := Membership{
 		Epoch: m.Epoch, Mirror: m.Mirror, Reason: m.Reason, Time: m.Time, First: m.First, Last: m.Last, LostBlobs: m.LostBlobs,
-		Generation:  health.GenerationRecord{ID: g.ID, Blobs: g.Blobs, Replaced: g.Replaced, Foreign: g.Foreign, Summed: g.Summed},
+		Generation:  generations.Record{ID: g.ID, Blobs: g.Blobs, Replaced: g.Replaced, Foreign: g.Foreign, Summed: g.Summed},
 		PackHorizon: m.PackHorizon, Lock: m.Lock, Unfinished: m.Unfinished,
 		Forced: slices.Clone(m.Forced), Obeyed: slices.Clone(m.Obeyed), GivenUp: m.GivenUp, Interim: m.Interim, MovedAt: m.MovedAt,
 	}
@@ -194,7 +194,7 @@ func (m *Membership) backendFields(e *roster.Entry) []backendField {
 
 		listed(&m.Generation.Unverified, &e.MayHaveOldBlobs),
 		listed(&m.Generation.Matched, &e.HasCurrentBlobs),
-		listed(&m.Generation.Imported, &e.KnownUncompared),
+		listed(&m.Generation.Imported, &e.ExpectedImport),
 		listed(&m.Generation.Unconfirmed, &e.UnconfirmedCopy),
 
 		keyed(&m.BlobPlaces, &e.BlobPlace),

@@ -11,10 +11,10 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/disk/placement"
+	"github.com/zeoraid/raidstorage/internal/mirror/generations"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
-	"github.com/zeoraid/raidstorage/internal/mirror/health"
-	"github.com/zeoraid/raidstorage/internal/mirror/mirrorstate"
-	"github.com/zeoraid/raidstorage/internal/mirror/statedir"
+	"github.com/zeoraid/raidstorage/internal/state/statedir"
+	"github.com/zeoraid/raidstorage/internal/state/statekinds"
 )
 
 // Membership is the membership record, which lists the backends that are in sync. It refers
@@ -43,7 +43,7 @@ type Membership struct {
 	// another program had rewritten. Their logs are compared in full too.
 	Uncompared []string `json:"uncompared,omitempty"`
 	// Generation changes whenever data may have changed under the same tids, as in a restore.
-	Generation health.GenerationRecord `json:"generation,omitzero"`
+	Generation generations.Record `json:"generation,omitzero"`
 	// Roles holds the roles of the backends whose actual or configured role is not
 	// [RoleFull]. InSync contains only full backends.
 	Roles map[string]MemberRole `json:"roles,omitempty"`
@@ -370,12 +370,12 @@ func (r *FileRegister) Close() (err error) { return r.files.Close() }
 
 // Load implements [Register].
 func (r *FileRegister) Load(ctx context.Context) (Membership, error) {
-	return statedir.Load[Membership](ctx, r.files, mirrorstate.RecordFile)
+	return statedir.Load[Membership](ctx, r.files, statekinds.RecordFile)
 }
 
 // CompareAndSet implements [Register].
 func (r *FileRegister) CompareAndSet(ctx context.Context, next Membership) error {
-	_, err := statedir.Update(ctx, r.files, mirrorstate.RecordFile, func(have Membership) (Membership, error) {
+	_, err := statedir.Update(ctx, r.files, statekinds.RecordFile, func(have Membership) (Membership, error) {
 		if have.Epoch != next.Epoch-1 {
 			return have, &EpochError{Want: next.Epoch - 1, Have: have.Epoch}
 		}
@@ -386,7 +386,7 @@ func (r *FileRegister) CompareAndSet(ctx context.Context, next Membership) error
 
 // Reserve implements [Register].
 func (r *FileRegister) Reserve(ctx context.Context, floor, step Marks) (from Marks, err error) {
-	before, err := statedir.Update(ctx, r.files, mirrorstate.MarksFile, func(have Marks) (Marks, error) {
+	before, err := statedir.Update(ctx, r.files, statekinds.MarksFile, func(have Marks) (Marks, error) {
 		_, raised := have.Reserve(floor, step)
 		return raised, nil
 	})
@@ -399,19 +399,19 @@ func (r *FileRegister) Reserve(ctx context.Context, floor, step Marks) (from Mar
 
 // marks returns the stored marks, without writing.
 func (r *FileRegister) marks(ctx context.Context) (Marks, error) {
-	have, err := statedir.Load[Marks](ctx, r.files, mirrorstate.MarksFile)
+	have, err := statedir.Load[Marks](ctx, r.files, statekinds.MarksFile)
 	from, _ := have.Reserve(Marks{}, Marks{})
 	return from, err
 }
 
 // Note implements [Noter].
 func (r *FileRegister) Note(ctx context.Context, n Note) error {
-	return r.files.Store(ctx, mirrorstate.CheckpointFile, n)
+	return r.files.Store(ctx, statekinds.CheckpointFile, n)
 }
 
 // Noted implements [Noter].
 func (r *FileRegister) Noted(ctx context.Context) (Note, error) {
-	return statedir.Load[Note](ctx, r.files, mirrorstate.CheckpointFile)
+	return statedir.Load[Note](ctx, r.files, statekinds.CheckpointFile)
 }
 
 // WriteNote implements [Notebook]. Each note is stored in its own file, NAME.json.
@@ -434,11 +434,11 @@ func (r *FileRegister) ReadNote(ctx context.Context, name string) (note json.Raw
 
 // notebookFile returns the file name for a note. It must not be one of the store's own files.
 func notebookFile(name string) (string, error) {
-	file := mirrorstate.NoteFile(name)
+	file := statekinds.NoteFile(name)
 	if err := CheckNoteName(name); err != nil {
 		return "", err
 	}
-	if slices.Contains([]string{mirrorstate.RecordFile, mirrorstate.MarksFile, mirrorstate.CheckpointFile}, file) {
+	if slices.Contains([]string{statekinds.RecordFile, statekinds.MarksFile, statekinds.CheckpointFile}, file) {
 		return "", &InvalidError{Op: "note " + name, Reason: "name is reserved for another file in the state directory"}
 	}
 	return file, nil

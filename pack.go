@@ -18,7 +18,6 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/multi"
 	"github.com/zeoraid/raidstorage/internal/base/progress"
 	"github.com/zeoraid/raidstorage/internal/disk/olddata"
-	"github.com/zeoraid/raidstorage/internal/mirror/maintenance"
 )
 
 // Packing a mirror (rules K1-K9 and V6 in docs/rules.md).
@@ -62,7 +61,7 @@ import (
 // Crash points: before the cut is recorded, nothing has changed. After it, each backend is either
 // packed or not, and none has been compared. The next startup removes the lock, leaves all backends
 // marked unpacked, and repeats the pack (finishPack). A recovery compares an unpacked backend
-// object by object (package align).
+// object by object (recovery_align.go).
 
 // Pack implements [Packer]. All in-sync backends remove the same data. A pack and a resync
 // are mutually exclusive, and Pack waits for running resyncs unless opts.NoWait is set.
@@ -146,13 +145,6 @@ type packYield struct {
 	to       *BusyError // names the recovery; nil if the run was not interrupted
 	through  TID
 	afterCut bool
-}
-
-// maintenanceLock excludes packs, changes, recoveries and verifications from each other (rule V6).
-type maintenanceLock = maintenance.Lock[*packStatus]
-
-func newMaintenanceLock(m *Mirror) *maintenanceLock {
-	return maintenance.New[*packStatus](m.now, m.ctx.Done(), m.wakeAll)
 }
 
 // packRun is one hold of the maintenance lock by a pack, with what all its phases share.
@@ -383,7 +375,7 @@ func (s *packStatus) String() string { return s.current.Load().String() }
 
 func (s *packStatus) Started() time.Time { return s.current.Load().Started }
 
-// Waits implements [maintenance.Pack]. It needs no lock, because the pack has not begun.
+// Waits implements [waitingPack]. It needs no lock, because the pack has not begun.
 func (s *packStatus) Waits(holder string) {
 	p := *s.current.Load()
 	if p.Reason = ""; holder != "" {

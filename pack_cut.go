@@ -17,8 +17,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/multi"
 	"github.com/zeoraid/raidstorage/internal/disk/olddata"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
-	"github.com/zeoraid/raidstorage/internal/mirror/health"
-	"github.com/zeoraid/raidstorage/internal/mirror/packcheck"
+	"github.com/zeoraid/raidstorage/internal/mirror/removals"
 	"github.com/zeoraid/raidstorage/internal/mirror/roster"
 )
 
@@ -30,7 +29,7 @@ type packCut struct {
 	sessions []*session // in sync at the cut
 	garbage  []OID
 	finder   *session // the backend that has found the garbage, if any
-	earlier  packcheck.Earlier
+	earlier  earlierPacks
 
 	// The native backends have either switched at the cut and must clean up, or must still be packed.
 	staging  *packStaging
@@ -123,9 +122,9 @@ func recordCut(ctx context.Context, g *garbageSearch) (*packCut, error) {
 }
 
 // earlierPacks returns what the membership record holds about the packs so far.
-func (m *Mirror) earlierPacks() packcheck.Earlier {
+func (m *Mirror) earlierPacks() earlierPacks {
 	record := m.membership()
-	return packcheck.Earlier{Horizon: record.PackHorizon, Unpacked: record.Backends.Names(func(e roster.Entry) bool { return e.Unpacked })}
+	return earlierPacks{Horizon: record.PackHorizon, Unpacked: record.Backends.Names(func(e roster.Entry) bool { return e.Unpacked })}
 }
 
 // knowsGarbage reports whether c.garbage is what the pack removes. Otherwise only the backends know that.
@@ -159,12 +158,12 @@ func (c *packCut) rememberGarbage() {
 		garbage = slices.Clone(garbage)
 	}
 	m.removals.Recent(m.now) // forgets earlier packs, even if no server asks
-	m.removals.Add(&health.Removal{Through: c.tid, Garbage: garbage}, m.now().Add(packMemory))
+	m.removals.Add(&removals.Removal{Through: c.tid, Garbage: garbage}, m.now().Add(packMemory))
 }
 
-var _ health.Remover = healthMonitor{}
+var _ removals.Remover = healthMonitor{}
 
-func (h healthMonitor) Removals() []*health.Removal { return h.m.removals.Recent(h.m.now) }
+func (h healthMonitor) Removals() []*removals.Removal { return h.m.removals.Recent(h.m.now) }
 
 // startNonNative starts the packs of the non-native backends, and reports whether there are any. The caller
 // holds the commit slot.

@@ -24,18 +24,16 @@ import (
 	"github.com/zeoraid/raidstorage/internal/disk/rescue"
 	"github.com/zeoraid/raidstorage/internal/disk/turns"
 	"github.com/zeoraid/raidstorage/internal/mirror/allocate"
-	"github.com/zeoraid/raidstorage/internal/mirror/archived"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/health"
 	"github.com/zeoraid/raidstorage/internal/mirror/limits"
-	"github.com/zeoraid/raidstorage/internal/mirror/notify"
 	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/internal/mirror/recordcache"
-	"github.com/zeoraid/raidstorage/internal/mirror/siblings"
-	"github.com/zeoraid/raidstorage/internal/mirror/throttle"
+	"github.com/zeoraid/raidstorage/internal/mirror/removals"
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 	"github.com/zeoraid/raidstorage/internal/mirror/verify"
+	"github.com/zeoraid/raidstorage/internal/multidb/siblings"
 )
 
 // Mirror is a [Storage] that keeps a full replica on each of several backends. Create one with [Open],
@@ -75,7 +73,7 @@ type Mirror struct {
 	stop     context.CancelFunc
 	rescues  rescue.Group // saves deleted files
 	routines routines
-	events   notify.Events[Event]
+	events   eventQueue[Event]
 	// backends is in configured order. The slice is never modified. It is replaced with both the
 	// commit slot and mu held, so either lock is enough to read it.
 	backends []*backend
@@ -94,7 +92,7 @@ type Mirror struct {
 
 	cache *recordcache.Cache // for the file backends; nil if it is off
 
-	removals health.Removals // recent restores and packs
+	removals removals.List // recent restores and packs
 
 	view           atomic.Pointer[view] // the current read view
 	committed      atomic.Int64         // number of transactions made visible since Open
@@ -103,11 +101,11 @@ type Mirror struct {
 	stagingBytes   atomic.Int64         // bytes of blobs being staged on backends (blob.go)
 	packing        atomic.Bool          // backends may remove garbage without the commit slot; set with the slot held
 
-	exclusion *maintenanceLock   // among packs, changes, recoveries and verifications
-	throttle  *throttle.Throttle // delays commits while a recovery catches up
+	exclusion *maintenanceLock[*packStatus] // among packs, changes, recoveries and verifications
+	throttle  *throttle                     // delays commits while a recovery catches up
 
 	verifier      *verify.Verifier
-	archived      *archived.Archives
+	archived      *backupReader
 	blobWarningMu sync.Mutex // orders the updates of WarningBlobsMissing
 	hiddenBlobs   compare.HiddenBlobs
 	damage        knownDamage
@@ -117,8 +115,8 @@ type Mirror struct {
 	joined chan struct{} // signals that a backend has joined; capacity 1
 	ended  chan struct{} // closed when Close has completed
 
-	subscribers   notify.Subscribers[Invalidation]
-	onPack        notify.Subscribers[packedSize]
+	subscribers   subscribers[Invalidation]
+	onPack        subscribers[packedSize]
 	scrubbing     scrubProgress
 	confirmations confirmations
 
@@ -216,7 +214,7 @@ func newMirror(cfg Config, outer heal.Peers) *Mirror {
 	m.view.Store(&view{})
 	m.tuning.Store(cfg.tunables())
 	m.throttle = m.newThrottle()
-	m.exclusion = newMaintenanceLock(m)
+	m.exclusion = newMaintenanceLock[*packStatus](m.now, m.ctx.Done(), m.wakeAll)
 	m.pipeline.m, m.pipeline.slot, m.pipeline.gate = m, make(chan struct{}, 1), semaphore.NewWeighted(maxPrepared)
 	m.inDoubt.m, m.inDoubt.tids = m, make(map[TID]bool)
 	m.initEvents()
@@ -224,18 +222,18 @@ func newMirror(cfg Config, outer heal.Peers) *Mirror {
 	m.healing.outer, m.scrubbing.woken = outer, make(chan struct{}, 1)
 	m.confirmations.added = make(chan struct{}, 1)
 	m.verifier = newVerifier(m)
-	m.archived = archived.New(archived.Config{List: m.archives, Timeout: m.verifier.ArchiveTimeout, TempFile: m.cfg.tempFile, Logger: m.cfg.Logger})
+	m.archived = &backupReader{m: m}
 	for _, b := range m.cfg.Backends {
 		m.backends = append(m.backends, newBackend(m, b, errNotOpened))
 	}
 	return m
 }
 
-func (m *Mirror) newThrottle() *throttle.Throttle {
+func (m *Mirror) newThrottle() *throttle {
 	c := m.cfg.CatchUp
-	return throttle.New(throttle.Config{
+	return newThrottle(throttleConfig{
 		Off: c.Off, Ratio: c.Ratio, MaxDelay: c.MaxDelay, Committed: &m.committed, Closed: m.ctx.Done(),
-		Changed: func(s throttle.Status) {
+		Changed: func(s throttleStatus) {
 			m.emit(Event{Kind: EventCatchUp, Backend: s.Backend, CatchUp: new(CatchUpStatus(s))})
 		},
 	})

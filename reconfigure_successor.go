@@ -180,7 +180,7 @@ func (s *successor) takePlace(ctx context.Context, a arrival) error {
 	backends[i] = s.fresh
 	err := m.ledger.updateOrRevert(ctx, "replacement storage of "+name+" is in sync and active", func(next *membership) {
 		e := next.Backends.Edit(name)
-		e.Provenance = roster.Provenance{MayHaveOldBlobs: a.unverified, KnownUncompared: a.marked, UnconfirmedCopy: a.marked && !a.reread}
+		e.Provenance = roster.Provenance{MayHaveOldBlobs: a.unverified, ExpectedImport: a.marked, UnconfirmedCopy: a.marked && !a.reread}
 		e.Placement = a.target.placement.Notable()
 		a.record(next)
 		next.Backends.Reconcile(membersOf(backends, nil))

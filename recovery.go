@@ -10,12 +10,10 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
-	"github.com/zeoraid/raidstorage/internal/mirror/align"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/guard"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/limits"
-	"github.com/zeoraid/raidstorage/internal/mirror/logread"
 	"github.com/zeoraid/raidstorage/internal/mirror/roster"
 	"github.com/zeoraid/raidstorage/internal/mirror/verify"
 )
@@ -32,12 +30,12 @@ import (
 //	            first copied as bytes (recovery_copy.go). A source without sums confirms those after
 //	            the join (recovery_confirm.go).
 //	alignment   If the target was packed differently, pack it to match, or reject it (package
-//	            align). The result is an align.Result.
+//	            align). The result is an alignedTarget.
 //	joiner      Holding the commit slot, copy the last few transactions unless that takes too
 //	            long, and compare the tails by content. The result is an arrival, with which the
 //	            target enters the membership record and serves.
 //
-// All phases take their sources from package logread. recovery_request.go has the ways to ask for a
+// All phases take their sources from a [logReader]. recovery_request.go has the ways to ask for a
 // recovery, and to follow its progress.
 //
 // Invariants: only acknowledged transactions are copied, and the record is written before anything
@@ -53,7 +51,7 @@ type recovery struct {
 	target  *session
 	opts    RecoverOptions
 	as      joinMode
-	sources *logread.Reader[*session]
+	sources *logReader
 
 	// What earlier attempts have learned:
 	overruled bool // a forced start has discarded the target's log
@@ -87,7 +85,7 @@ type joinMode struct {
 }
 
 func (b *backend) newRecovery(target *session, opts RecoverOptions, as joinMode) *recovery {
-	return &recovery{m: b.m, b: b, target: target, opts: opts, as: as, sources: logread.New(logSources{b.m}, b.cfg.Name)}
+	return &recovery{m: b.m, b: b, target: target, opts: opts, as: as, sources: newLogReader(b.m, b.cfg.Name)}
 }
 
 // recover runs one recovery of b, on its supervisor. A disabled backend must go through readmit
@@ -191,12 +189,12 @@ func (r *recovery) run(ctx context.Context) (*copier, error) {
 		err := r.attempt(ctx, c)
 		m.throttle.Stops(name)
 		switch {
-		case errors.Is(err, logread.ErrPackedDifferently):
+		case errors.Is(err, errPackedDifferently):
 			m.cfg.Logger.Warn("resyncing from a backend that was packed at a different time", "backend", name, "tid", c.last)
 		case errtype.Is[*DifferenceError](err) && r.refill == refillNotNeeded && r.request().MayResync(r.target.truncates()):
 			m.cfg.Logger.Warn("backend needs a full resync", "backend", name, "err", err)
 			r.refill = refillDue
-		case errors.Is(err, logread.ErrUnverified), r.mayBeFaultOfSource(ctx, err) && r.sources.Avoid(err):
+		case errors.Is(err, errUnverifiedSources), r.mayBeFaultOfSource(ctx, err) && r.sources.Avoid(err):
 			m.cfg.Logger.Warn("resyncing from another backend", "backend", name, "err", err)
 		default:
 			return c, err
@@ -300,7 +298,7 @@ func (m *Mirror) checkStoreWritable(ctx context.Context) error {
 
 // align makes the target hold the same objects as a source, as of the target's last tid. It returns a
 // *DifferenceError if packing away its extra objects is not enough.
-func (c *copier) align(ctx context.Context) (*align.Result, error) {
+func (c *copier) align(ctx context.Context) (*alignedTarget, error) {
 	c.m.throttle.Stops(c.b.cfg.Name) // commits must not wait for a pack
 	source, err := c.sources.Next()
 	if err != nil {
@@ -319,7 +317,7 @@ func (c *copier) align(ctx context.Context) (*align.Result, error) {
 	if err == nil {
 		return &aligned, nil
 	}
-	hasLostObject := errtype.Is[*align.Difference](err)
+	hasLostObject := errtype.Is[*alignError](err)
 	err = c.explainDifference(err, a, c.from.SourceHorizon)
 	if !hasLostObject || !c.sources.HasOther(source) { // the last source stays usable for a full resync
 		return nil, err
@@ -327,31 +325,31 @@ func (c *copier) align(ctx context.Context) (*align.Result, error) {
 	c.sources.Exclude(source)
 	c.m.cfg.Logger.Error("resync source is missing a live object; switching source", "backend", source.Name(), "err", err,
 		"hint", "run zeoraid verify")
-	return nil, logread.ErrPackedDifferently
+	return nil, errPackedDifferently
 }
 
 // newAlignment prepares the alignment of the target, which ends at last and is packed to targetHorizon.
-func (r *recovery) newAlignment(source *session, last, horizon, targetHorizon TID) *align.Alignment[*session] {
-	return &align.Alignment[*session]{
-		Env: r.m.env(), Target: r.target, Source: source, Serving: logSources{r.m}.Serving, IsProvenDamage: isProvenDamage,
+func (r *recovery) newAlignment(source *session, last, horizon, targetHorizon TID) *alignment {
+	return &alignment{
+		Env: r.m.env(), Target: r.target, Source: source, Serving: r.sources.serving, IsProvenDamage: isProvenDamage,
 		Last: last, Horizon: horizon, TargetHorizon: targetHorizon, Native: native(r.target), Margin: packMargin,
 		TargetUnpacked: r.b.entry().Unpacked, SourceUnpacked: r.sources.AreUnpacked(),
 	}
 }
 
-// explainDifference turns an *align.Difference into a *DifferenceError. It returns other errors unchanged.
-func (r *recovery) explainDifference(err error, a *align.Alignment[*session], sourceHorizon TID) error {
-	d, ok := errors.AsType[*align.Difference](err)
+// explainDifference turns an *alignError into a *DifferenceError. It returns other errors unchanged.
+func (r *recovery) explainDifference(err error, a *alignment, sourceHorizon TID) error {
+	d, ok := errors.AsType[*alignError](err)
 	if !ok {
 		return err
 	}
 	e := &DifferenceError{Backend: r.b.cfg.Name, OID: d.OID, Count: d.Count, Serial: d.Serial, Others: d.Others, NeedsRollback: r.target.truncates()}
 	switch {
-	case d.Cause == align.StoredAgain:
+	case d.Cause == causeStoredAgain:
 		e.NeedsRollback = false
 		e.Hint = "the other backends removed the object in a pack and have stored it again since: " +
 			"replace this backend with an empty storage and recover it" + verify.KeepOldHint
-	case d.Cause == align.LostBySource:
+	case d.Cause == causeLostBySource:
 		e.Hint = fmt.Sprintf("%s has lost the object, which may be in use, so nothing was removed from this backend; to continue without the object, %s",
 			a.Source.Name(), r.resyncHint())
 	case d.Serial == 0 && a.SourceUnpacked:
@@ -369,8 +367,8 @@ func (r *recovery) explainDifference(err error, a *align.Alignment[*session], so
 // joiner is the last phase of an attempt.
 type joiner struct {
 	*copier
-	uneven  bool          // the target's object count differs from a source's
-	aligned *align.Result // nil until the target is aligned
+	uneven  bool           // the target's object count differs from a source's
+	aligned *alignedTarget // nil until the target is aligned
 }
 
 // mustAlign reports whether the target may hold different objects although its log matches.

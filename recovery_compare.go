@@ -13,7 +13,6 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/damage"
 	"github.com/zeoraid/raidstorage/internal/mirror/inventory"
 	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
-	"github.com/zeoraid/raidstorage/internal/mirror/logread"
 	"github.com/zeoraid/raidstorage/internal/mirror/roster"
 	"github.com/zeoraid/raidstorage/internal/mirror/verify"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
@@ -81,7 +80,7 @@ func (r *recovery) rebuild(ctx context.Context) error {
 	}
 	fork, failure := r.lastCommon(ctx, false)
 	if failure != nil {
-		if isOwnDamage := errtype.Is[*compare.TargetError](failure) && logread.IsUnreadable(failure); !isOwnDamage {
+		if isOwnDamage := errtype.Is[*compare.TargetError](failure) && isUnreadable(failure); !isOwnDamage {
 			return failure
 		}
 		fork = compare.Fork{End: end}
@@ -230,7 +229,7 @@ func (c *comparison) answer(ctx context.Context, q roster.Question, record *memb
 		own, failed := landmarkAt(ctx, target, held.TID)
 		f.HasHeld, err = known(own != nil && own.Digest == held.Digest, failed)
 	case roster.AskBeginsEarlier:
-		reason, failed := record.history().CheckSameDatabase(ctx, target, f.End)
+		reason, failed := record.checkSameDatabase(ctx, target, f.End)
 		f.BeginsEarlier, err = known(reason != "", failed)
 	case roster.AskCovered:
 		f.Covered, err = known(compare.Covered(ctx, target, f.End))
@@ -282,7 +281,7 @@ func (c *comparison) firstDifference(ctx context.Context) (d *compare.Difference
 		return nil, err
 	}
 	d, err = c.target.compareWhole(ctx, c.source, c.found.Last)
-	if logread.IsUnreadable(err) && compare.Blames(err, c.target.Name()) {
+	if isUnreadable(err) && compare.Blames(err, c.target.Name()) {
 		return &compare.Difference{First: c.found.Shared, What: err.Error()}, nil
 	}
 	return d, err
@@ -293,9 +292,9 @@ func (c *comparison) inspect(ctx context.Context) (found roster.Inspection, err 
 	if c.source, err = c.sources.Next(); err != nil {
 		return found, err
 	}
-	isDamage := func(err error) bool { found.StillDamaged = true; return logread.IsUnreadable(err) }
+	isDamage := func(err error) bool { found.StillDamaged = true; return isUnreadable(err) }
 	before, better, err := compare.FirstBetter(ctx, c.target.storage, c.source.storage, c.found.End, isDamage)
-	if err != nil && !logread.IsUnreadable(err) {
+	if err != nil && !isUnreadable(err) {
 		return found, err
 	}
 	found.SourceHasAll = err == nil && better == 0 && !c.source.b.needsRebuild()

@@ -72,7 +72,7 @@ func (m *Mirror) confirmerOf(ctx context.Context, source *session) *session {
 			return c.source
 		}
 	}
-	if c, err := source.storage.Coverage(ctx); err != nil || c.Uncompared || source.b.entry().UnconfirmedCopy {
+	if c, err := source.storage.Coverage(ctx); err != nil || c.UncomparedImport || source.b.entry().UnconfirmedCopy {
 		return source
 	}
 	return nil
@@ -103,14 +103,14 @@ func (m *Mirror) confirmVerified(ctx context.Context, opts verify.Options, repor
 	}
 }
 
-// markTarget makes the target count as uncompared and unconfirmed. It also sets KnownUncompared, so that a
+// markTarget makes the target count as uncompared and unconfirmed. It also sets ExpectedImport, so that a
 // forced start does not take the mirror's own mark for a sign of foreign files.
 func (r *recovery) markTarget(ctx context.Context) error {
 	if !r.isSuccessor() {
 		if err := r.m.checkStoreWritable(ctx); err != nil {
 			return err
 		}
-		mark := func(e *roster.Entry) { e.UnconfirmedCopy, e.KnownUncompared = true, true }
+		mark := func(e *roster.Entry) { e.UnconfirmedCopy, e.ExpectedImport = true, true }
 		if err := r.b.updateEntry(ctx, "copying unchecked data to "+r.b.cfg.Name, mark); err != nil {
 			return err
 		}

@@ -9,7 +9,6 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/guard"
-	"github.com/zeoraid/raidstorage/internal/mirror/logread"
 	"github.com/zeoraid/raidstorage/internal/mirror/roster"
 	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
 )
@@ -80,8 +79,8 @@ func (st *startup) findRewritten(ctx context.Context) {
 			open[i].fault(r.Err)
 		} else if r.Value.Rewritten {
 			st.rewritten[open[i]] = true
-		} else if r.Value.Bare {
-			st.bare[open[i]] = r.Value.BareBlobs
+		} else if r.Value.OpenedWithoutSums {
+			st.bare[open[i]] = r.Value.OpenedWithoutBlobSums
 		}
 		if r.Err == nil {
 			st.coverage[open[i]] = r.Value
@@ -183,7 +182,7 @@ func (st *startup) vetFirst(ctx context.Context, next *membership) error {
 // differenceOf compares the common part of two logs. A backend that fails is faulted, unless it is merely damaged.
 func (st *startup) differenceOf(ctx context.Context, c, other candidate) (*compare.Difference, error) {
 	d, err := c.s.compareWhole(ctx, other.s, min(c.withoutCovering().end(), other.withoutCovering().end()))
-	if logread.IsUnreadable(err) {
+	if isUnreadable(err) {
 		return &compare.Difference{What: "the comparison has failed: " + err.Error()}, nil
 	}
 	for _, s := range []*session{c.s, other.s} {

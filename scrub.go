@@ -351,7 +351,7 @@ func (s *scrubber) noteCompleted(report VerifyReport) {
 	if s.state.Early || report.Ended.Sub(report.Started) < time.Minute {
 		s.m.scrubbing.hurried.Store(false)
 	}
-	uncompared := func(s *session) bool { c := s.coverage.Load(); return c != nil && c.Uncompared }
+	uncompared := func(s *session) bool { c := s.coverage.Load(); return c != nil && c.UncomparedImport }
 	if !slices.ContainsFunc(s.m.view.Load().sessions, uncompared) {
 		s.adoptions = 0
 	}
@@ -499,7 +499,7 @@ func (s *session) refreshCoverage(ctx context.Context) {
 	if err != nil { // the health check judges the backend
 		return
 	}
-	if s.coverage.Store(&c); !c.Uncompared {
+	if s.coverage.Store(&c); !c.UncomparedImport {
 		s.b.checks.compared.Store(false)
 	}
 	if s.gap() == (gap{}) {
@@ -519,7 +519,7 @@ func (m *Mirror) mayAdopt() bool {
 // needsAdoption reports whether s has data without sums that no scrub of this process has compared.
 func (s *session) needsAdoption() bool {
 	c := s.coverage.Load()
-	return c != nil && c.Uncompared && !s.b.checks.compared.Load()
+	return c != nil && c.UncomparedImport && !s.b.checks.compared.Load()
 }
 
 // uncomparedBackends returns the names of the serving backends whose logs need a scrub for their sums.
@@ -529,7 +529,7 @@ func (m *Mirror) uncomparedBackends() (names []string) {
 			continue
 		}
 		s.refreshCoverage(m.ctx)
-		if c := s.coverage.Load(); c != nil && c.Uncompared {
+		if c := s.coverage.Load(); c != nil && c.UncomparedImport {
 			names = append(names, s.Name())
 		}
 	}
@@ -541,7 +541,7 @@ func (s *session) gap() (g gap) {
 	if c != nil && c.Blobs != nil {
 		g.blobs = c.Blobs.Unsummed
 	}
-	if c != nil && !c.Uncompared && c.Bytes-c.Covered > toleratedLogGap {
+	if c != nil && !c.UncomparedImport && c.Bytes-c.Covered > toleratedLogGap {
 		g.logBytes = c.Bytes - c.Covered
 	}
 	return g

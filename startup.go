@@ -25,7 +25,7 @@ import (
 //  1. Load the membership record, its checkpoint and the high-water marks.
 //  2. Open the full backends concurrently.
 //  3. Without a record, compare the backends and create the first record (bootstrap). Otherwise
-//     validate the in-sync backends (package landmark) and select the authoritative log
+//     validate the in-sync backends (landmark.go) and select the authoritative log
 //     (startup_select.go), unless an operator has chosen it (startup_force.go).
 //  4. Store the next record, which fences off updates from a predecessor (rule F3).
 //  5. Make the tails equal (resolve.go), and serve.

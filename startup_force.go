@@ -11,8 +11,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/mirror/allocate"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
-	"github.com/zeoraid/raidstorage/internal/mirror/forced"
-	"github.com/zeoraid/raidstorage/internal/mirror/health"
+	"github.com/zeoraid/raidstorage/internal/mirror/removals"
 	"github.com/zeoraid/raidstorage/internal/mirror/roster"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 )
@@ -74,7 +73,7 @@ func (m *Mirror) forceName(backend string) string {
 // again.
 func (st *startup) forceWasApplied(force []string) bool {
 	record := st.m.membership()
-	return !st.decided && !st.m.cfg.ForceAgain && forced.WasApplied(force, record.Forced, record.Obeyed)
+	return !st.decided && !st.m.cfg.ForceAgain && roster.WasForced(force, record.Forced, record.Obeyed)
 }
 
 // forgetsForce reports whether this is a start without Force that allows earlier names to apply
@@ -94,7 +93,7 @@ func (st *startup) recordForce(next *membership, force []string) {
 		next.Interim = next.Interim || len(force) > 0
 		return
 	}
-	if former := next.Forced; len(former) > 0 && !forced.WasApplied(former, force, next.Obeyed) {
+	if former := next.Forced; len(former) > 0 && !roster.WasForced(former, force, next.Obeyed) {
 		next.Obeyed = append(next.Obeyed, former)
 	}
 	if next.Forced = force; st.forgetsForce() {
@@ -411,7 +410,7 @@ const restoreMemory = 24 * time.Hour
 func (st *startup) rememberRestore() {
 	m := st.m
 	if given := m.membership().GivenUp; given != nil {
-		m.removals.Add(&health.Removal{Through: given.Through, MaxOID: m.oids.Floor()}, given.Through.Time().Add(restoreMemory))
+		m.removals.Add(&removals.Removal{Through: given.Through, MaxOID: m.oids.Floor()}, given.Through.Time().Add(restoreMemory))
 	}
 }
 

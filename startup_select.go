@@ -79,7 +79,7 @@ func (st *startup) inspect(ctx context.Context, inSync []string) (in, out []cand
 					c.invalid, err = record.lacks(ctx, s.storage, record.Last)
 				}
 				if err == nil && counts && c.invalid == "" {
-					c.invalid, err = record.history().EndsEarly(ctx, s.storage, c.end(), closedAt)
+					c.invalid, err = record.endsEarly(ctx, s.storage, c.end(), closedAt)
 				}
 				return c, err
 			})

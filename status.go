@@ -13,7 +13,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/mirror/guard"
 	"github.com/zeoraid/raidstorage/internal/mirror/health"
-	"github.com/zeoraid/raidstorage/internal/mirror/points"
+	"github.com/zeoraid/raidstorage/internal/multidb/points"
 )
 
 // Status is a snapshot of a mirror's state, for operators and monitoring.

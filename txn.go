@@ -17,9 +17,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/disk/tempdir"
 	"github.com/zeoraid/raidstorage/internal/mirror/guard"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
-	"github.com/zeoraid/raidstorage/internal/mirror/points"
-	"github.com/zeoraid/raidstorage/internal/mirror/prepared"
-	"github.com/zeoraid/raidstorage/internal/mirror/throttle"
+	"github.com/zeoraid/raidstorage/internal/multidb/points"
 )
 
 // The states of a mirrorTxn.
@@ -38,13 +36,13 @@ type mirrorTxn struct {
 	meta     Meta
 	explicit bool // the caller chose the tid
 	log      opLog
-	state    atomic.Int32  // one of the states above; Close may abort a voted transaction
-	voters   []voter       // set by the vote, which holds the commit slot
-	after    TID           // set by the vote: the preceding transaction in the log
-	prepared *prepared.Txn // not nil if Prepare has succeeded
+	state    atomic.Int32 // one of the states above; Close may abort a voted transaction
+	voters   []voter      // set by the vote, which holds the commit slot
+	after    TID          // set by the vote: the preceding transaction in the log
+	prepared *preparedTxn // not nil if Prepare has succeeded
 	// preparedAt is the time of the prepare. The tid is not earlier (rule A6).
 	preparedAt TID
-	ticket     throttle.Ticket
+	ticket     throttleTicket
 	tracked    *points.Vote // see trackVote; may be nil
 	// onLocked, if not nil, runs when the vote has taken the commit slot. It may stage more changes.
 	onLocked func(context.Context) error

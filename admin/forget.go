@@ -7,7 +7,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
-	"github.com/zeoraid/raidstorage/internal/mirror/siblings"
+	"github.com/zeoraid/raidstorage/internal/multidb/siblings"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

@@ -10,9 +10,9 @@ import (
 	"github.com/zeoraid/raidstorage/internal/inspect/past"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/packtime"
-	"github.com/zeoraid/raidstorage/internal/mirror/points"
-	"github.com/zeoraid/raidstorage/internal/mirror/siblings"
-	"github.com/zeoraid/raidstorage/internal/mirror/sites"
+	"github.com/zeoraid/raidstorage/internal/multidb/points"
+	"github.com/zeoraid/raidstorage/internal/multidb/siblings"
+	"github.com/zeoraid/raidstorage/internal/multidb/sites"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

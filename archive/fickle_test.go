@@ -13,6 +13,7 @@ import (
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/base/readers"
+	"github.com/zeoraid/raidstorage/internal/mirror/generations"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/health"
 	"github.com/zeoraid/raidstorage/storage"
@@ -86,7 +87,7 @@ type fickleMirror struct {
 	*fickleBackend
 	health.Link
 	backends   []*fickleBackend
-	generation atomic.Pointer[health.Generation]
+	generation atomic.Pointer[generations.Generation]
 }
 
 func newFickleMirror(dbs ...storage.Storage) *fickleMirror {
@@ -99,7 +100,7 @@ func newFickleMirror(dbs ...storage.Storage) *fickleMirror {
 }
 
 func (m *fickleMirror) in(id, blobs string) *fickleMirror {
-	m.generation.Store(&health.Generation{ID: id, Blobs: blobs})
+	m.generation.Store(&generations.Generation{ID: id, Blobs: blobs})
 	return m
 }
 
@@ -128,7 +129,7 @@ type fickleMonitor struct {
 	m *fickleMirror
 }
 
-func (f fickleMonitor) Generation() health.Generation { return *f.m.generation.Load() }
+func (f fickleMonitor) Generation() generations.Generation { return *f.m.generation.Load() }
 
 func (f fickleMonitor) Replicas() map[string]storage.Storage {
 	all := make(map[string]storage.Storage)

@@ -12,14 +12,14 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/generations"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
-	"github.com/zeoraid/raidstorage/internal/mirror/health"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
 // generation identifies the runs in which equal tids mean equal data.
 type generation struct {
-	ID    string `json:"id,omitempty"` // as in health.Generation
+	ID    string `json:"id,omitempty"` // as in generations.Generation
 	Blobs string `json:"blobs,omitempty"`
 	// Renewed is the number of the latest run that began because the source had changed without a new ID.
 	Renewed uint64 `json:"renewed,omitempty"`
@@ -43,7 +43,7 @@ func (g *generation) inherit(last generation) generation {
 
 // describes reports whether source, which may be nil, is still in generation g.
 func (g generation) describes(source storage.Storage) bool {
-	now := health.GenerationOf(source)
+	now := generations.Of(source)
 	return now.ID == "" || now.ID == g.ID && now.Blobs == g.Blobs
 }
 
@@ -63,7 +63,7 @@ func (c *catalog) inheritGenerations() {
 
 // chooseGeneration sets the generation of the session's run.
 func (s *session) chooseGeneration(c *catalog) {
-	now := health.GenerationOf(s.source.Storage)
+	now := generations.Of(s.source.Storage)
 	g := &generation{now.ID, now.Blobs, c.generation.Renewed}
 	s.state.update(func(st *state) {
 		if st.mustRenew {

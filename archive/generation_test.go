@@ -12,8 +12,8 @@ import (
 
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/generations"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
-	"github.com/zeoraid/raidstorage/internal/mirror/health"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -117,7 +117,7 @@ func TestBackupOfAnEarlierGenerationIsNotHealthyAndHasNoVote(t *testing.T) {
 			s.Helper()
 			blobs, err := ar.Blobs(s.Context())
 			s.ok(err)
-			if st := ar.Status(); st.Restorable.Through != 0 || blobs.Confirmed(0, tid) || !health.IsEarlier(blobs, 0, tid) {
+			if st := ar.Status(); st.Restorable.Through != 0 || blobs.Confirmed(0, tid) || !generations.IsEarlier(blobs, 0, tid) {
 				s.Fatalf("the backup is healthy or votes: %+v", st)
 			}
 			if got, err := mirrorfixture.ReadBlob(blobs.OpenBlob(s.Context(), 0, tid)); got != "contract" || err != nil {

@@ -12,7 +12,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/mirror/health"
+	"github.com/zeoraid/raidstorage/internal/mirror/generations"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -40,10 +40,10 @@ type Point struct {
 	damage []error
 }
 
-type origin = health.Origin
+type origin = generations.Origin
 
 func (a *Archive) newPoint(h *history, b *base, pieces []piece, tid storage.TID) *Point {
-	origin := health.OriginIn(health.Generation{ID: h.head.generation.ID, Blobs: h.head.generation.Blobs})
+	origin := generations.OriginIn(generations.Generation{ID: h.head.generation.ID, Blobs: h.head.generation.Blobs})
 	return &Point{TID: tid, Run: h.head.id, Horizon: b.Horizon.tid(), origin: origin, a: a, history: h, base: b, pieces: pieces}
 }
 

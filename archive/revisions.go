@@ -12,7 +12,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/mirror/blobaccept"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
-	"github.com/zeoraid/raidstorage/internal/mirror/health"
+	"github.com/zeoraid/raidstorage/internal/mirror/generations"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -43,7 +43,7 @@ type indexedTimeline struct {
 	first    blobUse // of those
 }
 
-type ages = health.Ages
+type ages = generations.Ages
 
 // revision is a record with a blob.
 type revision struct {
@@ -99,7 +99,7 @@ func (ar *Archiver) Blobs(ctx context.Context) (blobs *Blobs, err error) {
 		if err != nil {
 			err = fmt.Errorf("read archive %s: %w", ar.store.Name(), err)
 		} else {
-			blobs.acceptor, blobs.ages = blobaccept.NewAcceptor(ar.accept, blobs.isMarked), health.AgesBy(blobs.isEarlier)
+			blobs.acceptor, blobs.ages = blobaccept.NewAcceptor(ar.accept, blobs.isMarked), generations.AgesBy(blobs.isEarlier)
 		}
 	}()
 	a, sv, own, err := ar.surveyOwn(ctx)
@@ -167,7 +167,7 @@ func (b *Blobs) Confirmed(oid storage.OID, serial storage.TID) bool {
 	return r.isIntact() && !r.unconfirmed && !b.isEarlier(oid, serial)
 }
 
-// isEarlier implements [health.IsEarlier]. An inherited blob is not: it is what a restore of the latest state gives.
+// isEarlier implements [generations.IsEarlier]. An inherited blob is not: it is what a restore of the latest state gives.
 func (b *Blobs) isEarlier(oid storage.OID, serial storage.TID) bool {
 	r := b.find(oid, serial)
 	return r != nil && (r.earlier || !b.isCurrent())

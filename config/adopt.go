@@ -2,33 +2,17 @@ package config
 
 import (
 	"context"
-	"encoding/json"
-	"errors"
 	"fmt"
 	"log/slog"
 	"maps"
-	"path/filepath"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/format/statefile"
-	"github.com/zeoraid/raidstorage/internal/mirror/mirrorstate"
-	"github.com/zeoraid/raidstorage/internal/text/legacy"
+	"github.com/zeoraid/raidstorage/internal/state/migrate"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 	"github.com/zeoraid/raidstorage/storage"
 )
-
-// Adoption turns a standalone server into a host of a cluster. The state that package mirrorstate lists moves from the
-// state directory to etcd:
-//
-//  1. Store the marks and the notes, and then the membership record. A leader never finds a record without them.
-//  2. Rename the record's file. Until then, the server can continue standalone with all its state, and step 1 is repeated.
-//  3. Rename the other files, so that nothing mistakes them for the current state. After a crash, a later term does that.
-
-// adoptedSuffix is appended to the names of the files that were moved to etcd.
-const adoptedSuffix = ".adopted"
 
 // RecordHereError reports that a state directory contains the membership record of a standalone server. A
 // cluster that ignored the record could treat a stale backend as in sync.
@@ -55,7 +39,7 @@ func (c *Config) Alone() (all []Storage) {
 func (c *Config) WasAdopted() error {
 	var dirs []string
 	for _, m := range mirrors(c.Storages) {
-		if m.wasHost() {
+		if migrate.WasHost(m.StateDir) {
 			return nil
 		}
 		dirs = append(dirs, plaintext.Line(absolute(m.StateDir)))
@@ -63,15 +47,10 @@ func (c *Config) WasAdopted() error {
 	return &storage.InvalidError{Op: "adopt", Reason: fmt.Sprintf("no membership record of a standalone server in %s; set state-dir in <raidstorage> to the directory that server used, or omit -adopt on a new host that has no data yet", strings.Join(dirs, ", "))}
 }
 
-// wasHost reports whether the state directory belongs to a cluster host.
-func (m *Mirror) wasHost() bool {
-	return pathExists(filepath.Join(m.StateDir, "seen.json")) || pathExists(filepath.Join(m.StateDir, mirrorstate.RecordFile+adoptedSuffix))
-}
-
 // Adopt moves a mirror's membership record, marks and notes from its state directory to the cluster's membership store,
 // which must not hold the record of a different mirror. If a leader has already used the record, Adopt only
 // completes the referrers and renames the local files. It moves nothing if the cluster could not start from the record.
-func (c *Config) Adopt(ctx context.Context, mirror string, to raidstorage.Register, logger *slog.Logger) (err error) {
+func (c *Config) Adopt(ctx context.Context, mirror string, to raidstorage.Register, logger *slog.Logger) error {
 	i := indexOf(c.Storages, mirror)
 	if i < 0 {
 		return &storage.InvalidError{Op: "adopt", Reason: "there is no mirror " + mirror}
@@ -80,59 +59,17 @@ func (c *Config) Adopt(ctx context.Context, mirror string, to raidstorage.Regist
 	if !ok {
 		return &storage.InvalidError{Op: "adopt", Reason: mirror + " is not a mirror"}
 	}
-	if err := c.checkNoRestore(); err != nil {
+	if err := migrate.CheckNoRestore(c.stateDirs()); err != nil {
 		return err
 	}
 	standalone := m.standalone(c.Cluster.Self)
 	if err := standalone.recordNewBlobDirs(ctx, logger); err != nil {
 		return err
 	}
-	from, err := raidstorage.OpenFileRegister(m.StateDir)
-	if err != nil {
-		return err
+	translate := func(record *raidstorage.Membership) error {
+		return standalone.translateIdentities(record, c.Cluster.Self)
 	}
-	defer func() { err = errors.Join(err, from.Close()) }()
-	record, err := from.Load(ctx)
-	if err != nil {
-		return err
-	}
-	notes, err := m.readNoteFiles(logger)
-	if err != nil {
-		return err
-	}
-	stored, err := to.Load(ctx)
-	if err != nil {
-		return err
-	}
-	switch {
-	case stored.Epoch > 0 && stored.Mirror != record.Mirror:
-		return &storage.InvalidError{Op: "adopt", Reason: fmt.Sprintf("the cluster already has a different mirror named %s; if the membership record in %s is obsolete, move that directory away; if the cluster's record is obsolete, rename the cluster, as in <cluster new>, and move the state directories of its other hosts away", mirror, plaintext.Line(m.StateDir))}
-	case stored.Epoch == 0 || stored.MovedAt == stored.Epoch || legacy.Moved(stored.Reason):
-		// A leader first changes the record. So if the move was its last change, no host has led with
-		// it, and this server may have continued standalone since the earlier attempt.
-		err = standalone.moveRecord(ctx, record, notes, stored.Epoch+1, from, to, c.Cluster.Self)
-	default: // the earlier attempt may have been that of a version which moves no notes
-		err = notes.referrers().addTo(ctx, to, nil)
-	}
-	if err != nil {
-		return err
-	}
-	if err := m.setAside(filepath.Join(m.StateDir, mirrorstate.RecordFile)); err != nil {
-		return err
-	}
-	return m.setAside(m.standaloneFiles()...)
-}
-
-// checkNoRestore refuses to adopt backends that may be half restored. The cluster would not find the barrier (rule O3).
-func (c *Config) checkNoRestore() error {
-	for _, dir := range c.stateDirs() {
-		var barrier struct{ ID string }
-		text, _ := statefile.ReadFile(filepath.Join(dir, mirrorstate.NoteFile(mirrorstate.Barrier))) // most servers have none
-		if json.Unmarshal(text, &barrier) == nil && barrier.ID != "" {
-			return &storage.InvalidError{Op: "adopt", Reason: "a restore of the standalone server is unfinished; start it with its previous configuration, and complete the restore first"}
-		}
-	}
-	return nil
+	return m.migrating(mirror, c.Cluster.Self).Adopt(ctx, to, translate, logger)
 }
 
 // standalone returns the mirror with only the backends that a standalone server on host can have
@@ -147,34 +84,6 @@ func (m *Mirror) standalone(host string) *Mirror {
 		}
 	}
 	return &v
-}
-
-// moveRecord stores the record of the standalone mirror m in the cluster's membership store, with
-// the given epoch.
-func (m *Mirror) moveRecord(ctx context.Context, record raidstorage.Membership, notes notes, epoch uint64, from *raidstorage.FileRegister, to raidstorage.Register, host string) error {
-	// A checkpoint is valid only for its epoch, and epochs restart in the cluster.
-	if note, err := from.Noted(ctx); err != nil {
-		return err
-	} else if note.Epoch == record.Epoch && note.Last.TID > 0 {
-		record.Last = &note.Last
-	}
-	if err := m.translateIdentities(&record, host); err != nil {
-		return err
-	}
-	marks, err := from.Reserve(ctx, raidstorage.Marks{}, raidstorage.Marks{})
-	if err != nil {
-		return err
-	}
-	if _, err := to.Reserve(ctx, marks, raidstorage.Marks{}); err != nil {
-		return err
-	}
-	if err := notes.replaceIn(ctx, to); err != nil {
-		return err
-	}
-	record.Reason = fmt.Sprintf("moved to the cluster, at epoch %d", record.Epoch)
-	record.Interim = true // the backends of the other hosts are empty (rule O11)
-	record.Epoch, record.MovedAt, record.Time = epoch, epoch, time.Now().UTC()
-	return to.CompareAndSet(ctx, record)
 }
 
 // translateIdentities rewrites the identities in record to those that the cluster uses. At least
@@ -212,7 +121,7 @@ func (m *Mirror) translateIdentities(record *raidstorage.Membership, host string
 // checkStandalone refuses to serve a mirror standalone on a machine that was a cluster host. With
 // an outdated configuration file or unit, this server and the cluster would both accept commits.
 func (m *Mirror) checkStandalone() error {
-	if !m.wasHost() || hasRecord(m.StateDir) {
+	if !migrate.WasHost(m.StateDir) || hasRecord(m.StateDir) {
 		return nil
 	}
 	dir := plaintext.Line(absolute(m.StateDir))

@@ -21,9 +21,6 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// emptyFileBytes is the size of a data file without transactions.
-const emptyFileBytes = 4
-
 // startQuorums reports the mirrors that would refuse to start. The status of a running server shows them as failed.
 func (c checker) startQuorums() {
 	if c.running || c.report.Config == nil {
@@ -107,7 +104,7 @@ func checkNotLost(path string, hadData bool) error {
 	switch info, err := os.Stat(path); {
 	case errors.Is(err, fs.ErrNotExist):
 		return fmt.Errorf("%s is missing", quote(path))
-	case err == nil && hadData && info.Size() <= emptyFileBytes:
+	case err == nil && hadData && info.Size() <= limits.EmptyFileBytes:
 		return fmt.Errorf("%s is empty", quote(path))
 	}
 	return nil

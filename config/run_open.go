@@ -30,8 +30,8 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/autopack"
 	"github.com/zeoraid/raidstorage/internal/mirror/limits"
 	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
-	"github.com/zeoraid/raidstorage/internal/mirror/points"
-	"github.com/zeoraid/raidstorage/internal/mirror/siblings"
+	"github.com/zeoraid/raidstorage/internal/multidb/points"
+	"github.com/zeoraid/raidstorage/internal/multidb/siblings"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/monitor"
@@ -123,7 +123,7 @@ func (o *Opened) startJobs(name string, k *Mirror, host string, logger *slog.Log
 	if o.term == nil { // a cluster's membership store is etcd
 		book, _ := mirror.Notebook() // a state directory is one
 		o.closers = append(o.closers, resource{jobs.WatchStateDir(mirror, k.StateDir, diskTimeout), name},
-			resource{k.startCopier(book, logger.With("storage", name)), name})
+			resource{k.migrating(name, "").StartCopier(book, logger.With("storage", name)), name})
 	}
 	o.startBackups(name, host)
 	return o.startScheduler(name, k, logger)
@@ -184,13 +184,13 @@ func opener(v Storage, in *Mirror, logger *slog.Logger, temp []string) (func(con
 		}, nil
 	case *Mirror:
 		cfg, err := k.config(v.Name, logger)
-		return k.standaloneOpener(cfg, opening.Start{}), err
+		return k.standaloneOpener(v.Name, cfg, opening.Start{}), err
 	}
 	return nil, &storage.InvalidError{Op: "configuration", Reason: fmt.Sprintf("storage %s has no kind", v.Name)}
 }
 
 // standaloneOpener returns a function that opens the mirror with the membership record in its state directory.
-func (m *Mirror) standaloneOpener(cfg raidstorage.Config, start opening.Start) openFunc {
+func (m *Mirror) standaloneOpener(name string, cfg raidstorage.Config, start opening.Start) openFunc {
 	return func(ctx context.Context) (storage.Storage, error) {
 		if err := m.makeStateDir(); err != nil {
 			return nil, fmt.Errorf("state-dir: %w", err)
@@ -201,19 +201,16 @@ func (m *Mirror) standaloneOpener(cfg raidstorage.Config, start opening.Start) o
 		if err := m.recordNewBlobDirs(ctx, cfg.Logger); err != nil {
 			return nil, m.explainCorruptRecord(err)
 		}
-		var beside besideData
-		if !hasRecord(m.StateDir) {
-			beside = m.readBesideData()
-			if err := m.inheritStandalone(ctx, beside, cfg.Logger); err != nil {
-				return nil, m.explainCorruptRecord(err)
-			}
+		started, err := m.migrating(name, "").InheritStandalone(ctx, cfg.Logger)
+		if err != nil {
+			return nil, m.explainCorruptRecord(err)
 		}
 		cfg.TempDir = firstResponsive(new(tempdir.Disks), m.ownTempDirs())
 		opened, err := startMirror(ctx, cfg, start)
 		if err != nil {
 			return nil, m.explainCorruptRecord(err) // avoid a typed nil
 		}
-		beside.removeCopies()
+		started()
 		return opened, nil
 	}
 }
@@ -274,11 +271,6 @@ func (f *FileStorage) explainPermission(err error) error {
 		files += " " + plaintext.Typed(f.BlobDir)
 	}
 	return fmt.Errorf("%w; the files must belong to the server's user; as root, run: chown %s %s; chown -R %[2]s %[4]s", err, owner, dir, files)
-}
-
-func pathExists(path string) bool {
-	_, err := os.Stat(path)
-	return !errors.Is(err, fs.ErrNotExist)
 }
 
 // describeLockHolder names the process that has locked the storage at path. Both ZODB and

@@ -6,9 +6,9 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
-	"github.com/zeoraid/raidstorage/internal/mirror/consistent"
 	"github.com/zeoraid/raidstorage/internal/mirror/health"
-	"github.com/zeoraid/raidstorage/internal/mirror/points"
+	"github.com/zeoraid/raidstorage/internal/multidb/consistent"
+	"github.com/zeoraid/raidstorage/internal/multidb/points"
 )
 
 // pointSearchTimeout bounds the search of the archives before a rewind.

@@ -20,8 +20,8 @@ import (
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
-	"github.com/zeoraid/raidstorage/internal/mirror/mirrorstate"
-	"github.com/zeoraid/raidstorage/internal/mirror/siblings"
+	"github.com/zeoraid/raidstorage/internal/multidb/siblings"
+	"github.com/zeoraid/raidstorage/internal/state/statekinds"
 	"github.com/zeoraid/raidstorage/internal/testkit/seeded"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storagetest"
@@ -239,7 +239,7 @@ func TestReloadsAndRestartsEndAlike(t *testing.T) {
 			for _, w := range []*twin{reloaded, restarted} {
 				w.must(w.opened.Close())
 				w.opened = nil
-				wantOnlyListedFiles(t, filepath.Join(w.dir, "state"), mirrorstate.OfRecord, mirrorstate.OfData, mirrorstate.OfFiles, mirrorstate.OfStandalone, mirrorstate.OfDirectory)
+				wantOnlyListedFiles(t, filepath.Join(w.dir, "state"), statekinds.OfRecord, statekinds.OfData, statekinds.OfFiles, statekinds.OfStandalone, statekinds.OfDirectory)
 			}
 		})
 	}

@@ -4,7 +4,7 @@ import (
 	"log/slog"
 	"slices"
 
-	"github.com/zeoraid/raidstorage/internal/mirror/siblings"
+	"github.com/zeoraid/raidstorage/internal/multidb/siblings"
 )
 
 // siblingsOf describes v to the set of storages, and returns those whose references its packs must respect.

@@ -14,6 +14,7 @@ import (
 	"github.com/zeoraid/raidstorage/config/internal/jobs"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
+	"github.com/zeoraid/raidstorage/internal/state/migrate"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -130,15 +131,17 @@ func (o *Opened) mirrorOpener(c *Config, v Storage, k *Mirror, logger *slog.Logg
 	backups.Attach(&cfg)
 	cfg.Siblings, start.TempDirs = o.siblingsOf(v), o.spools[v.Name].dirs
 	if o.term == nil {
-		return k.standaloneOpener(cfg, start), nil
+		return k.standaloneOpener(v.Name, cfg, start), nil
 	}
-	here := k.here(c.Cluster.Self)
-	if store, ok := cfg.Membership.(termStore); ok && len(here.dataFiles()) > 0 {
-		copying := newCopyingStore(store, here, logger)
+	here := k.migrating(v.Name, c.Cluster.Self)
+	if store, ok := cfg.Membership.(migrate.TermStore); ok && len(here.Files) > 0 {
+		copying := migrate.NewCopyingStore(store, here, logger)
 		cfg.Membership, o.stores = copying, append(o.stores, resource{copying, v.Name})
 	}
 	return func(ctx context.Context) (storage.Storage, error) {
-		if err := c.inheritInTerm(ctx, o.term, v.Name, k, logger); err != nil {
+		bounded, cancel := context.WithTimeout(ctx, defaultCallTimeout)
+		defer cancel()
+		if err := here.InheritInTerm(bounded, o.term, c.storageNames(), logger); err != nil {
 			return nil, err
 		}
 		return startMirror(ctx, cfg, start)

@@ -16,6 +16,7 @@ import (
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/base/pausetimer"
+	"github.com/zeoraid/raidstorage/internal/mirror/limits"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoclient"
 )
@@ -161,8 +162,7 @@ func (c *Config) termOpener(o *Opened, name, host string, client zeoclient.Optio
 	}, nil
 }
 
-// diskTimeout is how long a start or a failover waits for a directory operation.
-const diskTimeout = 5 * time.Second
+const diskTimeout = limits.DiskTimeout
 
 // resignIfDiskHangs gives up the leadership unless done is called within diskTimeout. A call to a
 // hung disk cannot be cancelled. Abandoning it instead, and retrying in every term, would leak a

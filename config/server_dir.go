@@ -83,18 +83,7 @@ func hostFiles() []string { return []string{"etcd", "seen.json", "etcd.refound",
 // restoreFiles names what any server keeps for restores.
 func restoreFiles() []string { return []string{"decision.json", "barrier.json", "mirrors.json"} }
 
-// existingFiles returns the paths of the named files that certainly exist in dir.
-func existingFiles(dir string, names ...string) (paths []string) {
-	for _, name := range names {
-		path := filepath.Join(dir, name)
-		if _, err := os.Stat(path); err == nil {
-			paths = append(paths, path)
-		}
-	}
-	return paths
-}
-
-func hasHostFiles(dir string) bool { return existingFiles(dir, hostFiles()...) != nil }
+func hasHostFiles(dir string) bool { return osfile.Existing(dir, hostFiles()...) != nil }
 
 // hasBarrier reports whether a standalone server has begun a restore with dir, which may be "", and not finished it.
 func hasBarrier(dir string) bool {
@@ -123,7 +112,7 @@ func (c *Config) HostStateDir() string {
 	}
 	// Older versions have left no notes. They used the first mirror, which therefore wins a tie.
 	for _, name := range slices.Concat(hostFiles(), restoreFiles()) {
-		if i := slices.IndexFunc(dirs, func(dir string) bool { return existingFiles(dir, name) != nil }); i >= 0 {
+		if i := slices.IndexFunc(dirs, func(dir string) bool { return osfile.Existing(dir, name) != nil }); i >= 0 {
 			return dirs[i]
 		}
 	}
@@ -203,7 +192,7 @@ func (c *Config) abandonedHostFiles() string {
 		return ""
 	}
 	command := "mv"
-	for _, path := range existingFiles(noted, slices.Concat(hostFiles(), restoreFiles())...) {
+	for _, path := range osfile.Existing(noted, slices.Concat(hostFiles(), restoreFiles())...) {
 		command += " " + plaintext.Typed(path)
 	}
 	existing := slices.DeleteFunc(c.stateDirs(), func(dir string) bool { return c.readNote(dir).Mirror == "" })

@@ -116,9 +116,6 @@ func (m *Mirror) Away() (paths []string) {
 	return paths
 }
 
-// hasRecord reports whether dir has, or may have, a membership record.
-func hasRecord(dir string) bool { return pathExists(filepath.Join(dir, "membership.json")) }
-
 // explainCorruptRecord adds a remedy to an error about a corrupt or unreadable membership record: a mirror can
 // start without one.
 func (m *Mirror) explainCorruptRecord(err error) error {

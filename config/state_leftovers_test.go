@@ -10,6 +10,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
+	"github.com/zeoraid/raidstorage/internal/state/migrate"
 )
 
 // Without them, the leader's next pack would delete what an absent database uses.
@@ -24,7 +25,8 @@ func TestStandbyKeepsItsReferrersUntilTheLeaderHasThem(t *testing.T) {
 			offered = referrer
 			return answer
 		}
-		isDone := opening.Private[*config.Opened]().HandOverReferrers(t.Context(), c.host, slog.New(slog.DiscardHandler), send)
+		mirrors, _ := opening.Private[*config.Opened]().Migrating(c.host)
+		isDone := migrate.HandOverReferrers(t.Context(), mirrors, slog.New(slog.DiscardHandler), send)
 		_, err := os.Stat(referrers)
 		if isKept := err == nil; offered != "other" || isDone != (answer == nil) || isKept == isDone {
 			t.Fatalf("with the answer %v: offered %q, done %t, kept %t", answer, offered, isDone, isKept)

@@ -18,8 +18,9 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/format/statefile"
 	"github.com/zeoraid/raidstorage/internal/mirror/damage"
-	"github.com/zeoraid/raidstorage/internal/mirror/mirrorstate"
-	"github.com/zeoraid/raidstorage/internal/mirror/siblings"
+	"github.com/zeoraid/raidstorage/internal/multidb/siblings"
+	"github.com/zeoraid/raidstorage/internal/state/migrate"
+	"github.com/zeoraid/raidstorage/internal/state/statekinds"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -207,11 +208,11 @@ func TestAdoptionIsRefusedWhileItWouldLoseAProtection(t *testing.T) {
 func TestEveryKindOfStateSurvivesAConversionAndTheWayBack(t *testing.T) {
 	c := newConversion(t, asMirror)
 	const mark = `{"marked":{}}`
-	for _, name := range mirrorstate.Notes(mirrorstate.OfRecord, mirrorstate.OfData, mirrorstate.OfFiles) {
+	for _, name := range statekinds.Notes(statekinds.OfRecord, statekinds.OfData, statekinds.OfFiles) {
 		text, err := statefile.Encode(json.RawMessage(mark))
-		c.must(errors.Join(err, os.WriteFile(filepath.Join(c.state, mirrorstate.NoteFile(name)), text, 0o600)))
+		c.must(errors.Join(err, os.WriteFile(filepath.Join(c.state, statekinds.NoteFile(name)), text, 0o600)))
 	}
-	for _, k := range mirrorstate.Of(mirrorstate.OfStandalone) {
+	for _, k := range statekinds.Of(statekinds.OfStandalone) {
 		c.must(os.WriteFile(filepath.Join(c.state, k.File), nil, 0o600))
 	}
 	const farOID = 1 << 40
@@ -220,8 +221,8 @@ func TestEveryKindOfStateSurvivesAConversionAndTheWayBack(t *testing.T) {
 	before := recordOf(t, store)
 	_, err = store.Reserve(t.Context(), raidstorage.Marks{OID: farOID}, raidstorage.Marks{})
 	c.must(errors.Join(err, store.Close()))
-	wantNotes := func(where string, book raidstorage.Notebook, scopes ...mirrorstate.Scope) {
-		for _, name := range mirrorstate.Notes(scopes...) {
+	wantNotes := func(where string, book raidstorage.Notebook, scopes ...statekinds.Scope) {
+		for _, name := range statekinds.Notes(scopes...) {
 			if text, err := book.ReadNote(t.Context(), name); err != nil || !strings.Contains(string(text), "marked") {
 				t.Errorf("%s has the note %s as %s (%v)", where, name, text, err)
 			}
@@ -234,14 +235,14 @@ func TestEveryKindOfStateSurvivesAConversionAndTheWayBack(t *testing.T) {
 	}
 
 	c.must(adopt(t, c.host, c.etcd))
-	wantNotes("the cluster", c.etcd, mirrorstate.OfRecord, mirrorstate.OfData, mirrorstate.OfFiles)
+	wantNotes("the cluster", c.etcd, statekinds.OfRecord, statekinds.OfData, statekinds.OfFiles)
 	if got := recordOf(t, c.etcd); got.Mirror != before.Mirror || got.Last == nil || got.PackHorizon != before.PackHorizon {
 		t.Errorf("the cluster has the record %+v instead of %+v", got, before)
 	}
-	wantOnlyListedFiles(t, c.state, mirrorstate.OfDirectory)
+	wantOnlyListedFiles(t, c.state, statekinds.OfDirectory)
 	c.lead(wantMarks)
 	want := make(map[string]string)
-	for _, name := range mirrorstate.Notes(mirrorstate.OfData) { // the mirror has rewritten some
+	for _, name := range statekinds.Notes(statekinds.OfData) { // the mirror has rewritten some
 		text, err := c.etcd.ReadNote(t.Context(), name)
 		c.must(err)
 		want[name] = string(text)
@@ -252,7 +253,7 @@ func TestEveryKindOfStateSurvivesAConversionAndTheWayBack(t *testing.T) {
 	openFails(t, broken)
 	for name, text := range want {
 		var got json.RawMessage
-		c.must(statefile.Read(filepath.Join(c.state, mirrorstate.NoteFile(name)), &got))
+		c.must(statefile.Read(filepath.Join(c.state, statekinds.NoteFile(name)), &got))
 		if string(got) != text {
 			t.Errorf("the single server has the note %s as %s, want %s", name, got, text)
 		}
@@ -261,15 +262,15 @@ func TestEveryKindOfStateSurvivesAConversionAndTheWayBack(t *testing.T) {
 }
 
 // wantOnlyListedFiles checks that each file of a state directory is of a kind with one of the scopes.
-func wantOnlyListedFiles(t *testing.T, dir string, scopes ...mirrorstate.Scope) {
+func wantOnlyListedFiles(t *testing.T, dir string, scopes ...statekinds.Scope) {
 	t.Helper()
 	entries, err := os.ReadDir(dir)
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, e := range entries {
-		if !slices.ContainsFunc(mirrorstate.Of(scopes...), func(k mirrorstate.Kind) bool { ok, _ := path.Match(k.File, e.Name()); return ok }) {
-			t.Errorf("the state directory has %s, which package mirrorstate does not list with a scope in %v", e.Name(), scopes)
+		if !slices.ContainsFunc(statekinds.Of(scopes...), func(k statekinds.Kind) bool { ok, _ := path.Match(k.File, e.Name()); return ok }) {
+			t.Errorf("the state directory has %s, which package statekinds does not list with a scope in %v", e.Name(), scopes)
 		}
 	}
 }
@@ -385,12 +386,13 @@ func TestAStandbyThatBecomesASingleServerHasTheReferrers(t *testing.T) {
 	c := newConversion(t, asMirror)
 	c.must(adopt(t, c.host, c.etcd))
 	c.must(os.RemoveAll(filepath.Join(c.dir, "main.fs.notes"))) // as on a host that has only received the data
-	update := opening.Private[*config.Opened]().ReferrerCopier(func(ctx context.Context, _, note string) (json.RawMessage, error) {
+	mirrors, _ := opening.Private[*config.Opened]().Migrating(c.host)
+	update := migrate.StandbyCopier(func(ctx context.Context, _, note string) (json.RawMessage, error) {
 		return c.etcd.ReadNote(ctx, note)
 	}, slog.New(slog.DiscardHandler))
-	update(t.Context(), c.host)
+	update(t.Context(), mirrors)
 	c.etcd = new(clusterStore) // it is lost
-	update(t.Context(), c.host)
+	update(t.Context(), mirrors)
 	c.leaveCluster()
 	c.serveSingle(c.keepsObject)
 }
@@ -398,7 +400,9 @@ func TestAStandbyThatBecomesASingleServerHasTheReferrers(t *testing.T) {
 // Another host may lead first, and has no copy.
 func TestAHostDoesNotStartWithReferrersThatTheClusterLacks(t *testing.T) {
 	c := newConversion(t, asMirror)
-	check := opening.Private[*config.Opened]().CheckUnadopted
+	check := func(host *config.Config) error {
+		return migrate.CheckUnadopted(opening.Private[*config.Opened]().Migrating(host))
+	}
 	c.must(os.Rename(c.state, c.state+".single"))
 	if err := check(c.host); err == nil || !strings.Contains(err.Error(), "for storage other, which is not configured") {
 		t.Errorf("without -adopt: %v", err)

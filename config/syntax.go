@@ -395,16 +395,6 @@ func includedPath(base, name string) (string, error) {
 	return filepath.Join(filepath.Dir(base), name), nil
 }
 
-// absolute returns the absolute form of path. It does not resolve symbolic links; the input limits
-// stop an %include cycle through one.
-func absolute(path string) string {
-	abs, err := filepath.Abs(path)
-	if err != nil {
-		return filepath.Clean(path)
-	}
-	return abs
-}
-
 // read returns the contents of a file, subject to the input limits.
 func (l *loader) read(path string) (_ string, err error) {
 	defer func() { l.denied = l.denied || errors.Is(err, os.ErrPermission) }()

@@ -14,7 +14,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/etcd"
-	"github.com/zeoraid/raidstorage/internal/mirror/mirrorstate"
+	"github.com/zeoraid/raidstorage/internal/state/statekinds"
 )
 
 func TestRetireEmptiesTheStoreOfOneMirrorAndKeepsEveryKindOfState(t *testing.T) {
@@ -26,7 +26,7 @@ func TestRetireEmptiesTheStoreOfOneMirrorAndKeepsEveryKindOfState(t *testing.T) 
 	}
 	ctx, endpoints := t.Context(), urls(startNodes(t, 1))
 	term := take(t, open(t, etcd.Options{Endpoints: endpoints, Cluster: "c"}))
-	keys, notes := []string{"epoch", "record", "marks", "acknowledged"}, mirrorstate.Notes(mirrorstate.OfRecord, mirrorstate.OfData, mirrorstate.OfFiles)
+	keys, notes := []string{"epoch", "record", "marks", "acknowledged"}, statekinds.Notes(statekinds.OfRecord, statekinds.OfData, statekinds.OfFiles)
 	shop, neighbor := term.Register("shop"), term.Register("shop2")
 	first := raidstorage.Membership{Epoch: 1}
 	_, err := shop.Reserve(ctx, raidstorage.Marks{OID: 7}, raidstorage.Marks{})

@@ -16,7 +16,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/format/oidindex"
 	"github.com/zeoraid/raidstorage/internal/format/statefile"
 	"github.com/zeoraid/raidstorage/internal/mirror/auxfile"
-	"github.com/zeoraid/raidstorage/internal/mirror/mirrorstate"
+	"github.com/zeoraid/raidstorage/internal/state/statekinds"
 )
 
 const (
@@ -37,7 +37,7 @@ func (k *sumKeeper) CheckFiles(ctx context.Context) error {
 	if s.peers == nil {
 		return nil
 	}
-	c, notes := s.data.FileChecker(s.peers), s.path+mirrorstate.NotesSuffix
+	c, notes := s.data.FileChecker(s.peers), s.path+statekinds.NotesSuffix
 	// The contents of the other markers do not matter, or only until the next open.
 	err := c.Check(ctx,
 		auxfile.File{Path: s.path + indexsaver.SumsSuffix, Validate: logfile.ValidateSums, Rewrite: s.rewriteSums},

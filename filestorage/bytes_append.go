@@ -153,7 +153,7 @@ func (w *byteWriter) begin(python2 bool) (err error) {
 			return s.ioError("copy", err)
 		}
 	}
-	w.isFirstFill = s.f.Coverage().Uncompared
+	w.isFirstFill = s.f.Coverage().UncomparedImport
 	s.trySaveSums() // the journal continues them
 	if w.journal, err = s.data.FS.Create(s.path + fillJournalSuffix); err != nil {
 		return s.ioError("copy", err)

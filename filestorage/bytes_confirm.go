@@ -85,7 +85,7 @@ func (r *logReader) settleCopy(c sumkeeper.Copy, isSource bool) (settled bool, _
 	return true, r.s.saveSums()
 }
 
-// setCompared ends sumkeeper.Coverage.Uncompared, and with it the need for a second read.
+// setCompared ends sumkeeper.Coverage.UncomparedImport, and with it the need for a second read.
 func (src *source) setCompared() {
 	src.SetUncompared(false)
 	src.secondRead.Store(nil)

@@ -26,8 +26,8 @@ func TestConfirmationSettlesOnlyTheLogThatWasCopied(t *testing.T) {
 		b.must(keeper.MarkTarget(t.Context()))
 		settled, err := keeper.SettleTarget(t.Context(), sumkeeper.Copy(copied))
 		b.must(err)
-		if c, err := keeper.Coverage(t.Context()); err != nil || settled != isCopy || c.Uncompared == isCopy {
-			t.Errorf("is the copy: %t, settled: %t, uncompared: %t, %v", isCopy, settled, c.Uncompared, err)
+		if c, err := keeper.Coverage(t.Context()); err != nil || settled != isCopy || c.UncomparedImport == isCopy {
+			t.Errorf("is the copy: %t, settled: %t, uncompared: %t, %v", isCopy, settled, c.UncomparedImport, err)
 		}
 	}
 }

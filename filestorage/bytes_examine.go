@@ -32,7 +32,7 @@ type examiner struct {
 
 // shouldExamine reports whether data without sums follows after, and an examination is the quickest way to copy it.
 func (b *byteReader) shouldExamine(after logcopy.Prefix) bool {
-	if b.s.peers == nil || b.src.order.Load() != nil || after.End < datafs.MagicLen || !b.src.Coverage().Uncompared {
+	if b.s.peers == nil || b.src.order.Load() != nil || after.End < datafs.MagicLen || !b.src.Coverage().UncomparedImport {
 		return false
 	}
 	if after.End > maxRereadFactor*(b.end-after.End) || b.src.FirstUncovered(after.End, b.end) == b.end {

@@ -94,7 +94,7 @@ func (b *byteSource) resume(dir string) int {
 	if b.must(b.copyTo(s)); !bytes.Equal(b.contents(s), b.whole) {
 		b.Fatalf("the copy that resumed at %d differs", kept)
 	}
-	if c, _ := sumkeeper.Of(s).Coverage(b.Context()); c.Covered != c.Bytes || c.Uncompared {
+	if c, _ := sumkeeper.Of(s).Coverage(b.Context()); c.Covered != c.Bytes || c.UncomparedImport {
 		b.Errorf("the copy that resumed at %d has the coverage %+v", kept, c)
 	}
 	for i, size := range b.sizes {

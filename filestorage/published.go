@@ -16,13 +16,13 @@ import (
 
 // published is the state that readers see.
 type published struct {
-	filling   atomic.Bool    // whether a byte copy is being appended
-	stamper   txlink.Stamper // renewed under mu whenever f is replaced or truncated, and after a repair
-	python2   atomic.Bool    // whether the file has Python 2's magic
-	rewritten atomic.Bool    // whether the file has the marker savedlog.RewrittenSuffix
-	bare      atomic.Bool    // see sumkeeper.Coverage.Bare
-	bareBlobs atomic.Bool    // see sumkeeper.Coverage.BareBlobs
-	outdated  atomic.Bool    // whether a read has found that it needs that marker; see errRewritten
+	filling               atomic.Bool    // whether a byte copy is being appended
+	stamper               txlink.Stamper // renewed under mu whenever f is replaced or truncated, and after a repair
+	python2               atomic.Bool    // whether the file has Python 2's magic
+	rewritten             atomic.Bool    // whether the file has the marker savedlog.RewrittenSuffix
+	openedWithoutSums     atomic.Bool    // see sumkeeper.Coverage.OpenedWithoutSums
+	openedWithoutBlobSums atomic.Bool    // see sumkeeper.Coverage.OpenedWithoutBlobSums
+	outdated              atomic.Bool    // whether a read has found that it needs that marker; see errRewritten
 	// truncations counts the truncations of committed transactions. A reader that sees it change
 	// may have read bytes that are no longer part of the file, and must read again.
 	truncations atomic.Uint64

@@ -458,7 +458,7 @@ func TestSumsFollowAbortsTruncationsAndCrashes(t *testing.T) {
 	l.must(err)
 	l.replica()
 	l.restart(func() { l.must(errors.Join(os.Remove(l.path+".index"), os.WriteFile(l.path+".sums", sums, 0o600))) })
-	if c := l.coverage(); c.Covered != c.Bytes || c.Uncompared {
+	if c := l.coverage(); c.Covered != c.Bytes || c.UncomparedImport {
 		t.Errorf("coverage: %+v", c)
 	}
 	l.rot("first")
@@ -484,7 +484,7 @@ func TestChangesByOtherProgramsRaiseNoAlarm(t *testing.T) {
 		l, _ := accounts(t)
 		l.restart(func() { l.asOtherProgram(func(s *filestorage.Storage) { change(l, s) }) })
 		l.restart(func() {})
-		if _, err := l.contents(); err != nil || len(l.faults) > 0 || !l.coverage().Uncompared {
+		if _, err := l.contents(); err != nil || len(l.faults) > 0 || !l.coverage().UncomparedImport {
 			t.Errorf("%s: %v, faults %v, %+v", name, err, l.faults, l.coverage())
 		}
 		if name == "appended" { // even the block in which the other program began

@@ -44,10 +44,10 @@ func (s *Storage) loadSums(ctx context.Context, size int64, blobDir string) erro
 		return nil
 	}
 	s.rewritten.Store(exists(s.path + savedlog.RewrittenSuffix))
-	s.bare.Store(size > datafs.MagicLen && !exists(s.path+indexsaver.SumsSuffix))
-	hasTable := exists(s.path+blobdir.SumsSuffix) || !s.bare.Load() && blobstore.HasReleasedSums(blobDir)
+	s.openedWithoutSums.Store(size > datafs.MagicLen && !exists(s.path+indexsaver.SumsSuffix))
+	hasTable := exists(s.path+blobdir.SumsSuffix) || !s.openedWithoutSums.Load() && blobstore.HasReleasedSums(blobDir)
 	if blobDir != "" && !hasTable {
-		blobdir.Walk(blobDir, func(blobdir.Name) bool { s.bareBlobs.Store(true); return false })
+		blobdir.Walk(blobDir, func(blobdir.Name) bool { s.openedWithoutBlobSums.Store(true); return false })
 	}
 	loaded, err := s.loadBlockSums(ctx, size)
 	// Version 0.7 has left the present table of the blobs as it was, if it has met a rewrite or made a restore.

@@ -23,8 +23,8 @@ func (k *sumKeeper) Coverage(context.Context) (sumkeeper.Coverage, error) {
 	k.s.mu.RLock()
 	defer k.s.mu.RUnlock()
 	c := k.s.f.Coverage()
-	c.Bare = k.s.bare.Load()
-	c.BareBlobs = k.s.bareBlobs.Load()
+	c.OpenedWithoutSums = k.s.openedWithoutSums.Load()
+	c.OpenedWithoutBlobSums = k.s.openedWithoutBlobSums.Load()
 	if c.Rewritten, c.Blobs = k.s.rewritten.Load(), k.blobs.count.Load(); k.s.blobs == nil {
 		c.Blobs = new(sumkeeper.BlobCount)
 	}
@@ -82,7 +82,7 @@ func (k *sumKeeper) AdoptVerified(ctx context.Context, v sumkeeper.Verification,
 func (k *sumKeeper) endDoubts(r *logReader, v *sumkeeper.Verification) error {
 	k.s.blobs.DropTentative()
 	if v.Blobs {
-		k.s.bareBlobs.Store(false)
+		k.s.openedWithoutBlobSums.Store(false)
 	}
 	if v.Agreed && (v.Blobs || k.s.blobs == nil) {
 		r.src.setCompared()
@@ -107,7 +107,7 @@ func (k *sumKeeper) AdoptMatching(ctx context.Context, cursor int64) (sumkeeper.
 				return p, err
 			}
 		}
-		k.s.bareBlobs.Store(false)
+		k.s.openedWithoutBlobSums.Store(false)
 		return p, k.save()
 	})
 }
@@ -126,7 +126,7 @@ func (k *sumKeeper) Trust(ctx context.Context, chosen bool) error {
 			return err
 		}
 	}
-	k.s.bare.Store(false)
+	k.s.openedWithoutSums.Store(false)
 	return k.s.unmarkRewritten()
 }
 

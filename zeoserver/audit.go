@@ -143,13 +143,13 @@ func (c *conn) auditRefusal(action, storage, reason string) {
 // maxAuditedUndos limits the tids in the log line of one transaction.
 const maxAuditedUndos = 20
 
-// removals is what distinguishes a transaction from an ordinary commit.
-type removals struct {
+// removalCounts is what distinguishes a transaction from an ordinary commit.
+type removalCounts struct {
 	undone         []string // the first tids
 	undos, deletes int
 }
 
-func (r *removals) note(o op) {
+func (r *removalCounts) note(o op) {
 	switch o.kind {
 	case opDelete:
 		r.deletes++
@@ -160,7 +160,7 @@ func (r *removals) note(o op) {
 	}
 }
 
-func (r *removals) any() bool { return r.undos+r.deletes > 0 }
+func (r *removalCounts) any() bool { return r.undos+r.deletes > 0 }
 
 // auditFinish logs the finish of a transaction that undoes others or deletes objects. After an error it may
 // have been committed nevertheless.

@@ -8,7 +8,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
-	"github.com/zeoraid/raidstorage/internal/mirror/health"
+	"github.com/zeoraid/raidstorage/internal/mirror/removals"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -32,7 +32,7 @@ const renewalDescription = "after a reference to a removed object was refused: o
 
 // referenceCheck is what a transaction keeps between its votes. Only the voting goroutine uses it.
 type referenceCheck struct {
-	passed []*health.Removal
+	passed []*removals.Removal
 	// newestRead is the latest serial among the operations of the first vote. Later operations resolve
 	// conflicts, with revisions from outside the client's snapshot.
 	newestRead storage.TID
@@ -57,8 +57,8 @@ func (t *txn) refuse(ctx context.Context, ref *removedReference) error {
 }
 
 // uncheckedRemovals returns the removals that t may have begun before, and has not been checked against.
-func (t *txn) uncheckedRemovals() (unchecked []*health.Removal) {
-	remover, ok := t.c.store.health.(health.Remover)
+func (t *txn) uncheckedRemovals() (unchecked []*removals.Removal) {
+	remover, ok := t.c.store.health.(removals.Remover)
 	copies := t.meta.TID != 0                    // the client copies a log, or is a mirror
 	readsNothing := t.references.newestRead == 0 // an undo, or new objects that nothing reaches
 	if !ok || copies || readsNothing {
@@ -88,7 +88,7 @@ func (t *txn) findRemoved(ctx context.Context) (*removedReference, error) {
 type referenceSearch struct {
 	log     *opLog
 	storage storage.Storage
-	removal *health.Removal
+	removal *removals.Removal
 	scanner pickleref.Scanner
 	refs    []storage.OID // the buffer of suspectsIn
 }

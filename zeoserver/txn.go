@@ -36,7 +36,7 @@ type txn struct {
 	entry     *queueEntry // nil before the vote
 	trace     txnTrace
 	route     route
-	removals  removals // used like log
+	removals  removalCounts // used like log
 
 	mu       sync.Mutex // guards the fields below
 	state    txnState

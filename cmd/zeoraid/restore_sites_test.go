@@ -11,7 +11,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/decision"
-	"github.com/zeoraid/raidstorage/internal/mirror/sites"
+	"github.com/zeoraid/raidstorage/internal/multidb/sites"
 	"github.com/zeoraid/raidstorage/internal/testkit/manual"
 	"github.com/zeoraid/raidstorage/storage"
 )

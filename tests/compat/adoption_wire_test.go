@@ -253,7 +253,7 @@ func (b *adopter) listState(step string) {
 	c, err := b.s.(sumkeeper.Keeper).Coverage(b.t.Context())
 	must(b.t, err)
 	b.add(step, "then %d of %d bytes have sums", c.Covered, c.Bytes)
-	b.add(step, "then uncompared %v, rewritten %v, bare %v, bare blobs %v", c.Uncompared, c.Rewritten, c.Bare, c.BareBlobs)
+	b.add(step, "then uncompared %v, rewritten %v, bare %v, bare blobs %v", c.UncomparedImport, c.Rewritten, c.OpenedWithoutSums, c.OpenedWithoutBlobSums)
 	listed := b.adopt(listBlobs(sumkeeper.BlobRange{Through: 400}), 0)
 	if listed.Page == nil {
 		b.t.Fatalf("%s: the host lists no blobs", step)

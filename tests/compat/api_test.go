@@ -186,7 +186,7 @@ func parameters(list *types.TypeParamList) string {
 
 // word formats a type without parameter names, which are free to change.
 func word(t types.Type) string {
-	return types.TypeString(nameless(t), func(p *types.Package) string {
+	text := types.TypeString(nameless(t), func(p *types.Package) string {
 		switch {
 		case p.Path() == modulePath+"/storage": // released as part of the root, which has aliases
 			return "raidstorage"
@@ -195,6 +195,7 @@ func word(t types.Type) string {
 		}
 		return p.Path()
 	})
+	return strings.ReplaceAll(text, "generations.Record", "health.GenerationRecord") // internal, so no program names it
 }
 
 func inModule(p *types.Package) bool { return p != nil && strings.HasPrefix(p.Path(), modulePath) }

@@ -1,6 +1,7 @@
 package compat
 
 import (
+	"cmp"
 	"go/types"
 	"reflect"
 	"regexp"
@@ -35,6 +36,14 @@ var unexportedType = regexp.MustCompile(`\b\w+\.[a-z]\w*`)
 // asInTxlink gives the types for sums their names in the recorded releases.
 var asInTxlink = strings.NewReplacer("sumkeeper.", "txlink.", "remote.", "txlink.")
 
+// releasedOwners has the places in the recorded releases of the types of packages that have been split off or renamed since.
+var releasedOwners = map[string]string{
+	"internal/statefile": "raidstorage", "internal/damage": "raidstorage", "internal/generations": "internal/health", "internal/migrate": "config",
+}
+
+// untaggedCoverage removes the keys that sumkeeper.Coverage had as the names of its fields in the recorded releases.
+var untaggedCoverage = strings.NewReplacer("Uncompared bool; ", "", "Bare,", ",", "BareBlobs,", ",")
+
 // objects lists the types of a package that have JSON keys and are not part of the Go API. The type
 // names are free to change.
 func objects(pkg *types.Package) (lines []string) {
@@ -54,13 +63,11 @@ func objects(pkg *types.Package) (lines []string) {
 			if strings.HasPrefix(owner, "internal/") {
 				owner = "internal/" + pkg.Name() // the recorded releases have no groups
 			}
-			if owner == "internal/statefile" || owner == "internal/damage" {
-				owner = "raidstorage" // its place in the recorded releases
-			}
+			owner = cmp.Or(releasedOwners[owner], owner)
 			line := owner + ": " + strings.Join(keys, "; ")
 			isAdoption := pkg.Name() == "remote" && slices.Contains([]string{"Adoption", "Adopted", "CopyCheck"}, name)
 			if owner == "internal/sumkeeper" || isAdoption {
-				line = "internal/txlink: " + asInTxlink.Replace(strings.Join(keys, "; "))
+				line = "internal/txlink: " + untaggedCoverage.Replace(asInTxlink.Replace(strings.Join(keys, "; ")))
 			}
 			lines = append(lines, strings.ReplaceAll(line, "gatewayproto", "relay")) // its name in the recorded releases
 		}

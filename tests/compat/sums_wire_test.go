@@ -39,7 +39,14 @@ func TestByteCopyProtocol(t *testing.T) {
 
 	coverage, err := target.(sumkeeper.Keeper).Coverage(ctx)
 	must(t, err)
-	wire.decoded("leader got the coverage", coverage)
+	wire.decoded("leader got the coverage", struct { // with the names that the releases have recorded
+		Bytes, Covered                         int64
+		Uncompared, Rewritten, Bare, BareBlobs bool
+		Blobs                                  *sumkeeper.BlobCount
+	}{
+		coverage.Bytes, coverage.Covered, coverage.UncomparedImport, coverage.Rewritten,
+		coverage.OpenedWithoutSums, coverage.OpenedWithoutBlobSums, coverage.Blobs,
+	})
 	disputed := sumkeeper.Verification{Through: 400, Agreed: true, Blobs: true, Except: []uint64{200, 300}}
 	for _, call := range []sumsCall{adoptVerified(disputed), trust(false)} {
 		adopted, err := call(ctx, target.(sumkeeper.Keeper), sumkeeper.BlobsOnly)

@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirror/sites"
+	"github.com/zeoraid/raidstorage/internal/multidb/sites"
 )
 
 // The kinds of declaration in a history.

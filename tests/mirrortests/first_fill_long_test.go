@@ -256,7 +256,7 @@ func TestCanceledFirstFillLeavesItsTargetUncompared(t *testing.T) {
 		letPass(time.Second)
 		target := (&byteFill{disks: f.disks}).alone(1)
 		coverage, _ := sumkeeper.Of(target).Coverage(t.Context())
-		wantSame(t, "uncompared", coverage.Uncompared, true)
+		wantSame(t, "uncompared", coverage.UncomparedImport, true)
 	})
 }
 

@@ -33,7 +33,7 @@ func (f *firstFill) wantUnconfirmed(names string) {
 func (f *firstFill) wantMark(i int, want bool) {
 	f.t.Helper()
 	coverage, _ := sumkeeper.Of((&byteFill{disks: f.disks}).alone(i)).Coverage(f.t.Context())
-	wantSame(f.t, "uncompared", coverage.Uncompared, want)
+	wantSame(f.t, "uncompared", coverage.UncomparedImport, want)
 }
 
 func TestMisreadFirstFillsDoNotOutvoteTheirSource(t *testing.T) {

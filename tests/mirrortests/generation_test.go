@@ -16,6 +16,7 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
+	"github.com/zeoraid/raidstorage/internal/mirror/generations"
 	"github.com/zeoraid/raidstorage/internal/mirror/health"
 	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
@@ -67,8 +68,8 @@ func (d *disks) wantDocuments(i, imported, kept int) {
 	wantSame(d.t, "imported and kept blobs", [2]int{count(d.documentFiles(i), "imported"), count(aside, "contents")}, [2]int{imported, kept})
 }
 
-func (d *disks) generation() health.Generation {
-	return health.Of(d.m).(health.Generational).Generation()
+func (d *disks) generation() generations.Generation {
+	return health.Of(d.m).(generations.Reporter).Generation()
 }
 
 func (d *disks) wantWarningKinds(want string) {
@@ -95,7 +96,7 @@ func TestGenerationChangesOnlyWhenDataMayHave(t *testing.T) {
 	onCheckedFiles(t, 2, func(t *testing.T, d *disks) {
 		d.cfg.Name = "main"
 		d.fillDocuments()
-		var last health.Generation
+		var last generations.Generation
 		start := func(what string, how opening.Start, newID, newBlobs bool) {
 			t.Helper()
 			m, err := opening.Private[*raidstorage.Mirror]().Open(t.Context(), d.cfg, how)
@@ -115,7 +116,7 @@ func TestGenerationChangesOnlyWhenDataMayHave(t *testing.T) {
 		writeAsReleased := func() {
 			record, _ := d.reg.Load(t.Context())
 			note, _ := d.reg.Noted(t.Context())
-			record.Epoch, note.Epoch, record.Generation = record.Epoch+1, record.Epoch+1, health.GenerationRecord{}
+			record.Epoch, note.Epoch, record.Generation = record.Epoch+1, record.Epoch+1, generations.Record{}
 			wantSame(t, "store", errors.Join(d.reg.CompareAndSet(t.Context(), record), d.reg.Note(t.Context(), note)), nil)
 		}
 		removeSums := func() {

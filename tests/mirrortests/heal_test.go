@@ -68,7 +68,7 @@ func (d *checkedDisk) read(ctx context.Context) error {
 }
 
 func (d *checkedDisk) Coverage(context.Context) (sumkeeper.Coverage, error) {
-	return sumkeeper.Coverage{Bytes: 4, Covered: 3, Uncompared: d.get().uncompared}, nil
+	return sumkeeper.Coverage{Bytes: 4, Covered: 3, UncomparedImport: d.get().uncompared}, nil
 }
 
 // AdoptVerified takes two steps, the first of 1 MiB.

@@ -13,22 +13,22 @@ import (
 func directBlobUsers() map[string]string {
 	return map[string]string{
 		// Clients, and storages without sums.
-		"internal/mirror/archived/archived.go": "a client's download from a backup",
-		"internal/zeo/gateway/disk.go":         "a client's read at a standby",
-		"memstorage/txn.go":                    "has no sums",
-		"storage/tx_blob.go":                   "an application's transaction",
-		"zeoclient/blob_probe.go":              "ZEO has no sums",
-		"zeoclient/blob_shared.go":             "ZEO has no sums",
-		"zeoclient/txn.go":                     "ZEO has no sums",
-		"zeoserver/blob.go":                    "a client's download",
-		"zeoserver/oplog.go":                   "a client's upload",
+		"backups.go":                   "a client's download from a backup",
+		"internal/zeo/gateway/disk.go": "a client's read at a standby",
+		"memstorage/txn.go":            "has no sums",
+		"storage/tx_blob.go":           "an application's transaction",
+		"zeoclient/blob_probe.go":      "ZEO has no sums",
+		"zeoclient/blob_shared.go":     "ZEO has no sums",
+		"zeoclient/txn.go":             "ZEO has no sums",
+		"zeoserver/blob.go":            "a client's download",
+		"zeoserver/oplog.go":           "a client's upload",
 
 		// Relays: the mode comes from the writer, and the damage reaches it.
 		"archive/blob_source.go":                  "behind openSource",
 		"blob_read.go":                            "falls back on other backends",
 		"recovery_copy.go":                        "meters a byte copy",
 		"internal/mirror/guard/iterate.go":        "a blob that a wrapped file has lost",
-		"internal/mirror/logread/log.go":          "the blob of an archive's transaction",
+		"recovery_log.go":                         "the blob of an archive's transaction",
 		"cluster/internal/remote/append.go":       "sends the sums to a host that takes them",
 		"cluster/internal/remote/bytes_wire.go":   "the same in a byte copy",
 		"cluster/internal/remote/log.go":          "fetches what the log has not brought",

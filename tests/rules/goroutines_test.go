@@ -11,15 +11,15 @@ import (
 // examples. The comment on each entry names the function that waits for the goroutine.
 func starters() []string {
 	return []string{
-		"raidstorage.go start",                          // Mirror.run: Close waits
-		"raidstorage.go Close",                          // waits itself
-		"internal/mirror/packcheck/before.go EqualSums", // waits itself
-		"pack_staged.go prepareTogether",                // waits itself
-		"pack_staged.go switchAll",                      // waits itself
-		"internal/mirror/statedir/statedir.go withLock", // Dir.Close waits
-		"startup.go begin",                              // open waits
-		"startup.go bootstrap",                          // waits itself
-		"startup_select.go inspect",                     // waits itself
+		"raidstorage.go start",                         // Mirror.run: Close waits
+		"raidstorage.go Close",                         // waits itself
+		"pack_check_before.go EqualSums",               // waits itself
+		"pack_staged.go prepareTogether",               // waits itself
+		"pack_staged.go switchAll",                     // waits itself
+		"internal/state/statedir/statedir.go withLock", // Dir.Close waits
+		"startup.go begin",                             // open waits
+		"startup.go bootstrap",                         // waits itself
+		"startup_select.go inspect",                    // waits itself
 
 		"internal/mirror/guard/abandon.go abandonable", // the caller waits, or else Replica.Close
 		"internal/mirror/guard/iterate.go pulled",      // the caller waits, or else Replica.Close
@@ -148,8 +148,8 @@ func starters() []string {
 		"internal/inspect/past/together.go RewindAll",                       // waits itself
 		"config/internal/jobs/backup.go runWithKey",                         // waits itself
 		"config/run_term.go stand",                                          // waits itself
-		"config/state_referrers.go startCopier",                             // Close waits
-		"config/state_copy.go newCopyingStore",                              // Close waits
+		"internal/state/migrate/referrers.go StartCopier",                   // Close waits
+		"internal/state/migrate/copy.go NewCopyingStore",                    // Close waits
 		"config/internal/jobs/temporary.go OpenTemporary",                   // selfPacking.Close waits
 		"config/run_listen.go mergeListeners",                               // mergedListener.Close waits
 		"admin/growth_log.go Sync",                                          // it ends when the disk answers
@@ -167,7 +167,7 @@ func starters() []string {
 		"internal/disk/diskguard/diskguard.go Release",                      // waits itself, unless the disk hangs
 		"internal/disk/diskguard/diskguard.go Try",                          // Guard.Wait waits
 		"internal/base/logwriter/logwriter.go Write",                        // waits itself, unless the log hangs
-		"internal/mirror/siblings/watch.go Watch",                           // watcher.Close waits
+		"internal/multidb/siblings/watch.go Watch",                          // watcher.Close waits
 		"config/internal/jobs/state_dir.go WatchStateDir",                   // stateDirWatch.Close waits
 		"internal/inspect/usage/scan.go Scan",                               // waits itself
 		"internal/mirror/verify/accept_blob.go acceptInArchives",            // waits itself

@@ -34,7 +34,7 @@ func mayImport(from, to string) bool {
 	case from == "cluster/internal/remote" && (to == "" || to == "cluster"): // it exports and dials plain storages
 		return false
 	case to == "": // backends, the server and the mirror's own parts do not link the mirror
-		return in(from, "cluster", "etcd", "monitor", "internal/mirror/autopack", "internal/mirror/succession", "storagetest", "internal/testkit/mirrorfixture", "internal/testkit/lineartest", "internal/zeo/loadgen")
+		return in(from, "cluster", "etcd", "monitor", "internal/mirror/autopack", "internal/mirror/succession", "internal/state/migrate", "storagetest", "internal/testkit/mirrorfixture", "internal/testkit/lineartest", "internal/zeo/loadgen")
 	case from == "": // the mirror knows no backend, file format or protocol
 		return in(to, "internal") && !in(to, "internal/zeo", "internal/format/pickle", "internal/format/pickleref", "internal/format/btrees")
 	case in(to, "filestorage/internal"):
@@ -44,7 +44,7 @@ func mayImport(from, to string) bool {
 	case to == "zodb":
 		return in(from, "internal/inspect")
 	case to == "archive": // stores implement its interface, and it holds the consistent points
-		return in(from, "archive", "internal/mirror/consistent")
+		return in(from, "archive", "internal/multidb/consistent")
 	case from == "internal/testkit/hosttest": // it reaches hosts only as processes and as storages
 		return to == "storagetest"
 	case from == "storagetest" && to == "filestorage": // it mirrors the tested backend with a file
@@ -52,7 +52,7 @@ func mayImport(from, to string) bool {
 	case from == "archive": // it verifies by restoring a file
 		return to == "filestorage"
 	case in(to, "cluster"):
-		return in(from, "cluster", "etcd", "internal/testkit/lineartest")
+		return in(from, "cluster", "etcd", "internal/state/migrate", "internal/testkit/lineartest")
 	case in(to, "zeoclient", "zeoserver"): // hosts reach each other's backends through ZEO
 		return in(from, "cluster", "door", "internal/zeo/gateway")
 	}

@@ -92,7 +92,7 @@ func (e *echo) Iterate(ctx context.Context, _, _ storage.TID) iter.Seq2[*storage
 }
 
 func (e *echo) Coverage(context.Context) (sumkeeper.Coverage, error) {
-	return sumkeeper.Coverage{Bytes: 9, Covered: 7, Uncompared: true}, nil
+	return sumkeeper.Coverage{Bytes: 9, Covered: 7, UncomparedImport: true}, nil
 }
 
 func (e *echo) AdoptVerified(_ context.Context, a sumkeeper.Verification, cursor int64) (sumkeeper.Progress, error) {
@@ -297,7 +297,7 @@ func TestLeaderKeepsTheSumsOfABackend(t *testing.T) {
 		keeper := sumkeeper.Of(h.lead(1, &mirrorPeers{}))
 		coverage, err := keeper.Coverage(t.Context())
 		noError(t, err)
-		wantEqual(t, sumkeeper.Coverage{Bytes: 9, Covered: 7, Uncompared: true}, coverage)
+		wantEqual(t, sumkeeper.Coverage{Bytes: 9, Covered: 7, UncomparedImport: true}, coverage)
 		adoption := sumkeeper.Verification{Through: 1<<60 + 1, Agreed: true, Blobs: true, Except: []uint64{4, 1 << 60}}
 		adopted, err := keeper.AdoptVerified(t.Context(), adoption, 6)
 		noError(t, err)

@@ -12,7 +12,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
-	"github.com/zeoraid/raidstorage/internal/mirror/statedir"
+	"github.com/zeoraid/raidstorage/internal/state/statedir"
 )
 
 const (

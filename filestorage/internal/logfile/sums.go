@@ -273,7 +273,7 @@ func (f *File) Coverage() sumkeeper.Coverage {
 	for _, sum := range s.partial {
 		covered += sum.n
 	}
-	return sumkeeper.Coverage{Bytes: s.committed.end, Covered: covered, Uncompared: s.uncompared}
+	return sumkeeper.Coverage{Bytes: s.committed.end, Covered: covered, UncomparedImport: s.uncompared}
 }
 
 // SetUncompared sets that field of the coverage.

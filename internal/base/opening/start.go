@@ -18,7 +18,7 @@ type Start struct {
 type Origin struct {
 	// Served means that an in-sync backend has kept its files, and was at most truncated.
 	Served bool `json:"-"`
-	// Archived means that the data has come from a backup of this mirror. Blobs is the health.Generation.Blobs of that run.
+	// Archived means that the data has come from a backup of this mirror. Blobs is the generations.Generation.Blobs of that run.
 	Archived bool   `json:"archived,omitempty"`
 	Blobs    string `json:"blobs,omitempty"`
 }
@@ -29,5 +29,5 @@ type Link[API any] struct{}
 
 func (*Link[API]) api() (api API) { return api }
 
-// Private returns the API of the [Link] in T. See privateAPI in the packages raidstorage and config.
+// Private returns the API of the [Link] in T. tests/rules/private_test.go lists the methods.
 func Private[T interface{ api() API }, API any]() (api API) { return api }

@@ -56,7 +56,7 @@ func HasBlobs(ctx context.Context, s sumkeeper.Keeper, through storage.TID) bool
 
 // SumsAllBlobs reports whether c, which may be nil, shows that each blob has a sum, and was committed or compared.
 func SumsAllBlobs(c *sumkeeper.Coverage) bool {
-	return c != nil && !c.Uncompared && c.Blobs != nil && c.Blobs.Unsummed == 0
+	return c != nil && !c.UncomparedImport && c.Blobs != nil && c.Blobs.Unsummed == 0
 }
 
 type blobCursor struct {

@@ -7,7 +7,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/mirror/blobshape"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
-	"github.com/zeoraid/raidstorage/internal/mirror/mirrorstate"
+	"github.com/zeoraid/raidstorage/internal/state/statekinds"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -146,7 +146,7 @@ func heldBy(f heal.Fault) string {
 
 // FileRemedy returns the advice for a damaged auxiliary file that a repair cannot rewrite, or "" for any other path.
 func FileRemedy(path string) string {
-	if !strings.HasSuffix(path, mirrorstate.NotesSuffix) {
+	if !strings.HasSuffix(path, statekinds.NotesSuffix) {
 		return ""
 	}
 	return "check the disk, and delete " + path + " while the mirror runs, which loses nothing; then run zeoraid verify"

@@ -1,5 +1,6 @@
 // Package health lets the ZEO server query and report the health of a mirror that it serves,
-// without linking the mirror's package and without adding to the mirror's public API.
+// without linking the mirror's package and without adding to the mirror's public API. The mirror's [Monitor] has
+// further optional interfaces, here and in the packages generations and removals.
 package health
 
 import (
@@ -26,6 +27,12 @@ type Monitor interface {
 type Blocker interface {
 	// Block makes all further votes fail with the given cause, until it is called with nil.
 	Block(cause error)
+}
+
+// Replicated is implemented by the Monitor of a mirror in this process.
+type Replicated interface {
+	// Replicas returns the in-sync backends by name, for reading. A failed read degrades none.
+	Replicas() map[string]storage.Storage
 }
 
 // Link is embedded in a storage so that [Of] finds its monitor. Its only method is unexported, so

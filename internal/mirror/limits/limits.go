@@ -15,6 +15,10 @@ const (
 	// Silence is how long a backend may show no progress after the others have responded. Calls with a
 	// long timeout allow more.
 	Silence = 5 * time.Second
+	// DiskTimeout is how long a start or a failover waits for a directory operation.
+	DiskTimeout = 5 * time.Second
+	// EmptyFileBytes is the size of a data file without transactions.
+	EmptyFileBytes = 4
 )
 
 // DefaultWriteQuorum returns the write quorum for a number of full backends: a majority, or 1 of two.

@@ -2,7 +2,7 @@
 //
 // Recovery, asynchronous replication and in-doubt resolution all write through a [Writer]. They
 // differ in where the transactions come from, so choosing a source, failing over to another one
-// (see package logread) and setting deadlines are left to them.
+// (see recovery_sources.go) and setting deadlines are left to them.
 package logcopy
 
 import (

@@ -75,10 +75,10 @@ type Provenance struct {
 	// HasCurrentBlobs means that a resync has found no blobs from before that replacement on the backend, which has not joined
 	// yet. Its log is still too short to show that, so without this flag the next attempt might set MayHaveOldBlobs.
 	HasCurrentBlobs bool
-	// KnownUncompared means that the mirror can explain why the backend reports sumkeeper.Coverage.Uncompared: it accepted the
+	// ExpectedImport means that the mirror can explain why the backend reports sumkeeper.Coverage.UncomparedImport: it accepted the
 	// data in that state, as after a move from ZEO, or copied it there. A forced start otherwise concludes from that report
 	// that a person has replaced the files.
-	KnownUncompared bool
+	ExpectedImport bool
 	// UnconfirmedCopy means that the backend was filled with bytes that had no sums, and that were read only once. That read
 	// may have been wrong, so the backend cannot outvote its source in a verification (rule V19).
 	UnconfirmedCopy bool

@@ -12,13 +12,13 @@ import (
 // are equal. The methods are in the order of their use. A host of version 0.7 never reports equal or settled.
 // See TestFirstFillIsCheckedAfterTwoReads and TestFirstFillThatHasMisreadItsSourceIsReported.
 type CopyConfirmer interface {
-	// MarkTarget sets [Coverage.Uncompared] before the copy. See TestCanceledFirstFillLeavesItsTargetUncompared.
+	// MarkTarget sets [Coverage.UncomparedImport] before the copy. See TestCanceledFirstFillLeavesItsTargetUncompared.
 	MarkTarget(ctx context.Context) error
 	// RereadLog makes one step of the source's second read of its log. The first cursor is 0.
 	RereadLog(ctx context.Context, c Copy, cursor int64) (LogReread, error)
 	// RereadBlobs makes the source read the first few of the target's blobs again, and adopt those that are equal.
 	RereadBlobs(ctx context.Context, c Copy, blobs []BlobDigest) (BlobsReread, error)
-	// SettleTarget ends [Coverage.Uncompared] if the log still begins with the copy, and all of it has sums.
+	// SettleTarget ends [Coverage.UncomparedImport] if the log still begins with the copy, and all of it has sums.
 	SettleTarget(ctx context.Context, c Copy) (settled bool, _ error)
 	// SettleSource is like SettleTarget, but also requires that the copy has found the index right.
 	// See TestFirstFillFindsAWrongIndex.

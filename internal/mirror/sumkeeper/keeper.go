@@ -45,7 +45,7 @@ type Keeper interface {
 	// See TestBlobsThatLoseTheirSumsGetThemBackWithoutAScrub.
 	AdoptMatching(ctx context.Context, cursor int64) (Progress, error)
 
-	// Trust ends [Coverage.Rewritten] and [Coverage.Bare], and records no sums. chosen means that an operator has chosen
+	// Trust ends [Coverage.Rewritten] and [Coverage.OpenedWithoutSums], and records no sums. chosen means that an operator has chosen
 	// the backend's files, so the old sums of replaced blobs are dropped.
 	// See TestFilePackedOfflineServesWithoutOperator and TestForcedBlobsOfOtherSizesAreNotComparedByTheirOldSums.
 	Trust(ctx context.Context, chosen bool) error

@@ -29,7 +29,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/blobaccept"
 	"github.com/zeoraid/raidstorage/internal/mirror/blobshape"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
-	"github.com/zeoraid/raidstorage/internal/mirror/health"
+	"github.com/zeoraid/raidstorage/internal/mirror/generations"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -143,7 +143,7 @@ func (a *openArchive) holds(b compare.BlobID, sum [sha256.Size]byte) bool {
 
 // isEarlier reports whether the archive has blob b only from before a restore or conversion.
 func (a *openArchive) isEarlier(b compare.BlobID) bool {
-	return health.IsEarlier(a.ArchivedBlobs, b.OID, b.TID)
+	return generations.IsEarlier(a.ArchivedBlobs, b.OID, b.TID)
 }
 
 // allHold reports whether the archives vote for the given SHA-256 of blob b.

@@ -10,7 +10,8 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/inspect/past"
 	"github.com/zeoraid/raidstorage/internal/mirror/health"
-	"github.com/zeoraid/raidstorage/internal/mirror/points"
+	"github.com/zeoraid/raidstorage/internal/mirror/removals"
+	"github.com/zeoraid/raidstorage/internal/multidb/points"
 	"github.com/zeoraid/raidstorage/internal/zeo/gatewayproto"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -305,9 +306,9 @@ func (m monitor) Tracked() *points.Mirror {
 	return nil
 }
 
-// Removals implements [health.Remover]. Only the leader's own server checks references.
-func (m monitor) Removals() []*health.Removal {
-	if own, ok := m.own().(health.Remover); ok {
+// Removals implements [removals.Remover]. Only the leader's own server checks references.
+func (m monitor) Removals() []*removals.Removal {
+	if own, ok := m.own().(removals.Remover); ok {
 		return own.Removals()
 	}
 	return nil

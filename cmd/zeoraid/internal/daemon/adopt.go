@@ -8,7 +8,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/config"
-	"github.com/zeoraid/raidstorage/internal/base/opening"
+	"github.com/zeoraid/raidstorage/internal/state/migrate"
 )
 
 const (
@@ -27,7 +27,7 @@ func (d *daemon) adoptRecords(ctx context.Context, election cluster.Seat, self s
 	case len(standalone) == 0 && d.Adopt:
 		return d.Started.WasAdopted()
 	case len(standalone) == 0:
-		return opening.Private[*config.Opened]().CheckUnadopted(d.Started)
+		return migrate.CheckUnadopted(migrating(d.Started))
 	case !d.Adopt:
 		return &config.RecordHereError{Mirror: standalone[0].Name, Dir: standalone[0].Kind.(*config.Mirror).StateDir}
 	}

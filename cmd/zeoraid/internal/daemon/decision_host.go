@@ -26,8 +26,8 @@ import (
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
-	"github.com/zeoraid/raidstorage/internal/mirror/mirrorstate"
-	"github.com/zeoraid/raidstorage/internal/mirror/points"
+	"github.com/zeoraid/raidstorage/internal/multidb/points"
+	"github.com/zeoraid/raidstorage/internal/state/statekinds"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -38,7 +38,7 @@ const (
 	turnTimeout = 30 * time.Second
 	// quorumTimeout outlasts an election in etcd.
 	quorumTimeout = 5 * time.Second
-	barrierNote   = mirrorstate.Barrier
+	barrierNote   = statekinds.Barrier
 )
 
 // bid is a host's request for the leader lock.

@@ -20,7 +20,7 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
-	"github.com/zeoraid/raidstorage/internal/mirror/forced"
+	"github.com/zeoraid/raidstorage/internal/mirror/roster"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -102,7 +102,7 @@ func (d *daemon) takeInventory(env startEnv) ([]*inventory, error) {
 			if inv.record, err = env.record(v.Name); err != nil {
 				return fmt.Errorf("storage %s: membership record: %w", v.Name, err)
 			}
-			if env.forceAgain || inv.record == nil || !forced.WasApplied(m.Force, inv.record.Forced, inv.record.Obeyed) {
+			if env.forceAgain || inv.record == nil || !roster.WasForced(m.Force, inv.record.Forced, inv.record.Obeyed) {
 				inv.force = m.Force
 			} else if len(m.Force) > 0 {
 				d.leftoverFlag.Store("-force")

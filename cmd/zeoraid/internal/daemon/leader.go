@@ -61,7 +61,7 @@ func (l *leadership) serveClients(ctx context.Context) error {
 		if err := context.Cause(ctx); err != nil {
 			return err
 		}
-		s := &service{l.daemon, l.opened, server}
+		s := &service{l.daemon, l.opened, server, t}
 		l.service.Store(s)
 		if l.api != nil {
 			if l.termAPI, err = l.newAdmin(l.changes.adminConfig(s)); err != nil {

@@ -9,7 +9,12 @@ import (
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/etcd"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
+	"github.com/zeoraid/raidstorage/internal/state/migrate"
 )
+
+func migrating(c *config.Config) (mirrors []migrate.Mirror, configured []string) {
+	return opening.Private[*config.Opened]().Migrating(c)
+}
 
 // copyReferrers keeps each mirror's referrers beside the data files of a standby, which may become a single server
 // without ever having led (rule K21). It returns when ctx is done.
@@ -21,12 +26,13 @@ func (h *host) copyReferrers(ctx context.Context) {
 	if seat == nil {
 		return
 	}
-	update := opening.Private[*config.Opened]().ReferrerCopier(func(ctx context.Context, mirror, note string) (json.RawMessage, error) {
+	update := migrate.StandbyCopier(func(ctx context.Context, mirror, note string) (json.RawMessage, error) {
 		return opening.Private[*etcd.Seat]().ReadNote(ctx, seat, mirror, note)
 	}, h.logger)
 	poll(ctx, configPollInterval, func() {
 		if h.runner.Status().Role == cluster.StandsBy { // a leader writes its own copies
-			update(ctx, h.cfg.Load())
+			mirrors, _ := migrating(h.cfg.Load())
+			update(ctx, mirrors)
 		}
 	})
 }
@@ -47,8 +53,10 @@ func (h *host) handOverReferrers(ctx context.Context) {
 		return h.sendReferrer(ctx, referrer{mirror, storage, entry})
 	}
 	poll(ctx, configPollInterval, func() {
-		standsBy := h.runner.Status().Role == cluster.StandsBy // a leader takes its own when it opens the mirrors
-		if standsBy && opening.Private[*config.Opened]().HandOverReferrers(ctx, h.cfg.Load(), h.logger, send) {
+		if h.runner.Status().Role != cluster.StandsBy { // a leader takes its own when it opens the mirrors
+			return
+		}
+		if mirrors, _ := migrating(h.cfg.Load()); migrate.HandOverReferrers(ctx, mirrors, h.logger, send) {
 			stop()
 		}
 	})
@@ -80,7 +88,9 @@ func (h *host) inheritReferrer(ctx context.Context, r referrer) bool {
 	}
 	ctx, cancel := context.WithTimeout(ctx, quorumTimeout)
 	defer cancel()
-	err := opening.Private[*config.Opened]().InheritReferrer(ctx, s.opened, h.cfg.Load(), r.Mirror, r.Storage, r.Entry)
+	_, configured := migrating(h.cfg.Load())
+	mirror := opening.Private[*config.Opened]().Storages(s.opened)[r.Mirror]
+	err := migrate.InheritReferrer(ctx, mirror, r.Mirror, r.Storage, r.Entry, migrate.RemovedMirrors(s.tenure, configured))
 	if err != nil {
 		h.logger.Debug("cannot store a referrer from another host", "storage", r.Mirror, "err", err)
 	}

@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/zeoraid/raidstorage/admin"
+	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/setup/readiness"
@@ -30,6 +31,7 @@ type service struct {
 	*daemon
 	opened *config.Opened
 	server *zeoserver.Server
+	tenure *cluster.Tenure // nil on a standalone server
 }
 
 // newService creates the ZEO server for opened. The caller must close it.
@@ -41,7 +43,7 @@ func (d *daemon) newService(opened *config.Opened) (*service, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &service{d, opened, server}, nil
+	return &service{daemon: d, opened: opened, server: server}, nil
 }
 
 // checkLocks is the liveness check. It blocks if the server or a mirror is deadlocked.

@@ -15,7 +15,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/examine"
 	"github.com/zeoraid/raidstorage/internal/mirror/packtime"
-	"github.com/zeoraid/raidstorage/internal/mirror/sites"
+	"github.com/zeoraid/raidstorage/internal/multidb/sites"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

@@ -9,8 +9,8 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/dangling"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/examine"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
-	"github.com/zeoraid/raidstorage/internal/mirror/consistent"
-	"github.com/zeoraid/raidstorage/internal/mirror/sites"
+	"github.com/zeoraid/raidstorage/internal/multidb/consistent"
+	"github.com/zeoraid/raidstorage/internal/multidb/sites"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

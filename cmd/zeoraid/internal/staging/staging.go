@@ -28,7 +28,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 	"github.com/zeoraid/raidstorage/internal/format/savedlog"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
-	"github.com/zeoraid/raidstorage/internal/mirror/health"
+	"github.com/zeoraid/raidstorage/internal/mirror/generations"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -150,7 +150,7 @@ func (b Backend) clearOtherSource(source location.Location, log storage.Storage)
 	path, staged := filepath.Join(b.dir(), "source"), ""
 	name := fmt.Sprintln(source, source.BlobDir, source.BaseBefore)
 	if a, ok := log.(*location.Archived); ok {
-		name += health.GenerationOf(a.Point).Blobs
+		name += generations.Of(a.Point).Blobs
 	}
 	if _, err := readJSON(path, &staged); err == nil && name == staged || b.Installing() {
 		return nil

@@ -26,7 +26,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/disk/tempdir"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
-	"github.com/zeoraid/raidstorage/internal/mirror/health"
+	"github.com/zeoraid/raidstorage/internal/mirror/generations"
 	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -240,7 +240,7 @@ func (c *copier) round(ctx context.Context) error {
 		c.warnOnce(a.Name() + " has no base from before that time, so objects that only another database of its server referred to may be missing")
 	}
 	if a, ok := c.source.(*location.Archived); ok {
-		c.result.Origin = opening.Origin{Archived: true, Blobs: health.GenerationOf(a.Point).Blobs}
+		c.result.Origin = opening.Origin{Archived: true, Blobs: generations.Of(a.Point).Blobs}
 	}
 	through, err := c.end(ctx)
 	if err != nil {

@@ -1,0 +1,103 @@
+package migrate
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/cluster"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
+	"github.com/zeoraid/raidstorage/internal/state/statedir"
+	"github.com/zeoraid/raidstorage/internal/state/statekinds"
+)
+
+// Term is the leadership term in which a cluster opens its mirrors.
+type Term interface {
+	Register(mirror string) raidstorage.Register
+}
+
+// InheritInTerm completes the state of a mirror that the leader is about to open. configured names the storages of the server.
+func (m Mirror) InheritInTerm(ctx context.Context, term Term, configured []string, logger *slog.Logger) error {
+	store, removed := term.Register(m.Name), RemovedMirrors(term, configured)
+	err := m.finishAdoption(ctx, logger, func(referrers json.RawMessage) error {
+		return notes{statekinds.Referrers: referrers}.addTo(ctx, store, removed)
+	})
+	if err != nil {
+		return err
+	}
+	if record, err := store.Load(ctx); err != nil {
+		return fmt.Errorf("membership record: %w", err)
+	} else if record.Epoch > 0 {
+		return nil
+	}
+	beside := m.readBesideData()
+	if beside.isNew() {
+		return nil
+	}
+	var state dataState
+	former, err := m.formerStore(ctx, term, removed)
+	if former != nil {
+		state, err = loadDataState(ctx, former)
+	} else if err == nil {
+		state, err = beside.state(m.IsForced, logger)
+	}
+	if err != nil {
+		return err
+	}
+	return state.addTo(ctx, store)
+}
+
+// RemovedMirrors returns the mirrors that the cluster is known to have had, and that are not among the configured storages.
+func RemovedMirrors(term Term, configured []string) []string {
+	t, ok := term.(*cluster.Tenure)
+	if !ok {
+		return nil
+	}
+	seen := opening.Private[*cluster.Runner]().SeenMirrors(t)
+	return slices.DeleteFunc(seen, func(name string) bool { return slices.Contains(configured, name) })
+}
+
+// formerStore returns the store of the name that m had before it was renamed, or nil. That is the removed mirror
+// which has last used one of its backends.
+func (m Mirror) formerStore(ctx context.Context, term Term, removed []string) (former raidstorage.Register, _ error) {
+	var latest time.Time
+	isOwn := func(id string) bool { return slices.Contains(m.Identities(), id) }
+	for _, name := range removed {
+		store := term.Register(name)
+		record, err := store.Load(ctx)
+		if _, lost := errors.AsType[*cluster.OlderError](err); lost {
+			continue
+		} else if err != nil {
+			return nil, err
+		}
+		shares := slices.ContainsFunc(slices.Collect(maps.Values(record.Identities)), isOwn)
+		if shares && record.Time.After(latest) {
+			former, latest = store, record.Time
+		}
+	}
+	return former, nil
+}
+
+// InheritStandalone prepares the start of a standalone server, if that is its first. The caller calls started once the mirror
+// is open.
+func (m Mirror) InheritStandalone(ctx context.Context, logger *slog.Logger) (started func(), _ error) {
+	if statedir.HasRecord(m.StateDir) {
+		return func() {}, nil
+	}
+	beside := m.readBesideData()
+	state, err := beside.state(m.IsForced, logger)
+	if err != nil || state.Notes == nil && state.Marks == (raidstorage.Marks{}) {
+		return beside.removeCopies, err
+	}
+	store, err := raidstorage.OpenFileRegister(m.StateDir)
+	if err != nil {
+		return nil, err
+	}
+	return beside.removeCopies, errors.Join(state.addTo(ctx, store), store.Close())
+}

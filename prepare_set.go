@@ -1,0 +1,169 @@
+package raidstorage
+
+// A prepared transaction is certain to commit, but has no place in the log yet. prepare.go describes the protocol.
+
+import (
+	"slices"
+	"sync"
+)
+
+// preparedTxn is a transaction from its request to be prepared until it has left the [preparedSet].
+type preparedTxn struct {
+	Plans []Plan
+	Size  int64 // upper bound on its size in a log
+
+	decided chan struct{}
+	ok      bool // this and err are set before decided is closed
+	err     error
+	locks   bool // it holds its object locks; guarded by Set.mu
+	placed  bool // it has given them up in Place; guarded by Set.mu
+}
+
+// Decided returns a channel that is closed when the result is known.
+func (t *preparedTxn) Decided() <-chan struct{} { return t.decided }
+
+// Result reports whether t is prepared. The caller has received from Decided.
+func (t *preparedTxn) Result() (bool, error) { return t.ok, t.err }
+
+// preparedSet holds the prepared transactions, and the requests to become one. It locks their objects (rule A1), and
+// batches concurrent requests so that they share one call to each backend. The zero value is an empty set.
+type preparedSet struct {
+	mu       sync.Mutex // guards the fields below
+	requests []*preparedTxn
+	count    int   // transactions that hold locks
+	size     int64 // their total size
+	placed   int   // transactions that hold no locks, but may not have been written yet
+	stored   map[OID]int
+	checked  map[OID]int
+	held     []Reservation // from the last successful batch, which covers all earlier ones
+}
+
+// Request adds t to the next batch. The caller must call Leave, whatever the result.
+func (s *preparedSet) Request(t *preparedTxn) {
+	t.decided = make(chan struct{})
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.requests = append(s.requests, t)
+}
+
+// reserveFunc asks the backends to validate plans and to reserve size bytes. If ok is false, the batch
+// is declined, or fails if there is an error. The set releases the reservations in any case.
+type reserveFunc func(plans []Plan, size int64) (all []Reservation, ok bool, err error)
+
+// Decide decides all pending requests with at most one call of reserve. It declines those that
+// overlap with a prepared transaction or an earlier request. Calls must not run concurrently.
+func (s *preparedSet) Decide(reserve reserveFunc) {
+	batch, plans, size := s.admit()
+	if len(batch) == 0 {
+		return
+	}
+	all, ok, err := reserve(plans, size)
+	var rejected []OID
+	for _, r := range all {
+		rejected = append(rejected, r.Rejected...)
+	}
+	slices.Sort(rejected)
+	isRejected := func(p Plan) bool {
+		_, found := slices.BinarySearch(rejected, p.OID)
+		return found
+	}
+	s.mu.Lock()
+	for _, t := range batch {
+		if t.ok, t.err = ok && !slices.ContainsFunc(t.Plans, isRejected), err; !t.ok {
+			s.unlockLocked(t)
+		}
+		close(t.decided)
+	}
+	if ok {
+		s.held, all = all, s.held
+	}
+	all = append(all, s.unusedLocked()...)
+	s.mu.Unlock()
+	releaseReservations(all)
+}
+
+// admit locks the objects of the requests. It returns those that got their locks, their plans, and
+// the size of the whole set.
+func (s *preparedSet) admit() (batch []*preparedTxn, plans []Plan, size int64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.stored == nil {
+		s.stored, s.checked = make(map[OID]int), make(map[OID]int)
+	}
+	overlaps := func(p Plan) bool { return s.stored[p.OID] > 0 || !p.Check && s.checked[p.OID] > 0 }
+	for _, t := range s.requests {
+		if slices.ContainsFunc(t.Plans, overlaps) {
+			close(t.decided)
+			continue
+		}
+		for _, p := range t.Plans {
+			s.locksOf(p)[p.OID]++
+		}
+		t.locks = true
+		s.count, s.size = s.count+1, s.size+t.Size
+		batch, plans = append(batch, t), append(plans, t.Plans...)
+	}
+	s.requests = nil
+	return batch, plans, s.size
+}
+
+// Place unlocks the objects of t, because its write is queued on every backend ahead of any later
+// reservation. The current reservations are kept until t leaves.
+func (s *preparedSet) Place(t *preparedTxn) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.unlockLocked(t)
+	t.placed = true
+	s.placed++
+}
+
+// Leave withdraws t, because it was declined or aborted, or has been written.
+func (s *preparedSet) Leave(t *preparedTxn) {
+	s.mu.Lock()
+	if i := slices.Index(s.requests, t); i >= 0 {
+		s.requests = slices.Delete(s.requests, i, i+1)
+	}
+	s.unlockLocked(t)
+	if t.placed {
+		t.placed = false
+		s.placed--
+	}
+	unused := s.unusedLocked()
+	s.mu.Unlock()
+	releaseReservations(unused)
+}
+
+func (s *preparedSet) locksOf(p Plan) map[OID]int {
+	if p.Check {
+		return s.checked
+	}
+	return s.stored
+}
+
+func (s *preparedSet) unlockLocked(t *preparedTxn) {
+	if !t.locks {
+		return
+	}
+	t.locks = false
+	s.count, s.size = s.count-1, s.size-t.Size
+	for _, p := range t.Plans {
+		locks := s.locksOf(p)
+		if locks[p.OID]--; locks[p.OID] == 0 {
+			delete(locks, p.OID)
+		}
+	}
+}
+
+// unusedLocked removes and returns the reservations if the set is empty.
+func (s *preparedSet) unusedLocked() (unused []Reservation) {
+	if s.count == 0 && s.placed == 0 {
+		unused, s.held = s.held, nil
+	}
+	return unused
+}
+
+func releaseReservations(all []Reservation) {
+	for _, r := range all {
+		r.Release()
+	}
+}

@@ -1,0 +1,227 @@
+package raidstorage
+
+// A logReader reads the log for a copy of it: a resync, or the replication to a follower. This file decides which backend is
+// read, and which takes over when that fails. recovery_log.go reads the log of one source.
+//
+// A copy may rotate among several sources, but only among those that were packed alike. Otherwise it could mix
+// histories: a record from a backend that still has it, followed by the log of one that has removed both the record
+// and the object's later deletion, would resurrect the object. Packs exclude recoveries, so a source's pack state
+// cannot change.
+
+import (
+	"context"
+	"errors"
+	"slices"
+
+	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/guard"
+)
+
+var (
+	// errPackedDifferently means that no remaining source was packed like the ones read so far.
+	// The target must be compared again with a new source.
+	errPackedDifferently = errors.New("the remaining backends were packed differently from the previous resync source")
+	// errUnverifiedSources means that the target must be compared again, and so be marked, before it gets such blobs.
+	errUnverifiedSources = errors.New("the remaining backends may have outdated blobs")
+)
+
+// packState is what the sources of one copy must have in common.
+type packState struct {
+	even    bool // the mirror's last pack succeeded on it
+	horizon TID  // its last packed transaction
+}
+
+// logReader reads the log for one target. It is not safe for concurrent use.
+type logReader struct {
+	m      *Mirror
+	target string
+
+	known   map[*session]packState
+	failed  map[*session]bool // excluded from further reads
+	avoided map[*session]bool // those of failed for which the copy has started over
+	chosen  *packState        // nil until the first source is chosen
+	// takesUnverified means that no source with verified blobs was left when the first was chosen.
+	takesUnverified bool
+	turn            int
+
+	latest *session // the source of the latest call of Log
+	scan   logScan  // the timing of that call
+	damage damageSearch
+}
+
+// newLogReader returns a reader for a copy to the named backend.
+func newLogReader(m *Mirror, target string) *logReader {
+	return &logReader{
+		m: m, target: target,
+		known: make(map[*session]packState), failed: make(map[*session]bool), avoided: make(map[*session]bool),
+	}
+}
+
+// serving returns the in-sync backends. The result must not be modified.
+func (r *logReader) serving() []*session { return r.m.view.Load().sessions }
+
+// Discover determines the pack state of the serving backends that are not known yet, with read
+// deadlines. A backend that fails is not a source. The caller must not hold the commit slot.
+func (r *logReader) Discover(ctx context.Context) error {
+	var last error
+	for _, s := range r.serving() {
+		if _, known := r.known[s]; known || r.failed[s] {
+			continue
+		}
+		horizon, err := r.readHorizon(ctx, s)
+		if err != nil {
+			if ctx.Err() != nil {
+				return ctx.Err()
+			}
+			r.Suspect(ctx, s, err)
+			last = &BackendError{Backend: s.Name(), Op: "iterate", Err: err}
+			continue // retried in the next round
+		}
+		r.known[s] = packState{even: !s.b.entry().Unpacked, horizon: horizon}
+	}
+	if last != nil && !slices.ContainsFunc(r.serving(), r.usable) {
+		return last
+	}
+	return nil
+}
+
+// readHorizon returns the last packed transaction of s, or the recorded pack time if a bad sector hides it.
+func (r *logReader) readHorizon(ctx context.Context, s *session) (TID, error) {
+	horizon, err := compare.PackHorizon(ctx, s.storage)
+	if r.MustBridge(err) && !s.b.entry().Unpacked {
+		return r.m.membership().PackHorizon, nil
+	}
+	return horizon, err
+}
+
+func (r *logReader) usable(s *session) bool {
+	_, known := r.known[s]
+	return known && !r.failed[s]
+}
+
+// Next returns the next source to read from, rotating among those that were packed alike. The first call
+// prefers one that is not marked unpacked. It returns [errPackedDifferently] or [errUnverifiedSources] if no matching
+// source is left.
+func (r *logReader) Next() (*session, error) {
+	serving := r.serving()
+	if len(serving) == 0 {
+		return nil, &UnavailableError{Need: 1}
+	}
+	if r.chosen == nil {
+		r.takesUnverified = !slices.ContainsFunc(r.verified(serving), r.usable)
+	}
+	all := r.eligible()
+	if !slices.ContainsFunc(all, r.usable) && slices.ContainsFunc(serving, r.usable) {
+		return nil, errUnverifiedSources
+	}
+	r.turn++
+	var other *session
+	unknown := false // a backend has joined since Discover
+	for i := range all {
+		s := all[(r.turn+i)%len(all)]
+		packed, known := r.known[s]
+		unknown = unknown || !known && !r.failed[s]
+		switch {
+		case !r.usable(s):
+		case r.chosen != nil && *r.chosen == packed, r.chosen == nil && packed.even:
+			r.turn, r.chosen = r.turn+i, &packed
+			return s, nil
+		case other == nil:
+			other = s
+		}
+	}
+	switch {
+	case unknown && r.chosen != nil:
+		return nil, errPackedDifferently
+	case other == nil:
+		return nil, &UnavailableError{InSync: len(all), Need: 1, Err: errors.New("no in-sync backend could be read")}
+	case r.chosen != nil:
+		return nil, errPackedDifferently
+	}
+	r.chosen = new(r.known[other])
+	return other, nil
+}
+
+// eligible returns the serving backends whose blobs the target may get.
+func (r *logReader) eligible() []*session {
+	if r.takesUnverified {
+		return r.serving()
+	}
+	return r.verified(r.serving())
+}
+
+func (r *logReader) verified(all []*session) []*session {
+	return slices.DeleteFunc(slices.Clone(all), func(s *session) bool { return s.b.entry().MayHaveOldBlobs })
+}
+
+// StartOver lets [logReader.Next] choose among all usable sources again. The target must then be compared again.
+func (r *logReader) StartOver() { r.chosen = nil }
+
+// All returns the sources among which [logReader.Next] rotates, which must have succeeded before.
+func (r *logReader) All() []*session {
+	return slices.DeleteFunc(slices.Clone(r.eligible()), func(s *session) bool { return !r.usable(s) || r.known[s] != *r.chosen })
+}
+
+// StandIns returns the other usable backends that were packed like source.
+func (r *logReader) StandIns(source *session) []*session {
+	return slices.DeleteFunc(slices.Clone(r.serving()), func(s *session) bool {
+		return s == source || !r.usable(s) || r.known[s] != r.known[source]
+	})
+}
+
+// HasOther reports whether another backend than source is usable, however it was packed.
+func (r *logReader) HasOther(source *session) bool {
+	return slices.ContainsFunc(r.serving(), func(s *session) bool { return s != source && r.usable(s) })
+}
+
+// Horizon returns the last packed transaction of source.
+func (r *logReader) Horizon(source *session) TID { return r.known[source].horizon }
+
+// AreUnpacked reports whether the chosen sources have missed the mirror's last pack.
+func (r *logReader) AreUnpacked() bool { return r.chosen != nil && !r.chosen.even }
+
+// AreUnverified reports whether the chosen sources may have blobs of an earlier generation.
+func (r *logReader) AreUnverified() bool { return r.takesUnverified }
+
+// ShouldRotate reports whether to leave the source of [logReader.Log] for the next. A sole source is read continuously, which
+// saves it a seek per chunk. So is a near one, which saves the network a second copy of the log.
+func (r *logReader) ShouldRotate() bool {
+	n := 0
+	for _, s := range r.serving() {
+		if r.usable(s) && *r.chosen == r.known[s] {
+			if n++; s == r.latest && s.b.cfg.Near {
+				return false
+			}
+		}
+	}
+	return n != 1 // with none, the current source has left, and Next decides what follows
+}
+
+// Exclude stops the use of s as a source.
+func (r *logReader) Exclude(s *session) { r.failed[s] = true }
+
+// Suspect calls source after err, which may be its fault, so that a broken source is
+// degraded and reopened. Without reads or commits, nothing else might notice, and every attempt
+// would fail in the same way. The caller must not hold the commit slot.
+func (r *logReader) Suspect(ctx context.Context, source *session, err error) {
+	switch {
+	case ctx.Err() != nil:
+	case guard.IsTimeout(err) && source.replica.Caused(err) && len(r.serving()) > 1: // a probe would cost another timeout
+		r.Exclude(source)
+	default:
+		_, _ = onWorker(ctx, r.m, "read", source, source.storage.LastTID)
+	}
+}
+
+// Avoid excludes the source whose failure err is, and reports whether the copy can start over with another.
+func (r *logReader) Avoid(err error) bool {
+	for s := range r.known {
+		if r.avoided[s] || !s.replica.Caused(err) && !compare.Blames(err, s.Name()) {
+			continue
+		}
+		r.Exclude(s)
+		r.avoided[s] = true
+		return slices.ContainsFunc(r.serving(), r.usable)
+	}
+	return false
+}

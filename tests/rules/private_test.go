@@ -1,0 +1,81 @@
+package rules
+
+import (
+	"go/ast"
+	"go/types"
+	"testing"
+)
+
+// privateMethods returns the permitted methods of the types privateAPI, each with its reason. Such a method offers this
+// module what must not become public API. Code that does not need the unexported parts of its package belongs in an
+// internal package instead.
+func privateMethods() map[string]string {
+	return map[string]string{
+		// Variants of released functions, which have no parameter for what the server passes.
+		"config.Lend":            "the disks that the storages of a host share",
+		"config.Open":            "the choice of a restore",
+		"config.OpenTerm":        "the same, in a cluster",
+		"config.ReopenMirrors":   "the same, in a running server",
+		"filestorage.OpenSource": "other copies, for the damaged blocks of a read-only file",
+		"raidstorage.Open":       "the choice of a restore, and the current temporary directories",
+		"zeoclient.Open":         "the role of the client",
+		"zeoserver.New":          "the current temporary directories",
+
+		// What the server and the commands need to know about a configuration.
+		"config.CheckStateOwner": "whether a state directory belongs to another server",
+		"config.DescribeFiles":   "the certificates and programs in use, for the continuous checks",
+		"config.HasRenamed":      "whether a stored decision names a mirror by its former name",
+		"config.Identity":        "what identifies the server to a command",
+		"config.LoadIdentity":    "the same, from a file that may have faults",
+		"config.Migrating":       "the mirrors, for package migrate",
+		"config.Storages":        "the open storages, while mirrors are reopened",
+
+		// Temporary files avoid the disks of backends that are out of service.
+		"config.LockTempDirs":    "protects those of a host from other servers",
+		"config.OutOfService":    "the backends that the leader reports to standbys",
+		"config.StandbyTempDirs": "the directories of a standby",
+		"config.TempDirs":        "those of a leader or a standalone server",
+
+		// Mirrors that are closed or removed while the server runs.
+		"admin.SetClosed":         "a mirror is closed for a restore",
+		"admin.SetOpen":           "it is open again",
+		"cluster.NoteServed":      "records which mirrors are absent",
+		"cluster.Retire":          "zeoraid forget",
+		"cluster.SeenMirrors":     "the names that a mirror may have had",
+		"cluster.Wake":            "leads at once after a mirror was forgotten",
+		"cluster.WasAbsent":       "selects the hint for a mirror that has returned",
+		"etcd.ReadNote":           "a standby has no term in which to read the referrers",
+		"raidstorage.LossyAdvice": "the part of a refused start's advice that discards data",
+
+		// Reading for zeoraid show and for restores.
+		"filestorage.OpenBlobFiles":    "the blobs of a backend whose log is lost",
+		"zeoclient.ReloadLargeRecords": "bounds the memory of an iteration",
+		"zodb.AppendJSON":              "JSON with a limit on its length",
+		"zodb.Decode":                  "decoding with a limit on its memory",
+		"zodb.Entries":                 "the items of a container, for the path of an object",
+		"zodb.FirstBucket":             "the start of a BTree",
+		"zodb.NewComparer":             "the differences between revisions",
+		"zodb.Step":                    "one step of a path",
+	}
+}
+
+func TestPrivateAPIHasOnlyPermittedMethods(t *testing.T) {
+	t.Parallel()
+	permitted, seen := privateMethods(), make(map[string]bool)
+	for _, s := range sources(t) {
+		s.functions(func(f *ast.FuncDecl) {
+			if f.Recv == nil || types.ExprString(f.Recv.List[0].Type) != "privateAPI" {
+				return
+			}
+			name := s.file.Name.Name + "." + f.Name.Name
+			if seen[name] = true; permitted[name] == "" {
+				t.Errorf("%s: the private method %s is not on the list; move its work to an internal package instead", s.at(f), name)
+			}
+		})
+	}
+	for name := range permitted {
+		if !seen[name] {
+			t.Errorf("the private method %s is on the list and does not exist", name)
+		}
+	}
+}
