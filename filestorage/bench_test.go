@@ -30,32 +30,6 @@ func fill(tb testing.TB, s *filestorage.Storage, n, perTxn, size int) {
 	}
 }
 
-func finish(tb testing.TB, txn storage.Txn) storage.TID {
-	tb.Helper()
-	if _, err := txn.Vote(tb.Context()); err != nil {
-		tb.Fatal(err)
-	}
-	tid, err := txn.Finish(tb.Context())
-	if err != nil {
-		tb.Fatal(err)
-	}
-	return tid
-}
-
-func openFor(tb testing.TB, path string, opts filestorage.Options) *filestorage.Storage {
-	tb.Helper()
-	s, err := filestorage.Open(tb.Context(), path, opts)
-	if err != nil {
-		tb.Fatal(err)
-	}
-	tb.Cleanup(func() {
-		if err := s.Close(); err != nil {
-			tb.Error(err)
-		}
-	})
-	return s
-}
-
 const benchObjects = 100_000
 
 func benchFile(b *testing.B, size int) *filestorage.Storage {

@@ -3,7 +3,6 @@ package filestorage_test
 import (
 	"context"
 	"errors"
-	"fmt"
 	"io"
 	"io/fs"
 	"os"
@@ -48,63 +47,10 @@ func blobFixture(prepare func(t testing.TB, dir string)) storagetest.Fixture {
 	return f
 }
 
-// openBlobs opens a storage with the blob directory path.blobs. The test closes it.
-func openBlobs(t testing.TB, path string, opts filestorage.Options) *filestorage.Storage {
-	t.Helper()
-	opts.BlobDir = path + ".blobs"
-	return openFor(t, path, opts)
-}
-
 func tempBlobs(t testing.TB, opts filestorage.Options) (s *filestorage.Storage, dir string) {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "Data.fs")
 	return openBlobs(t, path, opts), path + ".blobs"
-}
-
-func lawn(t testing.TB, dir string) {
-	t.Helper()
-	mkdir(t, dir)
-	write(t, filepath.Join(dir, ".layout"), []byte("lawn"))
-}
-
-func mkdir(t testing.TB, path string) {
-	t.Helper()
-	if err := os.MkdirAll(path, 0o777); err != nil {
-		t.Fatal(err)
-	}
-}
-
-// blobRecord is what ZODB stores for a blob.
-const blobRecord = "\x80\x03cZODB.blob\nBlob\nq\x00.\x80\x03N."
-
-func putBlob(t testing.TB, s *filestorage.Storage, oid storage.OID, content string) storage.TID {
-	t.Helper()
-	serial := serialOf(t, s, oid)
-	return commit(t, s, storage.Meta{}, func(txn storage.Txn) error {
-		return storage.StoreBlob(t.Context(), txn, oid, serial, []byte(blobRecord), strings.NewReader(content))
-	})
-}
-
-func readAll(r io.ReadCloser, err error) (string, error) {
-	if err != nil {
-		return "", err
-	}
-	b, err := io.ReadAll(r)
-	return string(b), errors.Join(err, r.Close())
-}
-
-func wantBlob(t testing.TB, s *filestorage.Storage, oid storage.OID, tid storage.TID, want string) {
-	t.Helper()
-	got, err := readAll(s.OpenBlob(t.Context(), oid, tid))
-	if err != nil || got != want {
-		t.Errorf("the blob of %v at %v is %.40q (%v), want %.40q", oid, tid, got, err, want)
-	}
-}
-
-func wantNoBlob(t testing.TB, s *filestorage.Storage, oid storage.OID, tid storage.TID) {
-	t.Helper()
-	_, err := readAll(s.OpenBlob(t.Context(), oid, tid))
-	wantErr[*storage.NotFoundError](t, err)
 }
 
 // filesIn returns the relative paths of the files under dir, except for .raidstorage-id and the checksums.
@@ -121,15 +67,6 @@ func filesIn(t testing.TB, dir string) (names []string) {
 		t.Fatal(err)
 	}
 	return names
-}
-
-// bushyPath returns a blob's path in a bushy directory, as ZODB documents it.
-func bushyPath(oid byte, tid storage.TID) string {
-	digits := strings.TrimLeft(tid.String(), "0")
-	if len(digits)%2 == 1 {
-		digits = "0" + digits
-	}
-	return fmt.Sprintf("%s0x%02x/0x%s.blob", strings.Repeat("0x00/", 7), oid, digits)
 }
 
 func TestFileStorageWithBlobsConforms(t *testing.T) {

@@ -211,7 +211,7 @@ func TestByteCopyJournalDoesNotCutAnotherFile(t *testing.T) {
 	b := newByteSource(t, filestorage.Sync, 10, 20, 30)
 	path, intact := b.killedCopy(), logOfTen(t, filestorage.Options{})
 	other := read(t, intact)
-	other[offsetsOf(other).txn[4]+inTxnStatus] = 'c'
+	other[offsetsOf(other).Txn[4]+inTxnStatus] = 'c'
 	write(t, path, other)
 	if s := b.open(filepath.Dir(path), filestorage.Sync, nil); !bytes.Equal(b.contents(s), read(t, intact)) {
 		t.Errorf("cut off %+v", s.Repaired())

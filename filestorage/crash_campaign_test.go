@@ -16,6 +16,7 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"github.com/zeoraid/raidstorage/internal/testkit/filefixture"
 	"github.com/zeoraid/raidstorage/internal/testkit/seeded"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
@@ -178,7 +179,7 @@ func TestCrashCampaign(t *testing.T) {
 		replay(t, kept)
 		return
 	}
-	states, seed := int(seeded.Number(t, envStates, 60)), seeded.Number(t, envSeed, 1)
+	states, seed := int(seeded.Number(t, filefixture.EnvStates, 60)), seeded.Number(t, envSeed, 1)
 	for name, load := range crashWorkloads() {
 		if load.own {
 			continue

@@ -7,7 +7,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/commitqueue"
 	"github.com/zeoraid/raidstorage/filestorage/internal/vfs"
-	"github.com/zeoraid/raidstorage/internal/format/oidindex"
+	"github.com/zeoraid/raidstorage/internal/testkit/indexmap"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -29,26 +29,11 @@ const SpillAfter = spillAfter
 
 // ReadIndex reads an index file and returns its entries.
 func ReadIndex(r io.Reader, size int64) (entries map[uint64]int64, end int64, err error) {
-	x, end, err := oidindex.Read(r, size, tidOrderLen)
-	if err != nil {
-		return nil, 0, err
-	}
-	entries = make(map[uint64]int64)
-	for e := range x.From(0) {
-		entries[uint64(e.OID)] = e.Pos
-	}
-	return entries, end, nil
+	return indexmap.Read(r, size, tidOrderLen)
 }
 
 // WriteIndex writes an index file of the entries.
-func WriteIndex(w io.Writer, entries map[uint64]int64, end int64) error {
-	x := oidindex.New()
-	for oid, pos := range entries {
-		x.Set(storage.OID(oid), pos)
-	}
-	x.Sort()
-	return oidindex.Write(w, x.From(0), end, false)
-}
+var WriteIndex = indexmap.Write
 
 // FailingFile fails all writes, truncations and fsyncs, starting at call number At, counted from 0.
 // Reads still work.

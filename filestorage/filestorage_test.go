@@ -1,8 +1,6 @@
 package filestorage_test
 
 import (
-	"math/rand/v2"
-	"os"
 	"path/filepath"
 	"runtime/debug"
 	"testing"
@@ -10,7 +8,6 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/zeoraid/raidstorage/filestorage"
-	"github.com/zeoraid/raidstorage/internal/testkit/seeded"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -20,26 +17,6 @@ func TestMain(m *testing.M) {
 	// collect after every few of them.
 	debug.SetGCPercent(800)
 	goleak.VerifyTestMain(m)
-}
-
-// envStates sets the number of crash states for each workload of TestCrashCampaign. Any value also
-// runs the other campaigns of crashes, faults and damage at full size instead of on a sample.
-const envStates = "RAIDSTORAGE_CRASH_STATES"
-
-// sized returns full if envStates is set, and otherwise quick.
-func sized(full, quick int) int {
-	if os.Getenv(envStates) != "" {
-		return full
-	}
-	return quick
-}
-
-// sampler returns a function that selects the cases of a campaign: all of them at full size, and
-// otherwise a seeded choice of one in n.
-func sampler(t testing.TB, n int) func() bool {
-	n = sized(1, n)
-	random := rand.New(rand.NewPCG(seeded.Seed(t), 0))
-	return func() bool { return random.IntN(n) == 0 }
 }
 
 func fixture(durability filestorage.Durability) storagetest.Fixture {

@@ -39,7 +39,7 @@ func TestAGapIsNotATornTail(t *testing.T) {
 	withAndWithoutChecksums(t, func(t *testing.T, opts filestorage.Options) {
 		intact := logOfTen(t, opts)
 		b := read(t, intact)
-		at := offsetsOf(b).txn
+		at := offsetsOf(b).Txn
 		head, zeros := b[:at[4]], make([]byte, at[6]-at[4])
 		voted := bytes.Clone(b)
 		voted[at[10]+inTxnStatus] = 'c'
@@ -101,7 +101,7 @@ func TestAGapIsNotATornTail(t *testing.T) {
 func TestRecoverKeepsTheMetadataAfterAGap(t *testing.T) {
 	withAndWithoutChecksums(t, func(t *testing.T, opts filestorage.Options) {
 		b := read(t, logOfTen(t, opts))
-		at := offsetsOf(b).txn
+		at := offsetsOf(b).Txn
 		for _, whole := range []bool{false, true} {
 			var dumps []string
 			for _, zeros := range []int{0, 5000} {
@@ -163,7 +163,7 @@ func TestAReaderIgnoresAVoteThatCommitsReplace(t *testing.T) {
 func TestTheFooterOfATornTransactionProvesAGap(t *testing.T) {
 	t.Parallel()
 	b := read(t, logOfTen(t, filestorage.Options{}))
-	at := offsetsOf(b).txn
+	at := offsetsOf(b).Txn
 	for _, hole := range [][]byte{nil, make([]byte, at[10]-at[4])} {
 		path := fileWith(t, slices.Concat(b[:at[4]], hole, b[at[10]:len(b)-20]))
 		wantRefused(t, path, "has a gap")
@@ -184,7 +184,7 @@ func TestMisorderedPartsAreRefusedDespiteAnIndex(t *testing.T) {
 		t.Fatal(err)
 	}
 	b, index := read(t, s.Name()), read(t, s.Name()+".index")
-	at := offsetsOf(b).txn
+	at := offsetsOf(b).Txn
 	path := fileWith(t, slices.Concat(b[:at[2]], b[at[4]:at[7]], b[at[2]:at[4]], b[at[7]:]))
 	write(t, path+".index", index[:bytes.LastIndex(index, []byte("tids that"))])
 	wantRefused(t, path, "has a gap")
@@ -200,7 +200,7 @@ func TestADataFileInATornTransactionIsNoGap(t *testing.T) {
 				innerOpts.Clock = func() time.Time { return time.Now().Add(time.Hour) }
 			}
 			inner := read(t, logOfTen(t, innerOpts))
-			at := offsetsOf(inner).txn
+			at := offsetsOf(inner).Txn
 			put(t, s, 1, string(inner[map[string]int{"a part": at[5]}[kind]:])+"end")
 			b := read(t, s.Name())
 			innerEnd := bytes.LastIndex(b, []byte("end"))
@@ -229,7 +229,7 @@ func TestAReaderContinuesAfterAnOutdatedStatus(t *testing.T) {
 	t.Parallel()
 	intact := logOfTen(t, filestorage.Options{})
 	b := read(t, intact)
-	at := offsetsOf(b).txn
+	at := offsetsOf(b).Txn
 	b[at[4]+inTxnStatus] = 'c'
 	path := fileWith(t, b[:at[5]])
 	follower := openFor(t, path, filestorage.Options{ReadOnly: true})

@@ -3,7 +3,6 @@ package filestorage_test
 import (
 	"bytes"
 	"errors"
-	"os"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -19,42 +18,6 @@ import (
 //	python testdata/fs.py make testdata
 //
 // The *.dump files hold what Python reads from them.
-
-func golden(t testing.TB, name string) []byte {
-	t.Helper()
-	b, err := os.ReadFile(filepath.Join("testdata", name))
-	if err != nil {
-		t.Fatal(err)
-	}
-	return b
-}
-
-// place copies golden files to a new directory, the first as Data.fs.
-func place(t testing.TB, data string, index string) string {
-	t.Helper()
-	path := filepath.Join(t.TempDir(), "Data.fs")
-	write(t, path, golden(t, data))
-	if index != "" {
-		write(t, path+".index", golden(t, index))
-	}
-	return path
-}
-
-func write(t testing.TB, path string, b []byte) {
-	t.Helper()
-	if err := os.WriteFile(path, b, 0o600); err != nil {
-		t.Fatal(err)
-	}
-}
-
-func read(t testing.TB, path string) []byte {
-	t.Helper()
-	b, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return b
-}
 
 func TestReadsWhatPythonWrote(t *testing.T) {
 	t.Parallel()
@@ -187,15 +150,6 @@ func TestUndoAndCommitWorkOnAPythonFile(t *testing.T) {
 	if _, ok := errors.AsType[*storage.UndoError](err); !ok {
 		t.Errorf("undoing a packed transaction gives %v, want *UndoError", err)
 	}
-}
-
-func current(t testing.TB, s storage.Storage, oid storage.OID) string {
-	t.Helper()
-	rev, err := s.LoadBefore(t.Context(), oid, storage.MaxTID)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return string(rev.Data)
 }
 
 // commitErr is like commit, but returns the error.

@@ -21,6 +21,7 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage/internal/setaside"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
+	"github.com/zeoraid/raidstorage/internal/testkit/filefixture"
 	"github.com/zeoraid/raidstorage/internal/testkit/seeded"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
@@ -88,7 +89,7 @@ func (w *crashWork) heals() {
 func TestRepairFromAPeerSurvivesPowerFailures(t *testing.T) {
 	t.Parallel()
 	tr := record(t, "heal", seeded.Number(t, envSeed, 1))
-	if err := tr.playHeal(int(seeded.Number(t, envStates, 60))); err != nil {
+	if err := tr.playHeal(int(seeded.Number(t, filefixture.EnvStates, 60))); err != nil {
 		tr.fail(t, err)
 	}
 	t.Logf("%d different states", tr.states)

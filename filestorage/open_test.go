@@ -22,15 +22,6 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-func wantErr[E error](t testing.TB, err error) E {
-	t.Helper()
-	got, ok := errors.AsType[E](err)
-	if !ok {
-		t.Fatalf("error %v (%T) is not a %T", err, err, got)
-	}
-	return got
-}
-
 func wantLocked(t testing.TB, path string) {
 	t.Helper()
 	_, err := filestorage.Open(t.Context(), path, filestorage.Options{})

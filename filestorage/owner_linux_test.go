@@ -4,37 +4,12 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
-	"runtime"
 	"syscall"
 	"testing"
-	"unsafe"
 
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/testkit/filefixture"
 )
-
-// asUserOf runs f as a user with group as a supplementary group. Unless the tests run as root, it
-// runs f as the current user.
-func asUserOf(group int, f func() error) error {
-	done := make(chan error)
-	go func() {
-		if os.Geteuid() == 0 {
-			runtime.LockOSThread() // never unlocked, so the thread exits with the goroutine
-			const nobody = 65534
-			groups := []uint32{uint32(group)}
-			for _, call := range [][4]uintptr{
-				{syscall.SYS_SETGROUPS, 1, uintptr(unsafe.Pointer(&groups[0]))},
-				{syscall.SYS_SETRESGID, nobody, nobody, nobody}, {syscall.SYS_SETRESUID, nobody, nobody, nobody},
-			} {
-				if _, _, err := syscall.RawSyscall(call[0], call[1], call[2], call[3]); err != 0 { // affects only this thread
-					done <- err
-					return
-				}
-			}
-		}
-		done <- f()
-	}()
-	return <-done
-}
 
 // A backup may read the database through its group. With the server's group instead, other users
 // could read the packed file and the backup could not.
@@ -67,3 +42,5 @@ func TestNewFilesInheritTheGroupOfTheDataFile(t *testing.T) {
 		t.Errorf("the new file belongs to group %d, want %d", got, group)
 	}
 }
+
+var asUserOf = filefixture.AsUserOf

@@ -84,9 +84,9 @@ func TestNoPackHidesAFlippedField(t *testing.T) {
 				t.Parallel()
 				s, before := folderSite(t)
 				offsets := offsetsOf(read(t, s.Name()))
-				start := offsets.txn[6]
+				start := offsets.Txn[6]
 				if field.inRecord {
-					start = offsets.records[6][0]
+					start = offsets.Records[6][0]
 				}
 				flipInPlace(t, s, start+field.at, field.bits)
 				if err := s.Pack(t.Context(), storage.PackOptions{Through: before, GC: true}); !errtype.Is[*storage.CorruptError](err) {

@@ -15,6 +15,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/testkit/disktest"
+	"github.com/zeoraid/raidstorage/internal/testkit/filefixture"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -46,7 +47,7 @@ func TestCheckAndRecoverContinueAfterRealBadSectors(t *testing.T) {
 		disk.BreakSector(path, int64(offset))
 		blocks = append(blocks, int64(offset&^4095))
 	}
-	disk.BreakSector(bushy(blobs)(200, tids[51]), 0)
+	disk.BreakSector(filefixture.Bushy(blobs)(200, tids[51]), 0)
 	wantBlocks := func(what string, all []filestorage.Finding, err error) {
 		var named []int64
 		for _, f := range all {
@@ -58,7 +59,7 @@ func TestCheckAndRecoverContinueAfterRealBadSectors(t *testing.T) {
 			t.Fatalf("%s: got the blocks %v and error %v, want %v", what, named, err, blocks)
 		}
 	}
-	all, _ := checkAll(t, path, filestorage.InspectOptions{Opaque: true})
+	all, _ := filefixture.CheckAll(t, path, filestorage.InspectOptions{Opaque: true})
 	wantBlocks("check", all, nil)
 	all = nil
 	_, err := filestorage.Dump(t.Context(), path, io.Discard, filestorage.InspectOptions{Opaque: true, Found: func(f filestorage.Finding) { all = append(all, f) }})
@@ -72,7 +73,7 @@ func TestCheckAndRecoverContinueAfterRealBadSectors(t *testing.T) {
 	if lost := len(intact) - len(copied); lost != 6 {
 		t.Errorf("%d transactions and records are lost, want 3 of each", lost)
 	}
-	if _, err := os.Stat(bushy(freshBlobs)(201, tids[51])); err != nil || report.Blobs != 1 || kindsOf(all)["blob"] != 1 {
+	if _, err := os.Stat(filefixture.Bushy(freshBlobs)(201, tids[51])); err != nil || report.Blobs != 1 || kindsOf(all)["blob"] != 1 {
 		t.Errorf("got %d blobs, the findings %v and error %v; want one blob copied and one reported", report.Blobs, kindsOf(all), err)
 	}
 }

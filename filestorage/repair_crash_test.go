@@ -13,6 +13,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/zeoraid/raidstorage/internal/testkit/filefixture"
 	"github.com/zeoraid/raidstorage/internal/testkit/seeded"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
@@ -77,7 +78,7 @@ func (w *crashWork) overwrite(path, from, to string) {
 // repaired. Once the repair has completed, they must be repaired.
 func TestRepairIsAtomicAcrossPowerFailures(t *testing.T) {
 	t.Parallel()
-	states, seed := int(seeded.Number(t, envStates, 150)), seeded.Number(t, envSeed, 1)
+	states, seed := int(seeded.Number(t, filefixture.EnvStates, 150)), seeded.Number(t, envSeed, 1)
 	tr := record(t, "repair", seed)
 	mixed, err := tr.playRepair(states)
 	if err != nil {

@@ -7,13 +7,14 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/testkit/filefixture"
 )
 
 // Python reports the damaged record, and finds nothing after the repair.
 func TestPythonAcceptsARepairedFile(t *testing.T) {
 	t.Parallel()
 	r := newDamagedDatabase(t, func(b []byte) { clear(b[len(b)/2:]) })
-	before := judge(t, []string{r.path})[0]
+	before := filefixture.Judge(t, []string{r.path})[0]
 	s := openFor(t, r.path, filestorage.Options{})
 	if _, err := r.repairRecord(s); err != nil {
 		t.Fatal(err)
@@ -21,7 +22,7 @@ func TestPythonAcceptsARepairedFile(t *testing.T) {
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
-	after := judge(t, []string{r.path})[0]
+	after := filefixture.Judge(t, []string{r.path})[0]
 	if before.FSTest+before.FSRefs == "" || after.FSTest != "" || after.FSRefs != "" || after.Read != "" || after.Records != before.Records {
 		t.Errorf("before %+v, afterwards %+v", before, after)
 	}

@@ -18,11 +18,6 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-func temp(t testing.TB) *filestorage.Storage {
-	t.Helper()
-	return openFor(t, filepath.Join(t.TempDir(), "Data.fs"), filestorage.Options{Durability: filestorage.NoSync})
-}
-
 func TestIterateStartsAtAnyTID(t *testing.T) {
 	t.Parallel()
 	s := temp(t)

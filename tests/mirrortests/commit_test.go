@@ -17,19 +17,6 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// begin stages one object in a transaction that has not voted.
-func begin(t *testing.T, m raidstorage.Storage, meta raidstorage.Meta, oid raidstorage.OID, serial raidstorage.TID) raidstorage.Txn {
-	t.Helper()
-	txn, err := m.Begin(t.Context(), meta)
-	if err == nil {
-		err = txn.Store(t.Context(), oid, serial, []byte("x"))
-	}
-	if err != nil {
-		t.Fatal(err)
-	}
-	return txn
-}
-
 // With a write quorum of one, one backend finishes and the other hangs (rules C5 and C7).
 //
 // Without rule C7: B1 has finished, B2 is pending, and the client is acknowledged. B1 dies. B2

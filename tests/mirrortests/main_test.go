@@ -2,11 +2,11 @@ package mirrortests
 
 import (
 	"testing"
-	"testing/synctest"
 
 	"go.uber.org/goleak"
 
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
+	"github.com/zeoraid/raidstorage/memstorage"
 )
 
 // TestMain checks for leaked goroutines after all tests.
@@ -27,5 +27,14 @@ func scenario(t *testing.T, n int, f func(t *testing.T, w *world)) {
 // scenarioIn is like scenario, for tests that run several scenarios.
 func scenarioIn(t *testing.T, n int, f func(t *testing.T, w *world)) {
 	t.Helper()
-	synctest.Test(t, func(t *testing.T) { f(t, newWorld(t, n)) })
+	mirrorfixture.ScenarioIn(t, n, func(t *testing.T, w *mirrorfixture.World) { f(t, &world{w}) })
 }
+
+// Short names for the helpers that these tests share with those of the mirror's internal packages.
+var (
+	begin   = mirrorfixture.Begin
+	copyLog = mirrorfixture.CopyLog
+)
+
+func (w *world) snapshot(i int) *memstorage.Storage { return w.Snapshot(i) }
+func (w *world) commitStandalone(i, n int)          { w.CommitStandalone(i, n) }

@@ -256,7 +256,7 @@ func TestALeaderGivesPreparedTransactionsReservedTIDs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var cutOff atomic.Bool
 		p := newPreparing(t, 2)
-		p.Config.Membership = termStore{Register: p.Register, term: 5, out: cutOff.Load}
+		p.Config.Membership = mirrorfixture.TermStore{Register: p.Register, Number: 5, Out: cutOff.Load}
 		p.start()
 		time.Sleep(time.Hour) // the first reservation has run out
 		voted := raidstorage.TIDFromTime(time.Now())

@@ -27,24 +27,6 @@ func changingIn(t *testing.T, n, more int, f func(t *testing.T, w *world, m *rai
 	})
 }
 
-// copyLog copies all transactions from one storage to another.
-func copyLog(t *testing.T, from, to raidstorage.Storage) {
-	t.Helper()
-	for txn, err := range from.Iterate(t.Context(), 1, raidstorage.MaxTID) {
-		if err != nil {
-			t.Fatal(err)
-		}
-		storagetest.Transact(t, to, txn.Meta, func(copied raidstorage.Txn) error {
-			for rec, err := range txn.Records {
-				if err = errors.Join(err, copied.Restore(t.Context(), rec)); err != nil {
-					return err
-				}
-			}
-			return nil
-		})
-	}
-}
-
 // wantBackends checks the configured backends, in order.
 func wantBackends(t *testing.T, m *raidstorage.Mirror, names ...string) {
 	t.Helper()

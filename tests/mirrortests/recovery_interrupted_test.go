@@ -81,7 +81,7 @@ func TestFailingRecoveryBlocksNoCommitsDuringAMembershipStoreOutage(t *testing.T
 		w.Config.AutoRecover = raidstorage.AutoRecoverOn
 		w.Config.WriteQuorum, w.Config.StartQuorum = 1, 1
 		var out atomic.Bool
-		w.Config.Membership = termStore{Register: w.Register, term: 1, out: out.Load}
+		w.Config.Membership = mirrorfixture.TermStore{Register: w.Register, Number: 1, Out: out.Load}
 		m := w.Start()
 		w.MustCommit(m, 1, "one")
 		w.OnOpen(func(name string, f *storagetest.FaultyStorage) {

@@ -18,19 +18,6 @@ func isUnavailable(err error) bool {
 	return ok
 }
 
-// finishOnlyAt commits a transaction that only the named backend finishes, and crashes the mirror.
-func (w *world) finishOnlyAt(m *raidstorage.Mirror, only string, data string) {
-	w.T.Helper()
-	for _, b := range w.Config.Backends {
-		if b.Name != only {
-			w.Backend(b.Name).Inject(storagetest.Fault{Call: storagetest.CallFinish, Kind: storagetest.Disconnect})
-		}
-	}
-	w.Register.On(func(raidstorage.Membership) mirrorfixture.RegisterFault { return mirrorfixture.RegisterFails })
-	w.WantUnknown(m, 1, data)
-	w.Crash(m)
-}
-
 // With two backends and a write quorum of two, the transaction reaches only one (rules C6 and S5).
 //
 // Without rule S5: A transaction that clients have seen disappears after a restart.
@@ -96,7 +83,7 @@ func TestRestartWithHalfOfAQuorumServesNothing(t *testing.T) {
 		w.Config.WriteQuorum = 2
 		m := w.Start()
 		w.MustCommit(m, 1, "before")
-		w.finishOnlyAt(m, "b1", "doubtful")
+		w.FinishOnlyAt(m, "b1", "doubtful")
 		for _, away := range []string{"b1", "b2"} {
 			w.SetDown(true, away)
 			_, err := raidstorage.Open(t.Context(), w.Config)
@@ -127,7 +114,7 @@ func TestReturningBackendWithAnUnacknowledgedTransactionIsRolledBack(t *testing.
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
 		w.MustCommit(m, 1, "before")
-		w.finishOnlyAt(m, "b1", "doubtful")
+		w.FinishOnlyAt(m, "b1", "doubtful")
 		w.SetDown(true, "b1")
 		w.Config.AutoRecover = raidstorage.AutoRecoverOn
 		m = w.Start()
@@ -147,7 +134,7 @@ func TestReturningBackendWithAForeignTransactionIsNotRolledBack(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
 		w.MustCommit(m, 1, "before")
-		w.finishOnlyAt(m, "b1", "doubtful")
+		w.FinishOnlyAt(m, "b1", "doubtful")
 		<-time.After(time.Minute) // simulated time; past every tid that the mirror reserved
 		w.MustCommit(w.Disks[0].Another("others"), 1, "theirs")
 		w.SetDown(true, "b1")

@@ -108,7 +108,7 @@ func TestForceAppliesOnceAcrossLeaderChanges(t *testing.T) {
 				term := uint64(0)
 				next := func(force ...string) {
 					term++
-					w.Config.Membership = termStore{Register: w.Register, term: term, out: func() bool { return false }}
+					w.Config.Membership = mirrorfixture.TermStore{Register: w.Register, Number: term, Out: func() bool { return false }}
 					w.Config.Force = force
 				}
 				next("b1", "b2")

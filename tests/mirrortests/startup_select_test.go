@@ -24,24 +24,6 @@ func (w *world) swapInEmptyDisk(i int) (back func()) {
 	return func() { w.Disks[i] = old }
 }
 
-// snapshot copies a backend's disk as it is now.
-func (w *world) snapshot(i int) *memstorage.Storage {
-	w.T.Helper()
-	s := memstorage.New(mirrorfixture.Name(i))
-	copyLog(w.T, w.Disks[i].Another("source"), s.Another("snapshot"))
-	return s
-}
-
-// commitStandalone commits n transactions to one replica, bypassing the mirror.
-func (w *world) commitStandalone(i, n int) {
-	w.T.Helper()
-	s := w.Disks[i].Another("alone")
-	defer s.Close()
-	for k := range n {
-		w.MustCommit(s, 1, fmt.Sprint("alone ", k))
-	}
-}
-
 // refused expects Open to be refused, and returns the error.
 func (w *world) refused(what string) *raidstorage.StartError {
 	w.T.Helper()

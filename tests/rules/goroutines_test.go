@@ -215,6 +215,8 @@ func starters() []string {
 		"filestorage/internal/logfile/replacement.go NewReplacement",        // Close waits; Pack always calls it
 		"filestorage/internal/logfile/replacement.go run",                   // waits itself
 		"filestorage/internal/logfile/file.go Unpin",                        // Log.Close waits
+
+		"internal/testkit/filefixture/user_linux.go AsUserOf", // waits itself
 	}
 }
 

@@ -49,6 +49,8 @@ func mayImport(from, to string) bool {
 		return to == "storagetest"
 	case from == "storagetest" && to == "filestorage": // it mirrors the tested backend with a file
 		return true
+	case from == "internal/testkit/filefixture":
+		return to == "filestorage"
 	case from == "archive": // it verifies by restoring a file
 		return to == "filestorage"
 	case in(to, "cluster"):

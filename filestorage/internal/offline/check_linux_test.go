@@ -1,4 +1,4 @@
-package filestorage_test
+package offline_test
 
 import (
 	"errors"
@@ -7,18 +7,19 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/testkit/filefixture"
 )
 
 func TestIndexThatTheUserMayNotReadIsNotDamage(t *testing.T) {
 	t.Parallel()
-	path := place(t, "tree.fs", "")
+	path := filefixture.Place(t, "tree.fs", "")
 	dir := filepath.Dir(path)
 	if err := errors.Join(os.WriteFile(path+".index", nil, 0), os.Chmod(path+".index", 0), os.Chmod(path, 0o644),
 		os.Chmod(dir, 0o755), os.Chmod(filepath.Dir(dir), 0o755)); err != nil {
 		t.Fatal(err)
 	}
 	var findings []filestorage.Finding
-	err := asUserOf(os.Getegid(), func() error {
+	err := filefixture.AsUserOf(os.Getegid(), func() error {
 		_, err := filestorage.Check(t.Context(), path, filestorage.InspectOptions{Found: func(f filestorage.Finding) { findings = append(findings, f) }})
 		return err
 	})

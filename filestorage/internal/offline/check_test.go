@@ -1,4 +1,4 @@
-package filestorage_test
+package offline_test
 
 import (
 	"context"
@@ -14,46 +14,18 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/testkit/filefixture"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// check runs Check and returns the findings.
-func check(t testing.TB, path string, opts filestorage.InspectOptions) ([]filestorage.Finding, *filestorage.Report) {
-	t.Helper()
-	all, report := checkAll(t, path, opts)
-	return slices.DeleteFunc(all, func(f filestorage.Finding) bool { return f.Warning }), report
-}
-
-// checkAll is like check, but includes warnings.
-func checkAll(t testing.TB, path string, opts filestorage.InspectOptions) (all []filestorage.Finding, report *filestorage.Report) {
-	t.Helper()
-	opts.Found = func(f filestorage.Finding) { all = append(all, f) }
-	report, err := filestorage.Check(t.Context(), path, opts)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if report.Findings+report.Warnings != int64(len(all)) {
-		t.Errorf("the report counts %d findings and %d warnings, there are %d in all", report.Findings, report.Warnings, len(all))
-	}
-	return all, report
-}
-
-func kindsOf(all []filestorage.Finding) map[string]int {
-	kinds := map[string]int{}
-	for _, f := range all {
-		kinds[f.Kind]++
-	}
-	return kinds
-}
-
 func TestCheckFindsNothingInWhatPythonAndGoWrote(t *testing.T) {
 	t.Parallel()
-	path := place(t, "tree.fs", "tree.fs.index")
-	all, report := check(t, path, filestorage.InspectOptions{})
+	path := filefixture.Place(t, "tree.fs", "tree.fs.index")
+	all, report := filefixture.Check(t, path, filestorage.InspectOptions{})
 	if len(all) > 0 {
 		t.Errorf("tree.fs: %v", all)
 	}
-	want := &filestorage.Report{Size: int64(len(golden(t, "tree.fs"))), Transactions: 15, Records: 33, Objects: 12}
+	want := &filestorage.Report{Size: int64(len(filefixture.Golden(t, "tree.fs"))), Transactions: 15, Records: 33, Objects: 12}
 	if diff := cmp.Diff(report, want); diff != "" {
 		t.Errorf("(-got +want):\n%s", diff)
 	}
@@ -62,30 +34,30 @@ func TestCheckFindsNothingInWhatPythonAndGoWrote(t *testing.T) {
 		if name == "python2.fs" {
 			index = ""
 		}
-		if all, _ := check(t, place(t, name, index), filestorage.InspectOptions{Opaque: true}); len(all) > 0 {
+		if all, _ := filefixture.Check(t, filefixture.Place(t, name, index), filestorage.InspectOptions{Opaque: true}); len(all) > 0 {
 			t.Errorf("%s: %v", name, all)
 		}
 	}
-	ours := openFor(t, filepath.Join(t.TempDir(), "Data.fs"), filestorage.Options{Durability: filestorage.NoSync})
-	undone := put(t, ours, 1, "one")
-	put(t, ours, 2, "two")
-	undoTxn(t, ours, undoTxn(t, ours, undone))
+	ours := filefixture.Open(t, filepath.Join(t.TempDir(), "Data.fs"), filestorage.Options{Durability: filestorage.NoSync})
+	undone := filefixture.Put(t, ours, 1, "one")
+	filefixture.Put(t, ours, 2, "two")
+	filefixture.Undo(t, ours, filefixture.Undo(t, ours, undone))
 	// The storage is open, so it has no index and holds a lock, which Check must not need.
-	if all, _ := check(t, ours.Name(), filestorage.InspectOptions{Opaque: true}); len(all) > 0 {
+	if all, _ := filefixture.Check(t, ours.Name(), filestorage.InspectOptions{Opaque: true}); len(all) > 0 {
 		t.Errorf("what Go wrote: %v", all)
 	}
-	txn := begin(t, ours, storage.Meta{})
+	txn := filefixture.Begin(t, ours, storage.Meta{})
 	if err := txn.Store(t.Context(), 3, 0, []byte("three")); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := txn.Vote(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	if all, _ := check(t, ours.Name(), filestorage.InspectOptions{Opaque: true, Live: true}); len(all) > 0 {
+	if all, _ := filefixture.Check(t, ours.Name(), filestorage.InspectOptions{Opaque: true, Live: true}); len(all) > 0 {
 		t.Errorf("a voted transaction, live: %v", all)
 	}
-	all, _ = check(t, ours.Name(), filestorage.InspectOptions{Opaque: true})
-	if diff := cmp.Diff(kindsOf(all), map[string]int{"unfinished": 1}); diff != "" {
+	all, _ = filefixture.Check(t, ours.Name(), filestorage.InspectOptions{Opaque: true})
+	if diff := cmp.Diff(filefixture.KindsOf(all), map[string]int{"unfinished": 1}); diff != "" {
 		t.Errorf("a voted transaction (-got +want):\n%s", diff)
 	}
 }
@@ -111,8 +83,8 @@ func TestCheckReportsExactlyTheDamage(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			i := slices.IndexFunc(damages(), func(d damage) bool { return d.name == name })
-			all, _ := check(t, damages()[i].place(t), filestorage.InspectOptions{})
-			if diff := cmp.Diff(kindsOf(all), want); diff != "" {
+			all, _ := filefixture.Check(t, damages()[i].place(t), filestorage.InspectOptions{})
+			if diff := cmp.Diff(filefixture.KindsOf(all), want); diff != "" {
 				t.Errorf("(-got +want):\n%s\n%v", diff, all)
 			}
 		})
@@ -122,15 +94,15 @@ func TestCheckReportsExactlyTheDamage(t *testing.T) {
 func TestCheckAcceptsAnOutdatedIndex(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "Data.fs")
-	s := openFor(t, path, filestorage.Options{Durability: filestorage.NoSync})
-	put(t, s, 1, "one")
+	s := filefixture.Open(t, path, filestorage.Options{Durability: filestorage.NoSync})
+	filefixture.Put(t, s, 1, "one")
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
-	s = openFor(t, path, filestorage.Options{Durability: filestorage.NoSync})
-	put(t, s, 1, "more")
-	put(t, s, 2, "two")
-	if all, _ := check(t, path, filestorage.InspectOptions{Opaque: true}); len(all) > 0 {
+	s = filefixture.Open(t, path, filestorage.Options{Durability: filestorage.NoSync})
+	filefixture.Put(t, s, 1, "more")
+	filefixture.Put(t, s, 2, "two")
+	if all, _ := filefixture.Check(t, path, filestorage.InspectOptions{Opaque: true}); len(all) > 0 {
 		t.Errorf("%v", all)
 	}
 }
@@ -138,19 +110,19 @@ func TestCheckAcceptsAnOutdatedIndex(t *testing.T) {
 func TestCheckFindsMissingBlobs(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "Data.fs")
-	s := openFor(t, path, filestorage.Options{Durability: filestorage.NoSync})
+	s := filefixture.Open(t, path, filestorage.Options{Durability: filestorage.NoSync})
 	record := "\x80\x03cZODB.blob\nBlob\nq\x00.\x80\x03N."
-	there := put(t, s, 1, record)
-	gone := put(t, s, 2, record)
-	put(t, s, 3, "\x80\x03cpersistent.mapping\nPersistentMapping\nq\x00.\x80\x03N.")
-	undone := put(t, s, 2, "\x80\x03cx\ny\nq\x00.\x80\x03N.")
-	again := undoTxn(t, s, undone) // repeats the blob's record
+	there := filefixture.Put(t, s, 1, record)
+	gone := filefixture.Put(t, s, 2, record)
+	filefixture.Put(t, s, 3, "\x80\x03cpersistent.mapping\nPersistentMapping\nq\x00.\x80\x03N.")
+	undone := filefixture.Put(t, s, 2, "\x80\x03cx\ny\nq\x00.\x80\x03N.")
+	again := filefixture.Undo(t, s, undone) // repeats the blob's record
 	dir := t.TempDir()
 	name := func(oid storage.OID, tid storage.TID) string {
 		return filepath.Join(dir, fmt.Sprint(oid, "-", tid))
 	}
-	write(t, name(1, there), []byte("blob"))
-	all, _ := check(t, path, filestorage.InspectOptions{BlobFile: name})
+	filefixture.Write(t, name(1, there), []byte("blob"))
+	all, _ := filefixture.Check(t, path, filestorage.InspectOptions{BlobFile: name})
 	var got []storage.TID
 	for _, f := range all {
 		if f.Kind != "blob" || !f.Object || f.OID != 2 {
@@ -169,17 +141,17 @@ func TestCheckFailsIfItCannotReadTheFile(t *testing.T) {
 		t.Errorf("a missing file: %v", err)
 	}
 	_, err := filestorage.Check(t.Context(), t.TempDir(), filestorage.InspectOptions{})
-	wantErr[*storage.InvalidError](t, err)
+	filefixture.WantErr[*storage.InvalidError](t, err)
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	if _, err := filestorage.Check(ctx, place(t, "tree.fs", ""), filestorage.InspectOptions{}); !errors.Is(err, context.Canceled) {
+	if _, err := filestorage.Check(ctx, filefixture.Place(t, "tree.fs", ""), filestorage.InspectOptions{}); !errors.Is(err, context.Canceled) {
 		t.Errorf("an ended context: %v", err)
 	}
 }
 
 func TestProgressRisesToTheTotal(t *testing.T) {
 	t.Parallel()
-	path := place(t, "tree.fs", "")
+	path := filefixture.Place(t, "tree.fs", "")
 	var last, total int64
 	_, err := filestorage.Check(t.Context(), path, filestorage.InspectOptions{Progress: func(done, all int64) {
 		if done < last || done > all {
@@ -187,17 +159,17 @@ func TestProgressRisesToTheTotal(t *testing.T) {
 		}
 		last, total = done, all
 	}})
-	if err != nil || last != total || total != 2*int64(len(golden(t, "tree.fs"))) {
+	if err != nil || last != total || total != 2*int64(len(filefixture.Golden(t, "tree.fs"))) {
 		t.Errorf("%d of %d in the end (%v)", last, total, err)
 	}
 }
 
 func TestDumpShowsTransactionsRecordsAndDamage(t *testing.T) {
 	t.Parallel()
-	path := place(t, "tree.fs", "")
-	b := read(t, path)
-	b[offsetsOf(b).txn[7]+inTxnStatus] = 'x'
-	write(t, path, b)
+	path := filefixture.Place(t, "tree.fs", "")
+	b := filefixture.Read(t, path)
+	b[filefixture.OffsetsOf(b).Txn[7]+filefixture.InTxnStatus] = 'x'
+	filefixture.Write(t, path, b)
 	for _, c := range []struct {
 		json bool
 		want []string

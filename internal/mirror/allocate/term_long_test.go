@@ -1,6 +1,6 @@
 //go:build long
 
-package mirrortests
+package allocate_test
 
 import (
 	"sync/atomic"
@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
 )
 
 // The membership store is down for ten minutes under load. Commits and oid allocation continue, and
@@ -15,7 +16,7 @@ import (
 //
 // Without rule H15: Two leaders give the same tid to different transactions (C2).
 func TestH15CommitsContinueDuringAMembershipStoreOutage(t *testing.T) {
-	scenario(t, 2, func(t *testing.T, w *world) {
+	mirrorfixture.Scenario(t, 2, func(t *testing.T, w *mirrorfixture.World) {
 		var out atomic.Bool
 		late := time.Duration(0)
 		w.Config.Clock = func() time.Time { return time.Now().Add(-late) }
@@ -43,7 +44,7 @@ func TestH15CommitsContinueDuringAMembershipStoreOutage(t *testing.T) {
 			}
 		}
 		for term := range uint64(3) {
-			w.Config.Membership = termStore{Register: w.Register, term: term, out: out.Load}
+			w.Config.Membership = mirrorfixture.TermStore{Register: w.Register, Number: term, Out: out.Load}
 			m := w.Start()
 			for range 100 {
 				work(m, 0)

@@ -1,4 +1,4 @@
-package filestorage_test
+package offline_test
 
 import (
 	"bytes"
@@ -16,6 +16,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/testkit/filefixture"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -56,16 +57,8 @@ func replaceLog(t *testing.T, path string, data []byte) {
 
 func rotLog(t *testing.T, path, good, bad string) {
 	t.Helper()
-	replaceLog(t, path, bytes.Replace(read(t, path), []byte(good), []byte(bad), 1))
+	replaceLog(t, path, bytes.Replace(filefixture.Read(t, path), []byte(good), []byte(bad), 1))
 }
-
-type noDonors struct{}
-
-func (noDonors) Sources(context.Context) iter.Seq2[heal.Source, error] {
-	return func(func(heal.Source, error) bool) {}
-}
-
-func (noDonors) Report(heal.Fault) {}
 
 // markedInCopy returns the transactions that a copy of path would get with the damage mark.
 func markedInCopy(t *testing.T, path string) (tids []storage.TID) {
@@ -101,19 +94,19 @@ func TestToolsFindDamageThatOnlyTheSumsShow(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			path := writeMigrated(t, 12, c.oids)
 			rotLog(t, path, "5/1=1000", c.bad)
-			before := append(read(t, path), read(t, path+".sums")...)
+			before := append(filefixture.Read(t, path), filefixture.Read(t, path+".sums")...)
 			marked := markedInCopy(t, path)
 			if !slices.Contains(marked, 5) || len(marked) > 4 {
 				t.Errorf("a copy marks %v, want transaction 5 and at most the others in its block", marked)
 			}
-			if found, _ := check(t, path, filestorage.InspectOptions{}); len(found) != len(marked) {
+			if found, _ := filefixture.Check(t, path, filestorage.InspectOptions{}); len(found) != len(marked) {
 				t.Errorf("Check finds %v, want %v", found, marked)
 			}
 			_, err := filestorage.Recover(t.Context(), path, path+"2", filestorage.InspectOptions{})
 			if failOn(t, err); !slices.Equal(markedInCopy(t, path+"2"), marked) {
 				t.Errorf("Recover marks %v, want %v", markedInCopy(t, path+"2"), marked)
 			}
-			if !bytes.Equal(before, append(read(t, path), read(t, path+".sums")...)) {
+			if !bytes.Equal(before, append(filefixture.Read(t, path), filefixture.Read(t, path+".sums")...)) {
 				t.Error("the source was changed")
 			}
 		})
@@ -135,11 +128,11 @@ func TestToolsIgnoreTheSumsOfAnEarlierFile(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			path := writeMigrated(t, 12, c.old)
-			replaceLog(t, path, read(t, writeMigrated(t, c.txns, c.now)))
+			replaceLog(t, path, filefixture.Read(t, writeMigrated(t, c.txns, c.now)))
 			marked := markedInCopy(t, path)
 			failOn(t, os.Remove(path+".index"))
 			marked = append(marked, markedInCopy(t, path)...)
-			if found, _ := check(t, path, filestorage.InspectOptions{}); len(found)+len(marked) > 0 {
+			if found, _ := filefixture.Check(t, path, filestorage.InspectOptions{}); len(found)+len(marked) > 0 {
 				t.Errorf("a copy marks %v, and Check finds %v", marked, found)
 			}
 		})
@@ -174,7 +167,7 @@ func TestOldFileHasSumsFromTheSwitchOn(t *testing.T) {
 	t.Parallel()
 	for _, ends := range []bool{false, true} {
 		path := writeMigrated(t, 12, firstOIDs(3))
-		s := openFor(t, path, filestorage.Options{Durability: filestorage.NoSync})
+		s := filefixture.Open(t, path, filestorage.Options{Durability: filestorage.NoSync})
 		pack, err := s.StagePack(t.Context(), storage.PackOptions{Through: 10, Decided: true})
 		failOn(t, err)
 		failOn(t, errors.Join(pack.CatchUp(t.Context()), pack.Switch(t.Context())))
@@ -188,7 +181,7 @@ func TestOldFileHasSumsFromTheSwitchOn(t *testing.T) {
 		}
 		// Another program packs, and leaves the sums.
 		for _, next := range []string{path, writeMigrated(t, 30, firstOIDs(2))} {
-			replaceLog(t, path+".old", read(t, next))
+			replaceLog(t, path+".old", filefixture.Read(t, next))
 			if marked := markedInCopy(t, path+".old"); len(marked) > 0 {
 				t.Errorf("outdated sums mark %v", marked)
 			}
@@ -207,8 +200,8 @@ func TestSavedLogRecordsThatItsBlobsWereReplaced(t *testing.T) {
 		"replaced, then rolled": {"new", true, true},
 	} {
 		ctx, path := t.Context(), filepath.Join(t.TempDir(), "Data.fs")
-		s := openFor(t, path, filestorage.Options{BlobDir: path + ".blobs", Durability: filestorage.NoSync})
-		tid, last := putBlob(t, s, 1, "old"), putBlob(t, s, 2, "later")
+		s := filefixture.Open(t, path, filestorage.Options{BlobDir: path + ".blobs", Durability: filestorage.NoSync})
+		tid, last := filefixture.PutBlob(t, s, 1, "old"), filefixture.PutBlob(t, s, 2, "later")
 		if !c.first {
 			failOn(t, s.TruncateAfter(ctx, tid, last))
 		}
@@ -225,3 +218,11 @@ func TestSavedLogRecordsThatItsBlobsWereReplaced(t *testing.T) {
 		}
 	}
 }
+
+type noDonors struct{}
+
+func (noDonors) Sources(context.Context) iter.Seq2[heal.Source, error] {
+	return func(func(heal.Source, error) bool) {}
+}
+
+func (noDonors) Report(heal.Fault) {}

@@ -1,12 +1,13 @@
 //go:build long
 
-package filestorage_test
+package offline_test
 
 import (
 	"path/filepath"
 	"testing"
 
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/testkit/filefixture"
 )
 
 func TestCheckFindsEachDamage(t *testing.T) {
@@ -20,9 +21,9 @@ func TestCheckFindsEachDamage(t *testing.T) {
 		t.Run(d.name, func(t *testing.T) {
 			t.Parallel()
 			path := d.place(t)
-			before := read(t, path)
-			all, _ := check(t, path, filestorage.InspectOptions{})
-			kinds := kindsOf(all)
+			before := filefixture.Read(t, path)
+			all, _ := filefixture.Check(t, path, filestorage.InspectOptions{})
+			kinds := filefixture.KindsOf(all)
 			for _, kind := range d.kinds {
 				if kinds[kind] == 0 {
 					t.Errorf("no finding of kind %q, but %v", kind, all)
@@ -33,7 +34,7 @@ func TestCheckFindsEachDamage(t *testing.T) {
 					t.Errorf("bad finding %+v", f)
 				}
 			}
-			if string(read(t, path)) != string(before) {
+			if string(filefixture.Read(t, path)) != string(before) {
 				t.Error("the file changed")
 			}
 			beside, err := filepath.Glob(path + ".*")

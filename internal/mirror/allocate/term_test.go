@@ -1,9 +1,7 @@
-package mirrortests
+package allocate_test
 
 import (
 	"bytes"
-	"context"
-	"errors"
 	"log/slog"
 	"strings"
 	"sync/atomic"
@@ -14,32 +12,11 @@ import (
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
 )
 
-// termStore is a membership store that successive leaders share, and that can have an outage.
-type termStore struct {
-	*mirrorfixture.Register
-	term uint64
-	out  func() bool
-	n    *atomic.Int64 // if not nil, counts tid reservations
-}
-
-func (r termStore) Term() uint64 { return r.term }
-
-func (r termStore) Reserve(ctx context.Context, floor, step raidstorage.Marks) (raidstorage.Marks, error) {
-	if r.n != nil && step.TID > 0 {
-		r.n.Add(1)
-	}
-	if r.out() {
-		<-ctx.Done()
-		return raidstorage.Marks{}, errors.New("no answer")
-	}
-	return r.Register.Reserve(ctx, floor, step)
-}
-
 // The membership store goes down after a failover, before any client has requested oids.
 func TestH15OIDsAreReservedBeforeAMembershipStoreOutage(t *testing.T) {
-	scenario(t, 2, func(t *testing.T, w *world) {
+	mirrorfixture.Scenario(t, 2, func(t *testing.T, w *mirrorfixture.World) {
 		var out atomic.Bool
-		w.Config.Membership = termStore{Register: w.Register, term: 1, out: out.Load}
+		w.Config.Membership = mirrorfixture.TermStore{Register: w.Register, Number: 1, Out: out.Load}
 		m := w.Start()
 		<-time.After(time.Second) // simulated time
 		out.Store(true)
@@ -51,9 +28,9 @@ func TestH15OIDsAreReservedBeforeAMembershipStoreOutage(t *testing.T) {
 
 // An imported database brings its own transactions, whose tids span a long period.
 func TestImportOfOldTransactionsRarelyReservesTIDs(t *testing.T) {
-	scenario(t, 1, func(t *testing.T, w *world) {
+	mirrorfixture.Scenario(t, 1, func(t *testing.T, w *mirrorfixture.World) {
 		var n atomic.Int64
-		w.Config.Membership = termStore{Register: w.Register, term: 1, out: func() bool { return false }, n: &n}
+		w.Config.Membership = mirrorfixture.TermStore{Register: w.Register, Number: 1, Out: func() bool { return false }, Reservations: &n}
 		m := w.Start()
 		at, last := time.Now().Add(-10_000*time.Hour), raidstorage.TID(0)
 		for range 100 {
@@ -79,11 +56,11 @@ func TestImportOfOldTransactionsRarelyReservesTIDs(t *testing.T) {
 }
 
 func TestMembershipStoreOutageIsLoggedOnce(t *testing.T) {
-	scenario(t, 1, func(t *testing.T, w *world) {
+	mirrorfixture.Scenario(t, 1, func(t *testing.T, w *mirrorfixture.World) {
 		var log bytes.Buffer
 		var out atomic.Bool
 		w.Config.Logger = slog.New(slog.NewTextHandler(&log, nil))
-		w.Config.Membership = termStore{Register: w.Register, term: 1, out: out.Load}
+		w.Config.Membership = mirrorfixture.TermStore{Register: w.Register, Number: 1, Out: out.Load}
 		m := w.Start()
 		out.Store(true)
 		for range 10 {
@@ -102,11 +79,11 @@ func TestMembershipStoreOutageIsLoggedOnce(t *testing.T) {
 func TestTIDsStayNearTheClockAcrossFailovers(t *testing.T) {
 	for name, cluster := range map[string]bool{"cluster": true, "one server": false} {
 		t.Run(name, func(t *testing.T) {
-			scenario(t, 2, func(t *testing.T, w *world) {
+			mirrorfixture.Scenario(t, 2, func(t *testing.T, w *mirrorfixture.World) {
 				var last raidstorage.TID
 				for i := range 30 {
 					if cluster {
-						w.Config.Membership = termStore{Register: w.Register, term: uint64(i + 1), out: func() bool { return false }}
+						w.Config.Membership = mirrorfixture.TermStore{Register: w.Register, Number: uint64(i + 1), Out: func() bool { return false }}
 					}
 					reserved := func() raidstorage.TID {
 						marks, err := w.Register.Reserve(t.Context(), raidstorage.Marks{}, raidstorage.Marks{})
@@ -137,12 +114,12 @@ func TestTIDsStayNearTheClockAcrossFailovers(t *testing.T) {
 
 // Tids that follow another clock, as under another mirror, are reserved in full steps.
 func TestTIDsOfAFasterClockRarelyWriteTheMembershipStore(t *testing.T) {
-	scenario(t, 1, func(t *testing.T, w *world) {
+	mirrorfixture.Scenario(t, 1, func(t *testing.T, w *mirrorfixture.World) {
 		var n atomic.Int64
-		w.Config.Membership = termStore{Register: w.Register, term: 1, out: func() bool { return false }, n: &n}
+		w.Config.Membership = mirrorfixture.TermStore{Register: w.Register, Number: 1, Out: func() bool { return false }, Reservations: &n}
 		m := w.Start()
 		for i := range raidstorage.OID(20) {
-			txn := begin(t, m, raidstorage.Meta{TID: raidstorage.TIDFromTime(time.Now().Add(time.Minute))}, i, 0)
+			txn := mirrorfixture.Begin(t, m, raidstorage.Meta{TID: raidstorage.TIDFromTime(time.Now().Add(time.Minute))}, i, 0)
 			if _, err := txn.Vote(t.Context()); err != nil {
 				t.Fatal(err)
 			}
@@ -159,17 +136,17 @@ func TestTIDsOfAFasterClockRarelyWriteTheMembershipStore(t *testing.T) {
 
 // checkpointingTermStore also stores checkpoints, as etcd does.
 type checkpointingTermStore struct {
-	termStore
+	mirrorfixture.TermStore
 	raidstorage.Noter
 }
 
 func TestCommitsDuringAnOutageAreNotReportedAsForeign(t *testing.T) {
 	t.Parallel()
 	for _, test := range []struct{ crash, foreign bool }{{true, false}, {false, false}, {false, true}} {
-		scenarioIn(t, 2, func(t *testing.T, w *world) {
+		mirrorfixture.ScenarioIn(t, 2, func(t *testing.T, w *mirrorfixture.World) {
 			var out atomic.Bool
 			notes := &raidstorage.MemoryRegister{}
-			w.Config.Membership = checkpointingTermStore{termStore{Register: w.Register, term: 1, out: out.Load}, notes}
+			w.Config.Membership = checkpointingTermStore{mirrorfixture.TermStore{Register: w.Register, Number: 1, Out: out.Load}, notes}
 			m := w.Start()
 			w.MustCommit(m, 1, "reserved")
 			out.Store(true)
@@ -183,9 +160,9 @@ func TestCommitsDuringAnOutageAreNotReportedAsForeign(t *testing.T) {
 			}
 			m.Close()
 			if test.foreign {
-				w.commitStandalone(0, 1)
+				w.CommitStandalone(0, 1)
 			}
-			w.Config.Membership = checkpointingTermStore{termStore{Register: w.Register, term: 2, out: out.Load}, notes}
+			w.Config.Membership = checkpointingTermStore{mirrorfixture.TermStore{Register: w.Register, Number: 2, Out: out.Load}, notes}
 			w.Start()
 			if reason := w.Record().Reason; strings.Contains(reason, "outside the mirror") != test.foreign {
 				t.Errorf("%+v: the record's reason is %q", test, reason)
@@ -195,15 +172,15 @@ func TestCommitsDuringAnOutageAreNotReportedAsForeign(t *testing.T) {
 }
 
 // withCheckpoints runs test for one server and for a cluster, with a membership store that holds checkpoints.
-func withCheckpoints(t *testing.T, test func(t *testing.T, w *world)) {
+func withCheckpoints(t *testing.T, test func(t *testing.T, w *mirrorfixture.World)) {
 	t.Parallel()
 	for name, cluster := range map[string]bool{"cluster": true, "one server": false} {
 		t.Run(name, func(t *testing.T) {
-			scenario(t, 2, func(t *testing.T, w *world) {
+			mirrorfixture.Scenario(t, 2, func(t *testing.T, w *mirrorfixture.World) {
 				store := &raidstorage.MemoryRegister{}
 				w.Config.Membership = store
 				if cluster {
-					w.Config.Membership = checkpointingTermStore{termStore{Register: w.Register, term: 1, out: func() bool { return false }}, store}
+					w.Config.Membership = checkpointingTermStore{mirrorfixture.TermStore{Register: w.Register, Number: 1, Out: func() bool { return false }}, store}
 				}
 				test(t, w)
 			})
@@ -212,7 +189,7 @@ func withCheckpoints(t *testing.T, test func(t *testing.T, w *world)) {
 }
 
 func TestCommitsAfterACleanRestartAreDatedByTheClock(t *testing.T) {
-	withCheckpoints(t, func(t *testing.T, w *world) {
+	withCheckpoints(t, func(t *testing.T, w *mirrorfixture.World) {
 		for start, commits := range []int{1, 1, 0, 1, 30, 1} {
 			m := w.Start()
 			for i := range commits {
@@ -228,13 +205,13 @@ func TestCommitsAfterACleanRestartAreDatedByTheClock(t *testing.T) {
 }
 
 func TestUnusedTIDsAreTakenOverOnlyOnce(t *testing.T) {
-	withCheckpoints(t, func(t *testing.T, w *world) {
+	withCheckpoints(t, func(t *testing.T, w *mirrorfixture.World) {
 		var behind atomic.Int64
 		w.Config.Clock = func() time.Time { return time.Now().Add(-time.Duration(behind.Load())) }
 		var last raidstorage.TID
 		abortVote := func(m *raidstorage.Mirror) {
 			t.Helper()
-			txn := begin(t, m, raidstorage.Meta{}, 2, 0)
+			txn := mirrorfixture.Begin(t, m, raidstorage.Meta{}, 2, 0)
 			defer txn.Abort(t.Context())
 			vote, err := txn.Vote(t.Context())
 			if err != nil || vote.TID <= last {

@@ -1,4 +1,4 @@
-package filestorage_test
+package offline_test
 
 import (
 	"context"
@@ -14,24 +14,15 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/testkit/filefixture"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// salvage runs Recover and returns the new file's path and the findings.
-func salvage(t testing.TB, path string, opts filestorage.InspectOptions) (string, []filestorage.Finding, *filestorage.Report, error) {
-	t.Helper()
-	var all []filestorage.Finding
-	opts.Found = func(f filestorage.Finding) { all = append(all, f) }
-	fresh := filepath.Join(t.TempDir(), "Fresh.fs")
-	report, err := filestorage.Recover(t.Context(), path, fresh, opts)
-	return fresh, all, report, err
-}
-
 // transactionsOf returns each transaction of a file, by its tid.
 func transactionsOf(t testing.TB, path string) (tids []storage.TID, all map[storage.TID]string) {
 	t.Helper()
-	s := openFor(t, path, filestorage.Options{ReadOnly: true})
+	s := filefixture.Open(t, path, filestorage.Options{ReadOnly: true})
 	all = map[storage.TID]string{}
 	for txn, err := range s.Iterate(t.Context(), 0, storage.MaxTID) {
 		if err != nil {
@@ -53,21 +44,21 @@ func transactionsOf(t testing.TB, path string) (tids []storage.TID, all map[stor
 func TestRecoverCopiesAnIntactFileExactly(t *testing.T) {
 	t.Parallel()
 	for _, name := range []string{"tree.fs", "undone.fs", "python2.fs"} {
-		fresh, all, report, err := salvage(t, place(t, name, ""), filestorage.InspectOptions{Opaque: name != "tree.fs"})
+		fresh, all, report, err := filefixture.Salvage(t, filefixture.Place(t, name, ""), filestorage.InspectOptions{Opaque: name != "tree.fs"})
 		if err != nil || len(all) > 0 || report.LostBytes != 0 {
 			t.Errorf("%s: %v, %+v, %v", name, all, report, err)
 		}
-		if string(read(t, fresh)) != string(golden(t, name)) {
+		if string(filefixture.Read(t, fresh)) != string(filefixture.Golden(t, name)) {
 			t.Errorf("%s: the copy differs", name)
 		}
 	}
 	// Python's two records of an object in one transaction point to the same predecessor.
-	from := place(t, "packed.fs", "")
-	fresh, all, _, err := salvage(t, from, filestorage.InspectOptions{Opaque: true})
+	from := filefixture.Place(t, "packed.fs", "")
+	fresh, all, _, err := filefixture.Salvage(t, from, filestorage.InspectOptions{Opaque: true})
 	if err != nil || len(all) > 0 {
 		t.Errorf("%v, %v", all, err)
 	}
-	if diff := cmp.Diff(dumpFile(t, fresh), dumpFile(t, from)); diff != "" {
+	if diff := cmp.Diff(filefixture.DumpFile(t, fresh), filefixture.DumpFile(t, from)); diff != "" {
 		t.Errorf("(-copy +original):\n%s", diff)
 	}
 }
@@ -76,7 +67,7 @@ func TestRecoverReportsLostBytesAndObjects(t *testing.T) {
 	t.Parallel()
 	lost := func(name string, opts filestorage.InspectOptions) (bytes int64, objects []string) {
 		i := slices.IndexFunc(damages(), func(d damage) bool { return d.name == name })
-		_, all, report, err := salvage(t, damages()[i].place(t), opts)
+		_, all, report, err := filefixture.Salvage(t, damages()[i].place(t), opts)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -121,32 +112,32 @@ func TestRecoverReportsLostBytesAndObjects(t *testing.T) {
 func TestRecoverMovesPointers(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "Data.fs")
-	s := openFor(t, path, filestorage.Options{Durability: filestorage.NoSync})
-	put(t, s, 9, strings.Repeat("in the way", 1000))
-	put(t, s, 1, "one")
-	undoTxn(t, s, put(t, s, 1, "changed"))
-	put(t, s, 2, "two")
-	undoTxn(t, s, put(t, s, 2, "changed"))
-	b := read(t, path)
-	p := offsetsOf(b)
-	clear(b[p.txn[1]:p.txn[2]])            // all that follows moves
-	put64(b, p.txn[5], 0x03fb7b0000000000) // out of order in its header,
-	put64(b, p.records[5][0]+inRecTID, 5)  // and in its record: lost, but readable
+	s := filefixture.Open(t, path, filestorage.Options{Durability: filestorage.NoSync})
+	filefixture.Put(t, s, 9, strings.Repeat("in the way", 1000))
+	filefixture.Put(t, s, 1, "one")
+	filefixture.Undo(t, s, filefixture.Put(t, s, 1, "changed"))
+	filefixture.Put(t, s, 2, "two")
+	filefixture.Undo(t, s, filefixture.Put(t, s, 2, "changed"))
+	b := filefixture.Read(t, path)
+	p := filefixture.OffsetsOf(b)
+	clear(b[p.Txn[1]:p.Txn[2]])                       // all that follows moves
+	put64(b, p.Txn[5], 0x03fb7b0000000000)            // out of order in its header,
+	put64(b, p.Records[5][0]+filefixture.InRecTID, 5) // and in its record: lost, but readable
 	damaged := filepath.Join(t.TempDir(), "Data.fs")
-	write(t, damaged, b)
-	fresh, all, _, err := salvage(t, damaged, filestorage.InspectOptions{Opaque: true})
+	filefixture.Write(t, damaged, b)
+	fresh, all, _, err := filefixture.Salvage(t, damaged, filestorage.InspectOptions{Opaque: true})
 	if err != nil {
 		t.Fatal(err)
 	}
-	r := openFor(t, fresh, filestorage.Options{ReadOnly: true})
-	if one, two := current(t, r, 1), current(t, r, 2); one != "one" || two != "two" {
+	r := filefixture.Open(t, fresh, filestorage.Options{ReadOnly: true})
+	if one, two := filefixture.Current(t, r, 1), filefixture.Current(t, r, 2); one != "one" || two != "two" {
 		t.Errorf("objects are %q and %q: %v", one, two, all)
 	}
 }
 
 func TestRecoverRefuses(t *testing.T) {
 	t.Parallel()
-	path := place(t, "tree.fs", "")
+	path := filefixture.Place(t, "tree.fs", "")
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	fresh := filepath.Join(t.TempDir(), "Fresh.fs")
@@ -157,10 +148,10 @@ func TestRecoverRefuses(t *testing.T) {
 		t.Errorf("something is left: %v", err)
 	}
 	for _, there := range []string{fresh + ".index", fresh} {
-		write(t, there, []byte("precious"))
+		filefixture.Write(t, there, []byte("precious"))
 		_, err := filestorage.Recover(t.Context(), path, fresh, filestorage.InspectOptions{})
-		wantErr[*storage.InvalidError](t, err)
-		if string(read(t, there)) != "precious" {
+		filefixture.WantErr[*storage.InvalidError](t, err)
+		if string(filefixture.Read(t, there)) != "precious" {
 			t.Error("Recover overwrote an existing file")
 		}
 		if err := os.Remove(there); err != nil {
@@ -176,15 +167,15 @@ func TestRecoverRefuses(t *testing.T) {
 // the last chance to report it.
 func TestRecoverReportsChecksumMismatches(t *testing.T) {
 	t.Parallel()
-	s := openFor(t, filepath.Join(t.TempDir(), "Data.fs"), filestorage.Options{})
-	first, second := put(t, s, 1, storagetest.Pickled("salary: 1000")), put(t, s, 2, storagetest.Pickled("another"))
+	s := filefixture.Open(t, filepath.Join(t.TempDir(), "Data.fs"), filestorage.Options{})
+	first, second := filefixture.Put(t, s, 1, storagetest.Pickled("salary: 1000")), filefixture.Put(t, s, 2, storagetest.Pickled("another"))
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
 	damaged := filepath.Join(t.TempDir(), "Data.fs")
-	write(t, damaged, []byte(strings.Replace(string(read(t, s.Name())), "salary: 1000", "salary: 9000", 1)))
+	filefixture.Write(t, damaged, []byte(strings.Replace(string(filefixture.Read(t, s.Name())), "salary: 1000", "salary: 9000", 1)))
 	for whole, want := range map[bool][]storage.TID{false: {first, second}, true: {second}} {
-		fresh, all, report, err := salvage(t, damaged, filestorage.InspectOptions{WholeOnly: whole})
+		fresh, all, report, err := filefixture.Salvage(t, damaged, filestorage.InspectOptions{WholeOnly: whole})
 		if err != nil || report.Findings == 0 || all[0].Kind != "checksum" || all[0].TID != first {
 			t.Errorf("whole=%v: found %+v (%v)", whole, all, err)
 		}
@@ -203,9 +194,9 @@ func blobDatabase(t testing.TB, prepare func(t testing.TB, dir string)) (path st
 	if prepare != nil {
 		prepare(t, path+".blobs")
 	}
-	s := openBlobs(t, path, filestorage.Options{Durability: filestorage.NoSync})
-	tids = append(tids, putBlob(t, s, 1, "first"), putBlob(t, s, 1, "second"))
-	tids = append(tids, undoTxn(t, s, tids[1]), put(t, s, 2, "\x80\x03cx\ny\nq\x00.\x80\x03N."), putBlob(t, s, 3, "missing"))
+	s := filefixture.OpenBlobs(t, path, filestorage.Options{Durability: filestorage.NoSync})
+	tids = append(tids, filefixture.PutBlob(t, s, 1, "first"), filefixture.PutBlob(t, s, 1, "second"))
+	tids = append(tids, filefixture.Undo(t, s, tids[1]), filefixture.Put(t, s, 2, "\x80\x03cx\ny\nq\x00.\x80\x03N."), filefixture.PutBlob(t, s, 3, "missing"))
 	missing, err := s.BlobPath(t.Context(), 3, tids[4])
 	if err == nil {
 		err = os.Remove(missing)
@@ -221,30 +212,30 @@ func blobDatabase(t testing.TB, prepare func(t testing.TB, dir string)) (path st
 
 func TestRecoverCopiesBlobs(t *testing.T) {
 	t.Parallel()
-	for name, prepare := range map[string]func(testing.TB, string){"bushy": nil, "lawn": lawn} {
+	for name, prepare := range map[string]func(testing.TB, string){"bushy": nil, "lawn": filefixture.Lawn} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			path, tids := blobDatabase(t, prepare)
 			blobs := filepath.Join(t.TempDir(), "fresh")
-			fresh, all, report, err := salvage(t, path, filestorage.InspectOptions{BlobDir: path + ".blobs", FreshBlobDir: blobs})
+			fresh, all, report, err := filefixture.Salvage(t, path, filestorage.InspectOptions{BlobDir: path + ".blobs", FreshBlobDir: blobs})
 			if err != nil {
 				t.Fatal(err)
 			}
 			if len(all) != 1 || all[0].Kind != "blob" || all[0].OID != 3 || all[0].TID != tids[4] || report.Blobs != 3 {
 				t.Errorf("%+v, %+v", all, report)
 			}
-			if layout := string(read(t, filepath.Join(blobs, ".layout"))); layout != name {
+			if layout := string(filefixture.Read(t, filepath.Join(blobs, ".layout"))); layout != name {
 				t.Errorf("the layout is %q", layout)
 			}
-			if diff := cmp.Diff(read(t, fresh), read(t, path)); diff != "" {
+			if diff := cmp.Diff(filefixture.Read(t, fresh), filefixture.Read(t, path)); diff != "" {
 				t.Errorf("the copy differs:\n%s", diff)
 			}
-			s := openFor(t, fresh, filestorage.Options{BlobDir: blobs})
-			wantBlob(t, s, 1, tids[0], "first")
-			wantBlob(t, s, 1, tids[1], "second")
-			wantBlob(t, s, 1, tids[2], "first")
-			wantNoBlob(t, s, 3, tids[4])
-			after, rest := check(t, fresh, filestorage.InspectOptions{BlobDir: blobs})
+			s := filefixture.Open(t, fresh, filestorage.Options{BlobDir: blobs})
+			filefixture.WantBlob(t, s, 1, tids[0], "first")
+			filefixture.WantBlob(t, s, 1, tids[1], "second")
+			filefixture.WantBlob(t, s, 1, tids[2], "first")
+			filefixture.WantNoBlob(t, s, 3, tids[4])
+			after, rest := filefixture.Check(t, fresh, filestorage.InspectOptions{BlobDir: blobs})
 			if len(after) != 1 || after[0].Kind != "blob" || rest.Warnings != 0 {
 				t.Errorf("Check of the copy: %+v", after)
 			}
@@ -256,28 +247,21 @@ func TestRecoverCopiesBlobs(t *testing.T) {
 func TestRecoverLeavesBlobsOfLostTransactions(t *testing.T) {
 	t.Parallel()
 	path, tids := blobDatabase(t, nil)
-	b := read(t, path)
-	at := strings.Index(string(b), blobRecord) + len(blobRecord)
-	at += strings.Index(string(b[at:]), blobRecord)
+	b := filefixture.Read(t, path)
+	at := strings.Index(string(b), filefixture.BlobRecord) + len(filefixture.BlobRecord)
+	at += strings.Index(string(b[at:]), filefixture.BlobRecord)
 	copy(b[at:], "no pickle")
-	write(t, path, b)
+	filefixture.Write(t, path, b)
 	blobs := filepath.Join(t.TempDir(), "fresh")
-	opts := filestorage.InspectOptions{BlobFile: bushy(path + ".blobs"), FreshBlobDir: blobs}
-	fresh, _, report, err := salvage(t, path, opts)
+	opts := filestorage.InspectOptions{BlobFile: filefixture.Bushy(path + ".blobs"), FreshBlobDir: blobs}
+	fresh, _, report, err := filefixture.Salvage(t, path, opts)
 	if err != nil || report.Blobs != 2 {
 		t.Errorf("%+v, %v", report, err)
 	}
-	s := openFor(t, fresh, filestorage.Options{BlobDir: blobs})
-	wantBlob(t, s, 1, tids[0], "first")
-	wantNoBlob(t, s, 1, tids[1])
-	wantBlob(t, s, 1, tids[2], "first")
-}
-
-// bushy returns the function that names the blobs in a bushy directory.
-func bushy(dir string) func(storage.OID, storage.TID) string {
-	return func(oid storage.OID, tid storage.TID) string {
-		return filepath.Join(dir, bushyPath(byte(oid), tid))
-	}
+	s := filefixture.Open(t, fresh, filestorage.Options{BlobDir: blobs})
+	filefixture.WantBlob(t, s, 1, tids[0], "first")
+	filefixture.WantNoBlob(t, s, 1, tids[1])
+	filefixture.WantBlob(t, s, 1, tids[2], "first")
 }
 
 func TestRecoverNeedsBothBlobDirectories(t *testing.T) {
@@ -288,18 +272,18 @@ func TestRecoverNeedsBothBlobDirectories(t *testing.T) {
 		"no old one":    {FreshBlobDir: filepath.Join(t.TempDir(), "fresh")},
 		"one is in use": {BlobDir: path + ".blobs", FreshBlobDir: t.TempDir()},
 	} {
-		fresh, _, _, err := salvage(t, path, opts)
-		wantErr[*storage.InvalidError](t, err)
+		fresh, _, _, err := filefixture.Salvage(t, path, opts)
+		filefixture.WantErr[*storage.InvalidError](t, err)
 		if _, err := os.Stat(fresh); err == nil {
 			t.Errorf("%s: there is a new file", name)
 		}
 	}
 	// A source that is not a FileStorage leaves no blob directory behind.
 	none := filepath.Join(t.TempDir(), "none")
-	write(t, none, []byte("none"))
+	filefixture.Write(t, none, []byte("none"))
 	blobs := filepath.Join(t.TempDir(), "fresh")
-	_, _, _, err := salvage(t, none, filestorage.InspectOptions{BlobDir: path + ".blobs", FreshBlobDir: blobs})
-	wantErr[*storage.InvalidError](t, err)
+	_, _, _, err := filefixture.Salvage(t, none, filestorage.InspectOptions{BlobDir: path + ".blobs", FreshBlobDir: blobs})
+	filefixture.WantErr[*storage.InvalidError](t, err)
 	if _, err := os.Stat(blobs); err == nil {
 		t.Error("the directory was left")
 	}
@@ -309,13 +293,13 @@ func TestCheckWarnsOfBlobsThatBelongToNothing(t *testing.T) {
 	t.Parallel()
 	path, tids := blobDatabase(t, nil)
 	dir := path + ".blobs"
-	for _, name := range []string{bushyPath(1, 5), bushyPath(9, tids[0]), bushyPath(2, tids[4]+1), "tmp/raidstorage-1.tmp", "tmp/BUCpython"} {
-		mkdir(t, filepath.Dir(filepath.Join(dir, name)))
-		write(t, filepath.Join(dir, name), []byte("x"))
+	for _, name := range []string{filefixture.BushyPath(1, 5), filefixture.BushyPath(9, tids[0]), filefixture.BushyPath(2, tids[4]+1), "tmp/raidstorage-1.tmp", "tmp/BUCpython"} {
+		filefixture.Mkdir(t, filepath.Dir(filepath.Join(dir, name)))
+		filefixture.Write(t, filepath.Join(dir, name), []byte("x"))
 	}
-	write(t, path+".pack", []byte("x"))
+	filefixture.Write(t, path+".pack", []byte("x"))
 	names := func(live bool) (got []string) {
-		all, report := checkAll(t, path, filestorage.InspectOptions{BlobDir: dir, Live: live})
+		all, report := filefixture.CheckAll(t, path, filestorage.InspectOptions{BlobDir: dir, Live: live})
 		for _, f := range all {
 			if f.Warning {
 				_, name, _ := strings.Cut(f.Text, path)
@@ -330,7 +314,7 @@ func TestCheckWarnsOfBlobsThatBelongToNothing(t *testing.T) {
 	}
 	want := []string{
 		"temporary .pack", "temporary .blobs/tmp/BUCpython", "temporary .blobs/tmp/raidstorage-1.tmp",
-		"orphan .blobs/" + bushyPath(1, 5), "orphan .blobs/" + bushyPath(2, tids[4]+1), "orphan .blobs/" + bushyPath(9, tids[0]),
+		"orphan .blobs/" + filefixture.BushyPath(1, 5), "orphan .blobs/" + filefixture.BushyPath(2, tids[4]+1), "orphan .blobs/" + filefixture.BushyPath(9, tids[0]),
 	}
 	if diff := cmp.Diff(names(false), want); diff != "" {
 		t.Errorf("(-got +want):\n%s", diff)

@@ -1,11 +1,15 @@
-package mirrortests
+package allocate_test
 
-import "testing"
+import (
+	"testing"
+
+	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
+)
 
 // A client that stays up while another server is replaced by the mirror still uses the oids
 // that it has prefetched.
 func TestOIDsFromThePreviousServerAreNotHandedOutAgain(t *testing.T) {
-	scenario(t, 2, func(t *testing.T, w *world) {
+	mirrorfixture.Scenario(t, 2, func(t *testing.T, w *mirrorfixture.World) {
 		for _, when := range []string{"at the first start", "after a backend was served alone"} {
 			previous := w.Disks[0].Another("runzeo")
 			prefetched, err := previous.NewOIDs(t.Context(), 20_000)
@@ -13,7 +17,7 @@ func TestOIDsFromThePreviousServerAreNotHandedOutAgain(t *testing.T) {
 				t.Fatal(err)
 			}
 			w.MustCommit(previous, prefetched[0], when)
-			w.Disks[0] = w.snapshot(0) // like a file, it remembers only the stored oids
+			w.Disks[0] = w.Snapshot(0) // like a file, it remembers only the stored oids
 			m := w.Start()
 			oids, err := m.NewOIDs(t.Context(), 1)
 			if err != nil {

@@ -1,6 +1,6 @@
 //go:build long
 
-package filestorage_test
+package offline_test
 
 import (
 	"errors"
@@ -13,21 +13,22 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/testkit/filefixture"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
 func TestRecoverKeepsAllTransactionsOutsideTheDamage(t *testing.T) {
 	t.Parallel()
-	tids, want := transactionsOf(t, place(t, "tree.fs", ""))
+	tids, want := transactionsOf(t, filefixture.Place(t, "tree.fs", ""))
 	for _, whole := range []bool{false, true} {
 		for _, d := range damages() {
 			t.Run(fmt.Sprintf("%s, whole=%v", d.name, whole), func(t *testing.T) {
 				t.Parallel()
 				path := d.place(t)
-				before := read(t, path)
-				fresh, all, report, err := salvage(t, path, filestorage.InspectOptions{WholeOnly: whole})
+				before := filefixture.Read(t, path)
+				fresh, all, report, err := filefixture.Salvage(t, path, filestorage.InspectOptions{WholeOnly: whole})
 				if d.none {
-					wantErr[*storage.InvalidError](t, err)
+					filefixture.WantErr[*storage.InvalidError](t, err)
 					if _, err := os.Stat(fresh); !errors.Is(err, fs.ErrNotExist) {
 						t.Errorf("something is left: %v", err)
 					}
@@ -36,7 +37,7 @@ func TestRecoverKeepsAllTransactionsOutsideTheDamage(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
-				if string(read(t, path)) != string(before) {
+				if string(filefixture.Read(t, path)) != string(before) {
 					t.Error("the damaged file changed")
 				}
 				_, got := transactionsOf(t, fresh)
@@ -57,7 +58,7 @@ func TestRecoverKeepsAllTransactionsOutsideTheDamage(t *testing.T) {
 				for tid := range got {
 					t.Errorf("there is a transaction %v that never was", tid)
 				}
-				after, _ := check(t, fresh, filestorage.InspectOptions{})
+				after, _ := filefixture.Check(t, fresh, filestorage.InspectOptions{})
 				for _, f := range after {
 					if f.Kind != "dangling" || len(d.hit) == 0 {
 						t.Errorf("the new file has %+v", f)

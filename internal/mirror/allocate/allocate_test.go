@@ -1,4 +1,4 @@
-package mirrortests
+package allocate_test
 
 import (
 	"math"
@@ -15,7 +15,7 @@ import (
 // Without rule C9: After a restart, a new object gets the oid of an object whose creation is still
 // in progress.
 func TestOIDsAreNeverHandedOutTwice(t *testing.T) {
-	scenario(t, 2, func(t *testing.T, w *world) {
+	mirrorfixture.Scenario(t, 2, func(t *testing.T, w *mirrorfixture.World) {
 		seen := map[raidstorage.OID]bool{}
 		take := func(m raidstorage.Storage) {
 			oids, err := m.NewOIDs(t.Context(), 50)
@@ -58,12 +58,12 @@ func TestOIDsAreNeverHandedOutTwice(t *testing.T) {
 // Without rule C2: B2 finishes T1 with tid 1, and its reply is lost. B1 commits T2, also with tid
 // 1. The logs look equal, but B2 lacks the acknowledged T2.
 func TestTIDOfAnInDoubtTransactionIsNotReused(t *testing.T) {
-	scenario(t, 2, func(t *testing.T, w *world) {
+	mirrorfixture.Scenario(t, 2, func(t *testing.T, w *mirrorfixture.World) {
 		at := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 		w.Config.Clock = func() time.Time { return at }
 		m := w.Start()
 		w.MustCommit(m, 1, "before")
-		w.finishOnlyAt(m, "b1", "doubtful")
+		w.FinishOnlyAt(m, "b1", "doubtful")
 		lost := w.Log("b1")
 		w.SetDown(true, "b1")
 		m = w.Start()
@@ -80,7 +80,7 @@ func TestTIDOfAnInDoubtTransactionIsNotReused(t *testing.T) {
 
 // Tids are never reused, regardless of the clock and of the outcome of a commit (rule C2).
 func TestTIDsAreNeverReused(t *testing.T) {
-	scenario(t, 2, func(t *testing.T, w *world) {
+	mirrorfixture.Scenario(t, 2, func(t *testing.T, w *mirrorfixture.World) {
 		w.Config.AutoRecover = raidstorage.AutoRecoverOn
 		at := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 		w.Config.Clock = func() time.Time { return at }
@@ -112,12 +112,12 @@ func TestTIDsAreNeverReused(t *testing.T) {
 
 // Ids at the end of their ranges are rejected, and the mirror keeps working.
 func TestGreatestIDsAreRefused(t *testing.T) {
-	scenario(t, 1, func(t *testing.T, w *world) {
+	mirrorfixture.Scenario(t, 1, func(t *testing.T, w *mirrorfixture.World) {
 		m := w.Start()
 		first := w.MustCommit(m, 1, "x")
 		_, err := m.Begin(t.Context(), raidstorage.Meta{TID: raidstorage.MaxTID})
 		mirrorfixture.WantErr[*raidstorage.InvalidError](t, "Begin with MaxTID", err)
-		_, err = begin(t, m, raidstorage.Meta{TID: raidstorage.MaxGivenTID}, 1, first+1).Vote(t.Context())
+		_, err = mirrorfixture.Begin(t, m, raidstorage.Meta{TID: raidstorage.MaxGivenTID}, 1, first+1).Vote(t.Context())
 		mirrorfixture.WantErr[*raidstorage.ConflictError](t, "Vote for the last tid", err)
 		w.MustCommit(m, 2, "a refused transaction does not use up the tids")
 

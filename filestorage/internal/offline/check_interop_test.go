@@ -1,41 +1,14 @@
 //go:build interop
 
-package filestorage_test
+package offline_test
 
 import (
-	"encoding/json"
-	"os/exec"
-	"path/filepath"
 	"strings"
 	"testing"
 
 	"github.com/zeoraid/raidstorage/filestorage"
-	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
+	"github.com/zeoraid/raidstorage/internal/testkit/filefixture"
 )
-
-// verdict is the result of testdata/check.py for a file.
-type verdict struct {
-	FSTest, FSRefs, Read string // complaints
-	Records              int
-}
-
-// judge checks the files with Python's tools.
-func judge(t testing.TB, paths []string) []verdict {
-	t.Helper()
-	cmd := exec.CommandContext(t.Context(), testutil.Python(t), filepath.Join("testdata", "check.py"), "judge")
-	cmd.Stdin = strings.NewReader(strings.Join(paths, "\n"))
-	var stderr strings.Builder
-	cmd.Stderr = &stderr
-	out, err := cmd.Output()
-	if err != nil {
-		t.Fatalf("%v\n%s", err, &stderr)
-	}
-	var all []verdict
-	if err := json.Unmarshal(out, &all); err != nil || len(all) != len(paths) {
-		t.Fatalf("%d verdicts for %d files: %v", len(all), len(paths), err)
-	}
-	return all
-}
 
 func TestCheckFindsAllDamageThatPythonFinds(t *testing.T) {
 	t.Parallel()
@@ -44,10 +17,10 @@ func TestCheckFindsAllDamageThatPythonFinds(t *testing.T) {
 	for _, d := range all {
 		paths = append(paths, d.place(t))
 	}
-	paths = append(paths, place(t, "tree.fs", "tree.fs.index"))
+	paths = append(paths, filefixture.Place(t, "tree.fs", "tree.fs.index"))
 	byTest, byRefs := 0, 0
-	for i, v := range judge(t, paths) {
-		found, _ := check(t, paths[i], filestorage.InspectOptions{})
+	for i, v := range filefixture.Judge(t, paths) {
+		found, _ := filefixture.Check(t, paths[i], filestorage.InspectOptions{})
 		if i == len(all) {
 			if v.FSTest != "" || v.FSRefs != "" || len(found) > 0 {
 				t.Errorf("the undamaged file: %+v, %v", v, found)
@@ -63,7 +36,7 @@ func TestCheckFindsAllDamageThatPythonFinds(t *testing.T) {
 		if (v.FSTest != "" || v.FSRefs != "") && len(found) == 0 {
 			t.Errorf("%s: Python complains, Check does not: %+v", all[i].name, v)
 		}
-		kinds := kindsOf(found)
+		kinds := filefixture.KindsOf(found)
 		// If fsrefs gets far enough to report dangling references, Check must report as many.
 		if n := strings.Count(v.FSRefs, "\toid "); v.FSTest == "" && n > 0 && kinds["dangling"] != n && all[i].index == nil {
 			t.Errorf("%s: fsrefs reports %d dangling references, Check reports %v:\n%s", all[i].name, n, found, v.FSRefs)
@@ -79,7 +52,7 @@ func TestPythonOpensWhatWasRecovered(t *testing.T) {
 	t.Parallel()
 	var paths, names []string
 	for _, d := range damages() {
-		fresh, _, _, err := salvage(t, d.place(t), filestorage.InspectOptions{})
+		fresh, _, _, err := filefixture.Salvage(t, d.place(t), filestorage.InspectOptions{})
 		if d.none {
 			continue
 		}
@@ -88,8 +61,8 @@ func TestPythonOpensWhatWasRecovered(t *testing.T) {
 		}
 		paths, names = append(paths, fresh), append(names, d.name)
 	}
-	for i, v := range judge(t, paths) {
-		found, report := check(t, paths[i], filestorage.InspectOptions{})
+	for i, v := range filefixture.Judge(t, paths) {
+		found, report := filefixture.Check(t, paths[i], filestorage.InspectOptions{})
 		dangling := len(found) > 0 // no other kind of finding is possible
 		if v.FSTest != "" || v.Read != "" || (v.FSRefs != "") != dangling || v.Records != int(report.Records) {
 			t.Errorf("%s: Python reports %+v, Check reports %v", names[i], v, found)

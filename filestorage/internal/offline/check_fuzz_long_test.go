@@ -1,6 +1,6 @@
 //go:build long
 
-package filestorage_test
+package offline_test
 
 import (
 	"bytes"
@@ -8,6 +8,7 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/zeoraid/raidstorage/internal/testkit/filefixture"
 	"github.com/zeoraid/raidstorage/internal/testkit/seeded"
 )
 
@@ -15,9 +16,9 @@ import (
 func TestRandomDamage(t *testing.T) {
 	t.Parallel()
 	r := rand.New(rand.NewPCG(seeded.Seed(t), 0))
-	whole := golden(t, "tree.fs")
-	txns := offsetsOf(whole).txn[1:]
-	for range sized(100, 15) {
+	whole := filefixture.Golden(t, "tree.fs")
+	txns := filefixture.OffsetsOf(whole).Txn[1:]
+	for range filefixture.Sized(100, 15) {
 		b := bytes.Clone(whole)
 		for range r.IntN(4) {
 			b[txns[r.IntN(len(txns)-1)]+r.IntN(8)] ^= 1 << r.IntN(8)
