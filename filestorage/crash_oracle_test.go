@@ -60,8 +60,8 @@ func (c crashStore) open() (log []loggedTxn, err error) {
 	if err = errors.Join(err, s.Close()); err != nil {
 		return log, err
 	}
-	if p := c.peers; p != nil && len(p.copies) == 0 && len(p.faults) > 0 {
-		return log, fmt.Errorf("the sums report damage, but there was only a crash: %+v", p.faults)
+	if p := c.peers; p != nil && len(p.Copies) == 0 && len(p.Faults) > 0 {
+		return log, fmt.Errorf("the sums report damage, but there was only a crash: %+v", p.Faults)
 	}
 	return log, c.clean()
 }

@@ -3,6 +3,7 @@ package filestorage_test
 import (
 	"testing"
 
+	"github.com/zeoraid/raidstorage/filestorage/internal/logtest"
 	"github.com/zeoraid/raidstorage/internal/testkit/filefixture"
 )
 
@@ -30,6 +31,7 @@ var (
 	putBlob        = filefixture.PutBlob
 	read           = filefixture.Read
 	readAll        = filefixture.ReadAll
+	remove         = filefixture.Remove
 	salvage        = filefixture.Salvage
 	sampler        = filefixture.Sampler
 	serialOf       = filefixture.SerialOf
@@ -51,6 +53,11 @@ const (
 	inRecTxn    = filefixture.InRecTxn
 	inTxnStatus = filefixture.InTxnStatus
 )
+
+var region = logtest.Region()
+
+// logPeers offers storages as the other copies of a log.
+type logPeers struct{ logtest.Peers }
 
 func wantErr[E error](t testing.TB, err error) E {
 	t.Helper()

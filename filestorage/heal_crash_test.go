@@ -62,7 +62,7 @@ func (w *crashWork) heals() {
 	peer, err := filestorage.Open(ctx, filepath.Join(dir, crashData), crashWorkload{blobs: true}.options(dir, w.seed))
 	w.must(err)
 	defer peer.Close()
-	w.peers.copies = []*filestorage.Storage{peer}
+	w.peers.Copies = []*filestorage.Storage{peer}
 
 	for _, text := range texts {
 		w.overwrite(w.path, text, strings.ToUpper(text))
@@ -143,7 +143,7 @@ func (tr *crashTrial) playHeal(states int) error {
 		return err
 	}
 	defer peer.Close()
-	o.store.peers.copies = []*filestorage.Storage{peer}
+	o.store.peers.Copies = []*filestorage.Storage{peer}
 
 	for pass := 0; pass < maxPasses && tr.states < states; pass++ {
 		p, phase := newPowerFS(tr.ops), ""

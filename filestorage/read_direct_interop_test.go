@@ -33,8 +33,8 @@ type diskLog struct {
 func newDiskLog(t *testing.T, disk *disktest.Disk) *diskLog {
 	dir, err := os.MkdirTemp(disk.Dir, "")
 	l := &diskLog{disk: disk, blob: "<blob>" + strings.Repeat("b", 3<<20)}
-	l.t, l.path, l.opts.BlobDir = t, filepath.Join(dir, "Data.fs"), filepath.Join(dir, "blobs")
-	l.must(err)
+	l.T, l.Path, l.Opts.BlobDir = t, filepath.Join(dir, "Data.fs"), filepath.Join(dir, "blobs")
+	l.Must(err)
 	l.open()
 	put(t, l.Storage, 1, "<record>")
 	l.blobTID = putBlob(t, l.Storage, 2, l.blob)
@@ -42,54 +42,54 @@ func newDiskLog(t *testing.T, disk *disktest.Disk) *diskLog {
 		put(t, l.Storage, 3+oid, strings.Repeat("x", 100_000))
 	}
 	l.blobPath, err = l.BlobPath(t.Context(), 2, l.blobTID)
-	l.must(err)
+	l.Must(err)
 	return l
 }
 
 // open does not wrap the file, which would hide it from direct reads.
 func (l *diskLog) open() {
-	ctx := openargs.With(openargs.WithPeers(l.t.Context(), &l.logPeers), func(a *openargs.Args) { a.ReadTimeout = func() time.Duration { return time.Minute } })
-	s, err := filestorage.Open(ctx, l.path, l.opts)
-	l.must(err)
+	ctx := openargs.With(openargs.WithPeers(l.T.Context(), &l.Peers), func(a *openargs.Args) { a.ReadTimeout = func() time.Duration { return time.Minute } })
+	s, err := filestorage.Open(ctx, l.Path, l.Opts)
+	l.Must(err)
 	l.Storage = s
-	l.t.Cleanup(func() { _ = s.Close() })
+	l.T.Cleanup(func() { _ = s.Close() })
 }
 
 // addPeer gives l a copy on the same disk.
 func (l *diskLog) addPeer() *diskLog {
-	dir, other := filepath.Dir(l.path), &diskLog{disk: l.disk, blob: l.blob, blobTID: l.blobTID}
-	other.t, other.path, other.opts.BlobDir = l.t, dir+".copy/Data.fs", dir+".copy/blobs"
+	dir, other := filepath.Dir(l.Path), &diskLog{disk: l.disk, blob: l.blob, blobTID: l.blobTID}
+	other.T, other.Path, other.Opts.BlobDir = l.T, dir+".copy/Data.fs", dir+".copy/blobs"
 	other.blobPath = strings.Replace(l.blobPath, dir, dir+".copy", 1)
-	l.must(os.CopyFS(dir+".copy", os.DirFS(dir)))
+	l.Must(os.CopyFS(dir+".copy", os.DirFS(dir)))
 	other.open()
-	l.copies, other.copies = []*filestorage.Storage{other.Storage}, []*filestorage.Storage{l.Storage}
+	l.Copies, other.Copies = []*filestorage.Storage{other.Storage}, []*filestorage.Storage{l.Storage}
 	return other
 }
 
 // wantRepairs reads everything under ctx, and checks that this repairs n places durably.
 func (l *diskLog) wantRepairs(ctx context.Context, n int) {
-	l.t.Helper()
-	l.faults = nil
+	l.T.Helper()
+	l.Faults = nil
 	_, data, err := readFrom(ctx, l.Storage, 0)
-	_, unwritten := l.disk.CachedPages(l.path)
+	_, unwritten := l.disk.CachedPages(l.Path)
 	blob, blobErr := readAll(l.OpenBlob(ctx, 2, l.blobTID))
-	if l.must(errors.Join(err, blobErr)); !bytes.HasPrefix(data, []byte("<record>")) || blob != l.blob {
-		l.t.Error("the reader got other data")
+	if l.Must(errors.Join(err, blobErr)); !bytes.HasPrefix(data, []byte("<record>")) || blob != l.blob {
+		l.T.Error("the reader got other data")
 	}
-	for _, f := range l.faults {
+	for _, f := range l.Faults {
 		if f.Outcome != heal.Repaired {
-			l.t.Errorf("fault %+v", f)
+			l.T.Errorf("fault %+v", f)
 		}
 	}
-	if len(l.faults) != n || n > 0 && unwritten > 0 {
-		l.t.Errorf("%d pages are not synced after the faults %+v; want %d repairs", unwritten, l.faults, n)
+	if len(l.Faults) != n || n > 0 && unwritten > 0 {
+		l.T.Errorf("%d pages are not synced after the faults %+v; want %d repairs", unwritten, l.Faults, n)
 	}
 }
 
 func (l *diskLog) wantNoBadSector() {
-	l.t.Helper()
-	if l.disk.HasBadSector(l.path) || l.disk.HasBadSector(l.blobPath) {
-		l.t.Error("a bad sector is left")
+	l.T.Helper()
+	if l.disk.HasBadSector(l.Path) || l.disk.HasBadSector(l.blobPath) {
+		l.T.Error("a bad sector is left")
 	}
 }
 
@@ -98,16 +98,16 @@ func TestBadSectorsAreRewrittenFromThePageCache(t *testing.T) {
 	t.Parallel()
 	disk := disktest.NewSlow(t, 64<<20)
 	l, direct := newDiskLog(t, disk), heal.Direct(t.Context())
-	disk.BreakSectorBelow(l.path, 1<<20, true)
+	disk.BreakSectorBelow(l.Path, 1<<20, true)
 	disk.BreakSectorBelow(l.blobPath, 1<<20, true)
 	l.wantRepairs(t.Context(), 0)
 	l.wantRepairs(direct, 2)
 	l.wantNoBadSector()
 
-	l.must(errors.Join(l.Close(), os.Remove(l.path+".sums")))
+	l.Must(errors.Join(l.Close(), os.Remove(l.Path+".sums")))
 	l.open()
-	disk.BreakSectorBelow(l.path, 1<<20, true)
-	if _, _, err := readFrom(heal.WithMode(direct, heal.Reporting), l.Storage, 0); !heal.IsConfined(err) || !disk.HasBadSector(l.path) {
+	disk.BreakSectorBelow(l.Path, 1<<20, true)
+	if _, _, err := readFrom(heal.WithMode(direct, heal.Reporting), l.Storage, 0); !heal.IsConfined(err) || !disk.HasBadSector(l.Path) {
 		t.Errorf("a read that only reports got %v", err)
 	}
 	l.wantRepairs(direct, 1)
@@ -124,16 +124,16 @@ func TestDiskAndPageCacheCorrectEachOther(t *testing.T) {
 	disk.Evict()
 	l.wantRepairs(t.Context(), 0)
 
-	for path, good := range map[string]string{l.path: "<record>", l.blobPath: "<blob>"} {
-		l.must(os.Chmod(path, 0o600))
+	for path, good := range map[string]string{l.Path: "<record>", l.blobPath: "<blob>"} {
+		l.Must(os.Chmod(path, 0o600))
 		f, err := os.OpenFile(path, os.O_WRONLY, 0)
-		l.must(err)
+		l.Must(err)
 		_, err = f.WriteAt([]byte("<#?!"), int64(bytes.Index(read(t, path), []byte(good))))
-		l.must(errors.Join(err, f.Sync(), f.Close()))
+		l.Must(errors.Join(err, f.Sync(), f.Close()))
 		disk.ReplaceBelow("<#?!", good[:4])
 	}
 	l.wantRepairs(t.Context(), 2)
-	if !bytes.Contains(read(t, l.path), []byte("<record>")) || string(read(t, l.blobPath)) != l.blob {
+	if !bytes.Contains(read(t, l.Path), []byte("<record>")) || string(read(t, l.blobPath)) != l.blob {
 		t.Error("the page cache is still wrong")
 	}
 }
@@ -170,7 +170,7 @@ func TestBadSectorsDoNotHideTheirNeighbors(t *testing.T) {
 		both := []*diskLog{a, a.addPeer()}
 		for i, l := range both {
 			for _, off := range []int64{0x150000, 0x1d0000} {
-				disk.BreakSectorBelow(l.path, off+int64(i)*110_000, false)
+				disk.BreakSectorBelow(l.Path, off+int64(i)*110_000, false)
 				disk.BreakSectorBelow(l.blobPath, off+int64(i)*110_000, false)
 			}
 		}
@@ -187,21 +187,21 @@ func TestBadSectorsInTheLastBlockAreRewrittenInPlace(t *testing.T) {
 	disk := disktest.NewSlow(t, 64<<20)
 	l := newDiskLog(t, disk)
 	l.addPeer()
-	intact := read(t, l.path)
+	intact := read(t, l.Path)
 	size := int64(len(intact))
-	disk.BreakSectorBelow(l.path, size-1, false)
+	disk.BreakSectorBelow(l.Path, size-1, false)
 	l.wantRepairs(heal.Direct(t.Context()), 1)
-	if disk.Evict(); !bytes.Equal(read(t, l.path), intact) {
+	if disk.Evict(); !bytes.Equal(read(t, l.Path), intact) {
 		t.Error("the log has changed")
 	}
 
 	// A crash before the truncation leaves the padding.
-	l.must(errors.Join(l.Close(), os.Truncate(l.path, size-size%logfile.BlockSize+logfile.BlockSize)))
-	if l.open(); !bytes.Equal(read(t, l.path), intact) {
+	l.Must(errors.Join(l.Close(), os.Truncate(l.Path, size-size%logfile.BlockSize+logfile.BlockSize)))
+	if l.open(); !bytes.Equal(read(t, l.Path), intact) {
 		t.Error("the log has changed after a crash")
 	}
 
-	disk.BreakSectorBelow(l.path, size-1, false)
+	disk.BreakSectorBelow(l.Path, size-1, false)
 	put(t, l.Storage, 99, "a commit meets it first")
 	l.wantNoBadSector()
 	l.wantRepairs(heal.Direct(t.Context()), 0)

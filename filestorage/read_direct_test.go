@@ -51,9 +51,9 @@ func adoptAll(ctx context.Context, s *filestorage.Storage) (err error) {
 
 // wantFaults checks that there are faults, all of them with the given outcome and in the block at off.
 func (l *checkedLog) wantFaults(off int64, outcome heal.Outcome) {
-	l.t.Helper()
-	if len(l.faults) == 0 || slices.ContainsFunc(l.faults, func(f heal.Fault) bool { return f.Offset != off || f.Outcome != outcome }) {
-		l.t.Fatalf("faults %+v, want %s at %d", l.faults, outcome, off)
+	l.T.Helper()
+	if len(l.Faults) == 0 || slices.ContainsFunc(l.Faults, func(f heal.Fault) bool { return f.Offset != off || f.Outcome != outcome }) {
+		l.T.Fatalf("faults %+v, want %s at %d", l.Faults, outcome, off)
 	}
 }
 
@@ -65,14 +65,14 @@ func TestBadSectorWithoutASumCostsOnlyItsTransactions(t *testing.T) {
 			put(t, l.Storage, oid, strings.Repeat("x", size))
 		}
 		all, _, err := readFrom(ctx, l.Storage, 0)
-		l.must(err)
+		l.Must(err)
 		const bad = 4 * logfile.BlockSize
-		l.restart(func() { l.must(os.Remove(l.path + ".sums")) })
+		l.Restart(func() { l.Must(os.Remove(l.Path + ".sums")) })
 		l.sector.at.Store(bad)
 
 		before, _, err := readFrom(ctx, l.Storage, 0)
-		if l.wantFaults(bad, heal.Unreadable); !heal.IsConfined(err) || !l.faults[0].ReadError {
-			t.Fatalf("got %v, and %+v", err, l.faults)
+		if l.wantFaults(bad, heal.Unreadable); !heal.IsConfined(err) || !l.Faults[0].ReadError {
+			t.Fatalf("got %v, and %+v", err, l.Faults)
 		}
 		next := len(before)
 		for ; heal.IsConfined(err); next++ {
@@ -83,12 +83,12 @@ func TestBadSectorWithoutASumCostsOnlyItsTransactions(t *testing.T) {
 		}
 
 		v, err := l.TakeInventory(ctx, 0)
-		l.must(err)
+		l.Must(err)
 		_, err = v.Scan(ctx, inventory.Limit{Bytes: 1 << 30, Time: time.Hour})
 		v.Close()
-		l.must(err)
-		l.must(adoptAll(ctx, l.Storage))
-		if c := l.coverage(); c.Covered > c.Bytes-logfile.BlockSize || c.Covered < c.Bytes-int64(3*logfile.BlockSize+size) {
+		l.Must(err)
+		l.Must(adoptAll(ctx, l.Storage))
+		if c := l.Coverage(); c.Covered > c.Bytes-logfile.BlockSize || c.Covered < c.Bytes-int64(3*logfile.BlockSize+size) {
 			t.Errorf("coverage %+v", c)
 		}
 		if _, _, err := readFrom(t.Context(), l.Storage, 0); err == nil || heal.IsConfined(err) {
@@ -100,7 +100,7 @@ func TestBadSectorWithoutASumCostsOnlyItsTransactions(t *testing.T) {
 func TestUnreadableBlockWithoutACopyDoesNotFailAVerification(t *testing.T) {
 	t.Parallel()
 	l, _ := accounts(t)
-	l.copies = nil
+	l.Copies = nil
 	l.sector.at.Store(logfile.BlockSize)
 	if _, _, err := readFrom(heal.Direct(t.Context()), l.Storage, 0); !heal.IsConfined(err) {
 		t.Errorf("got %v", err)
@@ -112,19 +112,19 @@ func TestReportingLeavesTheLogAsItIs(t *testing.T) {
 	t.Parallel()
 	l, _ := accounts(t)
 	ctx := heal.Direct(heal.WithMode(t.Context(), heal.Reporting))
-	l.rot("first")
-	damaged, files := read(t, l.path), func() []string { names, _ := filepath.Glob(l.path + "*"); return names }
+	l.Rot("first")
+	damaged, files := read(t, l.Path), func() []string { names, _ := filepath.Glob(l.Path + "*"); return names }
 	before := files()
 	tids, data, err := readFrom(ctx, l.Storage, 0)
-	if l.wantFaults(2*logfile.BlockSize, heal.Reported); err != nil || !bytes.Contains(data, []byte("#irst")) || l.faults[0].TID != tids[0] {
-		t.Errorf("got %v, and %+v", err, l.faults)
+	if l.wantFaults(2*logfile.BlockSize, heal.Reported); err != nil || !bytes.Contains(data, []byte("#irst")) || l.Faults[0].TID != tids[0] {
+		t.Errorf("got %v, and %+v", err, l.Faults)
 	}
-	l.faults = nil
+	l.Faults = nil
 	l.sector.at.Store(logfile.BlockSize)
-	if _, _, err := readFrom(ctx, l.Storage, 0); !heal.IsConfined(err) || !l.faults[0].ReadError {
-		t.Errorf("got %v, and %+v", err, l.faults)
+	if _, _, err := readFrom(ctx, l.Storage, 0); !heal.IsConfined(err) || !l.Faults[0].ReadError {
+		t.Errorf("got %v, and %+v", err, l.Faults)
 	}
-	if !bytes.Equal(read(t, l.path), damaged) || !slices.Equal(files(), before) || l.sector.at.Load() < 0 {
+	if !bytes.Equal(read(t, l.Path), damaged) || !slices.Equal(files(), before) || l.sector.at.Load() < 0 {
 		t.Error("something was written")
 	}
 }

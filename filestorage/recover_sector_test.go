@@ -95,12 +95,12 @@ func TestRecoverSkipsABadSectorInAnyBlock(t *testing.T) {
 	for seed := range uint64(sized(12, 2)) {
 		l := newCheckedLog(t, map[bool]filestorage.Durability{true: filestorage.NoSync}[seed%2 == 0])
 		l.edit(rand.New(rand.NewPCG(seed, 7)), 50)
-		l.must(l.Close())
-		intact, file := revisionsOf(t, l.path), read(t, l.path)
+		l.Must(l.Close())
+		intact, file := revisionsOf(t, l.Path), read(t, l.Path)
 		for bad := 0; bad < len(file); bad += osfile.DirectBlock {
 			for _, whole := range []bool{false, true} {
 				what := fmt.Sprintf("seed %d, block at %d, whole %v", seed, bad, whole)
-				path, all := recoverAround(t, l.path, int64(bad), whole)
+				path, all := recoverAround(t, l.Path, int64(bad), whole)
 				fresh := revisionsOf(t, path)
 				wantOnlyCommittedData(t, what, intact, fresh, all)
 				if found, _ := check(t, path, filestorage.InspectOptions{Opaque: true}); len(found) > 0 {
@@ -134,16 +134,16 @@ func TestRecoverTrustsNoHeaderThatABadSectorCuts(t *testing.T) {
 				}
 				return txn.Store(t.Context(), storage.OID(0x0300+filler), 0, bytes.Repeat([]byte("z"), filler))
 			})
-			l.must(err)
+			l.Must(err)
 			if filler == 1 {
 				undone = put(t, l.Storage, 0x0202, "undone too")
 			}
 		}
 		put(t, l.Storage, 0x0404, "last")
-		l.must(l.Close())
-		intact := revisionsOf(t, l.path)
+		l.Must(l.Close())
+		intact := revisionsOf(t, l.Path)
 		for _, bad := range []int64{0, osfile.DirectBlock} {
-			path, all := recoverAround(t, l.path, bad, false)
+			path, all := recoverAround(t, l.Path, bad, false)
 			wantOnlyCommittedData(t, fmt.Sprintf("shift %d, block at %d", shift, bad), intact, revisionsOf(t, path), all)
 		}
 	}

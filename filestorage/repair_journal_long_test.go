@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/filestorage/internal/logtest"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -17,7 +18,7 @@ import (
 func TestRepairIsRefusedAtTheLimitOfSavedCopies(t *testing.T) {
 	t.Parallel()
 	r := newDamagedDatabase(t, flipBit(7))
-	exhaustSetAside(t, r.path)
+	logtest.ExhaustSetAside(t, r.path)
 	before := read(t, r.path)
 	s := openFor(t, r.path, filestorage.Options{})
 	_, err := r.repairRecord(s)
@@ -35,7 +36,7 @@ func TestRepairIsRefusedAtTheLimitOfSavedCopies(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	exhaustSetAside(t, path)
+	logtest.ExhaustSetAside(t, path)
 	for i := range 101 {
 		rewriteBlob(t, file, fmt.Sprint("bxob", i))
 		stamp, err := b.BlobStamp(t.Context(), 1, tid)

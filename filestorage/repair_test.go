@@ -310,13 +310,6 @@ func TestBlobRepairRefusesAnUnmountedDirectory(t *testing.T) {
 	}
 }
 
-func remove(t *testing.T, path string) {
-	t.Helper()
-	if err := os.Remove(path); err != nil {
-		t.Fatal(err)
-	}
-}
-
 // Close waits for a running repair, and the file stays locked until then.
 func TestCloseWaitsForARepair(t *testing.T) {
 	t.Parallel()

@@ -23,8 +23,8 @@ func mayImport(from, to string) bool {
 		return in(from, "cmd") && in(to, "cmd")
 	case from == "internal/testkit/testutil": // the tests of any package can import it without a cycle
 		return false
-	case in(to, "internal/testkit", "tests"): // not for the product
-		return in(from, "internal/testkit", "tests")
+	case in(to, "internal/testkit", "tests", "filestorage/internal/logtest"): // not for the product
+		return in(from, "internal/testkit", "tests", "filestorage/internal/logtest")
 	case in(from, "config", "admin", "cmd", "examples", "internal/setup/archiveurl"): // these compose the other packages
 		return true
 	case from == "storage": // every backend links the contract
@@ -49,7 +49,7 @@ func mayImport(from, to string) bool {
 		return to == "storagetest"
 	case from == "storagetest" && to == "filestorage": // it mirrors the tested backend with a file
 		return true
-	case from == "internal/testkit/filefixture":
+	case in(from, "internal/testkit/filefixture", "filestorage/internal/logtest"):
 		return to == "filestorage"
 	case from == "archive": // it verifies by restoring a file
 		return to == "filestorage"

@@ -61,3 +61,11 @@ func Mkdir(t testing.TB, path string) {
 		t.Fatal(err)
 	}
 }
+
+// Remove removes a file.
+func Remove(t *testing.T, path string) {
+	t.Helper()
+	if err := os.Remove(path); err != nil {
+		t.Fatal(err)
+	}
+}

@@ -1,4 +1,4 @@
-package filestorage_test
+package rebuild_test
 
 import (
 	"context"
@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/filestorage/internal/logtest"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/storage"
@@ -44,13 +45,13 @@ func TestLoadsThatRepairFromEachOtherOutlastAPack(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		ctx, gate := t.Context(), make(chan struct{})
-		var logs [2]checkedLog
+		var logs [2]logtest.Log
 		sources := [2]gatedSource{{gate: gate}, {gate: gate}}
 		for i := range logs {
 			l := &logs[i]
-			l.t, l.path = t, filepath.Join(t.TempDir(), "Data.fs")
-			s, err := filestorage.Open(openargs.WithPeers(ctx, &sources[i]), l.path, filestorage.Options{})
-			l.must(err)
+			l.T, l.Path = t, filepath.Join(t.TempDir(), "Data.fs")
+			s, err := filestorage.Open(openargs.WithPeers(ctx, &sources[i]), l.Path, filestorage.Options{})
+			l.Must(err)
 			l.Storage, sources[1-i].Storage = s, s
 		}
 		page := func(oid storage.OID) string {
@@ -69,8 +70,8 @@ func TestLoadsThatRepairFromEachOtherOutlastAPack(t *testing.T) {
 		for i := range logs {
 			var err error
 			packs[i], err = logs[i].StagePack(ctx, storage.PackOptions{Through: last, Decided: true})
-			logs[i].must(err)
-			logs[i].rot("page " + storage.OID(1+i).String())
+			logs[i].Must(err)
+			logs[i].Rot("page " + storage.OID(1+i).String())
 		}
 		var loads sync.WaitGroup
 		for i := range logs {
@@ -83,11 +84,11 @@ func TestLoadsThatRepairFromEachOtherOutlastAPack(t *testing.T) {
 		}
 		synctest.Wait()
 		for i, pack := range packs {
-			logs[i].must(errors.Join(pack.Switch(ctx), pack.End(ctx)))
+			logs[i].Must(errors.Join(pack.Switch(ctx), pack.End(ctx)))
 		}
 		close(gate)
 		defer time.AfterFunc(time.Minute, func() { panic("the loads wait for each other") }).Stop()
 		loads.Wait()
-		logs[0].must(errors.Join(logs[0].Close(), logs[1].Close()))
+		logs[0].Must(errors.Join(logs[0].Close(), logs[1].Close()))
 	})
 }

@@ -1,4 +1,4 @@
-package filestorage_test
+package rebuild_test
 
 import (
 	"context"
@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/filestorage/internal/logtest"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/storage"
@@ -18,7 +19,7 @@ import (
 
 // watchedPeers lists the iterations of its sources.
 type watchedPeers struct {
-	logPeers
+	logtest.Peers
 	names []string
 	reads []string
 }
@@ -32,7 +33,7 @@ type watchedSource struct {
 
 func (p *watchedPeers) Sources(context.Context) iter.Seq2[heal.Source, error] {
 	return func(yield func(heal.Source, error) bool) {
-		for i, s := range p.copies {
+		for i, s := range p.Copies {
 			stale := new(bool)
 			if !yield(watchedSource{s, p, p.names[i], stale}, nil) {
 				return
@@ -68,24 +69,24 @@ func TestEverySourceIsTriedStrictlyBeforeOneIsSearchedExhaustively(t *testing.T)
 				l, _ := accounts(t)
 				peers := &watchedPeers{names: strings.Split(c.sources, ",")}
 				for _, name := range peers.names {
-					source := l.replica()
+					source := l.Replica()
 					if name == "damaged" {
-						source.rot("second")
+						source.Rot("second")
 					} else if name == "other" { // it has no sums, so it looks intact
-						source.restart(func() { source.rot("first"); source.rot("second"); l.must(os.Remove(source.path + ".sums")) })
+						source.Restart(func() { source.Rot("first"); source.Rot("second"); l.Must(os.Remove(source.Path + ".sums")) })
 					}
-					peers.copies = append(peers.copies, source.Storage)
+					peers.Copies = append(peers.Copies, source.Storage)
 				}
-				l.must(l.Close())
+				l.Must(l.Close())
 				if unconfirmed {
-					l.must(os.Chtimes(l.path, time.Time{}, time.Unix(1e9, 0)))
+					l.Must(os.Chtimes(l.Path, time.Time{}, time.Unix(1e9, 0)))
 				}
-				s, err := filestorage.Open(openargs.WithPeers(t.Context(), peers), l.path, l.opts)
-				l.must(err)
+				s, err := filestorage.Open(openargs.WithPeers(t.Context(), peers), l.Path, l.Opts)
+				l.Must(err)
 				defer s.Close()
 				l.Storage = s
-				l.rot("irst")
-				l.wantData(1, "first balance")
+				l.Rot("irst")
+				l.WantData(1, "first balance")
 				want := c.want
 				if unconfirmed && strings.HasSuffix(want, "skipping") {
 					want += ",damaged,damaged skipping" // after the examination
