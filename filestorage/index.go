@@ -31,6 +31,7 @@ func (s *Storage) loadIndex(ctx context.Context, size int64) {
 	}
 	if err != nil {
 		s.f.check.Store(nil)
+		s.f.order.Store(nil) // it was that of the index
 		s.log.Warn("ignoring the index and scanning the whole data file", "backend", s.path, "reason", err)
 	}
 }

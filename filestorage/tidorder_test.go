@@ -143,6 +143,22 @@ func TestReadOnlyFileWithOutOfOrderTIDsShowsAllTransactions(t *testing.T) {
 }
 
 // A recovery knows only the target's last tid. The resumed copy must equal the original.
+// An operator has restored the data file, and left the index of the previous one.
+func TestRejectedIndexDoesNotAddACoveringTransaction(t *testing.T) {
+	t.Parallel()
+	other, _ := outOfOrderCopy(t, 0, 0, 365*day, 0)
+	l := newRawLog(20, 1000, newObjects, risingTIDs)
+	path := l.save(t)
+	if err := other.Close(); err != nil {
+		t.Fatal(err)
+	}
+	write(t, path+".index", read(t, other.Name()+".index"))
+	s, _ := openCounted(t, path)
+	if last, err := s.LastTID(t.Context()); err != nil || last != l.tids[19] {
+		t.Errorf("the log ends with %v (%v), want %v", last, err, l.tids[19])
+	}
+}
+
 func TestCopyOfALogWithOutOfOrderTIDsResumes(t *testing.T) {
 	t.Parallel()
 	path, tids := outOfOrderFile(t)
