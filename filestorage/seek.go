@@ -84,13 +84,46 @@ func (s *tidSearch) narrow(h datafs.TxnHeader, w *datafs.Window) error {
 	if err := s.r.checkTID(h, w); err != nil {
 		return err
 	}
-	s.r.addSeekPoint(h)
-	if h.TID >= s.from {
+	hidden, err := s.hasHiddenTID(h, w)
+	if err != nil {
+		return err
+	}
+	if !hidden {
+		s.r.addSeekPoint(h)
+	}
+	if h.TID >= s.from || hidden {
 		s.back, s.backErr = h.Pos, nil
 	} else {
 		s.front, s.frontErr = h.Next(), nil
 	}
 	return nil
+}
+
+// hasHiddenTID reports whether only damage puts h before the wanted tid: its header steps back, and its first record has a
+// tid in the wanted range. Without sums nothing else shows that, and a copy that resumes there would skip h (rule V16).
+func (s *tidSearch) hasHiddenTID(h datafs.TxnHeader, w *datafs.Window) (bool, error) {
+	if h.TID >= s.from || h.Records() == h.End() || h.Pos == datafs.MagicLen {
+		return false, nil
+	}
+	var rec datafs.RecordHeader
+	read := func(w *datafs.Window) (_ *datafs.Defect, err error) {
+		rec, _, err = w.Record(h.Records(), h)
+		return nil, err
+	}
+	if w.Holds(h.Records(), h.Records()+datafs.MaxRecordHeaderLen) {
+		_, _ = read(w) // from memory
+	} else if _, err := s.try(read); err != nil {
+		return false, err
+	}
+	if rec.Txn != h.Pos || rec.TID < s.from {
+		return false, nil
+	}
+	var previous datafs.TxnHeader
+	ok, err := s.try(func(w *datafs.Window) (bad *datafs.Defect, err error) {
+		previous, bad, err = w.Before(h.Pos)
+		return bad, err
+	})
+	return ok && h.TID <= previous.TID, err
 }
 
 // step reads one transaction at each end of the range, and returns the later one. If one end is

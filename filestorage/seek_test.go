@@ -2,12 +2,14 @@ package filestorage_test
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/binary"
 	"path/filepath"
 	"slices"
 	"testing"
 
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -113,6 +115,47 @@ func TestSearchIsNotMisledByDistantDamage(t *testing.T) {
 				l.wantFound(t, s, i)
 			}
 		})
+	}
+}
+
+// A copy that resumed before such a transaction would otherwise lack it, and report no error.
+func TestSearchDoesNotSkipATransactionWhoseTIDIsDamaged(t *testing.T) {
+	t.Parallel()
+	const n, recordTID = 12, 23 + 8
+	for damaged := 1; damaged < n-1; damaged++ {
+		l := newRawLog(n, 1000, newObjects, risingTIDs)
+		path := l.save(t)
+		if s, _ := openCounted(t, path); s.Close() != nil { // its index records that the tids are in order
+			t.Fatal("close failed")
+		}
+		s, f := openCounted(t, path)
+		overwrite := func(at int, b byte) {
+			if _, err := f.WriteAt([]byte{b}, int64(l.at[damaged]+at)); err != nil {
+				t.Fatal(err)
+			}
+		}
+		overwrite(recordTID, 2) // in a record, such damage must not affect the search
+		l.wantFound(t, s, damaged+1)
+		overwrite(recordTID, 1)
+		overwrite(0, 0)
+		for _, from := range []storage.TID{l.tids[1], l.tids[damaged-1] + 1} {
+			var failure error
+			for txn, err := range s.Iterate(t.Context(), from, storage.MaxTID) {
+				if failure = err; err != nil {
+					break
+				}
+				for _, err := range txn.Records {
+					failure = cmp.Or(failure, err)
+				}
+				if failure != nil {
+					break
+				}
+			}
+			if !errtype.Is[*storage.CorruptError](failure) {
+				t.Errorf("transaction %d is damaged, but an iteration from %v ends with %v", damaged, from, failure)
+			}
+		}
+		l.wantFound(t, s, damaged+1)
 	}
 }
 

@@ -19,6 +19,7 @@ func FuzzByteCopy(f *testing.F) {
 	for _, edits := range [][]byte{
 		{},
 		{20, atStatus, ' ' ^ 'p'},
+		{8, 1, 0x1e}, // a tid that steps back
 		{23, record + atPrevious + 7, 1},
 		{8, record + 7, 4, 25, record + atTransaction + 7, 1},
 	} {
