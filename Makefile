@@ -1,5 +1,5 @@
 # Shortcuts for the checks in .ci/run; CONTRIBUTING.md describes them.
-.PHONY: build test lint check campaigns dist
+.PHONY: build test lint check campaigns mutants dist
 
 build:
 	go build -o zeoraid ./cmd/zeoraid
@@ -19,6 +19,13 @@ campaigns:
 	RAIDSTORAGE_HISTORIES=100000 RAIDSTORAGE_KILLS=1000 RAIDSTORAGE_FAILOVER_HISTORIES=100 RAIDSTORAGE_UNDELETE_HISTORIES=500 \
 	RAIDSTORAGE_CRASH_STATES=50000 RAIDSTORAGE_SOAK=1h RAIDSTORAGE_FUZZTIME=5m RAIDSTORAGE_RECOVERY_HISTORIES=96 RAIDSTORAGE_LATENT_FAULTS=100 \
 	.ci/run full -k simulation histories plone crashes failover recovery kills soak fuzz orchestration system
+	$(MAKE) mutants
+
+# Lists the conditions of a random sample whose loss fails no test. It works in a clone of the last commit.
+mutants:
+	rm -rf .cache/mutants
+	git clone --quiet . .cache/mutants
+	go run -C .cache/mutants ./tests/mutation -sample 1000 -seed $$(date +%Y%m%d)
 
 dist:
 	go run ./packaging

@@ -11,6 +11,7 @@
 //	maintenance    the benchmark of fills, verifications and packs
 //	compat         the interfaces and the stored state of released versions
 //	rules          conventions of the source and the manual
+//	mutation       a program that breaks conditions, to find those that no test holds
 //	models         exhaustive models of commits, failover and gateways
 //
 // The suites that run zeoraid as a process share internal/testkit/hosttest. Only compat does not, because

@@ -12,6 +12,8 @@ import (
 func starters() []string {
 	return []string{
 		"raidstorage.go start",                         // Mirror.run: Close waits
+		"tests/mutation/main.go run",                   // waits itself
+		"tests/mutation/suite.go prepareSuite",         // waits itself
 		"raidstorage.go Close",                         // waits itself
 		"pack_check_before.go EqualSums",               // waits itself
 		"pack_staged.go prepareTogether",               // waits itself
