@@ -32,8 +32,9 @@ func scenarioIn(t *testing.T, n int, f func(t *testing.T, w *world)) {
 
 // Short names for the helpers that these tests share with those of the mirror's internal packages.
 var (
-	begin   = mirrorfixture.Begin
-	copyLog = mirrorfixture.CopyLog
+	begin           = mirrorfixture.Begin
+	copyLog         = mirrorfixture.CopyLog
+	undoTransaction = mirrorfixture.Undo
 )
 
 func (w *world) snapshot(i int) *memstorage.Storage { return w.Snapshot(i) }

@@ -63,11 +63,6 @@ func TestK5UndoBeforeThePackTimeIsRefused(t *testing.T) {
 	})
 }
 
-func undoTransaction(t *testing.T, m raidstorage.Storage, tid raidstorage.TID) {
-	t.Helper()
-	storagetest.Transact(t, m, raidstorage.Meta{}, func(txn raidstorage.Txn) error { return raidstorage.Undo(t.Context(), txn, tid) })
-}
-
 // ZEO servers follow an undo that references an object again, so such an undo does not prevent a
 // pack.
 func TestUndoThatRelinksAnObjectDoesNotPreventAMixedPack(t *testing.T) {

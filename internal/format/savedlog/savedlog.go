@@ -3,6 +3,8 @@
 //	Data.fs.trN        a FileStorage with the end of a history, or with all of it
 //	Data.fs.trN.blobs  its blob directory, if it has blobs
 //	Data.fs.trN.note   its [Note]; older versions wrote none
+//
+// Its tests are those of its users, mainly cmd/zeoraid/internal/staging and cmd/zeoraid/restore_site_test.go.
 package savedlog
 
 import (

@@ -1,5 +1,7 @@
 // Package objpath follows paths through the objects of a database, and finds the path by which an editor
 // would reach an object.
+//
+// Its tests run the command, in cmd/zeoraid/show_test.go and cmd/zeoraid/show_places_test.go.
 package objpath
 
 import (

@@ -1,5 +1,7 @@
 // Package past gives access to an earlier state of a storage. A [View] reads that state, and
 // [Rewind] makes it current again.
+//
+// Its tests need a mirror or a server, and are in tests/mirrortests/rewind_test.go and zeoserver/view_test.go.
 package past
 
 import (

@@ -5,6 +5,8 @@
 // read error, it rebuilds the data from each [Source] in turn, and accepts only a result that satisfies its
 // own sum. A source therefore needs no trust: it may be stale, damaged or unrelated. The sums of one backend
 // never decide anything about another.
+//
+// Its tests are in filestorage/internal/rebuild, and in tests/mirrortests/heal_test.go and the files beside it.
 package heal
 
 import (

@@ -4,6 +4,8 @@
 //
 // A local pack time that occurs twice, as at the end of daylight saving, means the earlier one, which keeps
 // more history. Once the clock has caught up with misdated transactions, nothing warns of them any more.
+//
+// Its tests are those of its users, mainly admin/pack_test.go, zeoserver/pack_test.go and cmd/zeoraid/clock_test.go.
 package packtime
 
 import (

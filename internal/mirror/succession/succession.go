@@ -1,5 +1,7 @@
 // Package succession predicts whether another host could serve a mirror. Every handover and the status of a
 // cluster ask it, because a host that cannot start one mirror serves none (rule H28).
+//
+// It is tested through the handovers of a cluster, mainly in cmd/zeoraid/serve_incidents_test.go.
 package succession
 
 import (

@@ -2,6 +2,8 @@
 // adding to its public API: a pack stamp, queues for contended objects, and a check of the records of
 // blobs. It also shows a resync where the storage has saved blobs, and gives a repair its
 // [Certifier]. All are optional.
+//
+// It is tested mainly through View and Transact, in the tests of package storage.
 package txlink
 
 import (

@@ -85,3 +85,9 @@ func (w *World) FinishOnlyAt(m *raidstorage.Mirror, only string, data string) {
 	w.WantUnknown(m, 1, data)
 	w.Crash(m)
 }
+
+// Undo commits the undo of a transaction.
+func Undo(t *testing.T, m raidstorage.Storage, tid raidstorage.TID) {
+	t.Helper()
+	storagetest.Transact(t, m, raidstorage.Meta{}, func(txn raidstorage.Txn) error { return raidstorage.Undo(t.Context(), txn, tid) })
+}

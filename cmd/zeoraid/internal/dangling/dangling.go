@@ -3,6 +3,8 @@
 // A reference breaks if its target is given up, or if it returns without its target. Both concern only the
 // transactions since the histories have parted, so the search reads no others. A reference that dangles
 // already does not count. Package sites decides which databases a reference can mean.
+//
+// Its tests run the command, in cmd/zeoraid/restore_references_test.go.
 package dangling
 
 import (

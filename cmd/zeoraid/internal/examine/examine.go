@@ -1,5 +1,7 @@
 // Package examine finds out what a backend or an archive holds, and changes neither. The preview of a restore
 // and the server that checks it both use it, so they judge a source alike. Every call has a timeout.
+//
+// It is tested through the restores in the tests of cmd/zeoraid.
 package examine
 
 import (

@@ -1,10 +1,11 @@
-package mirrortests
+package blobundo_test
 
 import (
 	"strings"
 	"testing"
 
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -23,6 +24,6 @@ func TestADirectUndoDoesNotDiscardALaterChangeOfABlob(t *testing.T) {
 	if !errtype.Is[*storage.UndoError](err) {
 		t.Fatalf("got %v, want a refusal", err)
 	}
-	undoTransaction(t, m, third)
-	undoTransaction(t, m, second) // its contents are current again
+	mirrorfixture.Undo(t, m, third)
+	mirrorfixture.Undo(t, m, second) // its contents are current again
 }
