@@ -136,6 +136,39 @@ func TestIncompleteRequestsDoNotBlockOtherClients(t *testing.T) {
 	}
 }
 
+func TestShutdownDoesNotWaitForIncompleteRequests(t *testing.T) {
+	t.Parallel()
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	s, err := admin.New(admin.Config{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	served := make(chan error, 1)
+	go func() { served <- s.Serve(l) }()
+	const withoutBody = "POST /reload HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nContent-Length: 2\r\n\r\n{"
+	for _, half := range []string{"", "GET /status HTTP/1.1\r\n", withoutBody} {
+		c, err := net.Dial("tcp", l.Addr().String())
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer c.Close()
+		if _, err := io.WriteString(c, half); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if _, err := (&admin.Client{URL: l.Addr().String()}).Status(t.Context()); err != nil { // so the others were accepted
+		t.Fatal(err)
+	}
+	grace, cancel := context.WithTimeout(t.Context(), 9*time.Second) // before incomplete requests time out
+	defer cancel()
+	if err := errors.Join(s.Shutdown(grace), <-served); err != nil {
+		t.Errorf("shutdown: %v", err)
+	}
+}
+
 // The server logs a warning if other machines can reach its address.
 func TestAddressesOfOtherMachinesAreWarnedOf(t *testing.T) {
 	t.Parallel()

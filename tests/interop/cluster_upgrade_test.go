@@ -11,6 +11,9 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/zeoraid/raidstorage/admin"
+	"github.com/zeoraid/raidstorage/zeoclient"
 )
 
 // releasedCommit is the oldest version from which a cluster can be upgraded host by host.
@@ -205,7 +208,34 @@ func testGatewaysOfDifferentVersions(t *testing.T, commit string) {
 			t.Errorf("a proxy could not use its cache:\n%s", log)
 		}
 	}
+	for _, client := range f.clients[2:] {
+		wantCachedLoads(ctx, t, client.address, c.leader(ctx))
+	}
 	f.files(ctx, t, c.stopAll(ctx)...)
+}
+
+// wantCachedLoads checks that repeated loads through a proxy do not reach the leader, which has no other clients.
+func wantCachedLoads(ctx context.Context, t *testing.T, proxy string, leader *clusterHost) {
+	t.Helper()
+	const repeats = 50
+	loadsOfLeader := func() int64 {
+		status, err := (&admin.Client{URL: leader.admin}).Status(ctx)
+		check(t, err)
+		return status.Servers[0].Loads
+	}
+	s, err := zeoclient.Open(ctx, zeoclient.Options{Addresses: []string{proxy}})
+	check(t, err)
+	defer s.Close()
+	last, err := s.LastTID(ctx)
+	check(t, err)
+	before := loadsOfLeader()
+	for range repeats {
+		_, err := s.LoadBefore(ctx, 0, last+1)
+		check(t, err)
+	}
+	if reached := loadsOfLeader() - before; reached >= repeats {
+		t.Errorf("%d loads through the proxy at %s caused %d at the leader", repeats, proxy, reached)
+	}
 }
 
 // TestRollingUpgradeWithEmbeddedEtcd upgrades hosts and their etcd members while clients commit through

@@ -174,7 +174,8 @@ func (s *surroundings) startAsAnotherUser() *machine {
 	return m
 }
 
-// stop stops a server, which must not wait for the stalled clients of its admin API.
+// stop stops a server, which must not wait for the stalled clients of its admin API. The warning only locates a
+// failure: TestShutdownDoesNotWaitForIncompleteRequests in package admin is the proof.
 func (s *surroundings) stop(m *machine) {
 	p := m.process
 	if m.stop(); strings.Contains(p.output(), "admin operations still running") {
