@@ -17,7 +17,7 @@ const (
 	// least blobListUse times as long as the listing took.
 	blobListLifetime = time.Minute
 	blobListUse      = 20
-	// blobListRest is how many times its own duration a listing is followed by no other for a newer blob.
+	// blobListRest is the pause after a listing, as a multiple of its duration, before a newer blob causes the next.
 	blobListRest = 4
 	// clientListRest is the least such pause for clients, which may keep asking for a blob that is lost for good.
 	clientListRest = 15 * time.Second

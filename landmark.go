@@ -85,7 +85,7 @@ func (m *membership) lacks(ctx context.Context, s Storage, l *Landmark) (reason 
 
 // endsEarly returns why s is incomplete if end, its last transaction, is before closedAt, the end of the log at a
 // clean shutdown. The last landmark alone does not show that, because large transactions, undos
-// and resolved conflicts are not noted there.
+// and resolved conflicts do not update it.
 func (m *membership) endsEarly(ctx context.Context, s Storage, end, closedAt TID) (reason string, err error) {
 	if end >= closedAt || closedAt <= m.PackHorizon { // a later pack may remove what an earlier one emptied
 		return "", nil

@@ -13,7 +13,7 @@ package raidstorage
 // A waiting pack or change blocks new shared operations, so that it cannot starve. Urgent recoveries are
 // the exception. Operations that cannot start return a [*BusyError], or wait.
 //
-// Backends are known by name only. A name means the backend that has it when the lock uses it.
+// The lock knows backends only by name, so after a replacement a name means the new backend.
 
 import (
 	"context"
@@ -152,7 +152,7 @@ func (l *maintenanceLock[P]) BeginChange(ctx context.Context, noWait bool, gone 
 type lockClaim struct {
 	op     string
 	noWait bool
-	// stake sets Lock.pack or Lock.change, which blocks new operations, and stops the shared operations
+	// stake sets maintenanceLock.pack or maintenanceLock.change, which blocks new operations, and stops the shared operations
 	// for which displaces is true. holder names the oldest one.
 	stake     func(holder string)
 	displaces func(*lockHolder) bool

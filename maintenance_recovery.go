@@ -20,7 +20,7 @@ const (
 	maxOvertakes = 2
 )
 
-// runningPack is one hold of the lock by a pack. Lock.mu guards its fields.
+// runningPack is one hold of the lock by a pack. maintenanceLock.mu guards its fields.
 type runningPack struct {
 	job     *loadhint.Job
 	cancel  func()

@@ -165,7 +165,7 @@ func (a checkAfterPack[R]) isAlive(replicas []R, serials []TID) bool {
 	return i >= 0 && serials[i] != 0 && a.Through >= a.Earlier.Horizon
 }
 
-// countAttempts is how often SameCount reads the counts, which concurrent commits change.
+// countAttempts is how often sameObjectCount reads the counts, which concurrent commits change.
 const countAttempts = 8
 
 // sameObjectCount reports whether all replicas count the same number of objects, and returns that number. It
@@ -183,7 +183,7 @@ func sameObjectCount[R compare.Replica](ctx context.Context, replicas []R) (obje
 	return 0, false
 }
 
-// maxLookedUp limits the lookups of Lacking. A sample is enough, because a packed replica lacks all such
+// maxLookedUp limits the lookups of findLacking. A sample is enough, because a packed replica lacks all such
 // objects that were not rewritten.
 const maxLookedUp = 1000
 

@@ -1,6 +1,7 @@
 package raidstorage
 
-// A prepared transaction is certain to commit, but has no place in the log yet. prepare.go describes the protocol.
+// A prepared transaction has been validated and given space, so only an abort can stop it. It has no place in the log yet.
+// prepare.go describes the protocol.
 
 import (
 	"slices"
@@ -15,8 +16,8 @@ type preparedTxn struct {
 	decided chan struct{}
 	ok      bool // this and err are set before decided is closed
 	err     error
-	locks   bool // it holds its object locks; guarded by Set.mu
-	placed  bool // it has given them up in Place; guarded by Set.mu
+	locks   bool // it holds its object locks; guarded by preparedSet.mu
+	placed  bool // it has given them up in Place; guarded by preparedSet.mu
 }
 
 // Decided returns a channel that is closed when the result is known.

@@ -29,8 +29,8 @@ import (
 //	            ends at its predecessor. Repeat as the log grows. Between files, most of them are
 //	            first copied as bytes (recovery_copy.go). A source without sums confirms those after
 //	            the join (recovery_confirm.go).
-//	alignment   If the target was packed differently, pack it to match, or reject it (package
-//	            align). The result is an alignedTarget.
+//	alignment   If the target was packed differently, pack it to match, or reject it
+//	            (recovery_align.go). The result is an alignedTarget.
 //	joiner      Holding the commit slot, copy the last few transactions unless that takes too
 //	            long, and compare the tails by content. The result is an arrival, with which the
 //	            target enters the membership record and serves.

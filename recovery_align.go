@@ -56,7 +56,7 @@ type surplus struct {
 	collected bool
 }
 
-// alignedTarget describes an aligned target.
+// alignedTarget is the result of [alignment.Pack].
 type alignedTarget struct {
 	Horizon   TID  // its last packed transaction
 	Keeps     bool // it may still have garbage that the others have removed
@@ -73,7 +73,7 @@ type alignError struct {
 
 func (d *alignError) Error() string { return fmt.Sprintf("object %v differs between backends", d.OID) }
 
-// alignCause is what is known about the origin of a [alignError].
+// alignCause is what is known about the origin of an [alignError].
 type alignCause int
 
 const (
@@ -88,7 +88,7 @@ func objectDiffers(oid OID, serials []TID) *alignError {
 
 func (a *alignment) both() []*session { return []*session{a.Target, a.Source} }
 
-// Compare finds the objects that only the target has. Any other difference is a [*alignError], except for
+// Compare finds the objects that only the target has. Any other difference is an [*alignError], except for
 // garbage that the target has removed.
 func (a *alignment) Compare(ctx context.Context) (s surplus, err error) {
 	var lacks []OID
@@ -208,7 +208,7 @@ func (a *alignment) Pack(ctx context.Context, s surplus) (r alignedTarget, err e
 // much. The target may hold the last copy of a live object (rule K9).
 //
 // The target determines its garbage as of the horizon, or of its own later pack. mustKeep returns a
-// *Difference if one of the objects may be in use. If corruption prevents the check, it returns true.
+// *alignError if one of the objects may be in use. If corruption prevents the check, it returns true.
 func (a *alignment) mustKeep(ctx context.Context, s surplus) (bool, error) {
 	if len(s.gone) == 0 {
 		return false, nil

@@ -21,7 +21,8 @@ var (
 	// errPackedDifferently means that no remaining source was packed like the ones read so far.
 	// The target must be compared again with a new source.
 	errPackedDifferently = errors.New("the remaining backends were packed differently from the previous resync source")
-	// errUnverifiedSources means that the target must be compared again, and so be marked, before it gets such blobs.
+	// errUnverifiedSources means that only sources with MayHaveOldBlobs remain. The target must be compared again, which
+	// gives it that flag too.
 	errUnverifiedSources = errors.New("the remaining backends may have outdated blobs")
 )
 
@@ -200,7 +201,7 @@ func (r *logReader) ShouldRotate() bool {
 // Exclude stops the use of s as a source.
 func (r *logReader) Exclude(s *session) { r.failed[s] = true }
 
-// Suspect calls source after err, which may be its fault, so that a broken source is
+// Suspect probes source after err, which may be its fault, so that a broken source is
 // degraded and reopened. Without reads or commits, nothing else might notice, and every attempt
 // would fail in the same way. The caller must not hold the commit slot.
 func (r *logReader) Suspect(ctx context.Context, source *session, err error) {

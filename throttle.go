@@ -24,7 +24,7 @@ type throttleConfig struct {
 	Changed func(throttleStatus)
 }
 
-// throttleStatus describes a [throttle]. It converts to raidstorage.CatchUpStatus, which documents the fields.
+// throttleStatus describes a [throttle]. It converts to [CatchUpStatus], which documents the fields.
 type throttleStatus struct {
 	Ratio    float64
 	MaxDelay time.Duration
@@ -135,8 +135,8 @@ func (th *throttle) Grows(t *throttleTicket, bytes int64) {
 	th.controller.Grows(t.a, bytes)
 }
 
-// Copies reports that the named backend's recovery is copying. It had left transactions to copy
-// when Config.Committed equaled before.
+// Copies reports that the named backend's recovery is copying. left is its backlog in transactions, and before is
+// the value of throttleConfig.Committed when that was measured.
 func (th *throttle) Copies(name string, left, before int64) {
 	if th.cfg.Off {
 		return

@@ -56,7 +56,8 @@ func prepareSuite(ctx context.Context, t *tree, work string, jobs int) (*suite, 
 		return nil, err
 	}
 	for _, name := range mains {
-		if path, ok := strings.CutSuffix(name, ".test"); ok && !strings.Contains(path, "/examples/") {
+		path, isTest := strings.CutSuffix(name, ".test")
+		if isTest && !strings.Contains(path, "/examples/") && !strings.HasSuffix(path, "/tests/rules") {
 			if err := s.compile(ctx, path); err != nil {
 				return nil, fmt.Errorf("compile the tests of %s: %w", path, err)
 			}

@@ -37,13 +37,15 @@ func privateMethods() map[string]string {
 		"config.TempDirs":        "those of a leader or a standalone server",
 
 		// Mirrors that are closed or removed while the server runs.
-		"admin.SetClosed":         "a mirror is closed for a restore",
-		"admin.SetOpen":           "it is open again",
-		"cluster.NoteServed":      "records which mirrors are absent",
-		"cluster.Retire":          "zeoraid forget",
-		"cluster.SeenMirrors":     "the names that a mirror may have had",
-		"cluster.Wake":            "leads at once after a mirror was forgotten",
-		"cluster.WasAbsent":       "selects the hint for a mirror that has returned",
+		"admin.SetClosed":     "a mirror is closed for a restore",
+		"admin.SetOpen":       "it is open again",
+		"cluster.NoteServed":  "records which mirrors are absent",
+		"cluster.Retire":      "zeoraid forget",
+		"cluster.SeenMirrors": "the names that a mirror may have had",
+		"cluster.Wake":        "leads at once after a mirror was forgotten",
+		"cluster.WasAbsent":   "selects the hint for a mirror that has returned",
+
+		// What a host needs while it does not lead.
 		"etcd.ReadNote":           "a standby has no term in which to read the referrers",
 		"raidstorage.LossyAdvice": "the part of a refused start's advice that discards data",
 

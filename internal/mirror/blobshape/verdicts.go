@@ -23,7 +23,8 @@ const (
 	Wait          // it stays until the absent backend shows whether it is a twin
 )
 
-// Heal lets sums overrule a disk, but not a person, nor a copy that was completed after they were recorded.
+// Heal decides whether a file that fails its sums is overwritten. It keeps one that a person may have changed on purpose,
+// or that was completed after its sums were recorded.
 func Heal(f Facts) Remedy {
 	mayBeDeliberate := f.Shape == Rewritten || f.Twin
 	switch {

@@ -3,15 +3,25 @@
 //
 // # How a blob gets its sums
 //
-// A backend records the sums of a blob that it writes itself, in a commit or a resync. A blob that another program has
-// written, or whose sums were lost, has none. To record sums for such data is to adopt it. That needs evidence that the
-// data is right (rule Q5), and each kind of evidence has a method:
+// A backend computes the sums of each blob that it writes itself: in a commit or a resync (Stage in package blobstore), an undo
+// (InstallEarlier) or a repair (Repair.Place). See TestEveryWayToStoreABlobRecordsItsSums there.
+//
+// A blob that another program has written, or whose sums were lost, has none. To record sums for such data is to adopt it.
+// That needs evidence that the data is right (rule Q5), and each kind of evidence has a method, whose comment names its test:
 //
 //   - A verification has found the blob equal on another backend: [Keeper.AdoptVerified].
 //   - The backend itself finds it equal on an in-sync backend: [Keeper.AdoptMatching].
 //   - A second read of it equals the copy that a resync has made: [CopyConfirmer.RereadBlobs].
 //
-// The copy of a damaged blob must instead have the sums of the lost contents: [Keeper.InheritBlobSums].
+// Existing sums follow their blob, so that damage never gets new ones (rule V16):
+//
+//   - A copy of a damaged blob arrives with the sums of the lost contents. Only with a host of version 0.7 must the mirror
+//     pass them afterwards: [Keeper.InheritBlobSums].
+//   - A saved log and a salvaged file get the sums of the original: Store.Save and Salvage.Transfer in package blobstore.
+//   - The first open moves the table of version 0.7: released.go there, and TestMoveOfTheReleasedTableSurvivesACrashAtEachStep.
+//
+// Only an operator can have them replaced, with -accept-damage: accept_blob.go in package verify, and
+// TestBlobWithoutAnIntactCopyCanBeAccepted.
 //
 // Package filestorage implements the methods, and cluster/internal/remote carries them to other hosts. The tests named
 // below are in tests/mirrortests. TestAdoptionProtocol in tests/compat shows the effect of each method on real files.
@@ -37,7 +47,7 @@ type Keeper interface {
 	CheckFiles(ctx context.Context) error
 
 	// AdoptVerified makes one step in recording sums for the log and the blobs that v confirms. The first cursor is 0.
-	// See TestAdoptionExcludesWhatNoOtherBackendConfirms and TestVerificationOfFilesCopiedByHandReadsEachOnce.
+	// See TestVerificationOfFilesCopiedByHandReadsEachOnce, and for the contents of v TestAdoptionExcludesWhatNoOtherBackendConfirms.
 	AdoptVerified(ctx context.Context, v Verification, cursor int64) (Progress, error)
 	// AdoptMatching makes one step in recording sums without a verification: for the transactions that pass their own
 	// checksum, and for the blobs that match those of an in-sync backend (rule Q11). It skips data that has sums. The

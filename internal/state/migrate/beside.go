@@ -152,7 +152,7 @@ func (s *dataState) addReferrers(text json.RawMessage) (err error) {
 func (all besideData) removeCopies() {
 	for _, b := range all {
 		if !b.copied.Time.IsZero() {
-			_ = diskguard.New(b.path).Release(func() error { return os.Remove(b.path + copySuffix) }) // one that stays only keeps garbage
+			_ = diskguard.New(b.path).Release(func() error { return os.Remove(b.path + copySuffix) }) // a leftover only keeps garbage
 		}
 	}
 }

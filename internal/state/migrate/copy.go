@@ -37,7 +37,7 @@ const (
 	lastCopyTimeout = 500 * time.Millisecond
 )
 
-// TermStore is the membership store of a real term.
+// TermStore is the membership store of a cluster's leadership term, with notes and checkpoints.
 type TermStore interface {
 	raidstorage.Register
 	raidstorage.Termed

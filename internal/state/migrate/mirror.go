@@ -6,7 +6,7 @@
 //	inherit.go    a first start with existing data
 //	beside.go     reading the state that lies beside the data files
 //	copy.go       how a leader keeps it there
-//	referrers.go  how a standalone server and a standby do
+//	referrers.go  how a standalone server and a standby keep the referrers there
 //	transfer.go   merging state into a store
 //
 // The tests of whole conversions are those of package config, in adopt_test.go and state_*_test.go.
