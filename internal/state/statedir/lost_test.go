@@ -1,0 +1,141 @@
+package statedir
+
+import (
+	"errors"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/disk/mounts"
+	"github.com/zeoraid/raidstorage/internal/format/statefile"
+	"github.com/zeoraid/raidstorage/internal/state/statekinds"
+)
+
+func check(t *testing.T, errs ...error) {
+	if t.Helper(); errors.Join(errs...) != nil {
+		t.Fatal(errors.Join(errs...))
+	}
+}
+
+// openFilled returns a directory whose record and marks are 1.
+func openFilled(t *testing.T) *Dir {
+	d, err := OpenRecreating(filepath.Join(t.TempDir(), "state"), slog.New(slog.DiscardHandler))
+	check(t, err)
+	t.Cleanup(func() { check(t, d.Close()) })
+	check(t, d.Store(t.Context(), statekinds.MarksFile, 1), d.Store(t.Context(), statekinds.RecordFile, 1))
+	return d
+}
+
+// writeOutside writes a file in place, as another program would.
+func writeOutside(t *testing.T, path string, value int, modified time.Time) {
+	text, err := statefile.Encode(value)
+	check(t, err, os.WriteFile(path, append(text, '\n'), 0o600), os.Chtimes(path, modified, modified))
+}
+
+// wantOnDisk checks the value in a file, where 0 means that it is missing.
+func wantOnDisk(t *testing.T, d *Dir, name string, want int) {
+	t.Helper()
+	var got int
+	if err := statefile.Read(d.file(name), &got); err != nil || got != want {
+		t.Errorf("%s holds %d, %v; want %d", name, got, err, want)
+	}
+}
+
+// The marks or the checkpoint of this mirror would mislead the one whose record it is (rule F5).
+func TestNothingIsWrittenToADirectoryThatIsNoLongerOurs(t *testing.T) {
+	t.Parallel()
+	const record = statekinds.RecordFile
+	for name, test := range map[string]struct {
+		change        func(*testing.T, *Dir)
+		record, marks int
+	}{
+		"its record is modified": {func(t *testing.T, d *Dir) { writeOutside(t, d.file(record), 7, time.Unix(1, 0)) }, 7, 1},
+		"its record is replaced by one of the same time": {func(t *testing.T, d *Dir) {
+			writeOutside(t, d.file("other"), 7, d.knownFile(record).info.ModTime())
+			check(t, os.Rename(d.file("other"), d.file(record)))
+		}, 7, 1},
+		"its previous record is back": {func(t *testing.T, d *Dir) {
+			check(t, d.Store(t.Context(), record, 2))
+			writeOutside(t, d.file(record), 1, time.Unix(1, 0))
+		}, 1, 1},
+		"another server has a new lock file": {func(t *testing.T, d *Dir) {
+			check(t, os.Remove(d.file(statekinds.LockFile)))
+			other, err := Open(d.path)
+			check(t, err)
+			t.Cleanup(func() { check(t, other.Close()) })
+		}, 1, 1},
+		"its disk is not mounted": {func(t *testing.T, d *Dir) {
+			dir := d.memory.origin.Dir
+			d.memory.origin = mounts.Origin{Dir: dir, Point: dir, Inner: "/"}
+			check(t, os.RemoveAll(d.path))
+		}, 0, 0},
+	} {
+		t.Run(name, func(t *testing.T) {
+			d := openFilled(t)
+			test.change(t, d)
+			for file, want := range map[string]int{record: test.record, statekinds.MarksFile: test.marks, statekinds.CheckpointFile: 0} {
+				if err := d.Store(t.Context(), file, 9); !errtype.Is[*LostError](err) {
+					t.Errorf("the update of %s returns %v", file, err)
+				}
+				wantOnDisk(t, d, file, want)
+			}
+		})
+	}
+}
+
+// A start that finds a record trusts the marks and the barrier beside it.
+func TestRecordIsRecreatedOnlyAfterTheOtherFiles(t *testing.T) {
+	t.Parallel()
+	barrier := statekinds.NoteFile(statekinds.Barrier)
+	for _, blocked := range []string{statekinds.MarksFile, statekinds.CheckpointFile, barrier} {
+		d := openFilled(t)
+		writeOutside(t, d.file(barrier), 1, time.Unix(1, 0))
+		check(t, d.Store(t.Context(), statekinds.CheckpointFile, 1))
+		d.checkpoint.held <- struct{}{} // the write releases this after its reply
+		<-d.checkpoint.held
+		check(t, os.RemoveAll(d.path), os.MkdirAll(d.file(blocked+".new"), 0o700))
+		if _, err := Load[int](t.Context(), d, statekinds.RecordFile); err == nil {
+			t.Errorf("the directory is in use without %s", blocked)
+		}
+		wantOnDisk(t, d, statekinds.RecordFile, 0)
+
+		check(t, os.Remove(d.file(blocked+".new")), d.Store(t.Context(), statekinds.RecordFile, 2))
+		wantOnDisk(t, d, blocked, 1)
+	}
+}
+
+func TestRecreationBringsBackNoEarlierBarrier(t *testing.T) {
+	t.Parallel()
+	barrier := statekinds.NoteFile(statekinds.Barrier)
+	d := openFilled(t)
+	use := func() { check(t, d.Store(t.Context(), statekinds.RecordFile, 2)) }
+	writeOutside(t, d.file(barrier), 1, time.Unix(1, 0))
+	use()
+	writeOutside(t, d.file(barrier), 2, time.Unix(2, 0))
+	check(t, os.Remove(d.file(statekinds.MarksFile)))
+	use()
+	wantOnDisk(t, d, barrier, 2)
+
+	check(t, os.Remove(d.file(barrier)))
+	use()
+	check(t, os.RemoveAll(d.path))
+	use()
+	wantOnDisk(t, d, barrier, 0)
+}
+
+// Marks that began again at zero would repeat oids.
+func TestUpdateDoesNotReplaceADamagedFile(t *testing.T) {
+	t.Parallel()
+	d, err := Open(t.TempDir())
+	check(t, err)
+	defer d.Close()
+	path := d.file(statekinds.MarksFile)
+	check(t, os.WriteFile(path, []byte("damaged"), 0o600))
+	_, err = Update(t.Context(), d, statekinds.MarksFile, func(have int) (int, error) { return have + 1, nil })
+	if text, _ := os.ReadFile(path); err == nil || string(text) != "damaged" {
+		t.Errorf("the update returns %v, and leaves %q", err, text)
+	}
+}
