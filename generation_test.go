@@ -17,6 +17,7 @@ type idleStart struct {
 	*startup
 	a, b   candidate
 	record *membership
+	disks  map[string]Storage
 }
 
 func (s idleStart) entry(name string) *roster.Entry { return s.record.Backends.Edit(name) }
@@ -25,8 +26,11 @@ func withIdleStart(t *testing.T, f func(*testing.T, idleStart)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		cfg := Config{Membership: &MemoryRegister{}, AutoRecover: AutoRecoverOff}
+		disks := make(map[string]Storage)
 		for _, name := range []string{"a", "b"} {
-			open := func(context.Context) (Storage, error) { return memstorage.New(name), nil }
+			disk := memstorage.New(name)
+			disks[name] = disk
+			open := func(context.Context) (Storage, error) { return disk, nil }
 			cfg.Backends = append(cfg.Backends, Backend{Name: name, Identity: "disk " + name, Open: open})
 		}
 		m, err := Open(t.Context(), cfg)
@@ -43,7 +47,7 @@ func withIdleStart(t *testing.T, f func(*testing.T, idleStart)) {
 		synctest.Wait()
 		record := membershipOf(m.membership().stored())
 		m.ledger.assume(record)
-		f(t, idleStart{st, both[0], both[1], record})
+		f(t, idleStart{st, both[0], both[1], record, disks})
 	})
 }
 

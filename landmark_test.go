@@ -9,8 +9,8 @@ import (
 	"github.com/zeoraid/raidstorage/memstorage"
 )
 
-// landmarkLog returns a log in which transaction 10 writes object 1, 20 and 40 write object 2, and 50 writes object 3.
-func landmarkLog(t *testing.T, packedThrough TID) Storage {
+// shortLog returns a log in which transaction 10 writes object 1, 20 and 40 write object 2, and 50 writes object 3.
+func shortLog(t *testing.T, packedThrough TID) Storage {
 	s := memstorage.New("log")
 	t.Cleanup(func() { s.Close() })
 	for _, r := range []Record{{TID: 10, OID: 1}, {TID: 20, OID: 2}, {TID: 40, OID: 2}, {TID: 50, OID: 3}} {
@@ -93,7 +93,7 @@ func TestOnlyAPackExcusesAMissingOrDifferentTransaction(t *testing.T) {
 			}
 			return reason == "" && err == nil
 		}
-		log := landmarkLog(t, c.packed)
+		log := shortLog(t, c.packed)
 		if got := isComplete(log); got != c.isComplete {
 			t.Errorf("%s: the backend counts as complete: %v", name, got)
 		}

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/mirror/allocate"
 )
 
 // Only the lock of a state directory excludes the delayed updates of a predecessor, and a choice of the log
@@ -106,4 +107,30 @@ func TestStaleBackendCountsTowardTheStartQuorumOnlyIfItWillBeResynced(t *testing
 			}
 		})
 	}
+}
+
+// It may have been packed further than the forced log (rule S13).
+func TestBackendThatCannotBeReadDoesNotSurviveAForcedStart(t *testing.T) {
+	t.Parallel()
+	withIdleStart(t, func(t *testing.T, s idleStart) {
+		if err := s.disks["b"].Close(); err != nil {
+			t.Fatal(err)
+		}
+		if s.survivesForce(t.Context(), s.b, s.a, 0) {
+			t.Error("b stays in sync")
+		}
+	})
+}
+
+// A resync truncates the transactions that were in flight, but must keep those of another program (rules S11, V12).
+func TestOnlyTIDsBeforeACleanShutdownAreTheMirrorsOwn(t *testing.T) {
+	t.Parallel()
+	withIdleStart(t, func(t *testing.T, s idleStart) {
+		end := s.a.end()
+		s.m.started, s.m.ledger.closedAt = false, end
+		s.m.tids.Resume(end+allocate.TIDStep, allocate.Range{})
+		if own, inFlight := s.lastOwnTID(), s.m.ledger.allocated(); own != end || inFlight != end {
+			t.Errorf("the log ended at %v, but tids up to %v count as own, and up to %v as in flight", end, own, inFlight)
+		}
+	})
 }
