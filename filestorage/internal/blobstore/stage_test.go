@@ -1,0 +1,82 @@
+package blobstore
+
+import (
+	"errors"
+	"io"
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/zeoraid/raidstorage/internal/format/blobdir"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+func TestFailedWriteFailsTheCopyOfABlob(t *testing.T) {
+	a, _ := pair(t, "good")
+	readOnly, err := os.Open(a.path())
+	check(t, err)
+	defer readOnly.Close()
+	if err := a.copyBlob(t.Context(), one.OID, readOnly, strings.NewReader("new"), new(sums)); err == nil {
+		t.Error("an incomplete file would be committed")
+	}
+}
+
+func TestRefusedFileOfAnotherFileSystemIsNotRemoved(t *testing.T) {
+	s, upload := openStore(t, t.TempDir()), filepath.Join(t.TempDir(), "upload")
+	placeFile(t, upload, "new")
+	if err := s.copyAndRemove(t.Context(), Upload{OID: 1}, upload, func(*Staged) error { return syscall.EINVAL }); err == nil {
+		t.Error("the refusal is not reported")
+	}
+	wantContents(t, upload, "new")
+}
+
+func TestBulkBlobThatALaterStoreReplacesIsNotNamed(t *testing.T) {
+	s := openStore(t, t.TempDir())
+	s.Hooks().SetUnwritten(0)
+	s.Hooks().SetBulk(0, func(*os.File) error { return nil })
+	u := Upload{OID: one.OID, Deferred: true}
+	both := []*Staged{stage(t, s, u, "first"), stage(t, s, u, "last")}
+	_, err := s.Install(t.Context(), both[1], one, true)
+	check(t, err)
+	s.Finish(both)
+	s.Drop(both)
+	wantBlob(t, s, one, "last")
+}
+
+func TestBlobSharesNoFileThatAnotherOwnerMayChange(t *testing.T) {
+	existing := func(mode os.FileMode) func(*replica, *replica) (io.ReadCloser, error) {
+		return func(_, b *replica) (io.ReadCloser, error) {
+			f, err := os.Open(b.path())
+			return &blobdir.Existing{File: f, Size: 4}, errors.Join(err, os.Chmod(b.path(), mode))
+		}
+	}
+	take := func(s *replica, path string) (io.ReadCloser, error) {
+		taken, err := s.Take(t.Context(), []storage.NewBlob{{OID: 2, Path: path, Bytes: io.NewSectionReader(strings.NewReader("good"), 0, 4)}})
+		check(t, err)
+		return taken[0].Open(t.Context())
+	}
+	for name, open := range map[string]func(a, b *replica) (io.ReadCloser, error){
+		"writable file":             existing(0o666),
+		"staged by another backend": func(_, b *replica) (io.ReadCloser, error) { return take(b, b.path()) },
+		"symbolic link of a client": func(a, b *replica) (io.ReadCloser, error) {
+			link := filepath.Join(t.TempDir(), "upload")
+			check(t, os.Symlink(b.path(), link))
+			return take(a, link)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			a, b := pair(t, "good")
+			blob, err := open(a, b)
+			check(t, err)
+			defer blob.Close()
+			check(t, a.Stage(t.Context(), Upload{OID: 2}, blob, func(staged *Staged) error {
+				finish(t, a.Store, staged, Name{2, 2}, false)
+				return nil
+			}))
+			overwrite(t, b.path(), "evil")
+			wantContents(t, a.Path(2, 2), "good")
+		})
+	}
+}

@@ -1,0 +1,83 @@
+package rebuild_test
+
+import (
+	"bytes"
+	"encoding/binary"
+	"os"
+	"testing"
+
+	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/filestorage/internal/logtest"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/testkit/filefixture"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// Rule Q9: the records equal those of the other copy, but no conversion breaks a pointer.
+func TestWrongPointerInACopiedLogIsRepaired(t *testing.T) {
+	t.Parallel()
+	l := logtest.New(t, filestorage.NoSync)
+	for _, oid := range []storage.OID{1, 1, 1, 2} {
+		filefixture.Put(t, l.Storage, oid, "balance")
+	}
+	filefixture.Put(t, l.Storage, 9, region[:9000])
+	l.Replica()
+	l.Restart(func() { l.Must(os.Chtimes(l.Path, longAgo, longAgo)) })
+	good := filefixture.Read(t, l.Path)
+	records := filefixture.OffsetsOf(good).Records
+	for name, c := range map[string]struct{ record, prev int }{
+		"to nothing":          {records[3][0], 0},
+		"to an older record":  {records[3][0], records[1][0]},
+		"to another object's": {records[4][0], records[3][0]},
+	} {
+		l.Write(c.record+filefixture.InRecPrev, binary.BigEndian.AppendUint64(nil, uint64(c.prev)))
+		if _, err := l.Contents(); err != nil || !bytes.Equal(filefixture.Read(t, l.Path), good) {
+			t.Fatalf("a pointer %s was not repaired: %v", name, err)
+		}
+	}
+}
+
+func TestCopiedLogThatAnIntactCopyAgreesWithCountsAsRewritten(t *testing.T) {
+	t.Parallel()
+	l, other := logtest.New(t, filestorage.NoSync), logtest.New(t, filestorage.NoSync)
+	l.PutAccounts()
+	l.Restart(func() { l.Rot("first"); l.Must(os.Chtimes(l.Path, longAgo, longAgo)) })
+	other.Restart(func() { filefixture.Write(t, other.Path, filefixture.Read(t, l.Path)) })
+	l.Copies = []*filestorage.Storage{other.Storage}
+	if _, err := l.Contents(); err == nil {
+		t.Error("the storage continues with the sums and the index of the earlier log")
+	}
+	if l.Restart(func() {}); !l.Coverage().Rewritten {
+		t.Errorf("coverage %+v", l.Coverage())
+	}
+}
+
+func TestIndexFromADamagedStatusEndsWithItsRepair(t *testing.T) {
+	t.Parallel()
+	l, _ := accounts(t)
+	filefixture.Put(t, l.Storage, 1, "newer balance")
+	other := l.Replica()
+	l.Copies = nil
+	l.Restart(func() {
+		l.Write(filefixture.OffsetsOf(filefixture.Read(t, l.Path)).Txn[5]+filefixture.InTxnStatus, []byte("u"))
+		filefixture.Remove(t, l.Path+".index")
+	})
+	l.Copies = append(l.Copies, other.Storage)
+	if l.Check(t.Context()) == nil {
+		t.Error("a mirror would keep reading the old revision")
+	}
+	l.Restart(func() {})
+	l.WantData(1, "newer balance")
+}
+
+// A resync from that copy would replace one damage with another.
+func TestCopyWithTheDamageMarkIsNoReasonForAResync(t *testing.T) {
+	t.Parallel()
+	damaged, l := accounts(t)
+	damaged.Copies = nil
+	damaged.Rot("first")
+	l.Copies = []*filestorage.Storage{damaged.Replica().Storage}
+	l.Write(bytes.Index(filefixture.Read(t, l.Path), []byte("first")), []byte("?"))
+	l.WantData(1, "?irst balance")
+	wantOutcomes(l, heal.Lost)
+}
