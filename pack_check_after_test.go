@@ -43,6 +43,7 @@ func TestOnlyAnObjectInUseCountsAsLacking(t *testing.T) {
 		"left over from a later time":    {pack: checkAfterPack[namedReplica]{Through: 15, GC: true, Finder: "a", Earlier: missed}, serial: 10, older: "a"},
 		"left over, and in use again":    {pack: checkAfterPack[namedReplica]{Through: 30, GC: true, Finder: "a", Earlier: missed}, serial: 10, lacks: "b"},
 		"newer than the pack it missed":  {pack: checkAfterPack[namedReplica]{Through: 30, GC: true, Earlier: missed}, serial: 25, lacks: "b"},
+		"older than a pack that it had":  {pack: checkAfterPack[namedReplica]{Through: 30, Earlier: earlierPacks{Horizon: 20}}, serial: 10, lacks: "b"},
 		"missing on both, as of the cut": {pack: checkAfterPack[namedReplica]{Through: 30, Decided: true}},
 	} {
 		f := &packFindings[namedReplica]{Lacks: make(packDifferences[namedReplica]), Keeps: make(packDifferences[namedReplica]), Older: make(map[namedReplica]bool)}
