@@ -123,3 +123,23 @@ func TestEmptyTransactionOnAFullDiskIsSyncedBeforeItsStatus(t *testing.T) {
 		t.Errorf("%d fsyncs, want 2", f.syncs-before)
 	}
 }
+
+// Without the journal, the unconfirmed transactions of the copy could pass for an interrupted round (rule V18).
+func TestJournalOfACopyOutlastsItsPostponedTruncation(t *testing.T) {
+	t.Parallel()
+	for _, syncErr := range []error{nil, syscall.EIO} {
+		content, ends, _ := history(t)
+		content[ends[2]+inTxnStatus] = 'c'
+		path, f := fileWith(t, content), &scriptedLog{durable: content}
+		write(t, path+".filling", nil)
+		f.failOnce(0, syscall.ENOSPC, "truncate")
+		s, err := f.open(t, path, filestorage.Options{})
+		succeed(t, err)
+		f.failOnce(0, syncErr, "sync")
+		err = s.Flush(t.Context())
+		_, gone := os.Stat(path + ".filling")
+		if truncated := len(f.durable) == ends[2]; truncated != (gone != nil) || !errors.Is(err, syncErr) {
+			t.Errorf("Flush returns %v; truncated on the disk: %v; the journal: %v", err, truncated, gone)
+		}
+	}
+}

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"io/fs"
 	"os"
+	"slices"
 	"testing"
 
 	"github.com/zeoraid/raidstorage/filestorage"
@@ -71,18 +72,6 @@ func TestSumsThatAreAheadOfTheIndexDoNotDisorderTheTIDs(t *testing.T) {
 			t.Errorf("transaction %v counts as out of order", txn.TID)
 		}
 	}
-}
-
-// A copy would otherwise commit it with a status that no reader accepts, or without the transactions that follow.
-func TestIterationStopsAtAStatusThatDamageHasMadeUndecided(t *testing.T) {
-	t.Parallel()
-	s := temp(t)
-	put(t, s, 1, "one")
-	content := read(t, s.Name())
-	content[offsetsOf(content).Txn[1]+inTxnStatus] = 'c'
-	write(t, s.Name(), content)
-	_, err := dump(t.Context(), s)
-	wantErr[*storage.CorruptError](t, err)
 }
 
 // A damaged oid hides its record from every load, so no read would repair it.
@@ -178,4 +167,28 @@ func TestIndexIsIgnoredIfItOverlooksATIDBeyondTheLast(t *testing.T) {
 			t.Errorf("%s: the last tid is %v (%v), but the log has %v", name, last, err, raised)
 		}
 	}
+}
+
+// Two increments of a backup have changed places. The index fits, because later transactions supersede them (rule G10).
+func TestSwappedTransactionsAreRefusedDespitePythonsIndex(t *testing.T) {
+	t.Parallel()
+	s := temp(t)
+	put(t, s, 1, "one")
+	put(t, s, 2, "two")
+	commit(t, s, storage.Meta{}, func(txn storage.Txn) (err error) {
+		for oid := range storage.OID(300) {
+			err = errors.Join(err, txn.Store(t.Context(), oid, serialOf(t, s, oid), []byte("later")))
+		}
+		return err
+	})
+	b := read(t, s.Name())
+	at, index := offsetsOf(b), make(map[uint64]int64)
+	for oid, pos := range at.Records[3] {
+		index[uint64(oid)] = int64(pos)
+	}
+	path := fileWith(t, slices.Concat(b[:at.Txn[1]], b[at.Txn[2]:at.Txn[3]], b[at.Txn[1]:at.Txn[2]], b[at.Txn[3]:]))
+	var encoded bytes.Buffer
+	succeed(t, filestorage.WriteIndex(&encoded, index, int64(len(b))))
+	write(t, path+".index", encoded.Bytes())
+	wantRefused(t, path, "gap")
 }

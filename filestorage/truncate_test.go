@@ -3,6 +3,7 @@ package filestorage_test
 import (
 	"bytes"
 	"errors"
+	"math"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -264,4 +265,28 @@ func TestTruncationIsRefusedIfTheRetainedPartCannotBeIndexed(t *testing.T) {
 	if err := s.TruncateAfter(t.Context(), retained, last); err == nil || !bytes.Equal(read(t, s.Name()), content) {
 		t.Errorf("the truncation returns %v, or has changed the log", err)
 	}
+}
+
+func TestTruncationByAReaderOrBeyondTheEndChangesNothing(t *testing.T) {
+	t.Parallel()
+	w, r := followed(t)
+	last := put(t, w, 1, "one")
+	follow(t, r)
+	wantErr[*storage.ReadOnlyError](t, r.TruncateAfter(t.Context(), 0, last))
+	succeed(t, w.TruncateAfter(t.Context(), math.MaxUint64, last))
+	if got := current(t, w, 1); got != "one" {
+		t.Errorf("object 1 is %q", got)
+	}
+}
+
+func TestFollowNoticesATruncationThatLeavesTheSizeAsItWas(t *testing.T) {
+	t.Parallel()
+	w, r := followed(t)
+	first := put(t, w, 1, "one")
+	last := put(t, w, 2, "two")
+	follow(t, r)
+	succeed(t, w.TruncateAfter(t.Context(), first, last))
+	finish(t, stageCopy(t, w, storage.Meta{TID: last + 1}, storage.Record{OID: 3, Data: []byte("new")}))
+	follow(t, r)
+	wantSame(t, r, w)
 }
