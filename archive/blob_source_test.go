@@ -170,6 +170,17 @@ func TestRepairOfTheArchiveKeepsBlobsThatTheSourceHasSpoiled(t *testing.T) {
 			check(s, newFickleMirror(s.db), tids[2], "blob c")
 		})
 	})
+	t.Run("in an unreadable segment, and the base of another timeline", func(t *testing.T) {
+		withSite(t, func(s *site) {
+			tids := s.threeSegments()
+			other := s.clone(tids[1])
+			s.commit(other, "another timeline")
+			s.ok(s.sync(other, "site"))
+			s.ok(s.sync(s.db, "site"))
+			s.store.set(s.store.keys("log/")[0], []byte("junk"))
+			check(s, newFickleMirror(s.db), tids[0], "blob a")
+		})
+	})
 	t.Run("in an unreadable part", func(t *testing.T) {
 		withSuperseded(t, func(s *superseded) {
 			s.store.set(s.newPart, []byte("junk"))

@@ -3,6 +3,7 @@ package archive_test
 import (
 	"errors"
 	"fmt"
+	"path"
 	"slices"
 	"strings"
 	"sync"
@@ -11,6 +12,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/archive"
+	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -335,5 +337,90 @@ func TestRestoredSourceDoesNotContinueABaseThatIsPackedFurther(t *testing.T) {
 		later := s.commit(s.unpacked, "later")
 		_ = stop() // it has no base
 		s.wantRestorable(later, false)
+	})
+}
+
+func TestIdleSyncNoticesLaterCommitsInItsOwnRun(t *testing.T) {
+	withSite(t, func(s *site) {
+		ar, source := s.archiver(), archive.Source{Storage: s.db, ID: "site"}
+		future := s.clone(s.commit(s.db, "yesterday"))
+		s.ok(ar.Sync(s.Context(), source))
+		s.commit(future, "today")
+		run, key := ar.Status().Run, s.added("log/", future)
+		s.store.set("log/"+run+"/"+path.Base(key), s.store.snapshot()[key].data)
+		s.removeKeys("/00000002-")
+		pass(time.Hour)
+		s.ok(ar.Sync(s.Context(), source))
+		s.undecided(run)
+	})
+}
+
+func TestLateUploadOfAFencedLeaderDoesNotHideTheBaseOfItsSuccessor(t *testing.T) {
+	withSite(t, func(s *site) {
+		fenced, source := s.archiver(), archive.Source{Storage: s.db, ID: "site", Term: 1}
+		restored := newFickleMirror(s.clone(s.commit(s.db, "first"))).in("restored", "")
+		s.ok(fenced.Sync(s.Context(), source))
+		s.commit(s.db, "discarded")
+		pass(time.Second)
+		s.ok(s.archiver().Sync(s.Context(), archive.Source{Storage: restored, ID: "site", Term: 2}))
+		s.ok(fenced.Sync(s.Context(), source))
+		s.restores(archive.Target{}, restored)
+	})
+}
+
+func TestFirstBaseIsNotResumedWithUnusableParts(t *testing.T) {
+	t.Parallel()
+	for name, change := range map[string]func(*site, storage.TID) (id string){
+		"corrupt": func(s *site, _ storage.TID) string {
+			s.store.set(s.store.keys(".tar.zst")[0], []byte("junk"))
+			return "site"
+		},
+		"of another mirror": func(s *site, tid storage.TID) string {
+			s.db = s.edited(tid, addRecord)
+			s.adopt()
+			return "other"
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withSite(t, func(s *site) {
+				tid := s.commitAccounts()
+				s.failRequests("put", "manifest", errStore)
+				s.fails(s.sync(s.db, "site"), errStore, "")
+				s.store.setHook(nil)
+				id := change(s, tid)
+				s.ok(s.sync(s.db, id))
+				s.restores(archive.Target{}, s.db)
+			})
+		})
+	}
+}
+
+// suppliesNothing checks that a repair of the source gets no version of a transaction.
+func (s *site) suppliesNothing(ar *archive.Archiver, tid storage.TID) {
+	s.Helper()
+	if v, err := compare.FirstVersion(ar.Iterate(s.Context(), tid, tid)); v != nil || err != nil {
+		s.Errorf("a repair gets %+v, %v", v, err)
+	}
+}
+
+func TestOutdatedArchiveRepairsNothingEvenBeforeItsNextRun(t *testing.T) {
+	withSite(t, func(s *site) {
+		tid := s.commitAccounts()
+		s.commit(s.db, "last")
+		s.ok(s.sync(s.db, "site"))
+		converted := s.edited(tid, editData("2000"))
+		s.failRequests("put", "runs/00000003", errStore)
+		ar, _ := s.start(newFickleMirror(converted, converted).source())
+		s.suppliesNothing(ar, tid)
+	})
+}
+
+func TestTimelineFromBeforeAnAdoptionRepairsNoSourceWithoutGenerations(t *testing.T) {
+	withSite(t, func(s *site) {
+		image, _ := s.revert()
+		discarded, ar := s.timelines()[0].Last, s.archiver()
+		s.adopt()
+		s.ok(ar.Sync(s.Context(), archive.Source{Storage: image, ID: "site"}))
+		s.suppliesNothing(ar, discarded)
 	})
 }

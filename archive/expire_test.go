@@ -103,6 +103,7 @@ func TestExpiryKeepsTheOlderBaseWhileTheNewerOneIsInDoubt(t *testing.T) {
 		},
 		"young by the store's clock": func(s *superseded) { s.store.behind = 3 * time.Hour },
 		"store's clock is unknown":   func(s *superseded) { s.failRequests("list", "clock/", errStore) },
+		"the clock has jumped":       func(s *superseded) { s.jump(year) },
 		"blob is missing": func(s *superseded) {
 			s.forgetVerification()
 			s.store.set(s.newBlob, nil)
@@ -314,15 +315,57 @@ func TestExpiryKeepsABlobWhoseSegmentIsStillToCome(t *testing.T) {
 
 // The archive alone shows no clone, because the server has committed nothing since.
 func TestServerThatAnotherHasOvertakenExpiresNothing(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		behind bool
+		term   uint64
+		alerts []string
+	}{
+		"clone that is ahead":  {false, 1, []string{archive.AlertClones}},
+		"clone that is behind": {true, 1, []string{archive.AlertClones}},
+		"later leader":         {false, 2, nil},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withSuperseded(t, func(s *superseded) {
+				s.cfg.Retention, s.cfg.Interval = 4*time.Hour, time.Hour
+				clone, later := s.clone(s.last), s.commit(s.db, "later")
+				ar, _ := s.start(archive.Source{Storage: s.mirror, ID: "site", Term: 1})
+				if !c.behind {
+					clone = s.clone(later)
+					s.commit(clone, "elsewhere")
+				}
+				s.ok(s.archiver().Sync(s.Context(), archive.Source{Storage: clone, ID: "site", Term: c.term, Forced: true}))
+				s.pack(s.db, later) // an expiry also precedes a new base
+				pass(3 * time.Hour)
+				s.alerts(ar, c.alerts...)
+				s.wantRestorable(s.old, true)
+			})
+		})
+	}
+}
+
+func TestReadingOfAClockThatWasBehindDoesNotAgeABase(t *testing.T) {
 	withSuperseded(t, func(s *superseded) {
-		s.cfg.Retention, s.cfg.Interval = 4*time.Hour, time.Hour
-		ar, _ := s.start(s.mirror.source())
-		clone := s.clone(s.last)
-		s.commit(clone, "staging")
-		s.ok(s.sync(clone, "site"))
-		pass(3 * time.Hour)
-		s.alerts(ar, archive.AlertClones)
-		s.wantRestorable(s.old, true)
+		s.store.objects[path.Dir(s.newPart)+"/clock-1999-12-31"] = memObject{[]byte("\n"), time.Now().Add(-day)}
+		_, err := s.open().Expire(s.Context(), archive.ExpireOptions{Retention: 4 * time.Hour})
+		s.ok(err)
+		s.restores(archive.Target{FullHistory: true}, s.unpacked)
+	})
+}
+
+func TestRepairDoesNotBringBackAManifestThatHasJustExpired(t *testing.T) {
+	withSuperseded(t, func(s *superseded) {
+		s.removeCopies()
+		var reads atomic.Int64
+		dir := path.Dir(s.oldPart)
+		s.store.setHook(func(op, key string) error {
+			if op == "get" && key == dir+"/manifest.json" && reads.Add(1) == 2 { // the first is for the listing
+				s.removeKeys(dir)
+			}
+			return nil
+		})
+		s.ok(s.sync(s.mirror, "site"))
+		s.count("objects of the expired base", len(s.store.keys(dir)), 0)
 	})
 }
 

@@ -155,3 +155,12 @@ func TestRunOfTheAnchorKeepsAnObjectThatIsDatedInTheFuture(t *testing.T) {
 		t.Error("the segment is deleted")
 	}
 }
+
+func TestUndecidedTimelineKeepsARunThatHasNoData(t *testing.T) {
+	t.Parallel()
+	c := newExpiryCase()
+	c.own.Undecided, c.earlier.segments, c.earlier.bases = []string{c.earlier.id}, nil, nil
+	if runs := c.planExpiry(c.anchor).runs; len(runs) > 0 {
+		t.Errorf("deleted %v", runs)
+	}
+}

@@ -1,11 +1,14 @@
 package archive_test
 
 import (
+	"path/filepath"
 	"sync"
 	"testing"
 	"time"
 
 	"github.com/zeoraid/raidstorage/archive"
+	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -134,5 +137,73 @@ func TestVerificationThatMissesACorruptBlobIsNoSuccess(t *testing.T) {
 				s.Fatal("the verification succeeds")
 			}
 		})
+	})
+}
+
+func TestLostRunIsBridgedToItsOwnTimeline(t *testing.T) {
+	withSite(t, func(s *site) {
+		image, _ := s.revert()
+		s.commit(image, "another timeline")
+		s.ok(s.sync(image, "site"))
+		s.commit(s.db, "continued")
+		s.ok(s.sync(s.db, "site"))
+		s.removeCopies()
+		s.removeKeys("runs/00000004")
+		s.restores(archive.Target{}, s.db)
+	})
+}
+
+func TestReaderThatFollowsAMergeDoesNotEndAtALaterGap(t *testing.T) {
+	withSite(t, func(s *site) {
+		s.threeSegments()
+		through := s.commit(s.db, "lost")
+		lost := s.added("log/", s.db)
+		s.commit(s.db, "last")
+		s.ok(s.sync(s.db, "site"))
+		p, err := s.open().Resolve(s.Context(), archive.Target{})
+		s.ok(err)
+		for range 2 {
+			pass(time.Hour)
+			s.ok(s.tryExpire())
+		}
+		s.store.set(lost, nil)
+		_, err = s.copyOf(p.Iterate(s.Context(), 0, through))
+		s.fails(err, archive.ErrDamaged, "missing")
+	})
+}
+
+// A cut by tid would repeat the first transaction.
+func TestPartWhoseTidsStepBackReplacesNoSegment(t *testing.T) {
+	withSite(t, func(s *site) {
+		early, late := s.commit(s.db, "early"), s.commitAccounts()
+		db, err := filestorage.Open(s.Context(), filepath.Join(s.TempDir(), "Data.fs"), filestorage.Options{})
+		s.ok(err)
+		defer db.Close()
+		_, err = logcopy.AppendAll(s.Context(), db, 0, func(yield func(*storage.Transaction, error) bool) {
+			for _, tid := range []storage.TID{late, early} {
+				for txn, err := range s.db.Iterate(s.Context(), tid, tid) {
+					if txn.StepsBack = tid == early; !yield(txn, err) {
+						return
+					}
+				}
+			}
+		})
+		s.ok(err)
+		s.ok(s.sync(db, "site"))
+		s.commit(db, "in the log")
+		segment := s.added("log/", db)
+		s.ok(s.sync(newFickleMirror(db).in("restored", ""), "site"))
+		s.store.corrupt(segment)
+		p, err := s.open().Resolve(s.Context(), archive.Target{FullHistory: true})
+		s.ok(err)
+		var tids []storage.TID
+		for txn, err := range p.Iterate(s.Context(), 0, storage.MaxTID) {
+			if err != nil {
+				s.fails(err, archive.ErrDamaged, "")
+				return
+			}
+			tids = append(tids, txn.TID)
+		}
+		s.Errorf("the restore yields %v", tids)
 	})
 }
