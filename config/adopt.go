@@ -69,7 +69,7 @@ func (c *Config) Adopt(ctx context.Context, mirror string, to raidstorage.Regist
 	translate := func(record *raidstorage.Membership) error {
 		return standalone.translateIdentities(record, c.Cluster.Self)
 	}
-	return m.migrating(mirror, c.Cluster.Self).Adopt(ctx, to, translate, logger)
+	return m.migratingOn(c.Cluster.Self, mirror).Adopt(ctx, to, translate, logger)
 }
 
 // standalone returns the mirror with only the backends that a standalone server on host can have

@@ -123,7 +123,7 @@ func (o *Opened) startJobs(name string, k *Mirror, host string, logger *slog.Log
 	if o.term == nil { // a cluster's membership store is etcd
 		book, _ := mirror.Notebook() // a state directory is one
 		o.closers = append(o.closers, resource{jobs.WatchStateDir(mirror, k.StateDir, diskTimeout), name},
-			resource{k.migrating(name, "").StartCopier(book, logger.With("storage", name)), name})
+			resource{k.migrating(name).StartCopier(book, logger.With("storage", name)), name})
 	}
 	o.startBackups(name, host)
 	return o.startScheduler(name, k, logger)
@@ -201,7 +201,7 @@ func (m *Mirror) standaloneOpener(name string, cfg raidstorage.Config, start ope
 		if err := m.recordNewBlobDirs(ctx, cfg.Logger); err != nil {
 			return nil, m.explainCorruptRecord(err)
 		}
-		started, err := m.migrating(name, "").InheritStandalone(ctx, cfg.Logger)
+		started, err := m.migrating(name).InheritStandalone(ctx, cfg.Logger)
 		if err != nil {
 			return nil, m.explainCorruptRecord(err)
 		}

@@ -133,7 +133,7 @@ func (o *Opened) mirrorOpener(c *Config, v Storage, k *Mirror, logger *slog.Logg
 	if o.term == nil {
 		return k.standaloneOpener(v.Name, cfg, start), nil
 	}
-	here := k.migrating(v.Name, c.Cluster.Self)
+	here := k.migratingOn(c.Cluster.Self, v.Name)
 	if store, ok := cfg.Membership.(migrate.TermStore); ok && len(here.Files) > 0 {
 		copying := migrate.NewCopyingStore(store, here, logger)
 		cfg.Membership, o.stores = copying, append(o.stores, resource{copying, v.Name})

@@ -18,7 +18,8 @@ type Mirror struct {
 	StateDir string
 	Files    []File // its writable file backends on this machine
 	IsForced bool   // an operator has chosen the backends to start from
-	// Identities returns those of its backends on all hosts, as the membership record of a cluster has them.
+	// Identities returns those of its backends on all hosts, as the membership record of a cluster has them. It is nil
+	// on a standalone server.
 	Identities func() []string
 }
 
