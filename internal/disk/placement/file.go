@@ -10,6 +10,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/disk/mounts"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
+	"github.com/zeoraid/raidstorage/internal/mirror/limits"
 )
 
 // The suffixes of the files that a restore leaves beside its destination.
@@ -21,9 +22,6 @@ const (
 	// MarkerSuffix marks a destination that was restored to an earlier time.
 	MarkerSuffix = ".restored"
 )
-
-// emptyFileBytes is the size of a file without transactions.
-const emptyFileBytes = 4
 
 // Marker returns the contents of the marker for a restored file of the given size. The marker lapses
 // when the size changes, because the file has then been served or replaced.
@@ -50,7 +48,7 @@ func Check(r Request, path, blobDir string) (State, error) {
 	if r.Override {
 		return found, nil
 	}
-	noFile, noBlobs := file == nil || file.Size() <= emptyFileBytes, false
+	noFile, noBlobs := file == nil || file.Size() <= limits.EmptyFileBytes, false
 	if blobDir != "" {
 		noBlobs, _ = blobdir.IsNew(blobDir) // as above
 	}

@@ -13,17 +13,17 @@ import (
 	"github.com/zeoraid/raidstorage/internal/disk/mounts"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/savedlog"
+	"github.com/zeoraid/raidstorage/internal/mirror/limits"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 )
 
 const (
 	chunkBytes = 16 << 20
 	// maxHeld bounds the bytes that exist only in memory, if other writers take the space that a move frees.
-	maxHeld        = 4 * chunkBytes
-	maxReserve     = 1 << 30
-	emptyFileBytes = 4
-	partSuffix     = ".part"
-	turnTimeout    = 10 * time.Second
+	maxHeld     = 4 * chunkBytes
+	maxReserve  = 1 << 30
+	partSuffix  = ".part"
+	turnTimeout = 10 * time.Second
 )
 
 // job saves one file. It keeps its state after an error, so that the next attempt loses nothing.
@@ -52,7 +52,7 @@ func (j *job) attempt() (string, error) {
 		return j.complete(j.moving)
 	}
 	info, err := j.in.Stat()
-	if err != nil || info.Size() <= emptyFileBytes {
+	if err != nil || info.Size() <= limits.EmptyFileBytes {
 		return "", err
 	}
 	if _, err := os.Stat(j.saved); err == nil && j.size >= info.Size() {

@@ -16,6 +16,7 @@ import (
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/limits"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -25,8 +26,6 @@ const (
 	Timeout = 30 * time.Second
 	// ArchiveTimeout bounds a call that lists an archive.
 	ArchiveTimeout = time.Minute
-	// EmptyFileBytes is the size of a Data.fs without transactions.
-	EmptyFileBytes = 4
 )
 
 // Log is an open log. The caller must close it.
@@ -63,9 +62,9 @@ type missingFile struct{ storage.Storage }
 // not created, so a refused start leaves nothing behind that would obstruct a restore.
 func BackendFile(ctx context.Context, file location.Location) (storage.Storage, error) {
 	switch info, err := os.Stat(file.Target); {
-	case errors.Is(err, fs.ErrNotExist), err == nil && info.Size() < EmptyFileBytes:
+	case errors.Is(err, fs.ErrNotExist), err == nil && info.Size() < limits.EmptyFileBytes:
 		return missingFile{memstorage.New(file.Target)}, nil
-	case err == nil && info.Size() == EmptyFileBytes:
+	case err == nil && info.Size() == limits.EmptyFileBytes:
 		return memstorage.New(file.Target), nil
 	}
 	return file.Open(ctx, false)

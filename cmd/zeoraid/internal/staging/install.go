@@ -20,12 +20,12 @@ import (
 	"github.com/zeoraid/raidstorage/internal/disk/presence"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 	"github.com/zeoraid/raidstorage/internal/format/savedlog"
+	"github.com/zeoraid/raidstorage/internal/mirror/limits"
 )
 
 const (
-	emptyFileBytes = 4
-	indexSuffix    = ".index"
-	sumsSuffix     = ".sums"
+	indexSuffix = ".index"
+	sumsSuffix  = ".sums"
 )
 
 // derivedSuffixes returns those of the files that move with a log, and that a server can make again.
@@ -112,7 +112,7 @@ func (in *installer) saveFile() error {
 	case errors.Is(err, fs.ErrNotExist):
 	case err != nil:
 		return err
-	case info.Size() > emptyFileBytes:
+	case info.Size() > limits.EmptyFileBytes:
 		if err := os.Chmod(in.file(), info.Mode().Perm()|0o600); err != nil && !osfile.IsDenied(err) {
 			return err
 		}
@@ -218,7 +218,7 @@ func (in *installer) cleanUp() error { return errors.Join(remove(in.blobs()), re
 // journal may have written since a crash.
 func (in *installer) move(from, to string) error {
 	if _, err := os.Lstat(from); err == nil {
-		if sizeOf(to) > emptyFileBytes && !slices.Contains(derivedSuffixes(), filepath.Ext(to)) {
+		if sizeOf(to) > limits.EmptyFileBytes && !slices.Contains(derivedSuffixes(), filepath.Ext(to)) {
 			return fmt.Errorf("another program has created %s during the restore: move it away", in.real())
 		}
 		if err := in.rename(from, to); err != nil {
