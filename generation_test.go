@@ -2,6 +2,7 @@ package raidstorage
 
 import (
 	"context"
+	"errors"
 	"testing"
 	"testing/synctest"
 
@@ -12,12 +13,32 @@ import (
 	"github.com/zeoraid/raidstorage/memstorage"
 )
 
+// trustedDisk fails to list its blobs, and notes whether the mirror has trusted it.
+type trustedDisk struct {
+	*memstorage.Storage
+	sumkeeper.Keeper
+	isTrusted bool
+}
+
+func (*trustedDisk) Coverage(context.Context) (sumkeeper.Coverage, error) {
+	return sumkeeper.Coverage{}, nil
+}
+
+func (*trustedDisk) ListBlobs(context.Context, sumkeeper.BlobRange) (*sumkeeper.BlobPage, error) {
+	return nil, errors.New("connection reset")
+}
+
+func (d *trustedDisk) Trust(context.Context, bool) error {
+	d.isTrusted = true
+	return nil
+}
+
 // idleStart is a startup on an idle mirror, whose backends a and b hold one transaction. A test may modify the record.
 type idleStart struct {
 	*startup
 	a, b   candidate
 	record *membership
-	disks  map[string]Storage
+	disks  map[string]*trustedDisk
 }
 
 func (s idleStart) entry(name string) *roster.Entry { return s.record.Backends.Edit(name) }
@@ -26,9 +47,9 @@ func withIdleStart(t *testing.T, f func(*testing.T, idleStart)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		cfg := Config{Membership: &MemoryRegister{}, AutoRecover: AutoRecoverOff}
-		disks := make(map[string]Storage)
+		disks := make(map[string]*trustedDisk)
 		for _, name := range []string{"a", "b"} {
-			disk := memstorage.New(name)
+			disk := &trustedDisk{Storage: memstorage.New(name)}
 			disks[name] = disk
 			open := func(context.Context) (Storage, error) { return disk, nil }
 			cfg.Backends = append(cfg.Backends, Backend{Name: name, Identity: "disk " + name, Open: open})
@@ -166,6 +187,41 @@ func TestOnlyACompleteAndCleanVerificationClearsOldBlobs(t *testing.T) {
 			c.change(&opts, &report)
 			if s.m.noteBlobsVerified(t.Context(), opts, report); s.b.entry().MayHaveOldBlobs == c.clears {
 				t.Errorf("%s: the blobs count as compared: %v", name, !c.clears)
+			}
+		})
+	}
+}
+
+func TestForcedBackendWhoseBlobsWereNotComparedMayHaveOldOnes(t *testing.T) {
+	t.Parallel()
+	withIdleStart(t, func(t *testing.T, s idleStart) {
+		s.forced = true
+		next := s.m.ledger.next("forced")
+		next.beginGeneration(opening.Origin{}, s.a.end())
+		if err := s.checkBlobsAlike(t.Context(), next, []candidate{s.a, s.b}); err != nil || !next.Backends.Get("b").MayHaveOldBlobs {
+			t.Errorf("the comparison returns %v, and leaves b with %+v", err, next.Backends.Get("b").Provenance)
+		}
+	})
+}
+
+// A resync compares and replaces the blobs up to that transaction.
+func TestFirstStartGivesAuthorityOnlyToBlobsThatAPersonHasChosen(t *testing.T) {
+	t.Parallel()
+	for name, choose := range map[string]func(idleStart){
+		"forced":     func(s idleStart) { s.m.cfg.Force = []string{"a"} },
+		"restored":   func(s idleStart) { s.m.cfg.Restored = true },
+		"rewritten":  func(s idleStart) { s.rewritten[s.a.s] = true },
+		"not chosen": nil,
+	} {
+		withIdleStart(t, func(t *testing.T, s idleStart) {
+			var want TID
+			if choose != nil {
+				choose(s)
+				want = s.a.end()
+			}
+			next := s.m.ledger.next("first start")
+			if err := s.beginFirstGeneration(t.Context(), next, s.a); err != nil || next.Generation.Replaced != want {
+				t.Errorf("%s: the blobs are replaced up to %v, %v; want %v", name, next.Generation.Replaced, err, want)
 			}
 		})
 	}

@@ -46,3 +46,15 @@ func TestRewindCommitsNothingAfterAFailedStep(t *testing.T) {
 		})
 	}
 }
+
+// A merge would bring back a part of what the rewind removes (rule E5).
+func TestConflictSpansARewindThatIsNotVisibleYet(t *testing.T) {
+	t.Parallel()
+	withIdleStart(t, func(t *testing.T, s idleStart) {
+		read, rewind := s.a.end(), s.a.end()+1
+		s.m.pipeline.lastRewind.Store(uint64(rewind))
+		if spans, err := (healthMonitor{s.m}).SpansRewind(t.Context(), &ConflictError{Read: read, Committed: rewind}); !spans || err != nil {
+			t.Errorf("got %v, %v", spans, err)
+		}
+	})
+}

@@ -1,6 +1,7 @@
 package raidstorage
 
 import (
+	"context"
 	"errors"
 	"syscall"
 	"testing"
@@ -131,6 +132,37 @@ func TestOnlyTIDsBeforeACleanShutdownAreTheMirrorsOwn(t *testing.T) {
 		s.m.tids.Resume(end+allocate.TIDStep, allocate.Range{})
 		if own, inFlight := s.lastOwnTID(), s.m.ledger.allocated(); own != end || inFlight != end {
 			t.Errorf("the log ended at %v, but tids up to %v count as own, and up to %v as in flight", end, own, inFlight)
+		}
+	})
+}
+
+// Until the record has the new generation, only the mark shows the next start that the log was rewritten (rule S15).
+func TestStartOnAFullDiskLeavesARewrittenLogItsMark(t *testing.T) {
+	t.Parallel()
+	for _, isFull := range []bool{false, true} {
+		withIdleStart(t, func(t *testing.T, s idleStart) {
+			s.rewritten[s.a.s] = true
+			s.m.ledger.unstored.Store(isFull)
+			if s.trustServing(t.Context(), false); s.disks["a"].isTrusted == isFull {
+				t.Errorf("the disk is full: %v, and the log is trusted: %[1]v", isFull)
+			}
+		})
+	}
+}
+
+// partitionedRemote is open, but does not respond.
+type partitionedRemote struct{ Remote }
+
+func (partitionedRemote) Check(context.Context) error { return context.DeadlineExceeded }
+
+func TestStaleBackendBehindAPartitionDoesNotCountTowardTheQuorum(t *testing.T) {
+	t.Parallel()
+	withIdleStart(t, func(t *testing.T, s idleStart) {
+		s.m.started, s.m.tunables().CountStale, s.entry("b").InSync = false, true, false
+		before := s.m.respondingStale(t.Context())
+		s.b.s.remote = partitionedRemote{}
+		if after := s.m.respondingStale(t.Context()); before != 1 || after != 0 {
+			t.Errorf("%d stale backends count before the partition, and %d during it", before, after)
 		}
 	})
 }

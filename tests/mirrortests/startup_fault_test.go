@@ -2,11 +2,13 @@ package mirrortests
 
 import (
 	"context"
+	"iter"
 	"sync/atomic"
 	"testing"
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
+	"github.com/zeoraid/raidstorage/storagetest"
 )
 
 // onceFailingRegister fails the call for which left reaches zero. It does not count notes, or reservations of
@@ -75,4 +77,37 @@ func TestStartDoesNotContinueAfterAFailedCallOfTheMembershipStore(t *testing.T) 
 			})
 		}
 	}
+}
+
+// The mirror would present the database as empty.
+func TestFirstStartIsRefusedIfTheBackendsCannotBeLocked(t *testing.T) {
+	scenario(t, 1, func(t *testing.T, w *world) {
+		w.commitStandalone(0, 1)
+		w.OnOpen(func(_ string, f *storagetest.FaultyStorage) { f.Inject(storagetest.Fault{Call: storagetest.CallVote}) })
+		m, err := raidstorage.Open(t.Context(), w.Config)
+		if err == nil {
+			m.Close()
+		}
+		mirrorfixture.WantErr[*raidstorage.StartError](t, "Open", err)
+	})
+}
+
+// lastTxnHidden cannot find its last transaction, as a ZEO server whose tids step back.
+type lastTxnHidden struct{ raidstorage.Storage }
+
+func (s lastTxnHidden) Iterate(ctx context.Context, from, through raidstorage.TID) iter.Seq2[*raidstorage.Transaction, error] {
+	last, _ := s.LastTID(ctx) // a storage in memory does not fail
+	return s.Storage.Iterate(ctx, from, min(through, last-1))
+}
+
+// If it counted as empty, the record would allow the resync of the other backend to discard everything.
+func TestForcedBackendWhoseLastTransactionIsUnreadableOverrulesNothing(t *testing.T) {
+	scenario(t, 2, func(t *testing.T, w *world) {
+		w.startWithThreeObjects().Close()
+		w.Config.Force = []string{"b1"}
+		w.Config.Backends[0].Open = func(context.Context) (raidstorage.Storage, error) {
+			return lastTxnHidden{w.Disks[0].Another("b1")}, nil
+		}
+		w.refused("the end of the forced log is unknown")
+	})
 }

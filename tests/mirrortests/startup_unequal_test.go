@@ -2,6 +2,7 @@ package mirrortests
 
 import (
 	"context"
+	"errors"
 	"reflect"
 	"slices"
 	"testing"
@@ -180,4 +181,48 @@ func TestStartRollsNoBackendForwardThatNeedsAResync(t *testing.T) {
 			})
 		})
 	}
+}
+
+// The mirror would serve without those commits, and its own would diverge from them (rule S11).
+func TestCommitsOnABackendOutsideTheInSyncSetRefuseTheStart(t *testing.T) {
+	t.Parallel()
+	for name, change := range map[string]func(*world, []rewriteMark){
+		"it was rewritten too":                  func(_ *world, marks []rewriteMark) { marks[0].isSet.Store(true) },
+		"it has a new name":                     func(w *world, _ []rewriteMark) { w.Config.Backends[0].Name = "renamed" },
+		"another backend has used the same tid": func(w *world, _ []rewriteMark) { w.MustCommit(w.Disks[1], 1, "other data") },
+	} {
+		t.Run(name, func(t *testing.T) {
+			scenario(t, 2, func(t *testing.T, w *world) {
+				w.Config.Membership = &w.Register.Stored
+				marks := w.markableDisks()
+				m := w.startWithThreeObjects()
+				wantSame(t, "disable", errors.Join(m.Disable(t.Context(), "b1", "test"), m.Close()), nil)
+				letPass(time.Second)
+				w.commitStandalone(0, 1)
+				change(w, marks)
+				w.refused(name)
+			})
+		})
+	}
+}
+
+func TestStartIsRefusedIfTheConfigurationLeavesTooFewBackendsInSync(t *testing.T) {
+	scenario(t, 3, func(t *testing.T, w *world) {
+		w.Config.WriteQuorum, w.Config.StartQuorum = 2, 2
+		m := w.startWithThreeObjects()
+		wantSame(t, "disable", errors.Join(m.Disable(t.Context(), "b1", "test"), m.Close()), nil)
+		w.Config.Backends = w.Config.Backends[:2]
+		w.refused("b3 is no longer configured")
+	})
+}
+
+// The record calls b2 complete, so only the start can tell that its state is about to be overwritten (rule O9).
+func TestStateThatWasRestoredWithTheRecordIsRemembered(t *testing.T) {
+	scenario(t, 2, func(t *testing.T, w *world) {
+		w.startWithThreeObjects().Close()
+		restored := w.Serial(w.Disks[1], 3)
+		letPass(time.Minute)
+		w.commitStandalone(0, 1) // a commit of the mirror, as far as a disk without checksums shows
+		wantSame(t, "the overwritten state", w.Start().Status().Membership.Overwritten["b2"], restored)
+	})
 }

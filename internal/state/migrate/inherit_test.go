@@ -94,3 +94,24 @@ func TestCopyKeepsItsReferrersWhileTheStoreCannotSupplyThem(t *testing.T) {
 		})
 	}
 }
+
+// It may be intact, and have marks that nothing else has.
+func TestCopyThatCannotBeOpenedIsNotOverwritten(t *testing.T) {
+	t.Parallel()
+	path := filepath.Join(t.TempDir(), "Data.fs")
+	check(t, os.WriteFile(path, nil, 0o600), os.Symlink(path+copySuffix, path+copySuffix))
+	err := (&referrerCopier{logger: quiet()}).write(path, []byte(shopRefers))
+	if _, replaced := os.Readlink(path + copySuffix); err == nil || replaced != nil {
+		t.Errorf("the update returns %v, and the copy is replaced: %v", err, replaced != nil)
+	}
+}
+
+// The start may take the data of that backend, whose referrers are unknown (rule K21).
+func TestForcedStartKeepsAllGarbageIfASpareIsOutOfReach(t *testing.T) {
+	t.Parallel()
+	spare := File{Path: filepath.Join(os.DevNull, "Data.fs"), Explain: func(err error) error { return err }}
+	got, err := Mirror{Files: []File{spare}, IsForced: true}.readBesideData().state(true, quiet())
+	if referrers := string(got.Notes[statekinds.Referrers]); err != nil || referrers != unknownReferrers {
+		t.Errorf("the referrers are %q, %v", referrers, err)
+	}
+}

@@ -139,3 +139,19 @@ func TestUpdateDoesNotReplaceADamagedFile(t *testing.T) {
 		t.Errorf("the update returns %v, and leaves %q", err, text)
 	}
 }
+
+// The next start would allocate ids again.
+func TestOlderMarksBesideTheCurrentRecordAreOverruled(t *testing.T) {
+	t.Parallel()
+	d := openFilled(t)
+	check(t, d.Store(t.Context(), statekinds.MarksFile, 5))
+	writeOutside(t, d.file(statekinds.MarksFile), 1, time.Unix(1, 0))
+	if got, err := Load[int](t.Context(), d, statekinds.MarksFile); got != 5 || err != nil {
+		t.Errorf("the marks are %d, %v", got, err)
+	}
+
+	writeOutside(t, d.file(statekinds.RecordFile), 1, time.Unix(1, 0)) // all files have come from a backup
+	_, err := Load[int](t.Context(), d, statekinds.RecordFile)
+	check(t, err)
+	wantOnDisk(t, d, statekinds.MarksFile, 5)
+}

@@ -110,3 +110,36 @@ func TestRestoredReplacementIsNotFilledAutomatically(t *testing.T) {
 		w.WantEqual("b1", "b2")
 	})
 }
+
+// The forced start has overruled the old storage, and no identity shows that the new one is another.
+func TestReplacementInheritsNoPermissionToBeTruncated(t *testing.T) {
+	scenario(t, 3, func(t *testing.T, w *world) {
+		w.Config.Backends = w.Config.Backends[:2]
+		w.startWithThreeObjects().Close()
+		w.Disks[2] = w.snapshot(0)
+		w.commitStandalone(2, 1)
+		w.SetDown(true, "b2")
+		w.Config.Force = []string{"b1"}
+		m := w.Start()
+		wantSame(t, "replace", m.Replace(t.Context(), "b2", raidstorage.Backend{Open: w.Opener(2)}), nil)
+		mirrorfixture.WantErr[*raidstorage.DivergedError](t, "Recover", m.Recover(t.Context(), "b2"))
+		mirrorfixture.WantData(t, w.Disks[2], 1, "alone 0")
+	})
+}
+
+// It misses the commits until it is open again.
+func TestRenamedBackendLeavesTheInSyncSetWithTheChange(t *testing.T) {
+	t.Parallel()
+	withReplacement(t, raidstorage.AutoRecoverOff, func(t *testing.T, w *world, m *raidstorage.Mirror, _ raidstorage.Backend) {
+		renamed := w.Config.Backends[1]
+		renamed.Name = "renamed"
+		w.Register.On(func(next raidstorage.Membership) mirrorfixture.RegisterFault {
+			if len(next.InSync) != 1 {
+				t.Errorf("the record lists %v as in sync", next.InSync)
+			}
+			return mirrorfixture.RegisterWorks
+		})
+		wantSame(t, "rename", m.Replace(t.Context(), "b2", renamed), nil)
+		w.WantInSync("b1")
+	})
+}
