@@ -95,3 +95,20 @@ func TestBackendLacksBlobsOutsideItsRecordedLocation(t *testing.T) {
 		}
 	}
 }
+
+func TestInSyncSetHasOnlyMembersThatAreInSync(t *testing.T) {
+	t.Parallel()
+	r := Roster{{Name: "stale"}, {Name: "current", InSync: true}}
+	if len(r.InSync()) != 1 || !r.IsInSync("current") || r.IsInSync("stale") || r.IsInSync("unknown") {
+		t.Errorf("the in-sync set of %+v is %v", r, r.InSync())
+	}
+}
+
+// The promoted backend may be needed for the write quorum.
+func TestAnotherStorageKeepsAPromotion(t *testing.T) {
+	t.Parallel()
+	promoted := Entry{Role: Role{Configured: storage.RoleSpare, Actual: storage.RoleFull}}
+	if got := promoted.ActualRole(storage.RoleSpare, true); got != storage.RoleFull {
+		t.Errorf("its role is %v", got)
+	}
+}
