@@ -277,3 +277,110 @@ func TestNestedMirrorAsksNoDamagedBackendForGarbage(t *testing.T) {
 		mirrorfixture.WantErr[*raidstorage.CorruptError](t, "FindGarbage", err)
 	})
 }
+
+// wrongCollector removes as many objects as there is garbage in [world.tree], but one of them is in use.
+type wrongCollector struct{ mirrorfixture.ZEOLike }
+
+func (s wrongCollector) Pack(ctx context.Context, opts raidstorage.PackOptions) error {
+	return s.FaultyStorage.Pack(ctx, raidstorage.PackOptions{Through: opts.Through, Decided: true, Garbage: []raidstorage.OID{1, 10}})
+}
+
+func TestEqualCountsDoNotSpareAZEOServerTheComparison(t *testing.T) {
+	scenario(t, 2, func(t *testing.T, w *world) {
+		w.wrapForPack(1, func(s *storagetest.FaultyStorage) raidstorage.Storage {
+			return wrongCollector{mirrorfixture.ZEOLike{FaultyStorage: s}}
+		})
+		m := w.Start()
+		through := w.tree(m)[2]
+		w.wait(m)
+		w.wantFailedCollection(m, through)
+		w.WaitState(m, "b2", raidstorage.StateFailed)
+	})
+}
+
+// Until a pack to that later time, the other backend has objects that may be in use, or may be garbage (rule K7).
+func TestExternalPackLeavesAllBackendsUnpacked(t *testing.T) {
+	scenario(t, 2, func(t *testing.T, w *world) {
+		w.MakeZEOLike("b1", "b2")
+		m := w.Start()
+		through := w.tree(m)[2]
+		w.MustCommit(m, 0, storagetest.Pickled("root without a child"))
+		w.packExternally(1, raidstorage.PackOptions{Through: w.wait(m), GC: true})
+		w.wantFailedCollection(m, through)
+		w.wantMarkedUnpacked("b1", "b2")
+	})
+}
+
+func TestDifferenceInGarbageStopsAPackThatKeepsIt(t *testing.T) {
+	onCheckedFiles(t, 2, func(t *testing.T, d *disks) {
+		d.fillSite(0)
+		d.changeUnseen(0, "garbage", storagetest.Pickled("altered"))
+		err := d.m.Pack(t.Context(), raidstorage.PackOptions{Through: raidstorage.MaxTID})
+		mirrorfixture.WantErr[*raidstorage.DifferenceError](t, "Pack", err)
+	})
+}
+
+func TestZEOFollowerSkipsAPackWhoseFinderCannotPredictItsGarbage(t *testing.T) {
+	following(t, 1, func(t *testing.T, w *world, async string) {
+		w.wrapForPack(0, func(s *storagetest.FaultyStorage) raidstorage.Storage { return withoutKept{s} })
+		w.MakeZEOLike(async)
+		m := w.Start()
+		through := w.tree(m)[2]
+		w.wait(m)
+		w.MustCommit(m, 0, storagetest.Pickled("root", 1, 10))
+		letPass(time.Second)
+		mustPack(t, m, through)
+		letPass(time.Minute)
+		w.wantTreeGarbageOn(0, 1)
+	})
+}
+
+// If it was packed to a later time, it cannot tell what the ZEO server would remove.
+func TestBackendWhosePackTimeIsUnknownFindsNoGarbage(t *testing.T) {
+	t.Parallel()
+	mixed(t, func(t *testing.T, w *world) {
+		m := w.Start()
+		through := w.tree(m)[2]
+		w.MustCommit(m, 0, storagetest.Pickled("root", 1, 10))
+		w.packExternally(0, raidstorage.PackOptions{Through: w.wait(m)})
+		w.Backend("b1").Inject(storagetest.Fault{Call: storagetest.CallIterate, Times: 1})
+		w.wantFailedCollection(m, through)
+		w.wantTreeGarbageOn(0, 1)
+	})
+}
+
+func TestPackKeepsWhatATransactionInDoubtRefersTo(t *testing.T) {
+	t.Parallel()
+	for _, steps := range []string{"one step", "staged"} {
+		t.Run(steps, func(t *testing.T) {
+			scenario(t, 2, func(t *testing.T, w *world) {
+				w.Config.StartQuorum, w.Config.WriteQuorum = 2, 2
+				if steps == "one step" {
+					w.packsInOneStep()
+				}
+				m := w.Start()
+				through := w.tree(m)[2]
+				w.SetDown(true, "b2")
+				w.Backend("b2").Inject(storagetest.Fault{Call: storagetest.CallFinish, Kind: storagetest.Disconnect})
+				w.WantUnknown(m, 0, storagetest.Pickled("root", 1, 10))
+				w.wantFailedCollection(m, through)
+				if m.Pack(t.Context(), raidstorage.PackOptions{Through: through, Decided: true, Garbage: []raidstorage.OID{10, 11}}) == nil {
+					t.Error("the pack by given garbage has succeeded")
+				}
+				w.wantTreeGarbageOn(0, 1)
+			})
+		})
+	}
+}
+
+// It may or may not have switched, so its state is unknown.
+func TestBackendWhoseSwitchHangsLeavesAtOnce(t *testing.T) {
+	scenario(t, 2, func(t *testing.T, w *world) {
+		m := w.Start()
+		through := w.tree(m)[2]
+		w.Backend("b2").Inject(storagetest.Fault{Call: storagetest.CallSwitch, Kind: storagetest.HangHard})
+		defer w.Backend("b2").Release()
+		w.wantFailedCollection(m, through)
+		w.WaitState(m, "b2", raidstorage.StateFailed)
+	})
+}

@@ -152,3 +152,23 @@ func TestAnUnreadableMovedItemKeepsAllGarbageEvenIfSiblingsMayBeSkipped(t *testi
 		a.want(1, 2)
 	})
 }
+
+// The item is garbage in its own database, but the pack keeps it, and follows its references (rule K22).
+func TestBackendsThatDifferInAMovedItemAreNotPacked(t *testing.T) {
+	simulateWith(t, func(db *database) {
+		for i, disk := range db.Disks {
+			for oid := storage.OID(1); db.name == "a" && oid <= 2; oid++ {
+				record := near()
+				if oid == 1 && i == 1 { // the other backend has lost the reference
+					record = near(2)
+				}
+				storagetest.Transact(db.T, disk, storage.Meta{TID: storage.TID(oid)}, func(txn storage.Txn) error {
+					return txn.Store(db.T.Context(), oid, 0, []byte(record))
+				})
+			}
+		}
+	}, func(s *site, a, b *database) {
+		b.put(objects{0: far(1)})
+		a.wantFailedPack(1, 2)
+	})
+}
