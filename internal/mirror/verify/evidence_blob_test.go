@@ -56,6 +56,7 @@ func TestBlobIsOverwrittenOnlyOnEvidence(t *testing.T) {
 			"blob=go reported | blob=go reported | blob=good | blob=good"},
 
 		{"missing file", "blob=good | blob=", "blob=good | blob=good"},
+		{"missing file that was set aside", "blob= setaside", "blob=good"},
 		{"missing file while a backend is absent", "blob=evil | blob= | blob=good absent", "blob=evil | blob= reported | blob=good"},
 		{"missing file after a replica has joined", "blob=evil | blob= | blob=good joins", "blob=evil | blob= reported | blob=good"},
 		{"missing file that loses a voter", "blob=good | blob=good changes | blob=", "blob=good | blob=good | blob= reported"},

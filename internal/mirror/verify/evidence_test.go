@@ -59,6 +59,7 @@ func TestKeepAllOverridesEveryRepair(t *testing.T) {
 		{"majority", "good | good | evil", "good | good | evil reported"},
 		{"checksum", "evil wrong | good right", "evil damaged reported | good"},
 		{"damaged transaction", "evil wrong", "evil damaged reported"},
+		{"lost blob", "blob= setaside", "blob= reported"},
 		{"damaged blob", "blob=evil lost", "blob=evil damaged reported"},
 	})
 }
@@ -77,6 +78,7 @@ func TestScrubWithoutRepairRewritesOnlyWhatAChecksumProves(t *testing.T) {
 func TestDamageMarkEndsOnlyWithAnIntactVersion(t *testing.T) {
 	runScripted(t, verify.Options{Repair: true}, nil, []scriptedCase{
 		{"intact copy", "good marked | good", "good | good"},
+		{"follower that no checksum condemns", "this marked | this | that follows", "this | this | that"},
 		{"no intact copy", "evil wrong", "evil damaged reported"},
 		{"copy of the damage that has no mark", "evil wrong | evil", "evil damaged reported | evil"},
 		{"original that has no mark", "evil wrong unmarked | evil marked", "evil damaged reported | evil damaged reported"},

@@ -44,6 +44,7 @@ const (
 	traitUndecided = "undecided" // likewise, but a person may have replaced it
 	traitPostponed = "postponed" // fails its sums, and a copy that may be intact is unreachable
 	traitSummed    = "summed"    // is known to have sums
+	traitSetAside  = "setaside"  // has the committed contents among its old files
 	traitChanges   = "changes"   // gets another stamp whenever a blob is staged
 
 	// The storage:
@@ -58,6 +59,7 @@ const (
 	traitBroken     = "broken"     // fails every read
 	traitCorrupt    = "corrupt"    // fails every read, and blames its data
 	traitFlaky      = "flaky"      // fails to read a transaction without its blobs
+	traitDigests    = "digests"    // hashes its log, in which an empty transaction follows
 	traitMisreads   = "misreads"   // returns other data once
 
 	// The backend:
@@ -238,6 +240,9 @@ func (r *scriptedReplica) Certify(_ context.Context, tid uint64) error {
 }
 
 func (r *scriptedReplica) OpenBlob(ctx context.Context, oid storage.OID, tid storage.TID) (io.ReadCloser, error) {
+	if r.is(traitSetAside) && heal.IsSetAside(ctx) {
+		return io.NopCloser(strings.NewReader("good")), nil
+	}
 	if err := r.readError(); err != nil || r.blob == "" {
 		return nil, cmp.Or[error](err, &storage.NotFoundError{})
 	}
@@ -303,7 +308,22 @@ func (r *scriptedReplica) CurrentRecords(context.Context, storage.OID) iter.Seq2
 }
 
 func (r *scriptedReplica) TakeInventory(context.Context, storage.TID) (inventory.Inventory, error) {
+	if r.is(traitDigests) {
+		return scriptedDigests{scriptedScan{r}}, nil
+	}
 	return scriptedScan{r}, nil
+}
+
+type scriptedDigests struct{ scriptedScan }
+
+func (scriptedDigests) Local() bool { return true }
+
+func (s scriptedDigests) Digest(_ context.Context, req inventory.DigestRequest) ([]inventory.Digest, error) {
+	all := []inventory.Digest{{TID: scriptedTID}, {TID: scriptedTID + 1}}
+	if s.r.is(traitMisreads) {
+		all[0].Records, s.r.traits[traitMisreads] = 2, false
+	}
+	return slices.DeleteFunc(all, func(d inventory.Digest) bool { return d.TID <= req.After }), nil
 }
 
 // scriptedScan lists no objects.

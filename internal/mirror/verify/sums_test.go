@@ -52,8 +52,11 @@ func TestSumsRelyOnlyOnAReadThatWasWholeAndSteady(t *testing.T) {
 		{script: "good | good", resumed: true, steady: true},
 		{script: "good unscanned | good", steady: true},
 		{script: "good misreads | good", whole: true},
+		{script: "good digests | good digests", whole: true, steady: true},
+		{script: "good digests misreads | good digests", whole: true},
 	} {
 		m := newScripted(t, c.script)
+		m.last++
 		m.run(verify.Options{Resumed: c.resumed})
 		if got := m.replicas[0].adopted; got.Whole != c.whole || got.Steady != c.steady {
 			t.Errorf("%+v: got %+v", c, got)
