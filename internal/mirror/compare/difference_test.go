@@ -10,6 +10,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/format/checksum"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -304,5 +305,64 @@ func TestGarbageIsNotSearchedWhereAPathToItMayBeGone(t *testing.T) {
 	}
 	if got, err := compare.EligibleFinders(t.Context(), all[:2], tid(1), tid(3)); err == nil {
 		t.Errorf("got %v, although backend b may be eligible", got)
+	}
+}
+
+// steppedBack reports a last tid that others follow in its log.
+type steppedBack struct{ storage.Storage }
+
+func (steppedBack) LastTID(context.Context) (storage.TID, error) { return tid(1), nil }
+
+func TestTargetWithGreaterTIDsThanItsLastIsNoPrefix(t *testing.T) {
+	t.Parallel()
+	target, source := steppedBack{newLog(t, put(1, 0, "root"), put(2, 0, "extra"))}, newLog(t, put(1, 0, "root"))
+	if fork, err := compare.LastCommon(t.Context(), target, source, storage.MaxTID, false); fork.Extra != 1 || err != nil {
+		t.Errorf("got %+v, %v", fork, err)
+	}
+}
+
+func TestLoadedObjectsDifferEvenIfTheirChecksumsCollide(t *testing.T) {
+	t.Parallel()
+	if (compare.Row{Objects: []*compare.Object{{Data: []byte("good")}, {Data: []byte("evil")}}}).Same() {
+		t.Error("they count as equal")
+	}
+}
+
+// oneBlob is a backend with one blob file.
+type oneBlob struct {
+	sumkeeper.Keeper
+	blob sumkeeper.BlobDigest
+}
+
+func (k oneBlob) ListBlobs(_ context.Context, r sumkeeper.BlobRange) (*sumkeeper.BlobPage, error) {
+	if r.After == k.blob {
+		return &sumkeeper.BlobPage{}, nil
+	}
+	return &sumkeeper.BlobPage{Blobs: []sumkeeper.BlobDigest{k.blob}}, nil
+}
+
+// Decay can explain any other difference, so it must not count as a change by a person.
+func TestBlobsConflictOnlyIfBothHaveRecordedSums(t *testing.T) {
+	t.Parallel()
+	for unsummed, want := range []compare.BlobMatch{compare.BlobConflicts, compare.BlobDiffers, compare.BlobDiffers} {
+		source := oneBlob{blob: sumkeeper.BlobDigest{TID: 1, Sum: 1, Unsummed: unsummed == 1}}
+		target := oneBlob{blob: sumkeeper.BlobDigest{TID: 1, Sum: 2, Unsummed: unsummed == 2}}
+		var got compare.BlobMatch
+		err := compare.Blobs(t.Context(), source, target, storage.MaxTID, func(_ compare.BlobID, match compare.BlobMatch) error {
+			got = match
+			return nil
+		})
+		if got != want || err != nil {
+			t.Errorf("%+v against %+v: got %v, %v", source.blob, target.blob, got, err)
+		}
+	}
+}
+
+func TestSumsOfAnUncomparedImportDecideNothing(t *testing.T) {
+	t.Parallel()
+	for _, imported := range []bool{false, true} {
+		if compare.SumsAllBlobs(&sumkeeper.Coverage{UncomparedImport: imported, Blobs: &sumkeeper.BlobCount{Total: 1}}) == imported {
+			t.Errorf("imported: %v; the sums decide: %[1]v", imported)
+		}
 	}
 }
