@@ -39,6 +39,7 @@ func TestBlobIsOverwrittenOnlyOnEvidence(t *testing.T) {
 			"blob=good reported | blob=evil reported | blob=evil reported"},
 		{"file that a person may have replaced", "blob=mine undecided | blob=good | blob=good",
 			"blob=mine damaged degraded | blob=good | blob=good"},
+		{"file that waits for a copy which fits its sums", "blob=evil withheld | blob=ugly", "blob=evil reported | blob=ugly"},
 		{"voter that has left", "blob=good | blob=good leaves | blob=evil", "blob=good | blob=good | blob=evil reported"},
 		{"voter whose file changes", "blob=good | blob=good changes | blob=evil", "blob=good | blob=good | blob=evil reported"},
 		{"source whose file changes", "blob=good changes | blob=good | blob=good | blob=good | blob=evil",
@@ -203,6 +204,15 @@ func TestLostBlobStaysOnRecordWhileABackendMayLackIt(t *testing.T) {
 				}
 			})
 		}
+	}
+}
+
+func TestLostBlobStaysOnRecordIfAVerificationCannotSeeFiles(t *testing.T) {
+	t.Parallel()
+	m := newScripted(t, "blob= plain | blob= plain")
+	m.lost = scriptedBlobs()
+	if m.run(verify.Options{}); m.lost == nil {
+		t.Error("the blob is no longer on record")
 	}
 }
 

@@ -27,6 +27,23 @@ func TestReplicaIsDegradedOnlyOnEvidence(t *testing.T) {
 	})
 }
 
+func TestPackExplainsAMissingRecordOnlyOnEvidence(t *testing.T) {
+	runScripted(t, verify.Options{}, func(m *scriptedMirror) { m.horizon = scriptedTID }, []scriptedCase{
+		{"removed", "good | -", "good | -"},
+		{"earlier revision", "good | - behind", "good | - degraded"},
+		{"no packed replica to ask", "good unpacked | - behind unpacked", "good | - reported"},
+	})
+}
+
+func TestFailedLoadDoesNotExplainAMissingRecord(t *testing.T) {
+	t.Parallel()
+	m := newScripted(t, "good | - unloadable")
+	m.horizon = scriptedTID
+	if report := m.run(verify.Options{}); report.Unread["b"] == "" || m.replicas[0].adopted.Agreed {
+		t.Errorf("the replicas count as equal: %+v", report)
+	}
+}
+
 func TestRecordIsOverwrittenOnlyOnEvidence(t *testing.T) {
 	runScripted(t, verify.Options{Repair: true}, nil, []scriptedCase{
 		{"majority", "good | good | evil", "good | good | good"},

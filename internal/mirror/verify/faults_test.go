@@ -3,6 +3,7 @@ package verify_test
 import (
 	"context"
 	"strings"
+	"sync"
 	"testing"
 
 	"github.com/zeoraid/raidstorage/internal/mirror/damage"
@@ -85,6 +86,36 @@ func TestKnownFaultEndsOnlyIfItsPlaceIsRereadIntact(t *testing.T) {
 		m.NoteFault("a", heal.Fault{Blob: c.blob, OID: scriptedOID, TID: scriptedTID, Outcome: heal.Lost})
 		if m.RecheckFaults(t.Context(), m.known.Begin()); m.known.Has("a", damage.Block, damage.Blob) != c.stays {
 			t.Errorf("%s: the fault is listed: %v", c.script, !c.stays)
+		}
+	}
+}
+
+func TestRepairOfARecordCuresOnlyABlockThatItExplains(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct {
+		script           string
+		readError, stays bool
+	}{
+		{script: "evil | good | good"},
+		{script: "evil | good | good", readError: true, stays: true},
+		{script: "evil extended | good | good", stays: true},
+	} {
+		m := newScripted(t, c.script)
+		meet := sync.OnceFunc(func() { m.NoteFault("a", heal.Fault{Outcome: heal.Lost, ReadError: c.readError}) })
+		m.run(verify.Options{Repair: true, Progress: func(verify.Report) { meet() }})
+		if m.known.Has("a", damage.Block) != c.stays {
+			t.Errorf("%+v: the block is listed: %v", c, !c.stays)
+		}
+	}
+}
+
+func TestUnlistedTransactionsAreForgottenOnlyIfNoDamageIsLeft(t *testing.T) {
+	t.Parallel()
+	for script, stays := range map[string]bool{"good | good": false, "evil wrong | evil wrong": true} {
+		m := newScripted(t, script)
+		m.check(m.known.LoadTransactions([]byte(`{"more": true}`)))
+		if m.run(verify.Options{}); m.known.Transactions().More != stays {
+			t.Errorf("%s: there may be further damage: %v", script, !stays)
 		}
 	}
 }

@@ -43,6 +43,7 @@ const (
 	traitLost      = "lost"      // fails its sums, and no intact copy is found
 	traitUndecided = "undecided" // likewise, but a person may have replaced it
 	traitPostponed = "postponed" // fails its sums, and a copy that may be intact is unreachable
+	traitWithheld  = "withheld"  // likewise, and its reads fail meanwhile
 	traitSummed    = "summed"    // is known to have sums
 	traitSetAside  = "setaside"  // has the committed contents among its old files
 	traitChanges   = "changes"   // gets another stamp whenever a blob is staged
@@ -58,6 +59,8 @@ const (
 	traitUnscanned  = "unscanned"  // meets a bad sector when it lists its objects
 	traitBroken     = "broken"     // fails every read
 	traitCorrupt    = "corrupt"    // fails every read, and blames its data
+	traitUnloadable = "unloadable" // fails only its loads
+	traitBehind     = "behind"     // loads an earlier revision
 	traitFlaky      = "flaky"      // fails to read a transaction without its blobs
 	traitDigests    = "digests"    // hashes its log, in which an empty transaction follows
 	traitMisreads   = "misreads"   // returns other data once
@@ -143,6 +146,12 @@ func (r *scriptedReplica) readError() error {
 }
 
 func (r *scriptedReplica) LoadBefore(context.Context, storage.OID, storage.TID) (storage.Revision, error) {
+	switch {
+	case r.is(traitUnloadable):
+		return storage.Revision{}, storagetest.ErrInjected
+	case r.is(traitBehind):
+		return storage.Revision{Data: []byte("past"), Serial: 1}, nil
+	}
 	if err := r.readError(); err != nil || r.data == "-" {
 		return storage.Revision{}, cmp.Or[error](err, &storage.NotFoundError{})
 	}
@@ -245,6 +254,10 @@ func (r *scriptedReplica) OpenBlob(ctx context.Context, oid storage.OID, tid sto
 	}
 	if err := r.readError(); err != nil || r.blob == "" {
 		return nil, cmp.Or[error](err, &storage.NotFoundError{})
+	}
+	if r.is(traitWithheld) {
+		r.m.NoteFault(r.name, heal.Fault{Blob: true, OID: oid, TID: tid, Outcome: heal.Postponed})
+		return nil, &heal.ConfinedError{Err: storagetest.ErrInjected}
 	}
 	if r.is(traitLost, traitUndecided, traitPostponed) && heal.ModeOf(ctx).ReportsFaults() {
 		fault := heal.Fault{Blob: true, OID: oid, TID: tid, Outcome: heal.Lost, Undecided: r.is(traitUndecided)}
@@ -350,6 +363,7 @@ type scriptedMirror struct {
 	*fakeMirror
 	replicas []*scriptedReplica
 	known    *damage.List
+	horizon  storage.TID
 }
 
 // newScripted returns the mirror that script describes. Its replicas are named a, b, and so on.
@@ -400,6 +414,7 @@ func (m *scriptedMirror) Membership() verify.Membership {
 	membership := m.fakeMirror.Membership()
 	membership.FullBackends = len(m.replicas) - len(m.namesOf(traitFollows))
 	membership.Unconfirmed, membership.Unpacked = m.namesOf(traitUnconfirmed), m.namesOf(traitUnpacked)
+	membership.PackHorizon = m.horizon
 	return membership
 }
 
