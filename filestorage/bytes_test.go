@@ -3,6 +3,7 @@ package filestorage_test
 import (
 	"bytes"
 	"context"
+	"encoding/binary"
 	"errors"
 	"io"
 	"os"
@@ -48,6 +49,13 @@ func copyLogBytes(target, source *logtest.Log) {
 func TestByteCopyEndsBeforeWhatNothingVouchesFor(t *testing.T) {
 	t.Parallel()
 	unsummed := func(l *logtest.Log, change func()) { l.Restart(func() { change(); remove(t, l.Path+".sums") }) }
+	misdirect := func(l *logtest.Log, third int, status string) {
+		unsummed(l, func() {
+			records := offsetsOf(read(t, l.Path)).Records
+			l.Write(records[3][0]+inRecPrev, binary.BigEndian.AppendUint64(nil, uint64(records[2][0])))
+			l.Write(third+inTxnStatus, []byte(status))
+		})
+	}
 	for name, c := range map[string]struct {
 		durability filestorage.Durability
 		spoil      func(l *logtest.Log, third int) // gets the position of the transaction of object 2
@@ -57,6 +65,8 @@ func TestByteCopyEndsBeforeWhatNothingVouchesFor(t *testing.T) {
 		"undone": {filestorage.NoSync, func(l *logtest.Log, third int) {
 			unsummed(l, func() { l.Write(third+inTxnStatus, []byte("u")) })
 		}},
+		"wrong pointer":                         {filestorage.NoSync, func(l *logtest.Log, third int) { misdirect(l, third, " ") }},
+		"wrong pointer in a packed transaction": {filestorage.NoSync, func(l *logtest.Log, third int) { misdirect(l, third, "p") }},
 		"appended by another program": {filestorage.NoSync, func(l *logtest.Log, third int) {
 			whole := read(t, l.Path)
 			last, _ := l.LastTID(t.Context())

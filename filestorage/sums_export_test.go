@@ -6,6 +6,8 @@ import (
 	"syscall"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 )
 
 // LogSumsAreUnconfirmed reports whether a repair still has to rule out that another program has rewritten the log.
@@ -37,4 +39,9 @@ func FailSyncsOfBlobDirectories(s *Storage) {
 		}
 		return nil
 	})
+}
+
+// OpenWrappedSource opens a wrapped file as the source of a copy.
+func OpenWrappedSource(ctx context.Context, path string, peers heal.Peers, wrap func(File) File) (*Storage, error) {
+	return openWith(openargs.WithPeers(ctx, sourcePeers{peers}), path, Options{ReadOnly: true}, wrap)
 }

@@ -6,11 +6,14 @@ import (
 	"os"
 	"path/filepath"
 	"sync"
+	"syscall"
 	"testing"
 	"time"
 
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/filestorage/internal/logtest"
+	"github.com/zeoraid/raidstorage/internal/format/blobdir"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
@@ -34,6 +37,47 @@ func TestOpenNoticesALogThatAnotherProgramHasShortenedOrChanged(t *testing.T) {
 		l.Restart(func() { write(t, l.Path, read(t, logOfData(t, data...).Path)); touchLog(l) })
 		if c := l.Coverage(); !c.Rewritten || !c.UncomparedImport {
 			t.Errorf("%s: coverage %+v", name, c)
+		}
+	}
+}
+
+func TestOpenTellsAConversionOfMostBlocksFromTheirDamage(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		durability filestorage.Durability
+		percent    int // of the log that has changed
+		rewritten  bool
+	}{
+		"most, without checksums":   {filestorage.NoSync, 80, true},
+		"most, failing a checksum":  {filestorage.Sync, 80, false},
+		"all, with an old checksum": {filestorage.Sync, 100, true},
+	} {
+		l := logtest.New(t, c.durability)
+		put(t, l.Storage, 1, region)
+		l.Restart(func() {
+			log := read(t, l.Path)
+			l.Write(0, bytes.ReplaceAll(log[:len(log)*c.percent/100], []byte("abcdef"), []byte("ABCDEF")))
+			touchLog(l)
+		})
+		if got := l.Coverage(); got.Rewritten != c.rewritten {
+			t.Errorf("%s: coverage %+v", name, got)
+		}
+	}
+}
+
+func TestCopyChecksBlobsAgainstTheSumsOfVersion07OnlyBesideTheirLog(t *testing.T) {
+	t.Parallel()
+	for _, isTheirLog := range []bool{true, false} {
+		l := newLogWithBlobDir(t, filestorage.NoSync)
+		tid := putBlob(t, l.Storage, 1, "good")
+		blob := filepath.Join(l.Opts.BlobDir, bushyPath(1, tid))
+		l.Must(errors.Join(l.Close(), os.Remove(blob), os.WriteFile(blob, []byte("evil"), 0o600)))
+		if l.Must(os.Rename(l.Path+blobdir.SumsSuffix, filepath.Join(l.Opts.BlobDir, blobdir.ReleasedSums))); !isTheirLog {
+			remove(t, l.Path+".sums")
+		}
+		source := openBlobs(t, l.Path, filestorage.Options{ReadOnly: true})
+		if _, err := readAll(source.OpenBlob(heal.ForCopy(t.Context()), 1, tid)); (heal.DamageOf(err) != nil) != isTheirLog {
+			t.Errorf("beside their log: %t, got %v", isTheirLog, err)
 		}
 	}
 }
@@ -122,5 +166,42 @@ func TestSumsFromBeforeAPackOrATruncationAreNotSaved(t *testing.T) {
 		if now, _ := os.ReadFile(l.Path + ".sums"); !bytes.Equal(now, saved) {
 			t.Errorf("pack: %t; the outdated sums were installed", packs)
 		}
+	}
+}
+
+// unreadableByte fails the reads that include the offset at.
+type unreadableByte struct {
+	filestorage.File
+	at int64
+}
+
+func (f *unreadableByte) ReadAt(b []byte, off int64) (int, error) {
+	if off <= f.at && f.at < off+int64(len(b)) {
+		return 0, syscall.EIO
+	}
+	return f.File.ReadAt(b, off)
+}
+
+func TestBadSectorOfAReorderedSourceDoesNotReadAsZeros(t *testing.T) {
+	t.Parallel()
+	inOrder := func(oids ...storage.OID) *logtest.Log {
+		l := logtest.New(t, filestorage.NoSync)
+		commit(t, l.Storage, storage.Meta{TID: 1000}, func(txn storage.Txn) error {
+			return errors.Join(txn.Store(t.Context(), oids[0], 0, []byte("page")), txn.Store(t.Context(), oids[1], 0, []byte("page")))
+		})
+		commit(t, l.Storage, storage.Meta{TID: 1001}, func(txn storage.Txn) error { return txn.Store(t.Context(), 3, 0, []byte(region)) })
+		l.Must(l.Close())
+		return l
+	}
+	l, disk := inOrder(2, 1), &unreadableByte{at: -1}
+	write(t, l.Path, read(t, inOrder(1, 2).Path))
+	remove(t, l.Path+".index")
+	touchLog(l)
+	source, err := filestorage.OpenWrappedSource(t.Context(), l.Path, &l.Peers, func(f filestorage.File) filestorage.File { disk.File = f; return disk })
+	l.Must(err)
+	defer source.Close()
+	disk.at = int64(len(region) * 3 / 4)
+	if rev, err := source.LoadBefore(t.Context(), 3, storage.MaxTID); err == nil {
+		t.Errorf("got %d zeros", bytes.Count(rev.Data, []byte{0}))
 	}
 }

@@ -9,7 +9,9 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -78,5 +80,35 @@ func TestBlobSharesNoFileThatAnotherOwnerMayChange(t *testing.T) {
 			overwrite(t, b.path(), "evil")
 			wantContents(t, a.Path(2, 2), "good")
 		})
+	}
+}
+
+func TestFailedMoveToAnotherFileSystemKeepsTheStagedBlob(t *testing.T) {
+	s := openStore(t, t.TempDir())
+	staged, to := stage(t, s, Upload{OID: one.OID}, "good"), filepath.Join(testutil.MemoryDir(t), "blob")
+	s.Hooks().SetSync(func(*os.File) error { return syscall.EIO })
+	if err := s.dir.move(staged.temp, to); err != nil {
+		wantContents(t, staged.temp, "good")
+	} else { // both are on one file system
+		wantContents(t, to, "good")
+	}
+}
+
+func TestBulkWorkSyncsWhatLiesOnAnotherFileSystem(t *testing.T) {
+	s, other := openStore(t, t.TempDir()), testutil.MemoryDir(t)
+	far, w := Name{1 << 56, 1}, &syncedFiles{names: make(map[string]os.FileInfo)}
+	link := filepath.Join(s.Dir(), "0x01")
+	check(t, os.Symlink(other, link))
+	s.Hooks().SetSync(w.sync)
+	s.Hooks().SetUnwritten(0)
+	s.Hooks().SetBulk(0, func(*os.File) error { return nil })
+	for _, name := range []Name{one, far} {
+		finish(t, s, stage(t, s, Upload{OID: name.OID, Deferred: true}, "bulk"), name, true)
+	}
+	check(t, s.SyncDeferred())
+	here, errHere := os.Stat(s.Dir())
+	there, errThere := os.Stat(other)
+	if check(t, errors.Join(errHere, errThere)); !osfile.SameDevice(here, there) {
+		w.wantDurable(t, link, s.Path(far.OID, far.TID))
 	}
 }

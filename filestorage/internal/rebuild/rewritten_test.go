@@ -7,7 +7,11 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
 	"github.com/zeoraid/raidstorage/filestorage/internal/logtest"
+	"github.com/zeoraid/raidstorage/filestorage/internal/rebuild"
+	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
+	"github.com/zeoraid/raidstorage/internal/format/oidindex"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/testkit/filefixture"
 	"github.com/zeoraid/raidstorage/storage"
@@ -80,4 +84,43 @@ func TestCopyWithTheDamageMarkIsNoReasonForAResync(t *testing.T) {
 	l.Write(bytes.Index(filefixture.Read(t, l.Path), []byte("first")), []byte("?"))
 	l.WantData(1, "?irst balance")
 	wantOutcomes(l, heal.Lost)
+}
+
+func TestNeitherDamageNorAWrongIndexPassesForAMovedRecord(t *testing.T) {
+	t.Parallel()
+	for _, isDamaged := range []bool{true, false} {
+		l, _ := accounts(t)
+		l.Must(l.Close())
+		entry := oidindex.Entry{OID: 1, Pos: int64(filefixture.OffsetsOf(filefixture.Read(t, l.Path)).Records[2][0])}
+		if isDamaged {
+			l.Rot("first")
+		} else {
+			entry.Pos++
+		}
+		log := logfile.New(l.Path, true, diskguard.NoTimeout)
+		defer log.Close()
+		f, size, err := log.Open(logfile.OpenOptions{})
+		l.Must(err)
+		if l.Must(f.LoadSums(bytes.NewReader(filefixture.Read(t, l.Path+".sums")))); rebuild.HasMovedRecord(t.Context(), f, entry, size) {
+			t.Errorf("damaged: %t; the sums would be dropped", isDamaged)
+		}
+	}
+}
+
+func TestCopyWithOtherMetadataDoesNotShowARewrite(t *testing.T) {
+	t.Parallel()
+	described := func(text string) *logtest.Log {
+		l := logtest.New(t, filestorage.NoSync)
+		filefixture.Commit(t, l.Storage, storage.Meta{TID: 1000, Description: []byte(text)}, func(txn storage.Txn) error {
+			return txn.Store(t.Context(), 1, 0, []byte(region[:9000]))
+		})
+		return l
+	}
+	l := described("mine")
+	l.Restart(func() { l.Rot("mine"); l.Must(os.Chtimes(l.Path, longAgo, longAgo)) })
+	l.Copies = []*filestorage.Storage{described("else").Storage}
+	_, _ = l.Contents() // no copy can repair it
+	if l.Copies = nil; l.Close() != nil || l.Open() != nil || l.Coverage().Rewritten {
+		t.Error("the damaged log has lost its sums")
+	}
 }
