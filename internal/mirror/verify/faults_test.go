@@ -9,6 +9,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/damage"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/verify"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 func TestVerificationForgetsOnlyTheDamageThatItHasCovered(t *testing.T) {
@@ -59,11 +60,13 @@ func TestKnownDifferenceEndsOnlyIfAComparisonShowsIt(t *testing.T) {
 		"good corrupt | evil corrupt": true,
 		"good | evil corrupt":         true,
 	} {
-		m := newScripted(t, script)
-		m.last++
-		m.known.Add(damage.Entry{Backend: "a", Place: damage.Place{Kind: damage.Record, OID: scriptedOID, TID: scriptedTID}, InLog: true})
-		if m.RecheckDifferences(t.Context()); m.known.Has("a", damage.Record) != stays {
-			t.Errorf("%s: the difference is listed: %v", script, !stays)
+		for later := range storage.TID(2) {
+			m := newScripted(t, script)
+			m.last += later
+			m.known.Add(damage.Entry{Backend: "a", Place: damage.Place{Kind: damage.Record, OID: scriptedOID, TID: scriptedTID}, InLog: true})
+			if m.RecheckDifferences(t.Context()); m.known.Has("a", damage.Record) != stays {
+				t.Errorf("%s, with %d later transactions: the difference is listed: %v", script, uint64(later), !stays)
+			}
 		}
 	}
 }

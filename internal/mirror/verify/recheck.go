@@ -81,6 +81,7 @@ func (vr *Verifier) RecheckDifferences(ctx context.Context) {
 		return
 	}
 	last := v.report.Through
+	v.report.Through = 0 // nothing has been compared yet
 	for _, e := range entries {
 		if v.sideNamed(e.Backend) == nil || len(v.sides) < 2 && !e.Archive {
 			continue
