@@ -41,7 +41,7 @@ func TestOpenNoticesALogThatAnotherProgramHasShortenedOrChanged(t *testing.T) {
 	}
 }
 
-func TestOpenTellsAConversionOfMostBlocksFromTheirDamage(t *testing.T) {
+func TestOpenDistinguishesAConversionOfMostBlocksFromTheirDamage(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
 		durability filestorage.Durability
