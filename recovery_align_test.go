@@ -94,3 +94,15 @@ func TestAlignmentDoesNotLetAServerPackItsLastTransaction(t *testing.T) {
 		}
 	})
 }
+
+// Otherwise no later pack would remove the garbage that it has copied.
+func TestBackendThatIsFilledFromAnUnpackedOneCountsAsUnpacked(t *testing.T) {
+	onScripts(t, "new disk", 1, []string{"1 0=root 7=garbage", ""}, func(t *testing.T, m *scriptedMirror) {
+		mustScript(t, m.Disable(t.Context(), "b2", "test"))
+		m.editEntry(0, markUnpacked)
+		mustScript(t, m.Recover(t.Context(), "b2"))
+		if unpacked := m.Status().Membership.Unpacked; len(unpacked) != 2 {
+			t.Errorf("unpacked are %v, want both", unpacked)
+		}
+	})
+}

@@ -84,6 +84,26 @@ func TestResyncBridgesABadSectorOnlyWithWhatItHasHeld(t *testing.T) {
 	}
 }
 
+// A backend has the blobs and the present state of the transaction, which a backup may lack.
+func TestResyncTakesNothingFromABackupWhileABackendMayHaveIt(t *testing.T) {
+	t.Parallel()
+	const log = "1 0=root, 2 1=a, 3"
+	for name, c := range map[string]struct {
+		logs []string
+		err  error
+	}{
+		"an outage":      {[]string{log}, errScriptedOutage},
+		"another source": {[]string{log, log}, errScriptedSector},
+	} {
+		onScripts(t, name, 3, c.logs, func(t *testing.T, m *scriptedMirror) {
+			m.archive.write("2! 1=x")
+			r := m.discoverSources()
+			m.disks[0].failAt(2, c.err)
+			m.wantResyncOfSecond(r, "error")
+		})
+	}
+}
+
 // The recorded pack time says nothing about a backend that has missed that pack.
 func TestResyncDoesNotGuessHowFarAnUnpackedSourceWasPacked(t *testing.T) {
 	onScripts(t, "bad sector", 2, []string{"1p 0=root, 2"}, func(t *testing.T, m *scriptedMirror) {

@@ -56,6 +56,18 @@ func TestResolveKeepsOnlyBackendsWithEqualLogs(t *testing.T) {
 	}
 }
 
+// Two backends that both fail to find it would otherwise count as equal.
+func TestTailsAreNotEqualWithoutTheirLastTransaction(t *testing.T) {
+	onScripts(t, "hidden", 1, []string{"1 1=a", "1 1=b"}, func(t *testing.T, m *scriptedMirror) {
+		for _, d := range m.disks {
+			d.set(func(b *diskBehavior) { b.hidesLog = true })
+		}
+		if err := m.resolveDoubts(); err == nil {
+			t.Error("commits may continue")
+		}
+	})
+}
+
 func failRecords(txn *Transaction, after int) {
 	records := txn.Records
 	txn.Records = func(yield func(Record, error) bool) {

@@ -35,6 +35,7 @@ type scriptedDisk struct {
 type diskBehavior struct {
 	collectsItself bool                                   // like a ZEO server, it takes no list of garbage
 	onTxn          func(from TID, txn *Transaction) error // may change or fail a step of an iteration
+	hidesLog       bool
 	searchErr      error
 	packErr        error
 	wasTruncated   bool
@@ -78,7 +79,7 @@ func (d *scriptedDisk) Iterate(ctx context.Context, from, through TID) iter.Seq2
 			if onTxn := d.get().onTxn; onTxn != nil && err == nil {
 				err = onTxn(from, txn)
 			}
-			if !yield(txn, err) || err != nil {
+			if d.get().hidesLog || !yield(txn, err) || err != nil {
 				return
 			}
 		}
