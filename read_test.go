@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
+	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 )
 
 // Rule V16: a client would write wrong data back with its next change.
@@ -73,6 +74,15 @@ func TestUnevenlyPackedMirrorHasNoPackStamp(t *testing.T) {
 		before := m.packStamp()
 		if m.editEntry(0, markUnpacked); before == 0 || m.packStamp() != 0 {
 			t.Errorf("the stamp has changed from %v to %v, want 0", before, m.packStamp())
+		}
+	})
+}
+
+func TestMirrorHasNoPackStampIfAPackOfOneBackendCouldGoUnnoticed(t *testing.T) {
+	onScripts(t, "two backends", 1, []string{"1 1=a", "1 1=a"}, func(t *testing.T, m *scriptedMirror) {
+		txlink.SetStamp(txlink.Of(m.disks[1]), func() txlink.Stamp { return 0 })
+		if stamp := m.packStamp(); stamp != 0 {
+			t.Errorf("the stamp is %v", stamp)
 		}
 	})
 }

@@ -51,8 +51,13 @@ func TestRewrittenBackendGetsTheBlobsOfTheMirror(t *testing.T) {
 }
 
 // The operator may yet choose the refused backend, with its own blobs.
-func TestBackendThatIsRefusedAfterARewriteKeepsItsBlobs(t *testing.T) {
-	for name, salvaged := range map[string]int{"the mirror's log": 0, "its own log": 1} {
+func TestRefusedBackendKeepsItsBlobs(t *testing.T) {
+	beginGeneration := func(d *disks) { wantSame(d.t, "remove the sums", os.Remove(d.file(0)+".sums"), nil) }
+	for name, c := range map[string]struct{ beforeStart, afterStart func(*disks) }{
+		"the mirror's log was rewritten": {func(d *disks) { d.salvage(0) }, func(*disks) {}},
+		"its own log was rewritten":      {beginGeneration, func(d *disks) { d.salvage(1) }},
+		"it has foreign commits":         {beginGeneration, func(d *disks) { d.appendOffline(1) }},
+	} {
 		t.Run(name, func(t *testing.T) {
 			onCheckedFiles(t, 2, func(t *testing.T, d *disks) {
 				d.fillSite(0)
@@ -60,10 +65,9 @@ func TestBackendThatIsRefusedAfterARewriteKeepsItsBlobs(t *testing.T) {
 				d.disable("b2")
 				d.stop()
 				d.importDocuments(0)
-				if d.salvage(salvaged); salvaged != 0 {
-					wantSame(t, "begin a generation", os.Remove(d.file(0)+".sums"), nil)
-				}
+				c.beforeStart(d)
 				d.startAndSettle("b1")
+				c.afterStart(d)
 				mirrorfixture.WantErr[*raidstorage.DivergedError](t, "Recover", d.m.RecoverWith(t.Context(), "b2", raidstorage.RecoverOptions{Full: true}))
 				d.wantDocuments(1, 0, 0)
 			})
