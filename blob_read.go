@@ -195,7 +195,7 @@ func (q *blobSearch) next(ctx context.Context) io.ReadCloser {
 // openAmong opens the blob on the most suitable of sessions that has not been asked, or returns nil.
 func (q *blobSearch) openAmong(ctx context.Context, sessions []*session) io.ReadCloser {
 	if heal.IsCopying(ctx) {
-		verified := q.m.withoutUnverified(sessions) // the others may have the blob from before a restore
+		verified := q.m.withoutOldBlobs(sessions) // the others may have the blob from before a restore
 		if blob := q.openWithSums(ctx, verified); blob != nil {
 			return blob
 		}

@@ -108,8 +108,8 @@ func (s *session) noteIncomparable(ctx context.Context, source *session, through
 	return hasBlobs
 }
 
-// withoutUnverified returns the sessions that are known to have the blobs of this generation.
-func (m *Mirror) withoutUnverified(sessions []*session) []*session {
+// withoutOldBlobs returns the sessions that are known to have the blobs of this generation.
+func (m *Mirror) withoutOldBlobs(sessions []*session) []*session {
 	record := m.membership()
 	return slices.DeleteFunc(slices.Clone(sessions), func(s *session) bool { return record.Backends.Get(s.Name()).MayHaveOldBlobs })
 }
@@ -188,8 +188,8 @@ func (st *startup) beginFirstGeneration(ctx context.Context, next *membership, l
 func (st *startup) haveLostSums(all []candidate) bool {
 	crashed := st.m.ledger.closedAt == 0
 	isFamiliar := func(c candidate) bool {
-		blobsToo, isBare := st.bare[c.s]
-		return !isBare || crashed && !blobsToo
+		blobsToo, hadNoSums := st.withoutSums[c.s]
+		return !hadNoSums || crashed && !blobsToo
 	}
 	return st.m.membership().Generation.Summed && !slices.ContainsFunc(all, isFamiliar)
 }

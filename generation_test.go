@@ -155,7 +155,7 @@ func TestCrashExplainsOnlyTheLossOfTheSumsOfALog(t *testing.T) {
 	t.Parallel()
 	for _, blobsToo := range []bool{false, true} {
 		withIdleStart(t, func(t *testing.T, s idleStart) {
-			s.record.Generation.Summed, s.bare[s.a.s], s.bare[s.b.s] = true, blobsToo, blobsToo
+			s.record.Generation.Summed, s.withoutSums[s.a.s], s.withoutSums[s.b.s] = true, blobsToo, blobsToo
 			if got := s.haveLostSums([]candidate{s.a, s.b}); got != blobsToo {
 				t.Errorf("the blobs have lost their sums: %v, but the files count as replaced: %v", blobsToo, got)
 			}

@@ -194,7 +194,7 @@ func (r *recovery) run(ctx context.Context) (*copier, error) {
 		case errtype.Is[*DifferenceError](err) && r.refill == refillNotNeeded && r.request().MayResync(r.target.truncates()):
 			m.cfg.Logger.Warn("backend needs a full resync", "backend", name, "err", err)
 			r.refill = refillDue
-		case errors.Is(err, errUnverifiedSources), r.mayBeFaultOfSource(ctx, err) && r.sources.Avoid(err):
+		case errors.Is(err, errOnlyOldBlobs), r.mayBeFaultOfSource(ctx, err) && r.sources.Avoid(err):
 			m.cfg.Logger.Warn("resyncing from another backend", "backend", name, "err", err)
 		default:
 			return c, err
@@ -528,7 +528,7 @@ func (j *joiner) sameEnd(ctx context.Context, source *session, a arrival) error 
 	copied := last > j.from.Last
 	want, err := onWorker(ctx, j.m, "compare", source, func(ctx context.Context) (*compare.Digest, error) {
 		d, _, err := compare.DigestAt(ctx, source.storage, last)
-		if copied && j.sources.MustBridge(err) { // the target has the only readable version
+		if copied && j.sources.IsUnreadableOnOnlySource(err) { // the target has the only readable version
 			return nil, nil
 		}
 		return &d, err

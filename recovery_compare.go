@@ -157,7 +157,7 @@ func (r *recovery) lastCommon(ctx context.Context, full bool) (compare.Fork, err
 	if errtype.Is[*compare.TargetError](err) {
 		return c, &BackendError{Backend: r.b.cfg.Name, Op: "compare", Err: err}
 	}
-	if r.sources.MustBridge(err) {
+	if r.sources.IsUnreadableOnOnlySource(err) {
 		err = fmt.Errorf("%w; to rebuild %s with the help of a backup, disable it, move its files aside, and recover it", err, r.b.cfg.Name)
 	}
 	return c, fmt.Errorf("compare with %s: %w", source.b.cfg.Name, err)
@@ -177,7 +177,7 @@ func (b *backend) knownLast() TID {
 // needsNoComparison reports whether the target is empty, and failure, the error of its comparison, is a bad
 // sector that the copy may bridge.
 func (r *recovery) needsNoComparison(ctx context.Context, failure error) bool {
-	if !r.sources.MustBridge(failure) || errtype.Is[*compare.TargetError](failure) {
+	if !r.sources.IsUnreadableOnOnlySource(failure) || errtype.Is[*compare.TargetError](failure) {
 		return false
 	}
 	end, err := r.target.storage.LastTID(ctx)
@@ -446,7 +446,7 @@ func (r *recovery) matchBlobsFirst(ctx context.Context) error {
 func (r *recovery) matchBlobs(ctx context.Context, c compare.Fork, rewritten bool) error {
 	switch mayDiffer := r.mayHaveOtherBlobs(c, rewritten); {
 	case c.Shared == 0, r.opts.Full && mayDiffer: // all will be copied, or were compared
-		r.doubts.unverified = r.sources.AreUnverified()
+		r.doubts.unverified = r.sources.MayHaveOldBlobs()
 	case mayDiffer:
 		unverified, err := r.replaceBlobs(ctx, c)
 		if err != nil {
@@ -465,10 +465,10 @@ func (r *recovery) matchBlobs(ctx context.Context, c compare.Fork, rewritten boo
 // replaceBlobs gives the target each intact blob of the mirror that it lacks, or has with other contents.
 func (r *recovery) replaceBlobs(ctx context.Context, c compare.Fork) (mayDiffer bool, _ error) {
 	source, err := r.sources.Next()
-	if err != nil || r.sources.AreUnverified() {
+	if err != nil || r.sources.MayHaveOldBlobs() {
 		return true, err
 	}
-	for _, s := range append([]*session{source}, r.m.withoutUnverified(r.sources.StandIns(source))...) {
+	for _, s := range append([]*session{source}, r.m.withoutOldBlobs(r.sources.StandIns(source))...) {
 		noteCut := func(id compare.BlobID, d blobshape.Difference) { r.noteCut(s, id, d) }
 		left := logcopy.Leftovers{Missing: r.m.verifier.SuspectBlob, Cut: noteCut}
 		copied, mayDiffer, err := logcopy.ReplaceBlobs(ctx, r.target.storage, s.storage, c.Shared, left)

@@ -91,8 +91,10 @@ func (r *logReader) HasAmortizedSeek() bool {
 	return time.Since(r.scan.first) >= seekAmortization*r.scan.first.Sub(r.scan.from)
 }
 
-// MustBridge reports whether err shows that a part of the only serving backend is unreadable.
-func (r *logReader) MustBridge(err error) bool { return isUnreadable(err) && len(r.serving()) == 1 }
+// IsUnreadableOnOnlySource reports whether err shows that a part of the only serving backend is unreadable.
+func (r *logReader) IsUnreadableOnOnlySource(err error) bool {
+	return isUnreadable(err) && len(r.serving()) == 1
+}
 
 // yieldIntact yields the best version of a damaged transaction, and reports whether to continue.
 func (r *logReader) yieldIntact(
@@ -130,7 +132,7 @@ func intactOn(ctx context.Context, backends []*session, damaged *Transaction) it
 // replaceDamaged returns the archived version of a damaged transaction, or nil.
 func (r *logReader) replaceDamaged(ctx context.Context, source *session, damaged *Transaction) *Transaction {
 	if damaged.TID >= r.m.view.Load().last {
-		if _, _, err := compare.DigestAt(ctx, source.storage, damaged.TID); !r.MustBridge(err) {
+		if _, _, err := compare.DigestAt(ctx, source.storage, damaged.TID); !r.IsUnreadableOnOnlySource(err) {
 			return nil // the ends of the logs must be equal (rule V8)
 		}
 	}
@@ -187,7 +189,7 @@ func (r *logReader) replaceUnreadable(ctx context.Context, source *session, from
 			break
 		}
 		meta, packed := archived.Meta, archived.TID <= state.horizon
-		mayLackRecords := meta.Status == StatusPacked && !(packed && state.even)
+		mayLackRecords := meta.Status == StatusPacked && !(packed && state.hasLastPack)
 		if mayLackRecords || meta.StepsBack {
 			return nil, failure
 		}

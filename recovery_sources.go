@@ -21,15 +21,15 @@ var (
 	// errPackedDifferently means that no remaining source was packed like the ones read so far.
 	// The target must be compared again with a new source.
 	errPackedDifferently = errors.New("the remaining backends were packed differently from the previous resync source")
-	// errUnverifiedSources means that only sources with MayHaveOldBlobs remain. The target must be compared again, which
+	// errOnlyOldBlobs means that only sources with MayHaveOldBlobs remain. The target must be compared again, which
 	// gives it that flag too.
-	errUnverifiedSources = errors.New("the remaining backends may have outdated blobs")
+	errOnlyOldBlobs = errors.New("the remaining backends may have outdated blobs")
 )
 
 // packState is what the sources of one copy must have in common.
 type packState struct {
-	even    bool // the mirror's last pack succeeded on it
-	horizon TID  // its last packed transaction
+	hasLastPack bool // the mirror's last pack succeeded on it
+	horizon     TID  // its last packed transaction
 }
 
 // logReader reads the log for one target. It is not safe for concurrent use.
@@ -41,9 +41,9 @@ type logReader struct {
 	failed  map[*session]bool // excluded from further reads
 	avoided map[*session]bool // those of failed for which the copy has started over
 	chosen  *packState        // nil until the first source is chosen
-	// takesUnverified means that no source with verified blobs was left when the first was chosen.
-	takesUnverified bool
-	turn            int
+	// takesOldBlobs means that no source with verified blobs was left when the first was chosen.
+	takesOldBlobs bool
+	turn          int
 
 	latest *session // the source of the latest call of Log
 	scan   logScan  // the timing of that call
@@ -78,7 +78,7 @@ func (r *logReader) Discover(ctx context.Context) error {
 			last = &BackendError{Backend: s.Name(), Op: "iterate", Err: err}
 			continue // retried in the next round
 		}
-		r.known[s] = packState{even: !s.b.entry().Unpacked, horizon: horizon}
+		r.known[s] = packState{hasLastPack: !s.b.entry().Unpacked, horizon: horizon}
 	}
 	if last != nil && !slices.ContainsFunc(r.serving(), r.usable) {
 		return last
@@ -89,7 +89,7 @@ func (r *logReader) Discover(ctx context.Context) error {
 // readHorizon returns the last packed transaction of s, or the recorded pack time if a bad sector hides it.
 func (r *logReader) readHorizon(ctx context.Context, s *session) (TID, error) {
 	horizon, err := compare.PackHorizon(ctx, s.storage)
-	if r.MustBridge(err) && !s.b.entry().Unpacked {
+	if r.IsUnreadableOnOnlySource(err) && !s.b.entry().Unpacked {
 		return r.m.membership().PackHorizon, nil
 	}
 	return horizon, err
@@ -101,7 +101,7 @@ func (r *logReader) usable(s *session) bool {
 }
 
 // Next returns the next source to read from, rotating among those that were packed alike. The first call
-// prefers one that is not marked unpacked. It returns [errPackedDifferently] or [errUnverifiedSources] if no matching
+// prefers one that is not marked unpacked. It returns [errPackedDifferently] or [errOnlyOldBlobs] if no matching
 // source is left.
 func (r *logReader) Next() (*session, error) {
 	serving := r.serving()
@@ -109,11 +109,11 @@ func (r *logReader) Next() (*session, error) {
 		return nil, &UnavailableError{Need: 1}
 	}
 	if r.chosen == nil {
-		r.takesUnverified = !slices.ContainsFunc(r.verified(serving), r.usable)
+		r.takesOldBlobs = !slices.ContainsFunc(r.verified(serving), r.usable)
 	}
 	all := r.eligible()
 	if !slices.ContainsFunc(all, r.usable) && slices.ContainsFunc(serving, r.usable) {
-		return nil, errUnverifiedSources
+		return nil, errOnlyOldBlobs
 	}
 	r.turn++
 	var other *session
@@ -124,7 +124,7 @@ func (r *logReader) Next() (*session, error) {
 		unknown = unknown || !known && !r.failed[s]
 		switch {
 		case !r.usable(s):
-		case r.chosen != nil && *r.chosen == packed, r.chosen == nil && packed.even:
+		case r.chosen != nil && *r.chosen == packed, r.chosen == nil && packed.hasLastPack:
 			r.turn, r.chosen = r.turn+i, &packed
 			return s, nil
 		case other == nil:
@@ -145,7 +145,7 @@ func (r *logReader) Next() (*session, error) {
 
 // eligible returns the serving backends whose blobs the target may get.
 func (r *logReader) eligible() []*session {
-	if r.takesUnverified {
+	if r.takesOldBlobs {
 		return r.serving()
 	}
 	return r.verified(r.serving())
@@ -179,10 +179,10 @@ func (r *logReader) HasOther(source *session) bool {
 func (r *logReader) Horizon(source *session) TID { return r.known[source].horizon }
 
 // AreUnpacked reports whether the chosen sources have missed the mirror's last pack.
-func (r *logReader) AreUnpacked() bool { return r.chosen != nil && !r.chosen.even }
+func (r *logReader) AreUnpacked() bool { return r.chosen != nil && !r.chosen.hasLastPack }
 
-// AreUnverified reports whether the chosen sources may have blobs of an earlier generation.
-func (r *logReader) AreUnverified() bool { return r.takesUnverified }
+// MayHaveOldBlobs reports whether the chosen sources may have blobs of an earlier generation.
+func (r *logReader) MayHaveOldBlobs() bool { return r.takesOldBlobs }
 
 // ShouldRotate reports whether to leave the source of [logReader.Log] for the next. A sole source is read continuously, which
 // saves it a seek per chunk. So is a near one, which saves the network a second copy of the log.

@@ -61,7 +61,7 @@ func (s *session) hasTID(ctx context.Context, tid TID) (bool, error) {
 	return tid != 0 && found == tid, err
 }
 
-// findRewritten sets st.coverage, st.rewritten and st.bare for the open backends. One that cannot answer is faulted.
+// findRewritten sets st.coverage, st.rewritten and st.withoutSums for the open backends. One that cannot answer is faulted.
 func (st *startup) findRewritten(ctx context.Context) {
 	var open []*session
 	for _, snap := range st.m.snapshots() {
@@ -72,7 +72,7 @@ func (st *startup) findRewritten(ctx context.Context) {
 	ask := func(ctx context.Context, i int, _ guard.Direct) (sumkeeper.Coverage, error) {
 		return open[i].askCoverage(ctx)
 	}
-	st.rewritten, st.bare = make(map[*session]bool), make(map[*session]bool)
+	st.rewritten, st.withoutSums = make(map[*session]bool), make(map[*session]bool)
 	st.coverage = make(map[*session]sumkeeper.Coverage)
 	for i, r := range round(ctx, st.m, "inspect", open, st.m.tunables().Timeouts.Vote, ask) {
 		if r.Err != nil && ctx.Err() == nil {
@@ -80,7 +80,7 @@ func (st *startup) findRewritten(ctx context.Context) {
 		} else if r.Value.Rewritten {
 			st.rewritten[open[i]] = true
 		} else if r.Value.OpenedWithoutSums {
-			st.bare[open[i]] = r.Value.OpenedWithoutBlobSums
+			st.withoutSums[open[i]] = r.Value.OpenedWithoutBlobSums
 		}
 		if r.Err == nil {
 			st.coverage[open[i]] = r.Value
@@ -175,7 +175,7 @@ func (st *startup) vetFirst(ctx context.Context, next *membership) error {
 	if len(in) < next.Backends.CountInSync() {
 		return st.refuseFirst(ctx, "a backend has failed during the first start", ctx.Err())
 	}
-	st.markUncompared(next)
+	st.markMissedRewrite(next)
 	return st.checkRewrittenAlike(ctx, in)
 }
 
@@ -193,8 +193,8 @@ func (st *startup) differenceOf(ctx context.Context, c, other candidate) (*compa
 	return d, err
 }
 
-// markUncompared sets MissedRewrite for the other backends if only rewritten ones are in sync.
-func (st *startup) markUncompared(next *membership) {
+// markMissedRewrite sets MissedRewrite for the other backends if only rewritten ones are in sync.
+func (st *startup) markMissedRewrite(next *membership) {
 	inSync := next.Backends.InSync()
 	unchanged := slices.Clone(inSync)
 	for s := range st.rewritten {
@@ -215,7 +215,7 @@ func (m *membership) suspectRewrite() {
 
 // trustServing trusts the rewritten and the bare backends with which the mirror has started.
 func (st *startup) trustServing(ctx context.Context, isForced bool) {
-	marked := maps.Clone(st.bare)
+	marked := maps.Clone(st.withoutSums)
 	maps.Copy(marked, st.rewritten)
 	for s := range marked {
 		if s.serves() && !st.m.ledger.unstored.Load() {

@@ -42,15 +42,15 @@ var errNotOpened = errors.New("not opened yet")
 
 // startup groups the steps of one startup.
 type startup struct {
-	forced    bool // Config.Force applies
-	m         *Mirror
-	decided   bool // Force comes from a decision; see opening.Start
-	origin    opening.Origin
-	coverage  map[*session]sumkeeper.Coverage // of the open backends
-	rewritten map[*session]bool               // see rewritten.go
-	bare      map[*session]bool               // the others that were opened without sums; true if their blobs had none either
-	waitLog   *slog.Logger                    // for the reason of a wait, which a program without a logger must see too
-	summed    bool                            // an open backend keeps sums
+	forced      bool // Config.Force applies
+	m           *Mirror
+	decided     bool // Force comes from a decision; see opening.Start
+	origin      opening.Origin
+	coverage    map[*session]sumkeeper.Coverage // of the open backends
+	rewritten   map[*session]bool               // see rewritten.go
+	withoutSums map[*session]bool               // the others that were opened without sums; true if their blobs had none either
+	waitLog     *slog.Logger                    // for the reason of a wait, which a program without a logger must see too
+	summed      bool                            // an open backend keeps sums
 }
 
 // run performs the startup. Only the sessions' goroutines run concurrently with it.
@@ -147,7 +147,7 @@ func (st *startup) activate(ctx context.Context, next *membership) error {
 	if n := next.Backends.CountInSync(); n == 0 || n < floor && n < before {
 		return st.refuse(ctx, &UnavailableError{InSync: n, Need: floor})
 	}
-	st.markUncompared(next)
+	st.markMissedRewrite(next)
 	st.recordSums(next)
 	// Rule F3: fence off any update that the predecessor sent.
 	if err := m.ledger.store(ctx, next); err != nil {
