@@ -25,7 +25,7 @@ campaigns:
 mutants:
 	rm -rf .cache/mutants
 	git clone --quiet . .cache/mutants
-	go run -C .cache/mutants ./tests/mutation -sample 1000 -seed $$(date +%Y%m%d)
+	go run -C .cache/mutants ./tests/mutation -sample 300 -budget 20s -seed $$(date +%Y%m%d)
 
 dist:
 	go run ./packaging

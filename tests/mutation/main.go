@@ -6,7 +6,8 @@
 //	go run ./tests/mutation 17 4711        tests those
 //
 // A mutant makes a condition or one of its operands always true or always false, or omits an fsync. A survivor needs a test if it
-// could lose data or serve wrong data. Others only cost time, or change a message, or are covered by a second check.
+// could lose data or serve wrong data. About half of a random sample survives, and most of those only cost time, change a message,
+// or are covered by a second check.
 // After any of the commands above, this tries a new test on one mutant:
 //
 //	RAIDSTORAGE_MUTANT=4711 go test -overlay .cache/mutation/overlay.json -tags long -run NAME ./PACKAGE
