@@ -51,7 +51,8 @@ func (r *protRun) fillFromForeignFiles() {
 	r.stop()
 	for _, name := range r.full() {
 		r.forget(name)
-		r.remove(r.file(name)+"*", r.blobDir(name)+"/*")
+		// With old blobs, a backend on another host would be filled by records.
+		r.remove(r.file(name)+"*", r.blobDir(name)+"/*", r.blobDir(name)+".old")
 	}
 	r.place(source, r.file(source), r.read(r.file(foreign)))
 	r.copyVisible(r.blobDir(foreign)+"/*", r.blobDir(source))
