@@ -93,8 +93,8 @@ func TestTransactionInDoubtBecomesVisibleOnlyWithItsInvalidation(t *testing.T) {
 		"a record is unreadable":        func(txn *Transaction) error { failRecords(txn, 1); return nil },
 	} {
 		onScripts(t, name, 1, []string{log, log}, func(t *testing.T, m *scriptedMirror) {
-			var told atomic.Pointer[Invalidation]
-			m.Subscribe(func(inv Invalidation) { told.Store(&inv) })
+			var received atomic.Pointer[Invalidation]
+			m.Subscribe(func(inv Invalidation) { received.Store(&inv) })
 			m.disks[0].set(func(b *diskBehavior) {
 				b.onTxn = func(from TID, txn *Transaction) error {
 					if from == scriptTID(1)+1 {
@@ -105,7 +105,7 @@ func TestTransactionInDoubtBecomesVisibleOnlyWithItsInvalidation(t *testing.T) {
 			})
 			_ = m.resolveDoubts(2) // b2 completes it
 			synctest.Wait()
-			if inv := told.Load(); inv == nil || inv.TID != scriptTID(2) || !slices.Equal(inv.OIDs, []OID{1, 2}) {
+			if inv := received.Load(); inv == nil || inv.TID != scriptTID(2) || !slices.Equal(inv.OIDs, []OID{1, 2}) {
 				t.Errorf("the invalidation is %+v", inv)
 			}
 			m.wantInSync("b2")

@@ -119,7 +119,7 @@ func FuzzOpenWithSideFile(f *testing.F) {
 		dir := testutil.MemoryDir(t)
 		path, suffix := filepath.Join(dir, "Data.fs"), suffixes[int(kind)%len(suffixes)]
 		if suffix == ".index" && !bytes.Contains(content, []byte("N.sum:")) {
-			// Without a checksum, a wrong trailer cannot be told from a right one.
+			// An index without a checksum gives no way to detect a damaged trailer.
 			content = bytes.ReplaceAll(content, []byte("tids that step back"), []byte("an unknown trailer:"))
 		}
 		if err := errors.Join(os.CopyFS(dir, os.DirFS(intact)), os.WriteFile(path+suffix, content, 0o600)); err != nil {

@@ -128,7 +128,7 @@ func TestFileThatARestoreIsReplacingIsNeitherOpenedNorFollowed(t *testing.T) {
 	}
 }
 
-// Only the journal of a byte copy tells its unconfirmed transactions from an interrupted round.
+// Without its journal, the unconfirmed transactions of a byte copy look like an interrupted group commit.
 func TestOpenFinishesNoTransactionWhileTheJournalOfACopyIsUnreadable(t *testing.T) {
 	t.Parallel()
 	content := interruptedRound(t)

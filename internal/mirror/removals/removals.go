@@ -1,4 +1,4 @@
-// Package removals tells a ZEO server which objects the recent restores and packs of its mirror have removed.
+// Package removals lists, for a ZEO server, the objects that recent restores and packs of its mirror have removed.
 package removals
 
 import (
