@@ -16,7 +16,7 @@ from pauses import WRITER, measured
 CHART = PROJECT / "packaging/helm"
 HOSTS = [f"db-zeoraid-{i}" for i in range(5)]
 CLIENTS = 2
-RELEASED = "021788d6"  # the newest release, as in .ci/containers
+RELEASED = "8aa451a6"  # the newest release, as in .ci/containers
 RELEASED_IMAGE = "zeoraid:0.8.0"
 
 

@@ -186,7 +186,7 @@ func parameters(list *types.TypeParamList) string {
 
 // word formats a type without parameter names, which are free to change.
 func word(t types.Type) string {
-	text := types.TypeString(nameless(t), func(p *types.Package) string {
+	return types.TypeString(nameless(t), func(p *types.Package) string {
 		switch {
 		case p.Path() == modulePath+"/storage": // released as part of the root, which has aliases
 			return "raidstorage"
@@ -195,7 +195,6 @@ func word(t types.Type) string {
 		}
 		return p.Path()
 	})
-	return strings.ReplaceAll(text, "generations.Record", "health.GenerationRecord") // internal, so no program names it
 }
 
 func inModule(p *types.Package) bool { return p != nil && strings.HasPrefix(p.Path(), modulePath) }
@@ -267,7 +266,7 @@ func TestAPIListingDetectsBreakingChanges(t *testing.T) {
 		{"another constraint", "func F[T any](T) {}", "func F[T comparable](T) {}", true},
 		{"an unexported type", "type t int\nfunc F()", "func F()", false},
 	} {
-		if lines := gone(apiOf(t, c.old), apiOf(t, c.new), nil); (len(lines) > 0) != c.breaks {
+		if lines := gone(apiOf(t, c.old), apiOf(t, c.new)); (len(lines) > 0) != c.breaks {
 			t.Errorf("%s: gone is %q, want some: %v", c.name, lines, c.breaks)
 		}
 	}

@@ -70,7 +70,7 @@ func makeDecision(t *testing.T, to string) {
 	kept := contents(t, s)
 	runIn(t, one, 0, "copy", "zeo://"+c.address["zeo one"]+"?storage=main", restoreSource)
 	storagetest.Commit(t, s, map[raidstorage.OID]string{0: storagetest.Pickled("discarded")})
-	discarded := gone(contents(t, s), kept, nil)
+	discarded := gone(contents(t, s), kept)
 	must(t, s.Close())
 	for _, host := range c.hosts {
 		must(t, host.Process.Signal(syscall.SIGTERM))

@@ -1,19 +1,33 @@
-// Package compat contains only tests. They check that everything a release offered still
-// works: the Go and Python APIs, commands, flags, exit statuses, the status line, admin routes,
-// JSON, metrics, the audit trail, on-event calls, configuration keys, stored files with their checksums and damage marks, the
-// generations of mirrors and archives, the notes beside a data file, the lines of zeoraid show, the databases that a mirror
-// remembers, the server's state directory, backup archives with their consistent points and undecided timelines, the decisions,
-// staged data and saved histories of a restore, the state of a cluster and of its embedded etcd, the certificates derived from
-// its secret and their limits, zeoraid-undelete and its journal, the proofs of the admin token, and the protocols between
-// hosts, for caching proxies and for read-ahead.
-// The tests that run zeoraid need the build tag long or interop, and those of clusters and of Python need interop.
+// Package compat contains only tests. They hold the second and third of the project's promises:
+//
+//  1. Safe defaults come first. A default that causes a wrong result, a loss or a leak is changed, whatever was documented.
+//  2. A program that follows the user documentation of the last release keeps working, and its clusters upgrade host by host.
+//     An exception needs a gain for users, and an upgrade step.
+//  3. What any release has stored opens whole in every later one, unchanged or through a tested migration.
 //
 // Each directory in testdata is named after a release and was produced by that release.
-// It holds listings, with one promise per line, and stored state. Additions pass, except for
-// new Go names, and new calls that an older peer would reject. A line that no longer holds fails a test. To break
-// a promise deliberately, copy its line to testdata/withdrawn.txt below a comment that gives the
-// reason, and mention it in the changelog. Never edit a release's directory, or a testdata/*.conf
-// file that it lists.
+// The tests that run zeoraid need the build tag long or interop, and those of clusters and of Python need interop.
+//
+// # Stored data
+//
+// The subdirectories of every release hold what it has stored: data files with their checksums, damage marks and notes, also
+// below a codec; state directories, generations, and the databases that a mirror remembers; backup archives with their consistent
+// points and undecided timelines; the decisions, staged data and saved histories of a restore; the state of a cluster and of its
+// embedded etcd; certificates; and the journal of zeoraid-undelete. The listings authorities.txt, restore-notes.txt and
+// undelete-journal.txt also describe stored data. Never edit or delete any of these.
+//
+// # Interfaces
+//
+// Only the last release has listings of its interfaces, with one promise per line: the Go and Python APIs, commands, flags,
+// JSON, metrics, the audit trail, on-event calls, configuration keys, the lines of zeoraid show, and the protocols between
+// hosts, for caching proxies and for read-ahead. The tests themselves list exit statuses, the status line, admin routes and the
+// proofs of the admin token.
+//
+// Additions pass, except for new Go names, and new calls that an older peer would reject. A line that no longer holds fails
+// a test. To change an interface deliberately, delete its line in the same commit. If the user documentation showed it, add the
+// upgrade step to the changelog. Never edit a testdata/*.conf file that a release lists.
+//
+// # Releases
 //
 //	caf7991   0.1.0
 //	9a3ea3e   0.2.0
@@ -23,6 +37,7 @@
 //	d1719e9   0.6.0
 //	0fd1441   0.7.0
 //	021788d6  0.8.0
+//	8aa451a6  0.9.0
 //
 // # Adding a Go name
 //
@@ -48,7 +63,8 @@
 //
 // Check that the new directory is small and contains no path of the machine that made it.
 // Stored state must also work on any later date, and on an earlier one.
-// Then remove the released lines from testdata/next-api.txt, and add the previous release to the older ones
-// in .ci/full-only. Set newestCommit in cluster_upgrade_test.go of package interop, whose tests run released programs,
+// Then delete the previous release's listings of interfaces, remove the released lines from testdata/next-api.txt, and add the
+// previous release to the older ones in .ci/full-only.
+// Set newestCommit in cluster_upgrade_test.go of package interop, whose tests run released programs,
 // and the commit in .ci/containers and packaging/orchestration/release.py, from which the chart is upgraded.
 package compat

@@ -1,7 +1,6 @@
 package compat
 
 import (
-	"cmp"
 	"go/types"
 	"reflect"
 	"regexp"
@@ -20,6 +19,10 @@ func TestJSON(t *testing.T) {
 			now = append(now, objects(pkg)...)
 		}
 	}
+	if recording() != "" {
+		keep(t, "json", now)
+		return
+	}
 	for _, path := range released(t, "json.txt") {
 		for _, old := range listing(t, path) {
 			if slices.ContainsFunc(now, func(line string) bool { return extends(line, old) }) {
@@ -32,17 +35,6 @@ func TestJSON(t *testing.T) {
 
 // unexportedType matches type names that are free to change.
 var unexportedType = regexp.MustCompile(`\b\w+\.[a-z]\w*`)
-
-// asInTxlink gives the types for sums their names in the recorded releases.
-var asInTxlink = strings.NewReplacer("sumkeeper.", "txlink.", "remote.", "txlink.")
-
-// releasedOwners has the places in the recorded releases of the types of packages that have been split off or renamed since.
-var releasedOwners = map[string]string{
-	"internal/statefile": "raidstorage", "internal/damage": "raidstorage", "internal/generations": "internal/health", "internal/migrate": "config",
-}
-
-// untaggedCoverage removes the keys that sumkeeper.Coverage had as the names of its fields in the recorded releases.
-var untaggedCoverage = strings.NewReplacer("Uncompared bool; ", "", "Bare,", ",", "BareBlobs,", ",")
 
 // objects lists the types of a package that have JSON keys and are not part of the Go API. The type
 // names are free to change.
@@ -61,15 +53,9 @@ func objects(pkg *types.Package) (lines []string) {
 		if len(keys) > 0 {
 			owner, _, _ := strings.Cut(short(pkg), "/internal/") // a type may move below its package
 			if strings.HasPrefix(owner, "internal/") {
-				owner = "internal/" + pkg.Name() // the recorded releases have no groups
+				owner = "internal/" + pkg.Name() // a package may move to another group
 			}
-			owner = cmp.Or(releasedOwners[owner], owner)
-			line := owner + ": " + strings.Join(keys, "; ")
-			isAdoption := pkg.Name() == "remote" && slices.Contains([]string{"Adoption", "Adopted", "CopyCheck"}, name)
-			if owner == "internal/sumkeeper" || isAdoption {
-				line = "internal/txlink: " + untaggedCoverage.Replace(asInTxlink.Replace(strings.Join(keys, "; ")))
-			}
-			lines = append(lines, strings.ReplaceAll(line, "gatewayproto", "relay")) // its name in the recorded releases
+			lines = append(lines, owner+": "+strings.Join(keys, "; "))
 		}
 	}
 	return lines

@@ -30,7 +30,7 @@ func released(t *testing.T, name string) []string {
 	return paths
 }
 
-// keep checks that now contains every line of the named listing of every release.
+// keep checks that now contains every line of the named listing, in each release that has it.
 func keep(t *testing.T, name string, now []string) {
 	t.Helper()
 	if dir := recording(); dir != "" {
@@ -41,7 +41,7 @@ func keep(t *testing.T, name string, now []string) {
 		if len(lines) == 0 {
 			t.Errorf("%s is empty", path)
 		}
-		for _, line := range gone(lines, now, listing(t, "testdata/withdrawn.txt")) {
+		for _, line := range gone(lines, now) {
 			t.Errorf("%s: no longer true: %s", path, line)
 		}
 	}
@@ -77,10 +77,10 @@ func eventually(t *testing.T, what string, done func() bool) {
 	testutil.Eventually(t, time.Minute, 50*time.Millisecond, what, done)
 }
 
-// gone returns the lines of released that are neither in now nor withdrawn.
-func gone(released, now, withdrawn []string) (lines []string) {
+// gone returns the lines of released that are not in now.
+func gone(released, now []string) (lines []string) {
 	there := make(map[string]bool)
-	for _, line := range slices.Concat(now, withdrawn) {
+	for _, line := range now {
 		there[line] = true
 	}
 	for _, line := range released {
@@ -104,20 +104,4 @@ func listing(t *testing.T, path string) (lines []string) {
 		}
 	}
 	return lines
-}
-
-// TestWithdrawnLinesWereReleased rejects exceptions that match no released line.
-func TestWithdrawnLinesWereReleased(t *testing.T) {
-	t.Parallel()
-	promised := make(map[string]bool)
-	for _, file := range released(t, "*.txt") {
-		for _, line := range listing(t, file) {
-			promised[line] = true
-		}
-	}
-	for _, line := range listing(t, "testdata/withdrawn.txt") {
-		if !promised[line] {
-			t.Errorf("withdrawn, and never released: %s", line)
-		}
-	}
 }

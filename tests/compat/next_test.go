@@ -9,7 +9,7 @@ import (
 // nextAPI lists the Go API that no release has yet.
 const nextAPI = "testdata/next-api.txt"
 
-// TestNewAPIIsListed makes the addition of an exported name deliberate, because a release keeps it for ever.
+// TestNewAPIIsListed makes the addition of an exported name deliberate, because users rely on it once it is released.
 func TestNewAPIIsListed(t *testing.T) {
 	t.Parallel()
 	if recording() != "" {
@@ -30,7 +30,7 @@ func TestNewAPIIsListed(t *testing.T) {
 
 // compareNext returns the lines that next must gain and lose to hold exactly the unreleased lines of now.
 func compareNext(now, released, next []string) (missing, stale []string) {
-	missing = slices.Compact(slices.Sorted(slices.Values(gone(now, released, nil))))
+	missing = slices.Compact(slices.Sorted(slices.Values(gone(now, released))))
 	for _, line := range next {
 		if i := slices.Index(missing, line); i >= 0 {
 			missing = slices.Delete(missing, i, i+1)

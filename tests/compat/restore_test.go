@@ -151,7 +151,7 @@ func makeRestore(t *testing.T, to string) {
 	must(t, os.CopyFS(snapshot, os.DirFS(s.dir+"/main/b")))
 	s.start()
 	h.At = s.commit(2, "discarded").String()
-	h.Discarded = gone(s.contents(), h.Kept, nil)
+	h.Discarded = gone(s.contents(), h.Kept)
 	s.awaitArchived()
 	s.stop()
 	s.restore("-at", h.At, "-from", "main/local")
@@ -174,7 +174,7 @@ func makeRestore(t *testing.T, to string) {
 	putBack = setAside(t, s.dir+"/catalog/state/decision.json")
 	s.start()
 	s.commit(3, "suspending")
-	h.Suspending = gone(s.contents(), h.Kept, h.Discarded)
+	h.Suspending = gone(s.contents(), slices.Concat(h.Kept, h.Discarded))
 	s.stop()
 	putBack()
 	must(t, os.RemoveAll(s.dir+"/main/b"))
@@ -193,7 +193,7 @@ func makeRestore(t *testing.T, to string) {
 	s.start()
 	restored := s.contents()
 	s.commit(3, "later")
-	h.Later, h.Back = gone(s.contents(), restored, nil), tidOf(h.Discarded, "main")
+	h.Later, h.Back = gone(s.contents(), restored), tidOf(h.Discarded, "main")
 	s.awaitStatus(`^optimal: `)
 	s.stop()
 	s.save(h, "applied")
@@ -319,7 +319,7 @@ func (s *site) expect(present, absent []string) {
 // checkHistory is like [same] for a log to which a restore has added transactions of its own.
 func checkHistory(t *testing.T, got, present, absent []string) {
 	t.Helper()
-	missing, left := gone(present, got, nil), gone(absent, gone(absent, got, nil), nil)
+	missing, left := gone(present, got), gone(absent, gone(absent, got))
 	if len(missing)+len(left) > 0 || len(present) == 0 {
 		t.Errorf("missing: %q; not discarded: %q", missing, left)
 	}

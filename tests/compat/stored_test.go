@@ -57,7 +57,7 @@ func TestStored(t *testing.T) {
 			m = openStored(t, dir)
 			all := contents(t, m)
 			closeStored(t, m)
-			if missing := gone(want, all, nil); len(missing) > 0 {
+			if missing := gone(want, all); len(missing) > 0 {
 				t.Errorf("after a second start there is no more: %q", missing)
 			}
 			for _, name := range []string{"a", "b", "c"} {
@@ -76,7 +76,7 @@ func TestStored(t *testing.T) {
 
 func same(t *testing.T, what string, got, want []string) {
 	t.Helper()
-	if missing, more := gone(want, got, nil), gone(got, want, nil); len(missing)+len(more) > 0 || len(want) == 0 {
+	if missing, more := gone(want, got), gone(got, want); len(missing)+len(more) > 0 || len(want) == 0 {
 		t.Errorf("%s: not there any more: %q; not there before: %q", what, missing, more)
 	}
 }

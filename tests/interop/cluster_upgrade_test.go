@@ -26,7 +26,7 @@ const gatewayCommit = "7f20e3d"
 const embeddedCommit = "816529c"
 
 // newestCommit is the newest release.
-const newestCommit = "021788d6"
+const newestCommit = "8aa451a6"
 
 // withReleases runs test with the oldest release that it applies to, and with the newest.
 func withReleases(t *testing.T, oldest string, test func(t *testing.T, commit string)) {
