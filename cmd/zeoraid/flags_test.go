@@ -5,6 +5,7 @@ import (
 	"errors"
 	"flag"
 	"io"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -74,6 +75,28 @@ func TestFlagsMayStandAnywhere(t *testing.T) {
 		if ok != (c.want != "") || ok && (rest[0] != c.want || *wait != c.wait) || !ok && status != exitUnknown {
 			t.Errorf("%q: %v, wait %v, status %d, %v", c.args, rest, *wait, status, ok)
 		}
+	}
+}
+
+// An unset shell variable gives an empty value. The commands are only parsed, because they would use their defaults.
+func TestFlagsThatNameSomethingRefuseAnEmptyValue(t *testing.T) {
+	t.Parallel()
+	var accepted []string
+	walkCommands(func(command string, help helpSpec) {
+		help.set.VisitAll(func(f *flag.Flag) {
+			fresh := func() *flag.FlagSet { return helpOf(strings.Fields(command)...).set }
+			args := []string{"-" + f.Name + "="}
+			_, ok := env{}.parse(fresh(), args, 0, 0)
+			_, _, okMixed := env{}.parseMixed(fresh(), append(args, "argument"), 1, 1)
+			if ok || okMixed {
+				accepted = append(accepted, command+" -"+f.Name)
+			}
+		})
+	})
+	slices.Sort(accepted)
+	want := []string{"bench -clients", "bench -work", "disable -reason", "log -grep", "log -user", "serve -force"}
+	if !slices.Equal(accepted, want) {
+		t.Errorf("these flags accept an empty value: %q; want %q", accepted, want)
 	}
 }
 

@@ -38,9 +38,9 @@ func (f *adminFlags) mirror() string {
 	return f.mirrorNames[0]
 }
 
-// namesMirrors reports whether the user has selected mirrors. An empty -mirror alone is like none.
+// namesMirrors reports whether the user has selected mirrors.
 func (f *adminFlags) namesMirrors() bool {
-	return f.mirror() != "" || len(f.mirrorNames) > 1 || len(f.siteNames) > 0
+	return len(f.mirrorNames) > 0 || len(f.siteNames) > 0
 }
 
 // only returns a copy of f that names just one mirror, so that suggested commands do so too.

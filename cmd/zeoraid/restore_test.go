@@ -33,8 +33,8 @@ func TestRestoreAtEveryTransaction(t *testing.T) {
 
 	wantRefusal(t, d, "already exists", restore("35")...)
 	wantRefusal(t, d, "is not empty", restore("new", "-blob-dir", d+"/a")...)
-	wantRefusal(t, d, "hint: specify one with -blob-dir", restore("new", "-blob-dir", "")...)
-	wantRefusal(t, d, "key", restore("new", "-key-file", "")...)
+	wantRefusal(t, d, "hint: specify one with -blob-dir", "restore", backup, d+"/new.fs", "-key-file", d+"/key")
+	wantRefusal(t, d, "key", "restore", backup, d+"/new.fs", "-blob-dir", d+"/new")
 	otherKey, _, err := archive.GenerateKey()
 	if err := errors.Join(err, os.WriteFile(d+"/other-key", otherKey, 0o600)); err != nil {
 		t.Fatal(err)
