@@ -51,7 +51,7 @@ func TestPackThatNeedsTheBackupOffersToIgnoreIt(t *testing.T) {
 		r := newRig(t, func(c *admin.Config) { c.Mirrors["main"] = m })
 		r.commit(m, "one")
 		lines := r.do(admin.OpPack, admin.Request{})
-		if end := lines[len(lines)-1]; end.Failure == nil || !strings.Contains(end.Failure.Hint, "-ignore-backup") || end.PackTime == 0 {
+		if end := lines[len(lines)-1]; end.Failure == nil || !strings.Contains(end.Failure.Hint, "-days 0 -ignore-backup") || end.PackTime == 0 {
 			t.Errorf("got %+v, with the failure %+v", end, end.Failure)
 		}
 	})

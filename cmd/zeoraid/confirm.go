@@ -6,6 +6,7 @@ import (
 	"flag"
 	"fmt"
 	"io"
+	"os"
 	"slices"
 	"strings"
 	"time"
@@ -26,10 +27,13 @@ func registerYes(set *flag.FlagSet, yes *bool) {
 	set.BoolVar(yes, "yes", false, "do not ask for confirmation on a terminal")
 }
 
+// asks reports whether [env.confirm] asks the operator. yes is the flag -yes.
+func (e env) asks(yes bool) bool { return !yes && e.stdin != nil }
+
 // confirm shows what a command is about to discard, and reports whether to proceed. It does not ask if yes is
 // set or the command is not interactive.
 func (e env) confirm(ctx context.Context, yes bool, consequences ...string) bool {
-	if yes || e.stdin == nil {
+	if !e.asks(yes) {
 		return true
 	}
 	for _, consequence := range consequences {
@@ -54,6 +58,29 @@ func (e env) confirm(ctx context.Context, yes bool, consequences ...string) bool
 	}
 	printLine(e.stderr, "cancelled; nothing was changed")
 	return false
+}
+
+// discardsData reports whether a request removes or overwrites data.
+func discardsData(op admin.Op, q admin.Request) bool {
+	if q.DryRun {
+		return false
+	}
+	return op == admin.OpPack || op == admin.OpRewind || op == admin.OpForget || q.Rollback || q.AcceptDamage
+}
+
+// checkServerNamed reports whether a command that discards data may run, and prints a usage error if not. An empty
+// environment variable may have been meant to name another server than the default one.
+func (f *adminFlags) checkServerNamed() bool {
+	if _, named := f.givenAddress(); named || f.config != "" || f.env.site.named != "" {
+		return true
+	}
+	for _, variable := range []string{adminEnvVar, configEnvVar} {
+		if _, isSet := os.LookupEnv(variable); isSet {
+			usageError(f.set, "$%s is empty, and this command can discard data; name the server with -config or -admin", variable)
+			return false
+		}
+	}
+	return true
 }
 
 // describeLoss describes the data that an operation on a mirror discards, or returns "" if there is none.

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/admin"
 )
 
 func TestTyposDoNotSuggestDestructiveCommands(t *testing.T) {
@@ -68,6 +69,55 @@ func TestForcingAndRollingBackAskOnATerminal(t *testing.T) {
 	}
 	if status, errs := interactive(t.Context(), strings.NewReader(""), "recover", "a", "-admin", url); status != 0 {
 		t.Errorf("a plain recovery: status %d\n%s", status, errs)
+	}
+}
+
+// A script for staging has exported a variable that was not set, and production has the default address.
+func TestEmptyVariableDoesNotSelectTheServerOfADestructiveCommand(t *testing.T) {
+	m := newMirror(t, 0).mirror
+	old := commitAt(t, m, time.Now().AddDate(0, 0, -9))
+	commitAt(t, m, time.Now().AddDate(0, 0, -8))
+	production := serveAdmin(t, map[string]*raidstorage.Mirror{"main": m})
+	conf := filepath.Join(t.TempDir(), "zeo.conf")
+	writeText(t, conf, "<admin>\naddress "+strings.TrimPrefix(production, "http://")+"\n</admin>\n")
+	isRefused := func(op admin.Op, q admin.Request, args ...string) bool {
+		var errs strings.Builder
+		f := adminFlags{env: env{stdout: io.Discard, stderr: &errs, now: time.Now, site: siteConfig{named: os.Getenv(configEnvVar)}}}
+		set := f.env.newFlagSet("zeoraid "+string(op), "", "")
+		f.register(set)
+		f.defaultURL = production
+		must(t, set.Parse(args))
+		return f.env.operate(t.Context(), &f, op, q) == exitUnknown && strings.Contains(errs.String(), "is empty")
+	}
+	for empty, unset := range map[string]string{adminEnvVar: configEnvVar, configEnvVar: adminEnvVar} {
+		t.Setenv(empty, "")
+		t.Setenv(unset, "")
+		must(t, os.Unsetenv(unset))
+		for op, q := range map[admin.Op]admin.Request{
+			admin.OpPack: {}, admin.OpRewind: {Through: admin.TID(old)}, admin.OpForget: {Storage: "files"},
+			admin.OpRecover: {Backend: "a", Rollback: true}, admin.OpVerify: {AcceptDamage: true},
+		} {
+			if !isRefused(op, q) {
+				t.Errorf("%s runs with an empty %s", op, empty)
+			}
+		}
+		if _, errs := interactive(t.Context(), strings.NewReader("n\n"), "switchover", "-force"); !strings.Contains(errs, empty+" is empty") {
+			t.Errorf("switchover -force prints: %s", errs)
+		}
+		if isRefused(admin.OpPack, admin.Request{DryRun: true}) || isRefused(admin.OpVerify, admin.Request{}) {
+			t.Errorf("an empty %s stops a harmless command", empty)
+		}
+		month := admin.Request{Days: 30}
+		if isRefused(admin.OpPack, month, "-admin", production) || isRefused(admin.OpPack, month, "-config", conf) {
+			t.Errorf("an empty %s stops a pack whose flags name the server", empty)
+		}
+		t.Setenv(unset, map[string]string{adminEnvVar: production, configEnvVar: conf}[unset])
+		if isRefused(admin.OpPack, month) {
+			t.Errorf("an empty %s stops a pack although %s names the server", empty, unset)
+		}
+	}
+	if !hasRevision(t, m, old) {
+		t.Error("production has lost its history")
 	}
 }
 

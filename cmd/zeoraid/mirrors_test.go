@@ -126,6 +126,23 @@ func TestScriptsMayRepeatAMirrorAndOverrideTheServer(t *testing.T) {
 		s.expect(exitClean, once, command+" -mirror main -mirror main -admin none")
 	}
 	s.expect(exitClean, "", "usage -mirror main -mirror main")
+
+	// Only the last value must not be empty, even if an argument precedes it.
+	s.expect(exitClean, "", "recover -mirror main -admin= a")
+	runExpecting(t, exitUnknown, "-config is empty", "recover", "-admin", s.url, "-config", "absent", "a", "-config", "")
+}
+
+func TestPackRefusesTwoDifferentTimes(t *testing.T) {
+	t.Parallel()
+	s := newThreeMirrors(t)
+	good := "-to " + s.good.String()
+	for _, times := range [][2]string{{"-days 30", "-days 0"}, {"-days 0", good}, {good, "-days 0"}, {"-to 2020-01-01", good}} {
+		s.expect(exitUnknown, "cannot be combined", "pack -mirror main "+times[0]+" -mirror shop "+times[1])
+	}
+	if packed := s.matching(isPacked); packed != "" {
+		t.Errorf("packed: %s", packed)
+	}
+	s.expect(exitClean, "mirror shop:\npack: packed", "pack -mirror main -days 0 -mirror shop -days 0")
 }
 
 func TestVerifyCoversAllMirrorsAndReportsTheWorst(t *testing.T) {
@@ -184,7 +201,8 @@ func TestRewindOfNamedMirrorsIsCompleteOrReportsWhatRemains(t *testing.T) {
 	s := newThreeMirrors(t)
 	rewind, all := "rewind -yes -to "+s.good.String(), " -mirror shop -mirror main -mirror catalog"
 	s.expect(exitUnknown, "declare each site", rewind+" -mirror main -mirror catalog")
-	s.expect(exitUnknown, `cannot find site ""`, rewind+" -site=")
+	s.expect(exitUnknown, "-site is empty", rewind+" -site=")
+	s.expect(exitUnknown, "-mirror is empty", rewind+" -mirror=")
 	s.wantRoots("bad", "bad", "bad")
 
 	for _, backend := range []string{"a", "b"} {

@@ -95,6 +95,29 @@ func TestPackingManualRemovesOrphanedBlobs(t *testing.T) {
 	}
 }
 
+func TestPackWithoutATimeNeedsAnAnswerOnAMirrorWithARetention(t *testing.T) {
+	e := newExampleServer(t)
+	e.edit("</raidstorage>", "pack-retention 7d\n</raidstorage>")
+	e.do("reload")
+	e.publish("recent")
+	e.publish("newest")
+	hasHistory := func() bool { return strings.Contains(readText(t, e.disk(1)+"/Data.fs"), "recent text") }
+	pack := []string{"pack", "-config", e.conf}
+	runExpecting(t, exitUnknown, "-days 0 to remove all history", pack...)
+	runExpecting(t, exitUnknown, "no pack time", append(pack, "-yes")...)
+	runExpecting(t, exitClean, "would drop", append(pack, "-dry-run")...)
+	if status, errs := interactive(t.Context(), strings.NewReader("y\n"), append(pack, "-yes")...); status != exitUnknown {
+		t.Errorf("-yes on a terminal: status %d\n%s", status, errs)
+	}
+	runExpecting(t, exitClean, "packed", append(pack, "-to", "1h ago")...)
+	if !hasHistory() {
+		t.Fatal("the recent history is gone")
+	}
+	if status, errs := interactive(t.Context(), strings.NewReader("y\n"), pack...); status != exitClean || hasHistory() {
+		t.Errorf("the confirmed pack has not removed all history: status %d\n%s", status, errs)
+	}
+}
+
 func TestPackBeyondTheRetentionWarns(t *testing.T) {
 	const logged = `level=WARN msg="pack goes beyond pack-retention"`
 	warning := strings.TrimSpace(manual.Find(t, "packing.md", "warning: the pack goes beyond").Text)
@@ -127,7 +150,7 @@ func TestPackBeyondTheRetentionWarns(t *testing.T) {
 	}
 	for _, c := range [][2]string{
 		{confirmation(), text}, {confirmation("-to", "1h ago"), text},
-		{pack("-days", "5", "-dry-run"), warning}, {pack("-days", "5"), warning}, {pack("-json"), `"warnings":["` + text},
+		{pack("-days", "5", "-dry-run"), warning}, {pack("-days", "5"), warning}, {pack("-days", "0", "-json"), `"warnings":["` + text},
 	} {
 		if !strings.Contains(c[0], c[1]) {
 			t.Errorf("the output lacks %q:\n%s", c[1], c[0])

@@ -60,14 +60,14 @@ func (e env) rewind(ctx context.Context, args []string) int {
 }
 
 // rewindTogether makes q rewind several mirrors in one request, so that they return to a consistent point, and
-// all vote before any is changed. They must be all mirrors of the server, or of one site.
-func rewindTogether(q *admin.Request, selected, all []admin.Mirror) error {
+// all vote before any is changed. Those that the user has named must be one whole site.
+func (f *adminFlags) rewindTogether(q *admin.Request, selected, all []admin.Mirror) error {
 	q.AllMirrors, q.SiteOnly = true, len(selected) < len(all)
 	site, names := selected[0].Site, strings.Join(namesOf(selected), ", ")
 	switch {
-	case !q.SiteOnly:
+	case !f.namesMirrors():
 		return nil
-	case len(siteNamesOf(all)) == 0:
+	case q.SiteOnly && len(siteNamesOf(all)) == 0:
 		return refusal("declare each site in a <site> section; on an older server, preview the rewind of one mirror, "+
 			"which prints the command for its site", "cannot rewind only the mirrors %s: %s", names, noSitesReason)
 	case len(mirrorsOfSite(selected, site)) < len(selected):

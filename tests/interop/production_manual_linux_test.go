@@ -167,7 +167,7 @@ func (s *productionSite) checkPacks() {
 	if strings.Count(out, "pack: packed to") != 2 {
 		t.Errorf("not both databases were packed:\n%s", out)
 	}
-	s.two.run(strings.Replace(pack.Text, "-days 7", "", 1)) // as if a week had passed
+	s.two.run(strings.Replace(pack.Text, "-days 7", "-days 0", 1)) // as if a week had passed
 	s.app.run(references + "follow")
 }
 
