@@ -275,6 +275,26 @@ func TestManualRewindsOneSite(t *testing.T) {
 	}
 }
 
+// After a pack, a saved history cannot be rebuilt. The offered search in the backups must leave the other site alone.
+func TestOfferForAnUnusableSavedHistoryNamesOnlyItsSite(t *testing.T) {
+	t.Parallel()
+	s := newSharedServer(t, rightSites)
+	at := s.clients["1"].set(t, 0, "good")[0].String()
+	s.clients["1"].set(t, 0, "discarded")
+	s.shutDown()
+	s.restoreSite(exitClean, "prepared", "-mirror", "1", "-at", at, "-yes")
+	s.start()
+	for _, text := range []string{"later", "latest"} { // the second pack replaces Data.fs.old
+		s.clients["1"].set(t, 0, text)
+		runExpecting(t, exitClean, "packed", "pack", "-mirror", "1", "-no-gc", "-ignore-backup", "-admin", s.server.admin)
+	}
+	s.shutDown()
+	out := s.restoreSite(exitUnknown, "in the backups", "-mirror", "1", "-from", s.file("1")+".tr0")
+	if offer := strings.Join(argsAdvisedFor(t, out, "in the backups"), " "); !strings.HasSuffix(offer, " -mirror 1 -mirror 2") {
+		t.Errorf("the offer is not limited to the site: %s", offer)
+	}
+}
+
 func TestRewindAndPackTakeASite(t *testing.T) {
 	t.Parallel()
 	s := newSharedServer(t, rightSites)
@@ -287,6 +307,9 @@ func TestRewindAndPackTakeASite(t *testing.T) {
 	order := s.clients["3"].set(t, 0, "order")[0]
 	rewind := "rewind -to " + half
 	expect(exitUnknown, "different sites", rewind+" -yes -mirror 1 -mirror 3")
+	expect(exitUnknown, "different sites", rewind+" -yes -mirror 1 -mirror 2 -mirror 3 -mirror 4")
+	expect(exitUnknown, "different sites", rewind+" -yes -site s0 -site s1")
+	expect(exitClean, "mirror 4:", "rewind -to "+order.String())
 	expect(exitUnknown, "available sites: s0, s1", rewind+" -yes -site s")
 	wantNone(t, expect(exitClean, "mirror 1 returns to", rewind+" -site S0"), "mirror [34]")
 	wantRoots(t, s.server.zeo, "bad", "bad")

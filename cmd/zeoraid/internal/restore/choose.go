@@ -339,7 +339,13 @@ func (p *Plan) open(ctx context.Context, m *Mirror) error {
 // insteadOfSaved returns what remains to be done if the history of s cannot be rebuilt, as after packs.
 func (p *Plan) insteadOfSaved(m *Mirror, s *Source) string {
 	if p.At.TID == 0 && s.Last != 0 && len(m.here.Backups) > 0 {
-		return "to look for that state in the backups, run: " + Command(p.Config, "-at", s.Last.String())
+		flags := []string{"-at", s.Last.String()}
+		if len(m.site.mirrors) < len(p.Mirrors) { // -at would also take the other sites back
+			for _, name := range namesOf(m.site.mirrors) {
+				flags = append(flags, "-mirror", name)
+			}
+		}
+		return "to look for that state in the backups, run: " + Command(p.Config, flags...)
 	}
 	return "give -from a copy of the database from that time, if there is one; to list the saved transactions, run: " + cmdline.Build("log", s.Name)
 }

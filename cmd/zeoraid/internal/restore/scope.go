@@ -164,7 +164,8 @@ func (p *Plan) checkUntouched(context.Context) error {
 	if b := p.siteMap.Blockage([]string{m.Name}); b.Separate {
 		hint += "; " + b.Advice(p.Config.Cluster != nil)
 	}
-	if !p.covers(m) {
+	wouldGoBack := p.At.TID != 0 && !p.siteMap.Concerns(m.Name, p.Only) // to a time that was chosen for another site
+	if !p.covers(m) && !wouldGoBack {
 		hint += "; to include it, run: " + p.With("-mirror", m.Name)
 	}
 	return location.Refuse(hint, "mirror %s is not restored and cannot start, so the server would serve nothing after its next start", m.Name)
