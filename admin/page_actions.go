@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"net/url"
 	"slices"
+	"time"
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/text/present"
@@ -23,7 +24,23 @@ type action struct {
 	Question  string
 	Effects   []string // what the operation does, and its consequences
 	Fields    string   // the dialog's input field: reason, days, blobs or oid
+	Days      int      // what the field days proposes, or 0 for the page's default
 	Dangerous bool     // the operation reduces redundancy or discards data
+}
+
+// questionOn returns a question about a mirror, with its name if the server has several.
+func questionOn(mirror, question string, st Status) string {
+	if len(st.Mirrors) < 2 {
+		return question
+	}
+	return "Mirror " + plain(mirror) + ": " + question
+}
+
+// nameMirror applies [questionOn] to the actions on a mirror.
+func nameMirror(mirror string, actions []action, st Status) {
+	for i, a := range actions {
+		actions[i].Question = questionOn(mirror, a.Question, st)
+	}
 }
 
 // ID identifies the button across refreshes of the page.
@@ -78,6 +95,8 @@ func mirrorActions(m Mirror) (all []action) {
 			"Removed revisions can no longer be viewed or used for undo. The database stays available during the pack.",
 		}}
 		if m.PackRetention > 0 {
+			const day = 24 * time.Hour
+			pack.Days = int((m.PackRetention + day - 1) / day) // rounded up, to stay within the retention
 			pack.Effects = append(pack.Effects, "A period shorter than "+present.Duration(m.PackRetention)+" goes beyond the configured pack-retention.")
 		}
 		all = append(all, pack)

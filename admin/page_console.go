@@ -111,6 +111,7 @@ func (s *Server) consoleViewOf(r *http.Request, st Status, level access) console
 	if !v.CanAct {
 		v.Actions = nil
 	}
+	nameMirror(v.Mirror, v.Actions, st)
 	return v
 }
 
@@ -206,7 +207,7 @@ func (v consoleView) Object(mirror string, oid any) objectView {
 	if v.CanAct && slices.ContainsFunc(v.status.Mirrors, func(m Mirror) bool { return m.Name == mirror }) {
 		a := pathAction(mirror)
 		a.Label, a.AriaLabel, a.Body = o.OID, "Find the path to "+o.OID, Request{OID: o.OID}.String()
-		a.Question, a.Fields, a.Effects = "Path to "+o.OID, "", nil
+		a.Question, a.Fields, a.Effects = questionOn(mirror, "Path to "+o.OID, v.status), "", nil
 		o.Path = &a
 	}
 	return o

@@ -130,6 +130,10 @@ func (s *Server) view(r *http.Request) pageView {
 			view.Tasks = append(view.Tasks, running...)
 			view.Actions = slices.DeleteFunc(view.Actions, func(a action) bool { return a.Op == OpVerify }) // one at a time
 		}
+		nameMirror(m.Name, view.Actions, st)
+		for _, b := range view.Backends {
+			nameMirror(m.Name, b.Actions, st)
+		}
 		if len(v.Mirrors) == 0 || view.Tone.Compare(v.Tone) > 0 {
 			v.Tone, v.Title = view.Tone, view.Head
 		}

@@ -6,6 +6,7 @@ const dialog = $('#ask'), form = dialog.querySelector('form')
 const part = selector => dialog.querySelector(selector)
 const patience = 1500 // how long to wait for a rejection; later results appear on the page
 const longest = 10000 // how long the server may take to accept a request
+const usualDays = 7 // proposed unless the mirror has a retention
 const late = 'late' // the abort reason of a request that was not accepted in time
 let button, asking = false, look
 let place // the element that contains, or contained, the button
@@ -26,13 +27,33 @@ export function watchButtons(changed) {
 		else if (asking) act()
 	})
 	part('.close').addEventListener('click', () => dialog.close())
-	part('.estimate').addEventListener('click', estimate)
+	part('.do').addEventListener('click', () => enterEstimates(false))
+	part('.estimate').addEventListener('click', e => {
+		e.preventDefault() // it may be a submit button
+		enterEstimates(true)
+		estimate()
+	})
+	form.elements.days.addEventListener('input', dropEstimate)
 	dialog.addEventListener('close', () => {
 		if (dialog.open) return // the event is queued, and a busy browser handles the next key or click first
 		asking = false
 		counting?.abort()
 		if (!button.isConnected) place.focus() // the operation has removed the button
 	})
+}
+
+// enterEstimates selects what Enter does in a field, so that it continues the action that has asked for the token.
+// The browser clicks the form's first submit button.
+function enterEstimates(yes) { part('.estimate').type = yes ? 'submit' : 'button' }
+
+// dropEstimate removes or aborts an estimate, which was made for another number of days.
+function dropEstimate() {
+	if (!asking) return
+	counting?.abort()
+	counting = null
+	tell('', '')
+	part('.estimate').disabled = false
+	renewQuestion()
 }
 
 // renewQuestion updates the open dialog after the page has changed.
@@ -56,6 +77,8 @@ function open(b) {
 	question++
 	says(b)
 	form.reset()
+	form.elements.days.value = b.dataset.days ?? usualDays
+	enterEstimates(false)
 	for (const label of dialog.querySelectorAll('[data-field]')) {
 		show(label, b.dataset.fields === label.dataset.field || label.dataset.field === 'token' && needsToken())
 	}
@@ -105,6 +128,7 @@ async function act() {
 	const asked = question
 	asking = false
 	part('.do').disabled = part('.estimate').disabled = true
+	part('.close').textContent = 'Close' // a request that was sent cannot be canceled
 	tell('', 'Sending the request…')
 	const order = new AbortController()
 	let answer
@@ -122,7 +146,6 @@ async function act() {
 	if (first?.status === 401 && open) return askToken()
 	if (first?.failure && open) {
 		part('.do').hidden = part('.estimate').hidden = true
-		part('.close').textContent = 'Close'
 		part('.close').focus()
 		return tell('bad', first.failure.text, first.failure.hint)
 	}
@@ -210,6 +233,7 @@ function askToken() {
 	field.querySelector('input').focus()
 	asking = true
 	part('.do').disabled = part('.estimate').disabled = false
+	part('.close').textContent = 'Cancel'
 	tell('bad', 'Invalid admin token.')
 }
 
