@@ -46,14 +46,18 @@ func TestExitStatusOfConditions(t *testing.T) {
 		{"http://127.0.0.1:" + closingPort(t), "", 3, "unknown"}, {"127.0.0.1", "", 3, "unknown"},
 	} {
 		for _, command := range []string{"status", "details"} {
-			status, out, errs := runContext(t.Context(), command, "-admin", c.url, "-mirror", c.mirror)
+			args := []string{command, "-admin", c.url}
+			if c.mirror != "" {
+				args = append(args, "-mirror", c.mirror)
+			}
+			status, out, errs := runContext(t.Context(), args...)
 			if status != c.want || !strings.Contains(out, c.word) || (status == 3) != (errs != "") {
 				t.Errorf("%s of %q: status %d, want %d\n%s%s", command, c.mirror, status, c.want, out, errs)
 			}
 			if command == "status" && (!strings.HasPrefix(out, c.word+": ") || strings.Count(out, "\n") != 1 || strings.Count(out, "|") > 1) {
 				t.Errorf("status of %q is not one line for monitoring: %q", c.mirror, out)
 			}
-			if status, out, errs := runContext(t.Context(), command, "-json", "-admin", c.url, "-mirror", c.mirror); status != c.want || errs != "" || !json.Valid([]byte(out)) {
+			if status, out, errs := runContext(t.Context(), append(args, "-json")...); status != c.want || errs != "" || !json.Valid([]byte(out)) {
 				t.Errorf("%s -json of %q: status %d, want %d\n%s%s", command, c.mirror, status, c.want, out, errs)
 			}
 		}
