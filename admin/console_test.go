@@ -280,3 +280,16 @@ func TestThePageReportsAClientsPackButNotAPackedBackend(t *testing.T) {
 		}
 	})
 }
+
+// An instance has one connection for each database, and they all have its label.
+func TestDisconnectQuestionNamesTheMirror(t *testing.T) {
+	t.Parallel()
+	shop := newRig(t, nil).mirror
+	r := newRig(t, func(cfg *admin.Config) {
+		cfg.ZEO = fakeZEO{}
+		cfg.Mirrors["shop"] = shop
+	})
+	if _, body := r.ask("GET", "/?view=clients", ""); !strings.Contains(body, `data-ask="Mirror main: Disconnect `) {
+		t.Errorf("the question does not name the mirror:\n%s", body)
+	}
+}

@@ -146,7 +146,11 @@ func (s *Server) fillClients(r *http.Request, v *consoleView) *Failure {
 			v.Clients.Waiting++
 		}
 		if i < maxClientRows {
-			v.Clients.Rows = append(v.Clients.Rows, clientRowOf(c, list.Time))
+			row := clientRowOf(c, list.Time)
+			if s.entry(c.Storage).mirror != nil {
+				row.Disconnect.Question = questionOn(c.Storage, row.Disconnect.Question, v.status)
+			}
+			v.Clients.Rows = append(v.Clients.Rows, row)
 		}
 	}
 	return nil
