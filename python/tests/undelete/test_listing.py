@@ -83,6 +83,8 @@ class Listing(Case):
         self.refused("found no deletion in transaction", "-tid", "7000000000000000")
         self.refused("not an id", "-oid", "x")
         self.refused("-oid cannot be repeated", "-oid", "1", "-oid", "2")
+        for flag in ("-config", "-source", "-blob-dir", "-key-file", "-run", "-scratch-dir"):
+            self.refused(f"{flag} is empty", self.news, flag, "")
         self.refused("found no deletion of /", "/")
         self.refused("not a database file", self.news, "-source", str(DIR / "zope.conf"))
         self.expect(3, "is not a time", "-since", "soon")

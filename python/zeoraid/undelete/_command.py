@@ -76,6 +76,9 @@ def parse(arguments: Sequence[str]) -> argparse.Namespace:
     flag("scratch-dir", "DIR", "space for the blobs, and for the database if SOURCE is an archive (default $TMPDIR)")
     flag("allow-missing-blobs", None, "substitute empty files for lost blobs, instead of failing")
     options = parser.parse_intermixed_args(arguments)
+    for name in ("config", "source", "blob-dir", "key-file", "run", "scratch-dir"):
+        if getattr(options, name.replace("-", "_")) == "":  # as from an unset shell variable
+            parser.error(f"-{name} is empty; give it a value, or omit it")
     options.selects = bool(options.paths or options.tid or options.oid)
     if not options.selects and (options.yes or options.name is not None):
         parser.error("-yes and -as need a PATH, -tid or -oid")
