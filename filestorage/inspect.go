@@ -166,6 +166,9 @@ func Dump(ctx context.Context, path string, out io.Writer, opts InspectOptions) 
 // In the result, Check finds only such damage, missing blobs, references to lost objects, and references
 // that were already dangling. The damaged file and its blobs are not modified.
 //
+// The new file and blob directory get the owners of the originals. Each keeps the permissions for the group and
+// for others only if it is in the same directory as its original.
+//
 // After an error, Recover leaves nothing at fresh or opts.FreshBlobDir. It returns a
 // [*storage.InvalidError] if either already exists, if only one of the two blob
 // directories is given, or if damaged has neither a transaction nor a FileStorage header. It
@@ -178,7 +181,8 @@ func Recover(ctx context.Context, damaged, fresh string, opts InspectOptions) (*
 // Rechecksum copies the FileStorage at path to fresh, which must not exist, recomputes the
 // checksums that do not match, and returns their number. Use it for files that another tool
 // has rewritten, such as a file converted to RelStorage and back. No other byte changes, so
-// the copy uses the same blob directory. The original is not modified.
+// the copy uses the same blob directory. The original is not modified. The copy gets its owner
+// and permissions as with [Recover].
 //
 // The new checksums are marked as belonging to copied transactions: they detect later changes,
 // but verification does not accept them as evidence of what was committed.

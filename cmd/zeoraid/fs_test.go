@@ -92,20 +92,31 @@ func TestDumpShowsClassesAsText(t *testing.T) {
 	}
 }
 
-// The copy gets the original's mode regardless of the umask, so that no additional users can read
-// it.
-func TestRecoverKeepsTheMode(t *testing.T) {
+// No additional users can read a copy, whatever the umask is. The original's directory may be what keeps them out.
+func TestCopyKeepsTheModeOnlyBesideTheOriginal(t *testing.T) {
 	t.Parallel()
-	for _, mode := range []os.FileMode{0o600, 0o640} {
-		file, fresh := intactFile(t), filepath.Join(t.TempDir(), "Fresh.fs")
-		if err := os.Chmod(file, mode); err != nil {
-			t.Fatal(err)
-		}
-		if status, out, errs := runCommand(t, "fs", "recover", file, fresh); status != 0 {
-			t.Fatalf("status %d\n%s%s", status, out, errs)
-		}
-		if info, err := os.Stat(fresh); err != nil || info.Mode().Perm() != mode {
-			t.Errorf("the copy of a file with %v has %v, %v", mode, info.Mode().Perm(), err)
+	file, blobDir := blobs(t)
+	home, elsewhere := filepath.Dir(file), t.TempDir()
+	homeLink, fileLink := filepath.Join(elsewhere, "home"), filepath.Join(elsewhere, "link.fs")
+	must(t, errors.Join(os.Chmod(file, 0o664), os.Chmod(blobDir, 0o775), os.Symlink(home, homeLink), os.Symlink(file, fileLink)))
+	for _, c := range []struct {
+		name, original, dir string
+		file, blobs         os.FileMode
+	}{
+		{"beside", file, home, 0o664, 0o775},
+		{"beside through a link", file, homeLink, 0o664, 0o775},
+		{"elsewhere", file, elsewhere, 0o600, 0o700},
+		{"beside a link to the original", fileLink, elsewhere, 0o600, 0o700},
+	} {
+		fresh := filepath.Join(c.dir, c.name)
+		runExpecting(t, exitClean, "", "fs", "recover", "-blob-dir", blobDir+"/", "-fresh-blob-dir", fresh+".blobs/", c.original, fresh+".fs")
+		runExpecting(t, exitClean, "", "fs", "rechecksum", c.original, fresh+".new")
+		for suffix, want := range map[string]os.FileMode{".fs": c.file, ".new": c.file, ".blobs": c.blobs} {
+			info, err := os.Stat(fresh + suffix)
+			must(t, err)
+			if got := info.Mode().Perm(); got != want {
+				t.Errorf("%s: the copy %s has mode %v, want %v", c.name, suffix, got, want)
+			}
 		}
 	}
 }

@@ -139,8 +139,9 @@ func NewSalvage(from string, source Locator, fresh string) (*Salvage, error) {
 		return nil, err
 	}
 	var err error
-	if old, missing := os.Stat(from); missing == nil { // keep the owner and permissions
-		err = errors.Join(os.Chmod(fresh, old.Mode().Perm()), osfile.ChownLike(fresh, old))
+	if old, missing := os.Stat(from); missing == nil {
+		perm := osfile.CopyPerm(fresh, old.Mode().Perm(), osfile.Directory(from))
+		err = errors.Join(os.Chmod(fresh, perm), osfile.ChownLike(fresh, old))
 	}
 	if err == nil {
 		err = b.open(fresh, lawn)

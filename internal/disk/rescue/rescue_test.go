@@ -11,6 +11,7 @@ import (
 	"os"
 	"path/filepath"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"testing/synctest"
 
@@ -40,6 +41,39 @@ func TestFileThatDoesNotFitIsMovedOnlyWhenClosed(t *testing.T) {
 	g.Wait()
 	if saved, err := os.ReadFile(path + ".tr0"); !bytes.Equal(saved, data) {
 		t.Fatalf("the copy differs: %v", err)
+	}
+}
+
+func TestSavedFileIsPrivateOutsideItsDirectory(t *testing.T) {
+	defer syscall.Umask(syscall.Umask(0o022))
+	for name, c := range map[string]struct {
+		remove func(dir string) error
+		saved  string
+		want   os.FileMode
+	}{
+		"file deleted":      {func(dir string) error { return os.Remove(dir + "/Data.fs") }, "var/Data.fs.tr0", 0o644},
+		"directory deleted": {os.RemoveAll, "var-Data.fs.tr0", 0o600},
+		"directory replaced": {func(dir string) error {
+			return errors.Join(os.Mkdir(dir+".new", 0o755), os.RemoveAll(dir), os.Rename(dir+".new", dir))
+		}, "var/Data.fs.tr0", 0o600},
+	} {
+		site := t.TempDir()
+		path := filepath.Join(site, "var/Data.fs")
+		check(t, os.Mkdir(filepath.Dir(path), 0o700), os.WriteFile(path, make([]byte, 1000), 0o644))
+		file, err := os.Open(path)
+		check(t, err)
+		var g Group
+		f := g.NewFile()
+		f.space = func(string) (int64, int64, error) { return 1 << 30, 1 << 30, nil }
+		f.Offer(Source{Path: path, Log: slog.New(slog.DiscardHandler), Deleted: func() (*os.File, func()) { return file, func() {} }}, "")
+		check(t, c.remove(filepath.Dir(path)))
+		f.Save()
+		check(t, g.Wait(), file.Close())
+		info, err := os.Stat(filepath.Join(site, c.saved))
+		check(t, err)
+		if got := info.Mode().Perm(); got != c.want {
+			t.Errorf("%s: the saved file has mode %v, want %v", name, got, c.want)
+		}
 	}
 }
 
