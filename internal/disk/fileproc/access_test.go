@@ -4,11 +4,11 @@ package fileproc_test
 
 import (
 	"errors"
-	"io"
 	"io/fs"
 	"log/slog"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -75,23 +75,61 @@ func TestNewFilesOfAnArchiveFollowItsHeaderUnderAnyUmask(t *testing.T) {
 	}
 }
 
-// imposedAccess is an empty body that changes the incomplete files of an archive, like a file system that ignores
-// chown and chmod.
-type imposedAccess struct {
-	t     *testing.T
-	root  string
-	perm  fs.FileMode
-	group int
+// observedStore returns a store in root that calls before ahead of the calls for an incomplete file.
+func observedStore(t *testing.T, root string, before func(call, file string) error) archive.Store {
+	return newStore(fileproc.Intercepted(t, func(call, path string) syscall.Errno {
+		if filepath.Dir(path) == filepath.Join(root, ".tmp") {
+			if err := before(call, path); err != nil {
+				t.Error(err)
+			}
+		}
+		return 0
+	}), root)
 }
 
-func (a imposedAccess) Read([]byte) (int, error) {
-	files, _ := filepath.Glob(filepath.Join(a.root, ".tmp/*"))
-	for _, file := range files {
-		if err := errors.Join(os.Chown(file, -1, a.group), os.Chmod(file, a.perm)); err != nil {
-			a.t.Error(err)
+// With the option umask=000, sshfs shows every file with the mode 777, and passes chmod on.
+func TestArchiveStaysPrivateOnAMountThatShowsOtherModes(t *testing.T) {
+	const shown = 0o777
+	root := t.TempDir()
+	_, err := archive.Init(t.Context(), archive.Dir(root), archive.Options{})
+	check(t, err, os.Chmod(filepath.Join(root, "archive.json"), shown), os.Remove(filepath.Join(root, ".tmp")))
+	var actual fs.FileMode // while the file has the shown mode
+	store := observedStore(t, root, func(call, file string) error {
+		if actual != 0 {
+			err := os.Chmod(file, actual)
+			actual = 0
+			return err
+		}
+		info, err := os.Stat(file)
+		if err != nil || call != "lstat" {
+			return err
+		}
+		actual = info.Mode()
+		return os.Chmod(file, shown)
+	})
+	check(t, putText(t, store, "log/file", "x"))
+	for name, want := range map[string]fs.FileMode{".tmp": 0o700, "log": 0o700, "log/file": 0o600} {
+		info, err := os.Stat(filepath.Join(root, name))
+		check(t, err)
+		if got := info.Mode().Perm(); got != want {
+			t.Errorf("%s has mode %v, want %v", name, got, want)
 		}
 	}
-	return 0, io.EOF
+}
+
+// On rclone mount, the upload would stall for 5 s.
+func TestUploadSetsNoModeOfAnOpenFile(t *testing.T) {
+	var calls []string
+	store := observedStore(t, t.TempDir(), func(call, _ string) error {
+		if call == "close" || call == "set access" {
+			calls = append(calls, call)
+		}
+		return nil
+	})
+	check(t, putText(t, store, "archive.json", "{}"))
+	if want := []string{"close", "set access"}; !slices.Equal(calls, want) {
+		t.Errorf("got the calls %q, want %q", calls, want)
+	}
 }
 
 func TestArchiverWarnsOnceIfTheGroupOfTheHeaderCannotReadNewFiles(t *testing.T) {
@@ -114,13 +152,16 @@ func TestArchiverWarnsOnceIfTheGroupOfTheHeaderCannotReadNewFiles(t *testing.T) 
 	for _, tt := range tests {
 		var log strings.Builder
 		root := t.TempDir()
-		store, header := archive.Dir(root), filepath.Join(root, "archive.json")
-		_, err := archive.Init(t.Context(), store, archive.Options{})
+		header := filepath.Join(root, "archive.json")
+		_, err := archive.Init(t.Context(), archive.Dir(root), archive.Options{})
 		check(t, err, os.Chown(header, -1, shared), os.Chmod(header, tt.header))
+		store := observedStore(t, root, func(_, file string) error { // like a file system that ignores chown and chmod
+			return errors.Join(os.Chown(file, -1, tt.group), os.Chmod(file, tt.file))
+		})
 		_, err = archive.NewArchiver(store, archive.Config{Logger: slog.New(slog.NewTextHandler(&log, nil))})
 		check(t, err)
 		for _, key := range []string{"a", "b"} {
-			check(t, store.Put(t.Context(), key, io.MultiReader(imposedAccess{t, root, tt.file, tt.group}, strings.NewReader("x")), 1))
+			check(t, putText(t, store, key, "x"))
 		}
 		if got := log.String(); strings.Count(got, "\n") != tt.warnings || strings.Count(got, "hint=") != tt.warnings {
 			t.Errorf("%s: want %d warnings with a hint, got %q", tt.name, tt.warnings, got)

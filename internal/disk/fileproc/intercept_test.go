@@ -12,7 +12,7 @@ import (
 // before, one at a time, and fails a call with the result unless that is 0.
 func Intercepted(t *testing.T, before func(call, path string) syscall.Errno) *Process {
 	names := map[operation]string{opSync: "sync", opSyncDir: "sync", opLink: "link", opReadDir: "list", opStatSome: "stat",
-		opRead: "read", opReadDirect: "read"}
+		opRead: "read", opReadDirect: "read", opLstat: "lstat", opSetAccess: "set access", opClose: "close"}
 	requests, toServer := io.Pipe()
 	replies, toClient := io.Pipe()
 	c := &child{stream: newStream(replies, toServer), pending: make(map[uint64]pendingCall)}
