@@ -253,9 +253,10 @@ type opLog struct {
 	limit  int64   // maximum bytes in memory
 	memory int64
 	ops    []op
-	file   *tempdir.File // nil until needed
-	end    int64         // the size of the spooled data
-	tail   []byte        // the end of that data, which is not in the file yet
+	file   *tempdir.File      // nil until needed
+	spool  *tempdir.Encrypted // reads and writes file
+	end    int64              // the size of the spooled data
+	tail   []byte             // the end of that data, which is not in the file yet
 	maxOID OID
 	blobs  bool
 	// replicates means that the transaction comes from this mirror, and may have blobs that no client would get.
@@ -288,13 +289,14 @@ func (l *opLog) spill(o *op) error {
 			return err
 		}
 		l.file = f
+		l.spool = tempdir.Encrypt(f)
 	}
 	if size := int64(len(l.tail) + o.size); size <= min(l.limit, spoolStep) { // a write costs more than a small record
 		l.tail = append(l.tail, o.data...)
 	} else {
-		_, err := l.file.WriteAt(l.tail, l.end-int64(len(l.tail)))
+		_, err := l.spool.WriteAt(l.tail, l.end-int64(len(l.tail)))
 		if err == nil {
-			_, err = l.file.WriteAt(o.data, l.end)
+			_, err = l.spool.WriteAt(o.data, l.end)
 		}
 		if err != nil {
 			return fmt.Errorf("spool transaction: %w", err)
@@ -369,7 +371,7 @@ func (l *opLog) spooled(s *session) io.Reader {
 	if l.file == nil {
 		return nil
 	}
-	written := io.NewSectionReader(l.file, 0, l.end-int64(len(l.tail)))
+	written := io.NewSectionReader(l.spool, 0, l.end-int64(len(l.tail)))
 	return bufio.NewReaderSize(io.MultiReader(&readers.Spooled{Bytes: s.fromSpool(written)}, bytes.NewReader(l.tail)), spoolStep)
 }
 

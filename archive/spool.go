@@ -10,6 +10,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/readers"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/disk/portablefs"
+	"github.com/zeoraid/raidstorage/internal/disk/tempdir"
 )
 
 // spoolMemory is the most that a spool keeps in memory. An ordinary segment fits.
@@ -17,10 +18,11 @@ const spoolMemory = 64 << 20
 
 // spool is a buffer that moves to a temporary file when it grows large.
 type spool struct {
-	dir  string
-	mem  []byte
-	file *os.File
-	size int64
+	dir       string
+	mem       []byte
+	file      *os.File
+	encrypted *tempdir.Encrypted // reads and writes file
+	size      int64
 }
 
 // tempFileError marks the failure of a temporary file. The result never matches [fs.ErrNotExist],
@@ -38,13 +40,14 @@ func (s *spool) Write(p []byte) (n int, err error) {
 			return 0, tempFileError(err)
 		}
 		os.Remove(s.file.Name()) // a crash leaves nothing behind
-		_, err = s.file.Write(s.mem)
+		s.encrypted = tempdir.Encrypt(s.file)
+		_, err = s.encrypted.WriteAt(s.mem, 0)
 		s.mem = nil
 	}
 	if s.file == nil {
 		s.mem = append(s.mem, p...)
 	} else if err == nil {
-		_, err = s.file.Write(p)
+		_, err = s.encrypted.WriteAt(p, s.size)
 	}
 	if err != nil {
 		return 0, tempFileError(err)
@@ -59,7 +62,7 @@ func (s *spool) slice(offset, n int64) ([]byte, error) {
 		return s.mem[offset : offset+n : offset+n], nil
 	}
 	b := make([]byte, n)
-	if err := osfile.ReadFull(s.file, b, offset); err != nil {
+	if err := osfile.ReadFull(s.encrypted, b, offset); err != nil {
 		return nil, tempFileError(err)
 	}
 	return b, nil
@@ -69,7 +72,7 @@ func (s *spool) reader() io.Reader {
 	if s.file == nil {
 		return bytes.NewReader(s.mem)
 	}
-	return &readers.Spooled{Bytes: io.NewSectionReader(s.file, 0, s.size)}
+	return &readers.Spooled{Bytes: io.NewSectionReader(s.encrypted, 0, s.size)}
 }
 
 func (s *spool) close() {

@@ -50,7 +50,8 @@ type opLog struct {
 	prestaged    prestagedBlobs
 	newestSerial storage.TID // of all operations
 
-	file    *tempdir.File // the spilled operations, or nil
+	file    *tempdir.File      // the spilled operations, or nil
+	spool   *tempdir.Encrypted // reads and writes file
 	writer  *bufio.Writer
 	spilled int
 }
@@ -104,7 +105,9 @@ func (l *opLog) spill(o *op) error {
 			return err
 		}
 		_ = f.Unlink() // close tries again
-		l.file, l.writer = f, bufio.NewWriterSize(f, 64<<10)
+		l.file = f
+		l.spool = tempdir.Encrypt(f)
+		l.writer = bufio.NewWriterSize(io.NewOffsetWriter(l.spool, 0), 64<<10)
 	}
 	b := make([]byte, 0, opHeader)
 	b = append(b, byte(o.kind), 0)
@@ -141,7 +144,7 @@ func (l *opLog) each(f func(i int, o *op) error) error {
 	if err := l.writer.Flush(); err != nil {
 		return err
 	}
-	r := bufio.NewReaderSize(io.NewSectionReader(l.file, 0, 1<<62), 64<<10)
+	r := bufio.NewReaderSize(io.NewSectionReader(l.spool, 0, 1<<62), 64<<10)
 	for i := range spilled {
 		o, err := readOp(r)
 		if err != nil {
