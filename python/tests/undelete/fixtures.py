@@ -166,6 +166,20 @@ def link(target: Any) -> dict[str, str]:
     return {"content-type": "text/html", "data": f'<p>Findable <a href="resolveuid/{target["UID"]}">link</a></p>'}
 
 
+def share(path: str, name: str, **roles: bool) -> None:
+    rest("POST", f"{path}/@sharing", {"entries": [{"id": name, "type": "user", "roles": roles}]})
+
+
+def register(name: str) -> None:
+    with script() as app:
+        app.Plone.acl_users.userFolderAddUser(name, "a password", ["Member"], [])
+
+
+def roles_of(path: str) -> dict[str, tuple[str, ...]]:
+    with script() as app:
+        return dict(app.unrestrictedTraverse(path).get_local_roles())
+
+
 def command(*arguments: str) -> tuple[int, str]:
     out = io.StringIO()
     with redirect_stdout(out), redirect_stderr(out):

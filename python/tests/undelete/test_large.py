@@ -18,9 +18,12 @@ from fixtures import (
     last_tid,
     link,
     pack,
+    register,
     request,
     rest,
+    roles_of,
     script,
+    share,
     state,
 )
 from zeoraid.undelete._indexing import Indexer
@@ -67,7 +70,7 @@ class Large(Case):
         with mock.patch.object(Pace, "committed", committed):
             yield
 
-    def interrupt(self, commits: int) -> int:
+    def interrupt(self, commits: int, *flags: str) -> int:
         """Run the command up to that commit, and return its exit status."""
 
         def stop(number: int) -> None:
@@ -75,7 +78,7 @@ class Large(Case):
                 raise KeyboardInterrupt
 
         with self.between(stop):
-            return command(self.news, "-yes")[0]
+            return command(self.news, "-yes", *flags)[0]
 
     def found(self, top: str) -> list[str]:
         return sorted(item["id"] for item in rest("GET", f"{top}/@search?metadata_fields=id&b_size=1000")["items"])
@@ -115,6 +118,24 @@ class Large(Case):
         self.expect(1, f"5 items returned.*\n.*{self.top}/last keeps a version", f"https://example.org{self.news[6:]}/view", "-yes")
         self.assert_state({**before, **{key: value for key, value in state(self.top).items() if key.startswith(f"{self.top}/last")}})
         self.assertEqual(len(rest("GET", f"{self.top}/last")["relatedItems"]), 2)
+
+    def test_removed_user_has_no_roles_between_the_transactions(self) -> None:
+        self.small_folder()
+        register("leaver")
+        share(self.news, "leaver", Editor=True)
+        rest("DELETE", self.news)
+        rest("DELETE", "/Plone/@users/leaver")
+        self.refused("leaver was removed", self.news)
+        for _ in range(2):  # the second command makes a new plan
+            self.interrupt(1, "-allow-withdrawn-access")
+            self.refused("leaver was removed", self.news)
+        pack()  # only the journal has the plan now
+        self.refused("leaver was removed", self.news)
+        for _ in range(10):
+            if request("GET", self.news, status="*").status_int == 404:
+                self.interrupt(1, "-allow-withdrawn-access")
+        self.assertNotIn("leaver", roles_of(self.news))
+        self.expect(1, f"2 items returned .*\n  not as it was: leaver loses the roles on {self.news}: Editor\n", self.news, "-yes")
 
     def test_editor_saves_during_every_other_transaction(self) -> None:
         self.full_folder()

@@ -8,21 +8,12 @@ from typing import Any
 
 import Zope2
 from BTrees.OOBTree import OOBTree
-from fixtures import Case, add, last_tid, rest, script, state
+from fixtures import Case, add, last_tid, register, rest, roles_of, script, share, state
 from persistent.mapping import PersistentMapping
-from zeoraid.undelete import undelete
+from zeoraid.undelete import Refused, undelete
 from ZODB.Connection import resetCaches
 from zope.event import notify
 from zope.lifecycleevent import ObjectCreatedEvent
-
-
-def share(path: str, name: str, **roles: bool) -> None:
-    rest("POST", f"{path}/@sharing", {"entries": [{"id": name, "type": "user", "roles": roles}]})
-
-
-def register(name: str) -> None:
-    with script() as app:
-        app.Plone.acl_users.userFolderAddUser(name, "a password", ["Member"], [])
 
 
 def forget_classes() -> None:
@@ -39,9 +30,18 @@ class Access(Case):
         self.assertNotIn("warning", self.expect(0, "would return", self.news))
         rest("POST", f"{self.top}/@workflow/retract")
         warning = f"the public can view {self.news}, {self.news}/page, but no longer {self.top}"
-        self.expect(1, f"would return.*\n  warning: {warning}\n", self.news)
+        self.expect(1, f"would return.*\n  warning: {warning}\ndry run: .* add -yes and -allow-withdrawn-access to commit", self.news)
+        self.refused(f"{warning}\nhint: add -allow-withdrawn-access", self.news)
         with script() as app:
-            self.assertEqual(undelete(app, self.news), [warning])
+            self.assertRaisesRegex(Refused, warning, undelete, app, self.news)
+        with script() as app:
+            self.assertEqual(undelete(app, self.news, allow_withdrawn_access=True), [warning])
+
+    def test_published_page_in_a_folder_that_was_always_private(self) -> None:
+        add(self.news)
+        rest("POST", f"{self.news}/@workflow/publish")
+        rest("DELETE", self.news)
+        self.expect(0, f"1 item returned .*\n  warning: the public can view {self.news}, but not {self.top}", self.news, "-yes")
 
     def test_folder_is_no_longer_shared(self) -> None:
         self.small_folder()
@@ -51,22 +51,33 @@ class Access(Case):
         rest("DELETE", self.news)
         self.assertNotIn("warning", self.expect(0, "would return", self.news))
         share(self.top, "guest", Reader=False)
-        self.expect(1, f"warning: guest can view {self.news}/page, but no longer {self.top}\n", self.news, "-yes")
+        warning = f"guest can view {self.news}/page, but no longer {self.top}\n"
+        self.refused(warning, self.news)
+        self.expect(1, f"warning: {warning}", self.news, "-yes", "-allow-withdrawn-access")
+        self.assertEqual(roles_of(f"{self.news}/page")["guest"], ("Reader",))
 
     def test_user_was_removed_and_the_name_given_to_another(self) -> None:
         self.small_folder()
         register("intern")
-        share(f"{self.news}/page", "intern", Editor=True)
+        share(self.top, "intern", Reader=True)
+        share(f"{self.news}/page", "intern", Editor=True, Reader=True)
         share(self.news, "AuthenticatedUsers", Reader=True)
         rest("DELETE", self.news)
         for number in range(40):  # the BTree of users splits
             register(f"{'ai'[number % 2]}-{number}")
         self.assertNotIn("warning", self.expect(0, "would return", self.news))
         rest("DELETE", "/Plone/@users/intern")
-        warning = f"returned .*\n  warning: the user or group intern was removed, .* {self.news}/page\n$"
-        self.expect(1, "warning: the user or group intern was removed", self.news)
+        warning = f"the user or group intern was removed, but had roles on {self.news}/page\n"
+        self.expect(1, f"warning: {warning}", self.news)
+        self.refused(warning, self.news)
         register("intern")
-        self.expect(1, warning, self.news, "-yes")
+        self.refused(warning, self.news)
+        loss = f"intern loses the roles on {self.news}/page: Editor, Reader"
+        self.expect(1, f"returned .*\n  not as it was: {loss}\n  warning: {warning}$", self.news, "-yes", "-allow-withdrawn-access")
+        self.assertEqual(roles_of(f"{self.news}/page"), {"admin": ("Owner",)})
+        self.assertIn("AuthenticatedUsers", roles_of(self.news))
+        with script() as app:
+            self.assertFalse(app.Plone.portal_catalog.unrestrictedSearchResults(allowedRolesAndUsers="user:intern"))
 
 
 class RecycleBin(Case):

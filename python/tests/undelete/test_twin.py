@@ -149,7 +149,7 @@ class History:
         paths, old_paths = [item.path for item in group], set(self.present)
         stdout, stderr = io.StringIO(), io.StringIO()
         with self.real.served(), moment(self.step), redirect_stdout(stdout), redirect_stderr(stderr):
-            status = main([*paths, "-yes"])
+            status = main([*paths, "-yes", "-allow-withdrawn-access"])  # an editor may have ended the sharing of a folder
         noSecurityManager()
         out = stdout.getvalue() + stderr.getvalue()
         self.log += [f"{self.step} zeoraid-undelete {' '.join(paths)} -yes: status {status}", *(f"      {line}" for line in out.splitlines())]

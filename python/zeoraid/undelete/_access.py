@@ -1,4 +1,4 @@
-"""Finds returning items that are open to more people than their folder now is."""
+"""Finds returning items that are open to more people than their folder now is, or that give roles to missing users."""
 
 from __future__ import annotations
 
@@ -53,6 +53,8 @@ class Access:
         self.dismissed = set() if self.reach else readers(old, True) - readers(container, True)
         self.removed: dict[str, bool] = {}
         self.found: dict[tuple[bool, str], list[Path]] = {}  # by whether the access was withdrawn, and the text
+        self.revoked: list[tuple[bytes, str]] = []  # the items and the missing users whose roles on them are dropped
+        self.losses: list[str] = []  # those roles, for the operator
 
     def add(self, path: Path, item: Any) -> None:
         folder = join(self.container.getPhysicalPath())
@@ -60,13 +62,14 @@ class Access:
             withdrawn = min(number, self.old_reach) > self.reach
             text = f"{list(AUDIENCES.values())[number - 1]} can view {{}}, but {'no longer' if withdrawn else 'not'} {escape(folder)}"
             self.found.setdefault((withdrawn, text), []).append(path)
-        for name in sorted(self.dismissed & readers(item, False) if self.dismissed else ()):
-            self.found.setdefault((True, f"{escape(name)} can view {{}}, but no longer {escape(folder)}"), []).append(path)
         own_users = aq_base(item.acl_users) is not aq_base(self.container.acl_users)  # they return with it
-        for name, roles in () if own_users else sorted(local_roles(item).items()):
-            if roles and self.is_removed(name):
-                text = f"the user or group {escape(name)} was removed, but any account of that name has roles on {{}}"
-                self.found.setdefault((True, text), []).append(path)
+        missing = {} if own_users else {name: roles for name, roles in local_roles(item).items() if roles and self.is_removed(name)}
+        for name in sorted((self.dismissed & readers(item, False)) - missing.keys() if self.dismissed else ()):
+            self.found.setdefault((True, f"{escape(name)} can view {{}}, but no longer {escape(folder)}"), []).append(path)
+        for name, roles in sorted(missing.items()):
+            self.found.setdefault((True, f"the user or group {escape(name)} was removed, but had roles on {{}}"), []).append(path)
+            self.revoked.append((aq_base(item)._p_oid, name))
+            self.losses.append(f"{name} loses the roles on {join(path)}: {', '.join(sorted(roles))}")
 
     def lines(self, withdrawn: bool) -> Iterator[str]:
         """Yield the findings about access that was withdrawn after the deletion, or else the others."""

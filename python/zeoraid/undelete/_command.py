@@ -75,6 +75,7 @@ def parse(arguments: Sequence[str]) -> argparse.Namespace:
     flag("run", "RUN", "the history in an archive that several servers wrote to")
     flag("scratch-dir", "DIR", "space for the blobs, and for the database if SOURCE is an archive (default $TMPDIR)")
     flag("allow-missing-blobs", None, "substitute empty files for lost blobs, instead of failing")
+    flag("allow-withdrawn-access", None, "bring an item back although access to it was withdrawn; removed users lose their roles")
     options = parser.parse_intermixed_args(arguments)
     for name in ("config", "source", "blob-dir", "key-file", "run", "scratch-dir"):
         if getattr(options, name.replace("-", "_")) == "":  # as from an unset shell variable
@@ -150,8 +151,9 @@ def bring_back(app: Any, sources: list[Database], options: argparse.Namespace) -
     chosen = selected(sources, options.paths, options.tid, options.oid)
     if options.name is not None and len(chosen) > 1:
         raise Refused(f"-as needs one deletion, but {len(chosen)} are selected", "give one PATH")
-    run = Run(app, options.yes, options.allow_missing_blobs, lambda line: say(line, sys.stderr))
+    run = Run(app, options.yes, options.allow_missing_blobs, lambda line: say(line, sys.stderr), options.allow_withdrawn_access)
     status, back = 0, 0
+    needed = "-yes"
     for deletion in chosen:
         show(deletion)
         try:
@@ -169,13 +171,15 @@ def bring_back(app: Any, sources: list[Database], options: argparse.Namespace) -
         for warning in (*job.withdrawn, *job.warnings):
             say(f"  warning: {warning}")
         status = max(status, int(bool(job.losses or job.withdrawn)))
+        if job.withdrawn and not options.allow_withdrawn_access:
+            needed = "-yes and -allow-withdrawn-access"
         for error in job.errors:
             say(f"  incomplete: {error}")
         if job.errors:
             status = complain(Refused(f"the return of {'/'.join(job.path)} is incomplete", "remove the cause, and repeat the command"))
     status = 3 if back == len(chosen) else status
     if not options.yes and status != 3:
-        say("dry run: nothing was changed; add -yes to commit")
+        say(f"dry run: nothing was changed; add {needed} to commit")
     return status
 
 

@@ -146,7 +146,9 @@ class Plan:
         container = reference(aq_base(self.container))
         old = self.before.get(container[0])
         place = preceding(self.deletion, self.before, old, self.container)
-        yield "attach", container, place, self.members.left_out
+        access = self.review_access()
+        attach = "attach", container, place, self.members.left_out
+        yield (*attach, access.revoked) if access.revoked else attach  # an earlier version can resume the shorter step
         now = self.deletion.database.now()
         containers = list(dict.fromkeys([container, *(reference(now.chain(alias[:-1])[-1]) for alias in self.members.aliases)]))
         for folder in containers:
@@ -207,7 +209,6 @@ class Plan:
         working_copy = optional("plone.app.iterate.interfaces", "IWorkingCopy")
         catalog = optional("Products.ZCatalog.ZCatalog", "ZCatalog")
         rules = utility("plone.contentrules.engine.interfaces", "IRuleStorage")
-        access = Access(self.deletion, self.before, self.container)
         for path, oid in self.members.kept.items():
             obj, name = self.live.get(oid), join(self.new_path(path))
             if working_copy and working_copy.providedBy(obj):
@@ -218,13 +219,21 @@ class Plan:
                 self.review_shared(path, obj)
             else:
                 yield from self.review_language(name, obj)
-                if self.catalog is None or is_content(obj):  # not the tools of a site
-                    access.add(self.new_path(path), self.member(path))
             for rule in attribute(obj, "__annotations__", {}).get("plone.contentrules.localassignments", ()) if rules is not None else ():
                 yield "assign", self.refs[oid], rule
             self.live.cacheGC()
+
+    def review_access(self) -> Access:
+        """List the access that returns with the members, and the roles that they lose."""
+        access = Access(self.deletion, self.before, self.container)
+        for path, oid in self.members.kept.items():
+            if oid not in self.members.shared and (self.catalog is None or is_content(self.live.get(oid))):  # not the tools of a site
+                access.add(self.new_path(path), self.member(path))
+            self.live.cacheGC()
+        self.losses += access.losses
         self.withdrawn += access.lines(withdrawn=True)
         self.warnings += access.lines(withdrawn=False)
+        return access
 
     def review_shared(self, path: Path, obj: Any) -> None:
         name, uid = join(self.new_path(path)), attribute(obj, UID)

@@ -67,8 +67,16 @@ class Run:
     Without commit, it does the same work in one transaction, which the caller aborts.
     """
 
-    def __init__(self, app: Any, commit: bool, allow_missing_blobs: bool = False, write: Callable[[str], None] | None = None) -> None:
+    def __init__(
+        self,
+        app: Any,
+        commit: bool,
+        allow_missing_blobs: bool = False,
+        write: Callable[[str], None] | None = None,
+        allow_withdrawn_access: bool = False,
+    ) -> None:
         self.app, self.commit, self.allow_missing_blobs = app, commit, allow_missing_blobs
+        self.allow_withdrawn_access = allow_withdrawn_access
         self.progress = Progress(write)
         self.surveys: dict[Any, Survey] = {}  # by connection
         self.traces: Traces | None = None  # of the last deletion
@@ -271,6 +279,7 @@ class Return:
 
     def perform(self, job: Job, deadline: float | None, checked: dict[str, int]) -> None:
         """Run at least one step, or none without a deadline, and check the transaction."""
+        self.check_access(job)
         first = job.done
         self.current = range(first, first + 1) if not job.attached else range(0)
         if (path := self.place(job)) is None:
@@ -296,6 +305,12 @@ class Return:
             if {step[0] for step in job.steps[first : job.done]} not in UNGUARDED:
                 absent = {oid for _, oid in self.members} if first < job.hidden else set()
                 Guard(self.database, self.shared.survey(self.database), container, path, absent).check(checked)
+
+    def check_access(self, job: Job) -> None:
+        """Refuse to commit anything for an item that would bring withdrawn access back, unless it is in the site already."""
+        if job.withdrawn and not job.attached and self.shared.commit and not self.shared.allow_withdrawn_access:
+            hint = "add -allow-withdrawn-access, which drops the roles of removed users; then correct the state and the sharing of the rest"
+            raise Refused(f"{join(job.path)} would return with access that was withdrawn: {'; '.join(job.withdrawn)}", hint)
 
     def run_step(self, site: Site, job: Job) -> None:
         try:

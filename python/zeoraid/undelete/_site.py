@@ -15,6 +15,7 @@ from OFS.ObjectManager import checkValidId
 from zExceptions import BadRequest
 from zope.interface import noLongerProvides
 
+from ._access import local_roles
 from ._history import Database
 from ._indexing import Indexer, rival, uid_of
 from ._journal import TRANSLATIONS, Job, Ref, Step, reference
@@ -162,13 +163,22 @@ class Site:
             if intid is not None and intid not in intids.refs:
                 self.relations.forget(intid)
 
-    def attach(self, container: Any, preceding: Sequence[str] | None, left_out: Sequence[tuple[bytes, str]]) -> None:
-        """Put the item into its container, after the last of preceding that is there."""
+    def attach(
+        self, container: Any, preceding: Sequence[str] | None, left_out: Sequence[tuple[bytes, str]], revoked: Sequence[tuple[bytes, str]] = ()
+    ) -> None:
+        """Put the item into its container, after the last of preceding that is there.
+
+        The users in revoked lose their roles in the same transaction. Any later, the roles would be in effect
+        meanwhile. Any earlier, a repeated command would take the members for changed since the deletion.
+        """
         item, name = self.now.get(self.job.item[0]), self.job.path[-1]
         pin(self.now, container.getPhysicalPath())
         check_name(container, name, self.job.deletion.path[-1])
         for oid, other in left_out:
             self.detach(self.now.get(oid), other)
+        for oid, user in revoked:
+            member = self.now.get(oid)
+            member.__ac_local_roles__ = {other: roles for other, roles in local_roles(member).items() if other != user}
         if name != self.job.deletion.path[-1]:
             item._setId(name)
         item._p_changed = True
