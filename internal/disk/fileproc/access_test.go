@@ -66,7 +66,9 @@ func TestNewFilesOfAnArchiveFollowItsHeaderUnderAnyUmask(t *testing.T) {
 			for _, file := range append(copies, header) {
 				check(t, os.Chown(file, -1, group), os.Chmod(file, 0o640))
 			}
+			check(t, os.Remove(filepath.Join(root, ".tmp"))) // as in a copy of the archive
 			put("shared", 0o640, 0o750)
+			wantAccess(t, filepath.Join(root, ".tmp"), 0o750, group)
 			check(t, os.Chmod(header, 0o555))
 			put("write-protected", 0o644, 0o755)
 			check(t, os.Remove(header))
