@@ -105,8 +105,10 @@ func (a account) isKeptOutByRoot(path string) bool {
 // BecomeServer creates dirs, and makes this process the server's user, so that the server can use the files that
 // it writes. Like a server that root starts, it first hands over root's files.
 func BecomeServer(cfg *config.Config, dirs []string) error {
+	mode := fs.FileMode(0o750)
 	if mask := cfg.Runner.Umask; mask != nil {
 		syscall.Umask(int(*mask))
+		mode = 0o770 // a lost directory may have been all that kept other users out
 	}
 	a, err := serverAccount(cfg)
 	if err != nil {
@@ -122,7 +124,7 @@ func BecomeServer(cfg *config.Config, dirs []string) error {
 			if _, err := os.Stat(dir); err == nil {
 				continue
 			}
-			if err = os.Mkdir(dir, 0o750|dirMode(cfg.Runner.Umask != nil)); err == nil && euid != a.uid {
+			if err = os.Mkdir(dir, mode); err == nil && euid != a.uid {
 				err = h.chownDir(dir)
 			}
 			if err = errors.Join(err, osfile.SyncParent(dir)); err != nil {
