@@ -20,6 +20,9 @@ func (s *Store) Save(ctx context.Context, path string, names []Name) error {
 	if err := d.makeSavedDir(path); err != nil {
 		return err
 	}
+	if err := savedlog.ProtectBlobs(path); err != nil {
+		return err
+	}
 	kept, err := openDirectory(path+savedlog.BlobsSuffix, false, d.sync)
 	if err != nil {
 		return err

@@ -40,6 +40,23 @@ func HasReplacedBlobs(path string) bool {
 // blobDir. Data.fs.trN.blobs is then a symbolic link to one of them.
 func HiddenBlobs(blobDir string) string { return filepath.Join(blobDir, ".raidstorage-saved") }
 
+// ProtectBlobs closes the blob directory of the saved log at path to other users, unless they can read that log. It has
+// left the parent of the backend's blob directory, which may be all that kept them out. A link to [HiddenBlobs] has not.
+func ProtectBlobs(path string) error {
+	const others = 0o007
+	if log, err := os.Stat(path); err == nil && log.Mode()&others != 0 {
+		return nil
+	}
+	dir, err := os.Lstat(path + BlobsSuffix)
+	if err != nil || !dir.IsDir() || dir.Mode()&others == 0 {
+		return err
+	}
+	if err := os.Chmod(path+BlobsSuffix, dir.Mode()&^others); err != nil && !osfile.IsDenied(err) {
+		return err
+	}
+	return nil
+}
+
 // Blobs lists the directories in which a backend keeps blobs of other histories than its current one. A name
 // proves nothing about the contents of such a file (rule V15).
 type Blobs []blobsUpTo
