@@ -350,6 +350,7 @@ func (d *knownDamage) init(m *Mirror) {
 	d.m, d.changed = m, make(chan struct{}, 1)
 	d.List = damage.NewList(func() {
 		d.saver.Changed()
+		m.rerank()
 		m.refreshDamageWarning()
 	})
 	d.saver = damage.NewSaver(d.List, damage.SaverConfig{

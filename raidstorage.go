@@ -132,6 +132,7 @@ type Mirror struct {
 type view struct {
 	last     TID
 	sessions []*session // in sync and alive, in configured order
+	ranked   []*session // the same by trust, or nil if they are known to be equal; see read_trust.go
 	closed   bool
 }
 
@@ -249,7 +250,7 @@ func (m *Mirror) startBackground(ctx context.Context, forced bool) {
 		b.updateUnverifiedWarning()
 		m.run(b.supervised(m))
 	}
-	m.run(m.scrub)
+	m.run(m.newScrubber().loop)
 	m.run(m.confirmCopies)
 	m.updateBlobWarning()
 	m.logLostCapabilities()
@@ -339,8 +340,9 @@ func (m *Mirror) run(f func()) bool { return m.routines.start(f) }
 func (m *Mirror) advance(tid TID) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	old := m.view.Load()
-	m.view.Store(&view{last: tid, sessions: old.sessions, closed: old.closed})
+	v := *m.view.Load()
+	v.last = tid
+	m.view.Store(&v)
 	m.wakeFollowersLocked()
 }
 

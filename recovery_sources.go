@@ -58,8 +58,11 @@ func newLogReader(m *Mirror, target string) *logReader {
 	}
 }
 
-// serving returns the in-sync backends. The result must not be modified.
-func (r *logReader) serving() []*session { return r.m.view.Load().sessions }
+// serving returns the in-sync backends, the most trusted first. The result must not be modified.
+func (r *logReader) serving() []*session { return r.m.view.Load().readers() }
+
+// isRanked reports whether the sources may differ. The copy then does not rotate (rule R9).
+func (r *logReader) isRanked() bool { return r.m.view.Load().ranked != nil }
 
 // Discover determines the pack state of the serving backends that are not known yet, with read
 // deadlines. A backend that fails is not a source. The caller must not hold the commit slot.
@@ -116,6 +119,9 @@ func (r *logReader) Next() (*session, error) {
 		return nil, errOnlyOldBlobs
 	}
 	r.turn++
+	if r.isRanked() {
+		r.turn = 0
+	}
 	var other *session
 	unknown := false // a backend has joined since Discover
 	for i := range all {
@@ -160,7 +166,11 @@ func (r *logReader) StartOver() { r.chosen = nil }
 
 // All returns the sources among which [logReader.Next] rotates, which must have succeeded before.
 func (r *logReader) All() []*session {
-	return slices.DeleteFunc(slices.Clone(r.eligible()), func(s *session) bool { return !r.usable(s) || r.known[s] != *r.chosen })
+	all := slices.DeleteFunc(slices.Clone(r.eligible()), func(s *session) bool { return !r.usable(s) || r.known[s] != *r.chosen })
+	if r.isRanked() && len(all) > 1 {
+		return all[:1]
+	}
+	return all
 }
 
 // StandIns returns the other usable backends that were packed like source.
@@ -187,6 +197,9 @@ func (r *logReader) MayHaveOldBlobs() bool { return r.takesOldBlobs }
 // ShouldRotate reports whether to leave the source of [logReader.Log] for the next. A sole source is read continuously, which
 // saves it a seek per chunk. So is a near one, which saves the network a second copy of the log.
 func (r *logReader) ShouldRotate() bool {
+	if r.isRanked() {
+		return !slices.Contains(r.All(), r.latest)
+	}
 	n := 0
 	for _, s := range r.serving() {
 		if r.usable(s) && *r.chosen == r.known[s] {

@@ -144,10 +144,16 @@ type scrubber struct {
 	adoptions  int       // runs that were started for data without sums
 }
 
-// scrub runs until the mirror closes.
-func (m *Mirror) scrub() {
+// newScrubber loads the scrub's state. That precedes the first read, whose backend depends on it (rule R9).
+func (m *Mirror) newScrubber() *scrubber {
 	s := &scrubber{m: m}
 	s.load()
+	return s
+}
+
+// loop runs until the mirror closes.
+func (s *scrubber) loop() {
+	m := s.m
 	if m.cfg.Scrub.Interval == 0 && !s.state.Once {
 		s.state.Run = nil // the scrub has been disabled since
 	}
@@ -419,6 +425,7 @@ func (s *scrubber) load() {
 		s.state = scrubState{}
 	}
 	s.m.scrubbing.once.Store(s.state.Once)
+	s.m.rerank()
 }
 
 // save stores the current progress.
@@ -426,6 +433,7 @@ func (s *scrubber) save() { s.write(s.state) }
 
 func (s *scrubber) write(state scrubState) {
 	s.m.scrubbing.once.Store(state.Once)
+	s.m.rerank()
 	s.saved = s.m.now()
 	book, ok := s.m.ledger.register.(Notebook)
 	if !ok {
@@ -508,6 +516,7 @@ func (s *session) refreshCoverage(ctx context.Context) {
 	if s.needsAdoption() || s.needsTopUp() {
 		s.m.scrubbing.wake()
 	}
+	s.m.rerank()
 	s.m.refreshUncheckedWarning()
 }
 

@@ -170,6 +170,17 @@ func (l *List) Add(e Entry) (result Addition) {
 	return result
 }
 
+// AddAll adds entries in one change, so that no read is routed by a part of them.
+func (l *List) AddAll(entries []Entry) {
+	l.edit(func() (anyChanged bool) {
+		for _, e := range entries {
+			_, changed := l.addLocked(e)
+			anyChanged = anyChanged || changed
+		}
+		return anyChanged
+	})
+}
+
 func (l *List) addLocked(e Entry) (_ Addition, changed bool) {
 	g := l.groupLocked(groupKey{e.Backend, e.Kind})
 	old, known := g.entries[e.Place]

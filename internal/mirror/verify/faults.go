@@ -189,7 +189,6 @@ func (v *verification) endFaults(ctx context.Context, complete bool) {
 		}
 	}
 	if complete {
-		v.settleDifferences(ctx)
 		v.settleFaults(ctx)
 	}
 }
@@ -220,11 +219,7 @@ func (v *verification) settleDifferences(ctx context.Context) {
 	for _, f := range except(k.earlier, func(f Finding) bool { return !f.isDifference() }) {
 		k.differences = append(k.differences, f.entry(v.opts.Blobs && v.MayHaveBlob(ctx, compare.BlobID{OID: f.OID, TID: f.TID})))
 	}
-	for _, e := range k.differences {
-		if !slices.Contains(v.report.Degraded, e.Backend) {
-			list.Add(e)
-		}
-	}
+	list.AddAll(except(k.differences, func(e damage.Entry) bool { return slices.Contains(v.report.Degraded, e.Backend) }))
 	if len(v.report.Unread) > 0 {
 		return
 	}

@@ -197,6 +197,9 @@ func (v *verification) run(ctx context.Context) error {
 	if err == nil && !v.opts.KeepAll {
 		err = v.degrade(ctx, v.wrong)
 	}
+	if err == nil { // before the adoption, after which the replicas count as compared (rule R9)
+		v.settleDifferences(ctx)
+	}
 	if err == nil && !v.opts.KeepAll {
 		err = v.adopt(ctx)
 	}

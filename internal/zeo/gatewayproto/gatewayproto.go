@@ -131,7 +131,7 @@ type Txn interface {
 // Replicas is implemented by the health monitor of a mirror.
 type Replicas interface {
 	// Readable reports whether the named backend is in sync, and so holds every visible transaction,
-	// and has no known damage that the mirror's own loads would avoid. It does not block.
+	// and the mirror's own loads would not avoid it as damaged or doubtful. It does not block.
 	Readable(backend string) bool
 }
 

@@ -1,0 +1,89 @@
+package raidstorage
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/zeoraid/raidstorage/internal/mirror/damage"
+)
+
+// Reads are spread only over backends that are known to be equal. While some are uncompared or differ, the most trusted
+// one answers, and the next only if it fails (rule R9). The view holds that order, so a read takes no lock for it.
+
+// distrust is a set of reasons to doubt the records of a backend. A greater value is worse.
+type distrust int
+
+const (
+	hasDifference distrust = 1 << iota // a comparison has left a finding for it
+	hasUnchecked                       // neither sums nor a comparison vouch for all of its log
+	hasDamage                          // it has a damaged transaction that another backend may have intact
+)
+
+// distrust returns the reasons to doubt s, other than known damage.
+func (s *session) distrust() (d distrust) {
+	if s.isUncompared() {
+		d |= hasUnchecked
+	}
+	if s.m.damage.Has(s.Name(), damage.Record, damage.Contents) {
+		d |= hasDifference
+		if c := s.coverage.Load(); c == nil || c.Covered < c.Bytes { // disputed data gets no sums (rule Q5)
+			d |= hasUnchecked
+		}
+	}
+	return d
+}
+
+// isUncompared reports whether s may hold data that no comparison has seen.
+func (s *session) isUncompared() bool {
+	if !s.replica.KeepsSums() {
+		return s.m.awaitsFirstScrub()
+	}
+	c := s.coverage.Load()
+	return c == nil || c.UncomparedImport || s.b.entry().UnconfirmedCopy
+}
+
+// rank returns sessions with the most trusted first, or nil if any of them may answer. Equals keep their configured order.
+func (m *Mirror) rank(sessions []*session) []*session {
+	reasons := make(map[*session]distrust)
+	for _, s := range sessions {
+		if d := s.distrust(); d != 0 {
+			reasons[s] = d
+		}
+	}
+	if len(reasons) == 0 {
+		return nil
+	}
+	for _, s := range sessions {
+		if m.damage.isAvoidable(s, sessions) {
+			reasons[s] |= hasDamage
+		}
+	}
+	return slices.SortedStableFunc(slices.Values(sessions), func(a, b *session) int { return cmp.Compare(reasons[a], reasons[b]) })
+}
+
+// rerank updates the order in the view after a change of the sums, the known damage or the state of the scrub.
+func (m *Mirror) rerank() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	v := *m.view.Load()
+	if ranked := m.rank(v.sessions); !slices.Equal(ranked, v.ranked) {
+		v.ranked = ranked
+		m.view.Store(&v)
+	}
+}
+
+// readers returns the sessions in the order in which a read tries them.
+func (v *view) readers() []*session {
+	if v.ranked != nil {
+		return v.ranked
+	}
+	return v.sessions
+}
+
+// trusted returns the sessions that may answer although no other has failed.
+func (v *view) trusted() []*session {
+	if v.ranked != nil {
+		return v.ranked[:1]
+	}
+	return v.sessions
+}
