@@ -5,16 +5,15 @@ import (
 	"errors"
 	"io"
 	"iter"
-	"reflect"
 	"syscall"
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
-	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/format/checksum"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/guard"
+	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
 )
 
 // A source yields a transaction that fails its checksum with the damage mark. A reader takes it from
@@ -37,14 +36,13 @@ type damageSearch struct {
 // It ends early after a transaction that source cannot read at all. Every error is one of source.
 func (r *logReader) Log(ctx context.Context, source *session, after, through TID) iter.Seq2[*Transaction, error] {
 	return func(yield func(*Transaction, error) bool) {
-		if source != r.latest {
-			if err := locateTID(ctx, source.storage, after); err != nil {
-				yield(nil, err)
-				return
-			}
+		log := logcopy.Resume(checksum.Salvaging(ctx), source.storage, after, through)
+		// A follower that keeps up reads only new commits. After a gap, the source cannot supply the transaction after.
+		if source == r.latest && (after == r.scan.through || r.damage.gap != nil) {
+			log = source.storage.Iterate(checksum.Salvaging(ctx), after+1, through)
 		}
-		r.latest, r.scan = source, logScan{from: time.Now()}
-		r.yieldLog(ctx, source, after+1, through, func(txn *Transaction, err error) bool {
+		r.latest, r.scan = source, logScan{from: time.Now(), through: through}
+		r.yieldLog(ctx, source, log, after+1, through, func(txn *Transaction, err error) bool {
 			if r.scan.first.IsZero() {
 				r.scan.first = time.Now()
 			}
@@ -53,13 +51,15 @@ func (r *logReader) Log(ctx context.Context, source *session, after, through TID
 	}
 }
 
-func (r *logReader) yieldLog(ctx context.Context, source *session, from, through TID, yield func(*Transaction, error) bool) {
+func (r *logReader) yieldLog(
+	ctx context.Context, source *session, log iter.Seq2[*Transaction, error], from, through TID, yield func(*Transaction, error) bool,
+) {
 	if txn, err := r.restOfGap(ctx, source, from, through); txn != nil || err != nil {
 		yield(txn, err)
 		return
 	}
 	next := from
-	for txn, err := range source.storage.Iterate(checksum.Salvaging(ctx), from, through) {
+	for txn, err := range log {
 		switch {
 		case err != nil:
 			if txn, _ = r.replaceUnreadable(ctx, source, next, through, err); txn != nil {
@@ -83,8 +83,11 @@ func (r *logReader) yieldLog(ctx context.Context, source *session, from, through
 // would make the copy quadratic.
 const seekAmortization = 10
 
-// logScan times one continuous iteration over a log: its start, and its first transaction.
-type logScan struct{ from, first time.Time }
+// logScan describes one continuous iteration over a log.
+type logScan struct {
+	from, first time.Time // of its start, and of its first transaction
+	through     TID
+}
 
 // HasAmortizedSeek reports whether the current iteration of [logReader.Log] has run long enough to be ended.
 func (r *logReader) HasAmortizedSeek() bool {
@@ -279,22 +282,4 @@ func withBlobs(s *guard.Storage, meta Meta, records []Record) *Transaction {
 			}
 		}
 	}}
-}
-
-// locateTID prepares s to continue after the transaction tid, which was read elsewhere. A file that has
-// yet to check the order of its tids does not find one that is ahead of its neighbours, and would skip
-// all that follow it with lower tids. Reading the log up to tid shows it the true position.
-func locateTID(ctx context.Context, s *guard.Storage, tid TID) error {
-	if tid == 0 || !s.Supports(reflect.TypeFor[GarbageFinder]()) {
-		return nil
-	}
-	if found, _, err := compare.FirstFrom(ctx, s, tid, tid); found == tid || err != nil {
-		return err
-	}
-	for _, err := range s.Iterate(loadhint.HeadersOnly(ctx), 0, tid) {
-		if err != nil {
-			return err
-		}
-	}
-	return nil
 }

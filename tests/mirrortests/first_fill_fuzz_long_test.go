@@ -3,12 +3,10 @@
 package mirrortests
 
 import (
-	"bytes"
 	"os"
 	"path/filepath"
 	"slices"
 	"testing"
-	"time"
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
@@ -16,17 +14,15 @@ import (
 
 // FuzzByteCopy changes the headers in a log without sums, and copies that as bytes and by records. Both methods must
 // have the same outcome. Each edit has three bytes: a page, an offset from the start of its transaction, and a mask.
-//
-// The copy by records, which continues a byte copy, starts with a search. That can miss a transaction whose tid is damaged
-// if its record or a neighbour is damaged too. The copy must then still need a verification.
 func FuzzByteCopy(f *testing.F) {
 	const record = 23 // its offset in a transaction without metadata
-	const tidBytes = 8
 	for _, edits := range [][]byte{
 		{},
 		{20, atStatus, ' ' ^ 'p'},
 		{8, 1, 0x1e}, // a tid that steps back
 		{25, 1, 0x36, 25, record + atTransaction + 7, 4},
+		{25, 1, 0x36, 25, record + atSerial + 1, 0x36}, // in the header and in the record
+		{25, 1, 0x36, 25, record + atSerial + 1, 0x36, 26, 1, 0x36, 26, record + atSerial + 1, 0x36},
 		{23, record + atPrevious + 7, 1},
 		{8, record + 7, 4, 25, record + atTransaction + 7, 1},
 	} {
@@ -34,44 +30,24 @@ func FuzzByteCopy(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, edits []byte) {
 		onFirstFill(t, 3, func(t *testing.T, f *firstFill) {
-			var damagedTIDs, others int
 			f.editPages(func(log []byte, recordOf func(page int) int) {
 				var starts [30]int
 				for page := range starts {
 					starts[page] = recordOf(page) - record
 				}
 				for edit := range slices.Chunk(edits[:len(edits)/3*3], 3) {
-					offset := int(edit[1]) % (record + atBack)
-					log[starts[int(edit[0])%len(starts)]+offset] ^= edit[2]
-					if offset < tidBytes {
-						damagedTIDs++
-					} else {
-						others++
-					}
+					log[starts[int(edit[0])%len(starts)]+int(edit[1])%(record+atBack)] ^= edit[2]
 				}
 			})
 			if !f.isAccepted() {
 				wantSame(t, "the intact log is refused", len(edits) == 0, false)
 				return
 			}
-			if mayMisleadSearch := damagedTIDs > 0 && damagedTIDs+others > 1; mayMisleadSearch {
-				f.wantEqualOrUncompared()
-			} else if byRecords, asBytes := f.fillByBothMethods(); (byRecords == nil) != (asBytes == nil) {
+			if byRecords, asBytes := f.fillByBothMethods(); (byRecords == nil) != (asBytes == nil) {
 				t.Errorf("by records: %v\nas bytes: %v", byRecords, asBytes)
 			}
 		})
 	})
-}
-
-// wantEqualOrUncompared fills the second backend. If that succeeds, it has the log of its source, or is known not to be compared.
-func (f *firstFill) wantEqualOrUncompared() {
-	f.cfg.Backends, f.cfg.AutoRecover = f.cfg.Backends[:2], raidstorage.AutoRecoverOff
-	f.start()
-	err := f.m.Recover(f.t.Context(), "b2")
-	letPass(time.Second)
-	if f.stop(); err == nil && !bytes.Equal(f.contents(0), f.contents(1)) {
-		f.wantMark(1, true)
-	}
 }
 
 // isAccepted reports whether a mirror accepts a copy of the first backend's files, beside an empty backend.

@@ -3,6 +3,7 @@
 package mirrortests
 
 import (
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"path/filepath"
@@ -11,6 +12,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -49,5 +51,41 @@ func TestOutOfOrderTIDThatIsFoundAfterTheStartIsMirrored(t *testing.T) {
 				wantSameFile(t, paths[0], paths[1])
 			})
 		}
+	}
+}
+
+// lowerTID gives a page an earlier tid than all others, in its header and in its record.
+func lowerTID(log []byte, record int) {
+	header := binary.BigEndian.Uint64(log[record+atTransaction:])
+	log[header+1]--
+	log[record+atSerial+1]--
+}
+
+// A search for what follows a page ends behind the next one, if that seems to be earlier.
+func TestResumedCopySkipsNoTransactionWhoseTIDIsDamagedTwice(t *testing.T) {
+	for _, damaged := range [][]int{{25}, {25, 26}, {27}} {
+		t.Run(fmt.Sprint(damaged), func(t *testing.T) {
+			onFirstFill(t, 2, func(t *testing.T, f *firstFill) {
+				f.editPages(func(log []byte, record func(int) int) {
+					for _, page := range damaged {
+						lowerTID(log, record(page))
+					}
+				})
+				ctx := t.Context()
+				source, err := f.cfg.Backends[0].Open(ctx)
+				wantSame(t, "open", err, nil)
+				target, err := f.cfg.Backends[1].Open(ctx)
+				wantSame(t, "open", err, nil)
+				_, err = logcopy.AppendAll(ctx, target, 0, source.Iterate(ctx, 0, f.tids[24]))
+				wantSame(t, "first part", err, nil)
+				_, err = raidstorage.Copy(ctx, target, source, raidstorage.CopyOptions{})
+				wantSame(t, "close", errors.Join(source.Close(), target.Close()), nil)
+				wantSame(t, "the copy has failed", err != nil, true)
+
+				f.cfg.AutoRecover = raidstorage.AutoRecoverOff
+				f.start()
+				wantSame(t, "the resync has failed", f.m.Recover(ctx, "b2") != nil, true)
+			})
+		})
 	}
 }

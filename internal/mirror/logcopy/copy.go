@@ -52,7 +52,7 @@ func Copy(ctx context.Context, target, source storage.Storage, allowMissingBlobs
 	}
 	from, confirmed, guard := last, last == 0, NewPackGuard(source, horizon)
 	last, err = AppendAll(ctx, target, last, func(yield func(*storage.Transaction, error) bool) {
-		for txn, err := range source.Iterate(loadhint.IntactRecords(checksum.Verifying(ctx)), from+1, storage.MaxTID) {
+		for txn, err := range Resume(loadhint.IntactRecords(checksum.Verifying(ctx)), source, from, storage.MaxTID) {
 			if err == nil && !confirmed && head.Broken() { // the source may have been restored since the check
 				err = checkSameAt(ctx, target, source, from)
 			}

@@ -1,0 +1,70 @@
+package logcopy
+
+import (
+	"context"
+	"errors"
+	"iter"
+	"syscall"
+
+	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/base/loadhint"
+	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// Resume yields the transactions that follow the transaction last in the log of s, up to through.
+//
+// A file searches for the start of an iteration, and a tid that is damaged or out of order can make that search end too
+// late. Resume therefore reads on from last itself (rule V7). It relies on the search only if s lacks last, as after a pack,
+// or cannot read it.
+func Resume(ctx context.Context, s storage.Storage, last, through storage.TID) iter.Seq2[*storage.Transaction, error] {
+	return func(yield func(*storage.Transaction, error) bool) {
+		from, found, err := locate(ctx, s, last)
+		if err != nil {
+			yield(nil, err)
+			return
+		}
+		if !found || !yieldAfter(s.Iterate(ctx, from, through), last, yield) {
+			s.Iterate(ctx, last+1, through)(yield)
+		}
+	}
+}
+
+// locate returns a tid from which an iteration over s meets the transaction tid. It finds none in a storage that is no file.
+func locate(ctx context.Context, s storage.Storage, tid storage.TID) (from storage.TID, found bool, _ error) {
+	if _, err := storage.Can[storage.GarbageFinder](s); err != nil || tid == 0 {
+		return 0, false, nil
+	}
+	if first, _, err := compare.FirstFrom(ctx, s, tid, tid); first == tid || err != nil {
+		return tid, true, err
+	}
+	for txn, err := range s.Iterate(loadhint.HeadersOnly(ctx), 0, tid) {
+		if err != nil {
+			return 0, false, err
+		}
+		found = txn.TID == tid
+	}
+	return 0, found, nil
+}
+
+// yieldAfter yields what follows the transaction last in log. It returns false, and yields nothing, if log does not reach
+// last because of damage or a pack.
+func yieldAfter(log iter.Seq2[*storage.Transaction, error], last storage.TID, yield func(*storage.Transaction, error) bool) bool {
+	passed := false
+	for txn, err := range log {
+		switch {
+		case passed:
+			if !yield(txn, err) {
+				return true
+			}
+		case err == nil:
+			passed = txn.TID == last
+		case errtype.Is[*storage.CorruptError](err), errors.Is(err, syscall.EIO):
+			return false
+		default:
+			yield(nil, err)
+			return true
+		}
+	}
+	return passed
+}
