@@ -199,10 +199,33 @@ func (v *verification) repairDamage(ctx context.Context, tid storage.TID, copies
 			v.found = append(v.found, f)
 		}
 	}
-	if archived && !slices.ContainsFunc(copies, func(c *txnCopy) bool { return !c.Within(intact) }) {
+	if archived {
+		v.judgeByArchived(copies, intact)
+	}
+}
+
+// judgeByArchived revises the findings after the damaged copies were given the archived version. That can end a difference,
+// or begin one, because an archive does not overwrite a copy without damage.
+func (v *verification) judgeByArchived(copies []*txnCopy, archived *compare.Version) {
+	others := except(copies, func(c *txnCopy) bool { return c.Within(archived) })
+	if len(others) == 0 {
 		v.found = except(v.found, func(f Finding) bool { // the blob may differ too
-			return f.Kind == RecordDiffers && !f.Repaired && (!v.opts.Blobs || intact.Record(f.OID).OpenBlob == nil)
+			return f.Kind == RecordDiffers && !f.Repaired && (!v.opts.Blobs || archived.Record(f.OID).OpenBlob == nil)
 		})
+	}
+	if len(others) == len(copies) { // no copy was given that version
+		return
+	}
+	for _, c := range others {
+		if c.Damaged || v.differs(c.replica.Name()) { // it has another finding
+			continue
+		}
+		f := Finding{Backend: c.replica.Name(), Kind: RecordDiffers, TID: c.TID, Detail: "a backup and another backend have other data"}
+		differs := func(r storage.Record) bool { return !bytes.Equal(r.Data, archived.Record(r.OID).Data) }
+		if i := slices.IndexFunc(c.Records, differs); i >= 0 {
+			f.OID = c.Records[i].OID
+		}
+		v.found = append(v.found, f)
 	}
 }
 

@@ -115,7 +115,34 @@ func TestDamagedTransactionIsRestoredFromAnArchive(t *testing.T) {
 		{"other metadata", "evil marked renamed", "evil damaged reported"},
 		{"other extension", "evil marked extended", "evil damaged reported"},
 		{"repair that fails", "evil wrong refuses", "evil damaged reported"},
+		{"a copy without damage is not overwritten", "ugly marked | evil", "good | evil reported"},
 	})
+}
+
+func TestRepairWithoutFindingsLeftLeavesEqualReplicas(t *testing.T) {
+	t.Parallel()
+	copies := []string{"good", "good right", "good marked", "evil", "evil marked", "evil wrong", "ugly", "ugly marked", "ugly wrong"}
+	var scripts []string
+	for i, first := range copies {
+		for j, second := range copies {
+			scripts = append(scripts, first+" | "+second)
+			for _, third := range copies[max(i, j):] {
+				scripts = append(scripts, first+" | "+second+" | "+third)
+			}
+		}
+	}
+	for _, script := range scripts {
+		for _, archived := range []string{"good", "evil"} {
+			m := newScripted(t, script)
+			m.addArchivedLog(archived)
+			report := m.run(verify.Options{Repair: true})
+			for _, r := range m.replicas {
+				if first := m.replicas[0]; report.Findings == report.Repaired && r.data != first.data {
+					t.Errorf("%q, archive %q: all is repaired, but %q differs from %q", script, archived, r.data, first.data)
+				}
+			}
+		}
+	}
 }
 
 func TestDamagedArchiveRestoresNothing(t *testing.T) {
