@@ -29,7 +29,7 @@ const (
 	EventCatchUp EventKind = "catch_up"
 	// EventScrub reports the completion of a background verification.
 	EventScrub EventKind = "scrub"
-	// EventRepair reports that a read or a verification repaired data on a backend. Reason describes
+	// EventRepair reports that a read, a verification or a resync repaired data on a backend. Reason describes
 	// the repair. Reads cause at most ten such events per backend and minute.
 	EventRepair EventKind = "repair"
 	// EventRoom reports that a backend is low on disk space, or has enough again. Reason

@@ -196,7 +196,7 @@ type Message struct {
 	Rewind     *Rewind   `json:"rewind,omitempty"`   // end: the result of a rewind or of its dry run
 	// Rewinds replaces Rewind with the results by mirror, for [Request.AllMirrors].
 	Rewinds  map[string]*Rewind `json:"rewinds,omitempty"`
-	Warnings []string           `json:"warnings,omitempty"` // end: of a rewind, a pack or its dry run
+	Warnings []string           `json:"warnings,omitempty"` // end: of a resync, a rewind, a pack or its dry run
 	// Client is set in the last message of a disconnect. It is the client as it was before.
 	Client *ZEOClient     `json:"client,omitempty"`
 	Scan   *UsageProgress `json:"scan,omitempty"`  // progress of usage and path

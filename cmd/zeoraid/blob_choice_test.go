@@ -139,6 +139,27 @@ func TestPastedHintsChooseTheirCopyOfABlob(t *testing.T) {
 	}
 }
 
+func TestRecoverNamesThePlaceOfTheBlobsThatItHasReplaced(t *testing.T) {
+	t.Parallel()
+	s := newChoiceSite(t, true, false)
+	file := filepath.Join(s.blobDirs["a"], blobdir.File(blobdir.Bushy, chosenOID, s.tid))
+	must(t, os.Remove(file), os.WriteFile(file, []byte("cOntent"), 0o400))
+	for _, data := range []string{s.dir + "/disk/Data.fs", s.dir + "/b.fs"} {
+		must(t, os.Remove(data+".sums"), os.Remove(data+blobdir.SumsSuffix))
+	}
+	s.server, s.stop = startServer(t, "serve", "-config", s.conf, "-admin", "127.0.0.1:0", "-force", "a")
+
+	kept := filepath.Join(s.blobDirs["b"], "damaged")
+	want := "warning: backend b: replaced 1 blob that differed from backend a; the old files are in " + kept + "\n"
+	if status, out, errs := runCommand(t, "recover", "b", "-wait", "-quiet", "-admin", s.admin); status != exitClean || errs != want {
+		t.Errorf("status %d:\n%s%s", status, out, errs)
+	}
+	files, err := os.ReadDir(kept)
+	if err != nil || len(files) != 1 || readText(t, filepath.Join(kept, files[0].Name())) != "content" {
+		t.Errorf("kept: %v, %v", files, err)
+	}
+}
+
 func TestRestoreNamesABlobThatIsShorterThanOnTheOnlyBackend(t *testing.T) {
 	t.Parallel()
 	s := newChoiceSite(t, false, false)

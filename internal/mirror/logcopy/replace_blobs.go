@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"path/filepath"
 	"sync"
 	"sync/atomic"
 
@@ -35,36 +36,43 @@ type Leftovers struct {
 	Cut     func(compare.BlobID, blobshape.Difference) // the source has only the beginning of the target's
 }
 
+// Replaced is the result of [ReplaceBlobs].
+type Replaced struct {
+	Added      int64  // blobs that the target lacked
+	Changed    int64  // blobs that it had with other contents
+	KeptIn     string // the directory with the old files of those
+	SomeDiffer bool   // a blob with other contents is left
+}
+
 // ReplaceBlobs gives target each intact blob of source up to through that it lacks, or has with other contents, unless
-// that would cut it. someDiffer reports that a blob with other contents is left. The results are also valid with an error.
-func ReplaceBlobs(ctx context.Context, target, source BlobKeeper, through storage.TID,
-	left Leftovers) (copied int64, someDiffer bool, err error) {
+// that would cut it. The result is also valid with an error.
+func ReplaceBlobs(ctx context.Context, target, source BlobKeeper, through storage.TID, left Leftovers) (Replaced, error) {
 	w := blobReplacement{source: source, target: target, leftovers: left}
 	group, failed := errgroup.WithContext(ctx)
 	group.SetLimit(blobReplacers)
-	err = compare.Blobs(ctx, source, target, through, func(id compare.BlobID, match compare.BlobMatch) error {
+	err := compare.Blobs(ctx, source, target, through, func(id compare.BlobID, match compare.BlobMatch) error {
 		if match != compare.BlobEqual {
 			group.Go(func() error { return w.replace(ctx, id, match) })
 		}
 		return failed.Err()
 	})
 	err = cmp.Or(group.Wait(), err)
-	return w.copied.Load(), w.left.Load(), err
+	w.result.SomeDiffer = w.left.Load()
+	return w.result, err
 }
 
 // blobReplacement copies single blobs between two backends.
 type blobReplacement struct {
 	source, target BlobKeeper
 	leftovers      Leftovers
-	placing        sync.Mutex // a backend refuses concurrent repairs
-	copied         atomic.Int64
+	placing        sync.Mutex  // a backend refuses concurrent repairs
+	result         Replaced    // guarded by placing
 	left           atomic.Bool // a blob still differs
 }
 
 func (w *blobReplacement) replace(ctx context.Context, id compare.BlobID, match compare.BlobMatch) error {
 	switch err := w.copy(ctx, id); {
 	case err == nil:
-		w.copied.Add(1)
 	case errtype.Is[*storage.NotFoundError](err): // one of the logs has no record for it
 	case errors.Is(err, errWouldCut):
 		w.left.Store(true)
@@ -104,7 +112,15 @@ func (w *blobReplacement) copy(ctx context.Context, id compare.BlobID) error {
 	defer staged.Discard()
 	w.placing.Lock()
 	defer w.placing.Unlock()
-	_, err = staged.Place(ctx, stamp)
+	kept, err := staged.Place(ctx, stamp)
+	switch {
+	case err != nil:
+	case stamp == "":
+		w.result.Added++
+	default:
+		w.result.Changed++
+		w.result.KeptIn = filepath.Dir(kept)
+	}
 	return err
 }
 

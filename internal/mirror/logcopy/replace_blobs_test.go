@@ -68,13 +68,13 @@ func TestBlobIsReplacedOnlyByAnIntactOneThatDoesNotCutIt(t *testing.T) {
 		"an unreadable only one": {oneBlob{}, oneBlob{contents: "new", err: unreadable}, "", "missing"},
 	} {
 		var reports []string
-		_, differs, err := logcopy.ReplaceBlobs(t.Context(), &c.target, &c.source, 1, logcopy.Leftovers{
+		result, err := logcopy.ReplaceBlobs(t.Context(), &c.target, &c.source, 1, logcopy.Leftovers{
 			Missing: func(compare.BlobID) { reports = append(reports, "missing") },
 			Cut:     func(compare.BlobID, blobshape.Difference) { reports = append(reports, "cut") },
 		})
 		if err != nil {
 			reports = append(reports, "error")
-		} else if differs {
+		} else if result.SomeDiffer {
 			reports = append(reports, "differs")
 		}
 		if got := strings.Join(reports, " "); c.target.contents != c.want || got != c.reports {
