@@ -53,6 +53,8 @@ type Report struct {
 	References *References `json:"references,omitempty"`
 	// Archives describes the use of the mirror's backups.
 	Archives raidstorage.ArchiveReport `json:"archives,omitzero"`
+	// BlobsSkipped is true if the mirror supports blobs, but their contents were not compared.
+	BlobsSkipped bool `json:"blobs_skipped,omitempty"`
 }
 
 // Finding is one difference found on a backend, the JSON form of [raidstorage.Finding].
@@ -142,7 +144,7 @@ const checkDisks = ": check the disks"
 func (r *Report) verdict() string { return r.verdictWith(checkDisks) }
 
 func (r *Report) verdictWith(advice string) string {
-	text := "the backends are identical: " + strings.Join(r.Backends, ", ")
+	text := "the backends are identical: " + strings.Join(r.Backends, ", ") + r.blobCaveat()
 	switch {
 	case r.Alone():
 		text = fmt.Sprintf("only %s is in sync and readable: nothing to compare it with", strings.Join(r.Backends, ", "))
@@ -156,6 +158,14 @@ func (r *Report) verdictWith(advice string) string {
 		text += fmt.Sprintf("; %d findings were repaired%s", r.Repaired, advice)
 	}
 	return text + r.unreadArchives()
+}
+
+// blobCaveat returns the clause that qualifies "identical" if the blobs were skipped.
+func (r *Report) blobCaveat() string {
+	if r.BlobsSkipped {
+		return "; blobs were not compared"
+	}
+	return ""
 }
 
 // unreadArchives returns a clause for each backup that could not be read.
@@ -233,7 +243,8 @@ func (r *Report) sharedDamage() *Failure {
 		}
 		hints = append(hints, hint)
 	}
-	return &Failure{Kind: KindDifferent, Text: "the backends are identical, but " + strings.Join(texts, "; ") + r.unreadArchives(), Hint: strings.Join(hints, "; ")}
+	text := "the backends are identical, but " + strings.Join(texts, "; ") + r.blobCaveat() + r.unreadArchives()
+	return &Failure{Kind: KindDifferent, Text: text, Hint: strings.Join(hints, "; ")}
 }
 
 // differences returns a failure if the verification has left differences or was incomplete, and nil
@@ -283,7 +294,10 @@ func verifyMirror(ctx context.Context, m *raidstorage.Mirror, q Request, progres
 	if err != nil {
 		return nil, err
 	}
-	return reportOf(r), nil
+	report := reportOf(r)
+	_, unsupported := storage.Can[storage.BlobLoader](m)
+	report.BlobsSkipped = !q.Blobs && unsupported == nil
+	return report, nil
 }
 
 func reportOf(r raidstorage.VerifyReport) *Report {

@@ -159,7 +159,8 @@ func TestExitStatusOfAdminCommands(t *testing.T) {
 			storagetest.Commit(t, c.stores["a"], map[raidstorage.OID]string{1: storagetest.Pickled("astray")})
 		}},
 		{args: "recover a -rollback -wait -full", want: 0, out: "recover: a is in sync\n"},
-		{args: "verify", want: 0, out: "1 transaction and 1 object of 2 backends compared\nverify: the backends are identical: a, b\n"},
+		{args: "verify", want: 0, out: "1 transaction and 1 object of 2 backends compared\nverify: the backends are identical: a, b; blobs were not compared\n"},
+		{args: "verify -blobs", want: 0, out: "verify: the backends are identical: a, b\n"},
 		{args: "pack -days 3", want: 0, out: "pack: packed to "},
 		{args: "pack -no-gc -quiet", want: 0, out: "pack: packed to "},
 		{args: "verify -keep-all -rate 100", want: 2, out: " UTC)", err: "the backends differ", before: func() {
