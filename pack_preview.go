@@ -96,6 +96,8 @@ var _ siblings.Previewer = healthMonitor{}
 func (h healthMonitor) PreviewGarbage(ctx context.Context, through TID, unreached []OID) (siblings.Preview, error) {
 	sessions := h.m.view.Load().sessions
 	switch {
+	case !slices.ContainsFunc(sessions, native) && h.m.cfg.Siblings.IsPassive():
+		return siblings.Preview{NoGC: true}, nil
 	case !slices.ContainsFunc(sessions, native):
 		return siblings.Preview{Garbage: unreached}, h.m.refuseUnsearched(ctx)
 	case h.m.refusesGarbage(ctx, sessions):

@@ -201,7 +201,10 @@ func (b *builder) checkBackends(v *Mirror) {
 			if k.ReadOnly || k.ReadOnlyFallback {
 				fault("backend %s: read-only or read-only-fallback is on, but a backend must be writable", quote(m.Name))
 			}
-			continue // its server's pack-gc setting is unknown
+			if !k.NoPackGC {
+				continue // its server's pack-gc setting is unknown
+			}
+			gc = false
 		}
 		if gc {
 			drop = cmp.Or(drop, m.Name)

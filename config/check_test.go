@@ -58,9 +58,14 @@ func TestCheckWarnsOfADirectoryWithoutAnArchive(t *testing.T) {
 func TestCheckWarnsOfPacksThatIgnoreOtherStorages(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	remote := "<raidstorage remote>\nstate-dir $CONFIG_DIR/state\n<zeoclient a>\nserver 127.0.0.1:1\n</zeoclient>\n</raidstorage>\n"
+	remote := "<zeoclient remote>\nserver 127.0.0.1:1\n</zeoclient>\n"
+	for _, safe := range []string{remoteSection("127.0.0.1:1", ""), "<zeoclient remote>\nserver 127.0.0.1:1\npack-gc false\n</zeoclient>\n"} {
+		if got := warningsOf(t, dir, safe, mirrorSection("files", "", "")); strings.Contains(got, "a pack of storage") {
+			t.Errorf("%s: %s", safe, got)
+		}
+	}
 	if got := warningsOf(t, dir, remote); strings.Contains(got, "pack-gc") {
-		t.Errorf("one mirror: %s", got)
+		t.Errorf("one storage: %s", got)
 	}
 	got := warningsOf(t, dir, remote, mirrorSection("files", "", ""))
 	if strings.Count(got, "a pack of storage") != 1 || !strings.Contains(got, `storage "remote"`) {

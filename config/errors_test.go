@@ -191,6 +191,9 @@ func faultCases() []faultCase {
 		{name: "mirror that packs in two ways", template: atEnd, text: "<raidstorage a>\n<filestorage x>\npath x\npack-gc off\n</filestorage>\n" +
 			"<mappingstorage y/>\n<mappingstorage z/>\n<zeoclient c>\nserver 1\n</zeoclient>\n</raidstorage>",
 			want: one(`zeo.conf:11: backend "y": pack-gc is off for "x" and on for "y"; it must be the same for all`)},
+		{name: "ZEO backend that packs in another way", template: atEnd, text: "<raidstorage a>\n<mappingstorage y/>\n" +
+			"<zeoclient c>\nserver 1\npack-gc off\n</zeoclient>\n</raidstorage>",
+			want: one(`zeo.conf:8: backend "c": pack-gc is off for "c" and on for "y"; it must be the same for all`)},
 		{name: "mirror that catches up somehow", template: atEnd, text: "<raidstorage a>\n<mappingstorage y/>\ncatch-up-ratio often\n</raidstorage>",
 			want: one(`zeo.conf:8: catch-up-ratio: "often" is neither a number nor off`)},
 		{name: "mirror without a full member", template: atEnd, text: "<raidstorage a>\n<mappingstorage y>\nrole asink\n</mappingstorage>\n" +

@@ -189,6 +189,8 @@ func (m *Mirror) follow(l mirrorLayout, self string) {
 				v.Kind, v.Pos = own.Kind, own.Pos
 			} else if f, isFile := own.Kind.(*FileStorage); isFile && b.File != nil {
 				v.Kind.(*FileStorage).PackGC = f.PackGC
+			} else if z, isZEO := own.Kind.(*ZEOClient); isZEO && b.ZEO != nil {
+				v.Kind.(*ZEOClient).NoPackGC = z.NoPackGC
 			}
 			m.Members = append(m.Members, v)
 		}

@@ -357,6 +357,7 @@ func (z *ZEOClient) open(ctx context.Context, opts zeoclient.Options, as opening
 	opts.Storage, opts.ReadOnly, opts.ReadOnlyFallback = z.Storage, z.ReadOnly, z.ReadOnlyFallback
 	opts.CacheBytes, opts.Label, opts.SharedBlobDir = z.CacheBytes, z.Label, z.SharedBlobDir
 	opts.Addresses = z.addresses()
+	opts.NoPackGC = z.NoPackGC
 	if z.TLS != nil {
 		var err error
 		if opts.TLS, err = z.clientTLS(); err != nil {

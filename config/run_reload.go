@@ -151,12 +151,10 @@ func (d *Difference) compareStorage(old, new Storage) {
 	}
 }
 
-// differsInPackGC reports whether m has the file backend v, but with the other value of pack-gc.
+// differsInPackGC reports whether m has the backend v, but with the other value of pack-gc.
 func (m *Mirror) differsInPackGC(v Storage) bool {
-	next, isFile := v.Kind.(*FileStorage)
-	return isFile && slices.ContainsFunc(m.Members, func(old Storage) bool {
-		f, ok := old.Kind.(*FileStorage)
-		return ok && old.Name == v.Name && f.Path == next.Path && f.PackGC != next.PackGC
+	return slices.ContainsFunc(m.Members, func(old Storage) bool {
+		return old.Name == v.Name && location(old) == location(v) && collectsGarbage(old) != collectsGarbage(v)
 	})
 }
 

@@ -127,7 +127,7 @@ type Siblings struct {
 
 // Options describes a storage.
 type Options struct {
-	// Passive means that this server never determines its garbage: it has pack-gc false, or only ZEO servers.
+	// Passive means that no pack of this server decides about its garbage: it has pack-gc false, or is a ZEO server outside a mirror.
 	Passive bool
 	// Volatile means that it is empty after each restart.
 	Volatile bool
@@ -137,6 +137,9 @@ type Options struct {
 
 // Configure describes the storage.
 func (s *Siblings) Configure(o Options) { s.options.Store(&o) }
+
+// IsPassive returns [Options.Passive]. s may be nil.
+func (s *Siblings) IsPassive() bool { return s != nil && s.options.Load().Passive }
 
 // Sites is like [Set.Sites].
 func (s *Siblings) Sites() *sites.Map { return s.set.Sites() }

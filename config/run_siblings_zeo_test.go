@@ -1,0 +1,78 @@
+package config_test
+
+import (
+	"fmt"
+	"net"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/memstorage"
+	"github.com/zeoraid/raidstorage/storage"
+	"github.com/zeoraid/raidstorage/storagetest"
+	"github.com/zeoraid/raidstorage/zeoserver"
+)
+
+// remoteSection returns the mirror "remote", whose only backend is the ZEO server at address.
+func remoteSection(address, keys string) string {
+	return fmt.Sprintf("<raidstorage remote>\nstate-dir $CONFIG_DIR/state\n<zeoclient a>\nserver %s\n%s\n</zeoclient>\n</raidstorage>\n", address, keys)
+}
+
+// serveMemory starts a ZEO server, and returns its address.
+func serveMemory(t *testing.T) string {
+	server, err := zeoserver.New(zeoserver.Config{Storages: map[string]storage.Storage{"1": memstorage.New("served")}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	var serving sync.WaitGroup
+	serving.Go(func() { server.Serve(l) })
+	t.Cleanup(func() {
+		server.Close()
+		serving.Wait()
+	})
+	return l.Addr().String()
+}
+
+func TestZEOServersAreNotPackedWhileAnotherDatabaseMayUseTheirGarbage(t *testing.T) {
+	t.Parallel()
+	empty := storagetest.Pickled("")
+	for name, c := range map[string]struct {
+		otherRoot, keys string
+		gc, refused     bool
+	}{
+		"referenced":                {otherRoot: referenceToOne, gc: true, refused: true},
+		"unrelated":                 {otherRoot: empty, gc: true},
+		"declared":                  {otherRoot: referenceToOne, keys: "pack-gc false", gc: true},
+		"declared, and with -no-gc": {otherRoot: referenceToOne, keys: "pack-gc false"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			o := open(t, siblingSections(t, t.TempDir(), remoteSection(serveMemory(t), c.keys), mirrorSection("other", "", "")))
+			remote := o.Storages["remote"]
+			storagetest.Commit(t, remote, records{0: empty, 1: empty})
+			storagetest.Commit(t, o.Storages["other"], records{0: c.otherRoot})
+			err := remote.(storage.Packer).Pack(t.Context(), storage.PackOptions{Through: storage.MaxTID, GC: c.gc})
+			if (err != nil) != c.refused || c.refused && !strings.Contains(err.Error(), "set pack-gc false") {
+				t.Errorf("the pack has returned %v", err)
+			}
+			if _, err := remote.LoadBefore(t.Context(), 1, storage.MaxTID); c.refused && err != nil {
+				t.Errorf("the object in use: %v", err)
+			}
+		})
+	}
+}
+
+func TestDeclaringPackGCOfAZEOBackendAsksForARestart(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	before := siblingSections(t, dir, remoteSection("127.0.0.1:1", ""))
+	after := siblingSections(t, dir, remoteSection("127.0.0.1:1", "pack-gc false"))
+	if got := strings.Join(config.Diff(before, after).Fixed, "; "); got != "storage remote: changing pack-gc requires a restart" {
+		t.Errorf("the reload is refused with %q", got)
+	}
+}
