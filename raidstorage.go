@@ -208,6 +208,7 @@ func newMirror(cfg Config, outer heal.Peers) *Mirror {
 	siblings.Attach(&m.siblingsLink, cfg.Siblings)
 	txlink.SetStamp(&m.txLink, m.packStamp)
 	txlink.SetBlobRecordCheck(&m.txLink, m.checkBlobRecord)
+	txlink.SetBlobList(&m.txLink, m.listsBlob)
 	txlink.SetPrompt(&m.txLink, m)
 	txlink.SetCopier(&m.txLink, m) // until a backend is opened that does not copy
 	m.cache = recordcache.New(cfg.CacheBytes)

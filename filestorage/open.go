@@ -114,6 +114,7 @@ func openOnce(ctx context.Context, path string, opts Options, wrap func(vfs.File
 		err = s.openBlobs(ctx, opts.BlobDir, s.end > datafs.MagicLen)
 	}
 	if err == nil {
+		s.offerBlobList(opts.BlobDir)
 		if s.checkReads(s.f); s.readOnly {
 			return s, nil
 		}

@@ -125,8 +125,13 @@ func (tx *Tx) openKeptBlobs(objects []object) ([]io.ReadCloser, error) {
 	loader, err := Can[BlobLoader](tx.s)
 	if err != nil {
 		for _, i := range replaced {
-			if objects[i].zodbBlob {
-				return nil, fmt.Errorf("cannot keep the blob of object %v: %s: %w", objects[i].oid, noBlobs, err)
+			o := &objects[i]
+			listed, listErr := txlink.BlobListOf(tx.link).Has(tx.ctx, uint64(o.oid), uint64(o.serial))
+			if listErr != nil {
+				return nil, fmt.Errorf("look for the blob of object %v: %w", o.oid, listErr)
+			}
+			if listed || o.zodbBlob {
+				return nil, fmt.Errorf("cannot keep the blob of object %v: %s: %w", o.oid, noBlobs, err)
 			}
 		}
 		return nil, nil

@@ -105,6 +105,11 @@ func (s *Store) sumsBeside(name Name) *sums {
 	return sum
 }
 
+// IsListed reports whether the table beside a data file has the sums of a blob.
+func IsListed(dataFile string, name Name) bool {
+	return lookUp(dataFile+blobdir.SumsSuffix, name) != nil
+}
+
 // lookUp returns the sums of a blob in the table at path, or nil. It keeps nothing open, because a running server may
 // extend or replace the table.
 func lookUp(path string, name Name) *sums {

@@ -89,6 +89,9 @@ func (r *Replica) CheckBlobRecord(record []byte) error {
 	return txlink.CheckBlobRecord(r.link(), record)
 }
 
+// BlobList returns the backend's list of blobs, or nil. A call of it reads the disk, so it needs a deadline.
+func (r *Replica) BlobList() txlink.BlobList { return txlink.BlobListOf(r.link()) }
+
 // KeepsSums reports whether the backend is a [sumkeeper.Keeper].
 func (r *Replica) KeepsSums() bool { return r.sums() != nil }
 

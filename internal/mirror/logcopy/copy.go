@@ -14,6 +14,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/format/checksum"
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -58,7 +59,7 @@ func Copy(ctx context.Context, target, source storage.Storage, allowMissingBlobs
 			}
 			if confirmed = true; err == nil {
 				err = guard.Check(ctx, txn.Meta)
-				txn = guardBlobs(source, txn, allowMissingBlobs)
+				txn = guardBlobs(ctx, source, txn, allowMissingBlobs)
 			}
 			if !yield(txn, err) {
 				return
@@ -235,7 +236,11 @@ func (e *MissingBlobError) Error() string {
 
 // guardBlobs returns txn with records that fail instead of losing their blobs. allowMissing excuses only
 // the blobs that source has lost, not those that a pack has removed meanwhile.
-func guardBlobs(source storage.Storage, txn *storage.Transaction, allowMissing bool) *storage.Transaction {
+func guardBlobs(ctx context.Context, source storage.Storage, txn *storage.Transaction, allowMissing bool) *storage.Transaction {
+	var listed txlink.BlobList
+	if _, err := storage.Can[storage.BlobLoader](source); err != nil {
+		listed = txlink.BlobListOf(txlink.Of(source))
+	}
 	out := *txn
 	out.Records = func(yield func(storage.Record, error) bool) {
 		for rec, err := range txn.Records {
@@ -250,8 +255,8 @@ func guardBlobs(source storage.Storage, txn *storage.Transaction, allowMissing b
 					}
 					return nil, cmp.Or(CheckNotPacked(ctx, source, rec.OID, rec.TID), err)
 				}
-			} else if err == nil && !allowMissing && pickleref.IsBlob(rec.Data) { // the source has no blob directory
-				err = &MissingBlobError{rec.OID, rec.TID}
+			} else if err == nil && !allowMissing {
+				err = checkNoBlob(ctx, listed, rec)
 			}
 			if !yield(rec, err) {
 				return
@@ -259,6 +264,15 @@ func guardBlobs(source storage.Storage, txn *storage.Transaction, allowMissing b
 		}
 	}
 	return &out
+}
+
+// checkNoBlob returns an error if rec, for which its source offers no blob, has one. The source then has no blob directory.
+func checkNoBlob(ctx context.Context, listed txlink.BlobList, rec storage.Record) error {
+	hasBlob, err := listed.Has(ctx, uint64(rec.OID), uint64(rec.TID))
+	if hasBlob || pickleref.IsBlob(rec.Data) {
+		return &MissingBlobError{rec.OID, rec.TID}
+	}
+	return err
 }
 
 // CheckNotPacked returns [loadhint.ErrPacked] if s no longer has the record of oid in transaction tid.

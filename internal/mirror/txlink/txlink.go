@@ -20,6 +20,7 @@ type Link struct {
 	prompt atomic.Pointer[any]
 
 	blobRecord func([]byte) error
+	blobList   BlobList
 	savedBlobs func(from uint64) []string
 	certifier  Certifier
 	sumKeeper  any
