@@ -109,6 +109,7 @@ type byteReader struct {
 
 	sent, pos    int64
 	tid          storage.TID      // ends at pos
+	latest       seekPoint        // the last accepted transaction, if any
 	transactions uint32           // since sent
 	blobs        []storage.Record // since sent
 	blobCount    int              // of those that have a file
@@ -132,6 +133,9 @@ func (b *byteReader) readUpTo(end int64) error {
 		} else if !accepted {
 			break
 		}
+	}
+	if b.latest.pos != 0 { // a copy by records resumes there (rule V7)
+		b.src.seeks.pin(b.latest, b.seekGen)
 	}
 	return b.flush()
 }
@@ -218,6 +222,7 @@ func (b *byteReader) accept(h datafs.TxnHeader) (intact bool, err error) {
 	}
 	b.blobs = append(b.blobs, blobs...)
 	b.addSeekPoint(h)
+	b.latest = seekPoint{h.TID, h.Pos}
 	b.pos, b.tid, b.transactions = h.Next(), h.TID, b.transactions+1
 	if large || b.blobCount >= pieceBlobs {
 		err = b.flush()

@@ -74,6 +74,19 @@ func (l *seekIndex) add(tid storage.TID, pos int64, truncations int) {
 	})
 }
 
+// pin is like add, for a transaction that the next search must find even if damage has given another one its tid.
+func (l *seekIndex) pin(point seekPoint, truncations int) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	switch i, found := l.searchLocked(point.tid); {
+	case l.gen != truncations:
+	case found:
+		l.points[i] = point
+	default:
+		l.points = slices.Insert(l.points, i, point)
+	}
+}
+
 func (l *seekIndex) searchLocked(tid storage.TID) (i int, found bool) {
 	return slices.BinarySearchFunc(l.points, tid, func(p seekPoint, tid storage.TID) int { return cmp.Compare(p.tid, tid) })
 }
@@ -83,13 +96,16 @@ func (l *seekIndex) searchLocked(tid storage.TID) (i int, found bool) {
 func (l *seekIndex) around(from storage.TID, start, end int64) (front, back int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	i, _ := l.searchLocked(from)
+	i, found := l.searchLocked(from)
 	front, back = start, end
 	if i > 0 {
 		front = min(l.points[i-1].pos, end)
 	}
 	if i < len(l.points) {
 		back = min(l.points[i].pos, end)
+	}
+	if found {
+		front = back
 	}
 	return front, back
 }

@@ -23,6 +23,7 @@ func FuzzByteCopy(f *testing.F) {
 		{25, 1, 0x36, 25, record + atTransaction + 7, 4},
 		{25, 1, 0x36, 25, record + atSerial + 1, 0x36}, // in the header and in the record
 		{25, 1, 0x36, 25, record + atSerial + 1, 0x36, 26, 1, 0x36, 26, record + atSerial + 1, 0x36},
+		{6, 7, 4, 6, record + atSerial + 7, 4}, // the tid of a later transaction
 		{23, record + atPrevious + 7, 1},
 		{8, record + 7, 4, 25, record + atTransaction + 7, 1},
 	} {
