@@ -347,6 +347,17 @@ func (m *Mirror) advance(tid TID) {
 	m.wakeFollowersLocked()
 }
 
+// rerank updates the order in the view after a change of the sums, the known damage or the state of the scrub.
+func (m *Mirror) rerank() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	v := *m.view.Load()
+	if ranked := m.rank(v.sessions); !slices.Equal(ranked, v.ranked) {
+		v.ranked = ranked
+		m.view.Store(&v)
+	}
+}
+
 // OIDGap is how many oids a [Mirror] skips at each start, above the highest one stored. Clients
 // prefetch oids and keep them across a reconnection, and the server that had the database
 // before, such as runzeo, has left no record of those that it handed out.

@@ -61,17 +61,6 @@ func (m *Mirror) rank(sessions []*session) []*session {
 	return slices.SortedStableFunc(slices.Values(sessions), func(a, b *session) int { return cmp.Compare(reasons[a], reasons[b]) })
 }
 
-// rerank updates the order in the view after a change of the sums, the known damage or the state of the scrub.
-func (m *Mirror) rerank() {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	v := *m.view.Load()
-	if ranked := m.rank(v.sessions); !slices.Equal(ranked, v.ranked) {
-		v.ranked = ranked
-		m.view.Store(&v)
-	}
-}
-
 // readers returns the sessions in the order in which a read tries them.
 func (v *view) readers() []*session {
 	if v.ranked != nil {

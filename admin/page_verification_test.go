@@ -9,7 +9,7 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-func TestPageSaysWhetherAVerificationHasComparedTheBlobs(t *testing.T) {
+func TestPageShowsWhetherAVerificationHasComparedTheBlobs(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, nil)
 	storagetest.Commit(t, r.mirror, map[raidstorage.OID]string{0: storagetest.Pickled("root")})

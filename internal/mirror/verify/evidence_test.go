@@ -5,7 +5,9 @@ import (
 	"iter"
 	"slices"
 	"testing"
+	"time"
 
+	"github.com/zeoraid/raidstorage/internal/mirror/damage"
 	"github.com/zeoraid/raidstorage/internal/mirror/verify"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -142,6 +144,20 @@ func TestRepairWithoutFindingsLeftLeavesEqualReplicas(t *testing.T) {
 				}
 			}
 		}
+	}
+}
+
+// The replicas count as compared once they have sums, so loads would reach both while the verification is still running.
+func TestDifferenceIsListedBeforeTheLastStepsOfAVerification(t *testing.T) {
+	t.Parallel()
+	m := newScripted(t, "good | evil")
+	listed := false
+	m.Verifier = verify.New(m, verify.Config{Clock: time.Now, Damage: m.known,
+		CheckFiles: func(context.Context, []string) { listed = m.known.Has("b", damage.Record) },
+	})
+	m.run(verify.Options{})
+	if !listed {
+		t.Error("the difference was not listed yet")
 	}
 }
 
