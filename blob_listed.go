@@ -13,7 +13,8 @@ func (m *Mirror) listsBlob(ctx context.Context, oid, tid uint64) (bool, error) {
 		if list == nil {
 			continue
 		}
-		listed, err := deadline.Call(ctx, m.detached(m.readTimeout()), func(ctx context.Context) (bool, error) { return list(ctx, oid, tid) })
+		lookUp := func(ctx context.Context) (bool, error) { return list(ctx, oid, tid) }
+		listed, err := deadline.Call(ctx, m.detached(m.readTimeout()), lookUp)
 		if listed || err != nil {
 			return listed, err
 		}

@@ -14,7 +14,7 @@ import (
 
 // commitAs commits one object, a simulated second after the previous transaction.
 func (w *world) commitAs(m *raidstorage.Mirror, user, description string, oid raidstorage.OID, data string) raidstorage.TID {
-	time.Sleep(time.Second) // simulated
+	letPass(time.Second)
 	meta := raidstorage.Meta{User: []byte(user), Description: []byte(description)}
 	tid, err := raidstorage.Transact(w.T.Context(), m, meta, func(tx *raidstorage.Tx) error { return tx.Put(oid, []byte(data)) })
 	wantSame(w.T, "commit", err, nil)

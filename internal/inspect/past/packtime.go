@@ -24,9 +24,9 @@ type absence struct {
 func (a absence) contains(tid storage.TID) bool { return a.from < tid && tid < a.until }
 
 // An undelete is identified as a rewind is. Only its description names the state that it has restored.
-var (
-	undeleteOfCommand = regexp.MustCompile(`^zeoraid undelete ([0-9a-f]{16}) as of ([0-9a-f]{16})`)
-	undeleteOfPlone   = regexp.MustCompile(`(?s)^zeoraid undelete .* from before ([0-9a-f]{16})`)
+const (
+	undeleteOfCommand = `^zeoraid undelete ([0-9a-f]{16}) as of ([0-9a-f]{16})`
+	undeleteOfPlone   = `(?s)^zeoraid undelete .* from before ([0-9a-f]{16})`
 )
 
 // roundingMargin is a millisecond. A ZEO server may round the pack time up by less than that.
@@ -41,13 +41,13 @@ func absenceBefore(meta storage.Meta) (absence, bool) {
 		return absence{}, false
 	}
 	a := absence{until: meta.TID, cause: "an undelete"}
-	if match := undeleteOfCommand.FindSubmatch(meta.Description); match != nil {
+	if match := regexp.MustCompile(undeleteOfCommand).FindSubmatch(meta.Description); match != nil {
 		oid, _ := storage.ParseOID(string(match[1])) // the pattern has checked the numbers
 		a.detached = &oid
 		a.from, _ = storage.ParseTID(string(match[2]))
 		return a, true
 	}
-	if match := undeleteOfPlone.FindSubmatch(meta.Description); match != nil {
+	if match := regexp.MustCompile(undeleteOfPlone).FindSubmatch(meta.Description); match != nil {
 		deletion, _ := storage.ParseTID(string(match[1]))
 		a.from = deletion - roundingMargin
 		return a, true
