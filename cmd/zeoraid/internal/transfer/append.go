@@ -69,7 +69,7 @@ func (c *copier) stageRange(ctx context.Context, after, through storage.TID, w *
 	} else if after == 0 {
 		size = c.size
 	}
-	log := c.source.Iterate(blobdir.WithReusable(ctx, c.reusable), after+1, through)
+	log := logcopy.Resume(blobdir.WithReusable(ctx, c.reusable), c.source, after, through)
 	for txn, err := range c.bridgeGap(ctx, after, c.guardPacks(ctx, after, log)) {
 		if err == nil {
 			err = c.checkDamage(ctx, txn)
