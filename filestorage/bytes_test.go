@@ -195,7 +195,7 @@ func TestCopyIsNotSettledWhileAnyOfTheLogIsInDoubt(t *testing.T) {
 		"tail without sums": {spoil: func(l *logtest.Log) {
 			l.Restart(func() { l.AsOtherProgram(func(s *filestorage.Storage) { put(t, s, 3, "more") }) })
 		}},
-		"lost block":             {spoil: func(l *logtest.Log) { l.Rot("first"); l.WantData(1, "#irst balance") }},
+		"lost block":             {spoil: func(l *logtest.Log) { l.Rot("first"); l.WantDamaged(1, "#irst balance") }},
 		"index was not examined": {func(*logtest.Log) {}, true},
 	} {
 		t.Run(name, func(t *testing.T) {

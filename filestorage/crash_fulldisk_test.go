@@ -227,7 +227,7 @@ func failCall(t *testing.T, d *fullDisk, n int, load func(*fullRun, storage.TID)
 	if !slices.ContainsFunc(r.errs, func(err error) bool { return errors.Is(err, d.cause) }) && !strings.Contains(call, "index") {
 		t.Errorf("%s: the error is not reported, but %v", name, r.errs)
 	}
-	if log, err := logOf(s); err != nil {
+	if log, err := logOf(context.Background(), s); err != nil {
 		t.Errorf("%s: reading on: %v", name, err)
 	} else if err := r.intact(log); err != nil {
 		t.Errorf("%s: %v", name, err)

@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
@@ -56,7 +57,11 @@ func (c crashStore) open() (log []loggedTxn, err error) {
 	if err != nil {
 		return nil, fmt.Errorf("open: %w", err)
 	}
-	log, err = logOf(s)
+	ctx := context.Background()
+	if c.rotten { // a client's load would fail
+		ctx = heal.WithMode(ctx, heal.Unchecked)
+	}
+	log, err = logOf(ctx, s)
 	if err = errors.Join(err, s.Close()); err != nil {
 		return log, err
 	}
@@ -149,8 +154,7 @@ func (c crashStore) commitAndCheck() error {
 }
 
 // logOf returns the log, and an error unless loads agree with it.
-func logOf(s *filestorage.Storage) ([]loggedTxn, error) {
-	ctx := context.Background()
+func logOf(ctx context.Context, s *filestorage.Storage) ([]loggedTxn, error) {
 	var log []loggedTxn
 	current := make(map[storage.OID]storage.Record)
 	for txn, err := range s.Iterate(ctx, 0, storage.MaxTID) {

@@ -79,7 +79,8 @@ const (
 type Options struct {
 	// ReadOnly opens the file in its current state, without locking or modifying it. Transactions
 	// that another process commits later become visible after [Storage.Follow], which
-	// [storage.View], [storage.Follow] and raidstorage.Copy call themselves.
+	// [storage.View], [storage.Follow] and raidstorage.Copy call themselves. Reads are checked against
+	// the checksums that a writer has saved beside the file.
 	ReadOnly bool
 	// MustExist makes [Open] fail with [fs.ErrNotExist] instead of creating a missing file.
 	// ReadOnly implies MustExist.
@@ -154,7 +155,7 @@ type Storage struct {
 	log      *slog.Logger
 	repaired *Repair
 	onDamage func(tid uint64)   // see openargs.Args; may be nil
-	peers    heal.Peers         // nil if reads are not checked
+	peers    heal.Peers         // nil if no other copy can repair a read
 	records  *recordcache.Cache // shared by the backends of a mirror, or nil
 
 	foreignSums    bool        // see loadSumsBeside

@@ -7,6 +7,7 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -53,7 +54,7 @@ func (r *logReader) checkNotSwept(batch []storage.Record, tid storage.TID) error
 		if rec.OpenBlob != nil || rec.Data == nil {
 			continue
 		}
-		rev, err := s.LoadBefore(r.ctx, rec.OID, tid+1)
+		rev, err := s.LoadBefore(heal.ForCopy(r.ctx), rec.OID, tid+1)
 		if err != nil && !errtype.Is[*storage.NotFoundError](err) {
 			return err
 		}

@@ -94,6 +94,13 @@ func (l *lostBlocks) hasBlock(off int64) bool {
 	return l.blocks[off] != nil
 }
 
+// offsets returns the blocks in order.
+func (l *lostBlocks) offsets() []int64 {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return slices.Sorted(maps.Keys(l.blocks))
+}
+
 // has reports whether h is a suspect.
 func (l *lostBlocks) has(h datafs.TxnHeader) bool {
 	if !l.any.Load() {

@@ -20,6 +20,8 @@ import (
 // A pack that is given the garbage needs no such caution: an intact replica has found that garbage,
 // and the mirror compares the two afterwards.
 //
+// All of this concerns damage that the block sums do not show. Any other refuses the pack; see packInput.checkNoneLost.
+//
 // In the new file, a transaction fails its checksum if it did before, or has taken damaged data.
 //
 // packScanner.checkEarlier, packSelection.checkLater and packCopy.takeData apply these rules.

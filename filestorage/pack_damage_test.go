@@ -2,6 +2,7 @@ package filestorage_test
 
 import (
 	"bytes"
+	"context"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -11,6 +12,7 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/format/checksum"
+	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -20,11 +22,16 @@ type unsyncedFile struct{ filestorage.File }
 
 func (unsyncedFile) Sync() error { return nil }
 
+// unchecked returns a context for a storage that ignores its block sums, so that only the checksums of its transactions show damage.
+func unchecked(t *testing.T) context.Context {
+	return openargs.With(t.Context(), func(a *openargs.Args) { a.OnDamage = func(uint64) {} })
+}
+
 // folderSite returns a storage in which only the sixth transaction refers to object 4. It writes
 // object 2. Transaction before precedes it, and object 3 changes after it.
 func folderSite(t *testing.T) (s *filestorage.Storage, before storage.TID) {
 	t.Helper()
-	s, err := filestorage.OpenWith(t.Context(), filepath.Join(t.TempDir(), "Data.fs"), filestorage.Options{},
+	s, err := filestorage.OpenWith(unchecked(t), filepath.Join(t.TempDir(), "Data.fs"), filestorage.Options{},
 		func(f filestorage.File) filestorage.File { return unsyncedFile{f} })
 	if err != nil {
 		t.Fatal(err)

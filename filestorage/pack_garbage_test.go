@@ -117,7 +117,9 @@ func TestMemoryAndFileFindTheSameGarbage(t *testing.T) {
 // that rot returns. The root was written after early. If long is set, it exceeds the read buffer.
 func fileWithFlippedBit(t *testing.T, long bool, rot func(content []byte) int) (s *filestorage.Storage, early storage.TID) {
 	t.Helper()
-	s = openFor(t, filepath.Join(t.TempDir(), "Data.fs"), filestorage.Options{})
+	s, err := filestorage.Open(unchecked(t), filepath.Join(t.TempDir(), "Data.fs"), filestorage.Options{})
+	succeed(t, err)
+	t.Cleanup(func() { succeed(t, s.Close()) })
 	text := "root"
 	if long {
 		text = strings.Repeat("root ", 100_000)

@@ -96,13 +96,18 @@ func TestRecordCacheDoesNotKeepDamageThatHadNoIntactCopy(t *testing.T) {
 	l.Opener, l.Copies = openWithRecordCache, nil
 	l.Restart(func() {})
 	l.Rot("first balance")
-	wantCachedLoad(t, l.Storage, "#irst balance")
+	if rev, err := storage.Load(&recordcache.Allowing{Context: heal.ForCopy(t.Context())}, l, 1); string(rev.Data) != "#irst balance" {
+		t.Errorf("a copy gets %q, %v", rev.Data, err)
+	}
 	l.Copies = []*filestorage.Storage{other.Storage}
-	testutil.Eventually(t, 10*time.Second, time.Millisecond, "the repair", func() bool { return current(t, l.Storage, 1) == "first balance" })
+	testutil.Eventually(t, 10*time.Second, time.Millisecond, "the repair", func() bool {
+		_, err := storage.Load(t.Context(), l, 1)
+		return err == nil
+	})
 	wantCachedLoad(t, l.Storage, "first balance")
 }
 
-// An operator must see the data before accepting it.
+// An operator must see the damage before accepting it.
 func TestRecordCacheDoesNotHideDataThatHasFailedItsProof(t *testing.T) {
 	t.Parallel()
 	s, err := openWithRecordCache(t.Context(), fileWith(t, nil), filestorage.Options{})
@@ -113,7 +118,8 @@ func TestRecordCacheDoesNotHideDataThatHasFailedItsProof(t *testing.T) {
 	write(t, s.Name(), flipText(read(t, s.Name()), "balance"))
 	_, err = s.Prove(t.Context(), tid, nil)
 	succeed(t, err)
-	wantCachedLoad(t, s, "calance")
+	_, err = storage.Load(&recordcache.Allowing{Context: t.Context()}, s, 1)
+	wantErr[*storage.CorruptError](t, err)
 }
 
 func TestRecordCacheKeepsOnlyCheckedCurrentRecordsOfItsOwnFile(t *testing.T) {
@@ -136,7 +142,7 @@ func TestRecordCacheKeepsOnlyCheckedCurrentRecordsOfItsOwnFile(t *testing.T) {
 	l.Must(err)
 	defer reader.Close()
 	l.Rot("balance")
-	want(cached, reader, storage.MaxTID, "#alance")
+	want(heal.ForCopy(cached), reader, storage.MaxTID, "#alance")
 	want(heal.WithMode(cached, heal.Unchecked), l.Storage, storage.MaxTID, "#alance")
 	want(cached, l.Storage, storage.MaxTID, "balance")
 	want(cached, reader, storage.MaxTID, "balance")

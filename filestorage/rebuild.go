@@ -3,9 +3,11 @@ package filestorage
 import (
 	"context"
 	"errors"
+	"os"
 	"syscall"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
+	"github.com/zeoraid/raidstorage/filestorage/internal/indexsaver"
 	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
 	"github.com/zeoraid/raidstorage/filestorage/internal/rebuild"
 	"github.com/zeoraid/raidstorage/filestorage/internal/setaside"
@@ -21,15 +23,19 @@ type rebuilder struct {
 	src *source
 }
 
-// checkReads makes the reads of src check their blocks, if the storage has peers.
+// checkReads makes the reads of src check their blocks, unless a mirror has opened the storage without peers.
 func (s *Storage) checkReads(src *source) {
-	if s.peers != nil {
+	if s.peers != nil || s.onDamage == nil {
 		src.Check(rebuilder{s, src})
 	}
 }
 
 // Report implements logfile.Rebuilder.
-func (r rebuilder) Report(fault heal.Fault) { r.s.peers.Report(fault) }
+func (r rebuilder) Report(fault heal.Fault) {
+	if r.s.peers != nil {
+		r.s.peers.Report(fault)
+	}
+}
 
 // Keep implements logfile.Rebuilder.
 func (r rebuilder) Keep(blocks []setaside.Block) (string, error) {
@@ -41,10 +47,13 @@ func (r rebuilder) Rebuild(ctx context.Context, d *logfile.Damage) ([]byte, heal
 	if r.s.outdated.Load() {
 		return nil, heal.Fault{}, r.s.ioError("read", errRewritten)
 	}
+	if r.s.isAlone() && !d.Unreadable && (r.wasChangedByWriter(d.Offset) || r.wasReordered(ctx)) {
+		return nil, heal.Fault{}, r.rewritten()
+	}
+	if ctx.Err() != nil {
+		return nil, heal.Fault{}, ctx.Err()
+	}
 	if r.s.readOnly {
-		if r.wasReordered(ctx) && !d.Unreadable || ctx.Err() != nil {
-			return nil, heal.Fault{}, ctx.Err()
-		}
 		r.src.Confirm() // nothing is written, so no source needs to rule out a rewrite
 	}
 	end, _ := r.src.Committed()
@@ -64,11 +73,15 @@ func (r rebuilder) Rebuild(ctx context.Context, d *logfile.Damage) ([]byte, heal
 	}
 	if d.Evident = explained && located == nil; len(suspects) == 0 && !explained {
 		if r.src.Unconfirmed() {
-			return nil, heal.Fault{}, r.s.failRewritten()
+			return nil, heal.Fault{}, r.rewritten()
 		}
 		return nil, heal.Fault{}, nil // for example, after a repair by an earlier version
 	}
-	good, fault := b.FromPeers(r, r.s.peers, located == nil)
+	var good []byte
+	fault := heal.Fault{Outcome: heal.Lost}
+	if r.s.peers != nil {
+		good, fault = b.FromPeers(r, r.s.peers, located == nil)
+	}
 	if r.s.outdated.Load() {
 		return nil, heal.Fault{}, r.s.failRewritten()
 	}
@@ -137,14 +150,45 @@ func (r rebuilder) Outdated() bool { return r.s.outdated.Load() }
 
 // wasReordered reports whether the unconfirmed sums describe the file with its records in another order.
 func (r rebuilder) wasReordered(ctx context.Context) bool {
+	if !r.src.Unconfirmed() {
+		return false
+	}
 	if known := r.src.reordered.Load(); known != nil {
 		return *known
 	}
-	reordered := r.src.Unconfirmed() && rebuild.WasReordered(ctx, r.src.File)
+	judge := rebuild.ProvesReordered
+	if r.s.readOnly {
+		judge = rebuild.WasReordered
+	}
+	reordered := judge(ctx, r.src.File)
 	if ctx.Err() == nil {
 		r.src.reordered.Store(&reordered)
 	}
 	return reordered
+}
+
+// wasChangedByWriter reports whether the process that writes a read-only file has saved a newer sum of the block at off,
+// as it does when an operator accepts damage.
+func (r rebuilder) wasChangedByWriter(off int64) bool {
+	if !r.s.readOnly {
+		return false
+	}
+	f, err := os.Open(r.s.path + indexsaver.SumsSuffix)
+	if err != nil {
+		return false
+	}
+	defer f.Close() // only read
+	return r.src.PassesSaved(f, off)
+}
+
+// rewritten returns the result of Rebuild for a block that another program has rewritten. Only a mirror can reopen and
+// compare the file, so any other storage takes the block as it is.
+func (r rebuilder) rewritten() error {
+	if !r.s.isAlone() {
+		return r.s.failRewritten()
+	}
+	r.src.SetUncompared(true)
+	return nil
 }
 
 // awaitsResync reports whether err is due to damage that the peers know of, and will replace with a full resync.

@@ -8,6 +8,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/format/checksum"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -105,7 +106,9 @@ func TestRecordRepairChangesNothingWithoutAJournal(t *testing.T) {
 // journalOf repairs a record, and returns the journal that a crash would have left.
 func journalOf(t *testing.T, s *filestorage.Storage, oid storage.OID, damaged, good string) []byte {
 	t.Helper()
-	kept, err := s.MendRecord(t.Context(), oid, serialOf(t, s, oid), []byte(damaged), []byte(good))
+	rev, err := storage.Load(heal.ForCopy(t.Context()), s, oid)
+	succeed(t, err)
+	kept, err := s.MendRecord(t.Context(), oid, rev.Serial, []byte(damaged), []byte(good))
 	succeed(t, err)
 	return read(t, kept)
 }

@@ -92,12 +92,12 @@ func TestRepairJournalNeverPreventsOpen(t *testing.T) {
 			}
 			put(t, s, 4, storagetest.Pickled("it goes on"))
 			if _, err := os.Lstat(r.path + ".mending"); err == nil && c.note == nil { // only one repair may be pending
-				other, err := s.LoadBefore(t.Context(), 10, storage.MaxTID)
+				other, err := s.LoadBefore(t.Context(), 400, storage.MaxTID)
 				if err != nil {
 					t.Fatal(err)
 				}
 				good := append(slices.Clone(other.Data[:len(other.Data)-1]), '#')
-				_, err = s.MendRecord(t.Context(), 10, other.Serial, other.Data, good)
+				_, err = s.MendRecord(t.Context(), 400, other.Serial, other.Data, good)
 				wantErr[*storage.BusyError](t, err)
 			}
 			if err := s.Close(); err != nil {

@@ -28,7 +28,7 @@ type damagedDatabase struct {
 	damaged, good []byte
 }
 
-// newDamagedDatabase creates a database, and damages the data of a record in its middle.
+// newDamagedDatabase creates a database without sums, and damages the data of a record in its middle.
 func newDamagedDatabase(t *testing.T, change func(data []byte)) *damagedDatabase {
 	t.Helper()
 	r := &damagedDatabase{t: t, path: filepath.Join(t.TempDir(), "Data.fs"), oid: 2}
@@ -48,6 +48,7 @@ func newDamagedDatabase(t *testing.T, change func(data []byte)) *damagedDatabase
 	b := bytes.Clone(r.sound)
 	copy(b[r.at:], r.damaged)
 	write(t, r.path, b)
+	remove(t, r.path+".sums")
 	return r
 }
 

@@ -35,12 +35,7 @@ const (
 // A file without sums counts as uncompared, so their removal also records the need to compare it (rule Q4).
 func (s *Storage) loadSums(ctx context.Context, size int64, blobDir string) error {
 	if s.readOnly {
-		if s.peers != nil || blobDir != "" { // a copy checks the blobs of any storage
-			s.foreignSums = s.loadSumsBeside(ctx, size, blobDir)
-		}
-		if s.peers == nil {
-			s.f.DropSums()
-		}
+		s.foreignSums = s.loadSumsBeside(ctx, size, blobDir)
 		return nil
 	}
 	s.rewritten.Store(exists(s.path + savedlog.RewrittenSuffix))
@@ -173,6 +168,9 @@ func (s *Storage) isWellFormedAt(end, size int64) bool {
 // whileChecking calls read with checked reads. Open otherwise reads the file as it is, because the other
 // copies may not be open yet, and most damage does not concern it.
 func (s *Storage) whileChecking(read func() error) error {
+	if s.peers == nil { // nothing could be repaired
+		return read()
+	}
 	s.checkReads(s.f)
 	defer s.f.Check(nil)
 	err := read()

@@ -122,7 +122,7 @@ func TestSumsOfTheLogAreConfirmedOnlyByAWholeReadWithoutLoss(t *testing.T) {
 		l.PutAccounts()
 		if l.Restart(func() { touchLog(l) }); c.lost {
 			l.Rot("first")
-			l.WantData(1, "#irst balance")
+			l.WantDamaged(1, "#irst balance")
 		}
 		l.Adopt(sumkeeper.Verification{Whole: c.whole})
 		if got := filestorage.LogSumsAreUnconfirmed(l.Storage); got != (!c.whole || c.lost) {

@@ -16,7 +16,7 @@ import (
 )
 
 // A tool that copies or inspects a file consults the sums beside it, if they belong to it, and changes neither (rule V16).
-// The source of a copy has the checked reads of a backend, except that a rebuilt block only goes to the reader. An
+// A read-only storage has the checked reads of a backend, except that a rebuilt block only goes to the reader. An
 // inspection and a truncation must see the file as it is, so they use an audit instead.
 
 // sourcePeers are the peers of a read-only storage that is the source of a copy.

@@ -229,6 +229,7 @@ func TestAPackOfADamagedFileFailsAndChangesNothing(t *testing.T) {
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
+	remove(t, path+".sums") // Python's files have none
 	s = openFor(t, path, filestorage.Options{Durability: filestorage.NoSync})
 	b := read(t, path)
 	at := len(b) - 8
@@ -276,6 +277,7 @@ func TestPackKeepsABlobWithTwoRecordsInOneTransaction(t *testing.T) {
 		t.Fatalf("%d records of object 2", bytes.Count(b, two))
 	}
 	write(t, path, bytes.Replace(b, two, one, 1))
+	remove(t, path+".sums")
 	if err := os.Remove(path + ".index"); err != nil {
 		t.Fatal(err)
 	}

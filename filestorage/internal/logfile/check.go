@@ -72,7 +72,7 @@ const (
 type checker struct {
 	rebuilder Rebuilder // nil if reads are not checked
 	buffers   pool.Of[[]byte]
-	doubtful  atomic.Bool
+	damaged   atomic.Uint64   // see DamagedReads
 	weak      vfs.Weak[int64] // by offset
 
 	repairing  chan struct{}     // lock held during a repair; guards unrepaired and writeBacks
@@ -104,7 +104,10 @@ func (f *File) Changes() uint64 { return f.changes.Load() }
 func (f *File) Checks() bool { return f.rebuilder != nil }
 
 // Doubtful reports whether a read has returned bytes that fail their sum, because no copy was intact.
-func (f *File) Doubtful() bool { return f.doubtful.Load() }
+func (f *File) Doubtful() bool { return f.DamagedReads() > 0 }
+
+// DamagedReads counts the blocks that reads have returned although they fail their sums.
+func (f *File) DamagedReads() uint64 { return f.damaged.Load() }
 
 // access is a way to read the file without a check.
 type access func(f *File, ctx context.Context, b []byte, off int64) (int, error)
@@ -358,7 +361,7 @@ func (f *File) repair(ctx context.Context, d *Damage, own []byte, changes uint64
 			clear(f.unrepaired)
 		}
 		delay := retryDelay
-		if fault.Outcome == heal.Lost && !f.log.readOnly { // readers get the damage meanwhile, although a copy may have appeared
+		if fault.Outcome == heal.Lost && !f.log.readOnly { // loads fail meanwhile, although a copy may have appeared
 			delay = min(delay, lostRetryFactor*time.Since(began))
 		}
 		last = attempt{fault, time.Now(), time.Now().Add(delay), changes}
@@ -367,7 +370,8 @@ func (f *File) repair(ctx context.Context, d *Damage, own []byte, changes uint64
 	f.rebuilder.Report(last.Fault)
 	switch last.Outcome {
 	case heal.Lost:
-		if f.doubtful.Store(true); heal.IsDirect(ctx) {
+		f.damaged.Add(1)
+		if heal.IsDirect(ctx) {
 			return confined(readErr)
 		}
 		return readErr

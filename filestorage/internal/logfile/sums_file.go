@@ -197,6 +197,17 @@ func readCRC(r io.Reader, want uint32) error {
 	return nil
 }
 
+// PassesSaved reports whether the block at off has a sum in the file of sums that in reads, and satisfies it.
+func (f *File) PassesSaved(in io.Reader, off int64) bool {
+	saved := &File{log: f.log, raw: f.raw}
+	if saved.LoadSums(in) != nil {
+		return false
+	}
+	sum := saved.sums.of(off)
+	b := make([]byte, sum.n)
+	return sum.n >= f.sums.of(off).n && osfile.ReadFull(f.raw, b, off) == nil && sum.matches(off, b)
+}
+
 // DropSums reverses LoadSums.
 func (f *File) DropSums() { f.sums = new(sums) }
 

@@ -163,6 +163,19 @@ func (l *Log) WantData(oid storage.OID, want string) {
 	}
 }
 
+// WantDamaged checks that a load of oid fails, and that a copy gets the given data.
+func (l *Log) WantDamaged(oid storage.OID, want string) storage.Revision {
+	l.T.Helper()
+	if rev, err := storage.Load(l.T.Context(), l.Storage, oid); !heal.IsConfined(err) {
+		l.T.Errorf("the load of object %v returns %.40q, %v", oid, rev.Data, err)
+	}
+	rev, err := storage.Load(heal.ForCopy(l.T.Context()), l.Storage, oid)
+	if string(rev.Data) != want {
+		l.T.Errorf("a copy of object %v gets %.40q, %v; want %.40q", oid, rev.Data, err, want)
+	}
+	return rev
+}
+
 // Coverage returns how much of the log has sums.
 func (l *Log) Coverage() sumkeeper.Coverage {
 	c, err := sumkeeper.Of(l.Storage).Coverage(l.T.Context())

@@ -66,14 +66,13 @@ func TestLoadFailsWhileACopyIsUnreachable(t *testing.T) {
 	l.WantData(1, "first balance")
 }
 
-func TestDamageWithoutAnIntactCopyIsServedButNeverHidden(t *testing.T) {
+func TestDamageWithoutAnIntactCopyIsCopiedButNeverHidden(t *testing.T) {
 	t.Parallel()
 	l, _ := accounts(t)
 	filefixture.Put(t, l.Storage, 9, "replaced")
 	l.Copies = nil
 	l.Rot("first")
-	l.WantData(1, "#irst balance")
-	rev, _ := l.LoadBefore(t.Context(), 1, storage.MaxTID)
+	rev := l.WantDamaged(1, "#irst balance")
 	for txn, err := range l.Iterate(t.Context(), rev.Serial, rev.Serial) {
 		if l.Must(err); !checksum.IsDamaged(uint64(txn.TID), txn.Extension) || l.Faults[0].Outcome != heal.Lost {
 			t.Errorf("a copy would look intact; faults: %v", l.Faults)
@@ -103,10 +102,8 @@ func acceptOnEach(t *testing.T) {
 	for _, s := range both {
 		s.Rot("first")
 	}
-	for _, s := range both {
-		s.WantData(1, "#irst balance")
-	}
-	rev, _ := l.LoadBefore(t.Context(), 1, storage.MaxTID)
+	rev := both[0].WantDamaged(1, "#irst balance")
+	both[1].WantDamaged(1, "#irst balance")
 	for _, s := range both {
 		s.Must(txlink.CertifierOf[storage.Storage](s.Storage).Certify(t.Context(), uint64(rev.Serial)))
 		s.Faults = nil

@@ -20,20 +20,33 @@ const maxOrderSteps = 1 << 15
 // WasReordered reports whether the sums of src describe the file with its records in another order.
 func WasReordered(ctx context.Context, src *logfile.File) bool {
 	end, _ := src.Committed()
-	off, found := NewAudit(src, src.Unchecked(ctx)).FirstFailing(ctx, 0, end)
+	search, fits := searchOrder(ctx, src, end)
+	return fits || search.incomplete && !src.DiffersInOneByte(search.Data, search.Offset) && search.isSorted()
+}
+
+// ProvesReordered is WasReordered for a file that is being served. It reads only the beginning of the file, because a
+// load waits for it, and it demands an order that fits, because a crash also leaves the sums unconfirmed.
+func ProvesReordered(ctx context.Context, src *logfile.File) bool {
+	const beginning = 64 << 20
+	_, fits := searchOrder(ctx, src, beginning)
+	return fits
+}
+
+// searchOrder reports whether another order of its records fits the first block before limit that fails.
+func searchOrder(ctx context.Context, src *logfile.File, limit int64) (search orderSearch, fits bool) {
+	off, found := NewAudit(src, src.Unchecked(ctx)).FirstFailing(ctx, 0, limit)
 	if !found {
-		return false
+		return search, false
 	}
+	end, _ := src.Committed()
 	b := Examine(ctx, src, off, end)
 	txns := b.soundTxns()
 	if txns == nil {
-		return false
+		return search, false
 	}
-	search := orderSearch{Block: b, block: slices.Clone(b.Data), moved: make(map[int64]int64)}
-	if search.from(txns) {
-		return true
-	}
-	return search.incomplete && !src.DiffersInOneByte(b.Data, off) && b.isSorted()
+	search = orderSearch{Block: b, block: slices.Clone(b.Data), moved: make(map[int64]int64)}
+	fits = search.from(txns)
+	return search, fits
 }
 
 // orderSearch tries the orders of the records in a block.

@@ -82,7 +82,7 @@ func TestCopyWithTheDamageMarkIsNoReasonForAResync(t *testing.T) {
 	damaged.Rot("first")
 	l.Copies = []*filestorage.Storage{damaged.Replica().Storage}
 	l.Write(bytes.Index(filefixture.Read(t, l.Path), []byte("first")), []byte("?"))
-	l.WantData(1, "?irst balance")
+	l.WantDamaged(1, "?irst balance")
 	wantOutcomes(l, heal.Lost)
 }
 
