@@ -205,7 +205,7 @@ func (a *Archive) difference(ctx context.Context, ref blobRef, c blobCopy) (d bl
 // hasRecord reports whether no pack has removed the revision of use from the source.
 func (s *session) hasRecord(ctx context.Context, use blobUse) (bool, error) {
 	id := use.id()
-	rev, err := s.source.Storage.LoadBefore(ctx, id.OID, id.TID+1)
+	rev, err := s.source.Storage.LoadBefore(heal.ForCopy(ctx), id.OID, id.TID+1)
 	if errtype.Is[*storage.NotFoundError](err) {
 		return false, nil
 	}

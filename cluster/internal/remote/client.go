@@ -272,7 +272,16 @@ func (c *client) RefersTo(data []byte) ([]storage.OID, error) {
 
 // CurrentRecords implements storage.RecordIterator.
 func (c *client) CurrentRecords(ctx context.Context, from storage.OID) iter.Seq2[storage.Record, error] {
-	return withProgress(ctx, c.zeo.Load().CurrentRecords(ctx, from))
+	return func(yield func(storage.Record, error) bool) {
+		for rec, err := range withProgress(ctx, c.zeo.Load().CurrentRecords(ctx, from)) {
+			if c.mayBePostponed(err) { // it may be one damaged record; other calls reveal a failed disk
+				err = &heal.ConfinedError{Err: err}
+			}
+			if !yield(rec, err) {
+				return
+			}
+		}
+	}
 }
 
 // Size implements storage.Sizer.

@@ -37,6 +37,8 @@ func (*owner) MayBeBusy(time.Duration) bool { return false }
 func (*owner) Panicked(p any) error         { return fmt.Errorf("panic: %v", p) }
 func (*owner) Notify(storage.Invalidation)  {}
 
+func (*owner) MayBeMarked(storage.TID) bool { return false }
+
 func (o *owner) Timeouts() guard.Timeouts {
 	return guard.Timeouts{Read: o.read, Write: timeout, Pack: timeout, Check: timeout, Close: timeout}
 }

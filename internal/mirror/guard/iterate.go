@@ -198,11 +198,21 @@ func (s *Storage) Iterate(ctx context.Context, from, through storage.TID) iter.S
 // CurrentRecords implements [storage.RecordIterator].
 func (s *Storage) CurrentRecords(ctx context.Context, from storage.OID) iter.Seq2[storage.Record, error] {
 	return func(yield func(storage.Record, error) bool) {
+		ctx := s.loading(ctx)
 		st := s.newStream(ctx, OpCurrentRecords, s.patientPolicy())
 		defer st.watchdog.Stop()
 		st.records(func() iter.Seq2[storage.Record, error] {
 			return storage.Forwarder{Inner: s.r.raw}.CurrentRecords(st.ctx, from)
-		}, yield)
+		}, func(r storage.Record, err error) bool {
+			if err == nil {
+				err = s.checkMark(ctx, r.OID, r.TID)
+			}
+			if err != nil {
+				yield(storage.Record{}, err)
+				return false
+			}
+			return yield(r, nil)
+		})
 	}
 }
 

@@ -39,6 +39,8 @@ type Owner interface {
 	// MayBeBusy reports whether other work can explain that the backend has been silent for overdue
 	// beyond the grace period of a round.
 	MayBeBusy(overdue time.Duration) bool
+	// MayBeMarked reports whether a load must look for the damage mark in transaction tid. It does not block.
+	MayBeMarked(tid storage.TID) bool
 	// Panicked logs a panic of the storage, and returns it as an error.
 	Panicked(p any) error
 	// Notify receives the invalidations of a [storage.Notifier].

@@ -52,9 +52,10 @@ type (
 	}
 )
 
-func (o sourceOwner) Name() string         { return o.name }
-func (o sourceOwner) Timeouts() Timeouts   { return Timeouts{Read: o.timeout()} }
-func (o sourceOwner) Panicked(p any) error { return fmt.Errorf("%s panicked: %v", o.name, p) }
+func (o sourceOwner) Name() string               { return o.name }
+func (sourceOwner) MayBeMarked(storage.TID) bool { return false }
+func (o sourceOwner) Timeouts() Timeouts         { return Timeouts{Read: o.timeout()} }
+func (o sourceOwner) Panicked(p any) error       { return fmt.Errorf("%s panicked: %v", o.name, p) }
 
 // source implements [heal.Source]. No failure is a fault, because the mirror may have no better copy.
 type source struct{ r *Replica }

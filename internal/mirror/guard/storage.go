@@ -66,6 +66,7 @@ func (s *Storage) Close() error {
 
 // LoadBefore implements [storage.Storage].
 func (s *Storage) LoadBefore(ctx context.Context, oid storage.OID, before storage.TID) (rev storage.Revision, err error) {
+	ctx = s.loading(ctx)
 	if s.r.can.prompt && s.purpose != Maintain { // as in timed, without the allocation of a closure
 		limited := s.clientContext(ctx)
 		rev, err = s.r.raw.LoadBefore(limited, oid, before)
@@ -73,7 +74,13 @@ func (s *Storage) LoadBefore(ctx context.Context, oid storage.OID, before storag
 	} else {
 		rev, err = timed(ctx, s, OpLoad, func(ctx context.Context) (storage.Revision, error) { return s.r.raw.LoadBefore(ctx, oid, before) })
 	}
-	return rev, s.judgeRequest(ctx, OpLoad, request{oid: oid, tid: before}, err)
+	if err := s.judgeRequest(ctx, OpLoad, request{oid: oid, tid: before}, err); err != nil {
+		return rev, err
+	}
+	if err := s.checkMark(ctx, oid, rev.Serial); err != nil {
+		return storage.Revision{}, err
+	}
+	return rev, nil
 }
 
 // LastTID implements [storage.Storage].
