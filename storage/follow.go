@@ -252,6 +252,9 @@ func (f *feed) explained(ctx context.Context, txn *Transaction) *Transaction {
 		for rec, err := range txn.Records {
 			if err != nil {
 				err = f.explain(ctx, err)
+			} else if damage := checkMarked(ctx, f.s, &out.Meta, rec); damage != nil {
+				yield(Record{}, damage)
+				return
 			} else if open := rec.OpenBlob; open != nil {
 				rec.OpenBlob = f.explainedBlob(out.TID, open)
 			}

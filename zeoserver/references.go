@@ -8,6 +8,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/removals"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -173,7 +174,7 @@ func (s *referenceSearch) suspectsIn(record []byte) []storage.OID {
 // load returns a revision, or reports that it is missing or about to be removed. A damaged revision has no
 // data, and is no error, because a commit may replace it.
 func (s *referenceSearch) load(ctx context.Context, oid storage.OID, before storage.TID) (rev storage.Revision, removed bool, err error) {
-	rev, err = s.storage.LoadBefore(ctx, oid, before)
+	rev, err = s.storage.LoadBefore(heal.ForCopy(ctx), oid, before)
 	isGarbage := s.removal.Garbage != nil && s.removal.MayInclude(oid) // a pack may still be writing its file
 	switch {
 	case errtype.Is[*storage.NotFoundError](err), err == nil && isGarbage && rev.Serial <= s.removal.Through:

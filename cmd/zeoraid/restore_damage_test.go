@@ -228,7 +228,7 @@ func TestCopiesKeepDamageKnown(t *testing.T) {
 			runExpecting(t, exitFindings, want, "fs", "check", dir+"/Data.fs", "-blob-dir", dir+"/blobs")
 		}
 	}
-	runExpecting(t, exitClean, "Golder", "show", file, "0x1")
+	runExpecting(t, exitFindings, "fails its checksum", "show", file, "0x1")
 }
 
 func TestContinuedCopyIsNotBlamedForADamagedBlobOfItsSource(t *testing.T) {

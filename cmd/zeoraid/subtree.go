@@ -100,8 +100,7 @@ func (c *subtreeCommand) withSource(ctx context.Context, use func(subtree.Select
 			return subtree.Report{}, fmt.Errorf("restore to a scratch file: %w", err)
 		}
 	}
-	check := new(location.Check)
-	if sel.Source, err = source.OpenSource(ctx, archive.Target{}, check); err != nil {
+	if sel.Source, err = source.OpenSource(ctx, archive.Target{}, new(location.Check)); err != nil {
 		return subtree.Report{}, fmt.Errorf("open %v: %w", source, err)
 	}
 	defer sel.Source.Close()
@@ -112,7 +111,6 @@ func (c *subtreeCommand) withSource(ctx context.Context, use func(subtree.Select
 		}
 		c.warning(warning)
 	}
-	sel.Source = check.Strict(sel.Source)
 	return use(sel)
 }
 

@@ -20,6 +20,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
 	"github.com/zeoraid/raidstorage/internal/format/savedlog"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -194,7 +195,7 @@ func (h history) checkReferences(ctx context.Context) error {
 			}
 			refs, _ := pickleref.References(nil, rec.Data) // a pack collects no garbage among unreadable records
 			for _, oid := range refs {
-				if _, err := h.LoadBefore(ctx, oid, txn.TID+1); errtype.Is[*storage.NotFoundError](err) {
+				if _, err := h.LoadBefore(heal.ForCopy(ctx), oid, txn.TID+1); errtype.Is[*storage.NotFoundError](err) {
 					return Refuse(savedHint, "%s refers to object %v, which is missing from %s after a pack", h.Name(), oid, h[0].Name())
 				} else if err != nil {
 					return err

@@ -32,7 +32,7 @@ type Donor struct {
 type Check struct {
 	Donors []Donor
 
-	lost atomic.Pointer[heal.Fault]
+	lost atomic.Bool
 
 	mu      sync.Mutex
 	opened  []storage.Storage // the first of Donors; nil if one cannot be read
@@ -47,7 +47,7 @@ func (l Location) OpenSource(ctx context.Context, target archive.Target, check *
 	return l.Read(ctx, target)
 }
 
-// openFile opens a file read-only. c is nil for a reader that shows the file as it is.
+// openFile opens a file read-only. c is nil for a reader that has no donors.
 func (c *Check) openFile(ctx context.Context, path, blobDir string) (*filestorage.Storage, error) {
 	if c == nil {
 		return filestorage.Open(ctx, path, filestorage.Options{ReadOnly: true, BlobDir: blobDir})
@@ -97,7 +97,7 @@ func (d openDonor) Name() string {
 // Report implements [heal.Peers].
 func (c *Check) Report(fault heal.Fault) {
 	if fault.Outcome != heal.Repaired {
-		c.lost.Store(&fault)
+		c.lost.Store(true)
 		return
 	}
 	c.mu.Lock()
@@ -115,7 +115,7 @@ func (c *Check) Warnings() []string {
 }
 
 // FoundDamage reports whether a read has met a block that no donor has.
-func (c *Check) FoundDamage() bool { return c.lost.Load() != nil }
+func (c *Check) FoundDamage() bool { return c.lost.Load() }
 
 // Close closes the donors.
 func (c *Check) Close() {
@@ -125,26 +125,4 @@ func (c *Check) Close() {
 		}
 	}
 	c.opened = nil
-}
-
-// Strict returns s, which c checks, with loads that fail at damage, because a revision cannot carry the mark.
-func (c *Check) Strict(s storage.Storage) storage.Storage {
-	if _, isFile := s.(*filestorage.Storage); !isFile {
-		return s
-	}
-	return strictLoads{storage.Forwarder{Inner: s}, c}
-}
-
-type strictLoads struct {
-	storage.Forwarder
-	check *Check
-}
-
-func (s strictLoads) LoadBefore(ctx context.Context, oid storage.OID, before storage.TID) (storage.Revision, error) {
-	earlier := s.check.lost.Load()
-	rev, err := s.Inner.LoadBefore(ctx, oid, before)
-	if fault := s.check.lost.Load(); fault != earlier {
-		return storage.Revision{}, &storage.CorruptError{Storage: fault.Path, Offset: fault.Offset, OID: oid, Reason: "the block fails its checksum"}
-	}
-	return rev, err
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/inspect/objpath"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -43,6 +44,9 @@ func (p *Printer) printTransaction(ctx context.Context, txn *storage.Transaction
 	pl.parents = &objpath.Reader{LoadBefore: p.load}
 	var failure error
 	for rec, err := range txn.Records {
+		if err == nil {
+			err = heal.CheckMarked(ctx, p.Source, &txn.Meta, rec)
+		}
 		if skip--; err == nil && skip < 0 {
 			err = pl.add(ctx, item{oid: rec.OID, tid: txn.TID, data: rec.Data, before: txn.TID})
 		}

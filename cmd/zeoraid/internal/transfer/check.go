@@ -16,6 +16,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 	"github.com/zeoraid/raidstorage/internal/text/pointintime"
@@ -273,7 +274,7 @@ func (c *copier) checkHorizon(ctx context.Context, last storage.TID) (err error)
 type lenient struct{ storage.Storage }
 
 func (s lenient) LoadBefore(ctx context.Context, oid storage.OID, before storage.TID) (storage.Revision, error) {
-	rev, err := s.Storage.LoadBefore(ctx, oid, before)
+	rev, err := s.Storage.LoadBefore(heal.ForCopy(ctx), oid, before)
 	if errors.Is(err, errors.ErrUnsupported) {
 		err = &storage.NotFoundError{OID: oid}
 	}

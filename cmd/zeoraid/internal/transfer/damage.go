@@ -33,7 +33,9 @@ func (c *copier) checkDamage(ctx context.Context, txn *storage.Transaction) erro
 	if refuses {
 		return &storage.CorruptError{Storage: c.source.Name(), Offset: -1, TID: txn.TID, Reason: checksum.Mismatch}
 	}
-	c.result.DamagedLog = c.result.DamagedLog || c.check.FoundDamage() || isFile && c.Staging
+	if c.check.FoundDamage() || isFile && c.Staging || c.Source.Kind == location.Server {
+		c.result.DamagedLog = true
+	}
 	c.warnOnce(fmt.Sprintf(`%v has damaged transactions, which are copied as they are; "zeoraid fs check" or "zeoraid verify" lists them`, c.Source))
 	return nil
 }
