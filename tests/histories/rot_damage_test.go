@@ -72,14 +72,14 @@ func (r *rotRun) damageData() {
 	r.spoil(path, rotPick(r, kinds...))
 }
 
-// spoil damages a file at a random place, and keeps its modification time.
+// spoil damages a file at a random place.
 func (r *rotRun) spoil(path, kind string) {
-	info, err := os.Stat(path)
-	r.must("damage", err)
-	data, err := os.ReadFile(path)
-	r.must("damage", err)
+	r.rewrite(path, func(data []byte) []byte { return r.spoiled(data, path, kind) })
+}
+
+func (r *rotRun) spoiled(data []byte, path, kind string) []byte {
 	if len(data) == 0 {
-		return
+		return data
 	}
 	at, size := r.rng.IntN(len(data)), rotPick(r, rotSector, 4096)
 	for strings.HasSuffix(path, "-sums") && data[at] == 0 && at > 0 { // most of that table is empty
@@ -102,8 +102,17 @@ func (r *rotRun) spoil(path, kind string) {
 			copy(block[i:], rotMark)
 		}
 	}
+	return data
+}
+
+// rewrite changes a file in place, and keeps its modification time.
+func (r *rotRun) rewrite(path string, change func([]byte) []byte) {
+	info, err := os.Stat(path)
+	r.must("damage", err)
+	data, err := os.ReadFile(path)
+	r.must("damage", err)
 	r.must("damage", os.Chmod(path, 0o600)) // blobs are read-only
-	r.must("damage", os.WriteFile(path, data, 0o600))
+	r.must("damage", os.WriteFile(path, change(data), 0o600))
 	r.must("damage", os.Chtimes(path, time.Time{}, info.ModTime()))
 }
 

@@ -180,7 +180,7 @@ func (r *rotRun) readBackup() {
 	rotSame(r, "backup", dst, r.log)
 }
 
-// checkAlone reads the files of a backend as they are: a read-only storage neither checks nor repairs.
+// checkAlone reads the files of a backend with a read-only storage, which repairs nothing.
 func (r *rotRun) checkAlone(name string) {
 	r.note("open %s alone", name)
 	s, err := filestorage.Open(r.ctx, r.file(name), filestorage.Options{BlobDir: r.blobDir(name), ReadOnly: true})

@@ -27,7 +27,8 @@ import (
 
 // TestPropertyRot damages one file backend of a mirror at a time. Every read must succeed with the result
 // of a model: an undamaged file without checked reads that got the same commits and packs. In the end
-// each backend alone must equal the model. An undamaged backend must report no checksum error.
+// each backend alone must equal the model. An undamaged backend must report no checksum error. Most histories then
+// damage all backends alike, after which no reader may get wrong bytes.
 func TestPropertyRot(t *testing.T) {
 	t.Parallel()
 	count, first := seeded.Histories(t, "RAIDSTORAGE_HISTORIES", seeded.Size(10, 40))
@@ -62,9 +63,12 @@ func TestPropertyRot(t *testing.T) {
 	if count >= 10 && totals.departures.Load() > totals.damages.Load()/5 {
 		t.Error("too few faults were repaired in place")
 	}
+	if count >= 10 && totals.refusals.Load() == 0 {
+		t.Error("no load has met damage on every backend")
+	}
 }
 
-type rotTotals struct{ damages, repairs, departures atomic.Int64 }
+type rotTotals struct{ damages, repairs, departures, refusals atomic.Int64 }
 
 // rotRun is one history.
 type rotRun struct {
@@ -85,6 +89,7 @@ type rotRun struct {
 	scale    int                          // the typical size of a record
 
 	badSectors bool            // whether the backends read through rotDisk
+	slowPeers  bool            // whether they search for copies through rotSlowPeers
 	victim     string          // the backend that may have damage now
 	suspects   map[string]bool // the victims since the mirror was opened
 }
@@ -166,6 +171,9 @@ func (r *rotRun) play() {
 	for _, name := range r.names {
 		r.checkAlone(name)
 	}
+	if r.seed%3 != 0 {
+		r.damageEverywhere()
+	}
 }
 
 func (r *rotRun) setUp() {
@@ -194,6 +202,9 @@ func (r *rotRun) backend(name string) raidstorage.Backend {
 	opts.BlobDir = r.blobDir(name)
 	b := filestorage.Backend(name, r.file(name), opts)
 	b.Open = func(ctx context.Context) (raidstorage.Storage, error) { // without the costly check of the mounts
+		if r.slowPeers {
+			ctx = openargs.WithPeers(ctx, rotSlowPeers{openargs.Of(ctx).Peers})
+		}
 		if r.badSectors {
 			ctx = openargs.WithPeers(ctx, rotDisk{openargs.Of(ctx).Peers})
 		}
