@@ -63,7 +63,12 @@ func (s *Storage) useIndex(ctx context.Context, f *os.File, size int64) error {
 		return s.failRewritten()
 	}
 	switch summed, summedLast := s.f.Committed(); {
-	case s.peers == nil || summed < end:
+	case s.peers == nil:
+		// A scan would believe a damaged oid, and take the previous revision for the current one.
+		if summed == end && s.meetsOtherOID(err, end) && s.failsByDamage(ctx, x, end, size) {
+			last, err = summedLast, nil
+		}
+	case summed < end:
 	case summed == end && (err == nil || s.failsByDamage(ctx, x, end, size)): // the sums show that this file was indexed
 		last, err = summedLast, nil
 	case err != nil: // a repair is much quicker than a scan, which would need it too
@@ -85,13 +90,25 @@ func (s *Storage) useIndex(ctx context.Context, f *os.File, size int64) error {
 	return nil
 }
 
+// meetsOtherOID reports whether the validation of an index up to end has failed at a well-formed record. A malformed one
+// is left to the scan, which refuses the file.
+func (s *Storage) meetsOtherOID(failure error, end int64) bool {
+	wrong, ok := errors.AsType[*misplacedError](failure)
+	if !ok || wrong.Pos == 0 {
+		return ok
+	}
+	b := make([]byte, datafs.MaxRecordHeaderLen)
+	n, _ := s.f.ReadAt(b, wrong.Pos)
+	_, bad := datafs.ParseRecordHeader(b[:n], wrong.Pos, end)
+	return bad == nil
+}
+
 // failsByDamage reports whether the validation of x reaches a damaged block before it finds a fault of x. With
 // unconfirmed sums, a block that is sound may belong to a rewritten file of size bytes instead (rule Q9).
 func (s *Storage) failsByDamage(ctx context.Context, x *oidindex.Index, end, size int64) bool {
-	err := s.whileChecking(func() error {
-		_, err := s.validateIndex(view{s: s, src: s.f, end: end, ctx: heal.WithMode(ctx, heal.Strict)}, x, end)
-		return err
-	})
+	s.checkReads(s.f)
+	_, err := s.validateIndex(view{s: s, src: s.f, end: end, ctx: heal.WithMode(ctx, heal.Strict)}, x, end)
+	s.f.Check(nil)
 	failed := errtype.Is[*logfile.BlockError](err)
 	if corrupt, ok := errors.AsType[*storage.CorruptError](err); ok && failed && s.f.Unconfirmed() {
 		return !rebuild.Examine(ctx, s.f.File, corrupt.Offset, size).IsSound()

@@ -1,6 +1,7 @@
 package filestorage_test
 
 import (
+	"bytes"
 	"os"
 	"strings"
 	"testing"
@@ -58,6 +59,18 @@ func TestFileOutsideMirrorRefusesDamageUntilItsSumsAreDeleted(t *testing.T) {
 			wantCurrent(t, filefixture.Open(t, l.Path, filestorage.Options{ReadOnly: readOnly}), 1, "#irst balance")
 		}
 	}
+}
+
+// A new index would lack the record, so its predecessor would look current.
+func TestDamagedOIDOutsideMirrorRevivesNoEarlierRevision(t *testing.T) {
+	t.Parallel()
+	l := logtest.New(t, filestorage.NoSync)
+	filefixture.Put(t, l.Storage, 1, "earlier")
+	l.PutAccounts()
+	l.Must(l.Close())
+	const fromOID = 35
+	l.Write(bytes.Index(filefixture.Read(t, l.Path), []byte("first balance"))-fromOID, []byte{7})
+	_ = wantLoadFails(t, filefixture.Open(t, l.Path, filestorage.Options{ReadOnly: true}), 1, ".sums")
 }
 
 func TestReadOnlyFileAcceptsWhatItsWritersChange(t *testing.T) {

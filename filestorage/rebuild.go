@@ -23,7 +23,7 @@ type rebuilder struct {
 	src *source
 }
 
-// checkReads makes the reads of src check their blocks, unless a mirror has opened the storage without peers.
+// checkReads makes the reads of src check their blocks, except in a backend that a test has opened without peers.
 func (s *Storage) checkReads(src *source) {
 	if s.peers != nil || s.onDamage == nil {
 		src.Check(rebuilder{s, src})
