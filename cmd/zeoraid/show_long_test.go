@@ -42,7 +42,8 @@ func TestShowContinuesAfterADamagedRecord(t *testing.T) {
 	t.Parallel()
 	file, s := shownSite(t)
 	must(t, s.Close())
-	address := serveFile(t, file) // first, because it would rebuild its index from the damaged header
+	must(t, os.Remove(file+".sums")) // they would fail the other records of the block too
+	address := serveFile(t, file)    // first, because it would rebuild its index from the damaged header
 	f, err := os.OpenFile(file, os.O_WRONLY, 0)
 	must(t, err)
 	defer f.Close()

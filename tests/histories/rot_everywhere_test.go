@@ -118,8 +118,8 @@ func (r *rotRun) spoilBlobEverywhere() {
 	r.note("DAMAGE: %s everywhere; cut: %v", blob, cut)
 	for _, name := range r.names {
 		r.rewrite(r.blobDir(name)+blob, func(data []byte) []byte {
-			if cut {
-				return data[:at%len(data)]
+			if cut { // at any other length, it would count as a person's change
+				return data[:at%len(data)/rotSector*rotSector]
 			}
 			data[at%len(data)] ^= 1
 			return data

@@ -8,9 +8,28 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
+
+// wantReadsFail checks that no backend serves oid, and that the errors cost none of them.
+func wantReadsFail(t *testing.T, m *raidstorage.Mirror, oid raidstorage.OID) {
+	t.Helper()
+	for range 2 {
+		if rev, err := raidstorage.Load(t.Context(), m, oid); !heal.IsConfined(err) {
+			t.Errorf("the load returns %q, %v", rev.Data, err)
+		}
+	}
+	for rec, err := range m.CurrentRecords(t.Context(), oid) {
+		if !heal.IsConfined(err) {
+			t.Errorf("the current records have %q, %v", rec.Data, err)
+		}
+	}
+	if status := m.Status(); status.Condition != raidstorage.Optimal {
+		t.Errorf("the mirror is %v: %s", status.Condition, status.Reason)
+	}
+}
 
 func TestResyncBetweenHostsCarriesDamage(t *testing.T) {
 	t.Parallel()
@@ -36,6 +55,7 @@ func TestResyncBetweenHostsCarriesDamage(t *testing.T) {
 		if err := errors.Join(readErr, err, f.Close(), m.Recover(ctx, target)); err != nil {
 			t.Fatal(err)
 		}
+		wantReadsFail(t, m, 1)
 		for _, step := range []struct {
 			accept             bool
 			findings, repaired int64

@@ -338,6 +338,7 @@ func TestDamageAtAnEndOfTheOnlyLogCostsOneObject(t *testing.T) {
 		contents := readFile(t, dataFile(dir))
 		contents[bytes.Index(contents, []byte("record "+damaged.String()))] ^= 1
 		must(t, os.WriteFile(dataFile(dir), contents, 0))
+		must(t, os.Remove(dataFile(dir)+".sums")) // so that the damage reaches the codec
 
 		alone := []storage.Backend{fileWith(dir, xor(0))}
 		for _, cfg := range []raidstorage.Config{

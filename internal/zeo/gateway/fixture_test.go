@@ -113,7 +113,7 @@ func newSiteWith(t testing.TB, durability filestorage.Durability, change func(*g
 			dir := testutil.PreallocatingDir(t) // so that votes can be prepared
 			h.lenders[name] = cluster.NewLender(func(ctx context.Context) (storage.Storage, error) {
 				if h.unchecked.Load() {
-					ctx = openargs.WithPeers(ctx, nil)
+					ctx = openargs.With(ctx, func(a *openargs.Args) { a.Peers, a.OnDamage = nil, func(uint64) {} })
 				}
 				return filestorage.Open(ctx, filepath.Join(dir, "Data.fs"), filestorage.Options{BlobDir: filepath.Join(dir, "blobs"), Durability: durability})
 			})
