@@ -28,7 +28,7 @@ func mayImport(from, to string) bool {
 	case in(from, "config", "admin", "cmd", "examples", "internal/setup/archiveurl"): // these compose the other packages
 		return true
 	case from == "storage": // every backend links the contract
-		return in(to, "internal/base/opening", "internal/base/silence", "internal/base/backoff", "internal/base/errtype", "internal/base/readers", "internal/base/loadhint", "internal/mirror/txlink", "internal/mirror/horizon")
+		return in(to, "internal/base/opening", "internal/base/silence", "internal/base/backoff", "internal/base/errtype", "internal/base/readers", "internal/base/loadhint", "internal/mirror/txlink", "internal/mirror/horizon", "internal/format/checksum")
 	case to == "storage":
 		return true
 	case from == "cluster/internal/remote" && (to == "" || to == "cluster"): // it exports and dials plain storages
