@@ -10,7 +10,6 @@ import (
 	"github.com/hashicorp/go-multierror"
 
 	"github.com/zeoraid/raidstorage/internal/base/multi"
-	"github.com/zeoraid/raidstorage/internal/mirror/blobundo"
 	"github.com/zeoraid/raidstorage/internal/mirror/guard"
 	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
 )
@@ -74,7 +73,7 @@ func (t *mirrorTxn) Vote(ctx context.Context) (Vote, error) {
 		t.end()
 		return Vote{}, ErrClosed
 	}
-	if err := blobundo.Check(ctx, t.m, v.Last, undone); err != nil {
+	if err := t.m.checkUndos(ctx, v.Last, undone); err != nil {
 		_ = t.Abort(ctx) // it cannot fail
 		return Vote{}, err
 	}

@@ -38,7 +38,7 @@ func TestDamageIsAcceptedOnlyWithAllBackends(t *testing.T) {
 	s.flip(s.a, text)
 	s.flip(s.b, text)
 	dir := t.TempDir()
-	expectOutput(t, exitClean, "has damaged transactions", "copy", "-blob-dir", dir+"/blobs", s.zeo, dir+"/copy.fs")
+	expectOutput(t, exitRecovering, "has damaged transactions", "copy", "-blob-dir", dir+"/blobs", s.zeo, dir+"/copy.fs")
 
 	s.expect(exitClean, "disabled", "disable", "b")
 	s.expect(exitFindings, "recover the backends that are not in sync", "verify", "-accept-damage")
