@@ -297,6 +297,7 @@ type wireError struct {
 	Unavailable bool `json:"unavailable,omitempty"`
 	Confined    bool `json:"confined,omitempty"`   // it is also a *heal.ConfinedError
 	Unreadable  bool `json:"unreadable,omitempty"` // with that field
+	Lost        bool `json:"lost,omitempty"`       // likewise
 }
 
 // typedErrors lists the error types that are preserved, with their names on the wire. The first
@@ -321,6 +322,7 @@ func encodeError(err error) *wireError {
 	}
 	text := plaintext.Line(err.Error())
 	w := &wireError{Text: text[:min(len(text), maxReason)], Confined: heal.IsConfined(err), Unreadable: heal.IsUnreadable(err)}
+	w.Lost = heal.IsLost(err)
 	w.Unavailable = errtype.Is[*storage.UnavailableError](err) && !readers.IsLocal(err) // the temporary files are part of the host
 	for _, known := range typedErrors() {
 		found := reflect.New(known.typ)
@@ -352,7 +354,7 @@ func (w *wireError) decode() error {
 	}
 	e := &remoteError{text: plaintext.Line(w.Text)}
 	if w.Confined {
-		return &heal.ConfinedError{Err: e, Unreadable: w.Unreadable}
+		return &heal.ConfinedError{Err: e, Unreadable: w.Unreadable, Lost: w.Lost}
 	}
 	if w.Unavailable {
 		e.cause = &storage.UnavailableError{Err: errors.New(e.text)}

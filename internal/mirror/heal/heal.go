@@ -114,8 +114,10 @@ type Fault struct {
 // [Fault]. It is a refusal, so the backend stays in service, and a verification continues with the next data.
 type ConfinedError struct {
 	Err error
-	// Unreadable means that a blob's file is locked or has lost a sector, and that no repair is pending.
+	// Unreadable means that a blob's file is locked, has lost a sector or is damaged, and that no repair is pending.
 	Unreadable bool
+	// Lost means that the data fails its sums, and that the backend has found no intact copy among its [Peers].
+	Lost bool
 }
 
 func (e *ConfinedError) Error() string { return e.Err.Error() }
@@ -131,6 +133,12 @@ func IsUnreadable(err error) bool {
 	return ok && confined.Unreadable
 }
 
+// IsLost reports whether err wraps a [*ConfinedError] for data without an intact copy.
+func IsLost(err error) bool {
+	confined, ok := errors.AsType[*ConfinedError](err)
+	return ok && confined.Lost
+}
+
 // Outcome is the result of an attempted repair.
 type Outcome string
 
@@ -143,7 +151,7 @@ const (
 	// Unrepairable means that a source is intact, but this file could not be rebuilt from it or rewritten.
 	// The reader got the committed bytes or a [*storage.CorruptError], and the backend needs a resync.
 	Unrepairable Outcome = "unrepairable"
-	// Lost means that no copy is intact. The reader got whatever the disk returns.
+	// Lost means that no copy is intact. A verification or a copy got what the disk returns, and a client a [*ConfinedError].
 	Lost Outcome = "lost"
 	// Reported means that no repair was tried, because the mode was [Reporting].
 	Reported Outcome = "reported"
