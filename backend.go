@@ -574,8 +574,8 @@ func (b *backend) settleSuspect(reopen bool) error {
 // Disable takes a backend out of service until [Mirror.Recover] is called for it, even
 // across restarts. The mirror makes no further calls to the backend and closes its storage.
 // Disable waits for the close for at most [Timeouts.Open], or until ctx is done. Commits
-// continue meanwhile. If the backend is known to have the last copy of a blob, Disable raises
-// a [WarningBlobsMissing] for it.
+// continue meanwhile. If the backend is known to have the last copy of a blob, or the only intact
+// one, Disable raises a [WarningBlobsMissing] for it.
 //
 // Disable returns an [*InvalidError] for an unknown name, and an [*UnavailableError] if
 // fewer than WriteQuorum backends would stay in sync. If commits have stopped because this
@@ -586,11 +586,14 @@ func (m *Mirror) Disable(ctx context.Context, name, reason string) error {
 		return &InvalidError{Op: "disable", Reason: fmt.Sprintf("unknown backend %q", name)}
 	}
 	blob, isLastCopy := m.lastCopyOn(ctx, name, nil)
+	damaged, isOnlyIntact := m.onlyIntactCopyOn(name)
 	if err := m.disable(ctx, b, reason); err != nil {
 		return err
 	}
 	if isLastCopy {
 		b.warnOfLastCopy(blob)
+	} else if isOnlyIntact {
+		b.warnOfIntactCopy(damaged)
 	}
 	b.awaitClosed(ctx)
 	return nil

@@ -2,6 +2,7 @@ package raidstorage
 
 import (
 	"context"
+	"fmt"
 	"io"
 	"slices"
 
@@ -9,6 +10,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/damage"
 	"github.com/zeoraid/raidstorage/internal/mirror/guard"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 )
 
 // Any backend can supply a blob once its copies are known to be equal. Until then, one of them may be what an interrupted
@@ -20,6 +22,11 @@ func (q *blobSearch) openBest(ctx context.Context, sessions []*session) io.ReadC
 		return nil
 	}
 	usable := slices.DeleteFunc(slices.Clone(sessions), func(s *session) bool { return s.dead.Load() || s.replica.Stalled(guard.OpBlob) })
+	if !heal.IsCopying(ctx) {
+		if blob := q.openFirst(ctx, q.judges(usable)); blob != nil || q.refusal != nil {
+			return blob
+		}
+	}
 	best := usable
 	// The sums of an unverified backend may be from before a restore.
 	if slices.ContainsFunc(usable, func(s *session) bool { return s.checksAllBlobs() && !s.b.entry().MayHaveOldBlobs }) {
@@ -84,5 +91,20 @@ func (q *blobSearch) withoutCut(ctx context.Context, sessions []*session) []*ses
 			}
 		}
 	}
+	for s, isCut := range cut {
+		if isCut {
+			q.noteCut(s)
+		}
+	}
 	return slices.DeleteFunc(slices.Clone(sessions), func(s *session) bool { return cut[s] })
+}
+
+// noteCut lists the copy of s as known damage, because another backend may be disabled before the scrub gets to it.
+func (q *blobSearch) noteCut(s *session) {
+	place := damage.Place{Kind: damage.Contents, OID: q.id.OID, TID: q.id.TID}
+	if _, listed := q.m.damage.Get(s.Name(), place); listed {
+		return
+	}
+	finding := fmt.Sprintf("backend %s: the blob of object %v, transaction %v is cut short", s.Name(), q.id.OID, q.id.TID)
+	q.m.damage.Add(damage.Entry{Backend: s.Name(), Place: place, Finding: finding, InLog: true})
 }

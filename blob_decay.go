@@ -9,9 +9,38 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 )
 
-// A file takes a damaged blob for lost if no other copy satisfies its sums, and then returns what its disk has. Below
-// a wrapper that changes blobs, as by encryption, even an intact copy may not satisfy them. The file reports the loss
-// before it returns a damaged byte, so the read can continue on another backend (rule Q2).
+// A file takes a damaged blob for lost if no other copy satisfies its sums. It then refuses the blob to clients, and gives
+// a copy what its disk has. Below a wrapper that changes blobs, as by encryption, even an intact copy may not satisfy the
+// sums. The file reports the loss before it returns a damaged byte, so the read can continue on another backend (rule Q2).
+
+// noteRefusal ends the search if err shows that s has tried all other copies. A backend without sums would serve its own.
+func (q *blobSearch) noteRefusal(ctx context.Context, s *session, err error) {
+	if heal.IsLost(err) && !s.b.entry().MayHaveOldBlobs && q.isUnchangedBy(ctx, s) {
+		q.refusal = err
+	}
+}
+
+// judges returns the backends that a client's read asks first, because one of sessions has found the blob damaged. The
+// local ones lead, since a host before version 0.10 serves such a blob.
+func (q *blobSearch) judges(sessions []*session) []*session {
+	var local, knowing []*session
+	for _, s := range sessions {
+		if s.b.entry().MayHaveOldBlobs { // its sums may be from before a restore
+			continue
+		}
+		e, _ := q.m.damage.Get(s.Name(), damage.Place{Kind: damage.Blob, OID: q.id.OID, TID: q.id.TID})
+		if e.Fault.Outcome == heal.Lost || e.Fault.Outcome == heal.Reported {
+			knowing = append(knowing, s)
+		}
+		if s.remote == nil && s.checksAllBlobs() {
+			local = append(local, s)
+		}
+	}
+	if len(knowing) == 0 {
+		return nil
+	}
+	return append(local, knowing...)
+}
 
 var errDecayed = errors.New("the blob fails its checksum below a wrapper that changes it")
 
@@ -26,7 +55,7 @@ func (q *blobSearch) failOnDecay(ctx context.Context, blob io.ReadCloser) io.Rea
 }
 
 // reopenDecayed returns the first copy that has failed with errDecayed, or nil. It is the last resort, because a blob
-// without an intact copy is still served.
+// without an intact copy is still copied.
 func (q *blobSearch) reopenDecayed(ctx context.Context) io.ReadCloser {
 	s := q.decayed
 	if s == nil {
@@ -34,7 +63,7 @@ func (q *blobSearch) reopenDecayed(ctx context.Context) io.ReadCloser {
 	}
 	q.decayed = nil
 	blob, err := q.openOn(ctx, s)
-	if q.note(s, err); err != nil {
+	if q.note(ctx, s, err); err != nil {
 		return nil
 	}
 	return blob
@@ -52,10 +81,10 @@ type decayCheck struct {
 func (c *decayCheck) Read(p []byte) (int, error) {
 	n, err := c.ReadCloser.Read(p)
 	e, _ := c.s.m.damage.Get(c.s.Name(), damage.Place{Kind: damage.Blob, OID: c.q.id.OID, TID: c.q.id.TID})
-	if isLost := e.Fault.Outcome == heal.Lost && !e.Fault.Undecided; !isLost || c.unchanged {
+	if isLost := e.Fault.Outcome == heal.Lost && !e.Fault.Undecided; !isLost || c.unchanged || heal.IsLost(err) {
 		return n, err
 	}
-	if c.unchanged = c.isUnchanged(); c.unchanged {
+	if c.unchanged = c.q.isUnchangedBy(c.ctx, c.s); c.unchanged {
 		return n, err
 	}
 	if c.q.decayed == nil {
@@ -64,14 +93,14 @@ func (c *decayCheck) Read(p []byte) (int, error) {
 	return 0, errDecayed
 }
 
-// isUnchanged reports whether the backend is known to return the blob as its file has it.
-func (c *decayCheck) isUnchanged() bool {
-	layers := c.s.replica.Sources()
+// isUnchangedBy reports whether s is known to return the blob as its file has it.
+func (q *blobSearch) isUnchangedBy(ctx context.Context, s *session) bool {
+	layers := s.replica.Sources()
 	if len(layers) == 1 {
-		return c.s.replica.KeepsSums() // otherwise the file is below a wrapper without Unwrap
+		return s.replica.KeepsSums() // otherwise the file is below a wrapper without Unwrap
 	}
-	ctx := heal.WithMode(context.WithoutCancel(c.ctx), heal.Skipping)
-	above, err := c.q.sumStart(ctx, layers[0])
-	below, failure := c.q.sumStart(ctx, layers[1])
+	ctx = heal.WithMode(context.WithoutCancel(ctx), heal.Skipping)
+	above, err := q.sumStart(ctx, layers[0])
+	below, failure := q.sumStart(ctx, layers[1])
 	return err == nil && failure == nil && above == below
 }

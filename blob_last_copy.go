@@ -6,6 +6,8 @@ import (
 	"slices"
 
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/damage"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/verify"
 )
 
@@ -54,5 +56,33 @@ func (b *backend) warnOfLastCopy(id compare.BlobID) {
 		Kind: WarningBlobsMissing, Backend: b.cfg.Name,
 		Message: fmt.Sprintf("it was disabled with the last copy of one or more blobs (first: object %v, transaction %v)", id.OID, id.TID),
 		Hint:    "keep its files; recover it, or copy its blob files to another backend",
+	})
+}
+
+// onlyIntactCopyOn returns a blob that is known to be damaged on every serving backend but the named one.
+func (m *Mirror) onlyIntactCopyOn(name string) (compare.BlobID, bool) {
+	sessions := m.view.Load().sessions
+	for _, e := range m.damage.Entries(damage.Contents, damage.Blob) {
+		if e.Fault.Outcome == heal.Lost && !e.Fault.Undecided { // no backend has it intact
+			continue
+		}
+		intact := slices.DeleteFunc(slices.Clone(sessions), func(s *session) bool {
+			_, differs := m.damage.Get(s.Name(), damage.Place{Kind: damage.Contents, OID: e.OID, TID: e.TID})
+			_, fails := m.damage.Get(s.Name(), damage.Place{Kind: damage.Blob, OID: e.OID, TID: e.TID})
+			return differs || fails
+		})
+		if len(intact) == 1 && intact[0].Name() == name {
+			return compare.BlobID{OID: e.OID, TID: e.TID}, true
+		}
+	}
+	return compare.BlobID{}, false
+}
+
+// warnOfIntactCopy reports that the disabled backend b has the only intact copy of a blob.
+func (b *backend) warnOfIntactCopy(id compare.BlobID) {
+	b.m.SetWarning(Warning{
+		Kind: WarningBlobsMissing, Backend: b.cfg.Name,
+		Message: fmt.Sprintf("it was disabled with the only intact copy of one or more blobs (first: object %v, transaction %v)", id.OID, id.TID),
+		Hint:    "keep its files; recover it, or copy those blob files to another backend; then run zeoraid verify -blobs -repair",
 	})
 }

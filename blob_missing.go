@@ -95,7 +95,7 @@ func (s *session) blobToReplicate(ctx context.Context, r Record, lost func(compa
 		return &NotFoundError{OID: id.OID, Serial: id.TID}
 	}
 	r.OpenBlob = func(ctx context.Context) (io.ReadCloser, error) {
-		blob, err := open(ctx)
+		blob, err := heal.OpenAsItIs(ctx, open) // the target may keep no sums
 		if err != nil {
 			return nil, omit(err)
 		}

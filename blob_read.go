@@ -22,7 +22,8 @@ import (
 
 // OpenBlob implements [BlobLoader]. If a backend fails or lacks the blob, even in the middle of it, another one
 // continues. [Timeouts.Read] applies to the opening and to each read. A blob whose file no reachable backend has is
-// downloaded from [Config.Archives], and still counts as lost.
+// downloaded from [Config.Archives], and still counts as lost. If a blob fails its checksum and no copy is intact, the
+// opening or a read returns an [*UnavailableError], until a repair or [VerifyOptions.AcceptDamage].
 func (m *Mirror) OpenBlob(ctx context.Context, oid OID, serial TID) (io.ReadCloser, error) {
 	v := m.view.Load()
 	if serial > v.last {
@@ -47,8 +48,11 @@ func (m *Mirror) OpenBlob(ctx context.Context, oid OID, serial TID) (io.ReadClos
 		}
 	}
 	blob, err := read(ctx, m, v, guard.OpBlob, func(s *session, st *guard.Storage) (io.ReadCloser, error) {
+		if search.refusal != nil {
+			return nil, search.refusal
+		}
 		blob, err := st.OpenBlob(ctx, oid, serial)
-		search.note(s, err)
+		search.note(ctx, s, err)
 		return blob, err
 	})
 	switch {
@@ -59,8 +63,8 @@ func (m *Mirror) OpenBlob(ctx context.Context, oid OID, serial TID) (io.ReadClos
 	}
 	record := search.record(ctx)
 	search.expected = compare.IsBlobRecord(record)
-	if blob, err = search.open(ctx); err == nil {
-		return blob, nil
+	if blob, err = search.open(ctx); err == nil || search.refusal != nil {
+		return blob, err
 	}
 	if ctx.Err() == nil && !m.closing() && (search.expected || m.hiddenBlobs.Class(record) != nil) {
 		blob = m.archived.OpenBlob(ctx, search.id)
@@ -110,6 +114,7 @@ type blobSearch struct {
 	asked   []*session // the last one supplies the blob, if any does
 	lacking *session   // a backend that has answered that it has no such blob
 	decayed *session   // see reopenDecayed
+	refusal error      // see noteRefusal
 	failed  []blobFailure
 }
 
@@ -119,8 +124,9 @@ type blobFailure struct {
 }
 
 // note records the result of opening the blob on s.
-func (q *blobSearch) note(s *session, err error) {
+func (q *blobSearch) note(ctx context.Context, s *session, err error) {
 	q.asked = append(q.asked, s)
+	q.noteRefusal(ctx, s, err)
 	switch {
 	case errtype.Is[*NotFoundError](err):
 		q.lacking = s
@@ -155,6 +161,8 @@ func (q *blobSearch) open(ctx context.Context) (io.ReadCloser, error) {
 		return nil, ctx.Err()
 	case q.m.closing():
 		return nil, ErrClosed
+	case q.refusal != nil:
+		return nil, q.refusal
 	case q.lacking == nil && len(q.failed) == 0:
 		return nil, &UnavailableError{Need: 1}
 	}
@@ -229,11 +237,11 @@ func (q *blobSearch) openWithSums(ctx context.Context, sessions []*session) io.R
 // openFirst opens the blob on the first of sessions that has it and has not been asked, or returns nil.
 func (q *blobSearch) openFirst(ctx context.Context, sessions []*session) io.ReadCloser {
 	for _, s := range sessions {
-		if slices.Contains(q.asked, s) || ctx.Err() != nil {
+		if slices.Contains(q.asked, s) || q.refusal != nil || ctx.Err() != nil {
 			continue
 		}
 		blob, err := q.openOn(ctx, s)
-		if q.note(s, err); err == nil {
+		if q.note(ctx, s, err); err == nil {
 			return blob
 		}
 	}
@@ -273,6 +281,10 @@ func (q *blobSearch) found(ctx context.Context, blob io.ReadCloser) io.ReadClose
 			return nil
 		}
 		from := q.asked[len(q.asked)-1]
+		q.noteRefusal(ctx, from, failure)
+		if q.refusal != nil {
+			return nil
+		}
 		from.b.loadErrors.Add(1)
 		q.m.cfg.Logger.Warn("blob read failed midway", "backend", from.b.cfg.Name, "oid", q.id.OID, "tid", q.id.TID, "err", failure)
 		if next := q.next(ctx); next != nil {

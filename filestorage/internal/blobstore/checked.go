@@ -41,7 +41,7 @@ func (s *Store) hasPeers() bool { return s.opts.Peers != nil && !s.opts.ReadOnly
 // checks reports whether the reads of ctx are checked.
 func (s *Store) checks(ctx context.Context) bool {
 	mode := heal.ModeOf(ctx)
-	return heal.IsCopying(ctx) || s.hasPeers() && mode != heal.Unchecked && mode != heal.Skipping
+	return mode != heal.Unchecked && mode != heal.Skipping
 }
 
 // openSummed opens a blob and looks up its sums.
@@ -65,7 +65,7 @@ func (s *Store) openSummed(ctx context.Context, name Name, preloads bool) (*summ
 		}
 		if !s.opts.ReadOnly {
 			f.want = s.dir.table.get(name)
-		} else if heal.IsCopying(ctx) && !s.opts.IgnoreSums {
+		} else if s.checks(ctx) && !s.opts.IgnoreSums {
 			f.want = s.sumsBeside(name)
 		}
 		if f.hasSums = f.want != nil; !s.checks(ctx) {
@@ -117,8 +117,10 @@ func (s *Store) readExpected(f *summedFile, buf []byte, i int, read readSoFar) (
 // release closes a file that was only read, without waiting for a hung disk.
 func (s *Store) release(f *os.File) { _ = s.disk.Release(f.Close) }
 
-// openChecked is Open for a backend with peers, for direct reads and for copies.
-func (s *Store) openChecked(ctx context.Context, name Name, ofLog bool) (io.ReadCloser, error) {
+// Open opens the blob of a revision. ofLog is set for the reader of a log, which opens many. The result
+// stays valid after Close.
+func (s *Store) Open(ctx context.Context, oid storage.OID, serial storage.TID, ofLog bool) (io.ReadCloser, error) {
+	name := Name{oid, serial}
 	isPlain := heal.IsForClient(ctx) && heal.ModeOf(ctx) != heal.Skipping
 	if s.opts.ReadTimeout() <= 0 && isPlain { // the caller gets the file itself
 		f, err := s.openIntact(ctx, name, nil)
@@ -147,6 +149,9 @@ func (s *Store) openChecked(ctx context.Context, name Name, ofLog bool) (io.Read
 	}
 	return r, nil
 }
+
+// maxPreloaded is the size of the largest blob that is read and closed when it is opened, which saves three calls under the guard.
+const maxPreloaded = 16 << 10
 
 // maxReadAhead is the size up to which a blob is read ahead, and the memory in which all readers together keep such blobs.
 const maxReadAhead = 64 << 20

@@ -45,8 +45,9 @@
 // # Checksums
 //
 // Staging computes a blob's size and a CRC-32C for each MiB, which are recorded when the file gets its name
-// (table.go). [Store.Adopt] adds those of other blobs. With [Options.Peers], [Store.Open] checks the size, and
-// then each chunk before it leaves (checked.go). A mismatch or a bad sector starts a repair (heal.go).
+// (table.go). [Store.Adopt] adds those of other blobs. [Store.Open] checks the size, and then each chunk
+// before it leaves (checked.go). With [Options.Peers], a mismatch or a bad sector starts a repair (heal.go).
+// A client gets an error for a blob that stays damaged (refuse.go).
 // Open moves the table of version 0.7 out of the blob directory (released.go).
 //
 // # Locks

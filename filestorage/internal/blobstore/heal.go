@@ -118,7 +118,7 @@ func (s *Store) examine(ctx context.Context, f *summedFile, begun []uint32) (usa
 	return r.run(ctx)
 }
 
-// onlyReport stands in for run in the mode [heal.Reporting], and for a copy from a store without peers.
+// onlyReport stands in for run in the mode [heal.Reporting], and in a store without peers.
 func (r *rebuild) onlyReport(ctx context.Context) (usable bool, _ error) {
 	if err := r.recallLoss(ctx); err != nil {
 		return false, err
@@ -184,7 +184,8 @@ type rebuild struct {
 	dissent       bool   // an in-sync backend has other contents, or none
 	knownLost     bool   // an earlier read has found no intact copy for the same contents
 	knownCopied   bool   // a resync has then copied them
-	knownPadded   bool   // with zeros for bad sectors
+	lostEarlier   bool   // the loss was known before the sums became unconfirmed
+	knownPadded   bool   // the copy has zeros for bad sectors
 	disputed      bool   // a source has the recorded contents, and finds them damaged
 	unreachable   error
 	absent        error // of a backend that is unreachable

@@ -40,7 +40,7 @@ type Options struct {
 	Log        *slog.Logger
 	// ReadTimeout returns how long a read waits for the disk, or 0 for no limit.
 	ReadTimeout func() time.Duration
-	// Peers provides the other copies. If it is nil, sums are recorded, but only copies are checked.
+	// Peers provides the other copies. If it is nil, a blob that fails its sums cannot be repaired.
 	Peers heal.Peers
 	// ReadErrors, which may be nil, receives each read that the disk fails.
 	ReadErrors *vfs.ReadErrors

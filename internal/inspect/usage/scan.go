@@ -22,6 +22,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/zeoraid/raidstorage/internal/inspect/objgraph"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -193,7 +194,7 @@ func (sc *scan) measureBlob(ctx context.Context, r storage.Record) (size int64, 
 		return 0, nil
 	}
 	sc.blobs++
-	blob, err := r.OpenBlob(ctx)
+	blob, err := r.OpenBlob(heal.WithMode(ctx, heal.Unchecked)) // a damaged blob takes space too
 	if err == nil {
 		size, err = sc.sizeOf(ctx, blob)
 		blob.Close() // it was only read

@@ -12,6 +12,7 @@ import (
 	"errors"
 	"io"
 
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -79,7 +80,7 @@ func sameBlob(ctx context.Context, blobs storage.BlobLoader, oid storage.OID, a,
 	const chunk = 64 << 10
 	var files [2]io.Reader
 	for i, serial := range [2]storage.TID{a, b} {
-		f, err := blobs.OpenBlob(ctx, oid, serial)
+		f, err := heal.OpenAsItIs(ctx, func(ctx context.Context) (io.ReadCloser, error) { return blobs.OpenBlob(ctx, oid, serial) })
 		if err != nil {
 			return false, err
 		}

@@ -42,8 +42,8 @@ func DamageOf(err error) *DamagedBlobError {
 }
 
 // ForCopy returns ctx with the mode [Copying] in place of the default. The writer that can keep the sums of a damaged blob
-// calls it when it opens the blob of a record. The code between source and writer therefore cannot forget them, and a
-// storage without sums reads as a client.
+// calls it when it opens the blob of a record. The code between source and writer therefore cannot forget them. For a
+// storage without sums, see [OpenAsItIs].
 func ForCopy(ctx context.Context) context.Context {
 	if ModeOf(ctx) != Repairing {
 		return ctx
@@ -60,4 +60,27 @@ func EndOfBlob(ctx context.Context, damage *DamagedBlobError) error {
 		return damage
 	}
 	return io.EOF
+}
+
+// OpenAsItIs opens a blob for work that damage must not stop, even if ctx is not from [ForCopy]. The blob then ends as
+// [EndOfBlob] says, except that one with zeros for bad sectors is unreadable.
+func OpenAsItIs(ctx context.Context, open func(context.Context) (io.ReadCloser, error)) (io.ReadCloser, error) {
+	blob, err := open(ForCopy(ctx))
+	if err != nil || IsCopying(ctx) {
+		return blob, err
+	}
+	return unmarkedBlob{blob}, nil
+}
+
+type unmarkedBlob struct{ io.ReadCloser }
+
+func (b unmarkedBlob) Read(p []byte) (int, error) {
+	n, err := b.ReadCloser.Read(p)
+	switch damage := DamageOf(err); {
+	case damage == nil, damage.Postponed:
+		return n, err
+	case damage.Padded:
+		return n, &ConfinedError{Err: err, Unreadable: true}
+	}
+	return n, io.EOF
 }

@@ -62,7 +62,8 @@ type Keeper interface {
 
 	// InheritBlobSums makes the backend's copy of a damaged blob fail its checks as the original does (rule V16), and
 	// reports whether it has such a copy. sums is the heal.Fault.Sums of the original. Only a resync that involves a host
-	// of version 0.7 needs it, since other copies arrive with their sums. See TestAdoptionProtocol.
+	// of version 0.7 needs that, since other copies arrive with their sums. See TestAdoptionProtocol. sums may also be
+	// those of a heal.CutBlob; see TestCutBlobStaysDamagedAfterTheWholeCopyHasLeft.
 	InheritBlobSums(ctx context.Context, sums string) (found bool, _ error)
 	// MarkBlobCopied follows InheritBlobSums. It makes the backend record that its damaged blob has been copied, and
 	// reports whether it has that blob. See TestAdoptionProtocol.

@@ -127,7 +127,7 @@ func copyBlob(ctx context.Context, sources []blobFile, target blobFile) error {
 	}
 	var want storage.BlobSum
 	for i, f := range sources {
-		sum, err := f.sum(ctx)
+		sum, err := f.sum(heal.Direct(ctx)) // as a verification reads, so that a damaged blob is copied too
 		if err != nil {
 			return err
 		}
@@ -153,7 +153,7 @@ func copyBlob(ctx context.Context, sources []blobFile, target blobFile) error {
 }
 
 // stageCopy stages a blob on target, for every kind of repair. A damaged blob keeps its sums (rule V16). If target
-// refuses those, because it has none, it gets what a client gets.
+// refuses those, because it has none, it gets only the contents.
 func stageCopy(ctx context.Context, target storage.Mender, b compare.BlobID, sum storage.BlobSum,
 	open func(context.Context) (io.ReadCloser, error)) (storage.BlobMend, error) {
 	stage := func(limit int64) (storage.BlobMend, error) {

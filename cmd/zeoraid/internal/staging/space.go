@@ -14,6 +14,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/disk/placement"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 	"github.com/zeoraid/raidstorage/storage"
@@ -133,7 +134,7 @@ func weigh(ctx context.Context, source storage.Storage, from, through storage.TI
 
 // blobSize returns the size of the blob file of rec, or 0.
 func blobSize(ctx context.Context, rec storage.Record) int64 {
-	blob, err := rec.OpenBlob(ctx)
+	blob, err := rec.OpenBlob(heal.WithMode(ctx, heal.Unchecked)) // a check would read it
 	if err != nil {
 		return 0
 	}

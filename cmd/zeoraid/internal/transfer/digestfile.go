@@ -15,6 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/verify"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -171,7 +172,7 @@ func (c *copier) reportNotedMissing(ctx context.Context, last storage.TID) error
 			continue
 		}
 		rec := storage.Record{OID: storage.OID(oid), TID: storage.TID(tid)}
-		switch blob, err := (storage.Forwarder{Inner: c.dest}).OpenBlob(ctx, rec.OID, rec.TID); {
+		switch blob, err := (storage.Forwarder{Inner: c.dest}).OpenBlob(heal.WithMode(ctx, heal.Unchecked), rec.OID, rec.TID); {
 		case err == nil:
 			blob.Close()
 		case errtype.Is[*storage.NotFoundError](err), errors.Is(err, errors.ErrUnsupported):

@@ -1,0 +1,84 @@
+package blobstore
+
+import (
+	"context"
+	"crypto/sha256"
+	"errors"
+	"io"
+
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// markCut gives a blob the sums of its whole copy on an in-sync backend, and records its own contents as damaged. It
+// reports whether it has found both copies as described, which it does not below a wrapper that changes blobs.
+func (s *Store) markCut(ctx context.Context, cut heal.CutBlob) (bool, error) {
+	if !s.hasPeers() {
+		return false, nil
+	}
+	name := Name{cut.OID, cut.TID}
+	f, err := s.openSummed(heal.WithMode(ctx, heal.Unchecked), name, false)
+	if err != nil {
+		return false, err
+	}
+	file := s.newReader(ctx, f)
+	defer file.Close()
+	own, err := sumsIfEqual(ctx, file, cut.Part)
+	if own == nil {
+		return false, err
+	}
+	whole, err := s.sumsOnPeer(ctx, name, cut.Whole)
+	if whole == nil {
+		return false, err
+	}
+	table := s.dir.table
+	err = s.ifUnchanged(ctx, f, func() error {
+		return errors.Join(table.put(name.lost(), own.with(copied)), table.put(name, whole), table.sync())
+	})
+	if err != nil {
+		return false, err
+	}
+	s.opts.Peers.Report(heal.Fault{
+		Path: f.Name(), Offset: own.size, Length: whole.size - own.size, Blob: true, OID: name.OID, TID: name.TID, Outcome: heal.Reported,
+	})
+	return true, nil
+}
+
+// sumsOnPeer returns the sums of the contents want, or nil if no in-sync backend supplies them.
+func (s *Store) sumsOnPeer(ctx context.Context, name Name, want storage.BlobSum) (_ *sums, failure error) {
+	for source, err := range s.opts.Peers.Sources(ctx) {
+		if err != nil || !heal.IsInSync(source) {
+			continue
+		}
+		blob, err := source.OpenBlob(heal.WithMode(ctx, heal.Strict), name.OID, name.TID)
+		var sum *sums
+		if err == nil {
+			sum, err = sumsIfEqual(ctx, blob, want)
+			_ = blob.Close() // it was only read
+		}
+		if sum != nil {
+			return sum, nil
+		}
+		failure = errors.Join(failure, unlessAnswer(err))
+	}
+	return nil, failure
+}
+
+// sumsIfEqual returns the sums of blob, or nil if it has other contents than want.
+func sumsIfEqual(ctx context.Context, blob io.Reader, want storage.BlobSum) (*sums, error) {
+	sum, hash, buf := new(sums), sha256.New(), make([]byte, bufferSize)
+	for ctx.Err() == nil {
+		b, err := readFull(ctx, blob, buf)
+		sum.add(b)
+		hash.Write(b)
+		switch {
+		case err == io.EOF && [sha256.Size]byte(hash.Sum(nil)) == want.SHA256:
+			return sum, nil
+		case err == io.EOF:
+			return nil, nil
+		case err != nil:
+			return nil, err
+		}
+	}
+	return nil, ctx.Err()
+}
