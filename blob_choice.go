@@ -10,7 +10,6 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/damage"
 	"github.com/zeoraid/raidstorage/internal/mirror/guard"
-	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 )
 
 // Any backend can supply a blob once its copies are known to be equal. Until then, one of them may be what an interrupted
@@ -22,10 +21,8 @@ func (q *blobSearch) openBest(ctx context.Context, sessions []*session) io.ReadC
 		return nil
 	}
 	usable := slices.DeleteFunc(slices.Clone(sessions), func(s *session) bool { return s.dead.Load() || s.replica.Stalled(guard.OpBlob) })
-	if !heal.IsCopying(ctx) {
-		if blob := q.openFirst(ctx, q.judges(usable)); blob != nil || q.refusal != nil {
-			return blob
-		}
+	if blob := q.openFirst(ctx, q.judges(ctx, usable)); blob != nil || q.refusal != nil {
+		return blob
 	}
 	best := usable
 	// The sums of an unverified backend may be from before a restore.

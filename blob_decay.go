@@ -13,6 +13,8 @@ import (
 // a copy what its disk has. Below a wrapper that changes blobs, as by encryption, even an intact copy may not satisfy the
 // sums. The file reports the loss before it returns a damaged byte, so the read can continue on another backend (rule Q2).
 
+var errDecayed = errors.New("the blob fails its checksum below a wrapper that changes it")
+
 // noteRefusal ends the search if err shows that s has tried all other copies. A backend without sums would serve its own.
 func (q *blobSearch) noteRefusal(ctx context.Context, s *session, err error) {
 	if heal.IsLost(err) && !s.b.entry().MayHaveOldBlobs && q.isUnchangedBy(ctx, s) {
@@ -22,27 +24,25 @@ func (q *blobSearch) noteRefusal(ctx context.Context, s *session, err error) {
 
 // judges returns the backends that a client's read asks first, because one of sessions has found the blob damaged. The
 // local ones lead, since a host before version 0.10 serves such a blob.
-func (q *blobSearch) judges(sessions []*session) []*session {
+func (q *blobSearch) judges(ctx context.Context, sessions []*session) []*session {
 	var local, knowing []*session
 	for _, s := range sessions {
 		if s.b.entry().MayHaveOldBlobs { // its sums may be from before a restore
 			continue
 		}
 		e, _ := q.m.damage.Get(s.Name(), damage.Place{Kind: damage.Blob, OID: q.id.OID, TID: q.id.TID})
-		if e.Fault.Outcome == heal.Lost || e.Fault.Outcome == heal.Reported {
+		if e.Fault.Outcome == heal.Lost {
 			knowing = append(knowing, s)
 		}
 		if s.remote == nil && s.checksAllBlobs() {
 			local = append(local, s)
 		}
 	}
-	if len(knowing) == 0 {
+	if len(knowing) == 0 || heal.IsCopying(ctx) {
 		return nil
 	}
 	return append(local, knowing...)
 }
-
-var errDecayed = errors.New("the blob fails its checksum below a wrapper that changes it")
 
 // failOnDecay returns blob, which the backend that was asked last has opened, with reads that fail instead of
 // returning such bytes.

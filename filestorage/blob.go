@@ -31,6 +31,7 @@ func (s *Storage) openBlobs(ctx context.Context, dir string, hasHistory bool) (e
 		DataFile: s.path, ReadOnly: s.readOnly, Sync: s.sync, HasHistory: hasHistory, SetAside: s.setAside, IgnoreSums: s.foreignSums,
 		Peers: openargs.Of(ctx).Peers, Log: s.log, ReadTimeout: openargs.Of(ctx).ReadTimeout, IOError: s.ioError, Fail: s.queue.Fail,
 		ReadErrors: &vfs.ReadErrors{Log: s.log, Peers: s.peers}, Disks: s.data.Disks,
+		Unchecked: s.peers == nil && s.onDamage != nil, // a mirror has withheld its peers
 	})
 	if disk, ok := s.peers.(heal.TestDisk); ok && err == nil {
 		s.blobs.Hooks().SetReadAt(disk.ReadAt)
@@ -39,7 +40,8 @@ func (s *Storage) openBlobs(ctx context.Context, dir string, hasHistory bool) (e
 }
 
 // OpenBlob opens the blob of a revision for reading. It implements [storage.BlobLoader].
-// The returned reader stays valid after the storage is closed or packed.
+// The returned reader stays valid after the storage is closed or packed. If the file fails its checksum in
+// Data.fs.blobsums and cannot be repaired, the opening or a read returns a [*storage.UnavailableError].
 func (s *Storage) OpenBlob(ctx context.Context, oid storage.OID, serial storage.TID) (io.ReadCloser, error) {
 	if serial == heal.SampleTID && s.blobs != nil {
 		return heal.OpenSample(), nil
@@ -70,7 +72,8 @@ func (s *Storage) BlobFolder(oid storage.OID) (string, error) {
 
 // BlobPath returns the path of the blob file for the revision of oid that transaction serial
 // wrote. The caller must not modify the file, and a pack may remove it. BlobPath returns a
-// [*storage.NotFoundError] if there is no such blob. It corresponds to ZODB's loadBlob.
+// [*storage.NotFoundError] if there is no such blob, and checks the file as [Storage.OpenBlob] does.
+// It corresponds to ZODB's loadBlob.
 func (s *Storage) BlobPath(ctx context.Context, oid storage.OID, serial storage.TID) (string, error) {
 	err := s.findBlob(ctx, oid, serial)
 	if err == nil {

@@ -50,3 +50,44 @@ func TestTableOfBlobSumsIsMaintainedWhileTheCountRests(t *testing.T) {
 		}
 	})
 }
+
+func TestDamagedBlobOutsideAMirrorIsRefusedUntilItsSumsAreDeleted(t *testing.T) {
+	t.Parallel()
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	path := filepath.Join(t.TempDir(), "Data.fs")
+	s, err := Open(t.Context(), path, Options{BlobDir: path + ".blobs"})
+	must(err)
+	tid, err := storage.Update(t.Context(), s, storage.Meta{}, func(txn storage.Txn) error {
+		return storage.StoreBlob(t.Context(), txn, 1, 0, []byte("cZODB.blob\nBlob\n.N."), strings.NewReader("contents"))
+	})
+	must(err)
+	file, err := s.BlobPath(t.Context(), 1, tid)
+	must(err)
+	must(s.Close())
+	must(os.Remove(file))
+	must(os.WriteFile(file, []byte("CONTENTS"), 0o400))
+
+	open := func(readOnly bool) error {
+		s, err := Open(t.Context(), path, Options{BlobDir: path + ".blobs", ReadOnly: readOnly})
+		must(err)
+		defer s.Close()
+		blob, err := s.OpenBlob(t.Context(), 1, tid)
+		if err != nil {
+			return err
+		}
+		return blob.Close()
+	}
+	for _, readOnly := range []bool{true, false} {
+		if err := open(readOnly); err == nil || !strings.Contains(err.Error(), "delete "+path+blobdir.SumsSuffix) {
+			t.Errorf("read-only %t: got %v", readOnly, err)
+		}
+	}
+	must(os.Remove(path + blobdir.SumsSuffix))
+	must(open(true))
+	must(open(false))
+}

@@ -8,6 +8,8 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage/internal/testkit/manual"
+	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // logoFile returns the path of the example's blob, as committed at a minute.
@@ -97,4 +99,41 @@ func TestVerifyingManualReplacesABlob(t *testing.T) {
 	if got := readText(t, e.logoFile(2, 0)); got != "[redacted]" {
 		t.Errorf("the backup has restored %q", got)
 	}
+}
+
+func TestVerifyingManualAcceptsDamageOnEveryBackend(t *testing.T) {
+	e := newExampleServer(t)
+	e.publish("intact")
+	e.publish("later") // damage in the last transaction would prevent the start
+	e.stop()
+	logo := strings.ToUpper(readText(t, e.logoFile(1, 0)))
+	for _, disk := range []int{1, 2} {
+		path := e.disk(disk) + "/Data.fs"
+		writeText(t, path, strings.Replace(readText(t, path), "intact", "broken", 1))
+		must(t, os.Remove(e.logoFile(disk, 0)))
+		writeText(t, e.logoFile(disk, 0), logo)
+	}
+	e.start()
+	download := func() (string, error) {
+		return mirrorfixture.ReadBlob(client(t, e.zeo).OpenBlob(t.Context(), exampleLogo, minuteTID(0)))
+	}
+	if got, err := download(); err == nil || !strings.Contains(err.Error(), "-accept-damage") {
+		t.Errorf("the download returns %q, %v", got, err)
+	}
+	runExpecting(t, exitUnknown, "does not match its checksum", "copy", "zeo://"+e.zeo, e.root+"/copy.fs", "-blob-dir", e.root+"/copy-blobs")
+
+	e.follow(manual.Find(t, "verifying.md", "Damage on every backend > tee"), exitClean)
+	list := readText(t, e.root+"/damaged-objects.txt")
+	for _, oid := range []storage.OID{exampleNews, exampleLogo} {
+		if !strings.Contains(list, oid.String()) {
+			t.Errorf("object %v is not in the list:\n%s", oid, list)
+		}
+	}
+	e.follow(manual.Find(t, "verifying.md", "Damage on every backend > -accept-damage"), exitClean)
+	e.wantNews("later")
+	if got, err := download(); got != logo || err != nil {
+		t.Errorf("the accepted blob is %q, %v", got, err)
+	}
+	e.publish("corrected")
+	e.do("verify", "-blobs")
 }

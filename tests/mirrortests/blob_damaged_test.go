@@ -102,7 +102,8 @@ func TestEveryCopyOfADamagedBlobFailsItsCheck(t *testing.T) {
 			defer dst.Close()
 			copyTo(d, dst, d.m)
 			wantSame(d.t, "warning", warnsOfDamage(dst), true)
-			copyTo(d, memstorage.New("without sums"), d.m)
+			_, err := raidstorage.Copy(d.t.Context(), memstorage.New("without sums"), d.m, raidstorage.CopyOptions{})
+			wantSame(d.t, "a copy that would drop the mark is refused", heal.IsLost(err), true)
 		},
 		"Copy between files": func(d *disks, _, b raidstorage.Backend) {
 			src, err := filestorage.Open(d.t.Context(), d.file(0), filestorage.Options{BlobDir: filepath.Join(d.dirs[0], "blobs"), ReadOnly: true})
@@ -120,8 +121,7 @@ func TestEveryCopyOfADamagedBlobFailsItsCheck(t *testing.T) {
 				d.replaceBlob(0, rottenBlob)
 				fill(d, all[0], all[1])
 				d.wantKnownDamage(all[1], 1)
-				got, err := mirrorfixture.ReadBlob(d.m.OpenBlob(t.Context(), 4, d.tids[5]))
-				wantSame(t, "a client's read", fmt.Sprint(got, err), fmt.Sprint(rottenBlob, nil))
+				d.wantRefusedDownloads()
 			})
 		})
 	}
@@ -140,7 +140,7 @@ func TestResyncCopiesManyBlobsWithBadSectors(t *testing.T) {
 		wantSame(t, "repaired", verify(t, d.m, raidstorage.VerifyOptions{Blobs: true, Repair: true}).Repaired, 0)
 		d.wantKnownDamage(all[1], 41)
 		_, err := mirrorfixture.ReadBlob(d.m.OpenBlob(t.Context(), 4, d.tids[5]))
-		wantSame(t, "a client gets no invented bytes", errors.Is(err, syscall.EIO), true)
+		wantSame(t, "a client gets no invented bytes", heal.IsLost(err), true)
 		verify(t, d.m, raidstorage.VerifyOptions{Blobs: true, Repair: true, AcceptDamage: true})
 		_, err = mirrorfixture.ReadBlob(d.m.OpenBlob(t.Context(), 4, d.tids[5]))
 		wantSame(t, "a read of the accepted blob", err, nil)

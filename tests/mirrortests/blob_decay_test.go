@@ -144,16 +144,13 @@ func TestBlobThatDecaysBelowAnEncryptingWrapperIsReadElsewhere(t *testing.T) {
 	}
 }
 
-func TestBlobThatDecaysBelowEveryWrapperIsStillServed(t *testing.T) {
+func TestBlobThatDecaysBelowEveryWrapperIsRefused(t *testing.T) {
 	onCheckedFiles(t, 2, func(t *testing.T, d *disks) {
 		d.maskBlobs(0, 0xaa)
 		d.maskBlobs(1, 0x55)
-		intact, tid := d.uploadAndDecay(100, 0, 1)
-		want := []byte(intact)
-		want[95] ^= 1
-		got, err := mirrorfixture.ReadBlob(d.m.OpenBlob(t.Context(), 1, tid))
-		wantSame(t, "error", err, nil)
-		wantSame(t, "contents", got, string(want))
+		_, tid := d.uploadAndDecay(100, 0, 1)
+		_, err := mirrorfixture.ReadBlob(d.m.OpenBlob(t.Context(), 1, tid))
+		wantSame(t, "the remedy is named", strings.Contains(fmt.Sprint(err), "-accept-damage"), true)
 	})
 }
 

@@ -41,7 +41,7 @@ func (s *Store) hasPeers() bool { return s.opts.Peers != nil && !s.opts.ReadOnly
 // checks reports whether the reads of ctx are checked.
 func (s *Store) checks(ctx context.Context) bool {
 	mode := heal.ModeOf(ctx)
-	return mode != heal.Unchecked && mode != heal.Skipping
+	return heal.IsCopying(ctx) || !s.opts.Unchecked && mode != heal.Unchecked && mode != heal.Skipping
 }
 
 // openSummed opens a blob and looks up its sums.

@@ -10,6 +10,9 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
+// A blob that a comparison has proved cut gets the damage mark, so that the proof outlasts the backend with the whole
+// copy. Its new sums rest only on the lengths, so it still takes a repair to overwrite the file (rule V14).
+
 // markCut gives a blob the sums of its whole copy on an in-sync backend, and records its own contents as damaged. It
 // reports whether it has found both copies as described, which it does not below a wrapper that changes blobs.
 func (s *Store) markCut(ctx context.Context, cut heal.CutBlob) (bool, error) {
@@ -33,7 +36,7 @@ func (s *Store) markCut(ctx context.Context, cut heal.CutBlob) (bool, error) {
 	}
 	table := s.dir.table
 	err = s.ifUnchanged(ctx, f, func() error {
-		return errors.Join(table.put(name.lost(), own.with(copied)), table.put(name, whole), table.sync())
+		return errors.Join(table.put(name.lost(), own.with(copied|cutShort)), table.put(name, whole), table.sync())
 	})
 	if err != nil {
 		return false, err
@@ -42,6 +45,19 @@ func (s *Store) markCut(ctx context.Context, cut heal.CutBlob) (bool, error) {
 		Path: f.Name(), Offset: own.size, Length: whole.size - own.size, Blob: true, OID: name.OID, TID: name.TID, Outcome: heal.Reported,
 	})
 	return true, nil
+}
+
+// leaveCut keeps a marked file for a repair. A verification gets it as it is, and any other reader the whole blob. Its
+// results are those of examine.
+func (r *rebuild) leaveCut(ctx context.Context) (usable bool, _ error) {
+	r.report(heal.Fault{Outcome: heal.Reported}, nil)
+	if heal.IsDirect(ctx) && !heal.IsCopying(ctx) {
+		return r.passOn(ctx, false)
+	}
+	if err := r.complete(ctx); err != nil {
+		return false, r.s.postponed(r.f.name, "its whole copy cannot be read: "+err.Error())
+	}
+	return r.standIn(ctx)
 }
 
 // sumsOnPeer returns the sums of the contents want, or nil if no in-sync backend supplies them.

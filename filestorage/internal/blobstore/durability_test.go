@@ -304,7 +304,7 @@ func (r *replica) lose(t *testing.T) {
 	others := r.others
 	r.others = nil
 	overwrite(t, r.path(), "evil")
-	wantBlob(t, r.Store, one, "evil")
+	r.wantRefused(t)
 	r.others = others
 }
 

@@ -131,6 +131,9 @@ func (r *rebuild) onlyReport(ctx context.Context) (usable bool, _ error) {
 	if !r.s.hasPeers() {
 		return r.passOn(ctx, false)
 	}
+	if r.knownCut && heal.IsDirect(ctx) {
+		return r.leaveCut(ctx)
+	}
 	r.report(heal.Fault{Outcome: heal.Reported}, nil)
 	return false, r.s.postponed(r.f.name, "no repair was requested")
 }
@@ -184,8 +187,10 @@ type rebuild struct {
 	dissent       bool   // an in-sync backend has other contents, or none
 	knownLost     bool   // an earlier read has found no intact copy for the same contents
 	knownCopied   bool   // a resync has then copied them
-	lostEarlier   bool   // the loss was known before the sums became unconfirmed
-	knownPadded   bool   // the copy has zeros for bad sectors
+	knownPadded   bool   // with zeros for bad sectors
+	knownCut      bool   // a comparison has found them cut short
+	lostEarlier   bool   // they were known to be damaged before the sums became unconfirmed
+	isOnPeer      bool   // an in-sync backend has supplied the last missing chunk
 	disputed      bool   // a source has the recorded contents, and finds them damaged
 	unreachable   error
 	absent        error // of a backend that is unreachable
@@ -216,6 +221,9 @@ func (r *rebuild) run(ctx context.Context) (usable bool, err error) {
 	}
 	// A file that is only too long has the recorded contents itself.
 	lengthInDoubt := len(r.bad) == 0 && !r.sizeConfirmed && (f.want.is(unconfirmed) || r.confirmed)
+	if r.knownCut && r.isOnPeer {
+		return r.leaveCut(ctx)
+	}
 	if len(r.missing) == 0 && !lengthInDoubt {
 		return r.restore(ctx)
 	}
@@ -381,6 +389,7 @@ func (r *rebuild) search(ctx context.Context) {
 			if err = r.try(ctx, source); !heal.IsArchive(source) {
 				r.absent = cmp.Or(r.absent, err)
 			}
+			r.isOnPeer = len(r.missing) == 0 && heal.IsInSync(source)
 		}
 		r.unreachable = cmp.Or(r.unreachable, err)
 		// Without dissent, an absent backend matters, and a host learns of those last.

@@ -76,7 +76,7 @@ func TestBackupRepairsBackendsThatDoNotAgreeIndependently(t *testing.T) {
 		"copied by a resync": func(a, b, backup *replica) {
 			b.RemoveTruncated([]Name{one})
 			a.others = []*replica{b}
-			wantBlob(t, a.Store, one, "evil")
+			a.wantRefused(t)
 			commit(t, b.Store, one, "evil")
 			for _, r := range []*replica{b, a} {
 				if ok, err := r.Inherit(t.Context(), a.faults[0].Sums, r == a); !ok {

@@ -196,7 +196,7 @@ func TestStrictAndUncheckedReadsChangeNothing(t *testing.T) {
 	a.want(t, "evil")
 }
 
-func TestDamageIsServedOnlyIfNoCopyCanBeIntact(t *testing.T) {
+func TestDamageIsRefusedUntilACopyIsIntact(t *testing.T) {
 	a, b := pair(t, "good")
 	overwrite(t, a.path(), "evil")
 	overwrite(t, b.path(), "evil")
@@ -204,7 +204,7 @@ func TestDamageIsServedOnlyIfNoCopyCanBeIntact(t *testing.T) {
 	_, err := read(t.Context(), a.Store, one)
 	wantError[*storage.UnavailableError](t, err)
 	b.down = false
-	wantBlob(t, a.Store, one, "evil")
+	a.wantRefused(t)
 	overwrite(t, b.path(), "good")
 	wantBlob(t, a.Store, one, "good")
 	a.want(t, "good", heal.Postponed, heal.Lost, heal.Repaired)
@@ -314,16 +314,16 @@ func TestCopyOfDamageWithFreshSumsDecidesNothing(t *testing.T) {
 	a, b := pair(t, "good")
 	b.RemoveTruncated([]Name{one})
 	overwrite(t, a.path(), "evil")
-	wantBlob(t, a.Store, one, "evil")
+	a.wantRefused(t)
 	commit(t, b.Store, one, "evil")
 	check(t, a.PruneSums(nil, t.Context().Err))
 	closeStore(t, a.Store)
 	a.start(t, filepath.Dir(a.Dir()))
-	wantBlob(t, a.Store, one, "evil")
+	a.wantRefused(t)
 	overwrite(t, b.path(), "good")
-	for _, r := range []*replica{b, a, b} {
-		wantBlob(t, r.Store, one, "good")
-	}
+	b.wantRefused(t) // its sums describe the damage
+	wantBlob(t, a.Store, one, "good")
+	wantBlob(t, b.Store, one, "good")
 	a.want(t, "good", heal.Lost, heal.Lost, heal.Repaired)
 	b.want(t, "good", heal.Lost)
 }

@@ -11,7 +11,7 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-func TestReadOnlyStoreChecksCopiesAgainstEitherTable(t *testing.T) {
+func TestReadOnlyStoreChecksReadsAgainstEitherTable(t *testing.T) {
 	for _, state := range []string{"current", "released", "foreign", "unconfirmed"} {
 		t.Run(state, func(t *testing.T) {
 			a, _ := pair(t, "good")
@@ -26,11 +26,13 @@ func TestReadOnlyStoreChecksCopiesAgainstEitherTable(t *testing.T) {
 			}
 			s, err := Open(t.Context(), a.Dir(), opts)
 			check(t, err)
-			_, err = read(t.Context(), s, one)
-			check(t, err)
-			if _, err = read(heal.ForCopy(t.Context()), s, one); state == "current" || state == "released" {
+			_, refusal := read(t.Context(), s, one)
+			_, err = read(heal.ForCopy(t.Context()), s, one)
+			if state == "current" || state == "released" {
+				wantError[*heal.ConfinedError](t, refusal)
 				wantError[*heal.DamagedBlobError](t, err)
 			} else {
+				check(t, refusal)
 				check(t, err)
 			}
 		})

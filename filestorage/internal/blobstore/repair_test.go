@@ -196,7 +196,11 @@ func TestUnconfirmedSumsStayUnlessAllBackendsHaveTheOtherContents(t *testing.T) 
 			}
 			a.distrustSums(t)
 			overwrite(t, a.path(), "evil")
-			wantBlob(t, a.Store, one, "evil")
+			if others == nil { // the log's rewrite explains it
+				wantBlob(t, a.Store, one, "evil")
+			} else {
+				a.wantRefused(t)
+			}
 			a.wantSums(t, "good")
 		})
 	}
@@ -209,7 +213,7 @@ func TestSumsThatDescribeAnotherBackendsDamageCondemnNoFile(t *testing.T) {
 	commit(t, a.Store, one, "evil")
 	placeFile(t, a.dir.old().file(one.OID, one.TID), "evil")
 	overwrite(t, a.path(), "good")
-	wantBlob(t, a.Store, one, "good")
+	a.wantRefused(t)
 	wantContents(t, a.path(), "good")
 
 	target := a.resynced(t)
@@ -335,7 +339,7 @@ func TestBackupOverwritesAgreeingBackendsOnlyIfTheMirrorHasCopiedThatDamage(t *t
 		a.lose(t)
 		second := a.resynced(t)
 		a.others = []*replica{second}
-		wantBlob(t, a.Store, one, "evil")
+		a.wantRefused(t)
 		return []*replica{a, second, a.resynced(t)}
 	}
 	for name, c := range map[string]struct {
@@ -380,7 +384,12 @@ func TestCopyMarksDamageOnlyIfTheSumsCannotBeOutdated(t *testing.T) {
 		commit(t, b.Store, one, "evil")
 		b.down, target.others = false, []*replica{b}
 		for _, r := range []*replica{a, target} {
-			if wantBlob(t, r.Store, one, "evil"); r.LacksSums(one) != mayBeOutdated {
+			if mayBeOutdated {
+				wantBlob(t, r.Store, one, "evil")
+			} else {
+				r.wantRefused(t)
+			}
+			if r.LacksSums(one) != mayBeOutdated {
 				t.Errorf("the sums may be outdated: %t, and were dropped: %t", mayBeOutdated, r.LacksSums(one))
 			}
 		}

@@ -46,6 +46,8 @@ type Options struct {
 	ReadErrors *vfs.ReadErrors
 	// Disks, which may be nil, lets jobs take turns with clients.
 	Disks *turns.Disks
+	// Unchecked means that only copies are checked.
+	Unchecked bool
 	// IgnoreSums means that the sums beside a read-only store were recorded for another log (rule Q10).
 	IgnoreSums bool
 	// SetAside limits the copies of replaced blobs.

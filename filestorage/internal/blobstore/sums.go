@@ -40,6 +40,8 @@ const (
 	copied
 	// padded marks damaged contents that have zeros in place of the bad sectors of their source.
 	padded
+	// cutShort marks damaged contents whose sums are those of a longer copy; see cut.go.
+	cutShort
 )
 
 func (m *sums) is(f flags) bool { return m != nil && m.flags&f != 0 }

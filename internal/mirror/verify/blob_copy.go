@@ -26,6 +26,7 @@ func (f blobFile) open(ctx context.Context) (io.ReadCloser, error) {
 	if err != nil {
 		return nil, err
 	}
+	ctx = heal.Direct(ctx) // also outside a verification, because a client's read of a damaged blob fails
 	return deadline.Step(ctx, func(ctx context.Context) (io.ReadCloser, error) { return loader.OpenBlob(ctx, f.OID, f.TID) })
 }
 
@@ -127,7 +128,7 @@ func copyBlob(ctx context.Context, sources []blobFile, target blobFile) error {
 	}
 	var want storage.BlobSum
 	for i, f := range sources {
-		sum, err := f.sum(heal.Direct(ctx)) // as a verification reads, so that a damaged blob is copied too
+		sum, err := f.sum(ctx)
 		if err != nil {
 			return err
 		}

@@ -22,6 +22,7 @@ import (
 type candidate struct {
 	blobshape.Candidate
 	copies     []blobCopy
+	failsSums  bool                 // unlike Damaged, even if another copy satisfies them
 	difference blobshape.Difference // from the first candidate
 }
 
@@ -42,7 +43,8 @@ func (v *verification) elect(ctx context.Context, b compare.BlobID, copies []blo
 		same := except(rest, func(c blobCopy) bool { return !c.matches(rest[0]) })
 		isLost := func(c blobCopy) bool { return v.isLostOn(c.replica, b) }
 		facts := blobshape.Candidate{Votes: len(independent(same)), Damaged: slices.ContainsFunc(same, isLost)}
-		e.candidates = append(e.candidates, candidate{Candidate: facts, copies: same})
+		failsSums := slices.ContainsFunc(same, func(c blobCopy) bool { return v.hasFaultOn(c.replica, b) })
+		e.candidates = append(e.candidates, candidate{Candidate: facts, copies: same, failsSums: failsSums})
 	}
 	slices.SortStableFunc(e.candidates, func(a, b candidate) int { return cmp.Compare(a.size(), b.size()) })
 	if err := v.compareShapes(ctx, e.candidates); err != nil {
@@ -74,6 +76,12 @@ func (v *verification) elect(ctx context.Context, b compare.BlobID, copies []blo
 func (v *verification) isLostOn(r Replica, b compare.BlobID) bool {
 	e, _ := v.cfg.Damage.Get(r.Name(), blobPlace(b.OID, b.TID))
 	return e.Fault.Outcome == heal.Lost && e.Met >= v.known.began
+}
+
+// hasFaultOn reports whether this verification has found that the file of b on r fails its sums.
+func (v *verification) hasFaultOn(r Replica, b compare.BlobID) bool {
+	e, listed := v.cfg.Damage.Get(r.Name(), blobPlace(b.OID, b.TID))
+	return listed && e.Met >= v.known.began
 }
 
 // compareShapes sets the differences of the candidates, and marks those that are cut.
@@ -109,7 +117,7 @@ func sumsDecide(ctx context.Context, shorter, longer candidate) bool {
 	}
 	isSummed := func(c blobCopy) bool { return compare.SumsAllBlobs(coverage(c)) }
 	keepsSums := func(c blobCopy) bool { return coverage(c) != nil }
-	return !shorter.Damaged && slices.ContainsFunc(shorter.copies, isSummed) && !slices.ContainsFunc(longer.copies, keepsSums)
+	return !shorter.failsSums && slices.ContainsFunc(shorter.copies, isSummed) && !slices.ContainsFunc(longer.copies, keepsSums)
 }
 
 // difference describes other, whose contents are not those of known.

@@ -5,12 +5,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"iter"
 
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -98,6 +100,7 @@ func wholeLog() span { return span{0, storage.MaxTID} }
 // the blobs that it lacks.
 func (c *copier) compareRange(ctx context.Context, r span, last storage.TID) ([]compare.BlobID, error) {
 	dest, errDest := newSide(ctx, c.dest, r, func(tid storage.TID) { c.Progress(Result{Last: tid, Comparing: true}) })
+	dest.adapt = withUncheckedBlobs
 	source, errSource := newSide(ctx, c.source, r, func(storage.TID) {})
 	if source.adapt = c.withoutDamagedBlobs; c.NoBlobs {
 		source.adapt = compare.WithoutBlobs
@@ -128,6 +131,23 @@ func (c *copier) compareRange(ctx context.Context, r span, last storage.TID) ([]
 		return nil, nil
 	}
 	return fork.LostBlobs, nil
+}
+
+// withUncheckedBlobs returns a transaction of the destination for a comparison, which would skip a blob that is refused
+// as damaged.
+func withUncheckedBlobs(txn *storage.Transaction) *storage.Transaction {
+	out := *txn
+	out.Records = func(yield func(storage.Record, error) bool) {
+		for rec, err := range txn.Records {
+			if open := rec.OpenBlob; open != nil {
+				rec.OpenBlob = func(ctx context.Context) (io.ReadCloser, error) { return open(heal.WithMode(ctx, heal.Unchecked)) }
+			}
+			if !yield(rec, err) {
+				return
+			}
+		}
+	}
+	return &out
 }
 
 // side is a range of a log that is being compared. A pack can drop the transactions that follow the
