@@ -80,9 +80,10 @@ func (m *Mirror) onlyIntactCopyOn(name string) (compare.BlobID, bool) {
 
 // warnOfIntactCopy reports that the disabled backend b has the only intact copy of a blob.
 func (b *backend) warnOfIntactCopy(id compare.BlobID) {
+	first := fmt.Sprintf("object %v, transaction %v", id.OID, id.TID)
 	b.m.SetWarning(Warning{
 		Kind: WarningBlobsMissing, Backend: b.cfg.Name,
-		Message: fmt.Sprintf("it was disabled with the only intact copy of one or more blobs (first: object %v, transaction %v)", id.OID, id.TID),
+		Message: "it was disabled with the only intact copy of one or more blobs (first: " + first + ")",
 		Hint:    "keep its files; recover it, or copy those blob files to another backend; then run zeoraid verify -blobs -repair",
 	})
 }

@@ -29,7 +29,7 @@ func (d *disks) acceptBlobs() {
 	verify(d.t, d.m, raidstorage.VerifyOptions{Blobs: true, AcceptDamage: true})
 }
 
-// Without rule Q2: clients get the damaged bytes, and can store them again with valid sums.
+// Otherwise clients get the damaged bytes, and can store them again with valid sums.
 func TestBlobWithoutAnIntactCopyFailsOnlyItsDownloads(t *testing.T) {
 	for _, other := range []string{"file", "server"} {
 		t.Run(other, func(t *testing.T) {
@@ -87,7 +87,7 @@ func (d *disks) disableHolderOfIntactBlob(name string) {
 	wantSame(d.t, "warns", slices.ContainsFunc(d.m.Status().Warnings, namesRepair), true)
 }
 
-// Without rule V14: after the replacement of a disk, clients get the cut blob, and nothing warns.
+// Otherwise clients get the cut blob after the replacement of a disk, and nothing warns.
 func TestCutBlobStaysDamagedAfterTheWholeCopyHasLeft(t *testing.T) {
 	for _, finder := range []string{"scrub", "keep-all"} {
 		t.Run(finder, func(t *testing.T) {

@@ -53,7 +53,7 @@ func (r *rebuild) refusal() error {
 	if s.opts.ReadOnly {
 		remedy = "run " + accept + " if the file belongs to a mirror, and otherwise " + remedy
 	}
-	err := fmt.Errorf("the blob of object %v at %v does not match its checksum; replace %s with an intact copy or, to accept it as it is, %s",
-		f.name.OID, f.name.TID, f.Name(), remedy)
+	err := fmt.Errorf("the blob of object %v at %v does not match its checksum; "+
+		"replace %s with an intact copy or, to accept it as it is, %s", f.name.OID, f.name.TID, f.Name(), remedy)
 	return &heal.ConfinedError{Err: err, Unreadable: true, Lost: s.hasPeers()}
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/mirror/damage"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/verify"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
@@ -193,7 +194,7 @@ func (m *fakeMirror) commitTo(replicas []*fakeReplica, oid storage.OID, text, bl
 func (m *fakeMirror) run(opts verify.Options) verify.Report {
 	m.t.Helper()
 	opts.MaxFindings = 100
-	report, err := m.Run(m.t.Context(), opts, verify.Report{})
+	report, err := m.Run(heal.Direct(m.t.Context()), opts, verify.Report{}) // as a mirror does
 	if err != nil {
 		m.t.Fatal(err)
 	}
