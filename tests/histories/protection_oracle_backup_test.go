@@ -6,6 +6,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
 )
 
@@ -40,7 +41,7 @@ func (r *protRun) restoreBackup(target archive.Target) string {
 func (r *protRun) compare(served raidstorage.Storage, copied string) map[mirrorfixture.Revision]string {
 	s := r.openAlone(copied, filestorage.NoSync)
 	defer s.Close()
-	differences, err := mirrorfixture.CompareRestored(r.ctx, served, s)
+	differences, err := mirrorfixture.CompareRestored(heal.Direct(r.ctx), served, s) // a verification gets damaged blobs too
 	r.must("compare "+copied, err)
 	return differences
 }
