@@ -94,11 +94,10 @@ func TestUncheckedBlobsRaiseNoWarningWhereNothingCouldAdoptThem(t *testing.T) {
 func TestWarningAboutABlobWithoutAnIntactCopyReturnsAfterARestart(t *testing.T) {
 	onCheckedFiles(t, 2, func(t *testing.T, d *disks) {
 		d.cfg.Membership, d.cfg.StateDir, d.cfg.Scrub.Interval = nil, t.TempDir(), 30*24*time.Hour
-		m := d.fill()
-		d.cutBlob(0, 4)
-		d.cutBlob(1, 4)
-		_, err := mirrorfixture.ReadBlob(m.OpenBlob(t.Context(), 4, d.tids[5]))
-		wantSame(t, "read", err, nil)
+		d.fill()
+		d.cutBlob(0, 0)
+		d.cutBlob(1, 0)
+		d.wantRefusedDownloads()
 		letPass(time.Minute)
 		wantSame(t, "after a restart", protection(d.restartAndIdle()), "1 1 damage-found")
 	})
@@ -112,7 +111,7 @@ func TestResumedScrubAdoptsNothingThatWasReplacedBehindIt(t *testing.T) {
 			letPass(time.Second)
 		}
 		d.stop()
-		d.cutBlob(0, 4)
+		d.replaceBlob(0, rottenBlob)
 		for _, suffix := range []string{".sums", blobdir.SumsSuffix} {
 			wantSame(t, "remove", errors.Join(os.Remove(d.file(0)+suffix), os.Remove(d.file(1)+suffix)), nil)
 		}
