@@ -32,6 +32,7 @@ type download struct {
 	started  bool          // used only by the reader
 	stopped  bool          // used only by the reader
 	writeErr error         // used only by the reader until done
+	size     int64         // likewise
 
 	done chan struct{} // closed when err is set
 	err  error
@@ -129,7 +130,7 @@ func (s *Storage) OpenBlob(ctx context.Context, oid storage.OID, serial storage.
 	if err != nil {
 		return nil, tempFileError(err)
 	}
-	return downloadedBlob{file.Reader()}, nil
+	return downloadedBlob{file.Reader(), d.size}, nil
 }
 
 // progressInterval is how often a wait for a blob reports the progress of the transfer.
@@ -156,7 +157,13 @@ func (c *conn) awaitDownload(ctx context.Context, d *download) error {
 }
 
 // downloadedBlob reads the temporary file of a download, whose failures are not the server's.
-type downloadedBlob struct{ io.ReadCloser }
+type downloadedBlob struct {
+	io.ReadCloser
+	size int64
+}
+
+// DownloadedSize serves [readers.DownloadedSize].
+func (b downloadedBlob) DownloadedSize() int64 { return b.size }
 
 func (b downloadedBlob) Read(p []byte) (int, error) {
 	n, err := b.ReadCloser.Read(p)
@@ -292,6 +299,7 @@ func (c *conn) receiveBlob(name string, args []zeowire.Value) error {
 		}
 		if c.blobChunks.Add(1); d.writeErr == nil && d.file != nil {
 			_, d.writeErr = d.file.Write(chunk)
+			d.size += int64(len(chunk))
 		}
 	}
 	return nil

@@ -64,6 +64,15 @@ type Preloaded struct{ *bytes.Reader }
 // Close implements [io.Closer].
 func (Preloaded) Close() error { return nil }
 
+// DownloadedSize returns the size of blob if it reads a complete download, and otherwise 0. Such a blob has passed the
+// checks of its source, and opening it again would repeat the transfer.
+func DownloadedSize(blob io.Reader) int64 {
+	if download, ok := blob.(interface{ DownloadedSize() int64 }); ok {
+		return download.DownloadedSize()
+	}
+	return 0
+}
+
 // Failed is an empty reader that ends with Err.
 type Failed struct{ Err error }
 

@@ -88,6 +88,9 @@ func (b *blob) Read(p []byte) (n int, err error) {
 	return n, err
 }
 
+// DownloadedSize serves [readers.DownloadedSize].
+func (b *blob) DownloadedSize() int64 { return readers.DownloadedSize(b.raw) }
+
 // isEnd reports whether err follows the last byte of a blob. Damage is no failure: the backend has tried the other copies.
 func isEnd(err error) bool { return err == io.EOF || heal.DamageOf(err) != nil }
 
@@ -163,6 +166,12 @@ func (b *resuming) Read(p []byte) (int, error) {
 			return n, nil
 		}
 	}
+}
+
+// DownloadedSize serves [readers.DownloadedSize].
+func (b *resuming) DownloadedSize() int64 {
+	blob, _ := b.current()
+	return readers.DownloadedSize(blob)
 }
 
 // resume reopens the blob at the current offset, and reports whether it has succeeded.

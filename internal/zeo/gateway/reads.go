@@ -6,6 +6,7 @@ import (
 	"iter"
 
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
+	"github.com/zeoraid/raidstorage/internal/base/readers"
 	"github.com/zeoraid/raidstorage/internal/inspect/txnsearch"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/zeo/gatewayproto"
@@ -160,6 +161,9 @@ type resumedBlob struct {
 	reopen func() (io.ReadCloser, error) // nil after use
 	offset int64
 }
+
+// DownloadedSize serves [readers.DownloadedSize].
+func (b *resumedBlob) DownloadedSize() int64 { return readers.DownloadedSize(b.ReadCloser) }
 
 func (b *resumedBlob) Read(p []byte) (int, error) {
 	n, err := b.ReadCloser.Read(p)
