@@ -6,15 +6,11 @@ import (
 	"io"
 	"os"
 	"path/filepath"
-	"slices"
-	"strings"
 	"testing"
-	"testing/iotest"
 	"testing/synctest"
 
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
-	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 	"github.com/zeoraid/raidstorage/zeoserver"
@@ -50,7 +46,7 @@ func TestSeveralLargeBlobsOfOneTransaction(t *testing.T) {
 // ZEO's client keeps a partial download, and appends the whole blob to it when it retries.
 func TestShutdownCompletesABlobDownload(t *testing.T) {
 	inBubble(t, 0, func(b *bubble) {
-		const size = 4 << 20
+		const size = 17 << 20 // more than one message
 		c, _ := b.connect(zeowire.Pickle, "Z5")
 		c.tpcBegin(1)
 		c.storeBlob(1, 1, 0, "record", make([]byte, size))
@@ -76,42 +72,6 @@ func TestShutdownCompletesABlobDownload(t *testing.T) {
 		}
 		c.closed()
 	})
-}
-
-// brokenBlobs is a storage whose blob reads fail partway.
-type brokenBlobs struct{ *memstorage.Storage }
-
-func (brokenBlobs) OpenBlob(context.Context, storage.OID, storage.TID) (io.ReadCloser, error) {
-	return io.NopCloser(io.MultiReader(strings.NewReader("half"), iotest.ErrReader(errors.Join(io.ErrUnexpectedEOF, io.EOF)))), nil
-}
-
-func TestUnreadableBlobIsNotSentPartially(t *testing.T) {
-	t.Parallel()
-	c := serve(t, serving(brokenBlobs{memstorage.New("mem")})).connect(t)
-	c.fails(zeowire.ClassStorage, "sendBlob", oid(1), tid(1))
-	if len(c.async) > 0 {
-		t.Errorf("the client was sent %v", c.async) // the client would keep the part, and append the retry to it
-	}
-}
-
-// A partial blob would stay in the client's cache, so a blob of this size is sent completely or not
-// at all.
-func TestMegabyteBlobIsSentAtomically(t *testing.T) {
-	t.Parallel()
-	c := serve(t, zeoserver.Config{}).connect(t)
-	c.tpcBegin(1)
-	c.storeBlob(1, 1, 0, "record", make([]byte, 1<<20))
-	c.must("vote", number(1))
-	serial, _ := c.must("tpc_finish", number(1)).TID()
-	c.async = nil
-	c.must("sendBlob", oid(1), tid(serial))
-	var got []string
-	for _, m := range c.async {
-		got = append(got, m.Name)
-	}
-	if want := []string{"receiveBlobStart", "receiveBlobChunk", "receiveBlobStop"}; !slices.Equal(got, want) {
-		t.Errorf("the blob arrived as %v, want a start, one chunk and a stop", got)
-	}
 }
 
 // A client that fails to read its file starts the next blob without ending the current one. The

@@ -260,7 +260,7 @@ func (c *client) loadBlob(o uint64, serial storage.TID) []byte {
 		case m.Name == "receiveBlobChunk" && want == m.Name:
 			args, _ := m.Args.Items()
 			b, _ := args[2].Bytes()
-			if len(b) > 1<<20 || len(b) == 0 {
+			if len(b) > 16<<20 || len(b) == 0 {
 				c.t.Errorf("a chunk of %d", len(b))
 			}
 			blob = append(blob, b...)

@@ -1,0 +1,144 @@
+package zeoserver_test
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"io"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/iotest"
+	"testing/synctest"
+	"time"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
+	"github.com/zeoraid/raidstorage/memstorage"
+	"github.com/zeoraid/raidstorage/storage"
+	"github.com/zeoraid/raidstorage/zeoclient"
+)
+
+const mebibyte = 1 << 20
+
+// sizedBlobs is a storage in which the oid of a blob is its size.
+type sizedBlobs struct {
+	*memstorage.Storage
+	failure error // follows the contents
+	opened  atomic.Int64
+}
+
+func newSizedBlobs() *sizedBlobs { return &sizedBlobs{Storage: memstorage.New("mem"), failure: io.EOF} }
+
+func blobOfSize(size int) []byte { return bytes.Repeat([]byte("pattern"), size/7+1)[:size] }
+
+func (s *sizedBlobs) OpenBlob(_ context.Context, size storage.OID, _ storage.TID) (io.ReadCloser, error) {
+	s.opened.Add(1)
+	return io.NopCloser(io.MultiReader(bytes.NewReader(blobOfSize(int(size))), iotest.ErrReader(s.failure))), nil
+}
+
+// download fetches a blob of a sizedBlobs, and returns the number of its chunks.
+func (c *client) download(size int, serial storage.TID) int {
+	c.t.Helper()
+	c.must("sendBlob", oid(uint64(size)), tid(serial))
+	return c.received(size)
+}
+
+// received checks the messages of a download that has ended, and returns the number of its chunks.
+func (c *client) received(size int) int {
+	c.t.Helper()
+	var names []string
+	var contents []byte
+	for _, m := range c.async {
+		names = append(names, m.Name)
+		if args, _ := m.Args.Items(); m.Name == "receiveBlobChunk" {
+			chunk, _ := args[2].Bytes()
+			contents = append(contents, chunk...)
+		}
+	}
+	c.async = nil
+	chunks := len(names) - 2
+	want := slices.Concat([]string{"receiveBlobStart"}, slices.Repeat([]string{"receiveBlobChunk"}, chunks), []string{"receiveBlobStop"})
+	if !slices.Equal(names, want) || !bytes.Equal(contents, blobOfSize(size)) {
+		c.t.Errorf("a blob of %d bytes arrived as %v, with %d bytes", size, names, len(contents))
+	}
+	return chunks
+}
+
+// ZEO's client would keep the chunks before a disconnect, and append its next attempt to them.
+func TestBlobOfUpTo16MiBIsOneMessage(t *testing.T) {
+	t.Parallel()
+	cfg := serving(newSizedBlobs())
+	cfg.MemoryBytes = mebibyte
+	c := serve(t, cfg).connect(t)
+	for size, want := range map[int]int{0: 0, 1: 1, 4096: 1, 4097: 1, mebibyte + 1: 1, 16 * mebibyte: 1, 16*mebibyte + 1: 17} {
+		if got := c.download(size, 1); got != want {
+			t.Errorf("a blob of %d bytes has %d chunks, want %d", size, got, want)
+		}
+	}
+}
+
+func TestUnreadableBlobIsNotSentPartially(t *testing.T) {
+	t.Parallel()
+	blobs := newSizedBlobs()
+	blobs.failure = errors.Join(io.ErrUnexpectedEOF, io.EOF)
+	c := serve(t, serving(blobs)).connect(t)
+	for _, size := range []uint64{4, 3 * mebibyte, 18 * mebibyte} {
+		c.fails(zeowire.ClassStorage, "sendBlob", oid(size), tid(1))
+		if len(c.async) > 0 {
+			t.Fatalf("the client was sent %d messages of a blob that fails after %d bytes", len(c.async), size)
+		}
+	}
+}
+
+// A client that does not read holds all the memory. Only other large downloads wait, and only until it is dropped.
+func TestDownloadsWaitForMemoryButCommitsDoNotWaitForThem(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		const size, timeout = 2 * mebibyte, 2 * time.Second
+		cfg := serving(newSizedBlobs())
+		cfg.MemoryBytes = mebibyte
+		cfg.WriteTimeout = timeout
+		srv := serveOnPipes(t, cfg)
+		stuck, other := srv.connect(t), srv.connect(t)
+		start := time.Now()
+		stuck.begin("sendBlob", oid(size), tid(1))
+		synctest.Wait()
+
+		other.download(mebibyte, 1)
+		other.commit(write{1, 0, strings.Repeat("x", size)})
+		if waited := time.Since(start); waited >= timeout {
+			t.Errorf("a small download and a commit have waited for %v", waited)
+		}
+		other = srv.connect(t)
+		other.download(size, 1)
+		if waited := time.Since(start); waited < timeout {
+			t.Errorf("a second download has exceeded the limit after %v", waited)
+		}
+		other.download(size, 1) // the memory of the last one is free again
+	})
+}
+
+// A mirror gets each blob of a ZEO backend whole, and has nothing to gain from a check before the download, on either side.
+func TestLargeBlobOfAnotherServerIsReadOnce(t *testing.T) {
+	t.Parallel()
+	blobs := newSizedBlobs()
+	origin := serve(t, serving(blobs))
+	serial := origin.connect(t).commit(write{1, 0, "record"})
+	open := func(ctx context.Context) (storage.Storage, error) {
+		return zeoclient.Open(ctx, zeoclient.Options{Addresses: []string{origin.addr}, TempDir: t.TempDir(), MaxFrameBytes: 2 * mebibyte})
+	}
+	backends := []raidstorage.Backend{{Name: "origin", Open: open}}
+	mirror, err := raidstorage.Open(t.Context(), raidstorage.Config{Backends: backends, StateDir: t.TempDir()})
+	if err != nil {
+		t.Fatal(err)
+	}
+	c := serve(t, serving(mirror)).connect(t)
+	for _, size := range []int{3 * mebibyte, 17 * mebibyte} {
+		c.download(size, serial)
+		if n := blobs.opened.Swap(0); n != 1 {
+			t.Errorf("a blob of %d bytes was opened %d times", size, n)
+		}
+	}
+}
