@@ -76,12 +76,13 @@ def needs_read_ahead(test):
 class Server:
     """A zeoraid process with one file storage, or with a mirror of one."""
 
-    def __init__(self, address="127.0.0.1:0", zeo="", data="data", mirror=False):
+    def __init__(self, address="127.0.0.1:0", zeo="", data="data", mirror=False, blobs=False):
         os.makedirs(data, exist_ok=True)
         with open(data + ".conf", "w") as conf:
             conf.write(f"<zeo>\n address {address}\n {zeo}\n</zeo>\n")
             conf.write(f"<admin>\n address {os.path.abspath(data)}.admin\n</admin>\n")
-            backend = f"<filestorage 1>\n path {data}/Data.fs\n</filestorage>\n"
+            blob_dir = f" blob-dir {data}/blobs\n" if blobs else ""
+            backend = f"<filestorage 1>\n path {data}/Data.fs\n{blob_dir}</filestorage>\n"
             conf.write(f"<raidstorage 1>\n{backend}</raidstorage>\n" if mirror else backend)
         self.process = subprocess.Popen(["zeoraid", "serve", "-C", data + ".conf"], stdout=subprocess.PIPE, text=True)
         self.await_ready()
@@ -122,6 +123,8 @@ class Link:
         self.defer = defer  # a request that contains these bytes is not forwarded
         self.deferred = b""  # that request
         self.pings = 0
+        self.received = 0  # bytes from the server
+        self.cut_at: int | None = None  # the link closes instead of exceeding that number
         self.replacement = None  # if set, it is sent instead of the server's data
         if not held:
             self.flowing.set()
@@ -139,6 +142,11 @@ class Link:
                         self.waiting.set()
                     self.flowing.wait()
                     data = self.replacement or data
+                    self.received += len(data)
+                    if self.cut_at is not None and self.received > self.cut_at:
+                        target.shutdown(socket.SHUT_WR)  # the client still gets what was sent
+                        source.shutdown(socket.SHUT_RDWR)
+                        return
                 elif self.hold_after and self.hold_after in data:
                     self.flowing.clear()
                 elif self.defer and self.defer in data:

@@ -6,10 +6,13 @@ import concurrent.futures
 import ctypes
 import errno
 import gc
+import glob
 import itertools
+import logging
 import os
 import pickle
 import random
+import resource
 import shutil
 import signal
 import socket
@@ -42,6 +45,7 @@ from ZEO.Exceptions import ClientDisconnected
 from zeoraid.client import ClientStorage
 from zeoraid.client.cache import ENTRY_OVERHEAD
 from zeoraid.client.channel import INTERVALS_PER_TIMEOUT
+from ZODB.blob import Blob
 from ZODB.Connection import TransactionMetaData
 from ZODB.POSException import ConflictError, POSKeyError
 from ZODB.utils import p64, z64
@@ -364,6 +368,72 @@ class Caches(Case):
         server.stop()
         for oid in self.oids:
             self.assertIsNotNone(storage.loadBefore(oid, snapshot(storage)))
+
+
+class Downloads(Case):
+    def upload(self, mebibytes: int) -> None:
+        self.server = self.serve(blobs=True)
+        self.contents = os.urandom(mebibytes << 20)
+        blob = Blob(self.contents)
+        with self.db(self.server.address, blob_dir="uploads").transaction() as connection:
+            connection.root()["blob"] = blob
+        self.blob = blob._p_oid, connection.db().lastTransaction()
+
+    def assert_downloads(self, storage: Any) -> None:
+        wait_until(storage.is_connected)
+        with open(storage.loadBlob(*self.blob), "rb") as file:
+            self.assertTrue(file.read() == self.contents, "the blob is corrupt")
+
+    def cut_download(self, address: tuple[str, int], kind: Any) -> Any:
+        """Returns a client whose connection has broken in the middle of the blob."""
+        relay = self.relay(address)
+        storage = self.open(relay.address, kind, blob_dir="cache")
+        relay.links[0].cut_at = len(self.contents) // 2
+        self.assertRaises(ClientDisconnected, storage.loadBlob, *self.blob)
+        return storage
+
+    def test_interrupted_download_leaves_nothing(self) -> None:
+        self.upload(17)
+        storage = self.cut_download(self.server.address, ClientStorage)
+        self.assertEqual(glob.glob("cache/**/*.dl", recursive=True), [])
+        self.assert_downloads(storage)
+
+    def test_download_of_a_killed_process_is_not_continued(self) -> None:
+        self.upload(1)
+        storage = self.open(self.server.address, blob_dir="cache")
+        storage.fshelper.createPathForOID(self.blob[0])
+        with open(storage.fshelper.getBlobFilename(*self.blob) + ".dl", "wb") as file:
+            file.write(self.contents[:1000])
+        self.assert_downloads(storage)
+
+    def test_chunk_that_cannot_be_written_fails_the_download(self) -> None:
+        self.upload(1)
+        storage = self.open(self.server.address, blob_dir="cache")
+        limits = resource.getrlimit(resource.RLIMIT_FSIZE)
+        logging.disable()  # ZEO would log the whole message
+        resource.setrlimit(resource.RLIMIT_FSIZE, (1000, limits[1]))
+        try:
+            self.assertRaises((POSKeyError, ClientDisconnected), storage.loadBlob, *self.blob)
+        finally:
+            resource.setrlimit(resource.RLIMIT_FSIZE, limits)
+            logging.disable(logging.NOTSET)
+        self.assert_downloads(storage)
+
+    def test_client_of_zeo_survives_a_cut_behind_the_proxy(self) -> None:
+        self.upload(4)
+        proxy = self.proxy(self.server.address, cache=True)
+        self.assert_downloads(self.cut_download(proxy.address, ZEO.ClientStorage.ClientStorage))
+
+    def test_proxy_hides_a_cut_of_its_own_download(self) -> None:
+        self.upload(17)
+        relay = self.relay(self.server.address)
+        proxy = self.proxy(relay.address, cache=True)
+        self.assert_downloads(self.open(proxy.address, ZEO.ClientStorage.ClientStorage, blob_dir="first"))
+        carrier = max(relay.links, key=lambda link: link.received)
+        self.assertLess(carrier.received, 2 * len(self.contents), "the proxy has fetched the blob twice")
+        carrier.cut_at = carrier.received + len(self.contents) // 2
+        self.assert_downloads(self.open(proxy.address, ZEO.ClientStorage.ClientStorage, blob_dir="second"))
+        self.assertGreater(carrier.received, carrier.cut_at)
 
 
 class Connections(Case):
