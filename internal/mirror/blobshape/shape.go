@@ -29,6 +29,8 @@ const (
 	Padded    Shape = "padded"    // only zeros follow: decay
 	Extended  Shape = "extended"  // data follows: a copy that was completed later, or foreign bytes
 	Rewritten Shape = "rewritten" // anything else: a person, or a conversion
+
+	CutAndPadded Shape = "cut and padded" // a strict prefix, and zeros up to another length: decay
 )
 
 // Difference describes other contents for an operator. The zero value is an unknown difference.
@@ -50,6 +52,8 @@ func (d Difference) String() string {
 		return fmt.Sprintf("is padded with zeros from %d to %d bytes", d.Known, d.Size)
 	case Extended:
 		return fmt.Sprintf("has %d more bytes after the same %d", d.Size-d.Known, d.Known)
+	case CutAndPadded:
+		return fmt.Sprintf("is cut short and padded with zeros, and has %d bytes instead of %d", d.Size, d.Known)
 	case Rewritten:
 		return fmt.Sprintf("has other contents, with %d bytes instead of %d", d.Size, d.Known)
 	}
@@ -61,6 +65,7 @@ const bufferSize = 64 << 10
 // Of reads both copies as far as necessary, and returns the shape of other.
 func Of(known, other io.Reader) (Shape, error) {
 	ours, theirs := make([]byte, bufferSize), make([]byte, bufferSize)
+	onlyZeros := true // in other, from the first difference on
 	for shape := Equal; ; {
 		a, err := fill(known, ours)
 		if err != nil {
@@ -70,10 +75,15 @@ func Of(known, other io.Reader) (Shape, error) {
 		if err != nil {
 			return "", err
 		}
-		if n := min(len(a), len(b)); !bytes.Equal(a[:n], b[:n]) {
+		if shape == Flipped {
+			onlyZeros = onlyZeros && len(bytes.TrimRight(b, "\x00")) == 0
+		} else if n := min(len(a), len(b)); !bytes.Equal(a[:n], b[:n]) {
 			shape = Flipped
+			onlyZeros = bytes.HasPrefix(a, bytes.TrimRight(b, "\x00"))
 		}
 		switch {
+		case len(a) != len(b) && shape == Flipped && onlyZeros:
+			return ofPadding(other, theirs)
 		case len(a) != len(b) && shape == Flipped:
 			return Rewritten, nil
 		case len(a) > len(b):
@@ -97,6 +107,21 @@ func ofExcess(b []byte, rest io.Reader, buf []byte) (_ Shape, err error) {
 		}
 	}
 	return Padded, nil
+}
+
+// ofPadding returns the shape of a copy in which rest follows a prefix of the known contents and zeros.
+func ofPadding(rest io.Reader, buf []byte) (Shape, error) {
+	b, err := fill(rest, buf)
+	if err != nil {
+		return "", err
+	}
+	switch shape, err := ofExcess(b, rest, buf); {
+	case err != nil:
+		return "", err
+	case shape == Padded:
+		return CutAndPadded, nil
+	}
+	return Rewritten, nil
 }
 
 // fill returns less than buf only at the end of r. Unlike io.ReadFull, it does not take a broken stream for a short blob.

@@ -16,6 +16,8 @@ func TestShapeDoesNotDependOnWhereABufferEnds(t *testing.T) {
 			known: Equal, "x" + known[1:]: Flipped, known[1:] + "x": Flipped, known[1:]: Cut, "": Cut,
 			known + "\x00": Padded, known + zeros: Padded, known + "x": Extended, known + zeros + "x": Extended,
 			"x" + known[2:]: Rewritten, "x" + known: Rewritten, "x" + known[1:] + zeros: Rewritten,
+			known[1:] + zeros: CutAndPadded, "k" + zeros + zeros: CutAndPadded, known[1:] + zeros + "x": Rewritten,
+			known[1:] + "\x00": Flipped,
 		} {
 			if got, err := Of(strings.NewReader(known), iotest.HalfReader(strings.NewReader(other))); got != want || err != nil {
 				t.Errorf("%d bytes against %d: got %s, %v, want %s", len(other), size, got, err, want)

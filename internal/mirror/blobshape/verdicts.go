@@ -26,7 +26,7 @@ const (
 // Heal decides whether a file that fails its sums is overwritten. It keeps one that a person may have changed on purpose,
 // or that was completed after its sums were recorded.
 func Heal(f Facts) Remedy {
-	mayBeDeliberate := f.Shape == Rewritten || f.Twin
+	mayBeDeliberate := f.Shape == Rewritten || f.Shape == CutAndPadded || f.Twin
 	switch {
 	case f.Unreadable:
 		return Repair
