@@ -50,6 +50,8 @@ func (e env) restore(ctx context.Context, args []string) int {
 		"file or archive; may be given once for each mirror")
 	set.Var((*nameList)(&q.Only), "mirror", "restore only the mirror `NAME`; may be repeated")
 	set.BoolVar(&q.KeepAll, "keep-all", false, "cut no mirror to a consistent point, even if that splits a transaction or breaks references")
+	set.BoolVar(&q.ConvertedBlobs, restore.ConvertedFlag, false, "the blobs of the source in -from were changed on purpose: take them even where a\n"+
+		"backend has another file that passes its checksum")
 	set.StringVar(&f.host, "host", "", "`NAME` of this host in the <cluster>, as for serve")
 	set.BoolVar(&f.yes, "yes", false, "apply what the preview shows")
 	places, status, ok := e.parseMixed(set, args, 0, 2)
@@ -80,7 +82,7 @@ func (e env) restore(ctx context.Context, args []string) int {
 			if q.KeepAll {
 				q.Flags = append(q.Flags, name)
 			}
-		case "-allow-missing-blobs":
+		case "-allow-missing-blobs", "-" + restore.ConvertedFlag:
 			q.Flags = append(q.Flags, name+"="+given.Value.String())
 		}
 	})
@@ -101,8 +103,8 @@ func (e env) restoreFile(ctx context.Context, set *flag.FlagSet, f *restoreFlags
 		return exitUnknown
 	}
 	opts := f.request.Options
-	if f.request.From != nil || f.request.Only != nil || f.request.KeepAll || f.host != "" || f.yes {
-		return usageError(set, "-from, -mirror, -keep-all, -host and -yes apply only without arguments")
+	if f.request.From != nil || f.request.Only != nil || f.request.KeepAll || f.request.ConvertedBlobs || f.host != "" || f.yes {
+		return usageError(set, "-from, -mirror, -keep-all, -converted-blobs, -host and -yes apply only without arguments")
 	}
 	if f.config != "" {
 		backup, err := configuredBackup(f.config, places[0])

@@ -48,7 +48,7 @@ func (d *twoDatabases) otherBlobs() []string {
 	from := d.snapshot("other")
 	must(d.t, os.Remove(d.file("other")+blobdir.SumsSuffix))
 	d.rotBlob("other")
-	return from
+	return append(from, "-converted-blobs")
 }
 
 func TestSavedHistoryWithReplacedBlobsIsAvoided(t *testing.T) {

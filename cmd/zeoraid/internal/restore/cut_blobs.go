@@ -2,6 +2,7 @@ package restore
 
 // A restore sets aside the blobs of the backend that it writes to, and a full resync those of the others. The mirror then
 // has no copy left that could show that an interrupted backup has cut a restored blob short, so the restore looks first.
+// This finds what a blobChooser cannot decide, as when the backends have no sums either.
 
 import (
 	"context"
@@ -20,10 +21,8 @@ import (
 // It reads only files that are shorter there, and ignores what it cannot read.
 func (m *Mirror) warnOfCutBlobs(ctx context.Context, staged string, warn func(string)) {
 	var dirs []string
-	for _, s := range m.Sources {
-		if s.Kind == Backend && s.Host == "" && s.Unwritable != diskHangs && s.place.BlobDir != "" {
-			dirs = append(dirs, s.place.BlobDir)
-		}
+	for _, s := range filter(m.Sources, (*Source).hasLocalBlobs) {
+		dirs = append(dirs, s.place.BlobDir)
 	}
 	policy := deadline.Abandoning(examine.Timeout)
 	policy.SinceProgress = true
@@ -40,6 +39,11 @@ func (m *Mirror) warnOfCutBlobs(ctx context.Context, staged string, warn func(st
 			"a backend that gives up its longer file keeps it with its saved history, so keep that until you have checked them",
 			m.Name, m.Chosen, cut.count, cut.first))
 	}
+}
+
+// hasLocalBlobs reports whether s is a backend whose blob directory this machine can read.
+func (s *Source) hasLocalBlobs() bool {
+	return s.Kind == Backend && s.Host == "" && s.Unwritable != diskHangs && s.place.BlobDir != ""
 }
 
 type cutBlobs struct {

@@ -34,6 +34,8 @@ type Request struct {
 	Only   []string // the mirrors to restore; empty for all
 	// KeepAll cuts no mirror to a consistent point.
 	KeepAll bool
+	// ConvertedBlobs takes the blobs of a source without checksums as they are.
+	ConvertedBlobs bool
 	// Options qualifies a source that is not in the configuration. Its Run also applies to backups.
 	Options location.Options
 	// Flags are the arguments that repeat the request, without -config, -host and -yes.

@@ -105,6 +105,10 @@ func (p *Plan) stageChosen(ctx context.Context, m *Mirror, job transfer.Job, ste
 	}
 	if c.Staged {
 		step(fmt.Sprintf("mirror %s: copying %v", m.Name, s))
+		if chooser := p.newBlobChooser(ctx, m, job.Warn); chooser != nil {
+			defer chooser.close()
+			job.ChooseBlob = chooser.opener
+		}
 		err := m.copyChosen(ctx, job, step)
 		if isOwnBackup := s.archive != nil && !s.Foreign && (s.isBackup() || p.owns(ctx, m, s.archive)); !isOwnBackup {
 			m.Choice.Origin = opening.Origin{}

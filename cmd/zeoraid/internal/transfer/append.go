@@ -124,6 +124,9 @@ func (c *copier) guardBlobs(txn *storage.Transaction, done *int64) *storage.Tran
 			case rec.OpenBlob != nil && c.Dest.Kind != location.Archive && !hasBlobs(c.dest):
 				err = c.errDestWithoutBlobs()
 			case rec.OpenBlob != nil:
+				if c.ChooseBlob != nil {
+					rec.OpenBlob = c.ChooseBlob(rec)
+				}
 				rec.OpenBlob = c.reuse(txn.Meta, rec)
 				rec.OpenBlob = c.guardBlob(rec)
 			case pickleref.Encoded(rec.Data):

@@ -1,0 +1,87 @@
+//go:build long || interop
+
+package main
+
+import (
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/zeoraid/raidstorage/internal/format/blobdir"
+)
+
+// blob35 returns the file of the blob that object 2 got at minute 35.
+func (d *twoDatabases) blob35(backend string) string {
+	return filepath.Join(d.blobDir(backend), blobdir.File(blobdir.Bushy, 2, minuteTID(35)))
+}
+
+// nightlyCopy returns the flags that restore a copy of backend a without its sums, in which that blob has other contents.
+func (d *twoDatabases) nightlyCopy(contents string) []string {
+	from := d.snapshot("nightly")
+	must(d.t, os.Remove(d.file("nightly")+blobdir.SumsSuffix), os.WriteFile(d.blob35("nightly"), []byte(contents), 0o600))
+	return from
+}
+
+// Without rule O16: an interrupted cp has left a part of a blob. The restore gives it sums, and puts it on both disks.
+func TestCutOrPaddedBlobOfASourceYieldsToTheCheckedOne(t *testing.T) {
+	t.Parallel()
+	for shape, contents := range map[string]string{"cut": "blo", "padded": "blob 35\x00", "cut and padded": "blo\x00\x00"} {
+		t.Run(shape, func(t *testing.T) {
+			t.Parallel()
+			d := newMigratedSite(t)
+			from := d.nightlyCopy(contents)
+			d.rotBlob("a") // it is not the checked one
+			d.restoreSite(exitClean, "is "+shape+"; restoring "+d.blob35("b"), from...)
+			d.wantIntact("a")
+		})
+	}
+}
+
+func TestFlippedBlobOfASourceIsRefusedUntilItIsReplaced(t *testing.T) {
+	t.Parallel()
+	d := newMigratedSite(t)
+	from := d.nightlyCopy("blob 34")
+	out := d.restoreSite(exitUnknown, "has no checksum, and differs", from...)
+	if _, err := os.Stat(d.dir + "/state/decision.json"); err == nil {
+		t.Error("the refused restore has left a decision")
+	}
+	files := regexp.MustCompile(`copy (\S+) over (\S+),`).FindStringSubmatch(out)
+	if files == nil {
+		t.Fatalf("the hint names no files:\n%s", out)
+	}
+	checked, err := os.ReadFile(files[1])
+	must(t, err, os.WriteFile(files[2], checked, 0o600))
+	d.restoreSite(exitClean, "prepared", from...)
+	d.wantIntact("a")
+}
+
+func TestConvertedBlobsAreRestoredAsTheyAre(t *testing.T) {
+	t.Parallel()
+	t.Run("equal length", func(t *testing.T) {
+		t.Parallel()
+		d := newMigratedSite(t)
+		const advice = "converted on purpose, run: zeoraid "
+		_, command, _ := strings.Cut(d.restoreSite(exitUnknown, advice, d.nightlyCopy("BLOB 35")...), advice)
+		runExpecting(t, exitClean, "prepared", strings.Fields(command)...)
+		d.applyRestore()
+		d.wantBlob("BLOB 35", 35)
+	})
+	t.Run("another length", func(t *testing.T) {
+		t.Parallel()
+		d := newMigratedSite(t)
+		d.restoreSite(exitClean, "prepared", d.nightlyCopy("converted")...)
+		d.applyRestore()
+		d.wantBlob("converted", 35)
+	})
+	t.Run("declared after the checked one was staged", func(t *testing.T) {
+		t.Parallel()
+		d := newMigratedSite(t)
+		from := d.nightlyCopy("blob 35\x00")
+		d.restoreSite(exitClean, "is padded", from...)
+		d.restoreSite(exitClean, "prepared", append(from, "-converted-blobs")...)
+		d.applyRestore()
+		d.wantBlob("blob 35\x00", 35)
+	})
+}
