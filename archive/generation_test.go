@@ -155,7 +155,7 @@ func TestBackupOfAnEarlierGenerationIsNotHealthyAndHasNoVote(t *testing.T) {
 func TestForeignFilesReplaceOnlyWhatTheyHaveIntact(t *testing.T) {
 	for _, blobs := range [][]string{
 		{lostBlob, lostBlob}, {"rot" + failsSums, lostBlob}, {"contract", "THE CONTRACT"},
-		{"con", "con"}, {"contrXct", "contrXct"}, {"contract\x00", "contract\x00"},
+		{"con", "con"}, {"contrXct", "contrXct"}, {"contract\x00", "contract\x00"}, {"con\x00", "con\x00"},
 	} {
 		t.Run(blobs[0], func(t *testing.T) {
 			withSite(t, func(s *site) {
@@ -216,6 +216,7 @@ func TestUpgradeDistinguishesConvertedBlobsFromRottenOnes(t *testing.T) {
 		{"completed on one backend", true, []string{"contract, complete", "contract"}, "contract", true},
 		{"flipped on both after a restore", true, []string{"CONTRACT", "CONTRACT"}, "contract", true},
 		{"padded on both", false, []string{"contract\x00", "contract\x00"}, "contract", true},
+		{"cut and padded on both", false, []string{"con\x00\x00", "con\x00\x00"}, "contract", true},
 		{"flipped on one", true, []string{"contrXct", "contract"}, "contract", true},
 		{"flipped on the only one", true, []string{"contrXct"}, "contract", true},
 		{"flipped on both", false, []string{"contrXct", "contrXct"}, "contract", true},

@@ -50,8 +50,9 @@ func (e env) restore(ctx context.Context, args []string) int {
 		"file or archive; may be given once for each mirror")
 	set.Var((*nameList)(&q.Only), "mirror", "restore only the mirror `NAME`; may be repeated")
 	set.BoolVar(&q.KeepAll, "keep-all", false, "cut no mirror to a consistent point, even if that splits a transaction or breaks references")
-	set.BoolVar(&q.ConvertedBlobs, restore.ConvertedFlag, false, "the blobs of the source in -from were changed on purpose: take them even where a\n"+
-		"backend has another file that passes its checksum")
+	set.BoolVar(&q.ConvertedBlobs, restore.ConvertedFlag, false,
+		"the blobs of the source in -from were changed on purpose: take them even where a\n"+
+			"backend has another file that passes its checksum")
 	set.StringVar(&f.host, "host", "", "`NAME` of this host in the <cluster>, as for serve")
 	set.BoolVar(&f.yes, "yes", false, "apply what the preview shows")
 	places, status, ok := e.parseMixed(set, args, 0, 2)

@@ -24,7 +24,7 @@ func (d *twoDatabases) nightlyCopy(contents string) []string {
 	return from
 }
 
-// Without rule O16: an interrupted cp has left a part of a blob. The restore gives it sums, and puts it on both disks.
+// An interrupted cp has left a part of a blob. The restore must not give it sums, and put it on both disks.
 func TestCutOrPaddedBlobOfASourceYieldsToTheCheckedOne(t *testing.T) {
 	t.Parallel()
 	for shape, contents := range map[string]string{"cut": "blo", "padded": "blob 35\x00", "cut and padded": "blo\x00\x00"} {

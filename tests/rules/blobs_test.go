@@ -20,7 +20,7 @@ func directBlobUsers() map[string]string {
 		"zeoclient/blob_probe.go":      "ZEO has no sums",
 		"zeoclient/blob_shared.go":     "ZEO has no sums",
 		"zeoclient/txn.go":             "ZEO has no sums",
-		"zeoserver/blob.go":            "a client's download",
+		"zeoserver/blob_download.go":   "a client's download",
 		"zeoserver/oplog.go":           "a client's upload",
 
 		// Relays: the mode comes from the writer, and the damage reaches it.
@@ -40,6 +40,8 @@ func directBlobUsers() map[string]string {
 		"cmd/zeoraid/internal/transfer/reuse.go":  "shares an equal file",
 
 		// Writers whose source is checked.
+		"cmd/zeoraid/internal/restore/checked_blobs.go": "prefers a file that passes its sums",
+
 		"internal/mirror/logcopy/replace_blobs.go": "replaces a blob of an earlier generation",
 		"cluster/internal/remote/append_saved.go":  "shares a saved file that equals an intact blob",
 		"cmd/zeoraid/internal/subtree/undelete.go": "opens its source for a copy",

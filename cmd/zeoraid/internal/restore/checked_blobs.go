@@ -109,7 +109,8 @@ func (c *blobChooser) choose(ctx context.Context, rec storage.Record) (*summedBl
 	}
 	hint := fmt.Sprintf("if it is damaged, copy %s over %s, and repeat the command; if the blobs were converted on purpose, run: %s",
 		file, damaged, c.declare)
-	return nil, location.Refuse(hint, "%s has no checksum, and differs from a backend's file of the same length that passes its checksum", blob)
+	return nil, location.Refuse(hint,
+		"%s has no checksum, and differs from a backend's file of the same length that passes its checksum", blob)
 }
 
 // summedBlobs reads a blob directory and its sums. Its calls fail once its disk hangs.
