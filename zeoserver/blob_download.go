@@ -104,8 +104,9 @@ func (d download) sendWhole(blob io.Reader) (fits bool, err error) {
 			return false, nil
 		}
 		if size > blobChunk {
-			// The second half is for the previous buffer, and then for the encoded message.
-			if err := memory.grow(d.c.ctx, share, 2*int64(size)); err != nil {
+			// The second half is for the previous buffer, and then for the encoded message. Downloads that took their
+			// memory in steps could use it all up, and would then wait for the one with the overdraft, however slow its client.
+			if err := memory.grow(d.c.ctx, share, 2*maxWholeBlob); err != nil {
 				return false, err
 			}
 		}

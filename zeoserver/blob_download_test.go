@@ -7,6 +7,7 @@ import (
 	"io"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/iotest"
@@ -117,6 +118,45 @@ func TestDownloadsWaitForMemoryButCommitsDoNotWaitForThem(t *testing.T) {
 			t.Errorf("a second download has exceeded the limit after %v", waited)
 		}
 		other.download(size, 1) // the memory of the last one is free again
+	})
+}
+
+// slowBlobs pauses each blob for a second after 3 MiB.
+type slowBlobs struct{ *sizedBlobs }
+
+type pause struct{}
+
+func (pause) Read([]byte) (int, error) {
+	time.Sleep(time.Second)
+	return 0, io.EOF
+}
+
+func (s slowBlobs) OpenBlob(ctx context.Context, size storage.OID, serial storage.TID) (io.ReadCloser, error) {
+	blob, err := s.sizedBlobs.OpenBlob(ctx, size, serial)
+	return io.NopCloser(io.MultiReader(io.LimitReader(blob, 3*mebibyte), pause{}, blob)), err
+}
+
+// The downloads of a burst must not fill the memory with their beginnings, and then wait for a client that does not read.
+func TestBurstOfDownloadsDoesNotWaitForAStalledClient(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		const size, timeout = 5 * mebibyte, time.Minute
+		cfg := serving(slowBlobs{newSizedBlobs()})
+		cfg.MemoryBytes = 40 * mebibyte
+		cfg.WriteTimeout = timeout
+		srv := serveOnPipes(t, cfg)
+		start := time.Now()
+		srv.connect(t).begin("sendBlob", oid(size), tid(1))
+		time.Sleep(time.Millisecond)
+		var burst sync.WaitGroup
+		for range 4 {
+			c := srv.connect(t)
+			burst.Go(func() { c.download(size, 1) })
+		}
+		burst.Wait()
+		if waited := time.Since(start); waited >= timeout {
+			t.Errorf("the downloads have waited for %v", waited)
+		}
 	})
 }
 
