@@ -57,6 +57,21 @@ func TestFlippedBlobOfASourceIsRefusedUntilItIsReplaced(t *testing.T) {
 	d.wantIntact("a")
 }
 
+// The nightly copy has taken the place of a backend's files. The server would make the other backend equal to it.
+func TestDecayedBlobOfANamedBackendIsRefused(t *testing.T) {
+	t.Parallel()
+	for shape, contents := range map[string]string{"flipped": "blob 34", "cut and padded": "blo\x00\x00"} {
+		t.Run(shape, func(t *testing.T) {
+			t.Parallel()
+			d := newMigratedSite(t)
+			file := d.blob35("a")
+			must(t, os.Remove(d.file("a")+blobdir.SumsSuffix), os.Chmod(file, 0o600), os.WriteFile(file, []byte(contents), 0o600))
+			d.restoreSite(exitUnknown, "copy "+d.blob35("b")+" over "+file, "-from", "main/a", "-yes")
+			d.restoreSite(exitClean, "prepared", "-from", "main/a", "-yes", "-converted-blobs")
+		})
+	}
+}
+
 func TestConvertedBlobsAreRestoredAsTheyAre(t *testing.T) {
 	t.Parallel()
 	t.Run("equal length", func(t *testing.T) {

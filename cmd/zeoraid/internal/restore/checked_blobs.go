@@ -1,12 +1,13 @@
 package restore
 
-// A source from outside the mirror, such as a nightly cp, often has no checksums, and the restore would certify whatever
-// has happened to its blobs. Each is therefore compared with the local backends' files that pass their sums (rule O16).
+// A source in -from, such as a nightly cp, often has no checksums, and the restore would certify whatever has happened
+// to its blobs. Each is therefore compared with the local backends' files that pass their sums (rule O16).
 
 import (
 	"context"
 	"fmt"
 	"io"
+	"iter"
 	"sync"
 
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/examine"
@@ -15,6 +16,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
+	"github.com/zeoraid/raidstorage/internal/format/pickleref"
 	"github.com/zeoraid/raidstorage/internal/mirror/blobshape"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -35,7 +37,7 @@ type blobChooser struct {
 func (p *Plan) newBlobChooser(ctx context.Context, m *Mirror, warn func(string)) *blobChooser {
 	s := m.Chosen
 	mayLackSums := s.place.Kind == location.File || s.place.Kind == location.Server
-	if s.Kind != Other || !mayLackSums || p.ConvertedBlobs {
+	if !m.byName || s.Kind == Saved || !mayLackSums || p.ConvertedBlobs {
 		return nil
 	}
 	c := &blobChooser{source: s, declare: p.With("-"+ConvertedFlag, "-yes"), warn: warn}
@@ -76,41 +78,75 @@ func (c *blobChooser) opener(rec storage.Record) func(context.Context) (io.ReadC
 	}
 }
 
-// choose returns the backend that supplies the blob of rec, or nil for the source. It ignores what it cannot read, because
-// a restore must work with failing disks, and the copy reports a failure of the source.
+// choose returns the backend that supplies the blob of rec, or nil for the source.
 func (c *blobChooser) choose(ctx context.Context, rec storage.Record) (*summedBlobs, error) {
-	if c.sums.hasSums(ctx, rec) {
+	checked, shape := c.findDecay(ctx, rec)
+	switch {
+	case checked == nil:
 		return nil, nil
+	case shape == blobshape.Flipped:
+		return nil, c.refuse(rec, checked)
 	}
-	var checked *summedBlobs
-	var shape blobshape.Shape
+	c.warn(fmt.Sprintf("%s is %s; restoring %s instead, which passes its checksum", c.describe(rec), shape, fileIn(checked.dir, rec)))
+	return checked, nil
+}
+
+// refusingDecay returns the records of a backend that is restored in place, which end with a refusal at a decayed blob.
+// The command cannot replace that file, because a server may use it. A cut one passes: the server keeps the longer file.
+func (c *blobChooser) refusingDecay(ctx context.Context, records iter.Seq2[storage.Record, error]) iter.Seq2[storage.Record, error] {
+	return func(yield func(storage.Record, error) bool) {
+		for rec, err := range records {
+			if err == nil && c.sums != nil && (pickleref.IsBlob(rec.Data) || pickleref.MayBeEncodedBlob(rec.Data)) {
+				rec.OpenBlob = func(ctx context.Context) (io.ReadCloser, error) { return c.sums.open(ctx, rec) }
+				if checked, shape := c.findDecay(ctx, rec); checked != nil && shape != blobshape.Cut {
+					err = c.refuse(rec, checked)
+				}
+			}
+			if !yield(rec, err) {
+				return
+			}
+		}
+	}
+}
+
+// findDecay returns a backend of whose file the blob of rec is a decayed form, or nil. It ignores what it cannot read,
+// because a restore must work with failing disks, and the copy reports a failure of the source.
+func (c *blobChooser) findDecay(ctx context.Context, rec storage.Record) (checked *summedBlobs, shape blobshape.Shape) {
+	if c.sums.hasSums(ctx, rec) {
+		return nil, ""
+	}
 	for _, backend := range c.backends {
 		switch found := backend.compare(ctx, rec); {
-		case found == blobshape.Equal && c.source.place.Kind == location.Server: // this saves a second download
-			return backend, nil
 		case found == blobshape.Equal:
-			return nil, nil
+			return nil, ""
 		case found != "" && checked == nil:
 			checked, shape = backend, found
 		}
 	}
-	if checked == nil || shape == blobshape.Extended || shape == blobshape.Rewritten { // decay explains neither
-		return nil, nil
+	if shape == blobshape.Extended || shape == blobshape.Rewritten { // decay explains neither
+		return nil, ""
 	}
-	file, _ := blobdir.Find([]string{checked.dir}, rec.OID, rec.TID)
-	blob := fmt.Sprintf("the blob of object %v, transaction %v in %v", rec.OID, rec.TID, c.source)
-	if shape != blobshape.Flipped {
-		c.warn(fmt.Sprintf("%s is %s; restoring %s instead, which passes its checksum", blob, shape, file))
-		return checked, nil
-	}
+	return checked, shape
+}
+
+func (c *blobChooser) refuse(rec storage.Record, checked *summedBlobs) error {
 	damaged := "the source's file"
 	if dir := c.source.place.BlobDir; dir != "" {
-		damaged, _ = blobdir.Find([]string{dir}, rec.OID, rec.TID)
+		damaged = fileIn(dir, rec)
 	}
 	hint := fmt.Sprintf("if it is damaged, copy %s over %s, and repeat the command; if the blobs were converted on purpose, run: %s",
-		file, damaged, c.declare)
-	return nil, location.Refuse(hint,
-		"%s has no checksum, and differs from a backend's file of the same length that passes its checksum", blob)
+		fileIn(checked.dir, rec), damaged, c.declare)
+	return location.Refuse(hint, "%s has no checksum, and differs from a backend's file that passes its checksum", c.describe(rec))
+}
+
+func (c *blobChooser) describe(rec storage.Record) string {
+	return fmt.Sprintf("the blob of object %v, transaction %v in %v", rec.OID, rec.TID, c.source)
+}
+
+// fileIn returns the path of the blob of rec in dir.
+func fileIn(dir string, rec storage.Record) string {
+	file, _ := blobdir.Find([]string{dir}, rec.OID, rec.TID)
+	return file
 }
 
 // summedBlobs reads a blob directory and its sums. Its calls fail once its disk hangs.

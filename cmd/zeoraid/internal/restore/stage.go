@@ -103,12 +103,13 @@ func (p *Plan) stageChosen(ctx context.Context, m *Mirror, job transfer.Job, ste
 			job.Warn(err.Error())
 		}
 	}
+	chooser := p.newBlobChooser(ctx, m, job.Warn)
+	if chooser != nil {
+		defer chooser.close()
+		job.ChooseBlob = chooser.opener
+	}
 	if c.Staged {
 		step(fmt.Sprintf("mirror %s: copying %v", m.Name, s))
-		if chooser := p.newBlobChooser(ctx, m, job.Warn); chooser != nil {
-			defer chooser.close()
-			job.ChooseBlob = chooser.opener
-		}
 		err := m.copyChosen(ctx, job, step)
 		if isOwnBackup := s.archive != nil && !s.Foreign && (s.isBackup() || p.owns(ctx, m, s.archive)); !isOwnBackup {
 			m.Choice.Origin = opening.Origin{}
@@ -132,7 +133,11 @@ func (p *Plan) stageChosen(ctx context.Context, m *Mirror, job transfer.Job, ste
 			job.Warn(fmt.Sprintf("mirror %s: %v has damaged transactions; afterwards, run: %s", m.Name, s, p.repairCommand(m)))
 		})
 	}
-	if err := gaps.Find(dir, records(ctx, log, c.End, tolerate)); err != nil && (mustBeIntact || ctx.Err() != nil) {
+	kept := records(ctx, log, c.End, tolerate)
+	if chooser != nil {
+		kept = chooser.refusingDecay(ctx, kept)
+	}
+	if err := gaps.Find(dir, kept); err != nil && (mustBeIntact || ctx.Err() != nil || errtype.Is[*location.Refusal](err)) {
 		return err
 	} else if err != nil {
 		job.Warn(fmt.Sprintf("mirror %s: cannot check all blobs of %v: %v", m.Name, s, err))
