@@ -40,7 +40,9 @@ func (c *conn) sendBlob(k call, args *arguments) error {
 		if c.isStopping() {
 			return
 		}
-		k.finish(zeowire.None(), d.run())
+		if err := d.run(); !errors.Is(err, errServerClosed) { // a disconnect makes the client try again
+			k.finish(zeowire.None(), err)
+		}
 	})
 }
 
@@ -69,6 +71,9 @@ func (d download) run() error {
 	}
 	if err := d.checkRest(blob); err != nil {
 		return err
+	}
+	if d.c.isStopping() { // the check has used a part of the time that a shutdown allows
+		return errServerClosed
 	}
 	checked, err := d.open()
 	if err != nil {

@@ -160,6 +160,23 @@ func TestBurstOfDownloadsDoesNotWaitForAStalledClient(t *testing.T) {
 	})
 }
 
+// The shutdown would cut the download short, and ZEO's client would keep the part.
+func TestShutdownDuringTheCheckOfABlobSendsNothing(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		srv := serveOnPipes(t, serving(slowBlobs{newSizedBlobs()}))
+		c := srv.connect(t)
+		c.begin("sendBlob", oid(17*mebibyte), tid(1))
+		synctest.Wait()
+		stopped := make(chan error)
+		go func() { stopped <- srv.Shutdown(t.Context()) }()
+		c.closed()
+		if err := <-stopped; err != nil || len(c.async) > 0 {
+			t.Errorf("the client was sent %d messages; the shutdown returns %v", len(c.async), err)
+		}
+	})
+}
+
 // A mirror gets each blob of a ZEO backend whole, and has nothing to gain from a check before the download, on either side.
 func TestLargeBlobOfAnotherServerIsReadOnce(t *testing.T) {
 	t.Parallel()
