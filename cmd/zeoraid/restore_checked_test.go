@@ -39,6 +39,19 @@ func TestCutOrPaddedBlobOfASourceYieldsToTheCheckedOne(t *testing.T) {
 	}
 }
 
+// The source's blob looks cut beside these files, whose damage shows only at their end.
+func TestBlobOfASourceYieldsToNoDamagedFile(t *testing.T) {
+	t.Parallel()
+	d := newMigratedSite(t)
+	from := d.nightlyCopy("blob 35")
+	for _, file := range []string{d.blob35("a"), d.blob35("b")} {
+		must(t, os.Chmod(file, 0o600), os.WriteFile(file, []byte("blob 35"+strings.Repeat("x", 1<<20)), 0o600))
+	}
+	if out := d.restoreSite(exitClean, "prepared", from...); strings.Contains(out, "instead") {
+		t.Errorf("a damaged file was preferred:\n%s", out)
+	}
+}
+
 func TestFlippedBlobOfASourceIsRefusedUntilItIsReplaced(t *testing.T) {
 	t.Parallel()
 	d := newMigratedSite(t)
@@ -89,6 +102,22 @@ func TestConvertedBlobsAreRestoredAsTheyAre(t *testing.T) {
 		d.restoreSite(exitClean, "prepared", d.nightlyCopy("converted")...)
 		d.applyRestore()
 		d.wantBlob("converted", 35)
+	})
+	t.Run("completed", func(t *testing.T) {
+		t.Parallel()
+		d := newMigratedSite(t)
+		d.restoreSite(exitClean, "prepared", d.nightlyCopy("blob 35, complete")...)
+		d.applyRestore()
+		d.wantBlob("blob 35, complete", 35)
+	})
+	t.Run("taken back from a copy with sums", func(t *testing.T) {
+		t.Parallel()
+		d := newMigratedSite(t)
+		original := d.snapshot("original")
+		d.restoreSite(exitClean, "prepared", append(d.nightlyCopy("BLOB 35"), "-converted-blobs")...)
+		d.applyRestore()
+		d.restoreSite(exitClean, "prepared", original...)
+		d.wantIntact("a")
 	})
 	t.Run("declared after the checked one was staged", func(t *testing.T) {
 		t.Parallel()
