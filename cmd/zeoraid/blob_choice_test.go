@@ -171,6 +171,7 @@ func TestRestoreNamesABlobThatIsShorterThanOnTheOnlyBackend(t *testing.T) {
 	commitOne(t, s.zeo, chosenOID+1)
 	s.stop()
 	s.exitStatus(t)
+	must(t, os.Remove(s.dir+"/disk/Data.fs"+blobdir.SumsSuffix)) // otherwise the backend's file is restored
 	runExpecting(t, exitClean, s.tid.String()+" is cut short after 3 of 7 bytes",
 		"restore", "-config", s.conf, "-from", nightly+"/Data.fs", "-blob-dir", nightly+"/blobs", "-yes")
 }

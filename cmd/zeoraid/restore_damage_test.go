@@ -167,8 +167,8 @@ func TestRestoreReusesNoDataStagedFromAnotherSource(t *testing.T) {
 	wrong, right := d.snapshot("wrong"), d.snapshot("right")
 	must(t, os.Remove(d.file("wrong")+blobdir.SumsSuffix))
 	d.rotBlob("wrong")
-	d.restoreSite(exitClean, "prepared", wrong...)
-	d.restoreSite(exitClean, "prepared", right...)
+	d.restoreSite(exitClean, "prepared", append(wrong, "-converted-blobs")...)
+	d.restoreSite(exitClean, "prepared", append(right, "-converted-blobs")...)
 	d.wantIntact("a")
 }
 
