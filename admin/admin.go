@@ -119,6 +119,7 @@ type Server struct {
 	growth         map[string]*growthLog // by mirror name
 	delegate       bool                  // it serves a term, and shares growth with the permanent Server; see Lead
 	host           string                // the machine's name, shown on the status page
+	isPrivate      func() bool           // see RequireOperator; may be nil
 	started        time.Time
 	sampleInterval time.Duration
 	verifier       verifier
@@ -210,7 +211,7 @@ func (s *Server) Handler() http.Handler { return s.handler }
 // called concurrently for several listeners. It logs a warning if l is reachable from other machines
 // and requires neither a token nor a certificate.
 func (s *Server) Serve(l net.Listener) error {
-	if tcp, ok := l.Addr().(*net.TCPAddr); ok && !tcp.IP.IsLoopback() && s.cfg.Token == "" && !s.requiresCertificate() {
+	if tcp, ok := l.Addr().(*net.TCPAddr); ok && !tcp.IP.IsLoopback() && !s.checksCallers() {
 		s.cfg.Logger.Warn("admin API is reachable from other machines without authentication", "address", l.Addr().String(),
 			"hint", "any client can disable backends: listen on 127.0.0.1 or a Unix socket, set token-file, or restrict network access to operators")
 	}
@@ -219,6 +220,10 @@ func (s *Server) Serve(l net.Listener) error {
 		return fmt.Errorf("admin: %w", err)
 	}
 	return nil
+}
+
+func (s *Server) checksCallers() bool {
+	return s.cfg.Token != "" || s.requiresCertificate() || s.isPrivate != nil && s.isPrivate()
 }
 
 // Shutdown cancels the resyncs, packs and verifications that the Server started, closes the

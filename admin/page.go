@@ -95,7 +95,7 @@ func (s *Server) accessFor(r *http.Request) access {
 	switch {
 	case s.cfg.Token != "":
 		return accessToken
-	case isRestricted(r):
+	case isRestricted(r) && !s.isStranger(r):
 		return accessOpen
 	}
 	return accessReadOnly

@@ -36,6 +36,8 @@ type forwardedCall struct {
 	// The standby's own address, which decides the page's buttons and appears in hints.
 	At     netip.AddrPort `json:"at,omitzero"`
 	Socket string         `json:"socket,omitempty"`
+	// Operator is the standby's result of [Server.isOperator]. Versions before 0.10.0 do not check their callers.
+	Operator bool `json:"operator,omitempty"`
 }
 
 // peerConn is a connection on which another host forwards requests.
@@ -150,7 +152,7 @@ func (s *Server) vouch(r *http.Request, out http.Header, binding string) {
 	case presented:
 		out.Set("Authorization", proof(token, binding))
 	}
-	call := forwardedCall{caller: callerOf(r)}
+	call := forwardedCall{caller: callerOf(r), Operator: s.isOperator(r)}
 	switch at := r.Context().Value(http.LocalAddrContextKey).(type) {
 	case *net.TCPAddr:
 		call.At = at.AddrPort()

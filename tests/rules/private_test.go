@@ -45,6 +45,9 @@ func privateMethods() map[string]string {
 		"cluster.Wake":        "leads at once after a mirror was forgotten",
 		"cluster.WasAbsent":   "selects the hint for a mirror that has returned",
 
+		// Access to the server of zeoraid. A custom server chooses its own listeners.
+		"admin.RequireOperator": "the admin port admits no user whom the ZEO addresses keep out",
+
 		// What a host needs while it does not lead.
 		"etcd.ReadNote":           "a standby has no term in which to read the referrers",
 		"raidstorage.LossyAdvice": "the part of a refused start's advice that discards data",

@@ -236,7 +236,7 @@ func (h *host) newAdmin(c admin.Config) (*admin.Server, error) {
 	if len(c.Mirrors) > 0 {
 		c.Notes = h.notes
 	}
-	return admin.New(c)
+	return h.newAdminServer(c)
 }
 
 // Status implements [admin.ClusterMember].

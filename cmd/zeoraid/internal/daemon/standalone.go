@@ -180,7 +180,7 @@ func (s *standalone) standaloneAdmin(ctx context.Context) (api *admin.Server, l 
 	if cfg.Token, cfg.TLS, err = s.adminCredentials(); err != nil {
 		return nil, nil, err
 	}
-	if api, err = admin.New(cfg); err != nil {
+	if api, err = s.newAdminServer(cfg); err != nil {
 		return nil, nil, err
 	}
 	if l, err = s.listenAdmin(ctx); l == nil {
