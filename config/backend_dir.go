@@ -43,7 +43,7 @@ func (m *Mirror) createBackendDir(backend Storage) error {
 	if dir == "" {
 		return nil
 	}
-	err, ended := withDiskTimeout(func() error { return makeDir(dir, 0o755) })
+	err, ended := withDiskTimeout(func() error { return makeDir(dir, 0o750) })
 	switch {
 	case !ended:
 		return fmt.Errorf("create directory %s of backend %s: its disk does not respond", dir, backend.Name)

@@ -45,6 +45,9 @@ func TestAHostCreatesItsBackendDirectoryOnlyOnce(t *testing.T) {
 	if warned, created := start("one"); warned || !created {
 		t.Errorf("first start: warned %v, created %v", warned, created)
 	}
+	if info, err := os.Stat(filepath.Join(disk, "zodb")); err != nil || info.Mode()&0o007 != 0 {
+		t.Errorf("other users have access to the directory: %v, %v", info, err)
+	}
 	if err := os.Rename(disk, disk+".unmounted"); err != nil {
 		t.Fatal(err)
 	}

@@ -27,6 +27,7 @@ type builder struct {
 	hasRun      bool           // whether the enclosing <raidstorage> has a membership record
 
 	variableAddresses []Address // those in <zeo> that refer to the environment
+	ownAddressOnly    bool      // the key of <cluster>, which applies to <zeo> and <admin>
 }
 
 // build reads the whole file.
@@ -76,6 +77,10 @@ func (b *builder) build(root *node) {
 	}
 	if n := s.only("admin"); n != nil {
 		c.Admin = b.admin(n)
+	}
+	if b.ownAddressOnly {
+		c.Server.OwnAddressIn = c.Cluster
+		c.Admin.OwnAddressIn = c.Cluster
 	}
 	// An unknown section may be a mistyped storage; end reports it.
 	unknown := slices.ContainsFunc(root.subs, func(n *node) bool { return !s.taken[n] })

@@ -26,6 +26,8 @@ const (
 	clusterQueueSize = 10_000
 )
 
+const ownAddressOnlyKey = "own-address-only"
+
 // cluster reads a <cluster>. It must run before the storages are read, because backends refer to
 // its hosts.
 func (b *builder) cluster(n *node) *Cluster {
@@ -39,6 +41,7 @@ func (b *builder) cluster(n *node) *Cluster {
 	standbysServe := true
 	_, given := s.boolean("standbys-serve", &standbysServe)
 	v.LeaderOnly, v.AlwaysServe = !standbysServe, given && standbysServe
+	s.boolean(ownAddressOnlyKey, &b.ownAddressOnly)
 	var listen Address
 	if pos, ok := read(s, "listen", &listen, func(text string) (Address, error) { return parseAddress(text, "") }); ok && listen.Path != "" {
 		s.fault(pos, "listen: other hosts cannot connect to a Unix socket; write an IP address, such as 0.0.0.0")

@@ -111,7 +111,11 @@ func (c *Cluster) Listen(ctx context.Context) (net.Listener, error) {
 	if err != nil {
 		return nil, err
 	}
-	l, err := c.listenAddress(h).Listen(ctx)
+	address := c.listenAddress(h)
+	if address.Host == anyIPv4 {
+		address.Host = "" // in the key listen it includes IPv6, which the other hosts may use
+	}
+	l, err := address.Listen(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("cluster port of host %s: %w", h.Name, err)
 	}

@@ -66,6 +66,31 @@ func loadHost(t *testing.T, text, host string) (*config.Config, error) {
 	return config.Load(file, opts)
 }
 
+func TestOwnAddressOnlyLetsAReloadAddAHost(t *testing.T) {
+	t.Parallel()
+	load := func(hosts string) *config.Config {
+		text := clusterText("%KEYS%", "own-address-only true", "%HOSTS%", hosts, "%BESIDE%", "<admin>\naddress 0.0.0.0:8180\n</admin>",
+			"%MEMBER%", "state-dir /srv/state")
+		c, err := loadHost(t, text, "one")
+		if err != nil {
+			t.Fatal(err)
+		}
+		return c
+	}
+	running, file := load(""), load("<host three>\naddress 10.99.0.3:8200\n</host>")
+	agreed, err := running.Propose(file, func(string) int { return 2 })
+	if err != nil {
+		t.Fatal(err)
+	}
+	next, err := file.Following(agreed)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if d := config.Diff(running, next); len(d.Fixed) > 0 || len(d.Hosts) != 1 {
+		t.Errorf("the difference is %+v", d)
+	}
+}
+
 func TestClusterSectionIsParsed(t *testing.T) {
 	t.Parallel()
 	c, err := loadHost(t, clusterText(), "ONE")

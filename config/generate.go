@@ -39,15 +39,15 @@ type Generated struct {
 	Text string
 	// Private reports that Text holds values from the environment, which may be secrets.
 	Private bool
-	// Dirs lists the directories of the new backends by host. A standalone server is the host "". With a
-	// SecretFile, each host creates its own.
+	// Dirs lists the directories of the new backends by host. A standalone server is the host "". Hosts that
+	// run their own etcd create their directories.
 	Dirs map[string][]string
 	// Hosts lists the names of the cluster's hosts, with the witnesses last.
 	Hosts []string
 	// TokenFile is the admin API token to create, or empty.
 	TokenFile string
-	// SecretFile is the cluster secret to create, or empty. If it is set, Text works in any directory that
-	// also holds the secret and the token.
+	// SecretFile is the cluster secret to create, or empty for a standalone server. If the hosts run their
+	// own etcd, Text works in any directory that also holds the secret and the token.
 	SecretFile string
 	// LowQuorum reports that Text sets write-quorum 1, which is needed only until the backends are in sync.
 	LowQuorum bool
@@ -163,11 +163,11 @@ func (g *generator) stateDir(name string) string {
 func (g *generator) servers() {
 	host := "127.0.0.1"
 	if len(g.Hosts) > 0 {
-		host = "0.0.0.0"
+		host = g.wildcard()
 	}
 	g.line("")
 	g.open("zeo", "")
-	g.comment("Where ZEO clients connect. 127.0.0.1 accepts only this machine, and 0.0.0.0 every machine.")
+	g.comment("Where ZEO clients connect. 127.0.0.1 accepts only this machine, 0.0.0.0 all of IPv4, and [::] also IPv6.")
 	zeo := g.take("zeo", g.Listen != "")
 	if g.From == "" || g.Listen != "" {
 		g.listener(cmp.Or(g.Listen, host+":8100"))

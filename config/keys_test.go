@@ -296,7 +296,7 @@ MORE
 func TestEveryServerSettingReachesTheZEOServer(t *testing.T) {
 	t.Parallel()
 	// The listeners and the daemon use these. EarlyVotes is documented to have no effect.
-	elsewhere := []string{".Addresses", ".TLS", ".ClientCertificates", ".Secrets", ".PIDFile", ".EarlyVotes"}
+	elsewhere := []string{".Addresses", ".OwnAddressIn", ".TLS", ".ClientCertificates", ".Secrets", ".PIDFile", ".EarlyVotes"}
 	var s config.Server
 	unchanged := s.ZEO()
 	changeEachField(t, "", reflect.ValueOf(&s).Elem(), func(path string) {

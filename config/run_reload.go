@@ -43,9 +43,10 @@ func Diff(old, new *Config) Difference {
 		}
 	}
 	why := "changes require a restart"
-	fixed("zeo", old.Server, new.Server, "changes to addresses, TLS and other server settings require a restart")
+	fixed("zeo", old.withoutHosts().Server, new.withoutHosts().Server,
+		"changes to addresses, TLS and other server settings require a restart")
 	fixed("eventlog", old.Log.sorted(), new.Log.sorted(), why)
-	fixed("admin", old.Admin, new.Admin, why)
+	fixed("admin", old.withoutHosts().Admin, new.withoutHosts().Admin, why)
 	fixed("runner", old.Runner, new.Runner, why)
 	oldCluster, newCluster := d.compareHosts(old, new)
 	if oldCluster != nil && newCluster != nil && !slices.Equal(oldCluster.Secrets, newCluster.Secrets) {

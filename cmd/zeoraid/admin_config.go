@@ -89,6 +89,7 @@ func (f *adminFlags) configured() *adminSettings {
 	case selects:
 		s.address = own
 	case err == nil && daemon.AdminAddress(given) == own:
+	case section.Address.Host == "::" && given == config.Address{Host: "::1", Port: section.Address.Port}:
 	case err == nil && !named && f.meansPackagedServer(given, section):
 		s.address = own
 		if !f.json {

@@ -1,10 +1,12 @@
 package main
 
 import (
+	"fmt"
 	"os"
 	"path/filepath"
 	"regexp"
 	"strings"
+	"syscall"
 	"testing"
 
 	"github.com/zeoraid/raidstorage/config"
@@ -90,8 +92,10 @@ func TestInitWritesASecuredClusterThatWorksInAnyDirectory(t *testing.T) {
 		t.Fatalf("status %d: %s%s", status, out, errs)
 	}
 	for _, want := range []string{
-		"zeo at 0.0.0.0:8100: anyone who can reach it can read and change the databases",
-		"admin at 0.0.0.0:8180: anyone who can reach it can read the status; changes need the token",
+		"zeo at 192.0.2.1:8100 192.0.2.2:8100 192.0.2.3:8100: anyone who can reach it can read and change the databases",
+		"admin at 192.0.2.1:8180 192.0.2.2:8180 192.0.2.3:8180: anyone who can reach it can read the status; changes need the token",
+		"admin at 127.0.0.1:8180: every user of this machine can read the status",
+		"To serve a floating or second address, remove own-address-only",
 		"cluster at 192.0.2.1:8200 192.0.2.2:8200 192.0.2.3:8200: encrypted, and needs a host certificate",
 		"192.0.2.3:8201 192.0.2.3:8202: encrypted, and needs a host certificate",
 	} {
@@ -123,6 +127,34 @@ func TestInitWritesASecuredClusterThatWorksInAnyDirectory(t *testing.T) {
 		m := cfg.Here()[0].Kind.(*config.Mirror)
 		if !cfg.Cluster.Embedded() || len(m.Members) != backends || self.NeverLead != (backends == 0) || m.StateDir != filepath.Join(host, "1-state") {
 			t.Errorf("host %+v has %+v", self, m)
+		}
+	}
+}
+
+func TestInitKeepsAGivenAddressOfAClusterOpen(t *testing.T) {
+	t.Chdir(t.TempDir())
+	writeText(t, "old/Data.fs", "FS21")
+	writeText(t, "zeo.conf", "<zeo>\naddress 8100\n</zeo>\n<filestorage 1>\npath old/Data.fs\n</filestorage>\n")
+	for i, c := range []struct{ flags, want string }{
+		{"-listen 0.0.0.0:8100 -hosts a=h1,b=h2,c=h3", "zeo at 0.0.0.0:8100: anyone"},
+		{"-admin 0.0.0.0:8180 -hosts a=h1,b=h2,c=h3", "admin at 0.0.0.0:8180: anyone"},
+		{"-from zeo.conf -hosts a=h1,b=h2,c=h3", "zeo at :8100: anyone"},
+		{"-listen 8100 -hosts a=2001:db8::1,b=2001:db8::2,c=2001:db8::3", "admin at [::]:8180: anyone"},
+	} {
+		runExpecting(t, exitClean, c.want, strings.Fields(fmt.Sprintf("init -config %d.conf %s new", i, c.flags))...)
+	}
+}
+
+// With a umask in <runner>, only the directory keeps other users from reading a new Data.fs.
+func TestInitClosesTheDirectoriesOfBackendsToOtherUsers(t *testing.T) {
+	t.Chdir(t.TempDir())
+	defer syscall.Umask(syscall.Umask(0o022))
+	runExpecting(t, exitClean, "", "init", "-config", "first/zeoraid.conf", "-admin", "127.0.0.1:0", "first", "disk/second")
+	for dir, want := range map[string]os.FileMode{"first": 0o750, "disk": 0o755, "disk/second": 0o750} {
+		info, err := os.Stat(dir)
+		must(t, err)
+		if got := info.Mode().Perm(); got != want {
+			t.Errorf("%s has the mode %o, want %o", dir, got, want)
 		}
 	}
 }

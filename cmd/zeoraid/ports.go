@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/daemon"
 	"github.com/zeoraid/raidstorage/config"
 )
 
@@ -16,12 +17,15 @@ type port struct {
 	Purpose string `json:"purpose"` // "zeo", "admin", "cluster" or "etcd"
 	// Reach is "network", "machine" for a loopback address, or "socket" for a Unix socket.
 	Reach string `json:"reach"`
-	// Requires is "nothing", "token", "client certificate" or "host certificate".
+	// Requires is "nothing", "token", "server's user", "client certificate" or "host certificate".
 	Requires string `json:"requires"`
 	https    bool   // of the admin API
 }
 
-const requiresNothing = "nothing"
+const (
+	requiresNothing = "nothing"
+	requiresUser    = "server's user" // or root
+)
 
 // portsOf lists the ports of the local host, or of all hosts if that is unknown. cfg may be nil.
 func portsOf(cfg *config.Config) []port {
@@ -38,17 +42,22 @@ func portsOf(cfg *config.Config) []port {
 			all = append(all, p)
 		}
 	}
-	for _, a := range cfg.Server.Addresses {
+	for _, a := range limited(cfg.Server.OwnAddressIn, cfg.Server.Addresses...) {
 		add(a, "zeo", cfg.Server.TLS != nil || cfg.Server.ClientCertificates, "client certificate")
 	}
 	admin := cfg.Admin.Address
 	if admin == nil {
 		admin, _ = parseAdminFlag(defaultAdminAddress)
 	}
-	if ssl := cfg.Admin.TLS; ssl != nil && ssl.Authenticate != "" {
-		add(*admin, "admin", true, "client certificate")
-	} else {
-		add(*admin, "admin", cfg.Admin.TokenFile != "", "token")
+	for _, a := range limited(cfg.Admin.OwnAddressIn, *admin) {
+		switch ssl := cfg.Admin.TLS; {
+		case ssl != nil && ssl.Authenticate != "":
+			add(a, "admin", true, "client certificate")
+		case cfg.Admin.TokenFile != "":
+			add(a, "admin", true, "token")
+		default:
+			add(a, "admin", a.Path == "" && daemon.IsPrivate(cfg.Server), requiresUser)
+		}
 	}
 	c := cfg.Cluster
 	if c == nil {
@@ -72,6 +81,31 @@ func portsOf(cfg *config.Config) []port {
 	return all
 }
 
+// limited applies own-address-only to addresses, for the hosts that portsOf lists. c is nil without that key.
+func limited(c *config.Cluster, addresses ...config.Address) (all []config.Address) {
+	for _, a := range addresses {
+		if c == nil || !isWildcard(a) {
+			all = append(all, a)
+			continue
+		}
+		for _, h := range c.Hosts {
+			own := h.Address
+			if l := c.ListenAddress; l != nil && !isWildcard(*l) {
+				own = *l
+			}
+			if c.Self == "" || c.Self == h.Name {
+				all = append(all, config.Address{Host: own.Host, Port: a.Port})
+			}
+		}
+		all = append(all, config.Address{Host: "127.0.0.1", Port: a.Port})
+	}
+	return all
+}
+
+func isWildcard(a config.Address) bool {
+	return a.Path == "" && slices.Contains([]string{"", "0.0.0.0", "::"}, a.Host)
+}
+
 func reachOf(a config.Address) string {
 	switch ip, _ := netip.ParseAddr(a.Host); {
 	case a.Path != "":
@@ -86,6 +120,8 @@ func reachOf(a config.Address) string {
 func (p port) access() string {
 	anyone := map[string]string{"network": "anyone who can reach it", "machine": "every user of this machine", "socket": "every user with access to the socket"}[p.Reach]
 	switch {
+	case p.Requires == requiresUser:
+		return anyone + " can read the status; only root and the server's user can control the server"
 	case p.https && p.Requires != requiresNothing:
 		return anyone + " can read the status; changes need HTTPS and a " + p.Requires
 	case p.Requires == "token":

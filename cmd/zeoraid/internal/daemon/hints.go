@@ -46,10 +46,8 @@ func hintAddress(a config.Address, l net.Listener) string {
 		}
 	}
 	switch a.Host {
-	case "", "0.0.0.0":
+	case "", "0.0.0.0", "::": // the last includes IPv4, and works on a machine without ::1
 		a.Host = "127.0.0.1"
-	case "::":
-		a.Host = "::1"
 	}
 	return a.String()
 }
