@@ -59,7 +59,7 @@ services:
   # ZEO's client would wait about 15 minutes for a host that has vanished. The proxy moves on within seconds.
   zeo-proxy:
     image: ${ZEORAID_IMAGE:-zeoraid}
-    entrypoint: [zeoraid, proxy, -cache-size, 64MB, "0.0.0.0:8100"]
+    entrypoint: [zeoraid, proxy, -cache-size, 64MB, "[::]:8100"]
     command: ["zeo-one:8100", "zeo-two:8100"]
     restart: unless-stopped
     stop_grace_period: 30s
@@ -74,7 +74,9 @@ services:
     restart: unless-stopped
     environment:
       ZEO_ADDRESS: zeo-proxy:8100
-    ports: ["8080:8080"]
+    # Plone's first password is public. After you have changed it, remove "127.0.0.1:" to publish the site.
+    # Swarm ignores that address, and always publishes the port on all interfaces.
+    ports: ["127.0.0.1:8080:8080"]
     networks: [default, database]
 
 networks:

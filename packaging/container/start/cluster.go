@@ -24,12 +24,12 @@ const generatedPath = "app/var/cluster.conf"
 // clusterConf takes the hosts, the directory of the included files and the backends.
 const clusterConf = `# Generated from the environment at each start.
 <zeo>
-  address 0.0.0.0:$(ZEO_PORT)
+  address [::]:$(ZEO_PORT)
   read-only $(ZEO_READ_ONLY)
   invalidation-queue-size $(ZEO_INVALIDATION_QUEUE_SIZE)
 </zeo>
 <admin>
-  address 0.0.0.0:8180
+  address [::]:8180
   token-file $(ZEORAID_TOKEN_FILE)
 </admin>
 <cluster>

@@ -9,11 +9,11 @@ metadata:
 data:
   zeo.conf: |
     <zeo>
-      address 0.0.0.0:8100
+      address [::]:8100
       {{- .Values.zeoConfig | nindent 6 }}
     </zeo>
     <admin>
-      address 0.0.0.0:8180
+      address [::]:8180
       token-file /run/secrets/zeoraid/token
     </admin>
     <cluster>
