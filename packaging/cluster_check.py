@@ -153,7 +153,7 @@ def commit(db: ZODB.DB, key: int, meanwhile: Callable[[], None] = lambda: None) 
 
 def follow(machines: dict[str, Machine], work: Path) -> None:
     init, start, status = block("zeoraid init"), block("systemctl enable"), block("zeoraid status")
-    typed = init.splitlines() + [line for line in start.splitlines() if not line.startswith("install ")] * len(machines)
+    typed = init.splitlines() + [line for line in start.splitlines() if not line.startswith(("install ", "rm "))] * len(machines)
     if len(typed) != 4:
         sys.exit(f"apart from copying files, the page needs {len(typed)} commands instead of 4: {typed}")
     first, *others = machines.values()
@@ -163,6 +163,7 @@ def follow(machines: dict[str, Machine], work: Path) -> None:
             shutil.copy(first.root / "root" / name, machine.root / "root")
     for machine in machines.values():
         machine.type(start)
+        machine.type("test ! -e zeoraid.token && test ! -e zeoraid.secret")
     for machine in machines.values():
         leader = machines[machine.await_status(status, HEALTHY)]
 

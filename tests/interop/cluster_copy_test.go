@@ -81,11 +81,13 @@ func (s packagedSite) serve(m *machine) {
 	check(s.t, m.AwaitListener(s.ctx, m.ip+embeddedAdmin))
 }
 
-// startHost installs a configuration, and the token and the secret in the home directory, and starts the service.
+// startHost installs a configuration, and the token and the secret that launch has kept, and starts the service.
 func (s packagedSite) startHost(m *machine, text string) {
 	s.t.Helper()
+	must(s.t, s.dir, "cp", "zeoraid.token", "zeoraid.secret", s.home())
 	s.writeConfiguration(m, s.home(), text)
 	s.control(m, clusterBlock(s.t, "cluster.md", "systemctl enable"))
+	must(s.t, s.home(), "sh", "-c", "test ! -e zeoraid.token && test ! -e zeoraid.secret")
 }
 
 // launch starts all hosts with the three files in the home directory. It returns the configuration with the
@@ -94,6 +96,7 @@ func (s packagedSite) launch() string {
 	s.t.Helper()
 	s.secrets = strings.Fields(string(read(s.t, filepath.Join(s.home(), "zeoraid.secret"))))
 	text := string(read(s.t, filepath.Join(s.home(), "zeoraid.conf")))
+	must(s.t, s.home(), "mv", "zeoraid.token", "zeoraid.secret", s.dir)
 	for _, m := range s.hosts {
 		s.startHost(m, text)
 	}

@@ -125,8 +125,8 @@ func TestTheManualSetsUpAndChangesACluster(t *testing.T) {
 
 	t.Log("a backup is added")
 	s.follow(one, manual.Find(t, "cluster.md", "zeoraid backup init"))
-	must(t, s.home(), "cp", one.path("backup.key"), ".")
 	for _, m := range s.others(one) {
+		must(t, s.home(), "cp", one.path("backup.key"), ".")
 		s.follow(m, manual.Find(t, "cluster.md", "600 backup.key"))
 	}
 	text = strings.Replace(text, "</raidstorage>", clusterBlock(t, "cluster.md", "<backup offsite>")+"</raidstorage>", 1)
@@ -135,9 +135,9 @@ func TestTheManualSetsUpAndChangesACluster(t *testing.T) {
 	s.follow(two, manual.Find(t, "cluster.md", "zeoraid backup status"))
 	// The listed protection depends on the addresses, so this file keeps the page's. The check opens no connection.
 	unstarted := &machine{name: one.name, ip: one.ip, dir: s.home()}
+	must(t, one.dir, "cp", "zeoraid.token", "zeoraid.secret", "backup.key", unstarted.dir)
 	s.check(os.WriteFile(unstarted.path("zeoraid.conf"), []byte(s.paths(unstarted, text)), 0o600))
 	s.follow(unstarted, manual.Find(t, "security.md", "Secure the ports > zeoraid check"))
-	s.follow(one, manual.Find(t, "security.md", "rm /root/zeoraid.secret"))
 
 	t.Log("the configuration changes")
 	s.follow(two, manual.Find(t, "cluster-operations.md", "Check the cluster > zeoraid status"))
