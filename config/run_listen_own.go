@@ -5,10 +5,12 @@ package config
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net"
 	"net/netip"
 	"slices"
 
+	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/setup/hostaddr"
 )
 
@@ -18,11 +20,11 @@ func (a Address) listenLimited(ctx context.Context, limit *Cluster) (net.Listene
 	if limit == nil || a.Path != "" || !isWildcard(a.Host) {
 		return a.Listen(ctx)
 	}
-	self, err := limit.This()
+	host, err := limit.ownHost(hostaddr.From(ctx))
 	if err != nil {
-		return nil, err
+		return nil, withoutOwnAddress(err)
 	}
-	own := Address{Host: limit.ownHost(hostaddr.From(ctx), self), Port: a.Port}
+	own := Address{Host: host, Port: a.Port}
 	loopback := Address{Host: "localhost", Port: a.Port}
 	if a.Host == anyIPv4 {
 		loopback.Host = "127.0.0.1"
@@ -31,7 +33,10 @@ func (a Address) listenLimited(ctx context.Context, limit *Cluster) (net.Listene
 		return loopback.Listen(ctx)
 	}
 	first, err := own.Listen(ctx)
-	if err != nil {
+	switch {
+	case noSuchAddress(err), errtype.Is[*net.DNSError](err):
+		return nil, withoutOwnAddress(err)
+	case err != nil:
 		return nil, err
 	}
 	loopback.Port = first.Addr().(*net.TCPAddr).Port
@@ -42,37 +47,58 @@ func (a Address) listenLimited(ctx context.Context, limit *Cluster) (net.Listene
 	return mergeListeners(first, second), nil
 }
 
-// ownHost returns this machine's address in the network of the cluster. That is the address of the cluster port,
-// unless the port is on all interfaces, as behind NAT, or its name resolves to loopback, as on Debian. Then it is
-// the address from which this machine reaches the hosts.
-func (c *Cluster) ownHost(names *hostaddr.Cache, self Host) string {
-	configured := c.listenAddress(self).Host
-	resolved := names.ListenHost(configured)
-	isLoopbackName := resolved != configured && isLocal(resolved, nil)
-	if !isWildcard(configured) && !isLoopbackName {
-		return resolved
+// ownHost returns the local host's address, or the one that the key listen gives instead.
+func (c *Cluster) ownHost(names *hostaddr.Cache) (string, error) {
+	self, err := c.This()
+	if err != nil {
+		return "", err
 	}
-	for _, h := range slices.Concat([]Host{self}, c.Hosts) {
-		source := sourceAddress(names.ListenHost(h.Address.Host), h.Address.Port)
-		if source.IsValid() && !source.IsLoopback() {
-			return source.String()
+	configured := c.listenAddress(self).Host
+	if isWildcard(configured) {
+		configured = self.Address.Host
+	}
+	resolved := names.ListenHost(configured)
+	if isLoopbackName := resolved != configured && isLocal(resolved, nil); !isLoopbackName {
+		return resolved, nil
+	}
+	// Debian resolves the machine's own name to loopback, so only the other hosts show which network is meant.
+	var remote []string
+	for _, h := range c.Hosts {
+		if host := names.ListenHost(h.Address.Host); !isLocal(host, nil) {
+			remote = append(remote, host)
 		}
 	}
-	return names.ListenHost(self.Address.Host)
+	if len(remote) == 0 {
+		return resolved, nil
+	}
+	host, err := addressInSubnetOf(remote)
+	if err != nil {
+		return "", fmt.Errorf("%s resolves to loopback: %w", configured, err)
+	}
+	return host, nil
 }
 
-// sourceAddress returns the local address of the route to an IP address, or the zero value. It sends nothing.
-func sourceAddress(host string, port int) netip.Addr {
-	ip, err := netip.ParseAddr(host)
+// addressInSubnetOf returns this machine's address in the subnet of one of hosts. Routes do not count, because the
+// default route leads to the public network while the private one is down.
+func addressInSubnetOf(hosts []string) (string, error) {
+	own, err := net.InterfaceAddrs()
 	if err != nil {
-		return netip.Addr{}
+		return "", err
 	}
-	conn, err := net.DialUDP("udp", nil, net.UDPAddrFromAddrPort(netip.AddrPortFrom(ip, uint16(port))))
-	if err != nil {
-		return netip.Addr{}
+	for _, host := range hosts {
+		for _, a := range own {
+			if subnet, ok := a.(*net.IPNet); ok && subnet.Contains(net.ParseIP(host)) {
+				return subnet.IP.String(), nil
+			}
+		}
 	}
-	defer conn.Close()
-	return conn.LocalAddr().(*net.UDPAddr).AddrPort().Addr().Unmap()
+	return "", errors.New("no other host is known to be in a subnet of this machine")
+}
+
+// withoutOwnAddress explains an error that means that this machine does not have its host's address.
+func withoutOwnAddress(err error) error {
+	return fmt.Errorf("%s: %w; set listen in <cluster> to this machine's IP address, or remove %[1]s to serve all interfaces",
+		ownAddressOnlyKey, err)
 }
 
 // isWildcard reports whether a listener on host is on all interfaces.

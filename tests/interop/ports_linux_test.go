@@ -24,16 +24,16 @@ import (
 // The addresses of an isolated machine with two networks.
 const privateIP, publicIP = "192.0.2.1", "203.0.113.1"
 
-// isolateWithNetworks is like isolate. The machine then has privateIP and publicIP, and a route to 198.51.100.0/24
-// from the first.
+// isolateWithNetworks is like isolate. The machine then has privateIP in the subnet 192.0.2.0/24, and publicIP,
+// from which it routes to 198.51.100.0/24.
 func isolateWithNetworks(t *testing.T) bool {
 	t.Helper()
 	if !isolate(t) {
 		return false
 	}
 	for _, line := range []string{
-		"link set lo up", "address add " + privateIP + " dev lo", "address add " + publicIP + " dev lo",
-		"route add 198.51.100.0/24 dev lo src " + privateIP,
+		"link set lo up", "address add " + privateIP + "/24 dev lo", "address add " + publicIP + " dev lo",
+		"route add 198.51.100.0/24 dev lo src " + publicIP,
 	} {
 		must(t, "", "ip", strings.Fields(line)...)
 	}
@@ -69,7 +69,7 @@ func loadHost(t *testing.T, listen, own, keys string) (context.Context, *config.
 	cfg, err := config.Load(path, config.Options{Host: "one"})
 	check(t, err)
 	var names hostaddr.Cache
-	names.Restore(hostaddr.Table{"one.test": {netip.MustParseAddr("127.0.1.1")}, "two.test": {netip.MustParseAddr("198.51.100.2")}})
+	names.Restore(hostaddr.Table{"one.test": {netip.MustParseAddr("127.0.1.1")}, "two.test": {netip.MustParseAddr("192.0.2.2")}})
 	return hostaddr.With(t.Context(), &names), cfg
 }
 
@@ -97,7 +97,8 @@ func TestPortsOpenOnlyTheConfiguredNetworks(t *testing.T) {
 	try("the own address, and both loopbacks", "[::]", privateIP, limit, privateIP, "127.0.0.1", "::1")
 	try("a given address", publicIP, privateIP, limit, publicIP)
 	try("a name for loopback", "0.0.0.0", "one.test", limit, private...)
-	try("NAT", "0.0.0.0", "198.51.100.1", limit+"\nlisten 0.0.0.0", private...)
+	try("a cluster port on all interfaces", "0.0.0.0", privateIP, limit+"\nlisten 0.0.0.0", private...)
+	try("NAT", "0.0.0.0", "198.51.100.1", limit+"\nlisten "+privateIP, private...)
 	try("one machine", "0.0.0.0", "127.0.0.1", limit, "127.0.0.1")
 
 	ctx, cfg := loadHost(t, "0.0.0.0", privateIP, "listen 0.0.0.0")
@@ -108,6 +109,26 @@ func TestPortsOpenOnlyTheConfiguredNetworks(t *testing.T) {
 	must(t, "", "ip", "address", "del", "::1", "dev", "lo")
 	try("no IPv6", "[::]", privateIP, "", ipv4...)
 	try("the own address without IPv6", "[::]", privateIP, limit, private...)
+}
+
+// The private network may come up after the server, and the route to it then leads through the public one.
+func TestAHostWithoutItsAddressOpensNoOther(t *testing.T) {
+	t.Parallel()
+	if !isolateWithNetworks(t) {
+		return
+	}
+	must(t, "", "ip", "address", "del", privateIP+"/24", "dev", "lo")
+	must(t, "", "ip", "route", "add", "192.0.2.0/24", "dev", "lo", "src", publicIP)
+	for _, own := range []string{privateIP, "one.test"} {
+		ctx, cfg := loadHost(t, "0.0.0.0", own, "own-address-only true\nlisten 0.0.0.0")
+		l, err := cfg.Admin.Listen(ctx)
+		if err == nil {
+			t.Errorf("host %s listens at %v", own, l.Addr())
+			l.Close()
+		} else if !strings.Contains(err.Error(), "set listen in <cluster>") {
+			t.Errorf("host %s: the error has no remedy: %v", own, err)
+		}
+	}
 }
 
 // The image has such a file, and a container may lack ::1.
