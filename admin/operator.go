@@ -57,7 +57,7 @@ func strangerFailure(r *http.Request) *Failure {
 	f := &Failure{
 		Kind: KindForbidden,
 		Text: "the admin API accepts this request only from root and the server's user, because access to the ZEO server is restricted",
-		Hint: "run the command as one of them on the server's machine; to admit other users, set token-file in <admin>",
+		Hint: "run the command as one of them on the server's Linux machine, or in its container; otherwise set token-file in <admin>",
 	}
 	if peer := forwardedOn(r); peer != nil {
 		f.Hint += "; if host " + oneLine(peer.host) + " runs a version before 0.10.0, run the command on the leader"
