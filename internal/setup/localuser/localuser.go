@@ -1,4 +1,4 @@
-// Package localuser names the users of this machine, for the audit trail, and tells whether a socket admits them all.
+// Package localuser names the users of this machine, for the audit trail, and reports whether a socket admits them all.
 package localuser
 
 import (
