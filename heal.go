@@ -64,6 +64,8 @@ type backendChecks struct {
 	wornOut      atomic.Bool
 	compared     atomic.Bool // a scrub has tried to adopt the data that has no sums
 
+	disputes []damage.Entry // the differences that were listed when it was disabled; guarded by Mirror.mu
+
 	repaired    map[faultPlace]bool // during the current incident
 	incidents   []time.Time         // the latest maxIncidents
 	events      int
@@ -408,11 +410,14 @@ func (d *knownDamage) warnLocked() {
 	}
 }
 
-// dropDifferencesLocked is for an operator who has chosen between differing backends. The caller holds Mirror.mu.
-func (d *knownDamage) dropDifferencesLocked() {
+// dropDifferencesLocked is for an operator who has chosen between differing backends. It returns the differences
+// in their logs. The caller holds Mirror.mu.
+func (d *knownDamage) dropDifferencesLocked() []damage.Entry {
+	dropped := d.Entries(damage.Record, damage.Contents)
 	d.DropDifferences()
 	d.saver.Changed()
 	d.warnLocked()
+	return slices.DeleteFunc(dropped, func(e damage.Entry) bool { return !e.InLog })
 }
 
 // forgetOffsets is for a log that may have been rewritten. A scrub finds the damage that it still has.

@@ -98,6 +98,32 @@ func TestFaultyCopyByHandReachesNoReader(t *testing.T) {
 	}
 }
 
+func TestDifferenceReturnsWithADisabledBackendUnlessThatIsResynced(t *testing.T) {
+	for _, name := range []string{"b1", "b2"} {
+		t.Run(name, func(t *testing.T) {
+			onFirstFill(t, 2, func(t *testing.T, f *firstFill) {
+				ctx := t.Context()
+				f.copyByHand()
+				f.corruptFile(1, lastPage, 0, miscopied)
+				f.start()
+				letPass(time.Minute)
+				wantSame(t, "disable", f.m.Disable(ctx, name, "for a new cable"), nil)
+				wantSame(t, "recover", f.m.Recover(ctx, name), nil)
+				f.wantRightPages("b1")
+				letPass(time.Minute)
+				f.wantRightPages("b1")
+				wantSame(t, "warning", warnsOfDamage(f.m), true)
+
+				wantSame(t, "disable", f.m.Disable(ctx, "b2", "it is wrong"), nil)
+				wantSame(t, "resync", f.m.RecoverWith(ctx, "b2", raidstorage.RecoverOptions{Rollback: true, Full: true}), nil)
+				wantSame(t, "warning after the resync", warnsOfDamage(f.m), false)
+				letPass(time.Minute)
+				f.wantRightPages("b1 b2")
+			})
+		})
+	}
+}
+
 func TestCheckedBackendAnswersBeforeAnEarlierOneWithoutSums(t *testing.T) {
 	onFirstFill(t, 2, func(t *testing.T, f *firstFill) {
 		f.copyByHand()
