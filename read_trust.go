@@ -19,9 +19,9 @@ const (
 	hasDamage                          // it has a damaged transaction that another backend may have intact
 )
 
-// distrust returns the reasons to doubt s, other than known damage.
-func (s *session) distrust() (d distrust) {
-	if s.isUncompared() {
+// distrust returns the reasons to doubt s, which is among serving, other than known damage.
+func (s *session) distrust(serving []*session) (d distrust) {
+	if s.isUncompared(serving) {
 		d |= hasUnchecked
 	}
 	if s.m.damage.Has(s.Name(), damage.Record, damage.Contents) {
@@ -33,20 +33,27 @@ func (s *session) distrust() (d distrust) {
 	return d
 }
 
-// isUncompared reports whether s may hold data that no comparison has seen.
-func (s *session) isUncompared() bool {
+// isUncompared reports whether s may hold data that no comparison has seen. A backend without sums is no better than the
+// file from which it was filled.
+func (s *session) isUncompared(serving []*session) bool {
 	if !s.replica.KeepsSums() {
-		return s.m.awaitsFirstScrub()
+		return s.m.awaitsFirstScrub() || slices.ContainsFunc(serving, (*session).hasUncomparedMove)
 	}
 	c := s.coverage.Load()
 	return c == nil || c.UncomparedImport || s.b.entry().UnconfirmedCopy
+}
+
+// hasUncomparedMove reports whether the mirror has accepted the data of s without sums, and has not compared it since.
+func (s *session) hasUncomparedMove() bool {
+	c := s.coverage.Load()
+	return c != nil && c.UncomparedImport && s.b.entry().ExpectedImport
 }
 
 // rank returns sessions with the most trusted first, or nil if any of them may answer. Equals keep their configured order.
 func (m *Mirror) rank(sessions []*session) []*session {
 	reasons := make(map[*session]distrust)
 	for _, s := range sessions {
-		if d := s.distrust(); d != 0 {
+		if d := s.distrust(sessions); d != 0 {
 			reasons[s] = d
 		}
 	}

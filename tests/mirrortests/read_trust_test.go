@@ -154,6 +154,21 @@ func TestServersThatWereCopiedByHandShareReadsOnlyAfterTheirComparison(t *testin
 	})
 }
 
+func TestServerThatWasFilledFromAMovedFileDoesNotTakeOverItsReads(t *testing.T) {
+	onFirstFill(t, 2, func(t *testing.T, f *firstFill) {
+		f.write(30)
+		f.serveLikeZEO(1)
+		f.cfg.AutoRecover = raidstorage.AutoRecoverOff
+		f.start()
+		wantSame(t, "recover", f.m.Recover(t.Context(), "b2"), nil)
+		letPass(time.Minute)
+		f.wantRightPages("b1")
+		_, err := f.m.Verify(t.Context(), raidstorage.VerifyOptions{Blobs: true})
+		wantSame(t, "verify", err, nil)
+		f.wantRightPages("b1 b2")
+	})
+}
+
 func TestUncomparedCopyAnswersIfTheFirstBackendFails(t *testing.T) {
 	onFirstFill(t, 2, func(t *testing.T, f *firstFill) {
 		f.copyByHand()
