@@ -128,7 +128,7 @@ func (p *packPlan) begin(ctx context.Context) error {
 	}
 	p.status.meter.Plan(metered, p.req.needsGarbage())
 	p.status.announce(func(pp *PackProgress) { pp.Phase, pp.Through = PackFinding, p.through })
-	if !p.req.GC || m.cfg.Siblings.IsPassive() || p.hasNatives() { // a native backend finds what ZEO servers would lose
+	if !p.req.GC || m.cfg.Siblings.NoGC() || p.hasNatives() { // a native backend finds what ZEO servers would lose
 		return nil
 	}
 	if err := past.CheckPackTime(ctx, m, m.membership().PackHorizon, p.through); err != nil {

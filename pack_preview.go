@@ -96,7 +96,7 @@ var _ siblings.Previewer = healthMonitor{}
 func (h healthMonitor) PreviewGarbage(ctx context.Context, through TID, unreached []OID) (siblings.Preview, error) {
 	sessions := h.m.view.Load().sessions
 	switch {
-	case !slices.ContainsFunc(sessions, native) && h.m.cfg.Siblings.IsPassive():
+	case !slices.ContainsFunc(sessions, native) && h.m.cfg.Siblings.NoGC():
 		return siblings.Preview{NoGC: true}, nil
 	case !slices.ContainsFunc(sessions, native):
 		return siblings.Preview{Garbage: unreached}, h.m.refuseUnsearched(ctx)

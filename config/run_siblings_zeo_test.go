@@ -3,6 +3,7 @@ package config_test
 import (
 	"fmt"
 	"net"
+	"path/filepath"
 	"strings"
 	"sync"
 	"testing"
@@ -74,5 +75,19 @@ func TestDeclaringPackGCOfAZEOBackendAsksForARestart(t *testing.T) {
 	after := siblingSections(t, dir, remoteSection("127.0.0.1:1", "pack-gc false"))
 	if got := strings.Join(config.Diff(before, after).Fixed, "; "); got != "storage remote: changing pack-gc requires a restart" {
 		t.Errorf("the reload is refused with %q", got)
+	}
+}
+
+// A survey would read the whole log of each database over the network.
+func TestMirrorOfZEOServersSurveysNoLogWithoutAPack(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	o := open(t, siblingSections(t, dir, remoteSection(serveMemory(t), ""), mirrorSection("other", "pack-gc false", "state-dir $CONFIG_DIR/other")))
+	storagetest.Commit(t, o.Storages["other"], records{0: referenceToOne})
+	if err := o.Close(); err != nil { // a survey would end with the last commits, and remember the referrer
+		t.Fatal(err)
+	}
+	if notes, _ := filepath.Glob(filepath.Join(dir, "state", "*referrers*")); len(notes) > 0 {
+		t.Errorf("the logs were surveyed: %v", notes)
 	}
 }

@@ -127,8 +127,10 @@ type Siblings struct {
 
 // Options describes a storage.
 type Options struct {
-	// Passive means that no pack of this server decides about its garbage: it has pack-gc false, or is a ZEO server outside a mirror.
+	// Passive means that this server never determines its garbage: it has pack-gc false, or only ZEO servers.
 	Passive bool
+	// NoGC means that no ZEO server does so either.
+	NoGC bool
 	// Volatile means that it is empty after each restart.
 	Volatile bool
 	// Path is the data file of a writable storage outside a mirror.
@@ -138,8 +140,8 @@ type Options struct {
 // Configure describes the storage.
 func (s *Siblings) Configure(o Options) { s.options.Store(&o) }
 
-// IsPassive returns [Options.Passive]. s may be nil.
-func (s *Siblings) IsPassive() bool { return s != nil && s.options.Load().Passive }
+// NoGC returns [Options.NoGC]. s may be nil.
+func (s *Siblings) NoGC() bool { return s != nil && s.options.Load().NoGC }
 
 // Sites is like [Set.Sites].
 func (s *Siblings) Sites() *sites.Map { return s.set.Sites() }
