@@ -1,8 +1,11 @@
 package config_test
 
 import (
+	"fmt"
 	"strings"
 	"testing"
+
+	"github.com/zeoraid/raidstorage/config"
 )
 
 const layoutFile = `<zeo>
@@ -49,6 +52,32 @@ const (
 		`"ReadOnly":false,"ReadOnlyFallback":false,"Wait":false,"WaitTimeout":0,"CacheBytes":0,"Label":"","SharedBlobDir":"/missing/shared","TLS":null}},` +
 		`"c":{"host":"one","role":"async","bandwidth":1024}}}}}`
 )
+
+func TestPackGCOfAZEOBackendIsNotAgreedButFollowsEachHostsFile(t *testing.T) {
+	t.Parallel()
+	const remote = "<zeoclient b>\nhost two\nserver 127.0.0.1:8101\n%s\n</zeoclient>\n</raidstorage>\n"
+	head, _, _ := strings.Cut(layoutFile, "start-quorum")
+	head = strings.Replace(head, "</cluster>", "<host two>\naddress 127.0.0.1:8201\n</host>\n</cluster>", 1)
+	onHostOne := map[string]string{"HOST": "one"}
+	before := load(t, head+fmt.Sprintf(remote, ""), onHostOne)
+	after := load(t, head+fmt.Sprintf(remote, "pack-gc false"), onHostOne)
+	inSync := func(string) int { return 1 }
+	agreed, err := before.Propose(before, inSync)
+	if err != nil {
+		t.Fatal(err)
+	}
+	again, err := after.Propose(after, inSync)
+	if err != nil || string(again.Data) != string(agreed.Data) || again.Config != agreed.Config {
+		t.Errorf("the key has changed the agreed configuration to %+v, %v", again, err)
+	}
+	follower, err := after.Following(agreed)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if !mirrorOf(follower).Members[0].Kind.(*config.ZEOClient).NoPackGC {
+		t.Error("the key of another host's backend was lost")
+	}
+}
 
 func TestTheStoredLayoutKeepsItsReleasedBytes(t *testing.T) {
 	t.Parallel()
