@@ -78,6 +78,31 @@ func TestDeclaringPackGCOfAZEOBackendAsksForARestart(t *testing.T) {
 	}
 }
 
+func TestRefusedPackOfZEOServersNamesTheRemedyForAnUnavailableDatabase(t *testing.T) {
+	t.Parallel()
+	dir, empty := t.TempDir(), storagetest.Pickled("")
+	remote := remoteSection(serveMemory(t), "")
+	wantRefusal := func(o *config.Opened, remedy string) {
+		t.Helper()
+		err := o.Storages["remote"].(storage.Packer).Pack(t.Context(), storage.PackOptions{Through: storage.MaxTID, GC: true})
+		if err == nil || !strings.Contains(err.Error(), remedy) {
+			t.Errorf("the pack has returned %v, want the remedy %q", err, remedy)
+		}
+	}
+	o := open(t, siblingSections(t, dir, remote, mirrorSection("other", "", "")))
+	storagetest.Commit(t, o.Storages["remote"], records{0: empty, 1: empty})
+	storagetest.Commit(t, o.Storages["other"], records{0: referenceToOne})
+	wantRefusal(o, "set pack-gc false")
+	if err := o.Storages["other"].Close(); err != nil {
+		t.Fatal(err)
+	}
+	wantRefusal(o, "repair it")
+	if err := o.Close(); err != nil {
+		t.Fatal(err)
+	}
+	wantRefusal(open(t, siblingSections(t, dir, remote)), "bring that storage back")
+}
+
 // A survey would read the whole log of each database over the network.
 func TestMirrorOfZEOServersSurveysNoLogWithoutAPack(t *testing.T) {
 	t.Parallel()
