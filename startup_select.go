@@ -25,7 +25,7 @@ import (
 //     others are prefixes of it. Those that lack more than can have been in flight are recovered.
 //  3. If two logs have diverged, the start is refused, and an operator chooses with Force.
 //  4. The same applies if another program has written to a backend since it left the in-sync set,
-//     and the selected log lacks those transactions.
+//     and the selected log lacks those transactions, or if a local follower is ahead (startup_followers.go).
 //  5. A log that another program has rewritten is compared whole, or left to a recovery (rewritten.go).
 //
 // A refused start changes nothing.
@@ -162,7 +162,14 @@ func (st *startup) selectLog(ctx context.Context, next *membership) error {
 			m.ledger.seen[c.s.b] = c.end() // all of its log is accounted for
 		}
 	}
-	intact, err := st.vetRewritten(ctx, next, intact)
+	ahead, err := st.followersAhead(ctx, keep)
+	if err != nil {
+		return err
+	}
+	if len(ahead) > 0 {
+		return st.refuseDiverged(ctx, slices.Concat(intact, out, ahead))
+	}
+	intact, err = st.vetRewritten(ctx, next, intact)
 	if err != nil {
 		return err
 	}

@@ -430,8 +430,9 @@ func (m *Mirror) config(name string, logger *slog.Logger) (raidstorage.Config, e
 		if err != nil {
 			return cfg, err
 		}
+		_, isFile := v.Kind.(*FileStorage)
 		cfg.Backends = append(cfg.Backends, storage.Backend{Name: v.Name, Open: open, Identity: identity(v, m.StateDir), Place: location(v),
-			Role: v.Role, Bandwidth: v.Bandwidth})
+			Role: v.Role, Bandwidth: v.Bandwidth, Local: isFile})
 	}
 	return cfg, nil
 }

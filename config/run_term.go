@@ -95,6 +95,7 @@ func (c *Config) termBackends(o *Opened, k *Mirror, name string, logger *slog.Lo
 			return cfg, err
 		}
 		cfg.Backends[i].Near = v.Host == c.Cluster.Self
+		cfg.Backends[i].Local = cfg.Backends[i].Local && v.Host == c.Cluster.Self
 		cfg.Backends[i].Open = func(ctx context.Context) (storage.Storage, error) {
 			s, err := open(ctx)
 			if v.Host != c.Cluster.Self {

@@ -49,7 +49,7 @@ func Backend(name, path string, opts Options) storage.Backend {
 		}
 		return s, nil
 	}
-	return storage.Backend{Name: name, Open: open, Identity: identity, Place: place, Err: opts.validate(path)}
+	return storage.Backend{Name: name, Open: open, Identity: identity, Place: place, Local: true, Err: opts.validate(path)}
 }
 
 // requireBlobDir returns an error if the file at path exists and its blob directory is missing or

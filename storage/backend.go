@@ -29,6 +29,9 @@ type Backend struct {
 	// read from this backend as long as it is in sync, because that costs no network
 	// traffic.
 	Near bool
+	// Local means that Open needs no other server. If such a backend is asynchronous, a mirror
+	// checks at startup that it has no later commits than the full backends.
+	Local bool
 	// Role is the backend's role. The default is [RoleFull], which at least one backend must
 	// have. A role assigned by raidstorage.Mirror.Promote, raidstorage.Mirror.Demote or a swap with a spare
 	// persists across restarts, until the configured Role changes.

@@ -21,6 +21,7 @@ func starters() []string {
 		"internal/state/statedir/statedir.go withLock", // Dir.Close waits
 		"startup.go begin",                             // open waits
 		"startup.go bootstrap",                         // waits itself
+		"startup_followers.go inspectFollowers",        // waits itself
 		"startup_select.go inspect",                    // waits itself
 
 		"internal/mirror/guard/abandon.go abandonable", // the caller waits, or else Replica.Close
