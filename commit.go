@@ -108,6 +108,9 @@ func (t *mirrorTxn) lock(ctx context.Context) error {
 	if t.prepared != nil {
 		return t.m.pipeline.lockPrepared(ctx, t.prepared)
 	}
+	if err := t.awaitRelease(ctx); err != nil {
+		return err
+	}
 	t.takeBlobs(ctx)
 	if t.m.throttle.Active() { // rule V5
 		if err := t.m.throttle.Await(ctx, &t.ticket, t.weight()); err != nil {

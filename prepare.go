@@ -66,6 +66,10 @@ func (t *mirrorTxn) Prepare(ctx context.Context) (ok bool, err error) {
 	if request == nil || !m.CanPrepare() || !t.acceptsExtension(ctx) {
 		return false, nil
 	}
+	if err := t.awaitRelease(ctx); err != nil {
+		t.end()
+		return false, err
+	}
 	if err := p.enterGate(ctx, 1); err != nil {
 		t.end()
 		return false, err

@@ -60,6 +60,8 @@ type inDoubt struct {
 	failing atomicError
 	// blocked is why the mirror's server forbids commits. See health.Blocker.
 	blocked atomicError
+	// held is closed when the server no longer delays commits. It is usually nil.
+	held atomic.Pointer[<-chan struct{}]
 }
 
 // needsResolve reports whether resolve must succeed before the next commit. Like the other methods

@@ -8,6 +8,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cluster"
+	"github.com/zeoraid/raidstorage/internal/mirror/health"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 )
 
@@ -40,7 +41,8 @@ func (s *Server) serveServingz(w http.ResponseWriter, r *http.Request) {
 	fmt.Fprintln(w, "ok")
 }
 
-// serveReadyz responds with 200 if this host is serving and every mirror accepts commits.
+// serveReadyz responds with 200 if this host is serving and every mirror accepts commits. A site that its
+// backup shows to be outdated does not count while there is another, which a load balancer would cut off too.
 func (s *Server) serveReadyz(w http.ResponseWriter, r *http.Request) {
 	s.mu.Lock()
 	closing := s.closing
@@ -53,13 +55,32 @@ func (s *Server) serveReadyz(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, plaintext.Line(why), http.StatusServiceUnavailable)
 		return
 	}
-	for _, name := range s.mirrorNames() {
-		if st := s.entry(name).status(); st.Condition == raidstorage.Failed {
-			http.Error(w, fmt.Sprintf("mirror %s: failed: %s", name, plaintext.Line(st.Reason)), http.StatusServiceUnavailable)
-			return
-		}
+	if why := s.failedReason(); why != "" {
+		http.Error(w, why, http.StatusServiceUnavailable)
+		return
 	}
 	fmt.Fprintln(w, "ok")
+}
+
+// failedReason describes a failed mirror that makes the server not ready, or returns "".
+func (s *Server) failedReason() (why string) {
+	var outdated []string
+	for _, name := range s.mirrorNames() {
+		e := s.entry(name)
+		st := e.status()
+		if st.Condition != raidstorage.Failed {
+			continue
+		}
+		why = fmt.Sprintf("mirror %s: failed: %s", name, plaintext.Line(st.Reason))
+		if st.Blocked == "" || !health.Of(e.mirror).(health.Blocker).IsBlocked() {
+			return why
+		}
+		outdated = append(outdated, name)
+	}
+	if len(outdated) > 0 && s.declaredSites().HasOtherSite(outdated) {
+		return ""
+	}
+	return why
 }
 
 // notSyncedReason returns why a synchronous backend of this host is not known to be in sync, or "".

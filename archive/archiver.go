@@ -77,6 +77,7 @@ func (s Source) validate() error {
 // never delays a commit. Calls of Run and Sync must not overlap; the other methods may be called at
 // any time.
 type Archiver struct {
+	privateLink
 	store     Store
 	cfg       Config
 	log       *slog.Logger
@@ -88,6 +89,9 @@ type Archiver struct {
 
 	acceptances chan acceptance // unbuffered
 
+	verdict  func(outdated error, run string) // nil unless a server wants one; see privateAPI.Judge
+	answered func()
+
 	documents sync.Map // see Archive.documents
 	view      atomic.Pointer[repairView]
 
@@ -97,6 +101,7 @@ type Archiver struct {
 	renewed time.Time     // when it last found the archive outdated
 	refused bool          // it has found the archive owned by another mirror
 	isCopy  bool          // it has seen that owner object
+	judged  string        // the run because of which it is refused, once it has given a verdict on that
 }
 
 // NewArchiver validates cfg and returns an archiver. It does not access the store, so that a server
@@ -116,7 +121,8 @@ func NewArchiver(store Store, cfg Config) (*Archiver, error) {
 	}
 	return &Archiver{store: store, cfg: cfg, log: log, state: &state{log: log, interval: cfg.Interval},
 		hurry: make(chan struct{}, 1), recheck: make(chan struct{}, 1), contested: make(chan struct{}, 1),
-		busy: make(chan struct{}, 1), claimPoll: claimPoll(cfg.Interval), acceptances: make(chan acceptance)}, nil
+		busy: make(chan struct{}, 1), claimPoll: claimPoll(cfg.Interval), acceptances: make(chan acceptance),
+		answered: func() {}}, nil
 }
 
 // signal fills the one slot of c, and does not block.
@@ -279,7 +285,9 @@ func (ar *Archiver) run(stop, work context.Context, source Source) error {
 	for stop.Err() == nil {
 		var err error
 		started := time.Now()
-		if s, err = ar.connect(work, source); s == nil && err == nil {
+		s, err = ar.connect(work, source)
+		ar.answered()
+		if s == nil && err == nil {
 			ar.state.empty()
 			_ = backoff.Sleep(stop, ar.pollInterval())
 			awaitCommit(stop, source.Storage, 0, ar.pollInterval(), func() error { return nil })

@@ -36,6 +36,8 @@ type run struct {
 	Former     []string      `json:"former,omitempty"` // see formerOwners
 	// Undecided names the last run of each timeline that the source lacks without an operator's decision.
 	Undecided []string `json:"undecided,omitzero"`
+	// Blocking names those of them because of which its server refuses commits.
+	Blocking []string `json:"blocking,omitempty"`
 	// Generation is nil up to release 0.7.0, and lacks an ID if the source had none.
 	Generation *generation `json:"generation,omitempty"`
 
@@ -61,6 +63,12 @@ func (r *run) lastUpload() (at time.Time) {
 		}
 	}
 	return at
+}
+
+// committedAfter reports whether r has archived a transaction that was committed after later had started. Both clocks
+// must agree: a fenced leader uploads late what it committed in time, and tids can be ahead of the clock.
+func (r *run) committedAfter(later *run) bool {
+	return r.uploadedAfter(later) && r.last.Time().After(later.Started)
 }
 
 // hasHistory reports whether r is a run, and not a change of owner or an empty run of which nothing is known.

@@ -16,7 +16,8 @@ const (
 	copyHint      = "remove the <backup> section from this copy, or give it a new archive"
 	unrelatedHint = "if this should be the archived database, restore it from the archive; a new database needs a new archive"
 	lostOwnerHint = "a copy of a server must not have its <backup> section; if the owner is lost for good and this server replaces it, or if you have renamed the mirror, run: " + adoptCommand
-	replacedHint  = "to keep the other server, stop this one; to keep this one and give up the commits of the other, stop the other and run: " + adoptCommand
+	replacedHint  = "to keep the other server, stop this one; to keep this one, stop the other, " +
+		"and either restore its commits from the archive, or give them up with: " + adoptCommand
 )
 
 func behindHint(last storage.TID) string {

@@ -122,6 +122,9 @@ func adoptionWait(poll time.Duration) time.Duration {
 func (s *session) checkOwner(ctx context.Context, sv *survey) error {
 	if o := findOwner(sv.runs); o.belongsTo(s.source.ID) {
 		if r := o.owner; r != nil && o.adoption == nil && s.source.Term != 0 && r.Term > s.source.Term {
+			if err := s.judgeEarlierTerm(ctx, sv); err != nil {
+				return err
+			}
 			return newError(ErrForeign, "if the cluster's terms have been reset, run: "+adoptCommand,
 				"archive %s has been written by host %q in term %d, which is later than term %d", s.a.Name(), r.Host, r.Term, s.source.Term)
 		}
@@ -159,8 +162,14 @@ func (s *session) checkOwner(ctx context.Context, sv *survey) error {
 			return err
 		}
 	}
+	if former {
+		if err := s.judgeReplaced(ctx, sv, current); err != nil {
+			return err
+		}
+	}
 	switch {
 	case offered:
+		s.answered() // commits must not wait for the previous owner
 		if err = s.askOwner(ctx, sv, o, current); err == nil && relation == Behind {
 			s.log.Warn("backup adopts an archive that has later transactions", "archived", last, "run", sv.timelines[0].head.id,
 				"hint", "they stay restorable from that run until it expires")

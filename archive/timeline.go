@@ -198,12 +198,11 @@ func (a *Archive) lastIn(ctx context.Context, p piece, tid storage.TID) (storage
 }
 
 // findClashes finds runs that committed and archived transactions after a run of another timeline
-// had started. Both clocks must agree: a fenced leader uploads late what it committed in time, and
-// tids can be ahead of the clock.
+// had started.
 func (s *survey) findClashes() {
 	for i, r := range s.runs {
 		for j, later := range s.runs[i+1:] {
-			if later.Adopt || r.unknown || !r.uploadedAfter(later) || !r.last.Time().After(later.Started) {
+			if later.Adopt || r.unknown || !r.committedAfter(later) {
 				break
 			}
 			if s.of[r] == s.of[later] || later.unknown {

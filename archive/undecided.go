@@ -33,8 +33,13 @@ func (c *catalog) listed() []string {
 func (sv *survey) undecided(own *history) []*history {
 	listed := sv.listed()
 	return slices.DeleteFunc(slices.Clone(sv.timelines), func(h *history) bool {
-		return h == own || !slices.ContainsFunc(listed, func(id string) bool { return sv.of[sv.byID[id]] == h })
+		return h == own || !sv.isNamed(h, listed)
 	})
+}
+
+// isNamed reports whether one of the runs with the given ids belongs to h.
+func (sv *survey) isNamed(h *history, ids []string) bool {
+	return slices.ContainsFunc(ids, func(id string) bool { return sv.of[sv.byID[id]] == h })
 }
 
 // latest returns the timelines that the archive takes for the present one: the newest that has a base,
@@ -131,12 +136,16 @@ func (r *run) list(sv *survey, undecided []*history) {
 
 // wentBack raises or clears [AlertWentBack].
 func (st *state) wentBack(undecided []*history) {
+	run, alert := describeLoss(undecided)
+	st.update(func(st *state) { st.undecided, st.UndecidedRun = alert, run })
+}
+
+// describeLoss returns the run that restores undecided timelines, if any, and their alert, which is nil if there are none.
+func describeLoss(undecided []*history) (run string, alert error) {
 	var ends []string
 	for _, h := range undecided {
 		ends = append(ends, fmt.Sprintf("%s in run %s", when(h.head.last), h.head.id))
 	}
-	var alert error
-	var run string
 	if len(ends) > 0 {
 		hint := "to accept the loss, run: " + adoptCommand
 		if i := slices.IndexFunc(undecided, func(h *history) bool { return len(h.ranges()) > 0 }); i >= 0 {
@@ -144,5 +153,5 @@ func (st *state) wentBack(undecided []*history) {
 		}
 		alert = newError(nil, hint, "the database has gone back in time: it lacks archived commits, up to %s", strings.Join(ends, " and "))
 	}
-	st.update(func(st *state) { st.undecided, st.UndecidedRun = alert, run })
+	return run, alert
 }

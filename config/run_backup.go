@@ -85,9 +85,3 @@ func (o *Opened) startBackups(name, host string) {
 	o.backups[name].Start(o.Mirrors[name], host, term)
 	o.closers = append(o.closers, resource{o.backups[name], name})
 }
-
-func (o *Opened) awaitSuccessorChecks() {
-	for _, s := range o.backups {
-		s.AwaitSuccessorChecks()
-	}
-}

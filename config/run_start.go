@@ -188,6 +188,5 @@ func (o *Opened) startAllJobs(c *Config, opened []Storage, logger *slog.Logger) 
 		}
 	}
 	o.published.Store(&published{maps.Clone(o.Storages), maps.Clone(o.backups)})
-	o.awaitSuccessorChecks()
 	return nil
 }

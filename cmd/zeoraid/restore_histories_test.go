@@ -47,6 +47,14 @@ func newRevertedDatabases(t *testing.T) *twoDatabases {
 	return d
 }
 
+// commitUnaware commits to reverted databases while their archives are unreachable, and then archives that.
+func (d *twoDatabases) commitUnaware(oid storage.OID) {
+	must(d.t, os.Rename(d.archives, d.archives+".away"))
+	d.commitBoth(oid)
+	must(d.t, os.Rename(d.archives+".away", d.archives))
+	d.wantArchived(oid)
+}
+
 func (d *twoDatabases) wantUndecided(want bool) {
 	d.t.Helper()
 	for _, mirror := range twoMirrors {
@@ -88,7 +96,7 @@ func TestDefaultRestoreTakesTheMissingHistory(t *testing.T) {
 func TestDefaultRestoreLeavesDivergedHistoriesToTheOperator(t *testing.T) {
 	t.Parallel()
 	d := newRevertedDatabases(t)
-	d.commitBoth(3)
+	d.commitUnaware(3)
 	for _, backend := range []string{"main/a", "main/b"} {
 		d.empty(backend)
 	}
@@ -120,11 +128,9 @@ func TestRestoreOfNamedDataAcceptsTheLoss(t *testing.T) {
 func TestWarningOfSeveralMirrorsLeadsToTheirCommonRestore(t *testing.T) {
 	t.Parallel()
 	d := newRevertedDatabases(t)
+	d.commitUnaware(3)
 	s, stop := serveMachine(t, d.dir)
 	defer stop()
-	for _, mirror := range twoMirrors {
-		commitTo(t, s.zeo, mirror, 3)
-	}
 	var out string
 	awaitCondition(t, "the warning", func() bool {
 		_, out, _ = runCommand(t, "backup", "status", "-admin", s.admin)
@@ -182,19 +188,22 @@ func TestManualOnGoingBackInTime(t *testing.T) {
 	s.stop()
 	revert()
 	s.start()
-	commitTo(t, s.server.zeo, "1", 1001)
+	if err := tryCommit(t, s.server.zeo, 1001); err == nil {
+		t.Error("the reverted server accepts a commit")
+	}
 	s.await(status, backupStatus)
-	runExpecting(t, exitRecovering, "gone back in time", "status", "-config", s.dir+"/etc/zeoraid.conf")
+	runExpecting(t, exitFindings, "gone back in time", "status", "-config", s.dir+"/etc/zeoraid.conf")
 	hinted := offeredIn(t, backupStatus(), "get them back")
 	step := manual.Find(t, "restore.md", "The server has gone back in time > zeoraid restore")
 	e := s.with("00000001-f65a3f01", hinted[len(hinted)-1])
 	if got, want := strings.Join(hinted, " "), strings.Join(e.args(step.Text), " "); got != want {
 		t.Errorf("the hint offers %q, and the manual %q", got, want)
 	}
-	runExpecting(t, exitClean, "a backup has commits that the served history lacks", "restore", "-config", s.dir+"/etc/zeoraid.conf")
+	runExpecting(t, exitClean, "restores  backup offsite", "restore", "-config", s.dir+"/etc/zeoraid.conf")
 	runExpecting(t, exitClean, "restored", offeredIn(t, e.follow(step), "to restore")...)
 	awaitHealthy()
 	wantCommitted(t, s.server.zeo, "1", 1000)
+	commitTo(t, s.server.zeo, "1", 1001)
 
 	s.stop()
 	revert()
@@ -203,4 +212,5 @@ func TestManualOnGoingBackInTime(t *testing.T) {
 	accept := manual.Find(t, "restore.md", "The server has gone back in time > backup adopt")
 	accept.Check(s.shown(runExpecting(t, exitClean, "", append(s.args(accept.Text), "-yes")...)))
 	awaitHealthy()
+	commitTo(t, s.server.zeo, "1", 1002)
 }

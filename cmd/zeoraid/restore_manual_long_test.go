@@ -56,6 +56,9 @@ func TestManualRestoresAutomaticallyAndReturnsToTheOldServer(t *testing.T) {
 
 	must(t, os.RemoveAll(s.dir+"/var"), os.Rename(s.dir+"/old", s.dir+"/var"))
 	s.start()
+	if err := tryCommit(t, s.server.zeo, 20); err == nil {
+		t.Error("the replaced server accepts a commit")
+	}
 	expectOutput(t, exitFindings, "has been replaced", "status", "-admin", s.server.admin)
 	s.follow(manual.Find(t, "restore.md", "If the old server returns > zeoraid backup adopt"))
 	awaitCondition(t, "a commit after the adoption", func() bool { return tryCommit(t, s.server.zeo, 20) == nil })

@@ -93,7 +93,7 @@ func TestMissingHistoryOfOneDatabaseLeadsToNoWrongObject(t *testing.T) {
 	must(t, main.Close())
 	stop()
 	revert()
-	d.commitBoth(5)
+	d.commitUnaware(5)
 	serveMachine(t, d.dir)
 	out := d.restoreSite(exitRecovering, "a backup has commits", "-yes")
 	out = runExpecting(t, exitUnknown, "would be missing", offeredIn(t, out, "mirror main:(?s:.*?)missing +run")...)

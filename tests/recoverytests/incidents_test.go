@@ -321,16 +321,9 @@ func (h *history) revert() {
 		}
 		v.run("rm -r image")
 	}
+	h.outdated = dbs
 	h.startAll()
 	h.awaitWarnings(dbs)
-	for _, app := range hit {
-		isWhole := !slices.ContainsFunc(app.databases, func(db string) bool { return !slices.Contains(dbs, db) })
-		if h.toss() && isWhole { // editors work on, unaware
-			app.restartClients()
-			app.awaitCommits()
-			app.pause()
-		}
-	}
 	if h.toss() {
 		stop(h.hosts...)
 		h.startAll()
@@ -345,7 +338,9 @@ func (h *history) revert() {
 		if len(group) > 1 {
 			pattern = `missing histories together.* run: (.*)`
 		}
-		h.apply(h.find(pattern, h.listing()))
+		line := h.find(pattern, h.listing())
+		h.outdated = h.outdated[len(group):]
+		h.apply(line)
 	}
 	for _, app := range hit {
 		app.expect(archived[app], time.Now())
@@ -354,16 +349,6 @@ func (h *history) revert() {
 		app.expectUnchanged()
 	}
 	h.awaitWarnings(nil)
-}
-
-// restartClients requires that the clients are paused.
-func (s *site) restartClients() {
-	for _, c := range s.clients {
-		s.await("the restart of a client", func() error {
-			_, err := c.ask("restart")
-			return err
-		})
-	}
 }
 
 // awaitWarnings waits until the status says of exactly these databases that they have gone back in time.

@@ -46,11 +46,12 @@ const (
 
 // site is a server or cluster with its backups and clients. Only the test's goroutine may use it.
 type site struct {
-	t       *testing.T
-	dir, ip string
-	hosts   []*host
-	mirrors []string // also those of other applications
-	bucket  *bucket
+	t        *testing.T
+	dir, ip  string
+	hosts    []*host
+	mirrors  []string // also those of other applications
+	bucket   *bucket
+	outdated []string // the mirrors that must refuse commits, because they were reverted
 	ledger
 }
 
@@ -120,11 +121,19 @@ func (s *site) await(what string, f func() error) {
 // awaitHealthy waits until all backends are in sync and a cluster could fail over. It returns the leader.
 func (s *site) awaitHealthy() (leader *host) {
 	s.t.Helper()
+	var want []string
+	for _, name := range slices.Sorted(slices.Values(s.mirrors)) {
+		condition := "optimal"
+		if slices.Contains(s.outdated, name) {
+			condition = "failed"
+		}
+		want = append(want, "{"+name+" "+condition+"}")
+	}
 	s.await("a healthy site", func() error {
 		leader = nil
 		for _, h := range s.hosts {
 			var status struct {
-				Mirrors []struct{ Condition string }
+				Mirrors []struct{ Name, Condition string }
 				Cluster struct {
 					Host, Role string
 					NoFailover string `json:"no_failover"`
@@ -135,7 +144,7 @@ func (s *site) awaitHealthy() (leader *host) {
 				return err
 			}
 			if c := status.Cluster; !s.isCluster() || c.Host == h.name && c.Role == "leads" {
-				if leader = h; c.NoFailover != "" || fmt.Sprint(status.Mirrors) != fmt.Sprint(slices.Repeat([]string{"{optimal}"}, len(s.mirrors))) {
+				if leader = h; c.NoFailover != "" || fmt.Sprint(status.Mirrors) != fmt.Sprint(want) {
 					return fmt.Errorf("%+v", status)
 				}
 			}

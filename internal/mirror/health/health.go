@@ -27,6 +27,10 @@ type Monitor interface {
 type Blocker interface {
 	// Block makes all further votes fail with the given cause, until it is called with nil.
 	Block(cause error)
+	// IsBlocked reports whether Block has a cause.
+	IsBlocked() bool
+	// Hold makes commits wait until the channel is closed.
+	Hold(until <-chan struct{})
 }
 
 // Replicated is implemented by the Monitor of a mirror in this process.

@@ -67,6 +67,14 @@ func (m *Map) SiteOf(storage string) string {
 // one site.
 func (m *Map) Together(a, b string) bool { return m.sites[a] == m.sites[b] }
 
+// HasOtherSite reports whether a storage may belong to another site than all the given ones. Storages outside all
+// sites may be unrelated.
+func (m *Map) HasOtherSite(storages []string) bool {
+	return slices.ContainsFunc(m.storages, func(other string) bool {
+		return !slices.ContainsFunc(storages, func(s string) bool { return s == other || m.Declared(s) && m.Together(s, other) })
+	})
+}
+
 // Groups partitions storages into those that are [Map.Together], and keeps their order.
 func (m *Map) Groups(storages []string) (groups [][]string) {
 	for _, s := range storages {

@@ -6,7 +6,6 @@ It answers each line of its input with a line of JSON:
     link        makes its entries in the first database refer to those in the last
     read        lists the keys of all clients, through its caches, and follows those references
     fetch       does the same with new connections and no caches
-    restart     replaces its connections and caches, and reads
 """
 import json
 import logging
@@ -104,10 +103,6 @@ def serve():
     actions = {'commit': commit, 'link': link, 'read': read}
     for line in sys.stdin:
         verb, *args = line.split()
-        if verb == 'restart':
-            if main:
-                close(main.db().databases)
-            main, verb = None, 'read'
         try:
             main = main or connect()
             reply = fetch() if verb == 'fetch' else transact(main, actions[verb], *args)
