@@ -91,6 +91,10 @@ func (s *session) watchEnd(ctx context.Context) error {
 			continue
 		}
 		if runs, err := s.a.loadRuns(ctx); err == nil && len(runs) > 0 && runs[len(runs)-1].id != newest {
+			// An adoption can end a refusal of commits, so it must not wait for the hours that a base takes.
+			if err := s.checkRuns(runs); err != nil {
+				return err
+			}
 			newest = runs[len(runs)-1].id
 			signal(s.contested)
 		}

@@ -54,6 +54,18 @@ func TestUnreachableArchiveBlocksOnlyOnceItAnswers(t *testing.T) {
 	})
 }
 
+func TestAdoptionEndsTheBlockDuringTheUploadOfABase(t *testing.T) {
+	withMachine(t, func(m *machine) {
+		image := m.reverted()
+		image.link.slowBase = true
+		image.start()
+		image.wantBlocked(wentBack)
+		image.adopt()
+		time.Sleep(20 * time.Second)
+		image.wantCommit()
+	})
+}
+
 func TestRevertedClusterIsBlockedDespiteItsEarlierTerm(t *testing.T) {
 	withMachine(t, func(m *machine) {
 		m.term = 1

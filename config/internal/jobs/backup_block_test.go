@@ -23,6 +23,7 @@ type link struct {
 	archive.Store
 	hangsUntil time.Time
 	down       atomic.Bool
+	slowBase   bool // a base takes until its run ends
 }
 
 func (l *link) Get(ctx context.Context, key string) (io.ReadCloser, error) {
@@ -36,6 +37,10 @@ func (l *link) Get(ctx context.Context, key string) (io.ReadCloser, error) {
 func (l *link) Put(ctx context.Context, key string, body io.Reader, size int64) error {
 	if l.down.Load() {
 		return errors.New("connection refused")
+	}
+	if l.slowBase && strings.HasPrefix(key, "base/") {
+		<-ctx.Done()
+		return ctx.Err()
 	}
 	return l.Store.Put(ctx, key, body, size)
 }
