@@ -5,7 +5,8 @@
 //	GET  /page/...    assets of the page; these paths may change in any version
 //	GET  /status      the status as JSON (see Status)
 //	GET  /healthz     200 while the process is serving, or making a long start
-//	GET  /readyz      200 while every mirror accepts commits, otherwise 503 with the reason
+//	GET  /readyz      200 while every mirror accepts commits, otherwise 503 with the reason;
+//	                  an outdated site does not count beside another site
 //	GET  /servingz    200 while this host serves ZEO clients, as the leader or as a standby;
 //	                  with ?synced, only while its synchronous backends are in sync
 //	GET  /metrics     Prometheus metrics

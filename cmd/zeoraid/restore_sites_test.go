@@ -223,7 +223,7 @@ func TestRestoreIfMissingOnlyWarnsOfAnUncertainReference(t *testing.T) {
 func TestHistoriesOfTwoSitesAreNotOfferedTogether(t *testing.T) {
 	t.Parallel()
 	d := newRevertedDatabases(t)
-	d.commitBoth(3)
+	d.commitUnaware(3)
 	addKey(t, d.dir+"/zeo.conf", "</zeo>", "<site a>\ndatabase main main\n</site>\n<site b>\ndatabase main catalog\n</site>")
 	_, out, _ := runCommand(t, "restore", "-config", d.dir+"/zeo.conf")
 	wantNone(t, out+runExpecting(t, exitClean, "", offeredIn(t, out, "missing +run")...), "histories together")

@@ -36,6 +36,9 @@ func privateMethods() map[string]string {
 		"config.StandbyTempDirs": "the directories of a standby",
 		"config.TempDirs":        "those of a leader or a standalone server",
 
+		// A server refuses commits if its backup shows that it is outdated.
+		"archive.Judge": "passes the verdicts of an archiver to the server",
+
 		// Mirrors that are closed or removed while the server runs.
 		"admin.SetClosed":     "a mirror is closed for a restore",
 		"admin.SetOpen":       "it is open again",
