@@ -121,15 +121,8 @@ func (s *Store) release(f *os.File) { _ = s.disk.Release(f.Close) }
 // stays valid after Close.
 func (s *Store) Open(ctx context.Context, oid storage.OID, serial storage.TID, ofLog bool) (io.ReadCloser, error) {
 	name := Name{oid, serial}
-	isPlain := heal.IsForClient(ctx) && heal.ModeOf(ctx) != heal.Skipping
-	if s.opts.ReadTimeout() <= 0 && isPlain { // the caller gets the file itself
-		f, err := s.openIntact(ctx, name, nil)
-		if err != nil {
-			return nil, err
-		}
-		return f.File, nil
-	}
-	f, err := s.openSummed(ctx, name, ofLog)
+	isPlain := s.opts.ReadTimeout() <= 0 && heal.IsForClient(ctx) && heal.ModeOf(ctx) != heal.Skipping
+	f, err := s.openSummed(ctx, name, ofLog && !isPlain)
 	if err == nil && (!f.hasRightSize() || s.treatsWeak(ctx) && s.hasWeakChunk(f)) {
 		s.release(f.File)
 		f, err = s.openIntact(ctx, name, nil)
@@ -137,6 +130,8 @@ func (s *Store) Open(ctx context.Context, oid storage.OID, serial storage.TID, o
 	switch {
 	case err != nil:
 		return nil, err
+	case isPlain && f.want == nil: // there is nothing to check
+		return f.File, nil
 	case f.preloaded != nil:
 		return readers.Preloaded{Reader: bytes.NewReader(f.preloaded)}, nil
 	}

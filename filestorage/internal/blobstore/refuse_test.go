@@ -1,9 +1,11 @@
 package blobstore
 
 import (
+	"io"
 	"strings"
 	"testing"
 
+	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -75,5 +77,20 @@ func TestCutBlobIsMarkedOnlyIfBothCopiesAreThoseThatWereCompared(t *testing.T) {
 		_, err := a.Inherit(t.Context(), cut.Sums(), false)
 		check(t, err)
 		a.wantSums(t, c.sums)
+	}
+}
+
+// A check at the opening would read a large blob twice, and delay its first byte beyond a client's timeout.
+func TestBlobOutsideAMirrorIsCheckedWhileItIsRead(t *testing.T) {
+	good := noise(chunkSize + 9000)
+	a, _ := pair(t, good)
+	a.opts.Peers = nil
+	a.opts.ReadTimeout = diskguard.NoTimeout
+	overwrite(t, a.path(), flipped(good, chunkSize+7))
+	blob, err := a.Open(t.Context(), one.OID, one.TID, false)
+	check(t, err)
+	defer blob.Close()
+	if got, err := io.ReadAll(blob); string(got) != good[:chunkSize] || !heal.IsUnreadable(err) {
+		t.Errorf("got %d bytes, %v; want the first chunk and a refusal", len(got), err)
 	}
 }
