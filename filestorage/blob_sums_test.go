@@ -1,6 +1,7 @@
 package filestorage
 
 import (
+	"io"
 	"os"
 	"path/filepath"
 	"strings"
@@ -80,7 +81,9 @@ func TestDamagedBlobOutsideAMirrorIsRefusedUntilItsSumsAreDeleted(t *testing.T) 
 		if err != nil {
 			return err
 		}
-		return blob.Close()
+		defer blob.Close()
+		_, err = io.ReadAll(blob)
+		return err
 	}
 	for _, readOnly := range []bool{true, false} {
 		if err := open(readOnly); err == nil || !strings.Contains(err.Error(), "delete "+path+blobdir.SumsSuffix) {
@@ -90,4 +93,32 @@ func TestDamagedBlobOutsideAMirrorIsRefusedUntilItsSumsAreDeleted(t *testing.T) 
 	must(os.Remove(path + blobdir.SumsSuffix))
 	must(open(true))
 	must(open(false))
+}
+
+func TestCrashOfANewStorageExcusesNoDamagedBlob(t *testing.T) {
+	t.Parallel()
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	open := func(dir string) *Storage {
+		s, err := Open(t.Context(), filepath.Join(dir, "Data.fs"), Options{BlobDir: filepath.Join(dir, "blobs")})
+		must(err)
+		t.Cleanup(func() { must(s.Close()) })
+		return s
+	}
+	live, crashed := t.TempDir(), t.TempDir()
+	tid, err := storage.Update(t.Context(), open(live), storage.Meta{}, func(txn storage.Txn) error {
+		return storage.StoreBlob(t.Context(), txn, 1, 0, []byte("cZODB.blob\nBlob\n.N."), strings.NewReader("contents"))
+	})
+	must(err)
+	must(os.CopyFS(crashed, os.DirFS(live)))
+
+	s := open(crashed)
+	must(os.WriteFile(s.blobs.Path(1, tid), []byte("CONTENTS"), 0o600))
+	if _, err := s.BlobPath(t.Context(), 1, tid); !heal.IsUnreadable(err) {
+		t.Errorf("got %v, want a refusal", err)
+	}
 }
