@@ -96,12 +96,14 @@ func (q *blobSearch) withoutCut(ctx context.Context, sessions []*session) []*ses
 	return slices.DeleteFunc(slices.Clone(sessions), func(s *session) bool { return cut[s] })
 }
 
-// noteCut lists the copy of s as known damage, because another backend may be disabled before the scrub gets to it.
+// noteCut lists the copy of s as known damage, and has it marked. Another backend may leave before the scrub gets to it.
 func (q *blobSearch) noteCut(s *session) {
 	place := damage.Place{Kind: damage.Contents, OID: q.id.OID, TID: q.id.TID}
 	if _, listed := q.m.damage.Get(s.Name(), place); listed {
 		return
 	}
 	finding := fmt.Sprintf("backend %s: the blob of object %v, transaction %v is cut short", s.Name(), q.id.OID, q.id.TID)
-	q.m.damage.Add(damage.Entry{Backend: s.Name(), Place: place, Finding: finding, InLog: true})
+	if q.m.damage.Add(damage.Entry{Backend: s.Name(), Place: place, Finding: finding, InLog: true}) == damage.Added {
+		q.m.run(func() { q.m.verifier.MarkCutCopies(q.m.ctx, q.id) })
+	}
 }

@@ -89,7 +89,7 @@ func (d *disks) disableHolderOfIntactBlob(name string) {
 
 // Otherwise clients get the cut blob after the replacement of a disk, and nothing warns.
 func TestCutBlobStaysDamagedAfterTheWholeCopyHasLeft(t *testing.T) {
-	for _, finder := range []string{"scrub", "keep-all"} {
+	for _, finder := range []string{"scrub", "keep-all", "download"} {
 		t.Run(finder, func(t *testing.T) {
 			onCheckedFiles(t, 2, func(t *testing.T, d *disks) {
 				d.fillWithoutSums()
@@ -100,9 +100,12 @@ func TestCutBlobStaysDamagedAfterTheWholeCopyHasLeft(t *testing.T) {
 				} else {
 					d.cfg.Scrub.BytesPerSecond = 1
 					d.m = mirrorfixture.Open(t, d.cfg)
+				}
+				if finder == "keep-all" {
 					verify(t, d.m, raidstorage.VerifyOptions{Blobs: true, KeepAll: true})
 				}
 				d.wantDownloads(filledBlob)
+				letPass(time.Second)
 				d.wantBlobFile(0, filledBlob[:4])
 				d.disableHolderOfIntactBlob("b2")
 				wantSame(t, "discard the disk", os.RemoveAll(d.dirs[1]), nil)
