@@ -141,6 +141,9 @@ func TestResumedCopyComparesWhatWasCopiedEarlier(t *testing.T) {
 				check(t, os.WriteFile(blob, []byte("broken"), 0o600))
 				want, missing = ErrDiffers, 0
 			}
+			if name == "server changed" { // a server with checksums would refuse the blob
+				check(t, os.Truncate(filepath.Join(dir, "copy.fs"+blobdir.SumsSuffix), 0))
+			}
 			if name == "file lost" { // it is copied again
 				missing = 0
 			}

@@ -172,6 +172,7 @@ func TestBlobsFromAnotherServerAreNotReused(t *testing.T) {
 	s := newBlobSite(t, location.Server, plainBlobRecord, 1)
 	mustRun(t, s.job("other"))
 	replaceFile(t, s.path("other", 0), blobText(1))
+	check(t, os.Remove(filepath.Join(s.dir, "other.fs"+blobdir.SumsSuffix))) // or the server would refuse that blob
 	mustRun(t, newJob(serve(t, create(t, file(s.dir, "other"))), file(s.dir, "old")))
 	if r := mustRun(t, s.refresh("old", "new")); r.ReusedBlobs != 0 {
 		t.Errorf("the refresh returned %+v", r)
