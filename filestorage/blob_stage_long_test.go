@@ -20,7 +20,7 @@ func bytesOf(n int64) io.Reader { return io.LimitReader(rand.NewChaCha8([32]byte
 // Every way of storing or reading a blob streams it through a small buffer. The test is not
 // parallel, because it measures the memory of the process.
 func TestALargeBlobIsNeverInMemory(t *testing.T) {
-	const size, checkedChunks = 50 << 20, 3 << 20 // each of the three copies checks a whole chunk before it passes it on
+	const size, checkedChunks = 50 << 20, 7 << 20 // each of the three copies and four reads checks a whole chunk before it passes it on
 	const allowed = 2<<20 + checkedChunks
 	s, _ := tempBlobs(t, filestorage.Options{Durability: filestorage.NoSync})
 	other, _ := tempBlobs(t, filestorage.Options{Durability: filestorage.NoSync})
