@@ -3,10 +3,12 @@
 package archive_test
 
 import (
+	"os"
 	"testing"
 	"time"
 
 	"github.com/zeoraid/raidstorage/archive"
+	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -22,6 +24,7 @@ func TestDamageNeverDisplacesTheArchivedVersion(t *testing.T) {
 					_, err := s.open().Verify(s.Context(), archive.VerifyOptions{Source: s.db})
 					s.ok(err)
 				}
+				s.forgetBlockSums() // they would refuse the pack
 				s.ok(s.db.(storage.Packer).Pack(s.Context(), storage.PackOptions{Through: last}))
 				ar, _ := s.run()
 				pass(3 * time.Hour)
@@ -34,4 +37,15 @@ func TestDamageNeverDisplacesTheArchivedVersion(t *testing.T) {
 			})
 		})
 	}
+}
+
+// forgetBlockSums reopens the site's file without its block sums, so that only its transactions' checksums show damage.
+func (s *site) forgetBlockSums() {
+	path := s.db.Name()
+	s.ok(s.db.Close())
+	s.ok(os.Remove(path + ".sums"))
+	db, err := filestorage.Open(s.Context(), path, filestorage.Options{})
+	s.ok(err)
+	s.Cleanup(func() { db.Close() })
+	s.db = db
 }
