@@ -15,10 +15,16 @@ import (
 // Resume yields the transactions that follow the transaction last in the log of s, up to through.
 //
 // A file searches for the start of an iteration, and a tid that is damaged or out of order can make that search end too
-// late. Resume therefore reads on from last itself (rule V7). It relies on the search only if s lacks last, as after a pack,
-// or cannot read it.
+// late. Unless the search ends right behind last, Resume therefore reads on from last itself (rule V7). It relies on the
+// search if s is no file, lacks last, as after a pack, or cannot read it.
 func Resume(ctx context.Context, s storage.Storage, last, through storage.TID) iter.Seq2[*storage.Transaction, error] {
 	return func(yield func(*storage.Transaction, error) bool) {
+		_, err := storage.Can[storage.GarbageFinder](s)
+		isFile := err == nil
+		if !isFile || last == 0 || findsSuccessor(ctx, s, last, through) {
+			s.Iterate(ctx, last+1, through)(yield)
+			return
+		}
 		from, found, err := locate(ctx, s, last)
 		if err != nil {
 			yield(nil, err)
@@ -30,11 +36,29 @@ func Resume(ctx context.Context, s storage.Storage, last, through storage.TID) i
 	}
 }
 
-// locate returns a tid from which an iteration over s meets the transaction tid. It finds none in a storage that is no file.
-func locate(ctx context.Context, s storage.Storage, tid storage.TID) (from storage.TID, found bool, _ error) {
-	if _, err := storage.Can[storage.GarbageFinder](s); err != nil || tid == 0 {
-		return 0, false, nil
+// findsSuccessor reports whether a search for the transaction after last skips none. It reads only headers, because
+// last may be large and on another host.
+func findsSuccessor(ctx context.Context, s storage.Storage, last, through storage.TID) bool {
+	next, _, err := compare.FirstFrom(ctx, s, last+1, through)
+	if err != nil {
+		return false
 	}
+	want := []storage.TID{last}
+	if next != 0 {
+		want = append(want, next)
+		through = next
+	}
+	for txn, err := range s.Iterate(loadhint.HeadersOnly(ctx), last, through) {
+		if err != nil || len(want) == 0 || txn.TID != want[0] {
+			return false
+		}
+		want = want[1:]
+	}
+	return len(want) == 0
+}
+
+// locate returns a tid from which an iteration over s meets the transaction tid.
+func locate(ctx context.Context, s storage.Storage, tid storage.TID) (from storage.TID, found bool, _ error) {
 	if first, _, err := compare.FirstFrom(ctx, s, tid, tid); first == tid || err != nil {
 		return tid, true, err
 	}
