@@ -216,6 +216,9 @@ func (r *recovery) attempt(ctx context.Context, c *copier) error {
 	if err != nil {
 		return err
 	}
+	if err := r.markIfDisputed(ctx, fork.Last); err != nil {
+		return err
+	}
 	c.startAt(fork)
 	if err := c.copyBytes(ctx); err != nil {
 		return err

@@ -8,6 +8,7 @@ import (
 	"sync"
 
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
+	"github.com/zeoraid/raidstorage/internal/mirror/damage"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/roster"
 	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
@@ -78,9 +79,26 @@ func (m *Mirror) confirmerOf(ctx context.Context, source *session) *session {
 	return nil
 }
 
-// recordConfirmed gives b its full vote.
+// differsAfter reports whether backends are known to differ in a transaction after tid.
+func (m *Mirror) differsAfter(tid TID) bool {
+	return slices.ContainsFunc(m.damage.Entries(damage.Record, damage.Contents), func(e damage.Entry) bool { return e.TID > tid })
+}
+
+// markIfDisputed makes a target that ends at last unconfirmed if it will receive data in which the backends differ. It
+// would otherwise give its source a majority.
+func (r *recovery) markIfDisputed(ctx context.Context, last TID) error {
+	if r.isSuccessor() || r.b.entry().UnconfirmedCopy || !r.m.differsAfter(last) {
+		return nil
+	}
+	if err := r.m.checkStoreWritable(ctx); err != nil {
+		return err
+	}
+	return r.b.updateEntry(ctx, "copying disputed data to "+r.b.cfg.Name, func(e *roster.Entry) { e.UnconfirmedCopy = true })
+}
+
+// recordConfirmed gives b its full vote, unless it may hold a copy of disputed data.
 func (b *backend) recordConfirmed(ctx context.Context) error {
-	if !b.entry().UnconfirmedCopy {
+	if !b.entry().UnconfirmedCopy || b.m.differsAfter(0) {
 		return nil
 	}
 	if err := b.m.checkStoreWritable(ctx); err != nil {

@@ -79,8 +79,8 @@ type Provenance struct {
 	// data in that state, as after a move from ZEO, or copied it there. A forced start otherwise concludes from that report
 	// that a person has replaced the files.
 	ExpectedImport bool
-	// UnconfirmedCopy means that the backend was filled with bytes that had no sums, and that were read only once. That read
-	// may have been wrong, so the backend cannot outvote its source in a verification (rule V19).
+	// UnconfirmedCopy means that the backend was filled with bytes that had no sums, and that were read only once, or with
+	// data in which the backends differ. Either may be wrong, so the backend decides no vote in a verification (rule V19).
 	UnconfirmedCopy bool
 }
 
