@@ -4,6 +4,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/verify"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -18,7 +19,7 @@ func TestResumedVerificationComparesTheRemainingObjects(t *testing.T) {
 	last := m.commit(3, "intact", "")
 	m.damage(1, "damaged", "DAMAGED")
 	for _, from := range []verify.Progress{{Phase: verify.PhaseLog, TID: middle}, {Phase: verify.PhaseObjects, TID: last, OID: storage.OID(2)}} {
-		r, err := m.Run(t.Context(), verify.Options{KeepAll: true, MaxFindings: 10}, verify.Report{Progress: from})
+		r, err := m.Run(heal.Direct(t.Context()), verify.Options{KeepAll: true, MaxFindings: 10}, verify.Report{Progress: from})
 		m.check(err)
 		wantFindings(t, r, "b: object differs, wrong")
 		if scanned := r.Bytes > 5000; scanned != (from.Phase == verify.PhaseLog) {
