@@ -79,9 +79,12 @@ func (m *Mirror) confirmerOf(ctx context.Context, source *session) *session {
 	return nil
 }
 
-// differsAfter reports whether backends are known to differ in a transaction after tid.
+// differsAfter reports whether backends are known to differ in a transaction after tid. A backup that differs from
+// them does not count.
 func (m *Mirror) differsAfter(tid TID) bool {
-	return slices.ContainsFunc(m.damage.Entries(damage.Record, damage.Contents), func(e damage.Entry) bool { return e.TID > tid })
+	return slices.ContainsFunc(m.damage.Entries(damage.Record, damage.Contents), func(e damage.Entry) bool {
+		return e.TID > tid && !e.Archive
+	})
 }
 
 // markIfDisputed makes a target that ends at last unconfirmed if it will receive data in which the backends differ. It

@@ -3,6 +3,7 @@ package raidstorage
 import (
 	"testing"
 
+	"github.com/zeoraid/raidstorage/internal/mirror/damage"
 	"github.com/zeoraid/raidstorage/internal/mirror/roster"
 	"github.com/zeoraid/raidstorage/internal/mirror/verify"
 )
@@ -39,6 +40,18 @@ func TestCopyOfAnUnconfirmedCopyIsConfirmedByTheOriginal(t *testing.T) {
 		m.confirmations.mu.Unlock()
 		if m.confirmerOf(t.Context(), m.session(1)) != m.session(0) {
 			t.Error("b1 is not read again")
+		}
+	})
+}
+
+// The backends agree, and a backup may differ from them for months.
+func TestDifferenceOfABackupKeepsNoCopyUnconfirmed(t *testing.T) {
+	onScripts(t, "listed", 1, []string{"1 1=a", "1 1=a"}, func(t *testing.T, m *scriptedMirror) {
+		m.editEntry(1, func(e *roster.Entry) { e.UnconfirmedCopy = true })
+		m.damage.Add(damage.Entry{Backend: "b1", Place: damage.Place{Kind: damage.Contents, OID: 1, TID: 1}, Archive: true, InLog: true})
+		m.confirmVerified(t.Context(), verify.Options{Blobs: true}, VerifyReport{Backends: []string{"b1", "b2"}})
+		if names := m.Status().Membership.Generation.Unconfirmed; len(names) > 0 {
+			t.Errorf("unconfirmed are %v", names)
 		}
 	})
 }
