@@ -178,9 +178,10 @@ func (s *successor) takePlace(ctx context.Context, a arrival) error {
 		return fmt.Errorf("replacement storage failed during the resync")
 	}
 	backends[i] = s.fresh
+	isUnconfirmed := a.marked && !a.reread || m.differsAfter(0)
 	err := m.ledger.updateOrRevert(ctx, "replacement storage of "+name+" is in sync and active", func(next *membership) {
 		e := next.Backends.Edit(name)
-		e.Provenance = roster.Provenance{MayHaveOldBlobs: a.unverified, ExpectedImport: a.marked, UnconfirmedCopy: a.marked && !a.reread}
+		e.Provenance = roster.Provenance{MayHaveOldBlobs: a.unverified, ExpectedImport: a.marked, UnconfirmedCopy: isUnconfirmed}
 		e.Placement = a.target.placement.Notable()
 		a.record(next)
 		next.Backends.Reconcile(membersOf(backends, nil))

@@ -137,3 +137,64 @@ func TestFirstFillIsConfirmedBeforeItReplacesItsSource(t *testing.T) {
 		})
 	}
 }
+
+// wantNoMajority checks that a repair keeps the right page on b2, although b1 and b3 have the wrong one.
+func (f *firstFill) wantNoMajority(third int) {
+	f.t.Helper()
+	letPass(time.Second)
+	wantSame(f.t, "b3 has the wrong page", f.holds(third, miscopied), true)
+	f.wantUnconfirmed("b3")
+	f.repair()
+	wantSame(f.t, "b2 has the right page", f.holds(1, lastPage), true)
+}
+
+// startWithWrongFirstBackend starts a mirror whose first two backends are known to differ. The third is still empty.
+func (f *firstFill) startWithWrongFirstBackend(opts raidstorage.VerifyOptions) {
+	f.cfg.AutoRecover = raidstorage.AutoRecoverOff
+	f.copyByHand()
+	f.corruptFile(0, lastPage, 0, miscopied)
+	f.start()
+	report, err := f.m.Verify(f.t.Context(), opts)
+	wantSame(f.t, "the difference is found", err == nil && report.Findings > 0, true)
+}
+
+// Without rule V19: an operator adds a third backend to settle a difference, and a repair overwrites the right copy.
+func TestCopyOfDisputedDataGivesItsSourceNoMajority(t *testing.T) {
+	onFirstFill(t, 3, func(t *testing.T, f *firstFill) {
+		f.startWithWrongFirstBackend(raidstorage.VerifyOptions{Blobs: true, Repair: true})
+		wantSame(t, "recover", f.m.Recover(t.Context(), "b3"), nil)
+		f.wantNoMajority(2)
+
+		f.disable("b1")
+		f.disable("b3")
+		for _, name := range []string{"b1", "b3"} {
+			wantSame(t, "resync", f.m.RecoverWith(t.Context(), name, raidstorage.RecoverOptions{Rollback: true, Full: true}), nil)
+		}
+		wantSame(t, "findings", f.repair().Findings, 0)
+		f.wantUnconfirmed("")
+	})
+}
+
+func TestReplacementWithDisputedDataGivesItsSourceNoMajority(t *testing.T) {
+	onFirstFill(t, 3, func(t *testing.T, f *firstFill) {
+		f.startWithWrongFirstBackend(raidstorage.VerifyOptions{Blobs: true, Repair: true})
+		wantSame(t, "recover", f.m.Recover(t.Context(), "b3"), nil)
+		letPass(time.Second)
+		f.cfg.Backends[2] = f.emptyBackend("b3")
+		f.serveLikeZEO(2) // so that it is filled by records
+		wantSame(t, "replace", f.m.Replace(t.Context(), "b3", f.cfg.Backends[2]), nil)
+		wantSame(t, "fill", f.m.Recover(t.Context(), "b3"), nil)
+		f.wantNoMajority(3)
+	})
+}
+
+// A second read shows only that the copy equals its source.
+func TestSecondReadConfirmsNoCopyOfDisputedData(t *testing.T) {
+	onFirstFill(t, 3, func(t *testing.T, f *firstFill) {
+		f.startWithWrongFirstBackend(raidstorage.VerifyOptions{KeepAll: true}) // b1 stays uncompared
+		wantSame(t, "recover", f.m.Recover(t.Context(), "b3"), nil)
+		letPass(time.Second)
+		f.wantLogged(messageRereading)
+		f.wantNoMajority(2)
+	})
+}
