@@ -3,15 +3,19 @@
 package mirrortests
 
 import (
+	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"iter"
 	"path/filepath"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -88,4 +92,35 @@ func TestResumedCopySkipsNoTransactionWhoseTIDIsDamagedTwice(t *testing.T) {
 			})
 		})
 	}
+}
+
+// unsteadySearch is a file in which the search for from ends too late, except in a read of headers.
+type unsteadySearch struct {
+	*filestorage.Storage
+	from, late raidstorage.TID
+}
+
+func (s unsteadySearch) Iterate(ctx context.Context, from, through raidstorage.TID) iter.Seq2[*raidstorage.Transaction, error] {
+	if from == s.from && !loadhint.ReadsHeadersOnly(ctx) {
+		from = s.late
+	}
+	return s.Storage.Iterate(ctx, from, through)
+}
+
+// Each search leaves seek points, so the next one for the same tid can probe other transactions, and meet a damaged tid.
+func TestResumedCopyDoesNotRelyOnAnEarlierSearch(t *testing.T) {
+	onFirstFill(t, 1, func(t *testing.T, f *firstFill) {
+		f.write(30)
+		file, err := filestorage.Open(t.Context(), f.file(0), filestorage.Options{ReadOnly: true})
+		wantSame(t, "open", err, nil)
+		defer file.Close()
+		for _, late := range []raidstorage.TID{f.tids[27], f.tids[29] + 1} {
+			var got []raidstorage.TID
+			for txn, err := range logcopy.Resume(t.Context(), unsteadySearch{file, f.tids[24] + 1, late}, f.tids[24], f.tids[29]) {
+				wantSame(t, "iterate", err, nil)
+				got = append(got, txn.TID)
+			}
+			wantSame(t, "transactions", fmt.Sprint(got), fmt.Sprint(f.tids[25:]))
+		}
+	})
 }

@@ -21,8 +21,12 @@ func Resume(ctx context.Context, s storage.Storage, last, through storage.TID) i
 	return func(yield func(*storage.Transaction, error) bool) {
 		_, err := storage.Can[storage.GarbageFinder](s)
 		isFile := err == nil
-		if !isFile || last == 0 || findsSuccessor(ctx, s, last, through) {
+		if !isFile || last == 0 {
 			s.Iterate(ctx, last+1, through)(yield)
+			return
+		}
+		next, adjoins := findSuccessor(ctx, s, last, through)
+		if adjoins && (next == 0 || yieldFrom(s.Iterate(ctx, last+1, through), next, yield)) {
 			return
 		}
 		from, found, err := locate(ctx, s, last)
@@ -36,12 +40,12 @@ func Resume(ctx context.Context, s storage.Storage, last, through storage.TID) i
 	}
 }
 
-// findsSuccessor reports whether a search for the transaction after last skips none. It reads only headers, because
-// last may be large and on another host.
-func findsSuccessor(ctx context.Context, s storage.Storage, last, through storage.TID) bool {
+// findSuccessor searches for the transaction after last, which is 0 if there is none, and reports whether the search has
+// skipped none. It reads only headers, because last may be large and on another host.
+func findSuccessor(ctx context.Context, s storage.Storage, last, through storage.TID) (next storage.TID, adjoins bool) {
 	next, _, err := compare.FirstFrom(ctx, s, last+1, through)
 	if err != nil {
-		return false
+		return 0, false
 	}
 	want := []storage.TID{last}
 	if next != 0 {
@@ -50,11 +54,27 @@ func findsSuccessor(ctx context.Context, s storage.Storage, last, through storag
 	}
 	for txn, err := range s.Iterate(loadhint.HeadersOnly(ctx), last, through) {
 		if err != nil || len(want) == 0 || txn.TID != want[0] {
-			return false
+			return 0, false
 		}
 		want = want[1:]
 	}
-	return len(want) == 0
+	return next, len(want) == 0
+}
+
+// yieldFrom yields log. It returns false, and yields nothing, unless log begins with the transaction first or an error.
+// Two searches for one tid can end in different places, because each leaves seek points for the next.
+func yieldFrom(log iter.Seq2[*storage.Transaction, error], first storage.TID, yield func(*storage.Transaction, error) bool) bool {
+	began := false
+	for txn, err := range log {
+		if !began && err == nil && txn.TID != first {
+			return false
+		}
+		began = true
+		if !yield(txn, err) {
+			break
+		}
+	}
+	return began
 }
 
 // locate returns a tid from which an iteration over s meets the transaction tid.
