@@ -25,7 +25,11 @@ func Resume(ctx context.Context, s storage.Storage, last, through storage.TID) i
 			s.Iterate(ctx, last+1, through)(yield)
 			return
 		}
-		next, adjoins := findSuccessor(ctx, s, last, through)
+		next, adjoins, err := findSuccessor(ctx, s, last, through)
+		if err != nil && !isDamage(err) {
+			yield(nil, err)
+			return
+		}
 		if adjoins && (next == 0 || yieldFrom(s.Iterate(ctx, last+1, through), next, yield)) {
 			return
 		}
@@ -42,10 +46,10 @@ func Resume(ctx context.Context, s storage.Storage, last, through storage.TID) i
 
 // findSuccessor searches for the transaction after last, which is 0 if there is none, and reports whether the search has
 // skipped none. It reads only headers, because last may be large and on another host.
-func findSuccessor(ctx context.Context, s storage.Storage, last, through storage.TID) (next storage.TID, adjoins bool) {
+func findSuccessor(ctx context.Context, s storage.Storage, last, through storage.TID) (next storage.TID, adjoins bool, _ error) {
 	next, _, err := compare.FirstFrom(ctx, s, last+1, through)
 	if err != nil {
-		return 0, false
+		return 0, false, err
 	}
 	want := []storage.TID{last}
 	if next != 0 {
@@ -54,11 +58,11 @@ func findSuccessor(ctx context.Context, s storage.Storage, last, through storage
 	}
 	for txn, err := range s.Iterate(loadhint.HeadersOnly(ctx), last, through) {
 		if err != nil || len(want) == 0 || txn.TID != want[0] {
-			return 0, false
+			return 0, false, err
 		}
 		want = want[1:]
 	}
-	return next, len(want) == 0
+	return next, len(want) == 0, nil
 }
 
 // yieldFrom yields log. It returns false, and yields nothing, unless log begins with the transaction first or an error.
@@ -103,7 +107,7 @@ func yieldAfter(log iter.Seq2[*storage.Transaction, error], last storage.TID, yi
 			}
 		case err == nil:
 			passed = txn.TID == last
-		case errtype.Is[*storage.CorruptError](err), errors.Is(err, syscall.EIO):
+		case isDamage(err):
 			return false
 		default:
 			yield(nil, err)
@@ -111,4 +115,8 @@ func yieldAfter(log iter.Seq2[*storage.Transaction, error], last storage.TID, yi
 		}
 	}
 	return passed
+}
+
+func isDamage(err error) bool {
+	return errtype.Is[*storage.CorruptError](err) || errors.Is(err, syscall.EIO)
 }
