@@ -230,13 +230,13 @@ func TestUpgradeNotesNameEachMinorVersionOfEtcd(t *testing.T) {
 	if _, err := fmt.Sscanf(version, "v3.%d", &minor); err != nil {
 		t.Fatal(err)
 	}
-	for release := range strings.SplitSeq(read(t, "docs/upgrading.md"), "\n### Release ") {
+	for release := range strings.SplitSeq(read(t, "CHANGELOG.md"), "\n## ") {
 		if strings.Contains(release, fmt.Sprintf("includes etcd 3.%d", minor)) {
 			minor--
 		}
 	}
 	if minor >= first {
-		t.Errorf(`docs/upgrading.md lacks a separate release that "includes etcd 3.%d"`, minor)
+		t.Errorf(`CHANGELOG.md lacks a separate release that "includes etcd 3.%d"`, minor)
 	}
 }
 
