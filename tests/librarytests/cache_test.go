@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -116,12 +117,16 @@ func cachingMirror(t *testing.T, cacheBytes int64) (m *raidstorage.Mirror, dir s
 
 func TestCacheIsOnUnlessDisabled(t *testing.T) {
 	t.Parallel()
-	for cacheBytes, want := range map[int64]string{0: "sound", -1: "wrong"} {
+	for cacheBytes, readsDisk := range map[int64]bool{0: false, -1: true} {
 		m, dir := cachingMirror(t, cacheBytes)
 		wantText(t.Context(), t, m, "sound")
 		replaceOnDisk(t, dir+"/a", "sound", "wrong")
 		replaceOnDisk(t, dir+"/b", "sound", "wrong")
-		wantText(t.Context(), t, m, want)
+		if !readsDisk {
+			wantText(t.Context(), t, m, "sound")
+		} else if _, err := raidstorage.Load(t.Context(), m, 0); err == nil || !strings.Contains(err.Error(), "fails its checksum") {
+			t.Errorf("without a cache, the load of the damaged record returns %v", err)
+		}
 	}
 }
 

@@ -29,6 +29,12 @@ func (d *disks) spoilAllBlobs() (restore func()) {
 	}
 }
 
+// writeBlobFile replaces the first blob of backend i, which may be closed.
+func (d *disks) writeBlobFile(i int, contents string) {
+	path := d.blobFiles(i)[0]
+	wantSame(d.t, "write", errors.Join(os.Chmod(path, 0o600), os.WriteFile(path, []byte(contents), 0o600)), nil)
+}
+
 // Without rule Q15: a verification reports 20 findings for 150 damaged blobs, and a restart ends their warning.
 func TestEveryDamagedBlobIsCountedAndOutlastsARestart(t *testing.T) {
 	onCheckedFiles(t, 2, func(t *testing.T, d *disks) {
@@ -70,7 +76,7 @@ func TestDifferenceOutlastsARestartUntilABackendIsChosen(t *testing.T) {
 	onCheckedFiles(t, 2, func(t *testing.T, d *disks) {
 		d.fillWithoutSums()
 		d.cfg.AutoRecover, d.cfg.Scrub.Interval = raidstorage.AutoRecoverOff, 0
-		d.cutBlob(0, 4)
+		d.writeBlobFile(0, "what the blob hXlds")
 		verify(t, d.restartAndIdle(), raidstorage.VerifyOptions{Blobs: true, KeepAll: true})
 		wantContains(t, "warning after a restart", damageMessage(d.restartAndIdle()), "record differs")
 		d.disable("b1")
@@ -82,11 +88,10 @@ func TestDifferenceEndsAtAStartIfTheFileWasPutBack(t *testing.T) {
 	onCheckedFiles(t, 2, func(t *testing.T, d *disks) {
 		d.fillWithoutSums()
 		d.cfg.AutoRecover, d.cfg.Scrub.Interval = raidstorage.AutoRecoverOff, 0
-		restore := d.spoilAllBlobs()
 		d.cutBlob(0, 2)
 		verify(t, d.restartAndIdle(), raidstorage.VerifyOptions{Blobs: true, KeepAll: true})
 		wantSame(t, "warning", warnsOfDamage(d.m), true)
-		restore()
+		d.writeBlobFile(0, "what the blob holds")
 		wantSame(t, "warning after the start", damageMessage(d.restartAndIdle()), "")
 	})
 }
@@ -122,5 +127,25 @@ func TestStoredOffsetsEndWithAPackOrTheirBackend(t *testing.T) {
 		m.Close()
 		w.Config.Backends = slices.Delete(w.Config.Backends, 2, 3)
 		wantSame(t, "warning without that backend", damageMessage(mirrorfixture.Open(t, w.Config)), "")
+	})
+}
+
+// The shorter of two cut copies is marked with the sums of the longer one. Those must not outlast the whole file.
+func TestCompletedCopyIsServedAfterTwoCutsWereCompared(t *testing.T) {
+	onCheckedFiles(t, 2, func(t *testing.T, d *disks) {
+		d.fillWithoutSums()
+		d.cfg.AutoRecover, d.cfg.Scrub.Interval = raidstorage.AutoRecoverOff, 0
+		restore := d.spoilAllBlobs()
+		d.cutBlob(0, 2)
+		verify(t, d.restartAndIdle(), raidstorage.VerifyOptions{Blobs: true, KeepAll: true})
+		restore()
+		m := d.restartAndIdle()
+		for range 4 {
+			got, err := mirrorfixture.ReadBlob(m.OpenBlob(t.Context(), 4, d.tids[5]))
+			wantSame(t, "error", err, nil)
+			wantSame(t, "contents", got, "what the blob holds")
+		}
+		d.acceptBlobs()
+		wantSame(t, "warning", damageMessage(m), "")
 	})
 }

@@ -267,7 +267,9 @@ func (d *disks) onIterate(name string, tid raidstorage.TID, n int, f func()) {
 func (d *disks) served(i int) {
 	d.t.Helper()
 	dir := d.dirs[i]
-	s, err := filestorage.Open(d.t.Context(), d.file(i), filestorage.Options{BlobDir: filepath.Join(dir, "blobs"), Durability: filestorage.NoSync})
+	// Like runzeo, a backend without peers does not check its reads.
+	unchecked := openargs.With(d.t.Context(), func(a *openargs.Args) { a.OnDamage = func(uint64) {} })
+	s, err := filestorage.Open(unchecked, d.file(i), filestorage.Options{BlobDir: filepath.Join(dir, "blobs"), Durability: filestorage.NoSync})
 	if err != nil {
 		d.t.Fatal(err)
 	}
