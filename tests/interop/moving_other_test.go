@@ -152,6 +152,7 @@ zeoraid serve -config etc/zeoraid.conf`)
 	s.types(ctx, t, "zeoraid recover -wait second -mirror 1")
 	verify := manual.Find(t, "moving.md", "zeoraid verify")
 	verify.Text = strings.Replace(verify.Text, "verify", "verify -blobs", 1)
+	verify.Output = strings.Replace(verify.Output, "; blobs were not compared", "", 1)
 	if out := s.fails(ctx, t, verify.Text); !strings.Contains(out, "other contents") {
 		t.Errorf("the damaged blob is not reported:\n%s", out)
 	}

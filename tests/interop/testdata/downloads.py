@@ -18,7 +18,7 @@ from ZEO.Exceptions import ClientDisconnected
 from ZODB.blob import Blob
 
 STORAGES = "1", "catalog"
-SIZE = 4 << 20
+SIZE = 17 << 20  # a smaller blob is one message, of which the client keeps nothing
 
 
 def content(storage):
