@@ -77,7 +77,8 @@ func (s Source) validate() error {
 // never delays a commit. Calls of Run and Sync must not overlap; the other methods may be called at
 // any time.
 type Archiver struct {
-	privateLink
+	privateLink //lint:ignore U1000 the backup jobs of a server use it through opening.Private
+
 	store     Store
 	cfg       Config
 	log       *slog.Logger
