@@ -158,7 +158,7 @@ func (f *firstFill) startWithWrongFirstBackend(opts raidstorage.VerifyOptions) {
 	wantSame(f.t, "the difference is found", err == nil && report.Findings > 0, true)
 }
 
-// Without rule V19: an operator adds a third backend to settle a difference, and a repair overwrites the right copy.
+// Otherwise an operator adds a third backend to settle a difference, and a repair overwrites the right copy.
 func TestCopyOfDisputedDataGivesItsSourceNoMajority(t *testing.T) {
 	onFirstFill(t, 3, func(t *testing.T, f *firstFill) {
 		f.startWithWrongFirstBackend(raidstorage.VerifyOptions{Blobs: true, Repair: true})
