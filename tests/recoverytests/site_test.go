@@ -121,19 +121,18 @@ func (s *site) await(what string, f func() error) {
 // awaitHealthy waits until all backends are in sync and a cluster could fail over. It returns the leader.
 func (s *site) awaitHealthy() (leader *host) {
 	s.t.Helper()
-	var want []string
-	for _, name := range slices.Sorted(slices.Values(s.mirrors)) {
-		condition := "optimal"
-		if slices.Contains(s.outdated, name) {
-			condition = "failed"
+	type mirror struct{ Name, Condition string }
+	isUnexpected := func(m mirror) bool {
+		if slices.Contains(s.outdated, m.Name) {
+			return m.Condition != "failed"
 		}
-		want = append(want, "{"+name+" "+condition+"}")
+		return m.Condition != "optimal"
 	}
 	s.await("a healthy site", func() error {
 		leader = nil
 		for _, h := range s.hosts {
 			var status struct {
-				Mirrors []struct{ Name, Condition string }
+				Mirrors []mirror
 				Cluster struct {
 					Host, Role string
 					NoFailover string `json:"no_failover"`
@@ -144,7 +143,8 @@ func (s *site) awaitHealthy() (leader *host) {
 				return err
 			}
 			if c := status.Cluster; !s.isCluster() || c.Host == h.name && c.Role == "leads" {
-				if leader = h; c.NoFailover != "" || fmt.Sprint(status.Mirrors) != fmt.Sprint(want) {
+				leader = h
+				if c.NoFailover != "" || len(status.Mirrors) != len(s.mirrors) || slices.ContainsFunc(status.Mirrors, isUnexpected) {
 					return fmt.Errorf("%+v", status)
 				}
 			}
