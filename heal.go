@@ -488,15 +488,20 @@ func (d *knownDamage) watch() {
 
 // recheck rereads the listed transactions.
 func (d *knownDamage) recheck(ctx context.Context) {
+	covered := d.m.view.Load().sessions
 	for _, tid := range d.tids() {
 		backends, complete, err := d.m.verifier.DamagedOn(ctx, tid)
 		if err == nil && len(d.m.view.Load().sessions) > 0 {
 			d.Reread(tid, backends, complete)
 			continue
 		}
+		covered = nil
 		for _, backend := range backends { // a backend that was not read stays listed
 			d.AddTransaction(backend, tid)
 		}
+	}
+	for _, s := range covered {
+		s.awaitsRecheck.Store(false)
 	}
 }
 

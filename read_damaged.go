@@ -27,9 +27,10 @@ func (s *session) MayBeMarked(tid TID) bool {
 
 // isListed reports whether s may have a damaged transaction. A standby cannot look for marks, so it then loads from the leader.
 func (d *knownDamage) isListed(s *session) bool {
+	awaitsRecheck := s.awaitsRecheck.Load() // first, because the recheck clears it after it has updated the list
 	known := d.Transactions()
 	for tid := range known.On {
-		if d.has(s, tid) {
+		if awaitsRecheck || d.has(s, tid) {
 			return true
 		}
 	}

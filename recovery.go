@@ -447,6 +447,7 @@ func (j *joiner) join(ctx context.Context, wasWritten bool) (joined bool, err er
 	if j.unconfirmed != nil { // first, so that the mirror is not optimal in between
 		m.confirmations.add(j.unconfirmed)
 	}
+	j.target.awaitsRecheck.Store(len(m.damage.tids()) > 0)
 	if err := j.enter(context.WithoutCancel(ctx), a); err != nil {
 		return true, err
 	}
