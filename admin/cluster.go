@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/zeoraid/raidstorage/cluster"
+	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
 	"github.com/zeoraid/raidstorage/internal/setup/diagnosis"
 	"github.com/zeoraid/raidstorage/internal/setup/readiness"
 )

@@ -7,8 +7,8 @@ import (
 	"net/http"
 	"time"
 
-	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
+	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

@@ -7,7 +7,7 @@ import (
 	"slices"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/cluster"
+	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
 	"github.com/zeoraid/raidstorage/internal/mirror/health"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 )

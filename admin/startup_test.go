@@ -6,8 +6,8 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage/admin"
-	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/internal/base/progress"
+	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
 )
 
 func TestATakeoverShowsItsProgress(t *testing.T) {

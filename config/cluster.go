@@ -11,8 +11,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/zeoraid/raidstorage/cluster"
-	"github.com/zeoraid/raidstorage/etcd"
+	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
+	"github.com/zeoraid/raidstorage/internal/hosts/etcd"
 )
 
 // Cluster is the <cluster> section. It lists the hosts that serve the same mirrors, with one leader at a

@@ -7,8 +7,8 @@ import (
 	"math"
 	"slices"
 
-	"github.com/zeoraid/raidstorage/cluster"
-	"github.com/zeoraid/raidstorage/etcd"
+	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
+	"github.com/zeoraid/raidstorage/internal/hosts/etcd"
 	"github.com/zeoraid/raidstorage/internal/setup/hostkey"
 )
 

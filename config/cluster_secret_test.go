@@ -8,8 +8,8 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
 )
 
 const testSecret = "ABCDEFGHIJKLMNOPQRSTUVWXYZ"

@@ -10,8 +10,8 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
 )
 
 // clusterFile is the configuration of two hosts. Tests insert text at %HOSTS%, %KEYS%, %MEMBER% and

@@ -7,7 +7,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/zeoraid/raidstorage/cluster"
+	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
 	"github.com/zeoraid/raidstorage/zeoclient"
 )
 

@@ -12,9 +12,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/internal/disk/tempdir"
 	"github.com/zeoraid/raidstorage/internal/disk/turns"
+	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
 	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/internal/mirror/recordcache"
 	"github.com/zeoraid/raidstorage/storage"

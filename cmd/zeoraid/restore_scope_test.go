@@ -11,11 +11,11 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage/archive"
-	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/daemon"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/restore"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/transfer"
 	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 	"github.com/zeoraid/raidstorage/zeoclient"

@@ -15,8 +15,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/zeoraid/raidstorage/cluster"
-	"github.com/zeoraid/raidstorage/cluster/clustertest"
+	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
+	"github.com/zeoraid/raidstorage/internal/testkit/clustertest"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 

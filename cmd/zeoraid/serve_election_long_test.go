@@ -8,10 +8,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/zeoraid/raidstorage/cluster"
-	"github.com/zeoraid/raidstorage/cluster/clustertest"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/daemon"
 	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
+	"github.com/zeoraid/raidstorage/internal/testkit/clustertest"
 )
 
 func readOnlyHost(o *daemon.Options) { o.Started.Server.ReadOnly = true }

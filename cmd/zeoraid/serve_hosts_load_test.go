@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/cluster/clustertest"
+	"github.com/zeoraid/raidstorage/internal/testkit/clustertest"
 	"github.com/zeoraid/raidstorage/zeoclient"
 )
 

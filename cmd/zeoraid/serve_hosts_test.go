@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/zeoraid/raidstorage/cluster/clustertest"
+	"github.com/zeoraid/raidstorage/internal/testkit/clustertest"
 )
 
 // The leader dies after each write of a change. The standby, whose file is never updated, takes over

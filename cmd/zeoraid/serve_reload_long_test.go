@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/zeoraid/raidstorage/cluster/clustertest"
+	"github.com/zeoraid/raidstorage/internal/testkit/clustertest"
 )
 
 // The successor was started with the new file, so its file has never matched the agreed configuration.

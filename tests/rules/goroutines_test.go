@@ -102,29 +102,29 @@ func starters() []string {
 		"internal/zeo/gateway/link.go run",                                  // waits itself
 		"internal/zeo/gateway/admit.go awaitReceipts",                       // waits itself
 		"internal/zeo/gateway/service.go sendLastReports",                   // waits itself
-		"cluster/runner.go Run",                                             // waits itself
-		"cluster/tenure.go lead",                                            // waits itself
-		"cluster/lease.go checkLiveness",                                    // lead waits
-		"cluster/lease.go next",                                             // lead waits
-		"cluster/lease.go confirmTerm",                                      // lead waits
-		"cluster/internal/remote/append.go begin",                           // Flush or client.Close waits
-		"cluster/internal/remote/append_host.go beginAppend",                // the function that it returns waits
-		"cluster/internal/remote/exporter.go openLocked",                    // Exporter.Close waits
-		"cluster/internal/remote/reserve.go Reserve",                        // waits itself
-		"cluster/internal/remote/server.go Shutdown",                        // waits itself
-		"cluster/internal/remote/server.go admit",                           // Server.Close waits
-		"cluster/internal/remote/server.go grant",                           // waits itself
-		"cluster/internal/remote/server.go watchDisconnect",                 // stop waits
-		"cluster/internal/remote/server_calls.go serve",                     // Server.Close or client.Close waits
-		"cluster/internal/remote/peers_host.go deliverLocked",               // Exporter.Close waits
-		"cluster/internal/remote/peers.go providePeers",                     // client.Close waits
-		"cluster/internal/remote/peers.go keepSpare",                        // client.Close waits
-		"cluster/internal/remote/sums.go Loaded",                            // client.Close waits
-		"cluster/internal/remote/server_calls.go handle",                    // waits itself
-		"cluster/internal/remote/stream.go start",                           // client.Close waits
-		"cluster/internal/remote/session.go revoke",                         // Exporter.Close waits
-		"etcd/health.go diagnose",                                           // waits itself
-		"etcd/client.go race",                                               // waits itself
+		"internal/hosts/cluster/runner.go Run",                              // waits itself
+		"internal/hosts/cluster/tenure.go lead",                             // waits itself
+		"internal/hosts/cluster/lease.go checkLiveness",                     // lead waits
+		"internal/hosts/cluster/lease.go next",                              // lead waits
+		"internal/hosts/cluster/lease.go confirmTerm",                       // lead waits
+		"internal/hosts/remote/append.go begin",                             // Flush or client.Close waits
+		"internal/hosts/remote/append_host.go beginAppend",                  // the function that it returns waits
+		"internal/hosts/remote/exporter.go openLocked",                      // Exporter.Close waits
+		"internal/hosts/remote/reserve.go Reserve",                          // waits itself
+		"internal/hosts/remote/server.go Shutdown",                          // waits itself
+		"internal/hosts/remote/server.go admit",                             // Server.Close waits
+		"internal/hosts/remote/server.go grant",                             // waits itself
+		"internal/hosts/remote/server.go watchDisconnect",                   // stop waits
+		"internal/hosts/remote/server_calls.go serve",                       // Server.Close or client.Close waits
+		"internal/hosts/remote/peers_host.go deliverLocked",                 // Exporter.Close waits
+		"internal/hosts/remote/peers.go providePeers",                       // client.Close waits
+		"internal/hosts/remote/peers.go keepSpare",                          // client.Close waits
+		"internal/hosts/remote/sums.go Loaded",                              // client.Close waits
+		"internal/hosts/remote/server_calls.go handle",                      // waits itself
+		"internal/hosts/remote/stream.go start",                             // client.Close waits
+		"internal/hosts/remote/session.go revoke",                           // Exporter.Close waits
+		"internal/hosts/etcd/health.go diagnose",                            // waits itself
+		"internal/hosts/etcd/client.go race",                                // waits itself
 		"internal/setup/hostaddr/hostaddr.go Dial",                          // waits itself
 		"cmd/zeoraid/internal/daemon/names.go resolveNames",                 // stop waits
 		"cmd/zeoraid/internal/daemon/links.go probeLinks",                   // waits itself
@@ -132,7 +132,7 @@ func starters() []string {
 		"cmd/zeoraid/internal/member/maintain.go checkPeerPorts",            // waits itself
 		"cmd/zeoraid/internal/member/network.go newResolver",                // ends with the query
 		"cmd/zeoraid/internal/member/raft_leader.go nearestVoter",           // waits itself
-		"etcd/health.go check",                                              // waits itself
+		"internal/hosts/etcd/health.go check",                               // waits itself
 		"door/cache.go untilBetter",                                         // waits itself
 		"door/door.go Serve",                                                // waits itself
 		"door/door.go accept",                                               // Serve waits

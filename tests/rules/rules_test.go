@@ -31,14 +31,16 @@ func mayImport(from, to string) bool {
 		return in(to, "internal/base/opening", "internal/base/silence", "internal/base/backoff", "internal/base/errtype", "internal/base/readers", "internal/base/loadhint", "internal/mirror/txlink", "internal/mirror/horizon", "internal/format/checksum")
 	case to == "storage":
 		return true
-	case from == "cluster/internal/remote" && (to == "" || to == "cluster"): // it exports and dials plain storages
+	case from == "internal/hosts/remote" && (to == "" || to == "internal/hosts/cluster"): // it exports and dials plain storages
 		return false
 	case to == "": // backends, the server and the mirror's own parts do not link the mirror
-		return in(from, "cluster", "etcd", "monitor", "internal/mirror/autopack", "internal/mirror/succession", "internal/state/migrate", "storagetest", "internal/testkit/mirrorfixture", "internal/testkit/lineartest", "internal/zeo/loadgen")
+		return in(from, "internal/hosts", "internal/testkit/clustertest", "monitor", "internal/mirror/autopack", "internal/mirror/succession", "internal/state/migrate", "storagetest", "internal/testkit/mirrorfixture", "internal/testkit/lineartest", "internal/zeo/loadgen")
 	case from == "": // the mirror knows no backend, file format or protocol
-		return in(to, "internal") && !in(to, "internal/zeo", "internal/format/pickle", "internal/format/pickleref", "internal/format/btrees")
+		return in(to, "internal") && !in(to, "internal/hosts", "internal/zeo", "internal/format/pickle", "internal/format/pickleref", "internal/format/btrees")
 	case in(to, "filestorage/internal"):
 		return in(from, "filestorage")
+	case in(to, "internal/hosts"):
+		return in(from, "internal/hosts", "internal/state/migrate", "internal/testkit/clustertest", "internal/testkit/lineartest")
 	case in(to, "internal"):
 		return true
 	case to == "zodb":
@@ -53,10 +55,8 @@ func mayImport(from, to string) bool {
 		return to == "filestorage"
 	case from == "archive": // it verifies by restoring a file
 		return to == "filestorage"
-	case in(to, "cluster"):
-		return in(from, "cluster", "etcd", "internal/state/migrate", "internal/testkit/lineartest")
 	case in(to, "zeoclient", "zeoserver"): // hosts reach each other's backends through ZEO
-		return in(from, "cluster", "door", "internal/zeo/gateway")
+		return in(from, "internal/hosts", "door", "internal/zeo/gateway")
 	}
 	return in(from, "storagetest", "internal/testkit/mirrorfixture") && in(to, "memstorage", "storagetest")
 }

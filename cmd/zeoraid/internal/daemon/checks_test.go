@@ -10,8 +10,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/internal/base/background"
+	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
 )
 
 func TestCheckThatHangsIsAFindingAndDelaysNothing(t *testing.T) {

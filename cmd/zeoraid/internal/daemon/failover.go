@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/zeoraid/raidstorage/cluster"
+	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
 	"github.com/zeoraid/raidstorage/internal/setup/readiness"
 	"github.com/zeoraid/raidstorage/internal/text/present"
 )

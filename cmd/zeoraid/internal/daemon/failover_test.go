@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/zeoraid/raidstorage/cluster"
+	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
 )
 
 func TestMissingMajorityIsExplained(t *testing.T) {

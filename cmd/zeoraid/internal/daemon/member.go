@@ -4,10 +4,10 @@ import (
 	"context"
 	"slices"
 
-	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/member"
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/base/background"
+	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
 )
 
 // openElection returns the leader lock. If etcd is embedded, it starts this host's member, which runs

@@ -10,10 +10,10 @@ import (
 	"os/exec"
 	"time"
 
-	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/base/logwriter"
+	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
 )
 
 // WatchdogCommand is the hidden subcommand with which a host starts its own executable as its

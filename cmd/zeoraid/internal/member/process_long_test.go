@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/zeoraid/raidstorage/cluster"
+	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
 )
 
 func (s *site) awaitWarning(name, text string) {

@@ -12,8 +12,8 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
 )
 
 // An idle leader claims to commit until its next health check.

@@ -1,0 +1,71 @@
+package cluster_test
+
+import (
+	"bytes"
+	"context"
+	"log/slog"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
+)
+
+// warningLock is a leader lock that can warn that it is nearly full.
+type warningLock struct {
+	cluster.Seat
+	full atomic.Bool
+	once atomic.Bool // only the next check returns a warning
+}
+
+func (s *warningLock) Warning(context.Context) (string, error) {
+	if s.full.Load() || s.once.Swap(false) {
+		return "it is nearly full", nil
+	}
+	return "", nil
+}
+
+func TestLeaderLogsAWarningOnce(t *testing.T) {
+	simulate(t, func(t *simulation) {
+		var log bytes.Buffer
+		seat := new(warningLock)
+		one := t.host("one", func(c *cluster.Config) {
+			seat.Seat = c.Seat
+			c.Seat, c.Logger = seat, slog.New(slog.NewTextHandler(&log, nil))
+		})
+		for _, full := range []bool{false, true, false} {
+			seat.full.Store(full)
+			t.advance(5 * time.Minute)
+			if got := one.Warning(); (got == "it is nearly full") != full {
+				t.Errorf("full is %v: the status has %q", full, got)
+			}
+		}
+		one.end()
+		<-one.done
+		if n := strings.Count(log.String(), "it is nearly full"); n != 1 {
+			t.Errorf("the warning was logged %d times, want 1:\n%s", n, &log)
+		}
+	})
+}
+
+func TestStandbyReportsLastingWarningsOnly(t *testing.T) {
+	simulate(t, func(t *simulation) {
+		t.host("one")
+		t.advance(10 * time.Second)
+		seat := new(warningLock)
+		two := t.host("two", func(c *cluster.Config) { seat.Seat, c.Seat = c.Seat, seat })
+		seat.once.Store(true)
+		for range 10 {
+			t.advance(time.Second)
+			if got := two.Warning(); got != "" {
+				t.Fatalf("a transient fault is reported: %q", got)
+			}
+		}
+		seat.full.Store(true)
+		t.advance(5 * time.Second)
+		if role, got := two.Status().Role, two.Warning(); role != cluster.StandsBy || got == "" {
+			t.Errorf("role %q, warning %q; want a standby with a warning", role, got)
+		}
+	})
+}
