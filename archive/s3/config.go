@@ -106,9 +106,8 @@ func newStore(cfg Config, newTransport func(secure bool) (http.RoundTripper, err
 	if err != nil {
 		return nil, err
 	}
-	if cfg.AccessKeyID != "" || cfg.CredentialsFile != "" {
-		s.namedCredentials = creds
-	}
+	s.credentials = creds
+	s.namesCredentials = cfg.AccessKeyID != "" || cfg.CredentialsFile != ""
 	endpoint, region, err := locate(cfg)
 	if err != nil {
 		return nil, err

@@ -117,10 +117,10 @@ func checkKeyID(id string) error {
 // CheckCredentials checks the access key or credentials file that the configuration names, without
 // a request. It ignores other sources, because the server may have another environment.
 func (s *store) CheckCredentials() error {
-	if s.namedCredentials == nil {
+	if !s.namesCredentials {
 		return nil
 	}
-	v, err := s.namedCredentials.GetWithContext(nil)
+	v, err := s.credentials.GetWithContext(nil)
 	return cmp.Or(err, checkKeyID(v.AccessKeyID))
 }
 

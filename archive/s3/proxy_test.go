@@ -43,6 +43,7 @@ func TestRepliesOfOtherServersAreFailures(t *testing.T) {
 		{200, "<html><body>Please log in</body></html>", "Put Get List Delete"},
 		{200, "<ListAllMyBucketsResult/>", "List"},
 		{200, "", "List"},
+		{200, "Please log in", "Delete"},
 	} {
 		s := open(t, mock(t, func(w http.ResponseWriter, _ *http.Request) {
 			w.WriteHeader(c.status)
@@ -64,6 +65,39 @@ func TestArchivedWebPageIsDownloaded(t *testing.T) {
 		io.WriteString(w, "<html></html>")
 	}))
 	if err := try(t.Context(), s, "Get"); err != nil {
+		t.Error(err)
+	}
+}
+
+func TestInvalidExpiresHeaderIsIgnored(t *testing.T) {
+	t.Parallel()
+	s := open(t, mock(t, func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Expires", "0")
+		io.WriteString(w, "data")
+	}))
+	if got, err := get(t.Context(), s, "a"); err != nil || string(got) != "data" {
+		t.Errorf("got %q, %v", got, err)
+	}
+}
+
+func TestDeleteMayBeConfirmedWith200(t *testing.T) {
+	t.Parallel()
+	for body, succeeds := range map[string]bool{"": true, "<DeleteResult/>": true, "<Error><Code>AccessDenied</Code></Error>": false} {
+		s := open(t, mock(t, func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, body) }))
+		if err := try(t.Context(), s, "Delete"); (err == nil) != succeeds {
+			t.Errorf("Delete with the reply %q = %v", body, err)
+		}
+	}
+}
+
+func TestOfflineObjectIsNotBlamedOnTheCredentials(t *testing.T) {
+	t.Parallel()
+	err := try(t.Context(), open(t, mock(t, func(w http.ResponseWriter, _ *http.Request) {
+		w.WriteHeader(http.StatusForbidden)
+		io.WriteString(w, "<Error><Code>InvalidObjectState</Code></Error>")
+	})), "Get")
+	expectFailure(t, "Get", err, "offline storage class")
+	if strings.Contains(fmt.Sprint(err), "credentials") {
 		t.Error(err)
 	}
 }

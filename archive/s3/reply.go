@@ -31,6 +31,10 @@ func (c replyChecker) RoundTrip(r *http.Request) (*http.Response, error) {
 		reply.Body.Close()
 		return nil, fmt.Errorf("unexpected HTTP status %.60s in a reply that is not from S3 (check the endpoint and any proxy)", plaintext.Line(reply.Status))
 	}
+	reply.Header.Del("Expires") // the client library rejects any value but a date, such as the 0 of a proxy
+	if confirmsDelete(r, reply) {
+		reply.StatusCode = http.StatusNoContent // the client library accepts no other
+	}
 	if isDownload(r) && reply.StatusCode < 300 && reply.ContentLength < 0 && len(reply.TransferEncoding) == 0 && reply.ProtoMajor == 1 {
 		reply.Body = readers.WithCloser(io.MultiReader(reply.Body, unconfirmedEnd{}), reply.Body)
 	}
@@ -39,6 +43,15 @@ func (c replyChecker) RoundTrip(r *http.Request) (*http.Response, error) {
 
 func isDownload(r *http.Request) bool { return r.Method == http.MethodGet && r.URL.RawQuery == "" }
 
+// confirmsDelete reports whether reply is the 200 with which some servers answer a successful DELETE.
+func confirmsDelete(r *http.Request, reply *http.Response) bool {
+	if r.Method != http.MethodDelete || reply.StatusCode != http.StatusOK {
+		return false
+	}
+	body := bytes.TrimSpace(peek(reply))
+	return len(body) == 0 || strings.HasPrefix(rootElement(body), "Delete")
+}
+
 // fromS3 reports whether a reply that the client library would accept has the form that S3 gives it.
 func fromS3(r *http.Request, reply *http.Response) bool {
 	const md5Digits = 32 // the shortest ETag of S3; those of web servers are shorter
@@ -46,7 +59,7 @@ func fromS3(r *http.Request, reply *http.Response) bool {
 	switch {
 	case reply.StatusCode == http.StatusNotFound:
 		return errorCode(reply) != ""
-	case reply.StatusCode != http.StatusOK:
+	case reply.StatusCode != http.StatusOK, confirmsDelete(r, reply):
 		return true
 	case r.URL.Query().Has("list-type"):
 		root := rootElement(peek(reply)) // ListBucketResult, but some servers name it after the request

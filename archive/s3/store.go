@@ -28,8 +28,9 @@ type store struct {
 	prefix  string // empty, or ends with a slash
 	timeout time.Duration
 
-	namedCredentials *credentials.Credentials // nil if the environment provides them
-	abandoned        chan multipart           // failed uploads that have not been aborted
+	credentials      *credentials.Credentials
+	namesCredentials bool           // false if the environment provides them
+	abandoned        chan multipart // failed uploads that have not been aborted
 }
 
 func (s *store) Name() string { return strings.TrimSuffix("s3://"+s.bucket+"/"+s.prefix, "/") }
@@ -46,16 +47,29 @@ func (s *store) check(ctx context.Context, key string) error {
 }
 
 // wrap adds the operation, the object and the endpoint to err, and translates the server's reply.
+// If that refuses the credentials, the next request obtains them again, because a role can be replaced
+// hours before its keys expire.
 func (s *store) wrap(op, key string, err error) error {
 	if err == nil {
 		return nil
 	}
 	if reply, ok := errors.AsType[minio.ErrorResponse](err); ok {
+		if refusesCredentials(reply) {
+			s.credentials.Expire()
+		}
 		err = translate(reply, op)
 	} else if failed, ok := errors.AsType[*url.Error](err); ok {
 		err = failed.Err
 	}
 	return fmt.Errorf("%s %s/%s at %s: %w", op, s.Name(), key, s.client.EndpointURL().Host, err)
+}
+
+func refusesCredentials(reply minio.ErrorResponse) bool {
+	switch reply.Code {
+	case "ExpiredToken", "InvalidToken", "TokenRefreshRequired": // these have the status 400
+		return true
+	}
+	return reply.StatusCode == http.StatusForbidden || reply.StatusCode == http.StatusUnauthorized
 }
 
 // translate turns an error reply into an error. Only a missing object matches fs.ErrNotExist: a
@@ -72,6 +86,8 @@ func translate(reply minio.ErrorResponse, op string) error {
 		text = "unexpected HTTP status " + reply.Code
 	case reply.Region != "" && (reply.StatusCode == http.StatusMovedPermanently || reply.Code == minio.AuthorizationHeaderMalformed):
 		text += " (set the region to " + reply.Region + ")"
+	case reply.Code == "InvalidObjectState":
+		text += " (the object is in an offline storage class; have the provider restore it, and remove the lifecycle rule that moved it)"
 	case reply.StatusCode == http.StatusForbidden:
 		text += " (check the credentials, their permissions and the clock)"
 	}
@@ -81,7 +97,7 @@ func translate(reply minio.ErrorResponse, op string) error {
 	return errors.New(text)
 }
 
-// forbiddenError is a refusal of the credentials, which a command does not wait out as an outage.
+// forbiddenError is a refusal of access, which a command does not wait out as an outage.
 type forbiddenError string
 
 func (e forbiddenError) Error() string   { return string(e) }
