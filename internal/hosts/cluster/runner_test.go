@@ -221,6 +221,32 @@ func TestSwitchoverPrefersTheChosenHost(t *testing.T) {
 	})
 }
 
+func TestSwitchoverIsRefusedWhileNoHostCouldBeElected(t *testing.T) {
+	for name, fails := range map[string]func(call string) bool{
+		"down": func(string) bool { return true },
+		"full": func(call string) bool { return call == "Take" || call == "Describe" },
+	} {
+		t.Run(name, func(t *testing.T) {
+			simulate(t, func(t *simulation) {
+				one := t.host("one")
+				one.awaitRole(cluster.Leads, time.Second)
+				two := t.host("two")
+				t.advance(2 * time.Second)
+				for _, h := range []*host{one, two} {
+					h.lock.On(func(call string) clustertest.Fault { return clustertest.Fault{Fails: fails(call)} })
+				}
+				if _, ok := errors.AsType[*raidstorage.InvalidError](one.HandOver(t.Context(), "two")); !ok {
+					t.Error("the switchover was not refused")
+				}
+				t.advance(time.Minute)
+				if st := one.Status(); st.Role != cluster.Leads {
+					t.Errorf("the site has stopped: %+v", st)
+				}
+			})
+		})
+	}
+}
+
 func isTaken(err error, by string) bool {
 	taken, ok := errors.AsType[*cluster.TakenError](err)
 	return ok && taken.Leader.Name == by

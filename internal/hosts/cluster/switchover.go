@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 const (
@@ -116,6 +117,19 @@ func (t *Tenure) yieldIfStuck() {
 	}
 }
 
+// probeElection checks that the election service accepts a write, as an election needs. A read would
+// also succeed on one that is full.
+func (t *Tenure) probeElection(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, t.lease.duration())
+	defer cancel()
+	t.describing.Lock()
+	defer t.describing.Unlock()
+	if t.ctx.Err() != nil { // the term is ending anyway, and its final description must stand
+		return nil
+	}
+	return t.Notice(t.term.Describe(ctx, t.me, ""))
+}
+
 // switchoverError is the cause of a term that ends with a handover to host next.
 type switchoverError struct {
 	next      string
@@ -129,7 +143,7 @@ func (e *switchoverError) Error() string { return "switchover to host " + e.next
 // chosen. HandOver returns when the lock has been released.
 //
 // It returns a [*TakenError] that names the leader if this host is not the leader, and a
-// [*storage.InvalidError] if next cannot take over.
+// [*storage.InvalidError] if next cannot take over, or if the election service could not elect it.
 func (r *Runner) HandOver(ctx context.Context, next string) error {
 	t := r.currentTenure()
 	if t == nil {
@@ -154,6 +168,9 @@ func (r *Runner) HandOver(ctx context.Context, next string) error {
 	}
 	if err != nil {
 		return err
+	}
+	if err := t.probeElection(ctx); err != nil {
+		return &storage.InvalidError{Op: "switchover", Reason: "no host could be elected now, so this one keeps leading: " + err.Error()}
 	}
 	t.end(&switchoverError{next: to.Name, requested: true})
 	select {
