@@ -168,31 +168,33 @@ func (c checker) certificate(pos Pos, t *TLS) {
 }
 
 func (c checker) secrets() {
+	const restart = "restart the server"
 	if path := c.config.Admin.TokenFile; path != "" {
 		token, err := ReadToken(path)
-		c.secret("admin", "token-file", err, token)
+		c.secret("admin", "token-file", restart, err, token)
 	}
 	v := c.config.Cluster
 	if v == nil {
 		return
 	}
 	if v.Secrets != nil {
-		c.secret("cluster", "secret-file", nil, v.Secrets...)
+		c.secret("cluster", "secret-file", restart, nil, v.Secrets...)
 	}
 	if path := v.Etcd.PasswordFile; path != "" {
 		password, err := ReadPassword(path)
-		c.secret("cluster", "etcd-password-file", err, password)
+		c.secret("cluster", "etcd-password-file", "change the password in etcd too", err, password)
 		if password != strings.TrimSpace(password) {
 			c.key(c.warn, c.report.Position("cluster", ""), "etcd-password-file", errors.New("the line starts or ends with a space, which is part of the password"))
 		}
 	}
 }
 
-// secret takes the result of reading a file that a server reads only when it starts.
-func (c checker) secret(section, key string, err error, values ...string) {
+// secret takes the result of reading a file whose contents a server keeps. remedy puts new contents into use.
+func (c checker) secret(section, key, remedy string, err error, values ...string) {
 	pos := c.report.Position(section, "")
 	c.key(c.fail, pos, key, err)
 	if loaded, ok := c.watch.Server.Loaded[key]; ok && err == nil && loaded != readiness.Digest(values...) {
-		c.key(c.risk, pos, key, errors.New("the file has changed, but the server still uses its previous contents; restart the server, or put the file back"))
+		const changed = "the file has changed, but the server still uses its previous contents"
+		c.key(c.risk, pos, key, fmt.Errorf("%s; %s, or put the file back", changed, remedy))
 	}
 }

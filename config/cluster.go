@@ -11,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
 	"github.com/zeoraid/raidstorage/internal/hosts/etcd"
 )
@@ -143,6 +144,7 @@ func (c *Cluster) Seat() (cluster.Seat, error) {
 		if opts.Password, err = ReadPassword(c.Etcd.PasswordFile); err != nil {
 			return nil, fmt.Errorf("etcd-password-file: %w", err)
 		}
+		opts.RereadPassword = passwordReader(c.Etcd.PasswordFile)
 	}
 	files, err := loadCredentials(c.Etcd.Certificate, c.Etcd.Key, c.Etcd.CA)
 	if err != nil {
@@ -150,6 +152,14 @@ func (c *Cluster) Seat() (cluster.Seat, error) {
 	}
 	opts.GetTLS = files.client
 	return etcd.New(opts)
+}
+
+// passwordReader returns a function that reads the password at path, and does not wait for a disk that hangs.
+func passwordReader(path string) func(context.Context) (string, error) {
+	guard := diskguard.New(path)
+	return func(ctx context.Context) (string, error) {
+		return diskguard.Call(ctx, guard, diskguard.OptionalTimeout, func() (string, error) { return ReadPassword(path) }, nil)
+	}
 }
 
 // clientTLS returns the TLS configuration for dialing cluster ports, or nil for plain TCP.

@@ -41,6 +41,7 @@ type client struct {
 	preferred string     // the endpoint to try first
 	answered  time.Time  // when that endpoint last did
 	token     string     // from the last login
+	password  string     // the last one that etcd has accepted, or else the initial one
 }
 
 func newClient(o Options) *client {
@@ -60,7 +61,7 @@ func newClient(o Options) *client {
 	if o.GetTLS != nil {
 		transport.DialTLSContext = bounded(o.dialTLS)
 	}
-	return &client{opts: o, http: &http.Client{
+	return &client{opts: o, password: o.Password, http: &http.Client{
 		Transport:     transport,
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}}
@@ -253,32 +254,11 @@ func (c *client) exchange(ctx context.Context, endpoint, path string, body []byt
 	if !ok || c.opts.User == "" || !refused.needsLogin() {
 		return response, err
 	}
+	c.forgetToken(token)
 	if token, err = c.logIn(ctx, endpoint); err != nil {
 		return nil, err
 	}
 	return c.read(ctx, endpoint, path, token, body)
-}
-
-// logIn obtains a new token.
-func (c *client) logIn(ctx context.Context, endpoint string) (string, error) {
-	body, err := json.Marshal(map[string]string{"name": c.opts.User, "password": c.opts.Password})
-	if err != nil {
-		return "", err
-	}
-	response, err := c.read(ctx, endpoint, "auth/authenticate", "", body)
-	if err != nil {
-		return "", fmt.Errorf("log in as %s: %w", c.opts.User, err)
-	}
-	var got struct {
-		Token string `json:"token"`
-	}
-	if err := json.Unmarshal(response, &got); err != nil || got.Token == "" {
-		return "", fmt.Errorf("log in as %s: the response has no token", c.opts.User)
-	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.token = got.Token
-	return got.Token, nil
 }
 
 func (c *client) read(ctx context.Context, endpoint, path, token string, body []byte) ([]byte, error) {

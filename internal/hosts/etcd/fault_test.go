@@ -233,7 +233,7 @@ func TestPauseOfEtcdLeavesTheLockToTheLeader(t *testing.T) {
 	}
 }
 
-// Etcd invalidates authentication tokens when it restarts, and when permissions change.
+// Etcd invalidates authentication tokens when it restarts, when permissions change, and when authentication is disabled.
 func TestUserLogsIn(t *testing.T) {
 	t.Parallel()
 	nodes := startNodes(t, 1, "--auto-tls", "--auth-token", "simple", "--bcrypt-cost", "4")
@@ -309,6 +309,12 @@ func TestUserLogsIn(t *testing.T) {
 			t.Errorf("got %v, want %q", err, want)
 		}
 	}
+
+	token = "" // the restart has invalidated it
+	admin("authenticate", m{"name": "root", "password": "r"})
+	admin("disable", m{})
+	w.step(t)
+	awaitWarning(t, s, "")
 }
 
 func TestPrefetchedTermsSaveRequestsAndSeeEveryWrite(t *testing.T) {

@@ -90,6 +90,9 @@ func (s *Seat) diagnose(ctx context.Context) (report diagnosis.Report, err error
 		return report, err
 	}
 	s.unlisted.update(endpoints, probes)
+	if i := slices.IndexFunc(probes, func(p probe) bool { return p.quorum }); i >= 0 {
+		s.client.adoptNewPassword(ctx, endpoints[i])
+	}
 
 	var quorum, responds bool
 	var refused error

@@ -32,6 +32,9 @@ type Options struct {
 	Cluster string
 	// User and Password are the etcd credentials. If they are empty, the client does not log in.
 	User, Password string
+	// RereadPassword, if not nil, is called by [Seat.Warning] and when etcd refuses the password, possibly
+	// concurrently. If etcd accepts its result, that replaces Password.
+	RereadPassword func(context.Context) (string, error)
 	// TLS configures connections to https URLs. If it is nil, the system's CAs are trusted.
 	TLS *tls.Config
 	// GetTLS, if not nil, replaces TLS. It is called for each new connection, possibly

@@ -42,6 +42,9 @@ func (c *changer) adminConfig(s *service) admin.Config {
 		if faults, ok := errors.AsType[*config.Error](err); ok && slices.Contains(faults.UnknownHosts, c.name) {
 			err = fmt.Errorf("%w; %s", err, hintLeaderChanges)
 		}
+		if err == nil {
+			lines = append(lines, c.passwordChange()...)
+		}
 		return lines, err
 	}
 	return cfg

@@ -184,9 +184,6 @@ func (h *host) noteClusterSecrets() {
 	if c.Secrets != nil {
 		h.loaded["secret-file"] = readiness.Digest(c.Secrets...)
 	}
-	if password, err := config.ReadPassword(c.Etcd.PasswordFile); err == nil {
-		h.loaded["etcd-password-file"] = readiness.Digest(password)
-	}
 }
 
 // runHostChecks is [daemon.runChecks] for the host of a cluster, in any role.
@@ -194,6 +191,9 @@ func (h *host) runHostChecks(ctx context.Context) {
 	dir, guards := h.Started.HostStateDir(), fileGuards(h.Started)
 	h.runChecks(ctx, func(v *readiness.Server) {
 		v.Host, v.Names, v.ZEOHosts = h.name, h.addresses.Table(), h.zeoHosts()
+		if password := h.etcdPassword(); password != "" {
+			v.Loaded["etcd-password-file"] = readiness.Digest(password)
+		}
 		v.StateFiles = append(slices.Sorted(maps.Values(stateDirs(h.Started))), filepath.Join(dir, "lock"))
 		if h.member != nil && h.member.Attached() {
 			v.StateFiles = append(v.StateFiles, filepath.Join(dir, "etcd", "identity.json"), filepath.Join(dir, "etcd", "member"))
