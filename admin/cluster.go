@@ -56,8 +56,8 @@ type Cluster struct {
 	EtcdWarning string        `json:"etcd_warning,omitempty"`
 	Hosts       []ClusterHost `json:"hosts"` // sorted by name
 	// NoFailover is why commits would not resume by themselves if the leader's machine were lost now, or
-	// empty if they would. Only the leader sets it. NoFailoverByConfig reports that the cause is not a
-	// fault but the configuration, such as a single host.
+	// another host that the configuration cannot do without. It is empty if they would. Only the leader sets it.
+	// NoFailoverByConfig reports that the cause is not a fault but a choice, such as a single host or a raised quorum.
 	NoFailover         string `json:"no_failover,omitempty"`
 	NoFailoverByConfig bool   `json:"no_failover_by_config,omitempty"`
 	// EtcdObstacle is the problem in EtcdWarning that rules out a failover, and EtcdBrief is that warning

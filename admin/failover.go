@@ -2,7 +2,6 @@ package admin
 
 import (
 	"cmp"
-	"fmt"
 	"slices"
 	"strings"
 
@@ -12,9 +11,25 @@ import (
 	"github.com/zeoraid/raidstorage/internal/text/present"
 )
 
-// noFailover returns why commits would not resume by themselves after the loss of this host, the
-// leader, or "". byConfig reports that they would not even if all hosts were healthy.
+// noFailover returns [Cluster.NoFailover] and [Cluster.NoFailoverByConfig]. What needs attention takes
+// precedence over what the operator has chosen.
 func (s *Server) noFailover(st cluster.Status, c *Cluster) (reason string, byConfig bool) {
+	reason, byConfig = s.leaderObstacle(st, c)
+	host, ok := s.cfg.Cluster.(interface{ CriticalHost() (string, bool) })
+	if isFault := reason != "" && !byConfig; isFault || !ok {
+		return reason, byConfig
+	}
+	critical, misplaced := host.CriticalHost()
+	if misplaced {
+		return critical, false
+	}
+	reason = cmp.Or(reason, critical)
+	return reason, reason != ""
+}
+
+// leaderObstacle returns why commits would not resume by themselves after the loss of this host, the
+// leader, or "". byConfig reports that they would not even if all hosts were healthy.
+func (s *Server) leaderObstacle(st cluster.Status, c *Cluster) (reason string, byConfig bool) {
 	standby, byConfig := standbyObstacle(st, c)
 	if byConfig {
 		return standby, true
@@ -77,11 +92,8 @@ func backendObstacle(m succession.Mirror, st cluster.Status, c *Cluster) (reason
 			configured++
 		}
 	}
-	switch need := max(m.WriteQuorum, m.StartQuorum); {
-	case configured == 0:
-		return fmt.Sprintf("only host %s has a full backend of mirror %s", c.Leader, m.Name), true
-	case configured < need:
-		return fmt.Sprintf("mirror %s needs %d backends, but has only %d without host %s", m.Name, need, configured, c.Leader), true
+	if need := max(m.WriteQuorum, m.StartQuorum, 1); configured < need {
+		return present.TooFewWithout(c.Leader, m.Name, configured, need), true
 	}
 	return m.Obstacle(access), false
 }

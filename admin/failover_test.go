@@ -26,15 +26,19 @@ type topology struct {
 	failed                     string // hosts whose backends have failed
 	writeQuorum, startQuorum   int
 	obstacle, warning, etcdErr string
+	critical                   string // why the loss of some host would stop commits
+	misplaced                  bool
 	zeo                        admin.ZEOServer
 }
 
 type obstructedHost struct {
 	*fakeHost
-	obstacle string
+	site topology
 }
 
-func (h obstructedHost) FailoverObstacle() string { return h.obstacle }
+func (h obstructedHost) CriticalHost() (string, bool) { return h.site.critical, h.site.misplaced }
+
+func (h obstructedHost) FailoverObstacle() string { return h.site.obstacle }
 
 // Diagnosis applies if the warning is "reworded".
 func (obstructedHost) Diagnosis() diagnosis.Report {
@@ -78,7 +82,7 @@ func (v topology) leader(t *testing.T) *admin.Server {
 		}
 	}
 	settings := admin.Config{Mirrors: map[string]*raidstorage.Mirror{"main": mirror}, Host: "one", Hosts: strings.Fields(v.hosts),
-		Cluster: obstructedHost{&fakeHost{status: st, warning: v.warning}, v.obstacle}}
+		Cluster: obstructedHost{&fakeHost{status: st, warning: v.warning}, v}}
 	if v.zeo != nil {
 		settings.ZEO, settings.Server = v.zeo, v.zeo.Status
 	}
@@ -123,6 +127,10 @@ func TestLeaderReportsWhyItsLossWouldNotBeSurvived(t *testing.T) {
 		{topology{hosts: two, backends: two, obstacle: "port in use"}, "port in use", false},
 		{topology{hosts: three, backends: "one"}, "only host one has a full backend of mirror main", true},
 		{topology{hosts: three, backends: two, writeQuorum: 2}, "mirror main needs 2 backends, but has only 1 without host one", true},
+		{topology{hosts: three, backends: two, critical: "two has too many", misplaced: true}, "two has too many", false},
+		{topology{hosts: two, backends: two, neverLead: "two", critical: "two has too many", misplaced: true}, "two has too many", false},
+		{topology{hosts: three, backends: two, critical: "two is needed"}, "two is needed", true},
+		{topology{hosts: three, backends: two, critical: "two is needed", etcdErr: "timeout"}, "host one cannot reach etcd", false},
 	} {
 		s := test.site.leader(t)
 		if c := s.Status().Cluster; c.NoFailover != test.want || c.NoFailoverByConfig != test.byConfig {

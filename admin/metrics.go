@@ -353,8 +353,10 @@ func failoverMetrics() []metric[*Cluster] {
 			func(c *Cluster) (float64, bool) { return boolValue(value(c)), c.Role == string(cluster.Leads) }}
 	}
 	return []metric[*Cluster]{
-		def("possible", "1 if commits would resume after the loss of this host, the leader; otherwise zeoraid status shows why not.", func(c *Cluster) bool { return c.NoFailover == "" }),
-		def("configured", "0 if the configuration rules out a failover from this host, the leader; otherwise 1.", func(c *Cluster) bool { return !c.NoFailoverByConfig }),
+		def("possible", "1 if commits would resume after the loss of a host; otherwise zeoraid status shows why not.",
+			func(c *Cluster) bool { return c.NoFailover == "" }),
+		def("configured", "0 if the configuration deliberately depends on one host; otherwise 1.",
+			func(c *Cluster) bool { return !c.NoFailoverByConfig }),
 	}
 }
 

@@ -42,6 +42,9 @@ func (e env) check(ctx context.Context, args []string) int {
 		var contradicted []config.Fault
 		advice, contradicted = checkSites(ctx, r.Config, *sampleTime)
 		r.Warnings = append(r.Warnings, contradicted...)
+		warnings, notes := checkCriticalHosts(r.Config)
+		r.Warnings = append(r.Warnings, warnings...)
+		advice.Notes = append(notes, advice.Notes...)
 	}
 	if err != nil {
 		r, status = &config.Report{Errors: faultsOf(err)}, exitUnknown
@@ -75,6 +78,21 @@ func (e env) check(ctx context.Context, args []string) int {
 		printLine(e.stdout, "%s is %s: %s, %s", path, verdict, present.Count(len(r.Errors), "error", "errors"), present.Count(len(r.Warnings), "warning", "warnings"))
 	}
 	return status
+}
+
+// checkCriticalHosts names the hosts whose loss would stop commits. What the operator has chosen is only a note,
+// because a warning would fail -strict. cfg may be nil.
+func checkCriticalHosts(cfg *config.Config) (warnings []config.Fault, notes []string) {
+	for _, v := range daemon.CriticalHosts(cfg) {
+		text := v.Reason + ", so commits stop if that host is lost"
+		if !v.Misplaced {
+			notes = append(notes, text)
+			continue
+		}
+		hint := "keep one full backend on each host"
+		warnings = append(warnings, config.Fault{Pos: v.Pos, Message: text, Hint: hint})
+	}
+	return warnings, notes
 }
 
 // printLowQuorums points out a write-quorum 1 that may be left over from a restore. It may also be intended,

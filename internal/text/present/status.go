@@ -1,6 +1,7 @@
 package present
 
 import (
+	"fmt"
 	"slices"
 	"time"
 )
@@ -138,3 +139,11 @@ func StartHost(name string) string {
 
 // TwoVoters is why two hosts with an embedded etcd cannot fail over, even without a fault.
 const TwoVoters = "one of two hosts is no majority; add a witness"
+
+// TooFewWithout explains that a mirror, which needs some number of full backends, has only left of them on other hosts.
+func TooFewWithout(host, mirror string, left, need int) string {
+	if left == 0 {
+		return fmt.Sprintf("only host %s has a full backend of mirror %s", host, mirror)
+	}
+	return fmt.Sprintf("mirror %s needs %d backends, but has only %d without host %s", mirror, need, left, host)
+}
