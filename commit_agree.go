@@ -18,6 +18,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/multi"
 	"github.com/zeoraid/raidstorage/internal/base/readers"
 	"github.com/zeoraid/raidstorage/internal/mirror/guard"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 )
 
 // This file arbitrates between the backends' answers to a vote (rules C3 and C4).
@@ -82,7 +83,7 @@ func withoutBackend(err error) error {
 }
 
 // localFailure returns an error if the vote failed through no fault of the backends: the caller
-// canceled it, or this process could not pass the transaction on.
+// canceled it, this process could not pass the transaction on, or a backend is repairing itself (rule Q2).
 func localFailure(ctx context.Context, results []result[voter]) error {
 	if err := ctx.Err(); err != nil {
 		return err
@@ -90,6 +91,9 @@ func localFailure(ctx context.Context, results []result[voter]) error {
 	for _, r := range results {
 		if readers.IsLocal(r.Err) {
 			return withoutBackend(r.Err)
+		}
+		if errors.Is(r.Err, heal.ErrAwaitsRepair) {
+			return &UnavailableError{Err: &BackendError{Backend: r.Member.Name(), Op: "vote", Err: heal.ErrAwaitsRepair}}
 		}
 	}
 	return nil

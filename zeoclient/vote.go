@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -406,6 +407,8 @@ func (t *txn) voteError(err error) error {
 		}
 	case zeowire.ClassUndo:
 		return &storage.UndoError{TID: t.firstUndo(), Reason: exc.State().String()}
+	case zeowire.ClassAwaitsRepair:
+		return &storage.UnavailableError{Err: heal.ErrAwaitsRepair}
 	}
 	return t.c.mapError(zeowire.Vote, err)
 }

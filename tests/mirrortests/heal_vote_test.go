@@ -19,16 +19,17 @@ const backupLatency = 3 * time.Second
 // damagedPage is an object whose header shares a block with damage on every backend.
 type damagedPage struct {
 	*disks
-	backup *memstorage.Storage // slow, and empty at first
-	serial raidstorage.TID
+	backup  *memstorage.Storage // slow, and empty at first
+	latency time.Duration       // of each search of the backup
+	serial  raidstorage.TID
 }
 
 func onDamagedPage(t *testing.T, backends int, test func(*testing.T, *damagedPage)) {
 	onCheckedFiles(t, backends, func(t *testing.T, d *disks) {
-		p := &damagedPage{disks: d, backup: memstorage.New("backup")}
+		p := &damagedPage{disks: d, backup: memstorage.New("backup"), latency: backupLatency}
 		slowly := func(ctx context.Context, from, through raidstorage.TID) iter.Seq2[*raidstorage.Transaction, error] {
 			select {
-			case <-time.After(backupLatency):
+			case <-time.After(p.latency):
 			case <-ctx.Done():
 			}
 			return p.backup.Iterate(ctx, from, through)
@@ -68,7 +69,9 @@ func TestVoteThatNeedsTheBackupIsRefusedAndStartsTheRepair(t *testing.T) {
 					p.corruptFile(i, "the page", 0, "T")
 				}
 				mirrorfixture.WantErr[*raidstorage.UnavailableError](t, "save", p.save())
+				began := time.Now()
 				mirrorfixture.WantErr[*raidstorage.UnavailableError](t, "save during the repair", p.save())
+				wantSame(t, "the repetition has waited again", time.Since(began) > backupLatency/100, false)
 				p.put(map[raidstorage.OID]string{30: storagetest.Pickled("another client's")})
 				letPass(backupLatency + time.Second)
 				wantSame(t, "save after the repair", p.save(), nil)
@@ -78,6 +81,35 @@ func TestVoteThatNeedsTheBackupIsRefusedAndStartsTheRepair(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestVoteWaitsForAPromptBackup(t *testing.T) {
+	onDamagedPage(t, 1, func(t *testing.T, p *damagedPage) {
+		p.latency = 50 * time.Millisecond
+		p.backUp()
+		for range 10 { // the waits of different votes do not add up
+			p.corruptFile(0, "the page", 0, "T")
+			wantSame(t, "save", p.save(), nil)
+			p.serial = storagetest.Commit(t, p.m, map[raidstorage.OID]string{20: storagetest.Pickled("the page")})
+			p.put(map[raidstorage.OID]string{21: storagetest.Pickled(strings.Repeat("x", 20_000))})
+			p.backUp()
+		}
+	})
+}
+
+func TestBackendThatAwaitsTheBackupStaysInSyncWhileAnotherVotes(t *testing.T) {
+	onDamagedPage(t, 2, func(t *testing.T, p *damagedPage) {
+		long := storagetest.Pickled("its start" + strings.Repeat("y", 20_000) + "its end")
+		p.serial = storagetest.Commit(t, p.m, map[raidstorage.OID]string{20: long})
+		letPass(time.Minute)
+		p.backUp()
+		p.corruptFile(0, "its start", 0, "I")
+		p.corruptFile(1, "its end", 0, "I") // b2 can vote, but cannot supply the transaction
+		mirrorfixture.WantErr[*raidstorage.UnavailableError](t, "save", p.save())
+		letPass(time.Minute)
+		wantSame(t, "save after the repair", p.save(), nil)
+		wantSame(t, "faults of b1", p.m.Status().Backends[0].Counters.Faults, 0)
+	})
 }
 
 func TestVoteWaitsForARepairFromAnotherBackend(t *testing.T) {

@@ -8,7 +8,9 @@ import (
 	"sync"
 
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
+	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -276,6 +278,9 @@ func (t *txn) Vote(ctx context.Context) (storage.Vote, error) {
 	t.leave(err != nil)
 	if err == nil {
 		return vote, t.session.revoked() // a revoked session aborts the transaction
+	}
+	if errors.Is(err, heal.ErrAwaitsRepair) { // a leader on another host gets only the exception
+		return vote, errors.Join(heal.ErrAwaitsRepair, zeowire.NewException(zeowire.ClassAwaitsRepair, zeowire.Text(err.Error())))
 	}
 	return vote, t.session.checkError(ctx, err)
 }

@@ -124,6 +124,9 @@ func (e *ConfinedError) Error() string { return e.Err.Error() }
 
 func (e *ConfinedError) Unwrap() error { return &storage.UnavailableError{Err: e.Err} }
 
+// ErrAwaitsRepair is the cause of a vote's refusal while the backend repairs itself. The transaction can be repeated.
+var ErrAwaitsRepair = errors.New("a damaged block awaits a repair from a backup")
+
 // IsConfined reports whether err wraps a [*ConfinedError].
 func IsConfined(err error) bool { return errtype.Is[*ConfinedError](err) }
 

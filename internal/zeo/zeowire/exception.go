@@ -28,6 +28,9 @@ const (
 	ClassUnsupported    = "ZODB.POSException.Unsupported"
 )
 
+// ClassAwaitsRepair replaces ClassStorage if a host refuses its leader's vote during a repair. Clients never get it.
+const ClassAwaitsRepair = "zeoraid.AwaitsRepair"
+
 // Exception is a Python exception as data.
 type Exception struct {
 	Class string // dotted path
