@@ -57,5 +57,18 @@ func (p *Pass) readPaced(f *File, ctx context.Context, b []byte, off int64) (int
 			return len(b), nil
 		}
 	}
-	return p.read(f, ctx, b, off)
+	return p.readFrom(ctx, cacheFiller{f}, b, off)
+}
+
+// cacheFiller reads the disk into the page cache, because a pack reads its file several times. It starts no read-ahead of the
+// kernel: a prefetched page never does, and it bypasses a part that is already cached, whose pages may.
+type cacheFiller struct{ f *File }
+
+func (r cacheFiller) ReadAt(b []byte, off int64) (int, error) {
+	f, size := r.f, int64(len(b))
+	if f.cache == nil || !f.cache.Lacks(off, size) {
+		return f.uncached().ReadAt(b, off)
+	}
+	f.Prefetch(off, size)
+	return f.raw.ReadAt(b, off)
 }

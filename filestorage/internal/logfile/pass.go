@@ -92,7 +92,13 @@ func (p *Pass) shrinkLocked(n int) {
 }
 
 // read implements access.
-func (p *Pass) read(f *File, ctx context.Context, b []byte, off int64) (n int, _ error) {
+func (p *Pass) read(f *File, ctx context.Context, b []byte, off int64) (int, error) {
+	return p.readFrom(ctx, f.uncached(), b, off)
+}
+
+// readFrom fills b from chunks. It gets those that it must wait for from source.
+func (p *Pass) readFrom(ctx context.Context, source io.ReaderAt, b []byte, off int64) (n int, _ error) {
+	f := p.f
 	for n < len(b) {
 		at := off + int64(n)
 		c := p.request(at-at%chunkSize, len(b) >= minSequentialRead, f.Turns.Paces(ctx))
@@ -100,7 +106,7 @@ func (p *Pass) read(f *File, ctx context.Context, b []byte, off int64) (n int, _
 			break
 		}
 		if !c.isDone() {
-			if err := f.inTurn(ctx, func() error { p.load(c); <-c.done; return nil }); err != nil {
+			if err := f.inTurn(ctx, func() error { p.load(c, source); <-c.done; return nil }); err != nil {
 				return n, err
 			}
 		}
@@ -181,14 +187,14 @@ func (p *Pass) readAhead() {
 		c := p.queue[0]
 		p.queue = slices.Delete(p.queue, 0, 1)
 		p.mu.Unlock()
-		p.load(c)
+		p.load(c, p.f.uncached())
 	}
 }
 
-// load reads c, unless another goroutine has begun to.
-func (p *Pass) load(c *chunk) {
+// load reads c from source, unless another goroutine has begun to.
+func (p *Pass) load(c *chunk, source io.ReaderAt) {
 	if !c.claimed.Swap(true) {
-		n, _ := p.f.uncached().ReadAt(c.data, c.off)
+		n, _ := source.ReadAt(c.data, c.off)
 		c.data = c.data[:n]
 		if end := c.off + int64(n); p.Sums != nil && p.f.FirstUncovered(c.off, end) < end {
 			p.Sums.add(c.data, c.off)

@@ -66,13 +66,12 @@ func (r *CacheReader) ReadIfCached(b []byte, off, size int64) (bool, error) {
 		return false, errors.ErrUnsupported
 	}
 	if r.ask {
-		// The call only counts pages in memory, so the scheduler need not know of it.
-		pages, stat := unix.CachestatRange{Off: uint64(off), Len: uint64(size)}, unix.Cachestat_t{}
-		if _, _, errno := unix.RawSyscall6(unix.SYS_CACHESTAT, r.fd, uintptr(unsafe.Pointer(&pages)), uintptr(unsafe.Pointer(&stat)), 0, 0, 0); errno != 0 {
+		cached, err := r.has(off, size)
+		if err != nil {
 			r.unsupported.Store(true)
 			return false, errors.ErrUnsupported
 		}
-		if page := int64(os.Getpagesize()); int64(stat.Cache) <= (off+size-1)/page-off/page {
+		if !cached {
 			return false, nil
 		}
 	}
@@ -85,6 +84,27 @@ func (r *CacheReader) ReadIfCached(b []byte, off, size int64) (bool, error) {
 		return false, errors.ErrUnsupported
 	}
 	return errno == 0 && int(n) == len(b), nil
+}
+
+// Lacks reports whether the page cache is known to lack some of the size bytes at off. Linux reports that since 6.5.
+func (r *CacheReader) Lacks(off, size int64) bool {
+	if r.unsupported.Load() {
+		return false
+	}
+	cached, err := r.has(off, size)
+	return err == nil && !cached
+}
+
+// has reports whether the page cache has all size bytes at off.
+func (r *CacheReader) has(off, size int64) (bool, error) {
+	// The call only counts pages in memory, so the scheduler need not know of it.
+	pages, stat := unix.CachestatRange{Off: uint64(off), Len: uint64(size)}, unix.Cachestat_t{}
+	_, _, errno := unix.RawSyscall6(unix.SYS_CACHESTAT, r.fd, uintptr(unsafe.Pointer(&pages)), uintptr(unsafe.Pointer(&stat)), 0, 0, 0)
+	if errno != 0 {
+		return false, errno
+	}
+	page := int64(os.Getpagesize())
+	return int64(stat.Cache) > (off+size-1)/page-off/page, nil
 }
 
 // Prefetch makes the kernel read n bytes at off of f into the page cache. It may block.

@@ -21,5 +21,8 @@ func (*CacheReader) ReadIfCached([]byte, int64, int64) (bool, error) {
 	return false, errors.ErrUnsupported
 }
 
+// Lacks returns false.
+func (*CacheReader) Lacks(int64, int64) bool { return false }
+
 // Prefetch does nothing.
 func Prefetch(*os.File, int64, int64) {}
