@@ -73,6 +73,26 @@ func TestAdoptionIsVoidOnceTheOwnerHasSeenIt(t *testing.T) {
 	})
 }
 
+func TestWaitAfterAnAdoptionIsNotBlamedOnUploads(t *testing.T) {
+	withSite(t, func(s *site) {
+		s.commit(s.db, "page")
+		_, stop := s.run()
+		s.ok(stop())
+		_, ar, _ := s.staging("replacement")
+		pass(time.Hour)
+		s.adopt()
+		for ar.Status().LastError != "" {
+			pass(time.Second)
+		}
+		s.alerts(ar, archive.AlertLag)
+		if text := ar.Status().Alerts[0].Text; !strings.Contains(text, "adoption") {
+			s.Errorf("the alert is %q", text)
+		}
+		pass(time.Minute)
+		s.alerts(ar)
+	})
+}
+
 func TestOwnerThatRestartsWhileItIsAskedKeepsItsArchive(t *testing.T) {
 	withSite(t, func(s *site) {
 		s.commit(s.db, "page")

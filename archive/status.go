@@ -265,7 +265,11 @@ func (st *state) alertsLocked(s Status) (alerts []Alert) {
 	}
 	add(AlertRefused, failure(ErrNotArchive, ErrForeign, ErrKey, ErrVersion))
 	if limit := time.Minute + 3*st.interval; s.Lag > limit {
-		add(AlertLag, newError(nil, s.Hint, "the backup is more than %v behind: %s", limit, cmp.Or(s.LastError, "uploads are slow")))
+		cause := "uploads are slow"
+		if s.Run == "" {
+			cause = "it is still checking the archive and its owner, which takes about 30 s after an adoption"
+		}
+		add(AlertLag, newError(nil, s.Hint, "the backup is more than %v behind: %s", limit, cmp.Or(s.LastError, cause)))
 	}
 	upkeep := st.failures[taskUpkeep]
 	if upkeep != nil && s.Run != "" && s.Restorable.From == 0 {
