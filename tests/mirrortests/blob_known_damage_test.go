@@ -144,6 +144,25 @@ func TestMarkedCutBlobIsRepairedFromAnyKindOfBackend(t *testing.T) {
 	}
 }
 
+func TestCutBlobOnAServerIsAFindingUntilItIsCopied(t *testing.T) {
+	onCheckedFiles(t, 2, func(t *testing.T, d *disks) {
+		d.fillWithoutSums()
+		d.cutBlob(1, 4)
+		d.serveLikeZEO(1)
+		m := d.restartAndIdle()
+		report := d.repair()
+		wantStates(t, m, "b1", "b2")
+		wantSame(t, "the finding", strings.Contains(fmt.Sprint(report.Listed), "copy the correct file"), true)
+		_, file, _ := strings.Cut(d.blobFiles(1)[0], "/blobs/")
+		wantSame(t, "the hint", strings.Contains(damageHint(m), "copy the correct file to "+file), true)
+		d.wantDownloads(filledBlob)
+
+		d.replaceBlob(1, filledBlob)
+		d.repair()
+		wantSame(t, "warns", warnsOfDamage(m), false)
+	})
+}
+
 func TestDisableWarnsOfACutBlobThatOnlyADownloadHasFound(t *testing.T) {
 	onCheckedFiles(t, 2, func(t *testing.T, d *disks) {
 		d.fillWithoutSums()

@@ -55,8 +55,10 @@ func ArchiveChoice(oid storage.OID, tid storage.TID) string {
 
 // backendChoice returns the hint for a blob that differs between backends.
 func backendChoice(p Place) string {
+	name := nameOf(p.OID, p.TID, "")
 	return "unless the correct copy is unknown, run: " + repairBlobs + "; to choose a copy yourself, " +
-		inDirectoryOf("each backend that has another", nameOf(p.OID, p.TID, "").setAside(), repairBlobs)
+		inDirectoryOf("each backend that has another", name.setAside(), repairBlobs) +
+		"; a ZEO backend cannot be repaired in place, so first copy the correct file to " + name.file + " in its blob directory"
 }
 
 // sumsChoice returns the hint for a file that fails its sums, and was left as it is.

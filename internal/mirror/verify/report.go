@@ -96,8 +96,9 @@ type Finding struct {
 const (
 	detailLost           = "no in-sync backend has the blob" // a prefix
 	detailLostEverywhere = detailLost + ": it can only be restored from a backup"
-	detailArchived       = detailLost + ", but backup "                // a prefix
-	detailOutvoted       = ": run verify with repair to fix this copy" // a suffix
+	detailArchived       = detailLost + ", but backup "                                                 // a prefix
+	detailOutvoted       = ": run verify with repair to fix this copy"                                  // a suffix
+	detailCopyByHand     = ": this backend cannot be repaired in place, so copy the correct file to it" // a suffix
 	detailChecksumWrong  = "checksums show that another copy is correct" + detailOutvoted
 )
 
@@ -133,6 +134,13 @@ func (f Finding) String() string {
 		s += " (correct copy unknown)"
 	}
 	return s
+}
+
+// markOutvoted keeps the backend of f in service, and appends the remedy.
+func (f *Finding) markOutvoted(remedy string) {
+	f.Wrong = false
+	f.Outvoted = true
+	f.Detail += remedy
 }
 
 // withDetail returns a copy of found in which every difference has the given detail, and none is outvoted.
