@@ -38,6 +38,7 @@ type job struct {
 	rewind     *Rewind
 	rewinds    map[string]*Rewind
 	warnings   []string
+	notes      []string
 	usage      *Usage
 	path       *ObjectPath
 }

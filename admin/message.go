@@ -197,6 +197,7 @@ type Message struct {
 	// Rewinds replaces Rewind with the results by mirror, for [Request.AllMirrors].
 	Rewinds  map[string]*Rewind `json:"rewinds,omitempty"`
 	Warnings []string           `json:"warnings,omitempty"` // end: of a resync, a rewind, a pack or its dry run
+	Notes    []string           `json:"notes,omitempty"`    // end: results of a pack that need no action
 	// Client is set in the last message of a disconnect. It is the client as it was before.
 	Client *ZEOClient     `json:"client,omitempty"`
 	Scan   *UsageProgress `json:"scan,omitempty"`  // progress of usage and path

@@ -369,6 +369,9 @@ func (s *Server) recordJob(j *job) {
 			text = fmt.Sprintf("Packed: freed %s on each backend", plaintext.Size(*j.freed))
 		}
 		r.addEvent(at, present.OK, text)
+		for _, note := range j.notes {
+			r.addEvent(at, present.Neutral, capitalize(note))
+		}
 		for _, warning := range j.warnings {
 			r.addEvent(at, present.Warn, capitalize(warning))
 		}

@@ -5,6 +5,7 @@ package filestorage
 
 import (
 	"fmt"
+	"log/slog"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
 	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
@@ -13,7 +14,13 @@ import (
 
 const sharedDirHint = "give each backend of each server its own blob-dir"
 
-// reportOrphans logs the orphans among live.names, and keeps a warning for [Storage.Room].
+// orphanReport is the result of a count that has found orphans.
+type orphanReport struct {
+	text           string
+	hasOtherWriter bool // they may be its blobs
+}
+
+// reportOrphans logs the orphans among live.names, and keeps the report for [Storage.Room] until the next count has ended.
 func (s *Storage) reportOrphans(live *liveBlobs) error {
 	if exists(s.path+unsweptSuffix) || exists(s.path+copyingSuffix) { // the log may be about to get their records
 		return nil
@@ -29,15 +36,18 @@ func (s *Storage) reportOrphans(live *liveBlobs) error {
 		}
 	}
 	if count == 0 {
+		s.packs.orphans.Store(nil)
 		return nil
 	}
 	dir := cmdline.Path(s.blobs.Dir())
 	hint := "to list them, run: " + cmdline.Build("fs", "check", "-live", "-blob-dir", dir, cmdline.Path(s.path))
-	if s.blobs.HasOtherWriter() {
+	level, hasOtherWriter := slog.LevelInfo, s.blobs.HasOtherWriter()
+	if hasOtherWriter {
+		level = slog.LevelWarn
 		hint = "another storage has that directory open, so " + sharedDirHint + "; " + hint
 	}
-	s.log.Warn("pack keeps orphaned blobs", "backend", s.path, "directory", dir, "blobs", count, "hint", hint)
-	s.packs.warning.Store(new(fmt.Sprintf("orphaned blobs kept in %s: %d; %s", dir, count, hint)))
+	s.log.Log(live.r.ctx, level, "pack keeps orphaned blobs", "backend", s.path, "directory", dir, "blobs", count, "hint", hint)
+	s.packs.orphans.Store(&orphanReport{fmt.Sprintf("orphaned blobs kept in %s: %d; %s", dir, count, hint), hasOtherWriter})
 	return nil
 }
 

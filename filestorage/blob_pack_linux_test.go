@@ -24,6 +24,9 @@ func TestAPackKeepsTheBlobsOfAnotherOpenStorage(t *testing.T) {
 	wantBlob(t, production, 1, copied, "copied")
 	wantBlob(t, production, 2, newer, "newer")
 	wantOrphans(t, staging, dir, 2) // old and newer
+	if usage, err := staging.Room(t.Context(), false); err != nil || usage.PackWarningIsRoutine {
+		t.Errorf("the blobs of another writer count as routine: %v", err)
+	}
 	if err := staging.Close(); err != nil || !warned {
 		t.Fatalf("warned: %v; close: %v", warned, err)
 	}

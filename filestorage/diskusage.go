@@ -24,8 +24,9 @@ func (s *Storage) Room(ctx context.Context, countBlobs bool) (storage.Room, erro
 		return storage.Room{}, err
 	}
 	room := storage.Room{Data: data, Blobs: -1, Free: -1, Disk: -1}
-	if warning := s.packs.warning.Load(); warning != nil {
-		room.PackWarning = *warning
+	if orphans := s.packs.orphans.Load(); orphans != nil {
+		room.PackWarning = orphans.text
+		room.PackWarningIsRoutine = !orphans.hasOtherWriter
 	}
 	paths := []string{s.data.RealPath()}
 	if s.blobs == nil {

@@ -186,6 +186,7 @@ func (m *Monitor) handleEvent(e raidstorage.Event) {
 	switch {
 	case e.Kind == raidstorage.EventChange:
 		m.recountBlobs("")
+	case e.Kind == raidstorage.EventMembership: // an asynchronous backend may have been packed
 	case e.Kind != raidstorage.EventState:
 		return
 	case e.From == raidstorage.StateRecovering && e.To == raidstorage.StateInSync:

@@ -226,6 +226,8 @@ type Room struct {
 	// PackWarning describes what the last pack since the storage was opened has left to the operator, such as blob
 	// files without a record. It is usually empty.
 	PackWarning string `json:",omitempty"`
+	// PackWarningIsRoutine means that PackWarning needs no action, as with the blob files that a crash has left.
+	PackWarningIsRoutine bool `json:",omitempty"`
 }
 
 // OldFile is a file or directory that can still hold data which a storage has lost to a pack, a restore

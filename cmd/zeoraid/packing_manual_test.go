@@ -69,8 +69,9 @@ func TestPackingManualRemovesOrphanedBlobs(t *testing.T) {
 
 	list := manual.Find(t, "packing.md", "Orphaned blobs > zeoraid fs check")
 	for range 2 { // the second pack has nothing to remove
-		want := "warning: backend first: orphaned blobs kept in " + e.disk(1) + "/blobs: 1; to list them, run: " + e.localize(list.Text)
-		if _, out := e.terminal("zeoraid pack"); !strings.Contains(out, want) || strings.Contains(out, "backend second") {
+		want := "backend first: orphaned blobs kept in " + e.disk(1) + "/blobs: 1; to list them, run: " + e.localize(list.Text)
+		if _, out := e.terminal("zeoraid pack"); !strings.Contains(out, want) || strings.Contains(out, "backend second") ||
+			strings.Contains(out, "warning") {
 			t.Errorf("the pack prints:\n%s\nwant only: %s", out, want)
 		}
 	}
@@ -81,7 +82,7 @@ func TestPackingManualRemovesOrphanedBlobs(t *testing.T) {
 	remove := manual.Find(t, "packing.md", "--remove-files")
 	e.follow(remove, exitClean)
 	e.follow(remove, 1) // pasted again, it keeps the tar file
-	if _, out := e.terminal("zeoraid pack && zeoraid verify -blobs"); strings.Contains(out, "warning") {
+	if _, out := e.terminal("zeoraid pack && zeoraid verify -blobs"); strings.Contains(out, "warning") || strings.Contains(out, "orphaned") {
 		t.Errorf("after the removal:\n%s", out)
 	}
 	if got := readText(t, e.disk(1)+"/blobs/"+blobdir.File(blobdir.Bushy, exampleLogo, logo)); got != "logo" {
