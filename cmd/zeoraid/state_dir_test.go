@@ -55,10 +55,7 @@ func TestRunbooksReplaceTheDiskOfTheStateDirectory(t *testing.T) {
 	s := newRunbookSite(t)
 	s.serveWithStateOnDisk2()
 	disk := s.root + "/mnt/disk2"
-	must(t, os.Rename(disk, s.root+"/old"), os.WriteFile(disk+".dead", nil, 0o600))
-	for os.Rename(disk+".dead", disk) != nil { // nothing can be created below a file
-		os.RemoveAll(disk) // the server was quicker
-	}
+	must(t, os.Rename(disk, s.root+"/old"), os.WriteFile(disk, nil, 0o600)) // nothing can be created below a file
 	s.awaitDetails("state-dir-lost")
 	s.wantNoCommits() // the failure of a backend cannot be recorded
 	status, _, text := runCommand(t, "disable", "second", "-mirror", "1", "-mirror", "catalog", "-config", s.conf)
@@ -93,7 +90,7 @@ func TestServerRecreatesTheStateOfAllSitesBeforeItStops(t *testing.T) {
 	s, stop := startServer(t, "serve", "-config", dir+"/zeo.conf", "-admin", "127.0.0.1:0")
 	commitTo(t, s.zeo, "shop", 1) // which reserves tids, and so looks at the directory
 	commitTo(t, s.zeo, "wiki", 1)
-	must(t, os.Rename(dir+"/disk", dir+"/old"))
+	must(t, os.Rename(dir+"/disk", dir+"/old"), os.Mkdir(dir+"/disk", 0o700))
 	stop()
 	s.exitStatus(t)
 	for _, site := range []string{"shop", "wiki"} {

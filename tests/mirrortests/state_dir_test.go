@@ -49,6 +49,11 @@ func (s *stateDisk) must(errs ...error) {
 	}
 }
 
+// exchangeDisk moves the disk to the suffix .old, and leaves one with only the parent of the state directory.
+func (s *stateDisk) exchangeDisk() error {
+	return errors.Join(os.Rename(s.disk, s.disk+".old"), os.MkdirAll(filepath.Dir(s.state), 0o700))
+}
+
 func (s *stateDisk) file(name string) string {
 	text, _ := os.ReadFile(filepath.Join(s.state, name))
 	return string(text)
@@ -173,7 +178,7 @@ func TestOlderRecordIsNeitherAdoptedNorOverwritten(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			withStateDisk(t, func(t *testing.T, s *stateDisk) {
-				s.must(os.Rename(s.disk, s.disk+".old"), s.m.Disable(t.Context(), "b2", "failed"), putBack(s, s.disk+".old"))
+				s.must(s.exchangeDisk(), s.m.Disable(t.Context(), "b2", "failed"), putBack(s, s.disk+".old"))
 				files := func() string { return s.file("membership.json") + s.file("marks.json") + s.file("acknowledged.json") }
 				before := files()
 				s.wantRefused("another membership record")
@@ -202,7 +207,7 @@ func TestDirectoryOfAnotherMirrorIsLeftToIt(t *testing.T) {
 // The record need not change while the old disk is away.
 func TestOlderMarksAreNotAdopted(t *testing.T) {
 	withStateDisk(t, func(t *testing.T, s *stateDisk) {
-		s.must(os.Rename(s.disk, s.disk+".old"))
+		s.must(s.exchangeDisk())
 		_, err := s.m.NewOIDs(t.Context(), 10)
 		s.must(err, os.RemoveAll(s.disk), os.Rename(s.disk+".old", s.disk))
 		s.wantRecreated("b1", "b2")
@@ -218,6 +223,64 @@ func TestStateDirectoryBehindALinkIsRecreated(t *testing.T) {
 		s.must(os.RemoveAll(s.disk))
 		s.wantRecreated("b1", "b2")
 	})
+}
+
+func wantMissingPath(t testing.TB, path string) {
+	t.Helper()
+	if _, err := os.Lstat(path); !errors.Is(err, fs.ErrNotExist) {
+		t.Fatalf("%s was created: %v", path, err)
+	}
+}
+
+// The command mv would move the site into a new directory of its old name.
+func TestRenamedSiteCanBeRenamedBack(t *testing.T) {
+	t.Parallel()
+	for name, end := range map[string]func(*stateDisk) error{
+		"it returns":         func(s *stateDisk) error { return os.Rename(s.disk+".old", s.disk) },
+		"it keeps that name": func(s *stateDisk) error { return os.MkdirAll(filepath.Dir(s.state), 0o700) }, // as the error says
+		"it is deleted":      func(s *stateDisk) error { return os.RemoveAll(s.disk + ".old") },
+	} {
+		t.Run(name, func(t *testing.T) {
+			withStateDisk(t, func(t *testing.T, s *stateDisk) {
+				s.must(os.Rename(s.disk, s.disk+".old"))
+				s.wantRefused("was renamed")
+				wantMissingPath(t, s.disk)
+				s.must(end(s))
+				s.wantRecreated("b1", "b2")
+			})
+		})
+	}
+}
+
+func TestStateDirectoryFollowsADeployment(t *testing.T) {
+	t.Parallel()
+	for name, deploy := range map[string]func(s *stateDisk, current, release string){
+		"the old release stays": func(s *stateDisk, current, release string) {
+			s.must(os.Remove(current), os.Symlink(release, current))
+		},
+		"the old release is renamed": func(s *stateDisk, current, release string) {
+			s.must(os.Remove(current), os.Symlink(release, current), os.Rename(s.disk, s.disk+".old"))
+		},
+		"the link is missing for a while": func(s *stateDisk, current, release string) {
+			s.must(os.Remove(current))
+			s.wantRefused("cannot recreate state directory")
+			wantMissingPath(s.T, current)
+			s.must(os.Symlink(release, current))
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withStateDisk(t, func(t *testing.T, s *stateDisk) {
+				current := filepath.Join(t.TempDir(), "current")
+				s.state = filepath.Join(current, "var", "state")
+				s.Config.StateDir = s.state
+				s.must(s.m.Close(), os.Symlink(s.disk, current))
+				s.m = s.Start()
+				s.idle()
+				deploy(s, current, t.TempDir())
+				s.wantRecreated("b1", "b2")
+			})
+		})
+	}
 }
 
 func TestHugeStateFileIsRefusedByName(t *testing.T) {

@@ -3,7 +3,8 @@ package statedir
 // The disk of a state directory can be replaced while its mirror runs (rule F5). A Dir from [OpenRecreating] therefore
 // remembers its files, and compares them with the directory before each operation. If anything has changed:
 //
-//  1. Release the lock if the path no longer leads to it, so that the old disk is no longer busy.
+//  1. Release the lock if the path no longer leads to it, so that the old disk is no longer busy. If a directory above it
+//     was only renamed, refuse instead: a new directory of the old name would be in the way of its return.
 //  2. Refuse if the disk is not mounted, or if the directory has another record.
 //  3. Create the directory and take its lock, unless that is still held. Look for another record again.
 //  4. Write the files that differ, and the record last.
@@ -19,6 +20,7 @@ import (
 	"io/fs"
 	"log/slog"
 	"os"
+	"path/filepath"
 	"slices"
 
 	"github.com/zeoraid/raidstorage/internal/disk/mounts"
@@ -35,7 +37,8 @@ const maxUnconfirmed = 8
 // memory is what a Dir needs to recreate itself, in addition to its known files. Dir.slot guards it.
 type memory struct {
 	logger  *slog.Logger
-	origin  mounts.Origin // at the start
+	origin  mounts.Origin // at the start, or since link was last moved
+	link    string        // the last symbolic link in the path at the start, or ""
 	dirMode fs.FileMode
 	hasTemp bool                 // it had a directory for temporary files
 	lock    fs.FileInfo          // of the last lock that was held
@@ -76,8 +79,18 @@ func OpenRecreating(dir string, logger *slog.Logger) (*Dir, error) {
 	}
 	_, err = os.Stat(d.file(statekinds.TempDir))
 	d.memory = &memory{logger: logger, origin: mounts.OriginOf(dir), dirMode: info.Mode().Perm(), hasTemp: err == nil, lock: lock,
-		others: make(map[string]knownFile)}
+		link: lastLink(dir), others: make(map[string]knownFile)}
 	return d, nil
+}
+
+// lastLink returns the longest prefix of path that is a symbolic link, or "".
+func lastLink(path string) string {
+	for path = filepath.Clean(path); path != filepath.Dir(path); path = filepath.Dir(path) {
+		if _, err := os.Readlink(path); err == nil {
+			return path
+		}
+	}
+	return ""
 }
 
 // maintain makes sure that the directory is locked and has the known files. The caller holds d.slot.
@@ -87,6 +100,12 @@ func (d *Dir) maintain() error {
 		return nil
 	}
 	if now, err := os.Stat(d.file(statekinds.LockFile)); err != nil || !os.SameFile(m.lock, now) {
+		if d.hasLinkMoved() {
+			m.origin = mounts.OriginOf(d.path) // where the next start looks for the record
+		} else if d.isParentRenamed() {
+			create := "mkdir -p " + plaintext.Typed(filepath.Dir(m.origin.Dir))
+			return d.lost(errors.New("a directory above it was renamed"), "rename that back or, only if its new name is to stay, run: "+create)
+		}
 		d.releaseLock()
 	}
 	if d.lock != nil && !d.hasChanged() {
@@ -107,6 +126,32 @@ func (d *Dir) maintain() error {
 func (d *Dir) lost(err error, hint string) error {
 	return &LostError{Dir: d.path, Err: err, Hint: hint}
 }
+
+// hasLinkMoved reports whether a link in the path leads to another directory now, as after a deployment. A link that
+// is missing or dangles may be about to return, so no directory must take its name.
+func (d *Dir) hasLinkMoved() bool {
+	_, err := os.Stat(d.memory.link)
+	return err == nil && mounts.Resolve(d.path) != d.memory.origin.Dir
+}
+
+// isParentRenamed reports whether the parent directory is missing, although its file system still has the lock file.
+func (d *Dir) isParentRenamed() bool {
+	m := d.memory
+	above := filepath.Dir(m.origin.Dir)
+	if d.lock == nil || osfile.MayExist(above) || m.isUnmounted() {
+		return false
+	}
+	for !osfile.MayExist(above) {
+		above = filepath.Dir(above)
+	}
+	if info, err := os.Stat(above); err != nil || !osfile.SameDevice(info, m.lock) {
+		return false // the disk was exchanged, and the old one may hang
+	}
+	lock, err := d.lock.Stat()
+	return err == nil && !osfile.IsUnlinked(lock)
+}
+
+func (m *memory) isUnmounted() bool { return mounts.OriginOf(m.origin.Dir).Unmounted(m.origin) }
 
 func (d *Dir) releaseLock() {
 	if lock := d.lock; lock != nil {
@@ -185,7 +230,7 @@ func (d *Dir) recreate() error {
 // lockAgain creates the directory and takes its lock. It changes nothing in one that has another record.
 func (d *Dir) lockAgain() error {
 	m := d.memory
-	if mounts.OriginOf(m.origin.Dir).Unmounted(m.origin) {
+	if m.isUnmounted() {
 		cause := fmt.Errorf("the disk that was mounted at %s is missing", plaintext.Line(m.origin.Point))
 		return d.lost(cause, "mount it, or a new disk in its place")
 	}
@@ -228,7 +273,8 @@ func (d *Dir) checkRecord() error {
 	}
 	path = mounts.Resolve(path)
 	moveAside := fmt.Sprintf("mv %s %s", plaintext.Typed(path), plaintext.Typed(path+".other"))
-	hint := "mount the right disk or, only if no other server needs that record, run: " + moveAside
+	hint := "if the directory belongs to another server, mount the right disk; if this server's own disk has returned, " +
+		"or a deployment was rolled back, run: " + moveAside
 	return d.lost(errors.New("it has another membership record, or an older one"), hint)
 }
 
