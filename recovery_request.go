@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/progress"
 )
@@ -40,7 +41,8 @@ type RecoverOptions struct {
 // fills a file backend that has a restore beside it, or whose disk is no longer mounted.
 //
 // Recover returns a [*DivergedError] if the backend's log has diverged, an [*InvalidError]
-// for an unknown name, or an error from a backend.
+// for an unknown name, or an error from a backend. It fails for the last in-sync backend while
+// that lacks its data file.
 func (m *Mirror) Recover(ctx context.Context, name string) error {
 	return m.RecoverWith(ctx, name, RecoverOptions{})
 }
@@ -134,6 +136,9 @@ func (b *backend) serve(r *recoverRequest, f *follower) error {
 	if !r.automatic {
 		b.editChecks((*backendChecks).pardon)
 	}
+	if err := b.checkLostFile(ctx); err != nil {
+		return err
+	}
 	if b.snapshot().state == StateSuspect {
 		// A new disk cannot be opened while the record lists b, as it does if the membership store had failed too.
 		_ = b.settleSuspect(false) // the next step reports why b has to stay
@@ -164,6 +169,24 @@ func (b *backend) serve(r *recoverRequest, f *follower) error {
 		}
 	}
 	return b.recover(ctx, r.opts, joinMode{promotes: role != RoleFull}, r.by)
+}
+
+// checkLostFile repeats the health check of a serving backend that has lost its file, so that b becomes suspect
+// if the file is back. It fails if b still serves, because there is then no other backend to fill it from.
+func (b *backend) checkLostFile(ctx context.Context) error {
+	s := b.snapshot().session
+	if s == nil || !s.serves() || !s.lost.Load() {
+		return nil
+	}
+	err := deadline.Do(ctx, b.m.detached(s.Timeouts().Check), func(context.Context) error { return s.checkStorage(0) })
+	if ctx.Err() != nil {
+		return ctx.Err()
+	}
+	s.handleProbe(err)
+	if s.serves() {
+		return err
+	}
+	return nil
 }
 
 // confirm verifies that the in-sync backend b holds the expected log. If it does not, it leaves the

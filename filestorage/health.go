@@ -10,6 +10,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
+	"github.com/zeoraid/raidstorage/internal/disk/rescue"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -42,9 +43,6 @@ func (s *Storage) Check(ctx context.Context) error {
 	if !named {
 		return s.failReplaced()
 	}
-	if s.queue.FailedWith(errReplaced) { // the storage stays read-only, so it must not look healthy
-		return fmt.Errorf("%s is back after it was renamed while it was open: this server does not write to it until it reopens the file, as at a restart", s.path)
-	}
 	if ends, err := s.tailIntact(); osfile.IsBadSector(err) && s.peers != nil && s.data.DiskResponds() {
 		s.mu.RLock()
 		end, _ := s.lastLocked()
@@ -62,7 +60,13 @@ func (s *Storage) Check(ctx context.Context) error {
 		return s.ioError("check", err)
 	}
 	if s.blobs != nil {
-		return s.blobs.Probe()
+		if err := s.blobs.Probe(); err != nil {
+			return err
+		}
+	}
+	if s.queue.FailedWith(rescue.ErrLost) { // last, because a mirror then closes the storage, and relies on opening it again
+		return fmt.Errorf("%s is back after it was renamed or overwritten while it was open: this server %w, as at a restart",
+			s.path, rescue.ErrBack)
 	}
 	return nil
 }
@@ -70,12 +74,10 @@ func (s *Storage) Check(ctx context.Context) error {
 // pathMatches reports whether s.path still refers to the open file.
 func (s *Storage) pathMatches() (bool, error) { return s.data.AtPath(context.Background()) }
 
-// errReplaced follows the path of the data file.
-var errReplaced = errors.New("was renamed, removed or replaced while it was open")
-
 // failReplaced makes the storage read-only because its file was replaced, and returns the error.
 func (s *Storage) failReplaced() error {
-	err := fmt.Errorf("%s %w: this server still has the old file open and no longer writes to it", s.path, errReplaced)
+	err := fmt.Errorf("%s was renamed, removed or replaced while it was open: this server still has the old file open and %w",
+		s.path, rescue.ErrLost)
 	if !s.readOnly {
 		s.queue.Fail("the path no longer refers to the open data file", err)
 	}
@@ -148,7 +150,7 @@ func tidBefore(f io.ReaderAt, end int64) (storage.TID, error) {
 // failOverwritten makes the storage read-only because its file was overwritten, and returns the
 // error.
 func (s *Storage) failOverwritten() error {
-	err := fmt.Errorf("%s was emptied or overwritten while it was open: this server no longer writes to it", s.path)
+	err := fmt.Errorf("%s was emptied or overwritten while it was open: this server %w", s.path, rescue.ErrLost)
 	if !s.readOnly {
 		s.queue.Fail("the data file no longer ends with the last transaction", err)
 	}

@@ -118,9 +118,10 @@ func TestRunbooksRestoreADeletedDataFile(t *testing.T) {
 	s.onDisk(1, "Data.fs", func(path string) error { return os.Rename(path, path+".moved") })
 	s.wantNoCommits()
 	s.onDisk(1, "Data.fs", func(path string) error { return os.Rename(path+".moved", path) })
-	s.stop()
-	s.start()
-	s.want("before the renaming")
+	for _, mirror := range runbookMirrors() {
+		awaitCondition(t, "a commit", func() bool { return s.trySave(mirror, "renamed back") == nil })
+	}
+	s.want("renamed back")
 
 	s.onDisk(2, "Data.fs", os.Remove)
 	s.save("only in the deleted file")
