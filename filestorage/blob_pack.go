@@ -15,6 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/base/progress"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
+	"github.com/zeoraid/raidstorage/internal/disk/presence"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -104,7 +105,7 @@ func (s *Storage) sharesBlobDir() bool {
 	shared := s.blobs.HasOtherWriter()
 	if shared {
 		s.log.Warn("keeping all blobs: another storage has the blob directory open", "backend", s.path,
-			"directory", s.blobs.Dir(), "hint", sharedDirHint)
+			"directory", s.blobs.Dir(), "hint", presence.Hint(s.blobs.Dir()))
 	}
 	return shared
 }

@@ -4,6 +4,8 @@ package main
 
 import (
 	"os"
+	"os/exec"
+	"strings"
 	"testing"
 
 	"github.com/zeoraid/raidstorage/filestorage"
@@ -29,5 +31,32 @@ func TestRestoreIsRefusedWhileAnotherServerHasItsBlobDirectory(t *testing.T) {
 		must(t, original.Close())
 		d.restoreSite(exitClean, "restores  backend", at...) // its own server is no obstacle
 		stop()
+	}
+}
+
+func TestHintSeparatesACopyMadeWithHardLinks(t *testing.T) {
+	t.Parallel()
+	d, staging := newBlobSite(t), t.TempDir()
+	writeText(t, staging+"/Data.fs", readText(t, d.file("a")))
+	must(t, exec.Command("cp", "-al", d.dir+"/a/blobs", staging).Run())
+	openCopy := func() *filestorage.Storage {
+		s, err := filestorage.Open(t.Context(), staging+"/Data.fs", filestorage.Options{BlobDir: staging + "/blobs"})
+		must(t, err)
+		return s
+	}
+	copied := openCopy()
+	id := copied.BlobPlace().ID
+	at := []string{"-at", minuteTID(35).String()}
+	_, hint, _ := strings.Cut(d.restoreSite(exitUnknown, "hard link", at...), "run in the copy's blob-dir: ")
+	command, _, _ := strings.Cut(hint, "\n")
+	separate := exec.Command("sh", "-c", command)
+	separate.Dir = staging + "/blobs"
+	must(t, copied.Close(), separate.Run())
+
+	copied = openCopy()
+	defer copied.Close()
+	d.restoreSite(exitClean, "restores  backend", at...)
+	if copied.BlobPlace().ID != id {
+		t.Error("the copy has lost its id")
 	}
 }

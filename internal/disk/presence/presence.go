@@ -6,11 +6,13 @@
 package presence
 
 import (
+	"fmt"
 	"hash/crc32"
 	"os"
 	"path/filepath"
 
 	"github.com/zeoraid/raidstorage/internal/disk/mounts"
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 )
 
@@ -54,6 +56,18 @@ func HasWriter(blobDir string) bool {
 	l := open(blobDir)
 	defer l.Withdraw()
 	return l.SeesOthers()
+}
+
+// Hint returns how to separate blobDir from another writer. A copy made with cp -al has its own directory, but shares
+// the id file and thus the lock. It must keep the id, or its mirror would take the directory for a new one.
+func Hint(blobDir string) string {
+	const ownDir = "give each backend of each server its own blob-dir"
+	info, err := os.Stat(filepath.Join(blobDir, blobdir.IDFile))
+	if err != nil || osfile.HasOneName(info) {
+		return ownDir
+	}
+	return fmt.Sprintf("%s; if each has one, the cause is a hard link to the file %s, as cp -al makes: "+
+		"stop the copy's server, and run in the copy's blob-dir: cp -p %[2]s %[2]s.new && mv %[2]s.new %[2]s", ownDir, blobdir.IDFile)
 }
 
 // HasOtherWriter reports whether a storage other than that of dataFile holds blobDir. If dataFile may be open,
