@@ -74,9 +74,38 @@ func (p *Plan) checkSpace(ctx context.Context) error {
 		}
 	}
 	if short != nil {
-		return location.Refuse(spaceHint, "too little free space: %s", strings.Join(short, "; "))
+		return location.Refuse(spaceHint+p.renameHint(ctx), "too little free space: %s", strings.Join(short, "; "))
 	}
 	return nil
+}
+
+// renameHint returns how to bring the saved copies of deleted files back without free space, or "".
+func (p *Plan) renameHint(ctx context.Context) string {
+	var commands []string
+	for _, m := range p.restored() {
+		if !m.restoresDeletedFile() {
+			continue
+		}
+		saved, backend := m.Chosen.place.Target, Staging(m.Chosen.file())
+		command, _ := examine.Ask(ctx, func(context.Context) (string, error) { return backend.RenameCommand(saved), nil })
+		if command != "" {
+			commands = append(commands, command)
+		}
+	}
+	if commands == nil {
+		return ""
+	}
+	return ". The saved copy of a deleted file needs no space if you rename it instead: " +
+		"stop the server, and before you start it again, run: " + strings.Join(commands, " && ")
+}
+
+// restoresDeletedFile reports whether m gets the whole saved copy of a local in-sync backend, which lacks no known commit.
+func (m *Mirror) restoresDeletedFile() bool {
+	s := m.Chosen
+	if !s.Rescued || s.file() == nil || !slices.Contains(m.record.InSync, s.member.Name) {
+		return false
+	}
+	return m.Choice.End == s.Last && s.Last >= max(m.end(), m.record.Last.TID)
 }
 
 // planRefills adds what the restore of m writes to each of its backends to byHost, where "" is this machine.

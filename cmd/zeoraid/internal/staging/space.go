@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"os"
+	"path/filepath"
 	"sync"
 	"time"
 
@@ -16,6 +17,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/disk/placement"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
+	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -45,6 +47,18 @@ func (space diskSpace) require(dir string, need int64) error {
 	}
 	return location.Refuse(spaceHint, "the restored data needs about %s in %s: %s are free, and %s must remain for the server",
 		plaintext.Size(need), dir, plaintext.Size(free), plaintext.Size(reserve))
+}
+
+// RenameCommand returns the command that makes saved the data file without a copy, or "" unless the data file is
+// missing from a directory on the same disk.
+func (b Backend) RenameCommand(saved string) string {
+	path := b.real()
+	file, fileErr := os.Stat(saved)
+	dir, dirErr := os.Stat(filepath.Dir(path))
+	if osfile.MayExist(path) || fileErr != nil || dirErr != nil || !osfile.SameDevice(file, dir) {
+		return ""
+	}
+	return cmdline.Other("mv", "-n", cmdline.Path(saved), cmdline.Path(path))
 }
 
 // copy runs job. Only the copy shows which blobs take space, and the server keeps writing, so copy also
