@@ -142,7 +142,8 @@ func (st *startup) vetRewritten(ctx context.Context, next *membership, intact []
 }
 
 func (st *startup) excludeRewritten(next *membership, c candidate, reason string) {
-	st.m.cfg.Logger.Warn("in-sync backend failed startup validation", "backend", c.name(), "storage", c.s.storage.Name(), "reason", reason)
+	st.m.cfg.Logger.Warn("in-sync backend failed startup validation", "backend", c.name(),
+		"location", c.s.storage.Name(), "reason", reason)
 	st.exclude(next, c, reason)
 }
 

@@ -177,8 +177,9 @@ func (st *startup) excludeReplaced(ctx context.Context, next *membership) error 
 		// A start cannot tell a new disk from a safety copy that has moved, and a takeover needs no operator at all.
 		isDisabled := e.Disabled
 		if isDisabled {
-			m.cfg.Logger.Warn("disabled backend has another location, and stays disabled", "backend", e.Name, "storage", b.cfg.Identity,
-				"previously", e.Identity, "hint", "to resync it, run: "+cmdline.OnBackend("recover", e.Name, "-wait"))
+			m.cfg.Logger.Warn("disabled backend has another location, and stays disabled", "backend", e.Name,
+				"location", b.cfg.Identity, "previously", e.Identity,
+				"hint", "to resync it, run: "+cmdline.OnBackend("recover", e.Name, "-wait"))
 		}
 		e.Replace()
 		e.Disabled = isDisabled

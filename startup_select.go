@@ -134,7 +134,8 @@ func (st *startup) selectLog(ctx context.Context, next *membership) error {
 		if c.invalid == "" {
 			continue
 		}
-		m.cfg.Logger.Warn("in-sync backend failed startup validation", "backend", c.name(), "storage", c.s.storage.Name(), "reason", c.invalid)
+		m.cfg.Logger.Warn("in-sync backend failed startup validation", "backend", c.name(),
+			"location", c.s.storage.Name(), "reason", c.invalid)
 		st.exclude(next, c, fmt.Sprintf("%s: %s", c.s.storage.Name(), c.invalid))
 		out = append(out, c)
 	}
@@ -273,7 +274,8 @@ func (st *startup) writtenByOthers(ctx context.Context, c, keep candidate, intac
 		cause := fmt.Errorf("backend ends at %s and is %w, "+
 			"which cannot be determined because the other backends were packed since; recover it with rollback to overwrite it, "+
 			"or restart with -force %s if it is a backup that you want to restore", formatTime(c.end()), errDoubtful, m.forceName(name))
-		m.cfg.Logger.Warn("backend will not be resynced automatically", "backend", name, "storage", c.s.storage.Name(), "reason", cause.Error())
+		m.cfg.Logger.Warn("backend will not be resynced automatically", "backend", name,
+			"location", c.s.storage.Name(), "reason", cause.Error())
 		c.s.b.setCause(cause)
 	}
 	return own, err
@@ -354,7 +356,7 @@ func (st *startup) adoptLog(ctx context.Context, next *membership, intact []cand
 	}
 	if len(behind) > 0 || !st.mayBeOwn(keep.end()) {
 		st.m.cfg.Logger.Warn("backend has transactions written outside the mirror; adopting its log",
-			"backend", keep.name(), "storage", keep.s.storage.Name(), "last", formatTime(keep.end()), "behind", behind)
+			"backend", keep.name(), "location", keep.s.storage.Name(), "last", formatTime(keep.end()), "behind", behind)
 		next.Reason += fmt.Sprintf("; adopted transactions written to %s outside the mirror, up to %s", keep.name(), formatTime(keep.end()))
 		st.markRestoredWithRecord(ctx, next, intact, keep)
 	}

@@ -104,7 +104,7 @@ func (privateAPI) Lend(ctx context.Context, c *Config, logger *slog.Logger) (map
 			if err := m.createBackendDir(b); err != nil {
 				return nil, err
 			}
-			logger := logger.With("storage", name, "backend", b.Name)
+			logger := backendLogger(logger.With("storage", name), b)
 			open, err := opener(b, m, logger, m.ownTempDirs())
 			if err != nil {
 				return nil, err

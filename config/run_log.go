@@ -15,6 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/logwriter"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/disk/fileproc"
+	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 )
 
 // LogOutput holds the open destinations of a log.
@@ -63,6 +64,14 @@ func (l Log) Logger(stdout, stderr io.Writer) (*slog.Logger, *LogOutput, error) 
 		return slog.New(handlers[0]), out, nil
 	}
 	return slog.New(slog.NewMultiHandler(handlers...)), out, nil
+}
+
+// backendLogger returns the logger for the storage of backend v.
+func backendLogger(logger *slog.Logger, v Storage) *slog.Logger {
+	if _, isMirror := v.Kind.(*Mirror); isMirror { // its records name its own backends
+		return logger.With("nested", v.Name)
+	}
+	return cmdline.WithBackend(logger, v.Name)
 }
 
 // Reopen reopens the log files. Call it after they have been renamed, for example by logrotate.

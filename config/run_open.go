@@ -426,7 +426,7 @@ func (m *Mirror) config(name string, logger *slog.Logger) (raidstorage.Config, e
 		cfg.AutoRecover = raidstorage.AutoRecoverOff
 	}
 	for _, v := range m.Members {
-		open, err := opener(v, m, logger.With("backend", v.Name), m.ownTempDirs())
+		open, err := opener(v, m, backendLogger(logger, v), m.ownTempDirs())
 		if err != nil {
 			return cfg, err
 		}

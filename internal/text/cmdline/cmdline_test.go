@@ -51,6 +51,17 @@ func TestImpliedAddressReplacesAnother(t *testing.T) {
 	}
 }
 
+func TestPathOfABackendDoesNotRepeatItsKey(t *testing.T) {
+	t.Parallel()
+	var out strings.Builder
+	log := WithBackend(slog.New(slog.NewTextHandler(&out, nil)), "a")
+	log.Info("packed", "backend", "/disk/Data.fs")
+	log.With("backend", "/disk/Data.fs").Info("repaired")
+	if strings.Count(out.String(), " backend=a file=/disk/Data.fs\n") != 2 {
+		t.Error(out.String())
+	}
+}
+
 func TestLoggedHintNamesItsMirror(t *testing.T) {
 	t.Parallel()
 	var out strings.Builder

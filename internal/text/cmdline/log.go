@@ -29,12 +29,24 @@ func SetAdmin(logger *slog.Logger, address string) {
 // WithBackup returns a logger whose hints are about the <backup> section with the given name. archive
 // is as in [Target].
 func WithBackup(logger *slog.Logger, name string, archive []string) *slog.Logger {
-	h, ok := logger.Handler().(handler)
-	if !ok {
-		h = WithServer(logger, Target{}, false).Handler().(handler)
-	}
+	h := handlerOf(logger)
 	h.backup, h.archive = name, archive
 	return slog.New(h).With("backup", name)
+}
+
+// WithBackend returns the logger for the storage of the named backend. A file storage does not know that name, and
+// logs its path as the attribute "backend". That attribute becomes "file", so that no record has a key twice.
+func WithBackend(logger *slog.Logger, name string) *slog.Logger {
+	h := handlerOf(logger.With("backend", name))
+	h.hasBackend = true
+	return slog.New(h)
+}
+
+func handlerOf(logger *slog.Logger) handler {
+	if h, ok := logger.Handler().(handler); ok {
+		return h
+	}
+	return WithServer(logger, Target{}, false).Handler().(handler)
 }
 
 // TargetOf returns the target of the hints that logger records.
@@ -51,6 +63,7 @@ type handler struct {
 	several         bool
 	storage, backup string
 	archive         []string
+	hasBackend      bool // see WithBackend
 }
 
 func (h handler) target() Target {
@@ -71,12 +84,21 @@ func (h *handler) note(a slog.Attr) {
 	}
 }
 
+func (h handler) rename(a slog.Attr) slog.Attr {
+	if h.hasBackend && a.Key == "backend" {
+		a.Key = "file"
+	}
+	return a
+}
+
 // WithAttrs implements [slog.Handler].
 func (h handler) WithAttrs(attrs []slog.Attr) slog.Handler {
-	for _, a := range attrs {
+	renamed := make([]slog.Attr, len(attrs))
+	for i, a := range attrs {
 		h.note(a)
+		renamed[i] = h.rename(a)
 	}
-	h.Handler = h.Handler.WithAttrs(attrs)
+	h.Handler = h.Handler.WithAttrs(renamed)
 	return h
 }
 
@@ -93,7 +115,7 @@ func (h handler) Handle(ctx context.Context, r slog.Record) error {
 		if h.note(a); a.Key == "hint" {
 			a.Value = slog.StringValue(h.target().Complete(a.Value.String()))
 		}
-		completed.AddAttrs(a)
+		completed.AddAttrs(h.rename(a))
 		return true
 	})
 	return h.Handler.Handle(ctx, completed)
