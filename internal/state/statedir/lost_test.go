@@ -5,6 +5,7 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
@@ -84,6 +85,27 @@ func TestNothingIsWrittenToADirectoryThatIsNoLongerOurs(t *testing.T) {
 			}
 		})
 	}
+}
+
+// After umount -l, the lock file still exists, as it does after a rename.
+func TestDetachedDiskIsNotTakenForARenamedDirectory(t *testing.T) {
+	t.Parallel()
+	detach := func(d *Dir) { check(t, os.Rename(filepath.Dir(d.path), filepath.Join(t.TempDir(), "detached"))) }
+
+	unmounted := openFilled(t)
+	origin := &unmounted.memory.origin
+	origin.Point, origin.Inner = filepath.Dir(origin.Dir), "/state"
+	detach(unmounted)
+	if err := unmounted.Store(t.Context(), statekinds.RecordFile, 2); err == nil || !strings.Contains(err.Error(), "mount it") {
+		t.Errorf("without a disk, the update returns %v", err)
+	}
+
+	exchanged := openFilled(t)
+	onOtherDisk, err := os.Stat(os.DevNull)
+	check(t, err)
+	exchanged.memory.lock = onOtherDisk
+	detach(exchanged)
+	check(t, exchanged.Store(t.Context(), statekinds.RecordFile, 2))
 }
 
 // A start that finds a record trusts the marks and the barrier beside it.

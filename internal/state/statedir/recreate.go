@@ -103,8 +103,8 @@ func (d *Dir) maintain() error {
 		if d.hasLinkMoved() {
 			m.origin = mounts.OriginOf(d.path) // where the next start looks for the record
 		} else if d.isParentRenamed() {
-			create := "mkdir -p " + plaintext.Typed(filepath.Dir(m.origin.Dir))
-			return d.lost(errors.New("a directory above it was renamed"), "rename that back or, only if its new name is to stay, run: "+create)
+			hint := "rename that back or, only if its new name is to stay, run: mkdir -p " + plaintext.Typed(filepath.Dir(m.origin.Dir))
+			return d.lost(errors.New("a directory above it was renamed"), hint)
 		}
 		d.releaseLock()
 	}
