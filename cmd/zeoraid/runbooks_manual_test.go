@@ -117,11 +117,17 @@ func TestRunbooksRestoreADeletedDataFile(t *testing.T) {
 	s.save("before the renaming")
 	s.onDisk(1, "Data.fs", func(path string) error { return os.Rename(path, path+".moved") })
 	s.wantNoCommits()
-	s.onDisk(1, "Data.fs", func(path string) error { return os.Rename(path+".moved", path) })
-	for _, mirror := range runbookMirrors() {
-		awaitCondition(t, "a commit", func() bool { return s.trySave(mirror, "renamed back") == nil })
+	awaitMirrors := func(condition string) {
+		awaitCondition(t, condition+" mirrors", func() bool {
+			_, out, _ := runCommand(t, "status", "-config", s.conf)
+			return strings.Count(out, " is "+condition) == len(runbookMirrors())
+		})
 	}
-	s.want("renamed back")
+	awaitMirrors("failed")
+	s.onDisk(1, "Data.fs", func(path string) error { return os.Rename(path+".moved", path) })
+	awaitMirrors("degraded")
+	s.want("before the renaming")
+	s.save("renamed back")
 
 	s.onDisk(2, "Data.fs", os.Remove)
 	s.save("only in the deleted file")
