@@ -9,10 +9,9 @@ import (
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
 	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
+	"github.com/zeoraid/raidstorage/internal/disk/presence"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 )
-
-const sharedDirHint = "give each backend of each server its own blob-dir"
 
 // orphanReport is the result of a count that has found orphans.
 type orphanReport struct {
@@ -44,7 +43,7 @@ func (s *Storage) reportOrphans(live *liveBlobs) error {
 	level, hasOtherWriter := slog.LevelInfo, s.blobs.HasOtherWriter()
 	if hasOtherWriter {
 		level = slog.LevelWarn
-		hint = "another storage has that directory open, so " + sharedDirHint + "; " + hint
+		hint = "another storage has that directory open, so " + presence.Hint(s.blobs.Dir()) + "; " + hint
 	}
 	s.log.Log(live.r.ctx, level, "pack keeps orphaned blobs", "backend", s.path, "directory", dir, "blobs", count, "hint", hint)
 	s.packs.orphans.Store(&orphanReport{fmt.Sprintf("orphaned blobs kept in %s: %d; %s", dir, count, hint), hasOtherWriter})
