@@ -3,6 +3,7 @@ package blobstore
 import (
 	"context"
 	"errors"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"syscall"
@@ -147,11 +148,11 @@ func (d *directory) old() *directory {
 // fill another, possibly small, disk.
 func (d *directory) makeOld() (bool, error) {
 	old := d.old()
-	err := os.RemoveAll(old.path)
+	err := osfile.IgnoreKeptOpen(os.RemoveAll(old.path)) // a client may still be reading one of its blobs
 	if err == nil {
 		err = os.Mkdir(old.path, d.mode())
 	}
-	if err == nil {
+	if err == nil || errors.Is(err, fs.ErrExist) {
 		err = d.chown(old.path)
 	}
 	if osfile.IsDenied(err) {
@@ -167,7 +168,7 @@ func (d *directory) makeOld() (bool, error) {
 	if err := os.Link(filepath.Join(d.path, blobIDFile), probe); !errors.Is(err, syscall.EXDEV) {
 		return true, ignoreMissing(os.Remove(probe))
 	}
-	return false, os.RemoveAll(old.path)
+	return false, osfile.IgnoreKeptOpen(os.RemoveAll(old.path))
 }
 
 // discard removes a blob unless it is needed. If keep is set, it moves the blob to the old
@@ -212,7 +213,7 @@ func (s *Store) RemoveOld(ctx context.Context, inLog func(Name) (bool, error), i
 		return err
 	}
 	old, loop := s.dir.old().path, s.NewLoop()
-	if err := removeTree(ctx, old, func() error { loop.Step(ctx); return interrupted() }); err != nil {
+	if err := removeTree(ctx, old, func() error { loop.Step(ctx); return interrupted() }); osfile.IgnoreKeptOpen(err) != nil {
 		if err := interrupted(); err != nil {
 			return err
 		}
