@@ -67,10 +67,11 @@ func removeAbandonedScratchDirs(parent string) {
 		}
 		dir := filepath.Join(parent, e.Name())
 		if lock, err := os.OpenFile(filepath.Join(dir, scratchLock), os.O_RDWR|syscall.O_NOFOLLOW, 0); err == nil {
-			if tryLock(lock) {
+			abandoned := tryLock(lock)
+			lock.Close() // first, because NFS keeps the directory of an open file
+			if abandoned {
 				os.RemoveAll(dir)
 			}
-			lock.Close()
 		}
 	}
 }
