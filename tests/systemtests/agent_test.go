@@ -87,18 +87,47 @@ func (d Document) contents() []byte {
 	return data
 }
 
-// Commit stores a new document, and returns it with its ids.
+const blobRecord = "\x80\x03cZODB.blob\nBlob\nq\x00.\x80\x03N."
+
+// Commit stores a document, which is new unless it has a TID, and returns it with its ids.
 func (Agent) Commit(d Document, stored *Document) error {
-	record := []byte("\x80\x03cZODB.blob\nBlob\nq\x00.\x80\x03N.")
+	record := []byte(blobRecord)
 	*stored = d
 	return withClient(d.Mirror, func(ctx context.Context, s storage.Storage) (err error) {
 		stored.TID, err = storage.Transact(ctx, s, storage.Meta{}, func(tx *storage.Tx) (err error) {
-			if stored.OID, err = tx.Create(record); err != nil {
-				return err
+			if d.TID == 0 {
+				if stored.OID, err = tx.Create(record); err != nil {
+					return err
+				}
 			}
 			return tx.PutBlob(stored.OID, record, bytes.NewReader(d.contents()), d.Size)
 		})
 		return err
+	})
+}
+
+// Interruption is a new revision of a document, and a script that runs after its vote.
+type Interruption struct {
+	Document Document
+	Script   string
+}
+
+// Interrupt votes and runs the script. It never finishes the transaction.
+func (a Agent) Interrupt(i Interruption, output *string) error {
+	d := i.Document
+	return withClient(d.Mirror, func(ctx context.Context, s storage.Storage) error {
+		txn, err := s.Begin(ctx, storage.Meta{})
+		if err != nil {
+			return err
+		}
+		defer txn.Abort(ctx)
+		if err := storage.StoreBlob(ctx, txn, d.OID, d.TID, []byte(blobRecord), bytes.NewReader(d.contents())); err != nil {
+			return err
+		}
+		if _, err := txn.Vote(ctx); err != nil {
+			return err
+		}
+		return a.Run(i.Script, output)
 	})
 }
 

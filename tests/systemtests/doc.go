@@ -1,5 +1,6 @@
 // Package systemtests follows docs/production.md on Debian in a virtual machine, with the real package,
 // systemd, NFS and msmtp. The machine is a single server. Package interop covers the page's cluster and Plone.
+// A second scenario has a backend and its blobs on NFS.
 //
 // qemu emulates the processor, so the test needs no KVM. The guest has no network card: the file server and
 // the mail server run in a network namespace of the guest, which outlasts its shutdown. While the guest
