@@ -1,16 +1,22 @@
-"""Checks that bin/backup of collective.recipe.backup saves the server's files after a move to the recipe.
+"""Checks that bin/backup of collective.recipe.backup saves the server's files after a move to the recipe,
+and that the server starts without its first disk.
 
 Usage: python recipe_check.py, in an environment with the wheel and that recipe. It uses no network.
 """
 
 from __future__ import annotations
 
+import shutil
 import subprocess
 import sys
 import tempfile
 import textwrap
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
 from pathlib import Path
+from typing import Any
 
+import ZEO
 import ZODB
 
 BUILDOUT = """\
@@ -36,6 +42,26 @@ use_rsync = false
 [backup]
 <= defaults
 {backup}
+"""
+
+# Like the result of second-copy, but with a short wait for a missing backend.
+MIRROR = """\
+<zeo>
+  address {site}/zeo
+</zeo>
+<admin>
+  address {site}/admin
+</admin>
+<raidstorage 1>
+  state-dir {site}/state
+  open-timeout 1s
+  <filestorage first>
+    path {site}/var/filestorage/Data.fs
+  </filestorage>
+  <filestorage second>
+    path {site}/Second.fs
+  </filestorage>
+</raidstorage>
 """
 
 # Only the name and the options of the client's recipe matter, and the real one requires all of Zope.
@@ -77,6 +103,29 @@ def expect_backup(site: Path, datafs: str = "var/filestorage/Data.fs", blobs: st
         sys.exit(f"{site.name}: the backup in {saved} lacks the server's files; its blobs are {found}")
 
 
+@contextmanager
+def served(site: Path) -> Iterator[Any]:
+    """Start the server with its control script, and yield the root object in a transaction."""
+    run(site, str(site / "bin/zeoserver"), "start")
+    try:
+        with closing(ZEO.DB(str(site / "zeo"), wait_timeout=60)) as db, db.transaction() as connection:
+            yield connection.root()
+    finally:
+        run(site, str(site / "bin/zeoserver"), "stop")
+
+
+def expect_start_without_first_disk(site: Path) -> None:
+    write(site / "own.conf", MIRROR.format(site=site))
+    build(site, "zeoserver", server="zeoraid-conf = own.conf", backup="blob_storage = unused\ndatafs = unused")
+    with served(site) as root:
+        root["page"] = "text"
+    for name in "filestorage", "log":
+        shutil.rmtree(site / "var" / name)
+    with served(site) as root:
+        if root.get("page") != "text":
+            sys.exit(f"{site.name}: the server has {dict(root)}")
+
+
 def main(work: Path) -> None:
     site = work / "backup-installed-before-the-move"
     build(site, "backup instance zeoserver", recipe="plone.recipe.zeoserver")
@@ -105,6 +154,8 @@ def main(work: Path) -> None:
         output = build(site, "zeoserver", server=options)
         if output.count("is not mirrored") != 1 or f"{site}/2.fs is not mirrored" not in output:
             sys.exit(f"expected one warning, about 2.fs:\n{output}")
+
+    expect_start_without_first_disk(work / "lost-disk")
 
     scripts = Path(sys.executable).parent  # as if the buildout's directory were the virtual environment
     site = work / "scripts-next-to-the-program"
