@@ -91,6 +91,8 @@ type generator struct {
 	files     map[Pos]Storage // its storages that become mirrors
 	// neighbors has the configuration file that uses each resource; see findNeighbors.
 	neighbors map[string]string
+	// taken has the configuration file of another server that listens at each address.
+	taken map[Address]string
 
 	text  strings.Builder
 	depth int
@@ -119,10 +121,11 @@ func (g *generator) assignDirs() error {
 	return nil
 }
 
-// findNeighbors notes the [exclusiveResources] of the mirrors in the other configuration files of the directory.
-// Until their servers have started, no file on the disks shows that those are taken.
+// findNeighbors notes the [exclusiveResources] of the mirrors in the other configuration files of the directory,
+// and the addresses of their servers. Until those have started, nothing else shows what is taken.
 func (g *generator) findNeighbors() {
 	g.neighbors = make(map[string]string)
+	g.taken = make(map[Address]string)
 	entries, _ := os.ReadDir(g.dir) // it need not exist
 	for _, e := range entries {
 		path := filepath.Join(g.dir, e.Name())
@@ -141,6 +144,11 @@ func (g *generator) findNeighbors() {
 				for _, resource := range exclusiveResources(v) {
 					g.neighbors[resource] = path
 				}
+			}
+		}
+		if g.runsBeside(c) {
+			for _, a := range listenAddresses(c) {
+				g.taken[a] = path
 			}
 		}
 	}
@@ -180,7 +188,8 @@ func (g *generator) servers() {
 	g.line("")
 	g.open("admin", "")
 	g.comment("The status page, and the API that \"zeoraid status\" and the other commands use.")
-	if address := cmp.Or(g.Admin, host+":8180"); admin.typ == "" || g.Admin != "" {
+	if admin.typ == "" || g.Admin != "" {
+		address := g.adminAddress(host)
 		g.listener(address)
 		a, err := parseAdminAddress(address)
 		ip, _ := netip.ParseAddr(a.Host)

@@ -240,6 +240,28 @@ func TestInitRefusesAndLeavesNothing(t *testing.T) {
 	}
 }
 
+func TestInitGivesEachSiteOfOneDirectoryItsOwnAdminAddress(t *testing.T) {
+	t.Chdir(t.TempDir())
+	initialize := func(status int, text, site, file string, flags ...string) {
+		t.Helper()
+		writeText(t, site+"/Data.fs", "FS21")
+		writeText(t, site+"/zeo.conf", "<zeo>\naddress 0.0.0.0:0\n</zeo>\n<filestorage 1>\npath "+site+"/Data.fs\n</filestorage>\n")
+		runExpecting(t, status, text, append([]string{"init", "-from", site + "/zeo.conf", "-config", "etc/" + file, "disk/" + site}, flags...)...)
+	}
+	initialize(exitClean, "admin at 127.0.0.1:8180", "shop", "shop.conf")
+	initialize(exitClean, "admin at 127.0.0.1:8180", "shop", "alternative.conf")
+	initialize(exitClean, "admin at 127.0.0.1:8181", "intranet", "intranet.conf")
+	for _, address := range []string{"8181", "localhost:8181", "0.0.0.0:8181"} {
+		initialize(exitFindings, "intranet.conf", "wiki", "wiki.conf", "-admin", address)
+	}
+	initialize(exitClean, "admin at 127.0.0.2:8181", "wiki", "wiki.conf", "-admin", "127.0.0.2:8181")
+
+	const etcd = "-etcd=http://127.0.0.1:1"
+	initialize(exitClean, "-admin 127.0.0.1:8182", "blog", "blog.conf", etcd, "-hosts", "a=192.0.2.1,b=192.0.2.2")
+	initialize(exitClean, "-admin 127.0.0.1:8182", "remote", "remote.conf", etcd, "-hosts", "a=192.0.2.3,b=192.0.2.4")
+	initialize(exitClean, "-admin 127.0.0.1:8183", "news", "news.conf", etcd, "-hosts", "a=192.0.2.1:8300,b=192.0.2.2:8300")
+}
+
 func TestInitKeepsTwoSitesOfOneDirectoryApart(t *testing.T) {
 	t.Chdir(t.TempDir())
 	initialize := func(status int, text, site, file, disk string) {

@@ -1,0 +1,93 @@
+package config
+
+import (
+	"fmt"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+)
+
+const defaultAdminPort = 8180
+
+// adminAddress returns Admin, or else the first port of host that no other server of the directory has.
+// A conflict would show only at the first start, when the old server has been stopped.
+func (g *generator) adminAddress(host string) string {
+	if g.Admin != "" {
+		if other := g.listenerAt(g.Admin); other != "" {
+			g.fail(fmt.Errorf("the address %s belongs to the server of %s; choose another with -admin", g.Admin, quote(other)))
+		}
+		return g.Admin
+	}
+	for port := defaultAdminPort; ; port++ {
+		if address := host + ":" + strconv.Itoa(port); g.listenerAt(address) == "" {
+			return address
+		}
+	}
+}
+
+// listenerAt returns the configuration file of another server that has the admin address, or "".
+func (g *generator) listenerAt(address string) string {
+	a, err := parseAdminAddress(address)
+	if err != nil { // the validation reports it
+		return ""
+	}
+	for other, path := range g.taken {
+		if a.conflictsWith(other) {
+			return path
+		}
+	}
+	return ""
+}
+
+// conflictsWith reports whether one machine cannot listen at both addresses.
+func (a Address) conflictsWith(b Address) bool {
+	if a.Path != "" || b.Path != "" {
+		return a.Path == b.Path
+	}
+	numeric := strings.NewReplacer("localhost", "127.0.0.1").Replace
+	sameHost := numeric(a.Host) == numeric(b.Host) || isWildcard(a.Host) || isWildcard(b.Host)
+	return sameHost && a.Port == b.Port && a.Port != 0
+}
+
+// runsBeside reports whether c describes a server with a mirror that may run on a machine of the new server.
+// A configuration with one of the same data files is an alternative to the new one.
+func (g *generator) runsBeside(c *Config) bool {
+	var resources []string
+	for _, v := range c.Storages {
+		if _, isMirror := v.Kind.(*Mirror); isMirror {
+			resources = append(resources, exclusiveResources(v)...)
+		}
+	}
+	if slices.ContainsFunc(g.dataFiles(), func(path string) bool { return slices.Contains(resources, "file "+path) }) {
+		return false
+	}
+	if c.Cluster == nil || len(g.Hosts) == 0 {
+		return len(resources) > 0
+	}
+	return slices.ContainsFunc(c.Cluster.Hosts, func(h Host) bool {
+		return slices.ContainsFunc(g.addresses, func(a Address) bool { return a.Host == h.Address.Host })
+	})
+}
+
+// dataFiles returns the files of the existing databases, or else those of the new one.
+func (g *generator) dataFiles() (paths []string) {
+	for _, v := range g.files {
+		paths = append(paths, absolute(v.Kind.(*FileStorage).Path))
+	}
+	if len(paths) == 0 {
+		for _, dir := range g.Dirs {
+			paths = append(paths, filepath.Join(dir, "Data.fs"))
+		}
+	}
+	return paths
+}
+
+// listenAddresses returns the addresses at which zeoraid serves the clients and the admin API of c.
+func listenAddresses(c *Config) []Address {
+	admin := Address{Host: "127.0.0.1", Port: defaultAdminPort}
+	if c.Admin.Address != nil {
+		admin = *c.Admin.Address
+	}
+	return append([]Address{admin}, c.Server.Addresses...)
+}
