@@ -161,10 +161,8 @@ func (s *referenceSearch) dropInherited(ctx context.Context, o *op, oids map[sto
 // suspectsIn returns the strong references of a record that the removal may include. An unreadable record
 // has none. The result is valid until the next call.
 func (s *referenceSearch) suspectsIn(record []byte) []storage.OID {
-	plain, err := pickleref.Plain(record)
-	if err == nil {
-		s.refs, err = s.scanner.References(s.refs[:0], plain)
-	}
+	var err error
+	s.refs, err = s.scanner.References(s.refs[:0], record)
 	if err != nil {
 		return nil
 	}
@@ -218,7 +216,7 @@ func (s *referenceSearch) refusal(ctx context.Context, missing storage.OID) (*re
 
 // isRenewable reports whether record can be stored again without a blob.
 func isRenewable(record []byte) bool {
-	plain, err := pickleref.Plain(record)
+	plain, err := pickleref.Prefix(record, pickleref.MaxClassPickle)
 	return err == nil && len(plain) > 0 && !pickleref.Opaque(plain) && !pickleref.IsBlob(plain)
 }
 

@@ -44,7 +44,7 @@ type reader struct {
 // read parses a record. An error is final if the record is of a BTrees class, because any change may
 // hide in a state that cannot be read.
 func read(data []byte) (*record, error) {
-	data, err := pickleref.Plain(data)
+	data, err := pickleref.Prefix(data, maxBytes+1)
 	if err != nil {
 		return nil, err
 	}

@@ -62,7 +62,7 @@ func Scan(data []byte, pos int) (Instruction, error) {
 		}
 		return Instruction{op, start, next - 1, next}, nil
 	}
-	return Instruction{}, ErrUnknownOpcode
+	return Instruction{Op: op}, ErrUnknownOpcode
 }
 
 // Uint decodes an unsigned little-endian integer of at most 8 bytes.

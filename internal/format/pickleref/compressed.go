@@ -11,29 +11,54 @@ import (
 // starts with a dot, which is the STOP opcode.
 const compressed = ".z"
 
-// Plain decompresses a record if a client has compressed it. It rejects a result above the maximum
-// record size, because zlib can expand its input a thousandfold.
-func Plain(record []byte) ([]byte, error) { return plain(record, false) }
+func isCompressed(record []byte) bool { return bytes.HasPrefix(record, []byte(compressed)) }
 
-// plain is like Plain. If cut is set, record may be a prefix, and plain returns what can be
+// Plain decompresses a record if a client has compressed it. It rejects a result above the maximum
+// record size. zlib can expand its input a thousandfold, so callers that need less use [Prefix], or
+// pass the record to a [Scanner] as it is.
+func Plain(record []byte) ([]byte, error) {
+	out, err := Prefix(record, maxRecord+1)
+	if isCompressed(record) && len(out) > maxRecord {
+		return nil, tooLong()
+	}
+	return out, err
+}
+
+// Prefix is like [Plain], but stops decompressing after limit bytes. Only a shorter result has passed zlib's checksum.
+// A record that is not compressed is returned whole.
+func Prefix(record []byte, limit int) ([]byte, error) { return prefix(record, limit, false) }
+
+// prefix is like Prefix. If cut is set, record may itself be a prefix, and the result is what can be
 // decompressed. Otherwise a truncated stream is an error, because its checksum was not verified.
-func plain(record []byte, cut bool) ([]byte, error) {
-	if !bytes.HasPrefix(record, []byte(compressed)) {
+func prefix(record []byte, limit int, cut bool) ([]byte, error) {
+	if !isCompressed(record) {
 		return record, nil
 	}
-	in, err := zlib.NewReader(bytes.NewReader(record[len(compressed):]))
+	in, err := inflate(record, limit)
 	if err != nil {
-		return nil, &Error{Reason: "compressed record is damaged: " + err.Error()}
+		return nil, err
 	}
-	out, err := io.ReadAll(io.LimitReader(in, maxRecord+1))
-	switch {
-	case err != nil && !(cut && errors.Is(err, io.ErrUnexpectedEOF)):
-		return nil, &Error{Reason: "compressed record is damaged: " + err.Error()}
-	case len(out) > maxRecord:
-		return nil, &Error{Reason: "compressed record is too long"}
+	out, err := io.ReadAll(in)
+	if err != nil && !(cut && errors.Is(err, io.ErrUnexpectedEOF)) {
+		return nil, damaged(err)
 	}
 	return out, nil
 }
+
+// inflate returns a reader of the first limit bytes that a compressed record expands to.
+func inflate(record []byte, limit int) (*io.LimitedReader, error) {
+	in, err := zlib.NewReader(bytes.NewReader(record[len(compressed):]))
+	if err != nil {
+		return nil, damaged(err)
+	}
+	return &io.LimitedReader{R: in, N: int64(limit)}, nil
+}
+
+func damaged(cause error) error {
+	return &Error{Reason: "compressed record is damaged: " + cause.Error()}
+}
+
+func tooLong() error { return &Error{Reason: "compressed record is too long"} }
 
 // Encoded reports whether a client-side storage wrapper has transformed the record in a way that
 // this package cannot reverse. Such wrappers prefix a dot and a letter, with which no pickle begins:
@@ -66,12 +91,12 @@ func Opaque(record []byte) bool {
 		return false
 	case len(record) > 2 && record[0] == 0x80 && record[1] >= 2 && record[1] <= 5 && bytes.IndexByte([]byte("c(\x95"), record[2]) >= 0:
 		return false // PROTO, then GLOBAL, MARK or FRAME: nearly all records
-	case bytes.HasPrefix(record, []byte(compressed)):
+	case isCompressed(record):
 		if len(record) > MaxEncodedBlob {
 			return false
 		}
 		inner, err := Plain(record)
-		return err != nil || IsBlob(inner) || bytes.HasPrefix(inner, []byte(compressed)) || Opaque(inner)
+		return err != nil || IsBlob(inner) || isCompressed(inner) || Opaque(inner)
 	}
 	var m machine
 	if m.init(record) != nil {

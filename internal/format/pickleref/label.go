@@ -29,11 +29,11 @@ func Texts(record []byte) map[string]string {
 	}
 	texts := make(map[string]string)
 	for {
-		in, err := pickle.Scan(m.record, m.pos)
+		in, err := m.next()
 		if err != nil {
 			return nil
 		}
-		if m.pos = in.Next; in.Op == pickle.Stop {
+		if in.Op == pickle.Stop {
 			return texts
 		}
 		if first, keyed := m.items(in.Op, false); keyed && first == 1 { // only the state's dictionary is below
@@ -70,11 +70,11 @@ func Keys(record []byte, target storage.OID, pairs bool) (keys []string) {
 	}
 	holder := -1 // the position on the stack of the value that contains the reference
 	for {
-		in, err := pickle.Scan(m.record, m.pos)
+		in, err := m.next()
 		if err != nil {
 			return nil
 		}
-		if m.pos = in.Next; in.Op == pickle.Stop {
+		if in.Op == pickle.Stop {
 			slices.Reverse(keys)
 			return keys
 		}

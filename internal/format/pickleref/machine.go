@@ -2,6 +2,7 @@ package pickleref
 
 import (
 	"errors"
+	"io"
 	"strconv"
 
 	"github.com/zeoraid/raidstorage/internal/format/pickle"
@@ -51,8 +52,9 @@ const (
 // machine executes the pickles of one record at a time.
 type machine struct {
 	record  []byte
-	pos     int // offset of the next instruction
-	op      int // offset of the current opcode
+	stream  *stream // nil if record is complete
+	pos     int     // offset of the next instruction
+	op      int     // offset of the current opcode
 	stack   []value
 	marks   []uint32 // stack heights
 	memo    []value
@@ -76,8 +78,13 @@ type machine struct {
 }
 
 // init prepares the machine for a record. It reuses the memory of an earlier run.
-func (m *machine) init(record []byte) error {
-	record, err := Plain(record)
+func (m *machine) init(stored []byte) error {
+	record, err := Prefix(stored, maxInflated)
+	m.stream = nil
+	if len(record) == maxInflated && isCompressed(stored) {
+		record = nil
+		m.stream, err = newStream(stored)
+	}
 	if err != nil {
 		return err
 	}
@@ -101,30 +108,71 @@ func (m *machine) fail(reason string) *Error { return &Error{Offset: m.op, Reaso
 func (m *machine) run() (value, error) {
 	m.stack, m.marks = m.stack[:0], m.marks[:0]
 	for {
-		m.runFast()
-		m.op = m.pos
-		if m.pos >= len(m.record) {
-			return value{}, m.fail("the record ends within a pickle")
+		if m.stream == nil {
+			m.runFast()
 		}
-		if m.record[m.pos] == pickle.Stop {
-			m.pos++
+		in, err := m.next()
+		if err != nil {
+			return value{}, err
+		}
+		if in.Op == pickle.Stop {
 			v, ok := m.pop()
 			if !ok {
 				return value{}, m.fail("pickle has no value")
 			}
 			return v, nil
 		}
-		in, err := pickle.Scan(m.record, m.pos)
-		if errors.Is(err, pickle.ErrUnknownOpcode) {
-			return value{}, m.fail("unknown opcode " + strconv.Quote(string(rune(m.record[m.pos]))))
-		} else if err != nil {
-			return value{}, m.fail("the record ends within an argument")
-		}
-		m.pos = in.Next
 		if err := m.step(in); err != nil {
 			return value{}, err
 		}
 	}
+}
+
+// next reads an instruction, whose argument is in m.record.
+func (m *machine) next() (in pickle.Instruction, err error) {
+	m.op = m.pos
+	switch {
+	case m.stream != nil:
+		in, m.record, err = m.stream.next(m.record)
+		m.pos = m.stream.offset()
+	case m.pos < len(m.record):
+		in, err = pickle.Scan(m.record, m.pos)
+		m.pos = in.Next
+	default:
+		err = io.EOF
+	}
+	if err != nil {
+		return in, m.unreadable(in, err)
+	}
+	return in, nil
+}
+
+// unreadable explains why next has failed.
+func (m *machine) unreadable(in pickle.Instruction, err error) error {
+	switch {
+	case errors.Is(err, pickle.ErrUnknownOpcode):
+		return m.fail("unknown opcode " + strconv.Quote(string(rune(in.Op))))
+	case errors.Is(err, pickle.ErrTruncated):
+		return m.fail("the record ends within an argument")
+	case err != io.EOF:
+		return damaged(err)
+	case m.pos > maxRecord:
+		return tooLong()
+	}
+	return m.fail("the record ends within a pickle")
+}
+
+// runRecord executes both pickles, the class and the state, and returns the number of bytes after them.
+func (m *machine) runRecord() (rest int, err error) {
+	for range 2 {
+		if _, err := m.run(); err != nil {
+			return 0, err
+		}
+	}
+	if m.stream != nil {
+		return m.stream.finish()
+	}
+	return len(m.record) - m.pos, nil
 }
 
 func (m *machine) push(v value) error {
@@ -187,7 +235,7 @@ func (m *machine) put(index uint64) error {
 	}
 	// Picklers number the memo from 0 or 1, and each entry takes at least one byte, so no pickler
 	// writes a greater index.
-	if index > uint64(len(m.record)) {
+	if index > uint64(max(len(m.record), m.pos)) {
 		return m.fail("memo index is out of range")
 	}
 	for uint64(len(m.memo)) <= index {

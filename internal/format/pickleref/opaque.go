@@ -55,7 +55,7 @@ func recoverTo(err *error) {
 // as some ciphertexts do. Garbage collection would find no references in it, and remove live objects.
 func (s *Scanner) StrictReferences(dst []storage.OID, record []byte) ([]storage.OID, error) {
 	dst, err := s.References(dst, record)
-	if err == nil && s.m.pos < s.size && Opaque(record) {
+	if err == nil && s.rest > 0 && Opaque(record) {
 		err = &Error{Offset: s.m.pos, Reason: "the record has no class, and data follows its pickles"}
 	}
 	return dst, err

@@ -43,8 +43,8 @@ func (e *Error) Error() string {
 
 // References appends the strong references of record to dst, in order and with duplicates, and
 // returns the extended slice. With an [*Error] the slice holds the references found so far. Memory
-// use is a small multiple of the record's length. Like ZODB, References ignores data after the
-// second pickle.
+// use is a small multiple of the record's length. A large compressed record is not expanded, and takes
+// memory only for the number of its objects. Like ZODB, References ignores data after the second pickle.
 func References(dst []storage.OID, record []byte) ([]storage.OID, error) {
 	var s Scanner
 	return s.References(dst, record)
@@ -54,7 +54,7 @@ func References(dst []storage.OID, record []byte) ([]storage.OID, error) {
 // is ready to use. A Scanner must not be copied after first use and is not safe for concurrent use.
 type Scanner struct {
 	m    machine
-	size int // of the last record, uncompressed
+	rest int // the bytes after the pickles of the last record
 }
 
 // References is like the function [References].
@@ -63,18 +63,15 @@ func (s *Scanner) References(dst []storage.OID, record []byte) ([]storage.OID, e
 	if err := m.init(record); err != nil {
 		return dst, err
 	}
-	m.refs, s.size = dst, len(m.record)
-	defer func() {
-		if m.refs = nil; len(m.foreign) == 0 { // otherwise ForeignClass needs the record
-			m.record = nil
-		}
-	}()
-	for range 2 { // class and state
-		if _, err := m.run(); err != nil {
-			return m.refs, err
-		}
+	m.refs = dst
+	var err error
+	s.rest, err = m.runRecord()
+	dst = m.refs
+	m.refs, m.stream = nil, nil
+	if len(m.foreign) == 0 { // otherwise ForeignClass needs the record
+		m.record = nil
 	}
-	return m.refs, nil
+	return dst, err
 }
 
 // Omitted reports whether the last record that was scanned without an error also has weak or
@@ -85,7 +82,7 @@ func (s *Scanner) Omitted() bool { return s.m.omitted }
 // pickle is malformed or refers to a persistent class.
 func Class(record []byte) (module, name string, err error) {
 	var m machine
-	if record, err = plain(record, true); err != nil { // a prefix may be enough
+	if record, err = prefix(record, maxInflated, true); err != nil { // a prefix may be enough
 		return "", "", err
 	}
 	if err := m.init(record); err != nil {
@@ -159,10 +156,5 @@ func Check(record []byte) (rest int, err error) {
 		return 0, err
 	}
 	m.anyID = true
-	for range 2 { // class and state
-		if _, err := m.run(); err != nil {
-			return 0, err
-		}
-	}
-	return len(m.record) - m.pos, nil
+	return m.runRecord()
 }

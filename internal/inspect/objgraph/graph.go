@@ -156,7 +156,7 @@ func (g *Graph) Set(oid storage.OID, data []byte) ID {
 		g.pendingBytes -= len(g.pending[n.at()].data)
 		g.pending[n.at()].data = nil
 	}
-	switch plain, err := pickleref.Plain(data); {
+	switch plain, err := pickleref.Prefix(data, maxPendingBytes+1); {
 	case data == nil:
 		n.state, n.class = absent, classDeletion
 	case err != nil:
@@ -166,8 +166,13 @@ func (g *Graph) Set(oid storage.OID, data []byte) ID {
 			n.set(pending, len(g.pending))
 			g.pending = append(g.pending, pendingRecord{id: id})
 		}
-		n.class, g.pending[n.at()].data = g.classify(plain), plain
-		if g.pendingBytes += len(plain); g.pendingBytes > maxPendingBytes || len(g.pending) >= maxPending {
+		n.class = g.classify(plain)
+		g.pendingBytes += len(plain)
+		if len(plain) > maxPendingBytes { // it may be cut, and is parsed at once
+			plain = data
+		}
+		g.pending[n.at()].data = plain
+		if g.pendingBytes > maxPendingBytes || len(g.pending) >= maxPending {
 			g.parsePending()
 		}
 	}

@@ -108,10 +108,8 @@ func (l *Links) encode(oid storage.OID, data []byte) int64 {
 		l.foreign.set(oid, nil)
 		return linkUnknown
 	}
-	plain, err := pickleref.Plain(data)
-	if err == nil {
-		l.refs, err = l.scanner.References(l.refs[:0], plain)
-	}
+	var err error
+	l.refs, err = l.scanner.References(l.refs[:0], data)
 	if err != nil { // the references before the damage cannot be trusted either
 		l.foreign.set(oid, nil)
 		return linkUnreadable
@@ -273,9 +271,6 @@ func (l *Links) resolve(ctx context.Context, oid storage.OID, load Loader) (int6
 
 func classOf(ctx context.Context, oid storage.OID, load Loader) string {
 	data, err := load(ctx, oid)
-	if err == nil {
-		data, err = pickleref.Plain(data)
-	}
 	if name := pickleref.ClassName(data); err == nil && name != "" {
 		return name
 	}

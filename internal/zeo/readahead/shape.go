@@ -31,7 +31,7 @@ func (s *scanner) scan(record []byte) *shape {
 	if len(record) == 0 || len(record) > maxScanBytes {
 		return nil
 	}
-	record, err := pickleref.Plain(record)
+	record, err := pickleref.Prefix(record, maxScanBytes+1)
 	if err != nil || len(record) > maxScanBytes {
 		return nil
 	}

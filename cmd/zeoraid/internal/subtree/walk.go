@@ -20,7 +20,7 @@ type object struct {
 }
 
 func (o object) isBlob() bool {
-	data, _ := pickleref.Plain(o.Data) // the walk has already decoded it once
+	data, _ := pickleref.Prefix(o.Data, pickleref.MaxClassPickle) // the walk has already decoded it once
 	return pickleref.IsBlob(data)
 }
 
