@@ -15,6 +15,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/zeo/netio"
 	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
 )
@@ -47,6 +48,8 @@ type conn struct {
 	out    outbox
 	ctx    context.Context // canceled when the connection closes
 	cancel context.CancelCauseFunc
+
+	smallLoads context.Context // ctx, for loads that have reserved no memory
 
 	group      sync.WaitGroup // all goroutines except the first reader
 	watch      readerWatch
@@ -98,6 +101,7 @@ func newConn(s *Server, nc net.Conn) *conn {
 		slots: make(chan struct{}, s.cfg.MaxInFlight), endSlots: make(chan struct{}, maxEnding), gcSlot: make(chan struct{}, 1),
 	}
 	c.ctx, c.cancel = context.WithCancelCause(s.streams.New(context.Background()))
+	c.smallLoads = loadhint.MaxLoad(c.ctx, maxUnreserved)
 	c.out.init(s.cfg.SendBufferBytes, &s.memory, netio.New(nc), c.closeSocket)
 	c.votes.init(c, zeowire.VoteCall)
 	c.finishes.init(c, zeowire.FinishCall)

@@ -62,8 +62,7 @@ func (c *conn) loadConcurrently(k call, oid storage.OID, before storage.TID) {
 func (c *conn) runLoad(k call, oid storage.OID, before storage.TID, inReader bool) {
 	defer c.recoverPanic(zeowire.LoadBefore)
 	mark := c.out.beginLoad()
-	rev, err := c.store.storage.LoadBefore(c.ctx, oid, before)
-	c.replyToLoad(k, mark, oid, before, inReader, rev, err)
+	c.replyToLoad(k, mark, oid, before, inReader, c.loadRecord(oid, before))
 	<-c.slots
 }
 
@@ -73,27 +72,29 @@ const maxReloads = 16
 
 // replyToLoad replies with the result of a load, or reloads if the result is stale (see
 // publish.go). If inReader is set, the caller is the reader and flushes the reply itself.
-func (c *conn) replyToLoad(k call, mark uint64, oid storage.OID, before storage.TID, inReader bool, rev storage.Revision, err error) {
+func (c *conn) replyToLoad(k call, mark uint64, oid storage.OID, before storage.TID, inReader bool, r loadResult) {
 	asOf := before
 	for try := 0; ; try++ {
-		if err != nil {
-			if c.loadFailed(k, mark, oid, before, err, try) {
+		if r.err != nil {
+			if c.loadFailed(k, mark, oid, before, r.err, try) {
 				return
 			}
 			mark, asOf = c.out.retryMark(before)
 		} else {
-			c.out.lockWhenBelow(c.out.replyLimit(), max(len(rev.Data), 1))
-			if c.out.closed || c.out.reconcileLocked(mark, oid, before, asOf, &rev, try) {
+			c.out.lockWhenBelow(c.out.replyLimit(), max(len(r.Data)-r.reserved, 0))
+			c.out.releaseLocked(r.reserved)
+			if c.out.closed || c.out.reconcileLocked(mark, oid, before, asOf, &r.Revision, try) {
 				break
 			}
 			mark, asOf = c.out.retryMarkLocked(before)
 			c.out.mu.Unlock()
 		}
-		rev, err = c.store.storage.LoadBefore(c.ctx, oid, asOf)
+		r = c.loadRecord(oid, asOf)
 	}
 	c.out.endLoadLocked()
+	var err error
 	if !c.out.closed && !k.async {
-		err = k.encodeRevision(c.out.queue, &rev)
+		err = k.encodeRevision(c.out.queue, &r.Revision)
 		c.out.accountLocked()
 		if !inReader || c.out.queue.Len() >= writeStep {
 			c.out.hasWork.Signal()
@@ -171,9 +172,13 @@ func (c *conn) loadSerial(k call, args *arguments) error {
 	if args.err != nil {
 		return args.err
 	}
-	return c.concurrently(k, func(ctx context.Context) (zeowire.Value, error) {
-		data, err := storage.LoadSerial(ctx, c.store.storage, oid, serial)
-		return zeowire.Bytes(data), err
+	return c.spawnInSlot(k, func() {
+		r := c.loadRecord(oid, serial+1)
+		defer c.out.release(r.reserved)
+		if r.err == nil && r.Serial != serial {
+			r.err = &storage.NotFoundError{OID: oid, Serial: serial}
+		}
+		k.finish(zeowire.Bytes(r.Data), r.err)
 	})
 }
 
@@ -186,13 +191,19 @@ func (c *conn) getTID(k call, args *arguments) error {
 	}
 	return c.spawnInSlot(k, func() {
 		k.replyLatest(func() (latestReply, error) {
-			rev, err := c.store.storage.LoadBefore(c.ctx, oid, storage.MaxTID)
-			if last, ahead := c.out.isAhead(rev.Serial); err == nil && ahead {
-				rev, err = c.store.storage.LoadBefore(c.ctx, oid, last+1)
+			serial, err := c.serialBefore(oid, storage.MaxTID)
+			if last, ahead := c.out.isAhead(serial); err == nil && ahead {
+				serial, err = c.serialBefore(oid, last+1)
 			}
-			return latestReply{zeowire.TID(rev.Serial), oid, rev.Serial}, err
+			return latestReply{zeowire.TID(serial), oid, serial}, err
 		})
 	})
+}
+
+func (c *conn) serialBefore(oid storage.OID, before storage.TID) (storage.TID, error) {
+	r := c.loadRecord(oid, before)
+	c.out.release(r.reserved)
+	return r.Serial, r.err
 }
 
 // startedLoad is a load that a storage.LoadStarter completes asynchronously, so that no goroutine
@@ -234,7 +245,7 @@ func (l *startedLoad) Loaded(rev storage.Revision, err error) {
 		// While the outbox is open, serve has not begun to wait for the group.
 		c.group.Go(func() {
 			defer c.recoverPanic(zeowire.LoadBefore)
-			c.replyToLoad(l.k, l.mark, l.oid, l.before, false, rev, err)
+			c.replyToLoad(l.k, l.mark, l.oid, l.before, false, c.admitRecord(l.oid, l.before, rev, err))
 			<-c.slots
 		})
 		return

@@ -8,10 +8,10 @@ import (
 )
 
 // memoryBudget limits the memory of all connections together: partially received large messages,
-// staged transactions, and unsent replies. Small amounts per connection are not counted.
+// staged transactions, loaded records, and unsent replies. Small amounts per connection are not counted.
 //
 // A user that can spill to a file calls tryCharge. The reader of a large message, and a download,
-// wait in grow. A user that can do neither calls charge, which leaves less for the others. One share
+// wait in grow. Other users, such as loads, call charge, which leaves less for the rest. One share
 // of each direction at a time may exceed the limit, so that a message of any size gets through and
 // users with partial messages cannot deadlock.
 type memoryBudget struct {

@@ -30,7 +30,7 @@ type outbox struct {
 
 	mu        sync.Mutex // guards the fields below; never held while writing
 	hasWork   sync.Cond  // signaled when there is something to write, and on close
-	hasSpace  sync.Cond  // signaled when something was written, and on close
+	hasSpace  sync.Cond  // signaled when something was written or released, and on close
 	queue     *zeowire.Writer
 	spare     *zeowire.Writer // nil during a write
 	partial   *zeowire.Writer // a partly written buffer for the writer; spare is then nil
@@ -38,7 +38,7 @@ type outbox struct {
 	writing   int             // bytes taken for writing
 	lastWrite time.Time       // when they were taken
 	waiters   int             // goroutines that wait for hasSpace
-	blocked   int             // bytes of replies that wait for space
+	reserved  int             // bytes of large records that are being loaded or wait for space; see load_memory.go
 	accounted int             // bytes charged to memory
 	closed    bool
 	slow      bool
@@ -86,22 +86,25 @@ func (o *outbox) sendUnflushed(encode func(w *zeowire.Writer) error) (bool, erro
 }
 
 // lockWhenBelow returns with mu held once at most limit bytes are queued or the outbox is closed.
-// size is the memory that the caller's reply already occupies, which is charged while it waits.
+// size is the memory that the caller's reply occupies without a reservation, which is charged while it waits.
 func (o *outbox) lockWhenBelow(limit, size int) {
 	o.mu.Lock()
-	if o.closed || o.queue.Len()+o.writing <= limit && (size > 0 || o.blocked <= o.limit) {
+	if o.closed || o.queue.Len()+o.writing <= limit {
 		return
 	}
-	o.blocked += size
 	o.memory.charge(int64(size))
-	for !o.closed && (o.queue.Len()+o.writing > limit || size == 0 && o.blocked > o.limit) {
-		o.hasWork.Signal() // the reader may have left replies unsent
-		o.waiters++
-		o.hasSpace.Wait()
-		o.waiters--
+	for !o.closed && o.queue.Len()+o.writing > limit {
+		o.awaitSpaceLocked()
 	}
-	o.blocked -= size
 	o.memory.charge(-int64(size))
+}
+
+// awaitSpaceLocked waits until something has been written or released, or the outbox is closed.
+func (o *outbox) awaitSpaceLocked() {
+	o.hasWork.Signal() // the reader may have left replies unsent
+	o.waiters++
+	o.hasSpace.Wait()
+	o.waiters--
 }
 
 // replyLimit is how much may be queued before a large reply has to wait. The rest of the limit is
@@ -355,8 +358,8 @@ func (o *outbox) reaccountLocked() {
 func (o *outbox) releaseMemory() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	o.memory.charge(-int64(o.accounted))
-	o.accounted = 0
+	o.memory.charge(-int64(o.accounted + o.reserved)) // a panic leaves its reservation behind
+	o.accounted, o.reserved = 0, 0
 }
 
 // progressLocked records that the client has accepted data.
@@ -419,9 +422,6 @@ func (o *outbox) awaitReplies() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	for b := &o.backlogs; !o.closed && b.queued.replies+b.writing.replies > o.currentLimit(); {
-		o.hasWork.Signal()
-		o.waiters++
-		o.hasSpace.Wait()
-		o.waiters--
+		o.awaitSpaceLocked()
 	}
 }

@@ -105,11 +105,13 @@ func (c *conn) loadAhead(k call, args *arguments) error {
 	if c.client() != c { // a side channel has no other calls that a load could delay
 		c.fill(b, miss)
 		k.replyFromReader(b.value())
+		c.out.release(b.reserved)
 		return nil
 	}
 	return c.spawnInSlot(k, func() {
 		mark := c.out.beginLoad()
 		c.fill(b, miss)
+		defer c.out.release(b.reserved)
 		var reply zeowire.Message
 		k.sendUnlessStale(&reply, func(r *recentPublications) bool {
 			b.advanceLocked(r, mark, c.out.published)
@@ -126,6 +128,8 @@ type batch struct {
 	asOf    storage.TID // a revision without an end tid is current as of this tid
 	objects []object    // the requested object first; empty if the client must use loadBefore
 
+	reserved int // for the requested object; see loadResult
+
 	ctx      context.Context
 	storage  storage.Storage
 	clock    func() time.Time
@@ -141,14 +145,17 @@ type object struct {
 // client then repeats the load with loadBefore, which handles errors and failovers.
 func (c *conn) fill(b *batch, miss readahead.Miss) {
 	main, st := c.client(), c.store
-	b.ctx, b.storage, b.asOf = c.ctx, st.storage, main.out.lastPublished()
+	b.storage, b.asOf = st.storage, main.out.lastPublished()
 	if b.current {
 		b.before = b.asOf + 1
 	}
 	if b.before > b.asOf+1 || main.ctx.Err() != nil {
 		return
 	}
-	if miss.Revision = b.load(miss.OID); miss.Revision.Data == nil {
+	requested := c.loadRecord(miss.OID, b.before)
+	b.reserved = requested.reserved
+	miss.Revision = b.clipped(requested.Revision, requested.err)
+	if miss.Revision.Data == nil {
 		return
 	}
 	b.objects = append(make([]object, 0, 64), object{miss.OID, miss.Revision})
@@ -183,8 +190,8 @@ func (o *outbox) lastPublished() storage.TID {
 	return o.published
 }
 
-func (b *batch) load(oid storage.OID) storage.Revision {
-	rev, err := b.storage.LoadBefore(b.ctx, oid, b.before)
+// clipped returns the result of a load as of b.asOf. It has no data after an error.
+func (b *batch) clipped(rev storage.Revision, err error) storage.Revision {
 	if err != nil {
 		return storage.Revision{}
 	}
@@ -199,7 +206,7 @@ func (b *batch) Load(oid storage.OID) storage.Revision {
 	if b.clock().After(b.deadline) {
 		return storage.Revision{}
 	}
-	return b.load(oid)
+	return b.clipped(b.storage.LoadBefore(b.ctx, oid, b.before))
 }
 
 // Send implements [readahead.Source].

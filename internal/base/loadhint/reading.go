@@ -36,6 +36,8 @@ type Reading struct {
 	Fingerprint bool // see [Fingerprint]
 	SkipLarge   bool // see [SkipLarge]
 
+	MaxLoad int32 // see [MaxLoad]; it concerns only loads
+
 	HeadersOnly   bool // see [HeadersOnly]
 	IgnoreBlobs   bool // see [IgnoreBlobs]
 	IntactRecords bool // see [IntactRecords]
@@ -104,9 +106,20 @@ func SkipLarge(ctx context.Context) context.Context {
 // MaxSmallRecord is many times the size of a blob's record, which leaves room for its encoding.
 const MaxSmallRecord = 512
 
+// MaxLoad marks loads whose caller must find memory before it gets a record of more than size bytes. A file storage in
+// this process returns a [*LargeRecordError] instead of reading one. A size of 0 removes the hint.
+func MaxLoad(ctx context.Context, size int32) context.Context {
+	r := ReadingOf(ctx)
+	r.MaxLoad = size
+	return WithReading(ctx, r)
+}
+
 // LargeRecordError names a record that was not read, so that the caller can continue after it. It is not a fault of the
 // storage. Unlike a record without data, an error passes any wrapper.
-type LargeRecordError struct{ OID uint64 }
+type LargeRecordError struct {
+	OID  uint64
+	Size int64 // set for [MaxLoad]
+}
 
 func (*LargeRecordError) Error() string { return "a large record was skipped" }
 func (*LargeRecordError) Unwrap() error { return errors.ErrUnsupported }

@@ -5,6 +5,7 @@ import (
 	"io"
 	"iter"
 
+	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/base/readers"
 	"github.com/zeoraid/raidstorage/internal/inspect/txnsearch"
@@ -64,6 +65,9 @@ func (s *servedStorage) LoadBefore(ctx context.Context, oid storage.OID, before 
 			}
 			s.localLoads.Add(1)
 			return rev, nil
+		}
+		if errtype.Is[*loadhint.LargeRecordError](err) { // the leader would ignore the hint
+			return storage.Revision{}, err
 		}
 	}
 	if v := s.view.Load(); (v.local != nil || !v.usable()) && loadhint.IsOptional(ctx) {
