@@ -19,13 +19,14 @@ import (
 const (
 	// maxWholeBlob is the size of the largest blob that is sent as one message.
 	maxWholeBlob = 16 << 20
-	// blobChunk is the size of the messages of other blobs. Up to that size, a download never waits for memory.
-	blobChunk = 1 << 20
-	// firstBlobBuffer is the size with which the buffer of a whole blob begins.
-	firstBlobBuffer = 4 << 10
+	// maxUnchargedBlob is the size up to which a download never waits for memory.
+	maxUnchargedBlob = 1 << 20
+	// blobChunk is the unit in which blobs are read, and the size of the messages of other blobs. Together with
+	// blobSendWindow, it must fit into the buffer that an outbox keeps between writes.
+	blobChunk = 256 << 10
 	// blobSendWindow is how much may be queued before the next chunk of a blob is added. It keeps the
 	// connection busy without delaying other replies much.
-	blobSendWindow = 512 << 10
+	blobSendWindow = 256 << 10
 )
 
 // sendBlob sends a blob and then replies. It blocks while the client does not read.
@@ -40,8 +41,12 @@ func (c *conn) sendBlob(k call, args *arguments) error {
 		if c.isStopping() {
 			return
 		}
-		if err := d.run(); !errors.Is(err, errServerClosed) { // a disconnect makes the client try again
-			k.finish(zeowire.None(), err)
+		defer c.flushDirect()
+		switch err := d.run(); {
+		case err == nil:
+			k.replyNow(zeowire.None())
+		case !errors.Is(err, errServerClosed): // a disconnect makes the client try again
+			k.fail(err)
 		}
 	})
 }
@@ -103,58 +108,75 @@ func (d download) sendWhole(blob io.Reader) (fits bool, err error) {
 	memory := &d.c.srv.memory
 	share := &memoryShare{direction: outgoing}
 	defer memory.shrink(share, 0)
-	var data []byte
-	for size := firstBlobBuffer; !fits; size *= 2 {
-		if size > maxWholeBlob {
-			return false, nil
-		}
-		if size > blobChunk {
-			// The second half is for the previous buffer, and then for the encoded message. Downloads that took their
-			// memory in steps could use it all up, and would then wait for the one with the overdraft, however slow its client.
-			if err := memory.grow(d.c.ctx, share, 2*maxWholeBlob); err != nil {
-				return false, err
-			}
-		}
-		data = append(make([]byte, 0, size+1), data...) // the extra byte shows whether more follows
-		if data, fits, err = readMore(blob, data); err != nil {
-			return false, err
-		}
+	data, fits, err := d.readWhole(blob, share)
+	if !fits || err != nil {
+		return false, err
 	}
 	// The messages are queued together, because the client must not be left with the contents but without their end.
 	messages := []zeowire.Message{d.start()}
 	if len(data) > 0 {
 		messages = append(messages, d.chunk(data))
 	}
-	if err := d.c.sendPart(append(messages, d.stop())...); err != nil || share.held == 0 {
+	if err := d.c.queuePart(append(messages, d.stop())...); err != nil || share.held == 0 {
 		return true, err
 	}
 	// The outbox is now charged instead. The share keeps a remainder, and thus any overdraft, until the client has read.
 	memory.add(share, memoryStep-share.held)
-	return true, d.c.sendPart()
+	return true, d.c.queuePart()
 }
 
-// readMore appends from r to data until that is at its capacity, or r ends. Unlike [io.ReadFull], it does not take a
-// truncated stream for the end.
-func readMore(r io.Reader, data []byte) (_ []byte, end bool, _ error) {
-	for len(data) < cap(data) {
-		n, err := r.Read(data[len(data):cap(data)])
-		data = data[:len(data)+n]
-		if err == io.EOF {
-			return data, len(data) < cap(data), nil
-		} else if err != nil {
+// readWhole returns the contents of blob, unless they exceed maxWholeBlob. It charges them to share.
+func (d download) readWhole(blob io.Reader, share *memoryShare) (data []byte, fits bool, err error) {
+	var chunks [][]byte
+	for size, end := 0, false; !end; {
+		buf := d.c.srv.blobBuffer()
+		defer d.c.srv.blobBuffers.Put(buf)
+		var chunk []byte
+		chunk, end, err = readChunk(blob, buf)
+		size += len(chunk)
+		if err != nil || size > maxWholeBlob {
 			return nil, false, err
 		}
+		if size > maxUnchargedBlob {
+			// The second half is for the chunks, and then for the encoded message. Downloads that took their memory
+			// in steps could use it all up, and would then wait for the one with the overdraft, however slow its client.
+			if err := d.c.srv.memory.grow(d.c.ctx, share, 2*maxWholeBlob); err != nil {
+				return nil, false, err
+			}
+		}
+		chunks = append(chunks, chunk)
 	}
-	return data, false, nil
+	return bytes.Join(chunks, nil), true, nil
+}
+
+// blobBuffer returns memory for a chunk, which the caller puts into s.blobBuffers afterwards.
+func (s *Server) blobBuffer() *[blobChunk]byte {
+	if buf, ok := s.blobBuffers.Get(); ok {
+		return buf
+	}
+	return new([blobChunk]byte)
+}
+
+// readChunk reads from r until buf is full, or r ends. Unlike [io.ReadFull], it does not take a truncated stream for the end.
+func readChunk(r io.Reader, buf *[blobChunk]byte) (chunk []byte, end bool, err error) {
+	size := 0
+	for size < len(buf) && err == nil {
+		var n int
+		n, err = r.Read(buf[size:])
+		size += n
+	}
+	if err == io.EOF {
+		return buf[:size], true, nil
+	}
+	return buf[:size], false, err
 }
 
 // checkRest reads blob to its end.
 func (d download) checkRest(blob io.Reader) error {
-	buf := make([]byte, blobChunk) // the small reads of io.Discard would each pay for the mirror's timeout
+	buf := d.c.srv.blobBuffer() // the small reads of io.Discard would each pay for the mirror's timeout
+	defer d.c.srv.blobBuffers.Put(buf)
 	for d.c.ctx.Err() == nil {
-		if _, err := blob.Read(buf); err == io.EOF {
-			return nil
-		} else if err != nil {
+		if _, end, err := readChunk(blob, buf); end || err != nil {
 			return err
 		}
 	}
@@ -163,27 +185,24 @@ func (d download) checkRest(blob io.Reader) error {
 
 // sendChunks sends blob as it reads it.
 func (d download) sendChunks(blob io.Reader) error {
-	var chunk bytes.Buffer
-	for begun := false; ; begun = true {
-		chunk.Reset()
-		_, err := io.CopyN(&chunk, blob, blobChunk)
-		end := err == io.EOF // io.ReadFull would also take a truncated stream for the end
-		if err != nil && !end {
+	buf := d.c.srv.blobBuffer()
+	defer d.c.srv.blobBuffers.Put(buf)
+	messages := []zeowire.Message{d.start()}
+	for {
+		chunk, end, err := readChunk(blob, buf)
+		if err != nil {
 			return err
 		}
-		if !begun {
-			if err := d.c.sendPart(d.start()); err != nil {
-				return err
-			}
-		}
-		if chunk.Len() > 0 {
-			if err := d.c.sendPart(d.chunk(chunk.Bytes())); err != nil {
-				return err
-			}
+		if len(chunk) > 0 {
+			messages = append(messages, d.chunk(chunk))
 		}
 		if end {
-			return d.c.sendPart(d.stop())
+			return d.c.queuePart(append(messages, d.stop())...)
 		}
+		if err := d.c.sendPart(messages...); err != nil {
+			return err
+		}
+		messages = messages[:0]
 	}
 }
 
@@ -199,9 +218,15 @@ func (d download) stop() zeowire.Message {
 	return zeowire.AsyncCall(zeowire.ReceiveBlobStop, zeowire.OID(d.oid), zeowire.TID(d.serial))
 }
 
-// sendPart waits until at most blobSendWindow bytes are queued, and then queues messages.
+// sendPart is like queuePart, but also writes as much as it can without blocking.
 func (c *conn) sendPart(messages ...zeowire.Message) error {
-	ok, err := c.out.sendWhenBelow(blobSendWindow, func(w *zeowire.Writer) error {
+	defer c.flushDirect()
+	return c.queuePart(messages...)
+}
+
+// queuePart waits until at most blobSendWindow bytes are queued, and then queues messages. The caller must flush soon.
+func (c *conn) queuePart(messages ...zeowire.Message) error {
+	ok, err := c.out.queueWhenBelow(blobSendWindow, func(w *zeowire.Writer) error {
 		for _, m := range messages {
 			if err := w.Message(m); err != nil {
 				return err

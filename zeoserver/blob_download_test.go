@@ -73,7 +73,7 @@ func TestBlobOfUpTo16MiBIsOneMessage(t *testing.T) {
 	cfg := serving(newSizedBlobs())
 	cfg.MemoryBytes = mebibyte
 	c := serve(t, cfg).connect(t)
-	for size, want := range map[int]int{0: 0, 1: 1, 4096: 1, 4097: 1, mebibyte + 1: 1, 16 * mebibyte: 1, 16*mebibyte + 1: 17} {
+	for size, want := range map[int]int{0: 0, 1: 1, 4096: 1, 4097: 1, mebibyte + 1: 1, 16 * mebibyte: 1, 16*mebibyte + 1: 65} {
 		if got := c.download(size, 1); got != want {
 			t.Errorf("a blob of %d bytes has %d chunks, want %d", size, got, want)
 		}

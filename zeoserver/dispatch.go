@@ -73,7 +73,8 @@ func (k call) replyFromReader(v zeowire.Value) {
 func (k call) replyThrottled(v zeowire.Value) {
 	if !k.async {
 		k.send(zeowire.ValueReply(k.id, v), func(encode func(*zeowire.Writer) error) (bool, error) {
-			return k.c.out.sendWhenBelow(k.c.out.replyLimit(), encode)
+			defer k.c.out.wake()
+			return k.c.out.queueWhenBelow(k.c.out.replyLimit(), encode)
 		})
 	}
 }

@@ -111,8 +111,8 @@ func (o *outbox) awaitSpaceLocked() {
 // reserved for messages that cannot wait.
 func (o *outbox) replyLimit() int { return o.currentLimit() / 4 }
 
-// sendWhenBelow is like send, but first waits until at most limit bytes are queued.
-func (o *outbox) sendWhenBelow(limit int, encode func(w *zeowire.Writer) error) (bool, error) {
+// queueWhenBelow is like sendUnflushed, but first waits until at most limit bytes are queued.
+func (o *outbox) queueWhenBelow(limit int, encode func(w *zeowire.Writer) error) (bool, error) {
 	o.lockWhenBelow(min(limit, o.replyLimit()), 0)
 	defer o.mu.Unlock()
 	if o.closed {
@@ -120,7 +120,6 @@ func (o *outbox) sendWhenBelow(limit int, encode func(w *zeowire.Writer) error) 
 	}
 	err := encode(o.queue)
 	o.accountLocked()
-	o.hasWork.Signal()
 	return true, err
 }
 

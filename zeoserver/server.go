@@ -11,6 +11,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
+	"github.com/zeoraid/raidstorage/internal/base/pool"
 	"github.com/zeoraid/raidstorage/internal/disk/fdlimit"
 	"github.com/zeoraid/raidstorage/internal/zeo/netio"
 	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
@@ -33,6 +34,7 @@ type Server struct {
 	refusals    refusals
 	start       time.Time
 	memory      memoryBudget
+	blobBuffers pool.Of[[blobChunk]byte]
 	reports     atomic.Int64     // numbers the requests of askGateways
 	streams     loadhint.Streams // one for each connection, in case the storage itself reads ahead
 	expiredCtx  context.Context  // always done; for Fresh calls that must not block
