@@ -121,7 +121,7 @@ func (s *Store) createBlob(ctx context.Context, oid storage.OID, deferred bool) 
 	return f, nil
 }
 
-// bufferSize is the unit in which blobs are copied.
+// bufferSize is the unit in which small blobs are copied.
 const bufferSize = 64 << 10
 
 // maxEmptyReads bounds the consecutive reads that may return neither data nor an error.
@@ -131,10 +131,14 @@ const maxEmptyReads = 100
 // for the reader, which belongs to the caller and may block.
 func (s *Store) copyBlob(ctx context.Context, oid storage.OID, f *os.File, blob io.Reader, sum *sums) error {
 	buf := s.buffers.get(bufferSize)
-	defer s.buffers.put(buf)
+	defer func() { s.buffers.put(buf) }()
 	for empty := 0; ; {
 		if err := ctx.Err(); err != nil {
 			return err
+		}
+		if sum.size >= chunkSize && len(*buf) < chunkSize { // each read may cost a goroutine, and opening a file
+			s.buffers.put(buf)
+			buf = s.buffers.get(chunkSize)
 		}
 		n, readErr := blob.Read(*buf)
 		sum.add((*buf)[:n])
