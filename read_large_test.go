@@ -19,24 +19,26 @@ func (d *scriptedDisk) LoadBefore(ctx context.Context, oid OID, before TID) (Rev
 
 func TestMemoryLimitOfALoadHidesNoIntactCopy(t *testing.T) {
 	t.Parallel()
-	ctx := loadhint.MaxLoad(t.Context(), int32(len(scriptPickle("x"))))
+	limited := func(t *testing.T) context.Context {
+		return loadhint.MaxLoad(t.Context(), int32(len(scriptPickle("x"))))
+	}
 	onScripts(t, "the first backend lacks the record", 2, []string{"1, 2", "1 1=large, 2"}, func(t *testing.T, m *scriptedMirror) {
-		if rev, err := m.LoadBefore(ctx, 1, MaxTID); scriptText(rev.Data) != "large" {
+		if rev, err := m.LoadBefore(limited(t), 1, MaxTID); scriptText(rev.Data) != "large" {
 			t.Errorf("got %q, %v", scriptText(rev.Data), err)
 		}
 	})
 	onScripts(t, "it has damaged the record", 2, []string{"1 1=x, 2", "1 1=large, 2"}, func(t *testing.T, m *scriptedMirror) {
 		m.damage.AddTransaction(m.disks[0].Name(), scriptTID(1))
 		m.damage.AddTransaction(m.disks[1].Name(), scriptTID(2))
-		if rev, err := m.LoadBefore(ctx, 1, MaxTID); scriptText(rev.Data) != "large" {
+		if rev, err := m.LoadBefore(limited(t), 1, MaxTID); scriptText(rev.Data) != "large" {
 			t.Errorf("got %q, %v", scriptText(rev.Data), err)
 		}
 	})
 	// The small record stands for a backend that ignores the limit.
 	onScripts(t, "it refuses the record", 2, []string{"1 1=large, 2", "1 1=x, 2"}, func(t *testing.T, m *scriptedMirror) {
-		if rev, err := m.LoadBefore(ctx, 1, MaxTID); !errtype.Is[*loadhint.LargeRecordError](err) {
+		if rev, err := m.LoadBefore(limited(t), 1, MaxTID); !errtype.Is[*loadhint.LargeRecordError](err) {
 			t.Errorf("got %q, %v", scriptText(rev.Data), err)
 		}
-		m.wantInSync("b1", "b2")
+		m.wantInSync("b1 b2")
 	})
 }
