@@ -62,7 +62,7 @@ func (s *Storage) OpenBlob(ctx context.Context, oid storage.OID, serial storage.
 	if err := s.findBlob(ctx, oid, serial); err != nil {
 		return nil, err
 	}
-	return s.blobs.Open(ctx, oid, serial, false)
+	return s.blobs.Open(ctx, oid, serial)
 }
 
 // BlobFolder returns the directory for the blobs of oid, whether or not it exists. Programs
@@ -178,7 +178,7 @@ func (s *Storage) attachBlob(ctx context.Context, rec *storage.Record, known *bl
 			return nil, err
 		}
 		defer s.calls.Done()
-		return s.blobs.Open(ctx, oid, tid, true)
+		return s.blobs.Open(ctx, oid, tid)
 	}
 	return nil
 }

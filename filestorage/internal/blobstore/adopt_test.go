@@ -56,7 +56,7 @@ func TestSecondReadConfirmsOnlyABlobThatEqualsItsCopy(t *testing.T) {
 
 func TestAdoptionRecordsOnlyWhatWasReadIntact(t *testing.T) {
 	verify := func(a *replica, limit int64) {
-		blob, err := a.Open(heal.Direct(t.Context()), one.OID, one.TID, false)
+		blob, err := a.Open(heal.Direct(t.Context()), one.OID, one.TID)
 		check(t, err)
 		_, err = io.Copy(io.Discard, io.LimitReader(blob, limit))
 		check(t, errors.Join(err, blob.Close()))

@@ -117,12 +117,11 @@ func (s *Store) readExpected(f *summedFile, buf []byte, i int, read readSoFar) (
 // release closes a file that was only read, without waiting for a hung disk.
 func (s *Store) release(f *os.File) { _ = s.disk.Release(f.Close) }
 
-// Open opens the blob of a revision. ofLog is set for the reader of a log, which opens many. The result
-// stays valid after Close.
-func (s *Store) Open(ctx context.Context, oid storage.OID, serial storage.TID, ofLog bool) (io.ReadCloser, error) {
+// Open opens the blob of a revision. The result stays valid after Close.
+func (s *Store) Open(ctx context.Context, oid storage.OID, serial storage.TID) (io.ReadCloser, error) {
 	name := Name{oid, serial}
 	isPlain := s.opts.ReadTimeout() <= 0 && heal.IsForClient(ctx) && heal.ModeOf(ctx) != heal.Skipping
-	f, err := s.openSummed(ctx, name, ofLog && !isPlain)
+	f, err := s.openSummed(ctx, name, !isPlain)
 	if err == nil && (!f.hasRightSize() || s.treatsWeak(ctx) && s.hasWeakChunk(f)) {
 		s.release(f.File)
 		f, err = s.openIntact(ctx, name, nil)

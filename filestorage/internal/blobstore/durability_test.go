@@ -316,7 +316,7 @@ func (r *replica) distrustSums(t *testing.T) {
 
 // copyBlobTo commits blob one of source under the given name, as a resync does.
 func copyBlobTo(t *testing.T, s *Store, name Name, source *replica) error {
-	blob, err := source.Open(heal.ForCopy(t.Context()), one.OID, one.TID, false)
+	blob, err := source.Open(heal.ForCopy(t.Context()), one.OID, one.TID)
 	check(t, err)
 	defer blob.Close()
 	return s.Stage(t.Context(), Upload{OID: name.OID}, blob, func(b *Staged) error { finish(t, s, b, name, false); return nil })

@@ -48,7 +48,7 @@ func (f *Files) Own() { f.table = openTable(f.s.opts.DataFile, true, func(error)
 
 // OpenBlob opens a blob as a copy does, so a damaged one ends with a [*heal.DamagedBlobError].
 func (f *Files) OpenBlob(ctx context.Context, oid storage.OID, tid storage.TID) (io.ReadCloser, error) {
-	return f.s.Open(heal.ForCopy(ctx), oid, tid, true)
+	return f.s.Open(heal.ForCopy(ctx), oid, tid)
 }
 
 // expected returns the sums that a blob must satisfy, or nil.

@@ -40,7 +40,7 @@ func (r *replica) OpenBlob(ctx context.Context, oid storage.OID, tid storage.TID
 	if r.asked(); r.down {
 		return nil, syscall.ECONNREFUSED
 	}
-	return r.Open(ctx, oid, tid, false)
+	return r.Open(ctx, oid, tid)
 }
 
 func (r *replica) BlobStamp(ctx context.Context, oid storage.OID, tid storage.TID) (string, error) {
@@ -141,7 +141,7 @@ func TestRandomDamageIsRepairedByTheRead(t *testing.T) {
 				a.opts.ReadTimeout = diskguard.NoTimeout
 			}
 			ctx, cancel := context.WithCancel(t.Context())
-			blob, err := a.Open(ctx, one.OID, one.TID, r.IntN(2) == 0)
+			blob, err := a.Open(ctx, one.OID, one.TID)
 			cancel()
 			check(t, err)
 			defer blob.Close()
@@ -272,7 +272,7 @@ func TestReaderDoesNotMixTwoVersions(t *testing.T) {
 	good := noise(chunkSize + 9)
 	a, _ := pair(t, good)
 	overwrite(t, a.path(), flipped(good, chunkSize))
-	blob, err := a.Open(t.Context(), one.OID, one.TID, false)
+	blob, err := a.Open(t.Context(), one.OID, one.TID)
 	check(t, err)
 	defer blob.Close()
 	commit(t, a.Store, one, flipped(good, 0))

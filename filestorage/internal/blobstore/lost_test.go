@@ -54,7 +54,7 @@ func TestDamagedReplacementHasItsSumsBeforeItsName(t *testing.T) {
 	source, _ := pair(t, "good")
 	source.others = nil
 	overwrite(t, source.path(), "evil")
-	blob, err := source.Open(heal.ForCopy(t.Context()), one.OID, one.TID, false)
+	blob, err := source.Open(heal.ForCopy(t.Context()), one.OID, one.TID)
 	check(t, err)
 	defer blob.Close()
 	sum, _ := storage.SumBlob(t.Context(), strings.NewReader("evil"))

@@ -87,7 +87,7 @@ func TestBlobOutsideAMirrorIsCheckedWhileItIsRead(t *testing.T) {
 	a.opts.Peers = nil
 	a.opts.ReadTimeout = diskguard.NoTimeout
 	overwrite(t, a.path(), flipped(good, chunkSize+7))
-	blob, err := a.Open(t.Context(), one.OID, one.TID, false)
+	blob, err := a.Open(t.Context(), one.OID, one.TID)
 	check(t, err)
 	defer blob.Close()
 	if got, err := io.ReadAll(blob); string(got) != good[:chunkSize] || !heal.IsUnreadable(err) {

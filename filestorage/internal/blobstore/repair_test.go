@@ -112,11 +112,11 @@ func TestChunkThatDecaysDuringARepairIsNotCopied(t *testing.T) {
 	a.want(t, good, heal.Repaired)
 }
 
-func TestSmallBlobOfALogIsCheckedBeforeItIsPreloaded(t *testing.T) {
+func TestSmallBlobIsCheckedBeforeItIsPreloaded(t *testing.T) {
 	for _, damaged := range []string{"evil", "good\x00", ""} {
 		a, _ := pair(t, "good")
 		overwrite(t, a.path(), damaged)
-		blob, err := a.Open(t.Context(), one.OID, one.TID, true)
+		blob, err := a.Open(t.Context(), one.OID, one.TID)
 		check(t, err)
 		if got, err := io.ReadAll(blob); string(got) != "good" || errors.Join(err, blob.Close()) != nil {
 			t.Errorf("%q reads as %q, %v", damaged, got, err)
@@ -125,9 +125,9 @@ func TestSmallBlobOfALogIsCheckedBeforeItIsPreloaded(t *testing.T) {
 }
 
 func TestBlobWithoutSumsThatShrinksFailsItsReader(t *testing.T) {
-	a, _ := pair(t, "good")
+	a, _ := pair(t, string(make([]byte, maxPreloaded+1)))
 	a.dir.table.free(one)
-	blob, err := a.Open(t.Context(), one.OID, one.TID, false)
+	blob, err := a.Open(t.Context(), one.OID, one.TID)
 	check(t, err)
 	defer blob.Close()
 	overwrite(t, a.path(), "go")
@@ -289,7 +289,7 @@ func TestSmallBlobWithoutSumsIsNotPreloadedAfterAFailedRead(t *testing.T) {
 	a, _ := pair(t, "good")
 	a.dir.table.free(one)
 	a.breakSector(t, 0)
-	blob, err := a.Open(t.Context(), one.OID, one.TID, true)
+	blob, err := a.Open(t.Context(), one.OID, one.TID)
 	check(t, err)
 	defer blob.Close()
 	if got, err := io.ReadAll(blob); err == nil {

@@ -70,7 +70,7 @@ func commit(t testing.TB, s *Store, name Name, contents string) string {
 }
 
 func read(ctx context.Context, s *Store, name Name) (string, error) {
-	r, err := s.Open(ctx, name.OID, name.TID, false)
+	r, err := s.Open(ctx, name.OID, name.TID)
 	if err != nil {
 		return "", err
 	}
