@@ -24,6 +24,8 @@
 // RAIDSTORAGE_SITES names an existing directory that keeps generated databases for later runs.
 // RAIDSTORAGE_SCALE multiplies the size of the databases in the benchmarks of backups and of large
 // databases. The latter needs rsync and RAIDSTORAGE_ETCD, and with RAIDSTORAGE_SLOW_DISKS=1 also root.
+// TestSpeedOfFeatures needs RAIDSTORAGE_ETCD too, and has .ci/s3 install its S3 server unless
+// RAIDSTORAGE_VERSITYGW names one.
 //
 // A selection of the storage tests runs through the wheel's client, a standby and the caching proxy.
 // RAIDSTORAGE_CLIENT_SUITES=1, RAIDSTORAGE_STANDBY_SUITES=1 and RAIDSTORAGE_PROXY_SUITES=1 run them all.
