@@ -21,7 +21,7 @@ import (
 // at after. It then makes them durable and compares them with what it has read, together with those
 // of a failed attempt.
 func (c *copier) appendRange(ctx context.Context, after, through storage.TID) error {
-	w := logcopy.NewWriter(c.dest, true)
+	w := logcopy.NewBatchWriter(c.dest)
 	defer w.Abandon(ctx)
 	if after < through {
 		if err := c.writeRange(ctx, w, after, through); err != nil {
@@ -95,7 +95,7 @@ func (c *copier) stageRange(ctx context.Context, after, through storage.TID, w *
 		if size > 0 {
 			fraction = min(1, float64(done)/float64(size))
 		}
-		if err := p.add(stagedTxn{Staged: staged, digest: digest, progress: fraction}); err != nil {
+		if err := p.add(stagedTxn{Staged: staged, digest: digest, progress: fraction, hasBlobs: c.result.Blobs > blobs}); err != nil {
 			return err
 		}
 	}

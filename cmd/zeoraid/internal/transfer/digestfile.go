@@ -45,10 +45,15 @@ func (f *digestFile) set(n int64, digests ...uint64) error {
 	return err
 }
 
-// add records the digest of the transaction that is about to be appended.
-func (f *digestFile) add(digest uint64) error {
-	f.next++
-	return f.set(f.next-1, digest)
+// add records the digests of the transactions that are about to be appended.
+func (f *digestFile) add(txns []stagedTxn) error {
+	digests := make([]uint64, len(txns))
+	for i, txn := range txns {
+		digests[i] = txn.digest
+	}
+	first := f.next
+	f.next += int64(len(txns))
+	return f.set(first, digests...)
 }
 
 // checkPartial checks the transactions that a partial file already holds against its digest file,

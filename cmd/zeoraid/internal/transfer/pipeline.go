@@ -38,6 +38,7 @@ type stagedTxn struct {
 	*logcopy.Staged
 	digest   uint64
 	progress float64 // for Result.Done
+	hasBlobs bool
 	err      error
 }
 
@@ -48,6 +49,7 @@ func startPipeline(ctx context.Context, w *logcopy.Writer, digests *digestFile, 
 	p := &pipeline{todo: make(chan stagedTxn, depth), done: make(chan stagedTxn, depth), committed: committed, window: 1}
 	p.writer.Go(func() {
 		var flush <-chan time.Time
+		var group []stagedTxn
 		for {
 			select {
 			case <-flush:
@@ -58,22 +60,53 @@ func startPipeline(ctx context.Context, w *logcopy.Writer, digests *digestFile, 
 				if !ok {
 					return
 				}
+				group = append(group[:0], txn)
+				for range len(p.todo) {
+					group = append(group, <-p.todo)
+				}
 				if p.failed == nil && digests != nil {
-					if p.failed = digests.add(txn.digest); flush == nil {
+					p.failed = digests.add(group)
+					if flush == nil {
 						flush = time.After(flushDelay)
 					}
 				}
-				if p.failed == nil {
-					p.failed, last = w.Commit(ctx, txn.Staged, last), txn.TID
-				} else {
-					_ = txn.Abort(ctx) // the first error counts
-				}
-				txn.err = p.failed
-				p.done <- txn
+				p.commit(ctx, w, group, last)
+				last = group[len(group)-1].TID
+				clear(group)
 			}
 		}
 	})
 	return p
+}
+
+// commit appends transactions to a log that ends at last, and passes each to done. Small ones share a
+// write. One with blobs commits alone, so that the failure of a blob names its transaction.
+func (p *pipeline) commit(ctx context.Context, w *logcopy.Writer, group []stagedTxn, last storage.TID) {
+	committed := 0
+	count := func(int64) { committed++ }
+	for _, txn := range group {
+		switch {
+		case p.failed != nil:
+			_ = txn.Abort(ctx) // the first error counts
+		case len(group) > 1 && !txn.hasBlobs:
+			p.failed = w.Submit(ctx, txn.Staged, last, count)
+		default:
+			p.failed = w.Commit(ctx, txn.Staged, last)
+			if p.failed == nil {
+				committed++
+			}
+		}
+		last = txn.TID
+	}
+	if len(group) > 1 { // a server gets one at a time, and its reply is not awaited
+		p.failed = cmp.Or(p.failed, w.Wait(ctx))
+	}
+	for i, txn := range group {
+		if i >= committed {
+			txn.err = p.failed
+		}
+		p.done <- txn
+	}
 }
 
 // add queues txn, and waits until there is room for another. It returns the error of any commit so far.

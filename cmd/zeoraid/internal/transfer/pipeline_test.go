@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
+	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -36,5 +37,37 @@ func TestFailedCommitEndsTheCopyWithoutAGap(t *testing.T) {
 	job.Progress = func(Result) {}
 	if r, err := Run(t.Context(), job); err != nil || r.Transactions != total-failing {
 		t.Errorf("the resumed copy returned %+v, %v", r, err)
+	}
+}
+
+// Transactions that share a write are reported only when it has succeeded, or the copy would skip them.
+func TestFailedBatchCountsNoneOfItsTransactions(t *testing.T) {
+	ctx := t.Context()
+	dir := t.TempDir()
+	source := create(t, file(dir, "db"))
+	dest := create(t, file(dir, "copy"))
+	const total, half = 10, 5
+	for oid := range storage.OID(total) {
+		storagetest.Transact(t, source, storage.Meta{}, func(txn storage.Txn) error { return txn.Store(ctx, oid, 0, []byte("data")) })
+	}
+	w := logcopy.NewBatchWriter(dest)
+	var log []stagedTxn
+	for txn, err := range source.Iterate(ctx, 0, storage.MaxTID) {
+		check(t, err)
+		staged, err := w.Stage(ctx, txn)
+		check(t, err)
+		log = append(log, stagedTxn{Staged: staged})
+	}
+	p := &pipeline{done: make(chan stagedTxn, total)}
+	p.commit(ctx, w, log[:half], 0)
+	if last, err := dest.LastTID(ctx); err != nil || last != log[half-1].TID {
+		t.Fatalf("the copy ends at %v, with error %v; want %v", last, err, log[half-1].TID)
+	}
+	storagetest.Transact(t, dest, storage.Meta{TID: log[half-1].TID + 1}, func(storage.Txn) error { return nil }) // another writer
+	p.commit(ctx, w, log[half:], log[half-1].TID)
+	for i := range log {
+		if txn := <-p.done; txn.TID != log[i].TID || (txn.err == nil) != (i < half) {
+			t.Errorf("transaction %d is reported as %v, with error %v", i, txn.TID, txn.err)
+		}
 	}
 }
