@@ -347,24 +347,29 @@ func (v *verifier) writeFile(ctx context.Context, p *Point, path string) (err er
 		return scratchError(err)
 	}
 	defer func() { err = errors.Join(err, scratchError(file.Close())) }()
-	w := logcopy.NewWriter(file, false)
+	w := logcopy.NewBatchWriter(file)
+	err = v.appendLog(ctx, w, p)
+	err = cmp.Or(err, scratchError(w.Wait(ctx)))
+	if err != nil || v.opts.Source == nil {
+		return err
+	}
+	return v.compareLogs(ctx, file)
+}
+
+// appendLog appends the transactions of p to an empty file.
+func (v *verifier) appendLog(ctx context.Context, w *logcopy.Writer, p *Point) error {
+	var last storage.TID
 	for txn, err := range p.Iterate(ctx, 0, p.TID) {
 		if err != nil {
 			return err
 		}
 		v.unordered = v.unordered || txn.StepsBack
-		last, err := file.LastTID(ctx)
-		if err == nil {
-			_, err = w.Append(ctx, compare.WithoutBlobs(txn), last)
-		}
-		if err != nil {
+		if _, err := w.Append(ctx, compare.WithoutBlobs(txn), last); err != nil {
 			return scratchError(err)
 		}
+		last = txn.TID
 	}
-	if v.opts.Source == nil {
-		return nil
-	}
-	return v.compareLogs(ctx, file)
+	return nil
 }
 
 // listBlobs updates the listing, which is all that a verification holds for each intact blob.

@@ -56,7 +56,7 @@ func (t positionTable) swap(oid storage.OID, pos int64) (previous int64) {
 func (t *txn) Batchable() bool {
 	copied := t.meta.Deferred && t.explicitTID && !t.meta.StepsBack
 	plain := t.spill == nil && !t.has(func(c change) bool { return c.kind != kindRestore || c.tid != 0 })
-	return t.state == stateOpen && t.s.sync && copied && plain
+	return t.state == stateOpen && copied && plain
 }
 
 func (t *txn) unwrap() *txn { return t }

@@ -146,3 +146,27 @@ func TestCopyResumesAfterABatchHasFilledTheDisk(t *testing.T) {
 	mustCopy(t, logcopy.NewBatchWriter(s), log, tids[9])
 	flushAndWant(t, s, path, tids)
 }
+
+// The verification of a backup restores into such a file.
+func TestBatchesWithoutSyncWriteTheSameFile(t *testing.T) {
+	t.Parallel()
+	log, _ := logToCopy(rand.New(rand.NewPCG(seeded.Seed(t), 0)), 300, nil)
+	var files [2][]byte
+	for i, newWriter := range []func(storage.Storage) *logcopy.Writer{
+		func(s storage.Storage) *logcopy.Writer { return logcopy.NewWriter(s, true) },
+		logcopy.NewBatchWriter,
+	} {
+		path := t.TempDir() + "/Data.fs"
+		s, err := filestorage.Open(t.Context(), path, filestorage.Options{Durability: filestorage.NoSync})
+		succeed(t, err)
+		if !stageCopy(t, s, storage.Meta{TID: 1, Deferred: true}, storage.Record{OID: 1}).(logcopy.BatchTxn).Batchable() {
+			t.Error("a plain copy is not batchable")
+		}
+		mustCopy(t, newWriter(s), log, 0)
+		succeed(t, s.Close())
+		files[i] = read(t, path)
+	}
+	if !bytes.Equal(files[0], files[1]) {
+		t.Error("the files differ")
+	}
+}
