@@ -67,7 +67,7 @@ func isOfAnotherSite(topic readiness.Topic, name string, m *raidstorage.Mirror) 
 func (w *checkWarnings) noteFailures() {
 	maps.DeleteFunc(w.failed, func(_ readiness.Topic, at time.Time) bool { return time.Since(at) > findingLag })
 	for name, m := range w.opened.Mirrors {
-		for _, b := range m.Status().Backends {
+		for _, b := range outlineOf(m).Backends {
 			if b.State == raidstorage.StateFailed || b.State == raidstorage.StateDisabled {
 				w.failed[readiness.Topic{Kind: readiness.Backend, Subject: config.MemberName(name, b.Name)}] = time.Now()
 			}

@@ -68,7 +68,7 @@ func (s *standalone) reportClosure(ctx context.Context, name string) {
 		if s.closures.of(name).failure != "" {
 			state.Failure = s.whyClosed(name)
 		} else if m, ok := opening.Private[*config.Opened]().Storages(s.opened)[name].(*raidstorage.Mirror); ok {
-			state.Condition = m.Status().Condition.String()
+			state.Condition = outlineOf(m).Condition.String()
 		}
 		return state
 	})

@@ -13,12 +13,19 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/decision"
 	"github.com/zeoraid/raidstorage/internal/base/background"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
+	"github.com/zeoraid/raidstorage/internal/mirror/health"
 	"github.com/zeoraid/raidstorage/internal/multidb/points"
 )
 
+// outlineOf returns only Condition, Blocked and Backends of the status of m, which is cheap enough for a poll.
+func outlineOf(m *raidstorage.Mirror) raidstorage.Status {
+	return health.Of(m).(interface{ Outline() raidstorage.Status }).Outline()
+}
+
 // hasFailed reports whether m lacks the backends to commit.
-func hasFailed(m *raidstorage.Mirror) bool {
-	st := m.Status()
+func hasFailed(m *raidstorage.Mirror) bool { return showsFailure(outlineOf(m)) }
+
+func showsFailure(st raidstorage.Status) bool {
 	return st.Condition == raidstorage.Failed && st.Blocked == ""
 }
 
@@ -26,7 +33,7 @@ func hasFailed(m *raidstorage.Mirror) bool {
 // that loses its backends in turn keeps the last one in sync, and fails only at its next commit.
 func haltOf(m *raidstorage.Mirror) *points.Halt {
 	isIntact := func(b raidstorage.BackendStatus) bool { return b.State == raidstorage.StateInSync && !b.MayBeLost() }
-	if !hasFailed(m) && slices.ContainsFunc(m.Status().Backends, isIntact) {
+	if st := outlineOf(m); !showsFailure(st) && slices.ContainsFunc(st.Backends, isIntact) {
 		return nil
 	}
 	return points.Of(m).Halt(true)
