@@ -129,15 +129,16 @@ func archiveFeatures() []feature {
 	backup := peer{"`repozo`, `cp`", commands(repozoBackup, "cp -a $blobs $out")}
 	restore := peer{"`repozo`, `cp`", commands("python -m ZODB.scripts.repozo -R -r $repozo -o $out/Data.fs", "cp -a $blobs $out")}
 	verify := peer{"`repozo`", commands("python -m ZODB.scripts.repozo -V -r $repozo")}
+	fewer := sized{tinyTransactions, 20000}
 	tiny := sized{tinyTransactions, 200000}
 	blobs := sized{smallBlobs, 500}
 	return []feature{
-		{"Backup with `copy`", commands("zeoraid copy -blob-dir $blobs $file $newArchive"), backup, []sized{tiny, {largeRecords, 50}, blobs}},
+		{"Backup with `copy`", commands("zeoraid copy -blob-dir $blobs $file $newArchive"), backup, []sized{fewer, {largeRecords, 50}, blobs}},
 		{"`restore`", commands("zeoraid restore -blob-dir $out/blobs $archive $out/Data.fs"), restore,
-			[]sized{tiny, {largeRecords, 50}, blobs}},
-		{"`backup verify`", commands("zeoraid backup verify -temp-dir $out $archive"), verify, []sized{tiny}},
-		{"Backup to S3", commands("zeoraid copy -blob-dir $blobs $file $newBucket"), backup, []sized{tiny, blobs}},
-		{"`restore` from S3", commands("zeoraid restore -blob-dir $out/blobs $bucket $out/Data.fs"), restore, []sized{tiny, blobs}},
+			[]sized{fewer, tiny, {largeRecords, 50}, blobs}},
+		{"`backup verify`", commands("zeoraid backup verify -temp-dir $out $archive"), verify, []sized{fewer, tiny}},
+		{"Backup to S3", commands("zeoraid copy -blob-dir $blobs $file $newBucket"), backup, []sized{fewer, blobs}},
+		{"`restore` from S3", commands("zeoraid restore -blob-dir $out/blobs $bucket $out/Data.fs"), restore, []sized{fewer, blobs}},
 	}
 }
 
@@ -163,7 +164,7 @@ func TestSpeedOfFeatures(t *testing.T) {
 			fmt.Fprintf(&table, "| **%s** | | | | | |\n", group.name)
 			for _, f := range group.features {
 				for _, db := range f.databases {
-					t.Run(strings.ReplaceAll(f.name, "`", "")+"/"+db.name, func(t *testing.T) {
+					t.Run(fmt.Sprintf("%s/%d %s", strings.ReplaceAll(f.name, "`", ""), db.n, db.name), func(t *testing.T) {
 						table.WriteString(bench.row(t, f, db))
 					})
 				}

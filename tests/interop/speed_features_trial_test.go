@@ -137,9 +137,7 @@ func (r *trial) prepare(variable string) string {
 	case "bucket":
 		return r.backUp("$newBucket")
 	case "repozo":
-		dir := r.t.TempDir()
-		r.run(strings.Replace(repozoBackup, "$out", dir, 1))
-		return dir
+		return r.repozoRepository()
 	}
 	r.t.Fatalf("unknown variable $%s", variable)
 	return ""
@@ -304,7 +302,7 @@ func idleMirrors(r *trial) time.Duration {
 	r.serveMirrors(pairs...)
 	r.awaitIdle()
 	before := r.serverCPU()
-	time.Sleep(5 * time.Second)
+	<-time.After(5 * time.Second) // the period that is measured
 	return r.serverCPU() - before
 }
 
@@ -367,6 +365,16 @@ func (r *trial) startS3() string {
 	r.listen(address, program, "--quiet", "--port", address,
 		"--access", os.Getenv("AWS_ACCESS_KEY_ID"), "--secret", os.Getenv("AWS_SECRET_ACCESS_KEY"), "posix", dir)
 	return address
+}
+
+// repozoRepository returns a backup of the database, which rows share because its compression takes long.
+func (r *trial) repozoRepository() string {
+	dir := r.database() + "/repozo"
+	if _, err := os.Stat(dir); err != nil {
+		check(r.t, os.Mkdir(dir, 0o700))
+		r.run(strings.Replace(repozoBackup, "$out", dir, 1))
+	}
+	return dir
 }
 
 func (r *trial) initArchive(url string) string {
