@@ -2,11 +2,10 @@ package archive
 
 import (
 	"archive/tar"
-	"bufio"
-	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -99,12 +98,12 @@ func (c *contents) parse(file io.Reader, records bool) error {
 		return fmt.Errorf("%s is too large", metadataEntry)
 	}
 	total := 0 // records
-	lines := bufio.NewScanner(r)
-	lines.Buffer(nil, maxMetadataBytes+1)
-	for lines.Scan() {
-		c.entries = append(c.entries, entry{})
-		e := &c.entries[len(c.entries)-1]
-		err := cmp.Or(lines.Err(), e.decode(lines.Bytes())) // a failed read leaves a part of a line
+	for lines := json.NewDecoder(r); ; {
+		var e entry
+		err := lines.Decode(&e)
+		if err == io.EOF {
+			break
+		}
 		if err == nil {
 			err = e.validate()
 		}
@@ -114,10 +113,7 @@ func (c *contents) parse(file io.Reader, records bool) error {
 		if err != nil {
 			return err
 		}
-		total += e.Records
-	}
-	if err := lines.Err(); err != nil {
-		return err
+		c.entries, total = append(c.entries, e), total+e.Records
 	}
 	if size, err := nextEntry(r, recordsEntry); err != nil {
 		return err
