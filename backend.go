@@ -11,10 +11,10 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/disk/placement"
-	"github.com/zeoraid/raidstorage/internal/mirror/allocate"
 	"github.com/zeoraid/raidstorage/internal/mirror/guard"
 	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // backend is one replica of a running mirror. Its supervisor goroutine (see supervise) opens,
@@ -155,10 +155,10 @@ func (b *backend) openStorage(ctx context.Context) (s Storage, err error) {
 
 // canMirror rejects a remote storage that cannot accept explicit tids, which every backend must.
 func (m *Mirror) canMirror(ctx context.Context, s Storage) error {
-	if _, err := Can[Remote](s); err != nil {
+	if _, err := Can[storage.Remote](s); err != nil {
 		return nil
 	}
-	txn, err := s.Begin(ctx, Meta{TID: allocate.ClockTID(m.now())}) // sends nothing and takes no lock
+	txn, err := s.Begin(ctx, Meta{TID: storage.TIDFromTime(m.now())}) // sends nothing and takes no lock
 	if err == nil {
 		return txn.Abort(ctx)
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/disk/tempdir"
 	"github.com/zeoraid/raidstorage/internal/mirror/guard"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // This file stages blobs on the backends before their transaction acquires the commit slot, because
@@ -129,15 +130,15 @@ func (c countedReads) ReadAt(p []byte, off int64) (int, error) {
 	return c.r.ReadAt(p, off)
 }
 
-var _ BlobTaker = (*Mirror)(nil)
+var _ storage.BlobTaker = (*Mirror)(nil)
 
 // blobCopies holds the staged copies of one blob.
 type blobCopies struct {
-	of map[*session]guard.Held[TakenBlob] // immutable after staging
+	of map[*session]guard.Held[storage.TakenBlob] // immutable after staging
 }
 
 // at returns the copy on s, if there is one.
-func (c *blobCopies) at(s *session) (none guard.Held[TakenBlob]) {
+func (c *blobCopies) at(s *session) (none guard.Held[storage.TakenBlob]) {
 	if c == nil {
 		return none
 	}
@@ -178,30 +179,30 @@ func (t *mirrorTxn) takeBlobs(ctx context.Context) {
 	if !t.log.blobs {
 		return
 	}
-	var blobs []NewBlob
+	var blobs []storage.NewBlob
 	var spools []*blobSpool
 	for _, o := range t.log.ops {
 		if o.blob != nil && o.blob.copies == nil && o.blob.damage == nil { // staging would give the damage new sums
-			blobs, spools = append(blobs, NewBlob{OID: o.oid, Bytes: o.blob.bytes}), append(spools, o.blob)
+			blobs, spools = append(blobs, storage.NewBlob{OID: o.oid, Bytes: o.blob.bytes}), append(spools, o.blob)
 		}
 	}
 	t.m.takeBlobs(ctx, blobs, spools)
 }
 
 // takeBlobs stages blobs on all in-sync backends concurrently, and records the copies in spools.
-func (m *Mirror) takeBlobs(ctx context.Context, blobs []NewBlob, spools []*blobSpool) {
+func (m *Mirror) takeBlobs(ctx context.Context, blobs []storage.NewBlob, spools []*blobSpool) {
 	if len(blobs) == 0 {
 		return
 	}
 	var takers []*session
 	for _, s := range m.view.Load().sessions {
-		if s.replica.Supports(reflect.TypeFor[BlobTaker]()) {
+		if s.replica.Supports(reflect.TypeFor[storage.BlobTaker]()) {
 			takers = append(takers, s)
 		}
 	}
 	var bytes int64
 	for i, b := range blobs {
-		spools[i].copies = &blobCopies{of: make(map[*session]guard.Held[TakenBlob], len(takers))}
+		spools[i].copies = &blobCopies{of: make(map[*session]guard.Held[storage.TakenBlob], len(takers))}
 		bytes += b.Bytes.Size()
 	}
 	if len(takers) == 0 {
@@ -210,9 +211,9 @@ func (m *Mirror) takeBlobs(ctx context.Context, blobs []NewBlob, spools []*blobS
 	bound := m.tunables().Timeouts.Vote
 	work := deadline.Allowance(len(blobs), m.stagingBytes.Add(bytes)) // a server may stage them sequentially
 	defer m.stagingBytes.Add(-bytes)
-	r := guard.NewRound(ctx, takers, func(ctx context.Context, i int, d guard.Direct) ([]TakenBlob, error) {
+	r := guard.NewRound(ctx, takers, func(ctx context.Context, i int, d guard.Direct) ([]storage.TakenBlob, error) {
 		return stageBlobs(ctx, d.Storage(), blobs, i == 0)
-	}, func(late []TakenBlob, _ guard.Direct) { releaseBlobs(late) })
+	}, func(late []storage.TakenBlob, _ guard.Direct) { releaseBlobs(late) })
 	r.Grace, r.Need = silenceOf(bound)+work, 1
 	r.EndIfSpoolFails()
 	r.SendUnordered()
@@ -228,14 +229,14 @@ func (m *Mirror) takeBlobs(ctx context.Context, blobs []NewBlob, spools []*blobS
 
 // stageBlobs stages blobs on s, each with its own reader. files allows s to link the files instead
 // of copying them. Only one backend may do so, because two links to a file are not two replicas.
-func stageBlobs(ctx context.Context, s Storage, blobs []NewBlob, files bool) ([]TakenBlob, error) {
-	taker, err := Can[BlobTaker](s)
+func stageBlobs(ctx context.Context, s Storage, blobs []storage.NewBlob, files bool) ([]storage.TakenBlob, error) {
+	taker, err := Can[storage.BlobTaker](s)
 	if err != nil {
 		return nil, err
 	}
-	own := make([]NewBlob, len(blobs))
+	own := make([]storage.NewBlob, len(blobs))
 	for i, b := range blobs {
-		own[i] = NewBlob{OID: b.OID, Bytes: io.NewSectionReader(b.Bytes, 0, b.Bytes.Size())}
+		own[i] = storage.NewBlob{OID: b.OID, Bytes: io.NewSectionReader(b.Bytes, 0, b.Bytes.Size())}
 		if files {
 			own[i].Path = b.Path
 		}
@@ -243,7 +244,7 @@ func stageBlobs(ctx context.Context, s Storage, blobs []NewBlob, files bool) ([]
 	return taker.TakeBlobs(ctx, own)
 }
 
-func releaseBlobs(blobs []TakenBlob) {
+func releaseBlobs(blobs []storage.TakenBlob) {
 	for _, taken := range blobs {
 		if taken != nil {
 			taken.Release()
@@ -253,11 +254,11 @@ func releaseBlobs(blobs []TakenBlob) {
 
 // TakeBlobs serves package zeoserver, as a [storage.BlobTaker]. Every in-sync backend stages the
 // blobs that it can.
-func (m *Mirror) TakeBlobs(ctx context.Context, blobs []NewBlob) ([]TakenBlob, error) {
+func (m *Mirror) TakeBlobs(ctx context.Context, blobs []storage.NewBlob) ([]storage.TakenBlob, error) {
 	if err := supportsWrite[BlobLoader](m); err != nil {
 		return nil, err
 	}
-	spools, all := make([]*blobSpool, len(blobs)), make([]TakenBlob, len(blobs))
+	spools, all := make([]*blobSpool, len(blobs)), make([]storage.TakenBlob, len(blobs))
 	for i, b := range blobs {
 		spools[i] = &blobSpool{bytes: b.Bytes}
 		all[i] = &takenBlob{cfg: &m.cfg, spool: spools[i]}

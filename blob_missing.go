@@ -16,6 +16,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/roster"
 	"github.com/zeoraid/raidstorage/internal/mirror/verify"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // Real sites have blobs whose files are lost: a disk was full, or a directory was not copied with
@@ -177,7 +178,7 @@ func (r *recovery) restoreBlobs(ctx context.Context, fork *compare.Fork) error {
 			"backend", r.b.cfg.Name, "count", len(rest), "oid", rest[0].OID, "tid", rest[0].TID, "err", cause)
 		return nil
 	}
-	repairer, err := Can[Mender](r.target.storage)
+	repairer, err := Can[storage.Mender](r.target.storage)
 	if err != nil {
 		return giveUp(lost, err)
 	}

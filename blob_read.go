@@ -14,6 +14,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/guard"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/roster"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // A blob is read from any backend that has it (rule V9). A backend that hangs is faulted as in any read. One that
@@ -35,7 +36,7 @@ func (m *Mirror) OpenBlob(ctx context.Context, oid OID, serial TID) (io.ReadClos
 	if r := loadhint.ReplicaOf(ctx); r != nil && len(v.sessions) > 0 {
 		r.Count = len(v.sessions)
 		s := v.sessions[r.Index%r.Count]
-		r.Unchecked = !s.replica.KeepsSums() || s.replica.DropsBlobSums()
+		r.Unchecked = !s.replica.KeepsSums()
 		return s.storage.OpenBlob(loadhint.WithReplica(ctx, nil), oid, serial)
 	}
 	search := &blobSearch{m: m, purpose: guard.Serve, id: compare.BlobID{OID: oid, TID: serial}}
@@ -270,7 +271,7 @@ func (q *blobSearch) found(ctx context.Context, blob io.ReadCloser) io.ReadClose
 	if q.lacking != nil {
 		q.m.verifier.SuspectBlob(q.id)
 		// Blobs are rarely lost alone. A running pack explains the loss, and a ZEO server cannot get them back.
-		if _, err := Can[Mender](q.lacking.storage); err == nil && q.m.packProgress() == nil {
+		if _, err := Can[storage.Mender](q.lacking.storage); err == nil && q.m.packProgress() == nil {
 			q.m.scrubbing.hurry()
 		}
 	}

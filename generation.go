@@ -46,7 +46,8 @@ func (m *membership) beginGeneration(origin opening.Origin, end TID) {
 	}
 }
 
-// generationNote names a copy of the generation. Versions up to 0.7 drop it from the record, but leave notes alone.
+// generationNote names a copy of the generation that releases 0.8.0 and 0.9.0 have stored, because earlier ones drop it
+// from the record.
 const generationNote = "generation"
 
 type notedGeneration struct {
@@ -57,38 +58,21 @@ type notedGeneration struct {
 // inheritGeneration gives a record without a generation the last one that its mirror had.
 func (l *ledger) inheritGeneration(ctx context.Context, record *Membership) {
 	book, ok := l.m.Notebook()
-	if !ok || record.Epoch == 0 {
+	if !ok || record.Epoch == 0 || record.Generation.ID != "" {
 		return
 	}
 	text, err := deadline.Call(ctx, deadline.Policy{Timeout: l.m.tunables().Timeouts.Register}, func(ctx context.Context) (json.RawMessage, error) {
 		return book.ReadNote(ctx, generationNote)
 	})
+	var noted notedGeneration
 	if err == nil && text != nil {
-		err = json.Unmarshal(text, &l.noted)
+		err = json.Unmarshal(text, &noted)
 	}
 	switch {
-	case record.Generation.ID != "":
 	case err != nil:
 		l.m.cfg.Logger.Warn("cannot read the copy of the mirror's generation", "err", err)
-	case l.noted.Mirror == record.Mirror:
-		record.Generation = l.noted.Generation
-	}
-}
-
-// noteGeneration brings the copy up to date. After a failure, the next start does. The caller holds the commit slot.
-func (l *ledger) noteGeneration(ctx context.Context) {
-	record := l.m.membership().stored()
-	note := notedGeneration{record.Mirror, record.Generation}
-	book, ok := l.m.Notebook()
-	if !ok || note.Generation.ID == "" || reflect.DeepEqual(note, l.noted) || l.unstored.Load() {
-		return
-	}
-	text, _ := json.Marshal(note) // it has only strings and tids
-	err := deadline.Do(ctx, deadline.Policy{Timeout: l.m.tunables().Timeouts.Register}, func(ctx context.Context) error {
-		return book.WriteNote(ctx, generationNote, text)
-	})
-	if err != nil {
-		l.m.cfg.Logger.Warn("cannot store the copy of the mirror's generation", "err", err)
+	case noted.Mirror == record.Mirror:
+		record.Generation = noted.Generation
 	}
 }
 

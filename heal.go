@@ -16,6 +16,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/damage"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/verify"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // A file backend repairs itself within the read that meets the damage; see package heal. It accepts only what
@@ -304,7 +305,7 @@ func (s *session) reasonToLeave() error {
 	case !s.m.healing.started.Load():
 	case s.b.retired():
 		return errWornOut
-	case s.b.needsRebuild() && s.b.dispensable() && s.replica.Supports(reflect.TypeFor[Truncater]()):
+	case s.b.needsRebuild() && s.b.dispensable() && s.replica.Supports(reflect.TypeFor[storage.Truncater]()):
 		return errUnrepairable
 	}
 	return nil
@@ -519,7 +520,7 @@ func (s *session) noteDamage(tid TID, err error) {
 		s.m.cfg.Logger.Warn("backend has a damaged transaction", "backend", s.b.cfg.Name, "err", err, "hint", `run "zeoraid verify -repair"`)
 		s.m.scrubbing.hurry()
 	}
-	if _, err := Can[Mender](s.storage); err != nil && !known {
+	if _, err := Can[storage.Mender](s.storage); err != nil && !known {
 		s.m.damage.wake() // its mark outlasts an operator's acceptance
 	}
 }

@@ -71,7 +71,6 @@ type ledger struct {
 	// forceApplied is set if this startup applied Config.Force.
 	forceApplied bool
 	full         fullStart
-	noted        notedGeneration // as the startup has found it
 	// unstored is set while the current record is newer than the stored one of the same epoch,
 	// because the state directory was full at startup.
 	unstored atomic.Bool

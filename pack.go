@@ -18,6 +18,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/multi"
 	"github.com/zeoraid/raidstorage/internal/base/progress"
 	"github.com/zeoraid/raidstorage/internal/disk/olddata"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // Packing a mirror (rules K1-K9 and V6 in docs/rules.md).
@@ -107,7 +108,7 @@ func (m *Mirror) Pack(ctx context.Context, opts PackOptions) error {
 		return err
 	}
 	if opts.Decided {
-		if err := supports[GarbageFinder](m); err != nil {
+		if err := supports[storage.GarbageFinder](m); err != nil {
 			return err
 		}
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/inspect/past"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/packtime"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // This file chooses the pack time. It is at most the requested one, and three things lower it or refuse it.
@@ -106,7 +107,7 @@ func (p *packPlan) allNative() bool { return p.hasNatives() && len(p.natives) ==
 // canStage reports whether there are native backends, and all of them can prepare their packs.
 func (p *packPlan) canStage() bool {
 	return p.hasNatives() && !slices.ContainsFunc(p.natives, func(s *session) bool {
-		_, err := Can[StagedPacker](s.storage)
+		_, err := Can[storage.StagedPacker](s.storage)
 		return err != nil
 	})
 }
@@ -185,7 +186,7 @@ func (p *packPlan) eligibleFinders(ctx context.Context) (finders []*session, not
 
 // native reports whether s can pack by a garbage set that another backend has found.
 func native(s *session) bool {
-	return s.replica.Supports(reflect.TypeFor[GarbageFinder]())
+	return s.replica.Supports(reflect.TypeFor[storage.GarbageFinder]())
 }
 
 func nonNative(s *session) bool { return !native(s) }

@@ -12,6 +12,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/guard"
 	"github.com/zeoraid/raidstorage/internal/multidb/siblings"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // This file answers what a pack would remove, and changes nothing: for an operator, and for a mirror that has
@@ -155,14 +156,14 @@ func (m *Mirror) withoutReferenced(ctx context.Context, finders []*session, opts
 }
 
 var (
-	_ GarbageFinder = (*Mirror)(nil)
-	_ KeptFinder    = (*Mirror)(nil)
+	_ storage.GarbageFinder = (*Mirror)(nil)
+	_ storage.KeptFinder    = (*Mirror)(nil)
 )
 
 // FindGarbage serves a mirror that has this one as a backend. It implements [storage.GarbageFinder]
 // by delegating to one backend.
 func (m *Mirror) FindGarbage(ctx context.Context, through TID, decide func(context.Context) error) (garbage []OID, err error) {
-	if err := supports[GarbageFinder](m); err != nil {
+	if err := supports[storage.GarbageFinder](m); err != nil {
 		return nil, err
 	}
 	err = m.findOnOneBackend(ctx, through, decide, func(s *session, through TID, decide func(context.Context) error) (err error) {
@@ -175,7 +176,7 @@ func (m *Mirror) FindGarbage(ctx context.Context, through TID, decide func(conte
 // FindKept serves a mirror that has this one as a backend. It implements [storage.KeptFinder] by
 // delegating to one backend.
 func (m *Mirror) FindKept(ctx context.Context, through TID, decide func(context.Context) error) (garbage, kept []OID, err error) {
-	if err := supports[KeptFinder](m); err != nil {
+	if err := supports[storage.KeptFinder](m); err != nil {
 		return nil, nil, err
 	}
 	err = m.findOnOneBackend(ctx, through, decide, func(s *session, through TID, decide func(context.Context) error) (err error) {

@@ -14,6 +14,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/guard"
 	"github.com/zeoraid/raidstorage/internal/mirror/limits"
 	"github.com/zeoraid/raidstorage/internal/multidb/points"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // This file pipelines commits, which enables group commit on the backends.
@@ -332,7 +333,7 @@ func (p *pipeline) drainBeforeArbitration(ctx context.Context, v *view, results 
 // a failed start (rules L7 and A8).
 func (p *pipeline) startFinish(ctx context.Context, t *mirrorTxn) *flight {
 	for _, v := range t.voters {
-		if !guard.Implements[FinishStarter](v.txn) && t.prepared == nil {
+		if !guard.Implements[storage.FinishStarter](v.txn) && t.prepared == nil {
 			return nil
 		}
 	}
@@ -372,7 +373,7 @@ func (f *flight) Execute(i int, d guard.Direct) {
 			return
 		}
 	}
-	starter, ok := txn.(FinishStarter)
+	starter, ok := txn.(storage.FinishStarter)
 	if !ok {
 		f.waits.Answer(i, struct{}{}, f.t.finishAt(f.waits.Context(i), f.sessions[i], txn))
 		return

@@ -10,7 +10,6 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/multi"
-	"github.com/zeoraid/raidstorage/internal/mirror/allocate"
 	"github.com/zeoraid/raidstorage/internal/mirror/guard"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -74,12 +73,14 @@ func (t *mirrorTxn) Prepare(ctx context.Context) (ok bool, err error) {
 		t.end()
 		return false, err
 	}
-	t.preparedAt = allocate.ClockTID(m.cfg.Clock())
+	t.preparedAt = storage.TIDFromTime(m.cfg.Clock())
 	p.prepared.Request(request)
 	runtime.Gosched() // lets the votes that have already arrived join the batch
 	select {
 	case p.slot <- struct{}{}:
-		p.prepared.Decide(func(plans []Plan, size int64) ([]Reservation, bool, error) { return m.reserveAll(ctx, plans, size) })
+		p.prepared.Decide(func(plans []storage.Plan, size int64) ([]storage.Reservation, bool, error) {
+			return m.reserveAll(ctx, plans, size)
+		})
 		<-p.slot
 		ok, err = request.Result()
 	case <-request.Decided():
@@ -108,12 +109,12 @@ func (t *mirrorTxn) plan() *preparedTxn {
 	if size += t.log.memory; size > maxPreparedBytes || t.explicit || t.meta.Status != StatusNormal || t.log.file != nil || len(t.log.ops) == 0 {
 		return nil
 	}
-	plans := make([]Plan, len(t.log.ops))
+	plans := make([]storage.Plan, len(t.log.ops))
 	for i, o := range t.log.ops {
 		if o.kind != opStore && o.kind != opCheck {
 			return nil
 		}
-		plans[i] = Plan{OID: o.oid, Serial: o.serial, Check: o.kind == opCheck}
+		plans[i] = storage.Plan{OID: o.oid, Serial: o.serial, Check: o.kind == opCheck}
 	}
 	return &preparedTxn{Plans: plans, Size: size}
 }
@@ -128,7 +129,7 @@ func (t *mirrorTxn) acceptsExtension(ctx context.Context) bool {
 
 // reserveAll is the [reserveFunc] of the mirror. The caller holds the commit slot. It returns
 // an error only after a timeout, for which the caller should not wait again in a vote.
-func (m *Mirror) reserveAll(ctx context.Context, plans []Plan, size int64) (all []Reservation, ok bool, err error) {
+func (m *Mirror) reserveAll(ctx context.Context, plans []storage.Plan, size int64) (all []storage.Reservation, ok bool, err error) {
 	before := m.pipeline.newest() // first, because a flight advances the view before it ends
 	view, d := m.view.Load(), &m.inDoubt
 	last := view.last
@@ -152,9 +153,9 @@ func (m *Mirror) reserveAll(ctx context.Context, plans []Plan, size int64) (all 
 		return nil, false, nil
 	}
 	timeout, work := m.tunables().Timeouts.Vote, deadline.Allowance(len(plans), 0)
-	r := guard.NewRound(ctx, view.sessions, func(ctx context.Context, _ int, d guard.Direct) (Reservation, error) {
-		return d.Storage().(Reserver).Reserve(ctx, d.Storage(), plans, size)
-	}, func(late Reservation, _ guard.Direct) { late.Release() })
+	r := guard.NewRound(ctx, view.sessions, func(ctx context.Context, _ int, d guard.Direct) (storage.Reservation, error) {
+		return d.Storage().(storage.Reserver).Reserve(ctx, d.Storage(), plans, size)
+	}, func(late storage.Reservation, _ guard.Direct) { late.Release() })
 	r.Grace, r.Need = silenceOf(timeout)+work, m.tunables().WriteQuorum
 	late := ballot{m: m}
 	for _, r := range runRound(ctx, m, "vote", r, timeout+work) {
@@ -172,7 +173,7 @@ func (m *Mirror) reserveAll(ctx context.Context, plans []Plan, size int64) (all 
 		return nil, false, &UnavailableError{Need: m.tunables().WriteQuorum, Err: late.errs.ErrorOrNil()}
 	}
 	late.faultFailed()
-	if len(all) < len(view.sessions) || slices.ContainsFunc(all, func(r Reservation) bool { return r.Last != last }) {
+	if len(all) < len(view.sessions) || slices.ContainsFunc(all, func(r storage.Reservation) bool { return r.Last != last }) {
 		return all, false, nil
 	}
 	// A transaction in flight, or a read, may have found a fault meanwhile.
@@ -240,13 +241,3 @@ func (f *flight) votePrepared(i int, d guard.Direct) (Txn, error) {
 	}
 	return nil, errors.Join(err, v.txn.In(d).Abort(context.WithoutCancel(ctx)))
 }
-
-// Foretell always returns false.
-//
-// Deprecated: Use [storage.PrepareTxn.Prepare].
-func (m *Mirror) Foretell(Storage, []Plan, int64) bool { return false }
-
-// Packs always returns 0.
-//
-// Deprecated: Only callers of Foretell needed it.
-func (m *Mirror) Packs() uint64 { return 0 }

@@ -6,11 +6,13 @@ package raidstorage
 import (
 	"slices"
 	"sync"
+
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // preparedTxn is a transaction from its request to be prepared until it has left the [preparedSet].
 type preparedTxn struct {
-	Plans []Plan
+	Plans []storage.Plan
 	Size  int64 // upper bound on its size in a log
 
 	decided chan struct{}
@@ -36,7 +38,7 @@ type preparedSet struct {
 	placed   int   // transactions that hold no locks, but may not have been written yet
 	stored   map[OID]int
 	checked  map[OID]int
-	held     []Reservation // from the last successful batch, which covers all earlier ones
+	held     []storage.Reservation // from the last successful batch, which covers all earlier ones
 }
 
 // Request adds t to the next batch. The caller must call Leave, whatever the result.
@@ -49,7 +51,7 @@ func (s *preparedSet) Request(t *preparedTxn) {
 
 // reserveFunc asks the backends to validate plans and to reserve size bytes. If ok is false, the batch
 // is declined, or fails if there is an error. The set releases the reservations in any case.
-type reserveFunc func(plans []Plan, size int64) (all []Reservation, ok bool, err error)
+type reserveFunc func(plans []storage.Plan, size int64) (all []storage.Reservation, ok bool, err error)
 
 // Decide decides all pending requests with at most one call of reserve. It declines those that
 // overlap with a prepared transaction or an earlier request. Calls must not run concurrently.
@@ -64,7 +66,7 @@ func (s *preparedSet) Decide(reserve reserveFunc) {
 		rejected = append(rejected, r.Rejected...)
 	}
 	slices.Sort(rejected)
-	isRejected := func(p Plan) bool {
+	isRejected := func(p storage.Plan) bool {
 		_, found := slices.BinarySearch(rejected, p.OID)
 		return found
 	}
@@ -85,13 +87,13 @@ func (s *preparedSet) Decide(reserve reserveFunc) {
 
 // admit locks the objects of the requests. It returns those that got their locks, their plans, and
 // the size of the whole set.
-func (s *preparedSet) admit() (batch []*preparedTxn, plans []Plan, size int64) {
+func (s *preparedSet) admit() (batch []*preparedTxn, plans []storage.Plan, size int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.stored == nil {
 		s.stored, s.checked = make(map[OID]int), make(map[OID]int)
 	}
-	overlaps := func(p Plan) bool { return s.stored[p.OID] > 0 || !p.Check && s.checked[p.OID] > 0 }
+	overlaps := func(p storage.Plan) bool { return s.stored[p.OID] > 0 || !p.Check && s.checked[p.OID] > 0 }
 	for _, t := range s.requests {
 		if slices.ContainsFunc(t.Plans, overlaps) {
 			close(t.decided)
@@ -134,7 +136,7 @@ func (s *preparedSet) Leave(t *preparedTxn) {
 	releaseReservations(unused)
 }
 
-func (s *preparedSet) locksOf(p Plan) map[OID]int {
+func (s *preparedSet) locksOf(p storage.Plan) map[OID]int {
 	if p.Check {
 		return s.checked
 	}
@@ -156,14 +158,14 @@ func (s *preparedSet) unlockLocked(t *preparedTxn) {
 }
 
 // unusedLocked removes and returns the reservations if the set is empty.
-func (s *preparedSet) unusedLocked() (unused []Reservation) {
+func (s *preparedSet) unusedLocked() (unused []storage.Reservation) {
 	if s.count == 0 && s.placed == 0 {
 		unused, s.held = s.held, nil
 	}
 	return unused
 }
 
-func releaseReservations(all []Reservation) {
+func releaseReservations(all []storage.Reservation) {
 	for _, r := range all {
 		r.Release()
 	}

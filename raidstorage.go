@@ -34,6 +34,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 	"github.com/zeoraid/raidstorage/internal/mirror/verify"
 	"github.com/zeoraid/raidstorage/internal/multidb/siblings"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // Mirror is a [Storage] that keeps a full replica on each of several backends. Create one with [Open],
@@ -137,15 +138,15 @@ type view struct {
 }
 
 var (
-	_ Storage        = (*Mirror)(nil)
-	_ Undoer         = (*Mirror)(nil)
-	_ BlobLoader     = (*Mirror)(nil)
-	_ Historian      = (*Mirror)(nil)
-	_ RecordIterator = (*Mirror)(nil)
-	_ Notifier       = (*Mirror)(nil)
-	_ Sizer          = (*Mirror)(nil)
-	_ Preparer       = (*Mirror)(nil)
-	_ Wrapper        = (*Mirror)(nil)
+	_ Storage          = (*Mirror)(nil)
+	_ Undoer           = (*Mirror)(nil)
+	_ BlobLoader       = (*Mirror)(nil)
+	_ Historian        = (*Mirror)(nil)
+	_ RecordIterator   = (*Mirror)(nil)
+	_ Notifier         = (*Mirror)(nil)
+	_ Sizer            = (*Mirror)(nil)
+	_ storage.Preparer = (*Mirror)(nil)
+	_ storage.Wrapper  = (*Mirror)(nil)
 )
 
 // Open starts a mirror of the backends in cfg. ctx applies only to startup; call
@@ -392,16 +393,17 @@ func (m *Mirror) Name() string { return m.cfg.Name }
 // of sync that lacked the feature when this mirror last opened it, because it might not be able to rejoin.
 func (m *Mirror) Supports(capability reflect.Type) bool {
 	switch capability {
-	case reflect.TypeFor[Notifier](), reflect.TypeFor[Wrapper](), reflect.TypeFor[LoadStarter](), reflect.TypeFor[Preparer](): // the last two can decline each call
+	case reflect.TypeFor[Notifier](), reflect.TypeFor[storage.Wrapper](),
+		reflect.TypeFor[storage.LoadStarter](), reflect.TypeFor[storage.Preparer](): // the last two can decline each call
 		return true
-	case reflect.TypeFor[BlobTaker](): // other backends receive blobs with the vote
+	case reflect.TypeFor[storage.BlobTaker](): // other backends receive blobs with the vote
 		capability = reflect.TypeFor[BlobLoader]()
 	}
 	// A server asks for Sizer at each commit, and Implements is slow.
 	if capability != reflect.TypeFor[Sizer]() && !reflect.TypeOf(m).Implements(capability) {
 		return false
 	}
-	if capability == reflect.TypeFor[Python2Holder]() { // false if no backend is in sync
+	if capability == reflect.TypeFor[storage.Python2Holder]() { // false if no backend is in sync
 		return slices.ContainsFunc(m.view.Load().sessions, func(s *session) bool { return s.replica.Supports(capability) })
 	}
 	// With no backend in sync, report support, so that the call fails as unavailable rather than as

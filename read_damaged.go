@@ -7,6 +7,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/mirror/blobundo"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // A backend refuses the load of a record that fails its sums. A copy of that record has only the damage mark, which is
@@ -20,7 +21,7 @@ func (s *session) MayBeMarked(tid TID) bool {
 	}
 	// Without a backend that can clear a mark, an operator could never end the error.
 	return slices.ContainsFunc(s.m.view.Load().sessions, func(s *session) bool {
-		_, err := Can[Mender](s.storage)
+		_, err := Can[storage.Mender](s.storage)
 		return err == nil
 	})
 }

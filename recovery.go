@@ -400,8 +400,6 @@ func (j *joiner) join(ctx context.Context, wasWritten bool) (joined bool, err er
 			return false, err
 		}
 	}
-	j.inheritSums(ctx)
-	defer j.inheritSums(ctx) // for the last copy, once the slot is free
 	if err := m.checkStoreWritable(ctx); err != nil {
 		return false, err
 	}

@@ -35,9 +35,8 @@ type unconfirmedCopy struct {
 	whole          bool           // no flaw has ended it
 
 	// The progress, which outlasts an interruption:
-	logAgrees  bool
-	lastBlob   sumkeeper.BlobDigest
-	blobsAgree bool
+	logAgrees bool
+	lastBlob  sumkeeper.BlobDigest
 }
 
 // confirmations holds the unconfirmed copies whose targets have joined.
@@ -160,7 +159,8 @@ func (c *copier) confirmSuccessor(ctx context.Context) bool {
 	if copied := c.unconfirmed; copied != nil {
 		c.unconfirmed = nil
 		run := &confirmation{m: c.m, source: copied.source, copies: []*unconfirmedCopy{copied}}
-		if c.doubts.reread = run.reread(ctx, copied) == nil && copied.blobsAgree; c.doubts.reread {
+		c.doubts.reread = run.reread(ctx, copied) == nil
+		if c.doubts.reread {
 			_ = run.settle(ctx) // or a scrub does
 		}
 	}
@@ -222,17 +222,14 @@ type confirmation struct {
 func (r *confirmation) run(ctx context.Context) error {
 	for _, c := range r.copies {
 		err := r.reread(ctx, c)
-		if err == nil && c.blobsAgree {
+		if err == nil {
 			err = c.target.b.recordConfirmed(ctx)
 		}
 		if err != nil {
 			return err
 		}
 	}
-	if err := r.settle(ctx); err != nil {
-		return err
-	}
-	return r.copies[0].target.b.recordConfirmed(ctx) // for version 0.7; see rereadBlobs
+	return r.settle(ctx)
 }
 
 func (r *confirmation) reread(ctx context.Context, c *unconfirmedCopy) error {
@@ -274,7 +271,7 @@ func (r *confirmation) rereadLog(ctx context.Context, c *unconfirmedCopy) (err e
 	}
 	var result sumkeeper.LogReread
 	for !result.Done && err == nil {
-		result, err = r.source.storage.RereadLog(ctx, c.prefix, result.Cursor)
+		result, err = r.source.storage.RereadLog(ctx, c.prefix)
 	}
 	if c.logAgrees = result.Equal; err == nil && !result.Equal {
 		return fmt.Errorf("the data file does not match the checksums of its copy on %s", c.target.Name())
@@ -284,14 +281,13 @@ func (r *confirmation) rereadLog(ctx context.Context, c *unconfirmedCopy) (err e
 
 func (r *confirmation) rereadBlobs(ctx context.Context, c *unconfirmedCopy) error {
 	for {
-		page, err := c.target.storage.ListBlobs(ctx, sumkeeper.BlobRange{After: c.lastBlob, Through: c.prefix.Last, OfCopy: true})
+		page, err := c.target.storage.ListBlobs(ctx, sumkeeper.BlobRange{After: c.lastBlob, Through: c.prefix.Last})
 		switch {
 		case err != nil:
 			return err
-		case page == nil && len(r.copies) > 1:
-			return fmt.Errorf("the host of %s cannot list the checksums of its blobs", c.target.Name())
-		case page == nil || len(page.Blobs) == 0: // for version 0.7, the last step compares their contents
-			c.blobsAgree = page != nil
+		case page == nil:
+			return fmt.Errorf("backend %s cannot list the checksums of its blobs", c.target.Name())
+		case len(page.Blobs) == 0:
 			return nil
 		}
 		for blobs := page.Blobs; len(blobs) > 0; {

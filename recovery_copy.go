@@ -15,7 +15,6 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
-	"github.com/zeoraid/raidstorage/internal/mirror/damage"
 	"github.com/zeoraid/raidstorage/internal/mirror/guard"
 	"github.com/zeoraid/raidstorage/internal/mirror/limits"
 	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
@@ -478,39 +477,4 @@ func (b creditedBlob) Read(p []byte) (int, error) {
 	n, err := b.ReadCloser.Read(p)
 	b.copy.credit(n)
 	return n, err
-}
-
-// inheritSums makes the target's copies of damaged blobs fail their checks as the originals do (rule V16), if they may
-// have come from or gone to a host of version 0.7. Any other copy has arrived with its sums. After a failure, the source
-// still reports the damage.
-func (r *recovery) inheritSums(ctx context.Context) {
-	dropsSums := func(s *session) bool { return s.replica.DropsBlobSums() }
-	if !dropsSums(r.target) && !slices.ContainsFunc(r.m.view.Load().sessions, dropsSums) {
-		return
-	}
-	for _, sums := range r.m.damagedBlobSums() {
-		inherited, err := r.target.storage.InheritBlobSums(ctx, sums)
-		if err != nil {
-			if !errors.Is(err, errors.ErrUnsupported) {
-				r.m.cfg.Logger.Warn("cannot record that a copied blob is damaged", "backend", r.b.cfg.Name, "err", err)
-			}
-			return
-		}
-		if !inherited {
-			continue
-		}
-		for _, s := range r.m.view.Load().sessions {
-			_, _ = s.storage.MarkBlobCopied(ctx, sums) // otherwise the target is repaired first
-		}
-	}
-}
-
-// damagedBlobSums returns the heal.Fault.Sums of the faults that are left.
-func (m *Mirror) damagedBlobSums() (sums []string) {
-	for _, e := range m.damage.Entries(damage.Blob) {
-		if e.Fault.Sums != "" {
-			sums = append(sums, e.Fault.Sums)
-		}
-	}
-	return sums
 }

@@ -17,6 +17,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/guard"
 	"github.com/zeoraid/raidstorage/internal/mirror/limits"
 	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // Resolve makes the in-sync backends equal before anything is served. It runs at startup, after a
@@ -559,7 +560,7 @@ func (d *inDoubt) missing(ctx context.Context, short, keep tail) (n int, reason,
 
 // lastTxnNotFound returns the error for a storage that cannot find its last transaction by its tid.
 func lastTxnNotFound(s Storage, last TID) error {
-	if _, err := Can[Remote](s); err == nil {
+	if _, err := Can[storage.Remote](s); err == nil {
 		return fmt.Errorf("storage %s: last transaction %v cannot be found by its id; %s", s.Name(), last, logcopy.StepsBackHint)
 	}
 	return &CorruptError{Storage: s.Name(), Offset: -1, TID: last, Reason: "the last transaction is not in the log"}

@@ -13,6 +13,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/inspect/past"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/guard"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 var _ past.Mirror = healthMonitor{}
@@ -137,7 +138,7 @@ func (t *rewindTxn) Commit(ctx context.Context, meta Meta, locked past.Locked, v
 // from that one, and would get a valid checksum (rule V16).
 func (t *rewindTxn) CheckSource(ctx context.Context, tid TID) error {
 	for _, s := range t.m.view.Load().sessions {
-		if _, err := Can[Prover](s.storage); err != nil {
+		if _, err := Can[storage.Prover](s.storage); err != nil {
 			continue // a ZEO server would scan its file
 		}
 		if s.replica.Hangs(guard.OpIterate) {

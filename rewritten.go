@@ -262,7 +262,6 @@ func (s *session) trustAlone(ctx context.Context) {
 		next.suspectRewrite()
 	})
 	if err == nil {
-		m.ledger.noteGeneration(ctx)
 		s.trust(ctx)
 	}
 }

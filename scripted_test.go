@@ -16,6 +16,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/roster"
 	"github.com/zeoraid/raidstorage/memstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // These fixtures give a mirror logs that it would never write itself. A script separates its transactions by commas.
@@ -67,7 +68,7 @@ func (d *scriptedDisk) failAt(n int, err error) {
 }
 
 func (d *scriptedDisk) Supports(capability reflect.Type) bool {
-	isHidden := capability == reflect.TypeFor[Notifier]() || capability == reflect.TypeFor[GarbageFinder]() && d.get().collectsItself
+	isHidden := capability == reflect.TypeFor[Notifier]() || capability == reflect.TypeFor[storage.GarbageFinder]() && d.get().collectsItself
 	return !isHidden && reflect.TypeOf(d).Implements(capability)
 }
 

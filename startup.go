@@ -93,7 +93,6 @@ func (st *startup) run(ctx context.Context) error {
 			snap.session.replica.RememberFingerprints(false)
 		}
 	}
-	m.ledger.noteGeneration(ctx)
 	st.trustServing(ctx, st.forced || record.Epoch == 0 && len(m.cfg.Force) > 0)
 	m.setInitialStates()
 	m.started, m.pipeline.startedAt = true, m.view.Load().last

@@ -14,6 +14,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/removals"
 	"github.com/zeoraid/raidstorage/internal/mirror/roster"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // Config.Force lets an operator choose the authoritative log. It applies even if startup would
@@ -197,7 +198,7 @@ func (st *startup) forcedRecord(ctx context.Context, force []string) (*membershi
 		}
 	})
 	next.First, next.Last = nil, nil
-	until := max(allocate.ClockTID(m.now()), m.tids.Inherited()) // tids may be ahead of the clock
+	until := max(storage.TIDFromTime(m.now()), m.tids.Inherited()) // tids may be ahead of the clock
 	next.GivenUp = &Tail{After: keep.end(), Through: until}
 	next.Backends.EditAll(func(e *roster.Entry) {
 		if e.InSync = slices.Contains(force, e.Name); e.InSync {
@@ -347,7 +348,7 @@ func (st *startup) skipLostIDs(ctx context.Context, next *membership, log candid
 	if err != nil {
 		return &BackendError{Backend: log.name(), Op: "new oids", Err: err}
 	}
-	floor := Marks{TID: max(allocate.ClockTID(st.m.now())+lostTIDs, log.end()+allocate.TIDGap)}
+	floor := Marks{TID: max(storage.TIDFromTime(st.m.now())+lostTIDs, log.end()+allocate.TIDGap)}
 	if oids[0] < MaxGivenOID-2*lostOIDs {
 		floor.OID = oids[0] + lostOIDs
 	}

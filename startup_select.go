@@ -13,6 +13,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/limits"
 	"github.com/zeoraid/raidstorage/internal/mirror/roster"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // This file selects the authoritative log at startup (rules S8-S11). The storages may have changed
@@ -387,7 +388,7 @@ func (st *startup) markRestoredWithRecord(ctx context.Context, next *membership,
 // writtenWithoutChecksums reports whether c would store checksums, and has none for its last
 // transaction and for the one that follows after.
 func (st *startup) writtenWithoutChecksums(ctx context.Context, c candidate, after TID) bool {
-	prover, err := Can[Prover](c.s.storage)
+	prover, err := Can[storage.Prover](c.s.storage)
 	if err != nil {
 		return false
 	}

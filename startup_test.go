@@ -8,6 +8,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/mirror/allocate"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // Only the lock of a state directory excludes the delayed updates of a predecessor, and a choice of the log
@@ -151,7 +152,7 @@ func TestStartOnAFullDiskLeavesARewrittenLogItsMark(t *testing.T) {
 }
 
 // partitionedRemote is open, but does not respond.
-type partitionedRemote struct{ Remote }
+type partitionedRemote struct{ storage.Remote }
 
 func (partitionedRemote) Check(context.Context) error { return context.DeadlineExceeded }
 

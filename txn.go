@@ -18,6 +18,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/guard"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/multidb/points"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // The states of a mirrorTxn.
@@ -67,9 +68,9 @@ func (t *mirrorTxn) sessions() []*session {
 }
 
 var (
-	_ UndoTxn    = (*mirrorTxn)(nil)
-	_ BlobTxn    = (*mirrorTxn)(nil)
-	_ PrepareTxn = (*mirrorTxn)(nil)
+	_ UndoTxn            = (*mirrorTxn)(nil)
+	_ BlobTxn            = (*mirrorTxn)(nil)
+	_ storage.PrepareTxn = (*mirrorTxn)(nil)
 )
 
 // Begin implements [Storage].

@@ -9,6 +9,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
 	"github.com/zeoraid/raidstorage/internal/setup/diagnosis"
 	"github.com/zeoraid/raidstorage/internal/setup/readiness"
+	"github.com/zeoraid/raidstorage/internal/text/release"
 )
 
 // A cluster host has one permanent Server without mirrors. For each term in which the host leads,
@@ -140,6 +141,9 @@ func (s *Server) clusterStatus() *Cluster {
 			state = neverLeads
 		case st.Leader.Config != "" && !h.SameConfig(st.Leader.Host):
 			state = otherConfiguration
+		}
+		if h.IsTooOld() {
+			h.Fault = (&release.TooOldError{Host: "host " + h.Name}).Error()
 		}
 		v.Hosts = append(v.Hosts, ClusterHost{Name: h.Name, State: state, ZEO: h.ZEO, Admin: h.Admin, Since: h.Since, Reaches: h.Reaches,
 			Priority: h.Priority, Fallback: h.Fallback && !readiness.RefusesCommits(h.Checks), Fault: oneLine(h.Fault)})

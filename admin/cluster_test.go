@@ -74,11 +74,14 @@ type hosts struct {
 	members map[string]*fakeHost
 	servers map[string]*admin.Server
 	at      map[string]string // listening addresses
+
+	forwarding sync.WaitGroup
 }
 
 func newHosts(t *testing.T) *hosts {
 	t.Helper()
 	h := &hosts{t: t, members: map[string]*fakeHost{}, servers: map[string]*admin.Server{}, at: map[string]string{}}
+	t.Cleanup(h.forwarding.Wait)
 	for _, name := range []string{"one", "two"} {
 		h.members[name] = &fakeHost{status: cluster.Status{Role: cluster.NoLeader, Reason: "nobody has taken over yet"}}
 		server := h.server(name, nil)
@@ -100,11 +103,44 @@ func newHosts(t *testing.T) *hosts {
 
 func (h *hosts) server(name string, mirrors map[string]*raidstorage.Mirror) *admin.Server {
 	h.t.Helper()
-	s, err := admin.New(admin.Config{Mirrors: mirrors, Cluster: h.members[name], Host: name, Hosts: []string{"one", "two", "three"}})
+	dial := func(_ context.Context, leader cluster.Leader) (net.Conn, error) { return h.dialLeader(name, leader) }
+	s, err := admin.New(admin.Config{Mirrors: mirrors, Cluster: h.members[name], Host: name, Hosts: []string{"one", "two", "three"}, DialLeader: dial})
 	if err != nil {
 		h.t.Fatal(err)
 	}
 	return s
+}
+
+// dialLeader stands for the cluster port of leader. If the leader has announced another admin address than its
+// real one, whatever listens there answers.
+func (h *hosts) dialLeader(from string, leader cluster.Leader) (net.Conn, error) {
+	switch leader.Admin {
+	case "":
+		return nil, errors.ErrUnsupported
+	case h.at[leader.Name]:
+		near, far := net.Pipe()
+		h.forwarding.Go(func() { h.servers[leader.Name].ServeForwarded(far, from) })
+		return near, nil
+	}
+	conn, err := net.Dial("tcp", leader.Admin)
+	if err != nil {
+		return nil, err
+	}
+	return &challengingConn{Conn: conn}, nil
+}
+
+// challengingConn begins with the challenge that a plain HTTP server does not send.
+type challengingConn struct {
+	net.Conn
+	challenged bool
+}
+
+func (c *challengingConn) Read(p []byte) (int, error) {
+	if c.challenged {
+		return c.Conn.Read(p)
+	}
+	c.challenged = true
+	return len(p), nil
 }
 
 // The container's health check relies on the header.
@@ -143,7 +179,7 @@ func (h *hosts) leads(name, admin string) {
 		}
 	})
 	st := cluster.Status{Leader: cluster.Leader{Host: cluster.Host{Name: name, Admin: admin, Config: "c"}, Term: 7, Led: time.Now()}, LeaseLeft: time.Second}
-	st.Hosts = []cluster.Host{{Name: "one", Config: "c"}, {Name: "two", Config: "other"}}
+	st.Hosts = []cluster.Host{{Name: "one", Config: "c", SortedConfig: "c"}, {Name: "two", Config: "other", SortedConfig: "other"}}
 	for other, m := range h.members {
 		if st.Role = cluster.StandsBy; other == name {
 			st.Role = cluster.Leads
@@ -252,6 +288,49 @@ func TestStandbyNamesALeaderWithAnUnreachableAdminAPI(t *testing.T) {
 		}
 		if _, page := h.get("two", "/"); !strings.Contains(page, "Mirror status is unavailable here: "+want) {
 			t.Errorf("the page does not explain why the status is unavailable, want %s:\n%s", want, page)
+		}
+	}
+}
+
+func TestTokenIsNeverSentToTheAdminAddressOfTheLeader(t *testing.T) {
+	t.Parallel()
+	plain := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		t.Errorf("the admin address got a request with the authorization %q", r.Header.Get("Authorization"))
+	}))
+	defer plain.Close()
+	leader := cluster.Leader{Host: cluster.Host{Name: "one", Admin: plain.Listener.Addr().String()}}
+	const token = "0123456789abcdef"
+	s, err := admin.New(admin.Config{
+		Cluster: &fakeHost{status: cluster.Status{Role: cluster.StandsBy, Leader: leader}}, Host: "two", Token: token,
+		DialLeader: func(context.Context, cluster.Leader) (net.Conn, error) { return nil, errors.ErrUnsupported },
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer s.Shutdown(context.Background())
+	standby := httptest.NewServer(s.Handler())
+	defer standby.Close()
+	end, err := admin.Client{URL: standby.URL, Token: token}.Do(t.Context(), "main", admin.OpPack, admin.Request{}, nil)
+	if err != nil || end.Failure == nil || !strings.Contains(end.Failure.Text, "its admin API is not reachable") {
+		t.Errorf("%+v, %v", end, err)
+	}
+}
+
+func TestStatusNamesAHostThatIsTooOld(t *testing.T) {
+	t.Parallel()
+	h := newHosts(t)
+	h.leads("one", "")
+	st := h.members["one"].Status()
+	st.Hosts = []cluster.Host{st.Hosts[0], {Name: "two", Config: "c"}}
+	h.members["one"].setStatus(st)
+	got, err := h.client("one").Status(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	const want = "host two runs 0.7.0 or earlier; upgrade all hosts to 0.9.0 first"
+	for _, v := range got.Cluster.Hosts {
+		if (v.Fault == want) != (v.Name == "two") {
+			t.Errorf("host %s has the fault %q", v.Name, v.Fault)
 		}
 	}
 }

@@ -59,8 +59,11 @@ func standbyObstacle(st cluster.Status, c *Cluster) (reason string, byConfig boo
 	var faults, settings []string
 	for _, h := range c.Hosts {
 		outdated := slices.ContainsFunc(st.Hosts, func(v cluster.Host) bool { return v.Name == h.Name && v.Outdated != "" })
+		isTooOld := slices.ContainsFunc(st.Hosts, func(v cluster.Host) bool { return v.Name == h.Name && v.IsTooOld() })
 		switch host := "host " + h.Name; {
 		case h.Name == c.Leader:
+		case isTooOld:
+			faults = append(faults, h.Fault)
 		case h.State == neverLeads && !outdated:
 			settings = append(settings, host+" is configured never to lead")
 		case h.State == neverLeads, h.State == otherConfiguration:

@@ -119,7 +119,6 @@ func TestLeaderReportsWhyItsLossWouldNotBeSurvived(t *testing.T) {
 		{topology{hosts: three, backends: three, down: "three", writeQuorum: 1, startQuorum: 2}, "host three is down, so mirror main would miss its start quorum of 2", false},
 		{topology{hosts: three, backends: two, faulty: "two", neverLead: "three"}, "host two cannot serve clients", false},
 		{topology{hosts: three, backends: two, etcdErr: "timeout"}, "host one cannot reach etcd", false},
-		{topology{hosts: three, backends: two, warning: "a member is down; etcd is full, so failover is not possible; compact it"}, "etcd is full", false},
 		{topology{hosts: three, backends: two, warning: "reworded"}, "etcd is full", false},
 		{topology{hosts: "one", backends: "one"}, "the cluster has only one host", true},
 		{topology{hosts: two, backends: two, neverLead: "two"}, "host two is configured never to lead", true},

@@ -104,25 +104,13 @@ type notForwardedKey struct{}
 // proxyTo forwards a request to leader. If it returns an error, nothing has been written to w. The error is
 // [errors.ErrUnsupported] if the leader takes no requests from this host.
 func (s *Server) proxyTo(w http.ResponseWriter, r *http.Request, leader cluster.Leader) (failed error) {
-	to, transport := &url.URL{Scheme: "http", Host: "localhost"}, &http.Transport{DialContext: s.dialHost}
 	conn, binding, err := s.dialLeader(r, leader)
-	switch {
-	case err == nil:
-		defer conn.Close()
-		transport = transportOn(conn)
-	case !errors.Is(err, errors.ErrUnsupported):
+	if err != nil {
 		return fmt.Errorf("forward through its cluster port: %w", err)
-	case leader.Admin == "":
-		return err
-	default:
-		at, err := parseTarget(leader.Admin)
-		if err != nil || at.socket != "" {
-			return errors.Join(err, errors.New("the leader has no admin address that other hosts can reach"))
-		}
-		to = at.url
 	}
+	defer conn.Close()
 	if r.Method == http.MethodPost { // the body is buffered, and the response may take long
-		// An older leader does not learn the caller, and any leader's log may be lost with its machine.
+		// The leader's log may be lost with its machine.
 		auditOf(w).forwarded = true
 		audit(auditOf(w).logger(), slog.LevelInfo, "forwarded", "leader", leader.Name)
 		http.NewResponseController(w).SetReadDeadline(time.Time{}) // test recorders have no deadlines
@@ -130,6 +118,7 @@ func (s *Server) proxyTo(w http.ResponseWriter, r *http.Request, leader cluster.
 		r = r.WithContext(r.Context())
 		r.Body, r.ContentLength, r.TransferEncoding = http.NoBody, 0, nil // a body is meaningless here, and may never arrive
 	}
+	transport := transportOn(conn)
 	transport.ResponseHeaderTimeout = forwardResponseTimeout
 	defer transport.CloseIdleConnections()
 	proxy := httputil.ReverseProxy{
@@ -137,7 +126,7 @@ func (s *Server) proxyTo(w http.ResponseWriter, r *http.Request, leader cluster.
 		FlushInterval: -1, // stream the progress
 		ErrorLog:      slog.NewLogLogger(s.cfg.Logger.Handler(), slog.LevelDebug),
 		Rewrite: func(p *httputil.ProxyRequest) {
-			p.SetURL(to)
+			p.SetURL(&url.URL{Scheme: "http", Host: "localhost"})
 			s.vouch(r, p.Out.Header, binding)
 			p.Out.Header.Set(forwardedByHeader, s.cfg.Host)
 			// This host has already checked the origin, which the leader would see as foreign.

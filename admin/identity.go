@@ -5,11 +5,8 @@ import (
 	"encoding/json"
 	"io"
 	"net/http"
-	"path/filepath"
-	"strings"
 
 	"github.com/zeoraid/raidstorage/internal/setup/serverid"
-	"github.com/zeoraid/raidstorage/internal/text/present"
 )
 
 const identityPath = "/identity"
@@ -48,32 +45,11 @@ func (c Client) checkServer(ctx context.Context) error {
 		return err
 	}
 	if server.Machine == (serverid.Machine{}) {
-		st, err := c.Status(ctx)
-		if err != nil {
-			return err
-		}
-		server = st.identity()
+		_, err := c.Status(ctx)
+		return err
 	}
 	if err = file.Check(ctx, server); err != nil && ctx.Err() == nil {
 		return &UnreachableError{URL: c.URL, Err: err, Hint: hintOtherSite}
 	}
 	return ctx.Err()
-}
-
-// identity returns what the status reveals about a server before version 0.7.0, which lacks identityPath.
-func (st *Status) identity() (id serverid.Identity) {
-	for _, m := range st.Mirrors {
-		var s serverid.Storage
-		for _, b := range m.Backends {
-			place := b.Place
-			if i := strings.LastIndex(place, present.OnHost("")); i >= 0 && st.Cluster != nil {
-				place = place[:i]
-			}
-			if filepath.IsAbs(place) || strings.Contains(place, ":") { // neither in memory nor a nested mirror
-				s.Untyped = append(s.Untyped, place)
-			}
-		}
-		id.Add(s)
-	}
-	return id
 }

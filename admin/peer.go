@@ -139,17 +139,13 @@ func (s *Server) dialLeader(r *http.Request, leader cluster.Leader) (net.Conn, s
 	return conn, challengeBinding(challenge), nil
 }
 
-// vouch sets the headers with which the leader identifies and authenticates the caller of r. binding is
-// empty for the admin port of an older leader, which needs the token itself.
+// vouch sets the headers with which the leader identifies and authenticates the caller of r.
 func (s *Server) vouch(r *http.Request, out http.Header, binding string) {
 	token, presented := strings.CutPrefix(r.Header.Get("Authorization"), bearerScheme)
 	if s.authenticated(r) {
 		token, presented = s.cfg.Token, true
 	}
-	switch {
-	case presented && binding == "":
-		out.Set("Authorization", bearerScheme+token)
-	case presented:
+	if presented {
 		out.Set("Authorization", proof(token, binding))
 	}
 	call := forwardedCall{caller: callerOf(r), Operator: s.isOperator(r)}

@@ -10,7 +10,6 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
-	"github.com/zeoraid/raidstorage/internal/text/legacy"
 )
 
 // switchover is a leadership transfer, as the former leader follows it.
@@ -65,7 +64,7 @@ func (w *switchover) check(ctx context.Context) (done bool, failure string) {
 	}
 	// This host polls etcd too rarely to see every short term, so it also asks the successor.
 	theirs := w.statusOf(ctx, successor)
-	if cause := cmp.Or(theirs.Cluster.OwnFailure, legacy.OwnFailure(theirs.Cluster.Reason)); cause != "" {
+	if cause := theirs.Cluster.OwnFailure; cause != "" {
 		return false, "host " + successor + " could not lead: " + cause
 	}
 	late := time.Now().After(w.deadline)

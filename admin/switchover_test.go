@@ -28,7 +28,6 @@ func TestSwitchoverReportsTheOutcomeOfASlowTakeover(t *testing.T) {
 		theirs admin.Status
 	}{
 		"is now the leader":                  {locked, admin.Status{Cluster: leads}},
-		"host two could not lead: bad disk":  {locked, admin.Status{Cluster: &admin.Cluster{Role: string(cluster.NoLeader), Reason: "this host could not lead: bad disk"}}},
 		"host two could not lead: stalled":   {ours: ledBy("one", 9, "host two could not lead: stalled")},
 		"host two could not lead: no port":   {ours: cluster.Status{Role: cluster.NoLeader, Reason: "host two could not lead: no port", LeadFailed: true}},
 		"host two could not lead: no key":    {locked, admin.Status{Cluster: &admin.Cluster{Role: string(cluster.NoLeader), Reason: "reworded", OwnFailure: "no key"}}},

@@ -1,14 +1,9 @@
 package config
 
 import (
-	"context"
 	"crypto/tls"
-	"net"
 	"sync"
 	"time"
-
-	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
-	"github.com/zeoraid/raidstorage/zeoclient"
 )
 
 // leaderTimeoutMargin is what a failover may take beyond two leases: an election in etcd, and the
@@ -17,19 +12,6 @@ const leaderTimeoutMargin = 4 * time.Second
 
 // LeaderTimeout returns how long a standby keeps its clients after it has lost the leader.
 func (c *Cluster) LeaderTimeout() time.Duration { return 2*c.Lease + leaderTimeoutMargin }
-
-// LeaderClient returns the options with which a standby connects to the leader's ZEO server, given
-// the address of that host's cluster port.
-func (c *Cluster) LeaderClient() zeoclient.Options {
-	dialTLS := c.DialTLS()
-	return zeoclient.Options{Label: c.Self, Dial: func(ctx context.Context, _, address string) (net.Conn, error) {
-		tlsConfig, err := dialTLS()
-		if err != nil {
-			return nil, err
-		}
-		return cluster.DialLeader(ctx, address, tlsConfig)
-	}}
-}
 
 // DialTLS returns a function that returns the TLS configuration for the next connection to a cluster port,
 // or nil for plain TCP. Only the zeoraid server needs it.

@@ -39,9 +39,12 @@ func TestStandbyNamesItsCurrentStoreInEachDial(t *testing.T) {
 	})
 	var store string
 	c := &config.Cluster{SecretFile: "secret", Secrets: []string{rand.Text()}, Store: func() string { return store }}
-	dial := c.LeaderClient().Dial
+	dialTLS := c.DialTLS()
 	for _, store = range stores {
-		_, err := dial(t.Context(), "tcp", l.Addr().String())
+		secure, err := dialTLS()
+		if err == nil {
+			_, err = (&tls.Dialer{Config: secure}).DialContext(t.Context(), "tcp", l.Addr().String())
+		}
 		if len(names) == 0 {
 			t.Fatalf("the standby began no handshake: %v", err)
 		}

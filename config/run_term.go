@@ -148,7 +148,7 @@ func (c *Config) termOpener(o *Opened, name, host string, client zeoclient.Optio
 	}
 	client.CacheBytes, client.Dial = backendCacheBytes, c.Cluster.Dial
 	opts := cluster.BorrowOptions{
-		Member: name, Host: c.Cluster.Self, Term: term.Number(), Confirm: term.Confirm, TLS: tlsConfig, Client: client,
+		Peer: host, Member: name, Host: c.Cluster.Self, Term: term.Number(), Confirm: term.Confirm, TLS: tlsConfig, Client: client,
 	}
 	return func(ctx context.Context) (storage.Storage, error) {
 		opts := opts

@@ -34,7 +34,7 @@ const (
 
 // These are the reasons for relaying.
 var (
-	errNoGateways = errors.New("caching requires zeoraid 0.3.0 or later on the server")
+	errNoGateways = errors.New("caching requires zeoraid on the server")
 	errStandby    = errors.New("the server is a standby or a proxy, and the leader is not listed or not reachable")
 	errIncomplete = errors.New("one of the server's storages is unavailable")
 )

@@ -89,7 +89,7 @@ func (d *proxy) isReadOnly(ctx context.Context, server, name string) (bool, erro
 	return readOnly, err
 }
 
-// tryAsWriter is isReadOnly for runzeo, and for zeoraid up to version 0.7.
+// tryAsWriter is isReadOnly for runzeo.
 func (d *proxy) tryAsWriter(ctx context.Context, server, name string) (bool, error) {
 	l, err := d.register(ctx, server, name, asWriter, time.Now().Add(responseTimeout))
 	if err == nil {

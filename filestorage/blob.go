@@ -24,10 +24,6 @@ var (
 
 // openBlobs opens the blob directory. hasHistory means that the log has transactions.
 func (s *Storage) openBlobs(ctx context.Context, dir string, hasHistory bool) (err error) {
-	if blobstore.HasReleasedSums(dir) && !s.readOnly { // first, so that version 0.7 misses them after a downgrade
-		s.f.savedSums.Store(nil)
-		s.trySaveSums()
-	}
 	// Without block sums, the opening after a crash would distrust the sums of the blobs (rule Q10). A mirror's backend
 	// saves them periodically, so its opening does not wait for those of a large log.
 	if (!hasHistory || s.peers == nil) && !s.readOnly && !exists(s.path+indexsaver.SumsSuffix) {

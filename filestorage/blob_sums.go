@@ -159,7 +159,7 @@ func (k *sumKeeper) adoptBlobs(ctx context.Context, v *sumkeeper.Verification, c
 	}
 	left := slices.DeleteFunc(run.unsummed, func(name blobstore.Name) bool { storage.StillOpening(ctx); return !k.s.blobs.LacksSums(name) })
 	k.blobs.count.Store(k.countOf(ctx, run.total, left))
-	done.Done, done.Cursor = true, ^run.total // that last cursor is unused, and as in version 0.7
+	done.Done, done.Cursor = true, ^run.total // that last cursor is unused
 	return done, nil
 }
 

@@ -27,7 +27,7 @@ func (k *sumKeeper) MarkTarget(ctx context.Context) error {
 }
 
 // RereadLog implements sumkeeper.CopyConfirmer. It needs no cursor, because secondRead has the position.
-func (k *sumKeeper) RereadLog(ctx context.Context, c sumkeeper.Copy, _ int64) (sumkeeper.LogReread, error) {
+func (k *sumKeeper) RereadLog(ctx context.Context, c sumkeeper.Copy) (sumkeeper.LogReread, error) {
 	return withStep(ctx, k.s, func(r *logReader) (sumkeeper.LogReread, error) { return r.rereadLog(c) })
 }
 

@@ -87,10 +87,6 @@ type Options struct {
 	MustExist bool
 	// Durability selects what Finish waits for. The default is [Sync].
 	Durability Durability
-	// SyncEarly has no effect.
-	//
-	// Deprecated: Finish always waits for one fsync.
-	SyncEarly bool
 	// BlobDir is the blob directory (Python's blob_dir). It is created if it is missing, unless
 	// ReadOnly is set. If BlobDir is empty, the storage does not support blobs. Two storages must
 	// not share a blob directory. Blobs that a pack removes are kept in BlobDir.old.

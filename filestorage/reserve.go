@@ -72,13 +72,3 @@ func (s *Storage) checkBeforeVote(deferred bool) error {
 	}
 	return s.checkFileIntact()
 }
-
-// Foretell always returns false.
-//
-// Deprecated: Use [Storage.Reserve].
-func (s *Storage) Foretell(storage.Storage, []storage.Plan, int64) bool { return false }
-
-// Packs always returns 0.
-//
-// Deprecated: Only callers of Foretell needed it.
-func (s *Storage) Packs() uint64 { return 0 }

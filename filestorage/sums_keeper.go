@@ -5,6 +5,7 @@ import (
 	"errors"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
 )
 
@@ -130,12 +131,8 @@ func (k *sumKeeper) Trust(ctx context.Context, chosen bool) error {
 	return k.s.unmarkRewritten()
 }
 
-// InheritBlobSums implements sumkeeper.Keeper.
-func (k *sumKeeper) InheritBlobSums(ctx context.Context, sums string) (bool, error) {
-	return withReader(ctx, k.s, func(*logReader) (bool, error) { return k.s.blobs.Inherit(ctx, sums, false) })
-}
-
-// MarkBlobCopied implements sumkeeper.Keeper.
-func (k *sumKeeper) MarkBlobCopied(ctx context.Context, sums string) (bool, error) {
-	return withReader(ctx, k.s, func(*logReader) (bool, error) { return k.s.blobs.Inherit(ctx, sums, true) })
+// MarkCut implements sumkeeper.Keeper.
+func (k *sumKeeper) MarkCut(ctx context.Context, cut heal.CutBlob) error {
+	_, err := withReader(ctx, k.s, func(*logReader) (any, error) { return nil, k.s.blobs.MarkCut(ctx, cut) })
+	return err
 }

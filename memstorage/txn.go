@@ -69,7 +69,7 @@ func (s *Storage) Begin(ctx context.Context, meta storage.Meta) (storage.Txn, er
 	}
 	t := &txn{h: h}
 	t.Meta = meta
-	t.Deferred, t.StepsBack, t.Foretold = false, false, false // they are not part of the log
+	t.Deferred, t.StepsBack = false, false // they are not part of the log
 	if n := len(meta.User) + len(meta.Description) + len(meta.Extension); n > 0 {
 		own := make([]byte, 0, n)
 		for _, field := range []*[]byte{&t.User, &t.Description, &t.Extension} {

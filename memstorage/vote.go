@@ -272,21 +272,3 @@ func (h *handle) rejected(plans []storage.Plan) (oids []storage.OID) {
 	}
 	return oids
 }
-
-// Foretell reports whether a vote would accept the plans now.
-//
-// Deprecated: Use [Storage.Reserve].
-func (s *Storage) Foretell(voter storage.Storage, plans []storage.Plan, _ int64) bool {
-	h := s.handle()
-	return voter == storage.Storage(s) && !h.closed.Load() && h.rejected(plans) == nil
-}
-
-// Packs returns a value that changes after every pack.
-//
-// Deprecated: Only callers of Foretell needed it.
-func (s *Storage) Packs() uint64 {
-	db := s.handle().db
-	db.mu.RLock()
-	defer db.mu.RUnlock()
-	return uint64(db.rewrites) + 1
-}

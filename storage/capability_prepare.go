@@ -57,17 +57,3 @@ type Reservation struct {
 	// not block.
 	Release func()
 }
-
-// Foreteller is a storage that can predict the result of a vote without taking the commit lock.
-//
-// Deprecated: A prediction is not binding, so servers no longer use it, and files and mirrors no
-// longer make any. Use [Preparer] and [Reserver].
-type Foreteller interface {
-	// Foretell reports whether a transaction with these plans would be accepted now, and whether
-	// the disk has space for size bytes. It may always return false, and must if voter is a
-	// storage that wraps this one.
-	Foretell(voter Storage, plans []Plan, size int64) bool
-
-	// Packs returns a value that changes after every pack, or 0 if a pack may be removing objects.
-	Packs() uint64
-}

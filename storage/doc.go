@@ -34,7 +34,7 @@
 //   - [BlobTaker]: copy blobs without holding the commit lock.
 //   - [Flusher]: defer fsync during a resync.
 //   - [Preparer], with [PrepareTxn]: prepare a transaction without holding the commit lock.
-//   - [Reserver]: let a mirror prepare transactions. It replaces the deprecated [Foreteller].
+//   - [Reserver]: let a mirror prepare transactions.
 //
 // Internal interfaces let a mirror or a server maintain a backend. Applications do not call them.
 // A new backend should consider Checker and Truncater first.

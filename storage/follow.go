@@ -50,7 +50,7 @@ func Follow(ctx context.Context, s Storage, after TID) iter.Seq2[*Transaction, e
 // A time does not reveal a restore. Once a transaction has been handled, resume with Follow and its tid.
 func FollowSince(ctx context.Context, s Storage, t time.Time) iter.Seq2[*Transaction, error] {
 	return func(yield func(*Transaction, error) bool) {
-		c := &Cursor{After: encodeTime(t)}
+		c := &Cursor{After: TIDFromTime(t)}
 		c.follow(ctx, s, c.After != 0, yield)
 	}
 }
@@ -68,7 +68,7 @@ type Cursor struct {
 // Follow is like the function [Follow], but also accepts the packed transactions up to c.Horizon. If
 // another pack has passed both c.Horizon and c.After, it fails before it yields anything.
 func (c *Cursor) Follow(ctx context.Context, s Storage) iter.Seq2[*Transaction, error] {
-	return func(yield func(*Transaction, error) bool) { c.follow(ctx, s, isTime(c.After), yield) }
+	return func(yield func(*Transaction, error) bool) { c.follow(ctx, s, false, yield) }
 }
 
 // follow runs a feed. If atTime is set, c.After is a time, which the log need not contain.

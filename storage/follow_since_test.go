@@ -13,7 +13,7 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// commitAt commits a transaction with the tid of a time, without calling TIDFromTime for that time.
+// commitAt commits a transaction with the tid of a time.
 func commitAt(t *testing.T, s storage.Storage, oid storage.OID, at time.Time) storage.TID {
 	t.Helper()
 	tid := storage.NextTID(at, 0)
@@ -58,24 +58,6 @@ func TestFollowSinceStartsAtAnyTime(t *testing.T) {
 	lost := storage.NextTID(at.Add(time.Millisecond), 0)
 	if _, err := firstOfFeed(storage.Follow(t.Context(), s, lost)); !errors.As(err, new(*storage.RolledBackError)) {
 		t.Errorf("after FollowSince, Follow takes a lost transaction for a time: %v", err)
-	}
-}
-
-// The test is not parallel, because it displaces the times that other tests pass to Follow.
-func TestFollowSinceDoesNotDependOnRecentConversions(t *testing.T) {
-	s := openFile(t)
-	at := time.Date(2018, 5, 6, 7, 8, 9, 123456789, time.UTC)
-	commitAt(t, s, 1, at.Add(-time.Second))
-	want := commitAt(t, s, 2, at.Add(time.Second))
-	if got, err := firstOfFeed(storage.Follow(t.Context(), s, storage.TIDFromTime(at))); err != nil || got != want {
-		t.Errorf("Follow from a result of TIDFromTime yields %v, %v; want %v", got, err, want)
-	}
-	feed := storage.FollowSince(t.Context(), s, at)
-	for i := range 5000 {
-		storage.TIDFromTime(at.Add(time.Hour + time.Duration(i)*time.Millisecond))
-	}
-	if got, err := firstOfFeed(feed); err != nil || got != want {
-		t.Errorf("the feed yields %v, %v; want %v", got, err, want)
 	}
 }
 

@@ -85,35 +85,21 @@ func TestFollowEndsWhenTheStorageCloses(t *testing.T) {
 	}
 }
 
-func TestFollowStartsAtATimeOrDirectlyBeforeATransaction(t *testing.T) {
+func TestFollowStartsDirectlyBeforeATransactionButNotAtATime(t *testing.T) {
 	t.Parallel()
 	s := openFile(t)
 	noon := storage.TIDFromTime(time.Date(2020, 3, 31, 12, 0, 7, 0, time.UTC))
 	commit := func(tid storage.TID) {
 		storagetest.Transact(t, s, storage.Meta{TID: tid}, func(txn storage.Txn) error { return txn.Store(t.Context(), storage.OID(tid%1000), 0, []byte("a")) })
 	}
-	first := func(ctx context.Context, after storage.TID) (storage.TID, error) {
-		for txn, err := range storage.Follow(ctx, s, after) {
-			if err != nil {
-				return 0, err
-			}
-			return txn.TID, nil
-		}
-		return 0, nil
-	}
 	commit(noon - 10)
-	brief, cancel := context.WithTimeout(t.Context(), 20*time.Millisecond)
-	defer cancel()
-	if _, err := first(brief, noon); !errors.Is(err, context.DeadlineExceeded) {
-		t.Errorf("a feed from a time after the last commit does not wait: %v", err)
-	}
 	commit(noon + 10)
-	for _, after := range []storage.TID{noon, noon + 9} {
-		if tid, err := first(t.Context(), after); err != nil || tid != noon+10 {
-			t.Errorf("a feed from %v yields %v, %v; want %v", after, tid, err, noon+10)
-		}
+	if tid, err := firstOfFeed(storage.Follow(t.Context(), s, noon+9)); err != nil || tid != noon+10 {
+		t.Errorf("the feed yields %v, %v; want %v", tid, err, noon+10)
 	}
-	if _, err := first(t.Context(), noon+5); !errors.As(err, new(*storage.RolledBackError)) {
-		t.Errorf("a feed from a tid that the log lacks ends with %v", err)
+	for _, lacking := range []storage.TID{noon, noon + 5} {
+		if _, err := firstOfFeed(storage.Follow(t.Context(), s, lacking)); !errors.As(err, new(*storage.RolledBackError)) {
+			t.Errorf("a feed from %v, which the log lacks, ends with %v", lacking, err)
+		}
 	}
 }

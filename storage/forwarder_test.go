@@ -105,7 +105,7 @@ func TestEveryOptionalInterfaceIsHandled(t *testing.T) {
 	want(s, true, reflect.TypeFor[storage.Storage](), reflect.TypeFor[storage.Wrapper]())
 	want(txn, true, reflect.TypeFor[storage.Txn](), reflect.TypeFor[storage.UndoTxn](), reflect.TypeFor[storage.BlobTxn]())
 	// These would bypass a wrapper's overrides.
-	want(s, false, reflect.TypeFor[storage.LoadStarter](), reflect.TypeFor[storage.BlobTaker](), reflect.TypeFor[storage.Foreteller](),
+	want(s, false, reflect.TypeFor[storage.LoadStarter](), reflect.TypeFor[storage.BlobTaker](),
 		reflect.TypeFor[storage.Preparer](), reflect.TypeFor[storage.Reserver]())
 	want(txn, false, reflect.TypeFor[storage.FinishStarter](), reflect.TypeFor[storage.FinishSender](), reflect.TypeFor[storage.PrepareTxn]())
 

@@ -100,12 +100,6 @@ const minute = uint64(time.Minute)
 //
 // To start a feed at a time, use [FollowSince]. To choose the tid of a transaction, use [NextTID].
 func TIDFromTime(t time.Time) TID {
-	tid := encodeTime(t)
-	recentTimes.add(tid)
-	return tid
-}
-
-func encodeTime(t time.Time) TID {
 	t = t.UTC()
 	year := t.Year() - 1900
 	if year < 0 {
@@ -140,7 +134,7 @@ func (t TID) Time() time.Time {
 // NextTID returns a tid for a transaction that starts at now. Like ZODB's newTid, it returns
 // a tid later than last even if the clock is behind.
 func NextTID(now time.Time, last TID) TID {
-	return max(encodeTime(now), last+1)
+	return max(TIDFromTime(now), last+1)
 }
 
 func hex16(v uint64) string { return fmt.Sprintf("%016x", v) }

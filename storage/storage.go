@@ -203,10 +203,6 @@ type Meta struct {
 	// it. The first transaction of a [Python2Holder] determines which kind of database the
 	// storage holds. It is not stored in the log.
 	Python2 bool
-	// Foretold has no effect, and is not stored in the log.
-	//
-	// Deprecated: It marked a transaction that a [Foreteller] had pre-validated.
-	Foretold bool
 }
 
 // Vote is the result of a successful [Txn.Vote].

@@ -26,19 +26,19 @@ type fullTxn interface {
 // broken is a memory storage with one method replaced. A nil field keeps the original method.
 type broken struct {
 	*memstorage.Storage
-	load     func(s *broken, ctx context.Context, oid storage.OID, before storage.TID) (storage.Revision, error)
-	newOIDs  func(s *broken, ctx context.Context, n int) ([]storage.OID, error)
-	iterate  func(s *broken, ctx context.Context, from, through storage.TID) iter.Seq2[*storage.Transaction, error]
-	begin    func(meta storage.Meta) storage.Meta
-	txn      func(s *broken, txn *brokenTxn)
-	close    func(s *broken) error
-	truncate func(s *broken, ctx context.Context, tid, last storage.TID) error
-	undoLog  func(s *broken, ctx context.Context, skip, limit int, match func(storage.TxnInfo) bool) ([]storage.TxnInfo, error)
-	pack     func(s *broken, ctx context.Context, opts storage.PackOptions) error
-	blob     func(io.ReadCloser) io.ReadCloser
-	notify   func(storage.Invalidation) storage.Invalidation
-	lacks    reflect.Type
-	foretell func(voter storage.Storage) bool
+	load       func(s *broken, ctx context.Context, oid storage.OID, before storage.TID) (storage.Revision, error)
+	newOIDs    func(s *broken, ctx context.Context, n int) ([]storage.OID, error)
+	iterate    func(s *broken, ctx context.Context, from, through storage.TID) iter.Seq2[*storage.Transaction, error]
+	begin      func(meta storage.Meta) storage.Meta
+	txn        func(s *broken, txn *brokenTxn)
+	close      func(s *broken) error
+	truncate   func(s *broken, ctx context.Context, tid, last storage.TID) error
+	undoLog    func(s *broken, ctx context.Context, skip, limit int, match func(storage.TxnInfo) bool) ([]storage.TxnInfo, error)
+	pack       func(s *broken, ctx context.Context, opts storage.PackOptions) error
+	blob       func(io.ReadCloser) io.ReadCloser
+	notify     func(storage.Invalidation) storage.Invalidation
+	lacks      reflect.Type
+	acceptsAll bool // Reserve rejects no plan
 
 	mu     sync.Mutex // guards the fields below, which some mutations use
 	early  map[storage.OID][]byte
@@ -48,11 +48,11 @@ type broken struct {
 
 func (b *broken) Supports(capability reflect.Type) bool { return capability != b.lacks }
 
-func (b *broken) Foretell(voter storage.Storage, plans []storage.Plan, size int64) bool {
-	if b.foretell != nil {
-		return b.foretell(voter)
+func (b *broken) Reserve(ctx context.Context, voter storage.Storage, plans []storage.Plan, size int64) (storage.Reservation, error) {
+	if b.acceptsAll {
+		return b.Storage.Reserve(ctx, b.Storage, nil, size)
 	}
-	return voter == storage.Storage(b) && b.Storage.Foretell(b.Storage, plans, size)
+	return b.Storage.Reserve(ctx, voter, plans, size)
 }
 
 func (b *broken) LoadBefore(ctx context.Context, oid storage.OID, before storage.TID) (storage.Revision, error) {

@@ -238,7 +238,7 @@ func optionalDefects() []defect {
 			return &broken{lacks: reflect.TypeFor[storage.Sizer]()}
 		}, []string{"capabilities", "size"}},
 		{"pre-validation accepts votes that fail", func() *broken {
-			return &broken{foretell: func(storage.Storage) bool { return true }}
+			return &broken{acceptsAll: true}
 		}, []string{"pre-validated votes"}},
 		{"Close does not close", func() *broken {
 			return &broken{close: func(*broken) error { return nil }}

@@ -453,20 +453,21 @@ func prevalidationRules() []rule {
 	}})
 }
 
-// prevalidates reports whether the storage accepts plans as a Reserver or as a Foreteller.
+// prevalidates reports whether the storage accepts plans as a Reserver.
 func (e *env) prevalidates(voter storage.Storage, plans []storage.Plan) bool {
-	if r, err := storage.Can[storage.Reserver](e.s); err == nil {
-		if got, err := r.Reserve(e.ctx, voter, plans, 1000); err == nil {
-			if last, err := e.s.LastTID(e.ctx); err != nil || got.Last != last {
-				e.Errorf("Reserve reported the last tid %v, want %v (%v)", got.Last, last, err)
-			}
-			if got.Release(); len(got.Rejected) == 0 {
-				return true
-			}
-		}
+	r, err := storage.Can[storage.Reserver](e.s)
+	if err != nil {
+		return false
 	}
-	f, ok := e.s.(storage.Foreteller)
-	return ok && f.Foretell(voter, plans, 1000)
+	got, err := r.Reserve(e.ctx, voter, plans, 1000)
+	if err != nil {
+		return false
+	}
+	defer got.Release()
+	if last, err := e.s.LastTID(e.ctx); err != nil || got.Last != last {
+		e.Errorf("Reserve reported the last tid %v, want %v (%v)", got.Last, last, err)
+	}
+	return len(got.Rejected) == 0
 }
 
 // checkPrevalidation checks that a vote on p succeeds if the storage has accepted or prepared it.

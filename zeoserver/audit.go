@@ -17,7 +17,7 @@ import (
 )
 
 // This file logs who packs, undoes or deletes, and who is refused. A gateway logs such an action itself,
-// because an older leader does not, and also names its client to the leader.
+// because the leader's log may be lost with its machine, and also names its client to the leader.
 
 // credentials are what the connection proves about the client.
 type credentials struct {

@@ -35,11 +35,6 @@ type Config struct {
 	// ClientConflictResolution lets clients resolve the conflicts that the
 	// server cannot merge.
 	ClientConflictResolution bool
-	// EarlyVotes has no effect.
-	//
-	// Deprecated: The server always prepares transactions concurrently if the storage is a
-	// [storage.Preparer], which keeps the guarantees of two-phase commit.
-	EarlyVotes bool
 	// DisableReadAhead stops the server from adding likely next objects to the
 	// loads of clients that ask for them, and from learning the order of loads.
 	DisableReadAhead bool

@@ -64,7 +64,6 @@ type gatewayLink struct {
 	session  *gatewaySession
 	feed     *conn
 	replicas []string
-	claims   bool            // see gatewayproto.Follow
 	answered bool            // the reply to the follow request has been queued
 	ctx      context.Context // cancelled when the link ends; changes only with gateways.mu held
 	end      context.CancelCauseFunc
@@ -227,7 +226,7 @@ func (f *gateways) link(feed *conn, request gatewayproto.Follow, canCommit bool)
 			}
 		}
 	}
-	l = &gatewayLink{id: rand.Text(), session: session, feed: feed, replicas: request.Replicas, claims: request.Claims}
+	l = &gatewayLink{id: rand.Text(), session: session, feed: feed, replicas: request.Replicas}
 	l.ctx, l.end = context.WithCancelCause(context.Background())
 	l.silence = pausetimer.AfterFunc(gatewaySilence, func() { feed.close(errLinkSilent) })
 	session.link, f.sessions = l, append(f.sessions, session)
@@ -503,9 +502,6 @@ func (f *gateways) dismissLocked(l *gatewayLink, drained bool) {
 	for c := range f.conns {
 		if c.peer.link.Load() != l {
 			continue
-		}
-		if !l.claims {
-			c.closeAfterFlush(errServerClosed)
 		}
 		time.AfterFunc(flushTimeout, func() { c.close(errServerClosed) })
 	}

@@ -172,7 +172,7 @@ func (t *txn) keepVote() {
 	defer f.mu.Unlock()
 	if l.ctx.Err() != nil {
 		t.c.close(errLinkEnded) // the vote could never finish, so its answer must not leave
-	} else if l.claims && t.c.ctx.Err() == nil && l.session.votes[r.origin.Token] == nil {
+	} else if t.c.ctx.Err() == nil && l.session.votes[r.origin.Token] == nil {
 		r.kept = &keptVote{conn: t.c, verdict: make(chan *gatewayLink, 1)}
 		l.session.votes[r.origin.Token] = r.kept
 	}

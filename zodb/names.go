@@ -112,7 +112,7 @@ func partOfInstance(v Instance, name string) (any, bool) {
 	return part(Tuple(v.Items), name)
 }
 
-// positionInSubclass selects an element of the state of a BTree's subclass, as the paths of version 0.7 do.
+// positionInSubclass selects an element of the state of a BTree's subclass by its position.
 // If the tree has numbers as keys, name means a missing key instead.
 func positionInSubclass(value any, name string) (any, bool) {
 	o, _ := value.(*Object)

@@ -18,7 +18,6 @@ func (e env) certificate(_ context.Context, args []string) int {
 	set := e.newFlagSet("zeoraid certificate", "NAME", "Issues a certificate for a ZEO client of a cluster that has client-certificates in <zeo>.\n"+
 		"It writes the certificate and its key to NAME.pem, and the authority of the servers to\n"+
 		"NAME-ca.pem, and prints the client's configuration. It never overwrites a file.\n"+
-		"With -read-only or -storage, hosts older than 0.5.0 refuse the certificate.\n"+
 		"Exit status: 0 written, 2 refused or failed, 3 usage error.")
 	path := set.String("config", "zeoraid.conf", "configuration `FILE` of the cluster")
 	var limit hostkey.Limit

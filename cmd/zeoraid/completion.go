@@ -87,9 +87,7 @@ func (c *completer) line(words []string) {
 	for s.set == nil {
 		if depth == len(words) {
 			for _, v := range s.commands {
-				if !v.isAlias() {
-					c.add(v.name, v.summary)
-				}
+				c.add(v.name, v.summary)
 			}
 			return
 		}

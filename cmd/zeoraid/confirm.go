@@ -19,7 +19,10 @@ import (
 // isRisky reports whether a command or flag discards data, reduces redundancy, disconnects clients or skips a
 // confirmation. Such a name is never offered as the correction of a typo.
 func isRisky(name string) bool {
-	return slices.Contains([]string{"pack", "forget", "rewind", "allow-missing-blobs", "disable", "demote", "disconnect", "switchover", "lead", "force", "rollback", "repair", "adopt", "expire", "ignore-backup", "yes"}, name)
+	return slices.Contains([]string{
+		"pack", "forget", "rewind", "allow-missing-blobs", "disable", "demote", "disconnect", "switchover",
+		"force", "rollback", "repair", "adopt", "expire", "ignore-backup", "yes",
+	}, name)
 }
 
 // registerYes adds the flag -yes to a command that can discard data.

@@ -15,7 +15,7 @@ import (
 
 func TestTyposDoNotSuggestDestructiveCommands(t *testing.T) {
 	t.Parallel()
-	for _, args := range []string{"backup", "back", "pakc", "enable", "remote", "load", "recover -callback", "lead -format", "verify -report"} {
+	for _, args := range []string{"backup", "back", "pakc", "enable", "remote", "recover -callback", "switchover -format", "verify -report"} {
 		if status, _, errs := runCommand(t, strings.Fields(args)...); status != exitUnknown || strings.Contains(errs, "did you mean") {
 			t.Errorf("%s: status %d\n%s", args, status, errs)
 		}
@@ -57,7 +57,6 @@ func TestForcingAndRollingBackAskOnATerminal(t *testing.T) {
 	for _, args := range [][]string{
 		{"recover", "a", "-rollback", "-admin", url},
 		{"switchover", "-force", "-admin", url},
-		{"lead", "-force", "-admin", url},
 		{"serve", "-force", "1", "-data", data, "-listen", "127.0.0.1:0", "-admin", "none"},
 	} {
 		if status, errs := interactive(t.Context(), strings.NewReader("n\n"), args...); status != exitUnknown || !strings.HasSuffix(errs, "cancelled; nothing was changed\n") {

@@ -105,9 +105,6 @@ func escapeMan(s string) string {
 // commands writes the help of commands and, recursively, of their subcommands.
 func (p *manWriter) commands(commands []subcommand, before ...string) {
 	for _, v := range commands {
-		if v.isAlias() {
-			continue
-		}
 		words := append(before[:len(before):len(before)], v.name)
 		s := helpOf(words...)
 		if s.set == nil {

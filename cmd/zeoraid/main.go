@@ -16,7 +16,6 @@ import (
 	"os"
 	"os/signal"
 	"slices"
-	"strings"
 	"syscall"
 	"time"
 
@@ -70,7 +69,7 @@ func main() {
 // isService reports whether a command must keep working while its output is not being read. The others wait,
 // because their output is their result.
 func isService(command string) bool {
-	return slices.Contains([]string{"serve", "proxy", "door", daemon.WatchdogCommand}, command)
+	return slices.Contains([]string{"serve", "proxy", daemon.WatchdogCommand}, command)
 }
 
 // setLocalZone applies a POSIX rule in TZ, which package time reads as UTC. If TZ is unknown, the
@@ -81,7 +80,7 @@ func setLocalZone(args []string, stderr io.Writer) {
 	case err == nil && zone != time.Local:
 		time.Local = zone
 	case err != nil && len(args) > 0 &&
-		slices.Contains([]string{"serve", "proxy", "door", "log", "show", "usage", "undelete", "export", "restore", "copy"}, args[0]):
+		slices.Contains([]string{"serve", "proxy", "log", "show", "usage", "undelete", "export", "restore", "copy"}, args[0]):
 		printLine(stderr, "zeoraid %s: warning: times are shown in UTC: %v", args[0], err)
 	}
 }
@@ -145,8 +144,6 @@ func (e env) execute(ctx context.Context, args []string) int {
 		{"version", "print the version", e.version},
 		{"completion", "print a shell completion script", e.completion},
 		{"man", "print the manual page", e.man},
-		{"lead", aliasOf + "switchover", e.lead},
-		{"door", aliasOf + "proxy", e.proxy},
 	})
 }
 
@@ -166,12 +163,6 @@ type subcommand struct {
 	name, summary string
 	run           func(ctx context.Context, args []string) int
 }
-
-// aliasOf starts the summary of a command name that is kept for compatibility.
-const aliasOf = "alias of "
-
-// isAlias reports whether v is such a name. Completion and the manual page do not list aliases.
-func (v subcommand) isAlias() bool { return strings.HasPrefix(v.summary, aliasOf) }
 
 // dispatch runs the subcommand that args[0] names, or prints help.
 func (e env) dispatch(ctx context.Context, command string, args []string, table []subcommand) int {

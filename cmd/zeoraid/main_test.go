@@ -6,7 +6,6 @@ import (
 	"flag"
 	"io"
 	"os"
-	"slices"
 	"strings"
 	"testing"
 )
@@ -80,27 +79,6 @@ func TestUsageErrorsExplainTheMistake(t *testing.T) {
 		status, _, err := runCommand(t, strings.Fields(args)...)
 		if first, _, _ := strings.Cut(err, "\n"); status != 3 || first != want || strings.Count(err, "\n") > 15 {
 			t.Errorf("%s: status %d\n%s", args, status, err)
-		}
-	}
-}
-
-// The released names work like the standard ones, but the manual page and completion do not list them.
-func TestAliases(t *testing.T) {
-	t.Parallel()
-	_, page, _ := runCommand(t, "man")
-	for alias, name := range map[string]string{"door": "proxy", "lead": "switchover"} {
-		_, help, _ := runCommand(t, name, "-h")
-		if status, out, _ := runCommand(t, alias, "-h"); status != 0 || out != help || !strings.HasPrefix(out, "usage: zeoraid "+name+" ") {
-			t.Errorf("%s -h: status %d\n%s", alias, status, out)
-		}
-		if !strings.Contains(page, `.SS "zeoraid `+name) || strings.Contains(page, `.SS "zeoraid `+alias) {
-			t.Errorf("the manual page must have a section for %s and none for %s", name, alias)
-		}
-		if found, _ := completions(t, ""); !slices.Contains(found, name) || slices.Contains(found, alias) {
-			t.Errorf("completion offers %q, want %s without %s", found, name, alias)
-		}
-		if found, _ := completions(t, alias, "-"); len(found) == 0 {
-			t.Errorf("the flags of %s are not completed", alias)
 		}
 	}
 }

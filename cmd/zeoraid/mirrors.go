@@ -106,8 +106,8 @@ func (f *adminFlags) narrow(st *admin.Status) error {
 	return err
 }
 
-// noSitesReason is why a status names no site. The status does not show the server's version.
-const noSitesReason = "the server has no <site> section with a mirror, or is older than 0.9.0"
+// noSitesReason is why a status names no site.
+const noSitesReason = "the server has no <site> section with a mirror"
 
 func unknownSite(name string, known []string) error {
 	if len(known) == 0 {

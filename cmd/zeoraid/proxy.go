@@ -45,7 +45,6 @@ func (e env) proxy(ctx context.Context, args []string) int {
 		"With -cache-size, the proxy answers loads from a cache that the server fills by reading\n"+
 		"ahead, and keeps its clients connected during a failover. TLS then ends at the proxy:\n"+
 		"clients connect without it, so with -ssl-certificate, LISTEN must be local.\n\n"+
-		"\"zeoraid door\" is an alias of this command.\n"+
 		"Exit status: 0 stopped by a signal, 2 cannot listen or failed, 3 usage error.")
 	set.Func("cache-size", "`SIZE` of a memory cache for all clients, such as 256MB; by default the proxy only relays", f.setCacheSize)
 	set.StringVar(&f.tls.Certificate, "ssl-certificate", "", "PEM `FILE` with the proxy's client certificate, for servers that use <ssl>")

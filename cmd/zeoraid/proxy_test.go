@@ -25,7 +25,7 @@ func TestProxyExplainsInvalidArguments(t *testing.T) {
 			t.Errorf("%s: exit status %d, %s", args, status, err)
 		}
 	}
-	if status, _, err := runCommand(t, "door", filepath.Join(testutil.ShortDir(t), "none", "socket"), "one:8100"); status != exitFindings || !strings.Contains(err, "listen") {
+	if status, _, err := runCommand(t, "proxy", filepath.Join(testutil.ShortDir(t), "none", "socket"), "one:8100"); status != exitFindings || !strings.Contains(err, "listen") {
 		t.Errorf("no such directory: exit status %d, %s", status, err)
 	}
 }

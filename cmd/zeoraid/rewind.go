@@ -68,7 +68,7 @@ func (f *adminFlags) rewindTogether(q *admin.Request, selected, all []admin.Mirr
 	case !f.namesMirrors():
 		return nil
 	case q.SiteOnly && len(siteNamesOf(all)) == 0:
-		return refusal("declare each site in a <site> section; on an older server, preview the rewind of one mirror, "+
+		return refusal("declare each site in a <site> section, or preview the rewind of one mirror, "+
 			"which prints the command for its site", "cannot rewind only the mirrors %s: %s", names, noSitesReason)
 	case len(mirrorsOfSite(selected, site)) < len(selected):
 		return refusal("rewind one site at a time", "cannot rewind the mirrors %s together: they belong to different sites", names)

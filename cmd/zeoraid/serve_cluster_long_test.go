@@ -128,7 +128,7 @@ func TestStandbyHandsOverTheReferrersOfAnEarlierConversion(t *testing.T) {
 // loss.
 func TestLossOfTheOnlyInSyncHostNeedsAnOperator(t *testing.T) {
 	t.Parallel()
-	for n, how := range []string{"zeoraid lead -force", "zeoraid serve -force of-one"} {
+	for n, how := range []string{"zeoraid switchover -force", "zeoraid serve -force of-one"} {
 		t.Run(how, func(t *testing.T) {
 			t.Parallel()
 			testAcceptedLoss(t, newSite(t, 3+n), n > 0)
@@ -141,8 +141,8 @@ func testAcceptedLoss(t *testing.T, s *site, atStart bool) {
 	one, two := s.start("one", nil), s.start("two", nil)
 	s.awaitStatus("one", "2 of 2 backends in sync")
 	s.awaitStatus("two", "standing by") // each host knows the other
-	if status, out, errors := runContext(t.Context(), "lead", "two", "-admin", s.ports["two admin"]); status != exitClean && !strings.Contains(errors, "leader") {
-		t.Fatalf("lead: %d, %s%s", status, out, errors)
+	if status, out, errors := runContext(t.Context(), "switchover", "two", "-admin", s.ports["two admin"]); status != exitClean && !strings.Contains(errors, "leader") {
+		t.Fatalf("switchover: %d, %s%s", status, out, errors)
 	}
 	s.awaitStatus("two", "led by two")
 	kept := commitOne(t, s.ports["two zeo"], 1)
@@ -162,8 +162,8 @@ func testAcceptedLoss(t *testing.T, s *site, atStart bool) {
 		if status != exitUnknown || !strings.HasPrefix(said, "zeoraid recover: no leader: ") && !strings.HasPrefix(said, "zeoraid recover: taking over: ") {
 			t.Errorf("recover: %d, %s", status, said)
 		}
-		if status, out, errors := runContext(t.Context(), "lead", "-force", "-admin", s.ports["one admin"]); status != exitClean || out != "lead: this host is now the leader\n" {
-			t.Fatalf("lead -force: %d, %s%s", status, out, errors)
+		if status, out, errors := runContext(t.Context(), "switchover", "-force", "-admin", s.ports["one admin"]); status != exitClean || out != "switchover: this host is now the leader\n" {
+			t.Fatalf("switchover -force: %d, %s%s", status, out, errors)
 		}
 	}
 	one.awaitLine("zeoraid: ready: zeo")
@@ -237,7 +237,7 @@ func testForceLeft(t *testing.T, s *site, lost, again bool) {
 	s.awaitStatus("one", "2 of 2 backends in sync")
 	s.awaitStatus("two", "standing by")
 	if status, out, errors := runContext(t.Context(), "switchover", "two", "-admin", s.ports["two admin"]); status != exitClean {
-		t.Fatalf("lead: %d, %s%s", status, out, errors)
+		t.Fatalf("switchover: %d, %s%s", status, out, errors)
 	}
 	s.awaitStatus("two", "led by two")
 	kept := commitOne(t, s.ports["two zeo"], 1)

@@ -204,9 +204,9 @@ func TestLeaderShutdownHandsOverToTheStandby(t *testing.T) {
 			t.Fatalf("host %s listens to clients, and stands by", next)
 		}
 		s.awaitStatus(next, ", standing by: "+next+" | ")
-		status, out, _ := runContext(t.Context(), "lead", next, "-admin", s.ports[next+" admin"])
-		if status != exitClean || out != "lead: host "+next+" is now the leader\n" {
-			t.Fatalf("lead: %d, %s", status, out)
+		status, out, _ := runContext(t.Context(), "switchover", next, "-admin", s.ports[next+" admin"])
+		if status != exitClean || out != "switchover: host "+next+" is now the leader\n" {
+			t.Fatalf("switchover: %d, %s", status, out)
 		}
 		hosts[next].awaitLine("zeoraid: ready: zeo " + s.ports[next+" zeo"])
 		leader = next

@@ -259,18 +259,13 @@ func TestCopyOfAClusterNeverDialsTheOriginal(t *testing.T) {
 	}
 }
 
-// Without rule H23: A copy that runs an older version, or has missed every objection, commits through
-// the leader.
+// Without rule H23: A copy that has missed every objection commits through the leader.
 func TestLeaderServesOnlyTheGatewaysOfMembers(t *testing.T) {
 	t.Parallel()
 	p := startProduction(t, 207, false)
 	port := p.ports["one members"]
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	if nc, err := cluster.DialLeader(ctx, port, nil); err == nil {
-		nc.Close()
-		t.Error("the leader serves an anonymous gateway, although no host needs that")
-	}
 	for _, host := range []string{"one", "two", "three"} {
 		question := fmt.Sprintf(`{"kind": "gateway", "from": {"host": %q, "address": %q, "run": "another"}}`, host, p.ports[host+" members"])
 		answer, nc, err := cluster.Ask(ctx, port, nil, question)

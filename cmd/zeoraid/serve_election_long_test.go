@@ -25,13 +25,6 @@ func TestReadOnlyHostLeadsUntilAWritableOneReturns(t *testing.T) {
 	s.awaitStatus(leader.name, "on host "+standby.name+", <zeo> has read-only")
 	s.awaitStatus(leader.name, "optimal")
 	runExpecting(t, exitFindings, "so no client could commit", "switchover", "-admin", s.ports[leader.name+" admin"])
-	hosts, err := s.election.Hosts(t.Context())
-	must(t, err)
-	for _, v := range hosts {
-		if v.Fallback != (v.Name == standby.name) {
-			t.Errorf("version 0.8.0 would rank host %s wrongly", v.Name)
-		}
-	}
 
 	leader.stop()
 	if s.awaitStatus(standby.name, "warning: no client can commit, because the leader") == exitClean {

@@ -13,7 +13,6 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
-	"github.com/zeoraid/raidstorage/internal/text/legacy"
 	"github.com/zeoraid/raidstorage/internal/text/present"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -204,8 +203,8 @@ func clusterSummary(st *admin.Status) string {
 	reason := c.NoFailover
 	c.NoFailover = ""
 	led, warning := describeLeader(&c, st.Time, summaryState), "warning: failover is not possible: "+reason
-	switch etcd, _ := etcdObstacle(&c); {
-	case reason == "" || reason == etcd || c.NoFailoverByConfig:
+	switch {
+	case reason == "" || reason == c.EtcdObstacle || c.NoFailoverByConfig:
 		return led
 	case worstCondition(st.Mirrors) != raidstorage.Optimal.String(): // next to the problems of the mirrors
 		return warning + "; " + led
@@ -291,14 +290,6 @@ func summaryState(h admin.ClusterHost) string {
 	return h.State
 }
 
-// etcdObstacle returns c.EtcdObstacle and c.EtcdBrief, also for a server that does not send them.
-func etcdObstacle(c *admin.Cluster) (cause, brief string) {
-	if c.EtcdObstacle != "" {
-		return c.EtcdObstacle, c.EtcdBrief
-	}
-	return legacy.EtcdObstacle(c.EtcdWarning)
-}
-
 // describeLeader summarizes the leader and the standbys. It returns "" if there is no cluster.
 func describeLeader(c *admin.Cluster, now time.Time, name func(admin.ClusterHost) string) string {
 	if c == nil {
@@ -325,8 +316,7 @@ func describeLeader(c *admin.Cluster, now time.Time, name func(admin.ClusterHost
 	warning := c.EtcdWarning
 	if c.NoFailover != "" {
 		text += "; failover is not possible: " + c.NoFailover
-		_, brief := etcdObstacle(c)
-		warning = cmp.Or(brief, warning)
+		warning = cmp.Or(c.EtcdBrief, warning)
 	}
 	if warning != "" {
 		text += "; warning: " + warning

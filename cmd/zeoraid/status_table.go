@@ -141,7 +141,7 @@ func (o statusTable) paragraph(before, text string) {
 	fmt.Fprintln(o.w, line)
 }
 
-// sizeCell formats a size, or "?" if it is unknown. Older servers do not report sizes.
+// sizeCell formats a size, or "?" if it is unknown.
 func sizeCell(n int64, known bool) string {
 	if !known {
 		return "?"

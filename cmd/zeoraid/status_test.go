@@ -204,7 +204,7 @@ func TestStatusLineReportsAnImpossibleFailoverAsAWarning(t *testing.T) {
 	for want, c := range map[string]admin.Cluster{
 		"; warning: failover is not possible: host two is down | ": {NoFailover: "host two is down"},
 		" | ":                            {NoFailover: "one host", NoFailoverByConfig: true},
-		"; warning: " + noQuorum + " | ": {NoFailover: "etcd has no quorum", EtcdWarning: noQuorum},
+		"; warning: " + noQuorum + " | ": {NoFailover: "etcd has no quorum", EtcdWarning: noQuorum, EtcdObstacle: "etcd has no quorum"},
 	} {
 		st := &admin.Status{Cluster: &c}
 		if got := summaryLine(st); !strings.HasSuffix(got, ", nobody could take over"+want) || needsAttention(st) == c.NoFailoverByConfig {

@@ -103,7 +103,7 @@ func (e env) printUsageTotals(r *admin.Usage) {
 		if p.Days > 0 {
 			pack = "a pack that keeps " + plural(int64(p.Days), "day", "days")
 		}
-		if p.Refused || !p.GC && p.Reason == "" { // an older server sets only GC
+		if p.Refused {
 			pack += ", with -no-gc,"
 		}
 		if p.BlobBytes > 0 {

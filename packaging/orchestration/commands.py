@@ -6,7 +6,7 @@ import re
 from engine import CONFIG, Container, Site, require, retry
 
 # These run servers, are aliases, or have checks of their own.
-ELSEWHERE = {"serve", "proxy", "door", "lead", "restore", "init", "bench", "certificate", "switchover"}
+ELSEWHERE = {"serve", "proxy", "restore", "init", "bench", "certificate", "switchover"}
 
 # These read the configuration or the token, which a cluster generates differently.
 COMMON = f"status -config {CONFIG}", "backup status", f"check -config {CONFIG}", "reload", "verify -blobs", "pack -days 7", f"backup verify -full -config {CONFIG} main"

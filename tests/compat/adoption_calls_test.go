@@ -10,10 +10,10 @@ import (
 // adopted is the result of any method of sumkeeper.Keeper, in the form that the releases have recorded. For a method
 // that has no steps, Done is a constant here; the listing also has the host's reply.
 type adopted struct {
-	Cursor, Bytes    int64
-	Done             bool
-	Page             *sumkeeper.BlobPage
-	Inherited, Equal bool
+	Cursor, Bytes int64
+	Done          bool
+	Page          *sumkeeper.BlobPage
+	Equal         bool
 }
 
 // sumsCall calls one method of k. Only those that make steps use the cursor.
@@ -46,20 +46,13 @@ func listBlobs(r sumkeeper.BlobRange) sumsCall {
 	}
 }
 
-func inherit(method func(sumkeeper.Keeper, context.Context, string) (bool, error), sums string) sumsCall {
-	return func(ctx context.Context, k sumkeeper.Keeper, _ int64) (adopted, error) {
-		found, err := method(k, ctx, sums)
-		return adopted{Done: true, Inherited: found}, err
-	}
-}
-
 func markTarget(ctx context.Context, k sumkeeper.Keeper, _ int64) (adopted, error) {
 	return adopted{Done: true}, k.MarkTarget(ctx)
 }
 
 func rereadLog(p logcopy.Prefix) sumsCall {
-	return func(ctx context.Context, k sumkeeper.Keeper, cursor int64) (adopted, error) {
-		read, err := k.RereadLog(ctx, sumkeeper.Copy(p), cursor)
+	return func(ctx context.Context, k sumkeeper.Keeper, _ int64) (adopted, error) {
+		read, err := k.RereadLog(ctx, sumkeeper.Copy(p))
 		return adopted{Cursor: read.Cursor, Bytes: read.Bytes, Done: read.Done, Equal: read.Equal}, err
 	}
 }

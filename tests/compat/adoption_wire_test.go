@@ -34,7 +34,6 @@ func TestAdoptionProtocol(t *testing.T) {
 	l.compare()
 	l.trust()
 	l.listBlobs()
-	l.inherit()
 	l.confirmCopy()
 	keep(t, "adoption-wire", l.lines)
 }
@@ -124,26 +123,6 @@ func lastBlob(t *testing.T, reply adopted) sumkeeper.BlobDigest {
 	return reply.Page.Blobs[len(reply.Page.Blobs)-1]
 }
 
-// inherit records the sums of a damaged blob on a target that lacks them, and then marks the source's blob as copied.
-func (l *adoptionListing) inherit() {
-	t, copied := l.t, l.t.TempDir()
-	writeLog(t, copied, "blob 1", "blob X", "blob 3")
-	source, target := l.open(summedFiles(t), nil), l.open(copied, nil)
-	setBlob(t, source.dir, 2, "blob X")
-	readBlob(t.Context(), t, source.s, 2)
-	eventually(t, "the report of the damage", func() bool { return source.peers.sums.Load() != nil })
-	sums := *source.peers.sums.Load()
-
-	source.call("inherit with other contents", inherit(sumkeeper.Keeper.InheritBlobSums, sums))
-	target.call("inherited, to no source", inherit(sumkeeper.Keeper.MarkBlobCopied, sums))
-	l.add("before inherit", "a strict read of the copy passes = %v", target.passes())
-	target.call("inherit", inherit(sumkeeper.Keeper.InheritBlobSums, sums))
-	l.add("inherit", "a strict read of the copy passes = %v", target.passes())
-	target.listState("inherit")
-	source.call("inherited", inherit(sumkeeper.Keeper.MarkBlobCopied, sums))
-	source.listState("inherited")
-}
-
 // confirmCopy copies a log without sums as bytes, and makes each step of its confirmation, first with wrong arguments.
 func (l *adoptionListing) confirmCopy() {
 	t, ctx := l.t, l.t.Context()
@@ -165,7 +144,7 @@ func (l *adoptionListing) confirmCopy() {
 	try(source, "reread log, different", rereadLog(other))
 	try(source, "reread log", rereadLog(prefix))
 
-	listed := target.call("list the copy", listBlobs(sumkeeper.BlobRange{Through: prefix.Last, OfCopy: true}))
+	listed := target.call("list the copy", listBlobs(sumkeeper.BlobRange{Through: prefix.Last}))
 	wrong := lastBlob(t, listed)
 	wrong.Sum++
 	source.call("reread blobs, different", rereadBlobs(prefix, wrong))

@@ -17,7 +17,7 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// withoutGenerations is release 0.7.0.
+// withoutGenerations is release 0.7.0. It only writes the data from which these tests start.
 const withoutGenerations = "0fd1441"
 
 // backedUpSite is a mirror of the backends a and b with a backup. Objects 1 and 2 have blobs.
@@ -121,7 +121,6 @@ func TestUpgradeCuresTheBackupOfARestoredSite(t *testing.T) {
 	s.setBlob("b", 2, "invoiXe")
 	s.serve(build(t), 2)
 	s.restores(build(t), "contract", "invoice", "deleted attachment")
-	s.restores(s.released, "contract", "invoice", "deleted attachment")
 }
 
 // convert rewrites a record and a blob on both backends, under their tids.
@@ -162,26 +161,12 @@ func TestUpgradeCuresTheBackupOfAConvertedSite(t *testing.T) {
 	s.restores(build(t), "new class", "SIGNED CONTRACT", "invoice")
 }
 
-func TestUpgradesAndDowngradesWriteNoBase(t *testing.T) {
+func TestUpgradeWritesNoBase(t *testing.T) {
 	s := newBackedUpSite(t)
 	s.remove("a/Data.fs.*")
 	s.serve(s.released, 1)
 	s.serve(build(t), 2)
-	s.serve(s.released, 2)
-	s.serve(build(t), 3)
 	if bases := s.glob("archive/base/*"); len(bases) != 1 {
 		t.Errorf("the bases are %v", bases)
 	}
-}
-
-func TestReleaseRestoresAnArchiveWithAMarkedBlob(t *testing.T) {
-	s := newBackedUpSite(t)
-	s.remove("a/blobs.old") // it would repair the blob
-	s.setBlob("a", 2, "invoiXe")
-	s.serve(build(t), 1)
-	if out, _ := runIn(t, s.dir, 2, "backup", "verify", s.dir+"/archive"); !strings.Contains(out, s.blobs.String()) {
-		t.Errorf("the verification does not name the transaction: %s", out)
-	}
-	s.run(s.released, "backup", "verify", "-full", s.dir+"/archive")
-	s.restores(s.released, "contract", "invoiXe")
 }

@@ -66,7 +66,7 @@ func TestClusterState(t *testing.T) {
 				return true
 			})
 			next := hostNames[(slices.Index(hostNames, c.leader())+1)%len(hostNames)]
-			c.must("lead", next)
+			c.must("switchover", next)
 			c.awaitStatus(`^optimal: .* led by ` + next)
 			same(t, "the next leader", contents(t, c.connect()), all)
 			for _, host := range hostNames {
@@ -155,7 +155,7 @@ func makeCluster(t *testing.T, path, to string) {
 func (c *testCluster) fill() []string {
 	t := c.t
 	t.Helper()
-	c.must("lead", map[bool]string{true: "two", false: "one"}[c.leader() == "one"])
+	c.must("switchover", map[bool]string{true: "two", false: "one"}[c.leader() == "one"])
 	c.awaitStatus(`^optimal: .*standing by: \w+ \w+`)
 	s := c.connect()
 	if _, err := s.NewOIDs(t.Context(), 1); err != nil {

@@ -65,6 +65,6 @@
 // Stored state must also work on any later date, and on an earlier one.
 // Then delete the previous release's listings of interfaces, remove the released lines from testdata/next-api.txt, and add the
 // previous release to the older ones in .ci/full-only.
-// Set newestCommit in cluster_upgrade_test.go of package interop, whose tests run released programs,
-// and the commit in .ci/containers and packaging/orchestration/release.py, from which the chart is upgraded.
+// Set releasedCommit in tests/interop and tests/recoverytests, whose clusters mix this release with the last one, and the
+// commit in .ci/containers and packaging/orchestration/release.py, from which the chart is upgraded.
 package compat

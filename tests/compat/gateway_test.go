@@ -35,16 +35,14 @@ func TestStandbyProtocol(t *testing.T) {
 	root := names.tid("ROOT", storagetest.Commit(t, mirror, map[raidstorage.OID]string{0: storagetest.Pickled("root", 1, 2)}))
 	leader, leaderAddress := newGateway(t, gateway.Config{})
 	port := cluster.NewPort(cluster.PortConfig{
-		Lender: func(string) *cluster.Lender { return nil }, Gateway: leader.Peers,
+		Lender: func(string) *cluster.Lender { return nil },
+		Answer: func(context.Context, string) (string, func(net.Conn)) { return "member", leader.Peers() },
 		Status: func() ([]byte, error) { return []byte(`{"version":1}`), nil },
 	})
 	l, served := listen(t), make(chan error, 1)
 	go func() { served <- port.Serve(l) }()
 	t.Cleanup(func() { must(t, errors.Join(port.Close(), <-served)) })
 	address := wire.listen(t, l.Addr().String())
-	if _, err := cluster.DialLeader(ctx, address, nil); err == nil {
-		t.Fatal("a host that does not lead accepted a gateway")
-	}
 	if status, err := cluster.FetchStatus(ctx, address, nil); string(status) != `{"version":1}` {
 		t.Errorf("the status is %q, %v", status, err)
 	}
@@ -62,7 +60,8 @@ func TestStandbyProtocol(t *testing.T) {
 			if partitioned.Load() {
 				return nil, errors.New("the network is partitioned")
 			}
-			return cluster.DialLeader(ctx, address, nil)
+			_, nc, err := cluster.Ask(ctx, address, nil, "gateway")
+			return nc, err
 		}},
 	})
 	eventually(t, "the standby to serve", standby.Serving)

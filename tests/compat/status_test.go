@@ -74,7 +74,7 @@ func TestExitStatuses(t *testing.T) {
 		{"disable a -admin " + well, 0}, {"disable b -admin " + well, 2}, {"recover a -wait -admin " + well, 0},
 		{"demote a -admin " + well, 0}, {"promote a -wait -admin " + well, 0},
 		{"version", 0}, {"man", 0}, {"completion bash", 0}, {"completion zsh", 0}, {"completion fish", 0}, {"completion no-such-shell", 3},
-		{"door -h", 0}, {"door", 3}, {"lead -admin " + gone.URL, 3},
+		{"proxy -h", 0}, {"proxy", 3}, {"switchover -admin " + gone.URL, 3},
 	} {
 		if got, out := run(strings.Fields(c.args)...); got != c.want {
 			t.Errorf("zeoraid %s: status %d, want %d\n%s", c.args, got, c.want, out)

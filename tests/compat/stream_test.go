@@ -24,6 +24,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
 	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -62,7 +63,7 @@ func TestMaintenanceProtocol(t *testing.T) {
 	ctx, wire := t.Context(), &wiretap{fixedTIDs: true}
 	s, source := remoteFile(t, wire), fixedLog(t)
 	streamLog(t, s, source)
-	must(t, can[raidstorage.Truncater](t, s).TruncateAfter(ctx, 0, 400))
+	must(t, can[storage.Truncater](t, s).TruncateAfter(ctx, 0, 400))
 	streamLog(t, s, source)
 	same(t, "the log after the resync", contents(t, s), contents(t, source))
 

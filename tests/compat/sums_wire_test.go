@@ -156,8 +156,7 @@ type stubPeers struct {
 	source      heal.Source
 	unreachable atomic.Bool
 	repairs     atomic.Int32
-	auxiliary   atomic.Bool            // a file other than the log or a blob was reported
-	sums        atomic.Pointer[string] // of the last blob without an intact copy
+	auxiliary   atomic.Bool // a file other than the log or a blob was reported
 }
 
 func (p *stubPeers) Sources(context.Context) iter.Seq2[heal.Source, error] {
@@ -176,9 +175,6 @@ func (p *stubPeers) Report(f heal.Fault) {
 	}
 	if f.Auxiliary {
 		p.auxiliary.Store(true)
-	}
-	if f.Sums != "" {
-		p.sums.Store(&f.Sums)
 	}
 }
 

@@ -10,7 +10,6 @@ import (
 	"net"
 	"path/filepath"
 	"reflect"
-	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -20,6 +19,7 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // TestClusterProtocol has a leader make every call to a backend on another host. The listing
@@ -60,26 +60,26 @@ func TestClusterProtocol(t *testing.T) {
 
 	decide := func(context.Context) error { return nil }
 	pack := raidstorage.PackOptions{Through: 5, GC: true, Decided: true, Garbage: []raidstorage.OID{3, 300, 70000}}
-	got("FindGarbage")(can[raidstorage.GarbageFinder](t, s).FindGarbage(ctx, 5, decide))
-	got("FindKept")(can[raidstorage.KeptFinder](t, s).FindKept(ctx, 5, decide))
+	got("FindGarbage")(can[storage.GarbageFinder](t, s).FindGarbage(ctx, 5, decide))
+	got("FindKept")(can[storage.KeptFinder](t, s).FindKept(ctx, 5, decide))
 	got("EstimatePack")(can[raidstorage.PackEstimator](t, s).EstimatePack(ctx, pack))
 	got("Pack")(can[raidstorage.Packer](t, s).Pack(ctx, pack))
-	staged, err := can[raidstorage.StagedPacker](t, s).StagePack(ctx, pack)
+	staged, err := can[storage.StagedPacker](t, s).StagePack(ctx, pack)
 	got("StagePack")(err)
 	got("Relinked")(staged.Relinked(ctx, 6, decide))
 	got("CatchUp")(staged.CatchUp(ctx))
 	got("Switch")(staged.Switch(ctx))
 	got("End")(staged.End(ctx))
 
-	mender := can[raidstorage.Mender](t, s)
+	mender := can[storage.Mender](t, s)
 	got("MendRecord")(mender.MendRecord(ctx, 1, 5, []byte("bad!"), []byte("good")))
 	got("BlobStamp")(mender.BlobStamp(ctx, 2, 5))
-	got("Prove")(s.(raidstorage.Prover).Prove(ctx, 5, &raidstorage.Record{OID: 1, Data: []byte("good")}))
+	got("Prove")(s.(storage.Prover).Prove(ctx, 5, &raidstorage.Record{OID: 1, Data: []byte("good")}))
 	blob, err := mender.StageBlob(ctx, 2, 5, raidstorage.BlobSum{Size: 4, SHA256: [32]byte{1, 2, 3}}, strings.NewReader("blob"))
 	got("StageBlob")(err)
 	got("Place")(blob.Place(ctx, "stamp"))
 	blob.Discard()
-	reserved, err := can[raidstorage.Reserver](t, s).Reserve(ctx, s, []raidstorage.Plan{{OID: 3, Serial: 5}, {OID: 300, Serial: 6, Check: true}}, 1000)
+	reserved, err := can[storage.Reserver](t, s).Reserve(ctx, s, []storage.Plan{{OID: 3, Serial: 5}, {OID: 300, Serial: 6, Check: true}}, 1000)
 	got("Reserve")(reserved.Rejected, err)
 	reserved.Release()
 	eventually(t, "the release", stub.released.Load)
@@ -110,17 +110,20 @@ func TestClusterProtocol(t *testing.T) {
 			t.Errorf("the host sent %#v, the leader got %#v", sent, err)
 		}
 	}
-	got("TruncateAfter")(can[raidstorage.Truncater](t, s).TruncateAfter(ctx, 5, 7))
+	got("TruncateAfter")(can[storage.Truncater](t, s).TruncateAfter(ctx, 5, 7))
 
-	// The log of a host that offers no streams is read through the ZEO protocol.
-	older := opts
-	older.Client.Dial = func(ctx context.Context, network, address string) (net.Conn, error) {
-		nc, err := wire.dial(ctx, network, address)
-		return &withoutCapability{Conn: nc, name: "log"}, err
+	// The log is read through the ZEO protocol if no stream can be opened.
+	var dialed atomic.Bool
+	single := opts
+	single.Client.Dial = func(ctx context.Context, network, address string) (net.Conn, error) {
+		if dialed.Swap(true) {
+			return nil, errors.New("too many connections")
+		}
+		return wire.dial(ctx, network, address)
 	}
 	streamed := len(contents(t, s))
 	must(t, s.Close())
-	s, err = cluster.Borrow(ctx, older)
+	s, err = cluster.Borrow(ctx, single)
 	must(t, err)
 	defer s.Close()
 	if n := len(contents(t, s)); n != streamed {
@@ -139,33 +142,6 @@ func TestClusterProtocol(t *testing.T) {
 		t.Error("an unknown backend was opened")
 	}
 	keep(t, "wire", wire.listing(t))
-}
-
-// withoutCapability is a leader's connection that removes one capability from the host's offer.
-type withoutCapability struct {
-	net.Conn
-	name    string
-	line    []byte // the unread part of a line of the handshake
-	offered bool
-}
-
-func (c *withoutCapability) Read(p []byte) (int, error) {
-	if len(c.line) == 0 && c.offered {
-		return c.Conn.Read(p)
-	}
-	if len(c.line) == 0 {
-		var line []byte
-		for one := make([]byte, 1); one[0] != '\n'; line = append(line, one...) {
-			if _, err := io.ReadFull(c.Conn, one); err != nil {
-				return 0, err
-			}
-		}
-		words := slices.DeleteFunc(strings.Fields(string(line)), func(word string) bool { return word == c.name })
-		c.line, c.offered = []byte(strings.Join(words, " ")+"\n"), words[0] == "ok"
-	}
-	n := copy(p, c.line)
-	c.line = c.line[n:]
-	return n, nil
 }
 
 func can[C any](t *testing.T, s raidstorage.Storage) C {
@@ -269,7 +245,7 @@ func (s *stubBackend) Pack(_ context.Context, o raidstorage.PackOptions) error {
 	return s.gotPack("Pack", o)
 }
 
-func (s *stubBackend) StagePack(_ context.Context, o raidstorage.PackOptions) (raidstorage.StagedPack, error) {
+func (s *stubBackend) StagePack(_ context.Context, o raidstorage.PackOptions) (storage.StagedPack, error) {
 	return s, s.gotPack("StagePack", o)
 }
 
@@ -296,11 +272,11 @@ func (s *stubBackend) BlobStamp(ctx context.Context, oid raidstorage.OID, tid ra
 	return "stamp", s.got("BlobStamp", oid, tid)
 }
 
-func (s *stubBackend) Prove(_ context.Context, tid raidstorage.TID, with *raidstorage.Record) (raidstorage.Proof, error) {
+func (s *stubBackend) Prove(_ context.Context, tid raidstorage.TID, with *raidstorage.Record) (storage.Proof, error) {
 	return raidstorage.ProofWrong, s.got("Prove", tid, with.OID, string(with.Data))
 }
 
-func (s *stubBackend) StageBlob(_ context.Context, oid raidstorage.OID, tid raidstorage.TID, good raidstorage.BlobSum, blob io.Reader) (raidstorage.BlobMend, error) {
+func (s *stubBackend) StageBlob(_ context.Context, oid raidstorage.OID, tid raidstorage.TID, good raidstorage.BlobSum, blob io.Reader) (storage.BlobMend, error) {
 	data, err := io.ReadAll(blob)
 	return s, errors.Join(err, s.got("StageBlob", oid, tid, good.Size, fmt.Sprintf("%x", good.SHA256), string(data)))
 }
@@ -311,6 +287,6 @@ func (s *stubBackend) Place(_ context.Context, damaged string) (string, error) {
 
 func (s *stubBackend) Discard() {}
 
-func (s *stubBackend) Reserve(_ context.Context, _ raidstorage.Storage, plans []raidstorage.Plan, size int64) (raidstorage.Reservation, error) {
-	return raidstorage.Reservation{Rejected: []raidstorage.OID{300}, Release: func() { s.released.Store(true) }}, s.got("Reserve", plans, size)
+func (s *stubBackend) Reserve(_ context.Context, _ raidstorage.Storage, plans []storage.Plan, size int64) (storage.Reservation, error) {
+	return storage.Reservation{Rejected: []raidstorage.OID{300}, Release: func() { s.released.Store(true) }}, s.got("Reserve", plans, size)
 }

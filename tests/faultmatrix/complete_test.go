@@ -86,7 +86,7 @@ func plausibleArguments(s *site, method reflect.Type) (args []reflect.Value) {
 }
 
 // withoutBackends lists the methods of a mirror that answer from its memory or its membership store.
-const withoutBackends = `CanPrepare ClearWarning Foretell LastTID Name Notebook Packs Plan Python2 Recoveries Retry SetReadPolicy
+const withoutBackends = `CanPrepare ClearWarning LastTID Name Notebook Plan Python2 Recoveries Retry SetReadPolicy
 	SetWarning Settings Status Subscribe Supports TellRoom WaitFor WaitForBackend Watch`
 
 func TestEveryPublicOperationIsInTheMatrix(t *testing.T) {

@@ -137,7 +137,7 @@ func TestTheManualSendsNoSecretInClearText(t *testing.T) {
 
 func TestTheTokenWorksAcrossVersions(t *testing.T) {
 	t.Parallel()
-	old := releasedProgram(t, embeddedCommit)
+	old := releasedProgram(t, releasedCommit)
 	s := newPackagedSite(t, "10.0.0.")
 	current := s.program
 	s.program = old

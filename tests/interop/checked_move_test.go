@@ -8,7 +8,6 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 )
 
@@ -29,7 +28,7 @@ func (s *checkedSite) wantBlobsChecked(names ...string) {
 	s.wantRepairs(int64(len(names)))
 }
 
-func TestBlobsStayCheckedThroughAnUpgradeAndADowngrade(t *testing.T) {
+func TestBlobsStayCheckedThroughTheMoveOfTheirSums(t *testing.T) {
 	t.Parallel()
 	old := releasedProgram(t, hiddenSumsCommit)
 	s := newCheckedSite(t, t.TempDir(), checkedFile("second", t.TempDir()))
@@ -38,37 +37,24 @@ func TestBlobsStayCheckedThroughAnUpgradeAndADowngrade(t *testing.T) {
 	s.python(s.server.zeo, "write:first")
 	s.stop()
 
-	// upgrade starts from each state in which a crash can leave the move of the table.
-	upgrade := func(names ...string) {
-		table := read(t, released)
-		before, _ := os.ReadFile(moved) // missing at the first upgrade
-		for step, files := range []map[string][]byte{{moved: before}, {moved: before, moved + ".tmp": table[:100]}, {moved: before, moved + ".tmp": table}, {}} {
-			t.Log("step", step)
-			check(t, os.WriteFile(released, table, 0o600))
-			for path, contents := range files {
-				if check(t, os.RemoveAll(path)); contents != nil {
-					check(t, os.WriteFile(path, contents, 0o600))
-				}
-			}
-			s.start()
-			s.wantBlobsChecked(names...)
-			s.stop()
-			if _, err := os.Stat(released); err == nil {
-				t.Fatal("the table has stayed in the blob directory")
+	// These are the states in which a crash can leave the move of the table.
+	table := read(t, released)
+	for step, files := range []map[string][]byte{{moved: nil}, {moved: nil, moved + ".tmp": table[:100]}, {moved: nil, moved + ".tmp": table}, {}} {
+		t.Log("step", step)
+		check(t, os.WriteFile(released, table, 0o600))
+		for path, contents := range files {
+			check(t, os.RemoveAll(path))
+			if contents != nil {
+				check(t, os.WriteFile(path, contents, 0o600))
 			}
 		}
+		s.start()
+		s.wantBlobsChecked("first")
+		s.stop()
+		if _, err := os.Stat(released); err == nil {
+			t.Fatal("the table has stayed in the blob directory")
+		}
 	}
-	upgrade("first")
-	s.start()
-	s.python(s.server.zeo, "write:upgraded")
-	s.stop()
-
-	s.startProgram(old)
-	s.await("the scrub of the released version", func(m admin.Mirror) bool { return m.Scrub != nil && m.Scrub.Runs > 0 })
-	s.python(s.server.zeo, "write:downgraded")
-	s.wantBlobsChecked("first", "upgraded")
-	s.stop()
-	upgrade("first", "upgraded", "downgraded")
 }
 
 func TestRoundTripThroughRelStorageIsNotRepaired(t *testing.T) {

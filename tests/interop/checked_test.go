@@ -17,9 +17,6 @@ import (
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
-// uncheckedCommit is version 0.6.0, the last that keeps no sums of blocks and blobs.
-const uncheckedCommit = "d1719e9"
-
 // checkedSite is a server with two backends. It reads from the first, which is the one that gets damaged.
 type checkedSite struct {
 	t         *testing.T
@@ -192,31 +189,6 @@ func TestDataThatPythonWritesBetweenRunsHeals(t *testing.T) {
 	s.awaitResync()
 	s.stop()
 	s.python(s.dir, "read:ours", "read:longer")
-}
-
-func TestDataWrittenDuringADowngradeHeals(t *testing.T) {
-	t.Parallel()
-	old := releasedProgram(t, uncheckedCommit)
-	s := newCheckedSite(t, t.TempDir(), checkedFile("second", t.TempDir()))
-	s.start()
-	s.python(s.server.zeo, "write:ours")
-	s.stop()
-
-	s.startProgram(old)
-	s.python(s.server.zeo, "write:appended")
-	s.wantRepairs(0)
-	s.stop()
-	s.wantHealing("appended", 4096)
-
-	s.startProgram(old)
-	s.server.expect(s.ctx, t, 0, "", "pack", "-days", "0")
-	if bytes.Contains(read(t, s.file), []byte("a draft")) {
-		t.Fatal("the pack has kept old revisions")
-	}
-	s.python(s.server.zeo, "write:longer", "write:than before")
-	s.wantRepairs(0)
-	s.stop()
-	s.wantHealing("ours", 4096)
 }
 
 func TestFileHealsFromAPythonServer(t *testing.T) {

@@ -57,7 +57,7 @@ func shutDown(ctx context.Context, c *chaos, leader *clusterHost) func() {
 
 func handedOver(ctx context.Context, c *chaos, leader *clusterHost) func() {
 	next := c.another(leader)
-	if code, text := leader.adminCommand(ctx, "lead", next.name); code != 0 {
+	if code, text := leader.adminCommand(ctx, "switchover", next.name); code != 0 {
 		c.t.Errorf("lead %s: %d, %s", next.name, code, text)
 	}
 	return func() {}

@@ -28,17 +28,10 @@ db.close()
 
 func TestFirstFillBetweenVersions(t *testing.T) {
 	t.Parallel()
-	for name, row := range map[string]struct {
-		released string // the host that runs version 0.7.0
-		message  string
-	}{
-		"current":         {"", "second read has confirmed"},
-		"released_target": {"two", "second read has confirmed"},
-		"released_source": {"one", "backends were compared"},
-	} {
+	for name, releasedHost := range map[string]string{"current": "", "released_target": "two", "released_source": "one"} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			old := releasedProgram(t, hiddenSumsCommit)
+			old := releasedProgram(t, releasedCommit)
 			ctx, cancel := context.WithTimeout(t.Context(), 8*time.Minute)
 			defer cancel()
 			c := newCluster(ctx, t, "one", "two")
@@ -46,20 +39,18 @@ func TestFirstFillBetweenVersions(t *testing.T) {
 			must(t, one.dir(), interpreter(t, "RAIDSTORAGE_PYTHON"), "-c", siteWithUndos)
 			original := read(t, one.dir()+"/Data.fs")
 			for _, h := range c.hosts {
-				if h.name == row.released {
+				if h.name == releasedHost {
 					c.program = old
 				}
 				h.start(ctx)
 				c.program = current
 			}
 			c.awaitHealthy(ctx)
-			if asBytes := bytes.HasPrefix(read(t, two.dir()+"/Data.fs"), original); asBytes == (row.released == "one") {
-				t.Errorf("copied as bytes: %v", asBytes)
+			if !bytes.HasPrefix(read(t, two.dir()+"/Data.fs"), original) {
+				t.Error("the log was not copied as bytes")
 			}
-			leader, message := c.leader(ctx), row.message
-			if leader.name == row.released {
-				message = "backends were compared"
-			}
+			const message = "second read has confirmed"
+			leader := c.leader(ctx)
 			t.Log("the leader is", leader.name)
 			within(t, time.Minute, message, func() bool { return strings.Contains(leader.raid.output(), message) })
 			if code, text := leader.adminCommand(ctx, "verify", "-blobs"); code != 0 {

@@ -16,27 +16,16 @@ import (
 	"github.com/zeoraid/raidstorage/zeoclient"
 )
 
-// releasedCommit is the oldest version from which a cluster can be upgraded host by host.
-const releasedCommit = "9a3ea3e"
+// releasedCommit is the last release, the only one that can share a cluster with this one.
+const releasedCommit = "8aa451a6"
 
-// gatewayCommit is the oldest version whose standbys serve clients, and whose proxy has a cache.
-const gatewayCommit = "7f20e3d"
-
-// embeddedCommit is the oldest version whose hosts run etcd, and derive their certificates from a secret.
-const embeddedCommit = "816529c"
-
-// newestCommit is the newest release.
-const newestCommit = "8aa451a6"
-
-// withReleases runs test with the oldest release that it applies to, and with the newest.
-func withReleases(t *testing.T, oldest string, test func(t *testing.T, commit string)) {
-	t.Parallel()
-	for name, commit := range map[string]string{"oldest_release": oldest, "newest_release": newestCommit} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			test(t, commit)
-		})
-	}
+// releasedPythonClient returns a directory with the Python package of the last release.
+func releasedPythonClient(t *testing.T) string {
+	t.Helper()
+	dir := t.TempDir()
+	must(t, "../..", "git", "archive", "--output", dir+"/python.tar", releasedCommit, "python/zeoraid")
+	must(t, dir, "tar", "-xf", "python.tar")
+	return dir + "/python"
 }
 
 // releasedProgram returns the path of zeoraid as it was at commit. On a new machine the build takes minutes,
@@ -53,14 +42,12 @@ func releasedProgram(t *testing.T, commit string) string {
 	return strings.TrimSpace(string(out))
 }
 
-// TestRollingUpgrade follows docs/upgrading.md while clients commit. The leadership moves
-// between the versions in both directions, by switchover and by kill -9, and one host is rolled back.
+// TestRollingUpgrade follows docs/upgrading.md while clients commit, among them the Python client of the last release, both
+// directly and through the caching proxy of that release. The leadership moves between the releases in both directions,
+// by switchover and by kill -9, and one host is rolled back.
 func TestRollingUpgrade(t *testing.T) {
-	withReleases(t, releasedCommit, testRollingUpgrade)
-}
-
-func testRollingUpgrade(t *testing.T, commit string) {
-	old := releasedProgram(t, commit)
+	t.Parallel()
+	old := releasedProgram(t, releasedCommit)
 	ctx, cancel := context.WithTimeout(t.Context(), 8*time.Minute)
 	defer cancel()
 	c := newCluster(ctx, t, "one", "two", "three")
@@ -80,7 +67,13 @@ func testRollingUpgrade(t *testing.T, commit string) {
 	for _, h := range c.hosts {
 		restart(h, old)
 	}
-	f := newClientGroup(ctx, t, c.addresses(), 2)
+	f := newClientGroup(ctx, t, c.addresses(), 3)
+	_, f.clients[2].address = startFailoverProxy(ctx, t, old, strings.Split(c.addresses(), ","), "-cache-size", "16MB")
+	oldPackage := releasedPythonClient(t)
+	for _, client := range f.clients[1:] {
+		client.ahead = true
+		client.pythonPath = oldPackage
+	}
 	f.startAll(ctx, t)
 	commits := func() {
 		t.Helper()
@@ -95,7 +88,7 @@ func testRollingUpgrade(t *testing.T, commit string) {
 	switchOver := func(to *clusterHost) {
 		t.Helper()
 		within(t, time.Minute, "host "+to.name+" to lead", func() bool {
-			run(to, "lead", to.name)
+			run(to, "switchover", to.name)
 			return c.leader(ctx) == to
 		})
 		settled()
@@ -117,20 +110,10 @@ func testRollingUpgrade(t *testing.T, commit string) {
 
 	t.Log("the old leader is killed, and returns as the standby of a new one")
 	one.kill(ctx)
-	leader := c.leader(ctx)
+	c.leader(ctx)
 	commits()
 	restart(one, old)
 	settled()
-
-	fourth := fmt.Sprintf("<host four>\naddress %s\n</host>\n</cluster>", freeAddress(t))
-	if commit == releasedCommit { // later versions can change hosts
-		t.Log("hosts cannot change while an old one runs")
-		edit("</cluster>", fourth)
-		if code, text := run(leader, "reload"); code != 2 || !strings.Contains(text, "host one runs a version that cannot change hosts") {
-			t.Errorf("reload: %d, %s", code, text)
-		}
-		edit(fourth, "</cluster>")
-	}
 
 	t.Log("a switchover to the old version and back, which completes the upgrade")
 	switchOver(one)
@@ -139,8 +122,9 @@ func testRollingUpgrade(t *testing.T, commit string) {
 	settled()
 
 	t.Log("a host is rolled back after a change of the agreed configuration")
+	fourth := fmt.Sprintf("<host four>\naddress %s\n</host>\n</cluster>", freeAddress(t))
 	edit("</cluster>", fourth)
-	within(t, time.Minute, "the leader to know that all hosts are upgraded", func() bool {
+	within(t, time.Minute, "the leader to add a host", func() bool {
 		code, _ := run(two, "reload")
 		return code == 0
 	})
@@ -168,11 +152,8 @@ func testRollingUpgrade(t *testing.T, commit string) {
 // TestGatewaysOfDifferentVersions commits through a standby and a caching proxy of each version, with
 // a leader of each version. Every client has one address, so it cannot bypass its gateway.
 func TestGatewaysOfDifferentVersions(t *testing.T) {
-	withReleases(t, gatewayCommit, testGatewaysOfDifferentVersions)
-}
-
-func testGatewaysOfDifferentVersions(t *testing.T, commit string) {
-	old := releasedProgram(t, commit)
+	t.Parallel()
+	old := releasedProgram(t, releasedCommit)
 	ctx, cancel := context.WithTimeout(t.Context(), 8*time.Minute)
 	defer cancel()
 	c := newCluster(ctx, t, "old", "new")
@@ -241,11 +222,8 @@ func wantCachedLoads(ctx context.Context, t *testing.T, proxy string, leader *cl
 // TestRollingUpgradeWithEmbeddedEtcd upgrades hosts and their etcd members while clients commit through
 // every host. A new member of each version joins members of the other, and one host is rolled back.
 func TestRollingUpgradeWithEmbeddedEtcd(t *testing.T) {
-	withReleases(t, embeddedCommit, testRollingUpgradeWithEmbeddedEtcd)
-}
-
-func testRollingUpgradeWithEmbeddedEtcd(t *testing.T, commit string) {
-	old := releasedProgram(t, commit)
+	t.Parallel()
+	old := releasedProgram(t, releasedCommit)
 	r := newWatchedRig(t, "one", "two", "three")
 	one, two, three, current := r.hosts[0], r.hosts[1], r.hosts[2], r.program
 	start := func(m *machine, program string) {

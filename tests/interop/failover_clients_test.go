@@ -40,16 +40,17 @@ type clientGroup struct {
 // of each transaction (server_sync), and odd-numbered ones use the default.
 type groupClient struct {
 	*process
-	name     string
-	index    int
-	python   string // the interpreter; "" for the one with ZEO 6
-	address  string // "" for the group's address
-	reads    bool   // a read-only client
-	ahead    bool   // a zeoraid.client
-	commits  int    // or reads, for a read-only client
-	voted    bool   // paused after its vote
-	compared int    // objects found in its cache; -1 before the comparison
-	account  *groupAccount
+	name       string
+	index      int
+	python     string // the interpreter; "" for the one with ZEO 6
+	pythonPath string // where it finds zeoraid.client; "" for this tree
+	address    string // "" for the group's address
+	reads      bool   // a read-only client
+	ahead      bool   // a zeoraid.client
+	commits    int    // or reads, for a read-only client
+	voted      bool   // paused after its vote
+	compared   int    // objects found in its cache; -1 before the comparison
+	account    *groupAccount
 }
 
 // groupEvent is a line that a client printed. An empty event means that the process has exited.
@@ -123,6 +124,9 @@ func (f *clientGroup) start(ctx context.Context, t *testing.T, c *groupClient) {
 		cmp.Or(c.address, f.address), c.name, f.dir, f.acks(), strconv.Itoa(f.random.IntN(1<<30)), strconv.Itoa(1-c.index%2),
 		strconv.FormatFloat(f.think.Seconds(), 'f', -1, 64), writes, strconv.FormatBool(c.ahead))
 	cmd.Env = append(withPythonClient(t), "ZEORAID_SERVER_TIMEOUT=4")
+	if c.pythonPath != "" {
+		cmd.Env = append(cmd.Env, "PYTHONPATH="+c.pythonPath)
+	}
 	c.process = start(t, cmd)
 	go func(out *process) {
 		lines := bufio.NewScanner(out.stdout)

@@ -17,17 +17,14 @@ import (
 	"github.com/zeoraid/raidstorage/zeoclient"
 )
 
-// TestLimitedClient follows "Limit a client" of docs/security.md in a cluster whose leader runs
-// version 0.4.0, and again after its upgrade. It also checks the audit trail of a client without a limit.
+// TestLimitedClient follows "Limit a client" of docs/security.md in a cluster.
+// It also checks the audit trail of a client without a limit.
 func TestLimitedClient(t *testing.T) {
 	t.Parallel()
 	r := newEmbeddedRig(t, "one", "two", "witness")
 	one, two, current := r.hosts[0], r.hosts[1], r.program
 	r.zeoKeys = "client-certificates true"
-	r.program = releasedProgram(t, embeddedCommit)
-	one.start()
-	r.program = current
-	r.start(r.others(one)...)
+	r.start(r.hosts...)
 	r.settle()
 	r.switchOver(one)
 
@@ -54,19 +51,12 @@ func TestLimitedClient(t *testing.T) {
 	}
 	const from = ` from=127\.[\d.]+:\d+ `
 
-	t.Log("the leader is old")
-	one.refuses(embeddedZEO, "a limited client", certificate)
 	two.refuses(embeddedCluster, "a limited client", certificate)
 	pythonOutput(r.ctx, t, "limited_client.py", "write", two.ip+embeddedZEO, app, "read", two.ip+embeddedZEO, report)
 	audited(two, `action=undo`+from+`certificate=app storage=catalog outcome=succeeded`)
 	audited(two, `action=pack`+from+`certificate=app storage=catalog outcome=succeeded`)
 	audited(two, `action=pack`+from+`certificate=report storage=catalog outcome=refused`)
 
-	t.Log("the leader is upgraded")
-	one.stop()
-	one.start()
-	r.settle()
-	r.switchOver(one)
 	relaying, caching := r.subnet+"100"+embeddedZEO, r.subnet+"101"+embeddedZEO
 	for listen, size := range map[string]string{relaying: "0", caching: "4MB"} {
 		p := start(t, exec.CommandContext(r.ctx, current, "proxy", "-cache-size", size, "-ssl-certificate", own, "-ssl-authenticate", filepath.Join(dir, "report-ca.pem"), listen, one.ip+embeddedZEO))

@@ -48,7 +48,7 @@ func startContender(ctx context.Context, t *testing.T, program string) *contende
 // TestSpeedBesideTheNewestRelease compares this version's server with the released one, in turns.
 func TestSpeedBesideTheNewestRelease(t *testing.T) {
 	const rounds, turn = 61, 100 * time.Millisecond
-	released := releasedProgram(t, newestCommit)
+	released := releasedProgram(t, releasedCommit)
 	ctx := speedContext(t)
 	servers := []*contender{startContender(ctx, t, build(ctx, t)), startContender(ctx, t, released)}
 	compare := func(name string, rate func(*contender) (float64, error)) {

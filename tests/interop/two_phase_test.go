@@ -269,7 +269,7 @@ func TestVotesAreBindingInACluster(t *testing.T) {
 	admin := func(h *clusterHost) *raid { return &raid{process: h.raid, program: h.rig.program, admin: h.admin} }
 	maintenance := func(ctx context.Context, _ *testing.T, c clusterRoles, app *twoDatabases) {
 		app.commits(admin(c.leader).later(ctx, "pack", "-mirror", "main"))
-		app.commits(admin(c.leader).later(ctx, "lead", c.standbys[0].name))
+		app.commits(admin(c.leader).later(ctx, "switchover", c.standbys[0].name))
 		c.awaitHealthy(ctx)
 		app.reconnect()
 		app.commits(c.clusterRig.leader(ctx).raid.terminate)

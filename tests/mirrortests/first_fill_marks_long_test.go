@@ -16,7 +16,7 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// unlistedBlobs is a file on a host of version 0.7, which cannot list the sums of its blobs.
+// unlistedBlobs is a file that cannot list the sums of its blobs.
 type unlistedBlobs struct {
 	*filestorage.Storage
 	sumkeeper.Keeper

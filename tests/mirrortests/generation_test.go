@@ -2,6 +2,7 @@ package mirrortests
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -138,8 +139,11 @@ func TestGenerationChangesOnlyWhenDataMayHave(t *testing.T) {
 		start("a backup from before the foreign files", from(opening.Origin{Archived: true}), true, true)
 		d.cfg.Force = nil
 
+		record, _ := d.reg.Load(t.Context())
+		note, _ := json.Marshal(map[string]any{"mirror": record.Mirror, "generation": record.Generation})
+		wantSame(t, "note", d.reg.WriteNote(t.Context(), "generation", note), nil)
 		writeAsReleased()
-		start("the record of a released version", opening.Start{}, false, false)
+		start("the record and the note of released versions", opening.Start{}, false, false)
 
 		d.cfg.Membership, d.cfg.Restored = new(raidstorage.MemoryRegister), true
 		start("a lost server's backup", from(opening.Origin{Archived: true, Blobs: last.Blobs}), true, false)

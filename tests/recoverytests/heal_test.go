@@ -14,8 +14,8 @@ import (
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
-// withoutSums is version 0.6.0, the last that does not check its reads.
-const withoutSums = "d1719e9"
+// releasedCommit is the last release.
+const releasedCommit = "8aa451a6"
 
 // rot flips a bit in the newest key of the host's log, and in a blob. The result fails until both are repaired. The
 // clients must be paused.
@@ -75,7 +75,7 @@ func TestDamageDuringARollingUpgradeReachesNoClient(t *testing.T) {
 	s := newSite(t, withWitness)
 	old, upgraded := s.hosts[0], s.hosts[1]
 	released := filepath.Join(s.dir, "released") // where the server's user can run it
-	testutil.Shell(t, fmt.Sprintf(`install -o %d "$(../../.ci/released %s)" '%s'`, serverUser, withoutSums, released))
+	testutil.Shell(t, fmt.Sprintf(`install -o %d "$(../../.ci/released %s)" '%s'`, serverUser, releasedCommit, released))
 	stop(old)
 	old.server = old.spawn(serverUser, released+" serve -config zeoraid.conf")
 	old.servers = append(old.servers, old.server)

@@ -252,8 +252,7 @@ func undocumented(d *ast.GenDecl, spec ast.Spec) (names []string) {
 }
 
 // TestNoPackageState forbids init functions and package variables, except for interface assertions,
-// error values, embedded files and fixed unexported tables. The only exception is storage.recentTimes, whose
-// comment gives the reason.
+// error values, embedded files and fixed unexported tables.
 func TestNoPackageState(t *testing.T) {
 	t.Parallel()
 	for _, s := range sources(t) {
@@ -273,8 +272,7 @@ func TestNoPackageState(t *testing.T) {
 			for _, spec := range g.Specs {
 				v := spec.(*ast.ValueSpec) // always holds in a var declaration
 				for i, name := range v.Names {
-					excepted := s.file.Name.Name == "storage" && name.Name == "recentTimes"
-					if name.Name != "_" && !excepted && !(i < len(v.Values) && harmless(name, v.Values[i])) {
+					if name.Name != "_" && !(i < len(v.Values) && harmless(name, v.Values[i])) {
 						t.Errorf("%s: package variable %s", s.at(spec), name.Name)
 					}
 				}

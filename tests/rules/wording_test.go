@@ -43,7 +43,6 @@ var textMatchers = map[string]string{
 	"admin/page_text.go trimReason":                     "omits what the page shows next to it",
 	"internal/hosts/cluster/status.go recordIneligible": "logs a reason once",
 	"cmd/zeoraid/help.go text":                          "starts a paragraph of the manual page",
-	"cmd/zeoraid/main.go isAlias":                       "recognizes the constant that its own table has written",
 	"internal/base/opening/errors.go Lines":             "finds a wrapped error's text, whatever it is, to break its lines",
 	"cmd/zeoraid/internal/member/maintain.go maintain":  "removes a trailing colon",
 	"resolve.go bareReason":                             "avoids naming a backend twice",

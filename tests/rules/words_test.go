@@ -68,7 +68,6 @@ func TestNameCheckFindsRetiredWordsOutsideReleasedIdentifiers(t *testing.T) {
 		"errDeposed":                   "Deposed",
 		"TestWholeCalendarIsAmended":   "",
 		"TestMendRecordKeepsTheLength": "",
-		"Foretell":                     "",
 		"ExampleSeat_Take":             "",
 	} {
 		if got := check.retiredWord(name); got != want {

@@ -138,16 +138,6 @@ func TestSumsThatCannotBeMarkedAsUnconfirmedAreRemoved(t *testing.T) {
 	a.wantSums(t, "")
 }
 
-func TestSumsAreInheritedOnlyByACopyOfTheDamage(t *testing.T) {
-	a, b := pair(t, "good")
-	a.lose(t)
-	commit(t, b.Store, one, "elected")
-	if found, err := b.Inherit(t.Context(), a.faults[0].Sums, false); found || err != nil {
-		t.Errorf("got %t, %v", found, err)
-	}
-	b.wantSums(t, "elected")
-}
-
 func TestDamagedEntryDoesNotBecomeValidWhenItIsMarked(t *testing.T) {
 	a, _ := pair(t, "good")
 	entry := encode(one, sumsOf("good"))[0]

@@ -13,38 +13,38 @@ import (
 // A blob that a comparison has proved cut gets the damage mark, so that the proof outlasts the backend with the whole
 // copy. Its new sums rest only on the lengths, so it still takes a repair to overwrite the file (rule V14).
 
-// markCut gives a blob the sums of its whole copy on an in-sync backend, and records its own contents as damaged. It
-// reports whether it has found both copies as described, which it does not below a wrapper that changes blobs.
-func (s *Store) markCut(ctx context.Context, cut heal.CutBlob) (bool, error) {
-	if !s.hasPeers() {
-		return false, nil
+// MarkCut gives a blob the sums of its whole copy on an in-sync backend, and records its own contents as damaged. It
+// does nothing unless it finds both copies as described, which it does not below a wrapper that changes blobs. s may be nil.
+func (s *Store) MarkCut(ctx context.Context, cut heal.CutBlob) error {
+	if s == nil || s.opts.ReadOnly || !s.hasPeers() {
+		return nil
 	}
 	name := Name{cut.OID, cut.TID}
 	f, err := s.openSummed(heal.WithMode(ctx, heal.Unchecked), name, false)
 	if err != nil {
-		return false, err
+		return err
 	}
 	file := s.newReader(ctx, f)
 	defer file.Close()
 	own, err := sumsIfEqual(ctx, file, cut.Part)
 	if own == nil {
-		return false, err
+		return err
 	}
 	whole, err := s.sumsOnPeer(ctx, name, cut.Whole)
 	if whole == nil {
-		return false, err
+		return err
 	}
 	table := s.dir.table
 	err = s.ifUnchanged(ctx, f, func() error {
 		return errors.Join(table.put(name.lost(), own.with(copied|cutShort)), table.put(name, whole), table.sync())
 	})
 	if err != nil {
-		return false, err
+		return err
 	}
 	s.opts.Peers.Report(heal.Fault{
 		Path: f.Name(), Offset: own.size, Length: whole.size - own.size, Blob: true, OID: name.OID, TID: name.TID, Outcome: heal.Reported,
 	})
-	return true, nil
+	return nil
 }
 
 // leaveCut keeps a marked file for a repair. A verification gets it as it is, and any other reader the whole blob. Its

@@ -250,16 +250,10 @@ func TestSumsThatCannotBeRecomputedAreDurable(t *testing.T) {
 			b.lose(t)
 			check(t, copyBlobTo(t, a.Store, Name{2, 2}, b))
 		},
-		"inherited sums": func(t *testing.T, a, b *replica) {
-			b.lose(t)
-			check(t, a.dir.table.put(one, sumsOf("evil")))
-			_, err := a.Inherit(t.Context(), b.faults[0].Sums, false)
-			check(t, err)
-		},
-		"damage that was copied": func(t *testing.T, a, _ *replica) {
+		"damage that was copied": func(t *testing.T, a, b *replica) {
+			a.others = nil
 			a.lose(t)
-			_, err := a.Inherit(t.Context(), a.faults[0].Sums, true)
-			check(t, err)
+			check(t, copyBlobTo(t, b.Store, Name{2, 2}, a))
 			if !a.dir.table.get(one.lost()).is(copied) {
 				t.Error("the damage is not marked")
 			}

@@ -369,9 +369,6 @@ func (r *rebuild) report(fault heal.Fault, err error) {
 	log.Warn("blob failed its checksum")
 	fault.Path, fault.Offset, fault.Length, fault.Blob, fault.OID, fault.TID = f.Name(), from, to-from, true, f.name.OID, f.name.TID
 	fault.ReadError, fault.Source = r.readError, r.source
-	if fault.Outcome == heal.Lost && !fault.Undecided || r.knownLost && fault.Outcome == heal.Postponed {
-		fault.Sums = r.bequest()
-	}
 	r.s.opts.Peers.Report(fault)
 }
 

@@ -77,12 +77,7 @@ func TestBackupRepairsBackendsThatDoNotAgreeIndependently(t *testing.T) {
 			b.RemoveTruncated([]Name{one})
 			a.others = []*replica{b}
 			a.wantRefused(t)
-			commit(t, b.Store, one, "evil")
-			for _, r := range []*replica{b, a} {
-				if ok, err := r.Inherit(t.Context(), a.faults[0].Sums, r == a); !ok {
-					t.Errorf("nothing was inherited: %v", err)
-				}
-			}
+			check(t, copyBlobTo(t, b.Store, one, a))
 			a.others, a.faults = append(a.others, backup), nil
 		},
 	} {

@@ -74,8 +74,7 @@ func TestCutBlobIsMarkedOnlyIfBothCopiesAreThoseThatWereCompared(t *testing.T) {
 		a.dir.table.free(one)
 		overwrite(t, a.path(), "go")
 		cut := heal.CutBlob{OID: one.OID, TID: one.TID, Part: sum(c.part), Whole: sum(c.whole)}
-		_, err := a.Inherit(t.Context(), cut.Sums(), false)
-		check(t, err)
+		check(t, a.MarkCut(t.Context(), cut))
 		a.wantSums(t, c.sums)
 	}
 }

@@ -2,7 +2,7 @@
 // of another (rule K10). It works only on Linux, and Python's FileStorage does not take part.
 //
 // Each writer holds a shared lock on one byte of the directory's id file. The path of its data file selects
-// the byte, so that a restore can tell the server that it restores from any other. Version 0.8 locks the whole file.
+// the byte, so that a restore can tell the server that it restores from any other.
 package presence
 
 import (
@@ -71,7 +71,7 @@ func Hint(blobDir string) string {
 }
 
 // HasOtherWriter reports whether a storage other than that of dataFile holds blobDir. If dataFile may be open,
-// a writer of version 0.8 is taken for its own.
+// a writer that locks the whole file is taken for its own.
 func HasOtherWriter(blobDir, dataFile string, mayBeOpen bool) bool {
 	l, own := open(blobDir), byteOf(dataFile)
 	defer l.Withdraw()

@@ -10,6 +10,8 @@ import (
 // Host is the description that a host announces to the others.
 type Host struct {
 	Name string `json:"name"`
+	// Release is the number of the host's release, so that a later one can recognize it. It may be empty.
+	Release string `json:"release,omitempty"`
 	// ZEO and Admin are the host's advertised addresses for ZEO clients and for the admin API.
 	ZEO   string `json:"zeo,omitempty"`
 	Admin string `json:"admin,omitempty"`
@@ -21,8 +23,7 @@ type Host struct {
 	// the host's own configuration differs from it.
 	Agreed   *Agreed `json:"agreed,omitempty"`
 	Outdated string  `json:"outdated,omitempty"`
-	// Provides describes the address and the backends with which the host was started. It is empty for
-	// versions that do not follow an agreed configuration.
+	// Provides describes the address and the backends with which the host was started.
 	Provides []string `json:"provides,omitempty"`
 	// Backups holds a digest of the backup settings of each mirror that has any. A host whose
 	// digests differ from the leader's can still take over.
@@ -41,8 +42,7 @@ type Host struct {
 	Latency     map[string]time.Duration `json:"latency_ns,omitempty"`
 	// PortInUse reports that another program has the host's ZEO address, so that a takeover would fail.
 	PortInUse bool `json:"port_in_use,omitempty"`
-	// Run is a random id of the host's process. It differs on a copy of the host's machine, and is empty
-	// for versions before 0.5.0.
+	// Run is a random id of the host's process. It differs on a copy of the host's machine.
 	Run string `json:"run,omitempty"`
 	// Epochs holds, for a leader, the epoch of each mirror's membership record. Other hosts
 	// remember them to detect an election service that was restored from a backup.
@@ -60,7 +60,7 @@ type Host struct {
 	// Checks is the encoded result of the host's checks of its surroundings, or empty. Elections only take
 	// from it whether the host is read-only.
 	Checks string `json:"checks,omitempty"`
-	// Gateway reports that standbys can serve clients through this host while it leads.
+	// Gateway is always set, because standbys of the last release serve clients only through a leader that announces it.
 	Gateway bool `json:"gateway,omitempty"`
 
 	// Priority orders hosts in an election: the highest wins. 0 counts as 1.
@@ -73,7 +73,7 @@ type Host struct {
 	// host leads only while no other host can. The text must not change while the fault lasts.
 	Fault string `json:"fault,omitempty"`
 	// DiskHung reports that the fault is a disk that does not respond. LeadHung, which the Runner sets,
-	// reports that it is an attempt to lead that has not returned. Versions up to 0.5.0 send neither.
+	// reports that it is an attempt to lead that has not returned.
 	DiskHung bool `json:"disk_hung,omitempty"`
 	LeadHung bool `json:"lead_hung,omitempty"`
 }
@@ -162,6 +162,9 @@ func (e *TakenError) Error() string {
 	}
 	return "host " + e.Leader.Name + " is the leader"
 }
+
+// IsTooOld reports whether h lacks a field that every supported release announces.
+func (h Host) IsTooOld() bool { return h.Config != "" && h.SortedConfig == "" }
 
 // SameConfig reports whether h and other agree about the definitions of the mirrors.
 func (h Host) SameConfig(other Host) bool {

@@ -13,8 +13,7 @@ import (
 )
 
 // The ranking of hosts is advisory. It decides how long a host waits before it tries to acquire the
-// leader lock, and to which host a leader hands over. Data safety does not depend on it, so hosts
-// of older versions, which ignore it, can be part of the cluster.
+// leader lock, and to which host a leader hands over. Data safety does not depend on it.
 
 // tier is a coarse rank; lower is better. A leader hands over to a host of a better tier, but not
 // to one that merely has a higher priority, because every handover disconnects all clients.

@@ -91,9 +91,6 @@ type PortConfig struct {
 	// Status returns the status of this host for [FetchStatus]. If it is nil, such requests are
 	// refused.
 	Status func() ([]byte, error)
-	// Gateway returns the function that serves a connection from [DialLeader] until it is closed, or
-	// nil unless this host leads. If Gateway itself is nil, such requests are refused.
-	Gateway func() func(net.Conn)
 	// Answer answers a question from [Ask] with one line of less than 2000 bytes. If serve is not nil, it
 	// then gets the connection, which is closed when it returns. If Answer is nil, questions are refused.
 	Answer func(ctx context.Context, question string) (answer string, serve func(net.Conn))
@@ -117,7 +114,7 @@ func NewPort(cfg PortConfig) *Port {
 		}
 		return nil
 	}
-	return &Port{remote.NewServer(remote.ServerConfig{Exporter: exporter, ZEO: cfg.Server, Status: cfg.Status, Gateway: cfg.Gateway, Answer: cfg.Answer})}
+	return &Port{remote.NewServer(remote.ServerConfig{Exporter: exporter, ZEO: cfg.Server, Status: cfg.Status, Answer: cfg.Answer})}
 }
 
 // Serve accepts connections on l until [Port.Close] is called, which closes l and makes Serve
@@ -137,6 +134,7 @@ func (p *Port) Close() error { return p.server.Close() }
 // BorrowOptions specifies the remote backend that [Borrow] connects to.
 type BorrowOptions struct {
 	Address string // host:port of the remote host's [Port]
+	Peer    string // the name of that host, for messages
 	Member  string // the backend, as MIRROR/BACKEND
 	Host    string // the name of this host, the leader
 	Term    uint64 // the leader's term
@@ -173,15 +171,8 @@ func FetchStatus(ctx context.Context, address string, secure *tls.Config) ([]byt
 	return remote.FetchStatus(ctx, address, secure)
 }
 
-// DialLeader connects a standby to PortConfig.Gateway of the [Port] at address, which succeeds only
-// if that host leads. A nil secure means plain TCP. ctx applies until DialLeader returns.
-func DialLeader(ctx context.Context, address string, secure *tls.Config) (net.Conn, error) {
-	return remote.DialGateway(ctx, address, secure)
-}
-
 // Ask sends one line to PortConfig.Answer of the [Port] at address, and returns the answer and the
-// connection, which the caller must close. The error is [errors.ErrUnsupported] if the host answers no
-// questions, as in versions before 0.5.0. A nil secure means plain TCP. ctx applies until Ask returns.
+// connection, which the caller must close. A nil secure means plain TCP. ctx applies until Ask returns.
 func Ask(ctx context.Context, address string, secure *tls.Config, question string) (string, net.Conn, error) {
 	return remote.Ask(ctx, address, secure, question)
 }

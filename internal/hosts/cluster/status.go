@@ -12,7 +12,6 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/setup/diagnosis"
-	"github.com/zeoraid/raidstorage/internal/text/legacy"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -93,8 +92,7 @@ func (r *Runner) recordPoll(leader, previous Leader, hosts []Host) {
 			return !h.Since.Equal(r.since)
 		}
 		known := r.status.Hosts[i]
-		leadHung := known.LeadHung || legacy.LeadHung(known.Fault)
-		repaired := h.Fault == "" && known.Fault != "" && !leadHung
+		repaired := h.Fault == "" && known.Fault != "" && !known.LeadHung
 		return repaired || len(h.Unreachable) < len(known.Unreachable)
 	})
 	arrived = arrived || r.tenure == nil && r.status.Err != "" // the election service itself
@@ -136,7 +134,7 @@ func (r *Runner) recordVacancyLocked() {
 	case last.Failure != "":
 		reasons = append(reasons, last.Failure)
 	case len(reasons) > 0:
-	case last.Idle > 0: // older versions do not record the reason
+	case last.Idle > 0:
 		reasons = append(reasons, "host "+last.Name+" did not complete its takeover; an election is in progress")
 	case last.Name != "":
 		reasons = append(reasons, "host "+last.Name+" has stopped leading; an election is in progress")
@@ -214,8 +212,7 @@ func (r *Runner) recordServing(t *Tenure) {
 	r.restoring.Store(false)
 	r.status.TakeOvers++
 	last := t.previous
-	older := last.Run == "" && last.Next != "" // versions before 0.5.0 only name their successor
-	if last.lastServedTerm() > 0 && !last.Planned && !older {
+	if last.lastServedTerm() > 0 && !last.Planned {
 		r.status.Failovers++
 	}
 	r.status.TookOver = time.Since(t.since)

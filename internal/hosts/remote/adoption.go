@@ -7,12 +7,14 @@ import (
 	"context"
 	"crypto/sha256"
 
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
+	"github.com/zeoraid/raidstorage/internal/text/release"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// Adoption is the request of opAdopt. Its fields select the method; see execute. A host of version 0.7 ignores the fields
-// that it lacks, and then makes a step of AdoptVerified with the others.
+// Adoption is the request of opAdopt. Its fields select the method; see execute. A host ignores the fields that it
+// lacks, and then makes a step of AdoptVerified, so a new field needs a capability in the offer.
 type Adoption struct {
 	Through   uint64
 	Agreed    bool
@@ -25,9 +27,10 @@ type Adoption struct {
 	Trust     bool
 	Chosen    bool                  `json:",omitempty"`
 	ListAfter *sumkeeper.BlobDigest `json:",omitempty"`
-	Inherit   string                `json:",omitempty"`
-	Copied    bool                  `json:",omitempty"`
 	Copy      *CopyCheck            `json:",omitempty"`
+	Cut       *heal.CutBlob         `json:",omitempty"` // only to hosts that offer capMarkCut
+	// Inherit comes only from a leader that is too old, and is refused.
+	Inherit string `json:",omitempty"`
 }
 
 // CopyCheck selects a method of sumkeeper.CopyConfirmer, and holds its arguments.
@@ -51,26 +54,24 @@ const (
 // Adopted is the reply to opAdopt.
 type Adopted struct {
 	sumkeeper.Progress
-	Page      *sumkeeper.BlobPage `json:",omitempty"`
-	Inherited bool                `json:",omitempty"`
-	Equal     bool                `json:",omitempty"`
+	Page  *sumkeeper.BlobPage `json:",omitempty"`
+	Equal bool                `json:",omitempty"`
 }
 
 // execute calls the method of k that a selects.
 func (a Adoption) execute(ctx context.Context, k sumkeeper.Keeper) (reply Adopted, err error) {
 	switch {
-	case a.Inherit != "" && a.Copied:
-		reply.Done = true
-		reply.Inherited, err = k.MarkBlobCopied(ctx, a.Inherit)
 	case a.Inherit != "":
+		err = &release.TooOldError{Host: "the leader"}
+	case a.Cut != nil:
 		reply.Done = true
-		reply.Inherited, err = k.InheritBlobSums(ctx, a.Inherit)
+		err = k.MarkCut(ctx, *a.Cut)
 	case a.ListAfter != nil:
 		reply.Page, err = k.ListBlobs(ctx, sumkeeper.BlobRange{After: *a.ListAfter, Through: storage.TID(a.Through)})
 	case a.Trust:
 		reply.Done, err = true, k.Trust(ctx, a.Chosen)
 	case a.Copy != nil:
-		return a.Copy.execute(ctx, k, a.Cursor)
+		return a.Copy.execute(ctx, k)
 	case a.Compare:
 		reply.Progress, err = k.AdoptMatching(ctx, a.Cursor)
 	default:
@@ -82,13 +83,13 @@ func (a Adoption) execute(ctx context.Context, k sumkeeper.Keeper) (reply Adopte
 }
 
 // execute calls the method of k that c selects. An unknown step is done, and not equal.
-func (c *CopyCheck) execute(ctx context.Context, k sumkeeper.CopyConfirmer, cursor int64) (reply Adopted, err error) {
+func (c *CopyCheck) execute(ctx context.Context, k sumkeeper.CopyConfirmer) (reply Adopted, err error) {
 	copied := sumkeeper.Copy{End: c.End, Last: storage.TID(c.Last), Digest: c.Digest}
 	switch c.Step {
 	case stepMarkTarget:
 		err = k.MarkTarget(ctx)
 	case stepRereadLog:
-		read, err := k.RereadLog(ctx, copied, cursor)
+		read, err := k.RereadLog(ctx, copied)
 		return Adopted{Progress: read.Progress, Equal: read.Equal}, err
 	case stepRereadBlobs:
 		read, err := k.RereadBlobs(ctx, copied, c.Blobs)
@@ -106,12 +107,7 @@ func (c *CopyCheck) execute(ctx context.Context, k sumkeeper.CopyConfirmer, curs
 type adopter func(context.Context, Adoption) (Adopted, error)
 
 func (call adopter) ListBlobs(ctx context.Context, r sumkeeper.BlobRange) (*sumkeeper.BlobPage, error) {
-	// With this cursor, a host of version 0.7 adopts nothing.
-	a := Adoption{ListAfter: &r.After, Through: uint64(r.Through), Cursor: sumkeeper.BlobsOnly}
-	if r.OfCopy {
-		a.Cursor = 0 // as version 0.8 sends it
-	}
-	reply, err := call(ctx, a)
+	reply, err := call(ctx, Adoption{ListAfter: &r.After, Through: uint64(r.Through)})
 	return reply.Page, err
 }
 
@@ -132,14 +128,9 @@ func (call adopter) Trust(ctx context.Context, chosen bool) error {
 	return err
 }
 
-func (call adopter) InheritBlobSums(ctx context.Context, sums string) (bool, error) {
-	reply, err := call(ctx, Adoption{Inherit: sums})
-	return reply.Inherited, err
-}
-
-func (call adopter) MarkBlobCopied(ctx context.Context, sums string) (bool, error) {
-	reply, err := call(ctx, Adoption{Inherit: sums, Copied: true})
-	return reply.Inherited, err
+func (call adopter) MarkCut(ctx context.Context, cut heal.CutBlob) error {
+	_, err := call(ctx, Adoption{Cut: &cut})
+	return err
 }
 
 func (call adopter) MarkTarget(ctx context.Context) error {
@@ -147,9 +138,8 @@ func (call adopter) MarkTarget(ctx context.Context) error {
 	return err
 }
 
-// RereadLog needs the cursor only for a host of version 0.7, which would otherwise never be done.
-func (call adopter) RereadLog(ctx context.Context, c sumkeeper.Copy, cursor int64) (sumkeeper.LogReread, error) {
-	reply, err := call(ctx, Adoption{Copy: copyCheck(stepRereadLog, c, nil), Cursor: cursor})
+func (call adopter) RereadLog(ctx context.Context, c sumkeeper.Copy) (sumkeeper.LogReread, error) {
+	reply, err := call(ctx, Adoption{Copy: copyCheck(stepRereadLog, c, nil)})
 	return sumkeeper.LogReread{Progress: reply.Progress, Equal: reply.Equal}, err
 }
 

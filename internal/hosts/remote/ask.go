@@ -14,6 +14,8 @@ import (
 	"net"
 	"strings"
 	"time"
+
+	"github.com/zeoraid/raidstorage/internal/text/release"
 )
 
 const askPrefix, answerPrefix = "ask ", "answer "
@@ -37,7 +39,7 @@ func (s *Server) answer(nc net.Conn, question string) error {
 }
 
 // Ask returns the result of ServerConfig.Answer of the [Server] at address, and the connection. The
-// error is [errors.ErrUnsupported] if the host answers no questions.
+// error is a [*release.TooOldError] if the host answers no questions.
 func Ask(ctx context.Context, address string, secure *tls.Config, question string) (string, net.Conn, error) {
 	reply, nc, err := exchange(ctx, address, secure, askPrefix+question)
 	if err != nil {
@@ -48,7 +50,7 @@ func Ask(ctx context.Context, address string, secure *tls.Config, question strin
 	}
 	_ = closeNow(nc)
 	if strings.HasPrefix(reply, "failed ") {
-		return "", nil, errors.ErrUnsupported
+		return "", nil, &release.TooOldError{Host: "host " + address}
 	}
 	return "", nil, errors.New(address + " is not a cluster port")
 }

@@ -8,7 +8,6 @@ import (
 )
 
 // An offer describes the backend's blob directory, so that the leader notices a replaced one (rule S12).
-// Leaders up to version 0.6.0 ignore these words, and their hosts do not send them.
 const (
 	blobsWord       = "blobs="
 	blobsUsedWord   = "blobs-used"

@@ -299,7 +299,7 @@ func (c *client) Server() string { return c.zeo.Load().Server() }
 func (c *client) Heard() time.Time { return c.zeo.Load().Heard() }
 
 // IsDisk reports whether the host holds the data itself. A mirror then treats silence as it does on a
-// local disk. Hosts before version 0.4 do not report it.
+// local disk.
 func (c *client) IsDisk() bool { return c.offer.Load().has(capDisk) }
 
 // AwaitDisk returns when the host has read from its disk. It requires IsDisk.

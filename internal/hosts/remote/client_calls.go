@@ -330,7 +330,7 @@ func (s *remoteBlobRepair) Place(ctx context.Context, damaged string) (kept stri
 func (s *remoteBlobRepair) Discard() { s.close() }
 
 // Room implements [storage.RoomTeller], so that the leader can warn before another host runs
-// out of space or inodes. Hosts up to version 0.7 do not count blobs, and early ones do not offer it.
+// out of space or inodes.
 func (c *client) Room(ctx context.Context, countBlobs bool) (room storage.Room, err error) {
 	m, err := newMessage(opDiskUsage, diskUsageArgs{countBlobs})
 	if err == nil {

@@ -13,7 +13,7 @@ import (
 
 // This file carries a heal.DamagedBlobError between hosts (rule V16). Its JSON grows with the blob, so it is never part
 // of a message's line. A host sends it only in reply to message.Copying, and a leader only to a host that offers
-// capDamagedBlobs. Earlier versions therefore get what a client gets.
+// capDamagedBlobs. A ZEO backend therefore gets what a client gets.
 const (
 	capDamagedBlobs = "damaged"
 
@@ -22,9 +22,6 @@ const (
 )
 
 func (c *client) carriesDamage() bool { return c.offer.Load().has(capDamagedBlobs) }
-
-// DropsBlobSums reports whether the host has version 0.7; see guard.Replica.DropsBlobSums.
-func (c *client) DropsBlobSums() bool { return c.offer.Load().has(capSums) && !c.carriesDamage() }
 
 // forCopy returns the context in which to open a blob that is sent to the host.
 func (c *client) forCopy(ctx context.Context) context.Context {

@@ -42,7 +42,7 @@ func (p *pair) verifyBlobs(m *raidstorage.Mirror) raidstorage.VerifyReport {
 
 func TestDamagedBlobsKeepTheirSumsBetweenHosts(t *testing.T) {
 	t.Parallel()
-	for _, lacks := range []string{"nothing", "bytes", "damaged"} { // a byte copy, records, and a target of version 0.7
+	for _, lacks := range []string{"nothing", "bytes"} { // a byte copy, and one of records
 		t.Run(lacks, func(t *testing.T) {
 			p := newPairIn(t, testutil.MemoryDir)
 			m := p.lead("three", nil)
@@ -66,9 +66,7 @@ func TestDamagedBlobsKeepTheirSumsBetweenHosts(t *testing.T) {
 			for _, file := range files {
 				noError(t, os.Remove(filepath.Join(p.dirs[1], file)))
 			}
-			if lacks != "damaged" {
-				noError(t, os.Truncate(filepath.Join(p.dirs[1], "Data.fs.blobsums"), 0))
-			}
+			noError(t, os.Truncate(filepath.Join(p.dirs[1], "Data.fs.blobsums"), 0))
 			p.verifyBlobs(m)
 			p.wantByteCopy(m, files...)
 			if r := p.verifyBlobs(m); r.Findings != 6 {

@@ -1,6 +1,7 @@
 package remote
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -15,6 +16,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/internal/setup/hostaddr"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
+	"github.com/zeoraid/raidstorage/internal/text/release"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoclient"
 )
@@ -26,6 +28,7 @@ const defaultSilence = 3 * time.Second
 // cluster.BorrowOptions, which documents them and is converted to this type.
 type DialOptions struct {
 	Address string
+	Peer    string // the name of the host at Address, for messages
 	Member  string
 	Host    string
 	Term    uint64
@@ -130,6 +133,9 @@ func (c *client) dialZEO(ctx context.Context, exists bool) (net.Conn, error) {
 	}
 	accepted := func(line string) error {
 		offer := parseOffer(line)
+		if offer.isTooOld() {
+			return &release.TooOldError{Host: "host " + cmp.Or(c.opts.Peer, c.opts.Address)}
+		}
 		if earlier := c.offer.Load(); earlier != nil && earlier.blobPlace().ID != offer.blobPlace().ID {
 			return errors.New("the host now reports another blob directory: the backend must be reopened")
 		}
@@ -145,12 +151,7 @@ func (c *client) dialZEO(ctx context.Context, exists bool) (net.Conn, error) {
 		}
 		return err
 	}
-	nc, err := c.handshake(ctx, req, accepted)
-	if req.placement != nil && errors.Is(err, errUnknownOption) {
-		req.placement = nil
-		return c.handshake(ctx, req, accepted)
-	}
-	return nc, err
+	return c.handshake(ctx, req, accepted)
 }
 
 // dialRPC opens an RPC connection to the current session, provided that it offers the capability.

@@ -229,7 +229,7 @@ func (e *Exporter) openLocked(ctx context.Context) {
 	ctx = openargs.With(ctx, func(a *openargs.Args) { a.File = b.file })
 	e.wg.Go(func() {
 		if previous != nil {
-			if !request.Redundant && !request.Resync { // older leaders send only the latter
+			if !request.Redundant && !request.Resync {
 				previous.file.SaveOnClose()
 			}
 			_ = previous.storage.Close() // it has failed already; opening it shows its state

@@ -17,6 +17,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/inventory"
 	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
+	"github.com/zeoraid/raidstorage/internal/text/release"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -28,6 +29,8 @@ import (
 //	term 57 one main/a placement=… the same, with what the record knows of its disks; see placement.go
 //	term 57 one main/a use=ID    the leader wants an RPC connection to its session ID
 //	term 57 one main/a peers     the leader provides the other copies; see peers.go
+//
+// A host rejects a request with an unknown word, whereas a leader ignores the unknown words of an offer.
 //
 // The host sends one of the first two lines every second, so that the leader notices a partition,
 // and then one of the others:
@@ -110,7 +113,7 @@ func parseRequest(line string) (req request, err error) {
 			req.peers = true
 		case parsePlacement(word, &req.placement):
 		default:
-			return req, fmt.Errorf("%w %q: the hosts have different versions", errUnknownOption, word)
+			return req, fmt.Errorf("unknown request option %q: the hosts have different versions", word)
 		}
 	}
 	return req, nil
@@ -165,6 +168,10 @@ const (
 	capDisk       = "disk"          // the host holds the data itself; it does not forward to a ZEO server
 	capCertify    = "certify"       // see txlink.Certifier
 	capReadLog    = "log"           // see log_host.go
+	capMarkCut    = "cut"           // see Adoption.Cut
+
+	// releaseWord names the host's release, so that a later leader can recognize it.
+	releaseWord = "release="
 )
 
 // wireType is a Go type and its name on the wire.
@@ -191,7 +198,7 @@ func rpcCapabilities() []wireType {
 
 // offer returns the line that accepts a request for a session.
 func (g *grant) offer() string {
-	line := "ok " + g.id + " " + capReadLog
+	line := "ok " + g.id + " " + capReadLog + " " + releaseWord + release.Next
 	for _, c := range rpcCapabilities() {
 		if g.session.Supports(c.typ) {
 			line += " " + c.name
@@ -213,7 +220,7 @@ func (g *grant) offer() string {
 		line += " " + capBytes
 	}
 	if !g.session.remote {
-		line += " " + capDisk + " " + capSums + " " + capFiles + " " + capDamagedBlobs
+		line += " " + capDisk + " " + capSums + " " + capFiles + " " + capDamagedBlobs + " " + capMarkCut
 	}
 	line = withBlobPlace(line, g.session.BlobPlace())
 	if found := g.session.placement; !found.Equal(placement.State{}) {
@@ -224,7 +231,7 @@ func (g *grant) offer() string {
 
 // offer describes a session that a host has granted.
 type offer struct {
-	sessionID    string // empty if the host accepts no RPC connections
+	sessionID    string
 	capabilities []string
 }
 
@@ -238,3 +245,8 @@ func parseOffer(line string) *offer {
 }
 
 func (o *offer) has(capability string) bool { return slices.Contains(o.capabilities, capability) }
+
+// isTooOld reports whether the offer lacks a word that every supported release sends.
+func (o *offer) isTooOld() bool {
+	return !o.has(capReadLog) || o.has(capDisk) && !o.has(capDamagedBlobs)
+}

@@ -1,8 +1,8 @@
 package remote
 
 // An inventory of a backend on another host is taken there, and lives as long as its RPC connection.
-// Only the list of objects crosses the network, at about 15 bytes per object. Hosts before version
-// 0.5 do not offer capInventory, and their records are read over the ZEO connection instead.
+// Only the list of objects crosses the network, at about 15 bytes per object. The records of a backend
+// without capInventory are read over the ZEO connection instead.
 
 import (
 	"context"
@@ -31,10 +31,9 @@ type inventoryArgs struct {
 	Then  storage.TID
 	From  storage.OID
 	Limit inventory.Limit
-	// Digest makes a scan return a digestReply. A host of version 0.5 ignores it, scans a few records, and
-	// so returns no digests.
+	// Digest makes a scan return a digestReply.
 	Digest *inventory.DigestRequest `json:",omitempty"`
-	// Pack makes a scan return an inventory.LogSum. Hosts before version 0.7 ignore it in the same way.
+	// Pack makes a scan return an inventory.LogSum.
 	Pack *inventory.PackScanRequest `json:",omitempty"`
 }
 

@@ -9,7 +9,6 @@ import (
 	"iter"
 	"net"
 	"reflect"
-	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -303,20 +302,9 @@ func TestLogIsReadWithoutAStreamIfNecessary(t *testing.T) {
 	for _, stop := range stops {
 		stop()
 	}
-	h.downgrade()
-	if verified() {
-		t.Error("an older host verifies no checksums, but they count as verified")
-	}
 }
 
-// downgrade makes the client take the host for one of version 0.4.
-func (h *logHost) downgrade() {
-	older := *h.offer.Load()
-	older.capabilities = slices.DeleteFunc(slices.Clone(older.capabilities), func(name string) bool { return name == capReadLog })
-	h.offer.Store(&older)
-}
-
-func TestOlderHostGivesTheSameFingerprintInFewRequests(t *testing.T) {
+func TestHostGivesTheSameFingerprintInFewRequests(t *testing.T) {
 	t.Parallel()
 	log := &madeUpLog{txns: 2, records: 3000, size: 10}
 	h := dialLog(t, log)
@@ -324,15 +312,13 @@ func TestOlderHostGivesTheSameFingerprintInFewRequests(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, most := range []int64{20, 300} {
-		h.requests.Store(0)
-		if got, err := h.FingerprintAt(t.Context(), 1); err != nil || !reflect.DeepEqual(got, want) || h.requests.Load() > most {
-			t.Errorf("got %v, %v after %d requests, want %v after at most %d", got, err, h.requests.Load(), want, most)
-		}
-		if got, err := h.FingerprintAt(t.Context(), 3); got != nil || err != nil {
-			t.Errorf("a missing transaction has the fingerprint %v, %v", got, err)
-		}
-		h.downgrade()
+	const most = 20
+	h.requests.Store(0)
+	if got, err := h.FingerprintAt(t.Context(), 1); err != nil || !reflect.DeepEqual(got, want) || h.requests.Load() > most {
+		t.Errorf("got %v, %v after %d requests, want %v after at most %d", got, err, h.requests.Load(), want, most)
+	}
+	if got, err := h.FingerprintAt(t.Context(), 3); got != nil || err != nil {
+		t.Errorf("a missing transaction has the fingerprint %v, %v", got, err)
 	}
 }
 

@@ -1,7 +1,7 @@
 package remote
 
 // A backend repairs itself from the heal.Peers of the leader's mirror, because only the leader knows every
-// backend and archive, and can read hosts of earlier versions. A leader on another host keeps one spare
+// backend and archive. A leader on another host keeps one spare
 // connection open for that, on which the roles of rpc.go are reversed:
 //
 //	leader  term 57 one main/a peers
@@ -44,7 +44,7 @@ const maxPeerConns = 32
 // sourceID is the result of opNextSource. It is zero after the last source.
 type sourceID struct {
 	Key, Name string
-	Outsider  bool `json:",omitempty"` // a leader of version 0.7 does not set it
+	Outsider  bool `json:",omitempty"`
 }
 
 // providePeers starts to serve c.peers to the host, unless it does so already.
@@ -69,7 +69,7 @@ func (c *client) keepSpare() {
 		slots <- struct{}{} // closing the client frees them
 		conn, err := c.awaitCall()
 		if err != nil {
-			if <-slots; errtype.Is[*storage.DeposedError](err) || errors.Is(err, errUnknownOption) || retry.Wait(c.ctx) != nil {
+			if <-slots; errtype.Is[*storage.DeposedError](err) || retry.Wait(c.ctx) != nil {
 				return
 			}
 			continue

@@ -141,7 +141,7 @@ func (p *leaderPeers) putSpare(term uint64, nc net.Conn) bool {
 }
 
 // takeSpare waits for a connection to the leader. After one timeout it fails at once until a leader is
-// heard from, so that not every read waits for a leader that is lost or has an earlier version.
+// heard from, so that not every read waits for a leader that is lost.
 func (p *leaderPeers) takeSpare(ctx context.Context) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, ioTimeout) // other calls may take the spares that arrive
 	defer cancel()

@@ -4,17 +4,12 @@ import (
 	"encoding/base64"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"strings"
 
 	"github.com/zeoraid/raidstorage/internal/disk/placement"
-	"github.com/zeoraid/raidstorage/internal/text/legacy"
 )
 
 // The handshake carries the exchange of package placement, because only the host sees its disks.
-// Leaders of earlier versions ignore the word in an offer, and show a refusal as text. Hosts of
-// earlier versions reject the word in a request, so the leader sends it only if it makes a
-// difference, and repeats the request without it.
 
 const (
 	placementWord = "placement="
@@ -22,9 +17,6 @@ const (
 	heldPrefix     = "held: "
 	restoredPrefix = "restored: "
 )
-
-// errUnknownOption reports that the host has an earlier version.
-var errUnknownOption = errors.New("unknown request option")
 
 // withPlacement appends v to a line of the handshake, unless the line would become too long.
 func withPlacement(line string, v any) string {
@@ -69,9 +61,6 @@ func parseFailure(text string) error {
 	}
 	if reason, ok := strings.CutPrefix(text, restoredPrefix); ok {
 		return &placement.HeldError{Reason: reason, Restored: true}
-	}
-	if rest, ok := legacy.UnknownOption(text); ok {
-		return fmt.Errorf("%w%s", errUnknownOption, rest)
 	}
 	return errors.New(text)
 }

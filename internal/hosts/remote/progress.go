@@ -10,7 +10,6 @@ import (
 )
 
 // waitLine returns the heartbeat of a handshake that makes progress with task, which may be the zero value.
-// Older leaders ignore what follows the first word.
 func waitLine(task progress.Estimate) string {
 	if task.Title == "" {
 		return "wait"

@@ -216,10 +216,3 @@ func (s *session) awaitReservations() {
 	s.mu.Unlock()
 	s.reservations.Wait()
 }
-
-// Foretell and Packs keep the deprecated storage.Foreteller implemented, without predictions.
-
-func (*client) Foretell(storage.Storage, []storage.Plan, int64) bool  { return false }
-func (*client) Packs() uint64                                         { return 0 }
-func (*session) Foretell(storage.Storage, []storage.Plan, int64) bool { return false }
-func (*session) Packs() uint64                                        { return 0 }

@@ -98,17 +98,3 @@ func TestReserveRefusesWhatTheHostWouldNotReceive(t *testing.T) {
 		}
 	}
 }
-
-func TestReservationsWithOlderHosts(t *testing.T) {
-	t.Parallel()
-	_, c := dialMemory(t, zeoserver.Config{})
-	if m, err := c.call(t.Context(), capReserve, message{Say: opHasReserve}, nil); string(m.With) != "false" || err != nil {
-		t.Errorf("an older leader asked whether it may give early votes, and got %s, %v", m.With, err)
-	}
-	older := *c.offer.Load()
-	older.capabilities = slices.DeleteFunc(slices.Clone(older.capabilities), func(name string) bool { return name == capReserve })
-	c.offer.Store(&older)
-	if _, err := storage.Can[storage.Reserver](c); err == nil {
-		t.Error("an older host is taken for a Reserver")
-	}
-}

@@ -51,7 +51,6 @@ const (
 	msgData           = "data" // see stream.go
 	msgCredit         = "more"
 
-	// Only to hosts that offer capReadLog.
 	opReadLog     = "read log"
 	opFingerprint = "fingerprint"
 	opPackHorizon = "pack horizon"
@@ -75,11 +74,10 @@ const (
 	opStageBlob      = "stage blob" // later calls on the connection refer to the staged blob
 	opPlaceBlob      = "place"
 
-	opReserve    = "reserve"
-	opRelease    = "release"
-	opHasReserve = "keeps room" // from older leaders, which give no early votes if the result is false
-	opDiskUsage  = "disk usage"
-	opProbeDisk  = "probe disk" // only to hosts that offer capDisk
+	opReserve   = "reserve"
+	opRelease   = "release"
+	opDiskUsage = "disk usage"
+	opProbeDisk = "probe disk" // only to hosts that offer capDisk
 )
 
 // Limits of a message: the bytes of its line, the oids in its lists, and the bytes of its payload.
@@ -99,18 +97,17 @@ type message struct {
 	Size    int `json:"size,omitempty"` // the length of payload
 	payload []byte
 	Credit  int `json:"credit,omitempty"` // further bytes that the host may send in a stream
-	// Progress is set in a heartbeat if the call has made progress since the last one. Hosts up to
-	// version 0.4 never set it.
+	// Progress is set in a heartbeat if the call has made progress since the last one.
 	Progress bool `json:"progress,omitempty"`
 	// Mode applies to the reads of a call; see [message.mode]. Source is the key of what a host reads at its leader.
 	Mode   *heal.Mode `json:"mode,omitempty"`
 	Source string     `json:"source,omitempty"`
-	// Report turns heal.Unchecked into heal.Reporting, which version 0.7 does not know. Direct is heal.IsDirect.
+	// Report turns heal.Unchecked into heal.Reporting. Direct is heal.IsDirect.
 	Report bool `json:"report,omitempty"`
 	Direct bool `json:"direct,omitempty"`
-	// Background means that the call is part of a job that takes turns with clients. Version 0.8 ignores it.
+	// Background means that the call is part of a job that takes turns with clients.
 	Background bool `json:"background,omitempty"`
-	// Copying and SetAside stand for the modes of those names. Version 0.7 ignores them, and applies Mode.
+	// Copying and SetAside stand for the modes of those names, and override Mode.
 	Copying  bool `json:"copying,omitempty"`
 	SetAside bool `json:"set_aside,omitempty"`
 	// Damaged means that the payload is the error; see damaged_blob.go.
@@ -149,7 +146,7 @@ func (m message) decode(with any) error {
 // truncateArgs are the arguments of opTruncate.
 type truncateArgs struct{ TID, Last storage.TID }
 
-// diskUsageArgs are the arguments of opDiskUsage. Leaders up to version 0.7 send none.
+// diskUsageArgs are the arguments of opDiskUsage.
 type diskUsageArgs struct{ CountBlobs bool }
 
 // rpcConn is a connection that carries messages. One goroutine at a time may receive, and any may
@@ -456,8 +453,7 @@ func (c *rpcConn) roundTrip(ctx context.Context, m message, back callback) (mess
 type packArgs struct {
 	Through     storage.TID
 	GC, Decided bool
-	// Fresh is the opposite of olddata.IsRepeating. Earlier versions do not send it, and do not expect a
-	// pack that frees nothing to delete old files.
+	// Fresh is the opposite of olddata.IsRepeating. Without it, a pack that frees nothing deletes no old files.
 	Fresh bool `json:",omitempty"`
 }
 

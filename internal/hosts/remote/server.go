@@ -44,9 +44,6 @@ type ServerConfig struct {
 	// Status returns the status of this host for [FetchStatus]. If it is nil, such requests are
 	// refused.
 	Status func() ([]byte, error)
-	// Gateway returns the function that serves a connection from [DialGateway], or nil unless this
-	// host leads. If Gateway itself is nil, such requests are refused.
-	Gateway func() func(net.Conn)
 	// Answer, if not nil, answers the lines from [Ask]. See cluster.PortConfig.
 	Answer func(ctx context.Context, question string) (answer string, serve func(net.Conn))
 }
@@ -227,9 +224,6 @@ func (s *Server) handshake(nc net.Conn) (*grant, error) {
 	}
 	if line == statusRequest && s.cfg.Status != nil {
 		return nil, s.sendStatus(nc)
-	}
-	if line == gatewayRequest && s.cfg.Gateway != nil {
-		return nil, s.acceptGateway(nc)
 	}
 	if question, ok := strings.CutPrefix(line, askPrefix); ok && s.cfg.Answer != nil {
 		return nil, s.answer(nc, question)

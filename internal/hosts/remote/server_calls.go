@@ -217,18 +217,14 @@ func (h *rpcHandler) dispatch(req rpcRequest) (with any, lists [][]storage.OID, 
 	case opRelease:
 		h.hold(nil)
 		return nil, nil, nil
-	case opHasReserve:
-		return false, nil, nil
 	}
 	return h.pack(req)
 }
 
 func (h *rpcHandler) diskUsage(req rpcRequest) (storage.Room, error) {
 	var args diskUsageArgs
-	if len(req.With) > 0 {
-		if err := req.decode(&args); err != nil {
-			return storage.Room{}, err
-		}
+	if err := req.decode(&args); err != nil {
+		return storage.Room{}, err
 	}
 	return h.session.Room(req.ctx, args.CountBlobs)
 }

@@ -46,7 +46,7 @@ func TestSessionForwardsEveryOptionalInterface(t *testing.T) {
 		finishSender
 	}
 	others := []string{"LoadSender", "LoadAnswer", "StagedPack", "BlobMend", "TakenBlob"} // not implemented by storages
-	others = append(others, "Preparer", "PrepareTxn", "Foreteller")                       // not used on backends
+	others = append(others, "Preparer", "PrepareTxn")                                     // not used on backends
 	for _, name := range interfacesOf(t, "../../../storage") {
 		if typ := storages[name]; typ != nil {
 			if !reflect.TypeFor[*loadStarterSession]().Implements(typ) {

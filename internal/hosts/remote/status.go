@@ -69,7 +69,7 @@ func requestStatus(nc net.Conn) ([]byte, error) {
 	word, rest, _ := strings.Cut(line, " ")
 	size, err := strconv.Atoi(rest)
 	if word != statusRequest || err != nil || size < 0 || size > maxStatusBytes {
-		return nil, errors.New("the host does not provide its status; it may run an older version")
+		return nil, errors.New("the host does not provide its status")
 	}
 	status := make([]byte, size)
 	_, err = io.ReadFull(nc, status)

@@ -117,18 +117,16 @@ type stream struct {
 // openStream calls op with a first window of the given size, which is 0 if op sends no bytes. It waits
 // for the first bytes or the result. The caller must close the stream.
 //
-// Unless the read needs a stream, it returns nil if the host has no streams or does not answer, or if too many
+// Unless the read needs a stream, it returns nil if the host does not answer, or if too many
 // are open. The caller then uses the ZEO client, which reconnects, or reports why the host is unavailable.
 func (c *client) openStream(ctx context.Context, op string, args any, window int) (s *stream, _ error) {
 	if c.needsStream(ctx) {
 		return c.requireStream(ctx, op, args, window)
 	}
-	if c.offer.Load().has(capReadLog) {
-		select {
-		case c.streams.open <- struct{}{}:
-			s, _ = c.tryStream(ctx, capReadLog, op, args, window)
-		default:
-		}
+	select {
+	case c.streams.open <- struct{}{}:
+		s, _ = c.tryStream(ctx, capReadLog, op, args, window)
+	default:
 	}
 	return s, nil
 }

@@ -68,7 +68,7 @@ func (m message) reading(ctx context.Context) context.Context {
 	return ctx
 }
 
-// mode returns the mode in which to execute m. A leader that provides no peers, such as one of version 0.6,
+// mode returns the mode in which to execute m. A leader that provides no peers
 // must see damage in order to find and repair it in its own way. Its packs stay checked, or they would give
 // valid sums to the damage.
 func (m message) mode() heal.Mode {
@@ -258,6 +258,9 @@ func (c *client) adopt(ctx context.Context, a Adoption) (Adopted, error) {
 	if !c.offer.Load().has(capSums) {
 		return Adopted{}, &storage.UnsupportedError{Storage: c.Name(), Capability: capSums}
 	}
+	if a.Cut != nil && !c.offer.Load().has(capMarkCut) {
+		return Adopted{}, nil // the host has no such mark, and the finding remains
+	}
 	except := make([]storage.OID, len(a.Except))
 	for i, tid := range a.Except {
 		except[i] = storage.OID(tid)
@@ -270,7 +273,7 @@ func (c *client) adopt(ctx context.Context, a Adoption) (Adopted, error) {
 	return repeatable[Adopted](ctx, c, capSums, m)
 }
 
-// CheckFiles implements sumkeeper.Keeper. It returns a [*storage.UnsupportedError] for a host of version 0.7.
+// CheckFiles implements sumkeeper.Keeper. It returns a [*storage.UnsupportedError] for a ZEO backend.
 func (c *client) CheckFiles(ctx context.Context) error {
 	if !c.offer.Load().has(capFiles) {
 		return &storage.UnsupportedError{Storage: c.Name(), Capability: capFiles}

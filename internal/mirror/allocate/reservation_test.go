@@ -35,7 +35,7 @@ func (s *markStore) config(t *testing.T) allocate.Config {
 
 // allocators returns the ways in which a commit gets its tid.
 func allocators() map[string]func(context.Context, *allocate.TIDs) (storage.TID, error) {
-	now := func() storage.TID { return allocate.ClockTID(time.Now()) }
+	now := func() storage.TID { return storage.TIDFromTime(time.Now()) }
 	return map[string]func(context.Context, *allocate.TIDs) (storage.TID, error){
 		"serial": func(ctx context.Context, tids *allocate.TIDs) (storage.TID, error) { return tids.Next(ctx, 0) },
 		"prepared": func(ctx context.Context, tids *allocate.TIDs) (storage.TID, error) {
@@ -104,7 +104,7 @@ func TestTIDsThatAnotherServerHasReservedAreSkipped(t *testing.T) {
 
 func TestUnusedTIDsAreSkippedAfterALaterReservation(t *testing.T) {
 	t.Parallel()
-	now := allocate.ClockTID(time.Now())
+	now := storage.TIDFromTime(time.Now())
 	unused := allocate.Range{After: now, Through: now + allocate.TIDStep}
 	mark := now + 100*allocate.TIDStep
 	store := markStore{marks: allocate.Marks{TID: mark}}
@@ -118,7 +118,7 @@ func TestUnusedTIDsAreSkippedAfterALaterReservation(t *testing.T) {
 // A restored copy of the membership store must not repeat the tids that followed it (rule C2).
 func TestRestoredCheckpointDoesNotRepeatTIDsWhileTheClockIsBehind(t *testing.T) {
 	t.Parallel()
-	ahead := allocate.ClockTID(time.Now().Add(time.Hour))
+	ahead := storage.TIDFromTime(time.Now().Add(time.Hour))
 	unused := allocate.Range{After: ahead, Through: ahead + allocate.TIDStep}
 	firsts := make(map[storage.TID]bool)
 	for range 5 {

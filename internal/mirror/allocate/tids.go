@@ -44,10 +44,6 @@ func scatter(mark storage.TID) storage.TID {
 	return mark + rand.N(minTIDStep/2)
 }
 
-// ClockTID converts a reading of the clock. Unlike TIDFromTime, it does not make Follow take the result for a
-// time: a commit may get that tid, and each commit would displace the times of the program.
-func ClockTID(clock time.Time) storage.TID { return storage.NextTID(clock, 0) }
-
 // TIDs allocates tids that are unique over the life of the mirror (rule C2). The mirror's commit slot
 // serializes the calls that allocate.
 type TIDs struct {
@@ -83,7 +79,7 @@ func (t *TIDs) Resume(mark storage.TID, unused Range) {
 	t.reserved, t.start = mark, scatter(mark)
 	if noLaterReservation := unused.Through == mark; noLaterReservation {
 		t.reserved, t.start = unused.After, unused.After
-		if ClockTID(t.cfg.Clock()) <= t.start { // otherwise the clock makes the next tid unique
+		if storage.TIDFromTime(t.cfg.Clock()) <= t.start { // otherwise the clock makes the next tid unique
 			t.start = scatter(t.start)
 		}
 	}
@@ -158,9 +154,9 @@ func (t *TIDs) taken(from Marks, floor storage.TID) storage.TID {
 // tid from another source. Such tids follow another clock and would outrun small steps.
 func (t *TIDs) now(clock time.Time, seen storage.TID) storage.TID {
 	if seen > storage.TID(t.last.Load()) {
-		return max(ClockTID(clock), seen)
+		return max(storage.TIDFromTime(clock), seen)
 	}
-	return ClockTID(clock)
+	return storage.TIDFromTime(clock)
 }
 
 // reserve reserves the range that a commit needs now. Failure reports an error until the membership
@@ -206,7 +202,7 @@ func (t *TIDs) prefetch(ctx context.Context, tid, step storage.TID) {
 // current time, even if the membership store fails. The caller holds the commit slot.
 func (t *TIDs) EnsureHeadroom(ctx context.Context, last storage.TID) error {
 	clock := t.cfg.Clock()
-	tid := max(ClockTID(clock), last, storage.TID(t.last.Load()))
+	tid := max(storage.TIDFromTime(clock), last, storage.TID(t.last.Load()))
 	if t.cfg.Term != nil {
 		t.ahead.extend(ctx, tid+t.headroom, t.now(clock, last))
 		return nil
@@ -234,7 +230,7 @@ func (t *TIDs) NextReserved(ctx context.Context, last, prepared storage.TID) (st
 		return t.Next(ctx, last)
 	}
 	clock := t.cfg.Clock()
-	tid, now := max(least, ClockTID(clock)), t.now(clock, last)
+	tid, now := max(least, storage.TIDFromTime(clock)), t.now(clock, last)
 	if t.cfg.Term != nil {
 		// The leader may have been cut off since the prepare. Only its own backend then gets the
 		// transaction, and needs an operator unless the tid was reserved (rule V12).
@@ -258,7 +254,7 @@ func (t *TIDs) Claim(ctx context.Context, tid storage.TID) error {
 	case tid > storage.TID(t.mark.Load()):
 		// Reserve up to the current time, so that importing old transactions does not write the
 		// membership store for each of them.
-		floor := max(tid, ClockTID(t.cfg.Clock()))
+		floor := max(tid, storage.TIDFromTime(t.cfg.Clock()))
 		from, err := t.reserve(ctx, floor, TIDStep)
 		if err != nil {
 			return err

@@ -11,7 +11,7 @@ import (
 )
 
 func lostBlob(oid int) damage.Entry {
-	f := heal.Fault{Path: "/blobs/" + strings.Repeat("0x00/", 8), Blob: true, OID: storage.OID(oid), TID: 1, Outcome: heal.Lost, Sums: strings.Repeat("s", 4096)}
+	f := heal.Fault{Path: "/blobs/" + strings.Repeat("0x00/", 8), Blob: true, OID: storage.OID(oid), TID: 1, Outcome: heal.Lost}
 	return damage.Entry{Backend: "a", Place: damage.PlaceOf(f), Fault: f}
 }
 

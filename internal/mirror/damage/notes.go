@@ -54,9 +54,6 @@ func (g *storedGroup) truncate() {
 	slices.SortFunc(g.Entries, inOrder)
 	kept := min(len(g.Entries), maxStored)
 	g.Entries, g.Rest.Count = g.Entries[:kept], g.Rest.Count+len(g.Entries)-kept
-	for i := range g.Entries {
-		g.Entries[i].Fault.Sums = "" // they can be large, and the next read reports them again
-	}
 }
 
 // LoadTransactions adds the contents of TransactionsNote.

@@ -31,9 +31,6 @@ type abilities struct {
 	exported  exportedDisk
 }
 
-// blobSumsDropper is the client of a host, which may be too old to carry the sums of a damaged blob.
-type blobSumsDropper interface{ DropsBlobSums() bool }
-
 // exportedDisk is a backend on another host of a cluster.
 type exportedDisk interface {
 	// IsDisk reports whether that host holds the data itself, so that the mirror is its only writer.
@@ -94,12 +91,6 @@ func (r *Replica) BlobList() txlink.BlobList { return txlink.BlobListOf(r.link()
 
 // KeepsSums reports whether the backend is a [sumkeeper.Keeper].
 func (r *Replica) KeepsSums() bool { return r.sums() != nil }
-
-// DropsBlobSums reports whether the backend has sums, but neither sends nor receives them with a damaged blob.
-func (r *Replica) DropsBlobSums() bool {
-	dropper, ok := r.sums().(blobSumsDropper)
-	return ok && dropper.DropsBlobSums()
-}
 
 // CopiesBytes reports whether the backend is a [logcopy.ByteCopier], which [Storage.Prefix] and [Storage.ReadBytes] require.
 func (r *Replica) CopiesBytes() bool { return r.can.bytes != nil }

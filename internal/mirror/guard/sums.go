@@ -3,6 +3,7 @@ package guard
 import (
 	"context"
 
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -69,14 +70,10 @@ func (s *Storage) Trust(ctx context.Context, chosen bool) error {
 	return err
 }
 
-// InheritBlobSums implements [sumkeeper.Keeper].
-func (s *Storage) InheritBlobSums(ctx context.Context, sums string) (bool, error) {
-	return withKeeper(ctx, s, func(ctx context.Context, k sumkeeper.Keeper) (bool, error) { return k.InheritBlobSums(ctx, sums) })
-}
-
-// MarkBlobCopied implements [sumkeeper.Keeper].
-func (s *Storage) MarkBlobCopied(ctx context.Context, sums string) (bool, error) {
-	return withKeeper(ctx, s, func(ctx context.Context, k sumkeeper.Keeper) (bool, error) { return k.MarkBlobCopied(ctx, sums) })
+// MarkCut implements [sumkeeper.Keeper].
+func (s *Storage) MarkCut(ctx context.Context, cut heal.CutBlob) error {
+	_, err := withKeeper(ctx, s, func(ctx context.Context, k sumkeeper.Keeper) (any, error) { return nil, k.MarkCut(ctx, cut) })
+	return err
 }
 
 // MarkTarget implements [sumkeeper.Keeper].
@@ -86,9 +83,9 @@ func (s *Storage) MarkTarget(ctx context.Context) error {
 }
 
 // RereadLog implements [sumkeeper.Keeper].
-func (s *Storage) RereadLog(ctx context.Context, c sumkeeper.Copy, cursor int64) (sumkeeper.LogReread, error) {
+func (s *Storage) RereadLog(ctx context.Context, c sumkeeper.Copy) (sumkeeper.LogReread, error) {
 	return withKeeper(ctx, s, func(ctx context.Context, k sumkeeper.Keeper) (sumkeeper.LogReread, error) {
-		return k.RereadLog(ctx, c, cursor)
+		return k.RereadLog(ctx, c)
 	})
 }
 

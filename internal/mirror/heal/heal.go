@@ -98,13 +98,12 @@ type Fault struct {
 	ReadError      bool        // whether the disk reported an error, instead of returning wrong bytes
 	Outcome        Outcome
 	Source         string // the name of the source that had the data, if any
-	Sums           string `json:",omitempty"` // of a blob without an intact copy, for sumkeeper.Keeper.InheritBlobSums
 	Kept           string `json:",omitempty"` // the file that has the replaced bytes
 	Obstacle       string `json:",omitempty"` // why the data of Source was not written
 	// Undecided qualifies [Lost]: a person may have changed the blob, so it stays as it is. The reader got the
 	// recorded contents.
 	Undecided bool `json:",omitempty"`
-	// Difference describes an undecided file, relative to those contents. Version 0.8 omits it.
+	// Difference describes an undecided file, relative to those contents.
 	Difference blobshape.Difference `json:",omitzero"`
 	// Auxiliary means that the file is neither a log nor a blob, but an index, for example.
 	Auxiliary bool `json:",omitempty"`
@@ -205,7 +204,7 @@ func WithModeOf(ctx, other context.Context) context.Context {
 	return WithMode(ctx, exactMode(other))
 }
 
-// ModeOf returns the mode of [WithMode]. [Copying] and [SetAside] concern only blobs, and 0.7 does not know them, so it
+// ModeOf returns the mode of [WithMode]. [Copying] and [SetAside] concern only blobs, so it
 // returns the modes that they refine; see [IsCopying] and [IsSetAside].
 func ModeOf(ctx context.Context) Mode {
 	mode := exactMode(ctx)

@@ -39,7 +39,7 @@ type DigestRequest struct {
 // BlobDepth is how much a digest says about blobs. Its values are part of the protocol between hosts.
 type BlobDepth uint8
 
-// The depths. Hosts before version 0.8 always use the first.
+// The depths.
 const (
 	NoBlobs BlobDepth = iota
 	BlobPresence

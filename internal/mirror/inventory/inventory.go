@@ -44,7 +44,7 @@ type Limit struct {
 type Scanned struct {
 	Read int64 // by this call
 	Left int64 // 0 if the scan is complete
-	// Flaws is set once the scan is complete. Hosts before version 0.6 report none.
+	// Flaws is set once the scan is complete.
 	Flaws []Flaw `json:",omitempty"`
 }
 

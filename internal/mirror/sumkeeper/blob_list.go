@@ -10,8 +10,6 @@ import (
 type BlobRange struct {
 	After   BlobDigest  // the last blob of the previous page, or zero
 	Through storage.TID // later blobs are left out
-	// OfCopy means that the list is for [CopyConfirmer.RereadBlobs]. Only the request to another host differs.
-	OfCopy bool
 }
 
 // BlobDigest describes the contents of one blob.

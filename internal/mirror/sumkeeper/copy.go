@@ -9,13 +9,13 @@ import (
 
 // CopyConfirmer confirms the byte copy of a log without sums (rule V19). The target has the sums of the bytes that it has
 // received, but the source may have misread them. The source therefore reads its data again, and adopts it if the sums
-// are equal. The methods are in the order of their use. A host of version 0.7 never reports equal or settled.
+// are equal. The methods are in the order of their use.
 // See TestFirstFillIsCheckedAfterTwoReads and TestFirstFillThatHasMisreadItsSourceIsReported.
 type CopyConfirmer interface {
 	// MarkTarget sets [Coverage.UncomparedImport] before the copy. See TestCanceledFirstFillLeavesItsTargetUncompared.
 	MarkTarget(ctx context.Context) error
-	// RereadLog makes one step of the source's second read of its log. The first cursor is 0.
-	RereadLog(ctx context.Context, c Copy, cursor int64) (LogReread, error)
+	// RereadLog makes one step of the source's second read of its log.
+	RereadLog(ctx context.Context, c Copy) (LogReread, error)
 	// RereadBlobs makes the source read the first few of the target's blobs again, and adopt those that are equal.
 	RereadBlobs(ctx context.Context, c Copy, blobs []BlobDigest) (BlobsReread, error)
 	// SettleTarget ends [Coverage.UncomparedImport] if the log still begins with the copy, and all of it has sums.

@@ -12,7 +12,7 @@ type Coverage struct {
 	OpenedWithoutSums bool `json:"Bare,omitempty"`
 	// OpenedWithoutBlobSums means that the blobs had no table of sums at the open, which no crash explains. Their adoption clears it.
 	OpenedWithoutBlobSums bool `json:"BareBlobs,omitempty"`
-	// Blobs is nil until the blobs have been counted. Version 0.7 never counts them.
+	// Blobs is nil until the blobs have been counted.
 	Blobs *BlobCount `json:",omitempty"`
 }
 

@@ -15,8 +15,7 @@
 //
 // Existing sums follow their blob, so that damage never gets new ones (rule V16):
 //
-//   - A copy of a damaged blob arrives with the sums of the lost contents. Only with a host of version 0.7 must the mirror
-//     pass them afterwards: [Keeper.InheritBlobSums].
+//   - A copy of a damaged blob arrives with the sums of the lost contents.
 //   - A saved log and a salvaged file get the sums of the original: Store.Save and Salvage.Transfer in package blobstore.
 //   - The first open moves the table of version 0.7: released.go there, and TestMoveOfTheReleasedTableSurvivesACrashAtEachStep.
 //
@@ -30,6 +29,7 @@ package sumkeeper
 import (
 	"context"
 
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -40,7 +40,7 @@ type Keeper interface {
 	// the blobs up to date in the background.
 	Coverage(ctx context.Context) (Coverage, error)
 	// ListBlobs returns the next page of blobs with their digests, for a comparison with another backend. It changes
-	// nothing. The page is nil from a host of version 0.7. See TestFilesCopiedOverAForcedBackendPrevailOverItsOldSums.
+	// nothing. See TestFilesCopiedOverAForcedBackendPrevailOverItsOldSums.
 	ListBlobs(ctx context.Context, r BlobRange) (*BlobPage, error)
 	// CheckFiles reads the backend's auxiliary files from the disk, and rewrites the damaged ones if it can and the
 	// heal.Mode of ctx allows it. Their faults go to the backend's heal.Peers, and are no error.
@@ -60,14 +60,9 @@ type Keeper interface {
 	// See TestFilePackedOfflineServesWithoutOperator and TestForcedBlobsOfOtherSizesAreNotComparedByTheirOldSums.
 	Trust(ctx context.Context, chosen bool) error
 
-	// InheritBlobSums makes the backend's copy of a damaged blob fail its checks as the original does (rule V16), and
-	// reports whether it has such a copy. sums is the heal.Fault.Sums of the original. Only a resync that involves a host
-	// of version 0.7 needs that, since other copies arrive with their sums. See TestAdoptionProtocol. sums may also be
-	// those of a heal.CutBlob; see TestCutBlobStaysDamagedAfterTheWholeCopyHasLeft.
-	InheritBlobSums(ctx context.Context, sums string) (found bool, _ error)
-	// MarkBlobCopied follows InheritBlobSums. It makes the backend record that its damaged blob has been copied, and
-	// reports whether it has that blob. See TestAdoptionProtocol.
-	MarkBlobCopied(ctx context.Context, sums string) (found bool, _ error)
+	// MarkCut gives the backend's cut copy of a blob the sums of the whole one, so that it fails its checks from then on
+	// (rule V14). See TestCutBlobStaysDamagedAfterTheWholeCopyHasLeft.
+	MarkCut(ctx context.Context, cut heal.CutBlob) error
 
 	CopyConfirmer
 }

@@ -49,7 +49,7 @@ func (vr *Verifier) readTransaction(ctx context.Context, replicas []Replica, tid
 			version, err := compare.FirstVersion(r.Storage().Iterate(loadhint.IgnoreBlobs(ctx), tid, tid))
 			c := &txnCopy{Version: version, replica: r}
 			if prover, unsupported := storage.Can[storage.Prover](r.Storage()); unsupported == nil && version != nil {
-				c.proof, _ = prover.Prove(ctx, tid, nil) // it fails on a host with an older version
+				c.proof, _ = prover.Prove(ctx, tid, nil) // a failure proves nothing
 				c.Damaged = c.Damaged || c.proof == storage.ProofWrong
 			}
 			return c, err

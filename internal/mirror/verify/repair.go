@@ -350,7 +350,7 @@ func readCopies(ctx context.Context, locked Locked, oid storage.OID, tid storage
 		c := recordCopy{replica: r, data: record.Data, hasBlob: record.OpenBlob != nil, damaged: damaged}
 		// The checksum does not cover data that the record shares with an earlier transaction.
 		if checker, err := storage.Can[storage.Prover](r.Storage()); err == nil && record.DataTID == 0 {
-			// The copy counts even if the check fails, as it does on a host with an older version.
+			// The copy counts even if the check fails.
 			c.checksum, _ = checker.Prove(ctx, tid, nil)
 		}
 		return c, nil

@@ -311,7 +311,7 @@ func (r *scriptedReplica) Coverage(context.Context) (c sumkeeper.Coverage, _ err
 	return c, nil
 }
 
-func (r *scriptedReplica) InheritBlobSums(context.Context, string) (bool, error) { return false, nil }
+func (r *scriptedReplica) MarkCut(context.Context, heal.CutBlob) error { return nil }
 
 func (r *scriptedReplica) AdoptVerified(_ context.Context, v sumkeeper.Verification, _ int64) (sumkeeper.Progress, error) {
 	r.adopted = v

@@ -38,7 +38,7 @@ func (o Outcome) IsComplete() bool { return len(o.Kept) == 0 && o.Unreadable == 
 
 // Reason returns why all garbage stays, if o.Unreadable is set.
 func (o Outcome) Reason() string {
-	return describeUnknown(o.Unreadable, cmp.Or(o.Advice, unreadableAdvice)) // release 0.6.0 sends no advice
+	return describeUnknown(o.Unreadable, cmp.Or(o.Advice, unreadableAdvice))
 }
 
 func describeUnknown(name, advice string) string {

@@ -5,8 +5,6 @@ package diagnosis
 import (
 	"cmp"
 	"slices"
-
-	"github.com/zeoraid/raidstorage/internal/text/legacy"
 )
 
 // Report is a warning and its meaning. The zero value means that there is no problem.
@@ -49,14 +47,13 @@ type Source interface {
 	Diagnosis() Report
 }
 
-// Of returns the report of a warning that source has just returned. A program that was written for an
-// earlier version may have wrapped the source, so that it hides the report or has another warning.
+// Of returns the report of a warning that source has just returned. If source has another warning by now, the report
+// has only the text.
 func Of(source any, warning string) Report {
 	if s, ok := source.(Source); ok {
 		if r := s.Diagnosis(); r.Text == warning {
 			return r
 		}
 	}
-	obstacle, brief := legacy.EtcdObstacle(warning)
-	return Report{Text: warning, Obstacle: obstacle, Brief: brief}
+	return Report{Text: warning}
 }

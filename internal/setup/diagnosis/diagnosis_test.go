@@ -1,23 +1,6 @@
 package diagnosis
 
-import (
-	"reflect"
-	"testing"
-)
-
-// An earlier version has only the text, and must read the same facts from it.
-func TestEarlierVersionsUnderstandTheText(t *testing.T) {
-	t.Parallel()
-	all := []Report{{}, {Text: "a member is slow"}, NoFailover("etcd has no quorum", ""), NoFailover("etcd is full", "; compact it")}
-	for _, a := range all {
-		for _, b := range all {
-			want := Join(a, b)
-			if got := Of(nil, want.Text); !reflect.DeepEqual(got, want) {
-				t.Errorf("got %+v, want %+v", got, want)
-			}
-		}
-	}
-}
+import "testing"
 
 type fixedSource Report
 

@@ -48,7 +48,7 @@ type Result struct {
 	// Archives identifies the archive that the host finds for each backup, by MIRROR/NAME.
 	Archives map[string]string `json:"archives,omitempty"`
 	// ReadOnly means that the host may lead, but would refuse commits. With StillWritable, it would do so only
-	// after a restart. Versions up to 0.8.0 do not make that distinction.
+	// after a restart.
 	ReadOnly      bool `json:"read_only,omitempty"`
 	StillWritable bool `json:"still_writable,omitempty"`
 	// Sites is a [Digest] of the <site> sections in effect, or empty if there are none.

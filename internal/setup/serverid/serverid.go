@@ -39,8 +39,6 @@ type Storage struct {
 	StateDir string   `json:"state_dir,omitempty"`
 	Files    []string `json:"files,omitempty"`
 	Servers  []string `json:"servers,omitempty"` // of ZEO backends
-	// Untyped has the backends of an older server, whose status shows a file and a socket alike.
-	Untyped []string `json:"-"`
 }
 
 // Machine distinguishes machines, their clones and containers.
@@ -81,7 +79,7 @@ func (id Identity) data() string {
 	const most = 6
 	var places []string
 	for _, s := range id.Storages {
-		if places = slices.Concat(places, s.Files, s.Servers, s.Untyped); s.backends() == 0 {
+		if places = slices.Concat(places, s.Files, s.Servers); s.backends() == 0 {
 			places = append(places, s.StateDir)
 		}
 	}
@@ -227,13 +225,12 @@ func (id Identity) distinctive() []Storage {
 	return id.Storages
 }
 
-func (s Storage) backends() int { return len(s.Files) + len(s.Servers) + len(s.Untyped) }
+func (s Storage) backends() int { return len(s.Files) + len(s.Servers) }
 
 // matches accepts added or removed backends, and replaced ones if the state directory is the same. That directory
 // alone proves nothing, because two files in one directory have the same default.
 func (s Storage) matches(served Storage) bool {
-	shared := countShared(s.Files, slices.Concat(served.Files, served.Untyped), samePath) +
-		countShared(s.Servers, slices.Concat(served.Servers, served.Untyped), strings.EqualFold)
+	shared := countShared(s.Files, served.Files, samePath) + countShared(s.Servers, served.Servers, strings.EqualFold)
 	fewest := min(s.backends(), served.backends())
 	switch {
 	case fewest > 0 && shared >= fewest:

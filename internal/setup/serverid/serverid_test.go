@@ -39,9 +39,7 @@ func TestFileIsDistinguishedFromThatOfAnotherSite(t *testing.T) {
 	}
 	remote := func(id *Identity) { id.Machine.Name = "there" }
 	variable := func(id *Identity) { id.Variable = true }
-	older := func(id *Identity) { *id = Identity{Storages: []Storage{{Untyped: id.Storages[0].Files}}} }
 	common := func(id *Identity) { id.Add(Storage{Servers: []string{"common:1"}}) }
-	memory := func(id *Identity) { id.Add(Storage{StateDir: root + "/sessions"}) }
 	hosts := func(all ...string) func(*Identity) { return func(id *Identity) { id.Hosts = all } }
 	incomplete := func(id *Identity) { id.Incomplete = true }
 	otherKernel := func(id *Identity) { id.Machine.Boot = "2" }
@@ -64,12 +62,10 @@ func TestFileIsDistinguishedFromThatOfAnotherSite(t *testing.T) {
 		accepted     bool
 	}{
 		"copy":                        {site(staging), site(live), "", false},
-		"copy, older server":          {site(staging, memory), site(live, older), "", false},
 		"copy, same state directory":  {site("/live/other /live/state /copy/a /copy/b"), site(live), "", false},
 		"copy, one path forgotten":    {site("/copy/conf /copy/state /copy/a /live/b"), site(live), "", false},
 		"copy, one common database":   {site(staging, common), site(live, common), "", false},
 		"copy, relative":              {site("/copy/conf state a b"), site(live), "live", false},
-		"copy, relative, older":       {site("/copy/conf state a b"), site(live, older), "live", false},
 		"no copy yet, relative":       {site("/new/conf state a b"), site(live), "live", false},
 		"cloned machine":              {site(live), site(live, remote), "", false},
 		"cloned cluster":              {site(live, hosts("c:1")), site(live, remote, hosts("a:1")), "", false},
@@ -89,11 +85,9 @@ func TestFileIsDistinguishedFromThatOfAnotherSite(t *testing.T) {
 		"unreadable secrets":    {site("/home/conf /home/state /live/a /live/b", incomplete), site(live), "", true},
 		"edited":                {site("/link/conf /new/state /new/a"), site(live), "", true},
 		"edited, variables":     {site("/live/conf /live/state /new/a", variable), site(live), "", true},
-		"edited, older server":  {site("/live/conf /live/state /live/a /new/b", common), site(live, older), "", true},
 		"draft":                 {site("/live/draft /live/state /live/a /new/b"), site(live), "", true},
 		"file elsewhere":        {site("/home/conf /home/state /link/a /link/b"), site(live), "", true},
 		"relative":              {site("/live/conf state a b"), site(live), "", true},
-		"relative, older":       {site("/etc/conf state a b"), site(live, older), "", true},
 		"workstation":           {site(away), site(away, remote), "", true},
 		"other host":            {site("/copy/conf /copy/state /live/a /new/b", hosts("a:1", "c:1")), site(live, remote, hosts("a:1", "b:1")), "", true},
 		"older, without leader": {site(live), Identity{}, "", true},

@@ -3,6 +3,7 @@ package mirrorfixture
 import (
 	"context"
 
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
 )
 
@@ -37,21 +38,14 @@ func (f StubKeeper) AdoptMatching(ctx context.Context, _ int64) (sumkeeper.Progr
 // Trust implements sumkeeper.Keeper.
 func (f StubKeeper) Trust(ctx context.Context, _ bool) error { return f(ctx) }
 
-// InheritBlobSums implements sumkeeper.Keeper.
-func (f StubKeeper) InheritBlobSums(ctx context.Context, _ string) (bool, error) {
-	return false, f(ctx)
-}
-
-// MarkBlobCopied implements sumkeeper.Keeper.
-func (f StubKeeper) MarkBlobCopied(ctx context.Context, _ string) (bool, error) {
-	return false, f(ctx)
-}
+// MarkCut implements sumkeeper.Keeper.
+func (f StubKeeper) MarkCut(ctx context.Context, _ heal.CutBlob) error { return f(ctx) }
 
 // MarkTarget implements sumkeeper.Keeper.
 func (f StubKeeper) MarkTarget(ctx context.Context) error { return f(ctx) }
 
 // RereadLog implements sumkeeper.Keeper.
-func (f StubKeeper) RereadLog(ctx context.Context, _ sumkeeper.Copy, _ int64) (sumkeeper.LogReread, error) {
+func (f StubKeeper) RereadLog(ctx context.Context, _ sumkeeper.Copy) (sumkeeper.LogReread, error) {
 	return sumkeeper.LogReread{Progress: sumkeeper.Progress{Done: true}}, f(ctx)
 }
 

@@ -2,43 +2,9 @@
 // text. It is the only place that may decide by the wording of this project's messages.
 //
 // The texts here are copies, and never change. Callers look at the field that now has the fact first.
-// Version 0.5.0 and earlier also search our messages for these texts, so a cluster with such a host
-// depends on them in both directions.
 package legacy
 
 import "strings"
-
-// DiskHung reports whether a host's fault is a disk that hangs. See cluster.Host.DiskHung.
-func DiskHung(fault string) bool { return strings.Contains(fault, " is not responding") }
-
-// LeadHung reports whether a host's fault is an attempt to lead that hangs. See cluster.Host.LeadHung.
-func LeadHung(fault string) bool { return fault == "its previous attempt to lead still hangs" }
-
-// OwnFailure returns why a host could not lead, given its reason for having no leader, or "". See
-// admin.Cluster.OwnFailure.
-func OwnFailure(reason string) string {
-	_, cause, _ := strings.Cut(reason, "this host could not lead: ")
-	return cause
-}
-
-// EtcdObstacle returns the cause for which an etcd warning rules out a failover, and the warning without
-// that conclusion. Both are empty if it does not. See admin.Cluster.EtcdObstacle.
-func EtcdObstacle(warning string) (cause, brief string) {
-	before, after, found := strings.Cut(warning, ", so failover is not possible")
-	if !found {
-		return "", ""
-	}
-	clauses := strings.Split(before, "; ")
-	return clauses[len(clauses)-1], before + after
-}
-
-// PackTime returns the tid in the last message of a pack, or "". See admin.Message.PackTime.
-func PackTime(message string) string {
-	if tid, ok := strings.CutPrefix(message, "packed to "); ok {
-		return tid
-	}
-	return ""
-}
 
 // Moved reports whether the last change of a membership record was its move to a cluster. See
 // raidstorage.Membership.MovedAt.
@@ -52,15 +18,6 @@ func BlobLost(detail string) bool {
 // Outvoted reports whether a stored finding awaits a repair. See raidstorage.Finding.Outvoted.
 func Outvoted(detail string) bool {
 	return strings.HasSuffix(detail, ": run verify with repair to fix this copy")
-}
-
-// UnknownOption reports whether a host has refused a handshake because it does not know a word of the
-// request, and returns the rest of its message.
-func UnknownOption(message string) (rest string, ok bool) {
-	if rest, ok := strings.CutPrefix(message, "unknown request option"); ok {
-		return rest, true
-	}
-	return strings.CutPrefix(message, "this host does not know the word") // version 0.2.0
 }
 
 // A ZEO exception has a class and a text, but no room for a code. So the next two texts are part of the

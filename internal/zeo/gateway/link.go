@@ -419,7 +419,7 @@ func (c *connection) Called(method string, args []zeowire.Value) error {
 			return err
 		}
 		if l.following && state.Horizon > l.state.Horizon {
-			c.Packed() // a leader of 0.6.0 reports a size only after a pack by a client
+			c.Packed() // cached revisions may no longer exist
 		}
 		l.state = state
 		l.applyStateLocked()

@@ -304,18 +304,6 @@ func (s *site) votedOnLink(link string) *client {
 	return joined
 }
 
-// A gateway of 0.3.0 does not claim its votes. It would wait for its own lock if they were kept.
-func TestTheVoteOfAnOlderGatewayEndsWithItsConnection(t *testing.T) {
-	t.Parallel()
-	s := newSite(t, nil)
-	feed := s.peer()
-	followed, err := feed.follow(map[string]any{"after": storage.MaxTID})
-	s.check(err)
-	s.votedOnLink(followed.Link).close()
-	s.commit(s.client(s.hosts[0]), 1, "other")
-	s.check(feed.sync()) // its link has not been ended
-}
-
 // The gateway has given up a connection on which its follow request was under way. That request cannot
 // claim the votes of the link that has replaced it.
 func TestADelayedFollowRequestDoesNotAbortTheVotesOfALaterLink(t *testing.T) {

@@ -45,7 +45,7 @@ const (
 )
 
 // LastReport is the number of a report that no leader has requested. A gateway sends it when it has
-// stopped and awaits no outcome any more. Leaders before 0.6.0 ignore it.
+// stopped and awaits no outcome any more.
 const LastReport = 0
 
 // Slots limits the transactions that a gateway forwards at a time. A token modulo Slots is the slot
@@ -60,8 +60,7 @@ type Follow struct {
 	After    storage.TID `json:"after"`    // the last relayed tid, or storage.MaxTID at the start
 	Replicas []string    `json:"replicas"` // the backends on the gateway's host
 	// Votes lists the tokens of the votes that were answered and have not ended. The leader aborts the
-	// session's others. Claims is false for a gateway of 0.3.0: its votes end with their connections, and
-	// it ignores State.Leave.
+	// session's others. Claims is always set, because a leader of the last release keeps no vote without it.
 	Votes  []uint64 `json:"votes,omitempty"`
 	Claims bool     `json:"claims,omitempty"`
 }

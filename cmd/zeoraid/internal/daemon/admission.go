@@ -111,9 +111,9 @@ func (a *admission) askHosts(ctx context.Context) {
 	}
 	group.Wait()
 	found := own
-	// Not every machine can connect to its own advertised address, and older versions cannot try it.
+	// Not every machine can connect to its own advertised address.
 	reached := slices.ContainsFunc(replies, confirms)
-	if confirmed || own.kind != rival && (reached || slices.ContainsFunc(replies, reply.older)) {
+	if confirmed || own.kind != rival && reached {
 		found = objection{}
 	}
 	for _, r := range replies {
@@ -148,7 +148,7 @@ func (a *admission) checkOwnAddress(ctx context.Context) objection {
 	switch there, err := a.h.peers.ask(ctx, self.Address, askProcess); {
 	case err == nil && there.From == self:
 		return objection{}
-	case err == nil, errors.Is(err, errors.ErrUnsupported):
+	case err == nil:
 		return objection{anotherServer(self.Host, self.Address), rival}
 	}
 	return objection{reason: fmt.Sprintf("the address of host %s does not lead to this machine; check -host, the address and the firewall", self.Host)}
@@ -159,7 +159,7 @@ func (a *admission) checkOwnAddress(ctx context.Context) objection {
 func (a *admission) checkRunning(running []cluster.Host, replies []reply) objection {
 	answered := func(also func(reply) bool) bool {
 		return slices.ContainsFunc(replies, func(r reply) bool {
-			return (r.err == nil || r.older()) && also(r) &&
+			return r.err == nil && also(r) &&
 				slices.ContainsFunc(running, func(v cluster.Host) bool { return v.Name == r.name && v.Run == r.From.Run })
 		})
 	}
@@ -186,7 +186,7 @@ func (a *admission) checkRunning(running []cluster.Host, replies []reply) object
 func (a *admission) checkLast(last cluster.Host, replies []reply) objection {
 	was, now := startedAt(last), hostAddresses(a.h.ownCluster())[last.Name]
 	if was == "" || now == "" || was == now || a.forced.Load() || a.h.Started.Cluster.Embedded() ||
-		slices.ContainsFunc(replies, func(r reply) bool { return r.name == last.Name && (r.older() || r.From.Address == was) }) {
+		slices.ContainsFunc(replies, func(r reply) bool { return r.name == last.Name && r.From.Address == was }) {
 		return objection{}
 	}
 	return objection{fmt.Sprintf("the last leader in etcd was host %s at %s, not at %s; if this machine is a copy, "+

@@ -156,7 +156,7 @@ func (h *host) loadAgreed(ctx context.Context, t *cluster.Tenure) error {
 
 // A version of the agreed configuration that is only a step of a reload has a goal, which identifies the
 // file of that reload. A successor could otherwise not tell that file from an outdated one (rule H19).
-// Package config and older versions ignore the goal.
+// Package config ignores the goal.
 
 // goalOf returns a hash of the settings of file that the hosts agree on.
 func goalOf(file *config.Config) string {

@@ -80,7 +80,7 @@ func (c *changer) apply(ctx context.Context, file *config.Config, dryRun bool) (
 	if byFile && !agreed {
 		return c.reload(ctx, have, file, dryRun)
 	}
-	if err := c.checkHosts(have, file, byFile); err != nil {
+	if err := c.checkHosts(have, file); err != nil {
 		return nil, &storage.InvalidError{Op: "reload", Reason: err.Error()}
 	}
 	lines, err := c.changeAll(ctx, have, file, dryRun)
@@ -177,7 +177,7 @@ func describeSettings(settings map[string]string, names []string) string {
 }
 
 // checkHosts returns an error if a running host cannot follow the change from have to file.
-func (c *changer) checkHosts(have, file *config.Config, allowOlder bool) error {
+func (c *changer) checkHosts(have, file *config.Config) error {
 	if err := c.checkMember(file); err != nil {
 		if mirror := gainsBlobs(have, file); mirror != "" {
 			return fmt.Errorf("storage %s: the first blob-dir requires a restart of all hosts at once; while the mirrors are optimal, "+
@@ -188,9 +188,7 @@ func (c *changer) checkHosts(have, file *config.Config, allowOlder bool) error {
 	for _, v := range c.runner.Status().Hosts {
 		required := file.Requires(v.Name)
 		switch {
-		case v.Provides == nil && !allowOlder:
-			return fmt.Errorf("host %s runs a version that cannot change hosts or backends online; upgrade or stop it first", v.Name)
-		case v.Provides == nil, required == nil:
+		case required == nil:
 		case have.Cluster.Agreed.InForce() && slices.Equal(required, have.Requires(v.Name)):
 		default:
 			if err := checkHost(file, v.Name, v.Provides); err != nil {

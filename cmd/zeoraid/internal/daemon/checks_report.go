@@ -86,7 +86,7 @@ func clusterFindings(hosts []cluster.Host, leader string, leaderIPs []string) (a
 	results := make(map[string]readiness.Result)
 	for _, v := range hosts {
 		var result readiness.Result
-		if json.Unmarshal([]byte(v.Checks), &result) == nil { // an older version announces none
+		if json.Unmarshal([]byte(v.Checks), &result) == nil {
 			results[v.Name] = result
 		}
 	}

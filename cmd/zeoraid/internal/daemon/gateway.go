@@ -17,6 +17,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/setup/hostaddr"
 	"github.com/zeoraid/raidstorage/internal/setup/readiness"
 	"github.com/zeoraid/raidstorage/internal/zeo/gateway"
+	"github.com/zeoraid/raidstorage/zeoclient"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
@@ -24,7 +25,7 @@ import (
 func (h *host) newGateway() *gateway.Gateway {
 	cfg := h.Started
 	settings := gateway.Config{
-		ZEO: cfg.Server.ZEO(), Client: cfg.Cluster.LeaderClient(), TempDirs: cfg.TransitDirs(),
+		ZEO: cfg.Server.ZEO(), Client: zeoclient.Options{Label: cfg.Cluster.Self, Dial: h.peers.dialLeader}, TempDirs: cfg.TransitDirs(),
 		Timeout: cfg.Cluster.LeaderTimeout(), Fault: h.standbyFault, Replicas: make(map[string][]gateway.Replica),
 	}
 	settings.Listen = func(ctx context.Context) ([]net.Listener, error) {
@@ -32,7 +33,6 @@ func (h *host) newGateway() *gateway.Gateway {
 		h.portInUse.Store(errors.Is(err, syscall.EADDRINUSE) && settings.Leaders != nil) // only then is it tried again
 		return listeners, err
 	}
-	settings.Client.Dial = h.peers.dialLeader
 	settings.UploadDirs, settings.ZEO.Logger = h.tempDirs, h.logger
 	if cfg.SharedAddress != "" {
 		h.logger.Info("only the leader serves clients, because hosts share a ZEO address", "address", cfg.SharedAddress,
@@ -62,7 +62,7 @@ func (h *host) tempDirs(mirror string) []string {
 	var leader readiness.Result
 	st := h.runner.Status()
 	if i := slices.IndexFunc(st.Hosts, func(v cluster.Host) bool { return v.Name == st.Leader.Name }); i >= 0 {
-		_ = json.Unmarshal([]byte(st.Hosts[i].Checks), &leader) // an older version announces nothing
+		_ = json.Unmarshal([]byte(st.Hosts[i].Checks), &leader) // without a result, no backend is known to be out of service
 	}
 	return private.StandbyTempDirs(h.cfg.Load(), mirror, leader.OutOfService[mirror])
 }
@@ -90,16 +90,11 @@ func (h *host) possibleLeaders() (addresses []string, err error) {
 	if h.unlisted(cfg) != "" || !h.admission.mayDial() {
 		return nil, nil
 	}
-	st := h.runner.Status()
-	if st.Role == cluster.StandsBy && !st.Leader.Gateway {
-		return nil, fmt.Errorf("the leader, host %s, runs a version that serves all clients itself", st.Leader.Name)
-	}
-	if err := h.checkOwnAddress(st.Hosts); err != nil {
+	if err := h.checkOwnAddress(h.runner.Status().Hosts); err != nil {
 		return nil, err
 	}
 	for _, v := range cfg.Cluster.Hosts {
-		older := slices.ContainsFunc(st.Hosts, func(live cluster.Host) bool { return live.Name == v.Name && !live.Gateway })
-		if v.Name != h.name && !older {
+		if v.Name != h.name {
 			addresses = append(addresses, v.Address.String())
 		}
 	}

@@ -123,7 +123,7 @@ func (d *daemon) runHost(ctx context.Context) (err error) {
 	}
 	h.gateway = h.newGateway()
 	port := cfg.PortConfig(h.exporters, d.logger)
-	port.Gateway, port.Answer = h.peers.anonymousGateway, h.peers.answer
+	port.Answer = h.peers.answer
 	if h.api != nil {
 		port.Status = h.api.StatusJSON
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
+	"github.com/zeoraid/raidstorage/internal/text/release"
 	"github.com/zeoraid/raidstorage/monitor"
 )
 
@@ -45,14 +46,14 @@ func (h *host) announcement() cluster.Host {
 	me.SortedConfig, me.DiskHung = sortedDigest(cfg), h.diskHung.Load()
 	me.Backups, me.PackSchedules = backupDigests(cfg), packSchedules(cfg)
 	me.Leftover, me.Checks = h.leftover(), h.announcedChecks()
-	me.Fallback = me.Fallback || h.Started.Server.ReadOnly // versions up to 0.8.0 do not rank hosts by their checks
+	me.Release = release.Next
 	me.Unreachable, me.Latency = h.links.current()
 	me.Gateway, me.PortInUse, me.Run = true, h.portInUse.Load(), h.peers.self.Run
 	return me
 }
 
 // sortedDigest returns [cluster.Host.SortedConfig]. The plain digest must keep the order of the file,
-// because older versions compare it.
+// because agreed configurations and the record of the last leader store it.
 func sortedDigest(cfg *config.Config) string {
 	sorted := *cfg
 	sorted.Storages = slices.SortedFunc(slices.Values(cfg.Storages), func(a, b config.Storage) int { return strings.Compare(a.Name, b.Name) })

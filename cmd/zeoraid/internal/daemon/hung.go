@@ -10,7 +10,6 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/mirror/limits"
-	"github.com/zeoraid/raidstorage/internal/text/legacy"
 )
 
 // trialVoteTimeout outlasts the silence after which a vote drops a backend.
@@ -22,7 +21,7 @@ func (l *leadership) dropHungBackends(ctx context.Context) {
 	poll(ctx, hostPollInterval, func() {
 		due := false
 		for _, v := range l.runner.Status().Hosts {
-			diskHung := v.DiskHung || legacy.DiskHung(v.Fault)
+			diskHung := v.DiskHung
 			if v.Name == l.name {
 				diskHung = l.diskHung.Load() // its heartbeat is older
 			}

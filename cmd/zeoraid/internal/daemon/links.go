@@ -100,12 +100,11 @@ func (h *host) probeLinks(ctx context.Context) {
 	if !h.admission.mayDial() {
 		return
 	}
-	hosts, running := h.ownCluster().Hosts, h.runner.Status().Hosts
+	hosts := h.ownCluster().Hosts
 	began, took, payload := time.Now(), make([]time.Duration, len(hosts)), make([]bool, len(hosts))
 	var group sync.WaitGroup
 	for i, v := range hosts {
-		// Versions before 0.5.0 would log each probe.
-		if v.Name == h.name || slices.ContainsFunc(running, func(r cluster.Host) bool { return r.Name == v.Name && r.Run == "" }) {
+		if v.Name == h.name {
 			continue
 		}
 		payload[i] = h.links.needsPayload(v.Name)

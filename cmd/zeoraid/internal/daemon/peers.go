@@ -88,7 +88,7 @@ type answer struct {
 	Reason   string   `json:"reason,omitempty"` // for a standing other than member, with the way out
 	// SameEtcd is set if the answering host sees the heartbeat of the sender.
 	SameEtcd bool `json:"same_etcd,omitempty"`
-	// Admin is set by versions that know askAdmin. Without a standing, the host takes no such requests.
+	// Admin marks the answer to askAdmin, and the asking host may require it. Without a standing, the host takes no such requests.
 	Admin bool `json:"admin,omitempty"`
 	// Bid is that of the answering host. Committed is set if its commits have voided the sender's.
 	Bid       *bid `json:"bid,omitempty"`
@@ -115,8 +115,7 @@ func newPeers(h *host, self config.Host) *peers {
 	return &peers{h: h, self: process{self.Name, self.Address.String(), rand.Text()}, tls: h.Started.Cluster.DialTLS(), verified: make(map[string]process)}
 }
 
-// open asks the host at address, and returns the open connection too. The error is
-// [errors.ErrUnsupported] if the host runs an older version.
+// open asks the host at address, and returns the open connection too.
 func (p *peers) open(ctx context.Context, address string, q question) (a answer, nc net.Conn, err error) {
 	secure, err := p.tls()
 	if err != nil {
@@ -154,8 +153,6 @@ type reply struct {
 	answer // valid if err is nil
 	err    error
 }
-
-func (r reply) older() bool { return errors.Is(r.err, errors.ErrUnsupported) }
 
 // askOthers asks the other hosts concurrently, and stops waiting after a reply that is final.
 func (p *peers) askOthers(ctx context.Context, kind string, timeout time.Duration, final func(reply) bool) []reply {
@@ -228,7 +225,7 @@ func (p *peers) judge(ctx context.Context, from process, a *answer) {
 		there, err := p.ask(ctx, listed, askProcess)
 		switch {
 		case err == nil && there.From == from:
-		case err == nil && there.From.Host == from.Host, errors.Is(err, errors.ErrUnsupported):
+		case err == nil && there.From.Host == from.Host:
 			a.Standing, a.Reason = standingCopy, anotherServer(from.Host, listed)
 			return
 		case from.Address != listed:
@@ -274,22 +271,6 @@ func serveWhile(serve func(net.Conn), valid func() bool) func(net.Conn) {
 	}
 }
 
-// anonymousGateway implements [cluster.PortConfig.Gateway], the request of versions that do not state
-// their process. The leader grants it only while a listed host runs such a version.
-func (p *peers) anonymousGateway() func(net.Conn) {
-	serve := p.h.gateway.Peers()
-	if serve == nil {
-		return nil
-	}
-	listed := hostAddresses(p.h.ownCluster())
-	if slices.ContainsFunc(p.h.runner.Status().Hosts, func(v cluster.Host) bool { return v.Run == "" && listed[v.Name] != "" }) ||
-		slices.ContainsFunc(p.askOthers(context.Background(), askProcess, callbackTimeout, reply.older), reply.older) {
-		return serve
-	}
-	p.logRefusal("an older version, which no listed host runs")
-	return nil
-}
-
 // logRefusal logs each refused gateway once, unless several take turns.
 func (p *peers) logRefusal(sender string) {
 	p.mu.Lock()
@@ -302,28 +283,16 @@ func (p *peers) logRefusal(sender string) {
 
 // dialLeader connects this host's gateway to the ZEO server of the host at address, if that host leads.
 func (p *peers) dialLeader(ctx context.Context, _, address string) (net.Conn, error) {
-	st, hosts := p.h.runner.Status(), hostAddresses(p.h.ownCluster())
-	older := st.Err == "" && slices.ContainsFunc(st.Hosts, func(v cluster.Host) bool { return v.Run == "" && hosts[v.Name] == address })
-	if !older {
-		a, nc, err := p.open(ctx, address, question{Kind: askGateway})
-		switch {
-		case err == nil && !a.Leads:
-			return nil, errors.Join(errors.New("the host is not the leader"), nc.Close())
-		case err == nil && a.Standing != standingMember:
-			return nil, errors.Join(errors.New(a.Reason), nc.Close())
-		case !errors.Is(err, errors.ErrUnsupported):
-			return nc, err
-		}
-	}
-	// An older leader accepts any caller. Only etcd can then confirm this host, or an outage excuse that.
-	if outage := st.Err != "" && (p.h.member == nil || p.h.member.Attached()); !outage && !(older && p.h.admission.isAdmitted()) {
-		return nil, errors.New("the host runs an older version, and etcd has not confirmed that both belong to one cluster")
-	}
-	secure, err := p.tls()
-	if err != nil {
+	a, nc, err := p.open(ctx, address, question{Kind: askGateway})
+	switch {
+	case err != nil:
 		return nil, err
+	case !a.Leads:
+		return nil, errors.Join(errors.New("the host is not the leader"), nc.Close())
+	case a.Standing != standingMember:
+		return nil, errors.Join(errors.New(a.Reason), nc.Close())
 	}
-	return cluster.DialLeader(hostaddr.With(ctx, &p.h.addresses), address, secure)
+	return nc, nil
 }
 
 // takesAdminRequests reports whether other hosts may forward admin requests to the cluster port. A port
@@ -336,21 +305,18 @@ func (p *peers) takesAdminRequests() bool {
 // dialAdmin implements [admin.Config.DialLeader].
 func (p *peers) dialAdmin(ctx context.Context, leader cluster.Leader) (net.Conn, error) {
 	address := hostAddresses(p.h.ownCluster())[leader.Name]
-	switch {
-	case leader.Run == "": // an older version
-		return nil, errors.ErrUnsupported
-	case address == "":
+	if address == "" {
 		return nil, errors.New("this host's configuration does not list the leader")
 	}
 	a, nc, err := p.open(ctx, address, question{Kind: askAdmin})
 	switch {
 	case err != nil:
 		return nil, err
-	case a.Admin && a.Standing == standingMember:
+	case a.Standing == standingMember:
 		return nc, nil
-	case !a.Admin, a.Standing == "" && leader.Admin == "":
+	case a.Standing == "" && leader.Admin == "":
 		err = errors.ErrUnsupported
-	default: // the token must not go to its admin address instead
+	default:
 		err = errors.New(cmp.Or(a.Reason, "the host runs without an admin API"))
 	}
 	_ = nc.Close() // the answer is complete
@@ -363,10 +329,7 @@ func (p *peers) checkExporter(ctx context.Context, address string) error {
 	ctx, cancel := context.WithTimeout(ctx, askTimeout+callbackTimeout)
 	defer cancel()
 	a, err := p.ask(ctx, address, askStanding)
-	switch {
-	case errors.Is(err, errors.ErrUnsupported):
-		return nil
-	case err != nil || a.SameEtcd && a.Standing != standingCopy || a.Standing == standingMember || a.Standing == standingUnreachable:
+	if err != nil || a.SameEtcd && a.Standing != standingCopy || a.Standing == standingMember || a.Standing == standingUnreachable {
 		return err
 	}
 	return fmt.Errorf("the host at %s belongs to another cluster: %s", address, a.Reason)

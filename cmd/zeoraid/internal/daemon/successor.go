@@ -63,8 +63,7 @@ func (h *host) access(next prospect, backend string, running []cluster.Host) suc
 			return succession.Access{Blocked: "the host of backend " + backend + " is down"}
 		}
 		a.Host = running[i].Name
-		isProbed := running[i].Run != "" // see probeLinks
-		mayBeOwnFault := next.optimistic || !isProbed || h.links.mayExplain(a.Host, h.faults.since(backend))
+		mayBeOwnFault := next.optimistic || h.links.mayExplain(a.Host, h.faults.since(backend))
 		a.Unobserved = next.Name != h.name && mayBeOwnFault
 	}
 	switch {

@@ -56,8 +56,7 @@ func (l *leadership) watchFaults(ctx context.Context) {
 	})
 }
 
-// surveyBackends returns the backends that fail a health check on their own hosts now. Silent hosts and versions up
-// to 0.7.0 report none.
+// surveyBackends returns the backends that fail a health check on their own hosts now. Silent hosts report none.
 func (h *host) surveyBackends(ctx context.Context) []string {
 	broken := h.checkExports(ctx)
 	for _, r := range h.peers.askOthers(ctx, askBackends, askTimeout, func(reply) bool { return false }) {

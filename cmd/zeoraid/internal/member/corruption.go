@@ -64,9 +64,6 @@ func (v view) judgeChecksums(voters int) (majority string, unanimous bool) {
 // resolveCorruption returns errDiverged if this host's member must be replaced.
 func (p *process) resolveCorruption(ctx context.Context, m *member, v view, voters int) error {
 	switch majority, unanimous := v.judgeChecksums(voters); {
-	case slices.ContainsFunc(v.quorate(), func(r result) bool { return r.Marks == nil }):
-		// Older versions report no checksum, and would never end the alarm. The next comparison raises it again.
-		p.log("etcd members hold different data", "hint", "upgrade all hosts, which then replace the member that differs")
 	case majority != "" && majority != v.me.Checksum:
 		p.log("etcd member differs from the others, and is replaced")
 		return errors.Join(errDiverged, p.dir.retire())

@@ -150,7 +150,7 @@ func (p *process) retireReverted() {
 }
 
 // showsLostLog reports whether a member process has crashed because Raft found that its log lacks entries
-// which it had acknowledged. That covers the moments before a mark is seen, and hosts of older versions.
+// which it had acknowledged. That covers the moments before a mark is seen.
 func showsLostLog(err error) bool {
 	return strings.Contains(fmt.Sprint(err), "Was the raft log corrupted, truncated, or lost?")
 }

@@ -162,7 +162,7 @@ func (p *Plan) mayStart(m *Mirror) bool {
 // servedBackend returns a backend from which clients are being served the requested history of m, or nil. The
 // backends of a busy mirror are not compared, because each has been examined at another moment.
 func (p *Plan) servedBackend(m *Mirror) *Source {
-	// An older server reports no failure, so the lack of a report says nothing by itself.
+	// The lack of a reported failure says nothing by itself.
 	works := slices.ContainsFunc(p.Mirrors, (*Mirror).hasFailed) || p.Config.Cluster == nil && m.hasQuorum()
 	if !p.isServing() || !p.takesNewest(m) || !works || !p.mayStart(m) {
 		return nil

@@ -27,11 +27,13 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/decision"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/format/statefile"
 	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
 	"github.com/zeoraid/raidstorage/internal/multidb/points"
 	"github.com/zeoraid/raidstorage/internal/setup/serverid"
+	"github.com/zeoraid/raidstorage/internal/text/release"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -55,14 +57,13 @@ type Host struct {
 	Commits bool                 `json:"commits,omitempty"`
 	Records map[string]Record    `json:"records,omitempty"`
 	Sources map[string][]*Source `json:"sources,omitempty"` // by mirror
-	// Horizons has the result of horizons, by mirror. Version 0.5.0 sends none, and cannot check its space.
+	// Horizons has the result of horizons, by mirror.
 	Horizons map[string]map[string]storage.TID `json:"horizons,omitempty"`
 	Shortage string                            `json:"shortage,omitempty"`
 	// Halts describes how the mirrors ended in its last term.
 	Halts map[string]*points.Halt `json:"halts,omitempty"`
 	// Blockers names the mirrors that did not open in its last takeover, if that was recent.
-	Blockers []string `json:"blockers,omitempty"`
-	// Identity is empty before version 0.7.0.
+	Blockers []string          `json:"blockers,omitempty"`
 	Identity serverid.Identity `json:"identity,omitzero"`
 }
 
@@ -175,7 +176,7 @@ func askHosts(ctx context.Context, c *config.Cluster, at storage.TID) ([]*peer, 
 				address.Port = cmp.Or(address.Port, v.Address.Port)
 			}
 			if answer, p.conn, p.err = cluster.Ask(dial, address.String(), forHost(secure, v), Question); p.err == nil && answer != Question {
-				p.err = errors.ErrUnsupported
+				p.err = new(release.TooOldError)
 			}
 			if p.err == nil {
 				p.in = json.NewDecoder(io.LimitReader(p.conn, maxSurveyLength))
@@ -185,8 +186,8 @@ func askHosts(ctx context.Context, c *config.Cluster, at storage.TID) ([]*peer, 
 	}
 	group.Wait()
 	for _, p := range peers {
-		if errors.Is(p.err, errors.ErrUnsupported) {
-			return peers, location.Refuse("upgrade and restart it first", "host %s runs an older version, which would not wait for a restore", p.name)
+		if errtype.Is[*release.TooOldError](p.err) { // it would not wait for a restore
+			return peers, location.Refuse("upgrade or stop that host", "%v", &release.TooOldError{Host: "host " + p.name})
 		}
 	}
 	return peers, nil

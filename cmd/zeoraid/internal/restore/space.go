@@ -4,7 +4,6 @@ package restore
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -64,8 +63,6 @@ func (p *Plan) checkSpace(ctx context.Context) error {
 		var err error
 		if byHost[v.name] != nil {
 			err = v.exchange(ctx, byHost[v.name])
-		} else if v.Horizons == nil && slices.ContainsFunc(p.restored(), v.holds) {
-			err = errors.New("it runs an older version, and may need space for a second copy of the database and its blobs")
 		}
 		if err != nil {
 			p.warn("cannot check the free space of host %s: %v", v.name, err)

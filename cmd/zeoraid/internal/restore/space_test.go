@@ -24,13 +24,12 @@ import (
 func TestPreviewRefusesWhatAnotherHostHasNoSpaceFor(t *testing.T) {
 	t.Parallel()
 	for name, test := range map[string]struct {
-		hasBlob, disabled, older bool
-		refusal, warning         string
+		hasBlob, disabled bool
+		refusal           string
 	}{
 		"it lacks the blob":       {refusal: "on host two, the restore needs about"},
 		"it has the blob":         {hasBlob: true},
 		"its backend is disabled": {disabled: true},
-		"it runs version 0.5.0":   {older: true, warning: "cannot check the free space of host two"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			ctx, must := t.Context(), func(errs ...error) {
@@ -80,15 +79,12 @@ func TestPreviewRefusesWhatAnotherHostHasNoSpaceFor(t *testing.T) {
 			if test.disabled {
 				m.record.Disabled = []string{"two"}
 			}
-			if test.older {
-				two.Horizons = nil
-			}
 			must(p.measure(ctx))
 			if err := p.checkSpace(ctx); (err != nil) != (test.refusal != "") || !strings.Contains(fmt.Sprint(err), test.refusal) {
 				t.Errorf("got %v, want %q", err, test.refusal)
 			}
-			if got := strings.Join(p.Warnings, "\n"); (got != "") != (test.warning != "") || !strings.Contains(got, test.warning) {
-				t.Errorf("got the warnings %q, want %q", got, test.warning)
+			if len(p.Warnings) > 0 {
+				t.Errorf("got the warnings %q", p.Warnings)
 			}
 		})
 	}
