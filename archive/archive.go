@@ -12,6 +12,9 @@ import (
 	"sync"
 	"time"
 
+	"github.com/klauspost/compress/zstd"
+
+	"github.com/zeoraid/raidstorage/internal/base/pool"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -43,9 +46,10 @@ type Archive struct {
 	direct    bool          // reads bypass the page cache, which would hide a bad sector from a verification
 	kept      *keptSegments // nil except in the repair of blocks, which also reads no segments ahead
 
-	builders, decoders sync.Pool // of *builder and *zstd.Decoder, whose buffers are large
-	buffers            sync.Pool // of *bytes.Buffer
-	documents          *sync.Map // the contents of runs, manifests and results, which never change
+	builders  pool.Of[builder]
+	decoders  pool.Of[zstd.Decoder]
+	buffers   pool.Of[bytes.Buffer]
+	documents *sync.Map // the contents of runs, manifests and results, which never change
 }
 
 // header is the contents of archive.json.

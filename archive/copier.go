@@ -174,7 +174,7 @@ func (c *copier) startBlob(ctx context.Context, open blobOpener, ref *blobRef) e
 	if c.uploadCtx.Err() != nil {
 		return errors.Join(c.uploads.Wait(), ctx.Err())
 	}
-	data := take[bytes.Buffer](&c.a.buffers)
+	data := take(&c.a.buffers)
 	defer c.a.buffers.Put(data)
 	blob, err := c.a.hashBlob(ctx, open, data)
 	if err != nil {

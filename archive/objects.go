@@ -10,13 +10,13 @@ import (
 	"io/fs"
 	"iter"
 	"strings"
-	"sync"
 	"time"
 
 	"golang.org/x/sync/errgroup"
 
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/base/pool"
 	"github.com/zeoraid/raidstorage/internal/base/readers"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
@@ -201,9 +201,9 @@ func when(tid storage.TID) string {
 	return fmt.Sprintf("%s (tid %v)", pointintime.Time(tid).Format(time.RFC3339Nano), tid)
 }
 
-// take returns a value from a pool of *T, or a new one.
-func take[T any](pool *sync.Pool) *T {
-	if v, ok := pool.Get().(*T); ok {
+// take returns a value from a pool, or a new one.
+func take[T any](from *pool.Of[T]) *T {
+	if v, ok := from.Get(); ok {
 		return v
 	}
 	return new(T)

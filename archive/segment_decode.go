@@ -74,7 +74,7 @@ func (a *Archive) decode(stored io.Reader, c *contents, records bool) error {
 	if err != nil {
 		return err
 	}
-	decoder, _ := a.decoders.Get().(*zstd.Decoder)
+	decoder, _ := a.decoders.Get()
 	if decoder == nil {
 		// With one thread a decoder has no goroutines, and needs no Close.
 		if decoder, err = zstd.NewReader(nil, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxWindow(maxZstdWindow), zstd.WithDecoderLowmem(false)); err != nil {

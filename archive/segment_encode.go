@@ -31,7 +31,7 @@ type builder struct {
 }
 
 func (a *Archive) newBuilder() (*builder, error) {
-	b := take[builder](&a.builders)
+	b := take(&a.builders)
 	if b.a, b.compressed.dir = a, a.opts.TempDir; b.encoder == nil {
 		var err error
 		b.encoder, err = zstd.NewWriter(nil, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithWindowSize(zstdWindow), zstd.WithEncoderConcurrency(1))

@@ -12,7 +12,6 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
-	"runtime/debug"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -157,8 +156,6 @@ func (s *ordinarySite) dateArchive() {
 // ".ci/run full" sets RAIDSTORAGE_NIGHTS to 365.
 func TestHealthySiteRaisesNoAlarmForAYear(t *testing.T) {
 	t.Parallel()
-	// Pools outlast one garbage collection, so with a high GOGC the nightly restarts would grow the heap to 20 GB.
-	defer debug.SetMemoryLimit(debug.SetMemoryLimit(2 << 30))
 	nights, uptime := seeded.Number(t, "RAIDSTORAGE_NIGHTS", 32), seeded.Number(t, "RAIDSTORAGE_UPTIME_DAYS", 0)
 	synctest.Test(t, func(t *testing.T) {
 		time.Sleep(3*time.Hour - 30*time.Second)
