@@ -3,9 +3,11 @@ package storagetest
 import (
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
@@ -17,15 +19,21 @@ import (
 // RunMirrored tests that a backend, or a wrapper around one, can be mirrored. It complements [Run], which tests a storage on its
 // own. Each parallel subtest mirrors a new backend with a plain file, and takes one of the two through a fault: an outage, a
 // lost reply, a missed pack, a restart, a lost blob or a flipped bit. After the resync or repair, each backend alone must return
-// the right data. The subtests use blobs, undo and packs if the backend supports them, and one whose fault the backend's
-// capabilities rule out passes without testing it. Their records are ZODB pickles.
+// the right data. The subtests use blobs, undo and packs if the backend supports them. Their records are ZODB pickles. If the
+// backend's files are removed, it must obey [storage.MustExist], and its [storage.Checker] must fail.
+//
+// A fault that cannot be injected into the backend gets no subtest. RunMirrored logs those faults, and what each one needs.
 //
 // newBackend returns an empty backend that keeps its files, if it has any, in the empty directory dir. The mirror opens and
 // closes it several times. Test a wrapper around a backend of package filestorage with a BlobDir: the suite damages only
 // the files of that package.
 func RunMirrored(t *testing.T, newBackend func(t testing.TB, dir string) storage.Backend) {
 	t.Helper()
-	for _, c := range mirroredCases(newBackend) {
+	cases, untested := mirroredCases(t, newBackend)
+	if len(untested) > 0 {
+		t.Logf("not tested: %s", strings.Join(untested, "; "))
+	}
+	for _, c := range cases {
 		t.Run(c.Subject+"/"+c.Name, func(t *testing.T) {
 			t.Parallel()
 			c.Run(t)
@@ -39,39 +47,64 @@ const (
 	plainName  = "plain"
 )
 
-func mirroredCases(newBackend func(testing.TB, string) storage.Backend) (cases []Case) {
+// mirroredCases returns the cases whose faults can be injected, and describes the others. It tries a backend to find out.
+func mirroredCases(t testing.TB, newBackend func(testing.TB, string) storage.Backend) (cases []Case, untested []string) {
+	t.Helper()
 	const (
 		resync     = "a resync with Restore"
 		blobRepair = "a repair with StageBlob, which a wrapper must offer as a storage.Mender, and override if it changes blobs"
 	)
+	var lacks shortcomings
+	runBounded(t, defaultTimeout, func(t testing.TB) { lacks = newPair(t, newBackend).probe() })
+	add := func(c Case, needs string) {
+		if needs == "" {
+			cases = append(cases, c)
+		} else {
+			untested = append(untested, fmt.Sprintf("%s %s, which needs %s", c.Subject, c.Name, needs))
+		}
+	}
 	for _, fault := range []struct {
 		name   string
 		run    func(p *pair, victim *replica)
-		remedy string // names the method that a wrapper may have missed
+		remedy string    // names the method that a wrapper may have missed
+		needs  [2]string // what the fault lacks on each backend
 	}{
-		{"outage", (*pair).outage, resync},
-		{"lost reply", (*pair).loseReplies, resync},
-		{"missed pack", (*pair).missPack, resync + " and Pack"},
-		{"restart", (*pair).restart, "Close and Open"},
-		{"lost blob", (*pair).loseBlobs, blobRepair},
-		{"flipped bit in a blob", (*pair).flipBlobs, blobRepair},
-		{"flipped bit in a record", (*pair).flipRecord, "a repair with MendRecord, or " + resync},
+		{"outage", (*pair).outage, resync, [2]string{}},
+		{"lost reply", (*pair).loseReplies, resync, [2]string{}},
+		{"missed pack", (*pair).missPack, resync + " and Pack", [2]string{lacks.packs, lacks.packs}},
+		{"restart", (*pair).restart, "Close and Open", [2]string{}},
+		{"lost blob", (*pair).loseBlobs, blobRepair, [2]string{lacks.blobFiles, lacks.blobs}},
+		{"flipped bit in a blob", (*pair).flipBlobs, blobRepair, [2]string{lacks.blobFiles, lacks.blobs}},
+		{"flipped bit in a record", (*pair).flipRecord, "a repair with MendRecord, or " + resync, [2]string{lacks.dataFile, ""}},
 	} {
 		for i, name := range []string{testedName, plainName} {
-			cases = append(cases, Case{Subject: fault.name, Name: "on the " + name + " backend", Run: func(t testing.TB) {
-				p := newPair(t, newBackend)
+			c := Case{Subject: fault.name, Name: "on the " + name + " backend"}
+			c.Run = withPair(newBackend, func(p *pair) {
 				victim, other := p.replicas[i], p.replicas[1-i]
-				p.writeHistory()
 				fault.run(p, victim)
 				p.writeHistory()
 				p.wantInSync()
 				p.checkAlone(victim, other, ", after "+fault.remedy)
 				p.checkAlone(other, victim, "")
 				p.wantNoFindings()
-			}})
+			})
+			add(c, fault.needs[i])
 		}
 	}
-	return cases
+	add(Case{Subject: "lost files", Name: "before Open", Run: withPair(newBackend, (*pair).openWithoutFiles)}, lacks.files)
+	add(Case{Subject: "lost files", Name: "before Check", Run: withPair(newBackend, (*pair).checkWithoutFiles)}, lacks.check)
+	return cases, untested
+}
+
+// withPair returns a test that passes a new pair with some history to run.
+func withPair(newBackend func(testing.TB, string) storage.Backend, run func(*pair)) func(testing.TB) {
+	return func(t testing.TB) {
+		runBounded(t, defaultTimeout, func(t testing.TB) {
+			p := newPair(t, newBackend)
+			p.writeHistory()
+			run(p)
+		})
+	}
 }
 
 // pair is a mirror of the tested backend and a plain one. Its methods fail the test.
@@ -187,9 +220,6 @@ func (p *pair) loseReplies(victim *replica) {
 
 // missPack packs both backends, so that each must find the same garbage, and then only one.
 func (p *pair) missPack(victim *replica) {
-	if !p.can.Has(Packer) {
-		return
-	}
 	p.pack()
 	p.writeHistory() // the victim keeps objects that become garbage during its outage
 	p.cutOff(victim)
@@ -204,7 +234,7 @@ func (p *pair) missPack(victim *replica) {
 func (p *pair) restart(victim *replica) {
 	p.stop()
 	if files, _ := os.ReadDir(victim.dir); len(files) > 0 {
-		s, err := victim.backend.Open(storage.ForOpening(p.ctx, true, func() {}))
+		s, err := p.openAlone(victim)
 		p.must("Open of the closed "+victim.name+" backend", err)
 		p.checkData("the reopened "+victim.name+" backend", s)
 		p.must("Close", s.Close())
@@ -230,7 +260,7 @@ func (p *pair) flipRecord(victim *replica) {
 func (p *pair) damage(victim *replica, matches func(path string) bool, harm func(path string) error) {
 	files := p.findFiles(victim.dir, matches)
 	if len(files) == 0 {
-		return
+		p.Fatalf("the %s backend has no file to damage", victim.name)
 	}
 	wasTransformed := !anyShowsBlob(files)
 	for _, path := range files {

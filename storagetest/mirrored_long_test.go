@@ -89,12 +89,53 @@ func TestMirroredSuiteNamesTheFaultyMethod(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
-			cases := storagetest.MirroredCases(wrappedFile(c.wrap))
+			cases, _ := storagetest.MirroredCases(t, wrappedFile(c.wrap))
 			failures := runCase(t, cases[slices.IndexFunc(cases, func(o storagetest.Case) bool { return o.Subject == c.fault })])
 			if !strings.Contains(strings.Join(failures, "\n"), c.method) {
 				t.Errorf("the suite reports %q, want a failure that names %s", failures, c.method)
 			}
 		})
+	}
+}
+
+func TestMirroredSuiteNoticesThatLostFilesAreIgnored(t *testing.T) {
+	t.Parallel()
+	cases, untested := storagetest.MirroredCases(t, func(t testing.TB, dir string) storage.Backend {
+		b := wrappedFile(func(f storage.Forwarder) storage.Storage { return unchecked{f} })(t, dir)
+		open := b.Open
+		b.Open = func(ctx context.Context) (storage.Storage, error) {
+			return open(storage.ForOpening(ctx, false, func() {}))
+		}
+		return b
+	})
+	if len(untested) > 0 {
+		t.Errorf("a file with blobs is not tested for %q", untested)
+	}
+	for name, want := range map[string]string{"before Open": "MustExist", "before Check": "Check succeeds"} {
+		failures := runCase(t, cases[slices.IndexFunc(cases, func(c storagetest.Case) bool { return c.Name == name })])
+		if !strings.Contains(strings.Join(failures, "\n"), want) {
+			t.Errorf("%s: the suite reports %q, want a failure with %q", name, failures, want)
+		}
+	}
+}
+
+type unchecked struct{ storage.Forwarder }
+
+func (unchecked) Check(context.Context) error { return nil }
+
+func TestMirroredSuiteListsTheFaultsThatItCannotInject(t *testing.T) {
+	t.Parallel()
+	cases, untested := storagetest.MirroredCases(t, basicBackend)
+	var tested []string
+	for _, c := range cases {
+		tested = append(tested, c.Subject)
+	}
+	want := []string{"outage", "outage", "lost reply", "lost reply", "restart", "restart", "flipped bit in a record"}
+	if !slices.Equal(tested, want) {
+		t.Errorf("the subtests are %q, want %q", tested, want)
+	}
+	if len(untested) != 9 || untested[0] != "missed pack on the tested backend, which needs storage.Packer" {
+		t.Errorf("the untested faults are %q", untested)
 	}
 }
 

@@ -1,6 +1,7 @@
 package storagetest
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"testing"
@@ -32,7 +33,8 @@ type Fixture struct {
 	Capabilities Capability
 
 	// Timeout is how long a case waits for an expected event before it fails.
-	// The default is one minute.
+	// A call that ignores its context fails the case a few seconds later. The
+	// default is one minute.
 	Timeout time.Duration
 }
 
@@ -97,7 +99,7 @@ func (f Fixture) Cases() []Case {
 		}
 		cases = append(cases, Case{Subject: r.subject, Name: r.name, Run: func(t testing.TB) {
 			t.Helper()
-			r.run(newEnv(t, f))
+			runBounded(t, f.timeout(), func(t testing.TB) { r.run(newEnv(t, f)) })
 		}})
 	}
 	return cases
@@ -157,15 +159,14 @@ func subject(name string, shared needs, rules ...rule) []rule {
 
 const defaultTimeout = time.Minute
 
+func (f Fixture) timeout() time.Duration { return cmp.Or(f.Timeout, defaultTimeout) }
+
 func newEnv(t testing.TB, f Fixture) *env {
 	t.Helper()
 	if err := f.validate(); err != nil {
 		t.Fatal(err)
 	}
-	timeout := f.Timeout
-	if timeout == 0 {
-		timeout = defaultTimeout
-	}
+	timeout := f.timeout()
 	ctx, cancel := context.WithTimeout(t.Context(), timeout)
 	t.Cleanup(cancel)
 	e := &env{TB: t, f: f, timeout: timeout, ctx: ctx}
