@@ -110,7 +110,7 @@ func (b *backend) open(parent context.Context, by initiator) (*session, error) {
 			return nil, &BackendError{Backend: b.cfg.Name, Op: "open", Err: b.explainHold(o.err)}
 		}
 		s := b.newSession(o.storage, *found, file)
-		if err := s.checkCodec(parent); err != nil {
+		if err := s.checkCodec(parent, o.storage); err != nil {
 			return nil, &BackendError{Backend: b.cfg.Name, Op: "open", Err: errors.Join(err, s.close())}
 		}
 		_, nested := o.storage.(*Mirror) // it may get other backends later

@@ -7,7 +7,8 @@ import "github.com/zeoraid/raidstorage/internal/mirror/transform"
 type Codec interface {
 	// Encode returns the stored form of data, which is a record followed by a checksum. It must be deterministic:
 	// a backend compares stored records to decide on an undo, and recomputes them for a repair. To encrypt,
-	// use AES-SIV, or derive the nonce from an HMAC of data. After an error, the record is not stored.
+	// use AES-SIV, or derive the nonce from an HMAC of data. An error counts as a failure of this backend:
+	// a mirror still commits the record if enough other backends store it.
 	Encode(data []byte) ([]byte, error)
 	// Decode reverses Encode. After an error or a wrong result, a mirror reads from another backend.
 	Decode(encoded []byte) ([]byte, error)
@@ -21,8 +22,11 @@ type Codec interface {
 // the data alone. To encode an existing database or change its key, [Mirror.Add] a new backend, and remove the old one.
 // Before that, run [Mirror.Verify] with Blobs: only that shows that the remaining backends have every blob.
 //
-// A mirror refuses b if the codec is left out, even with Force. The result has another Identity than b. Its Err is set
-// if the codec fails on a sample, or does not encode it deterministically.
+// A mirror refuses b if the codec is left out, even with Force. It also refuses b if another program has written b's
+// last transaction without the codec, unless no other backend has the data.
+//
+// The result has another Identity than b. Its Err is set if the codec fails on a sample, or does not encode it
+// deterministically.
 //
 // Only the backends of filestorage and memstorage can find garbage below a codec. Their References function gets
 // decoded records. No other tool can parse the stored records, so none takes the objects for garbage.

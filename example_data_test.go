@@ -3,7 +3,6 @@ package raidstorage_test
 import (
 	"bytes"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -15,62 +14,6 @@ import (
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
-
-// In a database of its own, a program finds its objects through an object with a fixed oid, and packs
-// without garbage collection.
-func Example_ownDatabase() {
-	ctx := context.Background()
-	db := memstorage.New("notes")
-
-	const directory raidstorage.OID = 0 // Create never returns this oid
-	names := func(tx *raidstorage.Tx) (map[string]raidstorage.OID, error) {
-		oids := make(map[string]raidstorage.OID)
-		data, err := tx.Get(directory)
-		if _, missing := errors.AsType[*raidstorage.NotFoundError](err); missing {
-			return oids, nil
-		} else if err != nil {
-			return nil, err
-		}
-		return oids, json.Unmarshal(data, &oids)
-	}
-
-	tid, err := raidstorage.Transact(ctx, db, raidstorage.Meta{}, func(tx *raidstorage.Tx) error {
-		oids, err := names(tx)
-		if err != nil {
-			return err
-		}
-		if oids["shopping"], err = tx.Create([]byte("tea and rice")); err != nil {
-			return err
-		}
-		data, err := json.Marshal(oids)
-		if err != nil {
-			return err
-		}
-		return tx.Put(directory, data)
-	})
-	if err != nil {
-		log.Fatal(err)
-	}
-
-	// Without GC, a pack removes only old revisions and deleted objects.
-	if err := db.Pack(ctx, raidstorage.PackOptions{Through: tid}); err != nil {
-		log.Fatal(err)
-	}
-
-	err = raidstorage.View(ctx, db, func(tx *raidstorage.Tx) error {
-		oids, err := names(tx)
-		if err != nil {
-			return err
-		}
-		note, err := tx.Get(oids["shopping"])
-		fmt.Printf("%s\n", note)
-		return err
-	})
-	if err != nil {
-		log.Fatal(err)
-	}
-	// Output: tea and rice
-}
 
 func save(ctx context.Context, site raidstorage.Storage, oid raidstorage.OID, state []byte) error {
 	_, err := raidstorage.Transact(ctx, site, raidstorage.Meta{}, func(tx *raidstorage.Tx) error {

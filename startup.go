@@ -279,7 +279,7 @@ func (o *openers) await(ctx context.Context, needed func() []*backend) {
 	timeout := o.m.tunables().Timeouts.Open
 	long := time.NewTimer(timeout)
 	defer long.Stop()
-	isLong, reported := false, false
+	var isLong, isSlow, reported bool
 	began, enough := time.Now(), time.Duration(-1) // enough: how long the required backends took
 	until := time.Now().Add(timeout)               // failed backends are retried until then
 	var again <-chan time.Time
@@ -306,10 +306,12 @@ func (o *openers) await(ctx context.Context, needed func() []*backend) {
 			return
 		}
 		if again == nil && slices.ContainsFunc(away, func(b *backend) bool { return !o.pending[b] }) {
-			if !reported {
-				o.waitLog.Warn("waiting for backends required for startup", "for", timeout, "err", o.m.reasons(away))
-			}
-			reported, again = true, time.After(openRetryInterval)
+			again = time.After(openRetryInterval)
+		}
+		// A backend that is still opening may make those that have failed unnecessary.
+		if failed := o.countFailed(away); !reported && failed > 0 && (failed == len(away) || isSlow) {
+			o.waitLog.Warn("waiting for backends required for startup", "for", timeout, "err", o.m.reasons(away))
+			reported = true
 		}
 		select {
 		case a := <-o.ended:
@@ -321,7 +323,8 @@ func (o *openers) await(ctx context.Context, needed func() []*backend) {
 			again = nil
 			o.begin(ctx)
 		case <-slow:
-			if !reported && len(away) > 0 {
+			isSlow = true
+			if len(away) > 0 && o.countFailed(away) == 0 {
 				names := convertAll(away, func(b *backend) string { return b.cfg.Name })
 				o.m.cfg.Logger.Info("waiting for backends to open", "backends", names)
 			}
@@ -331,6 +334,16 @@ func (o *openers) await(ctx context.Context, needed func() []*backend) {
 			return
 		}
 	}
+}
+
+// countFailed returns how many of the backends have failed to open at least once.
+func (o *openers) countFailed(backends []*backend) (n int) {
+	for _, b := range backends {
+		if o.failed[b] {
+			n++
+		}
+	}
+	return n
 }
 
 // hasInSync reports whether a backend recorded as in sync is still being opened.

@@ -73,8 +73,13 @@ func (m *Mirror) forceName(backend string) string {
 // forceWasApplied reports whether force was applied at an earlier start and has not been requested
 // again.
 func (st *startup) forceWasApplied(force []string) bool {
-	record := st.m.membership()
-	return !st.decided && !st.m.cfg.ForceAgain && roster.WasForced(force, record.Forced, record.Obeyed)
+	return !st.decided && st.m.wasForced(force)
+}
+
+// wasForced is forceWasApplied for a start without a decision.
+func (m *Mirror) wasForced(force []string) bool {
+	record := m.membership()
+	return !m.cfg.ForceAgain && roster.WasForced(force, record.Forced, record.Obeyed)
 }
 
 // forgetsForce reports whether this is a start without Force that allows earlier names to apply

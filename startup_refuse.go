@@ -26,6 +26,8 @@ const (
 	// rollbackHint explains what happens to the transactions that an operator discards.
 	rollbackHint = "Transactions that only other backends hold are rolled back when those backends are recovered, " +
 		"and saved in a file next to their storage; a backend behind a ZEO server keeps them and stays out of the mirror"
+	// mismatchHint is for a backend that is not opened as it was filled.
+	mismatchHint = "Open each backend with the codec and the key that it was filled with. No backend was changed."
 )
 
 // refuse returns the error for a start with too few usable backends.
@@ -54,6 +56,14 @@ func (st *startup) refuse(ctx context.Context, cause error) error {
 		return b.namedInSync() && (isEmpty || errors.Is(b.snapshot().cause, fs.ErrNotExist))
 	})
 	e.Hint = "Bring back an in-sync backend: check that its disk is mounted and its server is running."
+	remedy := "To continue without it"
+	if slices.ContainsFunc(m.backends, (*backend).hasMoved) {
+		e.Hint = "An in-sync backend has another location than at the last start: check its path or address."
+		remedy = "If you have moved its files"
+	}
+	if slices.ContainsFunc(m.backends, func(b *backend) bool { return b.namedInSync() && b.isMismatched() }) {
+		e.Hint, mayBeDeleted = mismatchHint, false
+	}
 	if i := slices.IndexFunc(m.backends, (*backend).obstructed); i >= 0 {
 		e.Hint = fmt.Sprintf("The error of backend %s is not damage: check the permissions of its files, that its disk is writable and "+
 			"has free space, and the limit on open files.", m.backends[i].cfg.Name)
@@ -77,8 +87,9 @@ func (st *startup) refuse(ctx context.Context, cause error) error {
 		best := slices.MaxFunc(copies, func(a, b candidate) int {
 			return cmp.Or(cmp.Compare(a.end(), b.end()), cmp.Compare(st.rank(a), st.rank(b)))
 		})
-		return e.offerLoss("\nTo continue without it, start once with -force %s (Config.Force), the most recent available backend: "+
-			"clients lose all transactions that it is missing.%s\n%s", st.m.forceName(best.name()), st.unfinishedCopyHint(ctx, best), rollbackHint)
+		return e.offerLoss("\n%s, start once with -force %s (Config.Force = []string{%q}), the most recent available backend: "+
+			"clients lose all transactions that it is missing.%s\n%s",
+			remedy, m.forceName(best.name()), best.name(), st.unfinishedCopyHint(ctx, best), rollbackHint)
 	}
 	return e
 }
@@ -118,6 +129,12 @@ func (st *startup) salvageHint(matters func(*backend) bool) string {
 	}
 	return ""
 }
+
+// hasMoved reports whether b is recorded as in sync, but at another location.
+func (b *backend) hasMoved() bool { return b.namedInSync() && b.identityChanged() }
+
+// isMismatched reports whether b has failed to open because its records do not fit its codec, or its lack of one.
+func (b *backend) isMismatched() bool { return lacksCodec(b.snapshot().cause) }
 
 // obstructed reports whether b is recorded as in sync, and has failed for a reason that leaves its data intact.
 func (b *backend) obstructed() bool {
@@ -191,6 +208,10 @@ func (st *startup) refuseFirst(ctx context.Context, why string, cause error) err
 		e.Hint = fmt.Sprintf("Start once with %s (Config.Force) to start from that backend.\nThe other backends lose nothing: "+
 			"a copy of the same database is resynced, and transactions that only it holds are saved in a file next to it; "+
 			"a different database is left unchanged and stays out of the mirror", st.forceChoices(copies))
+	}
+	if slices.ContainsFunc(st.m.backends, (*backend).isMismatched) {
+		e.why = "all backends must open at the first start"
+		e.Hint = mismatchHint + "\n" + e.Hint
 	}
 	e.Hint = strings.TrimSpace(st.salvageHint(func(*backend) bool { return true }) + "\n" + e.Hint)
 	return e

@@ -96,6 +96,50 @@ func TestOpenWithoutALoggerReportsWhatItWaitsFor(t *testing.T) {
 	})
 }
 
+// It is not parallel, because it redirects the default logger.
+func TestDegradedOpenDoesNotClaimToWait(t *testing.T) {
+	var logged strings.Builder
+	defer log.SetOutput(log.Writer())
+	log.SetOutput(&logged)
+	synctest.Test(t, func(t *testing.T) {
+		dir := t.TempDir()
+		cfg := filesAt(dir, "a.fs", "disk/b.fs")
+		wantSame(t, "mkdir", os.Mkdir(dir+"/disk", 0o700), nil)
+		wantSame(t, "close", mirrorfixture.Open(t, cfg).Close(), nil)
+		wantSame(t, "unmount", os.RemoveAll(dir+"/disk"), nil)
+		open := cfg.Backends[0].Open
+		cfg.Backends[0].Open = func(ctx context.Context) (raidstorage.Storage, error) {
+			time.Sleep(time.Second) // simulated time, in which the other backend fails
+			return open(ctx)
+		}
+		wantStates(t, mirrorfixture.Open(t, cfg), "b1")
+		if logged.Len() > 0 {
+			t.Errorf("the default logger has received %q", &logged)
+		}
+	})
+}
+
+func TestOpenOfAMovedMirrorSaysHowToConfirmTheMove(t *testing.T) {
+	t.Parallel()
+	before, after := t.TempDir()+"/before", t.TempDir()+"/after"
+	wantSame(t, "mkdir", os.Mkdir(before, 0o700), nil)
+	cfg := filesAt(before, "a.fs", "b.fs")
+	m := mirrorfixture.Open(t, cfg)
+	_, err := mirrorfixture.Commit(m, 1, "data")
+	wantSame(t, "commit", err, nil)
+	wantSame(t, "close", m.Close(), nil)
+	wantSame(t, "move", os.Rename(before, after), nil)
+
+	cfg.Backends = filesAt(after, "a.fs", "b.fs").Backends
+	_, err = raidstorage.Open(t.Context(), cfg)
+	const advice = `If you have moved its files, start once with -force b1 (Config.Force = []string{"b1"})`
+	if err == nil || !strings.Contains(err.Error(), advice) {
+		t.Fatalf("Open returned %v", err)
+	}
+	cfg.Force = []string{"b1"}
+	mirrorfixture.WantData(t, mirrorfixture.Open(t, cfg), 1, "data")
+}
+
 func TestOpenLogsABackendThatIsSlowToOpen(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		var logged strings.Builder

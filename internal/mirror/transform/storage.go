@@ -19,7 +19,34 @@ type encoded struct {
 	storage.Forwarder
 	format
 
-	findsGarbage bool // the storage below can read the references of its records
+	findsGarbage bool        // the storage below can read the references of its records
+	stray        storage.TID // see checkStored
+}
+
+// codecs yields the storages with a codec among s and those that it wraps.
+func codecs(s storage.Storage) iter.Seq[*encoded] {
+	return func(yield func(*encoded) bool) {
+		for {
+			if e, ok := s.(*encoded); ok && !yield(e) {
+				return
+			}
+			wrapper, ok := s.(interface{ Unwrap() storage.Storage })
+			if !ok {
+				return
+			}
+			s = wrapper.Unwrap()
+		}
+	}
+}
+
+// HidesReferences reports whether s has a codec below which no storage can read the references of its records.
+func HidesReferences(s storage.Storage) bool {
+	for e := range codecs(s) {
+		if !e.findsGarbage {
+			return true
+		}
+	}
+	return false
 }
 
 func wrap(inner storage.Storage, f format) *encoded {

@@ -56,10 +56,13 @@ func Backend(b storage.Backend, codec Codec) storage.Backend {
 		if inner == nil || err != nil {
 			return nil, err
 		}
-		if err := f.checkStored(ctx, inner); err != nil {
+		stray, err := f.checkStored(ctx, inner)
+		if err != nil {
 			return nil, errors.Join(err, inner.Close())
 		}
-		return wrap(inner, f), nil
+		s := wrap(inner, f)
+		s.stray = stray
+		return s, nil
 	}
 	return b
 }
@@ -142,29 +145,46 @@ const maxSampled = 16
 
 // checkStored returns an error if s was filled without the codec. Otherwise a wrong key would look like damage, which a
 // resync replaces, and commits would mix two keys in one log. One record that decodes is proof enough.
-func (f format) checkStored(ctx context.Context, s storage.Storage) error {
+// stray is the tid of the last transaction if that was written without a codec, and otherwise 0.
+func (f format) checkStored(ctx context.Context, s storage.Storage) (stray storage.TID, _ error) {
 	ctx = heal.WithMode(loadhint.IgnoreBlobs(ctx), heal.Strict) // damage is an error, and starts no repair
 	last, err := s.LastTID(ctx)
 	if err != nil {
-		return err
+		return 0, err
 	}
 	var mismatch error
 	for _, from := range []storage.TID{last, 0} {
 		records, err := intactRecords(ctx, s, from, last, maxSampled)
 		if err != nil && !errtype.Is[*storage.CorruptError](err) {
-			return err
+			return 0, err
 		}
 		for _, r := range records {
 			_, err := f.decode(r.Data)
 			if err == nil {
-				return nil
+				return stray, nil
+			}
+			if from == last && errors.Is(err, errUnmarked) {
+				stray = last
 			}
 			mismatch = &MismatchError{storage.InvalidError{Op: s.Name(), Reason: fmt.Sprintf(
 				"the storage was filled with another codec or key, or without one (record of object %v in transaction %v: %v)",
 				r.OID, r.TID, err)}}
 		}
 	}
-	return mismatch
+	return 0, mismatch
+}
+
+// CheckLastWrite returns an error if s has a codec, but another program has written its last transaction
+// without one. No other backend can copy that transaction.
+func CheckLastWrite(s storage.Storage) error {
+	for e := range codecs(s) {
+		if e.stray != 0 {
+			return &storage.InvalidError{Op: s.Name(), Reason: fmt.Sprintf(
+				"another program has written transaction %v without the codec; move this backend's files away, and let the mirror "+
+					"fill it again with Mirror.Recover, or name it in Config.Force if no other backend has the data", e.stray)}
+		}
+	}
+	return nil
 }
 
 // CheckUnencoded returns a [*MismatchError] if s yields records that were written through a codec. It reads one record at

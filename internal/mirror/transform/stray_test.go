@@ -1,0 +1,114 @@
+package transform_test
+
+import (
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/memstorage"
+	"github.com/zeoraid/raidstorage/storage"
+	"github.com/zeoraid/raidstorage/storagetest"
+)
+
+// touchedMirror returns the configuration of a stopped mirror, and the directories of its backends. The first has then
+// been written to without its codecs.
+func touchedMirror(t *testing.T, backends, codecs int) (cfg raidstorage.Config, dirs []string) {
+	t.Helper()
+	cfg.StateDir = t.TempDir()
+	for range backends {
+		dir := t.TempDir()
+		b := fileIn(dir)
+		for i := range codecs {
+			b = raidstorage.WithCodec(b, xor(i+1))
+		}
+		dirs = append(dirs, dir)
+		cfg.Backends = append(cfg.Backends, b)
+	}
+	m := start(t, cfg)
+	storagetest.Commit(t, m, map[storage.OID]string{1: "one", 2: "two"})
+	must(t, m.Close())
+	file := open(t, fileIn(dirs[0]))
+	storagetest.Commit(t, file, map[storage.OID]string{2: "stray"})
+	must(t, file.Close())
+	return cfg, dirs
+}
+
+func start(t *testing.T, cfg raidstorage.Config) *raidstorage.Mirror {
+	t.Helper()
+	m, err := raidstorage.Open(t.Context(), cfg)
+	must(t, err)
+	t.Cleanup(func() { _ = m.Close() })
+	return m
+}
+
+func TestBackendThatWasWrittenWithoutItsCodecStaysOut(t *testing.T) {
+	t.Parallel()
+	for _, codecs := range []int{1, 2} {
+		cfg, dirs := touchedMirror(t, 2, codecs)
+		touched := cfg.Backends[0].Name
+		m := start(t, cfg)
+		wantRecord(t, m, 2, "two")
+		storagetest.Commit(t, m, map[storage.OID]string{3: "later"})
+		wantError(t, m.Recover(t.Context(), touched), "move this backend's files away")
+
+		must(t, os.Rename(dirs[0], filepath.Join(t.TempDir(), "aside")))
+		must(t, os.Mkdir(dirs[0], 0o700))
+		must(t, m.Recover(t.Context(), touched))
+		must(t, m.Disable(t.Context(), cfg.Backends[1].Name, "to read from the other"))
+		wantRecord(t, m, 2, "two")
+	}
+}
+
+func TestOnlyBackendStartsAfterAWriteWithoutItsCodec(t *testing.T) {
+	t.Parallel()
+	for _, backends := range []int{1, 2} {
+		cfg, _ := touchedMirror(t, backends, 1)
+		cfg.Backends = cfg.Backends[:1]
+		wantRecord(t, start(t, cfg), 1, "one")
+	}
+}
+
+func TestWriteWithoutTheCodecNeedsForceToReplaceAnAbsentBackend(t *testing.T) {
+	t.Parallel()
+	cfg, dirs := touchedMirror(t, 2, 1)
+	must(t, os.RemoveAll(dirs[1]))
+	cfg.Timeouts.Open = time.Second
+	_, err := raidstorage.Open(t.Context(), cfg)
+	wantError(t, err, "name it in Config.Force")
+	cfg.Force = []string{cfg.Backends[0].Name}
+	wantRecord(t, start(t, cfg), 1, "one")
+}
+
+func TestWrongKeyHasItsOwnHint(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	cfg := raidstorage.Config{StateDir: t.TempDir(), Backends: []storage.Backend{raidstorage.WithCodec(fileIn(dir), xor(1))}}
+	m := start(t, cfg)
+	storagetest.Commit(t, m, map[storage.OID]string{1: "one"})
+	must(t, m.Close())
+	cfg.Backends[0] = raidstorage.WithCodec(fileIn(dir), xor(2))
+	for _, cfg.StateDir = range []string{cfg.StateDir, t.TempDir()} {
+		_, err := raidstorage.Open(t.Context(), cfg)
+		wantError(t, err, "with the codec and the key that it was filled with")
+	}
+}
+
+// pythonLike stands for Python's server: it packs, but takes neither a list of garbage nor a decoder.
+type pythonLike struct {
+	storage.Storage
+	storage.Packer
+	storage.RecordIterator
+}
+
+func TestPackWithGarbageCollectionIsNotAppliedToHalfAMirror(t *testing.T) {
+	t.Parallel()
+	memory, file := memstorage.New("server"), fileIn(t.TempDir())
+	m := openMirror(t, &raidstorage.MemoryRegister{}, file, raidstorage.WithCodec(opening(pythonLike{memory, memory, memory}), xor(1)))
+	storagetest.Commit(t, m, map[storage.OID]string{0: storagetest.Pickled("root"), 1: storagetest.Pickled("garbage")})
+	tid := storagetest.Commit(t, m, map[storage.OID]string{0: storagetest.Pickled("later")})
+	wantError(t, m.Pack(t.Context(), storage.PackOptions{Through: tid, GC: true}), "pack without GC")
+	must(t, m.Disable(t.Context(), m.Status().Backends[1].Name, "to read from the file"))
+	wantRecord(t, m, 1, storagetest.Pickled("garbage"))
+}
