@@ -172,6 +172,9 @@ func (r *packRun) run(ctx context.Context) (packYield, error) {
 	defer m.exclusion.End()
 	defer m.packing.Store(false)
 	defer cancel()
+	if err := m.refuseHalfCollection(r.req); err != nil {
+		return packYield{}, err
+	}
 	agreement := new(packAgreement)
 	defer agreement.scans.Close()
 

@@ -123,12 +123,6 @@ func (p *packPlan) begin(ctx context.Context) error {
 	if err := m.refuseBlindCollection(p.req.PackOptions, p.view.sessions...); err != nil {
 		return err
 	}
-	for _, s := range p.view.sessions {
-		if p.req.GC && s.opaque && nonNative(s) {
-			return &gcMismatchError{refusal: &InvalidError{Op: "pack",
-				Reason: "backend " + s.Name() + " cannot collect garbage below its codec; pack without GC"}}
-		}
-	}
 	metered := len(p.natives)
 	if p.isMixed() { // non-native backends report no progress
 		metered = 0

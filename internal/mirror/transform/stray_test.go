@@ -112,3 +112,21 @@ func TestPackWithGarbageCollectionIsNotAppliedToHalfAMirror(t *testing.T) {
 	must(t, m.Disable(t.Context(), m.Status().Backends[1].Name, "to read from the file"))
 	wantRecord(t, m, 1, storagetest.Pickled("garbage"))
 }
+
+func TestPackWithGarbageCollectionIsRefusedForABackendThatIsNotInSync(t *testing.T) {
+	t.Parallel()
+	for _, role := range []storage.Role{storage.RoleFull, storage.RoleAsync} {
+		memory := memstorage.New("server")
+		server := raidstorage.WithCodec(opening(pythonLike{memory, memory, memory}), xor(1))
+		m := openMirror(t, &raidstorage.MemoryRegister{}, fileIn(t.TempDir()), server)
+		name := m.Status().Backends[1].Name
+		if role == storage.RoleAsync {
+			must(t, m.Demote(t.Context(), name))
+		} else {
+			must(t, m.Disable(t.Context(), name, "maintenance"))
+		}
+		tid := storagetest.Commit(t, m, map[storage.OID]string{0: storagetest.Pickled("root"), 1: storagetest.Pickled("garbage")})
+		wantError(t, m.Pack(t.Context(), storage.PackOptions{Through: tid, GC: true}), "pack without GC")
+		must(t, m.Pack(t.Context(), storage.PackOptions{Through: tid}))
+	}
+}
