@@ -13,6 +13,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/transform"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 	"github.com/zeoraid/raidstorage/internal/text/pointintime"
 )
@@ -133,8 +134,11 @@ func (st *startup) salvageHint(matters func(*backend) bool) string {
 // hasMoved reports whether b is recorded as in sync, but at another location.
 func (b *backend) hasMoved() bool { return b.namedInSync() && b.identityChanged() }
 
-// isMismatched reports whether b has failed to open because its records do not fit its codec, or its lack of one.
-func (b *backend) isMismatched() bool { return lacksCodec(b.snapshot().cause) }
+// isMismatched reports whether b has failed to open because it is configured with the wrong codec, or without one.
+func (b *backend) isMismatched() bool {
+	mismatch, ok := errors.AsType[*transform.MismatchError](b.snapshot().cause)
+	return ok && !mismatch.Stray
+}
 
 // obstructed reports whether b is recorded as in sync, and has failed for a reason that leaves its data intact.
 func (b *backend) obstructed() bool {
@@ -209,8 +213,10 @@ func (st *startup) refuseFirst(ctx context.Context, why string, cause error) err
 			"a copy of the same database is resynced, and transactions that only it holds are saved in a file next to it; "+
 			"a different database is left unchanged and stays out of the mirror", st.forceChoices(copies))
 	}
-	if slices.ContainsFunc(st.m.backends, (*backend).isMismatched) {
+	if slices.ContainsFunc(st.m.backends, func(b *backend) bool { return lacksCodec(b.snapshot().cause) }) {
 		e.why = "all backends must open at the first start"
+	}
+	if slices.ContainsFunc(st.m.backends, (*backend).isMismatched) {
 		e.Hint = mismatchHint + "\n" + e.Hint
 	}
 	e.Hint = strings.TrimSpace(st.salvageHint(func(*backend) bool { return true }) + "\n" + e.Hint)

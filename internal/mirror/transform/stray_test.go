@@ -1,8 +1,10 @@
 package transform_test
 
 import (
+	"context"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
@@ -79,6 +81,20 @@ func TestWriteWithoutTheCodecNeedsForceToReplaceAnAbsentBackend(t *testing.T) {
 	wantError(t, err, "name it in Config.Force")
 	cfg.Force = []string{cfg.Backends[0].Name}
 	wantRecord(t, start(t, cfg), 1, "one")
+}
+
+func TestStartDoesNotWaitForABackendThatWasWrittenWithoutItsCodec(t *testing.T) {
+	t.Parallel()
+	cfg, _ := touchedMirror(t, 2, 1)
+	cfg.StateDir = t.TempDir()
+	cfg.Timeouts.Open = time.Hour
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	_, err := raidstorage.Open(ctx, cfg)
+	wantError(t, err, "-force "+cfg.Backends[1].Name)
+	if strings.Contains(err.Error(), "is mounted") || strings.Contains(err.Error(), "the key") {
+		t.Errorf("the error suggests another cause: %v", err)
+	}
 }
 
 func TestWrongKeyHasItsOwnHint(t *testing.T) {

@@ -135,7 +135,10 @@ func (f format) checkCodec() error {
 
 // MismatchError reports that a storage was not filled through the codec with which it is opened, or lacks its codec.
 // No retry can succeed.
-type MismatchError struct{ cause storage.InvalidError }
+type MismatchError struct {
+	Stray bool // the codec is right, but the last transaction was written without it
+	cause storage.InvalidError
+}
 
 func (e *MismatchError) Error() string { return e.cause.Error() }
 func (e *MismatchError) Unwrap() error { return &e.cause }
@@ -166,7 +169,7 @@ func (f format) checkStored(ctx context.Context, s storage.Storage) (stray stora
 			if from == last && errors.Is(err, errUnmarked) {
 				stray = last
 			}
-			mismatch = &MismatchError{storage.InvalidError{Op: s.Name(), Reason: fmt.Sprintf(
+			mismatch = &MismatchError{cause: storage.InvalidError{Op: s.Name(), Reason: fmt.Sprintf(
 				"the storage was filled with another codec or key, or without one (record of object %v in transaction %v: %v)",
 				r.OID, r.TID, err)}}
 		}
@@ -174,14 +177,14 @@ func (f format) checkStored(ctx context.Context, s storage.Storage) (stray stora
 	return 0, mismatch
 }
 
-// CheckLastWrite returns an error if s has a codec, but another program has written its last transaction
+// CheckLastWrite returns a [*MismatchError] if s has a codec, but another program has written its last transaction
 // without one. No other backend can copy that transaction.
 func CheckLastWrite(s storage.Storage) error {
 	for e := range codecs(s) {
 		if e.stray != 0 {
-			return &storage.InvalidError{Op: s.Name(), Reason: fmt.Sprintf(
+			return &MismatchError{Stray: true, cause: storage.InvalidError{Op: s.Name(), Reason: fmt.Sprintf(
 				"another program has written transaction %v without the codec; move this backend's files away, and let the mirror "+
-					"fill it again with Mirror.Recover, or name it in Config.Force if no other backend has the data", e.stray)}
+					"fill it again with Mirror.Recover, or name it in Config.Force if no other backend has the data", e.stray)}}
 		}
 	}
 	return nil
@@ -201,7 +204,7 @@ func CheckUnencoded(ctx context.Context, s storage.Storage) error {
 			return err
 		}
 		if len(records) > 0 && pickleref.HasCodecMark(records[0].Data) {
-			return &MismatchError{storage.InvalidError{Op: s.Name(),
+			return &MismatchError{cause: storage.InvalidError{Op: s.Name(),
 				Reason: "the storage was filled with a codec, and needs that codec: pass both to raidstorage.WithCodec"}}
 		}
 	}
