@@ -28,6 +28,12 @@ func scatteredLog(t *testing.T, transactions int) *filestorage.Storage {
 	t.Helper()
 	path := filepath.Join(testutil.MemoryDir(t), "Data.fs")
 	s := openFor(t, path, filestorage.Options{BlobDir: path + ".blobs", Durability: filestorage.NoSync})
+	for n := storage.OID(0); n < scatteredObjects && transactions > 0; n++ {
+		dir, err := s.BlobFolder(n << 16)
+		if err := errors.Join(err, os.MkdirAll(filepath.Dir(dir), 0o700)); err != nil {
+			t.Fatal(err)
+		}
+	}
 	for i := range transactions {
 		commit(t, s, storage.Meta{TID: risingTIDs(i)}, func(txn storage.Txn) (err error) {
 			for n := storage.OID(0); n < scatteredObjects && err == nil; n++ {
@@ -94,6 +100,47 @@ func TestObjectsFarFromAnyBlobShareOneLookup(t *testing.T) {
 	storeHiddenBlob(t, s, withBlob)
 	if blobs, accesses := readPart(t.Context(), t, s, 0, 2); accesses > 20 || !slices.Equal(blobs, []storage.OID{withBlob}) {
 		t.Errorf("%d disk accesses found the blobs of %v", accesses, blobs)
+	}
+}
+
+func TestWidelyScatteredObjectsShareLookups(t *testing.T) {
+	t.Parallel()
+	s := scatteredLog(t, 0)
+	commit(t, s, storage.Meta{}, func(txn storage.Txn) (err error) {
+		for n := storage.OID(1); n < 500 && err == nil; n++ {
+			err = txn.Store(t.Context(), n*0x1_0203_0405, 0, []byte("bucket"))
+		}
+		return err
+	})
+	want := []storage.OID{7, 1 << 12, 1 << 20, 1 << 28, 1 << 36, 1 << 44}
+	for _, oid := range want {
+		storeHiddenBlob(t, s, oid)
+	}
+	if blobs, accesses := readPart(t.Context(), t, s, 0, 10); accesses > 50 || !slices.Equal(blobs, want) {
+		t.Errorf("%d disk accesses found the blobs of %v", accesses, blobs)
+	}
+}
+
+func TestLargeUndoRestoresABlob(t *testing.T) {
+	t.Parallel()
+	const objects, withBlob = 2000, 1 << 20
+	s := scatteredLog(t, 0)
+	var tid storage.TID
+	for _, contents := range []string{"earlier", "later"} {
+		tid = commit(t, s, storage.Meta{}, func(txn storage.Txn) (err error) {
+			for n := storage.OID(0); n < objects && err == nil; n++ {
+				err = txn.Store(t.Context(), n<<8, tid, []byte(contents))
+			}
+			return errors.Join(err, storage.StoreBlob(t.Context(), txn, withBlob, tid, []byte("encrypted"), strings.NewReader(contents)))
+		})
+	}
+	tid = commit(t, s, storage.Meta{}, func(txn storage.Txn) error { return storage.Undo(t.Context(), txn, tid) })
+	blob, err := s.OpenBlob(t.Context(), withBlob, tid)
+	if err == nil {
+		err = errors.Join(iotest.TestReader(blob, []byte("earlier")), blob.Close())
+	}
+	if err != nil {
+		t.Error(err)
 	}
 }
 

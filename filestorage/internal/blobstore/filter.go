@@ -7,15 +7,14 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// Filter saves a log reader most lookups of files that do not exist. For each range of 256
-// oids, it caches which oids have a directory. The cache is valid for all transactions that were
+// Filter saves a log reader most lookups of files that do not exist. It caches the listings of directories, each of
+// which has a subdirectory for each value of one byte of an oid. The cache is valid for all transactions that were
 // committed before it was created. A Filter is not safe for concurrent use. A nil filter
 // excludes nothing.
 type Filter struct {
 	dir    *directory
-	ranges map[storage.OID]*[256 / 8]byte
-	bare   map[storage.OID]bool // the groups of 256 ranges that have no directory except those in ranges, by oid>>16
-	// The range that lookup has found last, because most records follow one with a similar oid.
+	ranges map[uint64]*bitmap // by rangeKey
+	// What lookup has found last, because most records follow one with a similar oid.
 	recentKey storage.OID
 	recent    oidRange
 }
@@ -23,6 +22,23 @@ type Filter struct {
 // maxFilterRanges bounds the memory of a Filter to about 30 MB, which covers 134 million oids. Beyond
 // that, a log that changes objects at random costs a directory listing for many of its records.
 const maxFilterRanges = 1 << 19
+
+// levels is the number of directories above that of an object. Its parent has the level 0.
+const levels = 8
+
+// rangeKey identifies the directory at a level above oid, by the bytes of oid in its path and a leading 1.
+func rangeKey(oid storage.OID, level int) uint64 { return (1<<56 | uint64(oid)>>8) >> (8 * level) }
+
+// bitmap lists the subdirectories of a directory. It may be nil if there are none.
+type bitmap [256 / 8]byte
+
+// has reports whether the directory, which is at the given level, has the subdirectory that leads to oid.
+func (m *bitmap) has(oid storage.OID, level int) bool {
+	i := byte(oid >> (8 * level))
+	return m != nil && m[i/8]&(1<<(i%8)) != 0
+}
+
+func (m *bitmap) set(i byte) { m[i/8] |= 1 << (i % 8) }
 
 // NewFilter returns an empty filter, or nil if none would help. s may be nil.
 func (s *Store) NewFilter() *Filter {
@@ -36,7 +52,7 @@ func newFilter(dir *directory) *Filter {
 	if dir.isLawn() { // a lawn may be one huge directory
 		return nil
 	}
-	return &Filter{dir: dir, ranges: make(map[storage.OID]*[256 / 8]byte), bare: make(map[storage.OID]bool)}
+	return &Filter{dir: dir, ranges: make(map[uint64]*bitmap)}
 }
 
 // mayHave returns false only if oid has no blobs.
@@ -45,15 +61,31 @@ func (b *Filter) mayHave(oid storage.OID) bool {
 		return true
 	}
 	if !b.covers(oid) {
-		b.remember(oid, b.dir.readRange(oid))
+		b.remember(oid, b.dir.readRange(oid, b.climbs()))
 	}
 	return !b.excludes(oid)
 }
 
-// lookup makes the range of oid the recent one, and reports whether it has been read.
+// HasNoDirectory reports whether oid certainly has no directory. It may read the disk, without a timeout.
+func (b *Filter) HasNoDirectory(oid storage.OID) bool { return !b.mayHave(oid) }
+
+// climbs reports whether the filter has met enough ranges that it pays to list the directories above a missing one.
+func (b *Filter) climbs() bool { return b.Size() >= 2 }
+
+// lookup makes the 256 oids around oid the recent range, and reports whether it is known which have a directory.
 func (b *Filter) lookup(oid storage.OID) bool {
-	bitmap, known := b.ranges[oid>>8]
-	b.recentKey, b.recent = oid>>8, oidRange{bitmap: bitmap, valid: known || b.bare[oid>>16]}
+	b.recentKey, b.recent = oid>>8, oidRange{}
+	for level := range levels {
+		listed, known := b.ranges[rangeKey(oid, level)]
+		if !known {
+			continue
+		}
+		if level == 0 {
+			b.recent.bitmap = listed
+		}
+		b.recent.valid = level == 0 || !listed.has(oid, level)
+		break
+	}
 	return b.recent.valid
 }
 
@@ -64,65 +96,71 @@ func (b *Filter) covers(oid storage.OID) bool {
 
 // excludes reports whether oid is known to have no blobs.
 func (b *Filter) excludes(oid storage.OID) bool {
-	if !b.covers(oid) {
-		return false
-	}
-	bitmap, low := b.recent.bitmap, byte(oid)
-	return bitmap == nil || bitmap[low/8]&(1<<(low%8)) == 0
+	return b.covers(oid) && !b.recent.bitmap.has(oid, 0)
 }
 
 // Includes reports whether oid is known to have a directory. It does no I/O.
 func (b *Filter) Includes(oid storage.OID) bool { return b != nil && b.covers(oid) && !b.excludes(oid) }
 
-// remember caches r, the range of oid, if it is valid.
+// remember caches r, a range of oid, if it is valid.
 func (b *Filter) remember(oid storage.OID, r oidRange) {
 	if !r.valid {
 		return
 	}
 	if b.Size() >= maxFilterRanges {
 		clear(b.ranges)
-		clear(b.bare)
 	}
-	if b.recent.valid = false; r.bare {
-		b.bare[oid>>16] = true
-	} else {
-		b.ranges[oid>>8] = r.bitmap
-	}
+	b.recent.valid = false
+	b.ranges[rangeKey(oid, r.level)] = r.bitmap
 }
 
 // Size returns the number of cached entries.
-func (b *Filter) Size() int {
-	return len(b.ranges) + len(b.bare)
-}
+func (b *Filter) Size() int { return len(b.ranges) }
 
-// oidRange lists which of 256 consecutive oids have a directory.
+// oidRange is the listing of a directory above that of an object.
 type oidRange struct {
-	bitmap *[256 / 8]byte // nil if none has
+	bitmap *bitmap
+	level  int
 	valid  bool
-	bare   bool // no range of its group has a directory
 }
 
-// readRange reads the range of oid. If that fails, the lookup of a file reports the error.
-func (d *directory) readRange(oid storage.OID) oidRange {
+// readRange lists the parent of oid's directory. If that is missing and climb is set, it lists the nearest directory above
+// that exists. If it fails, the lookup of a file reports the error.
+func (d *directory) readRange(oid storage.OID, climb bool) oidRange {
 	path := filepath.Dir(filepath.Join(d.path, d.oidDir(oid)))
-	entries, err := os.ReadDir(path)
-	r := oidRange{valid: true}
-	if isMissing(err) {
-		_, err := os.Lstat(filepath.Dir(path))
-		r.bare = isMissing(err)
+	listed, err := listRange(path)
+	if err == nil {
+		return oidRange{bitmap: listed, valid: true}
 	}
-	if ignoreMissing(err) != nil || err != nil && !d.isPresent() { // the directory may return
+	if !isMissing(err) {
 		return oidRange{}
 	}
-	if len(entries) > 0 {
-		r.bitmap = new([256 / 8]byte)
-	}
-	for _, e := range entries {
-		if low, ok := parseShortHex(e.Name()); ok && low <= 0xff {
-			r.bitmap[low/8] |= 1 << (low % 8)
+	r := oidRange{valid: true}
+	for level := 1; climb && level < levels && isMissing(err); level++ {
+		path = filepath.Dir(path)
+		listed, err = listRange(path)
+		if err == nil && !listed.has(oid, level) {
+			r.bitmap, r.level = listed, level
 		}
 	}
+	if !d.isPresent() { // the directory may return
+		return oidRange{}
+	}
 	return r
+}
+
+func listRange(path string) (*bitmap, error) {
+	entries, err := os.ReadDir(path)
+	if len(entries) == 0 {
+		return nil, err
+	}
+	listed := new(bitmap)
+	for _, e := range entries {
+		if i, ok := parseShortHex(e.Name()); ok && i <= 0xff {
+			listed.set(byte(i))
+		}
+	}
+	return listed, err
 }
 
 // add records that oid is about to get a directory.
@@ -130,19 +168,21 @@ func (b *Filter) add(oid storage.OID) {
 	if b == nil {
 		return
 	}
+	if b.Size() >= maxFilterRanges {
+		clear(b.ranges)
+	}
 	b.recent.valid = false
-	bitmap, known := b.ranges[oid>>8]
-	if !known && !b.bare[oid>>16] {
-		return // mayHave will read the directory
+	isNew := false // whether the directory at this level does not exist yet
+	for level := levels - 1; level >= 0; level-- {
+		listed, known := b.ranges[rangeKey(oid, level)]
+		if !known && !isNew {
+			continue // mayHave will read the directory
+		}
+		isNew = !listed.has(oid, level)
+		if listed == nil {
+			listed = new(bitmap)
+			b.ranges[rangeKey(oid, level)] = listed
+		}
+		listed.set(byte(oid >> (8 * level)))
 	}
-	if !known && b.Size() >= maxFilterRanges {
-		delete(b.bare, oid>>16)
-		return
-	}
-	if bitmap == nil {
-		bitmap = new([256 / 8]byte)
-		b.ranges[oid>>8] = bitmap
-	}
-	low := byte(oid)
-	bitmap[low/8] |= 1 << (low % 8)
 }

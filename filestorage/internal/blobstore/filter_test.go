@@ -10,7 +10,7 @@ import (
 func TestBlobFilterCoversALargeDatabase(t *testing.T) {
 	t.Parallel()
 	const objects = 62_000_000
-	filter := &Filter{ranges: make(map[storage.OID]*[256 / 8]byte)}
+	filter := newFilter(&directory{})
 	for oid := storage.OID(0); oid < objects; oid += 256 {
 		filter.remember(oid, oidRange{valid: true})
 	}
@@ -22,9 +22,9 @@ func TestBlobFilterCoversALargeDatabase(t *testing.T) {
 func TestBlobFilterNeedsNoListingForTheNeighborsOfNewBlobs(t *testing.T) {
 	t.Parallel()
 	filter := newFilter(&directory{})
-	filter.remember(0, oidRange{valid: true, bare: true})
+	filter.remember(0, oidRange{valid: true, level: 3})
 	filter.add(1000)
-	for oid := range storage.OID(1 << 16) {
+	for oid := range storage.OID(1 << 17) {
 		if got := filter.excludes(oid); got != (oid != 1000) {
 			t.Fatalf("excludes(%v) = %v", oid, got)
 		}
