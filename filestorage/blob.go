@@ -137,25 +137,11 @@ func (s *Storage) hasRevision(ctx context.Context, oid storage.OID, serial stora
 		if err != nil {
 			return false, err
 		}
-		found, err := v.hasRevision(ctx, oid, pos, serial, sc)
+		h, err := v.recordOf(ctx, oid, pos, serial, sc.buf[:datafs.MaxRecordHeaderLen])
 		if !v.leave(sc) {
-			return found, err
+			return h.Pos != 0, err
 		}
 	}
-}
-
-func (v *view) hasRevision(ctx context.Context, oid storage.OID, pos int64, serial storage.TID, sc *scratch) (bool, error) {
-	for pos != 0 {
-		h, _, err := v.recordAt(pos, v.end, oid, sc.buf[:datafs.MaxRecordHeaderLen])
-		if err != nil || h.TID == serial || h.TID < serial && !v.src.order.Load().affects(serial) {
-			return err == nil && h.TID == serial, err
-		}
-		if err := ctx.Err(); err != nil {
-			return false, err
-		}
-		pos = h.Prev
-	}
-	return false, nil
 }
 
 // attachBlob sets rec.OpenBlob if the record has a blob file or is of the blob class. In the second

@@ -5,6 +5,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
 	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
+	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -15,6 +16,10 @@ func (p *pending) installBlobs(ctx context.Context) error {
 	if p.t.s.blobs == nil {
 		return nil
 	}
+	var known *blobstore.Filter
+	if len(p.changed) > filterAfter { // a large undo
+		known = p.t.s.blobs.NewFilter()
+	}
 	for i := range p.records {
 		r := &p.records[i]
 		if r.blob == nil && r.undone == 0 && p.t.s.blobs.HasNoOrphan(r.OID) {
@@ -23,17 +28,17 @@ func (p *pending) installBlobs(ctx context.Context) error {
 		if err := ctx.Err(); err != nil {
 			return err
 		}
-		if err := p.installBlob(ctx, r); err != nil {
+		if err := p.installBlob(ctx, r, known); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (p *pending) installBlob(ctx context.Context, r *pendingRecord) (err error) {
+func (p *pending) installBlob(ctx context.Context, r *pendingRecord, known *blobstore.Filter) (err error) {
 	var earlier storage.TID
 	if r.blob == nil && r.undone != 0 && r.Back != 0 {
-		if earlier, err = p.earlierBlob(ctx, r); err != nil {
+		if earlier, err = p.earlierBlob(ctx, r, known); err != nil {
 			return err
 		}
 	}
@@ -55,18 +60,21 @@ func (p *pending) installBlob(ctx context.Context, r *pendingRecord) (err error)
 // earlierBlob returns the tid of the blob that the undo record r restores, following back pointers
 // until it finds a file. It returns 0 if that revision was not a blob, and an *UndoError if its
 // file is missing.
-func (p *pending) earlierBlob(ctx context.Context, r *pendingRecord) (storage.TID, error) {
+func (p *pending) earlierBlob(ctx context.Context, r *pendingRecord, known *blobstore.Filter) (storage.TID, error) {
 	s := p.t.s
 	for pos := r.Back; ; {
-		state, err := s.stateAt(ctx, r.OID, pos, p.pos)
+		state, err := s.stateNearby(ctx, r.OID, pos, p.pos)
 		if err != nil {
 			return 0, err
 		}
-		if err = s.blobs.Locator().Stat(r.OID, state.TID); err == nil {
-			return state.TID, nil
-		}
-		if !isMissing(err) {
-			return 0, s.ioError("vote: look up the earlier blob", err)
+		deadline.Report(ctx)
+		if !known.HasNoDirectory(r.OID) {
+			if err = s.blobs.Locator().Stat(r.OID, state.TID); err == nil {
+				return state.TID, nil
+			}
+			if !isMissing(err) {
+				return 0, s.ioError("vote: look up the earlier blob", err)
+			}
 		}
 		if state.Back == 0 {
 			return 0, p.checkNotBlob(ctx, r.undone, state)
@@ -77,17 +85,19 @@ func (p *pending) earlierBlob(ctx context.Context, r *pendingRecord) (storage.TI
 
 // checkNotBlob returns an *UndoError if the revision is of the blob class.
 func (p *pending) checkNotBlob(ctx context.Context, undone storage.TID, state objectState) error {
-	if state.Size > datafs.MaxBlobRecord {
+	if state.Size > datafs.MaxBlobRecord || state.Size == 0 {
 		return nil
 	}
-	v := p.t.s.committerView(ctx, p.pos)
-	data, err := v.bytesAt(state.RecordHeader)
-	if err == nil && p.t.s.blobs.Locator().Needs(state.OID, state.TID, data) {
+	s, data := p.t.s, make([]byte, state.Size)
+	if err := s.voter.headers.Peek(data, state.Data()); err != nil {
+		return s.ioError("read", err)
+	}
+	if s.blobs.Locator().Needs(state.OID, state.TID, data) {
 		const reason = "the blob to restore is missing; " +
 			`in a mirror, "zeoraid verify -repair" brings it back from another backend or a backup`
 		return &storage.UndoError{TID: undone, OID: state.OID, Reason: reason}
 	}
-	return err
+	return nil
 }
 
 // removeInstalled removes the blobs of an uncommitted transaction.

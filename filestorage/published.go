@@ -54,6 +54,8 @@ type source struct {
 	check atomic.Pointer[orderCheck] // nil unless order is only an assumption
 	lost  lostBlocks
 
+	bookmarks bookmarks
+
 	examined   atomic.Bool                  // whether a byte copy has found no flaw in the log and its index; see bytes_examine.go
 	secondRead atomic.Pointer[secondRead]   // nil unless such a copy is unconfirmed
 	verified   atomic.Pointer[verifiedPart] // of the latest inventory

@@ -15,7 +15,7 @@ import (
 // give true positions of records, and each record points to its transaction. A search therefore
 // narrows its range with, in this order:
 //
-//  1. The seek points, which need no read.
+//  1. The seek points and the results of recent searches, which need no read.
 //  2. A bisection over the anchors; see seekIndex.
 //  3. A walk from both ends of the range. A long range that remains has no current records, so its
 //     objects were rewritten, and the walk jumps along their pointers to previous records.
@@ -90,6 +90,9 @@ func (s *tidSearch) narrow(h datafs.TxnHeader, w *datafs.Window) error {
 	}
 	if !hidden {
 		s.r.addSeekPoint(h)
+	}
+	if h.TID == s.from && s.r.src.order.Load() == nil { // any other tid may be damaged
+		s.r.src.seeks.addRecent(h, s.r.seekGen)
 	}
 	if h.TID >= s.from || hidden {
 		s.back, s.backErr = h.Pos, nil

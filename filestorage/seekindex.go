@@ -22,6 +22,10 @@ type seekIndex struct {
 	spacing int64
 	gen     int // number of truncations; older readers cannot add points
 
+	// recent holds the last transactions that were searched for by their own tid, newest first. The next search is
+	// often for a neighbor, because callers that go through the log ask for one transaction at a time.
+	recent [recentSeeks]recentSeek
+
 	anchors  []int64 // sorted, and never modified
 	anchored int64   // end of the file when the anchors were chosen
 }
@@ -31,7 +35,13 @@ type seekPoint struct {
 	pos int64
 }
 
+type recentSeek struct {
+	seekPoint
+	end int64
+}
+
 const (
+	recentSeeks   = 32
 	maxSeekPoints = 16 << 10
 	seekSpacing   = 64 << 10 // initial spacing; doubled whenever the index is full
 	maxAnchors    = 64 << 10
@@ -87,6 +97,16 @@ func (l *seekIndex) pin(point seekPoint, truncations int) {
 	}
 }
 
+// addRecent records that a search has found h.
+func (l *seekIndex) addRecent(h datafs.TxnHeader, truncations int) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.gen == truncations {
+		copy(l.recent[1:], l.recent[:])
+		l.recent[0] = recentSeek{seekPoint{h.TID, h.Pos}, h.Next()}
+	}
+}
+
 func (l *seekIndex) searchLocked(tid storage.TID) (i int, found bool) {
 	return slices.BinarySearchFunc(l.points, tid, func(p seekPoint, tid storage.TID) int { return cmp.Compare(p.tid, tid) })
 }
@@ -107,6 +127,17 @@ func (l *seekIndex) around(from storage.TID, start, end int64) (front, back int6
 	if found {
 		front = back
 	}
+	for _, r := range l.recent {
+		switch {
+		case r.pos < front || r.pos >= back || r.end > back:
+		case r.tid == from:
+			return r.pos, r.pos
+		case r.tid < from:
+			front = r.end
+		default:
+			back = r.pos
+		}
+	}
 	return front, back
 }
 
@@ -116,6 +147,7 @@ func (l *seekIndex) truncate(pos int64) {
 	defer l.mu.Unlock()
 	l.gen++
 	l.anchors, l.anchored = nil, 0
+	clear(l.recent[:])
 	l.points = slices.DeleteFunc(l.points, func(p seekPoint) bool { return p.pos >= pos })
 }
 

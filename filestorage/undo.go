@@ -2,6 +2,7 @@ package filestorage
 
 import (
 	"context"
+	"slices"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
@@ -21,7 +22,12 @@ func (s *Storage) stateOf(ctx context.Context, oid storage.OID) (objectState, er
 	if pos == 0 {
 		return objectState{}, nil
 	}
-	// Objects that change together were often last written together, so one read serves several.
+	return s.stateNearby(ctx, oid, pos, end)
+}
+
+// stateNearby is stateAt through the voter's window. Objects that change together were often written together before,
+// so one read serves several.
+func (s *Storage) stateNearby(ctx context.Context, oid storage.OID, pos, end int64) (objectState, error) {
 	w := &s.voter.headers
 	w.End = min(end, max((pos/datafs.MinWindowSize+1)*datafs.MinWindowSize, pos+datafs.MaxRecordHeaderLen))
 	if b, err := w.At(pos, int(max(0, min(datafs.MaxRecordHeaderLen, end-pos)))); err == nil && len(b) >= datafs.RecordHeaderLen {
@@ -53,7 +59,7 @@ func (s *Storage) positionOf(oid storage.OID) (pos, end int64) {
 // committerView returns a view for the holder of the commit lock, under which the file cannot
 // change before end.
 func (s *Storage) committerView(ctx context.Context, end int64) view {
-	return view{s: s, src: s.f, end: end, ctx: ctx, direct: true}
+	return view{s: s, src: s.f, end: end, truncations: s.truncations.Load(), ctx: ctx, direct: true}
 }
 
 func (s *Storage) stateAt(ctx context.Context, oid storage.OID, pos, end int64) (objectState, error) {
@@ -72,18 +78,13 @@ func (s *Storage) stateAt(ctx context.Context, oid storage.OID, pos, end int64) 
 // revisionOf returns the revision of oid that transaction tid wrote, or the zero state if there is
 // none. pos is the position of the current record.
 func (s *Storage) revisionOf(ctx context.Context, oid storage.OID, pos int64, tid storage.TID, end int64) (objectState, error) {
-	for pos != 0 {
-		if err := ctx.Err(); err != nil {
-			return objectState{}, err
-		}
-		state, err := s.stateAt(ctx, oid, pos, end)
-		if err != nil || state.TID == tid {
-			return state, err
-		}
-		if state.TID < tid && !s.f.order.Load().affects(tid) {
-			return objectState{}, nil
-		}
-		pos = state.Prev
+	v := s.committerView(ctx, end)
+	h, err := v.recordOf(ctx, oid, pos, tid, make([]byte, datafs.MaxRecordHeaderLen))
+	if err != nil {
+		return objectState{}, err
+	}
+	if h.Pos != 0 {
+		return s.stateAt(ctx, oid, h.Pos, end)
 	}
 	// A pack cuts the revision chain, but may keep an older record for a later back pointer.
 	r, err := s.newLogReader(ctx)
@@ -91,7 +92,7 @@ func (s *Storage) revisionOf(ctx context.Context, oid storage.OID, pos int64, ti
 		return objectState{}, err
 	}
 	defer r.close()
-	h, err := r.findRecord(oid, tid)
+	h, err = r.findRecord(oid, tid)
 	if err != nil || h.Pos == 0 {
 		return objectState{}, err
 	}
@@ -106,14 +107,20 @@ func (p *pending) undo(ctx context.Context, tid storage.TID) error {
 		return err
 	}
 	defer r.close()
-	pos, err := r.undoable(tid)
+	from := r.end
+	if tid < p.lastUndone.tid && r.src.order.Load() == nil { // undos come newest first, so one search serves all
+		from = p.lastUndone.pos
+	}
+	pos, err := r.undoable(tid, from)
 	if err != nil {
 		return err
 	}
+	p.lastUndone = seekPoint{tid, pos}
 	records, err := r.lastRecords(pos)
 	if err != nil {
 		return err
 	}
+	p.records = slices.Grow(p.records, len(records))
 	for _, target := range records {
 		oid := target.OID
 		cur, err := p.t.s.stateOf(ctx, oid)
@@ -180,11 +187,12 @@ func (p *pending) unchangedSince(ctx context.Context, cur objectState, target da
 	return p.sameData(ctx, undone, payload{data: data, size: int64(len(data))})
 }
 
-// undoable returns the position of transaction tid, or an *UndoError if it is missing or packed.
-func (r *logReader) undoable(tid storage.TID) (int64, error) {
+// undoable returns the position of transaction tid, or an *UndoError if it is missing or packed. It must
+// precede the position from, after which no transaction is packed.
+func (r *logReader) undoable(tid storage.TID, from int64) (int64, error) {
 	// Search backwards, as Python does: if a pack has covered the transaction, it or a later one
 	// has StatusPacked.
-	for pos := r.end; pos > datafs.MagicLen; {
+	for pos := from; pos > datafs.MagicLen; {
 		h, err := r.before(pos)
 		if err != nil {
 			return 0, err

@@ -48,6 +48,8 @@ type pending struct {
 	byOID     map[storage.OID]int // indexes in records; nil while those are few or in the order of their oids
 	unordered bool                // records is not in the order of the oids
 	changed   []storage.OID
+	// lastUndone is the transaction of the last undo so far.
+	lastUndone seekPoint
 	// installed lists the blobs that Vote has renamed into place and that an abort removes.
 	installed   []blobstore.Name
 	extension   []byte // as written, including any checksum footer
