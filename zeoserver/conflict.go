@@ -169,13 +169,6 @@ func (t *txn) withMerged(changed []storage.OID) []storage.OID {
 	return slices.Compact(all)
 }
 
-// An undo is merged under the commit lock, so its size is limited: maxUndos transactions and, if
-// there are several, maxUndone object changes in total.
-const (
-	maxUndos  = 100
-	maxUndone = 10_000
-)
-
 // objectChanges lists the changes of one object in the order in which they are undone.
 type objectChanges struct {
 	oid  storage.OID
@@ -190,9 +183,12 @@ type objectChanges struct {
 // A transaction that mixes undos and stores is not merged, because each operation depends on the
 // earlier ones.
 func (t *txn) mergeUndo(ctx context.Context, refused *storage.UndoError) (bool, error) {
-	undone := t.log.undone()
-	if t.meta.TID != 0 || refused.OID == 0 || len(undone) == 0 || len(undone) > maxUndos {
+	if t.meta.TID != 0 || refused.OID == 0 {
 		return false, nil
+	}
+	undone, err := t.log.undone()
+	if err != nil || len(undone) == 0 || len(undone) != len(t.log.ops)+t.log.spilled {
+		return false, err
 	}
 	st := t.c.store
 	if err := st.publisher.awaitPending(ctx); err != nil {
@@ -211,7 +207,7 @@ func (t *txn) mergeUndo(ctx context.Context, refused *storage.UndoError) (bool, 
 	if err != nil {
 		return no(refused.OID, err)
 	}
-	t.log.ops = nil // if a merge fails, the transaction fails anyway
+	t.log.dropOps() // if a merge fails, the transaction fails anyway
 	for _, object := range objects {
 		o, err := t.revert(ctx, object)
 		if err != nil {
@@ -222,29 +218,22 @@ func (t *txn) mergeUndo(ctx context.Context, refused *storage.UndoError) (bool, 
 		}
 		t.merged = append(t.merged, object.oid)
 	}
-	for _, tid := range undone {
-		if err := t.checkUndoable(ctx, tid, refused.Reason); err != nil {
-			return no(refused.OID, err)
-		}
+	if err := t.checkUndoable(ctx, slices.Min(undone), refused.Reason); err != nil { // a pack reaches the oldest first
+		return no(refused.OID, err)
 	}
 	st.stats.resolved.Add(1)
 	return true, nil
 }
 
-// undone returns the transactions that the log undoes, in order, or nil if the log has other
-// operations too.
-func (l *opLog) undone() []storage.TID {
-	if l.spilled > 0 {
-		return nil
-	}
-	undone := make([]storage.TID, 0, len(l.ops))
-	for i := range l.ops {
-		if l.ops[i].kind != opUndo {
-			return nil
+// undone returns the transactions that the log undoes, in order.
+func (l *opLog) undone() (tids []storage.TID, _ error) {
+	err := l.each(func(_ int, o *op) error {
+		if o.kind == opUndo {
+			tids = append(tids, o.prev)
 		}
-		undone = append(undone, l.ops[i].prev)
-	}
-	return undone
+		return nil
+	})
+	return tids, err
 }
 
 // checkUndoable votes on the undo of tid alone. The storage must accept it, or refuse it for the
@@ -271,22 +260,20 @@ func (t *txn) checkUndoable(ctx context.Context, tid storage.TID, reason string)
 func (st *servedStorage) changesOf(ctx context.Context, undone []storage.TID) ([]objectChanges, error) {
 	var objects []objectChanges
 	at := make(map[storage.OID]int)
-	n := 0
 	for _, tid := range undone {
+		undoable := false
 		again := make(map[storage.OID]bool) // Python writes an object twice if two undos affect it
 		for txn, err := range st.storage.Iterate(ctx, tid, tid) {
 			if err != nil {
 				return nil, err
 			}
+			undoable = txn.Status != storage.StatusPacked
 			for rec, err := range txn.Records {
 				if err != nil {
 					return nil, err
 				}
 				if rec.Data == nil || rec.OpenBlob != nil {
 					return nil, fmt.Errorf("transaction %v contains a deletion or a blob (object %v)", tid, rec.OID)
-				}
-				if n++; n > maxUndone && len(undone) > 1 {
-					return nil, fmt.Errorf("more than %d changes", maxUndone)
 				}
 				if again[rec.OID] {
 					continue
@@ -301,8 +288,11 @@ func (st *servedStorage) changesOf(ctx context.Context, undone []storage.TID) ([
 				objects[i].tids = append(objects[i].tids, tid)
 			}
 		}
+		if !undoable {
+			return nil, fmt.Errorf("transaction %v is packed or does not exist", tid)
+		}
 	}
-	if n == 0 {
+	if len(objects) == 0 {
 		return nil, errors.New("the transaction changed no objects")
 	}
 	return objects, nil

@@ -241,6 +241,32 @@ func TestUndosOfOneTransactionAreMergedTogether(t *testing.T) {
 	}
 }
 
+func TestManyUndosAreMerged(t *testing.T) {
+	t.Parallel()
+	const undos = 150
+	for name, memory := range map[string]int64{"in memory": 0, "spilled": 1 << 10} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			c := serve(t, zeoserver.Config{StageMemoryBytes: memory}).connect(t)
+			set := []byte{0}
+			tids := []storage.TID{c.commit(write{1, 0, setOf(set...)})}
+			for n := range byte(undos + 1) {
+				set = append(set, n+1)
+				tids = append(tids, c.commit(write{1, tids[n], setOf(set...)}))
+			}
+			c.tpcBegin(1)
+			for i := undos; i > 0; i-- {
+				c.queue("undoa", undoIDOf(tids[i]), number(1))
+			}
+			c.must("vote", number(1))
+			c.must("tpc_finish", number(1))
+			if got, _, _ := c.load(1, storage.MaxTID); got != setOf(0, undos+1) {
+				t.Errorf("the set is %q", got)
+			}
+		})
+	}
+}
+
 func TestUndosThatCannotAllBeMergedChangeNothing(t *testing.T) {
 	t.Parallel()
 	c := serve(t, zeoserver.Config{}).connect(t)

@@ -173,6 +173,14 @@ func readOp(r *bufio.Reader) (*op, error) {
 	return o, err
 }
 
+// dropOps removes all operations, none of which may have a blob.
+func (l *opLog) dropOps() {
+	if l.file != nil {
+		l.file.Discard()
+	}
+	l.ops, l.file, l.spilled = nil, nil, 0
+}
+
 // close removes the log's files and releases its memory.
 func (l *opLog) close() {
 	l.prestaged.release()

@@ -4,7 +4,6 @@ import (
 	"context"
 
 	"github.com/zeoraid/raidstorage/internal/mirror/blobundo"
-	"github.com/zeoraid/raidstorage/storage"
 )
 
 // checkUndoneBlobs refuses an undo that would discard the contents of a blob. A mirror does that
@@ -13,13 +12,7 @@ func (t *txn) checkUndoneBlobs(ctx context.Context) error {
 	if len(t.vote.Changed) == 0 || t.meta.TID != 0 { // no undo, or a mirror's backend
 		return nil
 	}
-	var undone []storage.TID
-	err := t.log.each(func(_ int, o *op) error {
-		if o.kind == opUndo {
-			undone = append(undone, o.prev)
-		}
-		return nil
-	})
+	undone, err := t.log.undone()
 	if err != nil {
 		return err
 	}
