@@ -3,6 +3,8 @@ package zeoserver_test
 import (
 	"context"
 	"iter"
+	"slices"
+	"strings"
 	"sync/atomic"
 	"testing"
 
@@ -97,6 +99,55 @@ func TestInterleavedRecordIteratorsDoNotRestartForEachRecord(t *testing.T) {
 	}
 	if n := s.started.Load(); n > 0 {
 		t.Errorf("the second half of the records took %d iterations", n)
+	}
+}
+
+// recordsOf returns the oids that are left in a record iterator.
+func (c *client) recordsOf(id zeowire.Value) (oids []storage.OID) {
+	c.t.Helper()
+	for {
+		rec, ok := c.must("iterator_record_next", id).Items()
+		if !ok {
+			return oids
+		}
+		oid, _ := rec[0].OID()
+		oids = append(oids, oid)
+	}
+}
+
+func TestSmallTransactionsAreReadByOneIteration(t *testing.T) {
+	t.Parallel()
+	const txns, large, abandoned = 200, 50, 100
+	s := &iterationCounter{Storage: memstorage.New("1")}
+	c := serve(t, zeoserver.Config{Storages: map[string]storage.Storage{"1": s}}).connect(t)
+	for n := range uint64(txns) {
+		data := "x"
+		if n == large {
+			data = strings.Repeat("x", 1<<20)
+		}
+		c.commit(write{2*n + 1, 0, "x"}, write{2*n + 2, 0, data})
+	}
+	s.started.Store(0)
+	id := c.must("iterator_start", zeowire.None(), zeowire.None())
+	var unfinished zeowire.Value
+	for n := range storage.OID(txns) {
+		txn, _ := c.must("iterator_next", id).Items()
+		records := c.must("iterator_record_start", id, txn[0])
+		if n == abandoned {
+			unfinished = records
+			c.must("iterator_record_next", records)
+		} else if got := c.recordsOf(records); !slices.Equal(got, []storage.OID{2*n + 1, 2*n + 2}) {
+			t.Fatalf("transaction %d has the objects %v", n, got)
+		}
+	}
+	if got := c.recordsOf(unfinished); !slices.Equal(got, []storage.OID{2*abandoned + 2}) {
+		t.Errorf("a record iterator that was overtaken continues with the objects %v", got)
+	}
+	if v := c.must("iterator_next", id); !v.IsNone() {
+		t.Errorf("%v follows the last transaction", v)
+	}
+	if n := s.started.Load(); n > 10 {
+		t.Errorf("%d transactions took %d iterations", txns, n)
 	}
 }
 

@@ -18,7 +18,7 @@ func (c *conn) searchStart(k call, args *arguments) error {
 		return zeowire.ValueError(fmt.Sprintf("search text of %d bytes is too long: at most %d are allowed", n, zeowire.MaxSearchText))
 	}
 	i := &iterator{from: from, through: through, search: &txnsearch.Filter{User: string(user), Grep: string(grep)}}
-	return c.slowLane.add(k.method, func() {
+	return c.useIterators(k, func() {
 		id, err := c.iterators.add(i)
 		k.finish(zeowire.Int(id), err)
 	})
