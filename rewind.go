@@ -134,22 +134,49 @@ func (t *rewindTxn) Commit(ctx context.Context, meta Meta, locked past.Locked, v
 	return t.finishOwn(ctx)
 }
 
-// CheckSource refuses a transaction that is damaged on any backend, because the data may have been loaded
+// CheckSources refuses the transactions that are damaged on any backend, because the data may be loaded
 // from that one, and would get a valid checksum (rule V16).
-func (t *rewindTxn) CheckSource(ctx context.Context, tid TID) error {
+func (t *rewindTxn) CheckSources(ctx context.Context, tids []TID) map[TID]error {
+	damaged := make(map[TID]error)
 	for _, s := range t.m.view.Load().sessions {
 		if _, err := Can[storage.Prover](s.storage); err != nil {
 			continue // a ZEO server would scan its file
 		}
-		if s.replica.Hangs(guard.OpIterate) {
-			continue // it would cost a timeout for each transaction
-		}
-		for txn, err := range s.storage.Iterate(loadhint.IgnoreBlobs(ctx), tid, tid) {
-			if err == nil && compare.IsDamaged(txn) {
-				s.noteMarked(tid)
-				return &InvalidError{Op: "rewind", Reason: "transaction " + tid.String() + " is damaged on backend " + s.Name() + "; run zeoraid verify -repair"}
-			}
+		// A backend that hangs would cost a timeout for each transaction.
+		for rest := tids; len(rest) > 0 && !s.replica.Hangs(guard.OpIterate); {
+			rest = s.visitNearby(loadhint.IgnoreBlobs(ctx), rest, func(txn *Transaction) {
+				if compare.IsDamaged(txn) {
+					s.noteMarked(txn.TID)
+					reason := "transaction " + txn.TID.String() + " is damaged on backend " + s.Name() + "; run zeoraid verify -repair"
+					damaged[txn.TID] = &InvalidError{Op: "rewind", Reason: reason}
+				}
+			})
 		}
 	}
-	return nil
+	return damaged
+}
+
+// maxPassed is the number of unwanted transactions after which a search for the next one is cheaper than reading on.
+const maxPassed = 4
+
+// visitNearby visits the first of the ascending tids, unless it is unreadable, and those that follow closely in the log.
+// It returns the rest.
+func (s *session) visitNearby(ctx context.Context, tids []TID, visit func(*Transaction)) []TID {
+	visited, passed := 0, 0
+	for txn, err := range s.storage.Iterate(ctx, tids[0], tids[len(tids)-1]) {
+		if err != nil {
+			break
+		}
+		if txn.TID == tids[visited] {
+			visit(txn)
+			visited++
+			passed = 0
+		} else {
+			passed++
+		}
+		if visited == len(tids) || passed == maxPassed {
+			break
+		}
+	}
+	return tids[max(visited, 1):]
 }
