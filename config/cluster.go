@@ -14,6 +14,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
 	"github.com/zeoraid/raidstorage/internal/hosts/etcd"
+	"github.com/zeoraid/raidstorage/internal/hosts/remote"
 )
 
 // Cluster is the <cluster> section. It lists the hosts that serve the same mirrors, with one leader at a
@@ -234,7 +235,7 @@ func (c *Cluster) detectHost(own []net.Addr) string {
 	return found
 }
 
-// FetchStatus fetches the status of the named host through its cluster port. See [cluster.FetchStatus].
+// FetchStatus fetches the status of the named host through its cluster port. See [remote.FetchStatus].
 func (c *Cluster) FetchStatus(ctx context.Context, host string) ([]byte, error) {
 	i := slices.IndexFunc(c.Hosts, func(h Host) bool { return h.Name == host })
 	if i < 0 {
@@ -244,5 +245,5 @@ func (c *Cluster) FetchStatus(ctx context.Context, host string) ([]byte, error) 
 	if err != nil {
 		return nil, err
 	}
-	return cluster.FetchStatus(ctx, c.Hosts[i].Address.String(), tlsConfig)
+	return remote.FetchStatus(ctx, c.Hosts[i].Address.String(), tlsConfig)
 }

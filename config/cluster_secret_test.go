@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage/config"
-	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
+	"github.com/zeoraid/raidstorage/internal/hosts/remote"
 )
 
 const testSecret = "ABCDEFGHIJKLMNOPQRSTUVWXYZ"
@@ -75,9 +75,9 @@ func TestClusterPortRejectsOtherSecretsAndStores(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	port := cluster.NewPort(cluster.PortConfig{
-		Lender: func(string) *cluster.Lender { return nil },
-		Status: func() ([]byte, error) { return []byte("{}"), nil },
+	port := remote.NewServer(remote.ServerConfig{
+		Exporter: func(string) *remote.Exporter { return nil },
+		Status:   func() ([]byte, error) { return []byte("{}"), nil },
 	})
 	var serving sync.WaitGroup
 	serving.Go(func() { port.Serve(l) })

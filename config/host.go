@@ -15,6 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/disk/tempdir"
 	"github.com/zeoraid/raidstorage/internal/disk/turns"
 	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
+	"github.com/zeoraid/raidstorage/internal/hosts/remote"
 	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/internal/mirror/recordcache"
 	"github.com/zeoraid/raidstorage/storage"
@@ -82,16 +83,16 @@ func (c *Config) Digest() string {
 
 // Lend returns an exporter for each backend of the local host, keyed by MIRROR/BACKEND. No backend is
 // opened until a leader requests it. The caller must close the exporters.
-func (c *Config) Lend(logger *slog.Logger) (map[string]*cluster.Lender, error) {
+func (c *Config) Lend(logger *slog.Logger) (map[string]*remote.Exporter, error) {
 	return privateAPI{}.Lend(context.Background(), c, logger)
 }
 
 // Lend is [Config.Lend] with the disks of the server that ctx belongs to.
-func (privateAPI) Lend(ctx context.Context, c *Config, logger *slog.Logger) (map[string]*cluster.Lender, error) {
+func (privateAPI) Lend(ctx context.Context, c *Config, logger *slog.Logger) (map[string]*remote.Exporter, error) {
 	if err := c.checkBackupLinks(); err != nil {
 		return nil, err
 	}
-	all, disks := make(map[string]*cluster.Lender), cmp.Or(openargs.Of(ctx).Disks, new(turns.Disks))
+	all, disks := make(map[string]*remote.Exporter), cmp.Or(openargs.Of(ctx).Disks, new(turns.Disks))
 	for name, m := range mirrors(c.Here()) {
 		if err := m.checkBlobSettings(); err != nil {
 			return nil, err
@@ -117,7 +118,7 @@ func (privateAPI) Lend(ctx context.Context, c *Config, logger *slog.Logger) (map
 			}
 			left := findLeftovers(owner, dirs)
 			_ = left.Close() // see LockTempDirs
-			all[MemberName(name, b.Name)] = cluster.NewLender(withCleanup(open, left, logger))
+			all[MemberName(name, b.Name)] = remote.NewExporter(withCleanup(open, left, logger))
 		}
 	}
 	c.noteServerDir(logger)
@@ -156,16 +157,16 @@ func withCleanup(open openFunc, left leftovers, logger *slog.Logger) openFunc {
 }
 
 // PortConfig returns the configuration of the cluster port that exports this host's backends.
-func (c *Config) PortConfig(exporters map[string]*cluster.Lender, logger *slog.Logger) cluster.PortConfig {
+func (c *Config) PortConfig(exporters map[string]*remote.Exporter, logger *slog.Logger) remote.ServerConfig {
 	dirs := make(map[string][]string)
 	for name, m := range mirrors(c.Here()) {
 		for _, b := range m.Members {
 			dirs[MemberName(name, b.Name)] = append(tempDirs(b), m.ownTempDirs()...)
 		}
 	}
-	return cluster.PortConfig{
-		Lender: func(backend string) *cluster.Lender { return exporters[backend] },
-		Server: zeoserver.Config{TempDirs: dirs, MaxFrameBytes: c.Server.MaxMessageBytes, MemoryBytes: c.Server.ClientMemoryBytes, AllowPython2: true, Logger: logger},
+	return remote.ServerConfig{
+		Exporter: func(backend string) *remote.Exporter { return exporters[backend] },
+		ZEO:      zeoserver.Config{TempDirs: dirs, MaxFrameBytes: c.Server.MaxMessageBytes, MemoryBytes: c.Server.ClientMemoryBytes, AllowPython2: true, Logger: logger},
 	}
 }
 

@@ -7,7 +7,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
-	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
+	"github.com/zeoraid/raidstorage/internal/hosts/remote"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -22,7 +22,7 @@ func (privateAPI) Open(ctx context.Context, c *Config, logger *slog.Logger, star
 }
 
 // OpenTerm is [Config.OpenTerm] with the server's arguments.
-func (privateAPI) OpenTerm(ctx context.Context, c *Config, term Term, exporters map[string]*cluster.Lender, logger *slog.Logger, start opening.Start) (*Opened, error) {
+func (privateAPI) OpenTerm(ctx context.Context, c *Config, term Term, exporters map[string]*remote.Exporter, logger *slog.Logger, start opening.Start) (*Opened, error) {
 	return newOpened(term, exporters).openAll(ctx, c, logger, start)
 }
 

@@ -26,7 +26,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/disk/tempdir"
 	"github.com/zeoraid/raidstorage/internal/disk/turns"
 	"github.com/zeoraid/raidstorage/internal/format/savedlog"
-	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
+	"github.com/zeoraid/raidstorage/internal/hosts/remote"
 	"github.com/zeoraid/raidstorage/internal/mirror/autopack"
 	"github.com/zeoraid/raidstorage/internal/mirror/limits"
 	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
@@ -70,7 +70,7 @@ type Opened struct {
 }
 
 // newOpened returns an Opened without storages. Both arguments are nil on a standalone server.
-func newOpened(term Term, exporters map[string]*cluster.Lender) *Opened {
+func newOpened(term Term, exporters map[string]*remote.Exporter) *Opened {
 	return &Opened{
 		Storages:   make(map[string]storage.Storage),
 		Mirrors:    make(map[string]*raidstorage.Mirror),

@@ -16,6 +16,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/base/pausetimer"
 	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
+	"github.com/zeoraid/raidstorage/internal/hosts/remote"
 	"github.com/zeoraid/raidstorage/internal/mirror/limits"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoclient"
@@ -45,13 +46,13 @@ type reforcer interface{ ForcedAnew() bool }
 // OpenTerm opens the mirrors on the leader, as [Config.Open] does on a standalone server. It gets
 // local backends from exporters, the result of [Config.Lend], and remote backends from the cluster
 // ports of their hosts.
-func (c *Config) OpenTerm(ctx context.Context, term Term, exporters map[string]*cluster.Lender, logger *slog.Logger) (*Opened, error) {
+func (c *Config) OpenTerm(ctx context.Context, term Term, exporters map[string]*remote.Exporter, logger *slog.Logger) (*Opened, error) {
 	return newOpened(term, exporters).openAll(ctx, c, logger, opening.Start{})
 }
 
 // Backends returns the backends of the named mirror, so that a server can examine them before it opens
 // the mirror. term and exporters are those of [Config.OpenTerm], or nil on a standalone server.
-func (c *Config) Backends(mirror string, term Term, exporters map[string]*cluster.Lender, logger *slog.Logger) ([]storage.Backend, error) {
+func (c *Config) Backends(mirror string, term Term, exporters map[string]*remote.Exporter, logger *slog.Logger) ([]storage.Backend, error) {
 	var k *Mirror
 	if i := indexOf(c.Storages, mirror); i >= 0 {
 		k, _ = c.Storages[i].Kind.(*Mirror)
@@ -128,7 +129,7 @@ func (c *Config) termOpener(o *Opened, name, host string, client zeoclient.Optio
 			return nil, &storage.InvalidError{Op: "configuration", Reason: "backend " + name + " is not exported by this host"}
 		}
 		return func(ctx context.Context) (storage.Storage, error) {
-			s, err := exporter.Lend(ctx, term.Number())
+			s, err := exporter.Export(ctx, term.Number())
 			if err != nil {
 				return nil, err
 			}
@@ -147,7 +148,7 @@ func (c *Config) termOpener(o *Opened, name, host string, client zeoclient.Optio
 		return nil, err
 	}
 	client.CacheBytes, client.Dial = backendCacheBytes, c.Cluster.Dial
-	opts := cluster.BorrowOptions{
+	opts := remote.DialOptions{
 		Peer: host, Member: name, Host: c.Cluster.Self, Term: term.Number(), Confirm: term.Confirm, TLS: tlsConfig, Client: client,
 	}
 	return func(ctx context.Context) (storage.Storage, error) {
@@ -159,7 +160,7 @@ func (c *Config) termOpener(o *Opened, name, host string, client zeoclient.Optio
 			}
 			storage.StillOpening(ctx)
 		}
-		return cluster.Borrow(ctx, opts)
+		return remote.Dial(ctx, opts)
 	}, nil
 }
 
@@ -176,7 +177,7 @@ func resignIfDiskHangs(term Term, dirs []string) (done func() bool) {
 
 // termBackends tracks the backends that the mirrors of a term have open, by MIRROR/BACKEND.
 type termBackends struct {
-	exporters map[string]*cluster.Lender
+	exporters map[string]*remote.Exporter
 
 	mu          sync.Mutex // guards the fields below
 	hosts       []Host     // as of the last reload

@@ -98,7 +98,7 @@ func TestBackendsCannotConfirmATermWhileMembershipIsInDoubt(t *testing.T) {
 		t.Error("Stands succeeded, although another backend may be in sync")
 	}
 	term.sent--
-	if _, err := exporters["main/a"].Lend(t.Context(), 2); err != nil {
+	if _, err := exporters["main/a"].Export(t.Context(), 2); err != nil {
 		t.Fatal(err)
 	}
 	if o.Stands(t.Context()) == nil {

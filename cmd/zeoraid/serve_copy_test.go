@@ -15,7 +15,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
+	"github.com/zeoraid/raidstorage/internal/hosts/remote"
 	"github.com/zeoraid/raidstorage/internal/testkit/clustertest"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
@@ -211,7 +211,7 @@ func TestHostThatOthersCannotReachStaysOut(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	two := cluster.NewPort(cluster.PortConfig{Answer: func(context.Context, string) (string, func(net.Conn)) {
+	two := remote.NewServer(remote.ServerConfig{Answer: func(context.Context, string) (string, func(net.Conn)) {
 		return `{"standing": "unreachable", "reason": "host two cannot reach this host"}`, nil
 	}})
 	var served sync.WaitGroup
@@ -268,7 +268,7 @@ func TestLeaderServesOnlyTheGatewaysOfMembers(t *testing.T) {
 	defer cancel()
 	for _, host := range []string{"one", "two", "three"} {
 		question := fmt.Sprintf(`{"kind": "gateway", "from": {"host": %q, "address": %q, "run": "another"}}`, host, p.ports[host+" members"])
-		answer, nc, err := cluster.Ask(ctx, port, nil, question)
+		answer, nc, err := remote.Ask(ctx, port, nil, question)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
+	"github.com/zeoraid/raidstorage/internal/hosts/remote"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -109,7 +109,7 @@ func (c *testCluster) questions() (lines []string) {
 		}
 	}
 	ask := func(host, question string) (answer map[string]any) {
-		text, conn, err := cluster.Ask(t.Context(), c.address["port "+host], nil, question)
+		text, conn, err := remote.Ask(t.Context(), c.address["port "+host], nil, question)
 		must(t, err)
 		must(t, conn.Close())
 		must(t, json.Unmarshal([]byte(text), &answer))
@@ -133,7 +133,7 @@ func (c *testCluster) questions() (lines []string) {
 	}
 	list("an outdated bid", ask("one", fmt.Sprintf(`{"kind": "standing", "from": %s, "bid": {"id": "12ab", "through": 1}}`, two)))
 
-	text, conn, err := cluster.Ask(t.Context(), c.address["port one"], nil, "survey")
+	text, conn, err := remote.Ask(t.Context(), c.address["port one"], nil, "survey")
 	must(t, err)
 	defer conn.Close()
 	must(t, conn.SetDeadline(time.Now().Add(time.Minute)))

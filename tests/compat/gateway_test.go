@@ -16,7 +16,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/door"
-	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
+	"github.com/zeoraid/raidstorage/internal/hosts/remote"
 	"github.com/zeoraid/raidstorage/internal/zeo/gateway"
 	"github.com/zeoraid/raidstorage/internal/zeo/gatewayproto"
 	"github.com/zeoraid/raidstorage/memstorage"
@@ -34,16 +34,16 @@ func TestStandbyProtocol(t *testing.T) {
 	mirror := newQuicklySizedMirror(t)
 	root := names.tid("ROOT", storagetest.Commit(t, mirror, map[raidstorage.OID]string{0: storagetest.Pickled("root", 1, 2)}))
 	leader, leaderAddress := newGateway(t, gateway.Config{})
-	port := cluster.NewPort(cluster.PortConfig{
-		Lender: func(string) *cluster.Lender { return nil },
-		Answer: func(context.Context, string) (string, func(net.Conn)) { return "member", leader.Peers() },
-		Status: func() ([]byte, error) { return []byte(`{"version":1}`), nil },
+	port := remote.NewServer(remote.ServerConfig{
+		Exporter: func(string) *remote.Exporter { return nil },
+		Answer:   func(context.Context, string) (string, func(net.Conn)) { return "member", leader.Peers() },
+		Status:   func() ([]byte, error) { return []byte(`{"version":1}`), nil },
 	})
 	l, served := listen(t), make(chan error, 1)
 	go func() { served <- port.Serve(l) }()
 	t.Cleanup(func() { must(t, errors.Join(port.Close(), <-served)) })
 	address := wire.listen(t, l.Addr().String())
-	if status, err := cluster.FetchStatus(ctx, address, nil); string(status) != `{"version":1}` {
+	if status, err := remote.FetchStatus(ctx, address, nil); string(status) != `{"version":1}` {
 		t.Errorf("the status is %q, %v", status, err)
 	}
 	fresh := func(context.Context, string) error { return nil }
@@ -60,7 +60,7 @@ func TestStandbyProtocol(t *testing.T) {
 			if partitioned.Load() {
 				return nil, errors.New("the network is partitioned")
 			}
-			_, nc, err := cluster.Ask(ctx, address, nil, "gateway")
+			_, nc, err := remote.Ask(ctx, address, nil, "gateway")
 			return nc, err
 		}},
 	})

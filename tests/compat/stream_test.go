@@ -18,7 +18,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/disk/mounts"
 	"github.com/zeoraid/raidstorage/internal/disk/placement"
 	"github.com/zeoraid/raidstorage/internal/format/checksum"
-	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
+	"github.com/zeoraid/raidstorage/internal/hosts/remote"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/inventory"
 	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
@@ -87,7 +87,7 @@ func TestMaintenanceProtocol(t *testing.T) {
 func remoteFile(t *testing.T, wire *wiretap) raidstorage.Storage {
 	t.Helper()
 	dir := t.TempDir()
-	s, err := cluster.Borrow(t.Context(), export(t, wire, func(ctx context.Context) (raidstorage.Storage, error) {
+	s, err := remote.Dial(t.Context(), export(t, wire, func(ctx context.Context) (raidstorage.Storage, error) {
 		return filestorage.Open(ctx, filepath.Join(dir, "Data.fs"), filestorage.Options{BlobDir: filepath.Join(dir, "blobs")})
 	}))
 	must(t, err)
@@ -162,14 +162,14 @@ func TestPlacementProtocol(t *testing.T) {
 	for _, sent := range []*placement.HeldError{{Reason: "no disk"}, {Reason: "an earlier time", Restored: true}} {
 		held <- sent
 		ctx, _ := openargs.WithPlacement(t.Context(), placement.Request{Accepted: state, Resync: true})
-		_, err := cluster.Borrow(ctx, opts)
+		_, err := remote.Dial(ctx, opts)
 		if got, ok := errors.AsType[*placement.HeldError](err); !ok || got.Restored != sent.Restored {
 			t.Errorf("the host sent %#v, the leader got %#v", sent, err)
 		}
 	}
 	close(held)
 	ctx, found := openargs.WithPlacement(t.Context(), placement.Request{Override: true, Redundant: true})
-	s, err := cluster.Borrow(ctx, opts)
+	s, err := remote.Dial(ctx, opts)
 	must(t, err)
 	defer s.Close()
 	wire.decoded("leader got the state", *found)

@@ -15,7 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
-	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
+	"github.com/zeoraid/raidstorage/internal/hosts/remote"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/inventory"
 	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
@@ -143,7 +143,7 @@ func reportedFields(lines []string) (names []string) {
 // checkedFile is like [remoteFile], for a backend in dir whose leader provides peers.
 func checkedFile(t *testing.T, wire *wiretap, dir string, peers heal.Peers) raidstorage.Storage {
 	t.Helper()
-	s, err := cluster.Borrow(openargs.WithPeers(t.Context(), peers), export(t, wire, func(ctx context.Context) (raidstorage.Storage, error) {
+	s, err := remote.Dial(openargs.WithPeers(t.Context(), peers), export(t, wire, func(ctx context.Context) (raidstorage.Storage, error) {
 		return filestorage.Open(ctx, dir+"/Data.fs", filestorage.Options{BlobDir: dir + "/blobs"})
 	}))
 	must(t, err)

@@ -18,7 +18,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
-	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
+	"github.com/zeoraid/raidstorage/internal/hosts/remote"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -30,7 +30,7 @@ func TestClusterProtocol(t *testing.T) {
 	ctx, wire := t.Context(), &wiretap{}
 	stub := &stubBackend{wire: wire, fail: make(chan error, 1)}
 	opts := serveBackend(t, stub)
-	s, err := cluster.Borrow(ctx, opts)
+	s, err := remote.Dial(ctx, opts)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -123,7 +123,7 @@ func TestClusterProtocol(t *testing.T) {
 	}
 	streamed := len(contents(t, s))
 	must(t, s.Close())
-	s, err = cluster.Borrow(ctx, single)
+	s, err = remote.Dial(ctx, single)
 	must(t, err)
 	defer s.Close()
 	if n := len(contents(t, s)); n != streamed {
@@ -135,10 +135,10 @@ func TestClusterProtocol(t *testing.T) {
 
 	stale, unknown := opts, opts
 	stale.Term, unknown.Member = 56, "main/no such"
-	if _, err := cluster.Borrow(ctx, stale); !reflect.DeepEqual(err, &raidstorage.DeposedError{Term: 56, Newest: 57}) {
+	if _, err := remote.Dial(ctx, stale); !reflect.DeepEqual(err, &raidstorage.DeposedError{Term: 56, Newest: 57}) {
 		t.Errorf("a leader of an older term got %v", err)
 	}
-	if _, err := cluster.Borrow(ctx, unknown); err == nil {
+	if _, err := remote.Dial(ctx, unknown); err == nil {
 		t.Error("an unknown backend was opened")
 	}
 	keep(t, "wire", wire.listing(t))
@@ -154,7 +154,7 @@ func can[C any](t *testing.T, s raidstorage.Storage) C {
 }
 
 // serveBackend exports stub as main/a until the test ends, and returns how to connect to it.
-func serveBackend(t *testing.T, stub *stubBackend) cluster.BorrowOptions {
+func serveBackend(t *testing.T, stub *stubBackend) remote.DialOptions {
 	t.Helper()
 	dir := t.TempDir()
 	return export(t, stub.wire, func(ctx context.Context) (_ raidstorage.Storage, err error) {
@@ -168,11 +168,11 @@ func serveBackend(t *testing.T, stub *stubBackend) cluster.BorrowOptions {
 }
 
 // export is like [serveBackend], for the backend that open returns.
-func export(t *testing.T, wire *wiretap, open func(context.Context) (raidstorage.Storage, error)) cluster.BorrowOptions {
+func export(t *testing.T, wire *wiretap, open func(context.Context) (raidstorage.Storage, error)) remote.DialOptions {
 	t.Helper()
-	lender := cluster.NewLender(open)
-	port := cluster.NewPort(cluster.PortConfig{Lender: func(name string) *cluster.Lender {
-		return map[string]*cluster.Lender{"main/a": lender}[name]
+	exporter := remote.NewExporter(open)
+	port := remote.NewServer(remote.ServerConfig{Exporter: func(name string) *remote.Exporter {
+		return map[string]*remote.Exporter{"main/a": exporter}[name]
 	}})
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -181,11 +181,11 @@ func export(t *testing.T, wire *wiretap, open func(context.Context) (raidstorage
 	served := make(chan error, 1)
 	go func() { served <- port.Serve(l) }()
 	t.Cleanup(func() {
-		if err := errors.Join(port.Close(), <-served, lender.Close()); err != nil {
+		if err := errors.Join(port.Close(), <-served, exporter.Close()); err != nil {
 			t.Error(err)
 		}
 	})
-	opts := cluster.BorrowOptions{
+	opts := remote.DialOptions{
 		Address: l.Addr().String(), Member: "main/a", Host: "one", Term: 57, Silence: time.Minute,
 		Confirm: func(context.Context) error { return nil },
 	}

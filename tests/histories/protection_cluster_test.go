@@ -8,6 +8,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
+	"github.com/zeoraid/raidstorage/internal/hosts/remote"
 	"github.com/zeoraid/raidstorage/internal/testkit/clustertest"
 	"github.com/zeoraid/raidstorage/zeoclient"
 	"github.com/zeoraid/raidstorage/zeoserver"
@@ -51,9 +52,9 @@ func (c *protCluster) reach(b raidstorage.Backend) raidstorage.Backend {
 	b.Near = b.Name == leader
 	b.Open = func(ctx context.Context) (raidstorage.Storage, error) {
 		if b.Near {
-			return host.exporter.Lend(ctx, term.Number())
+			return host.exporter.Export(ctx, term.Number())
 		}
-		return cluster.Borrow(ctx, cluster.BorrowOptions{
+		return remote.Dial(ctx, remote.DialOptions{
 			Address: host.Addr().String(), Member: "main/" + b.Name, Host: leader, Term: term.Number(), Confirm: term.Confirm,
 			Client: zeoclient.Options{Dial: host.dial, TempDir: c.r.dir},
 		})
@@ -76,8 +77,8 @@ func (c *protCluster) closeBackends() (err error) {
 
 // protHost exports a backend. It is the listener of its own port, whose connections are pipes.
 type protHost struct {
-	exporter *cluster.Lender
-	port     *cluster.Port
+	exporter *remote.Exporter
+	port     *remote.Server
 	served   chan error
 
 	calls   chan net.Conn
@@ -86,8 +87,8 @@ type protHost struct {
 }
 
 func newProtHost(b raidstorage.Backend, tempDir string) *protHost {
-	h := &protHost{exporter: cluster.NewLender(b.Open), served: make(chan error, 1), calls: make(chan net.Conn), closed: make(chan struct{})}
-	h.port = cluster.NewPort(cluster.PortConfig{Lender: func(string) *cluster.Lender { return h.exporter }, Server: zeoserver.Config{TempDir: tempDir}})
+	h := &protHost{exporter: remote.NewExporter(b.Open), served: make(chan error, 1), calls: make(chan net.Conn), closed: make(chan struct{})}
+	h.port = remote.NewServer(remote.ServerConfig{Exporter: func(string) *remote.Exporter { return h.exporter }, ZEO: zeoserver.Config{TempDir: tempDir}})
 	go func() { h.served <- h.port.Serve(h) }()
 	return h
 }

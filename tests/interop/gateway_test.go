@@ -65,7 +65,7 @@ func (s *server) startStandby(ctx context.Context, spec serverSpec, cfg zeoserve
 	for name, section := range spec.Storages {
 		settings.Storages = append(settings.Storages, name)
 		settings.Replicas[name] = []gateway.Replica{{Name: "m-b", Hold: func() (storage.Storage, func() bool) {
-			if section.exported.Lender == nil {
+			if section.exported.Exporter == nil {
 				return nil, nil
 			}
 			backend, valid := section.exported.Hold()

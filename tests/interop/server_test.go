@@ -153,7 +153,7 @@ func (s *server) closeStorages() error {
 		}
 	}
 	for _, e := range s.exported {
-		if e.Lender != nil {
+		if e.Exporter != nil {
 			all = append(all, e.Close())
 		}
 	}

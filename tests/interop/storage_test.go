@@ -11,7 +11,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
-	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
+	"github.com/zeoraid/raidstorage/internal/hosts/remote"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/zeoclient"
 )
@@ -40,7 +40,7 @@ type storageSpec struct {
 }
 
 // exported is the second backend of a file mirror, as a host of a cluster has it.
-type exported struct{ *cluster.Lender }
+type exported struct{ *remote.Exporter }
 
 // memory holds the data of in-memory storages by path. Like a file, the data outlives the server.
 type memory map[string]*memstorage.Storage
@@ -82,8 +82,8 @@ func openFileMirror(ctx context.Context, spec storageSpec) (raidstorage.Storage,
 	}
 	second := member("-b", "-b")
 	if e := spec.exported; e != nil {
-		e.Lender = cluster.NewLender(second.Open)
-		second.Open = func(ctx context.Context) (raidstorage.Storage, error) { return e.Lend(ctx, 1) }
+		e.Exporter = remote.NewExporter(second.Open)
+		second.Open = func(ctx context.Context) (raidstorage.Storage, error) { return e.Export(ctx, 1) }
 	}
 	m, err := raidstorage.Open(ctx, raidstorage.Config{
 		Name:     filepath.Base(spec.Path),

@@ -16,7 +16,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/door"
 	"github.com/zeoraid/raidstorage/filestorage"
-	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
+	"github.com/zeoraid/raidstorage/internal/hosts/remote"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/internal/zeo/gateway"
 	"github.com/zeoraid/raidstorage/memstorage"
@@ -117,11 +117,11 @@ func readOnlyFile(t *testing.T) *database {
 // site is a mirror of two files, and the servers in front of it. They listen on Unix sockets in dir, so
 // that they keep their addresses when they are restarted.
 type site struct {
-	t       *testing.T
-	dir     string
-	mirror  *raidstorage.Mirror
-	lenders [2]*cluster.Lender
-	stops   []func()
+	t         *testing.T
+	dir       string
+	mirror    *raidstorage.Mirror
+	exporters [2]*remote.Exporter
+	stops     []func()
 }
 
 func (s *site) path(name string) string { return filepath.Join(s.dir, name) }
@@ -129,12 +129,12 @@ func (s *site) path(name string) string { return filepath.Join(s.dir, name) }
 func (s *site) start(serve func(*site)) {
 	cfg := raidstorage.Config{StateDir: s.t.TempDir(), TempDir: s.dir}
 	for i, name := range []string{"one", "two"} {
-		lender := cluster.NewLender(func(ctx context.Context) (storage.Storage, error) {
+		exporter := remote.NewExporter(func(ctx context.Context) (storage.Storage, error) {
 			return filestorage.Open(ctx, s.path(name), fileOptions(s.path(name)))
 		})
-		s.lenders[i], s.stops = lender, append(s.stops, func() { check(s.t, lender.Close()) })
+		s.exporters[i], s.stops = exporter, append(s.stops, func() { check(s.t, exporter.Close()) })
 		cfg.Backends = append(cfg.Backends, storage.Backend{Name: name, Open: func(ctx context.Context) (storage.Storage, error) {
-			return lender.Lend(ctx, 1)
+			return exporter.Export(ctx, 1)
 		}})
 	}
 	s.mirror = must(raidstorage.Open(s.t.Context(), cfg))(s.t)
@@ -214,7 +214,7 @@ func standby(s *site) {
 	})
 	follower := start("zeo", gateway.Config{
 		Leaders:  func() ([]string, error) { return []string{s.path("peers")}, nil },
-		Replicas: map[string][]gateway.Replica{"1": {{Name: "two", Hold: s.lenders[1].Hold, Appended: s.lenders[1].Appended}}},
+		Replicas: map[string][]gateway.Replica{"1": {{Name: "two", Hold: s.exporters[1].Hold, Appended: s.exporters[1].Appended}}},
 		Client:   zeoclient.Options{TempDir: s.dir},
 	})
 	testutil.Eventually(s.t, timeout, time.Millisecond, "the standby serves", follower.Serving)

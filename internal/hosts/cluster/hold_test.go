@@ -15,7 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/disk/mounts"
 	"github.com/zeoraid/raidstorage/internal/disk/placement"
-	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
+	"github.com/zeoraid/raidstorage/internal/hosts/remote"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/zeoclient"
@@ -42,20 +42,20 @@ func (s *heldSite) must(errs ...error) {
 // run starts the host of b and the mirror, calls use, and stops both.
 func (s *heldSite) run(use func(m *raidstorage.Mirror)) {
 	b := filestorage.Backend("b", s.b+"/Data.fs", filestorage.Options{BlobDir: s.b + "/blobs"})
-	lender := cluster.NewLender(b.Open)
-	defer lender.Close()
+	exporter := remote.NewExporter(b.Open)
+	defer exporter.Close()
 	switch s.way {
 	case "on the leader":
-		b.Open = func(ctx context.Context) (raidstorage.Storage, error) { return lender.Lend(ctx, 1) }
+		b.Open = func(ctx context.Context) (raidstorage.Storage, error) { return exporter.Export(ctx, 1) }
 	case "on another host":
-		port := cluster.NewPort(cluster.PortConfig{Lender: func(string) *cluster.Lender { return lender }, Server: zeoserver.Config{TempDir: s.t.TempDir()}})
+		port := remote.NewServer(remote.ServerConfig{Exporter: func(string) *remote.Exporter { return exporter }, ZEO: zeoserver.Config{TempDir: s.t.TempDir()}})
 		l, err := net.Listen("tcp", "127.0.0.1:0")
 		s.must(err)
 		served := make(chan error, 1)
 		go func() { served <- port.Serve(l) }()
 		defer func() { s.must(port.Shutdown(s.t.Context()), <-served) }()
 		b.Open = func(ctx context.Context) (raidstorage.Storage, error) {
-			return cluster.Borrow(ctx, cluster.BorrowOptions{Address: l.Addr().String(), Member: "main/b", Host: "other", Term: 1,
+			return remote.Dial(ctx, remote.DialOptions{Address: l.Addr().String(), Member: "main/b", Host: "other", Term: 1,
 				Confirm: func(context.Context) error { return nil }, Client: zeoclient.Options{TempDir: s.a}})
 		}
 	}

@@ -16,7 +16,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
-	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
+	"github.com/zeoraid/raidstorage/internal/hosts/remote"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
@@ -71,27 +71,27 @@ func (s *idleSite) file(name string) raidstorage.Backend {
 	return filestorage.Backend(name, path+".fs", filestorage.Options{BlobDir: path})
 }
 
-func (s *idleSite) exporter(name string) *cluster.Lender {
-	exporter := cluster.NewLender(s.file(name).Open)
+func (s *idleSite) exporter(name string) *remote.Exporter {
+	exporter := remote.NewExporter(s.file(name).Open)
 	s.t.Cleanup(func() { exporter.Close() })
 	return exporter
 }
 
 func (s *idleSite) onLeader(name string) raidstorage.Backend {
 	exporter := s.exporter(name)
-	return raidstorage.Backend{Name: name, Open: func(ctx context.Context) (storage.Storage, error) { return exporter.Lend(ctx, 1) }}
+	return raidstorage.Backend{Name: name, Open: func(ctx context.Context) (storage.Storage, error) { return exporter.Export(ctx, 1) }}
 }
 
 func (s *idleSite) onStandby(name string) raidstorage.Backend {
 	exporter := s.exporter(name)
-	port := cluster.NewPort(cluster.PortConfig{
-		Lender: func(string) *cluster.Lender { return exporter }, Server: zeoserver.Config{TempDir: s.dir},
+	port := remote.NewServer(remote.ServerConfig{
+		Exporter: func(string) *remote.Exporter { return exporter }, ZEO: zeoserver.Config{TempDir: s.dir},
 	})
-	opts := cluster.BorrowOptions{
+	opts := remote.DialOptions{
 		Address: "127.0.0.1:1", Member: "main/" + name, Host: "leader", Term: 1, Client: s.listen(port.Serve, port.Close),
 		Confirm: func(context.Context) error { return nil },
 	}
-	return raidstorage.Backend{Name: name, Open: func(ctx context.Context) (storage.Storage, error) { return cluster.Borrow(ctx, opts) }}
+	return raidstorage.Backend{Name: name, Open: func(ctx context.Context) (storage.Storage, error) { return remote.Dial(ctx, opts) }}
 }
 
 func (s *idleSite) onServer(name string) raidstorage.Backend {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
+	"github.com/zeoraid/raidstorage/internal/hosts/remote"
 	"github.com/zeoraid/raidstorage/internal/testkit/clustertest"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
 	"github.com/zeoraid/raidstorage/internal/testkit/seeded"
@@ -56,7 +57,7 @@ type site struct {
 	hosts  []*host
 
 	mu           sync.Mutex // guards the fields below
-	exporters    []*cluster.Lender
+	exporters    []*remote.Exporter
 	acknowledged []commit // in order of acknowledgement
 	written      int
 	shared       int // the largest group commit
@@ -73,7 +74,7 @@ func (s *site) play() {
 	var ports []func()
 	for i := range 2 {
 		s.disks = append(s.disks, mirrorfixture.NewDisk(fmt.Sprint("disk", i), s.random.Uint64()))
-		s.exporters = append(s.exporters, cluster.NewLender(s.disks[i].Open))
+		s.exporters = append(s.exporters, remote.NewExporter(s.disks[i].Open))
 		s.ports = append(s.ports, make(pipeListener))
 		ports = append(ports, s.serve(i))
 	}
@@ -115,7 +116,7 @@ func (s *site) play() {
 }
 
 // exporter returns the current exporter of backend i.
-func (s *site) exporter(i int) *cluster.Lender {
+func (s *site) exporter(i int) *remote.Exporter {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.exporters[i]
@@ -123,8 +124,8 @@ func (s *site) exporter(i int) *cluster.Lender {
 
 // serve exports backend i to other hosts until end is called.
 func (s *site) serve(i int) (end func()) {
-	port := cluster.NewPort(cluster.PortConfig{
-		Lender: func(string) *cluster.Lender { return s.exporter(i) }, Server: zeoserver.Config{TempDir: s.dir},
+	port := remote.NewServer(remote.ServerConfig{
+		Exporter: func(string) *remote.Exporter { return s.exporter(i) }, ZEO: zeoserver.Config{TempDir: s.dir},
 	})
 	calls, served := s.ports[i], make(chan error, 1)
 	go func() { served <- port.Serve(calls) }()
@@ -163,7 +164,7 @@ func (s *site) randomEvent() {
 		}
 		s.mu.Lock()
 		old := s.exporters[n]
-		s.exporters[n] = cluster.NewLender(s.disks[n].Open)
+		s.exporters[n] = remote.NewExporter(s.disks[n].Open)
 		s.mu.Unlock()
 		if err := old.Close(); err != nil {
 			s.Error(err)
@@ -207,12 +208,12 @@ func (s *site) leadMirror(name string) func(*cluster.Config) {
 // openBackend opens a backend for a host: its own directly, and another host's over the network.
 func (s *site) openBackend(ctx context.Context, t *cluster.Tenure, i int, host string) (raidstorage.Storage, error) {
 	if host != names[i] {
-		return cluster.Borrow(ctx, cluster.BorrowOptions{
+		return remote.Dial(ctx, remote.DialOptions{
 			Address: names[i] + ":1", Member: "main/a", Host: host, Term: t.Number(), Confirm: t.Confirm,
 			Client: zeoclient.Options{Dial: s.ports[i].dial, TempDir: s.dir},
 		})
 	}
-	lent, err := s.exporter(i).Lend(ctx, t.Number())
+	lent, err := s.exporter(i).Export(ctx, t.Number())
 	if err != nil {
 		return nil, err
 	}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
+	"github.com/zeoraid/raidstorage/internal/hosts/remote"
 	"github.com/zeoraid/raidstorage/internal/testkit/clustertest"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storagetest"
@@ -36,9 +37,9 @@ func TestSlowTakeoverContinues(t *testing.T) {
 			return nil
 		},
 		"a log that is read": func(ctx context.Context, pause func()) error {
-			l := cluster.NewLender(func(context.Context) (raidstorage.Storage, error) { return db.Another("exported"), nil })
+			l := remote.NewExporter(func(context.Context) (raidstorage.Storage, error) { return db.Another("exported"), nil })
 			defer l.Close()
-			s, err := l.Lend(ctx, 1)
+			s, err := l.Export(ctx, 1)
 			if err != nil {
 				return err
 			}
@@ -149,8 +150,8 @@ func TestATakeOverMayCopyALargeTransaction(t *testing.T) {
 					return func(ctx context.Context) (raidstorage.Storage, error) {
 						f := storagetest.Faulty(dbs[i].Another("x"))
 						f.Inject(storagetest.Fault{Call: storagetest.CallRestore, Kind: storagetest.Observe, Delay: 100 * time.Millisecond})
-						l := cluster.NewLender(func(context.Context) (raidstorage.Storage, error) { return f, nil })
-						return l.Lend(ctx, n.Number())
+						l := remote.NewExporter(func(context.Context) (raidstorage.Storage, error) { return f, nil })
+						return l.Export(ctx, n.Number())
 					}
 				}))
 				if err != nil {

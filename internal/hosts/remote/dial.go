@@ -24,20 +24,26 @@ import (
 // defaultSilence is how long a host may be unresponsive by default.
 const defaultSilence = 3 * time.Second
 
-// DialOptions specifies the backend that [Dial] connects to. Its fields are those of
-// cluster.BorrowOptions, which documents them and is converted to this type.
+// DialOptions specifies the backend that [Dial] connects to.
 type DialOptions struct {
-	Address string
-	Peer    string // the name of the host at Address, for messages
-	Member  string
-	Host    string
-	Term    uint64
+	Address string // host:port of the remote host's [Server]
+	Peer    string // the name of that host, for messages
+	Member  string // the backend, as MIRROR/BACKEND
+	Host    string // the name of this host, the leader
+	Term    uint64 // the leader's term
 
+	// Confirm checks that the term is still current. It is called for each connection, after the remote
+	// host has fenced all earlier leaders, because a host that has restarted does not remember earlier terms.
 	Confirm func(context.Context) error
 
-	TLS     *tls.Config
+	// TLS configures encrypted connections. Nil means plain TCP. If ServerName is empty, the host
+	// of Address is verified.
+	TLS *tls.Config
+	// Silence is how long the remote host may be unresponsive before the backend is considered
+	// lost. The default is 3 s.
 	Silence time.Duration
-	Client  zeoclient.Options
+	// Client holds the remaining connection settings: sizes, directories, the logger and the dialer.
+	Client zeoclient.Options
 }
 
 // validate returns an error for each invalid option, joined.

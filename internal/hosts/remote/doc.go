@@ -1,5 +1,4 @@
 // Package remote lets the leader of a cluster use backends on any host, and fences earlier leaders.
-// Package cluster wraps it as Lender, Port and Borrow.
 //
 // Each backend belongs to an [Exporter] on its own host. The Exporter grants one session at a time,
 // to the leader of the highest term that it has seen, and only after the previous session has

@@ -44,8 +44,17 @@ func NewExporter(open func(context.Context) (storage.Storage, error)) *Exporter 
 }
 
 // Export starts a session for the leader of term, which runs on this host. It revokes the previous
-// session, and returns only when no request of that session can take effect any more. See
-// cluster.Lender.Lend for the full contract.
+// session, and returns only when no request of that session can take effect any more: voted
+// transactions are aborted, and those that had begun to finish are durable or have failed. It returns a
+// [*storage.DeposedError] if it has seen a higher term, and a [*TwoLeadersError] if another host has
+// claimed the same one.
+//
+// Before it uses the backend, the leader must confirm that its term is still current, because a host
+// that has restarted does not remember earlier terms.
+//
+// Closing the storage ends the session and leaves the backend open. If the same term calls Export again
+// after it has modified the backend, its mirror has abandoned the storage after a fault, so the backend
+// is closed and reopened.
 func (e *Exporter) Export(ctx context.Context, term uint64) (storage.Storage, error) {
 	s, err := e.newSession(ctx, "", term)
 	if err != nil {
@@ -133,7 +142,8 @@ func (e *Exporter) fenceLocked(leader string, term uint64) (await func(context.C
 	return nil, nil
 }
 
-// Release implements cluster.Lender.Release.
+// Release fences earlier leaders like [Exporter.Export], and closes the backend, so that the leader of
+// term, which runs on this host, can replace its files. The next request opens it again.
 func (e *Exporter) Release(ctx context.Context, term uint64) error {
 	for ctx.Err() == nil {
 		open, await, err := e.tryRelease(term)
@@ -174,7 +184,8 @@ func (e *Exporter) checkTerm(term uint64) error {
 	return nil
 }
 
-// TwoLeadersError reports that two hosts claim to lead in the same term.
+// TwoLeadersError reports that two hosts claim to lead in the same term. An election grants each term
+// to only one host, so the hosts must be using different election services.
 type TwoLeadersError struct{ Term uint64 }
 
 func (e *TwoLeadersError) Error() string {

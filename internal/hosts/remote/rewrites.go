@@ -19,7 +19,8 @@ func (r *rewrites) begin() (end func()) {
 }
 
 // Hold returns the open backend for reads outside any session, or nil if it is not open or is being
-// rewritten. valid turns false before anything but an append takes effect (rule W3).
+// rewritten. valid turns false before anything but an append takes effect (rule W3). The backend may lack
+// transactions, and may hold some that were never acknowledged: only the leader knows what may be read.
 func (e *Exporter) Hold() (backend storage.Storage, valid func() bool) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -31,5 +32,6 @@ func (e *Exporter) Hold() (backend storage.Storage, valid func() bool) {
 	return e.backend.storage, func() bool { return e.rewrites.begun.Load() == begun }
 }
 
-// Appended returns the latest transaction that a leader has begun to finish on the backend, or 0.
+// Appended returns the latest transaction that a leader has begun to finish on the backend, or 0. It
+// shows whether the leader uses this backend or another one of the same name. It does not block.
 func (e *Exporter) Appended() storage.TID { return storage.TID(e.rewrites.appended.Load()) }

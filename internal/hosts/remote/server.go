@@ -44,11 +44,13 @@ type ServerConfig struct {
 	// Status returns the status of this host for [FetchStatus]. If it is nil, such requests are
 	// refused.
 	Status func() ([]byte, error)
-	// Answer, if not nil, answers the lines from [Ask]. See cluster.PortConfig.
+	// Answer answers a question from [Ask] with one line of less than 2000 bytes. If serve is not nil, it
+	// then gets the connection, which is closed when it returns. If Answer is nil, questions are refused.
 	Answer func(ctx context.Context, question string) (answer string, serve func(net.Conn))
 }
 
-// Server serves the cluster port, on which leaders on other hosts [Dial] this host's backends.
+// Server serves the cluster port, on which leaders on other hosts [Dial] this host's backends. Any
+// peer that can connect can write to them, so the listener needs a private network or client certificates.
 type Server struct {
 	cfg        ServerConfig
 	log        *slog.Logger

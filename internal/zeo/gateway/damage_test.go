@@ -21,7 +21,7 @@ func TestAStandbyAvoidsTheKnownDamageOfItsBackend(t *testing.T) {
 	s.commit(c, 2, "later")
 	s.awaitLocalReads(c, standby, 2)
 
-	backend, _ := standby.lenders["1"].Hold()
+	backend, _ := standby.exporters["1"].Hold()
 	log, err := os.ReadFile(backend.Name())
 	s.check(err)
 	file, err := os.OpenFile(backend.Name(), os.O_WRONLY, 0)

@@ -22,6 +22,7 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
+	"github.com/zeoraid/raidstorage/internal/hosts/remote"
 	"github.com/zeoraid/raidstorage/internal/mirror/health"
 	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/internal/multidb/points"
@@ -58,15 +59,15 @@ type site struct {
 
 type host struct {
 	*gateway.Gateway
-	name     string
-	lenders  map[string]*cluster.Lender // by storage
-	port     string                     // its cluster port; if it is empty, leaders use the lenders directly
-	address  atomic.Value               // a string; the latest listener
-	isolated atomic.Bool                // no new wire reaches or leaves it
-	refused  atomic.Int64               // its attempts to open a wire that have failed
-	loads    atomic.Int64               // that its gateway has sent to its own backend
-	damaged  atomic.Bool                // those loads find nothing
-	stall    atomic.Pointer[stall]      // set while its disk hangs
+	name      string
+	exporters map[string]*remote.Exporter // by storage
+	port      string                      // its cluster port; if it is empty, leaders use the exporters directly
+	address   atomic.Value                // a string; the latest listener
+	isolated  atomic.Bool                 // no new wire reaches or leaves it
+	refused   atomic.Int64                // its attempts to open a wire that have failed
+	loads     atomic.Int64                // that its gateway has sent to its own backend
+	damaged   atomic.Bool                 // those loads find nothing
+	stall     atomic.Pointer[stall]       // set while its disk hangs
 
 	unchecked  atomic.Bool  // after a restart, its backend does not check reads
 	endedLoads atomic.Int64 // that its backend has answered or failed
@@ -91,7 +92,7 @@ func newSiteWith(t testing.TB, durability filestorage.Durability, change func(*g
 	}
 	names := []string{"one", "two", "three"}
 	for _, name := range names {
-		s.hosts = append(s.hosts, &host{name: name, lenders: make(map[string]*cluster.Lender)})
+		s.hosts = append(s.hosts, &host{name: name, exporters: make(map[string]*remote.Exporter)})
 	}
 	var configs []gateway.Config
 	for _, h := range s.hosts {
@@ -111,7 +112,7 @@ func newSiteWith(t testing.TB, durability filestorage.Durability, change func(*g
 		s.storages = cfg.Storages
 		for _, name := range s.storages {
 			dir := testutil.PreallocatingDir(t) // so that votes can be prepared
-			h.lenders[name] = cluster.NewLender(func(ctx context.Context) (storage.Storage, error) {
+			h.exporters[name] = remote.NewExporter(func(ctx context.Context) (storage.Storage, error) {
 				if h.unchecked.Load() {
 					ctx = openargs.With(ctx, func(a *openargs.Args) { a.Peers, a.OnDamage = nil, func(uint64) {} })
 				}
@@ -121,8 +122,8 @@ func newSiteWith(t testing.TB, durability filestorage.Durability, change func(*g
 			if given := cfg.Replicas[name]; given != nil {
 				backend, timeout = cmp.Or(given[0].Name, backend), given[0].ReadTimeout
 			}
-			cfg.Replicas[name] = []gateway.Replica{{Name: backend, ReadTimeout: timeout, Appended: h.lenders[name].Appended, Hold: func() (storage.Storage, func() bool) {
-				backend, valid := h.lenders[name].Hold()
+			cfg.Replicas[name] = []gateway.Replica{{Name: backend, ReadTimeout: timeout, Appended: h.exporters[name].Appended, Hold: func() (storage.Storage, func() bool) {
+				backend, valid := h.exporters[name].Hold()
 				if backend == nil {
 					return nil, nil
 				}
@@ -187,7 +188,7 @@ func (s *site) close() {
 	s.cut(func(*wire) bool { return true })
 	s.pumps.Wait()
 	for _, h := range s.hosts {
-		for _, l := range h.lenders {
+		for _, l := range h.exporters {
 			s.check(l.Close())
 		}
 	}
@@ -236,10 +237,10 @@ func (s *site) open(h *host, force []string) *term {
 		for _, owner := range s.hosts {
 			cfg.Backends = append(cfg.Backends, storage.Backend{Name: owner.name, Open: func(ctx context.Context) (storage.Storage, error) {
 				if owner != h && owner.port != "" {
-					return cluster.Borrow(ctx, cluster.BorrowOptions{Address: owner.port, Member: name, Host: h.name, Term: held.Number(),
+					return remote.Dial(ctx, remote.DialOptions{Address: owner.port, Member: name, Host: h.name, Term: held.Number(),
 						Confirm: held.Confirm, Client: zeoclient.Options{TempDir: cfg.TempDir}})
 				}
-				return owner.lenders[name].Lend(ctx, held.Number())
+				return owner.exporters[name].Export(ctx, held.Number())
 			}})
 		}
 		t.mirrors[name], err = raidstorage.Open(ctx, cfg)
@@ -306,7 +307,7 @@ func (s *site) restart(next *host) {
 	old.close()
 	between := s.elect(next).Number()
 	for _, h := range s.hosts {
-		s.check(h.lenders["1"].Release(s.Context(), between))
+		s.check(h.exporters["1"].Release(s.Context(), between))
 	}
 	s.lead(next, s.open(next, nil))
 }

@@ -81,7 +81,7 @@ func TestLocalReadsStopWhenTheBackendIsRewritten(t *testing.T) {
 	s.awaitLocalReads(c, standby, 1)
 	s.eachWire(func(w *wire) { w.repliesLost.Store(w.from == standby) }) // no reply reaches the gateway
 	s.check(s.mirror().Disable(t.Context(), standby.name, "test"))
-	backend, err := standby.lenders["1"].Lend(t.Context(), s.leader.Load().Number()+1) // the same term would reopen it
+	backend, err := standby.exporters["1"].Export(t.Context(), s.leader.Load().Number()+1) // the same term would reopen it
 	s.check(err)
 	s.check(storage.Forwarder{Inner: backend}.TruncateAfter(t.Context(), first, second))
 	loads := standby.loads.Load()

@@ -20,7 +20,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
-	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
+	"github.com/zeoraid/raidstorage/internal/hosts/remote"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
@@ -46,7 +46,7 @@ type object struct {
 }
 
 func newRottingSite(t *testing.T, seed uint64) *rottingSite {
-	var ports []*cluster.Port
+	var ports []*remote.Server
 	var serving sync.WaitGroup
 	temp := t.TempDir()
 	t.Cleanup(func() { // after the mirrors have closed
@@ -59,9 +59,9 @@ func newRottingSite(t *testing.T, seed uint64) *rottingSite {
 	for _, h := range s.hosts {
 		l, err := net.Listen("tcp", "127.0.0.1:0")
 		s.check(err)
-		port := cluster.NewPort(cluster.PortConfig{Lender: func(name string) *cluster.Lender { return h.lenders[name] }, Server: zeoserver.Config{TempDir: temp}})
+		port := remote.NewServer(remote.ServerConfig{Exporter: func(name string) *remote.Exporter { return h.exporters[name] }, ZEO: zeoserver.Config{TempDir: temp}})
 		serving.Go(func() { _ = port.Serve(l) })
-		backend, _ := h.lenders["1"].Hold()
+		backend, _ := h.exporters["1"].Hold()
 		ports, h.port, s.logs[h] = append(ports, port), l.Addr().String(), backend.Name()
 	}
 	s.check(s.switchOver(t.Context(), s.hosts[0]))
@@ -250,7 +250,7 @@ func TestAStandbyServesNoDamageDuringATakeover(t *testing.T) {
 	s.isolate(old.host)
 	refused := standby.refused.Load()
 	s.await("the standby looks for a leader", func() bool { return standby.refused.Load() > refused })
-	_, err := standby.lenders["1"].Lend(openargs.WithPeers(t.Context(), startingPeers{}), s.elect(standby).Number())
+	_, err := standby.exporters["1"].Export(openargs.WithPeers(t.Context(), startingPeers{}), s.elect(standby).Number())
 	s.check(err)
 
 	ended := standby.endedLoads.Load()

@@ -20,6 +20,7 @@ import (
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
+	"github.com/zeoraid/raidstorage/internal/hosts/remote"
 	"github.com/zeoraid/raidstorage/internal/setup/diagnosis"
 	"github.com/zeoraid/raidstorage/internal/setup/hostaddr"
 	"github.com/zeoraid/raidstorage/internal/zeo/gateway"
@@ -30,8 +31,8 @@ import (
 type host struct {
 	*daemon
 	name      string
-	exporters map[string]*cluster.Lender // by MIRROR/BACKEND
-	exports   []string                   // the sorted keys of exporters
+	exporters map[string]*remote.Exporter // by MIRROR/BACKEND
+	exports   []string                    // the sorted keys of exporters
 	election  cluster.Seat
 	member    *member.Supervisor // nil unless etcd is embedded
 	addresses hostaddr.Cache
@@ -131,7 +132,7 @@ func (d *daemon) runHost(ctx context.Context) (err error) {
 		h.peers.admin = h.api
 	}
 	d.writePID()
-	return h.serve(ctx, cluster.NewPort(port), portListener, adminListener)
+	return h.serve(ctx, remote.NewServer(port), portListener, adminListener)
 }
 
 // amendCluster changes the <cluster> section of the configuration, and of each one that is loaded later.
@@ -149,7 +150,7 @@ func (h *host) amendCluster(amend func(*config.Cluster)) {
 
 // serve runs the election, the listeners and the background tasks until ctx is done or one of them
 // fails. The listeners and tasks stop only after the host has released the leader lock.
-func (h *host) serve(ctx context.Context, port *cluster.Port, portListener, adminListener net.Listener) error {
+func (h *host) serve(ctx context.Context, port *remote.Server, portListener, adminListener net.Listener) error {
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
 	var servers errgroup.Group

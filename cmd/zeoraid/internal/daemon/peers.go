@@ -26,6 +26,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/background"
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
+	"github.com/zeoraid/raidstorage/internal/hosts/remote"
 	"github.com/zeoraid/raidstorage/internal/setup/hostaddr"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 )
@@ -126,7 +127,7 @@ func (p *peers) open(ctx context.Context, address string, q question) (a answer,
 	if err != nil {
 		return a, nil, err
 	}
-	text, nc, err := cluster.Ask(hostaddr.With(ctx, &p.h.addresses), address, secure, string(line))
+	text, nc, err := remote.Ask(hostaddr.With(ctx, &p.h.addresses), address, secure, string(line))
 	if err != nil {
 		return a, nil, err
 	}
@@ -173,7 +174,7 @@ func (p *peers) askOthers(ctx context.Context, kind string, timeout time.Duratio
 	return replies
 }
 
-// answer implements [cluster.PortConfig.Answer].
+// answer implements [remote.ServerConfig.Answer].
 func (p *peers) answer(ctx context.Context, line string) (string, func(net.Conn)) {
 	if line == restore.Question {
 		return restore.Question, func(nc net.Conn) { p.h.serveSurvey(ctx, nc) }

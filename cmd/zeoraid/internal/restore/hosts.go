@@ -30,14 +30,14 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/format/statefile"
-	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
+	"github.com/zeoraid/raidstorage/internal/hosts/remote"
 	"github.com/zeoraid/raidstorage/internal/multidb/points"
 	"github.com/zeoraid/raidstorage/internal/setup/serverid"
 	"github.com/zeoraid/raidstorage/internal/text/release"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// Question is the line for [cluster.Ask], and the answer of a host that then calls [ServeSurvey].
+// Question is the line for [remote.Ask], and the answer of a host that then calls [ServeSurvey].
 const Question = "survey"
 
 const (
@@ -175,7 +175,7 @@ func askHosts(ctx context.Context, c *config.Cluster, at storage.TID) ([]*peer, 
 				address = *c.ListenAddress
 				address.Port = cmp.Or(address.Port, v.Address.Port)
 			}
-			if answer, p.conn, p.err = cluster.Ask(dial, address.String(), forHost(secure, v), Question); p.err == nil && answer != Question {
+			if answer, p.conn, p.err = remote.Ask(dial, address.String(), forHost(secure, v), Question); p.err == nil && answer != Question {
 				p.err = new(release.TooOldError)
 			}
 			if p.err == nil {

@@ -13,7 +13,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage/config"
-	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
+	"github.com/zeoraid/raidstorage/internal/hosts/remote"
 )
 
 // An idle leader claims to commit until its next health check.
@@ -44,7 +44,7 @@ func TestAClusterThatHasJustLostItsDataIsNotTakenForHealthy(t *testing.T) {
 		record.Last.TID = 5
 		return Host{Quorum: true, Commits: surveys.Add(1) == 1, Records: map[string]Record{"1": record}}
 	}
-	port := cluster.NewPort(cluster.PortConfig{Answer: func(ctx context.Context, _ string) (string, func(net.Conn)) {
+	port := remote.NewServer(remote.ServerConfig{Answer: func(ctx context.Context, _ string) (string, func(net.Conn)) {
 		return Question, func(nc net.Conn) { ServeSurvey(ctx, nc, cfg, describe) }
 	}})
 	var serving sync.WaitGroup

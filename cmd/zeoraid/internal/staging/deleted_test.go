@@ -12,7 +12,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/filestorage"
-	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
+	"github.com/zeoraid/raidstorage/internal/hosts/remote"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -20,14 +20,14 @@ import (
 // mirrorOf serves sites until stop is called. With exported, each is behind the exporter of a cluster host.
 func mirrorOf(t *testing.T, exported bool, sites ...*site) (_ *raidstorage.Mirror, stop func()) {
 	cfg := raidstorage.Config{Membership: &raidstorage.MemoryRegister{}}
-	var hosts []*cluster.Lender
+	var hosts []*remote.Exporter
 	for i, s := range sites {
 		check(t, s.db.Close())
 		b := filestorage.Backend(fmt.Sprint("b", i), s.Path, filestorage.Options{BlobDir: s.BlobDir})
 		if exported {
-			host := cluster.NewLender(b.Open)
+			host := remote.NewExporter(b.Open)
 			hosts = append(hosts, host)
-			b.Open = func(ctx context.Context) (storage.Storage, error) { return host.Lend(ctx, 1) }
+			b.Open = func(ctx context.Context) (storage.Storage, error) { return host.Export(ctx, 1) }
 		}
 		cfg.Backends = append(cfg.Backends, b)
 	}
