@@ -121,7 +121,7 @@ func (s *Server) clusterStatus() *Cluster {
 	v := &Cluster{
 		Host: s.cfg.Host, Role: string(st.Role), Reason: oneLine(st.Reason), OwnFailure: oneLine(st.OwnFailure), Since: st.Since,
 		Leader: st.Leader.Name, Term: st.Leader.Term, Led: st.Leader.Led, LeaseLeft: st.LeaseLeft,
-		TakeOvers: st.TakeOvers, TookOver: st.TookOver, EtcdErrors: st.SeatErrors, Error: oneLine(st.Err), Hosts: []ClusterHost{},
+		TakeOvers: st.TakeOvers, TookOver: st.TookOver, EtcdErrors: st.ElectionErrors, Error: oneLine(st.Err), Hosts: []ClusterHost{},
 	}
 	if st.Role == cluster.TakingOver {
 		v.PreviousFailure, v.Startup = v.Reason, s.startupTasks()

@@ -29,7 +29,7 @@ func TestAHostCreatesItsBackendDirectoryOnlyOnce(t *testing.T) {
 		for _, w := range r.Warnings {
 			warned = warned || strings.Contains(w.Message, "mount its disk")
 		}
-		exporters, err := r.Config.Lend(slog.New(slog.DiscardHandler))
+		exporters, err := r.Config.Export(t.Context(), slog.New(slog.DiscardHandler))
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
@@ -35,12 +36,12 @@ func TestExportedBackendsHaveACache(t *testing.T) {
 	t.Parallel()
 	dir, logger := t.TempDir(), slog.New(slog.DiscardHandler)
 	c := hosted(t, dir, file(dir, "a", "host one\n"))
-	exporters, err := c.Lend(logger)
+	exporters, err := c.Export(t.Context(), logger)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer exporters["main/a"].Close()
-	o, err := c.OpenTerm(t.Context(), new(oneTerm), exporters, logger)
+	o, err := c.OpenTerm(t.Context(), new(oneTerm), exporters, logger, opening.Start{})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -134,11 +134,11 @@ func (c *Cluster) listenAddress(self Host) Address {
 	return Address{Host: c.ListenAddress.Host, Port: cmp.Or(c.ListenAddress.Port, self.Address.Port)}
 }
 
-// Seat returns the leader lock in the configured etcd, without contacting etcd.
-func (c *Cluster) Seat() (cluster.Seat, error) {
+// Election returns the leader lock in the configured etcd, without contacting etcd.
+func (c *Cluster) Election() (cluster.Election, error) {
 	opts := etcd.Options{Endpoints: c.Etcd.URLs, Cluster: c.Name, User: c.Etcd.User, Lease: c.Lease, Dial: c.Dial}
 	if c.Embedded() {
-		return c.embeddedSeat(opts)
+		return c.embeddedElection(opts)
 	}
 	if c.Etcd.PasswordFile != "" {
 		var err error

@@ -96,8 +96,8 @@ func (c *Cluster) bindToStore(config *tls.Config) *tls.Config {
 	return config
 }
 
-// embeddedSeat returns the leader lock in the members of the listed hosts. It prefers the local one.
-func (c *Cluster) embeddedSeat(opts etcd.Options) (_ cluster.Seat, err error) {
+// embeddedElection returns the leader lock in the members of the listed hosts. It prefers the local one.
+func (c *Cluster) embeddedElection(opts etcd.Options) (_ cluster.Election, err error) {
 	for _, h := range c.Hosts {
 		at := len(opts.Endpoints)
 		if h.Name == c.Self {

@@ -1,8 +1,8 @@
 // Package config reads the ZConfig files that ZEO servers use, and opens the storages, mirrors,
 // listeners and log that they describe.
 //
-// Most programs need only [Load], [Config.Open] and [Server.Listen], and perhaps [Check] and
-// [Opened.Reload]. The functions for hosts, terms and agreed configurations exist for "zeoraid serve".
+// Programs can rely on [Load], [Check], [Config.Open], [Server.Listen] and [Opened.Reload], and on the
+// types that these need. Everything else exists for the program zeoraid, and can change in any release.
 //
 // The files run_*.go open and reload what the others have parsed, and package jobs runs the background work.
 //

@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
 	"github.com/zeoraid/raidstorage/internal/hosts/etcd"
 )
 
@@ -36,7 +37,7 @@ func TestHostFollowsAChangeOfItsEtcdPassword(t *testing.T) {
 	dir := t.TempDir()
 	path := saveSecret(t, dir, "password", "first\n")
 	cluster := config.Cluster{Name: "main", Etcd: config.Etcd{URLs: []string{server.URL}, User: "me", PasswordFile: path}}
-	election, err := cluster.Seat()
+	election, err := cluster.Election()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -61,7 +62,7 @@ func TestHostFollowsAChangeOfItsEtcdPassword(t *testing.T) {
 	lasting.Store("third")
 	valid.Store("fourth")
 	saveSecret(t, dir, "password", "fourth\n")
-	client := election.(*etcd.Seat)
+	client := election.(*etcd.Election)
 	if _, err := client.Warning(t.Context()); err != nil || client.Password() != "fourth" {
 		t.Errorf("the password is %q after a health check (%v)", client.Password(), err)
 	}

@@ -23,3 +23,17 @@ var (
 	ClusterClientTLS = (*Cluster).clientTLS
 	ZEOClientTLS     = (*ZEOClient).clientTLS
 )
+
+// TempDirs returns the directories for spooling large transactions and blobs, by storage name.
+func (c *Config) TempDirs() map[string][]string {
+	all := make(map[string][]string)
+	for _, v := range c.Here() {
+		if dirs := tempDirs(v); dirs != nil {
+			all[v.Name] = dirs
+		}
+	}
+	return all
+}
+
+// Empty reports whether there are no changes.
+func (d Difference) Empty() bool { return len(d.Changes)+len(d.Hosts)+len(d.Sites)+len(d.Fixed) == 0 }

@@ -81,14 +81,10 @@ func (c *Config) Digest() string {
 	return hex.EncodeToString(sum.Sum(nil)[:8])
 }
 
-// Lend returns an exporter for each backend of the local host, keyed by MIRROR/BACKEND. No backend is
-// opened until a leader requests it. The caller must close the exporters.
-func (c *Config) Lend(logger *slog.Logger) (map[string]*remote.Exporter, error) {
-	return privateAPI{}.Lend(context.Background(), c, logger)
-}
-
-// Lend is [Config.Lend] with the disks of the server that ctx belongs to.
-func (privateAPI) Lend(ctx context.Context, c *Config, logger *slog.Logger) (map[string]*remote.Exporter, error) {
+// Export returns an exporter for each backend of the local host, keyed by MIRROR/BACKEND. No backend is
+// opened until a leader requests it. They share the disks of the server that ctx belongs to. The caller must
+// close them.
+func (c *Config) Export(ctx context.Context, logger *slog.Logger) (map[string]*remote.Exporter, error) {
 	if err := c.checkBackupLinks(); err != nil {
 		return nil, err
 	}

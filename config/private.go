@@ -7,7 +7,6 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
-	"github.com/zeoraid/raidstorage/internal/hosts/remote"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -19,16 +18,6 @@ type privateLink = opening.Link[privateAPI]
 // Open is [Config.Open] with the server's arguments.
 func (privateAPI) Open(ctx context.Context, c *Config, logger *slog.Logger, start opening.Start) (*Opened, error) {
 	return c.open(ctx, logger, start)
-}
-
-// OpenTerm is [Config.OpenTerm] with the server's arguments.
-func (privateAPI) OpenTerm(ctx context.Context, c *Config, term Term, exporters map[string]*remote.Exporter, logger *slog.Logger, start opening.Start) (*Opened, error) {
-	return newOpened(term, exporters).openAll(ctx, c, logger, start)
-}
-
-// ReopenMirrors is [Opened.ReopenMirrors] with the server's arguments.
-func (privateAPI) ReopenMirrors(ctx context.Context, o *Opened, c *Config, logger *slog.Logger, start opening.Start) error {
-	return o.reopenMirrors(ctx, c, logger, start)
 }
 
 // Storages returns o.Storages, and may be called while mirrors are reopened.

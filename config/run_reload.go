@@ -30,9 +30,6 @@ type Difference struct {
 	Fixed []string
 }
 
-// Empty reports whether there are no changes.
-func (d Difference) Empty() bool { return len(d.Changes)+len(d.Hosts)+len(d.Sites)+len(d.Fixed) == 0 }
-
 // Diff compares two configurations. A backend whose storage settings differ is replaced: it is reopened and
 // resynced.
 func Diff(old, new *Config) Difference {

@@ -58,11 +58,7 @@ func partition(all []resource, names []string) (named, others []resource) {
 
 // ReopenMirrors opens the mirrors that [Opened.CloseMirrors] has closed, as c describes them. It has the same
 // precondition, and the errors of [Config.Open]. On error, they all stay closed.
-func (o *Opened) ReopenMirrors(ctx context.Context, c *Config, logger *slog.Logger) error {
-	return o.reopenMirrors(ctx, c, logger, opening.Start{})
-}
-
-func (o *Opened) reopenMirrors(ctx context.Context, c *Config, logger *slog.Logger, start opening.Start) (err error) {
+func (o *Opened) ReopenMirrors(ctx context.Context, c *Config, logger *slog.Logger, start opening.Start) (err error) {
 	logger = cmp.Or(logger, slog.New(slog.DiscardHandler))
 	if o.term != nil {
 		return &storage.InvalidError{Op: "reopen", Reason: "the mirrors of a cluster open only with a new term"}

@@ -18,18 +18,6 @@ import (
 	"github.com/zeoraid/raidstorage/internal/disk/tempdir"
 )
 
-// TempDirs returns the directories for spooling large transactions and blobs, by storage name, for the ZEO
-// server's configuration.
-func (c *Config) TempDirs() map[string][]string {
-	all := make(map[string][]string)
-	for _, v := range c.Here() {
-		if dirs := tempDirs(v); dirs != nil {
-			all[v.Name] = dirs
-		}
-	}
-	return all
-}
-
 // spool supplies the current [tempDirs] of a served storage. Its methods are safe for concurrent use.
 type spool struct {
 	here   atomic.Pointer[Storage]            // as in Config.Here
@@ -172,7 +160,7 @@ func lockTempDir(path string) leftovers {
 }
 
 // LockTempDirs keeps other servers from taking the temporary files of a host for leftovers, until unlock is called.
-// Call it after [Config.Lend], which would otherwise find none.
+// Call it after [Config.Export], which would otherwise find none.
 func (privateAPI) LockTempDirs(c *Config) (unlock func()) {
 	locks := make([]resource, len(c.Storages))
 	var group sync.WaitGroup

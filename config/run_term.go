@@ -44,10 +44,12 @@ type Term interface {
 type reforcer interface{ ForcedAnew() bool }
 
 // OpenTerm opens the mirrors on the leader, as [Config.Open] does on a standalone server. It gets
-// local backends from exporters, the result of [Config.Lend], and remote backends from the cluster
+// local backends from exporters, the result of [Config.Export], and remote backends from the cluster
 // ports of their hosts.
-func (c *Config) OpenTerm(ctx context.Context, term Term, exporters map[string]*remote.Exporter, logger *slog.Logger) (*Opened, error) {
-	return newOpened(term, exporters).openAll(ctx, c, logger, opening.Start{})
+func (c *Config) OpenTerm(ctx context.Context, term Term, exporters map[string]*remote.Exporter, logger *slog.Logger,
+	start opening.Start,
+) (*Opened, error) {
+	return newOpened(term, exporters).openAll(ctx, c, logger, start)
 }
 
 // Backends returns the backends of the named mirror, so that a server can examine them before it opens
@@ -215,36 +217,24 @@ func (s *termBackends) get(name string) storage.Storage {
 	return s.open[name]
 }
 
-// Stands returns nil if all in-sync backends confirm that no later term than the one passed to
+// MirrorStands returns nil if all in-sync backends of one of o.Mirrors confirm that no later term than that of
 // [Config.OpenTerm] had begun when it was called. This is sufficient because a new leader first fences
 // every backend that it continues with, and stops using the others.
 //
-// Stands fails while a membership update is in doubt: the in-sync set is then unknown, and a new leader may
+// It fails while a membership update is in doubt: the in-sync set is then unknown, and a new leader may
 // continue with a backend that this host does not count.
-func (o *Opened) Stands(ctx context.Context) error { return o.stand(ctx, o.Mirrors) }
-
-// MirrorStands is like [Opened.Stands] for one of o.Mirrors. Only the zeoraid server needs it.
-func (o *Opened) MirrorStands(ctx context.Context, name string) error {
-	return o.stand(ctx, map[string]*raidstorage.Mirror{name: o.Mirrors[name]})
-}
-
-func (o *Opened) stand(ctx context.Context, mirrors map[string]*raidstorage.Mirror) error {
-	var inSync []string
-	for name, m := range mirrors {
-		record := m.Status().Membership
-		if len(record.InSync) == 0 {
-			return fmt.Errorf("mirror %s has no in-sync backend", name)
-		}
-		if o.term.Sent(name) > record.Epoch {
-			return fmt.Errorf("the membership record of mirror %s is being changed", name)
-		}
-		for _, backend := range record.InSync {
-			inSync = append(inSync, MemberName(name, backend))
-		}
+func (o *Opened) MirrorStands(ctx context.Context, mirror string) error {
+	record := o.Mirrors[mirror].Status().Membership
+	if len(record.InSync) == 0 {
+		return fmt.Errorf("mirror %s has no in-sync backend", mirror)
 	}
-	errs := make([]error, len(inSync))
+	if o.term.Sent(mirror) > record.Epoch {
+		return fmt.Errorf("the membership record of mirror %s is being changed", mirror)
+	}
+	errs := make([]error, len(record.InSync))
 	var wg sync.WaitGroup
-	for i, name := range inSync {
+	for i, backend := range record.InSync {
+		name := MemberName(mirror, backend)
 		wg.Go(func() {
 			s := o.backends.get(name)
 			if s == nil {

@@ -11,6 +11,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
 )
 
@@ -39,7 +40,7 @@ func TestHostWithAHungDiskYieldsTheLeaderLock(t *testing.T) {
 		c := &config.Config{Cluster: &config.Cluster{Self: "one"}, Storages: []config.Storage{{Name: "main", Kind: &config.Mirror{StateDir: dir}}}}
 		for _, answers := range []time.Duration{time.Second, time.Hour} {
 			term := &slowTerm{answers: answers}
-			if _, err := c.OpenTerm(t.Context(), term, nil, slog.New(slog.DiscardHandler)); err == nil {
+			if _, err := c.OpenTerm(t.Context(), term, nil, slog.New(slog.DiscardHandler), opening.Start{}); err == nil {
 				t.Error("a mirror without members was opened")
 			}
 			time.Sleep(time.Minute)
@@ -72,7 +73,7 @@ func TestBackendsCannotConfirmATermWhileMembershipIsInDoubt(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	c := hosted(t, dir, file(dir, "a", "host one\n")+file(dir, "b", "host one\n"))
-	exporters, err := c.Lend(slog.New(slog.DiscardHandler))
+	exporters, err := c.Export(t.Context(), slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -84,24 +85,24 @@ func TestBackendsCannotConfirmATermWhileMembershipIsInDoubt(t *testing.T) {
 		}
 	}()
 	term := new(oneTerm)
-	o, err := c.OpenTerm(t.Context(), term, exporters, slog.New(slog.DiscardHandler))
+	o, err := c.OpenTerm(t.Context(), term, exporters, slog.New(slog.DiscardHandler), opening.Start{})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer o.Close()
 	term.sent = o.Mirrors["main"].Status().Membership.Epoch
-	if err := o.Stands(t.Context()); err != nil {
+	if err := o.MirrorStands(t.Context(), "main"); err != nil {
 		t.Errorf("Stands returned %v, although all backends confirm the term", err)
 	}
 	term.sent++ // an update whose reply was lost
-	if o.Stands(t.Context()) == nil {
+	if o.MirrorStands(t.Context(), "main") == nil {
 		t.Error("Stands succeeded, although another backend may be in sync")
 	}
 	term.sent--
 	if _, err := exporters["main/a"].Export(t.Context(), 2); err != nil {
 		t.Fatal(err)
 	}
-	if o.Stands(t.Context()) == nil {
+	if o.MirrorStands(t.Context(), "main") == nil {
 		t.Error("Stands succeeded, although a backend was exported to a later term")
 	}
 }

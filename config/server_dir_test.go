@@ -74,7 +74,7 @@ func (s *editedSite) with(mirrors ...string) *config.Config {
 func (s *editedSite) start(mirrors ...string) string {
 	c := s.with(mirrors...)
 	if s.cluster {
-		exporters, err := c.Lend(slog.New(slog.DiscardHandler))
+		exporters, err := c.Export(s.Context(), slog.New(slog.DiscardHandler))
 		for _, e := range exporters {
 			s.must(e.Close())
 		}

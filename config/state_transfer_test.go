@@ -98,10 +98,10 @@ func (c *conversion) serveSingle(use func(*raidstorage.Mirror)) {
 
 func (c *conversion) lead(use func(*raidstorage.Mirror)) {
 	logger := slog.New(slog.DiscardHandler)
-	exporters, err := c.host.Lend(logger)
+	exporters, err := c.host.Export(c.Context(), logger)
 	c.must(err)
 	defer func() { c.must(exporters["main/main"].Close()) }()
-	o, err := c.host.OpenTerm(c.Context(), &storeTerm{store: c.etcd}, exporters, logger)
+	o, err := c.host.OpenTerm(c.Context(), &storeTerm{store: c.etcd}, exporters, logger, opening.Start{})
 	c.must(err)
 	defer func() { c.must(o.Close()) }()
 	use(o.Mirrors["main"])

@@ -440,12 +440,12 @@ func TestEtcdClientCertificateIsPresentedAndReloaded(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	seat, err := c.Cluster.Seat()
+	election, err := c.Cluster.Election()
 	if err != nil {
 		t.Fatal(err)
 	}
 	r.check(t, func() error {
-		_, err := seat.Leader(t.Context())
+		_, err := election.Leader(t.Context())
 		return err
 	})
 }

@@ -317,7 +317,7 @@ func TestClusterRestoreSparesADatabaseAfterItsLeaderHasSteppedDown(t *testing.T)
 	}
 	election := s.election.Another()
 	s.start("one", func(o *daemon.Options) {
-		o.Election = func(*config.Cluster) (cluster.Seat, error) { return election, nil }
+		o.Election = func(*config.Cluster) (cluster.Election, error) { return election, nil }
 	})
 	awaitTermOf("one")
 	s.start("two", nil)

@@ -290,7 +290,7 @@ func TestStandbyWithAUnixAdminSocketReportsTheLeadersStatus(t *testing.T) {
 }
 
 // warningElection is an election service with a warning.
-type warningElection struct{ cluster.Seat }
+type warningElection struct{ cluster.Election }
 
 func (warningElection) Warning(context.Context) (string, error) { return "an etcd member is down", nil }
 
@@ -310,7 +310,7 @@ func TestEveryHostReportsAnEtcdWarning(t *testing.T) {
 	}
 	for _, name := range []string{"one", "two"} {
 		s.start(name, func(o *daemon.Options) {
-			o.Election = func(*config.Cluster) (cluster.Seat, error) { return warningElection{s.election.Another()}, nil }
+			o.Election = func(*config.Cluster) (cluster.Election, error) { return warningElection{s.election.Another()}, nil }
 		}).awaitLine("zeoraid: host " + name + ": members ")
 	}
 	t.Parallel() // only now, so that the 15 s until the alert overlap with the sequential tests

@@ -31,7 +31,7 @@ type site struct {
 	t        *testing.T
 	dir      string
 	conf     string
-	election *clustertest.Seat
+	election *clustertest.Election
 	ports    map[string]string // by host and listener
 }
 
@@ -116,7 +116,7 @@ func (s *site) start(name string, edit func(*daemon.Options)) *runningHost {
 	opts := daemon.Options{
 		Started: cfg, Grace: time.Second, Stdout: w, Stderr: h.log,
 		Load:     func() (*config.Config, error) { return s.load(name) },
-		Election: func(*config.Cluster) (cluster.Seat, error) { return s.election.Another(), nil },
+		Election: func(*config.Cluster) (cluster.Election, error) { return s.election.Another(), nil },
 	}
 	if edit != nil {
 		edit(&opts)

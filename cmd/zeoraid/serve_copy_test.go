@@ -284,9 +284,9 @@ func TestStandbyRestartsDuringAnEtcdOutage(t *testing.T) {
 	p := startProduction(t, 208, true)
 	p.hosts["two"].stop()
 	down := func(string) clustertest.Fault { return clustertest.Fault{Fails: true} }
-	seat := p.election.Another()
-	seat.On(down)
-	p.startWith("two", seat)
+	election := p.election.Another()
+	election.On(down)
+	p.startWith("two", election)
 	p.awaitServing("two")
 	wantOne(t, p.ports["one zeo"], 1, commitOne(t, p.ports["two zeo"], 1))
 }

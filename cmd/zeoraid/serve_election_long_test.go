@@ -49,16 +49,16 @@ func TestClusterOfReadOnlyHostsIsHealthy(t *testing.T) {
 func TestSwitchoverWaitsOnlyForAHostThatRuns(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, 223)
-	seat := s.election.Another()
+	election := s.election.Another()
 	var heardFrom atomic.Pointer[time.Time]
-	seat.On(func(call string) clustertest.Fault {
+	election.On(func(call string) clustertest.Fault {
 		from := heardFrom.Load()
 		isSilent := from == nil || time.Now().Before(*from)
 		return clustertest.Fault{Fails: isSilent && (call == "Attend" || call == "Take")}
 	})
 	one := s.start("one", nil)
 	s.start("two", func(o *daemon.Options) {
-		o.Election = func(*config.Cluster) (cluster.Seat, error) { return seat, nil }
+		o.Election = func(*config.Cluster) (cluster.Election, error) { return election, nil }
 	})
 	s.awaitStatus("one", "optimal")
 	runExpecting(t, exitFindings, "its heartbeat has not arrived", "switchover", "two", "-admin", s.ports["one admin"])

@@ -20,12 +20,12 @@ import (
 // the leader, and then host two.
 type changingSite struct {
 	*site
-	all   string // the file with all hosts
-	seats map[string]*clustertest.Seat
+	all       string // the file with all hosts
+	elections map[string]*clustertest.Election
 }
 
 func newChangingSite(t *testing.T, n int) *changingSite {
-	s := &changingSite{site: newSite(t, n, "three"), seats: make(map[string]*clustertest.Seat)}
+	s := &changingSite{site: newSite(t, n, "three"), elections: make(map[string]*clustertest.Election)}
 	s.election = clustertest.New(time.Minute) // no lease expires by chance
 	addKey(t, s.conf, "<host one>", "priority 3")
 	addKey(t, s.conf, "<host two>", "priority 2")
@@ -56,11 +56,11 @@ func (s *changingSite) start(host string) *runningHost {
 	return s.startWith(host, s.election.Another())
 }
 
-func (s *changingSite) startWith(host string, seat *clustertest.Seat) *runningHost {
+func (s *changingSite) startWith(host string, election *clustertest.Election) *runningHost {
 	own := *s.site
-	own.conf, s.seats[host] = s.file(host), seat
+	own.conf, s.elections[host] = s.file(host), election
 	h := own.start(host, func(o *daemon.Options) {
-		o.Election = func(*config.Cluster) (cluster.Seat, error) { return seat, nil }
+		o.Election = func(*config.Cluster) (cluster.Election, error) { return election, nil }
 	})
 	h.awaitLine("zeoraid: host " + host)
 	return h

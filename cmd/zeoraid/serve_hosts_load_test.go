@@ -125,7 +125,7 @@ func TestHostChangesKeepCommitsAndFailover(t *testing.T) {
 			if c.change == "remove host two" {
 				committers[1].stop() // a host that has been removed disconnects its clients
 			}
-			s.seats[c.successor].On(failEveryCall)
+			s.elections[c.successor].On(failEveryCall)
 			s.awaitReload("one", c.change)
 			for _, committer := range committers {
 				for range 5 {
@@ -134,7 +134,7 @@ func TestHostChangesKeepCommitsAndFailover(t *testing.T) {
 				committer.stop()
 			}
 
-			s.seats["one"].On(failEveryCall)
+			s.elections["one"].On(failEveryCall)
 			one.end()
 			<-one.ended
 			leader, err := s.election.Last(t.Context())
@@ -144,7 +144,7 @@ func TestHostChangesKeepCommitsAndFailover(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			s.seats[c.successor].On(nil)
+			s.elections[c.successor].On(nil)
 			s.awaitStatus(c.successor, "; led by t")
 			s.awaitStatus(c.successor, c.result)
 			s.awaitServing(c.successor)

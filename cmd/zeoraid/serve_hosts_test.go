@@ -51,7 +51,7 @@ func TestLeaderDiesDuringAHostChange(t *testing.T) {
 			tid := commitOne(t, s.ports["one zeo"], 1)
 
 			left := c.count
-			s.seats["one"].On(func(call string) clustertest.Fault {
+			s.elections["one"].On(func(call string) clustertest.Fault {
 				dead := left == 0
 				if !dead && call == c.call {
 					left--
@@ -95,9 +95,9 @@ func TestOutdatedFileDoesNotUndoAHostChange(t *testing.T) {
 	s.install(strings.Replace(s.all, s.ports["two members"], "127.44.0.130:1", 1), "one")
 	s.wantCommand("two", exitFindings, "host two was started without address 127.44.0.130:1", "reload")
 	s.install(s.without("three"), "one")
-	s.seats["one"].On(func(call string) clustertest.Fault { return clustertest.Fault{Fails: call == "WriteNote"} })
+	s.elections["one"].On(func(call string) clustertest.Fault { return clustertest.Fault{Fails: call == "WriteNote"} })
 	s.wantCommand("two", exitFindings, "nothing was changed", "reload")
-	s.seats["one"].On(nil)
+	s.elections["one"].On(nil)
 	s.wantCommand("two", exitClean, "remove host three", "reload")
 	s.awaitStatus("one", "the file of host two differs from the agreed configuration in backend 1/of-three, host three")
 	tid := commitOne(t, s.ports["one zeo"], 1)

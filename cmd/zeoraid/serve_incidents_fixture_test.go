@@ -125,16 +125,16 @@ func (n *neighbors) absentEtcd() string {
 
 func (n *neighbors) startHost(name string) {
 	n.conf = n.configure(name)
-	own, seat := *n.site, n.election.Another()
+	own, election := *n.site, n.election.Another()
 	hadOutage := false
-	seat.On(func(call string) clustertest.Fault {
+	election.On(func(call string) clustertest.Fault {
 		down := n.etcdDown.Load()
 		hadOutage = hadOutage || down
 		return clustertest.Fault{Fails: down || hadOutage && call == "Take"} // the fake lacks rule H21
 	})
 	n.hosts[name] = own.start(name, func(o *daemon.Options) {
 		o.Grace = 5 * time.Second
-		o.Election = func(*config.Cluster) (cluster.Seat, error) { return seat, nil }
+		o.Election = func(*config.Cluster) (cluster.Election, error) { return election, nil }
 	})
 }
 

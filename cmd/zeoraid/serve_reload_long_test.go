@@ -31,7 +31,7 @@ func TestRepeatingAReloadCompletesItAfterAFailover(t *testing.T) {
 			s.wantCommand("one", exitClean, "", "recover", "-wait", "of-two", "-mirror", "1")
 			s.wantCommand("one", exitClean, "", "recover", "-wait", "of-two", "-mirror", "2")
 			notes, dead := 0, false
-			s.seats["one"].On(func(call string) clustertest.Fault {
+			s.elections["one"].On(func(call string) clustertest.Fault {
 				fault := clustertest.Fault{Fails: dead}
 				if call == "WriteNote" {
 					notes++

@@ -17,7 +17,7 @@ import (
 // protCluster has a host for each backend, named like it. Each mirror has a new term, and a random leader.
 type protCluster struct {
 	r      *protRun
-	lock   *clustertest.Seat
+	lock   *clustertest.Election
 	term   cluster.Term
 	leader string
 	hosts  map[string]*protHost

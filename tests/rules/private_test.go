@@ -12,10 +12,7 @@ import (
 func privateMethods() map[string]string {
 	return map[string]string{
 		// Variants of released functions, which have no parameter for what the server passes.
-		"config.Lend":            "the disks that the storages of a host share",
 		"config.Open":            "the choice of a restore",
-		"config.OpenTerm":        "the same, in a cluster",
-		"config.ReopenMirrors":   "the same, in a running server",
 		"filestorage.OpenSource": "other copies, for the damaged blocks of a read-only file",
 		"raidstorage.Open":       "the choice of a restore, and the current temporary directories",
 		"zeoclient.Open":         "the role of the client",
@@ -39,20 +36,14 @@ func privateMethods() map[string]string {
 		// A server refuses commits if its backup shows that it is outdated.
 		"archive.Judge": "passes the verdicts of an archiver to the server",
 
-		// Mirrors that are closed or removed while the server runs.
-		"admin.SetClosed":     "a mirror is closed for a restore",
-		"admin.SetOpen":       "it is open again",
-		"cluster.NoteServed":  "records which mirrors are absent",
-		"cluster.Retire":      "zeoraid forget",
-		"cluster.SeenMirrors": "the names that a mirror may have had",
-		"cluster.Wake":        "leads at once after a mirror was forgotten",
-		"cluster.WasAbsent":   "selects the hint for a mirror that has returned",
+		// Mirrors that are closed while the server runs.
+		"admin.SetClosed": "a mirror is closed for a restore",
+		"admin.SetOpen":   "it is open again",
 
 		// Access to the server of zeoraid. A custom server chooses its own listeners.
 		"admin.RequireOperator": "the admin port admits no user whom the ZEO addresses keep out",
 
 		// What a host needs while it does not lead.
-		"etcd.ReadNote":           "a standby has no term in which to read the referrers",
 		"raidstorage.LossyAdvice": "the part of a refused start's advice that discards data",
 
 		// Reading for zeoraid show and for restores.

@@ -90,13 +90,13 @@ type Leader struct {
 // lastServedTerm returns the last term in which clients may have been served.
 func (l Leader) lastServedTerm() uint64 { return l.Term - min(l.Idle, l.Term) }
 
-// AnyTerm makes [Seat.Take] acquire the lock regardless of the last term.
+// AnyTerm makes [Election.Take] acquire the lock regardless of the last term.
 const AnyTerm = ^uint64(0)
 
-// Seat is a leader lock, provided by an election service. It must be linearizable, and changes must
+// Election is a leader lock, provided by an election service. It must be linearizable, and changes must
 // be durable when a method returns. All methods honor their context and are safe for concurrent
 // use.
-type Seat interface {
+type Election interface {
 	// Leader returns the current leader, or the zero value if there is none.
 	Leader(ctx context.Context) (Leader, error)
 

@@ -23,7 +23,7 @@ const lease = 3 * time.Second
 // accepts only the highest term that it has seen.
 type simulation struct {
 	*testing.T
-	lock    *clustertest.Seat
+	lock    *clustertest.Election
 	start   time.Time
 	backend fakeBackend
 	quiet   bool // disables logging
@@ -122,7 +122,7 @@ type host struct {
 	*cluster.Runner
 	w    *simulation
 	name string
-	lock *clustertest.Seat
+	lock *clustertest.Election
 	end  context.CancelFunc
 	done chan struct{} // closed when Run has returned
 
@@ -143,7 +143,7 @@ func (w *simulation) host(name string, change ...func(*cluster.Config)) *host {
 	h := &host{w: w, name: name, lock: w.lock.Another(), done: make(chan struct{}),
 		about: cluster.Host{Name: name, Config: "a", Lends: []string{"main/" + name}, Reaches: []string{"main/one", "main/two"}}}
 	cfg := cluster.Config{
-		Seat: slowLock{h.lock, h}, Lead: h.lead, StateDir: w.TempDir(), Logger: slog.New(slog.NewTextHandler(w.Output(), nil)).With("host", name),
+		Election: slowLock{h.lock, h}, Lead: h.lead, StateDir: w.TempDir(), Logger: slog.New(slog.NewTextHandler(w.Output(), nil)).With("host", name),
 		Clock: func() time.Duration { return time.Since(w.start) },
 		Host: func() cluster.Host {
 			h.mu.Lock()
@@ -176,12 +176,12 @@ func (w *simulation) host(name string, change ...func(*cluster.Config)) *host {
 
 // slowLock is a leader lock whose terms reply long after the operation has taken effect.
 type slowLock struct {
-	*clustertest.Seat
+	*clustertest.Election
 	h *host
 }
 
 func (s slowLock) Take(ctx context.Context, host cluster.Host, after uint64) (cluster.Term, error) {
-	term, err := s.Seat.Take(ctx, host, after)
+	term, err := s.Election.Take(ctx, host, after)
 	return slowTerm{term, s.h}, err
 }
 

@@ -89,7 +89,7 @@ func (r *Runner) ForceAfter(term uint64) {
 	}
 	f := &r.force
 	*f = forceRequest{active: true, since: time.Now(), knownTerm: term, starting: f.starting, atStart: f.active && f.atStart && f.fresh, fresh: true}
-	r.wake()
+	r.Wake()
 }
 
 func (r *Runner) isForced() bool { return r.currentForce().active || r.restoring.Load() }
@@ -130,10 +130,10 @@ func (r *Runner) mustAwaitOutcome(ctx context.Context, last Leader) bool {
 	}
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	if leader, err := r.cfg.Seat.Leader(ctx); err != nil || leader.Name != "" {
+	if leader, err := r.cfg.Election.Leader(ctx); err != nil || leader.Name != "" {
 		return true
 	}
-	final, err := r.cfg.Seat.Last(ctx)
+	final, err := r.cfg.Election.Last(ctx)
 	return err != nil || final.Term != last.Term || final.Idle != last.Idle
 }
 

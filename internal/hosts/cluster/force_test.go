@@ -24,7 +24,7 @@ func TestForceEndsWhenAnotherHostLeadsFirst(t *testing.T) {
 				log := new(strings.Builder)
 				one := t.host("one", logsTo(log), func(c *cluster.Config) {
 					if c.Force = atStart; atStart {
-						c.Seat.(slowLock).h.partition() // before its first request
+						c.Election.(slowLock).h.partition() // before its first request
 					}
 				})
 				if !atStart {
@@ -168,12 +168,12 @@ func TestForceExpiresOnceAnotherHostHasLed(t *testing.T) {
 
 // overtakenLock lets a rival acquire the lock just after Wait has found it free.
 type overtakenLock struct {
-	cluster.Seat
+	cluster.Election
 	rival chan func()
 }
 
 func (s overtakenLock) Wait(ctx context.Context) error {
-	err := s.Seat.Wait(ctx)
+	err := s.Election.Wait(ctx)
 	select {
 	case take := <-s.rival:
 		take()
@@ -188,7 +188,7 @@ func TestForceOutlivesAnAttemptThatIsStillRunning(t *testing.T) {
 		rival := make(chan func(), 1)
 		one := t.host("one", func(c *cluster.Config) {
 			lead := c.Lead
-			c.Seat, c.Lead = overtakenLock{c.Seat, rival}, func(ctx context.Context, t *cluster.Tenure) error {
+			c.Election, c.Lead = overtakenLock{c.Election, rival}, func(ctx context.Context, t *cluster.Tenure) error {
 				if !t.Forced() {
 					return errors.New("a mirror refuses to start")
 				}

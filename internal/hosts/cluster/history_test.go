@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/format/statefile"
 	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
 	"github.com/zeoraid/raidstorage/internal/testkit/clustertest"
@@ -153,7 +152,7 @@ func TestHostsForgetTheEpochOfARetiredMirror(t *testing.T) {
 		stop(one)
 		two.awaitRole(cluster.Leads, time.Minute)
 		one = t.host("one", func(c *cluster.Config) { c.StateDir = dirs[0] })
-		if retired, err := opening.Private[*cluster.Runner]().Retire(t.Context(), two.lastTenure(), "shop"); !retired || err != nil {
+		if retired, err := two.lastTenure().Retire(t.Context(), "shop"); !retired || err != nil {
 			t.Fatal(retired, err)
 		}
 		stop(one)

@@ -199,7 +199,7 @@ func TestEveryHostAlwaysReportsWhyThereIsNoLeader(t *testing.T) {
 func TestStatusReportsALockThatCannotBeAcquired(t *testing.T) {
 	simulate(t, func(t *simulation) {
 		one := t.host("one", func(c *cluster.Config) {
-			c.Seat.(slowLock).On(func(call string) clustertest.Fault { return clustertest.Fault{Fails: call == "Take"} })
+			c.Election.(slowLock).On(func(call string) clustertest.Fault { return clustertest.Fault{Fails: call == "Take"} })
 		})
 		for range 50 {
 			t.advance(130 * time.Millisecond)

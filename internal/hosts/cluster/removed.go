@@ -12,7 +12,6 @@ import (
 	"slices"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/base/opening"
 )
 
 // removedNote is a note of agreedStore, with a removal for each name. Versions that do not know it never read it.
@@ -32,19 +31,11 @@ type retirer interface {
 	Retire(ctx context.Context, mirror string) error
 }
 
-// privateAPI is the result of opening.Private[*Runner].
-type privateAPI struct{}
-
-type privateLink = opening.Link[privateAPI]
-
-// Wake ends the host's backoff after a failed attempt to lead.
-func (privateAPI) Wake(r *Runner) { r.wake() }
-
 // SeenMirrors returns the names of all mirrors of which this host has seen a membership record.
-func (privateAPI) SeenMirrors(t *Tenure) []string { return t.r.history.mirrors() }
+func (t *Tenure) SeenMirrors() []string { return t.r.history.mirrors() }
 
 // NoteServed records which mirrors the term serves, and so which ones are absent.
-func (privateAPI) NoteServed(ctx context.Context, t *Tenure, served []string) error {
+func (t *Tenure) NoteServed(ctx context.Context, served []string) error {
 	seen := t.r.history.mirrors()
 	return t.updateRemovals(ctx, func(all map[string]removal) {
 		for _, name := range seen {
@@ -57,13 +48,13 @@ func (privateAPI) NoteServed(ctx context.Context, t *Tenure, served []string) er
 }
 
 // WasAbsent reports whether the cluster has served without the mirror, and has not opened or retired it since.
-func (privateAPI) WasAbsent(ctx context.Context, t *Tenure, mirror string) bool {
+func (t *Tenure) WasAbsent(ctx context.Context, mirror string) bool {
 	all, _ := t.removals(ctx) // it only selects a hint
 	return all[mirror].Absent
 }
 
 // Retire sets the state of a mirror aside, and reports whether it had a membership record. The mirror must not be open.
-func (privateAPI) Retire(ctx context.Context, t *Tenure, mirror string) (bool, error) {
+func (t *Tenure) Retire(ctx context.Context, mirror string) (bool, error) {
 	store, ok := t.term.(retirer)
 	if !ok || mirror == agreedStore {
 		return false, nil

@@ -28,7 +28,7 @@ const (
 	requestTimeout = 5 * time.Second
 	// recheckInterval is how often a host checks for a leader during its election delay.
 	recheckInterval = 200 * time.Millisecond
-	// waitTimeout bounds one call of Seat.Wait, which may miss the release of the lock.
+	// waitTimeout bounds one call of Election.Wait, which may miss the release of the lock.
 	waitTimeout = 10 * time.Second
 	// The backoff after failed attempts to lead doubles from minRetry to maxRetry. It is reset once
 	// the host has served clients for maxRetry.
@@ -37,7 +37,7 @@ const (
 
 // Config configures a host of a cluster. Fields without a default are required.
 type Config struct {
-	Seat Seat
+	Election Election
 
 	// Host returns the current description that this host announces to the others. It is called
 	// every second and must not block. The Runner fills in Since and Epochs.
@@ -96,8 +96,6 @@ type Config struct {
 
 // Runner runs one host of a cluster. It is safe for concurrent use.
 type Runner struct {
-	privateLink //lint:ignore U1000 the zeoraid server uses it through opening.Private
-
 	cfg     Config
 	since   time.Time
 	history *hostHistory
@@ -133,7 +131,7 @@ func New(cfg Config) (*Runner, error) {
 			errs = append(errs, &storage.InvalidError{Op: "cluster config", Reason: field + " is missing"})
 		}
 	}
-	need(cfg.Seat != nil, "Seat")
+	need(cfg.Election != nil, "Election")
 	need(cfg.Host != nil, "Host")
 	need(cfg.Lead != nil, "Lead")
 	need(cfg.StateDir != "", "StateDir")
@@ -159,16 +157,6 @@ func New(cfg Config) (*Runner, error) {
 		status:  Status{Role: NoLeader, Reason: "this host has not checked for a leader yet", Since: now},
 		force:   forceRequest{active: cfg.Force, atStart: cfg.Force, since: now, starting: true},
 	}, nil
-}
-
-// Run runs a host until ctx is done. To observe or control the host as well, use [New] and
-// [Runner.Run].
-func Run(ctx context.Context, cfg Config) error {
-	r, err := New(cfg)
-	if err != nil {
-		return err
-	}
-	return r.Run(ctx)
 }
 
 // Run takes part in the cluster until ctx is done. It returns after it has released the leader lock
@@ -203,8 +191,8 @@ func (r *Runner) Run(ctx context.Context) error {
 	return nil
 }
 
-// wake ends the current or the next backoff.
-func (r *Runner) wake() {
+// Wake ends the current or the next backoff.
+func (r *Runner) Wake() {
 	select {
 	case r.wakeup <- struct{}{}:
 	default:
@@ -260,24 +248,24 @@ func (r *Runner) poll(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	me := r.Me()
-	if err := r.cfg.Seat.Attend(ctx, me); err != nil {
+	if err := r.cfg.Election.Attend(ctx, me); err != nil {
 		return err
 	}
 	asked := time.Now()
-	leader, err := r.cfg.Seat.Leader(ctx)
+	leader, err := r.cfg.Election.Leader(ctx)
 	if err != nil {
 		return err
 	}
 	if leader.Name != "" {
 		r.lastHeld.Store(&asked)
 	}
-	hosts, err := r.cfg.Seat.Hosts(ctx)
+	hosts, err := r.cfg.Election.Hosts(ctx)
 	if err != nil {
 		return err
 	}
 	var previous Leader
 	if leader.Name == "" {
-		if previous, err = r.cfg.Seat.Last(ctx); err != nil {
+		if previous, err = r.cfg.Election.Last(ctx); err != nil {
 			return err
 		}
 	}
@@ -345,7 +333,7 @@ func (r *Runner) campaign(ctx context.Context) {
 func (r *Runner) awaitVacancy(ctx context.Context) bool {
 	for ctx.Err() == nil {
 		bounded, cancel := context.WithTimeout(ctx, waitTimeout)
-		err := r.cfg.Seat.Wait(bounded)
+		err := r.cfg.Election.Wait(bounded)
 		late := bounded.Err() != nil
 		cancel()
 		switch {
@@ -362,7 +350,7 @@ func (r *Runner) awaitVacancy(ctx context.Context) bool {
 func (r *Runner) lastLeader(ctx context.Context) (Leader, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	return r.cfg.Seat.Last(ctx)
+	return r.cfg.Election.Last(ctx)
 }
 
 // takeOver acquires the leader lock and leads until the term ends.
@@ -372,7 +360,7 @@ func (r *Runner) takeOver(ctx context.Context, last Leader) {
 	cancel()
 	if taken, ok := errors.AsType[*TakenError](err); ok {
 		r.cfg.Logger.Debug("election won by another host", "leader", taken.Leader.Name)
-		backoff.Sleep(ctx, recheckInterval) // Seat.Wait may keep returning early
+		backoff.Sleep(ctx, recheckInterval) // Election.Wait may keep returning early
 		return
 	}
 	if err != nil {
@@ -393,7 +381,7 @@ func (r *Runner) acquire(ctx context.Context, last Leader) (Term, error) {
 		seen := r.history.lastTerm()
 		me := r.Me()
 		me.Failure = last.Failure
-		term, err := r.cfg.Seat.Take(ctx, me, last.Term) // eligibility was decided for this term
+		term, err := r.cfg.Election.Take(ctx, me, last.Term) // eligibility was decided for this term
 		if err != nil {
 			return nil, err
 		}

@@ -123,7 +123,7 @@ func TestLeaderSurvivesAnElectionServiceOutage(t *testing.T) {
 		one.partition()
 		two.partition()
 		t.advance(10 * time.Minute)
-		if s := leader.Status(); s.Role != cluster.Leads || s.SeatErrors == 0 || s.Err == "" {
+		if s := leader.Status(); s.Role != cluster.Leads || s.ElectionErrors == 0 || s.Err == "" {
 			t.Errorf("the leader %+v", s)
 		}
 		if s := other.Status(); s.Role != cluster.NoLeader || s.Reason == "" {
@@ -276,7 +276,7 @@ func TestHostThatFailsToLeadYieldsTheLock(t *testing.T) {
 func TestLostReplyToTake(t *testing.T) {
 	simulate(t, func(t *simulation) {
 		one := t.host("one", func(c *cluster.Config) {
-			c.Seat.(slowLock).On(func(call string) clustertest.Fault { return clustertest.Fault{Lost: call == "Take"} })
+			c.Election.(slowLock).On(func(call string) clustertest.Fault { return clustertest.Fault{Lost: call == "Take"} })
 		})
 		t.advance(time.Second)
 		if s := one.Status(); s.Role == cluster.Leads || s.TakeOvers != 0 {
@@ -335,7 +335,7 @@ func TestHostWithADifferentConfigurationLeadsOnlyByForce(t *testing.T) {
 
 // preemptedLock lets another host with a different configuration lead just before the first Take.
 type preemptedLock struct {
-	*clustertest.Seat
+	*clustertest.Election
 	once sync.Once
 }
 
@@ -343,21 +343,21 @@ func (s *preemptedLock) Take(ctx context.Context, host cluster.Host, after uint6
 	var err error
 	s.once.Do(func() {
 		var other cluster.Term
-		if other, err = s.Seat.Take(ctx, cluster.Host{Name: "other", Config: "new"}, cluster.AnyTerm); err == nil {
+		if other, err = s.Election.Take(ctx, cluster.Host{Name: "other", Config: "new"}, cluster.AnyTerm); err == nil {
 			err = other.Resign(ctx)
 		}
 	})
 	if err != nil {
 		return nil, err
 	}
-	return s.Seat.Take(ctx, host, after)
+	return s.Election.Take(ctx, host, after)
 }
 
 // A host that pauses before it acquires the leader lock has decided on outdated information (rule
 // H13).
 func TestPausedHostRechecksItsEligibility(t *testing.T) {
 	simulate(t, func(t *simulation) {
-		one := t.host("one", configured("old"), func(c *cluster.Config) { c.Seat = &preemptedLock{Seat: t.lock} })
+		one := t.host("one", configured("old"), func(c *cluster.Config) { c.Election = &preemptedLock{Election: t.lock} })
 		t.advance(time.Minute)
 		if s := one.Status(); s.Role != cluster.NoLeader || !strings.Contains(s.Reason, "other") {
 			t.Errorf("%+v", s)
@@ -411,7 +411,7 @@ func TestForceExpires(t *testing.T) {
 
 func TestConfigIsChecked(t *testing.T) {
 	t.Parallel()
-	err := cluster.Run(t.Context(), cluster.Config{})
+	_, err := cluster.New(cluster.Config{})
 	if err == nil || len(err.(interface{ Unwrap() []error }).Unwrap()) != 4 {
 		t.Errorf("got %v", err)
 	}
@@ -445,17 +445,19 @@ func TestMembershipStoreOfATenure(t *testing.T) {
 	leads := make(chan *cluster.Tenure)
 	ctx, end := context.WithCancel(context.Background())
 	ended := make(chan error, 1)
-	go func() {
-		ended <- cluster.Run(ctx, cluster.Config{
-			Seat: clustertest.New(time.Hour), StateDir: dir,
-			Host: func() cluster.Host { return cluster.Host{Name: "one", Lends: []string{"main/one"}} },
-			Lead: func(ctx context.Context, t *cluster.Tenure) error {
-				leads <- t
-				<-ctx.Done()
-				return nil
-			},
-		})
-	}()
+	runner, err := cluster.New(cluster.Config{
+		Election: clustertest.New(time.Hour), StateDir: dir,
+		Host: func() cluster.Host { return cluster.Host{Name: "one", Lends: []string{"main/one"}} },
+		Lead: func(ctx context.Context, t *cluster.Tenure) error {
+			leads <- t
+			<-ctx.Done()
+			return nil
+		},
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	go func() { ended <- runner.Run(ctx) }()
 	t.Cleanup(func() {
 		end()
 		if err := <-ended; err != nil {
@@ -551,7 +553,7 @@ func TestFreshDuringAnElectionServiceOutage(t *testing.T) {
 
 // eagerLock is a leader lock whose Wait always reports that there is no leader.
 type eagerLock struct {
-	*clustertest.Seat
+	*clustertest.Election
 	takes atomic.Int64
 }
 
@@ -559,14 +561,14 @@ func (s *eagerLock) Wait(context.Context) error { return nil }
 
 func (s *eagerLock) Take(ctx context.Context, host cluster.Host, after uint64) (cluster.Term, error) {
 	s.takes.Add(1)
-	return s.Seat.Take(ctx, host, after)
+	return s.Election.Take(ctx, host, after)
 }
 
 func TestEarlyReturnsFromWaitDoNotCauseAFlood(t *testing.T) {
 	simulate(t, func(t *simulation) {
 		t.host("one").awaitRole(cluster.Leads, time.Second)
-		hasty := &eagerLock{Seat: t.lock.Another()}
-		t.host("two", func(c *cluster.Config) { c.Seat = hasty })
+		hasty := &eagerLock{Election: t.lock.Another()}
+		t.host("two", func(c *cluster.Config) { c.Election = hasty })
 		t.advance(time.Minute)
 		if n := hasty.takes.Load(); n == 0 || n > 600 {
 			t.Errorf("%d attempts in a minute", n)

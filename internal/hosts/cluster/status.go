@@ -55,10 +55,10 @@ type Status struct {
 	TookOver  time.Duration `json:"took_over,omitempty"`
 	// Failovers counts the takeovers that followed neither a requested switchover nor a shutdown.
 	Failovers int `json:"failovers,omitempty"`
-	// SeatErrors counts failed requests to the election service. Err is the latest failure, or
+	// ElectionErrors counts failed requests to the election service. Err is the latest failure, or
 	// empty once requests succeed again.
-	SeatErrors int    `json:"seat_errors"`
-	Err        string `json:"error,omitempty"`
+	ElectionErrors int    `json:"seat_errors"`
+	Err            string `json:"error,omitempty"`
 }
 
 // Status returns the current status. It does not block.
@@ -97,7 +97,7 @@ func (r *Runner) recordPoll(leader, previous Leader, hosts []Host) {
 	})
 	arrived = arrived || r.tenure == nil && r.status.Err != "" // the election service itself
 	if arrived && (r.status.Role == TakingOver || r.status.Role == NoLeader && r.failures > 0) {
-		r.wake() // it may bring the backend that the last attempt lacked
+		r.Wake() // it may bring the backend that the last attempt lacked
 	}
 	r.status.Hosts = slices.Clip(hosts)
 	if r.tenure != nil {
@@ -115,7 +115,7 @@ func (r *Runner) recordPoll(leader, previous Leader, hosts []Host) {
 	if leader.Failure != "" {
 		reason = "host " + leader.Name + " is taking over; before that, " + leader.Failure
 	} else if r.backingOff.Load() {
-		r.wake() // the cause has passed, and the leader may hand over to this host
+		r.Wake() // the cause has passed, and the leader may hand over to this host
 	}
 	r.setRoleLocked(StandsBy, reason)
 }
@@ -175,7 +175,7 @@ func (r *Runner) recordIneligible(last Leader, err error) {
 func (r *Runner) recordServiceError(op string, err error) {
 	r.mu.Lock()
 	first := r.status.Err == ""
-	r.status.SeatErrors++
+	r.status.ElectionErrors++
 	r.status.Err = op + ": " + err.Error()
 	if r.tenure == nil {
 		r.setRoleLocked(NoLeader, "leader unknown: "+err.Error())
@@ -290,7 +290,7 @@ func (r *Runner) candidate(last Leader, seen uint64) candidate {
 	return candidate{me: me, last: last, others: r.status.Hosts, seen: seen, forced: r.force.active || r.restoring.Load()}
 }
 
-// Warner is an optional interface for a [Seat] that can report problems before they cause a
+// Warner is an optional interface for an [Election] that can report problems before they cause a
 // failure.
 type Warner interface {
 	// Warning describes a problem that needs an operator's attention, or returns "" if there is
@@ -315,10 +315,10 @@ func (r *Runner) Diagnosis() diagnosis.Report {
 // warningLoop polls the election service for warnings until ctx ends. A warning is raised only when
 // two checks in a row find a fault, so that an election within etcd does not alert anyone.
 func (r *Runner) warningLoop(ctx context.Context) {
-	seat, ok := r.cfg.Seat.(Warner)
+	election, ok := r.cfg.Election.(Warner)
 	for suspect := false; ok && backoff.Sleep(ctx, warningInterval) == nil; {
 		requestCtx, cancel := context.WithTimeout(ctx, requestTimeout)
-		text, err := seat.Warning(requestCtx)
+		text, err := election.Warning(requestCtx)
 		cancel()
 		if err != nil {
 			continue // Status.Err reports failing requests
@@ -327,7 +327,7 @@ func (r *Runner) warningLoop(ctx context.Context) {
 		if suspect = text != ""; suspect && !confirmed {
 			continue
 		}
-		report := diagnosis.Of(seat, text)
+		report := diagnosis.Of(election, text)
 		r.mu.Lock()
 		changed := text != r.warning.Text
 		r.warning = report

@@ -14,7 +14,7 @@ import (
 
 // warningLock is a leader lock that can warn that it is nearly full.
 type warningLock struct {
-	cluster.Seat
+	cluster.Election
 	full atomic.Bool
 	once atomic.Bool // only the next check returns a warning
 }
@@ -29,13 +29,13 @@ func (s *warningLock) Warning(context.Context) (string, error) {
 func TestLeaderLogsAWarningOnce(t *testing.T) {
 	simulate(t, func(t *simulation) {
 		var log bytes.Buffer
-		seat := new(warningLock)
+		election := new(warningLock)
 		one := t.host("one", func(c *cluster.Config) {
-			seat.Seat = c.Seat
-			c.Seat, c.Logger = seat, slog.New(slog.NewTextHandler(&log, nil))
+			election.Election = c.Election
+			c.Election, c.Logger = election, slog.New(slog.NewTextHandler(&log, nil))
 		})
 		for _, full := range []bool{false, true, false} {
-			seat.full.Store(full)
+			election.full.Store(full)
 			t.advance(5 * time.Minute)
 			if got := one.Warning(); (got == "it is nearly full") != full {
 				t.Errorf("full is %v: the status has %q", full, got)
@@ -53,16 +53,16 @@ func TestStandbyReportsLastingWarningsOnly(t *testing.T) {
 	simulate(t, func(t *simulation) {
 		t.host("one")
 		t.advance(10 * time.Second)
-		seat := new(warningLock)
-		two := t.host("two", func(c *cluster.Config) { seat.Seat, c.Seat = c.Seat, seat })
-		seat.once.Store(true)
+		election := new(warningLock)
+		two := t.host("two", func(c *cluster.Config) { election.Election, c.Election = c.Election, election })
+		election.once.Store(true)
 		for range 10 {
 			t.advance(time.Second)
 			if got := two.Warning(); got != "" {
 				t.Fatalf("a transient fault is reported: %q", got)
 			}
 		}
-		seat.full.Store(true)
+		election.full.Store(true)
 		t.advance(5 * time.Second)
 		if role, got := two.Status().Role, two.Warning(); role != cluster.StandsBy || got == "" {
 			t.Errorf("role %q, warning %q; want a standby with a warning", role, got)

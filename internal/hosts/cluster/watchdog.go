@@ -32,4 +32,4 @@ func (e *HungError) Error() string {
 	return "the server was unresponsive for " + e.Silent.String() + " and was killed so that its clients fail over"
 }
 
-var errNotWatchdog = errors.New("this process was not started by Keep")
+var errNotWatchdog = errors.New("this process was not started by StartWatchdog")

@@ -16,15 +16,15 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
 )
 
-// Keep starts a watchdog process that kills this process if it hangs, and sends it heartbeats until
-// ctx is done. The program that the command watchdog starts must call [Keeper] with the same
+// StartWatchdog starts a watchdog process that kills this process if it hangs, and sends it heartbeats until
+// ctx is done. The program that the command watchdog starts must call [RunWatchdog] with the same
 // timeout, patience.
 //
-// Keep calls works several times per timeout. works must return only if the process is responsive.
+// StartWatchdog calls works several times per timeout. works must return only if the process is responsive.
 // Its result reports whether the watchdog should kill the process if it hangs from now on, which
-// should be true while this host is the leader and another host could take over. Keep returns an
+// should be true while this host is the leader and another host could take over. StartWatchdog returns an
 // error if the watchdog cannot be started or has exited.
-func Keep(ctx context.Context, watchdog *exec.Cmd, patience time.Duration, works func() (watched bool)) error {
+func StartWatchdog(ctx context.Context, watchdog *exec.Cmd, patience time.Duration, works func() (watched bool)) error {
 	heartbeats, ours, err := os.Pipe()
 	if err != nil {
 		return err
@@ -75,9 +75,9 @@ func sendHeartbeat(heartbeats *os.File, heartbeat byte) error {
 	return errors.Join(err, failed)
 }
 
-// Keeper runs the watchdog in the process started by [Keep]. It returns nil when the server has
+// RunWatchdog runs the watchdog in the process started by [StartWatchdog]. It returns nil when the server has
 // exited, and a [*HungError] when it has killed the server.
-func Keeper(patience time.Duration) error {
+func RunWatchdog(patience time.Duration) error {
 	// These signals are meant for the server, but reach every process of a terminal or service.
 	signal.Ignore(syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP, syscall.SIGQUIT, syscall.SIGABRT)
 	var pipe unix.Stat_t

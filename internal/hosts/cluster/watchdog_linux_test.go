@@ -96,7 +96,7 @@ func TestHeartbeatHasNoDeadline(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	heartbeats := 0
-	err := cluster.Keep(ctx, exec.Command("/bin/sh", "-c", testutil.Script("cat <&3 >/dev/null")), time.Nanosecond, func() bool {
+	err := cluster.StartWatchdog(ctx, exec.Command("/bin/sh", "-c", testutil.Script("cat <&3 >/dev/null")), time.Nanosecond, func() bool {
 		if heartbeats++; heartbeats == 100 {
 			cancel()
 		}

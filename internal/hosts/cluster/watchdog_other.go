@@ -9,8 +9,10 @@ import (
 	"time"
 )
 
-// Keep starts a watchdog process on Linux. On other systems it returns [errors.ErrUnsupported].
-func Keep(context.Context, *exec.Cmd, time.Duration, func() bool) error { return errors.ErrUnsupported }
+// StartWatchdog starts a watchdog process on Linux. On other systems it returns [errors.ErrUnsupported].
+func StartWatchdog(context.Context, *exec.Cmd, time.Duration, func() bool) error {
+	return errors.ErrUnsupported
+}
 
-// Keeper runs the watchdog on Linux. On other systems it returns [errors.ErrUnsupported].
-func Keeper(time.Duration) error { return errors.ErrUnsupported }
+// RunWatchdog runs the watchdog on Linux. On other systems it returns [errors.ErrUnsupported].
+func RunWatchdog(time.Duration) error { return errors.ErrUnsupported }

@@ -34,7 +34,7 @@ func TestMain(m *testing.M) {
 // exits when its standard input is closed. A "resting" server is allowed to hang.
 func runRole(role string) int {
 	if role == "keeper" {
-		if err := cluster.Keeper(watchdogTimeout); err != nil {
+		if err := cluster.RunWatchdog(watchdogTimeout); err != nil {
 			fmt.Fprintln(os.Stderr, err)
 			return 2
 		}
@@ -47,7 +47,7 @@ func runRole(role string) int {
 	}()
 	watchdog := exec.Command(os.Args[0])
 	watchdog.Env, watchdog.Stderr = append(os.Environ(), watchdogRoleEnv+"=keeper"), os.Stderr
-	err := cluster.Keep(ctx, watchdog, watchdogTimeout, func() bool {
+	err := cluster.StartWatchdog(ctx, watchdog, watchdogTimeout, func() bool {
 		fmt.Println("works")
 		return role != "resting"
 	})

@@ -61,7 +61,7 @@ func (c *keyCache) age() time.Duration {
 
 // Prefetch reads the keys of all mirrors in one request. If that fails, each is read when it is needed.
 func (t *term) Prefetch(ctx context.Context) {
-	prefix, began := t.seat.prefix+"mirrors/", time.Now()
+	prefix, began := t.election.prefix+"mirrors/", time.Now()
 	o, err := t.do(ctx, txn{Success: []op{{Range: below(prefix)}}})
 	if err != nil || len(o.Responses) != 1 {
 		return
@@ -79,7 +79,7 @@ func (t *term) Prefetch(ctx context.Context) {
 
 // read returns a key. It uses the cache only just after Prefetch, because a read also shows that the term has ended.
 func (t *term) read(ctx context.Context, key string) (keyValue, error) {
-	if p, known := t.cache.get(key); known && t.cache.age() < t.seat.client.opts.Lease/2 && ctx.Err() == nil {
+	if p, known := t.cache.get(key); known && t.cache.age() < t.election.client.opts.Lease/2 && ctx.Err() == nil {
 		return p, t.check(t.number)
 	}
 	o, err := t.do(ctx, txn{Success: []op{get(key)}})

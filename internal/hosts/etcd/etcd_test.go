@@ -23,12 +23,12 @@ import (
 func TestLeaderLockConforms(t *testing.T) {
 	t.Parallel()
 	nodes := startNodes(t, 1)
-	clustertest.Run(t, clustertest.Fixture{Open: func(t testing.TB, n int) []cluster.Seat {
-		seats := make([]cluster.Seat, n)
-		for i := range seats {
-			seats[i] = open(t, etcd.Options{Endpoints: urls(nodes), Cluster: t.Name(), Lease: 2 * time.Second})
+	clustertest.Run(t, clustertest.Fixture{Open: func(t testing.TB, n int) []cluster.Election {
+		elections := make([]cluster.Election, n)
+		for i := range elections {
+			elections[i] = open(t, etcd.Options{Endpoints: urls(nodes), Cluster: t.Name(), Lease: 2 * time.Second})
 		}
-		return seats
+		return elections
 	}})
 }
 
@@ -40,7 +40,7 @@ func TestMembershipStoreConforms(t *testing.T) {
 	})
 }
 
-func take(t testing.TB, s *etcd.Seat) cluster.Term {
+func take(t testing.TB, s *etcd.Election) cluster.Term {
 	t.Helper()
 	term, err := s.Take(t.Context(), cluster.Host{Name: "one"}, cluster.AnyTerm)
 	if err != nil {

@@ -24,7 +24,7 @@ const (
 	maxUnlisted = 16
 )
 
-var _ cluster.Warner = (*Seat)(nil)
+var _ cluster.Warner = (*Election)(nil)
 
 // memberStatus is the response to maintenance/status.
 type memberStatus struct {
@@ -58,18 +58,18 @@ type probe struct {
 // A member that is missing from Options.Endpoints is checked at its advertised client URL. That URL
 // need not be reachable from this host, so the member is reported only if an earlier call reached
 // it.
-func (s *Seat) Warning(ctx context.Context) (string, error) {
+func (s *Election) Warning(ctx context.Context) (string, error) {
 	report, err := s.diagnose(ctx)
 	s.latest.Store(&report)
 	return report.Text, err
 }
 
-// Diagnosis serves only package cluster. It returns the facts behind the last result of [Seat.Warning].
-func (s *Seat) Diagnosis() diagnosis.Report {
+// Diagnosis serves only package cluster. It returns the facts behind the last result of [Election.Warning].
+func (s *Election) Diagnosis() diagnosis.Report {
 	return *cmp.Or(s.latest.Load(), new(diagnosis.Report))
 }
 
-func (s *Seat) diagnose(ctx context.Context) (report diagnosis.Report, err error) {
+func (s *Election) diagnose(ctx context.Context) (report diagnosis.Report, err error) {
 	endpoints, _, _ := s.client.current()
 	bounded, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
@@ -128,7 +128,7 @@ func (s *Seat) diagnose(ctx context.Context) (report diagnosis.Report, err error
 }
 
 // probe checks one endpoint without failing over to another.
-func (s *Seat) probe(ctx context.Context, endpoint string) (p probe) {
+func (s *Election) probe(ctx context.Context, endpoint string) (p probe) {
 	request := func(path string, in, out any) error {
 		body, err := json.Marshal(in)
 		if err == nil {

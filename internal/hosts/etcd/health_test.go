@@ -26,7 +26,7 @@ func eventually(t *testing.T, check func() (string, bool)) {
 	}
 }
 
-func awaitWarning(t *testing.T, s *etcd.Seat, want string) {
+func awaitWarning(t *testing.T, s *etcd.Election, want string) {
 	t.Helper()
 	eventually(t, func() (string, bool) {
 		text, err := s.Warning(t.Context())
@@ -47,7 +47,7 @@ func TestWarningReportsLostMembersAndQuorum(t *testing.T) {
 		awaitWarning(t, first, "")
 	}
 	nodes[2].kill(t)
-	for _, s := range []*etcd.Seat{all, first} {
+	for _, s := range []*etcd.Election{all, first} {
 		awaitWarning(t, s, "etcd member "+nodes[2].url+" is down or unreachable")
 		if down := s.Diagnosis().Down; !slices.Equal(down, urls(nodes[2:])) {
 			t.Errorf("the members %q count as down", down)

@@ -49,7 +49,7 @@ func TestLockAndStoreAreLinearizable(t *testing.T) {
 	}
 	endpoints = append(endpoints, endpoints...)
 	lineartest.Check(t, 8, linearizable, func(seed uint64) lineartest.History {
-		var handles []cluster.Seat
+		var handles []cluster.Election
 		for i := range 4 {
 			handles = append(handles, open(t, etcd.Options{Endpoints: endpoints[i : i+3], Cluster: fmt.Sprint(seed), Lease: time.Hour}))
 		}

@@ -18,7 +18,7 @@ func (c *client) forgetToken(refused string) {
 }
 
 // Password returns the password that is in use.
-func (s *Seat) Password() string { return s.client.currentPassword() }
+func (s *Election) Password() string { return s.client.currentPassword() }
 
 func (c *client) currentPassword() string {
 	c.mu.Lock()

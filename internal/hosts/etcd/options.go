@@ -22,7 +22,7 @@ const DefaultLease = 3 * time.Second
 type Options struct {
 	// Endpoints lists the client URLs of the etcd servers, such as http://10.0.0.1:2379. If an
 	// endpoint does not respond, the client switches to the next one. It returns to the first
-	// one when [Seat.Warning] finds that to be the fastest.
+	// one when [Election.Warning] finds that to be the fastest.
 	Endpoints []string
 	// GetEndpoints, if not nil, replaces Endpoints, for members that change at run time. It is called for
 	// each request, possibly concurrently. Its URLs have no trailing slash. While it returns none,
@@ -32,7 +32,7 @@ type Options struct {
 	Cluster string
 	// User and Password are the etcd credentials. If they are empty, the client does not log in.
 	User, Password string
-	// RereadPassword, if not nil, is called by [Seat.Warning] and when etcd refuses the password, possibly
+	// RereadPassword, if not nil, is called by [Election.Warning] and when etcd refuses the password, possibly
 	// concurrently. If etcd accepts its result, that replaces Password.
 	RereadPassword func(context.Context) (string, error)
 	// TLS configures connections to https URLs. If it is nil, the system's CAs are trusted.

@@ -27,16 +27,16 @@ var (
 
 // Register implements cluster.Term.
 func (t *term) Register(mirror string) raidstorage.Register {
-	return &register{term: t, prefix: t.seat.mirrorPrefix(mirror)}
+	return &register{term: t, prefix: t.election.mirrorPrefix(mirror)}
 }
 
-func (s *Seat) mirrorPrefix(mirror string) string {
+func (s *Election) mirrorPrefix(mirror string) string {
 	return s.prefix + "mirrors/" + url.PathEscape(mirror) + "/"
 }
 
 // Retire moves all keys of a mirror to retired/NAME/TERM/, in one transaction. That includes the notes of later versions.
 func (t *term) Retire(ctx context.Context, mirror string) error {
-	from, to := t.seat.mirrorPrefix(mirror), fmt.Sprintf("%sretired/%s/%d/", t.seat.prefix, url.PathEscape(mirror), t.number)
+	from, to := t.election.mirrorPrefix(mirror), fmt.Sprintf("%sretired/%s/%d/", t.election.prefix, url.PathEscape(mirror), t.number)
 	for {
 		o, err := t.do(ctx, txn{Success: []op{{Range: below(from)}}})
 		if err != nil || len(o.Responses) == 0 || len(o.Responses[0].Range.Kvs) == 0 {
@@ -163,5 +163,16 @@ func (r *register) ReadNote(ctx context.Context, name string) (note json.RawMess
 		return nil, err
 	}
 	err = r.load(ctx, r.prefix+"notes/"+name, &note)
+	return note, err
+}
+
+// ReadNote returns a note of a mirror, or nil, to a host that has no term.
+func (s *Election) ReadNote(ctx context.Context, mirror, name string) (note json.RawMessage, _ error) {
+	key := s.mirrorPrefix(mirror) + "notes/" + name
+	o, err := s.client.do(ctx, txn{Success: []op{get(key)}})
+	if err != nil || len(o.Responses) == 0 || len(o.Responses[0].Range.Kvs) == 0 {
+		return nil, err
+	}
+	err = decode(key, o.Responses[0].Range.Kvs[0], &note)
 	return note, err
 }

@@ -100,7 +100,7 @@ func ready(t *testing.T, nodes []*node) {
 	}
 }
 
-func open(t testing.TB, o etcd.Options) *etcd.Seat {
+func open(t testing.TB, o etcd.Options) *etcd.Election {
 	t.Helper()
 	s, err := etcd.New(o)
 	if err != nil {

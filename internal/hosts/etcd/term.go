@@ -23,9 +23,9 @@ var errResigned = errors.New("the leader lock was released")
 
 // term implements cluster.Term.
 type term struct {
-	seat   *Seat
-	number uint64
-	began  time.Time
+	election *Election
+	number   uint64
+	began    time.Time
 	// lease holds the current lease, or 0 after Resign. It has one slot, which is held across
 	// requests.
 	lease chan number
@@ -37,8 +37,8 @@ type term struct {
 
 var _ cluster.Term = (*term)(nil)
 
-func newTerm(s *Seat, l cluster.Leader, lease number) *term {
-	t := &term{seat: s, number: l.Term, began: l.Led, lease: make(chan number, 1), cache: newKeyCache()}
+func newTerm(s *Election, l cluster.Leader, lease number) *term {
+	t := &term{election: s, number: l.Term, began: l.Led, lease: make(chan number, 1), cache: newKeyCache()}
 	t.lease <- lease
 	return t
 }
@@ -68,10 +68,10 @@ func (t *term) do(ctx context.Context, x txn) (*txnResponse, error) {
 	if err := t.check(t.number); err != nil {
 		return nil, err
 	}
-	key := t.seat.termKey()
+	key := t.election.termKey()
 	x.Compare = append([]compare{equals(key, strconv.FormatUint(t.number, 10))}, x.Compare...)
 	x.Failure = append([]op{get(key)}, x.Failure...)
-	o, err := t.seat.client.do(ctx, x)
+	o, err := t.election.client.do(ctx, x)
 	if err != nil || o.Succeeded {
 		return o, err
 	}
@@ -131,13 +131,13 @@ func (t *term) Renew(ctx context.Context) (time.Duration, error) {
 	if lease == 0 {
 		return 0, errResigned
 	}
-	c := t.seat.client
+	c := t.election.client
 	for {
 		left, err := c.keepAlive(ctx, lease)
 		if err != nil {
 			return 0, err
 		}
-		st, err := t.seat.state(ctx)
+		st, err := t.election.state(ctx)
 		if err == nil {
 			err = t.check(st.term)
 		}
@@ -158,8 +158,8 @@ func (t *term) Renew(ctx context.Context) (time.Duration, error) {
 			}
 		}
 		_, err = t.do(ctx, txn{
-			Compare: []compare{absent(t.seat.leaderKey())},
-			Success: []op{store(t.seat.leaderKey(), []byte(st.last.Name), lease)},
+			Compare: []compare{absent(t.election.leaderKey())},
+			Success: []op{store(t.election.leaderKey(), []byte(st.last.Name), lease)},
 		})
 		if err != nil {
 			return 0, err
@@ -169,7 +169,7 @@ func (t *term) Renew(ctx context.Context) (time.Duration, error) {
 
 // Describe implements cluster.Term.
 func (t *term) Describe(ctx context.Context, host cluster.Host, next string) error {
-	return t.update(ctx, t.seat.lastKey(), func(keyValue) ([]byte, error) {
+	return t.update(ctx, t.election.lastKey(), func(keyValue) ([]byte, error) {
 		return json.Marshal(cluster.Leader{Host: host, Term: t.number, Led: t.began, Next: next})
 	})
 }
@@ -188,6 +188,6 @@ func (t *term) Resign(ctx context.Context) error {
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	_, err := t.do(ctx, txn{Success: []op{remove(t.seat.leaderKey())}})
+	_, err := t.do(ctx, txn{Success: []op{remove(t.election.leaderKey())}})
 	return err
 }

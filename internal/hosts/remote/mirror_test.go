@@ -30,7 +30,7 @@ import (
 // pair is two hosts that export one file each.
 type pair struct {
 	*testing.T
-	lock      *clustertest.Seat
+	lock      *clustertest.Election
 	dirs      []string
 	exporters map[string]*remote.Exporter // by host name
 	links     map[string]*connTracker     // the connections to each host

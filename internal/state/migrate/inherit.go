@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
 	"github.com/zeoraid/raidstorage/internal/state/statedir"
 	"github.com/zeoraid/raidstorage/internal/state/statekinds"
@@ -59,7 +58,7 @@ func RemovedMirrors(term Term, configured []string) []string {
 	if !ok {
 		return nil
 	}
-	seen := opening.Private[*cluster.Runner]().SeenMirrors(t)
+	seen := t.SeenMirrors()
 	return slices.DeleteFunc(seen, func(name string) bool { return slices.Contains(configured, name) })
 }
 

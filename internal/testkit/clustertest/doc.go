@@ -1,4 +1,4 @@
-// Package clustertest provides an in-memory leader lock ([cluster.Seat]) for
+// Package clustertest provides an in-memory leader lock ([cluster.Election]) for
 // testing leaders and standbys, and a conformance suite for any implementation
 // of that interface.
 //

@@ -22,7 +22,7 @@ var (
 // apply calls do with the underlying store, unless the term has ended.
 func (r *register) apply(ctx context.Context, name string, do func(*raidstorage.MemoryRegister) error) error {
 	return r.term.call(ctx, name, func() error {
-		all := r.term.seat.service.registers
+		all := r.term.election.service.registers
 		if all[r.mirror] == nil {
 			all[r.mirror] = new(raidstorage.MemoryRegister)
 		}
@@ -44,7 +44,7 @@ func query[V any](ctx context.Context, r *register, name string, do func(*raidst
 	return found, nil
 }
 
-// The methods below do not pass ctx on: Seat.call has checked it, and it may be done by the time a
+// The methods below do not pass ctx on: Election.call has checked it, and it may be done by the time a
 // deferred call is delivered.
 
 func (r *register) Load(ctx context.Context) (raidstorage.Membership, error) {

@@ -18,7 +18,7 @@ import (
 type Fixture struct {
 	// Open creates a new, free leader lock and returns a handle on it for each
 	// of n hosts.
-	Open func(t testing.TB, n int) []cluster.Seat
+	Open func(t testing.TB, n int) []cluster.Election
 	// Around wraps each test. If it is nil, tests run directly and in parallel.
 	// For an implementation that depends only on package time, set it to
 	// synctest.Test so that the tests need no real waiting.
@@ -28,7 +28,7 @@ type Fixture struct {
 	Timeout time.Duration
 }
 
-// Run tests a leader lock against the contracts of [cluster.Seat] and
+// Run tests a leader lock against the contracts of [cluster.Election] and
 // [cluster.Term]. The tests wait for leases to expire, so the lease should be
 // short. They cover only the term-specific behavior of a term's membership
 // store; use storagetest.RunRegister for the rest.
@@ -77,9 +77,9 @@ type env struct {
 	fixture Fixture
 }
 
-func (e *env) open(n int) []cluster.Seat { e.Helper(); return e.fixture.Open(e, n) }
+func (e *env) open(n int) []cluster.Election { e.Helper(); return e.fixture.Open(e, n) }
 
-func (e *env) take(s cluster.Seat, name string) cluster.Term {
+func (e *env) take(s cluster.Election, name string) cluster.Term {
 	e.Helper()
 	term, err := s.Take(e.ctx, cluster.Host{Name: name}, cluster.AnyTerm)
 	if err != nil {
@@ -88,7 +88,7 @@ func (e *env) take(s cluster.Seat, name string) cluster.Term {
 	return term
 }
 
-func (e *env) wait(s cluster.Seat) {
+func (e *env) wait(s cluster.Election) {
 	e.Helper()
 	for { // Wait may return early
 		if err := s.Wait(e.ctx); err != nil {
@@ -100,7 +100,7 @@ func (e *env) wait(s cluster.Seat) {
 	}
 }
 
-func (e *env) leader(s cluster.Seat) cluster.Leader {
+func (e *env) leader(s cluster.Election) cluster.Leader {
 	e.Helper()
 	l, err := s.Leader(e.ctx)
 	if err != nil {
@@ -109,7 +109,7 @@ func (e *env) leader(s cluster.Seat) cluster.Leader {
 	return l
 }
 
-func (e *env) wantTaken(s cluster.Seat, by string) {
+func (e *env) wantTaken(s cluster.Election, by string) {
 	e.Helper()
 	_, err := s.Take(e.ctx, cluster.Host{Name: "late"}, cluster.AnyTerm)
 	if taken, ok := errors.AsType[*cluster.TakenError](err); !ok || taken.Leader.Name != by {
@@ -143,22 +143,22 @@ func (e *env) free() {
 }
 
 func (e *env) last() {
-	seats := e.open(2)
-	if l, err := seats[0].Last(e.ctx); !reflect.DeepEqual(l, cluster.Leader{}) || err != nil {
+	elections := e.open(2)
+	if l, err := elections[0].Last(e.ctx); !reflect.DeepEqual(l, cluster.Leader{}) || err != nil {
 		e.Errorf("a new lock has the last leader %+v (%v)", l, err)
 	}
-	term := e.take(seats[0], "one")
+	term := e.take(elections[0], "one")
 	host := cluster.Host{Name: "one", Config: "new", Epochs: map[string]uint64{"main": 7}}
 	if err := term.Describe(e.ctx, host, "two"); err != nil {
 		e.Fatal(err)
 	}
-	l := e.leader(seats[1])
+	l := e.leader(elections[1])
 	if !reflect.DeepEqual(l.Host, host) || l.Next != "two" || l.Term != term.Number() || l.Led.IsZero() {
 		e.Errorf("%+v leads, which was described as %+v", l, host)
 	}
 	check := func(when string) {
 		e.Helper()
-		if last, err := seats[1].Last(e.ctx); !reflect.DeepEqual(last, l) || err != nil {
+		if last, err := elections[1].Last(e.ctx); !reflect.DeepEqual(last, l) || err != nil {
 			e.Errorf("%s %+v led last (%v), want %+v", when, last, err, l)
 		}
 	}
@@ -172,25 +172,25 @@ func (e *env) last() {
 		e.Fatal(err)
 	}
 	check("described later")
-	if now := e.leader(seats[1]); now.Term != 0 {
+	if now := e.leader(elections[1]); now.Term != 0 {
 		e.Errorf("%+v is still the leader after resigning", now)
 	}
-	_, err := seats[1].Take(e.ctx, cluster.Host{Name: "late"}, term.Number()-1)
+	_, err := elections[1].Take(e.ctx, cluster.Host{Name: "late"}, term.Number()-1)
 	if _, ok := errors.AsType[*cluster.TakenError](err); !ok {
 		e.Errorf("Take with an earlier term: got %v, want a *TakenError", err)
 	}
-	if _, err := seats[1].Take(e.ctx, cluster.Host{Name: "two"}, term.Number()); err != nil {
+	if _, err := elections[1].Take(e.ctx, cluster.Host{Name: "two"}, term.Number()); err != nil {
 		e.Errorf("Take with the last term: %v", err)
 	}
 }
 
 func (e *env) oneWinner() {
-	seats := e.open(8)
+	elections := e.open(8)
 	last := uint64(0)
 	for range 3 {
-		terms := make([]cluster.Term, len(seats))
+		terms := make([]cluster.Term, len(elections))
 		var wg sync.WaitGroup
-		for i, s := range seats {
+		for i, s := range elections {
 			wg.Go(func() {
 				term, err := s.Take(e.ctx, cluster.Host{Name: string(rune('a' + i))}, cluster.AnyTerm)
 				if _, taken := errors.AsType[*cluster.TakenError](err); err != nil && !taken {
@@ -217,31 +217,31 @@ func (e *env) oneWinner() {
 }
 
 func (e *env) leaseExpires() {
-	seats := e.open(2)
-	term := e.take(seats[0], "one")
+	elections := e.open(2)
+	term := e.take(elections[0], "one")
 	from := time.Now()
 	lease, err := term.Renew(e.ctx)
 	if err != nil || lease <= 0 {
 		e.Fatalf("renewed for %v, %v", lease, err)
 	}
-	e.wantTaken(seats[1], "one")
-	e.wait(seats[1])
+	e.wantTaken(elections[1], "one")
+	e.wait(elections[1])
 	if took := time.Since(from); took < lease {
 		e.Errorf("a lease of %v expired after %v", lease, took)
 	}
-	if next := e.take(seats[1], "two"); next.Number() <= term.Number() {
+	if next := e.take(elections[1], "two"); next.Number() <= term.Number() {
 		e.Errorf("term %d comes after term %d", next.Number(), term.Number())
 	}
 }
 
 func (e *env) renewed() {
-	seats := e.open(2)
-	term := e.take(seats[0], "one")
+	elections := e.open(2)
+	term := e.take(elections[0], "one")
 	ended, cancel := context.WithCancel(e.ctx)
 	waited := make(chan error, 1)
 	var waiting sync.WaitGroup
 	defer func() { cancel(); waiting.Wait() }()
-	wait := func() { waited <- seats[1].Wait(ended) }
+	wait := func() { waited <- elections[1].Wait(ended) }
 	waiting.Go(wait)
 	for from, lease := time.Now(), time.Duration(0); time.Since(from) <= 2*lease; {
 		var err error
@@ -256,19 +256,19 @@ func (e *env) renewed() {
 			}
 			waiting.Go(wait)
 		}
-		e.wantTaken(seats[1], "one")
+		e.wantTaken(elections[1], "one")
 	}
 }
 
 func (e *env) reacquired() {
-	seats := e.open(2)
-	term := e.take(seats[0], "one")
-	e.wait(seats[1])
+	elections := e.open(2)
+	term := e.take(elections[0], "one")
+	e.wait(elections[1])
 	if _, err := term.Renew(e.ctx); err != nil {
 		e.Fatal(err)
 	}
-	e.wantTaken(seats[1], "one")
-	if l := e.leader(seats[1]); l.Term != term.Number() {
+	e.wantTaken(elections[1], "one")
+	if l := e.leader(elections[1]); l.Term != term.Number() {
 		e.Errorf("term %d continued as term %d", term.Number(), l.Term)
 	}
 	if err := term.Confirm(e.ctx); err != nil {
@@ -277,8 +277,8 @@ func (e *env) reacquired() {
 }
 
 func (e *env) resigns() {
-	seats := e.open(3)
-	term := e.take(seats[0], "one")
+	elections := e.open(3)
+	term := e.take(elections[0], "one")
 	lease, err := term.Renew(e.ctx)
 	if err != nil {
 		e.Fatal(err)
@@ -287,14 +287,14 @@ func (e *env) resigns() {
 	waited := make(chan error, 1)
 	var waiting sync.WaitGroup
 	defer waiting.Wait()
-	waiting.Go(func() { waited <- seats[1].Wait(e.ctx) })
+	waiting.Go(func() { waited <- elections[1].Wait(e.ctx) })
 	if err := term.Resign(e.ctx); err != nil {
 		e.Fatal(err)
 	}
 	if err := <-waited; err != nil {
 		e.Fatal(err)
 	}
-	next := e.take(seats[1], "two")
+	next := e.take(elections[1], "two")
 	if took := time.Since(from); took >= lease {
 		e.Errorf("the lock was released only after %v, a full lease", took)
 	}
@@ -305,13 +305,13 @@ func (e *env) resigns() {
 	if _, err := term.Renew(e.ctx); err == nil {
 		e.Error("a released lock was renewed")
 	}
-	if l := e.leader(seats[2]); l.Term != next.Number() {
+	if l := e.leader(elections[2]); l.Term != next.Number() {
 		e.Errorf("term %d leads, want %d", l.Term, next.Number())
 	}
 }
 
 func (e *env) crashed() {
-	seats := e.open(2)
+	elections := e.open(2)
 	began := time.Now()
 	// Two runs of a host may start within one tick of a coarse clock.
 	host := func(name string, run time.Duration) cluster.Host {
@@ -319,18 +319,18 @@ func (e *env) crashed() {
 	}
 	free := func(died cluster.Host) {
 		e.Helper()
-		if err := seats[1].Free(e.ctx, died); err != nil {
+		if err := elections[1].Free(e.ctx, died); err != nil {
 			e.Fatal(err)
 		}
 	}
 	free(host("one", 1)) // there is no leader
 	for run := range time.Duration(3) {
-		term, err := seats[0].Take(e.ctx, host("one", run), cluster.AnyTerm)
+		term, err := elections[0].Take(e.ctx, host("one", run), cluster.AnyTerm)
 		if err != nil {
 			e.Fatalf("run %d: %v", run, err) // the previous run was not freed
 		}
 		for _, other := range []cluster.Host{host("one", run-1), host("one", run+1), host("two", run)} {
-			if free(other); e.leader(seats[1]).Term != term.Number() {
+			if free(other); e.leader(elections[1]).Term != term.Number() {
 				e.Errorf("the exit of %s, run %d, released the lock of host one, run %d", other.Name, other.Since.Sub(began), run)
 			}
 		}
@@ -367,14 +367,14 @@ func calls(term cluster.Term, r raidstorage.Register, next raidstorage.Membershi
 }
 
 func (e *env) fenced() {
-	seats := e.open(2)
-	old := e.take(seats[0], "one")
+	elections := e.open(2)
+	old := e.take(elections[0], "one")
 	r := old.Register("main")
 	if err := r.CompareAndSet(e.ctx, raidstorage.Membership{Epoch: 1, Reason: "first"}); err != nil {
 		e.Fatal(err)
 	}
-	e.wait(seats[1])
-	next := e.take(seats[1], "two")
+	e.wait(elections[1])
+	next := e.take(elections[1], "two")
 	late := raidstorage.Membership{Epoch: 2, Reason: "late"} // the epoch is the expected one
 	for name, call := range calls(old, r, late) {
 		err := call(e.ctx)
@@ -399,8 +399,8 @@ func (e *env) fenced() {
 }
 
 func (e *env) successor() {
-	seats := e.open(2)
-	first := e.take(seats[0], "one")
+	elections := e.open(2)
+	first := e.take(elections[0], "one")
 	want := map[string]raidstorage.Membership{
 		"main":  {Epoch: 1, Members: []string{"a", "b"}, InSync: []string{"a"}, Reason: "main's"},
 		"other": {Epoch: 1, Members: []string{"c"}, InSync: []string{"c"}, Reason: "other's"},
@@ -417,7 +417,7 @@ func (e *env) successor() {
 	if err := first.Resign(e.ctx); err != nil {
 		e.Fatal(err)
 	}
-	second := e.take(seats[1], "two")
+	second := e.take(elections[1], "two")
 	for mirror, m := range want {
 		if got, err := second.Register(mirror).Load(e.ctx); !reflect.DeepEqual(got, m) || err != nil {
 			e.Errorf("the next term finds %+v (%v), want %+v", got, err, m)
@@ -432,23 +432,23 @@ func (e *env) successor() {
 }
 
 func (e *env) heartbeats() {
-	seats := e.open(2)
+	elections := e.open(2)
 	hosts := []cluster.Host{{Name: "one", Config: "abc", Reaches: []string{"main/a"}}, {Name: "two", ZEO: "two:8100"}}
 	for i := range hosts {
-		if err := seats[i].Attend(e.ctx, hosts[len(hosts)-1-i]); err != nil {
+		if err := elections[i].Attend(e.ctx, hosts[len(hosts)-1-i]); err != nil {
 			e.Fatal(err)
 		}
 	}
-	got, err := seats[0].Hosts(e.ctx)
+	got, err := elections[0].Hosts(e.ctx)
 	if !reflect.DeepEqual(got, hosts) || err != nil {
 		e.Fatalf("hosts are %+v (%v), want %+v", got, err, hosts)
 	}
 	hosts[0].Reaches = nil
 	for from := time.Now(); len(got) != 1; { // only the first host keeps sending heartbeats
-		if err := seats[1].Attend(e.ctx, hosts[0]); err != nil {
+		if err := elections[1].Attend(e.ctx, hosts[0]); err != nil {
 			e.Fatal(err)
 		}
-		if got, err = seats[0].Hosts(e.ctx); err != nil {
+		if got, err = elections[0].Hosts(e.ctx); err != nil {
 			e.Fatalf("after %v: %v", time.Since(from), err)
 		}
 		if i := slices.IndexFunc(got, func(h cluster.Host) bool { return reflect.DeepEqual(h, hosts[0]) }); i != 0 {
@@ -462,18 +462,18 @@ func (e *env) heartbeats() {
 }
 
 func (e *env) contexts() {
-	seats := e.open(2)
-	term := e.take(seats[0], "one")
+	elections := e.open(2)
+	term := e.take(elections[0], "one")
 	ended, cancel := context.WithCancel(e.ctx)
 	cancel()
 	all := calls(term, term.Register("main"), raidstorage.Membership{Epoch: 1})
-	all["Last"] = func(ctx context.Context) error { _, err := seats[1].Last(ctx); return err }
-	all["Leader"] = func(ctx context.Context) error { _, err := seats[1].Leader(ctx); return err }
-	all["Hosts"] = func(ctx context.Context) error { _, err := seats[1].Hosts(ctx); return err }
-	all["Wait"] = seats[1].Wait
-	all["Attend"] = func(ctx context.Context) error { return seats[1].Attend(ctx, cluster.Host{Name: "two"}) }
+	all["Last"] = func(ctx context.Context) error { _, err := elections[1].Last(ctx); return err }
+	all["Leader"] = func(ctx context.Context) error { _, err := elections[1].Leader(ctx); return err }
+	all["Hosts"] = func(ctx context.Context) error { _, err := elections[1].Hosts(ctx); return err }
+	all["Wait"] = elections[1].Wait
+	all["Attend"] = func(ctx context.Context) error { return elections[1].Attend(ctx, cluster.Host{Name: "two"}) }
 	all["Take"] = func(ctx context.Context) error {
-		_, err := seats[1].Take(ctx, cluster.Host{Name: "two"}, cluster.AnyTerm)
+		_, err := elections[1].Take(ctx, cluster.Host{Name: "two"}, cluster.AnyTerm)
 		return err
 	}
 	for name, call := range all {

@@ -87,7 +87,7 @@ func RecordStore(ctx context.Context, seed uint64, store raidstorage.Register) H
 
 // RecordLock returns the history of concurrent random calls to a new leader lock and to the
 // membership stores of its terms. Each handle on the lock is used by one client.
-func RecordLock(ctx context.Context, seed uint64, handles []cluster.Seat) History {
+func RecordLock(ctx context.Context, seed uint64, handles []cluster.Election) History {
 	return record(seed, len(handles), func(c *client) { c.useLock(ctx, handles[c.id]) })
 }
 
@@ -208,7 +208,7 @@ func (c *client) marks(limit uint64) raidstorage.Marks {
 }
 
 // useLock makes a random call to the lock, or to one of its last two terms.
-func (c *client) useLock(ctx context.Context, lock cluster.Seat) {
+func (c *client) useLock(ctx context.Context, lock cluster.Election) {
 	c.mu.Lock()
 	terms := c.terms
 	c.mu.Unlock()
@@ -241,7 +241,7 @@ func (c *client) useLock(ctx context.Context, lock cluster.Seat) {
 }
 
 // observe reads the leader, and releases the lock if that host has crashed, as its watchdog would.
-func (c *client) observe(ctx context.Context, lock cluster.Seat, method Method, read func(context.Context) (cluster.Leader, error)) {
+func (c *client) observe(ctx context.Context, lock cluster.Election, method Method, read func(context.Context) (cluster.Leader, error)) {
 	out := c.call(Input{Method: method}, func() (Output, error) {
 		l, err := read(ctx)
 		return Output{Term: l.Term, Host: l.Name}, err
@@ -258,7 +258,7 @@ func (c *client) observe(ctx context.Context, lock cluster.Seat, method Method, 
 }
 
 // take tries to acquire the lock as a new host.
-func (c *client) take(ctx context.Context, lock cluster.Seat) {
+func (c *client) take(ctx context.Context, lock cluster.Election) {
 	in := Input{Method: Take, Host: c.uniqueName(), Term: cluster.AnyTerm}
 	if c.random.IntN(3) == 0 {
 		in.Term = c.term

@@ -55,7 +55,7 @@ func TestMemoryLockIsLinearizable(t *testing.T) {
 	t.Parallel()
 	lineartest.Check(t, 100, linearizable, func(seed uint64) lineartest.History {
 		random := rand.New(rand.NewPCG(seed, 0))
-		return lineartest.RecordLock(t.Context(), seed, handles(func(s *clustertest.Seat) cluster.Seat {
+		return lineartest.RecordLock(t.Context(), seed, handles(func(s *clustertest.Election) cluster.Election {
 			random := rand.New(rand.NewPCG(random.Uint64(), 0))
 			s.On(func(string) clustertest.Fault {
 				n := random.IntN(40)
@@ -67,7 +67,7 @@ func TestMemoryLockIsLinearizable(t *testing.T) {
 }
 
 // handles returns four wrapped handles on a new in-memory lock.
-func handles(wrap func(*clustertest.Seat) cluster.Seat) (all []cluster.Seat) {
+func handles(wrap func(*clustertest.Election) cluster.Election) (all []cluster.Election) {
 	lock := clustertest.New(time.Hour)
 	for range 4 {
 		all = append(all, wrap(lock.Another()))
@@ -76,11 +76,11 @@ func handles(wrap func(*clustertest.Seat) cluster.Seat) (all []cluster.Seat) {
 }
 
 // lateLock executes its delayed requests before each call of Leader.
-type lateLock struct{ *clustertest.Seat }
+type lateLock struct{ *clustertest.Election }
 
 func (l lateLock) Leader(ctx context.Context) (cluster.Leader, error) {
 	l.Deliver()
-	return l.Seat.Leader(ctx)
+	return l.Election.Leader(ctx)
 }
 
 func TestBrokenImplementationsAreRejected(t *testing.T) {
@@ -93,11 +93,11 @@ func TestBrokenImplementationsAreRejected(t *testing.T) {
 			return lineartest.RecordStore(t.Context(), seed, new(staleStore))
 		},
 		"a held lock is granted again": func(seed uint64) lineartest.History {
-			return lineartest.RecordLock(t.Context(), seed, handles(func(s *clustertest.Seat) cluster.Seat { return stolenLock{s} }))
+			return lineartest.RecordLock(t.Context(), seed, handles(func(s *clustertest.Election) cluster.Election { return stolenLock{s} }))
 		},
 		"the store does not fence earlier terms": func(seed uint64) lineartest.History {
 			store := new(raidstorage.MemoryRegister)
-			return lineartest.RecordLock(t.Context(), seed, handles(func(s *clustertest.Seat) cluster.Seat { return unfencedLock{s, store} }))
+			return lineartest.RecordLock(t.Context(), seed, handles(func(s *clustertest.Election) cluster.Election { return unfencedLock{s, store} }))
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -152,23 +152,23 @@ func (s *staleStore) Load(ctx context.Context) (raidstorage.Membership, error) {
 }
 
 // stolenLock evicts the leader for each host that wants the lock.
-type stolenLock struct{ cluster.Seat }
+type stolenLock struct{ cluster.Election }
 
 func (l stolenLock) Take(ctx context.Context, host cluster.Host, after uint64) (cluster.Term, error) {
 	if leader, err := l.Leader(ctx); err == nil {
 		_ = l.Free(ctx, leader.Host)
 	}
-	return l.Seat.Take(ctx, host, after)
+	return l.Election.Take(ctx, host, after)
 }
 
 // unfencedLock gives all terms the same membership store.
 type unfencedLock struct {
-	cluster.Seat
+	cluster.Election
 	store raidstorage.Register
 }
 
 func (l unfencedLock) Take(ctx context.Context, host cluster.Host, after uint64) (cluster.Term, error) {
-	term, err := l.Seat.Take(ctx, host, after)
+	term, err := l.Election.Take(ctx, host, after)
 	return unfencedTerm{term, l.store}, err
 }
 

@@ -13,7 +13,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
 )
 
-// Method is the name of a method of [cluster.Seat], [cluster.Term] or [raidstorage.Register].
+// Method is the name of a method of [cluster.Election], [cluster.Term] or [raidstorage.Register].
 type Method string
 
 // The methods that histories call.

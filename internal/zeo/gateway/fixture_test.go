@@ -43,7 +43,7 @@ func TestMain(m *testing.M) {
 // leaders, and controls the wires between the gateways.
 type site struct {
 	testing.TB
-	seat     *clustertest.Seat
+	election *clustertest.Election
 	storages []string
 	hosts    []*host
 	logger   *slog.Logger
@@ -86,7 +86,7 @@ func newSite(t testing.TB, change func(*gateway.Config)) *site {
 }
 
 func newSiteWith(t testing.TB, durability filestorage.Durability, change func(*gateway.Config)) *site {
-	s := &site{TB: t, seat: clustertest.New(time.Hour), logger: slog.New(slog.DiscardHandler)}
+	s := &site{TB: t, election: clustertest.New(time.Hour), logger: slog.New(slog.DiscardHandler)}
 	if _, isTest := t.(*testing.T); isTest {
 		s.logger = slog.New(slog.NewTextHandler(t.Output(), nil))
 	}
@@ -216,10 +216,10 @@ func (s *site) awaitServing() {
 func (s *site) elect(h *host) cluster.Term {
 	s.Helper()
 	ctx := s.Context()
-	if last, err := s.seat.Leader(ctx); err == nil && last.Name != "" {
-		s.check(s.seat.Free(ctx, last.Host))
+	if last, err := s.election.Leader(ctx); err == nil && last.Name != "" {
+		s.check(s.election.Free(ctx, last.Host))
 	}
-	held, err := s.seat.Take(ctx, cluster.Host{Name: h.name}, cluster.AnyTerm)
+	held, err := s.election.Take(ctx, cluster.Host{Name: h.name}, cluster.AnyTerm)
 	s.check(err)
 	return held
 }

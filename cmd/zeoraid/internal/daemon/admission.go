@@ -358,45 +358,45 @@ func (h *host) ForceAfter(term uint64) {
 	h.runner.ForceAfter(term)
 }
 
-// admittedSeat is a leader lock that a host changes only once it is admitted.
-type admittedSeat struct {
-	cluster.Seat
+// admittedElection is a leader lock that a host changes only once it is admitted.
+type admittedElection struct {
+	cluster.Election
 	a *admission
 }
 
-// Attend implements [cluster.Seat]. It returns nil for a skipped heartbeat, because the host must still
+// Attend implements [cluster.Election]. It returns nil for a skipped heartbeat, because the host must still
 // read the term and the agreed configuration.
-func (s admittedSeat) Attend(ctx context.Context, host cluster.Host) error {
+func (s admittedElection) Attend(ctx context.Context, host cluster.Host) error {
 	if ok, err := s.a.admit(ctx, firstAnswerWait); !ok {
 		return err
 	}
-	return s.Seat.Attend(ctx, host)
+	return s.Election.Attend(ctx, host)
 }
 
-// Wait implements [cluster.Seat].
-func (s admittedSeat) Wait(ctx context.Context) error {
+// Wait implements [cluster.Election].
+func (s admittedElection) Wait(ctx context.Context) error {
 	for s.a.objection() != "" {
 		if err := backoff.Sleep(ctx, hostPollInterval); err != nil {
 			return err
 		}
 	}
-	return s.Seat.Wait(ctx)
+	return s.Election.Wait(ctx)
 }
 
-// Take implements [cluster.Seat]. It fails even for a forced takeover, unless the hosts have moved.
-func (s admittedSeat) Take(ctx context.Context, host cluster.Host, after uint64) (cluster.Term, error) {
+// Take implements [cluster.Election]. It fails even for a forced takeover, unless the hosts have moved.
+func (s admittedElection) Take(ctx context.Context, host cluster.Host, after uint64) (cluster.Term, error) {
 	if ok, err := s.a.admit(ctx, 2*askTimeout); !ok {
 		return nil, cmp.Or(err, errors.New(cmp.Or(s.a.objection(), admissionPending)))
 	}
 	if bidder := s.a.h.standsBackFor(); bidder != "" {
 		return nil, &cluster.TakenError{Leader: cluster.Leader{Host: cluster.Host{Name: bidder}}}
 	}
-	return s.Seat.Take(ctx, host, after)
+	return s.Election.Take(ctx, host, after)
 }
 
 // Warning implements [cluster.Warner].
-func (s admittedSeat) Warning(ctx context.Context) (text string, err error) {
-	if w, ok := s.Seat.(cluster.Warner); ok {
+func (s admittedElection) Warning(ctx context.Context) (text string, err error) {
+	if w, ok := s.Election.(cluster.Warner); ok {
 		text, err = w.Warning(ctx)
 	}
 	return strings.Trim(text+"; "+s.a.h.nameWarning(), "; "), err

@@ -21,7 +21,7 @@ const (
 // adoptRecords moves the membership records of a formerly standalone server into the cluster, if
 // Adopt is set. Otherwise such a host refuses to start, because the other hosts would begin without
 // its records.
-func (d *daemon) adoptRecords(ctx context.Context, election cluster.Seat, self string) error {
+func (d *daemon) adoptRecords(ctx context.Context, election cluster.Election, self string) error {
 	standalone := d.Started.Alone()
 	switch {
 	case len(standalone) == 0 && d.Adopt:
@@ -55,7 +55,7 @@ func (d *daemon) adoptRecords(ctx context.Context, election cluster.Seat, self s
 }
 
 // acquireLeaderLock retries until the lock is free and etcd, which may be starting too, responds.
-func acquireLeaderLock(ctx context.Context, election cluster.Seat, host cluster.Host) (cluster.Term, error) {
+func acquireLeaderLock(ctx context.Context, election cluster.Election, host cluster.Host) (cluster.Term, error) {
 	retry := time.NewTicker(acquireRetryPeriod)
 	defer retry.Stop()
 	for {

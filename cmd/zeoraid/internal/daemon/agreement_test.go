@@ -54,7 +54,7 @@ func TestAddedHostKeepsTheSettingsOfItsFile(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if d := config.Diff(h.cfg.Load(), reloaded); !d.Empty() {
+	if d := config.Diff(h.cfg.Load(), reloaded); len(d.Changes)+len(d.Hosts)+len(d.Sites)+len(d.Fixed) > 0 {
 		t.Errorf("a reload of the unchanged file finds %+v", d)
 	}
 }

@@ -52,7 +52,7 @@ type Options struct {
 	// Refound replaces the store of an embedded etcd that has lost most of its members.
 	Refound bool
 	// Election returns the leader lock. It is called only if Started has a cluster with an external etcd.
-	Election func(*config.Cluster) (cluster.Seat, error)
+	Election func(*config.Cluster) (cluster.Election, error)
 	// Stdout receives the lines that announce readiness. Stderr receives the log, unless Started
 	// sends it elsewhere. Neither may block: see package logwriter.
 	Stdout, Stderr io.Writer

@@ -13,7 +13,6 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/decision"
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/base/background"
-	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/disk/rescue"
 )
 
@@ -75,7 +74,7 @@ func (s *standalone) restoreMirrors(ctx context.Context, d *decision.Decision, n
 	closed := s.closedMirrors()
 	s.rereadMirrors(closed)
 	site := s.standaloneSite(ctx, s.current.Load(), true, func(ctx context.Context, env startEnv) (*config.Opened, error) {
-		return s.opened, opening.Private[*config.Opened]().ReopenMirrors(ctx, s.opened, env.cfg, s.logger, env.start())
+		return s.opened, s.opened.ReopenMirrors(ctx, env.cfg, s.logger, env.start())
 	})
 	site.env.served = slices.Collect(maps.Keys(s.opened.Mirrors))
 	if err := decision.Start(ctx, site, "", d); err != nil {

@@ -7,7 +7,7 @@ import (
 
 // etcdPassword returns the password with which this host logs in to etcd, or "" if it needs none.
 func (h *host) etcdPassword() string {
-	if election, ok := h.election.(*etcd.Seat); ok {
+	if election, ok := h.election.(*etcd.Election); ok {
 		return election.Password()
 	}
 	return ""

@@ -44,7 +44,7 @@ func (h *host) Retire(ctx context.Context, mirror string) (bool, error) {
 			err := <-q.done // the term bounds it
 			return q.retired, err
 		case <-retry.C:
-			opening.Private[*cluster.Runner]().Wake(h.runner)
+			h.runner.Wake()
 		case <-ctx.Done():
 			return false, errors.New("nothing was changed, because this host could not become the leader; see its status, and repeat the command")
 		}
@@ -71,7 +71,7 @@ func (c *changer) noteServed(ctx context.Context) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, quorumTimeout)
 	defer cancel()
-	if err := opening.Private[*cluster.Runner]().NoteServed(ctx, c.tenure, served); err != nil {
+	if err := c.tenure.NoteServed(ctx, served); err != nil {
 		c.logger.Debug("cannot record which mirrors are absent", "err", err)
 	}
 }
@@ -116,7 +116,7 @@ func (h *host) checkGone(ctx context.Context, t *cluster.Tenure, mirror string) 
 	if err := inv.examineBackends(ctx); err != nil {
 		return err
 	}
-	if opening.Private[*cluster.Runner]().WasAbsent(ctx, t, mirror) {
+	if t.WasAbsent(ctx, mirror) {
 		for _, r := range inv.replicas {
 			if r.err != nil && legacy.MissingFile(r.err.Error()) {
 				r.err, r.blank = nil, true // like a missing file of this host
@@ -148,7 +148,7 @@ func (h *host) retireIn(ctx context.Context, t *cluster.Tenure, mirror string) (
 			return false, err
 		}
 	}
-	retired, err := opening.Private[*cluster.Runner]().Retire(ctx, t, mirror)
+	retired, err := t.Retire(ctx, mirror)
 	if retired {
 		h.logger.Warn("retired the cluster's state of a removed mirror", "storage", mirror)
 	}
@@ -172,7 +172,7 @@ func withoutMirror(a *cluster.Agreed, mirror string) *cluster.Agreed {
 func explainReuse(ctx context.Context, t *cluster.Tenure, err error) error {
 	var hints []string
 	for _, name := range failedStorages(err) {
-		if opening.Private[*cluster.Runner]().WasAbsent(ctx, t, name) {
+		if t.WasAbsent(ctx, name) {
 			hints = append(hints, fmt.Sprintf("The cluster remembers an earlier storage %s. Only if that is gone for good, and this is a new database, run: %s",
 				name, cmdline.Build("forget", name)))
 		}

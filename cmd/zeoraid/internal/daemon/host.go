@@ -33,7 +33,7 @@ type host struct {
 	name      string
 	exporters map[string]*remote.Exporter // by MIRROR/BACKEND
 	exports   []string                    // the sorted keys of exporters
-	election  cluster.Seat
+	election  cluster.Election
 	member    *member.Supervisor // nil unless etcd is embedded
 	addresses hostaddr.Cache
 	links     links
@@ -77,7 +77,7 @@ func (d *daemon) runHost(ctx context.Context) (err error) {
 	h := &host{daemon: d, name: self.Name, file: cfg, forgetting: make(chan *forgetRequest)}
 	h.cfg.Store(cfg)
 	d.applied = h.appliedFile
-	if h.exporters, err = opening.Private[*config.Opened]().Lend(ctx, cfg, d.logger); err != nil {
+	if h.exporters, err = cfg.Export(ctx, d.logger); err != nil {
 		return err
 	}
 	defer opening.Private[*config.Opened]().LockTempDirs(cfg)()
@@ -104,7 +104,7 @@ func (d *daemon) runHost(ctx context.Context) (err error) {
 		return err
 	}
 	h.runner, err = cluster.New(cluster.Config{
-		Seat: admittedSeat{election, h.admission}, Host: h.announcement, Lead: h.lead, Follow: h.follow, Logger: d.logger,
+		Election: admittedElection{election, h.admission}, Host: h.announcement, Lead: h.lead, Follow: h.follow, Logger: d.logger,
 		Patience: cfg.TakeOverPatience(), StateDir: cfg.HostStateDir(), StartDelay: cfg.StartDelay(self),
 		Force: cfg.Trusts(), ForceName: strings.Join(cfg.Trusted(), " "), Restoring: h.decided,
 	})

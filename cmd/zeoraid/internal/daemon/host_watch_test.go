@@ -30,8 +30,8 @@ func TestReturningHostIsResyncedWithoutBackoff(t *testing.T) {
 				w.Backend("b2").CutOff()
 				w.MustCommit(m, 1, "x")
 
-				seat := clustertest.New(time.Minute)
-				runner, err := cluster.New(cluster.Config{Seat: seat, StateDir: dir,
+				election := clustertest.New(time.Minute)
+				runner, err := cluster.New(cluster.Config{Election: election, StateDir: dir,
 					Host: func() cluster.Host { return cluster.Host{Name: "one"} },
 					Lead: func(ctx context.Context, _ *cluster.Tenure) error { <-ctx.Done(); return nil }})
 				if err != nil {
@@ -48,7 +48,7 @@ func TestReturningHostIsResyncedWithoutBackoff(t *testing.T) {
 				})
 				attend := func(h cluster.Host) {
 					for range 5 {
-						if err := seat.Attend(ctx, h); err != nil {
+						if err := election.Attend(ctx, h); err != nil {
 							t.Fatal(err)
 						}
 						time.Sleep(time.Second)

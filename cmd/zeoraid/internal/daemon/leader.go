@@ -137,7 +137,7 @@ func (h *host) openTerm(ctx context.Context, t *cluster.Tenure, env startEnv) (*
 	if err := h.prepareStart(ctx, env); err != nil {
 		return nil, h.noteRefusal(ctx, t, err)
 	}
-	opened, err := opening.Private[*config.Opened]().OpenTerm(ctx, env.cfg, t, h.exporters, h.logger, env.start())
+	opened, err := env.cfg.OpenTerm(ctx, t, h.exporters, h.logger, env.start())
 	if refused := refusedMirrors(err); refused != nil && env.decision == nil && h.mayDiscardCommits(t) {
 		forced, failed := h.forceRefused(ctx, env, refused)
 		if failed != nil {
@@ -145,7 +145,7 @@ func (h *host) openTerm(ctx context.Context, t *cluster.Tenure, env startEnv) (*
 		}
 		if forced != nil {
 			h.logger.Warn("forced takeover: mirrors failed to open; discarding commits stored only on other hosts", "trusted", forced.Trusted(), "err", err)
-			opened, err = forced.OpenTerm(ctx, t, h.exporters, h.logger)
+			opened, err = forced.OpenTerm(ctx, t, h.exporters, h.logger, opening.Start{})
 		}
 	}
 	if err != nil {

@@ -12,7 +12,7 @@ import (
 
 // openElection returns the leader lock. If etcd is embedded, it starts this host's member, which runs
 // until stop is called.
-func (h *host) openElection(self config.Host, listen config.Address) (election cluster.Seat, stop func(), err error) {
+func (h *host) openElection(self config.Host, listen config.Address) (election cluster.Election, stop func(), err error) {
 	c := h.Started.Cluster
 	if !c.Embedded() {
 		election, err = h.Election(c)
@@ -29,7 +29,7 @@ func (h *host) openElection(self config.Host, listen config.Address) (election c
 	if err != nil {
 		return nil, nil, err
 	}
-	if election, err = supervisor.Seat(c.Name, c.Lease, &h.addresses); err != nil {
+	if election, err = supervisor.Election(c.Name, c.Lease, &h.addresses); err != nil {
 		return nil, nil, err
 	}
 	h.member = supervisor

@@ -19,15 +19,15 @@ func migrating(c *config.Config) (mirrors []migrate.Mirror, configured []string)
 // copyReferrers keeps each mirror's referrers beside the data files of a standby, which may become a single server
 // without ever having led (rule K21). It returns when ctx is done.
 func (h *host) copyReferrers(ctx context.Context) {
-	seat, _ := h.election.(*etcd.Seat)
-	if embedded, ok := h.election.(interface{ Etcd() *etcd.Seat }); ok {
-		seat = embedded.Etcd()
+	election, _ := h.election.(*etcd.Election)
+	if embedded, ok := h.election.(interface{ Etcd() *etcd.Election }); ok {
+		election = embedded.Etcd()
 	}
-	if seat == nil {
+	if election == nil {
 		return
 	}
 	update := migrate.StandbyCopier(func(ctx context.Context, mirror, note string) (json.RawMessage, error) {
-		return opening.Private[*etcd.Seat]().ReadNote(ctx, seat, mirror, note)
+		return election.ReadNote(ctx, mirror, note)
 	}, h.logger)
 	poll(ctx, configPollInterval, func() {
 		if h.runner.Status().Role == cluster.StandsBy { // a leader writes its own copies

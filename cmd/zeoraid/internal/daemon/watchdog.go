@@ -50,7 +50,7 @@ func RunWatchdog(lease string) error {
 	}()
 	timeout, err := time.ParseDuration(lease)
 	if err == nil {
-		err = cluster.Keeper(timeout)
+		err = cluster.RunWatchdog(timeout)
 	}
 	if _, killed := errors.AsType[*cluster.HungError](err); err == nil || killed {
 		err = errors.Join(err, (<-received).release())
@@ -62,7 +62,7 @@ func (h lockHolder) release() error {
 	if h.Cluster == nil {
 		return errors.New("cannot release the leader lock: the server sent no cluster configuration")
 	}
-	election, err := h.Cluster.Seat()
+	election, err := h.Cluster.Election()
 	if err != nil {
 		return err
 	}
@@ -75,7 +75,7 @@ func (h lockHolder) release() error {
 }
 
 // superviseWatchdog keeps a watchdog process running until ctx is done. The watchdog kills this
-// process if check blocks for a lease period. See [cluster.Keep].
+// process if check blocks for a lease period. See [cluster.StartWatchdog].
 func (d *daemon) superviseWatchdog(ctx context.Context, me cluster.Host, check func() (armed bool)) {
 	d.restartWatchdog(ctx, func() error {
 		holder, err := json.Marshal(lockHolder{d.Started.Cluster, me.Name, me.Since})
@@ -87,7 +87,7 @@ func (d *daemon) superviseWatchdog(ctx context.Context, me cluster.Host, check f
 			Path: "/proc/self/exe", Args: []string{os.Args[0], WatchdogCommand, lease.String()},
 			Stdin: bytes.NewReader(holder), Stderr: logwriter.Unwrap(d.Stderr), // it outlives this process
 		}
-		return cluster.Keep(ctx, cmd, lease, check)
+		return cluster.StartWatchdog(ctx, cmd, lease, check)
 	})
 }
 

@@ -27,9 +27,9 @@ func (s *site) awaitWarning(name, text string) {
 // lastLeader returns the host that the store of the named host remembers as its last leader.
 func (s *site) lastLeader(name string) (leader string) {
 	s.t.Helper()
-	seat := s.leaderLock(name, "main", 2*time.Second)
+	election := s.leaderLock(name, "main", 2*time.Second)
 	s.await("the store answers", func() bool {
-		last, err := seat.Last(s.t.Context())
+		last, err := election.Last(s.t.Context())
 		leader = last.Name
 		return err == nil
 	})
@@ -38,9 +38,9 @@ func (s *site) lastLeader(name string) (leader string) {
 
 func (s *site) lead(name string) {
 	s.t.Helper()
-	seat := s.leaderLock(name, "main", 2*time.Second)
+	election := s.leaderLock(name, "main", 2*time.Second)
 	s.await(name+" leads", func() bool {
-		_, err := seat.Take(s.t.Context(), cluster.Host{Name: name}, cluster.AnyTerm)
+		_, err := election.Take(s.t.Context(), cluster.Host{Name: name}, cluster.AnyTerm)
 		return err == nil
 	})
 }
@@ -241,12 +241,12 @@ func TestServerDoesNotUseAnotherStore(t *testing.T) {
 	s.awaitVoters("a")
 	a := s.hosts["a"]
 	stranger := &Supervisor{tls: a.tls, store: store{ID: "another"}, endpoints: slices.Clone(a.currentEndpoints())}
-	seat, err := stranger.Seat("main", 2*time.Second, nil)
+	election, err := stranger.Election("main", 2*time.Second, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
 	s.await("the request is refused", func() bool {
-		_, err := seat.Last(t.Context())
+		_, err := election.Last(t.Context())
 		if err == nil {
 			t.Fatal("the member has answered a host of another store")
 		}

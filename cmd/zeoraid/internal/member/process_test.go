@@ -151,12 +151,12 @@ func (s *site) awaitVoters(names ...string) (answers map[string]answer) {
 	return answers
 }
 
-func (s *site) leaderLock(name, clusterName string, lease time.Duration) cluster.Seat {
-	seat, err := s.hosts[name].Seat(clusterName, lease, nil)
+func (s *site) leaderLock(name, clusterName string, lease time.Duration) cluster.Election {
+	election, err := s.hosts[name].Election(clusterName, lease, nil)
 	if err != nil {
 		s.t.Fatal(err)
 	}
-	return seat
+	return election
 }
 
 func TestABlockedPeerPortIsReportedToAllHosts(t *testing.T) {
@@ -180,11 +180,11 @@ func TestMemberConformsAsLeaderLockAndMembershipStore(t *testing.T) {
 	s.start("a")
 	s.awaitVoters("a")
 	t.Run("lock", func(t *testing.T) {
-		clustertest.Run(t, clustertest.Fixture{Open: func(t testing.TB, n int) (seats []cluster.Seat) {
+		clustertest.Run(t, clustertest.Fixture{Open: func(t testing.TB, n int) (elections []cluster.Election) {
 			for range n {
-				seats = append(seats, s.leaderLock("a", t.Name(), 2*time.Second))
+				elections = append(elections, s.leaderLock("a", t.Name(), 2*time.Second))
 			}
-			return seats
+			return elections
 		}})
 	})
 	t.Run("store", func(t *testing.T) {

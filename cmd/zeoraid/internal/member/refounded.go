@@ -4,7 +4,7 @@ package member
 const hintForce = "run zeoraid switchover -force on the surviving host with the latest data, preferring one that was not reverted to a snapshot"
 
 // Refounded reports whether -refound has replaced an earlier store, and its membership records with it.
-func (s seat) Refounded() bool {
+func (s election) Refounded() bool {
 	s.s.mu.Lock()
 	defer s.s.mu.Unlock()
 	return s.s.store.Generation > 0

@@ -103,7 +103,7 @@ type Supervisor struct {
 	store     store
 	endpoints []string
 	warning   diagnosis.Report // of the member
-	latest    diagnosis.Report // the last warning of the seat
+	latest    diagnosis.Report // the last warning of the election
 	rival     string
 	names     map[string]string
 	voters    map[string][]string
@@ -152,15 +152,15 @@ func (s *Supervisor) describe(endpoint string) string {
 	return endpoint
 }
 
-// Seat returns the leader lock in that store. Its requests fail until the host may use the store, and its
+// Election returns the leader lock in that store. Its requests fail until the host may use the store, and its
 // warnings include those of the member.
-func (s *Supervisor) Seat(name string, lease time.Duration, addresses *hostaddr.Cache) (cluster.Seat, error) {
+func (s *Supervisor) Election(name string, lease time.Duration, addresses *hostaddr.Cache) (cluster.Election, error) {
 	inner, err := etcd.New(etcd.Options{Cluster: name, Lease: lease, Dial: addresses.Dial, Describe: s.describe, GetEndpoints: s.currentEndpoints, GetTLS: func() *tls.Config {
 		config := s.tls.Clone()
 		config.ServerName = hostkey.NameFor(s.Store())
 		return config
 	}})
-	return seat{inner, s}, err
+	return election{inner, s}, err
 }
 
 func (s *Supervisor) currentEndpoints() []string {
@@ -169,33 +169,33 @@ func (s *Supervisor) currentEndpoints() []string {
 	return s.endpoints
 }
 
-type seat struct {
-	*etcd.Seat
+type election struct {
+	*etcd.Election
 	s *Supervisor
 }
 
 // Etcd returns the lock without the checks of Take.
-func (s seat) Etcd() *etcd.Seat { return s.Seat }
+func (s election) Etcd() *etcd.Election { return s.Election }
 
-// Take implements [cluster.Seat]. It fails while this host has a rival, even for a forced takeover.
-func (s seat) Take(ctx context.Context, host cluster.Host, after uint64) (cluster.Term, error) {
+// Take implements [cluster.Election]. It fails while this host has a rival, even for a forced takeover.
+func (s election) Take(ctx context.Context, host cluster.Host, after uint64) (cluster.Term, error) {
 	s.s.mu.Lock()
 	rival := s.s.rival
 	s.s.mu.Unlock()
 	if rival != "" {
 		return nil, errors.New(rival)
 	}
-	return s.Seat.Take(ctx, host, after)
+	return s.Election.Take(ctx, host, after)
 }
 
 // Warning implements [cluster.Warner].
-func (s seat) Warning(ctx context.Context) (text string, err error) {
+func (s election) Warning(ctx context.Context) (text string, err error) {
 	s.s.mu.Lock()
 	found, attached := s.s.warning, len(s.s.endpoints) > 0
 	s.s.mu.Unlock()
 	if attached {
-		text, err = s.Seat.Warning(ctx)
-		found = diagnosis.Join(diagnosis.Of(s.Seat, text), found)
+		text, err = s.Election.Warning(ctx)
+		found = diagnosis.Join(diagnosis.Of(s.Election, text), found)
 	}
 	s.s.mu.Lock()
 	defer s.s.mu.Unlock()
@@ -204,7 +204,7 @@ func (s seat) Warning(ctx context.Context) (text string, err error) {
 }
 
 // Diagnosis implements [diagnosis.Source].
-func (s seat) Diagnosis() diagnosis.Report {
+func (s election) Diagnosis() diagnosis.Report {
 	s.s.mu.Lock()
 	defer s.s.mu.Unlock()
 	return s.s.latest

@@ -17,10 +17,10 @@ import (
 // heartbeatTTL is how long a host is listed after its last heartbeat.
 const heartbeatTTL = 5 * time.Second
 
-// Seat is one host's handle on an in-memory leader lock. It implements
-// [cluster.Seat]. [New] creates a lock, and [Seat.Another] returns a handle for
+// Election is one host's handle on an in-memory leader lock. It implements
+// [cluster.Election]. [New] creates a lock, and [Election.Another] returns a handle for
 // another host.
-type Seat struct {
+type Election struct {
 	service *service
 
 	mu    sync.Mutex // guards the fields below
@@ -46,13 +46,13 @@ type announcement struct {
 }
 
 var (
-	_ cluster.Seat = (*Seat)(nil)
-	_ cluster.Term = (*term)(nil)
+	_ cluster.Election = (*Election)(nil)
+	_ cluster.Term     = (*term)(nil)
 )
 
 // New returns a handle on a new, free leader lock with the given lease period.
-func New(lease time.Duration) *Seat {
-	return &Seat{service: &service{
+func New(lease time.Duration) *Election {
+	return &Election{service: &service{
 		lease: lease, changed: make(chan struct{}),
 		hosts: make(map[string]announcement), registers: make(map[string]*raidstorage.MemoryRegister),
 	}}
@@ -60,7 +60,7 @@ func New(lease time.Duration) *Seat {
 
 // Another returns a handle on the same lock for another host. The handle does
 // not inherit the faults of s.
-func (s *Seat) Another() *Seat { return &Seat{service: s.service} }
+func (s *Election) Another() *Election { return &Election{service: s.service} }
 
 func (p *service) locked(do func() error) error {
 	p.mu.Lock()
@@ -83,17 +83,17 @@ func (p *service) leaderLocked() cluster.Leader {
 	return p.last
 }
 
-// Leader implements [cluster.Seat].
-func (s *Seat) Leader(ctx context.Context) (cluster.Leader, error) {
+// Leader implements [cluster.Election].
+func (s *Election) Leader(ctx context.Context) (cluster.Leader, error) {
 	return s.readLeader(ctx, "Leader", s.service.leaderLocked)
 }
 
-// Last implements [cluster.Seat].
-func (s *Seat) Last(ctx context.Context) (cluster.Leader, error) {
+// Last implements [cluster.Election].
+func (s *Election) Last(ctx context.Context) (cluster.Leader, error) {
 	return s.readLeader(ctx, "Last", func() cluster.Leader { return s.service.last })
 }
 
-func (s *Seat) readLeader(ctx context.Context, name string, find func() cluster.Leader) (cluster.Leader, error) {
+func (s *Election) readLeader(ctx context.Context, name string, find func() cluster.Leader) (cluster.Leader, error) {
 	var l cluster.Leader
 	err := s.call(ctx, name, func() error {
 		l = find()
@@ -106,8 +106,8 @@ func (s *Seat) readLeader(ctx context.Context, name string, find func() cluster.
 	return l, nil
 }
 
-// Wait implements [cluster.Seat].
-func (s *Seat) Wait(ctx context.Context) error {
+// Wait implements [cluster.Election].
+func (s *Election) Wait(ctx context.Context) error {
 	for {
 		var taken bool
 		var left time.Duration
@@ -128,9 +128,9 @@ func (s *Seat) Wait(ctx context.Context) error {
 	}
 }
 
-// Take implements [cluster.Seat].
-func (s *Seat) Take(ctx context.Context, host cluster.Host, after uint64) (cluster.Term, error) {
-	t := &term{seat: s}
+// Take implements [cluster.Election].
+func (s *Election) Take(ctx context.Context, host cluster.Host, after uint64) (cluster.Term, error) {
+	t := &term{election: s}
 	host = cloneHost(host)
 	err := s.call(ctx, "Take", func() error {
 		p := s.service
@@ -151,8 +151,8 @@ func (s *Seat) Take(ctx context.Context, host cluster.Host, after uint64) (clust
 	return t, nil
 }
 
-// Free implements [cluster.Seat].
-func (s *Seat) Free(ctx context.Context, died cluster.Host) error {
+// Free implements [cluster.Election].
+func (s *Election) Free(ctx context.Context, died cluster.Host) error {
 	return s.call(ctx, "Free", func() error {
 		if l := s.service.leaderLocked(); l.Term > 0 && l.Name == died.Name && l.Since.Equal(died.Since) {
 			s.service.setLeaseLocked(0)
@@ -161,8 +161,8 @@ func (s *Seat) Free(ctx context.Context, died cluster.Host) error {
 	})
 }
 
-// Attend implements [cluster.Seat].
-func (s *Seat) Attend(ctx context.Context, host cluster.Host) error {
+// Attend implements [cluster.Election].
+func (s *Election) Attend(ctx context.Context, host cluster.Host) error {
 	host = cloneHost(host)
 	return s.call(ctx, "Attend", func() error {
 		s.service.hosts[host.Name] = announcement{host: host, until: time.Now().Add(heartbeatTTL)}
@@ -170,8 +170,8 @@ func (s *Seat) Attend(ctx context.Context, host cluster.Host) error {
 	})
 }
 
-// Hosts implements [cluster.Seat].
-func (s *Seat) Hosts(ctx context.Context) ([]cluster.Host, error) {
+// Hosts implements [cluster.Election].
+func (s *Election) Hosts(ctx context.Context) ([]cluster.Host, error) {
 	var hosts []cluster.Host
 	err := s.call(ctx, "Hosts", func() error {
 		for _, a := range s.service.hosts {
@@ -196,8 +196,8 @@ func cloneHost(h cluster.Host) cluster.Host {
 
 // term implements cluster.Term.
 type term struct {
-	seat   *Seat
-	number uint64
+	election *Election
+	number   uint64
 
 	mu       sync.Mutex // guards resigned
 	resigned bool
@@ -208,8 +208,8 @@ var errResigned = errors.New("the leader lock was released")
 
 // call runs do, unless a later term has begun.
 func (t *term) call(ctx context.Context, name string, do func() error) error {
-	return t.seat.call(ctx, name, func() error {
-		if newest := t.seat.service.last.Term; newest != t.number {
+	return t.election.call(ctx, name, func() error {
+		if newest := t.election.service.last.Term; newest != t.number {
 			return &storage.DeposedError{Term: t.number, Newest: newest}
 		}
 		return do()
@@ -225,13 +225,13 @@ func (t *term) Renew(ctx context.Context) (time.Duration, error) {
 		if t.resigned {
 			return errResigned
 		}
-		t.seat.service.setLeaseLocked(t.seat.service.lease)
+		t.election.service.setLeaseLocked(t.election.service.lease)
 		return nil
 	})
 	if err != nil {
 		return 0, err
 	}
-	return t.seat.service.lease, nil
+	return t.election.service.lease, nil
 }
 
 func (t *term) Confirm(ctx context.Context) error {
@@ -242,13 +242,13 @@ func (t *term) Resign(ctx context.Context) error {
 	t.mu.Lock()
 	t.resigned = true
 	t.mu.Unlock()
-	return t.call(ctx, "Resign", func() error { t.seat.service.setLeaseLocked(0); return nil })
+	return t.call(ctx, "Resign", func() error { t.election.service.setLeaseLocked(0); return nil })
 }
 
 func (t *term) Describe(ctx context.Context, host cluster.Host, next string) error {
 	host = cloneHost(host)
 	return t.call(ctx, "Describe", func() error {
-		last := &t.seat.service.last
+		last := &t.election.service.last
 		last.Host, last.Next = host, next
 		return nil
 	})
@@ -256,7 +256,7 @@ func (t *term) Describe(ctx context.Context, host cluster.Host, next string) err
 
 // Retire empties the store of a mirror, as that of package etcd does.
 func (t *term) Retire(ctx context.Context, mirror string) error {
-	return t.call(ctx, "Retire", func() error { delete(t.seat.service.registers, mirror); return nil })
+	return t.call(ctx, "Retire", func() error { delete(t.election.service.registers, mirror); return nil })
 }
 
 func (t *term) Register(mirror string) raidstorage.Register {

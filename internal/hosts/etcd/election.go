@@ -22,16 +22,14 @@ import (
 // heartbeatTTL is how long a host is listed after its last heartbeat.
 const heartbeatTTL = 5 * time.Second
 
-// Seat is a leader lock stored in etcd. It implements [cluster.Seat]. Use [New] to create one.
-type Seat struct {
-	privateLink //lint:ignore U1000 the zeoraid server uses it through opening.Private
-
+// Election is a leader lock stored in etcd. It implements [cluster.Election]. Use [New] to create one.
+type Election struct {
 	client *client
 	prefix string // of all keys
 	// heartbeat holds this host's stored announcement. It has one slot, which is held across
 	// requests.
 	heartbeat chan announcement
-	unlisted  *unlistedMembers // a pointer, so that Seat stays comparable
+	unlisted  *unlistedMembers // a pointer, so that Election stays comparable
 	outages   *outages
 	latest    *atomic.Pointer[diagnosis.Report] // of the last warning
 }
@@ -43,24 +41,24 @@ type announcement struct {
 	lease number
 }
 
-var _ cluster.Seat = (*Seat)(nil)
+var _ cluster.Election = (*Election)(nil)
 
 // New returns the leader lock that o describes, without contacting etcd. It returns a
 // [*storage.InvalidError] for each invalid option, joined.
-func New(o Options) (*Seat, error) {
+func New(o Options) (*Election, error) {
 	if err := o.validate(); err != nil {
 		return nil, err
 	}
-	s := &Seat{latest: new(atomic.Pointer[diagnosis.Report]), client: newClient(o), prefix: "/zeoraid/" + url.PathEscape(o.Cluster) + "/", heartbeat: make(chan announcement, 1), unlisted: new(unlistedMembers)}
+	s := &Election{latest: new(atomic.Pointer[diagnosis.Report]), client: newClient(o), prefix: "/zeoraid/" + url.PathEscape(o.Cluster) + "/", heartbeat: make(chan announcement, 1), unlisted: new(unlistedMembers)}
 	s.outages = &outages{lease: s.client.opts.Lease, answered: time.Now()}
 	s.heartbeat <- announcement{}
 	return s, nil
 }
 
-func (s *Seat) leaderKey() string { return s.prefix + "leader" }
-func (s *Seat) lastKey() string   { return s.prefix + "last" }
-func (s *Seat) termKey() string   { return s.prefix + "term" }
-func (s *Seat) hostsKey() string  { return s.prefix + "hosts/" }
+func (s *Election) leaderKey() string { return s.prefix + "leader" }
+func (s *Election) lastKey() string   { return s.prefix + "last" }
+func (s *Election) termKey() string   { return s.prefix + "term" }
+func (s *Election) hostsKey() string  { return s.prefix + "hosts/" }
 
 // state is the state of the leader lock.
 type state struct {
@@ -72,9 +70,11 @@ type state struct {
 
 // stateOps returns the operations that read the state. decodeState decodes their responses,
 // starting at index i.
-func (s *Seat) stateOps() []op { return []op{get(s.termKey()), get(s.lastKey()), get(s.leaderKey())} }
+func (s *Election) stateOps() []op {
+	return []op{get(s.termKey()), get(s.lastKey()), get(s.leaderKey())}
+}
 
-func (s *Seat) decodeState(o *txnResponse, i int) (st state, err error) {
+func (s *Election) decodeState(o *txnResponse, i int) (st state, err error) {
 	if st.term, err = decodeUint(s.termKey(), o.get(i)); err != nil {
 		return state{}, err
 	}
@@ -85,7 +85,7 @@ func (s *Seat) decodeState(o *txnResponse, i int) (st state, err error) {
 	return st, nil
 }
 
-func (s *Seat) state(ctx context.Context) (state, error) {
+func (s *Election) state(ctx context.Context) (state, error) {
 	o, err := s.client.do(ctx, txn{Success: s.stateOps()})
 	if err != nil {
 		return state{}, err
@@ -117,8 +117,8 @@ func decode(key string, p keyValue, into any) error {
 	return nil
 }
 
-// Leader implements [cluster.Seat].
-func (s *Seat) Leader(ctx context.Context) (cluster.Leader, error) {
+// Leader implements [cluster.Election].
+func (s *Election) Leader(ctx context.Context) (cluster.Leader, error) {
 	st, err := s.state(ctx)
 	if err != nil || st.leader.ModRevision == 0 {
 		return cluster.Leader{}, err
@@ -126,15 +126,15 @@ func (s *Seat) Leader(ctx context.Context) (cluster.Leader, error) {
 	return st.last, nil
 }
 
-// Last implements [cluster.Seat].
-func (s *Seat) Last(ctx context.Context) (cluster.Leader, error) {
+// Last implements [cluster.Election].
+func (s *Election) Last(ctx context.Context) (cluster.Leader, error) {
 	st, err := s.state(ctx)
 	return st.last, err
 }
 
-// Take implements [cluster.Seat]. If a response is lost, the lease ID shows whether this call
+// Take implements [cluster.Election]. If a response is lost, the lease ID shows whether this call
 // acquired the lock.
-func (s *Seat) Take(ctx context.Context, host cluster.Host, after uint64) (cluster.Term, error) {
+func (s *Election) Take(ctx context.Context, host cluster.Host, after uint64) (cluster.Term, error) {
 	st, err := s.state(ctx)
 	if err != nil {
 		return nil, err
@@ -188,8 +188,8 @@ func (s *Seat) Take(ctx context.Context, host cluster.Host, after uint64) (clust
 	}
 }
 
-// Free implements [cluster.Seat]. It has no effect if a new term begins during the call.
-func (s *Seat) Free(ctx context.Context, died cluster.Host) error {
+// Free implements [cluster.Election]. It has no effect if a new term begins during the call.
+func (s *Election) Free(ctx context.Context, died cluster.Host) error {
 	l, err := s.Leader(ctx)
 	if err != nil || l.Name != died.Name || !l.Since.Equal(died.Since) {
 		return err
@@ -201,10 +201,10 @@ func (s *Seat) Free(ctx context.Context, died cluster.Host) error {
 	return err
 }
 
-// Wait implements [cluster.Seat]. It watches the leader's key, and also polls three times per lease
+// Wait implements [cluster.Election]. It watches the leader's key, and also polls three times per lease
 // period, because the etcd server that it watches may be partitioned. Just after an outage of etcd, it
 // gives the last leader a moment to reacquire a lock that has expired.
-func (s *Seat) Wait(ctx context.Context) error {
+func (s *Election) Wait(ctx context.Context) error {
 	for early, deferred := false, false; ; {
 		st, err := s.state(ctx)
 		if err != nil {
@@ -236,7 +236,7 @@ func (s *Seat) Wait(ctx context.Context) error {
 
 // watchLeader returns true when the leader's key has changed at revision from or later, and false
 // when the watch fails or ctx is done.
-func (s *Seat) watchLeader(ctx context.Context, from number) bool {
+func (s *Election) watchLeader(ctx context.Context, from number) bool {
 	body, err := json.Marshal(map[string]any{"create_request": struct {
 		Key  []byte `json:"key"`
 		From number `json:"start_revision"`
@@ -270,9 +270,9 @@ func (s *Seat) watchLeader(ctx context.Context, from number) bool {
 	}
 }
 
-// Attend implements [cluster.Seat]. While host is unchanged, Attend only renews its lease, which
+// Attend implements [cluster.Election]. While host is unchanged, Attend only renews its lease, which
 // causes no write in etcd.
-func (s *Seat) Attend(ctx context.Context, host cluster.Host) error {
+func (s *Election) Attend(ctx context.Context, host cluster.Host) error {
 	value, err := json.Marshal(host)
 	if err != nil {
 		return err
@@ -304,8 +304,8 @@ func (s *Seat) Attend(ctx context.Context, host cluster.Host) error {
 	return nil
 }
 
-// Hosts implements [cluster.Seat].
-func (s *Seat) Hosts(ctx context.Context) ([]cluster.Host, error) {
+// Hosts implements [cluster.Election].
+func (s *Election) Hosts(ctx context.Context) ([]cluster.Host, error) {
 	var f rangeResponse
 	if _, err := s.client.call(ctx, "kv/range", below(s.hostsKey()), &f); err != nil {
 		return nil, err

@@ -14,13 +14,13 @@ import (
 
 func TestInMemoryLeaderLockConforms(t *testing.T) {
 	t.Parallel()
-	Run(t, Fixture{Around: synctest.Test, Open: func(_ testing.TB, n int) []cluster.Seat {
+	Run(t, Fixture{Around: synctest.Test, Open: func(_ testing.TB, n int) []cluster.Election {
 		first := New(3 * time.Second)
-		seats := []cluster.Seat{first}
-		for len(seats) < n {
-			seats = append(seats, first.Another())
+		elections := []cluster.Election{first}
+		for len(elections) < n {
+			elections = append(elections, first.Another())
 		}
-		return seats
+		return elections
 	}})
 }
 
