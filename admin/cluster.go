@@ -126,7 +126,7 @@ func (s *Server) clusterStatus() *Cluster {
 	if st.Role == cluster.TakingOver {
 		v.PreviousFailure, v.Startup = v.Reason, s.startupTasks()
 	}
-	etcd := diagnosis.Of(s.cfg.Cluster, s.etcdWarning())
+	etcd := s.etcdWarning()
 	v.EtcdWarning, v.EtcdObstacle, v.EtcdBrief = oneLine(etcd.Text), oneLine(etcd.Obstacle), oneLine(etcd.Brief)
 	seen := make(map[string]bool)
 	for _, h := range st.Hosts {
@@ -169,12 +169,12 @@ func (s *Server) clusterStatus() *Cluster {
 	return v
 }
 
-// etcdWarning returns a problem that must be fixed before etcd fails, or "".
-func (s *Server) etcdWarning() string {
-	if w, ok := s.cfg.Cluster.(interface{ Warning() string }); ok { // implemented by *cluster.Runner
+// etcdWarning returns a problem that must be fixed before etcd fails, if there is one.
+func (s *Server) etcdWarning() diagnosis.Report {
+	if w, ok := s.cfg.Cluster.(interface{ Warning() diagnosis.Report }); ok { // implemented by *cluster.Runner
 		return w.Warning()
 	}
-	return ""
+	return diagnosis.Report{}
 }
 
 // notReadyReason explains why this cluster host is not serving. It returns "" on the leader and on

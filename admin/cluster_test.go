@@ -17,6 +17,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
+	"github.com/zeoraid/raidstorage/internal/setup/diagnosis"
 	"github.com/zeoraid/raidstorage/memstorage"
 )
 
@@ -42,10 +43,10 @@ func (m *fakeHost) setStatus(s cluster.Status) {
 }
 
 // Warning simulates cluster.Runner.Warning.
-func (m *fakeHost) Warning() string {
+func (m *fakeHost) Warning() diagnosis.Report {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return m.warning
+	return diagnosis.Report{Text: m.warning}
 }
 
 func (m *fakeHost) warns(text string) {

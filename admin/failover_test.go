@@ -40,8 +40,11 @@ func (h obstructedHost) CriticalHost() (string, bool) { return h.site.critical, 
 
 func (h obstructedHost) FailoverObstacle() string { return h.site.obstacle }
 
-// Diagnosis applies if the warning is "reworded".
-func (obstructedHost) Diagnosis() diagnosis.Report {
+// Warning adds an obstacle to the warning "reworded".
+func (h obstructedHost) Warning() diagnosis.Report {
+	if h.site.warning != "reworded" {
+		return h.fakeHost.Warning()
+	}
 	return diagnosis.Report{Text: "reworded", Obstacle: "etcd is full", Brief: "reworded"}
 }
 

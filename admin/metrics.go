@@ -157,7 +157,7 @@ func (c *collector) Collect(ch chan<- prometheus.Metric) {
 	if c.s.cfg.Cluster != nil {
 		collect(ch, c.cluster, c.s.cfg.Cluster.Status())
 		collect(ch, c.failover, c.s.clusterStatus())
-		ch <- prometheus.MustNewConstMetric(c.etcd, prometheus.GaugeValue, boolValue(c.s.etcdWarning() != ""))
+		ch <- prometheus.MustNewConstMetric(c.etcd, prometheus.GaugeValue, boolValue(c.s.etcdWarning().Text != ""))
 	}
 }
 

@@ -17,6 +17,7 @@ import (
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/format/statefile"
 	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
+	"github.com/zeoraid/raidstorage/internal/setup/diagnosis"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -292,7 +293,9 @@ func TestStandbyWithAUnixAdminSocketReportsTheLeadersStatus(t *testing.T) {
 // warningElection is an election service with a warning.
 type warningElection struct{ cluster.Election }
 
-func (warningElection) Warning(context.Context) (string, error) { return "an etcd member is down", nil }
+func (warningElection) Warning(context.Context) (diagnosis.Report, error) {
+	return diagnosis.Report{Text: "an etcd member is down"}, nil
+}
 
 func TestEveryHostReportsAnEtcdWarning(t *testing.T) {
 	s := newSite(t, 61)

@@ -16,6 +16,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
+	"github.com/zeoraid/raidstorage/internal/setup/diagnosis"
 	"github.com/zeoraid/raidstorage/storagetest"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
@@ -94,7 +95,7 @@ func (warningHost) HandOver(context.Context, string) error { return nil }
 
 func (warningHost) Force() {}
 
-func (warningHost) Warning() string { return "etcd is nearly full" }
+func (warningHost) Warning() diagnosis.Report { return diagnosis.Report{Text: "etcd is nearly full"} }
 
 func TestStatusWarnsOfEtcd(t *testing.T) {
 	t.Parallel()

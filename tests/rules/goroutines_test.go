@@ -123,7 +123,7 @@ func starters() []string {
 		"internal/hosts/remote/server_calls.go handle",                      // waits itself
 		"internal/hosts/remote/stream.go start",                             // client.Close waits
 		"internal/hosts/remote/session.go revoke",                           // Exporter.Close waits
-		"internal/hosts/etcd/health.go diagnose",                            // waits itself
+		"internal/hosts/etcd/health.go Warning",                             // waits itself
 		"internal/hosts/etcd/client.go race",                                // waits itself
 		"internal/setup/hostaddr/hostaddr.go Dial",                          // waits itself
 		"cmd/zeoraid/internal/daemon/names.go resolveNames",                 // stop waits

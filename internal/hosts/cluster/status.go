@@ -293,20 +293,17 @@ func (r *Runner) candidate(last Leader, seen uint64) candidate {
 // Warner is an optional interface for an [Election] that can report problems before they cause a
 // failure.
 type Warner interface {
-	// Warning describes a problem that needs an operator's attention, or returns "" if there is
-	// none. The text must not change while the problem lasts.
-	Warning(ctx context.Context) (string, error)
+	// Warning describes a problem that needs an operator's attention, or returns the zero value if
+	// there is none. The text must not change while the problem lasts.
+	Warning(ctx context.Context) (diagnosis.Report, error)
 }
 
 // warningInterval is the pause between two calls of [Warner.Warning].
 const warningInterval = 2 * time.Second
 
-// Warning returns the current warning of the election service, such as a lost quorum, or "" if
-// there is none. Every host checks for itself, whatever its role.
-func (r *Runner) Warning() string { return r.Diagnosis().Text }
-
-// Diagnosis serves only zeoraid's server and package admin. It returns the facts behind [Runner.Warning].
-func (r *Runner) Diagnosis() diagnosis.Report {
+// Warning returns the current warning of the election service, such as a lost quorum. Every host
+// checks for itself, whatever its role.
+func (r *Runner) Warning() diagnosis.Report {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.warning
@@ -318,16 +315,16 @@ func (r *Runner) warningLoop(ctx context.Context) {
 	election, ok := r.cfg.Election.(Warner)
 	for suspect := false; ok && backoff.Sleep(ctx, warningInterval) == nil; {
 		requestCtx, cancel := context.WithTimeout(ctx, requestTimeout)
-		text, err := election.Warning(requestCtx)
+		report, err := election.Warning(requestCtx)
 		cancel()
 		if err != nil {
 			continue // Status.Err reports failing requests
 		}
-		confirmed := suspect
-		if suspect = text != ""; suspect && !confirmed {
+		text, confirmed := report.Text, suspect
+		suspect = text != ""
+		if suspect && !confirmed {
 			continue
 		}
-		report := diagnosis.Of(election, text)
 		r.mu.Lock()
 		changed := text != r.warning.Text
 		r.warning = report

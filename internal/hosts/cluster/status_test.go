@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
+	"github.com/zeoraid/raidstorage/internal/setup/diagnosis"
 )
 
 // warningLock is a leader lock that can warn that it is nearly full.
@@ -19,11 +20,11 @@ type warningLock struct {
 	once atomic.Bool // only the next check returns a warning
 }
 
-func (s *warningLock) Warning(context.Context) (string, error) {
+func (s *warningLock) Warning(context.Context) (diagnosis.Report, error) {
 	if s.full.Load() || s.once.Swap(false) {
-		return "it is nearly full", nil
+		return diagnosis.Report{Text: "it is nearly full"}, nil
 	}
-	return "", nil
+	return diagnosis.Report{}, nil
 }
 
 func TestLeaderLogsAWarningOnce(t *testing.T) {
@@ -37,7 +38,7 @@ func TestLeaderLogsAWarningOnce(t *testing.T) {
 		for _, full := range []bool{false, true, false} {
 			election.full.Store(full)
 			t.advance(5 * time.Minute)
-			if got := one.Warning(); (got == "it is nearly full") != full {
+			if got := one.Warning().Text; (got == "it is nearly full") != full {
 				t.Errorf("full is %v: the status has %q", full, got)
 			}
 		}
@@ -58,13 +59,13 @@ func TestStandbyReportsLastingWarningsOnly(t *testing.T) {
 		election.once.Store(true)
 		for range 10 {
 			t.advance(time.Second)
-			if got := two.Warning(); got != "" {
+			if got := two.Warning().Text; got != "" {
 				t.Fatalf("a transient fault is reported: %q", got)
 			}
 		}
 		election.full.Store(true)
 		t.advance(5 * time.Second)
-		if role, got := two.Status().Role, two.Warning(); role != cluster.StandsBy || got == "" {
+		if role, got := two.Status().Role, two.Warning().Text; role != cluster.StandsBy || got == "" {
 			t.Errorf("role %q, warning %q; want a standby with a warning", role, got)
 		}
 	})

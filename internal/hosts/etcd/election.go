@@ -10,12 +10,10 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"sync/atomic"
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
-	"github.com/zeoraid/raidstorage/internal/setup/diagnosis"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -31,7 +29,6 @@ type Election struct {
 	heartbeat chan announcement
 	unlisted  *unlistedMembers // a pointer, so that Election stays comparable
 	outages   *outages
-	latest    *atomic.Pointer[diagnosis.Report] // of the last warning
 }
 
 // announcement is a host's key, its value, and the lease that keeps it alive.
@@ -49,7 +46,12 @@ func New(o Options) (*Election, error) {
 	if err := o.validate(); err != nil {
 		return nil, err
 	}
-	s := &Election{latest: new(atomic.Pointer[diagnosis.Report]), client: newClient(o), prefix: "/zeoraid/" + url.PathEscape(o.Cluster) + "/", heartbeat: make(chan announcement, 1), unlisted: new(unlistedMembers)}
+	s := &Election{
+		client:    newClient(o),
+		prefix:    "/zeoraid/" + url.PathEscape(o.Cluster) + "/",
+		heartbeat: make(chan announcement, 1),
+		unlisted:  new(unlistedMembers),
+	}
 	s.outages = &outages{lease: s.client.opts.Lease, answered: time.Now()}
 	s.heartbeat <- announcement{}
 	return s, nil

@@ -135,8 +135,8 @@ func TestMirror(t *testing.T) {
 func TestFullEtcdIsReported(t *testing.T) {
 	t.Parallel()
 	s := open(t, etcd.Options{Endpoints: urls(startNodes(t, 1, "--quota-backend-bytes", "3000000")), Cluster: "main"})
-	if text, err := s.Warning(t.Context()); text != "" || err != nil {
-		t.Errorf("an empty etcd: %q, %v", text, err)
+	if report, err := s.Warning(t.Context()); report.Text != "" || err != nil {
+		t.Errorf("an empty etcd: %q, %v", report.Text, err)
 	}
 	book := take(t, s).Register("main").(raidstorage.Notebook)
 	note := json.RawMessage(`"` + strings.Repeat("x", 50000) + `"`)
@@ -146,7 +146,7 @@ func TestFullEtcdIsReported(t *testing.T) {
 			break
 		}
 	}
-	if text, err := s.Warning(t.Context()); !strings.Contains(text, "rejects writes, so failover is not possible") || err != nil {
-		t.Errorf("after %d notes: %q, %v", n, text, err)
+	if report, err := s.Warning(t.Context()); !strings.Contains(report.Text, "rejects writes, so failover is not possible") || err != nil {
+		t.Errorf("after %d notes: %q, %v", n, report.Text, err)
 	}
 }

@@ -58,18 +58,7 @@ type probe struct {
 // A member that is missing from Options.Endpoints is checked at its advertised client URL. That URL
 // need not be reachable from this host, so the member is reported only if an earlier call reached
 // it.
-func (s *Election) Warning(ctx context.Context) (string, error) {
-	report, err := s.diagnose(ctx)
-	s.latest.Store(&report)
-	return report.Text, err
-}
-
-// Diagnosis serves only package cluster. It returns the facts behind the last result of [Election.Warning].
-func (s *Election) Diagnosis() diagnosis.Report {
-	return *cmp.Or(s.latest.Load(), new(diagnosis.Report))
-}
-
-func (s *Election) diagnose(ctx context.Context) (report diagnosis.Report, err error) {
+func (s *Election) Warning(ctx context.Context) (report diagnosis.Report, err error) {
 	endpoints, _, _ := s.client.current()
 	bounded, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/hosts/etcd"
+	"github.com/zeoraid/raidstorage/internal/setup/diagnosis"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
@@ -26,15 +27,16 @@ func eventually(t *testing.T, check func() (string, bool)) {
 	}
 }
 
-func awaitWarning(t *testing.T, s *etcd.Election, want string) {
+func awaitWarning(t *testing.T, s *etcd.Election, want string) (got diagnosis.Report) {
 	t.Helper()
 	eventually(t, func() (string, bool) {
-		text, err := s.Warning(t.Context())
-		if err != nil {
+		var err error
+		if got, err = s.Warning(t.Context()); err != nil {
 			return err.Error(), false
 		}
-		return text, text == want
+		return got.Text, got.Text == want
 	})
+	return got
 }
 
 func TestWarningReportsLostMembersAndQuorum(t *testing.T) {
@@ -48,8 +50,8 @@ func TestWarningReportsLostMembersAndQuorum(t *testing.T) {
 	}
 	nodes[2].kill(t)
 	for _, s := range []*etcd.Election{all, first} {
-		awaitWarning(t, s, "etcd member "+nodes[2].url+" is down or unreachable")
-		if down := s.Diagnosis().Down; !slices.Equal(down, urls(nodes[2:])) {
+		report := awaitWarning(t, s, "etcd member "+nodes[2].url+" is down or unreachable")
+		if down := report.Down; !slices.Equal(down, urls(nodes[2:])) {
 			t.Errorf("the members %q count as down", down)
 		}
 	}

@@ -46,7 +46,8 @@ func TestQuotaWarning(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			got, err := s.Warning(t.Context())
+			report, err := s.Warning(t.Context())
+			got := report.Text
 			if err != nil || (got == "") != (test.want == "") || !strings.Contains(got, test.want) {
 				t.Errorf("got %q, %v, want %q", got, err, test.want)
 			}

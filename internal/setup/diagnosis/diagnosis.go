@@ -1,5 +1,5 @@
 // Package diagnosis carries the facts behind a warning of the election service, from the check that
-// finds them to the admin API. The public interfaces on that way pass only the text.
+// finds them to the admin API.
 package diagnosis
 
 import (
@@ -39,21 +39,4 @@ func Join(a, b Report) Report {
 		both.Brief = a.Text + "; " + b.Brief
 	}
 	return both
-}
-
-// Source is implemented by the types of this module that have a method Warning.
-type Source interface {
-	// Diagnosis returns the report of the latest warning.
-	Diagnosis() Report
-}
-
-// Of returns the report of a warning that source has just returned. If source has another warning by now, the report
-// has only the text.
-func Of(source any, warning string) Report {
-	if s, ok := source.(Source); ok {
-		if r := s.Diagnosis(); r.Text == warning {
-			return r
-		}
-	}
-	return Report{Text: warning}
 }

@@ -28,6 +28,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
+	"github.com/zeoraid/raidstorage/internal/setup/diagnosis"
 )
 
 const (
@@ -395,9 +396,9 @@ func (s admittedElection) Take(ctx context.Context, host cluster.Host, after uin
 }
 
 // Warning implements [cluster.Warner].
-func (s admittedElection) Warning(ctx context.Context) (text string, err error) {
+func (s admittedElection) Warning(ctx context.Context) (report diagnosis.Report, err error) {
 	if w, ok := s.Election.(cluster.Warner); ok {
-		text, err = w.Warning(ctx)
+		report, err = w.Warning(ctx)
 	}
-	return strings.Trim(text+"; "+s.a.h.nameWarning(), "; "), err
+	return diagnosis.Join(report, diagnosis.Report{Text: s.a.h.nameWarning()}), err
 }

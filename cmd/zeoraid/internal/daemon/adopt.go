@@ -37,8 +37,8 @@ func (d *daemon) adoptRecords(ctx context.Context, election cluster.Election, se
 	term, err := acquireLeaderLock(ctx, election, cluster.Host{Name: self, Config: d.Started.Digest(), SortedConfig: sortedDigest(d.Started)})
 	if err != nil {
 		if warner, ok := election.(cluster.Warner); ok {
-			if cause, _ := warner.Warning(unbounded); cause != "" {
-				err = fmt.Errorf("%w; %s", err, cause)
+			if cause, _ := warner.Warning(unbounded); cause.Text != "" {
+				err = fmt.Errorf("%w; %s", err, cause.Text)
 			}
 		}
 		return fmt.Errorf("-adopt: %w", err)

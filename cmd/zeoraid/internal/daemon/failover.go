@@ -116,7 +116,7 @@ func (e electorate) missingVote(name string, next cluster.Host) string {
 // externalObstacle reports an external etcd that would lose its majority with this machine. It can judge only
 // a configuration that lists the members, under the addresses of their hosts.
 func (h *host) externalObstacle() string {
-	c, found := h.Started.Cluster, h.Diagnosis()
+	c, found := h.Started.Cluster, h.Warning()
 	self, _ := c.This() // it succeeded at startup
 	var local, down int
 	for _, endpoint := range c.Etcd.URLs {

@@ -251,10 +251,7 @@ func (h *host) Status() cluster.Status {
 }
 
 // Warning returns the current problem of etcd, if any, for the admin API.
-func (h *host) Warning() string { return h.runner.Warning() }
-
-// Diagnosis implements [diagnosis.Source].
-func (h *host) Diagnosis() diagnosis.Report { return h.runner.Diagnosis() }
+func (h *host) Warning() diagnosis.Report { return h.runner.Warning() }
 
 // Lease implements [admin.DelayedForcer].
 func (h *host) Lease() time.Duration { return h.Started.Cluster.Lease }

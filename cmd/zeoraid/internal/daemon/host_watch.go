@@ -205,7 +205,7 @@ func (h *host) reportWarnings(ctx context.Context, mirror string) {
 		if s := h.service.Load(); state.Program != "" && s != nil && s.opened.Mirrors[mirror] != nil {
 			state.Condition = s.opened.Mirrors[mirror].Status().Condition.String()
 		}
-		if text := h.Warning(); text != warning.Message { // a different problem is reported again
+		if text := h.Warning().Text; text != warning.Message { // a different problem is reported again
 			warning.Message, warning.Since = text, time.Now()
 		}
 		if warning.Message != "" {

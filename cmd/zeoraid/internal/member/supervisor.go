@@ -103,7 +103,6 @@ type Supervisor struct {
 	store     store
 	endpoints []string
 	warning   diagnosis.Report // of the member
-	latest    diagnosis.Report // the last warning of the election
 	rival     string
 	names     map[string]string
 	voters    map[string][]string
@@ -189,25 +188,15 @@ func (s election) Take(ctx context.Context, host cluster.Host, after uint64) (cl
 }
 
 // Warning implements [cluster.Warner].
-func (s election) Warning(ctx context.Context) (text string, err error) {
+func (s election) Warning(ctx context.Context) (diagnosis.Report, error) {
 	s.s.mu.Lock()
-	found, attached := s.s.warning, len(s.s.endpoints) > 0
+	own, attached := s.s.warning, len(s.s.endpoints) > 0
 	s.s.mu.Unlock()
-	if attached {
-		text, err = s.Election.Warning(ctx)
-		found = diagnosis.Join(diagnosis.Of(s.Election, text), found)
+	if !attached {
+		return own, nil
 	}
-	s.s.mu.Lock()
-	defer s.s.mu.Unlock()
-	s.s.latest = found
-	return found.Text, err
-}
-
-// Diagnosis implements [diagnosis.Source].
-func (s election) Diagnosis() diagnosis.Report {
-	s.s.mu.Lock()
-	defer s.s.mu.Unlock()
-	return s.s.latest
+	report, err := s.Election.Warning(ctx)
+	return diagnosis.Join(report, own), err
 }
 
 // orderlyExit is the cause of an exit that the member process has announced as orderly.
