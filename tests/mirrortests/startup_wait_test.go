@@ -119,7 +119,7 @@ func TestDegradedOpenDoesNotClaimToWait(t *testing.T) {
 	})
 }
 
-func TestOpenOfAMovedMirrorSaysHowToConfirmTheMove(t *testing.T) {
+func TestOpenOfAMovedMirrorExplainsHowToConfirmTheMove(t *testing.T) {
 	t.Parallel()
 	before, after := t.TempDir()+"/before", t.TempDir()+"/after"
 	wantSame(t, "mkdir", os.Mkdir(before, 0o700), nil)

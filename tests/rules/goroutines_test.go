@@ -235,6 +235,7 @@ func bareStarters() []string {
 		"monitor/disk.go query",
 		"storagetest/suite_lifecycle.go closeRules",
 		"storagetest/suite_concurrency.go voteLater",
+		"storagetest/bounded.go await",
 	}
 }
 
