@@ -136,8 +136,8 @@ func (t *rewindTxn) Commit(ctx context.Context, meta Meta, locked past.Locked, v
 
 // CheckSources refuses the transactions that are damaged on any backend, because the data may be loaded
 // from that one, and would get a valid checksum (rule V16).
-func (t *rewindTxn) CheckSources(ctx context.Context, tids []TID) map[TID]error {
-	damaged := make(map[TID]error)
+func (t *rewindTxn) CheckSources(ctx context.Context, tids []TID) map[TID]past.Refusal {
+	damaged := make(map[TID]past.Refusal)
 	for _, s := range t.m.view.Load().sessions {
 		if _, err := Can[storage.Prover](s.storage); err != nil {
 			continue // a ZEO server would scan its file
@@ -146,14 +146,20 @@ func (t *rewindTxn) CheckSources(ctx context.Context, tids []TID) map[TID]error 
 		for rest := tids; len(rest) > 0 && !s.replica.Hangs(guard.OpIterate); {
 			rest = s.visitNearby(loadhint.IgnoreBlobs(ctx), rest, func(txn *Transaction) {
 				if compare.IsDamaged(txn) {
-					s.noteMarked(txn.TID)
-					reason := "transaction " + txn.TID.String() + " is damaged on backend " + s.Name() + "; run zeoraid verify -repair"
-					damaged[txn.TID] = &InvalidError{Op: "rewind", Reason: reason}
+					damaged[txn.TID] = s.rewindRefusal(txn.TID)
 				}
 			})
 		}
 	}
 	return damaged
+}
+
+func (s *session) rewindRefusal(tid TID) past.Refusal {
+	return func() error {
+		s.noteMarked(tid)
+		reason := "transaction " + tid.String() + " is damaged on backend " + s.Name() + "; run zeoraid verify -repair"
+		return &InvalidError{Op: "rewind", Reason: reason}
+	}
 }
 
 // maxPassed is the number of unwanted transactions after which a search for the next one is cheaper than reading on.

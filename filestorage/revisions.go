@@ -3,6 +3,7 @@ package filestorage
 import (
 	"cmp"
 	"context"
+	"math/bits"
 	"slices"
 	"sync"
 
@@ -13,10 +14,11 @@ import (
 )
 
 // An object's revisions form a chain from the newest to the oldest. A long walk along it leaves bookmarks, from which
-// later walks continue. Reading every revision, in any order, would otherwise take quadratic time.
+// later walks continue. Reading every revision, in any order, would otherwise take quadratic time. The bookmarks of a walk
+// are densest at its end, where the next one is likely to end too. They are few, so that many objects fit into the table.
 
 const (
-	bookmarkSpacing = 8        // revisions
+	bookmarkSpacing = 4        // revisions, at least
 	maxBookmarks    = 16 << 10 // of all objects; they take less than 2 MiB
 )
 
@@ -39,10 +41,14 @@ type bookmarks struct {
 func (v *view) recordBefore(ctx context.Context, oid storage.OID, pos int64, before storage.TID, buf []byte) (
 	h datafs.RecordHeader, data []byte, next storage.TID, err error,
 ) {
-	descends := true
-	for steps := 0; pos != 0; steps++ {
-		if h, data, err = v.recordAt(pos, v.end, oid, buf); err != nil || h.TID < before {
-			return h, data, next, err
+	var passed []bookmark // element i is the last record that was reached after an odd multiple of bookmarkSpacing<<i steps
+	descends, damagedReads := true, v.src.DamagedReads()
+	for steps := uint(0); pos != 0; steps++ {
+		if h, data, err = v.recordAt(pos, v.end, oid, buf); err != nil {
+			return h, nil, 0, err
+		}
+		if h.TID < before {
+			break
 		}
 		descends = descends && (steps == 0 || h.TID < next)
 		switch {
@@ -51,7 +57,8 @@ func (v *view) recordBefore(ctx context.Context, oid storage.OID, pos int64, bef
 		case steps%bookmarkSpacing == 0:
 			deadline.Report(ctx)
 			if descends {
-				v.addBookmark(h)
+				i := bits.TrailingZeros(steps / bookmarkSpacing)
+				passed = slices.Replace(passed, i, min(i+1, len(passed)), bookmark{h.TID, h.Pos})
 			}
 		}
 		if err := cmp.Or(err, ctx.Err()); err != nil {
@@ -59,7 +66,14 @@ func (v *view) recordBefore(ctx context.Context, oid storage.OID, pos int64, bef
 		}
 		pos, next = h.Prev, h.TID
 	}
-	return datafs.RecordHeader{}, nil, next, nil
+	// No later load may rely on a damaged pointer (rule Q17). Only this mode counts the damage that it reads.
+	if len(passed) > 0 && heal.ModeOf(ctx) == heal.Repairing && v.src.DamagedReads() == damagedReads {
+		v.src.bookmarks.add(oid, passed, v.truncations)
+	}
+	if pos == 0 {
+		return datafs.RecordHeader{}, nil, next, nil
+	}
+	return h, data, next, nil
 }
 
 // recordOf returns the record that transaction tid has added to oid's chain, which begins at pos. Its position is 0 if
@@ -91,13 +105,6 @@ func (v *view) skipToBookmark(h datafs.RecordHeader, before storage.TID, buf []b
 	return marked, err
 }
 
-// addBookmark bookmarks h, unless the walk may have followed a damaged pointer, which a load must not trust (rule Q17).
-func (v *view) addBookmark(h datafs.RecordHeader) {
-	if heal.ModeOf(v.ctx) == heal.Repairing && !v.src.Doubtful() {
-		v.src.bookmarks.add(h.OID, bookmark{h.TID, h.Pos}, v.truncations)
-	}
-}
-
 func searchBookmarks(marks []bookmark, tid storage.TID) (i int, found bool) {
 	return slices.BinarySearchFunc(marks, tid, func(m bookmark, tid storage.TID) int { return cmp.Compare(tid, m.tid) })
 }
@@ -117,16 +124,18 @@ func (b *bookmarks) find(oid storage.OID, from storage.TID, truncations uint64) 
 	return marks[i], true
 }
 
-func (b *bookmarks) add(oid storage.OID, mark bookmark, truncations uint64) {
+func (b *bookmarks) add(oid storage.OID, marks []bookmark, truncations uint64) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.byOID == nil || b.truncations != truncations {
 		b.byOID = make(map[storage.OID][]bookmark)
 		b.count, b.truncations = 0, truncations
 	}
-	if i, found := searchBookmarks(b.byOID[oid], mark.tid); !found {
-		b.byOID[oid] = slices.Insert(b.byOID[oid], i, mark)
-		b.count++
+	for _, mark := range marks {
+		if i, found := searchBookmarks(b.byOID[oid], mark.tid); !found {
+			b.byOID[oid] = slices.Insert(b.byOID[oid], i, mark)
+			b.count++
+		}
 	}
 	if b.count >= maxBookmarks {
 		b.thinLocked()

@@ -1,10 +1,19 @@
 package filestorage_test
 
 import (
+	"bytes"
+	"context"
+	"encoding/binary"
 	"math/rand/v2"
+	"path/filepath"
 	"slices"
 	"testing"
 
+	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
+	"github.com/zeoraid/raidstorage/filestorage/internal/logtest"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/mirror/transform"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -39,6 +48,89 @@ func TestReadingAllRevisionsTakesLinearTime(t *testing.T) {
 		if got := (f.n.Load() - before) / n; got > maxBytesPerLoad {
 			t.Errorf("%s: a load reads %d bytes", name, got)
 		}
+	}
+}
+
+// Otherwise the walks of many busy objects would displace each other's bookmarks before any is used.
+func TestLongWalkLeavesFewBookmarks(t *testing.T) {
+	t.Parallel()
+	l := newRawLog(3000, 10, func(int) int { return 0 }, risingTIDs)
+	s, _ := openCounted(t, l.save(t))
+	wantRevision(t, s, 0, l.tids[1], l.tids[0], l.tids[1])
+	if n := filestorage.Bookmarks(s); n == 0 || n > 12 {
+		t.Errorf("the walk has left %d bookmarks", n)
+	}
+}
+
+type plainCodec struct{}
+
+func (plainCodec) Encode(b []byte) ([]byte, error) { return b, nil }
+func (plainCodec) Decode(b []byte) ([]byte, error) { return b, nil }
+
+func TestHistoryBelowACodecTakesLinearTime(t *testing.T) {
+	t.Parallel()
+	const n, maxBytesPerEntry = 1000, 40 << 10
+	file, f := openCounted(t, filepath.Join(t.TempDir(), "Data.fs"))
+	backend := storage.Backend{Name: "file", Open: func(context.Context) (storage.Storage, error) { return file, nil }}
+	s, err := transform.Backend(backend, plainCodec{}).Open(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	var tid storage.TID
+	for range n {
+		tid = commit(t, s, storage.Meta{}, func(txn storage.Txn) error { return txn.Store(t.Context(), 1, tid, []byte("record")) })
+	}
+	before := f.n.Load()
+	infos, err := s.(storage.Historian).History(t.Context(), 1, n)
+	if got := (f.n.Load() - before) / n; err != nil || len(infos) != n || got == 0 || got > maxBytesPerEntry {
+		t.Errorf("each of %d entries reads %d bytes: %v", len(infos), got, err)
+	}
+}
+
+func TestOldRevisionsAreFoundAfterARepairOfTheirTIDs(t *testing.T) {
+	t.Parallel()
+	const n = 40
+	l := newRawLog(n, 10, func(int) int { return 0 }, risingTIDs)
+	s, _ := openCounted(t, l.save(t)) // without sums
+	write(t, s.Name(), newRawLog(n, 10, func(int) int { return 0 }, func(i int) storage.TID { return risingTIDs(i) + 5 }).data)
+	wantRevision(t, s, 0, l.tids[1], l.tids[0]+5, l.tids[1]+5)
+	write(t, s.Name(), l.data)
+	for i := range n - 1 {
+		wantRevision(t, s, 0, l.tids[i]+1, l.tids[i], l.tids[i+1])
+	}
+}
+
+// imitatedChain returns data that looks like n revisions of object 1 if it is stored at pos, and the position of the newest.
+func imitatedChain(pos, n int) (data []byte, newest int) {
+	for i := range n {
+		for _, field := range []int{1, 10 * (i + 1), newest, datafs.MagicLen} {
+			data = binary.BigEndian.AppendUint64(data, uint64(field))
+		}
+		data = append(binary.BigEndian.AppendUint64(append(data, 0, 0), 1), 'x')
+		newest = pos + len(data) - datafs.RecordHeaderLen - 1
+	}
+	return data, newest
+}
+
+func TestLoadDoesNotContinueAWalkThatHasFollowedADamagedPointer(t *testing.T) {
+	t.Parallel()
+	const revisions, prevOffset = 40, 16
+	twin := logtest.New(t, filestorage.NoSync)
+	placeholder, _ := imitatedChain(0, revisions)
+	put(t, twin.Storage, 2, string(placeholder))
+	imitation, newest := imitatedChain(bytes.Index(read(t, twin.Path), placeholder), revisions)
+	for _, mode := range []heal.Mode{heal.Copying, heal.Unchecked} {
+		l := logtest.New(t, filestorage.NoSync)
+		put(t, l.Storage, 2, string(imitation))
+		put(t, l.Storage, 1, "the only revision")
+		pointer := bytes.Index(read(t, l.Path), []byte("the only revision")) - datafs.RecordHeaderLen + prevOffset
+		l.Write(pointer, binary.BigEndian.AppendUint64(nil, uint64(newest)))
+		if rev, err := l.LoadBefore(heal.WithMode(t.Context(), mode), 1, 11); rev.Serial != 10 {
+			t.Fatalf("mode %v does not follow the pointer: %v", mode, err)
+		}
+		l.Write(pointer, make([]byte, 8))
+		_, err := l.LoadBefore(t.Context(), 1, 11)
+		wantErr[*storage.NotFoundError](t, err)
 	}
 }
 
@@ -109,6 +201,28 @@ func TestSearchAfterATruncationIgnoresEarlierResults(t *testing.T) {
 		restoreSized(t, s, tid, 101)
 	}
 	l.wantFound(t, s, 15)
+}
+
+func TestSearchAfterARepairIgnoresTheDamagedTID(t *testing.T) {
+	t.Parallel()
+	const n, damaged = 20, 1
+	for name, c := range map[string]struct{ tid, searched storage.TID }{
+		"found":  {risingTIDs(damaged) - 1, risingTIDs(damaged) - 1},
+		"passed": {risingTIDs(n), risingTIDs(n / 2)},
+	} {
+		t.Run(name, func(t *testing.T) {
+			l := newRawLog(n, 10, newObjects, risingTIDs)
+			s, _ := openCounted(t, l.save(t)) // without sums
+			content := slices.Clone(l.data)
+			binary.BigEndian.PutUint64(content[l.at[damaged]:], uint64(c.tid))
+			write(t, s.Name(), content)
+			for range s.Iterate(t.Context(), c.searched, c.searched) {
+			}
+			write(t, s.Name(), l.data)
+			l.wantFound(t, s, damaged)
+			l.wantFound(t, s, n/2)
+		})
+	}
 }
 
 func TestHistoryAndUndosReadTheLogOnlyAFewTimes(t *testing.T) {

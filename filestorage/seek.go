@@ -92,7 +92,7 @@ func (s *tidSearch) narrow(h datafs.TxnHeader, w *datafs.Window) error {
 		s.r.addSeekPoint(h)
 	}
 	if h.TID == s.from && s.r.src.order.Load() == nil { // any other tid may be damaged
-		s.r.src.seeks.addRecent(h, s.r.seekGen)
+		s.r.src.seeks.addRecent(seekPoint{h.TID, h.Pos}, s.r.seekGen)
 	}
 	if h.TID >= s.from || hidden {
 		s.back, s.backErr = h.Pos, nil

@@ -24,7 +24,7 @@ type seekIndex struct {
 
 	// recent holds the last transactions that were searched for by their own tid, newest first. The next search is
 	// often for a neighbor, because callers that go through the log ask for one transaction at a time.
-	recent [recentSeeks]recentSeek
+	recent [recentSeeks]seekPoint
 
 	anchors  []int64 // sorted, and never modified
 	anchored int64   // end of the file when the anchors were chosen
@@ -33,11 +33,6 @@ type seekIndex struct {
 type seekPoint struct {
 	tid storage.TID
 	pos int64
-}
-
-type recentSeek struct {
-	seekPoint
-	end int64
 }
 
 const (
@@ -97,13 +92,13 @@ func (l *seekIndex) pin(point seekPoint, truncations int) {
 	}
 }
 
-// addRecent records that a search has found h.
-func (l *seekIndex) addRecent(h datafs.TxnHeader, truncations int) {
+// addRecent records that a search has found a transaction.
+func (l *seekIndex) addRecent(point seekPoint, truncations int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.gen == truncations {
 		copy(l.recent[1:], l.recent[:])
-		l.recent[0] = recentSeek{seekPoint{h.TID, h.Pos}, h.Next()}
+		l.recent[0] = point
 	}
 }
 
@@ -129,11 +124,11 @@ func (l *seekIndex) around(from storage.TID, start, end int64) (front, back int6
 	}
 	for _, r := range l.recent {
 		switch {
-		case r.pos < front || r.pos >= back || r.end > back:
+		case r.pos < front || r.pos >= back:
 		case r.tid == from:
 			return r.pos, r.pos
 		case r.tid < from:
-			front = r.end
+			front = r.pos // not its end, because a repair may have raised its tid
 		default:
 			back = r.pos
 		}

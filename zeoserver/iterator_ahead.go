@@ -88,6 +88,7 @@ func (i *iterator) pullTransaction() (_ storage.Meta, _ error, ok bool) {
 // readAhead reads the next transaction, and continues while they are small.
 func (i *iterator) readAhead() {
 	a := &i.ahead
+	a.next = nil // its array still holds the transactions that were returned
 	for size := 0; size < aheadBytes; {
 		txn, err, ok := i.pull()
 		if err != nil || !ok {
@@ -97,7 +98,7 @@ func (i *iterator) readAhead() {
 		t := aheadTxn{Meta: txn.Meta}
 		t.User, t.Description, t.Extension = bytes.Clone(t.User), bytes.Clone(t.Description), bytes.Clone(t.Extension)
 		size += aheadOverhead + len(t.User) + len(t.Description) + len(t.Extension)
-		if a.enabled && !checksum.IsDamaged(uint64(t.TID), t.Extension) {
+		if a.enabled && txn.Size <= aheadBytes && !checksum.IsDamaged(uint64(t.TID), t.Extension) {
 			size += t.readRecords(txn)
 		}
 		a.next = append(a.next, t)

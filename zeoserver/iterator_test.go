@@ -151,6 +151,60 @@ func TestSmallTransactionsAreReadByOneIteration(t *testing.T) {
 	}
 }
 
+// recordCounter counts the records that iterations yield, and reports a size for each transaction.
+type recordCounter struct {
+	storage.Storage
+	yielded atomic.Int64
+}
+
+func (s *recordCounter) Iterate(ctx context.Context, from, through storage.TID) iter.Seq2[*storage.Transaction, error] {
+	return func(yield func(*storage.Transaction, error) bool) {
+		for txn, err := range s.Storage.Iterate(ctx, from, through) {
+			if err == nil {
+				txn = s.counted(txn)
+			}
+			if !yield(txn, err) {
+				return
+			}
+		}
+	}
+}
+
+func (s *recordCounter) counted(txn *storage.Transaction) *storage.Transaction {
+	counted := &storage.Transaction{Meta: txn.Meta}
+	for rec := range txn.Records {
+		counted.Size += int64(len(rec.Data))
+	}
+	counted.Records = func(yield func(storage.Record, error) bool) {
+		for rec, err := range txn.Records {
+			s.yielded.Add(1)
+			if !yield(rec, err) {
+				return
+			}
+		}
+	}
+	return counted
+}
+
+func TestLargeRecordsBetweenSmallTransactionsAreReadOnce(t *testing.T) {
+	t.Parallel()
+	const txns = 6
+	s := &recordCounter{Storage: memstorage.New("1")}
+	c := serve(t, zeoserver.Config{Storages: map[string]storage.Storage{"1": s}}).connect(t)
+	for n := range uint64(txns) {
+		c.commit(write{n + 1, 0, strings.Repeat("x", 1+int(n%2)<<16)})
+	}
+	s.yielded.Store(0)
+	id := c.must("iterator_start", zeowire.None(), zeowire.None())
+	for range txns {
+		txn, _ := c.must("iterator_next", id).Items()
+		c.recordsOf(c.must("iterator_record_start", id, txn[0]))
+	}
+	if n := s.yielded.Load(); n != txns {
+		t.Errorf("%d records took %d reads", txns, n)
+	}
+}
+
 func TestIteratorsAboveTheMemoryLimitAreRefused(t *testing.T) {
 	t.Parallel()
 	c := serve(t, zeoserver.Config{MemoryBytes: 1 << 10}).connect(t)

@@ -7,6 +7,7 @@ import (
 	"strconv"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/format/checksum"
@@ -35,6 +36,32 @@ func (s *searchedFile) Iterate(ctx context.Context, from, through storage.TID) i
 	}
 }
 
+func addSearchedFile(t *testing.T, w *world) *searchedFile {
+	file, path := new(searchedFile), filepath.Join(t.TempDir(), "Data.fs")
+	open := func(ctx context.Context) (_ storage.Storage, err error) {
+		file.Storage, err = filestorage.Open(ctx, path, filestorage.Options{Durability: filestorage.NoSync})
+		return file, err
+	}
+	w.Config.Backends = append(w.Config.Backends, storage.Backend{Name: "file", Open: open})
+	return file
+}
+
+func TestRewindIgnoresDamageInAnObjectThatItDoesNotChange(t *testing.T) {
+	scenario(t, 0, func(t *testing.T, w *world) {
+		file := addSearchedFile(t, w)
+		m := w.Start()
+		source := w.MustCommit(m, 1, storagetest.Pickled("same"))
+		time.Sleep(time.Second) // simulated; a rewind reads the transactions just before its target
+		target := w.MustCommit(m, 2, storagetest.Pickled("old"))
+		w.MustCommit(m, 1, storagetest.Pickled("same"))
+		w.MustCommit(m, 2, storagetest.Pickled("new"))
+		file.damaged.Store(uint64(source))
+		if report := mustRewind(t, m, target); report.Objects != 1 {
+			t.Errorf("the rewind has restored %d objects", report.Objects)
+		}
+	})
+}
+
 func TestRewindChecksItsSourcesInLogOrder(t *testing.T) {
 	t.Parallel()
 	for _, damaged := range []int{-1, 0, 30, 60, 99} {
@@ -46,12 +73,7 @@ func TestRewindChecksItsSourcesInLogOrder(t *testing.T) {
 func rewindWithDamagedSource(t *testing.T, damaged int) {
 	const objects, afterGap = 100, 60
 	scenario(t, 0, func(t *testing.T, w *world) {
-		file, path := new(searchedFile), filepath.Join(t.TempDir(), "Data.fs")
-		open := func(ctx context.Context) (_ storage.Storage, err error) {
-			file.Storage, err = filestorage.Open(ctx, path, filestorage.Options{Durability: filestorage.NoSync})
-			return file, err
-		}
-		w.Config.Backends = append(w.Config.Backends, storage.Backend{Name: "file", Open: open})
+		file := addSearchedFile(t, w)
 		m := w.Start()
 		var sources []storage.TID
 		for i := range objects {

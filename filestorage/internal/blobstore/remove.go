@@ -26,7 +26,7 @@ func (s *Store) RemoveAborted(names []Name) {
 	}
 }
 
-// ListOrphans prepares RemoveOrphan for the objects near oid. That takes one lookup for 65,536 objects if it
+// ListOrphans prepares RemoveOrphan for the objects near oid. That takes a few lookups for all objects if it
 // precedes their first Stage, and otherwise one for 256. The caller holds the commit lock.
 func (s *Store) ListOrphans(oid storage.OID) { s.orphans.mayHave(oid) }
 
