@@ -342,7 +342,8 @@ func clusterMetrics() []metric[cluster.Status] {
 		def(counter, "take_overs_total", "Number of times that this host became the leader.", func(s cluster.Status) float64 { return float64(s.TakeOvers) }),
 		def(counter, "failovers_total", "Takeovers by this host that no operator had requested.", func(s cluster.Status) float64 { return float64(s.Failovers) }),
 		def(gauge, "take_over_seconds", "Duration of this host's last takeover, until it served clients.", func(s cluster.Status) float64 { return s.TookOver.Seconds() }),
-		def(counter, "etcd_errors_total", "Failed etcd requests from this host.", func(s cluster.Status) float64 { return float64(s.ElectionErrors) }),
+		def(counter, "etcd_errors_total", "Failed etcd requests from this host.",
+			func(s cluster.Status) float64 { return float64(s.ElectionErrors) }),
 	}
 }
 

@@ -162,7 +162,10 @@ func (c *Config) PortConfig(exporters map[string]*remote.Exporter, logger *slog.
 	}
 	return remote.ServerConfig{
 		Exporter: func(backend string) *remote.Exporter { return exporters[backend] },
-		ZEO:      zeoserver.Config{TempDirs: dirs, MaxFrameBytes: c.Server.MaxMessageBytes, MemoryBytes: c.Server.ClientMemoryBytes, AllowPython2: true, Logger: logger},
+		ZEO: zeoserver.Config{
+			TempDirs: dirs, MaxFrameBytes: c.Server.MaxMessageBytes, MemoryBytes: c.Server.ClientMemoryBytes,
+			AllowPython2: true, Logger: logger,
+		},
 	}
 }
 

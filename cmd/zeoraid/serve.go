@@ -103,7 +103,8 @@ func (e env) serve(ctx context.Context, args []string) int {
 	f.force = "" // it applies to this start, not to reloads
 	return e.serveStatus(daemon.Run(ctx, daemon.Options{
 		Started: cfg, Load: load, Grace: f.grace, Adopt: f.adopt, Refound: f.refound, ForceExact: exact, UnqualifiedForce: unqualified,
-		File: f.config, AdminFlag: slices.Contains(f.given, "admin"), Election: (*config.Cluster).Election, Stdout: e.stdout, Stderr: e.stderr, OwnsProcess: e.ownsProcess,
+		File: f.config, AdminFlag: slices.Contains(f.given, "admin"), Election: (*config.Cluster).Election,
+		Stdout: e.stdout, Stderr: e.stderr, OwnsProcess: e.ownsProcess,
 	}))
 }
 

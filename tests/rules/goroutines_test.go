@@ -150,7 +150,7 @@ func starters() []string {
 		"config/internal/jobs/backup.go watchClaims",                        // waits itself
 		"internal/inspect/past/together.go RewindAll",                       // waits itself
 		"config/internal/jobs/backup.go runWithKey",                         // waits itself
-		"config/run_term.go stand",                                          // waits itself
+		"config/run_term.go MirrorStands",                                   // waits itself
 		"internal/state/migrate/referrers.go StartCopier",                   // Close waits
 		"internal/state/migrate/copy.go NewCopyingStore",                    // Close waits
 		"config/internal/jobs/temporary.go OpenTemporary",                   // selfPacking.Close waits

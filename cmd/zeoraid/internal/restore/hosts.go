@@ -175,7 +175,8 @@ func askHosts(ctx context.Context, c *config.Cluster, at storage.TID) ([]*peer, 
 				address = *c.ListenAddress
 				address.Port = cmp.Or(address.Port, v.Address.Port)
 			}
-			if answer, p.conn, p.err = remote.Ask(dial, address.String(), forHost(secure, v), Question); p.err == nil && answer != Question {
+			answer, p.conn, p.err = remote.Ask(dial, address.String(), forHost(secure, v), Question)
+			if p.err == nil && answer != Question {
 				p.err = new(release.TooOldError)
 			}
 			if p.err == nil {
