@@ -35,12 +35,14 @@ func (p *pair) probe() (lacks shortcomings) {
 	s, err := p.openAlone(tested)
 	p.must("Open of the closed backend", err)
 	_, unchecked := storage.Can[storage.Checker](s)
+	kept, err := s.LastTID(p.ctx)
+	p.must("LastTID", err)
 	p.must("Close", s.Close())
 
 	// Its files may be only a cache. An error here comes from one that obeys MustExist.
 	p.removeFiles(tested)
 	last, _ := p.lastTIDAlone(tested)
-	lacks.files = unless(last == 0, "data in the backend's directory")
+	lacks.files = unless(kept != 0 && last == 0, "data in the backend's directory")
 	lacks.check = cmp.Or(lacks.files, unless(unchecked == nil, "storage.Checker"))
 	return lacks
 }
