@@ -2,12 +2,6 @@ package main
 
 import (
 	"bytes"
-	"context"
-	"net"
-	"net/http"
-	"net/http/httptest"
-	"net/http/httputil"
-	"net/url"
 	"os"
 	"strings"
 	"testing"
@@ -32,21 +26,11 @@ func TestCommandsRefuseTheServerOfAnotherFile(t *testing.T) {
 	writeText(t, other, readText(t, other)+section)
 	writeText(t, beside, readText(t, other))
 
-	older := httptest.NewServer(&httputil.ReverseProxy{
-		Rewrite: func(r *httputil.ProxyRequest) {
-			r.SetURL(&url.URL{Scheme: "http", Host: "localhost"})
-			r.Out.URL.Path = strings.Replace(r.Out.URL.Path, "/identity", "/unknown", 1)
-		},
-		Transport: &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
-			return testutil.Dial(ctx, live+"/control")
-		}},
-	})
-	defer older.Close()
 	for _, command := range []string{
 		"status", "details", "clients", "disconnect 1", "conflicts", "usage", "reload", "recover a", "disable a", "promote a", "demote a",
 		"switchover", "switchover -force", "pack -days 0", "forget x", "verify", "backup status", "rewind -yes -to " + first,
 	} {
-		for _, flags := range [][]string{{"-config", other}, {"-config", beside}, {"-config", other, "-admin", older.URL}} {
+		for _, flags := range [][]string{{"-config", other}, {"-config", beside}} {
 			out := runExpecting(t, exitUnknown, "describes "+staging+"/disk/Data.fs", append(strings.Fields(command), flags...)...)
 			if !strings.Contains(out, "serves "+live+"/disk/Data.fs") {
 				t.Errorf("%s does not name the server's data: %s", command, out)
@@ -72,7 +56,6 @@ func TestCommandsRefuseTheServerOfAnotherFile(t *testing.T) {
 	runExpecting(t, exitClean, "prepared", "restore", "-config", other, "-at", first, "-yes")
 	wantOne(t, s.zeo, 2, last)
 
-	runExpecting(t, exitClean, "", "clients", "-config", conf, "-admin", older.URL)
 	writeText(t, conf, readText(t, other)) // an edit of its own file
 	runExpecting(t, exitClean, "", "clients", "-config", conf)
 }

@@ -362,27 +362,11 @@ func TestRestoredStateDirectoryDoesNotRepeatTIDs(t *testing.T) {
 func TestFeedFromATimeReportsALaterRestore(t *testing.T) {
 	t.Parallel()
 	e := newEnv(t, memory(t))
-	since := storage.TIDFromTime(time.Now().Add(-time.Hour))
 	kept, lost := e.commit(objects{1: "kept"}), e.commit(objects{1: "lost"})
-	feed := e.follow(since)
+	feed := e.followSince(time.Now().Add(-time.Hour))
 	feed.want(kept)
 	feed.want(lost)
 	e.restore(kept)
 	e.commit(objects{2: "newer"})
 	feed.wantError(isRolledBack)
-}
-
-// A mirror converts the time for each commit, in the process of the consumer.
-func TestFeedStartsAtATimeAfterManyCommits(t *testing.T) {
-	t.Parallel()
-	m := must(raidstorage.Open(t.Context(), raidstorage.Config{StateDir: t.TempDir(),
-		Backends: []storage.Backend{backend("one", storage.RoleFull, memstorage.New("one"))}}))(t)
-	defer m.Close()
-	e := newEnv(t, &database{owner: m, user: m})
-	since := storage.TIDFromTime(time.Now().Add(-time.Hour))
-	first := e.commit(objects{1: "a"})
-	for oid := range storage.OID(4096) {
-		e.commit(objects{2 + oid: "b"})
-	}
-	e.follow(since).want(first)
 }

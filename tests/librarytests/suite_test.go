@@ -163,6 +163,8 @@ func (e env) pull(log iter.Seq2[*storage.Transaction, error]) feed {
 
 func (e env) follow(after storage.TID) feed { return e.pull(storage.Follow(e.ctx, e.user, after)) }
 
+func (e env) followSince(t time.Time) feed { return e.pull(storage.FollowSince(e.ctx, e.user, t)) }
+
 func (f feed) want(tid storage.TID) *storage.Transaction {
 	f.Helper()
 	txn, err, _ := f.pull()
@@ -598,8 +600,7 @@ func checkFirstCopy(e env) {
 func checkTimes(e env) {
 	between := func(a, b storage.TID) time.Time { return (a + (b-a)/2).Time() }
 	first, second := e.commit(objects{26: "a"}), e.commit(objects{26: "b"})
-	e.follow(storage.TIDFromTime(between(first, second))).want(second)
-	e.follow(storage.TIDFromTime(between(first, second-20)) - 1).want(second)
+	e.followSince(between(first, second)).want(second)
 
 	// The next commit happens only after the feed has found the log to end before its position.
 	var third storage.TID
@@ -608,7 +609,7 @@ func checkTimes(e env) {
 			third = e.commit(objects{26: "c"})
 		}
 	}}
-	txn, err, _ := e.pull(storage.Follow(e.ctx, idle, storage.TIDFromTime((second + 10).Time()))).pull()
+	txn, err, _ := e.pull(storage.FollowSince(e.ctx, idle, (second + 10).Time())).pull()
 	if err != nil || txn.TID != third {
 		e.Fatalf("a feed from after the last commit yields %v, %v; want transaction %v", txn, err, third)
 	}

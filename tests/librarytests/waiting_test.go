@@ -46,12 +46,13 @@ func TestWaitingFeedLeavesTheServerAlone(t *testing.T) {
 			}
 			defer client.Close()
 			after := storagetest.Commit(t, client, map[storage.OID]string{1: "before"})
+			feed := storage.Follow(t.Context(), client, after)
 			if position == "a time" {
-				after = storage.TIDFromTime(time.Now().Add(time.Second))
+				feed = storage.FollowSince(t.Context(), client, time.Now().Add(time.Second))
 			}
 			received := make(chan error)
 			go func() {
-				for _, err := range storage.Follow(t.Context(), client, after) {
+				for _, err := range feed {
 					received <- err
 					break
 				}

@@ -33,8 +33,9 @@ func TestEveryNoteThatIsWrittenIsListed(t *testing.T) {
 			t.Errorf("%s writes the note %s; add it to Kinds, under a constant name", file, name)
 		}
 	}
+	const ofEarlierReleases = "generation"
 	for _, name := range listed {
-		if written[name] == "" {
+		if written[name] == "" && name != ofEarlierReleases {
 			t.Errorf("nothing writes the note %s", name)
 		}
 	}
