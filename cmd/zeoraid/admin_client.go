@@ -32,6 +32,8 @@ type adminFlags struct {
 	timeout                time.Duration
 	adminDefaults
 
+	oneOfSeveral bool // see only
+
 	env      env
 	config   string
 	reloads  bool           // the command is reload, which only makes a server follow its own file
@@ -99,7 +101,7 @@ func (f *adminFlags) withTarget(ctx context.Context) context.Context {
 
 // reportUnknown prints an error that leaves the result unknown, and returns the exit status.
 func (e env) reportUnknown(f *adminFlags, command string, err error) int {
-	kind, hint := admin.Kind("unknown"), ""
+	kind, hint := kindUnknown, ""
 	if u, ok := errors.AsType[*admin.UnreachableError](err); ok {
 		hint = u.Hint
 	} else if rejected, ok := errors.AsType[*admin.Failure](err); ok {
@@ -115,17 +117,12 @@ func (e env) reportUnknown(f *adminFlags, command string, err error) int {
 		hint = "to reach the local service, add -admin " + plaintext.Typed(f.service)
 	}
 	if f.json {
-		e.printJSON(jsonFailure{Failure: admin.Failure{Kind: kind, Text: err.Error(), Hint: hint}})
+		e.printJSON(f.jsonFailure(admin.Failure{Kind: kind, Text: err.Error(), Hint: hint}))
 		return exitUnknown
 	}
 	printLine(e.stderr, "zeoraid %s: %v", command, err)
 	e.printHint(hint)
 	return exitUnknown
-}
-
-// jsonFailure is the JSON output of a command that got no result from the server.
-type jsonFailure struct {
-	Failure admin.Failure `json:"failure"`
 }
 
 // A machine may run several servers, one of which may be down. A command therefore calls only the

@@ -144,7 +144,7 @@ func (f *archiveFlags) offerComplete(ctx context.Context, a *archive.Archive, ru
 func (e env) archiveResult(f *archiveFlags, err error, result any, format string, args ...any) int {
 	switch {
 	case err != nil && f.json:
-		e.printJSON(jsonFailure{Failure: admin.Failure{Kind: "unknown", Text: err.Error(), Hint: f.target.Complete(location.Hint(err))}})
+		e.printJSON(newJSONFailure(err, f.target.Complete(location.Hint(err))))
 	case err != nil:
 		printLine(e.stderr, "%s: %v", f.set.Name(), err)
 		e.printHint(f.target.Complete(location.Hint(err)))
@@ -238,6 +238,10 @@ func (e env) backupVerify(ctx context.Context, args []string) int {
 	for _, problem := range report.Problems {
 		printLine(e.stderr, "%s", problem)
 	}
+	if f.json && len(report.Problems) > 0 && errors.Is(err, archive.ErrDamaged) {
+		e.printJSON(hexIDs{jsonVerified{report, f.target.Complete(location.Hint(err))}})
+		return exitFindings
+	}
 	if err == nil && report.LostBlobs > 0 {
 		printLine(e.stderr, "warning: the database had lost %s, which the archive lacks too", plural(report.LostBlobs, "blob", "blobs"))
 	}
@@ -245,12 +249,12 @@ func (e env) backupVerify(ctx context.Context, args []string) int {
 		printLine(e.stderr, "warning: the result could not be recorded in the archive, so it does not let older data expire")
 	}
 	if err == nil && len(report.Marked) > 0 {
-		e.archiveResult(&f, nil, report, "damaged: the archive restores, but has %s with a damage mark, the first %s",
+		e.archiveResult(&f, nil, hexIDs{report}, "damaged: the archive restores, but has %s with a damage mark, the first %s",
 			plural(int64(len(report.Marked)), "transaction", "transactions"), admin.TID(report.Marked[0]).Dated())
 		e.printHint(f.target.Complete(`the database had that damage when it was archived; repair it with "zeoraid verify -repair", with -blobs for a blob, and the server writes a new base`))
 		return exitFindings
 	}
-	return e.archiveResult(&f, err, report, "verified: restored %s through %s, and hashed %s",
+	return e.archiveResult(&f, err, hexIDs{report}, "verified: restored %s through %s, and hashed %s",
 		plural(report.Transactions, "transaction", "transactions"), admin.TID(report.TID).Dated(), plural(report.Blobs, "blob", "blobs"))
 }
 

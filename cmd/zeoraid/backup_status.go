@@ -58,10 +58,7 @@ func (e env) serverBackups(ctx context.Context, f *adminFlags) (status int) {
 	for _, m := range st.Mirrors {
 		for _, b := range m.Backups {
 			if f.json {
-				e.printJSON(struct {
-					Mirror string `json:"mirror"`
-					admin.Backup
-				}{m.Name, b})
+				e.printJSON(newJSONBackup(m.Name, b))
 			} else {
 				d.backup(m.Name, b)
 			}
@@ -161,7 +158,7 @@ func (e env) archiveStatus(ctx context.Context, f *archiveFlags) int {
 		return e.archiveResult(f, err, nil, "")
 	}
 	status, result := state.status, map[string]any{"url": a.Name(), "state": state.name, "encrypted": a.Encrypted(),
-		"timelines": append([]archive.Timeline{}, timelines...)}
+		"timelines": newJSONTimelines(timelines)}
 	if state.reason != "" {
 		result["reason"] = state.reason
 	}

@@ -141,7 +141,7 @@ func (e env) bench(ctx context.Context, args []string) int {
 		err = errors.New("-peer-pid needs PEER, the address of the other server")
 	}
 	if err != nil {
-		printLine(e.stderr, "zeoraid bench: %v", err)
+		e.printFailure(set.Name(), *flags.json, err, "")
 		return exitUnknown
 	}
 	var targets []benchTarget
@@ -152,21 +152,24 @@ func (e env) bench(ctx context.Context, args []string) int {
 		t := loadgen.Target{Address: address, Storage: *flags.storage, PID: *flags.pids[i]}
 		loaded, err := loadgen.Populate(ctx, t, *flags.objects, *flags.bytes)
 		if err != nil {
-			printLine(e.stderr, "zeoraid bench: %v", err)
-			e.printHint("ADDRESS is the server's ZEO address as HOST:PORT, such as 127.0.0.1:8100; -storage is the storage name that clients use")
+			const hint = "ADDRESS is the server's ZEO address as HOST:PORT, such as 127.0.0.1:8100; " +
+				"-storage is the storage name that clients use"
+			e.printFailure(set.Name(), *flags.json, err, hint)
 			return exitUnknown
 		}
 		targets = append(targets, benchTarget{t, loaded})
 	}
 	if err := e.benchAll(ctx, flags, targets, works); err != nil {
-		printLine(e.stderr, "zeoraid bench: %v", err)
+		var hint string
 		var silent *loadgen.SilentError
 		switch {
 		case errors.Is(err, syscall.EMFILE):
-			printLine(e.stderr, "hint: each client needs a file descriptor; raise this shell's limit as root: ulimit -n %d", 2*maxClients)
+			hint = fmt.Sprintf("each client needs a file descriptor; raise this shell's limit as root: ulimit -n %d", 2*maxClients)
 		case errors.As(err, &silent):
-			printLine(e.stderr, "hint: the server needs a file descriptor for each client; raise its limit before starting it: ulimit -n %d", 2*maxClients)
+			hint = fmt.Sprintf("the server needs a file descriptor for each client; raise its limit before starting it: ulimit -n %d",
+				2*maxClients)
 		}
+		e.printFailure(set.Name(), *flags.json, err, hint)
 		return exitUnknown
 	}
 	return exitClean

@@ -37,18 +37,15 @@ func (e env) check(ctx context.Context, args []string) int {
 		return usageError(set, "name a configuration file with -config; for a Data.fs, run: zeoraid fs check FILE")
 	}
 	r, err := checkConfig(path, *host)
-	var advice siteAdvice
-	if err == nil {
-		var contradicted []config.Fault
-		advice, contradicted = checkSites(ctx, r.Config, *sampleTime)
-		r.Warnings = append(r.Warnings, contradicted...)
-		warnings, notes := checkCriticalHosts(r.Config)
-		r.Warnings = append(r.Warnings, warnings...)
-		advice.Notes = append(notes, advice.Notes...)
-	}
 	if err != nil {
-		r, status = &config.Report{Errors: faultsOf(err)}, exitUnknown
-	} else if len(r.Errors) > 0 {
+		e.printFailure(set.Name(), *asJSON, err, "")
+		return exitUnknown
+	}
+	advice, contradicted := checkSites(ctx, r.Config, *sampleTime)
+	warnings, notes := checkCriticalHosts(r.Config)
+	r.Warnings = slices.Concat(r.Warnings, contradicted, warnings)
+	advice.Notes = append(notes, advice.Notes...)
+	if len(r.Errors) > 0 {
 		status = exitFindings
 	} else if len(r.Warnings) > 0 && *strict {
 		status = exitRecovering
@@ -63,8 +60,6 @@ func (e env) check(ctx context.Context, args []string) int {
 			Ports    []port      `json:"ports"`
 			siteAdvice
 		}{path, len(r.Errors) == 0, faultsJSON(r.Errors), faultsJSON(r.Warnings), portsOf(r.Config), advice})
-	case err != nil:
-		printLine(e.stderr, "zeoraid check: %v", err)
 	default:
 		printPorts(e.stdout, portsOf(r.Config))
 		printFaults(e.stdout, "error", r.Errors)

@@ -92,8 +92,6 @@ type jsonCopy struct {
 	OID  string `json:"oid,omitempty"`
 	TID  string `json:"tid,omitempty"`
 	*jsonCopyTotals
-	Error string `json:"error,omitempty"`
-	Hint  string `json:"hint,omitempty"`
 }
 
 type jsonCopyTotals struct {
@@ -153,7 +151,7 @@ func (e env) runCopy(ctx context.Context, command string, f *copyFlags) int {
 	report := func(line jsonCopy, format string, args ...any) {
 		if p.clear(); f.json {
 			e.printJSON(line)
-		} else if format != "" {
+		} else {
 			printLine(e.stdout, format, args...)
 		}
 	}
@@ -180,24 +178,28 @@ func (e env) runCopy(ctx context.Context, command string, f *copyFlags) int {
 		runtime.GOMAXPROCS(minCopyProcs)
 	}
 	r, err := transfer.Run(ctx, job)
-	line := newJSONCopy("report", job, r)
 	if err == nil {
 		hasUnacceptedDamage := r.DamagedLog || r.DamagedBlobs > 0 && !job.AllowMissingBlobs
-		if report(line, "%s", describeCopy(job, r)); r.MissingBlobs > 0 || r.BlobDirOmitted || hasUnacceptedDamage {
+		report(newJSONCopy("report", job, r), "%s", describeCopy(job, r))
+		if r.MissingBlobs > 0 || r.BlobDirOmitted || hasUnacceptedDamage {
 			return exitRecovering
 		}
 		return exitClean
 	}
-	line.Error, line.Hint = err.Error(), cmp.Or(f.offerComplete(ctx, command, err), sourceHint(err, job.Source, job.Dest))
+	cause, hint := err, cmp.Or(f.offerComplete(ctx, command, err), sourceHint(err, job.Source, job.Dest))
 	if ctx.Err() != nil {
-		line.Error, line.Hint = "interrupted", "run the same command again to resume"
+		cause, hint = errors.New("interrupted"), "run the same command again to resume"
 	}
-	report(line, "")
-	printLine(e.stderr, "%s: %s", command, line.Error)
+	p.clear()
+	if f.json {
+		e.printJSON(newJSONFailure(cause, hint))
+	}
+	printLine(e.stderr, "%s: %v", command, cause)
 	if r.Partial != "" {
 		printLine(e.stderr, "%s: the incomplete copy is %s", command, r.Partial)
 	}
-	if e.printHint(line.Hint); errors.Is(err, transfer.ErrDiffers) {
+	e.printHint(hint)
+	if errors.Is(err, transfer.ErrDiffers) {
 		return exitFindings
 	}
 	return exitUnknown

@@ -65,8 +65,6 @@ type jsonSummary struct {
 	Warnings     int64  `json:"warnings,omitempty"`
 	LostBytes    int64  `json:"lost_bytes"`
 	Blobs        int64  `json:"blobs,omitempty"`
-	Error        string `json:"error,omitempty"`
-	Hint         string `json:"hint,omitempty"`
 }
 
 // results prints the findings for one file. Write errors are reported by finish.
@@ -123,16 +121,14 @@ func (r *results) finish(report *filestorage.Report, err error, verdict func(*fi
 		report = &filestorage.Report{}
 	}
 	switch {
+	case r.json && err != nil:
+		r.printJSON(newJSONFailure(fmt.Errorf("%s: %w", r.file, err), hintFor(err)))
 	case r.json:
-		s := jsonSummary{
+		r.printJSON(jsonSummary{
 			Type: "report", File: r.file, Size: report.Size, Transactions: report.Transactions, Records: report.Records,
 			Objects: report.Objects, Findings: report.Findings, Warnings: report.Warnings,
-			LostBytes: report.LostBytes, Blobs: report.Blobs, Hint: hintFor(err),
-		}
-		if err != nil {
-			s.Error = err.Error()
-		}
-		r.printJSON(s)
+			LostBytes: report.LostBytes, Blobs: report.Blobs,
+		})
 	case err == nil && verdict != nil:
 		printLine(r.out, "%s: %s", r.file, verdict(report))
 	}

@@ -235,8 +235,8 @@ func TestErrorsHaveHints(t *testing.T) {
 	status, out, err := runCommand(t, "fs", "check", file)
 	want(t, status, out, err, file, 3, "", "FILE: open FILE: no such file or directory\nhint: check the path\n")
 	status, out, _ = runCommand(t, "fs", "check", "-json", file)
-	var s jsonSummary
-	if err := json.Unmarshal([]byte(out), &s); err != nil || status != 3 || s.Error == "" || s.Hint == "" {
+	var s jsonFailure
+	if err := json.Unmarshal([]byte(out), &s); err != nil || status != 3 || s.Failure.Text == "" || s.Failure.Hint == "" {
 		t.Errorf("status %d: %s (%v)", status, out, err)
 	}
 	fresh := intactFile(t)

@@ -74,8 +74,7 @@ func (e env) log(ctx context.Context, args []string) int {
 	}
 	out := bufio.NewWriter(e.stdout)
 	if err := errors.Join(e.printLog(ctx, out, q), out.Flush()); err != nil {
-		printLine(e.stderr, "zeoraid log: %v", err)
-		e.printHint(sourceHint(err, q.source))
+		e.printFailure(set.Name(), q.json, err, sourceHint(err, q.source))
 		return exitUnknown
 	}
 	return exitClean

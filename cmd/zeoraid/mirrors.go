@@ -47,6 +47,7 @@ func (f *adminFlags) namesMirrors() bool {
 func (f *adminFlags) only(mirror string) *adminFlags {
 	one := *f
 	one.mirrorNames, one.siteNames = nameList{mirror}, nil
+	one.oneOfSeveral = true
 	return &one
 }
 

@@ -217,7 +217,7 @@ func TestAdminCommandsPrintJSON(t *testing.T) {
 		if last.Failure != nil {
 			kind = last.Failure.Kind
 		}
-		if status != step.want || kind != step.kind || errs != "" || status != 3 && last.Type != admin.TypeEnd {
+		if status != step.want || kind != step.kind || errs != "" || status == 0 && last.Type != admin.TypeEnd {
 			t.Errorf("%s: status %d, want %d, %+v\n%s", step.args, status, step.want, last, errs)
 		}
 	}

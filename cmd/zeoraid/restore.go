@@ -132,8 +132,6 @@ type jsonRestore struct {
 	*restore.Plan
 	State decision.State `json:"state,omitempty"`
 	Back  string         `json:"back,omitempty"` // the command that takes the restore back
-	Error string         `json:"error,omitempty"`
-	Hint  string         `json:"hint,omitempty"`
 }
 
 // say prints a line of the text output.
@@ -165,7 +163,7 @@ func (e env) restoreSite(ctx context.Context, f *restoreFlags) int {
 	}
 	err = cmp.Or(becomeRoot(), err)
 	if f.json {
-		e.printJSON(jsonRestore{Type: "preview", Plan: plan})
+		e.printJSON(hexIDs{jsonRestore{Type: "preview", Plan: plan}})
 	}
 	for _, line := range plan.Lines() {
 		f.say(e, line)
@@ -351,7 +349,7 @@ func (e env) restoreFailed(f *restoreFlags, err error) int {
 		hint = "run the command as root or as the server's user, who must be able to read the source"
 	}
 	if f.json {
-		e.printJSON(jsonRestore{Type: "report", Error: err.Error(), Hint: hint})
+		e.printJSON(newJSONFailure(err, hint))
 	}
 	for line := range strings.SplitSeq(restoreCommand+": "+err.Error(), "\n") {
 		printLine(e.stderr, "%s", line)

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/internal/testkit/seeded"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -115,16 +116,24 @@ type sitesOutcome struct {
 
 func (h *sitesHistory) preview(path string, flags []string) (o sitesOutcome) {
 	_, out, _ := runCommand(h.t, append([]string{"restore", "-json", "-config", path}, flags...)...)
-	var result jsonRestore
+	var result struct {
+		jsonFailure
+		Warnings []string
+		Mirrors  []struct {
+			Chosen *struct{}
+			Choice struct{ End admin.TID }
+		}
+	}
 	for line := range strings.Lines(out) {
 		must(h.t, json.Unmarshal([]byte(line), &result))
 	}
 	for i, m := range result.Mirrors {
-		if o.ends[i] = storage.MaxTID; m.Chosen != nil && result.Error == "" {
-			o.ends[i] = m.Choice.End
+		if o.ends[i] = storage.MaxTID; m.Chosen != nil && result.Failure.Text == "" {
+			o.ends[i] = storage.TID(m.Choice.End)
 		}
 	}
-	o.warnings, o.refusal, o.hint = result.Warnings, result.Error, result.Hint
+	o.warnings = result.Warnings
+	o.refusal, o.hint = result.Failure.Text, result.Failure.Hint
 	return o
 }
 

@@ -48,6 +48,7 @@ func (e env) show(ctx context.Context, args []string) int {
 	c := &showCommand{env: e, before: location.Moment{Before: true}, progress: e.newProgress("show", false)}
 	opts := locationFlags(set)
 	c.defineFlags(set)
+	asJSON := set.Bool("json", false, "print a failure as JSON too")
 	rest, status, ok := e.parseMixed(set, args, 1, 2)
 	if !ok {
 		return status
@@ -75,8 +76,7 @@ func (e env) show(ctx context.Context, args []string) int {
 		if ctx.Err() != nil {
 			err = errors.New("interrupted")
 		}
-		printLine(e.stderr, "zeoraid show: %v", err)
-		e.printHint(sourceHint(err, c.source))
+		e.printFailure(set.Name(), *asJSON, err, sourceHint(err, c.source))
 		return exitUnknown
 	}
 	if failed := c.printer.Failed(); failed > 0 {

@@ -64,7 +64,7 @@ func (e env) runHealthCommand(ctx context.Context, set *flag.FlagSet, args []str
 	case st.Cluster.Role == string(cluster.StandsBy): // there is a leader, but its admin API is unreachable
 		st, err = nil, errors.New(noMirrorReason(st.Cluster))
 	case f.json:
-		e.printJSON(st)
+		e.printJSON(newJSONStatus(st))
 		return exitFindings
 	default:
 		printLine(e.stdout, "%s", escapePipes(noMirrorReason(st.Cluster)))
@@ -80,7 +80,7 @@ func (e env) runHealthCommand(ctx context.Context, set *flag.FlagSet, args []str
 		return e.reportUnknown(&f, command, err)
 	}
 	if f.json {
-		e.printJSON(st)
+		e.printJSON(newJSONStatus(st))
 	} else {
 		show(&f, st)
 	}

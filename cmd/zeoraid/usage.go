@@ -67,8 +67,7 @@ func (e env) usage(ctx context.Context, args []string) int {
 	}
 	result, err := e.usageOfSource(ctx, &q, at)
 	if err != nil {
-		printLine(e.stderr, "zeoraid usage: %v", err)
-		e.printHint(sourceHint(err, at))
+		e.printFailure(set.Name(), q.json, err, sourceHint(err, at))
 		return exitUnknown
 	}
 	e.printUsageResult(&q, result, sourceCommand(at), oldDataOfSource(ctx, at))
@@ -122,7 +121,7 @@ func (e env) usageOfMirror(ctx context.Context, q *usageQuery) int {
 	case end.Usage != nil || end.Path != nil:
 		e.printUsageResult(q, end, "", oldData{m.OldData, st.Time})
 	case q.json:
-		e.printJSON(end)
+		e.printMessage(&q.adminFlags, *end)
 	default:
 		e.printResult(&q.adminFlags, admin.OpUsage, end)
 	}

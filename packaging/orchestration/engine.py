@@ -230,7 +230,7 @@ class Site:
     def await_backup(self, host: Container) -> None:
         def attempt() -> None:
             status = host.execute("zeoraid", "backup", "status", "-json", "-config", CONFIG, "main")
-            require(str(int(self.tid, 16)) in status, f"the backup lacks the last commit: {status}")
+            require(f"{int(self.tid, 16):016x}" in status, f"the backup lacks the last commit: {status}")
 
         retry(attempt)
 

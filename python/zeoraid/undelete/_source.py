@@ -82,7 +82,7 @@ def download(options: argparse.Namespace, file: str, blobs: str) -> None:
     with tempfile.TemporaryFile("w+") as errors:  # they report the interruption too
         with subprocess.Popen(log, stdout=subprocess.PIPE, stderr=errors) as process:
             for entry in map(json.loads, process.stdout or ()):
-                if not entry.get("packed"):
+                if "tid" in entry and not entry.get("packed"):  # a failure has no tid
                     start = int(entry["tid"], 16)
                     process.terminate()
                     break
