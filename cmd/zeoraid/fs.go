@@ -315,33 +315,35 @@ func (e env) fsRecover(ctx context.Context, args []string) int {
 	whole := set.Bool("whole", false, "skip damaged transactions instead of copying their readable records")
 	blobs := set.String("blob-dir", "", "blob directory of DAMAGED; without it, blobs are ignored")
 	freshBlobs := set.String("fresh-blob-dir", "", "blob directory to create for FRESH; use with -blob-dir")
-	if status, ok := e.parse(set, args, 2, 2); !ok {
+	paths, status, ok := e.parseMixed(set, args, 2, 2)
+	if !ok {
 		return status
 	}
-	r := e.newResults(set.Arg(0), common)
+	damaged, fresh := paths[0], paths[1]
+	r := e.newResults(damaged, common)
 	check := checkDataFile
-	if filepath.Ext(set.Arg(0)) == ".deltafs" { // its records can be salvaged if the rest of the backup is lost
+	if filepath.Ext(damaged) == ".deltafs" { // its records can be salvaged if the rest of the backup is lost
 		check = checkRegular
 	}
-	if err := checkCopyPaths(set.Arg(0), set.Arg(1), check); err != nil {
+	if err := checkCopyPaths(damaged, fresh, check); err != nil {
 		return r.finish(nil, err, nil)
 	}
-	report, err := filestorage.Recover(ctx, set.Arg(0), set.Arg(1), filestorage.InspectOptions{
+	report, err := filestorage.Recover(ctx, damaged, fresh, filestorage.InspectOptions{
 		Found: r.printFinding, Progress: r.progress.update, Opaque: common.opaque, WholeOnly: *whole,
 		BlobDir: *blobs, FreshBlobDir: *freshBlobs,
 	})
-	status := r.finish(report, err, func(report *filestorage.Report) string {
+	status = r.finish(report, err, func(report *filestorage.Report) string {
 		copied := describeContents(report)
 		if *freshBlobs != "" {
 			copied += ", " + plural(report.Blobs, "blob", "blobs")
 		}
-		return fmt.Sprintf("%s copied to %s; %s, %s lost", copied, set.Arg(1),
+		return fmt.Sprintf("%s copied to %s; %s, %s lost", copied, fresh,
 			plural(report.Findings, "finding", "findings"), plural(report.LostBytes, "byte", "bytes"))
 	})
 	if err != nil {
 		return exitUnknown // there is no new file
 	}
-	if backup := location.RefuseBackupFile(set.Arg(0)); backup != nil {
+	if backup := location.RefuseBackupFile(damaged); backup != nil {
 		e.printHint(backup.Error() + ", so the findings need not be damage; " + hintFor(backup))
 	} else if report.Findings > 0 {
 		e.printHint(resyncHint)
@@ -361,10 +363,11 @@ func (e env) fsRechecksum(ctx context.Context, args []string) int {
 		"Exit status: 0 FRESH was written, 3 it was not.")
 	quiet := set.Bool("quiet", false, "show no progress")
 	opaque := set.Bool("opaque", false, "record data are not pickles: do not validate them")
-	if status, ok := e.parse(set, args, 2, 2); !ok {
+	paths, status, ok := e.parseMixed(set, args, 2, 2)
+	if !ok {
 		return status
 	}
-	path, fresh := set.Arg(0), set.Arg(1)
+	path, fresh := paths[0], paths[1]
 	r := e.newResults(path, fsFlags{quiet: *quiet})
 	if err := checkCopyPaths(path, fresh, checkDataFile); err != nil {
 		return r.finish(nil, err, nil)
