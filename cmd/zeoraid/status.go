@@ -23,8 +23,8 @@ const healthUsage = "Exit status: 0 optimal, 1 recovering or a warning, 2 degrad
 
 func (e env) status(ctx context.Context, args []string) int {
 	set := e.newFlagSet("zeoraid status", "", "Shows the health of the mirrors of a running server. On a terminal, it prints a table of\n"+
-		"the backends, any problems and the commands that fix them. Otherwise it prints one line\n"+
-		"for monitoring systems.\n"+healthUsage)
+		"the backends, how current the backups are, any problems and the commands that fix them.\n"+
+		"Otherwise it prints one line for monitoring systems.\n"+healthUsage)
 	return e.runHealthCommand(ctx, set, args, "status", func(_ *adminFlags, st *admin.Status) {
 		width := terminalWidth(e.stdout)
 		if width == 0 {

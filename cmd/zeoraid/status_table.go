@@ -15,6 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 	"github.com/zeoraid/raidstorage/internal/text/present"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // statusTable prints the status for a terminal: a table of the backends, followed by their problems
@@ -42,7 +43,7 @@ func (o statusTable) mirror(m admin.Mirror) {
 		o.paragraph("\n", m.Reason)
 	}
 	before := "\n"
-	for _, line := range jobLines(m, o.now) {
+	for _, line := range append(backupLines(m), jobLines(m, o.now)...) {
 		o.paragraph(before, line)
 		before = ""
 	}
@@ -57,6 +58,24 @@ func (o statusTable) mirror(m admin.Mirror) {
 		o.paragraph("\n", "note: "+m.ClockNote)
 		o.hint(packtime.MisdatedHint)
 	}
+}
+
+// backupLines describes how current each backup of a mirror is.
+func backupLines(m admin.Mirror) (lines []string) {
+	for _, b := range m.Backups {
+		line := "backup " + b.Name + ": " + b.State
+		if b.RestorableThrough == 0 {
+			lines = append(lines, line+", nothing is known to be restorable")
+			continue
+		}
+		if b.RestorableThrough == m.LastTID {
+			line += ", up to date"
+		} else if b.Lag > 0 {
+			line += ", " + present.Duration(max(b.Lag, time.Second)) + " behind"
+		}
+		lines = append(lines, line+", restorable through "+formatTime(storage.TID(b.RestorableThrough).Time()))
+	}
+	return lines
 }
 
 // lostHosts prints the advice for hosts that are down, unless it was shown with one of their backends.

@@ -142,3 +142,23 @@ func TestTableCountsLagFromTheFailure(t *testing.T) {
 		t.Errorf("the lag includes the idle time:\n%s", text)
 	}
 }
+
+func TestStatusTableShowsHowCurrentEachBackupIs(t *testing.T) {
+	t.Parallel()
+	archived, later := admin.TID(minuteTID(42)), admin.TID(minuteTID(50))
+	m := admin.Mirror{Name: "main", Condition: "optimal", LastTID: later, Backups: []admin.Backup{
+		{Name: "near", State: admin.BackupArchiving, RestorableThrough: later},
+		{Name: "far", State: admin.BackupArchiving, RestorableThrough: archived, Lag: 3 * time.Second},
+		{Name: "gap", State: admin.BackupFailing, RestorableThrough: archived},
+		{Name: "new", State: admin.BackupStarting},
+	}}
+	const want = `
+backup near: archiving, up to date, restorable through 2025-03-31 10:50:00 UTC
+backup far: archiving, 3 s behind, restorable through 2025-03-31 10:42:00 UTC
+backup gap: failing, restorable through 2025-03-31 10:42:00 UTC
+backup new: starting, nothing is known to be restorable
+`
+	if got := renderTable(100, m, time.Now()); !strings.HasSuffix(got, want) {
+		t.Errorf("got:\n%s\nwant at the end:%s", got, want)
+	}
+}
