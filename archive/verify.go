@@ -66,11 +66,16 @@ var errNoRoom = errors.New("not enough free space")
 // hashes all its blobs. It reads everything from the store, including the header. If it finds damage,
 // the error matches [ErrDamaged], and the report lists the problems.
 func (a *Archive) Verify(ctx context.Context, opts VerifyOptions) (VerifyReport, error) {
+	return a.verify(ctx, opts, ignoreProgress)
+}
+
+func (a *Archive) verify(ctx context.Context, opts VerifyOptions, progress verifyProgress) (VerifyReport, error) {
 	fresh, err := a.reopen(ctx)
 	if err != nil {
 		return VerifyReport{}, err
 	}
 	v := fresh.newVerifier(opts)
+	v.progress = progress
 	if err = v.note(v.verifyLatest(ctx)); err == nil && opts.Full {
 		err = v.readEverything(ctx)
 	}
@@ -89,6 +94,8 @@ func (a *Archive) Verify(ctx context.Context, opts VerifyOptions) (VerifyReport,
 type verifier struct {
 	a        *Archive
 	opts     VerifyOptions
+	progress verifyProgress
+	total    Summary // of point, for progress; zero while earlier states are read
 	started  time.Time
 	point    *Point // the latest state, from one base
 	restored bool   // its file has been checked
@@ -113,7 +120,7 @@ type verifier struct {
 
 func (a *Archive) newVerifier(opts VerifyOptions) *verifier {
 	return &verifier{a: a, opts: opts, started: time.Now(), due: make(map[blobName]blobUse), badBlobs: make(map[blobName]blobUse),
-		damaged: make(map[string]bool)}
+		damaged: make(map[string]bool), progress: ignoreProgress}
 }
 
 // choose selects the base from which to restore. Its chain must be complete.
@@ -282,6 +289,7 @@ func (v *verifier) checkFile(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	v.total = sum
 	dir, err := v.a.makeScratch(sum.Bytes)
 	if err != nil {
 		return err
@@ -294,7 +302,8 @@ func (v *verifier) checkFile(ctx context.Context) error {
 	// Unreadable pickles, dangling references and damage marks are faults of the source, not of the archive.
 	const kindMarked = "damaged"
 	var finding error
-	_, err = filestorage.Check(ctx, path, filestorage.InspectOptions{Opaque: true, Found: func(f filestorage.Finding) {
+	checked := func(done, total int64) { v.progress("checking the restored file", done, total) }
+	_, err = filestorage.Check(ctx, path, filestorage.InspectOptions{Opaque: true, Progress: checked, Found: func(f filestorage.Finding) {
 		if !f.Warning && f.Kind != kindMarked && finding == nil {
 			finding = newError(ErrDamaged, "", "the restored file is damaged: %s", f.Text)
 		}
@@ -359,6 +368,7 @@ func (v *verifier) writeFile(ctx context.Context, p *Point, path string) (err er
 // appendLog appends the transactions of p to an empty file.
 func (v *verifier) appendLog(ctx context.Context, w *logcopy.Writer, p *Point) error {
 	var last storage.TID
+	var count int64
 	for txn, err := range p.Iterate(ctx, 0, p.TID) {
 		if err != nil {
 			return err
@@ -368,6 +378,8 @@ func (v *verifier) appendLog(ctx context.Context, w *logcopy.Writer, p *Point) e
 			return scratchError(err)
 		}
 		last = txn.TID
+		count++
+		v.progress("restoring transactions", count, v.total.Transactions)
 	}
 	return nil
 }
@@ -431,6 +443,7 @@ func (v *verifier) tryHashDue(ctx context.Context) error {
 		} else if blob := v.stored.find(use.name()); blob != nil {
 			blob.mark(blobHashed)
 		}
+		v.progress("hashing blobs", v.report.Blobs, v.total.Blobs)
 		return v.note(err)
 	})
 }
@@ -465,8 +478,15 @@ func (v *verifier) readEverything(ctx context.Context) error {
 		return err
 	}
 	sorted := slices.SortedFunc(maps.Values(segments), func(a, b segment) int { return cmp.Compare(a.Key, b.Key) })
+	v.total = Summary{}
+	var count int64
+	visit := func(e *entry) error {
+		count++
+		v.progress("reading earlier transactions", count, 0)
+		return v.checkBlobs(ctx, e)
+	}
 	// A segment that no longer exists has been merged or has expired since the listing.
-	if err := v.a.scan(ctx, sorted, true, func(err error) { _ = v.note(err) }, func(e *entry) error { return v.checkBlobs(ctx, e) }); err != nil {
+	if err := v.a.scan(ctx, sorted, true, func(err error) { _ = v.note(err) }, visit); err != nil {
 		return err
 	}
 	if err := v.hashDue(ctx); err != nil {

@@ -16,6 +16,7 @@ import (
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/disk/portablefs"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
@@ -223,6 +224,7 @@ func (e env) backupVerify(ctx context.Context, args []string) int {
 	f.set.BoolVar(&opts.Full, "full", false, "also read the segments and blobs of all earlier states")
 	f.set.StringVar(&opts.Run, "run", "", "verify the history that leads to `RUN`, if the archive holds several")
 	tempDir := f.set.String("temp-dir", "", "`DIR` with space for the restored Data.fs; by default $TMPDIR")
+	quiet := f.set.Bool("quiet", false, "show no progress")
 	if status, ok := e.parseArchive(&f, args); !ok {
 		return status
 	}
@@ -230,7 +232,9 @@ func (e env) backupVerify(ctx context.Context, args []string) int {
 	var report archive.VerifyReport
 	a, err := f.open(ctx, archive.Open)
 	if err == nil {
-		report, err = a.Verify(ctx, opts)
+		p := e.newProgress("backup verify", *quiet || !e.terminal) // cron mails any output
+		report, err = opening.Private[*archive.Archiver]().Verify(ctx, a, opts, p.step)
+		p.clear()
 		if offer := f.offerComplete(ctx, a, opts.Run, err); offer != "" {
 			err = &location.Refusal{Err: err, Hint: offer}
 		}

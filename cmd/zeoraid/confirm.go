@@ -54,6 +54,7 @@ func (e env) confirm(ctx context.Context, yes bool, consequences ...string) bool
 	case line = <-typed:
 	case <-ctx.Done():
 	}
+	e.activity.answered()
 	if !strings.HasSuffix(line, "\n") {
 		fmt.Fprintln(e.stderr)
 	} else if answer := strings.ToLower(strings.TrimSpace(line)); answer == "y" || answer == "yes" {

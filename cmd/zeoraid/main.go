@@ -57,7 +57,13 @@ func main() {
 	}
 	e := newEnv(stdout, stderr)
 	e.ownsProcess = true
+	stopActivity := func() {}
+	if terminalWidth(stderr) > 0 { // never that of a service, which is a queue
+		e = e.withActivity(os.Stderr)
+		stopActivity = background.Go(ctx, e.activity.run)
+	}
 	status := e.execute(ctx, os.Args[1:])
+	stopActivity()
 	stop()
 	stopPacing()
 	if queue, ok := stderr.(*logwriter.Writer); ok && status != exitClean {
@@ -154,6 +160,7 @@ type env struct {
 	stdin          io.Reader // where confirmations are typed; nil unless the command is interactive
 	now            func() time.Time
 	site           siteConfig
+	activity       *activity // nil unless stderr is the terminal of the process
 	helpOnly       *helpSpec // if not nil, a command only stores its help here
 	ownsProcess    bool      // the process exits with the command
 }

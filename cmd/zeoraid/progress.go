@@ -49,6 +49,16 @@ func (p *progress) update(done, total int64) {
 	})
 }
 
+// step shows how much of a step is done. Without a total, it shows the count.
+func (p *progress) step(name string, done, total int64) {
+	p.show(func() string {
+		if total <= 0 {
+			return fmt.Sprintf("%s: %s: %d", p.name, name, done)
+		}
+		return fmt.Sprintf("%s: %s: %d%%", p.name, name, min(100, done*100/total))
+	})
+}
+
 // show prints a progress line, subject to the minimum interval.
 func (p *progress) show(line func() string) {
 	pause := logInterval
@@ -62,7 +72,7 @@ func (p *progress) show(line func() string) {
 	p.lastShown = now
 	if p.terminal {
 		p.drawn = true
-		fmt.Fprintf(p.stderr, "\r\x1b[K%s", truncateRight(plaintext.Line(line()), p.width()))
+		fmt.Fprintf(p.stderr, eraseLine+"%s", truncateRight(plaintext.Line(line()), p.width()))
 		return
 	}
 	printLine(p.stderr, "%s", line())
@@ -101,7 +111,7 @@ func truncateRight(s string, width int) string {
 // clear erases the progress line on a terminal.
 func (p *progress) clear() {
 	if p.drawn {
-		fmt.Fprint(p.stderr, "\r\x1b[K")
+		fmt.Fprint(p.stderr, eraseLine)
 		p.drawn = false
 	}
 }
