@@ -13,11 +13,11 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/internal/zeo/loadgen"
 )
 
 type benchFlags struct {
-	storage        *string
 	objects, bytes *int
 	time           *time.Duration
 	rounds, idle   *int
@@ -28,7 +28,6 @@ type benchFlags struct {
 
 func newBenchFlags(set *flag.FlagSet) benchFlags {
 	return benchFlags{
-		storage: set.String("storage", "1", "name of the storage"),
 		objects: set.Int("objects", 2500, "number of objects to load from"),
 		bytes:   set.Int("bytes", 200, "record size in bytes, up to 300"),
 		time:    set.Duration("time", 2*time.Second, "duration of each workload, per server and round"),
@@ -127,7 +126,10 @@ func (e env) bench(ctx context.Context, args []string) int {
 		"production server: it slows other clients down, and can use up the server's connection\n"+
 		"limit.")
 	flags := newBenchFlags(set)
-	addresses, status, ok := e.parseMixed(set, args, 1, 2)
+	var opts location.Options
+	set.StringVar(&opts.Storage, "storage", "1", "name of the storage")
+	source := e.newSourceFlags(set, &opts)
+	addresses, status, ok := source.parse(args, 1, 2)
 	if !ok {
 		return status
 	}
@@ -144,12 +146,20 @@ func (e env) bench(ctx context.Context, args []string) int {
 		e.printFailure(set.Name(), *flags.json, err, "")
 		return exitUnknown
 	}
+	storages := []string{opts.Storage, opts.Storage}
+	if source.config != "" {
+		served, ok := source.locate(ctx, "")
+		if !ok {
+			return exitUnknown
+		}
+		addresses[0], storages[0] = served.Target, served.Storage
+	}
 	var targets []benchTarget
 	for i, address := range addresses {
 		if _, err := strconv.ParseUint(address, 10, 16); err == nil {
 			address = net.JoinHostPort("127.0.0.1", address)
 		}
-		t := loadgen.Target{Address: address, Storage: *flags.storage, PID: *flags.pids[i]}
+		t := loadgen.Target{Address: address, Storage: storages[i], PID: *flags.pids[i]}
 		loaded, err := loadgen.Populate(ctx, t, *flags.objects, *flags.bytes)
 		if err != nil {
 			const hint = "ADDRESS is the server's ZEO address as HOST:PORT, such as 127.0.0.1:8100; " +

@@ -48,6 +48,7 @@ func (e env) newCopyFlags(set *flag.FlagSet, args []string) *copyFlags {
 func (e env) copy(ctx context.Context, args []string) int {
 	set := e.newFlagSet("zeoraid copy", "SOURCE DEST", "Copies a database with its history, transaction ids and blobs, and then compares the copy\n"+
 		"with what was read. SOURCE and DEST are each one of:\n\n"+locationHelp+"\n"+
+		configHelp+
 		"DEST must be new, empty or an earlier copy of SOURCE, which is then continued. A new file\n"+
 		"is named DEST.partial until it is complete. Create an archive with \"zeoraid backup init\".\n"+
 		"The flags for a file, a server or an archive apply to SOURCE and DEST alike. Between two\n"+
@@ -56,21 +57,23 @@ func (e env) copy(ctx context.Context, args []string) int {
 	set.BoolVar(&f.job.Follow, "follow", false, "keep copying new transactions until SIGINT or SIGTERM")
 	destBlobs := set.String("dest-blob-dir", "", "`DIR` for the blobs of DEST, if both sides are files")
 	destKey := set.String("dest-key-file", "", "`FILE` with the key of DEST, if both sides are archives")
-	places, status, ok := e.parseMixed(set, args, 2, 2)
+	source := e.newSourceFlags(set, opts)
+	places, status, ok := source.parse(args, 2, 2)
 	if !ok {
 		return status
 	}
-	var errSource, errDest error
 	job := &f.job
-	job.Source, errSource = location.Parse(places[0], *opts)
-	job.Dest, errDest = location.Parse(places[1], *opts)
+	if job.Source, ok = source.locate(ctx, places[0]); !ok {
+		return exitUnknown
+	}
+	var err error
+	job.Dest, err = location.Parse(places[1], *opts)
 	if job.Source.Kind == job.Dest.Kind || *destBlobs != "" {
 		job.Dest.BlobDir = *destBlobs
 	}
 	if job.Source.Kind == job.Dest.Kind || *destKey != "" {
 		job.Dest.KeyFile = *destKey
 	}
-	err := errors.Join(errSource, errDest)
 	switch {
 	case err != nil:
 	case job.Follow && job.At.TID != 0:

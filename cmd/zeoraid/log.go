@@ -29,10 +29,11 @@ type logQuery struct {
 func (e env) log(ctx context.Context, args []string) int {
 	set := e.newFlagSet("zeoraid log", "SOURCE [TID]", "Lists transactions, oldest first, with their id, local time, user, number of records and\n"+
 		"description. Zope puts the path of the request in the description. SOURCE is one of:\n\n"+locationHelp+"\n"+
-		"TID selects one transaction. To see what it deleted, run:\n\n"+
+		configHelp+"TID selects one transaction. To see what it deleted, run:\n\n"+
 		"  zeoraid log SOURCE -unlinked TID\n\n"+
 		"Exit status: 0 success, even if nothing matches, 3 failure.")
-	q, opts := logQuery{since: location.Moment{Before: true}}, locationFlags(set)
+	q := logQuery{since: location.Moment{Before: true}}
+	source := e.newSourceFlags(set, locationFlags(set))
 	var tid string
 	set.Func("since", "list the transactions from `TIME` on, such as\n"+pointintime.Syntax, e.momentFlag(&q.since))
 	set.Func("until", "list the transactions up to `TIME`", func(text string) (err error) {
@@ -49,7 +50,7 @@ func (e env) log(ctx context.Context, args []string) int {
 		return nil
 	})
 	set.BoolVar(&q.json, "json", false, "print one JSON object per line")
-	rest, status, ok := e.parseMixed(set, args, 1, 2)
+	rest, status, ok := source.parse(args, 1, 2)
 	if !ok {
 		return status
 	}
@@ -60,8 +61,7 @@ func (e env) log(ctx context.Context, args []string) int {
 		tid = rest[1]
 	}
 	var err error
-	q.source, err = location.Parse(rest[0], *opts)
-	if err == nil && tid != "" {
+	if tid != "" {
 		q.since.TID, err = parseFullTID(tid)
 		q.until = location.Moment{TID: q.since.TID, Named: true}
 	}
@@ -71,6 +71,9 @@ func (e env) log(ctx context.Context, args []string) int {
 	}
 	if err != nil {
 		return usageError(set, "%v", err)
+	}
+	if q.source, ok = source.locate(ctx, rest[0]); !ok {
+		return exitUnknown
 	}
 	out := bufio.NewWriter(e.stdout)
 	if err := errors.Join(e.printLog(ctx, out, q), out.Flush()); err != nil {

@@ -10,8 +10,13 @@ import (
 	"strings"
 
 	"github.com/zeoraid/raidstorage/admin"
+	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/text/nearest"
 )
+
+const siteUsage = "all mirrors of the <site> section `NAME`, instead of -mirror"
+
+var errSiteAndMirror = errors.New("-site and -mirror cannot be combined")
 
 // register registers the flags of a command that works on one mirror. It refuses a second -mirror; see [isSelector].
 func (f *adminFlags) register(set *flag.FlagSet) {
@@ -27,7 +32,7 @@ func (f *adminFlags) registerSeveral(set *flag.FlagSet) {
 
 // registerSite adds -site to the flags of [adminFlags.registerSeveral].
 func (f *adminFlags) registerSite(set *flag.FlagSet) {
-	set.Var(&f.siteNames, "site", "all mirrors of the <site> section `NAME`, instead of -mirror")
+	set.Var(&f.siteNames, "site", siteUsage)
 }
 
 // mirror returns the value of -mirror if it has exactly one, or else "".
@@ -56,7 +61,7 @@ func (f *adminFlags) selectMirrors(st *admin.Status) (selected []admin.Mirror, _
 	names := namesOf(st.Mirrors)
 	switch {
 	case len(f.siteNames) > 0 && len(f.mirrorNames) > 0:
-		return nil, errors.New("-site and -mirror cannot be combined")
+		return nil, errSiteAndMirror
 	case len(names) == 0 && st.Cluster != nil:
 		return nil, errors.New(noMirrorReason(st.Cluster))
 	case len(names) == 0:
@@ -84,6 +89,22 @@ func (f *adminFlags) selectMirrors(st *admin.Status) (selected []admin.Mirror, _
 		}
 	}
 	return selected, nil
+}
+
+// configuredMirrors returns the mirrors of the named sites, for a command that works without a server.
+func configuredMirrors(cfg *config.Config, sites nameList) ([]string, error) {
+	if len(sites) == 0 {
+		return nil, nil
+	}
+	var st admin.Status
+	siteMap := cfg.SiteMap()
+	for _, s := range cfg.Storages {
+		if _, ok := s.Kind.(*config.Mirror); ok {
+			st.Mirrors = append(st.Mirrors, admin.Mirror{Name: s.Name, Site: siteMap.SiteOf(s.Name)})
+		}
+	}
+	selected, err := (&adminFlags{siteNames: sites}).selectMirrors(&st)
+	return namesOf(selected), err
 }
 
 // selectMirror is [adminFlags.selectMirrors] for a command that works on one mirror.

@@ -86,7 +86,7 @@ func TestNoCommandIgnoresOneOfTwoMirrors(t *testing.T) {
 		walked++
 		between := " -admin " + s.url
 		switch {
-		case command == "restore":
+		case command == "restore", help.set.Lookup("admin") == nil:
 			between = " -config " + conf
 		case command == "rewind":
 			between += " -to " + s.good.String()

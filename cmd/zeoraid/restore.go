@@ -36,6 +36,7 @@ type restoreFlags struct {
 	*copyFlags
 	request      restore.Request
 	config, host string
+	sites        nameList
 	yes          bool
 }
 
@@ -49,6 +50,7 @@ func (e env) restore(ctx context.Context, args []string) int {
 	set.Var((*nameList)(&q.From), "from", "restore from `SOURCE`: a backend or backup as MIRROR/NAME, a saved Data.fs.tr0, or another\n"+
 		"file or archive; may be given once for each mirror")
 	set.Var((*nameList)(&q.Only), "mirror", "restore only the mirror `NAME`; may be repeated")
+	set.Var(&f.sites, "site", siteUsage)
 	set.BoolVar(&q.KeepAll, "keep-all", false, "cut no mirror to a consistent point, even if that splits a transaction or breaks references")
 	set.BoolVar(&q.ConvertedBlobs, restore.ConvertedFlag, false,
 		"the blobs of the source in -from were changed on purpose: take them even where a\n"+
@@ -61,6 +63,8 @@ func (e env) restore(ctx context.Context, args []string) int {
 		return status
 	case len(places) > 0 || f.config == "":
 		return e.restoreFile(ctx, set, f, places)
+	case f.sites != nil && q.Only != nil:
+		return usageError(set, "%v", errSiteAndMirror)
 	case f.job.NoBlobs || f.job.ReuseBlobs != "" || q.Options.BlobDir != "" && len(q.From) == 0:
 		return usageError(set, "-blob-dir, -no-blobs and -reuse-blobs are for a new FILE; the configuration names the blobs of a mirror")
 	}
@@ -104,8 +108,9 @@ func (e env) restoreFile(ctx context.Context, set *flag.FlagSet, f *restoreFlags
 		return exitUnknown
 	}
 	opts := f.request.Options
-	if f.request.From != nil || f.request.Only != nil || f.request.KeepAll || f.request.ConvertedBlobs || f.host != "" || f.yes {
-		return usageError(set, "-from, -mirror, -keep-all, -converted-blobs, -host and -yes apply only without arguments")
+	namesMirrors := f.request.Only != nil || f.sites != nil
+	if f.request.From != nil || namesMirrors || f.request.KeepAll || f.request.ConvertedBlobs || f.host != "" || f.yes {
+		return usageError(set, "-from, -mirror, -site, -keep-all, -converted-blobs, -host and -yes apply only without arguments")
 	}
 	if f.config != "" {
 		backup, err := configuredBackup(f.config, places[0])
@@ -146,6 +151,14 @@ func (e env) restoreSite(ctx context.Context, f *restoreFlags) int {
 	cfg, err := config.Load(f.config, config.Options{Host: f.host})
 	if err != nil {
 		return e.restoreFailed(f, err)
+	}
+	mirrors, err := configuredMirrors(cfg, f.sites)
+	if err != nil {
+		return e.restoreFailed(f, err)
+	}
+	for _, name := range mirrors {
+		f.request.Only = append(f.request.Only, name)
+		f.request.Flags = append(f.request.Flags, "-mirror", name) // a suggested command may add another
 	}
 	f.request.Config = cfg
 	plan := &restore.Plan{Request: f.request}

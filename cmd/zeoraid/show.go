@@ -23,6 +23,7 @@ import (
 
 const showHelp = "Prints objects, or their changes, as one line of JSON each. It needs neither Python nor the\n" +
 	"application's code. The output can include passwords. SOURCE is one of:\n\n" + locationHelp + "\n" +
+	configHelp +
 	"OID is hexadecimal, such as 0x1f3a, or the path of a blob's file; the default is the root\n" +
 	"object. PATH follows attributes and keys from the root or from an oid, and may be the path of\n" +
 	"a URL in Zope. To see who changed a page's title, or who deleted the page, run:\n\n" +
@@ -46,25 +47,25 @@ type showCommand struct {
 func (e env) show(ctx context.Context, args []string) int {
 	set := e.newFlagSet("zeoraid show", "SOURCE [OID|PATH]", showHelp)
 	c := &showCommand{env: e, before: location.Moment{Before: true}, progress: e.newProgress("show", false)}
-	opts := locationFlags(set)
+	source := e.newSourceFlags(set, locationFlags(set))
 	c.defineFlags(set)
 	asJSON := set.Bool("json", false, "print a failure as JSON too")
-	rest, status, ok := e.parseMixed(set, args, 1, 2)
+	rest, status, ok := source.parse(args, 1, 2)
 	if !ok {
 		return status
 	}
 	err := c.checkFlags(len(rest) == 2)
-	if err == nil {
-		c.source, err = location.Parse(rest[0], *opts)
-	}
-	if err == nil && opts.Storage != "" && c.source.Kind != location.Server {
-		err = errors.New("-storage applies only to a ZEO server")
-	}
 	if err == nil && len(rest) == 2 {
 		c.path, err = show.ParsePath(rest[1])
 	}
 	if err != nil {
 		return usageError(set, "%v", err)
+	}
+	if c.source, ok = source.locate(ctx, rest[0]); !ok {
+		return exitUnknown
+	}
+	if c.source.Storage != "" && c.source.Kind != location.Server {
+		return usageError(set, "-storage applies only to a ZEO server")
 	}
 	c.progress.quiet = c.progress.quiet || !e.terminal
 	if e.ownsProcess {

@@ -19,7 +19,7 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-const subtreeHelp = "SOURCE is one of:\n\n" + locationHelp + "\n" +
+const subtreeHelp = "SOURCE is one of:\n\n" + locationHelp + "\n" + configHelp +
 	"An archive is first restored to a temporary directory. To find OID and the transaction that\n" +
 	"deleted it, use \"zeoraid log\".\n" +
 	"Exit status: 0 success, 1 success with warnings, 3 refused, failed or interrupted."
@@ -30,7 +30,7 @@ type subtreeCommand struct {
 	set        *flag.FlagSet
 	selection  subtree.Selection
 	before     location.Moment
-	opts       *location.Options
+	flags      *sourceFlags
 	source     location.Location
 	scratchDir string
 	hasOID     bool
@@ -39,7 +39,7 @@ type subtreeCommand struct {
 
 func (e env) newSubtreeCommand(name, about string) *subtreeCommand {
 	set := e.newFlagSet(name, "SOURCE", about+subtreeHelp)
-	c := &subtreeCommand{env: e, set: set, opts: locationFlags(set), progress: e.newProgress(name, false)}
+	c := &subtreeCommand{env: e, set: set, flags: e.newSourceFlags(set, locationFlags(set)), progress: e.newProgress(name, false)}
 	set.Func("oid", "`OID` of the object, in hexadecimal, or the path of its blob file (required)", func(text string) (err error) {
 		c.selection.OID, err = parseOID(text)
 		c.hasOID = err == nil
@@ -56,24 +56,20 @@ func (e env) newSubtreeCommand(name, about string) *subtreeCommand {
 }
 
 // parse parses args. If ok is false, the command must exit with status.
-func (c *subtreeCommand) parse(args []string) (status int, ok bool) {
-	rest, status, ok := c.parseMixed(c.set, args, 1, 1)
+func (c *subtreeCommand) parse(ctx context.Context, args []string) (status int, ok bool) {
+	rest, status, ok := c.flags.parse(args, 1, 1)
 	if !ok {
 		return status, false
 	}
 	c.before.Before, c.selection.Before = true, c.before.TID
-	var err error
-	switch c.source, err = location.Parse(rest[0], *c.opts); {
-	case err != nil:
-		usageError(c.set, "%v", err)
+	switch {
 	case !c.hasOID:
-		usageError(c.set, "-oid is required")
+		return usageError(c.set, "-oid is required"), false
 	case c.selection.Before == 0:
-		usageError(c.set, "-before is required")
-	default:
-		return exitClean, true
+		return usageError(c.set, "-before is required"), false
 	}
-	return exitUnknown, false
+	c.source, ok = c.flags.locate(ctx, rest[0])
+	return exitUnknown, ok
 }
 
 // withSource calls use with the opened source. An archive cannot load objects, so it is restored to
@@ -164,7 +160,7 @@ func (e env) export(ctx context.Context, args []string) int {
 		"database, the export is refused; use \"zeoraid undelete\" instead.\n")
 	path := c.set.String("o", "", "write to the new `FILE` (default OID.zexp)")
 	force := c.set.Bool("force", false, "export even if that includes the object's container or most of the database")
-	if status, ok := c.parse(args); !ok {
+	if status, ok := c.parse(ctx, args); !ok {
 		return status
 	}
 	*path = cmp.Or(*path, c.selection.OID.String()+".zexp")
@@ -188,12 +184,12 @@ func (e env) undelete(ctx context.Context, args []string) int {
 		"Without -yes, it is a dry run.\n")
 	address := c.set.String("dest", "", "commit to the ZEO server at `ADDRESS`; required unless SOURCE is that server")
 	yes := c.set.Bool("yes", false, "commit the objects; without this flag nothing is changed")
-	if status, ok := c.parse(args); !ok {
+	if status, ok := c.parse(ctx, args); !ok {
 		return status
 	}
 	dest, err := c.source, error(nil)
 	if *address != "" {
-		dest, err = location.Parse(*address, *c.opts)
+		dest, err = location.Parse(*address, *c.flags.opts)
 	}
 	if err == nil && dest.Kind != location.Server {
 		err = fmt.Errorf("%v is not a running server: specify the server to commit to with -dest HOST:PORT", dest)

@@ -64,6 +64,8 @@ type Location struct {
 	TempDir string
 	// Files, if set, accesses the directory of an archive.
 	Files *fileproc.Process
+	// SecretFile, if set, is that of a cluster that requires client certificates. It is used if TLS is zero.
+	SecretFile string
 	// Python2 makes the first commit to an empty server create a Python 2 database.
 	Python2 bool
 	// Python3 connects as Python 3 to a server that admits both versions.
@@ -214,6 +216,11 @@ func (l Location) connect(ctx context.Context, write bool) (_ storage.Storage, e
 		}
 		if opts.TLS, err = l.TLS.ClientConfig(); err != nil {
 			return nil, fmt.Errorf("load TLS configuration: %w", err)
+		}
+	} else if l.SecretFile != "" {
+		if opts.TLS, err = derivedTLS(l.SecretFile); err != nil {
+			const hint = "run the command as a user who can read the secret-file, or add -ssl-certificate and -ssl-authenticate"
+			return nil, Refuse(hint, "the server requires a client certificate: %w", err)
 		}
 	}
 	as := opening.Client{Python: opening.AnyPython, Replica: l.Replica}
