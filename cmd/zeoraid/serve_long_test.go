@@ -141,7 +141,8 @@ func TestServeShutsDownDespiteAPendingVoteAndOperation(t *testing.T) {
 			case <-time.After(time.Minute):
 				t.Fatal("the server did not shut down within a minute")
 			}
-			if status := <-client; status == exitClean || !strings.Contains(out.String(), `"end"`) {
+			if status := <-client; status == exitClean || !strings.Contains(out.String(), `{"failure":`) ||
+				strings.Contains(out.String(), `"kind":"unknown"`) {
 				t.Errorf("%v: exit status %d\n%s%s", command, status, &out, &errs)
 			}
 		})
