@@ -28,10 +28,6 @@ func (f *adminFlags) register(set *flag.FlagSet) {
 func (f *adminFlags) registerSeveral(set *flag.FlagSet) {
 	f.registerServer(set)
 	set.Var(&f.mirrorNames, "mirror", "`NAME` of the mirror, if the server has several; may be repeated")
-}
-
-// registerSite adds -site to the flags of [adminFlags.registerSeveral].
-func (f *adminFlags) registerSite(set *flag.FlagSet) {
 	set.Var(&f.siteNames, "site", siteUsage)
 }
 

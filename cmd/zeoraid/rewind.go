@@ -28,7 +28,6 @@ func (e env) rewind(ctx context.Context, args []string) int {
 		"Exit status: 0 rewound or dry run completed, 2 refused or failed, 3 time not available,\n"+
 		"server unreachable or usage error.")
 	f.registerSeveral(set)
-	f.registerSite(set)
 	var q admin.Request
 	set.Func("to", "return to the state at `TIME` (required):\n"+pointintime.Syntax+";\nfor whole sites, also MIRROR=TID,MIRROR=TID", func(text string) error {
 		if strings.Contains(text, "=") {
