@@ -24,6 +24,7 @@ func privateMethods() map[string]string {
 		"config.HasRenamed":      "whether a stored decision names a mirror by its former name",
 		"config.Identity":        "what identifies the server to a command",
 		"config.LoadIdentity":    "the same, from a file that may have faults",
+		"config.LoadZEO":         "how a command reaches the ZEO server of such a file",
 		"config.Migrating":       "the mirrors, for package migrate",
 		"config.Storages":        "the open storages, while mirrors are reopened",
 
@@ -35,6 +36,9 @@ func privateMethods() map[string]string {
 
 		// A server refuses commits if its backup shows that it is outdated.
 		"archive.Judge": "passes the verdicts of an archiver to the server",
+
+		// The progress of zeoraid backup verify.
+		"archive.Verify": "reports each step while it runs",
 
 		// Mirrors that are closed while the server runs.
 		"admin.SetClosed": "a mirror is closed for a restore",
