@@ -22,7 +22,7 @@ func TestBackupManual(t *testing.T) {
 		return
 	}
 	program, dir := executable(t), t.TempDir()
-	site := exampleSite{t, []string{"/mnt/backup", dir, "/etc/zeoraid", dir, "/srv/staging", dir}}
+	site := exampleSite{t, []string{"/mnt/backup", dir, "/etc/zeoraid", dir}}
 	section := site.local(manual.Find(t, "backup.md", "<backup offsite>").Text)
 	conf := filepath.Join(dir, "zeoraid.conf")
 	configure := func(backup string) {
@@ -103,8 +103,8 @@ func TestBackupManual(t *testing.T) {
 	site.follow(manual.Find(t, "backup.md", "-retention 30d -yes"))
 	site.follow(manual.Find(t, "backup.md", "zeoraid backup status /mnt/backup"))
 	site.follow(manual.Find(t, "backup.md", "zeoraid backup verify"))
-	site.follow(manual.Find(t, "staging.md", "mkdir -p /srv/staging"))
-	site.follow(manual.Find(t, "backup.md", "zeoraid backup adopt"))
+	expect(exitClean, "copied", "zeoraid restore offsite", dir+"/Data.fs", "-blob-dir", dir+"/blobs", "-config", conf)
+	site.follow(manual.Find(t, "backup.md", "Ownership > zeoraid backup adopt"))
 	expect(exitClean, "restorable", "zeoraid backup status offsite -config", conf)
 	expect(exitUnknown, "needs the name", "zeoraid backup status -config", conf)
 	expect(exitFindings, "encrypted", "zeoraid backup verify", dir+"/site")

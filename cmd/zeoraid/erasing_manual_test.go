@@ -116,6 +116,9 @@ func TestErasingManual(t *testing.T) {
 			}
 		}
 	}
+	monthly := emptyArchive(t, e.root+"/mnt/backup/monthly/2026-03", nil)
+	runExpecting(t, exitClean, "", "copy", e.root+"/mnt/backup/main", monthly)
+	wantIn("backup/monthly/")
 	round := manual.Find(t, "erasing.md", "zeoraid pack")
 	e.follow(round, exitClean)
 	wantIn("main/Data.fs.old", "main/blobs.old/", "main/Data.fs.tr0.blobs/", "backup/main/base/", "backup/main/blobs/", "backup/catalog/")

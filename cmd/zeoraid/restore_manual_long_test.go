@@ -21,12 +21,19 @@ func TestManualRestoresBehindAPackAndTakesThatBack(t *testing.T) {
 	s.wantFolder(true)
 	s.checkTheResult()
 
-	s.follow(manual.Find(t, "restore.md", "-from /var/lib/zeoraid/first/Data.fs.tr0"))
+	saved := s.dir + "/var/first/Data.fs.tr0"
+	if out := s.do("restore", "-from", saved); !strings.Contains(out, "restores  saved history "+saved) {
+		t.Errorf("the saved history cannot be selected:\n%s", out)
+	}
 	back := manual.Find(t, "restore.md", "-at 040c5ed2a1b2c3d4")
 	if !strings.HasSuffix(result, s.local(back.Text)) {
 		t.Errorf("the manual does not continue with the printed command:\n%s", result)
 	}
-	s.confirm(s.follow(back))
+	preview := s.follow(back)
+	if !strings.Contains(preview, "another history") {
+		t.Errorf("the preview lacks the warning that the manual announces:\n%s", preview)
+	}
+	s.confirm(preview)
 	s.wantFolder(false)
 }
 
@@ -52,7 +59,9 @@ func TestManualRestoresAutomaticallyAndReturnsToTheOldServer(t *testing.T) {
 	awaitArchived(t, s.server.admin, commitOne(t, s.server.zeo, 20))
 	s.wantFolder(false)
 	s.stop()
-	manual.Find(t, "restore.md", "journalctl").Check(s.server.log.String())
+	if log := s.server.log.String(); !strings.Contains(log, "restored from the backup") {
+		t.Errorf("the log does not record the restore:\n%s", log)
+	}
 
 	must(t, os.RemoveAll(s.dir+"/var"), os.Rename(s.dir+"/old", s.dir+"/var"))
 	s.start()

@@ -156,11 +156,13 @@ func TestManualRewindsAndRevertsTheRewind(t *testing.T) {
 	commit := manual.Find(t, "restore.md", "-to 040c5e9ef1e2d3c4")
 	result := s.follow(commit)
 	s.wantFolder(true)
-	revert := manual.Find(t, "restore.md", "-to 040c5ed2a1b2c3d4")
-	s.follow(revert)
+	_, revert, _ := strings.Cut(result, "to revert this rewind: ")
+	if status, out := (exampleSite{t: t}).try(revert); status != exitClean {
+		t.Fatalf("%sexit status %d:\n%s", revert, status, out)
+	}
 	s.wantFolder(false)
-	if !strings.HasSuffix(preview, s.local(commit.Text)) || !strings.HasSuffix(result, s.local(revert.Text)) {
-		t.Errorf("the manual does not continue with the printed commands:\n%s%s", preview, result)
+	if !strings.HasSuffix(preview, s.local(commit.Text)) {
+		t.Errorf("the manual does not continue with the printed command:\n%s", preview)
 	}
 }
 

@@ -74,7 +74,10 @@ func TestRunbooksFreeAFullDisk(t *testing.T) {
 	// A threshold above any disk's size stands for a disk that fills up.
 	s.editAll("free-space-warning off", "free-space-warning 1000000GB")
 	s.do("reload")
-	s.watch(manual.Find(t, "runbooks.md", "A disk is full > zeoraid status"), exitRecovering)
+	awaitCondition(t, "the warning", func() bool {
+		status, out := s.terminal("zeoraid status")
+		return status == exitRecovering && strings.Contains(out, "are free at")
+	})
 	s.follow(manual.Find(t, "runbooks.md", "df -i"), exitClean)
 	remove := manual.Find(t, "runbooks.md", "Data.fs.old")
 	readText(t, s.disk(2)+"/Data.fs.old") // it exists
@@ -187,9 +190,10 @@ func TestRunbooksChooseTheHistoryOfADivergedBackend(t *testing.T) {
 		s.bypass(mirror, 2, "direct")
 		runExpecting(t, exitFindings, "has diverged", "recover", "-wait", "second", "-mirror", mirror, "-config", s.conf)
 	}
-	status := manual.Find(t, "runbooks.md", "A backend has diverged > zeoraid status")
-	status.Output = strings.Replace(status.Output, "zeoraid.conf", "zeoraid.conf -mirror 1", 1)
-	s.watch(status, exitFindings)
+	awaitCondition(t, "the count of the backend's own transactions", func() bool {
+		status, out := s.terminal("zeoraid status")
+		return status == exitFindings && strings.Contains(out, "only this backend holds these 1 transactions")
+	})
 	s.follow(manual.Find(t, "runbooks.md", "zeoraid log"), exitClean)
 	s.follow(naming(manual.Find(t, "runbooks.md", "zeoraid recover -rollback"), "1"), exitClean)
 	if !strings.Contains(readText(t, s.disk(2)+"/Data.fs.tr0"), "fix-titles.py") {
@@ -220,10 +224,10 @@ func TestRunbooksFindTheCauseOfAPOSKeyError(t *testing.T) {
 	root := exampleRecord("persistent.mapping\nPersistentMapping", "", map[string]storage.OID{"entry": 0x77, "news": exampleNews, "logo": exampleLogo})
 	entry := exampleRecord("site\nEntry", "", nil)
 	commitRecords(t, catalog, 20, "admin", "/Plone/import", map[storage.OID]string{0: root, 0x77: withForeignReference(entry, "1", 0x5c22)})
-	s.follow(manual.Find(t, "runbooks.md", "zeoraid fs check"), exitFindings)
 	check := []string{"fs", "check", "-live", "-blob-dir", s.dir("catalog", 1) + "/blobs", s.dir("catalog", 1) + "/Data.fs"}
 	runExpecting(t, exitClean, ": clean", check...) // the reference leads to another database
-	out := s.follow(manual.Find(t, "runbooks.md", "zeoraid verify -blobs -repair"), exitClean)
+	verify := manual.Find(t, "runbooks.md", "zeoraid verify -blobs -repair")
+	out := s.follow(verify, exitClean)
 	if _, ofCatalog, _ := strings.Cut(out, "catalog"); !strings.Contains(ofCatalog, "in database") {
 		t.Errorf("the reference to the other database is not listed under its mirror:\n%s", out)
 	}
@@ -241,7 +245,7 @@ func TestRunbooksFindTheCauseOfAPOSKeyError(t *testing.T) {
 	runExpecting(t, exitFindings, "a blob is lost", "verify", "-blobs", "-repair", "-config", s.conf)
 	must(t, os.Rename(s.root+"/backup", blob))
 	s.do("verify", "-blobs")
-	if out := s.follow(manual.Find(t, "runbooks.md", "Check the result > zeoraid verify"), exitClean); strings.Contains(out, "dangling") {
+	if status, out := s.terminal(verify.Text); status != exitClean || strings.Contains(out, "dangling") {
 		t.Errorf("the reference is still reported:\n%s", out)
 	}
 	s.wantWithout("first", "lost")

@@ -214,7 +214,7 @@ func TestTheManualCopiesACluster(t *testing.T) {
 		t.Fatal("a second paste removes the new identity")
 	}
 	staging.follow(staging.hosts[2], manual.Find(t, "staging.md", "zeoraid status"))
-	cleanUp := manual.Find(t, "staging.md", "rm -rf")
+	cleanUp := manual.Find(t, "staging.md", "rm -rf /var/lib")
 	if _, status := production.paste(one, one.dir, cleanUp.Text); status == 0 {
 		t.Fatal("the backup's key is deleted in production")
 	}

@@ -124,7 +124,10 @@ func TestMigrationMistakesProduceTheDocumentedMessages(t *testing.T) {
 		connects("share", "var/blobstorage"), connects("check", "var/blobstorage"))
 	s.requireIdenticalBackends(ctx, t)
 	s.end(ctx, t)
-	said = append(said, serveWith(strings.Replace(good, s.replace.Replace("blob-dir /mnt/disk2/plone/storage-catalog/blobs"), "", 1)))
+	withoutBlobs := strings.Replace(good, s.replace.Replace("blob-dir /mnt/disk2/plone/storage-catalog/blobs"), "", 1)
+	if out := serveWith(withoutBlobs); !strings.Contains(out, "has no blob-dir") {
+		t.Errorf("the refusal does not name the missing key:\n%s", out)
+	}
 	s.types(ctx, t, "bin/zeoserver start") // as after any start that fails
 	if n := s.count(ctx, t); n != written {
 		t.Errorf("after a failed start, the old server has %d blobs, want %d", n, written)
@@ -140,7 +143,9 @@ func TestMigrationMistakesProduceTheDocumentedMessages(t *testing.T) {
 	s.end(ctx, t)
 	s.types(ctx, t, "rm -r etc/*-state")
 	missing := serveWith(good)
-	said = append(said, missing)
+	if !strings.Contains(missing, "does not exist; mount its disk") {
+		t.Errorf("the refusal does not name the missing disk:\n%s", missing)
+	}
 
 	// The disk is new. Against the page's advice, the operator copies the catalog to it, and a blob gets damaged.
 	s.types(ctx, t, strings.Join(regexp.MustCompile(`mkdir -p \S+`).FindAllString(missing, -1), " && "))

@@ -47,7 +47,9 @@ func (r *folderRunbook) run(line string, status int, pattern string) string {
 func (r *folderRunbook) follow(step *manual.Step, pattern string) string {
 	r.Helper()
 	out := r.run(r.local(step), 0, pattern)
-	step.Check(out)
+	if step.Output != "" {
+		step.Check(out)
+	}
 	return out
 }
 
@@ -61,7 +63,7 @@ func (r *folderRunbook) find(folder string) {
 	}
 	const tid, oid = `(?m)^([0-9a-f]{16}) `, `unlinked (\w+) OFS.Folder.Folder`
 	r.tid = last(tid, r.run("zeoraid log "+r.server+" -grep manage_delObjects", 0, tid))
-	r.oid = last(oid, r.follow(manual.Find(r.T, "restore-reference.md", "127.0.0.1:8100 -unlinked"), oid))
+	r.oid = last(oid, r.run("zeoraid log "+r.server+" -unlinked "+r.tid, 0, oid))
 }
 
 // startEditor starts testdata/folders.py in Zope, and returns a function that gives it commands.

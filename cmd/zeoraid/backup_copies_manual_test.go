@@ -1,0 +1,82 @@
+//go:build long && linux
+
+package main
+
+import (
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/zeoraid/raidstorage/admin"
+	"github.com/zeoraid/raidstorage/internal/format/blobdir"
+	"github.com/zeoraid/raidstorage/internal/testkit/manual"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// newArchivedExample is newExampleServer with a complete backup in /mnt/backup/site. keys are further lines of its section.
+func newArchivedExample(t *testing.T, keys string) *exampleServer {
+	e := newExampleServer(t)
+	e.edit("</raidstorage>", e.localize("<backup offsite>\nurl /mnt/backup/site\n"+keys+"\n"+shortClaim+"\n</backup>\n</raidstorage>"))
+	e.do("backup", "init", "offsite")
+	e.do("reload")
+	awaitArchived(t, e.admin, minuteTID(12))
+	return e
+}
+
+func TestManualKeepsAMonthlyBackup(t *testing.T) {
+	e := newArchivedExample(t, "key-file /etc/zeoraid/backup.key")
+	e.publish("this month")
+	awaitArchived(t, e.admin, commitOne(t, e.zeo, 0x7000))
+	e.follow(manual.Find(t, "backup.md", "/mnt/backup/monthly"), exitClean)
+	e.publish("later")
+	e.stop()
+	must(t, os.RemoveAll(e.root+"/mnt/backup/site"))
+	months, err := filepath.Glob(e.root + "/mnt/backup/monthly/20??-??")
+	must(t, err)
+	if len(months) != 1 {
+		t.Fatalf("the monthly backups are %q", months)
+	}
+	e.do("restore", "-from", months[0], "-key-file", e.root+"/etc/zeoraid/backup.key", "-yes")
+	e.start()
+	e.wantNews("this month")
+}
+
+func TestManualEncryptsAnArchiveWithItsHistory(t *testing.T) {
+	e := newArchivedExample(t, "")
+	old, encrypted, key := e.root+"/mnt/backup/site", e.root+"/mnt/backup/encrypted", e.root+"/etc/zeoraid/new.key"
+	c := client(t, e.zeo)
+	commitRecords(t, c, 20, "editor", "", map[storage.OID]string{exampleLogo: blobClassRecord})
+	must(t, c.Close())
+	awaitArchived(t, e.admin, minuteTID(20))
+	e.do("pack")
+	e.stop()
+	e.server, e.end = startServer(t, "serve", "-config", e.conf, "-force", "1/first") // which uploads a packed base
+	awaitBackupStatus(t, e.admin, func(admin.Backup) bool {
+		bases, _ := filepath.Glob(old + "/base/*/manifest*")
+		return len(bases) == 2
+	})
+	awaitArchived(t, e.admin, commitOne(t, e.zeo, 0x7000))
+
+	status := runExpecting(t, exitClean, "", "backup", "status", old)
+	first := regexp.MustCompile(`restorable +([0-9a-f]{16})`).FindStringSubmatch(status)[1]
+	e.replace = []string{"040aa3ca0d1e2f30", first}
+	e.follow(manual.Find(t, "backup.md", "/srv/history"), exitClean)
+	e.publish("between the copy and the reload")
+	e.edit("url "+old, "url "+encrypted+"\nkey-file "+key)
+	e.do("reload")
+	awaitArchived(t, e.admin, commitOne(t, e.zeo, 0x7001))
+	awaitBackupStatus(t, e.admin, func(b admin.Backup) bool { return !b.Verified.IsZero() })
+	if out := e.do("backup", "status"); !strings.Contains(out, first) {
+		t.Errorf("the new archive does not begin at %s:\n%s", first, out)
+	}
+	must(t, os.RemoveAll(old), os.RemoveAll(e.root+"/srv/history"))
+
+	before, blobs := minuteTID(20)-1, e.root+"/blobs"
+	runExpecting(t, exitClean, "", "restore", encrypted, e.root+"/a.fs", "-blob-dir", blobs, "-key-file", key, "-at", before.String())
+	if got := readText(t, filepath.Join(blobs, blobdir.File(blobdir.Bushy, exampleLogo, minuteTID(0)))); got != "blob 0" {
+		t.Errorf("the blob that the pack has removed is %q", got)
+	}
+	runExpecting(t, exitUnknown, "encrypted", "show", encrypted)
+}
