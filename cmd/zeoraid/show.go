@@ -39,6 +39,7 @@ type showCommand struct {
 	mentions, scratchDir string
 	before, after        location.Moment // zero if not given
 	changes              storage.TID
+	blobFile             string
 
 	progress *progress
 	printer  show.Printer
@@ -106,6 +107,7 @@ func (c *showCommand) defineFlags(set *flag.FlagSet) {
 	set.BoolVar(&c.follow, "follow", false, "print the changes of each new transaction, until interrupted")
 	set.Func("after", "with -follow: start after `TIME`, such as the tid of the last transaction that was handled", c.momentFlag(&c.after))
 	set.StringVar(&c.scratchDir, "scratch-dir", "", "`DIR` with space for the database without blobs, if SOURCE is an archive (default $TMPDIR)")
+	c.defineBlobFlag(set)
 	set.BoolVar(&c.progress.quiet, "quiet", false, "show no progress")
 }
 
@@ -127,6 +129,8 @@ func (c *showCommand) checkFlags(hasPath bool) error {
 		return fmt.Errorf("%s and %s exclude each other", forms[0], forms[1])
 	case c.before.TID != 0 && (c.follow || c.changes != 0):
 		return fmt.Errorf("-before and %s exclude each other", forms[0])
+	case c.blobFile != "" && (!hasPath || c.history):
+		return errors.New("-o requires the OID or PATH of a blob, and excludes -history")
 	case c.after.TID != 0 && !c.follow:
 		return errors.New("-after requires -follow")
 	}
@@ -135,6 +139,9 @@ func (c *showCommand) checkFlags(hasPath bool) error {
 
 // run opens the source and prints.
 func (c *showCommand) run(ctx context.Context) error {
+	if err := c.checkBlobFile(); err != nil {
+		return err
+	}
 	reach := c.before
 	if c.changes != 0 {
 		reach = location.Moment{TID: c.changes, Named: true}
@@ -202,6 +209,8 @@ func (c *showCommand) print(ctx context.Context, s storage.Storage) error {
 		return c.printer.Changes(ctx, c.changes)
 	case c.follow:
 		return c.printFeed(ctx, at)
+	case c.blobFile != "":
+		return c.writeBlob(ctx, at)
 	case c.history:
 		return c.printer.History(ctx, at, c.path)
 	}

@@ -164,7 +164,7 @@ func (e env) export(ctx context.Context, args []string) int {
 		return status
 	}
 	*path = cmp.Or(*path, c.selection.OID.String()+".zexp")
-	if err := subtree.CheckOutput(*path); err != nil {
+	if err := location.CheckOutput(*path); err != nil {
 		return c.fail(ctx, err)
 	}
 	r, err := c.withSource(ctx, func(sel subtree.Selection) (subtree.Report, error) { return subtree.Export(ctx, sel, *path, *force) })

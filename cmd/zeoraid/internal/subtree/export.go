@@ -9,15 +9,11 @@ import (
 	"bufio"
 	"context"
 	"encoding/binary"
-	"errors"
 	"io"
-	"io/fs"
 	"os"
-	"path/filepath"
 	"slices"
 
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
-	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
 	"github.com/zeoraid/raidstorage/internal/inspect/objgraph"
 	"github.com/zeoraid/raidstorage/storage"
@@ -28,18 +24,6 @@ const (
 	blobMarker  = "\x00BLOBSTART"
 	exportEnd   = "\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff"
 )
-
-// CheckOutput returns an error if path exists or its directory does not.
-func CheckOutput(path string) error {
-	switch _, err := os.Lstat(path); {
-	case err == nil:
-		return location.Refuse("existing files are never overwritten: specify another name with -o", "%s already exists", path)
-	case !errors.Is(err, fs.ErrNotExist):
-		return err
-	}
-	_, err := os.Stat(filepath.Dir(path))
-	return err
-}
 
 // Export writes the subtree to a new file, which gets the name path only when it is complete. It
 // refuses a subtree that ZODB cannot import and, unless force is set, one that includes its own
@@ -56,26 +40,17 @@ func Export(ctx context.Context, sel Selection, path string, force bool) (Report
 	if err != nil {
 		return Report{}, err
 	}
-	f, err := os.CreateTemp(filepath.Dir(path), ".zeoraid-export-*.partial")
+	err = location.WriteOutput(path, func(f *os.File) error {
+		if err := r.writeExport(ctx, f); err != nil {
+			return err
+		}
+		_, err := r.locate(ctx)
+		return err
+	})
 	if err != nil {
 		return Report{}, err
 	}
-	defer os.Remove(f.Name())
-	if err := errors.Join(r.writeExport(ctx, f), f.Close()); err != nil {
-		return Report{}, err
-	}
-	if _, err := r.locate(ctx); err != nil {
-		return Report{}, err
-	}
-	if os.Link(f.Name(), path) != nil { // unlike a rename, a link cannot replace a file
-		if err := CheckOutput(path); err != nil {
-			return Report{}, err
-		}
-		if err := os.Rename(f.Name(), path); err != nil { // the file system has no hard links
-			return Report{}, err
-		}
-	}
-	return r.report, osfile.SyncParent(path)
+	return r.report, nil
 }
 
 // survey counts and returns the objects of the subtree.
@@ -143,7 +118,7 @@ func (r *reader) writeExport(ctx context.Context, f *os.File) error {
 		return err
 	}
 	w.WriteString(exportEnd)
-	return errors.Join(w.Flush(), f.Sync())
+	return w.Flush()
 }
 
 // writeBlob appends the blob of o to f, which w buffers. It fills in the length afterwards, because
