@@ -26,8 +26,8 @@
 //
 // Resyncs, promotions, packs, rewinds and usage scans belong to the Server: they continue if
 // the client disconnects, and [Server.Shutdown] cancels them. A client that requests an operation that
-// is already running receives the progress of that operation. A verification or a search for a path is
-// canceled when its request ends.
+// is already running receives the progress of that operation. A search for a path is canceled when
+// its request ends, and so is a verification without [Request.Detach].
 //
 // # Authentication
 //

@@ -27,6 +27,7 @@ type job struct {
 	cancel   context.CancelFunc
 
 	latestVerify atomic.Pointer[Verify]
+	stopped      atomic.Bool // a request has canceled the verification
 
 	// The results are set before done is closed.
 	err        error
@@ -121,6 +122,13 @@ func (j *job) publish(m Message) {
 		default:
 		}
 	}
+}
+
+// runningJob returns the job of an operation on a whole mirror, or nil.
+func (s *Server) runningJob(op Op, mirror string) *job {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.jobs[jobKey{op, mirror, ""}]
 }
 
 func (s *Server) allJobs() []*job {

@@ -85,7 +85,8 @@ type Request struct {
 	NoReferences bool   `json:"no_references,omitempty"` // verify: skip the search for dangling references
 	Since        TID    `json:"since,omitempty"`         // usage: count growth only from here on
 	NoBlobs      bool   `json:"no_blobs,omitempty"`      // usage: do not measure blobs
-	Cancel       bool   `json:"cancel,omitempty"`        // usage: cancel the running scan
+	Cancel       bool   `json:"cancel,omitempty"`        // usage, verify: cancel the running scan or verification
+	Detach       bool   `json:"detach,omitempty"`        // verify: continue if the client disconnects
 	OID          string `json:"oid,omitempty"`           // path: the object, in hex
 }
 
@@ -143,7 +144,9 @@ func (r Request) validate(op Op) string {
 		{r.BytesPerSecond < 0, nil, "bytes_per_second must not be negative"},
 		{r.Days < 0 || r.Days > maxDays, nil, fmt.Sprintf("days must be 0 to %d, not %d", maxDays, r.Days)},
 		{len(r.Reason) > maxReason, nil, fmt.Sprintf("reason is longer than %d bytes", maxReason)},
-		{r.Since != 0 || r.NoBlobs || r.Cancel, []Op{OpUsage}, "since, no_blobs and cancel apply only to usage"},
+		{r.Since != 0 || r.NoBlobs, []Op{OpUsage}, "since and no_blobs apply only to usage"},
+		{r.Detach, []Op{OpVerify}, "detach applies only to verify"},
+		{r.Cancel, []Op{OpUsage, OpVerify}, "cancel applies only to usage and verify"},
 		{r.Cancel && r != Request{Cancel: true}, nil, "cancel cannot be combined with other fields"},
 		{r.OID != "", []Op{OpPath}, "oid applies only to path"},
 		{badOID != nil && op == OpPath, nil, "path requires an oid of up to 16 hex digits"},

@@ -82,13 +82,7 @@ func mirrorActions(m Mirror) (all []action) {
 	if m.Condition == raidstorage.Failed.String() && !stopped {
 		return nil
 	}
-	if len(m.Membership.InSync) > 1 {
-		all = append(all, action{Op: OpVerify, Mirror: url.PathEscape(m.Name), Label: "Verify", AriaLabel: "Verify " + plain(m.Name), Purpose: "Compare the contents of the backends", Question: "Verify the backends?", Fields: "blobs", Effects: []string{
-			fmt.Sprintf("All data on %s is read and compared. On a large database this takes hours and keeps the disks busy.", plain(present.Join(m.Membership.InSync))),
-			"A backend with incorrect data is removed from the in-sync set and serves no more reads.",
-			"Closing this page cancels the verification.",
-		}})
-	}
+	all = verifyActions(m)
 	if m.Pack == nil && !stopped {
 		pack := action{Op: OpPack, Mirror: url.PathEscape(m.Name), Label: "Pack", AriaLabel: "Pack " + plain(m.Name), Purpose: "Remove old revisions to free disk space", Question: "Pack the database?", Fields: "days", Dangerous: true, Effects: []string{
 			"Packing frees disk space on all backends. It removes unreferenced objects, and old revisions from before the period that you choose.",
@@ -102,6 +96,31 @@ func mirrorActions(m Mirror) (all []action) {
 		all = append(all, pack)
 	}
 	return all
+}
+
+// verifyActions returns the button that stops the running verification, or the one that starts one if that is possible.
+func verifyActions(m Mirror) []action {
+	a := action{Op: OpVerify, Mirror: url.PathEscape(m.Name)}
+	switch {
+	case m.Verify != nil:
+		a.Label, a.AriaLabel = "Stop the verification", "Stop the verification of "+plain(m.Name)
+		a.Body = Request{Cancel: true}.String()
+		a.Question, a.Effects = "Stop the verification?", []string{"Its partial results are discarded."}
+	case len(m.Membership.InSync) > 1:
+		a.Label, a.AriaLabel = "Verify", "Verify "+plain(m.Name)
+		a.Body = Request{Detach: true}.String()
+		a.Purpose = "Compare the contents of the backends"
+		a.Question, a.Fields = "Verify the backends?", "blobs"
+		backends := plain(present.Join(m.Membership.InSync))
+		a.Effects = []string{
+			fmt.Sprintf("All data on %s is read and compared. On a large database this takes hours and keeps the disks busy.", backends),
+			"A backend with incorrect data is removed from the in-sync set and serves no more reads.",
+			"The verification continues if you close this page.",
+		}
+	default:
+		return nil
+	}
+	return []action{a}
 }
 
 // canWithdraw reports whether the mirror would let b be disabled or, if role is set, demoted.

@@ -57,6 +57,7 @@ type consoleView struct {
 	Transactions *Transactions
 	Deletion     *deletionView
 	Verification *verificationView
+	Unfinished   time.Time // see jobResults
 	References   *referencesView
 	Tasks        []taskView
 	Actions      []action

@@ -338,11 +338,7 @@ func (r *history) addScheduledPack(run autopack.Run) {
 }
 
 // isPacking reports whether a pack that the admin API has started is in progress.
-func (s *Server) isPacking(mirror string) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.jobs[jobKey{OpPack, mirror, ""}] != nil
-}
+func (s *Server) isPacking(mirror string) bool { return s.runningJob(OpPack, mirror) != nil }
 
 // recordJob records the outcome of an admin operation, unless a backend's history shows it.
 func (s *Server) recordJob(j *job) {
@@ -354,9 +350,11 @@ func (s *Server) recordJob(j *job) {
 	at := s.cfg.Clock()
 	switch f := failureOf(j.err); {
 	case f != nil && f.Kind == KindClosed:
-		if j.key.op == OpVerify && s.ctx.Err() == nil {
+		if j.key.op == OpVerify && !j.request.Detach && s.ctx.Err() == nil {
 			r.addEvent(at, present.Neutral, "Verification canceled: the client that requested it disconnected")
 		}
+	case errors.Is(j.err, errVerifyCanceled):
+		r.addEvent(at, present.Neutral, "Verification canceled")
 	case errors.Is(j.err, errScanCanceled):
 		r.addEvent(at, present.Neutral, "Usage scan canceled")
 	case f != nil && j.key.backend != "":

@@ -33,9 +33,9 @@ func (v *referencesView) Rows() []DanglingReference {
 func (s *Server) fillVerification(_ *http.Request, v *consoleView) *Failure {
 	m := v.status.Mirrors[slices.IndexFunc(v.status.Mirrors, func(m Mirror) bool { return m.Name == v.Mirror })]
 	v.Verification, v.References = s.lastVerification(m), s.lastReferences(m.Name)
-	if v.Tasks = verifyTasks(m); len(v.Tasks) == 0 {
-		v.Actions = slices.DeleteFunc(mirrorActions(m), func(a action) bool { return a.Op != OpVerify })
-	}
+	v.Tasks = verifyTasks(m)
+	v.Actions = slices.DeleteFunc(mirrorActions(m), func(a action) bool { return a.Op != OpVerify })
+	v.Unfinished = s.entry(m.Name).history.lastResults().unfinished
 	return nil
 }
 
@@ -85,8 +85,9 @@ func describeVerification(report *Report) (present.Tone, string) {
 
 // jobResults holds the results of the latest jobs of the admin API that the views show.
 type jobResults struct {
-	report      *Report  // of a verification
-	scanFailure *Failure // of a usage scan; nil if it succeeded
+	report      *Report   // of a verification
+	unfinished  time.Time // the start of a later verification that has ended without a report
+	scanFailure *Failure  // of a usage scan; nil if it succeeded
 }
 
 func (r *history) lastResults() jobResults {
@@ -99,7 +100,9 @@ func (r *history) keepResults(j *job) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if j.report != nil {
-		r.results.report = j.report
+		r.results.report, r.results.unfinished = j.report, time.Time{}
+	} else if j.key.op == OpVerify {
+		r.results.unfinished = j.started
 	}
 	if j.key.op == OpUsage {
 		if r.results.scanFailure = nil; !errors.Is(j.err, errScanCanceled) {

@@ -126,10 +126,7 @@ func (s *Server) view(r *http.Request) pageView {
 		view.Tiles, view.Growth = tilesOf(m, st, sizes, clients), growthViewOf(m, sizes)
 		view.Verification, view.References = s.lastVerification(m), s.lastReferences(m.Name)
 		view.Tasks = append(view.Tasks, usageTasks(m)...)
-		if running := verifyTasks(m); len(running) > 0 {
-			view.Tasks = append(view.Tasks, running...)
-			view.Actions = slices.DeleteFunc(view.Actions, func(a action) bool { return a.Op == OpVerify }) // one at a time
-		}
+		view.Tasks = append(view.Tasks, verifyTasks(m)...)
 		nameMirror(m.Name, view.Actions, st)
 		for _, b := range view.Backends {
 			nameMirror(m.Name, b.Actions, st)

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"net/http"
 	"net/url"
 	"sync"
@@ -113,11 +112,7 @@ func (s *Server) usage(q *request) {
 			cancel(errScanCanceled)
 			text = "the scan was canceled"
 		}
-		audit(q.audit, slog.LevelInfo, "succeeded", "result", text)
-		q.w.Header().Set("Content-Type", "application/x-ndjson")
-		if q.send(Message{Type: TypeBegin, Text: "cancel the usage scan of mirror " + q.name}) == nil {
-			q.send(Message{Type: TypeEnd, Text: text})
-		}
+		q.answer("cancel the usage scan of mirror "+q.name, text)
 		return
 	}
 	q.run(s.ctx, nil, "the scan is complete", func(ctx context.Context, j *job) {

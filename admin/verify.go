@@ -2,6 +2,7 @@ package admin
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -90,13 +91,38 @@ func (o *OID) UnmarshalText(b []byte) error {
 // verifier is the type of verifyMirror, which tests replace.
 type verifier func(ctx context.Context, m *raidstorage.Mirror, q Request, progress func(Verify)) (*Report, error)
 
+// errVerifyCanceled is the result of a verification that a request has canceled.
+var errVerifyCanceled = errors.New("the verification was canceled")
+
+// verify starts or cancels a verification.
 func (s *Server) verify(q *request) {
-	q.run(q.ctx, nil, "verified", func(ctx context.Context, j *job) {
+	if q.body.Cancel {
+		s.cancelVerification(q)
+		return
+	}
+	owner := q.ctx
+	if q.body.Detach {
+		owner = s.ctx
+	}
+	q.run(owner, nil, "verified", func(ctx context.Context, j *job) {
 		j.report, j.err = s.verifier(ctx, q.mirror, q.body, func(v Verify) {
 			j.publish(Message{Type: TypeProgress, Verify: &v, Time: s.cfg.Clock().UTC(), Text: fmt.Sprintf(
 				"%s: %d transactions, %d objects, %d bytes compared, %d findings, %d repaired", v.Phase, v.Transactions, v.Objects, v.Bytes, v.Findings, v.Repaired)})
 		})
+		if j.err != nil && j.stopped.Load() {
+			j.err = errVerifyCanceled
+		}
 	})
+}
+
+func (s *Server) cancelVerification(q *request) {
+	text := "no verification is running"
+	if j := s.runningJob(OpVerify, q.name); j != nil {
+		j.stopped.Store(true)
+		j.cancel()
+		text = errVerifyCanceled.Error()
+	}
+	q.answer("cancel the verification of mirror "+q.name, text)
 }
 
 // Scrub is the JSON form of [raidstorage.ScrubStatus].

@@ -38,7 +38,7 @@ export function watchButtons(changed) {
 		if (dialog.open) return // the event is queued, and a busy browser handles the next key or click first
 		asking = false
 		counting?.abort()
-		if (!button.isConnected) place.focus() // the operation has removed the button
+		if (!button.isConnected) place.focus({ preventScroll: true }) // the operation has removed the button
 	})
 }
 
@@ -137,11 +137,11 @@ async function act() {
 		answer.then(taken)
 	})
 	const first = await Promise.race([answer, new Promise(done => setTimeout(done, patience))])
-	// Only a verification needs its client to stay connected. An open response holds one of the few
-	// connections that a browser allows per server, and would delay later requests.
+	// An open response holds one of the few connections that a browser allows per server, and would delay
+	// later requests. Only a verification keeps it, because the events lack the advice on its findings.
 	const goesOn = first ? first.goes_on : op !== 'verify'
 	if (goesOn) order.abort()
-	look()
+	const refreshed = look()
 	const open = dialog.open && asked === question
 	if (first?.status === 401 && open) return askToken()
 	if (first?.failure && open) {
@@ -149,12 +149,21 @@ async function act() {
 		part('.close').focus()
 		return tell('bad', first.failure.text, first.failure.hint)
 	}
-	if (open) dialog.close()
+	if (open) {
+		dialog.close()
+		if (!first || goesOn) refreshed.then(showProgress)
+	}
 	if (goesOn) return // the page shows the progress and the result
 	const end = await answer
 	const text = end.pack && !end.failure ? 'old revisions were removed' : end.text
 	notice(end.failure ? 'bad' : '', [`${name}: ${text}.`, advice(end)].filter(Boolean).join(' '))
 	look()
+}
+
+// showProgress scrolls to the running operations, which can be far above their buttons.
+function showProgress() {
+	const bars = place.querySelectorAll('progress')
+	bars[bars.length - 1]?.scrollIntoView({ block: 'center' })
 }
 
 // advice returns the warnings and the hint of an operation's last message.
