@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/base/advice"
+	"github.com/zeoraid/raidstorage/internal/text/present"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -55,6 +57,10 @@ func (s *Server) withdraw(q *request, done string, run func(context.Context) err
 		ctx, cancel := context.WithTimeout(ctx, withdrawTimeout)
 		defer cancel()
 		j.err = run(ctx)
+		if j.err == context.DeadlineExceeded { // a later step would have wrapped it
+			j.err = advice.With(fmt.Errorf("a commit in progress did not finish within %s", present.Duration(withdrawTimeout)),
+				"retry when commits work again; to find a client that holds the commit lock, run: zeoraid clients")
+		}
 	})
 }
 

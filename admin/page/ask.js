@@ -5,6 +5,7 @@ const $ = selector => document.querySelector(selector)
 const dialog = $('#ask'), form = dialog.querySelector('form')
 const part = selector => dialog.querySelector(selector)
 const patience = 1500 // how long to wait for a rejection; later results appear on the page
+const withProgress = ['pack', 'promote', 'recover', 'usage', 'verify'] // the dialog waits for all other operations
 const longest = 10000 // how long the server may take to accept a request
 const usualDays = 7 // proposed unless the mirror has a retention
 const late = 'late' // the abort reason of a request that was not accepted in time
@@ -125,7 +126,7 @@ async function act() {
 	if (fields === 'days') body.days = input.days.valueAsNumber
 	if (fields === 'blobs') body.blobs = input.blobs.checked
 	if (!input.token.disabled) keepToken(input.token.value.trim())
-	const asked = question
+	const asked = question, isOpen = () => dialog.open && asked === question
 	asking = false
 	part('.do').disabled = part('.estimate').disabled = true
 	part('.close').textContent = 'Close' // a request that was sent cannot be canceled
@@ -136,13 +137,17 @@ async function act() {
 		answer = ask(route ?? `mirrors/${mirror}/${op}`, body, order, taken)
 		answer.then(taken)
 	})
-	const first = await Promise.race([answer, new Promise(done => setTimeout(done, patience))])
+	let first = await Promise.race([answer, new Promise(done => setTimeout(done, patience))])
+	if (!first && !withProgress.includes(op)) {
+		if (isOpen()) tell('', 'Not done yet: the server is waiting, usually for a commit in progress.', 'Closing this dialog does not cancel the request.')
+		first = await answer
+	}
 	// An open response holds one of the few connections that a browser allows per server, and would delay
 	// later requests. Only a verification keeps it, because the events lack the advice on its findings.
 	const goesOn = first ? first.goes_on : op !== 'verify'
 	if (goesOn) order.abort()
 	const refreshed = look()
-	const open = dialog.open && asked === question
+	const open = isOpen()
 	if (first?.status === 401 && open) return askToken()
 	if (first?.failure && open) {
 		part('.do').hidden = part('.estimate').hidden = true
