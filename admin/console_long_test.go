@@ -62,7 +62,7 @@ func TestThePageShowsScheduledPacks(t *testing.T) {
 		}
 		time.Sleep(28 * time.Hour) // from 2000-01-01 00:00 UTC
 		page := r.page()
-		for _, want := range []string{"daily 03:00 UTC, keeping 24 h<", `Next pack</dt><dd><time datetime="2000-01-03T03:00`, "</time>: freed ", "Packed on schedule: freed 2."} {
+		for _, want := range []string{"daily 03:00 UTC, keeping 24 h<", `Next pack</dt><dd><time datetime="2000-01-03T03:00`, "</time>: the database shrank by ", "Packed on schedule: the database shrank by 2."} {
 			if !strings.Contains(page, want) || strings.Contains(page, "Packed by a client") {
 				t.Fatalf("the page lacks %q, or blames a client:\n%s", want, page)
 			}

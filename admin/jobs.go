@@ -36,6 +36,7 @@ type job struct {
 	difference []string
 	estimate   *Estimate // of a pack's dry run
 	freed      *int64    // of a pack
+	keptOld    bool      // a backend has kept the files from before that pack
 	rewind     *Rewind
 	rewinds    map[string]*Rewind
 	warnings   []string

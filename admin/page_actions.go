@@ -85,7 +85,7 @@ func mirrorActions(m Mirror) (all []action) {
 	all = verifyActions(m)
 	if m.Pack == nil && !stopped {
 		pack := action{Op: OpPack, Mirror: url.PathEscape(m.Name), Label: "Pack", AriaLabel: "Pack " + plain(m.Name), Purpose: "Remove old revisions to free disk space", Question: "Pack the database?", Fields: "days", Dangerous: true, Effects: []string{
-			"Packing frees disk space on all backends. It removes unreferenced objects, and old revisions from before the period that you choose.",
+			"Packing removes unreferenced objects from all backends, and old revisions from before the period that you choose.",
 			"Removed revisions can no longer be viewed or used for undo. The database stays available during the pack.",
 		}}
 		if m.PackRetention > 0 {

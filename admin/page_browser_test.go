@@ -324,7 +324,7 @@ func pagePacks(t *testing.T, b *browser) {
 	b.checkLayouts("packing")
 	held.Clear()
 	held.Release()
-	b.awaitText(".news", "Packed: freed")
+	b.awaitText(".news", "Packed: the database shrank")
 
 	held.Inject(storagetest.Fault{Call: storagetest.CallNext, Kind: storagetest.Hang, After: 1, Times: 1})
 	b.click("button", "Verify")

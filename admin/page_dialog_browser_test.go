@@ -48,7 +48,7 @@ func pageContinuesAfterToken(t *testing.T, b *browser) {
 	b.awaitText("dialog", "Invalid admin token.")
 	b.awaitText("dialog .close", "Cancel")
 	b.keys(token + enterKey)
-	b.awaitText(".news", "Packed: freed")
+	b.awaitText(".news", "Packed: the database shrank")
 }
 
 // pageDropsOutdatedEstimate checks that the dialog shows no estimate for another number of days than its field.
@@ -93,7 +93,7 @@ func pageOffersCancelOnlyBeforeSending(t *testing.T, b *browser) {
 		t.Errorf("after the request, the dialog offers %q", label)
 	}
 	b.run(nil, "window.release()")
-	b.awaitText(".news", "Packed: freed")
+	b.awaitText(".news", "Packed: the database shrank")
 }
 
 // pageNamesMirrorAndRetention checks the questions of a server with two mirrors, one of which has a retention.

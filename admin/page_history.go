@@ -123,7 +123,7 @@ func (s *Server) recordHistory(name string, m *raidstorage.Mirror, events <-chan
 			}
 			// The admin API and the schedule record their own packs when they end.
 			if now.Pack == nil && !s.isPacking(name) && (schedule == nil || schedule.Started.IsZero()) && r.markPacked(cut) {
-				r.addEvent(at, present.Neutral, "Packed by a client: old revisions were removed")
+				r.addEvent(at, present.Neutral, "Packed by a client")
 			}
 			before = now
 		}
@@ -333,7 +333,7 @@ func (r *history) markPacked(through storage.TID) bool {
 // addScheduledPack records a run of the pack schedule. A failure is recorded as its warning.
 func (r *history) addScheduledPack(run autopack.Run) {
 	if run.Result == autopack.ResultOK || run.Result == autopack.ResultLimited {
-		r.addEvent(run.Ended, present.OK, fmt.Sprintf("Packed on schedule: freed %s on each backend", plaintext.Size(run.Freed)))
+		r.addEvent(run.Ended, present.OK, "Packed on schedule: the database shrank by "+plaintext.Size(run.Freed))
 	}
 }
 
@@ -362,9 +362,12 @@ func (s *Server) recordJob(j *job) {
 	case f != nil:
 		r.addEvent(at, present.Warn, fmt.Sprintf("%s failed: %s", capitalize(string(j.key.op)), f.Text))
 	case j.key.op == OpPack:
-		text := "Packed: old revisions were removed"
+		text := "Packed"
 		if j.freed != nil {
-			text = fmt.Sprintf("Packed: freed %s on each backend", plaintext.Size(*j.freed))
+			text += ": the database shrank by " + plaintext.Size(*j.freed)
+		}
+		if j.keptOld {
+			text += "; " + present.OldFilesStay
 		}
 		r.addEvent(at, present.OK, text)
 		for _, note := range j.notes {

@@ -160,7 +160,7 @@ async function act() {
 	}
 	if (goesOn) return // the page shows the progress and the result
 	const end = await answer
-	const text = end.pack && !end.failure ? 'old revisions were removed' : end.text
+	const text = end.freed_bytes === undefined ? end.text : `the database shrank by ${size(end.freed_bytes)}`
 	notice(end.failure ? 'bad' : '', [`${name}: ${text}.`, advice(end)].filter(Boolean).join(' '))
 	look()
 }
@@ -229,7 +229,7 @@ async function estimate() {
 	const { revisions, objects, bytes, kept, unreadable } = end.estimate
 	const spared = unreadable ? ` The references of storage ${unreadable} cannot be read, so no garbage would be removed.`
 		: Object.entries(kept ?? {}).map(([name, n]) => ` Objects kept for storage ${name}: ${n.toLocaleString()}.`).join('')
-	tell('well', `Packing would remove ${revisions.toLocaleString()} old revisions and ${objects.toLocaleString()} unreferenced objects, and free ${size(bytes)} on each backend.${spared}`, advice(end))
+	tell('well', `Packing would remove ${revisions.toLocaleString()} old revisions and ${objects.toLocaleString()} unreferenced objects, and shrink the database by ${size(bytes)}.${spared}`, advice(end))
 }
 
 export function size(n) {

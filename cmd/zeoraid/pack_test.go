@@ -27,7 +27,8 @@ func TestPackPrintsASummary(t *testing.T) {
 		}
 		url := serveAdmin(t, map[string]*raidstorage.Mirror{"main": c.mirror})
 		status, out, errs := runContext(t.Context(), "pack", "-admin", url)
-		want := regexp.MustCompile(`^pack: packed to [0-9a-f]{16} \(\d{4}-\d\d-\d\d \d\d:\d\d:\d\d(\.\d{9})? UTC\), in [0-9.]+m?s; freed 10[23] KB per backend` + rest + "\n$")
+		want := regexp.MustCompile(`^pack: packed to [0-9a-f]{16} \(\d{4}-\d\d-\d\d \d\d:\d\d:\d\d(\.\d{9})? UTC\), ` +
+			`in [0-9.]+m?s; the database shrank by 10[23] KB` + rest + "\n$")
 		if status != 0 || !want.MatchString(out) {
 			t.Errorf("without %q: status %d\n%s%s", absent, status, out, errs)
 		}

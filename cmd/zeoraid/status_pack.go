@@ -44,7 +44,7 @@ func scheduleLines(s *admin.PackSchedule, now time.Time) (lines []string) {
 	if r := s.Last; r != nil {
 		line := fmt.Sprintf("last scheduled pack: %s, %s ago", r.Result, present.Duration(now.Sub(r.Ended)))
 		if r.FreedBytes > 0 {
-			line += ", freed " + plaintext.Size(r.FreedBytes) + " per backend"
+			line += ", the database shrank by " + plaintext.Size(r.FreedBytes)
 		}
 		if r.Reason != "" {
 			line += ": " + r.Reason

@@ -119,7 +119,7 @@ func TestUsagePredictsThatAPackBeforeTheLastOneFreesNothing(t *testing.T) {
 	d.commitDaysAgo(2, recordsByOID{2: record("")})
 	d.expect("pack -yes -no-gc")
 	d.expect("usage -days 7", "a pack that keeps 7 days would free nothing")
-	d.expect("pack -yes -days 7", "freed 0 bytes")
+	d.expect("pack -yes -days 7", "shrank by 0 bytes")
 }
 
 func (d *databases) commitDaysAgo(days int, records recordsByOID) {
