@@ -71,7 +71,7 @@ const (
 )
 
 func (s *Server) listConflicts(r *http.Request) (any, *Failure) {
-	limit, f := limitOf(r, defaultHotObjects, maxHotObjects)
+	limit, f := limitOf(r.URL.Query(), defaultHotObjects, maxHotObjects)
 	if f != nil {
 		return nil, f
 	}

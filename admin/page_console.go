@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"net/url"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
@@ -46,6 +47,7 @@ type consoleView struct {
 	Locked  bool // the request lacks the token
 	Refused bool // it has a wrong one
 	Failure *Failure
+	Costly  bool // the failure has taken much work, which a refresh must not repeat
 	Query   url.Values
 	Kept    bool // the browser keeps the results that it has; see page.js
 	status  Status
@@ -78,7 +80,7 @@ func (v consoleView) Command(args ...string) string { return plain(v.target.Comm
 // Older returns the URL that continues the search for transactions.
 func (v consoleView) Older() string {
 	query := url.Values{"view": {v.Name}, "until": {v.Transactions.Next.String()}}
-	for _, name := range []string{"mirror", "user", "grep", "since", "limit"} {
+	for _, name := range []string{"mirror", "user", "grep", "since", "zone", "limit"} {
 		if value := v.Query.Get(name); value != "" {
 			query.Set(name, value)
 		}
@@ -101,6 +103,8 @@ func (s *Server) consoleViewOf(r *http.Request, st Status, level access) console
 		v.Failure = &Failure{Text: why}
 	case level == accessToken && !s.authenticated(r):
 		v.Locked, v.Refused = true, r.Header.Get("Authorization") != ""
+	case s.isStarting():
+		v.Failure = &Failure{Text: "the server is starting"}
 	case v.perMirror && s.entry(v.Mirror).mirror == nil:
 		v.Failure = &Failure{Text: s.noMirror(v.Mirror)}
 	default:
@@ -194,8 +198,12 @@ func (s *Server) fillTransactions(r *http.Request, v *consoleView) (f *Failure) 
 	case v.Kept:
 	case tid != "":
 		v.Deletion, f = s.describeDeletion(r.Context(), v.Mirror, tid)
+		v.Costly = f != nil && f.Kind == KindBusy
 	default:
-		v.Transactions, f = s.searchTransactions(r, v.Mirror)
+		for _, values := range v.Query { // a phone's keyboard or a paste adds spaces
+			values[0] = strings.TrimSpace(values[0])
+		}
+		v.Transactions, f = s.searchTransactions(r.Context(), v.Mirror, v.Query)
 	}
 	return f
 }

@@ -44,8 +44,8 @@ func (s *Server) private(answer func(*http.Request) (any, *Failure)) http.Handle
 }
 
 // limitOf returns the query parameter limit, or standard if it is absent.
-func limitOf(r *http.Request, standard, most int) (int, *Failure) {
-	text := r.URL.Query().Get("limit")
+func limitOf(query url.Values, standard, most int) (int, *Failure) {
+	text := query.Get("limit")
 	if text == "" {
 		return standard, nil
 	}

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"net/url"
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/inspect/txnsearch"
@@ -15,7 +16,8 @@ import (
 )
 
 // Transactions is the response to GET /mirrors/NAME/transactions. The query parameters user, grep,
-// since and until are the flags of zeoraid log, in the server's time zone. limit is 50, and at most 500.
+// since and until are the flags of zeoraid log, in the server's time zone unless zone names another, such as
+// Europe/Berlin. limit is 50, and at most 500.
 type Transactions struct {
 	Transactions []Transaction `json:"transactions"` // newest first
 	// Next is the until with which the search continues, or 0 if it is complete. A request searches
@@ -45,24 +47,23 @@ const (
 )
 
 func (s *Server) listTransactions(r *http.Request) (any, *Failure) {
-	return s.searchTransactions(r, r.PathValue("mirror"))
+	return s.searchTransactions(r.Context(), r.PathValue("mirror"), r.URL.Query())
 }
 
-func (s *Server) searchTransactions(r *http.Request, mirror string) (*Transactions, *Failure) {
+func (s *Server) searchTransactions(parent context.Context, mirror string, query url.Values) (*Transactions, *Failure) {
 	m := s.entry(mirror).mirror
 	if m == nil {
 		return nil, &Failure{Kind: KindInvalid, Text: s.noMirror(mirror)}
 	}
-	limit, f := limitOf(r, defaultTransactions, maxTransactions)
+	limit, f := limitOf(query, defaultTransactions, maxTransactions)
 	if f != nil {
 		return nil, f
 	}
-	query := r.URL.Query()
 	filter := txnsearch.Filter{Until: storage.MaxTID, User: query.Get("user"), Grep: query.Get("grep")}
 	for name, bound := range map[string]*storage.TID{"since": &filter.Since, "until": &filter.Until} {
 		if text := query.Get(name); text != "" {
 			var err error
-			if *bound, err = pointintime.Parse(text, s.cfg.Clock()); err != nil {
+			if *bound, err = parseInZone(text, query.Get("zone"), s.cfg.Clock()); err != nil {
 				return nil, &Failure{Kind: KindInvalid, Text: fmt.Sprintf("invalid %s: %v", name, err)}
 			}
 		}
@@ -70,7 +71,7 @@ func (s *Server) searchTransactions(r *http.Request, mirror string) (*Transactio
 	if filter.Since > filter.Until {
 		return nil, &Failure{Kind: KindInvalid, Text: "since is later than until"}
 	}
-	ctx, cancel := context.WithTimeout(r.Context(), searchTimeout)
+	ctx, cancel := context.WithTimeout(parent, searchTimeout)
 	defer cancel()
 	found, next, err := txnsearch.Latest(ctx, m, filter, limit)
 	if errors.Is(err, context.DeadlineExceeded) {
@@ -81,11 +82,27 @@ func (s *Server) searchTransactions(r *http.Request, mirror string) (*Transactio
 	}
 	list := &Transactions{Transactions: []Transaction{}, Next: TID(next)}
 	list.Warning = packtime.TimeWarning(cmp.Or(filter.Since, filter.Until), m.Status().LastTID, s.cfg.Clock())
-	ctx, cancel = context.WithTimeout(r.Context(), measureTimeout)
+	ctx, cancel = context.WithTimeout(parent, measureTimeout)
 	defer cancel()
 	for _, t := range found {
 		records, bytes := txnsearch.Measure(ctx, m, t.TID)
 		list.Transactions = append(list.Transactions, Transaction{TID(t.TID), t.TID.Time().UTC(), t.User, t.Description, records, bytes, t.Packed})
 	}
 	return list, nil
+}
+
+// parseInZone parses a time in the named zone, or in that of now if the name is empty.
+func parseInZone(text, name string, now time.Time) (storage.TID, error) {
+	if name == "" {
+		return pointintime.Parse(text, now)
+	}
+	if zone, err := time.LoadLocation(name); err == nil {
+		return pointintime.Parse(text, now.In(zone))
+	}
+	// A browser may know more zones than the server. That matters only for a time that depends on the zone.
+	tid, err := pointintime.Parse(text, now.UTC())
+	if other, _ := pointintime.Parse(text, now.In(time.FixedZone("", 3600))); err == nil && other != tid {
+		return 0, fmt.Errorf("the server does not know the time zone %.40q; give a time with an offset, such as 10:42+02:00", name)
+	}
+	return tid, err
 }

@@ -23,6 +23,7 @@ document.addEventListener('submit', e => {
 	e.preventDefault()
 	const fields = new FormData(e.target)
 	if (e.target.matches('.search')) {
+		if (fields.get('since') || fields.get('until')) fields.set('zone', Intl.DateTimeFormat().resolvedOptions().timeZone) // that of the list
 		location.search = new URLSearchParams([...fields].filter(([, value]) => value.trim()))
 		return
 	}
