@@ -114,6 +114,9 @@ func (s *Server) recordHistory(name string, m *raidstorage.Mirror, events <-chan
 			if n := served.Commits - served.Standby.ForwardedCommits - (servedBefore.Commits - servedBefore.Standby.ForwardedCommits); n > 0 {
 				v.commitLatency = (served.CommitTime - servedBefore.CommitTime) / time.Duration(n)
 			}
+			if !served.Start.IsZero() && at.After(then) { // the backends also count the reads that a commit causes
+				v.loads = float64(max(0, served.Loads-servedBefore.Loads)) / at.Sub(then).Seconds()
+			}
 			r.addSample(v)
 			schedule := s.entry(name).scheduler.Status()
 			if schedule != nil && schedule.Last != nil && schedule.Last.Ended.After(scheduled) {
