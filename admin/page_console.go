@@ -102,7 +102,7 @@ func (s *Server) consoleViewOf(r *http.Request, st Status, level access) console
 	case standby:
 		v.Failure = &Failure{Text: why}
 	case level == accessToken && !s.authenticated(r):
-		v.Locked, v.Refused = true, r.Header.Get("Authorization") != ""
+		v.Locked, v.Refused = true, presentsToken(r)
 	case s.isStarting():
 		v.Failure = &Failure{Text: "the server is starting"}
 	case v.perMirror && s.entry(v.Mirror).mirror == nil:

@@ -8,6 +8,7 @@ import { authorization, keepToken } from './token.js'
 const calm = 3000, busy = 1000, patience = 10000, chartsEvery = 10000
 const $ = selector => document.querySelector(selector)
 let timer, asked = 0, drawn = 0, heard = new Date()
+let refusal = '' // the server's answer to the last token
 
 document.documentElement.classList.add('script')
 watchButtons(look)
@@ -28,6 +29,7 @@ document.addEventListener('submit', e => {
 		return
 	}
 	keepToken(fields.get('key').trim())
+	refusal = ''
 	e.target.reset()
 	look()
 })
@@ -53,6 +55,7 @@ async function look() {
 		if (!main) throw new Error('Another service is responding at this address.')
 		if (main.dataset.build !== $('main').dataset.build && !$('dialog').open) return location.reload()
 		localize(main)
+		forgetRefusedToken(main.querySelector('.unlock .answer'))
 		const place = document.activeElement.closest('main [tabindex]')
 		renew($('main'), main)
 		if (document.activeElement === document.body) place?.focus({ preventScroll: true })
@@ -71,6 +74,15 @@ async function look() {
 	}
 	clearTimeout(timer)
 	timer = setTimeout(look, pause)
+}
+
+// forgetRefusedToken keeps the refreshes from sending a wrong token, which the server would log each time.
+// The refusal stays on the page.
+function forgetRefusedToken(answer) {
+	if (!answer) return
+	if (answer.textContent) keepToken('')
+	refusal = answer.textContent || refusal
+	answer.textContent = refusal
 }
 
 async function get(path) {
