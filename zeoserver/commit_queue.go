@@ -272,9 +272,11 @@ func (w *lockWatch) check() {
 	}
 	w.clearLocked() // it named another transaction
 	w.warned = since
+	// A warning can be read without a token, so only the log names the client.
+	holder.logger().Warn("client blocks the commits of others", "since", since)
 	w.health.Warn(WarningCommitLock,
-		"client "+holder.identity()+" has held the commit lock for more than "+lockWarnAfter.String()+" while other clients are waiting",
-		"restart that client if it is hung; set transaction-timeout in <zeo> to abort such transactions automatically", since)
+		"a client has held the commit lock for more than "+lockWarnAfter.String()+" while other clients are waiting",
+		"set transaction-timeout in <zeo> to abort such transactions automatically; to find the client, run: zeoraid clients", since)
 }
 
 func (w *lockWatch) clearLocked() {

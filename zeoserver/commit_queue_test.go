@@ -4,6 +4,8 @@ import (
 	"bufio"
 	"context"
 	"encoding/json"
+	"fmt"
+	"regexp"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -33,7 +35,8 @@ func singleMirror(t *testing.T) (*raidstorage.Mirror, *storagetest.FaultyStorage
 	return m, backend
 }
 
-func TestAClientThatBlocksOthersIsNamed(t *testing.T) {
+// A warning is public, so it must not name the client.
+func TestAClientThatBlocksOthersIsNamedOnlyInTheLog(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		mirror, _ := singleMirror(t)
@@ -64,8 +67,16 @@ func TestAClientThatBlocksOthersIsNamed(t *testing.T) {
 			srv.until(t, "a waiting vote", func(st zeoserver.Status) bool { return st.Waiting == 1 && st.LockHolder == name })
 			ahead.Store(int64(30 * time.Second))
 			srv.until(t, "a warning", func(zeoserver.Status) bool {
-				return strings.Contains(warnings(), "client "+name+" has held the commit lock")
+				return strings.Contains(warnings(), "a client has held the commit lock")
 			})
+			for _, private := range []string{holder.nc.LocalAddr().String(), "instance 1"} {
+				if public := fmt.Sprint(mirror.Status().Warnings); strings.Contains(public, private) {
+					t.Errorf("the warning shows %q: %s", private, public)
+				}
+			}
+			if !regexp.MustCompile(`client blocks the commits of others.*instance 1`).MatchString(srv.log.String()) {
+				t.Errorf("the log does not name the client:\n%s", srv.log.String())
+			}
 
 			holder.must("tpc_finish", number(1))
 			if _, e := other.wait(vote); e != nil {
