@@ -293,3 +293,32 @@ func TestDisconnectQuestionNamesTheMirror(t *testing.T) {
 		t.Errorf("the question does not name the mirror:\n%s", body)
 	}
 }
+
+func TestAnUnknownZoneRefusesOnlyLocalTimes(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, nil)
+	for since, refused := range map[string]bool{"2h": false, "2020-01-02T10:42Z": false, "2020-01-02T10:42": true} {
+		_, page := r.ask("GET", "/?view=transactions&zone=Etc/Unknown&since="+since, "")
+		if strings.Contains(page, "does not know the time zone") != refused || strings.Contains(page, "No transaction matches") == refused {
+			t.Errorf("since %s:\n%s", since, page)
+		}
+	}
+}
+
+// The script keeps an element with data-own, and does not repeat the work behind it.
+func TestThePageKeepsOnlyACostlyFailure(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		r := newRig(t, nil)
+		tid := r.commit(r.mirror, "one")
+		for _, name := range []string{"a", "b"} {
+			r.backend(name).Inject(storagetest.Fault{Call: storagetest.CallNext, Kind: storagetest.Hang})
+		}
+		for query, kept := range map[string]bool{"": false, "&mirror=none": false, "&tid=" + tid.String(): true} {
+			_, page := r.ask("GET", "/?view=transactions"+query, "")
+			if !strings.Contains(page, "panel answer bad") || strings.Contains(page, "data-own") != kept {
+				t.Errorf("%q:\n%s", query, page)
+			}
+		}
+	})
+}

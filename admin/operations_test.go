@@ -325,6 +325,61 @@ func TestVerificationStopsWhenItsClientDisconnects(t *testing.T) {
 	})
 }
 
+func TestDetachedVerificationRunsUntilItIsCanceled(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		r := newRig(t, nil)
+		r.commit(r.mirror, "one")
+		r.must(admin.OpVerify, admin.Request{})
+		r.backend("a").Inject(storagetest.Fault{Call: storagetest.CallNext, Kind: storagetest.Hang, Times: 1})
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		if _, err := r.client.Do(ctx, "main", admin.OpVerify, admin.Request{Detach: true}, nil); !errors.Is(err, context.DeadlineExceeded) {
+			t.Fatal(err)
+		}
+		synctest.Wait()
+		if r.server.Status().Mirrors[0].Verify == nil {
+			t.Fatal("the verification has ended with its client")
+		}
+		for _, want := range []string{"the verification was canceled", "no verification is running"} {
+			if lines := r.must(admin.OpVerify, admin.Request{Cancel: true}); lines[len(lines)-1].Text != want {
+				t.Errorf("%+v, want %q", lines, want)
+			}
+			synctest.Wait()
+		}
+		if page := r.page(); !strings.Contains(page, "Verification canceled<") {
+			t.Errorf("the events lack the cancellation:\n%s", page)
+		}
+		for _, unfinished := range []bool{true, false} {
+			if _, page := r.ask("GET", "/?view=verification", ""); strings.Contains(page, "did not finish") != unfinished {
+				t.Errorf("unfinished is %v, but the page shows:\n%s", unfinished, page)
+			}
+			r.backend("a").Release()
+			r.must(admin.OpVerify, admin.Request{})
+		}
+	})
+}
+
+func TestDisableThatTimesOutNamesTheCommit(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		r := newRig(t, nil)
+		txn, err := voteAs(t, r.mirror, "", "", 0, 0, "one")
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer txn.Abort(t.Context())
+		lines := r.do(admin.OpDisable, admin.Request{Backend: "a"})
+		f := lines[len(lines)-1].Failure
+		if f == nil || !strings.HasPrefix(f.Text, "a commit in progress did not finish") || !strings.Contains(f.Hint, "zeoraid clients") {
+			t.Errorf("%#v", f)
+		}
+		if state := r.state("a"); state != raidstorage.StateInSync {
+			t.Errorf("the backend is %v", state)
+		}
+	})
+}
+
 func TestVerifyComparesTheBackends(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, nil)

@@ -254,6 +254,9 @@ func TestPageInABrowser(t *testing.T) {
 		"works without JavaScript":             pageWithoutScript,
 		"cancels queued commands":              pageCancelsQueuedCommands,
 		"shows the sources of load and growth": consoleFindsCulprits,
+		"is truthful over HTTP":                pageIsTruthfulOverHTTP,
+		"is truthful over HTTPS":               pageIsTruthfulOverHTTPS,
+		"is truthful behind a reverse proxy":   pageIsTruthfulBehindProxy,
 	} {
 		t.Run(name, func(t *testing.T) { test(t, b.forTest(t)) })
 	}

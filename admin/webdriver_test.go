@@ -62,7 +62,7 @@ func newBrowser(t *testing.T) *browser {
 	b := &browser{t: t, session: "http://127.0.0.1:" + port + "/session"}
 	var session struct{ SessionID string }
 	b.call("POST", "", map[string]any{"capabilities": map[string]any{"alwaysMatch": map[string]any{
-		"browserName": "chrome", "timeouts": map[string]int{"script": 130000},
+		"browserName": "chrome", "acceptInsecureCerts": true, "timeouts": map[string]int{"script": 130000},
 		"goog:chromeOptions": map[string]any{"binary": chromium, "args": args},
 		"goog:loggingPrefs":  map[string]string{"browser": "ALL", "performance": "ALL"},
 	}}}, &session)
