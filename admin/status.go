@@ -277,6 +277,7 @@ func (s *Server) serveStatus(w http.ResponseWriter, r *http.Request) {
 // writeStatus responds with st, reduced to one mirror if the request names one.
 func (s *Server) writeStatus(w http.ResponseWriter, r *http.Request, st Status) {
 	st.completeHints(s.hintTarget(r, ""))
+	s.hideLockHolders(r, st.Servers)
 	if name := r.URL.Query().Get("mirror"); name != "" {
 		var names []string
 		for _, m := range st.Mirrors {
