@@ -1,4 +1,4 @@
-# Shortcuts for the checks in .ci/run; CONTRIBUTING.md describes them.
+# Shortcuts for the checks in .ci/run; docs/testing.md describes them.
 .PHONY: build test lint check campaigns mutants dist
 
 build:

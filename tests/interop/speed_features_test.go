@@ -76,7 +76,7 @@ func routeFeatures() []feature {
 		return feature{name, serverWork(work, target), peer{"`runzeo`", serverWork(work, "zeo:$runzeo")}, databases}
 	}
 	supplied := func(name, work string, databases ...sized) feature {
-		return feature{name, wholeWork(work, "supplied:$mirror"), peer{"ZEO's client, `runzeo`", wholeWork(work, "zeo:$runzeo")}, databases}
+		return feature{name, wholeWork(work, "supplied:$mirror"), peer{"`runzeo`", wholeWork(work, "zeo:$runzeo")}, databases}
 	}
 	return []feature{
 		supplied("Supplied client: load", "load", sized{scatteredOIDs, 5000}),
@@ -148,24 +148,25 @@ func archiveFeatures() []feature {
 func TestSpeedOfFeatures(t *testing.T) {
 	bench := newFeatureBench(t)
 	var table strings.Builder
-	table.WriteString("| | Database | CPU time | Growth | Ratio | Peer |\n| --- | --- | --- | --- | --- | --- |\n")
+	table.WriteString("| | Database | CPU time in ms | Growth | Ratio |\n| --- | --- | --- | --- | --- |\n")
 	for _, group := range []struct {
 		name     string
 		features []feature
+		peer     string // of the rows that name none
 	}{
-		{"ZEO protocol", protocolFeatures()},
-		{"Other routes", routeFeatures()},
-		{"Server", serverFeatures()},
-		{"Commands", commandFeatures()},
-		{"Archives", archiveFeatures()},
-		{"Go library", libraryFeatures()},
+		{"ZEO protocol", protocolFeatures(), "`runzeo`"},
+		{"Other routes", routeFeatures(), "`runzeo`"},
+		{"Server", serverFeatures(), ""},
+		{"Commands", commandFeatures(), ""},
+		{"Archives", archiveFeatures(), "`repozo`, `cp`"},
+		{"Go library", libraryFeatures(), "`FileStorage`"},
 	} {
 		t.Run(group.name, func(t *testing.T) {
-			fmt.Fprintf(&table, "| **%s** | | | | | |\n", group.name)
+			table.WriteString(tableRow("**"+group.name+"**", "", "", "", group.peer))
 			for _, f := range group.features {
 				for _, db := range f.databases {
 					t.Run(fmt.Sprintf("%s/%d %s", strings.ReplaceAll(f.name, "`", ""), db.n, db.name), func(t *testing.T) {
-						table.WriteString(bench.row(t, f, db))
+						table.WriteString(bench.row(t, f, db, group.peer))
 					})
 				}
 			}
@@ -175,16 +176,22 @@ func TestSpeedOfFeatures(t *testing.T) {
 }
 
 // row measures a feature on one shape, and returns the line of the table.
-func (b *featureBench) row(t *testing.T, f feature, db sized) string {
+func (b *featureBench) row(t *testing.T, f feature, db sized, usualPeer string) string {
 	tenth := b.measure(t, f.ours, sized{db.shape, db.n / 10})
 	full := b.measure(t, f.ours, db)
 	ratio := ""
 	if f.peer.run != nil {
 		ratio = fmt.Sprintf("%.2f", float64(full)/float64(b.measure(t, f.peer.run, db)))
+		if f.peer.name != usualPeer {
+			ratio += " (" + f.peer.name + ")"
+		}
 	}
 	milliseconds := int(full.Round(time.Millisecond).Milliseconds())
-	cells := []string{f.name, withCommas(db.n) + " " + db.name, withCommas(milliseconds) + " ms",
-		fmt.Sprintf("%.1f", float64(full)/float64(tenth)), ratio, f.peer.name}
+	growth := fmt.Sprintf("%.1f", float64(full)/float64(tenth))
+	return tableRow(f.name, withCommas(db.n)+" "+db.name, withCommas(milliseconds), growth, ratio)
+}
+
+func tableRow(cells ...string) string {
 	return strings.ReplaceAll("| "+strings.Join(cells, " | ")+" |\n", "  ", " ")
 }
 
