@@ -27,8 +27,6 @@ import (
 )
 
 const (
-	// maxHandshakes bounds the connections that have not completed their handshake.
-	maxHandshakes = 64
 	// ioTimeout bounds each write, and the wait for a request, including the TLS handshake.
 	ioTimeout = 10 * time.Second
 	// acceptRetryDelay is the delay after a temporary error from Accept.
@@ -56,7 +54,7 @@ type Server struct {
 	log        *slog.Logger
 	ctx        context.Context // cancelled by Close
 	stop       context.CancelFunc
-	handshakes chan struct{} // a semaphore for connections in their handshake
+	handshakes *pendingHandshakes
 
 	mu        sync.Mutex // guards the fields below
 	closed    bool
@@ -70,7 +68,7 @@ func NewServer(cfg ServerConfig) *Server {
 	s := &Server{
 		cfg:        cfg,
 		log:        cfg.ZEO.Logger,
-		handshakes: make(chan struct{}, min(maxHandshakes, fdlimit.PeerHandshakes())),
+		handshakes: newPendingHandshakes(min(maxHandshakes, fdlimit.PeerHandshakes())),
 		listeners:  make(map[net.Listener]struct{}),
 		exports:    make(map[string]*grant),
 	}
@@ -144,31 +142,37 @@ func (s *Server) Close() error {
 	return nil
 }
 
-// admit starts to serve a connection, unless too many handshakes are pending.
+// admit starts to serve a connection as soon as there is room for its handshake, or refuses it.
 func (s *Server) admit(nc net.Conn) {
+	received := s.handshakes.begin(s.ctx)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	select {
-	case s.handshakes <- struct{}{}:
-	default:
+	switch {
+	case s.closed:
+		if received != nil {
+			received()
+		}
+		_ = closeNow(nc)
+	case received == nil:
 		s.log.Warn("cluster port connection refused: too many pending handshakes", "client", nc.RemoteAddr().String())
 		_ = closeNow(nc)
-		return
+	default:
+		s.wg.Go(func() { s.serve(nc, received) })
 	}
-	if s.closed {
-		_ = closeNow(nc)
-		return
-	}
-	s.wg.Go(func() { s.serve(nc) })
 }
 
-// serve performs the handshake, and then serves ZEO or RPCs until the connection ends.
-func (s *Server) serve(nc net.Conn) {
+// serve performs the handshake, and then serves ZEO or RPCs until the connection ends. It calls received before it
+// executes the request, because a backend may take minutes to open.
+func (s *Server) serve(nc net.Conn, received func()) {
 	defer closeNow(nc)
 	stop := context.AfterFunc(s.ctx, func() { _ = closeNow(nc) })
 	defer stop()
-	g, err := s.handshake(nc)
-	<-s.handshakes
+	line, err := readRequest(nc)
+	received()
+	var g *grant
+	if err == nil {
+		g, err = s.handshake(nc, line)
+	}
 	if h, ok := errors.AsType[*handoff](err); ok {
 		if h.serve != nil {
 			h.serve(nc)
@@ -212,15 +216,16 @@ func (g *grant) close() {
 	}
 }
 
-// handshake reads a request and answers it. After an error, the caller must close the connection.
-func (s *Server) handshake(nc net.Conn) (*grant, error) {
+// readRequest returns the first line of a connection.
+func readRequest(nc net.Conn) (string, error) {
 	if err := nc.SetDeadline(time.Now().Add(ioTimeout)); err != nil {
-		return nil, err
+		return "", err
 	}
-	line, err := readLine(nc)
-	if err != nil {
-		return nil, err
-	}
+	return readLine(nc)
+}
+
+// handshake answers the request in line. After an error, the caller must close the connection.
+func (s *Server) handshake(nc net.Conn, line string) (*grant, error) {
 	if line == linkprobe.Line {
 		return nil, io.EOF
 	}

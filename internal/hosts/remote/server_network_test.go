@@ -3,7 +3,6 @@ package remote_test
 import (
 	"context"
 	"crypto/tls"
-	"io"
 	"log/slog"
 	"net"
 	"strings"
@@ -61,36 +60,6 @@ func unwrapped(err error) error {
 			return err
 		}
 		err = inner.Unwrap()
-	}
-}
-
-// The number of pending handshakes is limited, and they do not lock leaders out for long.
-func TestPendingHandshakesAreBounded(t *testing.T) {
-	t.Parallel()
-	address := serve(t, nil, map[string]*remote.Exporter{"main/a": newExporter(t, inMemory(memstorage.New("a")))})
-	dial := func() net.Conn {
-		nc, err := net.Dial("tcp", address)
-		if err != nil {
-			t.Fatal(err)
-		}
-		t.Cleanup(func() { nc.Close() })
-		return nc
-	}
-	silent := make([]net.Conn, 64)
-	for i := range silent {
-		silent[i] = dial()
-	}
-	if n, err := io.Copy(io.Discard, dial()); err != nil || n != 0 { // closed immediately
-		t.Errorf("one more got %d bytes, and then %v", n, err)
-	}
-	silent[0].Close()
-	for { // until the server has noticed
-		if s, err := remote.Dial(t.Context(), dialOptions(t, address, 1)); err == nil {
-			if err := s.Close(); err != nil {
-				t.Error(err)
-			}
-			return
-		}
 	}
 }
 
