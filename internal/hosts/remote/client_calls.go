@@ -331,13 +331,10 @@ func (s *remoteBlobRepair) Discard() { s.close() }
 
 // Room implements [storage.RoomTeller], so that the leader can warn before another host runs
 // out of space or inodes.
-func (c *client) Room(ctx context.Context, countBlobs bool) (room storage.Room, err error) {
+func (c *client) Room(ctx context.Context, countBlobs bool) (storage.Room, error) {
 	m, err := newMessage(opDiskUsage, diskUsageArgs{countBlobs})
-	if err == nil {
-		m, err = c.call(ctx, capDiskUsage, m, nil)
+	if err != nil {
+		return storage.Room{}, err
 	}
-	if err == nil {
-		err = m.decode(&room)
-	}
-	return room, err
+	return repeatable[storage.Room](ctx, c, capDiskUsage, m)
 }

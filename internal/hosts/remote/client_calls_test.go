@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -200,6 +201,25 @@ func TestTheLeaderSeesTheDiskUsageOfAnotherHost(t *testing.T) {
 	}
 	if room, err := disk.Room(t.Context(), false); err != nil || room.Disk <= 0 || room.Free < 0 || filepath.Base(room.Path) != "Data.fs" {
 		t.Errorf("disk usage is %+v, %v", room, err)
+	}
+}
+
+func TestQueriesOfTheDiskUsageShareAConnection(t *testing.T) {
+	t.Parallel()
+	o := dialOptions(t, serve(t, nil, map[string]*remote.Exporter{"main/a": newExporter(t, fileWithBlobs(t))}), 1)
+	var dials atomic.Int32
+	o.Client.Dial = func(ctx context.Context, network, address string) (net.Conn, error) {
+		dials.Add(1)
+		return new(net.Dialer).DialContext(ctx, network, address)
+	}
+	s := dial(t, o)
+	for range 5 {
+		if _, err := s.(storage.RoomTeller).Room(t.Context(), false); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if n := dials.Load(); n != 2 {
+		t.Errorf("the session and five queries took %d connections, want 2", n)
 	}
 }
 
