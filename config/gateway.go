@@ -19,7 +19,15 @@ func (c *Cluster) DialTLS() func() (*tls.Config, error) {
 	if c.SecretFile == "" {
 		return c.clientTLS // reads the files each time, because they may have been renewed
 	}
-	issue := sync.OnceValues(c.issueTLS) // a standby dials many times during a takeover
+	// A takeover dials several times for each database. A resumed session needs no signatures, and the
+	// secrets change only with a restart, which ends the sessions of both sides.
+	issue := sync.OnceValues(func() (*tls.Config, error) {
+		tlsConfig, err := c.issueTLS()
+		if err == nil {
+			tlsConfig.ClientSessionCache = tls.NewLRUClientSessionCache(0)
+		}
+		return tlsConfig, err
+	})
 	return func() (*tls.Config, error) {
 		tlsConfig, err := issue()
 		if err != nil {

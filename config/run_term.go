@@ -2,6 +2,7 @@ package config
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -145,7 +146,7 @@ func (c *Config) termOpener(o *Opened, name, host string, client zeoclient.Optio
 	if i < 0 {
 		return nil, &storage.InvalidError{Op: "configuration", Reason: "there is no host " + host}
 	}
-	tlsConfig, err := c.Cluster.clientTLS()
+	tlsConfig, err := o.backends.clientTLS(c.Cluster)
 	if err != nil {
 		return nil, err
 	}
@@ -181,10 +182,19 @@ func resignIfDiskHangs(term Term, dirs []string) (done func() bool) {
 type termBackends struct {
 	exporters map[string]*remote.Exporter
 
+	firstDial sync.Once
+	dialTLS   func() (*tls.Config, error) // set by firstDial
+
 	mu          sync.Mutex // guards the fields below
 	hosts       []Host     // as of the last reload
 	open        map[string]storage.Storage
 	unreachable map[string]net.Addr // backends whose host could not be dialled, with its address
+}
+
+// clientTLS returns the configuration for dialing a backend. All backends share one certificate and its sessions.
+func (s *termBackends) clientTLS(c *Cluster) (*tls.Config, error) {
+	s.firstDial.Do(func() { s.dialTLS = c.DialTLS() })
+	return s.dialTLS()
 }
 
 // setHosts records the hosts after a reload.

@@ -221,12 +221,29 @@ func (o *DialOptions) connect(ctx context.Context) (net.Conn, error) {
 	if config.ServerName == "" {
 		config.ServerName, _, _ = net.SplitHostPort(o.Address) // Dial has validated it
 	}
+	if config.ClientSessionCache != nil {
+		config.ClientSessionCache = sessionsAt{o.Address, config.ClientSessionCache}
+	}
 	secure := tls.Client(nc, config)
 	if err := secure.HandshakeContext(ctx); err != nil {
 		_ = nc.Close()
 		return nil, err
 	}
 	return secure, nil
+}
+
+// sessionsAt keeps the TLS sessions of one address apart, because all hosts may have the same server name.
+type sessionsAt struct {
+	address string
+	all     tls.ClientSessionCache
+}
+
+func (s sessionsAt) Get(name string) (*tls.ClientSessionState, bool) {
+	return s.all.Get(s.address + " " + name)
+}
+
+func (s sessionsAt) Put(name string, session *tls.ClientSessionState) {
+	s.all.Put(s.address+" "+name, session)
 }
 
 // negotiate sends the request and waits until the host accepts it. It returns the text after "ok".
