@@ -30,6 +30,7 @@ type term struct {
 	// requests.
 	lease chan number
 	cache *keyCache
+	batch batcher
 
 	mu      sync.Mutex // guards deposed
 	deposed *storage.DeposedError
@@ -40,6 +41,7 @@ var _ cluster.Term = (*term)(nil)
 func newTerm(s *Election, l cluster.Leader, lease number) *term {
 	t := &term{election: s, number: l.Term, began: l.Led, lease: make(chan number, 1), cache: newKeyCache()}
 	t.lease <- lease
+	t.batch.send = t.send
 	return t
 }
 
@@ -61,10 +63,13 @@ func (t *term) check(newest uint64) error {
 
 // do executes a transaction on condition that the term is still current (rule H2). The responses to
 // x.Failure start at index 1, after the term's.
+func (t *term) do(ctx context.Context, x txn) (*txnResponse, error) { return t.batch.do(ctx, x) }
+
+// send is like do, in a request of its own.
 //
 // Reading the term also ensures that the transaction has an operation. A member answers a
 // transaction without operations from its local state, even if it is partitioned.
-func (t *term) do(ctx context.Context, x txn) (*txnResponse, error) {
+func (t *term) send(ctx context.Context, x txn) (*txnResponse, error) {
 	if err := t.check(t.number); err != nil {
 		return nil, err
 	}
