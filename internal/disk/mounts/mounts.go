@@ -12,9 +12,12 @@ import (
 )
 
 // Of returns the mount point of the file system that holds dir, or "" for the root. dir need not exist.
-func Of(dir string) string {
-	for dir = Resolve(dir); dir != filepath.Dir(dir); dir = filepath.Dir(dir) {
-		if IsPoint(dir) {
+func Of(dir string) string { return pointOf(Resolve(dir), listed()) }
+
+// pointOf is like [Of] for a resolved path, and the result of listed.
+func pointOf(dir string, points []string) string {
+	for ; dir != filepath.Dir(dir); dir = filepath.Dir(dir) {
+		if isPoint(dir, points) {
 			return dir
 		}
 	}
@@ -86,18 +89,22 @@ func resolveOutside(path string, avoided []string) (resolved string, ok bool) {
 func Configured() []string { return column("/etc/fstab", 1) }
 
 // IsPoint reports whether a file system is mounted at dir.
-func IsPoint(dir string) bool {
-	dir = Resolve(dir)
+func IsPoint(dir string) bool { return isPoint(Resolve(dir), listed()) }
+
+// isPoint is like [IsPoint] for a resolved path, and the result of listed.
+func isPoint(dir string, points []string) bool {
 	here, hereErr := os.Stat(dir)
 	above, aboveErr := os.Stat(filepath.Dir(dir))
-	return hereErr == nil && aboveErr == nil && !osfile.SameDevice(here, above) || IsListed(dir) // a bind mount keeps the device
+	hasOwnDevice := hereErr == nil && aboveErr == nil && !osfile.SameDevice(here, above)
+	return hasOwnDevice || slices.Contains(points, dir) // a bind mount keeps the device
 }
 
 // IsListed reports whether Linux lists path as a mount point. Unlike [IsPoint], it suits a file, whose
 // device may differ from that of its directory on an overlay file system.
-func IsListed(path string) bool {
-	return slices.Contains(column("/proc/self/mountinfo", 4), Resolve(path))
-}
+func IsListed(path string) bool { return slices.Contains(listed(), Resolve(path)) }
+
+// listed returns the mount points that Linux lists.
+func listed() []string { return column("/proc/self/mountinfo", 4) }
 
 // column returns a column of paths from a table of mounts.
 func column(file string, index int) (paths []string) {
@@ -117,7 +124,9 @@ func rows(file string) iter.Seq[[]string] {
 		for line := range strings.Lines(string(text)) {
 			fields := strings.Fields(line)
 			for i, field := range fields {
-				fields[i] = unescape.Replace(field)
+				if strings.Contains(field, `\`) { // Replace copies even a field without an escape
+					fields[i] = unescape.Replace(field)
+				}
 			}
 			if len(fields) > 0 && !strings.HasPrefix(fields[0], "#") && !yield(fields) {
 				return

@@ -1,6 +1,7 @@
 package mounts
 
 import (
+	"cmp"
 	"path/filepath"
 	"strings"
 )
@@ -15,13 +16,17 @@ type Origin struct {
 
 // OriginOf returns the origin of dir, which need not exist.
 func OriginOf(dir string) Origin {
-	o := Origin{Dir: Resolve(dir), Point: Of(dir)}
-	root := "/"
+	var points []string
+	roots := make(map[string]string)
 	for fields := range rows("/proc/self/mountinfo") {
-		if len(fields) > 4 && fields[4] == filepath.Join("/", o.Point) {
-			root = fields[3] // the last of several mounts hides the others
+		if len(fields) > 4 {
+			points = append(points, fields[4])
+			roots[fields[4]] = fields[3] // the last of several mounts hides the others
 		}
 	}
+	o := Origin{Dir: Resolve(dir)}
+	o.Point = pointOf(o.Dir, points)
+	root := cmp.Or(roots[filepath.Join("/", o.Point)], "/")
 	o.Inner = filepath.Join(root, strings.TrimPrefix(o.Dir, o.Point))
 	return o
 }

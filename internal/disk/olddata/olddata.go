@@ -58,10 +58,15 @@ const (
 	listTimeout = time.Second
 )
 
-// rule assigns a kind to the entries of a directory whose names match.
+// rule assigns a kind to the entries of a directory whose names consist of base and a suffix that matches.
 type rule struct {
-	dir, kind string
-	name      *regexp.Regexp
+	dir, base, kind string
+	suffix          *regexp.Regexp
+}
+
+func (r rule) matches(dir, name string) bool {
+	rest, ok := strings.CutPrefix(name, r.base)
+	return ok && r.dir == dir && r.suffix.MatchString(rest)
 }
 
 // Lister lists the old files of one database. It is safe for concurrent use.
@@ -86,11 +91,20 @@ func New(path, blobDir, spare string) *Lister {
 // makeRules names only what this program or ZODB has written, because operators delete what is listed,
 // and a file such as Data.fs.catalog may be another database.
 func (l *Lister) makeRules() (rules []rule) {
+	dirs, suffixes := make(map[string]string), make(map[string]*regexp.Regexp) // most rules share them
 	add := func(path, suffix, kind string) {
-		if abs, err := filepath.Abs(path); err == nil {
-			name := regexp.MustCompile("^" + regexp.QuoteMeta(strings.ToValidUTF8(filepath.Base(abs), "\uFFFD")) + suffix + "$")
-			rules = append(rules, rule{mounts.Resolve(filepath.Dir(abs)), kind, name})
+		abs, err := filepath.Abs(path)
+		if err != nil {
+			return
 		}
+		dir := filepath.Dir(abs)
+		if dirs[dir] == "" {
+			dirs[dir] = mounts.Resolve(dir)
+		}
+		if suffixes[suffix] == nil {
+			suffixes[suffix] = regexp.MustCompile("^" + suffix + "$")
+		}
+		rules = append(rules, rule{dirs[dir], filepath.Base(abs), kind, suffixes[suffix]})
 	}
 	const saved = `\.tr\d+(\.blobs|\.part|\.mending)?`
 	resolved := mounts.Resolve(l.path)
@@ -209,7 +223,7 @@ func (l *Lister) matchesIn(dir string) map[string]string {
 		names, err = f.Readdirnames(stepEntries)
 		entries += len(names)
 		for _, name := range names {
-			if i := slices.IndexFunc(l.rules, func(r rule) bool { return r.dir == dir && r.name.MatchString(name) }); i >= 0 {
+			if i := slices.IndexFunc(l.rules, func(r rule) bool { return r.matches(dir, name) }); i >= 0 {
 				kinds[filepath.Join(dir, name)] = l.rules[i].kind
 			}
 		}
