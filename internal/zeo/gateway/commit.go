@@ -133,7 +133,7 @@ func (l *link) connectionOf(ctx context.Context, slot uint64) (c *connection, er
 		}
 		l.discard(c, err)
 	}
-	c, err = l.join(ctx)
+	c, err = l.join(ctx, l.s.service.joining)
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.bySlot[slot] = c

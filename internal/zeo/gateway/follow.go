@@ -132,7 +132,15 @@ func (s *servedStorage) findLeader(ctx context.Context) (*link, error) {
 }
 
 func (s *servedStorage) dial(ctx context.Context, address string, results chan<- attempt) {
+	turns := &s.service.turns
+	// The leader may never serve a replacement, whose turns would then delay the storages that have clients.
+	if !s.canWait() && turns.await(ctx, address) != nil {
+		return
+	}
 	l, err := openLink(ctx, s, address)
+	if err == nil {
+		turns.announce(address)
+	}
 	select {
 	case results <- attempt{address, l, err}:
 	case <-ctx.Done():

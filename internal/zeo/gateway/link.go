@@ -28,8 +28,8 @@ const (
 	// sideSilence multiplies Config.Silence for the connections other than the feed, on which a large
 	// upload may keep the leader from answering.
 	sideSilence = 10
-	// maxJoining limits the connections that are being opened. After a failover every waiting vote needs
-	// one, and the leader's cluster port refuses too many handshakes at once.
+	// maxJoining limits the connections that are being opened for votes, and separately those for slow calls. After a
+	// failover every waiting vote needs one, and must not wait until every storage has its connection for slow calls.
 	maxJoining = 4
 )
 
@@ -123,14 +123,14 @@ func (l *link) connect(ctx context.Context, feed *link) (*connection, error) {
 	return c, nil
 }
 
-// join opens a further connection to the leader of the feed.
-func (l *link) join(ctx context.Context) (*connection, error) {
+// join opens a further connection to the leader of the feed, as soon as the semaphore joining has room.
+func (l *link) join(ctx context.Context, joining chan struct{}) (*connection, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(l.ctx, cancel)()
 	select {
-	case l.s.service.joining <- struct{}{}:
-		defer func() { <-l.s.service.joining }()
+	case joining <- struct{}{}:
+		defer func() { <-joining }()
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
@@ -231,7 +231,7 @@ func (l *link) run(ctx context.Context) error {
 	var group sync.WaitGroup
 	group.Go(l.poll)
 	group.Go(func() {
-		bulk, err := l.join(l.ctx)
+		bulk, err := l.join(l.ctx, l.s.service.joiningBulk)
 		if err == nil {
 			l.bulk = bulk
 			close(l.bulkReady)

@@ -355,7 +355,7 @@ func (s *servedStorage) ForwardPack(ctx context.Context, seconds float64) (forwa
 
 // asCaller calls f with a new connection, whose calls the leader attributes to the caller of ctx.
 func (l *link) asCaller(ctx context.Context, f func(*connection) error) error {
-	c, err := l.join(ctx) // an origin applies to a whole connection
+	c, err := l.join(ctx, l.s.service.joining) // an origin applies to a whole connection
 	if err != nil {
 		return err
 	}

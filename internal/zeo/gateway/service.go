@@ -27,7 +27,9 @@ type service struct {
 	cancel   context.CancelFunc
 	leading  atomic.Pointer[Leader] // set while other hosts may follow this one
 	stopping atomic.Bool            // the gateway is shutting down
-	joining  chan struct{}          // a semaphore; see maxJoining
+
+	joining, joiningBulk chan struct{} // semaphores; see maxJoining
+	turns                dialTurns
 
 	// start sets these fields before the service becomes the current one.
 	server        *zeoserver.Server
@@ -52,6 +54,7 @@ func newService(g *Gateway) *service {
 		all = append(all, newServedStorage(v, name))
 	}
 	v.served.Store(&all)
+	v.joiningBulk = make(chan struct{}, maxJoining)
 	return v
 }
 
