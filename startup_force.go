@@ -48,7 +48,7 @@ func (st *startup) restart(ctx context.Context) error {
 	err := st.byRecord(ctx, force)
 	if refused, ok := errors.AsType[*StartError](err); ok && again {
 		refused.Hint += fmt.Sprintf("\nForce was ignored because it was already applied to %s at an earlier start: to apply it again, "+
-			"first start once without it", strings.Join(force, ", "))
+			"first start once without it, even if that start is refused", strings.Join(force, ", "))
 	}
 	if !errtype.Is[*StartError](err) || len(force) == 0 || again {
 		return err
