@@ -299,8 +299,10 @@ func (c *conn) read() error {
 
 func (c *conn) ruok() error {
 	all := make(map[string]Status)
-	for _, name := range c.storageNames() {
-		all[name] = c.srv.storages()[name].status(c.srv)
+	for name, st := range c.srv.storages() {
+		if c.credentials.limit.Reaches(name) {
+			all[name] = st.status(c.srv)
+		}
 	}
 	body, err := ruok(all)
 	if err != nil {

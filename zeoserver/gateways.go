@@ -104,8 +104,8 @@ func (c *conn) findFollowed(name string) (*servedStorage, error) {
 	if !ok && c.peer == nil {
 		return nil, nil
 	}
-	st := c.srv.storages()[name]
-	if st == nil || c.peer != nil && c.peer.store != st {
+	st := c.requested
+	if st == nil || st.name != name || c.peer != nil && c.peer.store != st {
 		return nil, zeowire.ValueError(c.unknownStorage(name)) // not logged, because the gateway retries
 	}
 	f := &st.gateways

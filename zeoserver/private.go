@@ -1,6 +1,11 @@
 package zeoserver
 
-import "github.com/zeoraid/raidstorage/internal/base/opening"
+import (
+	"maps"
+
+	"github.com/zeoraid/raidstorage/internal/base/opening"
+	"github.com/zeoraid/raidstorage/storage"
+)
 
 // privateAPI is the result of opening.Private[*Server].
 type privateAPI struct{}
@@ -10,4 +15,17 @@ type privateLink = opening.Link[privateAPI]
 // New is [New] with a function that replaces [Config.TempDirs], unless it is nil. It is called for each temporary file.
 func (privateAPI) New(cfg Config, tempDirs func(storage string) []string) (*Server, error) {
 	return newWithTempDirs(cfg, tempDirs)
+}
+
+// Add serves one more storage. Like Remove, it must not run concurrently with Suspend, Resume, Shutdown or Close.
+func (privateAPI) Add(s *Server, name string, store storage.Storage) error { return s.add(name, store) }
+
+// Remove forgets a suspended storage. The clients that wait for it learn that it is unknown.
+func (privateAPI) Remove(s *Server, name string) {
+	all := maps.Clone(s.storages())
+	if old := all[name]; old != nil {
+		delete(all, name)
+		s.served.Store(&all)
+		close(old.life.replaced)
+	}
 }

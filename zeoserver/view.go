@@ -18,14 +18,15 @@ func (c *conn) findStorage(name string, readOnly bool) (*servedStorage, error) {
 	if st, err := c.findFollowed(name); st != nil || err != nil {
 		return st, err
 	}
-	if st, ok := c.srv.storages()[name]; ok {
-		return st, nil
+	base := c.requested // a storage that was added since would not disconnect c when it is suspended
+	if base != nil && base.name == name {
+		return base, nil
 	}
 	at := strings.LastIndexByte(name, '@')
-	if at < 0 || c.srv.storages()[name[:at]] == nil {
+	if at < 0 || base == nil {
 		return nil, c.refuse(zeowire.ClassValueError, c.unknownStorage(name))
 	}
-	st, err := c.openView(printable(name[:min(len(name), at+maxLabel)]), c.srv.storages()[name[:at]], name[at+1:])
+	st, err := c.openView(printable(name[:min(len(name), at+maxLabel)]), base, name[at+1:])
 	if err != nil {
 		return nil, c.refuse(zeowire.ClassValueError, err.Error())
 	}

@@ -60,6 +60,7 @@ type site struct {
 type host struct {
 	*gateway.Gateway
 	name      string
+	config    gateway.Config
 	exporters map[string]*remote.Exporter // by storage
 	port      string                      // its cluster port; if it is empty, leaders use the exporters directly
 	address   atomic.Value                // a string; the latest listener
@@ -134,7 +135,7 @@ func newSiteWith(t testing.TB, durability filestorage.Durability, change func(*g
 	}
 	s.mu.Lock() // the gateways dial each other at once
 	for i, h := range s.hosts {
-		h.Gateway = gateway.New(configs[i])
+		h.config, h.Gateway = configs[i], gateway.New(configs[i])
 	}
 	s.mu.Unlock()
 	t.Cleanup(s.close)

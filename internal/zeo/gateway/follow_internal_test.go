@@ -33,7 +33,8 @@ func (l slowLog) Iterate(ctx context.Context, _, _ storage.TID) iter.Seq2[*stora
 func TestNewLeaderRelaysALargeTransactionUnlessItsLogIsSilent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for each, relayed := range map[time.Duration]bool{gapTimeout / 3: true, 2 * gapTimeout: false} {
-			missed, err := (&servedStorage{}).readGap(t.Context(), slowLog{each: each}, 1, 2)
+			s := &servedStorage{storageConfig: new(storageConfig)}
+			missed, err := s.readGap(t.Context(), slowLog{each: each}, 1, 2)
 			if (len(missed) == 1) != relayed || (err == nil) != relayed {
 				t.Errorf("%v for each record: got %v, %v", each, missed, err)
 			}

@@ -3,7 +3,7 @@
 // A [Gateway] owns the listeners and one ZEO server, which outlive changes of the leader. While its
 // host leads, the server uses the leader's storages directly. Otherwise each storage follows the
 // leader over a link: commits are forwarded, invalidations are relayed in order, and loads come from
-// a local backend whenever that provably holds the snapshot. Rules W1 to W17 in docs/rules.md
+// a local backend whenever that provably holds the snapshot. Rules W1 to W20 in docs/rules.md
 // describe what keeps this safe; tests/models/gatewaymodel is their model.
 //
 //	gateway.go   changes of role
@@ -13,6 +13,7 @@
 //	disk.go      the timeout of reads from a local backend
 //	follow.go    finding the leader, and resuming after a gap
 //	renew.go     replacing one storage that is unavailable, or whose history has changed
+//	change.go    adding and removing storages
 //	link.go      the connections to one leader
 //	commit.go    forwarded transactions and their outcomes
 //	votes.go     votes that outlive their link
@@ -32,7 +33,6 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/base/pausetimer"
-	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/zeo/gatewayproto"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoclient"
@@ -41,7 +41,7 @@ import (
 
 // Config configures a [Gateway].
 type Config struct {
-	// Storages lists the names of the storages. It must not be empty.
+	// Storages lists the names of the storages. It must not be empty. See also [Gateway.SetStorages].
 	Storages []string
 	// ZEO configures the server. The gateway sets Storages and Fresh.
 	ZEO zeoserver.Config
@@ -115,8 +115,8 @@ const (
 type Gateway struct {
 	cfg     Config
 	log     *slog.Logger
-	adopted *gatewayproto.Settings  // nil unless the gateway is a proxy
-	disks   map[string][]*disk      // like Config.Replicas
+	adopted *gatewayproto.Settings // nil unless the gateway is a proxy
+	wanted  atomic.Pointer[lineup]
 	current atomic.Pointer[service] // nil unless clients are served
 	// held passes accepted connections to the server once it can answer. ZEO clients abandon an
 	// address that accepts and then closes, so connections wait here even between two services.
@@ -142,13 +142,8 @@ func newGateway(cfg Config) *Gateway {
 	if g.log == nil {
 		g.log = slog.New(slog.DiscardHandler)
 	}
-	g.disks = make(map[string][]*disk)
-	for name, replicas := range cfg.Replicas {
-		for _, r := range replicas {
-			d := &disk{guard: diskguard.New("backend " + r.Name), timeout: cmp.Or(r.ReadTimeout, defaultReadTimeout), log: g.log.With("storage", name, "backend", r.Name)}
-			g.disks[name] = append(g.disks[name], d)
-		}
-	}
+	g.wanted.Store(&lineup{cancel: func() {}})
+	g.SetStorages(cfg)
 	return g
 }
 
@@ -191,7 +186,7 @@ func (g *Gateway) Lead(ctx context.Context, leader Leader) (err error) {
 				return &storage.DeposedError{Term: leader.Term, Newest: newest}
 			}
 		}
-		if err = v.lead(ctx, &leader); err == nil {
+		if err = v.leadWanted(ctx, &leader); err == nil {
 			return g.open(v, &leader)
 		}
 		g.closeService(v, err)
@@ -299,6 +294,8 @@ func (g *Gateway) follow(ctx context.Context) {
 		}
 		err := v.follow(ctx)
 		switch {
+		case g.current.Load() != v && v.initial.ctx.Err() != nil:
+			v.close() // the next one has other storages
 		case g.current.Load() != v:
 			v.close()
 			if ctx.Err() == nil && err.Error() != logged {

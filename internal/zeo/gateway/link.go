@@ -66,7 +66,7 @@ type connection struct {
 
 // openLink connects to address, which succeeds only if the leader is there.
 func openLink(ctx context.Context, s *servedStorage, address string) (l *link, err error) {
-	l = &link{s: s, address: address, name: s.name, bulkReady: make(chan struct{}), replicas: make([]*replica, len(s.service.g.cfg.Replicas[s.name]))}
+	l = &link{s: s, address: address, name: s.name, bulkReady: make(chan struct{}), replicas: make([]*replica, len(s.replicas))}
 	l.ctx, l.fail = context.WithCancelCause(s.ctx)
 	if l.feed, err = l.connect(ctx, l); err != nil {
 		l.fail(err)
@@ -90,8 +90,10 @@ func (l *link) connect(ctx context.Context, feed *link) (*connection, error) {
 	opts.DialTimeout, opts.CallTimeout, opts.SilenceTimeout = cfg.Silence, callTimeout, cfg.Silence
 	if feed == nil {
 		opts.CacheBytes, opts.ReadAhead, opts.SilenceTimeout = 0, false, sideSilence*cfg.Silence
+	} else if g := l.s.service.g; g.adopted != nil {
+		opts.CacheBytes = max(opts.CacheBytes/int64(len(g.wanted.Load().storages)), 1)
 	}
-	opts.TempDir = cmp.Or(cfg.TempDirs[l.s.name], opts.TempDir)
+	opts.TempDir = cmp.Or(l.s.tempDir, opts.TempDir)
 	dial := opts.Dial
 	if dial == nil {
 		dial = (&net.Dialer{}).DialContext
@@ -182,7 +184,7 @@ func (l *link) follow(ctx context.Context) error {
 		request.After = v.last
 	}
 	s.mu.Unlock()
-	for _, r := range s.service.g.cfg.Replicas[s.name] {
+	for _, r := range s.replicas {
 		request.Replicas = append(request.Replicas, r.Name)
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.service.g.cfg.Timeout)
@@ -337,12 +339,12 @@ func (l *link) poll() {
 // confirmReplicas holds the local backends before it asks the leader about them, so that the answer
 // cannot predate a truncation that it would not notice (rule W3).
 func (l *link) confirmReplicas() error {
-	s, cfg := l.s, &l.s.service.g.cfg
+	s := l.s
 	held := make(map[int]*replica)
-	for i, r := range cfg.Replicas[s.name] {
+	for i, r := range s.replicas {
 		if old := l.replicas[i]; old == nil || !old.valid() { // only this goroutine writes it
 			if backend, valid := r.Hold(); backend != nil {
-				held[i] = &replica{storage: backend, disk: s.service.g.disks[s.name][i], valid: valid, appended: r.Appended}
+				held[i] = &replica{storage: backend, disk: s.disks[i], valid: valid, appended: r.Appended}
 			}
 		}
 	}

@@ -25,7 +25,7 @@ const proxyGrace = 10 * time.Second
 // the voted transactions have ended.
 //
 // The cache of cfg.Client is divided among the storages. It belongs to a link, so no revision outlives
-// the connection that delivers its invalidations.
+// the connection that delivers its invalidations, and a share changes only with the next link.
 //
 // It can start only while all storages are available. The leader lists the proxy's clients, but counts only
 // the loads that miss the cache. A lost connection or a new leader only empties the cache. Clients must
@@ -42,9 +42,7 @@ func RunProxy(ctx context.Context, cfg Config, leader gatewayproto.Settings, use
 	g.cfg.ZEO.Addresses = func() []string { return v.storages()[0].leaderAddresses() }
 	defer use(nil)
 	group, following := errgroup.WithContext(context.WithoutCancel(ctx)) // a shutdown needs the links
-	for i := range v.storages() {
-		group.Go(func() error { return v.followStorage(following, i) })
-	}
+	followers := v.followAll(following, group)
 	group.Go(func() error {
 		starting, cancel := context.WithTimeout(following, g.cfg.Timeout)
 		defer cancel()
@@ -53,24 +51,61 @@ func RunProxy(ctx context.Context, cfg Config, leader gatewayproto.Settings, use
 			return fmt.Errorf("connect to the leader: %w", err)
 		}
 		use(v.server)
-		select {
-		case <-following.Done():
-		case <-ctx.Done():
-			grace, cancel := context.WithTimeout(following, proxyGrace)
-			defer cancel()
-			_ = v.shutdown(grace) // the server logs the transactions that it aborts
-		}
-		return ctx.Err()
+		return v.superviseProxy(ctx, following, followers)
 	})
 	return group.Wait()
 }
 
+// superviseProxy adds and removes storages as the leader does. It shuts the service down when ctx is done, and also
+// returns when following is.
+func (v *service) superviseProxy(ctx, following context.Context, followers *followers) error {
+	for {
+		select {
+		case <-time.After(pollInterval):
+		case <-following.Done():
+			return ctx.Err()
+		case <-ctx.Done():
+			grace, cancel := context.WithTimeout(following, proxyGrace)
+			defer cancel()
+			_ = v.shutdown(grace) // the server logs the transactions that it aborts
+			return ctx.Err()
+		}
+		if names := v.leaderStorages(following); len(names) > 0 {
+			v.g.SetStorages(Config{Storages: names})
+		}
+		if err := followers.update(following); err != nil {
+			return err
+		}
+	}
+}
+
+// leaderStorages asks the leader for its storages. It returns nil if there is no answer.
+func (v *service) leaderStorages(ctx context.Context) []string {
+	for _, s := range v.storages() {
+		if from := s.view.Load().source; from.usable() {
+			return from.link.storages(ctx)
+		}
+	}
+	return nil
+}
+
+func (l *link) storages(ctx context.Context) []string {
+	ctx, cancel := context.WithTimeout(ctx, l.s.service.g.cfg.Silence)
+	defer cancel()
+	var settings gatewayproto.Settings
+	decode := func(reply zeowire.Value) error { return gatewayproto.Decode(reply, &settings) }
+	if l.feed.conn.Call(ctx, gatewayproto.MethodSettings, decode) != nil { // the reader may still be writing settings
+		return nil
+	}
+	return settings.Storages
+}
+
 // adopt configures a proxy.
 func (g *Gateway) adopt(leader gatewayproto.Settings) {
+	g.SetStorages(Config{Storages: leader.Storages})
+	leader.Storages = nil // they may change
 	g.adopted = &leader
-	g.cfg.Storages = leader.Storages
 	g.cfg.Listen = func(context.Context) ([]net.Listener, error) { return nil, nil }
-	g.cfg.Client.CacheBytes = max(g.cfg.Client.CacheBytes/int64(len(leader.Storages)), 1)
 	g.cfg.Client.ReadAhead = true
 	zeo := &g.cfg.ZEO
 	zeo.InvalidationQueueSize, zeo.InvalidationAge = leader.InvalidationQueueSize, leader.InvalidationAge
@@ -95,13 +130,14 @@ func (s *servedStorage) leaderAddresses() []string {
 // cannotContinueLocked returns why the clients must be disconnected although the next leader has
 // listed the missed transactions, or "".
 func (s *servedStorage) cannotContinueLocked(next gatewayproto.Followed) string {
+	next.Settings.Storages = nil
 	switch adopted := s.service.g.adopted; {
 	case s.leader.Term == 0 && s.leader.Server != "" && s.leader.Server != next.Server:
 		// Outside a cluster nothing fences the previous server, and the next one may allocate the
 		// oids that clients hold in reserve (rule W11).
 		return "the server has restarted"
 	case adopted != nil && !reflect.DeepEqual(*adopted, next.Settings):
-		return "the server's storages or settings have changed"
+		return "the server's settings have changed"
 	}
 	return ""
 }

@@ -17,7 +17,6 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/testkit/seeded"
-	"github.com/zeoraid/raidstorage/internal/zeo/gateway"
 	"github.com/zeoraid/raidstorage/internal/zeo/gatewayproto"
 	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
@@ -25,7 +24,8 @@ import (
 )
 
 // Clients on all hosts and behind two caching proxies increment a few counters, so that different clients often commit identical
-// data. Half of them write to a second storage in the same transaction. Meanwhile leaders die or step down, wires lose bytes and break, and backends are dropped.
+// data. Half of them write to a second storage in the same transaction. Meanwhile leaders die or step down, wires lose bytes and break, backends are dropped,
+// and a third storage comes and goes.
 // Everything that the clients saw is then compared with the final log. RAIDSTORAGE_GATEWAY_HISTORIES
 // sets the number of histories.
 func TestRandomHistories(t *testing.T) {
@@ -34,7 +34,8 @@ func TestRandomHistories(t *testing.T) {
 	for seed := first; seed < first+count; seed++ {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			t.Parallel()
-			h := &history{site: newSite(t, func(cfg *gateway.Config) { cfg.Storages = []string{"1", "2"} })}
+			h := &history{site: newSite(t, withThreeStorages)}
+			h.toggleStorage(h.hosts[0], false) // a proxy that restarts expects the storages of its first start
 			h.run(seed)
 			h.verify()
 		})
@@ -109,7 +110,7 @@ func (h *history) fault(random *rand.Rand) {
 		}
 		_ = backoff.Sleep(h.Context(), time.Duration(random.IntN(10))*time.Millisecond)
 	}
-	switch random.IntN(6) {
+	switch random.IntN(8) {
 	case 0, 1:
 		began := h.clock.Add(1)
 		lose()
@@ -126,6 +127,11 @@ func (h *history) fault(random *rand.Rand) {
 		h.cut(func(*wire) bool { return true })
 	case 4:
 		h.cut(func(*wire) bool { return random.IntN(4) == 0 })
+	case 5, 6:
+		h.toggleStorage([]*host{leader, other}[random.IntN(2)], random.IntN(2) == 0)
+		if front := h.hosts[random.IntN(3)]; random.IntN(2) == 0 { // otherwise the next fault meets the change
+			h.awaitStorage(front, "3", len(h.storages) == 3)
+		}
 	default:
 		m := h.mirror()
 		if i := slices.IndexFunc(m.Status().Backends, func(b raidstorage.BackendStatus) bool { return b.State == raidstorage.StateDisabled }); i >= 0 {
@@ -134,6 +140,25 @@ func (h *history) fault(random *rand.Rand) {
 			_ = m.Disable(h.Context(), other.name, "test") // it may be refused while another backend recovers
 		}
 	}
+}
+
+// toggleStorage adds or removes storage 3 in a new term of next. With early, the standbys adopt that beforehand.
+func (h *history) toggleStorage(next *host, early bool) {
+	if len(h.storages) == 3 {
+		h.storages = []string{"1", "2"}
+	} else {
+		h.storages = []string{"1", "2", "3"}
+	}
+	adoptAll := func() {
+		for _, host := range h.hosts {
+			h.adopt(host)
+		}
+	}
+	if early {
+		adoptAll()
+	}
+	h.changeStorages(next, h.storages...)
+	adoptAll()
 }
 
 func (h *history) work(ctx context.Context, at *host, name string, both bool, random *rand.Rand) {

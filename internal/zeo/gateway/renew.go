@@ -13,11 +13,13 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/background"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
+	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
 var errEnding = errors.New("the server is stopping")
 
-// storages returns the current storages, in a constant order. The caller must not modify the slice.
+// storages returns the current storages. The caller must not modify the slice.
 func (v *service) storages() []*servedStorage { return *v.served.Load() }
 
 // canRenew reports whether err concerns only the clients of s. A transaction that has voted in s could
@@ -76,24 +78,26 @@ func (s *servedStorage) hasInterruptedVote() bool {
 	return false
 }
 
-// canWait reports whether s is a replacement, which has no clients, beside a storage that is not retired. The timeout of
+// canWait reports whether s is new, and so has no clients, beside a storage that is not retired. The timeout of
 // that one ends a service without a leader.
 func (s *servedStorage) canWait() bool {
 	all := s.service.storages()
 	return !slices.Contains(all, s) && slices.ContainsFunc(all, func(other *servedStorage) bool { return other.ctx.Err() == nil })
 }
 
-// leadStorage is [servedStorage.lead] for the i-th storage, or for its replacement.
-func (v *service) leadStorage(ctx context.Context, i int, leader *Leader) error {
-	s := v.storages()[i]
+// leadStorage is [servedStorage.lead] for s, or for its replacement.
+func (v *service) leadStorage(ctx context.Context, s *servedStorage, leader *Leader) error {
 	gap := s.lead(ctx, leader)
 	if !s.canRenew(gap) {
 		return gap
 	}
-	next := v.retire(s, gap)
+	return v.leadAndInstall(ctx, v.retire(s, gap), leader)
+}
+
+func (v *service) leadAndInstall(ctx context.Context, next *servedStorage, leader *Leader) error {
 	err := next.lead(ctx, leader)
 	if err == nil {
-		err = v.install(i, next)
+		err = v.install(next)
 	}
 	if err != nil {
 		next.unsubscribeFromLeader()
@@ -101,17 +105,18 @@ func (v *service) leadStorage(ctx context.Context, i int, leader *Leader) error 
 	return err
 }
 
-// followStorage is [servedStorage.follow] for the i-th storage and its replacements.
-func (v *service) followStorage(ctx context.Context, i int) error {
-	s := v.storages()[i]
-	err := s.follow(ctx)
+// keepFollowing continues after [servedStorage.follow] has returned err, with the replacements of s.
+func (v *service) keepFollowing(ctx context.Context, s *servedStorage, err error) error {
 	for s.canRenew(err) || s.isLostAlone(ctx, err) {
 		gap, next := err, v.retire(s, err)
-		group, ctx := errgroup.WithContext(ctx)
-		group.Go(func() error { return next.follow(ctx) })
-		group.Go(func() error { return v.installWhenFollowing(ctx, i, next) })
-		s, err = next, group.Wait()
-		if incomplete := v.storages()[i] != next || next.ctx.Err() != nil; incomplete {
+		s, err = next, v.followAndInstall(ctx, next)
+		if context.Cause(ctx) == errRemoved {
+			if v.storageOf(s.storageConfig) != s {
+				s.cancel()
+			}
+			return err
+		}
+		if incomplete := v.storageOf(s.storageConfig) != s || s.ctx.Err() != nil; incomplete {
 			v.closeListeners()
 			v.cancel() // no other role may continue the service
 			return gap
@@ -120,12 +125,20 @@ func (v *service) followStorage(ctx context.Context, i int) error {
 	return err
 }
 
-func (v *service) installWhenFollowing(ctx context.Context, i int, next *servedStorage) error {
+// followAndInstall is [servedStorage.follow] for a storage that is served once it has a leader.
+func (v *service) followAndInstall(ctx context.Context, next *servedStorage) error {
+	group, ctx := errgroup.WithContext(ctx)
+	group.Go(func() error { return next.follow(ctx) })
+	group.Go(func() error { return v.installWhenFollowing(ctx, next) })
+	return group.Wait()
+}
+
+func (v *service) installWhenFollowing(ctx context.Context, next *servedStorage) error {
 	if _, err := next.awaitLeader(ctx); err != nil {
 		return err
 	}
 	stop := context.AfterFunc(ctx, next.cancel) // the server reads the log, which needs the leader
-	err := v.install(i, next)
+	err := v.install(next)
 	if !stop() {
 		next.cancel() // before the caller looks
 	}
@@ -135,30 +148,40 @@ func (v *service) installWhenFollowing(ctx context.Context, i int, next *servedS
 // retire disconnects the clients of s, and returns its replacement. New clients wait until that is installed.
 func (v *service) retire(s *servedStorage, reason error) *servedStorage {
 	v.g.log.Warn("disconnecting the clients of one storage", "storage", s.name, "reason", reason)
+	v.suspend(s)
+	next := newServedStorage(v, s.storageConfig)
+	next.leader.Term = s.newestTerm() // rule W7
+	return next
+}
+
+func (v *service) suspend(s *servedStorage) {
 	s.cancel()
 	v.renewing.Lock()
 	defer v.renewing.Unlock()
 	if !v.ending {
 		_ = v.server.Suspend(s.ctx, s.name) // no transaction can finish
 	}
-	next := newServedStorage(v, s.name)
-	next.leader.Term = s.newestTerm() // rule W7
-	return next
 }
 
-// install serves next, which has a leader, in place of the retired i-th storage.
-func (v *service) install(i int, next *servedStorage) error {
+// install serves next, which has a leader, in place of a retired storage or in addition.
+func (v *service) install(next *servedStorage) (err error) {
 	v.renewing.Lock()
 	defer v.renewing.Unlock()
 	if v.ending {
 		return errEnding
 	}
 	next.linkMonitor()
-	if err := v.server.Resume(next.name, next); err != nil {
+	all := slices.Clone(v.storages())
+	if i := slices.Index(all, v.storageOf(next.storageConfig)); i >= 0 {
+		all[i] = next
+		err = v.server.Resume(next.name, next)
+	} else {
+		all = append(all, next)
+		err = opening.Private[*zeoserver.Server]().Add(v.server, next.name, next)
+	}
+	if err != nil {
 		return err
 	}
-	all := slices.Clone(v.storages())
-	all[i] = next
 	v.served.Store(&all)
 	v.wake()
 	return nil

@@ -22,6 +22,7 @@ import (
 // given an unbroken sequence of invalidations, except as in renew.go. Its successor starts from nothing.
 type service struct {
 	g        *Gateway
+	initial  *lineup
 	served   atomic.Pointer[[]*servedStorage]
 	ctx      context.Context // cancelled when the service closes
 	cancel   context.CancelFunc
@@ -47,11 +48,11 @@ type service struct {
 }
 
 func newService(g *Gateway) *service {
-	v := &service{g: g, joining: make(chan struct{}, maxJoining), changed: make(chan struct{})}
+	v := &service{g: g, initial: g.wanted.Load(), joining: make(chan struct{}, maxJoining), changed: make(chan struct{})}
 	v.ctx, v.cancel = context.WithCancel(context.Background())
 	var all []*servedStorage
-	for _, name := range g.cfg.Storages {
-		all = append(all, newServedStorage(v, name))
+	for _, c := range v.initial.storages {
+		all = append(all, newServedStorage(v, c))
 	}
 	v.served.Store(&all)
 	v.joiningBulk = make(chan struct{}, maxJoining)
@@ -266,16 +267,14 @@ func (v *service) close() {
 // the service cannot continue, or the error of ctx.
 func (v *service) follow(ctx context.Context) error {
 	group, ctx := errgroup.WithContext(ctx)
-	for i := range v.storages() {
-		group.Go(func() error { return v.followStorage(ctx, i) })
-	}
+	followers := v.followAll(ctx, group)
 	group.Go(func() error {
 		if v.g.current.Load() != v {
 			if err := v.startWhenFollowing(ctx); err != nil {
 				return err
 			}
 		}
-		return v.stopAtFault(ctx)
+		return v.supervise(ctx, followers)
 	})
 	return group.Wait()
 }
@@ -293,13 +292,17 @@ func (v *service) fault() error {
 	return nil
 }
 
-// stopAtFault shuts the service down when the host has a fault. It returns then or when ctx is done.
-func (v *service) stopAtFault(ctx context.Context) error {
+// supervise adds and removes storages, and shuts the service down when the host has a fault. It returns when the service
+// cannot continue, or ctx is done.
+func (v *service) supervise(ctx context.Context, followers *followers) error {
 	for backoff.Sleep(ctx, pollInterval) == nil {
 		if err := v.fault(); err != nil {
 			grace, cancel := context.WithTimeout(ctx, faultGrace)
 			defer cancel()
 			_ = v.shutdown(grace)
+			return err
+		}
+		if err := followers.update(ctx); err != nil {
 			return err
 		}
 	}
@@ -310,8 +313,11 @@ func (v *service) startWhenFollowing(ctx context.Context) error {
 	if err := v.fault(); err != nil {
 		return err
 	}
+	waiting, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(v.initial.ctx, cancel)() // no leader may ever serve a storage that has been removed
 	for _, s := range v.storages() {
-		if _, err := s.awaitLeader(ctx); err != nil {
+		if _, err := s.awaitLeader(waiting); err != nil {
 			return err
 		}
 	}
@@ -332,8 +338,8 @@ func (v *service) lead(ctx context.Context, leader *Leader) error {
 	v.mu.Lock()
 	v.draining, v.expired = false, false
 	v.mu.Unlock()
-	for i := range v.storages() {
-		if err := v.leadStorage(ctx, i, leader); err != nil {
+	for _, s := range v.storages() {
+		if err := v.leadStorage(ctx, s, leader); err != nil {
 			return err
 		}
 	}

@@ -20,11 +20,11 @@ import (
 type servedStorage struct {
 	health.Link
 	admissions
+	*storageConfig
 
 	service *service
 	ctx     context.Context // cancelled when the storage is retired, or the service closes
 	cancel  context.CancelFunc
-	name    string
 	front   gatewayproto.Front // set before the storage belongs to the current service
 	view    atomic.Pointer[view]
 	slots   slots
@@ -89,8 +89,8 @@ var _ interface {
 	gatewayproto.Gateway
 } = (*servedStorage)(nil)
 
-func newServedStorage(v *service, name string) *servedStorage {
-	s := &servedStorage{service: v, name: name, finishes: make(map[uint64]*finish), votes: make(map[uint64]*forwardedTxn)}
+func newServedStorage(v *service, c *storageConfig) *servedStorage {
+	s := &servedStorage{service: v, storageConfig: c, finishes: make(map[uint64]*finish), votes: make(map[uint64]*forwardedTxn)}
 	s.ctx, s.cancel = context.WithCancel(v.ctx)
 	s.slots.init()
 	s.view.Store(&view{source: &source{}})
