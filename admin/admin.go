@@ -52,7 +52,7 @@ type Config struct {
 	Notes func() []string
 	// Reload applies an edited configuration or, if dryRun is set, only computes the changes. It returns
 	// one line per change, also with an error if the changes are known. It is called for one request at
-	// a time, with a deadline. If it is nil, reloading is not supported.
+	// a time, and ctx ends after five minutes without progress. If it is nil, reloading is not supported.
 	Reload func(ctx context.Context, dryRun bool) (difference []string, err error)
 	// Cluster is this host's view of its cluster, or nil if there is no cluster. Host is the name of
 	// this host, and Hosts lists all configured hosts. See [Server.Lead].
@@ -116,10 +116,10 @@ type Server struct {
 	http           *http.Server
 	registry       *prometheus.Registry
 	assets         *assets
-	growth         map[string]*growthLog // by mirror name
-	delegate       bool                  // it serves a term, and shares growth with the permanent Server; see Lead
-	host           string                // the machine's name, shown on the status page
-	isPrivate      func() bool           // see RequireOperator; may be nil
+	growth         *growthLogs
+	delegate       bool        // it serves a term, and shares growth with the permanent Server; see Lead
+	host           string      // the machine's name, shown on the status page
+	isPrivate      func() bool // see RequireOperator; may be nil
 	started        time.Time
 	sampleInterval time.Duration
 	verifier       verifier

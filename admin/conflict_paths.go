@@ -37,7 +37,8 @@ type knownPath struct {
 // addPaths sets the paths of the objects. It waits for a search until ctx is done, and reports
 // whether the search continues.
 func (s *Server) addPaths(ctx context.Context, mirror string, objects []HotObject) (pending bool) {
-	f := s.entry(mirror).paths
+	e := s.entry(mirror)
+	f := e.paths
 	if f == nil { // the storage is not a mirror
 		return false
 	}
@@ -52,7 +53,7 @@ func (s *Server) addPaths(ctx context.Context, mirror string, objects []HotObjec
 			}
 		}
 		if len(missing) > 0 && f.searching == nil {
-			s.startPathSearch(f, s.entry(mirror).mirror, missing)
+			s.startPathSearch(f, e.mirror, missing)
 		}
 		searching := f.searching
 		f.mu.Unlock()

@@ -1,7 +1,9 @@
 package admin
 
 import (
+	"maps"
 	"path/filepath"
+	"sync/atomic"
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
@@ -18,15 +20,44 @@ const (
 	growthPoll = 5 * time.Minute
 )
 
-func newGrowthLogs(cfg Config) map[string]*growthLog {
-	logs := make(map[string]*growthLog)
+// growthLogs holds the growth of each mirror.
+type growthLogs struct {
+	byMirror atomic.Pointer[map[string]*growthLog]
+	changed  chan struct{} // signals logs whose files have not been read
+}
+
+func newGrowthLogs(cfg Config) *growthLogs {
+	g := &growthLogs{changed: make(chan struct{}, 1)}
+	g.byMirror.Store(new(map[string]*growthLog))
+	dirs := make(map[string]string)
 	for name := range cfg.Mirrors {
+		dirs[name] = ""
+	}
+	maps.Copy(dirs, cfg.StateDirs)
+	g.set(dirs)
+	return g
+}
+
+// all returns the logs by mirror name. The caller must not modify the map.
+func (g *growthLogs) all() map[string]*growthLog { return *g.byMirror.Load() }
+
+// set keeps a log for exactly the mirrors in dirs. One without a directory stays in memory. Calls must not overlap.
+func (g *growthLogs) set(dirs map[string]string) {
+	logs := make(map[string]*growthLog)
+	for name, dir := range dirs {
+		if logs[name] = g.all()[name]; logs[name] != nil {
+			continue
+		}
 		logs[name] = new(growthLog)
+		if dir != "" {
+			logs[name].Path = filepath.Join(dir, growthFile)
+		}
 	}
-	for name, dir := range cfg.StateDirs {
-		logs[name] = &growthLog{Path: filepath.Join(dir, growthFile)}
+	g.byMirror.Store(&logs)
+	select {
+	case g.changed <- struct{}{}:
+	default:
 	}
-	return logs
 }
 
 // recordGrowth samples the size of each mirror once an hour, until Shutdown.
@@ -34,27 +65,29 @@ func (s *Server) recordGrowth() {
 	ticker := time.NewTicker(growthPoll)
 	defer ticker.Stop()
 	failing := make(map[string]bool)
-	save := func(name string) {
-		err := s.growth[name].Sync(s.ctx)
+	save := func(name string, log *growthLog) {
+		err := log.Sync(s.ctx)
 		if err != nil && !failing[name] && s.ctx.Err() == nil {
 			s.cfg.Logger.Warn("cannot update the growth history", "mirror", name, "err", err, "hint", "only the chart on the web page is affected")
 		}
 		failing[name] = err != nil
 	}
-	for name := range s.growth {
-		save(name)
-	}
 	for {
 		select {
 		case <-s.ctx.Done():
 			return
+		case <-s.growth.changed:
+			for name, log := range s.growth.all() {
+				save(name, log)
+			}
+			continue
 		case <-ticker.C:
 		}
-		for name, log := range s.growth {
+		for name, log := range s.growth.all() {
 			if now := s.cfg.Clock(); log.Due(now) {
 				if size := s.settledSize(name); size > 0 {
 					log.Add(sizeSample{Time: now, Bytes: size})
-					save(name)
+					save(name, log)
 				}
 			}
 		}
@@ -102,7 +135,7 @@ func (m Mirror) size() (bytes int64) {
 
 // growthOf returns the recorded sizes of a mirror, oldest first.
 func (s *Server) growthOf(mirror string) []sizeSample {
-	if log := s.growth[mirror]; log != nil {
+	if log := s.growth.all()[mirror]; log != nil {
 		return log.Samples(s.cfg.Clock())
 	}
 	return nil

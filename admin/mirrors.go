@@ -1,7 +1,7 @@
 package admin
 
-// The names of a Server's mirrors never change, but a restore closes and replaces single mirrors while the others
-// keep their operations and histories.
+// A restore closes and replaces single mirrors, and a reload adds or removes some, while the others keep their
+// operations and histories.
 
 import (
 	"context"
@@ -81,6 +81,25 @@ func (privateAPI) SetClosed(ctx context.Context, s *Server, name string, why fun
 	e := s.entry(name)
 	e.monitor, e.scheduler, e.whyClosed, e.closedAt = nil, nil, why, s.cfg.Clock()
 	s.setEntry(name, e)
+	return s.cancelJobs(ctx, name)
+}
+
+// Remove forgets a mirror of s. It cancels the mirror's operations, and waits for them until ctx is done.
+func (privateAPI) Remove(ctx context.Context, s *Server, name string) error {
+	_ = s.cancelJobs(ctx, name) // they record their results in the entry
+	s.mu.Lock()
+	all := maps.Clone(s.entries())
+	delete(all, name)
+	s.mirrors.Store(&all)
+	s.mu.Unlock()
+	return s.cancelJobs(ctx, name)
+}
+
+// SetStateDirs replaces [Config.StateDirs].
+func (privateAPI) SetStateDirs(s *Server, dirs map[string]string) { s.growth.set(dirs) }
+
+// cancelJobs cancels the operations of a mirror, and waits for them until ctx is done.
+func (s *Server) cancelJobs(ctx context.Context, name string) error {
 	own := slices.DeleteFunc(s.allJobs(), func(j *job) bool { return j.key.mirror != name || j.request.AllMirrors })
 	for _, j := range own {
 		j.cancel()
@@ -88,7 +107,7 @@ func (privateAPI) SetClosed(ctx context.Context, s *Server, name string, why fun
 	return awaitJobs(ctx, own)
 }
 
-// SetOpen replaces a closed mirror of s. What s has learned about its data no longer holds.
+// SetOpen adds a mirror to s, or replaces a closed one. What s has learned about its data no longer holds.
 func (privateAPI) SetOpen(s *Server, name string, m *raidstorage.Mirror, disks *monitor.Monitor, scheduler *autopack.Scheduler) {
 	s.scans.update(name, func(u *usageScan) { u.Last = nil })
 	s.setEntry(name, newMirrorEntry(m, disks, scheduler))

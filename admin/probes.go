@@ -3,6 +3,7 @@ package admin
 import (
 	"context"
 	"fmt"
+	"maps"
 	"net/http"
 	"slices"
 
@@ -65,8 +66,9 @@ func (s *Server) serveReadyz(w http.ResponseWriter, r *http.Request) {
 // failedReason describes a failed mirror that makes the server not ready, or returns "".
 func (s *Server) failedReason() (why string) {
 	var outdated []string
-	for _, name := range s.mirrorNames() {
-		e := s.entry(name)
+	entries := s.entries()
+	for _, name := range slices.Sorted(maps.Keys(entries)) {
+		e := entries[name]
 		st := e.status()
 		if st.Condition != raidstorage.Failed {
 			continue

@@ -78,12 +78,17 @@ func (s *Server) sitePoint(ctx context.Context, names []string, at storage.TID) 
 	// While tids are ahead of the clock, each mirror counts its own.
 	const nameEachMirror = "name a transaction of each mirror with -to MIRROR=TID,MIRROR=TID"
 	limits, now := make(points.Point), s.cfg.Clock()
+	entries := s.entries()
 	for _, name := range names {
-		last, err := s.entry(name).mirror.LastTID(ctx)
-		if limits[name] = 0; err == nil && last != 0 {
-			limits[name], err = past.Locate(ctx, s.entry(name).mirror, at, now)
+		m := entries[name].mirror
+		if m == nil { // a reload has just removed it
+			return nil, nil, &storage.InvalidError{Op: "cannot rewind", Reason: s.noMirror(name)}
 		}
-		misdated := len(s.entries()) > 1 && packtime.Ahead(max(last, at), now)
+		last, err := m.LastTID(ctx)
+		if limits[name] = 0; err == nil && last != 0 {
+			limits[name], err = past.Locate(ctx, m, at, now)
+		}
+		misdated := len(entries) > 1 && packtime.Ahead(max(last, at), now)
 		if err != nil && misdated {
 			err = fmt.Errorf("%w; %s", err, nameEachMirror)
 		}
@@ -94,7 +99,7 @@ func (s *Server) sitePoint(ctx context.Context, names []string, at storage.TID) 
 			warnings = append(warnings, fmt.Sprintf("%v is dated in the future, so it may denote another moment in mirror %s; %s", at, name, nameEachMirror))
 		}
 	}
-	tracker := points.Of(s.entry(names[0]).mirror)
+	tracker := points.Of(entries[names[0]].mirror)
 	if tracker == nil {
 		if len(limits) > 1 {
 			warnings = append(warnings, points.Unknown)
@@ -126,16 +131,18 @@ func (s *Server) exactPoint(ctx context.Context, text string) (points.Point, err
 	if err != nil {
 		return refuse(err.Error())
 	}
+	entries := s.entries()
 	for name := range ends {
-		if s.entry(name).mirror == nil {
+		if entries[name].mirror == nil {
 			return refuse(s.noMirror(name))
 		}
 	}
 	isOmitted := func(site []string) bool {
 		return !slices.ContainsFunc(site, func(name string) bool { return ends[name] != 0 })
 	}
-	for _, name := range slices.Concat(slices.DeleteFunc(s.declaredSites().Groups(s.mirrorNames()), isOmitted)...) {
-		found, _, err := compare.FirstFrom(ctx, s.entry(name).mirror, max(ends[name], 1), storage.MaxTID)
+	groups := s.declaredSites().Groups(slices.Sorted(maps.Keys(entries)))
+	for _, name := range slices.Concat(slices.DeleteFunc(groups, isOmitted)...) {
+		found, _, err := compare.FirstFrom(ctx, entries[name].mirror, max(ends[name], 1), storage.MaxTID)
 		if err != nil {
 			return nil, err
 		} else if found != ends[name] {
@@ -149,9 +156,10 @@ func (s *Server) exactPoint(ctx context.Context, text string) (points.Point, err
 // restOfSite returns [Rewind.SitePoint] and the warnings for q, which rewinds a single mirror to the transaction to.
 func (s *Server) restOfSite(ctx context.Context, q *request, to storage.TID) (sitePoint *string, warnings []string) {
 	name, asked, declared := q.name, storage.TID(q.body.Through), s.declaredSites()
-	related := slices.DeleteFunc(s.mirrorNames(), func(other string) bool { return !declared.Related(name, other) })
+	entries := s.entries()
+	related := slices.DeleteFunc(slices.Sorted(maps.Keys(entries)), func(other string) bool { return !declared.Related(name, other) })
 	for _, other := range related {
-		if found, _, _ := compare.FirstFrom(ctx, s.entry(other).mirror, asked, asked); found == asked && to != asked {
+		if found, _, _ := compare.FirstFrom(ctx, entries[other].mirror, asked, asked); found == asked && to != asked {
 			warnings = append(warnings, fmt.Sprintf("transaction %v belongs to mirror %s, so it counts only as a time in mirror %s", asked, other, name))
 		}
 	}

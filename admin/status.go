@@ -3,6 +3,7 @@ package admin
 import (
 	"context"
 	"fmt"
+	"maps"
 	"net/http"
 	"slices"
 	"strings"
@@ -217,9 +218,10 @@ func (s *Server) Status() Status {
 	if s.cfg.Notes != nil {
 		st.Notes = s.cfg.Notes()
 	}
-	for _, name := range s.mirrorNames() {
+	entries := s.entries()
+	for _, name := range slices.Sorted(maps.Keys(entries)) {
 		backups := s.backups(name) // first, because it may update the mirror's warnings
-		m := s.mirrorOf(name, s.entry(name))
+		m := s.mirrorOf(name, entries[name])
 		m.Backups, m.Site = backups, s.declaredSites().SiteOf(name)
 		s.addJobs(&m)
 		hosts := s.backendHosts(m, st.Cluster)

@@ -29,6 +29,8 @@ type Mirror struct {
 	AutoRecover bool
 	// CacheBytes sets [raidstorage.Config.CacheBytes]. Load lowers the default if there are many mirrors.
 	CacheBytes int64
+	// CacheLowered means that Load has done so. A running mirror keeps its cache when others are added or removed.
+	CacheLowered bool
 	// SpareAfter sets [raidstorage.Config.SpareAfter]. Zero selects the default.
 	SpareAfter time.Duration
 	CatchUp    raidstorage.CatchUp
@@ -114,10 +116,12 @@ func limitDefaultCaches(storages []Storage) {
 	}
 	for _, m := range unset {
 		if share := total / int64(len(unset)); share < recordcache.DefaultBytes {
-			m.CacheBytes = share
+			m.CacheBytes, m.CacheLowered = share, true
 		}
 	}
 }
+
+func (m *Mirror) hasDefaultCache() bool { return m.CacheBytes == 0 || m.CacheLowered }
 
 // Reload policies.
 const (

@@ -81,7 +81,7 @@ func (o *Opened) startBackups(name, host string) {
 	if o.term != nil {
 		term = o.term.Number()
 	}
-	o.backups[name].Related = len(o.backups) > 1
+	o.backups[name].Related.Store(len(o.backups) > 1)
 	o.backups[name].Start(o.Mirrors[name], host, term)
 	o.closers = append(o.closers, resource{o.backups[name], name})
 }

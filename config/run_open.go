@@ -59,7 +59,7 @@ type Opened struct {
 	closers, storages, stores, locks []resource
 
 	backups   map[string]*jobs.BackupSet // by mirror name
-	spools    map[string]*spool          // by storage name; the map never changes
+	spools    map[string]*spool          // by storage name
 	published atomic.Pointer[published]
 	siblings  *siblings.Set
 	disks     turns.Disks     // of all storages

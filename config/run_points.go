@@ -26,6 +26,24 @@ func (o *Opened) trackPoints(ctx context.Context, storages []Storage) {
 	for name := range start {
 		start[name], _ = o.Storages[name].LastTID(ctx) // after an error, no point is usable until its first commit
 	}
+	o.startTracker(start)
+}
+
+// trackOnlyMirror starts the tracker before a second mirror is added. The first one has clients, and the tracker
+// must see the vote of every transaction that ends after its start.
+func (o *Opened) trackOnlyMirror(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, defaultCallTimeout)
+	defer cancel()
+	for name, m := range o.Mirrors {
+		start := func() { o.startTracker(points.Point{name: m.Status().LastTID}) }
+		if err := health.Of(m).(points.Pauser).BetweenCommits(ctx, start); err != nil {
+			return fmt.Errorf("wait for the commit in progress in storage %s: %w", name, err)
+		}
+	}
+	return nil
+}
+
+func (o *Opened) startTracker(start points.Point) {
 	o.tracker = points.New(start, o.term != nil)
 	o.tracker.Follow(o.siblings.Sites)
 	o.tracker.Find = o.findPoint

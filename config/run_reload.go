@@ -161,7 +161,7 @@ func (m *Mirror) differsInPackGC(v Storage) bool {
 func compareMirrors(from, to *Mirror, keys func(*Mirror, *raidstorage.Config) []mirrorKey) (changes, fixed []string) {
 	changes = sectionChanges(from, to)
 	// UseUmask is reported as a change of <runner>, and Force applies only to a start.
-	compared := []any{&to.Members, &to.Backups, &to.UseUmask, &to.Force, &to.PackGCSet}
+	compared := []any{&to.Members, &to.Backups, &to.UseUmask, &to.Force, &to.PackGCSet, &to.CacheLowered}
 	if from.PackGCSet != to.PackGCSet && len(changes) == 0 { // otherwise it is part of a backend's change
 		changes = append(changes, map[bool]string{true: "pack-gc: set on all backends", false: "pack-gc: no longer set on all backends"}[to.PackGCSet])
 	}
@@ -173,6 +173,7 @@ func compareMirrors(from, to *Mirror, keys func(*Mirror, *raidstorage.Config) []
 		compared = append(compared, k.field)
 		switch {
 		case k.text == before[i].text:
+		case k.field == &to.CacheBytes && from.hasDefaultCache() && to.hasDefaultCache():
 		case k.live:
 			changes = append(changes, fmt.Sprintf("%s: %s instead of %s", k.name, k.text, before[i].text))
 		default:

@@ -93,15 +93,24 @@ func (o *Opened) reopen(ctx context.Context, c *Config, closed []Storage, logger
 	if err != nil {
 		return err
 	}
-	ends := make(points.Point)
-	for _, v := range closed {
-		if ends[v.Name], err = o.Storages[v.Name].LastTID(ctx); err != nil {
-			return &opening.StorageError{Name: v.Name, Err: err}
-		}
+	ends, err := o.endsOf(ctx, closed)
+	if err != nil {
+		return err
 	}
 	if o.tracker != nil {
 		o.tracker.Restart(ends)
 		o.attachTracker(ends)
 	}
 	return nil
+}
+
+// endsOf returns the last transactions of some open storages.
+func (o *Opened) endsOf(ctx context.Context, some []Storage) (_ points.Point, err error) {
+	ends := make(points.Point)
+	for _, v := range some {
+		if ends[v.Name], err = o.Storages[v.Name].LastTID(ctx); err != nil {
+			return nil, &opening.StorageError{Name: v.Name, Err: err}
+		}
+	}
+	return ends, nil
 }

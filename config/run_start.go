@@ -1,6 +1,6 @@
 package config
 
-// A standalone start, a takeover and the end of a restore all open their storages with openStorages.
+// A standalone start, a takeover, a reload and the end of a restore all open their storages with openStorages.
 
 import (
 	"cmp"
@@ -21,10 +21,18 @@ import (
 // openFunc opens a storage.
 type openFunc = func(context.Context) (storage.Storage, error)
 
-// published holds the maps of an [Opened] for the goroutines that run while mirrors are reopened. It is immutable.
+// published holds the maps of an [Opened] for the goroutines that run while mirrors are opened or closed. It is immutable.
 type published struct {
 	storages map[string]storage.Storage
 	backups  map[string]*jobs.BackupSet
+	spools   map[string]*spool
+}
+
+func (o *Opened) publish() {
+	for _, set := range o.backups {
+		set.Related.Store(len(o.backups) > 1)
+	}
+	o.published.Store(&published{maps.Clone(o.Storages), maps.Clone(o.backups), maps.Clone(o.spools)})
 }
 
 func (o *Opened) current() *published { return cmp.Or(o.published.Load(), &published{}) }
@@ -187,6 +195,6 @@ func (o *Opened) startAllJobs(c *Config, opened []Storage, logger *slog.Logger) 
 			return err
 		}
 	}
-	o.published.Store(&published{maps.Clone(o.Storages), maps.Clone(o.backups)})
+	o.publish()
 	return nil
 }

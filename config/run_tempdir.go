@@ -41,7 +41,12 @@ func (s *spool) outOfService() (names []string) {
 }
 
 // TempDirs is like [Config.TempDirs] for one storage of o. It follows reloads, and omits the backends that are out of service.
-func (privateAPI) TempDirs(o *Opened, name string) []string { return o.spools[name].dirs() }
+func (privateAPI) TempDirs(o *Opened, name string) []string {
+	if s := o.current().spools[name]; s != nil {
+		return s.dirs()
+	}
+	return nil
+}
 
 // OutOfService returns the failed and disabled backends of a mirror.
 func (privateAPI) OutOfService(o *Opened, name string) []string { return o.spools[name].outOfService() }

@@ -323,3 +323,14 @@ func TestOperatingManualSecuresTheAdminAPI(t *testing.T) {
 	e.replace = []string{"db1.example.org:8180", restart(manual.Find(t, "security.md", "Use HTTPS > <ssl>"))}
 	e.follow(manual.Find(t, "security.md", "-ssl-authenticate ca.pem"), exitClean)
 }
+
+func TestOperatingManualAddsAndRemovesADatabase(t *testing.T) {
+	e := newExampleServer(t)
+	must(t, os.Mkdir(e.disk(1)+"/shop", 0o700), os.Mkdir(e.disk(2)+"/shop", 0o700))
+	shop := e.localize(manual.Find(t, "operating.md", "<raidstorage shop>").Text)
+	e.edit("<zeo>", shop+"<zeo>")
+	e.follow(manual.Find(t, "operating.md", "Add or remove a database > zeoraid reload"), exitClean)
+	e.do("verify", "-mirror", "shop")
+	e.edit(shop, "")
+	e.do("reload")
+}

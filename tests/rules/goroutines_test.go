@@ -31,6 +31,7 @@ func starters() []string {
 		"admin/jobs.go startJob",                                            // Server.Shutdown waits
 		"admin/page_history.go startHistory",                                // Server.Shutdown waits
 		"admin/page_history.go startRecording",                              // Server.Shutdown waits
+		"admin/reload.go runReload",                                         // waits itself
 		"admin/page_hosts.go startCount",                                    // Server.Shutdown waits
 		"archive/s3/limit.go wait",                                          // waits itself
 		"cmd/zeoraid/check_sites.go sampleStorages",                         // waits itself
@@ -44,6 +45,8 @@ func starters() []string {
 		"cmd/zeoraid/internal/daemon/signals.go handleSignals",              // stop waits
 		"cmd/zeoraid/internal/daemon/standalone.go watchMirrors",            // stopWatching waits
 		"cmd/zeoraid/internal/daemon/loss_hints.go offerBackups",            // waits itself
+		"cmd/zeoraid/internal/daemon/databases.go set",                      // a later set waits
+		"cmd/zeoraid/internal/daemon/databases_standalone.go inServeLoop",   // waits itself
 		"cmd/zeoraid/internal/daemon/standalone.go serve",                   // waits itself
 		"cmd/zeoraid/internal/daemon/starting.go serveStartup",              // stop waits
 		"cmd/zeoraid/internal/daemon/service.go goServe",                    // the owner of the group waits
@@ -96,7 +99,8 @@ func starters() []string {
 		"internal/zeo/gateway/gateway.go startFollowing",                    // stopFollowing waits
 		"internal/zeo/gateway/service.go spawn",                             // service.close waits
 		"internal/zeo/gateway/service.go follow",                            // waits itself
-		"internal/zeo/gateway/renew.go followStorage",                       // waits itself
+		"internal/zeo/gateway/change.go begin",                              // service.follow or RunProxy waits
+		"internal/zeo/gateway/renew.go followAndInstall",                    // waits itself
 		"internal/zeo/gateway/follow.go findLeader",                         // waits itself
 		"internal/zeo/gateway/proxy.go RunProxy",                            // waits itself
 		"internal/zeo/gateway/link.go run",                                  // waits itself

@@ -44,6 +44,15 @@ func privateMethods() map[string]string {
 		"admin.SetClosed": "a mirror is closed for a restore",
 		"admin.SetOpen":   "it is open again",
 
+		// A reload adds or removes databases.
+		"admin.Remove":       "a mirror is removed",
+		"admin.SetStateDirs": "the growth of the current mirrors is recorded",
+		"config.Forget":      "closed mirrors leave the open ones",
+		"config.Join":        "added mirrors join them",
+		"config.OpenApart":   "added mirrors open while the others are served",
+		"zeoserver.Add":      "one more storage is served",
+		"zeoserver.Remove":   "a suspended storage becomes unknown",
+
 		// Access to the server of zeoraid. A custom server chooses its own listeners.
 		"admin.RequireOperator": "the admin port admits no user whom the ZEO addresses keep out",
 

@@ -73,9 +73,9 @@ type Tracker struct {
 
 	seed    maphash.Seed
 	started time.Time
-	byName  map[string]*Mirror
 
-	mu       sync.Mutex        // guards the fields below, and those of the sites, mirrors and votes
+	mu       sync.Mutex // guards the fields below, and those of the sites, mirrors and votes
+	byName   map[string]*Mirror
 	clock    uint64            // orders the events
 	claimed  bool              // no further reservation is expected
 	current  func() *sites.Map // may be nil
@@ -125,6 +125,12 @@ type Tracked interface {
 	Tracked() *Mirror
 }
 
+// Pauser is implemented by the [health.Monitor] of a mirror.
+type Pauser interface {
+	// BetweenCommits calls do while no transaction has voted, or is in doubt.
+	BetweenCommits(ctx context.Context, do func()) error
+}
+
 // Of returns the observer of s, or nil unless s is one of several mirrors of a running server.
 func Of(s storage.Storage) *Mirror {
 	if t, ok := health.Of(s).(interface{ Tracked() *Mirror }); ok {
@@ -137,11 +143,32 @@ func Of(s storage.Storage) *Mirror {
 // because standbys may still repeat the votes of the previous leader.
 func New(start Point, takeover bool) *Tracker {
 	t := &Tracker{seed: maphash.MakeSeed(), started: time.Now(), claimed: !takeover, byName: make(map[string]*Mirror)}
+	t.declared = sites.New(nil, nil)
+	t.Add(start)
+	return t
+}
+
+// Add observes further mirrors, which end at start. Their sites forget the earlier points.
+func (t *Tracker) Add(start Point) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
 	for name, end := range start {
 		t.byName[name] = &Mirror{Tracker: t, name: name, open: make(map[*Vote]struct{}), end: end}
 	}
-	t.groupLocked(sites.New(nil, nil))
-	return t
+	if t.current != nil {
+		t.declared = t.current()
+	}
+	t.regroupLocked()
+}
+
+// Remove forgets closed mirrors, whose observers must not be used any more. Their sites forget the earlier points.
+func (t *Tracker) Remove(names ...string) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, name := range names {
+		delete(t.byName, name)
+	}
+	t.regroupLocked()
 }
 
 // Follow divides the mirrors into sites, now and whenever a vote finds that current returns another map. A site
@@ -154,11 +181,15 @@ func (t *Tracker) Follow(current func() *sites.Map) {
 }
 
 func (t *Tracker) groupLocked(declared *sites.Map) {
-	if declared == t.declared {
-		return
+	if declared != t.declared {
+		t.declared = declared
+		t.regroupLocked()
 	}
-	t.declared, t.sites = declared, nil
-	for _, names := range declared.Groups(slices.SortedFunc(maps.Keys(t.byName), Compare)) {
+}
+
+func (t *Tracker) regroupLocked() {
+	t.sites = nil
+	for _, names := range t.declared.Groups(slices.SortedFunc(maps.Keys(t.byName), Compare)) {
 		s := t.byName[names[0]].site
 		if s == nil || !slices.EqualFunc(s.mirrors, names, func(m *Mirror, name string) bool { return m.name == name }) {
 			s = t.newSiteLocked(names)
@@ -216,8 +247,12 @@ func (s *site) forgetPartsLocked(index int) {
 	}
 }
 
-// Mirror returns the observer of a mirror that was passed to [New].
-func (t *Tracker) Mirror(name string) *Mirror { return t.byName[name] }
+// Mirror returns the observer of a mirror that was passed to [New] or [Tracker.Add].
+func (t *Tracker) Mirror(name string) *Mirror {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.byName[name]
+}
 
 // Hold stands for a vote that an earlier leader has answered, and whose other parts are unknown. No
 // point separates the transactions that are committed until release has been called, and the votes

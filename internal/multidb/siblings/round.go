@@ -24,9 +24,9 @@ func abandoning(timeout time.Duration) deadline.Policy {
 
 // round is one use of a [Set], with the storages and sites that it had at the beginning. One goroutine owns it.
 type round struct {
-	members []*member // by name
-	sites   *sites.Map
-	own     *member // the storage that is packed or examined, or nil
+	*roster
+	sites *sites.Map
+	own   *member // the storage that is packed or examined, or nil
 
 	thorough bool          // earlier results are checked again
 	slice    time.Duration // if not 0, how long a survey reads each log
@@ -41,18 +41,29 @@ func (s *Set) newRound(ctx context.Context) (*round, error) {
 	current := s.current.Load()
 	select {
 	case <-current.opened:
-		return &round{members: current.members, sites: s.Sites(), surveys: make(map[*member]*survey), silent: make(map[*member]error)}, nil
+		return &round{roster: current, sites: s.Sites(), surveys: make(map[*member]*survey), silent: make(map[*member]error)}, nil
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
 }
 
+// newRound waits until the storage belongs to the set. A mirror that is being added may already be repeating a pack.
 func (s *Siblings) newRound(ctx context.Context) (*round, error) {
-	r, err := s.set.newRound(ctx)
-	if err == nil {
-		r.own, r.thorough = r.member(s.name), true
+	for {
+		r, err := s.set.newRound(ctx)
+		if err != nil {
+			return nil, err
+		}
+		if r.own = r.member(s.name); r.own != nil {
+			r.thorough = true
+			return r, nil
+		}
+		select {
+		case <-r.replaced:
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		}
 	}
-	return r, err
 }
 
 // member returns the named storage, or nil.

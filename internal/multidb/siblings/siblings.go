@@ -32,10 +32,15 @@ type Set struct {
 	views    sync.Map      // the *Siblings, by name
 }
 
-// roster is the storages of a [Set] until one of them is reopened.
+// roster is the storages of a [Set] until one is reopened, added or removed.
 type roster struct {
-	opened  chan struct{} // closed when members is complete
-	members []*member     // by name; until then, those of the previous roster
+	opened   chan struct{} // closed when members is complete
+	members  []*member     // by name; until then, those of the previous roster
+	replaced chan struct{} // closed when there is a later roster
+}
+
+func newRoster(previous []*member) *roster {
+	return &roster{opened: make(chan struct{}), members: previous, replaced: make(chan struct{})}
 }
 
 // member is a storage of a [Set].
@@ -62,7 +67,7 @@ func (m *member) options() *Options { return m.view.options.Load() }
 // mirror repeats an interrupted pack as soon as it is open itself.
 func NewSet() *Set {
 	s := &Set{Logger: slog.New(slog.DiscardHandler), changed: make(chan struct{}, 1)}
-	s.current.Store(&roster{opened: make(chan struct{})})
+	s.current.Store(newRoster(nil))
 	return s
 }
 
@@ -85,7 +90,9 @@ func (s *Set) wake() {
 // Reopening makes new searches wait for the next [Set.Opened]. A search that has begun with a storage that is
 // now closed keeps all garbage.
 func (s *Set) Reopening() {
-	s.current.Store(&roster{opened: make(chan struct{}), members: s.current.Load().members})
+	previous := s.current.Load()
+	s.current.Store(newRoster(previous.members))
+	close(previous.replaced)
 }
 
 // Opened supplies all storages, once after [NewSet] and after each [Set.Reopening].
@@ -122,7 +129,7 @@ type Siblings struct {
 	skipUnreadable atomic.Bool
 	complete       atomic.Bool
 	unknown        atomic.Pointer[Unknown] // of the last pack
-	alone          atomic.Bool             // the server has no other storage, and none is missing
+	alone          atomic.Pointer[roster]  // one that has no other storage, while none is missing
 }
 
 // Options describes a storage.
@@ -146,9 +153,9 @@ func (s *Siblings) NoGC() bool { return s != nil && s.options.Load().NoGC }
 // Sites is like [Set.Sites].
 func (s *Siblings) Sites() *sites.Map { return s.set.Sites() }
 
-// Any reports whether a pack may have to consider other storages. Once false, it stays so until [Siblings.Inherit].
-// s may be nil.
-func (s *Siblings) Any() bool { return s != nil && !s.alone.Load() }
+// Any reports whether a pack may have to consider other storages. Once false, it stays so until [Siblings.Inherit]
+// or [Set.Reopening]. s may be nil.
+func (s *Siblings) Any() bool { return s != nil && s.alone.Load() != s.set.current.Load() }
 
 // SkipUnreadable sets whether searches assume that the unreadable records of siblings refer to nothing.
 // s may be nil.

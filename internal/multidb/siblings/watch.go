@@ -25,6 +25,8 @@ const (
 	thoroughInterval = 5 * time.Minute
 	// finalTimeout bounds the round at a stop, for which a successor may be waiting.
 	finalTimeout = time.Second
+	// removalTimeout bounds the round before a storage is removed, for which no client waits.
+	removalTimeout = 10 * time.Second
 
 	// warningSite is the kind of the warning that the data contradicts a <site> section.
 	warningSite = "site-mismatch"
@@ -43,9 +45,24 @@ type watcher struct {
 // Watch keeps the surveys, the referrers and the warnings of the mirrors up to date, until the result is closed.
 // That must precede the closing of the storages.
 func (s *Set) Watch() io.Closer {
-	w := &watcher{set: s, failed: make(map[*member]bool), failedNotes: make(map[*member]bool)}
+	w := s.newWatcher()
 	w.stop = background.Go(context.Background(), w.run)
 	return w
+}
+
+func (s *Set) newWatcher() *watcher {
+	return &watcher{set: s, failed: make(map[*member]bool), failedNotes: make(map[*member]bool)}
+}
+
+// RecordReferences adds the last commits of all storages to the referrers, because some are about to be removed
+// (rule K21). It does not wait for a disk that hangs.
+func (s *Siblings) RecordReferences(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, removalTimeout)
+	defer cancel()
+	_ = deadline.Do(ctx, abandoning(removalTimeout), func(ctx context.Context) error {
+		s.set.newWatcher().finish(ctx, removalTimeout)
+		return nil
+	})
 }
 
 func (w *watcher) run(ctx context.Context) {
@@ -109,18 +126,18 @@ func (w *watcher) Close() error {
 	defer cancel()
 	_ = deadline.Do(ctx, abandoning(finalTimeout), func(ctx context.Context) error {
 		w.stop()
-		w.finish(ctx)
+		w.finish(ctx, finalTimeout)
 		return nil
 	})
 	return nil
 }
 
 // finish adds the last commits, because the next start may lack their storage.
-func (w *watcher) finish(ctx context.Context) {
+func (w *watcher) finish(ctx context.Context, timeout time.Duration) {
 	if r, err := w.set.newRound(ctx); err == nil {
 		// Only a storage outside a mirror can return as an older copy, so only its last transaction matters.
 		r.thorough = slices.ContainsFunc(r.members, func(m *member) bool { return m.mirror() == nil })
-		r.slice = finalTimeout / time.Duration(2*len(r.members))
+		r.slice = timeout / time.Duration(2*len(r.members))
 		w.play(ctx, r)
 	}
 }

@@ -12,8 +12,9 @@ import (
 // Every part of a server gets a logger that is derived from this one, and finds its own target there
 // with [TargetOf].
 func WithServer(logger *slog.Logger, t Target, several bool) *slog.Logger {
-	h := handler{Handler: logger.Handler(), server: new(atomic.Pointer[Target]), several: several}
+	h := handler{Handler: logger.Handler(), server: new(atomic.Pointer[Target]), several: new(atomic.Bool)}
 	h.server.Store(&t)
+	h.several.Store(several)
 	return slog.New(h)
 }
 
@@ -25,6 +26,9 @@ func SetAdmin(logger *slog.Logger, address string) {
 		h.server.Store(&t)
 	}
 }
+
+// SetSeveral is like [SetAdmin], for whether the server has several storages.
+func SetSeveral(logger *slog.Logger, several bool) { handlerOf(logger).several.Store(several) }
 
 // WithBackup returns a logger whose hints are about the <backup> section with the given name. archive
 // is as in [Target].
@@ -60,7 +64,7 @@ func TargetOf(logger *slog.Logger) Target {
 type handler struct {
 	slog.Handler
 	server          *atomic.Pointer[Target]
-	several         bool
+	several         *atomic.Bool
 	storage, backup string
 	archive         []string
 	hasBackend      bool // see WithBackend
@@ -68,7 +72,7 @@ type handler struct {
 
 func (h handler) target() Target {
 	t := *h.server.Load()
-	if t.Archive = h.archive; h.several {
+	if t.Archive = h.archive; h.several.Load() {
 		t.Mirror = h.storage
 	}
 	if h.backup != "" {

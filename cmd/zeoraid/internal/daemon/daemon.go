@@ -25,7 +25,9 @@ import (
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/disk/fileproc"
 	"github.com/zeoraid/raidstorage/internal/disk/rescue"
+	diskturns "github.com/zeoraid/raidstorage/internal/disk/turns"
 	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
+	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/internal/setup/localuser"
 	"github.com/zeoraid/raidstorage/internal/setup/readiness"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
@@ -73,6 +75,7 @@ type daemon struct {
 	// applied returns the last configuration file that the start, a reload or a restore has applied.
 	applied func() *config.Config
 
+	disks       *diskturns.Disks // may be nil; see withDisks
 	files       *fileproc.Process
 	changedUser bool                             // to that of <runner>
 	loaded      map[string]string                // see readiness.Server; constant while the checks run
@@ -124,6 +127,7 @@ func Run(ctx context.Context, opts Options) error {
 
 	d := &daemon{Options: opts, logger: logger, systemd: manager, decisions: newDecisions(ctx, cfg.HostStateDir(), logger)}
 	d.files, d.changedUser, d.loaded = files, os.Geteuid() != startedAs, make(map[string]string)
+	d.disks = openargs.Of(ctx).Disks
 	defer d.removePID()
 	if err := d.run(progress.WithBoard(ctx, &d.startup)); err != nil {
 		lines := opening.Lines(err)

@@ -58,7 +58,7 @@ func (s *standalone) noteMirrors(ctx context.Context) {
 		ids[name] = m.Status().Membership.Mirror
 	}
 	for name, dir := range s.openStateDirs() {
-		if s.halts[name] == nil {
+		if s.halts[name] == nil { // also that of the only mirror, when a second one is added
 			s.halts[name] = s.noteHalt(ctx, name, dir, s.opened.Mirrors[name])
 		}
 		if len(ids) < 2 {
@@ -81,7 +81,8 @@ func (s *standalone) noteClosed(names []string) {
 	}
 }
 
-// noteHalt voids the note of the last run, and keeps it current. Call closed after closing m.
+// noteHalt voids the note of the last run, and keeps it current. Call closed after closing m. It is nil if m
+// has always been the only mirror.
 func (d *daemon) noteHalt(ctx context.Context, name, dir string, m *raidstorage.Mirror) (closed func()) {
 	guard, tracker := diskguard.New(dir), points.Of(m)
 	noted := new(points.Halt) // unequal to every note
@@ -97,7 +98,7 @@ func (d *daemon) noteHalt(ctx context.Context, name, dir string, m *raidstorage.
 		noted = h
 	}
 	if note(nil); tracker == nil {
-		return func() {}
+		return nil
 	}
 	stop := background.Go(ctx, func(ctx context.Context) { poll(ctx, decisionInterval, func() { note(haltOf(m)) }) })
 	return func() {

@@ -35,8 +35,8 @@ func (s *standalone) applyDecision(ctx context.Context) {
 	for _, c := range d.Choices {
 		names = append(names, c.Mirror)
 	}
-	addsMirror := slices.ContainsFunc(names, func(name string) bool { return stateDirs(s.Started)[name] == "" })
-	if addsMirror || len(names) == len(s.Started.Storages) {
+	addsMirror := slices.ContainsFunc(names, func(name string) bool { return mirrorNamed(s.current.Load(), name) == nil })
+	if addsMirror || len(names) == len(s.current.Load().Storages) {
 		s.stop(errReopen)
 		return
 	}
@@ -54,6 +54,7 @@ func (s *standalone) applyDecision(ctx context.Context) {
 			s.closures.set(name, closure{failure: strings.ReplaceAll(err.Error(), "\n", "; ")})
 		}
 	}
+	s.announceReady()
 	s.watchMirrors(ctx)
 }
 
@@ -97,10 +98,10 @@ func (s *standalone) closeMirrors(names []string) {
 	s.noteClosed(names)
 }
 
-// warnIfUnclean only logs err, because a failed disk may be the reason for the restore.
+// warnIfUnclean only logs err, because a failed disk may be the reason for the restore or the removal.
 func (s *standalone) warnIfUnclean(err error) {
 	if err != nil {
-		s.logger.Warn("unclean shutdown before a restore", "err", err)
+		s.logger.Warn("unclean shutdown of a mirror", "err", err)
 	}
 	if unsaved, ok := errors.AsType[*rescue.UnsavedError](err); ok {
 		s.unsaved = append(s.unsaved, unsaved.Group)
@@ -108,7 +109,7 @@ func (s *standalone) warnIfUnclean(err error) {
 }
 
 func (s *standalone) closedMirrors() []string {
-	return slices.DeleteFunc(slices.Sorted(maps.Keys(stateDirs(s.Started))), func(name string) bool { return s.opened.Mirrors[name] != nil })
+	return slices.DeleteFunc(mirrorNames(s.current.Load()), func(name string) bool { return s.opened.Mirrors[name] != nil })
 }
 
 // rereadMirrors takes the sections of the named mirrors from the file, as the command has done. The operator may

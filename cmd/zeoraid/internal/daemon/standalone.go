@@ -25,19 +25,21 @@ import (
 type standalone struct {
 	*service
 	listeners     []net.Listener
-	decided       chan struct{} // signals a new decision
-	api           *admin.Server // nil if the admin API is disabled
-	adminListener net.Listener  // likewise
+	decided       chan struct{}              // signals a new decision
+	changes       chan func(context.Context) // see inServeLoop
+	api           *admin.Server              // nil if the admin API is disabled
+	adminListener net.Listener               // likewise
 	// current is the configuration in effect.
 	current atomic.Pointer[config.Config]
 	// changing is held during a reload or a restore, which alone change current and the set of open mirrors.
-	changing     sync.Mutex
-	cancelReload atomic.Pointer[context.CancelCauseFunc] // of the latest one
-	closures     closures
-	checks       *checkWarnings
-	stopWatching func()            // ends what watchMirrors has begun
-	halts        map[string]func() // the results of noteHalt for the open mirrors
-	unsaved      []*rescue.Group   // still saving the deleted files of mirrors that a restore has closed
+	changing       sync.Mutex
+	cancelReload   atomic.Pointer[context.CancelCauseFunc] // of the latest one
+	closures       closures
+	closureReports *mirrorTasks // they run reportClosure
+	checks         *checkWarnings
+	stopWatching   func()            // ends what watchMirrors has begun
+	halts          map[string]func() // the results of noteHalt for the open mirrors
+	unsaved        []*rescue.Group   // still saving the deleted files of mirrors that a restore has closed
 }
 
 func (s *standalone) announceDecision() {
@@ -53,7 +55,8 @@ func (d *daemon) runStandalone(ctx context.Context) (err error) {
 	if err := d.checkAddressesFree(ctx); err != nil {
 		return err
 	}
-	s := &standalone{decided: make(chan struct{}, 1), halts: make(map[string]func())}
+	s := &standalone{decided: make(chan struct{}, 1), changes: make(chan func(context.Context)), halts: make(map[string]func())}
+	s.closureReports = newMirrorTasks(s.reportClosure)
 	s.current.Store(d.Started)
 	d.applied = s.current.Load
 	var isOpen atomic.Bool
@@ -190,7 +193,7 @@ func (s *standalone) standaloneAdmin(ctx context.Context) (api *admin.Server, l 
 }
 
 // apply implements applyFunc.
-func (s *standalone) apply(ctx context.Context, file *config.Config, dryRun bool) ([]string, error) {
+func (s *standalone) apply(ctx context.Context, file *config.Config, dryRun bool) (lines []string, err error) {
 	refusal := &storage.InvalidError{Op: "reload", Reason: errRestoring.Error() + "; repeat the reload when it has ended"}
 	if !s.changing.TryLock() {
 		return nil, refusal
@@ -202,7 +205,11 @@ func (s *standalone) apply(ctx context.Context, file *config.Config, dryRun bool
 	if closed := s.closedMirrors(); len(closed) > 0 {
 		return nil, &storage.InvalidError{Op: "reload", Reason: "mirror " + closed[0] + ": " + s.whyClosed(closed[0])}
 	}
-	lines, err := reloadMirrors(ctx, s.opened, s.current.Load(), file, s.logger, dryRun, s.current.Store)
+	if changedDatabases(s.current.Load(), file).isEmpty() {
+		lines, err = reloadMirrors(ctx, s.opened, s.current.Load(), file, s.logger, dryRun, s.current.Store)
+	} else {
+		lines, err = s.changeDatabases(ctx, file, dryRun)
+	}
 	if errors.Is(err, context.Canceled) && context.Cause(ctx) == errRestoring {
 		return lines, refusal
 	}
@@ -225,12 +232,15 @@ func (s *standalone) lockForRestore(ctx context.Context) error {
 	return nil
 }
 
-// watchMirrors announces that the server is ready, and starts the checks and warnings of the mirrors that are open now.
-func (s *standalone) watchMirrors(ctx context.Context) {
+func (s *standalone) announceReady() {
 	s.writePID()
 	s.printReady(s.listeners, s.adminListener)
 	s.logger.Info("ready", "listeners", len(s.listeners), "storages", s.storageNames())
 	s.systemd.ready("Serving")
+}
+
+// watchMirrors starts the checks and warnings of the mirrors that are open now.
+func (s *standalone) watchMirrors(ctx context.Context) {
 	s.stopWatching = background.Go(ctx, func(ctx context.Context) {
 		var group sync.WaitGroup
 		defer group.Wait()
@@ -253,9 +263,9 @@ func (s *standalone) serve(ctx context.Context) error {
 	if s.api != nil {
 		group.Go(func() error { return s.api.Serve(s.adminListener) })
 	}
-	for name := range s.opened.Mirrors {
-		defer background.Go(serving, func(ctx context.Context) { s.reportClosure(ctx, name) })()
-	}
+	s.closureReports.set(serving, mirrorNames(s.current.Load()))
+	defer s.closureReports.set(serving, nil)
+	s.announceReady()
 	s.watchMirrors(serving)
 	defer func() { s.stopWatching() }()
 	s.accept(&group, s.listeners, fail)
@@ -264,6 +274,8 @@ func (s *standalone) serve(ctx context.Context) error {
 		case <-serving.Done():
 		case <-s.decided:
 			s.applyDecision(serving)
+		case change := <-s.changes:
+			change(serving)
 		}
 	}
 
