@@ -87,9 +87,5 @@ func (s *Server) reload(q *request) {
 	if q.body.DryRun {
 		done = "a reload would make these changes"
 	}
-	q.run(s.ctx, nil, done, func(ctx context.Context, j *job) {
-		ctx, cancel := context.WithTimeout(ctx, reloadTimeout)
-		defer cancel()
-		j.difference, j.err = s.cfg.Reload(ctx, q.body.DryRun)
-	})
+	q.reload(done)
 }
