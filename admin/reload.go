@@ -2,12 +2,14 @@ package admin
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/background"
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/base/progress"
 	"github.com/zeoraid/raidstorage/internal/text/present"
 )
@@ -15,7 +17,34 @@ import (
 const reloadProgressInterval = 200 * time.Millisecond
 
 // reload runs a reload, and streams its progress and its result. done is the text for success.
-func (q *request) reload(done string) { q.run(q.s.ctx, nil, done, q.s.runReload) }
+func (q *request) reload(done string) {
+	var pending *opening.PendingError
+	j, ok := q.begin(q.s.ctx, func(ctx context.Context, j *job) {
+		q.s.runReload(ctx, j)
+		if errors.As(j.err, &pending) {
+			j.err = nil
+		}
+	})
+	if !ok {
+		return
+	}
+	// Only the request can wait for the next term, because this term waits for its jobs.
+	whole := &job{key: j.key, started: j.started, progress: j.progress, done: make(chan struct{})}
+	defer background.Go(q.ctx, func(ctx context.Context) {
+		select {
+		case <-j.done:
+		case <-ctx.Done():
+			return
+		}
+		whole.difference, whole.err = j.difference, j.err
+		if pending != nil {
+			whole.publish(Message{Type: TypeProgress, Text: "waiting for the next term"})
+			whole.err = pending.Await(ctx)
+		}
+		close(whole.done)
+	})()
+	q.stream(whole, nil, nil, done)
+}
 
 // runReload runs [Config.Reload] as the job j. A database that it adds may take hours to index or copy, so
 // reloadTimeout bounds only the time without progress.

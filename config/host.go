@@ -85,11 +85,19 @@ func (c *Config) Digest() string {
 // opened until a leader requests it. They share the disks of the server that ctx belongs to. The caller must
 // close them.
 func (c *Config) Export(ctx context.Context, logger *slog.Logger) (map[string]*remote.Exporter, error) {
+	return privateAPI{}.Export(ctx, c, c.storageNames(), logger)
+}
+
+// Export is [Config.Export] for the named mirrors.
+func (privateAPI) Export(ctx context.Context, c *Config, names []string, logger *slog.Logger) (map[string]*remote.Exporter, error) {
 	if err := c.checkBackupLinks(); err != nil {
 		return nil, err
 	}
 	all, disks := make(map[string]*remote.Exporter), cmp.Or(openargs.Of(ctx).Disks, new(turns.Disks))
 	for name, m := range mirrors(c.Here()) {
+		if !slices.Contains(names, name) {
+			continue
+		}
 		if err := m.checkBlobSettings(); err != nil {
 			return nil, err
 		}
@@ -114,7 +122,9 @@ func (c *Config) Export(ctx context.Context, logger *slog.Logger) (map[string]*r
 			}
 			left := findLeftovers(owner, dirs)
 			_ = left.Close() // see LockTempDirs
-			all[MemberName(name, b.Name)] = remote.NewExporter(withCleanup(open, left, logger))
+			exporter := remote.NewExporter(withCleanup(open, left, logger))
+			exporter.TempDirs = append(tempDirs(b), m.ownTempDirs()...)
+			all[MemberName(name, b.Name)] = exporter
 		}
 	}
 	c.noteServerDir(logger)
@@ -154,16 +164,10 @@ func withCleanup(open openFunc, left leftovers, logger *slog.Logger) openFunc {
 
 // PortConfig returns the configuration of the cluster port that exports this host's backends.
 func (c *Config) PortConfig(exporters map[string]*remote.Exporter, logger *slog.Logger) remote.ServerConfig {
-	dirs := make(map[string][]string)
-	for name, m := range mirrors(c.Here()) {
-		for _, b := range m.Members {
-			dirs[MemberName(name, b.Name)] = append(tempDirs(b), m.ownTempDirs()...)
-		}
-	}
 	return remote.ServerConfig{
 		Exporter: func(backend string) *remote.Exporter { return exporters[backend] },
 		ZEO: zeoserver.Config{
-			TempDirs: dirs, MaxFrameBytes: c.Server.MaxMessageBytes, MemoryBytes: c.Server.ClientMemoryBytes,
+			MaxFrameBytes: c.Server.MaxMessageBytes, MemoryBytes: c.Server.ClientMemoryBytes,
 			AllowPython2: true, Logger: logger,
 		},
 	}

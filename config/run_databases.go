@@ -1,6 +1,7 @@
 package config
 
 // A reload adds mirrors in two steps. They open apart from the served ones, which can take long, and then join them.
+// In a cluster they are closed instead, and the next term opens all.
 
 import (
 	"cmp"
@@ -11,16 +12,20 @@ import (
 	"slices"
 
 	"github.com/zeoraid/raidstorage/internal/base/opening"
+	"github.com/zeoraid/raidstorage/internal/hosts/remote"
 	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 )
 
 // OpenApart opens the mirrors of c that o lacks, and does not change o. The result has only Storages. They have no
 // backups or scheduled packs, and an interrupted pack waits. The caller must close the result, or pass it to Join.
-func (privateAPI) OpenApart(ctx context.Context, o *Opened, c *Config, logger *slog.Logger, start opening.Start) (*Opened, error) {
+// exporters is as for [Config.OpenTerm], or nil on a standalone server.
+func (privateAPI) OpenApart(ctx context.Context, o *Opened, c *Config, exporters map[string]*remote.Exporter, logger *slog.Logger,
+	start opening.Start,
+) (*Opened, error) {
 	if err := errors.Join(c.checkSites(), c.checkBackupLinks()); err != nil {
 		return nil, err
 	}
-	apart, added := newOpened(o.term, o.backends.exporters), o.lacking(c)
+	apart, added := newOpened(o.term, exporters), o.lacking(c)
 	apart.siblings = o.siblings
 	for _, v := range added {
 		apart.spools[v.Name] = new(spool)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -19,7 +20,7 @@ import (
 func (r *restarts) openOther() (apart *config.Opened, join func(context.Context) error) {
 	private, logger := opening.Private[*config.Opened](), slog.New(slog.DiscardHandler)
 	c := siblingSections(r.T, r.dir, r.packed, durableMirror("other"))
-	apart, err := private.OpenApart(r.Context(), r.Opened, c, logger, opening.Start{})
+	apart, err := private.OpenApart(r.Context(), r.Opened, c, nil, logger, opening.Start{})
 	r.must(err)
 	return apart, func(ctx context.Context) error { return private.Join(ctx, r.Opened, apart, c, logger) }
 }
@@ -30,6 +31,9 @@ func TestPacksRespectTheReferencesOfAnAddedMirror(t *testing.T) {
 	_, err := siblings.Of(r.Mirrors["packed"]).AnyReferrer(t.Context()) // it does not wait, and finds the mirror alone
 	r.must(err)
 	r.must(join(t.Context()))
+	if !siblings.Of(r.Mirrors["packed"]).Any() {
+		t.Error("a pack that begins now would ignore the added mirror")
+	}
 	r.put("other", records{0: referenceToOne})
 	r.wantPack(true, false)
 }
@@ -49,7 +53,7 @@ func TestPackOfAMirrorThatIsBeingAddedWaitsForTheOthers(t *testing.T) {
 	r.must(err)
 }
 
-// A restore would otherwise take the first mirror to end before that commit.
+// A restore would otherwise take the first mirror to end before a commit that was being written.
 func TestSecondMirrorJoinsOnlyBetweenTheCommitsOfTheFirst(t *testing.T) {
 	r := newRestarts(t, durableMirror("packed"))
 	_, join := r.openOther()
@@ -58,12 +62,17 @@ func TestSecondMirrorJoinsOnlyBetweenTheCommitsOfTheFirst(t *testing.T) {
 	r.must(txn.Store(t.Context(), 7, 0, []byte(storagetest.Pickled(""))))
 	_, err = txn.Vote(t.Context())
 	r.must(err)
+	var finishing atomic.Bool
 	finished := make(chan storage.TID, 1)
 	time.AfterFunc(50*time.Millisecond, func() { // a slow client
+		finishing.Store(true)
 		tid, _ := txn.Finish(t.Context())
 		finished <- tid
 	})
 	r.must(join(t.Context()))
+	if !finishing.Load() {
+		t.Error("the tracker has started during a commit")
+	}
 	if want, got := <-finished, points.Of(r.Mirrors["packed"]).Halt(false).Last; got != want {
 		t.Errorf("the mirror is taken to end at %v, want %v", got, want)
 	}

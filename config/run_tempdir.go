@@ -3,6 +3,7 @@ package config
 import (
 	"context"
 	"errors"
+	"io"
 	"io/fs"
 	"log/slog"
 	"os"
@@ -53,7 +54,10 @@ func (privateAPI) OutOfService(o *Opened, name string) []string { return o.spool
 
 // StandbyTempDirs is TempDirs for a host that learns from the leader which backends are out of service.
 func (privateAPI) StandbyTempDirs(c *Config, name string, outOfService []string) []string {
-	return tempDirsWithout(c.Here()[indexOf(c.Storages, name)], outOfService)
+	if i := indexOf(c.Storages, name); i >= 0 {
+		return tempDirsWithout(c.Here()[i], outOfService)
+	}
+	return nil // it has just been removed
 }
 
 func tempDirsWithout(v Storage, backends []string) []string {
@@ -164,16 +168,20 @@ func lockTempDir(path string) leftovers {
 	return left
 }
 
-// LockTempDirs keeps other servers from taking the temporary files of a host for leftovers, until unlock is called.
-// Call it after [Config.Export], which would otherwise find none.
-func (privateAPI) LockTempDirs(c *Config) (unlock func()) {
+// LockTempDirs keeps other servers from taking the temporary files of a host for leftovers. It returns the lock
+// of each storage. Call it after [Config.Export], which would otherwise find none.
+func (privateAPI) LockTempDirs(c *Config) map[string]io.Closer {
 	locks := make([]resource, len(c.Storages))
 	var group sync.WaitGroup
 	for i, v := range c.Storages {
 		group.Go(func() { locks[i] = resource{findLeftovers(v, nil), v.Name} })
 	}
 	group.Wait()
-	return func() { closeConcurrently(locks) }
+	byName := make(map[string]io.Closer)
+	for _, lock := range locks {
+		byName[lock.storage] = lock.Closer
+	}
+	return byName
 }
 
 // Close releases the lock.

@@ -90,9 +90,7 @@ func TestSiteThatBlocksATakeoverCanLeaveAndReturn(t *testing.T) {
 	mount()
 	putBack()
 	runExpecting(t, exitUnknown, "was started without mirror 2", "restore", "-config", s.dir+"/one.conf", "-host", "one", "-mirror", "2")
-	wantNone(t, runExpecting(t, exitFindings, "adding a storage requires a restart", "reload", "-admin", s.ports[leader.name+" admin"]), "switchover")
-	stopBoth()
-	leader, _ = s.startBoth()
+	runExpecting(t, exitClean, "add storage 2", "reload", "-admin", s.ports[leader.name+" admin"])
 	wantRoots(t, s.ports[leader.name+" zeo"], "meanwhile", "last")
 }
 

@@ -162,9 +162,12 @@ func TestReloadAddsAndRemovesADatabase(t *testing.T) {
 	wantNone(t, h.run(exitClean, "optimal", "details"), "mirror shop")
 	runExpecting(t, exitClean, ": clean", "fs", "check", h.file("shop", "b"))
 
+	growth := h.dir + "/shop-state/growth.log"
+	writeText(t, growth, "torn")
 	h.install(shop)
 	h.run(exitClean, "add storage shop", "reload")
 	wantRootOf(t, h.zeo, "shop", "ordered")
+	awaitCondition(t, "the upkeep of the growth chart", func() bool { return readText(t, growth) != "torn" })
 	h.wantUndisturbed()
 }
 
@@ -276,4 +279,17 @@ func TestReloadKeepsTheDatabaseWithTheServersOwnFiles(t *testing.T) {
 	h.install(shop)
 	h.run(exitFindings, "keeps its own files in "+h.dir+"/1-state", "reload")
 	h.wantUndisturbed()
+}
+
+func TestCachingProxyFollowsTheDatabasesOfASingleServer(t *testing.T) {
+	h := newHoster(t)
+	proxy := startProxy(t, "-cache-size", "16MB", "127.0.0.1:0", h.zeo)
+	behind := newBystander(t, proxy)
+	h.install(h.section("shop", ""))
+	h.run(exitClean, "", "reload")
+	awaitCondition(t, "the added database", func() bool { return isServed(t, proxy, "shop") })
+	setRootOf(t, proxy, "shop", "cached")
+	h.install()
+	h.run(exitClean, "", "reload")
+	behind.wantUndisturbed()
 }

@@ -115,6 +115,14 @@ func TestRollingUpgrade(t *testing.T) {
 	restart(one, old)
 	settled()
 
+	t.Log("the old standby prevents a change of the databases")
+	shop := "<raidstorage shop>\nstate-dir $(STATE)-shop\n<filestorage a>\nhost two\npath " + two.dir() + "/shop.fs\n</filestorage>\n</raidstorage>\n"
+	edit("<zeo>", shop+"<zeo>")
+	if code, text := run(two, "reload"); code != 2 || !strings.Contains(text, "host one runs a version that cannot add or remove databases") {
+		t.Fatalf("reload: %d, %s", code, text)
+	}
+	edit(shop, "")
+
 	t.Log("a switchover to the old version and back, which completes the upgrade")
 	switchOver(one)
 	switchOver(two)

@@ -31,6 +31,7 @@ func starters() []string {
 		"admin/jobs.go startJob",                                            // Server.Shutdown waits
 		"admin/page_history.go startHistory",                                // Server.Shutdown waits
 		"admin/page_history.go startRecording",                              // Server.Shutdown waits
+		"admin/reload.go reload",                                            // waits itself
 		"admin/reload.go runReload",                                         // waits itself
 		"admin/page_hosts.go startCount",                                    // Server.Shutdown waits
 		"archive/s3/limit.go wait",                                          // waits itself
@@ -74,7 +75,7 @@ func starters() []string {
 		"cmd/zeoraid/internal/daemon/standalone.go openStandalone",          // waits itself
 		"cmd/zeoraid/internal/restore/hosts.go askHosts",                    // waits itself
 		"cmd/zeoraid/internal/restore/run.go askOwners",                     // waits itself
-		"cmd/zeoraid/internal/daemon/peers.go askOthers",                    // waits itself
+		"cmd/zeoraid/internal/daemon/peers.go putToOthers",                  // waits itself
 		"cmd/zeoraid/internal/daemon/peers.go serveWhile",                   // the returned function waits
 		"archive/archiver.go run",                                           // waits itself
 		"cmd/zeoraid/internal/member/supervisor.go runOnce",                 // waits itself
@@ -159,6 +160,7 @@ func starters() []string {
 		"internal/state/migrate/copy.go NewCopyingStore",                    // Close waits
 		"config/internal/jobs/temporary.go OpenTemporary",                   // selfPacking.Close waits
 		"config/run_listen.go mergeListeners",                               // mergedListener.Close waits
+		"cmd/zeoraid/internal/daemon/exports.go withdrawLocked",             // closeExports waits
 		"admin/growth_log.go Sync",                                          // it ends when the disk answers
 		"cmd/zeoraid/internal/staging/space.go copy",                        // waits itself
 		"cmd/zeoraid/internal/staging/blobs.go Find",                        // waits itself

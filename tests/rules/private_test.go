@@ -47,6 +47,7 @@ func privateMethods() map[string]string {
 		// A reload adds or removes databases.
 		"admin.Remove":       "a mirror is removed",
 		"admin.SetStateDirs": "the growth of the current mirrors is recorded",
+		"config.Export":      "a host exports the backends of added mirrors",
 		"config.Forget":      "closed mirrors leave the open ones",
 		"config.Join":        "added mirrors join them",
 		"config.OpenApart":   "added mirrors open while the others are served",

@@ -17,6 +17,9 @@ import (
 // earlier leaders (rule H3). The backend stays open across terms, because opening a large file is
 // slow.
 type Exporter struct {
+	// TempDirs lists the directories for the uploads of a leader on another host. It may be set before the first use.
+	TempDirs []string
+
 	open func(context.Context) (storage.Storage, error)
 	ctx  context.Context // cancelled by Close
 	stop context.CancelFunc

@@ -17,7 +17,7 @@ import (
 
 // From the first reload that changes hosts or adds a backend, the hosts, backends and quorums of a
 // cluster come from its agreed configuration (rules H18 to H20). A host's own address and the backends
-// that it exports still come from the file with which it was started.
+// that it exports still come from its file, as that was when it began to export them.
 
 // warningConfigFile is the kind of the warning that some hosts' files differ from the agreed configuration.
 const warningConfigFile = "config-file"
@@ -31,7 +31,7 @@ func (h *host) follow(a *cluster.Agreed) {
 	case a.InForce(): // the previous version may have omitted this host or its backends, with their settings
 		base = h.file
 	case a != nil && base.Cluster.Agreed.InForce(): // dissolved by a forced takeover
-		h.file = withLayoutOf(h.file, h.Started)
+		h.file = withLayoutOf(h.file, h.exported().all)
 		base = h.file
 	}
 	cfg, err := base.Following(a)
@@ -48,13 +48,13 @@ func (h *host) follow(a *cluster.Agreed) {
 	}
 }
 
-// withLayoutOf returns file with the hosts, backends and quorums of started, which has the same mirrors. The other
+// withLayoutOf returns file with the hosts, backends and quorums of started, which has all its mirrors. The other
 // settings, such as backups, schedules and sites, stay as reloads have left them.
 func withLayoutOf(file, started *config.Config) *config.Config {
 	cfg := *file
-	cfg.Cluster, cfg.Storages = started.Cluster, slices.Clone(started.Storages)
+	cfg.Cluster, cfg.Storages = started.Cluster, slices.Clone(file.Storages)
 	for i, v := range cfg.Storages {
-		was, m := v.Kind.(*config.Mirror), *mirrorNamed(file, v.Name) // a cluster has only mirrors
+		was, m := mirrorNamed(started, v.Name), *v.Kind.(*config.Mirror) // a cluster has only mirrors
 		m.Members, m.WriteQuorum, m.StartQuorum = was.Members, was.WriteQuorum, was.StartQuorum
 		cfg.Storages[i].Kind = &m
 	}
@@ -81,6 +81,10 @@ func (h *host) appliedFile() *config.Config {
 func (h *host) useFile(file *config.Config) {
 	h.fileMu.Lock()
 	defer h.fileMu.Unlock()
+	h.useFileLocked(file)
+}
+
+func (h *host) useFileLocked(file *config.Config) {
 	if cfg, err := file.Following(h.cfg.Load().Cluster.Agreed); err == nil {
 		h.file = file
 		h.cfg.Store(cfg)
@@ -99,7 +103,7 @@ func noBackends(*config.Mirror) []string { return nil }
 
 // checkMember returns an error unless cfg describes this host as it runs.
 func (h *host) checkMember(cfg *config.Config) error {
-	return checkHost(cfg, h.name, h.Started.Requires(h.name))
+	return checkHost(cfg, h.name, h.exported().all.Requires(h.name))
 }
 
 // unlisted returns why cfg does not have this host at its address, or "". That happens only with an agreed

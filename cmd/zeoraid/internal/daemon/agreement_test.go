@@ -38,6 +38,7 @@ func TestAddedHostKeepsTheSettingsOfItsFile(t *testing.T) {
 	file := loadCluster(t, dir, 3, 1, 2)
 	h := &host{daemon: &daemon{logger: slog.New(slog.DiscardHandler)}, name: "h3", file: file}
 	h.Started = file
+	h.exports.current.Store(&exportSet{all: file})
 	h.cfg.Store(file)
 	var agreed *cluster.Agreed
 	for _, hosts := range [][]int{{1, 2}, {1, 2, 3}} {
@@ -86,6 +87,7 @@ func TestForcedTakeoverKeepsReloadedSettings(t *testing.T) {
 	started := loadCluster(t, t.TempDir(), 1, 2)
 	h := &host{daemon: &daemon{logger: slog.New(slog.DiscardHandler)}, name: "h1", file: started}
 	h.Started = started
+	h.exports.current.Store(&exportSet{all: started})
 	h.cfg.Store(started)
 	agreed, err := started.Propose(started, func(string) int { return 2 })
 	if err != nil {

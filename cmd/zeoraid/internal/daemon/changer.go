@@ -9,10 +9,12 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -25,12 +27,11 @@ type changer struct {
 	*host
 	tenure *cluster.Tenure
 	opened *config.Opened
-	mu     sync.Mutex // held for a whole change
+	mu     sync.Mutex                    // held for a whole change
+	next   atomic.Pointer[config.Config] // a file with other mirrors, for which the term is ending
 }
 
 const hintLeaderChanges = "to remove or change the leader, first run: zeoraid switchover"
-
-const hintRestartAll = "install the file on all hosts, stop all of them, and start them again"
 
 // adminConfig returns the admin API's configuration for the term's service.
 func (c *changer) adminConfig(s *service) admin.Config {
@@ -44,6 +45,9 @@ func (c *changer) adminConfig(s *service) admin.Config {
 		}
 		if err == nil {
 			lines = append(lines, c.passwordChange()...)
+		}
+		if err == nil && c.next.Load() != nil {
+			err = &opening.PendingError{Await: c.awaitNextTerm}
 		}
 		return lines, err
 	}
@@ -59,8 +63,11 @@ func (c *changer) apply(ctx context.Context, file *config.Config, dryRun bool) (
 		_, err := c.opened.Reload(ctx, have, file, c.logger, true) // refuses it
 		return nil, err
 	}
-	if changes := addedOrRemoved(have, file); changes != nil {
-		return nil, &storage.InvalidError{Op: "reload", Reason: strings.Join(changes, "; ") + "; " + hintRestartAll}
+	if c.next.Load() != nil {
+		return nil, refuseReload("another change of the databases is taking effect; repeat the reload")
+	}
+	if !changedDatabases(have, file).isEmpty() {
+		return c.changeDatabases(ctx, file, dryRun)
 	}
 	agreed, changed := have.Cluster.Agreed.InForce(), differingSettings(have.Shared(), file.Shared())
 	if len(changed) == 0 {
@@ -88,18 +95,6 @@ func (c *changer) apply(ctx context.Context, file *config.Config, dryRun bool) (
 		lines = changed
 	}
 	return lines, err
-}
-
-// addedOrRemoved describes the mirrors that only one of two configurations of a cluster has.
-func addedOrRemoved(have, file *config.Config) (changes []string) {
-	for _, v := range slices.Concat(have.Storages, file.Storages) {
-		if mirrorNamed(have, v.Name) == nil {
-			changes = append(changes, "storage "+v.Name+": adding a storage requires a restart")
-		} else if mirrorNamed(file, v.Name) == nil {
-			changes = append(changes, "storage "+v.Name+": removing a storage requires a restart")
-		}
-	}
-	return changes
 }
 
 // reload applies file without changing the agreed configuration.

@@ -188,24 +188,25 @@ func (h *host) noteClusterSecrets() {
 
 // runHostChecks is [daemon.runChecks] for the host of a cluster, in any role.
 func (h *host) runHostChecks(ctx context.Context) {
-	dir, guards := h.Started.HostStateDir(), fileGuards(h.Started)
+	dir := h.Started.HostStateDir()
 	h.runChecks(ctx, func(v *readiness.Server) {
+		exported := h.exported()
 		v.Host, v.Names, v.ZEOHosts = h.name, h.addresses.Table(), h.zeoHosts()
 		if password := h.etcdPassword(); password != "" {
 			v.Loaded["etcd-password-file"] = readiness.Digest(password)
 		}
-		v.StateFiles = append(slices.Sorted(maps.Values(stateDirs(h.Started))), filepath.Join(dir, "lock"))
+		v.StateFiles = append(slices.Sorted(maps.Values(stateDirs(exported.served))), filepath.Join(dir, "lock"))
 		if h.member != nil && h.member.Attached() {
 			v.StateFiles = append(v.StateFiles, filepath.Join(dir, "etcd", "identity.json"), filepath.Join(dir, "etcd", "member"))
 		}
 		if cfg := h.cfg.Load(); !cfg.Cluster.Agreed.InForce() { // otherwise checkFile compares them
 			v.Shared = cfg.Shared()
 		}
-		v.Places = dataPlaces(h.Started) // a host opens its backends as its file was at the start
+		v.Places = dataPlaces(exported.served) // no reload changes how a host opens its backends
 		opening.Private[*config.Opened]().DescribeFiles(h.cfg.Load(), v)
 		v.Election = readiness.Election(h.Started.Cluster.Name, h.Started.Cluster.Etcd.URLs)
 		if h.turns.term.Load() == nil { // the leader's mirrors check its own backends
-			v.BackendFaults = h.backendFaults(ctx, guards)
+			v.BackendFaults = exported.faults(ctx)
 		}
 		if h.gateway.Serving() {
 			v.Sockets = socketPaths(h.Started)
@@ -230,12 +231,12 @@ func fileGuards(cfg *config.Config) map[string]*diskguard.Guard {
 	return guards
 }
 
-// backendFaults finds the open backends whose files were removed, replaced or cut. The leader would notice that
+// faults finds the open backends whose files were removed, replaced or cut. The leader would notice that
 // only at the next commit. It does notice a disk that hangs.
-func (h *host) backendFaults(ctx context.Context, guards map[string]*diskguard.Guard) map[string]string {
+func (e *exportSet) faults(ctx context.Context) map[string]string {
 	faults := make(map[string]string)
-	for name, guard := range guards {
-		backend, unchanged := h.exporters[name].Hold()
+	for name, guard := range e.guards {
+		backend, unchanged := e.byName[name].Hold()
 		file, ok := backend.(storage.Checker)
 		if !ok {
 			continue

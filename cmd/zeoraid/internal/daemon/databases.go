@@ -52,6 +52,13 @@ func withoutStorages(cfg *config.Config, names []string) *config.Config {
 	return &rest
 }
 
+// onlyStorages returns a copy of cfg that has only the named storages.
+func onlyStorages(cfg *config.Config, names []string) *config.Config {
+	some := *cfg
+	some.Storages = slices.DeleteFunc(slices.Clone(cfg.Storages), func(v config.Storage) bool { return !slices.Contains(names, v.Name) })
+	return &some
+}
+
 func refuseReload(format string, args ...any) error {
 	return &storage.InvalidError{Op: "reload", Reason: fmt.Sprintf(format, args...)}
 }

@@ -86,7 +86,7 @@ func (s *standalone) addDatabases(ctx context.Context, file *config.Config, name
 func (s *standalone) openAdded(ctx context.Context, file *config.Config) (*config.Opened, error) {
 	defer progress.Start(ctx, "opening the added databases").End()
 	site := s.standaloneSite(ctx, file, false, func(ctx context.Context, env startEnv) (*config.Opened, error) {
-		return opening.Private[*config.Opened]().OpenApart(ctx, s.opened, env.cfg, s.logger, env.start())
+		return opening.Private[*config.Opened]().OpenApart(ctx, s.opened, env.cfg, nil, s.logger, env.start())
 	})
 	site.env.served = mirrorNames(s.current.Load())
 	if err := site.Open(ctx, nil); err != nil {

@@ -96,7 +96,7 @@ func (h *host) restoring() bool {
 func (h *host) watchDecisions(ctx context.Context) {
 	// Without the name, only the server notices a command for another host.
 	_, _ = diskguard.Call(ctx, h.decisions.guard, stateDirTimeout, func() (any, error) { return nil, h.decisions.dir.SetHost(h.name) }, nil)
-	waiting, id, finish := time.Now(), "", h.installationFinisher(func() *config.Config { return h.Started })
+	waiting, id, finish := time.Now(), "", h.installationFinisher(func() *config.Config { return h.exported().served })
 	poll(ctx, decisionInterval, func() {
 		if h.ownRefound && h.member != nil && h.member.Attached() { // from then on, the member ignores Refound
 			h.ownRefound = member.AllowRefound(string(h.decisions.dir)) != nil
@@ -212,7 +212,7 @@ func (h *host) openTurn(ctx context.Context, t *turn) (*config.Opened, error) {
 	}
 	s := &site{daemon: h.daemon, Barriers: termBarriers{t.Tenure, cfg}, env: h.startEnv(ctx, cfg, t.Tenure)}
 	s.release = func(ctx context.Context, mirror, backend string) error {
-		if exporter := h.exporters[config.MemberName(mirror, backend)]; exporter != nil {
+		if exporter := h.exporters()[config.MemberName(mirror, backend)]; exporter != nil {
 			return t.Notice(exporter.Release(ctx, t.Number()))
 		}
 		return nil

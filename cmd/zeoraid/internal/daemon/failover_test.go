@@ -57,6 +57,7 @@ func TestJitterAndLostProbesDoNotChangeALink(t *testing.T) {
 
 func TestBrokenLinkDoesNotExcuseAnEarlierFault(t *testing.T) {
 	h := &host{name: "one"}
+	h.exports.current.Store(new(exportSet))
 	two := cluster.Host{Name: "two", Run: "run", Lends: []string{"blog/two", "shop/two"}}
 	proven := time.Now().Add(-time.Minute)
 	h.faults.began.Store("blog/two", proven.Add(-time.Second))

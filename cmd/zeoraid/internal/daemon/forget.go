@@ -65,6 +65,10 @@ func (c *changer) retire(ctx context.Context, mirror string) (bool, error) {
 func (c *changer) noteServed(ctx context.Context) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	c.noteServedLocked(ctx)
+}
+
+func (c *changer) noteServedLocked(ctx context.Context) {
 	var served []string
 	for name := range c.opened.Mirrors {
 		served = append(served, name)

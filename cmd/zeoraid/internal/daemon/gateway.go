@@ -24,10 +24,9 @@ import (
 // newGateway returns the gateway that serves this host's clients in every role.
 func (h *host) newGateway() *gateway.Gateway {
 	cfg := h.Started
-	settings := gateway.Config{
-		ZEO: cfg.Server.ZEO(), Client: zeoclient.Options{Label: cfg.Cluster.Self, Dial: h.peers.dialLeader}, TempDirs: cfg.TransitDirs(),
-		Timeout: cfg.Cluster.LeaderTimeout(), Fault: h.standbyFault, Replicas: make(map[string][]gateway.Replica),
-	}
+	settings := h.gatewayStorages(cfg, mirrorNames(cfg))
+	settings.ZEO, settings.Client = cfg.Server.ZEO(), zeoclient.Options{Label: cfg.Cluster.Self, Dial: h.peers.dialLeader}
+	settings.Timeout, settings.Fault = cfg.Cluster.LeaderTimeout(), h.standbyFault
 	settings.Listen = func(ctx context.Context) ([]net.Listener, error) {
 		listeners, err := cfg.Server.Listen(hostaddr.With(ctx, &h.addresses))
 		h.portInUse.Store(errors.Is(err, syscall.EADDRINUSE) && settings.Leaders != nil) // only then is it tried again
@@ -40,17 +39,24 @@ func (h *host) newGateway() *gateway.Gateway {
 	} else if !cfg.Cluster.LeaderOnly {
 		settings.Leaders, settings.ZEO.Addresses = h.possibleLeaders, h.clusterAddresses
 	}
+	return gateway.New(settings)
+}
+
+// gatewayStorages returns the argument of [gateway.Gateway.SetStorages] for the mirrors of file, which are exported.
+// The gateway lacks the added ones.
+func (h *host) gatewayStorages(file *config.Config, added []string) gateway.Config {
+	exported := h.exported()
+	cfg := onlyStorages(exported.all, added)
+	settings := gateway.Config{Storages: mirrorNames(file), TempDirs: cfg.TransitDirs(), Replicas: make(map[string][]gateway.Replica)}
 	for _, s := range cfg.Here() {
-		settings.Storages = append(settings.Storages, s.Name)
-		if m, ok := s.Kind.(*config.Mirror); ok {
-			for _, b := range m.Members {
-				lender := h.exporters[config.MemberName(s.Name, b.Name)]
-				replica := gateway.Replica{Name: b.Name, Hold: lender.Hold, Appended: lender.Appended, ReadTimeout: m.Timeouts.Read}
-				settings.Replicas[s.Name] = append(settings.Replicas[s.Name], replica)
-			}
+		m := s.Kind.(*config.Mirror) // a cluster has only mirrors
+		for _, b := range m.Members {
+			exporter := exported.byName[config.MemberName(s.Name, b.Name)]
+			replica := gateway.Replica{Name: b.Name, Hold: exporter.Hold, Appended: exporter.Appended, ReadTimeout: m.Timeouts.Read}
+			settings.Replicas[s.Name] = append(settings.Replicas[s.Name], replica)
 		}
 	}
-	return gateway.New(settings)
+	return settings
 }
 
 // tempDirs returns the directories for the uploads of this host's clients to a mirror.

@@ -5,7 +5,6 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
-	"maps"
 	"net"
 	"slices"
 	"strings"
@@ -18,7 +17,6 @@ import (
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/member"
 	"github.com/zeoraid/raidstorage/config"
-	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
 	"github.com/zeoraid/raidstorage/internal/hosts/remote"
 	"github.com/zeoraid/raidstorage/internal/setup/diagnosis"
@@ -26,13 +24,12 @@ import (
 	"github.com/zeoraid/raidstorage/internal/zeo/gateway"
 )
 
-// host is a server in a cluster. It exports its backends, and serves the admin API and ZEO clients
+// host is a server in a cluster. It exports its backends (exports.go), and serves the admin API and ZEO clients
 // (gateway.go), for its whole lifetime. While it is the leader, it also opens the mirrors (leader.go).
 type host struct {
 	*daemon
 	name      string
-	exporters map[string]*remote.Exporter // by MIRROR/BACKEND
-	exports   []string                    // the sorted keys of exporters
+	exports   exports
 	election  cluster.Election
 	member    *member.Supervisor // nil unless etcd is embedded
 	addresses hostaddr.Cache
@@ -50,7 +47,7 @@ type host struct {
 	forgetting chan *forgetRequest     // to the next term
 	changing   atomic.Pointer[changer] // nil unless this host has the mirrors open
 
-	fileMu sync.Mutex     // guards file, and is held while cfg is replaced
+	fileMu sync.Mutex     // guards file, and is held while cfg is replaced or a term begins
 	file   *config.Config // the last file that was applied, without the agreed configuration
 
 	cfg       atomic.Pointer[config.Config] // in effect now
@@ -71,22 +68,16 @@ func (d *daemon) runHost(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	if err := d.checkConfiguredMounts(); err != nil {
+	if err := d.checkConfiguredMounts(cfg); err != nil {
 		return err
 	}
 	h := &host{daemon: d, name: self.Name, file: cfg, forgetting: make(chan *forgetRequest)}
 	h.cfg.Store(cfg)
 	d.applied = h.appliedFile
-	if h.exporters, err = cfg.Export(ctx, d.logger); err != nil {
+	if err := h.openExports(ctx); err != nil {
 		return err
 	}
-	defer opening.Private[*config.Opened]().LockTempDirs(cfg)()
-	defer func() {
-		for _, e := range h.exporters {
-			err = errors.Join(err, e.Close())
-		}
-	}()
-	h.exports = slices.Sorted(maps.Keys(h.exporters))
+	defer func() { err = errors.Join(err, h.closeExports()) }()
 	h.peers = newPeers(h, self)
 	h.admission = newAdmission(h)
 	h.amendCluster(func(c *config.Cluster) { c.CheckPeer, c.Dial = h.peers.checkExporter, h.dialAsLeader })
@@ -123,7 +114,8 @@ func (d *daemon) runHost(ctx context.Context) (err error) {
 		return errors.Join(err, portListener.Close())
 	}
 	h.gateway = h.newGateway()
-	port := cfg.PortConfig(h.exporters, d.logger)
+	port := cfg.PortConfig(nil, d.logger)
+	port.Exporter = func(backend string) *remote.Exporter { return h.exporters()[backend] }
 	port.Answer = h.peers.answer
 	if h.api != nil {
 		port.Status = h.api.StatusJSON
@@ -168,13 +160,10 @@ func (h *host) serve(ctx context.Context, port *remote.Server, portListener, adm
 	tasks.Go(func() { h.probeDisks(background) })
 	tasks.Go(func() { h.copyReferrers(background) })
 	tasks.Go(func() { h.handOverReferrers(background) })
-	tasks.Go(func() { poll(background, configPollInterval, h.followLeaderConfig) })
+	tasks.Go(func() { h.followLeader(background) })
 	tasks.Go(func() { poll(background, configPollInterval, h.checkFile) })
 	tasks.Go(func() { h.systemd.feedWatchdog(background, h.checkLocks) })
 	tasks.Go(func() { h.superviseWatchdog(background, h.runner.Me(), h.replaceable) })
-	for _, s := range h.cfg.Load().Storages {
-		tasks.Go(func() { h.reportWarnings(background, s.Name) })
-	}
 	fmt.Fprintf(h.Stdout, "zeoraid: host %s: members %s%s\n", h.name, portListener.Addr(), h.adminClause(adminListener))
 	h.systemd.ready(statusStandby)
 

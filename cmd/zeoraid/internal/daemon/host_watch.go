@@ -37,12 +37,14 @@ func (h *host) announcement() cluster.Host {
 	cfg := h.cfg.Load()
 	self, _ := h.Started.Cluster.This() // it succeeded at startup
 	me := cfg.Candidate(self)
-	me.Agreed, me.Provides, me.NeverLeads = cfg.Cluster.Agreed, h.Started.Requires(h.name), me.NeverLeads || h.checkMember(cfg) != nil
+	me.Agreed, me.Provides = cfg.Cluster.Agreed, h.exported().served.Requires(h.name)
+	me.NeverLeads = me.NeverLeads || h.checkMember(cfg) != nil
 	if outdated := h.outdated.Load(); outdated != nil {
 		me.Outdated = *outdated
 	}
 	me.ZEO, me.Admin = cfg.Reached(self)
-	me.Config, me.Lends, me.Reaches, me.Fault = cfg.Digest(), h.exports, h.reachableBackends(), h.currentFault()
+	me.Config, me.Fault = cfg.Digest(), h.currentFault()
+	me.Lends, me.Reaches = h.exported().backends, h.reachableBackends()
 	me.SortedConfig, me.DiskHung = sortedDigest(cfg), h.diskHung.Load()
 	me.Backups, me.PackSchedules = backupDigests(cfg), packSchedules(cfg)
 	me.Leftover, me.Checks = h.leftover(), h.announcedChecks()
@@ -68,7 +70,7 @@ func (h *host) reachableBackends() []string {
 	if s := h.service.Load(); s != nil {
 		all = h.withoutBackendsOf(s.liveBackends(), func(host string) bool { return slices.Contains(unreachable, host) })
 	} else {
-		all = slices.Clone(h.exports)
+		all = slices.Clone(h.exported().backends)
 		if h.runner != nil { // cluster.New requests an announcement before it returns
 			for _, other := range h.runner.Status().Hosts {
 				if other.Name != h.name && !slices.Contains(unreachable, other.Name) {
@@ -79,6 +81,18 @@ func (h *host) reachableBackends() []string {
 	}
 	slices.Sort(all)
 	return all
+}
+
+// followLeader keeps this host's configuration in line with the leader's, and reports the cluster's warnings for each
+// of its mirrors, until ctx is done.
+func (h *host) followLeader(ctx context.Context) {
+	reports := newMirrorTasks(h.reportWarnings)
+	defer reports.set(ctx, nil)
+	poll(ctx, configPollInterval, func() {
+		h.followDatabases(ctx)
+		h.followLeaderConfig()
+		reports.set(ctx, mirrorNames(h.cfg.Load()))
+	})
 }
 
 // followLeaderConfig rereads the configuration file if the leader's digest differs from this
@@ -119,8 +133,12 @@ func (h *host) followLeaderConfig() {
 // probeDisks keeps the host's fault up to date until ctx is done. Standbys probe too, so that a
 // host with a full or read-only disk is not elected.
 func (h *host) probeDisks(ctx context.Context) {
-	probe := h.cfg.Load().DiskProbe()
+	var probe func() error
+	var probed *config.Config
 	poll(ctx, diskProbeInterval, func() {
+		if served := h.exported().served; served != probed {
+			probe, probed = h.cfg.Load().DiskProbe(), served
+		}
 		fault, err := "", probe()
 		if err != nil {
 			fault = strings.ReplaceAll(err.Error(), "\n", "; ")

@@ -44,6 +44,7 @@ func TestReturningHostIsResyncedWithoutBackoff(t *testing.T) {
 				group.Go(func() { runner.Run(ctx) })
 				group.Go(func() {
 					h := &host{daemon: &daemon{Options: Options{Started: new(config.Config)}}, runner: runner}
+					h.exports.current.Store(new(exportSet))
 					h.watchHosts(ctx, &config.Opened{Mirrors: map[string]*raidstorage.Mirror{"1": m}})
 				})
 				attend := func(h cluster.Host) {

@@ -26,8 +26,16 @@ import (
 // them.
 func (h *host) lead(ctx context.Context, t *cluster.Tenure) (err error) {
 	current := &turn{t, h.decisions.latest.Load()}
+	changes := &changer{host: h, tenure: t}
+	h.fileMu.Lock() // see useDatabases
 	h.turns.term.Store(current)
-	defer h.turns.term.Store(nil)
+	h.fileMu.Unlock()
+	defer func() {
+		h.turns.term.Store(nil)
+		if file := changes.next.Load(); file != nil {
+			h.useDatabases(context.WithoutCancel(ctx), file)
+		}
+	}()
 	opened, err := h.openTurn(ctx, current)
 	if err != nil {
 		return err
@@ -35,7 +43,8 @@ func (h *host) lead(ctx context.Context, t *cluster.Tenure) (err error) {
 	defer func() { err = errors.Join(err, opened.Close()) }()
 	defer h.service.Store(nil)
 	defer h.rememberHalts(opened.Mirrors)
-	l := &leadership{host: h, tenure: t, opened: opened, changes: &changer{host: h, tenure: t, opened: opened}}
+	changes.opened = opened
+	l := &leadership{host: h, tenure: t, opened: opened, changes: changes}
 	h.changing.Store(l.changes)
 	defer h.changing.Store(nil)
 	if err := l.serveClients(ctx); err != nil {
@@ -137,7 +146,7 @@ func (h *host) openTerm(ctx context.Context, t *cluster.Tenure, env startEnv) (*
 	if err := h.prepareStart(ctx, env); err != nil {
 		return nil, h.noteRefusal(ctx, t, err)
 	}
-	opened, err := env.cfg.OpenTerm(ctx, t, h.exporters, h.logger, env.start())
+	opened, err := env.cfg.OpenTerm(ctx, t, h.exporters(), h.logger, env.start())
 	if refused := refusedMirrors(err); refused != nil && env.decision == nil && h.mayDiscardCommits(t) {
 		forced, failed := h.forceRefused(ctx, env, refused)
 		if failed != nil {
@@ -145,7 +154,7 @@ func (h *host) openTerm(ctx context.Context, t *cluster.Tenure, env startEnv) (*
 		}
 		if forced != nil {
 			h.logger.Warn("forced takeover: mirrors failed to open; discarding commits stored only on other hosts", "trusted", forced.Trusted(), "err", err)
-			opened, err = forced.OpenTerm(ctx, t, h.exporters, h.logger, opening.Start{})
+			opened, err = forced.OpenTerm(ctx, t, h.exporters(), h.logger, opening.Start{})
 		}
 	}
 	if err != nil {
@@ -166,7 +175,9 @@ func (h *host) startEnv(ctx context.Context, cfg *config.Config, t *cluster.Tenu
 	store, embedded := h.election.(interface{ Refounded() bool })
 	env := startEnv{
 		cfg: cfg, forcedTakeover: t.ForcedAnew() && !t.ForcedAtStart(), forceAgain: t.ForcedAnew(), refounded: embedded && store.Refounded(),
-		backends: func(mirror string) ([]storage.Backend, error) { return cfg.Backends(mirror, t, h.exporters, h.logger) },
+		backends: func(mirror string) ([]storage.Backend, error) {
+			return cfg.Backends(mirror, t, h.exporters(), h.logger)
+		},
 	}
 	env.record = func(mirror string) (*raidstorage.Membership, error) {
 		ctx, cancel := context.WithTimeout(ctx, examine.Timeout)

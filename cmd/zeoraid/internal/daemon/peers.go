@@ -55,12 +55,13 @@ type process struct {
 
 // The kinds of questions.
 const (
-	askProcess  = "process"  // which process answers?
-	askStanding = "standing" // is the sender a member?
-	askGateway  = "gateway"  // the same, if the receiver leads; a member then gets its ZEO server
-	askAdmin    = "admin"    // the same in any role; a member then gets the admin API
-	askBackends = "backends" // which backends of the receiver are broken?
-	askReferrer = "referrer" // will the receiver, if it leads, remember this referrer of a member?
+	askProcess   = "process"   // which process answers?
+	askStanding  = "standing"  // is the sender a member?
+	askGateway   = "gateway"   // the same, if the receiver leads; a member then gets its ZEO server
+	askAdmin     = "admin"     // the same in any role; a member then gets the admin API
+	askBackends  = "backends"  // which backends of the receiver are broken?
+	askReferrer  = "referrer"  // will the receiver, if it leads, remember this referrer of a member?
+	askDatabases = "databases" // is the receiver ready for the other databases that a member proposes?
 )
 
 type question struct {
@@ -69,6 +70,8 @@ type question struct {
 	Bid  *bid    `json:"bid,omitempty"`
 	// Referrer belongs to askReferrer.
 	Referrer *referrer `json:"referrer,omitempty"`
+	// Databases belongs to askDatabases.
+	Databases *proposal `json:"databases,omitempty"`
 }
 
 // standing is what one host knows about a process that claims to be another.
@@ -98,6 +101,8 @@ type answer struct {
 	Broken []string `json:"broken,omitempty"`
 	// Stored answers askReferrer.
 	Stored bool `json:"stored,omitempty"`
+	// Accepted answers askDatabases. Otherwise there is a Reason, unless the host does not know the question.
+	Accepted bool `json:"accepted,omitempty"`
 }
 
 // peers asks and answers the questions of a host.
@@ -141,7 +146,12 @@ func (p *peers) open(ctx context.Context, address string, q question) (a answer,
 
 // ask is like open, and closes the connection.
 func (p *peers) ask(ctx context.Context, address, kind string) (answer, error) {
-	a, nc, err := p.open(ctx, address, question{Kind: kind})
+	return p.put(ctx, address, question{Kind: kind})
+}
+
+// put is ask for a question with a content.
+func (p *peers) put(ctx context.Context, address string, q question) (answer, error) {
+	a, nc, err := p.open(ctx, address, q)
 	if err == nil {
 		_ = nc.Close() // the answer is complete
 	}
@@ -157,6 +167,11 @@ type reply struct {
 
 // askOthers asks the other hosts concurrently, and stops waiting after a reply that is final.
 func (p *peers) askOthers(ctx context.Context, kind string, timeout time.Duration, final func(reply) bool) []reply {
+	return p.putToOthers(ctx, question{Kind: kind}, timeout, final)
+}
+
+// putToOthers is askOthers for a question with a content.
+func (p *peers) putToOthers(ctx context.Context, q question, timeout time.Duration, final func(reply) bool) []reply {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	others := slices.DeleteFunc(slices.Clone(p.h.ownCluster().Hosts), func(v config.Host) bool { return v.Name == p.self.Host })
@@ -164,7 +179,7 @@ func (p *peers) askOthers(ctx context.Context, kind string, timeout time.Duratio
 	var group sync.WaitGroup
 	for i, v := range others {
 		group.Go(func() {
-			a, err := p.ask(ctx, v.Address.String(), kind)
+			a, err := p.put(ctx, v.Address.String(), q)
 			if replies[i] = (reply{v.Name, a, err}); final(replies[i]) {
 				cancel()
 			}
@@ -185,11 +200,14 @@ func (p *peers) answer(ctx context.Context, line string) (string, func(net.Conn)
 	a.Leads = serve != nil
 	a.Admin = q.Kind == askAdmin
 	isForLeader := q.Kind == askGateway || q.Kind == askReferrer
-	if q.Kind == askStanding || isForLeader && a.Leads || a.Admin && p.takesAdminRequests() {
+	if q.Kind == askStanding || q.Kind == askDatabases || isForLeader && a.Leads || a.Admin && p.takesAdminRequests() {
 		p.judge(ctx, q.From, &a)
 	}
 	if q.Kind == askReferrer && q.Referrer != nil && a.Standing == standingMember {
 		a.Stored = p.h.inheritReferrer(ctx, *q.Referrer)
+	}
+	if q.Kind == askDatabases && q.Databases != nil && a.Standing == standingMember {
+		p.h.answerProposal(ctx, *q.Databases, &a)
 	}
 	if q.Kind == askBackends {
 		a.Broken = p.h.checkExports(ctx)

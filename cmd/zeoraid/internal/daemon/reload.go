@@ -15,11 +15,7 @@ import (
 
 // storageDiff compares two configurations, without the storages other than the named one.
 func storageDiff(from, to *config.Config, name string) config.Difference {
-	only := func(c config.Config) *config.Config {
-		c.Storages = slices.DeleteFunc(slices.Clone(c.Storages), func(s config.Storage) bool { return s.Name != name })
-		return &c
-	}
-	return config.Diff(only(*from), only(*to))
+	return config.Diff(onlyStorages(from, []string{name}), onlyStorages(to, []string{name}))
 }
 
 // needsRestart reports whether a server must restart to change from have to next.

@@ -121,9 +121,9 @@ func (d *daemon) explainNoRestore(err error) {
 }
 
 // checkConfiguredMounts keeps a host from offering an unmounted disk to a leader that looks for data.
-func (d *daemon) checkConfiguredMounts() error {
-	for _, r := range d.configuredRestorers(d.Started) {
-		if d.Started.WasAdopted() != nil && d.Started.Alone() == nil { // it has never been a server
+func (d *daemon) checkConfiguredMounts(cfg *config.Config) error {
+	for _, r := range d.configuredRestorers(cfg) {
+		if cfg.WasAdopted() != nil && cfg.Alone() == nil { // it has never been a server
 			if err := r.checkMounts(nil); err != nil {
 				return r.explain(err)
 			}

@@ -57,7 +57,7 @@ func (h *host) obstacle(next prospect, mirrors ...succession.Mirror) string {
 // access describes the way from next to a backend, named MIRROR/BACKEND.
 func (h *host) access(next prospect, backend string, running []cluster.Host) succession.Access {
 	a := succession.Access{Host: h.name}
-	if !slices.Contains(h.exports, backend) {
+	if !slices.Contains(h.exported().backends, backend) {
 		i := slices.IndexFunc(running, func(v cluster.Host) bool { return slices.Contains(v.Lends, backend) })
 		if i < 0 {
 			return succession.Access{Blocked: "the host of backend " + backend + " is down"}

@@ -67,10 +67,11 @@ func (h *host) surveyBackends(ctx context.Context) []string {
 
 // checkExports returns the open backends of this host that fail a health check. It leaves slow ones to their mirrors.
 func (h *host) checkExports(ctx context.Context) (broken []string) {
-	failed := make([]bool, len(h.exports))
+	exported := h.exported()
+	failed := make([]bool, len(exported.backends))
 	var group sync.WaitGroup
-	for i, name := range h.exports {
-		backend, unchanged := h.exporters[name].Hold()
+	for i, name := range exported.backends {
+		backend, unchanged := exported.byName[name].Hold()
 		checker, ok := backend.(storage.Checker)
 		if !ok {
 			continue
@@ -83,7 +84,7 @@ func (h *host) checkExports(ctx context.Context) (broken []string) {
 		})
 	}
 	group.Wait()
-	for i, name := range h.exports {
+	for i, name := range exported.backends {
 		if failed[i] {
 			broken = append(broken, name)
 		}
