@@ -5,6 +5,7 @@ package failovertests
 import (
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"testing"
 	"time"
 
@@ -12,7 +13,7 @@ import (
 )
 
 // TestRandomFaultsKeepTheContract accumulates random faults, powers off the leader, and heals the site.
-// Odd seeds have a witness, and even seeds three backends.
+// Odd seeds have a witness, and even seeds three backends. Two of three histories also add or remove a database.
 func TestRandomFaultsKeepTheContract(t *testing.T) {
 	t.Parallel()
 	count, first := seeded.Histories(t, "RAIDSTORAGE_FAILOVER_HISTORIES", 2)
@@ -22,7 +23,9 @@ func TestRandomFaultsKeepTheContract(t *testing.T) {
 	for seed := first; seed < first+count; seed++ {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			t.Logf("RAIDSTORAGE_SEED=%d", seed)
-			h := history{site: newSite(t, siteOptions{threeBackends: seed%2 == 0}), random: rand.New(rand.NewPCG(seed, 0))}
+			plan := guestPlan(seed % uint64(guestPlans))
+			h := history{site: newSite(t, siteOptions{threeBackends: seed%2 == 0, guest: plan != noGuest}), plan: plan}
+			h.random, h.changes = rand.New(rand.NewPCG(seed, 0)), rand.New(rand.NewPCG(seed, 1))
 			h.run()
 		})
 	}
@@ -31,10 +34,12 @@ func TestRandomFaultsKeepTheContract(t *testing.T) {
 // history is one run of the campaign.
 type history struct {
 	*site
-	random *rand.Rand
-	cast   []*host // ordered by initial role, so that a seed does not depend on the first election
-	victim *host   // of the last fault
-	synced []*host // the hosts whose backends count as in sync
+	random  *rand.Rand
+	plan    guestPlan
+	changes *rand.Rand // decides about the guest database
+	cast    []*host    // ordered by initial role, so that a seed does not depend on the first election
+	victim  *host      // of the last fault
+	synced  []*host    // the hosts whose backends count as in sync
 }
 
 func pick[T any](random *rand.Rand, choices ...T) T { return choices[random.IntN(len(choices))] }
@@ -42,6 +47,10 @@ func pick[T any](random *rand.Rand, choices ...T) T { return choices[random.IntN
 func (h *history) run() {
 	for _, host := range h.hosts {
 		host.snapshot()
+	}
+	if h.plan != noGuest && pick(h.changes, false, true) { // the later change then adds it
+		check(h.t, h.setGuest(false))
+		h.completeChange()
 	}
 	leader, standby, third := h.roles()
 	if pick(h.random, false, true) { // the snapshots then have an old term
@@ -53,6 +62,10 @@ func (h *history) run() {
 
 	faults := []func(){h.isolateHost, h.cutLink, h.delayHost, h.failDNS, h.fillDisk, h.revertHost, h.losePower}
 	order := h.random.Perm(len(faults))[:pick(h.random, 1, 2, 2, 3, 3)]
+	if h.plan == guestAmongFaults {
+		order = slices.Insert(order, h.changes.IntN(len(order)+1), len(faults))
+		faults = append(faults, h.toggleGuest)
+	}
 	for i, kind := range order {
 		// Faults on different hosts mostly leave no majority, so prefer the same host.
 		h.victim = pick(h.random, h.victim, h.victim, leader, standby, third)
@@ -65,6 +78,10 @@ func (h *history) run() {
 		h.expectCommits(h.coveredClients(h.synced), period)
 	}
 	h.loseLeader()
+	if h.plan != noGuest {
+		h.heal()
+		h.completeChange()
+	}
 	h.expectRecovery()
 }
 
@@ -125,6 +142,7 @@ func (h *history) revertHost() {
 		return
 	}
 	h.victim.revert()
+	check(h.t, h.victim.installFile())
 	h.startVictim()
 }
 
@@ -156,6 +174,9 @@ func (h *history) loseLeader() {
 		return
 	}
 	unwarned := leader.checkWarning(true)
+	if h.plan == guestWhileLeaderIsLost {
+		defer h.interruptChange(leader, h.changes)()
+	}
 	leader.powerOff()
 	if covered := h.coveredClients(h.synced); len(covered) > 0 {
 		h.expectCommits(covered, 0)

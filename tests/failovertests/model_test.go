@@ -13,7 +13,7 @@ import (
 
 // inSync returns the hosts whose backends are all in sync in the status of a leader with a valid lease.
 func (s *site) inSync(st status) []*host {
-	if st.Cluster.LeaseLeft <= 0 || len(st.Mirrors) != len(databases()) {
+	if st.Cluster.LeaseLeft <= 0 || len(st.Mirrors) < len(databases()) {
 		return nil
 	}
 	hosts := s.replicas()

@@ -25,7 +25,11 @@ const requestTimeout = 10 * time.Second
 
 // zeoraid runs a command on the operator's machine, and returns its output.
 func (s *site) zeoraid(args ...string) (string, error) {
-	ctx, cancel := context.WithTimeout(context.Background(), recoveryTimeout)
+	return s.zeoraidUntil(context.Background(), args...)
+}
+
+func (s *site) zeoraidUntil(ctx context.Context, args ...string) (string, error) {
+	ctx, cancel := context.WithTimeout(ctx, recoveryTimeout)
 	defer cancel()
 	var out strings.Builder
 	cmd := exec.CommandContext(ctx, program, args...)
@@ -38,7 +42,11 @@ func (s *site) zeoraid(args ...string) (string, error) {
 
 // command runs a command against the host's admin API.
 func (h *host) command(name string, args ...string) (string, error) {
-	return h.site.zeoraid(append([]string{name, "-admin", h.node.address(adminPort), "-token-file", "zeoraid.token"}, args...)...)
+	return h.site.zeoraid(h.commandLine(name, args...)...)
+}
+
+func (h *host) commandLine(name string, args ...string) []string {
+	return append([]string{name, "-admin", h.node.address(adminPort), "-token-file", "zeoraid.token"}, args...)
 }
 
 // statusLine returns the output of zeoraid status without its figures, and an error unless it is healthy.

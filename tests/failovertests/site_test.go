@@ -29,6 +29,7 @@ type siteOptions struct {
 	ext4          bool // instead of tmpfs, which is cheaper but cannot freeze
 	loopbackNames bool // each host's own name resolves to 127.0.1.1, as on Debian
 	equipped      bool // with TLS, backups and more; see site.equip
+	guest         bool // with guestDatabase
 }
 
 // site is a cluster with its network and clients. Only the test's goroutine may use it.
@@ -43,6 +44,9 @@ type site struct {
 	ledger   *hosttest.Ledger
 	clients  []*client
 	steps    []string
+
+	config, guestSection string
+	hasGuest             bool // the hosts' files have guestSection
 
 	// These are set only if the site is equipped.
 	archives  string
@@ -113,7 +117,11 @@ func (s *site) install(options siteOptions) {
 	if options.equipped {
 		config = []byte(s.equip(string(config)))
 	}
-	check(s.t, os.WriteFile(path, config, 0o600))
+	s.config, s.hasGuest = string(config), options.guest
+	if options.guest {
+		s.guestSection = "<raidstorage " + guestDatabase + ">" + strings.ReplaceAll(section, "/db1/", "/guest/")
+	}
+	check(s.t, os.WriteFile(path, []byte(s.config+s.guestSection), 0o600))
 	for _, h := range s.hosts {
 		check(s.t, run("cp", "-aT", s.home, h.disk.Dir))
 	}
