@@ -345,6 +345,7 @@ func (s *Server) export(ctx context.Context, e *Exporter, req request) (*grant, 
 	}
 	cfg := s.cfg.ZEO
 	cfg.Storages = map[string]storage.Storage{req.backend: sess.forZEO(ctx)}
+	cfg.TempDirs = map[string][]string{req.backend: e.TempDirs}
 	cfg.AllowPython2 = true       // a mirror does not unpickle records
 	cfg.InvalidationQueueSize = 1 // the leader is the only writer
 	// The ZEO server caches the last tid, and closes slightly after the session is revoked. A reply
