@@ -64,9 +64,9 @@ func (s *Server) startJob(ctx context.Context, key jobKey, request Request, trai
 		defer context.AfterFunc(s.ctx, j.cancel)()
 		audit(trail, slog.LevelInfo, "started")
 		run(ctx, j)
-		if r := s.entry(key.mirror).history; r != nil && key.op == OpPack && !request.DryRun {
+		if e := s.entry(key.mirror); e.history != nil && key.op == OpPack && !request.DryRun {
 			// While the job is listed, so that the next sample does not take the pack for a client's.
-			r.markPacked(s.entry(key.mirror).mirror.Status().Membership.PackHorizon)
+			e.history.markPacked(e.mirror.Status().Membership.PackHorizon)
 		}
 		s.mu.Lock()
 		delete(s.jobs, key)

@@ -73,8 +73,8 @@ func roleOf(m *raidstorage.Mirror, backend string) storage.Role {
 	return storage.RoleFull
 }
 
-// reloadTimeout bounds a reload, which waits for a commit in progress, the mirror's locks and the
-// membership store.
+// reloadTimeout bounds the time without progress of a reload, which waits for a commit in progress, the mirror's
+// locks and the membership store.
 const reloadTimeout = 5 * time.Minute
 
 // reload runs [Config.Reload].

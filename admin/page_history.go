@@ -85,13 +85,12 @@ func (s *Server) startRecording() {
 func (s *Server) startHistory(name string, e mirrorEntry) {
 	if !e.isClosed() {
 		events := e.mirror.Watch(s.ctx)
-		s.running.Go(func() { s.recordHistory(name, e.mirror, events) })
+		s.running.Go(func() { s.recordHistory(name, e.mirror, e.history, events) })
 	}
 }
 
 // recordHistory records the samples and events of a mirror until events is closed.
-func (s *Server) recordHistory(name string, m *raidstorage.Mirror, events <-chan raidstorage.Event) {
-	r := s.entry(name).history
+func (s *Server) recordHistory(name string, m *raidstorage.Mirror, r *history, events <-chan raidstorage.Event) {
 	ticker := time.NewTicker(s.sampleInterval)
 	defer ticker.Stop()
 	before, served, at := m.Status(), s.served()[name], s.cfg.Clock()
@@ -345,7 +344,8 @@ func (s *Server) isPacking(mirror string) bool { return s.runningJob(OpPack, mir
 
 // recordJob records the outcome of an admin operation, unless a backend's history shows it.
 func (s *Server) recordJob(j *job) {
-	r := s.entry(j.key.mirror).history
+	e := s.entry(j.key.mirror)
+	r := e.history
 	if r == nil || j.request.DryRun || j.key.op == OpPath {
 		return
 	}
@@ -379,7 +379,7 @@ func (s *Server) recordJob(j *job) {
 		for _, warning := range j.warnings {
 			r.addEvent(at, present.Warn, capitalize(warning))
 		}
-		last := s.entry(j.key.mirror).mirror.Status().LastTID
+		last := e.mirror.Status().LastTID
 		if hint := futureHint(storage.TID(j.request.Through), last, at); hint != "" {
 			r.addEvent(at, present.Warn, capitalize(hint))
 		}

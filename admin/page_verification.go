@@ -90,7 +90,11 @@ type jobResults struct {
 	scanFailure *Failure  // of a usage scan; nil if it succeeded
 }
 
+// lastResults returns no results if r is nil, as it is for a mirror that a reload has just removed.
 func (r *history) lastResults() jobResults {
+	if r == nil {
+		return jobResults{}
+	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.results

@@ -108,14 +108,18 @@ func (s *Server) view(r *http.Request) pageView {
 		clients = s.countClients(r.Context())
 	}
 	for _, m := range st.Mirrors {
+		entry := s.entry(m.Name)
+		if entry.mirror == nil { // a reload has just removed it
+			continue
+		}
 		view := mirrorViewOf(m, viewContext{
-			now: st.Time, access: access, target: s.hintTarget(r, m.Name), verdict: s.entry(m.Name).history.verdictFor(m),
-			diverged: s.entry(m.Name).mirror.Status().Membership.Told, hosts: s.backendHosts(m, st.Cluster),
+			now: st.Time, access: access, target: s.hintTarget(r, m.Name), verdict: entry.history.verdictFor(m),
+			diverged: entry.mirror.Status().Membership.Told, hosts: s.backendHosts(m, st.Cluster),
 		})
-		if s.entry(m.Name).isClosed() {
+		if entry.isClosed() {
 			view.showClosed(m.Reason)
 		}
-		samples, events := s.entry(m.Name).history.snapshot()
+		samples, events := entry.history.snapshot()
 		view.Events, view.Now = recentEvents(m, events), latestViewOf(samples)
 		for i, e := range view.Events {
 			if e.Tone == present.Warn { // as is the hint about a pack
