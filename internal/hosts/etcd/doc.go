@@ -1,4 +1,4 @@
-// Package etcd implements leader election with etcd 3.4 or later. It provides an [cluster.Election] and
+// Package etcd implements leader election with etcd 3.4 or later. It provides a [cluster.Election] and
 // the membership store that all hosts share.
 //
 // The package uses only the standard library and etcd's JSON gateway, which every etcd server
