@@ -40,12 +40,16 @@ func dialAs(protocol, address, name string, readOnly bool) (*client, error) {
 	if err != nil {
 		return nil, errors.Join(errDisconnected, err)
 	}
+	return register(nc, protocol, name, readOnly)
+}
+
+func register(nc net.Conn, protocol, name string, readOnly bool) (*client, error) {
 	c := &client{nc: nc, replies: make(chan zeowire.Message, 1)}
 	go c.read()
 	var w zeowire.Writer
 	_ = w.Raw([]byte(protocol))
 	_, _ = nc.Write(w.Bytes())
-	if _, err = c.call(zeowire.Register, zeowire.Text(name), zeowire.Bool(readOnly)); err != nil {
+	if _, err := c.call(zeowire.Register, zeowire.Text(name), zeowire.Bool(readOnly)); err != nil {
 		c.close()
 		return nil, err
 	}

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -137,4 +138,46 @@ func TestVoteDoesNotWaitForTheSlowChannelsOfOtherStorages(t *testing.T) {
 	})
 	s.await("all slow channels are being opened", func() bool { return len(stall) == cap(stall) })
 	s.commit(s.client(s.hosts[1]), 1, "data")
+}
+
+func (s *site) pipedClient(h *host, name string) *client {
+	s.Helper()
+	near, far := net.Pipe()
+	s.pumps.Go(func() { h.Server().ServeConn(far) })
+	c, err := register(near, "Z5", name, false)
+	s.check(err)
+	s.Cleanup(c.close)
+	return c
+}
+
+// A connection to the distant leader takes 200 ms. A vote cannot wait for that of another storage and then for its own,
+// because the claim period has ended by then.
+func TestVotesOfADistantStandbyWithManyStoragesSurviveAFailover(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t, func(cfg *gateway.Config) {
+			cfg.Storages = strings.Fields("1 2 3 4 5 6 7 8 9")
+			cfg.Listen = func(context.Context) ([]net.Listener, error) { return nil, nil } // a socket would stop the clock
+			dial := cfg.Client.Dial
+			cfg.Client.Dial = func(ctx context.Context, network, address string) (net.Conn, error) {
+				nc, err := dial(ctx, network, address)
+				if err == nil {
+					time.Sleep(200 * time.Millisecond)
+				}
+				return nc, err
+			}
+		})
+		var parts, later []*client
+		for _, name := range s.storages {
+			c := s.pipedClient(s.hosts[1], name)
+			s.voted(c, 1, "T")
+			parts, later = append(parts, c), append(later, s.pipedClient(s.hosts[2], name))
+		}
+		s.failOver(s.hosts[2], nil)
+		for _, c := range later {
+			c.stage("U", 2, 0, "U")
+			c.sendVote()
+		}
+		s.finish(parts...)
+	})
 }

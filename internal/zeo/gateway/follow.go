@@ -133,8 +133,7 @@ func (s *servedStorage) findLeader(ctx context.Context) (*link, error) {
 
 func (s *servedStorage) dial(ctx context.Context, address string, results chan<- attempt) {
 	turns := &s.service.turns
-	// The leader may never serve a replacement, whose turns would then delay the storages that have clients.
-	if !s.canWait() && turns.await(ctx, address) != nil {
+	if s.takesTurns() && turns.await(ctx, address) != nil {
 		return
 	}
 	l, err := openLink(ctx, s, address)
@@ -148,6 +147,17 @@ func (s *servedStorage) dial(ctx context.Context, address string, results chan<-
 			l.close(ctx.Err())
 		}
 	}
+}
+
+// takesTurns reports whether s shares the search with the other storages. The leader may never serve a replacement,
+// whose turns would then delay the storages that have clients. A vote must be claimed within the claim period (rule W13).
+func (s *servedStorage) takesTurns() bool {
+	if s.canWait() {
+		return false
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return len(s.claimsLocked()) == 0
 }
 
 var errNoLeader = errors.New("no leader")
