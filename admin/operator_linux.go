@@ -15,6 +15,7 @@ func isRootOrSelf(local, remote netip.AddrPort) bool {
 	if err != nil {
 		return false
 	}
+	//lint:ignore SA1019 the replacement is a further library, and these tables suffice for one lookup
 	for _, read := range []func() (procfs.NetTCP, error){proc.NetTCP, proc.NetTCP6} {
 		sockets, _ := read() // the second table is missing without IPv6
 		for _, s := range sockets {

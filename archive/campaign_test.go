@@ -77,6 +77,7 @@ func newCampaign(t *testing.T, seed uint64) *campaign {
 	c.costly = c.kind == withLargeBlob || c.kind == withLargeRecords || c.kind == withManyBlobs
 	var opts archive.Options
 	if c.rand.IntN(3) == 0 && c.kind != withManyBlobs {
+		//lint:ignore SA1019 GenerateKey makes keys of this kind
 		identity, err := age.GenerateX25519Identity()
 		if err != nil {
 			t.Fatal(err)

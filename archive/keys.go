@@ -20,6 +20,7 @@ import (
 // GenerateKey returns the contents of a new key file, in the format of age-keygen, and its public
 // key. An encrypted archive cannot be restored without its key.
 func GenerateKey() (key []byte, recipient string, err error) {
+	//lint:ignore SA1019 the hosts of the last release must be able to use the key
 	id, err := age.GenerateX25519Identity()
 	if err != nil {
 		return nil, "", err
@@ -104,6 +105,7 @@ func parseIdentities(text string) ([]age.Identity, error) {
 }
 
 func parseRecipients(names ...string) ([]age.Recipient, error) {
+	//lint:ignore SA1019 existing archives have X25519 recipients
 	return age.ParseRecipients(strings.NewReader(strings.Join(names, "\n")))
 }
 
