@@ -72,6 +72,7 @@ func newHostedCluster(t *testing.T, n int) *hostedCluster {
 	c.one.awaitLine("zeoraid: ready")
 	c.awaitStatus("one", "optimal")
 	c.two.awaitLog("serving clients through the leader")
+	c.awaitStatus("two", "optimal") // its gateway can find the leader before its poll of the election does
 	c.bystanders = []*bystander{newBystander(t, c.ports["one zeo"]), newBystander(t, c.ports["two zeo"])}
 	return c
 }
