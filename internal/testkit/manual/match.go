@@ -22,6 +22,9 @@ const (
 const variable = `(\.\.\.)|(` + moment + `)|(` + address + `)|(` + path + `)|(` + size + `)|(` + id + `)|(` + duration +
 	`)|(\b\d[\d,.]*\d [a-z]+s\b)|(\b\d[\d,.]*\d\b)`
 
+// erased matches the progress that a terminal no longer shows.
+const erased = `.*\x1b\[K`
+
 // Match returns an error unless output has each shown line, in order. Output may have other lines too.
 //
 // Words and single digits must be equal. A time, IP address, absolute path, hexadecimal id, size, duration or
@@ -30,7 +33,7 @@ func Match(shown, output string) error {
 	if strings.Trim(shown, ". \n") == "" {
 		return errors.New("the page shows no output")
 	}
-	rest := strings.Split(output, "\n")
+	rest := strings.Split(regexp.MustCompile(erased).ReplaceAllString(output, ""), "\n")
 	for line := range strings.Lines(shown) {
 		if line = squeeze(line); line == "" || line == "..." {
 			continue
