@@ -19,8 +19,8 @@ import (
 // RunMirrored tests that a backend, or a wrapper around one, can be mirrored. It complements [Run], which tests a storage on its
 // own. Each parallel subtest mirrors a new backend with a plain file, and takes one of the two through a fault: an outage, a
 // lost reply, a missed pack, a restart, a lost blob or a flipped bit. After the resync or repair, each backend alone must return
-// the right data. The subtests use blobs, undo and packs if the backend supports them. Their records are ZODB pickles. If the
-// backend's files are removed, it must obey [storage.MustExist], and its [storage.Checker] must fail.
+// the right data. The subtests use blobs, undo and packs if the backend supports them. Their records are ZODB pickles. After
+// the backend's files are removed, its Open must fail if [storage.MustExist] is true, and its [storage.Checker] must fail too.
 //
 // A fault that cannot be injected into the backend gets no subtest. RunMirrored logs those faults, and what each one needs.
 //

@@ -39,7 +39,7 @@ func (p *pair) probe() (lacks shortcomings) {
 	p.must("LastTID", err)
 	p.must("Close", s.Close())
 
-	// Its files may be only a cache. An error here comes from one that obeys MustExist.
+	// Its files may be only a cache. Open fails here if the backend checks MustExist.
 	p.removeFiles(tested)
 	last, _ := p.lastTIDAlone(tested)
 	lacks.files = unless(kept != 0 && last == 0, "data in the backend's directory")

@@ -56,7 +56,7 @@ func criticalToMirror(s config.Storage) (all []CriticalHost) {
 	return all
 }
 
-// CriticalHost tells the admin API why the loss of some host would stop commits, or returns "". A host with
+// CriticalHost returns the reason why the loss of one host would stop commits, or "". The admin API reports it. A host with
 // misplaced backends takes precedence.
 func (h *host) CriticalHost() (reason string, misplaced bool) {
 	for _, v := range CriticalHosts(h.cfg.Load()) {
