@@ -75,9 +75,15 @@ func (b *backend) open(parent context.Context, by initiator) (*session, error) {
 	found, file := new(placement.State), m.rescues.NewFile()
 	file.Report = b.reportRescue
 	ctx = openargs.With(ctx, func(a *openargs.Args) {
-		a.ReadTimeout, a.Cache, a.Peers, a.File = m.readTimeout, m.cache, b, file
+		a.ReadTimeout = m.readTimeout
+		a.Cache = m.cache
+		a.Peers = b
+		a.File = file
 		a.OnDamage = func(tid uint64) { m.damage.AddTransaction(b.cfg.Name, TID(tid)) }
-		a.Placement, a.Found, a.BelowCodec, a.Disks = b.placementRequest(by), found, m.belowCodec, m.disks
+		a.Placement = b.placementRequest(by)
+		a.Found = found
+		a.BelowCodec = m.belowCodec
+		a.Disks = m.disks
 	})
 	type opened struct {
 		storage Storage
@@ -450,7 +456,8 @@ func (r *relapses) cancel() { r.session, r.until = nil, time.Time{} }
 func (r *relapses) pause() time.Duration {
 	m := r.b.m
 	if s := r.session; s != nil {
-		if r.session = nil; s.timedOut.Load() && time.Since(r.since) < m.cfg.RetryMax {
+		r.session = nil
+		if s.timedOut.Load() && time.Since(r.since) < m.cfg.RetryMax {
 			r.until = time.Now().Add(r.backoff.Next())
 		} else {
 			r.backoff.Reset()

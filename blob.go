@@ -44,7 +44,8 @@ func appendBlob(ctx context.Context, f *tempdir.File, blob io.Reader) (size int6
 			return size, fmt.Errorf("spool blob: %w", err)
 		}
 		n, err := io.CopyBuffer(f, io.LimitReader(blob, spoolStep), buf)
-		if size += n; err != nil {
+		size += n
+		if err != nil {
 			return size, fmt.Errorf("spool blob: %w", err)
 		} else if n < spoolStep {
 			return size, nil

@@ -63,7 +63,8 @@ func (q *blobSearch) reopenDecayed(ctx context.Context) io.ReadCloser {
 	}
 	q.decayed = nil
 	blob, err := q.openOn(ctx, s)
-	if q.note(ctx, s, err); err != nil {
+	q.note(ctx, s, err)
+	if err != nil {
 		return nil
 	}
 	return blob

@@ -90,7 +90,8 @@ func (s *session) blobToReplicate(ctx context.Context, r Record, lost func(compa
 		if !heal.IsUnreadable(err) {
 			return err
 		}
-		if s.m.verifier.SuspectBlob(id); lost != nil {
+		s.m.verifier.SuspectBlob(id)
+		if lost != nil {
 			lost(id)
 		}
 		return &NotFoundError{OID: id.OID, Serial: id.TID}
@@ -215,7 +216,8 @@ func (r *recovery) recordUncopied(ctx context.Context, lacking []compare.BlobID)
 	m := r.m
 	var elsewhere *verify.BlobList
 	for _, b := range lacking {
-		if deadline.Report(ctx); m.verifier.MayHaveBlob(ctx, b) {
+		deadline.Report(ctx)
+		if m.verifier.MayHaveBlob(ctx, b) {
 			elsewhere = elsewhere.Append(b)
 		} else {
 			m.verifier.SuspectBlob(b)

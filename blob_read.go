@@ -92,7 +92,8 @@ func (s *session) withBlobFallback(purpose guard.Purpose, r Record, lost func(co
 		search := &blobSearch{m: s.m, purpose: purpose, id: id, expected: true, source: s, openSource: open}
 		blob, err := search.open(ctx)
 		if errtype.Is[*NotFoundError](err) {
-			if s.m.verifier.SuspectBlob(id); lost != nil {
+			s.m.verifier.SuspectBlob(id)
+			if lost != nil {
 				lost(id)
 			}
 		}
@@ -242,7 +243,8 @@ func (q *blobSearch) openFirst(ctx context.Context, sessions []*session) io.Read
 			continue
 		}
 		blob, err := q.openOn(ctx, s)
-		if q.note(ctx, s, err); err == nil {
+		q.note(ctx, s, err)
+		if err == nil {
 			return blob
 		}
 	}

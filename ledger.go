@@ -410,7 +410,10 @@ func (l *ledger) advanceCheckpoint(t *mirrorTxn) {
 	k := &l.checkpoint
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	k.tid, k.before, k.ops, k.landmark = t.meta.TID, l.m.view.Load().last, log.ops, nil
+	k.tid = t.meta.TID
+	k.before = l.m.view.Load().last
+	k.ops = log.ops
+	k.landmark = nil
 	if k.before == 0 {
 		k.first = k.latestLocked()
 	}
@@ -436,7 +439,8 @@ func (l *ledger) scheduleCheckpointLocked() {
 func (l *ledger) initCheckpoint() {
 	m := l.m
 	served := l.served
-	if l.served = nil; served == nil || served.TID != m.view.Load().last {
+	l.served = nil
+	if served == nil || served.TID != m.view.Load().last {
 		return
 	}
 	l.checkpoint.mu.Lock()

@@ -49,10 +49,12 @@ func (l *maintenanceLock[P]) startPackLocked(job *loadhint.Job, cancel func()) *
 // endPackLocked ends the running pack, if any.
 func (l *maintenanceLock[P]) endPackLocked() {
 	if p := l.running; p != nil {
-		if p.timer.Stop(); p.endHurry != nil {
+		p.timer.Stop()
+		if p.endHurry != nil {
 			p.endHurry()
 		}
-		if l.running = nil; p.yielded == nil {
+		l.running = nil
+		if p.yielded == nil {
 			clear(l.overtakes)
 		}
 	}

@@ -382,10 +382,12 @@ func (s *packStatus) Started() time.Time { return s.current.Load().Started }
 // Waits implements [waitingPack]. It needs no lock, because the pack has not begun.
 func (s *packStatus) Waits(holder string) {
 	p := *s.current.Load()
-	if p.Reason = ""; holder != "" {
+	p.Reason = ""
+	if holder != "" {
 		p.Reason = "a " + holder
 	}
-	if s.current.Store(&p); holder != "" {
+	s.current.Store(&p)
+	if holder != "" {
 		s.m.emit(Event{Kind: EventPack, Pack: &p})
 	}
 }

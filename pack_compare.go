@@ -196,7 +196,8 @@ func compareAfterPack(ctx context.Context, cut *packCut, agreement *packAgreemen
 		c.compareObjects(ctx, cut)
 	}
 	if yielded := m.exclusion.PinPack(); yielded != nil && errors.Is(c.err, context.Canceled) {
-		if c.err = yielded; len(c.lacks)+len(c.keeps) == 0 {
+		c.err = yielded
+		if len(c.lacks)+len(c.keeps) == 0 {
 			c.yielded = yielded
 		}
 	}
@@ -236,7 +237,10 @@ func (c *packComparison) compareObjects(ctx context.Context, cut *packCut) {
 		status.announce(func(pp *PackProgress) { pp.Compared = found.Compared })
 		i := indexOfBlamed(sessions, err)
 		if i < 0 || ctx.Err() != nil {
-			c.lacks, c.keeps, c.older, c.err = differenceErrors(found.Lacks, missingObjectsHint), differenceErrors(found.Keeps, ""), found.Older, err
+			c.lacks = differenceErrors(found.Lacks, missingObjectsHint)
+			c.keeps = differenceErrors(found.Keeps, "")
+			c.older = found.Older
+			c.err = err
 			c.excuseIntact(ctx, sessions)
 			return
 		}

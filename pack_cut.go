@@ -278,7 +278,8 @@ func (c *packCut) end(ctx context.Context, found *packComparison) error {
 func (c *packCut) recordEnd(ctx context.Context, packed []*session, finished bool) error {
 	c.m.ledger.packHasCut = false // if the write is not confirmed, bumpEpoch removes the lock
 	return c.m.ledger.update(ctx, fmt.Sprintf("pack to %v ended", c.through), func(next *membership) {
-		if next.Lock = nil; finished {
+		next.Lock = nil
+		if finished {
 			next.Unfinished = nil
 		}
 		for _, s := range packed {

@@ -157,7 +157,8 @@ func (st *packStaging) prepareTogether(ctx context.Context, natives []*session, 
 
 	outcomes := make(map[*session]error)
 	for i, s := range natives {
-		if outcomes[s] = errs[i]; errs[i] == nil {
+		outcomes[s] = errs[i]
+		if errs[i] == nil {
 			st.staged[s] = packs[i]
 		}
 	}

@@ -512,7 +512,10 @@ type changePlan struct {
 func (m *Mirror) planLocked(c Change) (*changePlan, error) {
 	cfg := m.cfg
 	cfg.Backends = slices.Clone(c.Backends)
-	cfg.WriteQuorum, cfg.StartQuorum, cfg.ReadPolicy, cfg.Timeouts = c.WriteQuorum, c.StartQuorum, c.ReadPolicy, c.Timeouts
+	cfg.WriteQuorum = c.WriteQuorum
+	cfg.StartQuorum = c.StartQuorum
+	cfg.ReadPolicy = c.ReadPolicy
+	cfg.Timeouts = c.Timeouts
 	cfg.CountStale, cfg.Force = c.CountStale, nil
 	present := make(map[string]*backend)
 	for _, b := range m.backends {

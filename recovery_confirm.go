@@ -250,7 +250,8 @@ func (r *confirmation) settle(ctx context.Context) error {
 	if err := r.adoptRest(ctx, r.copies[0].prefix.End); err != nil {
 		return err
 	}
-	if r.source.refreshCoverage(ctx); r.source.gap().blobs > 0 {
+	r.source.refreshCoverage(ctx)
+	if r.source.gap().blobs > 0 {
 		return errors.New("some blobs have no equal copy")
 	}
 	for _, c := range r.copies {
@@ -273,7 +274,8 @@ func (r *confirmation) rereadLog(ctx context.Context, c *unconfirmedCopy) (err e
 	for !result.Done && err == nil {
 		result, err = r.source.storage.RereadLog(ctx, c.prefix)
 	}
-	if c.logAgrees = result.Equal; err == nil && !result.Equal {
+	c.logAgrees = result.Equal
+	if err == nil && !result.Equal {
 		return fmt.Errorf("the data file does not match the checksums of its copy on %s", c.target.Name())
 	}
 	return err

@@ -434,7 +434,8 @@ func (c *byteCopy) read(ctx context.Context, yield func(logcopy.Piece) bool) err
 		if err != nil {
 			return err
 		}
-		if throttle(); p.Record != nil {
+		throttle()
+		if p.Record != nil {
 			rec := c.source.blobToReplicate(ctx, *p.Record, noteLost)
 			if rec.OpenBlob != nil && !(takesBlobs && yield(logcopy.Piece{Record: c.credited(rec)})) {
 				break

@@ -203,7 +203,8 @@ func (r *logReader) ShouldRotate() bool {
 	n := 0
 	for _, s := range r.serving() {
 		if r.usable(s) && *r.chosen == r.known[s] {
-			if n++; s == r.latest && s.b.cfg.Near {
+			n++
+			if s == r.latest && s.b.cfg.Near {
 				return false
 			}
 		}

@@ -85,7 +85,8 @@ func (t *rewindTxn) Stage(ctx context.Context, oid OID, data []byte, blob io.Rea
 	}
 	start := t.size
 	n, err := appendBlob(ctx, t.blobs, blob)
-	if t.size += n; err != nil {
+	t.size += n
+	if err != nil {
 		return err
 	}
 	spool := &blobSpool{file: t.blobs, bytes: io.NewSectionReader(t.blobs, start, t.size-start)}

@@ -225,12 +225,14 @@ func (s *scrubber) pause() bool {
 		}
 		select {
 		case <-m.joined:
-			if s.seen = false; slices.ContainsFunc(m.view.Load().sessions, func(s *session) bool { return s.b.hasFaultsLeft() }) {
+			s.seen = false
+			if slices.ContainsFunc(m.view.Load().sessions, func(s *session) bool { return s.b.hasFaultsLeft() }) {
 				m.scrubbing.hurry() // it may have the intact copy
 			}
 		case <-m.scrubbing.woken:
 		case <-adoption:
-			if adoption = nil; s.canAdopt() {
+			adoption = nil
+			if s.canAdopt() {
 				s.adoptions++
 				return true
 			}
@@ -340,7 +342,10 @@ func (s *scrubber) run() error {
 	}
 	s.status(func(st *ScrubStatus) {
 		st.Runs++
-		st.Running, st.Started, st.Last, st.Next = nil, time.Time{}, &report, time.Time{}
+		st.Running = nil
+		st.Started = time.Time{}
+		st.Last = &report
+		st.Next = time.Time{}
 		if m.cfg.Scrub.Interval > 0 {
 			st.Next = report.Ended.Add(m.cfg.Scrub.Interval)
 		}
@@ -507,7 +512,8 @@ func (s *session) refreshCoverage(ctx context.Context) {
 	if err != nil { // the health check judges the backend
 		return
 	}
-	if s.coverage.Store(&c); !c.UncomparedImport {
+	s.coverage.Store(&c)
+	if !c.UncomparedImport {
 		s.b.checks.compared.Store(false)
 	}
 	if s.gap() == (gap{}) {
@@ -590,7 +596,8 @@ func (m *Mirror) runTopUps() {
 	for _, s := range m.dueTopUps() {
 		attempt := &topUp{serving: m.view.Load().sessions, retry: minTopUpRetry}
 		m.cfg.Logger.Info("recording checksums for data that lacks them", "backend", s.Name(), "blobs", s.gap().blobs, "bytes", s.gap().logBytes)
-		if attempt.err = s.fillGap(ctx); ctx.Err() != nil {
+		attempt.err = s.fillGap(ctx)
+		if ctx.Err() != nil {
 			return
 		}
 		s.refreshCoverage(ctx)
@@ -602,7 +609,8 @@ func (m *Mirror) runTopUps() {
 			continue
 		}
 		s.lastTopUp.Store(attempt)
-		if m.refreshUncheckedWarning(); attempt.err == nil && s.serves() && (last == nil || last.left != attempt.left) {
+		m.refreshUncheckedWarning()
+		if attempt.err == nil && s.serves() && (last == nil || last.left != attempt.left) {
 			m.scrubbing.hurry() // the backends differ
 		}
 	}

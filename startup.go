@@ -627,7 +627,8 @@ func (st *startup) loadMarks(ctx context.Context) (Marks, error) {
 // it back (rule P2).
 func (st *startup) endFullStart(ctx context.Context) error {
 	m, l := st.m, &st.m.ledger
-	if l.full.allowed = false; l.full.err == nil {
+	l.full.allowed = false
+	if l.full.err == nil {
 		return nil
 	}
 	err := unavailable(l.full.err)

@@ -102,7 +102,8 @@ func (st *startup) recordForce(next *membership, force []string) {
 	if former := next.Forced; len(former) > 0 && !roster.WasForced(former, force, next.Obeyed) {
 		next.Obeyed = append(next.Obeyed, former)
 	}
-	if next.Forced = force; st.forgetsForce() {
+	next.Forced = force
+	if st.forgetsForce() {
 		next.Obeyed = nil
 	}
 }

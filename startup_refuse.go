@@ -338,7 +338,8 @@ func (st *startup) refuseRewritten(ctx context.Context, all []candidate, c candi
 		why:  fmt.Sprintf("another program has rewritten the log of backend %s, and %s; an operator must choose a backend", c.name(), d.What),
 		Hint: "No backend was changed. Put the original file back"}
 	for _, o := range all {
-		if e.Backends[o.name()] = st.describe(ctx, o, nil); st.isRewritten(o) {
+		e.Backends[o.name()] = st.describe(ctx, o, nil)
+		if st.isRewritten(o) {
 			e.Backends[o.name()] += "; " + rewrittenReason
 		}
 	}

@@ -227,7 +227,8 @@ func (m *Mirror) Verify(ctx context.Context, opts VerifyOptions) (VerifyReport, 
 		run.Progress = func(r verify.Report) { opts.Progress(publicProgress(r.Progress)) }
 	}
 	report, err = m.runVerification(ctx, run, report)
-	if report.Ended = m.now(); changesBlobs && report.Repaired > 0 {
+	report.Ended = m.now()
+	if changesBlobs && report.Repaired > 0 {
 		m.scrubbing.overtaken.Store(true)
 	}
 	if m.closing() {
@@ -238,12 +239,14 @@ func (m *Mirror) Verify(ctx context.Context, opts VerifyOptions) (VerifyReport, 
 
 // runVerification continues the verification that report describes. The caller excludes packs.
 func (m *Mirror) runVerification(ctx context.Context, opts verify.Options, report VerifyReport) (VerifyReport, error) {
-	if ctx = heal.Direct(ctx); opts.KeepAll {
+	ctx = heal.Direct(ctx)
+	if opts.KeepAll {
 		ctx = heal.WithMode(ctx, heal.Reporting)
 	}
 	opts.Resumed = report.TID != 0
 	result, err := m.verifier.Run(ctx, opts, report.internal())
-	if report = publicReport(result); opts.AcceptDamage {
+	report = publicReport(result)
+	if opts.AcceptDamage {
 		m.archived.ForgetBlobs()
 	}
 	if err == nil {

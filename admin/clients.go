@@ -64,7 +64,10 @@ func (c ZEOClient) String() string {
 }
 
 func clientOf(c zeoserver.Client) ZEOClient {
-	c.Connected, c.Since, c.LoadRate, c.CommitRate = c.Connected.UTC(), c.Since.UTC(), hundredths(c.LoadRate), hundredths(c.CommitRate)
+	c.Connected = c.Connected.UTC()
+	c.Since = c.Since.UTC()
+	c.LoadRate = hundredths(c.LoadRate)
+	c.CommitRate = hundredths(c.CommitRate)
 	return ZEOClient(c)
 }
 

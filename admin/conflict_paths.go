@@ -48,7 +48,8 @@ func (s *Server) addPaths(ctx context.Context, mirror string, objects []HotObjec
 		for i := range objects {
 			oid := storage.OID(objects[i].OID)
 			p, ok := f.known[oid]
-			if objects[i].Path = p.names; !ok || time.Now().After(p.expires) {
+			objects[i].Path = p.names
+			if !ok || time.Now().After(p.expires) {
 				missing = append(missing, oid)
 			}
 		}

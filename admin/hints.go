@@ -57,7 +57,8 @@ func (st *Status) completeHints(t cmdline.Target) {
 
 // completeHints adds t to the commands in m.
 func (m *Message) completeHints(t cmdline.Target) {
-	if m.Hint = t.Complete(m.Hint); m.Failure != nil {
+	m.Hint = t.Complete(m.Hint)
+	if m.Failure != nil {
 		m.Text, m.Failure = t.Complete(m.Text), m.Failure.completed(t)
 	}
 	// Other clients may share these results, so they are copied.

@@ -79,7 +79,10 @@ type privateLink = opening.Link[privateAPI]
 // and waits for them until ctx is done.
 func (privateAPI) SetClosed(ctx context.Context, s *Server, name string, why func() string) error {
 	e := s.entry(name)
-	e.monitor, e.scheduler, e.whyClosed, e.closedAt = nil, nil, why, s.cfg.Clock()
+	e.monitor = nil
+	e.scheduler = nil
+	e.whyClosed = why
+	e.closedAt = s.cfg.Clock()
 	s.setEntry(name, e)
 	return s.cancelJobs(ctx, name)
 }

@@ -37,11 +37,13 @@ func packTask(m Mirror) taskView {
 	w := newTask("Packing", p.Started, p.Done, p.Left)
 	switch raidstorage.PackPhase(p.Phase) {
 	case raidstorage.PackWaiting:
-		if w.Text = "starting"; p.Reason != "" {
+		w.Text = "starting"
+		if p.Reason != "" {
 			w.Text = "waiting for " + plain(p.Reason)
 		}
 	case raidstorage.PackFinding:
-		if w.Text = "finding unreferenced objects"; p.Reason != "" {
+		w.Text = "finding unreferenced objects"
+		if p.Reason != "" {
 			w.Text = "searching for " + plain(p.Reason)
 		}
 	case raidstorage.PackPreparing:

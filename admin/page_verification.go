@@ -109,7 +109,8 @@ func (r *history) keepResults(j *job) {
 		r.results.unfinished = j.started
 	}
 	if j.key.op == OpUsage {
-		if r.results.scanFailure = nil; !errors.Is(j.err, errScanCanceled) {
+		r.results.scanFailure = nil
+		if !errors.Is(j.err, errScanCanceled) {
 			r.results.scanFailure = failureOf(j.err)
 		}
 	}

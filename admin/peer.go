@@ -86,7 +86,8 @@ func (s *Server) ServeForwarded(conn net.Conn, host string) {
 	if _, err := conn.Write(challenge); err != nil {
 		return
 	}
-	if _ = s.http.Serve(peerListener{c}); c.accepted { // it is not after Shutdown
+	_ = s.http.Serve(peerListener{c})
+	if c.accepted { // it is not after Shutdown
 		<-c.closed
 	}
 }

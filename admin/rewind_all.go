@@ -85,7 +85,8 @@ func (s *Server) sitePoint(ctx context.Context, names []string, at storage.TID) 
 			return nil, nil, &storage.InvalidError{Op: "cannot rewind", Reason: s.noMirror(name)}
 		}
 		last, err := m.LastTID(ctx)
-		if limits[name] = 0; err == nil && last != 0 {
+		limits[name] = 0
+		if err == nil && last != 0 {
 			limits[name], err = past.Locate(ctx, m, at, now)
 		}
 		misdated := len(entries) > 1 && packtime.Ahead(max(last, at), now)

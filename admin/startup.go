@@ -57,13 +57,17 @@ func (s *Server) whileStarting(own http.Handler) http.Handler {
 func (s *Server) addStartup(v *pageView, st Status) {
 	var tasks []StartupTask
 	if s.isStarting() {
-		v.Starting, v.Tone, v.Title, tasks = true, present.Busy, "Starting", s.startupTasks()
+		v.Starting = true
+		v.Tone = present.Busy
+		v.Title = "Starting"
+		tasks = s.startupTasks()
 	} else if st.Cluster != nil {
 		tasks = st.Cluster.Startup
 	}
 	for _, t := range tasks {
 		w := newTask(capitalize(t.Title), t.Since, t.Done, t.Left)
-		if w.Text = "in progress"; t.Done > 0 {
+		w.Text = "in progress"
+		if t.Done > 0 {
 			w.Text = present.Percent(t.Done) + " done"
 		}
 		v.Startup = append(v.Startup, w)

@@ -122,7 +122,8 @@ func (c *dualConn) Read(b []byte) (int, error) {
 		if err != nil {
 			return 0, err
 		}
-		if c.stream = peeked; first[0] == tlsHandshake {
+		c.stream = peeked
+		if first[0] == tlsHandshake {
 			c.stream = tls.Server(peeked, c.config)
 		}
 	}

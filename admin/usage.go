@@ -192,7 +192,8 @@ func betweenPacks[T any](ctx context.Context, m *raidstorage.Mirror, opts usage.
 		}
 		attempt, stop := context.WithCancel(ctx)
 		opts.Progress = func(p UsageProgress) {
-			if progress(p); overlapped() {
+			progress(p)
+			if overlapped() {
 				stop()
 			}
 		}

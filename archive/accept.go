@@ -137,7 +137,8 @@ func (s *session) storeAccepted(ctx context.Context, blobs []blobaccept.Blob) er
 	if errors.Is(err, errNotStored) {
 		u.accepted, u.nextBase, u.nextRepair = accepted, time.Time{}, time.Time{} // an operator is waiting
 		_, err = s.ensureBase(ctx, true)
-		if u.accepted, u.progress = nil, false; err == nil {
+		u.accepted, u.progress = nil, false
+		if err == nil {
 			err = s.checkAccepted(ctx, blobs)
 		}
 	}

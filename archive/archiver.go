@@ -295,12 +295,14 @@ func (ar *Archiver) run(stop, work context.Context, source Source) error {
 			continue
 		}
 		ar.state.behind(started) // an empty source had no lag
-		if ar.state.report(taskLog, err); err == nil {
+		ar.state.report(taskLog, err)
+		if err == nil {
 			source.Forced = false // the operator has not chosen what a later run lacks
 			if err = s.follow(stop, work); err == nil {
 				break
 			}
-			if s = nil; errors.Is(err, errNewGeneration) {
+			s = nil
+			if errors.Is(err, errNewGeneration) {
 				retry.Reset()
 			} else {
 				ar.state.report(taskLog, err)
@@ -351,11 +353,13 @@ func (s *session) follow(stop, work context.Context) error {
 		if errors.Is(err, errDiverged) {
 			return err
 		}
-		if s.state.report(taskLog, err); err != nil {
+		s.state.report(taskLog, err)
+		if err != nil {
 			_ = retry.Wait(ctx)
 			continue
 		}
-		if retry.Reset(); s.seen != seen {
+		retry.Reset()
+		if s.seen != seen {
 			s.pause(ctx, started)
 		}
 		awaitCommit(ctx, s.source.Storage, s.seen, s.pollInterval(), s.checkGeneration)

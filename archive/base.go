@@ -74,7 +74,8 @@ func (s *session) writeBase(ctx context.Context, sv *survey, h *history, audit *
 	}
 	maps.Copy(d.known.accepted, s.upkeep.accepted)
 	d.known.markDamaged(s.upkeep.differing)
-	if d.predecessor = s.predecessor(sv, h); h.newestBase() != nil && audit.damage == nil {
+	d.predecessor = s.predecessor(sv, h)
+	if h.newestBase() != nil && audit.damage == nil {
 		d.replaces = audit
 	}
 	s.log.Info("backup base started", "run", s.run.id, "tid", d.Through.tid(), "resumed_parts", len(d.Parts))
@@ -122,7 +123,8 @@ func (s *session) logReplaced(d *draft) {
 // restorable without them and the store seems to be full: the log then needs their space.
 func (s *session) interrupted(ctx context.Context, d *draft, progress, optional bool, cause error) {
 	u := &s.upkeep
-	if u.stalls++; progress {
+	u.stalls++
+	if progress {
 		u.stalls, u.progress = 0, true
 	}
 	seemsFull := osfile.IsFull(cause) || u.stalls >= maxStalls
@@ -131,7 +133,10 @@ func (s *session) interrupted(ctx context.Context, d *draft, progress, optional 
 	}
 	objects, err := s.a.list(ctx, d.prefix) // also a part whose upload seemed to fail
 	if err == nil && s.isNewestRun(ctx) && s.a.deleteAll(ctx, keysOf(objects)) == nil {
-		u.stalls, u.progress, u.postponed, u.nextBase = 0, false, cause, time.Now().Add(s.scaled(day))
+		u.stalls = 0
+		u.progress = false
+		u.postponed = cause
+		u.nextBase = time.Now().Add(s.scaled(day))
 	}
 }
 
@@ -271,7 +276,8 @@ func (s *session) copyParts(ctx context.Context, d *draft) error {
 		}
 		d.Horizon = max(d.Horizon, hexTID(horizon.tid))
 		parts.add(ctx, c, d.Horizon.tid())
-		if c = nil; !s.a.pipelined || txn.TID == through {
+		c = nil
+		if !s.a.pipelined || txn.TID == through {
 			if err := parts.wait(0); err != nil || txn.TID == through {
 				return err
 			}

@@ -130,7 +130,8 @@ func (s *session) requestMarks() {
 
 func (s *session) setDiffering(ctx context.Context, blobs []blobUse) {
 	var alert error
-	if s.upkeep.differing = blobs; len(blobs) > 0 {
+	s.upkeep.differing = blobs
+	if len(blobs) > 0 {
 		first, how := blobs[0], ""
 		hint := "the archive keeps its copies; to repair the backends, or else to learn which copies exist, run: " +
 			"zeoraid verify -blobs -repair"

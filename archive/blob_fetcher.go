@@ -84,7 +84,8 @@ func (f *blobFetcher) attach(records iter.Seq2[storage.Record, error], e *entry,
 				}
 				blob++
 			}
-			if record++; !yield(r, err) {
+			record++
+			if !yield(r, err) {
 				return
 			}
 		}

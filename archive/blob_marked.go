@@ -19,7 +19,10 @@ const repairBlobHint = `bring back any missing backend, and run "zeoraid verify 
 // mark records damage, unless that is nil. Unconfirmed denies the blob a vote in releases that ignore the mark.
 func (r *blobRef) mark(damage *heal.DamagedBlobError) {
 	if damage != nil {
-		r.Damaged, r.Sums, r.Unconfirmed, r.Inherited = true, damage.Sums, true, false
+		r.Damaged = true
+		r.Sums = damage.Sums
+		r.Unconfirmed = true
+		r.Inherited = false
 	}
 }
 
@@ -35,7 +38,8 @@ func endingWith(blob io.ReadCloser, end error) io.ReadCloser {
 func (s *session) noteMarkedBlob(use blobUse) {
 	var first bool
 	s.state.update(func(st *state) {
-		if first = st.markedBlob.TID == 0; use.TID >= st.markedBlob.TID {
+		first = st.markedBlob.TID == 0
+		if use.TID >= st.markedBlob.TID {
 			st.markedBlob = use
 		}
 	})

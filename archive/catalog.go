@@ -226,7 +226,8 @@ func (a *Archive) loadRuns(ctx context.Context) ([]*run, error) {
 	err = parallel(ctx, runs, func(ctx context.Context, r *run) error {
 		doc := run{id: r.id}
 		err := a.readDocument(ctx, &r.document, &doc)
-		if doc.document, doc.last = r.document, doc.After.tid(); r.document.data != nil {
+		doc.document, doc.last = r.document, doc.After.tid()
+		if r.document.data != nil {
 			*r = doc
 		}
 		return err

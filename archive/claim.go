@@ -75,7 +75,8 @@ func (a *Archive) NewClaim(ctx context.Context) (*Claim, error) {
 	c := a.newClaim(sv, owner)
 	c.wait = min(100*min(c.poll, maxClaimPoll), maxClaimWait)
 	if o.adoption == nil || o.adoption.Claimed || o.void {
-		if c.Mounts = owner.Mounts; owner.ClaimPoll <= 0 {
+		c.Mounts = owner.Mounts
+		if owner.ClaimPoll <= 0 {
 			hint := "if that server is lost for good, run this and start again: " + adoptCommand
 			if o.void {
 				hint = runningHint

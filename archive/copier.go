@@ -195,7 +195,8 @@ func (c *copier) startBlob(ctx context.Context, open blobOpener, ref *blobRef) e
 	if !stored {
 		rand.Read(name.suffix[:])
 	}
-	if ref.Key, ref.Size = name.key(), size; stored {
+	ref.Key, ref.Size = name.key(), size
+	if stored {
 		return nil
 	}
 	if c.slots.Acquire(c.uploadCtx, requestWeight(size)) != nil {

@@ -83,7 +83,8 @@ func (p *Point) detour(ctx context.Context, x piece, through storage.TID, cause 
 		return nil, cause
 	}
 	reach := x.after
-	if bad[x.segment.Key] = true; p.detours {
+	bad[x.segment.Key] = true
+	if p.detours {
 		var pieces []piece
 		if pieces, reach = h.route(p.base, x.after, through, bad); reach >= through {
 			p.workedAround(cause)

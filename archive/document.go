@@ -143,7 +143,8 @@ func (a *Archive) readDocument(ctx context.Context, d *document, v any) error {
 		}
 		if (d.hasCopy(data) || len(d.copies) == 0) && utf8.Valid(data) && json.Unmarshal(data, v) == nil {
 			a.documents.Store(documentVersion(o), data)
-			if d.data, d.damage = data, nil; o.Key != d.key {
+			d.data, d.damage = data, nil
+			if o.Key != d.key {
 				d.damage = damaged(d.key, "it is missing or corrupt, but its copy is intact")
 			}
 			return nil

@@ -61,7 +61,8 @@ func (a *Archive) Expire(ctx context.Context, opts ExpireOptions) (ExpireReport,
 	if err == nil && len(sv.timelines) > 0 {
 		err = errors.Join(m.merge(ctx, sv.timelines[0]), a.repairDamaged(ctx, sv.timelines[0]))
 	}
-	if report.Merged, report.Replaced = m.merged, m.replaced; err != nil {
+	report.Merged, report.Replaced = m.merged, m.replaced
+	if err != nil {
 		return report, fmt.Errorf("expire archive %s: %w", a.Name(), err)
 	}
 	return report, nil

@@ -73,7 +73,8 @@ func (s *session) continueComparison(ctx context.Context, h *history, b *base) e
 	}
 	if err == nil && (done || time.Since(at.stored) >= comparisonCheckpoint) {
 		r := b.result
-		if r.Compared, r.Differing, r.Comparing = h.catalog.compared(), u.differing, at; done {
+		r.Compared, r.Differing, r.Comparing = h.catalog.compared(), u.differing, at
+		if done {
 			r.Comparing = nil
 		}
 		// It keeps the time of the verification, and so neither delays the next one nor hides a later failure.

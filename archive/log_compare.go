@@ -229,7 +229,8 @@ func (v *verifier) compareLogs(ctx context.Context, restored storage.Storage) er
 	if err != nil {
 		return err
 	}
-	if v.disputes = nil; !v.ofArchiver {
+	v.disputes = nil
+	if !v.ofArchiver {
 		from = max(unpacked, v.point.Horizon+1)
 	}
 	log := openArchivedLog(restored.Iterate(ctx, from, v.point.TID))
@@ -321,7 +322,8 @@ func (s *session) addDisputes(found ...dispute) {
 
 func (s *session) setDisputes(all []dispute) {
 	var alert error
-	if s.upkeep.disputes = all; len(all) > 0 {
+	s.upkeep.disputes = all
+	if len(all) > 0 {
 		alert = all[0].err()
 	}
 	s.state.update(func(st *state) { st.disputed = alert })

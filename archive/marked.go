@@ -38,10 +38,12 @@ func verifiedLog(ctx context.Context, s storage.Storage, from, through storage.T
 		for next := from; next <= through; {
 			var failure error
 			for txn, err := range logUntilDamage(ctx, s, next, through) {
-				if failure = err; err != nil {
+				failure = err
+				if err != nil {
 					break
 				}
-				if next = txn.TID + 1; !yield(txn, nil) {
+				next = txn.TID + 1
+				if !yield(txn, nil) {
 					return
 				}
 			}
@@ -52,7 +54,8 @@ func verifiedLog(ctx context.Context, s storage.Storage, from, through storage.T
 				for txn, err := range salvagedLog(ctx, s, next, through) {
 					// After a tid that steps back, the next tid does not identify the rest of the log.
 					if err == nil && compare.IsDamaged(txn) && !txn.StepsBack {
-						if next, failure = txn.TID+1, nil; !yield(txn, nil) {
+						next, failure = txn.TID+1, nil
+						if !yield(txn, nil) {
 							return
 						}
 					}

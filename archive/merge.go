@@ -56,7 +56,8 @@ func (m *merger) merge(ctx context.Context, h *history) error {
 			for len(group) > 1 && err == nil {
 				group, err = m.mergeSome(ctx, r.id, group)
 			}
-			if group = nil; errors.Is(err, ErrDamaged) { // the audit and the verification handle it
+			group = nil
+			if errors.Is(err, ErrDamaged) { // the audit and the verification handle it
 				return nil
 			}
 			return err
@@ -74,7 +75,8 @@ func (m *merger) merge(ctx context.Context, h *history) error {
 					return fmt.Errorf("merge segments: %w", err)
 				}
 			}
-			if at = seg.through; seg.Size < mergeBelow {
+			at = seg.through
+			if seg.Size < mergeBelow {
 				group = append(group, seg)
 			}
 		}
@@ -127,7 +129,8 @@ func (m *merger) deleteReplaced(ctx context.Context, r *run) error {
 		var keys []string
 		reach := cover.after // of the others, without a gap
 		for i++; i < len(r.segments) && r.segments[i].through <= cover.through; i++ {
-			if keys = append(keys, r.segments[i].Key); r.segments[i].after <= reach {
+			keys = append(keys, r.segments[i].Key)
+			if r.segments[i].after <= reach {
 				reach = max(reach, r.segments[i].through)
 			}
 		}

@@ -74,7 +74,8 @@ func (s timedStore) List(ctx context.Context, prefix string) iter.Seq2[Object, e
 	return func(yield func(Object, error) bool) {
 		progress := deadline.ProgressOf(ctx)
 		for o, err := range objects {
-			if progress.Report(0); !yield(o, err) {
+			progress.Report(0)
+			if !yield(o, err) {
 				return
 			}
 		}

@@ -236,7 +236,8 @@ func (p *Point) walk(ctx context.Context, from, through storage.TID, records boo
 			for i := range c.entries {
 				e := &c.entries[i]
 				tid := e.TID.tid()
-				if end += e.Bytes; tid < from || !x.inBase && (tid <= x.after || tid > x.through) {
+				end += e.Bytes
+				if tid < from || !x.inBase && (tid <= x.after || tid > x.through) {
 					continue
 				}
 				if ctx.Err() != nil || tid > through && !e.StepsBack {
@@ -337,7 +338,8 @@ func (a *Archive) readAhead(ctx context.Context, pieces []piece, records bool, u
 			return i, r.err
 		}
 		more := use(x, r.c)
-		if r.c.close(); !more {
+		r.c.close()
+		if !more {
 			break
 		}
 	}

@@ -202,7 +202,8 @@ func (a *Archive) resolveIn(ctx context.Context, h *history, target Target) (*Po
 	for _, detours := range []bool{false, true} { // an intact chain is better than a patched one
 		for _, b := range bases {
 			pieces, reach, err := h.chain(b)
-			if gap = cmp.Or(gap, onlyIf(reach < want, err)); detours {
+			gap = cmp.Or(gap, onlyIf(reach < want, err))
+			if detours {
 				pieces, reach = h.route(b, 0, want, nil)
 			}
 			if reach >= want {

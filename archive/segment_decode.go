@@ -153,7 +153,8 @@ func (c *contents) recordsOf(e *entry, offset int64) iter.Seq2[storage.Record, e
 			b, err := take(recordHeaderLen)
 			if err == nil {
 				h := parseRecordHeader(b)
-				if r.OID, r.DataTID = h.oid, h.dataTID; h.length > 0 {
+				r.OID, r.DataTID = h.oid, h.dataTID
+				if h.length > 0 {
 					r.Data, err = take(h.length)
 				}
 			}

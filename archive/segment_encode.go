@@ -32,7 +32,8 @@ type builder struct {
 
 func (a *Archive) newBuilder() (*builder, error) {
 	b := take(&a.builders)
-	if b.a, b.compressed.dir = a, a.opts.TempDir; b.encoder == nil {
+	b.a, b.compressed.dir = a, a.opts.TempDir
+	if b.encoder == nil {
 		var err error
 		b.encoder, err = zstd.NewWriter(nil, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithWindowSize(zstdWindow), zstd.WithEncoderConcurrency(1))
 		if err != nil {

@@ -104,9 +104,16 @@ func (st *state) update(f func(*state)) {
 // reset forgets everything but the counters and the results when Run starts or ends.
 func (st *state) reset(active bool) {
 	st.update(func(st *state) {
-		st.running, st.isEmpty, st.Run, st.LostBlobs = active, false, "", 0
+		st.running = active
+		st.isEmpty = false
+		st.Run = ""
+		st.LostBlobs = 0
 		st.behindSince, st.verifyDue, st.failingSince = time.Time{}, time.Time{}, time.Time{}
-		st.failures, st.damage, st.clones, st.differing, st.disputed = [2]error{}, nil, nil, nil, nil
+		st.failures = [2]error{}
+		st.damage = nil
+		st.clones = nil
+		st.differing = nil
+		st.disputed = nil
 		if active {
 			st.behindSince = time.Now()
 		}

@@ -85,7 +85,8 @@ func (s *session) maintainUntil(ctx context.Context) error {
 			retry.Reset()
 		}
 		if failed {
-			if delay = retry.Next(); !s.upkeep.hasBase && !s.upkeep.progress {
+			delay = retry.Next()
+			if !s.upkeep.hasBase && !s.upkeep.progress {
 				delay = max(min(delay, time.Minute), time.Since(started))
 			}
 		}
@@ -148,7 +149,8 @@ func (s *session) maintain(ctx context.Context, again bool) error {
 	if s.clones(sv) == nil {
 		collect := time.Since(u.collected) >= s.scaled(day)
 		deleted, expireErr := s.expire(ctx, collect)
-		if err = errors.Join(err, expireErr); expireErr == nil && collect {
+		err = errors.Join(err, expireErr)
+		if expireErr == nil && collect {
 			u.collected = time.Now()
 		}
 		if deleted {
@@ -279,7 +281,8 @@ func (s *session) needBase(ctx context.Context, sv *survey, h *history, schedule
 	}
 	if f.damage != nil {
 		s.damaged(f.damage)
-		if u.audited = (time.Time{}); time.Now().Before(u.nextRepair) {
+		u.audited = (time.Time{})
+		if time.Now().Before(u.nextRepair) {
 			return nil, f.damage
 		}
 	}
@@ -362,7 +365,8 @@ func (s *session) hasRemovedRecords(ctx context.Context, h *history, b *base) (b
 			break
 		}
 		for _, err := range txn.Records {
-			if removed--; err != nil {
+			removed--
+			if err != nil {
 				return false, err
 			}
 		}
@@ -427,7 +431,8 @@ func (s *session) verifyIfDue(ctx context.Context, sv *survey) error {
 	if err := v.record(ctx, err, result{Differing: u.differing, Disputed: u.disputes}); err != nil {
 		return err
 	}
-	if u.verification = nil; err != nil {
+	u.verification = nil
+	if err != nil {
 		return fmt.Errorf("verify: %w", err)
 	}
 	s.log.Info("backup verified", "run", s.run.id, "tid", v.point.TID)

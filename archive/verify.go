@@ -438,7 +438,8 @@ func (v *verifier) tryHashDue(ctx context.Context) error {
 		v.mu.Lock()
 		defer v.mu.Unlock()
 		delete(v.due, use.name())
-		if v.report.Blobs++; err != nil {
+		v.report.Blobs++
+		if err != nil {
 			v.badBlobs[use.name()] = use
 		} else if blob := v.stored.find(use.name()); blob != nil {
 			blob.mark(blobHashed)

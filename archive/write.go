@@ -69,7 +69,8 @@ func (s *session) writeLog(ctx context.Context, last storage.TID) error {
 		if txn.Status == storage.StatusPacked || txn.TID <= after { // rule B5
 			return fmt.Errorf("%w: transaction %v was packed before it was archived, or is out of order", errDiverged, txn.TID)
 		}
-		if after = txn.TID; c == nil {
+		after = txn.TID
+		if c == nil {
 			s.state.waiting(txn.TID)
 			if c, err = s.newCopier(ctx, s.overtaken); err != nil {
 				return err

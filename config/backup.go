@@ -52,7 +52,8 @@ func (m *Mirror) Dirs() []string {
 	dirs := []string{m.StateDir}
 	for _, v := range m.Members {
 		if f, ok := v.Kind.(*FileStorage); ok {
-			if dirs = append(dirs, filepath.Dir(f.Path)); f.BlobDir != "" {
+			dirs = append(dirs, filepath.Dir(f.Path))
+			if f.BlobDir != "" {
 				dirs = append(dirs, f.BlobDir)
 			}
 		}

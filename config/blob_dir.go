@@ -42,7 +42,8 @@ func (m *Mirror) recordNewBlobDirs(ctx context.Context, logger *slog.Logger) (er
 	for i, v := range got {
 		wg.Go(func() {
 			err := createBlobDir(ctx, v.Kind.(*FileStorage))
-			if created[i] = err == nil; err != nil { // the mirror can start without this backend
+			created[i] = err == nil
+			if err != nil { // the mirror can start without this backend
 				logger.Warn("cannot create blob directory", "backend", v.Name, "err", err)
 			}
 		})

@@ -280,7 +280,8 @@ func (b *builder) admin(n *node) Admin {
 	s.path("token-file", &v.TokenFile)
 	b.checkPrivate(s.pos, s.title()+": the token file", v.TokenFile)
 	if n := s.only("ssl"); n != nil {
-		if v.TLS = b.tls(n, adminServer); a.Path != "" {
+		v.TLS = b.tls(n, adminServer)
+		if a.Path != "" {
 			s.fault(n.pos, "<ssl>: a Unix socket has no use for TLS; remove the section, or give address a port")
 		}
 	}

@@ -49,7 +49,8 @@ func (b *builder) cluster(n *node) *Cluster {
 		v.ListenAddress = &listen
 	}
 	if n := s.only("ssl"); n != nil {
-		if v.TLS = b.tls(n, mutualServer); v.SecretFile != "" {
+		v.TLS = b.tls(n, mutualServer)
+		if v.SecretFile != "" {
 			s.fault(n.pos, "<ssl>: secret-file already provides the certificates of the hosts; remove one of the two")
 		}
 	}

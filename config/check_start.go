@@ -94,7 +94,8 @@ func (c checker) startRecord(m *Mirror) (record raidstorage.Membership, need int
 	if err != nil {
 		return raidstorage.Membership{}, 0
 	}
-	if need = cmp.Or(m.WriteQuorum, limits.DefaultWriteQuorum(countFull(m.Members))); record.Interim {
+	need = cmp.Or(m.WriteQuorum, limits.DefaultWriteQuorum(countFull(m.Members)))
+	if record.Interim {
 		need = 1
 	}
 	return record, min(cmp.Or(m.StartQuorum, need), len(record.InSync))

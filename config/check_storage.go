@@ -300,7 +300,8 @@ func (c checker) bucket(v Backup, store archive.Store, key []byte, open func() e
 	if v.S3.AccessKeyID != "" {
 		name = "access-key-id"
 	}
-	if c.key(c.risk, v.Pos, name, err); err != nil || !c.running {
+	c.key(c.risk, v.Pos, name, err)
+	if err != nil || !c.running {
 		return nil
 	}
 	limit := cmp.Or(c.watch.Buckets[c.topic.Subject], new(readiness.Bucket))

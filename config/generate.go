@@ -250,7 +250,8 @@ func (g *generator) mirror(name string, first *FileStorage) {
 			dir = filepath.Join(dir, "storage-"+url.PathEscape(name))
 		}
 		f := settings
-		if f.Path = filepath.Join(dir, "Data.fs"); f.BlobDir != "" {
+		f.Path = filepath.Join(dir, "Data.fs")
+		if f.BlobDir != "" {
 			f.BlobDir = filepath.Join(dir, "blobs")
 		}
 		// Its transactions could win over those of the real database. In a cluster, it may be that database.

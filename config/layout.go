@@ -349,7 +349,10 @@ func (d *Difference) compareHosts(old, new *Config) (from, to *Cluster) {
 		return old.Cluster, new.Cluster
 	}
 	rest := func(c Cluster) *Cluster {
-		c.Agreed, c.Store, c.CheckPeer, c.Dial = nil, nil, nil, nil
+		c.Agreed = nil
+		c.Store = nil
+		c.CheckPeer = nil
+		c.Dial = nil
 		c.Hosts = slices.DeleteFunc(slices.Clone(c.Hosts), func(h Host) bool { return new.follows() && h.Name != c.Self })
 		slices.SortFunc(c.Hosts, func(a, b Host) int { return strings.Compare(a.Name, b.Name) })
 		return &c

@@ -84,7 +84,8 @@ func (r *identityReader) storages(n *node) {
 		r.backend(sub, &s)
 	}
 	unknown := len(backends) > 0 && len(s.Files)+len(s.Servers) == 0
-	if s.StateDir = r.path(n, "state-dir"); n.first("state-dir").key == "" && !unknown {
+	s.StateDir = r.path(n, "state-dir")
+	if n.first("state-dir").key == "" && !unknown {
 		s.StateDir = stateDirBeside(r.id.File, cmp.Or(n.name, "1"))
 	}
 	r.id.Add(s)

@@ -67,7 +67,10 @@ func (d *proxy) pingAll(ctx context.Context, server string, names []string) (ans
 			if r.err == nil {
 				answered, silent = true, 0
 				delete(failed, r.storage)
-			} else if failed[r.storage] = true; len(failed) == len(names) {
+				continue
+			}
+			failed[r.storage] = true
+			if len(failed) == len(names) {
 				return answered, r.err
 			}
 		case <-next.C:

@@ -33,12 +33,14 @@ func (s *frameScanner) scan(p []byte, found func(head []byte, whole bool) bool) 
 		s.skip -= skipped
 		at += int(skipped)
 		start := at
-		if at += s.fill(p[at:], prefixBytes); s.held < prefixBytes {
+		at += s.fill(p[at:], prefixBytes)
+		if s.held < prefixBytes {
 			return len(p), true
 		}
 		size := int64(binary.BigEndian.Uint32(s.head[:]))
 		end := prefixBytes + int(min(size, maxHead))
-		if at += s.fill(p[at:], end); s.held < end {
+		at += s.fill(p[at:], end)
+		if s.held < end {
 			return len(p), true
 		}
 		s.held, s.skip = 0, max(size-maxHead, 0)

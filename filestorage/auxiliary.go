@@ -91,7 +91,8 @@ func (s *Storage) keptFiles(ctx context.Context) (files []auxfile.File) {
 	left := int64(keptBudget)
 	for _, root := range append(roots, s.data.RealPath()+oldSuffix) {
 		_ = filepath.WalkDir(root, func(path string, e fs.DirEntry, err error) error { // it skips what it cannot list
-			if deadline.Report(ctx); left < leastKeptCost || ctx.Err() != nil {
+			deadline.Report(ctx)
+			if left < leastKeptCost || ctx.Err() != nil {
 				return fs.SkipAll
 			}
 			if err != nil || !e.Type().IsRegular() {

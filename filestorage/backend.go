@@ -34,7 +34,8 @@ func Backend(name, path string, opts Options) storage.Backend {
 	open := func(ctx context.Context) (storage.Storage, error) {
 		opts, args := opts, openargs.Of(ctx)
 		found, err := placement.Check(args.Placement, path, opts.BlobDir)
-		if args.Report(found); err != nil {
+		args.Report(found)
+		if err != nil {
 			return nil, err
 		}
 		if storage.MustExist(ctx) {

@@ -220,6 +220,9 @@ func (s *Storage) releaseBatch(b *batch) {
 	}
 	clear(b.txns)
 	clear(b.records)
-	b.txns, b.records, b.encoded, b.places = b.txns[:0], b.records[:0], b.encoded[:0], b.places[:0]
+	b.txns = b.txns[:0]
+	b.records = b.records[:0]
+	b.encoded = b.encoded[:0]
+	b.places = b.places[:0]
 	s.voter.batches.Put(b)
 }

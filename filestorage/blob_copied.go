@@ -52,7 +52,8 @@ func (c *copiedBlobs) noteRecord(rec datafs.RecordHeader, kept bool) {
 		return
 	}
 	c.greatest = max(c.greatest, rec.TID)
-	if c.mark(c.before, rec); kept {
+	c.mark(c.before, rec)
+	if kept {
 		c.mark(c.kept, rec)
 	}
 }
@@ -78,5 +79,8 @@ func (c *copiedBlobs) transfer(live *liveBlobs) {
 			return
 		}
 	}
-	live.before, live.oldPos, live.marks, live.pos = before, c.oldEnd, kept, c.newEnd
+	live.before = before
+	live.oldPos = c.oldEnd
+	live.marks = kept
+	live.pos = c.newEnd
 }

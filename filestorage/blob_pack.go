@@ -84,11 +84,13 @@ func (ps *packSweep) remove(live *liveBlobs) (n int, err error) {
 	}
 	loop := s.blobs.NewLoop()
 	for some := range slices.Chunk(gone, blobRemoveBatch) {
-		if loop.Step(ps.r.ctx); s.sharesBlobDir() {
+		loop.Step(ps.r.ctx)
+		if s.sharesBlobDir() {
 			return n, nil
 		}
 		removed, err := live.remove(sweep, some)
-		if n += removed; err != nil {
+		n += removed
+		if err != nil {
 			return n, err
 		}
 		ps.step.Report(int64(n), int64(total))

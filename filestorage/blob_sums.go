@@ -150,7 +150,8 @@ func (k *sumKeeper) adoptBlobs(ctx context.Context, v *sumkeeper.Verification, c
 		run.pending = slices.DeleteFunc(run.pending, isDisputed)
 	}
 	handled, bytes, err := k.s.blobs.Adopt(ctx, run.pending[:min(len(run.pending), maxAdoptedBlobs)], adoptionStep, compare)
-	if done.Bytes, run.pending = bytes, run.pending[handled:]; err != nil {
+	done.Bytes, run.pending = bytes, run.pending[handled:]
+	if err != nil {
 		return done, err
 	}
 	if len(run.pending) > 0 {

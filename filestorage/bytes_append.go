@@ -253,7 +253,8 @@ func (w *byteWriter) index(from *datafs.Window) error {
 			if err := w.removeOrphan(from, &rec); err != nil {
 				return err
 			}
-			if run.entries = append(run.entries, oidindex.Entry{OID: rec.OID, Pos: pos}); rec.OID <= storage.MaxGivenOID {
+			run.entries = append(run.entries, oidindex.Entry{OID: rec.OID, Pos: pos})
+			if rec.OID <= storage.MaxGivenOID {
 				run.highest = max(run.highest, rec.OID)
 			}
 			if len(run.entries)%batchRecords == 0 && from.Start() > h.Pos { // a large transaction is read from the file
@@ -298,7 +299,8 @@ func (w *byteWriter) isRunFull() bool {
 
 // startRound ends the run, and commits it in the background.
 func (w *byteWriter) startRound() error {
-	if w.round.Wait(); w.failure != nil {
+	w.round.Wait()
+	if w.failure != nil {
 		return w.failure
 	}
 	run := w.run
@@ -380,7 +382,8 @@ func (w *byteWriter) end() error {
 	s.filling.Store(false) // the index is due with the last run
 	w.commit(copiedRun{})
 	_ = w.journal.Close() // Open checks its entries
-	if s.resetQueue(s.end); w.failure != nil {
+	s.resetQueue(s.end)
+	if w.failure != nil {
 		return errors.Join(w.failure, s.f.Truncate(s.end))
 	}
 	return s.removeFillJournal()
@@ -447,7 +450,8 @@ func (s *Storage) adoptFilled(ctx context.Context, summed int64) int64 {
 		if !matches || s.f.Adopt(ctx, summed, end) != nil {
 			break
 		}
-		if summed = end; p.Complete {
+		summed = end
+		if p.Complete {
 			complete = end
 		}
 	}

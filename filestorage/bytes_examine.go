@@ -57,7 +57,10 @@ func (b *byteReader) examineAll(after logcopy.Prefix) error {
 		return nil
 	}
 	x := &examiner{order: order, latest: oidindex.New(), skipped: logfile.NewDigester()}
-	b.examiner, b.sent, b.pos, b.tid = x, datafs.MagicLen, datafs.MagicLen, 0
+	b.examiner = x
+	b.sent = datafs.MagicLen
+	b.pos = datafs.MagicLen
+	b.tid = 0
 	if err := b.readUpTo(after.End); err != nil || (logcopy.Prefix{End: b.pos, Last: b.tid, Digest: x.skipped.Sum()}) != after {
 		return err
 	}
@@ -140,7 +143,8 @@ func (b *byteReader) indexMatches() bool {
 				found++
 			}
 		}
-		if deadline.Report(b.ctx); len(batch) < oidBatch || batch[oidBatch-1].OID == maxOID {
+		deadline.Report(b.ctx)
+		if len(batch) < oidBatch || batch[oidBatch-1].OID == maxOID {
 			return found == latest.Len()
 		}
 	}

@@ -275,8 +275,12 @@ func (b *byteReader) flush() error {
 		end := min(b.pos, b.sent+int64(len(held)))
 		p := logcopy.Piece{Data: held[:end-b.sent]}
 		p.Extent = logcopy.Extent{Pos: b.sent, Left: b.end - end, Sum: datafs.AddSum(0, p.Data), Python2: b.s.python2.Load()}
-		if b.sent = end; end == b.pos {
-			p.Last, p.Transactions, b.transactions, b.blobCount = b.tid, b.transactions, 0, 0
+		b.sent = end
+		if end == b.pos {
+			p.Last = b.tid
+			p.Transactions = b.transactions
+			b.transactions = 0
+			b.blobCount = 0
 		}
 		if err := b.emit(p); err != nil {
 			return err

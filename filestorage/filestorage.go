@@ -311,7 +311,8 @@ func (s *Storage) closeLog() error {
 	if !named && err == nil { // the index would be paired with another file
 		return nil
 	}
-	if s.f.Stamp(); s.saver.Saved() == s.end {
+	s.f.Stamp()
+	if s.saver.Saved() == s.end {
 		s.trySaveSums()
 		return nil
 	}

@@ -151,7 +151,10 @@ func (s *Storage) readAppended(ctx context.Context, size int64) error {
 	for e := range sc.index.From(0) {
 		s.index.Set(e.OID, e.Pos)
 	}
-	s.end, s.last, s.highestOID, s.follower.undecidedAt = end, sc.last, s.index.HighestGiven(), size
+	s.end = end
+	s.last = sc.last
+	s.highestOID = s.index.HighestGiven()
+	s.follower.undecidedAt = size
 	return nil
 }
 
@@ -199,7 +202,10 @@ func (s *Storage) reload(ctx context.Context, cut bool) error {
 	s.replace(next.f, func() {
 		s.packed.through, s.follower.undecidedAt = through, 0
 		s.breaks.Add(1)
-		s.index, s.end, s.last, s.highestOID = next.index, next.end, next.last, next.index.HighestGiven()
+		s.index = next.index
+		s.end = next.end
+		s.last = next.last
+		s.highestOID = next.index.HighestGiven()
 		if cut {
 			s.truncations.Add(1)
 		}
@@ -227,7 +233,8 @@ func (s *Storage) packedInto(ctx context.Context, next *Storage) storage.TID {
 		if txn.TID == first {
 			break
 		}
-		if through = txn.TID; common != 0 {
+		through = txn.TID
+		if common != 0 {
 			continue
 		}
 		for rec, err := range txn.Records {
@@ -266,7 +273,8 @@ func (s *Storage) notify(ctx context.Context, after storage.TID) error {
 		if records, err = r.lastRecords(pos); err != nil {
 			break
 		}
-		if pos = h.Next(); h.Status == datafs.StatusUndone {
+		pos = h.Next()
+		if h.Status == datafs.StatusUndone {
 			continue
 		}
 		inv := storage.Invalidation{TID: h.TID, OIDs: make([]storage.OID, len(records))}

@@ -60,7 +60,10 @@ func (m *indexSnapshot) begin() error {
 		return errStaleSnapshot
 	}
 	s.index.BeginSnapshot(s.end)
-	m.src, m.index, m.end, m.truncations = s.f, s.index, s.end, s.truncations.Load()
+	m.src = s.f
+	m.index = s.index
+	m.end = s.end
+	m.truncations = s.truncations.Load()
 	return nil
 }
 

@@ -235,7 +235,8 @@ func (v *fileInventory) sight(h *datafs.TxnHeader, rec *seenRecord) {
 	pair := v.seen.Get(rec.oid / 2)
 	switch previous := sightingIn(pair, rec.oid); {
 	case v.checksPointers():
-		if v.pointers.add(h, rec, previous); len(v.pointers.wrong) > 0 { // no digest covers it, and it may have been misread
+		v.pointers.add(h, rec, previous)
+		if len(v.pointers.wrong) > 0 { // no digest covers it, and it may have been misread
 			v.pass.Sums.Void()
 		}
 		if !rec.current {
@@ -383,7 +384,8 @@ func (v *fileInventory) List(ctx context.Context, from storage.OID, limit invent
 				e = inventory.Loaded(rec)
 				e.Then, read = then, read+int64(len(rec.Data))
 			}
-			if entries = append(entries, e); !e.Scanned && (read >= limit.Bytes || time.Since(began) >= limit.Time) {
+			entries = append(entries, e)
+			if !e.Scanned && (read >= limit.Bytes || time.Since(began) >= limit.Time) {
 				return entries, nil
 			}
 		}

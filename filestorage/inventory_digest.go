@@ -145,7 +145,8 @@ func (d *digester) transaction(r *logReader, req *inventory.DigestRequest) (dige
 	}
 	digest.TID, digest.Sum = h.TID, d.hasher.Sum()
 	digest.Examine = digest.Examine || !d.blobs.start(r.ctx, h.TID)
-	if d.last, d.next = h.TID, next; intact && r.pass != nil && r.pass.Sums == d.verified.sums {
+	d.last, d.next = h.TID, next
+	if intact && r.pass != nil && r.pass.Sums == d.verified.sums {
 		d.verified.add(from, &h)
 	}
 	return digest, nil

@@ -217,7 +217,8 @@ func (r *logReader) transaction(pos int64) (txn *storage.Transaction, next int64
 		if h, bad, err = r.w.Header(pos); bad != nil || err != nil {
 			return bad, err
 		}
-		if r.resolveStatus(&h); h.Status == datafs.StatusCheckpoint {
+		r.resolveStatus(&h)
+		if h.Status == datafs.StatusCheckpoint {
 			return &datafs.Defect{Pos: pos, TID: h.TID, Reason: "unfinished transaction before the end of the file"}, nil
 		}
 		if meta, err = r.w.Meta(h); err != nil {

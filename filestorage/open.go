@@ -115,7 +115,8 @@ func openOnce(ctx context.Context, path string, opts Options, wrap func(vfs.File
 	}
 	if err == nil {
 		s.offerBlobList(opts.BlobDir)
-		if s.checkReads(s.f); s.readOnly {
+		s.checkReads(s.f)
+		if s.readOnly {
 			return s, nil
 		}
 		if off := s.voter.rewrite.blockedAt; off > 0 {
@@ -327,7 +328,8 @@ func (s *Storage) readLog(ctx context.Context, size int64) (*scanner, *datafs.De
 	s.index, s.end, s.last = oidindex.New(), datafs.MagicLen, 0
 	s.saver.SetSaved(0)
 	s.f.check.Store(nil)
-	if s.loadIndex(ctx, size); s.outdated.Load() {
+	s.loadIndex(ctx, size)
+	if s.outdated.Load() {
 		return nil, nil, errRewritten
 	}
 	sc := &scanner{s: s, index: s.index, last: s.last, order: s.f.orderAfter(s.last), from: s.end, w: datafs.Window{File: s.f, End: size}}

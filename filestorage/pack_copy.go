@@ -93,7 +93,8 @@ func (c *packCopy) catchUp() (again bool, err error) {
 	if err := s.saver.Stage(c.in.ctx, c.in.src.Turns, snap); err != nil {
 		return false, s.ioError("pack: save the index", err)
 	}
-	if c.indexed = true; c.in.stableEnd()-c.in.end <= smallBacklog {
+	c.indexed = true
+	if c.in.stableEnd()-c.in.end <= smallBacklog {
 		return false, nil
 	}
 	return c.catchUp() // the backlog has grown with the size of the index
@@ -176,7 +177,8 @@ func (c *packCopy) copyPacked(h datafs.TxnHeader) error {
 	var newTxn int64
 	err := c.in.sources.passRecords(h, &c.in.verifier, func(rec datafs.RecordHeader) error {
 		live, kept := c.sel.isLive(&rec), c.sel.isKept(&rec)
-		if c.blobs.noteRecord(rec, live || kept); !live && !kept {
+		c.blobs.noteRecord(rec, live || kept)
+		if !live && !kept {
 			return nil
 		}
 		if newTxn == 0 {

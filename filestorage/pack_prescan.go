@@ -116,7 +116,8 @@ func (s *recordSummer) add(rec *datafs.RecordHeader) error {
 	if rec.Back != 0 {
 		size = -1
 	}
-	if s.Add(rec.OID, rec.TID, size, data); s.pace.Rate == 0 {
+	s.Add(rec.OID, rec.TID, size, data)
+	if s.pace.Rate == 0 {
 		return nil
 	}
 	read := rec.Next() - s.paced

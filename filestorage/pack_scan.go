@@ -121,7 +121,8 @@ func (sc *packScanner) readUpTo(end int64) (err error) {
 				sc.cur.Set(rec.OID, rec.Pos)
 				return nil
 			}
-			if sc.cur.Remove(rec.OID); sc.retained[rec.OID] {
+			sc.cur.Remove(rec.OID)
+			if sc.retained[rec.OID] {
 				sc.retain(&rec) // without its deletion, the object would return
 			}
 			return nil

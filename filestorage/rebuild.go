@@ -71,7 +71,8 @@ func (r rebuilder) Rebuild(ctx context.Context, d *logfile.Damage) ([]byte, heal
 	if located == nil {
 		suspects, explained = b.Suspects()
 	}
-	if d.Evident = explained && located == nil; len(suspects) == 0 && !explained {
+	d.Evident = explained && located == nil
+	if len(suspects) == 0 && !explained {
 		if r.src.Unconfirmed() {
 			return nil, heal.Fault{}, r.rewritten()
 		}
@@ -86,7 +87,8 @@ func (r rebuilder) Rebuild(ctx context.Context, d *logfile.Damage) ([]byte, heal
 		return nil, heal.Fault{}, r.s.failRewritten()
 	}
 	if r.s.readOnly && good == nil { // no resync will follow
-		if fault = (heal.Fault{Outcome: heal.Lost}); r.src.lost.isFull() {
+		fault = (heal.Fault{Outcome: heal.Lost})
+		if r.src.lost.isFull() {
 			fault.Outcome = heal.Unrepairable
 		}
 	}

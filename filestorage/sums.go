@@ -129,7 +129,8 @@ func (s *Storage) wasRewritten(ctx context.Context, size int64) (rewritten, inPl
 			if len(suspects) == 0 && !explained { // its transactions pass their own checksums
 				return true, true
 			}
-			if failed++; !explained {
+			failed++
+			if !explained {
 				unexplained++
 			}
 		}

@@ -26,7 +26,8 @@ func (k *sumKeeper) Coverage(context.Context) (sumkeeper.Coverage, error) {
 	c := k.s.f.Coverage()
 	c.OpenedWithoutSums = k.s.openedWithoutSums.Load()
 	c.OpenedWithoutBlobSums = k.s.openedWithoutBlobSums.Load()
-	if c.Rewritten, c.Blobs = k.s.rewritten.Load(), k.blobs.count.Load(); k.s.blobs == nil {
+	c.Rewritten, c.Blobs = k.s.rewritten.Load(), k.blobs.count.Load()
+	if k.s.blobs == nil {
 		c.Blobs = new(sumkeeper.BlobCount)
 	}
 	return c, nil
@@ -70,7 +71,8 @@ func (k *sumKeeper) AdoptVerified(ctx context.Context, v sumkeeper.Verification,
 		if cursor >= 0 {
 			return r.adoptLog(pos, &v)
 		}
-		if p.Done = true; v.Agreed && v.Blobs {
+		p.Done = true
+		if v.Agreed && v.Blobs {
 			if p, err = k.adoptBlobs(ctx, &v, cursor); !p.Done {
 				return p, err
 			}
@@ -103,7 +105,8 @@ func (k *sumKeeper) AdoptMatching(ctx context.Context, cursor int64) (sumkeeper.
 		if cursor >= 0 {
 			return r.adoptLog(cursor, &sumkeeper.Verification{})
 		}
-		if p.Done = true; k.s.peers != nil {
+		p.Done = true
+		if k.s.peers != nil {
 			if p, err = k.adoptBlobs(ctx, nil, cursor); !p.Done {
 				return p, err
 			}

@@ -271,7 +271,8 @@ func (s *Storage) startOrderCheck() {
 				return
 			case <-time.After(pause):
 			}
-			if pause = checkDelay; c.prefix() != reached {
+			pause = checkDelay
+			if c.prefix() != reached {
 				continue // another reader is at work
 			}
 			switch err := s.checkOrder(loadhint.Background(context.Background()), checkBytes); {

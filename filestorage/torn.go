@@ -304,7 +304,8 @@ func (s *Storage) classifyMismatches(ctx context.Context, from, durableEnd int64
 		if err != nil {
 			return false, s.ioError("read", err)
 		}
-		if wrong++; first == nil {
+		wrong++
+		if first == nil {
 			first = &datafs.Defect{Pos: h.Pos, TID: h.TID}
 		}
 		switch {

@@ -214,7 +214,8 @@ func (s *Storage) noteBefore(r *logReader, pos int64) (note savedlog.Note, _ err
 		if err != nil {
 			return note, err
 		}
-		if pos = h.Pos; h.Status != datafs.StatusUndone {
+		pos = h.Pos
+		if h.Status != datafs.StatusUndone {
 			note.After = h.TID
 		}
 	}

@@ -275,7 +275,10 @@ func (w *rewrite) install() error {
 	if later, _ := findTxn(db.log, w.p.through+1); later > 0 {
 		db.packed = max(db.packed, db.log[later-1].TID)
 	}
-	db.log, db.objects, db.bytes, db.live = w.log, w.objects, w.bytes, w.live
+	db.log = w.log
+	db.objects = w.objects
+	db.bytes = w.bytes
+	db.live = w.live
 	db.rewrites++
 	db.stamper.Renew()
 	return nil

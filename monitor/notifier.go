@@ -160,7 +160,10 @@ func (t *notifier) notify(ctx context.Context, s subject, v state) {
 			return
 		}
 	}
-	m.reported, m.changed, m.failures, m.gaveUp = v.value, time.Time{}, 0, time.Time{}
+	m.reported = v.value
+	m.changed = time.Time{}
+	m.failures = 0
+	m.gaveUp = time.Time{}
 	if err != nil {
 		m.gaveUp = now
 	}

@@ -161,7 +161,8 @@ func (all libraries) debianCopyright() (text []byte) {
 				holders = append(holders, string(m[1]))
 			}
 		}
-		if slices.Sort(holders); len(holders) == 0 {
+		slices.Sort(holders)
+		if len(holders) == 0 {
 			holders = []string{"the authors of " + l.path}
 		}
 		text = fmt.Appendf(text, "\nFiles: vendor/%s/*\nCopyright: %s\nLicense: %s\n",

@@ -128,7 +128,8 @@ func run(ctx context.Context, out, only string) (err error) {
 			if err != nil {
 				return err
 			}
-			if made = append(made, name); kind == "container" { // one context has all architectures
+			made = append(made, name)
+			if kind == "container" { // one context has all architectures
 				break
 			}
 		}

@@ -169,7 +169,8 @@ func (f *feed) read(ctx context.Context, head *loadhint.Head, last TID) error {
 			return f.explain(ctx, err)
 		}
 		if !checked {
-			if checked = true; txn.TID != f.after && txn.TID != f.after+1 && !txn.StepsBack {
+			checked = true
+			if txn.TID != f.after && txn.TID != f.after+1 && !txn.StepsBack {
 				if err := f.checkMissing(ctx, head, last); err != nil {
 					return err
 				}

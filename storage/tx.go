@@ -152,7 +152,8 @@ func (tx *Tx) begin() (err error) {
 // run calls fn, and ends the use of tx.
 func (tx *Tx) run(fn func(*Tx) error) (err error) {
 	defer func() { tx.err = &TxnStateError{Op: "use transaction", State: "ended"} }()
-	if err = fn(tx); tx.head.Broken() {
+	err = fn(tx)
+	if tx.head.Broken() {
 		tx.err = cmp.Or(checkHistory(tx.ctx, tx.s, &tx.head, tx.last), tx.err)
 	}
 	if tx.err != nil && !errors.Is(err, tx.err) { // fn has ignored or replaced it
@@ -212,7 +213,8 @@ func (tx *Tx) Put(oid OID, data []byte) error {
 	case tx.created >= guessAfter && oid <= MaxGivenOID:
 		tx.add(object{oid: oid, data: bytes.Clone(data), changed: true, guessed: true})
 	default:
-		if tx.created++; tx.load(oid).Serial != 0 {
+		tx.created++
+		if tx.load(oid).Serial != 0 {
 			tx.created = 0
 		}
 		return tx.Put(oid, data)
@@ -252,7 +254,10 @@ func (tx *Tx) Delete(oid OID) error {
 		return tx.err
 	}
 	if o := tx.known(oid); tx.err == nil {
-		o.data, o.blob, o.changed, o.deleted = nil, nil, o.serial != 0, true
+		o.data = nil
+		o.blob = nil
+		o.changed = o.serial != 0
+		o.deleted = true
 	}
 	return tx.err
 }

@@ -35,7 +35,8 @@ func (tx *Tx) OpenBlob(oid OID) (io.ReadCloser, error) {
 				err = tx.explainLostBlob(o)
 			}
 		}
-		if tx.err = err; err != nil {
+		tx.err = err
+		if err != nil {
 			return nil, err
 		}
 	}

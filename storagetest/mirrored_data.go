@@ -39,7 +39,8 @@ const blobText = "the contents of a blob "
 // so those of the previous round become garbage.
 func (p *pair) writeHistory() {
 	d := &p.data
-	if d.round++; d.objects == nil {
+	d.round++
+	if d.objects == nil {
 		d.objects = make(map[storage.OID]object)
 	}
 	d.garbage = nil
@@ -48,7 +49,10 @@ func (p *pair) writeHistory() {
 			d.garbage = append(d.garbage, oid)
 		}
 	}
-	folder, page, file, deleted := 10*d.round, 10*d.round+1, 10*d.round+2, 10*d.round+3
+	folder := 10 * d.round
+	page := 10*d.round + 1
+	file := 10*d.round + 2
+	deleted := 10*d.round + 3
 	version := func(n int) map[storage.OID]object {
 		text := fmt.Sprint("page ", page, " version ", n)
 		changes := map[storage.OID]object{page: {record: Pickled(text)}, file: {record: Pickled("no blob")}}
@@ -129,7 +133,8 @@ func (p *pair) checkData(who string, s storage.Storage) {
 	logged := make(map[storage.OID]object)
 	for _, txn := range log {
 		for _, r := range txn.Records {
-			if logged[r.OID] = (object{}); !r.Deleted {
+			logged[r.OID] = (object{})
+			if !r.Deleted {
 				logged[r.OID] = object{r.TID, r.Data, r.Blob}
 			}
 		}

@@ -272,7 +272,8 @@ func (e *env) findGarbage(through storage.TID, meanwhile func()) []storage.OID {
 	e.must("Can", err)
 	decided := 0
 	garbage, err := finder.FindGarbage(e.ctx, through, func(context.Context) error {
-		if decided++; meanwhile != nil {
+		decided++
+		if meanwhile != nil {
 			meanwhile()
 		}
 		return nil
@@ -386,7 +387,8 @@ func (e *env) findKept(through storage.TID, meanwhile func(), want ...storage.OI
 	before := e.log(e.s)
 	decided := 0
 	garbage, kept, err := finder.FindKept(e.ctx, through, func(context.Context) error {
-		if decided++; meanwhile != nil {
+		decided++
+		if meanwhile != nil {
 			meanwhile()
 		}
 		return nil

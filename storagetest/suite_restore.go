@@ -113,7 +113,11 @@ func (e *env) restore(tid storage.TID, records ...storage.Record) {
 // sampleLog returns a log with every feature except blobs: a packed transaction, an undone change,
 // a deletion, an undone creation, an empty transaction and metadata.
 func sampleLog() []LogTransaction {
-	one, two, three, four, five := testTID(1), testTID(2), testTID(3), testTID(4), testTID(5)
+	one := testTID(1)
+	two := testTID(2)
+	three := testTID(3)
+	four := testTID(4)
+	five := testTID(5)
 	return []LogTransaction{
 		{TID: one, Status: "p", User: "u", Description: "first", Records: []LogRecord{
 			{OID: 1, TID: one, Data: "a1"}, {OID: 2, TID: one, Data: "b1"}}},

@@ -297,7 +297,8 @@ func (c *conn) receiveBlob(name string, args []zeowire.Value) error {
 		if !ok {
 			return violation("malformed blob chunk")
 		}
-		if c.blobChunks.Add(1); d.writeErr == nil && d.file != nil {
+		c.blobChunks.Add(1)
+		if d.writeErr == nil && d.file != nil {
 			_, d.writeErr = d.file.Write(chunk)
 			d.size += int64(len(chunk))
 		}

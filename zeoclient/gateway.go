@@ -144,7 +144,8 @@ func (t *forwardedTxn) forward(ctx context.Context) (gatewayproto.Vote, error) {
 	var vote gatewayproto.Vote
 	voted := t.c.newCall(zeowire.Vote, func(v zeowire.Value) error {
 		changed, conflicts, _, err := decodeVote(v)
-		if vote.Changed = slices.Compact(slices.Sorted(slices.Values(changed))); len(conflicts) > 0 {
+		vote.Changed = slices.Compact(slices.Sorted(slices.Values(changed)))
+		if len(conflicts) > 0 {
 			vote.Conflicts, _ = v.Clone().Items()
 		}
 		return err

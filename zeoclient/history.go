@@ -61,7 +61,8 @@ func (s *Storage) UndoLog(ctx context.Context, skip, limit int, match func(stora
 		if len(batch) < size {
 			return found, nil
 		}
-		if first += size; reached != 0 {
+		first += size
+		if reached != 0 {
 			first-- // so that the entry is found again
 		}
 	}

@@ -514,7 +514,8 @@ func (it *iteration) harvest(p *pendingTxn) error {
 // takeRecord processes the reply to p.record.
 func (it *iteration) takeRecord(p *pendingTxn) error {
 	f := p.record
-	if p.record = nil; len(p.ahead) > 0 {
+	p.record = nil
+	if len(p.ahead) > 0 {
 		p.record, p.ahead[0], p.ahead = p.ahead[0], nil, p.ahead[1:]
 	}
 	it.inFlight--

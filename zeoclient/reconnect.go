@@ -133,7 +133,10 @@ func (s *Storage) attemptFailed(err error) {
 func (s *Storage) connection(ctx context.Context) (*conn, error) {
 	for waited := false; ; waited = true {
 		s.mu.Lock()
-		c, attempt, lastErr, tried := s.conn, s.attempt, s.lastErr, s.lastTried
+		c := s.conn
+		attempt := s.attempt
+		lastErr := s.lastErr
+		tried := s.lastTried
 		s.mu.Unlock()
 		if c != nil && c.failure() == nil {
 			return c, nil

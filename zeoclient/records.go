@@ -139,7 +139,8 @@ func (it *recordScan) prefetchAfter(oid storage.OID, n int) []prefetch {
 			if v.IsNone() {
 				return r, nil
 			}
-			if r.Revision, err = it.c.decodeRevision(v); exceedsShare(r.Data, n) {
+			r.Revision, err = it.c.decodeRevision(v)
+			if exceedsShare(r.Data, n) {
 				r.Data, r.discarded = nil, len(r.Data)
 			}
 			return r, err

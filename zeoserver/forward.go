@@ -184,7 +184,8 @@ func (t *txn) forward(ctx context.Context) ([]zeowire.Value, error) {
 			}
 			return t.log.stage(ctx, r.txn, o, o.blob)
 		})
-		if r.sent = all; err != nil {
+		r.sent = all
+		if err != nil {
 			return nil, err
 		}
 	}

@@ -193,7 +193,8 @@ func (c *conn) follow(k call, args *arguments) error {
 	state := st.fullState()
 	st.publisher.withLock(func(o *publisher) {
 		var missed []storage.Invalidation
-		if reply.Last, reply.Continuous = o.last, true; request.After != storage.MaxTID {
+		reply.Last, reply.Continuous = o.last, true
+		if request.After != storage.MaxTID {
 			missed, reply.Continuous = o.queue.after(request.After)
 		}
 		l.sendStateLocked(state, true)

@@ -26,7 +26,8 @@ type receipt struct {
 // expectLocked follows an outcome that was sent on l. A gateway replaces a link that has lost the outcome
 // before the link counts as silent.
 func (r *receipt) expectLocked(l *gatewayLink) {
-	if r.due = time.Now().Add(gatewaySilence); l.ctx.Err() != nil {
+	r.due = time.Now().Add(gatewaySilence)
+	if l.ctx.Err() != nil {
 		r.limitLocked(keepAfterClose)
 	}
 }

@@ -49,7 +49,10 @@ func (q *invalidationQueue) add(tid storage.TID, oids []storage.OID) {
 
 // reset empties the queue, which is then complete after tid.
 func (q *invalidationQueue) reset(tid storage.TID) {
-	q.base, q.known, q.entries, q.oids = tid, true, nil, 0
+	q.base = tid
+	q.known = true
+	q.entries = nil
+	q.oids = 0
 }
 
 // has reports whether the queue contains tid.
@@ -119,7 +122,8 @@ func (q *invalidationQueue) prepend(ctx context.Context, s storage.Storage, afte
 		if err != nil {
 			return false, err
 		}
-		if end = txn.TID; txn.Status == storage.StatusPacked {
+		end = txn.TID
+		if txn.Status == storage.StatusPacked {
 			part.packed = max(part.packed, txn.TID)
 		}
 		if txn.TID == after {

@@ -50,7 +50,10 @@ type outbox struct {
 }
 
 func (o *outbox) init(limit int, memory *memoryBudget, direct *netio.Direct, cut func()) {
-	o.limit, o.memory, o.direct, o.closeSocket = limit, memory, direct, cut
+	o.limit = limit
+	o.memory = memory
+	o.direct = direct
+	o.closeSocket = cut
 	o.hasWork.L, o.hasSpace.L = &o.mu, &o.mu
 	// Handshakes are raw frames, the same in both encodings.
 	o.queue = &zeowire.Writer{Encoding: zeowire.Pickle}

@@ -24,7 +24,10 @@ type progressSender struct {
 }
 
 func (p *progressSender) init(c *conn, kind zeowire.CallKind) {
-	p.c, p.kind, p.start, p.ctx = c, kind, time.Now(), deadline.Observe(c.ctx, p.send)
+	p.c = c
+	p.kind = kind
+	p.start = time.Now()
+	p.ctx = deadline.Observe(c.ctx, p.send)
 }
 
 // begin marks the start of a call, so that a short one sends nothing. It returns the call's context.

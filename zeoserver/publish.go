@@ -204,7 +204,10 @@ func (o *publisher) finished(t *ticket, tid storage.TID, oids []storage.OID, rep
 	oids = slices.Compact(oids)
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	t.tid, t.oids, t.reply, t.done = tid, oids, reply, true
+	t.tid = tid
+	t.oids = oids
+	t.reply = reply
+	t.done = true
 	o.publishReadyLocked()
 }
 

@@ -259,7 +259,10 @@ func (r *reader) nextIsConcurrent(alone bool) bool {
 	if !alone {
 		r.soloLoads = 0
 	} else if r.soloLoads++; r.soloLoads > maxSoloLoads {
-		r.soloLoads, r.slowFor, r.concurrentLeft, r.concurrentRun = 0, 0, 0, 0
+		r.soloLoads = 0
+		r.slowFor = 0
+		r.concurrentLeft = 0
+		r.concurrentRun = 0
 	}
 	return r.concurrentLeft > 0
 }

@@ -10,7 +10,10 @@ import (
 
 // searchStart implements [zeowire.SearchStart].
 func (c *conn) searchStart(k call, args *arguments) error {
-	from, through, user, grep := args.tidOr(0, 0), args.tidOr(1, storage.MaxTID), args.bytes(2), args.bytes(3)
+	from := args.tidOr(0, 0)
+	through := args.tidOr(1, storage.MaxTID)
+	user := args.bytes(2)
+	grep := args.bytes(3)
 	if args.err != nil {
 		return args.err
 	}

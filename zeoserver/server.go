@@ -66,7 +66,8 @@ func newWithTempDirs(cfg Config, tempDirs func(storage string) []string) (*Serve
 		cfg: cfg.withDefaults(), methods: methodTable(),
 		listeners: make(map[net.Listener]bool), conns: make(map[*conn]bool),
 	}
-	if s.tempDirs = tempDirs; tempDirs == nil {
+	s.tempDirs = tempDirs
+	if tempDirs == nil {
 		s.tempDirs = func(storage string) []string { return s.cfg.TempDirs[storage] }
 	}
 	s.start = s.cfg.Clock()
@@ -160,7 +161,8 @@ func (s *Server) admit(nc net.Conn, fdErr error, host bool) (ended chan struct{}
 	s.mu.Lock()
 	if n := len(s.conns) - s.exempt; n >= s.cfg.MaxConnections && !host || fdErr != nil {
 		c.rejection = fmt.Errorf("%w: max-connections allows %d", errTooManyConns, s.cfg.MaxConnections)
-		if c.overLimit = fdErr == nil && s.exempt < maxExempt; fdErr != nil {
+		c.overLimit = fdErr == nil && s.exempt < maxExempt
+		if fdErr != nil {
 			c.rejection = fmt.Errorf("%w: %w", errTooManyConns, fdErr)
 		}
 		if closeNow || n-maxRejecting >= s.cfg.MaxConnections || s.stopping {
@@ -178,7 +180,8 @@ func (s *Server) admit(nc net.Conn, fdErr error, host bool) (ended chan struct{}
 		return ended
 	}
 	s.conns[c] = true
-	if c.exempt = host; host {
+	c.exempt = host
+	if host {
 		s.exempt++
 	}
 	s.group.Go(func() {

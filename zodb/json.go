@@ -180,7 +180,8 @@ func (e *encoder) array(items []any) {
 	e.raw("[")
 	for i, item := range items {
 		e.comma(i)
-		if e.value(item); e.err != nil {
+		e.value(item)
+		if e.err != nil {
 			return
 		}
 	}
@@ -191,7 +192,8 @@ func (e *encoder) pairs(pairs []Pair) {
 	e.raw("[")
 	for i, p := range pairs {
 		e.comma(i)
-		if e.array([]any{p.Key, p.Value}); e.err != nil {
+		e.array([]any{p.Key, p.Value})
+		if e.err != nil {
 			return
 		}
 	}
@@ -226,7 +228,8 @@ func (e *encoder) dict(pairs []Pair) {
 		key, _ := textOf(p.Key)
 		e.text(key)
 		e.raw(":")
-		if e.value(p.Value); e.err != nil {
+		e.value(p.Value)
+		if e.err != nil {
 			return
 		}
 	}

@@ -53,7 +53,10 @@ func (m *machine) start(record []byte, limits bounds) {
 	pushed := m.limits.Values - m.left.Values
 	m.stack, m.memo = recycle(m.stack[:min(pushed, cap(m.stack))]), recycle(m.memo)
 	m.record, m.pos, m.err = record, 0, nil
-	m.limits, m.left, m.instances, m.sharesContainer = limits, limits.Limits, 0, false
+	m.limits = limits
+	m.left = limits.Limits
+	m.instances = 0
+	m.sharesContainer = false
 	if m.records < internAfter {
 		m.records++
 		m.copied = string(record)

@@ -94,7 +94,8 @@ func (o *Object) Entries() ([]Pair, bool) {
 func (n node) pairs(member any) []Pair {
 	pairs := make([]Pair, n.keys())
 	for i := range pairs {
-		if pairs[i] = n.entry(i); n.set {
+		pairs[i] = n.entry(i)
+		if n.set {
 			pairs[i].Value = member
 		}
 	}

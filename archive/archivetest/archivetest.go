@@ -97,7 +97,8 @@ func listing(t *testing.T, s archive.Store) {
 			}
 			got = append(got, o.Key)
 		}
-		if slices.Sort(got); !slices.Equal(got, want) {
+		slices.Sort(got)
+		if !slices.Equal(got, want) {
 			t.Errorf("List(%q) = %v, want %v", prefix, got, want)
 		}
 	}

@@ -70,7 +70,10 @@ func (d *download) open() error {
 		d.size = info.Size
 	}
 	d.resumed = resuming
-	d.etag, d.start, d.body, d.call = info.ETag, d.offset, body, c
+	d.etag = info.ETag
+	d.start = d.offset
+	d.body = body
+	d.call = c
 	return nil
 }
 

@@ -91,7 +91,8 @@ func translate(reply minio.ErrorResponse, op string) error {
 	case reply.StatusCode == http.StatusForbidden:
 		text += " (check the credentials, their permissions and the clock)"
 	}
-	if text = plaintext.Line(text[:min(len(text), 500)]); reply.StatusCode == http.StatusForbidden {
+	text = plaintext.Line(text[:min(len(text), 500)])
+	if reply.StatusCode == http.StatusForbidden {
 		return forbiddenError(text)
 	}
 	return errors.New(text)

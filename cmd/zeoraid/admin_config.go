@@ -68,7 +68,8 @@ func (f *adminFlags) configured() *adminSettings {
 		return f.settings
 	}
 	s := &adminSettings{path: cmp.Or(f.config, f.env.site.path())}
-	if f.settings = s; s.path == "" {
+	f.settings = s
+	if s.path == "" {
 		return s
 	}
 	if f.config != "" {

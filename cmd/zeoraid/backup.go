@@ -72,7 +72,8 @@ func (f *archiveFlags) resolve(arg string) bool {
 		usageError(f.set, "%v", err)
 	}
 	f.backup.KeyFile = cmp.Or(f.keyFile, f.backup.KeyFile)
-	if f.target.Config, f.target.Section = cmdline.Path(f.config), arg; f.config == "" || f.keyFile != "" {
+	f.target.Config, f.target.Section = cmdline.Path(f.config), arg
+	if f.config == "" || f.keyFile != "" {
 		f.target.Archive = cmdline.ArchiveArgs(f.backup.URL, f.backup.KeyFile)
 	}
 	return err == nil
@@ -89,7 +90,8 @@ func configuredBackup(path, name string) (config.Backup, error) {
 		m, ok := s.Kind.(*config.Mirror)
 		for i := 0; ok && i < len(m.Backups); i++ {
 			full := config.MemberName(s.Name, m.Backups[i].Name)
-			if names = append(names, full); name == full || name == m.Backups[i].Name {
+			names = append(names, full)
+			if name == full || name == m.Backups[i].Name {
 				found = append(found, m.Backups[i])
 			}
 		}

@@ -230,7 +230,8 @@ func eachReferrer(ctx context.Context, file storage.Storage, visit func(*pickler
 			return false
 		}
 		var err error
-		if local, err = scanner.References(local[:0], record); unreadable == nil {
+		local, err = scanner.References(local[:0], record)
+		if unreadable == nil {
 			unreadable = err
 		}
 		return err == nil && len(scanner.Foreign()) > 0

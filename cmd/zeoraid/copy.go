@@ -152,7 +152,8 @@ func (f *copyFlags) offerComplete(ctx context.Context, command string, failure e
 func (e env) runCopy(ctx context.Context, command string, f *copyFlags) int {
 	p, job := e.newProgress(command, f.quiet), f.job
 	report := func(line jsonCopy, format string, args ...any) {
-		if p.clear(); f.json {
+		p.clear()
+		if f.json {
 			e.printJSON(line)
 		} else {
 			printLine(e.stdout, format, args...)

@@ -91,7 +91,8 @@ func (p *progress) width() int {
 func displayWidth(s string) (n int) {
 	const firstWide = 0x1100
 	for _, r := range s {
-		if n++; r >= firstWide {
+		n++
+		if r >= firstWide {
 			n++
 		}
 	}

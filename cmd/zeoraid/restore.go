@@ -367,7 +367,8 @@ func (e env) restoreFailed(f *restoreFlags, err error) int {
 	for line := range strings.SplitSeq(restoreCommand+": "+err.Error(), "\n") {
 		printLine(e.stderr, "%s", line)
 	}
-	if e.printHint(hint); errors.Is(err, transfer.ErrDiffers) {
+	e.printHint(hint)
+	if errors.Is(err, transfer.ErrDiffers) {
 		return exitFindings
 	}
 	return exitUnknown

@@ -125,7 +125,8 @@ func (e env) adviseOnMirror(r *admin.Rewind, t cmdline.Target) string {
 		return alone
 	}
 	whole := "to rewind only this part of the site, repeat the command with -yes"
-	if t.Mirror = ""; *r.SitePoint != "" {
+	t.Mirror = ""
+	if *r.SitePoint != "" {
 		command := t.Command("rewind")
 		if r.MissingBlobs > 0 {
 			command += " -allow-missing-blobs"

@@ -172,7 +172,8 @@ func (c *showCommand) run(ctx context.Context) error {
 		return err
 	}
 	defer indexed.Close()
-	if indexed.Follow = c.follow; !c.follow {
+	indexed.Follow = c.follow
+	if !c.follow {
 		remove() // a reader such as head ends the process with SIGPIPE; the open file stays readable
 	}
 	return c.print(ctx, indexed)

@@ -218,7 +218,8 @@ func countFull(m admin.Mirror) (inSync, all int) {
 		if b.Role != storage.RoleFull.String() {
 			continue
 		}
-		if all++; b.State == present.InSync {
+		all++
+		if b.State == present.InSync {
 			inSync++
 		}
 	}

@@ -54,7 +54,8 @@ func (x *index) apply(ctx context.Context, db storage.Storage, txn *storage.Tran
 		}
 		maps.Copy(changed, x.owners[record.OID])
 	}
-	if x.TID = txn.TID; len(changed) == 0 {
+	x.TID = txn.TID
+	if len(changed) == 0 {
 		return nil
 	}
 	r := &recorder{Forwarder: storage.Forwarder{Inner: db}}
@@ -112,7 +113,8 @@ func (x *index) remove(path string, keep map[string]storage.OID) map[string]stor
 	}
 	delete(x.Pages, path)
 	for _, oid := range p.Records {
-		if delete(x.owners[oid], path); len(x.owners[oid]) == 0 {
+		delete(x.owners[oid], path)
+		if len(x.owners[oid]) == 0 {
 			delete(x.owners, oid)
 		}
 	}

@@ -85,7 +85,8 @@ func keepCurrent(ctx context.Context, db storage.Storage, site, file string) err
 			return fmt.Errorf("%s is not an index of the site %q", file, site)
 		}
 		log.Printf("%d pages as of transaction %v", len(x.Pages), x.TID)
-		if err = follow(ctx, db, x, file); ctx.Err() != nil {
+		err = follow(ctx, db, x, file)
+		if ctx.Err() != nil {
 			return nil
 		}
 		// A pack has removed changes that the index lacks, or a restore has undone changes that it has.

@@ -61,7 +61,8 @@ func instrument(ctx context.Context, work string) (*tree, error) {
 			return nil, err
 		}
 		text, mutants, err := mutate(name, source, len(t.mutants)+1)
-		if t.mutants = append(t.mutants, mutants...); err == nil && mutants != nil {
+		t.mutants = append(t.mutants, mutants...)
+		if err == nil && mutants != nil {
 			err = add(name, text)
 		}
 		if err != nil {

@@ -74,7 +74,8 @@ func (s *selfPacking) packLoop(ctx context.Context) error {
 		if size, err = s.pack(ctx, through); err != nil {
 			return err
 		}
-		if packed = through; large || size < baseline {
+		packed = through
+		if large || size < baseline {
 			baseline = size
 		}
 	}

@@ -44,7 +44,8 @@ func (s *Store) LacksSums(name Name) bool {
 // ListUnsummed counts all blobs, and lists those for which LacksSums holds.
 func (s *Store) ListUnsummed(ctx context.Context) (total int64, names []Name, err error) {
 	err = s.each(ctx, func(name Name) error {
-		if total++; s.LacksSums(name) {
+		total++
+		if s.LacksSums(name) {
 			names = append(names, name)
 		}
 		storage.StillOpening(ctx)
@@ -65,7 +66,8 @@ type candidate struct {
 func (s *Store) Adopt(ctx context.Context, names []Name, maxBytes int64, compare bool) (handled int, bytes int64, err error) {
 	var right []candidate
 	for ; handled < len(names) && bytes < maxBytes; handled++ {
-		if deadline.Report(ctx); !compare {
+		deadline.Report(ctx)
+		if !compare {
 			if c := s.verifiedCandidate(ctx, names[handled]); c != nil {
 				right = append(right, *c)
 				continue
@@ -147,7 +149,8 @@ func (s *Store) readCandidate(ctx context.Context, name Name, ignoreSums bool) (
 		return nil, err
 	}
 	defer s.release(f.File)
-	if f.want = nil; f.hasSums && !ignoreSums {
+	f.want = nil
+	if f.hasSums && !ignoreSums {
 		return nil, nil
 	}
 	found, err := s.scan(ctx, f)
@@ -183,7 +186,8 @@ func (s *Store) shared(ctx context.Context, pending []candidate) (shared []candi
 			}
 			return agrees
 		})
-		if answered, unreachable = answered || err == nil, errors.Join(unreachable, err); len(pending) == 0 {
+		answered, unreachable = answered || err == nil, errors.Join(unreachable, err)
+		if len(pending) == 0 {
 			break
 		}
 	}
@@ -234,7 +238,8 @@ func Distrust(ctx context.Context, dataFile, blobDir string, sync bool) error {
 			s.setFlags(s.flags() | unconfirmed)
 		}
 	})
-	if t.close(); failure != nil {
+	t.close()
+	if failure != nil {
 		failure = ignoreMissing(os.Remove(t.path()))
 	}
 	if HasReleasedSums(blobDir) {

@@ -68,7 +68,8 @@ func (s *Store) probeMarker() error {
 	}
 	outcome, left := heal.Repaired, cmp.Or(d.rewriteMarker(blobdir.Marker, d.layout), read(blobdir.Marker))
 	if left != nil {
-		if outcome = heal.Unreadable; read(blobIDFile) != nil {
+		outcome = heal.Unreadable
+		if read(blobIDFile) != nil {
 			return bad
 		}
 	}
@@ -115,7 +116,8 @@ func (t *table) rewrite(_ context.Context, d auxfile.Damage) error {
 // blocks. After an error it bypasses the page cache, in which a bad sector also fails its neighbors.
 func salvage(cached, direct io.ReaderAt, b []byte, at int64) (bad []int64) {
 	n, err := cached.ReadAt(b, at)
-	if clear(b[n:]); !osfile.IsBadSector(err) {
+	clear(b[n:])
+	if !osfile.IsBadSector(err) {
 		return nil
 	}
 	for i := n / auxfile.Block * auxfile.Block; i < len(b); i += auxfile.Block {

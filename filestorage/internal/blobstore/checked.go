@@ -68,7 +68,8 @@ func (s *Store) openSummed(ctx context.Context, name Name, preloads bool) (*summ
 		} else if s.checks(ctx) && !s.opts.IgnoreSums {
 			f.want = s.sumsBeside(name)
 		}
-		if f.hasSums = f.want != nil; !s.checks(ctx) {
+		f.hasSums = f.want != nil
+		if !s.checks(ctx) {
 			f.want = nil
 		} else if !f.hasSums {
 			s.metUnsummed.Store(true)
@@ -208,7 +209,8 @@ func (s *Store) verify(ctx context.Context, name Name) (passed bool, _ error) {
 	if err != nil {
 		return false, err
 	}
-	if s.release(f.File); f.standsIn {
+	s.release(f.File)
+	if f.standsIn {
 		return false, s.postponed(f.name, "its file has not been repaired")
 	}
 	if f.damage != nil {
@@ -271,7 +273,8 @@ type chunkRead struct {
 func (r *checkedReader) newRead(i int) (*chunkRead, func()) {
 	f, size := r.f, r.f.info.Size()
 	c, off := &chunkRead{buf: r.spare, done: make(chan struct{})}, int64(i)*chunkSize
-	if r.spare = nil; c.buf == nil {
+	r.spare = nil
+	if c.buf == nil {
 		c.buf = r.s.buffers.get(size)
 	}
 	return c, func() {
@@ -280,10 +283,12 @@ func (r *checkedReader) newRead(i int) (*chunkRead, func()) {
 		if osfile.IsBadSector(err) && (f.damage != nil || heal.ModeOf(r.ctx) == heal.Skipping) {
 			err = r.s.readBlocks(f.File, b, off, nil)
 		}
-		if c.err = err; err != nil || f.want != nil && !f.want.matches(i, b) {
+		c.err = err
+		if err != nil || f.want != nil && !f.want.matches(i, b) {
 			return
 		}
-		if c.intact = b; off+chunkSize >= size && r.open.Swap(nil) != nil {
+		c.intact = b
+		if off+chunkSize >= size && r.open.Swap(nil) != nil {
 			_ = f.Close() // saves a call under the guard
 		}
 	}
@@ -362,8 +367,9 @@ func (r *checkedReader) reopen() error {
 	if err != nil {
 		return err
 	}
-	r.f, r.spare = f, nil                   // the size may have changed
-	if r.swap(f.File); r.ctx.Err() != nil { // Close may have missed it
+	r.f, r.spare = f, nil // the size may have changed
+	r.swap(f.File)
+	if r.ctx.Err() != nil { // Close may have missed it
 		r.swap(nil)
 	}
 	return nil
@@ -423,7 +429,8 @@ func (s *Store) scan(ctx context.Context, f *summedFile) (scanned, error) {
 			return found, err
 		}
 		deadline.Report(ctx)
-		if found.have.add(b); i < len(want.crcs) && !want.matches(i, b) {
+		found.have.add(b)
+		if i < len(want.crcs) && !want.matches(i, b) {
 			found.bad[i], found.wrongData = true, found.wrongData || err == nil
 		} else if s.treatsWeak(ctx) && f.want != nil && len(found.weak) < maxWeakHeld && s.weak.Has(f.chunk(i)) {
 			found.bad[i], found.readError, found.weak[i] = true, true, bytes.Clone(b)

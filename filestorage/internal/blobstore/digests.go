@@ -45,7 +45,8 @@ func (s *Store) Digests(ctx context.Context, after sumkeeper.BlobDigest, through
 			if err != nil {
 				return false, err
 			}
-			if sum = nil; c != nil { // otherwise it is unreadable
+			sum = nil
+			if c != nil { // otherwise it is unreadable
 				sum, bytes = &c.have, bytes+c.have.size
 			}
 		}

@@ -104,7 +104,8 @@ func openDirectory(path string, readOnly, sync bool) (*directory, error) {
 	if d.id, err = d.readID(); osfile.IsBadSector(err) && !readOnly { // with a new id, a mirror compares the blobs (rule S12)
 		err, unreadable = nil, append(unreadable, blobIDFile)
 	}
-	if d.unreadable = unreadable; err != nil || readOnly {
+	d.unreadable = unreadable
+	if err != nil || readOnly {
 		return d, err
 	}
 	d.session = rand.Text()[:8]
@@ -296,7 +297,8 @@ func (d *directory) makeOIDDir(oid storage.OID, deferred bool) (path string, err
 	d.mkdirLock <- struct{}{}
 	defer func() {
 		d.mu.Lock()
-		if d.creating = ""; err != nil { // a new directory may be left unsynced
+		d.creating = ""
+		if err != nil { // a new directory may be left unsynced
 			clear(d.syncedParents)
 		}
 		d.mu.Unlock()
@@ -497,7 +499,8 @@ func (d *directory) list(ctx context.Context, loop *turns.Loop) ([]Name, error) 
 	var names []Name
 	for name, err := range d.all() {
 		loop.Step(ctx)
-		if storage.StillOpening(ctx); err == nil {
+		storage.StillOpening(ctx)
+		if err == nil {
 			err = ctx.Err()
 		}
 		if err != nil {

@@ -106,7 +106,10 @@ func (f *Files) Add(ctx context.Context, oid storage.OID, tid storage.TID, blob 
 	if err != nil {
 		return false, false, err
 	}
-	sum, want, path, end := new(sums), f.expected(name), d.file(oid, tid), &lastError{Reader: blob}
+	sum := new(sums)
+	want := f.expected(name)
+	path := d.file(oid, tid)
+	end := &lastError{Reader: blob}
 	if err = s.copyBlob(ctx, oid, temp, end, sum); err == nil {
 		err = s.protectBlob(oid, temp)
 	}
@@ -150,7 +153,8 @@ func (f *Files) Close() error {
 		return nil
 	}
 	err := f.Flush()
-	if f.s.Wait(); f.table != nil {
+	f.s.Wait()
+	if f.table != nil {
 		f.table.close()
 	}
 	return err

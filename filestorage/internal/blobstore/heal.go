@@ -58,7 +58,8 @@ func (s *Store) openIntact(ctx context.Context, name Name, begun []uint32) (*sum
 		if usable {
 			return f, nil
 		}
-		if s.release(f.File); err != nil && !errors.Is(err, errChanged) {
+		s.release(f.File)
+		if err != nil && !errors.Is(err, errChanged) {
 			return nil, err
 		}
 	}
@@ -367,7 +368,12 @@ func (r *rebuild) report(fault heal.Fault, err error) {
 		log = log.With("undecided", true, "shape", fault.Difference.Shape)
 	}
 	log.Warn("blob failed its checksum")
-	fault.Path, fault.Offset, fault.Length, fault.Blob, fault.OID, fault.TID = f.Name(), from, to-from, true, f.name.OID, f.name.TID
+	fault.Path = f.Name()
+	fault.Offset = from
+	fault.Length = to - from
+	fault.Blob = true
+	fault.OID = f.name.OID
+	fault.TID = f.name.TID
 	fault.ReadError, fault.Source = r.readError, r.source
 	r.s.opts.Peers.Report(fault)
 }
@@ -383,7 +389,8 @@ func (r *rebuild) search(ctx context.Context) {
 		case r.f.want.is(unconfirmed) && !heal.IsInSync(source):
 			return
 		case !found:
-			if err = r.try(ctx, source); !heal.IsArchive(source) {
+			err = r.try(ctx, source)
+			if !heal.IsArchive(source) {
 				r.absent = cmp.Or(r.absent, err)
 			}
 			r.isOnPeer = len(r.missing) == 0 && heal.IsInSync(source)

@@ -119,7 +119,8 @@ func (r *rebuild) replace(ctx context.Context) (notKept, err error) {
 	if err != nil {
 		return nil, err
 	}
-	if r.kept = result.path; result.err != nil {
+	r.kept = result.path
+	if result.err != nil {
 		return result.err, nil
 	}
 	return nil, s.write(ctx, func() error {
@@ -139,7 +140,10 @@ func (r *rebuild) standIn(ctx context.Context) (usable bool, _ error) {
 		return false, s.opts.IOError("read blob", err)
 	}
 	s.release(f.File)
-	r.temp, f.File, f.info, f.standsIn = nil, temp, info, true
+	r.temp = nil
+	f.File = temp
+	f.info = info
+	f.standsIn = true
 	return true, nil
 }
 

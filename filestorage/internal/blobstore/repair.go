@@ -202,7 +202,8 @@ func (s *Store) keep(name Name, path string) (string, error) {
 		if err == nil {
 			err = s.opts.SetAside.Admit(info.Size())
 		}
-		if kept += setaside.CopySuffix; err == nil {
+		kept += setaside.CopySuffix
+		if err == nil {
 			err = d.copyFile(from, kept)
 		}
 		if err != nil {

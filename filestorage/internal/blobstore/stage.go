@@ -145,7 +145,8 @@ func (s *Store) copyBlob(ctx context.Context, oid storage.OID, f *os.File, blob 
 		if err := s.writeBlob(f, (*buf)[:n]); err != nil {
 			return err
 		}
-		if empty++; n > 0 {
+		empty++
+		if n > 0 {
 			empty = 0
 		} else if empty == maxEmptyReads && readErr == nil {
 			readErr = io.ErrNoProgress

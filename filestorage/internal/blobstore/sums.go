@@ -110,7 +110,8 @@ func (s *Store) sumFile(ctx context.Context, f *os.File) (*sums, error) {
 	defer s.buffers.put(buf)
 	for ctx.Err() == nil {
 		n, err := f.ReadAt(*buf, sum.size)
-		if sum.add((*buf)[:n]); err == io.EOF {
+		sum.add((*buf)[:n])
+		if err == io.EOF {
 			return sum, nil
 		} else if err != nil {
 			return nil, s.opts.IOError("stage blob", err)

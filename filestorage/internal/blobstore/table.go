@@ -323,7 +323,8 @@ func (t *table) editPart(b []byte, at int64, edit func(*slot)) error {
 		if old == (slot{}) {
 			continue
 		}
-		if edit(s); *s == (slot{}) && old.isIntact() {
+		edit(s)
+		if *s == (slot{}) && old.isIntact() {
 			t.freed = max(t.freed, old.name().TID)
 		}
 		changed = changed || *s != old
@@ -352,7 +353,8 @@ func (t *table) sync() error {
 
 func (t *table) syncLocked() error {
 	needed := t.dirty && t.durable
-	if t.dirty, t.freed = false, 0; !needed {
+	t.dirty, t.freed = false, 0
+	if !needed {
 		return nil
 	}
 	return t.syncFile(t.f.Load())

@@ -118,7 +118,8 @@ func (t *table) copyLocked(from *os.File, size int64) error {
 	if len(bad) > 0 && t.renewed != nil {
 		t.renewed(bad)
 	}
-	if t.useLocked(f, size); t.durable {
+	t.useLocked(f, size)
+	if t.durable {
 		return osfile.SyncParent(t.path())
 	}
 	return nil
@@ -134,7 +135,8 @@ func (t *table) copyReadable(to, from *os.File, size int64) (bad []int64, err er
 	buf := make([]byte, firstBuckets*bucketLen)
 	for at := int64(0); at < size && err == nil; at += int64(len(buf)) {
 		b := buf[:min(int64(len(buf)), size-at)]
-		if bad = append(bad, salvage(from, direct, b, at)...); bytes.Count(b, []byte{0}) < len(b) { // most of the last level is a hole
+		bad = append(bad, salvage(from, direct, b, at)...)
+		if bytes.Count(b, []byte{0}) < len(b) { // most of the last level is a hole
 			_, err = to.WriteAt(b, at)
 		}
 		if err == nil && t.durable && at > 0 && at%vfs.SyncEvery == 0 {

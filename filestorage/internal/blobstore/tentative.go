@@ -40,7 +40,8 @@ func (s *Store) noteRead(f *summedFile, b []byte) {
 	if f.hasSums || !f.direct || !s.hasPeers() {
 		return
 	}
-	if f.read.add(b); f.read.size != f.info.Size() {
+	f.read.add(b)
+	if f.read.size != f.info.Size() {
 		return
 	}
 	s.tentative.put(f.name, tentativeBlob{shortStamp(f.info), f.read.crcs})
@@ -53,7 +54,8 @@ func (t *tentativeSums) put(name Name, blob tentativeBlob) {
 		t.blobs, t.expiry = make(map[Name]tentativeBlob), time.AfterFunc(tentativeLife, t.drop)
 	}
 	t.expiry.Reset(tentativeLife)
-	if delete(t.blobs, name); len(t.blobs) < maxTentative {
+	delete(t.blobs, name)
+	if len(t.blobs) < maxTentative {
 		t.blobs[name] = blob
 	}
 }
@@ -79,7 +81,8 @@ func (s *Store) verifiedCandidate(ctx context.Context, name Name) *candidate {
 	if err != nil {
 		return nil
 	}
-	if s.release(f.File); f.hasSums || shortStamp(f.info) != known.stamp {
+	s.release(f.File)
+	if f.hasSums || shortStamp(f.info) != known.stamp {
 		return nil
 	}
 	return &candidate{f, sums{size: f.info.Size(), crcs: known.crcs}}

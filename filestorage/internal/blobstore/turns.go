@@ -32,7 +32,8 @@ func (s *Store) readInTurns(ctx context.Context, f *os.File, b []byte, off int64
 		piece, at := b[read.n:min(len(b), read.n+turns.Piece)], off+int64(read.n)
 		err = s.turns.Do(ctx, func() error {
 			more, err := onDisk(ctx, s, func() (more readSoFar, _ error) {
-				if s.turns.Sample(f); !direct { // this keeps the kernel from reading further ahead
+				s.turns.Sample(f)
+				if !direct { // this keeps the kernel from reading further ahead
 					osfile.Prefetch(f, at, int64(len(piece)))
 				}
 				more.n, more.err = s.readFile(f, piece, at, direct)

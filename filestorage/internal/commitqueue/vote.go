@@ -52,8 +52,10 @@ func (q *Queue) RollBack() error {
 	q.mu.Lock()
 	q.tail.rollbacks++ // only now: an fsync that began earlier does not cover it
 	q.mu.Unlock()
-	if q.mustRollBack = osfile.IsFull(err); err != nil {
-		if err = q.cfg.Describe("abort", err); !q.mustRollBack {
+	q.mustRollBack = osfile.IsFull(err)
+	if err != nil {
+		err = q.cfg.Describe("abort", err)
+		if !q.mustRollBack {
 			q.Fail("removing an aborted transaction failed", err)
 		}
 		return err

@@ -228,7 +228,10 @@ func (f *File) readSummed(ctx context.Context, off int64, depth int, earlier []b
 	}
 	mode, diskFits, cacheFits := heal.ModeOf(ctx), !d.Unreadable && d.Fits(d.Data), cached != nil && d.Fits(cached)
 	if diskFits && (cacheFits || cached == nil) && f.isWeak(ctx, off, d.sum) { // this read was only lucky
-		cached, d.Unreadable, diskFits, cacheFits = d.Data, true, false, true
+		cached = d.Data
+		d.Unreadable = true
+		diskFits = false
+		cacheFits = true
 	}
 	if mode == heal.Repairing {
 		defer f.weak.Remove(off)
@@ -350,7 +353,10 @@ func (f *File) repair(ctx context.Context, d *Damage, own []byte, changes uint64
 		if fault.Outcome == "" {
 			return f.unlessChanged(ctx, changes, func() error { f.sums.set(d.Offset, blockSum{}.extend(d.Offset, d.Data)); return nil })
 		}
-		fault.Path, fault.Offset, fault.Length, fault.ReadError = f.log.path, d.Offset, d.sum.n, d.Unreadable
+		fault.Path = f.log.path
+		fault.Offset = d.Offset
+		fault.Length = d.sum.n
+		fault.ReadError = d.Unreadable
 		if good != nil && d.Fits(good) {
 			return f.writeBack(ctx, d, rebuilt{slices.Clone(good[:d.sum.n]), fault, changes, d.Evident})
 		}

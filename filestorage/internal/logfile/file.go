@@ -59,7 +59,8 @@ func (l *Log) newFile(raw vfs.File, size int64, sums *sums) *File {
 	if d, ok := raw.(vfs.DiskFile); ok {
 		f.disk, f.cache, f.direct = d.File, osfile.NewCacheReader(d.File), osfile.NewDirect(d.File)
 		f.raw, f.Turns = retryingFile{d, f.direct}, l.Disks.Of(d.Stat())
-		if f.direct.Failed, f.direct.Hook = f.readFailed, l.ReadAt; l.ReadAt != nil {
+		f.direct.Failed, f.direct.Hook = f.readFailed, l.ReadAt
+		if l.ReadAt != nil {
 			f.cache = nil
 		}
 	}
@@ -125,7 +126,8 @@ func (f *File) Unpin() {
 	l := f.log
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if f.pins--; f.isUnusedLocked() {
+	f.pins--
+	if f.isUnusedLocked() {
 		l.closers.Go(func() { _ = f.closeAfterReads() }) // it was only read
 	}
 }
@@ -170,7 +172,8 @@ func (f *File) wait() {
 // close closes the file, but leaves its main descriptor to its last sharer. No other may stay open: the kernel does not
 // tell it from that of another program, which would keep a deleted file from being moved (rule O21).
 func (f *File) close() error {
-	if f.syncer.Close(); f.direct != nil {
+	f.syncer.Close()
+	if f.direct != nil {
 		f.direct.Close()
 	}
 	return f.release()

@@ -111,11 +111,13 @@ func (p *Pass) readFrom(ctx context.Context, source io.ReaderAt, b []byte, off i
 			}
 		}
 		more := p.copyFrom(c, b[n:], at)
-		if n += more; more == 0 {
+		n += more
+		if more == 0 {
 			break
 		}
 	}
-	if deadline.Report(ctx); n == len(b) {
+	deadline.Report(ctx)
+	if n == len(b) {
 		return n, nil
 	}
 	err := f.Turns.Do(ctx, func() error {

@@ -102,7 +102,8 @@ func (o *Replacement) run() {
 			runtime.Gosched() // with few processors, a load would otherwise wait for a preemption
 		}
 		if op.sync || o.sync && unsynced >= vfs.SyncEvery/2 {
-			if syncing.Wait(); o.Err() == nil {
+			syncing.Wait()
+			if o.Err() == nil {
 				sync := o.f.Sync
 				if f, ok := o.f.(vfs.DiskFile); ok && !op.sync { // the pack occupies one processor, and loads need another
 					sync = func() error { return syncer.Sync(f.File) }

@@ -197,7 +197,8 @@ func (s *sums) rewind(end int64) {
 		s.revision++
 	}
 	s.voted = slices.DeleteFunc(s.voted, func(m mark) bool { return m.end > end })
-	if s.written = s.committed; len(s.voted) > 0 {
+	s.written = s.committed
+	if len(s.voted) > 0 {
 		s.written = s.voted[len(s.voted)-1]
 	}
 	if s.written.end != end {
@@ -213,7 +214,8 @@ func (s *sums) commit(end int64, last storage.TID) {
 	for ; n < len(s.voted) && s.voted[n].end <= end; n++ {
 		s.committed = s.voted[n]
 	}
-	if s.voted = slices.Delete(s.voted, 0, n); s.committed.end < end { // the bytes were not written through add
+	s.voted = slices.Delete(s.voted, 0, n)
+	if s.committed.end < end { // the bytes were not written through add
 		s.setPartialLocked(blockStart(s.committed.end), s.committed.sum)
 		s.committed, s.written = mark{end: end}, mark{end: end}
 		s.revision++

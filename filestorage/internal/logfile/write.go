@@ -115,7 +115,8 @@ func (a *appender) sum(b []byte) {
 			part = append(a.status[:0], byte(t.Status))
 		}
 		b, a.off = b[len(part):], a.off+int64(len(part))
-		if a.f.sums.add(part, a.off == t.End); a.off == t.End {
+		a.f.sums.add(part, a.off == t.End)
+		if a.off == t.End {
 			a.current++
 		}
 	}

@@ -59,7 +59,8 @@ func (f *File) writeBack(ctx context.Context, d *Damage, b rebuilt) error {
 	var err error
 	fault.Kept, err = f.keep(ctx, d)
 	notKept := err != nil && !b.evident
-	if d.Data = b.data; !notKept {
+	d.Data = b.data
+	if !notKept {
 		err = f.unlessChanged(ctx, b.changes, func() error { return f.rewriteBlock(b.data, d.Offset) })
 	}
 	switch {
@@ -130,7 +131,8 @@ func (f *File) syncRepairs(ctx context.Context) error {
 	}
 	for i := 0; i < len(f.unsynced) && err != nil; i++ {
 		fault := f.unsynced[i]
-		if fault.Outcome = heal.Unrepairable; osfile.IsRefused(err) {
+		fault.Outcome = heal.Unrepairable
+		if osfile.IsRefused(err) {
 			fault.Outcome, fault.Obstacle = heal.Postponed, err.Error()
 		}
 		f.rebuilder.Report(fault)
@@ -145,7 +147,8 @@ func (f *File) keep(ctx context.Context, d *Damage) (string, error) {
 		return "", nil
 	}
 	crc, isKept := f.kept[d.Offset]
-	if delete(f.kept, d.Offset); isKept && crc == addSum(0, d.Data) {
+	delete(f.kept, d.Offset)
+	if isKept && crc == addSum(0, d.Data) {
 		return f.keptIn, nil
 	}
 	following, rebuilder := f.failingFrom(ctx, d.Offset+BlockSize), f.rebuilder

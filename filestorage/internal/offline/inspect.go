@@ -69,7 +69,8 @@ func (t Tools) inspect(path string, opts Options) (*inspection, error) {
 }
 
 func (in *inspection) close() error {
-	if in.direct.Close(); in.audit != nil {
+	in.direct.Close()
+	if in.audit != nil {
 		_, _ = in.audit.Close(), in.blobFiles.Close() // only read
 	}
 	return in.f.Close()

@@ -82,7 +82,10 @@ func (s *salvager) begin(old datafs.TxnHeader, meta *storage.Meta) error {
 	length := old.Length - int64(old.ExtLen-len(meta.Extension)) // the copy has no checksums
 	s.txn = datafs.TxnHeader{Pos: s.at, TID: meta.TID, Status: meta.Status, Length: length}
 	s.oldPos = old.Pos
-	s.undo, s.undoMove, s.kept, s.dropped = s.undo[:0], slices.Clone(s.moved[max(0, len(s.moved)-1):]), 0, 0
+	s.undo = s.undo[:0]
+	s.undoMove = slices.Clone(s.moved[max(0, len(s.moved)-1):])
+	s.kept = 0
+	s.dropped = 0
 	s.undoLen = len(s.moved)
 	if s.blobs != nil {
 		s.blobs.pending = s.blobs.pending[:0]
@@ -353,7 +356,8 @@ func (s *salvager) linkBlobs(ctx context.Context) error {
 		path := s.blobs.Source(b.name.OID, b.from)
 		switch damaged, err := s.blobs.Transfer(ctx, b.from, b.name); {
 		case err == nil:
-			if s.report.Blobs++; damaged {
+			s.report.Blobs++
+			if damaged {
 				s.found(Finding{Kind: kindBlob, Offset: b.pos, TID: b.name.TID, OID: b.name.OID, Object: true,
 					Text: "blob file " + path + " fails its checksum, and so does the copy"})
 			}

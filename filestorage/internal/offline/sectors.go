@@ -47,7 +47,8 @@ func (r *sectorReader) ReadAt(b []byte, off int64) (n int, err error) {
 			part = b[n : min(end, r.bad[i])-off]
 		}
 		more, err := r.direct.ReadAt(part, at)
-		if n, at = n+more, at+int64(more); osfile.IsBadSector(err) {
+		n, at = n+more, at+int64(more)
+		if osfile.IsBadSector(err) {
 			r.bad = slices.Insert(r.bad, i, at-at%osfile.DirectBlock)
 		} else if err != nil {
 			return n, err

@@ -125,7 +125,8 @@ func (w *walker) shiftedAfter(ctx context.Context, pos int64) (*datafs.FoundTxn,
 	if err != nil || next != nil && next.Shifted() {
 		return next, err
 	}
-	if w.unshifted.from, w.unshifted.to = pos, w.end; next != nil {
+	w.unshifted.from, w.unshifted.to = pos, w.end
+	if next != nil {
 		w.unshifted.to = next.Pos
 	}
 	return nil, nil
@@ -348,8 +349,10 @@ func (w *walker) isOutlier(h datafs.TxnHeader) (bool, error) {
 			if next.TID > w.last {
 				between++
 			}
-		} else if after++; i == 0 {
+		} else if i == 0 {
 			return false, nil // the usual case
+		} else {
+			after++
 		}
 		pos = next.Next()
 	}

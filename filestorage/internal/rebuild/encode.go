@@ -106,7 +106,8 @@ func (e *blockEncoder) fetch() error {
 			e.doubtful, got.Extension = true, checksum.Unmarked(uint64(t.TID), t.Extension)
 		}
 		for rec, err := range t.Records {
-			if deadline.Report(e.ctx); err != nil {
+			deadline.Report(e.ctx)
+			if err != nil {
 				if e.mode == heal.Skipping { // the block may need only the earlier records
 					e.txns = append(e.txns, got)
 				}
@@ -123,7 +124,8 @@ func (e *blockEncoder) fetch() error {
 				length = datafs.RecordLen(0)
 			}
 			if least >= e.end && (resumes || kept > maxFetched) {
-				if got.omitted += length; resumes {
+				got.omitted += length
+				if resumes {
 					break
 				}
 				continue
@@ -234,7 +236,11 @@ func (e *blockEncoder) onDisk(pos int64, n int) []byte {
 
 // encode returns the block if the candidate fits.
 func (e *blockEncoder) encode(choices []choice) []byte {
-	e.choices, e.arities, e.out, e.placed, e.starts = choices, e.arities[:0], e.out[:0], e.placed[:0], e.starts[:0]
+	e.choices = choices
+	e.arities = e.arities[:0]
+	e.out = e.out[:0]
+	e.placed = e.placed[:0]
+	e.starts = e.starts[:0]
 	e.base, e.footer = cmp.Or(e.resume, e.start), e.earlierFooter
 	if e.writer == byPack {
 		e.packedCopied = oneOf(e, e.footer.Copied, !e.footer.Copied)
@@ -310,7 +316,8 @@ func (e *blockEncoder) extension(t *fetchedTxn, status storage.TxnStatus) (_ []b
 	const padded = -1 // a pack keeps the padding of the old position
 	lengths = append(lengths, padded)
 	if shown := e.shownLength(t, at, unpadded); shown >= 0 {
-		if lengths = []int{shown}; e.writer == byBoth {
+		lengths = []int{shown}
+		if e.writer == byBoth {
 			lengths = append(lengths, natural, bare)
 		}
 	}
@@ -412,7 +419,8 @@ func (e *blockEncoder) appendRecords(t *fetchedTxn, h datafs.TxnHeader) int64 {
 			break
 		}
 		data, rec := t.records[i].Data, e.recordHeader(&t.records[i], h)
-		if placed, e.out = append(placed, rec), datafs.AppendRecordHeader(e.out, &rec); rec.Size == 0 {
+		placed, e.out = append(placed, rec), datafs.AppendRecordHeader(e.out, &rec)
+		if rec.Size == 0 {
 			continue
 		}
 		if e.doubtful {
@@ -443,7 +451,8 @@ func (e *blockEncoder) merge(theirs, own []byte) []byte {
 		} else if i-last > gap || at == e.Offset {
 			keep = !e.Unreadable && e.choose(2) == 1
 		}
-		if last = i; keep {
+		last = i
+		if keep {
 			merged[i] = own[i]
 		}
 	}

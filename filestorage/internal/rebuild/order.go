@@ -26,7 +26,8 @@ func (b *Block) encodeFrom(from heal.Source, mode heal.Mode, level effort) (good
 	e = newBlockEncoder(b, from, mode)
 	err = e.fetch()
 	limit := maxCandidates
-	if e.limit = quickCandidates; level < e.effort(err) {
+	e.limit = quickCandidates
+	if level < e.effort(err) {
 		limit = quickCandidates
 	}
 	if good = e.search(); good == nil && !isUnreachable(err) {
@@ -91,7 +92,8 @@ func yieldRecords(records []placedRecord) iter.Seq2[storage.Record, error] {
 func (o *inOwnOrder) sorted(t *storage.Transaction, positions map[objectRevision]int64) (records []placedRecord, fits bool, _ error) {
 	b, kept := o.finder.b, 0
 	for rec, err := range t.Records {
-		if deadline.Report(b.ctx); err != nil {
+		deadline.Report(b.ctx)
+		if err != nil {
 			return nil, false, err
 		}
 		pos, found := positions[objectRevision{rec.OID, t.TID}]

@@ -90,7 +90,8 @@ func (p *pointerFinder) fetchPresent(later datafs.TxnHeader) (txns []fetchedTxn,
 			if examined++; err != nil || examined > maxUnpackedRecords || kept > 2*maxFetched {
 				return nil, err
 			}
-			if deadline.Report(ctx); len(p.knownPositions(rec.OID)) > 0 {
+			deadline.Report(ctx)
+			if len(p.knownPositions(rec.OID)) > 0 {
 				got.records, kept = append(got.records, rec), kept+len(rec.Data)
 			}
 		}

@@ -99,7 +99,8 @@ func (b *Block) attempt(from heal.Source, level effort, examines bool) (good []b
 	if examines && b.src.Unconfirmed() {
 		good, decided, err = b.examine(from, level)
 	}
-	if again = exhausted; err == nil && !decided && !b.owner.Outdated() {
+	again = exhausted
+	if err == nil && !decided && !b.owner.Outdated() {
 		good, better, again, err = b.fromSource(from, heal.Strict, level)
 	}
 	switch {

@@ -171,7 +171,8 @@ func (p *pointerFinder) knownPositions(oid storage.OID) []int64 {
 		}
 		n, _ := p.b.ReadAt(raw[:], pos)
 		h, bad := datafs.ParseRecordHeader(raw[:n], pos, math.MaxInt64)
-		if pos = h.Prev; bad != nil || h.OID != oid {
+		pos = h.Prev
+		if bad != nil || h.OID != oid {
 			break
 		}
 	}

@@ -207,7 +207,8 @@ func (b *Block) compare(from heal.Source, mode heal.Mode, txns []blockTxn) (like
 func (b *Block) hasRecords(ctx context.Context, from heal.Source, t *storage.Transaction, own blockTxn) (bool, error) {
 	unseen := slices.Clone(own.inBlock)
 	for theirs, err := range t.Records {
-		if deadline.Report(b.ctx); err != nil {
+		deadline.Report(b.ctx)
+		if err != nil {
 			return false, err
 		}
 		unseen = slices.DeleteFunc(unseen, func(rec datafs.RecordHeader) bool { return rec.OID == theirs.OID && b.hasData(rec, theirs.Data) })

@@ -160,7 +160,10 @@ func detach[T any](ctx, bounded context.Context, p Policy, callback func() error
 	}) {
 		return zero, storage.ErrClosed
 	}
-	results, canceled, abort, aborted := done, bounded.Done(), p.Abort, false
+	results := done
+	canceled := bounded.Done()
+	abort := p.Abort
+	aborted := false
 	var grace <-chan struct{}
 	for {
 		select {

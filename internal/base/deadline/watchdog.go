@@ -79,7 +79,8 @@ func Watch(parent context.Context, p Policy) (context.Context, *Watchdog) {
 // Arm begins a step, or restarts the timeout of the current one.
 func (w *Watchdog) Arm() {
 	if w.burst.Load() {
-		if w.armed.Store(true); w.burst.Load() { // endBurst will see the step
+		w.armed.Store(true)
+		if w.burst.Load() { // endBurst will see the step
 			return
 		}
 	}

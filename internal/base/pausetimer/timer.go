@@ -50,7 +50,10 @@ func (t *Timer) Reset(d time.Duration) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.drainLocked()
-	t.active, t.slice, t.left, t.paused = true, d/slicesPerTimeout+1, max(d, 0), 0
+	t.active = true
+	t.slice = d/slicesPerTimeout + 1
+	t.left = max(d, 0)
+	t.paused = 0
 	t.nextSliceLocked(time.Now())
 }
 

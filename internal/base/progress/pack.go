@@ -25,12 +25,16 @@ type Pack struct {
 // the comparison, as it must be if some backends pack on their own.
 func (p *Pack) Plan(backends int, findsGarbage bool) {
 	p.Reset()
-	p.backends, p.gc, p.agreed, p.identical = float64(backends), findsGarbage, 0, false
+	p.backends = float64(backends)
+	p.gc = findsGarbage
+	p.agreed = 0
+	p.identical = false
 }
 
 // Agree returns the context for the call that precedes the search for garbage, if there is one.
 func (p *Pack) Agree(ctx context.Context, isRateLimited bool) context.Context {
-	if p.agreed = compareWeight; isRateLimited {
+	p.agreed = compareWeight
+	if isRateLimited {
 		p.agreed = rateLimitedWeight
 	}
 	return p.step(ctx, 0, p.agreed/p.total())

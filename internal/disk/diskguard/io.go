@@ -66,7 +66,8 @@ func (g *Guard) WriteAt(ctx context.Context, timeout time.Duration, w io.WriterA
 			return n, err
 		}
 		g.buffers.pool.Put(buf)
-		if n += t.n; t.err != nil {
+		n += t.n
+		if t.err != nil {
 			return n, t.err
 		}
 	}

@@ -161,7 +161,8 @@ func (f *File) BypassCache(offset int64) { f.direct, f.offset = true, offset }
 // Read implements [io.Reader].
 func (f *File) Read(p []byte) (int, error) {
 	q := request{Op: opRead, Handle: f.handle, Size: min(len(p), maxRead), file: f.local}
-	if q.data = p[:q.Size]; f.direct {
+	q.data = p[:q.Size]
+	if f.direct {
 		q.Op, q.Offset = opReadDirect, f.offset
 	}
 	r := f.child.call(q)

@@ -250,7 +250,10 @@ type tree struct {
 // lower bound.
 func (t *tree) measure(top string, budget *int) (bytes int64, atLeast bool) {
 	if len(t.pending) == 0 && !time.Now().Before(t.until) {
-		t.pending, t.entries, t.bytes, t.failed = []string{top}, 0, 0, false
+		t.pending = []string{top}
+		t.entries = 0
+		t.bytes = 0
+		t.failed = false
 	}
 	for ; len(t.pending) > 0 && *budget > 0; *budget-- {
 		path := t.pending[len(t.pending)-1]
@@ -259,7 +262,10 @@ func (t *tree) measure(top string, budget *int) (bytes int64, atLeast bool) {
 			t.failed = true
 		}
 		if len(t.pending) == 0 {
-			t.pending, t.exact, t.total, t.until = nil, !t.failed, t.bytes, reusableUntil(t.entries)
+			t.pending = nil
+			t.exact = !t.failed
+			t.total = t.bytes
+			t.until = reusableUntil(t.entries)
 		}
 	}
 	if t.exact {

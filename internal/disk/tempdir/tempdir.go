@@ -139,7 +139,8 @@ func (d *Disks) create(dirs []string, pattern string, in func(dir, pattern strin
 		if best != nil {
 			d.release(*best)
 		}
-		if best = &m; m.free >= ampleFree {
+		best = &m
+		if m.free >= ampleFree {
 			break
 		}
 	}

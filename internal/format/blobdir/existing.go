@@ -141,7 +141,8 @@ func (d *Reusable) openIn(ctx context.Context, dir string, name Name, check io.W
 		}
 		e.Size += int64(n)
 	}
-	if e.Hash = sum.Sum64(); err != io.EOF || !isRight(e) {
+	e.Hash = sum.Sum64()
+	if err != io.EOF || !isRight(e) {
 		_ = f.Close() // it was only read
 		return nil
 	}

@@ -328,7 +328,8 @@ func (v *value) setInteger(op byte, arg []byte) (err error) {
 	if err != nil {
 		return err
 	}
-	if v.kind = kindInt; n.IsInt64() {
+	v.kind = kindInt
+	if n.IsInt64() {
 		v.int = n.Int64()
 	} else {
 		v.big = n

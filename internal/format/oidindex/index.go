@@ -243,7 +243,8 @@ func (x *Index) Sample(n int) iter.Seq[Entry] {
 				if left == 0 {
 					break
 				}
-				if left--; !yield(e) {
+				left--
+				if !yield(e) {
 					return
 				}
 			}

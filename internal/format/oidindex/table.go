@@ -46,7 +46,8 @@ func (t *pageTable[P]) grow(n int) {
 		low[key] = t.high[uint64(key)]
 		delete(t.high, uint64(key))
 	}
-	if t.low = low; len(t.high) == 0 {
+	t.low = low
+	if len(t.high) == 0 {
 		t.high = nil // a map does not shrink
 	}
 }

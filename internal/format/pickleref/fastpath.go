@@ -11,7 +11,10 @@ import (
 // before any instruction that is rare, needs more memory or is invalid, which run then passes to
 // step.
 func (m *machine) runFast() {
-	rec, pos, stack, floor := m.record, m.pos, m.stack, m.floor()
+	rec := m.record
+	pos := m.pos
+	stack := m.stack
+	floor := m.floor()
 loop:
 	for pos < len(rec) {
 		n, length := len(stack), 1

@@ -91,9 +91,17 @@ func (m *machine) init(stored []byte) error {
 	if len(record) > maxRecord {
 		return &Error{Reason: "the record is too long"}
 	}
-	m.record, m.pos, m.memoLen, m.omitted = record, 0, 0, false
+	m.record = record
+	m.pos = 0
+	m.memoLen = 0
+	m.omitted = false
 	if m.stack == nil || max(cap(m.stack), cap(m.marks), cap(m.memo), cap(m.nodes), cap(m.scratch), cap(m.foreign)) > maxKept {
-		m.stack, m.marks, m.memo, m.nodes, m.scratch, m.foreign = m.stack0[:], m.marks0[:], m.memo0[:], m.nodes0[:], nil, nil
+		m.stack = m.stack0[:]
+		m.marks = m.marks0[:]
+		m.memo = m.memo0[:]
+		m.nodes = m.nodes0[:]
+		m.scratch = nil
+		m.foreign = nil
 		m.databases, m.classes = nil, nil
 	}
 	m.stack, m.marks, m.memo = m.stack[:0], m.marks[:0], m.memo[:0]

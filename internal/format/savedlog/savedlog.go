@@ -62,7 +62,8 @@ type Note struct {
 // PublishDeleted renames the complete copy of a deleted file to path, and gives it the note n. That note is
 // empty if n is, or if the disk is full.
 func PublishDeleted(complete, path string, n Note) error {
-	if n.Deleted = true; n.Size == 0 || writeNote(path, complete, n) != nil {
+	n.Deleted = true
+	if n.Size == 0 || writeNote(path, complete, n) != nil {
 		if f, err := osfile.CreateLike(path+NoteSuffix, os.O_WRONLY, complete); err == nil { // most logs can do without
 			_ = f.Close() // nothing was written
 		}

@@ -114,7 +114,8 @@ func (t *Tenure) updateRemovals(ctx context.Context, edit func(map[string]remova
 	}
 	all := maps.Clone(before)
 	edit(all)
-	if maps.DeleteFunc(all, func(_ string, r removal) bool { return r == removal{} }); maps.Equal(all, before) {
+	maps.DeleteFunc(all, func(_ string, r removal) bool { return r == removal{} })
+	if maps.Equal(all, before) {
 		return nil
 	}
 	book, ok := t.Register(agreedStore).(raidstorage.Notebook)

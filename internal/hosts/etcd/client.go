@@ -222,7 +222,8 @@ var errNoEndpoint = errors.New("this host has not joined an etcd cluster yet")
 
 // current returns the endpoints, the index of the preferred one, and the token.
 func (c *client) current() (endpoints []string, at int, token string) {
-	if endpoints = c.opts.Endpoints; c.opts.GetEndpoints != nil {
+	endpoints = c.opts.Endpoints
+	if c.opts.GetEndpoints != nil {
 		endpoints = c.opts.GetEndpoints()
 	}
 	c.mu.Lock()

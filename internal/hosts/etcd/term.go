@@ -99,7 +99,8 @@ func (t *term) update(ctx context.Context, key string, next func(keyValue) ([]by
 	}
 	for {
 		have, known := t.cache.get(key)
-		if t.cache.forget(key); !known {
+		t.cache.forget(key)
+		if !known {
 			var err error
 			if have, err = t.read(ctx, key); err != nil {
 				return err

@@ -111,7 +111,8 @@ func (s *appendStream) begin(ctx context.Context, first storage.Meta) error {
 		defer close(s.pages)
 		defer context.AfterFunc(c.ctx, conn.abort)()
 		s.result = s.receive(conn)
-		if s.ended.Store(true); s.result != nil {
+		s.ended.Store(true)
+		if s.result != nil {
 			conn.abort() // releases a blocked sender
 		}
 	})

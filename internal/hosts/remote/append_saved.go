@@ -122,7 +122,8 @@ func (a *appendCall) listSaved(from storage.TID) error {
 		s.dirs, s.rest = txlink.SavedBlobs(txlink.Of(a.session.storage), uint64(from)), nil
 		for _, dir := range s.dirs {
 			blobdir.Walk(dir, func(name blobdir.Name) bool {
-				if progress(); name.TID >= from {
+				progress()
+				if name.TID >= from {
 					s.rest = append(s.rest, name)
 				}
 				return a.ctx.Err() == nil
@@ -158,7 +159,8 @@ func (s *savedBlobs) turnPage(ctx context.Context, from storage.TID, progress fu
 			continue
 		}
 		sum, err := sumOf(ctx, f, progress)
-		if _ = f.Close(); err == nil {
+		_ = f.Close()
+		if err == nil {
 			s.page[name], bytes = summedFile{path, info}, bytes+info.Size()
 			payload = binary.BigEndian.AppendUint64(payload, uint64(name.OID))
 			payload = append(binary.BigEndian.AppendUint64(payload, uint64(name.TID)), sum[:]...)

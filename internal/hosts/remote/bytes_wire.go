@@ -121,7 +121,8 @@ func (r *pieceReader) record(tag byte) *storage.Record {
 	var id [2]uint64
 	r.fields(id[:])
 	rec := &storage.Record{OID: storage.OID(id[0]), TID: storage.TID(id[1]), Data: r.chunk(&r.data)}
-	if r.inBlob, r.damage = tag == tagBlob, nil; tag != tagRecord {
+	r.inBlob, r.damage = tag == tagBlob, nil
+	if tag != tagRecord {
 		rec.OpenBlob = func(ctx context.Context) (io.ReadCloser, error) {
 			if tag == tagMissingBlob {
 				return nil, &storage.NotFoundError{OID: rec.OID, Serial: rec.TID}
@@ -152,7 +153,8 @@ func (r *pieceReader) fields(to any) {
 // chunk reads a chunk into buf.
 func (r *pieceReader) chunk(buf *[]byte) []byte {
 	var n uint32
-	if r.fields(&n); n == damagedBlob && r.inBlob {
+	r.fields(&n)
+	if n == damagedBlob && r.inBlob {
 		var err error
 		r.damage, err = readDamage(r.from)
 		r.fail(err)

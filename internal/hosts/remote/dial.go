@@ -101,7 +101,10 @@ func (c *client) open(ctx context.Context, exists bool) (*zeoclient.Storage, err
 	first := make(chan net.Conn, 1)
 	first <- nc
 	zeo := o.Client
-	zeo.Addresses, zeo.Storage, zeo.TLS, zeo.SilenceTimeout = []string{o.Address}, o.Member, nil, o.Silence
+	zeo.Addresses = []string{o.Address}
+	zeo.Storage = o.Member
+	zeo.TLS = nil
+	zeo.SilenceTimeout = o.Silence
 	if zeo.Label == "" {
 		zeo.Label = fmt.Sprintf("%s, term %d", o.Host, o.Term)
 	}

@@ -110,7 +110,12 @@ func (r *logReader) transaction() (*storage.Transaction, error) {
 		checksum.IsVerifying(r.ctx) // the host has done so
 	}
 	clear(r.kept)
-	r.tid, r.decoded, r.kept, r.keptBytes, r.end, r.endErr = txn.TID, 0, r.kept[:0], 0, 0, nil
+	r.tid = txn.TID
+	r.decoded = 0
+	r.kept = r.kept[:0]
+	r.keptBytes = 0
+	r.end = 0
+	r.endErr = nil
 	txn.Records = r.records(txn.TID, txn.Status, r.passed)
 	return txn, nil
 }
@@ -187,7 +192,8 @@ func (r *logReader) record() (rec storage.Record) {
 		return rec
 	case itemFailed:
 		var sent wireError
-		if r.fail(json.Unmarshal(r.string(), &sent)); r.failed == nil {
+		r.fail(json.Unmarshal(r.string(), &sent))
+		if r.failed == nil {
 			r.end, r.endErr = kind, sent.decode()
 		}
 		return rec
@@ -200,7 +206,8 @@ func (r *logReader) record() (rec storage.Record) {
 	}
 	if flags&flagBlob != 0 {
 		blob := &inlineBlob{client: r.client, oid: rec.OID, tid: rec.TID, mode: heal.ModeOf(r.ctx), direct: heal.IsDirect(r.ctx), noBlobs: r.noBlobs}
-		if rec.OpenBlob = blob.open; flags&flagInline != 0 {
+		rec.OpenBlob = blob.open
+		if flags&flagInline != 0 {
 			r.keepBlob(blob, r.string())
 		}
 	}

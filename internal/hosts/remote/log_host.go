@@ -122,7 +122,8 @@ func (w *logSender) transaction(ctx context.Context, txn *storage.Transaction) e
 			w.string(text)
 			return w.err
 		}
-		if w.takeWishes(&w.wishes); w.wishes.Passed >= w.begun {
+		w.takeWishes(&w.wishes)
+		if w.wishes.Passed >= w.begun {
 			w.begin(itemOmitted, 0)
 			return w.err
 		}

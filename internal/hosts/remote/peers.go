@@ -69,7 +69,8 @@ func (c *client) keepSpare() {
 		slots <- struct{}{} // closing the client frees them
 		conn, err := c.awaitCall()
 		if err != nil {
-			if <-slots; errtype.Is[*storage.DeposedError](err) || retry.Wait(c.ctx) != nil {
+			<-slots
+			if errtype.Is[*storage.DeposedError](err) || retry.Wait(c.ctx) != nil {
 				return
 			}
 			continue

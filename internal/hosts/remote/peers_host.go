@@ -68,7 +68,10 @@ func (p *leaderPeers) follow(term uint64, here bool, local heal.Peers, ended <-c
 	if term != p.term {
 		p.setSpareLocked(nil)
 	}
-	p.term, p.local, p.ended, p.absent = term, local, ended, here
+	p.term = term
+	p.local = local
+	p.ended = ended
+	p.absent = here
 	p.wakeLocked()
 }
 
@@ -228,7 +231,8 @@ func (p *leaderPeers) Sources(ctx context.Context) iter.Seq2[heal.Source, error]
 				yield(nil, err)
 				return
 			}
-			if c.source = next.Key; next.Key == "" || !yield(next.source(c), nil) {
+			c.source = next.Key
+			if next.Key == "" || !yield(next.source(c), nil) {
 				return
 			}
 		}
@@ -301,7 +305,8 @@ func (p *leaderPeers) flush(ctx context.Context) bool {
 		} else {
 			c := p.connect()
 			_, err := callLeader(ctx, c, opReport, batch)
-			if c.endCalls(); err != nil {
+			c.endCalls()
+			if err != nil {
 				return false
 			}
 		}

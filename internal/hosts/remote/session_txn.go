@@ -64,7 +64,10 @@ func (t *txn) withCapabilities() storage.Txn {
 	_, blob := t.inner.(storage.BlobTxn)
 	_, start := t.inner.(storage.FinishStarter)
 	_, send := t.inner.(storage.FinishSender)
-	u, b, st, se := undoTxn{t}, blobTxn{t}, finishStarter{t}, finishSender{t}
+	u := undoTxn{t}
+	b := blobTxn{t}
+	st := finishStarter{t}
+	se := finishSender{t}
 	switch {
 	case start && undo && blob:
 		return struct {

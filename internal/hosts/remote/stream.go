@@ -260,7 +260,8 @@ func (s *stream) fill() error {
 			s.err = s.ended
 		}
 		s.mu.Unlock()
-		if s.unconsumed -= len(s.chunk); len(s.chunk) == 0 && s.err == nil {
+		s.unconsumed -= len(s.chunk)
+		if len(s.chunk) == 0 && s.err == nil {
 			s.grant()
 			s.err = s.await()
 		}

@@ -196,7 +196,8 @@ func (r *References) add(from storage.OID, unreadable bool, missing []storage.OI
 	slices.Sort(missing)
 	name := ""
 	for _, oid := range slices.Compact(missing) {
-		if r.Dangling++; len(r.Listed) < MaxListed {
+		r.Dangling++
+		if len(r.Listed) < MaxListed {
 			if name == "" {
 				name = class()
 			}

@@ -76,7 +76,8 @@ func (r *Reader) Open(ctx context.Context, oid storage.OID, at storage.TID, maxB
 	r.mu.Lock()
 	if e := r.cache[oid]; e != nil {
 		r.mu.Unlock()
-		if <-e.done; e.answers(at, maxBytes) {
+		<-e.done
+		if e.answers(at, maxBytes) {
 			return e.record, e.err
 		}
 		r.mu.Lock()
@@ -92,7 +93,8 @@ func (r *Reader) Open(ctx context.Context, oid storage.OID, at storage.TID, maxB
 	e.record, e.err = r.read(ctx, oid, at, maxBytes)
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.memory += entryBytes; e.err == nil {
+	r.memory += entryBytes
+	if e.err == nil {
 		r.memory += e.record.Memory
 	}
 	return e.record, e.err

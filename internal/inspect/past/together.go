@@ -49,7 +49,8 @@ func (p *part) beforeLock(ctx context.Context) (err error) {
 	if p == nil {
 		return nil
 	}
-	if close(p.staged); p.index > 0 {
+	close(p.staged)
+	if p.index > 0 {
 		return await(ctx, p.all[p.index-1].voted)
 	}
 	for _, other := range p.all {
@@ -64,7 +65,8 @@ func (p *part) beforeFinish(ctx context.Context) error {
 	if p == nil {
 		return nil
 	}
-	if close(p.voted); p.index == 0 {
+	close(p.voted)
+	if p.index == 0 {
 		return await(ctx, p.all[len(p.all)-1].voted)
 	}
 	<-p.all[p.index-1].done // bounded by the timeouts of the locks, votes and finishes

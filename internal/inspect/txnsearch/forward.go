@@ -57,7 +57,8 @@ func Scan(ctx context.Context, s storage.Storage, f Filter) iter.Seq2[Batch, err
 		var failure error
 		began, size, paused := time.Now(), 0, true
 		for txn, err := range s.Iterate(loadhint.IgnoreBlobs(ctx), f.Since, f.Until) {
-			if failure = err; err != nil {
+			failure = err
+			if err != nil {
 				break
 			}
 			if f.Matches(txn.Meta) {
@@ -67,11 +68,15 @@ func Scan(ctx context.Context, s storage.Storage, f Filter) iter.Seq2[Batch, err
 				}
 				b.Entries, size = append(b.Entries, e), size+entryBytes+len(e.User)+len(e.Description)
 			}
-			if b.Through = txn.TID; paused && size > 0 || size >= batchBytes || time.Since(began) >= batchInterval {
+			b.Through = txn.TID
+			if paused && size > 0 || size >= batchBytes || time.Since(began) >= batchInterval {
 				if !yield(b, nil) {
 					return
 				}
-				b, began, size, paused = Batch{}, time.Now(), 0, size == 0
+				paused = size == 0
+				b = Batch{}
+				began = time.Now()
+				size = 0
 			}
 		}
 		if (len(b.Entries) == 0 || yield(b, nil)) && failure != nil {

@@ -133,7 +133,8 @@ func (d *describer) collect(ctx context.Context, links []Link, selfNamed bool) e
 		if selfNamed && !isCalled(texts, name) {
 			continue
 		}
-		if delete(d.others, l.OID); len(d.Objects) == maxObjects {
+		delete(d.others, l.OID)
+		if len(d.Objects) == maxObjects {
 			d.More++
 			continue
 		}

@@ -49,7 +49,10 @@ func newState(across bool) *state {
 // snapshot returns a copy that must not be changed.
 func (s *state) snapshot() *state {
 	c := *s
-	c.graph, c.objects, c.blobs, c.txns = s.graph.Snapshot(), slices.Clone(s.objects), maps.Clone(s.blobs), slices.Clone(s.txns)
+	c.graph = s.graph.Snapshot()
+	c.objects = slices.Clone(s.objects)
+	c.blobs = maps.Clone(s.blobs)
+	c.txns = slices.Clone(s.txns)
 	return &c
 }
 

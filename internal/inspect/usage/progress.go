@@ -100,7 +100,8 @@ func (p *pacer) checkObjects(n int64) error {
 }
 
 func (p *pacer) report() {
-	if p.last = time.Now(); p.opts.Progress != nil {
+	p.last = time.Now()
+	if p.opts.Progress != nil {
 		now := p.progress
 		if now.Phase == PhaseLog && now.Bytes < now.TotalBytes {
 			now.Done = float64(now.Bytes) / float64(now.TotalBytes)

@@ -216,7 +216,8 @@ func (sc *scan) sizeOf(ctx context.Context, blob io.Reader) (size int64, err err
 	for err == nil {
 		var n int64
 		n, err = io.CopyN(io.Discard, blob, 256<<10)
-		if size += n; err == nil || err == io.EOF {
+		size += n
+		if err == nil || err == io.EOF {
 			if err := sc.read(ctx, n); err != nil {
 				return 0, err
 			}
@@ -240,7 +241,10 @@ func (sc *scan) countGrowth(meta storage.Meta, t Transaction) {
 	sc.users.add(user, t.Bytes, t.BlobBytes)
 	sc.paths.add(shorten(path), t.Bytes, t.BlobBytes)
 	if size := t.Bytes + t.BlobBytes; sc.largest.admits(size) {
-		t.TID, t.Time, t.User, t.Description = meta.TID.String(), meta.TID.Time(), string(user), string(shorten(meta.Description))
+		t.TID = meta.TID.String()
+		t.Time = meta.TID.Time()
+		t.User = string(user)
+		t.Description = string(shorten(meta.Description))
 		sc.largest.add(size, t)
 	}
 }

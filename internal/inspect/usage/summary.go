@@ -85,7 +85,8 @@ func (sc *scan) checkReferences(ctx context.Context, walk *objgraph.Walk, load o
 		return
 	}
 	found, err := graph.Links().SearchAcross(ctx, load, sc.opts.Others, sc.read)
-	if r.References = ReferencesOf(found); err != nil {
+	r.References = ReferencesOf(found)
+	if err != nil {
 		r.References.Error = err.Error()
 	}
 }

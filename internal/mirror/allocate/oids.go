@@ -132,7 +132,8 @@ func (o *OIDs) prefetch() {
 
 // growStep doubles the size of the next range if the previous one was used up quickly.
 func (o *OIDs) growStep() {
-	if o.step = max(o.step, oidStep); time.Since(o.reserved) < oidStepGrowthWindow {
+	o.step = max(o.step, oidStep)
+	if time.Since(o.reserved) < oidStepGrowthWindow {
 		o.step = min(2*o.step, maxOIDStep)
 	}
 }

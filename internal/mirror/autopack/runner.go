@@ -96,7 +96,10 @@ func (r *runner) step(ctx context.Context) time.Duration {
 	}
 	s, calendar, now := r.state, r.Schedule.Calendar, r.readClock()
 	if s.Calendar != calendar.text || s.Done.After(now.Add(largeJump)) {
-		s.Calendar, s.Done, s.Begun, r.unsaved = calendar.text, now, nil, true
+		s.Calendar = calendar.text
+		s.Done = now
+		s.Begun = nil
+		r.unsaved = true
 	}
 	due := calendar.latest(now)
 	if due.After(s.Done) {
@@ -149,7 +152,10 @@ func (r *runner) attempt(ctx context.Context, due, now time.Time) {
 		begun = nil
 	}
 	if !r.due.Equal(due) {
-		r.due, r.blocked, r.failures, r.retry = due, "", 0, time.Time{}
+		r.due = due
+		r.blocked = ""
+		r.failures = 0
+		r.retry = time.Time{}
 		if begun != nil { // the pack may have crashed the server, and must not do so in a tight loop
 			r.blocked, r.failures = "the last attempt was interrupted", r.state.Attempts
 			r.retry = time.Now().Add(backoff.Delay(minRetry, maxRetry, r.failures))
@@ -312,7 +318,10 @@ func (r *runner) checkSpace(ctx context.Context, st raidstorage.Status, opts sto
 func (r *runner) finish(run Run) {
 	s := r.state
 	run.Ended = r.Clock().UTC()
-	s.Done, s.Begun, s.Last, r.unsaved = run.Due, nil, &run, true
+	s.Done = run.Due
+	s.Begun = nil
+	s.Last = &run
+	r.unsaved = true
 	if run.Result != ResultMissed {
 		s.LastSuccess = run.Ended
 	}

@@ -214,7 +214,8 @@ func (r *reader) fill() {
 	if r.ended = r.abandoned; r.ended != nil {
 		return
 	}
-	if r.unread, r.next, r.ended = b[:n], at+int64(n), err; osfile.IsBadSector(err) {
+	r.unread, r.next, r.ended = b[:n], at+int64(n), err
+	if osfile.IsBadSector(err) {
 		bad := r.next / Block * Block
 		if r.Blocks, r.Err, r.next = append(r.Blocks, bad), err, bad+Block; len(r.Blocks) < maxBadBlocks {
 			r.ended = nil

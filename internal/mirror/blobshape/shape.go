@@ -128,7 +128,8 @@ func ofPadding(rest io.Reader, buf []byte) (Shape, error) {
 func fill(r io.Reader, buf []byte) ([]byte, error) {
 	for filled := 0; filled < len(buf); {
 		n, err := r.Read(buf[filled:])
-		if filled += n; err == io.EOF {
+		filled += n
+		if err == io.EOF {
 			return buf[:filled], nil
 		} else if err != nil {
 			return nil, err

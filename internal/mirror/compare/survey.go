@@ -176,7 +176,8 @@ func (s *Survey[R]) Scan(ctx context.Context, replicas []R) error {
 				return failure(r.Name(), errs[i])
 			}
 			s.taken[r].flaws = results[i].Flaws
-			if most.Read, most.Left = max(most.Read, results[i].Read), max(most.Left, results[i].Left); results[i].Left > 0 {
+			most.Read, most.Left = max(most.Read, results[i].Read), max(most.Left, results[i].Left)
+			if results[i].Left > 0 {
 				unfinished = append(unfinished, r)
 			}
 		}
@@ -245,7 +246,8 @@ func loaded(ctx context.Context, s storage.Storage, from storage.OID) iter.Seq2[
 		batch := make([]Object, 1)
 		for r, err := range iterator.CurrentRecords(loadhint.IgnoreBlobs(ctx), from) {
 			batch[0] = Object{Entry: inventory.Loaded(r), Data: r.Data}
-			if batch[0].Deleted = false; !yield(batch, err) || err != nil {
+			batch[0].Deleted = false
+			if !yield(batch, err) || err != nil {
 				return
 			}
 		}

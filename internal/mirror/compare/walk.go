@@ -129,7 +129,8 @@ func (w *walker) run(ctx context.Context, visit func(Row) error) error {
 		for i, s := range w.sides {
 			row.Objects[i], row.changed[i] = nil, 0
 			if s.at(row.OID) {
-				if row.changed[i] = s.batch[0].TID; !s.batch[0].Deleted {
+				row.changed[i] = s.batch[0].TID
+				if !s.batch[0].Deleted {
 					row.Objects[i], exists = &s.batch[0], true
 				}
 			}

@@ -109,7 +109,8 @@ func firstDifference[R Replica](ctx context.Context, pair []R, from, through sto
 			if err != nil {
 				return nil, failure(pair[i].Name(), err)
 			}
-			if txns[i] = txn; !more {
+			txns[i] = txn
+			if !more {
 				txns[i].TID = storage.MaxTID
 			}
 		}

@@ -104,7 +104,8 @@ func DescribeFault(f heal.Fault) string {
 	}
 	switch {
 	case f.Outcome == heal.Repaired:
-		if text += ": repaired"; f.Source != "" {
+		text += ": repaired"
+		if f.Source != "" {
 			text += " from " + f.Source
 		}
 		if f.Kept != "" {

@@ -278,7 +278,8 @@ func (l *List) sweepLocked(before Epoch, covers func(groupKey) bool) (changed bo
 			continue
 		}
 		listed, unlisted := len(g.entries), g.rest
-		if maps.DeleteFunc(g.entries, func(_ Place, e Entry) bool { return e.Met < before }); g.Met < before {
+		maps.DeleteFunc(g.entries, func(_ Place, e Entry) bool { return e.Met < before })
+		if g.Met < before {
 			g.rest = rest{}
 		}
 		changed = changed || len(g.entries) != listed || g.rest != unlisted

@@ -82,7 +82,8 @@ func (b *blob) Read(p []byte) (n int, err error) {
 	case b.closed.Load():
 		return n, fs.ErrClosed
 	}
-	if err = b.judge(err); b.running.Load() > 0 {
+	err = b.judge(err)
+	if b.running.Load() > 0 {
 		b.hung = err
 	}
 	return n, err

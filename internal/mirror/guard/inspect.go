@@ -40,7 +40,8 @@ type knownFingerprints struct {
 func (r *Replica) RememberFingerprints(on bool) {
 	r.known.mu.Lock()
 	defer r.known.mu.Unlock()
-	if r.known.byTID = nil; on {
+	r.known.byTID = nil
+	if on {
 		r.known.byTID = make(map[storage.TID]*compare.Fingerprint)
 	}
 }

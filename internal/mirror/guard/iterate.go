@@ -66,7 +66,8 @@ func steps[T any](st *stream, open func() iter.Seq2[T, error], yield func(T, err
 			yield(none, &failure{errFaulted, st.s.r})
 			more = false
 		}
-		if st.watchdog.Arm(); !more || err != nil {
+		st.watchdog.Arm()
+		if !more || err != nil {
 			return
 		}
 	}
@@ -100,7 +101,8 @@ func pulled[T any](st *stream, open func() iter.Seq2[T, error]) iter.Seq2[T, err
 			case p.ended:
 				return
 			}
-			if suspended = true; !yield(p.value, p.err) {
+			suspended = true
+			if !yield(p.value, p.err) {
 				return
 			}
 			suspended = false
@@ -129,7 +131,8 @@ func (p *producer[T]) run(st *stream, open func() iter.Seq2[T, error]) {
 			}
 			<-st.turn
 			more := <-p.resume
-			if st.turn <- struct{}{}; !more {
+			st.turn <- struct{}{}
+			if !more {
 				break
 			}
 		}

@@ -49,7 +49,10 @@ func (r *Replica) StartsLoads() bool { return r.starter != nil }
 // Start is like [storage.LoadStarter.StartLoad], for a backend that [Replica.StartsLoads]. The result arrives
 // within Timeouts.Read.
 func (l *StartedLoad) Start(s *Storage, oid storage.OID, before storage.TID, to LoadReceiver) (held storage.LoadSender, begun bool) {
-	l.s, l.load, l.to, l.since = s, request{oid: oid, tid: before}, to, time.Now()
+	l.s = s
+	l.load = request{oid: oid, tid: before}
+	l.to = to
+	l.since = time.Now()
 	if !s.r.trackLoad(l) {
 		return nil, false
 	}

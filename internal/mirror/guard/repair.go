@@ -86,7 +86,8 @@ func (b *stagedBlob) Place(ctx context.Context, damaged string) (kept string, er
 // Discard implements [storage.BlobMend]. It does not wait for an abandoned Place.
 func (b *stagedBlob) Discard() {
 	policy := b.r.detached(b.r.owner.Timeouts().Read)
-	if policy.Grace = 0; b.Busy() {
+	policy.Grace = 0
+	if b.Busy() {
 		policy.Timeout = 0
 	}
 	policy.Abort = nil

@@ -131,7 +131,8 @@ func (r *Round[M, T]) send(call Task, i int, worker chan job) {
 	case worker <- job{call, i, &r.slots[i].ctx}:
 	default: // the queue may be full of canceled calls; if it stays full, the backend hangs
 		now := time.Now()
-		if s.stalled.CompareAndSwap(nil, &now); now.Sub(*cmp.Or(s.stalled.Load(), &now)) >= limits.Silence {
+		s.stalled.CompareAndSwap(nil, &now)
+		if now.Sub(*cmp.Or(s.stalled.Load(), &now)) >= limits.Silence {
 			r.Answer(i, none, fmt.Errorf("%d calls are waiting: %w", cap(worker), context.DeadlineExceeded))
 		}
 	}

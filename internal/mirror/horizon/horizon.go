@@ -38,7 +38,8 @@ func Find[TID ~uint64](packed Packed[TID], end TID) (TID, error) {
 		from := max(low+(high-low+1)/2, min(end-min(span, end), high))
 		span = max(firstSpan, min(span, math.MaxInt64/spanGrowth)*spanGrowth)
 		last, further, failed := sample(from)
-		if err = failed; last == 0 {
+		err = failed
+		if last == 0 {
 			high = from - 1
 		} else {
 			known, more, low = last, further, max(last, from)

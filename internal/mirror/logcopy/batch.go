@@ -118,7 +118,8 @@ func (b *batcher) run() {
 		case <-time.After(batchDelay):
 		}
 		b.mu.Lock()
-		if b.isDue = false; len(b.due) > 0 { // the delay ended first
+		b.isDue = false
+		if len(b.due) > 0 { // the delay ended first
 			<-b.due
 		}
 		batch, err := b.queue, b.err

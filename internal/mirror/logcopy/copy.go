@@ -57,7 +57,8 @@ func Copy(ctx context.Context, target, source storage.Storage, allowMissingBlobs
 			if err == nil && !confirmed && head.Broken() { // the source may have been restored since the check
 				err = checkSameAt(ctx, target, source, from)
 			}
-			if confirmed = true; err == nil {
+			confirmed = true
+			if err == nil {
 				err = guard.Check(ctx, txn.Meta)
 				txn = guardBlobs(ctx, source, txn, allowMissingBlobs)
 			}

@@ -32,7 +32,8 @@ func (w *Writer) send(ctx context.Context, txn *storage.Transaction, last storag
 	size, metered := &meter{progress: deadline.ProgressOf(ctx)}, *txn
 	metered.Records = func(yield func(storage.Record, error) bool) {
 		for rec, err := range txn.Records {
-			if size.record(&rec); !yield(rec, err) {
+			size.record(&rec)
+			if !yield(rec, err) {
 				return
 			}
 		}

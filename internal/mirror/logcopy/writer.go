@@ -163,7 +163,8 @@ func (w *Writer) Commit(ctx context.Context, s *Staged, last storage.TID) error 
 	if err := w.Wait(ctx); err != nil { // for the previous transaction
 		return err
 	}
-	if w.last, w.wait = s.TID, wait; wait != nil || w.flusher != nil {
+	w.last, w.wait = s.TID, wait
+	if wait != nil || w.flusher != nil {
 		w.pending++
 	}
 	return nil

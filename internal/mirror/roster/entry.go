@@ -146,7 +146,10 @@ func (e *Entry) Join(j Joined) {
 // Settle forgets what applies only outside the in-sync set, if the backend is in it.
 func (e *Entry) Settle() {
 	if e.InSync {
-		e.Log, e.New, e.MissedRewrite, e.HasCurrentBlobs = Log{}, false, false, false
+		e.Log = Log{}
+		e.New = false
+		e.MissedRewrite = false
+		e.HasCurrentBlobs = false
 	}
 }
 

@@ -48,7 +48,8 @@ func Backend(b storage.Backend, codec Codec) storage.Backend {
 			return nil, invalid
 		}
 		ctx = openargs.With(ctx, func(a *openargs.Args) {
-			if a.BelowCodec = true; a.Peers != nil {
+			a.BelowCodec = true
+			if a.Peers != nil {
 				a.Peers = peers{a.Peers, f}
 			}
 		})
@@ -218,7 +219,8 @@ func intactRecords(ctx context.Context, s storage.Storage, from, through storage
 		if err != nil {
 			return records, err
 		}
-		if storage.StillOpening(ctx); compare.IsDamaged(txn) {
+		storage.StillOpening(ctx)
+		if compare.IsDamaged(txn) {
 			continue
 		}
 		for r, err := range txn.Records {

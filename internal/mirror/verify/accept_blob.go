@@ -87,7 +87,8 @@ func (v *verification) acceptBlobs(ctx context.Context) error {
 			return err
 		}
 	}
-	if v.acceptInArchives(ctx, accepted); ctx.Err() != nil {
+	v.acceptInArchives(ctx, accepted)
+	if ctx.Err() != nil {
 		return v.abortRepairs(ctx, ctx.Err())
 	}
 	return v.flushFindings(ctx)

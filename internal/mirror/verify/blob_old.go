@@ -51,7 +51,8 @@ func (v *verification) restoreFromOld(ctx context.Context, b compare.BlobID, fou
 		}
 		f.Wrong, f.Detail = true, "restored from "+source
 		err = v.recordRepair(ctx, locked, f, "", nil)
-		if locked.Unlock(); err != nil {
+		locked.Unlock()
+		if err != nil {
 			return found, err
 		}
 	}

@@ -115,7 +115,10 @@ func (r *blobRetrier) pass(ctx context.Context) error {
 	p := &blobPass{blobRetrier: r, recorded: r.mirror.LostBlobs()}
 	r.mu.Lock()
 	suspect := r.suspect
-	r.suspect, r.checking, p.missed, p.wasPartial = nil, suspect, r.sampled, r.partial
+	r.suspect = nil
+	r.checking = suspect
+	p.missed = r.sampled
+	p.wasPartial = r.partial
 	p.todo = p.recorded.Union(r.partial).Union(suspect)
 	r.mu.Unlock()
 	if p.missed != nil {
@@ -201,11 +204,13 @@ func (p *blobPass) batch(parent context.Context) error {
 		switch {
 		case len(b.lacking) == 0:
 		case len(b.files) == 0:
-			if p.onNone = p.onNone.Append(b.BlobID); p.incomplete && p.wasPartial.mayHave(b.BlobID) {
+			p.onNone = p.onNone.Append(b.BlobID)
+			if p.incomplete && p.wasPartial.mayHave(b.BlobID) {
 				p.onSome = p.onSome.Append(b.BlobID) // the absent backend may have the last copy
 			}
 		default:
-			if p.onSome = p.onSome.Append(b.BlobID); p.recorded.mayHave(b.BlobID) {
+			p.onSome = p.onSome.Append(b.BlobID)
+			if p.recorded.mayHave(b.BlobID) {
 				p.arrived = p.arrived.Append(b.BlobID)
 			}
 		}
@@ -231,7 +236,8 @@ func (p *blobPass) candidates(ctx context.Context) (blobs []compare.BlobID, thro
 			if err != nil {
 				return nil, 0, err
 			}
-			if bytes += len(r.Data); r.OpenBlob != nil {
+			bytes += len(r.Data)
+			if r.OpenBlob != nil {
 				blobs = append(blobs, compare.BlobID{OID: r.OID, TID: r.TID})
 			}
 		}

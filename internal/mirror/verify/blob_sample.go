@@ -77,7 +77,8 @@ func (vr *Verifier) BlobStored(oid storage.OID) { vr.storedHint.Store(uint64(oid
 
 // ReplicaJoined brings the next sample forward, and the copies that have waited for the replica. It does not block.
 func (vr *Verifier) ReplicaJoined() {
-	if signal(vr.sampleDue); vr.PartialBlobs() != nil || vr.mirror.LostBlobs() != nil {
+	signal(vr.sampleDue)
+	if vr.PartialBlobs() != nil || vr.mirror.LostBlobs() != nil {
 		signal(vr.passDue)
 	}
 }
@@ -218,10 +219,12 @@ func sampledRecords(ctx context.Context, r Replica, from storage.OID) iter.Seq2[
 	return func(yield func(storage.Record, error) bool) {
 		for oid, unused := from, 0; oid >= from && unused < maxUnusedOIDs; oid++ {
 			rev, err := r.Storage().LoadBefore(ctx, oid, storage.MaxTID)
-			if unused++; errtype.Is[*storage.NotFoundError](err) {
+			unused++
+			if errtype.Is[*storage.NotFoundError](err) {
 				continue
 			}
-			if unused = 0; !yield(storage.Record{OID: oid, TID: rev.Serial, Data: rev.Data}, err) || err != nil {
+			unused = 0
+			if !yield(storage.Record{OID: oid, TID: rev.Serial, Data: rev.Data}, err) || err != nil {
 				return
 			}
 		}
@@ -270,7 +273,8 @@ func (s *blobSampler) search(ctx context.Context, r Replica, st *stratum, limit,
 		if s.rounds > 1 {
 			bytes += costOf(r, rec)
 		}
-		if deadline.Report(ctx); err != nil && from < st.last {
+		deadline.Report(ctx)
+		if err != nil && from < st.last {
 			st.next = from + 1 // a damaged record must not stop every round
 		}
 		if err != nil || rec.OID > st.last {
@@ -280,7 +284,8 @@ func (s *blobSampler) search(ctx context.Context, r Replica, st *stratum, limit,
 		if isBlob := rec.OpenBlob != nil || pickleref.IsBlob(rec.Data); isBlob || pickleref.MayBeEncodedBlob(rec.Data) && s.hasFile(ctx, id) {
 			found = append(found, id)
 		}
-		if read, from = read+1, rec.OID+1; rec.OID == st.last {
+		read, from = read+1, rec.OID+1
+		if rec.OID == st.last {
 			break
 		}
 		isCostly := bytes > limit*loadhint.MaxSmallRecord || time.Since(began) > stratumTime
@@ -289,7 +294,8 @@ func (s *blobSampler) search(ctx context.Context, r Replica, st *stratum, limit,
 			break
 		}
 	}
-	if s.recordDebt += int64(bytes); len(found) > 0 {
+	s.recordDebt += int64(bytes)
+	if len(found) > 0 {
 		st.blobs = found
 	}
 	return read
@@ -320,7 +326,8 @@ func (s *blobSampler) absent(ctx context.Context, r Replica, blobs []compare.Blo
 		if err != nil {
 			break
 		}
-		if deadline.Report(ctx); lacks {
+		deadline.Report(ctx)
+		if lacks {
 			absent = append(absent, id)
 		}
 	}
@@ -337,7 +344,8 @@ func (s *blobSampler) lacks(ctx context.Context, r Replica, id compare.BlobID) (
 	if errtype.Is[*storage.NotFoundError](err) {
 		return true, nil
 	}
-	if s.downloadDebt += sum.Size; err == nil && sum.Size <= maxSmallDownload {
+	s.downloadDebt += sum.Size
+	if err == nil && sum.Size <= maxSmallDownload {
 		s.small = []compare.BlobID{id}
 	}
 	return false, err

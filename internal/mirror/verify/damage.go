@@ -275,7 +275,8 @@ func (v *verification) intactVersion(ctx context.Context, tid storage.TID, copie
 		if version != nil {
 			return version, "restored from backup " + name, true
 		}
-		if d.misses, d.failure = d.misses+1, err; err != nil {
+		d.misses, d.failure = d.misses+1, err
+		if err != nil {
 			v.archiveFailed(ctx, name, err)
 		}
 	}
@@ -341,7 +342,8 @@ func (v *verification) rewrite(ctx context.Context, c *txnCopy, intact *compare.
 	if _, err := write(func(ctx context.Context) (string, error) { return "", certifier.Certify(ctx, uint64(c.TID)) }); err != nil {
 		return err
 	}
-	if c.Damaged = false; !v.wasRepaired(f.Backend) {
+	c.Damaged = false
+	if !v.wasRepaired(f.Backend) {
 		announce()
 	}
 	return nil

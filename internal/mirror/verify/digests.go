@@ -75,7 +75,8 @@ func (v *verification) skipEqual(ctx context.Context) error {
 		}
 		next := sides[0].digests.queue[0]
 		differs := slices.ContainsFunc(sides, func(x *side) bool { return x.digests.queue[0] != next })
-		if v.disputes.unsteady = v.disputes.unsteady || differs; differs || next.Examine {
+		v.disputes.unsteady = v.disputes.unsteady || differs
+		if differs || next.Examine {
 			break
 		}
 		blobBytes, archivesAgree := v.takeBlobs(ctx, next.TID)
@@ -173,7 +174,8 @@ func (v *verification) readDigests(ctx context.Context, x *side) {
 		}
 		return digests, nil
 	})
-	if d.failed = err != nil; len(more) == 0 {
+	d.failed = err != nil
+	if len(more) == 0 {
 		d.source = nil
 	} else {
 		d.blobs = append(d.blobs, blobs...)

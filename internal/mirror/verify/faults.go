@@ -45,7 +45,8 @@ func findingOf(backend string, f heal.Fault) Finding {
 		kind = Unreadable
 	}
 	found := Finding{Backend: backend, Kind: kind, OID: f.OID, TID: f.TID, Detail: damage.DescribeFault(f)}
-	if found.Wrong, found.Repaired = repaired, repaired; f.Auxiliary {
+	found.Wrong, found.Repaired = repaired, repaired
+	if f.Auxiliary {
 		found.File = f.Path
 	}
 	return found
@@ -65,7 +66,8 @@ func (vr *Verifier) NoteFault(backend string, f heal.Fault) damage.Addition {
 	for _, log := range vr.faultLogs {
 		switch {
 		case f.Outcome == heal.Repaired:
-			if log.repairs[backend]++; len(log.repaired) < log.limit {
+			log.repairs[backend]++
+			if len(log.repaired) < log.limit {
 				log.repaired = append(log.repaired, findingOf(backend, f))
 			}
 		case result == damage.Unlisted && log.lastUnlisted[backend] != place:
@@ -223,7 +225,8 @@ func (v *verification) settleDifferences(ctx context.Context) {
 	if len(v.report.Unread) > 0 {
 		return
 	}
-	if list.SweepAll(k.began, damage.Record); v.opts.Blobs {
+	list.SweepAll(k.began, damage.Record)
+	if v.opts.Blobs {
 		list.SweepAll(k.began, damage.Contents)
 	}
 	mayHaveDamage := func(x *side) bool {
@@ -242,7 +245,10 @@ func (v *verification) settleFaults(ctx context.Context) {
 		list.Sweep(x.Name(), began, damage.File)
 		if v.opts.Resumed || v.report.Unread[x.Name()] != "" { // this call has not read everything
 			v.recheckFaults(ctx, x.Replica, began)
-		} else if list.Sweep(x.Name(), began, damage.Block); v.opts.Blobs {
+			continue
+		}
+		list.Sweep(x.Name(), began, damage.Block)
+		if v.opts.Blobs {
 			list.Sweep(x.Name(), began, damage.Blob)
 		}
 	}

@@ -142,7 +142,8 @@ func (v *verification) compareRecord(ctx context.Context, sides []*side, oid sto
 		switch {
 		case x.at(tid) && x.unreadBlob[oid] != nil:
 			anyUnread = true
-			if v.found = append(v.found, v.unreadFinding(x, oid, tid)); hasOwnData(x, sides, oid, tid) {
+			v.found = append(v.found, v.unreadFinding(x, oid, tid))
+			if hasOwnData(x, sides, oid, tid) {
 				votes = append(votes, vote{side: x, digest: digest})
 			}
 		case x.at(tid) && x.missingBlob[oid]:
@@ -265,7 +266,10 @@ func (v *verification) judge(votes []vote, template Finding) (found []Finding) {
 	if len(counts) == 0 && anyBlobMissing(votes) {
 		for _, b := range votes {
 			f := template
-			f.Backend, f.Kind, f.Lost, f.Detail = b.side.Name(), BlobMissing, true, detailLostEverywhere
+			f.Backend = b.side.Name()
+			f.Kind = BlobMissing
+			f.Lost = true
+			f.Detail = detailLostEverywhere
 			found = append(found, f)
 		}
 		return found

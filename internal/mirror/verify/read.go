@@ -60,7 +60,8 @@ func (v *verification) readFailed(ctx context.Context, x *side, err error) {
 		v.unreadable = append(v.unreadable, f)
 		return
 	}
-	if v.report.Unread[x.Name()] = err.Error(); readers.IsLocal(err) {
+	v.report.Unread[x.Name()] = err.Error()
+	if readers.IsLocal(err) {
 		v.localErr = err
 	}
 	if storage.Classify(err) == storage.ClassFailure && !v.opts.KeepAll && len(v.mirror.View().Serving) > 1 {
@@ -83,7 +84,8 @@ func (v *verification) advanceAll(ctx context.Context) {
 	}
 	reads.Wait()
 	for i, x := range sides {
-		if x.inBackground = false; errs[i] == nil {
+		x.inBackground = false
+		if errs[i] == nil {
 			continue
 		}
 		if err := v.outwaitGap(ctx, x, errs[i]); err != nil {
@@ -244,7 +246,8 @@ func (v *verification) blobOpener(x *side, r storage.Record) func(context.Contex
 			return nil, failed(err)
 		}
 		return &throttledBlob{ReadCloser: blob, onError: failed, onRead: func(n int) error {
-			if v.countRead(x, n); x.inBackground {
+			v.countRead(x, n)
+			if x.inBackground {
 				return v.awaitRate(ctx)
 			}
 			return v.throttle(ctx)

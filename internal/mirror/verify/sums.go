@@ -75,7 +75,8 @@ func (v *verification) adopt(ctx context.Context) error {
 	for slices.ContainsFunc(steps, func(step sumkeeper.Progress) bool { return !step.Done }) {
 		var calls sync.WaitGroup
 		for i, x := range sides {
-			if steps[i].Bytes = 0; !steps[i].Done {
+			steps[i].Bytes = 0
+			if !steps[i].Done {
 				calls.Go(func() { steps[i] = v.adoptFrom(ctx, x, steps[i].Cursor, disputed) })
 			}
 		}

@@ -163,7 +163,8 @@ func (v *verification) leaveGaps(ctx context.Context) (tid storage.TID) {
 		return max(from, tid-1) // only the header of an earlier transaction may be lost
 	}
 	for _, x := range blocked {
-		if x.gaps.blocked = false; v.report.TID < v.report.Through {
+		x.gaps.blocked = false
+		if v.report.TID < v.report.Through {
 			x.exclude()
 		}
 	}

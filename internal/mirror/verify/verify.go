@@ -52,7 +52,8 @@ func (vr *Verifier) Run(ctx context.Context, opts Options, report Report) (Repor
 	v.beginFaults()
 	err := v.run(ctx)
 	before := v.report.Findings
-	if v.endFaults(ctx, err == nil); v.report.Findings != before {
+	v.endFaults(ctx, err == nil)
+	if v.report.Findings != before {
 		v.progress(true)
 	}
 	return v.report, err

@@ -204,7 +204,11 @@ func (t *Tracker) newSiteLocked(names []string) *site {
 	for i, name := range names {
 		m := t.byName[name]
 		last := m.lastLocked()
-		m.site, m.index, m.queue, m.end, m.start = s, i, nil, last, last
+		m.site = s
+		m.index = i
+		m.queue = nil
+		m.end = last
+		m.start = last
 		for v := range m.open {
 			v.held, v.earlier, v.needs = true, nil, make(vector, len(names))
 		}
@@ -226,7 +230,10 @@ func (t *Tracker) Restart(start Point) {
 		for v := range m.open {
 			m.closeLocked(v, 0)
 		}
-		m.queue, m.end, m.floor[m.index], reopened[m.site] = nil, last, last, true
+		m.queue = nil
+		m.end = last
+		m.floor[m.index] = last
+		reopened[m.site] = true
 		m.forgetPartsLocked(m.index)
 	}
 	for s := range reopened {
@@ -358,7 +365,8 @@ func (m *Mirror) closeLocked(v *Vote, tid storage.TID) {
 		x.awaited--
 		x.needs[m.index] = max(x.needs[m.index], tid)
 	}
-	if v.ended, v.earlier = true, nil; tid != 0 {
+	v.ended, v.earlier = true, nil
+	if tid != 0 {
 		m.commitLocked(v, tid)
 	}
 	if v.held {
@@ -367,7 +375,8 @@ func (m *Mirror) closeLocked(v *Vote, tid storage.TID) {
 }
 
 func (m *Mirror) commitLocked(x *Vote, tid storage.TID) {
-	if x.needs[m.index] = tid; m.holds > 0 {
+	x.needs[m.index] = tid
+	if m.holds > 0 {
 		m.floor[m.index] = tid
 	}
 	for _, later := range m.mirrors[m.index+1:] {
@@ -397,7 +406,8 @@ func (s *site) advanceLocked() {
 	}
 	cut, counts := make(vector, len(s.mirrors)), make([]int, len(s.mirrors))
 	keep := func(m *Mirror, n int) {
-		if counts[m.index], cut[m.index] = n, m.end; n > 0 {
+		counts[m.index], cut[m.index] = n, m.end
+		if n > 0 {
 			cut[m.index] = m.queue[n-1].needs[m.index]
 		}
 	}

@@ -122,7 +122,8 @@ func (r *round) resolver(m *member) func(name string) sites.Target {
 	return func(name string) sites.Target {
 		t, ok := known[name]
 		if !ok {
-			if t = r.target(m, name); len(known) < maxNames {
+			t = r.target(m, name)
+			if len(known) < maxNames {
 				known[name] = t
 			}
 		}

@@ -148,17 +148,22 @@ func (m *member) readOn(ctx context.Context, v *survey, slice time.Duration) err
 			if err != nil {
 				return err
 			}
-			if deadline.Report(ctx); r.Data == nil {
+			deadline.Report(ctx)
+			if r.Data == nil {
 				continue
 			}
 			if refs, err = scanner.References(refs[:0], r.Data); err == nil {
 				v.Samples.Add(&scanner, r.OID, txn.TID)
-			} else if v.Unreadable = true; pickleref.Encoded(r.Data) {
+				continue
+			}
+			v.Unreadable = true
+			if pickleref.Encoded(r.Data) {
 				v.encoded, v.complete = true, true
 				return nil
 			}
 		}
-		if v.Through = txn.TID; adjoins && len(v.Samples) == 0 && !v.Unreadable {
+		v.Through = txn.TID
+		if adjoins && len(v.Samples) == 0 && !v.Unreadable {
 			m.markUnrelated(v.Through)
 		}
 		if slice > 0 && time.Now().After(until) {
@@ -230,7 +235,8 @@ func (r *round) lookUp(ctx context.Context, m *member, samples []sites.Sample, c
 		if err != nil {
 			return err
 		}
-		if deadline.Report(ctx); counts {
+		deadline.Report(ctx)
+		if counts {
 			s.Note(m.name, record)
 		}
 	}

@@ -120,7 +120,8 @@ func (s *Search) readLog(ctx context.Context, l *log) error {
 				return nil
 			}
 		}
-		if l.read = txn.TID; adjoins && !l.related && !l.skipped {
+		l.read = txn.TID
+		if adjoins && !l.related && !l.skipped {
 			l.markUnrelated(l.read)
 		}
 		deadline.Report(ctx)
@@ -186,7 +187,8 @@ func (s *Search) scan(l *log, record []byte) (readable bool) {
 				s.nodes = other.appendNodes(s.nodes, foreign[i:i+1])
 			}
 		}
-		if l.related = true; target.Includes(s.logs[0].name) {
+		l.related = true
+		if target.Includes(s.logs[0].name) {
 			s.referrer = l.name
 		}
 		if len(s.nodes) > before && !target.Certain {

@@ -86,7 +86,8 @@ func (w *watcher) run(ctx context.Context) {
 		r.thorough, r.slice = thorough, watchSlice
 		began := time.Now()
 		w.play(ctx, r)
-		if pause = max(watchPause, idleFactor*time.Since(began)); save {
+		pause = max(watchPause, idleFactor*time.Since(began))
+		if save {
 			for _, m := range r.members {
 				r.saveSurveys(ctx, m)
 			}

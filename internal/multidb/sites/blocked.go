@@ -24,7 +24,8 @@ func (m *Map) Blockage(failed []string) (b Blockage) {
 			b.Others, b.Separate = append(b.Others, name), b.Separate || !m.Concerns(name, failed)
 			continue
 		}
-		if b.Storages = append(b.Storages, name); site != nil && !slices.Contains(b.Sites, site.Name) {
+		b.Storages = append(b.Storages, name)
+		if site != nil && !slices.Contains(b.Sites, site.Name) {
 			b.Sites = append(b.Sites, site.Name)
 		}
 	}

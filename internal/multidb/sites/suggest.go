@@ -227,7 +227,8 @@ func (s *suggester) possibleNames(storage string) (names []string) {
 func claim(taken *[]string, wanted ...string) string {
 	name := wanted[0]
 	for i := 1; slices.Contains(*taken, name); i++ {
-		if name = wanted[min(i, len(wanted)-1)]; i >= len(wanted) {
+		name = wanted[min(i, len(wanted)-1)]
+		if i >= len(wanted) {
 			name = fmt.Sprintf("%s-%d", name, i+1)
 		}
 	}

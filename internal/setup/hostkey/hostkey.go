@@ -84,7 +84,10 @@ func authority(secret string, kind Kind) (*x509.Certificate, ed25519.PrivateKey,
 	key := ed25519.NewKeyFromSeed(seed)
 	id := sha256.Sum256(key.Public().(ed25519.PublicKey))
 	c := template(fmt.Sprintf("zeoraid %s authority %x", kind, id[:8]))
-	c.SerialNumber, c.SubjectKeyId, c.IsCA, c.KeyUsage = big.NewInt(1), id[:20], true, x509.KeyUsageCertSign
+	c.SerialNumber = big.NewInt(1)
+	c.SubjectKeyId = id[:20]
+	c.IsCA = true
+	c.KeyUsage = x509.KeyUsageCertSign
 	der, err := x509.CreateCertificate(rand.Reader, c, c, key.Public(), key)
 	if err != nil {
 		return nil, nil, err

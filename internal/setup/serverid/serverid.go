@@ -79,7 +79,8 @@ func (id Identity) data() string {
 	const most = 6
 	var places []string
 	for _, s := range id.Storages {
-		if places = slices.Concat(places, s.Files, s.Servers); s.backends() == 0 {
+		places = slices.Concat(places, s.Files, s.Servers)
+		if s.backends() == 0 {
 			places = append(places, s.StateDir)
 		}
 	}

@@ -44,7 +44,8 @@ func (m Mirror) readBesideData() (all besideData) {
 	for _, f := range m.Files {
 		read := func() (besideFile, error) { return f.readBeside(), nil }
 		found, err := diskguard.Call(context.Background(), diskguard.New(""), limits.DiskTimeout, read, nil)
-		if found.path = f.Path; err != nil {
+		found.path = f.Path
+		if err != nil {
 			found.err = fmt.Errorf("no response from the disk that holds %s; repair it, or remove that backend from the configuration",
 				plaintext.Line(f.Path))
 		}
@@ -65,11 +66,15 @@ func (f File) readBeside() (b besideFile) {
 		return besideFile{isReached: true, isEmpty: b.isEmpty, err: b.err}
 	}
 	plain := f.Path + "." + statekinds.Referrers
-	if info, err := os.Stat(plain); errors.Is(err, fs.ErrNotExist) {
+	info, err = os.Stat(plain)
+	if errors.Is(err, fs.ErrNotExist) {
 		return b
-	} else if b.err = err; err == nil && info.ModTime().After(b.copied.Time) {
+	}
+	b.err = err
+	if err == nil && info.ModTime().After(b.copied.Time) {
 		var text json.RawMessage
-		if b.err = readNoteBeside(plain, &text); text != nil {
+		b.err = readNoteBeside(plain, &text)
+		if text != nil {
 			b.plain = dataState{Notes: notes{statekinds.Referrers: text}, Time: info.ModTime()}
 		}
 	}

@@ -330,7 +330,8 @@ func (e *env) crashed() {
 			e.Fatalf("run %d: %v", run, err) // the previous run was not freed
 		}
 		for _, other := range []cluster.Host{host("one", run-1), host("one", run+1), host("two", run)} {
-			if free(other); e.leader(elections[1]).Term != term.Number() {
+			free(other)
+			if e.leader(elections[1]).Term != term.Number() {
 				e.Errorf("the exit of %s, run %d, released the lock of host one, run %d", other.Name, other.Since.Sub(began), run)
 			}
 		}

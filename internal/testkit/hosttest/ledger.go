@@ -256,7 +256,8 @@ func (c *Client) record(began time.Time, err error) {
 		c.options.Logger.Warn("commit failed", "error", err)
 	}
 	c.ledger.locked(func() {
-		if c.failure = err; err == nil {
+		c.failure = err
+		if err == nil {
 			c.succeeded = began
 		}
 	})

@@ -135,7 +135,8 @@ func (c *client) call(in Input, do func() (Output, error)) Output {
 	out, err := do()
 	runtime.Gosched()
 	op.Return = c.clock.Add(1)
-	if out.Outcome = classify(err); c.random.IntN(lostReplyOdds) == 0 {
+	out.Outcome = classify(err)
+	if c.random.IntN(lostReplyOdds) == 0 {
 		out.Outcome = Unknown
 	}
 	if out.Outcome != OK {

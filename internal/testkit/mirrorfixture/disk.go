@@ -85,7 +85,8 @@ func (d *Disk) Open(context.Context) (raidstorage.Storage, error) {
 	kept, stop := d.durable, d.faults.KeepNothing
 	var last raidstorage.TID
 	for _, tid := range d.TIDs() {
-		if last = tid; tid > d.durable && !stop {
+		last = tid
+		if tid > d.durable && !stop {
 			if stop = d.rng.IntN(3) == 0; !stop {
 				kept = tid
 			}
@@ -97,7 +98,10 @@ func (d *Disk) Open(context.Context) (raidstorage.Storage, error) {
 		}
 	}
 	d.open++
-	d.durable, d.faults.Broken, d.syncing, d.faults.KeepNothing = kept, false, nil, false
+	d.durable = kept
+	d.faults.Broken = false
+	d.syncing = nil
+	d.faults.KeepNothing = false
 	d.handle = d.store.Another(d.Name)
 	return diskStorage{d.handle, d, d.open}, nil
 }

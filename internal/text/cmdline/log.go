@@ -72,7 +72,8 @@ type handler struct {
 
 func (h handler) target() Target {
 	t := *h.server.Load()
-	if t.Archive = h.archive; h.several.Load() {
+	t.Archive = h.archive
+	if h.several.Load() {
 		t.Mirror = h.storage
 	}
 	if h.backup != "" {
@@ -116,7 +117,8 @@ func (h handler) WithGroup(name string) slog.Handler {
 func (h handler) Handle(ctx context.Context, r slog.Record) error {
 	completed := slog.NewRecord(r.Time, r.Level, r.Message, r.PC)
 	r.Attrs(func(a slog.Attr) bool {
-		if h.note(a); a.Key == "hint" {
+		h.note(a)
+		if a.Key == "hint" {
 			a.Value = slog.StringValue(h.target().Complete(a.Value.String()))
 		}
 		completed.AddAttrs(h.rename(a))

@@ -40,7 +40,10 @@ func Parse(module string) Version {
 	if m == nil {
 		return v
 	}
-	v.Dev, v.Prerelease, v.Time, v.Commit = true, m[1], m[2], m[3]
+	v.Dev = true
+	v.Prerelease = m[1]
+	v.Time = m[2]
+	v.Commit = m[3]
 	if slices.Compare(components(v.Number), components(Next)) < 0 {
 		v.Number, v.Prerelease = Next, ""
 	}

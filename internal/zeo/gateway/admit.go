@@ -96,7 +96,8 @@ func (v *service) drain(ctx context.Context) error {
 		stalled := err != nil && ctx.Err() == nil && (!limited || time.Until(deadline) > reserve)
 		v.mu.Lock()
 		for _, s := range v.storages() {
-			if s.passes = 0; stalled && s.admitted == 0 {
+			s.passes = 0
+			if stalled && s.admitted == 0 {
 				s.passes = s.waiting
 			}
 		}
@@ -150,7 +151,8 @@ func (s *servedStorage) Admit(ctx context.Context, reserved bool) (link gatewayp
 		default:
 			s.passes--
 		}
-		if s.admitted++; v.draining {
+		s.admitted++
+		if v.draining {
 			v.wakeLocked() // later storages may admit votes now
 		}
 		return true

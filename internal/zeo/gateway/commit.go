@@ -295,7 +295,8 @@ func (s *servedStorage) decideLocked(leader gatewayproto.Followed, horizon stora
 		switch {
 		case leader.Session != "" && leader.Session == s.leader.Session:
 			i := slices.IndexFunc(leader.Finishes, func(known gatewayproto.Finish) bool { return known.Token == token })
-			if certain = i < 0; i >= 0 && leader.Finishes[i].TID != 0 {
+			certain = i < 0
+			if i >= 0 && leader.Finishes[i].TID != 0 {
 				f.tid = leader.Finishes[i].TID
 			}
 		case leader.Term == s.leader.Term && leader.Server == s.leader.Server:

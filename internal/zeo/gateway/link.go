@@ -110,7 +110,8 @@ func (l *link) connect(ctx context.Context, feed *link) (*connection, error) {
 	c := &connection{link: feed}
 	var err error
 	c.Storage, err = zeoclient.Open(gatewayproto.WithTap(ctx, c), opts)
-	if opened.Store(true); err != nil {
+	opened.Store(true)
+	if err != nil {
 		return nil, err
 	}
 	l.mu.Lock()

@@ -32,7 +32,8 @@ func atLeader[T any](ctx context.Context, s *servedStorage, ch channel, f func(s
 			return result, waitErr
 		}
 		leader := v.storage
-		if err = nil; v.link != nil && ch == bulkChannel {
+		err = nil
+		if v.link != nil && ch == bulkChannel {
 			leader, err = v.link.awaitBulk(ctx)
 		}
 		if err == nil {
@@ -176,7 +177,8 @@ func (b *resumedBlob) Read(p []byte) (int, error) {
 		return n, err
 	}
 	other, reopenErr := b.reopen()
-	if b.reopen = nil; reopenErr != nil {
+	b.reopen = nil
+	if reopenErr != nil {
 		return n, err
 	}
 	if _, skipErr := io.CopyN(io.Discard, other, b.offset); skipErr != nil {
@@ -203,7 +205,8 @@ func (s *servedStorage) Iterate(ctx context.Context, from, through storage.TID) 
 				}
 				resumed := *txn
 				resumed.Records = s.records(ctx, txn)
-				if next = txn.TID + 1; !yield(&resumed, nil) {
+				next = txn.TID + 1
+				if !yield(&resumed, nil) {
 					break
 				}
 			}
@@ -249,7 +252,8 @@ func (s *servedStorage) records(ctx context.Context, txn *storage.Transaction) i
 					return err
 				}
 				if n++; n > done {
-					if done++; !yield(record, nil) {
+					done++
+					if !yield(record, nil) {
 						break
 					}
 				}

@@ -107,7 +107,10 @@ func (t *forwardedTxn) loseLocked() {
 	if t.onLoss != nil {
 		t.onLoss()
 	}
-	t.fate, t.holder, t.release, t.onLoss = fateLost, nil, nil, nil
+	t.fate = fateLost
+	t.holder = nil
+	t.release = nil
+	t.onLoss = nil
 }
 
 // expireReservation gives up a reservation whose client has not requested the finish.

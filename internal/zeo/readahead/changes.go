@@ -115,7 +115,8 @@ func (c *Client) noticeChange(ch change) {
 func (c *Client) ageStale() {
 	waiting := c.stale[:0]
 	for _, l := range c.stale {
-		if l.p *= skipDecay; c.probable(l) && c.objects.get(l.to).outdated() {
+		l.p *= skipDecay
+		if c.probable(l) && c.objects.get(l.to).outdated() {
 			waiting = append(waiting, l)
 		}
 	}

@@ -145,7 +145,10 @@ func (c *Client) SetHeld(oids []storage.OID, asOf storage.TID) {
 
 func (c *Client) tick() {
 	if c.reply++; c.reply == 0 {
-		c.objects.sets, c.reply, c.evicted, c.switched = nil, 1, 0, 0
+		c.objects.sets = nil
+		c.reply = 1
+		c.evicted = 0
+		c.switched = 0
 	}
 }
 
@@ -222,7 +225,8 @@ func (c *Client) learn(s *stream, oid storage.OID, record []byte, weight float32
 	for _, l := range c.links {
 		o := c.objects.get(l.to)
 		done := o.used && o.reply > c.evicted // its next use will not be reported
-		if l.p *= weight; !done || weight == 1 {
+		l.p *= weight
+		if !done || weight == 1 {
 			c.enqueue(l)
 		}
 		if done {

@@ -56,7 +56,12 @@ type object struct {
 
 func (d *Decoder) unpickle(body []byte) (Value, error) {
 	m := &d.pickle
-	m.d, m.body, m.pos, m.op, m.work, m.dictPairs = d, body, 0, 0, 0, 0
+	m.d = d
+	m.body = body
+	m.pos = 0
+	m.op = 0
+	m.work = 0
+	m.dictPairs = 0
 	m.maxDepth = d.depthLimit()
 	m.maxItems = orDefault(d.MaxItems, defaultItems)
 	m.maxBytes = orDefault(d.MaxBytes, defaultBytes)

@@ -91,7 +91,10 @@ func (e *explorer) preparedSteps(s state) {
 			continue
 		}
 		n, t := s, s.next
-		n.txn[t], n.base[t], n.next, n.prepared = inFlight, s.last(), t+1, s.prepared-1
+		n.txn[t] = inFlight
+		n.base[t] = s.last()
+		n.next = t + 1
+		n.prepared = s.prepared - 1
 		n.queue[n.queue.len()] = t
 		for i := range e.cfg.Members {
 			if writers&(1<<i) != 0 {

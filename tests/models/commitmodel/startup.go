@@ -142,7 +142,10 @@ func (e *siteExplorer) startSteps(s site) {
 		}
 	}
 	n := s
-	n.up, n.served, n.inSync, n.mark = true, log, 0, log.tail()
+	n.up = true
+	n.served = log
+	n.inSync = 0
+	n.mark = log.tail()
 	for i := range e.cfg.Members {
 		if complete&(1<<i) != 0 && s.log[i] == log {
 			n.inSync |= 1 << i

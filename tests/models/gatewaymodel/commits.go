@@ -127,7 +127,10 @@ func (s commitState) gatewaySteps(x *statespace.Space[commitState], without Rule
 		n.phase = unvoted
 		x.To(n, "the client requests the finish, but the vote was lost")
 	case s.phase == voted:
-		n.phase, n.current.requested, n.announced, n.done = finishing, true, false, false
+		n.phase = finishing
+		n.current.requested = true
+		n.announced = false
+		n.done = false
 		x.To(n, "the gateway requests the finish")
 	case (s.phase == staged || s.phase == unvoted) && s.lockFree():
 		n.phase, n.current.locked, n.merged = voted, true, s.twin || s.commits > 0
@@ -143,7 +146,10 @@ func (s commitState) gatewaySteps(x *statespace.Space[commitState], without Rule
 // relink follows the leader again, and decides the outcome of a finish.
 func (s commitState) relink(x *statespace.Space[commitState], without Rule) {
 	n := s
-	n.linked, n.sameLeader, n.current, n.packed = true, true, attempt{}, false
+	n.linked = true
+	n.sameLeader = true
+	n.current = attempt{}
+	n.packed = false
 	switch {
 	case without == FenceLink && (s.current.requested || s.current.running):
 		n.old = s.current

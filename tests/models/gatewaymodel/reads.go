@@ -130,7 +130,13 @@ func (s readState) send(m message) readState {
 }
 
 func (s readState) unlink() readState {
-	s.linked, s.feed, s.queued, s.syncing, s.syncSent, s.holding, s.expected = false, [4]message{}, 0, false, false, false, 0
+	s.linked = false
+	s.feed = [4]message{}
+	s.queued = 0
+	s.syncing = false
+	s.syncSent = false
+	s.holding = false
+	s.expected = 0
 	return s
 }
 
@@ -203,15 +209,20 @@ func (m readModel) gatewaySteps(x *statespace.Space[readState], s readState) {
 	switch last := s.relayed.last(); {
 	case s.linked:
 	case last != 0 && s.acked&only(last) == 0 && m.without != SameHistory:
-		n.linked, n.relayed, n.reportedInSync, n.held = true, s.acked, false, false
+		n.linked = true
+		n.relayed = s.acked
+		n.reportedInSync = false
+		n.held = false
 		x.To(n, "the gateway disconnects its clients and starts again")
 	default:
-		if n.linked, n.reportedInSync, n.held = true, false, false; m.without != FillGap {
+		n.linked, n.reportedInSync, n.held = true, false, false
+		if m.without != FillGap {
 			n.relayed |= s.acked &^ s.acked.through(last)
 		}
 		x.To(n, "the gateway follows the leader again")
 	}
-	if n = s; s.linked && !s.syncing {
+	n = s
+	if s.linked && !s.syncing {
 		n.syncing, n.holding, n.expected = true, true, s.acked.last()
 		if m.without == AskLeader && s.relayed.last() < n.expected {
 			x.Fail("a client is not given the latest state", "the gateway answers a sync by itself")
@@ -236,6 +247,9 @@ func (m readModel) gatewaySteps(x *statespace.Space[readState], s readState) {
 		x.Fail("a client is not given the latest state", "the sync is answered")
 	}
 	n.held = s.held || s.holding && (s.disk.last() >= s.relayed.last() || m.without == LongEnough)
-	n.syncing, n.syncSent, n.holding, n.expected = false, false, false, 0
+	n.syncing = false
+	n.syncSent = false
+	n.holding = false
+	n.expected = 0
 	x.To(n, "the gateway receives the reply to its sync")
 }

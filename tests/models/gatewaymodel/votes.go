@@ -126,7 +126,8 @@ type voteModel struct {
 }
 
 func (m *voteModel) to(next voteState, text string, numbers ...uint8) {
-	if m.moved = true; next.excused {
+	m.moved = true
+	if next.excused {
 		return
 	}
 	for g := range uint8(2) {
@@ -181,7 +182,8 @@ func (s *voteState) end(i uint8, failed bool) {
 	t := &s.txns[i]
 	*t = transaction{parts: t.parts, ended: true, failed: failed, direct: t.direct}
 	for k := range uint8(2) {
-		if t.parts[k].fate = absent; s.reaches(i, k) {
+		t.parts[k].fate = absent
+		if s.reaches(i, k) {
 			t.parts[k] = part{committed: t.parts[k].committed}
 		}
 	}
@@ -223,7 +225,8 @@ func (m *voteModel) vote(s voteState, i, k uint8) {
 		m.to(s, "the vote of T%d conflicts in mirror %d", i+1, k+1)
 	default:
 		s.overtaken[k] = s.overtaken[k] || !p.reservation
-		if *p = (part{fate: open, locked: true}); !t.repeating {
+		*p = (part{fate: open, locked: true})
+		if !t.repeating {
 			t.at, t.voted = 1-k, k == 1
 		} else if m.without != AwaitAgain {
 			p.fate = kept // its finish examines the fates again
@@ -302,7 +305,8 @@ func (m *voteModel) relink(s voteState, g, k uint8) {
 			*p = part{fate: reserved, reservation: true}
 		default:
 			t, wasReserved := &s.txns[i], p.fate == reserved
-			if *p = (part{fate: lost}); wasReserved && t.repeating && t.at == k && m.without != CancelRepeat {
+			*p = (part{fate: lost})
+			if wasReserved && t.repeating && t.at == k && m.without != CancelRepeat {
 				s.end(i, true)
 			}
 		}
@@ -328,7 +332,10 @@ func (m *voteModel) leaderSteps(s voteState) {
 		m.to(n, "the claim period ends")
 	}
 	if s.draining && !s.busy(0) && !s.busy(1) {
-		s.term, s.holding, s.draining, s.overtaken = s.term+1, false, false, [2]bool{}
+		s.term++
+		s.holding = false
+		s.draining = false
+		s.overtaken = [2]bool{}
 		m.to(s, "the switchover completes")
 	}
 }
@@ -377,7 +384,10 @@ func (m *voteModel) faultSteps(s voteState) {
 		n.draining, n.late = true, s.late || s.unclaimed()
 		m.to(n, "a switchover begins")
 	}
-	s.term, s.holding, s.draining, s.overtaken = s.term+1, true, false, [2]bool{}
+	s.term++
+	s.holding = true
+	s.draining = false
+	s.overtaken = [2]bool{}
 	s.links[1] = [2]link{} // the first gateway covers the links that notice late
 	for i := range s.txns {
 		for k := range uint8(2) {

@@ -23,7 +23,12 @@ const maxScheduleSteps = 3000
 func Stuck(x *statespace.Space[state], c Config, end End, every int, random *rand.Rand) (played int, steps []string) {
 	for i := 0; i < x.Len(); i += every {
 		s, c := x.State(i), c
-		s.lapses, s.restarts, s.cuts, s.lost, s.crashes, s.questions = 0, 0, 0, 0, 0, 0
+		s.lapses = 0
+		s.restarts = 0
+		s.cuts = 0
+		s.lost = 0
+		s.crashes = 0
+		s.questions = 0
 		if s.leader == 0 && end != (End{}) {
 			continue
 		}

@@ -234,11 +234,13 @@ func (c *Config) updateRecord(s state, f int, inSync uint8, why string, name uin
 		return
 	}
 	s.lost--
-	if n = s; ok {
+	n = s
+	if ok {
 		n.record(inSync)
 		inDoubt(n, why+": stored, but the reply is lost")
 	}
-	if n = s; !s.delayed.pending {
+	n = s
+	if !s.delayed.pending {
 		n.delayed = update{pending: true, current: h.current, term: h.term, inSync: inSync}
 		inDoubt(n, why+": no answer")
 	}
@@ -246,7 +248,8 @@ func (c *Config) updateRecord(s state, f int, inSync uint8, why string, name uin
 
 // markInDoubt makes host f compare the backends as soon as nothing is in flight (rule L6).
 func (s *state) markInDoubt(f int) {
-	if s.hosts[f].inDoubt = true; !s.hosts[f].awaitsReply() {
+	s.hosts[f].inDoubt = true
+	if !s.hosts[f].awaitsReply() {
 		s.startResolving(f)
 	}
 }

@@ -114,7 +114,8 @@ func (d *daemon) repeatChecks(ctx context.Context, prepare func() (round func() 
 			}
 		}
 		d.checked.Store(&result)
-		if pause = checkInterval; len(previous) > 0 {
+		pause = checkInterval
+		if len(previous) > 0 {
 			pause = recheckInterval
 		}
 	}

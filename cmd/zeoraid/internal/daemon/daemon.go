@@ -173,7 +173,8 @@ func (d *daemon) run(parent context.Context) (result error) {
 			cfg = d.applied()
 		}
 		opts.Started, opts.Adopt, opts.Refound = cfg.Trusting(noBackends), false, context.Cause(ctx) == errRefound
-		if d.ownRefound = opts.Refound && !refoundFlag; opts.Refound {
+		d.ownRefound = opts.Refound && !refoundFlag
+		if opts.Refound {
 			if err := member.AllowRefound(cfg.HostStateDir()); err != nil {
 				return err
 			}

@@ -97,7 +97,8 @@ func (d *daemon) noteHalt(ctx context.Context, name, dir string, m *raidstorage.
 		}
 		noted = h
 	}
-	if note(nil); tracker == nil {
+	note(nil)
+	if tracker == nil {
 		return nil
 	}
 	stop := background.Go(ctx, func(ctx context.Context) { poll(ctx, decisionInterval, func() { note(haltOf(m)) }) })

@@ -102,7 +102,8 @@ func (h *host) watchDecisions(ctx context.Context) {
 			h.ownRefound = member.AllowRefound(string(h.decisions.dir)) != nil
 		}
 		d := h.decisions.refresh(ctx)
-		if finish(ctx, d); !d.Active() {
+		finish(ctx, d)
+		if !d.Active() {
 			return
 		}
 		st := h.Status()

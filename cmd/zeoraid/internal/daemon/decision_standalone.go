@@ -45,7 +45,8 @@ func (s *standalone) applyDecision(ctx context.Context) {
 	}
 	defer s.changing.Unlock()
 	s.stopWatching()
-	if err = s.restoreMirrors(ctx, d, names); ctx.Err() != nil {
+	err = s.restoreMirrors(ctx, d, names)
+	if ctx.Err() != nil {
 		return
 	}
 	if err != nil {

@@ -176,7 +176,8 @@ func (d *daemon) watchStandalone(ctx context.Context, arrived func()) (stop func
 	return background.Go(ctx, func(ctx context.Context) {
 		poll(ctx, decisionInterval, func() {
 			now := d.decisions.refresh(ctx)
-			if finish(ctx, now); now.Active() && (known == nil || now.ID != known.ID) {
+			finish(ctx, now)
+			if now.Active() && (known == nil || now.ID != known.ID) {
 				known = now
 				arrived()
 			}

@@ -221,7 +221,10 @@ func (h *host) openAdmin(ctx context.Context) (_ net.Listener, err error) {
 
 // newAdmin adds the settings of the host to c, and creates an admin server.
 func (h *host) newAdmin(c admin.Config) (*admin.Server, error) {
-	c.Cluster, c.Host, c.Token, c.Logger = h, h.name, h.token, h.logger
+	c.Cluster = h
+	c.Host = h.name
+	c.Token = h.token
+	c.Logger = h.logger
 	c.TLS, c.FetchStatus, c.DialLeader = h.adminTLS, h.fetchStatus, h.peers.dialAdmin
 	if len(c.Mirrors) > 0 {
 		c.Notes = h.notes

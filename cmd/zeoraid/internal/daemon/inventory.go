@@ -153,7 +153,10 @@ func (inv *inventory) examineBackends(ctx context.Context) error {
 		inv.replicas = append(inv.replicas, r)
 		group.Go(func() {
 			found, err := examine.Open(ctx, func(ctx context.Context) (storage.Storage, error) { return inv.open(ctx, b) })
-			r.log, r.last, r.blank, r.err = found.Storage, found.Last, found.Blank, err
+			r.log = found.Storage
+			r.last = found.Last
+			r.blank = found.Blank
+			r.err = err
 		})
 	}
 	group.Wait()

@@ -27,7 +27,8 @@ const (
 // is done or the service cannot resume.
 func (l *leadership) serveUnlessIsolated(ctx context.Context) error {
 	for failures := 0; ctx.Err() == nil; {
-		if failures++; l.confirmed(ctx) {
+		failures++
+		if l.confirmed(ctx) {
 			failures = 0
 		}
 		switch {

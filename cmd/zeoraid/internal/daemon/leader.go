@@ -130,7 +130,8 @@ func (l *leadership) run(ctx context.Context) error {
 // stopAPI shuts the term's admin server down. Its operations may finish until ctx is done.
 func (l *leadership) stopAPI(ctx context.Context) error {
 	api := l.termAPI
-	if l.termAPI = nil; api == nil {
+	l.termAPI = nil
+	if api == nil {
 		return nil
 	}
 	l.api.Lead(nil)

@@ -84,7 +84,8 @@ func (h *host) resolveNames(ctx context.Context) (stop func()) {
 		}
 	}
 	refresh(ctx, firstLookupTimeout)
-	if lookups.Wait(); h.ownAddressIsOutdated() {
+	lookups.Wait()
+	if h.ownAddressIsOutdated() {
 		refresh(ctx, lookupTimeout)
 		lookups.Wait()
 	}

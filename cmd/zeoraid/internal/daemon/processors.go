@@ -44,7 +44,8 @@ func (p *processors) raise() {
 	if runtime.GOMAXPROCS(0) >= jobProcessors {
 		return
 	}
-	if runtime.GOMAXPROCS(jobProcessors); p.lower == nil {
+	runtime.GOMAXPROCS(jobProcessors)
+	if p.lower == nil {
 		// Without the closure, the goroutine would count as the runtime's own, for which synctest does not wait.
 		p.lower = time.AfterFunc(jobProcessorsFor, func() { runtime.SetDefaultGOMAXPROCS() })
 	}

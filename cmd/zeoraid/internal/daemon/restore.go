@@ -224,7 +224,8 @@ func (r *restorer) job(file *config.FileStorage, task *progress.Task) transfer.J
 		Progress: func(p transfer.Result) {
 			task.Report(p.Done)
 			now := time.Now()
-			if r.progress.Store(&now); now.Sub(logged) >= restoreLogInterval {
+			r.progress.Store(&now)
+			if now.Sub(logged) >= restoreLogInterval {
 				logged = now
 				r.logger.Info("restore in progress", "percent", int(100*p.Done), "bytes", p.Bytes, "comparing", p.Comparing)
 			}

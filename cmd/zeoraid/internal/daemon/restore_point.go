@@ -128,7 +128,8 @@ func (r *restorer) endAt(ctx context.Context, end storage.TID) error {
 	}
 	omitted := 0
 	for _, err := range p.Metadata(ctx, end+1, p.TID) {
-		if omitted++; err != nil {
+		omitted++
+		if err != nil {
 			return err
 		}
 	}

@@ -61,7 +61,8 @@ func (d *daemon) runStandalone(ctx context.Context) (err error) {
 	d.applied = s.current.Load
 	var isOpen atomic.Bool
 	defer d.watchStandalone(ctx, func() {
-		if s.announceDecision(); !isOpen.Load() { // the start may be waiting for the backends that are to be restored
+		s.announceDecision()
+		if !isOpen.Load() { // the start may be waiting for the backends that are to be restored
 			d.stop(errReopen)
 		}
 	})()

@@ -160,7 +160,8 @@ func (s *search) check(ctx context.Context, c *change, ownSite bool) error {
 		if !ownSite && !slices.ContainsFunc(targets, changesElsewhere) {
 			continue
 		}
-		if s.weighed[[2]string{c.Name, name}] = meant; meant.Mistake() != "" {
+		s.weighed[[2]string{c.Name, name}] = meant
+		if meant.Mistake() != "" {
 			s.Mistakes = append(s.Mistakes, meant.Mistake())
 		}
 		for _, t := range targets {

@@ -15,7 +15,8 @@ import (
 
 // Store returns the store of the archive at l, and the options with its key.
 func (l Location) Store() (store archive.Store, opts archive.Options, err error) {
-	if opts.TempDir = l.TempDir; l.KeyFile != "" {
+	opts.TempDir = l.TempDir
+	if l.KeyFile != "" {
 		if opts.Key, err = os.ReadFile(l.KeyFile); err != nil {
 			return nil, opts, fmt.Errorf("read key file: %w", err)
 		}

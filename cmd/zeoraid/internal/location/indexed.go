@@ -92,7 +92,8 @@ func (x *Indexed) restore(ctx context.Context, from *storage.Transaction, bytes 
 	}
 	defer txn.Abort(ctx)
 	for rec, err := range from.Records {
-		if rec.OpenBlob = nil; err == nil {
+		rec.OpenBlob = nil
+		if err == nil {
 			err = txn.Restore(ctx, rec)
 		}
 		if err != nil {

@@ -49,7 +49,8 @@ func newResolver(table func() hostaddr.Table, lookup hostaddr.Lookup) *net.Resol
 func findName(table hostaddr.Table, name string) (found []netip.Addr, known bool) {
 	for listed, addresses := range table {
 		domain, ok := strings.CutPrefix(strings.ToLower(name), strings.ToLower(strings.TrimSuffix(listed, "."))+".")
-		if known = known || ok; ok && domain == "" {
+		known = known || ok
+		if ok && domain == "" {
 			return addresses, true
 		}
 	}

@@ -133,7 +133,8 @@ func explain(err error, address string) error {
 		return errOtherSecret
 	}
 	if e, ok := errors.AsType[*url.Error](err); ok {
-		if err = e.Err; e.Timeout() {
+		err = e.Err
+		if e.Timeout() {
 			return fmt.Errorf("%s does not answer", address)
 		}
 	}

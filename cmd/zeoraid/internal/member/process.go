@@ -408,7 +408,11 @@ func (p *process) create(s store, peers map[string]string) (*member, error) {
 func (p *process) publish(m *member, s store) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.member, p.me.Store, p.me.Member, p.me.Refound, p.me.Claims = m, s, m.id(), false, false
+	p.member = m
+	p.me.Store = s
+	p.me.Member = m.id()
+	p.me.Refound = false
+	p.me.Claims = false
 	p.me.Reverted = false
 }
 

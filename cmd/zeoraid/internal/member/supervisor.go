@@ -294,7 +294,8 @@ func (s *Supervisor) runOnce(ctx context.Context, state func() Cluster) (err err
 	exited()
 	cmd.Process.Kill() // in case its output was invalid
 	group.Wait()
-	if err = cmd.Wait(); cause != "" {
+	err = cmd.Wait()
+	if cause != "" {
 		err = errors.New(cause)
 	}
 	if orderly && err != nil {
@@ -337,7 +338,11 @@ func (s *Supervisor) receive(r report) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.store, s.warning, s.rival, s.voters, s.reverted = r.Store, r.Warning, r.Rival, r.Voters, r.Reverted
+	s.store = r.Store
+	s.warning = r.Warning
+	s.rival = r.Rival
+	s.voters = r.Voters
+	s.reverted = r.Reverted
 	if len(r.Endpoints) > 0 { // otherwise the server keeps using the other members
 		s.endpoints, s.names, s.spec.Attached = r.Endpoints, r.Names, r.Store
 	}

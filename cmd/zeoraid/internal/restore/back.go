@@ -79,7 +79,8 @@ func (p *Plan) planWayBack(ctx context.Context) error {
 		if s == nil || !s.Forked && !hasForeign {
 			continue
 		}
-		if m.Choice.Replaces = s.Last; s.file() != nil {
+		m.Choice.Replaces = s.Last
+		if s.file() != nil {
 			m.Choice.Kept = Staging(s.file()).NextSaved()
 		}
 		for _, b := range m.Sources {

@@ -99,7 +99,8 @@ func (p *Plan) warnOfBackupGaps(ctx context.Context) error {
 		if sum.MissingBlobs > 0 {
 			offer = p.offerComplete(brief, m, archive.ErrMissingBlob)
 		}
-		if cancel(); sum.LostBlobs+sum.MissingBlobs > 0 {
+		cancel()
+		if sum.LostBlobs+sum.MissingBlobs > 0 {
 			p.warn("mirror %s: %v lacks %d of its blobs; unless another source on this machine has them, clients cannot read them; %s",
 				m.Name, m.Chosen, sum.LostBlobs+sum.MissingBlobs, cmp.Or(offer, "an earlier state, chosen with -at, may be complete"))
 		}
@@ -240,10 +241,12 @@ func (m *Mirror) reportGaps(remaining []compare.BlobID, gaps staging.Gaps, job t
 func (m *Mirror) copyChosen(ctx context.Context, job transfer.Job, step func(string)) error {
 	place, gaps := Staging(m.target.file()), make(staging.Gaps)
 	result, err := place.Stage(ctx, m.stagingJob(ctx, job, gaps))
-	if m.Choice.Origin = result.Origin; err == nil && place.BlobDir != "" {
+	m.Choice.Origin = result.Origin
+	if err == nil && place.BlobDir != "" {
 		m.warnOfCutBlobs(ctx, place.Location().BlobDir, job.Warn)
 	}
-	if m.damaged = err == nil && result.DamagedLog; err != nil || result.MissingBlobs+result.DamagedBlobs == 0 || place.BlobDir == "" {
+	m.damaged = err == nil && result.DamagedLog
+	if err != nil || result.MissingBlobs+result.DamagedBlobs == 0 || place.BlobDir == "" {
 		return err
 	}
 	if result.DamagedBlobs > 0 {
@@ -258,7 +261,8 @@ func (m *Mirror) copyChosen(ctx context.Context, job transfer.Job, step func(str
 	if err = gaps.Find(staged.BlobDir, records(ctx, log, m.Choice.End, func() {})); err == nil {
 		err = m.completeBlobs(ctx, log, staged, gaps, job, step)
 	}
-	if _ = log.Close(); err != nil && ctx.Err() == nil {
+	_ = log.Close()
+	if err != nil && ctx.Err() == nil {
 		return cmp.Or(place.Discard(), err) // the source may have the blobs at the next attempt
 	}
 	return err
@@ -267,7 +271,8 @@ func (m *Mirror) copyChosen(ctx context.Context, job transfer.Job, step func(str
 // stagingJob returns job for the chosen source. It adds to gaps the blobs that other sources may have.
 func (m *Mirror) stagingJob(ctx context.Context, job transfer.Job, gaps staging.Gaps) transfer.Job {
 	job.Source, job.At = m.Chosen.place, location.Moment{TID: m.Choice.End, Named: true}
-	if job.Named, job.Donors = m.byName, m.donors(); m.target.file().BlobDir == "" {
+	job.Named, job.Donors = m.byName, m.donors()
+	if m.target.file().BlobDir == "" {
 		return job
 	}
 	if job.Source.Kind == location.Archive { // the copy decides, because only it has the hashes

@@ -194,7 +194,8 @@ func (p *Plan) chooseNamed(ctx context.Context, from string) error {
 		if err != nil {
 			return err
 		}
-		if owner, found = mirrors[0], (&Source{Kind: Other, Name: place.String(), place: place}); place.Kind == location.Archive {
+		owner, found = mirrors[0], (&Source{Kind: Other, Name: place.String(), place: place})
+		if place.Kind == location.Archive {
 			found = found.examineArchive(ctx, p.At.TID)
 		} else if location.IsSaved(place.Target) { // a tail alone would look like a whole database
 			found.Kind, found.BlobsReplaced = Saved, savedlog.HasReplacedBlobs(place.Target)
@@ -320,7 +321,8 @@ func (p *Plan) open(ctx context.Context, m *Mirror) error {
 		return location.Refuse(p.elsewhere(s.Host), "the requested state is in %v", s)
 	}
 	if s.Kind == Saved {
-		if s.End, s.Problem, s.place.Kind = 0, "", location.Saved; s.file() != nil {
+		s.End, s.Problem, s.place.Kind = 0, "", location.Saved
+		if s.file() != nil {
 			s.place.BlobDir = s.file().BlobDir
 		}
 		s.examine(ctx, p.At.TID, s.openPlace)

@@ -94,11 +94,15 @@ func (p *Plan) resume(ctx context.Context, d *decision.Decision) error {
 		if c == nil || was == nil {
 			continue
 		}
-		c.Seen, c.Replaces, c.Kept, c.Newest = was.Seen, was.Replaces, was.Kept, false // the way back leads to the state before both
+		c.Seen = was.Seen
+		c.Replaces = was.Replaces
+		c.Kept = was.Kept
+		c.Newest = false // the way back leads to the state before both
 		target := find(m.Sources, func(s *Source) bool { return s.isLocalFile() && s.Name == c.Backend })
 		if c.Staged && target != nil {
 			end, err := Staging(target.file()).Staged(ctx)
-			if c.Staged = end != 0; err != nil { // otherwise it has been installed
+			c.Staged = end != 0
+			if err != nil { // otherwise it has been installed
 				return err
 			}
 		}

@@ -245,7 +245,8 @@ func (p *Plan) examineBackup(ctx context.Context, m *Mirror, b config.Backup) (s
 	}
 	for run := range strings.SplitSeq(place.Run, runSeparator) {
 		s = &Source{Kind: Backup, Name: b.Name, place: place}
-		if s.place.Run = run; s.examineArchive(ctx, p.At.TID).End != 0 {
+		s.place.Run = run
+		if s.examineArchive(ctx, p.At.TID).End != 0 {
 			break
 		}
 	}
@@ -259,7 +260,8 @@ func (m *Mirror) advanceBackups(ctx context.Context) {
 		if s := h.in; h.isUndecided() && h.Last > m.end() {
 			later := *s
 			later.place.Run = h.Run
-			if later.examineArchive(ctx, 0); later.End == h.Last && examine.Has(ctx, later.log, s.Last) {
+			later.examineArchive(ctx, 0)
+			if later.End == h.Last && examine.Has(ctx, later.log, s.Last) {
 				later.Last = h.Last
 				*s = later
 			}

@@ -52,7 +52,8 @@ func (p *Plan) measureLoss(ctx context.Context, m *Mirror, s *Source) {
 	if s.archive != nil && s.Last > end {
 		log, _ = s.resolve(ctx, 0)
 	}
-	if s.countAfter(ctx, log, end); s.Last < end && !m.Chosen.mayHaveHad(ctx, s.Last) {
+	s.countAfter(ctx, log, end)
+	if s.Last < end && !m.Chosen.mayHaveHad(ctx, s.Last) {
 		s.Discards, s.Forked = count(ctx, nil, 0, s.Last), true
 	}
 	if s.archive == nil && log != nil && s != m.Chosen && m.Chosen.archive == nil {

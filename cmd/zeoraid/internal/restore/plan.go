@@ -199,7 +199,8 @@ func (p *Plan) survey(ctx context.Context) (err error) {
 	}
 	p.serverDir = p.lockedDir()
 	p.Running = p.serverDir != ""
-	if p.Options.BaseBefore = storage.MaxTID; len(p.Mirrors) > 1 && p.At.TID != 0 { // rule O13
+	p.Options.BaseBefore = storage.MaxTID
+	if len(p.Mirrors) > 1 && p.At.TID != 0 { // rule O13
 		p.Options.BaseBefore = p.At.TID
 	}
 	p.groupMirrors()

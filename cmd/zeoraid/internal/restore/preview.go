@@ -78,7 +78,8 @@ func (m *Mirror) lines() (lines []string) {
 	if m.Repair != "" {
 		lines = append(lines, "  lacks     blobs; to bring them back from other backends and backups, which discards nothing, run: "+m.Repair)
 	}
-	if lines = append(lines, m.historyLines()...); m.Choice.Backend == "" {
+	lines = append(lines, m.historyLines()...)
+	if m.Choice.Backend == "" {
 		return lines
 	}
 	source := m.Chosen.String()

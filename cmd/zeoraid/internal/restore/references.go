@@ -58,7 +58,8 @@ func (p *Plan) keepReferences(ctx context.Context) error {
 			return location.Refuse("to accept dangling references, add -keep-all; otherwise, "+remedy,
 				"%v, which would be missing after the restore; no other storage has it", b)
 		}
-		if p.warnOfDoubts(report); report.Err != nil {
+		p.warnOfDoubts(report)
+		if report.Err != nil {
 			p.warn("cannot check the references between the databases: %v; %s", report.Err, p.verifyAdvice())
 		}
 		return nil
@@ -242,7 +243,8 @@ func (p *Plan) CheckPackedReferences(ctx context.Context, applied bool, step fun
 		d.Trusted = !isRestored || !m.exposed
 	}
 	report := dangling.Find(ctx, p.siteMap, all)
-	if p.warnOfDoubts(report); report.Break != nil {
+	p.warnOfDoubts(report)
+	if report.Break != nil {
 		p.noteDangling(report.Break)
 	}
 	return report.Err

@@ -188,7 +188,10 @@ func (s *Source) examineArchive(ctx context.Context, at storage.TID) *Source {
 			return blank, nil
 		})
 		if err == nil {
-			s.log, s.End, s.Blank, s.place.Run = point, point.Point.TID, blank, point.Point.Run
+			s.log = point
+			s.End = point.Point.TID
+			s.Blank = blank
+			s.place.Run = point.Point.Run
 		}
 	}
 	if err != nil {
@@ -288,7 +291,8 @@ func (s *Source) mayHaveHad(ctx context.Context, tid storage.TID) bool {
 // countAfter sets Discards to what follows end in log, the whole history of s. Without end in log, the
 // histories may have parted earlier.
 func (s *Source) countAfter(ctx context.Context, log storage.Storage, end storage.TID) {
-	if s.Discards = count(ctx, log, end, s.Last); log != nil && s.Last > end {
+	s.Discards = count(ctx, log, end, s.Last)
+	if log != nil && s.Last > end {
 		found, packed, _ := examine.FirstFrom(ctx, log, end, s.Last)
 		s.Discards.AtLeast, s.Forked = s.Discards.AtLeast || found != end, found != end && !packed
 	}
@@ -320,7 +324,8 @@ func count(ctx context.Context, log storage.Storage, after, through storage.TID)
 	span := Span{Last: through, AtLeast: log == nil}
 	if log != nil {
 		for batch, err := range txnlog.Search(ctx, log, txnlog.Filter{Since: after + 1, Until: through}) {
-			if span.AtLeast = err != nil; len(batch.Entries) > 0 {
+			span.AtLeast = err != nil
+			if len(batch.Entries) > 0 {
 				span.Count, span.First = span.Count+int64(len(batch.Entries)), cmp.Or(span.First, batch.Entries[0].TID)
 			}
 		}

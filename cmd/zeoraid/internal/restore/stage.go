@@ -65,7 +65,8 @@ func (p *Plan) stageAny(ctx context.Context, m *Mirror, job transfer.Job, step f
 			return location.Refuse(hint, "%v: %w; %v has the same state", chosen, first, s)
 		}
 		job.Warn(fmt.Sprintf("mirror %s: %v: %v; trying %v", m.Name, m.Chosen, err, s))
-		if m.Chosen = s; m.hasReplacedBlobs(s) {
+		m.Chosen = s
+		if m.hasReplacedBlobs(s) {
 			job.Warn(p.describeReplacedBlobs(m))
 		}
 		if err = p.open(ctx, m); err == nil {

@@ -102,12 +102,17 @@ func (p *Plan) assignMirror(m *Mirror) error {
 	s := m.Chosen
 	best := m.chooseTarget()
 	c := m.Choice // when a damaged source is replaced, the adoptions and the way back stay
-	c.Mirror, c.End, c.Seen, c.Staged, c.Newest = m.Name, s.End, m.end(), m.mustCopy(s, best), p.takesNewest(m)
+	c.Mirror = m.Name
+	c.End = s.End
+	c.Seen = m.end()
+	c.Staged = m.mustCopy(s, best)
+	c.Newest = p.takesNewest(m)
 	// A backend that is out of sync may be resynced before the decision applies, and must then be cut back.
 	mustKeepEnd := p.At.TID != 0 || (!c.Newest && !m.inSync(s))
 	canBeCut := s.End != 0 && s.file() != nil
 	c.Cut = c.Staged || s.End < s.Last || (mustKeepEnd && canBeCut)
-	if m.target = s; c.Staged {
+	m.target = s
+	if c.Staged {
 		m.target = best
 	}
 	if m.target == nil {

@@ -50,7 +50,8 @@ func (p *Printer) printTransaction(ctx context.Context, txn *storage.Transaction
 		if skip--; err == nil && skip < 0 {
 			err = pl.add(ctx, item{oid: rec.OID, tid: txn.TID, data: rec.Data, before: txn.TID})
 		}
-		if failure = err; err != nil {
+		failure = err
+		if err != nil {
 			break
 		}
 	}
@@ -124,7 +125,8 @@ func (f *feed) run(ctx context.Context) error {
 			f.current, f.printed = txn.TID, 0
 		}
 		printed, err := f.printTransaction(ctx, txn, f.printed)
-		if f.printed += printed; err != nil {
+		f.printed += printed
+		if err != nil {
 			return err
 		}
 		f.after = location.Moment{TID: txn.TID, Named: true}

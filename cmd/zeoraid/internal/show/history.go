@@ -225,7 +225,8 @@ func (h *history) describeChange(ctx context.Context, l *line, before, now *vers
 			return false, err
 		}
 		if created := earlier.Data == nil; created {
-			if l.compare(nil, now.Object); before.missing != nil {
+			l.compare(nil, now.Object)
+			if before.missing != nil {
 				return true, nil
 			}
 		}

@@ -132,7 +132,8 @@ func (l *line) value(prefix string, value any) {
 // object appends the class and the state of o.
 func (l *line) object(o *zodb.Object) {
 	start := len(l.buf)
-	if l.value("", o); l.err == nil {
+	l.value("", o)
+	if l.err == nil {
 		l.buf[start] = ',' // its members join those of the line
 		l.buf = l.buf[:len(l.buf)-1]
 	}

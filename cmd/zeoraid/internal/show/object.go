@@ -27,7 +27,8 @@ func (p *Printer) Object(ctx context.Context, at storage.TID, path Path) error {
 
 func (p *Printer) printPlace(at objpath.Place) error {
 	l := newLine(nil, at.OID, at.Serial, nil)
-	if l.memory = at.Memory; at.IsObject() {
+	l.memory = at.Memory
+	if at.IsObject() {
 		l.object(at.Object)
 	} else {
 		l.value(`,"value":`, at.Value)

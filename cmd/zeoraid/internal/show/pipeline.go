@@ -172,7 +172,8 @@ func (pl *pipeline) loadEarlier(ctx context.Context, batch []item) error {
 			}
 		})
 	}
-	if loads.Wait(); failure.Load() != nil {
+	loads.Wait()
+	if failure.Load() != nil {
 		return *failure.Load()
 	}
 	return ctx.Err()
@@ -216,7 +217,8 @@ func (pl *pipeline) work(buf []byte, batch []item, previous <-chan struct{}) []b
 		}
 	}
 	for i := range batch {
-		if buf = pl.render(buf, &batch[i]); batch[i].large {
+		buf = pl.render(buf, &batch[i])
+		if batch[i].large {
 			<-previous
 			buf = pl.render(buf, &batch[i])
 		}

@@ -66,7 +66,8 @@ func (f *Filler) FromDir(ctx context.Context, dir BlobDir) (failed error) {
 			continue
 		}
 		_, err := f.take(ctx, id, func(ctx context.Context) (io.ReadCloser, error) { return donor.OpenBlob(ctx, id.OID, id.TID) })
-		if failed = cmp.Or(failed, err); ctx.Err() != nil || IsFull(err) {
+		failed = cmp.Or(failed, err)
+		if ctx.Err() != nil || IsFull(err) {
 			return cmp.Or(ctx.Err(), err)
 		}
 	}
@@ -94,7 +95,8 @@ func (f *Filler) FromLog(ctx context.Context, donor location.Donor) (failed erro
 				f.gaps[id] = NeverArchived // for any other, an archive reports damage
 			}
 		}
-		if failed = cmp.Or(failed, err); ctx.Err() != nil || IsFull(err) {
+		failed = cmp.Or(failed, err)
+		if ctx.Err() != nil || IsFull(err) {
 			return cmp.Or(ctx.Err(), err)
 		}
 	}

@@ -98,7 +98,8 @@ func (b Backend) lackingBytes(ctx context.Context, r *Refill, dirs []string) (by
 	}
 	objects := make(map[storage.OID]bool)
 	for _, blob := range r.Blobs {
-		if storage.StillOpening(ctx); ctx.Err() != nil {
+		storage.StillOpening(ctx)
+		if ctx.Err() != nil {
 			break
 		}
 		oid, size := storage.OID(blob[0]), int64(blob[2])

@@ -83,7 +83,8 @@ func (b Backend) copy(ctx context.Context, job transfer.Job, source storage.Stor
 	})
 	result, err := transfer.Run(ctx, job)
 	cancel()
-	if watcher.Wait(); full != nil || osfile.IsFull(err) {
+	watcher.Wait()
+	if full != nil || osfile.IsFull(err) {
 		return none, errors.Join(cmp.Or(full, err), b.clear())
 	}
 	return result, err

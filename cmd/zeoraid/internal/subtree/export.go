@@ -80,7 +80,8 @@ func (r *reader) checkExtent(ctx context.Context, members objgraph.Set) error {
 	seen := objgraph.Set{}
 	seen.Add(r.OID)
 	err := r.walk(ctx, r.Source, r.Before, seen, []storage.OID{0}, func(o object) error {
-		if rest++; members.Has(o.oid) {
+		rest++
+		if members.Has(o.oid) {
 			shared++
 			escaped = escaped || slices.Contains(o.refs, r.OID)
 		}

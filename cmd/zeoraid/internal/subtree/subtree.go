@@ -60,7 +60,8 @@ const maxSample = 10
 
 // add counts an object. data may be nil.
 func (s *Sample) add(oid storage.OID, data []byte) {
-	if s.Count++; len(s.First) < maxSample {
+	s.Count++
+	if len(s.First) < maxSample {
 		s.First = append(s.First, describe(oid, data))
 	}
 }

@@ -126,7 +126,10 @@ func (u *undeleter) catchUp(ctx context.Context, before storage.TID) error {
 // attempt stages and commits the transaction once.
 func (u *undeleter) attempt(ctx context.Context) (err error) {
 	u.report = Report{State: u.report.State, Class: u.report.Class}
-	u.replaced, u.kept, u.suspects, u.recordBytes = nil, nil, nil, 0
+	u.replaced = nil
+	u.kept = nil
+	u.suspects = nil
+	u.recordBytes = 0
 	if err := u.catchUp(ctx, storage.MaxTID); err != nil {
 		return err
 	}
@@ -168,7 +171,8 @@ func (u *undeleter) visit(ctx context.Context, txn storage.Txn, o object) error 
 		}
 		// An unknown oid accepts any serial. With 0, a ZEO server would send no invalidation, and
 		// clients would keep the revision that they cached before the pack.
-		if current.Serial = o.Serial; len(history) > 0 {
+		current.Serial = o.Serial
+		if len(history) > 0 {
 			if current, err = load(ctx, u.Storage, o.oid, history[0].TID+1); err != nil || current.Data != nil {
 				return errors.Join(err, errChanged) // it has just been created
 			}

@@ -69,7 +69,8 @@ func (r *reader) walk(ctx context.Context, s storage.Storage, before storage.TID
 				}
 			}
 		}
-		if r.read += int64(len(batch)); r.Progress != nil {
+		r.read += int64(len(batch))
+		if r.Progress != nil {
 			r.Progress(r.read)
 		}
 	}

@@ -177,7 +177,8 @@ func (c *copier) guardBlob(rec storage.Record) func(context.Context) (io.ReadClo
 			c.result.Blobs++
 		case !errtype.Is[*storage.NotFoundError](err):
 		case c.AllowMissingBlobs || c.Source.Kind == location.Archive: // which knows that the blob was lost
-			if c.reportMissing(rec); !pickleref.IsBlob(rec.Data) {
+			c.reportMissing(rec)
+			if !pickleref.IsBlob(rec.Data) {
 				err = cmp.Or(c.unfinished.noteMissing(compare.BlobID{OID: rec.OID, TID: rec.TID}), err)
 			}
 		default:

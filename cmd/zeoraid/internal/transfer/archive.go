@@ -35,7 +35,8 @@ func (c *copier) archiveRange(ctx context.Context, through storage.TID) error {
 	if errors.Is(err, archive.ErrForeign) {
 		return &location.Refusal{Err: err, Hint: archive.Hint(err)}
 	}
-	if c.result.Last = c.archiver.Status().Archived; err != nil {
+	c.result.Last = c.archiver.Status().Archived
+	if err != nil {
 		return c.explain(ctx, err)
 	}
 	if c.written == nil && c.result.Last != source.after { // an interrupted base lacked only its manifest

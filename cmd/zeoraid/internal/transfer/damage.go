@@ -109,7 +109,8 @@ func (c *copier) reportDamaged(id compare.BlobID) {
 		return
 	}
 	c.damaged[id] = true
-	if c.result.DamagedBlobs++; c.DamagedBlob != nil {
+	c.result.DamagedBlobs++
+	if c.DamagedBlob != nil {
 		c.DamagedBlob(id.OID, id.TID)
 	} else {
 		c.Warn(DescribeDamaged(id.OID, id.TID))

@@ -107,7 +107,10 @@ func (d *digester) observeRecord(rec storage.Record) storage.Record {
 				return blob, err
 			}
 			if existing, ok := blob.(*blobdir.Existing); ok {
-				sum.opened, sum.reused, sum.blob, sum.blobBytes = true, true, existing.Hash, existing.Size
+				sum.opened = true
+				sum.reused = true
+				sum.blob = existing.Hash
+				sum.blobBytes = existing.Size
 				return blob, nil
 			}
 			sum.opened, sum.blob = true, xxhash.Sum64(nil)

@@ -140,7 +140,8 @@ func (c *copier) restoreBlobs(ctx context.Context, r span, lost []compare.BlobID
 				delete(wanted, id)
 				restored, err = verify.RestoreBlob(ctx, dest, id, func() (io.ReadCloser, error) { return c.openBlob(ctx, rec) })
 			}
-			if found = found || restored; err != nil {
+			found = found || restored
+			if err != nil {
 				return false, fmt.Errorf("copy the blobs of transaction %v again: %w", txn.TID, err)
 			}
 		}

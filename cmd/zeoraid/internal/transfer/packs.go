@@ -88,7 +88,8 @@ func withDeletions(txn, deletions *storage.Transaction) *storage.Transaction {
 	out := *txn
 	out.Records = func(yield func(storage.Record, error) bool) {
 		for rec, err := range deletions.Records {
-			if rec.TID = txn.TID; !yield(rec, err) {
+			rec.TID = txn.TID
+			if !yield(rec, err) {
 				return
 			}
 		}

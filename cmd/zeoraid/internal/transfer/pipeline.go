@@ -53,7 +53,8 @@ func startPipeline(ctx context.Context, w *logcopy.Writer, digests *digestFile, 
 		for {
 			select {
 			case <-flush:
-				if flush = nil; p.failed == nil {
+				flush = nil
+				if p.failed == nil {
 					p.failed = cmp.Or(digests.file.Sync(), w.Flush(ctx))
 				}
 			case txn, ok := <-p.todo:

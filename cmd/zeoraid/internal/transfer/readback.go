@@ -60,7 +60,8 @@ func (c *copier) readBack(ctx context.Context, dest storage.Storage) error {
 		}
 		n++
 		c.readFurthest, progress.Last = max(c.readFurthest, n), txn.TID
-		if c.Progress(progress); got.transactions == want.transactions && txn.TID == c.result.Last {
+		c.Progress(progress)
+		if got.transactions == want.transactions && txn.TID == c.result.Last {
 			break
 		}
 	}

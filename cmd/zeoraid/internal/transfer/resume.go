@@ -102,7 +102,8 @@ func (c *copier) compareRange(ctx context.Context, r span, last storage.TID) ([]
 	dest, errDest := newSide(ctx, c.dest, r, func(tid storage.TID) { c.Progress(Result{Last: tid, Comparing: true}) })
 	dest.adapt = withUncheckedBlobs
 	source, errSource := newSide(ctx, c.source, r, func(storage.TID) {})
-	if source.adapt = c.withoutDamagedBlobs; c.NoBlobs {
+	source.adapt = c.withoutDamagedBlobs
+	if c.NoBlobs {
 		source.adapt = compare.WithoutBlobs
 	}
 	var fork compare.Fork
@@ -187,7 +188,8 @@ func (d side) Iterate(ctx context.Context, from, through storage.TID) iter.Seq2[
 				if d.adapt != nil {
 					txn = d.adapt(txn)
 				}
-				if d.progress(txn.TID); txn.TID == d.next {
+				d.progress(txn.TID)
+				if txn.TID == d.next {
 					marked := *txn
 					marked.Status, txn = storage.StatusPacked, &marked
 				}

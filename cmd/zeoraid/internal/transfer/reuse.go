@@ -38,7 +38,8 @@ const originsFile = ".raidstorage-origins"
 func (c *copier) openReusable() error {
 	dir := c.ReuseBlobs
 	if hasSpares := len(c.SpareBlobs) > 0 && c.Source.Kind == location.Archive; hasSpares || dir != "" {
-		if c.reusable = newReusable(dir); hasSpares {
+		c.reusable = newReusable(dir)
+		if hasSpares {
 			c.reusable.Spares = c.SpareBlobs
 		}
 	}
