@@ -68,7 +68,11 @@ const maxStorages = 8
 func (b *backend) open(parent context.Context, by initiator) (*session, error) {
 	m := b.m
 	if n := b.storages.Load(); n >= maxStorages {
-		return nil, &BackendError{Backend: b.cfg.Name, Op: "open", Err: fmt.Errorf("%d earlier attempts are still hanging: %w", n, context.DeadlineExceeded)}
+		return nil, &BackendError{
+			Backend: b.cfg.Name,
+			Op:      "open",
+			Err:     fmt.Errorf("%d earlier attempts are still hanging: %w", n, context.DeadlineExceeded),
+		}
 	}
 	ctx, cancel := deadline.WithTimeout(parent, m.tunables().Timeouts.Open)
 	defer cancel()

@@ -54,7 +54,11 @@ func (l *LostBlobs) internal() *verify.BlobList {
 	if l == nil {
 		return nil
 	}
-	return &verify.BlobList{Count: l.Count, Last: l.Last, First: convertAll(l.First, func(b LostBlob) compare.BlobID { return compare.BlobID(b) })}
+	return &verify.BlobList{
+		Count: l.Count,
+		Last:  l.Last,
+		First: convertAll(l.First, func(b LostBlob) compare.BlobID { return compare.BlobID(b) }),
+	}
 }
 
 func publicLostBlobs(l *verify.BlobList) *LostBlobs {

@@ -228,7 +228,11 @@ func (b *ballot) recheckVoters(ctx context.Context) error {
 	for i, r := range round(ctx, b.m, "last tid", sessions, b.m.tunables().Timeouts.Read,
 		func(ctx context.Context, _ int, d guard.Direct) (TID, error) { return d.Storage().LastTID(ctx) }) {
 		if r.Err == nil && r.Value != b.voters[i].vote.Last {
-			r.Err = &BackendError{Backend: r.Member.b.cfg.Name, Op: "last tid", Err: &TIDOrderError{TID: b.voters[i].vote.Last, Last: r.Value}}
+			r.Err = &BackendError{
+				Backend: r.Member.b.cfg.Name,
+				Op:      "last tid",
+				Err:     &TIDOrderError{TID: b.voters[i].vote.Last, Last: r.Value},
+			}
 		}
 		if r.Err != nil && ctx.Err() == nil {
 			r.Member.fault(r.Err)

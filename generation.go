@@ -322,8 +322,12 @@ func (st *startup) checkBlobsAlike(ctx context.Context, next *membership, all []
 			return ctx.Err()
 		case errors.Is(err, errBlobsDiffer):
 			held, _ := st.describeAll(ctx)
-			e := &StartError{Membership: st.m.membership().stored(), Backends: held, why: err.Error() + "; an operator must choose a backend",
-				Hint: "No backend was changed."}
+			e := &StartError{
+				Membership: st.m.membership().stored(),
+				Backends:   held,
+				why:        err.Error() + "; an operator must choose a backend",
+				Hint:       "No backend was changed.",
+			}
 			return e.offerLoss(" Start once with %s (Config.Force) to continue with that backend's blobs.\n"+
 				"The other backends keep the files that are replaced", st.forceChoices(all))
 		case err != nil:

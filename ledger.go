@@ -238,7 +238,12 @@ func (l *ledger) complete(next *membership) {
 func (l *ledger) recordLog(next *membership, s snapshot, e *roster.Entry) {
 	seen, differs := l.seen[s.backend]
 	if was := s.entry(); was.InSync && !was.IsReplacedBy(e.Identity) {
-		e.Leave(roster.Departure{Acknowledged: l.acknowledged(next), Checkpoint: (*roster.Landmark)(next.Last), Allocated: l.allocated(), Differs: differs})
+		e.Leave(roster.Departure{
+			Acknowledged: l.acknowledged(next),
+			Checkpoint:   (*roster.Landmark)(next.Last),
+			Allocated:    l.allocated(),
+			Differs:      differs,
+		})
 	}
 	if e.Overruled != 0 && next.hasGivenUp() { // the forced start has discarded the rest
 		e.Reached = min(e.Reached, next.GivenUp.After)

@@ -57,7 +57,13 @@ func (m *Mirror) limitToBackup(ctx context.Context, opts PackOptions) (*packRequ
 		need = v.last
 	}
 	archived, err := packtime.AwaitBackup(ctx, m.cfg.PackLimit, need, func() {
-		m.emit(Event{Kind: EventPack, Pack: &PackProgress{Phase: PackWaiting, Reason: "the backup", Started: m.now(), Through: need, Garbage: -1}})
+		m.emit(Event{Kind: EventPack, Pack: &PackProgress{
+			Phase:   PackWaiting,
+			Reason:  "the backup",
+			Started: m.now(),
+			Through: need,
+			Garbage: -1,
+		}})
 	})
 	if err != nil {
 		return nil, err

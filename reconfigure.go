@@ -77,7 +77,13 @@ func (m *Mirror) Settings() Change {
 
 func (m *Mirror) settingsLocked() Change {
 	t := m.tunables()
-	c := Change{WriteQuorum: t.WriteQuorum, StartQuorum: t.StartQuorum, CountStale: t.CountStale, ReadPolicy: t.ReadPolicy, Timeouts: t.Timeouts}
+	c := Change{
+		WriteQuorum: t.WriteQuorum,
+		StartQuorum: t.StartQuorum,
+		CountStale:  t.CountStale,
+		ReadPolicy:  t.ReadPolicy,
+		Timeouts:    t.Timeouts,
+	}
 	for _, b := range m.backends {
 		snap := b.snapshotLocked()
 		c.Backends = append(c.Backends, Backend{Name: snap.name, Role: snap.role.Configured, Bandwidth: snap.bandwidth})
@@ -529,8 +535,13 @@ func (m *Mirror) planLocked(c Change) (*changePlan, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
 	}
-	p := &changePlan{m: m, tuning: cfg.tunables().withInterim(m.membership().Interim), roles: make(map[*backend]MemberRole), rates: make(map[*backend]int64),
-		reopened: make(map[*backend]bool)}
+	p := &changePlan{
+		m:        m,
+		tuning:   cfg.tunables().withInterim(m.membership().Interim),
+		roles:    make(map[*backend]MemberRole),
+		rates:    make(map[*backend]int64),
+		reopened: make(map[*backend]bool),
+	}
 	known := slices.Clone(m.membership().Backends)
 	known.Recognize(convertAll(c.Backends, func(b Backend) roster.Member { return roster.Member{Name: b.Name, Identity: b.Identity} }))
 	for _, b := range c.Backends {

@@ -346,7 +346,14 @@ func (r *recovery) explainDifference(err error, a *alignment, sourceHorizon TID)
 	if !ok {
 		return err
 	}
-	e := &DifferenceError{Backend: r.b.cfg.Name, OID: d.OID, Count: d.Count, Serial: d.Serial, Others: d.Others, NeedsRollback: r.target.truncates()}
+	e := &DifferenceError{
+		Backend:       r.b.cfg.Name,
+		OID:           d.OID,
+		Count:         d.Count,
+		Serial:        d.Serial,
+		Others:        d.Others,
+		NeedsRollback: r.target.truncates(),
+	}
 	switch {
 	case d.Cause == causeStoredAgain:
 		e.NeedsRollback = false

@@ -37,7 +37,12 @@ func (st *startup) refuse(ctx context.Context, cause error) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	e := &StartError{Membership: m.membership().stored(), Backends: make(map[string]string), why: cause.Error(), cause: st.withLockError(cause)}
+	e := &StartError{
+		Membership: m.membership().stored(),
+		Backends:   make(map[string]string),
+		why:        cause.Error(),
+		cause:      st.withLockError(cause),
+	}
 	if few, ok := errors.AsType[*UnavailableError](cause); ok && few.Need > 0 { // the details are given per backend
 		e.why = (&UnavailableError{InSync: few.InSync, Need: few.Need}).Error()
 	}

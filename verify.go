@@ -266,21 +266,48 @@ func (m *Mirror) runVerification(ctx context.Context, opts verify.Options, repor
 func (r VerifyReport) internal() verify.Report {
 	return verify.Report{
 		Progress: verify.Progress{
-			Phase: verify.Phase(r.Phase), TID: r.TID, Through: r.Through, OID: r.OID,
-			Transactions: r.Transactions, Objects: r.Objects, Bytes: r.Bytes, Findings: r.Findings, Repaired: r.Repaired, Done: r.Done, Left: r.Left,
+			Phase:        verify.Phase(r.Phase),
+			TID:          r.TID,
+			Through:      r.Through,
+			OID:          r.OID,
+			Transactions: r.Transactions,
+			Objects:      r.Objects,
+			Bytes:        r.Bytes,
+			Findings:     r.Findings,
+			Repaired:     r.Repaired,
+			Done:         r.Done,
+			Left:         r.Left,
 		},
-		Started: r.Started, Ended: r.Ended, Backends: r.Backends, LeftOut: r.LeftOut, Listed: convertAll(r.Listed, Finding.internal),
-		Wrong: r.Wrong, Degraded: r.Degraded, Kept: r.Kept, Unread: r.Unread, LostBlobs: r.LostBlobs.internal(), References: r.References.internal(),
-		Archives: verify.ArchiveReport(r.Archives),
+		Started:    r.Started,
+		Ended:      r.Ended,
+		Backends:   r.Backends,
+		LeftOut:    r.LeftOut,
+		Listed:     convertAll(r.Listed, Finding.internal),
+		Wrong:      r.Wrong,
+		Degraded:   r.Degraded,
+		Kept:       r.Kept,
+		Unread:     r.Unread,
+		LostBlobs:  r.LostBlobs.internal(),
+		References: r.References.internal(),
+		Archives:   verify.ArchiveReport(r.Archives),
 	}
 }
 
 func publicReport(r verify.Report) VerifyReport {
 	return VerifyReport{
 		VerifyProgress: publicProgress(r.Progress),
-		Started:        r.Started, Ended: r.Ended, Backends: r.Backends, LeftOut: r.LeftOut, Listed: convertAll(r.Listed, publicFinding),
-		Wrong: r.Wrong, Degraded: r.Degraded, Kept: r.Kept, Unread: r.Unread, LostBlobs: publicLostBlobs(r.LostBlobs), References: publicReferences(r.References),
-		Archives: ArchiveReport(r.Archives),
+		Started:        r.Started,
+		Ended:          r.Ended,
+		Backends:       r.Backends,
+		LeftOut:        r.LeftOut,
+		Listed:         convertAll(r.Listed, publicFinding),
+		Wrong:          r.Wrong,
+		Degraded:       r.Degraded,
+		Kept:           r.Kept,
+		Unread:         r.Unread,
+		LostBlobs:      publicLostBlobs(r.LostBlobs),
+		References:     publicReferences(r.References),
+		Archives:       ArchiveReport(r.Archives),
 	}
 }
 
@@ -301,26 +328,60 @@ func publicReferences(r *verify.References) *ReferenceReport {
 	}
 	convert := func(d objgraph.Dangling) DanglingReference { return DanglingReference(d) }
 	return &ReferenceReport{
-		Dangling: r.Dangling, Listed: convertAll(r.Listed, convert), Unreadable: r.Unreadable, FirstUnreadable: r.FirstUnreadable, Error: r.Error,
-		Unresolved: r.Unresolved, ListedUnresolved: convertAll(r.ListedUnresolved, convert),
+		Dangling:         r.Dangling,
+		Listed:           convertAll(r.Listed, convert),
+		Unreadable:       r.Unreadable,
+		FirstUnreadable:  r.FirstUnreadable,
+		Error:            r.Error,
+		Unresolved:       r.Unresolved,
+		ListedUnresolved: convertAll(r.ListedUnresolved, convert),
 	}
 }
 
 func publicProgress(p verify.Progress) VerifyProgress {
 	return VerifyProgress{
-		Phase: VerifyPhase(p.Phase), TID: p.TID, Through: p.Through, OID: p.OID,
-		Transactions: p.Transactions, Objects: p.Objects, Bytes: p.Bytes, Findings: p.Findings, Repaired: p.Repaired, Done: p.Done, Left: p.Left,
+		Phase:        VerifyPhase(p.Phase),
+		TID:          p.TID,
+		Through:      p.Through,
+		OID:          p.OID,
+		Transactions: p.Transactions,
+		Objects:      p.Objects,
+		Bytes:        p.Bytes,
+		Findings:     p.Findings,
+		Repaired:     p.Repaired,
+		Done:         p.Done,
+		Left:         p.Left,
 	}
 }
 
 func (f Finding) internal() verify.Finding {
-	return verify.Finding{Backend: f.Backend, Kind: verify.Kind(f.Kind), OID: f.OID, TID: f.TID, Detail: f.Detail, Wrong: f.Wrong, Repaired: f.Repaired,
-		Outvoted: f.Outvoted || legacy.Outvoted(f.Detail), Lost: f.Lost || legacy.BlobLost(f.Detail), File: f.File}
+	return verify.Finding{
+		Backend:  f.Backend,
+		Kind:     verify.Kind(f.Kind),
+		OID:      f.OID,
+		TID:      f.TID,
+		Detail:   f.Detail,
+		Wrong:    f.Wrong,
+		Repaired: f.Repaired,
+		Outvoted: f.Outvoted || legacy.Outvoted(f.Detail),
+		Lost:     f.Lost || legacy.BlobLost(f.Detail),
+		File:     f.File,
+	}
 }
 
 func publicFinding(f verify.Finding) Finding {
-	return Finding{Backend: f.Backend, Kind: FindingKind(f.Kind), OID: f.OID, TID: f.TID, Detail: f.Detail, Wrong: f.Wrong, Repaired: f.Repaired,
-		Outvoted: f.Outvoted, Lost: f.Lost, File: f.File}
+	return Finding{
+		Backend:  f.Backend,
+		Kind:     FindingKind(f.Kind),
+		OID:      f.OID,
+		TID:      f.TID,
+		Detail:   f.Detail,
+		Wrong:    f.Wrong,
+		Repaired: f.Repaired,
+		Outvoted: f.Outvoted,
+		Lost:     f.Lost,
+		File:     f.File,
+	}
 }
 
 // convertAll converts each element of from. The result is nil if from is empty.
@@ -343,8 +404,14 @@ var (
 
 func newVerifier(m *Mirror) *verify.Verifier {
 	return verify.New(m.env(), verify.Config{
-		Clock: m.now, ProgressInterval: progressInterval, RetryDelay: m.cfg.RetryMin, CopyBlobs: m.cfg.AutoRecover == AutoRecoverOn,
-		Damage: m.damage.List, CheckFiles: m.checkFiles, Archives: m.archives, TempFile: func() (verify.TempFile, error) { return m.cfg.tempFile() },
+		Clock:            m.now,
+		ProgressInterval: progressInterval,
+		RetryDelay:       m.cfg.RetryMin,
+		CopyBlobs:        m.cfg.AutoRecover == AutoRecoverOn,
+		Damage:           m.damage.List,
+		CheckFiles:       m.checkFiles,
+		Archives:         m.archives,
+		TempFile:         func() (verify.TempFile, error) { return m.cfg.tempFile() },
 	})
 }
 

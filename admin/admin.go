@@ -254,7 +254,12 @@ type operation struct {
 
 // operations returns all POST routes, by path.
 func (s *Server) operations() map[string]operation {
-	all := map[string]operation{"/disconnect": {OpDisconnect, s.disconnect}, "/reload": {OpReload, s.reload}, leadPath: {OpLead, s.lead}, forceLeadPath: {OpLead, s.forceLead}}
+	all := map[string]operation{
+		"/disconnect": {OpDisconnect, s.disconnect},
+		"/reload":     {OpReload, s.reload},
+		leadPath:      {OpLead, s.lead},
+		forceLeadPath: {OpLead, s.forceLead},
+	}
 	for op, run := range map[Op]func(*request){OpRecover: s.recover, OpDisable: s.disable, OpPromote: s.promote, OpDemote: s.demote,
 		OpPack: s.pack, OpForget: s.forget, OpRewind: s.rewind, OpVerify: s.verify, OpUsage: s.usage, OpPath: s.path} {
 		all["/mirrors/{mirror}/"+string(op)] = operation{op, run}

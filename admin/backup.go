@@ -80,7 +80,13 @@ type backupView struct {
 }
 
 func backupViewOf(b Backup) backupView {
-	v := backupView{Backup: b, Tone: present.BackupTone(b.State, b.Warnings), Behind: "none", Why: capitalize(plain(b.Reason)), Next: capitalize(plain(b.Hint))}
+	v := backupView{
+		Backup: b,
+		Tone:   present.BackupTone(b.State, b.Warnings),
+		Behind: "none",
+		Why:    capitalize(plain(b.Reason)),
+		Next:   capitalize(plain(b.Hint)),
+	}
 	if b.Lag > 0 {
 		v.Behind = present.Duration(b.Lag)
 	}

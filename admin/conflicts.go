@@ -89,7 +89,13 @@ func (s *Server) conflicts(ctx context.Context, mirror string, limit int, pathWa
 	all := &Conflicts{Time: s.cfg.Clock().UTC(), Storages: []StorageConflicts{}}
 	for _, name := range slices.Sorted(maps.Keys(storages)) {
 		report := s.cfg.ZEO.Conflicts(ctx, name, limit)
-		v := StorageConflicts{Name: name, Since: storages[name].Start.UTC(), Commits: storages[name].Commits, ConflictCounts: ConflictCounts(report.Total), Objects: []HotObject{}}
+		v := StorageConflicts{
+			Name:           name,
+			Since:          storages[name].Start.UTC(),
+			Commits:        storages[name].Commits,
+			ConflictCounts: ConflictCounts(report.Total),
+			Objects:        []HotObject{},
+		}
 		for _, o := range report.Objects {
 			v.Objects = append(v.Objects, hotObjectOf(o))
 		}
@@ -105,7 +111,14 @@ func (s *Server) conflicts(ctx context.Context, mirror string, limit int, pathWa
 }
 
 func hotObjectOf(o zeoserver.HotObject) HotObject {
-	v := HotObject{OID: OID(o.OID), Class: o.Class, Score: hundredths(o.Score), ConflictCounts: ConflictCounts(o.Counts), First: o.First.UTC(), Last: o.Last.UTC()}
+	v := HotObject{
+		OID:            OID(o.OID),
+		Class:          o.Class,
+		Score:          hundredths(o.Score),
+		ConflictCounts: ConflictCounts(o.Counts),
+		First:          o.First.UTC(),
+		Last:           o.Last.UTC(),
+	}
 	for _, e := range o.Examples {
 		v.Examples = append(v.Examples, ConflictExample{
 			Time: e.Time.UTC(), Outcome: e.Outcome, Reason: e.Reason, Client: e.Client, User: e.User, Description: e.Description,

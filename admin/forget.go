@@ -23,7 +23,11 @@ func (s *Server) forget(q *request) {
 	name := q.body.Storage
 	host, inCluster := s.cfg.Cluster.(retirer)
 	if q.mirror == nil && (!inCluster || q.name != name) {
-		reject(q.w, http.StatusServiceUnavailable, Failure{Kind: KindUnavailable, Text: s.notReadyReason(), Hint: "retry when zeoraid status shows a leader"})
+		reject(q.w, http.StatusServiceUnavailable, Failure{
+			Kind: KindUnavailable,
+			Text: s.notReadyReason(),
+			Hint: "retry when zeoraid status shows a leader",
+		})
 		return
 	}
 	summary := "packs no longer keep garbage for storage " + name

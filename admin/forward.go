@@ -63,23 +63,38 @@ func (s *Server) forward(w http.ResponseWriter, r *http.Request, own http.Handle
 	var why Failure
 	switch sender := r.Header.Get(forwardedByHeader); {
 	case sender != "":
-		why = Failure{Kind: KindUnavailable, Text: fmt.Sprintf("host %s is not the leader, but host %s forwarded the request to it", s.cfg.Host, sender), Hint: "retry in a moment"}
+		why = Failure{
+			Kind: KindUnavailable,
+			Text: fmt.Sprintf("host %s is not the leader, but host %s forwarded the request to it", s.cfg.Host, sender),
+			Hint: "retry in a moment",
+		}
 	case st.Role == cluster.Leads: // the term's server is already gone
-		why = Failure{Kind: KindUnavailable, Text: "host " + s.cfg.Host + " is stepping down as leader", Hint: "retry when zeoraid status shows a new leader"}
+		why = Failure{
+			Kind: KindUnavailable,
+			Text: "host " + s.cfg.Host + " is stepping down as leader",
+			Hint: "retry when zeoraid status shows a new leader",
+		}
 	case st.Role != cluster.StandsBy:
 		if s.relayDuringOutage(w, r, st) {
 			return
 		}
 		why = Failure{Kind: KindUnavailable, Text: s.notReadyReason(), Hint: "retry when zeoraid status shows a leader"}
 	case st.Leader.Name == s.cfg.Host: // the leader lock names this host until the lease expires
-		why = Failure{Kind: KindUnavailable, Text: "this host's term has ended, and no other host has taken over yet", Hint: "retry when zeoraid status shows a leader"}
+		why = Failure{
+			Kind: KindUnavailable,
+			Text: "this host's term has ended, and no other host has taken over yet",
+			Hint: "retry when zeoraid status shows a leader",
+		}
 	default:
 		switch failed := s.proxyTo(w, r, st.Leader); {
 		case failed == nil:
 			return
 		case errors.Is(failed, errors.ErrUnsupported):
-			why = Failure{Kind: KindUnavailable, Text: "host " + oneLine(st.Leader.Name) + " leads, but its admin API is not reachable from other hosts",
-				Hint: "run the command on the leader, or configure <admin> with a token-file and an address that other hosts can reach"}
+			why = Failure{
+				Kind: KindUnavailable,
+				Text: "host " + oneLine(st.Leader.Name) + " leads, but its admin API is not reachable from other hosts",
+				Hint: "run the command on the leader, or configure <admin> with a token-file and an address that other hosts can reach",
+			}
 			if s.canRelay(r) {
 				err := s.relayStatus(w, r, st.Leader.Name)
 				if err == nil {
@@ -88,7 +103,11 @@ func (s *Server) forward(w http.ResponseWriter, r *http.Request, own http.Handle
 				why.Text += "; fetch its status through the cluster port: " + oneLine(err.Error())
 			}
 		default:
-			why = Failure{Kind: KindUnavailable, Text: "host " + oneLine(st.Leader.Name) + " leads, but its admin API is not responding: " + oneLine(failed.Error()), Hint: "run the command on the leader, or retry in a moment"}
+			why = Failure{
+				Kind: KindUnavailable,
+				Text: "host " + oneLine(st.Leader.Name) + " leads, but its admin API is not responding: " + oneLine(failed.Error()),
+				Hint: "run the command on the leader, or retry in a moment",
+			}
 		}
 	}
 	if r.Method == http.MethodPost {

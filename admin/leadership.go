@@ -108,8 +108,11 @@ func (s *Server) forceLead(q *request) {
 		return
 	}
 	if q.body.Host != "" && q.body.Host != s.cfg.Host {
-		reject(q.w, http.StatusBadRequest, Failure{Kind: KindInvalid, Text: fmt.Sprintf("this is host %s; a forced takeover must be requested on the host that is to become the leader", s.cfg.Host),
-			Hint: "use the admin address of host " + q.body.Host})
+		reject(q.w, http.StatusBadRequest, Failure{
+			Kind: KindInvalid,
+			Text: fmt.Sprintf("this is host %s; a forced takeover must be requested on the host that is to become the leader", s.cfg.Host),
+			Hint: "use the admin address of host " + q.body.Host,
+		})
 		return
 	}
 	st := me.Status()
@@ -118,10 +121,18 @@ func (s *Server) forceLead(q *request) {
 	switch {
 	case st.Role == cluster.NoLeader && st.Err != "":
 		// The leader is unknown. The request would take effect when etcd is back, and other hosts may be back by then too.
-		reject(q.w, http.StatusServiceUnavailable, Failure{Kind: KindUnavailable, Text: s.notReadyReason(), Hint: "leader election requires etcd: restore it, then retry"})
+		reject(q.w, http.StatusServiceUnavailable, Failure{
+			Kind: KindUnavailable,
+			Text: s.notReadyReason(),
+			Hint: "leader election requires etcd: restore it, then retry",
+		})
 		return
 	case occupied && (!canWait || st.Role == cluster.Leads || s.isReady(q.ctx, st.Leader)):
-		reject(q.w, http.StatusConflict, Failure{Kind: KindInvalid, Text: "host " + oneLine(st.Leader.Name) + " is the leader", Hint: "omit -force to transfer leadership without risk of data loss"})
+		reject(q.w, http.StatusConflict, Failure{
+			Kind: KindInvalid,
+			Text: "host " + oneLine(st.Leader.Name) + " is the leader",
+			Hint: "omit -force to transfer leadership without risk of data loss",
+		})
 		return
 	}
 	q.run(s.ctx, nil, "this host is now the leader", func(ctx context.Context, j *job) {

@@ -30,7 +30,13 @@ type mirrorEntry struct {
 }
 
 func newMirrorEntry(m *raidstorage.Mirror, disks *monitor.Monitor, scheduler *autopack.Scheduler) mirrorEntry {
-	return mirrorEntry{mirror: m, monitor: disks, scheduler: scheduler, history: new(history), paths: &pathFinder{known: make(map[storage.OID]knownPath)}}
+	return mirrorEntry{
+		mirror:    m,
+		monitor:   disks,
+		scheduler: scheduler,
+		history:   new(history),
+		paths:     &pathFinder{known: make(map[storage.OID]knownPath)},
+	}
 }
 
 func (e mirrorEntry) isClosed() bool { return e.whyClosed != nil }
@@ -41,7 +47,14 @@ func (e mirrorEntry) status() raidstorage.Status {
 	if !e.isClosed() {
 		return st
 	}
-	closed := raidstorage.Status{Name: st.Name, Condition: raidstorage.Failed, Reason: e.whyClosed(), LastTID: st.LastTID, WriteQuorum: st.WriteQuorum, Membership: st.Membership}
+	closed := raidstorage.Status{
+		Name:        st.Name,
+		Condition:   raidstorage.Failed,
+		Reason:      e.whyClosed(),
+		LastTID:     st.LastTID,
+		WriteQuorum: st.WriteQuorum,
+		Membership:  st.Membership,
+	}
 	for _, b := range st.Backends {
 		closed.Backends = append(closed.Backends, raidstorage.BackendStatus{
 			Name: b.Name, Place: b.Place, Role: b.Role, Configured: b.Configured, Counters: b.Counters,

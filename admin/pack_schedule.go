@@ -45,7 +45,15 @@ func (s *Server) addPackSchedule(m *Mirror) {
 		State: st.State, Reason: oneLine(st.Reason), Next: st.Next.UTC(), Started: st.Started, LastSuccess: st.LastSuccess,
 	}
 	if r := st.Last; r != nil {
-		m.PackSchedule.Last = &PackRun{Result: r.Result, Reason: r.Reason, Due: r.Due, Started: r.Started, Ended: r.Ended, Through: TID(r.Through), FreedBytes: r.Freed}
+		m.PackSchedule.Last = &PackRun{
+			Result:     r.Result,
+			Reason:     r.Reason,
+			Due:        r.Due,
+			Started:    r.Started,
+			Ended:      r.Ended,
+			Through:    TID(r.Through),
+			FreedBytes: r.Freed,
+		}
 	}
 	if m.Pack != nil && m.Pack.Done == 0 && m.Pack.Phase != string(raidstorage.PackWaiting) {
 		m.Pack.Left = max(0, st.Expected-s.cfg.Clock().Sub(m.Pack.Started))

@@ -44,8 +44,18 @@ func newAssets() (*assets, error) {
 	}
 	a.build = hex.EncodeToString(sum.Sum(nil)[:6])
 	a.page, err = template.New("page").Funcs(template.FuncMap{
-		"plain": plain, "size": plaintext.Size, "coverage": present.Coverage, "grouped": groupDigits, "plural": plural, "rate": present.Rate, "duration": present.Duration,
-		"left": present.Left, "oid": present.OID, "trim": strings.TrimSpace, "split": strings.SplitAfter, "tidTime": TID.time,
+		"plain":    plain,
+		"size":     plaintext.Size,
+		"coverage": present.Coverage,
+		"grouped":  groupDigits,
+		"plural":   plural,
+		"rate":     present.Rate,
+		"duration": present.Duration,
+		"left":     present.Left,
+		"oid":      present.OID,
+		"trim":     strings.TrimSpace,
+		"split":    strings.SplitAfter,
+		"tidTime":  TID.time,
 		"lines":    func(s []string) string { return strings.Join(s, "\n") },
 		"sentence": sentence,
 		"pair":     func(a, b string) []string { return []string{a, b} },

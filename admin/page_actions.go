@@ -66,12 +66,24 @@ func backendActions(m Mirror, b Backend) (all []action) {
 		}})
 	}
 	if full && b.Configured != b.Role && !contradictory(m) && canWithdraw(m, b, true) {
-		add(action{Op: OpDemote, Label: "Demote", Question: fmt.Sprintf("Make %s %s again?", name, describeRole(b.Configured)), Dangerous: true,
-			Effects: append([]string{"Commits no longer wait for this backend, and it does not count toward the write quorum."}, withdrawalEffects(m, b)...)})
+		add(action{
+			Op:        OpDemote,
+			Label:     "Demote",
+			Question:  fmt.Sprintf("Make %s %s again?", name, describeRole(b.Configured)),
+			Dangerous: true,
+			Effects:   append([]string{"Commits no longer wait for this backend, and it does not count toward the write quorum."}, withdrawalEffects(m, b)...),
+		})
 	}
 	if b.State != present.Disabled && canWithdraw(m, b, false) {
 		effects := []string{fmt.Sprintf("%s receives no writes, even after a restart, until you recover it.", name)}
-		add(action{Op: OpDisable, Label: "Disable", Question: fmt.Sprintf("Disable %s?", name), Effects: append(effects, withdrawalEffects(m, b)...), Fields: "reason", Dangerous: true})
+		add(action{
+			Op:        OpDisable,
+			Label:     "Disable",
+			Question:  fmt.Sprintf("Disable %s?", name),
+			Effects:   append(effects, withdrawalEffects(m, b)...),
+			Fields:    "reason",
+			Dangerous: true,
+		})
 	}
 	return all
 }
@@ -84,10 +96,20 @@ func mirrorActions(m Mirror) (all []action) {
 	}
 	all = verifyActions(m)
 	if m.Pack == nil && !stopped {
-		pack := action{Op: OpPack, Mirror: url.PathEscape(m.Name), Label: "Pack", AriaLabel: "Pack " + plain(m.Name), Purpose: "Remove old revisions to free disk space", Question: "Pack the database?", Fields: "days", Dangerous: true, Effects: []string{
-			"Packing removes unreferenced objects from all backends, and old revisions from before the period that you choose.",
-			"Removed revisions can no longer be viewed or used for undo. The database stays available during the pack.",
-		}}
+		pack := action{
+			Op:        OpPack,
+			Mirror:    url.PathEscape(m.Name),
+			Label:     "Pack",
+			AriaLabel: "Pack " + plain(m.Name),
+			Purpose:   "Remove old revisions to free disk space",
+			Question:  "Pack the database?",
+			Fields:    "days",
+			Dangerous: true,
+			Effects: []string{
+				"Packing removes unreferenced objects from all backends, and old revisions from before the period that you choose.",
+				"Removed revisions can no longer be viewed or used for undo. The database stays available during the pack.",
+			},
+		}
 		if m.PackRetention > 0 {
 			const day = 24 * time.Hour
 			pack.Days = int((m.PackRetention + day - 1) / day) // rounded up, to stay within the retention

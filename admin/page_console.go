@@ -91,7 +91,14 @@ func (v consoleView) Older() string {
 // consoleViewOf returns the view that r selects. An unknown view is the overview.
 func (s *Server) consoleViewOf(r *http.Request, st Status, level access) consoleView {
 	query, tabs := r.URL.Query(), consoleTabs()
-	v := consoleView{Tabs: tabs, Query: query, Mirror: query.Get("mirror"), CanAct: level != accessReadOnly, Kept: query.Has("keep"), status: st}
+	v := consoleView{
+		Tabs:   tabs,
+		Query:  query,
+		Mirror: query.Get("mirror"),
+		CanAct: level != accessReadOnly,
+		Kept:   query.Has("keep"),
+		status: st,
+	}
 	v.consoleTab = tabs[max(0, slices.IndexFunc(tabs, func(t consoleTab) bool { return t.Name == query.Get("view") }))]
 	if names := s.mirrorNames(); len(names) > 0 && v.perMirror {
 		v.Mirror, v.Mirrors = cmp.Or(v.Mirror, names[0]), names
@@ -227,6 +234,13 @@ func (v consoleView) Object(mirror string, oid any) objectView {
 }
 
 func pathAction(mirror string) action {
-	return action{Op: OpPath, Mirror: url.PathEscape(mirror), Label: "Find an object", AriaLabel: "Find an object", Question: "Path from the root", Fields: "oid",
-		Effects: []string{"Shows how an object is reached from the root, for example one that a ConflictError or POSKeyError names."}}
+	return action{
+		Op:        OpPath,
+		Mirror:    url.PathEscape(mirror),
+		Label:     "Find an object",
+		AriaLabel: "Find an object",
+		Question:  "Path from the root",
+		Fields:    "oid",
+		Effects:   []string{"Shows how an object is reached from the root, for example one that a ConflictError or POSKeyError names."},
+	}
 }

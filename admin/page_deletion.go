@@ -69,9 +69,17 @@ func (s *Server) describeDeletion(ctx context.Context, mirror, text string) (*de
 	}
 	switch {
 	case errors.Is(err, unlinked.ErrPacked):
-		return nil, &Failure{Kind: KindInvalid, Text: err.Error(), Hint: fmt.Sprintf("if there is a backup, run zeoraid log ARCHIVE -unlinked %v", tid)}
+		return nil, &Failure{
+			Kind: KindInvalid,
+			Text: err.Error(),
+			Hint: fmt.Sprintf("if there is a backup, run zeoraid log ARCHIVE -unlinked %v", tid),
+		}
 	case errors.Is(err, unlinked.ErrTooLarge), errors.Is(err, context.DeadlineExceeded):
-		return nil, &Failure{Kind: KindBusy, Text: fmt.Sprintf("transaction %v is too large or too slow to examine here", tid), Hint: "run " + v.List()}
+		return nil, &Failure{
+			Kind: KindBusy,
+			Text: fmt.Sprintf("transaction %v is too large or too slow to examine here", tid),
+			Hint: "run " + v.List(),
+		}
 	case err != nil:
 		return nil, failureOf(err)
 	}

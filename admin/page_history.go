@@ -192,7 +192,11 @@ func seriesOf(samples []sample) series {
 	place := make(map[string]int) // only the current backends are plotted
 	for i, c := range samples[len(samples)-1].backends {
 		place[c.name] = i
-		v.Backends = append(v.Backends, backendSeries{Name: plain(c.name), Latency: make([]*float64, len(samples)), Lag: make([]*float64, len(samples))})
+		v.Backends = append(v.Backends, backendSeries{
+			Name:    plain(c.name),
+			Latency: make([]*float64, len(samples)),
+			Lag:     make([]*float64, len(samples)),
+		})
 	}
 	for i, sample := range samples {
 		v.Times = append(v.Times, sample.at.UnixMilli())

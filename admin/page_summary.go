@@ -32,7 +32,12 @@ func tilesOf(m Mirror, st Status, sizes []sizeSample, counts *clientCounts) (all
 		if held := st.Time.Sub(s.LockedSince); s.Waiting > 0 && !s.LockedSince.IsZero() && held >= present.SlowLock {
 			clients.Tone, clients.Note = present.Bad, fmt.Sprintf("%d blocked, lock held for %s", s.Waiting, present.Duration(held))
 		}
-		all = append(all, clients, tile{Label: "Conflicts", Value: groupDigits(s.Conflicts), Note: "in " + plural(s.Commits, "commit", "commits"), View: "conflicts"})
+		all = append(all, clients, tile{
+			Label: "Conflicts",
+			Value: groupDigits(s.Conflicts),
+			Note:  "in " + plural(s.Commits, "commit", "commits"),
+			View:  "conflicts",
+		})
 	}
 	if size := m.size(); size > 0 {
 		all = append(all, tile{Label: "Database", Value: plaintext.Size(size), Note: describeGrowth(sizes, 7*day), View: "usage"})

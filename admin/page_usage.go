@@ -61,7 +61,13 @@ func barOf(whole int64, kinds []string, values ...int64) (bar []segment) {
 func (s *Server) fillUsage(_ *http.Request, v *consoleView) *Failure {
 	state := s.usageState(v.Mirror)
 	v.Actions = []action{pathAction(v.Mirror), {
-		Op: OpUsage, Mirror: url.PathEscape(v.Mirror), Label: "Scan", AriaLabel: "Scan " + plain(v.Mirror), Question: "Scan the database?", Fields: "days", Effects: []string{
+		Op:        OpUsage,
+		Mirror:    url.PathEscape(v.Mirror),
+		Label:     "Scan",
+		AriaLabel: "Scan " + plain(v.Mirror),
+		Question:  "Scan the database?",
+		Fields:    "days",
+		Effects: []string{
 			"The whole database is read at a limited rate, and nothing is changed. The scan continues if you close this page.",
 			"It also estimates what a pack would free if it kept this much history:",
 		},
@@ -69,8 +75,15 @@ func (s *Server) fillUsage(_ *http.Request, v *consoleView) *Failure {
 	m := Mirror{Name: v.Mirror}
 	s.addJobs(&m)
 	if v.Tasks = usageTasks(m); len(v.Tasks) > 0 {
-		v.Actions[1] = action{Op: OpUsage, Mirror: url.PathEscape(v.Mirror), Body: Request{Cancel: true}.String(), Label: "Stop the scan", AriaLabel: "Stop the scan",
-			Question: "Stop the scan?", Effects: []string{"Its partial results are discarded."}}
+		v.Actions[1] = action{
+			Op:        OpUsage,
+			Mirror:    url.PathEscape(v.Mirror),
+			Body:      Request{Cancel: true}.String(),
+			Label:     "Stop the scan",
+			AriaLabel: "Stop the scan",
+			Question:  "Stop the scan?",
+			Effects:   []string{"Its partial results are discarded."},
+		}
 	}
 	if state.Last != nil {
 		v.Usage = usageViewOf(*state.Last)
@@ -95,7 +108,12 @@ func usageViewOf(u Usage) *usageView {
 }
 
 func classRowOf(c usage.Class, whole int64) classRow {
-	row := classRow{Class: c, Live: c.LiveBytes + c.LiveBlobBytes, Old: c.OldBytes + c.OldBlobBytes, Garbage: c.GarbageBytes + c.GarbageBlobBytes}
+	row := classRow{
+		Class:   c,
+		Live:    c.LiveBytes + c.LiveBlobBytes,
+		Old:     c.OldBytes + c.OldBlobBytes,
+		Garbage: c.GarbageBytes + c.GarbageBlobBytes,
+	}
 	row.Bar = barOf(whole, []string{"live", "old", "garbage"}, row.Live, row.Old, row.Garbage)
 	return row
 }

@@ -50,7 +50,12 @@ func (s *Server) lastVerification(m Mirror) *verificationView {
 	}
 	t, text := describeVerification(r)
 	v := &verificationView{Report: *r, Tone: t, Text: capitalize(plain(text))}
-	v.Short = map[present.Tone]string{present.OK: "passed", present.Neutral: "nothing to compare", present.Warn: "incomplete", present.Bad: "problems found"}[t]
+	v.Short = map[present.Tone]string{
+		present.OK:      "passed",
+		present.Neutral: "nothing to compare",
+		present.Warn:    "incomplete",
+		present.Bad:     "problems found",
+	}[t]
 	if t == present.OK {
 		v.Short += r.blobCaveat()
 	}

@@ -101,7 +101,14 @@ type taskView struct {
 func (s *Server) view(r *http.Request) pageView {
 	st, access := s.statusFor(r), s.accessFor(r)
 	st.completeHints(s.hintTarget(r, ""))
-	v := pageView{Host: plain(s.host), Build: s.assets.build, Time: st.Time, Tone: present.OK, Access: access, View: s.consoleViewOf(r, st, access)}
+	v := pageView{
+		Host:   plain(s.host),
+		Build:  s.assets.build,
+		Time:   st.Time,
+		Tone:   present.OK,
+		Access: access,
+		View:   s.consoleViewOf(r, st, access),
+	}
 	v.Served = slices.DeleteFunc(slices.Clone(st.Servers), func(v Served) bool { return s.entry(v.Name).mirror != nil })
 	var clients *clientCounts
 	if v.View.Name == "overview" {
@@ -166,7 +173,14 @@ func (v *mirrorView) showClosed(reason string) {
 }
 
 func mirrorViewOf(m Mirror, vc viewContext) mirrorView {
-	v := mirrorView{Key: m.Name, Name: plain(m.Name), Condition: m.Condition, Schedule: m.PackSchedule, Notes: notesOf(m, vc), BackupNotes: backupNotes(m)}
+	v := mirrorView{
+		Key:         m.Name,
+		Name:        plain(m.Name),
+		Condition:   m.Condition,
+		Schedule:    m.PackSchedule,
+		Notes:       notesOf(m, vc),
+		BackupNotes: backupNotes(m),
+	}
 	v.Tone, v.Head, v.Lead = headline(m, vc.hosts)
 	v.Head = capitalize(v.Head)
 	var lowSpace, caveats []string

@@ -23,7 +23,11 @@ func (s *Server) private(answer func(*http.Request) (any, *Failure)) http.Handle
 			return
 		}
 		if why, ok := r.Context().Value(notForwardedKey{}).(string); ok {
-			reject(w, http.StatusServiceUnavailable, Failure{Kind: KindUnavailable, Text: why, Hint: s.hintTarget(r, "").Complete("run the command on the leader, which zeoraid status shows")})
+			reject(w, http.StatusServiceUnavailable, Failure{
+				Kind: KindUnavailable,
+				Text: why,
+				Hint: s.hintTarget(r, "").Complete("run the command on the leader, which zeoraid status shows"),
+			})
 			return
 		}
 		v, f := answer(r)
@@ -93,5 +97,9 @@ func missingRoute(r *http.Response, path string) *Failure {
 		r.Header.Get("Content-Type") == "application/json" {
 		return nil
 	}
-	return &Failure{Kind: KindUnsupported, Text: "the server does not support " + plaintext.Line(path), Hint: "upgrade the server; in a cluster, upgrade the leader"}
+	return &Failure{
+		Kind: KindUnsupported,
+		Text: "the server does not support " + plaintext.Line(path),
+		Hint: "upgrade the server; in a cluster, upgrade the leader",
+	}
 }

@@ -234,9 +234,21 @@ func (s *Server) Status() Status {
 	}
 	for name, v := range s.served() {
 		st.Servers = append(st.Servers, Served{
-			Name: name, Connections: v.Connections, Loads: v.Loads, Stores: v.Stores, Commits: v.Commits,
-			Aborts: v.Aborts, ActiveTxns: v.ActiveTxns, Conflicts: v.Conflicts, ConflictsResolved: v.ConflictsResolved,
-			Waiting: v.Waiting, LockedSince: v.LockedSince, LockHolder: v.LockHolder, Start: v.Start, LastTID: TID(v.LastTID), Timeout: v.Timeout,
+			Name:              name,
+			Connections:       v.Connections,
+			Loads:             v.Loads,
+			Stores:            v.Stores,
+			Commits:           v.Commits,
+			Aborts:            v.Aborts,
+			ActiveTxns:        v.ActiveTxns,
+			Conflicts:         v.Conflicts,
+			ConflictsResolved: v.ConflictsResolved,
+			Waiting:           v.Waiting,
+			LockedSince:       v.LockedSince,
+			LockHolder:        v.LockHolder,
+			Start:             v.Start,
+			LastTID:           TID(v.LastTID),
+			Timeout:           v.Timeout,
 		})
 	}
 	slices.SortFunc(st.Servers, func(a, b Served) int { return strings.Compare(a.Name, b.Name) })
@@ -308,12 +320,32 @@ func (s *Server) mirrorOf(name string, e mirrorEntry) Mirror {
 	st := e.status()
 	r := st.Membership
 	m := Mirror{
-		Name: name, Condition: st.Condition.String(), Reason: oneLine(st.Reason), Blocked: oneLine(st.Blocked), LastTID: TID(st.LastTID), WriteQuorum: st.WriteQuorum,
+		Name:        name,
+		Condition:   st.Condition.String(),
+		Reason:      oneLine(st.Reason),
+		Blocked:     oneLine(st.Blocked),
+		LastTID:     TID(st.LastTID),
+		WriteQuorum: st.WriteQuorum,
 		Membership: Membership{
-			Epoch: r.Epoch, Mirror: r.Mirror, Members: r.Members, InSync: r.InSync, Disabled: r.Disabled, Joining: r.Joining,
-			PackHorizon: TID(r.PackHorizon), Unpacked: r.Unpacked, Damaged: r.Damaged, Roles: r.Roles, Lock: r.Lock, LostBlobs: lostBlobsOf(r.LostBlobs), Reason: oneLine(r.Reason), Time: r.Time,
+			Epoch:       r.Epoch,
+			Mirror:      r.Mirror,
+			Members:     r.Members,
+			InSync:      r.InSync,
+			Disabled:    r.Disabled,
+			Joining:     r.Joining,
+			PackHorizon: TID(r.PackHorizon),
+			Unpacked:    r.Unpacked,
+			Damaged:     r.Damaged,
+			Roles:       r.Roles,
+			Lock:        r.Lock,
+			LostBlobs:   lostBlobsOf(r.LostBlobs),
+			Reason:      oneLine(r.Reason),
+			Time:        r.Time,
 		},
-		Pack: packOf(st.Pack), CatchUp: st.CatchUp, Scrub: scrubOf(st.Scrub), ClockNote: packtime.Misdated(st.LastTID, s.cfg.Clock()),
+		Pack:      packOf(st.Pack),
+		CatchUp:   st.CatchUp,
+		Scrub:     scrubOf(st.Scrub),
+		ClockNote: packtime.Misdated(st.LastTID, s.cfg.Clock()),
 	}
 	for _, w := range st.Warnings {
 		w.Message, w.Hint = oneLine(w.Message), oneLine(w.Hint)
@@ -351,10 +383,30 @@ func backendOf(b raidstorage.BackendStatus, usage monitor.Room, hasSource bool) 
 		hint += "; " + present.PreviewRestore
 	}
 	return Backend{
-		Name: b.Name, Place: b.Place, Role: b.Role.String(), Configured: b.Configured.String(), State: b.State.String(), Reason: oneLine(b.Reason), Successor: oneLine(b.Successor), Hint: hint, Since: b.Since, Held: b.Held, LastTID: TID(b.LastTID),
-		LagTransactions: b.LagTransactions, LagBytes: b.LagBytes, Lag: b.Lag, Counters: b.Counters, Latency: b.Latency, Checked: b.Checked,
-		CheckedBlobs: b.CheckedBlobs,
-		Recovery:     recoveryOf(b.Recovery), History: changesOf(b.History), SizeBytes: usage.Size(), FreeBytes: usage.Free, DiskBytes: usage.Disk, RoomWarning: oneLine(usage.Low),
+		Name:            b.Name,
+		Place:           b.Place,
+		Role:            b.Role.String(),
+		Configured:      b.Configured.String(),
+		State:           b.State.String(),
+		Reason:          oneLine(b.Reason),
+		Successor:       oneLine(b.Successor),
+		Hint:            hint,
+		Since:           b.Since,
+		Held:            b.Held,
+		LastTID:         TID(b.LastTID),
+		LagTransactions: b.LagTransactions,
+		LagBytes:        b.LagBytes,
+		Lag:             b.Lag,
+		Counters:        b.Counters,
+		Latency:         b.Latency,
+		Checked:         b.Checked,
+		CheckedBlobs:    b.CheckedBlobs,
+		Recovery:        recoveryOf(b.Recovery),
+		History:         changesOf(b.History),
+		SizeBytes:       usage.Size(),
+		FreeBytes:       usage.Free,
+		DiskBytes:       usage.Disk,
+		RoomWarning:     oneLine(usage.Low),
 	}
 }
 

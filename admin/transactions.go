@@ -75,7 +75,11 @@ func (s *Server) searchTransactions(parent context.Context, mirror string, query
 	defer cancel()
 	found, next, err := txnsearch.Latest(ctx, m, filter, limit)
 	if errors.Is(err, context.DeadlineExceeded) {
-		return nil, &Failure{Kind: KindBusy, Text: fmt.Sprintf("the backends did not return the transactions within %v", searchTimeout), Hint: "retry, or use zeoraid log"}
+		return nil, &Failure{
+			Kind: KindBusy,
+			Text: fmt.Sprintf("the backends did not return the transactions within %v", searchTimeout),
+			Hint: "retry, or use zeoraid log",
+		}
 	}
 	if err != nil {
 		return nil, failureOf(err)

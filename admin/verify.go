@@ -335,8 +335,15 @@ func reportOf(r raidstorage.VerifyReport) *Report {
 	size := 0
 	for _, f := range r.Listed {
 		finding := Finding{
-			Backend: f.Backend, Kind: string(f.Kind), OID: OID(f.OID), TID: TID(f.TID), Detail: f.Detail, Wrong: f.Wrong, Repaired: f.Repaired, Text: oneLine(f.String()),
-			File: f.File,
+			Backend:  f.Backend,
+			Kind:     string(f.Kind),
+			OID:      OID(f.OID),
+			TID:      TID(f.TID),
+			Detail:   f.Detail,
+			Wrong:    f.Wrong,
+			Repaired: f.Repaired,
+			Text:     oneLine(f.String()),
+			File:     f.File,
 		}
 		b, err := encode(finding)
 		if size += len(b); err != nil || size > maxLine/2 {
@@ -357,7 +364,12 @@ func referencesOf(r *raidstorage.ReferenceReport) *References {
 	if r == nil {
 		return nil
 	}
-	found := objgraph.References{Dangling: r.Dangling, Unreadable: r.Unreadable, FirstUnreadable: r.FirstUnreadable, Unresolved: r.Unresolved}
+	found := objgraph.References{
+		Dangling:        r.Dangling,
+		Unreadable:      r.Unreadable,
+		FirstUnreadable: r.FirstUnreadable,
+		Unresolved:      r.Unresolved,
+	}
 	for _, d := range r.ListedUnresolved {
 		found.ListedUnresolved = append(found.ListedUnresolved, objgraph.Dangling(d))
 	}
@@ -371,7 +383,16 @@ func referencesOf(r *raidstorage.ReferenceReport) *References {
 
 func verifyOf(p raidstorage.VerifyProgress) Verify {
 	return Verify{
-		Phase: string(p.Phase), TID: TID(p.TID), Through: TID(p.Through), OID: OID(p.OID),
-		Transactions: p.Transactions, Objects: p.Objects, Bytes: p.Bytes, Findings: p.Findings, Repaired: p.Repaired, Done: p.Done, Left: p.Left,
+		Phase:        string(p.Phase),
+		TID:          TID(p.TID),
+		Through:      TID(p.Through),
+		OID:          OID(p.OID),
+		Transactions: p.Transactions,
+		Objects:      p.Objects,
+		Bytes:        p.Bytes,
+		Findings:     p.Findings,
+		Repaired:     p.Repaired,
+		Done:         p.Done,
+		Left:         p.Left,
 	}
 }

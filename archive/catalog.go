@@ -366,8 +366,13 @@ func (c *catalog) addToBase(o Object, dir, name string) {
 	r, prefix := c.runOf(f[0]+"-"+f[1], o), "base/"+dir+"/"
 	i := slices.IndexFunc(r.bases, func(b *base) bool { return b.prefix == prefix })
 	if i < 0 {
-		i, r.bases = len(r.bases), append(r.bases, &base{prefix: prefix, run: runNumber(r.id), through: through, document: document{key: prefix + manifestName},
-			objects: make(map[string]Object)})
+		i, r.bases = len(r.bases), append(r.bases, &base{
+			prefix:   prefix,
+			run:      runNumber(r.id),
+			through:  through,
+			document: document{key: prefix + manifestName},
+			objects:  make(map[string]Object),
+		})
 	}
 	b := r.bases[i]
 	b.objects[name], r.last = o, max(r.last, through)

@@ -41,7 +41,13 @@ type keepRules struct {
 }
 
 func (sv *survey) keepRulesFor(anchor *base) keepRules {
-	k := keepRules{sv: sv, anchor: anchor, current: sv.timelines[0], afterAnchor: make(map[string]bool), onKeptTimeline: make(map[*run]bool)}
+	k := keepRules{
+		sv:             sv,
+		anchor:         anchor,
+		current:        sv.timelines[0],
+		afterAnchor:    make(map[string]bool),
+		onKeptTimeline: make(map[*run]bool),
+	}
 	for _, p := range k.current.log {
 		k.afterAnchor[p.segment.Key] = p.through > anchor.Through.tid()
 	}

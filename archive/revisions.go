@@ -68,7 +68,13 @@ func (r *revision) isIntact() bool { return r != nil && r.blob != nil && !r.dama
 
 // use returns the reference of r.
 func (b *Blobs) use(r *revision) blobUse {
-	use := blobUse{blobRef{OID: r.oid.String(), Size: r.size, Unconfirmed: r.unconfirmed, Damaged: r.damaged, Inherited: r.inherited}, hexTID(r.tid)}
+	use := blobUse{blobRef{
+		OID:         r.oid.String(),
+		Size:        r.size,
+		Unconfirmed: r.unconfirmed,
+		Damaged:     r.damaged,
+		Inherited:   r.inherited,
+	}, hexTID(r.tid)}
 	if r.blob != nil {
 		use.Key = r.blob.name.key()
 	}
@@ -145,7 +151,12 @@ func (b *Blobs) OpenBlob(ctx context.Context, oid storage.OID, serial storage.TI
 	}
 	blob, err := b.a.openBlob(ctx, b.use(r).blobRef)
 	if err == nil && hasOwnSums(ctx) && b.isEarlier(oid, serial) { // a regular end would vouch for a file that fails its sums
-		blob = endingWith(blob, &storage.CorruptError{Storage: b.a.Name(), Offset: -1, TID: serial, Reason: "the blob was archived before a restore"})
+		blob = endingWith(blob, &storage.CorruptError{
+			Storage: b.a.Name(),
+			Offset:  -1,
+			TID:     serial,
+			Reason:  "the blob was archived before a restore",
+		})
 	}
 	return blob, err
 }
@@ -215,7 +226,13 @@ func (b *Blobs) findOrphan(hash blobHash, size int64) (blobName, bool) {
 // indexBlobs indexes the newest base of h and the log after it. If those are damaged or lack a blob,
 // it adds what earlier bases and other timelines have.
 func (a *Archive) indexBlobs(ctx context.Context, sv *survey, h *history, stored *blobListing) (*Blobs, error) {
-	b := &Blobs{a: a, stored: stored, accepted: make(acceptedHashes), sums: make(map[compare.BlobID]string), variants: make(map[blobHash]blobName)}
+	b := &Blobs{
+		a:        a,
+		stored:   stored,
+		accepted: make(acceptedHashes),
+		sums:     make(map[compare.BlobID]string),
+		variants: make(map[blobHash]blobName),
+	}
 	// A new timeline may owe its start to the damage of the previous one.
 	histories := append([]*history{h}, sv.timelines...)
 	for _, h := range histories {

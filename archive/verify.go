@@ -186,8 +186,15 @@ func (v *verifier) checkDocuments(ctx context.Context, h *history) error {
 // record stores the result of the restore next to its base, with the faults of the source that source lists.
 func (v *verifier) record(ctx context.Context, damage error, source result) error {
 	c := v.point.history.catalog
-	r := result{Run: v.point.Run, TID: hexTID(v.point.TID), Damaged: v.damagedKeys(damage), Differing: source.Differing, Disputed: source.Disputed,
-		Compared: c.compared(), Comparing: c.unfinishedComparison()}
+	r := result{
+		Run:       v.point.Run,
+		TID:       hexTID(v.point.TID),
+		Damaged:   v.damagedKeys(damage),
+		Differing: source.Differing,
+		Disputed:  source.Disputed,
+		Compared:  c.compared(),
+		Comparing: c.unfinishedComparison(),
+	}
 	if v.full && damage == nil {
 		r.Compared, r.Comparing = nextRunNumber(c.runs), v.unfinished
 	}

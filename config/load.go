@@ -72,7 +72,14 @@ func (l *loader) loadFile(path string) (*builder, *node, error) {
 }
 
 func newLoader(opts Options) *loader {
-	l := &loader{getenv: opts.Getenv, host: opts.Host, prober: opts.FileProcess, disks: new(tempdir.Disks), defines: make(map[string]string), secrets: make(map[string]bool)}
+	l := &loader{
+		getenv:  opts.Getenv,
+		host:    opts.Host,
+		prober:  opts.FileProcess,
+		disks:   new(tempdir.Disks),
+		defines: make(map[string]string),
+		secrets: make(map[string]bool),
+	}
 	l.faults.secret = make(map[Pos]bool)
 	if l.getenv == nil {
 		l.getenv = os.LookupEnv

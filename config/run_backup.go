@@ -48,8 +48,18 @@ func (m *Mirror) backupJobs() (all []jobs.Backup, err error) {
 			section.dirs = strings.Join(slices.Sorted(slices.Values(m.Dirs())), "\n")
 		}
 		all = append(all, jobs.Backup{
-			Name: v.Name, URL: v.URL, KeyFile: v.KeyFile, Interval: v.Interval, Retention: v.Retention, NoExpire: v.NoExpire,
-			RestoreIfMissing: v.RestoreIfMissing, Store: store, Section: section, Options: v.Options, TempDir: tempDir, Mounts: m.mountPoints,
+			Name:             v.Name,
+			URL:              v.URL,
+			KeyFile:          v.KeyFile,
+			Interval:         v.Interval,
+			Retention:        v.Retention,
+			NoExpire:         v.NoExpire,
+			RestoreIfMissing: v.RestoreIfMissing,
+			Store:            store,
+			Section:          section,
+			Options:          v.Options,
+			TempDir:          tempDir,
+			Mounts:           m.mountPoints,
 		})
 	}
 	return all, nil

@@ -111,7 +111,13 @@ func (c *Config) open(ctx context.Context, logger *slog.Logger, start opening.St
 // startJobs starts the monitor, the backups and the pack scheduler of an open mirror.
 func (o *Opened) startJobs(name string, k *Mirror, host string, logger *slog.Logger) error {
 	mirror := o.Storages[name].(*raidstorage.Mirror)
-	m, err := monitor.New(monitor.Config{Mirror: mirror, Name: name, LeastFree: k.LeastFree, Program: k.OnEvent, Logger: logger.With("storage", name)})
+	m, err := monitor.New(monitor.Config{
+		Mirror:    mirror,
+		Name:      name,
+		LeastFree: k.LeastFree,
+		Program:   k.OnEvent,
+		Logger:    logger.With("storage", name),
+	})
 	if err != nil {
 		return err
 	}

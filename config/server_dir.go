@@ -132,8 +132,14 @@ func (c *Config) noteServerDir(logger *slog.Logger) {
 		}
 		for name, m := range mirrors(c.Storages) {
 			rel, err := filepath.Rel(absolute(m.StateDir), dir)
-			n := serverNote{Mirror: name, Backends: m.identities(m.StateDir), Cluster: c.Cluster != nil, ServerDir: rel, Generation: generation,
-				Config: absoluteOrEmpty(c.Path)}
+			n := serverNote{
+				Mirror:     name,
+				Backends:   m.identities(m.StateDir),
+				Cluster:    c.Cluster != nil,
+				ServerDir:  rel,
+				Generation: generation,
+				Config:     absoluteOrEmpty(c.Path),
+			}
 			for _, v := range withBackends(m.Members) {
 				if f, ok := v.Kind.(*FileStorage); ok {
 					n.Files = append(n.Files, absolute(f.Path))

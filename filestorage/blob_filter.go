@@ -45,7 +45,13 @@ func (r *logReader) resumeFilter(pos int64) {
 // filterAt returns the filter for the transaction at pos.
 func (r *logReader) filterAt(pos int64) *blobstore.Filter {
 	if pos >= r.blobs.end {
-		r.blobs = logFilter{Filter: r.s.blobs.NewFilter(), src: r.src, truncations: r.truncations, blobRepairs: r.s.blobs.Repairs(), end: r.end}
+		r.blobs = logFilter{
+			Filter:      r.s.blobs.NewFilter(),
+			src:         r.src,
+			truncations: r.truncations,
+			blobRepairs: r.s.blobs.Repairs(),
+			end:         r.end,
+		}
 	}
 	return r.blobs.Filter
 }

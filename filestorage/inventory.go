@@ -136,7 +136,15 @@ func (s *Storage) TakeInventory(ctx context.Context, then storage.TID) (inventor
 	if s.closed {
 		return nil, storage.ErrClosed
 	}
-	v := &fileInventory{s: s, src: s.f, truncations: s.truncations.Load(), then: then, txn: datafs.MagicLen, next: datafs.MagicLen, seen: oidindex.New()}
+	v := &fileInventory{
+		s:           s,
+		src:         s.f,
+		truncations: s.truncations.Load(),
+		then:        then,
+		txn:         datafs.MagicLen,
+		next:        datafs.MagicLen,
+		seen:        oidindex.New(),
+	}
 	v.pass = s.f.NewPass()
 	v.pass.Sums = s.f.NewTentative()
 	v.digester.verified = &verifiedPart{sums: v.pass.Sums}

@@ -248,7 +248,11 @@ func (r *logReader) transaction(pos int64) (txn *storage.Transaction, next int64
 		return nil, 0, r.s.uncovered("iterate", h.TID)
 	}
 	if h.TID > r.last && st == nil {
-		return nil, 0, r.s.corrupt(&datafs.Defect{Pos: h.Pos, TID: h.TID, Reason: "transaction id is later than that of the last transaction"})
+		return nil, 0, r.s.corrupt(&datafs.Defect{
+			Pos:    h.Pos,
+			TID:    h.TID,
+			Reason: "transaction id is later than that of the last transaction",
+		})
 	}
 	meta.StepsBack, meta.Python2 = st.affects(h.TID), r.s.python2.Load()
 	r.addSeekPoint(h)

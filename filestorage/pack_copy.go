@@ -258,7 +258,13 @@ func (c *packCopy) endTxn(h datafs.TxnHeader, pos int64) {
 			sum = ^sum // damaged data must not get a valid checksum
 		}
 		// Everything before pos is durable by the time that the file is renamed.
-		datafs.WriteFooter(c.header, checksum.Footer{Pos: pos, Length: uint32(length), Packed: packed, Copied: c.integrity.copied, DurableEnd: pos}, sum)
+		datafs.WriteFooter(c.header, checksum.Footer{
+			Pos:        pos,
+			Length:     uint32(length),
+			Packed:     packed,
+			Copied:     c.integrity.copied,
+			DurableEnd: pos,
+		}, sum)
 		c.out.Patch(pos+int64(n-checksum.Len), c.header[n-checksum.Len:])
 	}
 }

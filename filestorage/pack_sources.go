@@ -103,7 +103,12 @@ func (c *sourceCache) target(rec datafs.RecordHeader) (next datafs.RecordHeader,
 		return rec, err
 	}
 	if next.OID != rec.OID {
-		return rec, c.r.s.corrupt(&datafs.Defect{Pos: rec.Back, OID: rec.OID, TID: next.TID, Reason: "expected a record of this object, found a record of another object"})
+		return rec, c.r.s.corrupt(&datafs.Defect{
+			Pos:    rec.Back,
+			OID:    rec.OID,
+			TID:    next.TID,
+			Reason: "expected a record of this object, found a record of another object",
+		})
 	}
 	return next, nil
 }

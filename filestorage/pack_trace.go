@@ -288,7 +288,12 @@ func (v *tracer) references(e oidindex.Entry, b []byte) error {
 	var rec datafs.RecordHeader
 	bad := rec.Parse(b, e.Pos, v.in.end)
 	if bad == nil && rec.OID != e.OID {
-		bad = &datafs.Defect{Pos: e.Pos, OID: e.OID, TID: rec.TID, Reason: "expected a record of this object, found a record of another object"}
+		bad = &datafs.Defect{
+			Pos:    e.Pos,
+			OID:    e.OID,
+			TID:    rec.TID,
+			Reason: "expected a record of this object, found a record of another object",
+		}
 	}
 	if bad != nil {
 		return v.in.s.corrupt(bad)
@@ -317,7 +322,12 @@ func (v *tracer) references(e oidindex.Entry, b []byte) error {
 		return &pickleref.OpaqueError{Cause: cause}
 	}
 	if err != nil {
-		return v.in.s.corrupt(&datafs.Defect{Pos: e.Pos, OID: rec.OID, TID: rec.TID, Reason: "cannot read the record's references: " + err.Error()})
+		return v.in.s.corrupt(&datafs.Defect{
+			Pos:    e.Pos,
+			OID:    rec.OID,
+			TID:    rec.TID,
+			Reason: "cannot read the record's references: " + err.Error(),
+		})
 	}
 	return nil
 }

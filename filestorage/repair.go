@@ -228,7 +228,12 @@ func (s *Storage) checkNoJournal() error {
 	if err != nil {
 		return nil // writeJournal reports other errors
 	}
-	return &storage.BusyError{Op: "repair record", Holder: "repair", Since: info.ModTime(), Reason: "reopen the storage to retry the unfinished repair recorded in " + path}
+	return &storage.BusyError{
+		Op:     "repair record",
+		Holder: "repair",
+		Since:  info.ModTime(),
+		Reason: "reopen the storage to retry the unfinished repair recorded in " + path,
+	}
 }
 
 // recoverJournal completes a repair that a crash interrupted. Open calls it with the file locked.

@@ -337,7 +337,11 @@ func (s *Storage) checkBeforeTail(ctx context.Context, sc *scanner) error {
 		return err
 	}
 	if st := s.f.order.Load(); st != nil { // damage may have kept it from reaching the tail
-		sc.order = tidOrder{least: min(st.least, sc.order.least), peak: max(st.peak, sc.order.peak), greatest: max(st.greatest, sc.order.greatest)}
+		sc.order = tidOrder{
+			least:    min(st.least, sc.order.least),
+			peak:     max(st.peak, sc.order.peak),
+			greatest: max(st.greatest, sc.order.greatest),
+		}
 	}
 	s.saver.SetSaved(0)
 	return nil

@@ -137,7 +137,11 @@ func (r *logReader) misplaced(previous, h datafs.TxnHeader) (bad *datafs.Defect,
 			}
 			// An empty transaction has only its footer, which a pack by Python leaves outdated.
 			if t != nil && t.Shifted() && h.Records() < h.End() {
-				bad = &datafs.Defect{Pos: h.Pos, TID: h.TID, Reason: fmt.Sprintf("parts of the file are out of order: this transaction was written at offset %d", t.Origin)}
+				bad = &datafs.Defect{
+					Pos:    h.Pos,
+					TID:    h.TID,
+					Reason: fmt.Sprintf("parts of the file are out of order: this transaction was written at offset %d", t.Origin),
+				}
 			}
 		}
 		return nil, nil

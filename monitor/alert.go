@@ -171,5 +171,11 @@ func warningState(w raidstorage.Warning, condition string) (subject, state) {
 		reason += "; " + w.Hint
 	}
 	return subject{subjectWarning + w.Kind, w.Backend},
-		state{w.Since.Format(time.RFC3339Nano), News{Event: WarningRaised, Member: w.Backend, Condition: condition, Reason: reason, Warning: w.Kind}}
+		state{w.Since.Format(time.RFC3339Nano), News{
+			Event:     WarningRaised,
+			Member:    w.Backend,
+			Condition: condition,
+			Reason:    reason,
+			Warning:   w.Kind,
+		}}
 }

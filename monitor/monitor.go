@@ -92,8 +92,15 @@ func newMonitor(cfg Config, call func(*Monitor, context.Context, string, News) e
 	cfg.ProgramTimeout = cmp.Or(cfg.ProgramTimeout, defaultProgramTimeout)
 	cfg.Settle = cmp.Or(cfg.Settle, defaultSettle)
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
-	m := &Monitor{cfg: cfg, program: cfg.Program, leastFree: cfg.LeastFree, disks: make(map[string]*diskState), queryDone: make(chan struct{}, 1), changed: make(chan struct{}, 1),
-		programSlot: make(chan struct{}, 1)}
+	m := &Monitor{
+		cfg:         cfg,
+		program:     cfg.Program,
+		leastFree:   cfg.LeastFree,
+		disks:       make(map[string]*diskState),
+		queryDone:   make(chan struct{}, 1),
+		changed:     make(chan struct{}, 1),
+		programSlot: make(chan struct{}, 1),
+	}
 	m.queryEnded.L = &m.mu
 	m.ctx, m.stop = context.WithCancel(context.Background())
 	m.programCtx, m.killProgram = context.WithCancel(context.Background())

@@ -41,7 +41,14 @@ func (b *build) tar(name string, files []file) error {
 	var out bytes.Buffer
 	w := tar.NewWriter(&out)
 	for _, f := range sorted(files) {
-		h := &tar.Header{Name: f.path, Mode: int64(f.mode), Size: int64(len(f.data)), ModTime: b.time, Format: tar.FormatPAX, Typeflag: tar.TypeReg}
+		h := &tar.Header{
+			Name:     f.path,
+			Mode:     int64(f.mode),
+			Size:     int64(len(f.data)),
+			ModTime:  b.time,
+			Format:   tar.FormatPAX,
+			Typeflag: tar.TypeReg,
+		}
 		if f.path[len(f.path)-1] == '/' {
 			h.Typeflag = tar.TypeDir
 		}

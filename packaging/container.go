@@ -9,7 +9,10 @@ import (
 func (b *build) container() (string, error) {
 	files := []file{{"rootfs/data/", nil, 0o755}, {"rootfs/copy/", nil, 0o755}, {"rootfs/state/", nil, 0o755}, {"rootfs/var/", nil, 0o755}}
 	sources := map[string]string{
-		"Containerfile": "Containerfile", "Dockerfile": "Containerfile", "rootfs/app/etc/zeo.conf": "zeo.conf", "rootfs/etc/passwd": "passwd",
+		"Containerfile":           "Containerfile",
+		"Dockerfile":              "Containerfile",
+		"rootfs/app/etc/zeo.conf": "zeo.conf",
+		"rootfs/etc/passwd":       "passwd",
 	}
 	included, err := os.ReadDir(filepath.Join(b.root, "packaging", "container", "include"))
 	if err != nil {

@@ -151,7 +151,11 @@ func decidedPackRules() []rule {
 		}},
 		rule{name: "references from later records keep objects, up to the decision", run: func(e *env) {
 			through := e.commit(map[storage.OID]string{
-				0: Pickled("root"), 1: Pickled("linked later"), 2: Pickled("linked just before", 3), 3: Pickled("below it"), 4: Pickled("garbage"),
+				0: Pickled("root"),
+				1: Pickled("linked later"),
+				2: Pickled("linked just before", 3),
+				3: Pickled("below it"),
+				4: Pickled("garbage"),
 			})
 			e.commit(objs(0, Pickled("root", 1)))
 			garbage := e.findGarbage(through, func() { e.commit(objs(0, Pickled("root", 1, 2))) })

@@ -231,38 +231,47 @@ func packConcurrently(e *env) {
 func stagedRules() []rule {
 	tree := func(e *env) storage.TID {
 		return e.commit(map[storage.OID]string{
-			0: Pickled("root", 1), 1: Pickled("child"), 10: Pickled("garbage", 11), 11: Pickled("below it", 12), 12: Pickled("deep"), 20: Pickled("other garbage"),
+			0:  Pickled("root", 1),
+			1:  Pickled("child"),
+			10: Pickled("garbage", 11),
+			11: Pickled("below it", 12),
+			12: Pickled("deep"),
+			20: Pickled("other garbage"),
 		})
 	}
 	return subject("staged packs", needs{has: StagedPacker},
-		rule{name: "nothing changes before Switch, and afterwards the log is packed and has all concurrent commits", needs: needs{reopen: true}, run: func(e *env) {
-			through := tree(e)
-			e.commit(objs(1, Pickled("child again")))
-			before := e.log(e.s)
-			staged := e.stage(through, 10, 11, 12, 20)
-			if diff := cmp.Diff(before, e.log(e.s)); diff != "" {
-				e.Errorf("a staged pack changed the log (-want +got):\n%s", diff)
-			}
-			e.commit(objs(2, Pickled("meanwhile")))
-			e.must("CatchUp", staged.CatchUp(e.ctx))
-			last := e.commit(objs(3, Pickled("after that")))
-			e.wantPresent(true, 10, 11, 12, 20)
-			e.must("Switch", staged.Switch(e.ctx))
-			check := func() {
-				e.Helper()
-				e.wantPresent(false, 10, 11, 12, 20)
-				e.wantPresent(true, 0, 1, 2, 3)
-				e.wantRecordsOf(0, 1, 2, 3)
-				e.wantLast(last)
-			}
-			check()
-			e.must("End", staged.End(e.ctx))
-			e.must("End again", staged.End(e.ctx))
-			check()
-			last = e.commit(objs(2, Pickled("goes on")))
-			e.reopen()
-			check()
-		}},
+		rule{
+			name:  "nothing changes before Switch, and afterwards the log is packed and has all concurrent commits",
+			needs: needs{reopen: true},
+			run: func(e *env) {
+				through := tree(e)
+				e.commit(objs(1, Pickled("child again")))
+				before := e.log(e.s)
+				staged := e.stage(through, 10, 11, 12, 20)
+				if diff := cmp.Diff(before, e.log(e.s)); diff != "" {
+					e.Errorf("a staged pack changed the log (-want +got):\n%s", diff)
+				}
+				e.commit(objs(2, Pickled("meanwhile")))
+				e.must("CatchUp", staged.CatchUp(e.ctx))
+				last := e.commit(objs(3, Pickled("after that")))
+				e.wantPresent(true, 10, 11, 12, 20)
+				e.must("Switch", staged.Switch(e.ctx))
+				check := func() {
+					e.Helper()
+					e.wantPresent(false, 10, 11, 12, 20)
+					e.wantPresent(true, 0, 1, 2, 3)
+					e.wantRecordsOf(0, 1, 2, 3)
+					e.wantLast(last)
+				}
+				check()
+				e.must("End", staged.End(e.ctx))
+				e.must("End again", staged.End(e.ctx))
+				check()
+				last = e.commit(objs(2, Pickled("goes on")))
+				e.reopen()
+				check()
+			},
+		},
 		rule{name: "the result equals that of Pack", run: func(e *env) {
 			through := tree(e)
 			tid := e.commit(objs(1, Pickled("child again")))

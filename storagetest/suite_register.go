@@ -96,12 +96,28 @@ func recordRoundTrip(r *registerEnv) {
 	at := time.Date(2026, 1, 2, 3, 4, 5, 678, time.UTC)
 	mark := &raidstorage.Landmark{TID: storage.MaxTID - 1, Digest: "00ff", OIDs: []storage.OID{0, storage.MaxGivenOID}, Before: 7}
 	m := raidstorage.Membership{
-		Epoch: 1, Mirror: "m", Members: []string{"a", "ä <&> \"\u2028", "c"}, InSync: []string{"a"}, Disabled: []string{"c"},
-		PackHorizon: 1 << 60, Roles: map[string]raidstorage.MemberRole{"c": {Configured: storage.RoleAsync}},
-		Identities: map[string]string{"a": "/srv/a"}, First: mark, Last: mark, Left: map[string]storage.TID{"c": 1 << 61},
-		Held: map[string]*raidstorage.Landmark{"c": mark}, Told: map[string]storage.TID{"c": 3}, Overruled: map[string]storage.TID{"c": 4},
-		Tails: map[string]raidstorage.Tail{"c": {After: 5, Through: 6}}, Forced: []string{"a"}, Obeyed: [][]string{{"a", "c"}, {"c"}}, Lock: &raidstorage.RecordLock{Holder: "h", Reason: "pack", Since: at},
-		Unfinished: &raidstorage.UnfinishedPack{Through: 5, GC: true}, GivenUp: &raidstorage.Tail{After: 7, Through: 8}, Reason: "a reason of\nsome lines \x1b[0m", Time: at,
+		Epoch:       1,
+		Mirror:      "m",
+		Members:     []string{"a", "ä <&> \"\u2028", "c"},
+		InSync:      []string{"a"},
+		Disabled:    []string{"c"},
+		PackHorizon: 1 << 60,
+		Roles:       map[string]raidstorage.MemberRole{"c": {Configured: storage.RoleAsync}},
+		Identities:  map[string]string{"a": "/srv/a"},
+		First:       mark,
+		Last:        mark,
+		Left:        map[string]storage.TID{"c": 1 << 61},
+		Held:        map[string]*raidstorage.Landmark{"c": mark},
+		Told:        map[string]storage.TID{"c": 3},
+		Overruled:   map[string]storage.TID{"c": 4},
+		Tails:       map[string]raidstorage.Tail{"c": {After: 5, Through: 6}},
+		Forced:      []string{"a"},
+		Obeyed:      [][]string{{"a", "c"}, {"c"}},
+		Lock:        &raidstorage.RecordLock{Holder: "h", Reason: "pack", Since: at},
+		Unfinished:  &raidstorage.UnfinishedPack{Through: 5, GC: true},
+		GivenUp:     &raidstorage.Tail{After: 7, Through: 8},
+		Reason:      "a reason of\nsome lines \x1b[0m",
+		Time:        at,
 	}
 	if err := r.CompareAndSet(r.ctx, m); err != nil {
 		r.Fatal(err)

@@ -54,11 +54,23 @@ func (o *Options) connectAs(ctx context.Context, python2 bool, address string, r
 		raw = secure.NetConn()
 	}
 	c := &conn{
-		server: address, nc: nc, raw: raw, encoding: encoding, timeout: o.CallTimeout, closeTimeout: o.closeTimeout, events: events, tap: o.tap, readOnly: readOnly,
-		in: in, calls: map[int64]*call{}, downloads: map[blobKey]*download{},
-		output: output{out: &zeowire.Writer{Encoding: encoding}, spare: &zeowire.Writer{Encoding: encoding}, direct: netio.New(nc)},
-		wake:   make(chan struct{}, 1), done: make(chan struct{}), connected: time.Now(),
-		skipping: make(chan struct{}, maxSkipping),
+		server:       address,
+		nc:           nc,
+		raw:          raw,
+		encoding:     encoding,
+		timeout:      o.CallTimeout,
+		closeTimeout: o.closeTimeout,
+		events:       events,
+		tap:          o.tap,
+		readOnly:     readOnly,
+		in:           in,
+		calls:        map[int64]*call{},
+		downloads:    map[blobKey]*download{},
+		output:       output{out: &zeowire.Writer{Encoding: encoding}, spare: &zeowire.Writer{Encoding: encoding}, direct: netio.New(nc)},
+		wake:         make(chan struct{}, 1),
+		done:         make(chan struct{}),
+		connected:    time.Now(),
+		skipping:     make(chan struct{}, maxSkipping),
 	}
 	c.wg.Go(c.write)
 	c.wg.Go(func() { c.read(frames, o.MaxFrameBytes) })

@@ -89,7 +89,13 @@ func decodeBatch(v zeowire.Value) (*txnsearch.Batch, error) {
 		if !isTID || !isUser || !isDescription || !isBool || !isInt {
 			return nil, violation("transaction has fields of the wrong type")
 		}
-		b.Entries[i] = txnsearch.Entry{TID: tid, User: string(user), Description: string(description), Packed: packed, Records: int(records)}
+		b.Entries[i] = txnsearch.Entry{
+			TID:         tid,
+			User:        string(user),
+			Description: string(description),
+			Packed:      packed,
+			Records:     int(records),
+		}
 	}
 	return b, nil
 }

@@ -11,9 +11,16 @@ import (
 func (c *conn) settings() gatewayproto.Settings {
 	cfg := &c.srv.cfg
 	return gatewayproto.Settings{
-		Storages: c.storageNames(), InvalidationQueueSize: cfg.InvalidationQueueSize, InvalidationAge: cfg.InvalidationAge,
-		TransactionTimeout: cfg.TransactionTimeout, MaxFrameBytes: cfg.MaxFrameBytes, ClientConflictResolution: cfg.ClientConflictResolution,
-		Msgpack: cfg.Msgpack, RefuseReadOnlyPack: cfg.RefuseReadOnlyPack, AllowPython2: cfg.AllowPython2, DisableReadAhead: cfg.DisableReadAhead,
+		Storages:                 c.storageNames(),
+		InvalidationQueueSize:    cfg.InvalidationQueueSize,
+		InvalidationAge:          cfg.InvalidationAge,
+		TransactionTimeout:       cfg.TransactionTimeout,
+		MaxFrameBytes:            cfg.MaxFrameBytes,
+		ClientConflictResolution: cfg.ClientConflictResolution,
+		Msgpack:                  cfg.Msgpack,
+		RefuseReadOnlyPack:       cfg.RefuseReadOnlyPack,
+		AllowPython2:             cfg.AllowPython2,
+		DisableReadAhead:         cfg.DisableReadAhead,
 	}
 }
 

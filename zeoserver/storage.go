@@ -51,7 +51,13 @@ type stats struct {
 // serveStorage prepares s for serving. It subscribes to notifications before it reads the last tid,
 // so that no commit is missed.
 func serveStorage(ctx context.Context, name string, s storage.Storage, cfg *Config) (*servedStorage, error) {
-	st := &servedStorage{name: name, storage: s, publisher: newPublisher(cfg.InvalidationQueueSize), commits: commitQueue{clock: cfg.Clock, shared: make(map[*conn]*queueEntry)}, prestageSlots: make(chan struct{}, maxPrestaged)}
+	st := &servedStorage{
+		name:          name,
+		storage:       s,
+		publisher:     newPublisher(cfg.InvalidationQueueSize),
+		commits:       commitQueue{clock: cfg.Clock, shared: make(map[*conn]*queueEntry)},
+		prestageSlots: make(chan struct{}, maxPrestaged),
+	}
 	st.readAhead = new(readAhead)
 	st.publisher.onPublish = st.readAhead.published
 	st.preparer, _ = storage.Can[storage.Preparer](s)

@@ -120,7 +120,12 @@ func (c *conn) tpcBegin(k call, args *arguments) error {
 		return args.err
 	}
 	cfg := &c.srv.cfg
-	c.txn = &txn{c: c, id: id.Clone(), meta: meta, log: opLog{memoryLeft: cfg.StageMemoryBytes, budget: &c.srv.memory, temp: c.store.temp, keepBlobs: cfg.ClientConflictResolution}}
+	c.txn = &txn{
+		c:    c,
+		id:   id.Clone(),
+		meta: meta,
+		log:  opLog{memoryLeft: cfg.StageMemoryBytes, budget: &c.srv.memory, temp: c.store.temp, keepBlobs: cfg.ClientConflictResolution},
+	}
 	c.store.stats.active.Add(1)
 	if rejection != nil {
 		return c.txn.rejectCall(k, rejection)

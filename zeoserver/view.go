@@ -58,7 +58,14 @@ func (c *conn) openView(name string, base *servedStorage, when string) (*servedS
 		return nil, err
 	}
 	last, _ := view.LastTID(ctx) // never fails
-	st := &servedStorage{name: name, storage: view, health: base.health, publisher: newPublisher(0), commits: commitQueue{clock: cfg.Clock}, temp: base.temp}
+	st := &servedStorage{
+		name:      name,
+		storage:   view,
+		health:    base.health,
+		publisher: newPublisher(0),
+		commits:   commitQueue{clock: cfg.Clock},
+		temp:      base.temp,
+	}
 	st.readAhead, st.life = base.readAhead, base.life
 	queue := newInvalidationQueue(0)
 	queue.reset(last)

@@ -126,7 +126,11 @@ func canceled(t *testing.T, s archive.Store) {
 	put(t, s, "runs/a.json", []byte("a"))
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	errs := map[string]error{"Put": s.Put(ctx, "runs/b.json", strings.NewReader("b"), 1), "Delete": s.Delete(ctx, "runs/a.json"), "List": nil}
+	errs := map[string]error{
+		"Put":    s.Put(ctx, "runs/b.json", strings.NewReader("b"), 1),
+		"Delete": s.Delete(ctx, "runs/a.json"),
+		"List":   nil,
+	}
 	_, errs["Get"] = s.Get(ctx, "runs/a.json")
 	for _, err := range s.List(ctx, "") {
 		errs["List"] = err

@@ -67,7 +67,14 @@ func (f *adminFlags) client() admin.Client {
 		address = adminDisabled // reportUnknown explains it
 	}
 	// A file's token must not go to $HTTP_PROXY, or follow a redirect.
-	return admin.Client{URL: address, Patience: f.timeout, Token: cmp.Or(f.token, s.token), TLS: secure, Direct: s.token != "", Expect: s.expect}
+	return admin.Client{
+		URL:      address,
+		Patience: f.timeout,
+		Token:    cmp.Or(f.token, s.token),
+		TLS:      secure,
+		Direct:   s.token != "",
+		Expect:   s.expect,
+	}
 }
 
 // tls returns the HTTPS settings from the flags and the configuration file, or nil if there are none.

@@ -372,7 +372,11 @@ func (e env) fsRechecksum(ctx context.Context, args []string) int {
 	if err := checkCopyPaths(path, fresh, checkDataFile); err != nil {
 		return r.finish(nil, err, nil)
 	}
-	n, err := filestorage.Rechecksum(ctx, path, fresh, filestorage.InspectOptions{Found: r.printFinding, Progress: r.progress.update, Opaque: *opaque})
+	n, err := filestorage.Rechecksum(ctx, path, fresh, filestorage.InspectOptions{
+		Found:    r.printFinding,
+		Progress: r.progress.update,
+		Opaque:   *opaque,
+	})
 	return r.finish(nil, err, func(*filestorage.Report) string {
 		return fmt.Sprintf("copied to %s; %s recomputed", fresh, plural(n, "checksum", "checksums"))
 	})

@@ -118,7 +118,11 @@ func reachOf(a config.Address) string {
 
 // access says who can use the port, and for what.
 func (p port) access() string {
-	anyone := map[string]string{"network": "anyone who can reach it", "machine": "every user of this machine", "socket": "every user with access to the socket"}[p.Reach]
+	anyone := map[string]string{
+		"network": "anyone who can reach it",
+		"machine": "every user of this machine",
+		"socket":  "every user with access to the socket",
+	}[p.Reach]
 	switch {
 	case p.Requires == requiresUser:
 		return anyone + " can read the status; only root and the server's user can control the server"

@@ -198,7 +198,13 @@ func (c *showCommand) print(ctx context.Context, s storage.Storage) error {
 	if client, ok := s.(*zeoclient.Storage); ok {
 		opening.Private[*zeoclient.Storage]().ReloadLargeRecords(client)
 	}
-	c.printer = show.Printer{Source: s, Local: c.source.Kind != location.Server, Out: belowProgress{c.progress}, Progress: c.showProgress, Warn: c.warning}
+	c.printer = show.Printer{
+		Source:   s,
+		Local:    c.source.Kind != location.Server,
+		Out:      belowProgress{c.progress},
+		Progress: c.showProgress,
+		Warn:     c.warning,
+	}
 	at, err := c.state(ctx, s)
 	switch {
 	case err != nil:

@@ -83,7 +83,11 @@ func (c *subtreeCommand) withSource(ctx context.Context, use func(subtree.Select
 			return subtree.Report{}, location.Refuse("specify a writable directory with -scratch-dir", "create a scratch directory: %w", err)
 		}
 		defer remove()
-		source = location.Location{Kind: location.File, Target: filepath.Join(dir, "Data.fs"), Options: location.Options{BlobDir: filepath.Join(dir, "blobs")}}
+		source = location.Location{
+			Kind:    location.File,
+			Target:  filepath.Join(dir, "Data.fs"),
+			Options: location.Options{BlobDir: filepath.Join(dir, "blobs")},
+		}
 		if _, err := transfer.Run(ctx, transfer.Job{
 			Source: c.source, Dest: source, At: c.before, NewFile: true,
 			AllowMissingBlobs: true, // only those of the subtree matter

@@ -32,8 +32,13 @@ type Files struct {
 // OpenFiles opens the blob directory of dataFile. For ignoreSums, see [Options].
 func OpenFiles(ctx context.Context, dataFile, dir string, ignoreSums bool) (*Files, error) {
 	s, err := Open(ctx, dir, Options{
-		DataFile: dataFile, ReadOnly: true, Sync: true, IgnoreSums: ignoreSums, Log: slog.New(slog.DiscardHandler), ReadTimeout: diskguard.NoTimeout,
-		IOError: func(op string, err error) error { return fmt.Errorf("%s: %w", op, err) },
+		DataFile:    dataFile,
+		ReadOnly:    true,
+		Sync:        true,
+		IgnoreSums:  ignoreSums,
+		Log:         slog.New(slog.DiscardHandler),
+		ReadTimeout: diskguard.NoTimeout,
+		IOError:     func(op string, err error) error { return fmt.Errorf("%s: %w", op, err) },
 	})
 	if err != nil {
 		return nil, err

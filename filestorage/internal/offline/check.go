@@ -53,7 +53,11 @@ func (t Tools) Check(ctx context.Context, path string, opts Options) (report *Re
 	}
 	switch {
 	case errors.Is(indexErr, oidindex.ErrOldFormat):
-		c.warn(Finding{Kind: kindIndex, Offset: -1, Text: "the index file is unusable, so the next open scans the whole data file: " + indexErr.Error()})
+		c.warn(Finding{
+			Kind:   kindIndex,
+			Offset: -1,
+			Text:   "the index file is unusable, so the next open scans the whole data file: " + indexErr.Error(),
+		})
 	case errors.Is(indexErr, fs.ErrPermission), readers.IsLocal(indexErr):
 		c.warn(Finding{Kind: kindIndex, Offset: -1, Text: "the index file was not checked: " + indexErr.Error()})
 	case indexErr != nil:
@@ -313,7 +317,14 @@ func (c *checker) checkBlobSums(ctx context.Context, it *recordSpan, p *segment)
 	case damaged:
 		c.reportSpan(it, p, kindBlob, "blob file "+c.opts.BlobFile(it.OID, it.TID)+" fails its checksum")
 	case err != nil:
-		c.warn(Finding{Kind: kindBlob, Offset: it.Pos, TID: it.TID, OID: it.OID, Object: true, Text: "blob file was not checked: " + err.Error()})
+		c.warn(Finding{
+			Kind:   kindBlob,
+			Offset: it.Pos,
+			TID:    it.TID,
+			OID:    it.OID,
+			Object: true,
+			Text:   "blob file was not checked: " + err.Error(),
+		})
 	}
 	return nil
 }
@@ -352,7 +363,11 @@ func (c *checker) compareIndex(pos int64) {
 		c.found(Finding{Kind: kindIndex, Offset: at, OID: oid, Object: true, Text: text})
 	}
 	if pos != c.savedEnd {
-		c.found(Finding{Kind: kindIndex, Offset: c.savedEnd, Text: fmt.Sprintf("the index file ends at offset %d, which is not a transaction boundary", c.savedEnd)})
+		c.found(Finding{
+			Kind:   kindIndex,
+			Offset: c.savedEnd,
+			Text:   fmt.Sprintf("the index file ends at offset %d, which is not a transaction boundary", c.savedEnd),
+		})
 		if pos < c.savedEnd {
 			c.saved = nil
 			return // the index belongs to a longer file

@@ -64,7 +64,15 @@ func (t Tools) inspect(path string, opts Options) (*inspection, error) {
 	if t.WrapDisk != nil {
 		sectors.cached, sectors.direct = t.WrapDisk(f, false), t.WrapDisk(f, true)
 	}
-	in.walker = walker{path: path, isFence: t.IsFence, sectors: sectors, w: datafs.Window{File: sectors, End: info.Size()}, end: info.Size(), live: opts.Live, found: in.emit}
+	in.walker = walker{
+		path:    path,
+		isFence: t.IsFence,
+		sectors: sectors,
+		w:       datafs.Window{File: sectors, End: info.Size()},
+		end:     info.Size(),
+		live:    opts.Live,
+		found:   in.emit,
+	}
 	return in, nil
 }
 
@@ -130,7 +138,13 @@ func (in *inspection) checksumMismatch(ctx context.Context, p *segment, findings
 	if marked, err := in.sums.Marked(p.TxnHeader); err != nil {
 		return false, err
 	} else if marked {
-		in.found(Finding{Kind: kindDamaged, Offset: p.Pos, Length: p.next - p.Pos, TID: p.TID, Text: "transaction was copied from one with a checksum mismatch"})
+		in.found(Finding{
+			Kind:   kindDamaged,
+			Offset: p.Pos,
+			Length: p.next - p.Pos,
+			TID:    p.TID,
+			Text:   "transaction was copied from one with a checksum mismatch",
+		})
 		return true, nil
 	}
 	_, hasSum, matches, err := in.sums.VerifyChecksum(p.TxnHeader)

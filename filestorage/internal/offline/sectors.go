@@ -84,7 +84,12 @@ func (in *inspection) next(ctx context.Context, pos int64) (segment, error) {
 		if at > first {
 			in.named = at
 			length := min(at, in.end) - first
-			in.found(Finding{Kind: kindUnreadable, Offset: first, Length: length, Text: fmt.Sprintf("bad sector: the disk cannot read these %d bytes", length)})
+			in.found(Finding{
+				Kind:   kindUnreadable,
+				Offset: first,
+				Length: length,
+				Text:   fmt.Sprintf("bad sector: the disk cannot read these %d bytes", length),
+			})
 		}
 	}
 	return p, nil

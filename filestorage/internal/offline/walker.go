@@ -151,7 +151,13 @@ func (w *walker) markLost(p *segment, next int64, text string) {
 // markTail extends p, which no finished transaction follows, to the end of the file.
 func (w *walker) markTail(ctx context.Context, p *segment) error {
 	p.next, p.tail, p.damaged = w.end, true, true
-	f := Finding{Kind: kindTruncated, Offset: p.Pos, Length: w.end - p.Pos, TID: p.TID, Text: "the file ends with bytes that do not form a complete transaction"}
+	f := Finding{
+		Kind:   kindTruncated,
+		Offset: p.Pos,
+		Length: w.end - p.Pos,
+		TID:    p.TID,
+		Text:   "the file ends with bytes that do not form a complete transaction",
+	}
 	if p.complete {
 		f.Kind, f.Text = kindUnfinished, "the transaction was voted but not finished; the next open for writing removes it"
 	}

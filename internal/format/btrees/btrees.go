@@ -54,12 +54,19 @@ const (
 )
 
 var conflictNames = [numberOfConflicts]string{
-	conflictNext: "one transaction split the bucket or removed the next one", conflictValues: "both transactions changed the same value",
-	conflictDelChange: "one transaction changed a value and the other deleted its key", conflictChangeDel: "one transaction deleted a key and the other changed its value",
-	conflictInserts: "both transactions inserted or deleted the same key", conflictDeletes: "both transactions deleted the same key", conflictAppends: "both transactions inserted the same key",
-	conflictNewCut: "one transaction changed the last keys and the other deleted them", conflictCommitCut: "one transaction deleted the last keys and the other changed them",
-	conflictCuts: "both transactions deleted the last keys", conflictTree: "one transaction split or removed a bucket of the tree",
-	conflictEmptied: "one transaction emptied the bucket", conflictFirstGone: "the first key was deleted",
+	conflictNext:      "one transaction split the bucket or removed the next one",
+	conflictValues:    "both transactions changed the same value",
+	conflictDelChange: "one transaction changed a value and the other deleted its key",
+	conflictChangeDel: "one transaction deleted a key and the other changed its value",
+	conflictInserts:   "both transactions inserted or deleted the same key",
+	conflictDeletes:   "both transactions deleted the same key",
+	conflictAppends:   "both transactions inserted the same key",
+	conflictNewCut:    "one transaction changed the last keys and the other deleted them",
+	conflictCommitCut: "one transaction deleted the last keys and the other changed them",
+	conflictCuts:      "both transactions deleted the last keys",
+	conflictTree:      "one transaction split or removed a bucket of the tree",
+	conflictEmptied:   "one transaction emptied the bucket",
+	conflictFirstGone: "the first key was deleted",
 }
 
 func (c Conflict) Error() string {

@@ -88,7 +88,14 @@ func (r *Runner) ForceAfter(term uint64) {
 		term = max(term, r.tenure.number)
 	}
 	f := &r.force
-	*f = forceRequest{active: true, since: time.Now(), knownTerm: term, starting: f.starting, atStart: f.active && f.atStart && f.fresh, fresh: true}
+	*f = forceRequest{
+		active:    true,
+		since:     time.Now(),
+		knownTerm: term,
+		starting:  f.starting,
+		atStart:   f.active && f.atStart && f.fresh,
+		fresh:     true,
+	}
 	r.Wake()
 }
 

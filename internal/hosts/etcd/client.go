@@ -49,7 +49,12 @@ func newClient(o Options) *client {
 	var protocols http.Protocols
 	protocols.SetHTTP1(true)
 	// The transport uses no proxy, because leader election must not depend on one.
-	transport := &http.Transport{Protocols: &protocols, TLSClientConfig: o.TLS.Clone(), MaxIdleConnsPerHost: 8, IdleConnTimeout: time.Minute}
+	transport := &http.Transport{
+		Protocols:           &protocols,
+		TLSClientConfig:     o.TLS.Clone(),
+		MaxIdleConnsPerHost: 8,
+		IdleConnTimeout:     time.Minute,
+	}
 	bounded := func(dial dialFunc) dialFunc { // the transport lets a dial outlive its request
 		return func(ctx context.Context, network, address string) (net.Conn, error) {
 			ctx, cancel := context.WithTimeout(ctx, max(o.Lease, probeTimeout))

@@ -106,7 +106,13 @@ func (a *appendCall) appendAll(w *logcopy.Writer) error {
 		}
 		a.shares = false
 		last := storage.TID(a.number())
-		meta := storage.Meta{TID: storage.TID(a.number()), Status: storage.TxnStatus(a.number()), User: a.bytes(), Description: a.bytes(), Extension: a.bytes()}
+		meta := storage.Meta{
+			TID:         storage.TID(a.number()),
+			Status:      storage.TxnStatus(a.number()),
+			User:        a.bytes(),
+			Description: a.bytes(),
+			Extension:   a.bytes(),
+		}
 		if a.err != nil || meta.TID == 0 {
 			return a.malformed()
 		}

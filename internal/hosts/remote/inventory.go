@@ -163,8 +163,13 @@ func decodeEntries(oids []storage.OID, packed []byte) ([]inventory.Entry, error)
 		}
 		tid += storage.TID(delta)
 		entries[i] = inventory.Entry{
-			OID: oid, TID: tid, Sum: binary.BigEndian.Uint32(packed[1:]), Read: uint32(read),
-			Deleted: packed[0]&entryDeleted != 0, Scanned: packed[0]&entryScanned != 0, Then: inventory.Presence(packed[0] >> entryThenShift & 3),
+			OID:     oid,
+			TID:     tid,
+			Sum:     binary.BigEndian.Uint32(packed[1:]),
+			Read:    uint32(read),
+			Deleted: packed[0]&entryDeleted != 0,
+			Scanned: packed[0]&entryScanned != 0,
+			Then:    inventory.Presence(packed[0] >> entryThenShift & 3),
 		}
 		packed = packed[fixed+n+m:]
 	}

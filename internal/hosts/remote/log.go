@@ -205,7 +205,14 @@ func (r *logReader) record() (rec storage.Record) {
 		rec.Data = []byte{}
 	}
 	if flags&flagBlob != 0 {
-		blob := &inlineBlob{client: r.client, oid: rec.OID, tid: rec.TID, mode: heal.ModeOf(r.ctx), direct: heal.IsDirect(r.ctx), noBlobs: r.noBlobs}
+		blob := &inlineBlob{
+			client:  r.client,
+			oid:     rec.OID,
+			tid:     rec.TID,
+			mode:    heal.ModeOf(r.ctx),
+			direct:  heal.IsDirect(r.ctx),
+			noBlobs: r.noBlobs,
+		}
 		rec.OpenBlob = blob.open
 		if flags&flagInline != 0 {
 			r.keepBlob(blob, r.string())

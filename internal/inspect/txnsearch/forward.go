@@ -19,7 +19,13 @@ type Entry struct {
 
 // NewEntry describes a transaction with the given number of records.
 func NewEntry(m storage.Meta, records int) Entry {
-	return Entry{TID: m.TID, User: string(m.User), Description: string(m.Description), Packed: m.Status == storage.StatusPacked, Records: records}
+	return Entry{
+		TID:         m.TID,
+		User:        string(m.User),
+		Description: string(m.Description),
+		Packed:      m.Status == storage.StatusPacked,
+		Records:     records,
+	}
 }
 
 // Batch is a step of a search.

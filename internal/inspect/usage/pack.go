@@ -185,7 +185,16 @@ func (p *packModel) removes(id objgraph.ID) bool {
 // estimate returns what the pack would free. hidden is the average size of a transaction's checksum.
 func (p *packModel) estimate(days int, hidden float64) Pack {
 	d := p.decision
-	e := Pack{Days: days, Bytes: p.bytes, BlobBytes: p.blobBytes, GC: d.Reason == "" && !d.Refused, Reason: d.Reason, Refused: d.Refused, Kept: d.Kept, Advice: d.Advice}
+	e := Pack{
+		Days:      days,
+		Bytes:     p.bytes,
+		BlobBytes: p.blobBytes,
+		GC:        d.Reason == "" && !d.Refused,
+		Reason:    d.Reason,
+		Refused:   d.Refused,
+		Kept:      d.Kept,
+		Advice:    d.Advice,
+	}
 	dropped, keptTxns := p.transactions, make([]bool, len(p.txns))
 	for i, o := range p.objects {
 		id := objgraph.ID(i)

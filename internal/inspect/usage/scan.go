@@ -84,7 +84,11 @@ func Scan(ctx context.Context, s storage.Storage, opts Options) (*Report, error)
 	if opts.Clock == nil {
 		opts.Clock = time.Now
 	}
-	sc := &scan{pacer: pacer{opts: opts}, tracker: tracker{now: newState(opts.Others != nil), packTime: storage.MaxTID}, report: Report{Started: opts.Clock().UTC()}}
+	sc := &scan{
+		pacer:   pacer{opts: opts},
+		tracker: tracker{now: newState(opts.Others != nil), packTime: storage.MaxTID},
+		report:  Report{Started: opts.Clock().UTC()},
+	}
 	if opts.Days > 0 {
 		sc.packTime = storage.TIDFromTime(sc.report.Started.AddDate(0, 0, -opts.Days))
 	}

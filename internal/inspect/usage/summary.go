@@ -54,8 +54,11 @@ func (sc *scan) summarize(ctx context.Context, through storage.TID, load objgrap
 	newRouter(ctx, now.graph, nil, load).improve(ctx, paths)
 	for i, id := range largest {
 		o := Object{
-			OID: now.graph.OID(id).String(), Class: now.graph.ClassName(now.graph.Class(id)), Bytes: now.objects[id].bytes(), BlobBytes: now.blobs[id],
-			Garbage: full.removes(id),
+			OID:       now.graph.OID(id).String(),
+			Class:     now.graph.ClassName(now.graph.Class(id)),
+			Bytes:     now.objects[id].bytes(),
+			BlobBytes: now.blobs[id],
+			Garbage:   full.removes(id),
 		}
 		var path Path
 		if err := path.describe(ctx, now.graph, paths[i], load); err != nil {

@@ -73,7 +73,14 @@ func LastCommonKnown(ctx context.Context, target, source storage.Storage, throug
 		if next, ok, err := search.continues(ctx, end); err != nil {
 			return Fork{}, err
 		} else if ok {
-			return Fork{Last: end, Shared: end, First: next, End: end, TargetHorizon: p.target.horizon, SourceHorizon: p.source.horizon}, nil
+			return Fork{
+				Last:          end,
+				Shared:        end,
+				First:         next,
+				End:           end,
+				TargetHorizon: p.target.horizon,
+				SourceHorizon: p.source.horizon,
+			}, nil
 		}
 	}
 	earlier, stop := iter.Pull2(Backward(ctx, target, end))

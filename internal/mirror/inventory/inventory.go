@@ -100,5 +100,11 @@ func (c Checksum) Sum() uint32 { return uint32(c) % Sums }
 
 // Loaded returns the entry of a record that was loaded.
 func Loaded(r storage.Record) Entry {
-	return Entry{OID: r.OID, TID: r.TID, Sum: Checksum(0).Add(r.Data).Sum(), Read: uint32(min(int64(len(r.Data)), 1<<32-1)), Deleted: r.Data == nil}
+	return Entry{
+		OID:     r.OID,
+		TID:     r.TID,
+		Sum:     Checksum(0).Add(r.Data).Sum(),
+		Read:    uint32(min(int64(len(r.Data)), 1<<32-1)),
+		Deleted: r.Data == nil,
+	}
 }

@@ -77,7 +77,11 @@ func Deletions(ctx context.Context, target, source storage.Storage, tid storage.
 	}
 	removed.Sort()
 	return &storage.Transaction{
-		Meta: storage.Meta{TID: tid, Status: storage.StatusPacked, Description: []byte("delete the objects that a pack has removed from the source of this copy")},
+		Meta: storage.Meta{
+			TID:         tid,
+			Status:      storage.StatusPacked,
+			Description: []byte("delete the objects that a pack has removed from the source of this copy"),
+		},
 		Records: func(yield func(storage.Record, error) bool) {
 			for entry := range removed.From(0) {
 				if !yield(storage.Record{OID: entry.OID, TID: tid}, nil) {

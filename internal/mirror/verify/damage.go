@@ -250,7 +250,14 @@ func (v *verification) repairProven(ctx context.Context, tid storage.TID) error 
 		if c.proof != storage.ProofWrong || !c.SameShape(intact.Version) || slices.ContainsFunc(c.Records, unproven) {
 			continue
 		}
-		f := Finding{Backend: c.replica.Name(), Kind: Damaged, TID: tid, Detail: "restored from backend " + intact.replica.Name(), Wrong: true, Repaired: true}
+		f := Finding{
+			Backend:  c.replica.Name(),
+			Kind:     Damaged,
+			TID:      tid,
+			Detail:   "restored from backend " + intact.replica.Name(),
+			Wrong:    true,
+			Repaired: true,
+		}
 		if err := v.rewrite(ctx, c, intact.Version, &f); err != nil {
 			v.damage.refusals++
 			v.mirror.Logger().Warn("cannot repair a damaged transaction", "backend", f.Backend, "tid", tid, "err", err)

@@ -154,7 +154,12 @@ func (f Finding) isDifference() bool {
 
 // entry returns the entry for a difference. hasBlob means that the contents of a blob were compared with the record.
 func (f Finding) entry(hasBlob bool) damage.Entry {
-	e := damage.Entry{Backend: f.Backend, Place: damage.Place{Kind: damage.Record, OID: f.OID, TID: f.TID}, Finding: f.String(), Archive: f.Kind == ArchiveDiffers}
+	e := damage.Entry{
+		Backend: f.Backend,
+		Place:   damage.Place{Kind: damage.Record, OID: f.OID, TID: f.TID},
+		Finding: f.String(),
+		Archive: f.Kind == ArchiveDiffers,
+	}
 	e.InLog = f.Kind != ObjectDiffers && f.Kind != MetadataDiffers && f.Kind != Unreadable // the scan of the second phase finds some of those
 	if e.Archive || hasBlob && f.Kind == RecordDiffers {
 		e.Kind = damage.Contents

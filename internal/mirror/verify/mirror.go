@@ -150,7 +150,13 @@ type Verifier struct {
 
 // New returns a verifier for mirror.
 func New(mirror Mirror, cfg Config) *Verifier {
-	return &Verifier{mirror: mirror, cfg: cfg, sampleDue: make(chan struct{}, 1), passDue: make(chan struct{}, 1), placing: make(chan struct{}, 1)}
+	return &Verifier{
+		mirror:    mirror,
+		cfg:       cfg,
+		sampleDue: make(chan struct{}, 1),
+		passDue:   make(chan struct{}, 1),
+		placing:   make(chan struct{}, 1),
+	}
 }
 
 // repairerOf returns the repair interface of a replica, or nil if it cannot be repaired in place.

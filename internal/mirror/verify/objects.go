@@ -230,7 +230,14 @@ func (v *verification) blameIndex(ctx context.Context, votes []vote, serials []s
 		if serials[i] < latest {
 			detail := fmt.Sprintf("backend returns transaction %v, but its log holds the later transaction %v: "+
 				"its index or a record pointer is wrong; %s", serials[i], latest, rebuildIndexHint)
-			v.found = append(v.found, Finding{Backend: b.side.Name(), Kind: ObjectDiffers, OID: oid, TID: v.report.Through, Detail: detail, Wrong: true})
+			v.found = append(v.found, Finding{
+				Backend: b.side.Name(),
+				Kind:    ObjectDiffers,
+				OID:     oid,
+				TID:     v.report.Through,
+				Detail:  detail,
+				Wrong:   true,
+			})
 		}
 	}
 	return nil

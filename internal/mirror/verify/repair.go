@@ -327,7 +327,13 @@ func (c recordCopy) overwrite(ctx context.Context, locked Locked, good []byte, o
 		}
 		now, err := compare.RecordAt(ctx, c.replica.Storage(), oid, tid)
 		if err == nil && !bytes.Equal(now.Data, good) {
-			err = &storage.CorruptError{Storage: c.replica.Storage().Name(), Offset: -1, OID: oid, TID: tid, Reason: "record still differs after repair"}
+			err = &storage.CorruptError{
+				Storage: c.replica.Storage().Name(),
+				Offset:  -1,
+				OID:     oid,
+				TID:     tid,
+				Reason:  "record still differs after repair",
+			}
 		}
 		return saved, err
 	})

@@ -54,7 +54,14 @@ func Open(dir string) (*Dir, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Dir{path: dir, lock: lock, slot: newFileMutex(), checkpoint: newFileMutex(), disk: diskguard.New(dir), known: new(sync.Map)}, nil
+	return &Dir{
+		path:       dir,
+		lock:       lock,
+		slot:       newFileMutex(),
+		checkpoint: newFileMutex(),
+		disk:       diskguard.New(dir),
+		known:      new(sync.Map),
+	}, nil
 }
 
 func (d *Dir) file(name string) string { return filepath.Join(d.path, name) }

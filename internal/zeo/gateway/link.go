@@ -180,7 +180,13 @@ func (l *link) close(reason error) {
 func (l *link) follow(ctx context.Context) error {
 	s := l.s
 	s.mu.Lock()
-	request := gatewayproto.Follow{Session: s.leader.Session, Term: s.leader.Term, After: storage.MaxTID, Votes: s.claimsLocked(), Claims: true}
+	request := gatewayproto.Follow{
+		Session: s.leader.Session,
+		Term:    s.leader.Term,
+		After:   storage.MaxTID,
+		Votes:   s.claimsLocked(),
+		Claims:  true,
+	}
 	if v := s.view.Load(); v.storage != nil {
 		request.After = v.last
 	}

@@ -45,7 +45,12 @@ type commitState struct {
 // the shortest violation, if any, and the number of states.
 func Commits(without Rule, faults uint8) (*statespace.Violation, int) {
 	onlySafety := without != AllRules && without != AwaitReceipt // the other rules prevent worse than a failed finish
-	x := statespace.Explore(commitState{linked: true, sameLeader: true, faults: faults, mayFail: onlySafety}, func(x *statespace.Space[commitState], s commitState) {
+	x := statespace.Explore(commitState{
+		linked:     true,
+		sameLeader: true,
+		faults:     faults,
+		mayFail:    onlySafety,
+	}, func(x *statespace.Space[commitState], s commitState) {
 		s.leaderSteps(x)
 		s.faultSteps(x, without)
 		s.gatewaySteps(x, without)

@@ -34,7 +34,11 @@ func (d *daemon) adoptRecords(ctx context.Context, election cluster.Election, se
 	unbounded := ctx
 	ctx, cancel := context.WithTimeout(ctx, adoptTimeout)
 	defer cancel()
-	term, err := acquireLeaderLock(ctx, election, cluster.Host{Name: self, Config: d.Started.Digest(), SortedConfig: sortedDigest(d.Started)})
+	term, err := acquireLeaderLock(ctx, election, cluster.Host{
+		Name:         self,
+		Config:       d.Started.Digest(),
+		SortedConfig: sortedDigest(d.Started),
+	})
 	if err != nil {
 		if warner, ok := election.(cluster.Warner); ok {
 			if cause, _ := warner.Warning(unbounded); cause.Text != "" {

@@ -315,7 +315,13 @@ func (h *host) serveSurvey(ctx context.Context, nc net.Conn) {
 			me.Commits, me.Records = s.canCommit(), make(map[string]restore.Record)
 			for name, m := range s.opened.Mirrors {
 				record := m.Status().Membership
-				me.Records[name] = restore.Record{Mirror: record.Mirror, InSync: record.InSync, Disabled: record.Disabled, Damaged: record.Damaged, Halt: haltOf(m)}
+				me.Records[name] = restore.Record{
+					Mirror:   record.Mirror,
+					InSync:   record.InSync,
+					Disabled: record.Disabled,
+					Damaged:  record.Damaged,
+					Halt:     haltOf(m),
+				}
 			}
 		}
 		return me

@@ -265,7 +265,12 @@ func (inv *inventory) cut(ctx context.Context, d *decision.Decision, c decision.
 		}
 		inv.logger.Warn("installed the restored data", "backend", c.Backend, "tid", end, "kept", saved)
 	}
-	file, err := filestorage.Open(ctx, f.Path, filestorage.Options{MustExist: true, BlobDir: f.BlobDir, UseUmask: f.UseUmask, Logger: inv.logger})
+	file, err := filestorage.Open(ctx, f.Path, filestorage.Options{
+		MustExist: true,
+		BlobDir:   f.BlobDir,
+		UseUmask:  f.UseUmask,
+		Logger:    inv.logger,
+	})
 	if err != nil {
 		return err
 	}

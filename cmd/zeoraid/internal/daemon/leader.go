@@ -175,7 +175,10 @@ func (h *host) mayDiscardCommits(t *cluster.Tenure) bool {
 func (h *host) startEnv(ctx context.Context, cfg *config.Config, t *cluster.Tenure) startEnv {
 	store, embedded := h.election.(interface{ Refounded() bool })
 	env := startEnv{
-		cfg: cfg, forcedTakeover: t.ForcedAnew() && !t.ForcedAtStart(), forceAgain: t.ForcedAnew(), refounded: embedded && store.Refounded(),
+		cfg:            cfg,
+		forcedTakeover: t.ForcedAnew() && !t.ForcedAtStart(),
+		forceAgain:     t.ForcedAnew(),
+		refounded:      embedded && store.Refounded(),
 		backends: func(mirror string) ([]storage.Backend, error) {
 			return cfg.Backends(mirror, t, h.exporters(), h.logger)
 		},

@@ -55,10 +55,18 @@ func (h *host) memberState(adopts bool) member.Cluster {
 		barred = h.admission.barsMember()
 	}
 	return member.Cluster{
-		Hosts: hostAddresses(c), File: hostAddresses(h.Started.Cluster), Agreed: c.Agreed.InForce(), Adopting: adopts && !started, Barred: barred,
-		Addresses: h.addresses.Table(), RaftLeaders: raftLeaders(st), Leader: st.Leader.Name, Witness: self.NeverLead, Restoring: h.restoring(),
-		Leads:     st.Role == cluster.Leads && st.LeaseLeft > 0,
-		HasLeader: st.Role == cluster.Leads || st.Role == cluster.StandsBy && st.Reason == "",
+		Hosts:       hostAddresses(c),
+		File:        hostAddresses(h.Started.Cluster),
+		Agreed:      c.Agreed.InForce(),
+		Adopting:    adopts && !started,
+		Barred:      barred,
+		Addresses:   h.addresses.Table(),
+		RaftLeaders: raftLeaders(st),
+		Leader:      st.Leader.Name,
+		Witness:     self.NeverLead,
+		Restoring:   h.restoring(),
+		Leads:       st.Role == cluster.Leads && st.LeaseLeft > 0,
+		HasLeader:   st.Role == cluster.Leads || st.Role == cluster.StandsBy && st.Reason == "",
 	}
 }
 

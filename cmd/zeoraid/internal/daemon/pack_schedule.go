@@ -27,7 +27,11 @@ func packSchedules(cfg *config.Config) map[string]string {
 // of the named mirror.
 func warnOfOtherSchedules(m *raidstorage.Mirror, name string, leader cluster.Host, hosts map[string]cluster.Host) {
 	differing := differingHosts(leader, hosts, func(h cluster.Host) string { return h.PackSchedules[name] })
-	warnIf(m, differing != "", raidstorage.Warning{Kind: warningPackHosts, Message: "the pack schedule or retention of " + differing + " differs from the leader's", Hint: hintSameFile})
+	warnIf(m, differing != "", raidstorage.Warning{
+		Kind:    warningPackHosts,
+		Message: "the pack schedule or retention of " + differing + " differs from the leader's",
+		Hint:    hintSameFile,
+	})
 }
 
 const hintSameFile = "install the same configuration file on all hosts and run zeoraid reload; restart a host that is still listed"

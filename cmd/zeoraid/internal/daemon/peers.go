@@ -118,7 +118,12 @@ type peers struct {
 }
 
 func newPeers(h *host, self config.Host) *peers {
-	return &peers{h: h, self: process{self.Name, self.Address.String(), rand.Text()}, tls: h.Started.Cluster.DialTLS(), verified: make(map[string]process)}
+	return &peers{
+		h:        h,
+		self:     process{self.Name, self.Address.String(), rand.Text()},
+		tls:      h.Started.Cluster.DialTLS(),
+		verified: make(map[string]process),
+	}
 }
 
 // open asks the host at address, and returns the open connection too.

@@ -35,7 +35,12 @@ func archivedPoint(ctx context.Context, mirrors []*inventory) (consistent.Result
 			return consistent.Result{}, err
 		}
 		if p, err := a.Resolve(ctx, archive.Target{}); err == nil {
-			all = append(all, consistent.Mirror{Name: inv.name, Archives: []*archive.Archive{a}, Limit: p.TID, Resolve: inv.env.cfg.SiteMap().Resolve})
+			all = append(all, consistent.Mirror{
+				Name:     inv.name,
+				Archives: []*archive.Archive{a},
+				Limit:    p.TID,
+				Resolve:  inv.env.cfg.SiteMap().Resolve,
+			})
 		} else if !errors.Is(err, archive.ErrOutOfRange) {
 			return consistent.Result{}, err
 		}

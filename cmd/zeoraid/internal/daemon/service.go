@@ -85,7 +85,16 @@ func (s *service) shutdown(ctx context.Context, group *errgroup.Group, stop func
 // adminConfig returns the part of the admin API's configuration that refers to the service.
 func (s *service) adminConfig(apply applyFunc) admin.Config {
 	r := &reloader{load: s.Load, logger: s.logger, systemd: s.systemd, apply: apply, slot: make(chan struct{}, 1)}
-	cfg := admin.Config{Mirrors: s.opened.Mirrors, Monitors: s.opened.Monitors, Schedulers: s.opened.Schedulers, Server: s.server.Status, ZEO: s.server, Backups: s.backups, Reload: r.reload, Logger: s.logger}
+	cfg := admin.Config{
+		Mirrors:    s.opened.Mirrors,
+		Monitors:   s.opened.Monitors,
+		Schedulers: s.opened.Schedulers,
+		Server:     s.server.Status,
+		ZEO:        s.server,
+		Backups:    s.backups,
+		Reload:     r.reload,
+		Logger:     s.logger,
+	}
 	if addresses := s.Started.Server.Addresses; len(addresses) > 0 {
 		cfg.ZEOAddress = hintAddress(addresses[0], nil)
 	}

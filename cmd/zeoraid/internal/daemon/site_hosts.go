@@ -38,5 +38,9 @@ func announcedSites(h cluster.Host) string {
 // warnOfOtherSites raises a warning while the hosts that may lead disagree about the sites.
 func warnOfOtherSites(m *raidstorage.Mirror, leader cluster.Host, hosts map[string]cluster.Host) {
 	differing := differingHosts(leader, hosts, announcedSites)
-	warnIf(m, differing != "", raidstorage.Warning{Kind: warningSiteHosts, Message: "the <site> sections of " + differing + " differ from the leader's", Hint: hintSameFile})
+	warnIf(m, differing != "", raidstorage.Warning{
+		Kind:    warningSiteHosts,
+		Message: "the <site> sections of " + differing + " differ from the leader's",
+		Hint:    hintSameFile,
+	})
 }

@@ -152,7 +152,13 @@ func (s *search) check(ctx context.Context, c *change, ownSite bool) error {
 	for _, name := range slices.Sorted(maps.Keys(byName)) {
 		var targets []*target
 		for _, other := range others {
-			targets = append(targets, &target{change: other, from: c, refs: byName[name], had: map[storage.OID]object{}, keeps: map[storage.OID]object{}})
+			targets = append(targets, &target{
+				change: other,
+				from:   c,
+				refs:   byName[name],
+				had:    map[storage.OID]object{},
+				keeps:  map[storage.OID]object{},
+			})
 		}
 		meant := s.resolve(ctx, c.Name, name, byName[name], targets)
 		targets = filter(targets, func(t *target) bool { return meant.Includes(t.Name) })

@@ -102,7 +102,12 @@ type Archive struct {
 
 // BackupLocation returns the archive of a <backup> section.
 func BackupLocation(b config.Backup) location.Location {
-	return location.Location{Kind: location.Archive, Target: b.URL, Options: location.Options{KeyFile: b.KeyFile, S3: b.S3}, Files: b.FileProcess}
+	return location.Location{
+		Kind:    location.Archive,
+		Target:  b.URL,
+		Options: location.Options{KeyFile: b.KeyFile, S3: b.S3},
+		Files:   b.FileProcess,
+	}
 }
 
 // OpenArchive opens an archive, and finds its end. contact bounds the wait for its first answer.

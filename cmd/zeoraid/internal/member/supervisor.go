@@ -154,11 +154,18 @@ func (s *Supervisor) describe(endpoint string) string {
 // Election returns the leader lock in that store. Its requests fail until the host may use the store, and its
 // warnings include those of the member.
 func (s *Supervisor) Election(name string, lease time.Duration, addresses *hostaddr.Cache) (cluster.Election, error) {
-	inner, err := etcd.New(etcd.Options{Cluster: name, Lease: lease, Dial: addresses.Dial, Describe: s.describe, GetEndpoints: s.currentEndpoints, GetTLS: func() *tls.Config {
-		config := s.tls.Clone()
-		config.ServerName = hostkey.NameFor(s.Store())
-		return config
-	}})
+	inner, err := etcd.New(etcd.Options{
+		Cluster:      name,
+		Lease:        lease,
+		Dial:         addresses.Dial,
+		Describe:     s.describe,
+		GetEndpoints: s.currentEndpoints,
+		GetTLS: func() *tls.Config {
+			config := s.tls.Clone()
+			config.ServerName = hostkey.NameFor(s.Store())
+			return config
+		},
+	})
 	return election{inner, s}, err
 }
 

@@ -224,7 +224,13 @@ func (m *Mirror) completeBlobs(ctx context.Context, log storage.Storage, place l
 func (m *Mirror) reportGaps(remaining []compare.BlobID, gaps staging.Gaps, job transfer.Job) error {
 	damaged := filter(remaining, func(id compare.BlobID) bool { return gaps[id] == staging.Damaged })
 	if len(damaged) > 0 && m.Chosen.archive == nil && slices.ContainsFunc(m.equals, (*Source).isOnRunningHost) {
-		return &storage.CorruptError{Storage: m.Chosen.place.Target, Offset: -1, OID: damaged[0].OID, TID: damaged[0].TID, Reason: "the blob fails its checksum"}
+		return &storage.CorruptError{
+			Storage: m.Chosen.place.Target,
+			Offset:  -1,
+			OID:     damaged[0].OID,
+			TID:     damaged[0].TID,
+			Reason:  "the blob fails its checksum",
+		}
 	}
 	for _, id := range remaining {
 		if gaps[id] == staging.Damaged {

@@ -62,10 +62,25 @@ func (p *Plan) listHistories(ctx context.Context) error {
 				continue
 			}
 			if s.hasData() && p.isUnserved(ctx, m, s) {
-				m.Histories = append(m.Histories, History{Source: s.String(), Last: s.Last, Missing: s.isBackup(), Command: p.offer(m, s), in: s, host: host})
+				m.Histories = append(m.Histories, History{
+					Source:  s.String(),
+					Last:    s.Last,
+					Missing: s.isBackup(),
+					Command: p.offer(m, s),
+					in:      s,
+					host:    host,
+				})
 			}
 			for _, t := range s.timelines[min(1, len(s.timelines)):] {
-				m.Histories = append(m.Histories, History{Source: s.String(), Run: t.Run, Last: t.Last, Missing: t.Undecided, Command: p.offerRun(m, s, t), in: s, host: host})
+				m.Histories = append(m.Histories, History{
+					Source:  s.String(),
+					Run:     t.Run,
+					Last:    t.Last,
+					Missing: t.Undecided,
+					Command: p.offerRun(m, s, t),
+					in:      s,
+					host:    host,
+				})
 			}
 		}
 	}
