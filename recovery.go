@@ -649,3 +649,28 @@ func (r *recovery) roles() map[*backend]MemberRole {
 	}
 	return roles
 }
+
+// needsOperator reports whether a comparison that failed with err would fail again on a retry.
+func needsOperator(err error) bool {
+	return errtype.Is[*DivergedError](err) || errtype.Is[*DifferenceError](err)
+}
+
+// errDoubtful is wrapped by the cause of a backend that may have diverged.
+var errDoubtful = errors.New("either outdated or diverged")
+
+// needsRollback reports whether a recovery with rollback would overcome err, and a plain one would not.
+func needsRollback(err error) bool {
+	if e, ok := errors.AsType[*DivergedError](err); ok {
+		return e.NeedsRollback
+	}
+	if e, ok := errors.AsType[*DifferenceError](err); ok {
+		return e.NeedsRollback
+	}
+	return errors.Is(err, errDoubtful)
+}
+
+// isTooDamagedToOpen reports whether err is the failure to open a damaged backend.
+func isTooDamagedToOpen(err error) bool {
+	failed, ok := errors.AsType[*BackendError](err)
+	return ok && failed.Op == "open" && errtype.Is[*CorruptError](failed)
+}
