@@ -121,6 +121,9 @@ func (t *Tenure) describe(ctx context.Context) error {
 	t.describing.Lock()
 	defer t.describing.Unlock()
 	me := t.r.Me()
+	if t.isRepeatingLocked() { // me may already have the digest of the next term
+		return nil
+	}
 	if !t.isServing() {
 		me.Failure = t.me.Failure
 	}

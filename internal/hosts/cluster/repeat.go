@@ -4,6 +4,7 @@ package cluster
 
 import (
 	"context"
+	"errors"
 	"fmt"
 )
 
@@ -19,6 +20,12 @@ func (t *Tenure) Repeat(ctx context.Context, decided func()) error {
 	decided()
 	t.end(&switchoverError{next: t.r.cfg.Host().Name, requested: true})
 	return nil
+}
+
+// isRepeatingLocked reports whether Repeat has ended the term. The caller holds t.describing.
+func (t *Tenure) isRepeatingLocked() bool {
+	to, ok := errors.AsType[*switchoverError](context.Cause(t.ctx))
+	return ok && to.next == t.me.Name
 }
 
 // LastLeader returns the leader or, while there is none, that of the last term, as of the latest poll.
