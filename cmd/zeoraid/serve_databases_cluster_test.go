@@ -253,6 +253,21 @@ func TestStandbyFollowsALeaderThatWasLostInTheNextTerm(t *testing.T) {
 	wantRootOf(t, c.ports["two zeo"], "shop", "imported")
 }
 
+// Host one no longer exports the backend that host two needs, and cannot lead with its new file.
+func TestRemovalCompletesIfTheLeaderRestartsInsteadOfTheReload(t *testing.T) {
+	c := newHostedCluster(t, 155)
+	c.installShop("start-quorum 2")
+	c.reload("one", exitClean, "add storage shop")
+	c.awaitShop("two", true)
+	writeText(t, c.conf, c.base)
+	c.one.stop()
+	c.two.awaitLog("takeover started")
+	c.startOne()
+	c.awaitShop("two", false)
+	c.awaitShop("one", false)
+	c.wantFree("one", "two")
+}
+
 // A term that does not start would end the service of the healthy databases.
 func TestClusterChangesNoDatabasesUnlessANewTermCanStart(t *testing.T) {
 	c := newHostedCluster(t, 149)

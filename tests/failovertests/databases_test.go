@@ -63,7 +63,6 @@ func (s *site) completeChange() {
 	s.await(recoveryTimeout, "the databases of the files", func() error {
 		leader, st := s.leader()
 		if leader == nil {
-			s.restartIfBlockedByGuest()
 			return errors.New("no host leads")
 		}
 		if servesGuest(st) == s.hasGuest {
@@ -72,17 +71,6 @@ func (s *site) completeChange() {
 		_, err := leader.command("reload")
 		return errors.Join(err, errors.New("the leader had other databases"))
 	})
-}
-
-// restartIfBlockedByGuest follows the advice of a host that cannot open the guest database. That happens if the
-// others have restarted with the new file before a reload could remove it.
-func (s *site) restartIfBlockedByGuest() {
-	for _, h := range s.replicas() {
-		if line, _ := h.statusLine(); !s.hasGuest && strings.Contains(line, "this host could not lead: storage "+guestDatabase) {
-			h.stop()
-			h.start()
-		}
-	}
 }
 
 // toggleGuest adds or removes the guest database despite earlier faults. After a refusal, it takes the edit back.

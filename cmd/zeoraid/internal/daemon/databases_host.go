@@ -270,6 +270,27 @@ func (h *host) followDatabases(ctx context.Context) {
 	}
 }
 
+// removalByRestarts returns this host's file if it only removes mirrors, and all other running hosts have restarted with
+// it. They no longer export those mirrors, and cannot lead with their digest, so no host would serve. Otherwise it returns nil.
+func (h *host) removalByRestarts() *config.Config {
+	others := slices.DeleteFunc(slices.Clone(h.runner.Status().Hosts), func(v cluster.Host) bool { return v.Name == h.name })
+	allHave := func(cfg *config.Config) bool {
+		digest := sortedDigest(cfg)
+		return !slices.ContainsFunc(others, func(v cluster.Host) bool { return v.SortedConfig != digest })
+	}
+	if allHave(h.cfg.Load()) { // the usual case, which must not wait for the disk with the file
+		return nil
+	}
+	file, err := h.loadDatabases(allHave)
+	if err != nil {
+		return nil
+	}
+	if change := changedDatabases(h.cfg.Load(), file); len(change.removed) == 0 || len(change.added) > 0 {
+		return nil
+	}
+	return file
+}
+
 // awaitNextTerm implements [opening.PendingError] after step 3.
 func (c *changer) awaitNextTerm(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, c.Started.TakeOverPatience())
