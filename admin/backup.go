@@ -53,7 +53,9 @@ func backupMetrics() []metric[Backup] {
 	}
 	const gauge = prometheus.GaugeValue
 	return []metric[Backup]{
-		def(gauge, "failing", "1 while the archiver cannot open, write or read.", func(b Backup) (float64, bool) { return boolValue(b.State == BackupFailing), true }),
+		def(gauge, "failing", "1 while the archiver cannot open, write or read.", func(b Backup) (float64, bool) {
+			return boolValue(b.State == BackupFailing), true
+		}),
 		def(gauge, "lag_seconds", "Time for which the oldest commit that is not archived has been waiting; 0 if there is none.", func(b Backup) (float64, bool) {
 			return b.Lag.Seconds(), true
 		}),
@@ -66,7 +68,9 @@ func backupMetrics() []metric[Backup] {
 		def(gauge, "verified_timestamp_seconds", "Unix time of the last verified restore; absent if there was none.", func(b Backup) (float64, bool) {
 			return unixSeconds(b.Verified), !b.Verified.IsZero()
 		}),
-		def(prometheus.CounterValue, "uploaded_bytes_total", "Bytes written to the archive.", func(b Backup) (float64, bool) { return float64(b.UploadedBytes), true }),
+		def(prometheus.CounterValue, "uploaded_bytes_total", "Bytes written to the archive.", func(b Backup) (float64, bool) {
+			return float64(b.UploadedBytes), true
+		}),
 	}
 }
 

@@ -68,7 +68,8 @@ func (s *Server) recordGrowth() {
 	save := func(name string, log *growthLog) {
 		err := log.Sync(s.ctx)
 		if err != nil && !failing[name] && s.ctx.Err() == nil {
-			s.cfg.Logger.Warn("cannot update the growth history", "mirror", name, "err", err, "hint", "only the chart on the web page is affected")
+			s.cfg.Logger.Warn("cannot update the growth history",
+				"mirror", name, "err", err, "hint", "only the chart on the web page is affected")
 		}
 		failing[name] = err != nil
 	}

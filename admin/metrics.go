@@ -187,7 +187,9 @@ func mirrorMetrics() []metric[raidstorage.Status] {
 		return typed(prometheus.GaugeValue, name, help, value)
 	}
 	catchUp := func(name, help string, value func(raidstorage.CatchUpStatus) float64) metric[raidstorage.Status] {
-		return typed(prometheus.CounterValue, "catch_up_"+name, help, func(s raidstorage.Status) (float64, bool) { return value(s.CatchUp), true })
+		return typed(prometheus.CounterValue, "catch_up_"+name, help, func(s raidstorage.Status) (float64, bool) {
+			return value(s.CatchUp), true
+		})
 	}
 	scrub := func(kind prometheus.ValueType, name, help string, value func(*raidstorage.ScrubStatus) float64) metric[raidstorage.Status] {
 		return typed(kind, "scrub_"+name, help, func(s raidstorage.Status) (float64, bool) {
@@ -198,11 +200,16 @@ func mirrorMetrics() []metric[raidstorage.Status] {
 		})
 	}
 	return []metric[raidstorage.Status]{
-		scrub(prometheus.GaugeValue, "running", "1 while a scrub (background verification) is running.", func(s *raidstorage.ScrubStatus) float64 { return boolValue(s.Running != nil) }),
-		scrub(prometheus.CounterValue, "runs_total", "Completed scrubs.", func(s *raidstorage.ScrubStatus) float64 { return float64(s.Runs) }),
-		scrub(prometheus.CounterValue, "bytes_total", "Bytes read by scrubs, counted for one backend.", func(s *raidstorage.ScrubStatus) float64 { return float64(s.Bytes) }),
-		scrub(prometheus.CounterValue, "findings_total", "Differences found by scrubs.", func(s *raidstorage.ScrubStatus) float64 { return float64(s.Findings) }),
-		scrub(prometheus.CounterValue, "repaired_total", "Differences repaired by scrubs.", func(s *raidstorage.ScrubStatus) float64 { return float64(s.Repaired) }),
+		scrub(prometheus.GaugeValue, "running", "1 while a scrub (background verification) is running.",
+			func(s *raidstorage.ScrubStatus) float64 { return boolValue(s.Running != nil) }),
+		scrub(prometheus.CounterValue, "runs_total", "Completed scrubs.",
+			func(s *raidstorage.ScrubStatus) float64 { return float64(s.Runs) }),
+		scrub(prometheus.CounterValue, "bytes_total", "Bytes read by scrubs, counted for one backend.",
+			func(s *raidstorage.ScrubStatus) float64 { return float64(s.Bytes) }),
+		scrub(prometheus.CounterValue, "findings_total", "Differences found by scrubs.",
+			func(s *raidstorage.ScrubStatus) float64 { return float64(s.Findings) }),
+		scrub(prometheus.CounterValue, "repaired_total", "Differences repaired by scrubs.",
+			func(s *raidstorage.ScrubStatus) float64 { return float64(s.Repaired) }),
 		typed(prometheus.GaugeValue, "scrub_last_end_timestamp_seconds", "Unix time at which the last scrub ended.", func(s raidstorage.Status) (float64, bool) {
 			if s.Scrub == nil || s.Scrub.Last == nil {
 				return 0, false
@@ -227,20 +234,33 @@ func mirrorMetrics() []metric[raidstorage.Status] {
 			}
 			return float64(n), true
 		}),
-		def("warnings", "Number of active warnings; zeoraid_warning lists them.", func(s raidstorage.Status) (float64, bool) { return float64(len(s.Warnings)), true }),
-		def("write_quorum", "Minimum number of backends that must store a commit.", func(s raidstorage.Status) (float64, bool) { return float64(s.WriteQuorum), true }),
-		def("membership_epoch", "Number of changes to the membership record.", func(s raidstorage.Status) (float64, bool) { return float64(s.Membership.Epoch), true }),
+		def("warnings", "Number of active warnings; zeoraid_warning lists them.", func(s raidstorage.Status) (float64, bool) {
+			return float64(len(s.Warnings)), true
+		}),
+		def("write_quorum", "Minimum number of backends that must store a commit.", func(s raidstorage.Status) (float64, bool) {
+			return float64(s.WriteQuorum), true
+		}),
+		def("membership_epoch", "Number of changes to the membership record.", func(s raidstorage.Status) (float64, bool) {
+			return float64(s.Membership.Epoch), true
+		}),
 		def("membership_changed_timestamp_seconds", "Unix time of the last change to the membership record.", func(s raidstorage.Status) (float64, bool) {
 			return unixSeconds(s.Membership.Time), !s.Membership.Time.IsZero()
 		}),
 		def("last_transaction_timestamp_seconds", "Unix time encoded in the tid of the last acknowledged transaction.", func(s raidstorage.Status) (float64, bool) {
 			return unixSeconds(s.LastTID.Time()), s.LastTID != 0
 		}),
-		def("packing", "1 while a pack is running or waiting to start.", func(s raidstorage.Status) (float64, bool) { return boolValue(s.Pack != nil), true }),
-		def("catch_up_waiting", "Commits currently delayed to let a resync catch up.", func(s raidstorage.Status) (float64, bool) { return float64(s.CatchUp.Waiting), true }),
-		catchUp("delayed_total", "Commits that were delayed to let a resync catch up.", func(c raidstorage.CatchUpStatus) float64 { return float64(c.Delayed) }),
-		catchUp("expired_total", "Commits that were delayed for the maximum time to let a resync catch up.", func(c raidstorage.CatchUpStatus) float64 { return float64(c.Expired) }),
-		catchUp("delay_seconds_total", "Total time for which commits were delayed to let a resync catch up.", func(c raidstorage.CatchUpStatus) float64 { return c.Delay.Seconds() }),
+		def("packing", "1 while a pack is running or waiting to start.", func(s raidstorage.Status) (float64, bool) {
+			return boolValue(s.Pack != nil), true
+		}),
+		def("catch_up_waiting", "Commits currently delayed to let a resync catch up.", func(s raidstorage.Status) (float64, bool) {
+			return float64(s.CatchUp.Waiting), true
+		}),
+		catchUp("delayed_total", "Commits that were delayed to let a resync catch up.",
+			func(c raidstorage.CatchUpStatus) float64 { return float64(c.Delayed) }),
+		catchUp("expired_total", "Commits that were delayed for the maximum time to let a resync catch up.",
+			func(c raidstorage.CatchUpStatus) float64 { return float64(c.Expired) }),
+		catchUp("delay_seconds_total", "Total time for which commits were delayed to let a resync catch up.",
+			func(c raidstorage.CatchUpStatus) float64 { return c.Delay.Seconds() }),
 	}
 }
 
@@ -249,7 +269,9 @@ func backendMetrics() []metric[raidstorage.BackendStatus] {
 		return metric[raidstorage.BackendStatus]{prometheus.NewDesc("zeoraid_backend_"+name, help, []string{"mirror", "backend"}, nil), kind, value}
 	}
 	counter := func(name, help string, value func(raidstorage.Counters) int64) metric[raidstorage.BackendStatus] {
-		return def(prometheus.CounterValue, name, help, func(b raidstorage.BackendStatus) (float64, bool) { return float64(value(b.Counters)), true })
+		return def(prometheus.CounterValue, name, help, func(b raidstorage.BackendStatus) (float64, bool) {
+			return float64(value(b.Counters)), true
+		})
 	}
 	return []metric[raidstorage.BackendStatus]{
 		def(prometheus.GaugeValue, "state_since_timestamp_seconds", "Unix time at which the backend entered its current state.", func(b raidstorage.BackendStatus) (float64, bool) {
@@ -279,7 +301,8 @@ func backendMetrics() []metric[raidstorage.BackendStatus] {
 			}
 			return *b.Checked, true
 		}),
-		counter("checksum_errors_total", "Checksum mismatches and read errors of the disk.", func(c raidstorage.Counters) int64 { return c.ChecksumErrors }),
+		counter("checksum_errors_total", "Checksum mismatches and read errors of the disk.",
+			func(c raidstorage.Counters) int64 { return c.ChecksumErrors }),
 		counter("loads_total", "Reads that the backend served.", func(c raidstorage.Counters) int64 { return c.Loads }),
 		counter("load_errors_total", "Reads that failed.", func(c raidstorage.Counters) int64 { return c.LoadErrors }),
 		counter("commits_total", "Transactions that the backend finished.", func(c raidstorage.Counters) int64 { return c.Commits }),
@@ -295,15 +318,19 @@ func diskMetrics() []metric[monitor.Room] {
 	}
 	return []metric[monitor.Room]{
 		def("size_bytes", "Size of the backend's records and blobs; absent if unknown.", monitor.Room.Size),
-		def("free_bytes", "Free space on the backend's disk that has the least; absent if unknown.", func(r monitor.Room) int64 { return r.Free }),
-		def("low_room", "1 while the backend's free disk space is below the warning threshold.", func(r monitor.Room) int64 { return int64(boolValue(r.Low != "")) }),
+		def("free_bytes", "Free space on the backend's disk that has the least; absent if unknown.",
+			func(r monitor.Room) int64 { return r.Free }),
+		def("low_room", "1 while the backend's free disk space is below the warning threshold.", func(r monitor.Room) int64 {
+			return int64(boolValue(r.Low != ""))
+		}),
 		def("free_inodes", "Free inodes on the backend's file system that has the fewest; absent if unknown or unlimited.", func(r monitor.Room) int64 {
 			if r.Inodes == 0 {
 				return -1
 			}
 			return r.FreeInodes
 		}),
-		def("disk_bytes", "Capacity of the backend's disk that has the least free space; absent if unknown.", func(r monitor.Room) int64 { return r.Disk }),
+		def("disk_bytes", "Capacity of the backend's disk that has the least free space; absent if unknown.",
+			func(r monitor.Room) int64 { return r.Disk }),
 	}
 }
 
@@ -313,15 +340,23 @@ func recoveryMetrics() []metric[*raidstorage.RecoveryProgress] {
 		return metric[progress]{prometheus.NewDesc("zeoraid_recovery_"+name, help, []string{"mirror", "backend"}, nil), prometheus.GaugeValue, value}
 	}
 	return []metric[progress]{
-		def("started_timestamp_seconds", "Unix time at which the current resync started.", func(p progress) (float64, bool) { return unixSeconds(p.Started), true }),
-		def("transactions", "Transactions copied by the current resync.", func(p progress) (float64, bool) { return float64(p.Transactions), true }),
+		def("started_timestamp_seconds", "Unix time at which the current resync started.", func(p progress) (float64, bool) {
+			return unixSeconds(p.Started), true
+		}),
+		def("transactions", "Transactions copied by the current resync.", func(p progress) (float64, bool) {
+			return float64(p.Transactions), true
+		}),
 		def("transactions_to_do", "Transactions that the current resync still has to copy; absent if unknown.", func(p progress) (float64, bool) {
 			return float64(p.TransactionsToDo), p.TransactionsToDo >= 0
 		}),
 		def("bytes", "Bytes copied by the current resync.", func(p progress) (float64, bool) { return float64(p.Bytes), true }),
-		def("bytes_to_do", "Bytes that the current resync still has to copy; absent if unknown.", func(p progress) (float64, bool) { return float64(p.BytesToDo), p.BytesToDo >= 0 }),
+		def("bytes_to_do", "Bytes that the current resync still has to copy; absent if unknown.", func(p progress) (float64, bool) {
+			return float64(p.BytesToDo), p.BytesToDo >= 0
+		}),
 		def("bytes_per_second", "Average throughput of the current resync.", func(p progress) (float64, bool) { return p.Rate, true }),
-		def("left_seconds", "Estimated time until the current resync completes; absent if unknown.", func(p progress) (float64, bool) { return p.Left.Seconds(), p.Left > 0 }),
+		def("left_seconds", "Estimated time until the current resync completes; absent if unknown.", func(p progress) (float64, bool) {
+			return p.Left.Seconds(), p.Left > 0
+		}),
 	}
 }
 
@@ -333,15 +368,28 @@ func clusterMetrics() []metric[cluster.Status] {
 	}
 	gauge, counter := prometheus.GaugeValue, prometheus.CounterValue
 	return []metric[cluster.Status]{
-		def(gauge, "leading", "1 while this host is the leader and serves the mirrors.", func(s cluster.Status) float64 { return boolValue(s.Role == cluster.Leads) }),
-		def(gauge, "leader_known", "1 while this host knows of a leader, which may be this host.", func(s cluster.Status) float64 { return boolValue(s.Leader.Name != "") }),
-		def(gauge, "term", "Term number of the current leader; 0 if there is no leader.", func(s cluster.Status) float64 { return float64(s.Leader.Term) }),
-		def(gauge, "lease_left_seconds", "Time left on this host's leader lease, during which no other host can take over.", func(s cluster.Status) float64 { return s.LeaseLeft.Seconds() }),
+		def(gauge, "leading", "1 while this host is the leader and serves the mirrors.", func(s cluster.Status) float64 {
+			return boolValue(s.Role == cluster.Leads)
+		}),
+		def(gauge, "leader_known", "1 while this host knows of a leader, which may be this host.", func(s cluster.Status) float64 {
+			return boolValue(s.Leader.Name != "")
+		}),
+		def(gauge, "term", "Term number of the current leader; 0 if there is no leader.", func(s cluster.Status) float64 {
+			return float64(s.Leader.Term)
+		}),
+		def(gauge, "lease_left_seconds", "Time left on this host's leader lease, during which no other host can take over.",
+			func(s cluster.Status) float64 { return s.LeaseLeft.Seconds() }),
 		def(gauge, "cluster_hosts", "Cluster hosts that are online.", func(s cluster.Status) float64 { return float64(len(s.Hosts)) }),
 		def(gauge, "cluster_standbys", "Hosts eligible for failover: they are online and have the leader's configuration.", standbys),
-		def(counter, "take_overs_total", "Number of times that this host became the leader.", func(s cluster.Status) float64 { return float64(s.TakeOvers) }),
-		def(counter, "failovers_total", "Takeovers by this host that no operator had requested.", func(s cluster.Status) float64 { return float64(s.Failovers) }),
-		def(gauge, "take_over_seconds", "Duration of this host's last takeover, until it served clients.", func(s cluster.Status) float64 { return s.TookOver.Seconds() }),
+		def(counter, "take_overs_total", "Number of times that this host became the leader.", func(s cluster.Status) float64 {
+			return float64(s.TakeOvers)
+		}),
+		def(counter, "failovers_total", "Takeovers by this host that no operator had requested.", func(s cluster.Status) float64 {
+			return float64(s.Failovers)
+		}),
+		def(gauge, "take_over_seconds", "Duration of this host's last takeover, until it served clients.", func(s cluster.Status) float64 {
+			return s.TookOver.Seconds()
+		}),
 		def(counter, "etcd_errors_total", "Failed etcd requests from this host.",
 			func(s cluster.Status) float64 { return float64(s.ElectionErrors) }),
 	}

@@ -33,19 +33,32 @@ func newZEOMetrics(clock func() time.Time) (m zeoMetrics) {
 	m.everywhere = []metric[zeoserver.Status]{
 		def(gauge, "connections", "Connected clients.", func(s zeoserver.Status) float64 { return float64(s.Connections) }),
 		def(counter, "loads_total", "Loads by clients.", func(s zeoserver.Status) float64 { return float64(s.Loads) }),
-		def(counter, "read_ahead_sent_objects_total", "Objects sent to clients before they asked for them.", func(s zeoserver.Status) float64 { return float64(s.ReadAhead.Sent) }),
-		def(counter, "read_ahead_sent_bytes_total", "Bytes of the objects sent ahead.", func(s zeoserver.Status) float64 { return float64(s.ReadAhead.SentBytes) }),
-		def(counter, "read_ahead_used_objects_total", "Objects sent ahead that clients have reported as used.", func(s zeoserver.Status) float64 { return float64(s.ReadAhead.Used) }),
-		def(counter, "read_ahead_used_bytes_total", "Bytes of the used objects.", func(s zeoserver.Status) float64 { return float64(s.ReadAhead.UsedBytes) }),
-		def(counter, "commits_total", "Transactions finished.", func(s zeoserver.Status) float64 { return float64(s.Commits - s.Standby.ForwardedCommits) }),
-		def(gauge, "start_timestamp_seconds", "Unix time at which the ZEO server started.", func(s zeoserver.Status) float64 { return unixSeconds(s.Start) }),
+		def(counter, "read_ahead_sent_objects_total", "Objects sent to clients before they asked for them.",
+			func(s zeoserver.Status) float64 { return float64(s.ReadAhead.Sent) }),
+		def(counter, "read_ahead_sent_bytes_total", "Bytes of the objects sent ahead.", func(s zeoserver.Status) float64 {
+			return float64(s.ReadAhead.SentBytes)
+		}),
+		def(counter, "read_ahead_used_objects_total", "Objects sent ahead that clients have reported as used.",
+			func(s zeoserver.Status) float64 { return float64(s.ReadAhead.Used) }),
+		def(counter, "read_ahead_used_bytes_total", "Bytes of the used objects.", func(s zeoserver.Status) float64 {
+			return float64(s.ReadAhead.UsedBytes)
+		}),
+		def(counter, "commits_total", "Transactions finished.", func(s zeoserver.Status) float64 {
+			return float64(s.Commits - s.Standby.ForwardedCommits)
+		}),
+		def(gauge, "start_timestamp_seconds", "Unix time at which the ZEO server started.", func(s zeoserver.Status) float64 {
+			return unixSeconds(s.Start)
+		}),
 	}
 	m.leader = []metric[zeoserver.Status]{
 		def(counter, "stores_total", "Stores by clients.", func(s zeoserver.Status) float64 { return float64(s.Stores) }),
 		def(counter, "aborts_total", "Transactions aborted.", func(s zeoserver.Status) float64 { return float64(s.Aborts) }),
 		def(counter, "conflicts_total", "Conflicts reported to clients.", func(s zeoserver.Status) float64 { return float64(s.Conflicts) }),
-		def(counter, "prepared_total", "Votes that were prepared concurrently.", func(s zeoserver.Status) float64 { return float64(s.Prepared) }),
-		def(counter, "conflicts_resolved_total", "Conflicts that were resolved.", func(s zeoserver.Status) float64 { return float64(s.ConflictsResolved) }),
+		def(counter, "prepared_total", "Votes that were prepared concurrently.",
+			func(s zeoserver.Status) float64 { return float64(s.Prepared) }),
+		def(counter, "conflicts_resolved_total", "Conflicts that were resolved.", func(s zeoserver.Status) float64 {
+			return float64(s.ConflictsResolved)
+		}),
 		def(gauge, "active_transactions", "Transactions in progress.", func(s zeoserver.Status) float64 { return float64(s.ActiveTxns) }),
 		def(gauge, "waiting", "Votes waiting for the commit lock.", func(s zeoserver.Status) float64 { return float64(s.Waiting) }),
 		def(gauge, "lock_time_seconds", "Time for which the current holder has held the commit lock; 0 if the lock is free.", func(s zeoserver.Status) float64 {
@@ -56,9 +69,12 @@ func newZEOMetrics(clock func() time.Time) (m zeoMetrics) {
 		}),
 	}
 	m.cluster = []metric[zeoserver.Status]{
-		def(counter, "local_loads_total", "Objects that this host read from its own backend as a standby, including those read ahead.", func(s zeoserver.Status) float64 { return float64(s.Standby.LocalLoads) }),
-		def(counter, "forwarded_loads_total", "Loads that this host forwarded to the leader, which counts them too.", func(s zeoserver.Status) float64 { return float64(s.Standby.ForwardedLoads) }),
-		def(counter, "forwarded_commits_total", "Transactions that this host's clients committed through the leader.", func(s zeoserver.Status) float64 { return float64(s.Standby.ForwardedCommits) }),
+		def(counter, "local_loads_total", "Objects that this host read from its own backend as a standby, including those read ahead.",
+			func(s zeoserver.Status) float64 { return float64(s.Standby.LocalLoads) }),
+		def(counter, "forwarded_loads_total", "Loads that this host forwarded to the leader, which counts them too.",
+			func(s zeoserver.Status) float64 { return float64(s.Standby.ForwardedLoads) }),
+		def(counter, "forwarded_commits_total", "Transactions that this host's clients committed through the leader.",
+			func(s zeoserver.Status) float64 { return float64(s.Standby.ForwardedCommits) }),
 	}
 	m.serving = prometheus.NewDesc("zeoraid_serving", "1 while this host serves clients, as the leader or as a standby.", nil, nil)
 	return m

@@ -47,7 +47,9 @@ func (s *Server) disable(q *request) {
 }
 
 func (s *Server) demote(q *request) {
-	s.withdraw(q, q.backend+" is demoted and no longer counts toward the write quorum", func(ctx context.Context) error { return q.mirror.Demote(ctx, q.backend) })
+	s.withdraw(q, q.backend+" is demoted and no longer counts toward the write quorum", func(ctx context.Context) error {
+		return q.mirror.Demote(ctx, q.backend)
+	})
 }
 
 // withdraw runs an operation that takes a backend out of the quorum. done is its success message.

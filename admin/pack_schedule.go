@@ -65,7 +65,9 @@ func packScheduleMetrics() []metric[*autopack.Status] {
 		return metric[*autopack.Status]{prometheus.NewDesc("zeoraid_scheduled_pack_"+name, help, []string{"mirror"}, nil), prometheus.GaugeValue, value}
 	}
 	return []metric[*autopack.Status]{
-		def("failing", "1 while the mirror has the warning scheduled-pack.", func(s *autopack.Status) (float64, bool) { return boolValue(s.Failing), true }),
+		def("failing", "1 while the mirror has the warning scheduled-pack.", func(s *autopack.Status) (float64, bool) {
+			return boolValue(s.Failing), true
+		}),
 		def("last_success_timestamp_seconds", "Unix time at which the last successful run ended; absent if there was none.", func(s *autopack.Status) (float64, bool) {
 			return unixSeconds(s.LastSuccess), !s.LastSuccess.IsZero()
 		}),

@@ -365,7 +365,8 @@ func (s *Server) recordJob(j *job) {
 	case errors.Is(j.err, errScanCanceled):
 		r.addEvent(at, present.Neutral, "Usage scan canceled")
 	case f != nil && j.key.backend != "":
-		r.addEvent(at, present.Warn, fmt.Sprintf("%s %s failed: %s", capitalize(string(j.key.op)), j.key.backend, trimReason(j.key.backend, f.Text)))
+		r.addEvent(at, present.Warn, fmt.Sprintf("%s %s failed: %s",
+			capitalize(string(j.key.op)), j.key.backend, trimReason(j.key.backend, f.Text)))
 	case f != nil:
 		r.addEvent(at, present.Warn, fmt.Sprintf("%s failed: %s", capitalize(string(j.key.op)), f.Text))
 	case j.key.op == OpPack:

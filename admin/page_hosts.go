@@ -37,7 +37,8 @@ func clusterViewOf(st Status, mirrors []mirrorView, clients *clientCounts) *clus
 	v := &clusterView{Tone: present.OK, Head: "Host " + plain(c.Leader) + " is the leader", Hosts: hostViews(c, mirrors, clients)}
 	switch cluster.Role(c.Role) {
 	case cluster.Leads:
-		v.Lead = fmt.Sprintf("Host %s has been the leader for %s, in term %d.", plain(c.Leader), present.Duration(st.Time.Sub(c.Led)), c.Term)
+		v.Lead = fmt.Sprintf("Host %s has been the leader for %s, in term %d.",
+			plain(c.Leader), present.Duration(st.Time.Sub(c.Led)), c.Term)
 		if c.NoFailover == "" {
 			v.Lead += " Commits would resume without it."
 		}

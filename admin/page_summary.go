@@ -87,7 +87,8 @@ func growthViewOf(m Mirror, sizes []sizeSample) *growthView {
 		}
 		if days := float64(b.FreeBytes) / perDay; days < soonest {
 			soonest = days
-			v.Forecast = fmt.Sprintf("If the trend continues, the disk of backend %s is full in about %s.", plain(b.Name), present.Duration(time.Duration(days*float64(day))))
+			v.Forecast = fmt.Sprintf("If the trend continues, the disk of backend %s is full in about %s.",
+				plain(b.Name), present.Duration(time.Duration(days*float64(day))))
 		}
 	}
 	return v

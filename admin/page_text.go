@@ -50,7 +50,8 @@ func headline(m Mirror, hosts map[string]ClusterHost) (t present.Tone, head, lea
 	case m.Blocked != "":
 		lead = capitalize(plain(m.Blocked)) + ". Reads still work. Commits resume as soon as this is fixed."
 	case len(synced) < m.WriteQuorum:
-		lead = fmt.Sprintf("The write quorum is %d, but only %s %s in sync. Reads still work.", m.WriteQuorum, nameBackends(synced), are(len(synced)))
+		lead = fmt.Sprintf("The write quorum is %d, but only %s %s in sync. Reads still work.",
+			m.WriteQuorum, nameBackends(synced), are(len(synced)))
 	default:
 		lead = capitalize(plain(m.Reason)) + ". " + resolutionHint(m)
 	}
@@ -133,7 +134,8 @@ func notesOf(m Mirror, vc viewContext) (all []string) {
 		if background && m.Scrub.Last.Ended.Equal(vc.verdict.Ended) {
 			more = "details"
 		}
-		all = append(all, fmt.Sprintf("Last verification: %s. For details, run: %s", plain(vc.verdict.differences().Text), plain(vc.target.Command(more))))
+		all = append(all, fmt.Sprintf("Last verification: %s. For details, run: %s",
+			plain(vc.verdict.differences().Text), plain(vc.target.Command(more))))
 	}
 	if background && len(m.Scrub.Last.Unread) > 0 {
 		if f := m.Scrub.Last.differences(); f.Kind == KindFailed {
@@ -149,7 +151,8 @@ func notesOf(m Mirror, vc viewContext) (all []string) {
 		all = append(all, fmt.Sprintf("Commits may be delayed briefly to let backend %s catch up.", plain(c.Backend)))
 	}
 	if names := m.Membership.Unpacked; len(names) > 0 && m.Pack == nil {
-		all = append(all, fmt.Sprintf("%s %s not yet packed to the same point as the other backends. The next pack corrects this.", capitalize(plain(nameBackends(names))), are(len(names))))
+		all = append(all, fmt.Sprintf("%s %s not yet packed to the same point as the other backends. The next pack corrects this.",
+			capitalize(plain(nameBackends(names))), are(len(names))))
 	}
 	return all
 }

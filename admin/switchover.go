@@ -104,7 +104,8 @@ func (w *switchover) checkMirrors(st Status) (done bool, failure string) {
 		case !settled:
 			return false, ""
 		case !slices.Contains(w.failed, m.Name):
-			return false, fmt.Sprintf("host %s is the leader, but mirror %s accepts no commits: %s", st.Cluster.Host, m.Name, cmp.Or(m.Blocked, m.Reason))
+			return false, fmt.Sprintf("host %s is the leader, but mirror %s accepts no commits: %s",
+				st.Cluster.Host, m.Name, cmp.Or(m.Blocked, m.Reason))
 		}
 	}
 	return true, ""

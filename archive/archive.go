@@ -149,10 +149,13 @@ func (a *Archive) loadHeader(ctx context.Context, h *header) error {
 	if err != nil {
 		return err
 	}
-	a.header = document{key: headerKey, copies: slices.DeleteFunc(objects, func(o Object) bool { return !strings.HasSuffix(o.Key, copySuffix) })}
+	a.header = document{key: headerKey, copies: slices.DeleteFunc(objects, func(o Object) bool {
+		return !strings.HasSuffix(o.Key, copySuffix)
+	})}
 	if a.isNewerHeader(data) {
 		_ = json.Unmarshal(data, h) // for the version
-		return newError(ErrVersion, "upgrade zeoraid", "format version %d is newer than this release supports (%d)", h.Version, formatVersion)
+		return newError(ErrVersion, "upgrade zeoraid",
+			"format version %d is newer than this release supports (%d)", h.Version, formatVersion)
 	}
 	if data != nil {
 		a.header.original.Key = headerKey

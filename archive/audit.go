@@ -137,7 +137,8 @@ func (s *session) repairBlob(ctx context.Context, use blobUse) (repaired bool, e
 	copies := s.compareCopies(ctx, use)
 	if copies.same == nil {
 		if copies.changed() && copies.failure == nil {
-			s.log.Error("blob has no intact copy in the archive or the database; the next base stores the database's", "key", use.Key, "oid", use.OID, "tid", use.TID.tid())
+			s.log.Error("blob has no intact copy in the archive or the database; the next base stores the database's",
+				"key", use.Key, "oid", use.OID, "tid", use.TID.tid())
 		}
 		return false, copies.failure
 	}

@@ -171,7 +171,8 @@ func hasObjection(objects []Object, prefix, suffix string) bool {
 func (c *Claim) checkObjection(ctx context.Context) error {
 	objects, err := c.a.list(ctx, claimPrefix)
 	if hasObjection(objects, c.scope, "") {
-		return newError(ErrForeign, runningHint, "archive %s belongs to a server that still runs: %s", c.a.Name(), describeOwner(c.owner.Source, c.owner.Host))
+		return newError(ErrForeign, runningHint, "archive %s belongs to a server that still runs: %s",
+			c.a.Name(), describeOwner(c.owner.Source, c.owner.Host))
 	}
 	return err
 }

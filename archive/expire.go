@@ -307,7 +307,8 @@ func (a *Archive) checkLostBlobs(ctx context.Context, sv *survey) error {
 	}
 	known, err := a.indexBlobs(ctx, sv, sv.timelines[0], stored)
 	if err == nil && known.recovered {
-		err = newError(nil, "the server writes a new base with it within a day", "the earlier bases are kept: only they have a blob that is still in use")
+		err = newError(nil, "the server writes a new base with it within a day",
+			"the earlier bases are kept: only they have a blob that is still in use")
 	}
 	return err
 }

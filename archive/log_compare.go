@@ -178,7 +178,9 @@ func judge(ctx context.Context, source storage.Storage, archived outline) (v ver
 		if d > v.difference {
 			v.difference, v.backend = d, name
 		}
-		isRepeated := slices.ContainsFunc(dissent, func(other outline) bool { return o.sameMeta(other) && maps.Equal(o.records, other.records) })
+		isRepeated := slices.ContainsFunc(dissent, func(other outline) bool {
+			return o.sameMeta(other) && maps.Equal(o.records, other.records)
+		})
 		v.confirmed = v.confirmed || isRepeated || d == reshaped && len(backends) == 1
 		dissent = append(dissent, o)
 	}

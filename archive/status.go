@@ -294,7 +294,8 @@ func (st *state) alertsLocked(s Status) (alerts []Alert) {
 	}
 	add(AlertDamaged, st.damage)
 	if s.LostBlobs > 0 {
-		add(AlertLostBlobs, newError(nil, `"zeoraid verify" lists them`, "the backup lacks %s that the database has lost", present.Count(s.LostBlobs, "blob", "blobs")))
+		add(AlertLostBlobs, newError(nil, `"zeoraid verify" lists them`,
+			"the backup lacks %s that the database has lost", present.Count(s.LostBlobs, "blob", "blobs")))
 	}
 	add(AlertBlobsDiffer, st.differing)
 	add(AlertClones, st.clones)

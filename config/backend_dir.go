@@ -48,7 +48,8 @@ func (m *Mirror) createBackendDir(backend Storage) error {
 	case !ended:
 		return fmt.Errorf("create directory %s of backend %s: its disk does not respond", dir, backend.Name)
 	case errors.Is(err, fs.ErrPermission):
-		return fmt.Errorf("create directory of backend %s: %w; mount its disk, and run as root: install -d -o %d %s", backend.Name, err, os.Geteuid(), plaintext.Typed(dir))
+		return fmt.Errorf("create directory of backend %s: %w; mount its disk, and run as root: install -d -o %d %s",
+			backend.Name, err, os.Geteuid(), plaintext.Typed(dir))
 	case err != nil:
 		return fmt.Errorf("create directory of backend %s: %w", backend.Name, err)
 	}

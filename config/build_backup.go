@@ -139,7 +139,8 @@ func (v Backup) conflict(others []Backup, used []string, resolve func(string) st
 	place := v.place(resolve)
 	for _, other := range others {
 		if p := other.place(resolve); within(place, p) || within(p, place) {
-			return fmt.Sprintf("its url overlaps that of backup %s in line %d; each backup needs an archive of its own", quote(other.Name), other.Pos.Line)
+			return fmt.Sprintf("its url overlaps that of backup %s in line %d; each backup needs an archive of its own",
+				quote(other.Name), other.Pos.Line)
 		}
 	}
 	if v.KeyFile != "" && within(resolve(v.KeyFile), place) {

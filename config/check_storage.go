@@ -125,7 +125,8 @@ func checkLeftByRoot(dir string) error {
 	entries, _ := os.ReadDir(dir) // readState has checked it
 	for _, e := range entries {
 		if info, err := e.Info(); err == nil && owner(info) == 0 && info.Mode()&0o004 == 0 && !portablefs.IsSystemEntry(e.Name()) {
-			return fmt.Errorf("%s belongs to root, so the directory's owner cannot use it; run: chown -R %d %s", quote(e.Name()), owner(parent), plaintext.Typed(dir))
+			return fmt.Errorf("%s belongs to root, so the directory's owner cannot use it; run: chown -R %d %s",
+				quote(e.Name()), owner(parent), plaintext.Typed(dir))
 		}
 	}
 	return nil

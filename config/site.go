@@ -57,7 +57,8 @@ func (c *Config) siteFaults() (all []Fault) {
 			case indexOf(c.Storages, d.Storage) < 0:
 				add(d.Pos, "the second word must be one of: "+strings.Join(c.storageNames(), ", "), "database: there is no storage %s", quote(d.Storage))
 			case first < j:
-				add(d.Pos, "", "database: the site has two databases named %s, the first in line %d", quote(d.Name), site.Databases[first].Pos.Line)
+				add(d.Pos, "", "database: the site has two databases named %s, the first in line %d",
+					quote(d.Name), site.Databases[first].Pos.Line)
 			case isTaken:
 				hint := ""
 				if !slices.ContainsFunc(site.Databases[:j], func(other Database) bool { return other.Storage == d.Storage }) {

@@ -110,7 +110,8 @@ func (s *Storage) saveOldSums(ctx context.Context, src *source) {
 		err = dir.SyncDir(old)
 	}
 	if err != nil {
-		s.log.Warn("failed to save the block checksums", "backend", s.path, "path", old, "err", errors.Join(err, vfs.RemoveIfExists(dir, temp)))
+		s.log.Warn("failed to save the block checksums",
+			"backend", s.path, "path", old, "err", errors.Join(err, vfs.RemoveIfExists(dir, temp)))
 	}
 }
 

@@ -259,7 +259,8 @@ func (s *Storage) recoverJournal() {
 			outcome += fmt.Sprintf("; the repair journal was left in place (%v)", err)
 		}
 	}
-	s.log.Warn("found a record repair interrupted by a crash", "backend", s.path, "oid", n.oid, "tid", n.tid, "kept", kept, "outcome", outcome)
+	s.log.Warn("found a record repair interrupted by a crash",
+		"backend", s.path, "oid", n.oid, "tid", n.tid, "kept", kept, "outcome", outcome)
 }
 
 // replayJournal rewrites a partially repaired record. It describes the outcome and reports whether

@@ -145,7 +145,8 @@ func (r *logReader) scanOrder() error {
 		return err
 	}
 	if r.end > indexsaver.DefaultAfter {
-		r.s.log.Info("scanning all transaction ids: the index does not record whether they are in order", "backend", r.s.path, "bytes", r.end)
+		r.s.log.Info("scanning all transaction ids: the index does not record whether they are in order",
+			"backend", r.s.path, "bytes", r.end)
 	}
 	st, renumbered, err := r.readOrder(r.end)
 	switch {

@@ -262,7 +262,8 @@ func (s *Storage) Check(ctx context.Context) error {
 func (s *Storage) recordLossLocked(c *conn) {
 	if s.lost == nil {
 		s.lost = &DisconnectedError{Server: c.server,
-			Err: fmt.Errorf("connection lost at %s; the server's state may have changed since: %w", time.Now().UTC().Format("2006-01-02 15:04:05 UTC"), c.failure())}
+			Err: fmt.Errorf("connection lost at %s; the server's state may have changed since: %w",
+				time.Now().UTC().Format("2006-01-02 15:04:05 UTC"), c.failure())}
 	}
 }
 

@@ -96,7 +96,8 @@ func (f *gateways) expireVotesLocked(l *gatewayLink, after time.Duration) {
 		f.mu.Lock()
 		defer f.mu.Unlock()
 		if s := l.session; s.link == l && len(s.votes) > 0 {
-			l.feed.logger().Warn("aborted the votes of a gateway that has not returned", "storage", l.feed.store.name, "votes", len(s.votes), "after", after)
+			l.feed.logger().Warn("aborted the votes of a gateway that has not returned",
+				"storage", l.feed.store.name, "votes", len(s.votes), "after", after)
 			s.abortVotesLocked(everyVote)
 		}
 	})

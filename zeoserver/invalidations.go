@@ -57,7 +57,9 @@ func (q *invalidationQueue) reset(tid storage.TID) {
 
 // has reports whether the queue contains tid.
 func (q *invalidationQueue) has(tid storage.TID) bool {
-	_, found := slices.BinarySearchFunc(q.entries, tid, func(e storage.Invalidation, tid storage.TID) int { return cmp.Compare(e.TID, tid) })
+	_, found := slices.BinarySearchFunc(q.entries, tid, func(e storage.Invalidation, tid storage.TID) int {
+		return cmp.Compare(e.TID, tid)
+	})
 	return found
 }
 

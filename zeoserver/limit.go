@@ -76,5 +76,7 @@ func (s *Server) configuredName(name string) string {
 
 // storageNames returns the sorted names of the storages that the client may know of.
 func (c *conn) storageNames() []string {
-	return slices.DeleteFunc(slices.Sorted(maps.Keys(c.srv.storages())), func(name string) bool { return !c.credentials.limit.Reaches(name) })
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(c.srv.storages())), func(name string) bool {
+		return !c.credentials.limit.Reaches(name)
+	})
 }

@@ -50,7 +50,8 @@ type removedReference struct {
 // refuse prepares the retry of t, and returns a read conflict, which makes ZODB drop the removed object from
 // its caches. The caller holds the exclusive commit lock, and has no vote on the storage.
 func (t *txn) refuse(ctx context.Context, ref *removedReference) error {
-	t.c.logger().Warn("refused a reference to an object that a restore or a pack has removed", "storage", t.c.store.name, "oid", ref.oid.String())
+	t.c.logger().Warn("refused a reference to an object that a restore or a pack has removed",
+		"storage", t.c.store.name, "oid", ref.oid.String())
 	if err := t.renew(ctx, ref); err != nil {
 		t.c.logger().Warn("cannot prepare the retry of a refused transaction", "storage", t.c.store.name, "err", err)
 	}

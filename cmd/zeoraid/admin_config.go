@@ -130,7 +130,8 @@ func (f *adminFlags) tokenHint(err error, hint string) string {
 	failure, refused := errors.AsType[*admin.Failure](err)
 	if s := f.configured(); refused && failure.Kind == admin.KindForbidden && s.tokenErr != nil {
 		// Without the advice to create a token, which the running server would not know.
-		return fmt.Sprintf("run the command as a user who can read the token-file of %s: %v", s.path, cmp.Or(errors.Unwrap(s.tokenErr), s.tokenErr))
+		return fmt.Sprintf("run the command as a user who can read the token-file of %s: %v",
+			s.path, cmp.Or(errors.Unwrap(s.tokenErr), s.tokenErr))
 	}
 	return hint
 }

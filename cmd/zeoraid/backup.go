@@ -282,7 +282,8 @@ func (e env) backupAdopt(ctx context.Context, args []string) int {
 	timelines, _ := a.Timelines(ctx) // only for the warning
 	for _, t := range timelines {
 		if t.Undecided {
-			e.warn(f.set.Name(), fmt.Sprintf("this accepts the loss of commits in run %s, up to %s, which then expire", t.Run, admin.TID(t.Last).Dated()))
+			e.warn(f.set.Name(), fmt.Sprintf("this accepts the loss of commits in run %s, up to %s, which then expire",
+				t.Run, admin.TID(t.Last).Dated()))
 		}
 	}
 	if !e.confirm(ctx, yes, "This lets another mirror take over "+a.Name()+". The history of its present owner then expires.") {
@@ -325,7 +326,8 @@ func (e env) backupExpire(ctx context.Context, args []string) int {
 	e.warn("zeoraid backup expire", report.Postponed)
 	merges := ""
 	if report.Merged+report.Replaced > 0 {
-		merges = fmt.Sprintf("; merged %s, and removed %d that were merged earlier", plural(report.Merged, "segment", "segments"), report.Replaced)
+		merges = fmt.Sprintf("; merged %s, and removed %d that were merged earlier",
+			plural(report.Merged, "segment", "segments"), report.Replaced)
 	}
 	return e.archiveResult(&f, err, report, "%s %s, %s%s", verb, plural(report.Objects, "object", "objects"), plaintext.Size(report.Bytes), merges)
 }

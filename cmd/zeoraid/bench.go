@@ -294,7 +294,8 @@ func newBenchRow(work loadgen.Work, results []loadgen.Result) benchRow {
 func (e env) benchLine(row benchRow) {
 	what := fmt.Sprintf("%s, %s, %d in flight", row.Work, plural(int64(row.Connections), "connection", "connections"), row.InFlight)
 	if row.Objects > 0 {
-		what = fmt.Sprintf("%s of %s, %s", row.Work, plural(int64(row.Objects), "object", "objects"), plural(int64(row.Connections), "client", "clients"))
+		what = fmt.Sprintf("%s of %s, %s",
+			row.Work, plural(int64(row.Objects), "object", "objects"), plural(int64(row.Connections), "client", "clients"))
 	}
 	fmt.Fprintf(e.stdout, "%-36s %9.0f/s  p50 %7.0f us  p99 %7.0f us", what, row.PerSecond, row.P50Micros, row.P99Micros)
 	if row.Ratio > 0 {

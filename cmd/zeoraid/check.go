@@ -70,7 +70,8 @@ func (e env) check(ctx context.Context, args []string) int {
 		if len(r.Errors) > 0 {
 			verdict = "invalid"
 		}
-		printLine(e.stdout, "%s is %s: %s, %s", path, verdict, present.Count(len(r.Errors), "error", "errors"), present.Count(len(r.Warnings), "warning", "warnings"))
+		printLine(e.stdout, "%s is %s: %s, %s",
+			path, verdict, present.Count(len(r.Errors), "error", "errors"), present.Count(len(r.Warnings), "warning", "warnings"))
 	}
 	return status
 }

@@ -86,7 +86,8 @@ func (e env) printBlockers(f *adminFlags, list *admin.Clients) {
 			continue
 		}
 		fmt.Fprintln(e.stdout)
-		printLine(e.stdout, "client %v has held the commit lock for %s; %s", c, present.Duration(list.Time.Sub(c.Since)), plural(int64(c.Blocking), "client is waiting", "clients are waiting"))
+		printLine(e.stdout, "client %v has held the commit lock for %s; %s",
+			c, present.Duration(list.Time.Sub(c.Since)), plural(int64(c.Blocking), "client is waiting", "clients are waiting"))
 		printLine(e.stdout, "  transaction: %s", describeTxn(c.User, c.Description))
 		if c.State == zeoserver.ClientVoted || c.State == zeoserver.ClientResolving {
 			printLine(e.stdout, "  to abort it: %s", f.target().Command("disconnect", c.ID))

@@ -51,7 +51,8 @@ func (e env) conflicts(ctx context.Context, args []string) int {
 
 func (e env) printConflicts(s admin.StorageConflicts, now time.Time, verbose bool) {
 	total := s.Failed + s.Read + s.Merged + s.Resolved
-	printLine(e.stdout, "storage %s: %s and %s since %s", s.Name, plural(s.Commits, "commit", "commits"), plural(total, "conflict", "conflicts"), formatTime(s.Since))
+	printLine(e.stdout, "storage %s: %s and %s since %s",
+		s.Name, plural(s.Commits, "commit", "commits"), plural(total, "conflict", "conflicts"), formatTime(s.Since))
 	if len(s.Objects) == 0 {
 		return
 	}
@@ -85,7 +86,8 @@ func (e env) printHotObject(o admin.HotObject, now time.Time, explain bool) {
 		if !explain {
 			break
 		}
-		printLine(e.stdout, "  %-8s  %s, %s ago from %s", x.Outcome, describeTxn(x.User, x.Description), present.Duration(now.Sub(x.Time)), x.Client)
+		printLine(e.stdout, "  %-8s  %s, %s ago from %s",
+			x.Outcome, describeTxn(x.User, x.Description), present.Duration(now.Sub(x.Time)), x.Client)
 		printLine(e.stdout, "  %8s  %s, transaction %v", "against", describeTxn(x.OtherUser, x.OtherDescription), x.OtherTID)
 	}
 }

@@ -251,5 +251,6 @@ func describeCopyProgress(r transfer.Result, elapsed time.Duration) string {
 	if r.Done > 0 {
 		percent = fmt.Sprintf("%.0f%%, ", r.Done*100)
 	}
-	return fmt.Sprintf("copying: %s%s, %s, at %s", percent, plaintext.Size(r.Bytes), present.Throughput(r.Bytes, elapsed), pointintime.Format(r.Last, time.Local))
+	return fmt.Sprintf("copying: %s%s, %s, at %s",
+		percent, plaintext.Size(r.Bytes), present.Throughput(r.Bytes, elapsed), pointintime.Format(r.Last, time.Local))
 }

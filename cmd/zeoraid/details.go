@@ -204,7 +204,8 @@ func (d details) lock(s admin.Served) string {
 	if s.LockedSince.IsZero() {
 		return "free"
 	}
-	text := fmt.Sprintf("held for %v, %s", max(0, d.now.Sub(s.LockedSince)).Round(time.Millisecond), plural(int64(s.Waiting), "vote waiting", "votes waiting"))
+	text := fmt.Sprintf("held for %v, %s",
+		max(0, d.now.Sub(s.LockedSince)).Round(time.Millisecond), plural(int64(s.Waiting), "vote waiting", "votes waiting"))
 	if s.LockHolder != "" {
 		text += "; the holder is client " + s.LockHolder
 	}

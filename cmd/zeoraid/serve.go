@@ -99,7 +99,9 @@ func (e env) serve(ctx context.Context, args []string) int {
 		return exitUnknown
 	}
 	exact := strings.Contains(f.force, "/")
-	unqualified := slices.DeleteFunc(strings.Split(f.force, ","), func(name string) bool { return name == "" || strings.Contains(name, "/") })
+	unqualified := slices.DeleteFunc(strings.Split(f.force, ","), func(name string) bool {
+		return name == "" || strings.Contains(name, "/")
+	})
 	f.force = "" // it applies to this start, not to reloads
 	return e.serveStatus(daemon.Run(ctx, daemon.Options{
 		Started: cfg, Load: load, Grace: f.grace, Adopt: f.adopt, Refound: f.refound, ForceExact: exact, UnqualifiedForce: unqualified,

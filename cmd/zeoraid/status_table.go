@@ -28,7 +28,8 @@ type statusTable struct {
 
 func (o statusTable) mirror(m admin.Mirror) {
 	inSync, full := countFull(m)
-	o.paragraph("", fmt.Sprintf("mirror %s is %s: %d of %s in sync", m.Name, m.Condition, inSync, present.Count(full, "backend", "backends")))
+	o.paragraph("", fmt.Sprintf("mirror %s is %s: %d of %s in sync",
+		m.Name, m.Condition, inSync, present.Count(full, "backend", "backends")))
 	fmt.Fprintln(o.w)
 	o.table(m)
 	explained := false

@@ -80,7 +80,8 @@ func (c *subtreeCommand) withSource(ctx context.Context, use func(subtree.Select
 	if source.Kind == location.Archive {
 		dir, remove, err := makeScratchDir(c.scratchDir)
 		if err != nil {
-			return subtree.Report{}, location.Refuse("specify a writable directory with -scratch-dir", "create a scratch directory: %w", err)
+			return subtree.Report{}, location.Refuse("specify a writable directory with -scratch-dir",
+				"create a scratch directory: %w", err)
 		}
 		defer remove()
 		source = location.Location{
@@ -135,7 +136,8 @@ func (c *subtreeCommand) fail(ctx context.Context, err error) int {
 // printReport prints r and returns the exit status. outcome says what happened to the objects.
 func (c *subtreeCommand) printReport(r subtree.Report, outcome string) int {
 	printLine(c.stdout, "object %v (%s) as of %s", c.selection.OID, cmp.Or(r.Class, "unknown class"), describeTID(r.State))
-	printLine(c.stdout, "%s with %s (%s) %s", plural(r.Objects, "object", "objects"), plural(r.Blobs, "blob", "blobs"), plaintext.Size(r.Bytes), outcome)
+	printLine(c.stdout, "%s with %s (%s) %s",
+		plural(r.Objects, "object", "objects"), plural(r.Blobs, "blob", "blobs"), plaintext.Size(r.Bytes), outcome)
 	list := func(s subtree.Sample, heading string) {
 		if s.Count > 0 {
 			printLine(c.stdout, "%s: %s", heading, plural(s.Count, "object", "objects"))

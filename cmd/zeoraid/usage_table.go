@@ -89,7 +89,8 @@ func (e env) printUsageTotals(r *admin.Usage) {
 		printLine(e.stdout, "the database is empty")
 		return
 	}
-	printLine(e.stdout, "%s with %s, through %s", plural(r.Transactions, "transaction", "transactions"), plural(r.Records, "record", "records"), datedTID(r.Through))
+	printLine(e.stdout, "%s with %s, through %s",
+		plural(r.Transactions, "transaction", "transactions"), plural(r.Records, "record", "records"), datedTID(r.Through))
 	t, sum := newTable(column{title: "CONTENTS"}, number("RECORDS"), number("SIZE"), number("BLOBS")), r.Total
 	t.add("live objects", sum.Objects, sizeOrDash(sum.LiveBytes), sizeOrDash(sum.LiveBlobBytes))
 	t.add("old revisions", sum.OldRevisions, sizeOrDash(sum.OldBytes), sizeOrDash(sum.OldBlobBytes))
@@ -116,7 +117,8 @@ func (e env) printUsageTotals(r *admin.Usage) {
 		}
 	}
 	if len(r.Packs) > 0 && !r.Packs[0].GC {
-		printLine(e.stdout, "garbage counts as live, because %s", cmp.Or(r.Packs[0].Reason, "the root object is missing or a record cannot be parsed"))
+		printLine(e.stdout, "garbage counts as live, because %s",
+			cmp.Or(r.Packs[0].Reason, "the root object is missing or a record cannot be parsed"))
 	} else if r.IgnoresOtherDatabases {
 		printLine(e.stdout, ignoresOtherDatabases)
 	}
@@ -190,7 +192,8 @@ func (e env) printUsageGrowth(r *admin.Usage, top int) {
 func (e env) printReferences(r *admin.References, limit int, command string) {
 	listed := r.Listed[:min(limit, len(r.Listed))]
 	for _, d := range listed {
-		printLine(e.stdout, "dangling reference: object %s (%s) refers to the missing object %s%s", present.OID(d.From), d.FromClass, present.OID(d.OID), inDatabase(d))
+		printLine(e.stdout, "dangling reference: object %s (%s) refers to the missing object %s%s",
+			present.OID(d.From), d.FromClass, present.OID(d.OID), inDatabase(d))
 	}
 	if more := r.Dangling - int64(len(listed)); more > 0 {
 		printLine(e.stdout, "and %s", plural(more, "more dangling reference", "more dangling references"))
@@ -204,7 +207,8 @@ func (e env) printReferences(r *admin.References, limit int, command string) {
 		printLine(e.stdout, "and %s", plural(more, "more such reference", "more such references"))
 	}
 	if r.Unreadable > 0 {
-		printLine(e.stdout, "references not checked in %s that cannot be parsed, such as %s", plural(r.Unreadable, "object", "objects"), present.OID(r.FirstUnreadable))
+		printLine(e.stdout, "references not checked in %s that cannot be parsed, such as %s",
+			plural(r.Unreadable, "object", "objects"), present.OID(r.FirstUnreadable))
 	}
 	if r.Error != "" {
 		printLine(e.stdout, "not all references were checked: %s", r.Error)
@@ -257,7 +261,8 @@ func (e env) printPathSummary(p *admin.ObjectPath) {
 	case referrer != "" && len(p.Steps) > 1:
 		printLine(e.stdout, "object %s does not exist; a dangling reference to it is at the end of this path from %s", oid, referrer)
 	case referrer != "":
-		printLine(e.stdout, "object %s does not exist; %s has a dangling reference to it, if the database %s is this mirror", oid, referrer, p.Referrer.Database)
+		printLine(e.stdout, "object %s does not exist; %s has a dangling reference to it, if the database %s is this mirror",
+			oid, referrer, p.Referrer.Database)
 	case p.State == usage.StateUnknown && p.Error != "":
 		printLine(e.stdout, "%s is not reachable from the root, but may be from another storage", object)
 	case p.State == usage.StateGarbage && p.IgnoresOtherDatabases:

@@ -32,7 +32,9 @@ func (s *Store) CheckFiles(ctx context.Context, c auxfile.Checker) error {
 }
 
 func (d *directory) markerFile(name, content string) auxfile.File {
-	return auxfile.File{Path: filepath.Join(d.path, name), Rewrite: func(context.Context, auxfile.Damage) error { return d.rewriteMarker(name, content) }}
+	return auxfile.File{Path: filepath.Join(d.path, name), Rewrite: func(context.Context, auxfile.Damage) error {
+		return d.rewriteMarker(name, content)
+	}}
 }
 
 func validateLayout(r io.Reader, _ int64) error {

@@ -91,7 +91,8 @@ func (s *Store) lockBlob(ctx context.Context, name Name) (unlock func(), _ error
 
 // postponed returns a refusal, after which a mirror tries another backend without faulting this one.
 func (s *Store) postponed(name Name, reason string) error {
-	return &heal.ConfinedError{Err: fmt.Errorf("storage %s: the blob of object %v at %v does not match its checksum, and %s", s.opts.DataFile, name.OID, name.TID, reason)}
+	return &heal.ConfinedError{Err: fmt.Errorf("storage %s: the blob of object %v at %v does not match its checksum, and %s",
+		s.opts.DataFile, name.OID, name.TID, reason)}
 }
 
 // examine reports whether the reader may use f. If not, and there is no error, it has replaced the file.

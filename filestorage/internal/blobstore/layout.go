@@ -48,13 +48,15 @@ func (d *directory) detectLayout() bool {
 func (s *Store) unifyLayout(ctx context.Context) error {
 	d := s.dir
 	if d.wrongMarker {
-		s.opts.Log.Warn("blob layout marker does not match the files; using the layout of the files", "backend", s.opts.DataFile, "directory", d.path, "layout", d.layout)
+		s.opts.Log.Warn("blob layout marker does not match the files; using the layout of the files",
+			"backend", s.opts.DataFile, "directory", d.path, "layout", d.layout)
 	}
 	if !d.mixed {
 		return nil
 	}
 	if s.opts.ReadOnly {
-		s.opts.Log.Warn("blob directory has files in both layouts; serving only one layout until it is opened for writing", "backend", s.opts.DataFile, "directory", d.path, "layout", d.layout)
+		s.opts.Log.Warn("blob directory has files in both layouts; serving only one layout until it is opened for writing",
+			"backend", s.opts.DataFile, "directory", d.path, "layout", d.layout)
 		return nil
 	}
 	other, moved := d.otherLayout(), 0
@@ -76,7 +78,8 @@ func (s *Store) unifyLayout(ctx context.Context) error {
 		}
 	}
 	if moved > 0 {
-		s.opts.Log.Warn("blob directory had files in both layouts; moved them to one layout", "backend", s.opts.DataFile, "directory", d.path, "layout", d.layout, "blobs", moved)
+		s.opts.Log.Warn("blob directory had files in both layouts; moved them to one layout",
+			"backend", s.opts.DataFile, "directory", d.path, "layout", d.layout, "blobs", moved)
 	}
 	return nil
 }

@@ -191,7 +191,8 @@ func (s *Store) keepIfBetter(ctx context.Context, name Name) error {
 	defer s.release(f.File)
 	kept, err := s.keep(name, f.Name())
 	if err == nil {
-		s.opts.Log.Warn("kept the intact copy of a damaged blob", "backend", s.opts.DataFile, "oid", name.OID, "tid", name.TID, "kept", kept)
+		s.opts.Log.Warn("kept the intact copy of a damaged blob",
+			"backend", s.opts.DataFile, "oid", name.OID, "tid", name.TID, "kept", kept)
 	}
 	return err
 }

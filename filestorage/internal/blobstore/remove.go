@@ -21,7 +21,8 @@ func (s *Store) RemoveAborted(names []Name) {
 	for _, name := range names {
 		s.dir.table.free(name)
 		if err := ignoreMissing(os.Remove(s.dir.file(name.OID, name.TID))); err != nil {
-			s.opts.Log.Warn("failed to remove the blob of an aborted transaction", "backend", s.opts.DataFile, "oid", name.OID, "tid", name.TID, "err", err)
+			s.opts.Log.Warn("failed to remove the blob of an aborted transaction",
+				"backend", s.opts.DataFile, "oid", name.OID, "tid", name.TID, "err", err)
 		}
 	}
 }
@@ -69,7 +70,8 @@ func (s *Store) RemoveTruncated(names []Name) {
 	}
 	for _, name := range names {
 		if err := s.discard(name, false, false); err != nil {
-			s.opts.Log.Warn("failed to remove the blob of a truncated transaction", "backend", s.opts.DataFile, "oid", name.OID, "tid", name.TID, "err", err)
+			s.opts.Log.Warn("failed to remove the blob of a truncated transaction",
+				"backend", s.opts.DataFile, "oid", name.OID, "tid", name.TID, "err", err)
 		}
 	}
 	s.dir.table.report(s.dir.table.sync()) // a resync may store other contents under these names
@@ -103,7 +105,8 @@ func (s *Store) BeginSweep(ctx context.Context, doomed []Name, keep bool) (_ *Sw
 			return nil, s.opts.IOError("pack: keep the old blobs", err)
 		}
 		if !keep {
-			s.opts.Log.Warn("not keeping blobs removed by pack: the blob directory is a separate volume", "backend", s.opts.DataFile, "directory", s.dir.path)
+			s.opts.Log.Warn("not keeping blobs removed by pack: the blob directory is a separate volume",
+				"backend", s.opts.DataFile, "directory", s.dir.path)
 		}
 	}
 	return &Sweep{s: s, keep: keep}, nil

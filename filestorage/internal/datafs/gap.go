@@ -299,7 +299,8 @@ func DescribeGap(pos int64, last storage.TID, next *FoundTxn) string {
 	if last != 0 {
 		before = "transaction " + pointintime.Describe(last, time.UTC)
 	}
-	text := fmt.Sprintf("the log has a gap at offset %d, between %s and transaction %s", pos, before, pointintime.Describe(next.TID, time.UTC))
+	text := fmt.Sprintf("the log has a gap at offset %d, between %s and transaction %s",
+		pos, before, pointintime.Describe(next.TID, time.UTC))
 	if next.Shifted() {
 		text += fmt.Sprintf(", which was written at offset %d but is at %d, as after a repozo restore with a missing or wrong increment", next.Origin, next.Pos)
 	}

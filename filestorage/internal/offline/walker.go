@@ -121,7 +121,9 @@ func (w *walker) shiftedAfter(ctx context.Context, pos int64) (*datafs.FoundTxn,
 	if w.unshifted.from <= pos && pos < w.unshifted.to {
 		return nil, nil
 	}
-	next, err := datafs.SearchTail(w.w.File, pos, w.end, w.last).First(ctx, func(t *datafs.FoundTxn) bool { return t.Pos > pos && t.Finished() })
+	next, err := datafs.SearchTail(w.w.File, pos, w.end, w.last).First(ctx, func(t *datafs.FoundTxn) bool {
+		return t.Pos > pos && t.Finished()
+	})
 	if err != nil || next != nil && next.Shifted() {
 		return next, err
 	}

@@ -154,7 +154,9 @@ func (e *blockEncoder) correctsIndexedBytes(block []byte) bool {
 		from, to := max(pos, e.Offset)-e.Offset, min(pos+n, e.end)-e.Offset
 		return from < to && !bytes.Equal(block[from:to], e.Data[from:to])
 	}
-	return slices.ContainsFunc(e.placed, func(h datafs.RecordHeader) bool { return differs(h.Pos, 8) || differs(h.Txn+datafs.StatusOffset, 1) })
+	return slices.ContainsFunc(e.placed, func(h datafs.RecordHeader) bool {
+		return differs(h.Pos, 8) || differs(h.Txn+datafs.StatusOffset, 1)
+	})
 }
 
 // search returns the contents of the block, or nil.

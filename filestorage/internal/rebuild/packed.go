@@ -116,7 +116,9 @@ func (s packedSource) Iterate(context.Context, storage.TID, storage.TID) iter.Se
 		for _, t := range s.txns {
 			if t.TID <= s.through {
 				t.Status = storage.StatusPacked
-				t.records = slices.DeleteFunc(slices.Clone(t.records), func(rec storage.Record) bool { return current[rec.OID] != t.TID || rec.Data == nil })
+				t.records = slices.DeleteFunc(slices.Clone(t.records), func(rec storage.Record) bool {
+					return current[rec.OID] != t.TID || rec.Data == nil
+				})
 			}
 			if remains := len(t.records) > 0 || t.TID >= s.through; remains && !yield(&storage.Transaction{Meta: t.Meta, Records: t.all}, nil) {
 				return

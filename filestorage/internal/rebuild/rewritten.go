@@ -211,7 +211,9 @@ func (b *Block) hasRecords(ctx context.Context, from heal.Source, t *storage.Tra
 		if err != nil {
 			return false, err
 		}
-		unseen = slices.DeleteFunc(unseen, func(rec datafs.RecordHeader) bool { return rec.OID == theirs.OID && b.hasData(rec, theirs.Data) })
+		unseen = slices.DeleteFunc(unseen, func(rec datafs.RecordHeader) bool {
+			return rec.OID == theirs.OID && b.hasData(rec, theirs.Data)
+		})
 		if len(unseen) == 0 {
 			return b.followSamePredecessors(ctx, from, own)
 		}

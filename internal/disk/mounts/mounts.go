@@ -29,7 +29,9 @@ func pointOf(dir string, points []string) string {
 func Missing(points, dirs []string) string {
 	for _, dir := range dirs {
 		resolved := Resolve(dir)
-		unused := slices.DeleteFunc(shares(), func(share string) bool { return share == "/" || leadsTo(share, dir) || leadsTo(share, resolved) })
+		unused := slices.DeleteFunc(shares(), func(share string) bool {
+			return share == "/" || leadsTo(share, dir) || leadsTo(share, resolved)
+		})
 		for _, point := range points {
 			if target, ok := resolveOutside(point, unused); ok && leadsTo(target, resolved) && !IsPoint(target) {
 				return point

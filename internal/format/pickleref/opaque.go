@@ -22,7 +22,8 @@ func (e *OpaqueError) Error() string {
 		return prefix + fmt.Sprintf("the record of object %v in transaction %v: %v", e.Cause.OID, e.Cause.TID, e.Codec)
 	}
 	if e.Finder != nil {
-		return prefix + fmt.Sprintf("the References function failed on the record of object %v in transaction %v: %v", e.Cause.OID, e.Cause.TID, e.Finder)
+		return prefix + fmt.Sprintf("the References function failed on the record of object %v in transaction %v: %v",
+			e.Cause.OID, e.Cause.TID, e.Finder)
 	}
 	return prefix + fmt.Sprintf("the record of object %v is not a ZODB pickle, or the client has encrypted it; "+
 		"pack without garbage collection (pack-gc false), or, in a Go program, give the storage a References function", e.Cause.OID)

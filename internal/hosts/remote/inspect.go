@@ -16,7 +16,9 @@ var _ compare.Inspector = (*client)(nil)
 
 // FingerprintAt implements compare.Inspector.
 func (c *client) FingerprintAt(ctx context.Context, tid storage.TID) (*compare.Fingerprint, error) {
-	return inspect(ctx, c, opFingerprint, tid, func(s storage.Storage) (*compare.Fingerprint, error) { return compare.FingerprintAt(ctx, s, tid) })
+	return inspect(ctx, c, opFingerprint, tid, func(s storage.Storage) (*compare.Fingerprint, error) {
+		return compare.FingerprintAt(ctx, s, tid)
+	})
 }
 
 // PackHorizon implements compare.Inspector.

@@ -52,7 +52,8 @@ func locate(ctx context.Context, op string, s storage.Storage, at storage.TID, n
 		return m, err
 	}
 	if at > max(last, storage.TIDFromTime(now)) {
-		return m, m.refuse("%s is in the future; the server's time is %s", describe(at), pointintime.Format(storage.TIDFromTime(now), time.UTC))
+		return m, m.refuse("%s is in the future; the server's time is %s",
+			describe(at), pointintime.Format(storage.TIDFromTime(now), time.UTC))
 	}
 	// A commit in progress may have a tid before at, and must not appear later (rule E1).
 	m.tid = min(at, last)

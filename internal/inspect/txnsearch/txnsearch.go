@@ -23,7 +23,9 @@ type Filter struct {
 // are displayed, so that any pasted text is found. It ignores the bounds.
 func (f Filter) Matches(m storage.Meta) bool {
 	return (f.User == "" || matches(m.User, f.User, func(user string) bool { return strings.HasSuffix(" "+user, " "+f.User) })) &&
-		(f.Grep == "" || matches(m.Description, f.Grep, func(text string) bool { return strings.Contains(strings.ToLower(text), strings.ToLower(f.Grep)) }))
+		(f.Grep == "" || matches(m.Description, f.Grep, func(text string) bool {
+			return strings.Contains(strings.ToLower(text), strings.ToLower(f.Grep))
+		}))
 }
 
 // matches applies match to text, and to its displayed form if pattern has a space or an escape.

@@ -29,7 +29,8 @@ func (s *Scheduler) logPacksBeyondRetention(cfg Config, events <-chan raidstorag
 		seen = e.Pack.Started
 		through, retention := e.Pack.Through, s.Retention()
 		if uint64(through) != s.scheduled.Load() && packtime.BeyondRetention(through, cfg.Clock(), retention) != "" {
-			cfg.Logger.Warn("pack goes beyond pack-retention", "tid", through, "pack_time", through.Time().Format(time.RFC3339), "retention", retention)
+			cfg.Logger.Warn("pack goes beyond pack-retention",
+				"tid", through, "pack_time", through.Time().Format(time.RFC3339), "retention", retention)
 		}
 	}
 }

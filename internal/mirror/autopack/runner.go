@@ -308,7 +308,8 @@ func (r *runner) checkSpace(ctx context.Context, st raidstorage.Status, opts sto
 			estimate = &e
 		}
 		if need := usage.Data - estimate.Bytes; space < need {
-			return fmt.Errorf("backend %s has %s of disk space for the packed file, which needs %s", name, plaintext.Size(space), plaintext.Size(need))
+			return fmt.Errorf("backend %s has %s of disk space for the packed file, which needs %s",
+				name, plaintext.Size(space), plaintext.Size(need))
 		}
 	}
 	return nil

@@ -72,7 +72,8 @@ func (s *Saver) Load(ctx context.Context, book Notebook, backends []string) (isL
 			s.Changed()
 		}
 		if err != nil {
-			s.cfg.Logger.Warn("cannot read the list of known damage", "note", name, "err", err, "hint", `run "zeoraid verify -blobs -keep-all"`)
+			s.cfg.Logger.Warn("cannot read the list of known damage",
+				"note", name, "err", err, "hint", `run "zeoraid verify -blobs -keep-all"`)
 		}
 	}
 	return isLost

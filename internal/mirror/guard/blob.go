@@ -22,7 +22,9 @@ func (s *Storage) OpenBlob(ctx context.Context, oid storage.OID, serial storage.
 	if err != nil {
 		return nil, err
 	}
-	return s.openBlob(ctx, request{oid: oid, tid: serial}, func(ctx context.Context) (io.ReadCloser, error) { return loader.OpenBlob(ctx, oid, serial) })
+	return s.openBlob(ctx, request{oid: oid, tid: serial}, func(ctx context.Context) (io.ReadCloser, error) {
+		return loader.OpenBlob(ctx, oid, serial)
+	})
 }
 
 // openBlob calls open with a context that lasts until the blob is closed, because its reads may depend on it.

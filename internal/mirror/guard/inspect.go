@@ -56,7 +56,9 @@ func (s *Storage) FingerprintAt(ctx context.Context, tid storage.TID) (f *compar
 		return f, nil
 	}
 	if inspector := s.r.can.inspector; inspector != nil {
-		f, err = read(ctx, s, opInspect, func(ctx context.Context) (*compare.Fingerprint, error) { return inspector.FingerprintAt(ctx, tid) })
+		f, err = read(ctx, s, opInspect, func(ctx context.Context) (*compare.Fingerprint, error) {
+			return inspector.FingerprintAt(ctx, tid)
+		})
 	} else {
 		f, err = compare.FingerprintAt(ctx, logOnly{s}, tid)
 	}

@@ -72,7 +72,9 @@ func (s *Storage) LoadBefore(ctx context.Context, oid storage.OID, before storag
 		rev, err = s.r.raw.LoadBefore(limited, oid, before)
 		limited.Release()
 	} else {
-		rev, err = timed(ctx, s, OpLoad, func(ctx context.Context) (storage.Revision, error) { return s.r.raw.LoadBefore(ctx, oid, before) })
+		rev, err = timed(ctx, s, OpLoad, func(ctx context.Context) (storage.Revision, error) {
+			return s.r.raw.LoadBefore(ctx, oid, before)
+		})
 	}
 	if err := s.judgeRequest(ctx, OpLoad, request{oid: oid, tid: before}, err); err != nil {
 		return rev, err

@@ -138,7 +138,8 @@ func (v *verification) acceptOnFollowers(ctx context.Context, b compare.BlobID, 
 			return copyBlob(ctx, []blobFile{file}, file)
 		})
 		if err != nil {
-			v.mirror.Logger().Warn("blob not accepted on an asynchronous backend", "backend", r.Name(), "oid", b.OID, "tid", b.TID, "err", err)
+			v.mirror.Logger().Warn("blob not accepted on an asynchronous backend",
+				"backend", r.Name(), "oid", b.OID, "tid", b.TID, "err", err)
 		}
 	}
 }
@@ -172,7 +173,8 @@ func (v *verification) acceptInArchives(ctx context.Context, accepted []blobacce
 		f := Finding{Kind: ArchiveDiffers, Wrong: true, Repaired: true, Detail: "accepted as it is, and stored in backup " + a.name}
 		if err := errs[i]; err != nil {
 			f = Finding{Kind: ArchiveDiffers, Detail: fmt.Sprintf("backup %s has not stored the accepted blob: %v: repeat the command", a.name, err)}
-			v.mirror.Logger().Warn("backup has not stored accepted blobs", "backup", a.name, "err", err, "hint", "run zeoraid verify -blobs -accept-damage again")
+			v.mirror.Logger().Warn("backup has not stored accepted blobs",
+				"backup", a.name, "err", err, "hint", "run zeoraid verify -blobs -accept-damage again")
 		}
 		for _, b := range lacking[i] {
 			for _, x := range v.active() {

@@ -88,7 +88,8 @@ func (l *BlobList) Equal(o *BlobList) bool {
 // String describes a non-empty list of lost blobs in one line.
 func (l *BlobList) String() string {
 	if l.Count == 1 {
-		return fmt.Sprintf("a blob is lost: its record exists, but no backend has its file: object %v, transaction %v", l.First[0].OID, l.First[0].TID)
+		return fmt.Sprintf("a blob is lost: its record exists, but no backend has its file: object %v, transaction %v",
+			l.First[0].OID, l.First[0].TID)
 	}
 	s := fmt.Sprintf("%d blobs are lost: their records exist, but no backend has their files: object %v, transaction %v",
 		l.Count, l.First[0].OID, l.First[0].TID)

@@ -235,7 +235,9 @@ func (v *verification) settleDifferences(ctx context.Context) {
 		list.SweepAll(k.began, damage.Contents)
 	}
 	mayHaveDamage := func(x *side) bool {
-		return k.left[x.Name()] || slices.ContainsFunc(k.earlier, func(f Finding) bool { return f.Backend == x.Name() && !f.Repaired && f.concernsLog() })
+		return k.left[x.Name()] || slices.ContainsFunc(k.earlier, func(f Finding) bool {
+			return f.Backend == x.Name() && !f.Repaired && f.concernsLog()
+		})
 	}
 	if !slices.ContainsFunc(v.sides, func(x *side) bool { return !slices.Contains(v.report.Degraded, x.Name()) && mayHaveDamage(x) }) {
 		list.ClearOverflow()

@@ -33,7 +33,9 @@ func (m *member) readNote(ctx context.Context, name string, into any) error {
 	if book == nil {
 		return nil
 	}
-	note, err := deadline.Call(ctx, abandoning(briefTimeout), func(ctx context.Context) (json.RawMessage, error) { return book.ReadNote(ctx, name) })
+	note, err := deadline.Call(ctx, abandoning(briefTimeout), func(ctx context.Context) (json.RawMessage, error) {
+		return book.ReadNote(ctx, name)
+	})
 	if err == nil && note != nil {
 		err = json.Unmarshal(note, into)
 	}

@@ -147,7 +147,8 @@ func (m *Map) Weigh(from, name string, e Evidence) Target {
 		d := site.Databases[i]
 		t := m.weighDeclared(from, d.Storage, e)
 		if e.lacksMost(d.Storage) && len(holders) > 0 {
-			t.Line, t.Cause = d.Line, fmt.Sprintf("%s, whose objects are not in storage %s, but in %s", subject, plaintext.Line(d.Storage), anyOf(holders))
+			t.Line, t.Cause = d.Line, fmt.Sprintf("%s, whose objects are not in storage %s, but in %s",
+				subject, plaintext.Line(d.Storage), anyOf(holders))
 		}
 		return t
 	}
@@ -163,7 +164,8 @@ func (m *Map) Weigh(from, name string, e Evidence) Target {
 		t.Line, t.Cause = d.Line, fmt.Sprintf("%s, but this line has %s; names are case-sensitive and take no quotes, so write: database %s %s",
 			subject, plaintext.Line(d.Name), word(name), word(d.Storage))
 	case len(holders) > 0: // otherwise the database is on another server, or no longer exists
-		t.Line, t.Cause = site.Line, fmt.Sprintf("%s, which <site %s> lacks; its objects are in %s", subject, plaintext.Line(site.Name), anyOf(holders))
+		t.Line, t.Cause = site.Line, fmt.Sprintf("%s, which <site %s> lacks; its objects are in %s",
+			subject, plaintext.Line(site.Name), anyOf(holders))
 	}
 	return t
 }

@@ -72,7 +72,9 @@ func (s *suggester) has(d *draft, name string) bool {
 
 // unresolved returns the names that a storage refers to, and that its draft lacks.
 func (s *suggester) unresolved(from string) []string {
-	return slices.DeleteFunc(slices.Sorted(maps.Keys(s.surveys[from].Samples)), func(name string) bool { return name == "" || s.has(s.drafts[from], name) })
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(s.surveys[from].Samples)), func(name string) bool {
+		return name == "" || s.has(s.drafts[from], name)
+	})
 }
 
 // joinOne resolves one name that only one storage fits, and reports whether there was any.

@@ -51,7 +51,8 @@ type Commit struct {
 
 // String identifies the commit in a message.
 func (c Commit) String() string {
-	return fmt.Sprintf("commit %v of object %v, acknowledged to client %s at %s", c.TID, c.OID, c.Client, c.Acknowledged.Format(time.StampMilli))
+	return fmt.Sprintf("commit %v of object %v, acknowledged to client %s at %s",
+		c.TID, c.OID, c.Client, c.Acknowledged.Format(time.StampMilli))
 }
 
 // ClientOptions configures a client of a [Ledger].

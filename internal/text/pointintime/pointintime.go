@@ -159,7 +159,8 @@ func parsePair(id, when string, now time.Time) (storage.TID, error) {
 		return 0, err
 	}
 	if t.Sub(tid.Time()).Abs() >= time.Second {
-		return 0, fmt.Errorf("transaction id %v is from %s, not from %s; give only the id or only the time", tid, Format(tid, t.Location()), when)
+		return 0, fmt.Errorf("transaction id %v is from %s, not from %s; give only the id or only the time",
+			tid, Format(tid, t.Location()), when)
 	}
 	return tid, nil
 }

@@ -44,7 +44,8 @@ func ParseDuration(text string) (time.Duration, error) {
 			return 0, fmt.Errorf("%w: M can mean minutes or months; write %.20sm or %.20[2]smin for minutes, or %.20sd for months of 30 days",
 				ErrAmbiguous, n, multiply(n, 30).String())
 		case days != 0:
-			return 0, fmt.Errorf("%w: months and years vary in length; write days, such as %.20sd", ErrAmbiguous, multiply(n, days).String())
+			return 0, fmt.Errorf("%w: months and years vary in length; write days, such as %.20sd",
+				ErrAmbiguous, multiply(n, days).String())
 		case unit(i) == 0:
 			return 0, errSyntax
 		}

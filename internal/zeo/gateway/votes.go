@@ -119,7 +119,8 @@ func (t *forwardedTxn) expireReservation() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if t.fate == fateReserved && !t.requested {
-		s.service.g.log.Warn("a client has not finished since the failover; other commits no longer wait for it", "storage", s.name, "after", reservationTimeout)
+		s.service.g.log.Warn("a client has not finished since the failover; other commits no longer wait for it",
+			"storage", s.name, "after", reservationTimeout)
 		t.loseLocked()
 	}
 }

@@ -153,7 +153,8 @@ func prepare(root string, cluster bool) error {
 		err := os.MkdirAll(filepath.Join(root, dir), 0o700)
 		volume, _, _ := strings.Cut(dir, "/")
 		if errors.Is(err, fs.ErrPermission) {
-			err = fmt.Errorf("%w; the volume /%s must belong to user %d: run chown -R %[3]d:%d on its directory on the host", err, volume, os.Getuid(), os.Getgid())
+			err = fmt.Errorf("%w; the volume /%s must belong to user %d: run chown -R %[3]d:%d on its directory on the host",
+				err, volume, os.Getuid(), os.Getgid())
 		}
 		switch {
 		case cluster && volume == "copy": // the other replicas are usually on other hosts

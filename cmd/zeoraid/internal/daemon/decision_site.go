@@ -72,7 +72,8 @@ func (s *site) Save(d *decision.Decision) error {
 	case d.State == decision.Suspended:
 		s.logger.Warn("restore suspended", "reason", d.Problem, "hint", restore.Advice(s.env.cfg, "to preview it again", d.Command))
 	case d.State == decision.Applied && d.Before() != 0:
-		s.logger.Warn("restore applied", "command", d.Command, "hint", restore.Advice(s.env.cfg, "to take it back", restore.Back(s.env.cfg, d)))
+		s.logger.Warn("restore applied",
+			"command", d.Command, "hint", restore.Advice(s.env.cfg, "to take it back", restore.Back(s.env.cfg, d)))
 	case d.State == decision.Applied:
 		s.logger.Warn("restore applied", "command", d.Command)
 	}

@@ -163,7 +163,8 @@ func (d *daemon) finishInstallations(ctx context.Context, mirror string, m *conf
 		_ = deadline.Do(ctx, deadline.Abandoning(stateDirTimeout), func(ctx context.Context) error {
 			if b := restore.Staging(f); b.Installing() {
 				saved, err := b.Install(context.WithoutCancel(ctx))
-				d.logger.Warn("resumed the installation of a superseded restore", "storage", mirror, "backend", v.Name, "kept", saved, "err", err)
+				d.logger.Warn("resumed the installation of a superseded restore",
+					"storage", mirror, "backend", v.Name, "kept", saved, "err", err)
 			}
 			return nil
 		})

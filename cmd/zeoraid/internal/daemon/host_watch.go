@@ -58,7 +58,9 @@ func (h *host) announcement() cluster.Host {
 // because agreed configurations and the record of the last leader store it.
 func sortedDigest(cfg *config.Config) string {
 	sorted := *cfg
-	sorted.Storages = slices.SortedFunc(slices.Values(cfg.Storages), func(a, b config.Storage) int { return strings.Compare(a.Name, b.Name) })
+	sorted.Storages = slices.SortedFunc(slices.Values(cfg.Storages), func(a, b config.Storage) int {
+		return strings.Compare(a.Name, b.Name)
+	})
 	return sorted.Digest()
 }
 

@@ -155,7 +155,8 @@ func (h *host) openTerm(ctx context.Context, t *cluster.Tenure, env startEnv) (*
 			return nil, h.noteRefusal(ctx, t, failed)
 		}
 		if forced != nil {
-			h.logger.Warn("forced takeover: mirrors failed to open; discarding commits stored only on other hosts", "trusted", forced.Trusted(), "err", err)
+			h.logger.Warn("forced takeover: mirrors failed to open; discarding commits stored only on other hosts",
+				"trusted", forced.Trusted(), "err", err)
 			opened, err = forced.OpenTerm(ctx, t, h.exporters(), h.logger, opening.Start{})
 		}
 	}
@@ -221,7 +222,8 @@ func (h *host) yieldToRestorer(ctx context.Context, env startEnv) error {
 				continue
 			}
 			if record, err := env.record(mirror); record == nil {
-				return cmp.Or(err, fmt.Errorf("storage %s: host %s has restore-if-missing, but this host does not; %s", mirror, other.Name, hintSameFile))
+				return cmp.Or(err, fmt.Errorf("storage %s: host %s has restore-if-missing, but this host does not; %s",
+					mirror, other.Name, hintSameFile))
 			}
 		}
 	}

@@ -139,7 +139,9 @@ func (c *lossCheck) checkBlank(ctx context.Context, inv *inventory, chosen *repl
 			holder.Name, when(holder.last), c.forceFlag(inv, holder.Name))
 		return &forcibleError{refuse(reason, append(hints, offer, newDatabase)...), offer}
 	}
-	forgotten := slices.ContainsFunc(c.all, func(other *inventory) bool { return other.record == nil && other.newest((*replica).hasData) != nil })
+	forgotten := slices.ContainsFunc(c.all, func(other *inventory) bool {
+		return other.record == nil && other.newest((*replica).hasData) != nil
+	})
 	if i := slices.IndexFunc(inv.archives, func(b *backup) bool { return forgotten || c.replacesOwner(ctx, inv, b) }); i >= 0 {
 		b := inv.archives[i]
 		return refuse(fmt.Sprintf("%s, but backup %s holds a database up to %s", what, b.section, when(b.last)),
@@ -188,7 +190,9 @@ func (c *lossCheck) justifiesStart(inv *inventory) bool {
 func (c *lossCheck) checkUnqualified(inv *inventory) error {
 	for _, name := range c.unqualified {
 		better := inv.supersedes(name)
-		others := slices.DeleteFunc(slices.Clone(c.all), func(other *inventory) bool { return other == inv || !slices.Contains(other.local.Force, name) })
+		others := slices.DeleteFunc(slices.Clone(c.all), func(other *inventory) bool {
+			return other == inv || !slices.Contains(other.local.Force, name)
+		})
 		if better == nil || !slices.Contains(inv.force, name) || len(others) == 0 {
 			continue
 		}
@@ -219,7 +223,9 @@ func (inv *inventory) supersedes(name string) *replica {
 
 // checkForeign keeps the database of another mirror from replacing this one's (rule O5).
 func (c *lossCheck) checkForeign(ctx context.Context, inv *inventory, chosen *replica) error {
-	own := slices.DeleteFunc(slices.Clone(inv.replicas), func(r *replica) bool { return r == chosen || slices.Contains(inv.force, r.Name) || !r.hasData() })
+	own := slices.DeleteFunc(slices.Clone(inv.replicas), func(r *replica) bool {
+		return r == chosen || slices.Contains(inv.force, r.Name) || !r.hasData()
+	})
 	hasCommitted := inv.record != nil && inv.record.Last != nil
 	hasOwnHistory := len(own) > 0 || len(inv.archives) > 0 || hasCommitted
 	if len(c.all) == 1 || !hasOwnHistory {
@@ -256,7 +262,9 @@ func (c *lossCheck) origin(ctx context.Context, inv *inventory, chosen *replica,
 	}
 	// The log that another mirror is about to choose is no evidence: the same restore may have filled both.
 	witnesses := func(m *inventory) []*replica {
-		return slices.DeleteFunc(slices.Clone(m.replicas), func(r *replica) bool { return m.choosesLog() && r == m.chosen() && !m.isCurrent(r) })
+		return slices.DeleteFunc(slices.Clone(m.replicas), func(r *replica) bool {
+			return m.choosesLog() && r == m.chosen() && !m.isCurrent(r)
+		})
 	}
 	if inv.record != nil && inv.record.Last != nil && examine.Has(ctx, chosen.log, inv.record.Last.TID) || archived(inv) {
 		return nil

@@ -253,7 +253,8 @@ func (p *peers) judge(ctx context.Context, from process, a *answer) {
 			a.Standing, a.Reason = standingCopy, anotherServer(from.Host, listed)
 			return
 		case from.Address != listed:
-			a.Standing, a.Reason = standingElsewhere, fmt.Sprintf("host %s knows this host at %s, not at %s; %s", p.self.Host, listed, from.Address, hintMovedHost)
+			a.Standing, a.Reason = standingElsewhere, fmt.Sprintf("host %s knows this host at %s, not at %s; %s",
+				p.self.Host, listed, from.Address, hintMovedHost)
 			return
 		case !a.SameEtcd: // a host that was admitted, and so sends heartbeats, survives a one-way partition
 			a.Standing, a.Reason = standingUnreachable, fmt.Sprintf("host %s cannot reach this host at %s", p.self.Host, listed)

@@ -54,7 +54,8 @@ type Break struct {
 // String describes b for an operator.
 func (b Break) String() string {
 	if !b.Certain {
-		return fmt.Sprintf("transaction %v of storage %s refers to the database %q, and so possibly to object %v of storage %s", b.TID, b.From, b.Name, b.OID, b.To)
+		return fmt.Sprintf("transaction %v of storage %s refers to the database %q, and so possibly to object %v of storage %s",
+			b.TID, b.From, b.Name, b.OID, b.To)
 	}
 	return fmt.Sprintf("transaction %v of storage %s refers to object %v of storage %s", b.TID, b.From, b.OID, b.To)
 }

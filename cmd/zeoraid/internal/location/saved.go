@@ -132,7 +132,8 @@ func noteOf(ctx context.Context, s *filestorage.Storage) (_ savedlog.Note, infer
 	switch err = cmp.Or(err, statErr); {
 	case err != nil:
 	case note.Unfinished:
-		err = Refuse("use the backend itself, or a later saved file", "%s is incomplete: it is still being saved, or that was interrupted", s.Name())
+		err = Refuse("use the backend itself, or a later saved file",
+			"%s is incomplete: it is still being saved, or that was interrupted", s.Name())
 	case note.Size != info.Size() && note != savedlog.Note{Deleted: true}:
 		err = Refuse(savedHint, "%s has changed: it was saved with %d bytes, and has %d", s.Name(), note.Size, info.Size())
 	}

@@ -162,7 +162,8 @@ func (p *process) promote(ctx context.Context, m *member) (fault string) {
 func (v view) faults() (all []string) {
 	for _, a := range append(v.peers(func(a answer) bool { return a.Running }), result{answer: v.me}) {
 		if len(a.Unreachable) > 0 {
-			all = append(all, fmt.Sprintf("host %.64s cannot connect to etcd at %.200s, so a failover may fail; open that port", a.Name, strings.Join(a.Unreachable, " ")))
+			all = append(all, fmt.Sprintf("host %.64s cannot connect to etcd at %.200s, so a failover may fail; open that port",
+				a.Name, strings.Join(a.Unreachable, " ")))
 		}
 	}
 	for _, r := range v.others {

@@ -219,7 +219,8 @@ func (p *process) load() error {
 		return err
 	}
 	if p.spec.Refound && !pending && p.spec.Attached.ID == "" {
-		p.log("-refound ignored: already used at an earlier start", "hint", "remove the flag; to use it again, first start this host once without it")
+		p.log("-refound ignored: already used at an earlier start",
+			"hint", "remove the flag; to use it again, first start this host once without it")
 	}
 	p.update(func(a *answer) {
 		a.Store, a.Refound = cmp.Or(p.spec.Attached, id.Store), pending && p.spec.Attached.ID == ""

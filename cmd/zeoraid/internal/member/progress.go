@@ -101,7 +101,8 @@ func (v view) revertedWarning() string {
 		return ""
 	}
 	slices.Sort(names)
-	text := fmt.Sprintf("etcd has lost its history on host %s, as when a machine is reverted to a snapshot; ", strings.Join(names, " and host "))
+	text := fmt.Sprintf("etcd has lost its history on host %s, as when a machine is reverted to a snapshot; ",
+		strings.Join(names, " and host "))
 	if len(v.me.Hosts)-len(names) > len(v.me.Hosts)/2 {
 		text += "it rejoins when the other hosts have a quorum, so start those that are down; if they are lost for good, "
 	}
@@ -141,7 +142,8 @@ func (p *process) recordProgress(m *member, stored progress) progress {
 // retireReverted keeps this host's member from starting again. If the disk is full, the next process learns of
 // the revert as this one did.
 func (p *process) retireReverted() {
-	p.log("etcd member has lost its history, as when a machine is reverted to a snapshot", "hint", "it is replaced automatically once the other hosts have a quorum")
+	p.log("etcd member has lost its history, as when a machine is reverted to a snapshot",
+		"hint", "it is replaced automatically once the other hosts have a quorum")
 	p.update(func(a *answer) { a.Member, a.Reverted = 0, true })
 	if id, err := p.dir.identity(); err == nil && id.Member != 0 {
 		id.Retired, id.Reverted = true, true

@@ -55,7 +55,8 @@ func (p *Plan) checkBlobDirs(ctx context.Context) error {
 			if err != nil {
 				break
 			} else if pickleref.IsBlob(rec.Data) {
-				return location.Refuse("specify it with -blob-dir", "mirror %s: %v has blobs, such as object %v, but no blob directory", m.Name, s, rec.OID)
+				return location.Refuse("specify it with -blob-dir",
+					"mirror %s: %v has blobs, such as object %v, but no blob directory", m.Name, s, rec.OID)
 			}
 		}
 	}
@@ -206,7 +207,9 @@ func (m *Mirror) completeBlobs(ctx context.Context, log storage.Storage, place l
 			return err
 		}
 	}
-	remaining := slices.SortedFunc(maps.Keys(gaps), func(a, b compare.BlobID) int { return cmp.Or(cmp.Compare(a.TID, b.TID), cmp.Compare(a.OID, b.OID)) })
+	remaining := slices.SortedFunc(maps.Keys(gaps), func(a, b compare.BlobID) int {
+		return cmp.Or(cmp.Compare(a.TID, b.TID), cmp.Compare(a.OID, b.OID))
+	})
 	needed := slices.DeleteFunc(slices.Clone(remaining), func(id compare.BlobID) bool {
 		return gaps[id] != staging.Missing || m.Chosen.place.Kind == location.Archive || isSuperseded(ctx, log, id, m.Choice.End)
 	})

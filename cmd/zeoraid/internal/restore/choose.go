@@ -99,7 +99,8 @@ func (p *Plan) checkChosen() error {
 	}
 	switch {
 	case !hasData:
-		return location.Refuse("mount any missing disk, start any missing host, or name a source with -from", "no reachable backend or backup holds data")
+		return location.Refuse("mount any missing disk, start any missing host, or name a source with -from",
+			"no reachable backend or backup holds data")
 	case !p.At.Named || hasTID:
 		return nil
 	case !passesTID:
@@ -276,9 +277,11 @@ func (p *Plan) chooseNewest(ctx context.Context, m *Mirror) error {
 	})
 	switch {
 	case !anyData && silent != nil:
-		return location.Refuse("correct that, or restore only other mirrors, with -mirror", "%v cannot be read, and no other source holds data", silent)
+		return location.Refuse("correct that, or restore only other mirrors, with -mirror",
+			"%v cannot be read, and no other source holds data", silent)
 	case len(candidates) == 0 && anyData:
-		return location.Refuse("choose a time that a source has with -at, or another source with -from", "no source has the requested state")
+		return location.Refuse("choose a time that a source has with -at, or another source with -from",
+			"no source has the requested state")
 	case len(candidates) == 0:
 		if p.Refound {
 			m.Chosen = m.chooseTarget()

@@ -186,7 +186,8 @@ func (p *Plan) cutBefore(ctx context.Context, b *dangling.Break) error {
 		return refuse(fmt.Sprintf("%v cannot end before it: %v", s, err))
 	}
 	m.Chosen, m.site.aligned = s, false
-	p.warn("mirror %s: to leave no dangling reference into storage %s, the restore also omits %s", m.Name, b.To, count(ctx, s.log, s.End, p.checked[m.Name]))
+	p.warn("mirror %s: to leave no dangling reference into storage %s, the restore also omits %s",
+		m.Name, b.To, count(ctx, s.log, s.End, p.checked[m.Name]))
 	return nil
 }
 

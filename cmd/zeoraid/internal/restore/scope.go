@@ -211,7 +211,8 @@ func (p *Plan) recheck(ctx context.Context, d *decision.Decision) error {
 			continue
 		}
 		if byClients := !c.Staged && m.wouldReopen(); !byClients { // rule O2 would suspend d
-			return location.Refuse("repeat the command", "mirror %s: a newer history has become reachable, which ends at %s", m.Name, when(m.end()))
+			return location.Refuse("repeat the command",
+				"mirror %s: a newer history has become reachable, which ends at %s", m.Name, when(m.end()))
 		}
 	}
 	return nil

@@ -41,7 +41,9 @@ func (s *Source) horizon(ctx context.Context) (tid storage.TID) {
 		return a.Point.Horizon
 	}
 	if log := s.log; log != nil {
-		tid, _ = deadline.Call(ctx, deadline.Abandoning(examine.Timeout), func(ctx context.Context) (storage.TID, error) { return compare.PackHorizon(ctx, log) })
+		tid, _ = deadline.Call(ctx, deadline.Abandoning(examine.Timeout), func(ctx context.Context) (storage.TID, error) {
+			return compare.PackHorizon(ctx, log)
+		})
 	}
 	return tid
 }

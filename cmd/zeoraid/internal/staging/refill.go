@@ -135,7 +135,8 @@ func (d *Disks) shortage(space diskSpace) string {
 	var short []string
 	for _, v := range d.all {
 		free, total, err := space(v.dir)
-		text := fmt.Sprintf("the restore needs about %s in %s for %s: %s are free", plaintext.Size(v.need), v.dir, strings.Join(v.users, " and "), plaintext.Size(free))
+		text := fmt.Sprintf("the restore needs about %s in %s for %s: %s are free",
+			plaintext.Size(v.need), v.dir, strings.Join(v.users, " and "), plaintext.Size(free))
 		if v.staging {
 			free, text = free-reserve(total), fmt.Sprintf("%s, and %s must remain for the server", text, plaintext.Size(reserve(total)))
 		}

@@ -83,7 +83,8 @@ func (f newFile) check() error {
 // interrupted copy to path, or if that copy was to end at an earlier time.
 func CheckUnused(path, blobDir string) (err error) {
 	if f := (newFile{path: path}); exists(f.partial()) && exists(f.earlierNote()) {
-		return location.Refuse("repeat its command to complete it, or remove that file", "an unfinished restore to an earlier time has left %s", f.partial())
+		return location.Refuse("repeat its command to complete it, or remove that file",
+			"an unfinished restore to an earlier time has left %s", f.partial())
 	}
 	if blobDir != "" {
 		if blobDir, err = filepath.Abs(blobDir); err != nil {

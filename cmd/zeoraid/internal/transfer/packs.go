@@ -102,7 +102,8 @@ func withDeletions(txn, deletions *storage.Transaction) *storage.Transaction {
 func (c *copier) missedDeletions(ctx context.Context, last storage.TID) (*storage.Transaction, error) {
 	// A destination that ends with a packed transaction may be an interrupted copy of the same pack.
 	if _, packed, _ := compare.FirstFrom(ctx, c.dest, last, last); !packed {
-		c.Warn(fmt.Sprintf("%v was packed beyond the end of %v, which will lack part of the history after %s", c.Source, c.Dest, describe(last)))
+		c.Warn(fmt.Sprintf("%v was packed beyond the end of %v, which will lack part of the history after %s",
+			c.Source, c.Dest, describe(last)))
 	}
 	deletions, err := logcopy.Deletions(ctx, c.dest, c.source, last+1)
 	if errtype.Is[*storage.CorruptError](err) { // damaged data must not decide what is deleted

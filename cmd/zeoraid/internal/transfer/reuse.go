@@ -51,7 +51,8 @@ func (c *copier) openReusable() error {
 	}
 	for _, path := range []string{c.Dest.BlobDir, c.Dest.Target} {
 		if isWithin(path, dir) && !c.Staging || isWithin(dir, path) {
-			return location.Refuse("the reused directory is never changed: write the copy beside it", "%s overlaps %s, whose blobs are to be reused", path, dir)
+			return location.Refuse("the reused directory is never changed: write the copy beside it",
+				"%s overlaps %s, whose blobs are to be reused", path, dir)
 		}
 	}
 	c.reusable.Own = c.Staging && isWithin(c.Dest.BlobDir, dir)

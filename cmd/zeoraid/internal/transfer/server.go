@@ -25,7 +25,8 @@ func (c *copier) matchDest(ctx context.Context, dest storage.Storage, last, thro
 		return err
 	}
 	if err == nil && !python2 && storage.HoldsPython2(dest) {
-		return location.Refuse("copy to a file, to zeoraid, or to a server on Python 3", "%v runs on Python 2, but %v is not marked as a Python 2 database", c.Dest, c.Source)
+		return location.Refuse("copy to a file, to zeoraid, or to a server on Python 3",
+			"%v runs on Python 2, but %v is not marked as a Python 2 database", c.Dest, c.Source)
 	}
 	c.Dest.Python2 = python2
 	return err
