@@ -109,7 +109,8 @@ func backendHost(mirror, backend, place string, st cluster.Status, c *Cluster) C
 		if strings.HasSuffix(place, present.OnHost(h.Name)) {
 			return h
 		}
-		if slices.ContainsFunc(st.Hosts, func(v cluster.Host) bool { return v.Name == h.Name && slices.Contains(v.Lends, mirror+"/"+backend) }) {
+		exportsIt := func(v cluster.Host) bool { return v.Name == h.Name && slices.Contains(v.Lends, mirror+"/"+backend) }
+		if slices.ContainsFunc(st.Hosts, exportsIt) {
 			exporter = h
 		}
 	}

@@ -27,7 +27,9 @@ func stateEvents(b Backend) (all []pageEvent) {
 		}
 		last := i == len(b.History)-1
 		n := pageEvent{At: c.Time, Times: 1}
-		if n.Tone, n.Text = describeChange(b.Name, c); n.Text == "" || c.To == present.Suspect && !last && b.History[i+1].To == present.Failed {
+		n.Tone, n.Text = describeChange(b.Name, c)
+		precedesFailure := c.To == present.Suspect && !last && b.History[i+1].To == present.Failed
+		if n.Text == "" || precedesFailure {
 			continue
 		}
 		if len(all) > 0 && all[len(all)-1].Text == n.Text {

@@ -110,7 +110,8 @@ func (s *Server) recordHistory(name string, m *raidstorage.Mirror, r *history, e
 			now, servedBefore, then := m.Status(), served, at
 			served, at = s.served()[name], s.cfg.Clock()
 			v := sampleOf(before, now, at, at.Sub(then))
-			if n := served.Commits - served.Standby.ForwardedCommits - (servedBefore.Commits - servedBefore.Standby.ForwardedCommits); n > 0 {
+			ownBefore := servedBefore.Commits - servedBefore.Standby.ForwardedCommits
+			if n := served.Commits - served.Standby.ForwardedCommits - ownBefore; n > 0 {
 				v.commitLatency = (served.CommitTime - servedBefore.CommitTime) / time.Duration(n)
 			}
 			if !served.Start.IsZero() && at.After(then) { // the backends also count the reads that a commit causes

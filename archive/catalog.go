@@ -315,7 +315,8 @@ func (c *catalog) inferParent(r *run, earlier []*run) {
 	}
 	after := r.After.tid()
 	for _, parent := range slices.Backward(earlier) {
-		if parent.hasHistory() && (parent.last == after || slices.ContainsFunc(parent.segments, func(s segment) bool { return s.through == after })) {
+		endsThere := func(s segment) bool { return s.through == after }
+		if parent.hasHistory() && (parent.last == after || slices.ContainsFunc(parent.segments, endsThere)) {
 			r.Parent, r.Root = parent.id, cmp.Or(r.Root, parent.root())
 			return
 		}

@@ -132,7 +132,8 @@ func (s salvagedBlobs) apply(c *contents) {
 func (p *Point) workedAround(damage error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if len(p.damage) < maxProblems && !slices.ContainsFunc(p.damage, func(err error) bool { return damagedKey(err) == damagedKey(damage) }) {
+	isSame := func(err error) bool { return damagedKey(err) == damagedKey(damage) }
+	if len(p.damage) < maxProblems && !slices.ContainsFunc(p.damage, isSame) {
 		p.damage = append(p.damage, damage)
 	}
 }

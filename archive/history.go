@@ -67,7 +67,8 @@ func (h *history) logWithout(keys map[string]bool) (log []piece) {
 	var at storage.TID
 	for i, r := range h.runs {
 		for _, s := range r.segments {
-			if p := (piece{segment: s, after: max(at, s.after), through: min(h.limits[i], s.through)}); p.after < p.through && !keys[s.Key] {
+			p := piece{segment: s, after: max(at, s.after), through: min(h.limits[i], s.through)}
+			if p.after < p.through && !keys[s.Key] {
 				log, at = append(log, p), p.through
 			}
 		}

@@ -115,7 +115,8 @@ type reusable struct {
 func (r *reusable) find(hash blobHash, size int64) (blobName, bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if b := r.listed.search(hash, func(b *storedBlob) bool { return b.is(blobRecent|blobNamed) && b.holds(blobRef{Size: size}) }); b != nil {
+	isUsable := func(b *storedBlob) bool { return b.is(blobRecent|blobNamed) && b.holds(blobRef{Size: size}) }
+	if b := r.listed.search(hash, isUsable); b != nil {
 		return b.name, true
 	}
 	suffix, ok := r.uploaded[hash]

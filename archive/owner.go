@@ -187,7 +187,8 @@ func (s *session) checkOwner(ctx context.Context, sv *survey) error {
 // the mirror stops advising an adoption.
 func (s *session) announce(ctx context.Context, o ownership) {
 	own := claimant(s.source.ID) + claimSuffix
-	if s.source.ID != "" && !s.source.pipelined && !slices.ContainsFunc(o.claims, func(c Object) bool { return strings.HasSuffix(c.Key, own) }) {
+	isOwn := func(c Object) bool { return strings.HasSuffix(c.Key, own) }
+	if s.source.ID != "" && !s.source.pipelined && !slices.ContainsFunc(o.claims, isOwn) {
 		_ = s.a.putBytes(ctx, claimPrefix+o.owner.id+own, []byte("\n")) // the next attempt repeats it
 	}
 }

@@ -211,7 +211,8 @@ func (s *survey) findClashes() {
 			c := clash{a: s.of[r], b: s.of[later], since: later.Started}
 			// An adoption does not say which history is the right one. The run that follows it does.
 			rest := s.runs[i+1+j:]
-			if k := slices.IndexFunc(rest, func(r *run) bool { return r.Adopt }); k >= 0 && slices.ContainsFunc(rest[k:], (*run).hasHistory) {
+			isAdopted := func(r *run) bool { return r.Adopt }
+			if k := slices.IndexFunc(rest, isAdopted); k >= 0 && slices.ContainsFunc(rest[k:], (*run).hasHistory) {
 				c.until = rest[k].Started
 			}
 			s.clashes = append(s.clashes, c)

@@ -43,7 +43,8 @@ func (b *builder) cluster(n *node) *Cluster {
 	v.LeaderOnly, v.AlwaysServe = !standbysServe, given && standbysServe
 	s.boolean(ownAddressOnlyKey, &b.ownAddressOnly)
 	var listen Address
-	if pos, ok := read(s, "listen", &listen, func(text string) (Address, error) { return parseAddress(text, "") }); ok && listen.Path != "" {
+	parseListen := func(text string) (Address, error) { return parseAddress(text, "") }
+	if pos, ok := read(s, "listen", &listen, parseListen); ok && listen.Path != "" {
 		s.fault(pos, "listen: other hosts cannot connect to a Unix socket; write an IP address, such as 0.0.0.0")
 	} else if ok {
 		v.ListenAddress = &listen

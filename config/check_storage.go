@@ -100,7 +100,8 @@ func (c checker) stateDir(pos Pos, m *Mirror, unavailable reporter) (id string, 
 // readState reads what a start needs from the state directory, and returns the id of a standalone mirror.
 func (m *Mirror) readState(cluster *Cluster) (id string, err error) {
 	in := func(name string) string { return filepath.Join(m.StateDir, name) }
-	if err := cmp.Or(checkDir(m.StateDir), checkExisting(m.StateDir, accessRead), checkExisting(in("lock"), accessRead|accessWrite)); err != nil {
+	const readWrite = accessRead | accessWrite
+	if err := cmp.Or(checkDir(m.StateDir), checkExisting(m.StateDir, accessRead), checkExisting(in("lock"), readWrite)); err != nil {
 		return "", err
 	}
 	if cluster == nil {

@@ -39,7 +39,8 @@ func (b *builder) checkMembers(pos Pos, v *Cluster) {
 			b.l.faults.add(pos, fmt.Sprintf("host %s: etcd needs the two ports after the cluster port %d; choose a lower one", h.Name, h.Address.Port), "")
 		}
 		for _, other := range v.Hosts[:i] {
-			if gap := max(h.Address.Port-other.Address.Port, other.Address.Port-h.Address.Port); h.Address.Host == other.Address.Host && 0 < gap && gap <= memberPorts {
+			gap := max(h.Address.Port-other.Address.Port, other.Address.Port-h.Address.Port)
+			if h.Address.Host == other.Address.Host && 0 < gap && gap <= memberPorts {
 				b.l.faults.add(pos, fmt.Sprintf("hosts %s and %s: etcd needs the two ports after each cluster port; choose ports that differ by at least 3", other.Name, h.Name), "")
 			}
 		}

@@ -281,7 +281,8 @@ func (c *Config) ChangedMirrors(file *Config) (names []string) {
 	now, wanted := c.layout().Mirrors, file.layout().Mirrors
 	for _, name := range slices.Sorted(maps.Keys(now)) {
 		a, b := now[name], wanted[name]
-		if a.WriteQuorum != b.WriteQuorum || a.StartQuorum != b.StartQuorum || !maps.EqualFunc(a.Backends, b.Backends, func(x, y backendLayout) bool { return x.String() == y.String() }) {
+		sameBackend := func(x, y backendLayout) bool { return x.String() == y.String() }
+		if a.WriteQuorum != b.WriteQuorum || a.StartQuorum != b.StartQuorum || !maps.EqualFunc(a.Backends, b.Backends, sameBackend) {
 			names = append(names, name)
 		}
 	}

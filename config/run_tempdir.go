@@ -126,7 +126,8 @@ func firstWritable(dirs []string) string {
 // firstResponsive is like firstWritable, but skips a directory whose disk hangs.
 func firstResponsive(disks *tempdir.Disks, dirs []string) string {
 	for _, dir := range dirs {
-		if found, _ := tempdir.Call(disks, dir+"/.", func() (string, error) { return firstWritable([]string{dir}), nil }, nil); found != "" {
+		probe := func() (string, error) { return firstWritable([]string{dir}), nil }
+		if found, _ := tempdir.Call(disks, dir+"/.", probe, nil); found != "" {
 			return found
 		}
 	}

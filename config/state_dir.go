@@ -109,7 +109,9 @@ func (m *Mirror) Away() (paths []string) {
 	defer r.Close() // nothing was written
 	record, err := r.Load(context.Background())
 	for _, v := range m.Members {
-		if f, ok := v.Kind.(*FileStorage); ok && err == nil && record.Identities[v.Name] == identity(v, m.StateDir) && !pathExists(f.Path) && !mounts.IsPoint(filepath.Dir(f.Path)) {
+		f, isFile := v.Kind.(*FileStorage)
+		isRecorded := isFile && err == nil && record.Identities[v.Name] == identity(v, m.StateDir)
+		if isRecorded && !pathExists(f.Path) && !mounts.IsPoint(filepath.Dir(f.Path)) {
 			paths = append(paths, f.Path)
 		}
 	}

@@ -55,7 +55,8 @@ func (s *Storage) useIndex(ctx context.Context, f *os.File, size int64) error {
 		return err
 	}
 	last, err := s.validateIndex(s.committerView(ctx, end), x, end)
-	if wrong, ok := errors.AsType[*misplacedError](err); ok && s.f.Unconfirmed() && rebuild.HasMovedRecord(ctx, s.f.File, wrong.Entry, size) {
+	wrong, isMisplaced := errors.AsType[*misplacedError](err)
+	if isMisplaced && s.f.Unconfirmed() && rebuild.HasMovedRecord(ctx, s.f.File, wrong.Entry, size) {
 		if s.readOnly {
 			s.f.DropSums()
 			return err

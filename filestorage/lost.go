@@ -109,7 +109,8 @@ func (l *lostBlocks) has(h datafs.TxnHeader) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for off := h.Pos - h.Pos%logfile.BlockSize; off < h.Next(); off += logfile.BlockSize {
-		if b := l.blocks[off]; b != nil && slices.ContainsFunc(b.suspects, func(other datafs.TxnHeader) bool { return other.Pos == h.Pos }) {
+		isSame := func(other datafs.TxnHeader) bool { return other.Pos == h.Pos }
+		if b := l.blocks[off]; b != nil && slices.ContainsFunc(b.suspects, isSame) {
 			return true
 		}
 	}

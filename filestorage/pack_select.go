@@ -135,7 +135,8 @@ func (sel *packSelection) readLater(pos int64) error {
 					err, targets = sel.search.trace(targets), targets[:0]
 				}
 			default:
-				if batch = append(batch, oidindex.Entry{OID: rec.OID, Pos: rec.Pos}); !sel.search.staysInWindow(&rec) || rec.Pos-batch[0].Pos >= traceSpan {
+				batch = append(batch, oidindex.Entry{OID: rec.OID, Pos: rec.Pos})
+				if !sel.search.staysInWindow(&rec) || rec.Pos-batch[0].Pos >= traceSpan {
 					err, batch = sel.search.trace(batch), batch[:0]
 				}
 			}

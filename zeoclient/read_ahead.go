@@ -100,7 +100,8 @@ func (c *conn) decodeAhead(oid storage.OID, before storage.TID, v zeowire.Value)
 		if r.Revision, err = c.decodeRevision(extras[2*i+1]); err != nil {
 			return nil, 0, err
 		}
-		if r.Serial >= before || max(r.Serial, r.Next) > asOf || r.Next != 0 && (r.Next <= r.Serial || r.Next < before && before != storage.MaxTID) {
+		endsTooEarly := r.Next != 0 && (r.Next <= r.Serial || r.Next < before && before != storage.MaxTID)
+		if r.Serial >= before || max(r.Serial, r.Next) > asOf || endsTooEarly {
 			return nil, 0, violation("revision is outside the requested tid range")
 		}
 		if c.frameRetained && len(revisions) > 1 { // one cached record must not keep the whole frame alive

@@ -54,7 +54,8 @@ func (d *download) open() error {
 	c := newCall(d.ctx, s.timeout)
 	body, info, header, err := s.client.GetObject(c.ctx, s.bucket, s.prefix+d.key, opts)
 	c.Disarm()
-	if err == nil && resuming && (info.ETag != d.etag || !strings.HasPrefix(header.Get("Content-Range"), fmt.Sprintf("bytes %d-", d.offset))) {
+	startsAtOffset := strings.HasPrefix(header.Get("Content-Range"), fmt.Sprintf("bytes %d-", d.offset))
+	if err == nil && resuming && (info.ETag != d.etag || !startsAtOffset) {
 		body.Close()
 		err = errors.New("cannot resume the download: the object has changed, or the server ignores ranges")
 	}

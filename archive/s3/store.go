@@ -122,7 +122,8 @@ func (s *store) List(ctx context.Context, prefix string) iter.Seq2[archive.Objec
 				c.Disarm()
 				// Consoles and gateways add folder markers, whose keys end with a slash.
 				key := strings.TrimPrefix(o.Key, s.prefix)
-				if strings.HasPrefix(o.Key, opts.Prefix) && validPath(key) && !yield(archive.Object{Key: key, Size: o.Size, Modified: o.LastModified}, nil) {
+				isListed := strings.HasPrefix(o.Key, opts.Prefix) && validPath(key)
+				if isListed && !yield(archive.Object{Key: key, Size: o.Size, Modified: o.LastModified}, nil) {
 					return nil
 				}
 				c.Arm()

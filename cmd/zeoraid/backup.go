@@ -318,7 +318,8 @@ func (e env) backupExpire(ctx context.Context, args []string) int {
 	verb := "would delete"
 	if !opts.DryRun {
 		verb = "deleted"
-		if !e.confirm(ctx, yes, "This permanently deletes from "+a.Name()+" the states before "+formatTime(time.Now().Add(-opts.Retention))+".") {
+		oldest := formatTime(time.Now().Add(-opts.Retention))
+		if !e.confirm(ctx, yes, "This permanently deletes from "+a.Name()+" the states before "+oldest+".") {
 			return exitUnknown
 		}
 	}

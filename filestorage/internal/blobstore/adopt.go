@@ -143,7 +143,8 @@ func (s *Store) adoptIfEqual(ctx context.Context, other sumkeeper.BlobDigest) (r
 
 func (s *Store) readCandidate(ctx context.Context, name Name, ignoreSums bool) (*candidate, error) {
 	f, err := s.openSummed(ctx, name, false)
-	if errtype.Is[*storage.NotFoundError](err) || errors.Is(err, os.ErrPermission) || errtype.Is[*storage.InvalidError](err) || heal.IsConfined(err) { // a verification reports it
+	isUnreadable := errtype.Is[*storage.NotFoundError](err) || errors.Is(err, os.ErrPermission)
+	if isUnreadable || errtype.Is[*storage.InvalidError](err) || heal.IsConfined(err) { // a verification reports it
 		return nil, nil
 	} else if err != nil {
 		return nil, err

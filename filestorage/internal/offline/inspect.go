@@ -102,7 +102,8 @@ func (in *inspection) readable(rec datafs.RecordHeader) (bool, error) {
 			return false, err
 		}
 	}
-	if bad := in.sectors.isBad(rec.Pos, rec.Next()); bad || rec.Size > datafs.MaxInspectedData || in.opts.Opaque || pickleref.Encoded(in.data) {
+	bad := in.sectors.isBad(rec.Pos, rec.Next())
+	if bad || rec.Size > datafs.MaxInspectedData || in.opts.Opaque || pickleref.Encoded(in.data) {
 		return !bad, nil
 	}
 	var err error

@@ -120,7 +120,8 @@ func (s packedSource) Iterate(context.Context, storage.TID, storage.TID) iter.Se
 					return current[rec.OID] != t.TID || rec.Data == nil
 				})
 			}
-			if remains := len(t.records) > 0 || t.TID >= s.through; remains && !yield(&storage.Transaction{Meta: t.Meta, Records: t.all}, nil) {
+			remains := len(t.records) > 0 || t.TID >= s.through
+			if remains && !yield(&storage.Transaction{Meta: t.Meta, Records: t.all}, nil) {
 				return
 			}
 		}

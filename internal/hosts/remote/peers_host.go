@@ -248,7 +248,8 @@ func (p *leaderPeers) Report(f heal.Fault) {
 	}
 	p.mu.Lock()
 	local := p.localLocked()
-	if local == nil && len(p.pending) < limit && (f.Outcome == heal.Repaired || !slices.Contains(p.pending, f)) { // each read repeats the others
+	// Each read repeats the faults that were not repaired.
+	if local == nil && len(p.pending) < limit && (f.Outcome == heal.Repaired || !slices.Contains(p.pending, f)) {
 		p.pending = append(p.pending, f)
 		p.deliverLocked()
 	}

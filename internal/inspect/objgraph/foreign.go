@@ -111,7 +111,8 @@ func NewLinksAcross() *Links {
 func (l *Links) SearchAcross(ctx context.Context, load Loader, others Others, pace Pace) (References, error) {
 	a := &across{l: l, load: load, others: others, pace: pace, exists: make(map[foreignRef]bool)}
 	complete := l.Len() > 0 // otherwise the objects are only known as they are loaded
-	if err := l.reach(ctx, []storage.OID{0}, load, func(from storage.OID, missing []storage.OID) { a.check(ctx, from, missing) }); err != nil {
+	checkMissing := func(from storage.OID, missing []storage.OID) { a.check(ctx, from, missing) }
+	if err := l.reach(ctx, []storage.OID{0}, load, checkMissing); err != nil {
 		return a.found, err
 	}
 	if complete { // reading the other logs would be of no use for most databases

@@ -20,7 +20,8 @@ const (
 
 // MayLocate reports false for most records for which [Opener.Locate] finds no path, without decoding them.
 func MayLocate(record []byte) bool {
-	return bytes.HasPrefix(record, []byte(".z")) || bytes.Contains(record, []byte("__parent__")) || bytes.Contains(record, []byte("_plone.uuid"))
+	isCompressed := bytes.HasPrefix(record, []byte(".z"))
+	return isCompressed || bytes.Contains(record, []byte("__parent__")) || bytes.Contains(record, []byte("_plone.uuid"))
 }
 
 // Locate returns the names that lead from the root to r, or nil. It follows __parent__, and asks the catalog

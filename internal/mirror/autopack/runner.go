@@ -351,7 +351,8 @@ func (r *runner) publish(st Status, problem string) {
 	if st.Failing = problem != ""; st.Failing {
 		hint := "fix the cause, then wait for the next attempt"
 		s, keptGarbage := r.state, siblings.Of(r.Mirror).Failure() != nil
-		if hasRun := s != nil && s.Last != nil && s.Last.Through != 0; hasRun && (keptGarbage || !packed(r.Mirror.Status(), s.Last.Through)) {
+		hasRun := s != nil && s.Last != nil && s.Last.Through != 0
+		if hasRun && (keptGarbage || !packed(r.Mirror.Status(), s.Last.Through)) {
 			hint += ", or run: " + cmdline.Build("pack", "-to", s.Last.Through.String()) // it keeps what the schedule keeps
 		} else if s != nil && len(s.Clock.Marks) > 0 {
 			hint = "check the clock; if it is right, this warning ends after one pack-retention"

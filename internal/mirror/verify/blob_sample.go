@@ -281,7 +281,8 @@ func (s *blobSampler) search(ctx context.Context, r Replica, st *stratum, limit,
 			break
 		}
 		id := compare.BlobID{OID: rec.OID, TID: rec.TID}
-		if isBlob := rec.OpenBlob != nil || pickleref.IsBlob(rec.Data); isBlob || pickleref.MayBeEncodedBlob(rec.Data) && s.hasFile(ctx, id) {
+		isBlob := rec.OpenBlob != nil || pickleref.IsBlob(rec.Data)
+		if isBlob || pickleref.MayBeEncodedBlob(rec.Data) && s.hasFile(ctx, id) {
 			found = append(found, id)
 		}
 		read, from = read+1, rec.OID+1

@@ -215,8 +215,10 @@ func (v *verification) wasCuredByComparison(ctx context.Context, e damage.Entry)
 func (v *verification) hasFinding(e damage.Entry) bool {
 	k := &v.known
 	wasCompared := e.Kind == damage.Block && !e.Fault.ReadError && k.left[e.Backend] // the comparison has got its wrong bytes
-	onlySumKnowsCulprit := e.Fault.Outcome == heal.Reported && v.report.Wrong[e.Backend] == 0 && !v.cfg.Damage.Transactions().Has(e.Backend, e.Fault.TID)
-	return wasCompared && !onlySumKnowsCulprit || k.hasFinding[placeOn{e.Backend, e.Place}] || slices.Contains(k.earlier, findingOf(e.Backend, e.Fault))
+	isOnlyReported := e.Fault.Outcome == heal.Reported && v.report.Wrong[e.Backend] == 0
+	onlySumKnowsCulprit := isOnlyReported && !v.cfg.Damage.Transactions().Has(e.Backend, e.Fault.TID)
+	isListed := k.hasFinding[placeOn{e.Backend, e.Place}] || slices.Contains(k.earlier, findingOf(e.Backend, e.Fault))
+	return wasCompared && !onlySumKnowsCulprit || isListed
 }
 
 // settleDifferences replaces the listed differences. A degraded backend shows in the mirror's condition instead. Only a

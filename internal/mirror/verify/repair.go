@@ -153,7 +153,8 @@ func (v *verification) repairData(ctx context.Context, oid storage.OID, tid stor
 	if correct == nil {
 		return withDetail(found, reason), false, nil
 	}
-	if copies.validity(correct.data) == invalid && slices.ContainsFunc(copies, func(c recordCopy) bool { return copies.validity(c.data) == valid }) {
+	isValid := func(c recordCopy) bool { return copies.validity(c.data) == valid }
+	if copies.validity(correct.data) == invalid && slices.ContainsFunc(copies, isValid) {
 		found = withDetail(found, "the majority holds different data, but that data is not a valid record and this copy is")
 		for i := range found {
 			found[i].Wrong = false

@@ -365,7 +365,8 @@ func (l *link) asCaller(ctx context.Context, f func(*connection) error) error {
 	}
 	defer l.discard(c, storage.ErrClosed)
 	caller := gatewayproto.CallerOf(ctx)
-	if err := c.conn.Call(ctx, gatewayproto.MethodOrigin, nil, gatewayproto.Encode(gatewayproto.Origin{Client: caller.From, Caller: caller})); err != nil {
+	origin := gatewayproto.Encode(gatewayproto.Origin{Client: caller.From, Caller: caller})
+	if err := c.conn.Call(ctx, gatewayproto.MethodOrigin, nil, origin); err != nil {
 		return err
 	}
 	return f(c)

@@ -309,7 +309,8 @@ func (a *admission) barsMember() string {
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.ports.kind == rival || a.ports.kind == unreachable { // other objections may come from a host that needs this member's vote to catch up
+	// Other objections may come from a host that needs this member's vote to catch up.
+	if a.ports.kind == rival || a.ports.kind == unreachable {
 		return a.ports.reason
 	}
 	return a.outlived

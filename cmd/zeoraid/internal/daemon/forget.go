@@ -162,7 +162,8 @@ func (h *host) retireIn(ctx context.Context, t *cluster.Tenure, mirror string) (
 // withoutMirror returns the version after a that lacks the mirror, or nil if a does.
 func withoutMirror(a *cluster.Agreed, mirror string) *cluster.Agreed {
 	var fields, mirrors map[string]json.RawMessage
-	if !a.InForce() || json.Unmarshal(a.Data, &fields) != nil || json.Unmarshal(fields["mirrors"], &mirrors) != nil || mirrors[mirror] == nil {
+	isParsed := a.InForce() && json.Unmarshal(a.Data, &fields) == nil && json.Unmarshal(fields["mirrors"], &mirrors) == nil
+	if !isParsed || mirrors[mirror] == nil {
 		return nil
 	}
 	delete(mirrors, mirror)

@@ -213,7 +213,8 @@ func (h *host) openAdmin(ctx context.Context) (_ net.Listener, err error) {
 	if h.token, h.adminTLS, err = h.adminCredentials(); err != nil {
 		return nil, err
 	}
-	if h.api, err = h.newAdmin(admin.Config{StateDirs: stateDirs(h.Started), Startup: &h.startup, Identity: identityOf(h.cfg.Load)}); err != nil {
+	h.api, err = h.newAdmin(admin.Config{StateDirs: stateDirs(h.Started), Startup: &h.startup, Identity: identityOf(h.cfg.Load)})
+	if err != nil {
 		return nil, err
 	}
 	return h.listenAdmin(ctx)

@@ -218,7 +218,8 @@ func (h *host) yieldToRestorer(ctx context.Context, env startEnv) error {
 	own := backupDigests(env.cfg)
 	for _, other := range hosts {
 		for mirror, digest := range other.Backups {
-			if !strings.HasSuffix(digest, restoreMark) || strings.HasSuffix(own[mirror], restoreMark) || env.forcedTakeover || env.cfg.Trusts() {
+			onlyOtherIsMarked := strings.HasSuffix(digest, restoreMark) && !strings.HasSuffix(own[mirror], restoreMark)
+			if !onlyOtherIsMarked || env.forcedTakeover || env.cfg.Trusts() {
 				continue
 			}
 			if record, err := env.record(mirror); record == nil {

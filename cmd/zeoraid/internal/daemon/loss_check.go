@@ -289,7 +289,8 @@ func (c *lossCheck) checkBehind(ctx context.Context, inv *inventory, chosen *rep
 		return nil
 	}
 	for _, b := range inv.archives {
-		if chosen.last < b.last && examine.Relate(ctx, b.Archive, chosen.log) == archive.Behind && !inv.restoredToPoint(ctx, c.all, chosen.last) && c.replacesOwner(ctx, inv, b) {
+		isBehind := chosen.last < b.last && examine.Relate(ctx, b.Archive, chosen.log) == archive.Behind
+		if isBehind && !inv.restoredToPoint(ctx, c.all, chosen.last) && c.replacesOwner(ctx, inv, b) {
 			if err := unreadable(inv); err != nil && !c.isForced() {
 				return err // that backend may have the rest
 			}

@@ -136,7 +136,8 @@ func (h *host) loopbackName() string {
 	elsewhere := func(v config.Host) bool {
 		return v.Address.Host != "localhost" && !net.ParseIP(h.addresses.ListenHost(v.Address.Host)).IsLoopback()
 	}
-	if c.ListenAddress == nil && h.addresses.Table()[self.Address.Host] != nil && !elsewhere(self) && slices.ContainsFunc(c.Hosts, elsewhere) {
+	listensOnName := c.ListenAddress == nil && h.addresses.Table()[self.Address.Host] != nil
+	if listensOnName && !elsewhere(self) && slices.ContainsFunc(c.Hosts, elsewhere) {
 		return self.Address.Host
 	}
 	return ""

@@ -79,7 +79,8 @@ func (h *host) checkExports(ctx context.Context) (broken []string) {
 		guard, _ := h.faults.guards.LoadOrStore(name, diskguard.New("backend "+name))
 		group.Go(func() {
 			err := guard.(*diskguard.Guard).Do(ctx, askTimeout/2, func() error { return checker.Check(ctx) })
-			inconclusive := errors.Is(err, context.DeadlineExceeded) || errors.Is(err, errors.ErrUnsupported) || ctx.Err() != nil || !unchanged()
+			unanswered := errors.Is(err, context.DeadlineExceeded) || errors.Is(err, errors.ErrUnsupported)
+			inconclusive := unanswered || ctx.Err() != nil || !unchanged()
 			failed[i] = err != nil && !inconclusive
 		})
 	}

@@ -60,7 +60,8 @@ func (c *Check) Sources(ctx context.Context) iter.Seq2[heal.Source, error] {
 	return func(yield func(heal.Source, error) bool) {
 		for i, d := range c.Donors {
 			s := c.donor(ctx, i)
-			if s != nil && !yield(guard.NewSource(openDonor{storage.Forwarder{Inner: s}, d}, func() time.Duration { return donorTimeout }), nil) {
+			timeout := func() time.Duration { return donorTimeout }
+			if s != nil && !yield(guard.NewSource(openDonor{storage.Forwarder{Inner: s}, d}, timeout), nil) {
 				return
 			}
 		}

@@ -96,7 +96,8 @@ func etcdConfig(spec Spec) (*embed.Config, error) {
 	cfg.QuotaBackendBytes, cfg.MaxLearners = quotaBytes, maxLearners
 	cfg.TlsMinVersion = "TLS1.3"
 	cfg.CorruptCheckTime = corruptionInterval
-	if err := cfg.ServerFeatureGate.(featuregate.MutableFeatureGate).SetFromMap(map[string]bool{string(features.CompactHashCheck): true}); err != nil {
+	gates := cfg.ServerFeatureGate.(featuregate.MutableFeatureGate)
+	if err := gates.SetFromMap(map[string]bool{string(features.CompactHashCheck): true}); err != nil {
 		return nil, err
 	}
 

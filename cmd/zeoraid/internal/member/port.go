@@ -129,7 +129,8 @@ func (p *process) request(ctx context.Context, address, path string, in, out any
 // explain shortens the error of a request. It drops the local port, so that the same fault has the same
 // text each time and is logged once.
 func explain(err error, address string) error {
-	if _, untrusted := errors.AsType[*tls.CertificateVerificationError](err); untrusted || strings.Contains(err.Error(), "unknown certificate authority") {
+	_, untrusted := errors.AsType[*tls.CertificateVerificationError](err)
+	if untrusted || strings.Contains(err.Error(), "unknown certificate authority") {
 		return errOtherSecret
 	}
 	if e, ok := errors.AsType[*url.Error](err); ok {

@@ -218,7 +218,8 @@ func (p *Plan) chooseNamed(ctx context.Context, from string) error {
 // named returns the sources that a value of -from can mean.
 func (m *Mirror) named(from string) (all []*Source) {
 	for _, s := range m.Sources {
-		byPath := s.member != nil && s.place.Target != "" && osfile.RealPath(cmdline.Path(from)) == osfile.RealPath(cmdline.Path(s.place.Target))
+		hasPath := s.member != nil && s.place.Target != ""
+		byPath := hasPath && osfile.RealPath(cmdline.Path(from)) == osfile.RealPath(cmdline.Path(s.place.Target))
 		if byPath {
 			return []*Source{s}
 		}

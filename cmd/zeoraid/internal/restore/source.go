@@ -218,7 +218,8 @@ func localSources(ctx context.Context, cfg *config.Config, mirror string, here *
 		s.place = location.Location{Kind: location.File, Target: f.Path, Options: location.Options{BlobDir: f.BlobDir}}
 		all = append(all, s.examine(ctx, at, s.openPlace))
 		var err error
-		if s.Unwritable, err = deadline.Call(ctx, deadline.Abandoning(examine.Timeout), func(context.Context) (string, error) { return whyUnwritable(f), nil }); err != nil {
+		probe := func(context.Context) (string, error) { return whyUnwritable(f), nil }
+		if s.Unwritable, err = deadline.Call(ctx, deadline.Abandoning(examine.Timeout), probe); err != nil {
 			s.Unwritable = diskHangs
 		}
 		if s.Unwritable != diskHangs {
@@ -239,7 +240,8 @@ func localSources(ctx context.Context, cfg *config.Config, mirror string, here *
 			note, _ := savedlog.ReadNote(path) // opening its history reports the error
 			saved.Rescued, saved.isTail, saved.BlobsReplaced = note.Deleted, note.After != 0, savedlog.HasReplacedBlobs(path)
 			mayBeOutdated := !saved.Rescued && at > saved.Last && !tidsDecide
-			if info, err := os.Stat(path + savedlog.NoteSuffix); err == nil && mayBeOutdated && at.Time().After(info.ModTime().Add(maxAhead)) {
+			notePath := path + savedlog.NoteSuffix
+			if info, err := os.Stat(notePath); err == nil && mayBeOutdated && at.Time().After(info.ModTime().Add(maxAhead)) {
 				saved.End = 0 // it had been set aside by then
 			}
 			all = append(all, saved)

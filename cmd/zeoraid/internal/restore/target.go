@@ -211,7 +211,8 @@ func (p *Plan) ResyncObstacles(ctx context.Context) (lines []string) {
 				lines = append(lines, fmt.Sprintf("mirror %s: %v is resynced only if its directory exists; check the status", m.Name, s))
 			} else if s.isLocalFile() {
 				dir := filepath.Dir(s.file().Path)
-				if _, err := examine.Ask(ctx, func(context.Context) (fs.FileInfo, error) { return os.Stat(dir) }); errors.Is(err, fs.ErrNotExist) {
+				stat := func(context.Context) (fs.FileInfo, error) { return os.Stat(dir) }
+				if _, err := examine.Ask(ctx, stat); errors.Is(err, fs.ErrNotExist) {
 					lines = append(lines, fmt.Sprintf("mirror %s: %v is not resynced until its directory exists; mount its disk or, if the disk is new, "+
 						"run as the server's user: mkdir -p %s", m.Name, s, plaintext.Typed(dir)))
 				}

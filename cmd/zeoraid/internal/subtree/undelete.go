@@ -141,7 +141,8 @@ func (u *undeleter) attempt(ctx context.Context) (err error) {
 		}
 		defer txn.Abort(context.WithoutCancel(ctx))
 	}
-	if err := u.walk(ctx, u.Source, u.Before, objgraph.Set{}, []storage.OID{u.OID}, func(o object) error { return u.visit(ctx, txn, o) }); err != nil {
+	visit := func(o object) error { return u.visit(ctx, txn, o) }
+	if err := u.walk(ctx, u.Source, u.Before, objgraph.Set{}, []storage.OID{u.OID}, visit); err != nil {
 		return err
 	}
 	if err := u.checkReuse(ctx); err != nil {
