@@ -20,7 +20,7 @@ import (
 //	  Collect the operations in an opLog. No lock is held.
 //	Vote
 //	  1. Stage the blobs on the backends (blob.go).
-//	  2. Wait if a recovery could not otherwise catch up (rule V5, throttle.go).
+//	  2. Wait if a recovery could not otherwise catch up (rule V5, package throttle).
 //	  3. Acquire the commit slot, and resolve any in-doubt transaction (rule C6).
 //	  4. Choose a tid from a reserved range (rule C2).
 //	  5. On all of I in parallel: begin, store and vote. Each reports its last tid.

@@ -31,6 +31,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/internal/mirror/recordcache"
 	"github.com/zeoraid/raidstorage/internal/mirror/removals"
+	"github.com/zeoraid/raidstorage/internal/mirror/throttle"
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 	"github.com/zeoraid/raidstorage/internal/mirror/verify"
 	"github.com/zeoraid/raidstorage/internal/multidb/siblings"
@@ -103,7 +104,7 @@ type Mirror struct {
 	packing        atomic.Bool          // backends may remove garbage without the commit slot; set with the slot held
 
 	exclusion *maintenanceLock[*packStatus] // among packs, changes, recoveries and verifications
-	throttle  *throttle                     // delays commits while a recovery catches up
+	throttle  *throttle.Throttle            // delays commits while a recovery catches up
 
 	verifier      *verify.Verifier
 	archived      *backupReader
@@ -232,11 +233,11 @@ func newMirror(cfg Config, outer heal.Peers) *Mirror {
 	return m
 }
 
-func (m *Mirror) newThrottle() *throttle {
+func (m *Mirror) newThrottle() *throttle.Throttle {
 	c := m.cfg.CatchUp
-	return newThrottle(throttleConfig{
+	return throttle.New(throttle.Config{
 		Off: c.Off, Ratio: c.Ratio, MaxDelay: c.MaxDelay, Committed: &m.committed, Closed: m.ctx.Done(),
-		Changed: func(s throttleStatus) {
+		Changed: func(s throttle.Status) {
 			m.emit(Event{Kind: EventCatchUp, Backend: s.Backend, CatchUp: new(CatchUpStatus(s))})
 		},
 	})

@@ -17,6 +17,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/disk/tempdir"
 	"github.com/zeoraid/raidstorage/internal/mirror/guard"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/mirror/throttle"
 	"github.com/zeoraid/raidstorage/internal/multidb/points"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -43,7 +44,7 @@ type mirrorTxn struct {
 	prepared *preparedTxn // not nil if Prepare has succeeded
 	// preparedAt is the time of the prepare. The tid is not earlier (rule A6).
 	preparedAt TID
-	ticket     throttleTicket
+	ticket     throttle.Ticket
 	tracked    *points.Vote // see trackVote; may be nil
 	// onLocked, if not nil, runs when the vote has taken the commit slot. It may stage more changes.
 	onLocked func(context.Context) error

@@ -1,7 +1,6 @@
-package raidstorage
-
-// The throttle delays the commits of a mirror as much as a recovery needs to catch up (rule V5).
-// throttle_credit.go decides which commits wait, and this file makes them wait.
+// Package throttle delays the commits of a mirror as much as a recovery needs to catch up (rule V5).
+// credit.go decides which commits wait, and this file makes them wait.
+package throttle
 
 import (
 	"context"
@@ -10,10 +9,11 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/mirror/limits"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
-// throttleConfig holds the settings of a [throttle], and what it needs from its mirror.
-type throttleConfig struct {
+// Config holds the settings of a [Throttle], and what it needs from its mirror.
+type Config struct {
 	Off      bool
 	Ratio    float64       // bytes to copy for each byte committed
 	MaxDelay time.Duration // per commit
@@ -21,11 +21,11 @@ type throttleConfig struct {
 	Committed *atomic.Int64   // the number of transactions made visible
 	Closed    <-chan struct{} // ends all waits
 	// Changed is called when commits start or stop being delayed. It runs with the throttle's lock held.
-	Changed func(throttleStatus)
+	Changed func(Status)
 }
 
-// throttleStatus describes a [throttle]. It converts to [CatchUpStatus], which documents the fields.
-type throttleStatus struct {
+// Status describes a [Throttle]. It converts to raidstorage.CatchUpStatus, which documents the fields.
+type Status struct {
 	Ratio    float64
 	MaxDelay time.Duration
 	Backend  string
@@ -36,31 +36,31 @@ type throttleStatus struct {
 	Latest   time.Duration
 }
 
-// throttle applies the decisions of a creditController to commits. It is safe for concurrent use.
-type throttle struct {
-	cfg    throttleConfig
+// Throttle applies the decisions of a creditController to commits. It is safe for concurrent use.
+type Throttle struct {
+	cfg    Config
 	active atomic.Bool
 
 	mu         sync.Mutex // guards the fields below
 	controller creditController
 	delaying   bool // a commit has been delayed since the throttle became active
-	counts     throttleStatus
+	counts     Status
 }
 
-// throttleTicket is the admission of one commit. The zero value belongs to a commit that has needed none.
-type throttleTicket struct{ a *admission }
+// Ticket is the admission of one commit. The zero value belongs to a commit that has needed none.
+type Ticket struct{ a *admission }
 
-// newThrottle returns a throttle that delays nothing until [throttle.Copies] is called.
-func newThrottle(cfg throttleConfig) *throttle {
-	return &throttle{cfg: cfg, controller: creditController{Ratio: cfg.Ratio, Near: limits.JoinLag}}
+// New returns a throttle that delays nothing until [Throttle.Copies] is called.
+func New(cfg Config) *Throttle {
+	return &Throttle{cfg: cfg, controller: creditController{Ratio: cfg.Ratio, Near: limits.JoinLag}}
 }
 
-// Active reports whether a recovery is copying, so that commits must call [throttle.Await].
-func (th *throttle) Active() bool { return th.active.Load() }
+// Active reports whether a recovery is copying, so that commits must call [Throttle.Await].
+func (th *Throttle) Active() bool { return th.active.Load() }
 
 // Await blocks until a commit of the given size may proceed. The caller must hold no lock, and must pass t to
-// [throttle.Settle] even after an error, which is that of ctx or [ErrClosed].
-func (th *throttle) Await(ctx context.Context, t *throttleTicket, bytes int64) error {
+// [Throttle.Settle] even after an error, which is that of ctx or [storage.ErrClosed].
+func (th *Throttle) Await(ctx context.Context, t *Ticket, bytes int64) error {
 	a := &admission{Bytes: bytes, Open: make(chan struct{})}
 	th.mu.Lock()
 	admitAll(th.controller.Asks(a))
@@ -84,7 +84,7 @@ func (th *throttle) Await(ctx context.Context, t *throttleTicket, bytes int64) e
 }
 
 // awaitOpen waits until the controller admits a, for at most MaxDelay.
-func (th *throttle) awaitOpen(ctx context.Context, a *admission) error {
+func (th *Throttle) awaitOpen(ctx context.Context, a *admission) error {
 	timer := time.NewTimer(th.cfg.MaxDelay)
 	defer timer.Stop()
 	select {
@@ -98,7 +98,7 @@ func (th *throttle) awaitOpen(ctx context.Context, a *admission) error {
 	case <-ctx.Done():
 		return ctx.Err()
 	case <-th.cfg.Closed:
-		return ErrClosed
+		return storage.ErrClosed
 	}
 	return nil
 }
@@ -110,7 +110,7 @@ func admitAll(all []*admission) {
 }
 
 // Settle reports the outcome of the commit. Further calls do nothing.
-func (th *throttle) Settle(t *throttleTicket, committed bool) {
+func (th *Throttle) Settle(t *Ticket, committed bool) {
 	a := t.a
 	if a == nil {
 		return
@@ -126,7 +126,7 @@ func (th *throttle) Settle(t *throttleTicket, committed bool) {
 }
 
 // Grows reports that the commit is larger than it has declared.
-func (th *throttle) Grows(t *throttleTicket, bytes int64) {
+func (th *Throttle) Grows(t *Ticket, bytes int64) {
 	if t.a == nil {
 		return
 	}
@@ -136,8 +136,8 @@ func (th *throttle) Grows(t *throttleTicket, bytes int64) {
 }
 
 // Copies reports that the named backend's recovery is copying. left is its backlog in transactions, and before is
-// the value of throttleConfig.Committed when that was measured.
-func (th *throttle) Copies(name string, left, before int64) {
+// the value of Config.Committed when that was measured.
+func (th *Throttle) Copies(name string, left, before int64) {
 	if th.cfg.Off {
 		return
 	}
@@ -151,14 +151,14 @@ func (th *throttle) Copies(name string, left, before int64) {
 }
 
 // Copied reports that a recovery has copied one transaction.
-func (th *throttle) Copied(name string, bytes int64) {
+func (th *Throttle) Copied(name string, bytes int64) {
 	th.mu.Lock()
 	defer th.mu.Unlock()
 	admitAll(th.controller.Copied(name, bytes))
 }
 
 // Stops reports that a recovery has stopped copying.
-func (th *throttle) Stops(name string) {
+func (th *Throttle) Stops(name string) {
 	th.mu.Lock()
 	defer th.mu.Unlock()
 	admitAll(th.controller.Stops(name))
@@ -169,7 +169,7 @@ func (th *throttle) Stops(name string) {
 }
 
 // setDelayingLocked reports when commits start or stop being delayed.
-func (th *throttle) setDelayingLocked(delaying bool) {
+func (th *Throttle) setDelayingLocked(delaying bool) {
 	if th.delaying == delaying {
 		return
 	}
@@ -178,13 +178,13 @@ func (th *throttle) setDelayingLocked(delaying bool) {
 }
 
 // Status returns the current state and the totals.
-func (th *throttle) Status() throttleStatus {
+func (th *Throttle) Status() Status {
 	th.mu.Lock()
 	defer th.mu.Unlock()
 	return th.statusLocked()
 }
 
-func (th *throttle) statusLocked() throttleStatus {
+func (th *Throttle) statusLocked() Status {
 	s := th.counts
 	if th.cfg.Off {
 		return s

@@ -1,4 +1,4 @@
-package raidstorage
+package throttle
 
 import (
 	"fmt"

@@ -1,4 +1,4 @@
-package raidstorage
+package throttle
 
 // This file decides which commits to delay so that a recovery can catch up (rule V5). It has a
 // pure state machine, without clocks, locks or I/O.
