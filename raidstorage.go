@@ -28,6 +28,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/health"
 	"github.com/zeoraid/raidstorage/internal/mirror/limits"
+	"github.com/zeoraid/raidstorage/internal/mirror/maintenance"
 	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/internal/mirror/recordcache"
 	"github.com/zeoraid/raidstorage/internal/mirror/removals"
@@ -103,8 +104,8 @@ type Mirror struct {
 	stagingBytes   atomic.Int64         // bytes of blobs being staged on backends (blob.go)
 	packing        atomic.Bool          // backends may remove garbage without the commit slot; set with the slot held
 
-	exclusion *maintenanceLock[*packStatus] // among packs, changes, recoveries and verifications
-	throttle  *throttle.Throttle            // delays commits while a recovery catches up
+	exclusion *maintenance.Lock[*packStatus] // among packs, changes, recoveries and verifications
+	throttle  *throttle.Throttle             // delays commits while a recovery catches up
 
 	verifier      *verify.Verifier
 	archived      *backupReader
@@ -218,7 +219,7 @@ func newMirror(cfg Config, outer heal.Peers) *Mirror {
 	m.view.Store(&view{})
 	m.tuning.Store(cfg.tunables())
 	m.throttle = m.newThrottle()
-	m.exclusion = newMaintenanceLock[*packStatus](m.now, m.ctx.Done(), m.wakeAll)
+	m.exclusion = maintenance.New[*packStatus](m.now, m.ctx.Done(), m.wakeAll)
 	m.pipeline.m, m.pipeline.slot, m.pipeline.gate = m, make(chan struct{}, 1), semaphore.NewWeighted(maxPrepared)
 	m.inDoubt.m, m.inDoubt.tids = m, make(map[TID]bool)
 	m.initEvents()

@@ -1,4 +1,4 @@
-package raidstorage
+package maintenance
 
 import (
 	"context"
@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 type testPack struct{}
@@ -16,13 +17,13 @@ func (testPack) String() string     { return "packing" }
 func (testPack) Started() time.Time { return time.Time{} }
 func (testPack) Waits(string)       {}
 
-func newLock() *maintenanceLock[testPack] {
-	return newMaintenanceLock[testPack](time.Now, nil, func() {})
+func newLock() *Lock[testPack] {
+	return New[testPack](time.Now, nil, func() {})
 }
 
 func wantBusy(t *testing.T, err error, holder string) {
 	t.Helper()
-	if busy, ok := errors.AsType[*BusyError](err); !ok || busy.Holder != holder {
+	if busy, ok := errors.AsType[*storage.BusyError](err); !ok || busy.Holder != holder {
 		t.Fatalf("got %v, want to be blocked by a %s", err, holder)
 	}
 }

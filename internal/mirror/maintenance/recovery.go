@@ -1,10 +1,11 @@
-package raidstorage
+package maintenance
 
 import (
 	"context"
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // A pack yields to an urgent recovery, one that restores lost redundancy, because that matters more than
@@ -20,14 +21,14 @@ const (
 	maxOvertakes = 2
 )
 
-// runningPack is one hold of the lock by a pack. maintenanceLock.mu guards its fields.
+// runningPack is one hold of the lock by a pack. Lock.mu guards its fields.
 type runningPack struct {
 	job     *loadhint.Job
 	cancel  func()
 	timer   *time.Timer
-	mature  bool       // packGrace has passed
-	pinned  bool       // the pack is in a phase that cannot yield
-	yielded *BusyError // names the recovery that has canceled the pack, if any
+	mature  bool               // packGrace has passed
+	pinned  bool               // the pack is in a phase that cannot yield
+	yielded *storage.BusyError // names the recovery that has canceled the pack, if any
 
 	endHurry func() // nil until an urgent recovery has to wait
 }
@@ -35,7 +36,7 @@ type runningPack struct {
 func (p *runningPack) mayYield() bool { return p.mature && !p.pinned }
 
 // startPackLocked starts the grace period of the pack that has just acquired the lock.
-func (l *maintenanceLock[P]) startPackLocked(job *loadhint.Job, cancel func()) *runningPack {
+func (l *Lock[P]) startPackLocked(job *loadhint.Job, cancel func()) *runningPack {
 	p := &runningPack{job: job, cancel: cancel}
 	p.timer = time.AfterFunc(packGrace, func() {
 		l.mu.Lock()
@@ -47,7 +48,7 @@ func (l *maintenanceLock[P]) startPackLocked(job *loadhint.Job, cancel func()) *
 }
 
 // endPackLocked ends the running pack, if any.
-func (l *maintenanceLock[P]) endPackLocked() {
+func (l *Lock[P]) endPackLocked() {
 	if p := l.running; p != nil {
 		p.timer.Stop()
 		if p.endHurry != nil {
@@ -62,7 +63,7 @@ func (l *maintenanceLock[P]) endPackLocked() {
 
 // PinPack keeps the running pack from yielding. If it has yielded already, PinPack returns why. Only
 // that pack may call it.
-func (l *maintenanceLock[P]) PinPack() *BusyError {
+func (l *Lock[P]) PinPack() *storage.BusyError {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.running.pinned = true
@@ -70,7 +71,7 @@ func (l *maintenanceLock[P]) PinPack() *BusyError {
 }
 
 // UnpinPack undoes PinPack.
-func (l *maintenanceLock[P]) UnpinPack() {
+func (l *Lock[P]) UnpinPack() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.running.pinned = false
@@ -78,23 +79,23 @@ func (l *maintenanceLock[P]) UnpinPack() {
 }
 
 // inviteLocked makes the waiting recoveries try again, if the running pack would yield to them.
-func (l *maintenanceLock[P]) inviteLocked() {
+func (l *Lock[P]) inviteLocked() {
 	if l.running != nil && l.running.mayYield() {
 		l.wakeLocked()
 		l.invite()
 	}
 }
 
-// CheckRecovery returns a [*BusyError] if the recovery of a backend cannot start now. Only an
+// CheckRecovery returns a [*storage.BusyError] if the recovery of a backend cannot start now. Only an
 // urgent one overtakes a pack or a change.
-func (l *maintenanceLock[P]) CheckRecovery(backend string, urgent bool) error {
+func (l *Lock[P]) CheckRecovery(backend string, urgent bool) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.checkRecoveryLocked(backend, urgent)
 }
 
 // AwaitRecovery waits until CheckRecovery would return nil.
-func (l *maintenanceLock[P]) AwaitRecovery(ctx context.Context, backend string, urgent bool) error {
+func (l *Lock[P]) AwaitRecovery(ctx context.Context, backend string, urgent bool) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for l.checkRecoveryLocked(backend, urgent) != nil {
@@ -107,7 +108,7 @@ func (l *maintenanceLock[P]) AwaitRecovery(ctx context.Context, backend string, 
 
 // BeginRecovery starts the recovery of a backend and returns the function that ends it, or returns the
 // error of CheckRecovery. If a pack runs, it cancels the pack and waits until that has released the lock.
-func (l *maintenanceLock[P]) BeginRecovery(ctx context.Context, backend string, urgent bool) (end func(), err error) {
+func (l *Lock[P]) BeginRecovery(ctx context.Context, backend string, urgent bool) (end func(), err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if err := l.checkRecoveryLocked(backend, urgent); err != nil {
@@ -116,7 +117,7 @@ func (l *maintenanceLock[P]) BeginRecovery(ctx context.Context, backend string, 
 	if _, counts := l.mayOvertakeLocked(backend); counts && l.pack != nil {
 		l.overtakes[backend]++
 	}
-	o := &lockHolder{what: "recovery of " + backend, backend: backend}
+	o := &operation{what: "recovery of " + backend, backend: backend}
 	end = l.joinLocked(o) // the next pack waits for it
 	pack := l.running
 	if pack != nil && pack.yielded == nil {
@@ -133,7 +134,7 @@ func (l *maintenanceLock[P]) BeginRecovery(ctx context.Context, backend string, 
 	return end, nil
 }
 
-func (l *maintenanceLock[P]) checkRecoveryLocked(backend string, urgent bool) error {
+func (l *Lock[P]) checkRecoveryLocked(backend string, urgent bool) error {
 	if may, _ := l.mayOvertakeLocked(backend); may && urgent {
 		return nil
 	}
@@ -148,7 +149,7 @@ func (l *maintenanceLock[P]) checkRecoveryLocked(backend string, urgent bool) er
 
 // mayOvertakeLocked reports whether the recovery of a backend may precede the pack or change that runs
 // or waits, and whether that counts toward maxOvertakes.
-func (l *maintenanceLock[P]) mayOvertakeLocked(backend string) (may, counts bool) {
+func (l *Lock[P]) mayOvertakeLocked(backend string) (may, counts bool) {
 	for o := range l.shared {
 		if o.backend == "" && o.yield == nil {
 			return true, false // they wait for a verification anyway, which may take hours

@@ -1,9 +1,7 @@
-package raidstorage
-
-// The maintenance lock decides which of a mirror's long operations may run at the same time (rule V6).
+// Package maintenance decides which of a mirror's long operations may run at the same time (rule V6).
 //
 //	operation            holds the lock  yields to
-//	pack                 exclusively     an urgent recovery, in some phases (maintenance_recovery.go)
+//	pack                 exclusively     an urgent recovery, in some phases (recovery.go)
 //	change               exclusively     nothing
 //	recovery             shared          a change that removes its backend
 //	replacement          shared          any change
@@ -11,9 +9,10 @@ package raidstorage
 //	background work      shared          packs, changes, recoveries and repairs of blobs
 //
 // A waiting pack or change blocks new shared operations, so that it cannot starve. Urgent recoveries are
-// the exception. Operations that cannot start return a [*BusyError], or wait.
+// the exception. Operations that cannot start return a [*storage.BusyError], or wait.
 //
 // The lock knows backends only by name, so after a replacement a name means the new backend.
+package maintenance
 
 import (
 	"context"
@@ -23,11 +22,12 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
-// waitingPack describes a pack to the operations that it blocks. The lock calls its methods with its mutex
+// Pack describes a pack to the operations that it blocks. The lock calls its methods with its mutex
 // held, so they must not block.
-type waitingPack interface {
+type Pack interface {
 	fmt.Stringer // its progress
 	// Started returns when the pack was requested.
 	Started() time.Time
@@ -36,25 +36,25 @@ type waitingPack interface {
 	Waits(holder string)
 }
 
-// maintenanceLock is a reader-writer lock for the maintenance of one mirror. It is safe for concurrent use.
-// Every wait ends with [ErrClosed] when the mirror closes.
-type maintenanceLock[P waitingPack] struct {
+// Lock is a reader-writer lock for the maintenance of one mirror. It is safe for concurrent use.
+// Every wait ends with [storage.ErrClosed] when the mirror closes.
+type Lock[P Pack] struct {
 	now    func() time.Time
 	closed <-chan struct{}
 	invite func()
 
-	mu      sync.Mutex  // guards the fields below
-	pack    *P          // nil unless a pack runs or waits
-	change  *lockHolder // nil unless a change runs or waits
-	shared  map[*lockHolder]bool
+	mu      sync.Mutex // guards the fields below
+	pack    *P         // nil unless a pack runs or waits
+	change  *operation // nil unless a change runs or waits
+	shared  map[*operation]bool
 	changed chan struct{} // closed when an operation ends; nil if there are no waiters
 
 	running   *runningPack   // nil unless a pack holds the lock
 	overtakes map[string]int // how often each backend has postponed a pack; see maxOvertakes
 }
 
-// lockHolder describes any operation but a pack. It is immutable once it holds the lock.
-type lockHolder struct {
+// operation describes any operation but a pack. It is immutable once it holds the lock.
+type operation struct {
 	what    string
 	since   time.Time
 	backend string // the target of a recovery or replacement, or empty
@@ -68,21 +68,21 @@ type lockHolder struct {
 }
 
 // blocks returns the error for op, which has to wait for o.
-func (o *lockHolder) blocks(op string) *BusyError {
-	return &BusyError{Op: op, Holder: o.what, Since: o.since}
+func (o *operation) blocks(op string) *storage.BusyError {
+	return &storage.BusyError{Op: op, Holder: o.what, Since: o.since}
 }
 
-// newMaintenanceLock returns the lock of a mirror that closes the channel closed when it stops. The lock calls invite,
+// New returns the lock of a mirror that closes the channel closed when it stops. The lock calls invite,
 // with its mutex held, when a recovery that it has refused may succeed.
-func newMaintenanceLock[P waitingPack](now func() time.Time, closed <-chan struct{}, invite func()) *maintenanceLock[P] {
-	return &maintenanceLock[P]{
+func New[P Pack](now func() time.Time, closed <-chan struct{}, invite func()) *Lock[P] {
+	return &Lock[P]{
 		now: now, closed: closed, invite: invite,
-		shared: make(map[*lockHolder]bool), overtakes: make(map[string]int),
+		shared: make(map[*operation]bool), overtakes: make(map[string]int),
 	}
 }
 
 // Pack returns the pack that runs or is the next to run, if there is one.
-func (l *maintenanceLock[P]) Pack() (pack P, ok bool) {
+func (l *Lock[P]) Pack() (pack P, ok bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.pack == nil {
@@ -91,16 +91,16 @@ func (l *maintenanceLock[P]) Pack() (pack P, ok bool) {
 	return *l.pack, true
 }
 
-// BeginPack acquires the lock for a pack. After it succeeds, no other operation runs until [maintenanceLock.End]
+// BeginPack acquires the lock for a pack. After it succeeds, no other operation runs until [Lock.End]
 // is called. A recovery calls cancel to make the pack yield. With noWait, BeginPack waits only for
 // background work.
-func (l *maintenanceLock[P]) BeginPack(ctx context.Context, pack P, noWait bool, cancel func()) error {
+func (l *Lock[P]) BeginPack(ctx context.Context, pack P, noWait bool, cancel func()) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	err := l.awaitExclusiveLocked(ctx, lockClaim{
+	err := l.awaitExclusiveLocked(ctx, claim{
 		op:        "pack",
 		noWait:    noWait,
-		displaces: func(o *lockHolder) bool { return o.yield != nil },
+		displaces: func(o *operation) bool { return o.yield != nil },
 		stake: func(holder string) {
 			l.pack = &pack
 			pack.Waits(holder)
@@ -119,14 +119,14 @@ func (l *maintenanceLock[P]) BeginPack(ctx context.Context, pack P, noWait bool,
 // BeginChange is like BeginPack, but for a change of the configuration that removes or replaces the
 // backends in gone. If it has to wait, it calls interrupt for each of them, which must cancel the recovery
 // of the backend that has the name now. It waits for those recoveries to stop even if noWait is set.
-func (l *maintenanceLock[P]) BeginChange(ctx context.Context, noWait bool, gone []string, interrupt func(backend string)) error {
+func (l *Lock[P]) BeginChange(ctx context.Context, noWait bool, gone []string, interrupt func(backend string)) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	change := &lockHolder{what: "change", since: l.now()}
-	err := l.awaitExclusiveLocked(ctx, lockClaim{
+	change := &operation{what: "change", since: l.now()}
+	err := l.awaitExclusiveLocked(ctx, claim{
 		op:     "change",
 		noWait: noWait,
-		displaces: func(o *lockHolder) bool {
+		displaces: func(o *operation) bool {
 			return o.yield != nil || o.yieldToChange != nil || slices.Contains(gone, o.backend)
 		},
 		stake: func(string) {
@@ -148,18 +148,18 @@ func (l *maintenanceLock[P]) BeginChange(ctx context.Context, noWait bool, gone 
 	return err
 }
 
-// lockClaim is the request of a pack or change for the lock.
-type lockClaim struct {
+// claim is the request of a pack or change for the lock.
+type claim struct {
 	op     string
 	noWait bool
-	// stake sets maintenanceLock.pack or maintenanceLock.change, which blocks new operations, and stops the shared operations
+	// stake sets Lock.pack or Lock.change, which blocks new operations, and stops the shared operations
 	// for which displaces is true. holder names the oldest one.
 	stake     func(holder string)
-	displaces func(*lockHolder) bool
+	displaces func(*operation) bool
 }
 
 // awaitExclusiveLocked waits until no other operation runs, or is the next to run.
-func (l *maintenanceLock[P]) awaitExclusiveLocked(ctx context.Context, c lockClaim) error {
+func (l *Lock[P]) awaitExclusiveLocked(ctx context.Context, c claim) error {
 	for {
 		busy := l.exclusiveLocked(c.op)
 		isNext := busy == nil
@@ -186,7 +186,7 @@ func (l *maintenanceLock[P]) awaitExclusiveLocked(ctx context.Context, c lockCla
 }
 
 // End releases the lock after a pack or a change.
-func (l *maintenanceLock[P]) End() {
+func (l *Lock[P]) End() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.pack, l.change = nil, nil // only one of them can run
@@ -196,23 +196,23 @@ func (l *maintenanceLock[P]) End() {
 }
 
 // Share starts an operation that never yields, such as a verification, and returns the function that
-// ends it. It waits for a pack or a change, unless noWait is set. In a [*BusyError], op names
+// ends it. It waits for a pack or a change, unless noWait is set. In a [*storage.BusyError], op names
 // the operation if it is refused, and what if it blocks another.
-func (l *maintenanceLock[P]) Share(ctx context.Context, op, what string, noWait bool) (end func(), err error) {
-	return l.share(ctx, op, &lockHolder{what: what}, noWait)
+func (l *Lock[P]) Share(ctx context.Context, op, what string, noWait bool) (end func(), err error) {
+	return l.share(ctx, op, &operation{what: what}, noWait)
 }
 
 // ShareWithoutBackground is like Share, but also stops the background work until the operation ends. It waits
 // for that even if noWait is set.
-func (l *maintenanceLock[P]) ShareWithoutBackground(ctx context.Context, op, what string, noWait bool) (end func(), err error) {
-	o := &lockHolder{what: what, excludesBackground: true}
+func (l *Lock[P]) ShareWithoutBackground(ctx context.Context, op, what string, noWait bool) (end func(), err error) {
+	o := &operation{what: what, excludesBackground: true}
 	if end, err = l.share(ctx, op, o, noWait); err != nil {
 		return nil, err
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.preemptLocked()
-	for !l.allSharedLocked(func(other *lockHolder) bool { return other.yield == nil }) {
+	for !l.allSharedLocked(func(other *operation) bool { return other.yield == nil }) {
 		if err := l.awaitLocked(ctx); err != nil {
 			l.leaveLocked(o)
 			return nil, err
@@ -223,11 +223,11 @@ func (l *maintenanceLock[P]) ShareWithoutBackground(ctx context.Context, op, wha
 
 // BeginReplacement is like Share, for filling the new storage of a backend while the old one serves.
 // A change calls yield, which must make the operation stop promptly, and must not block.
-func (l *maintenanceLock[P]) BeginReplacement(ctx context.Context, backend string, noWait bool, yield func()) (end func(), err error) {
-	return l.share(ctx, "recover "+backend, &lockHolder{what: "recovery of " + backend, backend: backend, yieldToChange: yield}, noWait)
+func (l *Lock[P]) BeginReplacement(ctx context.Context, backend string, noWait bool, yield func()) (end func(), err error) {
+	return l.share(ctx, "recover "+backend, &operation{what: "recovery of " + backend, backend: backend, yieldToChange: yield}, noWait)
 }
 
-func (l *maintenanceLock[P]) share(ctx context.Context, op string, o *lockHolder, noWait bool) (end func(), err error) {
+func (l *Lock[P]) share(ctx context.Context, op string, o *operation, noWait bool) (end func(), err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for {
@@ -247,7 +247,7 @@ func (l *maintenanceLock[P]) share(ctx context.Context, op string, o *lockHolder
 // BeginBackground starts an operation that yields to packs, changes and recoveries, and returns the
 // function that ends it. It waits until none of them runs, and calls waits with the name of each one that
 // it waits for. yield must make the operation stop promptly, and must not block.
-func (l *maintenanceLock[P]) BeginBackground(
+func (l *Lock[P]) BeginBackground(
 	ctx context.Context, what string, yield func(), waits func(holder string),
 ) (end func(), err error) {
 	l.mu.Lock()
@@ -260,7 +260,7 @@ func (l *maintenanceLock[P]) BeginBackground(
 			}
 		}
 		if busy == nil {
-			return l.joinLocked(&lockHolder{what: what, yield: yield}), nil
+			return l.joinLocked(&operation{what: what, yield: yield}), nil
 		}
 		waits(busy.Holder)
 		if err := l.awaitLocked(ctx); err != nil {
@@ -270,13 +270,13 @@ func (l *maintenanceLock[P]) BeginBackground(
 }
 
 // Preempt makes the background operations yield to a recovery.
-func (l *maintenanceLock[P]) Preempt() {
+func (l *Lock[P]) Preempt() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.preemptLocked()
 }
 
-func (l *maintenanceLock[P]) preemptLocked() {
+func (l *Lock[P]) preemptLocked() {
 	for o := range l.shared {
 		if o.yield != nil {
 			o.yield()
@@ -285,7 +285,7 @@ func (l *maintenanceLock[P]) preemptLocked() {
 }
 
 // joinLocked adds o to the shared operations, and returns the function that removes it.
-func (l *maintenanceLock[P]) joinLocked(o *lockHolder) (end func()) {
+func (l *Lock[P]) joinLocked(o *operation) (end func()) {
 	o.since = l.now()
 	l.shared[o] = true
 	return func() {
@@ -295,13 +295,13 @@ func (l *maintenanceLock[P]) joinLocked(o *lockHolder) (end func()) {
 	}
 }
 
-func (l *maintenanceLock[P]) leaveLocked(o *lockHolder) {
+func (l *Lock[P]) leaveLocked(o *operation) {
 	delete(l.shared, o)
 	l.wakeLocked()
 }
 
 // exclusiveLocked returns the error for op if a pack or a change runs or waits, or else nil.
-func (l *maintenanceLock[P]) exclusiveLocked(op string) *BusyError {
+func (l *Lock[P]) exclusiveLocked(op string) *storage.BusyError {
 	if l.change != nil {
 		return l.change.blocks(op)
 	}
@@ -309,13 +309,13 @@ func (l *maintenanceLock[P]) exclusiveLocked(op string) *BusyError {
 		return nil
 	}
 	pack := *l.pack
-	return &BusyError{Op: op, Holder: "pack", Reason: pack.String(), Since: pack.Started()}
+	return &storage.BusyError{Op: op, Holder: "pack", Reason: pack.String(), Since: pack.Started()}
 }
 
 // oldestSharedLocked returns an error for op that names the oldest shared operation, or nil if there
 // is none.
-func (l *maintenanceLock[P]) oldestSharedLocked(op string) *BusyError {
-	var busy *BusyError
+func (l *Lock[P]) oldestSharedLocked(op string) *storage.BusyError {
+	var busy *storage.BusyError
 	for o := range l.shared {
 		if busy == nil || o.since.Before(busy.Since) {
 			busy = o.blocks(op)
@@ -325,7 +325,7 @@ func (l *maintenanceLock[P]) oldestSharedLocked(op string) *BusyError {
 }
 
 // allSharedLocked reports whether is holds for every shared operation.
-func (l *maintenanceLock[P]) allSharedLocked(is func(*lockHolder) bool) bool {
+func (l *Lock[P]) allSharedLocked(is func(*operation) bool) bool {
 	for o := range l.shared {
 		if !is(o) {
 			return false
@@ -335,7 +335,7 @@ func (l *maintenanceLock[P]) allSharedLocked(is func(*lockHolder) bool) bool {
 }
 
 // awaitLocked releases l.mu until an operation ends.
-func (l *maintenanceLock[P]) awaitLocked(ctx context.Context) error {
+func (l *Lock[P]) awaitLocked(ctx context.Context) error {
 	if l.changed == nil {
 		l.changed = make(chan struct{})
 	}
@@ -348,11 +348,11 @@ func (l *maintenanceLock[P]) awaitLocked(ctx context.Context) error {
 	case <-ctx.Done():
 		return ctx.Err()
 	case <-l.closed:
-		return ErrClosed
+		return storage.ErrClosed
 	}
 }
 
-func (l *maintenanceLock[P]) wakeLocked() {
+func (l *Lock[P]) wakeLocked() {
 	if l.changed != nil {
 		close(l.changed)
 		l.changed = nil
