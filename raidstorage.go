@@ -29,6 +29,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/health"
 	"github.com/zeoraid/raidstorage/internal/mirror/limits"
 	"github.com/zeoraid/raidstorage/internal/mirror/maintenance"
+	"github.com/zeoraid/raidstorage/internal/mirror/notify"
 	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/internal/mirror/recordcache"
 	"github.com/zeoraid/raidstorage/internal/mirror/removals"
@@ -76,7 +77,7 @@ type Mirror struct {
 	stop     context.CancelFunc
 	rescues  rescue.Group // saves deleted files
 	routines routines
-	events   eventQueue[Event]
+	events   notify.Events[Event]
 	// backends is in configured order. The slice is never modified. It is replaced with both the
 	// commit slot and mu held, so either lock is enough to read it.
 	backends []*backend
@@ -118,8 +119,8 @@ type Mirror struct {
 	joined chan struct{} // signals that a backend has joined; capacity 1
 	ended  chan struct{} // closed when Close has completed
 
-	subscribers   subscribers[Invalidation]
-	onPack        subscribers[packedSize]
+	subscribers   notify.Subscribers[Invalidation]
+	onPack        notify.Subscribers[packedSize]
 	scrubbing     scrubProgress
 	confirmations confirmations
 

@@ -1,13 +1,15 @@
-package raidstorage
+// Package notify delivers what a mirror announces: events, which never make it wait, and invalidations, which are
+// synchronous calls.
+package notify
 
 import (
 	"context"
 	"sync"
 )
 
-// eventQueue delivers events to watchers and to the log, in order. Watchers never wait for the log, which may hang on the
+// Events delivers events to watchers and to the log, in order. Watchers never wait for the log, which may hang on the
 // very disk that an event is about. The exported fields must be set before the first use.
-type eventQueue[E any] struct {
+type Events[E any] struct {
 	Log func(E)
 	// Start starts the goroutine that calls Log, and returns false if it is too late for that.
 	Start func(func()) bool
@@ -20,11 +22,11 @@ type eventQueue[E any] struct {
 	busy     bool
 }
 
-// Watch returns a channel that receives all subsequent events, until ctx is done or [eventQueue.Close] is called.
-func (q *eventQueue[E]) Watch(ctx context.Context) <-chan E { return q.watchers.add(ctx) }
+// Watch returns a channel that receives all subsequent events, until ctx is done or [Events.Close] is called.
+func (q *Events[E]) Watch(ctx context.Context) <-chan E { return q.watchers.add(ctx) }
 
 // Send passes e to the watchers and, if logged is set, queues it for the log. It does not block.
-func (q *eventQueue[E]) Send(e E, logged bool) {
+func (q *Events[E]) Send(e E, logged bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.watchers.send(e, q.WithMissed)
@@ -38,9 +40,9 @@ func (q *eventQueue[E]) Send(e E, logged bool) {
 }
 
 // Close closes the channels of all watchers.
-func (q *eventQueue[E]) Close() { q.watchers.close() }
+func (q *Events[E]) Close() { q.watchers.close() }
 
-func (q *eventQueue[E]) deliver() {
+func (q *Events[E]) deliver() {
 	for {
 		q.mu.Lock()
 		batch := q.waiting
