@@ -12,12 +12,13 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/multi"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/packcheck"
 	"github.com/zeoraid/raidstorage/internal/mirror/verify"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 )
 
 // A pack compares the backends twice: before it removes anything (rule K22), and afterwards (rule K4).
-// The files pack_check_*.go find the differences. This file decides which backend is to blame, and what follows.
+// Package packcheck finds the differences. This file decides which backend is to blame, and what follows.
 
 // packAgreement is the comparison before a pack. All attempts of a run share it, unless a backend joins.
 type packAgreement struct {
@@ -67,8 +68,8 @@ func (a *packAgreement) withoutLacking(finders []*session) ([]*session, error) {
 }
 
 // firstCheck returns the comparison of the backends before the pack.
-func (p *packPlan) firstCheck() checkBeforePack[*session] {
-	return checkBeforePack[*session]{
+func (p *packPlan) firstCheck() packcheck.Before[*session] {
+	return packcheck.Before[*session]{
 		Env: p.m.env(), Through: p.through, Last: p.view.last, Rate: p.compareRate(), Meter: &p.status.meter,
 		IgnoreGarbage: p.req.GC && !p.m.cfg.Siblings.Any(), // another storage may keep it
 		IgnoreOpaque:  !p.hasNatives(),                     // each backend finds its own garbage, and the pack makes them equal again
@@ -210,7 +211,7 @@ func (a *packAgreement) stillHolds(ctx context.Context, cut *packCut) (objects i
 	if !a.identical || !a.covers(cut.sessions...) || slices.ContainsFunc(cut.sessions, cut.results.isOut) {
 		return 0, false
 	}
-	return sameObjectCount(ctx, cut.sessions)
+	return packcheck.SameCount(ctx, cut.sessions)
 }
 
 // compareObjects compares the objects of the backends, and starts over without any that fails.
@@ -224,7 +225,7 @@ func (c *packComparison) compareObjects(ctx context.Context, cut *packCut) {
 			sessions = append(sessions, s)
 		}
 	}
-	check := checkAfterPack[*session]{
+	check := packcheck.After[*session]{
 		Env: m.env(), Rate: cut.compareRate(), Through: cut.through, Cut: cut.tid, Earlier: cut.earlier,
 		GC: cut.req.GC, Decided: cut.knowsGarbage(), Garbage: cut.garbage, Finder: cut.finder,
 		Failed: func(s *session) bool { return cut.results.failure(s) != nil },
@@ -259,7 +260,7 @@ const leftOverHint = "the object was referenced again before an earlier pack rem
 	"replace the other backends with empty storages and recover them, one at a time" + verify.KeepOldHint
 
 // differenceErrors returns the error of each backend that differs.
-func differenceErrors(found packDifferences[*session], hint string) map[*session]*DifferenceError {
+func differenceErrors(found packcheck.Differences[*session], hint string) map[*session]*DifferenceError {
 	errs := make(map[*session]*DifferenceError)
 	for s, d := range found {
 		errs[s] = &DifferenceError{Backend: s.Name(), OID: d.OID, Count: d.Count, Serial: d.Serial, Others: d.Others, Hint: hint}
@@ -314,7 +315,7 @@ func (m *Mirror) faultLacking(ctx context.Context, kept []OID) error {
 		return nil
 	}
 	v := m.view.Load()
-	lacks, err := findLacking(ctx, v.sessions, kept, v.last)
+	lacks, err := packcheck.Lacking(ctx, v.sessions, kept, v.last)
 	if err != nil || !m.meetsBothQuorums(len(v.sessions)-len(lacks)) {
 		return err
 	}

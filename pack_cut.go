@@ -17,6 +17,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/multi"
 	"github.com/zeoraid/raidstorage/internal/disk/olddata"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/packcheck"
 	"github.com/zeoraid/raidstorage/internal/mirror/removals"
 	"github.com/zeoraid/raidstorage/internal/mirror/roster"
 )
@@ -29,7 +30,7 @@ type packCut struct {
 	sessions []*session // in sync at the cut
 	garbage  []OID
 	finder   *session // the backend that has found the garbage, if any
-	earlier  earlierPacks
+	earlier  packcheck.Earlier
 
 	// The native backends have either switched at the cut and must clean up, or must still be packed.
 	staging  *packStaging
@@ -122,9 +123,9 @@ func recordCut(ctx context.Context, g *garbageSearch) (*packCut, error) {
 }
 
 // earlierPacks returns what the membership record holds about the packs so far.
-func (m *Mirror) earlierPacks() earlierPacks {
+func (m *Mirror) earlierPacks() packcheck.Earlier {
 	record := m.membership()
-	return earlierPacks{Horizon: record.PackHorizon, Unpacked: record.Backends.Names(func(e roster.Entry) bool { return e.Unpacked })}
+	return packcheck.Earlier{Horizon: record.PackHorizon, Unpacked: record.Backends.Names(func(e roster.Entry) bool { return e.Unpacked })}
 }
 
 // knowsGarbage reports whether c.garbage is what the pack removes. Otherwise only the backends know that.

@@ -11,18 +11,18 @@ import (
 // examples. The comment on each entry names the function that waits for the goroutine.
 func starters() []string {
 	return []string{
-		"raidstorage.go start",                         // Mirror.run: Close waits
-		"tests/mutation/main.go run",                   // waits itself
-		"tests/mutation/suite.go prepareSuite",         // waits itself
-		"raidstorage.go Close",                         // waits itself
-		"pack_check_before.go EqualSums",               // waits itself
-		"pack_staged.go prepareTogether",               // waits itself
-		"pack_staged.go switchAll",                     // waits itself
-		"internal/state/statedir/statedir.go withLock", // Dir.Close waits
-		"startup.go begin",                             // open waits
-		"startup.go bootstrap",                         // waits itself
-		"startup_followers.go inspectFollowers",        // waits itself
-		"startup_select.go inspect",                    // waits itself
+		"raidstorage.go start",                          // Mirror.run: Close waits
+		"tests/mutation/main.go run",                    // waits itself
+		"tests/mutation/suite.go prepareSuite",          // waits itself
+		"raidstorage.go Close",                          // waits itself
+		"internal/mirror/packcheck/before.go EqualSums", // waits itself
+		"pack_staged.go prepareTogether",                // waits itself
+		"pack_staged.go switchAll",                      // waits itself
+		"internal/state/statedir/statedir.go withLock",  // Dir.Close waits
+		"startup.go begin",                              // open waits
+		"startup.go bootstrap",                          // waits itself
+		"startup_followers.go inspectFollowers",         // waits itself
+		"startup_select.go inspect",                     // waits itself
 
 		"internal/mirror/guard/abandon.go abandonable", // the caller waits, or else Replica.Close
 		"internal/mirror/guard/iterate.go pulled",      // the caller waits, or else Replica.Close

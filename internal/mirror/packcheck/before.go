@@ -1,11 +1,10 @@
-package raidstorage
-
-// The checks in pack_check_*.go compare the replicas before and after a pack. They only read them; pack_compare.go
+// Package packcheck compares the replicas of a mirror before and after a pack. It only reads them; the mirror
 // decides what follows from a difference.
 //
 // One replica finds the garbage for all, so a reference that it alone has lost would cost every replica the
-// objects behind it. [checkBeforePack] therefore checks that they agree on what stays (rule K22). [checkAfterPack] checks that
+// objects behind it. [Before] therefore checks that they agree on what stays (rule K22). [After] checks that
 // the pack has left them with the same objects (rule K4).
+package packcheck
 
 import (
 	"context"
@@ -20,28 +19,28 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// earlierPacks describes the packs that preceded the one that is checked.
-type earlierPacks struct {
-	Horizon  TID      // their latest pack time
-	Unpacked []string // the replicas that may have missed one of them
+// Earlier describes the packs that preceded the one that is checked.
+type Earlier struct {
+	Horizon  storage.TID // their latest pack time
+	Unpacked []string    // the replicas that may have missed one of them
 }
 
 // MissedBy reports whether the named replica may have missed an earlier pack.
-func (e earlierPacks) MissedBy(name string) bool { return slices.Contains(e.Unpacked, name) }
+func (e Earlier) MissedBy(name string) bool { return slices.Contains(e.Unpacked, name) }
 
 // StillMissedBy reports whether the named replica may have missed a pack to a later time than through, for
 // which a pack to through does not make up.
-func (e earlierPacks) StillMissedBy(name string, through TID) bool {
+func (e Earlier) StillMissedBy(name string, through storage.TID) bool {
 	return e.MissedBy(name) && through < e.Horizon
 }
 
-// checkBeforePack is the comparison that precedes a pack. Files sum their records in the first pass of their packs.
+// Before is the comparison that precedes a pack. Files sum their records in the first pass of their packs.
 // Only if the sums differ, or a replica has none, must the objects be compared.
-type checkBeforePack[R compare.Replica] struct {
+type Before[R compare.Replica] struct {
 	Env     compare.Env
-	Through TID   // the pack time
-	Last    TID   // a transaction that all replicas have
-	Rate    int64 // the limit in bytes per second, or 0
+	Through storage.TID // the pack time
+	Last    storage.TID // a transaction that all replicas have
+	Rate    int64       // the limit in bytes per second, or 0
 	Meter   *progress.Pack
 	// IgnoreGarbage and IgnoreOpaque are as in [compare.Agreement].
 	IgnoreGarbage, IgnoreOpaque bool
@@ -50,7 +49,7 @@ type checkBeforePack[R compare.Replica] struct {
 // EqualSums makes the first pass of the pack on all replicas, if they are files, and reports whether they
 // have the same records. It also returns the error of each pass, if it has made any. scans keeps the passes
 // for the pack until the caller closes it.
-func (b checkBeforePack[R]) EqualSums(ctx context.Context, scans *compare.Survey[R], replicas []R) (bool, []error) {
+func (b Before[R]) EqualSums(ctx context.Context, scans *compare.Survey[R], replicas []R) (bool, []error) {
 	*scans = compare.Survey[R]{Env: b.Env, Then: b.Through}
 	if slices.ContainsFunc(replicas, func(r R) bool { return !scans.Sequential(r) }) {
 		return false, nil
@@ -74,9 +73,9 @@ func (b checkBeforePack[R]) EqualSums(ctx context.Context, scans *compare.Survey
 
 // Mismatches compares the objects of the replicas, and returns the differences among those that may be in
 // use. identical reports that they differ in no object, not even in garbage. If a replica fails, the error
-// is a [*BackendError] that names it.
-func (b checkBeforePack[R]) Mismatches(
-	ctx context.Context, replicas []R, earlier earlierPacks,
+// is a [*storage.BackendError] that names it.
+func (b Before[R]) Mismatches(
+	ctx context.Context, replicas []R, earlier Earlier,
 ) (_ []compare.Mismatch[R], identical bool, _ error) {
 	pace, step := deadline.Limiter{Rate: b.Rate}, progress.StepOf(b.Meter.Agree(ctx, b.Rate > 0))
 	survey := &compare.Survey[R]{Env: b.Env, Rate: b.Rate}
@@ -84,7 +83,7 @@ func (b checkBeforePack[R]) Mismatches(
 	visited := int64(0)
 	objects, _, err := storage.Forwarder{Inner: replicas[0].Storage()}.Size(ctx)
 	if guard.IsTimeout(err) { // each later step would wait for it again
-		return nil, false, &BackendError{Backend: replicas[0].Name(), Op: "compare", Err: err}
+		return nil, false, &storage.BackendError{Backend: replicas[0].Name(), Op: "compare", Err: err}
 	}
 	survey.Scanned = func(bytes int64) error {
 		step.Report(survey.Work(visited, objects))

@@ -1,4 +1,4 @@
-package raidstorage
+package packcheck
 
 import (
 	"context"
@@ -7,48 +7,49 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/progress"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
-// checkAfterPack is the comparison that follows a pack. Commits continue, so only a difference as of the cut counts.
-type checkAfterPack[R compare.Replica] struct {
+// After is the comparison that follows a pack. Commits continue, so only a difference as of the cut counts.
+type After[R compare.Replica] struct {
 	Env  compare.Env
 	Rate int64 // the limit in bytes per second, or 0
 
-	Through TID // the pack time
-	Cut     TID // the last transaction when the garbage was determined
+	Through storage.TID // the pack time
+	Cut     storage.TID // the last transaction when the garbage was determined
 	GC      bool
-	Decided bool  // Garbage is known; otherwise each replica has found its own
-	Garbage []OID // in ascending order
-	Finder  R     // the replica that has found Garbage, if any
-	Earlier earlierPacks
+	Decided bool          // Garbage is known; otherwise each replica has found its own
+	Garbage []storage.OID // in ascending order
+	Finder  R             // the replica that has found Garbage, if any
+	Earlier Earlier
 	Failed  func(R) bool // reports whether the pack of a replica has failed
 }
 
-// packFindings is the result of [checkAfterPack.Compare].
-type packFindings[R compare.Replica] struct {
-	Compared int64              // the number of objects
-	Lacks    packDifferences[R] // replicas that lack objects in use, which others have
-	Keeps    packDifferences[R] // replicas that have kept what the pack should have removed
-	Older    map[R]bool         // replicas that hold garbage of an earlier pack, which this one could not remove
+// Findings is the result of [After.Compare].
+type Findings[R compare.Replica] struct {
+	Compared int64          // the number of objects
+	Lacks    Differences[R] // replicas that lack objects in use, which others have
+	Keeps    Differences[R] // replicas that have kept what the pack should have removed
+	Older    map[R]bool     // replicas that hold garbage of an earlier pack, which this one could not remove
 }
 
-// packDifferences holds one entry for each replica that differs.
-type packDifferences[R compare.Replica] map[R]*packDifference
+// Differences holds one entry for each replica that differs.
+type Differences[R compare.Replica] map[R]*Difference
 
-// packDifference counts the objects in which a replica differs, and describes the first one.
-type packDifference struct {
+// Difference counts the objects in which a replica differs, and describes the first one.
+type Difference struct {
 	Count          int64
-	OID            OID
-	Serial, Others TID // on this replica and on the others, or 0 if the object is missing
+	OID            storage.OID
+	Serial, Others storage.TID // on this replica and on the others, or 0 if the object is missing
 	// LeftOver reports that an earlier pack has removed one of the objects from the others, but that it is
 	// not garbage on this replica.
 	LeftOver bool
 }
 
-func (all packDifferences[R]) add(r R, oid OID, serial, others TID) *packDifference {
+func (all Differences[R]) add(r R, oid storage.OID, serial, others storage.TID) *Difference {
 	d := all[r]
 	if d == nil {
-		d = &packDifference{OID: oid, Serial: serial, Others: others}
+		d = &Difference{OID: oid, Serial: serial, Others: others}
 		all[r] = d
 	}
 	d.Count++
@@ -57,7 +58,7 @@ func (all packDifferences[R]) add(r R, oid OID, serial, others TID) *packDiffere
 
 // addBehind adds the replicas that lack the newest revision of oid. Only damage invents a revision, so
 // that one is correct.
-func (all packDifferences[R]) addBehind(replicas []R, oid OID, serials []TID) {
+func (all Differences[R]) addBehind(replicas []R, oid storage.OID, serials []storage.TID) {
 	newest := slices.Max(serials)
 	for i, r := range replicas {
 		if serials[i] != newest {
@@ -71,11 +72,11 @@ const reportEvery = 1024
 
 // Compare compares the objects of the replicas. It reports its progress to step, and the number of objects
 // so far to report. After an error, it returns what it has found until then. If a replica fails, the error
-// is a [*BackendError] that names it.
-func (a checkAfterPack[R]) Compare(
+// is a [*storage.BackendError] that names it.
+func (a After[R]) Compare(
 	ctx context.Context, replicas []R, step *progress.Step, report func(compared int64),
-) (*packFindings[R], error) {
-	f := &packFindings[R]{Lacks: make(packDifferences[R]), Keeps: make(packDifferences[R]), Older: make(map[R]bool)}
+) (*Findings[R], error) {
+	f := &Findings[R]{Lacks: make(Differences[R]), Keeps: make(Differences[R]), Older: make(map[R]bool)}
 	pace := deadline.Limiter{Rate: a.Rate}
 	total, _ := compare.SizeOf(ctx, replicas[0])
 	survey := compare.Survey[R]{Env: a.Env, Rate: a.Rate}
@@ -104,7 +105,7 @@ func (a checkAfterPack[R]) Compare(
 }
 
 // classify records in f which replicas are wrong about oid.
-func (a checkAfterPack[R]) classify(f *packFindings[R], replicas []R, oid OID, serials []TID) {
+func (a After[R]) classify(f *Findings[R], replicas []R, oid storage.OID, serials []storage.TID) {
 	newest := slices.Max(serials)
 	if newest == slices.Min(serials) {
 		return
@@ -135,7 +136,7 @@ func (a checkAfterPack[R]) classify(f *packFindings[R], replicas []R, oid OID, s
 
 // onlyFailedHave reports whether the garbage set is unknown and only replicas whose pack failed have the
 // object.
-func (a checkAfterPack[R]) onlyFailedHave(replicas []R, serials []TID) bool {
+func (a After[R]) onlyFailedHave(replicas []R, serials []storage.TID) bool {
 	if a.Decided {
 		return false
 	}
@@ -149,7 +150,7 @@ func (a checkAfterPack[R]) onlyFailedHave(replicas []R, serials []TID) bool {
 
 // isLeftOver reports whether the object predates an earlier pack and exists only on replicas that missed
 // that pack. A pack to an earlier time, or without garbage collection, leaves it there.
-func (a checkAfterPack[R]) isLeftOver(replicas []R, serials []TID) bool {
+func (a After[R]) isLeftOver(replicas []R, serials []storage.TID) bool {
 	for i, r := range replicas {
 		if serials[i] != 0 && (serials[i] > a.Earlier.Horizon || !a.Earlier.MissedBy(r.Name())) {
 			return false
@@ -160,17 +161,17 @@ func (a checkAfterPack[R]) isLeftOver(replicas []R, serials []TID) bool {
 
 // isAlive reports whether a leftover object was referenced again since the earlier pack: the finder has
 // it, and did not report it as garbage.
-func (a checkAfterPack[R]) isAlive(replicas []R, serials []TID) bool {
+func (a After[R]) isAlive(replicas []R, serials []storage.TID) bool {
 	i := slices.Index(replicas, a.Finder)
 	return i >= 0 && serials[i] != 0 && a.Through >= a.Earlier.Horizon
 }
 
-// countAttempts is how often sameObjectCount reads the counts, which concurrent commits change.
+// countAttempts is how often SameCount reads the counts, which concurrent commits change.
 const countAttempts = 8
 
-// sameObjectCount reports whether all replicas count the same number of objects, and returns that number. It
+// SameCount reports whether all replicas count the same number of objects, and returns that number. It
 // replaces the comparison of replicas that were identical, and have removed the same set.
-func sameObjectCount[R compare.Replica](ctx context.Context, replicas []R) (objects int64, same bool) {
+func SameCount[R compare.Replica](ctx context.Context, replicas []R) (objects int64, same bool) {
 	counts := make([]int64, len(replicas))
 	for range countAttempts {
 		for i, r := range replicas {
@@ -183,14 +184,14 @@ func sameObjectCount[R compare.Replica](ctx context.Context, replicas []R) (obje
 	return 0, false
 }
 
-// maxLookedUp limits the lookups of findLacking. A sample is enough, because a packed replica lacks all such
+// maxLookedUp limits the lookups of Lacking. A sample is enough, because a packed replica lacks all such
 // objects that were not rewritten.
 const maxLookedUp = 1000
 
-// findLacking returns the replicas from which a pack has removed objects that were later referenced again,
+// Lacking returns the replicas from which a pack has removed objects that were later referenced again,
 // as of the transaction last.
-func findLacking[R compare.Replica](ctx context.Context, replicas []R, referenced []OID, last TID) (packDifferences[R], error) {
-	lacks := make(packDifferences[R])
+func Lacking[R compare.Replica](ctx context.Context, replicas []R, referenced []storage.OID, last storage.TID) (Differences[R], error) {
+	lacks := make(Differences[R])
 	for _, oid := range referenced[:min(len(referenced), maxLookedUp)] {
 		serials, err := compare.SerialsAt(ctx, replicas, oid, last+1)
 		if err != nil {
