@@ -13,6 +13,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/mirror/guard"
 	"github.com/zeoraid/raidstorage/internal/mirror/limits"
+	"github.com/zeoraid/raidstorage/internal/mirror/prepared"
 	"github.com/zeoraid/raidstorage/internal/multidb/points"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -94,10 +95,10 @@ type pipeline struct {
 	// gate is a FIFO reader-writer lock that is taken before the slot (rule A2). A prepared
 	// transaction holds one share until its finish starts. Every other user of the slot holds all.
 	gate     *semaphore.Weighted
-	prepared preparedSet
-	holder   *preparedTxn // the prepared transaction that holds the slot, or nil; guarded by the slot
-	endHurry func()       // for the job that holds the slot, or nil; guarded by the slot
-	reserved []*session   // all of I when transactions were last prepared; guarded by the slot
+	prepared prepared.Set
+	holder   *prepared.Txn // the prepared transaction that holds the slot, or nil; guarded by the slot
+	endHurry func()        // for the job that holds the slot, or nil; guarded by the slot
+	reserved []*session    // all of I when transactions were last prepared; guarded by the slot
 
 	// The fields below are guarded by Mirror.mu.
 	voted   *mirrorTxn // the last transaction that voted
@@ -141,7 +142,7 @@ func (p *pipeline) lockVote(ctx context.Context) error {
 }
 
 // lockPrepared acquires the commit slot for t. After an error, t is no longer prepared.
-func (p *pipeline) lockPrepared(ctx context.Context, t *preparedTxn) error {
+func (p *pipeline) lockPrepared(ctx context.Context, t *prepared.Txn) error {
 	if err := p.lockSlot(ctx); err != nil {
 		p.leave(t)
 		return err
@@ -151,7 +152,7 @@ func (p *pipeline) lockPrepared(ctx context.Context, t *preparedTxn) error {
 }
 
 // leave releases the locks of t, other than the commit slot.
-func (p *pipeline) leave(t *preparedTxn) {
+func (p *pipeline) leave(t *prepared.Txn) {
 	p.prepared.Leave(t)
 	p.gate.Release(1)
 }

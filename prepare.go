@@ -11,6 +11,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/multi"
 	"github.com/zeoraid/raidstorage/internal/mirror/guard"
+	"github.com/zeoraid/raidstorage/internal/mirror/prepared"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -104,7 +105,7 @@ func (t *mirrorTxn) Prepare(ctx context.Context) (ok bool, err error) {
 
 // plan returns the request to prepare t, or nil if t needs more than Reserve guarantees. A blob,
 // for example, needs directory entries whose names depend on the tid.
-func (t *mirrorTxn) plan() *preparedTxn {
+func (t *mirrorTxn) plan() *prepared.Txn {
 	size := int64(len(t.meta.User) + len(t.meta.Description) + len(t.meta.Extension) + (len(t.log.ops)+4)*storage.RecordOverhead)
 	if size += t.log.memory; size > maxPreparedBytes || t.explicit || t.meta.Status != StatusNormal || t.log.file != nil || len(t.log.ops) == 0 {
 		return nil
@@ -116,7 +117,7 @@ func (t *mirrorTxn) plan() *preparedTxn {
 		}
 		plans[i] = storage.Plan{OID: o.oid, Serial: o.serial, Check: o.kind == opCheck}
 	}
-	return &preparedTxn{Plans: plans, Size: size}
+	return &prepared.Txn{Plans: plans, Size: size}
 }
 
 // acceptsExtension reports whether the remote backends can send the extension of t, which they
@@ -127,7 +128,7 @@ func (t *mirrorTxn) acceptsExtension(ctx context.Context) bool {
 	})
 }
 
-// reserveAll is the [reserveFunc] of the mirror. The caller holds the commit slot. It returns
+// reserveAll is the [prepared.ReserveFunc] of the mirror. The caller holds the commit slot. It returns
 // an error only after a timeout, for which the caller should not wait again in a vote.
 func (m *Mirror) reserveAll(ctx context.Context, plans []storage.Plan, size int64) (all []storage.Reservation, ok bool, err error) {
 	before := m.pipeline.newest() // first, because a flight advances the view before it ends

@@ -17,6 +17,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/disk/tempdir"
 	"github.com/zeoraid/raidstorage/internal/mirror/guard"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/mirror/prepared"
 	"github.com/zeoraid/raidstorage/internal/mirror/throttle"
 	"github.com/zeoraid/raidstorage/internal/multidb/points"
 	"github.com/zeoraid/raidstorage/storage"
@@ -38,10 +39,10 @@ type mirrorTxn struct {
 	meta     Meta
 	explicit bool // the caller chose the tid
 	log      opLog
-	state    atomic.Int32 // one of the states above; Close may abort a voted transaction
-	voters   []voter      // set by the vote, which holds the commit slot
-	after    TID          // set by the vote: the preceding transaction in the log
-	prepared *preparedTxn // not nil if Prepare has succeeded
+	state    atomic.Int32  // one of the states above; Close may abort a voted transaction
+	voters   []voter       // set by the vote, which holds the commit slot
+	after    TID           // set by the vote: the preceding transaction in the log
+	prepared *prepared.Txn // not nil if Prepare has succeeded
 	// preparedAt is the time of the prepare. The tid is not earlier (rule A6).
 	preparedAt TID
 	ticket     throttle.Ticket
