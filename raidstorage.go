@@ -24,6 +24,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/disk/rescue"
 	"github.com/zeoraid/raidstorage/internal/disk/turns"
 	"github.com/zeoraid/raidstorage/internal/mirror/allocate"
+	"github.com/zeoraid/raidstorage/internal/mirror/archived"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/health"
@@ -109,7 +110,7 @@ type Mirror struct {
 	throttle  *throttle.Throttle             // delays commits while a recovery catches up
 
 	verifier      *verify.Verifier
-	archived      *backupReader
+	archived      *archived.Reader
 	blobWarningMu sync.Mutex // orders the updates of WarningBlobsMissing
 	hiddenBlobs   compare.HiddenBlobs
 	damage        knownDamage
@@ -228,7 +229,9 @@ func newMirror(cfg Config, outer heal.Peers) *Mirror {
 	m.healing.outer, m.scrubbing.woken = outer, make(chan struct{}, 1)
 	m.confirmations.added = make(chan struct{}, 1)
 	m.verifier = newVerifier(m)
-	m.archived = &backupReader{m: m}
+	m.archived = archived.New(archived.Config{
+		List: m.archives, Timeout: m.verifier.ArchiveTimeout, TempFile: m.cfg.tempFile, Logger: m.cfg.Logger,
+	})
 	for _, b := range m.cfg.Backends {
 		m.backends = append(m.backends, newBackend(m, b, errNotOpened))
 	}

@@ -13,15 +13,15 @@ import (
 func directBlobUsers() map[string]string {
 	return map[string]string{
 		// Clients, and storages without sums.
-		"backups.go":                   "a client's download from a backup",
-		"internal/zeo/gateway/disk.go": "a client's read at a standby",
-		"memstorage/txn.go":            "has no sums",
-		"storage/tx_blob.go":           "an application's transaction",
-		"zeoclient/blob_probe.go":      "ZEO has no sums",
-		"zeoclient/blob_shared.go":     "ZEO has no sums",
-		"zeoclient/txn.go":             "ZEO has no sums",
-		"zeoserver/blob_download.go":   "a client's download",
-		"zeoserver/oplog.go":           "a client's upload",
+		"internal/mirror/archived/archived.go": "a client's download from a backup",
+		"internal/zeo/gateway/disk.go":         "a client's read at a standby",
+		"memstorage/txn.go":                    "has no sums",
+		"storage/tx_blob.go":                   "an application's transaction",
+		"zeoclient/blob_probe.go":              "ZEO has no sums",
+		"zeoclient/blob_shared.go":             "ZEO has no sums",
+		"zeoclient/txn.go":                     "ZEO has no sums",
+		"zeoserver/blob_download.go":           "a client's download",
+		"zeoserver/oplog.go":                   "a client's upload",
 
 		// Relays: the mode comes from the writer, and the damage reaches it.
 		"archive/blob_source.go":                  "behind openSource",

@@ -1,4 +1,4 @@
-package raidstorage
+package archived
 
 import (
 	"context"
@@ -10,6 +10,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/verify"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 const (
@@ -23,25 +24,25 @@ const (
 	clientListRest = 15 * time.Second
 )
 
-// backupSource implements heal.Source, without timeouts.
-type backupSource struct {
+// archiveSource implements heal.Source, without timeouts.
+type archiveSource struct {
 	all     func() []verify.Archive
 	name    string
-	blobs   atomic.Pointer[backupBlobList]
+	blobs   atomic.Pointer[blobList]
 	listing chan struct{} // a mutex, held during a listing
 }
 
-type backupBlobList struct {
+type blobList struct {
 	verify.ArchivedBlobs
 	err   error // of the listing
 	ended time.Time
 	took  time.Duration
 }
 
-func (s *backupSource) Name() string { return heal.BackupPrefix + s.name }
+func (s *archiveSource) Name() string { return heal.BackupPrefix + s.name }
 
 // current returns the archive, which a reload may have replaced, or the zero value.
-func (s *backupSource) current() verify.Archive {
+func (s *archiveSource) current() verify.Archive {
 	for _, a := range s.all() {
 		if a.Name == s.name {
 			return a
@@ -50,18 +51,18 @@ func (s *backupSource) current() verify.Archive {
 	return verify.Archive{}
 }
 
-func (s *backupSource) Iterate(ctx context.Context, from, through TID) iter.Seq2[*Transaction, error] {
+func (s *archiveSource) Iterate(ctx context.Context, from, through storage.TID) iter.Seq2[*storage.Transaction, error] {
 	if a := s.current(); a.Iterate != nil {
 		return a.Iterate(ctx, from, through)
 	}
-	return func(func(*Transaction, error) bool) {}
+	return func(func(*storage.Transaction, error) bool) {}
 }
 
-func (s *backupSource) LoadBefore(context.Context, OID, TID) (Revision, error) {
-	return Revision{}, &UnsupportedError{Storage: s.Name(), Capability: "loads"}
+func (s *archiveSource) LoadBefore(context.Context, storage.OID, storage.TID) (storage.Revision, error) {
+	return storage.Revision{}, &storage.UnsupportedError{Storage: s.Name(), Capability: "loads"}
 }
 
-func (s *backupSource) OpenBlob(ctx context.Context, oid OID, serial TID) (io.ReadCloser, error) {
+func (s *archiveSource) OpenBlob(ctx context.Context, oid storage.OID, serial storage.TID) (io.ReadCloser, error) {
 	list, err := s.listWith(ctx, oid, serial, 0)
 	if err != nil {
 		return nil, err
@@ -71,9 +72,9 @@ func (s *backupSource) OpenBlob(ctx context.Context, oid OID, serial TID) (io.Re
 
 // listWith returns a list that has the given blob, or is recent enough to show that the archive lacks it. A listing
 // or its failure counts as recent for at least rest. Concurrent callers share one listing.
-func (s *backupSource) listWith(ctx context.Context, oid OID, serial TID, rest time.Duration) (verify.ArchivedBlobs, error) {
+func (s *archiveSource) listWith(ctx context.Context, oid storage.OID, serial storage.TID, rest time.Duration) (verify.ArchivedBlobs, error) {
 	arrived := time.Now()
-	answers := func(l *backupBlobList) bool {
+	answers := func(l *blobList) bool {
 		if l == nil || l.err != nil {
 			return l != nil && arrived.Before(l.ended.Add(rest))
 		}
@@ -95,11 +96,11 @@ func (s *backupSource) listWith(ctx context.Context, oid OID, serial TID, rest t
 	}
 	a := s.current()
 	if a.Blobs == nil {
-		return nil, &NotFoundError{OID: oid, Serial: serial}
+		return nil, &storage.NotFoundError{OID: oid, Serial: serial}
 	}
 	began := time.Now()
 	blobs, err := a.Blobs(ctx)
-	list := &backupBlobList{blobs, err, time.Now(), time.Since(began)}
+	list := &blobList{blobs, err, time.Now(), time.Since(began)}
 	if err == nil || ctx.Err() == nil && (known == nil || known.err != nil) { // an older list still has its blobs
 		s.blobs.Store(list)
 		time.AfterFunc(max(blobListLifetime, blobListUse*list.took), func() { s.blobs.CompareAndSwap(list, nil) })
