@@ -6,6 +6,7 @@ import (
 	"io"
 	"slices"
 
+	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/base/readers"
@@ -306,4 +307,20 @@ func (q *blobSearch) blame(ctx context.Context) {
 			f.s.replica.For(q.purpose).Blame(guard.OpBlob, f.err)
 		}
 	}
+}
+
+// listsBlob implements txlink.BlobList, for a mirror that has no blobs because a backend lacks its blob directory.
+func (m *Mirror) listsBlob(ctx context.Context, oid, tid uint64) (bool, error) {
+	for _, s := range m.view.Load().sessions {
+		list := s.replica.BlobList()
+		if list == nil {
+			continue
+		}
+		lookUp := func(ctx context.Context) (bool, error) { return list(ctx, oid, tid) }
+		listed, err := deadline.Call(ctx, m.detached(m.readTimeout()), lookUp)
+		if listed || err != nil {
+			return listed, err
+		}
+	}
+	return false, nil
 }

@@ -120,6 +120,25 @@ func (t *mirrorTxn) lock(ctx context.Context) error {
 	return t.m.pipeline.lockVote(ctx)
 }
 
+// awaitRelease waits while the server holds commits back. It precedes all locks. An empty vote does not wait, because
+// it may be a barrier during a takeover.
+func (t *mirrorTxn) awaitRelease(ctx context.Context) error {
+	held := &t.m.inDoubt.held
+	until := held.Load()
+	if until == nil || len(t.log.ops) == 0 {
+		return nil
+	}
+	select {
+	case <-*until:
+		held.CompareAndSwap(until, nil)
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	case <-t.m.ctx.Done():
+		return ErrClosed
+	}
+}
+
 // undoneWeight returns the weight of n records that an undo writes; they hold no data.
 func undoneWeight(n int) int64 { return int64(n) * logcopy.RecordWeight(0, 0) }
 
