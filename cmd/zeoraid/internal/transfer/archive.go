@@ -28,7 +28,7 @@ func (c *copier) archiveRange(ctx context.Context, through storage.TID) error {
 		source.through = through
 	}
 	host, _ := os.Hostname() // it is only recorded
-	err := c.outlast(ctx, func() error {
+	err := c.retryDuringOutage(ctx, func() error {
 		source.counted = source.latest
 		return c.archiver.Sync(ctx, archive.Source{Storage: source, Host: host})
 	})
@@ -50,7 +50,7 @@ func (c *copier) archiveRange(ctx context.Context, through storage.TID) error {
 	}
 	dest := &location.Archived{Archive: c.archive, Target: archive.Target{Run: c.archiver.Status().Run}}
 	defer c.warnDamage(dest)
-	return c.outlast(ctx, func() error {
+	return c.retryDuringOutage(ctx, func() error {
 		if err := dest.Refresh(ctx); err != nil {
 			return err
 		}

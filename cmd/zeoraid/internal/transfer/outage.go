@@ -17,9 +17,9 @@ const (
 	minRetryDelay    = 100 * time.Millisecond
 )
 
-// outlast calls attempt, and repeats it while the store of an archive is failing, until maxOutage
+// retryDuringOutage calls attempt, and repeats it while the store of an archive is failing, until maxOutage
 // has passed without progress. Each attempt continues the work of the previous one.
-func (c *copier) outlast(ctx context.Context, attempt func() error) error {
+func (c *copier) retryDuringOutage(ctx context.Context, attempt func() error) error {
 	retry := backoff.Backoff{Min: minRetryDelay, Max: maxRetryDelay}
 	var outage time.Duration
 	for {

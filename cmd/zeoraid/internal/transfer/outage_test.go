@@ -10,7 +10,7 @@ import (
 func TestOutageIsAwaitedForAMinuteAfterTheLastProgress(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, started, down := &copier{Job: Job{Warn: func(string) {}}}, time.Now(), errors.New("down")
-		err := c.outlast(t.Context(), func() error {
+		err := c.retryDuringOutage(t.Context(), func() error {
 			if c.storeFailures.Add(1); c.result.Transactions == 0 && time.Since(started) > 50*time.Second {
 				c.result.Transactions, started = 1, time.Now()
 			}
