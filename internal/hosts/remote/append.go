@@ -116,7 +116,7 @@ func (s *appendStream) begin(ctx context.Context, first storage.Meta) error {
 			conn.abort() // releases a blocked sender
 		}
 	})
-	return s.send(ctx, message{Say: s.op})
+	return s.send(ctx, message{Op: s.op})
 }
 
 // appendConn returns the connection of the previous call, or a new one.
@@ -157,11 +157,11 @@ func (s *appendStream) receive(conn *appendConn) error {
 		switch {
 		case err != nil:
 			return &noResponseError{err}
-		case m.Say == msgResult:
+		case m.Op == msgResult:
 			return m.Error.decode()
-		case m.Say == msgSaved && len(s.pages) == 0:
+		case m.Op == msgSaved && len(s.pages) == 0:
 			s.pages <- m
-		case m.Say == msgAppended && m.decode(&report) == nil:
+		case m.Op == msgAppended && m.decode(&report) == nil:
 			s.progress.Load().Report(report.Allowance)
 			for _, weight := range m.list(0) {
 				s.applied(int64(weight))
@@ -201,7 +201,7 @@ func (s *appendStream) reserve(ctx context.Context, n int) error {
 		return nil
 	}
 	s.conn.buf = buf[:0]
-	return s.send(ctx, message{Say: msgCallbackResult, Size: len(buf), payload: buf})
+	return s.send(ctx, message{Op: msgCallbackResult, Size: len(buf), payload: buf})
 }
 
 // put adds a tag, numbers and byte strings to the stream.

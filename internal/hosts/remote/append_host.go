@@ -209,8 +209,8 @@ func (a *appendCall) awaitPayload() error {
 		}
 		select {
 		case req := <-a.calls:
-			if req.Say != msgCallbackResult {
-				return &storage.InvalidError{Op: opAppend, Reason: fmt.Sprintf("unexpected message %.40q", req.Say)}
+			if req.Op != msgCallbackResult {
+				return &storage.InvalidError{Op: opAppend, Reason: fmt.Sprintf("unexpected message %.40q", req.Op)}
 			}
 			a.payload, a.whole = req.payload, req.payload
 			a.progress.Report(0) // only this goroutine changes the field

@@ -37,7 +37,7 @@ func (c *client) Prefix(ctx context.Context) (logcopy.Prefix, error) {
 	if offer := c.offer.Load(); !offer.has(capBytes) || offer.has(capSavedBlobs) {
 		return logcopy.Prefix{}, nil
 	}
-	return repeatable[logcopy.Prefix](ctx, c, capBytes, message{Say: opPrefix})
+	return repeatable[logcopy.Prefix](ctx, c, capBytes, message{Op: opPrefix})
 }
 
 // ReadBytes implements logcopy.ByteCopier.
@@ -89,7 +89,7 @@ func (f writerFunc) Write(p []byte) (int, error) { return f(p) }
 
 // copyBytes executes the calls of a byte copy.
 func (h *rpcHandler) copyBytes(req rpcRequest) (with any, err error) {
-	switch req.Say {
+	switch req.Op {
 	case opPrefix:
 		return h.session.Prefix(req.ctx)
 	case opReadBytes:

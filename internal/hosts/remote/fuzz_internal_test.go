@@ -48,10 +48,10 @@ func FuzzMessage(f *testing.F) {
 		f.Fatal(err)
 	}
 	seeded.Add(f, 50, encodeMessage(f, pack))
-	seeded.Add(f, 50, encodeMessage(f, message{Say: msgData, Size: 6, payload: []byte("record"), Credit: 9}))
+	seeded.Add(f, 50, encodeMessage(f, message{Op: msgData, Size: 6, payload: []byte("record"), Credit: 9}))
 	for _, known := range typedErrors() {
 		failure := encodeError(reflect.New(known.typ.Elem()).Interface().(error))
-		seeded.Add(f, 10, encodeMessage(f, message{Say: msgResult, Error: failure}))
+		seeded.Add(f, 10, encodeMessage(f, message{Op: msgResult, Error: failure}))
 	}
 	for _, line := range []string{`{"size":-1}`, `{"size":1073741824}`, `{"listed":[-1]}`, `{"listed":[268435456,9223372036854775807]}`} {
 		f.Add([]byte(line + "\n"))

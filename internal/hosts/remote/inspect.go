@@ -48,7 +48,7 @@ func inspect[T any](ctx context.Context, c *client, op string, args any, fallbac
 // inspect executes opFingerprint and opPackHorizon.
 func (h *rpcHandler) inspect(req rpcRequest) (with any, err error) {
 	ctx := h.newStreamWriter(req).ctx
-	if req.Say == opPackHorizon {
+	if req.Op == opPackHorizon {
 		return compare.PackHorizon(ctx, h.session)
 	}
 	var tid storage.TID

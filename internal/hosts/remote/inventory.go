@@ -182,10 +182,10 @@ func (h *rpcHandler) serveInventory(req rpcRequest) (with any, lists [][]storage
 	if err := req.decode(&args); err != nil {
 		return nil, nil, err
 	}
-	if (req.Say == opTakeInventory) != (h.inventory == nil) {
-		return nil, nil, &storage.InvalidError{Op: req.Say, Reason: "a connection takes one inventory, before it uses it"}
+	if (req.Op == opTakeInventory) != (h.inventory == nil) {
+		return nil, nil, &storage.InvalidError{Op: req.Op, Reason: "a connection takes one inventory, before it uses it"}
 	}
-	switch req.Say {
+	switch req.Op {
 	case opTakeInventory:
 		h.inventory, err = h.session.TakeInventory(req.ctx, args.Then)
 	case opScanInventory:

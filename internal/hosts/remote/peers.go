@@ -103,7 +103,7 @@ func (c *client) awaitCall() (*rpcConn, error) {
 
 // servePeers executes a call of the host.
 func (h *rpcHandler) servePeers(req rpcRequest) (with any, err error) {
-	switch req.Say {
+	switch req.Op {
 	case opReport:
 		var faults []heal.Fault
 		if err := req.decode(&faults); err != nil {
@@ -132,7 +132,7 @@ func (h *rpcHandler) servePeers(req rpcRequest) (with any, err error) {
 		}
 		return nil, errors.New("the source of the repair has become unreachable")
 	}
-	return nil, fmt.Errorf("unknown call %q: the hosts have different versions", req.Say)
+	return nil, fmt.Errorf("unknown call %q: the hosts have different versions", req.Op)
 }
 
 // keyedSources yields the reachable sources, and adds the errors of the others to unreachable. A key stays the

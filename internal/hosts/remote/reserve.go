@@ -41,7 +41,7 @@ func (m message) plans() (plans []storage.Plan, err error) {
 	for _, i := range []int{0, 2} {
 		oids, serials := m.list(i), m.list(i+1)
 		if len(oids) != len(serials) {
-			return nil, &storage.InvalidError{Op: m.Say, Reason: "the numbers of objects and serials differ"}
+			return nil, &storage.InvalidError{Op: m.Op, Reason: "the numbers of objects and serials differ"}
 		}
 		for j, oid := range oids {
 			plans = append(plans, storage.Plan{OID: oid, Serial: storage.TID(serials[j]), Check: i == 2})
@@ -138,7 +138,7 @@ func (c *client) releaseUnused() {
 		if !unused || *conn == nil {
 			return message{}, nil
 		}
-		return (*conn).call(ctx, message{Say: opRelease}, nil)
+		return (*conn).call(ctx, message{Op: opRelease}, nil)
 	})
 }
 

@@ -89,7 +89,7 @@ const (
 
 // message is a request, a result or a control message.
 type message struct {
-	Say     string          `json:"say"`
+	Op      string          `json:"say"`
 	With    json.RawMessage `json:"with,omitempty"`
 	Error   *wireError      `json:"error,omitempty"`
 	Listed  []int           `json:"listed,omitempty"` // the lengths of lists
@@ -116,7 +116,7 @@ type message struct {
 
 // newMessage returns a message with the given arguments or result, which may be nil.
 func newMessage(op string, with any, lists ...[]storage.OID) (message, error) {
-	m := message{Say: op, lists: lists}
+	m := message{Op: op, lists: lists}
 	for _, list := range lists {
 		m.Listed = append(m.Listed, len(list))
 	}
@@ -138,7 +138,7 @@ func (m message) list(i int) []storage.OID {
 // decode unmarshals the arguments or the result.
 func (m message) decode(with any) error {
 	if json.Unmarshal(m.With, with) != nil {
-		return &storage.InvalidError{Op: m.Say, Reason: "cannot decode the payload: the hosts have different versions"}
+		return &storage.InvalidError{Op: m.Op, Reason: "cannot decode the payload: the hosts have different versions"}
 	}
 	return nil
 }
@@ -400,7 +400,7 @@ func (c *rpcConn) call(ctx context.Context, m message, back callback) (message, 
 	stop := context.AfterFunc(ctx, func() {
 		defer close(cancelled)
 		late = time.AfterFunc(c.readTimeout, c.abort)
-		_ = c.send(message{Say: msgCancel})
+		_ = c.send(message{Op: msgCancel})
 	})
 	defer func() {
 		if !stop() {
@@ -428,16 +428,16 @@ func (c *rpcConn) roundTrip(ctx context.Context, m message, back callback) (mess
 		switch {
 		case err != nil:
 			return m, &noResponseError{err}
-		case m.Say == msgResult && failed != nil:
+		case m.Op == msgResult && failed != nil:
 			return m, failed
-		case m.Say == msgResult:
+		case m.Op == msgResult:
 			return m, m.Error.decode()
-		case m.Say == msgHeartbeat && m.Progress:
+		case m.Op == msgHeartbeat && m.Progress:
 			deadline.Report(ctx)
-		case m.Say == msgCallback && back != nil:
+		case m.Op == msgCallback && back != nil:
 			var more []byte
 			more, failed = back(ctx)
-			reply := message{Say: msgCallbackResult, Error: encodeError(failed), Size: len(more), payload: more}
+			reply := message{Op: msgCallbackResult, Error: encodeError(failed), Size: len(more), payload: more}
 			if end, ok := failed.(damagedEnd); ok {
 				reply.setDamage(end.DamagedBlobError)
 				failed = nil

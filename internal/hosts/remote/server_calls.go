@@ -94,13 +94,13 @@ func (h *rpcHandler) readLoop(ctx context.Context) {
 		switch {
 		case err != nil:
 			return
-		case m.Say == msgCancel:
+		case m.Op == msgCancel:
 			h.cancelCall()
 			continue
-		case m.Say == msgCredit:
+		case m.Op == msgCredit:
 			granted.add(m)
 			continue
-		case m.Say != msgCallbackResult: // a callback result belongs to the current call
+		case m.Op != msgCallbackResult: // a callback result belongs to the current call
 			h.cancelCall()
 			call, h.cancelCall = context.WithCancel(ctx)
 			granted = newCredit(m.Credit)
@@ -125,14 +125,14 @@ func (h *rpcHandler) handle(req rpcRequest) message {
 		for {
 			select {
 			case <-ticker.C:
-				_ = h.send(message{Say: msgHeartbeat, Progress: progressed.Swap(false)}) // readLoop notices a broken connection
+				_ = h.send(message{Op: msgHeartbeat, Progress: progressed.Swap(false)}) // readLoop notices a broken connection
 			case <-over:
 				return
 			}
 		}
 	})
 	with, lists, err := h.dispatch(req)
-	verifies := req.Direct || req.mode() == heal.Repairing && (req.examines() || req.Say == opAdopt)
+	verifies := req.Direct || req.mode() == heal.Repairing && (req.examines() || req.Op == opAdopt)
 	if h.session != nil && verifies {
 		h.session.peers.flush(req.ctx) // a verification reports the faults of its reads
 	}
@@ -148,7 +148,7 @@ func (h *rpcHandler) handle(req rpcRequest) message {
 
 // callBack invokes the leader's callback for the current call, and returns its payload.
 func (h *rpcHandler) callBack(ctx context.Context) ([]byte, error) {
-	if err := h.send(message{Say: msgCallback}); err != nil {
+	if err := h.send(message{Op: msgCallback}); err != nil {
 		return nil, err
 	}
 	select {
@@ -174,7 +174,7 @@ func (h *rpcHandler) dispatch(req rpcRequest) (with any, lists [][]storage.OID, 
 		with, err = h.servePeers(req)
 		return with, nil, err
 	}
-	switch req.Say {
+	switch req.Op {
 	case opReadLog, opLoad, opReadBlob:
 		with, err = h.read(req, h.session)
 		return with, nil, err
@@ -243,15 +243,15 @@ func (h *rpcHandler) truncate(req rpcRequest) error {
 
 // pack executes the calls that belong to a pack.
 func (h *rpcHandler) pack(req rpcRequest) (with any, lists [][]storage.OID, err error) {
-	switch req.Say {
+	switch req.Op {
 	case opRelinked, opCatchUp, opSwitch, opEndPack:
 		if h.staged == nil {
-			return nil, nil, &storage.InvalidError{Op: req.Say, Reason: "no pack was staged on this connection"}
+			return nil, nil, &storage.InvalidError{Op: req.Op, Reason: "no pack was staged on this connection"}
 		}
 		return h.packStep(req)
 	case opPack, opFindGarbage, opFindKept, opEstimatePack, opStagePack:
 	default:
-		return nil, nil, fmt.Errorf("unknown call %q: the hosts have different versions", req.Say)
+		return nil, nil, fmt.Errorf("unknown call %q: the hosts have different versions", req.Op)
 	}
 	var args packArgs
 	if err := req.decode(&args); err != nil {
@@ -260,7 +260,7 @@ func (h *rpcHandler) pack(req rpcRequest) (with any, lists [][]storage.OID, err 
 	opts := storage.PackOptions{Through: args.Through, GC: args.GC, Decided: args.Decided, Garbage: req.list(0)}
 	req.ctx = olddata.Repeating(req.ctx, !args.Fresh)
 	lists = make([][]storage.OID, 2)
-	switch req.Say {
+	switch req.Op {
 	case opPack:
 		return nil, nil, h.session.Pack(req.ctx, opts)
 	case opFindGarbage:
@@ -271,7 +271,7 @@ func (h *rpcHandler) pack(req rpcRequest) (with any, lists [][]storage.OID, err 
 		with, err = h.session.EstimatePack(req.ctx, opts)
 	case opStagePack:
 		if h.staged != nil {
-			return nil, nil, &storage.InvalidError{Op: req.Say, Reason: "a pack is already staged on this connection"}
+			return nil, nil, &storage.InvalidError{Op: req.Op, Reason: "a pack is already staged on this connection"}
 		}
 		var staged storage.StagedPack
 		if staged, err = h.session.StagePack(req.ctx, opts); err == nil {
@@ -283,7 +283,7 @@ func (h *rpcHandler) pack(req rpcRequest) (with any, lists [][]storage.OID, err 
 
 // packStep executes a step of the staged pack.
 func (h *rpcHandler) packStep(req rpcRequest) (with any, lists [][]storage.OID, err error) {
-	switch req.Say {
+	switch req.Op {
 	case opRelinked:
 		var after storage.TID
 		var linked []storage.OID
@@ -303,14 +303,14 @@ func (h *rpcHandler) packStep(req rpcRequest) (with any, lists [][]storage.OID, 
 
 // repair executes the calls that belong to verification and repair.
 func (h *rpcHandler) repair(req rpcRequest) (with any, err error) {
-	if req.Say == opPlaceBlob {
+	if req.Op == opPlaceBlob {
 		return h.place(req)
 	}
 	var r recordArgs
 	if err := req.decode(&r); err != nil {
 		return nil, err
 	}
-	switch req.Say {
+	switch req.Op {
 	case opBlobStamp:
 		return h.session.BlobStamp(req.ctx, r.OID, r.TID)
 	case opVerifyChecksum:
@@ -325,7 +325,7 @@ func (h *rpcHandler) repair(req rpcRequest) (with any, err error) {
 		return h.session.MendRecord(req.ctx, r.OID, r.TID, req.payload[:half], req.payload[half:])
 	}
 	if h.blob != nil {
-		return nil, &storage.InvalidError{Op: req.Say, Reason: "a blob is already staged on this connection"}
+		return nil, &storage.InvalidError{Op: req.Op, Reason: "a blob is already staged on this connection"}
 	}
 	staged, err := h.session.StageBlob(req.ctx, r.OID, r.TID, r.Good, &blobReader{handler: h, ctx: req.ctx})
 	if err == nil {
@@ -341,7 +341,7 @@ func (h *rpcHandler) place(req rpcRequest) (with any, err error) {
 		return nil, err
 	}
 	if h.blob == nil {
-		return nil, &storage.InvalidError{Op: req.Say, Reason: "no blob was staged on this connection"}
+		return nil, &storage.InvalidError{Op: req.Op, Reason: "no blob was staged on this connection"}
 	}
 	return h.blob.Place(req.ctx, damaged)
 }

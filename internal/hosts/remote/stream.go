@@ -228,13 +228,13 @@ func (s *stream) receive() {
 	for ended := error(nil); ended == nil; {
 		m, err := s.conn.receive()
 		s.mu.Lock()
-		if s.credit -= len(m.payload); err == nil && s.credit < 0 && m.Say != msgResult {
+		if s.credit -= len(m.payload); err == nil && s.credit < 0 && m.Op != msgResult {
 			err = errors.New("the host has exceeded its credit")
 		}
 		switch {
 		case err != nil:
 			ended = &noResponseError{errors.New(err.Error())} // neither a refusal nor io.EOF
-		case m.Say == msgResult:
+		case m.Op == msgResult:
 			s.result, ended = m, cmp.Or(m.err(), io.EOF)
 		case len(m.payload) > 0 && !s.stopped:
 			s.queue = append(s.queue, m.payload)
@@ -244,7 +244,7 @@ func (s *stream) receive() {
 		if err != nil {
 			s.conn.abort()
 		}
-		if ended != nil || m.Say == msgData {
+		if ended != nil || m.Op == msgData {
 			signal(s.wake)
 		}
 	}
@@ -368,7 +368,7 @@ func (s *stream) close() {
 	s.mu.Unlock()
 	if ended == io.EOF || ended == nil && s.err == nil {
 		if ended == nil {
-			s.send(message{Say: msgCancel})
+			s.send(message{Op: msgCancel})
 		}
 		select {
 		case pool.idle <- s.conn:

@@ -55,7 +55,7 @@ func (h *rpcHandler) newStreamWriter(req rpcRequest) *streamWriter {
 	start := time.Now()
 	ctx := deadline.Observe(req.ctx, func() {
 		if now := int64(time.Since(start) / progressInterval); reported.Swap(now) < now {
-			_ = h.send(message{Say: msgData}) // readLoop notices a broken connection
+			_ = h.send(message{Op: msgData}) // readLoop notices a broken connection
 		}
 	})
 	return &streamWriter{handler: h, ctx: ctx, credit: req.credit}
@@ -97,7 +97,7 @@ func (w *streamWriter) awaitCredit() {
 func (w *streamWriter) flush() {
 	if w.err == nil {
 		w.credit.bytes.Add(-int64(len(w.buf)))
-		w.err = w.handler.send(message{Say: msgData, Size: len(w.buf), payload: w.buf})
+		w.err = w.handler.send(message{Op: msgData, Size: len(w.buf), payload: w.buf})
 	}
 	w.buf, w.sent = w.buf[:0], time.Now()
 }

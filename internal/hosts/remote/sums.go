@@ -85,7 +85,7 @@ func (m message) mode() heal.Mode {
 
 // examines reports whether m is a call with which a leader compares or verifies backends.
 func (m message) examines() bool {
-	switch m.Say {
+	switch m.Op {
 	case opReadLog, opFingerprint, opPackHorizon, opVerifyChecksum, opRepairRecord, opTakeInventory, opScanInventory, opListInventory:
 		return true
 	}
@@ -222,7 +222,7 @@ func (b *streamedBlob) Close() error {
 
 // read executes opReadLog, opLoad and opReadBlob.
 func (h *rpcHandler) read(req rpcRequest, from heal.Source) (with any, err error) {
-	if req.Say == opReadLog {
+	if req.Op == opReadLog {
 		return nil, h.sendLog(req, from)
 	}
 	var args recordArgs
@@ -230,7 +230,7 @@ func (h *rpcHandler) read(req rpcRequest, from heal.Source) (with any, err error
 		return nil, err
 	}
 	w := h.newStreamWriter(req)
-	if req.Say == opLoad {
+	if req.Op == opLoad {
 		rev, err := from.LoadBefore(w.ctx, args.OID, args.TID)
 		w.write(rev.Data)
 		rev.Data = nil
@@ -250,7 +250,7 @@ func (c *client) Coverage(ctx context.Context) (sumkeeper.Coverage, error) {
 	if !c.offer.Load().has(capSums) {
 		return sumkeeper.Coverage{}, &storage.UnsupportedError{Storage: c.Name(), Capability: capSums}
 	}
-	return repeatable[sumkeeper.Coverage](ctx, c, capSums, message{Say: opCoverage})
+	return repeatable[sumkeeper.Coverage](ctx, c, capSums, message{Op: opCoverage})
 }
 
 // adopt sends opAdopt.
@@ -278,7 +278,7 @@ func (c *client) CheckFiles(ctx context.Context) error {
 	if !c.offer.Load().has(capFiles) {
 		return &storage.UnsupportedError{Storage: c.Name(), Capability: capFiles}
 	}
-	_, err := repeatable[bool](heal.Direct(ctx), c, capFiles, message{Say: opCheckFiles}) // the hint makes the host flush its faults
+	_, err := repeatable[bool](heal.Direct(ctx), c, capFiles, message{Op: opCheckFiles}) // the hint makes the host flush its faults
 	return err
 }
 
