@@ -94,11 +94,11 @@ type pipeline struct {
 	slot chan struct{}
 	// gate is a FIFO reader-writer lock that is taken before the slot (rule A2). A prepared
 	// transaction holds one share until its finish starts. Every other user of the slot holds all.
-	gate     *semaphore.Weighted
-	prepared prepared.Set
-	holder   *prepared.Txn // the prepared transaction that holds the slot, or nil; guarded by the slot
-	endHurry func()        // for the job that holds the slot, or nil; guarded by the slot
-	reserved []*session    // all of I when transactions were last prepared; guarded by the slot
+	gate         *semaphore.Weighted
+	prepared     prepared.Set
+	holder       *prepared.Txn // the prepared transaction that holds the slot, or nil; guarded by the slot
+	resumePacing func()        // for the job that holds the slot, or nil; guarded by the slot
+	reserved     []*session    // all of I when transactions were last prepared; guarded by the slot
 
 	// The fields below are guarded by Mirror.mu.
 	voted   *mirrorTxn // the last transaction that voted
@@ -198,7 +198,7 @@ func (p *pipeline) lockSlot(ctx context.Context) error {
 func (p *pipeline) lock(ctx context.Context) error {
 	err := p.lockVote(ctx)
 	if err == nil {
-		p.endHurry = loadhint.JobOf(ctx).Hurry()
+		p.resumePacing = loadhint.JobOf(ctx).SuspendPacing()
 		if err = p.drain(ctx); err != nil {
 			p.unlock()
 		}
@@ -462,8 +462,8 @@ func (p *pipeline) unlock() {
 		<-p.slot
 		return
 	}
-	if end := p.endHurry; end != nil {
-		p.endHurry = nil
+	if end := p.resumePacing; end != nil {
+		p.resumePacing = nil
 		end()
 	}
 	<-p.slot

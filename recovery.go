@@ -98,7 +98,7 @@ func (b *backend) recover(ctx context.Context, opts RecoverOptions, as joinMode,
 	}
 	defer cancel()
 	ctx = loadhint.Background(ctx) // its reads are no reason for other jobs to rest
-	defer loadhint.JobOf(ctx).Hurry()()
+	defer loadhint.JobOf(ctx).SuspendPacing()()
 	b.closeIfInterrupted(ctx)
 	s, err := b.openToFill(ctx, by)
 	if err != nil {

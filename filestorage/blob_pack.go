@@ -260,7 +260,7 @@ func (b *liveBlobs) remove(sweep *blobstore.Sweep, places []int) (n int, err err
 		return 0, err
 	}
 	defer s.queue.Unlock()
-	defer loadhint.JobOf(b.r.ctx).Hurry()()
+	defer loadhint.JobOf(b.r.ctx).SuspendPacing()()
 	// After a failed fsync, the next open may find transactions that the log lacks now.
 	if err := s.writable(); err != nil {
 		return 0, err

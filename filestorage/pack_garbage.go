@@ -55,7 +55,7 @@ func (in *packInput) findGarbage(decide func(context.Context) error, later *late
 	if err := in.checkNoneLost(); err != nil || f.marks == nil {
 		return nil, nil, err
 	}
-	defer in.hurry()() // commits may still be blocked
+	defer in.suspendPacing()() // commits may still be blocked
 	garbage = f.marks.Unmarked(f.repeated)
 	if later != nil {
 		kept, err = f.keptByLater()
@@ -116,7 +116,7 @@ func (f garbageFinder) decideAndReadRest(decide func(context.Context) error) err
 	if f.search != nil {
 		f.search.noPass = true
 	}
-	defer f.in.hurry()()
+	defer f.in.suspendPacing()()
 	if err := decide(f.in.ctx); err != nil {
 		return &decideError{err}
 	}

@@ -129,7 +129,7 @@ func (t *stagedPack) Switch(ctx context.Context) error {
 	}
 	defer leave()
 	if t.copy != nil {
-		defer t.p.in.hurry()() // the caller blocks commits
+		defer t.p.in.suspendPacing()() // the caller blocks commits
 		if !t.caughtUp {
 			if err := t.catchUp(); err != nil {
 				return err

@@ -46,7 +46,7 @@ func (s *Store) openIntact(ctx context.Context, name Name, begun []uint32) (*sum
 			return nil, err
 		}
 		defer unlock()
-		defer loadhint.JobOf(ctx).Hurry()() // clients may wait for that lock
+		defer loadhint.JobOf(ctx).SuspendPacing()() // clients may wait for that lock
 	}
 	const attempts = 3
 	for range attempts {

@@ -179,7 +179,7 @@ func (f *File) readBlocks(ctx context.Context, read access, b []byte, off int64,
 // readAgain fills b from the block at off, which has failed a check or was not read. With passed, b has passed its
 // check, but the block is weak.
 func (f *File) readAgain(ctx context.Context, b []byte, off int64, depth int, passed bool) error {
-	defer loadhint.JobOf(ctx).Hurry()() // loads may wait for the repair
+	defer loadhint.JobOf(ctx).SuspendPacing()() // loads may wait for the repair
 	mode := heal.ModeOf(ctx)
 	switch {
 	case loadhint.IsOptional(ctx):

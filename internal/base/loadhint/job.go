@@ -7,7 +7,7 @@ import (
 
 // Job is background work, such as a pack or a verification, whose disk requests take turns with those of clients. A nil
 // Job stands for any other caller.
-type Job struct{ hurried atomic.Int32 }
+type Job struct{ suspensions atomic.Int32 }
 
 // jobKey is not part of [Reading], because the source of a repair must not take a job for a client.
 type jobKey struct{}
@@ -26,15 +26,15 @@ func JobOf(ctx context.Context) *Job {
 	return j
 }
 
-// Hurry lets j work at full speed until end is called. A job needs that while it holds a lock that clients or a recovery
-// wait for (rule N4).
-func (j *Job) Hurry() (end func()) {
+// SuspendPacing lets j work at full speed until resume is called. A job needs that while it holds a lock that clients or
+// a recovery wait for (rule N4).
+func (j *Job) SuspendPacing() (resume func()) {
 	if j == nil {
 		return func() {}
 	}
-	j.hurried.Add(1)
-	return func() { j.hurried.Add(-1) }
+	j.suspensions.Add(1)
+	return func() { j.suspensions.Add(-1) }
 }
 
-// TakesTurns reports whether j is a job that is not hurried.
-func (j *Job) TakesTurns() bool { return j != nil && j.hurried.Load() == 0 }
+// TakesTurns reports whether j is a job whose pacing is not suspended.
+func (j *Job) TakesTurns() bool { return j != nil && j.suspensions.Load() == 0 }

@@ -87,11 +87,11 @@ func TestJobsShareOneThird(t *testing.T) {
 	})
 }
 
-func TestOnlyUnhurriedJobsRestAndOnlyForClients(t *testing.T) {
+func TestOnlyPacedJobsRestAndOnlyForClients(t *testing.T) {
 	onVolume(t, ms, func(t *testing.T, v volume) {
 		wantAbout(t, v.work(t.Context(), 50, ms), 50*ms)
 		job := loadhint.Background(t.Context())
-		end := loadhint.JobOf(loadhint.Background(job)).Hurry()
+		end := loadhint.JobOf(loadhint.Background(job)).SuspendPacing()
 		wantAbout(t, v.work(job, 50, ms), 50*ms)
 		end()
 		wantAbout(t, v.work(job, 50, ms), 150*ms)

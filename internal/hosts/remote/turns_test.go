@@ -24,7 +24,7 @@ func (s jobSpy) LoadBefore(ctx context.Context, oid storage.OID, before storage.
 	return s.Forwarder.LoadBefore(ctx, oid, before)
 }
 
-func TestJobTakesTurnsOnAnotherHostUnlessItIsHurried(t *testing.T) {
+func TestJobTakesTurnsOnAnotherHostUnlessPacingIsSuspended(t *testing.T) {
 	t.Parallel()
 	spy := jobSpy{storage.Forwarder{Inner: memstorage.New("a")}, new(atomic.Bool)}
 	storagetest.Commit(t, spy.Inner, map[storage.OID]string{1: "one"})
@@ -32,9 +32,9 @@ func TestJobTakesTurnsOnAnotherHostUnlessItIsHurried(t *testing.T) {
 	s, err := remote.Dial(t.Context(), dialOptions(t, serve(t, nil, map[string]*remote.Exporter{"main/a": exporter}), 1))
 	noError(t, err)
 	defer s.Close()
-	hurried := loadhint.Background(t.Context())
-	defer loadhint.JobOf(hurried).Hurry()()
-	for caller, ctx := range map[string]context.Context{"resync": t.Context(), "job": loadhint.Background(t.Context()), "hurried job": hurried} {
+	unpaced := loadhint.Background(t.Context())
+	defer loadhint.JobOf(unpaced).SuspendPacing()()
+	for caller, ctx := range map[string]context.Context{"resync": t.Context(), "job": loadhint.Background(t.Context()), "unpaced job": unpaced} {
 		_, err := s.LoadBefore(heal.Direct(ctx), 1, storage.MaxTID)
 		if noError(t, err); spy.takesTurns.Load() != (caller == "job") {
 			t.Errorf("a %s takes turns: %v", caller, spy.takesTurns.Load())

@@ -30,7 +30,7 @@ type runningPack struct {
 	pinned  bool               // the pack is in a phase that cannot yield
 	yielded *storage.BusyError // names the recovery that has canceled the pack, if any
 
-	endHurry func() // nil until an urgent recovery has to wait
+	resumePacing func() // nil until an urgent recovery has to wait
 }
 
 func (p *runningPack) mayYield() bool { return p.mature && !p.pinned }
@@ -51,8 +51,8 @@ func (l *Lock[P]) startPackLocked(job *loadhint.Job, cancel func()) *runningPack
 func (l *Lock[P]) endPackLocked() {
 	if p := l.running; p != nil {
 		p.timer.Stop()
-		if p.endHurry != nil {
-			p.endHurry()
+		if p.resumePacing != nil {
+			p.resumePacing()
 		}
 		l.running = nil
 		if p.yielded == nil {
@@ -139,8 +139,8 @@ func (l *Lock[P]) checkRecoveryLocked(backend string, urgent bool) error {
 		return nil
 	}
 	if busy := l.exclusiveLocked("recover " + backend); busy != nil {
-		if pack := l.running; pack != nil && urgent && pack.endHurry == nil {
-			pack.endHurry = pack.job.Hurry()
+		if pack := l.running; pack != nil && urgent && pack.resumePacing == nil {
+			pack.resumePacing = pack.job.SuspendPacing()
 		}
 		return busy
 	}
