@@ -275,7 +275,7 @@ func (q *blobSearch) found(ctx context.Context, blob io.ReadCloser) io.ReadClose
 		q.m.verifier.SuspectBlob(q.id)
 		// Blobs are rarely lost alone. A running pack explains the loss, and a ZEO server cannot get them back.
 		if _, err := Can[storage.Mender](q.lacking.storage); err == nil && q.m.packProgress() == nil {
-			q.m.scrubbing.hurry()
+			q.m.scrubbing.scheduleEarly()
 		}
 	}
 	q.blame(ctx)

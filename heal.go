@@ -189,7 +189,7 @@ func (m *Mirror) reportFault(backend string, f heal.Fault) (isNew bool) {
 	result := m.verifier.NoteFault(backend, f)
 	// Each read of lasting damage would otherwise ask for another scrub. One that follows -keep-all would defeat it.
 	if result == damage.Added && f.Outcome != heal.Reported && !f.Auxiliary {
-		m.scrubbing.hurry()
+		m.scrubbing.scheduleEarly()
 	}
 	return result != damage.Known
 }
@@ -211,7 +211,7 @@ func (b *backend) noteRepairLocked(f heal.Fault) {
 		m.emit(Event{Kind: EventRepair, Backend: b.cfg.Name, Reason: fmt.Sprintf("backend %s: %s", b.cfg.Name, damage.DescribeFault(f))})
 	}
 	m.damage.wake()
-	m.scrubbing.hurry()
+	m.scrubbing.scheduleEarly()
 }
 
 func (c *backendChecks) addIncidentsLocked(n int) {
@@ -424,7 +424,7 @@ func (d *knownDamage) dropDifferencesLocked() []damage.Entry {
 // forgetOffsets is for a log that may have been rewritten. A scrub finds the damage that it still has.
 func (d *knownDamage) forgetOffsets(backend string) {
 	if d.Sweep(backend, damage.Always, damage.Block) {
-		d.m.scrubbing.hurry()
+		d.m.scrubbing.scheduleEarly()
 	}
 }
 
@@ -440,7 +440,7 @@ func (d *knownDamage) start(ctx context.Context, forced bool) {
 	m := d.m
 	if book, ok := m.Notebook(); ok {
 		if isLost := d.saver.Load(ctx, book, m.names()); isLost {
-			m.scrubbing.hurry() // it makes the list again
+			m.scrubbing.scheduleEarly() // it makes the list again
 		}
 		m.run(func() { d.saver.Run(m.ctx, book) })
 	}
@@ -518,7 +518,7 @@ func (s *session) noteDamage(tid TID, err error) {
 	_, known := s.m.damage.Transactions().On[tid]
 	if s.m.damage.AddTransaction(s.b.cfg.Name, tid) == damage.Added && !known {
 		s.m.cfg.Logger.Warn("backend has a damaged transaction", "backend", s.b.cfg.Name, "err", err, "hint", `run "zeoraid verify -repair"`)
-		s.m.scrubbing.hurry()
+		s.m.scrubbing.scheduleEarly()
 	}
 	if _, err := Can[storage.Mender](s.storage); err != nil && !known {
 		s.m.damage.wake() // its mark outlasts an operator's acceptance

@@ -140,7 +140,7 @@ func (a *packAgreement) judge(ctx context.Context, p *packPlan, sessions []*sess
 			e.Hint = missingObjectsHint
 		}
 		if !m.Missed {
-			p.m.scrubbing.hurry() // clients may read the wrong copy meanwhile
+			p.m.scrubbing.scheduleEarly() // clients may read the wrong copy meanwhile
 			return e
 		}
 		a.lacking, a.lack = append(a.lacking, m.Behind...), e

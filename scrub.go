@@ -85,9 +85,9 @@ type scrubProgress struct {
 	mu     sync.Mutex
 	status ScrubStatus
 
-	hurried atomic.Bool
-	gaveUp  atomic.Bool   // scrubTries runs have not given sums to the data that has none
-	woken   chan struct{} // capacity 1
+	earlyRequested atomic.Bool
+	gaveUp         atomic.Bool   // scrubTries runs have not given sums to the data that has none
+	woken          chan struct{} // capacity 1
 
 	once      atomic.Bool // scrubState.Once
 	completed atomic.Bool // a run has ended since the start
@@ -99,9 +99,9 @@ func (m *Mirror) awaitsFirstScrub() bool {
 	return m.scrubbing.once.Load() || m.ledger.preseeded && !m.scrubbing.completed.Load()
 }
 
-// hurry brings the next scheduled run forward. It does not block.
-func (p *scrubProgress) hurry() {
-	p.hurried.Store(true)
+// scheduleEarly brings the next scheduled run forward. It does not block.
+func (p *scrubProgress) scheduleEarly() {
+	p.earlyRequested.Store(true)
 	p.wake()
 }
 
@@ -163,7 +163,7 @@ func (s *scrubber) loop() {
 		s.save()
 	}
 	if last := s.state.Last; last != nil && slices.ContainsFunc(last.Listed, last.mayBeCured) {
-		m.scrubbing.hurry()
+		m.scrubbing.scheduleEarly()
 	}
 	for m.ctx.Err() == nil {
 		if s.state.Run == nil {
@@ -227,7 +227,7 @@ func (s *scrubber) pause() bool {
 		case <-m.joined:
 			s.seen = false
 			if slices.ContainsFunc(m.view.Load().sessions, func(s *session) bool { return s.b.hasFaultsLeft() }) {
-				m.scrubbing.hurry() // it may have the intact copy
+				m.scrubbing.scheduleEarly() // it may have the intact copy
 			}
 		case <-m.scrubbing.woken:
 		case <-adoption:
@@ -260,7 +260,7 @@ func (s *scrubber) idleSince() time.Time {
 
 // isEarly reports whether a fault has brought the next scheduled run forward, and stores that.
 func (s *scrubber) isEarly() bool {
-	if s.m.scrubbing.hurried.Swap(false) && !s.state.Early && s.m.cfg.Scrub.Interval > 0 {
+	if s.m.scrubbing.earlyRequested.Swap(false) && !s.state.Early && s.m.cfg.Scrub.Interval > 0 {
 		s.state.Early = true
 		s.save()
 	}
@@ -360,7 +360,7 @@ func (s *scrubber) noteCompleted(report VerifyReport) {
 	// Damage may have appeared behind a long run. One that was itself brought forward gets no successor, which
 	// lasting damage would repeat for ever.
 	if s.state.Early || report.Ended.Sub(report.Started) < time.Minute {
-		s.m.scrubbing.hurried.Store(false)
+		s.m.scrubbing.earlyRequested.Store(false)
 	}
 	uncompared := func(s *session) bool { c := s.coverage.Load(); return c != nil && c.UncomparedImport }
 	if !slices.ContainsFunc(s.m.view.Load().sessions, uncompared) {
@@ -611,7 +611,7 @@ func (m *Mirror) runTopUps() {
 		s.lastTopUp.Store(attempt)
 		m.refreshUncheckedWarning()
 		if attempt.err == nil && s.serves() && (last == nil || last.left != attempt.left) {
-			m.scrubbing.hurry() // the backends differ
+			m.scrubbing.scheduleEarly() // the backends differ
 		}
 	}
 }
