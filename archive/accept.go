@@ -102,7 +102,7 @@ func (ar *Archiver) accept(ctx context.Context, blobs []blobaccept.Blob) error {
 	for _, b := range blobs {
 		through = max(through, storage.TID(b.TID))
 	}
-	signal(ar.hurry)
+	signal(ar.uploadNow)
 	for sent := false; !sent; {
 		if err := ar.state.whyStalled(); err != nil {
 			return err

@@ -83,7 +83,7 @@ type Archiver struct {
 	cfg       Config
 	log       *slog.Logger
 	state     *state
-	hurry     chan struct{} // a pack is waiting
+	uploadNow chan struct{} // a pack is waiting
 	recheck   chan struct{} // the source has been repaired
 	contested chan struct{} // the archive has been adopted, or has a later run or a first marked blob
 	claimPoll time.Duration // how often it looks for claims
@@ -121,7 +121,7 @@ func NewArchiver(store Store, cfg Config) (*Archiver, error) {
 		dir.accessLog.Store(log)
 	}
 	return &Archiver{store: store, cfg: cfg, log: log, state: &state{log: log, interval: cfg.Interval},
-		hurry: make(chan struct{}, 1), recheck: make(chan struct{}, 1), contested: make(chan struct{}, 1),
+		uploadNow: make(chan struct{}, 1), recheck: make(chan struct{}, 1), contested: make(chan struct{}, 1),
 		busy: make(chan struct{}, 1), claimPoll: claimPoll(cfg.Interval), acceptances: make(chan acceptance),
 		answered: func() {}}, nil
 }
@@ -138,7 +138,7 @@ func signal(c chan struct{}) {
 // an error while that is unknown. It does not block, and suits raidstorage.Config.PackLimit. It
 // also makes [Archiver.Run] upload without waiting for the interval.
 func (ar *Archiver) PackLimit() (storage.TID, error) {
-	signal(ar.hurry)
+	signal(ar.uploadNow)
 	tid, err := ar.state.packLimit()
 	if err != nil {
 		return 0, fmt.Errorf("archive %s: %w", ar.store.Name(), err)
@@ -381,7 +381,7 @@ func (s *session) pause(ctx context.Context, started time.Time) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-s.hurry:
+		case <-s.uploadNow:
 			return
 		case <-time.After(min(rest, s.pollInterval())):
 		}
