@@ -301,7 +301,7 @@ func (t *mirrorTxn) undoable() error {
 		case o.kind != opUndo:
 		case o.serial <= t.m.membership().PackHorizon:
 			return &UndoError{TID: o.serial, Reason: fmt.Sprintf("transaction is not later than the pack time %v", t.m.membership().PackHorizon)}
-		case t.m.membership().uneven(), t.m.pipeline.noUndo.Load():
+		case t.m.membership().mayBePackedDifferently(), t.m.pipeline.noUndo.Load():
 			return &UndoError{TID: o.serial, Reason: "a pack is in progress or did not complete on all backends"}
 		}
 	}

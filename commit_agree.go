@@ -39,15 +39,15 @@ type ballot struct {
 	answer  error                 // the first of those answers, or nil
 	failed  []*session
 	errs    *multierror.Error // the errors of the failed backends
-	// uneven is set if a backend's last tid differs from last, which explains differing answers.
-	uneven error
+	// tidMismatch is set if a backend's last tid differs from last, which explains differing answers.
+	tidMismatch error
 }
 
 func newBallot(m *Mirror, log *opLog, last TID, results []result[voter]) *ballot {
 	b := &ballot{m: m, log: log, last: last, voted: make(map[string][]*session)}
 	for _, r := range results {
 		if order, ok := errors.AsType[*TIDOrderError](r.Err); ok {
-			b.uneven = order
+			b.tidMismatch = order
 		}
 		if r.Err != nil {
 			continue
@@ -56,7 +56,7 @@ func newBallot(m *Mirror, log *opLog, last TID, results []result[voter]) *ballot
 		key := fmt.Sprint("voted, changed ", r.Value.vote.Changed)
 		b.voted[key] = append(b.voted[key], r.Member)
 		if got := r.Value.vote.Last; got != last {
-			b.uneven = &BackendError{Backend: r.Member.b.cfg.Name, Op: "vote", Err: &TIDOrderError{TID: last, Last: got}}
+			b.tidMismatch = &BackendError{Backend: r.Member.b.cfg.Name, Op: "vote", Err: &TIDOrderError{TID: last, Last: got}}
 		}
 	}
 	for _, r := range results {
@@ -114,8 +114,8 @@ func (m *Mirror) arbitrate(ctx context.Context, log *opLog, last TID, results []
 	if err := localFailure(ctx, results); err != nil {
 		return b.voters, err
 	}
-	if b.uneven != nil {
-		err := m.inDoubt.retryVote(b.uneven)
+	if b.tidMismatch != nil {
+		err := m.inDoubt.retryVote(b.tidMismatch)
 		b.faultFailed()
 		return b.voters, err
 	}
@@ -263,7 +263,7 @@ func errorOf(s *session, err error) error {
 // contradiction handles differing valid answers from backends with equal tails.
 func (b *ballot) contradiction(ctx context.Context, asked int) ([]voter, error) {
 	m := b.m
-	if m.membership().uneven() {
+	if m.membership().mayBePackedDifferently() {
 		// The answers may concern garbage that only some backends have removed, so none is wrong.
 		b.faultFailed()
 		if b.answer != nil {

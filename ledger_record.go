@@ -51,8 +51,10 @@ func (m membership) next(now time.Time, reason string) *membership {
 	return &m
 }
 
-// uneven reports whether in-sync backends may hold different old revisions and garbage.
-func (m *membership) uneven() bool { return m.Lock != nil || m.Backends.HasUnpackedInSync() }
+// mayBePackedDifferently reports whether in-sync backends may hold different old revisions and garbage.
+func (m *membership) mayBePackedDifferently() bool {
+	return m.Lock != nil || m.Backends.HasUnpackedInSync()
+}
 
 // hasGivenUp reports whether GivenUp is set, and more than the remainder of an earlier forced start.
 func (m *membership) hasGivenUp() bool {

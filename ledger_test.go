@@ -48,7 +48,7 @@ func TestBackendsMayDifferDuringAPackAndAfterAMissedOne(t *testing.T) {
 		"an in-sync backend missed one": {membership{Backends: roster.Roster{{InSync: true, Unpacked: true}}}, true},
 		"an absent backend missed one":  {membership{Backends: roster.Roster{{Unpacked: true}}}, false},
 	} {
-		if got := c.record.uneven(); got != c.mayDiffer {
+		if got := c.record.mayBePackedDifferently(); got != c.mayDiffer {
 			t.Errorf("%s: the backends may differ: %v", name, got)
 		}
 	}

@@ -183,7 +183,7 @@ func (p *packPlan) eligibleFinders(ctx context.Context) (finders []*session, not
 				"cannot determine the garbage of backend %s: all backends that could do so are packed to a time later than %v; pack to a later time", s.Name(), p.through)}}
 		}
 	}
-	if len(others) == 0 && (p.m.unfinished() != nil || p.m.membership().uneven()) {
+	if len(others) == 0 && (p.m.unfinished() != nil || p.m.membership().mayBePackedDifferently()) {
 		return p.natives, false, nil // nothing is removed, but the backends are compared
 	}
 	p.m.cfg.Logger.Info("nothing to pack: backends are already packed to a later time", "tid", p.through)

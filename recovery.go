@@ -377,13 +377,13 @@ func (r *recovery) explainDifference(err error, a *alignment, sourceHorizon TID)
 // joiner is the last phase of an attempt.
 type joiner struct {
 	*copier
-	uneven  bool           // the target's object count differs from a source's
-	aligned *alignedTarget // nil until the target is aligned
+	countDiffers bool           // the target's object count differs from a source's
+	aligned      *alignedTarget // nil until the target is aligned
 }
 
 // mustAlign reports whether the target may hold different objects although its log matches.
 func (j *joiner) mustAlign() bool {
-	packedDifferently := j.uneven || j.b.entry().Unpacked || j.from.TargetHorizon != j.from.SourceHorizon
+	packedDifferently := j.countDiffers || j.b.entry().Unpacked || j.from.TargetHorizon != j.from.SourceHorizon
 	return j.aligned == nil && !j.from.Empty && (j.opts.Full || packedDifferently)
 }
 
@@ -441,7 +441,7 @@ func (j *joiner) join(ctx context.Context, wasWritten bool) (joined bool, err er
 	if j.mustCount() {
 		same, err := j.sameCount(ctx)
 		if err != nil || !same {
-			j.uneven = true
+			j.countDiffers = true
 			return false, err
 		}
 	}

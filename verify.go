@@ -469,7 +469,7 @@ func (e mirrorEnv) Membership() verify.Membership {
 	record := e.m.membership()
 	names := record.Backends.Names
 	return verify.Membership{
-		InSync: record.Backends.InSync(), PackHorizon: record.PackHorizon, Uneven: record.uneven(),
+		InSync: record.Backends.InSync(), PackHorizon: record.PackHorizon, MayBePackedDifferently: record.mayBePackedDifferently(),
 		FullBackends: len(names(func(b roster.Entry) bool { return b.IsFull() || b.Role.Configured == RoleFull })),
 		Unpacked:     names(func(b roster.Entry) bool { return b.Unpacked }),
 		Unconfirmed:  names(func(b roster.Entry) bool { return b.UnconfirmedCopy }),

@@ -99,12 +99,12 @@ type View struct {
 
 // Membership is the part of the membership record that a verification consults.
 type Membership struct {
-	InSync       []string
-	FullBackends int         // the number of backends that are meant to hold everything
-	PackHorizon  storage.TID // the pack time of the mirror's last pack
-	Unpacked     []string    // the backends that may still hold what that pack removed
-	Unconfirmed  []string    // the backends whose data rests on a single read of another
-	Uneven       bool        // a pack is unfinished, or an in-sync backend is in Unpacked
+	InSync                 []string
+	FullBackends           int         // the number of backends that are meant to hold everything
+	PackHorizon            storage.TID // the pack time of the mirror's last pack
+	Unpacked               []string    // the backends that may still hold what that pack removed
+	Unconfirmed            []string    // the backends whose data rests on a single read of another
+	MayBePackedDifferently bool        // a pack is unfinished, or an in-sync backend is in Unpacked
 }
 
 // Config configures a [Verifier].

@@ -116,13 +116,13 @@ func (v *verification) verifyObject(ctx context.Context, sides []*side, row comp
 	oid := row.OID
 	var votes []vote
 	var serials []storage.TID // of the votes; 0 if the replica lacks the object
-	uneven := v.mirror.Membership().Uneven
+	mayBePackedDifferently := v.mirror.Membership().MayBePackedDifferently
 	collected := false // a replica that the mirror packed lacks the object
 	for i, x := range sides {
 		rev, err := v.revisionOf(ctx, x, row, i)
 		switch {
 		case errtype.Is[*storage.NotFoundError](err):
-			garbage := uneven && !x.unpacked // the mirror's pack removed it here
+			garbage := mayBePackedDifferently && !x.unpacked // the mirror's pack removed it here
 			if !garbage {
 				if garbage, err = v.collectedAlone(ctx, sides, x, oid); err != nil {
 					return err
