@@ -57,7 +57,7 @@ type recovery struct {
 	overruled bool // a forced start has discarded the target's log
 	uncopied  bool // the target lacks blobs that it cannot receive
 	refill    refillState
-	doubts    doubts
+	unproven  unprovenData
 }
 
 // refillState tracks the full resync of a target, which a recovery requests at most once.
@@ -69,8 +69,8 @@ const (
 	refillBegun                 // its whole log was set aside
 )
 
-// doubts is what a recovery has left unproven about the data of its target.
-type doubts struct {
+// unprovenData is what a recovery has left unproven about the data of its target.
+type unprovenData struct {
 	unverified bool // it may have blobs of an earlier generation
 	marked     bool // it has received bytes without sums; see markTarget
 	reread     bool // a second read has confirmed those; see confirmSuccessor
@@ -157,19 +157,19 @@ func (b *backend) closeIfInterrupted(ctx context.Context) {
 // fillHistory is what one attempt to fill a successor passes on to the next.
 type fillHistory struct {
 	compared bool // the full comparison is complete
-	doubts   doubts
+	unproven unprovenData
 }
 
 // fillSuccessor recovers target, which is no member of the mirror yet, and calls place with the commit slot held.
 func (b *backend) fillSuccessor(ctx context.Context, target *session, opts RecoverOptions, earlier *fillHistory, place func(context.Context, arrival) error) error {
 	opts.Full = opts.Full || !earlier.compared
 	r := b.newRecovery(target, opts, joinMode{place: place})
-	r.doubts = earlier.doubts
+	r.unproven = earlier.unproven
 	copied, err := r.run(ctx)
 	if err != nil {
 		// Unless it still lacks blobs, do not compare it again: only this process writes to it.
 		earlier.compared = earlier.compared || copied.last != 0 && len(copied.from.LostBlobs) == 0 && !r.uncopied
-		earlier.doubts = doubts{unverified: r.doubts.unverified, marked: r.doubts.marked}
+		earlier.unproven = unprovenData{unverified: r.unproven.unverified, marked: r.unproven.marked}
 	}
 	return err
 }
@@ -567,11 +567,11 @@ type arrival struct {
 	horizon   TID  // its last packed transaction
 	unpacked  bool // it may hold garbage that a pack has removed elsewhere
 	collected bool // it has removed garbage that the others still have
-	doubts
+	unprovenData
 }
 
 func (j *joiner) arrival(last TID) arrival {
-	a := arrival{target: j.target, last: last, horizon: j.from.TargetHorizon, doubts: j.doubts}
+	a := arrival{target: j.target, last: last, horizon: j.from.TargetHorizon, unprovenData: j.unproven}
 	if j.aligned != nil {
 		a.horizon, a.unpacked, a.collected = j.aligned.Horizon, j.aligned.Keeps, j.aligned.Collected
 	}

@@ -135,7 +135,7 @@ func (r *recovery) markTarget(ctx context.Context) error {
 			return err
 		}
 	}
-	r.doubts.marked, r.doubts.reread = true, false
+	r.unproven.marked, r.unproven.reread = true, false
 	return r.target.storage.MarkTarget(ctx)
 }
 
@@ -152,19 +152,19 @@ func (c *copier) noteUnconfirmed(ctx context.Context, source *session, whole boo
 // confirmSuccessor makes the second read before a replacement, which may retire the source. If that read does not confirm
 // the copy, or an earlier attempt has made the copy, it returns false, and a full comparison must decide.
 func (c *copier) confirmSuccessor(ctx context.Context) bool {
-	if !c.isSuccessor() || !c.doubts.marked || c.doubts.reread {
+	if !c.isSuccessor() || !c.unproven.marked || c.unproven.reread {
 		return true
 	}
 	c.m.throttle.Stops(c.b.cfg.Name)
 	if copied := c.unconfirmed; copied != nil {
 		c.unconfirmed = nil
 		run := &confirmation{m: c.m, source: copied.source, copies: []*unconfirmedCopy{copied}}
-		c.doubts.reread = run.reread(ctx, copied) == nil
-		if c.doubts.reread {
+		c.unproven.reread = run.reread(ctx, copied) == nil
+		if c.unproven.reread {
 			_ = run.settle(ctx) // or a scrub does
 		}
 	}
-	return c.doubts.reread
+	return c.unproven.reread
 }
 
 // confirmCopies runs until the mirror closes.

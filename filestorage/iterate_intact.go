@@ -28,7 +28,7 @@ func (r *logReader) yieldIntact(batch []storage.Record, h datafs.TxnHeader, yiel
 	filter := r.filterAt(h.Pos)
 	for _, rec := range batch {
 		if rec.OpenBlob == nil && rec.Data != nil && filter.Includes(rec.OID) {
-			loadhint.BlobDoubtOf(r.ctx).Report(uint64(rec.OID), uint64(rec.TID))
+			loadhint.MissingBlobsOf(r.ctx).Report(uint64(rec.OID), uint64(rec.TID))
 		}
 		if !yield(rec, nil) {
 			return false

@@ -32,13 +32,13 @@ func contextKeys() map[string]string {
 		"loadhint.streamKey":       "the sequence of loads, for read-ahead",
 
 		// Progress, timeouts and reports to the caller.
-		"deadline.stepsKey":     "the timeout of each step of a call",
-		"gatewayproto.tapKey":   "receives the messages of a connection",
-		"loadhint.blobDoubtKey": "receives the records whose blobs may be missing",
-		"progress.boardKey":     "the tasks that an operator sees",
-		"progress.stepKey":      "the progress of one of them",
-		"s3.callKey":            "the timeout of a request, through the S3 library",
-		"silence.Key":           "the progress that restarts a timeout",
+		"deadline.stepsKey":        "the timeout of each step of a call",
+		"gatewayproto.tapKey":      "receives the messages of a connection",
+		"loadhint.missingBlobsKey": "receives the records whose blobs may be missing",
+		"progress.boardKey":        "the tasks that an operator sees",
+		"progress.stepKey":         "the progress of one of them",
+		"s3.callKey":               "the timeout of a request, through the S3 library",
+		"silence.Key":              "the progress that restarts a timeout",
 
 		// Exceptions: these do change a result, but must pass through a released interface that has no
 		// parameter for them, and through its users' wrappers. Do not add to them.

@@ -39,17 +39,17 @@ func (c *BlobCheck) Found(oid, tid uint64) bool {
 	return last != nil && *last == blobID{oid, tid}
 }
 
-type blobDoubtKey struct{}
+type missingBlobsKey struct{}
 
-// DoubtBlobs marks an iteration whose caller can look for a blob elsewhere. The storage reports a record
+// ReportMissingBlobs marks an iteration whose caller can look for a blob elsewhere. The storage reports a record
 // for which it has found no blob, although the object has had one.
-func DoubtBlobs(ctx context.Context) (context.Context, *BlobCheck) {
+func ReportMissingBlobs(ctx context.Context) (context.Context, *BlobCheck) {
 	c := new(BlobCheck)
-	return context.WithValue(ctx, blobDoubtKey{}, c), c
+	return context.WithValue(ctx, missingBlobsKey{}, c), c
 }
 
-// BlobDoubtOf returns the result of [DoubtBlobs], or nil.
-func BlobDoubtOf(ctx context.Context) *BlobCheck {
-	c, _ := ctx.Value(blobDoubtKey{}).(*BlobCheck)
+// MissingBlobsOf returns the result of [ReportMissingBlobs], or nil.
+func MissingBlobsOf(ctx context.Context) *BlobCheck {
+	c, _ := ctx.Value(missingBlobsKey{}).(*BlobCheck)
 	return c
 }

@@ -70,8 +70,8 @@ type change struct {
 type Report struct {
 	// Break is a reference that dangles whichever storage it means, or nil. A certain one takes precedence.
 	Break *Break
-	// Doubts dangle only if they mean the storage To. Another candidate has, or may have, their objects.
-	Doubts []Break
+	// Ambiguous references dangle only if they mean the storage To. Another candidate has, or may have, their objects.
+	Ambiguous []Break
 	// Mistakes name the lines of the configuration that the references contradict.
 	Mistakes []string
 	// Err is the first reason why the search was incomplete.
@@ -196,6 +196,6 @@ func (s *search) judge(ctx context.Context, t *target, meant sites.Target, candi
 	} else if r := t.orphan(ctx, broken, candidates); r != nil && len(candidates) == len(meant.Storages) {
 		s.Break = cmp.Or(s.Break, describe(r))
 	} else {
-		s.Doubts = append(s.Doubts, *b)
+		s.Ambiguous = append(s.Ambiguous, *b)
 	}
 }

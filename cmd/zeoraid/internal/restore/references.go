@@ -58,7 +58,7 @@ func (p *Plan) keepReferences(ctx context.Context) error {
 			return location.Refuse("to accept dangling references, add -keep-all; otherwise, "+remedy,
 				"%v, which would be missing after the restore; no other storage has it", b)
 		}
-		p.warnOfDoubts(report)
+		p.warnOfAmbiguous(report)
 		if report.Err != nil {
 			p.warn("cannot check the references between the databases: %v; %s", report.Err, p.verifyAdvice())
 		}
@@ -66,12 +66,12 @@ func (p *Plan) keepReferences(ctx context.Context) error {
 	}
 }
 
-// warnOfDoubts warns of the uncertain references that may dangle, and of wrong declarations.
-func (p *Plan) warnOfDoubts(report *dangling.Report) {
+// warnOfAmbiguous warns of the uncertain references that may dangle, and of wrong declarations.
+func (p *Plan) warnOfAmbiguous(report *dangling.Report) {
 	for _, mistake := range report.Mistakes {
 		p.warn("%s", mistake)
 	}
-	for _, b := range report.Doubts {
+	for _, b := range report.Ambiguous {
 		p.warn("%v, which is missing after the restore; the reference dangles unless it means another storage; %s", b, sites.DeclareHint)
 	}
 }
@@ -244,7 +244,7 @@ func (p *Plan) CheckPackedReferences(ctx context.Context, applied bool, step fun
 		d.Trusted = !isRestored || !m.exposed
 	}
 	report := dangling.Find(ctx, p.siteMap, all)
-	p.warnOfDoubts(report)
+	p.warnOfAmbiguous(report)
 	if report.Break != nil {
 		p.noteDangling(report.Break)
 	}
@@ -273,7 +273,7 @@ func (p *Plan) CheckLateCommits(ctx context.Context) error {
 		return nil
 	}
 	first := p.findLateBreaks(ctx)
-	if first.Break == nil && len(first.Doubts) == 0 {
+	if first.Break == nil && len(first.Ambiguous) == 0 {
 		return first.Err
 	}
 	if err := backoff.Sleep(ctx, finishTime); err != nil { // its object may be about to be committed
@@ -283,7 +283,7 @@ func (p *Plan) CheckLateCommits(ctx context.Context) error {
 	if b := second.Break; b != nil && first.Break != nil && b.TID == first.Break.TID {
 		p.noteDangling(b)
 	}
-	p.warnOfDoubts(second)
+	p.warnOfAmbiguous(second)
 	return second.Err
 }
 
@@ -296,6 +296,6 @@ func (p *Plan) findLateBreaks(ctx context.Context) *dangling.Report {
 		}
 	}
 	report := dangling.Find(ctx, p.siteMap, all)
-	report.Doubts = filter(report.Doubts, func(b dangling.Break) bool { return !slices.Contains(p.Untouched, b.To) })
+	report.Ambiguous = filter(report.Ambiguous, func(b dangling.Break) bool { return !slices.Contains(p.Untouched, b.To) })
 	return report
 }
