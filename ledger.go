@@ -54,9 +54,9 @@ type ledger struct {
 	packHasCut bool // a pack has recorded its cut and has not started to record its end
 	// seen holds where logs ended when they were last found to differ. See complete.
 	seen map[*backend]TID
-	// doubtful holds the backends that may have foreign transactions, and where their logs end. The
+	// mayBeForeign holds the backends that may have foreign transactions, and where their logs end. The
 	// startup that finds them reports them once.
-	doubtful map[*backend]TID
+	mayBeForeign map[*backend]TID
 
 	checkpoint checkpoint // what a complete replica holds
 	served     *Landmark  // the end of the log that startup chose, until it is served
@@ -78,7 +78,7 @@ type ledger struct {
 
 func (l *ledger) open(m *Mirror) error {
 	l.m, l.register, l.close = m, m.cfg.Membership, func() error { return nil }
-	l.seen, l.doubtful = make(map[*backend]TID), make(map[*backend]TID)
+	l.seen, l.mayBeForeign = make(map[*backend]TID), make(map[*backend]TID)
 	l.assume(&membership{})
 	if m.cfg.StateDir == "" {
 		return nil
@@ -203,7 +203,7 @@ func (l *ledger) store(ctx context.Context, next *membership) error {
 	}
 	l.epochLost = false
 	l.unstored.Store(err != nil)
-	clear(l.doubtful)
+	clear(l.mayBeForeign)
 	maps.DeleteFunc(l.seen, func(b *backend, _ TID) bool { return next.Backends.IsInSync(b.cfg.Name) }) // commits move their ends
 	m.publishMembership(next)
 	return nil
@@ -248,9 +248,9 @@ func (l *ledger) recordLog(next *membership, s snapshot, e *roster.Entry) {
 	if e.Overruled != 0 && next.hasGivenUp() { // the forced start has discarded the rest
 		e.Reached = min(e.Reached, next.GivenUp.After)
 	}
-	switch end, doubtful := l.doubtful[s.backend]; {
-	case doubtful:
-		e.Doubt(end)
+	switch end, mayBeForeign := l.mayBeForeign[s.backend]; {
+	case mayBeForeign:
+		e.MarkMayBeForeign(end)
 		delete(l.seen, s.backend)
 	case e.Role.Actual == RoleAsync: // it keeps receiving the log
 		e.Left, e.HasLeft = 0, false

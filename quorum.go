@@ -92,8 +92,8 @@ func (m *Mirror) resyncable(inSync []string) (sessions []*session) {
 		if !s.connected() || slices.Contains(inSync, s.name) || s.entry().Disabled {
 			continue
 		}
-		_, doubtful := m.ledger.doubtful[s.backend]
-		if s.state == StateRecovering || !m.started && s.role.Actual == RoleFull && !doubtful {
+		_, mayBeForeign := m.ledger.mayBeForeign[s.backend]
+		if s.state == StateRecovering || !m.started && s.role.Actual == RoleFull && !mayBeForeign {
 			sessions = append(sessions, s.session)
 		}
 	}

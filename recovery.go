@@ -655,8 +655,8 @@ func needsOperator(err error) bool {
 	return errtype.Is[*DivergedError](err) || errtype.Is[*DifferenceError](err)
 }
 
-// errDoubtful is wrapped by the cause of a backend that may have diverged.
-var errDoubtful = errors.New("either outdated or diverged")
+// errMayHaveDiverged is wrapped by the cause of a backend that may have diverged.
+var errMayHaveDiverged = errors.New("either outdated or diverged")
 
 // needsRollback reports whether a recovery with rollback would overcome err, and a plain one would not.
 func needsRollback(err error) bool {
@@ -666,7 +666,7 @@ func needsRollback(err error) bool {
 	if e, ok := errors.AsType[*DifferenceError](err); ok {
 		return e.NeedsRollback
 	}
-	return errors.Is(err, errDoubtful)
+	return errors.Is(err, errMayHaveDiverged)
 }
 
 // isTooDamagedToOpen reports whether err is the failure to open a damaged backend.

@@ -160,7 +160,7 @@ func (st *startup) selectLog(ctx context.Context, next *membership) error {
 		} else if own {
 			return st.refuseDiverged(ctx, append(intact, out...))
 		}
-		if _, doubtful := m.ledger.doubtful[c.s.b]; !doubtful && c.invalid != blobDirReplaced && c.end() > c.entry().Told {
+		if _, mayBeForeign := m.ledger.mayBeForeign[c.s.b]; !mayBeForeign && c.invalid != blobDirReplaced && c.end() > c.entry().Told {
 			m.ledger.seen[c.s.b] = c.end() // all of its log is accounted for
 		}
 	}
@@ -271,10 +271,10 @@ func (st *startup) writtenByOthers(ctx context.Context, c, keep candidate, intac
 	// If the others were packed since, they cannot show what they held. Nothing is certainly
 	// missing, so serve them, and leave this backend to an operator.
 	if own, err = st.holdsMore(ctx, c, keep, st.lastOwnTID()); !own && err == nil {
-		m.ledger.doubtful[c.s.b] = c.end()
+		m.ledger.mayBeForeign[c.s.b] = c.end()
 		cause := fmt.Errorf("backend ends at %s and is %w, "+
 			"which cannot be determined because the other backends were packed since; recover it with rollback to overwrite it, "+
-			"or restart with -force %s if it is a backup that you want to restore", formatTime(c.end()), errDoubtful, m.forceName(name))
+			"or restart with -force %s if it is a backup that you want to restore", formatTime(c.end()), errMayHaveDiverged, m.forceName(name))
 		m.cfg.Logger.Warn("backend will not be resynced automatically", "backend", name,
 			"location", c.s.storage.Name(), "reason", cause.Error())
 		c.s.b.setCause(cause)
@@ -373,9 +373,9 @@ func (st *startup) adoptLog(ctx context.Context, next *membership, intact []cand
 func (st *startup) markRestoredWithRecord(ctx context.Context, next *membership, all []candidate, keep candidate) {
 	for _, c := range all {
 		e := next.Backends.Edit(c.name())
-		_, doubtful := st.m.ledger.doubtful[c.s.b]
+		_, mayBeForeign := st.m.ledger.mayBeForeign[c.s.b]
 		isBehind := c.end() != 0 && c.end() < keep.end()
-		if !isBehind || c.s.hold() != nil || doubtful || e.New {
+		if !isBehind || c.s.hold() != nil || mayBeForeign || e.New {
 			continue
 		}
 		horizon, err := st.packedTo(ctx, c)

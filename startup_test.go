@@ -98,7 +98,7 @@ func TestStaleBackendCountsTowardTheStartQuorumOnlyIfItWillBeResynced(t *testing
 		"unreachable":                            {func(s idleStart) { s.b.s.dead.Store(true) }, 2},
 		"disabled":                               {func(s idleStart) { s.entry("b").Disabled = true }, 2},
 		"asynchronous":                           {func(s idleStart) { s.b.s.b.role.Actual = RoleAsync }, 2},
-		"perhaps foreign":                        {func(s idleStart) { s.m.ledger.doubtful[s.b.s.b] = 1 }, 2},
+		"perhaps foreign":                        {func(s idleStart) { s.m.ledger.mayBeForeign[s.b.s.b] = 1 }, 2},
 		"not being resynced by a running mirror": {func(s idleStart) { s.m.started = true }, 2},
 	} {
 		withIdleStart(t, func(t *testing.T, s idleStart) {

@@ -72,7 +72,7 @@ func (r *logReader) settleCopy(c sumkeeper.Copy, isSource bool) (settled bool, _
 	committed, _ := r.src.Committed()
 	own, err := r.prefix(c.End, c.Last)
 	isCopy := own == logcopy.Prefix(c)
-	if err != nil || !isCopy || r.src.FirstUncovered(c.End, committed) < committed || r.src.Doubtful() {
+	if err != nil || !isCopy || r.src.FirstUncovered(c.End, committed) < committed || r.src.HasReturnedDamage() {
 		return false, err
 	}
 	if isSource {

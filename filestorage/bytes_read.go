@@ -292,7 +292,7 @@ func (b *byteReader) flush() error {
 
 // emit yields p, unless a read has returned bytes that fail their sum. The target would give them a valid one.
 func (b *byteReader) emit(p logcopy.Piece) error {
-	if b.src.Doubtful() {
+	if b.src.HasReturnedDamage() {
 		return errEndOfBytes
 	}
 	if b.skips() {

@@ -31,7 +31,7 @@ func (s *Storage) loadThroughCache(ctx context.Context, oid storage.OID, before 
 func (s *Storage) originOf(oid storage.OID) recordcache.Origin {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	if s.closed || s.readOnly || s.queue.Err() != nil || s.f.Doubtful() {
+	if s.closed || s.readOnly || s.queue.Err() != nil || s.f.HasReturnedDamage() {
 		return 0
 	}
 	pos := s.index.Get(oid)

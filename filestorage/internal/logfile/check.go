@@ -103,8 +103,8 @@ func (f *File) Changes() uint64 { return f.changes.Load() }
 // Checks reports whether reads are checked.
 func (f *File) Checks() bool { return f.rebuilder != nil }
 
-// Doubtful reports whether a read has returned bytes that fail their sum, because no copy was intact.
-func (f *File) Doubtful() bool { return f.DamagedReads() > 0 }
+// HasReturnedDamage reports whether a read has returned bytes that fail their sum, because no copy was intact.
+func (f *File) HasReturnedDamage() bool { return f.DamagedReads() > 0 }
 
 // DamagedReads counts the blocks that reads have returned although they fail their sums.
 func (f *File) DamagedReads() uint64 { return f.damaged.Load() }

@@ -183,8 +183,8 @@ func (e *Entry) Leave(d Departure) {
 // RaiseLeft records that the mirror accounts for the log up to end.
 func (e *Entry) RaiseLeft(end storage.TID) { e.Left, e.HasLeft = max(e.Left, end), true }
 
-// Doubt records that the log up to end may be foreign, and that this has been reported.
-func (e *Entry) Doubt(end storage.TID) { e.Left, e.HasLeft, e.Told = 0, true, end }
+// MarkMayBeForeign records that the log up to end may be foreign, and that this has been reported.
+func (e *Entry) MarkMayBeForeign(end storage.TID) { e.Left, e.HasLeft, e.Told = 0, true, end }
 
 // Overwrite records that a resync is about to overwrite an older state, which ends at end.
 func (e *Entry) Overwrite(end storage.TID) {

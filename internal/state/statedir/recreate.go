@@ -306,8 +306,8 @@ func (d *Dir) writeAgain(names []string) error {
 	return nil
 }
 
-// doubtRecord notes an update of the record that the disk may or may not have.
-func (m *memory) doubtRecord(before, update []byte) {
+// noteUnconfirmed notes an update of the record that the disk may or may not have.
+func (m *memory) noteUnconfirmed(before, update []byte) {
 	if m.unconfirmed == nil {
 		m.unconfirmed = [][]byte{before}
 	}

@@ -308,7 +308,7 @@ func (d *Dir) replace(name string, text []byte) error {
 		return fmt.Errorf("write %s: %w", name, err)
 	}
 	if isRecord {
-		d.memory.doubtRecord(before, text)
+		d.memory.noteUnconfirmed(before, text)
 	}
 	if err := os.Rename(path+".new", path); err != nil {
 		if before != nil {
