@@ -202,7 +202,7 @@ func (st *startup) hasOtherFiles(c candidate) bool {
 	if sums.UncomparedImport {
 		hasLostSums = !c.entry().ExpectedImport
 	}
-	return c.isStranger() || hasMoved || hasLostSums || sums.OpenedWithoutSums || sums.Rewritten
+	return c.isUnrecorded() || hasMoved || hasLostSums || sums.OpenedWithoutSums || sums.Rewritten
 }
 
 // missedGeneration reports whether c may still have the data from before the mirror's files were replaced.

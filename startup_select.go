@@ -45,8 +45,8 @@ func (c candidate) name() string { return c.s.b.cfg.Name }
 
 func (c candidate) entry() roster.Entry { return c.s.b.entry() }
 
-// isStranger reports whether the record knows nothing about the data under the name of c.
-func (c candidate) isStranger() bool {
+// isUnrecorded reports whether the record knows nothing about the data under the name of c.
+func (c candidate) isUnrecorded() bool {
 	return !c.s.m.membership().Backends.Has(c.name()) || c.entry().New
 }
 
@@ -224,7 +224,7 @@ func (st *startup) lastOwnTID() TID {
 func (st *startup) writtenByOthers(ctx context.Context, c, keep candidate, intact []candidate) (bool, error) {
 	m := st.m
 	name, e := c.name(), c.entry()
-	if c.s.b.identityChanged() || c.isStranger() {
+	if c.s.b.identityChanged() || c.isUnrecorded() {
 		return st.continues(ctx, c, keep)
 	}
 	if st.isRewritten(c) { // its recovery reports how it differs (rule S15)

@@ -18,8 +18,8 @@ func (privateAPI) RequireOperator(s *Server, isPrivate func() bool) {
 	}
 }
 
-// isStranger reports whether s requires an operator, and the caller of r is none.
-func (s *Server) isStranger(r *http.Request) bool {
+// isUnauthorized reports whether s requires an operator, and the caller of r is none.
+func (s *Server) isUnauthorized(r *http.Request) bool {
 	// isPrivate comes last, because it may wait for the disk that the operator wants to disable.
 	return s.isPrivate != nil && !s.isOperator(r) && s.isPrivate()
 }
@@ -53,7 +53,7 @@ func isPublic(r *http.Request) bool {
 	return isMonitoring(r) || path == "/status" || path == identityPath || strings.HasPrefix(path, "/page/")
 }
 
-func strangerFailure(r *http.Request) *Failure {
+func unauthorizedFailure(r *http.Request) *Failure {
 	f := &Failure{
 		Kind: KindForbidden,
 		Text: "the admin API accepts this request only from root and the server's user, because access to the ZEO server is restricted",

@@ -105,7 +105,7 @@ func (s *Server) accessFor(r *http.Request) access {
 	switch {
 	case s.cfg.Token != "":
 		return accessToken
-	case isRestricted(r) && !s.isStranger(r):
+	case isRestricted(r) && !s.isUnauthorized(r):
 		return accessOpen
 	}
 	return accessReadOnly
