@@ -242,8 +242,8 @@ func (b *backend) needsRebuild() bool {
 	return b.checks.unrepairable.Load()
 }
 
-// pardon is for a backend that an operator recovers, perhaps on a new disk.
-func (c *backendChecks) pardon() {
+// clearIncidents is for a backend that an operator recovers, perhaps on a new disk.
+func (c *backendChecks) clearIncidents() {
 	c.incidents = nil
 	c.wornOut.Store(false)
 }

@@ -242,7 +242,7 @@ func (c *packComparison) compareObjects(ctx context.Context, cut *packCut) {
 			c.keeps = differenceErrors(found.Keeps, "")
 			c.older = found.Older
 			c.err = err
-			c.excuseIntact(ctx, sessions)
+			c.keepIntactInSync(ctx, sessions)
 			return
 		}
 		c.lost[sessions[i]] = err
@@ -271,9 +271,9 @@ func differenceErrors(found packcheck.Differences[*session], hint string) map[*s
 	return errs
 }
 
-// excuseIntact keeps a backend in sync if the revision that it lacks is in a transaction that is damaged on
+// keepIntactInSync keeps a backend in sync if the revision that it lacks is in a transaction that is damaged on
 // another one. A flipped oid invents such a revision.
-func (c *packComparison) excuseIntact(ctx context.Context, sessions []*session) {
+func (c *packComparison) keepIntactInSync(ctx context.Context, sessions []*session) {
 	for s, lack := range c.lacks {
 		if slices.ContainsFunc(sessions, func(other *session) bool { return other != s && other.confirmDamage(ctx, lack.Others) }) {
 			lack.Hint = `the transaction is damaged on another backend: run "zeoraid verify -repair"`

@@ -130,9 +130,9 @@ func (s *successor) resyncOnce(ctx context.Context, opts RecoverOptions, by init
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(m.ctx, cancel)()
-	var gaveWay atomic.Bool
+	var yielded atomic.Bool
 	release, err := m.exclusion.BeginReplacement(ctx, name, opts.NoWait, func() {
-		gaveWay.Store(true)
+		yielded.Store(true)
 		cancel()
 	})
 	if err != nil {
@@ -145,7 +145,7 @@ func (s *successor) resyncOnce(ctx context.Context, opts RecoverOptions, by init
 	}
 	defer func() {
 		if err != nil { // otherwise its supervisor has taken over
-			interrupted = gaveWay.Load()
+			interrupted = yielded.Load()
 			s.resyncFailed(err)
 		}
 	}()

@@ -134,7 +134,7 @@ func (b *backend) serve(r *recoverRequest, f *follower) error {
 	defer cancel()
 	defer context.AfterFunc(b.m.ctx, cancel)()
 	if !r.automatic {
-		b.editChecks((*backendChecks).pardon)
+		b.editChecks((*backendChecks).clearIncidents)
 	}
 	if err := b.checkLostFile(ctx); err != nil {
 		return err

@@ -66,7 +66,7 @@ func (s *Storage) useIndex(ctx context.Context, f *os.File, size int64) error {
 	switch summed, summedLast := s.f.Committed(); {
 	case s.peers == nil:
 		// A scan would believe a damaged oid, and take the previous revision for the current one.
-		if summed == end && s.meetsOtherOID(err, end) && s.failsByDamage(ctx, x, end, size) {
+		if summed == end && s.failedAtWellFormedRecord(err, end) && s.failsByDamage(ctx, x, end, size) {
 			last, err = summedLast, nil
 		}
 	case summed < end:
@@ -91,9 +91,9 @@ func (s *Storage) useIndex(ctx context.Context, f *os.File, size int64) error {
 	return nil
 }
 
-// meetsOtherOID reports whether the validation of an index up to end has failed at a well-formed record. A malformed one
+// failedAtWellFormedRecord reports whether the validation of an index up to end has failed at a well-formed record. A malformed one
 // is left to the scan, which refuses the file.
-func (s *Storage) meetsOtherOID(failure error, end int64) bool {
+func (s *Storage) failedAtWellFormedRecord(failure error, end int64) bool {
 	wrong, ok := errors.AsType[*misplacedError](failure)
 	if !ok || wrong.Pos == 0 {
 		return ok

@@ -391,13 +391,13 @@ func (s *Storage) syncTail(finished []datafs.TxnHeader, durableEnd int64) error 
 	}
 	slices.Reverse(last)
 	if s.sync && durableEnd < s.end {
-		if err := s.f.Rewrite(durableEnd, s.end, s.excuseRewrite); err != nil {
+		if err := s.f.Rewrite(durableEnd, s.end, s.maySkipRewrite); err != nil {
 			return s.ioError("rewrite the last transactions", err)
 		}
 	}
 	for i, h := range append(finished, last...) {
 		err := s.f.Finish([]logfile.Txn{{Pos: h.Pos, End: h.Next(), Status: h.Status}}, false)
-		if changes := i < len(finished); err != nil && (changes || !s.excuseRewrite(h.Pos+logfile.StatusOffset, err)) {
+		if changes := i < len(finished); err != nil && (changes || !s.maySkipRewrite(h.Pos+logfile.StatusOffset, err)) {
 			return s.ioError("rewrite the last transactions", err)
 		}
 	}
@@ -408,10 +408,10 @@ func (s *Storage) syncTail(finished []datafs.TxnHeader, durableEnd int64) error 
 	return nil
 }
 
-// excuseRewrite reports whether syncTail may omit the bytes at off, which it has failed to write again. A write that had
+// maySkipRewrite reports whether syncTail may omit the bytes at off, which it has failed to write again. A write that had
 // to read its block shows that the page cache lacks it, so the disk has those bytes. The storage must open, because only
 // then can its mirror replace the file (rule Q6).
-func (s *Storage) excuseRewrite(off int64, err error) bool {
+func (s *Storage) maySkipRewrite(off int64, err error) bool {
 	blocked := s.peers != nil && s.f.IsBlocked(off, err)
 	if blocked {
 		s.voter.rewrite.blockedAt = off
