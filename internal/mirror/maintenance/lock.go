@@ -39,9 +39,9 @@ type Pack interface {
 // Lock is a reader-writer lock for the maintenance of one mirror. It is safe for concurrent use.
 // Every wait ends with [storage.ErrClosed] when the mirror closes.
 type Lock[P Pack] struct {
-	now    func() time.Time
-	closed <-chan struct{}
-	invite func()
+	now             func() time.Time
+	closed          <-chan struct{}
+	retryRecoveries func()
 
 	mu      sync.Mutex // guards the fields below
 	pack    *P         // nil unless a pack runs or waits
@@ -72,11 +72,11 @@ func (o *operation) blocks(op string) *storage.BusyError {
 	return &storage.BusyError{Op: op, Holder: o.what, Since: o.since}
 }
 
-// New returns the lock of a mirror that closes the channel closed when it stops. The lock calls invite,
+// New returns the lock of a mirror that closes the channel closed when it stops. The lock calls retryRecoveries,
 // with its mutex held, when a recovery that it has refused may succeed.
-func New[P Pack](now func() time.Time, closed <-chan struct{}, invite func()) *Lock[P] {
+func New[P Pack](now func() time.Time, closed <-chan struct{}, retryRecoveries func()) *Lock[P] {
 	return &Lock[P]{
-		now: now, closed: closed, invite: invite,
+		now: now, closed: closed, retryRecoveries: retryRecoveries,
 		shared: make(map[*operation]bool), overtakes: make(map[string]int),
 	}
 }
@@ -101,7 +101,7 @@ func (l *Lock[P]) BeginPack(ctx context.Context, pack P, noWait bool, cancel fun
 		op:        "pack",
 		noWait:    noWait,
 		displaces: func(o *operation) bool { return o.yield != nil },
-		stake: func(holder string) {
+		reserve: func(holder string) {
 			l.pack = &pack
 			pack.Waits(holder)
 			l.preemptLocked()
@@ -129,7 +129,7 @@ func (l *Lock[P]) BeginChange(ctx context.Context, noWait bool, gone []string, i
 		displaces: func(o *operation) bool {
 			return o.yield != nil || o.yieldToChange != nil || slices.Contains(gone, o.backend)
 		},
-		stake: func(string) {
+		reserve: func(string) {
 			l.change = change
 			l.preemptLocked()
 			for o := range l.shared {
@@ -152,9 +152,9 @@ func (l *Lock[P]) BeginChange(ctx context.Context, noWait bool, gone []string, i
 type claim struct {
 	op     string
 	noWait bool
-	// stake sets Lock.pack or Lock.change, which blocks new operations, and stops the shared operations
+	// reserve sets Lock.pack or Lock.change, which blocks new operations, and stops the shared operations
 	// for which displaces is true. holder names the oldest one.
-	stake     func(holder string)
+	reserve   func(holder string)
 	displaces func(*operation) bool
 }
 
@@ -172,7 +172,7 @@ func (l *Lock[P]) awaitExclusiveLocked(ctx context.Context, c claim) error {
 			return busy
 		}
 		if isNext {
-			c.stake(busy.Holder)
+			c.reserve(busy.Holder)
 		}
 		err := l.awaitLocked(ctx)
 		if isNext {
@@ -192,7 +192,7 @@ func (l *Lock[P]) End() {
 	l.pack, l.change = nil, nil // only one of them can run
 	l.endPackLocked()
 	l.wakeLocked()
-	l.invite()
+	l.retryRecoveries()
 }
 
 // Share starts an operation that never yields, such as a verification, and returns the function that

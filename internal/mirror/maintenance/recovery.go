@@ -23,17 +23,17 @@ const (
 
 // runningPack is one hold of the lock by a pack. Lock.mu guards its fields.
 type runningPack struct {
-	job     *loadhint.Job
-	cancel  func()
-	timer   *time.Timer
-	mature  bool               // packGrace has passed
-	pinned  bool               // the pack is in a phase that cannot yield
-	yielded *storage.BusyError // names the recovery that has canceled the pack, if any
+	job       *loadhint.Job
+	cancel    func()
+	timer     *time.Timer
+	graceOver bool               // packGrace has passed
+	pinned    bool               // the pack is in a phase that cannot yield
+	yielded   *storage.BusyError // names the recovery that has canceled the pack, if any
 
 	resumePacing func() // nil until an urgent recovery has to wait
 }
 
-func (p *runningPack) mayYield() bool { return p.mature && !p.pinned }
+func (p *runningPack) mayYield() bool { return p.graceOver && !p.pinned }
 
 // startPackLocked starts the grace period of the pack that has just acquired the lock.
 func (l *Lock[P]) startPackLocked(job *loadhint.Job, cancel func()) *runningPack {
@@ -41,8 +41,8 @@ func (l *Lock[P]) startPackLocked(job *loadhint.Job, cancel func()) *runningPack
 	p.timer = time.AfterFunc(packGrace, func() {
 		l.mu.Lock()
 		defer l.mu.Unlock()
-		p.mature = true
-		l.inviteLocked()
+		p.graceOver = true
+		l.retryRecoveriesLocked()
 	})
 	return p
 }
@@ -75,14 +75,14 @@ func (l *Lock[P]) UnpinPack() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.running.pinned = false
-	l.inviteLocked()
+	l.retryRecoveriesLocked()
 }
 
-// inviteLocked makes the waiting recoveries try again, if the running pack would yield to them.
-func (l *Lock[P]) inviteLocked() {
+// retryRecoveriesLocked makes the waiting recoveries try again, if the running pack would yield to them.
+func (l *Lock[P]) retryRecoveriesLocked() {
 	if l.running != nil && l.running.mayYield() {
 		l.wakeLocked()
-		l.invite()
+		l.retryRecoveries()
 	}
 }
 
