@@ -37,7 +37,7 @@ type creditController struct {
 
 	copying  []*copyPhase
 	waiting  []*admission // oldest first
-	underWay int64        // commits admitted during a recovery that have not ended
+	inFlight int64        // commits admitted during a recovery that have not ended
 	phases   uint64       // number of copy phases started so far
 }
 
@@ -67,7 +67,7 @@ func (c *creditController) Copies(name string, left int64) []*admission {
 	}
 	p.left = left
 	if left >= 0 {
-		p.left += c.underWay
+		p.left += c.inFlight
 	}
 	return c.release()
 }
@@ -92,8 +92,8 @@ func (c *creditController) Stops(name string) []*admission {
 	return c.release()
 }
 
-// Asks queues a commit. The result includes it if it is admitted at once.
-func (c *creditController) Asks(a *admission) []*admission {
+// Enqueue queues a commit. The result includes it if it is admitted at once.
+func (c *creditController) Enqueue(a *admission) []*admission {
 	c.waiting = append(c.waiting, a)
 	return c.release()
 }
@@ -101,7 +101,7 @@ func (c *creditController) Asks(a *admission) []*admission {
 // Expires admits a commit that has waited for the maximum delay. It returns false if the commit was
 // already admitted.
 func (c *creditController) Expires(a *admission) bool {
-	if !c.leaves(a) {
+	if !c.dequeue(a) {
 		return false
 	}
 	c.charge(a)
@@ -110,10 +110,10 @@ func (c *creditController) Expires(a *admission) bool {
 
 // Withdraws reports that a waiting or admitted commit was aborted.
 func (c *creditController) Withdraws(a *admission) []*admission {
-	if c.leaves(a) {
+	if c.dequeue(a) {
 		return c.release() // it may have blocked later commits
 	}
-	c.underWay--
+	c.inFlight--
 	for _, p := range c.copying {
 		if p.number > a.phases {
 			continue // the phase started after the admission
@@ -135,12 +135,12 @@ func (c *creditController) Grows(a *admission, bytes int64) {
 }
 
 // Commits reports that an admitted commit has succeeded, or may have.
-func (c *creditController) Commits(*admission) { c.underWay-- }
+func (c *creditController) Commits(*admission) { c.inFlight-- }
 
 // release admits commits from the head of the queue. It stops at the first one that must wait, so
 // that a large commit cannot starve.
 func (c *creditController) release() (open []*admission) {
-	for len(c.waiting) > 0 && c.pays(c.waiting[0].Bytes) {
+	for len(c.waiting) > 0 && c.hasCredit(c.waiting[0].Bytes) {
 		a := c.waiting[0]
 		c.waiting = c.waiting[1:]
 		c.charge(a)
@@ -149,9 +149,9 @@ func (c *creditController) release() (open []*admission) {
 	return open
 }
 
-// pays reports whether every recovery either has enough credit for a commit, or is close enough to
+// hasCredit reports whether every recovery either has enough credit for a commit, or is close enough to
 // the end for its join to copy the rest.
-func (c *creditController) pays(bytes int64) bool {
+func (c *creditController) hasCredit(bytes int64) bool {
 	for _, p := range c.copying {
 		near := p.left >= 0 && p.left < c.Near
 		if !near && float64(p.copied) < c.Ratio*float64(p.committed+bytes) {
@@ -163,7 +163,7 @@ func (c *creditController) pays(bytes int64) bool {
 
 func (c *creditController) charge(a *admission) {
 	a.phases = c.phases
-	c.underWay++
+	c.inFlight++
 	for _, p := range c.copying {
 		p.committed += a.Bytes
 		if p.left >= 0 {
@@ -172,8 +172,8 @@ func (c *creditController) charge(a *admission) {
 	}
 }
 
-// leaves removes a from the queue, and reports whether it was there.
-func (c *creditController) leaves(a *admission) bool {
+// dequeue removes a from the queue, and reports whether it was there.
+func (c *creditController) dequeue(a *admission) bool {
 	for i, w := range c.waiting {
 		if w == a {
 			c.waiting = append(c.waiting[:i:i], c.waiting[i+1:]...)

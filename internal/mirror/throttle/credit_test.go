@@ -243,11 +243,11 @@ type controllerModel struct {
 func (m *controllerModel) event(name string, bytes int64) {
 	_, copies := m.copied[name]
 	pick := func(from []int) int { return rapid.SampledFrom(from).Draw(m.t, "commit") }
-	var underWay []int
+	var inFlight []int
 	for n := range m.through {
-		underWay = append(underWay, n)
+		inFlight = append(inFlight, n)
 	}
-	slices.Sort(underWay)
+	slices.Sort(inFlight)
 	switch what := rapid.SampledFrom([]string{"copies", "copied", "copied", "copied", "stops", "asks", "asks", "expires", "withdraws", "aborts", "commits"}).Draw(m.t, "event"); {
 	case what == "copies":
 		if !copies {
@@ -279,21 +279,21 @@ func (m *controllerModel) event(name string, bytes int64) {
 		n := pick(m.waiting)
 		m.waiting = slices.DeleteFunc(m.waiting, func(other int) bool { return other == n })
 		m.check(m.c.withdraws(n))
-	case what == "aborts" && len(underWay) > 0:
-		n := pick(underWay)
+	case what == "aborts" && len(inFlight) > 0:
+		n := pick(inFlight)
 		for _, name := range m.through[n] {
 			m.committed[name] -= float64(m.size[n])
 		}
 		delete(m.through, n)
 		m.check(m.c.withdraws(n))
-	case what == "commits" && len(underWay) > 0:
-		n := pick(underWay)
+	case what == "commits" && len(inFlight) > 0:
+		n := pick(inFlight)
 		delete(m.through, n)
 		m.c.commits(n)
 	}
 }
 
-func (m *controllerModel) pays(n int) bool {
+func (m *controllerModel) hasCredit(n int) bool {
 	for name := range m.copied {
 		if m.copied[name] < m.ratio*(m.committed[name]+float64(m.size[n])) {
 			return false
@@ -314,12 +314,12 @@ func (m *controllerModel) charge(n int) {
 // check compares the admitted commits with the model's.
 func (m *controllerModel) check(open []int) {
 	for _, n := range open {
-		if len(m.waiting) == 0 || m.waiting[0] != n || !m.pays(n) {
+		if len(m.waiting) == 0 || m.waiting[0] != n || !m.hasCredit(n) {
 			m.t.Fatalf("commit %d was admitted too early; waiting %v, copied %v, committed %v, ratio %v", n, m.waiting, m.copied, m.committed, m.ratio)
 		}
 		m.charge(n)
 	}
-	if len(m.waiting) > 0 && m.pays(m.waiting[0]) {
+	if len(m.waiting) > 0 && m.hasCredit(m.waiting[0]) {
 		m.t.Fatalf("%v wait, though it is paid for: copied %v, committed %v, ratio %v", m.waiting, m.copied, m.committed, m.ratio)
 	}
 }
@@ -355,7 +355,7 @@ func (c *numbered) stops(name string) []int { return c.numbers(c.c.Stops(name)) 
 
 func (c *numbered) asks(n int, bytes int64) []int {
 	c.all[n] = &admission{Bytes: bytes}
-	return c.numbers(c.c.Asks(c.all[n]))
+	return c.numbers(c.c.Enqueue(c.all[n]))
 }
 
 func (c *numbered) expires(n int) bool { return c.c.Expires(c.all[n]) }

@@ -63,7 +63,7 @@ func (th *Throttle) Active() bool { return th.active.Load() }
 func (th *Throttle) Await(ctx context.Context, t *Ticket, bytes int64) error {
 	a := &admission{Bytes: bytes, Open: make(chan struct{})}
 	th.mu.Lock()
-	admitAll(th.controller.Asks(a))
+	admitAll(th.controller.Enqueue(a))
 	t.a = a
 	select {
 	case <-a.Open:
