@@ -25,9 +25,9 @@ import (
 )
 
 const (
-	// backendPatience is how long, in total, a mirror that is being added may wait for a resync to begin.
-	backendPatience = 5 * time.Second
-	backendPoll     = 50 * time.Millisecond
+	// resyncStartTimeout is how long, in total, a mirror that is being added may wait for a resync to begin.
+	resyncStartTimeout = 5 * time.Second
+	backendPoll        = 50 * time.Millisecond
 )
 
 // databaseChange names the mirrors that only one of two configurations has.
@@ -157,7 +157,7 @@ func awaitBackendsOf(ctx context.Context, m *raidstorage.Mirror, missing func(ra
 			percent, _ := present.Resync(r.Transactions, r.TransactionsToDo, r.Bytes, r.BytesToDo)
 			shown.Show(ctx, "copying to backend "+config.MemberName(st.Name, r.Backend), float64(percent)/100)
 			deadline.Report(ctx) // a resync has its own timeouts
-		} else if idle += backendPoll; idle > backendPatience {
+		} else if idle += backendPoll; idle > resyncStartTimeout {
 			return fmt.Errorf("backend %s is %v: %s", awaited[0].Name, awaited[0].State, awaited[0].Reason)
 		}
 		if err := backoff.Sleep(ctx, backendPoll); err != nil {

@@ -20,9 +20,9 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// switchoverPatience is how long a switchover waits for an obstacle to pass. The announcements of a host that has
+// obstacleTimeout is how long a switchover waits for an obstacle to pass. The announcements of a host that has
 // just started are out of date.
-const switchoverPatience = 3 * time.Second
+const obstacleTimeout = 3 * time.Second
 
 // joinTimeout is how long a switchover waits for the first heartbeat of a host that is running.
 const joinTimeout = 10 * time.Second
@@ -115,7 +115,7 @@ func (h *host) HandOver(ctx context.Context, next string) error {
 	if err := h.awaitCandidate(ctx, next); err != nil {
 		return err
 	}
-	for end := time.Now().Add(switchoverPatience); ; {
+	for end := time.Now().Add(obstacleTimeout); ; {
 		chosen, obstacle := h.chooseSuccessor(next, h.surveyBackends(ctx))
 		if obstacle == "" {
 			return h.runner.HandOver(ctx, chosen)
