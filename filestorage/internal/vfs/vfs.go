@@ -78,12 +78,8 @@ func RemoveIfExists(dir FS, path string) error {
 // wait for that much.
 const SyncEvery = 8 << 20
 
-// WriteFile creates the file at path with what fill writes and, if sync is set, fsyncs it.
-func WriteFile(dir FS, path string, sync bool, fill func(io.Writer) error) error {
-	return WriteFileInTurns(context.Background(), nil, dir, path, sync, fill)
-}
-
-// WriteFileInTurns is WriteFile for the job of ctx. disk, which may be nil, is the one that path is on.
+// WriteFileInTurns creates the file at path with what fill writes and, if sync is set, fsyncs it. It works for the job
+// of ctx. disk, which may be nil, is the one that path is on.
 func WriteFileInTurns(ctx context.Context, disk *turns.Disk, dir FS, path string, sync bool, fill func(io.Writer) error) error {
 	f, err := dir.Create(path)
 	if err != nil {
