@@ -30,12 +30,13 @@ type backend struct {
 	ended    chan struct{}        // closed when the supervisor has exited
 	replaces *backend             // must be closed before this backend is opened; may be nil
 
-	loads, loadErrors, commits, faults, repairs, latency atomic.Int64                  // latency in ns
-	retryNow                                             atomic.Bool                   // set by Mirror.Retry: the supervisor resets its backoff
-	storages                                             atomic.Int32                  // storages that are open, opening or not yet closed
-	cancelledOpen                                        atomic.Pointer[chan struct{}] // closed when that opener has returned, and its storage is closed
-	codecChecked                                         atomic.Bool                   // see checkCodec
-	keepsGarbage                                         atomic.Bool                   // when last opened; see refuseHalfCollection
+	loads, loadErrors, commits, faults, repairs, latency atomic.Int64 // latency in ns
+
+	retryNow      atomic.Bool                   // set by Mirror.Retry: the supervisor resets its backoff
+	storages      atomic.Int32                  // storages that are open, opening or not yet closed
+	cancelledOpen atomic.Pointer[chan struct{}] // closed when that opener has returned, and its storage is closed
+	codecChecked  atomic.Bool                   // see checkCodec
+	keepsGarbage  atomic.Bool                   // when last opened; see refuseHalfCollection
 
 	reads  guard.History
 	checks backendChecks

@@ -307,9 +307,10 @@ func (m *Mirror) updateBlobWarning() {
 		what = fmt.Sprintf("%d blob files are", all.Count)
 	}
 	m.SetWarning(Warning{
-		Kind:    WarningBlobsMissing,
-		Message: fmt.Sprintf("%s missing on one or more backends (first: object %v, transaction %v)", what, all.First[0].OID, all.First[0].TID),
-		Hint:    "zeoraid verify lists them; with -repair it restores those that a configured backup has; copy others into a backend's blob directory",
+		Kind: WarningBlobsMissing,
+		Message: fmt.Sprintf("%s missing on one or more backends (first: object %v, transaction %v)",
+			what, all.First[0].OID, all.First[0].TID),
+		Hint: "zeoraid verify lists them; with -repair it restores those that a configured backup has; copy others into a backend's blob directory",
 	})
 }
 

@@ -300,7 +300,8 @@ func (t *mirrorTxn) undoable() error {
 		switch {
 		case o.kind != opUndo:
 		case o.serial <= t.m.membership().PackHorizon:
-			return &UndoError{TID: o.serial, Reason: fmt.Sprintf("transaction is not later than the pack time %v", t.m.membership().PackHorizon)}
+			reason := fmt.Sprintf("transaction is not later than the pack time %v", t.m.membership().PackHorizon)
+			return &UndoError{TID: o.serial, Reason: reason}
 		case t.m.membership().mayBePackedDifferently(), t.m.pipeline.noUndo.Load():
 			return &UndoError{TID: o.serial, Reason: "a pack is in progress or did not complete on all backends"}
 		}

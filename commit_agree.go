@@ -269,7 +269,8 @@ func (b *ballot) contradiction(ctx context.Context, asked int) ([]voter, error) 
 		if b.answer != nil {
 			return b.voters, b.answer
 		}
-		return b.voters, &UnavailableError{Err: errors.New("backends differ because a pack is in progress or did not complete on all backends")}
+		cause := errors.New("backends differ because a pack is in progress or did not complete on all backends")
+		return b.voters, &UnavailableError{Err: cause}
 	}
 	const refused = "refused"
 	groups := maps.Clone(b.voted)

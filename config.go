@@ -305,8 +305,10 @@ func (c Config) Validate() error {
 		}
 	}
 	t := c.Timeouts
-	if min(t.Open, t.Vote, t.Finish, t.Read, t.Register, t.PackSettle, t.Pack, c.SpareAfter, c.RetryMin, c.RetryMax, c.Scrub.Interval) < 0 ||
-		min(c.SpoolBytes, c.CompareBytesPerSecond, c.Scrub.BytesPerSecond) < 0 {
+	leastTimeout := min(t.Open, t.Vote, t.Finish, t.Read, t.Register, t.PackSettle, t.Pack)
+	leastInterval := min(c.SpareAfter, c.RetryMin, c.RetryMax, c.Scrub.Interval)
+	leastSize := min(c.SpoolBytes, c.CompareBytesPerSecond, c.Scrub.BytesPerSecond)
+	if leastTimeout < 0 || leastInterval < 0 || leastSize < 0 {
 		fault("durations and sizes must not be negative")
 	}
 	if f := c.CatchUp.problem(); f != "" {

@@ -61,7 +61,8 @@ func (l *ledger) inheritGeneration(ctx context.Context, record *Membership) {
 	if !ok || record.Epoch == 0 || record.Generation.ID != "" {
 		return
 	}
-	text, err := deadline.Call(ctx, deadline.Policy{Timeout: l.m.tunables().Timeouts.Register}, func(ctx context.Context) (json.RawMessage, error) {
+	policy := deadline.Policy{Timeout: l.m.tunables().Timeouts.Register}
+	text, err := deadline.Call(ctx, policy, func(ctx context.Context) (json.RawMessage, error) {
 		return book.ReadNote(ctx, generationNote)
 	})
 	var noted notedGeneration
@@ -87,7 +88,8 @@ func (s *session) noteIncomparable(ctx context.Context, source *session, through
 	hasBlobs = compare.HasBlobs(ctx, source.storage, through) || compare.HasBlobs(ctx, s.storage, through)
 	isUnknown := !s.replica.KeepsSums() && !source.replica.KeepsSums() && s.replica.Supports(reflect.TypeFor[BlobLoader]())
 	if hasBlobs || isUnknown {
-		s.m.cfg.Logger.Warn("backend joins without a comparison of its blobs, which a restore may have changed", "backend", s.Name(), "hint", "run zeoraid verify -blobs")
+		s.m.cfg.Logger.Warn("backend joins without a comparison of its blobs, which a restore may have changed",
+			"backend", s.Name(), "hint", "run zeoraid verify -blobs")
 	}
 	return hasBlobs
 }
@@ -313,7 +315,8 @@ func (st *startup) checkBlobsAlike(ctx context.Context, next *membership, all []
 			case logcopy.IsFaultOfBlob(err), errtype.Is[*NotFoundError](err):
 				return nil
 			case err == nil && ours != theirs:
-				return fmt.Errorf("the blob of object %v, transaction %v %w on backend %s than on %s", id.OID, id.TID, errBlobsDiffer, c.name(), keep.name())
+				return fmt.Errorf("the blob of object %v, transaction %v %w on backend %s than on %s",
+					id.OID, id.TID, errBlobsDiffer, c.name(), keep.name())
 			}
 			return err
 		})

@@ -345,8 +345,9 @@ type knownDamage struct {
 	*damage.List
 	m       *Mirror
 	changed chan struct{} // signals that the backends or their logs have changed; capacity 1
-	moved   atomic.Uint64 // unless 0, the epoch before which a start, a pack or a resync may have replaced or removed the other listed places
-	saver   *damage.Saver
+	// moved, unless 0, is the epoch before which a start, a pack or a resync may have replaced or removed the other listed places.
+	moved atomic.Uint64
+	saver *damage.Saver
 }
 
 func (d *knownDamage) init(m *Mirror) {
@@ -517,7 +518,8 @@ func (s *session) noteCorrupt(err error) {
 func (s *session) noteDamage(tid TID, err error) {
 	_, known := s.m.damage.Transactions().On[tid]
 	if s.m.damage.AddTransaction(s.b.cfg.Name, tid) == damage.Added && !known {
-		s.m.cfg.Logger.Warn("backend has a damaged transaction", "backend", s.b.cfg.Name, "err", err, "hint", `run "zeoraid verify -repair"`)
+		s.m.cfg.Logger.Warn("backend has a damaged transaction",
+			"backend", s.b.cfg.Name, "err", err, "hint", `run "zeoraid verify -repair"`)
 		s.m.scrubbing.scheduleEarly()
 	}
 	if _, err := Can[storage.Mender](s.storage); err != nil && !known {

@@ -80,7 +80,7 @@ func (m *membership) lacks(ctx context.Context, s Storage, l *Landmark) (reason 
 	if dropped, err := m.droppedAsGarbage(ctx, s, l, horizon); dropped || err != nil {
 		return "", err
 	}
-	return fmt.Sprintf("backend is missing the transaction from %s and ends with the transaction from %s", formatTime(l.TID), formatTime(end)), nil
+	return describeEarlyEnd(l.TID, end), nil
 }
 
 // endsEarly returns why s is incomplete if end, its last transaction, is before closedAt, the end of the log at a
@@ -94,7 +94,13 @@ func (m *membership) endsEarly(ctx context.Context, s Storage, end, closedAt TID
 	if err != nil || !roster.IsRewound(end, horizon, m.PackHorizon, closedAt) {
 		return "", err
 	}
-	return fmt.Sprintf("backend is missing the transaction from %s and ends with the transaction from %s", formatTime(closedAt), formatTime(end)), nil
+	return describeEarlyEnd(closedAt, end), nil
+}
+
+// describeEarlyEnd returns the reason for a log that lacks the transaction missing, and ends with end.
+func describeEarlyEnd(missing, end TID) string {
+	return fmt.Sprintf("backend is missing the transaction from %s and ends with the transaction from %s",
+		formatTime(missing), formatTime(end))
 }
 
 // holdsOlder reports whether the current revision of an object that l wrote is older than l. A pack
@@ -134,7 +140,8 @@ func (m *membership) checkDiscarded(ctx context.Context, s Storage, l *Landmark)
 	if tid == 0 || err != nil {
 		return "", err
 	}
-	return fmt.Sprintf("backend is missing the transaction from %s and holds the transaction from %s, which a forced start discarded", formatTime(l.TID), formatTime(tid)), nil
+	return fmt.Sprintf("backend is missing the transaction from %s and holds the transaction from %s, which a forced start discarded",
+		formatTime(l.TID), formatTime(tid)), nil
 }
 
 // droppedAsGarbage reports whether a pack outside the mirror may have removed all of l, although l

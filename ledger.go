@@ -371,7 +371,8 @@ func (s *session) recordLogEnd(ctx context.Context, diverged bool) {
 	if m.inDoubt.needsResolve() || isReported {
 		return
 	}
-	_ = m.ledger.update(ctx, name+" has diverged", func(next *membership) { next.Backends.Edit(name).Told = end }) // resolve handles a failure
+	markReported := func(next *membership) { next.Backends.Edit(name).Told = end }
+	_ = m.ledger.update(ctx, name+" has diverged", markReported) // resolve handles a failure
 }
 
 // The checkpoint is the last acknowledged transaction by which a start can recognize a complete replica; see
@@ -497,7 +498,8 @@ func (l *ledger) saveCheckpoint(ctx context.Context, noter Noter, end TID) {
 	}
 	if last := l.checkpoint.latest(); last != nil {
 		n.Last = *last
-		err := deadline.Do(ctx, deadline.Policy{Timeout: m.tunables().Timeouts.Register}, func(ctx context.Context) error { return noter.Note(ctx, n) })
+		policy := deadline.Policy{Timeout: m.tunables().Timeouts.Register}
+		err := deadline.Do(ctx, policy, func(ctx context.Context) error { return noter.Note(ctx, n) })
 		if err != nil && !m.closing() {
 			m.cfg.Logger.Warn("cannot checkpoint the last transaction", "tid", last.TID, "err", err)
 		}

@@ -252,7 +252,8 @@ func (c *packComparison) compareObjects(ctx context.Context, cut *packCut) {
 }
 
 // missingObjectsHint advises an operator about a backend that lacks objects.
-const missingObjectsHint = "backend was packed at a different time or is damaged: replace it with an empty storage and recover it" + verify.KeepOldHint
+const missingObjectsHint = "backend was packed at a different time or is damaged: replace it with an empty storage and recover it" +
+	verify.KeepOldHint
 
 // leftOverHint describes an object that an earlier pack removed from other backends, but that is
 // not garbage on this one.

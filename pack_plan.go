@@ -177,10 +177,12 @@ func (p *packPlan) eligibleFinders(ctx context.Context) (finders []*session, not
 		case !p.req.GC: // the backend reports itself that this is unsupported
 			return p.natives, false, nil
 		case p.through < min(p.req.Through, last): // only packMargin made the time too early
-			return nil, false, &UnavailableError{Err: fmt.Errorf("backend %s is not packed as far as the other backends; pack again after the next transaction", s.Name())}
+			cause := fmt.Errorf("backend %s is not packed as far as the other backends; pack again after the next transaction", s.Name())
+			return nil, false, &UnavailableError{Err: cause}
 		default:
 			return nil, false, &gcMismatchError{refusal: &InvalidError{Op: "pack", Reason: fmt.Sprintf(
-				"cannot determine the garbage of backend %s: all backends that could do so are packed to a time later than %v; pack to a later time", s.Name(), p.through)}}
+				"cannot determine the garbage of backend %s: all backends that could do so are packed to a time later than %v; pack to a later time",
+				s.Name(), p.through)}}
 		}
 	}
 	if len(others) == 0 && (p.m.unfinished() != nil || p.m.membership().mayBePackedDifferently()) {

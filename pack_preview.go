@@ -143,7 +143,9 @@ func (m *Mirror) previewSiblings(ctx context.Context, through TID, garbage []OID
 }
 
 // withoutReferenced returns the options with which one backend removes what the mirror's pack would.
-func (m *Mirror) withoutReferenced(ctx context.Context, finders []*session, opts PackOptions, preview *siblings.Preview) (PackOptions, error) {
+func (m *Mirror) withoutReferenced(
+	ctx context.Context, finders []*session, opts PackOptions, preview *siblings.Preview,
+) (PackOptions, error) {
 	if !m.cfg.Siblings.Any() || !opts.GC || opts.Decided {
 		return opts, nil
 	}

@@ -78,7 +78,8 @@ func (st *packStaging) run(ctx context.Context) (*packCut, error) {
 		finderFailed := st.req.needsGarbage() && st.staged[g.finder] == nil && ctx.Err() == nil
 		st.discard(ctx)
 		if finderFailed {
-			logger.Info("backend that detected the garbage failed; repeating garbage detection", "backend", g.finder.Name(), "tid", st.through)
+			logger.Info("backend that detected the garbage failed; repeating garbage detection",
+				"backend", g.finder.Name(), "tid", st.through)
 			g.finder = nil
 			continue
 		}

@@ -419,7 +419,8 @@ func (p *pipeline) enqueue(f *flight) bool {
 func (p *pipeline) drainBeforeFinish(ctx context.Context, t *mirrorTxn) error {
 	err := p.drain(ctx)
 	if err == nil && p.m.inDoubt.needsResolve() {
-		err = &UnavailableError{Err: fmt.Errorf("aborted because the outcome of an earlier transaction is unknown: %v", p.m.inDoubt.reason())}
+		cause := fmt.Errorf("aborted because the outcome of an earlier transaction is unknown: %v", p.m.inDoubt.reason())
+		err = &UnavailableError{Err: cause}
 	}
 	if err != nil {
 		p.m.abortAll(ctx, t.voters)

@@ -107,7 +107,9 @@ func (t *mirrorTxn) Prepare(ctx context.Context) (ok bool, err error) {
 // for example, needs directory entries whose names depend on the tid.
 func (t *mirrorTxn) plan() *prepared.Txn {
 	size := int64(len(t.meta.User) + len(t.meta.Description) + len(t.meta.Extension) + (len(t.log.ops)+4)*storage.RecordOverhead)
-	if size += t.log.memory; size > maxPreparedBytes || t.explicit || t.meta.Status != StatusNormal || t.log.file != nil || len(t.log.ops) == 0 {
+	size += t.log.memory
+	isLarge := size > maxPreparedBytes || t.log.file != nil
+	if isLarge || t.explicit || t.meta.Status != StatusNormal || len(t.log.ops) == 0 {
 		return nil
 	}
 	plans := make([]storage.Plan, len(t.log.ops))

@@ -245,7 +245,9 @@ func (m *Mirror) planEdit(edit func(Change) (Change, error)) (*changePlan, error
 
 // changeExclusively waits for conflicting operations, makes the change and returns the departed
 // backends.
-func (m *Mirror) changeExclusively(ctx context.Context, noWait bool, first *changePlan, edit func(Change) (Change, error)) ([]*backend, error) {
+func (m *Mirror) changeExclusively(
+	ctx context.Context, noWait bool, first *changePlan, edit func(Change) (Change, error),
+) ([]*backend, error) {
 	// By name: another change may replace a backend of the first plan before this one runs.
 	gone := convertAll(first.gone, func(b *backend) string { return b.cfg.Name })
 	interrupt := func(name string) {

@@ -161,7 +161,9 @@ type fillHistory struct {
 }
 
 // fillSuccessor recovers target, which is no member of the mirror yet, and calls place with the commit slot held.
-func (b *backend) fillSuccessor(ctx context.Context, target *session, opts RecoverOptions, earlier *fillHistory, place func(context.Context, arrival) error) error {
+func (b *backend) fillSuccessor(
+	ctx context.Context, target *session, opts RecoverOptions, earlier *fillHistory, place func(context.Context, arrival) error,
+) error {
 	opts.Full = opts.Full || !earlier.compared
 	r := b.newRecovery(target, opts, joinMode{place: place})
 	r.unproven = earlier.unproven
@@ -367,7 +369,8 @@ func (r *recovery) explainDifference(err error, a *alignment, sourceHorizon TID)
 		e.Hint = "the last pack did not complete on the other backends: pack again, then recover this backend; use the same pack time, " +
 			"because a later time removes more history"
 	case d.Serial == 0 && a.TargetHorizon > sourceHorizon:
-		e.Hint = fmt.Sprintf("backend was packed to %v, later than the other backends, and is missing objects that may be in use: %s", a.TargetHorizon, r.resyncHint())
+		e.Hint = fmt.Sprintf("backend was packed to %v, later than the other backends, and is missing objects that may be in use: %s",
+			a.TargetHorizon, r.resyncHint())
 	default:
 		e.Hint = "backend was packed at a different time or is damaged: " + r.resyncHint()
 	}

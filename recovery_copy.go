@@ -234,7 +234,9 @@ func copyPolicy(timeout time.Duration) deadline.Policy {
 }
 
 // copyChunk copies up to a chunk from one source.
-func (c *copier) copyChunk(ctx context.Context, writer *logcopy.Writer, source *session, through TID, each time.Duration, n *int, lost *verify.BlobList) error {
+func (c *copier) copyChunk(
+	ctx context.Context, writer *logcopy.Writer, source *session, through TID, each time.Duration, n *int, lost *verify.BlobList,
+) error {
 	appends := deadline.NewSeries(ctx, copyPolicy(each))
 	defer appends.Stop()
 	var bytes int64
@@ -263,7 +265,10 @@ func (c *copier) copyChunk(ctx context.Context, writer *logcopy.Writer, source *
 
 // copyOne copies txn with its own deadline, so that a hung target ends the recovery. It may
 // still be in flight on return, and its failure is then reported for a later transaction.
-func (c *copier) copyOne(ctx context.Context, writer *logcopy.Writer, source *session, txn *Transaction, appends deadline.Series, bytes *int64, lost *verify.BlobList) error {
+func (c *copier) copyOne(
+	ctx context.Context, writer *logcopy.Writer, source *session, txn *Transaction,
+	appends deadline.Series, bytes *int64, lost *verify.BlobList,
+) error {
 	var size int64
 	var sourceErr error
 	counted, noteLost := *txn, func(id compare.BlobID) { lost.Append(id) }
@@ -399,9 +404,11 @@ type byteCopy struct {
 
 func (c *byteCopy) run(ctx context.Context) error {
 	m, name, t := c.m, c.b.cfg.Name, c.m.tunables().Timeouts
-	last, err := guard.Detach(ctx, c.target.replica, t.Vote+t.Read, resyncStalled, func(ctx context.Context, target guard.Direct) (TID, error) {
-		return logcopy.ByteCopierOf(target.Storage()).AppendBytes(ctx, func(yield func(logcopy.Piece) bool) { c.readErr = c.read(ctx, yield) })
-	})
+	appendBytes := func(ctx context.Context, target guard.Direct) (TID, error) {
+		pieces := func(yield func(logcopy.Piece) bool) { c.readErr = c.read(ctx, yield) }
+		return logcopy.ByteCopierOf(target.Storage()).AppendBytes(ctx, pieces)
+	}
+	last, err := guard.Detach(ctx, c.target.replica, t.Vote+t.Read, resyncStalled, appendBytes)
 	if err != nil {
 		return err
 	}

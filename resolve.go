@@ -226,7 +226,7 @@ func (d *inDoubt) rollForward(ctx context.Context, tails, behind []tail) error {
 	keep := d.longest(tails)
 	source := keep.voter.session
 	for _, t := range behind {
-		_, err := writeOnWorker(ctx, d.m, "roll forward", t.voter.session, func(ctx context.Context, target guard.Direct) (struct{}, error) {
+		copyTail := func(ctx context.Context, target guard.Direct) (struct{}, error) {
 			last, w := t.last, logcopy.NewWriter(target.Storage(), false)
 			for txn, err := range source.storage.Iterate(ctx, last+1, keep.last) {
 				if err != nil {
@@ -241,7 +241,8 @@ func (d *inDoubt) rollForward(ctx context.Context, tails, behind []tail) error {
 				last = txn.TID
 			}
 			return struct{}{}, nil
-		})
+		}
+		_, err := writeOnWorker(ctx, d.m, "roll forward", t.voter.session, copyTail)
 		if failed, ok := errors.AsType[*iterationError](err); ok && ctx.Err() == nil {
 			failed.session.fault(failed)
 		}
@@ -426,9 +427,12 @@ func (m *Mirror) lockAll(ctx context.Context, sessions []*session) (tails []tail
 	late := func(t tail, d guard.Direct) { t.voter.txn.In(d).Abort(context.WithoutCancel(ctx)) }
 	settings := m.tunables()
 	for _, s := range sessions {
-		one := guard.NewRound(ctx, []*session{s}, func(ctx context.Context, _ int, d guard.Direct) (tail, error) { return lock(ctx, s, d) }, late)
+		lockOne := func(ctx context.Context, _ int, d guard.Direct) (tail, error) { return lock(ctx, s, d) }
+		one := guard.NewRound(ctx, []*session{s}, lockOne, late)
 		if starting { // a disk that opens but hangs on writes must not hold up a takeover
-			one.Grace, one.Need, one.Others = silenceOf(settings.Timeouts.Vote), max(settings.WriteQuorum, m.floor()), len(sessions)-len(failed)-1
+			one.Grace = silenceOf(settings.Timeouts.Vote)
+			one.Need = max(settings.WriteQuorum, m.floor())
+			one.Others = len(sessions) - len(failed) - 1
 		}
 		switch r := runRound(ctx, m, "lock", one, settings.Timeouts.Vote)[0]; {
 		case r.Err == nil:

@@ -204,7 +204,8 @@ func (st *startup) markMissedRewrite(next *membership) {
 	if len(unchanged) == 0 {
 		next.suspectRewrite()
 		if !st.decided && !st.m.cfg.Restored {
-			st.m.cfg.Logger.Warn("serving a rewritten log that no unchanged backend confirms", "backends", inSync, "hint", "run zeoraid verify before the next pack")
+			st.m.cfg.Logger.Warn("serving a rewritten log that no unchanged backend confirms",
+				"backends", inSync, "hint", "run zeoraid verify before the next pack")
 		}
 	}
 }

@@ -191,7 +191,8 @@ func (s *scrubber) begin() {
 // Version 0.7 has not stored such damage either.
 func (r VerifyReport) mayBeCured(f Finding) bool {
 	blobFailsItsSums := f.Kind == FindingChecksum && f.OID != 0
-	return !f.Repaired && !slices.Contains(r.Degraded, f.Backend) && (f.Kind == FindingRecord || f.Kind == FindingArchive || blobFailsItsSums)
+	contentsDiffer := f.Kind == FindingRecord || f.Kind == FindingArchive || blobFailsItsSums
+	return !f.Repaired && !slices.Contains(r.Degraded, f.Backend) && contentsDiffer
 }
 
 // pause waits until the next run is due.
@@ -595,7 +596,8 @@ func (m *Mirror) runTopUps() {
 	defer done()
 	for _, s := range m.dueTopUps() {
 		attempt := &topUp{serving: m.view.Load().sessions, retry: minTopUpRetry}
-		m.cfg.Logger.Info("recording checksums for data that lacks them", "backend", s.Name(), "blobs", s.gap().blobs, "bytes", s.gap().logBytes)
+		m.cfg.Logger.Info("recording checksums for data that lacks them",
+			"backend", s.Name(), "blobs", s.gap().blobs, "bytes", s.gap().logBytes)
 		attempt.err = s.fillGap(ctx)
 		if ctx.Err() != nil {
 			return

@@ -146,7 +146,8 @@ func (st *startup) byForce(ctx context.Context, force []string, cause error) err
 	if err != nil {
 		return err
 	}
-	st.m.cfg.Logger.Warn("forced start", "trusted", force, "in_sync", st.m.membership().Backends.InSync(), "epoch", next.Epoch, "err", cause)
+	st.m.cfg.Logger.Warn("forced start",
+		"trusted", force, "in_sync", st.m.membership().Backends.InSync(), "epoch", next.Epoch, "err", cause)
 	err = st.activate(ctx, next)
 	st.m.ledger.forceApplied = err == nil
 	return err
@@ -382,7 +383,8 @@ func (m *Mirror) needsPostForceCommit() bool {
 	if given := m.membership().GivenUp; given != nil && given.After == m.view.Load().last {
 		return true
 	}
-	return slices.ContainsFunc(m.membership().Backends, func(e roster.Entry) bool { return e.Overruled != 0 && e.Overruled >= m.view.Load().last })
+	isOverruled := func(e roster.Entry) bool { return e.Overruled != 0 && e.Overruled >= m.view.Load().last }
+	return slices.ContainsFunc(m.membership().Backends, isOverruled)
 }
 
 // commitAfterForce commits that transaction, and retries in the background if it cannot do so now.

@@ -128,7 +128,8 @@ func (st *startup) slowHint(matters func(*backend) bool) string {
 // salvageHint returns the hint for a start in which one of the backends that matter has a bad sector, or "".
 func (st *startup) salvageHint(matters func(*backend) bool) string {
 	for _, snap := range st.m.snapshots() {
-		if read, ok := errors.AsType[*fs.PathError](snap.cause); ok && read.Op == "read" && osfile.IsBadSector(read) && matters(snap.backend) {
+		read, ok := errors.AsType[*fs.PathError](snap.cause)
+		if ok && read.Op == "read" && osfile.IsBadSector(read) && matters(snap.backend) {
 			return fmt.Sprintf("The disk of backend %s cannot read a part of its file. If no other backend or backup has that data, keep the file, "+
 				"and replace it with the copy that this command writes: %s", snap.name, cmdline.Salvage("recover", read.Path))
 		}
@@ -185,7 +186,8 @@ func (b *backend) describeStanding() string {
 	case s == nil:
 		return fmt.Sprintf("not in sync since before epoch %d, and failed: %s", m.membership().Epoch, reason)
 	}
-	return fmt.Sprintf("reachable, but not in sync and possibly missing acknowledged transactions (membership record: %s)", m.membership().Reason)
+	return fmt.Sprintf("reachable, but not in sync and possibly missing acknowledged transactions (membership record: %s)",
+		m.membership().Reason)
 }
 
 // refuseDiverged returns the error for a start with diverged logs.
@@ -253,8 +255,9 @@ func (st *startup) describeAll(ctx context.Context) (texts map[string]string, fi
 	var copies []candidate
 	for _, snap := range st.m.snapshots() {
 		if s := snap.session; snap.connected() {
+			readLast := func(ctx context.Context) (*Landmark, error) { return lastOf(ctx, s) }
 			// Only silence counts here, because a hint that overlooks a backend recommends an older one.
-			last, err := deadline.Call(ctx, deadline.Policy{Timeout: describeTimeout}, func(ctx context.Context) (*Landmark, error) { return lastOf(ctx, s) })
+			last, err := deadline.Call(ctx, deadline.Policy{Timeout: describeTimeout}, readLast)
 			if err == nil {
 				copies = append(copies, candidate{s: s, last: last})
 			} else if isTimeout(err) {
@@ -328,8 +331,9 @@ func (b *backend) place() string {
 func (st *startup) refuseBlank(ctx context.Context, chosen candidate, holder string) error {
 	held, copies := st.describeAll(ctx)
 	e := &StartError{Membership: st.m.membership().stored(), Backends: held, Forcible: true,
-		why:  fmt.Sprintf("forced backend %s holds no data, and would replace the database in backend %s", chosen.name(), holder),
-		Hint: fmt.Sprintf("No backend was changed. Mount the disk of %s or complete its restore, or start without -force (Config.Force).", chosen.name())}
+		why: fmt.Sprintf("forced backend %s holds no data, and would replace the database in backend %s", chosen.name(), holder),
+		Hint: fmt.Sprintf("No backend was changed. Mount the disk of %s or complete its restore, or start without -force (Config.Force).",
+			chosen.name())}
 	if !slices.ContainsFunc(copies, func(c candidate) bool { return c.name() == holder }) {
 		e.Backends[holder] = "cannot be read, and may hold the database"
 	}
@@ -340,7 +344,8 @@ func (st *startup) refuseBlank(ctx context.Context, chosen candidate, holder str
 // refuseRewritten returns the error for a start at which no log is certain to hold all data.
 func (st *startup) refuseRewritten(ctx context.Context, all []candidate, c candidate, d *compare.Difference) error {
 	e := &StartError{Membership: st.m.membership().stored(), Backends: make(map[string]string),
-		why:  fmt.Sprintf("another program has rewritten the log of backend %s, and %s; an operator must choose a backend", c.name(), d.What),
+		why: fmt.Sprintf("another program has rewritten the log of backend %s, and %s; an operator must choose a backend",
+			c.name(), d.What),
 		Hint: "No backend was changed. Put the original file back"}
 	for _, o := range all {
 		e.Backends[o.name()] = st.describe(ctx, o, nil)

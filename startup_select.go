@@ -274,7 +274,8 @@ func (st *startup) writtenByOthers(ctx context.Context, c, keep candidate, intac
 		m.ledger.mayBeForeign[c.s.b] = c.end()
 		cause := fmt.Errorf("backend ends at %s and is %w, "+
 			"which cannot be determined because the other backends were packed since; recover it with rollback to overwrite it, "+
-			"or restart with -force %s if it is a backup that you want to restore", formatTime(c.end()), errMayHaveDiverged, m.forceName(name))
+			"or restart with -force %s if it is a backup that you want to restore",
+			formatTime(c.end()), errMayHaveDiverged, m.forceName(name))
 		m.cfg.Logger.Warn("backend will not be resynced automatically", "backend", name,
 			"location", c.s.storage.Name(), "reason", cause.Error())
 		c.s.b.setCause(cause)
@@ -337,7 +338,8 @@ func (st *startup) adoptLog(ctx context.Context, next *membership, intact []cand
 		if err != nil {
 			return err
 		}
-		otherPython := HoldsPython2(c.s.storage) && holdsPython3(keep.s.storage) || staysPython2(c.s.storage) && !HoldsPython2(keep.s.storage)
+		otherPython := HoldsPython2(c.s.storage) && holdsPython3(keep.s.storage) ||
+			staysPython2(c.s.storage) && !HoldsPython2(keep.s.storage)
 		converted := c.last != nil && c.end() != keep.end() && otherPython
 		heldBehind := c.end() != keep.end() && c.s.hold() != nil // rule O4
 		if near && !converted && !c.coveredEarly && !heldBehind {

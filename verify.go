@@ -534,7 +534,9 @@ func (l lockedMirror) Live() []verify.Replica {
 	return asReplicas(live)
 }
 
-func (l lockedMirror) Read(ctx context.Context, replicas []verify.Replica, read func(context.Context, verify.Replica) (any, error)) []verify.Result {
+func (l lockedMirror) Read(
+	ctx context.Context, replicas []verify.Replica, read func(context.Context, verify.Replica) (any, error),
+) []verify.Result {
 	sessions := convertAll(replicas, func(r verify.Replica) *session { return r.(*session) })
 	results := round(ctx, l.m, "compare", sessions, l.m.readTimeout(),
 		func(ctx context.Context, i int, _ guard.Direct) (any, error) { return read(ctx, sessions[i]) })

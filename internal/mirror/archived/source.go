@@ -72,7 +72,9 @@ func (s *archiveSource) OpenBlob(ctx context.Context, oid storage.OID, serial st
 
 // listWith returns a list that has the given blob, or is recent enough to show that the archive lacks it. A listing
 // or its failure counts as recent for at least rest. Concurrent callers share one listing.
-func (s *archiveSource) listWith(ctx context.Context, oid storage.OID, serial storage.TID, rest time.Duration) (verify.ArchivedBlobs, error) {
+func (s *archiveSource) listWith(
+	ctx context.Context, oid storage.OID, serial storage.TID, rest time.Duration,
+) (verify.ArchivedBlobs, error) {
 	arrived := time.Now()
 	answers := func(l *blobList) bool {
 		if l == nil || l.err != nil {
