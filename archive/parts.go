@@ -107,7 +107,7 @@ func (b *base) storedParts() (longest []piece) {
 			continue
 		}
 		e := end{n.index + 1, n.through}
-		last[e] = (piece{segment{b.objects[name], n.after, n.through}, n.after, n.through, true})
+		last[e] = piece{segment{b.objects[name], n.after, n.through}, n.after, n.through, true}
 		if best.through != b.through {
 			best = e
 		}

@@ -281,7 +281,7 @@ func (s *session) needBase(ctx context.Context, sv *survey, h *history, schedule
 	}
 	if f.damage != nil {
 		s.damaged(f.damage)
-		u.audited = (time.Time{})
+		u.audited = time.Time{}
 		if time.Now().Before(u.nextRepair) {
 			return nil, f.damage
 		}

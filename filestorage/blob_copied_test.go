@@ -184,6 +184,6 @@ func TestSearchForGarbageDoesNotRestWhileCommitsAreBlocked(t *testing.T) {
 		return nil
 	})
 	if err != nil || !loadhint.JobOf(ctx).TakesTurns() {
-		t.Errorf("got %v, or the job stays hurried", err)
+		t.Errorf("got %v, or its pacing stays suspended", err)
 	}
 }

@@ -87,7 +87,7 @@ func (r rebuilder) Rebuild(ctx context.Context, d *logfile.Damage) ([]byte, heal
 		return nil, heal.Fault{}, r.s.failRewritten()
 	}
 	if r.s.readOnly && good == nil { // no resync will follow
-		fault = (heal.Fault{Outcome: heal.Lost})
+		fault = heal.Fault{Outcome: heal.Lost}
 		if r.src.lost.isFull() {
 			fault.Outcome = heal.Unrepairable
 		}

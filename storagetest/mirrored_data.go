@@ -133,7 +133,7 @@ func (p *pair) checkData(who string, s storage.Storage) {
 	logged := make(map[storage.OID]object)
 	for _, txn := range log {
 		for _, r := range txn.Records {
-			logged[r.OID] = (object{})
+			logged[r.OID] = object{}
 			if !r.Deleted {
 				logged[r.OID] = object{r.TID, r.Data, r.Blob}
 			}

@@ -324,8 +324,8 @@ func (r *rebuild) restore(ctx context.Context) (usable bool, _ error) {
 	default:
 		obstacle, err = r.replace(ctx)
 	}
-	isGone := errors.Is(err, errChanged) || errors.Is(err, storage.ErrClosed)
-	interrupted := isGone || errors.Is(err, context.DeadlineExceeded) || readers.IsLocal(err)
+	changedOrClosed := errors.Is(err, errChanged) || errors.Is(err, storage.ErrClosed)
+	interrupted := changedOrClosed || errors.Is(err, context.DeadlineExceeded) || readers.IsLocal(err)
 	switch {
 	case err == nil && undecided:
 		r.report(heal.Fault{Outcome: heal.Lost, Undecided: true, Difference: difference}, nil)

@@ -217,8 +217,10 @@ func (v *verification) hasFinding(e damage.Entry) bool {
 	wasCompared := e.Kind == damage.Block && !e.Fault.ReadError && k.left[e.Backend] // the comparison has got its wrong bytes
 	isOnlyReported := e.Fault.Outcome == heal.Reported && v.report.Wrong[e.Backend] == 0
 	onlySumKnowsCulprit := isOnlyReported && !v.cfg.Damage.Transactions().Has(e.Backend, e.Fault.TID)
-	isListed := k.hasFinding[placeOn{e.Backend, e.Place}] || slices.Contains(k.earlier, findingOf(e.Backend, e.Fault))
-	return wasCompared && !onlySumKnowsCulprit || isListed
+	if wasCompared && !onlySumKnowsCulprit {
+		return true
+	}
+	return k.hasFinding[placeOn{e.Backend, e.Place}] || slices.Contains(k.earlier, findingOf(e.Backend, e.Fault))
 }
 
 // settleDifferences replaces the listed differences. A degraded backend shows in the mirror's condition instead. Only a

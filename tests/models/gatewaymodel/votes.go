@@ -225,7 +225,7 @@ func (m *voteModel) vote(s voteState, i, k uint8) {
 		m.to(s, "the vote of T%d conflicts in mirror %d", i+1, k+1)
 	default:
 		s.overtaken[k] = s.overtaken[k] || !p.reservation
-		*p = (part{fate: open, locked: true})
+		*p = part{fate: open, locked: true}
 		if !t.repeating {
 			t.at, t.voted = 1-k, k == 1
 		} else if m.without != AwaitAgain {
@@ -305,7 +305,7 @@ func (m *voteModel) relink(s voteState, g, k uint8) {
 			*p = part{fate: reserved, reservation: true}
 		default:
 			t, wasReserved := &s.txns[i], p.fate == reserved
-			*p = (part{fate: lost})
+			*p = part{fate: lost}
 			if wasReserved && t.repeating && t.at == k && m.without != CancelRepeat {
 				s.end(i, true)
 			}
