@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"strings"
@@ -202,6 +203,24 @@ type elsewhere struct {
 }
 
 func (e *elsewhere) Addr() net.Addr { return e.at }
+
+// The request goes to the handler, because an HTTP/1 server would strip the space after the scheme.
+func TestEmptyTokenDoesNotExemptFromTheOriginChecks(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, nil)
+	for site, want := range map[string]int{"same-origin": http.StatusOK, "cross-site": http.StatusForbidden} {
+		q := httptest.NewRequestWithContext(t.Context(), "POST", "http://localhost/mirrors/main/verify", strings.NewReader("{}"))
+		q.RemoteAddr = "127.0.0.1:1234"
+		q.Header.Set("Content-Type", "application/json")
+		q.Header.Set("Authorization", "Bearer ")
+		q.Header.Set("Sec-Fetch-Site", site)
+		a := httptest.NewRecorder()
+		r.server.Handler().ServeHTTP(a, q)
+		if a.Code != want {
+			t.Errorf("%s: status %d, want %d: %s", site, a.Code, want, a.Body)
+		}
+	}
+}
 
 // Without the token, a client can read but not modify. With it, a request may come from any origin,
 // as it does behind a proxy. Another site's page cannot send the token.

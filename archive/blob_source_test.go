@@ -120,6 +120,20 @@ func TestOneBadReadNeverReplacesAnArchivedBlob(t *testing.T) {
 	}
 }
 
+// A failed download is no comparison. The base would keep the blob from before the restore.
+func TestNewBaseFailsIfAChangedBlobCannotBeComparedWithTheArchivedOne(t *testing.T) {
+	withSite(t, func(s *site) {
+		tid, m := s.storeBlob("contract"), newFickleMirror(s.db, s.db)
+		s.ok(s.sync(m, "site"))
+		m.in("foreign", "foreign").setBlobs("new", "new")
+		s.failRequests("get", "blobs/", errStore)
+		s.fails(s.sync(m, "site"), errStore, "")
+		s.store.setHook(nil)
+		s.ok(s.sync(m, "site"))
+		s.restoresBlob(tid, "new")
+	})
+}
+
 func TestBlobOfABaseVotesOnlyIfAllBackendsHadIt(t *testing.T) {
 	t.Parallel()
 	for second, want := range map[string]bool{"contract": true, "contrXct": false, badSector: false, "contract" + failsSums: false} {

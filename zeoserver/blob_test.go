@@ -91,6 +91,28 @@ func TestAbortedUploadDoesNotCorruptTheNextBlob(t *testing.T) {
 	}
 }
 
+// NFS reports a full disk only when the file is closed, and the blob is then incomplete.
+func TestBlobWhoseFileFailsToCloseIsNotCommitted(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	srv := serve(t, zeoserver.Config{TempDir: dir})
+	c := srv.connect(t)
+	c.tpcBegin(1)
+	c.queue("storeBlobStart")
+	c.queue("storeBlobChunk", data("blob"))
+	c.must("ping")
+	if err := zeoserver.CloseUpload(srv.Server); err != nil {
+		t.Fatal(err)
+	}
+	c.queue("storeBlobEnd", oid(1), tid(0), data("record"), number(1))
+	if _, refused := c.call("vote", number(1)); refused == nil {
+		t.Error("the transaction was accepted")
+	}
+	if files, err := os.ReadDir(dir); err != nil || len(files) > 0 {
+		t.Errorf("the temporary directory has %v, %v", files, err)
+	}
+}
+
 // Other clients commit while the storage copies an upload. The uploading client's later
 // transactions stay in order.
 func TestUploadDoesNotBlockOtherClients(t *testing.T) {

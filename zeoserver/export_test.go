@@ -25,3 +25,6 @@ func StallPublication(s *Server, address string) (resume func()) {
 	c.out.mu.Lock()
 	return sync.OnceFunc(c.out.mu.Unlock)
 }
+
+// CloseUpload closes the file to which the only client is uploading a blob, so that the server's own close fails.
+func CloseUpload(s *Server) error { return s.connections()[0].upload.file.Seal() }

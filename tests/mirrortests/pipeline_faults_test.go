@@ -102,6 +102,29 @@ func TestAVoteDuringWhichABackendLeavesIsRepeated(t *testing.T) {
 	})
 }
 
+// The vote is repeated even if the backend has agreed before it left, so that its entry in the record and
+// the later transaction have no tid in common.
+func TestUnanimousVoteIsRepeatedIfAVoterHasLeft(t *testing.T) {
+	scenario(t, 2, func(t *testing.T, w *world) {
+		m := w.Start()
+		w.MustCommit(m, 1, "a")
+		w.Backend("b2").Inject(storagetest.Fault{Call: storagetest.CallAwait, Delay: time.Second, Times: 1})
+		earlier := finishInBackground(t, m, 2, "b")
+		w.Backend("b1").Inject(storagetest.Fault{Call: storagetest.CallVote, Kind: storagetest.Observe, Delay: 2 * time.Second, Times: 1})
+		later := w.MustCommit(m, 3, "c")
+		<-earlier.done
+		record, err := w.Register.Stored.Load(t.Context())
+		if err := errors.Join(earlier.err, err); err != nil {
+			t.Fatal(err)
+		}
+		w.WantInSync("b1")
+		log := w.Log("b2")
+		if has, bound := log[len(log)-1].TID, record.Left["b2"]; has > bound || bound >= later {
+			t.Errorf("b2 ends at %v and its entry at %v, want both before the later transaction %v", has, bound, later)
+		}
+	})
+}
+
 // A backend that failed a read leaves the in-sync set before any transaction is acknowledged
 // without it, even one that votes behind others in flight (rule L4).
 func TestPipelinedVoteRemovesASuspectBeforeAcknowledging(t *testing.T) {

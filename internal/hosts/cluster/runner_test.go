@@ -95,6 +95,27 @@ func TestPartitionedLeaderLearnsThatItIsFenced(t *testing.T) {
 	})
 }
 
+// Otherwise the leader would answer with an old last tid while its successor commits.
+func TestLeaderWithASlowClockStopsTrustingItsLeaseInTime(t *testing.T) {
+	simulate(t, func(t *simulation) {
+		one := t.host("one", func(cfg *cluster.Config) {
+			cfg.Clock = func() time.Duration { return time.Since(t.start) * 92 / 100 }
+		})
+		one.awaitRole(cluster.Leads, time.Second)
+		t.advance(lease)
+		one.partition()
+		if err := one.lastTenure().Fresh(t.Context()); err != nil {
+			t.Errorf("while the lease is valid: %v", err)
+		}
+		if err := t.lock.Wait(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		if err := one.lastTenure().Fresh(t.Context()); err == nil {
+			t.Error("one answers for the newest state although another host can take the leader lock")
+		}
+	})
+}
+
 func TestBackendFencesAPartitionedLeader(t *testing.T) {
 	simulate(t, func(t *simulation) {
 		one := t.host("one")
