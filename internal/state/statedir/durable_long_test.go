@@ -1,0 +1,24 @@
+//go:build long && linux
+
+package statedir
+
+import (
+	"path/filepath"
+	"testing"
+
+	"github.com/zeoraid/raidstorage/internal/state/statekinds"
+	"github.com/zeoraid/raidstorage/internal/testkit/fsynctest"
+)
+
+func TestRecordInANewDirectorySurvivesAPowerCut(t *testing.T) {
+	fsynctest.Run(t, func(disk *fsynctest.Disk) {
+		parent := t.TempDir()
+		disk.Watch(parent)
+		d, err := Open(filepath.Join(parent, "var", "state"))
+		check(t, err)
+		defer d.Close()
+		check(t, d.Store(t.Context(), statekinds.RecordFile, 1))
+		disk.WantOrder("write var/state/membership.json.new", "create var/state/membership.json")
+		disk.WantDurable("write var/state/lock")
+	})
+}
