@@ -27,7 +27,7 @@ func TestPlainTestsStartNoProcesses(t *testing.T) {
 	t.Parallel()
 	starters := []string{
 		"exec.Command", "exec.CommandContext", "exec.Cmd", "os.StartProcess", "syscall.ForkExec",
-		"os.Executable", "hosttest.Program", "testutil.Shell",
+		"os.Executable", "hosttest.Program", "testutil.Shell", "fsynctest.Run",
 	}
 	exceptions := map[string]string{
 		"tests/compat/source_test.go":      "go list provides the exported API",
