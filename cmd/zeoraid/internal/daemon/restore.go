@@ -164,7 +164,9 @@ func (r *restorer) rememberRefusal(err error) error {
 	if r.local.UseUmask {
 		mode = 0o777
 	}
-	return errors.Join(err, os.MkdirAll(r.local.StateDir, mode), os.WriteFile(r.refusedMarker(), nil, 0o600), osfile.SyncParent(r.refusedMarker()))
+	dir, marker := filepath.Clean(r.local.StateDir), r.refusedMarker()
+	err = errors.Join(err, os.MkdirAll(dir, mode), osfile.SyncParent(dir))
+	return errors.Join(err, os.WriteFile(marker, nil, 0o600), osfile.SyncParent(marker))
 }
 
 func (r *restorer) withdraw(ctx context.Context) {
