@@ -36,7 +36,7 @@ type backend struct {
 	storages      atomic.Int32                  // storages that are open, opening or not yet closed
 	cancelledOpen atomic.Pointer[chan struct{}] // closed when that opener has returned, and its storage is closed
 	codecChecked  atomic.Bool                   // see checkCodec
-	keepsGarbage  atomic.Bool                   // when last opened; see refuseHalfCollection
+	failsGC       atomic.Bool                   // a codec hid its references when last opened
 
 	reads  guard.History
 	checks backendChecks
@@ -126,7 +126,7 @@ func (b *backend) open(parent context.Context, by initiator) (*session, error) {
 		if err := s.checkCodec(parent, o.storage); err != nil {
 			return nil, &BackendError{Backend: b.cfg.Name, Op: "open", Err: errors.Join(err, s.close())}
 		}
-		b.keepsGarbage.Store(transform.HidesReferences(o.storage) && nonNative(s))
+		b.failsGC.Store(transform.HidesReferences(o.storage) && nonNative(s))
 		_, nested := o.storage.(*Mirror) // it may get other backends later
 		if nested || !s.replica.GivesData() {
 			txlink.SetCopier(&m.txLink, nil)

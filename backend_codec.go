@@ -48,18 +48,6 @@ func (b *backend) isOnlySource() bool {
 	})
 }
 
-// refuseHalfCollection refuses to collect garbage that a backend would keep, because a codec hides its references. That backend
-// need not be in sync: it would differ from the others once it has rejoined or has been promoted. A spare has no garbage yet.
-func (m *Mirror) refuseHalfCollection(req *packRequest) error {
-	for _, s := range m.snapshots() {
-		if req.needsGarbage() && s.backend.keepsGarbage.Load() && s.role.Actual != RoleSpare {
-			return &gcMismatchError{refusal: &InvalidError{Op: "pack",
-				Reason: "backend " + s.name + " cannot collect garbage below its codec; pack without GC"}}
-		}
-	}
-	return nil
-}
-
 // servesEncoded reports whether the mirror's own records are encoded, because its clients have a codec.
 func (m *Mirror) servesEncoded(ctx context.Context) bool {
 	needsCodec := func(s *session) bool { return lacksCodec(transform.CheckUnencoded(ctx, s.storage)) }

@@ -42,7 +42,12 @@ type Backend struct {
 	// Err is the reason why the backend can never be opened, such as invalid options, or nil. A
 	// mirror rejects such a backend at once, whereas it retries after an error from Open.
 	Err error
+
+	backendTraits
 }
+
+// backendTraits is embedded under this name to keep the field unexported.
+type backendTraits = opening.Traits
 
 // MustExist reports, given the context passed to [Backend.Open], whether the storage must
 // already exist because the membership record lists the backend as in sync. In that case

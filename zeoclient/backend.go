@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -30,5 +31,7 @@ func Backend(name string, opts Options) storage.Backend {
 		}
 		return s, nil
 	}
-	return storage.Backend{Name: name, Open: open, Identity: "storage " + served + " at " + servers, Place: place, Err: opts.Validate()}
+	b := storage.Backend{Name: name, Open: open, Identity: "storage " + served + " at " + servers, Place: place, Err: opts.Validate()}
+	opening.SetNoGC(&b, opts.NoPackGC)
+	return b
 }

@@ -76,7 +76,8 @@ type Options struct {
 	Overlap bool
 	// NoPackGC declares that the server packs this storage without garbage
 	// collection (pack-gc false), which the protocol does not reveal. It lets
-	// [Storage.Pack] accept a pack that only removes old revisions.
+	// [Storage.Pack] accept a pack that only removes old revisions. A mirror
+	// refuses a pack with GC if only some of its backends have this option.
 	NoPackGC bool
 	// Label, if set, identifies the client in the server's log.
 	Label string

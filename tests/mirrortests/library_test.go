@@ -10,6 +10,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
@@ -76,10 +77,11 @@ func TestGarbageCollectionDoesNotCallOpaqueRecordsDamaged(t *testing.T) {
 	}
 }
 
-func TestOpaqueRecordsArePackedOnAServerThatCollectsNoGarbage(t *testing.T) {
-	t.Parallel()
-	local, remote := memstorage.Backend("local"), memstorage.New("remote")
-	remote.References = func([]byte) ([]storage.OID, error) { return nil, nil } // the only object is the root
+// serverWithoutGC returns the backend of a ZEO server that collects no garbage, and a function that stops the server.
+func serverWithoutGC(t *testing.T, name string) (_ storage.Backend, stop func()) {
+	t.Helper()
+	remote := memstorage.New(name)
+	remote.References = func([]byte) ([]storage.OID, error) { return []storage.OID{0, 1}, nil } // the tests have no other objects
 	server, err := zeoserver.New(zeoserver.Config{Storages: map[string]storage.Storage{"1": remote}, TempDir: t.TempDir()})
 	if err != nil {
 		t.Fatal(err)
@@ -90,8 +92,54 @@ func TestOpaqueRecordsArePackedOnAServerThatCollectsNoGarbage(t *testing.T) {
 	}
 	var serving sync.WaitGroup
 	serving.Go(func() { server.Serve(l) })
-	t.Cleanup(func() { server.Close(); serving.Wait() })
-	m := openMirrorOf(t, local, zeoclient.Backend("remote", zeoclient.Options{Addresses: []string{l.Addr().String()}, NoPackGC: true}))
+	stop = func() { server.Close(); serving.Wait() }
+	t.Cleanup(stop)
+	return zeoclient.Backend(name, zeoclient.Options{Addresses: []string{l.Addr().String()}, NoPackGC: true}), stop
+}
+
+func commitGarbage(t *testing.T, m *raidstorage.Mirror) {
+	t.Helper()
+	storagetest.Commit(t, m, map[storage.OID]string{0: storagetest.Pickled("root"), 1: storagetest.Pickled("garbage")})
+	storagetest.Commit(t, m, map[storage.OID]string{0: storagetest.Pickled("later")})
+}
+
+func TestGarbageThatAServerWouldKeepIsNotCollected(t *testing.T) {
+	t.Parallel()
+	remote, stop := serverWithoutGC(t, "remote")
+	cfg := filesAt(t.TempDir(), "Data.fs")
+	cfg.Backends = append(cfg.Backends, remote)
+	wantRefusal := func(m *raidstorage.Mirror) {
+		t.Helper()
+		err := m.Pack(t.Context(), storage.PackOptions{Through: storage.MaxTID, GC: true})
+		if err == nil || !strings.Contains(err.Error(), "backend remote cannot collect garbage") {
+			t.Errorf("Pack returned %v", err)
+		}
+		mirrorfixture.WantData(t, m, 1, storagetest.Pickled("garbage"))
+	}
+	m := mirrorfixture.Open(t, cfg)
+	commitGarbage(t, m)
+	wantRefusal(m)
+
+	wantSame(t, "close", m.Close(), nil)
+	stop()
+	wantRefusal(mirrorfixture.Open(t, cfg))
+}
+
+// A ZEO client's pack always asks for GC, so a server could otherwise never pack such a mirror.
+func TestMirrorWhoseServersAllKeepTheirGarbageIsPackedWithGC(t *testing.T) {
+	t.Parallel()
+	one, _ := serverWithoutGC(t, "one")
+	two, _ := serverWithoutGC(t, "two")
+	m := openMirrorOf(t, one, two)
+	commitGarbage(t, m)
+	wantSame(t, "pack", m.Pack(t.Context(), storage.PackOptions{Through: storage.MaxTID, GC: true}), nil)
+}
+
+func TestOpaqueRecordsArePackedOnAServerThatCollectsNoGarbage(t *testing.T) {
+	t.Parallel()
+	remote, _ := serverWithoutGC(t, "remote")
+	m := openMirrorOf(t, memstorage.Backend("local"), remote)
+	storagetest.Commit(t, m, map[storage.OID]string{1: "other"})
 	old := storagetest.Commit(t, m, map[storage.OID]string{0: "old"})
 	storagetest.Commit(t, m, map[storage.OID]string{0: "new"})
 	if err := m.Pack(t.Context(), storage.PackOptions{Through: storage.MaxTID}); err != nil {
