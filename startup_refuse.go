@@ -41,7 +41,7 @@ func (st *startup) refuse(ctx context.Context, cause error) error {
 		Membership: m.membership().stored(),
 		Backends:   make(map[string]string),
 		why:        cause.Error(),
-		cause:      st.withLockError(cause),
+		cause:      st.withConfigError(cause),
 	}
 	if few, ok := errors.AsType[*UnavailableError](cause); ok && few.Need > 0 { // the details are given per backend
 		e.why = (&UnavailableError{InSync: few.InSync, Need: few.Need}).Error()
@@ -209,7 +209,7 @@ func (st *startup) refuseDiverged(ctx context.Context, copies []candidate) error
 
 // refuseFirst returns the error for a refused first start, when there is no record.
 func (st *startup) refuseFirst(ctx context.Context, why string, cause error) error {
-	e := &StartError{Membership: st.m.membership().stored(), Backends: make(map[string]string), why: why, cause: st.withLockError(cause)}
+	e := &StartError{Membership: st.m.membership().stored(), Backends: make(map[string]string), why: why, cause: st.withConfigError(cause)}
 	held, copies := st.describeAll(ctx)
 	for _, b := range st.m.full() {
 		e.Backends[b.cfg.Name] = cmp.Or(held[b.cfg.Name], "failed: "+b.bareReason())
@@ -230,11 +230,15 @@ func (st *startup) refuseFirst(ctx context.Context, why string, cause error) err
 	return e
 }
 
-// withLockError adds to cause, which may be nil, the error of a backend whose file another process has open.
-func (st *startup) withLockError(cause error) error {
+// withConfigError adds to cause, which may be nil, the error of a backend whose file another process has open, or
+// that does not fit its codec. A program can then tell these from an outage.
+func (st *startup) withConfigError(cause error) error {
 	for _, b := range st.m.full() {
 		if locked, ok := errors.AsType[lockedFile](b.snapshot().cause); ok {
 			return errors.Join(cause, locked)
+		}
+		if invalid, ok := errors.AsType[*InvalidError](b.snapshot().cause); ok && b.isMismatched() {
+			return errors.Join(cause, invalid)
 		}
 	}
 	return cause

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
@@ -108,6 +109,9 @@ func TestWrongKeyHasItsOwnHint(t *testing.T) {
 	for _, cfg.StateDir = range []string{cfg.StateDir, t.TempDir()} {
 		_, err := raidstorage.Open(t.Context(), cfg)
 		wantError(t, err, "with the codec and the key that it was filled with")
+		if !errtype.Is[*storage.InvalidError](err) {
+			t.Errorf("a program cannot tell this error from an outage: %v", err)
+		}
 	}
 }
 
