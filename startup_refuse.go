@@ -45,6 +45,9 @@ func (st *startup) refuse(ctx context.Context, cause error) error {
 	}
 	if few, ok := errors.AsType[*UnavailableError](cause); ok && few.Need > 0 { // the details are given per backend
 		e.why = (&UnavailableError{InSync: few.InSync, Need: few.Need}).Error()
+		if slices.ContainsFunc(m.backends, (*backend).hasMoved) {
+			e.why = "an in-sync backend has another location than at the last start"
+		}
 	}
 	for _, name := range m.membership().Backends.InSync() {
 		e.Backends[name] = "recorded as in sync, but not configured"
@@ -64,7 +67,7 @@ func (st *startup) refuse(ctx context.Context, cause error) error {
 	e.Hint = "Bring back an in-sync backend: check that its disk is mounted and its server is running."
 	remedy := "To continue without it"
 	if slices.ContainsFunc(m.backends, (*backend).hasMoved) {
-		e.Hint = "An in-sync backend has another location than at the last start: check its path or address."
+		e.Hint = "Check the path or address of each backend."
 		remedy = "If you have moved its files"
 	}
 	if slices.ContainsFunc(m.backends, func(b *backend) bool { return b.namedInSync() && b.isMismatched() }) {
@@ -94,10 +97,19 @@ func (st *startup) refuse(ctx context.Context, cause error) error {
 			return cmp.Or(cmp.Compare(a.end(), b.end()), cmp.Compare(st.rank(a), st.rank(b)))
 		})
 		return e.offerLoss("\n%s, start once with -force %s (Config.Force = []string{%q}), the most recent available backend: "+
-			"clients lose all transactions that it is missing.%s\n%s",
-			remedy, m.forceName(best.name()), best.name(), st.unfinishedCopyHint(ctx, best), rollbackHint)
+			"clients lose all transactions that it is missing.%s%s",
+			remedy, m.forceName(best.name()), best.name(), st.unfinishedCopyHint(ctx, best), st.othersHint(copies, best))
 	}
 	return e
+}
+
+// othersHint returns rollbackHint as a further line, or "" if all backends are known to end as best does.
+func (st *startup) othersHint(copies []candidate, best candidate) string {
+	differs := func(c candidate) bool { return c.last.TID != best.last.TID || c.last.Digest != best.last.Digest }
+	if len(copies) == len(st.m.backends) && !slices.ContainsFunc(copies, differs) {
+		return ""
+	}
+	return "\n" + rollbackHint
 }
 
 // unfinishedCopyHint returns a warning if c may hold only the beginning of a packed log, or "". Unlike
@@ -137,8 +149,8 @@ func (st *startup) salvageHint(matters func(*backend) bool) string {
 	return ""
 }
 
-// hasMoved reports whether b is recorded as in sync, but at another location.
-func (b *backend) hasMoved() bool { return b.namedInSync() && b.identityChanged() }
+// hasMoved reports whether b is recorded as in sync, but at another location. A codec is also part of its identity.
+func (b *backend) hasMoved() bool { return b.namedInSync() && b.identityChanged() && !b.isMismatched() }
 
 // isMismatched reports whether b has failed to open because it is configured with the wrong codec, or without one.
 func (b *backend) isMismatched() bool {

@@ -136,6 +136,10 @@ func TestOpenOfAMovedMirrorExplainsHowToConfirmTheMove(t *testing.T) {
 	if err == nil || !strings.Contains(err.Error(), advice) {
 		t.Fatalf("Open returned %v", err)
 	}
+	const cause = "the mirror cannot start: an in-sync backend has another location"
+	if !strings.HasPrefix(err.Error(), cause) || strings.Contains(err.Error(), "rolled back") {
+		t.Errorf("the error does not begin with its cause, or warns of a rollback of equal backends: %v", err)
+	}
 	cfg.Force = []string{"b1"}
 	mirrorfixture.WantData(t, mirrorfixture.Open(t, cfg), 1, "data")
 }
