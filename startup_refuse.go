@@ -16,6 +16,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/transform"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 	"github.com/zeoraid/raidstorage/internal/text/pointintime"
+	"github.com/zeoraid/raidstorage/internal/text/release"
 )
 
 // A refused start may be read during an outage. Its error describes each backend, where its log
@@ -79,7 +80,7 @@ func (st *startup) refuse(ctx context.Context, cause error) error {
 		copies = slices.DeleteFunc(copies, func(c candidate) bool { return st.rank(c) < 2 }) // forcing these would lose data (rule D5)
 		mayBeDeleted = false
 	}
-	if hint := st.slowHint(func(b *backend) bool { return b.namedInSync() }); hint != "" {
+	if hint := cmp.Or(st.slowHint((*backend).namedInSync), st.upgradeHint()); hint != "" {
 		e.Hint, copies, mayBeDeleted = hint, nil, false
 	}
 	if l := m.membership().Last; l != nil {
@@ -132,6 +133,17 @@ func (st *startup) slowHint(matters func(*backend) bool) string {
 		if snap.session != nil && snap.session.timedOut.Load() && matters(snap.backend) {
 			return fmt.Sprintf("Backend %s could be opened, but then stopped responding, which does not indicate a loss of data: "+
 				"check its disk and its network, or raise read-timeout and vote-timeout, and start again.", snap.name)
+		}
+	}
+	return ""
+}
+
+// upgradeHint returns the hint for a start in which the host of an in-sync backend is too old, or "". Its data is
+// intact, so no hint may suggest -force.
+func (st *startup) upgradeHint() string {
+	for _, snap := range st.m.snapshots() {
+		if old, ok := errors.AsType[*release.TooOldError](snap.cause); ok && snap.backend.namedInSync() {
+			return "No backend was changed: " + old.Error() + "."
 		}
 	}
 	return ""

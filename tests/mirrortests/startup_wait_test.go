@@ -2,6 +2,7 @@ package mirrortests
 
 import (
 	"context"
+	"errors"
 	"log"
 	"log/slog"
 	"os"
@@ -14,6 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
+	"github.com/zeoraid/raidstorage/internal/text/release"
 )
 
 // filesAt returns the configuration of a mirror of the files at the given paths below dir.
@@ -157,4 +159,22 @@ func TestOpenLogsABackendThatIsSlowToOpen(t *testing.T) {
 			t.Errorf("the log is:\n%s", &logged)
 		}
 	})
+}
+
+func TestRefusedStartDoesNotOfferForceInPlaceOfAnUpgrade(t *testing.T) {
+	t.Parallel()
+	cfg := filesAt(t.TempDir(), "a.fs", "b.fs")
+	m := mirrorfixture.Open(t, cfg)
+	_, err := mirrorfixture.Commit(m, 1, "data")
+	wantSame(t, "commit", err, nil)
+	wantSame(t, "close", m.Close(), nil)
+
+	cfg.StartQuorum = 2
+	cfg.Timeouts.Open = 500 * time.Millisecond
+	cfg.Backends[1].Open = func(context.Context) (raidstorage.Storage, error) { return nil, &release.TooOldError{Host: "host two"} }
+	_, err = raidstorage.Open(t.Context(), cfg)
+	refusal, ok := errors.AsType[*raidstorage.StartError](err)
+	if !ok || !strings.Contains(refusal.Hint, "upgrade all hosts") || strings.Contains(refusal.Hint, "-force") {
+		t.Errorf("Open returned %v", err)
+	}
 }
