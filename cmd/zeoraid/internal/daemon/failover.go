@@ -40,7 +40,7 @@ func (h *host) FailoverObstacle() string {
 
 func (h *host) electionObstacle(st cluster.Status, next cluster.Host) string {
 	if h.member == nil {
-		return h.externalObstacle()
+		return h.externalObstacle(h.Warning().Down)
 	}
 	return electorate{configured: h.HostNames(), leader: h.name, running: st.Hosts, voters: h.member.Voters()}.obstacle(next)
 }
@@ -115,12 +115,12 @@ func (e electorate) missingVote(name string, next cluster.Host) string {
 
 // externalObstacle reports an external etcd that would lose its majority with this machine. It can judge only
 // a configuration that lists the members, under the addresses of their hosts.
-func (h *host) externalObstacle() string {
-	c, found := h.Started.Cluster, h.Warning()
+func (h *host) externalObstacle(downEndpoints []string) string {
+	c := h.Started.Cluster
 	self, _ := c.This() // it succeeded at startup
 	var local, down int
 	for _, endpoint := range c.Etcd.URLs {
-		if slices.Contains(found.Down, strings.TrimRight(endpoint, "/")) {
+		if slices.Contains(downEndpoints, strings.TrimRight(endpoint, "/")) {
 			down++
 		} else if u, err := url.Parse(endpoint); err == nil && h.addresses.ListenHost(u.Hostname()) == h.addresses.ListenHost(self.Address.Host) {
 			local++

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
 )
 
@@ -27,6 +28,31 @@ func TestMissingMajorityIsExplained(t *testing.T) {
 		change(&e)
 		if got := e.obstacle(e.running[1]); !strings.Contains(got, want) || want == "" && got != "" {
 			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+}
+
+func TestExternalEtcdIsAnObstacleOnlyIfItNeedsTheLeadersMember(t *testing.T) {
+	const own, b, c, d, e = "http://127.0.0.1:1", "http://127.0.0.2:1", "http://127.0.0.3:1", "http://127.0.0.4:1", "http://127.0.0.5:1"
+	for name, site := range map[string]struct {
+		members, down []string
+		isObstacle    bool
+	}{
+		"healthy":                  {members: []string{own, b, c}},
+		"one endpoint":             {members: []string{own}},
+		"its own member is down":   {members: []string{own, b, c}, down: []string{own}},
+		"on other machines":        {members: []string{b, c, d}, down: []string{b}},
+		"one of five is down":      {members: []string{own, b, c, d, e}, down: []string{b}},
+		"one of three is down":     {members: []string{own, b, c}, down: []string{b}, isObstacle: true},
+		"two of five are down":     {members: []string{own, b, c, d, e}, down: []string{b, c}, isObstacle: true},
+		"URLs that end in slashes": {members: []string{own + "/", b + "/", c + "/"}, down: []string{b}, isObstacle: true},
+	} {
+		hosts := []config.Host{{Name: "one", Address: config.Address{Host: "127.0.0.1"}}}
+		cfg := &config.Config{Cluster: &config.Cluster{Self: "one", Hosts: hosts, Etcd: config.Etcd{URLs: site.members}}}
+		h := &host{name: "one", daemon: &daemon{Options: Options{Started: cfg}}}
+		got := h.externalObstacle(site.down)
+		if strings.Contains(got, "no majority without its member on host one") != site.isObstacle {
+			t.Errorf("%s: the obstacle is %q", name, got)
 		}
 	}
 }
