@@ -77,12 +77,15 @@ func newCampaign(t *testing.T, seed uint64) *campaign {
 	c.costly = c.kind == withLargeBlob || c.kind == withLargeRecords || c.kind == withManyBlobs
 	var opts archive.Options
 	if c.rand.IntN(3) == 0 && c.kind != withManyBlobs {
-		//lint:ignore SA1019 GenerateKey makes keys of this kind
-		identity, err := age.GenerateX25519Identity()
+		key, _, err := archive.GenerateKey()
 		if err != nil {
 			t.Fatal(err)
 		}
-		c.identity, opts.Key = identity, []byte(identity.String()+"\n")
+		identities, err := age.ParseIdentities(bytes.NewReader(key))
+		if err != nil {
+			t.Fatal(err)
+		}
+		c.identity, opts.Key = identities[0], key
 	}
 	c.site = newSite(t, opts)
 	c.cfg.Interval, c.cfg.NoExpire = 20*time.Second, c.rand.IntN(6) == 0

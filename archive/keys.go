@@ -20,7 +20,7 @@ import (
 // GenerateKey returns the contents of a new key file, in the format of age-keygen, and its public
 // key. An encrypted archive cannot be restored without its key.
 func GenerateKey() (key []byte, recipient string, err error) {
-	//lint:ignore SA1019 the hosts of the last release must be able to use the key
+	//lint:ignore SA1019 a post-quantum key cannot share an archive with X25519 recipients, and enlarges every object
 	id, err := age.GenerateX25519Identity()
 	if err != nil {
 		return nil, "", err
