@@ -91,7 +91,7 @@ type generator struct {
 	files     map[Pos]Storage // its storages that become mirrors
 	// neighbors has the configuration file that uses each resource; see findNeighbors.
 	neighbors map[string]string
-	// taken has the configuration file of another server that listens at each address.
+	// taken has the configuration file of the server that listens at each address.
 	taken map[Address]string
 
 	text  strings.Builder
@@ -189,7 +189,7 @@ func (g *generator) servers() {
 	g.open("admin", "")
 	g.comment("The status page, and the API that \"zeoraid status\" and the other commands use.")
 	if admin.typ == "" || g.Admin != "" {
-		address := g.adminAddress(host)
+		address := g.adminAddress(host, zeo)
 		g.listener(address)
 		a, err := parseAdminAddress(address)
 		ip, _ := netip.ParseAddr(a.Host)

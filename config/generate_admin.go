@@ -10,19 +10,32 @@ import (
 
 const defaultAdminPort = 8180
 
-// adminAddress returns Admin, or else the first port of host that no other server of the directory has.
-// A conflict would show only at the first start, when the old server has been stopped.
-func (g *generator) adminAddress(host string) string {
+// adminAddress returns Admin, or else the first port of host that neither the section zeo nor another server of the
+// directory has. A conflict would show only at the first start, when the old server has been stopped.
+func (g *generator) adminAddress(host string, zeo *node) string {
 	if g.Admin != "" {
 		if other := g.listenerAt(g.Admin); other != "" {
 			g.fail(fmt.Errorf("the address %s belongs to the server of %s; choose another with -admin", g.Admin, quote(other)))
 		}
 		return g.Admin
 	}
+	g.takeForClients(g.Listen)
+	for _, e := range zeo.keys {
+		if e.key == "address" {
+			g.takeForClients(e.value)
+		}
+	}
 	for port := defaultAdminPort; ; port++ {
 		if address := host + ":" + strconv.Itoa(port); g.listenerAt(address) == "" {
 			return address
 		}
+	}
+}
+
+// takeForClients notes an address of the new <zeo> section. The validation reports an invalid one.
+func (g *generator) takeForClients(address string) {
+	if a, err := parseAddress(address, ""); err == nil {
+		g.taken[a] = g.Path
 	}
 }
 
@@ -50,14 +63,12 @@ func (a Address) conflictsWith(b Address) bool {
 	return sameHost && a.Port == b.Port && a.Port != 0
 }
 
-// runsBeside reports whether c describes a server with a mirror that may run on a machine of the new server.
+// runsBeside reports whether c describes a server that may run on a machine of the new server.
 // A configuration with one of the same data files is an alternative to the new one.
 func (g *generator) runsBeside(c *Config) bool {
 	var resources []string
 	for _, v := range c.Storages {
-		if _, isMirror := v.Kind.(*Mirror); isMirror {
-			resources = append(resources, exclusiveResources(v)...)
-		}
+		resources = append(resources, exclusiveResources(v)...)
 	}
 	if slices.ContainsFunc(g.dataFiles(), func(path string) bool { return slices.Contains(resources, "file "+path) }) {
 		return false
@@ -83,11 +94,19 @@ func (g *generator) dataFiles() (paths []string) {
 	return paths
 }
 
-// listenAddresses returns the addresses at which zeoraid serves the clients and the admin API of c.
+// listenAddresses returns the addresses of the clients and the admin API of c. A file with neither a mirror nor
+// an admin address is that of a ZEO server, which has no such API.
 func listenAddresses(c *Config) []Address {
-	admin := Address{Host: "127.0.0.1", Port: defaultAdminPort}
-	if c.Admin.Address != nil {
-		admin = *c.Admin.Address
+	all := slices.Clone(c.Server.Addresses)
+	isMirror := func(v Storage) bool {
+		_, ok := v.Kind.(*Mirror)
+		return ok
 	}
-	return append([]Address{admin}, c.Server.Addresses...)
+	switch {
+	case c.Admin.Address != nil:
+		all = append(all, *c.Admin.Address)
+	case slices.ContainsFunc(c.Storages, isMirror):
+		all = append(all, Address{Host: "127.0.0.1", Port: defaultAdminPort})
+	}
+	return all
 }

@@ -262,6 +262,16 @@ func TestInitGivesEachSiteOfOneDirectoryItsOwnAdminAddress(t *testing.T) {
 	initialize(exitClean, "-admin 127.0.0.1:8183", "news", "news.conf", etcd, "-hosts", "a=192.0.2.1:8300,b=192.0.2.2:8300")
 }
 
+func TestInitChoosesNoAdminPortThatZEOClientsUse(t *testing.T) {
+	t.Chdir(t.TempDir())
+	for site, port := range map[string]string{"shop": "8180", "wiki": "8181"} {
+		writeText(t, site+"/Data.fs", "FS21")
+		writeText(t, "etc/zeo-"+site+".conf", "<zeo>\naddress "+port+"\n</zeo>\n<filestorage 1>\npath "+site+"/Data.fs\n</filestorage>\n")
+	}
+	runExpecting(t, exitClean, "admin at 127.0.0.1:8182", "init", "-from", "etc/zeo-shop.conf", "-config", "etc/shop.conf", "disk/shop")
+	runExpecting(t, exitClean, "admin at 127.0.0.1:8184", "init", "-listen", "127.0.0.1:8183", "-config", "etc/new.conf", "a", "b")
+}
+
 func TestInitKeepsTwoSitesOfOneDirectoryApart(t *testing.T) {
 	t.Chdir(t.TempDir())
 	initialize := func(status int, text, site, file, disk string) {
