@@ -252,6 +252,18 @@ func TestRenamedSiteCanBeRenamedBack(t *testing.T) {
 	}
 }
 
+func TestDeploymentThatExchangesDirectoriesIsNoMistakenRename(t *testing.T) {
+	withStateDisk(t, func(t *testing.T, s *stateDisk) {
+		s.must(os.Rename(s.disk, s.disk+".previous"), os.Mkdir(s.disk, 0o700))
+		s.must(s.commitLater(3))
+
+		s.must(os.Rename(s.disk+"/var", s.disk+"/var.old")) // the new release is protected like the first
+		s.wantRefused("was renamed")
+		s.must(os.Rename(s.disk+"/var.old", s.disk+"/var"))
+		s.wantRecreated("b1", "b2")
+	})
+}
+
 func TestStateDirectoryFollowsADeployment(t *testing.T) {
 	t.Parallel()
 	for name, deploy := range map[string]func(s *stateDisk, current, release string){

@@ -103,7 +103,8 @@ func TestDetachedDiskIsNotTakenForARenamedDirectory(t *testing.T) {
 	exchanged := openFilled(t)
 	onOtherDisk, err := os.Stat(os.DevNull)
 	check(t, err)
-	exchanged.memory.lock = onOtherDisk
+	point := filepath.Dir(filepath.Dir(exchanged.memory.origin.Dir))
+	exchanged.memory.parents[point] = onOtherDisk
 	detach(exchanged)
 	check(t, exchanged.Store(t.Context(), statekinds.RecordFile, 2))
 }

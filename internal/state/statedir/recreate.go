@@ -43,6 +43,8 @@ type memory struct {
 	hasTemp bool                 // it had a directory for temporary files
 	lock    fs.FileInfo          // of the last lock that was held
 	others  map[string]knownFile // see [statekinds.Recreated]
+	// parents holds the directories above origin.Dir by their paths, as they were when the last lock was taken.
+	parents map[string]fs.FileInfo
 	// unconfirmed holds the last confirmed record and the failed updates since then. The disk may have any of them (rule M4).
 	unconfirmed [][]byte
 }
@@ -80,7 +82,16 @@ func OpenRecreating(dir string, logger *slog.Logger) (*Dir, error) {
 	_, err = os.Stat(d.file(statekinds.TempDir))
 	d.memory = &memory{logger: logger, origin: mounts.OriginOf(dir), dirMode: info.Mode().Perm(), hasTemp: err == nil, lock: lock,
 		link: lastLink(dir), others: make(map[string]knownFile)}
+	d.memory.rememberParents()
 	return d, nil
+}
+
+func (m *memory) rememberParents() {
+	m.parents = make(map[string]fs.FileInfo)
+	for dir := m.origin.Dir; dir != filepath.Dir(dir); {
+		dir = filepath.Dir(dir)
+		m.parents[dir], _ = os.Stat(dir) // nil is the same as no directory
+	}
 }
 
 // lastLink returns the longest prefix of path that is a symbolic link, or "".
@@ -134,7 +145,7 @@ func (d *Dir) hasLinkMoved() bool {
 	return err == nil && mounts.Resolve(d.path) != d.memory.origin.Dir
 }
 
-// isParentRenamed reports whether the parent directory is missing, although its file system still has the lock file.
+// isParentRenamed reports whether a directory above has left its name vacant, although the lock file still exists.
 func (d *Dir) isParentRenamed() bool {
 	m := d.memory
 	above := filepath.Dir(m.origin.Dir)
@@ -144,8 +155,8 @@ func (d *Dir) isParentRenamed() bool {
 	for !osfile.MayExist(above) {
 		above = filepath.Dir(above)
 	}
-	if info, err := os.Stat(above); err != nil || !osfile.SameDevice(info, m.lock) {
-		return false // the disk was exchanged, and the old one may hang
+	if info, err := os.Stat(above); err != nil || !os.SameFile(info, m.parents[above]) {
+		return false // a deployment or another disk has taken its name, and the old disk may hang
 	}
 	lock, err := d.lock.Stat()
 	return err == nil && !osfile.IsUnlinked(lock)
@@ -253,6 +264,7 @@ func (d *Dir) lockAgain() error {
 		return errors.Join(err, unlock(lock))
 	}
 	d.lock, m.lock = lock, info
+	m.rememberParents()
 	return nil
 }
 
