@@ -61,8 +61,9 @@ func TestManualEncryptsAnArchiveWithItsHistory(t *testing.T) {
 
 	status := runExpecting(t, exitClean, "", "backup", "status", old)
 	first := regexp.MustCompile(`restorable +([0-9a-f]{16})`).FindStringSubmatch(status)[1]
+	checkCopiesReportOmittedHistory(t, old, first)
 	e.replace = []string{"040aa3ca0d1e2f30", first}
-	e.follow(manual.Find(t, "backup.md", "/srv/history"), exitClean)
+	e.follow(manual.Find(t, "backup.md", "-at 040aa3ca0d1e2f30"), exitClean)
 	e.publish("between the copy and the reload")
 	e.edit("url "+old, "url "+encrypted+"\nkey-file "+key)
 	e.do("reload")
@@ -71,7 +72,7 @@ func TestManualEncryptsAnArchiveWithItsHistory(t *testing.T) {
 	if out := e.do("backup", "status"); !strings.Contains(out, first) {
 		t.Errorf("the new archive does not begin at %s:\n%s", first, out)
 	}
-	must(t, os.RemoveAll(old), os.RemoveAll(e.root+"/srv/history"))
+	must(t, os.RemoveAll(old))
 
 	before, blobs := minuteTID(20)-1, e.root+"/blobs"
 	runExpecting(t, exitClean, "", "restore", encrypted, e.root+"/a.fs", "-blob-dir", blobs, "-key-file", key, "-at", before.String())
@@ -79,4 +80,22 @@ func TestManualEncryptsAnArchiveWithItsHistory(t *testing.T) {
 		t.Errorf("the blob that the pack has removed is %q", got)
 	}
 	runExpecting(t, exitUnknown, "encrypted", "show", encrypted)
+}
+
+// checkCopiesReportOmittedHistory copies an archive whose history begins at first, and whose newest base is packed.
+func checkCopiesReportOmittedHistory(t *testing.T, source, first string) {
+	d := t.TempDir()
+	toFile := func(name string) []string { return []string{"copy", source, d + name + ".fs", "-blob-dir", d + name} }
+	runExpecting(t, exitClean, "with -at "+first, toFile("/packed")...)
+	runExpecting(t, exitClean, `"omitted_history_from":"`+first, "copy", source, emptyArchive(t, d+"/archive", nil), "-json")
+	for _, args := range [][]string{
+		toFile("/packed"), // it is up to date
+		append(toFile("/whole"), "-at", first),
+		toFile("/whole"),
+		{"restore", source, d + "/restored.fs", "-blob-dir", d + "/restored"},
+	} {
+		if out := runExpecting(t, exitClean, "", args...); strings.Contains(out, "lacks the history") {
+			t.Errorf("%q: %s", args, out)
+		}
+	}
 }

@@ -107,6 +107,7 @@ type jsonCopyTotals struct {
 	Reuse        *jsonReuse `json:"reuse,omitempty"`
 	DamagedBlobs int64      `json:"damaged_blobs,omitempty"`
 	DamagedLog   bool       `json:"damaged_log,omitempty"`
+	OmittedFrom  string     `json:"omitted_history_from,omitempty"`
 }
 
 // jsonReuse divides the blobs of a copy with -reuse-blobs.
@@ -118,7 +119,13 @@ type jsonReuse struct {
 }
 
 func newJSONCopy(kind string, job transfer.Job, r transfer.Result) jsonCopy {
-	totals := &jsonCopyTotals{r.Transactions, r.Blobs, r.MissingBlobs, r.BlobsUnknown, r.Bytes, job.NoBlobs, nil, r.DamagedBlobs, r.DamagedLog}
+	totals := &jsonCopyTotals{
+		Transactions: r.Transactions, Blobs: r.Blobs, MissingBlobs: r.MissingBlobs, BlobsUnknown: r.BlobsUnknown,
+		Bytes: r.Bytes, NoBlobs: job.NoBlobs, DamagedBlobs: r.DamagedBlobs, DamagedLog: r.DamagedLog,
+	}
+	if r.Omitted.From != 0 {
+		totals.OmittedFrom = r.Omitted.From.String()
+	}
 	if job.ReuseBlobs != "" {
 		totals.Reuse = &jsonReuse{r.ReusedBlobs, r.ReusedBytes, r.Blobs - r.ReusedBlobs, r.TransferredBytes}
 	}
@@ -232,6 +239,10 @@ func describeCopy(job transfer.Job, r transfer.Result) string {
 	if job.ReuseBlobs != "" {
 		end += fmt.Sprintf("; reused %s (%s), transferred %s (%s)", plural(r.ReusedBlobs, "blob", "blobs"), plaintext.Size(r.ReusedBytes),
 			plural(r.Blobs-r.ReusedBlobs, "blob", "blobs"), plaintext.Size(r.TransferredBytes))
+	}
+	if r.Omitted.From != 0 {
+		end += fmt.Sprintf("; like the packed database, it lacks the history before %s; to include what the archive has of that, "+
+			"copy to a new DEST with -at %v, and then again without", describeTID(r.Omitted.Before), r.Omitted.From)
 	}
 	if r.Transactions == 0 {
 		return fmt.Sprintf("%v is up to date; %s", job.Dest, end)
