@@ -44,7 +44,8 @@ func (e env) withActivity(tty *os.File) env {
 	return e
 }
 
-// begin permits the line for a command whose flags are parsed. With -follow, silence is normal.
+// begin permits the line for a command whose flags are parsed. With -follow, silence is normal. With -json, a program
+// may read the terminal, as through "docker exec -t".
 func (a *activity) begin(set *flag.FlagSet) {
 	if a == nil {
 		return
@@ -52,7 +53,7 @@ func (a *activity) begin(set *flag.FlagSet) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.name = strings.TrimPrefix(set.Name(), "zeoraid ")
-	if isTrue(set, "quiet") || isTrue(set, "follow") {
+	if isTrue(set, "quiet") || isTrue(set, "follow") || isTrue(set, "json") {
 		a.name = ""
 	}
 }

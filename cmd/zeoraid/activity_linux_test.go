@@ -22,6 +22,7 @@ func TestSilentCommandShowsThatItWorks(t *testing.T) {
 		{"", "", 0, ""},
 		{"-quiet", "", time.Minute, ""},
 		{"-follow", "", time.Minute, ""},
+		{"-json", "", time.Minute, ""},
 		{"", "Continue? ", time.Minute, "Continue? "},
 	} {
 		screen, tty := newTerminal(t, 80)
@@ -29,6 +30,7 @@ func TestSilentCommandShowsThatItWorks(t *testing.T) {
 		set := e.newFlagSet("zeoraid log", "", "")
 		set.Bool("quiet", false, "")
 		set.Bool("follow", false, "")
+		set.Bool("json", false, "")
 		e.parse(set, strings.Fields(c.flags), 0, 0)
 		fmt.Fprint(e.stderr, c.before)
 		e.activity.draw(e.activity.start.Add(c.after))
@@ -64,7 +66,7 @@ func TestBackupVerifyShowsProgressOnlyOnATerminal(t *testing.T) {
 			t.Errorf("without %q, or not erased: %q", step, shown)
 		}
 	}
-	if shown := verify(false) + verify(true, "-quiet"); shown != "" {
-		t.Errorf("cron or -quiet gets %q", shown)
+	if shown := verify(false) + verify(true, "-quiet") + verify(true, "-json"); shown != "" {
+		t.Errorf("cron, -quiet or -json gets %q", shown)
 	}
 }

@@ -234,7 +234,7 @@ func (e env) backupVerify(ctx context.Context, args []string) int {
 	var report archive.VerifyReport
 	a, err := f.open(ctx, archive.Open)
 	if err == nil {
-		p := e.newProgress("backup verify", *quiet || !e.terminal) // cron mails any output
+		p := e.newProgress("backup verify", *quiet || f.json || !e.terminal) // cron mails any output
 		report, err = opening.Private[*archive.Archiver]().Verify(ctx, a, opts, p.step)
 		p.clear()
 		if offer := f.offerComplete(ctx, a, opts.Run, err); offer != "" {
