@@ -83,6 +83,8 @@ func (s *Server) startJob(ctx context.Context, key jobKey, request Request, trai
 type RunningVerify struct {
 	Verify
 	Started time.Time `json:"started"`
+
+	detached bool // see [Request.Detach]
 }
 
 // RunningUsage describes a usage scan in progress.
@@ -97,7 +99,7 @@ func (s *Server) addJobs(m *Mirror) {
 		switch {
 		case j.key.mirror != m.Name:
 		case j.key.op == OpVerify:
-			m.Verify = &RunningVerify{Started: j.started.UTC()}
+			m.Verify = &RunningVerify{Started: j.started.UTC(), detached: j.request.Detach}
 			if latest := j.latestVerify.Load(); latest != nil {
 				m.Verify.Verify = *latest
 			}

@@ -85,7 +85,7 @@ type Request struct {
 	NoReferences bool   `json:"no_references,omitempty"` // verify: skip the search for dangling references
 	Since        TID    `json:"since,omitempty"`         // usage: count growth only from here on
 	NoBlobs      bool   `json:"no_blobs,omitempty"`      // usage: do not measure blobs
-	Cancel       bool   `json:"cancel,omitempty"`        // usage, verify: cancel the running scan or verification
+	Cancel       bool   `json:"cancel,omitempty"`        // usage, verify: cancel the running scan or detached verification
 	Detach       bool   `json:"detach,omitempty"`        // verify: continue if the client disconnects
 	OID          string `json:"oid,omitempty"`           // path: the object, in hex
 }

@@ -341,7 +341,10 @@ func TestDetachedVerificationRunsUntilItIsCanceled(t *testing.T) {
 		if r.server.Status().Mirrors[0].Verify == nil {
 			t.Fatal("the verification has ended with its client")
 		}
-		for _, want := range []string{"the verification was canceled", "no verification is running"} {
+		if _, page := r.ask("GET", "/?view=verification", ""); !strings.Contains(page, "Stop the verification") {
+			t.Errorf("the page cannot stop it:\n%s", page)
+		}
+		for _, want := range []string{"the verification was canceled", "no detached verification is running"} {
 			if lines := r.must(admin.OpVerify, admin.Request{Cancel: true}); lines[len(lines)-1].Text != want {
 				t.Errorf("%+v, want %q", lines, want)
 			}
@@ -356,6 +359,28 @@ func TestDetachedVerificationRunsUntilItIsCanceled(t *testing.T) {
 			}
 			r.backend("a").Release()
 			r.must(admin.OpVerify, admin.Request{})
+		}
+	})
+}
+
+func TestThePageCannotStopTheVerificationOfACommand(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		r := newRig(t, nil)
+		r.commit(r.mirror, "one")
+		r.backend("a").Inject(storagetest.Fault{Call: storagetest.CallNext, Kind: storagetest.Hang, Times: 1})
+		ended := make(chan []admin.Message)
+		go func() { ended <- r.do(admin.OpVerify, admin.Request{}) }()
+		synctest.Wait()
+		_, page := r.ask("GET", "/?view=verification", "")
+		if !strings.Contains(page, "Verifying") || strings.Contains(page, "Stop the verification") {
+			t.Errorf("the page shows:\n%s", page)
+		}
+		r.must(admin.OpVerify, admin.Request{Cancel: true})
+		synctest.Wait()
+		r.backend("a").Release()
+		if lines := <-ended; lines[len(lines)-1].Failure != nil {
+			t.Errorf("the command ends with %+v", lines[len(lines)-1])
 		}
 	})
 }

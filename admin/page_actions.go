@@ -120,10 +120,12 @@ func mirrorActions(m Mirror) (all []action) {
 	return all
 }
 
-// verifyActions returns the button that stops the running verification, or the one that starts one if that is possible.
+// verifyActions returns the button that stops a detached verification, or the one that starts one if that is possible.
 func verifyActions(m Mirror) []action {
 	a := action{Op: OpVerify, Mirror: url.PathEscape(m.Name)}
 	switch {
+	case m.Verify != nil && !m.Verify.detached: // it ends with its command
+		return nil
 	case m.Verify != nil:
 		a.Label, a.AriaLabel = "Stop the verification", "Stop the verification of "+plain(m.Name)
 		a.Body = Request{Cancel: true}.String()

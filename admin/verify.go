@@ -116,8 +116,8 @@ func (s *Server) verify(q *request) {
 }
 
 func (s *Server) cancelVerification(q *request) {
-	text := "no verification is running"
-	if j := s.runningJob(OpVerify, q.name); j != nil {
+	text := "no detached verification is running"
+	if j := s.runningJob(OpVerify, q.name); j != nil && j.request.Detach {
 		j.stopped.Store(true)
 		j.cancel()
 		text = errVerifyCanceled.Error()
