@@ -188,7 +188,8 @@ func (a *Archive) readHeader(ctx context.Context) error {
 	case h.Encryption != "age":
 		return newError(ErrVersion, "upgrade zeoraid", "unknown encryption %q", h.Encryption)
 	case a.keys == nil:
-		return newError(ErrKey, "name the archive's key file with key-file", "the archive is encrypted, and no key was given")
+		const hint = "name the archive's key file with -key-file, or with key-file in its <backup> section"
+		return newError(ErrKey, hint, "the archive is encrypted, and no key was given")
 	case a.header.data == nil:
 		return nil
 	}

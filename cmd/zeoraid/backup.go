@@ -221,7 +221,9 @@ func ensureKey(path string) (generated bool, err error) {
 func (e env) backupVerify(ctx context.Context, args []string) int {
 	var f archiveFlags
 	f.register(e.newFlagSet("zeoraid backup verify", "URL", "Restores the latest state into a temporary file, checks that file, and hashes all its\n"+
-		"blobs.\n"+archiveHelp+"Exit status: 0 intact, 2 damaged or failed, 3 usage error or interrupted."))
+		"blobs. It records the result in the archive, if it may write there: a success lets older\n"+
+		"data expire, and \"zeoraid backup status\" reports a failure until a verification passes.\n"+
+		archiveHelp+"Exit status: 0 intact, 2 damaged or failed, 3 usage error or interrupted."))
 	var opts archive.VerifyOptions
 	f.set.BoolVar(&opts.Full, "full", false, "also read the segments and blobs of all earlier states")
 	f.set.StringVar(&opts.Run, "run", "", "verify the history that leads to `RUN`, if the archive holds several")

@@ -64,6 +64,7 @@ func TestManualEncryptsAnArchiveWithItsHistory(t *testing.T) {
 	checkCopiesReportOmittedHistory(t, old, first)
 	e.replace = []string{"040aa3ca0d1e2f30", first}
 	e.follow(manual.Find(t, "backup.md", "-at 040aa3ca0d1e2f30"), exitClean)
+	runExpecting(t, exitUnknown, "with -dest-key-file", "copy", old, encrypted)
 	e.publish("between the copy and the reload")
 	e.edit("url "+old, "url "+encrypted+"\nkey-file "+key)
 	e.do("reload")
@@ -79,7 +80,7 @@ func TestManualEncryptsAnArchiveWithItsHistory(t *testing.T) {
 	if got := readText(t, filepath.Join(blobs, blobdir.File(blobdir.Bushy, exampleLogo, minuteTID(0)))); got != "blob 0" {
 		t.Errorf("the blob that the pack has removed is %q", got)
 	}
-	runExpecting(t, exitUnknown, "encrypted", "show", encrypted)
+	runExpecting(t, exitUnknown, "with -key-file", "show", encrypted)
 }
 
 // checkCopiesReportOmittedHistory copies an archive whose history begins at first, and whose newest base is packed.

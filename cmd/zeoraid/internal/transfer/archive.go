@@ -68,6 +68,9 @@ func (c *copier) openArchiver(ctx context.Context, through storage.TID) (*archiv
 		return nil, err
 	}
 	a, err := archive.Open(ctx, store, opts)
+	if errors.Is(err, archive.ErrKey) && c.Source.Kind == location.Archive && c.Dest.KeyFile == "" {
+		return nil, &location.Refusal{Err: err, Hint: "between two archives, name the key file of DEST with -dest-key-file"}
+	}
 	if err != nil {
 		return nil, err
 	}
