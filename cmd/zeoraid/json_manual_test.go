@@ -134,6 +134,7 @@ func TestEveryCommandPrintsTheJSONOfTheManual(t *testing.T) {
 	p.useFiles()
 	p.changeServer()
 	p.stop()
+	p.expect(exitUnknown, "give a Data.fs instead of -config", "log -config CONF")
 	for _, command := range []string{"status", "details", "backup status", "pack", "verify", "usage", "clients", "conflicts", "reload", "switchover", "log", "show", "bench"} {
 		p.failure(exitUnknown, command, "-config CONF")
 	}

@@ -8,9 +8,11 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"io/fs"
 	"net"
 	"slices"
 	"strings"
+	"syscall"
 
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/daemon"
@@ -75,10 +77,17 @@ func (f *sourceFlags) locate(ctx context.Context, arg string) (_ location.Locati
 		return location.Location{}, false
 	}
 	source, err := f.served(ctx, server)
+	if down, ok := errors.AsType[*admin.UnreachableError](err); ok && isNotListening(err) { // its hint is about -admin
+		down.Hint = "check that zeoraid serve is running; to read the database without it, give a Data.fs instead of -config"
+	}
 	if err != nil {
 		f.env.reportUnknown(server, strings.TrimPrefix(f.set.Name(), "zeoraid "), err)
 	}
 	return source, err == nil
+}
+
+func isNotListening(err error) bool {
+	return errors.Is(err, syscall.ECONNREFUSED) || errors.Is(err, fs.ErrNotExist)
 }
 
 // served returns the database that -config and -mirror name. The request for the status proves that the server of
