@@ -227,7 +227,14 @@ func (p jsonPage) changeServer() {
 	p.result(exitClean, "recover", "b -wait"+shop)
 	p.result(exitClean, "rewind", "-to CREATED"+shop)
 	p.result(exitClean, "disable", "b"+shop)
-	p.result(exitFindings, "status", shop)
+	writeText(p.t, p.conf, strings.ReplaceAll(readText(p.t, p.conf), "free-space-warning off", "free-space-warning 1000000GB"))
+	p.result(exitClean, "reload", "-config CONF")
+	for _, command := range []string{"status", "details"} {
+		testutil.Eventually(p.t, time.Minute, 20*time.Millisecond, "a warning", func() bool {
+			p.result(exitFindings, command, shop)
+			return p.rows[command].seen["mirrors[].warnings[]"]
+		})
+	}
 	p.failure(exitFindings, "disable", "a"+shop)
 	if text := p.failure(exitFindings, "disable", "a -mirror catalog"+shop); !strings.HasPrefix(text, "mirror shop: ") {
 		p.t.Errorf("the failure does not name its mirror: %s", text)
