@@ -100,7 +100,7 @@ func TestBackupManual(t *testing.T) {
 	stop(syscall.SIGTERM) // within the interval, so only the final upload archives these
 
 	site.follow(manual.Find(t, "backup.md", "-dry-run"))
-	site.follow(manual.Find(t, "backup.md", "-retention 30d -yes"))
+	site.follow(manual.Find(t, "backup.md", "-retention 30d -yes").WithoutOutput())
 	site.follow(manual.Find(t, "backup.md", "zeoraid backup status /mnt/backup"))
 	site.follow(manual.Find(t, "backup.md", "zeoraid backup verify"))
 	expect(exitClean, "copied", "zeoraid restore offsite", dir+"/Data.fs", "-blob-dir", dir+"/blobs", "-config", conf)

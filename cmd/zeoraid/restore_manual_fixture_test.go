@@ -54,8 +54,6 @@ func (e exampleSite) follow(step *manual.Step) string {
 	if status != exitClean {
 		e.t.Fatalf("%sexit status %d:\n%s", step.Text, status, out)
 	}
-	if step.Output != "" {
-		step.Check(e.shown(out))
-	}
+	step.Check(e.shown(out))
 	return out
 }

@@ -69,6 +69,6 @@ func TestManualRestoresAutomaticallyAndReturnsToTheOldServer(t *testing.T) {
 		t.Error("the replaced server accepts a commit")
 	}
 	expectOutput(t, exitFindings, "has been replaced", "status", "-admin", s.server.admin)
-	s.follow(manual.Find(t, "restore.md", "If the old server returns > zeoraid backup adopt"))
+	s.follow(manual.Find(t, "restore.md", "If the old server returns > zeoraid backup adopt").WithoutOutput())
 	awaitCondition(t, "a commit after the adoption", func() bool { return tryCommit(t, s.server.zeo, 20) == nil })
 }

@@ -47,9 +47,7 @@ func (r *folderRunbook) run(line string, status int, pattern string) string {
 func (r *folderRunbook) follow(step *manual.Step, pattern string) string {
 	r.Helper()
 	out := r.run(r.local(step), 0, pattern)
-	if step.Output != "" {
-		step.Check(out)
-	}
+	step.Check(out)
 	return out
 }
 
@@ -117,7 +115,7 @@ func TestRunbookRestoresADeletedFolder(t *testing.T) {
 	r.run("zeoraid backup init backup -key-file backup.key", 0, "")
 	export := manual.Find(t, "restore.md", "zeoraid export")
 	undelete := manual.Find(t, "restore-reference.md", "-oid 0000000000001a2b -yes")
-	fromArchive := manual.Find(t, "restore-reference.md", "-dest 127")
+	fromArchive := manual.Find(t, "restore-reference.md", "-dest 127").WithoutOutput()
 	edit := r.startEditor(ctx)
 	pack := func() { raid.expect(ctx, t, 0, "", "pack") }
 
@@ -127,7 +125,7 @@ func TestRunbookRestoresADeletedFolder(t *testing.T) {
 	r.run(r.local(export), 3, "zeoraid undelete")
 	r.follow(manual.Find(t, "restore.md", "1. List the deletions > zeoraid-undelete"), r.tid+" .* 3 items  /site/news")
 	r.follow(manual.Find(t, "restore.md", "2. Preview the return > zeoraid-undelete"), "3 items would return to /site/news")
-	r.follow(manual.Find(t, "restore.md", "zconsole"), "3 items would return to /site/news")
+	r.follow(manual.Find(t, "restore.md", "zconsole").WithoutOutput(), "3 items would return to /site/news")
 	r.follow(manual.Find(t, "restore.md", "/Plone/news -yes"), "3 items returned to /site/news")
 	edit("check news events plain later", "ordered news events plain later")
 
@@ -156,7 +154,7 @@ func TestRunbookRestoresADeletedFolder(t *testing.T) {
 	r.follow(fromArchive, "with 1 blob")
 	pack() // too early: it removes the folder again
 	r.follow(fromArchive, "with 1 blob")
-	preview := manual.Find(t, "restore.md", "-source")
+	preview := manual.Find(t, "restore.md", "-source").WithoutOutput()
 	r.follow(preview, "3 items would return to /site/events")
 	r.run(r.local(preview)+" -yes", 0, "3 items returned to /site/events")
 	pack()

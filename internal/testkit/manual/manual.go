@@ -27,6 +27,7 @@ type Step struct {
 	t       testing.TB
 	page    string
 	checked atomic.Bool
+	silent  bool // see WithoutOutput
 }
 
 // Find returns the only block of a page in docs that contains words. The words "HEADING > WORDS" limit the
@@ -47,10 +48,24 @@ func Find(t testing.TB, page, words string) *Step {
 	return s
 }
 
+// WithoutOutput declares that the page shows no output for s, so that [Step.Check] accepts any. It fails the test
+// if the page does show some.
+func (s *Step) WithoutOutput() *Step {
+	s.t.Helper()
+	if s.Output != "" {
+		s.t.Fatalf("docs/%s shows the output of this block:\n%s", s.page, s.Text)
+	}
+	s.silent = true
+	return s
+}
+
 // Check fails the test unless output is what the page shows, as defined by [Match].
 func (s *Step) Check(output string) {
 	s.t.Helper()
 	s.checked.Store(true)
+	if s.silent {
+		return
+	}
 	if err := Match(s.Output, output); err != nil {
 		s.t.Errorf("docs/%s:\n%s%v", s.page, s.Text, err)
 	}
