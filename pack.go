@@ -36,7 +36,7 @@ import (
 //	find     A native backend finds the garbage as of the pack time, while commits continue.
 //	         If non-native backends would remove more, stop or plan again. Subtract what other
 //	         databases reach (garbageSearch).
-//	cut      Holding the commit slot, let it read the remaining transactions. Store the pack
+//	cut      Holding the commit slot, let that backend read the remaining transactions. Store the pack
 //	         horizon and the lock in the membership record, and mark all backends unpacked.
 //	         Start the non-native packs, and give them Timeouts.PackSettle to begin (packCut).
 //	pack     Commits continue. Native backends pack one at a time, all by the same set. If
@@ -55,7 +55,7 @@ import (
 //
 // Invariants: while the record holds the lock, or marks an in-sync backend unpacked, the backends
 // may hold different garbage and old revisions. No backend is degraded for such a difference, a
-// vote on which they disagree is rejected, and so is every undo. From the cut on, an undo at or
+// vote on which they disagree is rejected, and every undo is rejected. From the cut on, an undo at or
 // before the pack horizon is rejected even if a backend could perform it (rule K5). A pack may
 // remove the records of the last transaction, but LastTID never decreases.
 //
@@ -125,7 +125,7 @@ func (m *Mirror) Pack(ctx context.Context, opts PackOptions) error {
 	return err
 }
 
-// runPack runs a pack until it ends without having yielded.
+// runPack runs a pack, and starts it over whenever it has yielded to a recovery.
 func (m *Mirror) runPack(ctx context.Context, req *packRequest) error {
 	for {
 		yield, err := newPackRun(m, req).run(ctx)
@@ -148,7 +148,7 @@ type packYield struct {
 	afterCut bool
 }
 
-// packRun is one hold of the maintenance lock by a pack, with what all its phases share.
+// packRun holds what the phases of a pack share. A run lasts from taking the maintenance lock to releasing it.
 type packRun struct {
 	m       *Mirror
 	req     *packRequest
@@ -199,8 +199,8 @@ const maxPackAttempts = 4
 
 // reachCut returns the last plan and its cut. There is no cut after an error, or if there is nothing to
 // pack. It plans again if the backends would be left with different objects, and a later pack time may
-// help. If undos have forced restarts, they are rejected during the last attempt: with slow preparation,
-// every attempt could otherwise meet one.
+// help. If undos have forced restarts, further undos are rejected during the last attempt: with slow preparation,
+// every attempt could otherwise meet an undo.
 func (r *packRun) reachCut(ctx context.Context, agreement *packAgreement) (*packPlan, *packCut, error) {
 	m := r.m
 	defer m.pipeline.noUndo.Store(false) // after the cut, the membership record blocks undos
@@ -256,7 +256,7 @@ func attemptCut(ctx context.Context, plan *packPlan, agreement *packAgreement) (
 }
 
 // onlyOldFiles returns the options of a pack to time 0. It removes nothing from the log of a native backend,
-// but ends the files that the backend has kept from its previous pack.
+// but deletes the files that the backend has kept from its previous pack.
 func onlyOldFiles() PackOptions { return PackOptions{Decided: true} }
 
 // removeOldFiles completes a pack that had no reason to make a cut.
@@ -379,7 +379,7 @@ func (s *packStatus) String() string { return s.current.Load().String() }
 
 func (s *packStatus) Started() time.Time { return s.current.Load().Started }
 
-// Waits implements [waitingPack]. It needs no lock, because the pack has not begun.
+// Waits implements maintenance.Pack. It needs no lock, because the pack has not begun.
 func (s *packStatus) Waits(holder string) {
 	p := *s.current.Load()
 	p.Reason = ""
@@ -414,8 +414,8 @@ func (s *packStatus) update(always bool, update func(*PackProgress)) {
 // errFailedMeanwhile replaces the success of a call to a backend whose session has ended.
 var errFailedMeanwhile = errors.New("backend failed during the operation")
 
-// packResults collects the outcome of each backend's pack. A failure is not a fault, because the data is
-// unchanged. It is safe for concurrent use.
+// packResults collects the outcome of each backend's pack. A failed pack does not degrade the backend, because
+// its data is unchanged. packResults is safe for concurrent use.
 type packResults struct {
 	status *packStatus
 

@@ -24,12 +24,12 @@ import (
 type packAgreement struct {
 	scans     compare.Survey[*session] // keeps the first passes of the files
 	sessions  []*session               // in sync at the comparison
-	failures  []error                  // of those that left during it
-	identical bool                     // they are native, and differ in no object
-	// lacking are the backends that lack an object in use, which others have kept by missing a pack. They cannot find the
-	// garbage, and leave after the pack (rule K4).
+	failures  []error                  // of the backends that failed during the comparison
+	identical bool                     // all backends are native, and differ in no object
+	// lacking are the backends that lack an object in use, which other backends still have because they missed a pack.
+	// The lacking backends must not find the garbage, and are degraded after the pack (rule K4).
 	lacking []*session
-	lack    error
+	lack    error // describes the last such difference
 }
 
 // check returns an error unless the backends of p agree on what stays.
@@ -58,7 +58,7 @@ func (a *packAgreement) covers(sessions ...*session) bool {
 	return !slices.ContainsFunc(sessions, func(s *session) bool { return !slices.Contains(a.sessions, s) })
 }
 
-// withoutLacking returns those of finders that have all objects in use, or an error if that excludes all.
+// withoutLacking returns the finders that have all objects in use, or an error if every finder lacks such an object.
 func (a *packAgreement) withoutLacking(finders []*session) ([]*session, error) {
 	complete := slices.DeleteFunc(slices.Clone(finders), func(s *session) bool { return slices.Contains(a.lacking, s) })
 	if len(complete) == 0 && len(finders) > 0 {
@@ -71,7 +71,7 @@ func (a *packAgreement) withoutLacking(finders []*session) ([]*session, error) {
 func (p *packPlan) firstCheck() packcheck.Before[*session] {
 	return packcheck.Before[*session]{
 		Env: p.m.env(), Through: p.through, Last: p.view.last, Rate: p.compareRate(), Meter: &p.status.meter,
-		IgnoreGarbage: p.req.GC && !p.m.cfg.Siblings.Any(), // another storage may keep it
+		IgnoreGarbage: p.req.GC && !p.m.cfg.Siblings.Any(), // another storage may keep the garbage alive
 		IgnoreOpaque:  !p.hasNatives(),                     // each backend finds its own garbage, and the pack makes them equal again
 	}
 }
@@ -83,7 +83,7 @@ func (a *packAgreement) haveEqualSums(ctx context.Context, p *packPlan) bool {
 	}
 	equal, errs := p.firstCheck().EqualSums(ctx, &a.scans, p.view.sessions)
 	for i, err := range errs {
-		if isTimeout(err) && ctx.Err() == nil { // compareObjects would wait for it again
+		if isTimeout(err) && ctx.Err() == nil { // compareObjects would wait for this backend again
 			a.leaveUncompared(p, p.view.sessions[i], err)
 		}
 	}
@@ -123,7 +123,8 @@ func indexOfBlamed(sessions []*session, err error) int {
 	return slices.IndexFunc(sessions, func(s *session) bool { return compare.Blames(err, s.Name()) })
 }
 
-// judge returns the error for the first mismatch that no missed pack explains, and records the others.
+// judge returns the error for the first mismatch that no missed pack explains. It adds the backends of the
+// explained mismatches to a.lacking.
 func (a *packAgreement) judge(ctx context.Context, p *packPlan, sessions []*session, found []compare.Mismatch[*session]) error {
 	for _, m := range found {
 		serials, err := compare.SerialsAt(ctx, sessions, m.OIDs[0], m.At+1)
@@ -159,7 +160,7 @@ func (a *packAgreement) leaveUncompared(p *packPlan, s *session, err error) {
 	a.failures = append(a.failures, p.results.failure(s))
 }
 
-// withFailures adds the errors of those backends to err, the result of the pack.
+// withFailures adds the errors of the backends that failed during the comparison to err, the result of the pack.
 func (a *packAgreement) withFailures(err error) error {
 	for _, failure := range a.failures {
 		if !errors.Is(err, failure) {
@@ -176,7 +177,7 @@ type packComparison struct {
 	older   map[*session]bool             // backends that still hold garbage from an earlier pack
 	lost    map[*session]error            // backends that failed during the comparison
 	err     error                         // why the comparison did not complete
-	yielded *BusyError                    // the recovery that has interrupted it, unless it had found a difference
+	yielded *BusyError                    // the recovery that has interrupted the comparison; nil if a difference was already found
 }
 
 // isEqual reports whether the comparison was completed, and found no difference in s.
@@ -273,7 +274,7 @@ func differenceErrors(found packcheck.Differences[*session], hint string) map[*s
 }
 
 // keepIntactInSync keeps a backend in sync if the revision that it lacks is in a transaction that is damaged on
-// another one. A flipped oid invents such a revision.
+// another backend. A flipped bit in an oid makes the damaged backend show a revision that never existed.
 func (c *packComparison) keepIntactInSync(ctx context.Context, sessions []*session) {
 	for s, lack := range c.lacks {
 		if slices.ContainsFunc(sessions, func(other *session) bool { return other != s && other.confirmDamage(ctx, lack.Others) }) {
@@ -308,8 +309,8 @@ func (c *packComparison) packedExternally(ctx context.Context, through TID) map[
 	return alone
 }
 
-// faultLacking handles kept objects that prevent repeating an interrupted pack. Backends that lack
-// them completed that pack before the objects were referenced again, and are degraded. faultLacking
+// faultLacking degrades the backends that lack the kept objects, which prevent repeating an interrupted pack.
+// These backends completed that pack before the objects were referenced again. faultLacking
 // returns nil if there are no such backends, or if the quorums need them. No pack runs meanwhile.
 func (m *Mirror) faultLacking(ctx context.Context, kept []OID) error {
 	if m.unfinished() == nil {
@@ -345,8 +346,8 @@ func (s *session) confirmDamage(ctx context.Context, tid TID) bool {
 	return false
 }
 
-// isProvenDamage reports whether transaction tid fails its checksum on one of sessions. The others must then be able to
-// join, because a repair needs them.
+// isProvenDamage reports whether transaction tid fails its checksum on one of sessions. A backend that differs in
+// that transaction must then be able to join, because the repair needs its copy.
 func isProvenDamage(ctx context.Context, sessions []*session, tid TID) bool {
 	return slices.ContainsFunc(sessions, func(s *session) bool { return s.confirmDamage(ctx, tid) })
 }

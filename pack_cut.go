@@ -36,13 +36,14 @@ type packCut struct {
 	staging  *packStaging
 	unstaged []*session
 
-	nonNative sync.WaitGroup // the running packs of the other backends
+	nonNative sync.WaitGroup // the running packs of the non-native backends
 }
 
 // cutUnstaged makes the cut for backends that cannot prepare their packs.
 func cutUnstaged(ctx context.Context, g *garbageSearch) (cut *packCut, err error) {
 	m := g.m
-	if g.req.needsGarbage() && g.hasNatives() && m.cfg.Siblings.Any() { // commits cannot wait for that search
+	// Search the other storages in advance, because that takes too long to be done while commits are blocked.
+	if g.req.needsGarbage() && g.hasNatives() && m.cfg.Siblings.Any() {
 		if err := g.find(ctx); err != nil {
 			return nil, err
 		}
@@ -89,7 +90,8 @@ func recordCut(ctx context.Context, g *garbageSearch) (*packCut, error) {
 		return nil, err
 	}
 	v := m.view.Load()
-	// A backend of the other kind may have rejoined since the pack time and garbage were chosen.
+	// The pack time and the garbage were chosen for native backends, non-native backends or both. A backend of a kind
+	// that the plan does not cover may have rejoined since.
 	for _, s := range v.sessions {
 		if native(s) != g.hasNatives() && !g.isMixed() {
 			return nil, &UnavailableError{Err: fmt.Errorf("backend %s rejoined during the pack; pack again", s.Name())}
@@ -131,7 +133,7 @@ func (m *Mirror) earlierPacks() packcheck.Earlier {
 // knowsGarbage reports whether c.garbage is what the pack removes. Otherwise only the backends know that.
 func (c *packCut) knowsGarbage() bool { return c.hasNatives() || !c.req.needsGarbage() }
 
-// scheduleOnFollowers schedules the pack on all followers. The caller holds the commit slot, so none is
+// scheduleOnFollowers schedules the pack on all followers. The caller holds the commit slot, so no follower is
 // past the cut.
 func (c *packCut) scheduleOnFollowers(gcMayDiffer, repeats bool) {
 	c.m.schedulePacks(func(name string, last TID) *scheduledPack {
@@ -144,8 +146,9 @@ func (c *packCut) scheduleOnFollowers(gcMayDiffer, repeats bool) {
 	})
 }
 
-// packMemory is how long after a pack a request may have begun before it. It is short, because the garbage
-// occupies memory, and because commits are otherwise always checked on a mirror that is packed daily.
+// packMemory is how long the mirror remembers the garbage of a pack, for client requests that began before the pack.
+// It is short, because the garbage occupies memory, and because commits would otherwise always be checked on a
+// mirror that is packed daily.
 const packMemory = time.Hour
 
 // rememberGarbage lets the server refuse new references to the garbage (rule C10). The caller holds the
@@ -274,7 +277,7 @@ func (c *packCut) end(ctx context.Context, found *packComparison) error {
 	return errs.ErrorOrNil()
 }
 
-// recordEnd removes the lock from the membership record, and the unpacked mark from those of packed that are
+// recordEnd removes the lock from the membership record, and the unpacked mark from the backends in packed that are
 // still in sync. A pack that is not finished will be repeated. The caller holds the commit slot.
 func (c *packCut) recordEnd(ctx context.Context, packed []*session, finished bool) error {
 	c.m.ledger.packHasCut = false // if the write is not confirmed, bumpEpoch removes the lock

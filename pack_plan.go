@@ -18,7 +18,7 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// This file chooses the pack time. It is at most the requested one, and three things lower it or refuse it.
+// This file chooses the pack time. It is at most the requested time. Three things can lower it, or make the pack fail.
 //
 // The backup (rule K11). A pack does not pass the last archived transaction.
 //
@@ -51,7 +51,7 @@ func (m *Mirror) limitToBackup(ctx context.Context, opts PackOptions) (*packRequ
 	}
 	need := min(opts.Through, v.last)
 	// A ZEO server also removes the later blobs of an object that was unreachable at the pack time,
-	// and only a native backend can detect such an object. Without one, no earlier time is safe.
+	// and only a native backend can detect such an object. Without a native backend, no earlier time is safe.
 	unchecked := opts.GC && !slices.ContainsFunc(v.sessions, native)
 	if unchecked {
 		need = v.last

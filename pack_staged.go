@@ -25,7 +25,7 @@ import (
 //	prepare  Each backend prepares its packed state. Commits continue.
 //	relink   The finder reads the transactions committed since. Garbage that they reference
 //	         is removed from the set, and all backends prepare again.
-//	cut      Holding the commit slot, it reads the few remaining transactions. If they
+//	cut      Holding the commit slot, the finder reads the few remaining transactions. If they
 //	         reference garbage, release the slot and prepare again. Otherwise record the
 //	         cut, start the non-native packs, and switch all native backends.
 //
@@ -39,7 +39,7 @@ import (
 // state when it is opened. Between the first and the last switch, some backends are packed, and
 // nothing has been committed since the cut.
 
-// shortPack is the duration up to which a pack catches up only once before its cut.
+// shortPack is the duration of a preparation from which the backends catch up twice before the cut, instead of once.
 const shortPack = time.Second
 
 // packStaging prepares the native backends of one plan, and switches them at the cut.
@@ -192,7 +192,8 @@ func (st *packStaging) prepared() []*session {
 // again or an error. It releases the commit slot before returning.
 func (st *packStaging) cutAndSwitch(ctx context.Context, first bool) (linked []OID, err error) {
 	g := st.garbage
-	// Uncertain references to equal oids may never cease, so they may cost only one preparation.
+	// Update the search of the other storages only in the first attempt, or after an undo. They may keep committing
+	// uncertain references to equal oids, which would otherwise force a new preparation every time.
 	if first || g.othersLackUndo() {
 		if linked, err = g.reachedSince(ctx, (*siblings.Search).Update); len(linked) > 0 || err != nil {
 			return linked, err
@@ -340,7 +341,7 @@ func (st *packStaging) cleanUp(ctx context.Context) {
 	}
 }
 
-// end ends the prepared pack of s. Only after the cut is an error a failure of its pack.
+// end ends the prepared pack of s. After the cut, an error counts as a failed pack of s. Before, it is only logged.
 func (st *packStaging) end(ctx context.Context, s *session) {
 	staged, logger := st.staged[s], st.m.cfg.Logger
 	delete(st.staged, s)

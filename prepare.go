@@ -15,26 +15,30 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// Prepared transactions (rules A1-A8). Prepare replaces steps 5 to 7 of commit.go, and Vote then
+// Prepared transactions (rules A1-A8). Prepare replaces steps 5 to 7 of commit.go: voting on the backends,
+// comparing their answers, and removing failed backends from the membership record. Vote then
 // only takes the commit slot and chooses the tid. Finish queues the whole transaction on each backend,
 // which votes and finishes without waiting for the others; see [flight.votePrepared]. That vote
 // validates the objects again, so a mistake in Prepare can fail a finish, but cannot commit a conflict.
 //
 //  1. Take a share of the gate, which keeps out every other user of the commit slot (rule A2).
-//  2. Take the commit slot, unless another caller decides this request first. Then, for all
-//     waiting requests together:
+//  2. Take the commit slot, unless another goroutine has already decided this request in its
+//     batch. Then, for all waiting requests together:
 //  3. Lock their objects (rule A1).
 //  4. Reserve tids (rule A6).
-//  5. On all of I in parallel: validate the objects, compare the last tids and reserve space
-//     (rule A3).
+//  5. On all in-sync backends in parallel: validate the objects, compare the last tids and reserve
+//     space (rule A3).
 //
 // Any result but unanimous success declines the request. The caller then votes as usual, which
 // finds the same conflict or fault and handles it.
 //
-// Besides the conditions of CanPrepare, these make a vote serial: a conflict, even a resolvable one; a
-// blob, deletion, undo or given tid; more than maxPreparedBytes, with 128 extra bytes for each object; a
-// client of ZEO 4 or package zeoclient; and prepared transactions that together exceed another host's
-// max-message-size or client-memory.
+// Besides the conditions of CanPrepare, each of these forces an ordinary, unprepared vote:
+//
+//   - a conflict, even a resolvable one
+//   - a blob, deletion, undo or given tid
+//   - more than maxPreparedBytes, with 128 extra bytes for each object
+//   - a client of ZEO 4 or package zeoclient
+//   - prepared transactions that together exceed another host's max-message-size or client-memory
 //
 // Because a prepared transaction is written later, its finish fails if too many backends fail a health
 // check or become unwritable after the vote. It may have been committed nevertheless.
@@ -47,8 +51,8 @@ const (
 )
 
 // CanPrepare serves package zeoserver, as a [storage.Preparer]. A mirror prepares transactions if all
-// in-sync backends are Reservers, one of them could fail without stopping commits, and no recovery is
-// copying.
+// in-sync backends are Reservers, one of them could fail without stopping commits, no recovery is
+// copying, and neither the mirror nor a backend is in a pack that may remove objects.
 func (m *Mirror) CanPrepare() bool {
 	sessions := m.view.Load().sessions
 	return len(sessions) > m.commitQuorum() && // rule A5
@@ -130,10 +134,10 @@ func (t *mirrorTxn) acceptsExtension(ctx context.Context) bool {
 	})
 }
 
-// reserveAll is the [prepared.ReserveFunc] of the mirror. The caller holds the commit slot. It returns
-// an error only after a timeout, for which the caller should not wait again in a vote.
+// reserveAll is the [prepared.ReserveFunc] of the mirror. The caller holds the commit slot. reserveAll returns
+// an error only after a timeout, because an ordinary vote would wait for the same timeout again.
 func (m *Mirror) reserveAll(ctx context.Context, plans []storage.Plan, size int64) (all []storage.Reservation, ok bool, err error) {
-	before := m.pipeline.newest() // first, because a flight advances the view before it ends
+	before := m.pipeline.newest() // read before the view, because a flight advances the view before it ends
 	view, d := m.view.Load(), &m.inDoubt
 	last := view.last
 	if before != nil {
@@ -183,10 +187,10 @@ func (m *Mirror) reserveAll(ctx context.Context, plans []storage.Plan, size int6
 	return all, !d.pending.Load() && slices.Equal(m.view.Load().sessions, view.sessions), nil
 }
 
-// suspects returns the sessions on which t was prepared and that the record still lists, but that
-// have left v after a fault. It returns nil unless t is prepared and they complete v to all of I.
-// They are normally still open, because their supervisors wait for the gate. The caller holds the
-// commit slot.
+// suspects returns the sessions on which t was prepared and that the membership record still lists, but that
+// have left v after a fault. It returns nil unless t is prepared, and the suspects and the sessions of v together
+// are the whole in-sync set. Suspects are normally still open, because their supervisors wait for the gate.
+// The caller holds the commit slot.
 func (t *mirrorTxn) suspects(v *view) []*session {
 	if t.prepared == nil {
 		return nil
@@ -202,8 +206,9 @@ func (t *mirrorTxn) suspects(v *view) []*session {
 }
 
 // expectedVoters returns the voters of a prepared transaction, and how many of them will write it.
-// Suspects do if fewer than quorum backends serve, just as a serial transaction finishes on a
-// backend that was faulted after its vote (rule A5). The others have already failed.
+// A suspect writes it only if fewer than quorum backends serve, and no health check has found the suspect lost.
+// An unprepared transaction likewise finishes on a backend that was faulted after its vote (rule A5).
+// The other suspects are returned as voters that have already failed.
 func expectedVoters(serving, suspects []*session, quorum int) (voters []voter, usable int) {
 	voters = make([]voter, 0, len(serving)+len(suspects))
 	for _, s := range serving {

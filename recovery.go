@@ -27,8 +27,8 @@ import (
 //	            a compare.Fork.
 //	copier      Append the missing transactions verbatim, each on condition that the target still
 //	            ends at its predecessor. Repeat as the log grows. Between files, most of them are
-//	            first copied as bytes (recovery_copy.go). A source without sums confirms those after
-//	            the join (recovery_confirm.go).
+//	            first copied as bytes (recovery_copy.go). A source without sums reads these bytes
+//	            again after the join, to confirm them (recovery_confirm.go).
 //	alignment   If the target was packed differently, pack it to match, or reject it
 //	            (recovery_align.go). The result is an alignedTarget.
 //	joiner      Holding the commit slot, copy the last few transactions unless that takes too
@@ -66,14 +66,14 @@ type refillState int
 const (
 	refillNotNeeded refillState = iota
 	refillDue                   // the target holds other objects than the sources, and copying cannot fix that
-	refillBegun                 // its whole log was set aside
+	refillBegun                 // the target's whole log was set aside
 )
 
 // unprovenData is what a recovery has left unproven about the data of its target.
 type unprovenData struct {
-	unverified bool // it may have blobs of an earlier generation
-	marked     bool // it has received bytes without sums; see markTarget
-	reread     bool // a second read has confirmed those; see confirmSuccessor
+	unverified bool // the target may have blobs of an earlier generation
+	marked     bool // the target has received bytes without sums; see markTarget
+	reread     bool // a second read has confirmed those bytes; see confirmSuccessor
 }
 
 // joinMode describes how a target joins. The zero value is for a full backend that returns.
@@ -97,7 +97,7 @@ func (b *backend) recover(ctx context.Context, opts RecoverOptions, as joinMode,
 		return &InvalidError{Op: "recover", Reason: fmt.Sprintf("backend %s was disabled or removed during the operation", b.cfg.Name)}
 	}
 	defer cancel()
-	ctx = loadhint.Background(ctx) // its reads are no reason for other jobs to rest
+	ctx = loadhint.Background(ctx) // other jobs do not slow down for the reads of a recovery
 	defer loadhint.JobOf(ctx).SuspendPacing()()
 	b.closeIfInterrupted(ctx)
 	s, err := b.openToFill(ctx, by)
@@ -140,15 +140,15 @@ func (b *backend) recover(ctx context.Context, opts RecoverOptions, as joinMode,
 	return err
 }
 
-// closeIfInterrupted closes a remote storage that has lost a connection while it was out of service. Nothing checks it
-// during that time, so the first health check after the resync would report the loss, and fail b again.
+// closeIfInterrupted closes a remote storage that has lost a connection while it was out of service. No health check runs
+// during that time, so the first check after the resync would report the lost connection, and fail b again.
 func (b *backend) closeIfInterrupted(ctx context.Context) {
 	snap := b.snapshot()
 	if !snap.connected() || snap.session.remote == nil || snap.session.serves() {
 		return
 	}
 	err := snap.session.replica.CheckHealth(ctx, snap.session.Timeouts().Check, func(error) {})
-	mayBeBusy := isTimeout(err) // the resync waits for that
+	mayBeBusy := isTimeout(err) // the resync waits for a busy backend
 	if err != nil && ctx.Err() == nil && !mayBeBusy {
 		b.close()
 	}
@@ -169,7 +169,7 @@ func (b *backend) fillSuccessor(
 	r.unproven = earlier.unproven
 	copied, err := r.run(ctx)
 	if err != nil {
-		// Unless it still lacks blobs, do not compare it again: only this process writes to it.
+		// Unless the successor still lacks blobs, do not compare it again: only this process writes to it.
 		earlier.compared = earlier.compared || copied.last != 0 && len(copied.from.LostBlobs) == 0 && !r.uncopied
 		earlier.unproven = unprovenData{unverified: r.unproven.unverified, marked: r.unproven.marked}
 	}
@@ -252,11 +252,11 @@ func (r *recovery) attempt(ctx context.Context, c *copier) error {
 	}
 }
 
-// isSuccessor reports whether the target is the replacement of a backend's storage. Its name then still
-// belongs to the old one.
+// isSuccessor reports whether the target is the replacement of a backend's storage. The backend's name then
+// still refers to the old storage.
 func (r *recovery) isSuccessor() bool { return r.as.place != nil }
 
-// record returns the membership record, or an empty one for a successor, which it does not describe.
+// record returns the membership record. For a successor it returns an empty record, because the real one describes the old storage.
 func (r *recovery) record() *membership {
 	if r.isSuccessor() {
 		return &membership{}
@@ -268,7 +268,7 @@ func (r *recovery) record() *membership {
 func (r *recovery) entry() roster.Entry { return r.record().Backends.Get(r.b.cfg.Name) }
 
 // confirmed reports whether the target is in sync already. If the reply to an earlier join was
-// lost, the membership record may name it, and then resolving that doubt confirms it (M4).
+// lost, the membership record may list the target. Resolving that in-doubt update then makes it in sync (rule M4).
 func (r *recovery) confirmed() bool {
 	return !r.isSuccessor() && r.b.snapshot().state == StateInSync
 }
@@ -399,7 +399,8 @@ func (j *joiner) join(ctx context.Context, wasWritten bool) (joined bool, err er
 			return false, err
 		}
 	}
-	if _, err := j.target.storage.NewOIDs(ctx, 1); err != nil { // no copy calls it, and commits would wait if it hung in sameEnd
+	// Try NewOIDs before blocking commits. No copy calls it, so it could otherwise first hang in sameEnd.
+	if _, err := j.target.storage.NewOIDs(ctx, 1); err != nil {
 		return false, err
 	}
 	if err := j.probeCount(ctx); err != nil {
@@ -452,7 +453,7 @@ func (j *joiner) join(ctx context.Context, wasWritten bool) (joined bool, err er
 	if err := j.sameEnd(ctx, source, a); err != nil {
 		return false, err
 	}
-	if j.unconfirmed != nil { // first, so that the mirror is not optimal in between
+	if j.unconfirmed != nil { // add it before the target enters, so that the mirror is not reported as optimal in between
 		m.confirmations.add(j.unconfirmed)
 	}
 	j.target.awaitsRecheck.Store(len(m.damage.tids()) > 0)
@@ -500,7 +501,8 @@ func (j *joiner) copyLast(ctx context.Context, last TID, free func()) (inTime bo
 // mustCount reports whether only the number of objects can show that the target differs from the sources.
 func (j *joiner) mustCount() bool { return j.aligned == nil && !j.from.Empty }
 
-// probeCount makes the target count its objects before commits have to wait for that, because it may hang again.
+// probeCount makes the target count its objects before commits are blocked, if a count has timed out before.
+// The count may hang again.
 func (j *joiner) probeCount(ctx context.Context) error {
 	if !j.mustCount() || !j.target.replica.HasTimedOut(guard.OpSize) {
 		return nil
@@ -554,7 +556,7 @@ func (j *joiner) sameEnd(ctx context.Context, source *session, a arrival) error 
 	}
 	defer j.m.abortAll(ctx, []voter{tails[0].voter})
 	if last <= max(a.horizon, j.from.SourceHorizon, j.m.membership().PackHorizon) {
-		want = nil // a pack may have removed records; it was compared earlier
+		want = nil // a pack may have removed records of this transaction, which was compared earlier
 	}
 	if differs := want != nil && tails[0].digest != *want; differs || tails[0].last != last {
 		return fmt.Errorf("resync target ends at %v, but the other backends end at %v", tails[0].last, last)
@@ -578,7 +580,7 @@ func (j *joiner) arrival(last TID) arrival {
 	if j.aligned != nil {
 		a.horizon, a.unpacked, a.collected = j.aligned.Horizon, j.aligned.Keeps, j.aligned.Collected
 	}
-	// Matching a source that has missed the pack does not make up for having missed it too.
+	// A target that has missed the pack stays marked unpacked if its sources have missed the pack too.
 	missedPack := j.from.Empty || j.entry().Unpacked
 	a.unpacked = a.unpacked || missedPack && j.sources.AreUnpacked()
 	return a
@@ -622,7 +624,7 @@ func (r *recovery) enter(ctx context.Context, a arrival) error {
 	return err
 }
 
-// mayEnter returns an error if something has overtaken the recovery.
+// mayEnter returns an error if the target must no longer join, because of a change during the recovery.
 func (r *recovery) mayEnter() error {
 	if !r.opts.Full && r.b.entry().Damaged {
 		return fmt.Errorf("verification found damage during the resync: a full comparison is required")
@@ -661,7 +663,7 @@ func needsOperator(err error) bool {
 // errMayHaveDiverged is wrapped by the cause of a backend that may have diverged.
 var errMayHaveDiverged = errors.New("either outdated or diverged")
 
-// needsRollback reports whether a recovery with rollback would overcome err, and a plain one would not.
+// needsRollback reports whether a recovery with rollback would overcome err, and a recovery without rollback would not.
 func needsRollback(err error) bool {
 	if e, ok := errors.AsType[*DivergedError](err); ok {
 		return e.NeedsRollback

@@ -1,14 +1,14 @@
 package raidstorage
 
 // An alignment makes a target hold the same objects as a source whose log it shares, by packing away its extra
-// objects. A recovery does so before its target joins, and a follower after a pack that it has missed.
+// objects. A recovery aligns its target before the join. A follower is aligned after a pack that it has missed.
 //
 // Logs that were packed to different times can differ and still belong to one database (see package
 // compare). An alignment handles these cases:
 //
-//   - Only the target has an object from before the pack time. It was garbage on the others, and
-//     a native target removes it by a pack. The source may be the one that lost it, so the target
-//     first confirms that it is garbage (rule K9). A non-native target would collect what is
+//   - Only the target has an object from before the pack time. It was garbage on the other backends, and
+//     a native target removes it by a pack. But the source may have lost a live object, so the target
+//     first confirms that the object is garbage (rule K9). A non-native target would collect what is
 //     garbage now, so it keeps the object and stays marked unpacked until the mirror's next pack.
 //   - The target lacks an object, which cannot be copied because its revision lies in the past.
 //     If it is garbage that an external pack removed, all backends are marked unpacked (rule K7).
@@ -41,19 +41,19 @@ type alignment struct {
 	Last          TID // the end of the target's log, as of which the objects are compared
 	Horizon       TID // the time to which the others were packed
 	TargetHorizon TID // the target's last packed transaction
-	// Native means that the target removes exactly the objects that it is given. Any other is packed
-	// no closer to Last than Margin, because it must not remove the last transaction.
+	// Native means that the target removes exactly the objects that it is given. A non-native target is packed
+	// no closer to Last than Margin, because its pack must not remove the last transaction.
 	Native bool
 	Margin TID
 
-	TargetUnpacked, SourceUnpacked bool // it has missed the mirror's last pack
+	TargetUnpacked, SourceUnpacked bool // the target, or the source, has missed the mirror's last pack
 }
 
 // surplus is the result of the comparison.
 type surplus struct {
 	garbage   []OID // the objects that only the target has, now or as of the horizon
-	gone      []OID // those of garbage that the source lacks now
-	collected bool
+	gone      []OID // the part of garbage that the source lacks now
+	collected bool  // the target has removed garbage that the source still has
 }
 
 // alignedTarget is the result of [alignment.Pack].
@@ -66,7 +66,7 @@ type alignedTarget struct {
 // alignError is the error for objects that no pack of the target can make equal.
 type alignError struct {
 	Cause          alignCause
-	OID            OID // the first of them
+	OID            OID // the first object that differs
 	Count          int64
 	Serial, Others TID // its revision on the target and on the source, or 0
 }
@@ -129,9 +129,9 @@ func (a *alignment) Compare(ctx context.Context) (s surplus, err error) {
 	return s, err
 }
 
-// cameBack reports whether an object whose current record the source has too existed as of the
-// horizon only on the target. That is an error for a non-native target, which cannot remove the old
-// revisions.
+// cameBack reports whether the source has removed an object in a pack, and has stored it again since: both have
+// the same current record, but as of the horizon only the target has the object. That is an error for a
+// non-native target, which cannot remove the old revisions.
 func (a *alignment) cameBack(ctx context.Context, row compare.Row) (bool, error) {
 	current, theirs := row.Objects[0], row.Objects[1]
 	writtenSince := current != nil && current.TID > a.Horizon
@@ -149,9 +149,9 @@ func (a *alignment) cameBack(ctx context.Context, row compare.Row) (bool, error)
 	return true, nil
 }
 
-// mayLack checks that the target can do without lacks, which the source has. It returns an error if
-// one of them may be in use, or if the mirror's last pack succeeded on the target but failed on the
-// sources, and so must be repeated.
+// mayLack checks that the target can do without the objects in lacks, which only the source has. It returns
+// an error if one of them may be in use, or if the mirror's last pack succeeded on the target but failed on the
+// sources. That pack must then be repeated.
 func (a *alignment) mayLack(ctx context.Context, lacks []OID) (err error) {
 	used := lacks
 	if !a.SourceUnpacked || a.TargetUnpacked {

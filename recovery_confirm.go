@@ -15,11 +15,11 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/verify"
 )
 
-// The byte copy of a file without sums rests on one read of it. The target's sums describe that read, so both backends
-// count as uncompared until a second one confirms it (rules Q5 and V19):
+// If the source's file has no sums, a byte copy depends on a single, unchecked read. The target's sums describe that read,
+// so source and target count as uncompared until a second read confirms the first (rules Q5 and V19):
 //
-//  1. The source reads its log past the page cache, and adopts the sums if they equal the target's.
-//  2. It does the same for each blob.
+//  1. The source reads its log past the page cache, and adopts the sums if they equal the target's sums.
+//  2. The source does the same for each blob.
 //  3. If that leaves nothing without sums, and no other backend serves, the targets and then the source count as compared.
 //
 // The progress is not stored. After a difference, a failure, a pack or a restart, the marks make the scrub compare the backends.
@@ -32,7 +32,7 @@ const confirmedBlobs = 256
 type unconfirmedCopy struct {
 	source, target *session
 	prefix         sumkeeper.Copy // of the target, after the copy
-	whole          bool           // no flaw has ended it
+	whole          bool           // the byte copy has reached the end of the log
 
 	// The progress, which outlasts an interruption:
 	logAgrees bool
@@ -86,8 +86,8 @@ func (m *Mirror) differsAfter(tid TID) bool {
 	})
 }
 
-// markIfDisputed makes a target that ends at last unconfirmed if it will receive data in which the backends differ. It
-// would otherwise give its source a majority.
+// markIfDisputed marks the target, which ends at last, as unconfirmed if it will receive data in which the backends differ.
+// The target would otherwise give the version of its source a majority in a verification.
 func (r *recovery) markIfDisputed(ctx context.Context, last TID) error {
 	if r.isSuccessor() || r.b.entry().UnconfirmedCopy || !r.m.differsAfter(last) {
 		return nil
@@ -98,7 +98,8 @@ func (r *recovery) markIfDisputed(ctx context.Context, last TID) error {
 	return r.b.updateEntry(ctx, "copying disputed data to "+r.b.cfg.Name, func(e *roster.Entry) { e.UnconfirmedCopy = true })
 }
 
-// recordConfirmed gives b its full vote, unless it may hold a copy of disputed data.
+// recordConfirmed clears UnconfirmedCopy, so that b counts in the votes of a verification again. It does nothing if b
+// may hold a copy of disputed data.
 func (b *backend) recordConfirmed(ctx context.Context) error {
 	if !b.entry().UnconfirmedCopy || b.m.differsAfter(0) {
 		return nil
@@ -118,7 +119,7 @@ func (m *Mirror) confirmVerified(ctx context.Context, opts verify.Options, repor
 	}
 	for _, name := range compared {
 		if b := m.backendNamed(name); b != nil {
-			_ = b.recordConfirmed(ctx) // or the next verification does
+			_ = b.recordConfirmed(ctx) // after a failure, the next verification confirms b
 		}
 	}
 }
@@ -149,8 +150,8 @@ func (c *copier) noteUnconfirmed(ctx context.Context, source *session, whole boo
 	return nil
 }
 
-// confirmSuccessor makes the second read before a replacement, which may retire the source. If that read does not confirm
-// the copy, or an earlier attempt has made the copy, it returns false, and a full comparison must decide.
+// confirmSuccessor makes the second read before a replacement, which may retire the source. It returns false if
+// that read does not confirm the copy, or if an earlier attempt has made the copy. A full comparison must then decide.
 func (c *copier) confirmSuccessor(ctx context.Context) bool {
 	if !c.isSuccessor() || !c.unproven.marked || c.unproven.reread {
 		return true
@@ -161,7 +162,7 @@ func (c *copier) confirmSuccessor(ctx context.Context) bool {
 		run := &confirmation{m: c.m, source: copied.source, copies: []*unconfirmedCopy{copied}}
 		c.unproven.reread = run.reread(ctx, copied) == nil
 		if c.unproven.reread {
-			_ = run.settle(ctx) // or a scrub does
+			_ = run.settle(ctx) // after a failure, a scrub clears the marks
 		}
 	}
 	return c.unproven.reread
@@ -202,7 +203,7 @@ func (m *Mirror) confirmPending() {
 			m.cfg.Logger.Info("second read has confirmed the checksums", "backend", run.source.Name())
 		case ctx.Err() != nil:
 			return
-		case len(m.uncomparedBackends()) > 0: // otherwise a verification has overtaken it
+		case len(m.uncomparedBackends()) > 0: // otherwise a verification has compared them meanwhile
 			m.cfg.Logger.Info("second read is not enough; the backends need a verification", "backend", run.source.Name(), "reason", err)
 		}
 	}
@@ -239,7 +240,7 @@ func (r *confirmation) reread(ctx context.Context, c *unconfirmedCopy) error {
 	return r.rereadBlobs(ctx, c)
 }
 
-// settle ends the marks, after the second read has agreed with all copies.
+// settle makes the targets and then the source count as compared, after the second read has agreed with all copies.
 func (r *confirmation) settle(ctx context.Context) error {
 	for _, s := range r.m.view.Load().sessions {
 		if s != r.source && !slices.ContainsFunc(r.copies, func(c *unconfirmedCopy) bool { return c.target == s && c.whole }) {
@@ -255,7 +256,7 @@ func (r *confirmation) settle(ctx context.Context) error {
 		return errors.New("some blobs have no equal copy")
 	}
 	for _, c := range r.copies {
-		if _, err := c.target.storage.SettleTarget(ctx, c.prefix); err != nil { // one that refuses keeps its mark
+		if _, err := c.target.storage.SettleTarget(ctx, c.prefix); err != nil { // a target that refuses stays uncompared
 			return err
 		}
 	}
@@ -305,7 +306,7 @@ func (r *confirmation) rereadBlobs(ctx context.Context, c *unconfirmedCopy) erro
 	}
 }
 
-// adoptRest makes the source adopt what is left from the cursor on.
+// adoptRest makes the source record sums for the rest of its data, from the cursor on.
 func (r *confirmation) adoptRest(ctx context.Context, cursor int64) (err error) {
 	for step := (sumkeeper.Progress{Cursor: cursor}); !step.Done && err == nil; {
 		step, err = r.source.storage.AdoptMatching(ctx, step.Cursor)

@@ -23,7 +23,7 @@ import (
 )
 
 // copier is the phase of a recovery that appends the missing transactions to the target: first as bytes, where that
-// is possible, and then by records. It outlasts an attempt, because its writer may have deferred an fsync.
+// is possible, and then by records. All attempts share one copier, because its writer may have deferred an fsync.
 type copier struct {
 	*recovery
 	from   *compare.Fork               // where the latest attempt began; nil until the target has passed a comparison
@@ -32,7 +32,7 @@ type copier struct {
 
 	unconfirmed *unconfirmedCopy // nil unless bytes without sums were copied
 	late        bool             // an attempt to join took too long
-	lastEvent   time.Time        // see progress
+	lastEvent   time.Time        // when the latest progress event was emitted
 	clients     clientActivity
 }
 
@@ -44,8 +44,8 @@ const (
 	chunkBytes        = 8 << 20
 )
 
-// copyProcessors is the number of processors that a copy to a local file occupies. If there are no more, it
-// leaves one to clients that have loaded within clientsIdleAfter.
+// copyProcessors is the number of processors that a copy to a local file occupies. If the process has no more
+// than these, the copy uses only one processor as long as clients have loaded objects within clientsIdleAfter.
 const (
 	copyProcessors   = 2
 	clientsIdleAfter = time.Second
@@ -63,7 +63,7 @@ func (c *copier) catchUp(ctx context.Context) (int, error) {
 	through := c.m.view.Load().last
 	left := c.count(ctx, through)
 	if c.late {
-		left = -1 // even the last few took too long, so throttle commits for them too
+		left = -1 // even the last few transactions took too long, so throttle commits however small the backlog is
 	}
 	c.m.throttle.Copies(c.b.cfg.Name, left, committed)
 	if err := c.announce(ctx, through); err != nil {
@@ -133,9 +133,9 @@ func (c *copier) announce(ctx context.Context, through TID) error {
 }
 
 // announceHeld records in advance that the target receives the log up to through, and blobs in its
-// current blob directory. After an interrupted copy and a pack of the sources, those transactions
-// are then not mistaken for foreign ones (rule V11), nor the directory for a complete one (rule
-// S12). The caller holds the commit slot.
+// current blob directory. If the copy is interrupted and the sources are packed, the copied transactions
+// are then not mistaken for those of another writer (rule V11). Nor is the partly filled blob directory
+// mistaken for a complete directory (rule S12). The caller holds the commit slot.
 func (c *copier) announceHeld(ctx context.Context, through TID) error {
 	last, blobs := c.unannounced(through)
 	if !last && !blobs && !c.refills(c.last) {
@@ -165,8 +165,8 @@ func (c *copier) unannounced(through TID) (last, blobs bool) {
 	return e.HasLeft && max(e.Left, c.last) < through, hasMoved || isUnknownHost && isUnfilled
 }
 
-// refills reports whether the record shows that the target, which ends at last, once held more. That
-// must be erased before copying, or an interrupted recovery would look like a restored backup.
+// refills reports whether the membership record shows that the target, which ends at last, once had a longer log.
+// Entry.Reached must then be erased before copying, or an interrupted recovery would look like a restored backup.
 func (r *recovery) refills(last TID) bool { return last < r.entry().Reached }
 
 // copyDetached is copyThrough for a caller that does not hold the commit slot. A write to a disk that
@@ -191,15 +191,16 @@ func (c *copier) copyThrough(ctx context.Context, target guard.Direct, through T
 	if writer == nil {
 		writer = logcopy.NewBatchWriter(target.Storage())
 		c.writer = guard.Hold(writer)
-		// What is only in the network's buffers must not admit commits, or a slow target never catches up.
+		// Give the throttle credit only when the target has applied the data. If data in the network's buffers
+		// admitted commits, a slow target would never catch up.
 		writer.Applied = func(weight int64) { c.m.throttle.Copied(c.b.cfg.Name, weight) }
 	}
 	lost := new(verify.BlobList)
 	defer func() {
 		c.m.ledger.addLost(lost)
-		c.b.raiseLastTID(c.last) // see knownLast
+		c.b.raiseLastTID(c.last) // so that a later comparison knows that these transactions came from the mirror
 		if err != nil && (writer.Streams() || writer.Batches()) {
-			_ = deadline.Do(ctx, copyPolicy(each), writer.Wait) // the end of its log may be examined next
+			_ = deadline.Do(ctx, copyPolicy(each), writer.Wait) // the end of the target's log may be examined next
 		}
 	}()
 	for c.last < through {
@@ -263,7 +264,7 @@ func (c *copier) copyChunk(
 	return nil
 }
 
-// copyOne copies txn with its own deadline, so that a hung target ends the recovery. It may
+// copyOne copies txn with its own deadline, so that a hung target ends the recovery. txn may
 // still be in flight on return, and its failure is then reported for a later transaction.
 func (c *copier) copyOne(
 	ctx context.Context, writer *logcopy.Writer, source *session, txn *Transaction,
@@ -311,8 +312,8 @@ func (c *copier) copyOne(
 
 // clientActivity tracks the loads of the in-sync backends.
 type clientActivity struct {
-	loads   int64     // their number at the latest call of isRecent
-	changed time.Time // when that last changed
+	loads   int64     // the number of loads at the latest call of isRecent
+	changed time.Time // when isRecent last saw that number change
 }
 
 // isRecent reports whether the backends of v have served loads within clientsIdleAfter.
@@ -332,7 +333,7 @@ func (v *view) loads() (n int64) {
 }
 
 // copyBytes copies as much of the log as possible as bytes (rule V17). The copy by records continues from
-// wherever it ends, and handles whatever has ended it.
+// wherever the byte copy stops, and handles the cause, such as a damaged transaction.
 func (c *copier) copyBytes(ctx context.Context) error {
 	through := c.m.view.Load().last
 	if !c.target.replica.CopiesBytes() || c.last >= through {
@@ -351,7 +352,7 @@ func (c *copier) copyBytes(ctx context.Context) error {
 		}
 		bytes := &byteCopy{copier: c, source: source, after: prefix, through: through}
 		confirmer := c.m.confirmerOf(ctx, source)
-		if confirmer != nil { // first, because an interrupted copy keeps what it has written
+		if confirmer != nil { // mark before copying, because an interrupted copy keeps what it has written
 			if err := c.markTarget(ctx); err != nil {
 				return err
 			}
@@ -366,8 +367,8 @@ func (c *copier) copyBytes(ctx context.Context) error {
 	return nil
 }
 
-// byteSources returns the sources that may supply bytes, the near ones first. Their files may differ, and only
-// one may continue that of the target.
+// byteSources returns the sources that may supply bytes, the near ones first. Their files may differ, so the
+// target's file may be a prefix of only one of them.
 func (c *copier) byteSources() []*session {
 	var near, far []*session
 	for _, s := range c.sources.All() {
@@ -415,7 +416,7 @@ func (c *byteCopy) run(ctx context.Context) error {
 	if last > c.last {
 		m.cfg.Logger.Info("copied the log as bytes", "backend", name, "source", c.source.Name(), "after", c.last, "tid", last)
 		c.last = last
-		c.b.raiseLastTID(last) // see knownLast
+		c.b.raiseLastTID(last) // so that a later comparison knows that these transactions came from the mirror
 	}
 	if err := cmp.Or(ctx.Err(), c.stillNeeded()); err != nil || c.readErr == nil {
 		return err
@@ -435,7 +436,7 @@ func (c *byteCopy) read(ctx context.Context, yield func(logcopy.Piece) bool) err
 	defer c.m.ledger.addLost(lost)
 	noteLost := func(id compare.BlobID) { lost.Append(id) }
 	takesBlobs := c.target.replica.Supports(reflect.TypeFor[BlobLoader]())
-	// Not earlier, because the source may first have to read what the target has.
+	// Start throttling only at the first piece, because the source may first have to read the prefix that the target has.
 	throttle := sync.OnceFunc(func() { c.m.throttle.Copies(c.b.cfg.Name, -1, 0) })
 	for p, err := range c.source.storage.ReadBytes(ctx, c.after, c.through) {
 		if err != nil {

@@ -16,13 +16,13 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
 )
 
-// A source yields a transaction that fails its checksum with the damage mark. A reader takes it from
-// another source or an archive instead. If none has it intact, redundancy matters more, and it is copied
-// with the mark (rule V16). The source stays in sync, because it may have the only intact copy of another
-// transaction.
+// A source yields a transaction that fails its checksum with the damage mark. A logReader takes that transaction
+// from another source or an archive instead. If there is no intact copy, the damaged one is copied with the mark,
+// because redundancy matters more (rule V16).
+// The source stays in sync, because it may have the only intact copy of another transaction.
 
 // maxFutileSearches is the number of transactions without an intact copy after which a reader stops
-// looking for one. Each costs a seek on every source, and a download.
+// looking for intact copies. Each search costs a seek on every source, and a download.
 const maxFutileSearches = 100
 
 // damageSearch tracks the searches of one reader for intact transactions.
@@ -33,11 +33,12 @@ type damageSearch struct {
 }
 
 // Log yields the transactions of source in (after, through], with intact ones in the place of damaged ones.
-// It ends early after a transaction that source cannot read at all. Every error is one of source.
+// It ends early after a transaction that source cannot read at all. Every error that it yields is an error of source.
 func (r *logReader) Log(ctx context.Context, source *session, after, through TID) iter.Seq2[*Transaction, error] {
 	return func(yield func(*Transaction, error) bool) {
 		log := logcopy.Resume(checksum.Salvaging(ctx), source.storage, after, through)
-		// A follower that keeps up reads only new commits. After a gap, the source cannot supply the transaction after.
+		// Resume may read the last copied transaction again. Skip that in two cases: a follower that keeps up
+		// reads only new commits, and after a gap the source cannot read the last copied transaction.
 		if source == r.latest && (after == r.scan.through || r.damage.gap != nil) {
 			log = source.storage.Iterate(checksum.Salvaging(ctx), after+1, through)
 		}
@@ -158,8 +159,8 @@ func (r *logReader) replaceDamaged(ctx context.Context, source *session, damaged
 	return withBlobs(source.storage, meta, records)
 }
 
-// restOfGap returns the transaction that follows an unreadable one, if source would skip it. A search
-// does that when a bad sector ends in a tid.
+// restOfGap returns the transaction that follows an unreadable transaction, if source would skip it. The search
+// for a tid skips a transaction if a bad sector ends inside that transaction's tid.
 func (r *logReader) restOfGap(ctx context.Context, source *session, from, through TID) (*Transaction, error) {
 	failure := r.damage.gap
 	if failure == nil {
@@ -177,7 +178,8 @@ func (r *logReader) restOfGap(ctx context.Context, source *session, from, throug
 }
 
 // replaceUnreadable returns the archived version of the first transaction in a range that the only source
-// has failed to read, or nil if the archives show that there is none. It returns that failure if they cannot stand in.
+// has failed to read, or nil if the archives show that there is none. It returns failure itself if the archives cannot
+// replace the source.
 func (r *logReader) replaceUnreadable(ctx context.Context, source *session, from, through TID, failure error) (*Transaction, error) {
 	if !isUnreadable(failure) || len(r.StandIns(source)) > 0 {
 		return nil, failure
@@ -216,8 +218,8 @@ func (r *logReader) replaceUnreadable(ctx context.Context, source *session, from
 	return nil, nil
 }
 
-// heldRecords returns the archived records without those that a pack has removed from s. Its index still leads
-// to every record that was kept, or into the damage. At worst, old revisions of a kept object return.
+// heldRecords returns the archived records without those that a pack has removed from s. For every record that was
+// kept, the index of s still leads to the record or into the damage. At worst, old revisions of a kept object return.
 // ok is false if s contradicts the archive, which may have another history after a restore.
 func heldRecords(ctx context.Context, s Storage, archived []Record, packed bool) (held []Record, ok bool) {
 	for _, record := range archived {

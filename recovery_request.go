@@ -61,10 +61,10 @@ func (m *Mirror) requestRecovery(ctx context.Context, r recoverRequest, name str
 	}
 	for {
 		err := m.recoverBackend(ctx, r, b)
-		if err == nil || !b.hasLeft() || r.opts.Rollback { // a rollback was meant for that storage alone
+		if err == nil || !b.hasLeft() || r.opts.Rollback { // a rollback must not apply to a replacement storage
 			return err
 		}
-		if b = m.backendNamed(name); b == nil { // otherwise it was replaced, and the request is for the name
+		if b = m.backendNamed(name); b == nil { // otherwise b was replaced: repeat the request for the new backend
 			return err
 		}
 	}
@@ -140,7 +140,7 @@ func (b *backend) serve(r *recoverRequest, f *follower) error {
 		return err
 	}
 	if b.snapshot().state == StateSuspect {
-		// A new disk cannot be opened while the record lists b, as it does if the membership store had failed too.
+		// A new disk cannot be opened while the record lists b, which is the case if the membership store had failed too.
 		_ = b.settleSuspect(false) // the next step reports why b has to stay
 	}
 	if b.snapshot().state == StateSuspect {
@@ -189,8 +189,8 @@ func (b *backend) checkLostFile(ctx context.Context) error {
 	return nil
 }
 
-// confirm verifies that the in-sync backend b holds the expected log. If it does not, it leaves the
-// in-sync set, provided that enough others remain.
+// confirm verifies that the in-sync backend b holds the expected log. If its log differs, b leaves the
+// in-sync set, provided that enough other backends remain.
 func (b *backend) confirm(ctx context.Context) error {
 	m := b.m
 	if err := m.pipeline.lockResolved(ctx); err != nil {

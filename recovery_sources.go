@@ -1,7 +1,7 @@
 package raidstorage
 
-// A logReader reads the log for a copy of it: a resync, or the replication to a follower. This file decides which backend is
-// read, and which takes over when that fails. recovery_log.go reads the log of one source.
+// A logReader reads the source log during a resync, or during replication to a follower. This file decides which backend is
+// read, and which backend takes over if that source fails. recovery_log.go reads the log of one source.
 //
 // A copy may rotate among several sources, but only among those that were packed alike. Otherwise it could mix
 // histories: a record from a backend that still has it, followed by the log of one that has removed both the record
@@ -22,14 +22,14 @@ var (
 	// The target must be compared again with a new source.
 	errPackedDifferently = errors.New("the remaining backends were packed differently from the previous resync source")
 	// errOnlyOldBlobs means that only sources with MayHaveOldBlobs remain. The target must be compared again, which
-	// gives it that flag too.
+	// sets MayHaveOldBlobs for the target too.
 	errOnlyOldBlobs = errors.New("the remaining backends may have outdated blobs")
 )
 
 // packState is what the sources of one copy must have in common.
 type packState struct {
-	hasLastPack bool // the mirror's last pack succeeded on it
-	horizon     TID  // its last packed transaction
+	hasLastPack bool // the mirror's last pack succeeded on the source
+	horizon     TID  // the source's last packed transaction
 }
 
 // logReader reads the log for one target. It is not safe for concurrent use.
@@ -39,9 +39,9 @@ type logReader struct {
 
 	known   map[*session]packState
 	failed  map[*session]bool // excluded from further reads
-	avoided map[*session]bool // those of failed for which the copy has started over
+	avoided map[*session]bool // the failed sources that have already made the copy start over
 	chosen  *packState        // nil until the first source is chosen
-	// takesOldBlobs means that no source with verified blobs was left when the first was chosen.
+	// takesOldBlobs means that every usable source had MayHaveOldBlobs when the first source was chosen.
 	takesOldBlobs bool
 	turn          int
 
@@ -89,7 +89,7 @@ func (r *logReader) Discover(ctx context.Context) error {
 	return nil
 }
 
-// readHorizon returns the last packed transaction of s, or the recorded pack time if a bad sector hides it.
+// readHorizon returns the last packed transaction of s, or the recorded pack time if a bad sector hides that transaction.
 func (r *logReader) readHorizon(ctx context.Context, s *session) (TID, error) {
 	horizon, err := compare.PackHorizon(ctx, s.storage)
 	if r.IsUnreadableOnOnlySource(err) && !s.b.entry().Unpacked {
@@ -103,8 +103,8 @@ func (r *logReader) usable(s *session) bool {
 	return known && !r.failed[s]
 }
 
-// Next returns the next source to read from, rotating among those that were packed alike. The first call
-// prefers one that is not marked unpacked. It returns [errPackedDifferently] or [errOnlyOldBlobs] if no matching
+// Next returns the next source to read from, rotating among the sources that were packed alike. The first call
+// prefers a source that is not marked unpacked. It returns [errPackedDifferently] or [errOnlyOldBlobs] if no matching
 // source is left.
 func (r *logReader) Next() (*session, error) {
 	serving := r.serving()
@@ -164,7 +164,7 @@ func (r *logReader) verified(all []*session) []*session {
 // StartOver lets [logReader.Next] choose among all usable sources again. The target must then be compared again.
 func (r *logReader) StartOver() { r.chosen = nil }
 
-// All returns the sources among which [logReader.Next] rotates, which must have succeeded before.
+// All returns the sources among which [logReader.Next] rotates. Call it only after Next has succeeded.
 func (r *logReader) All() []*session {
 	all := slices.DeleteFunc(slices.Clone(r.eligible()), func(s *session) bool { return !r.usable(s) || r.known[s] != *r.chosen })
 	if r.isRanked() && len(all) > 1 {
@@ -195,7 +195,7 @@ func (r *logReader) AreUnpacked() bool { return r.chosen != nil && !r.chosen.has
 func (r *logReader) MayHaveOldBlobs() bool { return r.takesOldBlobs }
 
 // ShouldRotate reports whether to leave the source of [logReader.Log] for the next. A sole source is read continuously, which
-// saves it a seek per chunk. So is a near one, which saves the network a second copy of the log.
+// saves a seek per chunk. A source with Near set is also read continuously, so that the log does not cross the network again.
 func (r *logReader) ShouldRotate() bool {
 	if r.isRanked() {
 		return !slices.Contains(r.All(), r.latest)
@@ -215,9 +215,10 @@ func (r *logReader) ShouldRotate() bool {
 // Exclude stops the use of s as a source.
 func (r *logReader) Exclude(s *session) { r.failed[s] = true }
 
-// Suspect probes source after err, which may be its fault, so that a broken source is
+// Suspect probes source after an error that source may have caused, so that a broken source is
 // degraded and reopened. Without reads or commits, nothing else might notice, and every attempt
-// would fail in the same way. The caller must not hold the commit slot.
+// would fail in the same way. A source that has timed out is excluded instead, if another backend
+// serves. The caller must not hold the commit slot.
 func (r *logReader) Suspect(ctx context.Context, source *session, err error) {
 	switch {
 	case ctx.Err() != nil:
@@ -228,7 +229,7 @@ func (r *logReader) Suspect(ctx context.Context, source *session, err error) {
 	}
 }
 
-// Avoid excludes the source whose failure err is, and reports whether the copy can start over with another.
+// Avoid excludes the source that caused err, and reports whether the copy can start over with another source.
 func (r *logReader) Avoid(err error) bool {
 	for s := range r.known {
 		if r.avoided[s] || !s.replica.Caused(err) && !compare.Blames(err, s.Name()) {

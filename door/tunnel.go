@@ -17,14 +17,15 @@ const (
 	bufferBytes = 16 << 10
 )
 
-// tunnel relays the bytes of one client unchanged, and ends the connection without failing a finish.
+// tunnel relays the bytes of one client unchanged. It tracks the client's commits, so that it can wait with
+// a disconnect until no finish would fail.
 type tunnel struct {
 	client, server net.Conn
 	cancel         func() // makes relay call hangUp
 
 	mu         sync.Mutex
 	commits    commitTracker
-	delivering stake // the stake before the replies that are being written to the client
+	delivering stake // while replies are being written to the client: its stake before those replies
 	keep       stake // if not stakeNone, the tunnel takes no new vote, and closes when less is at stake
 	closed     bool
 }
@@ -118,8 +119,8 @@ func (t *tunnel) relayReplies(from *earlyInput) {
 	t.close()
 }
 
-// sendReplies relays data, and reports whether more may follow. A vote counts before the client can see
-// its reply, and a finish until its reply has been written.
+// sendReplies relays data, and reports whether more may follow. The client counts as voted from before
+// the reply to its vote is written until after the reply to its finish is written.
 func (t *tunnel) sendReplies(data, buf []byte) bool {
 	t.mu.Lock()
 	if t.closed {

@@ -9,10 +9,10 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/horizon"
 )
 
-// whyMissing finds out why the log of s, which ends at last, lacks transaction tid (rule E7). head
-// describes last, and earlier is from a time when the history contained tid.
+// whyMissing finds out why the log of s, which ends at last, lacks transaction tid (rule E7). head was filled by
+// the call of LastTID that returned last. earlier was filled by a call at a time when the history contained tid.
 //
-// If a pack has removed tid, the error is nil, and passed reports whether that pack has gone further.
+// If a pack has removed tid, the error is nil, and passed reports whether that pack went beyond tid.
 func whyMissing(ctx context.Context, s Storage, head, earlier *loadhint.Head, tid, last TID) (passed bool, err error) {
 	horizon, next, err := packedPart(ctx, s, last)
 	switch {
@@ -20,7 +20,7 @@ func whyMissing(ctx context.Context, s Storage, head, earlier *loadhint.Head, ti
 		return false, err
 	case max(horizon, TID(head.Packed)) > tid:
 		return true, nil
-	case next > horizon && next < tid: // a pack would have marked it
+	case next > horizon && next < tid: // an unpacked transaction precedes tid, so no pack has removed tid
 	case TID(head.Packed) == tid || earlier.Unbroken():
 		return false, nil
 	case horizon != 0:
@@ -30,8 +30,8 @@ func whyMissing(ctx context.Context, s Storage, head, earlier *loadhint.Head, ti
 	return false, &RolledBackError{Storage: s.Name(), TID: tid}
 }
 
-// checkHistory returns an error if a restore has removed transaction tid, which was the last one at head.
-// It reads nothing unless the storage has signaled a break.
+// checkHistory returns an error if a restore has removed transaction tid, which was the last tid when head was
+// filled. It reads nothing unless the storage has signaled since then that its history may have been replaced.
 func checkHistory(ctx context.Context, s Storage, head *loadhint.Head, tid TID) error {
 	if tid == 0 || !head.Broken() {
 		return nil

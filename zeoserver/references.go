@@ -17,11 +17,11 @@ import (
 // keeps its objects until its transaction ends, and ZODB checks only those that it changes.
 //
 // The protocol does not carry a transaction's snapshot. But a transaction that has read a revision from
-// after the removal began after it, and is not examined. Any other is refused if it refers to a missing
-// object that none of the revisions which it replaces referred to.
+// after the removal began after the removal, and is not examined. Any other transaction is refused if it adds
+// a reference to a missing object. A reference is not added if a revision that the transaction replaces had it too.
 //
-// The server cannot tell such a reference from a copy of one that has dangled for years. Before it refuses,
-// it therefore commits objects that the transaction has read again, unchanged. A retry reads those
+// The server cannot tell such a reference from the copy of a reference that has dangled for years. Before it refuses,
+// it therefore rewrites, unchanged, some objects that the transaction has read. A retry reads these new
 // revisions and passes, on any connection and at any leader, while every request from before the
 // removal is still refused, however similar it is.
 //
@@ -42,8 +42,9 @@ type referenceCheck struct {
 // removedReference is a reference to a removed object.
 type removedReference struct {
 	oid storage.OID
-	// renew holds the objects that the retry will read: the first that the transaction changes, and the
-	// first that it only checks, which is the tree if the changed bucket differs in each attempt.
+	// renew holds the objects that the retry will read: the first object that the transaction changes, and the
+	// first object that it only checks. The second is needed for a BTree: each attempt may change another bucket,
+	// but all attempts check the tree.
 	renew []storage.OID
 }
 
@@ -58,7 +59,7 @@ func (t *txn) refuse(ctx context.Context, ref *removedReference) error {
 	return &storage.ReadConflictError{OID: ref.oid}
 }
 
-// uncheckedRemovals returns the removals that t may have begun before, and has not been checked against.
+// uncheckedRemovals returns the removals that may have happened after t began, and against which t has not been checked.
 func (t *txn) uncheckedRemovals() (unchecked []*removals.Removal) {
 	remover, ok := t.c.store.health.(removals.Remover)
 	copies := t.meta.TID != 0                    // the client copies a log, or is a mirror
@@ -147,7 +148,7 @@ func (s *referenceSearch) addedReferences(ctx context.Context) (added map[storag
 	return added, err
 }
 
-// dropInherited removes from oids what the revision that o replaces refers to.
+// dropInherited deletes from oids the references that o inherits from the revision that it replaces.
 func (s *referenceSearch) dropInherited(ctx context.Context, o *op, oids map[storage.OID]bool) error {
 	if len(oids) == 0 || !isStore(o) || o.serial == 0 {
 		return nil
@@ -221,8 +222,8 @@ func isRenewable(record []byte) bool {
 	return err == nil && len(plain) > 0 && !pickleref.Opaque(plain) && !pickleref.IsBlob(plain)
 }
 
-// renew commits those objects of ref.renew again that have not changed since the removal, and waits until
-// their invalidation precedes the refusal.
+// renew rewrites, unchanged, the objects of ref.renew that have not changed since the removal. It then waits until
+// their invalidations are published, so that the client gets them before the refusal.
 func (t *txn) renew(ctx context.Context, ref *removedReference) error {
 	st := t.c.store
 	if err := st.publisher.awaitPending(ctx); err != nil {

@@ -5,9 +5,11 @@ import (
 	"sync/atomic"
 )
 
-// Head marks a call of LastTID on which a snapshot, a feed or a copy is based. A storage that does not
-// see commits by itself must then look for them. It may also describe the result in the Head, which
-// the caller reads only after the call has succeeded. A Head serves one call.
+// Head carries the optional inputs and results of one call of LastTID, in the context of that call.
+//
+// Its presence asks for an up-to-date tid, because a snapshot, a feed or a copy will be based on the result. A storage
+// that does not see commits by itself must then look for them. The storage may also describe the result in
+// the Head. The caller reads those fields only after the call has succeeded.
 type Head struct {
 	// Position is set by the caller to a tid that it has seen before, or is 0.
 	Position uint64
@@ -16,18 +18,18 @@ type Head struct {
 	Frozen bool
 	// Origin is the last tid of the database of which the storage is a delayed replica, or 0.
 	Origin uint64
-	// Packed is the last transaction that a pack is known to have reached, or 0. The log does not show
-	// that if the pack has removed the transaction.
+	// Packed is the last transaction that a pack is known to have reached, or 0. The log cannot show
+	// this tid if the pack has removed the transaction.
 	Packed uint64
 	// StillLast reports, without a request, that a server has announced no commit after tid. It may be nil.
 	StillLast func(tid uint64) bool
 
-	breaks *atomic.Uint64
-	seen   uint64
+	breaks *atomic.Uint64 // the storage's counter; nil unless the storage has called Watch
+	seen   uint64         // the value of breaks at that time
 	ctx    headContext
 }
 
-// headContext is a field of its Head, so that a view allocates nothing for it.
+// headContext is the context that carries a Head. It is a field of the Head, to save storage.View an allocation.
 type headContext struct {
 	context.Context
 	head *Head
@@ -58,9 +60,9 @@ func HeadOf(ctx context.Context) *Head {
 // its history may have been replaced, as by a truncation, another file or a new connection.
 func (h *Head) Watch(breaks *atomic.Uint64) { h.breaks, h.seen = breaks, breaks.Load() }
 
-// Broken reports whether the storage has signaled a break since the call.
+// Broken reports whether the storage has signaled, since the call of LastTID, that its history may have been replaced.
 func (h *Head) Broken() bool { return h.breaks != nil && h.breaks.Load() != h.seen }
 
-// Unbroken reports whether the storage is known to have continued its history since the call. It is
-// false, like Broken, for a storage that does not call Watch.
+// Unbroken reports whether the storage is known to have continued its history since the call of LastTID. It is not
+// the opposite of Broken: both are false for a storage that does not call Watch.
 func (h *Head) Unbroken() bool { return h.breaks != nil && !h.Broken() }

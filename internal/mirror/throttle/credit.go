@@ -72,7 +72,7 @@ func (c *creditController) Copies(name string, left int64) []*admission {
 	return c.release()
 }
 
-// Copied reports that a recovery has copied one transaction.
+// Copied reports that a recovery has copied one transaction, or a part of a byte copy, whose backlog is unknown.
 func (c *creditController) Copied(name string, bytes int64) []*admission {
 	if p := c.phase(name); p != nil {
 		p.copied += bytes

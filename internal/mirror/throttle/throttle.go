@@ -150,7 +150,8 @@ func (th *Throttle) Copies(name string, left, before int64) {
 	th.active.Store(true)
 }
 
-// Copied reports that a recovery has copied one transaction.
+// Copied reports that the named backend's recovery has copied bytes, which admits commits. A copy by records calls it
+// for each transaction, and a byte copy for each piece of the log and each read of a blob.
 func (th *Throttle) Copied(name string, bytes int64) {
 	th.mu.Lock()
 	defer th.mu.Unlock()
