@@ -230,7 +230,7 @@ func (r *recovery) recordUncopied(ctx context.Context, lacking []compare.BlobID)
 	if elsewhere == nil || ctx.Err() != nil {
 		return ctx.Err()
 	}
-	r.uncopied = true
+	r.hasUncopiedBlobs = true
 	m.verifier.AddPartialBlobs(elsewhere)
 	return m.ledger.setLost(ctx, func(old *verify.BlobList) *verify.BlobList { return old.Union(elsewhere) })
 }

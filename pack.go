@@ -204,7 +204,7 @@ const maxPackAttempts = 4
 func (r *packRun) reachCut(ctx context.Context, agreement *packAgreement) (*packPlan, *packCut, error) {
 	m := r.m
 	defer m.pipeline.noUndo.Store(false) // after the cut, the membership record blocks undos
-	undone := false
+	restartedForUndo := false
 	for attempt := 1; ; attempt++ {
 		plan := newPackPlan(ctx, r)
 		cut, err := attemptCut(ctx, plan, agreement)
@@ -217,7 +217,9 @@ func (r *packRun) reachCut(ctx context.Context, agreement *packAgreement) (*pack
 			return plan, nil, cmp.Or(m.faultLacking(ctx, mismatch.kept), error(mismatch))
 		}
 		m.cfg.Logger.Info("restarting pack", "tid", plan.through, "err", err)
-		if undone = undone || mismatch.retry; undone && attempt == maxPackAttempts-1 {
+		restartedForUndo = restartedForUndo || mismatch.retry
+		isNextAttemptLast := attempt == maxPackAttempts-1
+		if restartedForUndo && isNextAttemptLast {
 			if err := m.pipeline.lock(ctx); err != nil { // no undo may be between vote and finish
 				return plan, nil, err
 			}
@@ -235,12 +237,15 @@ func attemptCut(ctx context.Context, plan *packPlan, agreement *packAgreement) (
 	if err := plan.begin(ctx); err != nil {
 		return nil, err
 	}
-	finders, nothing, err := plan.eligibleFinders(ctx)
+	finders, nothingToPack, err := plan.eligibleFinders(ctx)
 	if err != nil {
 		return nil, err
 	}
-	if err := agreement.check(ctx, plan); nothing || err != nil { // even a pack with nothing to do removes the old files
+	if err := agreement.check(ctx, plan); err != nil { // even with nothing to pack, because the old files are then removed
 		return nil, err
+	}
+	if nothingToPack {
+		return nil, nil
 	}
 	if plan.req.needsGarbage() {
 		if finders, err = agreement.withoutLacking(finders); err != nil {

@@ -29,7 +29,7 @@ type packAgreement struct {
 	// lacking are the backends that lack an object in use, which other backends still have because they missed a pack.
 	// The lacking backends must not find the garbage, and are degraded after the pack (rule K4).
 	lacking []*session
-	lack    error // describes the last such difference
+	lackErr error // describes the last such difference
 }
 
 // check returns an error unless the backends of p agree on what stays.
@@ -40,7 +40,8 @@ func (a *packAgreement) check(ctx context.Context, p *packPlan) error {
 		*a = packAgreement{failures: a.failures}
 		p.status.note(func(pp *PackProgress) { pp.Reason = "differences between the backends" })
 		defer p.status.note(func(pp *PackProgress) { pp.Reason = "" })
-		if a.identical = a.haveEqualSums(ctx, p); !a.identical {
+		a.identical = a.haveEqualSums(ctx, p)
+		if !a.identical {
 			if err := a.compareObjects(ctx, p); err != nil {
 				return err
 			}
@@ -62,7 +63,7 @@ func (a *packAgreement) covers(sessions ...*session) bool {
 func (a *packAgreement) withoutLacking(finders []*session) ([]*session, error) {
 	complete := slices.DeleteFunc(slices.Clone(finders), func(s *session) bool { return slices.Contains(a.lacking, s) })
 	if len(complete) == 0 && len(finders) > 0 {
-		return nil, a.lack
+		return nil, a.lackErr
 	}
 	return complete, nil
 }
@@ -137,14 +138,17 @@ func (a *packAgreement) judge(ctx context.Context, p *packPlan, sessions []*sess
 			i = slices.Index(serials, slices.Min(serials))
 		}
 		e.Backend, e.Serial = sessions[i].Name(), serials[i]
-		if looksCollected := m.Missed || m.At < p.view.last && e.Serial == 0; looksCollected { // a verification would not report it
+		wasMissingAtPackTime := m.At < p.view.last && e.Serial == 0
+		looksCollected := m.Missed || wasMissingAtPackTime
+		if looksCollected { // a verification would not report it
 			e.Hint = missingObjectsHint
 		}
 		if !m.Missed {
 			p.m.scrubbing.scheduleEarly() // clients may read the wrong copy meanwhile
 			return e
 		}
-		a.lacking, a.lack = append(a.lacking, m.Behind...), e
+		a.lacking = append(a.lacking, m.Behind...)
+		a.lackErr = e
 	}
 	return nil
 }
@@ -188,7 +192,8 @@ func (c *packComparison) isEqual(s *session) bool {
 
 // compareAfterPack compares the backends' objects as of the cut. A recovery may interrupt it if all are native.
 func compareAfterPack(ctx context.Context, cut *packCut, agreement *packAgreement) *packComparison {
-	m, c := cut.m, &packComparison{lost: make(map[*session]error)}
+	m := cut.m
+	c := &packComparison{lost: make(map[*session]error)}
 	if cut.allNative() {
 		m.exclusion.UnpinPack()
 	}
@@ -292,7 +297,7 @@ func (c *packComparison) keepIntactInSync(ctx context.Context, sessions []*sessi
 // unpacked, so that reads and comparisons tolerate the difference, until the mirror is packed to
 // that time or later.
 func (c *packComparison) packedExternally(ctx context.Context, through TID) map[*session]bool {
-	alone := make(map[*session]bool)
+	external := make(map[*session]bool)
 	for s, lack := range c.lacks {
 		if native(s) { // no other process can open it
 			continue
@@ -301,12 +306,12 @@ func (c *packComparison) packedExternally(ctx context.Context, through TID) map[
 		if err != nil || horizon <= through {
 			continue
 		}
-		alone[s] = true
+		external[s] = true
 		lack.Hint = fmt.Sprintf("backend was packed to %v outside the mirror, and the mirror is now packed to %v: "+
 			"replace it with an empty storage and recover it, or, only if all backends may lose the history before that time, "+
 			"pack the mirror again to that time or later", horizon, through)
 	}
-	return alone
+	return external
 }
 
 // faultLacking degrades the backends that lack the kept objects, which prevent repeating an interrupted pack.

@@ -93,7 +93,8 @@ func recordCut(ctx context.Context, g *garbageSearch) (*packCut, error) {
 	// The pack time and the garbage were chosen for native backends, non-native backends or both. A backend of a kind
 	// that the plan does not cover may have rejoined since.
 	for _, s := range v.sessions {
-		if native(s) != g.hasNatives() && !g.isMixed() {
+		isPlannedKind := native(s) == g.hasNatives() || g.isMixed()
+		if !isPlannedKind {
 			return nil, &UnavailableError{Err: fmt.Errorf("backend %s rejoined during the pack; pack again", s.Name())}
 		}
 	}
@@ -240,10 +241,11 @@ func (c *packCut) end(ctx context.Context, found *packComparison) error {
 	var errs *multierror.Error
 	var packed []*session
 	for _, s := range c.sessions {
-		switch err := cmp.Or(c.results.failure(s), found.lost[s]); {
+		err := cmp.Or(c.results.failure(s), found.lost[s])
+		switch {
 		case err != nil:
 			errs = multi.Append(errs, err)
-		case c.earlier.StillMissedBy(s.Name(), c.through):
+		case c.earlier.StillMissedBy(s.Name(), c.through): // it stays marked unpacked for an earlier pack
 		case len(external) > 0: // after an external pack, any backend may differ from the rest
 		case found.isEqual(s) && !s.dead.Load():
 			packed = append(packed, s)

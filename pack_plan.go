@@ -52,8 +52,8 @@ func (m *Mirror) limitToBackup(ctx context.Context, opts PackOptions) (*packRequ
 	need := min(opts.Through, v.last)
 	// A ZEO server also removes the later blobs of an object that was unreachable at the pack time,
 	// and only a native backend can detect such an object. Without a native backend, no earlier time is safe.
-	unchecked := opts.GC && !slices.ContainsFunc(v.sessions, native)
-	if unchecked {
+	isUncheckedGC := opts.GC && !slices.ContainsFunc(v.sessions, native)
+	if isUncheckedGC {
 		need = v.last
 	}
 	archived, err := packtime.AwaitBackup(ctx, m.cfg.PackLimit, need, func() {
@@ -71,7 +71,7 @@ func (m *Mirror) limitToBackup(ctx context.Context, opts PackOptions) (*packRequ
 	if archived < need {
 		unfinished := m.unfinished()
 		mustFinishLaterPack := unfinished != nil && archived < unfinished.Through
-		if unchecked || opts.Decided || mustFinishLaterPack {
+		if isUncheckedGC || opts.Decided || mustFinishLaterPack {
 			return nil, packtime.BackupRefusal(fmt.Errorf("the backup has reached %v, but must reach %v", archived, need))
 		}
 		if m.hasNonNative(v) { // such a backend rounds the pack time up
@@ -144,14 +144,14 @@ func (p *packPlan) begin(ctx context.Context) error {
 	return m.refuseUnsearched(ctx)
 }
 
-// eligibleFinders returns the native backends that know what was reachable at the pack time. nothing reports
-// that all backends were already packed to a later time, so that there is nothing to do.
+// eligibleFinders returns the native backends that know what was reachable at the pack time. nothingToPack reports
+// that all backends were already packed to a later time.
 //
 // A backend that was packed to a later time can neither find the garbage nor predict what a non-native
 // backend would remove. If this applies to all native backends but not to all others, the pack is rejected.
 // The pack times are read from the logs, because the membership record does not know of packs made outside
 // the mirror.
-func (p *packPlan) eligibleFinders(ctx context.Context) (finders []*session, nothing bool, err error) {
+func (p *packPlan) eligibleFinders(ctx context.Context) (finders []*session, nothingToPack bool, err error) {
 	if p.req.Decided || !p.hasNatives() {
 		return p.natives, false, nil
 	}
@@ -173,7 +173,7 @@ func (p *packPlan) eligibleFinders(ctx context.Context) (finders []*session, not
 		switch {
 		case failed[s] != nil:
 			return nil, false, failed[s]
-		case later[s]:
+		case later[s]: // nothing to pack on this backend either
 		case !p.req.GC: // the backend reports itself that this is unsupported
 			return p.natives, false, nil
 		case p.through < min(p.req.Through, last): // only packMargin made the time too early
@@ -236,8 +236,8 @@ func (m *Mirror) anchorPack(ctx context.Context, req *packRequest) (*view, TID) 
 	if req.Decided || through == 0 || through == min(req.Through, v.last) {
 		return v, through
 	}
-	kept, err := writesRoot(ctx, m, v.last)
-	if kept && !m.hasNonNativeFollower() { // followers are always packed to before their last transaction
+	lastHasRoot, err := writesRoot(ctx, m, v.last)
+	if lastHasRoot && !m.hasNonNativeFollower() { // followers are always packed to before their last transaction
 		return v, min(req.Through, v.last)
 	}
 	var anchor TID
@@ -262,8 +262,11 @@ func writesRoot(ctx context.Context, s Storage, tid TID) (bool, error) {
 			return false, err
 		}
 		for r, err := range txn.Records {
-			if err != nil || r.OID == 0 {
-				return err == nil && r.Data != nil, err
+			if err != nil {
+				return false, err
+			}
+			if r.OID == 0 {
+				return r.Data != nil, nil
 			}
 		}
 	}

@@ -47,7 +47,8 @@ func (m *Mirror) estimatePack(ctx context.Context, opts PackOptions, preview *si
 	if len(able) == 0 { // they left since the check above
 		return PackEstimate{}, &UnavailableError{Need: 1}
 	}
-	if opts.Through = min(opts.Through, v.last); opts.Through == 0 {
+	opts.Through = min(opts.Through, v.last)
+	if opts.Through == 0 {
 		return PackEstimate{}, nil
 	}
 	able, err := compare.EligibleFinders(ctx, able, opts.Through, v.last)
@@ -203,8 +204,8 @@ func (m *Mirror) findOnOneBackend(ctx context.Context, through TID, decide func(
 	if err != nil {
 		return err
 	}
-	ctx, last := context.WithCancel(ctx)
-	defer last()
+	ctx, stopTrying := context.WithCancel(ctx)
+	defer stopTrying()
 	return compare.TryFinders(ctx, m.env(), able, func(ctx context.Context, s *session) error {
 		if err := s.checkKnownDamage(ctx); err != nil {
 			return err
@@ -219,7 +220,7 @@ func (m *Mirror) findOnOneBackend(ctx context.Context, through TID, decide func(
 		})
 		s.notePackError(ctx, err)
 		if decided {
-			last() // decide may run only once, so try no other backend
+			stopTrying() // decide may run only once, so try no other backend
 		}
 		return err
 	})

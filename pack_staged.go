@@ -112,7 +112,8 @@ func (st *packStaging) prepare(ctx context.Context) error {
 				st.staged[s] = staged
 			}
 		}
-		if keepsGarbage := st.req.needsGarbage() && len(opts.Garbage) > 0 && errtype.Is[*InvalidError](err); keepsGarbage && !st.isMixed() {
+		refusesGarbage := st.req.needsGarbage() && len(opts.Garbage) > 0 && errtype.Is[*InvalidError](err)
+		if refusesGarbage && !st.isMixed() {
 			return st.prepareWithoutGarbage(ctx, s, err)
 		}
 		if err != nil {
@@ -138,7 +139,7 @@ func (st *packStaging) prepare(ctx context.Context) error {
 func (st *packStaging) prepareWithoutGarbage(ctx context.Context, s *session, refusal error) error {
 	st.m.cfg.Logger.Warn("pack removes no garbage, because a backend refuses to", "backend", s.Name(), "err", refusal)
 	st.discard(ctx)
-	st.garbage.forgo()
+	st.garbage.disableGC()
 	return st.prepare(ctx)
 }
 
@@ -174,7 +175,8 @@ func haveRoomForAll(ctx context.Context, natives []*session) bool {
 		if err != nil || room.Data < 0 {
 			return false
 		}
-		needed, free = needed+room.Data, min(free, room.Free)
+		needed += room.Data
+		free = min(free, room.Free)
 	}
 	return needed < free
 }
@@ -190,11 +192,11 @@ func (st *packStaging) prepared() []*session {
 
 // cutAndSwitch sets st.cut and switches all backends, or returns either the garbage that was referenced
 // again or an error. It releases the commit slot before returning.
-func (st *packStaging) cutAndSwitch(ctx context.Context, first bool) (linked []OID, err error) {
+func (st *packStaging) cutAndSwitch(ctx context.Context, isFirstAttempt bool) (linked []OID, err error) {
 	g := st.garbage
 	// Update the search of the other storages only in the first attempt, or after an undo. They may keep committing
 	// uncertain references to equal oids, which would otherwise force a new preparation every time.
-	if first || g.othersLackUndo() {
+	if isFirstAttempt || g.othersLackUndo() {
 		if linked, err = g.reachedSince(ctx, (*siblings.Search).Update); len(linked) > 0 || err != nil {
 			return linked, err
 		}
@@ -255,7 +257,8 @@ func (st *packStaging) cutBy(ctx context.Context, s *session) (linked []OID, ref
 		if err == nil {
 			err = g.checkUndos()
 		}
-		if refused = err != nil; !refused {
+		refused = err != nil
+		if !refused {
 			err = mayDecide(m.view.Load(), s)
 		}
 		w.Arm() // commits are blocked now
@@ -297,7 +300,7 @@ func (st *packStaging) switchAll(ctx context.Context) error {
 	for _, s := range cut.sessions {
 		staged := st.staged[s]
 		switch {
-		case !native(s) || st.results.failure(s) != nil:
+		case !native(s) || st.results.failure(s) != nil: // nothing to switch
 		case staged == nil:
 			st.results.record(s, errors.New("backend rejoined during the pack and was not prepared"))
 		default:
@@ -355,7 +358,9 @@ func (st *packStaging) end(ctx context.Context, s *session) {
 		staged.EndLater(context.WithoutCancel(ctx), warn)
 		return
 	}
-	if err := staged.End(context.WithoutCancel(ctx)); err != nil && st.cut != nil && st.results.failure(s) == nil {
+	err := staged.End(context.WithoutCancel(ctx))
+	failsPack := err != nil && st.cut != nil && st.results.failure(s) == nil
+	if failsPack {
 		st.results.record(s, err)
 	} else {
 		warn(err)

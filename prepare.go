@@ -55,9 +55,14 @@ const (
 // copying, and neither the mirror nor a backend is in a pack that may remove objects.
 func (m *Mirror) CanPrepare() bool {
 	sessions := m.view.Load().sessions
-	return len(sessions) > m.commitQuorum() && // rule A5
-		!m.throttle.Active() && !m.packing.Load() &&
-		!slices.ContainsFunc(sessions, func(s *session) bool { return !s.reserves.Load() || s.replica.Packing() })
+	if canLoseBackend := len(sessions) > m.commitQuorum(); !canLoseBackend { // rule A5
+		return false
+	}
+	if isCopyingOrPacking := m.throttle.Active() || m.packing.Load(); isCopyingOrPacking {
+		return false
+	}
+	cannotReserve := func(s *session) bool { return !s.reserves.Load() || s.replica.Packing() }
+	return !slices.ContainsFunc(sessions, cannotReserve)
 }
 
 // Prepare implements [storage.PrepareTxn].
@@ -113,7 +118,9 @@ func (t *mirrorTxn) plan() *prepared.Txn {
 	size := int64(len(t.meta.User) + len(t.meta.Description) + len(t.meta.Extension) + (len(t.log.ops)+4)*storage.RecordOverhead)
 	size += t.log.memory
 	isLarge := size > maxPreparedBytes || t.log.file != nil
-	if isLarge || t.explicit || t.meta.Status != StatusNormal || len(t.log.ops) == 0 {
+	hasGivenTID := t.explicit
+	isEmpty := len(t.log.ops) == 0
+	if isLarge || hasGivenTID || t.meta.Status != StatusNormal || isEmpty {
 		return nil
 	}
 	plans := make([]storage.Plan, len(t.log.ops))
@@ -137,19 +144,21 @@ func (t *mirrorTxn) acceptsExtension(ctx context.Context) bool {
 // reserveAll is the [prepared.ReserveFunc] of the mirror. The caller holds the commit slot. reserveAll returns
 // an error only after a timeout, because an ordinary vote would wait for the same timeout again.
 func (m *Mirror) reserveAll(ctx context.Context, plans []storage.Plan, size int64) (all []storage.Reservation, ok bool, err error) {
-	before := m.pipeline.newest() // read before the view, because a flight advances the view before it ends
-	view, d := m.view.Load(), &m.inDoubt
+	newestFlight := m.pipeline.newest() // read before the view, because a flight advances the view before it ends
+	view := m.view.Load()
+	inDoubt := &m.inDoubt
 	last := view.last
-	if before != nil {
-		last = before.tid
+	if newestFlight != nil {
+		last = newestFlight.tid
 	}
 	// While transactions are in flight, only the oldest may call needsResolve.
-	isInDoubt := (before == nil && d.needsResolve()) || d.pending.Load() || d.foreign.Load()
-	isHalted := d.stopped.Load() != nil || d.blocked.load() != nil
+	isInDoubt := (newestFlight == nil && inDoubt.needsResolve()) || inDoubt.pending.Load() || inDoubt.foreign.Load()
+	isHalted := inDoubt.stopped.Load() != nil || inDoubt.blocked.load() != nil
 	if isInDoubt || isHalted {
 		return nil, false, nil
 	}
-	if isEmpty := view.last == 0; isEmpty || !m.covers(view) || !m.CanPrepare() {
+	isEmpty := view.last == 0
+	if isEmpty || !m.covers(view) || !m.CanPrepare() {
 		return nil, false, nil
 	}
 	m.pipeline.reserved = view.sessions
@@ -159,32 +168,37 @@ func (m *Mirror) reserveAll(ctx context.Context, plans []storage.Plan, size int6
 		}
 		return nil, false, nil
 	}
-	timeout, work := m.tunables().Timeouts.Vote, deadline.Allowance(len(plans), 0)
-	r := guard.NewRound(ctx, view.sessions, func(ctx context.Context, _ int, d guard.Direct) (storage.Reservation, error) {
+	timeout := m.tunables().Timeouts.Vote
+	workTime := deadline.Allowance(len(plans), 0)
+	round := guard.NewRound(ctx, view.sessions, func(ctx context.Context, _ int, d guard.Direct) (storage.Reservation, error) {
 		return d.Storage().(storage.Reserver).Reserve(ctx, d.Storage(), plans, size)
 	}, func(late storage.Reservation, _ guard.Direct) { late.Release() })
-	r.Grace, r.Need = silenceOf(timeout)+work, m.tunables().WriteQuorum
-	late := ballot{m: m}
-	for _, r := range runRound(ctx, m, "vote", r, timeout+work) {
+	round.Grace = silenceOf(timeout) + workTime
+	round.Need = m.tunables().WriteQuorum
+	timedOut := ballot{m: m}
+	for _, result := range runRound(ctx, m, "vote", round, timeout+workTime) {
 		switch {
-		case r.Err == nil:
-			all = append(all, r.Value)
-		case errors.Is(r.Err, errors.ErrUnsupported):
-			r.Member.reserves.Store(false)
-		case ctx.Err() == nil && isTimeout(r.Err):
-			late.failed, late.errs = append(late.failed, r.Member), multi.Append(late.errs, r.Err)
+		case result.Err == nil:
+			all = append(all, result.Value)
+		case errors.Is(result.Err, errors.ErrUnsupported):
+			result.Member.reserves.Store(false)
+		case ctx.Err() == nil && isTimeout(result.Err):
+			timedOut.failed = append(timedOut.failed, result.Member)
+			timedOut.errs = multi.Append(timedOut.errs, result.Err)
 		}
 	}
-	if len(late.failed) == len(view.sessions) {
-		late.faultHanging()
-		return nil, false, &UnavailableError{Need: m.tunables().WriteQuorum, Err: late.errs.ErrorOrNil()}
+	if len(timedOut.failed) == len(view.sessions) {
+		timedOut.faultHanging()
+		return nil, false, &UnavailableError{Need: m.tunables().WriteQuorum, Err: timedOut.errs.ErrorOrNil()}
 	}
-	late.faultFailed()
-	if len(all) < len(view.sessions) || slices.ContainsFunc(all, func(r storage.Reservation) bool { return r.Last != last }) {
+	timedOut.faultFailed()
+	endsElsewhere := func(r storage.Reservation) bool { return r.Last != last }
+	if len(all) < len(view.sessions) || slices.ContainsFunc(all, endsElsewhere) {
 		return all, false, nil
 	}
 	// A transaction in flight, or a read, may have found a fault meanwhile.
-	return all, !d.pending.Load() && slices.Equal(m.view.Load().sessions, view.sessions), nil
+	isStillValid := !inDoubt.pending.Load() && slices.Equal(m.view.Load().sessions, view.sessions)
+	return all, isStillValid, nil
 }
 
 // suspects returns the sessions on which t was prepared and that the membership record still lists, but that

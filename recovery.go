@@ -54,10 +54,10 @@ type recovery struct {
 	sources *logReader
 
 	// What earlier attempts have learned:
-	overruled bool // a forced start has discarded the target's log
-	uncopied  bool // the target lacks blobs that it cannot receive
-	refill    refillState
-	unproven  unprovenData
+	overruled        bool // a forced start has discarded the target's log
+	hasUncopiedBlobs bool // the target lacks blobs that it cannot receive
+	refill           refillState
+	unproven         unprovenData
 }
 
 // refillState tracks the full resync of a target, which a recovery requests at most once.
@@ -128,7 +128,9 @@ func (b *backend) recover(ctx context.Context, opts RecoverOptions, as joinMode,
 	if r.confirmed() {
 		err = nil
 	}
-	if diverged := errtype.Is[*DivergedError](err); diverged || err != nil && copied.from != nil {
+	diverged := errtype.Is[*DivergedError](err)
+	failedAfterComparison := err != nil && copied.from != nil
+	if diverged || failedAfterComparison {
 		s.recordLogEnd(ctx, diverged)
 	}
 	b.endRecovery(err)
@@ -170,7 +172,10 @@ func (b *backend) fillSuccessor(
 	copied, err := r.run(ctx)
 	if err != nil {
 		// Unless the successor still lacks blobs, do not compare it again: only this process writes to it.
-		earlier.compared = earlier.compared || copied.last != 0 && len(copied.from.LostBlobs) == 0 && !r.uncopied
+		if !earlier.compared && copied.last != 0 {
+			lacksBlobs := len(copied.from.LostBlobs) > 0 || r.hasUncopiedBlobs
+			earlier.compared = !lacksBlobs
+		}
 		earlier.unproven = unprovenData{unverified: r.unproven.unverified, marked: r.unproven.marked}
 	}
 	return err
@@ -237,7 +242,8 @@ func (r *recovery) attempt(ctx context.Context, c *copier) error {
 		n, err := c.catchUp(ctx)
 		joined := false
 		switch {
-		case err != nil, n > limits.JoinLag:
+		case err != nil: // returned below
+		case n > limits.JoinLag: // still too far behind, so catch up again
 		case j.mustAlign():
 			j.aligned, err = c.align(ctx)
 		default:
@@ -417,29 +423,25 @@ func (j *joiner) join(ctx context.Context, wasWritten bool) (joined bool, err er
 	if err := m.pipeline.lockResolved(ctx); err != nil {
 		return false, err
 	}
-	free := sync.OnceFunc(m.pipeline.unlock)
-	defer free()
+	releaseSlot := sync.OnceFunc(m.pipeline.unlock)
+	defer releaseSlot()
 	last := m.view.Load().last
 	source, err := j.sources.Next()
 	if err != nil {
 		return false, err
 	}
-	left, err := onWorker(ctx, m, "count", source, func(ctx context.Context) (left int, err error) {
-		for _, err := range source.storage.Iterate(loadhint.HeadersOnly(ctx), j.last+1, last) {
-			if left++; err != nil || left > limits.JoinLag {
-				return left, err
-			}
-		}
-		return left, nil
-	})
-	if err != nil || left > limits.JoinLag {
+	backlog, err := j.countBacklog(ctx, source, last)
+	if err != nil {
 		return false, err
+	}
+	if backlog > limits.JoinLag {
+		return false, nil
 	}
 	j.progress(true, func(p *RecoveryProgress) { p.Phase, p.Target = PhaseJoin, last })
-	if err := j.announceHeld(ctx, last); err != nil {
+	if err := j.recordIntentLocked(ctx, last); err != nil {
 		return false, err
 	}
-	if inTime, err := j.copyLast(ctx, last, free); err != nil || !inTime {
+	if inTime, err := j.copyLast(ctx, last, releaseSlot); err != nil || !inTime {
 		return false, err
 	}
 	if j.mustCount() {
@@ -466,6 +468,19 @@ func (j *joiner) join(ctx context.Context, wasWritten bool) (joined bool, err er
 	return true, nil
 }
 
+// countBacklog counts the transactions up to last that the target lacks. It stops as soon as they exceed limits.JoinLag.
+func (j *joiner) countBacklog(ctx context.Context, source *session, last TID) (int, error) {
+	return onWorker(ctx, j.m, "count", source, func(ctx context.Context) (backlog int, err error) {
+		for _, err := range source.storage.Iterate(loadhint.HeadersOnly(ctx), j.last+1, last) {
+			backlog++
+			if err != nil || backlog > limits.JoinLag {
+				return backlog, err
+			}
+		}
+		return backlog, nil
+	})
+}
+
 // probeTarget votes on an empty transaction. If there was nothing to copy, the join would otherwise be the first to write
 // to the target, and would hold up commits while that hangs.
 func (j *joiner) probeTarget(ctx context.Context) error {
@@ -487,14 +502,14 @@ func (j *joiner) probeTarget(ctx context.Context) error {
 const minJoinCopyTime = time.Second
 
 // copyLast copies the log through last. If that blocks commits for too long, as a large blob can,
-// it calls free to release the commit slot, completes the copy and returns false.
-func (j *joiner) copyLast(ctx context.Context, last TID, free func()) (inTime bool, err error) {
-	timer := time.AfterFunc(max(j.m.cfg.CatchUp.MaxDelay, minJoinCopyTime), free)
+// it calls releaseSlot, completes the copy and returns false.
+func (j *joiner) copyLast(ctx context.Context, last TID, releaseSlot func()) (inTime bool, err error) {
+	timer := time.AfterFunc(max(j.m.cfg.CatchUp.MaxDelay, minJoinCopyTime), releaseSlot)
 	_, err = writeOnWorker(ctx, j.m, "join", j.target, func(ctx context.Context, target guard.Direct) (int, error) {
 		return j.copyThrough(ctx, target, last, j.m.tunables().Timeouts.Vote)
 	})
 	inTime = timer.Stop()
-	j.late = j.late || !inTime
+	j.joinTimedOut = j.joinTimedOut || !inTime
 	return inTime, err
 }
 
@@ -558,7 +573,8 @@ func (j *joiner) sameEnd(ctx context.Context, source *session, a arrival) error 
 	if last <= max(a.horizon, j.from.SourceHorizon, j.m.membership().PackHorizon) {
 		want = nil // a pack may have removed records of this transaction, which was compared earlier
 	}
-	if differs := want != nil && tails[0].digest != *want; differs || tails[0].last != last {
+	differs := want != nil && tails[0].digest != *want
+	if differs || tails[0].last != last {
 		return fmt.Errorf("resync target ends at %v, but the other backends end at %v", tails[0].last, last)
 	}
 	j.m.oids.Raise(tails[0].oid) // rule C9
@@ -578,11 +594,13 @@ type arrival struct {
 func (j *joiner) arrival(last TID) arrival {
 	a := arrival{target: j.target, last: last, horizon: j.from.TargetHorizon, unprovenData: j.unproven}
 	if j.aligned != nil {
-		a.horizon, a.unpacked, a.collected = j.aligned.Horizon, j.aligned.Keeps, j.aligned.Collected
+		a.horizon = j.aligned.Horizon
+		a.unpacked = j.aligned.Keeps
+		a.collected = j.aligned.Collected
 	}
 	// A target that has missed the pack stays marked unpacked if its sources have missed the pack too.
 	missedPack := j.from.Empty || j.entry().Unpacked
-	a.unpacked = a.unpacked || missedPack && j.sources.AreUnpacked()
+	a.unpacked = a.unpacked || (missedPack && j.sources.AreUnpacked())
 	return a
 }
 
@@ -604,11 +622,13 @@ func (r *recovery) enter(ctx context.Context, a arrival) error {
 	if err := r.mayEnter(); err != nil {
 		return err
 	}
-	m, name, roles := r.m, r.b.cfg.Name, r.roles()
-	reason, update := name+" recovered", m.ledger.update
-	if o := r.as.instead; o != nil {
-		reason = fmt.Sprintf("%s replaces %s", name, o.cfg.Name)
+	m, name := r.m, r.b.cfg.Name
+	roles := r.roles()
+	reason := name + " recovered"
+	if replaced := r.as.instead; replaced != nil {
+		reason = fmt.Sprintf("%s replaces %s", name, replaced.cfg.Name)
 	}
+	update := m.ledger.update
 	if len(roles) > 0 {
 		update = m.ledger.updateOrRevert
 	}
@@ -632,7 +652,8 @@ func (r *recovery) mayEnter() error {
 	if err := r.stillNeeded(); err != nil {
 		return err
 	}
-	switch snap := r.b.snapshot(); {
+	snap := r.b.snapshot()
+	switch {
 	case !r.as.promotes && snap.role.Actual != RoleFull: // it has been demoted meanwhile
 		return fmt.Errorf("%s is now %v: %w", snap.name, snap.role.Actual, context.Canceled)
 	case snap.state != StateRecovering: // an operator disabled it meanwhile
@@ -649,8 +670,8 @@ func (r *recovery) roles() map[*backend]MemberRole {
 		return nil
 	}
 	roles := map[*backend]MemberRole{r.b: {Configured: r.b.snapshot().role.Configured, Actual: RoleFull}}
-	if o := r.as.instead; o != nil {
-		roles[o] = MemberRole{Configured: o.snapshot().role.Configured, Actual: RoleSpare}
+	if replaced := r.as.instead; replaced != nil {
+		roles[replaced] = MemberRole{Configured: replaced.snapshot().role.Configured, Actual: RoleSpare}
 	}
 	return roles
 }

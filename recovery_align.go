@@ -97,7 +97,7 @@ func (a *alignment) Compare(ctx context.Context) (s surplus, err error) {
 	defer survey.Close()
 	err = survey.Walk(ctx, both, 0, func(row compare.Row) error {
 		oid := row.OID
-		var serials []TID
+		var serials []TID // on the target and on the source; nil if the row shows equal serials
 		var err error
 		if !row.SameSerials() {
 			serials, err = compare.SerialsOf(ctx, both, row, a.Last+1)
@@ -108,14 +108,15 @@ func (a *alignment) Compare(ctx context.Context) (s surplus, err error) {
 		case serials == nil && !row.Same() && !a.IsProvenDamage(ctx, both, row.Objects[0].TID):
 			return objectDiffers(oid, []TID{row.Objects[0].TID, row.Objects[1].TID})
 		case serials == nil || serials[0] == serials[1]:
-			came, err := a.cameBack(ctx, row)
-			if came {
+			storedAgain, err := a.wasStoredAgain(ctx, row)
+			if storedAgain {
 				s.garbage = append(s.garbage, oid)
 			}
 			return err
-		case serials[1] == 0 && serials[0] <= a.Horizon:
-			s.garbage, s.gone = append(s.garbage, oid), append(s.gone, oid)
-		case serials[0] == 0 && serials[1] <= a.TargetHorizon:
+		case serials[1] == 0 && serials[0] <= a.Horizon: // only the target has the object, from before the pack time
+			s.garbage = append(s.garbage, oid)
+			s.gone = append(s.gone, oid)
+		case serials[0] == 0 && serials[1] <= a.TargetHorizon: // only the source has it, from before the target's pack
 			lacks = append(lacks, oid)
 		default:
 			return objectDiffers(oid, serials)
@@ -123,16 +124,16 @@ func (a *alignment) Compare(ctx context.Context) (s surplus, err error) {
 		return nil
 	})
 	if err == nil {
-		err = a.mayLack(ctx, lacks)
+		err = a.checkMayLack(ctx, lacks)
 	}
 	s.collected = len(lacks) > 0
 	return s, err
 }
 
-// cameBack reports whether the source has removed an object in a pack, and has stored it again since: both have
+// wasStoredAgain reports whether the source has removed an object in a pack, and has stored it again since: both have
 // the same current record, but as of the horizon only the target has the object. That is an error for a
 // non-native target, which cannot remove the old revisions.
-func (a *alignment) cameBack(ctx context.Context, row compare.Row) (bool, error) {
+func (a *alignment) wasStoredAgain(ctx context.Context, row compare.Row) (bool, error) {
 	current, theirs := row.Objects[0], row.Objects[1]
 	writtenSince := current != nil && current.TID > a.Horizon
 	existedOnSource := theirs != nil && theirs.Then == inventory.Present
@@ -140,8 +141,12 @@ func (a *alignment) cameBack(ctx context.Context, row compare.Row) (bool, error)
 		return false, nil
 	}
 	serials, err := compare.SerialsAt(ctx, a.both(), current.OID, a.Horizon+1)
-	if err != nil || serials[0] == 0 || serials[1] != 0 {
+	if err != nil {
 		return false, err
+	}
+	existedOnlyOnTarget := serials[0] != 0 && serials[1] == 0
+	if !existedOnlyOnTarget {
+		return false, nil
 	}
 	if !a.Native {
 		return false, &alignError{Cause: causeStoredAgain, OID: current.OID, Count: 1, Serial: serials[0]}
@@ -149,10 +154,10 @@ func (a *alignment) cameBack(ctx context.Context, row compare.Row) (bool, error)
 	return true, nil
 }
 
-// mayLack checks that the target can do without the objects in lacks, which only the source has. It returns
+// checkMayLack checks that the target can do without the objects in lacks, which only the source has. It returns
 // an error if one of them may be in use, or if the mirror's last pack succeeded on the target but failed on the
 // sources. That pack must then be repeated.
-func (a *alignment) mayLack(ctx context.Context, lacks []OID) (err error) {
+func (a *alignment) checkMayLack(ctx context.Context, lacks []OID) (err error) {
 	used := lacks
 	if !a.SourceUnpacked || a.TargetUnpacked {
 		used, err = compare.InUse(ctx, a.Env, a.Target, a.Serving(), lacks, a.TargetHorizon, func(*Record) error { return nil })
@@ -160,11 +165,11 @@ func (a *alignment) mayLack(ctx context.Context, lacks []OID) (err error) {
 	if err != nil || len(used) == 0 {
 		return err
 	}
-	return a.inUse(ctx, used, causeUnknown)
+	return a.inUseError(ctx, used, causeUnknown)
 }
 
-// inUse returns the error for objects that only one side has.
-func (a *alignment) inUse(ctx context.Context, used []OID, cause alignCause) error {
+// inUseError returns the error for objects that only one side has.
+func (a *alignment) inUseError(ctx context.Context, used []OID, cause alignCause) error {
 	serials, err := compare.SerialsAt(ctx, a.both(), used[0], a.Last+1)
 	if err != nil {
 		return err
@@ -181,7 +186,8 @@ func (a *alignment) Pack(ctx context.Context, s surplus) (r alignedTarget, err e
 	if a.Native && !a.SourceUnpacked { // otherwise the source may lack what another backend still has
 		if r.Keeps, err = a.mustKeep(ctx, s); err != nil {
 			return r, err
-		} else if !r.Keeps {
+		}
+		if !r.Keeps {
 			garbage = s.garbage
 		}
 	}
@@ -232,7 +238,7 @@ func (a *alignment) mustKeep(ctx context.Context, s surplus) (bool, error) {
 	if !needed {
 		return false, err
 	}
-	return false, a.inUse(ctx, used, causeLostBySource)
+	return false, a.inUseError(ctx, used, causeLostBySource)
 }
 
 func (a *alignment) packTarget(ctx context.Context, through TID, garbage []OID) error {

@@ -243,7 +243,8 @@ func (r *confirmation) reread(ctx context.Context, c *unconfirmedCopy) error {
 // settle makes the targets and then the source count as compared, after the second read has agreed with all copies.
 func (r *confirmation) settle(ctx context.Context) error {
 	for _, s := range r.m.view.Load().sessions {
-		if s != r.source && !slices.ContainsFunc(r.copies, func(c *unconfirmedCopy) bool { return c.target == s && c.whole }) {
+		isWholeCopyTo := func(c *unconfirmedCopy) bool { return c.target == s && c.whole }
+		if s != r.source && !slices.ContainsFunc(r.copies, isWholeCopyTo) {
 			return fmt.Errorf("backend %s is not a complete byte copy", s.Name())
 		}
 	}

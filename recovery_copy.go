@@ -30,10 +30,10 @@ type copier struct {
 	last   TID                         // the end of the target's log
 	writer guard.Held[*logcopy.Writer] // none until the first copy by records
 
-	unconfirmed *unconfirmedCopy // nil unless bytes without sums were copied
-	late        bool             // an attempt to join took too long
-	lastEvent   time.Time        // when the latest progress event was emitted
-	clients     clientActivity
+	unconfirmed  *unconfirmedCopy // nil unless bytes without sums were copied
+	joinTimedOut bool             // an attempt to join took too long
+	lastEvent    time.Time        // when the latest progress event was emitted
+	clients      clientActivity
 }
 
 func (c *copier) startAt(fork compare.Fork) { c.from, c.last = &fork, fork.Last }
@@ -54,6 +54,9 @@ const (
 // resyncStalled is the hint for an abandoned copy.
 const resyncStalled = "the resync makes no progress"
 
+// unknownBacklog tells the throttle that the number of transactions left to copy is not known.
+const unknownBacklog = -1
+
 // catchUp copies the log up to its current end, and returns the number of transactions.
 func (c *copier) catchUp(ctx context.Context) (int, error) {
 	if err := c.sources.Discover(ctx); err != nil {
@@ -61,12 +64,12 @@ func (c *copier) catchUp(ctx context.Context) (int, error) {
 	}
 	committed := c.m.committed.Load()
 	through := c.m.view.Load().last
-	left := c.count(ctx, through)
-	if c.late {
-		left = -1 // even the last few transactions took too long, so throttle commits however small the backlog is
+	backlog := c.count(ctx, through)
+	if c.joinTimedOut {
+		backlog = unknownBacklog // even the last few transactions took too long, so throttle commits however small the backlog is
 	}
-	c.m.throttle.Copies(c.b.cfg.Name, left, committed)
-	if err := c.announce(ctx, through); err != nil {
+	c.m.throttle.Copies(c.b.cfg.Name, backlog, committed)
+	if err := c.recordIntent(ctx, through); err != nil {
 		return 0, err
 	}
 	return c.copyDetached(ctx, through)
@@ -117,9 +120,10 @@ func (s *session) measure(ctx context.Context, from, through TID) (size logSize,
 	return size, true
 }
 
-// announce is like announceHeld, but acquires the commit slot if there is anything to record.
-func (c *copier) announce(ctx context.Context, through TID) error {
-	if last, blobs := c.unannounced(through); !last && !blobs && !c.refills(c.last) {
+// recordIntent is like recordIntentLocked, but acquires the commit slot if there is anything to record.
+func (c *copier) recordIntent(ctx context.Context, through TID) error {
+	mustRaiseEnd, mustMarkBlobs := c.unrecordedIntent(through)
+	if !mustRaiseEnd && !mustMarkBlobs && !c.targetHasShrunk(c.last) {
 		return nil
 	}
 	if err := c.m.checkStoreWritable(ctx); err != nil {
@@ -129,45 +133,48 @@ func (c *copier) announce(ctx context.Context, through TID) error {
 		return err
 	}
 	defer c.m.pipeline.unlock()
-	return c.announceHeld(ctx, through)
+	return c.recordIntentLocked(ctx, through)
 }
 
-// announceHeld records in advance that the target receives the log up to through, and blobs in its
+// recordIntentLocked records in advance that the target receives the log up to through, and blobs in its
 // current blob directory. If the copy is interrupted and the sources are packed, the copied transactions
 // are then not mistaken for those of another writer (rule V11). Nor is the partly filled blob directory
 // mistaken for a complete directory (rule S12). The caller holds the commit slot.
-func (c *copier) announceHeld(ctx context.Context, through TID) error {
-	last, blobs := c.unannounced(through)
-	if !last && !blobs && !c.refills(c.last) {
+func (c *copier) recordIntentLocked(ctx context.Context, through TID) error {
+	mustRaiseEnd, mustMarkBlobs := c.unrecordedIntent(through)
+	if !mustRaiseEnd && !mustMarkBlobs && !c.targetHasShrunk(c.last) {
 		return nil
 	}
 	name := c.b.cfg.Name
 	return c.m.ledger.update(ctx, "copying missing data to "+name, func(next *membership) {
 		e := next.Backends.Edit(name)
-		if c.refills(c.last) {
+		if c.targetHasShrunk(c.last) {
 			e.Reached = 0
 		}
-		if last {
+		if mustRaiseEnd {
 			e.RaiseLeft(through)
 		}
-		if blobs {
+		if mustMarkBlobs {
 			e.BlobPlace = roster.PartialBlobs
 		}
 	})
 }
 
-// unannounced reports which parts of the announcement the record still lacks.
-func (c *copier) unannounced(through TID) (last, blobs bool) {
+// unrecordedIntent reports what the membership record must still be told before a copy up to through: a higher bound
+// for the end of the target's log, and that its blobs are partial.
+func (c *copier) unrecordedIntent(through TID) (mustRaiseEnd, mustMarkBlobs bool) {
 	e := c.entry()
 	hasMoved := e.BlobPlace != "" && e.BlobPlace != roster.PartialBlobs && e.LacksBlobs(c.b.snapshot().blobs)
 	isUnknownHost := e.BlobPlace == "" && !c.isSuccessor() && c.target.remote != nil && c.target.blobs.ID != ""
 	isUnfilled := c.from.Empty || c.target.blobs.Missed
-	return e.HasLeft && max(e.Left, c.last) < through, hasMoved || isUnknownHost && isUnfilled
+	mustRaiseEnd = e.HasLeft && max(e.Left, c.last) < through
+	mustMarkBlobs = hasMoved || (isUnknownHost && isUnfilled)
+	return mustRaiseEnd, mustMarkBlobs
 }
 
-// refills reports whether the membership record shows that the target, which ends at last, once had a longer log.
+// targetHasShrunk reports whether the membership record shows that the target, which ends at last, once had a longer log.
 // Entry.Reached must then be erased before copying, or an interrupted recovery would look like a restored backup.
-func (r *recovery) refills(last TID) bool { return last < r.entry().Reached }
+func (r *recovery) targetHasShrunk(last TID) bool { return last < r.entry().Reached }
 
 // copyDetached is copyThrough for a caller that does not hold the commit slot. A write to a disk that
 // hangs ignores its deadline, so the copy is abandoned if it stops making progress. Otherwise the
@@ -183,7 +190,7 @@ func (c *copier) copyDetached(ctx context.Context, through TID) (int, error) {
 // copyThrough copies the transactions after c.last up to through, and returns their number. If a
 // source fails, another takes over. A Flusher may defer its fsyncs during the copy, but on success
 // everything is durable, because the record must not list a target that could lose it (rule V4).
-func (c *copier) copyThrough(ctx context.Context, target guard.Direct, through TID, each time.Duration) (n int, err error) {
+func (c *copier) copyThrough(ctx context.Context, target guard.Direct, through TID, txnTimeout time.Duration) (n int, err error) {
 	if err := c.restoreBlobs(ctx, c.from); err != nil {
 		return n, err
 	}
@@ -200,7 +207,7 @@ func (c *copier) copyThrough(ctx context.Context, target guard.Direct, through T
 		c.m.ledger.addLost(lost)
 		c.b.raiseLastTID(c.last) // so that a later comparison knows that these transactions came from the mirror
 		if err != nil && (writer.Streams() || writer.Batches()) {
-			_ = deadline.Do(ctx, copyPolicy(each), writer.Wait) // the end of the target's log may be examined next
+			_ = deadline.Do(ctx, copyPolicy(txnTimeout), writer.Wait) // the end of the target's log may be examined next
 		}
 	}()
 	for c.last < through {
@@ -208,25 +215,26 @@ func (c *copier) copyThrough(ctx context.Context, target guard.Direct, through T
 		if err != nil {
 			return n, err
 		}
-		before := n
-		err = c.copyChunk(ctx, writer, source, through, each, &n, lost)
-		switch failed, ok := errors.AsType[*iterationError](err); {
-		case ok && ctx.Err() == nil:
+		copiedBefore := n
+		err = c.copyChunk(ctx, writer, source, through, txnTimeout, &n, lost)
+		sourceErr, isSourceErr := errors.AsType[*iterationError](err)
+		switch {
+		case isSourceErr && ctx.Err() == nil:
 			v := c.m.view.Load()
-			if err := c.m.sourceFailed(ctx, &v, failed); err != nil {
+			if err := c.m.sourceFailed(ctx, &v, sourceErr); err != nil {
 				return n, err
 			}
 			c.sources.Exclude(source)
 		case err != nil:
 			return n, err
-		case n == before:
+		case n == copiedBefore:
 			return n, fmt.Errorf("the log of %s ends before %v", source.b.cfg.Name, through)
 		}
 	}
-	if err := deadline.Do(ctx, copyPolicy(each), writer.Wait); err != nil {
+	if err := deadline.Do(ctx, copyPolicy(txnTimeout), writer.Wait); err != nil {
 		return n, err
 	}
-	return n, deadline.Do(ctx, deadline.Policy{Timeout: each}, writer.Flush)
+	return n, deadline.Do(ctx, deadline.Policy{Timeout: txnTimeout}, writer.Flush)
 }
 
 // copyPolicy returns the policy for copying one transaction, whose size is not known in advance.
@@ -234,11 +242,12 @@ func copyPolicy(timeout time.Duration) deadline.Policy {
 	return deadline.Policy{Timeout: timeout, SinceProgress: true, Hint: "vote-timeout, without progress"}
 }
 
-// copyChunk copies up to a chunk from one source.
+// copyChunk copies up to a chunk from one source, and adds the number of transactions to copied.
 func (c *copier) copyChunk(
-	ctx context.Context, writer *logcopy.Writer, source *session, through TID, each time.Duration, n *int, lost *verify.BlobList,
+	ctx context.Context, writer *logcopy.Writer, source *session, through TID,
+	txnTimeout time.Duration, copied *int, lost *verify.BlobList,
 ) error {
-	appends := deadline.NewSeries(ctx, copyPolicy(each))
+	appends := deadline.NewSeries(ctx, copyPolicy(txnTimeout))
 	defer appends.Stop()
 	var bytes int64
 	for txn, err := range c.sources.Log(ctx, source, c.last, through) {
@@ -248,8 +257,8 @@ func (c *copier) copyChunk(
 		if err := c.copyOne(ctx, writer, source, txn, appends, &bytes, lost); err != nil {
 			return err
 		}
-		*n++
-		if *n%chunkTransactions != 0 && bytes <= chunkBytes {
+		*copied++
+		if *copied%chunkTransactions != 0 && bytes <= chunkBytes {
 			continue
 		}
 		if err := c.stillNeeded(); err != nil {
@@ -272,7 +281,8 @@ func (c *copier) copyOne(
 ) error {
 	var size int64
 	var sourceErr error
-	counted, noteLost := *txn, func(id compare.BlobID) { lost.Append(id) }
+	noteLost := func(id compare.BlobID) { lost.Append(id) }
+	counted := *txn
 	counted.Records = func(yield func(Record, error) bool) {
 		for rec, err := range txn.Records {
 			if err != nil {
@@ -344,24 +354,30 @@ func (c *copier) copyBytes(ctx context.Context) error {
 			continue
 		}
 		prefix, err := c.target.storage.Prefix(ctx)
-		if err != nil || prefix.End == 0 || prefix.Last != c.last {
+		if err != nil {
 			return err
 		}
-		if err := c.announce(ctx, through); err != nil {
+		if prefix.End == 0 || prefix.Last != c.last { // no byte copy can continue the target's log
+			return nil
+		}
+		if err := c.recordIntent(ctx, through); err != nil {
 			return err
 		}
-		bytes := &byteCopy{copier: c, source: source, after: prefix, through: through}
+		job := &byteCopy{copier: c, source: source, after: prefix, through: through}
 		confirmer := c.m.confirmerOf(ctx, source)
 		if confirmer != nil { // mark before copying, because an interrupted copy keeps what it has written
 			if err := c.markTarget(ctx); err != nil {
 				return err
 			}
 		}
-		if err = bytes.run(ctx); err == nil && confirmer != nil && c.last > prefix.Last {
-			err = c.noteUnconfirmed(ctx, confirmer, c.last >= through)
-		}
-		if err != nil {
+		if err := job.run(ctx); err != nil {
 			return err
+		}
+		hasCopied := c.last > prefix.Last
+		if confirmer != nil && hasCopied {
+			if err := c.noteUnconfirmed(ctx, confirmer, c.last >= through); err != nil {
+				return err
+			}
 		}
 	}
 	return nil
@@ -386,12 +402,12 @@ func (c *copier) byteSources() []*session {
 // isFarBehind reports whether the target lacks enough of the file of source to justify the fsyncs and round trips
 // that start a byte copy.
 func (c *copier) isFarBehind(ctx context.Context, source *session) bool {
-	_, has, err := c.target.storage.Size(ctx)
+	_, targetSize, err := c.target.storage.Size(ctx)
 	if err != nil {
 		return false
 	}
-	_, needs, err := source.storage.Size(ctx)
-	return err == nil && needs-has >= limits.MinByteCopy
+	_, sourceSize, err := source.storage.Size(ctx)
+	return err == nil && sourceSize-targetSize >= limits.MinByteCopy
 }
 
 // byteCopy is the copy from one source.
@@ -404,12 +420,13 @@ type byteCopy struct {
 }
 
 func (c *byteCopy) run(ctx context.Context) error {
-	m, name, t := c.m, c.b.cfg.Name, c.m.tunables().Timeouts
+	m, name := c.m, c.b.cfg.Name
+	timeouts := m.tunables().Timeouts
 	appendBytes := func(ctx context.Context, target guard.Direct) (TID, error) {
 		pieces := func(yield func(logcopy.Piece) bool) { c.readErr = c.read(ctx, yield) }
 		return logcopy.ByteCopierOf(target.Storage()).AppendBytes(ctx, pieces)
 	}
-	last, err := guard.Detach(ctx, c.target.replica, t.Vote+t.Read, resyncStalled, appendBytes)
+	last, err := guard.Detach(ctx, c.target.replica, timeouts.Vote+timeouts.Read, resyncStalled, appendBytes)
 	if err != nil {
 		return err
 	}
@@ -418,8 +435,11 @@ func (c *byteCopy) run(ctx context.Context) error {
 		c.last = last
 		c.b.raiseLastTID(last) // so that a later comparison knows that these transactions came from the mirror
 	}
-	if err := cmp.Or(ctx.Err(), c.stillNeeded()); err != nil || c.readErr == nil {
+	if err := cmp.Or(ctx.Err(), c.stillNeeded()); err != nil {
 		return err
+	}
+	if c.readErr == nil {
+		return nil
 	}
 	m.cfg.Logger.Warn("byte copy cannot read its source", "backend", name, "source", c.source.Name(), "err", c.readErr)
 	if !isTimeout(c.readErr) { // the copy by records may get past it
@@ -437,27 +457,42 @@ func (c *byteCopy) read(ctx context.Context, yield func(logcopy.Piece) bool) err
 	noteLost := func(id compare.BlobID) { lost.Append(id) }
 	takesBlobs := c.target.replica.Supports(reflect.TypeFor[BlobLoader]())
 	// Start throttling only at the first piece, because the source may first have to read the prefix that the target has.
-	throttle := sync.OnceFunc(func() { c.m.throttle.Copies(c.b.cfg.Name, -1, 0) })
+	startThrottling := sync.OnceFunc(func() { c.m.throttle.Copies(c.b.cfg.Name, unknownBacklog, 0) })
 	for p, err := range c.source.storage.ReadBytes(ctx, c.after, c.through) {
 		if err != nil {
 			return err
 		}
-		throttle()
+		startThrottling()
 		if p.Record != nil {
 			rec := c.source.blobToReplicate(ctx, *p.Record, noteLost)
-			if rec.OpenBlob != nil && !(takesBlobs && yield(logcopy.Piece{Record: c.credited(rec)})) {
+			if rec.OpenBlob == nil {
+				continue
+			}
+			if !takesBlobs {
+				break
+			}
+			if !yield(logcopy.Piece{Record: c.credited(rec)}) {
 				break
 			}
 			continue
 		}
-		if c.stillNeeded() != nil || !slices.Contains(c.m.view.Load().sessions, c.source) || !yield(p) {
+		mayContinue := c.stillNeeded() == nil && slices.Contains(c.m.view.Load().sessions, c.source)
+		if !mayContinue {
+			break
+		}
+		if !yield(p) {
 			break
 		}
 		c.credit(len(p.Data))
-		c.progress(p.Pos == c.after.End, func(to *RecoveryProgress) {
-			to.Phase, to.TID, to.Target = PhaseCopy, max(to.TID, p.Last), c.through
-			to.Transactions, to.TransactionsToDo = to.Transactions+int64(p.Transactions), -1
-			to.Bytes, to.BytesToDo = to.Bytes+int64(len(p.Data)), p.Left
+		isFirstPiece := p.Pos == c.after.End
+		c.progress(isFirstPiece, func(to *RecoveryProgress) {
+			to.Phase = PhaseCopy
+			to.TID = max(to.TID, p.Last)
+			to.Target = c.through
+			to.Transactions += int64(p.Transactions)
+			to.TransactionsToDo = -1
+			to.Bytes += int64(len(p.Data))
+			to.BytesToDo = p.Left
 		})
 	}
 	return nil

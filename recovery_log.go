@@ -141,11 +141,16 @@ func (r *logReader) replaceDamaged(ctx context.Context, source *session, damaged
 		}
 	}
 	archived, _ := r.archived(ctx, damaged.TID, damaged.TID) // a failure is logged
-	if archived == nil || archived.Damaged || archived.Status == StatusPacked && damaged.Status != StatusPacked {
+	if archived == nil || archived.Damaged {
+		return nil
+	}
+	mayLackRecords := archived.Status == StatusPacked && damaged.Status != StatusPacked
+	if mayLackRecords {
 		return nil
 	}
 	meta, records := archived.Meta, archived.Records
-	if meta.Status = damaged.Status; meta.Status == StatusPacked { // the archive may have what a pack has removed
+	meta.Status = damaged.Status
+	if meta.Status == StatusPacked { // the archive may have what a pack has removed
 		records = nil
 		for kept, err := range damaged.Records {
 			record := archived.Record(kept.OID)
@@ -227,8 +232,10 @@ func heldRecords(ctx context.Context, s Storage, archived []Record, packed bool)
 			record.DataTID = 0
 		}
 		rev, err := s.LoadBefore(ctx, record.OID, record.TID+1)
-		switch absent := errtype.Is[*NotFoundError](err); {
-		case rev.Serial == record.TID, isUnreadable(err), absent && record.Data == nil && !packed:
+		absent := errtype.Is[*NotFoundError](err)
+		isUnpackedDeletion := absent && record.Data == nil && !packed
+		switch {
+		case rev.Serial == record.TID, isUnreadable(err), isUnpackedDeletion:
 			held = append(held, record)
 		case absent && hasRevision(ctx, s, record, err):
 			held = append(held, record)

@@ -49,8 +49,9 @@ func (m *Mirror) Recover(ctx context.Context, name string) error {
 
 // RecoverWith is like [Mirror.Recover], but takes options.
 func (m *Mirror) RecoverWith(ctx context.Context, name string, opts RecoverOptions) error {
-	acknowledged := m.acknowledgeOverwritten(ctx, name)
-	return cmp.Or(m.requestRecovery(ctx, recoverRequest{op: "recover", opts: opts}, name), acknowledged)
+	acknowledgeErr := m.acknowledgeOverwritten(ctx, name)
+	recoverErr := m.requestRecovery(ctx, recoverRequest{op: "recover", opts: opts}, name)
+	return cmp.Or(recoverErr, acknowledgeErr)
 }
 
 // requestRecovery has the named backend's supervisor carry out r, and waits for the result.
@@ -212,7 +213,8 @@ func (b *backend) confirm(ctx context.Context) error {
 		}
 		return m.membership().lacks(ctx, s.storage, m.membership().Last)
 	})
-	if err == nil && reason == "" || ctx.Err() != nil {
+	hasExpectedLog := err == nil && reason == ""
+	if hasExpectedLog || ctx.Err() != nil {
 		return ctx.Err()
 	}
 	if reason != "" {

@@ -37,13 +37,13 @@ type logReader struct {
 	m      *Mirror
 	target string
 
-	known   map[*session]packState
-	failed  map[*session]bool // excluded from further reads
-	avoided map[*session]bool // the failed sources that have already made the copy start over
-	chosen  *packState        // nil until the first source is chosen
+	known         map[*session]packState
+	failed        map[*session]bool // excluded from further reads
+	causedRestart map[*session]bool // the failed sources that have already made the copy start over
+	chosenState   *packState        // nil until the first source is chosen
 	// takesOldBlobs means that every usable source had MayHaveOldBlobs when the first source was chosen.
 	takesOldBlobs bool
-	turn          int
+	rotation      int // selects the source at which Next begins
 
 	latest *session // the source of the latest call of Log
 	scan   logScan  // the timing of that call
@@ -54,20 +54,20 @@ type logReader struct {
 func newLogReader(m *Mirror, target string) *logReader {
 	return &logReader{
 		m: m, target: target,
-		known: make(map[*session]packState), failed: make(map[*session]bool), avoided: make(map[*session]bool),
+		known: make(map[*session]packState), failed: make(map[*session]bool), causedRestart: make(map[*session]bool),
 	}
 }
 
 // serving returns the in-sync backends, the most trusted first. The result must not be modified.
 func (r *logReader) serving() []*session { return r.m.view.Load().readers() }
 
-// isRanked reports whether the sources may differ. The copy then does not rotate (rule R9).
-func (r *logReader) isRanked() bool { return r.m.view.Load().ranked != nil }
+// sourcesMayDiffer reports whether the sources may differ. The copy then does not rotate (rule R9).
+func (r *logReader) sourcesMayDiffer() bool { return r.m.view.Load().ranked != nil }
 
 // Discover determines the pack state of the serving backends that are not known yet, with read
 // deadlines. A backend that fails is not a source. The caller must not hold the commit slot.
 func (r *logReader) Discover(ctx context.Context) error {
-	var last error
+	var lastErr error
 	for _, s := range r.serving() {
 		if _, known := r.known[s]; known || r.failed[s] {
 			continue
@@ -78,13 +78,13 @@ func (r *logReader) Discover(ctx context.Context) error {
 				return ctx.Err()
 			}
 			r.Suspect(ctx, s, err)
-			last = &BackendError{Backend: s.Name(), Op: "iterate", Err: err}
+			lastErr = &BackendError{Backend: s.Name(), Op: "iterate", Err: err}
 			continue // retried in the next round
 		}
 		r.known[s] = packState{hasLastPack: !s.b.entry().Unpacked, horizon: horizon}
 	}
-	if last != nil && !slices.ContainsFunc(r.serving(), r.usable) {
-		return last
+	if lastErr != nil && !slices.ContainsFunc(r.serving(), r.usable) {
+		return lastErr
 	}
 	return nil
 }
@@ -111,42 +111,49 @@ func (r *logReader) Next() (*session, error) {
 	if len(serving) == 0 {
 		return nil, &UnavailableError{Need: 1}
 	}
-	if r.chosen == nil {
-		r.takesOldBlobs = !slices.ContainsFunc(r.verified(serving), r.usable)
+	if r.chosenState == nil {
+		r.takesOldBlobs = !slices.ContainsFunc(r.withCurrentBlobs(serving), r.usable)
 	}
 	all := r.eligible()
 	if !slices.ContainsFunc(all, r.usable) && slices.ContainsFunc(serving, r.usable) {
 		return nil, errOnlyOldBlobs
 	}
-	r.turn++
-	if r.isRanked() {
-		r.turn = 0
+	r.rotation++
+	if r.sourcesMayDiffer() {
+		r.rotation = 0
 	}
-	var other *session
-	unknown := false // a backend has joined since Discover
+	var fallback *session  // the first usable source that does not match
+	hasNewBackend := false // a backend has joined since Discover
 	for i := range all {
-		s := all[(r.turn+i)%len(all)]
-		packed, known := r.known[s]
-		unknown = unknown || !known && !r.failed[s]
-		switch {
-		case !r.usable(s):
-		case r.chosen != nil && *r.chosen == packed, r.chosen == nil && packed.hasLastPack:
-			r.turn, r.chosen = r.turn+i, &packed
+		s := all[(r.rotation+i)%len(all)]
+		state, known := r.known[s]
+		if !known && !r.failed[s] {
+			hasNewBackend = true
+		}
+		if !r.usable(s) {
+			continue
+		}
+		matchesChosen := r.chosenState != nil && *r.chosenState == state
+		isGoodFirstChoice := r.chosenState == nil && state.hasLastPack
+		if matchesChosen || isGoodFirstChoice {
+			r.rotation += i
+			r.chosenState = &state
 			return s, nil
-		case other == nil:
-			other = s
+		}
+		if fallback == nil {
+			fallback = s
 		}
 	}
 	switch {
-	case unknown && r.chosen != nil:
+	case hasNewBackend && r.chosenState != nil: // the recovery starts over, and then discovers the new backend
 		return nil, errPackedDifferently
-	case other == nil:
+	case fallback == nil:
 		return nil, &UnavailableError{InSync: len(all), Need: 1, Err: errors.New("no in-sync backend could be read")}
-	case r.chosen != nil:
+	case r.chosenState != nil:
 		return nil, errPackedDifferently
 	}
-	r.chosen = new(r.known[other])
-	return other, nil
+	r.chosenState = new(r.known[fallback])
+	return fallback, nil
 }
 
 // eligible returns the serving backends whose blobs the target may get.
@@ -154,20 +161,20 @@ func (r *logReader) eligible() []*session {
 	if r.takesOldBlobs {
 		return r.serving()
 	}
-	return r.verified(r.serving())
+	return r.withCurrentBlobs(r.serving())
 }
 
-func (r *logReader) verified(all []*session) []*session {
+func (r *logReader) withCurrentBlobs(all []*session) []*session {
 	return slices.DeleteFunc(slices.Clone(all), func(s *session) bool { return s.b.entry().MayHaveOldBlobs })
 }
 
 // StartOver lets [logReader.Next] choose among all usable sources again. The target must then be compared again.
-func (r *logReader) StartOver() { r.chosen = nil }
+func (r *logReader) StartOver() { r.chosenState = nil }
 
 // All returns the sources among which [logReader.Next] rotates. Call it only after Next has succeeded.
 func (r *logReader) All() []*session {
-	all := slices.DeleteFunc(slices.Clone(r.eligible()), func(s *session) bool { return !r.usable(s) || r.known[s] != *r.chosen })
-	if r.isRanked() && len(all) > 1 {
+	all := slices.DeleteFunc(slices.Clone(r.eligible()), func(s *session) bool { return !r.usable(s) || r.known[s] != *r.chosenState })
+	if r.sourcesMayDiffer() && len(all) > 1 {
 		return all[:1]
 	}
 	return all
@@ -189,7 +196,7 @@ func (r *logReader) HasOther(source *session) bool {
 func (r *logReader) Horizon(source *session) TID { return r.known[source].horizon }
 
 // AreUnpacked reports whether the chosen sources have missed the mirror's last pack.
-func (r *logReader) AreUnpacked() bool { return r.chosen != nil && !r.chosen.hasLastPack }
+func (r *logReader) AreUnpacked() bool { return r.chosenState != nil && !r.chosenState.hasLastPack }
 
 // MayHaveOldBlobs reports whether the chosen sources may have blobs of an earlier generation.
 func (r *logReader) MayHaveOldBlobs() bool { return r.takesOldBlobs }
@@ -197,12 +204,12 @@ func (r *logReader) MayHaveOldBlobs() bool { return r.takesOldBlobs }
 // ShouldRotate reports whether to leave the source of [logReader.Log] for the next. A sole source is read continuously, which
 // saves a seek per chunk. A source with Near set is also read continuously, so that the log does not cross the network again.
 func (r *logReader) ShouldRotate() bool {
-	if r.isRanked() {
+	if r.sourcesMayDiffer() {
 		return !slices.Contains(r.All(), r.latest)
 	}
 	n := 0
 	for _, s := range r.serving() {
-		if r.usable(s) && *r.chosen == r.known[s] {
+		if r.usable(s) && *r.chosenState == r.known[s] {
 			n++
 			if s == r.latest && s.b.cfg.Near {
 				return false
@@ -221,7 +228,7 @@ func (r *logReader) Exclude(s *session) { r.failed[s] = true }
 // serves. The caller must not hold the commit slot.
 func (r *logReader) Suspect(ctx context.Context, source *session, err error) {
 	switch {
-	case ctx.Err() != nil:
+	case ctx.Err() != nil: // the caller has canceled, so err says nothing about source
 	case guard.IsTimeout(err) && source.replica.Caused(err) && len(r.serving()) > 1: // a probe would cost another timeout
 		r.Exclude(source)
 	default:
@@ -232,11 +239,15 @@ func (r *logReader) Suspect(ctx context.Context, source *session, err error) {
 // Avoid excludes the source that caused err, and reports whether the copy can start over with another source.
 func (r *logReader) Avoid(err error) bool {
 	for s := range r.known {
-		if r.avoided[s] || !s.replica.Caused(err) && !compare.Blames(err, s.Name()) {
+		if r.causedRestart[s] {
+			continue
+		}
+		isCulprit := s.replica.Caused(err) || compare.Blames(err, s.Name())
+		if !isCulprit {
 			continue
 		}
 		r.Exclude(s)
-		r.avoided[s] = true
+		r.causedRestart[s] = true
 		return slices.ContainsFunc(r.serving(), r.usable)
 	}
 	return false

@@ -23,42 +23,49 @@ type tunnel struct {
 	client, server net.Conn
 	cancel         func() // makes relay call hangUp
 
-	mu         sync.Mutex
-	commits    commitTracker
-	delivering stake // while replies are being written to the client: its stake before those replies
-	keep       stake // if not stakeNone, the tunnel takes no new vote, and closes when less is at stake
-	closed     bool
+	mu                 sync.Mutex
+	commits            commitTracker
+	stakeBeforeReplies stake // while replies are being written to the client: its stake before those replies
+	closeThreshold     stake // if not stakeNone, the tunnel takes no new vote, and closes when less is at stake
+	closed             bool
 }
+
+// aboveAllStakes is the threshold at which a tunnel always closes.
+const aboveAllStakes = stakeVoted + 1
 
 // close disconnects the client, whatever is at stake.
-func (t *tunnel) close() { t.closeBelow(stakeVoted + 1) }
+func (t *tunnel) close() { t.closeBelow(aboveAllStakes) }
 
-// closeBelow disconnects the client if it now has less than keep at stake.
-func (t *tunnel) closeBelow(keep stake) {
+// closeBelow disconnects the client if it now has less than threshold at stake.
+func (t *tunnel) closeBelow(threshold stake) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.closeBelowLocked(keep)
+	t.closeBelowLocked(threshold)
 }
 
-func (t *tunnel) closeBelowLocked(keep stake) {
-	if max(t.commits.stake(), t.delivering) < keep {
+func (t *tunnel) closeBelowLocked(threshold stake) {
+	if max(t.commits.stake(), t.stakeBeforeReplies) < threshold {
 		t.closed = true
 		t.cancel()
 	}
 }
 
-// retire disconnects the client as soon as it has less than keep at stake.
-func (t *tunnel) retire(keep stake) {
+// retire disconnects the client as soon as it has less than threshold at stake.
+func (t *tunnel) retire(threshold stake) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.keep = max(t.keep, keep)
-	t.closeBelowLocked(t.keep)
+	t.closeThreshold = max(t.closeThreshold, threshold)
+	t.closeBelowLocked(t.closeThreshold)
 }
 
 // hangUp ends both directions. Closing a socket with unread input would reset it, which can discard
 // the reply to a finish, so the client gets to close first.
 func (t *tunnel) hangUp() {
-	if !closeWrite(t.client) || t.client.SetDeadline(time.Now().Add(lingerTimeout)) != nil {
+	lingers := closeWrite(t.client)
+	if lingers {
+		lingers = t.client.SetDeadline(time.Now().Add(lingerTimeout)) == nil
+	}
+	if !lingers {
 		t.client.Close()
 	}
 	t.server.Close()
@@ -73,10 +80,13 @@ func closeWrite(nc net.Conn) bool {
 func (t *tunnel) relayCalls(from *earlyInput) {
 	buf := make([]byte, bufferBytes)
 	data, err := from.stop()
-	for relaying := true; ; {
-		relaying = relaying && t.sendCalls(data, buf) // if not, replies may still be on their way
+	relaying := true
+	for {
+		if relaying { // otherwise keep reading and discard the input, because replies may still be on their way
+			relaying = t.sendCalls(data, buf)
+		}
 		if err != nil {
-			t.ended(err, t.server)
+			t.propagateEOF(err, t.server)
 			return
 		}
 		var n int
@@ -92,11 +102,16 @@ func (t *tunnel) sendCalls(data, buf []byte) bool {
 		t.mu.Unlock()
 		return false
 	}
-	n, more := t.commits.fromClient(data, t.keep == stakeNone)
+	mayVote := t.closeThreshold == stakeNone
+	n, more := t.commits.fromClient(data, mayVote)
 	rest := t.commits.calls.takeLongRest()
-	t.closeBelowLocked(t.keep)
+	t.closeBelowLocked(t.closeThreshold)
 	t.mu.Unlock()
-	if write(t.server, data[:n]) != nil || more && copyRest(t.server, t.client, rest, buf) != nil {
+	err := write(t.server, data[:n])
+	if err == nil && more {
+		err = copyRest(t.server, t.client, rest, buf)
+	}
+	if err != nil {
 		_ = t.server.SetReadDeadline(time.Now().Add(halfCloseTimeout)) // fails only if reads fail too
 		return false
 	}
@@ -109,7 +124,7 @@ func (t *tunnel) relayReplies(from *earlyInput) {
 	data, err := from.stop()
 	for t.sendReplies(data, buf) {
 		if err != nil {
-			t.ended(err, t.client)
+			t.propagateEOF(err, t.client)
 			return
 		}
 		var n int
@@ -127,22 +142,36 @@ func (t *tunnel) sendReplies(data, buf []byte) bool {
 		t.mu.Unlock()
 		return false
 	}
-	t.delivering = t.commits.stake()
+	t.stakeBeforeReplies = t.commits.stake()
 	t.commits.fromServer(data)
 	rest := t.commits.replies.takeLongRest()
 	t.mu.Unlock()
 	err := write(t.client, data)
 	t.mu.Lock()
-	t.delivering = stakeNone
-	t.closeBelowLocked(t.keep)
+	t.stakeBeforeReplies = stakeNone
+	t.closeBelowLocked(t.closeThreshold)
 	t.mu.Unlock()
-	return err == nil && copyRest(t.client, t.server, rest, buf) == nil
+	if err == nil {
+		err = copyRest(t.client, t.server, rest, buf)
+	}
+	return err == nil
 }
 
-// ended passes the end of one side's input on to the other side.
-func (t *tunnel) ended(err error, to net.Conn) {
+// propagateEOF passes the end of one side's input on to the other side. It disconnects the client if err is not
+// io.EOF, or if the half-close fails.
+func (t *tunnel) propagateEOF(err error, to net.Conn) {
 	end := time.Now().Add(halfCloseTimeout)
-	if !errors.Is(err, io.EOF) || !closeWrite(to) || errors.Join(t.client.SetDeadline(end), t.server.SetDeadline(end)) != nil {
+	if !errors.Is(err, io.EOF) {
+		t.close()
+		return
+	}
+	if !closeWrite(to) {
+		t.close()
+		return
+	}
+	clientErr := t.client.SetDeadline(end)
+	serverErr := t.server.SetDeadline(end)
+	if clientErr != nil || serverErr != nil {
 		t.close()
 	}
 }

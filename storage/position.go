@@ -12,20 +12,21 @@ import (
 // whyMissing finds out why the log of s, which ends at last, lacks transaction tid (rule E7). head was filled by
 // the call of LastTID that returned last. earlier was filled by a call at a time when the history contained tid.
 //
-// If a pack has removed tid, the error is nil, and passed reports whether that pack went beyond tid.
-func whyMissing(ctx context.Context, s Storage, head, earlier *loadhint.Head, tid, last TID) (passed bool, err error) {
-	horizon, next, err := packedPart(ctx, s, last)
+// If a pack has removed tid, the error is nil, and packedBeyond reports whether that pack went beyond tid.
+func whyMissing(ctx context.Context, s Storage, head, earlier *loadhint.Head, tid, last TID) (packedBeyond bool, err error) {
+	lastPacked, firstUnpacked, err := packedPart(ctx, s, last)
 	switch {
 	case err != nil:
 		return false, err
-	case max(horizon, TID(head.Packed)) > tid:
+	case max(lastPacked, TID(head.Packed)) > tid:
 		return true, nil
-	case next > horizon && next < tid: // an unpacked transaction precedes tid, so no pack has removed tid
+	case firstUnpacked > lastPacked && firstUnpacked < tid: // an unpacked transaction precedes tid, so no pack has removed tid
+		return false, &RolledBackError{Storage: s.Name(), TID: tid}
 	case TID(head.Packed) == tid || earlier.Unbroken():
 		return false, nil
-	case horizon != 0:
+	case lastPacked != 0:
 		return false, &InvalidError{Op: "read " + s.Name(), Reason: fmt.Sprintf("transaction %v is not in the log, whose packed part ends at %v: "+
-			"either the pack has removed it, or the database was restored to that point", tid, horizon)}
+			"either the pack has removed it, or the database was restored to that point", tid, lastPacked)}
 	}
 	return false, &RolledBackError{Storage: s.Name(), TID: tid}
 }
@@ -36,14 +37,14 @@ func checkHistory(ctx context.Context, s Storage, head *loadhint.Head, tid TID) 
 	if tid == 0 || !head.Broken() {
 		return nil
 	}
-	now := &loadhint.Head{Position: uint64(tid)}
-	last, err := s.LastTID(now.Context(ctx))
+	currentHead := &loadhint.Head{Position: uint64(tid)}
+	last, err := s.LastTID(currentHead.Context(ctx))
 	if err != nil || last == tid {
 		return err
 	}
-	at, err := firstHeader(ctx, s, tid, tid)
-	if err == nil && at.TID != tid {
-		_, err = whyMissing(ctx, s, now, head, tid, last)
+	header, err := firstHeader(ctx, s, tid, tid)
+	if err == nil && header.TID != tid {
+		_, err = whyMissing(ctx, s, currentHead, head, tid, last)
 	}
 	return err
 }
@@ -51,18 +52,8 @@ func checkHistory(ctx context.Context, s Storage, head *loadhint.Head, tid TID) 
 // packedPart returns the last packed transaction and the first unpacked one of a log that ends at last.
 // Each is 0 if there is none. After a concurrent pack, both may be the same packed transaction.
 func packedPart(ctx context.Context, s Storage, last TID) (packed, next TID, err error) {
-	packed, err = horizon.Find(func(from, through TID) iter.Seq2[TID, error] {
-		return func(yield func(TID, error) bool) {
-			for txn, err := range s.Iterate(loadhint.HeadersOnly(ctx), from, through) {
-				if err != nil {
-					yield(0, err)
-				}
-				if err != nil || txn.Status != StatusPacked || !yield(txn.TID, nil) {
-					return
-				}
-			}
-		}
-	}, last)
+	readRange := func(from, through TID) iter.Seq2[TID, error] { return packedTIDs(ctx, s, from, through) }
+	packed, err = horizon.Find(readRange, last)
 	if err != nil {
 		return 0, 0, err
 	}
@@ -71,6 +62,21 @@ func packedPart(ctx context.Context, s Storage, last TID) (packed, next TID, err
 		packed = first.TID
 	}
 	return packed, first.TID, err
+}
+
+// packedTIDs yields the tids in a range, and stops before the first transaction that is not packed.
+func packedTIDs(ctx context.Context, s Storage, from, through TID) iter.Seq2[TID, error] {
+	return func(yield func(TID, error) bool) {
+		for txn, err := range s.Iterate(loadhint.HeadersOnly(ctx), from, through) {
+			if err != nil {
+				yield(0, err)
+				return
+			}
+			if txn.Status != StatusPacked || !yield(txn.TID, nil) {
+				return
+			}
+		}
+	}
 }
 
 // firstHeader returns the tid and status of the first transaction in a range, or the zero value.

@@ -62,9 +62,9 @@ func (t *txn) refuse(ctx context.Context, ref *removedReference) error {
 // uncheckedRemovals returns the removals that may have happened after t began, and against which t has not been checked.
 func (t *txn) uncheckedRemovals() (unchecked []*removals.Removal) {
 	remover, ok := t.c.store.health.(removals.Remover)
-	copies := t.meta.TID != 0                    // the client copies a log, or is a mirror
+	isLogCopy := t.meta.TID != 0                 // the client copies a log, or is a mirror
 	readsNothing := t.references.newestRead == 0 // an undo, or new objects that nothing reaches
-	if !ok || copies || readsNothing {
+	if !ok || isLogCopy || readsNothing {
 		return nil
 	}
 	for _, r := range remover.Removals() {
@@ -93,7 +93,7 @@ type referenceSearch struct {
 	storage storage.Storage
 	removal *removals.Removal
 	scanner pickleref.Scanner
-	refs    []storage.OID // the buffer of suspectsIn
+	refs    []storage.OID // the buffer of maybeRemovedRefs
 }
 
 func isStore(o *op) bool { return o.kind == opStore || o.kind == opBlob }
@@ -114,23 +114,28 @@ func (s *referenceSearch) run(ctx context.Context) (*removedReference, error) {
 		return nil, nil
 	}
 	// A dangling reference may have moved from another record, as when a bucket splits.
-	if err := s.log.each(func(_ int, o *op) error { return s.dropInherited(ctx, o, added) }); len(added) == 0 || err != nil {
+	err = s.log.each(func(_ int, o *op) error { return s.dropInherited(ctx, o, added) })
+	if err != nil {
 		return nil, err
 	}
-	return s.refusal(ctx, slices.Min(slices.Collect(maps.Keys(added))))
+	if len(added) == 0 {
+		return nil, nil
+	}
+	missingOID := slices.Min(slices.Collect(maps.Keys(added)))
+	return s.refusal(ctx, missingOID)
 }
 
 // addedReferences returns the objects that the removal may include, that the transaction does not store,
 // and that a record refers to although its previous revision did not.
 func (s *referenceSearch) addedReferences(ctx context.Context) (added map[storage.OID]bool, err error) {
 	var stored map[storage.OID]lastStore
-	own := make(map[storage.OID]bool)
+	addedByRecord := make(map[storage.OID]bool)
 	err = s.log.each(func(_ int, o *op) (err error) {
 		if !isStore(o) {
 			return nil
 		}
-		clear(own)
-		for _, oid := range s.suspectsIn(o.data) {
+		clear(addedByRecord)
+		for _, oid := range s.maybeRemovedRefs(o.data) {
 			if stored == nil {
 				if stored, err = s.log.lastStores(); err != nil {
 					return err
@@ -138,11 +143,11 @@ func (s *referenceSearch) addedReferences(ctx context.Context) (added map[storag
 				added = make(map[storage.OID]bool)
 			}
 			if _, ok := stored[oid]; !ok {
-				own[oid] = true
+				addedByRecord[oid] = true
 			}
 		}
-		err = s.dropInherited(ctx, o, own)
-		maps.Copy(added, own)
+		err = s.dropInherited(ctx, o, addedByRecord)
+		maps.Copy(added, addedByRecord)
 		return err
 	})
 	return added, err
@@ -154,15 +159,15 @@ func (s *referenceSearch) dropInherited(ctx context.Context, o *op, oids map[sto
 		return nil
 	}
 	previous, _, err := s.load(ctx, o.oid, o.serial+1)
-	for _, oid := range s.suspectsIn(previous.Data) {
+	for _, oid := range s.maybeRemovedRefs(previous.Data) {
 		delete(oids, oid)
 	}
 	return err
 }
 
-// suspectsIn returns the strong references of a record that the removal may include. An unreadable record
+// maybeRemovedRefs returns the strong references of a record that the removal may include. An unreadable record
 // has none. The result is valid until the next call.
-func (s *referenceSearch) suspectsIn(record []byte) []storage.OID {
+func (s *referenceSearch) maybeRemovedRefs(record []byte) []storage.OID {
 	var err error
 	s.refs, err = s.scanner.References(s.refs[:0], record)
 	if err != nil {
@@ -176,8 +181,9 @@ func (s *referenceSearch) suspectsIn(record []byte) []storage.OID {
 func (s *referenceSearch) load(ctx context.Context, oid storage.OID, before storage.TID) (rev storage.Revision, removed bool, err error) {
 	rev, err = s.storage.LoadBefore(heal.ForCopy(ctx), oid, before)
 	isGarbage := s.removal.Garbage != nil && s.removal.MayInclude(oid) // a pack may still be writing its file
+	isAboutToBeRemoved := err == nil && isGarbage && rev.Serial <= s.removal.Through
 	switch {
-	case errtype.Is[*storage.NotFoundError](err), err == nil && isGarbage && rev.Serial <= s.removal.Through:
+	case errtype.Is[*storage.NotFoundError](err), isAboutToBeRemoved:
 		return storage.Revision{}, true, nil
 	case errtype.Is[*storage.CorruptError](err):
 		return storage.Revision{}, false, nil
@@ -185,14 +191,16 @@ func (s *referenceSearch) load(ctx context.Context, oid storage.OID, before stor
 	return rev, false, err
 }
 
-// refusal describes the refusal of a reference to missing. It returns nil if no retry could pass, because
+// refusal describes the refusal of a reference to missingOID. It returns nil if no retry could pass, because
 // the transaction has read only blobs, which cannot lead to that reference.
-func (s *referenceSearch) refusal(ctx context.Context, missing storage.OID) (*removedReference, error) {
-	ref := &removedReference{oid: missing}
+func (s *referenceSearch) refusal(ctx context.Context, missingOID storage.OID) (*removedReference, error) {
+	ref := &removedReference{oid: missingOID}
 	var revived []storage.OID // removed objects that the transaction stores
 	found := make(map[opKind]bool)
 	err := s.log.each(func(_ int, o *op) error {
-		if o.serial == 0 || o.kind != opStore && o.kind != opCheck || found[o.kind] {
+		isNewObject := o.serial == 0
+		isStoreOrCheck := o.kind == opStore || o.kind == opCheck
+		if isNewObject || !isStoreOrCheck || found[o.kind] {
 			return nil
 		}
 		rev, removed, err := s.load(ctx, o.oid, storage.MaxTID)
@@ -200,7 +208,8 @@ func (s *referenceSearch) refusal(ctx context.Context, missing storage.OID) (*re
 		case removed && o.kind == opStore:
 			revived = append(revived, o.oid)
 		case isRenewable(rev.Data) && !slices.Contains(ref.renew, o.oid):
-			found[o.kind], ref.renew = true, append(ref.renew, o.oid)
+			found[o.kind] = true
+			ref.renew = append(ref.renew, o.oid)
 		}
 		return err
 	})
@@ -243,7 +252,10 @@ func (t *txn) renew(ctx context.Context, ref *removedReference) error {
 		rev, err := st.storage.LoadBefore(ctx, oid, storage.MaxTID)
 		if err == nil && rev.Serial <= since {
 			// The check keeps the store from reviving an object that a pack removes meanwhile.
-			staged, err = true, errors.Join(tx.CheckCurrent(ctx, oid, rev.Serial), tx.Store(ctx, oid, rev.Serial, rev.Data))
+			checkErr := tx.CheckCurrent(ctx, oid, rev.Serial)
+			storeErr := tx.Store(ctx, oid, rev.Serial, rev.Data)
+			err = errors.Join(checkErr, storeErr)
+			staged = true
 		}
 		if err != nil {
 			return err
