@@ -160,7 +160,7 @@ func (c *copier) recordIntentLocked(ctx context.Context, through TID) error {
 	})
 }
 
-// unrecordedIntent reports what the membership record must still be told before a copy up to through: a higher bound
+// unrecordedIntent reports what must still be written to the membership record before a copy up to through: a higher bound
 // for the end of the target's log, and that its blobs are partial.
 func (c *copier) unrecordedIntent(through TID) (mustRaiseEnd, mustMarkBlobs bool) {
 	e := c.entry()
