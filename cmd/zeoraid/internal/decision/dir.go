@@ -20,11 +20,14 @@ import (
 )
 
 const (
-	decisionName, barrierName, lockName = "decision.json", "barrier.json", "decision.lock"
-	haltName                            = "halt.json" // in the state directory of each mirror
-	idsName                             = "mirrors.json"
+	decisionName = "decision.json"
+	barrierName  = "barrier.json"
+	lockName     = "decision.lock"
+	haltName     = "halt.json" // in the state directory of each mirror
+	idsName      = "mirrors.json"
 
-	lockTimeout, lockInterval = 5 * time.Second, 20 * time.Millisecond
+	lockTimeout  = 5 * time.Second
+	lockInterval = 20 * time.Millisecond
 )
 
 // ErrBusy reports that another process is staging data or applying a decision.

@@ -63,16 +63,14 @@ func Start(ctx context.Context, site Site, host string, d *Decision) error {
 	if err != nil {
 		return fmt.Errorf("look for an unfinished restore: %w", err)
 	}
-	own := d != nil && barrier.ID == d.ID
+	ownsBarrier := d != nil && barrier.ID == d.ID
 	isTakenOut := len(barrier.Mirrors) > 0 && !slices.ContainsFunc(barrier.Mirrors, site.Has)
 	// A host must suspend its decision instead, because an active one keeps the other hosts from leading.
-	awaitsMirrors := isTakenOut && own && host == ""
+	awaitsMirrors := isTakenOut && ownsBarrier && host == ""
 	if d.Active() && !awaitsMirrors {
-		err := site.Check(ctx, d, own)
-		if err == nil && slices.ContainsFunc(barrier.Mirrors, func(m string) bool { return d.Choice(m) == nil }) {
-			err = &Objection{"it omits a mirror of an unfinished restore, which covers " + strings.Join(barrier.Mirrors, ", ")}
-		} else if err == nil && barrier.ID != "" && !barrier.Newest && d.newest() {
-			err = &Objection{"the newest history may be half restored; " + barrier.refusal(host).Error()}
+		err := site.Check(ctx, d, ownsBarrier)
+		if err == nil {
+			err = barrier.checkSuccessor(host, d)
 		}
 		objection, objected := errors.AsType[*Objection](err)
 		if err == nil {
@@ -85,7 +83,7 @@ func Start(ctx context.Context, site Site, host string, d *Decision) error {
 			return err
 		}
 	}
-	if own && d.State == Applied {
+	if ownsBarrier && d.State == Applied {
 		err = site.SetBarrier(ctx, Barrier{})
 	} else if barrier.ID != "" && !isTakenOut {
 		err = &UnfinishedError{barrier.Mirrors, barrier.refusal(host)}
@@ -122,6 +120,19 @@ func apply(ctx context.Context, site Site, host string, d *Decision) error {
 		return err
 	}
 	return site.SetBarrier(ctx, Barrier{})
+}
+
+// checkSuccessor returns an [*Objection] if d cannot complete or replace the unfinished restore that has raised b.
+func (b Barrier) checkSuccessor(host string, d *Decision) error {
+	isOmitted := func(mirror string) bool { return d.Choice(mirror) == nil }
+	if slices.ContainsFunc(b.Mirrors, isOmitted) {
+		return &Objection{"it omits a mirror of an unfinished restore, which covers " + strings.Join(b.Mirrors, ", ")}
+	}
+	restoresSelectedData := b.ID != "" && !b.Newest
+	if restoresSelectedData && d.newest() {
+		return &Objection{"the newest history may be half restored; " + b.refusal(host).Error()}
+	}
+	return nil
 }
 
 func (b Barrier) refusal(host string) error {

@@ -1,7 +1,6 @@
 package restore
 
 import (
-	"cmp"
 	"context"
 	"slices"
 	"sync"
@@ -35,10 +34,11 @@ func (p *Plan) resolver(ctx context.Context) func(from, name string) sites.Targe
 		defer closePlain()
 		return dangling.Find(ctx, p.siteMap, append(p.databases(ctx), plain...))
 	})
-	canWeigh := len(p.Config.Storages) > 2 && slices.ContainsFunc(p.Mirrors, func(m *Mirror) bool { return m.current != nil })
+	hasLocalLog := func(m *Mirror) bool { return m.current != nil }
+	canCheckData := len(p.Config.Storages) > 2 && slices.ContainsFunc(p.Mirrors, hasLocalLog)
 	return func(from, name string) sites.Target {
-		if t := p.siteMap.Resolve(from, name); !t.Certain || !canWeigh {
-			return t
+		if declared := p.siteMap.Resolve(from, name); !declared.Certain || !canCheckData {
+			return declared
 		}
 		return report().Resolve(from, name)
 	}
@@ -95,7 +95,7 @@ func (p *Plan) needsPoint(ctx context.Context, mirrors []*Mirror) bool {
 	case len(mirrors) < 2:
 		return false
 	case p.isWayBack(): // it is exact, even if a mirror without a saved history had lost its parts before the restore
-		if some(func(m *Mirror) bool { return cmp.Or(m.avoided, m.Chosen).Kind != Saved }) {
+		if some(func(m *Mirror) bool { return m.firstChoice().Kind != Saved }) {
 			p.warn("the way back keeps everything, as -keep-all does, so a transaction that wrote to several databases may be split")
 		}
 		return false
@@ -143,8 +143,7 @@ func (p *Plan) history(ctx context.Context, m *Mirror) consistent.Mirror {
 func (m *Mirror) isStale() bool {
 	s := m.Chosen
 	if s.Kind == Backend && !m.inSync(s) {
-		hasRecord := m.record.Mirror != "" // without one, any full backend may have been in sync
-		return hasRecord || s.member.Role != storage.RoleFull
+		return m.hasRecord() || s.member.Role != storage.RoleFull // without one, any full backend may have been in sync
 	}
 	return s.Kind == Other
 }
@@ -153,6 +152,9 @@ func (m *Mirror) isStale() bool {
 func (m *Mirror) isOwnHistory(ctx context.Context) bool {
 	return m.has(func(s *Source) bool {
 		log, end := s.resolve(ctx, m.Chosen.End)
-		return log != nil && end == m.Chosen.End || m.inSync(s) && examine.Has(ctx, s.log, m.Chosen.End)
+		if log != nil && end == m.Chosen.End {
+			return true
+		}
+		return m.inSync(s) && examine.Has(ctx, s.log, m.Chosen.End)
 	})
 }

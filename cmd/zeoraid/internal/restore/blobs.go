@@ -120,8 +120,9 @@ func (p *Plan) offerComplete(ctx context.Context, m *Mirror, failure error) stri
 	}
 	affected := filter(p.Mirrors, func(other *Mirror) bool {
 		isLost := other.Chosen != nil && other.Chosen.archive != nil
-		isIncluded := len(p.Only) == 0 && isLost || other.byName || slices.Contains(p.Only, other.Name)
-		return other == m || isIncluded && p.siteMap.Related(m.Name, other.Name)
+		isNamed := other.byName || slices.Contains(p.Only, other.Name)
+		isIncluded := isNamed || (len(p.Only) == 0 && isLost)
+		return other == m || (isIncluded && p.siteMap.Related(m.Name, other.Name))
 	})
 	if len(affected) < len(filter(p.Mirrors, p.covers)) { // -at would also take healthy mirrors and other sites back
 		flags = p.flagsFor(affected)
@@ -145,7 +146,8 @@ func (p *Plan) repairCommand(m *Mirror) string {
 // were deleted only when it verifies them, and is optimal until then.
 func (p *Plan) checkServedBlobs(ctx context.Context) error {
 	for _, m := range p.Mirrors {
-		if !p.isServing() || !p.wantsNewest() || !p.covers(m) || m.Chosen != nil {
+		isRequested := p.wantsNewest() && p.covers(m)
+		if !p.isServing() || !isRequested || m.Chosen != nil {
 			continue
 		}
 		switch lacks, err := m.lacksServedBlob(ctx); {
@@ -165,7 +167,9 @@ func (m *Mirror) lacksServedBlob(ctx context.Context) (bool, error) {
 	if s == nil {
 		return false, errors.New("this machine has no in-sync file backend")
 	}
-	log, dir, last := s.log, s.place.BlobDir, s.Last
+	log := s.log
+	dir := s.place.BlobDir
+	last := s.Last
 	if dir == "" {
 		return false, nil
 	}
@@ -194,15 +198,16 @@ func (p *Plan) LacksBlobs() bool {
 // isSuperseded reports whether the state of log at end has a later revision of a blob, or no longer has its object.
 func isSuperseded(ctx context.Context, log storage.Storage, id compare.BlobID, end storage.TID) bool {
 	current, err := log.LoadBefore(ctx, id.OID, end+1)
-	return err == nil && current.Serial != id.TID || errtype.Is[*storage.NotFoundError](err)
+	hasLaterRevision := err == nil && current.Serial != id.TID
+	return hasLaterRevision || errtype.Is[*storage.NotFoundError](err)
 }
 
 // completeBlobs fills the gaps in the blob directory of place, whose log is open, and reports or refuses those that remain.
 func (m *Mirror) completeBlobs(ctx context.Context, log storage.Storage, place location.Location, gaps staging.Gaps, job transfer.Job, step func(string)) error {
-	lacking := len(gaps)
-	unused, _ := blobdir.IsNew(place.BlobDir) // its disk may not be mounted, so nothing may be written there
-	if lacking > 0 && (!unused || m.Choice.Staged) {
-		step(fmt.Sprintf("mirror %s: %v lacks %d of its blobs; looking in the other sources", m.Name, m.Chosen, lacking))
+	dirIsUnused, _ := blobdir.IsNew(place.BlobDir) // its disk may not be mounted, so nothing may be written there
+	mayWrite := !dirIsUnused || m.Choice.Staged
+	if len(gaps) > 0 && mayWrite {
+		step(fmt.Sprintf("mirror %s: %v lacks %d of its blobs; looking in the other sources", m.Name, m.Chosen, len(gaps)))
 		if err := m.fetchBlobs(ctx, place, gaps, job.Warn); err != nil {
 			return err
 		}
@@ -210,13 +215,15 @@ func (m *Mirror) completeBlobs(ctx context.Context, log storage.Storage, place l
 	remaining := slices.SortedFunc(maps.Keys(gaps), func(a, b compare.BlobID) int {
 		return cmp.Or(cmp.Compare(a.TID, b.TID), cmp.Compare(a.OID, b.OID))
 	})
-	needed := slices.DeleteFunc(slices.Clone(remaining), func(id compare.BlobID) bool {
-		return gaps[id] != staging.Missing || m.Chosen.place.Kind == location.Archive || isSuperseded(ctx, log, id, m.Choice.End)
+	needed := filter(remaining, func(id compare.BlobID) bool {
+		isMissingFromLog := gaps[id] == staging.Missing && m.Chosen.place.Kind != location.Archive
+		return isMissingFromLog && !isSuperseded(ctx, log, id, m.Choice.End)
 	})
 	// Otherwise a refusal would only keep a site down that cannot get those blobs back anyway.
 	replacesData := m.Choice.Staged || m.Choice.Seen > m.Choice.End || m.Choice.Replaces != 0
-	mayBeElsewhere := unused && len(m.equals) > 0
-	if len(needed) > 0 && (replacesData || mayBeElsewhere) && !job.AllowMissingBlobs {
+	mayBeElsewhere := dirIsUnused && len(m.equals) > 0
+	refusalHelps := replacesData || mayBeElsewhere
+	if len(needed) > 0 && refusalHelps && !job.AllowMissingBlobs {
 		return &missingBlobsError{len(needed), needed[0]}
 	}
 	return m.reportGaps(remaining, gaps, job)
@@ -248,15 +255,19 @@ func (m *Mirror) reportGaps(remaining []compare.BlobID, gaps staging.Gaps, job t
 
 // copyChosen stages the chosen source, with any data that only other sources have intact.
 func (m *Mirror) copyChosen(ctx context.Context, job transfer.Job, step func(string)) error {
-	place, gaps := Staging(m.target.file()), make(staging.Gaps)
+	place := Staging(m.target.file())
+	gaps := make(staging.Gaps)
 	result, err := place.Stage(ctx, m.stagingJob(ctx, job, gaps))
 	m.Choice.Origin = result.Origin
 	if err == nil && place.BlobDir != "" {
 		m.warnOfCutBlobs(ctx, place.Location().BlobDir, job.Warn)
 	}
 	m.damaged = err == nil && result.DamagedLog
-	if err != nil || result.MissingBlobs+result.DamagedBlobs == 0 || place.BlobDir == "" {
+	if err != nil {
 		return err
+	}
+	if result.MissingBlobs+result.DamagedBlobs == 0 || place.BlobDir == "" {
+		return nil
 	}
 	if result.DamagedBlobs > 0 {
 		job.Warn(fmt.Sprintf("mirror %s: in %v, %d of the blobs are damaged", m.Name, m.Chosen, result.DamagedBlobs))
@@ -279,8 +290,10 @@ func (m *Mirror) copyChosen(ctx context.Context, job transfer.Job, step func(str
 
 // stagingJob returns job for the chosen source. It adds to gaps the blobs that other sources may have.
 func (m *Mirror) stagingJob(ctx context.Context, job transfer.Job, gaps staging.Gaps) transfer.Job {
-	job.Source, job.At = m.Chosen.place, location.Moment{TID: m.Choice.End, Named: true}
-	job.Named, job.Donors = m.byName, m.donors()
+	job.Source = m.Chosen.place
+	job.At = location.Moment{TID: m.Choice.End, Named: true}
+	job.Named = m.byName
+	job.Donors = m.donors()
 	if m.target.file().BlobDir == "" {
 		return job
 	}

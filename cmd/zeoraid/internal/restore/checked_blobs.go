@@ -36,8 +36,9 @@ type blobChooser struct {
 // newBlobChooser returns nil if the blobs of the chosen source are taken as they are.
 func (p *Plan) newBlobChooser(ctx context.Context, m *Mirror, warn func(string)) *blobChooser {
 	s := m.Chosen
-	mayLackSums := s.place.Kind == location.File || s.place.Kind == location.Server
-	if !m.byName || s.Kind == Saved || !mayLackSums || p.ConvertedBlobs {
+	isFileOrServer := s.place.Kind == location.File || s.place.Kind == location.Server
+	mayLackSums := isFileOrServer && s.Kind != Saved
+	if !m.byName || !mayLackSums || p.ConvertedBlobs {
 		return nil
 	}
 	c := &blobChooser{source: s, declare: p.With("-"+ConvertedFlag, "-yes"), warn: warn}
@@ -96,7 +97,7 @@ func (c *blobChooser) choose(ctx context.Context, rec storage.Record) (*summedBl
 func (c *blobChooser) refusingDecay(ctx context.Context, records iter.Seq2[storage.Record, error]) iter.Seq2[storage.Record, error] {
 	return func(yield func(storage.Record, error) bool) {
 		for rec, err := range records {
-			if err == nil && c.sums != nil && (pickleref.IsBlob(rec.Data) || pickleref.MayBeEncodedBlob(rec.Data)) {
+			if err == nil && c.sums != nil && mayBeBlob(rec) {
 				rec.OpenBlob = func(ctx context.Context) (io.ReadCloser, error) { return c.sums.open(ctx, rec) }
 				if checked, shape := c.findDecay(ctx, rec); checked != nil && shape != blobshape.Cut {
 					err = c.refuse(rec, checked)
@@ -107,6 +108,10 @@ func (c *blobChooser) refusingDecay(ctx context.Context, records iter.Seq2[stora
 			}
 		}
 	}
+}
+
+func mayBeBlob(rec storage.Record) bool {
+	return pickleref.IsBlob(rec.Data) || pickleref.MayBeEncodedBlob(rec.Data)
 }
 
 // findDecay returns a backend of whose file the blob of rec is a decayed form, or nil. It ignores what it cannot read,

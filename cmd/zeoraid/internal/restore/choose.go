@@ -70,7 +70,8 @@ func (p *Plan) eachMirror(ctx context.Context, step func(context.Context, *Mirro
 
 // chooseFor follows the first reason to restore m. Without any, m stays as it is.
 func (p *Plan) chooseFor(ctx context.Context, m *Mirror) error {
-	earlier, served := p.Earlier.Choice(m.Name), p.servedBackend(m)
+	earlier := p.Earlier.Choice(m.Name)
+	served := p.servedBackend(m)
 	isRequested := p.covers(m) && (len(p.From) == 0 || p.At.TID != 0)
 	isPending := p.Earlier.Active() && earlier != nil && (p.halfRestored || m.end() <= earlier.Seen)
 	cannotStart := p.Refound || (p.covers(m) && !p.mayStart(m))
@@ -130,7 +131,8 @@ func (p *Plan) warnOfClock() {
 // givesUpHosts reports whether the request accepts the loss of silent hosts, which may only be stopped or cut off.
 // One that chooses data does not, unless the newest history cannot be restored without that choice.
 func (p *Plan) givesUpHosts(ctx context.Context) bool {
-	if namesOnlySources := len(p.From) > 0 && p.At.TID == 0; !namesOnlySources {
+	namesOnlySources := len(p.From) > 0 && p.At.TID == 0
+	if !namesOnlySources {
 		return p.wantsNewest()
 	}
 	trial := *p
@@ -164,8 +166,13 @@ func (p *Plan) mayStart(m *Mirror) bool {
 // backends of a busy mirror are not compared, because each has been examined at another moment.
 func (p *Plan) servedBackend(m *Mirror) *Source {
 	// The lack of a reported failure says nothing by itself.
-	works := slices.ContainsFunc(p.Mirrors, (*Mirror).hasFailed) || p.Config.Cluster == nil && m.hasQuorum()
-	if !p.isServing() || !p.takesNewest(m) || !works || !p.mayStart(m) {
+	serverReportsFailures := slices.ContainsFunc(p.Mirrors, (*Mirror).hasFailed)
+	hasStandaloneQuorum := p.Config.Cluster == nil && m.hasQuorum()
+	isKnownToWork := serverReportsFailures || hasStandaloneQuorum
+	if !p.isServing() || !p.takesNewest(m) {
+		return nil
+	}
+	if !isKnownToWork || !p.mayStart(m) {
 		return nil
 	}
 	return slices.MinFunc(filter(m.Sources, m.isUpToDate), m.byCost)
@@ -179,7 +186,8 @@ func (p *Plan) chooseNamed(ctx context.Context, from string) error {
 	var names []string
 	for _, m := range mirrors {
 		for _, s := range m.named(from) {
-			owner, found, names = m, s, append(names, "-from "+m.argument(s))
+			owner, found = m, s
+			names = append(names, "-from "+m.argument(s))
 		}
 	}
 	if len(names) > 1 {
@@ -195,11 +203,13 @@ func (p *Plan) chooseNamed(ctx context.Context, from string) error {
 		if err != nil {
 			return err
 		}
-		owner, found = mirrors[0], (&Source{Kind: Other, Name: place.String(), place: place})
+		owner = mirrors[0]
+		found = &Source{Kind: Other, Name: place.String(), place: place}
 		if place.Kind == location.Archive {
 			found = found.examineArchive(ctx, p.At.TID)
 		} else if location.IsSaved(place.Target) { // a tail alone would look like a whole database
-			found.Kind, found.BlobsReplaced = Saved, savedlog.HasReplacedBlobs(place.Target)
+			found.Kind = Saved
+			found.BlobsReplaced = savedlog.HasReplacedBlobs(place.Target)
 		} else {
 			found.examine(ctx, p.At.TID, found.openPlace)
 			if unread := location.UnreadTail(found.log); unread != "" {
@@ -226,7 +236,7 @@ func (m *Mirror) named(from string) (all []*Source) {
 		byName := s.Kind != Saved && (from == s.Name || from == m.argument(s))
 		byFileName := s.Kind == Saved && s.Host == "" && from == filepath.Base(s.Name)
 		isDuplicate := slices.ContainsFunc(all, func(same *Source) bool { return same.Last == s.Last })
-		if byName || byFileName && !isDuplicate {
+		if byName || (byFileName && !isDuplicate) {
 			all = append(all, s)
 		}
 	}
@@ -272,14 +282,15 @@ func (s *Source) wasSetAside() bool { return s.Kind == Saved && !s.Rescued }
 func (p *Plan) chooseNewest(ctx context.Context, m *Mirror) error {
 	anyData := m.end() != 0
 	candidates := filter(m.Sources, func(s *Source) bool { return !p.excludes(m, s) })
-	silent := find(m.Sources, func(s *Source) bool {
+	unreadableSource := find(m.Sources, func(s *Source) bool {
+		isConfigured := s.isBackup() || s.Kind == Backend
 		isGivenUp := s.Kind == Backend && p.Refound
-		return s.unreadable() && (s.isBackup() || s.Kind == Backend) && !isGivenUp
+		return s.unreadable() && isConfigured && !isGivenUp
 	})
 	switch {
-	case !anyData && silent != nil:
+	case !anyData && unreadableSource != nil:
 		return location.Refuse("correct that, or restore only other mirrors, with -mirror",
-			"%v cannot be read, and no other source holds data", silent)
+			"%v cannot be read, and no other source holds data", unreadableSource)
 	case len(candidates) == 0 && anyData:
 		return location.Refuse("choose a time that a source has with -at, or another source with -from",
 			"no source has the requested state")
@@ -311,7 +322,8 @@ func (p *Plan) withLatestState(ctx context.Context, m *Mirror, candidates []*Sou
 			exact := &Source{Kind: s.Kind, Name: s.Name, place: s.place}
 			exact.place.Run = p.Options.Run
 			if exact = exact.examineArchive(ctx, newest); exact.End == newest {
-				*s, latest = *exact, append(latest, s)
+				*s = *exact
+				latest = append(latest, s)
 			}
 		}
 	}
@@ -325,7 +337,9 @@ func (p *Plan) open(ctx context.Context, m *Mirror) error {
 		return location.Refuse(p.elsewhere(s.Host), "the requested state is in %v", s)
 	}
 	if s.Kind == Saved {
-		s.End, s.Problem, s.place.Kind = 0, "", location.Saved
+		s.End = 0
+		s.Problem = ""
+		s.place.Kind = location.Saved
 		if s.file() != nil {
 			s.place.BlobDir = s.file().BlobDir
 		}

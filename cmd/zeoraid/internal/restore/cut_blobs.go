@@ -69,7 +69,8 @@ func (c *cutBlobs) examine(ctx context.Context, name blobdir.Name, staged string
 			continue
 		}
 		if shape, _ := blobshape.Compare(opener(own), opener(restored)); shape == blobshape.Cut {
-			if c.count++; c.count == 1 {
+			c.count++
+			if c.count == 1 {
 				d := blobshape.Difference{Shape: shape, Known: ownInfo.Size(), Size: info.Size()}
 				c.first = fmt.Sprintf("the blob of object %v, transaction %v %v, which %s has", name.OID, name.TID, d, own)
 			}

@@ -19,8 +19,11 @@ import (
 // from before the last pack come last, because they have no index.
 func (m *Mirror) donors() (all []location.Donor) {
 	for _, s := range m.Sources {
+		hasLocalPlace := s.Host == "" && s.place.Target != ""
+		if s == m.Chosen || !s.hasData() || !hasLocalPlace {
+			continue
+		}
 		switch {
-		case s == m.Chosen || !s.hasData() || s.Host != "" || s.place.Target == "":
 		case s.isBackup(): // the state may be in an earlier timeline, or the archive may not reach it
 			all = append(all, location.Donor{Location: s.place, At: m.Choice.End}, location.Donor{Location: s.place})
 		case s.Kind == Saved: // its own part suffices, because the other files are donors too
@@ -40,15 +43,20 @@ func (m *Mirror) donors() (all []location.Donor) {
 // blobDirs returns the blob directories of m on this machine, also those that packs and restores have set aside, and
 // those whose log is lost.
 func (m *Mirror) blobDirs(ctx context.Context) (all []staging.BlobDir) {
-	isOwn := m.Chosen.Kind != Other && !m.Chosen.Foreign
+	restoresOwnDatabase := m.Chosen.Kind != Other && !m.Chosen.Foreign
 	for _, s := range m.Sources {
 		var dirs []staging.BlobDir
-		switch log := s.place.Target; {
+		logPath := s.place.Target
+		switch {
 		case s.Host != "" || s.Unwritable == diskHangs:
 		case s.Kind == Backend && s.place.BlobDir != "":
-			dirs = []staging.BlobDir{{Log: log, Path: s.place.BlobDir, Related: isOwn}, {Log: log, Path: filepath.Clean(s.place.BlobDir) + ".old"}}
+			dirs = []staging.BlobDir{
+				{Log: logPath, Path: s.place.BlobDir, Related: restoresOwnDatabase},
+				{Log: logPath, Path: filepath.Clean(s.place.BlobDir) + ".old"},
+			}
 		case s.Kind == Saved:
-			dirs = []staging.BlobDir{{Log: log, Path: log + savedlog.BlobsSuffix, Related: isOwn && s.End == m.Choice.End}}
+			isRelated := restoresOwnDatabase && s.End == m.Choice.End
+			dirs = []staging.BlobDir{{Log: logPath, Path: logPath + savedlog.BlobsSuffix, Related: isRelated}}
 		}
 		present, _ := deadline.Call(ctx, deadline.Abandoning(examine.Timeout), func(context.Context) ([]staging.BlobDir, error) {
 			return filter(dirs, func(d staging.BlobDir) bool { return exists(d.Path) }), nil

@@ -14,7 +14,8 @@ import (
 // unapplied returns the stored decision, unless it has been applied or taken out. A damaged one is replaced.
 func (p *Plan) unapplied() (*decision.Decision, error) {
 	d, err := p.dir.Load()
-	if errors.Is(err, decision.ErrDamaged) || d != nil && d.State == decision.Applied || p.isTakenOut(d) {
+	isApplied := d != nil && d.State == decision.Applied
+	if errors.Is(err, decision.ErrDamaged) || isApplied || p.isTakenOut(d) {
 		return nil, nil
 	}
 	return d, err
@@ -24,7 +25,8 @@ func (p *Plan) unapplied() (*decision.Decision, error) {
 // are configured again.
 func (p *Plan) isTakenOut(d *decision.Decision) bool {
 	isConfigured := func(c decision.Choice) bool { return p.mirror(c.Mirror) != nil }
-	return d != nil && d.State == decision.Begun && p.Config.Cluster == nil && !slices.ContainsFunc(d.Choices, isConfigured)
+	isUnfinished := d != nil && d.State == decision.Begun
+	return isUnfinished && p.Config.Cluster == nil && !slices.ContainsFunc(d.Choices, isConfigured)
 }
 
 // checkTakenOut refuses to replace such a decision, because a server has only one barrier (rule O3).
@@ -39,26 +41,29 @@ func (p *Plan) checkTakenOut(d *decision.Decision) error {
 
 // overtaken reports whether the stored decision has changed since the survey.
 func (p *Plan) overtaken() (bool, error) {
-	now, err := p.unapplied()
-	was := p.Earlier
+	stored, err := p.unapplied()
+	surveyed := p.Earlier
 	switch {
 	case err != nil:
 		return false, err
-	case now == nil || was == nil:
-		return now != was, nil
+	case stored == nil || surveyed == nil:
+		return stored != surveyed, nil
 	}
-	return now.ID != was.ID || now.State != was.State, nil
+	return stored.ID != surveyed.ID || stored.State != surveyed.State, nil
 }
 
 // isHalfRestored reports whether the earlier decision has begun, and no other host has superseded it (rule O2).
 func (p *Plan) isHalfRestored(ctx context.Context) bool {
 	d := p.Earlier
-	if isServed := p.leader != nil && p.leader.Commits; d == nil || d.State != decision.Begun || isServed {
+	hasBegun := d != nil && d.State == decision.Begun
+	leaderCommits := p.leader != nil && p.leader.Commits
+	if !hasBegun || leaderCommits {
 		return false
 	}
 	return !slices.ContainsFunc(p.Mirrors, func(m *Mirror) bool {
 		wasOnlyForced := func(s *Source) bool {
-			return s.Kind == Backend && s.log != nil && s.Last == m.end() && !HasClientCommit(ctx, s.log, d.Through)
+			isNewestOpenBackend := s.Kind == Backend && s.log != nil && s.Last == m.end()
+			return isNewestOpenBackend && !HasClientCommit(ctx, s.log, d.Through)
 		}
 		staysServed := p.Config.Cluster == nil && d.Choice(m.Name) == nil
 		return !staysServed && m.end() > d.Through && !m.has(wasOnlyForced)
@@ -67,13 +72,15 @@ func (p *Plan) isHalfRestored(ctx context.Context) bool {
 
 // continuesEarlier reports whether the request only completes a restore that has begun.
 func (p *Plan) continuesEarlier() bool {
-	repeatsIt := p.Earlier != nil && p.Earlier.Problem == "" && p.Earlier.Command == p.With()
-	return p.halfRestored && (p.wantsNewest() || repeatsIt && !p.Running)
+	repeatsCommand := p.Earlier != nil && p.Earlier.Problem == "" && p.Earlier.Command == p.With()
+	repeatsWhileStopped := repeatsCommand && !p.Running
+	return p.halfRestored && (p.wantsNewest() || repeatsWhileStopped)
 }
 
 // addIfLost adds m to an unfinished restore that cannot finish without it.
 func (p *Plan) addIfLost(ctx context.Context, m *Mirror) error {
-	if p.wantsNewest() && p.covers(m) && m.isLost() && p.Earlier.Choice(m.Name) == nil {
+	isRequested := p.wantsNewest() && p.covers(m)
+	if isRequested && m.isLost() && p.Earlier.Choice(m.Name) == nil {
 		return p.chooseNewest(ctx, m)
 	}
 	return nil
@@ -90,13 +97,13 @@ func (p *Plan) resume(ctx context.Context, d *decision.Decision) error {
 	}
 	d.State = decision.Begun
 	for _, m := range p.Mirrors {
-		c, was := d.Choice(m.Name), p.Earlier.Choice(m.Name)
-		if c == nil || was == nil {
+		c, earlier := d.Choice(m.Name), p.Earlier.Choice(m.Name)
+		if c == nil || earlier == nil {
 			continue
 		}
-		c.Seen = was.Seen
-		c.Replaces = was.Replaces
-		c.Kept = was.Kept
+		c.Seen = earlier.Seen
+		c.Replaces = earlier.Replaces
+		c.Kept = earlier.Kept
 		c.Newest = false // the way back leads to the state before both
 		target := find(m.Sources, func(s *Source) bool { return s.isLocalFile() && s.Name == c.Backend })
 		if c.Staged && target != nil {

@@ -35,19 +35,24 @@ func (p *Plan) isForeign(ctx context.Context, m *Mirror, s *Source) bool {
 	}
 	// Without a log to compare, the owner decides. One that has replaced this mirror has its transactions.
 	owner, err := examine.Ask(ctx, s.archive.Ownership)
-	if err != nil || owner.ID == "" || owner.ID == m.record.Mirror || owner.Replaced(m.record.Mirror) {
+	if err != nil || owner.ID == "" {
+		return false
+	}
+	if owner.ID == m.record.Mirror || owner.Replaced(m.record.Mirror) {
 		return false
 	}
 	if p.hasMirror(owner.ID) {
 		return true
 	}
-	known := max(m.record.Last.TID, m.lastIn(isBackend))
+	lastKnownTID := max(m.record.Last.TID, m.lastIn(isBackend))
 	wasStartedEmpty := m.has(func(b *Source) bool { return isBackend(b) && b.Last != 0 && b.Blank })
-	if known == 0 || wasStartedEmpty || m.record.Mirror == "" || owner.Adopted {
+	hasKnownHistory := lastKnownTID != 0 && !wasStartedEmpty && m.hasRecord()
+	if !hasKnownHistory || owner.Adopted {
 		return false
 	}
-	log, end := s.resolve(ctx, known)
-	return log != nil && end != known && known < s.Last
+	log, end := s.resolve(ctx, lastKnownTID)
+	lacksKnownTID := log != nil && end != lastKnownTID
+	return lacksKnownTID && lastKnownTID < s.Last
 }
 
 // hasMirror reports whether the owner of an archive is a mirror of this server.
@@ -68,7 +73,8 @@ func (p *Plan) checkForeign(ctx context.Context) error {
 		if s.Kind == Other {
 			s.Foreign = p.isForeign(ctx, m, s)
 		}
-		isNamed := m.byName || p.Options.Run != "" || p.At.Named && s.End == p.At.TID
+		isNamedByTID := p.At.Named && s.End == p.At.TID
+		isNamed := m.byName || p.Options.Run != "" || isNamedByTID
 		if s.Foreign && !isNamed {
 			return fmt.Errorf("mirror %s: %w", m.Name, p.refuseForeign(m, s))
 		} else if s.Foreign {
@@ -93,8 +99,10 @@ func (p *Plan) warnOfStoppedBackups(ctx context.Context) error {
 
 // refuses reports whether s is an archive that is shown to hold another database than chosen.
 func (s *Source) refuses(ctx context.Context, chosen *Source) bool {
-	if s == chosen || s.archive == nil || !s.hasData() || chosen.log == nil {
+	isArchiveWithData := s.archive != nil && s.hasData()
+	if s == chosen || !isArchiveWithData || chosen.log == nil {
 		return false
 	}
-	return chosen.Foreign && !s.Foreign || examine.Relate(ctx, s.archive, chosen.log) == archive.Unrelated
+	onlyChosenIsForeign := chosen.Foreign && !s.Foreign
+	return onlyChosenIsForeign || examine.Relate(ctx, s.archive, chosen.log) == archive.Unrelated
 }

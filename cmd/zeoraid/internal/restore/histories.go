@@ -124,8 +124,8 @@ func (p *Plan) isServedElsewhere(ctx context.Context, m *Mirror, tid storage.TID
 	}
 	peers, _ := askHosts(ctx, p.Config.Cluster, tid) // without an answer, the operator decides
 	defer closePeers(peers)
-	hasIt := func(s *Source) bool { return m.inSync(s) && s.End == tid }
-	return slices.ContainsFunc(peers, func(v *peer) bool { return slices.ContainsFunc(v.Sources[m.Name], hasIt) })
+	hasTID := func(s *Source) bool { return m.inSync(s) && s.End == tid }
+	return slices.ContainsFunc(peers, func(v *peer) bool { return slices.ContainsFunc(v.Sources[m.Name], hasTID) })
 }
 
 // offer returns the command that previews the restore of s.
@@ -139,8 +139,10 @@ func (p *Plan) offer(m *Mirror, s *Source, flags ...string) string {
 
 // hostFor returns a host that can restore s: one that can read it, and has a backend of m. "" means this one.
 func (m *Mirror) hostFor(s *Source) string {
-	if other := find(m.Sources, (*Source).isOnRunningHost); s.isBackup() && m.chooseTarget() == nil && other != nil {
-		return other.Host
+	remoteSource := find(m.Sources, (*Source).isOnRunningHost)
+	needsOtherHost := s.isBackup() && m.chooseTarget() == nil
+	if needsOtherHost && remoteSource != nil {
+		return remoteSource.Host
 	}
 	return s.Host
 }
@@ -172,8 +174,9 @@ func (p *Plan) offerRun(m *Mirror, s *Source, t archive.Timeline) string {
 func (p *Plan) offerTogether(ctx context.Context, s *site) {
 	var all []History
 	for _, m := range s.mirrors {
-		if runs := filter(m.Histories, func(h History) bool { return h.Run != "" && h.Command != "" }); len(runs) > 0 {
-			m.joint = new(slices.MaxFunc(runs, byUrgency))
+		timelines := filter(m.Histories, func(h History) bool { return h.Run != "" && h.Command != "" })
+		if len(timelines) > 0 {
+			m.joint = new(slices.MaxFunc(timelines, byUrgency))
 			all = append(all, *m.joint)
 		}
 	}
@@ -184,7 +187,9 @@ func (p *Plan) offerTogether(ctx context.Context, s *site) {
 			m.joint = nil
 			continue
 		}
-		last, flags, runs = m, append(flags, "-mirror", m.Name, "-from", m.argument(m.joint.in)), append(runs, m.joint.Run)
+		last = m
+		flags = append(flags, "-mirror", m.Name, "-from", m.argument(m.joint.in))
+		runs = append(runs, m.joint.Run)
 	}
 	if len(runs) > 1 {
 		s.togetherHost = last.joint.host
@@ -203,10 +208,11 @@ func endedTogether(ctx context.Context, a, b History) bool {
 	if a.Last > b.Last {
 		a, b = b, a
 	}
-	if a.Missing && b.Missing || a.Last == b.Last {
+	bothUndecided := a.Missing && b.Missing
+	if bothUndecided || a.Last == b.Last {
 		return true
 	}
-	current, _ := a.in.resolve(ctx, 0)
+	current := a.in.currentTimeline(ctx)
 	return current != nil && !hasClientCommit(ctx, current, a.Last, b.Last)
 }
 
@@ -228,22 +234,27 @@ func (s *site) splitsJoint() bool { return s.has((*Mirror).takesJoint) && s.has(
 // reviseOffers drops the offers that the plan fulfils, and sets Plan.Closing.
 func (p *Plan) reviseOffers(ctx context.Context) error {
 	for _, m := range p.Mirrors {
-		s := m.Chosen
+		chosen := m.Chosen
 		m.Histories = slices.DeleteFunc(m.Histories, func(h History) bool {
-			return s != nil && h.Missing && h.Run == "" && h.in != s && s.has(ctx, h.Last)
+			isMissingCurrentTimeline := h.Missing && h.Run == ""
+			isInOtherSource := chosen != nil && h.in != chosen
+			return isMissingCurrentTimeline && isInOtherSource && chosen.has(ctx, h.Last)
 		})
 	}
 	p.Together = ""
 	for _, s := range p.sites {
-		switch left := namesOf(filter(s.mirrors, (*Mirror).leavesJoint)); {
-		case len(left) == 0:
+		omitted := namesOf(filter(s.mirrors, (*Mirror).leavesJoint))
+		switch {
+		case len(omitted) == 0:
 			s.together = ""
 		case s.together == "" || p.Closing != "":
 		case s.splitsJoint():
-			p.Closing, s.closes = fmt.Sprintf("such a history also exists for mirror %s, and without it, references between the databases can lead to wrong objects; %s",
-				strings.Join(left, " and mirror "), s.togetherLine()), true
+			p.Closing = fmt.Sprintf("such a history also exists for mirror %s, and without it, references between the databases can lead to wrong objects; %s",
+				strings.Join(omitted, " and mirror "), s.togetherLine())
+			s.closes = true
 		case p.Empty() && s.has((*Mirror).lacksCommits):
-			p.Closing, s.closes = s.togetherLine(), true
+			p.Closing = s.togetherLine()
+			s.closes = true
 		}
 		p.Together = cmp.Or(p.Together, s.together)
 	}
@@ -254,7 +265,8 @@ func (p *Plan) reviseOffers(ctx context.Context) error {
 // the one that is in this archive.
 func (p *Plan) examineBackup(ctx context.Context, m *Mirror, b config.Backup) (s *Source) {
 	place := examine.BackupLocation(b)
-	place.KeyFile, place.BaseBefore = cmp.Or(p.Options.KeyFile, b.KeyFile), p.Options.BaseBefore
+	place.KeyFile = cmp.Or(p.Options.KeyFile, b.KeyFile)
+	place.BaseBefore = p.Options.BaseBefore
 	if p.covers(m) {
 		place.Run = p.Options.Run
 	}
@@ -323,7 +335,9 @@ func (p *Plan) LeavesForeign() bool { return p.leaves((*Mirror).hasForeign) }
 
 func (p *Plan) leaves(hasFault func(*Mirror) bool) bool {
 	// The leader has decided about the data, but may not have adopted the archives yet.
-	if onlyJoins := p.Refound && p.leader != nil && p.leader != p.self && len(p.restored()) == 0; onlyJoins {
+	otherHostLeads := p.leader != nil && p.leader != p.self
+	onlyJoinsCluster := p.Refound && otherHostLeads && len(p.restored()) == 0
+	if onlyJoinsCluster {
 		return false
 	}
 	return slices.ContainsFunc(p.Mirrors, func(m *Mirror) bool {

@@ -95,7 +95,8 @@ func ServeSurvey(ctx context.Context, nc net.Conn, cfg *config.Config, describe 
 	}
 	me := describe(ctx)
 	me.Identity = opening.Private[*config.Opened]().Identity(cfg)
-	me.Sources, me.Horizons = make(map[string][]*Source), make(map[string]map[string]storage.TID)
+	me.Sources = make(map[string][]*Source)
+	me.Horizons = make(map[string]map[string]storage.TID)
 	for _, v := range cfg.Here() {
 		if m, ok := v.Kind.(*config.Mirror); ok && !q.Local {
 			me.Sources[v.Name] = localSources(ctx, cfg, v.Name, m, q.At)
@@ -147,8 +148,9 @@ func (p *Plan) checkMirrorsKnown(context.Context) error {
 			_, isOpen := v.Records[m.Name]
 			_, isSurveyed := v.Sources[m.Name]
 			hasBackend := slices.ContainsFunc(m.members, func(b config.Storage) bool { return b.Host == v.name })
-			leadsWithout, hidesBackend := v.Records != nil && !isOpen, hasBackend && v.Sources != nil && !isSurveyed
-			if p.covers(m) && (leadsWithout || hidesBackend) {
+			leadsWithoutMirror := v.Records != nil && !isOpen
+			hidesBackend := hasBackend && v.Sources != nil && !isSurveyed
+			if p.covers(m) && (leadsWithoutMirror || hidesBackend) {
 				return location.Refuse(hint, "host %s was started without mirror %s", v.name, m.Name)
 			}
 		}
@@ -218,8 +220,10 @@ func (p *peer) exchange(ctx context.Context, request any) error {
 	p.Shortage = reply.Shortage
 	for mirror, sources := range p.Sources {
 		for i, s := range sources[:min(len(sources), len(reply.Sources[mirror]))] {
-			now := reply.Sources[mirror][i]
-			s.Host, s.Discards, s.Forked = p.name, now.Discards, now.Forked
+			updated := reply.Sources[mirror][i]
+			s.Host = p.name
+			s.Discards = updated.Discards
+			s.Forked = updated.Forked
 		}
 	}
 	return nil

@@ -23,12 +23,16 @@ import (
 
 // checkHost refuses a command that was meant for another host.
 func (p *Plan) checkHost(context.Context) error {
-	c, name := p.Config.Cluster, p.dir.Host()
-	if c == nil || c.Self == "" || c.Self == name || !slices.ContainsFunc(c.Hosts, func(h config.Host) bool { return h.Name == name }) {
+	c := p.Config.Cluster
+	recordedHost := p.dir.Host()
+	if c == nil || c.Self == "" || c.Self == recordedHost {
+		return nil
+	}
+	if !slices.ContainsFunc(c.Hosts, func(h config.Host) bool { return h.Name == recordedHost }) {
 		return nil
 	}
 	return location.Refuse(p.elsewhere(c.Self), "this machine is host %s, not %s, according to %s; delete that file only if its disk has moved to another host",
-		name, c.Self, p.dir.HostFile())
+		recordedHost, c.Self, p.dir.HostFile())
 }
 
 // checkServers refuses a configuration that leads to the server of another site: through a state directory, where
@@ -92,47 +96,54 @@ func (p *Plan) checkDirs(ctx context.Context) error {
 	}
 	var dirs, files []string
 	for _, m := range p.Mirrors {
-		dirs, files = append(dirs, m.here.Dirs()[1:]...), append(files, filepath.Join(m.here.StateDir, "lock"))
+		dirs = append(dirs, m.here.Dirs()[1:]...)
+		files = append(files, filepath.Join(m.here.StateDir, "lock"))
 		for _, v := range m.here.Members {
 			if f, ok := v.Kind.(*config.FileStorage); ok {
 				files = append(files, f.Path)
 			}
 		}
 	}
-	if dirs, files = slices.DeleteFunc(dirs, filepath.IsAbs), slices.DeleteFunc(files, filepath.IsAbs); len(dirs)+len(files) == 0 {
+	dirs = slices.DeleteFunc(dirs, filepath.IsAbs)
+	files = slices.DeleteFunc(files, filepath.IsAbs)
+	if len(dirs)+len(files) == 0 {
 		return nil
 	}
-	ours := osfile.RealPath(cmdline.Path("."))
-	from := func(dir string) string {
+	workDir := osfile.RealPath(cmdline.Path("."))
+	adviceToRunIn := func(dir string) string {
 		return "run: cd " + plaintext.Typed(dir) + " && " + p.With()
 	}
 	pid, _ := os.ReadFile(filepath.Join(p.serverDir, "lock"))
-	if theirs, err := os.Readlink(filepath.Join("/proc", strings.TrimSpace(string(pid)), "cwd")); p.Running && err == nil {
-		if theirs == ours {
+	serverWorkDir, err := os.Readlink(filepath.Join("/proc", strings.TrimSpace(string(pid)), "cwd"))
+	if p.Running && err == nil {
+		if serverWorkDir == workDir {
 			return nil
 		}
-		return location.Refuse(from(theirs), "the configuration has relative paths, and the server has another working directory")
+		return location.Refuse(adviceToRunIn(serverWorkDir), "the configuration has relative paths, and the server has another working directory")
 	}
-	if firstIn(ours, files) != "" {
+	if firstIn(workDir, files) != "" {
 		return nil
 	}
-	bare := len(dirs) > 0 && firstIn(ours, dirs) == ""
+	lacksAllDirs := len(dirs) > 0 && firstIn(workDir, dirs) == ""
 	for dir, depth := filepath.Dir(cmdline.Path(p.Config.Path)), 0; ; dir, depth = filepath.Dir(dir), depth+1 {
-		found, top := firstIn(dir, files), dir == filepath.Dir(dir)
-		if found == "" && bare && depth < 2 && !top { // further up, a directory such as var proves nothing
+		found := firstIn(dir, files)
+		isRoot := dir == filepath.Dir(dir)
+		isNearConfig := depth < 2 && !isRoot // further up, a directory such as var proves nothing
+		if found == "" && lacksAllDirs && isNearConfig {
 			found = firstIn(dir, dirs)
 		}
 		if found != "" {
-			return location.Refuse(from(dir), "the configuration has relative paths, and the site is not in this directory: %s exists", found)
-		} else if top {
+			return location.Refuse(adviceToRunIn(dir), "the configuration has relative paths, and the site is not in this directory: %s exists", found)
+		} else if isRoot {
 			break
 		}
 	}
-	if bare && !p.Running && p.Config.Cluster == nil && isListening(ctx, p.Config.Server.Addresses) {
+	seemsStoppedStandalone := !p.Running && p.Config.Cluster == nil
+	if lacksAllDirs && seemsStoppedStandalone && isListening(ctx, p.Config.Server.Addresses) {
 		return location.Refuse("repeat the command in that server's working directory; if it is another site's, first create the directories here",
-			"the configuration has relative paths, which do not exist in %s, and a server uses its address", ours)
-	} else if bare {
-		p.warn("the configuration has relative paths, which do not exist; check that %s is the server's working directory", ours)
+			"the configuration has relative paths, which do not exist in %s, and a server uses its address", workDir)
+	} else if lacksAllDirs {
+		p.warn("the configuration has relative paths, which do not exist; check that %s is the server's working directory", workDir)
 	}
 	return nil
 }

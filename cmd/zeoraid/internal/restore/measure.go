@@ -50,13 +50,14 @@ func (p *Plan) measure(ctx context.Context) error {
 func (p *Plan) measureLoss(ctx context.Context, m *Mirror, s *Source) {
 	end, log := m.Choice.End, s.log
 	if s.archive != nil && s.Last > end {
-		log, _ = s.resolve(ctx, 0)
+		log = s.currentTimeline(ctx)
 	}
 	s.countAfter(ctx, log, end)
 	if s.Last < end && !m.Chosen.mayHaveHad(ctx, s.Last) {
 		s.Discards, s.Forked = count(ctx, nil, 0, s.Last), true
 	}
-	if s.archive == nil && log != nil && s != m.Chosen && m.Chosen.archive == nil {
+	neitherIsArchive := s.archive == nil && m.Chosen.archive == nil
+	if neitherIsArchive && log != nil && s != m.Chosen {
 		if fork, err := compare.LastCommon(ctx, log, m.Chosen.log, end, false); err == nil {
 			if fork.Shared == 0 {
 				p.warn("mirror %s: %v has no transaction in common with %v; check that it is the right database", m.Name, m.Chosen, s)

@@ -69,6 +69,12 @@ func (m *Mirror) end() storage.TID { return m.lastIn((*Source).isLive) }
 // archived returns the latest transaction in a backup.
 func (m *Mirror) archived() storage.TID { return m.lastIn((*Source).isBackup) }
 
+// firstChoice returns the source that was chosen before avoidPacks, which may have replaced it.
+func (m *Mirror) firstChoice() *Source { return cmp.Or(m.avoided, m.Chosen) }
+
+// hasRecord reports whether the membership record of m could be read.
+func (m *Mirror) hasRecord() bool { return m.record.Mirror != "" }
+
 func (m *Mirror) inSync(s *Source) bool {
 	return s.Kind == Backend && slices.Contains(m.record.InSync, s.Name)
 }
@@ -104,7 +110,8 @@ func (m *Mirror) isUpToDate(s *Source) bool { return m.isCurrent(s) && s.Last >=
 
 // isLost reports whether only a backup still has the data of m.
 func (m *Mirror) isLost() bool {
-	return m.archived() != 0 && !m.has(func(s *Source) bool { return s.Kind == Backend && (s.Last != 0 || s.unreadable()) })
+	mayHaveData := func(s *Source) bool { return s.Kind == Backend && (s.Last != 0 || s.unreadable()) }
+	return m.archived() != 0 && !m.has(mayHaveData)
 }
 
 func (m *Mirror) writeQuorum() int {

@@ -6,7 +6,6 @@ package restore
 
 import (
 	"context"
-	"slices"
 
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/examine"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
@@ -15,32 +14,36 @@ import (
 
 // avoidPacks replaces each chosen source that may lack such objects by one with the same state, or warns.
 func (p *Plan) avoidPacks(ctx context.Context) error {
-	packed := filter(p.restored(), func(m *Mirror) bool { return p.related(m) != nil && p.mayBePackedBeyond(ctx, m) })
+	packedMirrors := filter(p.restored(), func(m *Mirror) bool { return p.related(m) != nil && p.mayBePackedBeyond(ctx, m) })
 	for _, m := range p.Mirrors {
-		referrer := find(packed, func(other *Mirror) bool { return p.siteMap.Related(other.Name, m.Name) })
-		if referrer == nil || m.end() == 0 && (m.Chosen == nil || !m.Chosen.hasData()) {
+		referrers := filter(packedMirrors, func(other *Mirror) bool { return p.siteMap.Related(other.Name, m.Name) })
+		if len(referrers) == 0 {
 			continue
 		}
-		sources := append([]*Source{m.Chosen}, m.equals...)
-		if m.Chosen == nil { // it stays as it is
-			sources = filter(m.Sources, m.mayBeServed)
+		receivesData := m.Chosen != nil && m.Chosen.hasData()
+		if m.end() == 0 && !receivesData {
+			continue
 		}
-		complete := slices.DeleteFunc(sources, func(s *Source) bool {
-			noTarget := s.Kind != Backend && m.chooseTarget() == nil
-			return noTarget || !p.predatesPacks(ctx, s)
+		candidates := append([]*Source{m.Chosen}, m.equals...)
+		if m.Chosen == nil { // it stays as it is
+			candidates = filter(m.Sources, m.mayBeServed)
+		}
+		safeSources := filter(candidates, func(s *Source) bool {
+			canBeRestored := s.Kind == Backend || m.chooseTarget() != nil
+			return canBeRestored && p.predatesPacks(ctx, s)
 		})
 		switch {
-		case len(complete) == 0:
-			for _, other := range packed {
-				other.exposed = other.exposed || p.siteMap.Related(other.Name, m.Name)
+		case len(safeSources) == 0:
+			for _, referrer := range referrers {
+				referrer.exposed = true
 			}
 			p.warn("mirror %s: a pack may have removed objects that only mirror %s referred to at that time; "+
-				"if they refer to each other, look for dangling references with zeoraid verify afterwards", m.Name, referrer.Name)
+				"if they refer to each other, look for dangling references with zeoraid verify afterwards", m.Name, referrers[0].Name)
 		case m.Chosen != nil:
-			if complete[0] != m.Chosen {
+			if safeSources[0] != m.Chosen {
 				m.avoided = m.Chosen
 			}
-			m.Chosen, m.equals = complete[0], complete[1:]
+			m.Chosen, m.equals = safeSources[0], safeSources[1:]
 		}
 	}
 	return nil
@@ -48,23 +51,27 @@ func (p *Plan) avoidPacks(ctx context.Context) error {
 
 // mayBePackedBeyond reports whether a pack may have passed the state to which m returns.
 func (p *Plan) mayBePackedBeyond(ctx context.Context, m *Mirror) bool {
-	end := m.Chosen.End
-	isPacked := m.has(func(s *Source) bool { return s.Packed || s.isPackedAfter(ctx, end) })
+	restoredEnd := m.Chosen.End
+	showsPack := m.has(func(s *Source) bool { return s.Packed || s.isPackedAfter(ctx, restoredEnd) })
 	// An archive shows a pack only with its next base, and a backend that is out of sync may have missed one.
-	isKnown := m.has(func(s *Source) bool { return m.mayBeServed(s) && s.End != 0 })
-	goesBack := p.At.TID != 0 && end < m.end()
-	return isPacked || goesBack && !isKnown
+	servedBackendHasState := m.has(func(s *Source) bool { return m.mayBeServed(s) && s.End != 0 })
+	goesBack := p.At.TID != 0 && restoredEnd < m.end()
+	mayHidePack := goesBack && !servedBackendHasState
+	return showsPack || mayHidePack
 }
 
 // mayBeServed reports whether s is a backend with data that is not known to be out of sync.
 func (m *Mirror) mayBeServed(s *Source) bool {
-	return s.Kind == Backend && s.hasData() && (m.record.Mirror == "" || m.inSync(s))
+	mayBeInSync := !m.hasRecord() || m.inSync(s)
+	return s.Kind == Backend && s.hasData() && mayBeInSync
 }
 
 // predatesPacks reports whether s is known to be as it was before all packs that followed the requested time.
 func (p *Plan) predatesPacks(ctx context.Context, s *Source) bool {
 	if a, ok := s.log.(*location.Archived); ok {
-		return a.Point.Horizon == 0 || p.At.TID != 0 && !a.Point.LateBase
+		wasNeverPacked := a.Point.Horizon == 0
+		basePredatesTime := p.At.TID != 0 && !a.Point.LateBase
+		return wasNeverPacked || basePredatesTime
 	}
 	return s.log != nil && !s.isPackedAfter(ctx, 0) // a log does not show when it was packed
 }

@@ -135,7 +135,9 @@ func (p *Plan) Make(ctx context.Context) error {
 		if err := cmp.Or(step(ctx), ctx.Err()); err != nil {
 			// A standalone server looks stopped while it applies a decision, and may also have started since.
 			mayChange := p.Running || p.Earlier != nil
-			if overtaken, _ := p.overtaken(); mayChange && (overtaken || errors.Is(err, io.ErrUnexpectedEOF)) {
+			decisionChanged, _ := p.overtaken()
+			seemsChanged := decisionChanged || errors.Is(err, io.ErrUnexpectedEOF)
+			if mayChange && seemsChanged {
 				err = location.Refuse("an earlier restore may have changed the files meanwhile; repeat the command", "%v", err)
 			}
 			return err
@@ -183,7 +185,8 @@ func (p *Plan) survey(ctx context.Context) (err error) {
 		if here, ok := v.Kind.(*config.Mirror); ok {
 			i := slices.IndexFunc(p.Config.Storages, func(whole config.Storage) bool { return whole.Name == v.Name })
 			m := &Mirror{Name: v.Name, here: here, members: p.Config.Storages[i].Kind.(*config.Mirror).Members}
-			p.Mirrors, names = append(p.Mirrors, m), append(names, v.Name)
+			p.Mirrors = append(p.Mirrors, m)
+			names = append(names, v.Name)
 		}
 	}
 	if len(names) == 0 {
@@ -230,8 +233,9 @@ func (p *Plan) survey(ctx context.Context) (err error) {
 func (p *Plan) remoteSources(m *Mirror) (all []*Source) {
 	for _, host := range p.peers {
 		all = append(all, host.Sources[m.Name]...)
+		isSilentOtherHost := host.err != nil && host.name != p.Config.Cluster.Self
 		for _, v := range m.members {
-			if v.Host == host.name && host.err != nil && host.name != p.Config.Cluster.Self {
+			if v.Host == host.name && isSilentOtherHost {
 				all = append(all, &Source{Kind: Backend, Name: v.Name, Host: v.Host, Problem: host.err.Error()})
 			}
 		}
@@ -260,27 +264,28 @@ func (p *Plan) checkCluster(context.Context) error {
 		}
 	}
 	p.recallHalts()
-	quorum := slices.ContainsFunc(p.peers, func(v *peer) bool { return v.Quorum })
-	holder := find(p.peers, func(v *peer) bool { return v.Store != "" && slices.ContainsFunc(p.Mirrors, v.holds) })
+	anyHostHasQuorum := slices.ContainsFunc(p.peers, func(v *peer) bool { return v.Quorum })
+	survivor := find(p.peers, func(v *peer) bool { return v.Store != "" && slices.ContainsFunc(p.Mirrors, v.holds) })
+	leaderCommits := p.leader != nil && p.leader.Commits
 	switch {
 	case p.self != nil && !p.Running:
 		return location.Refuse("check -host and the working directory, or restart the host if it has lost its state directory; a copy of a host needs its own name and address",
 			"host %s is running, but does not use the state directory %s of this machine", c.Self, p.dir)
-	case p.self == nil && p.leader != nil && p.leader.Commits && !p.wantsNewest():
+	case p.self == nil && leaderCommits && !p.wantsNewest():
 		return location.Refuse("start this host and repeat the command, or, "+p.elsewhere(p.leader.name),
 			"host %s serves clients, and this host is not running", p.leader.name)
-	case p.self == nil && !quorum && c.Embedded():
+	case p.self == nil && !anyHostHasQuorum && c.Embedded():
 		p.warn("the restore needs most hosts, or all if they are new; if most are lost for good, start this one and repeat the command")
 	case p.self == nil || p.self.Quorum:
 	case p.leaderHasRefounded() && p.wantsNewest():
 		p.Refound = true
 		p.warn("host %s leads a refounded cluster; this host joins it", p.leader.name)
-	case quorum || !c.Embedded():
+	case anyHostHasQuorum || !c.Embedded():
 		return location.Refuse("see its status, and repeat the command when it has joined the cluster", "this host cannot reach etcd")
 	case !slices.ContainsFunc(p.peers, func(v *peer) bool { return v.Store != "" }):
 		p.warn("the first start waits for all hosts: %s", strings.Join(silent, ", "))
-	case p.self.Store == "" && holder != nil:
-		return location.Refuse(p.elsewhere(holder.name), "etcd has no quorum, and only a surviving host can replace it")
+	case p.self.Store == "" && survivor != nil:
+		return location.Refuse(p.elsewhere(survivor.name), "etcd has no quorum, and only a surviving host can replace it")
 	default:
 		if len(silent) > len(p.peers)/2 {
 			p.silentMajority = location.Refuse("start them; if they are lost for good, first run: "+Command(p.Config), "most hosts do not answer: %s", strings.Join(silent, ", "))

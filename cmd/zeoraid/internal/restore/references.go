@@ -104,8 +104,9 @@ func (p *Plan) databases(ctx context.Context) (all []dangling.Database) {
 		if s := m.Chosen; s != nil {
 			d.New = dangling.History{Log: s.log, End: s.End}
 			d.Trusted = p.isTrusted(m) && s.archive != nil // reading it would double the download
-			h := m.halt()
-			returnsInFull := d.Old.Log == nil && h != nil && h.Last == s.End && !m.isStale()
+			halt := m.halt()
+			reachesHalt := halt != nil && halt.Last == s.End
+			returnsInFull := d.Old.Log == nil && reachesHalt && !m.isStale()
 			if returnsInFull || m.isSpared() { // the backends of a busy mirror only seem to differ
 				d.Old = d.New
 			}
@@ -114,7 +115,8 @@ func (p *Plan) databases(ctx context.Context) (all []dangling.Database) {
 			d.Reverted.Log, d.Reverted.End = h.in.resolveRun(ctx, h.Run, 0)
 			d.Returns = m.takesJoint()
 		}
-		if isEmpty := m.end() == 0 && !m.has((*Source).unreadable); d.New.Log != nil || isEmpty {
+		isEmpty := m.end() == 0 && !m.has((*Source).unreadable)
+		if d.New.Log != nil || isEmpty {
 			all = append(all, d)
 		} else if m.end() != 0 && p.concerns(m.Name) {
 			p.warn("mirror %s: this machine cannot check its references; %s", m.Name, p.verifyAdvice())
@@ -149,7 +151,8 @@ func openFiles(ctx context.Context, paths map[string]string) (all []dangling.Dat
 		s := &Source{Kind: Backend, place: location.Location{Kind: location.File, Target: paths[name]}}
 		if s.examine(ctx, 0, s.openPlace).log != nil {
 			h := dangling.History{Log: s.log, End: s.Last}
-			all, sources = append(all, dangling.Database{Name: name, Old: h, New: h}), append(sources, s)
+			all = append(all, dangling.Database{Name: name, Old: h, New: h})
+			sources = append(sources, s)
 		}
 	}
 	return all, func() {
@@ -185,7 +188,8 @@ func (p *Plan) cutBefore(ctx context.Context, b *dangling.Break) error {
 	if err := s.findEnd(ctx, b.TID-1); err != nil {
 		return refuse(fmt.Sprintf("%v cannot end before it: %v", s, err))
 	}
-	m.Chosen, m.site.aligned = s, false
+	m.Chosen = s
+	m.site.aligned = false
 	p.warn("mirror %s: to leave no dangling reference into storage %s, the restore also omits %s",
 		m.Name, b.To, count(ctx, s.log, s.End, p.checked[m.Name]))
 	return nil
@@ -229,9 +233,10 @@ func (p *Plan) CheckPackedReferences(ctx context.Context, applied bool, step fun
 	step("checking the references between the databases")
 	all, closeAll := openFiles(ctx, p.resultFiles(applied))
 	defer closeAll()
-	exposed := namesOf(filter(p.restored(), func(m *Mirror) bool { return m.exposed }))
+	namesToCheck := namesOf(filter(p.restored(), func(m *Mirror) bool { return m.exposed }))
 	for _, name := range slices.AppendSeq(namesOf(p.Mirrors), maps.Keys(p.plainFiles())) {
-		if p.siteMap.Concerns(name, exposed) && !slices.ContainsFunc(all, func(d dangling.Database) bool { return d.Name == name }) {
+		isOpen := slices.ContainsFunc(all, func(d dangling.Database) bool { return d.Name == name })
+		if p.siteMap.Concerns(name, namesToCheck) && !isOpen {
 			return errors.New("this machine does not have all databases; " + p.verifyAdvice())
 		}
 	}

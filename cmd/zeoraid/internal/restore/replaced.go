@@ -12,7 +12,8 @@ import (
 // hasReplacedBlobs reports whether s may pair its records with other blobs than clients have read. The backend that
 // received the other files has compared nothing, so its tails count if the same one of another backend does.
 func (m *Mirror) hasReplacedBlobs(s *Source) bool {
-	return s.BlobsReplaced || s.isTail && m.has(func(twin *Source) bool { return twin.BlobsReplaced && twin.Last == s.Last })
+	isMarkedTwin := func(other *Source) bool { return other.BlobsReplaced && other.Last == s.Last }
+	return s.BlobsReplaced || (s.isTail && m.has(isMarkedTwin))
 }
 
 func (p *Plan) warnOfReplacedBlobs(context.Context) error {

@@ -23,15 +23,18 @@ func (l openLog) Storage() storage.Storage { return l.source.log }
 func (p *Plan) warnIfRewritten(ctx context.Context, m *Mirror) {
 	served := m.lastServed()
 	isOutsideLog := m.Chosen.Kind == Other && m.Chosen.archive == nil
-	if !isOutsideLog || served == nil || served.Forked || served.log == nil || served.file() == nil {
+	servedIsOpenFile := served != nil && served.log != nil && served.file() != nil
+	if !isOutsideLog || !servedIsOpenFile || served.Forked {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, rewriteSearchTime)
 	defer cancel()
-	back := Command(p.Config, "-mirror", m.Name, "-from", cmdline.Path(Staging(served.file()).NextSaved()))
-	switch d, err := compare.Unpacked(ctx, openLog{m.Chosen}, openLog{served}, min(m.Choice.End, served.Last)); {
-	case d != nil:
-		p.warn("mirror %s: data before the end is discarded too, because %s; to return to the present log afterwards, run: %s", m.Name, d.What, back)
+	wayBack := Command(p.Config, "-mirror", m.Name, "-from", cmdline.Path(Staging(served.file()).NextSaved()))
+	difference, err := compare.Unpacked(ctx, openLog{m.Chosen}, openLog{served}, min(m.Choice.End, served.Last))
+	switch {
+	case difference != nil:
+		p.warn("mirror %s: data before the end is discarded too, because %s; to return to the present log afterwards, run: %s",
+			m.Name, difference.What, wayBack)
 	case err != nil && ctx.Err() != nil: // after another error, the backend is probably the reason for the restore
 		p.warn("mirror %s: %v was compared with %v only in part; if it was salvaged, it may lack earlier data", m.Name, m.Chosen, served)
 	}

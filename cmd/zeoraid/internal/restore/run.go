@@ -109,7 +109,9 @@ func (p *Plan) askOwners(ctx context.Context, step func(string)) error {
 	asked := make(map[*archive.Archive]*Mirror)
 	for _, m := range p.restored() {
 		for _, s := range m.Sources {
-			if s.Kind != Backup || s.archive == nil || s.Foreign && s != m.Chosen {
+			isReadableBackup := s.Kind == Backup && s.archive != nil
+			staysForeign := s.Foreign && s != m.Chosen
+			if !isReadableBackup || staysForeign {
 				continue
 			}
 			m.Choice.Adopt = append(m.Choice.Adopt, s.Name)
@@ -146,35 +148,36 @@ func (p *Plan) Await(ctx context.Context, d *decision.Decision) (*decision.Decis
 	if !p.Running && p.lockedDir() == "" {
 		return d, nil
 	}
-	for active, alive := time.Now(), time.Now(); time.Since(active) < answerTimeout && time.Since(alive) < goneTimeout; {
+	lastBusy, lastAlive := time.Now(), time.Now()
+	for time.Since(lastBusy) < answerTimeout && time.Since(lastAlive) < goneTimeout {
 		if err := backoff.Sleep(ctx, pollInterval); err != nil {
 			return d, err
 		}
 		lock, err := p.dir.Lock(ctx)
 		if errors.Is(err, decision.ErrBusy) {
-			active, alive = time.Now(), time.Now()
+			lastBusy, lastAlive = time.Now(), time.Now()
 			continue
 		} else if err != nil {
 			return d, err
 		}
-		now, err := p.dir.Load()
+		stored, err := p.dir.Load()
 		// Looking takes the server's lock for a moment. A standalone server needs it only while it has this one.
 		if p.Config.Cluster != nil || p.lockedDir() != "" {
-			alive = time.Now()
+			lastAlive = time.Now()
 		}
 		lock.Close()
 		switch {
 		case err != nil:
 			return d, err
-		case now == nil || now.ID != d.ID:
+		case stored == nil || stored.ID != d.ID:
 			return d, errors.New("another restore has replaced this one")
-		case now.State == decision.Applied:
+		case stored.State == decision.Applied:
 			p.awaitListeners(ctx)
-			return now, nil
-		case !now.Active() || now.Problem != "":
-			return now, nil
+			return stored, nil
+		case !stored.Active() || stored.Problem != "":
+			return stored, nil
 		}
-		d = now
+		d = stored
 	}
 	return d, nil
 }

@@ -80,11 +80,13 @@ func (p *Plan) awaitLeadersNotice(ctx context.Context) error {
 		return slices.ContainsFunc(p.Mirrors, func(surveyed *Mirror) bool {
 			m := *surveyed
 			m.record = leader.Records[m.Name]
-			isReported := m.hasFailed() || len(p.Mirrors) == 1 && !leader.Commits // a single mirror has no halt
+			onlyMirrorHasStopped := len(p.Mirrors) == 1 && !leader.Commits // a single mirror has no halt
+			isReported := m.hasFailed() || onlyMirrorHasStopped
 			return len(m.record.InSync) > 0 && !m.has(m.isCurrent) && !isReported
 		})
 	}
-	for start := time.Now(); time.Since(start) < noticeTimeout && (slices.ContainsFunc(p.peers, isUnaware) || p.awaitsTakeover()); {
+	mustWait := func() bool { return slices.ContainsFunc(p.peers, isUnaware) || p.awaitsTakeover() }
+	for start := time.Now(); time.Since(start) < noticeTimeout && mustWait(); {
 		if err := backoff.Sleep(ctx, surveyInterval); err != nil {
 			return err
 		}
@@ -141,7 +143,9 @@ func (p *Plan) narrow(ctx context.Context) error {
 		p.warn("%s", warning)
 	}
 	for _, v := range p.Config.Storages {
-		if m := p.mirror(v.Name); m == nil || m.Chosen == nil && !p.isCarried(v.Name) {
+		m := p.mirror(v.Name)
+		isChanged := m != nil && (m.Chosen != nil || p.isCarried(v.Name))
+		if !isChanged {
 			p.Untouched = append(p.Untouched, v.Name)
 		}
 	}
@@ -185,7 +189,7 @@ func (p *Plan) warnOfBlockedStart() {
 func (p *Plan) blocksServer(m *Mirror) bool {
 	if p.isServing() {
 		// The server reopens everything for a mirror that is new to it.
-		mayBeNew := func(other *Mirror) bool { return p.covers(other) && other.record.Mirror == "" }
+		mayBeNew := func(other *Mirror) bool { return p.covers(other) && !other.hasRecord() }
 		isLeftAlone := p.ignores(m) && !slices.ContainsFunc(p.Mirrors, mayBeNew)
 		return !isLeftAlone && !m.wouldReopen()
 	}
@@ -198,19 +202,20 @@ func (p *Plan) recheck(ctx context.Context, d *decision.Decision) error {
 	if !p.isServing() || len(p.Config.Storages) < 2 {
 		return nil
 	}
-	now := &Plan{Request: p.Request, Untouched: p.Untouched, dir: p.dir}
-	defer now.Close()
-	for _, step := range []func(context.Context) error{now.survey, now.checkCluster, now.checkUntouched} {
+	fresh := &Plan{Request: p.Request, Untouched: p.Untouched, dir: p.dir}
+	defer fresh.Close()
+	for _, step := range []func(context.Context) error{fresh.survey, fresh.checkCluster, fresh.checkUntouched} {
 		if err := step(ctx); err != nil {
 			return err
 		}
 	}
-	for _, m := range now.Mirrors {
+	for _, m := range fresh.Mirrors {
 		c := d.Choice(m.Name)
 		if c == nil || !c.Newest || m.end() <= c.Seen {
 			continue
 		}
-		if byClients := !c.Staged && m.wouldReopen(); !byClients { // rule O2 would suspend d
+		grewByClientCommits := !c.Staged && m.wouldReopen()
+		if !grewByClientCommits { // rule O2 would suspend d
 			return location.Refuse("repeat the command",
 				"mirror %s: a newer history has become reachable, which ends at %s", m.Name, when(m.end()))
 		}

@@ -1,7 +1,6 @@
 package restore
 
 import (
-	"cmp"
 	"slices"
 )
 
@@ -16,12 +15,14 @@ type site struct {
 
 // groupMirrors sets Plan.sites and Mirror.site.
 func (p *Plan) groupMirrors() {
-	p.siteMap, p.sites = p.Config.SiteMap(), nil
+	p.siteMap = p.Config.SiteMap()
+	p.sites = nil
 	for _, group := range p.siteMap.Groups(namesOf(p.Mirrors)) {
 		s := new(site)
 		for _, name := range group {
 			m := p.mirror(name)
-			m.site, s.mirrors = s, append(s.mirrors, m)
+			m.site = s
+			s.mirrors = append(s.mirrors, m)
 		}
 		p.sites = append(p.sites, s)
 	}
@@ -54,7 +55,8 @@ func (p *Plan) concerns(name string) bool {
 // ignores reports whether the request is for other sites than that of m, and can be applied without opening m. A
 // cluster opens all mirrors again, and an earlier decision may include m.
 func (p *Plan) ignores(m *Mirror) bool {
-	return len(p.Only) > 0 && !p.siteMap.Concerns(m.Name, p.Only) && p.Config.Cluster == nil && p.Earlier == nil
+	isForOtherSites := len(p.Only) > 0 && !p.siteMap.Concerns(m.Name, p.Only)
+	return isForOtherSites && p.Config.Cluster == nil && p.Earlier == nil
 }
 
 // flagsFor returns the flags that repeat the request for only the given mirrors.
@@ -69,7 +71,7 @@ func (p *Plan) flagsFor(mirrors []*Mirror) (flags []string) {
 	for _, m := range mirrors {
 		flags = append(flags, "-mirror", m.Name)
 		if m.byName {
-			flags = append(flags, "-from", m.argument(cmp.Or(m.avoided, m.Chosen)))
+			flags = append(flags, "-from", m.argument(m.firstChoice()))
 		}
 	}
 	return flags

@@ -137,7 +137,9 @@ func (s *Source) examine(ctx context.Context, at storage.TID, open func(context.
 	s.close()
 	found, err := examine.Open(ctx, open)
 	if err == nil && !found.Missing {
-		s.log, s.Last, s.Blank = found.Storage, found.Last, found.Blank
+		s.log = found.Storage
+		s.Last = found.Last
+		s.Blank = found.Blank
 		err = s.findEnd(ctx, at)
 	}
 	if err != nil {
@@ -177,15 +179,21 @@ func (s *Source) openPlace(ctx context.Context) (storage.Storage, error) {
 // examineArchive is like examine. An archive can have states that are later than the end of its current timeline.
 func (s *Source) examineArchive(ctx context.Context, at storage.TID) *Source {
 	a, err := examine.OpenArchive(ctx, s.place, examine.ArchiveTimeout)
-	if s.archive, s.Last, s.timelines = a.Archive, a.Last, a.Timelines; s.Last != 0 {
+	s.archive = a.Archive
+	s.Last = a.Last
+	s.timelines = a.Timelines
+	if s.Last != 0 {
 		point := &location.Archived{Archive: a.Archive, Target: archive.Target{At: at, Run: s.place.Run, BaseBefore: s.place.BaseBefore}}
 		var blank bool
 		blank, err = examine.Ask(ctx, func(ctx context.Context) (bool, error) {
-			if err := point.Refresh(ctx); err != nil || point.Point.TID != a.Last {
+			if err := point.Refresh(ctx); err != nil {
 				return false, err
 			}
-			blank, _ := compare.Blank(ctx, point) // the copy reports damage
-			return blank, nil
+			if point.Point.TID != a.Last {
+				return false, nil
+			}
+			isBlank, _ := compare.Blank(ctx, point) // the copy reports damage
+			return isBlank, nil
 		})
 		if err == nil {
 			s.log = point
@@ -238,10 +246,14 @@ func localSources(ctx context.Context, cfg *config.Config, mirror string, here *
 			saved := &Source{Kind: Saved, Name: path, member: s.member, place: location.Location{Kind: location.File, Target: path}}
 			saved.examine(ctx, at, saved.openPlace).close()
 			note, _ := savedlog.ReadNote(path) // opening its history reports the error
-			saved.Rescued, saved.isTail, saved.BlobsReplaced = note.Deleted, note.After != 0, savedlog.HasReplacedBlobs(path)
+			saved.Rescued = note.Deleted
+			saved.isTail = note.After != 0
+			saved.BlobsReplaced = savedlog.HasReplacedBlobs(path)
 			mayBeOutdated := !saved.Rescued && at > saved.Last && !tidsDecide
 			notePath := path + savedlog.NoteSuffix
-			if info, err := os.Stat(notePath); err == nil && mayBeOutdated && at.Time().After(info.ModTime().Add(maxAhead)) {
+			noteInfo, err := os.Stat(notePath)
+			wasSavedEarlier := err == nil && at.Time().After(noteInfo.ModTime().Add(maxAhead))
+			if mayBeOutdated && wasSavedEarlier {
 				saved.End = 0 // it had been set aside by then
 			}
 			all = append(all, saved)
@@ -254,9 +266,11 @@ func localSources(ctx context.Context, cfg *config.Config, mirror string, here *
 func savedFiles(dataFS, spare string) (all []string) {
 	var seen []string
 	for _, place := range slices.Concat([]string{dataFS, spare}, savedlog.Places(mounts.Resolve(dataFS))) {
-		if real := filepath.Join(mounts.Resolve(filepath.Dir(place)), filepath.Base(place)); !slices.Contains(seen, real) {
+		resolved := filepath.Join(mounts.Resolve(filepath.Dir(place)), filepath.Base(place))
+		if !slices.Contains(seen, resolved) {
 			paths := location.SavedFiles(place)
-			all, seen = append(all, paths[max(0, len(paths)-maxSaved):]...), append(seen, real)
+			all = append(all, paths[max(0, len(paths)-maxSaved):]...)
+			seen = append(seen, resolved)
 		}
 	}
 	return all
@@ -266,6 +280,12 @@ func savedFiles(dataFS, spare string) (all []string) {
 // is no archive, or that cannot be read.
 func (s *Source) resolve(ctx context.Context, at storage.TID) (log storage.Storage, end storage.TID) {
 	return s.resolveRun(ctx, "", at)
+}
+
+// currentTimeline returns the current timeline of the archive s. It returns nil if s is not a readable archive.
+func (s *Source) currentTimeline(ctx context.Context) storage.Storage {
+	log, _ := s.resolve(ctx, 0)
+	return log
 }
 
 // resolveRun is like resolve, within one timeline.
@@ -296,7 +316,9 @@ func (s *Source) countAfter(ctx context.Context, log storage.Storage, end storag
 	s.Discards = count(ctx, log, end, s.Last)
 	if log != nil && s.Last > end {
 		found, packed, _ := examine.FirstFrom(ctx, log, end, s.Last)
-		s.Discards.AtLeast, s.Forked = s.Discards.AtLeast || found != end, found != end && !packed
+		lacksEnd := found != end
+		s.Discards.AtLeast = s.Discards.AtLeast || lacksEnd
+		s.Forked = lacksEnd && !packed
 	}
 }
 
@@ -328,7 +350,8 @@ func count(ctx context.Context, log storage.Storage, after, through storage.TID)
 		for batch, err := range txnlog.Search(ctx, log, txnlog.Filter{Since: after + 1, Until: through}) {
 			span.AtLeast = err != nil
 			if len(batch.Entries) > 0 {
-				span.Count, span.First = span.Count+int64(len(batch.Entries)), cmp.Or(span.First, batch.Entries[0].TID)
+				span.Count += int64(len(batch.Entries))
+				span.First = cmp.Or(span.First, batch.Entries[0].TID)
 			}
 		}
 	}

@@ -50,7 +50,8 @@ func (s *Source) horizon(ctx context.Context) (tid storage.TID) {
 
 // checkSpace refuses a plan that a disk of any host is too small for.
 func (p *Plan) checkSpace(ctx context.Context) error {
-	byHost, sources := make(map[string]refills), make(map[string][]*Source)
+	byHost := make(map[string]refills)
+	sources := make(map[string][]*Source)
 	for _, m := range p.restored() {
 		sources[m.Name] = m.Sources
 		p.planRefills(ctx, m, byHost)
@@ -109,21 +110,24 @@ func (m *Mirror) restoresDeletedFile() bool {
 
 // planRefills adds what the restore of m writes to each of its backends to byHost, where "" is this machine.
 func (p *Plan) planRefills(ctx context.Context, m *Mirror, byHost map[string]refills) {
-	packed := map[string]map[string]storage.TID{"": horizons(ctx, m.Sources)}
+	horizonsByHost := map[string]map[string]storage.TID{"": horizons(ctx, m.Sources)}
 	for _, v := range p.peers {
-		packed[v.name] = v.Horizons[m.Name]
+		horizonsByHost[v.name] = v.Horizons[m.Name]
 	}
 	var all []*staging.Refill
 	var kept []storage.TID
-	log, end, restored := m.Chosen.log, m.Choice.End, m.Chosen.horizon(ctx)
+	log, end := m.Chosen.log, m.Choice.End
+	restoredHorizon := m.Chosen.horizon(ctx)
 	for _, s := range m.Sources {
-		horizon, filled := packed[s.Host][s.Name]
-		if follows := s.Kind == Backend && filled && !slices.Contains(m.record.Disabled, s.Name); !follows && s != m.target {
+		horizon, canBeResynced := horizonsByHost[s.Host][s.Name]
+		willBeResynced := s.Kind == Backend && canBeResynced && !slices.Contains(m.record.Disabled, s.Name)
+		if !willBeResynced && s != m.target {
 			continue
 		}
 		r := &staging.Refill{Staged: s == m.target && m.Choice.Staged}
 		// A backend that was packed differently rewrites its log, by a pack or a full resync.
-		if sharesLog := s.hasData() && !s.Forked && horizon == restored; s == m.Chosen || sharesLog && !r.Staged {
+		sharesLog := s.hasData() && !s.Forked && horizon == restoredHorizon
+		if s == m.Chosen || (sharesLog && !r.Staged) {
 			r.Kept = min(s.Last, end)
 		}
 		if byHost[s.Host] == nil {
@@ -132,7 +136,9 @@ func (p *Plan) planRefills(ctx context.Context, m *Mirror, byHost map[string]ref
 		if byHost[s.Host][m.Name] == nil {
 			byHost[s.Host][m.Name] = make(map[string]*staging.Refill)
 		}
-		byHost[s.Host][m.Name][s.Name], all, kept = r, append(all, r), append(kept, r.Kept)
+		byHost[s.Host][m.Name][s.Name] = r
+		all = append(all, r)
+		kept = append(kept, r.Kept)
 	}
 	if place := m.Chosen.place; place.Kind == location.Server || place.Target == "" {
 		ctx = loadhint.IgnoreBlobs(ctx) // a server shows the size of a blob only by sending it

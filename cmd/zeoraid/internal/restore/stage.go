@@ -35,7 +35,8 @@ func (p *Plan) stage(ctx context.Context, m *Mirror, job transfer.Job, step func
 		}
 	}
 	for _, s := range m.Sources {
-		if s.isLocalFile() && !s.unreadable() && (s != m.target || !m.Choice.Staged) {
+		hasNewStagedData := s == m.target && m.Choice.Staged
+		if s.isLocalFile() && !s.unreadable() && !hasNewStagedData {
 			if err := Staging(s.file()).Discard(); err != nil {
 				job.Warn(fmt.Sprintf("cannot remove the staged data of %v: %v", s, err))
 			}
@@ -48,9 +49,10 @@ func (p *Plan) stage(ctx context.Context, m *Mirror, job transfer.Job, step func
 // show only when all of a source is read.
 func (p *Plan) stageAny(ctx context.Context, m *Mirror, job transfer.Job, step func(string)) error {
 	chosen := m.Chosen
-	first := p.stageChosen(ctx, m, job, step)
-	err := first
-	isDamaged, lacksBlobs := errtype.Is[*storage.CorruptError](first), errtype.Is[*missingBlobsError](first)
+	firstErr := p.stageChosen(ctx, m, job, step)
+	err := firstErr
+	isDamaged := errtype.Is[*storage.CorruptError](firstErr)
+	lacksBlobs := errtype.Is[*missingBlobsError](firstErr)
 	for _, s := range m.equals {
 		if err == nil || ctx.Err() != nil {
 			break
@@ -62,7 +64,7 @@ func (p *Plan) stageAny(ctx context.Context, m *Mirror, job transfer.Job, step f
 			} else if isDamaged {
 				hint = "to accept the damage, run: " + p.withSource(m, chosen) + "; or, " + hint
 			}
-			return location.Refuse(hint, "%v: %w; %v has the same state", chosen, first, s)
+			return location.Refuse(hint, "%v: %w; %v has the same state", chosen, firstErr, s)
 		}
 		job.Warn(fmt.Sprintf("mirror %s: %v: %v; trying %v", m.Name, m.Chosen, err, s))
 		m.Chosen = s
@@ -82,21 +84,22 @@ func (p *Plan) stageAny(ctx context.Context, m *Mirror, job transfer.Job, step f
 	case err == nil:
 		return nil
 	case isDamaged && chosen.archive == nil && !m.byName:
-		return location.Refuse("choose an earlier time or, to accept the damage, run: "+p.withSource(m, chosen), "no source is intact: %w", first)
+		return location.Refuse("choose an earlier time or, to accept the damage, run: "+p.withSource(m, chosen), "no source is intact: %w", firstErr)
 	case lacksBlobs && chosen.Rescued:
-		return location.Refuse(blobsHint, "the blobs were deleted too: %w", first)
+		return location.Refuse(blobsHint, "the blobs were deleted too: %w", firstErr)
 	case lacksBlobs:
-		return location.Refuse(blobsHint, "%w", first)
+		return location.Refuse(blobsHint, "%w", firstErr)
 	}
 	if offer := p.offerComplete(ctx, m, err); offer != "" {
-		return location.Refuse(offer, "%w", first)
+		return location.Refuse(offer, "%w", firstErr)
 	}
-	return first
+	return firstErr
 }
 
 func (p *Plan) stageChosen(ctx context.Context, m *Mirror, job transfer.Job, step func(string)) error {
 	s, c := m.Chosen, m.Choice
-	m.damaged, m.Choice.Origin = false, opening.Origin{}
+	m.damaged = false
+	m.Choice.Origin = opening.Origin{}
 	if s.Kind == Saved {
 		if err := savedlog.Verify(s.Name); err != nil && !m.byName {
 			return err
@@ -112,14 +115,18 @@ func (p *Plan) stageChosen(ctx context.Context, m *Mirror, job transfer.Job, ste
 	if c.Staged {
 		step(fmt.Sprintf("mirror %s: copying %v", m.Name, s))
 		err := m.copyChosen(ctx, job, step)
-		if isOwnBackup := s.archive != nil && !s.Foreign && (s.isBackup() || p.owns(ctx, m, s.archive)); !isOwnBackup {
+		isRelatedArchive := s.archive != nil && !s.Foreign
+		isOwnBackup := isRelatedArchive && (s.isBackup() || p.owns(ctx, m, s.archive))
+		if !isOwnBackup {
 			m.Choice.Origin = opening.Origin{}
 		}
 		return err
 	}
 	// The other backends and the archives would be made equal to a damaged log.
-	mustBeIntact, dir, gaps := len(m.equals) > 0, s.place.BlobDir, make(staging.Gaps)
-	if s.file() == nil || c.End == 0 || !mustBeIntact && dir == "" {
+	mustBeIntact := len(m.equals) > 0
+	blobDir := s.place.BlobDir
+	needsCheck := mustBeIntact || blobDir != ""
+	if s.file() == nil || c.End == 0 || !needsCheck {
 		return nil
 	}
 	log, err := s.place.OpenSource(ctx, archive.Target{}, new(location.Check))
@@ -138,9 +145,12 @@ func (p *Plan) stageChosen(ctx context.Context, m *Mirror, job transfer.Job, ste
 	if chooser != nil {
 		kept = chooser.refusingDecay(ctx, kept)
 	}
-	if err := gaps.Find(dir, kept); err != nil && (mustBeIntact || ctx.Err() != nil || errtype.Is[*location.Refusal](err)) {
-		return err
-	} else if err != nil {
+	gaps := make(staging.Gaps)
+	if err := gaps.Find(blobDir, kept); err != nil {
+		isFatal := mustBeIntact || ctx.Err() != nil || errtype.Is[*location.Refusal](err)
+		if isFatal {
+			return err
+		}
 		job.Warn(fmt.Sprintf("mirror %s: cannot check all blobs of %v: %v", m.Name, s, err))
 	}
 	if len(gaps) == 0 {

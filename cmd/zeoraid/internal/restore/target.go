@@ -74,9 +74,11 @@ func whyUnwritable(f *config.FileStorage) string {
 			continue
 		}
 		// Root's files are handed over, and the rights of a third user say nothing about the server's.
-		isOwner, actsAsServer := int(stat.Uid) == os.Geteuid(), os.Getuid() == 0 && stat.Uid != 0
+		isOwner := int(stat.Uid) == os.Geteuid()
+		actsAsServer := os.Getuid() == 0 && stat.Uid != 0
 		err := unix.Faccessat(unix.AT_FDCWD, path, unix.W_OK, unix.AT_EACCESS)
-		if errors.Is(err, unix.EROFS) || errors.Is(err, fs.ErrPermission) && (isOwner || actsAsServer) {
+		deniesServer := errors.Is(err, fs.ErrPermission) && (isOwner || actsAsServer)
+		if errors.Is(err, unix.EROFS) || deniesServer {
 			return path + ": " + err.Error()
 		}
 	}
@@ -186,7 +188,7 @@ func (p *Plan) NewDirs() (all []string) {
 	all = []string{string(p.dir)}
 	for _, m := range p.restored() {
 		for _, s := range m.Sources {
-			if s == m.target || s.isLocalFile() && m.record.Mirror == "" && mounts.Missing(mounts.Configured(), m.dirs(s)) == "" {
+			if s == m.target || m.mayCreateDirs(s) {
 				dirs := m.dirs(s)
 				if f := s.file(); f != nil && f.BlobDir != "" { // the storage creates that one itself
 					dirs[len(dirs)-1] = filepath.Dir(filepath.Clean(f.BlobDir))
@@ -199,12 +201,18 @@ func (p *Plan) NewDirs() (all []string) {
 	return slices.DeleteFunc(slices.Compact(all), exists)
 }
 
+// mayCreateDirs reports whether the restore may create the directories of s, although s is not the target.
+func (m *Mirror) mayCreateDirs(s *Source) bool {
+	return s.isLocalFile() && !m.hasRecord() && mounts.Missing(mounts.Configured(), m.dirs(s)) == ""
+}
+
 // ResyncObstacles describes the backends that cannot follow the restore, because [Plan.NewDirs] leaves out their
 // directories. Of another host, it only knows that a backend is empty.
 func (p *Plan) ResyncObstacles(ctx context.Context) (lines []string) {
 	for _, m := range p.restored() {
 		for _, s := range m.Sources {
-			if s.Kind != Backend || s.Last != 0 || s.Unwritable == diskHangs || m.isDisabled(s) {
+			isEmptyBackend := s.Kind == Backend && s.Last == 0
+			if !isEmptyBackend || s.Unwritable == diskHangs || m.isDisabled(s) {
 				continue
 			}
 			if s.isOnRunningHost() {

@@ -48,7 +48,10 @@ func (g Gaps) Find(dir string, records iter.Seq2[storage.Record, error]) error {
 			return cmp.Or(err, group.Wait())
 		}
 		isBlob := pickleref.IsBlob(rec.Data)
-		if dir == "" || !isBlob && !pickleref.MayBeEncodedBlob(rec.Data) {
+		if dir == "" {
+			continue
+		}
+		if !isBlob && !pickleref.MayBeEncodedBlob(rec.Data) {
 			continue
 		}
 		id := compare.BlobID{OID: rec.OID, TID: rec.TID}

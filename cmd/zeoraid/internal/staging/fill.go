@@ -91,7 +91,8 @@ func (f *Filler) FromLog(ctx context.Context, donor location.Donor) (failed erro
 		id := compare.BlobID{OID: rec.OID, TID: rec.TID}
 		if gap, wanted := f.gaps[id]; err == nil && wanted && rec.OpenBlob != nil {
 			var absent bool
-			if absent, err = f.take(ctx, id, rec.OpenBlob); absent && gap == Missing && donor.Kind == location.Archive {
+			absent, err = f.take(ctx, id, rec.OpenBlob)
+			if absent && gap == Missing && donor.Kind == location.Archive {
 				f.gaps[id] = NeverArchived // for any other, an archive reports damage
 			}
 		}

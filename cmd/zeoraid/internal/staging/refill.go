@@ -35,7 +35,8 @@ type Refill struct {
 func Weigh(ctx context.Context, source storage.Storage, end storage.TID, kept []storage.TID) (refills []Refill, _ error) {
 	least := end
 	for _, tid := range kept {
-		least, refills = min(least, tid), append(refills, Refill{Kept: tid})
+		least = min(least, tid)
+		refills = append(refills, Refill{Kept: tid})
 	}
 	if least == end {
 		return refills, nil
@@ -103,11 +104,13 @@ func (b Backend) lackingBytes(ctx context.Context, r *Refill, dirs []string) (by
 			break
 		}
 		oid, size := storage.OID(blob[0]), int64(blob[2])
-		path, have := blobdir.Find(dirs, oid, storage.TID(blob[1]))
-		if linkable := have != nil && have.Size() == size && osfile.SameDevice(have, home); !linkable {
+		path, existing := blobdir.Find(dirs, oid, storage.TID(blob[1]))
+		canBeLinked := existing != nil && existing.Size() == size && osfile.SameDevice(existing, home)
+		if !canBeLinked {
 			bytes += (size + blockSize - 1) / blockSize * blockSize
 		}
-		if staged := r.Staged && strings.HasPrefix(path, b.blobs()); !staged {
+		isAlreadyStaged := r.Staged && strings.HasPrefix(path, b.blobs())
+		if !isAlreadyStaged {
 			objects[oid] = true
 		}
 	}
@@ -122,10 +125,13 @@ func (d *Disks) add(user, dir string, need int64, staging bool) {
 	}
 	i := slices.IndexFunc(d.all, func(v *disk) bool { return osfile.SameDevice(v.info, info) })
 	if i < 0 {
-		i, d.all = len(d.all), append(d.all, &disk{dir: dir, info: info})
+		i = len(d.all)
+		d.all = append(d.all, &disk{dir: dir, info: info})
 	}
 	v := d.all[i]
-	v.need, v.staging, v.users = v.need+need, v.staging || staging, slices.Compact(append(v.users, user))
+	v.need += need
+	v.staging = v.staging || staging
+	v.users = slices.Compact(append(v.users, user))
 }
 
 // Shortage describes the disks with too little free space, or returns "".
@@ -138,7 +144,8 @@ func (d *Disks) shortage(space diskSpace) string {
 		text := fmt.Sprintf("the restore needs about %s in %s for %s: %s are free",
 			plaintext.Size(v.need), v.dir, strings.Join(v.users, " and "), plaintext.Size(free))
 		if v.staging {
-			free, text = free-reserve(total), fmt.Sprintf("%s, and %s must remain for the server", text, plaintext.Size(reserve(total)))
+			free -= reserve(total)
+			text = fmt.Sprintf("%s, and %s must remain for the server", text, plaintext.Size(reserve(total)))
 		}
 		if err == nil && total > 0 && free < v.need {
 			short = append(short, text)

@@ -37,16 +37,17 @@ func reserve(total int64) int64 { return min(total/20, maxReserve) }
 // require refuses to write need more bytes to dir, unless that leaves the reserve.
 func (space diskSpace) require(dir string, need int64) error {
 	free, total, err := space(dir)
-	reserve := reserve(total)
+	reserved := reserve(total)
+	isSpaceUnknown := dir == "" || err != nil || total == 0
 	switch {
-	case dir == "" || err != nil || total == 0 || free >= need+reserve:
+	case isSpaceUnknown || free >= need+reserved:
 		return nil
 	case need == 0:
 		return location.Refuse(spaceHint, "the restored data does not fit into %s: %s are free, and %s must remain for the server",
-			dir, plaintext.Size(free), plaintext.Size(reserve))
+			dir, plaintext.Size(free), plaintext.Size(reserved))
 	}
 	return location.Refuse(spaceHint, "the restored data needs about %s in %s: %s are free, and %s must remain for the server",
-		plaintext.Size(need), dir, plaintext.Size(free), plaintext.Size(reserve))
+		plaintext.Size(need), dir, plaintext.Size(free), plaintext.Size(reserved))
 }
 
 // RenameCommand returns the command that makes saved the data file without a copy, or "" unless the data file is
@@ -55,7 +56,8 @@ func (b Backend) RenameCommand(saved string) string {
 	path := b.real()
 	file, fileErr := os.Stat(saved)
 	dir, dirErr := os.Stat(filepath.Dir(path))
-	if osfile.MayExist(path) || fileErr != nil || dirErr != nil || !osfile.SameDevice(file, dir) {
+	isSameDisk := fileErr == nil && dirErr == nil && osfile.SameDevice(file, dir)
+	if osfile.MayExist(path) || !isSameDisk {
 		return ""
 	}
 	return cmdline.Other("mv", "-n", cmdline.Path(saved), cmdline.Path(path))
@@ -63,14 +65,14 @@ func (b Backend) RenameCommand(saved string) string {
 
 // copy runs job. Only the copy shows which blobs take space, and the server keeps writing, so copy also
 // watches the disks. If one runs low, it removes what it has staged.
-func (b Backend) copy(ctx context.Context, job transfer.Job, source storage.Storage, space diskSpace, resume bool) (none transfer.Result, _ error) {
+func (b Backend) copy(ctx context.Context, job transfer.Job, source storage.Storage, space diskSpace, resume bool) (transfer.Result, error) {
 	if !resume {
 		if err := b.reset(); err != nil {
-			return none, err
+			return transfer.Result{}, err
 		}
 	}
 	if err := b.checkSpace(ctx, job, source, space); err != nil {
-		return none, err
+		return transfer.Result{}, err
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	var watcher sync.WaitGroup
@@ -85,7 +87,7 @@ func (b Backend) copy(ctx context.Context, job transfer.Job, source storage.Stor
 	cancel()
 	watcher.Wait()
 	if full != nil || osfile.IsFull(err) {
-		return none, errors.Join(cmp.Or(full, err), b.clear())
+		return transfer.Result{}, errors.Join(cmp.Or(full, err), b.clear())
 	}
 	return result, err
 }
