@@ -310,7 +310,7 @@ func (e env) runRestore(ctx context.Context, f *restoreFlags, plan *restore.Plan
 		status = exitRecovering
 	}
 	report := jsonRestore{Type: "report", State: d.State}
-	if report.Back = restore.Back(plan.Config, d); report.Back != "" {
+	if report.Back = restore.WayBackCommand(plan.Config, d); report.Back != "" {
 		f.say(e, restore.Advice(plan.Config, "to take it back", report.Back))
 	} else if plan.Discards() {
 		f.say(e, "the resync saves what is discarded; to list the saved histories for -from, run: "+restore.Command(plan.Config))

@@ -133,7 +133,7 @@ func TestCommitsThatARestoreKeepsNeedNoWayBack(t *testing.T) {
 	d, err := plan.Run(t.Context(), transfer.Job{}, func(string) {})
 	must(t, err)
 	d, err = plan.Await(t.Context(), d)
-	if must(t, err); d.Choice("2") == nil || d.Before() != 0 {
+	if must(t, err); d.Choice("2") == nil || d.WayBackTID() != 0 {
 		t.Errorf("want a restore of mirror 2 without a way back, which could only discard later commits: %+v", d)
 	}
 	wantRoots(t, p.zeo, "first", "order")

@@ -188,7 +188,7 @@ func TestWayBackSurvivesTheChangeFromADamagedSource(t *testing.T) {
 	d.restoreSite(exitClean, "trying", append(back, "-yes")...)
 	stored, err := decision.Dir(d.dir + "/main-state").Load()
 	must(t, err)
-	if c := stored.Choice("main"); c == nil || c.Replaces == 0 || c.Kept == "" {
+	if c := stored.Choice("main"); c == nil || c.ReplacedEnd == 0 || c.SavedLogPath == "" {
 		t.Errorf("the decision does not name the history that it replaces: %+v", c)
 	}
 }

@@ -71,9 +71,9 @@ func (s *site) Save(d *decision.Decision) error {
 	case err != nil:
 	case d.State == decision.Suspended:
 		s.logger.Warn("restore suspended", "reason", d.Problem, "hint", restore.Advice(s.env.cfg, "to preview it again", d.Command))
-	case d.State == decision.Applied && d.Before() != 0:
+	case d.State == decision.Applied && d.WayBackTID() != 0:
 		s.logger.Warn("restore applied",
-			"command", d.Command, "hint", restore.Advice(s.env.cfg, "to take it back", restore.Back(s.env.cfg, d)))
+			"command", d.Command, "hint", restore.Advice(s.env.cfg, "to take it back", restore.WayBackCommand(s.env.cfg, d)))
 	case d.State == decision.Applied:
 		s.logger.Warn("restore applied", "command", d.Command)
 	}
@@ -119,8 +119,8 @@ func (s *site) Check(ctx context.Context, d *decision.Decision, resumed bool) er
 					c.End = max(c.End, inv.replica(c.Backend).last)
 				}
 			}
-			if served := inv.newest(inv.isCurrent); served != nil && c.Replaces != 0 {
-				c.Replaces = max(c.Replaces, served.last)
+			if served := inv.newest(inv.isCurrent); served != nil && c.ReplacedEnd != 0 {
+				c.ReplacedEnd = max(c.ReplacedEnd, served.last)
 			}
 			d.Through = max(d.Through, inv.end())
 		}
@@ -224,7 +224,7 @@ func (s *site) Prepare(ctx context.Context, d *decision.Decision, c decision.Cho
 	if inv.record == nil {
 		return nil
 	}
-	return s.reserve(ctx, c.Mirror, d.Before()) // so that one moment precedes the restore in all mirrors
+	return s.reserve(ctx, c.Mirror, d.WayBackTID()) // so that one moment precedes the restore in all mirrors
 }
 
 // skipTIDs makes the next start allocate only tids after floor. If the clock does not ensure that, the mark must

@@ -60,16 +60,16 @@ type Choice struct {
 	// newest history, and has not agreed to give up a later one that turns up.
 	Seen   storage.TID `json:"seen"`
 	Newest bool        `json:"newest,omitempty"`
-	// Replaces is the end of the history that was served, if Seen may belong to another. Kept is the file in
+	// ReplacedEnd is the end of the history that was served, if Seen may belong to another. SavedLogPath is the file in
 	// which that history is to be saved, if it is on this host.
-	Replaces storage.TID `json:"replaces,omitempty"`
-	Kept     string      `json:"kept,omitempty"`
+	ReplacedEnd  storage.TID `json:"replaces,omitempty"`
+	SavedLogPath string      `json:"kept,omitempty"`
 	// Adopt lists the <backup> sections whose owners have not objected (rule O7).
 	Adopt []string `json:"adopt,omitempty"`
 }
 
 // Discards reports whether c gives up any transaction that was found.
-func (c Choice) Discards() bool { return c.Seen > c.End || c.Replaces != 0 }
+func (c Choice) Discards() bool { return c.Seen > c.End || c.ReplacedEnd != 0 }
 
 // Active reports whether d, which may be nil, has yet to be applied.
 func (d *Decision) Active() bool { return d != nil && (d.State == Pending || d.State == Begun) }
@@ -84,15 +84,15 @@ func (d *Decision) Choice(mirror string) *Choice {
 	return nil
 }
 
-func (d *Decision) newest() bool {
+func (d *Decision) wantsNewest() bool {
 	return !slices.ContainsFunc(d.Choices, func(c Choice) bool { return !c.Newest })
 }
 
-// Before returns the moment to which a restore must go to take d back, or 0 if d discards nothing.
-func (d *Decision) Before() (at storage.TID) {
+// WayBackTID returns the moment to which a restore must go to take d back, or 0 if d discards nothing.
+func (d *Decision) WayBackTID() (at storage.TID) {
 	if slices.ContainsFunc(d.Choices, Choice.Discards) {
 		for _, c := range d.Choices {
-			at = max(at, cmp.Or(c.Replaces, c.Seen))
+			at = max(at, cmp.Or(c.ReplacedEnd, c.Seen))
 		}
 	}
 	return at

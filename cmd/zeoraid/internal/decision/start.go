@@ -99,7 +99,7 @@ func apply(ctx context.Context, site Site, host string, d *Decision) error {
 	if err := site.Save(d); err != nil {
 		return err
 	}
-	barrier := Barrier{ID: d.ID, Host: host, Command: d.Command, Newest: d.newest()}
+	barrier := Barrier{ID: d.ID, Host: host, Command: d.Command, Newest: d.wantsNewest()}
 	for _, c := range d.Choices {
 		barrier.Mirrors = append(barrier.Mirrors, c.Mirror)
 	}
@@ -129,7 +129,7 @@ func (b Barrier) checkSuccessor(host string, d *Decision) error {
 		return &Objection{"it omits a mirror of an unfinished restore, which covers " + strings.Join(b.Mirrors, ", ")}
 	}
 	restoresSelectedData := b.ID != "" && !b.Newest
-	if restoresSelectedData && d.newest() {
+	if restoresSelectedData && d.wantsNewest() {
 		return &Objection{"the newest history may be half restored; " + b.refusal(host).Error()}
 	}
 	return nil

@@ -16,7 +16,7 @@ import (
 // align moves the ends of the chosen histories back as far as it takes to split no transaction (rules O12 and O14).
 func (p *Plan) align(ctx context.Context) error {
 	for _, m := range p.Mirrors {
-		m.current = m.findCurrent()
+		m.currentBackend = m.findCurrent()
 	}
 	for _, s := range p.sites {
 		if err := p.alignSite(ctx, s); err != nil {
@@ -34,7 +34,7 @@ func (p *Plan) resolver(ctx context.Context) func(from, name string) sites.Targe
 		defer closePlain()
 		return dangling.Find(ctx, p.siteMap, append(p.databases(ctx), plain...))
 	})
-	hasLocalLog := func(m *Mirror) bool { return m.current != nil }
+	hasLocalLog := func(m *Mirror) bool { return m.currentBackend != nil }
 	canCheckData := len(p.Config.Storages) > 2 && slices.ContainsFunc(p.Mirrors, hasLocalLog)
 	return func(from, name string) sites.Target {
 		if declared := p.siteMap.Resolve(from, name); !declared.Certain || !canCheckData {
@@ -64,7 +64,7 @@ func (p *Plan) alignSite(ctx context.Context, site *site) error {
 	if found.Warning != "" {
 		p.warn("%s", found.Warning)
 	}
-	site.aligned = !found.MayDangle && len(mirrors) == len(site.mirrors) && !p.KeepAll
+	site.isAligned = !found.MayDangle && len(mirrors) == len(site.mirrors) && !p.KeepAll
 	if len(cut) == 0 {
 		return nil
 	}
@@ -76,12 +76,14 @@ func (p *Plan) alignSite(ctx context.Context, site *site) error {
 	for _, m := range cut {
 		s, end := m.Chosen, found.Ends[m.Name]
 		if s.Host != "" {
-			return location.Refuse(p.elsewhere(s.Host)+"; or, "+keepAll, "mirror %s must return to a consistent point, which is in %v", m.Name, s)
+			return location.Refuse(p.adviceToRunOn(s.Host)+"; or, "+keepAll,
+				"mirror %s must return to a consistent point, which is in %v", m.Name, s)
 		}
-		p.warn("mirror %s: to split no transaction between the databases, the restore also omits %s", m.Name, count(ctx, s.log, end, s.End))
+		p.warn("mirror %s: to split no transaction between the databases, the restore also omits %s",
+			m.Name, countSpan(ctx, s.log, end, s.End))
 		s.End = end
 	}
-	if slices.ContainsFunc(cut, func(m *Mirror) bool { return m.served }) && site.has((*Mirror).isSpared) {
+	if slices.ContainsFunc(cut, func(m *Mirror) bool { return m.chosenIsServed }) && site.hasMirror((*Mirror).isSpared) {
 		p.warn("a transaction that clients commit to several databases from now on may be split")
 	}
 	p.warn("%s", keepAll)
@@ -129,11 +131,11 @@ func (p *Plan) history(ctx context.Context, m *Mirror) consistent.Mirror {
 	case m.isStale() && !m.isOwnHistory(ctx): // it may also lack transactions before its end
 	case halt != nil:
 		h.Complete, h.Shared = chosen.End == halt.Last, halt.Shared
-	case m.served:
-		h.Complete, h.Shared = true, p.shared(m)
+	case m.chosenIsServed:
+		h.Complete, h.Shared = true, p.sharedParts(m)
 	case p.At.TID == 0: // otherwise, what clients still commit is lost
-		allAgree := !m.has(func(s *Source) bool { return s.Kind == Backend && s.Last != chosen.End })
-		isNewest := chosen.End >= max(m.end(), m.record.Last.TID)
+		allAgree := !m.hasSource(func(s *Source) bool { return s.Kind == Backend && s.Last != chosen.End })
+		isNewest := chosen.End >= max(m.newestTID(), m.record.Last.TID)
 		h.Complete = isNewest && (m.isCurrent(chosen) || allAgree)
 	}
 	return h
@@ -150,7 +152,7 @@ func (m *Mirror) isStale() bool {
 
 // isOwnHistory reports whether a backup, or an in-sync backend on this machine, has the end of the chosen history.
 func (m *Mirror) isOwnHistory(ctx context.Context) bool {
-	return m.has(func(s *Source) bool {
+	return m.hasSource(func(s *Source) bool {
 		log, end := s.resolve(ctx, m.Chosen.End)
 		if log != nil && end == m.Chosen.End {
 			return true

@@ -12,16 +12,16 @@ import (
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 )
 
-// Back returns the command line that takes d back, or "" if there is none.
-func Back(cfg *config.Config, d *decision.Decision) string {
+// WayBackCommand returns the command line that takes d back, or "" if there is none.
+func WayBackCommand(cfg *config.Config, d *decision.Decision) string {
 	// The other mirrors have nothing to get back, and would only lose their later commits (rule O14).
-	hasWayBack := func(c decision.Choice) bool { return c.Discards() || c.Kept != "" }
+	hasWayBack := func(c decision.Choice) bool { return c.Discards() || c.SavedLogPath != "" }
 	affected := &decision.Decision{Choices: filter(d.Choices, hasWayBack)}
 	if len(affected.Choices) == 0 {
 		return ""
 	}
 	var flags []string
-	wayBackTID := affected.Before()
+	wayBackTID := affected.WayBackTID()
 	if wayBackTID != 0 {
 		flags = []string{"-at", wayBackTID.String()}
 	}
@@ -33,10 +33,10 @@ func Back(cfg *config.Config, d *decision.Decision) string {
 	}
 	for _, c := range affected.Choices {
 		// At that time, the restored history of this mirror has later transactions than the replaced one.
-		restoredEndsLater := c.Replaces < min(c.End, wayBackTID)
+		restoredEndsLater := c.ReplacedEnd < min(c.End, wayBackTID)
 		onlyFilesDiffer := !c.Discards()
-		if c.Kept != "" && (restoredEndsLater || onlyFilesDiffer) {
-			flags = append(flags, "-from", cmdline.Path(c.Kept))
+		if c.SavedLogPath != "" && (restoredEndsLater || onlyFilesDiffer) {
+			flags = append(flags, "-from", cmdline.Path(c.SavedLogPath))
 		}
 	}
 	return Command(cfg, flags...)
@@ -52,7 +52,7 @@ func (p *Plan) isWayBack() bool {
 
 // lastServed returns the backend with the history that clients have seen last, or nil.
 func (m *Mirror) lastServed() (best *Source) {
-	hasInSyncData := m.has(func(s *Source) bool { return m.inSync(s) && s.hasData() })
+	hasInSyncData := m.hasSource(func(s *Source) bool { return m.inSync(s) && s.hasData() })
 	for _, s := range m.Sources {
 		mayHaveServed := m.inSync(s) || (!hasInSyncData && s != m.Chosen)
 		isCandidate := s.Kind == Backend && s.hasData() && mayHaveServed
@@ -71,7 +71,7 @@ func (m *Mirror) onlyReplacesFiles(served *Source) bool {
 	return isOtherCopy && m.Choice.Staged && !m.Choice.Discards() && m.target.Last == served.Last
 }
 
-// planWayBack sets Choice.Replaces and Choice.Kept where the latest tid that was found is not the way back.
+// planWayBack sets Choice.ReplacedEnd and Choice.SavedLogPath where the latest tid that was found is not the way back.
 func (p *Plan) planWayBack(ctx context.Context) error {
 	for _, m := range p.restored() {
 		m.recordReplacedHistory(ctx)
@@ -85,25 +85,25 @@ func (m *Mirror) recordReplacedHistory(ctx context.Context) {
 		return
 	}
 	if m.onlyReplacesFiles(served) {
-		m.Choice.Kept = Staging(m.target.file()).NextSaved()
+		m.Choice.SavedLogPath = Staging(m.target.file()).NextSavedLogPath()
 	}
-	hasForeignArchive := m.has(func(s *Source) bool { return s.Foreign })
+	hasForeignArchive := m.hasSource(func(s *Source) bool { return s.Foreign })
 	seenMayBeOtherHistory := served.Forked || hasForeignArchive
 	if !seenMayBeOtherHistory {
 		return
 	}
-	m.Choice.Replaces = served.Last
+	m.Choice.ReplacedEnd = served.Last
 	if served.file() != nil {
-		m.Choice.Kept = Staging(served.file()).NextSaved()
+		m.Choice.SavedLogPath = Staging(served.file()).NextSavedLogPath()
 	}
 	for _, s := range m.Sources {
-		if s == m.Chosen || s.Last <= m.Choice.Replaces {
+		if s == m.Chosen || s.Last <= m.Choice.ReplacedEnd {
 			continue
 		}
 		archiveContinuesServed := examine.Has(ctx, s.currentTimeline(ctx), served.Last)
 		if archiveContinuesServed { // the backend was stale
-			m.Choice.Replaces = s.Last
-			m.Choice.Kept = ""
+			m.Choice.ReplacedEnd = s.Last
+			m.Choice.SavedLogPath = ""
 		}
 	}
 }

@@ -120,7 +120,7 @@ func (p *Plan) offerComplete(ctx context.Context, m *Mirror, failure error) stri
 	}
 	affected := filter(p.Mirrors, func(other *Mirror) bool {
 		isLost := other.Chosen != nil && other.Chosen.archive != nil
-		isNamed := other.byName || slices.Contains(p.Only, other.Name)
+		isNamed := other.chosenByName || slices.Contains(p.Only, other.Name)
 		isIncluded := isNamed || (len(p.Only) == 0 && isLost)
 		return other == m || (isIncluded && p.siteMap.Related(m.Name, other.Name))
 	})
@@ -220,8 +220,8 @@ func (m *Mirror) completeBlobs(ctx context.Context, log storage.Storage, place l
 		return isMissingFromLog && !isSuperseded(ctx, log, id, m.Choice.End)
 	})
 	// Otherwise a refusal would only keep a site down that cannot get those blobs back anyway.
-	replacesData := m.Choice.Staged || m.Choice.Seen > m.Choice.End || m.Choice.Replaces != 0
-	mayBeElsewhere := dirIsUnused && len(m.equals) > 0
+	replacesData := m.Choice.Staged || m.Choice.Seen > m.Choice.End || m.Choice.ReplacedEnd != 0
+	mayBeElsewhere := dirIsUnused && len(m.equivalentSources) > 0
 	refusalHelps := replacesData || mayBeElsewhere
 	if len(needed) > 0 && refusalHelps && !job.AllowMissingBlobs {
 		return &missingBlobsError{len(needed), needed[0]}
@@ -233,7 +233,7 @@ func (m *Mirror) completeBlobs(ctx context.Context, log storage.Storage, place l
 // has the same state.
 func (m *Mirror) reportGaps(remaining []compare.BlobID, gaps staging.Gaps, job transfer.Job) error {
 	damaged := filter(remaining, func(id compare.BlobID) bool { return gaps[id] == staging.Damaged })
-	if len(damaged) > 0 && m.Chosen.archive == nil && slices.ContainsFunc(m.equals, (*Source).isOnRunningHost) {
+	if len(damaged) > 0 && m.Chosen.archive == nil && slices.ContainsFunc(m.equivalentSources, (*Source).isOnRunningHost) {
 		return &storage.CorruptError{
 			Storage: m.Chosen.place.Target,
 			Offset:  -1,
@@ -244,7 +244,7 @@ func (m *Mirror) reportGaps(remaining []compare.BlobID, gaps staging.Gaps, job t
 	}
 	for _, id := range remaining {
 		if gaps[id] == staging.Damaged {
-			m.damaged = true
+			m.restoresDamage = true
 			job.Warn(transfer.DescribeDamaged(id.OID, id.TID))
 		} else {
 			job.MissingBlob(id.OID, id.TID)
@@ -262,7 +262,7 @@ func (m *Mirror) copyChosen(ctx context.Context, job transfer.Job, step func(str
 	if err == nil && place.BlobDir != "" {
 		m.warnOfCutBlobs(ctx, place.Location().BlobDir, job.Warn)
 	}
-	m.damaged = err == nil && result.DamagedLog
+	m.restoresDamage = err == nil && result.DamagedLog
 	if err != nil {
 		return err
 	}
@@ -292,7 +292,7 @@ func (m *Mirror) copyChosen(ctx context.Context, job transfer.Job, step func(str
 func (m *Mirror) stagingJob(ctx context.Context, job transfer.Job, gaps staging.Gaps) transfer.Job {
 	job.Source = m.Chosen.place
 	job.At = location.Moment{TID: m.Choice.End, Named: true}
-	job.Named = m.byName
+	job.Named = m.chosenByName
 	job.Donors = m.donors()
 	if m.target.file().BlobDir == "" {
 		return job
@@ -311,5 +311,5 @@ func (m *Mirror) stagingJob(ctx context.Context, job transfer.Job, gaps staging.
 
 // RestoresDamage reports whether [Plan.Run] has staged data that no source has intact.
 func (p *Plan) RestoresDamage() bool {
-	return slices.ContainsFunc(p.Mirrors, func(m *Mirror) bool { return m.damaged })
+	return slices.ContainsFunc(p.Mirrors, func(m *Mirror) bool { return m.restoresDamage })
 }

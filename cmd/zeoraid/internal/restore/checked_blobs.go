@@ -26,11 +26,11 @@ const ConvertedFlag = "converted-blobs"
 
 // blobChooser decides between the blobs of a source and the checked files of the backends.
 type blobChooser struct {
-	source   *Source
-	sums     *summedBlobs // of the source, or nil
-	backends []*summedBlobs
-	declare  string // the command that declares the blobs converted
-	warn     func(string)
+	source           *Source
+	sums             *summedBlobs // of the source, or nil
+	backends         []*summedBlobs
+	convertedCommand string // the command that declares the blobs converted
+	warn             func(string)
 }
 
 // newBlobChooser returns nil if the blobs of the chosen source are taken as they are.
@@ -38,10 +38,10 @@ func (p *Plan) newBlobChooser(ctx context.Context, m *Mirror, warn func(string))
 	s := m.Chosen
 	isFileOrServer := s.place.Kind == location.File || s.place.Kind == location.Server
 	mayLackSums := isFileOrServer && s.Kind != Saved
-	if !m.byName || !mayLackSums || p.ConvertedBlobs {
+	if !m.chosenByName || !mayLackSums || p.ConvertedBlobs {
 		return nil
 	}
-	c := &blobChooser{source: s, declare: p.With("-"+ConvertedFlag, "-yes"), warn: warn}
+	c := &blobChooser{source: s, convertedCommand: p.With("-"+ConvertedFlag, "-yes"), warn: warn}
 	if s.place.Kind == location.File && s.place.BlobDir != "" {
 		c.sums = openSummedBlobs(ctx, s.place)
 	}
@@ -140,7 +140,7 @@ func (c *blobChooser) refuse(rec storage.Record, checked *summedBlobs) error {
 		damaged = fileIn(dir, rec)
 	}
 	hint := fmt.Sprintf("if it is damaged, copy %s over %s, and repeat the command; if the blobs were converted on purpose, run: %s",
-		fileIn(checked.dir, rec), damaged, c.declare)
+		fileIn(checked.dir, rec), damaged, c.convertedCommand)
 	return location.Refuse(hint, "%s has no checksum, and differs from a backend's file that passes its checksum", c.describe(rec))
 }
 

@@ -73,13 +73,13 @@ func (p *Plan) chooseFor(ctx context.Context, m *Mirror) error {
 	earlier := p.Earlier.Choice(m.Name)
 	served := p.servedBackend(m)
 	isRequested := p.covers(m) && (len(p.From) == 0 || p.At.TID != 0)
-	isPending := p.Earlier.Active() && earlier != nil && (p.halfRestored || m.end() <= earlier.Seen)
+	isPending := p.Earlier.Active() && earlier != nil && (p.halfRestored || m.newestTID() <= earlier.Seen)
 	cannotStart := p.Refound || (p.covers(m) && !p.mayStart(m))
 	switch {
-	case m.byName:
+	case m.chosenByName:
 		return p.open(ctx, m)
 	case isRequested && served != nil:
-		m.Chosen, m.served = served, true
+		m.Chosen, m.chosenIsServed = served, true
 	case isRequested:
 		return p.chooseNewest(ctx, m)
 	case isPending:
@@ -113,7 +113,7 @@ func (p *Plan) checkChosen() error {
 
 // warnOfClock warns if transactions are dated in the future, so that -at may omit work from before that time.
 func (p *Plan) warnOfClock() {
-	isAhead := func(m *Mirror) bool { return packtime.Ahead(m.end(), time.Now()) }
+	isAhead := func(m *Mirror) bool { return packtime.Ahead(m.newestTID(), time.Now()) }
 	for _, m := range p.restored() {
 		if ahead := find(p.restored(), isAhead); ahead != nil && !isAhead(m) && p.At.TID != 0 {
 			p.warn("mirror %s: after the restore, its commits may be dated in the future too, like those of mirror %s", m.Name, ahead.Name)
@@ -138,7 +138,7 @@ func (p *Plan) givesUpHosts(ctx context.Context) bool {
 	trial := *p
 	trial.From, trial.Warnings = nil, nil
 	needsChoice := slices.ContainsFunc(p.Mirrors, func(m *Mirror) bool { return trial.chooseNewest(ctx, new(*m)) != nil })
-	hasData := slices.ContainsFunc(p.Mirrors, func(m *Mirror) bool { return m.end() != 0 })
+	hasData := slices.ContainsFunc(p.Mirrors, func(m *Mirror) bool { return m.newestTID() != 0 })
 	return needsChoice || !hasData
 }
 
@@ -154,10 +154,10 @@ func (p *Plan) isHealthy() bool {
 func (p *Plan) mayStart(m *Mirror) bool {
 	switch {
 	case p.isServing():
-		return m.wouldReopen() && m.has(m.isUpToDate)
+		return m.wouldReopen() && m.hasSource(m.isUpToDate)
 	case p.Config.Cluster != nil:
-		hasNewest := func(s *Source) bool { return s.Kind == Backend && s.Last == m.end() }
-		return p.self == nil && m.end() != 0 && m.has(hasNewest)
+		hasNewest := func(s *Source) bool { return s.Kind == Backend && s.Last == m.newestTID() }
+		return p.self == nil && m.newestTID() != 0 && m.hasSource(hasNewest)
 	}
 	return m.hasQuorum()
 }
@@ -185,9 +185,9 @@ func (p *Plan) chooseNamed(ctx context.Context, from string) error {
 	var found *Source
 	var names []string
 	for _, m := range mirrors {
-		for _, s := range m.named(from) {
+		for _, s := range m.sourcesNamed(from) {
 			owner, found = m, s
-			names = append(names, "-from "+m.argument(s))
+			names = append(names, "-from "+m.fromArgument(s))
 		}
 	}
 	if len(names) > 1 {
@@ -221,19 +221,19 @@ func (p *Plan) chooseNamed(ctx context.Context, from string) error {
 	if owner.Chosen != nil {
 		return fmt.Errorf("-from names two sources for mirror %s", owner.Name)
 	}
-	owner.Chosen, owner.byName = found, true
+	owner.Chosen, owner.chosenByName = found, true
 	return nil
 }
 
-// named returns the sources that a value of -from can mean.
-func (m *Mirror) named(from string) (all []*Source) {
+// sourcesNamed returns the sources that a value of -from can mean.
+func (m *Mirror) sourcesNamed(from string) (all []*Source) {
 	for _, s := range m.Sources {
 		hasPath := s.member != nil && s.place.Target != ""
 		byPath := hasPath && osfile.RealPath(cmdline.Path(from)) == osfile.RealPath(cmdline.Path(s.place.Target))
 		if byPath {
 			return []*Source{s}
 		}
-		byName := s.Kind != Saved && (from == s.Name || from == m.argument(s))
+		byName := s.Kind != Saved && (from == s.Name || from == m.fromArgument(s))
 		byFileName := s.Kind == Saved && s.Host == "" && from == filepath.Base(s.Name)
 		isDuplicate := slices.ContainsFunc(all, func(same *Source) bool { return same.Last == s.Last })
 		if byName || (byFileName && !isDuplicate) {
@@ -243,8 +243,8 @@ func (m *Mirror) named(from string) (all []*Source) {
 	return all
 }
 
-// argument returns the value of -from that means s alone.
-func (m *Mirror) argument(s *Source) string {
+// fromArgument returns the value of -from that means s alone.
+func (m *Mirror) fromArgument(s *Source) string {
 	if s.Kind == Saved {
 		return s.Name
 	}
@@ -268,7 +268,7 @@ func (m *Mirror) cost(s *Source) int {
 // excludes reports whether s is no candidate for m, unless -from names it.
 func (q Request) excludes(m *Mirror, s *Source) bool {
 	lacksState := s.End == 0
-	wouldEraseData := s.Blank && m.end() != 0 // rule O5
+	wouldEraseData := s.Blank && m.newestTID() != 0 // rule O5
 	// A history that was set aside counts only for a time, at which clients saw it.
 	isGivenUp := s.wasSetAside() && q.At.TID == 0
 	hasNoRuns := s.Kind != Backup && q.Options.Run != ""
@@ -280,7 +280,7 @@ func (s *Source) wasSetAside() bool { return s.Kind == Saved && !s.Rescued }
 
 // chooseNewest chooses the source with the latest state at the requested time.
 func (p *Plan) chooseNewest(ctx context.Context, m *Mirror) error {
-	anyData := m.end() != 0
+	anyData := m.newestTID() != 0
 	candidates := filter(m.Sources, func(s *Source) bool { return !p.excludes(m, s) })
 	unreadableSource := find(m.Sources, func(s *Source) bool {
 		isConfigured := s.isBackup() || s.Kind == Backend
@@ -304,7 +304,7 @@ func (p *Plan) chooseNewest(ctx context.Context, m *Mirror) error {
 	candidates = p.withLatestState(ctx, m, candidates)
 	slices.SortStableFunc(candidates, m.byCost)
 	for i, s := range candidates {
-		m.Chosen, m.equals = s, candidates[i+1:]
+		m.Chosen, m.equivalentSources = s, candidates[i+1:]
 		if err = p.open(ctx, m); err == nil { // a pack may have made a saved history incomplete
 			return cmp.Or(p.checkNewest(ctx, m), p.checkUndecided(ctx, m))
 		}
@@ -334,7 +334,7 @@ func (p *Plan) withLatestState(ctx context.Context, m *Mirror, candidates []*Sou
 func (p *Plan) open(ctx context.Context, m *Mirror) error {
 	s := m.Chosen
 	if s.Host != "" {
-		return location.Refuse(p.elsewhere(s.Host), "the requested state is in %v", s)
+		return location.Refuse(p.adviceToRunOn(s.Host), "the requested state is in %v", s)
 	}
 	if s.Kind == Saved {
 		s.End = 0
@@ -350,7 +350,7 @@ func (p *Plan) open(ctx context.Context, m *Mirror) error {
 		return location.Refuse(p.insteadOfSaved(m, s), "%v: %s", s, s.Problem)
 	case s.Problem != "":
 		return fmt.Errorf("%v: %s", s, s.Problem)
-	case !s.hasData() && (m.end() != 0 || m.byName): // rule O5
+	case !s.hasData() && (m.newestTID() != 0 || m.chosenByName): // rule O5
 		return location.Refuse("mount its disk, or choose another source", "%v holds no data", s)
 	}
 	return nil
@@ -371,7 +371,9 @@ func (p *Plan) insteadOfSaved(m *Mirror, s *Source) string {
 }
 
 // takesNewest reports whether the choice of the data of m is left to the command.
-func (p *Plan) takesNewest(m *Mirror) bool { return p.At.TID == 0 && p.Options.Run == "" && !m.byName }
+func (p *Plan) takesNewest(m *Mirror) bool {
+	return p.At.TID == 0 && p.Options.Run == "" && !m.chosenByName
+}
 
 // checkNewest refuses a choice that the operator must make (rule O5).
 func (p *Plan) checkNewest(ctx context.Context, m *Mirror) error {
@@ -386,7 +388,7 @@ func (p *Plan) checkNewest(ctx context.Context, m *Mirror) error {
 			p.warn("mirror %s: %v has later transactions; to restore it instead, name it with -from", m.Name, s)
 		case !s.isLive(): // it has no history to give up
 		case continuesWithoutState && mayEndEarly:
-			return location.Refuse("choose another time with -at or, to accept that end, run: "+p.withSource(m, chosen),
+			return location.Refuse("choose another time with -at or, to accept that end, run: "+p.commandFrom(m, chosen),
 				"%v ends at %s; %v continues, but lacks the requested state", chosen, when(chosen.Last), s)
 		case !p.takesNewest(m): // the operator has selected the data
 		case chosen.mayHaveHad(ctx, s.Last): // s is equal, or only behind
@@ -395,7 +397,8 @@ func (p *Plan) checkNewest(ctx context.Context, m *Mirror) error {
 		case s.Foreign:
 			return p.refuseForeign(m, s)
 		default:
-			return location.Refuse("preview each choice: "+p.withSource(m, chosen)+"; or: "+p.withSource(m, s), "%v and %v have different histories", chosen, s)
+			return location.Refuse("preview each choice: "+p.commandFrom(m, chosen)+"; or: "+p.commandFrom(m, s),
+				"%v and %v have different histories", chosen, s)
 		}
 	}
 	return nil

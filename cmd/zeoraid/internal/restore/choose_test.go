@@ -88,7 +88,7 @@ func TestEachReasonDecidesTheSource(t *testing.T) {
 	}{
 		"cheapest of equals": {func(site) {}, "chose disk"},
 		"latest state":       {func(s site) { endAt(s.disk, first) }, "chose vault"},
-		"named":              {func(s site) { s.main.Chosen, s.main.byName = s.vault, true }, "chose vault"},
+		"named":              {func(s site) { s.main.Chosen, s.main.chosenByName = s.vault, true }, "chose vault"},
 		"being served":       {func(s site) { s.Running = true }, "serves disk"},
 		"not requested":      {func(s site) { s.Only = others }, "untouched"},
 		"pending restore":    {func(s site) { s.Only, s.Earlier = others, pending }, "carried"},
@@ -111,7 +111,7 @@ func TestEachReasonDecidesTheSource(t *testing.T) {
 		switch err := p.chooseFor(t.Context(), m); {
 		case err != nil:
 			got = err.Error()
-		case m.served:
+		case m.chosenIsServed:
 			got = "serves " + m.Chosen.Name
 		case m.Chosen != nil:
 			got = "chose " + m.Chosen.Name

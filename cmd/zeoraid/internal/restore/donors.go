@@ -33,8 +33,8 @@ func (m *Mirror) donors() (all []location.Donor) {
 		}
 	}
 	for _, s := range filter(m.Sources, (*Source).isLocalFile) {
-		if s.beforePack != "" {
-			all = append(all, location.Donor{Location: location.Location{Kind: location.File, Target: s.beforePack}})
+		if s.prePackPath != "" {
+			all = append(all, location.Donor{Location: location.Location{Kind: location.File, Target: s.prePackPath}})
 		}
 	}
 	return all

@@ -11,8 +11,8 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 )
 
-// unapplied returns the stored decision, unless it has been applied or taken out. A damaged one is replaced.
-func (p *Plan) unapplied() (*decision.Decision, error) {
+// unappliedDecision returns the stored decision, unless it has been applied or taken out. A damaged one is replaced.
+func (p *Plan) unappliedDecision() (*decision.Decision, error) {
 	d, err := p.dir.Load()
 	isApplied := d != nil && d.State == decision.Applied
 	if errors.Is(err, decision.ErrDamaged) || isApplied || p.isTakenOut(d) {
@@ -39,9 +39,9 @@ func (p *Plan) checkTakenOut(d *decision.Decision) error {
 	return location.Refuse(hint+string(p.dir), "the restore of mirrors that are no longer configured is unfinished: %s", d.Command)
 }
 
-// overtaken reports whether the stored decision has changed since the survey.
-func (p *Plan) overtaken() (bool, error) {
-	stored, err := p.unapplied()
+// hasDecisionChanged reports whether the stored decision has changed since the survey.
+func (p *Plan) hasDecisionChanged() (bool, error) {
+	stored, err := p.unappliedDecision()
 	surveyed := p.Earlier
 	switch {
 	case err != nil:
@@ -62,11 +62,11 @@ func (p *Plan) isHalfRestored(ctx context.Context) bool {
 	}
 	return !slices.ContainsFunc(p.Mirrors, func(m *Mirror) bool {
 		wasOnlyForced := func(s *Source) bool {
-			isNewestOpenBackend := s.Kind == Backend && s.log != nil && s.Last == m.end()
+			isNewestOpenBackend := s.Kind == Backend && s.log != nil && s.Last == m.newestTID()
 			return isNewestOpenBackend && !HasClientCommit(ctx, s.log, d.Through)
 		}
 		staysServed := p.Config.Cluster == nil && d.Choice(m.Name) == nil
-		return !staysServed && m.end() > d.Through && !m.has(wasOnlyForced)
+		return !staysServed && m.newestTID() > d.Through && !m.hasSource(wasOnlyForced)
 	})
 }
 
@@ -102,8 +102,8 @@ func (p *Plan) resume(ctx context.Context, d *decision.Decision) error {
 			continue
 		}
 		c.Seen = earlier.Seen
-		c.Replaces = earlier.Replaces
-		c.Kept = earlier.Kept
+		c.ReplacedEnd = earlier.ReplacedEnd
+		c.SavedLogPath = earlier.SavedLogPath
 		c.Newest = false // the way back leads to the state before both
 		target := find(m.Sources, func(s *Source) bool { return s.isLocalFile() && s.Name == c.Backend })
 		if c.Staged && target != nil {

@@ -41,11 +41,11 @@ func (p *Plan) isForeign(ctx context.Context, m *Mirror, s *Source) bool {
 	if owner.ID == m.record.Mirror || owner.Replaced(m.record.Mirror) {
 		return false
 	}
-	if p.hasMirror(owner.ID) {
+	if p.hasMirrorID(owner.ID) {
 		return true
 	}
 	lastKnownTID := max(m.record.Last.TID, m.lastIn(isBackend))
-	wasStartedEmpty := m.has(func(b *Source) bool { return isBackend(b) && b.Last != 0 && b.Blank })
+	wasStartedEmpty := m.hasSource(func(b *Source) bool { return isBackend(b) && b.Last != 0 && b.Blank })
 	hasKnownHistory := lastKnownTID != 0 && !wasStartedEmpty && m.hasRecord()
 	if !hasKnownHistory || owner.Adopted {
 		return false
@@ -55,14 +55,14 @@ func (p *Plan) isForeign(ctx context.Context, m *Mirror, s *Source) bool {
 	return lacksKnownTID && lastKnownTID < s.Last
 }
 
-// hasMirror reports whether the owner of an archive is a mirror of this server.
-func (p *Plan) hasMirror(id string) bool {
+// hasMirrorID reports whether the owner of an archive is a mirror of this server.
+func (p *Plan) hasMirrorID(id string) bool {
 	return id != "" && slices.ContainsFunc(p.Mirrors, func(m *Mirror) bool { return m.record.Mirror == id })
 }
 
 // refuseForeign leaves the choice between the backends of m and the archive s to the operator.
 func (p *Plan) refuseForeign(m *Mirror, s *Source) error {
-	return location.Refuse("check its url; to keep the database of the backends, name one of them with -from; to replace it, run: "+p.withSource(m, s),
+	return location.Refuse("check its url; to keep the database of the backends, name one of them with -from; to replace it, run: "+p.commandFrom(m, s),
 		"%v holds another database", s)
 }
 
@@ -74,7 +74,7 @@ func (p *Plan) checkForeign(ctx context.Context) error {
 			s.Foreign = p.isForeign(ctx, m, s)
 		}
 		isNamedByTID := p.At.Named && s.End == p.At.TID
-		isNamed := m.byName || p.Options.Run != "" || isNamedByTID
+		isNamed := m.chosenByName || p.Options.Run != "" || isNamedByTID
 		if s.Foreign && !isNamed {
 			return fmt.Errorf("mirror %s: %w", m.Name, p.refuseForeign(m, s))
 		} else if s.Foreign {
@@ -88,7 +88,7 @@ func (p *Plan) checkForeign(ctx context.Context) error {
 func (p *Plan) warnOfStoppedBackups(ctx context.Context) error {
 	for _, m := range p.restored() {
 		for _, s := range m.Sources {
-			if s.isBackup() && s.refuses(ctx, m.Chosen) {
+			if s.isBackup() && s.wouldRefuse(ctx, m.Chosen) {
 				p.warn("mirror %s: %v holds another database than the restored one, so the backup will stop, and with it all packs; "+
 					"give it the url of a new archive, create that with zeoraid backup init, and reload", m.Name, s)
 			}
@@ -97,8 +97,8 @@ func (p *Plan) warnOfStoppedBackups(ctx context.Context) error {
 	return nil
 }
 
-// refuses reports whether s is an archive that is shown to hold another database than chosen.
-func (s *Source) refuses(ctx context.Context, chosen *Source) bool {
+// wouldRefuse reports whether s is an archive that is shown to hold another database than chosen.
+func (s *Source) wouldRefuse(ctx context.Context, chosen *Source) bool {
 	isArchiveWithData := s.archive != nil && s.hasData()
 	if s == chosen || !isArchiveWithData || chosen.log == nil {
 		return false

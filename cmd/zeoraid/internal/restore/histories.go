@@ -33,8 +33,8 @@ type History struct {
 	// Command previews its restore. It is empty if the archive cannot restore any of it, or is another mirror's.
 	Command string `json:"command,omitempty"`
 
-	in   *Source
-	host string // the host to run Command on
+	source *Source
+	host   string // the host to run Command on
 }
 
 // String returns the source and any run.
@@ -54,9 +54,9 @@ func (p *Plan) listHistories(ctx context.Context) error {
 		for _, s := range m.Sources {
 			host := cmp.Or(m.hostFor(s), localHost(p.Config))
 			if s.Foreign {
-				h := History{Source: s.String(), Last: s.Last, Foreign: true, in: s, host: host}
-				if owner, err := examine.Ask(ctx, s.archive.Ownership); err != nil || !p.hasMirror(owner.ID) {
-					h.Command = p.offer(m, s) // the server may have been started empty by mistake
+				h := History{Source: s.String(), Last: s.Last, Foreign: true, source: s, host: host}
+				if owner, err := examine.Ask(ctx, s.archive.Ownership); err != nil || !p.hasMirrorID(owner.ID) {
+					h.Command = p.previewCommand(m, s) // the server may have been started empty by mistake
 				}
 				m.Histories = append(m.Histories, h)
 				continue
@@ -66,8 +66,8 @@ func (p *Plan) listHistories(ctx context.Context) error {
 					Source:  s.String(),
 					Last:    s.Last,
 					Missing: s.isBackup(),
-					Command: p.offer(m, s),
-					in:      s,
+					Command: p.previewCommand(m, s),
+					source:  s,
 					host:    host,
 				})
 			}
@@ -78,14 +78,14 @@ func (p *Plan) listHistories(ctx context.Context) error {
 					Last:    t.Last,
 					Missing: t.Undecided,
 					Command: p.offerRun(m, s, t),
-					in:      s,
+					source:  s,
 					host:    host,
 				})
 			}
 		}
 	}
 	for _, s := range p.sites {
-		p.offerTogether(ctx, s)
+		p.offerJointRestore(ctx, s)
 	}
 	for _, m := range p.Mirrors {
 		if p.wantsNewest() && p.covers(m) {
@@ -128,9 +128,9 @@ func (p *Plan) isServedElsewhere(ctx context.Context, m *Mirror, tid storage.TID
 	return slices.ContainsFunc(peers, func(v *peer) bool { return slices.ContainsFunc(v.Sources[m.Name], hasTID) })
 }
 
-// offer returns the command that previews the restore of s.
-func (p *Plan) offer(m *Mirror, s *Source, flags ...string) string {
-	flags = append([]string{"-from", m.argument(s)}, flags...)
+// previewCommand returns the command that previews the restore of s.
+func (p *Plan) previewCommand(m *Mirror, s *Source, flags ...string) string {
+	flags = append([]string{"-from", m.fromArgument(s)}, flags...)
 	if len(p.Mirrors) > 1 {
 		flags = append([]string{"-mirror", m.Name}, flags...)
 	}
@@ -164,37 +164,37 @@ func (p *Plan) offerRun(m *Mirror, s *Source, t archive.Timeline) string {
 		return ""
 	}
 	if through := t.Ranges[len(t.Ranges)-1].Through; through != t.Last {
-		return p.offer(m, s, "-run", t.Run, "-at", through.String())
+		return p.previewCommand(m, s, "-run", t.Run, "-at", through.String())
 	}
-	return p.offer(m, s, "-run", t.Run)
+	return p.previewCommand(m, s, "-run", t.Run)
 }
 
-// offerTogether sets site.together and Mirror.joint if several mirrors of s have left a timeline at once. Their
+// offerJointRestore sets site.jointCommand and Mirror.jointHistory if several mirrors of s have left a timeline at once. Their
 // archives lag by different amounts, and only a common restore finds a consistent point.
-func (p *Plan) offerTogether(ctx context.Context, s *site) {
+func (p *Plan) offerJointRestore(ctx context.Context, s *site) {
 	var all []History
 	for _, m := range s.mirrors {
 		timelines := filter(m.Histories, func(h History) bool { return h.Run != "" && h.Command != "" })
 		if len(timelines) > 0 {
-			m.joint = new(slices.MaxFunc(timelines, byUrgency))
-			all = append(all, *m.joint)
+			m.jointHistory = new(slices.MaxFunc(timelines, byUrgency))
+			all = append(all, *m.jointHistory)
 		}
 	}
 	var flags, runs []string
 	var last *Mirror
 	for _, m := range s.mirrors {
-		if m.joint == nil || !endedTogether(ctx, *m.joint, slices.MaxFunc(all, byUrgency)) {
-			m.joint = nil
+		if m.jointHistory == nil || !endedTogether(ctx, *m.jointHistory, slices.MaxFunc(all, byUrgency)) {
+			m.jointHistory = nil
 			continue
 		}
 		last = m
-		flags = append(flags, "-mirror", m.Name, "-from", m.argument(m.joint.in))
-		runs = append(runs, m.joint.Run)
+		flags = append(flags, "-mirror", m.Name, "-from", m.fromArgument(m.jointHistory.source))
+		runs = append(runs, m.jointHistory.Run)
 	}
 	if len(runs) > 1 {
-		s.togetherHost = last.joint.host
-		s.together = p.commandFor(last, last.joint.in, append(flags, "-run", strings.Join(runs, runSeparator)))
-		p.Together = cmp.Or(p.Together, s.together)
+		s.jointHost = last.jointHistory.host
+		s.jointCommand = p.commandFor(last, last.jointHistory.source, append(flags, "-run", strings.Join(runs, runSeparator)))
+		p.Together = cmp.Or(p.Together, s.jointCommand)
 	}
 }
 
@@ -212,24 +212,26 @@ func endedTogether(ctx context.Context, a, b History) bool {
 	if bothUndecided || a.Last == b.Last {
 		return true
 	}
-	current := a.in.currentTimeline(ctx)
+	current := a.source.currentTimeline(ctx)
 	return current != nil && !hasClientCommit(ctx, current, a.Last, b.Last)
 }
 
-// takesJoint reports whether m is restored to its part of site.together.
+// takesJoint reports whether m is restored to its part of site.jointCommand.
 func (m *Mirror) takesJoint() bool {
-	h, s := m.joint, m.Chosen
+	h, s := m.jointHistory, m.Chosen
 	if h == nil || s == nil {
 		return false
 	}
-	isSameRun := s == h.in && s.place.Run == h.Run
+	isSameRun := s == h.source && s.place.Run == h.Run
 	return s.Last == h.Last || isSameRun
 }
 
-func (m *Mirror) leavesJoint() bool { return m.joint != nil && !m.takesJoint() }
+func (m *Mirror) leavesJoint() bool { return m.jointHistory != nil && !m.takesJoint() }
 
-// splitsJoint reports whether the plan restores only some parts of site.together.
-func (s *site) splitsJoint() bool { return s.has((*Mirror).takesJoint) && s.has((*Mirror).leavesJoint) }
+// splitsJoint reports whether the plan restores only some parts of site.jointCommand.
+func (s *site) splitsJoint() bool {
+	return s.hasMirror((*Mirror).takesJoint) && s.hasMirror((*Mirror).leavesJoint)
+}
 
 // reviseOffers drops the offers that the plan fulfils, and sets Plan.Closing.
 func (p *Plan) reviseOffers(ctx context.Context) error {
@@ -237,8 +239,8 @@ func (p *Plan) reviseOffers(ctx context.Context) error {
 		chosen := m.Chosen
 		m.Histories = slices.DeleteFunc(m.Histories, func(h History) bool {
 			isMissingCurrentTimeline := h.Missing && h.Run == ""
-			isInOtherSource := chosen != nil && h.in != chosen
-			return isMissingCurrentTimeline && isInOtherSource && chosen.has(ctx, h.Last)
+			isInOtherSource := chosen != nil && h.source != chosen
+			return isMissingCurrentTimeline && isInOtherSource && chosen.hasTransaction(ctx, h.Last)
 		})
 	}
 	p.Together = ""
@@ -246,17 +248,17 @@ func (p *Plan) reviseOffers(ctx context.Context) error {
 		omitted := namesOf(filter(s.mirrors, (*Mirror).leavesJoint))
 		switch {
 		case len(omitted) == 0:
-			s.together = ""
-		case s.together == "" || p.Closing != "":
+			s.jointCommand = ""
+		case s.jointCommand == "" || p.Closing != "":
 		case s.splitsJoint():
 			p.Closing = fmt.Sprintf("such a history also exists for mirror %s, and without it, references between the databases can lead to wrong objects; %s",
-				strings.Join(omitted, " and mirror "), s.togetherLine())
-			s.closes = true
-		case p.Empty() && s.has((*Mirror).lacksCommits):
-			p.Closing = s.togetherLine()
-			s.closes = true
+				strings.Join(omitted, " and mirror "), s.jointLine())
+			s.isInClosing = true
+		case p.Empty() && s.hasMirror((*Mirror).lacksCommits):
+			p.Closing = s.jointLine()
+			s.isInClosing = true
 		}
-		p.Together = cmp.Or(p.Together, s.together)
+		p.Together = cmp.Or(p.Together, s.jointCommand)
 	}
 	return nil
 }
@@ -284,7 +286,7 @@ func (p *Plan) examineBackup(ctx context.Context, m *Mirror, b config.Backup) (s
 // until a client commits. That is then the newest history in the backup.
 func (m *Mirror) advanceBackups(ctx context.Context) {
 	for _, h := range m.Histories {
-		if s := h.in; h.isUndecided() && h.Last > m.end() {
+		if s := h.source; h.isUndecided() && h.Last > m.newestTID() {
 			later := *s
 			later.place.Run = h.Run
 			later.examineArchive(ctx, 0)
@@ -296,15 +298,15 @@ func (m *Mirror) advanceBackups(ctx context.Context) {
 	}
 }
 
-// forsaken returns the undecided timelines that the chosen source does not bring back.
-func (m *Mirror) forsaken(ctx context.Context) []History {
-	return filter(m.Histories, func(h History) bool { return h.isUndecided() && !m.Chosen.has(ctx, h.Last) })
+// lostTimelines returns the undecided timelines that the chosen source does not bring back.
+func (m *Mirror) lostTimelines(ctx context.Context) []History {
+	return filter(m.Histories, func(h History) bool { return h.isUndecided() && !m.Chosen.hasTransaction(ctx, h.Last) })
 }
 
 // checkUndecided refuses to give up an undecided timeline by default.
 func (p *Plan) checkUndecided(ctx context.Context, m *Mirror) error {
-	if lost := m.forsaken(ctx); len(lost) > 0 && p.takesNewest(m) {
-		return location.Refuse("choose one of the listed histories or, to accept the loss, run: "+p.withSource(m, m.Chosen),
+	if lost := m.lostTimelines(ctx); len(lost) > 0 && p.takesNewest(m) {
+		return location.Refuse("choose one of the listed histories or, to accept the loss, run: "+p.commandFrom(m, m.Chosen),
 			"%v has commits that %v lacks", lost[0], m.Chosen)
 	}
 	return nil
@@ -313,7 +315,7 @@ func (p *Plan) checkUndecided(ctx context.Context, m *Mirror) error {
 // warnOfUndecided names the undecided timelines whose loss the restore accepts.
 func (p *Plan) warnOfUndecided(ctx context.Context) error {
 	for _, m := range p.restored() {
-		for _, h := range m.forsaken(ctx) {
+		for _, h := range m.lostTimelines(ctx) {
 			p.warn("mirror %s: the restore accepts the loss of commits in %v, up to %s, which then expire", m.Name, h, when(h.Last))
 		}
 	}
@@ -328,12 +330,12 @@ func (m *Mirror) lacksCommits() bool {
 }
 
 // LeavesCommits reports whether a mirror that the request covers stays as it is, and lacks such commits.
-func (p *Plan) LeavesCommits() bool { return p.leaves((*Mirror).lacksCommits) }
+func (p *Plan) LeavesCommits() bool { return p.leavesMirrorWith((*Mirror).lacksCommits) }
 
 // LeavesForeign is like LeavesCommits for a mirror whose backup holds another database.
-func (p *Plan) LeavesForeign() bool { return p.leaves((*Mirror).hasForeign) }
+func (p *Plan) LeavesForeign() bool { return p.leavesMirrorWith((*Mirror).hasForeign) }
 
-func (p *Plan) leaves(hasFault func(*Mirror) bool) bool {
+func (p *Plan) leavesMirrorWith(hasFault func(*Mirror) bool) bool {
 	// The leader has decided about the data, but may not have adopted the archives yet.
 	otherHostLeads := p.leader != nil && p.leader != p.self
 	onlyJoinsCluster := p.Refound && otherHostLeads && len(p.restored()) == 0
@@ -356,7 +358,7 @@ func (m *Mirror) hasForeign() bool {
 // historyLines returns the lines of the preview for m.Histories.
 func (m *Mirror) historyLines() (lines []string) {
 	for _, h := range m.Histories {
-		if h.in == m.Chosen && h.Run == "" && h.Last == m.Choice.End { // the preview is about it
+		if h.source == m.Chosen && h.Run == "" && h.Last == m.Choice.End { // the preview is about it
 			continue
 		}
 		label, advice := "other", "it cannot be restored"
@@ -376,11 +378,11 @@ func (m *Mirror) historyLines() (lines []string) {
 	return lines
 }
 
-// togetherLine returns the line of the preview for s.together.
-func (s *site) togetherLine() string {
+// jointLine returns the line of the preview for s.jointCommand.
+func (s *site) jointLine() string {
 	label := "other"
-	if s.has(func(m *Mirror) bool { return m.joint != nil && m.joint.Missing }) {
+	if s.hasMirror(func(m *Mirror) bool { return m.jointHistory != nil && m.jointHistory.Missing }) {
 		label = "missing"
 	}
-	return decision.Advice("to preview the "+label+" histories together, which splits no transaction", s.togetherHost, s.together)
+	return decision.Advice("to preview the "+label+" histories together, which splits no transaction", s.jointHost, s.jointCommand)
 }

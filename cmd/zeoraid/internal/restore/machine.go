@@ -31,7 +31,8 @@ func (p *Plan) checkHost(context.Context) error {
 	if !slices.ContainsFunc(c.Hosts, func(h config.Host) bool { return h.Name == recordedHost }) {
 		return nil
 	}
-	return location.Refuse(p.elsewhere(c.Self), "this machine is host %s, not %s, according to %s; delete that file only if its disk has moved to another host",
+	return location.Refuse(p.adviceToRunOn(c.Self),
+		"this machine is host %s, not %s, according to %s; delete that file only if its disk has moved to another host",
 		recordedHost, c.Self, p.dir.HostFile())
 }
 

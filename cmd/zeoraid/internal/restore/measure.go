@@ -20,18 +20,18 @@ func (p *Plan) measure(ctx context.Context) error {
 		}
 	}
 	for _, m := range p.restored() {
-		m.Keeps = count(ctx, m.Chosen.log, 0, m.Choice.End)
+		m.Keeps = countSpan(ctx, m.Chosen.log, 0, m.Choice.End)
 		for _, s := range m.Sources {
 			switch {
 			case s.isBackup() && (s.Foreign || m.Chosen.Foreign): // no archive accepts another database
 			case m.Chosen.Foreign && s.Kind == Backend && s.hasData():
-				s.Discards, s.Forked = count(ctx, s.log, 0, s.Last), true
+				s.Discards, s.Forked = countSpan(ctx, s.log, 0, s.Last), true
 			case s.Discards.Count > 0: // its host has counted them
-			case s.isLive(), s.Rescued && s.Last > m.end():
+			case s.isLive(), s.Rescued && s.Last > m.newestTID():
 				p.measureLoss(ctx, m, s)
 			}
 		}
-		if !m.Chosen.Foreign && m.has(func(s *Source) bool { return s.Forked }) {
+		if !m.Chosen.Foreign && m.hasSource(func(s *Source) bool { return s.Forked }) {
 			p.warn("mirror %s: %v has another history than the one that it replaces, so transactions before its end may be discarded too", m.Name, m.Chosen)
 		}
 		p.warnIfRewritten(ctx, m)
@@ -39,7 +39,7 @@ func (p *Plan) measure(ctx context.Context) error {
 		if halt := m.halt(); halt != nil {
 			last = halt.Last
 		}
-		if !m.has(func(s *Source) bool { return s.Last >= last }) {
+		if !m.hasSource(func(s *Source) bool { return s.Last >= last }) {
 			p.warn("mirror %s: clients have committed up to at least %s, which no source reaches; first mount any missing disk", m.Name, when(last))
 		}
 	}
@@ -54,7 +54,7 @@ func (p *Plan) measureLoss(ctx context.Context, m *Mirror, s *Source) {
 	}
 	s.countAfter(ctx, log, end)
 	if s.Last < end && !m.Chosen.mayHaveHad(ctx, s.Last) {
-		s.Discards, s.Forked = count(ctx, nil, 0, s.Last), true
+		s.Discards, s.Forked = countSpan(ctx, nil, 0, s.Last), true
 	}
 	neitherIsArchive := s.archive == nil && m.Chosen.archive == nil
 	if neitherIsArchive && log != nil && s != m.Chosen {
@@ -63,7 +63,7 @@ func (p *Plan) measureLoss(ctx context.Context, m *Mirror, s *Source) {
 				p.warn("mirror %s: %v has no transaction in common with %v; check that it is the right database", m.Name, m.Chosen, s)
 			}
 			if s.Forked {
-				s.Discards = count(ctx, log, fork.Shared, s.Last)
+				s.Discards = countSpan(ctx, log, fork.Shared, s.Last)
 			}
 		}
 	}
@@ -75,6 +75,6 @@ func (p *Plan) measureLoss(ctx context.Context, m *Mirror, s *Source) {
 // Discards reports whether the plan gives up any transaction that it has found.
 func (p *Plan) Discards() bool {
 	return slices.ContainsFunc(p.Mirrors, func(m *Mirror) bool {
-		return m.has(func(s *Source) bool { return s.Discards.Count > 0 })
+		return m.hasSource(func(s *Source) bool { return s.Discards.Count > 0 })
 	})
 }

@@ -24,19 +24,19 @@ type Mirror struct {
 	// Repair is the command that brings back blobs which the served history lacks, or "".
 	Repair string `json:"repair,omitempty"`
 
-	here    *config.Mirror   // with only the backends of this machine
-	members []config.Storage // the backends of all hosts
-	site    *site
-	record  Record
-	target  *Source
-	current *Source   // see findCurrent
-	joint   *History  // its part of site.together, or nil
-	damaged bool      // see Plan.RestoresDamage
-	byName  bool      // -from has chosen the source
-	served  bool      // Chosen is a backend from which clients are being served
-	equals  []*Source // otherwise, the others that have the same state, best first
-	avoided *Source   // a cheaper one that may lack objects (rule O13), or nil
-	exposed bool      // a pack of another mirror may have removed objects that Chosen refers to
+	here                *config.Mirror   // with only the backends of this machine
+	members             []config.Storage // the backends of all hosts
+	site                *site
+	record              Record
+	target              *Source
+	currentBackend      *Source   // see findCurrent
+	jointHistory        *History  // its part of site.jointCommand, or nil
+	restoresDamage      bool      // see Plan.RestoresDamage
+	chosenByName        bool      // -from has chosen the source
+	chosenIsServed      bool      // Chosen is a backend from which clients are being served
+	equivalentSources   []*Source // otherwise, the others that have the same state, best first
+	rejectedChoice      *Source   // a cheaper one that may lack objects (rule O13), or nil
+	mayHaveDanglingRefs bool      // a pack of another mirror may have removed objects that Chosen refers to
 }
 
 // filter returns the matching items in a new slice.
@@ -52,8 +52,10 @@ func find[T any](items []*T, matches func(*T) bool) *T {
 	return nil
 }
 
-// has reports whether a source matches.
-func (m *Mirror) has(matches func(*Source) bool) bool { return slices.ContainsFunc(m.Sources, matches) }
+// hasSource reports whether a source matches.
+func (m *Mirror) hasSource(matches func(*Source) bool) bool {
+	return slices.ContainsFunc(m.Sources, matches)
+}
 
 // lastIn returns the latest transaction in the matching sources.
 func (m *Mirror) lastIn(matches func(*Source) bool) (last storage.TID) {
@@ -63,14 +65,14 @@ func (m *Mirror) lastIn(matches func(*Source) bool) (last storage.TID) {
 	return last
 }
 
-// end returns the latest transaction in a backend or backup.
-func (m *Mirror) end() storage.TID { return m.lastIn((*Source).isLive) }
+// newestTID returns the latest transaction in a backend or backup.
+func (m *Mirror) newestTID() storage.TID { return m.lastIn((*Source).isLive) }
 
-// archived returns the latest transaction in a backup.
-func (m *Mirror) archived() storage.TID { return m.lastIn((*Source).isBackup) }
+// lastArchivedTID returns the latest transaction in a backup.
+func (m *Mirror) lastArchivedTID() storage.TID { return m.lastIn((*Source).isBackup) }
 
 // firstChoice returns the source that was chosen before avoidPacks, which may have replaced it.
-func (m *Mirror) firstChoice() *Source { return cmp.Or(m.avoided, m.Chosen) }
+func (m *Mirror) firstChoice() *Source { return cmp.Or(m.rejectedChoice, m.Chosen) }
 
 // hasRecord reports whether the membership record of m could be read.
 func (m *Mirror) hasRecord() bool { return m.record.Mirror != "" }
@@ -81,7 +83,7 @@ func (m *Mirror) inSync(s *Source) bool {
 
 // isCurrent reports whether s is an in-sync backend that still has its data.
 func (m *Mirror) isCurrent(s *Source) bool {
-	isEmptied := s.Last == 0 && m.end() != 0
+	isEmptied := s.Last == 0 && m.newestTID() != 0
 	return m.inSync(s) && !s.unreadable() && !isEmptied && s.Last >= m.record.Last.TID
 }
 
@@ -96,7 +98,7 @@ func (m *Mirror) findCurrent() *Source {
 
 // halt returns what the server has reported about the end of m, or nil if m may have committed since.
 func (m *Mirror) halt() *points.Halt {
-	if h := m.record.Halt; h != nil && h.Last >= max(m.end(), m.record.Last.TID) {
+	if h := m.record.Halt; h != nil && h.Last >= max(m.newestTID(), m.record.Last.TID) {
 		return h
 	}
 	return nil
@@ -106,12 +108,12 @@ func (m *Mirror) halt() *points.Halt {
 func (m *Mirror) hasFailed() bool { return m.record.Halt != nil && m.record.Halt.Failed }
 
 // isUpToDate reports whether s is current, and has all that is archived.
-func (m *Mirror) isUpToDate(s *Source) bool { return m.isCurrent(s) && s.Last >= m.archived() }
+func (m *Mirror) isUpToDate(s *Source) bool { return m.isCurrent(s) && s.Last >= m.lastArchivedTID() }
 
 // isLost reports whether only a backup still has the data of m.
 func (m *Mirror) isLost() bool {
 	mayHaveData := func(s *Source) bool { return s.Kind == Backend && (s.Last != 0 || s.unreadable()) }
-	return m.archived() != 0 && !m.has(mayHaveData)
+	return m.lastArchivedTID() != 0 && !m.hasSource(mayHaveData)
 }
 
 func (m *Mirror) writeQuorum() int {
@@ -121,7 +123,7 @@ func (m *Mirror) writeQuorum() int {
 
 // hasQuorum reports whether a write quorum of a standalone mirror's backends is in sync, and has all that is archived.
 func (m *Mirror) hasQuorum() bool {
-	counts := func(s *Source) bool { return m.inSync(s) && s.log != nil && s.Last >= m.archived() }
+	counts := func(s *Source) bool { return m.inSync(s) && s.log != nil && s.Last >= m.lastArchivedTID() }
 	return len(filter(m.Sources, counts)) >= m.writeQuorum()
 }
 

@@ -14,17 +14,17 @@ import (
 
 // avoidPacks replaces each chosen source that may lack such objects by one with the same state, or warns.
 func (p *Plan) avoidPacks(ctx context.Context) error {
-	packedMirrors := filter(p.restored(), func(m *Mirror) bool { return p.related(m) != nil && p.mayBePackedBeyond(ctx, m) })
+	packedMirrors := filter(p.restored(), func(m *Mirror) bool { return p.relatedStorages(m) != nil && p.mayBePackedBeyond(ctx, m) })
 	for _, m := range p.Mirrors {
 		referrers := filter(packedMirrors, func(other *Mirror) bool { return p.siteMap.Related(other.Name, m.Name) })
 		if len(referrers) == 0 {
 			continue
 		}
 		receivesData := m.Chosen != nil && m.Chosen.hasData()
-		if m.end() == 0 && !receivesData {
+		if m.newestTID() == 0 && !receivesData {
 			continue
 		}
-		candidates := append([]*Source{m.Chosen}, m.equals...)
+		candidates := append([]*Source{m.Chosen}, m.equivalentSources...)
 		if m.Chosen == nil { // it stays as it is
 			candidates = filter(m.Sources, m.mayBeServed)
 		}
@@ -35,15 +35,15 @@ func (p *Plan) avoidPacks(ctx context.Context) error {
 		switch {
 		case len(safeSources) == 0:
 			for _, referrer := range referrers {
-				referrer.exposed = true
+				referrer.mayHaveDanglingRefs = true
 			}
 			p.warn("mirror %s: a pack may have removed objects that only mirror %s referred to at that time; "+
 				"if they refer to each other, look for dangling references with zeoraid verify afterwards", m.Name, referrers[0].Name)
 		case m.Chosen != nil:
 			if safeSources[0] != m.Chosen {
-				m.avoided = m.Chosen
+				m.rejectedChoice = m.Chosen
 			}
-			m.Chosen, m.equals = safeSources[0], safeSources[1:]
+			m.Chosen, m.equivalentSources = safeSources[0], safeSources[1:]
 		}
 	}
 	return nil
@@ -52,10 +52,10 @@ func (p *Plan) avoidPacks(ctx context.Context) error {
 // mayBePackedBeyond reports whether a pack may have passed the state to which m returns.
 func (p *Plan) mayBePackedBeyond(ctx context.Context, m *Mirror) bool {
 	restoredEnd := m.Chosen.End
-	showsPack := m.has(func(s *Source) bool { return s.Packed || s.isPackedAfter(ctx, restoredEnd) })
+	showsPack := m.hasSource(func(s *Source) bool { return s.Packed || s.isPackedAfter(ctx, restoredEnd) })
 	// An archive shows a pack only with its next base, and a backend that is out of sync may have missed one.
-	servedBackendHasState := m.has(func(s *Source) bool { return m.mayBeServed(s) && s.End != 0 })
-	goesBack := p.At.TID != 0 && restoredEnd < m.end()
+	servedBackendHasState := m.hasSource(func(s *Source) bool { return m.mayBeServed(s) && s.End != 0 })
+	goesBack := p.At.TID != 0 && restoredEnd < m.newestTID()
 	mayHidePack := goesBack && !servedBackendHasState
 	return showsPack || mayHidePack
 }

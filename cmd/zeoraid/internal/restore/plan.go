@@ -52,8 +52,8 @@ func (q Request) With(flags ...string) string {
 	return Command(q.Config, slices.Concat(q.Flags, flags)...)
 }
 
-// withSource returns the command line that adds a source to the request.
-func (q Request) withSource(m *Mirror, s *Source) string { return q.With("-from", m.argument(s)) }
+// commandFrom returns the command line that adds a source to the request.
+func (q Request) commandFrom(m *Mirror, s *Source) string { return q.With("-from", m.fromArgument(s)) }
 
 // Command returns the command line of a restore on the machine that has loaded cfg.
 func Command(cfg *config.Config, flags ...string) string {
@@ -80,8 +80,8 @@ func command(cfg *config.Config, host string, flags []string) string {
 	return cmdline.Build(append([]string{"restore", "-config", cmdline.Path(cfg.Path)}, flags...)...)
 }
 
-// elsewhere returns the advice to repeat the request on another host.
-func (q Request) elsewhere(host string) string {
+// adviceToRunOn returns the advice to repeat the request on another host.
+func (q Request) adviceToRunOn(host string) string {
 	return "on host " + host + ", run: " + command(q.Config, host, q.Flags)
 }
 
@@ -116,7 +116,7 @@ type Plan struct {
 	// silentMajority is the refusal to give up most hosts, if the plan does that.
 	silentMajority error
 	halfRestored   bool                   // by Earlier
-	checked        map[string]storage.TID // how far the references of each storage have been read
+	checkedThrough map[string]storage.TID // how far the references of each storage have been read
 	user, sudoUser string                 // of the command, for the audit trail
 }
 
@@ -135,7 +135,7 @@ func (p *Plan) Make(ctx context.Context) error {
 		if err := cmp.Or(step(ctx), ctx.Err()); err != nil {
 			// A standalone server looks stopped while it applies a decision, and may also have started since.
 			mayChange := p.Running || p.Earlier != nil
-			decisionChanged, _ := p.overtaken()
+			decisionChanged, _ := p.hasDecisionChanged()
 			seemsChanged := decisionChanged || errors.Is(err, io.ErrUnexpectedEOF)
 			if mayChange && seemsChanged {
 				err = location.Refuse("an earlier restore may have changed the files meanwhile; repeat the command", "%v", err)
@@ -197,7 +197,7 @@ func (p *Plan) survey(ctx context.Context) (err error) {
 			return fmt.Errorf("there is no mirror %q; available mirrors: %s", name, strings.Join(names, ", "))
 		}
 	}
-	if p.Earlier, err = p.unapplied(); err != nil {
+	if p.Earlier, err = p.unappliedDecision(); err != nil {
 		return err
 	}
 	p.serverDir = p.lockedDir()
@@ -272,7 +272,7 @@ func (p *Plan) checkCluster(context.Context) error {
 		return location.Refuse("check -host and the working directory, or restart the host if it has lost its state directory; a copy of a host needs its own name and address",
 			"host %s is running, but does not use the state directory %s of this machine", c.Self, p.dir)
 	case p.self == nil && leaderCommits && !p.wantsNewest():
-		return location.Refuse("start this host and repeat the command, or, "+p.elsewhere(p.leader.name),
+		return location.Refuse("start this host and repeat the command, or, "+p.adviceToRunOn(p.leader.name),
 			"host %s serves clients, and this host is not running", p.leader.name)
 	case p.self == nil && !anyHostHasQuorum && c.Embedded():
 		p.warn("the restore needs most hosts, or all if they are new; if most are lost for good, start this one and repeat the command")
@@ -285,7 +285,7 @@ func (p *Plan) checkCluster(context.Context) error {
 	case !slices.ContainsFunc(p.peers, func(v *peer) bool { return v.Store != "" }):
 		p.warn("the first start waits for all hosts: %s", strings.Join(silent, ", "))
 	case p.self.Store == "" && survivor != nil:
-		return location.Refuse(p.elsewhere(survivor.name), "etcd has no quorum, and only a surviving host can replace it")
+		return location.Refuse(p.adviceToRunOn(survivor.name), "etcd has no quorum, and only a surviving host can replace it")
 	default:
 		if len(silent) > len(p.peers)/2 {
 			p.silentMajority = location.Refuse("start them; if they are lost for good, first run: "+Command(p.Config), "most hosts do not answer: %s", strings.Join(silent, ", "))

@@ -44,8 +44,8 @@ func (p *Plan) Lines() (lines []string) {
 		}
 	}
 	for _, s := range p.sites {
-		if s.together != "" && !s.closes {
-			lines = append(lines, s.togetherLine())
+		if s.jointCommand != "" && !s.isInClosing {
+			lines = append(lines, s.jointLine())
 		}
 	}
 	if d := p.Earlier; d != nil {
@@ -86,8 +86,8 @@ func (m *Mirror) lines() (lines []string) {
 	if m.Choice.Staged {
 		source += ", into " + m.target.file().Path
 	}
-	if m.avoided != nil {
-		source += fmt.Sprintf("; %v may lack objects that another mirror referred to at that time", m.avoided)
+	if m.rejectedChoice != nil {
+		source += fmt.Sprintf("; %v may lack objects that another mirror referred to at that time", m.rejectedChoice)
 	}
 	lines = append(lines, "  restores  "+source, "  keeps     "+m.Keeps.String())
 	var spans []Span

@@ -35,9 +35,9 @@ func (p *Plan) keepReferences(ctx context.Context) error {
 	defer closePlain()
 	for { // a third database may refer to what a cut removes
 		all := append(p.databases(ctx), plain...)
-		p.checked = make(map[string]storage.TID)
+		p.checkedThrough = make(map[string]storage.TID)
 		for _, d := range all {
-			p.checked[d.Name] = d.New.End
+			p.checkedThrough[d.Name] = d.New.End
 		}
 		report := dangling.Find(ctx, p.siteMap, all)
 		switch b := report.Break; {
@@ -79,8 +79,8 @@ func (p *Plan) warnOfAmbiguous(report *dangling.Report) {
 // isTrusted reports whether the consistent point has covered every storage that m can refer to. With more than one,
 // it relies on the declared names, which may be mixed up.
 func (p *Plan) isTrusted(m *Mirror) bool {
-	related := p.related(m)
-	return m.site.aligned && (len(related) == 1 || !slices.ContainsFunc(related, p.siteMap.Declared))
+	related := p.relatedStorages(m)
+	return m.site.isAligned && (len(related) == 1 || !slices.ContainsFunc(related, p.siteMap.Declared))
 }
 
 func (p *Plan) verifyAdvice() string {
@@ -95,9 +95,9 @@ func (p *Plan) noteDangling(b *dangling.Break) {
 func (p *Plan) databases(ctx context.Context) (all []dangling.Database) {
 	for _, m := range p.Mirrors {
 		d := dangling.Database{Name: m.Name, Live: p.isServing() && (m.Chosen == nil || m.isSpared())}
-		if s := m.current; s != nil && !p.isCarried(m.Name) {
+		if s := m.currentBackend; s != nil && !p.isCarried(m.Name) {
 			d.Old = dangling.History{Log: s.log, End: s.Last}
-		} else if m.Chosen == nil && m.has(m.isCurrent) { // it is served from another host
+		} else if m.Chosen == nil && m.hasSource(m.isCurrent) { // it is served from another host
 			d.Old = m.archivedHistory(ctx)
 		}
 		d.New = d.Old
@@ -111,14 +111,14 @@ func (p *Plan) databases(ctx context.Context) (all []dangling.Database) {
 				d.Old = d.New
 			}
 		}
-		if h := m.joint; h != nil && h.Missing {
-			d.Reverted.Log, d.Reverted.End = h.in.resolveRun(ctx, h.Run, 0)
+		if h := m.jointHistory; h != nil && h.Missing {
+			d.Reverted.Log, d.Reverted.End = h.source.resolveRun(ctx, h.Run, 0)
 			d.Returns = m.takesJoint()
 		}
-		isEmpty := m.end() == 0 && !m.has((*Source).unreadable)
+		isEmpty := m.newestTID() == 0 && !m.hasSource((*Source).unreadable)
 		if d.New.Log != nil || isEmpty {
 			all = append(all, d)
-		} else if m.end() != 0 && p.concerns(m.Name) {
+		} else if m.newestTID() != 0 && p.concerns(m.Name) {
 			p.warn("mirror %s: this machine cannot check its references; %s", m.Name, p.verifyAdvice())
 		}
 	}
@@ -127,7 +127,7 @@ func (p *Plan) databases(ctx context.Context) (all []dangling.Database) {
 
 // archivedHistory returns the current timeline of the most recent backup, or the zero value.
 func (m *Mirror) archivedHistory(ctx context.Context) (h dangling.History) {
-	if s := find(m.Sources, func(s *Source) bool { return s.isBackup() && !s.Foreign && s.Last == m.archived() }); s != nil {
+	if s := find(m.Sources, func(s *Source) bool { return s.isBackup() && !s.Foreign && s.Last == m.lastArchivedTID() }); s != nil {
 		h.Log, h.End = s.resolve(ctx, 0)
 	}
 	return h
@@ -171,27 +171,27 @@ func (p *Plan) cutBefore(ctx context.Context, b *dangling.Break) error {
 	if m == nil {
 		return refuse("otherwise, first remove that reference")
 	}
-	s := cmp.Or(m.Chosen, m.current)
+	s := cmp.Or(m.Chosen, m.currentBackend)
 	if s == nil {
-		return refuse("to take that mirror back too, run: " + p.including(m))
+		return refuse("to take that mirror back too, run: " + p.commandIncluding(m))
 	}
 	isNamedRun := s.archive != nil && p.Options.Run != ""
-	isWanted := m.byName || s.wasSetAside() || isNamedRun
+	isWanted := m.chosenByName || s.wasSetAside() || isNamedRun
 	switch {
 	case m.site.splitsJoint():
-		return refuse(m.site.togetherLine())
+		return refuse(m.site.jointLine())
 	case isWanted: // a cut would remove what it was chosen for
 		return refuse(p.adviceForBoth(m, p.mirror(b.To)))
 	case !slices.Contains(p.Only, m.Name) && !p.isWayBack():
-		return refuse("to take that mirror back too, run: " + p.including(m))
+		return refuse("to take that mirror back too, run: " + p.commandIncluding(m))
 	}
 	if err := s.findEnd(ctx, b.TID-1); err != nil {
 		return refuse(fmt.Sprintf("%v cannot end before it: %v", s, err))
 	}
 	m.Chosen = s
-	m.site.aligned = false
+	m.site.isAligned = false
 	p.warn("mirror %s: to leave no dangling reference into storage %s, the restore also omits %s",
-		m.Name, b.To, count(ctx, s.log, s.End, p.checked[m.Name]))
+		m.Name, b.To, countSpan(ctx, s.log, s.End, p.checkedThrough[m.Name]))
 	return nil
 }
 
@@ -209,11 +209,11 @@ func (p *Plan) adviceForBoth(m, target *Mirror) string {
 		}
 	}
 	both := Plan{Request: Request{Config: p.Config, Flags: []string{"-at", at.String()}}, Mirrors: m.site.mirrors}
-	return "to restore both mirrors to that time, run: " + both.including(target)
+	return "to restore both mirrors to that time, run: " + both.commandIncluding(target)
 }
 
-// including returns the command line that names m beside the mirrors that are being restored.
-func (p *Plan) including(m *Mirror) string {
+// commandIncluding returns the command line that names m beside the mirrors that are being restored.
+func (p *Plan) commandIncluding(m *Mirror) string {
 	var flags []string
 	for _, other := range p.Mirrors {
 		if (other == m || other.Chosen != nil) && !slices.Contains(p.Only, other.Name) {
@@ -227,13 +227,13 @@ func (p *Plan) including(m *Mirror) string {
 // another (rule O13). That takes a pass over its whole log, so it follows the restore instead of delaying it.
 // It may add to Plan.Warnings.
 func (p *Plan) CheckPackedReferences(ctx context.Context, applied bool, step func(string)) error {
-	if p.Dangling != "" || !slices.ContainsFunc(p.restored(), func(m *Mirror) bool { return m.exposed }) {
+	if p.Dangling != "" || !slices.ContainsFunc(p.restored(), func(m *Mirror) bool { return m.mayHaveDanglingRefs }) {
 		return nil
 	}
 	step("checking the references between the databases")
 	all, closeAll := openFiles(ctx, p.resultFiles(applied))
 	defer closeAll()
-	namesToCheck := namesOf(filter(p.restored(), func(m *Mirror) bool { return m.exposed }))
+	namesToCheck := namesOf(filter(p.restored(), func(m *Mirror) bool { return m.mayHaveDanglingRefs }))
 	for _, name := range slices.AppendSeq(namesOf(p.Mirrors), maps.Keys(p.plainFiles())) {
 		isOpen := slices.ContainsFunc(all, func(d dangling.Database) bool { return d.Name == name })
 		if p.siteMap.Concerns(name, namesToCheck) && !isOpen {
@@ -246,7 +246,7 @@ func (p *Plan) CheckPackedReferences(ctx context.Context, applied bool, step fun
 		if isRestored {
 			d.Old.End, d.New.End = 0, m.Choice.End // every reference counts as new
 		}
-		d.Trusted = !isRestored || !m.exposed
+		d.Trusted = !isRestored || !m.mayHaveDanglingRefs
 	}
 	report := dangling.Find(ctx, p.siteMap, all)
 	p.warnOfAmbiguous(report)
@@ -260,7 +260,7 @@ func (p *Plan) CheckPackedReferences(ctx context.Context, applied bool, step fun
 func (p *Plan) resultFiles(applied bool) map[string]string {
 	paths := p.plainFiles()
 	for _, m := range p.Mirrors {
-		switch s := cmp.Or(m.target, m.current); {
+		switch s := cmp.Or(m.target, m.currentBackend); {
 		case s == nil || s.file() == nil:
 		case m.Choice.Staged && !applied:
 			paths[m.Name] = Staging(s.file()).Location().Target
@@ -274,7 +274,7 @@ func (p *Plan) resultFiles(applied bool) map[string]string {
 // CheckLateCommits sets Plan.Dangling if the restore, which has been applied, has broken a reference that clients
 // have committed to another storage since the preview. It may add to Plan.Warnings.
 func (p *Plan) CheckLateCommits(ctx context.Context) error {
-	if !slices.ContainsFunc(p.Untouched, func(name string) bool { return p.checked[name] != 0 && p.concerns(name) }) {
+	if !slices.ContainsFunc(p.Untouched, func(name string) bool { return p.checkedThrough[name] != 0 && p.concerns(name) }) {
 		return nil
 	}
 	first := p.findLateBreaks(ctx)
@@ -297,7 +297,7 @@ func (p *Plan) findLateBreaks(ctx context.Context) *dangling.Report {
 	defer closeAll()
 	for i, d := range all {
 		if slices.Contains(p.Untouched, d.Name) && p.concerns(d.Name) {
-			all[i].Old.End = p.checked[d.Name]
+			all[i].Old.End = p.checkedThrough[d.Name]
 		}
 	}
 	report := dangling.Find(ctx, p.siteMap, all)

@@ -13,7 +13,7 @@ import (
 // received the other files has compared nothing, so its tails count if the same one of another backend does.
 func (m *Mirror) hasReplacedBlobs(s *Source) bool {
 	isMarkedTwin := func(other *Source) bool { return other.BlobsReplaced && other.Last == s.Last }
-	return s.BlobsReplaced || (s.isTail && m.has(isMarkedTwin))
+	return s.BlobsReplaced || (s.isTail && m.hasSource(isMarkedTwin))
 }
 
 func (p *Plan) warnOfReplacedBlobs(context.Context) error {
@@ -33,7 +33,7 @@ func (p *Plan) describeReplacedBlobs(m *Mirror) string {
 		if p.At.TID != 0 {
 			flags = []string{"-at", m.Choice.End.String()}
 		}
-		advice = decision.Advice("to restore the previous ones", s.Host, p.offer(m, s, flags...))
+		advice = decision.Advice("to restore the previous ones", s.Host, p.previewCommand(m, s, flags...))
 	}
 	return fmt.Sprintf("mirror %s: blobs have been replaced since %v was served, and it may get the new ones; %s", m.Name, m.Chosen, advice)
 }

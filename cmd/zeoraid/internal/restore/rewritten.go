@@ -29,7 +29,7 @@ func (p *Plan) warnIfRewritten(ctx context.Context, m *Mirror) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, rewriteSearchTime)
 	defer cancel()
-	wayBack := Command(p.Config, "-mirror", m.Name, "-from", cmdline.Path(Staging(served.file()).NextSaved()))
+	wayBack := Command(p.Config, "-mirror", m.Name, "-from", cmdline.Path(Staging(served.file()).NextSavedLogPath()))
 	difference, err := compare.Unpacked(ctx, openLog{m.Chosen}, openLog{served}, min(m.Choice.End, served.Last))
 	switch {
 	case difference != nil:

@@ -37,12 +37,12 @@ func (p *Plan) Run(ctx context.Context, job transfer.Job, step func(string)) (*d
 		return nil, err
 	}
 	defer lock.Close()
-	if overtaken, err := p.overtaken(); err != nil {
+	if changed, err := p.hasDecisionChanged(); err != nil {
 		return nil, err
-	} else if overtaken {
+	} else if changed {
 		return nil, location.Refuse("repeat the command", "another restore has made progress since the preview")
 	}
-	if d, _ := p.dir.Load(); p.isTakenOut(d) { // overtaken has reported any error
+	if d, _ := p.dir.Load(); p.isTakenOut(d) { // hasDecisionChanged has reported any error
 		return nil, p.checkTakenOut(d)
 	}
 	if !p.Running && p.continuesEarlier() && len(p.restored()) == 0 {
@@ -86,7 +86,7 @@ func (p *Plan) Run(ctx context.Context, job transfer.Job, step func(string)) (*d
 	d.User, d.SudoUser = p.user, p.sudoUser
 	d.Through = storage.TIDFromTime(d.Stored)
 	for _, m := range p.Mirrors {
-		d.Through = max(d.Through, m.end(), m.record.Last.TID) // tids can be ahead of the clock
+		d.Through = max(d.Through, m.newestTID(), m.record.Last.TID) // tids can be ahead of the clock
 	}
 	if err := p.resume(ctx, d); err != nil {
 		return nil, err

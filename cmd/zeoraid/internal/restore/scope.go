@@ -20,11 +20,11 @@ const noticeTimeout = 10 * time.Second
 // surveyInterval is the time between surveys that wait for that. Each also reads the archives.
 const surveyInterval = 500 * time.Millisecond
 
-// shared returns what the report of a failed mirror says about the parts of the commits of m, or nil if m has
+// sharedParts returns what the report of a failed mirror says about the parts of the commits of m, or nil if m has
 // committed since. Without that, cutting m would also cut every mirror whose last commits are not yet archived.
-func (p *Plan) shared(m *Mirror) points.Point {
+func (p *Plan) sharedParts(m *Mirror) points.Point {
 	for _, other := range p.Mirrors {
-		if h := other.halt(); h != nil && h.Others[m.Name] != nil && h.Others[m.Name].Last == m.end() {
+		if h := other.halt(); h != nil && h.Others[m.Name] != nil && h.Others[m.Name].Last == m.newestTID() {
 			return h.Others[m.Name].Shared
 		}
 	}
@@ -82,7 +82,7 @@ func (p *Plan) awaitLeadersNotice(ctx context.Context) error {
 			m.record = leader.Records[m.Name]
 			onlyMirrorHasStopped := len(p.Mirrors) == 1 && !leader.Commits // a single mirror has no halt
 			isReported := m.hasFailed() || onlyMirrorHasStopped
-			return len(m.record.InSync) > 0 && !m.has(m.isCurrent) && !isReported
+			return len(m.record.InSync) > 0 && !m.hasSource(m.isCurrent) && !isReported
 		})
 	}
 	mustWait := func() bool { return slices.ContainsFunc(p.peers, isUnaware) || p.awaitsTakeover() }
@@ -102,7 +102,7 @@ func (p *Plan) awaitLeadersNotice(ctx context.Context) error {
 func (p *Plan) awaitsTakeover() bool {
 	hasTried := func(v *peer) bool { return v.Records != nil || v.Blockers != nil }
 	mayBeLost := func(m *Mirror) bool {
-		return !p.covers(m) && m.has(func(s *Source) bool { return s.Kind == Backend && s.Last == 0 })
+		return !p.covers(m) && m.hasSource(func(s *Source) bool { return s.Kind == Backend && s.Last == 0 })
 	}
 	mayTry := slices.ContainsFunc(p.peers, func(v *peer) bool { return v.Quorum })
 	return mayTry && !slices.ContainsFunc(p.peers, hasTried) && slices.ContainsFunc(p.Mirrors, mayBeLost)
@@ -122,7 +122,7 @@ func (p *Plan) surveyAgain(ctx context.Context) error {
 }
 
 // isSpared reports whether m would be restored to what it serves.
-func (m *Mirror) isSpared() bool { return m.served && m.Chosen.End == m.Chosen.Last }
+func (m *Mirror) isSpared() bool { return m.chosenIsServed && m.Chosen.End == m.Chosen.Last }
 
 // narrow takes the mirrors that need no change out of the plan, and sets Plan.Untouched.
 func (p *Plan) narrow(ctx context.Context) error {
@@ -133,7 +133,7 @@ func (p *Plan) narrow(ctx context.Context) error {
 	}
 	for _, m := range p.Mirrors {
 		if m.isSpared() {
-			m.Chosen, m.served = nil, false
+			m.Chosen, m.chosenIsServed = nil, false
 		}
 	}
 	if p.Empty() {
@@ -211,13 +211,13 @@ func (p *Plan) recheck(ctx context.Context, d *decision.Decision) error {
 	}
 	for _, m := range fresh.Mirrors {
 		c := d.Choice(m.Name)
-		if c == nil || !c.Newest || m.end() <= c.Seen {
+		if c == nil || !c.Newest || m.newestTID() <= c.Seen {
 			continue
 		}
 		grewByClientCommits := !c.Staged && m.wouldReopen()
 		if !grewByClientCommits { // rule O2 would suspend d
 			return location.Refuse("repeat the command",
-				"mirror %s: a newer history has become reachable, which ends at %s", m.Name, when(m.end()))
+				"mirror %s: a newer history has become reachable, which ends at %s", m.Name, when(m.newestTID()))
 		}
 	}
 	return nil

@@ -6,11 +6,11 @@ import (
 
 // site is the mirrors that one transaction may write to. Those outside all <site> sections form one.
 type site struct {
-	mirrors []*Mirror
-	aligned bool // they all end at a consistent point, which has accounted for all references
-	// together is the command for the timelines that several of them have left at once, or "".
-	together, togetherHost string
-	closes                 bool // Plan.Closing has that command
+	mirrors   []*Mirror
+	isAligned bool // they all end at a consistent point, which has accounted for all references
+	// jointCommand is the command for the timelines that several of them have left at once, or "".
+	jointCommand, jointHost string
+	isInClosing             bool // Plan.Closing has that command
 }
 
 // groupMirrors sets Plan.sites and Mirror.site.
@@ -28,7 +28,9 @@ func (p *Plan) groupMirrors() {
 	}
 }
 
-func (s *site) has(matches func(*Mirror) bool) bool { return slices.ContainsFunc(s.mirrors, matches) }
+func (s *site) hasMirror(matches func(*Mirror) bool) bool {
+	return slices.ContainsFunc(s.mirrors, matches)
+}
 
 func namesOf(mirrors []*Mirror) (names []string) {
 	for _, m := range mirrors {
@@ -37,8 +39,8 @@ func namesOf(mirrors []*Mirror) (names []string) {
 	return names
 }
 
-// related returns the storages, mirrored or not, that may refer to m or be referred to by it.
-func (p *Plan) related(m *Mirror) (names []string) {
+// relatedStorages returns the storages, mirrored or not, that may refer to m or be referred to by it.
+func (p *Plan) relatedStorages(m *Mirror) (names []string) {
 	for _, v := range p.Config.Storages {
 		if p.siteMap.Related(m.Name, v.Name) {
 			names = append(names, v.Name)
@@ -70,8 +72,8 @@ func (p *Plan) flagsFor(mirrors []*Mirror) (flags []string) {
 	}
 	for _, m := range mirrors {
 		flags = append(flags, "-mirror", m.Name)
-		if m.byName {
-			flags = append(flags, "-from", m.argument(m.firstChoice()))
+		if m.chosenByName {
+			flags = append(flags, "-from", m.fromArgument(m.firstChoice()))
 		}
 	}
 	return flags

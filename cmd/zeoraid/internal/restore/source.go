@@ -79,9 +79,9 @@ type Source struct {
 	log     storage.Storage  // nil if it is not open
 	archive *archive.Archive // nil unless it is a readable archive
 
-	timelines  []archive.Timeline // of that archive, the current one first
-	beforePack string             // the Data.fs.old of a local backend, which need not exist
-	isTail     bool               // it is a local saved history that takes its beginning from other files
+	timelines   []archive.Timeline // of that archive, the current one first
+	prePackPath string             // the Data.fs.old of a local backend, which need not exist
+	isTail      bool               // it is a local saved history that takes its beginning from other files
 }
 
 // Span describes consecutive transactions.
@@ -231,7 +231,7 @@ func localSources(ctx context.Context, cfg *config.Config, mirror string, here *
 			s.Unwritable = diskHangs
 		}
 		if s.Unwritable != diskHangs {
-			s.beforePack, _ = examine.Ask(ctx, func(context.Context) (string, error) { return mounts.Resolve(f.Path) + ".old", nil })
+			s.prePackPath, _ = examine.Ask(ctx, func(context.Context) (string, error) { return mounts.Resolve(f.Path) + ".old", nil })
 		}
 		paths, _ := deadline.Call(ctx, deadline.Abandoning(examine.Timeout), func(context.Context) ([]string, error) {
 			if s.isInstalling() { // the blobs of its saved histories are being moved too
@@ -300,8 +300,8 @@ func (s *Source) resolveRun(ctx context.Context, run string, at storage.TID) (lo
 	return history, history.Point.TID
 }
 
-// has reports whether the requested state of s includes the transaction tid.
-func (s *Source) has(ctx context.Context, tid storage.TID) bool {
+// hasTransaction reports whether the requested state of s includes the transaction tid.
+func (s *Source) hasTransaction(ctx context.Context, tid storage.TID) bool {
 	return tid <= s.End && examine.Has(ctx, s.log, tid)
 }
 
@@ -313,7 +313,7 @@ func (s *Source) mayHaveHad(ctx context.Context, tid storage.TID) bool {
 // countAfter sets Discards to what follows end in log, the whole history of s. Without end in log, the
 // histories may have parted earlier.
 func (s *Source) countAfter(ctx context.Context, log storage.Storage, end storage.TID) {
-	s.Discards = count(ctx, log, end, s.Last)
+	s.Discards = countSpan(ctx, log, end, s.Last)
 	if log != nil && s.Last > end {
 		found, packed, _ := examine.FirstFrom(ctx, log, end, s.Last)
 		lacksEnd := found != end
@@ -338,8 +338,8 @@ func hasClientCommit(ctx context.Context, log storage.Storage, after, through st
 	return false
 }
 
-// count describes the transactions of log that follow after, up to through.
-func count(ctx context.Context, log storage.Storage, after, through storage.TID) Span {
+// countSpan describes the transactions of log that follow after, up to through.
+func countSpan(ctx context.Context, log storage.Storage, after, through storage.TID) Span {
 	if after >= through {
 		return Span{}
 	}

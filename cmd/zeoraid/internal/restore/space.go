@@ -105,7 +105,7 @@ func (m *Mirror) restoresDeletedFile() bool {
 	if !s.Rescued || s.file() == nil || !slices.Contains(m.record.InSync, s.member.Name) {
 		return false
 	}
-	return m.Choice.End == s.Last && s.Last >= max(m.end(), m.record.Last.TID)
+	return m.Choice.End == s.Last && s.Last >= max(m.newestTID(), m.record.Last.TID)
 }
 
 // planRefills adds what the restore of m writes to each of its backends to byHost, where "" is this machine.
@@ -128,7 +128,7 @@ func (p *Plan) planRefills(ctx context.Context, m *Mirror, byHost map[string]ref
 		// A backend that was packed differently rewrites its log, by a pack or a full resync.
 		sharesLog := s.hasData() && !s.Forked && horizon == restoredHorizon
 		if s == m.Chosen || (sharesLog && !r.Staged) {
-			r.Kept = min(s.Last, end)
+			r.LastKept = min(s.Last, end)
 		}
 		if byHost[s.Host] == nil {
 			byHost[s.Host] = make(refills)
@@ -138,7 +138,7 @@ func (p *Plan) planRefills(ctx context.Context, m *Mirror, byHost map[string]ref
 		}
 		byHost[s.Host][m.Name][s.Name] = r
 		all = append(all, r)
-		kept = append(kept, r.Kept)
+		kept = append(kept, r.LastKept)
 	}
 	if place := m.Chosen.place; place.Kind == location.Server || place.Target == "" {
 		ctx = loadhint.IgnoreBlobs(ctx) // a server shows the size of a blob only by sending it

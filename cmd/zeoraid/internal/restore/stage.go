@@ -53,16 +53,16 @@ func (p *Plan) stageAny(ctx context.Context, m *Mirror, job transfer.Job, step f
 	err := firstErr
 	isDamaged := errtype.Is[*storage.CorruptError](firstErr)
 	lacksBlobs := errtype.Is[*missingBlobsError](firstErr)
-	for _, s := range m.equals {
+	for _, s := range m.equivalentSources {
 		if err == nil || ctx.Err() != nil {
 			break
 		}
 		if s.Host != "" {
-			hint := p.elsewhere(s.Host)
+			hint := p.adviceToRunOn(s.Host)
 			if lacksBlobs { // that host may lack them too, and would name this one
 				hint = "all hosts may lack the same blobs: " + blobsHint + "; or, only if you have not tried it there yet, " + hint
 			} else if isDamaged {
-				hint = "to accept the damage, run: " + p.withSource(m, chosen) + "; or, " + hint
+				hint = "to accept the damage, run: " + p.commandFrom(m, chosen) + "; or, " + hint
 			}
 			return location.Refuse(hint, "%v: %w; %v has the same state", chosen, firstErr, s)
 		}
@@ -83,8 +83,9 @@ func (p *Plan) stageAny(ctx context.Context, m *Mirror, job transfer.Job, step f
 	switch {
 	case err == nil:
 		return nil
-	case isDamaged && chosen.archive == nil && !m.byName:
-		return location.Refuse("choose an earlier time or, to accept the damage, run: "+p.withSource(m, chosen), "no source is intact: %w", firstErr)
+	case isDamaged && chosen.archive == nil && !m.chosenByName:
+		return location.Refuse("choose an earlier time or, to accept the damage, run: "+p.commandFrom(m, chosen),
+			"no source is intact: %w", firstErr)
 	case lacksBlobs && chosen.Rescued:
 		return location.Refuse(blobsHint, "the blobs were deleted too: %w", firstErr)
 	case lacksBlobs:
@@ -98,10 +99,10 @@ func (p *Plan) stageAny(ctx context.Context, m *Mirror, job transfer.Job, step f
 
 func (p *Plan) stageChosen(ctx context.Context, m *Mirror, job transfer.Job, step func(string)) error {
 	s, c := m.Chosen, m.Choice
-	m.damaged = false
+	m.restoresDamage = false
 	m.Choice.Origin = opening.Origin{}
 	if s.Kind == Saved {
-		if err := savedlog.Verify(s.Name); err != nil && !m.byName {
+		if err := savedlog.Verify(s.Name); err != nil && !m.chosenByName {
 			return err
 		} else if err != nil {
 			job.Warn(err.Error())
@@ -123,7 +124,7 @@ func (p *Plan) stageChosen(ctx context.Context, m *Mirror, job transfer.Job, ste
 		return err
 	}
 	// The other backends and the archives would be made equal to a damaged log.
-	mustBeIntact := len(m.equals) > 0
+	mustBeIntact := len(m.equivalentSources) > 0
 	blobDir := s.place.BlobDir
 	needsCheck := mustBeIntact || blobDir != ""
 	if s.file() == nil || c.End == 0 || !needsCheck {

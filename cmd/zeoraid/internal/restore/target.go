@@ -25,7 +25,7 @@ func (m *Mirror) isUsable(s *Source) bool { return s.Unwritable == "" && !m.isDi
 
 // isDisabled excepts a backend that -from names: an operator may have disabled it to keep its state.
 func (m *Mirror) isDisabled(s *Source) bool {
-	isNamed := m.byName && s == m.Chosen
+	isNamed := m.chosenByName && s == m.Chosen
 	return slices.Contains(m.record.Disabled, s.Name) && !isNamed
 }
 
@@ -106,7 +106,7 @@ func (p *Plan) assignMirror(m *Mirror) error {
 	c := m.Choice // when a damaged source is replaced, the adoptions and the way back stay
 	c.Mirror = m.Name
 	c.End = s.End
-	c.Seen = m.end()
+	c.Seen = m.newestTID()
 	c.Staged = m.mustCopy(s, best)
 	c.Newest = p.takesNewest(m)
 	// A backend that is out of sync may be resynced before the decision applies, and must then be cut back.
@@ -120,9 +120,9 @@ func (p *Plan) assignMirror(m *Mirror) error {
 	if m.target == nil {
 		hint := "restore the archive into the file of a ZEO backend, and name that backend with -from"
 		if other := find(m.Sources, (*Source).isOnRunningHost); other != nil {
-			hint = p.elsewhere(other.Host)
+			hint = p.adviceToRunOn(other.Host)
 		} else if other := find(m.Sources, func(s *Source) bool { return s.Host != "" }); other != nil {
-			hint = "start or replace a host that has one; then, for example " + p.elsewhere(other.Host)
+			hint = "start or replace a host that has one; then, for example " + p.adviceToRunOn(other.Host)
 		}
 		return location.Refuse(hint, "mirror %s has no <filestorage> backend on this machine", m.Name)
 	}
@@ -164,10 +164,10 @@ func (p *Plan) checkTarget(m *Mirror) error {
 		hasState := s.isBackup() || v.End == s.End
 		return v.Kind == Backend && v.isOnRunningHost() && m.isUsable(v) && hasState
 	})
-	isReadOnlyMirror := !m.has(func(v *Source) bool { return v.file() != nil })
+	isReadOnlyMirror := !m.hasSource(func(v *Source) bool { return v.file() != nil })
 	switch {
 	case other != nil:
-		hint = p.elsewhere(other.Host)
+		hint = p.adviceToRunOn(other.Host)
 	case isReadOnlyMirror: // it is served as it is
 		return nil
 	case t.Unwritable == "":

@@ -61,7 +61,7 @@ func TestHostsThatBothLackABlobNameTheWayOut(t *testing.T) {
 		t.Fatal(err)
 	}
 	s.place, m.Sources[1].Host = location.Location{Target: s.file().Path, Options: location.Options{BlobDir: dir}}, "two"
-	m.Chosen, m.equals, m.Choice.End, m.Choice.Seen = s, m.Sources[1:], end, end+1
+	m.Chosen, m.equivalentSources, m.Choice.End, m.Choice.Seen = s, m.Sources[1:], end, end+1
 	p := &Plan{Request: Request{Config: &config.Config{}}}
 	hint := location.Hint(p.stageAny(t.Context(), m, transfer.Job{}, func(string) {}))
 	if !strings.Contains(hint, "not tried it there yet, on host two") || !strings.Contains(hint, "-allow-missing-blobs") {

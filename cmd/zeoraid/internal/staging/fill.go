@@ -65,7 +65,7 @@ func (f *Filler) FromDir(ctx context.Context, dir BlobDir) (failed error) {
 		if !dir.Related && !f.files.HasSums(id.OID, id.TID) {
 			continue
 		}
-		_, err := f.take(ctx, id, func(ctx context.Context) (io.ReadCloser, error) { return donor.OpenBlob(ctx, id.OID, id.TID) })
+		_, err := f.addBlob(ctx, id, func(ctx context.Context) (io.ReadCloser, error) { return donor.OpenBlob(ctx, id.OID, id.TID) })
 		failed = cmp.Or(failed, err)
 		if ctx.Err() != nil || IsFull(err) {
 			return cmp.Or(ctx.Err(), err)
@@ -91,7 +91,7 @@ func (f *Filler) FromLog(ctx context.Context, donor location.Donor) (failed erro
 		id := compare.BlobID{OID: rec.OID, TID: rec.TID}
 		if gap, wanted := f.gaps[id]; err == nil && wanted && rec.OpenBlob != nil {
 			var absent bool
-			absent, err = f.take(ctx, id, rec.OpenBlob)
+			absent, err = f.addBlob(ctx, id, rec.OpenBlob)
 			if absent && gap == Missing && donor.Kind == location.Archive {
 				f.gaps[id] = NeverArchived // for any other, an archive reports damage
 			}
@@ -104,7 +104,7 @@ func (f *Filler) FromLog(ctx context.Context, donor location.Donor) (failed erro
 	return cmp.Or(f.files.Flush(), failed)
 }
 
-func (f *Filler) take(ctx context.Context, id compare.BlobID, open func(context.Context) (io.ReadCloser, error)) (absent bool, _ error) {
+func (f *Filler) addBlob(ctx context.Context, id compare.BlobID, open func(context.Context) (io.ReadCloser, error)) (absent bool, _ error) {
 	blob, err := open(heal.ForCopy(ctx))
 	if errtype.Is[*storage.NotFoundError](err) {
 		return true, nil

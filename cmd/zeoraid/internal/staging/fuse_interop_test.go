@@ -20,12 +20,12 @@ func TestStagedDataIsInstalledOrDiscardedOnFUSE(t *testing.T) {
 	s.add(1)
 	s.mustStage(s.live(), at)
 	check(t, s.Discard())
-	if exists(s.dir()) {
+	if exists(s.stagingDir()) {
 		t.Error("the discarded staging area is left")
 	}
 	s.restore(s.live(), at)
 	wantContents(t, s.live(), want)
-	if exists(s.dir()) {
+	if exists(s.stagingDir()) {
 		t.Error("the installed staging area is left")
 	}
 }

@@ -22,11 +22,11 @@ const blockSize = 4096
 
 // Refill is what a restore writes to one backend. Hosts exchange it, so it may only gain fields.
 type Refill struct {
-	// Kept is the last transaction that the backend keeps, or 0. It saves the rest of its log.
-	Kept storage.TID `json:"kept,omitempty"`
+	// LastKept is the last transaction that the backend keeps, or 0. It saves the rest of its log.
+	LastKept storage.TID `json:"kept,omitempty"`
 	// Staged means that it receives a copy beside its files instead, and saves those by renaming them.
 	Staged bool `json:"staged,omitempty"`
-	// Log and Blobs describe the restored transactions after Kept.
+	// Log and Blobs describe the restored transactions after LastKept.
 	Log   int64       `json:"log,omitempty"`
 	Blobs [][3]uint64 `json:"blobs,omitempty"` // oid, tid and size
 }
@@ -36,7 +36,7 @@ func Weigh(ctx context.Context, source storage.Storage, end storage.TID, kept []
 	least := end
 	for _, tid := range kept {
 		least = min(least, tid)
-		refills = append(refills, Refill{Kept: tid})
+		refills = append(refills, Refill{LastKept: tid})
 	}
 	if least == end {
 		return refills, nil
@@ -47,13 +47,13 @@ func Weigh(ctx context.Context, source storage.Storage, end storage.TID, kept []
 			all = append(all, [3]uint64{uint64(oid), uint64(tid), uint64(size)})
 		}
 		for i, r := range refills {
-			if tid > r.Kept {
+			if tid > r.LastKept {
 				refills[i].Log += bytes
 			}
 		}
 	})
 	for i, r := range refills {
-		if first := slices.IndexFunc(all, func(blob [3]uint64) bool { return storage.TID(blob[1]) > r.Kept }); first >= 0 {
+		if first := slices.IndexFunc(all, func(blob [3]uint64) bool { return storage.TID(blob[1]) > r.LastKept }); first >= 0 {
 			refills[i].Blobs = all[first:]
 		}
 	}
@@ -74,19 +74,19 @@ type disk struct {
 // Add counts what r takes on b, whose open log may be nil. name describes b in a shortage.
 func (d *Disks) Add(ctx context.Context, name string, b Backend, log storage.Storage, r *Refill) {
 	if r.Staged {
-		staged := max(sizeOf(b.file()), sizeOf(b.file()+placement.PartialSuffix))
-		d.add(name, filepath.Dir(b.real()), r.Log-staged, true)
-		d.add(name, b.BlobDir, b.lackingBytes(ctx, r, []string{b.blobs(), b.BlobDir}), true)
+		staged := max(sizeOf(b.stagedLog()), sizeOf(b.stagedLog()+placement.PartialSuffix))
+		d.add(name, filepath.Dir(b.resolvedPath()), r.Log-staged, true)
+		d.add(name, b.BlobDir, b.lackingBytes(ctx, r, []string{b.stagedBlobDir(), b.BlobDir}), true)
 		return
 	}
 	saved := sizeOf(b.Path)
-	if r.Kept != 0 && log != nil {
-		saved, _ = logSize(ctx, log, r.Kept+1, storage.MaxTID) // the resync reports damage
+	if r.LastKept != 0 && log != nil {
+		saved, _ = logSize(ctx, log, r.LastKept+1, storage.MaxTID) // the resync reports damage
 	}
 	// The cut frees as much as the saved transactions take, before the new ones arrive.
 	d.add(name, filepath.Dir(b.Path), saved, false)
-	d.add(name, filepath.Dir(b.real()), r.Log-saved, false)
-	dirs := append([]string{b.BlobDir}, savedlog.BlobsOf(b.Path, b.BlobDir).From(r.Kept+1)...)
+	d.add(name, filepath.Dir(b.resolvedPath()), r.Log-saved, false)
+	dirs := append([]string{b.BlobDir}, savedlog.BlobsOf(b.Path, b.BlobDir).From(r.LastKept+1)...)
 	d.add(name, b.BlobDir, b.lackingBytes(ctx, r, dirs), false)
 }
 
@@ -109,7 +109,7 @@ func (b Backend) lackingBytes(ctx context.Context, r *Refill, dirs []string) (by
 		if !canBeLinked {
 			bytes += (size + blockSize - 1) / blockSize * blockSize
 		}
-		isAlreadyStaged := r.Staged && strings.HasPrefix(path, b.blobs())
+		isAlreadyStaged := r.Staged && strings.HasPrefix(path, b.stagedBlobDir())
 		if !isAlreadyStaged {
 			objects[oid] = true
 		}

@@ -15,7 +15,7 @@ func TestStagingLinksThePrivateBlobsOfItsOwnBackend(t *testing.T) {
 	at := s.add(1)
 	s.mustStage(s.live(), at)
 	_, live := blobdir.Find([]string{s.BlobDir}, s.next, at)
-	if _, staged := blobdir.Find([]string{s.blobs()}, s.next, at); !os.SameFile(live, staged) {
+	if _, staged := blobdir.Find([]string{s.stagedBlobDir()}, s.next, at); !os.SameFile(live, staged) {
 		t.Errorf("the blob with the mode %v was copied", live.Mode())
 	}
 }
@@ -38,7 +38,7 @@ func TestSpaceOfARefillCountsWhatTheBackendLacks(t *testing.T) {
 		megas   int64
 	}{
 		"a live blob":              {[]Refill{{Blobs: inUse}}, 0},
-		"a saved blob":             {[]Refill{{Kept: first, Blobs: saved}}, 0},
+		"a saved blob":             {[]Refill{{LastKept: first, Blobs: saved}}, 0},
 		"a saved blob, staged":     {[]Refill{{Staged: true, Blobs: saved}}, 1},
 		"another blob":             {[]Refill{{Blobs: [][3]uint64{{1, uint64(live), mega}}}}, 1},
 		"a blob of another size":   {[]Refill{{Blobs: [][3]uint64{{inUse[0][0], inUse[0][1], 2 * mega}}}}, 2},

@@ -53,7 +53,7 @@ func (space diskSpace) require(dir string, need int64) error {
 // RenameCommand returns the command that makes saved the data file without a copy, or "" unless the data file is
 // missing from a directory on the same disk.
 func (b Backend) RenameCommand(saved string) string {
-	path := b.real()
+	path := b.resolvedPath()
 	file, fileErr := os.Stat(saved)
 	dir, dirErr := os.Stat(filepath.Dir(path))
 	isSameDisk := fileErr == nil && dirErr == nil && osfile.SameDevice(file, dir)
@@ -80,7 +80,7 @@ func (b Backend) copy(ctx context.Context, job transfer.Job, source storage.Stor
 	watcher.Go(func() {
 		defer cancel()
 		for full == nil && backoff.Sleep(ctx, spaceInterval) == nil {
-			full = cmp.Or(space.require(b.dir(), 0), space.require(b.blobs(), 0))
+			full = cmp.Or(space.require(b.stagingDir(), 0), space.require(b.stagedBlobDir(), 0))
 		}
 	})
 	result, err := transfer.Run(ctx, job)
@@ -94,11 +94,11 @@ func (b Backend) copy(ctx context.Context, job transfer.Job, source storage.Stor
 
 // checkSpace refuses a job that is known not to fit.
 func (b Backend) checkSpace(ctx context.Context, job transfer.Job, source storage.Storage, space diskSpace) error {
-	if err := space.require(b.blobs(), 0); err != nil {
+	if err := space.require(b.stagedBlobDir(), 0); err != nil {
 		return err
 	}
-	staged := sizeOf(b.file() + placement.PartialSuffix)
-	fits := func(size int64) error { return space.require(b.dir(), max(0, size-staged)) }
+	staged := sizeOf(b.stagedLog() + placement.PartialSuffix)
+	fits := func(size int64) error { return space.require(b.stagingDir(), max(0, size-staged)) }
 	if sizer, err := storage.Can[storage.Sizer](source); err == nil {
 		if _, size, err := sizer.Size(ctx); err == nil && fits(size) == nil {
 			return nil

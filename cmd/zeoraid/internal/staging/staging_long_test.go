@@ -86,7 +86,7 @@ func crashInstall(t *testing.T, shape string, steps int) (crashed bool) {
 		wantContents(t, s.saved(0), old)
 	}
 	for path, want := range map[string]bool{
-		s.dir(): false, s.blobs(): false, s.Path + placement.MarkerSuffix: false, s.Path + ".index": true, s.Path + ".tr0.blobs": true,
+		s.stagingDir(): false, s.stagedBlobDir(): false, s.Path + placement.MarkerSuffix: false, s.Path + ".index": true, s.Path + ".tr0.blobs": true,
 		target: shape == "other disks", filepath.Join(s.BlobDir, "0x65"): shape == "lawn",
 	} {
 		if exists(path) != want {

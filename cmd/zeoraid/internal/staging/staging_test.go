@@ -184,7 +184,7 @@ func TestStagingDoesNotFillTheDisk(t *testing.T) {
 		return 1 << 30, 1 << 30, nil
 	})
 	wantError(t, err, "does not fit")
-	if exists(s.blobs()) || exists(filepath.Dir(s.file())) {
+	if exists(s.stagedBlobDir()) || exists(filepath.Dir(s.stagedLog())) {
 		t.Error("the staged data still takes space")
 	}
 }
